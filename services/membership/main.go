@@ -45,6 +45,7 @@ import (
 	"unibus.internal/bus/sys"
 	"unibus.internal/services/membership/api"
 	"unibus.internal/services/membership/internal/gateway"
+	"unibus.internal/services/membership/internal/queues"
 	"unibus.internal/services/membership/node"
 	"unibus.internal/services/membership/recorder"
 )
@@ -179,8 +180,14 @@ func run(ctx context.Context, args []string, getenv func(string) string, stderr 
 	})
 	registry := newRegistry(health, c.monitor)
 	registry.MustRegister(self.Collector())
+	workQueues := queues.New(queues.Config{
+		View: view, Log: log, Now: time.Now, Metrics: registry, IsPrimary: func() bool { return isPrimary(view) },
+		Publish: func(ctx context.Context, id bus.RoomID, m recorder.Message) bus.Recorded {
+			return rec.PublishSystem(ctx, id, m)
+		},
+	})
 	gate = gateway.New(gateway.Config{
-		View: view, Node: c.node, Limits: c.consumerLimits, OnFenced: notifyRecorder,
+		View: view, Node: c.node, Limits: c.consumerLimits, OnFenced: notifyRecorder, OnTerminate: workQueues.Terminate,
 		Audit: auditWriter.Note, Log: log, Now: time.Now, Metrics: registry,
 		Connect: func(once bool) (*nats.Conn, error) {
 			l := link("membership-gateway.nk", " gateway", 0)
@@ -214,7 +221,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, stderr 
 	}
 	return serve(ctx, c, log, components{
 		ctrlConn: nc, roomsConn: rooms, recorder: rec, gateway: gate, view: view, store: store, blobs: blobs, audit: auditWriter,
-		health: health, node: self, certs: certs, registry: registry,
+		queues: workQueues, health: health, node: self, certs: certs, registry: registry,
 		server: server, apiListener: ln, adminListener: admin, fatalErrs: failed,
 	})
 }

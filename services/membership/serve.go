@@ -25,6 +25,7 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/services/membership/api"
 	"unibus.internal/services/membership/internal/gateway"
+	"unibus.internal/services/membership/internal/queues"
 	"unibus.internal/services/membership/node"
 	"unibus.internal/services/membership/recorder"
 )
@@ -50,6 +51,7 @@ type components struct {
 	roomsConn     *nats.Conn // connection to account BUS
 	recorder      *recorder.Recorder
 	gateway       *gateway.Gateway
+	queues        *queues.Service
 	view          *lease.View
 	store         *change.Store
 	blobs         *files.Store
@@ -105,6 +107,11 @@ func serve(ctx context.Context, c config, log *slog.Logger, p components) int {
 	background.Go(func() { reclaimArchivedRooms(workCtx, log, p) })
 	background.Go(func() { p.recorder.Run(workCtx) })
 	background.Go(func() { p.gateway.Run(workCtx) })
+	background.Go(func() {
+		if nc, err := p.gateway.WaitConn(workCtx); err == nil {
+			p.queues.Run(workCtx, nc)
+		}
+	})
 	background.Go(func() { maintainBlobStore(workCtx, log, p) })
 	background.Go(func() { pruneRoomKeys(workCtx, log, p) })
 	background.Go(func() { watchStateBackups(workCtx, p) })

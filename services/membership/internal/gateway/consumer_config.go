@@ -10,6 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
+	"unibus.internal/services/membership/internal/queues"
 )
 
 // Limits of a consumer's configuration. They keep one user from making the servers busy, or from filling their memory.
@@ -89,6 +90,11 @@ const (
 func checkConsumerConfig(c consumerConfig, room bus.RoomID, name consumerName) (consumerConfig, error) {
 	if err := cmp.Or(checkDelivery(&c, name), checkFilters(&c, room), checkTimes(&c)); err != nil {
 		return consumerConfig{}, err
+	}
+	if name.isShared() {
+		if err := queues.CheckConfig(room, name.name, append(slices.Clip(c.FilterSubjects), c.FilterSubject), c.MaxDeliver); err != nil {
+			return consumerConfig{}, badRequest("%v", err)
+		}
 	}
 	if c.SampleFrequency != "" || c.Direct || c.Sourcing || len(c.PriorityGroups) > 0 || c.PriorityTimeout != 0 ||
 		cmp.Or(c.PriorityPolicy, "none") != "none" {

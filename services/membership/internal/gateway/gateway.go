@@ -28,10 +28,13 @@ type Config struct {
 	Limits  ConsumerLimits
 	// OnFenced is called when the recorder may store messages in a room again. It must not block.
 	OnFenced func()
-	Audit    func(bus.AuditEntry)
-	Log      *slog.Logger
-	Now      func() time.Time
-	Metrics  prometheus.Registerer
+	// OnTerminate gets each +TERM of a shared consumer, and must not block. It calls forward once the job has its dead letter.
+	OnTerminate func(room bus.RoomID, consumer string, seq, deliveries uint64, reason string, forward func())
+
+	Audit   func(bus.AuditEntry)
+	Log     *slog.Logger
+	Now     func() time.Time
+	Metrics prometheus.Registerer
 }
 
 // Gateway is the gateway of one node. The View must call HandleChange and HandleLease. It is safe for concurrent use.

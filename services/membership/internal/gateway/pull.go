@@ -1,6 +1,9 @@
 package gateway
 
 import (
+	"bytes"
+	"fmt"
+
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
@@ -38,6 +41,17 @@ func (g *Gateway) handleAck(m *nats.Msg) {
 		g.metrics.count(opAck, errConsumerName)
 		return
 	}
+	if reason, isTerm := bytes.CutPrefix(m.Data, []byte("+TERM")); isTerm && a.consumer.isShared() {
+		var deliveries, seq uint64
+		if _, err := fmt.Sscanf(a.numbers, "%d.%d.", &deliveries, &seq); err == nil {
+			g.cfg.OnTerminate(a.room, a.consumer.name, seq, deliveries, string(reason), func() { g.forwardAck(a, m) })
+		}
+		return
+	}
+	g.forwardAck(a, m)
+}
+
+func (g *Gateway) forwardAck(a ack, m *nats.Msg) {
 	subject := "acked." + streamPrefix + string(a.room) + "." + a.consumer.owner + "~" + a.consumer.name + "." + a.numbers
 	if m.Reply != "" && g.mayConfirmAck(a, m.Reply) {
 		g.metrics.count(opAck, g.nc.PublishRequest(subject, m.Reply, m.Data))

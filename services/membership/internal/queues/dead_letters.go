@@ -1,0 +1,247 @@
+package queues
+
+import (
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+	"unibus.internal/services/membership/recorder"
+)
+
+const (
+	reasonMaxDeliveries = "max deliveries"
+	reasonTerminated    = "terminated"
+	// maxReasonBytes limits the reason that a worker gives.
+	maxReasonBytes = 200
+	// terminationTimeout is how long a termination is retried. An election takes up to 9 s.
+	terminationTimeout = 15 * time.Second
+	retryInterval      = 250 * time.Millisecond
+	// maxTerminationsPerRoom keeps the writers of one room from filling the backlog of terminations.
+	maxTerminationsPerRoom = 1024
+)
+
+// failure says why a job has failed permanently.
+type failure struct {
+	seq        uint64
+	deliveries uint64
+	reason     string
+}
+
+// termination is a worker's +TERM that waits for its dead letter.
+type termination struct {
+	queueID
+	failure
+	forward func()
+}
+
+// Terminate stores the dead letter of a job that a writer has terminated, and then calls forward, which passes the +TERM on
+// to the server. It does not block. If forward is never called, the job is redelivered after its ack wait. consumer is the
+// name that clients use.
+func (s *Service) Terminate(room bus.RoomID, consumer string, seq, deliveries uint64, reason string, forward func()) {
+	id := queueID{room, strings.TrimPrefix(consumer, bus.SharedConsumerPrefix)}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.terminating[room] == maxTerminationsPerRoom {
+		return
+	}
+	select {
+	case s.terminations <- termination{id, failure{seq, deliveries, terminationReason(reason)}, forward}:
+		s.terminating[room]++
+	default:
+	}
+}
+
+// terminationReason returns the value of bus.DeadLetterReasonHeader for a worker's text.
+func terminationReason(text string) string {
+	text = strings.Map(func(c rune) rune {
+		if c < ' ' || c > '~' {
+			return '?'
+		}
+		return c
+	}, strings.TrimSpace(text))
+	if text == "" {
+		return reasonTerminated
+	}
+	return reasonTerminated + ": " + strings.TrimSpace(text[:min(len(text), maxReasonBytes)])
+}
+
+func (s *Service) runTerminations(ctx context.Context, api serverAPI) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case t := <-s.terminations:
+			s.retryTermination(ctx, api, t)
+			s.mu.Lock()
+			if s.terminating[t.room]--; s.terminating[t.room] == 0 {
+				delete(s.terminating, t.room)
+			}
+			s.mu.Unlock()
+		}
+	}
+}
+
+func (s *Service) retryTermination(ctx context.Context, api serverAPI, t termination) {
+	ctx, cancel := context.WithTimeout(ctx, terminationTimeout)
+	defer cancel()
+	for {
+		err := s.terminate(ctx, api, t)
+		if err == nil || isGone(err) {
+			return
+		}
+		// A full room must not occupy the workers that other rooms need.
+		if bus.CodeOf(err) == bus.Conflict || stream.Pause(ctx, retryInterval) != nil {
+			s.cfg.Log.Warn("a terminated job has no dead letter, and will be redelivered", "room", t.room, "queue", t.name, "seq", t.seq,
+				"err", err)
+			return
+		}
+	}
+}
+
+// terminate checks the sequence first, because the writer has chosen it. Otherwise any message of the room could be turned
+// into a dead letter, which the nodes would then vouch for.
+func (s *Service) terminate(ctx context.Context, api serverAPI, t termination) error {
+	info, err := api.consumerInfo(ctx, t.queueID)
+	if err != nil {
+		return err
+	}
+	if t.seq <= finishedThrough(info) || t.seq > info.Delivered.Stream {
+		// The server would forget a job at the delivery limit, so only a repeated termination is forwarded.
+		stored, err := hasDeadLetter(ctx, api, t.queueID, t.seq)
+		if stored {
+			t.forward()
+		}
+		return err
+	}
+	if _, err := s.storeDeadLetter(ctx, api, t.queueID, filtersOf(info.Config), t.failure); err != nil {
+		return err
+	}
+	t.forward()
+	return nil
+}
+
+// finishExhausted stores the dead letters of the jobs that have reached the delivery limit. After an error the next sweep
+// continues.
+func (s *Service) finishExhausted(ctx context.Context, api serverAPI, q *queue) {
+	if len(q.exhausted) == 0 {
+		return
+	}
+	info, err := api.consumerInfo(ctx, q.queueID)
+	for _, seq := range slices.Sorted(maps.Keys(q.exhausted)) {
+		if err != nil {
+			break
+		}
+		var isRemoved bool
+		f := failure{seq, uint64(max(info.Config.MaxDeliver, 0)), reasonMaxDeliveries}
+		if isRemoved, err = s.storeDeadLetter(ctx, api, q.queueID, filtersOf(info.Config), f); err == nil {
+			err = api.forget(ctx, q.queueID, seq)
+		}
+		if err == nil {
+			delete(q.exhausted, seq)
+		}
+		if isRemoved {
+			q.removed[seq] = true
+		}
+	}
+	if err != nil && ctx.Err() == nil {
+		s.cfg.Log.Warn("dead letters are not stored yet", "room", q.room, "queue", q.name, "jobs", len(q.exhausted), "err", err)
+	}
+}
+
+func deadLetterTopic(queue string, seq uint64) string {
+	return strings.TrimSuffix(bus.DeadLetterTopics(queue), "*") + strconv.FormatUint(seq, 10)
+}
+
+func hasDeadLetter(ctx context.Context, api serverAPI, id queueID, seq uint64) (bool, error) {
+	m, err := api.message(ctx, id.room, messageQuery{Last: bus.StoreSubject(id.room, bus.Nodes(), deadLetterTopic(id.name, seq))})
+	return m != nil, err
+}
+
+// storeDeadLetter returns nil once the job has a dead letter, or needs none. isRemoved reports that the job is no longer in
+// the room, so that none can be made.
+func (s *Service) storeDeadLetter(ctx context.Context, api serverAPI, id queueID, filters []string, f failure) (isRemoved bool, err error) {
+	if stored, err := hasDeadLetter(ctx, api, id, f.seq); err != nil || stored {
+		return false, err
+	}
+	job, err := api.message(ctx, id.room, messageQuery{Seq: f.seq})
+	if err != nil {
+		return false, err
+	}
+	if job == nil {
+		return true, nil
+	}
+	if room, _, _ := s.cfg.View.State().Room(id.room); !needsDeadLetter(room, filters, job) {
+		return false, nil
+	}
+	var result bus.Recorded
+	for _, letter := range deadLetterVersions(id.name, job, f) {
+		if result = s.cfg.Publish(ctx, id.room, letter); result.Code != bus.Invalid {
+			break
+		}
+	}
+	if result.Seq == 0 {
+		return false, bus.E(result.Code, "%s", result.Detail)
+	}
+	if !result.Duplicate {
+		s.metrics.deadLetters.Inc()
+	}
+	return false, nil
+}
+
+// needsDeadLetter reports whether a message is a job whose failure is published. A deleted message must not come back as a
+// copy. A dead letter gets none either, or two queues could pass a job to each other for ever.
+func needsDeadLetter(room bus.Room, filters []string, job *storedMessage) bool {
+	isJob := slices.ContainsFunc(filters, func(f string) bool { return subjectsOverlap(f, job.Subject) })
+	isDeadLetter := subjectsOverlap(bus.StoreSubject(room.ID, bus.Nodes(), bus.DeadLetterTopics("*")), job.Subject)
+	return isJob && !isDeadLetter && !room.Hidden.Has(job.Seq)
+}
+
+// deadLetterVersions returns the dead letter of a job, followed by smaller ones for a job at the limits of a message.
+func deadLetterVersions(queue string, job *storedMessage, f failure) []recorder.Message {
+	_, sender, topic, _ := bus.ParseRoomSubject(job.Subject) // the recorder has stored it
+	own := nats.Header{
+		bus.MessageIDHeader:            {messageID(queue, f.seq)},
+		bus.DeadLetterTopicHeader:      {topic},
+		bus.DeadLetterSenderHeader:     {sender.NKey()},
+		bus.DeadLetterDeliveriesHeader: {strconv.FormatUint(f.deliveries, 10)},
+		bus.DeadLetterReasonHeader:     {f.reason},
+	}
+	version := func(data []byte, more nats.Header) recorder.Message {
+		maps.Copy(more, own)
+		// The rate key is no user's, so dead letters have a share of the room for themselves.
+		return recorder.Message{RateKey: bus.UserKey{'d', 'e', 'a', 'd'}, Topic: deadLetterTopic(queue, f.seq), Header: more, Data: data}
+	}
+	return []recorder.Message{
+		version(job.Data, copiedHeaders(job.Header)),
+		version(job.Data, nats.Header{bus.DeadLetterOmittedHeader: {"headers"}}),
+		version(nil, nats.Header{bus.DeadLetterOmittedHeader: {"payload"}}),
+	}
+}
+
+// messageID fits the limit of 64 characters for every name and sequence.
+func messageID(queue string, seq uint64) string {
+	return fmt.Sprintf("%x", sha256.Sum256([]byte(deadLetterTopic(queue, seq))))
+}
+
+// copiedHeaders returns the headers of a job without those that describe its own publication, and those that would
+// pose as the headers of a dead letter.
+func copiedHeaders(raw []byte) nats.Header {
+	header, err := nats.DecodeHeadersMsg(raw)
+	if err != nil {
+		return nats.Header{}
+	}
+	maps.DeleteFunc(header, func(name string, _ []string) bool {
+		return !bus.IsKeptHeader(name) || name == bus.OrderHeader || name == bus.HeaderPrefix+"Request" ||
+			strings.HasPrefix(strings.ToLower(name), "unibus-dead-")
+	})
+	return header
+}

@@ -1,0 +1,139 @@
+package queues
+
+import (
+	"context"
+	"math"
+	"strconv"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+// This file finds jobs that the retention of a room has removed. The server skips them silently, so two samples of the queue
+// are compared.
+
+// sample is the state of a queue and its room at one time.
+type sample struct {
+	created time.Time // of the consumer; zero: there is no sample
+
+	firstSeq, lastSeq, messages uint64 // of the room's stream
+
+	deliveries  uint64 // all deliveries so far, including repeated ones
+	finished    uint64 // see finishedThrough
+	waiting     uint64 // jobs that no worker has received yet
+	inProgress  int
+	redelivered int
+	hasWorkers  bool // a worker waits for a job
+
+	oldestSeq uint64 // of the oldest waiting job; 0: there is none
+	oldestAt  time.Time
+}
+
+// retainedJobs counts the stored messages that match a queue's filters, finished or not.
+type retainedJobs struct {
+	all, new uint64 // new ones have arrived since the earlier sample
+}
+
+// subtract returns a-b, or 0 if b is larger.
+func subtract(a, b uint64) uint64 { return a - min(a, b) }
+
+// hasRetentionPassed reports whether the room has removed a job that was waiting, or a message that came after before.
+func hasRetentionPassed(before, now sample) bool {
+	return before.oldestSeq > 0 && now.firstSeq > before.oldestSeq || now.firstSeq > before.lastSeq+1
+}
+
+// countLost returns how many jobs were removed between two samples before any worker had received them.
+//
+// In a room that limits the number of its messages, some may come and go between the samples. They count as jobs if the room
+// holds nothing else, or if nobody works on the queue's backlog.
+func countLost(before, now sample, retained retainedJobs) uint64 {
+	removed := subtract(before.waiting, subtract(retained.all, retained.new))
+	if retained.all > 0 && retained.all >= now.messages || now.waiting > 0 && now.deliveries == before.deliveries && !now.hasWorkers {
+		removed += subtract(now.firstSeq, before.lastSeq+1)
+	}
+	deliveredAndRetained := subtract(retained.all, now.waiting)
+	return subtract(removed, subtract(subtract(now.deliveries, before.deliveries), deliveredAndRetained))
+}
+
+// refresh takes a new sample of a queue, and counts the jobs that were lost since the last one. The requests are not atomic.
+// Their order makes a busy queue err towards no loss.
+func (s *Service) refresh(ctx context.Context, api serverAPI, q *queue) error {
+	state, err := api.streamState(ctx, q.room)
+	if err != nil {
+		return err
+	}
+	info, err := api.consumerInfo(ctx, q.queueID)
+	if err != nil {
+		return err
+	}
+	filters := filtersOf(info.Config)
+	now := sample{
+		created: info.Created, firstSeq: state.FirstSeq, lastSeq: max(state.LastSeq, info.Delivered.Stream), messages: state.Msgs,
+		deliveries: info.Delivered.Consumer, finished: finishedThrough(info), waiting: info.NumPending,
+		inProgress: info.NumAckPending, redelivered: info.NumRedelivered, hasWorkers: info.NumWaiting > 0,
+	}
+	if now.waiting > 0 {
+		if state, err = api.streamState(ctx, q.room); err != nil {
+			return err
+		}
+		now.lastSeq = state.LastSeq
+		oldest, err := api.nextJob(ctx, q.room, filters, info.Delivered.Stream+1)
+		if err != nil {
+			return err
+		}
+		if oldest != nil {
+			now.oldestSeq, now.oldestAt = oldest.Seq, oldest.Time
+		}
+	}
+	room, _, _ := s.cfg.View.State().Room(q.room)
+	switch before := q.sample; {
+	case before.created.IsZero():
+	case !before.created.Equal(now.created): // another queue with the same name
+		q.search, q.lost = search{}, 0
+		clear(q.exhausted)
+	case hasRetentionPassed(before, now):
+		var retained retainedJobs
+		if retained.new, err = api.countJobs(ctx, q.room, filters, before.lastSeq+1); err == nil {
+			retained.all, err = api.countJobs(ctx, q.room, filters, now.firstSeq)
+		}
+		if err != nil {
+			return err
+		}
+		deleted := room.Hidden.Between(before.finished+1, now.firstSeq-1, math.MaxInt) // somebody wanted these to go
+		q.lost += subtract(countLost(before, now, retained), uint64(len(deleted)))
+	}
+	for seq := range q.removed {
+		if seq < now.firstSeq && !room.Hidden.Has(seq) {
+			q.lost++
+		}
+	}
+	clear(q.removed)
+	q.sample = now
+	return nil
+}
+
+// recordLoss adds the lost jobs to the metadata of the queue, where its members see them, and reports them to the operator.
+func (s *Service) recordLoss(ctx context.Context, api serverAPI, q *queue) {
+	if q.lost == 0 {
+		return
+	}
+	info, err := api.consumerInfo(ctx, q.queueID)
+	if err == nil {
+		config := info.Config
+		if config.Metadata == nil {
+			config.Metadata = map[string]string{}
+		}
+		earlier, _ := strconv.ParseUint(config.Metadata[bus.QueueLostJobsKey], 10, 63) // absent at first
+		config.Metadata[bus.QueueLostJobsKey] = strconv.FormatUint(earlier+q.lost, 10)
+		config.Metadata[bus.QueueLostAtKey] = s.cfg.Now().UTC().Format(time.RFC3339)
+		err = api.update(ctx, q.queueID, config)
+	}
+	if err != nil {
+		s.cfg.Log.Warn("lost jobs are not recorded in their queue yet", "room", q.room, "queue", q.name, "jobs", q.lost, "err", err)
+		return
+	}
+	s.cfg.Log.Error("retention has removed unfinished jobs", "room", q.room, "queue", q.name, "jobs", q.lost,
+		"next", bus.Command("unibusctl room show %s", q.room))
+	s.metrics.lost.Add(float64(q.lost))
+	q.lost = 0
+}

@@ -1,0 +1,30 @@
+package queues
+
+import (
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
+)
+
+// metrics has no labels, because none may contain a room. The log names the queue.
+type metrics struct {
+	queues, waiting, oldest, delayed prometheus.Gauge
+	deadLetters, lost                prometheus.Counter
+}
+
+func newMetrics(reg prometheus.Registerer) metrics {
+	made := promauto.With(reg)
+	gauge := func(name, help string) prometheus.Gauge {
+		return made.NewGauge(prometheus.GaugeOpts{Name: name, Help: help})
+	}
+	counter := func(name, help string) prometheus.Counter {
+		return made.NewCounter(prometheus.CounterOpts{Name: name, Help: help})
+	}
+	return metrics{
+		queues:      gauge("unibus_queues", "Work queues in all rooms."),
+		waiting:     gauge("unibus_queue_waiting_jobs", "Jobs that no worker has received yet, in all queues."),
+		oldest:      gauge("unibus_queue_oldest_job_seconds", "Age of the oldest job that no worker has received yet."),
+		delayed:     gauge("unibus_queue_delayed_dead_letters", "Failed jobs whose dead letter this node could not store yet."),
+		deadLetters: counter("unibus_queue_dead_letters_total", "Dead letters that this node has stored."),
+		lost:        counter("unibus_queue_lost_jobs_total", "Unfinished jobs that the retention of a room has removed."),
+	}
+}

@@ -1,0 +1,131 @@
+package queues
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"unibus.internal/bus/stream"
+)
+
+// This file finds jobs that have reached the delivery limit while no node received the advisory. The server tells only
+// their number. So the search acknowledges finished jobs again, newest first: that changes nothing, unless the job is one
+// of those, and then the number falls. The number is exact only while no worker has a job, so the search runs only in an
+// idle queue, and pauses it.
+
+const (
+	// searchPause is the longest time for which one sweep pauses a queue.
+	searchPause = 5 * time.Second
+	// searchWindow is the number of sequences whose jobs are listed at once.
+	searchWindow = 128
+)
+
+// search is the progress of the search in one queue. Sequences in (next, top] are done, and so are all up to floor.
+type search struct {
+	floor, next, top uint64
+	isSuspected      bool // the previous sweep has seen unexplained jobs too
+}
+
+// searchMissed continues the search if a queue has failed jobs that this node does not know.
+func (s *Service) searchMissed(ctx context.Context, api serverAPI, q *queue) {
+	if q.sample.redelivered == 0 {
+		q.search = search{floor: q.sample.finished}
+		return
+	}
+	if q.sample.inProgress > 0 || len(q.exhausted) > 0 {
+		return
+	}
+	if q.search.next <= q.search.floor && q.search.top == q.sample.finished { // nothing is left to search
+		return
+	}
+	if !q.search.isSuspected { // the advisory may still be on its way
+		q.search.isSuspected = true
+		return
+	}
+	info, err := api.consumerInfo(ctx, q.queueID)
+	if err != nil || info.NumAckPending > 0 || info.NumRedelivered == 0 {
+		return
+	}
+	if !info.Paused {
+		if err = api.pause(ctx, q.queueID, s.cfg.Now().Add(searchPause)); err == nil {
+			defer api.pause(ctx, q.queueID, time.Time{}) //nolint:errcheck // the pause ends by itself
+		}
+	}
+	if err == nil {
+		err = s.probeJobs(ctx, api, q)
+	}
+	if err != nil && ctx.Err() == nil {
+		s.cfg.Log.Warn("the search for failed jobs is interrupted", "room", q.room, "queue", q.name, "err", err)
+	}
+}
+
+// probeJobs searches until all jobs are found, the pause is about to end, or a worker has a job.
+func (s *Service) probeJobs(ctx context.Context, api serverAPI, q *queue) error {
+	deadline := s.cfg.Now().Add(searchPause - time.Second)
+	info, err := api.consumerInfo(ctx, q.queueID)
+	if err != nil {
+		return err
+	}
+	canProbe := func() bool {
+		return info.Paused && info.NumAckPending == 0 && info.NumRedelivered > 0 && len(q.exhausted) == 0 && s.cfg.Now().Before(deadline)
+	}
+	p := &q.search
+	if p.next <= max(p.floor, subtract(q.sample.firstSeq, 1)) { // begin, or go on with the jobs since the last round
+		p.floor = max(p.floor, p.top, subtract(q.sample.firstSeq, 1))
+		p.next, p.top = info.Delivered.Stream, info.Delivered.Stream
+	}
+	for p.next > p.floor && canProbe() {
+		low := max(p.floor, subtract(p.next, searchWindow))
+		jobs, err := listJobs(ctx, api, q.queueID, info, low+1, p.next)
+		if err != nil {
+			return err
+		}
+		for _, seq := range slices.Backward(jobs) {
+			if !canProbe() {
+				return nil
+			}
+			if info, err = s.probeJob(ctx, api, q, seq, info); err != nil {
+				return err
+			}
+			p.next = seq - 1
+		}
+		p.next = low
+	}
+	return nil
+}
+
+// probeJob stores the dead letter of one job if it is a failed one, and returns the new info of the queue.
+func (s *Service) probeJob(
+	ctx context.Context, api serverAPI, q *queue, seq uint64, before *jetstream.ConsumerInfo,
+) (after *jetstream.ConsumerInfo, err error) {
+	// The acknowledgement may take effect although its response is lost, so only the count decides.
+	ackErr := api.forget(ctx, q.queueID, seq)
+	for range 5 { // an election takes up to 9 s
+		if after, err = api.consumerInfo(ctx, q.queueID); err == nil || isGone(err) || stream.Pause(ctx, requestTimeout) != nil {
+			break
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	if after.NumRedelivered >= before.NumRedelivered {
+		return after, ackErr
+	}
+	s.cfg.Log.Info("found a failed job whose advisory was missed", "room", q.room, "queue", q.name, "seq", seq)
+	q.exhausted[seq] = s.cfg.Now()
+	s.finishExhausted(ctx, api, q)
+	return after, nil
+}
+
+// listJobs returns the sequences of a queue's stored jobs from first to last.
+func listJobs(ctx context.Context, api serverAPI, id queueID, info *jetstream.ConsumerInfo, first, last uint64) (seqs []uint64, err error) {
+	for {
+		job, err := api.nextJob(ctx, id.room, filtersOf(info.Config), first)
+		if err != nil || job == nil || job.Seq > last {
+			return seqs, err
+		}
+		seqs, first = append(seqs, job.Seq), job.Seq+1
+	}
+}

@@ -1,0 +1,199 @@
+package queues
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"strconv"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+)
+
+// requestTimeout limits each request to the servers.
+const requestTimeout = 2 * time.Second
+
+// serverAPI makes the requests to JetStream.
+type serverAPI struct {
+	nc *nats.Conn
+	js jetstream.JetStream
+}
+
+func newServerAPI(nc *nats.Conn) serverAPI { return serverAPI{nc, stream.JetStream(nc)} }
+
+// call sends one request to the JetStream API. The library would ask for the stream's info first, and read messages from
+// any replica.
+func (a serverAPI) call(ctx context.Context, subject string, request, response any) error {
+	m, err := a.request(ctx, subject, request)
+	if err != nil {
+		return err
+	}
+	var failure struct {
+		Error *jetstream.APIError `json:"error"`
+	}
+	if err := json.Unmarshal(m.Data, &failure); err != nil {
+		return err
+	}
+	if failure.Error != nil {
+		return failure.Error
+	}
+	return json.Unmarshal(m.Data, response)
+}
+
+func (a serverAPI) request(ctx context.Context, subject string, request any) (m *nats.Msg, err error) {
+	var body []byte
+	if request != nil {
+		if body, err = json.Marshal(request); err != nil {
+			return nil, err
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	return a.nc.RequestWithContext(ctx, "$JS.API."+subject, body)
+}
+
+func (a serverAPI) countConsumers(ctx context.Context) (int, error) {
+	var info jetstream.AccountInfo
+	err := a.call(ctx, "INFO", nil, &info)
+	return info.Consumers, err
+}
+
+func (a serverAPI) consumerNames(ctx context.Context, room bus.RoomID) (names []string, err error) {
+	for {
+		var page struct {
+			Total     int      `json:"total"`
+			Consumers []string `json:"consumers"`
+		}
+		err := a.call(ctx, "CONSUMER.NAMES."+bus.RoomStream(room), map[string]int{"offset": len(names)}, &page)
+		if names = append(names, page.Consumers...); err != nil || len(page.Consumers) == 0 || len(names) >= page.Total {
+			return names, err
+		}
+	}
+}
+
+// errNoLeader is the error for the info of a consumer during an election, whose counts are all zero.
+var errNoLeader = errors.New("the queue has no leader")
+
+func (a serverAPI) consumerInfo(ctx context.Context, id queueID) (*jetstream.ConsumerInfo, error) {
+	info := new(jetstream.ConsumerInfo)
+	if err := a.call(ctx, "CONSUMER.INFO."+id.stream()+"."+id.consumer(), nil, info); err != nil {
+		return nil, err
+	}
+	if info.Cluster == nil || info.Cluster.Leader == "" {
+		return nil, errNoLeader
+	}
+	return info, nil
+}
+
+func (a serverAPI) streamState(ctx context.Context, room bus.RoomID) (jetstream.StreamState, error) {
+	var info jetstream.StreamInfo
+	err := a.call(ctx, "STREAM.INFO."+bus.RoomStream(room), nil, &info)
+	return info.State, err
+}
+
+// storedMessage is a message of a room's stream.
+type storedMessage struct {
+	Subject string    `json:"subject"`
+	Seq     uint64    `json:"seq"`
+	Header  []byte    `json:"hdrs"`
+	Data    []byte    `json:"data"`
+	Time    time.Time `json:"time"`
+}
+
+// messageQuery selects one message of a stream.
+type messageQuery struct {
+	Seq   uint64 `json:"seq,omitempty"`
+	Next  string `json:"next_by_subj,omitempty"` // the first one from Seq on that matches this filter
+	Last  string `json:"last_by_subj,omitempty"`
+	Batch int    `json:"batch,omitempty"`
+}
+
+// message reads a message from the leader of a room's stream. It returns nil if there is none.
+func (a serverAPI) message(ctx context.Context, room bus.RoomID, q messageQuery) (*storedMessage, error) {
+	var response struct {
+		Message *storedMessage `json:"message"`
+	}
+	err := a.call(ctx, "STREAM.MSG.GET."+bus.RoomStream(room), q, &response)
+	if errors.Is(err, jetstream.ErrMsgNotFound) {
+		return nil, nil
+	}
+	return response.Message, err
+}
+
+// nextJob returns the first message from seq on that matches one of the filters, or nil.
+func (a serverAPI) nextJob(ctx context.Context, room bus.RoomID, filters []string, seq uint64) (first *storedMessage, err error) {
+	for _, filter := range filters {
+		m, err := a.message(ctx, room, messageQuery{Seq: seq, Next: filter})
+		if err != nil {
+			return nil, err
+		}
+		if m != nil && (first == nil || m.Seq < first.Seq) {
+			first = m
+		}
+	}
+	return first, nil
+}
+
+// countJobs returns how many stored messages from seq on match the filters, which never overlap.
+func (a serverAPI) countJobs(ctx context.Context, room bus.RoomID, filters []string, seq uint64) (count uint64, err error) {
+	for _, filter := range filters {
+		m, err := a.request(ctx, "DIRECT.GET."+bus.RoomStream(room), messageQuery{Seq: seq, Next: filter, Batch: 1})
+		if err != nil {
+			return 0, err
+		}
+		if m.Header.Get("Status") == "404" {
+			continue
+		}
+		following, err := strconv.ParseUint(m.Header.Get("Nats-Num-Pending"), 10, 64)
+		if err != nil {
+			return 0, fmt.Errorf("count the jobs of room %s: %w", room, err)
+		}
+		count += 1 + following
+	}
+	return count, nil
+}
+
+// forget acknowledges a job that no worker has, which removes it from the consumer's count of redelivered messages.
+func (a serverAPI) forget(ctx context.Context, id queueID, seq uint64) error {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	_, err := a.nc.RequestWithContext(ctx, fmt.Sprintf("acked.%s.%s.1.%d.0.0.0", id.stream(), id.consumer(), seq), []byte("+ACK"))
+	return err
+}
+
+// pause stops the deliveries of a queue until a time. The zero time resumes them.
+func (a serverAPI) pause(ctx context.Context, id queueID, until time.Time) error {
+	request := struct {
+		Until time.Time `json:"pause_until,omitzero"`
+	}{until}
+	return a.call(ctx, "CONSUMER.PAUSE."+id.stream()+"."+id.consumer(), request, new(struct{}))
+}
+
+// update replaces the configuration of a queue. It never creates one.
+func (a serverAPI) update(ctx context.Context, id queueID, config jetstream.ConsumerConfig) error {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	_, err := a.js.UpdateConsumer(ctx, id.stream(), config)
+	return err
+}
+
+func filtersOf(config jetstream.ConsumerConfig) []string {
+	if config.FilterSubject != "" {
+		return []string{config.FilterSubject}
+	}
+	return config.FilterSubjects
+}
+
+// finishedThrough returns the sequence up to which no worker has a job, and none will get one. The ack floor alone is not
+// enough, because it does not move when a job reaches the delivery limit.
+func finishedThrough(info *jetstream.ConsumerInfo) uint64 {
+	if info.NumAckPending == 0 {
+		return info.Delivered.Stream
+	}
+	return info.AckFloor.Stream
+}

@@ -1,0 +1,261 @@
+package queues
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"log/slog"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+	"github.com/prometheus/client_golang/prometheus"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/lease"
+	"unibus.internal/services/membership/recorder"
+)
+
+const (
+	// sweepInterval is how often every queue is sampled.
+	sweepInterval = 10 * time.Second
+	// discoveryInterval is how often the rooms are searched for queues whose creation this node has not noticed.
+	discoveryInterval = time.Minute
+	// backlogWarningAge is the age of a waiting job at which the log names its queue. The alert has the same threshold.
+	backlogWarningAge = 15 * time.Minute
+	// maxBacklog limits the advisories that wait for the main loop, and the terminations that wait for their dead letter.
+	maxBacklog = 16384
+	// terminationWorkers is the number of terminations that are handled at once.
+	terminationWorkers = 16
+)
+
+// Config configures a Service.
+type Config struct {
+	View    *lease.View
+	Log     *slog.Logger
+	Now     func() time.Time
+	Metrics prometheus.Registerer
+	// IsPrimary reports whether this node does the tasks for a single node.
+	IsPrimary func() bool
+	// Publish stores a message of the nodes; see recorder.PublishSystem.
+	Publish func(context.Context, bus.RoomID, recorder.Message) bus.Recorded
+}
+
+// Service looks after the queues of all rooms while Run runs. Every node runs one, so that it has the advisories and the
+// earlier samples when it becomes the primary.
+type Service struct {
+	cfg          Config
+	metrics      metrics
+	terminations chan termination
+
+	mu          sync.Mutex
+	terminating map[bus.RoomID]int // terminations that are not finished
+
+	// Only the goroutine of Run uses the following fields.
+	queues       map[queueID]*queue
+	discoveredAt time.Time
+}
+
+// queueID identifies a queue.
+type queueID struct {
+	room bus.RoomID
+	name string
+}
+
+func (id queueID) stream() string { return bus.RoomStream(id.room) }
+
+// consumer returns the name that the queue has on the servers.
+func (id queueID) consumer() string {
+	return string(id.room) + "~" + bus.SharedConsumerPrefix + id.name
+}
+
+// parseQueueID returns false if a consumer is not a queue.
+func parseQueueID(stream, consumer string) (queueID, bool) {
+	room, name, ok := strings.Cut(consumer, "~"+bus.SharedConsumerPrefix)
+	id := queueID{bus.RoomID(room), name}
+	return id, ok && id.stream() == stream
+}
+
+// queue is what this node remembers about a queue.
+type queue struct {
+	queueID
+	sample    sample               // the newest one; zero before the first
+	exhausted map[uint64]time.Time // jobs at the delivery limit that may lack a dead letter, with the time of the advisory
+	removed   map[uint64]bool      // jobs that the server has removed while a worker had them
+	lost      uint64               // lost jobs that are not recorded in the consumer yet
+	search    search
+	isStalled bool // the log has reported the backlog
+}
+
+// New returns a Service.
+func New(cfg Config) *Service {
+	return &Service{
+		cfg: cfg, metrics: newMetrics(cfg.Metrics), terminations: make(chan termination, maxBacklog), queues: map[queueID]*queue{},
+		terminating: map[bus.RoomID]int{},
+	}
+}
+
+const (
+	advisoryCreated       = "$JS.EVENT.ADVISORY.CONSUMER.CREATED."
+	advisoryMaxDeliveries = "$JS.EVENT.ADVISORY.CONSUMER.MAX_DELIVERIES."
+	advisoryTerminated    = "$JS.EVENT.ADVISORY.CONSUMER.MSG_TERMINATED."
+	// reasonRemoved is the reason with which the server terminates a job that is no longer in the stream.
+	reasonRemoved = "Unacknowledged message was deleted"
+)
+
+// Run works until ctx ends. nc is the connection of the gateway.
+func (s *Service) Run(ctx context.Context, nc *nats.Conn) {
+	api := newServerAPI(nc)
+	advisories := make(chan *nats.Msg, maxBacklog)
+	for _, prefix := range []string{advisoryCreated, advisoryMaxDeliveries, advisoryTerminated} {
+		sub, err := nc.ChanSubscribe(prefix+"*.*", advisories)
+		if err != nil {
+			s.cfg.Log.Error("queues get no dead letters from this node", "err", err)
+			return
+		}
+		defer sub.Unsubscribe() //nolint:errcheck // fails only if the connection is closed
+	}
+	var workers sync.WaitGroup
+	defer workers.Wait()
+	for range terminationWorkers {
+		workers.Go(func() { s.runTerminations(ctx, api) })
+	}
+	for nextSweep := time.After(0); ; {
+		select {
+		case <-ctx.Done():
+			return
+		case m := <-advisories:
+			s.handleAdvisory(ctx, api, m)
+		case <-nextSweep:
+			began := time.Now()
+			s.sweep(ctx, api)
+			nextSweep = bus.NextBeat(began, sweepInterval)
+		}
+	}
+}
+
+func (s *Service) handleAdvisory(ctx context.Context, api serverAPI, m *nats.Msg) {
+	var a struct {
+		Stream   string `json:"stream"`
+		Consumer string `json:"consumer"`
+		Seq      uint64 `json:"stream_seq"`
+		Reason   string `json:"reason"`
+	}
+	if json.Unmarshal(m.Data, &a) != nil {
+		return
+	}
+	id, ok := parseQueueID(a.Stream, a.Consumer)
+	if !ok {
+		return
+	}
+	switch q := s.track(id); {
+	case strings.HasPrefix(m.Subject, advisoryCreated):
+		_ = s.refresh(ctx, api, q) // a first sample, against which losses are measured; the next sweep repeats it
+	case strings.HasPrefix(m.Subject, advisoryTerminated):
+		if a.Reason == reasonRemoved && len(q.removed) < maxBacklog {
+			q.removed[a.Seq] = true
+		}
+	case len(q.exhausted) < maxBacklog: // the search finds the others
+		q.exhausted[a.Seq] = s.cfg.Now()
+		if len(q.exhausted) == 1 && s.cfg.IsPrimary() { // earlier ones have failed, and wait for the next sweep
+			s.finishExhausted(ctx, api, q)
+		}
+	}
+}
+
+// track returns the queue with this id, and adds it if it is new.
+func (s *Service) track(id queueID) *queue {
+	if s.queues[id] == nil {
+		s.queues[id] = &queue{queueID: id, exhausted: map[uint64]time.Time{}, removed: map[uint64]bool{}}
+	}
+	return s.queues[id]
+}
+
+// sweep samples every queue, and does the work that is due.
+func (s *Service) sweep(ctx context.Context, api serverAPI) {
+	if _, held := s.cfg.View.Lease(); !held {
+		return
+	}
+	if s.cfg.Now().Sub(s.discoveredAt) >= discoveryInterval && s.discover(ctx, api) == nil {
+		s.discoveredAt = s.cfg.Now()
+	}
+	var waiting, delayed uint64
+	var oldest time.Duration
+	for id, q := range s.queues {
+		var err error = jetstream.ErrStreamNotFound
+		if room, _, _ := s.cfg.View.State().Room(id.room); room.Status == bus.RoomActive {
+			err = s.refresh(ctx, api, q)
+		}
+		if isGone(err) {
+			delete(s.queues, id)
+			continue
+		}
+		if !s.cfg.IsPrimary() {
+			q.leaveToPrimary(s.cfg.Now())
+		} else if err == nil {
+			s.finishExhausted(ctx, api, q)
+			s.searchMissed(ctx, api, q)
+			s.recordLoss(ctx, api, q)
+			delayed += uint64(len(q.exhausted))
+		}
+		waiting, oldest = waiting+q.sample.waiting, max(oldest, s.checkBacklog(q))
+	}
+	s.metrics.queues.Set(float64(len(s.queues)))
+	s.metrics.waiting.Set(float64(waiting))
+	s.metrics.oldest.Set(oldest.Seconds())
+	s.metrics.delayed.Set(float64(delayed))
+}
+
+// standbyMemory is how long a node that is not the primary remembers an advisory. A failover takes less.
+const standbyMemory = 2 * time.Minute
+
+// leaveToPrimary forgets what the primary node has handled by now.
+func (q *queue) leaveToPrimary(now time.Time) {
+	q.lost = 0
+	for seq, at := range q.exhausted {
+		if now.Sub(at) > standbyMemory {
+			delete(q.exhausted, seq)
+		}
+	}
+}
+
+// checkBacklog returns the age of the oldest waiting job, and names a stalled queue in the log.
+func (s *Service) checkBacklog(q *queue) (age time.Duration) {
+	if q.sample.oldestSeq > 0 {
+		age = s.cfg.Now().Sub(q.sample.oldestAt)
+	}
+	wasStalled := q.isStalled
+	if q.isStalled = age > backlogWarningAge; q.isStalled && !wasStalled {
+		s.cfg.Log.Warn("a queue has a backlog", "room", q.room, "queue", q.name, "waiting", q.sample.waiting, "oldest", age.Round(time.Second))
+	}
+	return age
+}
+
+// discover tracks the queues of all active rooms. In a cluster without consumers it costs one request.
+func (s *Service) discover(ctx context.Context, api serverAPI) error {
+	if count, err := api.countConsumers(ctx); err != nil || count == 0 {
+		return err
+	}
+	for _, room := range s.cfg.View.State().DurableRooms() {
+		if room.Status != bus.RoomActive || room.Encrypted {
+			continue
+		}
+		names, err := api.consumerNames(ctx, room.ID)
+		if err != nil && !isGone(err) {
+			return err
+		}
+		for _, name := range names {
+			if id, ok := parseQueueID(bus.RoomStream(room.ID), name); ok {
+				s.track(id)
+			}
+		}
+	}
+	return nil
+}
+
+// isGone reports whether a queue or its stream certainly does not exist.
+func isGone(err error) bool {
+	return errors.Is(err, jetstream.ErrConsumerNotFound) || errors.Is(err, jetstream.ErrStreamNotFound)
+}
