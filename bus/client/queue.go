@@ -1,0 +1,336 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"math"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"unibus.internal/bus"
+)
+
+// The defaults of a QueueConfig.
+const (
+	defaultMaxDeliver    = 5
+	defaultAckWait       = 30 * time.Second
+	defaultMaxAckPending = 1000
+)
+
+// QueueConfig configures a work queue. CreateQueue gives a zero field its default, and UpdateQueue leaves it as it is.
+type QueueConfig struct {
+	Name string // see bus.ParseQueueName
+	// Topics selects the messages that are jobs, with wildcards as in SubscribeOptions.Topic. They must not overlap, or select
+	// the queue's own dead letters, as ">" would. The default is Name and all topics below it.
+	Topics []string
+	// MaxDeliver is how often a job is delivered before it becomes a dead letter: at least 2, or -1 for no limit. The default
+	// is 5.
+	MaxDeliver int
+	// AckWait is how long a worker may be silent before its job goes to another one: at least 1 s. The default is 30 s.
+	AckWait time.Duration
+	// MaxAckPending limits the jobs that are in progress or wait for a retry: 1 to 10,000. The default is 1,000. With 1, jobs
+	// are done strictly in order.
+	MaxAckPending int
+	// DeliverNew makes a new queue skip the jobs that the room has already stored.
+	DeliverNew bool
+}
+
+// QueueInfo is the configuration and the backlog of a work queue.
+type QueueInfo struct {
+	Room           bus.RoomID `json:"room"`
+	Name           string     `json:"name"`
+	Topics         []string   `json:"topics"`
+	MaxDeliver     int        `json:"max_deliver"` // -1: no limit
+	AckWaitSeconds float64    `json:"ack_wait_seconds"`
+	MaxAckPending  int        `json:"max_ack_pending"`
+	CreatedAt      time.Time  `json:"created_at"`
+
+	Waiting     uint64     `json:"waiting"`      // jobs that no worker has received yet
+	OldestAt    *time.Time `json:"oldest_at"`    // when the oldest of them was stored; nil if there is none
+	InProgress  int        `json:"in_progress"`  // jobs that a worker has, or that wait for a retry
+	IdleWorkers int        `json:"idle_workers"` // open requests for jobs
+	DeadLetters int        `json:"dead_letters"` // those that the room still stores
+	LostJobs    uint64     `json:"lost_jobs"`    // unfinished jobs that the room's retention has removed
+	LostAt      *time.Time `json:"lost_at"`      // when that last happened; nil: never
+}
+
+// Queue is a work queue: the writers of a durable room share its jobs, and each job goes to one worker at a time. A job is an
+// ordinary message of the room, sent with Room.Publish. It is delivered at least once. If it is terminated or reaches the
+// delivery limit, the nodes publish a dead letter: see bus.DeadLetterTopics.
+//
+// Other NATS clients know the queue as the JetStream consumer "shared-<name>". A Queue is safe for concurrent use.
+type Queue struct {
+	room    *Room
+	name    string
+	ackWait atomic.Int64 // as last seen; 0: unknown
+}
+
+// Name returns the name of the queue.
+func (q *Queue) Name() string { return q.name }
+
+// subject returns the end of the API subjects of the queue's consumer.
+func (q *Queue) subject() string {
+	return bus.RoomStream(q.room.id) + "." + bus.SharedConsumerPrefix + q.name
+}
+
+// newQueue returns an error unless the room and the cluster can have a queue with this name.
+func (r *Room) newQueue(ctx context.Context, name string) (*Queue, error) {
+	if _, err := bus.ParseQueueName(name); err != nil {
+		return nil, err
+	}
+	return &Queue{room: r, name: name}, r.checkHasQueues(ctx)
+}
+
+func (r *Room) checkHasQueues(ctx context.Context) error {
+	switch {
+	case r.encrypted:
+		return bus.E(bus.Invalid, "room %s is encrypted, and has no queues: the nodes could not write its dead letters", r.id).
+			WithHint("unibusctl room create NAME --durable")
+	case r.isState:
+		return bus.E(bus.Invalid, "room %s is a state room, and has no queues: a new message would replace a waiting job", r.id).
+			WithHint("unibusctl room create NAME --durable")
+	case !r.durable && r.durableSender.Load() == nil:
+		return bus.E(bus.Invalid, "room %s stores no messages, so it has no queues", r.id).WithHint("unibusctl room set %s --durable", r.id)
+	}
+	refused, err := r.conn.isSubscriptionRefused(ctx, serviceProbeSubject)
+	if err == nil && refused {
+		return bus.E(bus.Conflict, "this cluster has no queues yet: they begin at level 8, when an admin has upgraded all nodes").
+			WithHint("unibusctl cluster status")
+	}
+	return err
+}
+
+// CreateQueue creates a work queue, or returns the existing one if it has the same configuration.
+//
+// The error is Forbidden unless the user owns the room, and Conflict if the queue exists with another configuration. As for
+// all methods about queues, it is Invalid in a plain, encrypted or state room, and Conflict in a cluster below level 8.
+func (r *Room) CreateQueue(ctx context.Context, cfg QueueConfig) (*Queue, error) {
+	q, err := r.newQueue(ctx, cfg.Name)
+	if err != nil {
+		return nil, err
+	}
+	if len(cfg.Topics) == 0 {
+		cfg.Topics = []string{cfg.Name, cfg.Name + ".>"}
+	}
+	consumer := jetstream.ConsumerConfig{
+		Durable: bus.SharedConsumerPrefix + cfg.Name, AckPolicy: jetstream.AckExplicitPolicy,
+		MaxDeliver: defaultMaxDeliver, AckWait: defaultAckWait, MaxAckPending: defaultMaxAckPending,
+	}
+	if cfg.DeliverNew {
+		consumer.DeliverPolicy = jetstream.DeliverNewPolicy
+	}
+	return q.configure(ctx, "create", consumer, cfg)
+}
+
+// UpdateQueue changes the fields of a queue that are not zero in cfg, except for DeliverNew. The queue keeps its position, so
+// a new topic applies only to the messages after it. The error is NotFound if there is no such queue, and Forbidden unless
+// the user owns the room.
+func (r *Room) UpdateQueue(ctx context.Context, cfg QueueConfig) (*Queue, error) {
+	q, err := r.newQueue(ctx, cfg.Name)
+	if err != nil {
+		return nil, err
+	}
+	info, err := q.consumerInfo(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return q.configure(ctx, "update", info.Config, cfg)
+}
+
+// configure applies cfg to a consumer's configuration, and sends the result to the servers.
+func (q *Queue) configure(ctx context.Context, action string, consumer jetstream.ConsumerConfig, cfg QueueConfig) (*Queue, error) {
+	if cfg.MaxDeliver < -1 || cfg.AckWait < 0 || cfg.MaxAckPending < 0 || cfg.MaxAckPending > 10_000 {
+		return nil, bus.E(bus.Invalid, "a queue has a delivery limit from 2, an ack wait from 1s, and at most 10,000 jobs in progress")
+	}
+	consumer.MaxDeliver = cmp.Or(cfg.MaxDeliver, consumer.MaxDeliver)
+	consumer.AckWait = cmp.Or(cfg.AckWait, consumer.AckWait)
+	consumer.MaxAckPending = cmp.Or(cfg.MaxAckPending, consumer.MaxAckPending)
+	if len(cfg.Topics) > 0 {
+		consumer.FilterSubject, consumer.FilterSubjects = "", nil
+	}
+	for _, topic := range cfg.Topics {
+		if err := validateTopicFilter(topic); err != nil {
+			return nil, err
+		}
+		consumer.FilterSubjects = append(consumer.FilterSubjects, q.filterPrefix()+cmp.Or(topic, ">"))
+	}
+	request := map[string]any{"stream_name": bus.RoomStream(q.room.id), "config": consumer, "action": action}
+	if _, err := q.room.conn.callJetStream(ctx, "CONSUMER.CREATE."+q.subject(), request, new(struct{})); err != nil {
+		return nil, q.explain(err)
+	}
+	q.ackWait.Store(int64(consumer.AckWait))
+	return q, nil
+}
+
+// filterPrefix is the part of a filter subject before its topic.
+func (q *Queue) filterPrefix() string {
+	return strings.TrimSuffix(bus.StoreSubscribe(q.room.id), ">") + "*."
+}
+
+// Queue returns a work queue of the room. The error is NotFound if there is none with this name.
+func (r *Room) Queue(ctx context.Context, name string) (*Queue, error) {
+	q, err := r.newQueue(ctx, name)
+	if err == nil {
+		_, err = q.consumerInfo(ctx)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return q, nil
+}
+
+// DeleteQueue deletes a queue and its position. Its jobs and dead letters stay in the room. The errors are those of
+// UpdateQueue.
+func (r *Room) DeleteQueue(ctx context.Context, name string) error {
+	q, err := r.newQueue(ctx, name)
+	if err != nil {
+		return err
+	}
+	isRepeated, err := r.conn.callJetStream(ctx, "CONSUMER.DELETE."+q.subject(), nil, new(struct{}))
+	if err = q.explain(err); isRepeated && bus.CodeOf(err) == bus.NotFound {
+		return nil
+	}
+	return err
+}
+
+// Queues returns the work queues of the room, sorted by name. Every member may call it.
+func (r *Room) Queues(ctx context.Context) ([]QueueInfo, error) {
+	if err := r.checkHasQueues(ctx); err != nil {
+		return nil, err
+	}
+	var names []string
+	for more := true; more; {
+		var page struct {
+			Total     int      `json:"total"`
+			Consumers []string `json:"consumers"`
+		}
+		request := map[string]int{"offset": len(names)}
+		if _, err := r.conn.callJetStream(ctx, "CONSUMER.NAMES."+bus.RoomStream(r.id), request, &page); err != nil {
+			return nil, (&Queue{room: r}).explain(err)
+		}
+		names = append(names, page.Consumers...)
+		more = len(page.Consumers) > 0 && len(names) < page.Total
+	}
+	slices.Sort(names)
+	all := []QueueInfo{}
+	for _, consumer := range names {
+		name, isQueue := strings.CutPrefix(consumer, bus.SharedConsumerPrefix)
+		if !isQueue {
+			continue
+		}
+		switch info, err := (&Queue{room: r, name: name}).Info(ctx); {
+		case err == nil:
+			all = append(all, info)
+		case bus.CodeOf(err) != bus.NotFound: // otherwise it was deleted meanwhile
+			return nil, err
+		}
+	}
+	return all, nil
+}
+
+// consumerInfo waits for the end of an election, during which the servers report no position.
+func (q *Queue) consumerInfo(ctx context.Context) (*jetstream.ConsumerInfo, error) {
+	ctx, cancel := context.WithTimeout(ctx, jetStreamTimeout)
+	defer cancel()
+	for {
+		info := new(jetstream.ConsumerInfo)
+		if _, err := q.room.conn.callJetStream(ctx, "CONSUMER.INFO."+q.subject(), nil, info); err != nil {
+			return nil, q.explain(err)
+		}
+		if info.Cluster == nil || info.Cluster.Leader != "" {
+			q.ackWait.Store(int64(info.Config.AckWait))
+			return info, nil
+		}
+		if !sleep(ctx, maxRetryDelay/4) {
+			return nil, bus.E(bus.Unavailable, "queue %s has no leader now", q.name).WithHint("unibusctl cluster status")
+		}
+	}
+}
+
+// Info returns the configuration and the backlog of the queue. Every member may call it.
+func (q *Queue) Info(ctx context.Context) (QueueInfo, error) {
+	c, err := q.consumerInfo(ctx)
+	if err != nil {
+		return QueueInfo{}, err
+	}
+	info := QueueInfo{
+		Room: q.room.id, Name: q.name, MaxDeliver: c.Config.MaxDeliver, AckWaitSeconds: c.Config.AckWait.Seconds(),
+		MaxAckPending: c.Config.MaxAckPending, CreatedAt: c.Created.UTC(),
+		Waiting: c.NumPending, InProgress: c.NumAckPending, IdleWorkers: c.NumWaiting,
+	}
+	info.LostJobs, _ = strconv.ParseUint(c.Config.Metadata[bus.QueueLostJobsKey], 10, 64) // absent if there are none
+	if at, err := time.Parse(time.RFC3339, c.Config.Metadata[bus.QueueLostAtKey]); err == nil {
+		info.LostAt = &at
+	}
+	filters := c.Config.FilterSubjects
+	if c.Config.FilterSubject != "" {
+		filters = []string{c.Config.FilterSubject}
+	}
+	for _, filter := range filters {
+		info.Topics = append(info.Topics, strings.TrimPrefix(filter, q.filterPrefix()))
+	}
+	if info.Waiting > 0 {
+		if info.OldestAt, err = q.firstJobTime(ctx, filters, c.Delivered.Stream+1); err != nil {
+			return QueueInfo{}, err
+		}
+	}
+	// Each dead letter has a subject of its own. The offset leaves out their list.
+	var subjects struct {
+		Total int `json:"total"`
+	}
+	request := map[string]any{
+		"subjects_filter": bus.StoreSubject(q.room.id, bus.Nodes(), bus.DeadLetterTopics(q.name)), "offset": math.MaxInt32,
+	}
+	_, err = q.room.conn.callJetStream(ctx, "STREAM.INFO."+bus.RoomStream(q.room.id), request, &subjects)
+	info.DeadLetters = subjects.Total
+	return info, q.explain(err)
+}
+
+// firstJobTime returns when the first job from seq on was stored, or nil if there is none.
+func (q *Queue) firstJobTime(ctx context.Context, filters []string, seq uint64) (first *time.Time, err error) {
+	for _, filter := range filters {
+		var found struct {
+			Message struct {
+				Time time.Time `json:"time"`
+			} `json:"message"`
+		}
+		request := map[string]any{"seq": seq, "next_by_subj": filter}
+		switch _, err := q.room.conn.callJetStream(ctx, "STREAM.MSG.GET."+bus.RoomStream(q.room.id), request, &found); {
+		case errors.Is(err, jetstream.ErrMsgNotFound):
+		case err != nil:
+			return nil, q.explain(err)
+		case first == nil || found.Message.Time.Before(*first):
+			first = new(found.Message.Time.UTC())
+		}
+	}
+	return first, nil
+}
+
+// explain turns an error of JetStream about the queue into a *bus.Error.
+func (q *Queue) explain(err error) error {
+	var refusal *jetstream.APIError
+	if ours := new(bus.Error); errors.As(err, &ours) || !errors.As(err, &refusal) {
+		return err
+	}
+	room := q.room.id
+	switch code := refusal.ErrorCode; {
+	case code == jetstream.JSErrCodeConsumerNotFound, code == jetstream.JSErrCodeConsumerDoesNotExist:
+		return bus.E(bus.NotFound, "room %s has no queue %s", room, q.name).WithHint("unibusctl queue list %s", room)
+	case code == jetstream.JSErrCodeStreamNotFound:
+		return bus.E(bus.NotFound, "room %s is archived, has lost its messages, or you are not a member", room).
+			WithHint("unibusctl room show %s", room)
+	case code == jetstream.JSErrCodeConsumerExists:
+		return bus.E(bus.Conflict, "room %s has a queue %s with other settings", room, q.name).
+			WithHint("unibusctl queue set %s %s --help", room, q.name)
+	case refusal.Code == http.StatusForbidden:
+		return bus.E(bus.Forbidden, "%s", refusal.Description).WithHint("unibusctl room members %s", room)
+	}
+	return bus.E(bus.Invalid, "%s", refusal.Description)
+}
