@@ -147,14 +147,25 @@ func runBackupCreate(ctx context.Context, a *app, o backupCreateOptions, recipie
 			return err
 		}
 		if live.View.Level() >= 7 { // the web UI shows the time of the last backup
-			host, _ := os.Hostname()
-			live.Config.Audit.RecordAsync(bus.AuditEntry{
-				At: a.Now().UTC(), Kind: bus.AuditOutcome, Action: admin.BackupCreate, Actor: "direct", Result: "ok",
-				Detail: fmt.Sprintf("%d MB on %s", (v.Bytes+999_999)/1_000_000, host),
-			})
+			recordBackup(ctx, a, live, v, o.membershipSeed != "")
 		}
 		return printBackup(a, v, "wrote")
 	})
+}
+
+// recordBackup writes the audit entry of a backup. The key of membership may not write to the chain of the ops seed, so its
+// backups have a chain of their own.
+func recordBackup(ctx context.Context, a *app, live *admin.Live, v backup.Summary, isMembershipKey bool) {
+	host, _ := os.Hostname()
+	entry := bus.AuditEntry{
+		At: a.Now().UTC(), Kind: bus.AuditOutcome, Action: admin.BackupCreate, Actor: admin.Direct, Result: "ok",
+		Detail: fmt.Sprintf("%d MB on %s", (v.Bytes+999_999)/1_000_000, host),
+	}
+	if !isMembershipKey {
+		live.Config.Audit.RecordAsync(entry)
+	} else if err := backup.RecordInChain(ctx, live.Conn, "unibusctl-backup", entry, 5*time.Second); err != nil {
+		a.Infof("WARNING: the backup is not in the audit log; after an upgrade, render and deploy the configuration: %v", err)
+	}
 }
 
 // withRawState runs do with access to the raw control-plane records. Given a seed of account BUS, it also opens the

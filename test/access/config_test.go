@@ -92,12 +92,12 @@ func staticUsers() []staticUser {
 		name: "membership-ctrl",
 		publish: append([]string{
 			"$JS.FC.KV_UNIBUS_users.c.x", "$JS.API.INFO", "$SYS.REQ.USER.INFO",
-			"unibus.audit.membership-n3", "unibus.access.membership-n3",
+			"unibus.audit.membership-n3", "unibus.access.membership-n3", "unibus.audit.unibusctl-backup",
 		}, enforcement...),
 		subscribe: []string{"_INBOX_membership.>", "unibus.ack.*.*", "unibus.ask.*.*", "$SYS.ACCOUNT.BUS.*"},
 		cannotPub: append([]string{
 			"_INBOX_authcallout.x", "unibus.ack.a", "unibus.x", "unibus.audit.authcallout-n1",
-			"unibus.audit.membership-n1.x", "unibus.audit.x", "unibus.access.authcallout-n1",
+			"unibus.audit.membership-n1.x", "unibus.audit.x", "unibus.audit.unibusctl-direct", "unibus.access.authcallout-n1",
 		}, deniedServicePublish...),
 		cannotSub: append([]string{"_INBOX_authcallout.>"}, deniedServiceSubscribe...),
 	}

@@ -76,6 +76,13 @@ func Create(
 		return Summary{}, err
 	}
 	sources, roomContents := snapshotSources(snap), func() []*RoomContents { return []*RoomContents{} }
+	if want.Messages {
+		cursors, err := cursorSources(ctx, view, rooms.nc, snap.Kept(), snap.At)
+		if err != nil {
+			return Summary{}, err
+		}
+		sources = append(sources, cursors...)
+	}
 	if want.Any() {
 		more, counted, done, err := contentSources(ctx, snap, view, rooms, want)
 		if err != nil {

@@ -431,6 +431,8 @@ type decodedBackup struct {
 	snap   *rescue.Snapshot
 	counts []PartCount
 	rooms  []*RoomContents
+
+	cursors savedCursors
 }
 
 // decode decrypts the backup. It keeps the records in memory. It checks the
@@ -466,11 +468,14 @@ func readLines(r io.Reader) (*decodedBackup, error) {
 			return contents.beginPart(p.Name)
 		},
 		onRecord: func(part string, r stream.Record) error {
-			if !known[part] {
+			if !known[part] && !isCursorPart(part) {
 				return contents.addRecord(r)
 			}
 			if size += int64(len(r.Key) + len(r.Value)); size > maxSnapshotBytes {
 				return fmt.Errorf("its records are more than %d MiB", maxSnapshotBytes>>20)
+			}
+			if isCursorPart(part) {
+				return in.cursors.add(part, r)
 			}
 			p := &in.snap.Parts[len(in.snap.Parts)-1]
 			p.Records = append(p.Records, r)

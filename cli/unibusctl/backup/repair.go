@@ -121,19 +121,23 @@ func (r *Repair) recreateFrom(ctx context.Context, con *term.Console, nc *nats.C
 // writeAuditEntry records the repair in the audit log, because an operator could use a repair to replace a stream's
 // contents.
 func (r *Repair) writeAuditEntry(ctx context.Context, con *term.Console, nc *nats.Conn) {
-	w := audit.NewWriter(audit.Config{Conn: nc, Instance: "unibusctl-direct", Now: con.Now})
-	run, stop := context.WithCancel(ctx)
-	done := make(chan struct{})
-	go func() { w.Run(run); close(done) }()
-	recording, cancel := context.WithTimeout(ctx, time.Second)
-	defer cancel()
-	err := w.Record(recording, bus.AuditEntry{
+	err := RecordInChain(ctx, nc, "unibusctl-direct", bus.AuditEntry{
 		At: con.Now().UTC().Truncate(time.Millisecond), Kind: bus.AuditOutcome, Action: "cluster.repair", Actor: admin.Direct, Result: "ok",
 		Detail: fmt.Sprintf("%s was %s; made again up to sequence %d", r.Stream, r.State, r.Restored.LastSeq),
-	})
+	}, time.Second)
 	if err != nil {
 		con.Infof("WARNING: the repair could not be written to the audit log: %v", err)
 	}
-	stop()
-	<-done
+}
+
+// RecordInChain writes one entry to a chain of the audit log, and waits until it is stored.
+func RecordInChain(ctx context.Context, nc *nats.Conn, chain string, entry bus.AuditEntry, timeout time.Duration) error {
+	w := audit.NewWriter(audit.Config{Conn: nc, Instance: chain})
+	run, stop := context.WithCancel(ctx)
+	done := make(chan struct{})
+	go func() { w.Run(run); close(done) }()
+	defer func() { stop(); <-done }()
+	recording, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	return w.Record(recording, entry)
 }

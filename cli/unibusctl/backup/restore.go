@@ -44,7 +44,7 @@ func Read(path string, f *File, keys []age.Identity) (*Restorable, error) {
 // streams of archived rooms.
 // With a state backup any durable room may need a stream, because the backup does not know the newest ones.
 func (r *Restorable) HasRoomData() bool {
-	return len(r.rooms) > 0 || len(r.archivedRooms()) > 0 || r.state != nil && len(r.durableRooms()) > 0
+	return len(r.rooms)+len(r.cursors.consumers) > 0 || len(r.archivedRooms()) > 0 || r.state != nil && len(r.durableRooms()) > 0
 }
 
 // durableRooms returns the rooms that have a stream.
@@ -96,7 +96,9 @@ func (r Report) Written() (n int) {
 
 // unknownParts lists the parts that this version does not know.
 func (r *Restorable) unknownParts() []PartCount {
-	return slices.DeleteFunc(slices.Clone(r.counts), func(p PartCount) bool { return IsRoomPart(p.Part) || r.snap.Part(p.Part) != nil })
+	return slices.DeleteFunc(slices.Clone(r.counts), func(p PartCount) bool {
+		return IsRoomPart(p.Part) || isCursorPart(p.Part) || r.snap.Part(p.Part) != nil
+	})
 }
 
 // Restore writes the backup into the cluster of live, which must have a raw View. It records the restore in the audit
@@ -136,8 +138,12 @@ func (r *Restorable) Restore(
 		out.StateBackup, out.Contents = &r.state.StateFile, append(out.Contents, r.state.skipped...)
 		detail += fmt.Sprintf(", state of %s sha256 %.32s", r.state.CreatedAt.UTC().Format(time.RFC3339), r.state.SHA256)
 	}
+	cursors, err := newCursorRestorer(ctx, contents, o)
+	if err != nil {
+		return out, err
+	}
 	if o.DryRun {
-		return out, nil
+		return out, cursors.restore(ctx, &out)
 	}
 	records.DryRun = false
 	_, err = live.Record(ctx, "cluster.restore", bus.AuditEntry{Detail: detail}, func() (bus.Change, error) {
@@ -147,6 +153,9 @@ func (r *Restorable) Restore(
 		}
 		if err == nil {
 			out.RestoreReport, err = rescue.Restore(ctx, live.View, live.Store, r.snap, records)
+		}
+		if err == nil {
+			err = cursors.restore(ctx, &out)
 		}
 		return bus.Change{Verified: err == nil}, err
 	})

@@ -70,11 +70,15 @@ func (r *Restorable) RestoreRoom(
 	}
 	out.Contents = append(out.Contents, contents.report...)
 	writes := slices.ContainsFunc(out.Contents, func(p *RoomReport) bool { return p.Action == ActionWrite })
+	cursors, err := newCursorRestorer(ctx, contents, o)
+	if err != nil {
+		return out, err
+	}
 	if o.DryRun || !writes && !room.Purged {
-		return out, nil
+		return out, cursors.restore(ctx, &out)
 	}
 	detail := fmt.Sprintf("backup of %s sha256 %s", r.CreatedAt.UTC().Format(time.RFC3339), r.Digest)
-	_, err := live.Record(ctx, "cluster.restore", bus.AuditEntry{Room: id, Detail: detail}, func() (c bus.Change, err error) {
+	_, err = live.Record(ctx, "cluster.restore", bus.AuditEntry{Room: id, Detail: detail}, func() (c bus.Change, err error) {
 		if room.Purged {
 			_, err = change.Returning(ctx, live.Store, id)
 		}
@@ -89,6 +93,9 @@ func (r *Restorable) RestoreRoom(
 		}
 		if err == nil && room.Purged {
 			_, err = change.Returned(ctx, live.Store, id)
+		}
+		if err == nil {
+			err = cursors.restore(ctx, &out)
 		}
 		return bus.Change{Verified: err == nil}, err
 	})

@@ -1,0 +1,237 @@
+package backup
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/change"
+	"unibus.internal/bus/lease"
+	"unibus.internal/bus/stream"
+)
+
+// This file saves how far the readers of durable rooms have come: durable consumers, which include work queues, and
+// forwarders. They are read before the messages, so no cursor is ahead of its room.
+
+// The parts of a backup with cursors. Each is absent if it would be empty.
+const (
+	partConsumers  = "consumers"
+	partForwarders = "forwarders"
+)
+
+// consumerTimeout limits the time to read or create one consumer. It is longer than an election.
+const consumerTimeout = 20 * time.Second
+
+// savedConsumer is the value of a record in the part consumers.
+type savedConsumer struct {
+	Room bus.RoomID `json:"room"`
+	// StreamCreated tells the stream that had the consumer from one that was restored or recreated since.
+	StreamCreated time.Time                `json:"stream_created"`
+	Config        jetstream.ConsumerConfig `json:"config"`
+	// Next is the first message that is not certainly done. It is 0 if the consumer still begins where Config says.
+	Next uint64 `json:"next"`
+}
+
+// owner returns the room or the nkey that owns the consumer, and the name that clients use.
+func (c savedConsumer) owner() (owner, name string) {
+	owner, name, _ = strings.Cut(c.Config.Durable, "~")
+	return owner, name
+}
+
+func (c savedConsumer) validate() error {
+	if _, err := bus.ParseRoomID(string(c.Room)); err != nil {
+		return err
+	}
+	owner, name := c.owner()
+	if _, err := bus.ParseUserKey(owner); name == "" || err != nil && owner != string(c.Room) {
+		return fmt.Errorf("%.80q is no consumer of room %s", c.Config.Durable, c.Room)
+	}
+	return nil
+}
+
+// savedCursors holds the cursors of a backup.
+type savedCursors struct {
+	consumers  []savedConsumer
+	forwarders []bus.Forward
+}
+
+func isCursorPart(part string) bool { return part == partConsumers || part == partForwarders }
+
+// add decodes and checks a record of a part with cursors.
+func (s *savedCursors) add(part string, r stream.Record) (err error) {
+	if part == partConsumers {
+		var c savedConsumer
+		if err = json.Unmarshal(r.Value, &c); err == nil {
+			s.consumers, err = append(s.consumers, c), c.validate()
+		}
+	} else {
+		var f bus.Forward
+		if err = json.Unmarshal(r.Value, &f); err == nil {
+			s.forwarders, err = append(s.forwarders, f), f.Validate()
+		}
+	}
+	if err != nil {
+		return fmt.Errorf("the record %.80q of its %s cannot be read: %w", r.Key, part, err)
+	}
+	return nil
+}
+
+// cursorSources reads the cursors in the given rooms.
+func cursorSources(ctx context.Context, view *lease.View, nc *nats.Conn, rooms []bus.Room, at time.Time) ([]partSource, error) {
+	forwarders, err := readForwarders(ctx, view)
+	if err != nil {
+		return nil, withSkipFlagHint(fmt.Errorf("the cursors of forwarders cannot be read: %w", err), "--without-messages")
+	}
+	var consumers []savedConsumer
+	for _, room := range rooms {
+		if view.Level() < stream.Level8 || !room.Durable || room.Encrypted || room.Status != bus.RoomActive {
+			continue
+		}
+		more, err := readConsumers(ctx, nc, room.ID)
+		if err != nil {
+			return nil, withSkipFlagHint(err, "--without-messages")
+		}
+		consumers = append(consumers, more...)
+	}
+	return slices.Concat(
+		jsonSource(partConsumers, at, consumers, func(c savedConsumer) string { return string(c.Room) + "." + c.Config.Durable }),
+		jsonSource(partForwarders, at, forwarders, func(f bus.Forward) string {
+			return string(f.Room) + "." + f.User.Hex() + "." + string(f.Name)
+		}),
+	), nil
+}
+
+// jsonSource returns a part with one record for each value, or no part if there are none.
+func jsonSource[T any](name string, at time.Time, values []T, key func(T) string) []partSource {
+	if len(values) == 0 {
+		return nil
+	}
+	return []partSource{{name: name, created: at, forEachRecord: func(emit func(stream.Record) error) (stream.Extent, error) {
+		for _, v := range values {
+			value, err := json.Marshal(v)
+			if err == nil {
+				err = emit(stream.Record{Key: key(v), At: at, Value: value})
+			}
+			if err != nil {
+				return stream.Extent{}, err
+			}
+		}
+		return stream.Extent{}, nil
+	}}}
+}
+
+// readForwarders returns the cursors of the forwarders, without their workers.
+func readForwarders(ctx context.Context, view *lease.View) (cursors []bus.Forward, err error) {
+	store, err := change.New(change.Config{View: view, Actor: "backup"})
+	if err != nil {
+		return nil, err
+	}
+	all, err := change.Forwards(ctx, store)
+	for _, f := range all {
+		cursors = append(cursors, bus.Forward{V: f.V, Room: f.Room, User: f.User, Name: f.Name, Next: f.Next, At: f.At, Since: f.Since})
+	}
+	return cursors, err
+}
+
+// readConsumers returns the durable consumers of a room's members. It returns none if the stream is missing, which the part
+// with its messages reports.
+func readConsumers(ctx context.Context, nc *nats.Conn, room bus.RoomID) (saved []savedConsumer, err error) {
+	var s jetstream.Stream
+	var names []string
+	err = retryDuringElection(ctx, func(ctx context.Context) (err error) {
+		if s, err = stream.JetStream(nc).Stream(ctx, bus.RoomStream(room)); err != nil || s.CachedInfo().State.Consumers == 0 {
+			return err
+		}
+		names = nil
+		list := s.ConsumerNames(ctx)
+		for name := range list.Name() {
+			names = append(names, name)
+		}
+		return list.Err()
+	})
+	for _, name := range names {
+		if err != nil || !strings.Contains(name, "~") { // one of the services
+			continue
+		}
+		var info *jetstream.ConsumerInfo
+		switch info, err = readConsumer(ctx, nc, room, name); {
+		case errors.Is(err, jetstream.ErrConsumerNotFound):
+			err = nil
+		case err == nil && info.Config.Durable != "":
+			saved = append(saved, savedConsumer{room, s.CachedInfo().Created, info.Config, nextUnfinished(info)})
+		}
+	}
+	if err != nil && !errors.Is(err, jetstream.ErrStreamNotFound) {
+		return nil, bus.E(bus.Unavailable, "the consumers of room %s cannot be read: %w", room, err)
+	}
+	return saved, nil
+}
+
+// readConsumer reads the info of a push or pull consumer from its leader. Without one the servers report no position.
+func readConsumer(ctx context.Context, nc *nats.Conn, room bus.RoomID, name string) (info *jetstream.ConsumerInfo, err error) {
+	err = retryDuringElection(ctx, func(ctx context.Context) error {
+		info = new(jetstream.ConsumerInfo)
+		if err := callConsumerAPI(ctx, nc, "INFO", room, name, nil, info); err != nil {
+			return err
+		}
+		if info.Cluster == nil || info.Cluster.Leader == "" {
+			return errors.New("a consumer has no leader")
+		}
+		return nil
+	})
+	return info, err
+}
+
+// callConsumerAPI makes one request about a consumer. The library has separate functions for push and pull consumers.
+func callConsumerAPI(ctx context.Context, nc *nats.Conn, verb string, room bus.RoomID, name string, body []byte, response any) error {
+	m, err := nc.RequestWithContext(ctx, "$JS.API.CONSUMER."+verb+"."+bus.RoomStream(room)+"."+name, body)
+	if err != nil {
+		return err
+	}
+	var failure struct {
+		Error *jetstream.APIError `json:"error"`
+	}
+	if err := json.Unmarshal(m.Data, &failure); err != nil {
+		return err
+	}
+	if failure.Error != nil {
+		return failure.Error
+	}
+	return json.Unmarshal(m.Data, response)
+}
+
+// retryDuringElection repeats a request until it succeeds, or the servers refuse it.
+func retryDuringElection(ctx context.Context, request func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(ctx, consumerTimeout)
+	defer cancel()
+	for {
+		attempt, cancel := context.WithTimeout(ctx, 5*time.Second)
+		err := request(attempt)
+		cancel()
+		var refusal *jetstream.APIError
+		if err == nil || errors.As(err, &refusal) && refusal.Code != http.StatusServiceUnavailable || stream.Pause(ctx, time.Second/4) != nil {
+			return err
+		}
+	}
+}
+
+// nextUnfinished returns the value of savedConsumer.Next. The servers do not tell which messages after the first
+// unacknowledged one are done, so those are delivered again after a restore.
+func nextUnfinished(info *jetstream.ConsumerInfo) uint64 {
+	switch policy := info.Config.DeliverPolicy; {
+	case info.Delivered.Consumer == 0 && (policy == jetstream.DeliverByStartSequencePolicy || policy == jetstream.DeliverByStartTimePolicy):
+		return 0
+	case info.NumAckPending == 0 && info.NumRedelivered == 0: // otherwise a job may still lack its dead letter
+		return info.Delivered.Stream + 1
+	}
+	return max(info.AckFloor.Stream+1, info.Config.OptStartSeq)
+}

@@ -1,0 +1,239 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+	"unibus.internal/bus/change"
+	"unibus.internal/bus/stream"
+)
+
+const (
+	// originalStartKey is the metadata in which a consumer that was recreated at a position keeps the start that its client has
+	// asked for. The gateway shows that start to the client, and accepts it in updates.
+	originalStartKey = "unibus.start"
+	// pushDelay pauses a restored push consumer until its owner's membership has been checked once more.
+	pushDelay = 10 * time.Second
+)
+
+// cursorRestorer restores consumers and forwarders. It runs after the records are restored, because the gateway deletes the
+// consumers of users who are not members.
+type cursorRestorer struct {
+	*contentRestorer
+	dryRun  bool
+	saved   savedCursors
+	results []*RoomReport
+}
+
+// newCursorRestorer must be called after plan and before write. It returns one without cursors if no messages are restored,
+// because a cursor without them would skip new ones.
+func newCursorRestorer(ctx context.Context, contents *contentRestorer, o Options) (*cursorRestorer, error) {
+	r := &cursorRestorer{contentRestorer: contents, dryRun: o.DryRun}
+	if !o.Contents.Messages {
+		return r, nil
+	}
+	r.saved = savedCursors{slices.Clone(r.backup.cursors.consumers), r.backup.cursors.forwarders}
+	for _, p := range contents.report {
+		if p.Action != ActionWrite || p.dropStream == nil || r.live.View.Level() < stream.Level8 {
+			continue
+		}
+		// The empty stream is about to be replaced. Consumers that were created on it go on after the restored messages.
+		current, err := readConsumers(ctx, r.rooms.nc, p.Room)
+		if err != nil {
+			return nil, err
+		}
+		for _, c := range current {
+			if !slices.ContainsFunc(r.saved.consumers, func(s savedConsumer) bool { return s.Room == c.Room && s.Config.Durable == c.Config.Durable }) {
+				c.Next, c.StreamCreated = p.LastSeq+1, time.Time{}
+				r.saved.consumers = append(r.saved.consumers, c)
+			}
+		}
+	}
+	return r, nil
+}
+
+// restore writes the cursors that the cluster lacks, and adds the results to a report.
+func (r *cursorRestorer) restore(ctx context.Context, out *Report) error {
+	defer func() { out.Contents = append(out.Contents, r.results...) }()
+	if len(r.saved.consumers)+len(r.saved.forwarders) == 0 {
+		return nil
+	}
+	if err := r.live.View.Barrier(ctx); err != nil {
+		return err
+	}
+	for _, c := range r.saved.consumers {
+		if err := r.restoreOne(partConsumers, c.Room, func() (string, string, error) { return r.restoreConsumer(ctx, c) }); err != nil {
+			return err
+		}
+	}
+	for _, f := range r.saved.forwarders {
+		if err := r.restoreOne(partForwarders, f.Room, func() (string, string, error) { return r.restoreForwarder(ctx, f) }); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// restoreOne calls restore if the room can have cursors, and counts the result.
+func (r *cursorRestorer) restoreOne(kind string, id bus.RoomID, restore func() (action, why string, err error)) (err error) {
+	if r.onlyRoom != "" && id != r.onlyRoom {
+		return nil
+	}
+	action := ActionSkip
+	room, _, why := r.backup.snap.Restorable(r.live.View.State(), id)
+	if why == "" && room.Status != bus.RoomActive {
+		why = "the room is archived"
+	}
+	if why == "" {
+		if action, why, err = restore(); err != nil {
+			return bus.E(bus.Unavailable, "the %s of room %s cannot be restored: %w", kind, id, err).WithHint("the same command goes on")
+		}
+	}
+	i := slices.IndexFunc(r.results, func(p *RoomReport) bool {
+		return p.Room == id && p.Kind == kind && p.Action == action && p.Reason == why
+	})
+	if i < 0 {
+		i = len(r.results)
+		isVerified := action == ActionSame || action == ActionWrite && !r.dryRun
+		r.results = append(r.results, &RoomReport{Room: id, Kind: kind, Action: action, Reason: why, Verified: isVerified})
+	}
+	r.results[i].Count++
+	return nil
+}
+
+const reasonNoMember = "their user is no longer a member"
+
+// currentMember returns the newest key of a user, and whether that is a member of the room.
+func currentMember(state access.State, room bus.RoomID, key bus.UserKey) (bus.UserKey, bool) {
+	user := state.Person(key).User
+	m, _, _ := state.Membership(room, user.Key)
+	return user.Key, user.Status != bus.Revoked && m.Status == bus.Present
+}
+
+// memberAfterRestore is currentMember. In a dry run, a membership that the cluster has never had comes from the backup.
+func (r *cursorRestorer) memberAfterRestore(room bus.RoomID, key bus.UserKey) (bus.UserKey, bool) {
+	state := r.live.View.State()
+	if _, _, known := state.Membership(room, key); r.dryRun && !known {
+		return key, state.Person(key).Status != bus.Revoked
+	}
+	return currentMember(state, room, key)
+}
+
+func (r *cursorRestorer) restoreForwarder(ctx context.Context, f bus.Forward) (action, why string, err error) {
+	if key, isMember := r.memberAfterRestore(f.Room, f.User); !isMember || key != f.User {
+		return ActionSkip, reasonNoMember, nil
+	}
+	existing, err := change.Forward(ctx, r.live.Store, f.Room, f.User, f.Name)
+	if err != nil || existing.Revision > 0 {
+		return ActionSame, "", err
+	}
+	if !r.dryRun {
+		_, err = change.KeepForward(ctx, r.live.Store, f, 0)
+	}
+	switch bus.CodeOf(err) {
+	case bus.Conflict: // its worker was faster
+		return ActionSame, "", nil
+	case bus.Forbidden:
+		return ActionSkip, err.Error(), nil
+	}
+	return ActionWrite, "", err
+}
+
+func (r *cursorRestorer) restoreConsumer(ctx context.Context, c savedConsumer) (action, why string, err error) {
+	config := configAtPosition(c)
+	owner, name := c.owner()
+	user, notUser := bus.ParseUserKey(owner)
+	if notUser == nil {
+		newest, isMember := r.memberAfterRestore(c.Room, user)
+		if !isMember {
+			return ActionSkip, reasonNoMember, nil
+		}
+		config.Name, config.Durable = newest.NKey()+"~"+name, newest.NKey()+"~"+name
+		config.DeliverSubject = strings.Replace(config.DeliverSubject, bus.InboxPrefix(user), bus.InboxPrefix(newest), 1)
+		user = newest
+	}
+	if action, why, err = r.planConsumer(ctx, c, config.Durable); err != nil || action != ActionWrite || r.dryRun {
+		return action, why, err
+	}
+	// A push consumer needs no request to deliver, and its owner may be removed at this very moment.
+	isPush := config.DeliverSubject != ""
+	if until := time.Now().Add(pushDelay); isPush && (config.PauseUntil == nil || config.PauseUntil.Before(until)) {
+		config.PauseUntil = &until
+	}
+	request, err := json.Marshal(map[string]any{"stream_name": bus.RoomStream(c.Room), "config": config, "action": "create"})
+	if err != nil {
+		return "", "", err
+	}
+	call := func(verb string, body []byte) error {
+		return retryDuringElection(ctx, func(ctx context.Context) error {
+			return callConsumerAPI(ctx, r.rooms.nc, verb, c.Room, config.Durable, body, new(struct{}))
+		})
+	}
+	if err = call("CREATE", request); errors.Is(err, jetstream.ErrConsumerExists) { // its client was faster
+		return ActionSame, "", nil
+	}
+	if err == nil && isPush {
+		if err = r.live.View.Barrier(ctx); err == nil {
+			if newest, isMember := currentMember(r.live.View.State(), c.Room, user); !isMember || newest != user {
+				return ActionSkip, reasonNoMember, call("DELETE", nil)
+			}
+		}
+	}
+	if err == nil {
+		_, err = readConsumer(ctx, r.rooms.nc, c.Room, config.Durable)
+	}
+	return ActionWrite, "", err
+}
+
+// planConsumer decides by the room's stream whether a consumer is created.
+func (r *cursorRestorer) planConsumer(ctx context.Context, c savedConsumer, name string) (action, why string, err error) {
+	isReplaced := slices.ContainsFunc(r.report, func(p *RoomReport) bool {
+		return p.Room == c.Room && p.Kind == "messages" && p.Action == ActionWrite
+	})
+	if _, _, known := r.live.View.State().Room(c.Room); r.dryRun && (isReplaced || !known) {
+		return ActionWrite, "", nil
+	}
+	s, err := stream.Find(ctx, stream.JetStream(r.rooms.nc), bus.RoomStream(c.Room))
+	if errors.Is(err, jetstream.ErrStreamNotFound) {
+		return ActionSkip, "the room has no stream: " + bus.Command("unibusctl --direct cluster repair %s --empty", bus.RoomStream(c.Room)), nil
+	}
+	if err != nil {
+		return "", "", err
+	}
+	switch _, err := readConsumer(ctx, r.rooms.nc, c.Room, name); {
+	case !errors.Is(err, jetstream.ErrConsumerNotFound):
+		return ActionSame, "", err
+	case s.CachedInfo().Created.Equal(c.StreamCreated):
+		return ActionSkip, "deleted here since", nil
+	}
+	return ActionWrite, "", nil
+}
+
+// configAtPosition returns the configuration with which a consumer goes on where it was.
+func configAtPosition(c savedConsumer) jetstream.ConsumerConfig {
+	config := c.Config
+	config.Metadata = map[string]string{}
+	maps.Copy(config.Metadata, c.Config.Metadata)
+	maps.DeleteFunc(config.Metadata, func(key, _ string) bool { return strings.HasPrefix(key, "_nats.") })
+	if c.Next == 0 {
+		return config
+	}
+	original, _ := json.Marshal(struct { // of values that were decoded from JSON
+		Policy jetstream.DeliverPolicy `json:"deliver_policy"`
+		Seq    uint64                  `json:"opt_start_seq,omitempty"`
+		Time   *time.Time              `json:"opt_start_time,omitempty"`
+	}{config.DeliverPolicy, config.OptStartSeq, config.OptStartTime})
+	config.Metadata[originalStartKey] = cmp.Or(config.Metadata[originalStartKey], string(original))
+	config.DeliverPolicy, config.OptStartSeq, config.OptStartTime = jetstream.DeliverByStartSequencePolicy, c.Next, nil
+	return config
+}
