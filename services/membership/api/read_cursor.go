@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"fmt"
 	"time"
 
 	"unibus.internal/bus"
@@ -19,6 +20,20 @@ type readResult struct {
 	at       time.Time // when that message was stored; zero: not known
 	restored bool      // the cursor was moved back to after
 	resumeAt uint64    // not 0: the cursor is refused, and its reader must continue here
+	pastEnd  bool      // it is refused only because the room ends before it, which may be the reader's mistake
+}
+
+// advances reports whether the result moves the cursor forward.
+func (r readResult) advances() bool { return len(r.Messages) > 0 || r.ExpiredTo > r.after }
+
+// conflictText explains why the cursor is refused.
+func (r readResult) conflictText(room bus.RoomID) string {
+	if r.pastEnd {
+		return fmt.Sprintf("room %s ends with message %d, before your cursor. Either from is wrong, or an older state of the room was "+
+			"restored: go on with from=%d", room, r.resumeAt-1, r.resumeAt)
+	}
+	return fmt.Sprintf("room %s has lost its newest messages, those after %d. What has come since may have numbers that you know: "+
+		"go on with from=%d", room, r.resumeAt-1, r.resumeAt)
 }
 
 // readPage reads the messages behind a cursor. It looks for a restore afterwards, so that none can come in
@@ -40,15 +55,15 @@ func (s *webhookHandler) readPage(ctx context.Context, hook bus.User, q readQuer
 	switch {
 	case !q.at.IsZero() && !q.newest:
 		return s.rewindByTime(ctx, room, out)
-	case len(out.Messages) == 0 && !final:
+	case !out.advances() && !final:
 		return out, nil
 	}
 	if out.resumeAt, err = s.checkSequenceCursor(ctx, hook, q); err != nil || out.resumeAt > 0 {
 		return out, err
 	}
-	if len(out.Messages) == 0 && !q.newest {
+	if !out.advances() && !q.newest {
 		if last, back := s.detectRollback(ctx, room, q.after); back {
-			out.resumeAt = last + 1
+			out.resumeAt, out.pastEnd = last+1, true
 		}
 	}
 	return out, nil

@@ -220,12 +220,13 @@ type listMessagesQuery struct {
 }
 
 type messagesAnswer struct {
-	Room     bus.RoomID          `json:"room"`
-	Messages []bus.StoredMessage `json:"messages"`
-	Hidden   []uint64            `json:"hidden"`
-	Last     uint64              `json:"last"`
-	Lost     []history.Gap       `json:"lost"`
-	State    bool                `json:"state,omitempty" doc:"a state room: missing sequences were replaced by newer messages"`
+	Room      bus.RoomID          `json:"room"`
+	Messages  []bus.StoredMessage `json:"messages"`
+	Hidden    []uint64            `json:"hidden"`
+	Last      uint64              `json:"last"`
+	Lost      []history.Gap       `json:"lost"`
+	State     bool                `json:"state,omitempty" doc:"a state room: missing sequences were replaced by newer messages"`
+	ExpiredTo uint64              `json:"expired_to,omitempty" doc:"the room is empty: the messages up to this sequence have expired, or were deleted"`
 }
 
 func (a *api) listMessages(ctx context.Context, c *caller, in *listMessagesQuery) (messagesAnswer, error) {
@@ -246,7 +247,7 @@ func (a *api) listMessages(ctx context.Context, c *caller, in *listMessagesQuery
 	} else {
 		page, err = a.recorder.Messages(ctx, in.Room, in.After, in.Since, in.Limit)
 	}
-	return messagesAnswer{in.Room, page.Messages, page.Hidden, page.Last, page.Lost, r.Retention.State}, err
+	return messagesAnswer{in.Room, page.Messages, page.Hidden, page.Last, page.Lost, r.Retention.State, page.ExpiredTo}, err
 }
 
 type messagePath struct {
@@ -366,6 +367,7 @@ func roomOperations() []operation {
 				0,
 				[]history.Gap{{First: 7, Last: 9}},
 				false,
+				0,
 			},
 			errors: []int{http.StatusNotFound, http.StatusConflict},
 		}, roomMessages, (*api).listMessages),

@@ -185,12 +185,8 @@ func (s *webhookHandler) longPoll(x *exchange, hash string, hook bus.User, q rea
 		case a == nil:
 			return s.rejectReadToken(x)
 		case err == nil && found.resumeAt > 0:
-			return hookResponse{
-				status: http.StatusConflict,
-				text: fmt.Sprintf("room %s has lost its newest messages, those after %d. What has come since may have numbers that you know: go on with from=%d",
-					room, found.resumeAt-1, found.resumeAt),
-			}
-		case err == nil && (final || len(found.Messages) > 0):
+			return hookResponse{status: http.StatusConflict, text: found.conflictText(room)}
+		case err == nil && (final || found.advances()):
 			return hookResponse{status: http.StatusOK, lines: lines}
 		case final:
 			return s.retryLater(x, "not_read", fmt.Sprintf("room %s cannot be read now", room))
@@ -252,7 +248,7 @@ type (
 // messages after the cursor are missing, the messages except those just hidden, and the next cursor.
 func encodeReadResponse(state access.State, room bus.RoomID, q readQuery, found readResult) *bytes.Buffer {
 	r, _, _ := state.Room(room)
-	page, next, at := found.Messages, found.after+1, found.at
+	page, next, at := found.Messages, max(found.after, found.ExpiredTo)+1, found.at
 	if n := len(page); n > 0 {
 		next, at = page[n-1].Seq+1, page[n-1].Time
 	}

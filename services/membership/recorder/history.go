@@ -7,6 +7,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/nats-io/nats.go/jetstream"
+
 	"unibus.internal/bus"
 	"unibus.internal/bus/history"
 	"unibus.internal/bus/replica"
@@ -26,6 +28,10 @@ type Page struct {
 	Hidden   []uint64            // the hidden messages in the same range
 	Lost     []history.Gap       // gaps in that range that no replica has and retention does not explain
 	Last     uint64              // only from Latest: the newest sequence, even if that is no longer stored
+
+	// ExpiredTo is set if the room stores no message any more, although it has had some in the range of the page. It
+	// is the sequence of the last one. Otherwise only the next message would reveal the gap.
+	ExpiredTo uint64
 
 	full bool // more may follow
 }
@@ -190,6 +196,9 @@ func (r *Recorder) fillGaps(ctx context.Context, room bus.RoomID, first uint64, 
 		return Page{}, historyUnavailable(room, err)
 	}
 	state := s.CachedInfo().State
+	if n == 0 {
+		read.ExpiredTo = expiredTo(s.CachedInfo(), first)
+	}
 	last := state.LastSeq
 	if full && n > 0 {
 		last = page[n-1].Seq
@@ -220,6 +229,15 @@ func (r *Recorder) fillGaps(ctx context.Context, room bus.RoomID, first uint64, 
 	}
 	lost, err := r.lostBetween(ctx, room, out, first, last)
 	return Page{Messages: out, Lost: lost, full: full}, err
+}
+
+// expiredTo returns Page.ExpiredTo for an empty page that begins at the sequence first. A stream that was recreated
+// empty starts at a high sequence, but nothing has expired in it.
+func expiredTo(info *jetstream.StreamInfo, first uint64) uint64 {
+	if info.State.Msgs > 0 || info.State.LastSeq < max(first, info.Config.FirstSeq) {
+		return 0
+	}
+	return info.State.LastSeq
 }
 
 // lostBetween returns the gaps from first to last that prove a loss. page has all messages that
