@@ -198,7 +198,7 @@ func (c *schemaBuilder) schemaFor(t reflect.Type) *schema {
 		if c.inline || t.Name() == "" {
 			return c.objectSchema(t)
 		}
-		name := strings.ToUpper(t.Name()[:1]) + t.Name()[1:]
+		name := schemaName(t)
 		if _, ok := c.components[name]; !ok {
 			c.components[name] = &schema{} // stops the recursion for a type that contains itself
 			c.components[name] = c.objectSchema(t)
@@ -206,6 +206,21 @@ func (c *schemaBuilder) schemaFor(t reflect.Type) *schema {
 		return &schema{Ref: "#/components/schemas/" + name}
 	}
 	panic(fmt.Sprintf("api: no schema for %s", t)) // a mistake in the table of routes, found at the start
+}
+
+// releasedSchemaNames has the names under which renamed Go types were released. Generated clients name their classes
+// after the schemas.
+var releasedSchemaNames = map[string]string{
+	"AccessLossImpact": "Remains", "AuditRetention": "AuditKept", "BatchResponse": "BatchAnswer", "BatchResponses": "BatchAnswers",
+	"KeyRotation": "KeyGiven", "Quota": "Budget", "QuotaUsage": "Share", "SSOClientConfig": "SSOOffer",
+}
+
+func schemaName(t reflect.Type) string {
+	name := strings.ToUpper(t.Name()[:1]) + t.Name()[1:]
+	if released, ok := releasedSchemaNames[name]; ok {
+		return released
+	}
+	return name
 }
 
 // maxListItems limits every list in a request.
