@@ -137,6 +137,7 @@ func (r *run) runStep(s step) bool {
 		return false
 	}
 	r.log = append(r.log, p.text)
+	before := r.cluster.State()
 	switch err := p.do(); {
 	case err == nil && !p.allowed:
 		r.failure = "unibus did that, and the model forbids it"
@@ -148,6 +149,9 @@ func (r *run) runStep(s step) bool {
 	default:
 		r.log[len(r.log)-1] += " (refused)"
 	}
+	if after := r.cluster.State(); after.Now.Equal(before.Now) && s.op.name != "restore" { // after a restore every room is fenced
+		r.failure = cmp.Or(r.failure, r.findUnfencedLoss(before, after))
+	}
 	r.expireGrants()
 	r.now++
 	r.expireGrants()
@@ -155,6 +159,32 @@ func (r *run) runStep(s step) bool {
 	r.failure = cmp.Or(r.failure, r.compare(0),
 		r.compare([...]modelTime{30, 59, 3 * hour, 13 * hour, 2 * day, 40 * day}[s.n]), r.compareInvites())
 	return true
+}
+
+func hasRule(rules []bus.SubjectRule, subject string) bool {
+	return slices.ContainsFunc(rules, func(r bus.SubjectRule) bool { return r.Subject == subject })
+}
+
+// findUnfencedLoss returns a room that somebody has lost between two states of the same moment, although no record of
+// that room says so and DependentRooms does not name it. No gateway would end their deliveries there.
+func (r *run) findUnfencedLoss(before, after access.State) string {
+	for who, k := range r.keys {
+		for _, id := range rooms {
+			was, oldRevision, _ := before.Membership(id, k)
+			is, revision, _ := after.Membership(id, k)
+			if was.Status != bus.Present || is.Status == bus.Present && is.Role.Rank() >= was.Role.Rank() || revision != oldRevision {
+				continue
+			}
+			if !slices.ContainsFunc(rooms[:], func(other bus.RoomID) bool {
+				changed := func(key string) bool { return access.RevisionOf(before, key) != access.RevisionOf(after, key) }
+				return (changed(access.MemberKey(other, k)) || changed(access.RoomKey(other))) &&
+					slices.Contains(after.DependentRooms(access.Change{Room: other, User: k}), id)
+			}) {
+				return fmt.Sprintf("%s has lost a right in %s, and no gateway would fence it", names[who], id)
+			}
+		}
+	}
+	return ""
 }
 
 func isRateLimit(err error) bool {
@@ -191,6 +221,8 @@ func (r *run) compare(later modelTime) (difference string) {
 		}
 		check(a.User.Role == bus.Admin, m.people[who].admin, "%s is an admin", names[who])
 		invitations := state.Invitations(k)
+		publish, subscribe := a.Permissions()
+		check(hasRule(publish, bus.JetStreamPrefix(k)+".>"), true, "%s may use the gateway", names[who])
 		for room, id := range rooms {
 			got := none
 			if slices.ContainsFunc(a.Rooms, func(g access.Grant) bool { return g.Room == id }) {
@@ -198,6 +230,8 @@ func (r *run) compare(later modelTime) (difference string) {
 			}
 			check(got, m.roleOf(who, room), "%s in %s", names[who], id)
 			check(a.MayPublish(id, state.Now), m.roleOf(who, room) >= writer, "%s may write in %s", names[who], id)
+			check(hasRule(publish, bus.RoomReply(id)), m.roleOf(who, room) >= writer, "%s may ack jobs and respond in %s", names[who], id)
+			check(hasRule(subscribe, bus.RequestSubscribe(id)), m.roleOf(who, room) >= writer, "%s may receive requests in %s", names[who], id)
 			invited := slices.ContainsFunc(invitations, func(i bus.RoomInvitation) bool { return i.Room == id })
 			check(invited, m.invited(who, room), "%s is invited to %s", names[who], id)
 			asks := slices.ContainsFunc(requests, func(q bus.AccessRequestInfo) bool {

@@ -90,9 +90,9 @@ func runACLCanI(ctx context.Context, a *app, o aclCanIOptions) error {
 	if err != nil {
 		return err
 	}
-	rules := x.Publish
+	rules, subject := x.Publish, mapPublishSubject(o.subject)
 	if o.verb == "subscribe" {
-		rules = x.Subscribe
+		rules, subject = x.Subscribe, o.subject
 	}
 	answer := struct {
 		Allowed bool             `json:"allowed"`
@@ -103,7 +103,7 @@ func runACLCanI(ctx context.Context, a *app, o aclCanIOptions) error {
 		answer.Reason = fmt.Sprintf("%s is not admitted: %s", x.User.Handle, x.Reason)
 	}
 	for _, r := range rules {
-		if ruleCoversSubject(r.Subject, o.subject) {
+		if ruleCoversSubject(r.Subject, subject) {
 			answer.Allowed, answer.Reason, answer.Rule = true, ruleReason(r), &r
 			break
 		}
@@ -135,4 +135,16 @@ func isValidSubject(s string, wildcards bool) bool {
 		}
 	}
 	return true
+}
+
+// mapPublishSubject returns the subject on which the server checks the permission for a live request or an ack: see
+// nodeconf.Mappings. No permission depends on the node.
+func mapPublishSubject(subject string) string {
+	switch tokens := strings.Split(subject, "."); {
+	case tokens[0] == "ask" && len(tokens) > 3:
+		return "asking.node." + strings.Join(tokens[1:], ".")
+	case strings.HasPrefix(subject, "$JS.ACK.") && len(tokens) == 9:
+		return "reply." + strings.ReplaceAll(tokens[3], "~", ".") + ".ack"
+	}
+	return subject
 }

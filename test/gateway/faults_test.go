@@ -25,6 +25,7 @@ func TestGatewayFence(t *testing.T) {
 	w.run(t, "one dead", testOneGatewayDead)
 	w.run(t, "all dead", testAllGatewaysDead)
 	w.run(t, "failing", testFailingFence)
+	w.run(t, "no key", testMissingKey)
 }
 
 // The other gateways serve the clients of a node whose membership service is dead, and fence for it.
@@ -147,10 +148,29 @@ func testFailingFence(t *testing.T, w *world) {
 	l.wantNothing(t, "blocked")
 }
 
+// A node whose gateway has no key says so and stores nothing, and the others serve its clients.
+func testMissingKey(t *testing.T, w *world) {
+	w.Term(3, cluster.Membership)
+	if err := os.Remove(filepath.Join(w.Etc(3), "creds", "membership-gateway.nk")); err != nil {
+		t.Fatal(err)
+	}
+	w.StartNode(3, cluster.Membership)
+	cluster.WaitFor(t, patience, "503 with the reason", func() error {
+		if err := w.Healthy(t.Context(), 3); err == nil || !strings.Contains(err.Error(), "its gateway has no key") {
+			return fmt.Errorf("its health: %w", err)
+		}
+		return nil
+	})
+	l, admin := w.setUpListener(t, "keyless", 3)
+	w.removeUntilConfirmed(t, "keyless", l)
+	l.waitConnected(t)
+	l.wantNoSecrets(t, admin)
+}
+
 // While a node is frozen or cut off, a removal is not confirmed. When it is, nothing reaches the user through that node.
 func TestGatewayNodeFaults(t *testing.T) {
 	if !cluster.Full {
-		t.Skip("make chaos runs it")
+		t.Skip("UNIBUS_FULL is not set: make chaos")
 	}
 	t.Parallel()
 	w := startWorld(t, cluster.Options{Long: true, Networks: true})

@@ -234,12 +234,14 @@ func (info *consumerInfo) configForSuccessor(name consumerName) consumerConfig {
 	if info.NumAckPending == 0 {
 		resumeAfter = info.Delivered.Stream
 	}
-	switch isRelative := c.DeliverPolicy == "new" || c.DeliverPolicy == "last"; {
+	switch {
 	case c.DeliverPolicy == "last_per_subject" && info.AckFloor.Consumer == 0:
 	case resumeAfter > 0:
 		c.startPosition = startPosition{DeliverPolicy: "by_start_sequence", OptStartSeq: resumeAfter + 1}
-	case isRelative: // its first message is unacknowledged, or the stream was empty, and it would skip what came since
+	case c.DeliverPolicy == "new": // nothing is acknowledged yet, and "new" would skip what has come since
 		c.startPosition = startPosition{DeliverPolicy: "by_start_time", OptStartTime: &info.Created}
+	case c.DeliverPolicy == "last": // the server does not say which message was the last one then
+		c.startPosition = startPosition{DeliverPolicy: "all"}
 	}
 	return c
 }
