@@ -364,7 +364,10 @@ func TestCalloutKeyRotation(t *testing.T) {
 			}
 		}
 	})
-	secrets := []string{"issuer", "xkey", "authcallout-auth", "authcallout-ctrl", "authcallout-bus", "membership-ctrl", "membership-bus", "ops", "sys"}
+	secrets := []string{
+		"issuer", "xkey", "authcallout-auth", "authcallout-ctrl", "authcallout-bus", "membership-ctrl", "membership-bus", "membership-gateway",
+		"ops", "sys",
+	}
 	rotate := func(stage string) {
 		t.Helper()
 		w.wantRotated(t, stage, secrets...)

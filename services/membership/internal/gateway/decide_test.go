@@ -90,7 +90,7 @@ func (r *records) put(key string, record any) access.Change {
 func (r *records) putUser(u bus.User) access.Change { return r.put(u.Key.Hex(), u) }
 
 func (r *records) putRoom(id bus.RoomID, status bus.RoomStatus) access.Change {
-	return r.put(access.RoomKey(id), bus.Room{V: 1, ID: id, Owner: r.ann, Status: status, Durable: id == "ops"})
+	return r.put(access.RoomKey(id), bus.Room{V: 1, ID: id, Creator: r.ann, Status: status, Durable: id == "ops"})
 }
 
 func (r *records) putMember(room bus.RoomID, user bus.UserKey, role bus.RoomRole, status bus.MembershipStatus) access.Change {
