@@ -38,6 +38,7 @@ func allCommands(a *app) []*cli.Command {
 		applyCommand(a),
 		accessCommand(a),
 		hookCommand(a),
+		queueCommand(a),
 		alertCommand(a),
 		connCommand(a),
 		aclCommand(a),

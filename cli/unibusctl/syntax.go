@@ -22,6 +22,7 @@ func commandSyntax() term.Syntax {
 			"login": "join", "context": "profile", "ctx": "profile",
 			"alerts": "alert list", "alert acknowledge": "alert ack", "alert close": "alert resolve", "alert silence": "alert snooze",
 			"webhook": "hook", "webhooks": "hook list", "connection": "conn", "connections": "conn list",
+			"queue show": "queue info", "queue rm": "queue delete", "worker": "queue work",
 			"backup restore": "restore", "cluster doctor": "doctor",
 			"room add-member": "room add", "room remove-member": "room remove", "room delete-file": "room rm",
 			"room rmm": "room delete-message", "room page": "room pager", "forwarders": "room forwarders",
@@ -53,7 +54,7 @@ func commandGroups() map[string][]term.Group {
 	return map[string][]term.Group{
 		"": {
 			group("Get started", "join", "whoami", "ui"),
-			group("Rooms and messages", "room", "pub", "sub", "history", "request", "reply", "hook", "alert"),
+			group("Rooms and messages", "room", "pub", "sub", "history", "queue", "request", "reply", "hook", "alert"),
 			group("Users and access", "user", "invite", "conn", "acl", "audit", "apply", "access"),
 			group("Operate the cluster", "status", "doctor", "check", "cluster", "backup", "restore"),
 			group("Install and migrate", "pki", "config", "deploy", "bootstrap", "import"),
@@ -99,6 +100,8 @@ func guessHints() map[string]term.UsageError {
 	add("a durable room stores messages, as a stream does", "unibusctl room --help", "stream", "streams", "str", "channel", "channels")
 	add("topics need no setup: a message names its topic within a room", "unibusctl pub --help", "topic", "topics")
 	add("a subscriber that must miss nothing keeps a cursor in a durable room", "unibusctl help programs", "consumer", "consumers")
+	add("a job is a message with the topic of its queue", "unibusctl pub --help", "queue pub", "queue push", "queue send", "enqueue")
+	add("a queue shares the jobs of a room among workers", "unibusctl queue --help", "job", "jobs")
 	add("members belong to a room", "unibusctl room --help", "member", "room member")
 	add("users and hooks are revoked, invites withdrawn and rooms archived", "unibusctl --help", "rm", "delete", "remove")
 	add("identity makes and reads the key of a user", "unibusctl identity --help", "key", "keys", "nkey")

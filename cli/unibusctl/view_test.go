@@ -103,6 +103,16 @@ func fixtureChange(what string, down int) bus.Change {
 	return bus.Change{What: what, Revision: 187, Holders: 2 * up, Callouts: fmt.Sprintf("%d/%d", up, up), ElapsedMS: 7, Verified: true}
 }
 
+func fixtureQueues() []client.QueueInfo {
+	idle := client.QueueInfo{
+		Room: "builds", Name: "mail", Topics: []string{"mail", "mail.>"}, MaxDeliver: 5, AckWaitSeconds: 30, MaxAckPending: 1000,
+	}
+	behind := idle
+	behind.Name, behind.Topics, behind.Waiting, behind.OldestAt = "resize", []string{"image.*"}, 1200, fixtureTime(-95*time.Minute)
+	behind.InProgress, behind.DeadLetters, behind.LostJobs, behind.LostAt = 4, 2, 17, fixtureTime(-5*time.Minute)
+	return []client.QueueInfo{idle, behind}
+}
+
 // terminalScreens are the most used outputs, by the command line that shows them.
 func terminalScreens() map[string]func(a *app) error {
 	bob, ann := fixtureUser("bob", bus.Member, bus.Active), fixtureUser("ann", bus.Admin, bus.Active)
@@ -188,6 +198,9 @@ func terminalScreens() map[string]func(a *app) error {
 				{Forward: bus.Forward{Room: "alerts", Name: "mail", Next: 17}, Handle: "ann", Is: bus.ForwarderNoWorker, Seen: *fixtureTime(-time.Hour)},
 			})
 		},
+		"queue create": func(a *app) error { return printCreatedQueue(a, fixtureQueues()[0]) },
+		"queue list":   func(a *app) error { return printQueues(a, fixtureQueues()) },
+		"queue info":   func(a *app) error { return printQueue(a, fixtureQueues()[1]) },
 		"invite list": func(a *app) error {
 			return showInvites(a, []bus.InviteInfo{
 				{ID: "9f86d081884c7d65", Status: bus.InviteOpen, Role: bus.Member, Handle: "cat", ExpiresAt: *fixtureTime(fixtureDay), Rooms: []bus.InvitedRoom{{Room: "ops", Role: bus.Writer}}},

@@ -1,0 +1,250 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"os"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/forward"
+	"unibus.internal/cli/unibusctl/messaging"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+// jobTimeout limits one run of a worker's command, unless --timeout is set.
+const jobTimeout = time.Hour
+
+func queueCommand(a *app) *cli.Command {
+	return &cli.Command{
+		Name: "queue", Usage: "share the jobs of a durable room among workers",
+		Description: "A job is a message of a durable room. A queue gives each job to one worker, and retries it until it\n" +
+			"succeeds or becomes a dead letter. Owners create queues, and writers work on them. The guide is unibusctl help queues.\n\n" +
+			"   unibusctl queue create builds resize\n   unibusctl queue work builds resize --exec ./resize.sh\n" +
+			"   unibusctl pub builds cat.jpg --topic resize",
+		Subcommands: []*cli.Command{
+			queueCreateCommand(a), queueListCommand(a), queueInfoCommand(a), queueSetCommand(a), queueDeleteCommand(a), queueWorkCommand(a),
+		},
+	}
+}
+
+// queueConfigFlags returns the flags that queue create and queue set share. Only the help of create has defaults.
+func queueConfigFlags(cfg *client.QueueConfig, showDefaults bool) []cli.Flag {
+	usage := func(text, byDefault string) string {
+		if showDefaults {
+			return text + "; default: " + byDefault
+		}
+		return text
+	}
+	return []cli.Flag{
+		&cli.StringSliceFlag{
+			Name: "topic", Usage: usage("`TOPIC` of the jobs; * and > are wildcards (repeat)", "NAME and NAME.>"),
+			Action: parseIntoList(&cfg.Topics, parseQueueTopic),
+		},
+		&cli.StringFlag{
+			Name: "max-deliver", Usage: usage("a job becomes a dead letter after `N|unlimited` deliveries", "5"),
+			Action: parseInto(&cfg.MaxDeliver, parseMaxDeliver),
+		},
+		&cli.StringFlag{
+			Name: "ack-wait", Usage: usage("a job goes to another worker if its own is silent for `DURATION`", "30s"),
+			Action: parseInto(&cfg.AckWait, bus.ParseSeconds),
+		},
+		&cli.StringFlag{
+			Name: "max-pending", Usage: usage("at most `N` jobs are in progress at once; 1 keeps their order", "1000"),
+			Action: parseInto(&cfg.MaxAckPending, numberParser("--max-pending", 1, 10_000)),
+		},
+	}
+}
+
+func parseQueueTopic(s string) (string, error) {
+	if s == "" {
+		return "", term.Usagef("--topic needs a topic")
+	}
+	return s, nil
+}
+
+func parseMaxDeliver(s string) (int, error) {
+	if s == "unlimited" || s == "-1" {
+		return -1, nil
+	}
+	return numberParser("--max-deliver", 2, 1_000_000)(s)
+}
+
+// numberParser returns a parser for a whole number from low to high.
+func numberParser(flag string, low, high int) func(string) (int, error) {
+	return func(s string) (int, error) {
+		n, err := strconv.Atoi(s)
+		if err != nil || n < low || n > high {
+			return 0, term.Usagef("%s is a number from %d to %d, not %s", flag, low, high, term.Quote(s))
+		}
+		return n, nil
+	}
+}
+
+func queueArgs(room *bus.RoomID, name *string) cli.BeforeFunc {
+	return parseArgs(parseInto(room, bus.ParseRoomID), parseInto(name, bus.ParseQueueName))
+}
+
+// withQueue runs do with the state of the queue that open returns.
+func withQueue(
+	ctx context.Context, a *app, room bus.RoomID, open func(context.Context, *client.Room) (*client.Queue, error),
+	do func(*client.Room, client.QueueInfo) error,
+) error {
+	return withMessagingSession(a, func(t *messaging.Session) error {
+		return t.InRoom(ctx, room, func(ctx context.Context, r *client.Room) error {
+			ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
+			defer cancel()
+			queue, err := open(ctx, r)
+			if err != nil {
+				return err
+			}
+			info, err := queue.Info(ctx)
+			if err != nil {
+				return err
+			}
+			return do(r, info)
+		})
+	})
+}
+
+func queueCreateCommand(a *app) *cli.Command {
+	var room bus.RoomID
+	var cfg client.QueueConfig
+	var from string
+	return &cli.Command{
+		Name: "create", ArgsUsage: "ROOM NAME", Usage: "create a queue in a durable room that you own",
+		Description: "Repeating the command changes nothing. Other NATS clients know the queue as the consumer shared-NAME.\n\n" +
+			"   unibusctl queue create builds resize\n   unibusctl queue create builds mail --topic 'mail.*' --max-deliver 10 --ack-wait 2m",
+		Flags: append(queueConfigFlags(&cfg, true), &cli.StringFlag{
+			Name: "from", Value: "start", Usage: "`start|now`: now skips the jobs that the room has already stored",
+			Action: parseInto(&from, oneOf("--from", "start", "now")),
+		}),
+		Before: queueArgs(&room, &cfg.Name),
+		Action: func(c *cli.Context) error {
+			cfg.DeliverNew = from == "now"
+			return withQueue(c.Context, a, room,
+				func(ctx context.Context, r *client.Room) (*client.Queue, error) { return r.CreateQueue(ctx, cfg) },
+				func(_ *client.Room, info client.QueueInfo) error { return printCreatedQueue(a, info) })
+		},
+	}
+}
+
+func queueSetCommand(a *app) *cli.Command {
+	var room bus.RoomID
+	var cfg client.QueueConfig
+	return &cli.Command{
+		Name: "set", ArgsUsage: "ROOM NAME", Usage: "change the settings of a queue",
+		Description: "The queue keeps its position, and its workers go on.\n\n   unibusctl queue set builds resize --max-deliver 10",
+		Flags:       queueConfigFlags(&cfg, false),
+		Before:      queueArgs(&room, &cfg.Name),
+		Action: func(c *cli.Context) error {
+			if len(cfg.Topics) == 0 && cfg.MaxDeliver == 0 && cfg.AckWait == 0 && cfg.MaxAckPending == 0 {
+				return term.Usagef("nothing to change: set --topic, --max-deliver, --ack-wait or --max-pending")
+			}
+			return withQueue(c.Context, a, room,
+				func(ctx context.Context, r *client.Room) (*client.Queue, error) { return r.UpdateQueue(ctx, cfg) },
+				func(_ *client.Room, info client.QueueInfo) error { return printQueue(a, info) })
+		},
+	}
+}
+
+func queueListCommand(a *app) *cli.Command {
+	var room bus.RoomID
+	return &cli.Command{
+		Name: "list", ArgsUsage: "[ROOM]", Usage: "list queues with their backlog",
+		Description: "Without ROOM, those of all your rooms. WAITING jobs have not been delivered yet, and OLDEST is the age of the\n" +
+			"first of them. ACTIVE jobs are with a worker, or wait for a retry. DEAD counts the dead letters.\n\n" +
+			"   unibusctl queue list builds",
+		Before: parseArgs(parseInto(&room, bus.ParseRoomID)),
+		Action: func(c *cli.Context) error {
+			return withMessagingSession(a, func(t *messaging.Session) error {
+				all, err := t.Queues(c.Context, room)
+				if err != nil {
+					return err
+				}
+				return printQueues(a, all)
+			})
+		},
+	}
+}
+
+func queueInfoCommand(a *app) *cli.Command {
+	var room bus.RoomID
+	var name string
+	return &cli.Command{
+		Name: "info", ArgsUsage: "ROOM NAME", Usage: "show the settings and the backlog of a queue",
+		Description: "Every member of the room may see them.\n\n   unibusctl queue info builds resize",
+		Before:      queueArgs(&room, &name),
+		Action: func(c *cli.Context) error {
+			return withQueue(c.Context, a, room,
+				func(ctx context.Context, r *client.Room) (*client.Queue, error) { return r.Queue(ctx, name) },
+				func(_ *client.Room, info client.QueueInfo) error { return printQueue(a, info) })
+		},
+	}
+}
+
+func queueDeleteCommand(a *app) *cli.Command {
+	var room bus.RoomID
+	var name string
+	return &cli.Command{
+		Name: "delete", ArgsUsage: "ROOM NAME", Usage: "delete a queue, and stop its workers",
+		Description: "Its jobs and dead letters stay in the room, but nothing remembers which jobs are done.\n\n" +
+			"   unibusctl queue delete builds resize",
+		Before: queueArgs(&room, &name),
+		Action: func(c *cli.Context) error {
+			return withQueue(c.Context, a, room,
+				func(ctx context.Context, r *client.Room) (*client.Queue, error) { return r.Queue(ctx, name) },
+				func(r *client.Room, info client.QueueInfo) error { return runQueueDelete(c.Context, a, r, info) })
+		},
+	}
+}
+
+func runQueueDelete(ctx context.Context, a *app, r *client.Room, q client.QueueInfo) error {
+	unfinished := countOf(q.Waiting+uint64(q.InProgress), "unfinished job") //nolint:gosec // not negative
+	if err := a.Confirm(fmt.Sprintf("delete queue %s of room %s, with %s?", q.Name, q.Room, unfinished)); err != nil {
+		return err
+	}
+	ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
+	defer cancel()
+	if err := r.DeleteQueue(ctx, q.Name); err != nil {
+		return err
+	}
+	return a.PrintResult(map[string]any{"room": q.Room, "name": q.Name, "deleted": true}, "Deleted queue %s of room %s", q.Name, q.Room)
+}
+
+func queueWorkCommand(a *app) *cli.Command {
+	o := messaging.WorkerOptions{Command: &forward.Forwarder{Console: &a.Console, Environ: os.Environ()}}
+	return &cli.Command{
+		Name: "work", ArgsUsage: "ROOM NAME", Usage: "run a worker: pipe each job to a command",
+		Description: "The command gets the job on stdin, and UNIBUS_ROOM, _QUEUE, _TOPIC, _SENDER, _SEQ, _TIME and _DELIVERIES in the\n" +
+			"environment. Exit code 0 finishes the job, and 65 makes it a dead letter at once. After any other code, or\n" +
+			"after --timeout (1h), it is retried. On Ctrl-C or SIGTERM a command has 5 s to finish; then its job is handed\n" +
+			"back. A job may run twice, as after a crash.\n\n" +
+			"   unibusctl queue work builds resize --exec ./resize.sh --concurrency 4",
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "exec", Required: true, Usage: "shell `COMMAND` that does one job", Destination: &o.Command.Command},
+			&cli.StringFlag{
+				Name: "concurrency", Value: "1", Usage: "run up to `N` commands at once",
+				Action: parseInto(&o.Concurrency, numberParser("--concurrency", 1, 1000)),
+			},
+			&cli.StringFlag{
+				Name: "retry-delay", Value: "5s", Usage: "`DURATION` before the first retry of a job; it doubles up to 10m",
+				Action: parseInto(&o.RetryDelay, bus.ParseDuration),
+			},
+		},
+		Before: queueArgs(&o.Room, &o.Queue),
+		Action: func(c *cli.Context) error {
+			if strings.TrimSpace(o.Command.Command) == "" { // an unset variable in a script would finish every job
+				return term.Usagef("--exec needs a command")
+			}
+			o.Command.Timeout = cmp.Or(a.Timeout, jobTimeout)
+			return withMessagingSession(a, func(t *messaging.Session) error { return t.Work(c.Context, o) })
+		},
+	}
+}

@@ -1,0 +1,79 @@
+package main
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+func countOf(n uint64, noun string) string { return term.Pluralize(int(n), noun) } //nolint:gosec // it fits
+
+func printCreatedQueue(a *app, q client.QueueInfo) error {
+	err := a.PrintResult(q, "Queue %s of room %s is ready, with %s", q.Name, q.Room, countOf(q.Waiting, "waiting job"))
+	if err == nil && a.IsPretty() {
+		a.Infof("Its jobs have the topic %s.", strings.Join(q.Topics, " or "))
+		a.Infof("Next: %s", bus.Command("unibusctl queue work %s %s --exec COMMAND", q.Room, q.Name))
+	}
+	return err
+}
+
+func printQueues(a *app, all []client.QueueInfo) error {
+	if len(all) == 0 && !a.JSON {
+		a.Infof("No queues. An owner creates one: unibusctl queue create ROOM NAME")
+		return nil
+	}
+	err := term.PrintRows(&a.Console, map[string]any{"queues": all}, all,
+		table.Row{"room", "name", "waiting", "oldest", "active", "dead", "lost"}, func(q client.QueueInfo) table.Row {
+			oldest := "-"
+			if q.OldestAt != nil {
+				oldest = ageOf(a, *q.OldestAt)
+			}
+			return table.Row{q.Room, q.Name, q.Waiting, oldest, q.InProgress, q.DeadLetters, q.LostJobs}
+		})
+	for _, q := range all {
+		warnOfLostJobs(a, q)
+	}
+	return err
+}
+
+func printQueue(a *app, q client.QueueInfo) error {
+	defer warnOfLostJobs(a, q)
+	if a.JSON {
+		return a.Print(q, nil)
+	}
+	waiting, limit := fmt.Sprint(q.Waiting), "none"
+	if q.OldestAt != nil {
+		waiting += ", the oldest for " + ageOf(a, *q.OldestAt)
+	}
+	if q.MaxDeliver > 0 {
+		limit = fmt.Sprint(q.MaxDeliver)
+	}
+	var f fieldList
+	f.add("Queue", fmt.Sprintf("%s in room %s", q.Name, q.Room))
+	f.add("Topics", strings.Join(q.Topics, ", "))
+	f.add("Waiting", waiting)
+	f.add("Active", fmt.Sprintf("%d of at most %d", q.InProgress, q.MaxAckPending))
+	f.add("Idle workers", q.IdleWorkers)
+	f.add("Dead letters", fmt.Sprintf("%d, under the topic %s", q.DeadLetters, bus.DeadLetterTopics(q.Name)))
+	f.add("Lost jobs", q.LostJobs)
+	f.add("Delivery limit", limit)
+	f.add("Ack wait", term.FormatDuration(time.Duration(q.AckWaitSeconds*float64(time.Second))))
+	f.add("Consumer", fmt.Sprintf("%s%s of stream %s", bus.SharedConsumerPrefix, q.Name, bus.RoomStream(q.Room)))
+	return a.PrintFields(f)
+}
+
+// lostJobsWarningPeriod is how long after a loss the commands warn of it. The count stays.
+const lostJobsWarningPeriod = 7 * 24 * time.Hour
+
+func warnOfLostJobs(a *app, q client.QueueInfo) {
+	if q.LostAt != nil && clusterNow(a).Sub(*q.LostAt) < lostJobsWarningPeriod {
+		a.Warn(bus.E(bus.Conflict, "the retention of room %s has removed %s of queue %s, last %s ago; add workers, or keep more",
+			q.Room, countOf(q.LostJobs, "unfinished job"), q.Name, ageOf(a, *q.LostAt)).WithHint("unibusctl room set %s --help", q.Room))
+	}
+}
