@@ -278,7 +278,7 @@ func (p *planner) mayGrantTo(room bus.RoomDetail, to bus.RoomID) bool {
 		p.awaitsInvitee = true
 		p.addNote("grant_to of room %s waits until room %s is there", room.Room, to)
 	case other.Status != bus.RoomActive:
-		p.addProblem("room %s: grant_to names room %.40q, which is archived or not there", room.Room, to)
+		p.addProblem("room %s: grant_to names room %.40q, which is archived or does not exist", room.Room, to)
 	default:
 		return true
 	}

@@ -63,7 +63,7 @@ func TestPlanOfSettings(t *testing.T) {
 		"rooms: {plain: {grant_to: zoo}, zoo: {members: {ann: owner}}}": {
 			steps: []string{"make room zoo, owned by ann", "let the members of room zoo into room plain when they ask"},
 		},
-		"rooms: {plain: {grant_to: old}}":                  {err: "archived or not there"},
+		"rooms: {plain: {grant_to: old}}":                  {err: "archived or does not exist"},
 		"rooms: {plain: {grant_to: plain}}":                {err: "names the room itself"},
 		"rooms: {vault: {encrypted: true, grant_to: ops}}": {err: "can have no grant_to"},
 

@@ -149,7 +149,7 @@ func (p *planner) planSSO() {
 				p.addNote("the provider of accounts stays as it is until room %s is there", r.Room)
 				return
 			case !exists:
-				p.addProblem("sso: group %s opens room %s, which is not there", g.Group, r.Room)
+				p.addProblem("sso: group %s opens room %s, which does not exist", g.Group, r.Room)
 			case room.Status != bus.RoomActive:
 				p.addProblem("sso: group %s opens room %s, which is archived", g.Group, r.Room)
 			case room.Encrypted:

@@ -52,7 +52,7 @@ func TestSSOSection(t *testing.T) {
 		head + "  groups: {oncall: {ops: writer}}\n":                                            "let people in by their accounts at https://id.example.org",
 		head + "  groups: {oncall: {vault: writer}}\n":                                          "which is encrypted",
 		head + "  groups: {oncall: {old: writer}}\n":                                            "which is archived",
-		head + "  groups: {oncall: {nowhere: writer}}\n":                                        "which is not there",
+		head + "  groups: {oncall: {nowhere: writer}}\n":                                        "which does not exist",
 		head + "  groups: {oncall: {ops: boss}}\n":                                              "a room role is reader, writer or owner",
 		head + "  lasts: 8d\n":                                                                  "lasts is at least 10s and at most sign_in",
 		"sso: {issuer: http://id.example.org, client: unibus}\n":                                "it is the https:// address",

@@ -1,0 +1,57 @@
+package access
+
+import (
+	"maps"
+	"slices"
+
+	"unibus.internal/bus"
+)
+
+// checkLimits rejects up front what the cluster would reject in the middle of the run.
+func (p *planner) checkLimits() {
+	in := maps.Clone(p.OtherRoomCounts)
+	if in == nil {
+		in = map[bus.Handle]int{}
+	}
+	for id, members := range p.roles {
+		if p.rooms[id].Status != bus.RoomActive {
+			continue
+		}
+		for h := range members {
+			in[h]++
+		}
+		for _, m := range p.rooms[id].Members {
+			if _, named := p.file.Rooms[id].Members[m.Handle]; m.Status == bus.Invited && !named {
+				in[m.Handle]-- // they are not in the room
+			}
+		}
+	}
+	for _, h := range slices.Sorted(maps.Keys(in)) {
+		if in[h] > bus.MaxRoomsPerUser {
+			p.addProblem("%s would be in %d rooms, and a user may be in %d", h, in[h], bus.MaxRoomsPerUser)
+		}
+	}
+	if p.FreeBytes > 0 && p.reservedBytes > p.FreeBytes {
+		p.addProblem("the new durable rooms would reserve %d MiB on each node, and %d are left: archive others with --messages purge", p.reservedBytes>>20, p.FreeBytes>>20)
+	}
+}
+
+// runFileTests checks the tests of the file against the planned state.
+func (p *planner) runFileTests() {
+	for _, t := range p.file.Tests {
+		_, named := p.file.Users[t.User]
+		_, invited := p.invited[t.User]
+		_, exists := p.rooms[t.Room]
+		if _, planned := p.file.Rooms[t.Room]; !exists && !planned || !named && !invited && p.users[t.User].Handle == "" {
+			p.addProblem("the test %q names a user or a room that does not exist", t.text)
+			continue
+		}
+		role := p.roles[t.Room][t.User]
+		if status := p.file.Users[t.User].Status; p.noAccess[t.User] || status == bus.Suspended || status == bus.Revoked {
+			role = ""
+		}
+		if may := role.Rank() > 0 && (!t.Publish || role.MayPublish()); may != t.Allowed {
+			p.addProblem("the test %q fails", t.text)
+		}
+	}
+}

@@ -1,0 +1,121 @@
+package access
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/admin"
+)
+
+// accessAfterJoin returns how long an invited user has access; 0: the entry does not say.
+func accessAfterJoin(u User) (time.Duration, error) {
+	switch {
+	case u.ExpiresAfter == "":
+		return 0, nil
+	case u.Expires != "":
+		return 0, bus.E(bus.Invalid, "write expires or expires_after, not both")
+	}
+	return bus.ParseSeconds(u.ExpiresAfter)
+}
+
+// planOpenInvite plans to withdraw an open invite that contradicts the file. Any other one
+// counts as a user, who has these roles when they join.
+func (p *planner) planOpenInvite(i bus.InviteInfo) {
+	h, stays := i.Handle, !p.inviteContradictsFile(i)
+	p.invited[h] = p.invited[h] || stays
+	if !stays {
+		p.addStep(phaseRevoke, i.ID, "withdraw "+inviteLabel(h), bus.Command("unibusctl invite withdraw %s", i.ID),
+			func(ctx context.Context, a admin.Admin) (bus.Change, error) {
+				_, already, err := a.WithdrawInvite(ctx, i.ID)
+				return bus.Change{Already: already, Verified: true}, err
+			})
+		return
+	}
+	for _, r := range i.Rooms {
+		if p.roles[r.Room] != nil && p.users[h].Handle == "" {
+			p.roles[r.Room][h] = r.Role
+		}
+	}
+}
+
+func inviteLabel(h bus.Handle) string { return "the invite of " + string(h) }
+
+// inviteContradictsFile reports whether an open invite grants something other than the file does, grants something that
+// Options.Prune removes, has lost its token, or is invalidated. A room that only the file has is no contradiction: a
+// later run adds the user to it.
+func (p *planner) inviteContradictsFile(i bus.InviteInfo) bool {
+	want, named := p.file.Users[i.Handle]
+	switch {
+	case want.Status == bus.Revoked:
+		return true
+	case p.users[i.Handle].Handle != "": // the handle is taken, so nobody can use the invite
+		return false
+	case !named:
+		return p.opts.Prune && !isServiceHandle(i.Handle)
+	case want.Key != "": // the invite would block the handle for that key
+		return true
+	case want.Status == bus.Suspended || i.Role != cmp.Or(want.Role, bus.Member) || p.isInviteInvalidated(i) ||
+		slices.Contains(p.opts.LostSecrets, inviteLabel(i.Handle)):
+		return true
+	}
+	if lasts, _ := accessAfterJoin(want); lasts != 0 && lasts != time.Duration(i.Access)*time.Second { // planUser reports the error
+		return true
+	}
+	end, err := parseExpiry(want.Expires)
+	if want.Expires != "" && (err != nil || i.Access != 0 || !sameExpiry(i.Until, end)) {
+		return true
+	}
+	return slices.ContainsFunc(i.Rooms, func(r bus.InvitedRoom) bool {
+		room, known := p.file.Rooms[r.Room]
+		role, member := room.Members[i.Handle]
+		if !member {
+			return known && p.opts.Prune
+		}
+		m, _ := parseMembership(role) // planRoom reports the error
+		return m.permanentRole() != r.Role
+	})
+}
+
+// planInvite plans an invite for a user who does not exist yet and has no key in the file.
+// The invite has only rooms that exist already. A later run adds the user to the
+// others.
+func (p *planner) planInvite(h bus.Handle, want User) {
+	end, err := parseExpiry(want.Expires)
+	if p.invited[h] || want.Key != "" || want.Status == bus.Suspended || want.Status == bus.Revoked ||
+		p.users[h].Handle != "" || err != nil || p.noAccess[h] {
+		return
+	}
+	if end != nil {
+		p.recordDateOnlyExpiry(want.Expires)
+	}
+	i := bus.NewInvite{Role: cmp.Or(want.Role, bus.Member), Handle: h, TTL: inviteTTL, Until: end}
+	i.Access, _ = accessAfterJoin(want) // planUser reports the error
+	for _, id := range slices.Sorted(maps.Keys(p.file.Rooms)) {
+		m, err := parseMembership(p.file.Rooms[id].Members[h])
+		if _, exists := p.rooms[id]; err == nil && exists && m.permanentRole() != "" && len(i.Rooms) < bus.MaxInvitedRooms {
+			i.Rooms = append(i.Rooms, bus.InvitedRoom{Room: id, Role: m.permanentRole()})
+		}
+	}
+	what := fmt.Sprintf("invite %s, %s", h, i.Role)
+	if i.Until != nil {
+		what += " until " + i.Until.Format(time.RFC3339)
+	}
+	if i.Access != 0 {
+		what += " for " + want.ExpiresAfter
+	}
+	if err := i.Validate(); err != nil {
+		p.addProblem("%s: %v", h, err)
+	}
+	p.steps = append(p.steps, phasedStep{phaseInvites, Step{
+		Description: what, ConflictKey: string(h), Secret: inviteLabel(h),
+		Do: func(ctx context.Context, a admin.Admin) (StepResult, error) {
+			made, err := a.CreateInvite(ctx, i)
+			return StepResult{Change: bus.Change{Revision: made.Revision, Verified: true}, Invite: &made}, err
+		},
+	}})
+}

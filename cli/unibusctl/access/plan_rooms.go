@@ -1,0 +1,250 @@
+package access
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/admin"
+)
+
+// planRoom plans the changes of a room and its members.
+func (p *planner) planRoom(id bus.RoomID, want Room) {
+	if _, err := bus.ParseRoomID(string(id)); err != nil {
+		p.addProblem("%v", err)
+		return
+	}
+	members, owner, owned := p.parseMembers(id, want)
+	have, known := p.rooms[id]
+	switch {
+	case known && have.Status == bus.RoomArchived:
+		p.addProblem("room %s is archived, and an id is never used again", id)
+		return
+	case known && have.Durable && !want.Durable:
+		p.addProblem("room %s is durable, which cannot be undone: write durable: true", id)
+		return
+	case known && (have.Encrypted != want.Encrypted || have.Encrypted && !have.Durable && want.Durable):
+		p.addProblem("room %s is durable: %t, encrypted: %t, and cannot become what the file says", id, have.Durable, have.Encrypted)
+		return
+	case !want.Durable && want.Retention != nil:
+		p.addProblem("room %s has a retention but is not durable: write durable: true", id)
+		return
+	case !known && !owned:
+		p.addProblem("room %s names no owner: NAME: owner, among its members", id)
+		return
+	case !known && owner == "":
+		p.awaitsInvitee = true
+		p.addNote("room %s waits until one of its owners is a user", id)
+		return
+	case !known && !p.checkHandleOwner(owner):
+		return
+	case !known:
+		have = p.planNewRoom(id, owner, want)
+	}
+	if want.Durable && !have.Durable {
+		have = p.planMakeDurable(have, want)
+	}
+	p.planRoomSettings(have.RoomInfo, want)
+	for _, h := range slices.Sorted(maps.Keys(members)) {
+		if u := p.users[h]; u.Handle != "" && u.Status != bus.Revoked && p.file.Users[h].Status != bus.Revoked {
+			p.planMember(have, h, members[h])
+		} else if u.Handle == "" {
+			p.roles[id][h] = members[h].role // the role that they have when they join
+		}
+	}
+	p.planHooks(id, want)
+	for _, m := range have.Members {
+		if _, named := want.Members[m.Handle]; p.opts.Prune && !named && m.UserStatus != bus.Revoked &&
+			!isServiceHandle(m.Handle) && p.users[m.Handle].Account == nil {
+			delete(p.roles[id], m.Handle)
+			p.addStep(phaseRevoke, membershipKey(id, m.Handle), fmt.Sprintf("remove %s from room %s", m.Handle, id),
+				bus.Command("unibusctl room remove %s %s", id, m.Handle), func(ctx context.Context, a admin.Admin) (bus.Change, error) {
+					return a.RemoveMember(ctx, id, m.SignPub.NKey())
+				})
+		}
+	}
+}
+
+// parseMembers returns the unexpired memberships of a room in the file. owned reports whether the
+// file names an owner, and owner is the first one who is already a user.
+func (p *planner) parseMembers(id bus.RoomID, want Room) (members map[bus.Handle]membership, owner bus.Handle, owned bool) {
+	members = map[bus.Handle]membership{}
+	for _, h := range slices.Sorted(maps.Keys(want.Members)) {
+		m, err := parseMembership(want.Members[h])
+		if err != nil {
+			p.addProblem("%s in %s: %v", h, id, err)
+			continue
+		}
+		if m.until != nil && !m.until.After(p.Now) { // the temporary membership has expired
+			if m = (membership{role: m.afterwards, invited: m.invited}); m.role == "" {
+				continue
+			}
+		}
+		if _, named := p.file.Users[h]; !named && p.users[h].Handle == "" {
+			p.addProblem("%s in %s: there is no such user, here or in the file", h, id)
+			continue
+		}
+		if m.invited || m.through != "" {
+			if !p.isInvitationAccepted(id, h, m) {
+				continue
+			}
+			m.invited = false
+		}
+		members[h] = m
+		if u := p.users[h]; m.permanentRole() == bus.Owner && u.Status != bus.Revoked && p.file.Users[h].Status != bus.Revoked {
+			owned = true
+			if owner == "" && u.Handle != "" {
+				owner = h
+			}
+		}
+	}
+	return members, owner, owned
+}
+
+// isInvitationAccepted reports whether an "invited as" entry counts as an ordinary membership,
+// because the user has accepted the invitation. Otherwise it records how the state differs.
+func (p *planner) isInvitationAccepted(id bus.RoomID, h bus.Handle, want membership) bool {
+	var have bus.MemberInfo
+	for _, m := range p.rooms[id].Members {
+		if m.Handle == h && m.UserStatus != bus.Revoked {
+			have = m
+		}
+	}
+	switch {
+	case want.invited && have.Status == bus.Present && have.Through == "":
+		return true
+	case have.Status == "":
+		p.addNote("%s is not in room %s, and %q adds nobody: write only the role to add them", h, id, want)
+	case exportMembership(have) != want.String():
+		p.addDifference("%s is %s in room %s, and the file says %s: %s", h, exportMembership(have), id, want,
+			bus.Command("unibusctl room remove %s %s", id, h))
+	}
+	return false
+}
+
+// planNewRoom plans to make a room.
+func (p *planner) planNewRoom(id bus.RoomID, owner bus.Handle, want Room) bus.RoomDetail {
+	r := bus.NewRoom{Room: id, Owner: p.users[owner].SignPub.NKey(), RoomOptions: bus.RoomOptions{
+		Durable:   want.Durable,
+		Encrypted: want.Encrypted,
+	}}
+	if want.Description != nil {
+		r.Description = string(*want.Description)
+	}
+	r.Retention = p.desiredRetention(bus.RoomInfo{Room: id}, want)
+	r.RestrictQueues = want.RestrictQueues != nil && *want.RestrictQueues
+	if err := r.Validate(); err != nil {
+		p.addProblem("room %s: %v", id, err)
+	}
+	p.reservedBytes += bus.Room{Durable: r.Durable, Retention: r.Retention}.ReservedBytes()
+	about := string(id)
+	if want.Durable {
+		about = p.nextStreamKey()
+	}
+	p.addStep(phaseRooms, about, fmt.Sprintf("make room %s, owned by %s", id, owner), "",
+		func(ctx context.Context, a admin.Admin) (bus.Change, error) { return a.CreateRoom(ctx, r) })
+	have := bus.RoomDetail{RoomInfo: bus.RoomInfo{
+		Room: id, Status: bus.RoomActive, Durable: want.Durable,
+		Encrypted: want.Encrypted, Description: r.Description,
+	}}
+	have.RestrictQueues = r.RestrictQueues
+	have.Members = []bus.MemberInfo{{Handle: owner, Role: bus.Owner, Status: bus.Present}}
+	p.rooms[id], p.roles[id] = have, map[bus.Handle]bus.RoomRole{owner: bus.Owner}
+	if want.Encrypted {
+		p.addNote("%s makes the first key of room %s: %s", owner, id, bus.Command("unibusctl room rekey %s", id))
+	}
+	return have
+}
+
+// nextStreamKey returns a Step.ConflictKey for a new stream, so that only a few streams are created at a time.
+func (p *planner) nextStreamKey() string {
+	p.newStreams++
+	return fmt.Sprint("stream ", p.newStreams%admin.MaxConcurrentStreamChanges)
+}
+
+// planMakeDurable plans to make a plain room durable.
+func (p *planner) planMakeDurable(have bus.RoomDetail, want Room) bus.RoomDetail {
+	id, keep := have.Room, p.desiredRetention(have.RoomInfo, want)
+	patch := bus.RoomPatch{Durable: true}
+	if want.Retention != nil {
+		patch.Retention = &keep
+	}
+	p.reservedBytes += keep.WithDefaults().MaxBytes
+	p.addStep(phaseRooms, p.nextStreamKey(), fmt.Sprintf("make room %s durable, for good", id), "",
+		func(ctx context.Context, a admin.Admin) (bus.Change, error) {
+			return a.PatchRoom(ctx, id, patch)
+		})
+	have.Durable = true
+	p.rooms[id] = have
+	return have
+}
+
+// membershipKey names a membership for Step.ConflictKey.
+func membershipKey(id bus.RoomID, h bus.Handle) string { return fmt.Sprintf("%s/%s", id, h) }
+
+// planMember plans the role of a user in a room. It does not end a temporary membership that is missing from the file.
+func (p *planner) planMember(r bus.RoomDetail, h bus.Handle, want membership) {
+	var have membership
+	who := p.users[h].SignPub.NKey()
+	if i := slices.IndexFunc(r.Members, func(m bus.MemberInfo) bool { return m.Handle == h }); i >= 0 {
+		m := r.Members[i]
+		have = membershipOf(m)
+		if m.Status == bus.Invited && have.String() == want.String() {
+			p.addNote("%s is invited to room %s, and has not accepted yet", h, r.Room)
+		}
+	}
+	admit := func(role bus.RoomRole, until *time.Time) {
+		stepPhase := phaseMembers
+		if until == nil && role.Rank() < have.permanentRole().Rank() {
+			stepPhase = phaseRevoke
+		} else if !p.checkHandleOwner(h) {
+			return
+		}
+		what := membership{role: role, until: until}
+		proof := bus.Command("unibusctl room add %s %s --role %s", r.Room, h, role)
+		if want.until != nil { // repeating the permanent role would undo the temporary one that follows
+			proof = bus.Command("unibusctl room add %s %s --role %s --expires %s", r.Room, h, want.role, want.until.Format(time.RFC3339))
+		}
+		p.addStep(stepPhase, membershipKey(r.Room, h), fmt.Sprintf("make %s %s of room %s", h, what, r.Room), proof,
+			func(ctx context.Context, a admin.Admin) (bus.Change, error) {
+				return a.AdmitMember(ctx, r.Room, who, bus.MemberGrant{Role: role, ExpiresAt: until})
+			})
+		if r.Encrypted && role.Rank() > have.role.Rank() {
+			p.addNote("an owner of room %s%s gives %s its key: %s", r.Room, formatOwners(r), h,
+				bus.Command("unibusctl room rekey %s --admit %s", r.Room, h))
+		}
+	}
+	lasting := want.permanentRole()
+	if lasting != "" && lasting != have.permanentRole() {
+		admit(lasting, nil)
+		have = membership{role: lasting}
+		p.roles[r.Room][h] = lasting
+	}
+	switch {
+	case want.until == nil:
+	case have.permanentRole().Rank() >= want.role.Rank():
+		p.addDifference("%s is %s of room %s for good, which an end in the file does not change: %s", h,
+			have.permanentRole(), r.Room, bus.Command("unibusctl room remove %s %s", r.Room, h))
+	case have.role != want.role || have.until == nil || !have.until.Equal(*want.until):
+		admit(want.role, want.until)
+		p.roles[r.Room][h] = want.role
+	}
+}
+
+// formatOwners returns the names of a room's owners, in brackets, for a note.
+func formatOwners(r bus.RoomDetail) string {
+	var names []string
+	for _, m := range r.Members {
+		if m.Role == bus.Owner && m.Status == bus.Present {
+			names = append(names, string(m.Handle))
+		}
+	}
+	if len(names) == 0 {
+		return ""
+	}
+	return " (" + strings.Join(names, ", ") + ")"
+}

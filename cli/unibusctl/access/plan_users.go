@@ -1,0 +1,222 @@
+package access
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/admin"
+)
+
+// planEndAccess takes all access from a user.
+func (p *planner) planEndAccess(h bus.Handle, verb string, do func(a admin.Admin, ctx context.Context, user string) (bus.Change, error)) {
+	p.markLosesAccess(h)
+	p.noAccess[h] = true
+	p.addStep(p.revokePhaseFor(h), h, verb+" "+string(h), bus.Command("unibusctl user %s %s", verb, h),
+		func(ctx context.Context, a admin.Admin) (bus.Change, error) { return do(a, ctx, string(h)) })
+}
+
+// checkHandleOwner reports whether the file may grant something to the user who has this handle. A handle without a key
+// in the file belongs to whoever redeems the invite made for it. Otherwise anyone could join first, under the name of
+// an expected user.
+func (p *planner) checkHandleOwner(h bus.Handle) bool {
+	want, named := p.file.Users[h]
+	have, exists := p.existingUsers[h]
+	if !named || want.Key != "" || !exists || !p.choseOwnHandle[have.SignPub] {
+		return true
+	}
+	if !p.ownershipReported[h] {
+		p.ownershipReported[h] = true
+		p.addProblem("%s has chosen this name without an invite for it, and the file does not say whose it is: add their key to the entry (%s)", h, bus.Command("unibusctl user show %s", h))
+	}
+	return false
+}
+
+// planUser plans the changes of one user, except the invite.
+func (p *planner) planUser(h bus.Handle, want User) {
+	if _, err := bus.ParseHandle(string(h)); err != nil {
+		p.addProblem("%v", err)
+		return
+	}
+	want.Role = cmp.Or(want.Role, bus.Member)
+	if _, err := bus.ParseRole(string(want.Role)); err != nil {
+		p.addProblem("%s: %v", h, err)
+	}
+	switch want.Status {
+	case "", bus.Active, bus.Suspended, bus.Revoked:
+	default:
+		p.addProblem("%s: a status is active, suspended or revoked, not %.40q", h, want.Status)
+	}
+	end, err := parseExpiry(want.Expires)
+	if err != nil {
+		p.addProblem("%s: %v", h, err)
+		return
+	}
+	have, known := p.users[h]
+	if _, err := accessAfterJoin(want); err != nil {
+		p.addProblem("%s: %v", h, err)
+	} else if want.ExpiresAfter != "" && want.Key != "" && !known {
+		p.addProblem("%s: expires_after is for an invite; with a key, write expires: TIME", h)
+	}
+	if err := (bus.UserPatch{Budget: want.Budget}).Validate(p.Now); err != nil {
+		p.addProblem("%s: %v", h, err)
+	}
+	if want.Status == bus.Revoked {
+		if known && have.Status != bus.Revoked {
+			p.planEndAccess(h, "revoke", func(a admin.Admin, ctx context.Context, user string) (bus.Change, error) {
+				return a.RevokeUser(ctx, user, false)
+			})
+		}
+		return
+	}
+	var key bus.UserKey
+	if want.Key != "" {
+		if key, err = bus.ParseUserKey(want.Key); err != nil {
+			p.addProblem("%s: %v", h, err)
+			return
+		}
+	}
+	switch {
+	case known && have.Status == bus.Revoked:
+		p.addProblem("%s is revoked permanently; to give the name a new key, run: %s", h, bus.Command("unibusctl user rotate %s --sign-pub KEY", h))
+		return
+	case known && want.Key != "" && key != have.SignPub:
+		p.addProblem("%s has another key; to change it, run: %s", h, bus.Command("unibusctl user rotate %s --sign-pub %s", h, key.NKey()))
+		return
+	case !known:
+		if !p.planNewUser(h, key, want, end) {
+			return
+		}
+		have = p.users[h]
+	}
+	who := have.SignPub.NKey() // the services find a key faster than a handle, and it stays with its user
+	if want.Role != have.Role {
+		r := phaseUsers
+		switch {
+		case want.Role == bus.Member:
+			r = p.revokePhaseFor(h)
+		case want.Key == "":
+			p.addProblem("%s exists already, and a name makes nobody an admin: add their key to the entry (%s)", h,
+				bus.Command("unibusctl user show %s", h))
+			return
+		}
+		p.isAdmin[h] = want.Role == bus.Admin
+		p.addStep(r, h, fmt.Sprintf("make %s a %s", h, want.Role), bus.Command("unibusctl user set %s --role %s", h,
+			want.Role), func(ctx context.Context, a admin.Admin) (bus.Change, error) {
+			return a.PatchUser(ctx, who, bus.UserPatch{Role: &want.Role})
+		})
+	}
+	p.planQuota(have, want)
+	if want.Expires != "" && !p.planExpiry(h, have, want, end) {
+		return
+	}
+	switch {
+	case want.Status == bus.Suspended && have.Status == bus.Active:
+		p.planEndAccess(h, "suspend", admin.Admin.SuspendUser)
+	case want.Status == bus.Active && have.Status == bus.Suspended:
+		if !p.checkHandleOwner(h) {
+			return
+		}
+		p.noAccess[h] = false
+		p.addStep(phaseUsers, h, "resume "+string(h), "", func(ctx context.Context, a admin.Admin) (bus.Change,
+			error,
+		) {
+			return a.ResumeUser(ctx, who)
+		})
+	case want.Status == "" && have.Status == bus.Suspended:
+		p.addNote("%s is suspended, and stays so unless the file says status: active", h)
+	}
+}
+
+// planQuota plans a user's quota multiplier.
+func (p *planner) planQuota(have bus.UserInfo, want User) {
+	h := have.Handle
+	budget, stated := settingOrDefault(p.file, want.Budget, 1)
+	if !stated || budget == max(have.Budget, 1) {
+		return
+	}
+	r := phaseUsers
+	if budget < have.Budget {
+		r = p.revokePhaseFor(h)
+	} else if !p.checkHandleOwner(h) {
+		return
+	}
+	proof := bus.Command("unibusctl user set %s --budget %s", h, fmt.Sprint(budget))
+	p.addStep(r, h, fmt.Sprintf("set the budget of %s to %d", h, budget), proof,
+		func(ctx context.Context, a admin.Admin) (bus.Change, error) {
+			return a.PatchUser(ctx, have.SignPub.NKey(), bus.UserPatch{Budget: &budget})
+		})
+}
+
+// planNewUser plans to add a user. It returns false if that is refused, or left to an invite.
+func (p *planner) planNewUser(h bus.Handle, key bus.UserKey, want User, end *time.Time) bool {
+	former := slices.IndexFunc(p.FormerNames, func(f bus.FormerName) bool { return f.Handle == h })
+	other, taken := p.handlesByKey[key]
+	switch err := bus.CheckReservedHandle(h, p.Caller == ""); {
+	case end != nil && !end.After(p.Now):
+		p.noAccess[h] = true // the access expired before the user joined
+		p.addNote("%s is not let in: their access ended at %s", h, end.Format(time.RFC3339))
+	case err != nil:
+		p.addProblem("%v", err)
+	case former >= 0:
+		p.addProblem("%s is a former name of %s, and is reserved for that user", h, p.FormerNames[former].Now)
+	case want.Key == "": // handled by planInvite
+	case taken:
+		p.addProblem("the key given for %s already belongs to %s (%s)", h, other, cmp.Or(p.users[other].Status, bus.Revoked))
+	default:
+		p.addStep(phaseUsers, h, fmt.Sprintf("add %s, %s", h, want.Role), "",
+			func(ctx context.Context, a admin.Admin) (bus.Change, error) { return a.AddUser(ctx, key, h, want.Role) })
+		p.users[h] = bus.UserInfo{SignPub: key, Handle: h, Role: want.Role, Status: bus.Active}
+		p.handlesByKey[key], p.isAdmin[h], p.noAccess[h] = h, want.Role == bus.Admin, false
+		return true
+	}
+	return false
+}
+
+// planExpiry plans a user's expiry; nil means never. It returns false if the user's status needs no further planning.
+func (p *planner) planExpiry(h bus.Handle, have bus.UserInfo, want User, end *time.Time) bool {
+	if end != nil && !end.After(p.Now) {
+		switch {
+		case have.ExpiresAt != nil && !have.ExpiresAt.After(p.Now), have.Status != bus.Active && want.Status != bus.Active:
+			return true // access has already ended
+		case want.Status == bus.Active:
+			p.addProblem("%s: the file says status: active, and that their access ended at %s", h, end.Format(time.RFC3339))
+		default: // a record cannot have an expiry in the past
+			p.planEndAccess(h, "suspend", admin.Admin.SuspendUser)
+			p.addNote("the access of %s ended at %s, by the file", h, end.Format(time.RFC3339))
+		}
+		return false
+	}
+	if end == nil && have.ExpiresAt == nil || end != nil && have.ExpiresAt != nil && end.Equal(*have.ExpiresAt) {
+		return true
+	}
+	r, proof, what, who := phaseUsers, "", "never", have.SignPub.NKey()
+	if end != nil {
+		what = end.Format(time.RFC3339)
+		p.recordDateOnlyExpiry(want.Expires)
+	}
+	if _, exists := p.existingUsers[h]; exists && end != nil && (have.ExpiresAt == nil || end.Before(*have.ExpiresAt)) {
+		r, proof = p.revokePhaseFor(h), bus.Command("unibusctl user set %s --expires %s", h, what)
+		if end.Sub(p.Now) <= imminentExpiry {
+			p.markLosesAccess(h)
+		}
+	} else if !p.checkHandleOwner(h) {
+		return false
+	}
+	p.noAccess[h], p.hasExpiry[h] = have.Status != bus.Active, end != nil // an expired user has access again
+	p.addStep(r, h, fmt.Sprintf("end the access of %s: %s", h, what), proof, func(ctx context.Context, a admin.Admin) (bus.Change, error) {
+		return a.PatchUser(ctx, who, bus.UserPatch{Expires: true, ExpiresAt: end})
+	})
+	return true
+}
+
+// recordDateOnlyExpiry records an expiry that is a date without a time, because people may expect that day to be included.
+func (p *planner) recordDateOnlyExpiry(s string) {
+	if !strings.Contains(s, ":") && p.firstDateOnlyExpiry == "" {
+		p.firstDateOnlyExpiry = s
+	}
+}
