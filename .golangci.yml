@@ -263,13 +263,27 @@ linters:
             - unibus.internal/cli/unibusctl/term
             - unibus.internal/cli/unibusctl/alerts
             - unibus.internal/cli/unibusctl/forward
-            - unibus.internal/cli/unibusctl/ntfy
             - unibus.internal/bus/client$
           deny:
             - pkg: unibus.internal/cli
               desc: who talks in rooms knows no node
             - pkg: unibus.internal/bus/
               desc: who talks in rooms is a user, who has the SDK
+        pager:
+          files: ["**/cli/unibusctl/pager/*.go"]
+          list-mode: lax
+          allow:
+            - unibus.internal/cli/unibusctl/term
+            - unibus.internal/cli/unibusctl/alerts
+            - unibus.internal/cli/unibusctl/forward
+            - unibus.internal/cli/unibusctl/messaging
+            - unibus.internal/cli/unibusctl/ntfy
+            - unibus.internal/bus/client$
+          deny:
+            - pkg: unibus.internal/cli
+              desc: the pager knows no node
+            - pkg: unibus.internal/bus/
+              desc: the pager is a user, who has the SDK
         join:
           files: ["**/cli/unibusctl/join/*.go"]
           deny:

@@ -183,8 +183,8 @@ elsewhere: build ## Install bin/release as its users do, with no checkout, and u
 	@test/elsewhere.sh $(BIN)/release $(BIN)
 
 .PHONY: monitoring tools
-monitoring: tools ## Each fault of deploy/monitoring on a live cluster, and the alert that a real Prometheus raises
-	$(IN_TEST) $(RACE) -count=1 -v -p 1 -timeout 30m -run 'TestAlerts|TestMonitoring|TestHooks' ./api ./operate
+monitoring: tools ## Each fault of deploy/monitoring on a live cluster, the alert that a real Prometheus raises, and a night of paging
+	$(IN_TEST) $(RACE) -count=1 -v -p 1 -timeout 30m -run 'TestAlerts|TestMonitoring|TestHooks|TestPagerNight' ./api ./operate
 
 tools: ## Install what tests need, and put prometheus, the proxies and ntfy into bin/tools/
 	$(call need,gcc)

@@ -1,8 +1,11 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
+	"io"
 	"net/url"
 	"os"
 	"slices"
@@ -14,64 +17,189 @@ import (
 	"rsc.io/qr"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/alerts"
 	"unibus.internal/cli/unibusctl/forward"
-	"unibus.internal/cli/unibusctl/messaging"
 	"unibus.internal/cli/unibusctl/ntfy"
+	"unibus.internal/cli/unibusctl/pager"
 	"unibus.internal/cli/unibusctl/term"
 )
 
-func roomPagerCommand(a *app) *cli.Command {
-	c := messaging.PagerOptions{ForwarderOptions: messaging.ForwarderOptions{Forwarder: &forward.Forwarder{
-		Console: &a.Console,
-		Environ: os.Environ(),
-	}}}
-	var server *url.URL
-	var link bus.Handle
-	return &cli.Command{
-		Name: "pager", ArgsUsage: "ROOM", Usage: "run the pager: page people until an alert is acknowledged",
-		Description: "Alerts are what the hooks of Alertmanager, Grafana, Uptime Kuma and GitHub report, and messages under the\n" +
-			"topic alert. All writers of ROOM are paged or, if some are on an on-call shift (room add --expires), only those. For failover, run the\n" +
-			"same line with the same identity on two machines: one works. --exec has the text on stdin, and UNIBUS_TO,\n" +
-			"UNIBUS_OPEN and UNIBUS_RINGS in the environment.\n\n" +
-			"   unibusctl room pager alerts --ntfy https://ntfy.example.org --link ann\n   unibusctl room pager alerts --ntfy https://ntfy.example.org",
-		Flags: append(forwarderFlags(a, &c.ForwarderOptions, "call"),
-			&cli.StringFlag{
-				Name: "ntfy", Usage: "page through the ntfy server at this `URL`",
-				Action: skipIfEmpty(parseInto(&server, ntfy.ParseURL)),
-			},
-			&cli.StringFlag{
-				Name: "link", Usage: "only print the link that subscribes the phone of `USER`",
-				Action: skipIfEmpty(parseInto(&link, bus.ParseHandle)),
-			},
-			&cli.StringFlag{
-				Name: "exec", Usage: "page through this shell `COMMAND`, which runs for each person",
-				Destination: &c.Forwarder.Command,
-			},
-			&cli.StringFlag{
-				Name:   "first",
-				Usage:  "escalation steps: page the members of these `ROOMS` first, one room after the other (a comma list)",
-				Action: skipIfEmpty(parseInto(&c.Steps, parseRooms)),
-			},
-			&cli.DurationFlag{Name: "wait", Value: 5 * time.Minute, Usage: "`TIME` until the next escalation step", Destination: &c.Wait}),
-		Before: parseArgs(parseInto(&c.Room, bus.ParseRoomID)),
-		Action: func(ctx *cli.Context) error {
-			switch {
-			case (server == nil) == (c.Forwarder.Command == ""):
-				return term.Usagef("it needs either --ntfy URL or --exec COMMAND")
-			case link != "" && server == nil:
-				return term.Usagef("--link needs --ntfy URL")
-			case c.Wait < 10*time.Second:
-				return term.Usagef("--wait is 10s or more")
-			}
-			c.Steps = append(c.Steps, c.Room)
-			return runRoomPager(ctx.Context, a, c, server, link)
+// maxEnvFileBytes limits the file of --env-file, which may be a pipe.
+const maxEnvFileBytes = 1 << 20
+
+// pagerCommand holds the settings of room pager.
+type pagerCommand struct {
+	pager.Options
+	server  *url.URL
+	link    bus.Handle
+	envFile string
+}
+
+// pagerSetting is a flag that the file of --env-file can set too.
+type pagerSetting struct {
+	flag, variable, defaultValue, usage string
+	parse                               valueParser
+}
+
+func (p *pagerCommand) settings() []pagerSetting {
+	return []pagerSetting{
+		{"ntfy", "NTFY", "", "page through the ntfy server at this `URL`", parseInto(&p.server, ntfy.ParseURL)},
+		{"exec", "COMMAND", "", "page through this shell `COMMAND`, which runs for each person", stringArg(&p.Forwarder.Command)},
+		{"exec-from", "EXEC_FROM", "1", "beside --ntfy, run --exec from this escalation `STEP` on", parseInto(&p.ExecFrom, numberParser("--exec-from", 1))},
+		{"first", "FIRST", "", "first escalation steps: the members of these `ROOMS`, one after the other (a comma list)", parseInto(&p.First, parseRooms)},
+		{"wait", "WAIT", "5m0s", "`TIME` until the next escalation step", parseInto(&p.Wait, parseWait)},
+		{
+			"min-severity", "MIN_SEVERITY", alerts.DefaultThreshold.String(), "`info|warning|critical`: less severe alerts arrive silently",
+			parseInto(&p.MinSeverity, alerts.ParseSeverity),
 		},
+		{"quota", "QUOTA", "250", "`NUMBER` of messages that ntfy accepts in a day; 0: no limit", parseInto(&p.Quota, numberParser("--quota", 0))},
+		{"ping", "PING", "", "request this `URL` of an outside monitor every minute while the pager works", parseInto(&p.Ping, pager.ParsePingURL)},
+		{"state", "STATE", "", "`FILE` for the confirmed phones and the last known members; default: beside the identity", stringArg(&p.MemoryFile)},
+	}
+}
+
+func roomPagerCommand(a *app) *cli.Command {
+	p := &pagerCommand{}
+	p.Forwarder = &forward.Forwarder{Console: &a.Console, Environ: os.Environ()}
+	flags := append(forwarderFlags(a, &p.ForwarderOptions, "call"),
+		&cli.StringFlag{
+			Name: "link", Usage: "only print the link that subscribes the phone of `USER`, and ask that phone to confirm",
+			Action: skipIfEmpty(parseInto(&p.link, bus.ParseHandle)),
+		},
+		&cli.StringFlag{
+			Name: "env-file", TakesFile: true, Destination: &p.envFile,
+			Usage: "`FILE` with NAME=VALUE lines for the other flags, ROOM and secrets; - is stdin",
+		})
+	for _, s := range p.settings() {
+		flags = append(flags, &cli.StringFlag{Name: s.flag, Value: s.defaultValue, Usage: s.usage, TakesFile: strings.HasPrefix(s.usage, "`FILE`")})
+	}
+	return &cli.Command{
+		Name: "pager", ArgsUsage: "[ROOM]", Usage: "run the pager: page people until an alert is acknowledged",
+		Description: "It pages for the alerts of ROOM: first the members of the rooms of --first, then who is on call in ROOM\n" +
+			"(room add --expires), then all its writers. For failover, run the same line with the same identity on two\n" +
+			"machines: one works. --exec has the text on stdin, and UNIBUS_TO, UNIBUS_OPEN and UNIBUS_RINGS in the environment.\n" +
+			"The login to ntfy belongs in --env-file, as NTFY_TOKEN, or NTFY_USER and NTFY_PASSWORD.\n\n" +
+			"   unibusctl room pager alerts --ntfy https://ntfy.example.org --link ann\n" +
+			"   unibusctl room pager alerts --ntfy https://ntfy.example.org",
+		Flags:  flags,
+		Before: parseArgs(parseInto(&p.Room, bus.ParseRoomID)),
+		Action: func(c *cli.Context) error {
+			if err := p.configure(a, c); err != nil {
+				return err
+			}
+			return p.run(c.Context, a)
+		},
+	}
+}
+
+// configure takes each setting from its flag, or else from the file of --env-file. With that flag the environment
+// counts after the file, because a systemd unit has its defaults there.
+func (p *pagerCommand) configure(a *app, c *cli.Context) error {
+	file, err := readEnvFile(a, p.envFile)
+	if err != nil {
+		return err
+	}
+	lookup := func(name string) string {
+		if value, ok := file[name]; ok || p.envFile == "" {
+			return value
+		}
+		return a.Getenv(name)
+	}
+	for _, s := range p.settings() {
+		value, source := c.String(s.flag), ""
+		if (!c.IsSet(s.flag) || value == "") && lookup(s.variable) != "" {
+			value, source = lookup(s.variable), s.variable
+		}
+		if err := skipIfEmpty(s.parse)(c, cmp.Or(value, s.defaultValue)); err != nil && source != "" {
+			return term.Usagef("%s of --env-file: %v", source, err)
+		} else if err != nil {
+			return err
+		}
+	}
+	if p.Room == "" && lookup("ROOM") != "" {
+		if p.Room, err = bus.ParseRoomID(lookup("ROOM")); err != nil {
+			return term.Usagef("ROOM of --env-file: %v", err)
+		}
+	}
+	user, password, token := lookup("NTFY_USER"), lookup("NTFY_PASSWORD"), lookup("NTFY_TOKEN")
+	switch {
+	case p.Room == "":
+		return term.Usagef("ROOM is missing")
+	case p.server == nil && p.Forwarder.Command == "":
+		return term.Usagef("it needs --ntfy URL, --exec COMMAND or both")
+	case p.server == nil && p.link != "":
+		return term.Usagef("--link needs --ntfy URL")
+	case p.ExecFrom > 1 && (p.server == nil || p.Forwarder.Command == ""):
+		return term.Usagef("--exec-from needs both --ntfy URL and --exec COMMAND")
+	case (user == "") != (password == "") || token != "" && user != "":
+		return term.Usagef("the login to ntfy is either NTFY_TOKEN, or NTFY_USER and NTFY_PASSWORD")
+	case p.server == nil:
+	case token+user != "":
+		p.server.User = url.UserPassword(user, cmp.Or(token, password))
+	case p.server.User != nil && c.String("ntfy") != "":
+		a.Infof("WARNING: all users of this machine can read the password in --ntfy: move it to the file of --env-file")
+	}
+	for name, value := range file { // the command may need secrets of its own
+		p.Forwarder.Environ = append(p.Forwarder.Environ, name+"="+value)
+	}
+	return nil
+}
+
+// readEnvFile returns the assignments in a file, or none if path is empty.
+func readEnvFile(a *app, path string) (map[string]string, error) {
+	if path == "" {
+		return nil, nil
+	}
+	var in io.Reader
+	if path == "-" {
+		in = a.Stdin()
+	} else {
+		f, err := os.Open(path)
+		if err != nil {
+			return nil, bus.E(bus.Invalid, "--env-file: %w", err)
+		}
+		defer f.Close() //nolint:errcheck // it is read only
+		in = f
+	}
+	data, err := io.ReadAll(io.LimitReader(in, maxEnvFileBytes+1))
+	if err != nil {
+		return nil, bus.E(bus.Invalid, "--env-file: %w", err)
+	}
+	if len(data) > maxEnvFileBytes {
+		return nil, term.Usagef("--env-file is larger than %s", term.FormatSize(maxEnvFileBytes))
+	}
+	values, ignored, err := pager.ParseEnvFile(data)
+	if err != nil {
+		return nil, term.Usagef("--env-file: %v", err)
+	}
+	for _, line := range ignored { // systemd ignores them too, and a pager that does not start is worse
+		a.WarnAlways("line %d of --env-file is ignored, because it is not NAME=VALUE", line)
+	}
+	return values, nil
+}
+
+func parseWait(s string) (time.Duration, error) {
+	wait, err := time.ParseDuration(s)
+	if err != nil || wait < 10*time.Second {
+		return 0, term.Usagef("--wait is 10s or more, such as 5m")
+	}
+	return wait, nil
+}
+
+// numberParser returns a parser for the whole numbers from least on.
+func numberParser(flag string, least int) func(string) (int, error) {
+	return func(s string) (int, error) {
+		n, err := strconv.Atoi(s)
+		if err != nil || n < least {
+			return 0, term.Usagef("%s is a whole number, %d or more", flag, least)
+		}
+		return n, nil
 	}
 }
 
 func parseRooms(s string) (rooms []bus.RoomID, err error) {
 	for _, name := range strings.Split(s, ",") {
-		room, err := bus.ParseRoomID(name)
+		room, err := bus.ParseRoomID(strings.TrimSpace(name))
 		if err != nil {
 			return nil, err
 		}
@@ -80,26 +208,27 @@ func parseRooms(s string) (rooms []bus.RoomID, err error) {
 	return rooms, nil
 }
 
-func runRoomPager(ctx context.Context, a *app, c messaging.PagerOptions, server *url.URL, link bus.Handle) error {
-	if err := initWorker(a, &c.ForwarderOptions, 20*time.Second); err != nil {
+func (p *pagerCommand) run(ctx context.Context, a *app) error {
+	if err := initWorker(a, &p.ForwarderOptions, 20*time.Second); err != nil {
 		return err
 	}
 	return withMemberClient(a, "the pager runs as a member", func(m memberClient) error {
-		if server != nil {
+		if p.server != nil {
 			secret, err := m.id.Sign([]byte("unibus/v1/ntfy\x00")) // Ed25519 is deterministic, so every worker derives the same secret
 			if err != nil {
 				return err
 			}
-			c.Ntfy = &ntfy.Server{URL: server, Secret: secret}
+			p.Ntfy = &ntfy.Server{URL: p.server, Secret: secret}
 		}
-		if link != "" {
-			return printNtfyLink(ctx, a, m, c, link)
+		if p.link != "" {
+			return printNtfyLink(ctx, a, m, p.Options, p.link)
 		}
-		return newMessagingSession(a, m, term.Program).RunPager(ctx, c)
+		p.MemoryFile = cmp.Or(p.MemoryFile, fmt.Sprintf("%s.pager.%s.%s", a.settings.identity, p.Room, p.Name))
+		return pager.Run(ctx, newMessagingSession(a, m, term.Program), p.Options)
 	})
 }
 
-func printNtfyLink(ctx context.Context, a *app, m memberClient, c messaging.PagerOptions, who bus.Handle) error {
+func printNtfyLink(ctx context.Context, a *app, m memberClient, c pager.Options, who bus.Handle) error {
 	ctx, cancel := a.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
 	members, err := m.api.Members(ctx, c.Room, false)
@@ -110,6 +239,9 @@ func printNtfyLink(ctx context.Context, a *app, m memberClient, c messaging.Page
 		return bus.E(bus.NotFound, "%s may not write in room %s, and is not paged", who, c.Room).
 			WithHint("unibusctl room add %s %s --role writer", c.Room, who)
 	}
+	if err := pager.RequestConfirmation(ctx, c.Ntfy, c.Room, who, a.Now()); err != nil {
+		a.WarnAlways("the phone cannot be asked to confirm: %v", err)
+	}
 	link, page := c.Ntfy.SubscribeLinks(who)
 	if a.JSON {
 		return a.Print(map[string]any{"user": who, "link": link, "page": page}, nil)
@@ -118,7 +250,8 @@ func printNtfyLink(ctx context.Context, a *app, m memberClient, c messaging.Page
 	if err != nil {
 		return bus.E(bus.Internal, "the picture of the link: %w", err)
 	}
-	a.Infof("Only %s may see this. On Android, scan it or open the link. On an iPhone, subscribe to the last part of the address, on this server:", who)
+	a.Infof("Only %s may see this. On Android, scan it or open the link. On an iPhone, subscribe to the last part of the address, "+
+		"on this server. Then press Confirm in the app.", who)
 	return errors.Join(a.Printf("%s", link), a.Printf("%s", page), a.PrintText(renderQRCode(picture)))
 }
 
@@ -136,22 +269,4 @@ func renderQRCode(picture *qr.Code) string {
 		out.WriteByte('\n')
 	}
 	return out.String()
-}
-
-func roomAckCommand(a *app) *cli.Command {
-	var room bus.RoomID
-	var which string
-	return &cli.Command{
-		Name: "ack", ArgsUsage: "ROOM [NUMBER]", Usage: "acknowledge an alert, which stops the paging",
-		Description: "NUMBER is the sequence number of its message. Without it, all unacknowledged alerts are acknowledged.\n\n   unibusctl room ack alerts 4711",
-		Before: parseArgs(parseInto(&room, bus.ParseRoomID), parseInto(&which, func(s string) (string, error) {
-			if _, err := strconv.ParseUint(s, 10, 62); err != nil {
-				return "", term.Usagef("NUMBER is the sequence of the message with the alert")
-			}
-			return s, nil
-		})),
-		Action: func(c *cli.Context) error {
-			return withMessagingSession(a, func(t *messaging.Session) error { return t.Ack(c.Context, room, which) })
-		},
-	}
 }

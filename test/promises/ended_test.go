@@ -34,7 +34,18 @@ var stepDownRight = []amendment{
 	{"test/api/insiders_test.go", ` "STREAM.LEADER.STEPDOWN.": "",`, "", damagedLeader},
 }
 
+const slowerPages = "repeats of a page never slowed down, and used up the quota of ntfy.sh"
+
 var amendments7 = []amendment{
+	{"test/rooms/oncall_test.go", "cluster.WaitFor(t, 30*time.Second, text,", "cluster.WaitFor(t, 100*time.Second, text,", slowerPages},
+	{"test/rooms/oncall_test.go", `"backup failed", 4)`, `"backup failed", 3)`, slowerPages},
+	{"test/rooms/oncall_test.go", `"backup failed", 5)`, `"backup failed", 4)`, slowerPages},
+	{"test/rooms/oncall_test.go", `"backup failed", 6)`, `"backup failed", 5)`, slowerPages},
+	{
+		"test/rooms/oncall_test.go", "if last.Message != text ||",
+		`if strings.Split(last.Message, "\n")[0] != strings.NewReplacer("ann has it", "Acknowledged by ann", "It is over", "Closed").Replace(text) ||`,
+		"a notification did not name who is skipped, dropped acknowledged alerts, and avoided the word acknowledge",
+	},
 	oversizedBody, clearFileRefused, clearFileMissing, listAlias, oversizedEpoch, oversizedRoom,
 	unknownHeader, keptHeaders,
 	{

@@ -1,16 +1,19 @@
 package rooms
 
 import (
+	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
+	"net/http/httptest"
+	"net/url"
 	"os"
-	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
-	"syscall"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -20,158 +23,241 @@ import (
 	"unibus.internal/test/team"
 )
 
-// An alert pages all phones repeatedly until one person acknowledges it. A standby pager takes over when the
-// first is killed. A suspended user gets no further pages and cannot acknowledge.
+// pagingWorld is the room pages, in which ann is on call through the room oncall, and ben and alice may write too.
+type pagingWorld struct {
+	*roomsWorld
+	ntfy     external.NtfyServer
+	env      map[string]string // of the pager
+	settings string
+	people   map[string]*team.Person
+	phones   map[string]*external.Phone
+	pings    atomic.Int32
+	active   *external.Pager
+}
+
+// The pager works with a real ntfy that has the guide's login. The steps build on each other.
 func (r *roomsWorld) testPagerEscalatesUntilAcknowledged(t *testing.T) {
-	server := external.StartNtfy(t)
-	caller, ann := r.Add(t, "caller"), r.Add(t, "ann")
-	r.Add(t, "ben")
-	r.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "oncall", "durable": true, "owner": "alice"})
-	for _, who := range []string{"caller", "ann", "ben"} {
-		r.AdminClient.MustChange(t, "PUT", "/v1/rooms/oncall/members/"+who, jsonObject{"role": "writer"})
+	w := &pagingWorld{
+		roomsWorld: r, ntfy: external.StartNtfy(t), people: map[string]*team.Person{"alice": r.Alice}, phones: map[string]*external.Phone{},
 	}
-	env := map[string]string{"UNIBUS_IDENTITY": caller.SeedFile(t)}
-	topic := func(who string) string {
-		res := r.CLIEnvironment(env, nil, "room", "call", "oncall", "--ntfy", server.URL, "--link", who, "--json")
-		var link struct{ Page string }
-		if json.Unmarshal([]byte(res.Stdout), &link) != nil || res.Code != 0 {
-			t.Fatalf("%+v", res)
-		}
-		return filepath.Base(link.Page)
+	for _, name := range []string{"caller", "ann", "ben", "gus"} {
+		w.people[name] = r.Add(t, name)
 	}
-	annHears, benHears := topic("ann"), topic("ben")
-	start := func() *exec.Cmd {
-		cmd := r.CLICommand(env, "room", "call", "oncall", "--ntfy", server.URL, "--wait", "10s")
-		cmd.Stderr = os.Stderr
-		if err := cmd.Start(); err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(func() {
-			_ = cmd.Process.Kill()
-			_ = cmd.Wait()
-		})
-		return cmd
+	r.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "pages", "durable": true, "owner": "alice"})
+	r.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "oncall", "owner": "alice"})
+	for _, path := range []string{"pages/members/caller", "pages/members/ann", "pages/members/ben", "oncall/members/caller"} {
+		r.AdminClient.MustChange(t, "PUT", "/v1/rooms/"+path, jsonObject{"role": "writer"})
 	}
-	holder := func() (f bus.ForwardInfo) {
-		var list struct{ Forwards []bus.ForwardInfo }
-		r.As(ann).Want(t, http.StatusOK, "GET", "/v1/forwards?room=oncall", nil).Decode(t, &list)
-		if len(list.Forwards) == 1 {
-			f = list.Forwards[0]
-		}
-		return f
-	}
-	first := start()
-	cluster.WaitFor(t, 20*time.Second, "the first machine to work", func() error {
-		if holder().Holder == "" {
-			return errors.New("nobody does")
-		}
-		return nil
-	})
-	start()
-	wantText := func(who, text string, rings int) external.Notification {
-		t.Helper()
-		var last external.Notification
-		cluster.WaitFor(t, 30*time.Second, text, func() error {
-			all, err := server.Notifications(who)
-			if err != nil {
-				return err
-			}
-			rang := len(slices.DeleteFunc(slices.Clone(all), func(n external.Notification) bool { return !n.IsUrgent() }))
-			if len(all) > 0 {
-				last = all[len(all)-1]
-			}
-			if last.Message != text || rang < rings {
-				return fmt.Errorf("%q, and it rang %d times", last.Message, rang)
-			}
-			return nil
-		})
-		return last
-	}
-	alice := r.OpenRoom(t, r.Alice, "oncall")
-	if _, err := alice.Publish(timeoutContext(t), "alert", []byte("backup failed")); err != nil {
-		t.Fatal(err)
-	}
-	wantText(annHears, "backup failed", 1)
-	called := wantText(benHears, "backup failed", 2) // the next step
-	was := holder().Holder
-	_ = first.Process.Signal(syscall.SIGKILL)
-	wantText(annHears, "backup failed", 4) // by the other machine
-	if now := holder().Holder; now == was {
-		t.Errorf("%s works still", now)
-	}
-	r.AdminClient.MustChange(t, "POST", "/v1/users/ben/suspend", nil)
-	server.PressButton(t, called, "")
-	server.PressButton(t, wantText(annHears, "backup failed", 5), "9") // 91-1: another alert
-	received, err := server.Notifications(benHears)
+	r.AdminClient.MustChange(t, "PUT", "/v1/rooms/oncall/members/ann", jsonObject{"role": "reader", "expires_at": time.Now().Add(time.Hour)})
+	monitor := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { w.pings.Add(1) }))
+	defer monitor.Close()
+	w.env = map[string]string{"UNIBUS_IDENTITY": w.people["caller"].SeedFile(t)}
+	w.settings = w.ntfy.WritePagerSettings(t, "export WAIT=10s", "PING="+monitor.URL)
+
+	w.checkStatusNeedsAConfirmedPhone(t)
+	w.checkStatusNeedsTheLogin(t)
+	w.checkGuestIsNotOnCall(t)
+	w.checkEscalationAcrossReleases(t)
+	w.checkLostStepRoom(t)
+	w.checkRevokedPagerStops(t)
+}
+
+// startPager starts the pager as its systemd unit does.
+func (w *pagingWorld) startPager(t *testing.T) *external.Pager {
+	t.Helper()
+	unit := cluster.ReadRepositoryFile(t, "deploy/systemd/unibus-call@.service")
+	cmd := w.CLICommand(w.env, strings.Fields(regexp.MustCompile(`(?m)^ExecStart=\S+(.*)`).FindStringSubmatch(unit)[1])...)
+	settings, err := os.ReadFile(w.settings)
 	if err != nil {
 		t.Fatal(err)
 	}
-	newest := wantText(annHears, "backup failed", 6)
-	if all, err := server.Notifications(benHears); err != nil || len(all) != len(received) {
-		t.Errorf("somebody who was suspended hears %d more, %v", len(all)-len(received), err)
-	}
-	server.PressButton(t, newest, "")
-	wantText(annHears, "ann has it: backup failed", 0)
-	text := func() (all []string) {
-		for _, m := range r.storedMessages(t, "oncall") {
-			if strings.HasPrefix(m.Topic, "ack.") {
-				all = append(all, m.Topic)
-			}
-		}
-		return all
-	}
-	if all := text(); len(all) != 1 || all[0] != "ack.1-1.ann" {
-		t.Errorf("who has it: %q", all)
-	}
-	if _, err := alice.Publish(timeoutContext(t), "alert", []byte("disk full")); err != nil {
-		t.Fatal(err)
-	}
-	wantText(annHears, "disk full", 0)
-	if res := r.CLIEnvironment(map[string]string{"UNIBUS_IDENTITY": ann.SeedFile(t)}, nil, "room", "ack", "oncall"); res.Code != 0 {
-		t.Errorf("%+v", res)
-	}
-	wantText(annHears, "ann has it: disk full", 0)
-	r.checkAccessRequestPagesOwners(t, annHears, topic("alice"), server, ann, wantText)
+	cmd.Env, cmd.Stdin = append(cmd.Env, "ROOM=pages"), bytes.NewReader(settings)
+	return external.StartPager(t, cmd)
 }
 
-// An access request pages the room's owners within ten seconds, and no other users. From the phone an owner
-// can acknowledge the request, but not approve it.
-func (r *roomsWorld) checkAccessRequestPagesOwners(t *testing.T, annHears, aliceHears string, server external.NtfyServer, ann *team.Person, wantText func(who, text string, rings int) external.Notification) {
-	r.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "vault", "owner": "ann"})
-	r.AdminClient.MustChange(t, "PUT", "/v1/rooms/vault/members/caller", jsonObject{"role": "reader"})
-	rings := func(who string) (n int) {
-		all, err := server.Notifications(who)
-		if err != nil {
-			t.Fatal(err)
-		}
-		for _, one := range all {
-			if one.IsUrgent() {
-				n++
+func (w *pagingWorld) runAs(t *testing.T, name string, args ...string) {
+	t.Helper()
+	if res := w.CLIEnvironment(map[string]string{"UNIBUS_IDENTITY": w.people[name].SeedFile(t)}, nil, args...); res.Code != 0 {
+		t.Fatalf("%q: %+v", args, res)
+	}
+}
+
+// subscribe subscribes a person's phone, and returns the notification that asks to confirm it.
+func (w *pagingWorld) subscribe(t *testing.T, name string) external.Notification {
+	t.Helper()
+	res := w.CLIEnvironment(w.env, nil, "room", "pager", "pages", "--env-file", w.settings, "--link", name, "--json")
+	var link struct{ Page string }
+	if json.Unmarshal([]byte(res.Stdout), &link) != nil || res.Code != 0 || strings.Contains(res.Stdout+res.Stderr, "pa#ss") {
+		t.Fatalf("%+v", res)
+	}
+	w.phones[name] = w.ntfy.Subscribe(t, link.Page)
+	return w.phones[name].AwaitSilent(t, time.Time{}, "Press Confirm")
+}
+
+// awaitStatus waits until a pager has a status, with these words in its reason.
+func (w *pagingWorld) awaitStatus(t *testing.T, name bus.HookName, status string, words ...string) {
+	t.Helper()
+	cluster.WaitFor(t, time.Minute, fmt.Sprint(status, words), func() error {
+		var list struct{ Forwards []bus.ForwardInfo }
+		cluster.Wait(t.Context(), time.Second/4) // within the rate limit
+		w.As(w.Alice).Want(t, http.StatusOK, "GET", "/v1/forwards?room=pages", nil).Decode(t, &list)
+		for _, f := range list.Forwards {
+			if f.Name == name && f.Is == status && !slices.ContainsFunc(words, func(word string) bool { return !strings.Contains(f.Why, word) }) {
+				return nil
 			}
 		}
-		return n
+		return fmt.Errorf("%+v", list)
+	})
+}
+
+// alert publishes an alert, and returns a time before it.
+func (w *pagingWorld) alert(t *testing.T, text string) time.Time {
+	t.Helper()
+	start := time.Now()
+	w.runAs(t, "alice", "room", "pub", "pages", text, "--topic", "alert")
+	return start
+}
+
+// The pager prints its steps. It neither works nor pings until somebody of the first step has confirmed a phone.
+func (w *pagingWorld) checkStatusNeedsAConfirmedPhone(t *testing.T) {
+	confirm := w.subscribe(t, "ann")
+	w.subscribe(t, "ben")
+	w.subscribe(t, "alice")
+	w.active = w.startPager(t)
+	w.active.AwaitOutput(t, "step 1, at once: ann (on call in room oncall)\nstep 2, after 10s: alice, ann, ben (everybody)")
+	w.awaitStatus(t, "call", bus.ForwardStuck, "nobody of step 1 has a confirmed phone")
+	if w.pings.Load() > 0 {
+		t.Error("a stalled pager pings")
 	}
-	as := func(p *team.Person, args ...string) {
-		t.Helper()
-		if res := r.CLIEnvironment(map[string]string{"UNIBUS_IDENTITY": p.SeedFile(t)}, nil, args...); res.Code != 0 {
-			t.Fatalf("%q: %+v", args, res)
+	confirm.Press(t, "")
+	w.awaitStatus(t, "call", bus.ForwardWorks)
+	cluster.WaitFor(t, 30*time.Second, "a ping", func() error {
+		if w.pings.Load() == 0 {
+			return errors.New("there is none")
 		}
+		return nil
+	})
+}
+
+// A wrong password, a login that cannot read button presses and phones that may not send them are each a reason to stall.
+func (w *pagingWorld) checkStatusNeedsTheLogin(t *testing.T) {
+	try := func(name bus.HookName, setting string, words ...string) {
+		file := w.ntfy.WritePagerSettings(t, setting)
+		p := external.StartPager(t, w.CLICommand(w.env, "room", "pager", "pages", "--name", string(name), "--env-file", file))
+		defer p.Kill()
+		w.awaitStatus(t, name, bus.ForwardStuck, words...)
 	}
-	const wish = "bob asks to be writer of room vault for 2h: restore db1"
-	anns, alices, begun := rings(annHears), rings(aliceHears), time.Now()
-	as(r.Bob, "room", "request", "vault", "--for", "2h", "--why", "restore db1")
-	asked := wantText(annHears, wish, anns+1)
-	t.Logf("an owner's phone rings after %s", time.Since(begun).Round(time.Millisecond))
-	if took := time.Since(begun); took > 10*time.Second {
-		t.Errorf("an owner's phone rings after %s", took)
+	try("password", "NTFY_PASSWORD=wrong", "pages cannot be sent", "401")
+	w.ntfy.Run(t, "access", "phones", "ub*", "write-only")
+	w.ntfy.Run(t, "access", "everyone", "ub*", "deny")
+	try("rights", "NTFY_USER=phones", "phones cannot acknowledge", "acknowledgements from phones are not received")
+	w.ntfy.Run(t, "access", "phones", "ub*", "read-write")
+	w.ntfy.Run(t, "access", "everyone", "ub*", "write-only")
+}
+
+// An access request rings only for the room's owner, who can acknowledge it on the phone but not approve it. The guest
+// is on call only after room add --expires.
+func (w *pagingWorld) checkGuestIsNotOnCall(t *testing.T) {
+	const request = "gus asks to be writer of room pages for 2h: look at a graph"
+	start, alice := time.Now(), w.phones["alice"]
+	w.runAs(t, "gus", "room", "request", "pages", "--for", "2h", "--why", "look at a graph")
+	alice.AwaitRing(t, start, request).Press(t, "")
+	alice.AwaitSilent(t, start, "Acknowledged by alice: "+request)
+	w.As(w.people["gus"]).Want(t, http.StatusNotFound, "GET", "/v1/rooms/pages", nil)
+	w.runAs(t, "alice", "room", "approve", "pages", "gus")
+	w.subscribe(t, "gus")
+	alice.AwaitSilent(t, start, "Closed: "+request)
+	if all := w.phones["ann"].Since(start); len(all) > 0 {
+		t.Errorf("somebody who cannot approve gets %+v", all)
 	}
-	server.PressButton(t, asked, "")
-	wantText(annHears, "ann has it: "+wish, 0)
-	if n := rings(aliceHears); n != alices {
-		t.Errorf("somebody who cannot answer was called %d times", n-alices)
+	start = w.alert(t, "site is down")
+	w.phones["ben"].AwaitRing(t, start, "site is down").Press(t, "") // the step for everybody
+	w.phones["ann"].AwaitSilent(t, start, "Acknowledged by ben: site is down")
+	if all := w.phones["gus"].Since(start); len(all) > 0 || strings.Contains(w.active.Output.String(), ": gus") {
+		t.Errorf("the guest is paged: %+v", all)
 	}
-	r.As(r.Bob).Want(t, http.StatusNotFound, "GET", "/v1/rooms/vault", nil)
-	as(ann, "room", "admit", "vault", "bob")
-	r.As(r.Bob).Want(t, http.StatusOK, "GET", "/v1/rooms/vault", nil)
-	wantText(annHears, "It is over: "+wish, 0)
+	w.AdminClient.MustChange(t, "PUT", "/v1/rooms/pages/members/gus", jsonObject{"role": "writer", "expires_at": time.Now().Add(time.Hour)})
+	w.active.AwaitOutput(t, "step 2, after 10s: gus (on call)")
+	w.AdminClient.MustChange(t, "DELETE", "/v1/rooms/pages/members/gus", nil)
+}
+
+// A pager of the last release takes over from this one, and this one from it. Each continues the escalation, and
+// accepts the other's button. A suspended user is named, gets nothing more, and cannot acknowledge.
+func (w *pagingWorld) checkEscalationAcrossReleases(t *testing.T) {
+	ann, ben := w.phones["ann"], w.phones["ben"]
+	login := strings.Replace(w.ntfy.URL, "://", "://"+url.UserPassword("pager", external.NtfyPassword).String()+"@", 1)
+	cmd := w.CLICommand(w.env, "room", "call", "pages", "--ntfy", login, "--first", "oncall", "--wait", "10s")
+	cmd.Path = filepath.Join(cluster.Released(t, cluster.Release7), "unibusctl")
+	old := external.StartPager(t, cmd)
+	old.AwaitOutput(t, "waiting to take over")
+
+	awaitOld := func(phone *external.Phone, since time.Time, text string) external.Notification { // its pages may make no sound
+		return phone.Await(t, since, "a page of the old pager", func(n external.Notification) bool {
+			return n.ID == "pages" && n.Priority == 5 && n.Message == text
+		})
+	}
+	awaitRecord := func() { // without it the next pager would begin with step 1 again
+		cluster.WaitFor(t, 30*time.Second, "the record of the page", func() error {
+			cluster.Wait(t.Context(), time.Second/4) // within the rate limit
+			if out := w.CLIEnvironment(w.env, nil, "room", "history", "pages", "--json").Stdout; strings.LastIndex(out, `"call.`) <
+				strings.LastIndex(out, `"topic":"alert"`) {
+				return errors.New("the room has none")
+			}
+			return nil
+		})
+	}
+
+	start := w.alert(t, "backup failed")
+	first := ann.AwaitRing(t, start, "backup failed")
+	awaitRecord()
+	w.active.Kill()
+	awaitOld(ben, start, "backup failed")
+	first.Press(t, "")
+	ann.AwaitSilent(t, start, "ann has it: backup failed")
+
+	w.active = w.startPager(t)
+	w.active.AwaitOutput(t, "waiting to take over")
+	start = w.alert(t, "disk full")
+	byOld := awaitOld(ann, start, "disk full")
+	awaitRecord()
+	old.Kill()
+	bens := ben.AwaitRing(t, start, "disk full")
+	w.AdminClient.MustChange(t, "POST", "/v1/users/ben/suspend", nil)
+	suspended := time.Now()
+	bens.Press(t, "")
+	byOld.Press(t, "9") // a forged token
+	ann.AwaitRing(t, start, "disk full\n\nNot paged: ben (suspended)")
+	byOld.Press(t, "")
+	ann.AwaitSilent(t, start, "Acknowledged by ann: disk full")
+	if ann.Shows(byOld) || len(ben.Since(suspended)) > 0 {
+		t.Errorf("the old notification shows: %t; the suspended user gets %+v", ann.Shows(byOld), ben.Since(suspended))
+	}
+}
+
+// A pager that loses a room of --first says so. It still starts, pages the other steps, and accepts acknowledgements.
+func (w *pagingWorld) checkLostStepRoom(t *testing.T) {
+	w.AdminClient.MustChange(t, "DELETE", "/v1/rooms/oncall/members/caller", nil)
+	w.active.Stop()
+	w.active = w.startPager(t)
+	w.awaitStatus(t, "call", bus.ForwardStuck, "the step of room oncall is left out")
+	start := w.alert(t, "fan failed")
+	w.phones["alice"].AwaitRing(t, start, "fan failed").Press(t, "")
+	w.phones["ann"].AwaitSilent(t, start, "Acknowledged by alice: fan failed")
+}
+
+// A revoked pager rings once, without a button, and stops. A restart rings no more.
+func (w *pagingWorld) checkRevokedPagerStops(t *testing.T) {
+	start := time.Now()
+	w.AdminClient.MustChange(t, "POST", "/v1/users/caller/revoke", nil)
+	notice := w.phones["ann"].AwaitRing(t, start, "has stopped")
+	cluster.WaitFor(t, 30*time.Second, "the pager to stop", func() error {
+		if !w.active.HasEnded() {
+			return errors.New("it runs")
+		}
+		return nil
+	})
+	res := w.CLIEnvironment(w.env, nil, "room", "pager", "pages", "--env-file", w.settings)
+	if all := w.phones["ann"].Since(start); res.Code != 1 || len(notice.Actions) > 0 || all[len(all)-1].ID != notice.ID {
+		t.Errorf("%+v, and the phone has %+v", res, all)
+	}
 }

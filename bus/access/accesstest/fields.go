@@ -92,6 +92,7 @@ var Fields = []Field{
 	{"Membership.OwnerSince", droppedHistory, droppedHistory, Kept, droppedHistory, Kept},
 	{"Membership.Answers", droppedHistory, droppedHistory, Kept, droppedHistory, Kept},
 	{"Membership.Through", droppedDerived, droppedDerived, Kept, droppedDerived, droppedDerived},
+	{"Membership.Assigned", droppedHistory, droppedHistory, Kept, droppedHistory, Kept},
 	{"Membership.Adds", droppedHistory, droppedHistory, Kept, droppedHistory, Kept},
 	{"Membership.Admission", droppedPersonal, droppedPersonal, Kept, droppedPersonal, boundToKey},
 

@@ -100,6 +100,7 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	temporary, through, open := member(ops, paused, bus.Writer), member(ops, guest, bus.Writer), member(ops, invited,
 		bus.Reader)
 	temporary.ExpiresAt, temporary.Afterwards, temporary.OwnerSince = &future, bus.Reader, &past
+	temporary.Answers, temporary.Assigned = &past, true
 	through.ExpiresAt, through.Answers, through.Through = &future, &now, oncall.ID
 	open.Status, open.AddedAt, open.AddedBy, open.Adds = bus.Invited, now, owner.Key.NKey(), []bus.MemberAdd{{By: owner.Key, At: now}}
 	visitor := user("visitor")

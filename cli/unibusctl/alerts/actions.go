@@ -147,7 +147,6 @@ func (s *State) do(act Action, all []*Alert, now time.Time) (events []Event) {
 			}
 			a.reopen(now)
 			a.AckedBy, a.ackedAt, a.AckedUntil = act.By, now, now.Add(act.Duration())
-			s.lastEvent = act.By + " has it: " + a.Text
 		case act.Verb == Snooze:
 			a.reopen(now)
 			a.SnoozedBy, a.SnoozedUntil, kind = act.By, now.Add(act.Duration()), WasSnoozed
@@ -161,6 +160,17 @@ func (s *State) do(act Action, all []*Alert, now time.Time) (events []Event) {
 	}
 	s.dropEnded()
 	return events
+}
+
+// IsAck reports whether topic is that of an acknowledgement.
+func IsAck(topic string) bool { return strings.HasPrefix(topic, topicAck+".") }
+
+// AckMessage returns an acknowledgement. which is an alert's sequence number, or FIRST-LAST for all
+// unacknowledged alerts in that range. who is the acknowledging user, or empty for the sender.
+func AckMessage(which, who string) client.OutgoingMessage {
+	return client.OutgoingMessage{
+		Topic: strings.TrimSuffix(topicAck+"."+which+"."+who, "."), Data: []byte(strings.TrimSpace(who + " acknowledged")),
+	}
 }
 
 // IsAction reports whether a message has the form of a response to alerts.

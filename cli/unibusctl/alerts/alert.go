@@ -55,7 +55,6 @@ type Alert struct {
 	repeatedAt time.Time // time of the first report after the acknowledgement
 	reopenedAt time.Time // when its last acknowledgement or snooze ended
 	ended      bool      // marked for State.dropEnded
-	paged      bool      // a page was sent for this alert
 }
 
 type reminder struct {
@@ -132,7 +131,7 @@ func (a *Alert) isUnacked() bool { return a.AckedBy == "" && a.SnoozedBy == "" &
 // reopen ends the alert's acknowledgement or snooze.
 func (a *Alert) reopen(at time.Time) {
 	a.AckedBy, a.AckedUntil, a.ackedAt, a.repeatedAt = "", time.Time{}, time.Time{}, time.Time{}
-	a.SnoozedBy, a.SnoozedUntil, a.reopenedAt, a.paged = "", time.Time{}, at, false
+	a.SnoozedBy, a.SnoozedUntil, a.reopenedAt = "", time.Time{}, at
 }
 
 // DueAt returns the time from which the alert needs a response, unless a message changes that. It is in the future for an

@@ -1,5 +1,5 @@
-// Package alerts tracks which alerts of a room are firing, acknowledged, snoozed or resolved, and which escalation step
-// is due. It does no I/O: the state is derived only from the room's messages, so all readers agree, and one
+// Package alerts tracks which alerts of a room are firing, acknowledged, snoozed or resolved.
+// It does no I/O: the state is derived only from the room's messages, so all readers agree, and one
 // pager can take over from another.
 package alerts
 
@@ -8,7 +8,6 @@ import (
 	"iter"
 	"maps"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -24,7 +23,7 @@ import (
 //	alert.VERB           an action of the sender, which the headers describe: see actions.go
 //	ack.WHICH            the sender acknowledges; with those headers, they count instead of WHICH
 //	ack.WHICH.HANDLE     the pager acknowledges for a user who has pressed a notification's button
-//	call.LAST.STEP.NAME  the pager with this name has paged for all alerts up to LAST
+//	call.LAST.STEP.NAME  the pager with this name has paged for all alerts up to LAST: see package pager
 //	request.ROOM.HANDLE.TIME.IS
 //	                     the pager announces this user's access request: see applyRequest
 const (
@@ -32,9 +31,6 @@ const (
 	topicAck     = "ack"
 	topicPage    = "call"
 	topicRequest = "request"
-
-	pagedHeader = bus.HeaderPrefix + "Called" // handles of the paged users, comma-separated
-	sinceHeader = bus.HeaderPrefix + "Since"  // when the escalation step began
 )
 
 // MaxAge is how long an alert can go unreported before doubt wins: the acknowledgement of an alert that its source should
@@ -66,21 +62,15 @@ type Event struct {
 
 // State is the alert state of a room after the messages applied so far. It is not safe for concurrent use.
 type State struct {
-	// Pager is the user who pages for the room under Name, and the only one who may acknowledge for others.
+	// Pager is the user who pages for the room, and the only one who may acknowledge for others.
 	// Readers who do not know the pager leave it zero: then any member may, and AckedBy also names that member.
 	Pager bus.UserKey
-	Name  bus.HookName
 
 	open       []Alert   // unresolved alerts, by sequence
 	lastSeq    uint64    // of the newest message applied
 	now        time.Time // the latest time that Apply or Expire has seen
 	nextChange time.Time // Expire has nothing to do before this time; zero: never
 	spans      []span    // see Cursor
-
-	lastEvent string          // the latest event, shown when no alert is open
-	step      int             // current escalation step; 0 when all alerts are acknowledged
-	stepStart time.Time       // when the current step began
-	notified  map[string]bool // handles of the users whose notification may need an update
 }
 
 // span is the life of an alert whose last message is misread without its first one.
@@ -102,16 +92,13 @@ func (s *State) Apply(m client.Message, from bus.MemberInfo) []Event {
 		changes = s.applyReport(m, ReadReport(m, from.Hook != "" || from.Handle == ""))
 		changes = append(changes, s.Expire(m.Time)...) // a reminder can end an acknowledgement
 	}
-	if !s.hasUnacked() {
-		s.step, s.stepStart = 0, time.Time{}
-	}
 	if len(s.open) == 0 {
 		s.spans = nil
 	}
 	return append(events, changes...)
 }
 
-// applyControl applies an action, a page record or an access request; isControl is false for other
+// applyControl applies an action or an access request, and passes over a page record; isControl is false for other
 // messages. It ignores hooks, because anyone with a hook's secret can choose its topics.
 func (s *State) applyControl(m client.Message, from bus.MemberInfo) (events []Event, isControl bool) {
 	topic, fromPager := strings.Split(m.Topic, "."), m.Sender == s.Pager
@@ -121,14 +108,6 @@ func (s *State) applyControl(m client.Message, from bus.MemberInfo) (events []Ev
 	switch {
 	case IsAction(m):
 		return s.applyAction(m, topic, from), true
-	case topic[0] == topicPage && len(topic) == 4 && fromPager && topic[3] == string(s.Name):
-		c := Escalation{Since: m.Time}
-		c.LastSeq, _ = strconv.ParseUint(topic[1], 10, 64)
-		c.Step, _ = strconv.Atoi(topic[2])
-		if since, err := time.Parse(time.RFC3339, m.Header.Get(sinceHeader)); err == nil {
-			c.Since = since
-		}
-		s.RecordPage(c, strings.Split(m.Header.Get(pagedHeader), ","))
 	case topic[0] == topicRequest && len(topic) == 5 && (fromPager || s.Pager == (bus.UserKey{})):
 		s.applyRequest(m, topic)
 	default:
@@ -244,7 +223,7 @@ func (s *State) resolve(events []Event, a *Alert, by string) []Event {
 		return events
 	}
 	events = append(events, Event{Kind: Resolved, Alert: *a, By: by})
-	a.ended, s.lastEvent = true, "It is over: "+a.Text
+	a.ended = true
 	return events
 }
 
@@ -273,7 +252,6 @@ func IsRelevant(topic string, from bus.MemberInfo) bool {
 // Remove takes the text of a deleted message out of the state. Its alerts end, unless another message has reported them
 // too: then they continue with that one.
 func (s *State) Remove(seq uint64) {
-	s.lastEvent = ""
 	for i := range s.open {
 		a := &s.open[i]
 		if a.reminder != nil && a.reminder.seq == seq {
@@ -354,15 +332,6 @@ func (s *State) Unacked() (out []Alert) {
 		}
 	}
 	return out
-}
-
-func (s *State) hasUnacked() bool {
-	for i := range s.open {
-		if s.open[i].isUnacked() {
-			return true
-		}
-	}
-	return false
 }
 
 // LastSeq returns the sequence number of the newest message that was applied.

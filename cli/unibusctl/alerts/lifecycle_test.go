@@ -43,7 +43,7 @@ type testRoom struct {
 }
 
 func newTestRoom(t *testing.T) *testRoom {
-	return &testRoom{State: State{Pager: pagerKey, Name: "call"}, t: t, clock: testStart}
+	return &testRoom{State: State{Pager: pagerKey}, t: t, clock: testStart}
 }
 
 func (r *testRoom) publish(who bus.UserKey, all ...client.OutgoingMessage) (events []Event) {
@@ -127,7 +127,7 @@ func (r *testRoom) want(events []Event, wantEvents, wantOpen string) {
 }
 
 func (r *testRoom) replay(from uint64) *State {
-	s := &State{Pager: r.Pager, Name: r.Name}
+	s := &State{Pager: r.Pager}
 	for _, m := range r.stored[from-1:] {
 		s.Apply(m, testMembers[m.Sender])
 	}

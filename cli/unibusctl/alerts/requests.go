@@ -19,13 +19,13 @@ const (
 	requestClosed      = "over"
 )
 
+// PagedHeader has the handles of the users whom the pager has notified, comma-separated.
+const PagedHeader = bus.HeaderPrefix + "Called"
+
 // applyRequest applies the pager's message about an access request.
 func (s *State) applyRequest(m client.Message, topic []string) {
 	id, status := strings.Join(topic[:4], "."), topic[4]
 	if i := slices.IndexFunc(s.open, func(a Alert) bool { return a.id == id }); i >= 0 {
-		if !s.open[i].AutoGranted {
-			s.lastEvent = "It is over: " + s.open[i].Text
-		}
 		s.open = slices.Delete(s.open, i, i+1)
 	}
 	if status == requestClosed {
@@ -36,12 +36,11 @@ func (s *State) applyRequest(m client.Message, topic []string) {
 		Seq: m.Seq, At: m.Time, Text: line, Room: bus.RoomID(topic[1]),
 		AutoGranted: status == requestAutoGranted, id: id,
 	})
-	s.markNotified(strings.Split(m.Header.Get(pagedHeader), ","))
 }
 
 // RequestMessages returns the messages that the pager must publish so that the room reflects the current access
-// requests. owners returns the owners of a room.
-func (s *State) RequestMessages(all []bus.AccessRequestInfo, owners func(bus.RoomID) []string) (out []client.OutgoingMessage) {
+// requests. owners returns the owners of a room, as in PagedHeader.
+func (s *State) RequestMessages(all []bus.AccessRequestInfo, owners func(bus.RoomID) string) (out []client.OutgoingMessage) {
 	current := map[string]bool{}
 	for _, r := range all {
 		id := fmt.Sprintf("%s.%s.%s.%d", topicRequest, r.Room, r.Handle, r.At.UnixMilli())
@@ -64,7 +63,7 @@ func (s *State) RequestMessages(all []bus.AccessRequestInfo, owners func(bus.Roo
 			r.ExpiresAt.UTC().Format("15:04 UTC, 2 January"), r.Through, why)
 		out = append(out, client.OutgoingMessage{
 			Topic: id + "." + requestAutoGranted, Data: []byte(text),
-			Header: nats.Header{pagedHeader: {strings.Join(owners(r.Room), ",")}},
+			Header: nats.Header{PagedHeader: {owners(r.Room)}},
 		})
 	}
 	for _, a := range s.open {

@@ -24,7 +24,7 @@ type ForwarderOptions struct {
 
 // RunForwarder delivers the messages of a durable room to a command while this process is the active worker.
 func (t *Session) RunForwarder(ctx context.Context, s ForwarderOptions) error {
-	return t.withLease(ctx, s, func(ctx context.Context, r *client.Room, next uint64, at time.Time) error {
+	return t.WithLease(ctx, s, func(ctx context.Context, r *client.Room, next uint64, at time.Time) error {
 		names := &memberCache{Session: t, room: r}
 		return t.consume(ctx, r, client.SubscribeOptions{
 			From: client.FromCursor(next, at), Topic: s.Topic,
@@ -33,8 +33,8 @@ func (t *Session) RunForwarder(ctx context.Context, s ForwarderOptions) error {
 	})
 }
 
-// withLease runs work in a room while this process holds the forwarder's lease.
-func (t *Session) withLease(
+// WithLease runs work in a room while this process holds the forwarder's lease.
+func (t *Session) WithLease(
 	ctx context.Context, s ForwarderOptions, work func(ctx context.Context, r *client.Room, next uint64,
 		at time.Time) error,
 ) error {

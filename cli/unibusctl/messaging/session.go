@@ -1,5 +1,5 @@
 // Package messaging implements the commands that publish and subscribe in rooms: for a terminal, for lines of
-// stdin, for JSON pipes, for forwarders and the pager, and for the delivery check of every node.
+// stdin, for JSON pipes, for forwarders, and for the delivery check of every node.
 package messaging
 
 import (

@@ -20,6 +20,7 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"strconv"
 	"strings"
 	"time"
 
@@ -34,6 +35,10 @@ const (
 	idleTimeout = 2 * time.Minute
 
 	maxRedirects = 10
+	// The server refuses a request of more than 8,192 bytes, and turns a text of 4,096 into an attachment.
+	maxRequestBytes, maxTextBytes = 8000, 4000
+
+	prioritySilent, priorityUrgent = 2, 5
 )
 
 // Server is an ntfy server. It is safe for concurrent use.
@@ -42,14 +47,18 @@ type Server struct {
 	Secret []byte
 }
 
-// Notification is a push notification. It replaces the recipient's earlier notification with the same Name.
+// Notification is a push notification. It replaces the recipient's earlier notification with the same ID.
 type Notification struct {
-	To     bus.Handle
-	Name   string
+	To bus.Handle
+	// ID has up to 64 letters, digits and hyphens. Android makes no sound for a notification that replaces one
+	// that still shows, so each page needs a new ID.
+	ID     string
 	Title  string
 	Text   string
-	Urgent bool   // ring at the highest priority; otherwise update silently
-	Button string // token that the acknowledge button posts; empty: no button
+	Urgent bool   // ring at the highest priority; otherwise arrive silently
+	Button string // token that the button posts; empty: no button
+	Label  string // of the button
+	Link   string // what a second button opens; empty: there is none
 }
 
 // ButtonPress is a press of a notification's acknowledge button.
@@ -58,9 +67,14 @@ type ButtonPress struct {
 	Button string
 }
 
-// ParseURL parses the URL of a server.
+// ParseURL parses the URL of a server. Its errors never quote the URL, which may contain a password.
 func ParseURL(s string) (*url.URL, error) {
 	u, err := url.Parse(s)
+	// An unescaped / ? or # ends the host, so the rest of the password would be taken for the path, and printed.
+	if strings.Contains(s, "@") && (err != nil || strings.Contains(u.EscapedPath()+u.RawQuery+u.Fragment, "@")) {
+		return nil, bus.E(bus.Invalid, "the password in the address of the ntfy server has a character such as / ? # or %%: "+
+			"set NTFY_USER and NTFY_PASSWORD in the file of --env-file instead")
+	}
 	if err != nil || u.Scheme != "https" && u.Scheme != "http" || u.Host == "" || u.RawQuery+u.Fragment != "" {
 		return nil, bus.E(bus.Invalid, "the address of an ntfy server looks like https://ntfy.example.org")
 	}
@@ -110,40 +124,138 @@ func (s *Server) SignButton(room bus.RoomID, user bus.Handle, payload string, un
 // and user.
 func (s *Server) VerifyButton(room bus.RoomID, p ButtonPress, now time.Time) (payload string, ok bool) {
 	payload, _, _ = strings.Cut(p.Button, ".")
-	var until int64
-	if part := strings.Split(p.Button, "."); len(part) == 4 {
-		_, _ = fmt.Sscan(part[2], &until)
-	}
-	valid := hmac.Equal([]byte(s.SignButton(room, p.By, payload, time.Unix(until, 0))), []byte(p.Button))
-	return payload, valid && now.Unix() <= until
+	until := ButtonExpiry(p.Button)
+	valid := hmac.Equal([]byte(s.SignButton(room, p.By, payload, until)), []byte(p.Button))
+	return payload, valid && now.Unix() <= until.Unix()
 }
 
-// Notify sends a notification.
+// ButtonExpiry returns the time until which a token is valid. It does not verify the token.
+func ButtonExpiry(token string) time.Time {
+	var until int64
+	if part := strings.Split(token, "."); len(part) == 4 {
+		until, _ = strconv.ParseInt(part[2], 10, 64)
+	}
+	return time.Unix(until, 0)
+}
+
+// PhoneID identifies a user's subscription without revealing its topic. It changes with the server and the secret.
+func (s *Server) PhoneID(user bus.Handle) string {
+	return hex.EncodeToString(s.mac("phone", s.URL.Host+s.URL.Path, string(user))[:8])
+}
+
+// Notify sends a notification. Success means that the server has it, not that a phone subscribes.
 func (s *Server) Notify(ctx context.Context, n Notification) error {
-	message := map[string]any{
-		"topic": s.topic("hears", n.To), "sequence_id": n.Name, "title": n.Title, "message": n.Text,
-		"priority": 2,
+	body, err := s.encode(n)
+	// The server refuses what is too long, and a shorter page is better than none.
+	for err == nil && (len(body) > maxRequestBytes || len(n.Text) > maxTextBytes) && n.Text != "" {
+		n.Link, n.Title, n.Text = "", bus.Beginning(n.Title, 200), bus.Beginning(n.Text, len(n.Text)*3/4)
+		body, err = s.encode(n)
 	}
-	if n.Urgent {
-		message["priority"] = 5
-	}
-	if n.Button != "" {
-		message["actions"] = []map[string]any{{
-			"action": "http", "label": "I have it", "method": http.MethodPost, "clear": true,
-			"url": s.topicURL(s.topic("says", n.To)).String(), "body": n.Button,
-		}}
-	}
-	body, err := json.Marshal(message)
 	if err != nil {
 		return bus.E(bus.Internal, "encode a notification: %w", err)
 	}
+	return s.send(ctx, http.MethodPost, "/", body)
+}
+
+func (s *Server) encode(n Notification) ([]byte, error) {
+	message := map[string]any{
+		"topic": s.topic("hears", n.To), "sequence_id": n.ID, "title": n.Title, "message": n.Text,
+		"priority": prioritySilent,
+	}
+	if n.Urgent {
+		message["priority"] = priorityUrgent
+	}
+	var actions []map[string]any
+	if n.Button != "" {
+		actions = append(actions, map[string]any{
+			"action": "http", "label": n.Label, "method": http.MethodPost, "clear": true,
+			"url": s.topicURL(s.topic("says", n.To)).String(), "body": n.Button,
+		})
+	}
+	if n.Link != "" { // not the field click: a tap would also dismiss the notification, with its button
+		actions = append(actions, map[string]any{"action": "view", "label": "Open", "url": n.Link})
+	}
+	if actions != nil {
+		message["actions"] = actions
+	}
+	var body bytes.Buffer
+	encoder := json.NewEncoder(&body)
+	encoder.SetEscapeHTML(false)
+	err := encoder.Encode(message)
+	return body.Bytes(), err
+}
+
+// Delete removes a notification from a user's phones. Servers before 2.16 return an error.
+func (s *Server) Delete(ctx context.Context, user bus.Handle, id string) error {
+	return s.send(ctx, http.MethodDelete, "/"+s.topic("hears", user)+"/"+id, nil)
+}
+
+// HasRung reports whether the server has accepted an urgent notification for the user within the period, whose ID
+// begins with prefix.
+func (s *Server) HasRung(ctx context.Context, user bus.Handle, prefix string, period time.Duration) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, notifyTimeout)
 	defer cancel()
-	resp, err := s.doRequest(ctx, http.MethodPost, "/", bytes.NewReader(body))
-	if err == nil {
-		err = resp.Close()
+	path := fmt.Sprintf("/%s/json?poll=1&since=%ds", s.topic("hears", user), int(period.Seconds()))
+	resp, err := s.doRequest(ctx, http.MethodGet, path, nil)
+	if err != nil {
+		return false, err
 	}
-	return err
+	defer resp.Close() //nolint:errcheck // it is read only
+	for lines := bufio.NewScanner(resp); lines.Scan(); {
+		var m struct {
+			ID       string `json:"sequence_id"`
+			Priority int
+		}
+		if json.Unmarshal(lines.Bytes(), &m) == nil && m.Priority == priorityUrgent && strings.HasPrefix(m.ID, prefix) {
+			return true, nil
+		}
+	}
+	return false, nil
+}
+
+// Check tests whether this login may notify a user, and whether the user's button, which has no login, may post.
+// It publishes nothing, and so uses no quota: the server checks access first, and then refuses the priority.
+func (s *Server) Check(ctx context.Context, user bus.Handle) error {
+	const query = "?priority=unibus-check"
+	err := s.send(ctx, http.MethodPost, "/"+s.topic("hears", user)+query, nil)
+	if err != nil && statusOf(err) != http.StatusBadRequest {
+		return fmt.Errorf("pages cannot be sent: %w", err)
+	}
+	phone := Server{URL: s.topicURL(s.topic("says", user))}
+	if err := phone.send(ctx, http.MethodPost, query, nil); err != nil && statusOf(err) != http.StatusBadRequest {
+		return fmt.Errorf("phones cannot acknowledge without ntfy access everyone 'ub*' write-only: %w", err)
+	}
+	return nil
+}
+
+// statusError is a response other than 200.
+type statusError struct {
+	code int
+	text string
+}
+
+func (e *statusError) Error() string { return e.text }
+
+func statusOf(err error) int {
+	if e := new(statusError); errors.As(err, &e) {
+		return e.code
+	}
+	return 0
+}
+
+// IsLimitReached reports whether the server has refused a request because of a rate limit or quota.
+func IsLimitReached(err error) bool { return statusOf(err) == http.StatusTooManyRequests }
+
+// send makes a request, and discards the response.
+func (s *Server) send(ctx context.Context, method, path string, body []byte) error {
+	ctx, cancel := context.WithTimeout(ctx, notifyTimeout)
+	defer cancel()
+	resp, err := s.doRequest(ctx, method, path, bytes.NewReader(body))
+	if err != nil {
+		return err
+	}
+	_, _ = io.CopyN(io.Discard, resp, 2*maxRequestBytes) // so that the connection is used again
+	return resp.Close()
 }
 
 func (s *Server) doRequest(ctx context.Context, method, path string, body io.Reader) (io.ReadCloser, error) {
@@ -151,7 +263,7 @@ func (s *Server) doRequest(ctx context.Context, method, path string, body io.Rea
 	to.Path, to.RawQuery, _ = strings.Cut(to.Path+path, "?")
 	r, err := http.NewRequestWithContext(ctx, method, to.String(), body)
 	if err != nil {
-		return nil, bus.E(bus.Internal, "ask the ntfy server: %w", err)
+		return nil, bus.E(bus.Internal, "request to the ntfy server: %w", redactURL(err))
 	}
 	client := http.Client{CheckRedirect: func(next *http.Request, before []*http.Request) error {
 		// a redirect that changes the method drops the notification, and still returns 200
@@ -171,7 +283,8 @@ func (s *Server) doRequest(ctx context.Context, method, path string, body io.Rea
 		}
 		var why struct{ Error string }
 		_ = json.NewDecoder(io.LimitReader(resp.Body, 4096)).Decode(&why)
-		return nil, bus.E(bus.Unavailable, "the ntfy server answers %s: %s", resp.Status, cmp.Or(why.Error, "no reason"))
+		return nil, bus.E(bus.Unavailable, "the ntfy server answers %w",
+			&statusError{resp.StatusCode, resp.Status + ": " + cmp.Or(why.Error, "no reason")})
 	}
 	return resp.Body, nil
 }
@@ -185,9 +298,10 @@ func redactURL(err error) error {
 }
 
 // Listen calls pressed for each button press by these users, including those within replayWindow, until the
-// connection ends.
-func (s *Server) Listen(ctx context.Context, users []bus.Handle, pressed func(ButtonPress)) error {
+// connection ends. It calls opened when the server has accepted the subscription.
+func (s *Server) Listen(ctx context.Context, users []bus.Handle, opened func(), pressed func(ButtonPress)) error {
 	if len(users) == 0 {
+		opened()
 		<-ctx.Done()
 		return ctx.Err()
 	}
@@ -205,6 +319,7 @@ func (s *Server) Listen(ctx context.Context, users []bus.Handle, pressed func(Bu
 		return err
 	}
 	defer resp.Close() //nolint:errcheck // it is read only
+	opened()
 	for lines := bufio.NewScanner(resp); lines.Scan(); idleTimer.Reset(idleTimeout) {
 		var m struct{ Event, Topic, Message string }
 		if json.Unmarshal(lines.Bytes(), &m) == nil && m.Event == "message" && userByTopic[m.Topic] != "" {

@@ -116,13 +116,13 @@ func TestNotifyAndListen(t *testing.T) {
 	u, _ := ParseURL(strings.Replace(h.URL, "http://", "http://:token@", 1))
 	s := &Server{u, []byte("secret")}
 	if err := s.Notify(t.Context(), Notification{
-		To: "ann", Name: "alerts", Text: "disk full", Urgent: true,
+		To: "ann", ID: "alerts", Text: "disk full", Urgent: true,
 		Button: "1-1",
 	}); err != nil {
 		t.Fatal(err)
 	}
 	var got []ButtonPress
-	_ = s.Listen(t.Context(), []bus.Handle{"ann", "bob"}, func(p ButtonPress) { got = append(got, p) })
+	_ = s.Listen(t.Context(), []bus.Handle{"ann", "bob"}, func() {}, func(p ButtonPress) { got = append(got, p) })
 	if len(got) != 1 || got[0] != (ButtonPress{"ann", "1-1"}) {
 		t.Errorf("heard: %+v", got)
 	}
@@ -133,7 +133,7 @@ func TestNotifyAndListen(t *testing.T) {
 	h.Close()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 	defer cancel()
-	if err := s.Listen(ctx, []bus.Handle{"ann"}, nil); err == nil || strings.Contains(err.Error(), "/ub") ||
+	if err := s.Listen(ctx, []bus.Handle{"ann"}, nil, nil); err == nil || strings.Contains(err.Error(), "/ub") ||
 		strings.Contains(err.Error(), "token") {
 		t.Errorf("the log would show a secret: %v", err)
 	}
@@ -151,5 +151,32 @@ func TestRedirectIsAnError(t *testing.T) {
 	err := (&Server{u, []byte("secret")}).Notify(t.Context(), Notification{To: "ann", Text: "disk full", Urgent: true})
 	if err == nil || !strings.Contains(err.Error(), "redirects to "+h.URL) {
 		t.Errorf("somebody counts as called: %v", err)
+	}
+}
+
+// A password that would end the host is refused by name, and never printed.
+func TestPasswordInURL(t *testing.T) {
+	for _, password := range []string{"pa#ss", "123/x", "12?34", "100%"} {
+		_, err := ParseURL("http://pager:" + password + "@127.0.0.1:2586")
+		if err == nil || !strings.Contains(err.Error(), "NTFY_PASSWORD") || strings.Contains(err.Error(), password) {
+			t.Errorf("%s: %v", password, err)
+		}
+	}
+	if u, err := ParseURL("http://pager:pa%23ss%40@127.0.0.1:2586"); err != nil || u.User.String() != "pager:pa%23ss%40" {
+		t.Errorf("an escaped password: %v", err)
+	}
+}
+
+// A notification that escaping makes too long for the server is shortened.
+func TestNotifyStaysWithinTheLimit(t *testing.T) {
+	h := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.ContentLength > 8192 || r.ContentLength < 4000 {
+			w.WriteHeader(http.StatusRequestEntityTooLarge)
+		}
+	}))
+	defer h.Close()
+	u, _ := ParseURL(h.URL)
+	if err := (&Server{URL: u}).Notify(t.Context(), Notification{To: "ann", Text: strings.Repeat("\x01", 3000)}); err != nil {
+		t.Error(err)
 	}
 }

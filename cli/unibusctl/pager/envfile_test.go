@@ -1,0 +1,48 @@
+package pager
+
+import (
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// A file means the same whichever editor has saved it, and nothing in a value is expanded.
+func TestParseEnvFile(t *testing.T) {
+	const text = "NTFY=https://ntfy.example.org  \n# comment\n; comment\n\n  export NTFY_PASSWORD = pa#ss $HOME/x\n" +
+		"COMMAND='printf \"a\\n\" \\\n| cat'\nB=\"say \\\"$X\\\" \\n\"\nC=one\\\ntwo\\ \nEMPTY=\nnonsense\nD=it's"
+	want := map[string]string{
+		"NTFY": "https://ntfy.example.org", "NTFY_PASSWORD": "pa#ss $HOME/x", "COMMAND": "printf \"a\\n\" \\\n| cat",
+		"B": `say "$X" \n`, "C": "onetwo ", "EMPTY": "", "D": "it's",
+	}
+	windows := strings.ReplaceAll(text, "\n", "\r\n")
+	wide := []byte{0xff, 0xfe}
+	for _, b := range []byte(windows) {
+		wide = append(wide, b, 0)
+	}
+	for name, data := range map[string]string{"plain": text, "Notepad": "\uFEFF" + windows, "PowerShell": string(wide)} {
+		got, ignored, err := ParseEnvFile([]byte(data))
+		if err != nil || !maps.Equal(got, want) || !slices.Equal(ignored, []int{12}) {
+			t.Errorf("%s: %q, ignored %d, %v", name, got, ignored, err)
+		}
+	}
+	if _, _, err := ParseEnvFile([]byte("A=1\nNTFY_TOKEN='secret\n")); err == nil || !strings.Contains(err.Error(), "line 2") ||
+		strings.Contains(err.Error(), "secret") {
+		t.Errorf("an open quote: %v", err)
+	}
+}
+
+// No input panics, or gives a variable that an environment cannot hold.
+func FuzzParseEnvFile(f *testing.F) {
+	for _, seed := range []string{"A=1", "export A='1\n2'\\", "A=\"\\", "\xff\xfeA\x00=\x00", "A='' \"\"x\\\n"} {
+		f.Add([]byte(seed))
+	}
+	f.Fuzz(func(t *testing.T, data []byte) {
+		values, _, _ := ParseEnvFile(data)
+		for name, value := range values {
+			if name == "" || strings.ContainsAny(name, "=\x00") || strings.Contains(value, "\x00") {
+				t.Errorf("%q=%q", name, value)
+			}
+		}
+	})
+}

@@ -1,0 +1,66 @@
+package pager
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"os"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+// memory is what a pager keeps in a local file, because the cluster cannot tell it after a restart. It has no secret
+// and no text of an alert. Losing it costs only warnings.
+type memory struct {
+	Roster    roster          // whom to tell if the cluster is down; its Room is empty if nobody is known
+	Confirmed map[string]bool // the phones that have pressed a button, by ntfy.Server.PhoneID
+	Announced map[string]bool // the keys of the notes that were sent, and still apply
+}
+
+func newMemory() memory { return memory{Confirmed: map[string]bool{}, Announced: map[string]bool{}} }
+
+// load reads the memory of an earlier run.
+func (p *pager) load() {
+	if p.opts.MemoryFile == "" {
+		return
+	}
+	m := newMemory()
+	raw, err := os.ReadFile(p.opts.MemoryFile)
+	if err == nil {
+		err = json.Unmarshal(bus.Text(raw), &m)
+	}
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+	case err != nil || m.Confirmed == nil || m.Announced == nil:
+		p.WarnAlways("%s cannot be read, so no phone counts as confirmed", p.opts.MemoryFile)
+	default:
+		if m.Roster.Room != p.opts.Room || m.Roster.Pager != p.api.Key() {
+			m.Roster = roster{}
+		}
+		p.memory, p.saved = m, raw
+	}
+}
+
+// save writes the memory if it has changed.
+func (p *pager) save() {
+	p.saveMu.Lock()
+	defer p.saveMu.Unlock()
+	p.mu.Lock()
+	raw, err := json.Marshal(p.memory)
+	p.mu.Unlock()
+	if p.opts.MemoryFile == "" || bytes.Equal(raw, p.saved) {
+		return
+	}
+	if err == nil {
+		err = term.WriteFile(p.opts.MemoryFile, raw, 0o600, true)
+	}
+	if err == nil {
+		p.saved = raw
+	} else if !p.hasWarned {
+		p.hasWarned = true
+		p.WarnAlways("after a restart the pager will not know the confirmed phones, or whom to tell of an outage: %v; "+
+			"--state names another file", err)
+	}
+}

@@ -1,0 +1,188 @@
+package pager
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"unicode"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/alerts"
+)
+
+// Limits of a notification, in bytes. JSON escaping at most doubles what clip returns, so a request stays below
+// ntfy's 8,192 bytes. Unescaped, all of it stays below the 4,000 bytes at which push services cut the text.
+const (
+	maxBodyBytes        = 2100 // the text without its last two lines
+	maxTitleBytes       = 120
+	maxLineBytes        = 250
+	maxDescriptionBytes = 600
+	maxLinkBytes        = 400
+	maxGroups           = 24 // each takes 11 bytes of the button
+)
+
+// content is what a notification shows.
+type content struct {
+	title, text, link string
+	shown             []group // the alerts that the text names, and that the button acknowledges
+}
+
+// group is the alerts with one name and severity, which take one line. The first one stands for all.
+type group []*tracked
+
+// foldGroups returns the groups in the order in which their first alerts come.
+func foldGroups(all []*tracked) (groups []group) {
+	index := map[string]int{}
+	for _, t := range all {
+		i, ok := index[t.groupID]
+		if !ok {
+			i, index[t.groupID], groups = len(groups), len(groups), append(groups, nil)
+		}
+		groups[i] = append(groups[i], t)
+	}
+	return groups
+}
+
+// sortByUrgency returns the alerts with the new ones first, then the more severe, then the later.
+func sortByUrgency(all []*tracked) []*tracked {
+	rank := func(t *tracked) int {
+		if t.isPaged() {
+			return 1
+		}
+		return 0
+	}
+	return slices.SortedStableFunc(slices.Values(all), func(a, b *tracked) int {
+		return cmp.Or(cmp.Compare(rank(a), rank(b)), cmp.Compare(b.Level(), a.Level()), cmp.Compare(b.Seq, a.Seq))
+	})
+}
+
+// composePage returns the page for unacknowledged alerts. The most urgent one leads with all its details.
+func composePage(room bus.RoomID, due []*tracked, skipped []skip) content {
+	groups := foldGroups(sortByUrgency(due))
+	lead := groups[0][0]
+	c := content{title: clip(string(room)+": "+formatName(lead.Alert)+" "+lead.Where(), maxTitleBytes), shown: groups[:1]}
+	if link := lead.Link(); link == clip(link, maxLinkBytes) { // a part of a link leads nowhere
+		c.link = link
+	}
+	lines := []string{clip(formatHeadline(lead.Alert), maxLineBytes), clip(groups[0].formatPlaces(3), maxLineBytes)}
+	if lead.Description != lead.Summary {
+		lines = append(lines, clip(lead.Description, maxDescriptionBytes))
+	}
+	c.text = strings.Join(filter(append(lines, c.link), func(s string) bool { return s != "" }), "\n")
+
+	hidden, heading := len(due)-len(groups[0]), "\n\nAlso unacknowledged:"
+	for i := 1; i < min(len(groups), maxGroups); i++ {
+		line := heading + "\n" + clip(groups[i].formatLine(), maxLineBytes)
+		if len(c.text)+len(line) > maxBodyBytes {
+			break
+		}
+		c.text, c.shown, hidden, heading = c.text+line, groups[:i+1], hidden-len(groups[i]), ""
+	}
+	if hidden > 0 {
+		c.text += fmt.Sprintf("\nand %d more, which the button does not acknowledge: %s", hidden, bus.Command("unibusctl alert list %s", room))
+	}
+	if len(skipped) > 0 {
+		c.text += "\n\n" + clip(formatSkipped(skipped), maxLineBytes)
+	}
+	return c
+}
+
+// composeUpdate returns a silent notification with the status of each group. It does not change while a part of a
+// group resolves, because each change costs a message.
+func composeUpdate(room bus.RoomID, all []*tracked) content {
+	c := content{text: "The alert was deleted."}
+	groups := foldGroups(slices.SortedStableFunc(slices.Values(all), func(a, b *tracked) int { return cmp.Compare(b.Seq, a.Seq) }))
+	var lines []string
+	size := 0
+	for i, g := range groups {
+		line := clip(g.formatStatus()+g.formatLine(), maxLineBytes)
+		if size += len(line) + 1; size > maxBodyBytes || i == maxGroups {
+			lines = append(lines, "and more: "+bus.Command("unibusctl alert list %s", room))
+			break
+		}
+		lines = append(lines, line)
+	}
+	if c.title = string(room); len(groups) > 0 {
+		c.text = strings.Join(lines, "\n")
+		c.title = clip(string(room)+": "+groups[0].formatStatus()+formatName(groups[0][0].Alert), maxTitleBytes)
+	}
+	return c
+}
+
+// formatStatus returns the beginning of a group's line: the status of an alert that is still open, or else how the
+// first one has ended.
+func (g group) formatStatus() string {
+	t := g[max(0, slices.IndexFunc(g, func(t *tracked) bool { return !t.hasEnded }))]
+	switch {
+	case t.outcome != "":
+		return t.outcome + ": "
+	case t.hasEnded && t.Room != "": // an access request was approved, denied or withdrawn, or the access has ended
+		return "Closed: "
+	case t.SnoozedBy != "":
+		return fmt.Sprintf("Snoozed by %s until %s: ", t.SnoozedBy, t.SnoozedUntil.UTC().Format("Mon 15:04 UTC"))
+	case t.AckedBy != "":
+		return "Acknowledged by " + t.AckedBy + ": "
+	case t.hasEnded:
+		return "Ended: "
+	}
+	return ""
+}
+
+// formatLine returns a group in one line.
+func (g group) formatLine() string {
+	places := g.formatPlaces(1)
+	if places == "" {
+		return formatHeadline(g[0].Alert)
+	}
+	return clip(formatHeadline(g[0].Alert), maxLineBytes*3/5) + " (" + places + ")"
+}
+
+// formatPlaces names the hosts or pods of up to limit alerts, and counts the others.
+func (g group) formatPlaces(limit int) string {
+	var places []string
+	for _, t := range g[:min(len(g), limit)] {
+		if where := t.Where(); where != "" && !slices.Contains(places, where) {
+			places = append(places, where)
+		}
+	}
+	switch text := strings.Join(places, "; "); {
+	case len(g) == 1:
+		return text
+	case text == "":
+		return fmt.Sprintf("%d alerts", len(g))
+	case len(g) > limit:
+		return fmt.Sprintf("%d alerts: %s; …", len(g), text)
+	default:
+		return fmt.Sprintf("%d alerts: %s", len(g), text)
+	}
+}
+
+// formatName returns the severity, as its sender spells it, and the name.
+func formatName(a alerts.Alert) string {
+	if a.Severity == "" {
+		return cmp.Or(a.Name, a.Text, "Alert")
+	}
+	return "[" + clip(a.Severity, 20) + "] " + cmp.Or(a.Name, a.Text, "Alert")
+}
+
+func formatHeadline(a alerts.Alert) string {
+	if a.Summary == "" || a.Summary == a.Name {
+		return formatName(a)
+	}
+	return formatName(a) + ": " + a.Summary
+}
+
+// clip returns one line of valid UTF-8 without control characters, cut to about limit bytes.
+func clip(s string, limit int) string {
+	s = strings.TrimSpace(strings.Map(func(r rune) rune { // Map replaces invalid bytes
+		if unicode.IsControl(r) || r == '\u2028' || r == '\u2029' {
+			return ' '
+		}
+		return r
+	}, s))
+	if short := bus.Beginning(s, limit); short != s {
+		return short + "…"
+	}
+	return s
+}

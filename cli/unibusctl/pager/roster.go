@@ -1,0 +1,231 @@
+package pager
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+// roster holds the members of the alert room and of the rooms of --first, as the API last described them. It is
+// never changed, only replaced. Its methods take the time, so that a roster which cannot be refreshed still
+// honours the expiries that it knows.
+type roster struct {
+	Pager   bus.UserKey
+	Room    bus.RoomID
+	Members []bus.MemberInfo // of Room, with hooks and former members
+	First   []stepRoom
+}
+
+// stepRoom is a room of --first.
+type stepRoom struct {
+	Room    bus.RoomID
+	Members []bus.MemberInfo
+	Lost    bool // the pager is not a member, or there is no such room
+}
+
+// schedule says who is paged at one time.
+type schedule struct {
+	steps   []step // none is empty, and the last one is everybody; nil if nobody can be paged
+	skipped []skip
+}
+
+// step is one escalation step.
+type step struct {
+	reason string // why these people are paged together
+	people []bus.Handle
+}
+
+// skip is a person who would be paged, but cannot be.
+type skip struct {
+	handle   bus.Handle
+	reason   string
+	isOnCall bool // the team relies on this person
+}
+
+// The reasons of a skip.
+const (
+	accessExpired = "access expired"
+	suspended     = "suspended"
+	notWriter     = "may not write in the room"
+)
+
+// memberAt applies the expiries of a membership and its user.
+func memberAt(m bus.MemberInfo, now time.Time) bus.MemberInfo {
+	m.Expired = m.Expired || m.UserExpiresAt != nil && !now.Before(*m.UserExpiresAt)
+	if m.ExpiresAt != nil && !now.Before(*m.ExpiresAt) {
+		if m.Role = m.Afterwards; m.Afterwards == "" {
+			m.Status = bus.Removed
+		}
+		m.ExpiresAt, m.Afterwards, m.Through, m.ByRequest = nil, "", "", false
+	}
+	return m
+}
+
+// isByRequest also reads Through, which is all that a node of an earlier release reports.
+func isByRequest(m bus.MemberInfo) bool { return m.ByRequest || m.Through != "" }
+
+func isOnShift(m bus.MemberInfo) bool { return m.ExpiresAt != nil && !isByRequest(m) }
+
+// member returns the member of the alert room who has this key.
+func (r roster) member(k bus.UserKey) (m bus.MemberInfo, ok bool) {
+	if i := slices.IndexFunc(r.Members, func(m bus.MemberInfo) bool { return m.SignPub == k }); i >= 0 {
+		return r.Members[i], true
+	}
+	return m, false
+}
+
+// people returns the people among the members of a room.
+func (r roster) people(members []bus.MemberInfo, now time.Time) (out []bus.MemberInfo) {
+	for _, m := range members {
+		if m = memberAt(m, now); m.Status == bus.Present && m.UserStatus != bus.Revoked && m.Hook == "" && m.SignPub != r.Pager {
+			out = append(out, m)
+		}
+	}
+	return out
+}
+
+// writers returns the people who have a role that may write in the alert room.
+func (r roster) writers(now time.Time) []bus.MemberInfo {
+	return slices.DeleteFunc(r.people(r.Members, now), func(m bus.MemberInfo) bool { return !m.Role.MayPublish() })
+}
+
+// pageable returns the people who may get the text of alerts, and may acknowledge them.
+func (r roster) pageable(now time.Time) (out []bus.Handle) {
+	for _, m := range r.writers(now) {
+		if m.UserStatus == bus.Active && !m.Expired {
+			out = append(out, m.Handle)
+		}
+	}
+	return sortHandles(out)
+}
+
+// scheduleAt returns the escalation steps: each room of --first, the on-call shift of the alert room, and
+// everybody. Guests, who are in a room because of an access request, are paged only if nobody else can be.
+func (r roster) scheduleAt(now time.Time) (s schedule) {
+	pageable := r.pageable(now)
+	selectPeople := func(members []bus.MemberInfo) (out []bus.Handle) {
+		for _, m := range members {
+			if slices.Contains(pageable, m.Handle) {
+				out = append(out, m.Handle)
+			}
+		}
+		return sortHandles(out)
+	}
+	noteSkipped := func(members []bus.MemberInfo, isOnCall func(reason string) bool) {
+		for _, m := range members {
+			if !slices.Contains(pageable, m.Handle) {
+				s.addSkip(skip{m.Handle, skipReason(m), isOnCall(skipReason(m))})
+			}
+		}
+	}
+	always := func(string) bool { return true }
+
+	for _, room := range r.First {
+		members := slices.DeleteFunc(r.people(room.Members, now), func(m bus.MemberInfo) bool { return isByRequest(m) && m.Afterwards == "" })
+		shift := filter(members, isOnShift)
+		noteSkipped(shift, always)
+		if people := selectPeople(shift); people != nil {
+			s.addStep("on call in room "+string(room.Room), people)
+			continue
+		}
+		// The owner of such a room often only manages it, and is not in the alert room.
+		noteSkipped(members, func(reason string) bool { return reason != notWriter })
+		s.addStep("room "+string(room.Room), selectPeople(members))
+	}
+
+	team := slices.DeleteFunc(r.writers(now), func(m bus.MemberInfo) bool { return isByRequest(m) && !m.Afterwards.MayPublish() })
+	shift := filter(team, isOnShift)
+	noteSkipped(shift, always)
+	s.addStep("on call", selectPeople(shift))
+	// Without earlier steps everybody is on call. A suspension is deliberate, but an expiry comes unnoticed.
+	noteSkipped(team, func(reason string) bool { return s.steps == nil && reason == accessExpired })
+
+	everybody := sortHandles(append(selectPeople(team), s.peopleUpTo(len(s.steps))...))
+	if everybody == nil {
+		everybody = pageable
+	}
+	if n := len(s.steps); n > 0 && slices.Equal(s.steps[n-1].people, everybody) {
+		s.steps = s.steps[:n-1]
+	}
+	s.addStep("everybody", everybody)
+	slices.SortFunc(s.skipped, func(a, b skip) int { return strings.Compare(string(a.handle), string(b.handle)) })
+	return s
+}
+
+func skipReason(m bus.MemberInfo) string {
+	switch {
+	case m.UserStatus != bus.Active:
+		return suspended
+	case m.Expired:
+		return accessExpired
+	}
+	return notWriter
+}
+
+func (s *schedule) addStep(reason string, people []bus.Handle) {
+	if len(people) > 0 {
+		s.steps = append(s.steps, step{reason, people})
+	}
+}
+
+func (s *schedule) addSkip(k skip) {
+	if i := slices.IndexFunc(s.skipped, func(other skip) bool { return other.handle == k.handle }); i >= 0 {
+		s.skipped[i].isOnCall = s.skipped[i].isOnCall || k.isOnCall
+		return
+	}
+	s.skipped = append(s.skipped, k)
+}
+
+// peopleAt returns the people of a step, counted from 1. The last step repeats.
+func (s schedule) peopleAt(n int) []bus.Handle {
+	if len(s.steps) == 0 {
+		return nil
+	}
+	return s.steps[min(n, len(s.steps))-1].people
+}
+
+// peopleUpTo returns the people of the first n steps.
+func (s schedule) peopleUpTo(n int) (out []bus.Handle) {
+	for _, st := range s.steps[:min(n, len(s.steps))] {
+		out = append(out, st.people...)
+	}
+	return sortHandles(out)
+}
+
+// formatSkipped returns a line that names the people who are skipped, or "".
+func formatSkipped(skipped []skip) string {
+	if len(skipped) == 0 {
+		return ""
+	}
+	var names []string
+	for _, k := range skipped {
+		names = append(names, fmt.Sprintf("%s (%s)", k.handle, k.reason))
+	}
+	return "Not paged: " + strings.Join(names, ", ")
+}
+
+func sortHandles(all []bus.Handle) []bus.Handle {
+	slices.Sort(all)
+	return slices.Compact(all)
+}
+
+func joinHandles(all []bus.Handle, separator string) string {
+	names := make([]string, len(all))
+	for i, h := range all {
+		names[i] = string(h)
+	}
+	return strings.Join(names, separator)
+}
+
+// filter returns the matching elements in a new slice.
+func filter[T any](all []T, match func(T) bool) (out []T) {
+	for _, v := range all {
+		if match(v) {
+			out = append(out, v)
+		}
+	}
+	return out
+}

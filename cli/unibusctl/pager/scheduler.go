@@ -1,0 +1,497 @@
+package pager
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/alerts"
+	"unibus.internal/cli/unibusctl/ntfy"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+const (
+	// A page that has failed is retried after minRetryInterval, and then twice as late each time. ntfy's rate limit
+	// counts failed requests too.
+	minRetryInterval, maxRetryInterval = 10 * time.Second, time.Minute
+	// idleInterval is the longest time between two runs of the scheduler.
+	idleInterval = time.Minute
+)
+
+// The pager records each page in the room, under call.LAST.STEP.NAME, so that a standby worker continues at the
+// same step. LAST is the sequence number of the newest alert. Pagers of earlier releases read and write these
+// records too, without the last two headers.
+const (
+	pageTopic = "call"
+	noteTopic = pageTopic + ".note" // a remark for people
+
+	sinceHeader = bus.HeaderPrefix + "Since"        // when the escalation step began
+	idHeader    = bus.HeaderPrefix + "Notification" // the ID of the notifications
+	execHeader  = bus.HeaderPrefix + "Exec"         // handles for which the command has run, comma-separated
+)
+
+// The kinds of notifications. A person has at most one of each kind for a room.
+const (
+	kindPage    = "page"    // alerts that ring
+	kindRequest = "request" // pending access requests, which ring for the owners of their rooms
+	kindInfo    = "info"    // alerts below the threshold, and access that was granted without approval
+	kindNote    = "note"    // somebody is skipped, or soon will be
+	kindOutage  = "outage"  // the pager has lost the cluster
+	kindStopped = "stopped" // the pager has lost its access
+	kindConfirm = "confirm" // asks to confirm a new subscription
+)
+
+// cluster is what the scheduler needs from the bus.
+type cluster interface {
+	// cachedRoster returns the last known roster, and currentRoster requests it first.
+	cachedRoster() roster
+	currentRoster(ctx context.Context) roster
+	// owners returns the owners of a room, as last known if the request fails.
+	owners(ctx context.Context, room bus.RoomID) []bus.Handle
+	// deleted returns those of the messages that are known to be deleted.
+	deleted(ctx context.Context, seqs []uint64) []uint64
+	// unconfirmed returns those of the people who may never have subscribed.
+	unconfirmed(people []bus.Handle) []bus.Handle
+	// isStillActive reports whether no other worker has taken over, as happens while a process is frozen.
+	isStillActive(ctx context.Context) bool
+	// publishAsync does not wait for the room, because paging continues without a quorum.
+	publishAsync(ctx context.Context, m client.OutgoingMessage)
+}
+
+// scheduler decides who is paged for which alerts, and when. Only one goroutine uses it.
+type scheduler struct {
+	*term.Console
+	opts     Options
+	cluster  cluster
+	channels *channels
+	now      func() time.Time
+
+	state    alerts.State
+	next     uint64     // all messages before this sequence number are applied
+	open     []*tracked // as of the last call of sync
+	byKey    map[alertKey]*tracked
+	lanes    map[string]*lane
+	ownPages map[string]bool // IDs of the pages whose records have not come back yet
+
+	nextUpdateAt  time.Time // no silent update before this time
+	hasUpdates    bool      // a silent update waits for that time
+	quotaWarnedAt time.Time
+}
+
+// alertKey tells apart the outages of one alert.
+type alertKey struct {
+	id  string
+	seq uint64
+}
+
+func keyOf(a alerts.Alert) alertKey { return alertKey{a.ID(), a.Seq} }
+
+// tracked is an alert with what the pager has done about it. Notifications keep it after it has ended.
+type tracked struct {
+	alerts.Alert
+	groupID   string
+	pagedFor  time.Time // its DueAt when it was last paged for
+	isShown   bool      // the last page named it
+	hasEnded  bool
+	outcome   string // how it has ended, if that is news
+	isDeleted bool
+}
+
+func (t *tracked) isPaged() bool { return !t.pagedFor.IsZero() && t.pagedFor.Equal(t.DueAt()) }
+
+func (t *tracked) isFiring(now time.Time) bool { return !t.hasEnded && t.Status(now) == alerts.Firing }
+
+// lane is the notifications of one kind. All its alerts share one notification and one escalation: a hundred
+// notifications would bury the important one. Access requests have a lane of their own, so that one which waits for
+// an owner does not escalate alerts.
+type lane struct {
+	kind string
+	escalation
+	phones map[bus.Handle]*phone
+
+	unreached     []bus.Handle // whom the last page has failed to reach
+	retryAt       time.Time
+	retryInterval time.Duration
+}
+
+// phone is the notification that one person has.
+type phone struct {
+	id     string // at ntfy; empty: there is none
+	via    route
+	alerts []*tracked
+	text   string // as last sent; empty: another worker has sent it
+}
+
+func newScheduler(c *term.Console, o Options, pager bus.UserKey, cl cluster, ch *channels) *scheduler {
+	s := &scheduler{
+		Console: c, opts: o, cluster: cl, channels: ch, now: ch.now, state: alerts.State{Pager: pager},
+		byKey: map[alertKey]*tracked{}, lanes: map[string]*lane{}, ownPages: map[string]bool{},
+	}
+	for _, kind := range []string{kindPage, kindRequest, kindInfo} {
+		s.lanes[kind] = &lane{kind: kind, phones: map[bus.Handle]*phone{}}
+	}
+	return s
+}
+
+// apply applies the next message of the room.
+func (s *scheduler) apply(m client.Message, from bus.MemberInfo) {
+	s.noteEvents(s.state.Apply(m, from))
+	s.next = m.Next
+	if topic := strings.Split(m.Topic, "."); m.Sender == s.state.Pager && len(topic) == 4 && topic[0] == pageTopic &&
+		topic[3] == string(s.opts.Name) {
+		s.applyRecord(m, topic)
+	}
+}
+
+func (s *scheduler) noteEvents(events []alerts.Event) {
+	for _, e := range events {
+		t := s.byKey[keyOf(e.Alert)]
+		if t == nil {
+			continue
+		}
+		switch t.Alert = e.Alert; {
+		case e.Kind == alerts.Acked:
+			s.nextUpdateAt = time.Time{} // the others may go back to sleep
+		case e.Kind == alerts.Closed && t.AckedBy == "":
+			t.outcome = "Closed"
+		case e.Kind == alerts.Resolved && e.By != "":
+			t.outcome = "Resolved by " + e.By
+		case e.Kind == alerts.Resolved:
+			t.outcome = "Resolved"
+		}
+	}
+}
+
+// remove forgets the alerts of a deleted message. The next run takes their text off the phones.
+func (s *scheduler) remove(seq uint64) {
+	s.state.Remove(seq)
+	for _, l := range s.lanes {
+		for _, p := range l.phones {
+			for _, t := range p.alerts {
+				t.isDeleted = t.isDeleted || t.Seq == seq
+			}
+		}
+	}
+}
+
+// sync brings the tracked alerts in line with the state.
+func (s *scheduler) sync() {
+	for _, t := range s.open {
+		t.hasEnded = true
+	}
+	s.open = nil
+	for _, a := range s.state.Open() {
+		t := s.byKey[keyOf(a)]
+		if t == nil {
+			t = &tracked{}
+			s.byKey[keyOf(a)] = t
+		}
+		t.Alert, t.groupID, t.hasEnded, t.outcome = a, a.GroupID(), false, ""
+		s.open = append(s.open, t)
+	}
+	maps.DeleteFunc(s.byKey, func(_ alertKey, t *tracked) bool { return t.hasEnded })
+}
+
+func (s *scheduler) kindOf(t *tracked) string {
+	switch {
+	case !t.Rings(s.opts.MinSeverity):
+		return kindInfo
+	case t.Room != "":
+		return kindRequest
+	}
+	return kindPage
+}
+
+// due returns the alerts of a lane that need a response.
+func (s *scheduler) due(l *lane, now time.Time) []*tracked {
+	return filter(s.open, func(t *tracked) bool { return t.isFiring(now) && s.kindOf(t) == l.kind })
+}
+
+func demandOf(due []*tracked) (d demand) {
+	var worstPaged, worstNew alerts.Severity
+	isAnyShown := false
+	for _, t := range due {
+		if t.isPaged() {
+			d.hasPaged, worstPaged, isAnyShown = true, max(worstPaged, t.Level()), isAnyShown || t.isShown
+		} else {
+			d.hasNew, worstNew = true, max(worstNew, t.Level())
+		}
+	}
+	// After a button has acknowledged all that a page showed, the rest is new to everybody.
+	d.hasNew, d.isUrgent = d.hasNew || !isAnyShown, d.hasNew && worstNew > worstPaged || !isAnyShown
+	return d
+}
+
+func (s *scheduler) policy(l *lane, plan schedule) policy {
+	p := policy{steps: max(1, len(plan.steps)), wait: s.opts.Wait, isSaving: s.channels.hasUsed(savingShare)}
+	if l.kind == kindRequest {
+		p.steps = 1
+	}
+	return p
+}
+
+// run sends one round of what is due, and returns the time until it must run again.
+func (s *scheduler) run(ctx context.Context) time.Duration {
+	now := s.now()
+	s.noteEvents(s.state.Expire(now))
+	s.sync()
+	wait := idleInterval
+	if at := s.state.NextChange(); !at.IsZero() {
+		wait = min(wait, at.Sub(now))
+	}
+	for _, l := range []*lane{s.lanes[kindPage], s.lanes[kindRequest]} {
+		due := s.due(l, now)
+		if len(due) == 0 {
+			l.unreached, l.retryInterval = nil, 0
+			continue
+		}
+		at, _ := l.next(demandOf(due), s.policy(l, s.cluster.cachedRoster().scheduleAt(now)), now)
+		isRetry := len(l.unreached) > 0 && l.retryAt.Before(at) && now.Before(at)
+		if isRetry {
+			at = l.retryAt
+		}
+		if !now.Before(at) {
+			s.page(ctx, l, isRetry)
+			return 0
+		}
+		wait = min(wait, at.Sub(now))
+	}
+	s.addInfo(ctx, now)
+	return max(0, min(wait, s.update(ctx, now)))
+}
+
+// page rings the people of the next step, or with isRetry only those whom the last page has not reached.
+func (s *scheduler) page(ctx context.Context, l *lane, isRetry bool) {
+	if !s.cluster.isStillActive(ctx) {
+		return
+	}
+	members := s.cluster.currentRoster(ctx)
+	due := s.dropDeleted(ctx, l)
+	if isRetry { // newer alerts are for all people of the step
+		due = filter(due, (*tracked).isPaged)
+	}
+	if len(due) == 0 {
+		return
+	}
+	now, d := s.now(), demandOf(due)
+	plan := members.scheduleAt(now)
+	rules, who := s.policy(l, plan), slices.Clone(l.unreached)
+	if !isRetry {
+		_, l.escalation = l.next(d, rules, now)
+		who = append(who, s.recipients(ctx, l, due, members, d.hasNew)...)
+	}
+	pageable := members.pageable(now)
+	who = filter(sortHandles(who), func(h bus.Handle) bool { return slices.Contains(pageable, h) })
+
+	c, id := composePage(s.opts.Room, due, plan.skipped), newNotificationID(s.opts.Room, l.kind, now)
+	markPaged(due, slices.Concat(c.shown...))
+	deliveries := make([]delivery, len(who))
+	for i, h := range who {
+		deliveries[i] = delivery{Notification: s.notification(h, id, c, now), via: s.channels.routeAt(l.step), open: len(due)}
+		deliveries[i].Urgent = true
+	}
+	accepted := s.channels.sendAll(ctx, deliveries)
+	if ctx.Err() != nil {
+		return
+	}
+
+	var reached, byCommand []bus.Handle
+	replaced := map[bus.Handle]string{}
+	l.unreached = nil
+	for i, h := range who {
+		if accepted[i].isEmpty() {
+			l.unreached = append(l.unreached, h)
+			continue
+		}
+		if reached = append(reached, h); accepted[i].exec {
+			byCommand = append(byCommand, h)
+		}
+		if old := l.notePage(h, id, accepted[i], due); old != "" {
+			replaced[h] = old
+		}
+		l.phones[h].text = c.text
+	}
+	s.scheduleRetry(l, rules, len(reached) > 0 || isRetry) // a retry is for the rest of a step that has reached somebody
+	if len(reached) > 0 {
+		s.record(ctx, l, id, slices.MaxFunc(due, compareSeq).Seq, reached, byCommand, plan.skipped)
+	}
+	s.channels.deleteAll(ctx, replaced) // afterwards, so that a phone is never without a notification
+}
+
+func compareSeq(a, b *tracked) int { return cmp.Compare(a.Seq, b.Seq) }
+
+func markPaged(due, shown []*tracked) {
+	for _, t := range due {
+		t.pagedFor, t.isShown = t.DueAt(), false
+	}
+	for _, t := range shown {
+		t.isShown = true
+	}
+}
+
+// dropDeleted returns the due alerts of a lane. Before a repeat it checks the messages that the page would show,
+// because the subscription misses deletions while it is disconnected.
+func (s *scheduler) dropDeleted(ctx context.Context, l *lane) []*tracked {
+	due := s.due(l, s.now())
+	if len(due) == 0 || demandOf(due).hasNew {
+		return due
+	}
+	var seqs []uint64
+	for _, g := range composePage(s.opts.Room, due, nil).shown {
+		seqs = append(seqs, g[0].Seq)
+	}
+	slices.Sort(seqs)
+	for _, seq := range s.cluster.deleted(ctx, slices.Compact(seqs)) {
+		s.remove(seq)
+	}
+	s.sync()
+	return s.due(l, s.now())
+}
+
+// recipients returns the people of a lane's current step. A new alert also rings for the earlier steps, whose people
+// would otherwise be the last to hear of it. Access requests ring for the owners of their rooms, who alone can
+// approve them.
+func (s *scheduler) recipients(ctx context.Context, l *lane, due []*tracked, members roster, hasNew bool) (who []bus.Handle) {
+	plan := members.scheduleAt(s.now())
+	switch {
+	case l.kind == kindRequest:
+		for _, t := range due {
+			owners := s.pageableOwners(ctx, t.Room, members)
+			if len(owners) == 0 {
+				owners = plan.peopleAt(1)
+			}
+			who = append(who, owners...)
+		}
+		return who
+	case hasNew:
+		return plan.peopleUpTo(l.step)
+	}
+	return plan.peopleAt(l.step)
+}
+
+func (s *scheduler) pageableOwners(ctx context.Context, room bus.RoomID, members roster) []bus.Handle {
+	pageable := members.pageable(s.now())
+	return filter(s.cluster.owners(ctx, room), func(h bus.Handle) bool { return slices.Contains(pageable, h) })
+}
+
+func (s *scheduler) notification(to bus.Handle, id string, c content, now time.Time) ntfy.Notification {
+	n := ntfy.Notification{To: to, ID: id, Title: c.title, Text: c.text, Link: c.link}
+	if s.channels.ntfy != nil && len(c.shown) > 0 {
+		payload, sent := s.buttonPayload(c.shown, now)
+		n.Button, n.Label = s.channels.ntfy.SignButton(s.opts.Room, to, payload, sent.Add(buttonLifetime)), "Acknowledge"
+	}
+	return n
+}
+
+// notePage records that a person was paged, and returns the ID of the notification that this has replaced.
+func (l *lane) notePage(who bus.Handle, id string, via route, due []*tracked) (replaced string) {
+	p := l.phoneOf(who)
+	if !slices.ContainsFunc(p.alerts, func(t *tracked) bool { return !t.hasEnded }) {
+		p.via.exec = false
+	}
+	p.add(due)
+	p.via, p.text = route{ntfy: p.via.ntfy || via.ntfy, exec: p.via.exec || via.exec}, ""
+	if via.ntfy && p.id != id {
+		replaced, p.id = p.id, id
+	}
+	return replaced
+}
+
+func (l *lane) phoneOf(who bus.Handle) *phone {
+	if l.phones[who] == nil {
+		l.phones[who] = &phone{}
+	}
+	return l.phones[who]
+}
+
+// add adds alerts to a notification. Earlier ones stay while they are open, so that the person hears of their end.
+func (p *phone) add(all []*tracked) {
+	isAdded := make(map[*tracked]bool, len(all))
+	for _, t := range all {
+		isAdded[t] = true
+	}
+	p.alerts = append(filter(p.alerts, func(t *tracked) bool { return !t.hasEnded && !isAdded[t] }), all...)
+}
+
+// scheduleRetry plans the next attempt after a page. If it has reached nobody, the next step begins then too.
+func (s *scheduler) scheduleRetry(l *lane, rules policy, hasReached bool) {
+	if hasReached && len(l.unreached) == 0 {
+		l.retryInterval = 0
+		return
+	}
+	l.retryInterval = min(max(2*l.retryInterval, minRetryInterval), maxRetryInterval)
+	l.retryAt = s.now().Add(l.retryInterval)
+	if !hasReached {
+		l.escalation = l.hurry(rules, l.retryAt)
+	}
+	if len(l.unreached) == 0 {
+		s.WarnAlways("an alert is unacknowledged, and nobody can be paged")
+		return
+	}
+	s.WarnAlways("%s could not be paged; trying again in %s", joinHandles(l.unreached, ", "), l.retryInterval)
+}
+
+// record logs a page, and publishes it in the room.
+func (s *scheduler) record(ctx context.Context, l *lane, id string, last uint64, reached, byCommand []bus.Handle, skipped []skip) {
+	text := "paged " + joinHandles(reached, ", ")
+	if doubtful := s.cluster.unconfirmed(filter(reached, func(h bus.Handle) bool { return !slices.Contains(byCommand, h) })); doubtful != nil {
+		text += ". No confirmed phone: " + joinHandles(doubtful, ", ")
+	}
+	if len(skipped) > 0 {
+		text += ". " + formatSkipped(skipped)
+	}
+	s.Infof("%s", text)
+	header := nats.Header{
+		alerts.PagedHeader: {joinHandles(reached, ",")}, sinceHeader: {l.since.UTC().Format(time.RFC3339Nano)}, idHeader: {id},
+	}
+	if len(byCommand) > 0 {
+		header.Set(execHeader, joinHandles(byCommand, ","))
+	}
+	s.ownPages[id] = true
+	s.cluster.publishAsync(ctx, client.OutgoingMessage{
+		Topic: fmt.Sprintf("%s.%d.%d.%s", pageTopic, last, max(1, l.step), s.opts.Name), Data: []byte(text), Header: header,
+	})
+}
+
+// applyRecord applies the record of a page that another worker has sent.
+func (s *scheduler) applyRecord(m client.Message, topic []string) {
+	id := m.Header.Get(idHeader)
+	if s.ownPages[id] {
+		delete(s.ownPages, id)
+		return
+	}
+	last, _ := strconv.ParseUint(topic[1], 10, 64)
+	e := escalation{since: m.Time, lastPage: m.Time}
+	e.step, _ = strconv.Atoi(topic[2])
+	if since, err := time.Parse(time.RFC3339, m.Header.Get(sinceHeader)); err == nil {
+		e.since = since
+	}
+	isEarlierRelease := id == ""
+	if isEarlierRelease { // it has one ID for a room, and its repeats do not slow down
+		id, e.step = string(s.opts.Room), min(e.step, max(1, len(s.cluster.cachedRoster().scheduleAt(m.Time).steps)))
+	}
+	s.sync()
+	for _, l := range []*lane{s.lanes[kindPage], s.lanes[kindRequest]} {
+		due := filter(s.due(l, m.Time), func(t *tracked) bool { return t.Seq <= last })
+		if len(due) == 0 || !isEarlierRelease && !strings.HasPrefix(id, notificationPrefix(s.opts.Room, l.kind)) {
+			continue
+		}
+		markPaged(due, due)
+		l.escalation = e
+		byCommand := strings.Split(m.Header.Get(execHeader), ",")
+		for h := range strings.SplitSeq(m.Header.Get(alerts.PagedHeader), ",") {
+			via := s.channels.routeAt(1)
+			via.exec = via.exec || s.channels.command.Command != "" && slices.Contains(byCommand, h)
+			l.notePage(bus.Handle(h), id, via, due)
+		}
+	}
+}

@@ -1,0 +1,140 @@
+package pager
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+const (
+	// updateInterval is the pause after each silent notification. ntfy allows a burst of 60 requests and then one per
+	// 5 s, and pages must not be delayed by that rate limit.
+	updateInterval = 5 * time.Second
+	// updateRetryInterval is the pause after a silent notification has failed.
+	updateRetryInterval = time.Minute
+
+	// The rest of the quota is for pages. After infoShare of it, ntfy gets no alerts below the threshold. After
+	// savingShare it gets no silent notifications at all, and repeats are as slow as they get.
+	infoShare, savingShare = 0.25, 0.5
+)
+
+// addInfo adds new alerts that do not ring to the silent notifications of the first step. Access that was granted
+// without approval goes to the owners of its room.
+func (s *scheduler) addInfo(ctx context.Context, now time.Time) {
+	l, members := s.lanes[kindInfo], s.cluster.cachedRoster()
+	fresh := filter(s.open, func(t *tracked) bool {
+		return t.pagedFor.IsZero() && s.kindOf(t) == kindInfo && (t.AutoGranted || t.isFiring(now))
+	})
+	if len(fresh) == 0 {
+		return
+	}
+	onCall, byPerson := members.scheduleAt(now).peopleAt(1), map[bus.Handle][]*tracked{}
+	for _, t := range fresh {
+		who := onCall
+		if t.pagedFor = now; t.AutoGranted {
+			who = s.pageableOwners(ctx, t.Room, members)
+		}
+		for _, h := range who {
+			byPerson[h] = append(byPerson[h], t)
+		}
+	}
+	for h, all := range byPerson {
+		p := l.phoneOf(h)
+		p.add(all)
+		p.id, p.via = notificationPrefix(s.opts.Room, kindInfo), s.channels.routeAt(1)
+	}
+}
+
+// pendingUpdate is a silent notification that is to replace an outdated one.
+type pendingUpdate struct {
+	to    bus.Handle
+	lane  *lane
+	phone *phone
+	content
+	hasDeleted bool // the outdated one shows a deleted message
+}
+
+// outdated returns the notifications that need a silent update. A page is left alone while one of its alerts is
+// unacknowledged: a phone that is offline gets only the last version of a notification, and would never ring.
+func (s *scheduler) outdated(now time.Time) (all []pendingUpdate) {
+	for _, l := range s.lanes {
+		for h, p := range l.phones {
+			u := pendingUpdate{to: h, lane: l, phone: p}
+			kept := filter(p.alerts, func(t *tracked) bool { return !t.isDeleted })
+			due := filter(kept, func(t *tracked) bool { return l.kind != kindInfo && t.isFiring(now) })
+			switch u.hasDeleted = len(kept) < len(p.alerts); {
+			case len(p.alerts) == 0, len(due) > 0 && !u.hasDeleted:
+				continue
+			case len(due) > 0:
+				u.content = composePage(s.opts.Room, due, nil)
+			default:
+				u.content = composeUpdate(s.opts.Room, kept)
+			}
+			if u.text != p.text {
+				all = append(all, u)
+			} else if p.alerts = kept; !slices.ContainsFunc(kept, func(t *tracked) bool { return !t.hasEnded }) {
+				p.alerts = nil // the person knows how all of them have ended
+			}
+		}
+	}
+	return all
+}
+
+// update silently replaces outdated notifications, and returns the time until it must run again.
+func (s *scheduler) update(ctx context.Context, now time.Time) time.Duration {
+	all := s.outdated(now)
+	if s.hasUpdates = len(all) > 0; !s.hasUpdates {
+		return idleInterval
+	}
+	if left := s.nextUpdateAt.Sub(now); left > 0 {
+		return left
+	}
+	if !s.cluster.isStillActive(ctx) {
+		return 0
+	}
+	pageable := s.cluster.currentRoster(ctx).pageable(now)
+	all = slices.DeleteFunc(all, func(u pendingUpdate) bool {
+		if slices.Contains(pageable, u.to) {
+			return false
+		}
+		delete(u.lane.phones, u.to) // who has lost access learns nothing more
+		return true
+	})
+	deliveries, open := make([]delivery, len(all)), len(s.due(s.lanes[kindPage], now))+len(s.due(s.lanes[kindRequest], now))
+	s.nextUpdateAt = now
+	for i, u := range all {
+		d := delivery{Notification: s.notification(u.to, u.phone.id, u.content, now), via: u.phone.via, open: open}
+		if d.via.ntfy = d.via.ntfy && (u.hasDeleted || s.isWithinQuota(u.lane.kind, now)); !d.via.isEmpty() {
+			s.nextUpdateAt = s.nextUpdateAt.Add(updateInterval)
+		}
+		deliveries[i] = d
+	}
+	for i, accepted := range s.channels.sendAll(ctx, deliveries) {
+		if accepted.isEmpty() && !deliveries[i].via.isEmpty() {
+			s.nextUpdateAt = now.Add(updateRetryInterval)
+			continue
+		}
+		p := all[i].phone
+		p.text, p.alerts = all[i].text, filter(p.alerts, func(t *tracked) bool { return !t.isDeleted })
+	}
+	return 0
+}
+
+// isWithinQuota reports whether ntfy may get a silent notification of this kind.
+func (s *scheduler) isWithinQuota(kind string, now time.Time) bool {
+	share := savingShare
+	if kind == kindInfo {
+		share = infoShare
+	}
+	if !s.channels.hasUsed(share) {
+		return true
+	}
+	if now.Sub(s.quotaWarnedAt) >= time.Hour {
+		s.quotaWarnedAt = now
+		s.WarnAlways("silent notifications are left out, to keep the rest of %d messages a day for pages; "+
+			"if the ntfy server has no such limit, use --quota 0", s.opts.Quota)
+	}
+	return false
+}
