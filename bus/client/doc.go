@@ -63,6 +63,16 @@
 // rooms: Room.PublishAsync publishes without waiting for the result, so that a program can
 // have many messages in flight.
 //
+// # Work queues
+//
+// A Queue shares the messages of a durable room among its writers, as jobs. Each is retried until a worker acknowledges it,
+// or it becomes a dead letter:
+//
+//	queue, err := room.CreateQueue(ctx, client.QueueConfig{Name: "resize"}) // an owner; workers call room.Queue
+//	err = queue.Consume(ctx, client.ConsumeOptions{}, func(job *client.Job) {
+//		err := job.Ack(ctx) // or Nak, NakWithDelay, Term
+//	})
+//
 // # Requests
 //
 // A live request goes to the writers who subscribe to its topic, with this package or any NATS client. It is never

@@ -280,6 +280,67 @@ func ExampleRoom_Request() {
 	// PING
 }
 
+// Work on the jobs of a queue. A job that is terminated becomes a dead letter.
+func ExampleQueue_Consume() {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	cfg, err := client.Environment(os.Getenv)
+	if err != nil {
+		log.Fatal(err)
+	}
+	newRoom := bus.NewRoom{Room: "images", RoomOptions: bus.RoomOptions{Durable: true}}
+	if _, err := cfg.API.CreateRoom(ctx, newRoom); err != nil {
+		log.Fatal(err)
+	}
+
+	conn, err := client.Dial(ctx, cfg)
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer conn.Close()
+	room, err := conn.Room(ctx, "images")
+	if err != nil {
+		log.Fatal(err)
+	}
+	queue, err := room.CreateQueue(ctx, client.QueueConfig{Name: "resize", MaxDeliver: 3})
+	if err != nil {
+		log.Fatal(err)
+	}
+	for _, file := range []string{"cat.jpg", "notes.txt"} {
+		if _, err := room.Publish(ctx, "resize", []byte(file)); err != nil {
+			log.Fatal(err)
+		}
+	}
+
+	working, stop := context.WithCancel(ctx)
+	defer stop()
+	err = queue.Consume(working, client.ConsumeOptions{}, func(job *client.Job) {
+		var err error
+		if bytes.HasSuffix(job.Data, []byte(".jpg")) {
+			fmt.Printf("resized %s\n", job.Data)
+			err = job.Ack(ctx)
+		} else {
+			err = job.Term(ctx, "not an image")
+			stop()
+		}
+		if err != nil {
+			log.Print(err)
+		}
+	})
+	if err != nil {
+		log.Fatal(err)
+	}
+
+	letter, _, err := room.Last(ctx, "unibus.dead.resize.2")
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Printf("%s: %s\n", letter.Data, letter.Header.Get(bus.DeadLetterReasonHeader))
+	// Output:
+	// resized cat.jpg
+	// notes.txt: terminated: not an image
+}
+
 // Send live requests. The responders are usually other programs, which may use any NATS client.
 func ExampleRoom_RequestMany() {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
