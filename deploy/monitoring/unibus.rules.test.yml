@@ -661,6 +661,34 @@ tests:
             exp_annotations:
               summary: "the target of 1 forwards of c1 refuses: unibusctl room forwarders"
               runbook_url: docs/use/programs.md#when-a-forward-stands-still
+  # A job waits for 20 minutes, while n2 is down. Then retention removes it.
+  - interval: 1m
+    input_series:
+      - series: 'unibus_queue_oldest_job_seconds{cluster="c1",node="n1"}'
+        values: '0+60x20 0x80'
+      - series: 'unibus_queue_oldest_job_seconds{cluster="c1",node="n2"}'
+        values: '0 60 stale'
+      - series: 'unibus_queue_lost_jobs_total{cluster="c1",node="n1"}'
+        values: '0x20 1x80'
+    alert_rule_test:
+      - {eval_time: 15m, alertname: UnibusQueueBacklog, exp_alerts: []}
+      - eval_time: 16m
+        alertname: UnibusQueueBacklog
+        exp_alerts:
+          - exp_labels: {cluster: c1, severity: warning}
+            exp_annotations:
+              summary: "a job in c1 has waited for a worker for more than 15 minutes: unibusctl queue list"
+              runbook_url: docs/use/queues.md#when-a-queue-falls-behind
+      - {eval_time: 20m, alertname: UnibusQueueJobsLost, exp_alerts: []}
+      - {eval_time: 22m, alertname: UnibusQueueBacklog, exp_alerts: []}
+      - eval_time: 22m
+        alertname: UnibusQueueJobsLost
+        exp_alerts:
+          - exp_labels: {cluster: c1, severity: critical}
+            exp_annotations:
+              summary: "the retention of a room in c1 has removed unfinished jobs: unibusctl queue list"
+              runbook_url: docs/use/queues.md#when-a-queue-falls-behind
+      - {eval_time: 90m, alertname: UnibusQueueJobsLost, exp_alerts: []}
   # c1 copies one change in time, and the next one late, while n2 is down. c2 has no state backups.
   - interval: 1m
     input_series:

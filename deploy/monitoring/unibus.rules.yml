@@ -368,6 +368,24 @@ groups:
           summary: "the target of {{ $value }} forwards of {{ $labels.cluster }} refuses: unibusctl room forwarders"
           runbook_url: docs/use/programs.md#when-a-forward-stands-still
 
+  - name: unibus-queues
+    rules:
+      - alert: UnibusQueueBacklog
+        expr: max by (cluster) (unibus_queue_oldest_job_seconds) > 900
+        labels:
+          severity: warning
+        annotations:
+          summary: "a job in {{ $labels.cluster }} has waited for a worker for more than 15 minutes: unibusctl queue list"
+          runbook_url: docs/use/queues.md#when-a-queue-falls-behind
+
+      - alert: UnibusQueueJobsLost
+        expr: sum by (cluster) (increase(unibus_queue_lost_jobs_total[1h])) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "the retention of a room in {{ $labels.cluster }} has removed unfinished jobs: unibusctl queue list"
+          runbook_url: docs/use/queues.md#when-a-queue-falls-behind
+
   # The metric exists only where state backups are set up.
   - name: unibus-backups
     rules:

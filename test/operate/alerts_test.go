@@ -62,6 +62,8 @@ func alertFaults() []alertFault {
 		{"a forward that nobody works on", []string{"UnibusForwardUnheld"}, nil, forwarderAbandoned},
 		{"a forward that its target refuses", []string{"UnibusForwardStuck"}, nil, forwarderStalled},
 		{"a provider of accounts that is away", []string{"UnibusAccountsNotProlonged"}, nil, providerDown},
+		{"a queue without workers", []string{"UnibusQueueBacklog"}, nil, queueWithOldJob},
+		{"more jobs than a room keeps", nil, []string{"UnibusQueueJobsLost"}, queueOverflows},
 		{"a state backup whose command fails", []string{"UnibusStateBackupLate"}, nil, stateBackupFails},
 		{"a damaged replica", []string{"UnibusReplicaDamaged"}, nil, replicaDamaged},
 		{"a leaf node listener", []string{"UnibusForeignListener"}, nil, leafListener},
