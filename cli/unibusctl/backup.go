@@ -47,7 +47,7 @@ func backupCommand(a *app) *cli.Command {
 
 type backupCreateOptions struct {
 	out, dir       string
-	keep           int // 0: all
+	keepCount      int // number of backups to keep; 0 keeps all
 	membershipSeed string
 	busSeed        string
 	contents       backup.Contents
@@ -64,7 +64,7 @@ func backupCreateCommand(a *app) *cli.Command {
 		Flags: slices.Concat([]cli.Flag{
 			&cli.StringFlag{Name: "out", TakesFile: true, Usage: "`FILE` to write; - is stdout", Destination: &o.out},
 			&cli.StringFlag{Name: "dir", TakesFile: true, Usage: "`DIR` in which to write unibus-<time>.backup", Destination: &o.dir},
-			&cli.IntFlag{Name: "keep", Usage: "with --dir: then keep only the newest `N` backups", Destination: &o.keep},
+			&cli.IntFlag{Name: "keep", Usage: "with --dir: then keep only the newest `N` backups", Destination: &o.keepCount},
 			&cli.StringFlag{
 				Name: "membership-seed", TakesFile: true,
 				Usage: "`FILE` with the seed of membership-ctrl, instead of ops", Destination: &o.membershipSeed,
@@ -81,7 +81,7 @@ func backupCreateCommand(a *app) *cli.Command {
 			switch {
 			case (o.out == "") == (o.dir == ""):
 				return term.Usagef("set either --out or --dir")
-			case c.IsSet("keep") && (o.dir == "" || o.keep < 1):
+			case c.IsSet("keep") && (o.dir == "" || o.keepCount < 1):
 				return term.Usagef("--keep is a number from 1, and needs --dir")
 			}
 			recipients, err := readRecipients(c.StringSlice("recipient"), o.recipientsFile)
@@ -140,8 +140,8 @@ func runBackupCreate(ctx context.Context, a *app, o backupCreateOptions, recipie
 	}
 	return withRawState(ctx, a, backupTimeout, dial, busSeedPath, func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error {
 		v, err := backup.Create(ctx, to, live.View, rooms, o.contents, recipients, audit.SeedSigner(seed))
-		if err == nil && o.keep > 0 {
-			v.Removed, err = backup.Prune(o.dir, o.keep, o.out, a.Now())
+		if err == nil && o.keepCount > 0 {
+			v.Removed, err = backup.Prune(o.dir, o.keepCount, o.out, a.Now())
 		}
 		if err != nil {
 			return err
@@ -224,9 +224,9 @@ func printBackup(a *app, v backup.Summary, verb string) error {
 
 // backupSource says which backup to read, and how.
 type backupSource struct {
-	path   string // as given on the command line
+	path   string // path of the backup, as given on the command line
 	signer string
-	keys   []age.Identity // nil: only the signature is checked
+	keys   []age.Identity // decryption keys; if nil, only the signature is checked
 
 	statePath, stateSigner string // optional state backup, whose records replace those of the main backup
 }

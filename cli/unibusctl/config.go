@@ -198,7 +198,7 @@ func configCheckCommand(a *app) *cli.Command {
 				Usage:  "compare names, ports and addresses with `nodes.env`",
 				Action: skipIfEmpty(parseInto(&o.Inventory, nodes.ReadInventory)),
 			},
-			&cli.StringFlag{Name: "against", Usage: "the `DIR` that the server runs with now", Destination: &o.Against},
+			&cli.StringFlag{Name: "against", Usage: "the `DIR` that the server runs with now", Destination: &o.RunningDir},
 			&cli.StringFlag{
 				Name: "nats-server", TakesFile: true,
 				Usage: "nats-server `BINARY` (default: beside unibusctl, or on PATH)", Destination: &o.Server,

@@ -194,7 +194,7 @@ func TestSyntaxMatchesTheCommands(t *testing.T) {
 			t.Errorf("%q is a command, or %q is none", name, target)
 		}
 	}
-	for command, flags := range syntax.Operands {
+	for command, flags := range syntax.PositionalFlags {
 		for _, flag := range flags {
 			if !strings.Contains(screens[command], "  --"+flag+" ") {
 				t.Errorf("%s has no flag --%s", command, flag)

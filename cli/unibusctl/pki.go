@@ -212,7 +212,7 @@ type pkiStatusOptions struct {
 	dir        pki.Dir
 	inventory  string
 	extraPorts []nodes.Port
-	live       bool
+	probePorts bool
 	onNodes    bool
 	access     nodes.Access
 }
@@ -234,7 +234,7 @@ func pkiStatusCommand(a *app) *cli.Command {
 			&cli.BoolFlag{
 				Name:        "live",
 				Usage:       "also ask every port of the inventory, or without one those of --nats-url and --api-url",
-				Destination: &o.live,
+				Destination: &o.probePorts,
 			},
 			&cli.BoolFlag{Name: "nodes", Usage: "also read the files on every node of the inventory, over ssh", Destination: &o.onNodes},
 			sshConfigFlag(&o.access),
@@ -242,7 +242,7 @@ func pkiStatusCommand(a *app) *cli.Command {
 		},
 		Action: func(c *cli.Context) error {
 			o.onNodes = o.onNodes || o.access.Local != ""
-			if o.dir == "" && len(o.extraPorts) == 0 && !o.live && !o.onNodes {
+			if o.dir == "" && len(o.extraPorts) == 0 && !o.probePorts && !o.onNodes {
 				return term.Usagef("pki status needs --dir, --connect, --live or --nodes: what is to be looked at?")
 			}
 			if o.onNodes && o.inventory == "" {
@@ -269,15 +269,15 @@ func runPKIStatus(ctx context.Context, a *app, o pkiStatusOptions) error {
 		if err != nil {
 			return err
 		}
-		rows = append(rows, rollout.DiskCertificates(ctx, inv, hosts, o.dir, o.live, a.Now())...)
+		rows = append(rows, rollout.DiskCertificates(ctx, inv, hosts, o.dir, o.probePorts, a.Now())...)
 	}
 	ports := o.extraPorts
 	switch {
-	case o.live && o.inventory != "":
+	case o.probePorts && o.inventory != "":
 		for _, n := range inv.Nodes {
 			ports = append(ports, inv.TLSPorts(n)...)
 		}
-	case o.live:
+	case o.probePorts:
 		ports = append(ports, a.endpoints().TLSPorts()...)
 	}
 	rows = append(rows, rollout.PortCertificates(ctx, ports, o.dir, a.Timeout, a.Now())...)

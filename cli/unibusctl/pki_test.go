@@ -102,7 +102,7 @@ func must[T any](v T, err error) func(t *testing.T) T {
 
 // startTLSListener listens like one kind of port of nats-server or the API until the test ends.
 // It returns the address.
-func startTLSListener(t *testing.T, host string, dir pki.LeafDir, role pki.Leaf, greeting string, config *tls.Config) string {
+func startTLSListener(t *testing.T, host string, dir pki.LeafDir, role pki.LeafRole, greeting string, config *tls.Config) string {
 	t.Helper()
 	config.Certificates = []tls.Certificate{must(tls.LoadX509KeyPair(dir.Cert(role), dir.Key(role)))(t)}
 	listener := must(net.Listen("tcp", host+":0"))(t)

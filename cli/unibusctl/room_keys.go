@@ -382,8 +382,8 @@ func withKeysForUser(ctx context.Context, a *app, name string, do func(ctx conte
 }
 
 type userVerifyOptions struct {
-	user          string
-	accept, admin bool
+	user                 string
+	accept, trustAsAdmin bool
 }
 
 // userVerifyCommand returns the command by which two users compare their keys.
@@ -396,7 +396,7 @@ func userVerifyCommand(a *app) *cli.Command {
 			"--accept says that the new one is right.\n\n   unibusctl user verify alice",
 		Flags: []cli.Flag{
 			&cli.BoolFlag{Name: "accept", Usage: "the name means this key from now on", Destination: &o.accept},
-			&cli.BoolFlag{Name: "admin", Usage: "trust them to appoint owners of rooms, too", Destination: &o.admin},
+			&cli.BoolFlag{Name: "admin", Usage: "trust them to appoint owners of rooms, too", Destination: &o.trustAsAdmin},
 		},
 		Before: parseArgs(parseInto(&o.user, parseUserName)),
 		Action: func(c *cli.Context) error {
@@ -430,14 +430,14 @@ func verifyUser(ctx context.Context, a *app, k *client.Keys, o userVerifyOptions
 	case n.Was != nil && !o.accept:
 		return bus.E(bus.Forbidden, "%s had another key before: it is a new one, or somebody impersonates them", o.user).
 			WithHint("compare the fingerprint, then: unibusctl user verify %s --accept --yes", o.user)
-	case !a.Yes && !o.accept && !o.admin:
+	case !a.Yes && !o.accept && !o.trustAsAdmin:
 		a.Infof("the same fingerprint at their end means that each has the other's true key; --yes records that you have compared")
 		return nil
 	}
 	if err := a.Confirm(fmt.Sprintf("is the fingerprint at %s's end %s?", o.user, n.Number)); err != nil {
 		return err
 	}
-	return k.Confirm(o.user, n.User, o.admin)
+	return k.Confirm(o.user, n.User, o.trustAsAdmin)
 }
 
 // rekeyIfNeeded creates the first key of an encrypted room, or rotates it after a member has left. If the caller cannot

@@ -31,7 +31,7 @@ func (a *app) parseFrom(s string) (messaging.From, error) {
 
 type roomPubOptions struct {
 	room  bus.RoomID
-	words []string // TEXT, or -
+	words []string // the message text, or - for stdin
 	lines string
 	client.OutgoingMessage
 }

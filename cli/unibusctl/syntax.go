@@ -32,7 +32,7 @@ func commandSyntax() term.Syntax {
 			"room admit": "room approve", "room refuse": "room deny", "room hide": "room delete-message",
 			"room forwards": "room forwarders", "room call": "room pager",
 		},
-		Operands: map[string][]string{
+		PositionalFlags: map[string][]string{
 			"bootstrap":     {"handle"},
 			"user add":      {"handle", "sign-pub"},
 			"user invite":   {"handle"},

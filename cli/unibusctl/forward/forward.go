@@ -47,7 +47,7 @@ const (
 // Forwarder runs a command for each message. Only RunOnce is safe for concurrent use.
 type Forwarder struct {
 	*term.Console
-	Command    string        // for /bin/sh
+	Command    string        // shell command, run with /bin/sh
 	Environ    []string      // the command's environment, without the per-message variables
 	Timeout    time.Duration // limit for one run, after which the command is killed and counts as failed
 	CursorFile string        // path of the cursor file; empty: the cursor is not stored

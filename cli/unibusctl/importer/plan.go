@@ -30,15 +30,15 @@ type Outcome string
 
 // The outcomes.
 const (
-	Create    Outcome = "create"
-	Revoke    Outcome = "revoke"   // revoked in the other system, but not here
-	Unchanged Outcome = "already"  // identical in this cluster
-	Kept      Outcome = "kept"     // differs in this cluster, and is left unchanged
-	Skipped   Outcome = "skipped"  // expired or removed in the source system, so not created
-	Conflict  Outcome = "conflict" // the operator has to decide
+	Create       Outcome = "create"
+	Revoke       Outcome = "revoke"   // revoked in the other system, but not here
+	Unchanged    Outcome = "already"  // identical in this cluster
+	KeptExisting Outcome = "kept"     // differs in this cluster, and is left unchanged
+	Skipped      Outcome = "skipped"  // expired or removed in the source system, so not created
+	Conflict     Outcome = "conflict" // the operator has to decide
 )
 
-var outcomes = []Outcome{Create, Revoke, Unchanged, Kept, Skipped, Conflict}
+var outcomes = []Outcome{Create, Revoke, Unchanged, KeptExisting, Skipped, Conflict}
 
 // Item is the plan for one document.
 type Item struct {
@@ -195,9 +195,9 @@ func (p *planner) planExistingUser(u userDocument, current bus.User) Item {
 	case current.Status == bus.Revoked && u.Status == bus.Revoked:
 		return newItem(Unchanged, "revoked")
 	case current.Status == bus.Revoked && current.RotatedTo != nil:
-		return newItem(Kept, "moved here to the key %s", *current.RotatedTo)
+		return newItem(KeptExisting, "moved here to the key %s", *current.RotatedTo)
 	case current.Status == bus.Revoked:
-		return newItem(Kept, "revoked here, which is final; %s there", u.Status)
+		return newItem(KeptExisting, "revoked here, which is final; %s there", u.Status)
 	case u.Status == bus.Revoked:
 		p.statusAfter[u.Key] = bus.Revoked
 		i := newItem(Revoke, "%s here, revoked there", current.Status)
@@ -208,14 +208,14 @@ func (p *planner) planExistingUser(u userDocument, current bus.User) Item {
 	case p.docs.admins[u.Key] && current.Role != bus.Admin:
 		return newItem(Conflict, "a member here already: unibusctl user set %s --role admin", current.Handle)
 	case current.Handle != u.Handle:
-		return newItem(Kept, "called %s here", current.Handle)
+		return newItem(KeptExisting, "called %s here", current.Handle)
 	case current.Status != u.Status:
-		return newItem(Kept, "%s here, %s there", current.Status, u.Status)
+		return newItem(KeptExisting, "%s here, %s there", current.Status, u.Status)
 	case current.Role == bus.Admin && u.Role != bus.Admin:
-		return newItem(Kept, "an admin here")
+		return newItem(KeptExisting, "an admin here")
 	case (current.ExpiresAt == nil) != (u.ExpiresAt == nil) || current.ExpiresAt != nil &&
 		current.ExpiresAt.Sub(*u.ExpiresAt).Abs() >= time.Second:
-		return newItem(Kept, "expires here %s, there %s", formatExpiry(current.ExpiresAt), formatExpiry(u.ExpiresAt))
+		return newItem(KeptExisting, "expires here %s, there %s", formatExpiry(current.ExpiresAt), formatExpiry(u.ExpiresAt))
 	}
 	return newItem(Unchanged, "%s, %s", current.Role, current.Status)
 }
@@ -258,7 +258,7 @@ func planExistingRoom(r roomDocument, current bus.Room) Item {
 	case current.Status == bus.RoomArchived && r.Archived:
 		return newItem(Unchanged, "archived")
 	case current.Status == bus.RoomArchived:
-		return newItem(Kept, "archived here, which is final")
+		return newItem(KeptExisting, "archived here, which is final")
 	case r.Archived:
 		return newItem(Conflict, "archived there, active here: unibusctl room archive %s", r.ID)
 	case current.Encrypted != r.Encrypted || current.Durable && !r.Durable && current.DurableSince == nil:
@@ -269,7 +269,7 @@ func planExistingRoom(r roomDocument, current bus.Room) Item {
 	case r.RestrictQueues && !current.RestrictQueues:
 		return newItem(Conflict, "its queue groups are restricted there, and not here: unibusctl room set %s --restrict-queues", r.ID)
 	case current.Description != r.Description:
-		return newItem(Kept, "has another description here")
+		return newItem(KeptExisting, "has another description here")
 	}
 	return newItem(Unchanged, "active")
 }
@@ -296,7 +296,7 @@ func (p *planner) planMembership(m memberDocument) Item {
 	case !exists:
 		return p.missingDependency("the room", m.room)
 	case known && current.Status == bus.Removed:
-		return newItem(Kept, "removed here")
+		return newItem(KeptExisting, "removed here")
 	case status == bus.Revoked:
 		return newItem(Skipped, "the user is revoked")
 	case !open:

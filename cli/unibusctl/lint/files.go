@@ -190,7 +190,7 @@ func (l *linter) checkCertificates() {
 // configuration. It is used if there is no inventory with the addresses.
 func (l *linter) checkCertificateNames() {
 	for _, c := range []struct {
-		role  pki.Leaf
+		role  pki.LeafRole
 		paths []string
 	}{
 		{pki.ServerLeaf, []string{"listen", "host|net", "client_advertise"}},

@@ -19,11 +19,11 @@ const mainConf = "nats/nats-server.conf"
 
 // Options name a node's configuration, and optional data to compare it with.
 type Options struct {
-	Dir       string           // a node's directory, made by config render
-	Inventory *nodes.Inventory // nil: names, ports and addresses are not compared
-	Against   string           // the directory that the server runs with now; "": not compared
-	Server    string           // nats-server binary; "": the one beside this program, or on PATH
-	Now       time.Time
+	Dir        string           // a node's directory, made by config render
+	Inventory  *nodes.Inventory // nil: names, ports and addresses are not compared
+	RunningDir string           // the directory that the server runs with now; "": not compared
+	Server     string           // nats-server binary; "": the one beside this program, or on PATH
+	Now        time.Time
 }
 
 // Check returns the findings about a node's configuration, the worst first. It
@@ -31,7 +31,7 @@ type Options struct {
 // adds a finding of severity Unknown.
 func Check(ctx context.Context, o Options) term.Findings {
 	l := &linter{dir: filepath.Clean(o.Dir), inventory: o.Inventory, now: o.Now}
-	l.check(o.Against)
+	l.check(o.RunningDir)
 	l.validateWithServer(ctx, o.Server)
 	l.findings.Sort()
 	return l.findings

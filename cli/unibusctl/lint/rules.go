@@ -23,9 +23,9 @@ import (
 // requiredSetting is a setting that needs a certain value. nats-server accepts other
 // values too.
 type requiredSetting struct {
-	path    string // with dots; a bar separates aliases
+	path    string // dotted path of the setting; a bar separates aliases
 	isValid func(v *confValue) bool
-	problem string // completes "jetstream.strict ..."
+	problem string // the error text that follows the setting's name
 	fix     string
 }
 
@@ -36,15 +36,15 @@ func requiredSettings() []requiredSetting {
 	const refusal = "is shorter than clients wait for a connection: they would see refusals, and a client gives up after two"
 	return []requiredSetting{
 		{"server_name", isSet, "is missing: a server of a JetStream cluster does not start without it", "server_name: <the node's name in nodes.env>"},
-		{"system_account|system", equals("SYS"), "is not SYS: connections could neither be watched nor closed", "system_account: SYS"},
+		{"system_account|system", equalTo("SYS"), "is not SYS: connections could neither be watched nor closed", "system_account: SYS"},
 		{"tls.timeout", over(4), refusal, "tls { timeout: 10 }"},
 		{"authorization.timeout", over(20), refusal, "authorization { timeout: 25 }"},
 		{"cluster.tls.timeout", over(4), "is shorter than a busy peer needs: routes would flap", "cluster { tls { timeout: 10 } }"},
 		{"cluster.name", isSet, "is missing", "cluster { name: <UNIBUS_CLUSTER of nodes.env> }"},
 		{"cluster.listen|port", isSet, "is missing: this node would have no routes", `cluster { listen: "0.0.0.0:6250" }`},
-		{"cluster.pool_size", equals("-1"), "is not -1: each pair of nodes opens several connections, and accounts leave the shared one", "cluster { pool_size: -1 }"},
+		{"cluster.pool_size", equalTo("-1"), "is not -1: each pair of nodes opens several connections, and accounts leave the shared one", "cluster { pool_size: -1 }"},
 		{"client_advertise", isSet, "is missing: clients are told every address of this machine, those of container bridges too, and none that its certificate names", `client_advertise: "<public address of the node in nodes.env>:4250"`},
-		{"jetstream.sync_interval|sync", equals("always"), "is not always: writes that were acknowledged are lost in a power cut, a revoke among them", "jetstream { sync_interval: always }"},
+		{"jetstream.sync_interval|sync", equalTo("always"), "is not always: writes that were acknowledged are lost in a power cut, a revoke among them", "jetstream { sync_interval: always }"},
 		{"jetstream.strict", (*confValue).isTrue, "is not true: malformed JetStream requests are guessed at, not refused", "jetstream { strict: true }"},
 		{"jetstream.store_dir|store|storedir", isSet, "is empty: nats-server would store in a temporary directory", "jetstream { store_dir: /var/lib/unibus/jetstream }"},
 	}
@@ -52,7 +52,7 @@ func requiredSettings() []requiredSetting {
 
 func isSet(v *confValue) bool { return v.string() != "" }
 
-func equals(want string) func(v *confValue) bool {
+func equalTo(want string) func(v *confValue) bool {
 	return func(v *confValue) bool { return v.string() == want }
 }
 

@@ -193,7 +193,7 @@ type Probe struct {
 	Name             string           // name of the node that is deployed there; empty if none
 	Arch             string           // architecture, as uname -m prints it
 	MachineID        string           // its machine-id, or "unknown"
-	Missing          []string         // missing programs that a deployment needs
+	MissingPrograms  []string         // missing programs that a deployment needs
 	StageInterrupted bool             // a stage was interrupted there
 	FreeBytes        map[string]int64 // free bytes by directory
 	Changes          []Change         // the files that differ, in the order in which they were given
@@ -219,7 +219,7 @@ func (h *Host) Probe(ctx context.Context, files []File) (*Probe, error) {
 		f := strings.Fields(l)
 		switch {
 		case len(f) == 2 && f[0] == "missing":
-			p.Missing = append(p.Missing, f[1])
+			p.MissingPrograms = append(p.MissingPrograms, f[1])
 		case len(f) == 3 && f[0] == "free":
 			kib, err := strconv.ParseInt(f[1], 10, 64)
 			if err != nil {
@@ -262,8 +262,8 @@ func diffFiles(files []File, existing map[string]remoteFile) []Change {
 // it lacks a program, or if it has too little space for the changes.
 func (h *Host) CheckDeployable(p *Probe) error {
 	switch {
-	case len(p.Missing) > 0:
-		return bus.E(bus.Invalid, "%s has no %s", h.Name, strings.Join(p.Missing, ", ")).WithHint("ssh %s apt-get install rsync", h.SSH)
+	case len(p.MissingPrograms) > 0:
+		return bus.E(bus.Invalid, "%s has no %s", h.Name, strings.Join(p.MissingPrograms, ", ")).WithHint("ssh %s apt-get install rsync", h.SSH)
 	case p.Name != "" && p.Name != h.Name:
 		return bus.E(bus.Conflict, "%s is node %s already, and %s:%d calls it %s: one store under two names would split the cluster",
 			h.SSH, p.Name, h.inventoryPath, h.Line, h.Name).

@@ -69,18 +69,18 @@ func (r CA) usage() []x509.ExtKeyUsage {
 	return []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}
 }
 
-// Leaf is the purpose of a node's certificate.
-type Leaf string
+// LeafRole is the purpose of a node's certificate.
+type LeafRole string
 
 const (
-	ServerLeaf Leaf = "server" // the NATS client port
-	APILeaf    Leaf = "api"    // the membership API
-	RouteLeaf  Leaf = "route"  // the routes, on which each node is server and client
+	ServerLeaf LeafRole = "server" // the NATS client port
+	APILeaf    LeafRole = "api"    // the membership API
+	RouteLeaf  LeafRole = "route"  // the routes, on which each node is server and client
 )
 
-func LeafRoles() []Leaf { return []Leaf{ServerLeaf, APILeaf, RouteLeaf} }
+func LeafRoles() []LeafRole { return []LeafRole{ServerLeaf, APILeaf, RouteLeaf} }
 
-func (r Leaf) authority() CA {
+func (r LeafRole) authority() CA {
 	if r == RouteLeaf {
 		return ClusterCA
 	}
@@ -88,7 +88,7 @@ func (r Leaf) authority() CA {
 }
 
 // usage returns the exact purposes in a certificate of this role.
-func (r Leaf) usage() []x509.ExtKeyUsage { return r.authority().usage() }
+func (r LeafRole) usage() []x509.ExtKeyUsage { return r.authority().usage() }
 
 // Dir is the PKI directory. It has the files of both CAs, and one subdirectory per
 // node.
@@ -103,8 +103,8 @@ func (d Dir) Node(name string) LeafDir { return LeafDir(filepath.Join(string(d),
 
 type LeafDir string
 
-func (d LeafDir) Cert(r Leaf) string { return filepath.Join(string(d), string(r)+".crt") }
-func (d LeafDir) Key(r Leaf) string  { return filepath.Join(string(d), string(r)+".key") }
+func (d LeafDir) Cert(r LeafRole) string { return filepath.Join(string(d), string(r)+".crt") }
+func (d LeafDir) Key(r LeafRole) string  { return filepath.Join(string(d), string(r)+".key") }
 
 // KeyPair is a private key with its certificate.
 type KeyPair struct {
@@ -137,7 +137,7 @@ func (m Issuer) NewCA(role CA) (*KeyPair, error) {
 
 // NewLeaf makes a node's certificate for one role. It is valid for exactly these names
 // (addresses or DNS names), and never longer than the CA.
-func (m Issuer) NewLeaf(ca *KeyPair, role Leaf, node string, names []string) (*KeyPair, error) {
+func (m Issuer) NewLeaf(ca *KeyPair, role LeafRole, node string, names []string) (*KeyPair, error) {
 	key, _ := ecdsa.GenerateKey(elliptic.P256(), m.Rand)
 	template := &x509.Certificate{
 		Subject:   newSubject(string(role), node),
@@ -199,7 +199,7 @@ func subjectRole(cert *x509.Certificate) string {
 // NodeNames returns the names for which a node's certificate has to be valid: its
 // addresses, the names that its own services use, and for the server also the names
 // that all nodes share.
-func NodeNames(n nodes.Node, role Leaf) []string {
+func NodeNames(n nodes.Node, role LeafRole) []string {
 	var names []string
 	all := append(n.Addresses(), n.Name, "localhost", "127.0.0.1", "::1")
 	if role == ServerLeaf {

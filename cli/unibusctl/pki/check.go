@@ -179,7 +179,7 @@ func (k *checker) checkLeaves(dir LeafDir, n nodes.Node) {
 }
 
 // checkLeaf checks one certificate with its key. It returns nil if there is none.
-func (k *checker) checkLeaf(dir LeafDir, role Leaf, n nodes.Node) *x509.Certificate {
+func (k *checker) checkLeaf(dir LeafDir, role LeafRole, n nodes.Node) *x509.Certificate {
 	certPath, keyPath, fix := dir.Cert(role), dir.Key(role), k.issueHint(n.Name, true)
 	k.Files += 2
 	cert, err := ReadCert(certPath)
@@ -204,7 +204,7 @@ func (k *checker) checkLeaf(dir LeafDir, role Leaf, n nodes.Node) *x509.Certific
 }
 
 // leafProblems returns all problems of a certificate except those of its dates.
-func (k *checker) leafProblems(cert *x509.Certificate, role Leaf, n nodes.Node) (problems []string) {
+func (k *checker) leafProblems(cert *x509.Certificate, role LeafRole, n nodes.Node) (problems []string) {
 	if got := subjectRole(cert); got != string(role) {
 		problems = append(problems, fmt.Sprintf("is no %s certificate of unibus (subject %s)", role, cert.Subject))
 	}
@@ -355,7 +355,7 @@ func (d Dir) Nodes() []string {
 // hasLeaf reports whether dir contains a certificate or key of a node. If a whole PKI
 // directory does, it is the tls directory of a node.
 func hasLeaf(dir LeafDir) bool {
-	return slices.ContainsFunc(LeafRoles(), func(r Leaf) bool { return term.Exists(dir.Cert(r)) || term.Exists(dir.Key(r)) })
+	return slices.ContainsFunc(LeafRoles(), func(r LeafRole) bool { return term.Exists(dir.Cert(r)) || term.Exists(dir.Key(r)) })
 }
 
 // Verify checks a whole PKI directory, or the tls directory of one node. inv may be

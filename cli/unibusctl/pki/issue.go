@@ -129,7 +129,7 @@ func (d Dir) Signers(now time.Time) (map[CA]*KeyPair, error) {
 // IssueResult is the result of Issue for one certificate.
 type IssueResult struct {
 	Node    string    `json:"node"`
-	Role    Leaf      `json:"role"`
+	Role    LeafRole  `json:"role"`
 	File    string    `json:"file"`
 	Expires time.Time `json:"expires"`
 	State   string    `json:"state"` // issued, kept, replaced
@@ -186,7 +186,7 @@ func (d Dir) Issue(m Issuer, inventory string, to []nodes.Node, force bool) (iss
 }
 
 // issueLeaf makes one certificate and writes it.
-func (d Dir) issueLeaf(m Issuer, cas map[CA]*KeyPair, n nodes.Node, role Leaf, force bool) (*x509.Certificate, error) {
+func (d Dir) issueLeaf(m Issuer, cas map[CA]*KeyPair, n nodes.Node, role LeafRole, force bool) (*x509.Certificate, error) {
 	dir := d.Node(n.Name)
 	if err := os.MkdirAll(string(dir), 0o700); err != nil {
 		return nil, fmt.Errorf("make the directory of %s: %w", n.Name, err)
@@ -200,7 +200,7 @@ func (d Dir) issueLeaf(m Issuer, cas map[CA]*KeyPair, n nodes.Node, role Leaf, f
 
 // CheckCanIssue returns an error if clients would reject a certificate that this CA issues for a node. A corporate CA may have
 // name constraints, and every node certificate also includes the node's name and localhost.
-func (m Issuer) CheckCanIssue(ca *KeyPair, n nodes.Node, role Leaf) error {
+func (m Issuer) CheckCanIssue(ca *KeyPair, n nodes.Node, role LeafRole) error {
 	leaf, err := m.NewLeaf(ca, role, n.Name, NodeNames(n, role))
 	if err != nil {
 		return err

@@ -113,7 +113,7 @@ func (l *fixture) writePair(p *KeyPair, certPath, keyPath string) {
 }
 
 // replaceLeaf replaces n1's certificate for role with one that ca has signed for the role named by as.
-func (l *fixture) replaceLeaf(ca CA, as, role Leaf, name string, names []string) {
+func (l *fixture) replaceLeaf(ca CA, as, role LeafRole, name string, names []string) {
 	l.t.Helper()
 	pair := must(l.minter().NewLeaf(l.ca(ca), as, name, names))(l.t)
 	l.writePair(pair, l.dir.Node("n1").Cert(role), l.dir.Node("n1").Key(role))
@@ -199,7 +199,7 @@ func TestLeafIsValidOnlyForItsPurpose(t *testing.T) {
 	l := newIssuedFixture(t)
 	serverAuth, clientAuth := x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth
 	for _, test := range []struct {
-		role       Leaf
+		role       LeafRole
 		trust      CA
 		as         x509.ExtKeyUsage
 		acceptable bool

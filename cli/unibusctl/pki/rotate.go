@@ -206,7 +206,7 @@ func (d Dir) ApplyStage(m Issuer, known []nodes.Node, rotation Rotation, stage s
 				return err
 			}
 		}
-		return d.IssueAll(m, known, cas, func(n nodes.Node, role Leaf, cert *x509.Certificate) bool {
+		return d.IssueAll(m, known, cas, func(n nodes.Node, role LeafRole, cert *x509.Certificate) bool {
 			return role.authority() == rotation.Role && !isSignedByAny(cert, []*x509.Certificate{rotation.next})
 		})
 	}
@@ -233,7 +233,7 @@ func encodeCerts(certs ...*x509.Certificate) []byte {
 
 // IssueAll makes new certificates in the PKI directory: those that are missing, and
 // those for which due returns true.
-func (d Dir) IssueAll(m Issuer, known []nodes.Node, cas map[CA]*KeyPair, due func(nodes.Node, Leaf, *x509.Certificate) bool) error {
+func (d Dir) IssueAll(m Issuer, known []nodes.Node, cas map[CA]*KeyPair, due func(nodes.Node, LeafRole, *x509.Certificate) bool) error {
 	for _, n := range known {
 		for _, role := range d.dueLeaves(n, due) {
 			if _, err := d.issueLeaf(m, cas, n, role, true); err != nil {
@@ -245,15 +245,15 @@ func (d Dir) IssueAll(m Issuer, known []nodes.Node, cas map[CA]*KeyPair, due fun
 }
 
 // dueLeaves returns the certificates that IssueAll replaces for one node.
-func (d Dir) dueLeaves(n nodes.Node, due func(nodes.Node, Leaf, *x509.Certificate) bool) []Leaf {
-	return slices.DeleteFunc(LeafRoles(), func(role Leaf) bool {
+func (d Dir) dueLeaves(n nodes.Node, due func(nodes.Node, LeafRole, *x509.Certificate) bool) []LeafRole {
+	return slices.DeleteFunc(LeafRoles(), func(role LeafRole) bool {
 		cert, err := ReadCert(d.Node(n.Name).Cert(role))
 		return err == nil && !due(n, role, cert)
 	})
 }
 
 // DueFiles returns the names of the files that IssueAll would replace for one node.
-func (d Dir) DueFiles(n nodes.Node, due func(nodes.Node, Leaf, *x509.Certificate) bool) (out []string) {
+func (d Dir) DueFiles(n nodes.Node, due func(nodes.Node, LeafRole, *x509.Certificate) bool) (out []string) {
 	for _, role := range d.dueLeaves(n, due) {
 		out = append(out, leafFile(role), leafKeyFile(role))
 	}
@@ -262,7 +262,7 @@ func (d Dir) DueFiles(n nodes.Node, due func(nodes.Node, Leaf, *x509.Certificate
 
 // NeedsRenewal reports whether a certificate expires soon, or differs from the one that would
 // be issued now.
-func (d Dir) NeedsRenewal(now time.Time, inventory string, n nodes.Node, role Leaf, cert *x509.Certificate, cas map[CA]*KeyPair) bool {
+func (d Dir) NeedsRenewal(now time.Time, inventory string, n nodes.Node, role LeafRole, cert *x509.Certificate, cas map[CA]*KeyPair) bool {
 	check := &checker{dir: d, inventory: inventory, trustedCAs: trustedCerts(cas)}
 	s, _ := validityStatus(cert, now)
 	key, err := readKey(d.Node(n.Name).Key(role))

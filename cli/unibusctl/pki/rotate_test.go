@@ -149,18 +149,18 @@ func TestOverlap(t *testing.T) {
 	for _, role := range CAs() {
 		old := l.ca(role)
 		next := must(l.minter().NewCA(role))(t)
-		leaves := []Leaf{ServerLeaf, APILeaf}
+		leaves := []LeafRole{ServerLeaf, APILeaf}
 		if role == ClusterCA {
-			leaves = []Leaf{RouteLeaf}
+			leaves = []LeafRole{RouteLeaf}
 		}
-		sign := func(ca *KeyPair, leaf Leaf) *x509.Certificate {
+		sign := func(ca *KeyPair, leaf LeafRole) *x509.Certificate {
 			return must(l.minter().NewLeaf(ca, leaf, "n2", []string{"n2"}))(t).Cert
 		}
 		// state returns a node that trusts the given CAs, and serves and stores certificates signed by ca.
 		state := func(ca *KeyPair, trusts ...*x509.Certificate) *State {
 			s := &State{
 				Node: "n2", trustedCAs: map[CA][]*x509.Certificate{role: trusts},
-				servedCerts: map[Leaf]*x509.Certificate{}, diskCerts: map[Leaf]*x509.Certificate{},
+				servedCerts: map[LeafRole]*x509.Certificate{}, diskCerts: map[LeafRole]*x509.Certificate{},
 			}
 			for _, leaf := range leaves {
 				s.servedCerts[leaf] = sign(ca, leaf)
@@ -216,12 +216,12 @@ func TestOverlap(t *testing.T) {
 // has. The digest of the server's configuration does not show this.
 func TestServerBehind(t *testing.T) {
 	l := newIssuedFixture(t)
-	leaf := func(role Leaf) *x509.Certificate { return l.cert(l.dir.Node("n1").Cert(role)) }
+	leaf := func(role LeafRole) *x509.Certificate { return l.cert(l.dir.Node("n1").Cert(role)) }
 	ca := l.ca(ClusterCA).Cert
 	state := func() *State {
 		s := &State{
 			trustedCAs: map[CA][]*x509.Certificate{ClusterCA: {ca}}, acceptedCASubjects: [][]byte{ca.RawSubject},
-			servedCerts: map[Leaf]*x509.Certificate{}, diskCerts: map[Leaf]*x509.Certificate{},
+			servedCerts: map[LeafRole]*x509.Certificate{}, diskCerts: map[LeafRole]*x509.Certificate{},
 		}
 		for _, role := range LeafRoles() {
 			s.servedCerts[role], s.diskCerts[role] = leaf(role), leaf(role)

@@ -85,7 +85,7 @@ func CertStatuses(dir Dir, known []nodes.Node, now time.Time) []Row {
 		if err != nil || cert.IsCA {
 			continue
 		}
-		if trust, err := ReadCerts(dir.CACert(Leaf(subjectRole(cert)).authority())); err == nil {
+		if trust, err := ReadCerts(dir.CACert(LeafRole(subjectRole(cert)).authority())); err == nil {
 			if why := checkNameConstraints(cert, trust); why != nil {
 				rows[len(rows)-1].addProblem(term.Critical, "is refused by clients: "+why.Error())
 			}
@@ -143,7 +143,7 @@ func subjectNames(raw [][]byte) []string {
 // Compare adds a problem to the row if the certificate of a live port does not belong
 // to the files in dir.
 func (r *Row) Compare(dir Dir, cert *x509.Certificate, now time.Time) {
-	role := Leaf(subjectRole(cert))
+	role := LeafRole(subjectRole(cert))
 	if !slices.Contains(LeafRoles(), role) {
 		r.addProblem(term.Critical, "is no certificate of unibus")
 		return

@@ -18,15 +18,15 @@ type State struct {
 	Node               string
 	Changes            []string // files that differ from the PKI directory
 	trustedCAs         map[CA][]*x509.Certificate
-	diskCerts          map[Leaf]*x509.Certificate
-	servedCerts        map[Leaf]*x509.Certificate
+	diskCerts          map[LeafRole]*x509.Certificate
+	servedCerts        map[LeafRole]*x509.Certificate
 	acceptedCASubjects [][]byte // subjects of the CAs that the route port trusts
 }
 
-func caFile(role CA) string     { return "tls/" + string(role) + ".crt" }
-func leafFile(role Leaf) string { return "tls/" + string(role) + ".crt" }
+func caFile(role CA) string         { return "tls/" + string(role) + ".crt" }
+func leafFile(role LeafRole) string { return "tls/" + string(role) + ".crt" }
 
-func leafKeyFile(role Leaf) string { return "tls/" + string(role) + ".key" }
+func leafKeyFile(role LeafRole) string { return "tls/" + string(role) + ".key" }
 
 // CertificateFiles returns the names of a node's files with certificates. None of them
 // is a secret.
@@ -39,7 +39,7 @@ func CertificateFiles() []string {
 // returns an error, because its callers must know what the node trusts before they change
 // anything.
 func ReadNodeCerts(node string, files map[string][]byte) (*State, error) {
-	s := &State{Node: node, trustedCAs: map[CA][]*x509.Certificate{}, diskCerts: map[Leaf]*x509.Certificate{}}
+	s := &State{Node: node, trustedCAs: map[CA][]*x509.Certificate{}, diskCerts: map[LeafRole]*x509.Certificate{}}
 	for name, data := range files {
 		certs, err := parseCerts(data)
 		if err != nil {
@@ -80,10 +80,10 @@ func (s *State) UntrustedCAs(dir Dir) ([]string, error) {
 
 // SetServedCerts records the certificates and accepted CAs that the node's TLS ports present.
 func (s *State) SetServedCerts(ports []*nodes.Handshake) {
-	s.servedCerts = map[Leaf]*x509.Certificate{}
+	s.servedCerts = map[LeafRole]*x509.Certificate{}
 	for _, p := range ports {
-		s.servedCerts[Leaf(p.CertRole)] = p.Cert
-		if Leaf(p.CertRole) == RouteLeaf {
+		s.servedCerts[LeafRole(p.CertRole)] = p.Cert
+		if LeafRole(p.CertRole) == RouteLeaf {
 			s.acceptedCASubjects = p.AcceptedCAs
 		}
 	}
@@ -162,7 +162,7 @@ func parseCerts(data []byte) ([]*x509.Certificate, error) {
 // StaleServerCerts describes the certificates that the node's nats-server still uses although newer ones are on disk, or
 // returns "". The route port reveals the subjects of its trusted CAs; the client CA cannot be observed.
 func (s *State) StaleServerCerts() string {
-	for _, role := range []Leaf{ServerLeaf, RouteLeaf} {
+	for _, role := range []LeafRole{ServerLeaf, RouteLeaf} {
 		if d := s.diskCerts[role]; d == nil || !d.Equal(s.servedCerts[role]) {
 			return fmt.Sprintf("shows another %s certificate than %s", role, leafFile(role))
 		}

@@ -81,7 +81,7 @@ func Renew(ctx context.Context, c *term.Console, o CertificateOptions, only []st
 			return err
 		}
 	}
-	due := func(n nodes.Node, role pki.Leaf, cert *x509.Certificate) bool {
+	due := func(n nodes.Node, role pki.LeafRole, cert *x509.Certificate) bool {
 		return (len(only) == 0 || slices.Contains(only, n.Name)) &&
 			(all || r.dir.NeedsRenewal(r.Now(), r.inventory.Path, n, role, cert, cas))
 	}

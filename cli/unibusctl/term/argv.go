@@ -216,7 +216,7 @@ func (l *commandLine) validate() error {
 	}
 	if leaf.ArgsUsage == "" && len(l.args) > 0 {
 		why := ": " + l.name() + " takes flags only"
-		if l.syntax.Operands[l.syntaxKey()] != nil {
+		if l.syntax.PositionalFlags[l.syntaxKey()] != nil {
 			why = ""
 		}
 		return Usagef("unexpected argument %s%s", Quote(l.args[0]), cmp.Or(l.pasteErrorHint(l.args...), why))

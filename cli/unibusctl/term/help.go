@@ -50,7 +50,7 @@ func writeHelp(h *helpWriter, l *commandLine) {
 	if len(c.Flags) > 0 {
 		var flags [][2]string
 		for _, f := range c.Flags {
-			flags = append(flags, flagHelpEntry(f, slices.Contains(l.syntax.Operands[l.syntaxKey()], f.Names()[0])))
+			flags = append(flags, flagHelpEntry(f, slices.Contains(l.syntax.PositionalFlags[l.syntaxKey()], f.Names()[0])))
 		}
 		h.writeList(map[bool]string{true: "Global flags", false: "Flags"}[len(l.path) == 1], flags, widestTerm(flags))
 	}
@@ -94,7 +94,7 @@ func usageLine(l *commandLine) string {
 		return l.name() + " COMMAND"
 	}
 	line := strings.TrimSpace(l.name() + " [flags] " + c.ArgsUsage)
-	for _, name := range l.syntax.Operands[l.syntaxKey()] {
+	for _, name := range l.syntax.PositionalFlags[l.syntaxKey()] {
 		_, flag := l.findFlag("--" + name)
 		value := cmp.Or(l.nextPlaceholder(flag), "FILE")
 		if !isRequired(flag) {

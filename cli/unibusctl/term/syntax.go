@@ -16,8 +16,8 @@ type Syntax struct {
 	// Deprecated maps the former name of a command to today's. It still runs, and only the
 	// manual page lists it.
 	Deprecated map[string]string
-	// Operands names the flags of a command whose values may also follow its arguments.
-	Operands map[string][]string
+	// PositionalFlags names the flags of a command whose values may also follow its arguments.
+	PositionalFlags map[string][]string
 	// Hints explains commands and flags that people guess but that do not exist. A key is a
 	// command, a command and a flag, or a flag alone.
 	Hints map[string]UsageError
@@ -120,7 +120,7 @@ func resolveVerb(noun *cli.Command, verb string, rest []string) string {
 // movePositionalFlags turns surplus arguments into the values of the flags that Syntax.Operands names.
 func (l *commandLine) movePositionalFlags() {
 	own := len(strings.Fields(l.selectedCommand().ArgsUsage))
-	for _, name := range l.syntax.Operands[l.syntaxKey()] {
+	for _, name := range l.syntax.PositionalFlags[l.syntaxKey()] {
 		level, flag := l.findFlag("--" + name)
 		if len(l.args) <= own || l.seenFlags[flag] || l.pasteErrorHint(l.args[own]) != "" {
 			continue

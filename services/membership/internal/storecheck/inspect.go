@@ -21,7 +21,7 @@ type Part string
 const (
 	Messages  Part = "messages" // its block files or its settings
 	Log       Part = "log"      // its Raft log or snapshot
-	Index     Part = "index"    // an index.db, which the server rebuilds
+	PartIndex Part = "index"    // an index.db, which the server rebuilds
 	Term      Part = "term"     // the file with its Raft term and vote
 	PartPeers Part = "peers"    // the file with the members of its Raft group, which the server rebuilds
 )
@@ -144,7 +144,7 @@ func (in *inspection) readIndex(c *cachedFile[uint64], dir, name, of string) (ui
 	path := filepath.Join(dir, "msgs", "index.db")
 	lastSeq, err := c.load(path, func(data []byte) (uint64, error) { return parseIndex(name, data) })
 	if errors.Is(err, errBadChecksum) {
-		in.addDamage(Index, path, "the index of its %s has a wrong checksum", of)
+		in.addDamage(PartIndex, path, "the index of its %s has a wrong checksum", of)
 		return 0, nil
 	}
 	return lastSeq, ignoreMissing(err)

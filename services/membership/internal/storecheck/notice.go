@@ -79,11 +79,11 @@ func addFindings(old DamageNotice, stream string, found []damage, now time.Time)
 	if n.Since.IsZero() {
 		n.Stream, n.Since = stream, now.UTC().Truncate(time.Millisecond)
 	}
-	severity := func(p Part) int { return slices.Index([]Part{Index, PartPeers, Term, Log, Messages}, p) }
+	severity := func(p Part) int { return slices.Index([]Part{PartIndex, PartPeers, Term, Log, Messages}, p) }
 	worst := slices.MaxFunc(found, func(a, b damage) int { return severity(a.part) - severity(b.part) })
 	switch {
 	case n.State == StateRestored, n.State == StateInUse && severity(n.Part) >= severity(worst.part):
-	case worst.part != Index:
+	case worst.part != PartIndex:
 		n.Part, n.What, n.State = worst.part, worst.description, StateInUse
 	case n.State == "":
 		n.Part, n.What, n.State = worst.part, worst.description, StateQuarantined
@@ -141,7 +141,7 @@ func (s *Store) quarantine(r *replica, log bool) error {
 // next one, in which the replica has not voted according to the ledger.
 func (r *replica) replaceFile(d damage) error {
 	switch d.part {
-	case Index, PartPeers:
+	case PartIndex, PartPeers:
 		return ignoreMissing(os.Remove(d.file))
 	case Term:
 		if err := os.MkdirAll(r.raftDir, 0o700); err != nil {

@@ -36,7 +36,7 @@ func TestCheckSetsDamagedReplicasAside(t *testing.T) {
 		"all Raft files gone":   {Log, func(f *fixture) { f.remove(f.raft("")) }},
 		"the term gone":         {Term, func(f *fixture) { f.remove(f.raft("tav.idx")) }},
 		"the peers cut":         {PartPeers, func(f *fixture) { f.edit(f.raft("peers.idx"), func(b []byte) []byte { return b[:12] }) }},
-		"a bit in the index":    {Index, func(f *fixture) { f.index(30); f.edit(f.stream("msgs/index.db"), flipBit) }},
+		"a bit in the index":    {PartIndex, func(f *fixture) { f.index(30); f.edit(f.stream("msgs/index.db"), flipBit) }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t, `,"max_bytes":1000000`)

@@ -211,7 +211,7 @@ func (w *watcher) recordFinding(in *inspection, old DamageNotice) DamageNotice {
 	n := addFindings(old, in.Stream, in.findings, in.now)
 	for _, d := range in.findings {
 		w.log.Error("a replica is damaged", "stream", in.Stream, "what", d.description)
-		if d.part == Index { // the server reads it only when it starts
+		if d.part == PartIndex { // the server reads it only when it starts
 			_ = in.replaceFile(d) // or the next check finds it again
 		}
 	}
