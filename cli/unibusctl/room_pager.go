@@ -45,14 +45,14 @@ func (p *pagerCommand) settings() []pagerSetting {
 	return []pagerSetting{
 		{"ntfy", "NTFY", "", "page through the ntfy server at this `URL`", parseInto(&p.server, ntfy.ParseURL)},
 		{"exec", "COMMAND", "", "page through this shell `COMMAND`, which runs for each person", stringArg(&p.Forwarder.Command)},
-		{"exec-from", "EXEC_FROM", "1", "beside --ntfy, run --exec from this escalation `STEP` on", parseInto(&p.ExecFrom, numberParser("--exec-from", 1))},
+		{"exec-from", "EXEC_FROM", "1", "beside --ntfy, run --exec from this escalation `STEP` on", parseInto(&p.ExecFrom, minimumParser("--exec-from", 1))},
 		{"first", "FIRST", "", "first escalation steps: the members of these `ROOMS`, one after the other (a comma list)", parseInto(&p.First, parseRooms)},
 		{"wait", "WAIT", "5m0s", "`TIME` until the next escalation step", parseInto(&p.Wait, parseWait)},
 		{
 			"min-severity", "MIN_SEVERITY", alerts.DefaultThreshold.String(), "`info|warning|critical`: less severe alerts arrive silently",
 			parseInto(&p.MinSeverity, alerts.ParseSeverity),
 		},
-		{"quota", "QUOTA", "250", "`NUMBER` of messages that ntfy accepts in a day; 0: no limit", parseInto(&p.Quota, numberParser("--quota", 0))},
+		{"quota", "QUOTA", "250", "`NUMBER` of messages that ntfy accepts in a day; 0: no limit", parseInto(&p.Quota, minimumParser("--quota", 0))},
 		{"ping", "PING", "", "request this `URL` of an outside monitor every minute while the pager works", parseInto(&p.Ping, pager.ParsePingURL)},
 		{"state", "STATE", "", "`FILE` for the confirmed phones and the last known members; default: beside the identity", stringArg(&p.MemoryFile)},
 	}
@@ -186,8 +186,8 @@ func parseWait(s string) (time.Duration, error) {
 	return wait, nil
 }
 
-// numberParser returns a parser for the whole numbers from least on.
-func numberParser(flag string, least int) func(string) (int, error) {
+// minimumParser returns a parser for the whole numbers from least on.
+func minimumParser(flag string, least int) func(string) (int, error) {
 	return func(s string) (int, error) {
 		n, err := strconv.Atoi(s)
 		if err != nil || n < least {
