@@ -125,11 +125,13 @@ func testForeignConfiguration(t *testing.T, w *world) {
 		n.member.wantRefusal(t, 400, "the name of a consumer", "CONSUMER.DELETE."+own+"."+name, "")
 	}
 	for _, subject := range []string{
-		"STREAM.INFO.%s", "STREAM.MSG.GET.%s", "DIRECT.GET.%s", "DIRECT.GET.%s.store.>", "CONSUMER.CREATE.%s.new", "CONSUMER.INFO.%s.shared-jobs",
+		"STREAM.INFO.%s", "STREAM.MSG.GET.%s", "CONSUMER.CREATE.%s.new", "CONSUMER.INFO.%s.shared-jobs",
 		"CONSUMER.DELETE.%s.shared-jobs", "CONSUMER.NAMES.%s", "CONSUMER.LIST.%s",
 	} {
 		n.member.wantRefusal(t, 404, "stream not found", fmt.Sprintf(subject, foreign), "")
 	}
+	n.member.wantSilence(t, "DIRECT.GET."+foreign, `{"seq":1}`)
+	n.member.wantSilence(t, "DIRECT.GET."+foreign+".store.>", "")
 	for _, name := range []string{"mine", "shared-jobs", other + "~mine"} {
 		if err := n.member.nc.PublishRequest(n.member.apiSubject("CONSUMER.MSG.NEXT."+foreign+"."+name), inbox, nil); err != nil {
 			t.Fatal(err)

@@ -100,7 +100,7 @@ func testStreams(t *testing.T, w *world) {
 	}
 	c.wantRefusal(t, 404, "stream not found", "STREAM.INFO.OBJ_UNIBUS_blobs", "")
 	c.wantRefusal(t, 400, "not durable", "STREAM.INFO.ROOM_chat", "")
-	c.wantRefusal(t, 400, `unknown field "batch"`, "DIRECT.GET.ROOM_news", `{"seq":1,"batch":10}`)
+	c.wantSilence(t, "DIRECT.GET.ROOM_news", `{"seq":1,"batch":10}`)
 	admin.wantRefusal(t, 403, "encrypted", "STREAM.INFO.ROOM_safe", "")
 	admin.wantRefusal(t, 403, "encrypted", "CONSUMER.CREATE.ROOM_safe.x", `{"config":{}}`)
 	for _, subject := range []string{

@@ -161,6 +161,14 @@ func (c *client) wantRefusal(t *testing.T, status int, text, subject, body strin
 	}
 }
 
+// wantSilence checks that a refused call gets no response at all.
+func (c *client) wantSilence(t *testing.T, subject, body string) {
+	t.Helper()
+	if m, err := c.nc.Request(c.apiSubject(subject), []byte(body), 500*time.Millisecond); !errors.Is(err, nats.ErrTimeout) {
+		t.Errorf("%s %s: %+v %v, want no response", subject, body, m, err)
+	}
+}
+
 // fetch returns the next n messages of a consumer, without acknowledging them.
 func fetch(t *testing.T, consumer jetstream.Consumer, n int) (messages []jetstream.Msg) {
 	t.Helper()

@@ -27,7 +27,7 @@ func (g *Gateway) handleAPI(ctx context.Context, m *nats.Msg) {
 	}
 	if !g.limits.calls.allow(user, g.cfg.Now()) || !g.inFlight.acquire(user) {
 		g.metrics.count(opUnknown, errRateLimit)
-		_ = g.respond(m.Reply, errorResponse{errRateLimit})
+		g.respondError(api, m.Reply, errRateLimit)
 		return
 	}
 	go func() {
@@ -38,9 +38,17 @@ func (g *Gateway) handleAPI(ctx context.Context, m *nats.Msg) {
 		}
 		if g.metrics.count(c.op, err); err != nil {
 			g.auditDenial(user, &c, err)
-			_ = g.respond(m.Reply, errorResponse{toAPIError(err)}) // the client times out
+			g.respondError(api, m.Reply, err)
 		}
 	}()
+}
+
+// respondError lets a refused direct get time out. Clients read its errors only from a status line, which nats.go cannot
+// write, and nats.js takes any other response for the end of a batch.
+func (g *Gateway) respondError(api, reply string, err error) {
+	if !strings.HasPrefix(api, "DIRECT.GET.") {
+		_ = g.respond(reply, errorResponse{toAPIError(err)}) // the client times out
+	}
 }
 
 type errorResponse struct {

@@ -23,6 +23,7 @@ const (
 	codeMaxConsumers     = 10026
 	codeMessageNotFound  = 10037
 	codeStreamNotFound   = 10059
+	codePurgeFailed      = 10110
 	codeConsumerExists   = 10148
 )
 

@@ -132,7 +132,11 @@ func parseCall(api string, body []byte) (c call, err error) {
 			return c, err
 		}
 	}
-	return c, forbidden("the JetStream call %.64q is not available in unibus; rooms are managed with unibusctl", api)
+	refusal := forbidden("the JetStream call %.64q is not available in unibus; rooms are managed with unibusctl", api)
+	if strings.HasPrefix(api, "STREAM.PURGE.") { // for the usual code, nats.go's older API says "invalid purge request body"
+		refusal.ErrCode = codePurgeFailed
+	}
+	return c, refusal
 }
 
 // parseArguments parses the body, and the part of the subject after the name of the stream.
