@@ -296,7 +296,8 @@ func runUserContext(ctx context.Context, a *app, o userContextOptions) error {
 		if err != nil {
 			return err
 		}
-		label, n.NKey, n.InboxPrefix = string(u.Handle), a.settings.identity, bus.InboxPrefix(u.SignPub)
+		label, n.NKey = string(u.Handle), a.settings.identity
+		n.SetUser(u.SignPub)
 	}
 	if n.NKey == "" {
 		return &term.UsageError{Problem: "no seed file for " + label + ": set --ops-seed FILE"}

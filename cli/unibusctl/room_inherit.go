@@ -16,6 +16,7 @@ import (
 	"unibus.internal/bus/client"
 	"unibus.internal/bus/seal"
 	"unibus.internal/bus/sig"
+	"unibus.internal/cli/unibusctl/join"
 	"unibus.internal/cli/unibusctl/term"
 )
 
@@ -124,11 +125,16 @@ func inheritRooms(ctx context.Context, a *app, m memberClient) {
 }
 
 // rotateKey replaces the key of a user, and says what happens to their encrypted rooms.
-func rotateKey(ctx context.Context, a *app, b backend, user string, to bus.UserKey) (bus.Change, error) {
+func rotateKey(ctx context.Context, a *app, b backend, user string, to bus.UserKey) (done bus.Change, _ error) {
 	u, err := b.User(ctx, user)
 	if err != nil { // RotateUser returns a more specific error
 		return b.RotateUser(ctx, user, to)
 	}
+	defer func() {
+		if done.What != "" { // committed, even if it is not confirmed yet
+			rotateContexts(a, u.SignPub, to)
+		}
+	}()
 	api, viaAPI := b.(*client.Client)
 	if own, err := readSigner(a.settings.identity); viaAPI && err == nil && own.Key() == u.SignPub {
 		return rotateOwnKey(ctx, a, api, own, to)
@@ -145,6 +151,20 @@ func rotateKey(ctx context.Context, a *app, b backend, user string, to bus.UserK
 		a.Infof("without the old key, an owner runs for each room: %s", rekeyAdmitCommand("ROOM", string(u.Handle)))
 	}
 	return change, err
+}
+
+// rotateContexts updates the contexts of the nats CLI on this machine, whose prefixes contain the old key.
+func rotateContexts(a *app, from, to bus.UserKey) {
+	if from == to { // a repeated rotation
+		return
+	}
+	names, err := join.RotateContexts(&a.Console, from, to)
+	for _, name := range names {
+		a.Infof("the nats context %s has the prefixes of the new key, and works when its key file has that key", name)
+	}
+	if err != nil {
+		a.Infof("WARNING: a nats context keeps the old key: %v; unibusctl user context --help", err)
+	}
 }
 
 // rotateOwnKey is rotateKey for the user of --identity, whose old seed is available locally.

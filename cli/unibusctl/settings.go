@@ -8,7 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
@@ -301,24 +300,4 @@ func filterSetEnvVars(a *app, names []string) (set []string) {
 		}
 	}
 	return set
-}
-
-func envCommand(a *app) *cli.Command {
-	return &cli.Command{
-		Name: "env", Usage: "show each setting and where its value comes from",
-		Description: "The first source that has a value wins: flag, UNIBUS_ variable, profile, NATS_ variable, default.\n" +
-			"With --profile NAME, variables for addresses and keys are ignored.\n" +
-			"Secrets are shown as the files that hold them, never as values.\n\n" +
-			"Example:\n  unibusctl env --json",
-		Action: func(*cli.Context) error {
-			warnIfNATSVarsSet(a)
-			if a.IsBrief() {
-				return showSettings(a, a.settings.origins)
-			}
-			return term.PrintRows(&a.Console, map[string]any{"settings": a.settings.origins}, a.settings.origins,
-				table.Row{"setting", "value", "from"}, func(o settingOrigin) table.Row {
-					return table.Row{o.Name, o.Value, o.From}
-				})
-		},
-	}
 }

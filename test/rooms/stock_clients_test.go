@@ -40,6 +40,7 @@ func TestStockClients(t *testing.T) {
 		{"oversized frames", (*world).oversizedFramesAreAnswered},
 		{"webhook refusals", (*world).webhookRefusalsArrive},
 		{"JSON lines", (*world).jsonLines},
+		{"client settings", (*world).clientSettingsFollowTheKey},
 		{"foreign listener", (*world).foreignListenerIsReported}, // last, because it restarts a server
 	} {
 		t.Run(s.name, func(t *testing.T) { s.test(&world{w.In(t)}, t) })

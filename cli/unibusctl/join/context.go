@@ -22,6 +22,41 @@ type NATSContext struct {
 	NKey        string `json:"nkey"`
 	CA          string `json:"ca"`
 	InboxPrefix string `json:"inbox_prefix"`
+	APIPrefix   string `json:"jetstream_api_prefix,omitempty"` // empty for the keys of operators, which need no gateway
+}
+
+// SetUser sets the two prefixes that a user's client needs.
+func (n *NATSContext) SetUser(key bus.UserKey) {
+	n.InboxPrefix, n.APIPrefix = bus.InboxPrefix(key), bus.JetStreamPrefix(key)
+}
+
+// RotateContexts gives the prefixes of a new key to each context of the old one, and returns their names. The old key is
+// revoked, so these contexts work again as soon as their key file has the new one. Other fields stay.
+func RotateContexts(con *term.Console, from, to bus.UserKey) (names []string, err error) {
+	dir, err := natsConfigDir(con.Getenv)
+	if err != nil {
+		return nil, err
+	}
+	dir = filepath.Join(dir, "context")
+	entries, _ := os.ReadDir(dir) // without the directory there are no contexts
+	for _, entry := range entries {
+		path := filepath.Join(dir, entry.Name())
+		name, isContext := strings.CutSuffix(entry.Name(), ".json")
+		data, err := bus.ReadText(path)
+		var fields map[string]any
+		if !isContext || err != nil || json.Unmarshal(data, &fields) != nil || fields["inbox_prefix"] != bus.InboxPrefix(from) {
+			continue
+		}
+		fields["inbox_prefix"], fields["jetstream_api_prefix"] = bus.InboxPrefix(to), bus.JetStreamPrefix(to)
+		if data, err = json.MarshalIndent(fields, "", "  "); err == nil {
+			err = term.WriteFile(path, append(data, '\n'), 0o600, true)
+		}
+		if err != nil {
+			return names, err
+		}
+		names = append(names, name)
+	}
+	return names, nil
 }
 
 // Write writes a context file with absolute paths. Without a name it uses

@@ -301,7 +301,8 @@ func (j *Session) Redeem(ctx context.Context, api *client.Client) (r Result, err
 
 // Connect writes the nats context of a new user, and connects once.
 func (j *Session) Connect(ctx context.Context, r *Result) (err error) {
-	c := NATSContext{URL: j.NATSURL, NKey: r.Identity, CA: r.CA, InboxPrefix: bus.InboxPrefix(r.User.SignPub)}
+	c := NATSContext{URL: j.NATSURL, NKey: r.Identity, CA: r.CA}
+	c.SetUser(r.User.SignPub)
 	// unibusctl and Go programs need no context
 	if r.Context, r.ContextFile, err = c.Write(j.Console, string(r.User.Handle), j.Context, j.SelectContext); err != nil {
 		j.Infof("WARNING: the stock nats CLI gets no context: %v", err)

@@ -1,0 +1,92 @@
+package main
+
+import (
+	"path/filepath"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+func envCommand(a *app) *cli.Command {
+	var shell bool
+	return &cli.Command{
+		Name: "env", Usage: "show each setting and where its value comes from",
+		Description: "The first source that has a value wins: flag, UNIBUS_ variable, profile, NATS_ variable, default.\n" +
+			"With --profile NAME, variables for addresses and keys are ignored.\n" +
+			"Secrets are shown as the files that hold them, never as values.\n\n" +
+			"--shell prints what a stock NATS client needs: the addresses, the CA, your key file and your two\n" +
+			"prefixes. --json has the same under client. See: unibusctl help clients\n\n" +
+			"   unibusctl env --json\n   eval \"$(unibusctl env --shell)\"",
+		Flags: []cli.Flag{
+			&cli.BoolFlag{Name: "shell", Usage: "print variables for stock NATS clients, quoted for a shell", Destination: &shell},
+		},
+		Action: func(*cli.Context) error { return runEnv(a, shell) },
+	}
+}
+
+func runEnv(a *app, shell bool) error {
+	if shell && a.JSON {
+		return term.Usagef("set --shell or --json, not both")
+	}
+	warnIfNATSVarsSet(a)
+	if shell {
+		return printClientVariables(a)
+	}
+	if a.IsBrief() {
+		return showSettings(a, a.settings.origins)
+	}
+	out := map[string]any{"settings": a.settings.origins}
+	if a.JSON { // env must also work, and help, while the settings are incomplete
+		if c, err := loadClientSettings(a); err == nil {
+			out["client"] = c
+		}
+	}
+	return term.PrintRows(&a.Console, out, a.settings.origins, table.Row{"setting", "value", "from"}, func(o settingOrigin) table.Row {
+		return table.Row{o.Name, o.Value, o.From}
+	})
+}
+
+// clientSettings are what a stock NATS client needs to connect as the user.
+type clientSettings struct {
+	URL         string `json:"nats_url"`
+	CA          string `json:"ca"`
+	Identity    string `json:"identity"`
+	InboxPrefix string `json:"inbox_prefix"`
+	JSPrefix    string `json:"js_prefix"`
+	NKey        string `json:"nkey"`
+}
+
+// loadClientSettings takes the prefixes from the key file, so they follow a rotation.
+func loadClientSettings(a *app) (c clientSettings, err error) {
+	if a.settings.ca == "" {
+		return c, missingCAError()
+	}
+	c = clientSettings{URL: a.settings.natsURL, CA: a.settings.ca, Identity: a.settings.identity}
+	key, err := ownKey(a)
+	if err != nil {
+		return c, err
+	}
+	for _, file := range []*string{&c.CA, &c.Identity} {
+		if a.IsStdin(*file) {
+			return c, term.Usagef("a client needs the names of files: none can be -")
+		}
+		if *file, err = filepath.Abs(*file); err != nil {
+			return c, err
+		}
+	}
+	c.InboxPrefix, c.JSPrefix, c.NKey = bus.InboxPrefix(key), bus.JetStreamPrefix(key), key.NKey()
+	return c, nil
+}
+
+func printClientVariables(a *app) error {
+	c, err := loadClientSettings(a)
+	if err != nil {
+		return err
+	}
+	return a.PrintText(bus.Command("export UNIBUS_NATS_URL=%s\nexport UNIBUS_CA=%s\nexport UNIBUS_IDENTITY=%s\n"+
+		"export UNIBUS_INBOX_PREFIX=%s\nexport UNIBUS_JS_PREFIX=%s\nexport ME=%s\n",
+		c.URL, c.CA, c.Identity, c.InboxPrefix, c.JSPrefix, c.NKey))
+}
