@@ -118,3 +118,23 @@ func TestCompareRecordsFindsOneLostRecord(t *testing.T) {
 		t.Errorf("n3 has not counted for a while: %+v", got)
 	}
 }
+
+// In a state room the first sequence jumps with each write. Only the number of messages shows a loss.
+func TestCompareStateRoom(t *testing.T) {
+	for messages, want := range map[uint64]int{5: 0, 4: 1} {
+		reports := map[string][]Report{}
+		for i := range uint64(Reports) {
+			for node, s := range map[string]sys.ReplicaState{
+				"n1": {Messages: 5, FirstSeq: 90 + 10*i, LastSeq: 100 + 10*i},
+				"n2": {Messages: 5, FirstSeq: 91 + 10*i, LastSeq: 101 + 10*i},
+				"n3": {Messages: messages, FirstSeq: 96 + 10*i, LastSeq: 102 + 10*i},
+			} {
+				s.IsStateRoom = true
+				reports[node] = append(reports[node], Report{"ROOM_fleet": s})
+			}
+		}
+		if got := Compare(reports, 3); len(got) != want {
+			t.Errorf("with %d messages on n3: %+v, want %d differences", messages, got, want)
+		}
+	}
+}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -22,6 +23,7 @@ import (
 	sdk "unibus.internal/bus/client"
 	"unibus.internal/bus/history"
 	"unibus.internal/bus/replica"
+	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
@@ -44,6 +46,8 @@ func TestLastValue(t *testing.T) {
 		{"state room settings", (*world).stateRoomRefusesSettings},
 		{"full state room", (*world).fullStateRoomKeepsValues},
 		{"state room backup", (*world).busyStateRoomIsRestored},
+		{"state room restore with a topic twice", (*world).laterValueIsRestored},
+		{"state room store check", (*world).replacedValuesAreNoDamage}, // last, because it restarts a server
 	} {
 		t.Run(s.name, func(t *testing.T) { s.test(&world{w.In(t)}, t) })
 	}
@@ -351,6 +355,17 @@ func (w *world) busyStateRoomIsRestored(t *testing.T) {
 			_, _ = room.Publish(writing, hot[n%len(hot)], []byte("newer"))
 		}
 	})
+	service := w.connectAsRecorder(t)
+	for range 20 { // history.Read would lack a topic in some rounds
+		topics := map[string]bool{}
+		_, err := history.ReadRoom(ctx, service, bus.Room{ID: "busy", Retention: bus.Retention{State: true}}, func(m stream.Record) error {
+			topics[m.Key] = true
+			return nil
+		})
+		if err != nil || len(topics) != len(hot)+1 {
+			t.Errorf("a backup would have the topics %v: %v", topics, err)
+		}
+	}
 	dir := t.TempDir()
 	file, key := filepath.Join(dir, "backup"), filepath.Join(dir, "key")
 	w.mustRun(t, "backup", "key", "--out", key)
@@ -371,12 +386,6 @@ func (w *world) busyStateRoomIsRestored(t *testing.T) {
 		t.Errorf("a restore takes replaced values for a difference:\n%s", out)
 	}
 
-	service, err := sys.Connect(sys.Link{
-		URL: w.URLs(w.NATSURL), SeedFile: w.Seed("membership-bus"), CAFile: w.CA(), Name: "test-rooms",
-		Inbox: "_INBOX_membership", Timeout: 5 * time.Second,
-	})
-	noError(t, err)
-	defer service.Close()
 	noError(t, history.Drop(ctx, service, "busy"))
 	nc := w.stockClient(t, 1, w.Admin)
 	send := func() (bus.Recorded, error) { return team.PublishDurable(nc, "busy", w.Admin, "after", "", "x", nil) }
@@ -401,6 +410,51 @@ func (w *world) busyStateRoomIsRestored(t *testing.T) {
 	}
 	if stored, err := w.history(t, "busy"); err != nil || len(stored) != len(hot)+2 {
 		t.Errorf("the restored room has %v: %v", stored, err)
+	}
+}
+
+func (w *world) connectAsRecorder(t *testing.T) *nats.Conn {
+	nc, err := sys.Connect(sys.Link{
+		URL: w.URLs(w.NATSURL), SeedFile: w.Seed("membership-bus"), CAFile: w.CA(), Name: "test-rooms",
+		Inbox: "_INBOX_membership", Timeout: 5 * time.Second,
+	})
+	noError(t, err)
+	t.Cleanup(nc.Close)
+	return nc
+}
+
+// A backup has a topic twice if a replica that lags still had the replaced message.
+func (w *world) laterValueIsRestored(t *testing.T) {
+	nc, ctx, room := w.connectAsRecorder(t), timeoutContext(t), bus.Room{ID: "twice", Retention: bus.Retention{State: true}}
+	restore, err := history.BeginRestore(ctx, nc, room.ID, room.Retention, stream.Extent{Messages: 3, FirstSeq: 2, LastSeq: 6}, stream.Level8)
+	noError(t, err)
+	for i, topic := range []string{"a", "b", "a"} {
+		m := stream.Record{Key: bus.StoreSubject(room.ID, w.Admin.Key(), topic), Revision: uint64(2 + 2*i), At: time.Now(), Value: []byte("x")}
+		noError(t, restore.Write(ctx, m))
+	}
+	noError(t, restore.Finish(ctx))
+	if read, err := history.ReadRoom(ctx, nc, room, func(stream.Record) error { return nil }); err != nil ||
+		read.Extent != (stream.Extent{Messages: 2, FirstSeq: 4, LastSeq: 6}) {
+		t.Errorf("the room has %+v: %v", read.Extent, err)
+	}
+	noError(t, history.Drop(ctx, nc, room.ID))
+}
+
+// The check of a node's store remembers some messages at one start, and does not find them at the next.
+func (w *world) replacedValuesAreNoDamage(t *testing.T) {
+	w.mustRun(t, "room", "create", "checked", "--state")
+	room := w.OpenRoom(t, w.Admin, "checked")
+	publishValues(t, room, 1, 1, "quiet")
+	for round, end := range []func(int, ...cluster.Service){w.Term, w.Kill} {
+		publishValues(t, room, 10*round, 10*round+9, "a", "b", "c")
+		end(3, cluster.NATS)
+		w.StartNode(3)
+		w.WaitHealthy(time.Minute)
+	}
+	var report struct{ Notices []json.RawMessage }
+	raw, err := os.ReadFile(w.StoreReport(3))
+	if err = errors.Join(err, json.Unmarshal(raw, &report)); err != nil || len(report.Notices) > 0 {
+		t.Errorf("the store check reports %s: %v", raw, err)
 	}
 }
 
