@@ -49,6 +49,7 @@ func guaranteesByCheck() map[string]string {
 		"allow.roomless":   "a user without rooms has an inbox and notices, and nothing else",
 		"allow.room":       "a member can use the room, so the auth service answers, and uses the current records",
 		"deny.beyond":      "a member can use nothing but the room",
+		"gateway":          "users can use JetStream and requests on this node, and it can store messages",
 		"room.across":      "a message reaches members on every node",
 		"route.tls":        "a server cannot join the cluster without a certificate of the cluster CA",
 		"cert.client":      "clients will trust the server tomorrow too",
