@@ -146,13 +146,19 @@ func TestRenderIsRepeatable(t *testing.T) {
 }
 
 // The configurations of two nodes differ only in node.conf, in secrets.conf (the other
-// nodes), and in their own keys and paths.
+// nodes), in the node's name in the mappings, and in their own keys and paths.
 func TestRenderedNodesShareTheirConfiguration(t *testing.T) {
 	l := newConfigFixture(t)
 	trees := map[string]map[string]string{}
 	for _, node := range []string{"n1", "n2", "n3"} {
 		l.render(0, node)
 		trees[node] = l.readTree(node)
+		const accounts = "nats/conf.d/accounts.conf"
+		_, conf, _ := strings.Cut(trees[node][accounts], "# Who may do") // without the checksum
+		for _, m := range nodeconf.Mappings(node) {
+			conf = strings.Replace(conf, m.To, "", 1)
+		}
+		trees[node][accounts] = conf
 	}
 	for name, content := range trees["n1"] {
 		shared := strings.HasPrefix(name,

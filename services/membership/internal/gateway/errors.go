@@ -32,7 +32,7 @@ var (
 	// errNoStream is the same for a foreign room and for one that does not exist.
 	errNoStream   = &apiError{http.StatusNotFound, codeStreamNotFound, "stream not found"}
 	errNotDurable = badRequest("the room is not durable, so it has no stream; an owner changes that with unibusctl room set ROOM --durable")
-	errEncrypted  = forbidden("the room is encrypted, so only the Go SDK and unibusctl can use it")
+	errEncrypted  = forbidden("the room is encrypted, so it has no JetStream or live requests; use the Go SDK or unibusctl room sub")
 	errNotWriter  = forbidden("only the writers of the room may do this")
 	errNotOwner   = forbidden("only the owners of the room may create, update or delete a shared consumer")
 	errNoLease    = unavailable("this node cannot decide now; try again")
