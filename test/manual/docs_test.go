@@ -78,6 +78,8 @@ var setups = []rule{
 	{`unibusctl hook revoke`, "unibusctl hook create alerts --name backup\n%"},
 	{`room delete-message`, "unibusctl room pub log secret\n%"},
 	{`room ack`, "unibusctl room pub alerts failed --topic alert\n%"},
+	{`queue work builds`, "echo echo ping >resize.sh\nchmod +x resize.sh\nfollow ping said %"},
+	{`queue set builds`, "unibusctl queue create builds resize\n%"},
 	{`room put`, "echo >runbook.pdf\n%"},
 	{`--remove forward`, "follow ping said unibusctl room forward ops --exec COMMAND\n%"},
 	{`apply access`, "[ -e access.yaml ] || unibusctl access export >access.yaml\n%"},
@@ -142,9 +144,9 @@ UNIBUS_IDENTITY=$FIRST unibusctl user add --handle admin --role admin --sign-pub
 
 var (
 	people = []string{"alice", "bob", "ann", "ada", "contractor", "mallory", "caller"}
-	rooms  = map[string]string{"ops": "", "oncall": "", "alerts": "--durable", "log": "--durable", "vault": "--durable --encrypted"}
+	rooms  = map[string]string{"ops": "", "oncall": "", "alerts": "--durable", "log": "--durable", "builds": "--durable", "vault": "--durable --encrypted"}
 	// namePattern matches these names and the admin. Its first alternatives match the same words where they are not names.
-	namePattern = regexp.MustCompile(`context (unibus-)?ops|ops-seed|ops\.nk|role admin|\b(admin|alice|bob|ann|ada|contractor|mallory|caller|ops|oncall|alerts|log|vault)\b`)
+	namePattern = regexp.MustCompile(`context (unibus-)?ops|ops-seed|ops\.nk|role admin|\b(admin|alice|bob|ann|ada|contractor|mallory|caller|ops|oncall|alerts|log|builds|vault)\b`)
 )
 
 // An example is the command lines of one code block, or one within a sentence.
