@@ -82,7 +82,7 @@ SLOW_RELEASES   := Former.* Upgrade.* PipedOutput Output DelegationAcrossAnUpgra
 SLOW_FAULTS     := LeaseFencing.* Enforce(Faults|SilentServer|AcrossRestarts) Partition FrozenNode.* RevokeConfirmation Interrupted \
 	DurableRoomsSurviveNodeFaults NoClientIsLost Quorum Start Callout Connections Audit DamageStaysOnItsNode
 SLOW_OPERATIONS := Backup StateBackup FieldsSurvive ClusterReload Authorities Doctor Direct LocalCluster.+ DeployPlanted Context Import
-SLOW_SCENARIOS  := Gateway GatewayFence LastValue Rooms Cursors Threats
+SLOW_SCENARIOS  := LiveRequests.+ Gateway GatewayFence LastValue Rooms Cursors Threats
 empty :=
 SLOW := ^Test($(subst $(empty) $(empty),|,$(SLOW_RELEASES) $(SLOW_FAULTS) $(SLOW_OPERATIONS) $(SLOW_SCENARIOS)))$$
 # Behind go test -json: prints failures, and one line for each reason to skip.

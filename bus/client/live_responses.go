@@ -12,6 +12,9 @@ import (
 	"unibus.internal/bus"
 )
 
+// maxSeenResponses limits the memory that a responder can fill with invented message ids.
+const maxSeenResponses = 64 << 10
+
 // responseInbox receives the responses to all live requests of a Conn. Its subscription moves with the Conn, so a
 // request outlasts a handover. The zero value is ready to use.
 type responseInbox struct {
@@ -33,7 +36,7 @@ type responseQueue struct {
 	arrived chan struct{}
 
 	pending    []*nats.Msg
-	size       int                 // bytes in pending
+	size       int                // bytes in pending
 	seen       map[[2]string]bool // responders and message ids: during a handover a response can arrive twice
 	overflowed bool
 }
@@ -73,6 +76,9 @@ func (in *responseInbox) deliver(id string, m *nats.Msg) {
 		key := [2]string{strings.Clone(m.Header.Get(bus.ResponderHeader)), strings.Clone(messageID)}
 		if q.seen[key] {
 			return
+		}
+		if len(q.seen) == maxSeenResponses {
+			clear(q.seen)
 		}
 		q.seen[key] = true
 	}

@@ -55,13 +55,14 @@ type Gateway struct {
 	creations creationTracker
 	limits    rateLimits
 	inFlight  callSlots
+	live      *liveRequests
 }
 
 // New returns a Gateway, which serves while Run runs.
 func New(cfg Config) *Gateway {
 	g := &Gateway{
 		cfg: cfg, opened: make(chan struct{}), stopped: make(chan struct{}), leaseCh: make(chan struct{}, 1),
-		fences: newFenceQueue(), limits: newRateLimits(),
+		fences: newFenceQueue(), limits: newRateLimits(), live: newLiveRequests(cfg),
 	}
 	g.metrics = newMetrics(g)
 	return g
@@ -78,6 +79,7 @@ func (g *Gateway) routes(ctx context.Context) []route {
 	return []route{
 		{func(node string) string { return "js.*." + node + ".>" }, func(m *nats.Msg) { g.handleAPI(ctx, m) }},
 		{func(node string) string { return "reply.*.*.ack." + node + ".*.*.*.*.*.*" }, g.handleAck},
+		{liveRequestSubject, g.handleLiveRequest},
 	}
 }
 
@@ -104,12 +106,14 @@ func (g *Gateway) Run(ctx context.Context) {
 		return
 	}
 	defer g.nc.Close()
+	g.subscribeResponses()
 	var running sync.WaitGroup
 	for _, task := range g.tasks() {
 		running.Go(func() { task(ctx) })
 	}
 	running.Wait()
 	g.inFlight.wait()
+	g.awaitLastResponses(ctx)
 	_ = g.nc.FlushTimeout(time.Second)
 }
 

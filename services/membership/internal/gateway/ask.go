@@ -1,0 +1,235 @@
+package gateway
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"net/http"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+)
+
+// This file passes on live requests and their responses. bus/subject_request.go describes their subjects.
+//
+// They need neither a hold nor a fence: each message is decided by itself, and is then sent at once. So one that is
+// published after the confirmation of a change meets the new state, or a node without a lease.
+
+const (
+	// responseTimeout is how long a request can be answered.
+	responseTimeout = time.Minute
+	// responseGracePeriod is how long a stopping gateway waits for the responses to its last request.
+	responseGracePeriod = time.Second
+)
+
+var errNoResponders = bus.E(bus.NotFound, "no responders")
+
+// liveRequests is what a gateway needs for live requests. It has nothing for a single one: see ticket.
+type liveRequests struct {
+	tickets       ticketSealer
+	requestLimit  *volumeLimiter[bus.UserKey]
+	responseLimit *volumeLimiter[bus.RoomID] // most responses have no sender
+	metrics       liveMetrics
+	lastRequest   atomic.Int64 // Unix time in nanoseconds
+}
+
+func newLiveRequests(cfg Config) *liveRequests {
+	return &liveRequests{
+		tickets:       newTicketSealer(cfg.Now()),
+		requestLimit:  newVolumeLimiter[bus.UserKey](5000, 16<<20),
+		responseLimit: newVolumeLimiter[bus.RoomID](50_000, 64<<20),
+		metrics:       newLiveMetrics(cfg.Metrics),
+	}
+}
+
+// liveRequestSubject returns where the server of a node puts the live requests of its clients.
+func liveRequestSubject(node string) string { return "asking." + node + ".*.*.>" }
+
+// subscribeResponses must be called before the first request is passed on. No other node can take these over, because
+// only this process can open its tickets.
+func (g *Gateway) subscribeResponses() {
+	if _, err := g.nc.Subscribe("reply.*._answer."+g.cfg.Node+".*", g.handleLiveResponse); err != nil {
+		g.cfg.Log.Error("the gateway cannot subscribe", "err", err)
+	}
+}
+
+// awaitLastResponses lets a gateway that has stopped taking requests pass on the responses to the last ones.
+func (g *Gateway) awaitLastResponses(ctx context.Context) {
+	if idle := g.cfg.Now().Sub(time.Unix(0, g.live.lastRequest.Load())); idle < responseGracePeriod {
+		_ = stream.Pause(context.WithoutCancel(ctx), responseGracePeriod-max(idle, 0))
+	}
+}
+
+// parseLiveRequest returns the ticket and the topic of a request on asking.<node>.<room>.<U>.<topic...>. ok is false if
+// there is nowhere to send a response or an error. The room and the topic are not validated yet.
+func parseLiveRequest(senders *bus.Senders, m *nats.Msg) (t ticket, topic string, ok bool) {
+	token := strings.SplitN(m.Subject, ".", 5)
+	if len(token) != 5 {
+		return t, "", false
+	}
+	requester, err := senders.Key(token[3])
+	if err != nil || !bus.OwnInbox(requester, m.Reply) {
+		return t, "", false
+	}
+	t = ticket{room: bus.RoomID(token[2]), requester: requester, inbox: m.Reply, wantsErrors: m.Header.Get(bus.ErrorsHeader) == "true"}
+	return t, token[4], true
+}
+
+func (g *Gateway) handleLiveRequest(m *nats.Msg) {
+	t, topic, ok := parseLiveRequest(&g.senders, m)
+	if !ok {
+		g.live.metrics.requests[liveInvalid].Inc()
+		return
+	}
+	err := g.relayRequest(t, topic, m)
+	g.live.metrics.requests[liveResultOf(err)].Inc()
+	if err != nil {
+		g.refuseRequest(t, err)
+	}
+}
+
+// relayRequest publishes a request for the responders, with a reply subject on which only the room's writers can publish.
+func (g *Gateway) relayRequest(t ticket, topic string, m *nats.Msg) error {
+	now := g.cfg.Now()
+	if !g.live.requestLimit.allow(t.requester, m.Size(), now) {
+		return errTooManyRequests
+	}
+	if _, err := bus.ParseRoomID(string(t.room)); err != nil {
+		return err
+	}
+	if err := g.checkWriter(t.requester, t.room); err != nil {
+		return err
+	}
+	if _, err := bus.ParseTopic(topic); err != nil {
+		return err
+	}
+	header, err := relayedHeaders(m.Header)
+	if err != nil {
+		return err
+	}
+	t.expires = now.Add(responseTimeout)
+	g.live.lastRequest.Store(now.UnixNano())
+	return g.publishLive(&nats.Msg{
+		Subject: "asked." + strings.SplitN(m.Subject, ".", 3)[2], // the server maps it to ask.
+		Reply:   "reply." + string(t.room) + "._answer." + g.cfg.Node + "." + g.live.tickets.seal(t),
+		Header:  header, Data: m.Data,
+	})
+}
+
+// checkWriter returns nil if a user may send and answer the live requests of a room. A foreign room gets the same error
+// as one that does not exist.
+func (g *Gateway) checkWriter(user bus.UserKey, room bus.RoomID) error {
+	switch _, err := g.authorize(user, room, bus.Writer); {
+	case err == nil:
+		return nil
+	case errors.Is(err, errNoLease):
+		return bus.E(bus.Unavailable, "%w", err)
+	case errors.Is(err, errEncrypted):
+		return bus.E(bus.Invalid, "room %s is encrypted, and live requests are not: use another room, or Room.Request of the Go SDK", room)
+	}
+	return bus.E(bus.Forbidden, "you may not write into room %s", room)
+}
+
+func (g *Gateway) publishLive(m *nats.Msg) error {
+	switch err := g.nc.PublishMsg(m); {
+	case err == nil:
+		return nil
+	case errors.Is(err, nats.ErrMaxPayload):
+		return bus.E(bus.Invalid, "it is larger than the servers take")
+	default:
+		return bus.E(bus.Unavailable, "the gateway has lost its connection: %w", err)
+	}
+}
+
+// refuseRequest tells the requester why a request has reached nobody. Most clients take any response for a success, so
+// they only get one if they ask for it, or if the request can never have worked.
+func (g *Gateway) refuseRequest(t ticket, why error) {
+	code := bus.CodeOf(why)
+	if !t.wantsErrors && code != bus.Invalid {
+		return
+	}
+	status := http.StatusServiceUnavailable
+	switch {
+	case code == bus.Invalid:
+		status = http.StatusBadRequest
+	case code == bus.Forbidden:
+		status = http.StatusForbidden
+	case errors.Is(why, errTooManyRequests):
+		status = http.StatusTooManyRequests
+	}
+	body, _ := json.Marshal(map[string]string{"code": string(code), "detail": why.Error()})
+	_ = g.nc.PublishMsg(&nats.Msg{Subject: t.inbox, Data: body, Header: nats.Header{
+		bus.RefusedHeader: {string(code)}, bus.ServiceErrorHeader: {why.Error()}, bus.ServiceErrorCodeHeader: {strconv.Itoa(status)},
+	}})
+}
+
+func (g *Gateway) handleLiveResponse(m *nats.Msg) {
+	g.live.metrics.responses[liveResultOf(g.relayResponse(m))].Inc()
+}
+
+// relayResponse passes on a message on reply.<room or U>._answer.<node>.<ticket>. The server has checked that its
+// publisher writes in that room, or is that user.
+func (g *Gateway) relayResponse(m *nats.Msg) error {
+	now := g.cfg.Now()
+	origin, _, _ := strings.Cut(strings.TrimPrefix(m.Subject, "reply."), ".")
+	t, ok := g.live.tickets.open(m.Subject[strings.LastIndexByte(m.Subject, '.')+1:], now)
+	if !ok {
+		return errUnknownTicket
+	}
+	isNamed := origin != string(t.room)
+	if isNamed {
+		responder, err := g.senders.Key(origin)
+		if err != nil {
+			return bus.E(bus.Forbidden, "the response comes through another room")
+		}
+		if err := g.checkWriter(responder, t.room); err != nil {
+			return err
+		}
+	}
+	if err := g.checkWriter(t.requester, t.room); err != nil {
+		return err
+	}
+	if !g.live.responseLimit.allow(t.room, m.Size(), now) {
+		return errTooManyRequests
+	}
+	if isNoRespondersStatus(m) {
+		g.refuseRequest(t, errNoResponders)
+		return errNoResponders
+	}
+	send := func(header nats.Header, data []byte) error {
+		if isNamed {
+			header = withHeader(header, bus.ResponderHeader, origin)
+		}
+		return g.publishLive(&nats.Msg{Subject: t.inbox, Header: header, Data: data})
+	}
+	header, err := relayedHeaders(m.Header)
+	if err == nil {
+		err = send(header, m.Data)
+	}
+	if bus.CodeOf(err) == bus.Invalid { // the responder has acted, so this is its failure and no refusal
+		_ = send(nats.Header{
+			bus.ServiceErrorHeader:     {"the response cannot be passed on: " + err.Error()},
+			bus.ServiceErrorCodeHeader: {strconv.Itoa(http.StatusBadGateway)},
+		}, nil)
+	}
+	return err
+}
+
+// isNoRespondersStatus reports whether m is the server's report that nobody subscribes to a request.
+func isNoRespondersStatus(m *nats.Msg) bool {
+	return len(m.Data) == 0 && m.Header.Get("Status") == "503" && m.Header.Get("Nats-Subject") != ""
+}
+
+func withHeader(h nats.Header, name, value string) nats.Header {
+	if h == nil {
+		h = nats.Header{}
+	}
+	h.Set(name, value)
+	return h
+}

@@ -1,0 +1,61 @@
+package gateway
+
+import (
+	"strings"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+)
+
+// maxRelayedHeaderBytes limits the headers of a live request or response.
+const maxRelayedHeaderBytes = 8 << 10
+
+// relayedHeaders returns the headers of a live request or response that the gateway passes on. The result is nil if
+// there are none.
+func relayedHeaders(in nats.Header) (out nats.Header, err error) {
+	size := 0
+	for name, values := range in {
+		if !isRelayedHeader(name) {
+			continue
+		}
+		for _, value := range values {
+			if size += len(name) + len(value); size > maxRelayedHeaderBytes {
+				return nil, bus.E(bus.Invalid, "the headers are larger than %d KiB", maxRelayedHeaderBytes>>10)
+			}
+			if !isHeaderName(name) || strings.ContainsFunc(value, func(c rune) bool { return c < ' ' && c != '\t' || c == 0x7f }) {
+				return nil, bus.E(bus.Invalid, "a header has a character that is not allowed")
+			}
+		}
+		if out == nil {
+			out = make(nats.Header, len(in)+1)
+		}
+		out[name] = values
+	}
+	return out, nil
+}
+
+// isRelayedHeader reports whether a user may set a header. Servers obey those that begin with Nats-: Nats-Trace-Dest
+// would make one publish on any subject, with the gateway's rights. Clients take Status for a report of the server, and
+// trust the gateway's own headers. Some of them ignore case.
+func isRelayedHeader(name string) bool {
+	for _, allowed := range []string{bus.ServiceErrorHeader, bus.ServiceErrorCodeHeader} {
+		if strings.EqualFold(name, allowed) {
+			return true
+		}
+	}
+	for _, reserved := range []string{"Status", "Description", bus.ResponderHeader, bus.RefusedHeader, bus.ErrorsHeader} {
+		if strings.EqualFold(name, reserved) {
+			return false
+		}
+	}
+	return !strings.EqualFold(name[:min(len(name), len("Nats-"))], "Nats-")
+}
+
+// isHeaderName reports whether a name is a token of HTTP. Clients disagree about all others: one that trims spaces would
+// read a reserved name.
+func isHeaderName(name string) bool {
+	return name != "" && !strings.ContainsFunc(name, func(c rune) bool {
+		return c <= ' ' || c > '~' || strings.ContainsRune(`"(),/:;<=>?@[\]{}`, c)
+	})
+}

@@ -1,0 +1,94 @@
+package gateway
+
+import (
+	"errors"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
+	"golang.org/x/time/rate"
+
+	"unibus.internal/bus"
+)
+
+var (
+	errTooManyRequests = bus.E(bus.Unavailable, "too many requests; try again later")
+	errUnknownTicket   = bus.E(bus.NotFound, "the request has expired, or is of an earlier process")
+)
+
+// volumeLimiter limits the messages and bytes per second of each key, and allows those of one second at once. Only users
+// who can connect and rooms that exist become keys, so their number limits its size.
+type volumeLimiter[K comparable] struct {
+	bytes, minSize int // a smaller message counts as minSize
+
+	mu      sync.Mutex
+	buckets map[K]*rate.Limiter
+}
+
+func newVolumeLimiter[K comparable](messages, bytes int) *volumeLimiter[K] {
+	return &volumeLimiter[K]{bytes: bytes, minSize: bytes / messages, buckets: map[K]*rate.Limiter{}}
+}
+
+func (l *volumeLimiter[K]) allow(key K, size int, now time.Time) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	b := l.buckets[key]
+	if b == nil {
+		b = rate.NewLimiter(rate.Limit(l.bytes), l.bytes)
+		l.buckets[key] = b
+	}
+	return b.AllowN(now, max(size, l.minSize))
+}
+
+// liveResult is what has become of a live request or response.
+type liveResult int
+
+const (
+	liveOK liveResult = iota
+	liveInvalid
+	liveForbidden
+	liveLimited
+	liveUnavailable
+	liveExpired      // only of responses
+	liveNoResponders // the server has responded; only of responses
+	numLiveResults
+)
+
+func liveResultOf(err error) liveResult {
+	switch code := bus.CodeOf(err); {
+	case err == nil:
+		return liveOK
+	case errors.Is(err, errTooManyRequests):
+		return liveLimited
+	case errors.Is(err, errUnknownTicket):
+		return liveExpired
+	case errors.Is(err, errNoResponders):
+		return liveNoResponders
+	case code == bus.Invalid:
+		return liveInvalid
+	case code == bus.Forbidden:
+		return liveForbidden
+	}
+	return liveUnavailable
+}
+
+// liveMetrics has a counter for each result.
+type liveMetrics struct {
+	requests, responses [numLiveResults]prometheus.Counter
+}
+
+func newLiveMetrics(reg prometheus.Registerer) (m liveMetrics) {
+	counters := func(name, help string) *prometheus.CounterVec {
+		return promauto.With(reg).NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, []string{"result"})
+	}
+	requests := counters("unibus_gateway_live_requests_total", "Live requests of users, by result. Only ok ones were passed on.")
+	responses := counters("unibus_gateway_live_responses_total",
+		"Responses to live requests, by result. Only ok ones were passed on. no_responders: nobody subscribed to the request.")
+	for result, label := range [numLiveResults]string{"ok", "invalid", "forbidden", "limited", "unavailable", "expired", "no_responders"} {
+		if m.responses[result] = responses.WithLabelValues(label); liveResult(result) < liveExpired {
+			m.requests[result] = requests.WithLabelValues(label)
+		}
+	}
+	return m
+}

@@ -1,0 +1,80 @@
+package gateway
+
+import (
+	"crypto/cipher"
+	"crypto/rand"
+	"encoding/base64"
+	"encoding/binary"
+	"strings"
+	"time"
+
+	"golang.org/x/crypto/chacha20poly1305"
+
+	"unibus.internal/bus"
+)
+
+// ticket says where the responses to one live request go. The gateway stores none: it encrypts the ticket into the last
+// token of the request's reply subject. So open requests take no memory, and nobody can evict those of others.
+type ticket struct {
+	room        bus.RoomID
+	requester   bus.UserKey
+	inbox       string // responders must not learn it: they could make the server send to it
+	wantsErrors bool   // see bus.ErrorsHeader
+	expires     time.Time
+}
+
+const (
+	// ticketHeaderSize counts the expiry, the flag and the requester, which the room, a space and the inbox follow.
+	ticketHeaderSize = 8 + 1 + len(bus.UserKey{})
+	// maxTokenLength is more than the longest room and inbox need.
+	maxTokenLength = 512
+)
+
+// ticketSealer encrypts tickets with a key that only this process has. It is safe for concurrent use.
+type ticketSealer struct {
+	aead  cipher.AEAD // its nonces are long enough to be random for any number of requests
+	start time.Time   // expiries count from here, so that setting the clock does not move them
+}
+
+func newTicketSealer(now time.Time) ticketSealer {
+	key := make([]byte, chacha20poly1305.KeySize)
+	_, _ = rand.Read(key)                 // never fails
+	aead, _ := chacha20poly1305.NewX(key) // fails only for a key of another size
+	return ticketSealer{aead, now}
+}
+
+// seal returns a ticket as one token of a subject.
+func (s ticketSealer) seal(t ticket) string {
+	const nonceSize = chacha20poly1305.NonceSizeX
+	b := make([]byte, nonceSize, nonceSize+ticketHeaderSize+len(t.room)+1+len(t.inbox)+chacha20poly1305.Overhead)
+	_, _ = rand.Read(b)
+	b = binary.BigEndian.AppendUint64(b, uint64(t.expires.Sub(s.start))) //nolint:gosec // open converts it back
+	flag := byte(0)
+	if t.wantsErrors {
+		flag = 1
+	}
+	b = append(append(b, flag), t.requester[:]...)
+	b = append(append(append(b, t.room...), ' '), t.inbox...)
+	return base64.RawURLEncoding.EncodeToString(s.aead.Seal(b[:nonceSize], b[:nonceSize], b[nonceSize:], nil))
+}
+
+// open returns the ticket in a token. ok is false unless this process has sealed it and it has not expired.
+func (s ticketSealer) open(token string, now time.Time) (t ticket, ok bool) {
+	const nonceSize = chacha20poly1305.NonceSizeX
+	if len(token) > maxTokenLength {
+		return t, false
+	}
+	b, err := base64.RawURLEncoding.DecodeString(token)
+	if err != nil || len(b) < nonceSize {
+		return t, false
+	}
+	if b, err = s.aead.Open(b[nonceSize:nonceSize], b[:nonceSize], b[nonceSize:], nil); err != nil {
+		return t, false
+	}
+	room, inbox, _ := strings.Cut(string(b[ticketHeaderSize:]), " ")
+	t = ticket{
+		room: bus.RoomID(room), requester: bus.UserKey(b[9:ticketHeaderSize]), inbox: inbox, wantsErrors: b[8] == 1,
+		expires: s.start.Add(time.Duration(binary.BigEndian.Uint64(b))), //nolint:gosec // see seal
+	}
+	return t, now.Before(t.expires)
+}
