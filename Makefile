@@ -80,7 +80,8 @@ demo: up ## Walk through the system on the local cluster
 # make test leaves out exactly the tests on clusters that make test-slow runs.
 SLOW_RELEASES   := Former.* Upgrade.* PipedOutput Output DelegationAcrossAnUpgrade
 SLOW_FAULTS     := LeaseFencing.* Enforce(Faults|SilentServer|AcrossRestarts) Partition FrozenNode.* RevokeConfirmation Interrupted \
-	DurableRoomsSurviveNodeFaults NoClientIsLost Quorum Start Callout Connections Audit DamageStaysOnItsNode
+	DurableRoomsSurviveNodeFaults NoClientIsLost Quorum Start Callout Connections Audit DamageStaysOnItsNode \
+	Queue(Faults|MissedAdvisory|Backup)
 SLOW_OPERATIONS := Backup StateBackup FieldsSurvive ClusterReload Authorities Doctor Direct LocalCluster.+ DeployPlanted Context Import
 SLOW_SCENARIOS  := LiveRequests.+ Gateway GatewayFence LastValue Rooms Cursors Threats
 empty :=
@@ -135,7 +136,7 @@ convert: build tools ## The data and the backup of the build before the first re
 chaos: tools ## Long tests with killed and paused processes, at full numbers
 	@test/tools.sh conda $(TOOLS) rclone $(RCLONE_VERSION)
 	@test/tools.sh conda $(TOOLS) weed $(SEAWEEDFS_VERSION) seaweedfs
-	$(IN_TEST) $(RACE) -count=1 -v -p 1 -parallel 1 -timeout 150m -run 'Edges|TestRooms$$|TestCLI$$|TestEnforce$$|LeaseFencing|NoClientIsLost|Quorum|TestStart$$|Linearizable|EnforceMany|Threats|Interrupted|Proof|RevokeConfirmation|Connections|SDK|ClusterReload|DoctorServers|EnforceFaults|EnforceRaceMany|Partition|Storm|Durable$$|SurviveNodeFaults|CalloutKeyRotation|Authorities|Gate$$|Blobs|Backup|Sick|Damage|Churn|Cursors|StockClients|FrozenNode[AD]|DirectWithManyUsers|RecordersOfTwoReleases|GatewayNodeFaults' ./...
+	$(IN_TEST) $(RACE) -count=1 -v -p 1 -parallel 1 -timeout 150m -run 'Edges|TestRooms$$|TestCLI$$|TestEnforce$$|LeaseFencing|NoClientIsLost|Quorum|TestStart$$|Linearizable|EnforceMany|Threats|Interrupted|Proof|RevokeConfirmation|Connections|SDK|ClusterReload|DoctorServers|EnforceFaults|EnforceRaceMany|Partition|Storm|Durable$$|SurviveNodeFaults|CalloutKeyRotation|Authorities|Gate$$|Blobs|Backup|Sick|Damage|Churn|Cursors|StockClients|FrozenNode[AD]|DirectWithManyUsers|TestQueue|RecordersOfTwoReleases|GatewayNodeFaults' ./...
 	cd bus && UNIBUS_FULL=1 go test -count=1 -v -timeout 30m -run 'AccessModel' ./change
 	@# These measure times, and their clients share the processors.
 	$(IN_TEST) go test -count=1 -v -p 1 -parallel 1 -timeout 90m -run 'HeavyMember|Figures|ConfirmationsWithAFrozenNode' ./access ./rooms

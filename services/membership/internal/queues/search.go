@@ -19,7 +19,7 @@ const (
 	// searchPause is the longest time for which one sweep pauses a queue.
 	searchPause = 5 * time.Second
 	// searchWindow is the number of sequences whose jobs are listed at once.
-	searchWindow = 128
+	searchWindow = 32
 )
 
 // search is the progress of the search in one queue. Sequences in (next, top] are done, and so are all up to floor.
@@ -121,11 +121,18 @@ func (s *Service) probeJob(
 
 // listJobs returns the sequences of a queue's stored jobs from first to last.
 func listJobs(ctx context.Context, api serverAPI, id queueID, info *jetstream.ConsumerInfo, first, last uint64) (seqs []uint64, err error) {
-	for {
-		job, err := api.nextJob(ctx, id.room, filtersOf(info.Config), first)
-		if err != nil || job == nil || job.Seq > last {
-			return seqs, err
+	for _, filter := range filtersOf(info.Config) {
+		for next := first; next <= last; {
+			job, err := api.message(ctx, id.room, messageQuery{Seq: next, Next: filter})
+			if err != nil {
+				return nil, err
+			}
+			if job == nil || job.Seq > last {
+				break
+			}
+			seqs, next = append(seqs, job.Seq), job.Seq+1
 		}
-		seqs, first = append(seqs, job.Seq), job.Seq+1
 	}
+	slices.Sort(seqs)
+	return seqs, nil
 }
