@@ -188,7 +188,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, stderr 
 	})
 	gate = gateway.New(gateway.Config{
 		View: view, Node: c.node, Limits: c.consumerLimits, OnFenced: notifyRecorder, OnTerminate: workQueues.Terminate,
-		Audit: auditWriter.Note, Log: log, Now: time.Now, Metrics: registry,
+		Audit: auditWriter.RecordAsync, Log: log, Now: time.Now, Metrics: registry,
 		Connect: func(once bool) (*nats.Conn, error) {
 			l := link("membership-gateway.nk", " gateway", 0)
 			if l.Inbox, l.Once = "_INBOX_gateway", once; once {

@@ -23,12 +23,14 @@ var gateway = []Control{
 	},
 	{
 		"gateway-deliver-subject", "a member makes a push consumer publish into a foreign room",
-		[]Edit{inGateway("consumer_config.go", `case c.DeliverSubject != "" && inboxOwner(c.DeliverSubject) != name.owner:`, "case false:")},
+		[]Edit{inGateway("consumer_config.go", `case c.DeliverSubject != "" && inboxOwner(c.DeliverSubject) != name.owner:`,
+			"case false:")},
 		gatewayUnitTest("TestConsumerConfig"),
 	},
 	{
 		"gateway-filter", "a filter names another room",
-		[]Edit{inGateway("consumer_config.go", `if filter != "" && filter != ">" && !strings.HasPrefix(filter, prefix) {`, `if filter == "?" {`)},
+		[]Edit{inGateway("consumer_config.go", `if filter != "" && filter != ">" && !strings.HasPrefix(filter, prefix) {`,
+			`if filter == "?" {`)},
 		gatewayUnitTest("TestConsumerConfig"),
 	},
 	{
@@ -48,7 +50,8 @@ var gateway = []Control{
 	},
 	{
 		"gateway-member", "anybody reads any durable room",
-		[]Edit{inGateway("decide.go", "case grant.Role.Rank() == 0:\n\t\treturn access.Grant{}, errNoStream", "case grant.Role.Rank() == 0:\n\t\treturn grant, nil")},
+		[]Edit{inGateway("decide.go", "case grant.Role.Rank() == 0:\n\t\treturn access.Grant{}, errNoStream",
+			"case grant.Role.Rank() == 0:\n\t\treturn grant, nil")},
 		gatewayUnitTest("TestDecide"),
 	},
 	{
@@ -108,7 +111,8 @@ var gateway = []Control{
 	},
 	{
 		"gateway-fence-at-lease", "a user who was removed while no gateway ran receives what is stored before the first fence",
-		[]Edit{inGateway("fence_queue.go", "fenceRequest{endPulls: true, blockAt: state.Now, isLate: true}", "fenceRequest{endPulls: true}")},
+		[]Edit{inGateway("fence_queue.go", "fenceRequest{endPulls: true, blockAt: state.Now, isLate: true}",
+			"fenceRequest{endPulls: true}")},
 		gatewayLiveTest("TestGatewayFence/all_dead", stillReceives),
 	},
 	{

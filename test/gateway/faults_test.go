@@ -71,6 +71,7 @@ func testAllGatewaysDead(t *testing.T, w *world) {
 	}
 	// The gateways cannot list consumers at first. A recorder that did not wait for them would store these messages.
 	allow := w.denyGateways(t, "$JS.API.CONSUMER.NAMES.>")
+	defer allow()
 	stop := keepPublishing(t, admin, "all")
 	w.restartMemberships(w.Nodes()...)
 	l.wantNothing(t, "early")
@@ -124,19 +125,21 @@ func (w *world) denyGateways(t *testing.T, subject string) (allow func()) {
 	}
 	denied := anchor + `"` + subject + `", `
 	replace(anchor, denied)
-	return func() { replace(denied, anchor) }
+	return sync.OnceFunc(func() { replace(denied, anchor) })
 }
 
 // If no gateway can delete the user's consumers, the command exits with 3, and the room stores nothing until one can.
 func testFailingFence(t *testing.T, w *world) {
 	l, admin := w.setUpListener(t, "failing", 2)
 	allow := w.denyGateways(t, "$JS.API.CONSUMER.DELETE.>")
+	defer allow()
 	r := team.RetryCommand(func() cluster.Result { return w.CLI("room", "remove", "failing", l.Name, "--yes") })
 	if r.Code != 3 || !strings.Contains(r.Stderr, "membership-n") {
 		t.Errorf("a removal whose fence fails counts as confirmed: %+v", r)
 	}
 	l.waitConnected(t)
-	if result, err := team.PublishDurable(admin.nc, "failing", admin.Person, "jobs", "", "blocked", nil); err == nil && result.Code != bus.Unavailable {
+	if result, err := team.PublishDurable(admin.nc, "failing", admin.Person, "jobs", "", "blocked", nil); err == nil &&
+		result.Code != bus.Unavailable {
 		t.Errorf("a room that is not fenced stores a message: %+v", result)
 	}
 	if n := w.Metric(cluster.Membership, "unibus_gateway_unfenced_rooms"); n == 0 {

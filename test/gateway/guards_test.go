@@ -43,7 +43,8 @@ func (w *world) addNeighbours(t *testing.T, name string) *neighbours {
 	n.member.create(t, n.own, jetstream.ConsumerConfig{Durable: "mine"})
 	n.heard = make(chan *nats.Msg, 1024)
 	for _, subject := range []string{
-		bus.InboxPrefix(other.Key()) + ".x", bus.NoticeSubject(other.Key(), "x"), bus.RoomSubscribe(n.plain), "feed." + string(n.foreign) + ".*.x",
+		bus.InboxPrefix(other.Key()) + ".x", bus.NoticeSubject(other.Key(), "x"), bus.RoomSubscribe(n.plain),
+		"feed." + string(n.foreign) + ".*.x",
 		bus.RequestSubscribe(n.foreign),
 	} {
 		must(n.other.nc.ChanSubscribe(subject, n.heard))(t)
@@ -59,7 +60,8 @@ func (n *neighbours) foreignSubjects() []string {
 	other, stream := n.other.Key(), bus.RoomStream(n.foreign)
 	return []string{
 		bus.InboxPrefix(other) + ".x", bus.NoticeSubject(other, "x"), bus.RoomSubject(n.plain, other, "x"),
-		bus.StoreSubject(n.foreign, other, "x"), "feed." + string(n.foreign) + "." + other.NKey() + ".x", bus.RequestSubject(n.foreign, other, "x"),
+		bus.StoreSubject(n.foreign, other, "x"), "feed." + string(n.foreign) + "." + other.NKey() + ".x", bus.RequestSubject(n.foreign,
+			other, "x"),
 		"$JS.API.CONSUMER.DELETE." + stream + "." + other.NKey() + "~mine", "$JS.API.STREAM.DELETE." + stream,
 	}
 }
@@ -90,7 +92,8 @@ func testForeignReplySubjects(t *testing.T, w *world) {
 		for subject, body := range map[string]string{
 			"INFO": "", "STREAM.NAMES": "", "STREAM.LIST": "", "STREAM.INFO." + stream: "", "STREAM.DELETE." + stream: "",
 			"STREAM.MSG.GET." + stream: `{"seq":1}`, "DIRECT.GET." + stream: `{"seq":1}`, "DIRECT.GET." + stream + ".store.none": "",
-			"CONSUMER.CREATE." + stream + ".new": "", "CONSUMER.DURABLE.CREATE." + stream + ".new": "", "CONSUMER.INFO." + stream + ".mine": "",
+			"CONSUMER.CREATE." + stream + ".new": "", "CONSUMER.DURABLE.CREATE." + stream + ".new": "",
+			"CONSUMER.INFO." + stream + ".mine":   "",
 			"CONSUMER.DELETE." + stream + ".none": "", "CONSUMER.NAMES." + stream: "", "CONSUMER.LIST." + stream: "",
 			"CONSUMER.MSG.NEXT." + stream + ".mine": "1", "CONSUMER.MSG.NEXT." + stream + ".shared-jobs": "1",
 		} {
@@ -114,7 +117,8 @@ func testForeignConfiguration(t *testing.T, w *world) {
 		n.member.wantRefusal(t, 400, "must be in your inbox", create,
 			fmt.Sprintf(`{"config":{"deliver_subject":%q,"DELIVER_SUBJECT":%q}}`, inbox, subject))
 	}
-	n.member.wantRefusal(t, 400, "is a pull consumer", "CONSUMER.CREATE."+own+".shared-push", fmt.Sprintf(`{"config":{"deliver_subject":%q}}`, inbox))
+	n.member.wantRefusal(t, 400, "is a pull consumer", "CONSUMER.CREATE."+own+".shared-push",
+		fmt.Sprintf(`{"config":{"deliver_subject":%q}}`, inbox))
 	for _, filter := range []string{"store." + string(n.foreign) + ".>", "store.*.>", "store." + string(n.own) + "x.>", "$O.>"} {
 		n.member.wantRefusal(t, 400, "a filter begins with", create, fmt.Sprintf(`{"config":{"filter_subject":%q}}`, filter))
 		n.member.wantRefusal(t, 400, "a filter begins with", create, fmt.Sprintf(`{"config":{"filter_subjects":[%q]}}`, filter))

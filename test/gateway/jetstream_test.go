@@ -153,7 +153,8 @@ func testConsumers(t *testing.T, w *world) {
 		}
 	}
 	for _, name := range w.serverConsumers(t, "log") {
-		if info := w.serverInfo(t, "log", name); len(info.Cluster.Replicas) != 2 || info.Config.MemoryStorage != (info.Config.Durable == "") {
+		if info := w.serverInfo(t, "log", name); len(info.Cluster.Replicas) != 2 ||
+			info.Config.MemoryStorage != (info.Config.Durable == "") {
 			t.Errorf("%s: %+v on %+v", name, info.Config, info.Cluster)
 		}
 	}
@@ -206,7 +207,8 @@ func testSharedConsumer(t *testing.T, w *world) {
 	}
 
 	stolen := must(reader.nc.SubscribeSync(reader.nc.NewInbox()))(t)
-	if err := reader.nc.PublishRequest(reader.apiSubject("CONSUMER.MSG.NEXT.ROOM_work.shared-jobs"), stolen.Subject, []byte("10")); err != nil {
+	if err := reader.nc.PublishRequest(reader.apiSubject("CONSUMER.MSG.NEXT.ROOM_work.shared-jobs"), stolen.Subject,
+		[]byte("10")); err != nil {
 		t.Fatal(err)
 	}
 	seen := must(reader.Consumer(ctx, "ROOM_work", "shared-jobs"))(t) // the gateway has handled the pull before this

@@ -247,7 +247,8 @@ func testRotate(t *testing.T, w *world) {
 	c := w.connect(t, 3, next)
 	for _, config := range []jetstream.ConsumerConfig{config, unused} {
 		moved := c.create(t, "rotate", config) // as the program does at each start
-		if got := moved.CachedInfo().Config; got.DeliverPolicy != config.DeliverPolicy || got.OptStartSeq != 0 || got.Description != config.Description {
+		if got := moved.CachedInfo().Config; got.DeliverPolicy != config.DeliverPolicy || got.OptStartSeq != 0 ||
+			got.Description != config.Description {
 			t.Errorf("the moved consumer: %+v", got)
 		}
 		wantEqual(t, config.Durable, texts(fetch(t, moved, 2)), "unfinished", "later")

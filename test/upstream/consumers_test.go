@@ -86,7 +86,8 @@ func TestFenceOfConsumers(t *testing.T) {
 	wantProbe := func(consumer, want string) {
 		t.Helper()
 		cluster.WaitFor(t, 30*time.Second, "the probe of "+consumer, func() error {
-			m, err := nc.Request("$JS.API.CONSUMER.MSG.NEXT.S."+consumer, []byte(`{"batch":1,"expires":1,"idle_heartbeat":3600000000000}`), time.Second)
+			invalid := []byte(`{"batch":1,"expires":1,"idle_heartbeat":3600000000000}`)
+			m, err := nc.Request("$JS.API.CONSUMER.MSG.NEXT.S."+consumer, invalid, time.Second)
 			if errors.Is(err, nats.ErrNoResponders) && want == "" || err == nil && m.Header.Get("Status") == want {
 				return nil
 			}

@@ -26,7 +26,8 @@ func (l *linter) predatesGateway() bool {
 func (l *linter) checkMappings() {
 	if l.predatesGateway() {
 		l.addFinding(term.Warning, l.settingPos(mappingsPath),
-			"an earlier release has rendered this configuration: it lacks the gateway's key and mappings, which level 8 needs", hintRenderAgain)
+			"an earlier release has rendered this configuration: it lacks the gateway's key and mappings, which level 8 needs",
+			hintRenderAgain)
 		return
 	}
 	name := l.setting("server_name")
@@ -56,6 +57,7 @@ func (l *linter) checkMappings() {
 	}
 	if len(missing) > 0 {
 		l.addCritical(l.settingPos(mappingsPath),
-			fmt.Sprintf("account BUS has no mapping of %s: JetStream and requests would not work for users", missing[0].From), hintRenderAgain)
+			fmt.Sprintf("account BUS has no mapping of %s: JetStream and requests would not work for users", missing[0].From),
+			hintRenderAgain)
 	}
 }

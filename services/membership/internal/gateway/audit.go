@@ -51,7 +51,8 @@ func (g *Gateway) auditDenial(user bus.UserKey, c *call, err error) {
 	}
 	if g.limits.denials.allow(user, g.cfg.Now()) {
 		g.audit(bus.AuditEntry{
-			Kind: bus.AuditDenial, Result: "refused", Action: actionCall, Actor: user.NKey(), Room: c.room, Code: code, Detail: c.op.String(),
+			Kind: bus.AuditDenial, Result: "refused", Action: actionCall, Actor: user.NKey(), Room: c.room,
+			Code: code, Detail: c.op.String(),
 		})
 	}
 }

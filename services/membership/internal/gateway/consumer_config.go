@@ -71,7 +71,7 @@ type startPosition struct {
 	OptStartTime  *time.Time `json:"opt_start_time,omitempty"`
 }
 
-func (p startPosition) equals(other startPosition) bool {
+func (p startPosition) hasStart(other startPosition) bool {
 	none := new(time.Time)
 	return cmp.Or(p.DeliverPolicy, "all") == cmp.Or(other.DeliverPolicy, "all") && p.OptStartSeq == other.OptStartSeq &&
 		cmp.Or(p.OptStartTime, none).Equal(*cmp.Or(other.OptStartTime, none))
@@ -185,7 +185,7 @@ func (c *consumerConfig) originalStart() startPosition {
 
 // asUpdateOf returns c with what unibus has added to an existing consumer.
 func (c consumerConfig) asUpdateOf(existing *consumerConfig) consumerConfig {
-	if c.startPosition.equals(existing.originalStart()) {
+	if c.hasStart(existing.originalStart()) {
 		c.startPosition = existing.startPosition
 	}
 	for key, value := range existing.Metadata {

@@ -8,19 +8,22 @@ import (
 )
 
 func TestConsumerConfig(t *testing.T) {
-	const ephemeral, durable, shared = `"name":"U~x",`, `"durable_name":"U~x","name":"U~x",`, `"durable_name":"ops~shared-x","name":"ops~shared-x",`
+	const ephemeral, durable = `"name":"U~x",`, `"durable_name":"U~x","name":"U~x",`
+	const shared = `"durable_name":"ops~shared-x","name":"ops~shared-x",`
 	for _, tt := range []struct{ name, config, want string }{
 		{"x", `"num_replicas":1`, ephemeral + `"ack_policy":"none","num_replicas":3,"mem_storage":true`},
 		{
 			"x", `"inactive_threshold":3600000000000,"max_ack_pending":5,"deliver_subject":"_INBOX_U.a","priority_policy":"none"`,
-			ephemeral + `"ack_policy":"none","deliver_subject":"_INBOX_U.a","inactive_threshold":300000000000,"num_replicas":3,"mem_storage":true`,
+			ephemeral + `"ack_policy":"none","deliver_subject":"_INBOX_U.a","inactive_threshold":300000000000,` +
+				`"num_replicas":3,"mem_storage":true`,
 		},
 		{
 			"x", `"durable_name":"x","ack_policy":"all","mem_storage":true,"num_replicas":1,"max_ack_pending":-1,"max_waiting":9999`,
 			durable + `"ack_policy":"all","max_waiting":512,"max_ack_pending":10000,"inactive_threshold":2592000000000000,"num_replicas":0`,
 		},
 		{
-			"shared-x", `"inactive_threshold":5,"filter_subject":"store.ops.*.jobs","metadata":{"a":"b","unibus.start":"{}","_nats.level":"9"}`,
+			"shared-x", `"inactive_threshold":5,"filter_subject":"store.ops.*.jobs",` +
+				`"metadata":{"a":"b","unibus.start":"{}","_nats.level":"9"}`,
 			shared + `"ack_policy":"explicit","filter_subject":"store.ops.*.jobs","num_replicas":0,"metadata":{"a":"b"}`,
 		},
 		{"x", `"deliver_subject":"_INBOX_V.a"`, "must be in your inbox"},
@@ -78,13 +81,13 @@ func TestConfigForSuccessor(t *testing.T) {
 			AckFloor: sequenceInfo{Consumer: tt.floor, Stream: tt.floor}, Delivered: sequenceInfo{Stream: tt.delivered},
 		}
 		moved := consumerInfo{Config: info.configForSuccessor(consumerName{"V", "x"})}
-		if c := moved.Config; !c.startPosition.equals(tt.want) || c.Durable != "V~x" || c.DeliverSubject != "_INBOX_V.a" {
+		if c := moved.Config; !c.hasStart(tt.want) || c.Durable != "V~x" || c.DeliverSubject != "_INBOX_V.a" {
 			t.Errorf("%+v: %+v", tt, c)
 		}
 		if shown := moved.forClient().Config; shown.startPosition != original || shown.Durable != "x" || len(shown.Metadata) > 0 {
 			t.Errorf("%+v is shown as %+v", tt, shown)
 		}
-		if update := (consumerConfig{startPosition: original}).asUpdateOf(&moved.Config); !update.startPosition.equals(tt.want) {
+		if update := (consumerConfig{startPosition: original}).asUpdateOf(&moved.Config); !update.hasStart(tt.want) {
 			t.Errorf("%+v is updated to %+v", tt, update)
 		}
 	}

@@ -23,8 +23,8 @@ func TestDecide(t *testing.T) {
 	for op := opStreamInfo; op <= opPull; op++ {
 		for _, consumer := range []string{"mine", "shared-jobs"} {
 			lowest := bus.Reader
-			if special, ok := map[operation]bus.RoomRole{opPull: bus.Writer, opConsumerCreate: bus.Owner, opConsumerDelete: bus.Owner}[op]; ok &&
-				consumer == "shared-jobs" {
+			forShared := map[operation]bus.RoomRole{opPull: bus.Writer, opConsumerCreate: bus.Owner, opConsumerDelete: bus.Owner}
+			if special, ok := forShared[op]; ok && consumer == "shared-jobs" {
 				lowest = special
 			}
 			want := func(who string, a *access.Access, room bus.RoomID, want error) {
@@ -194,7 +194,8 @@ func TestFenceQueue(t *testing.T) {
 		if q.finish("ops", q.pending["ops"], errMayAppear) || q.countBlocked(now) != 1 || q.countBlocked(now.Add(-time.Second)) != 0 {
 			t.Fatalf("after a failure: %+v", q.pending)
 		}
-		if q.finish("ops", q.pending["ops"], errLeaderSilent) || <-result == nil || (q.countBlocked(now) == 1) != isLate || !q.pending["ops"][0].endPulls {
+		if q.finish("ops", q.pending["ops"], errLeaderSilent) || <-result == nil || (q.countBlocked(now) == 1) != isLate ||
+			!q.pending["ops"][0].endPulls {
 			t.Fatalf("after a silent leader: %+v", q.pending)
 		}
 		decided := slices.Clone(q.pending["ops"])

@@ -131,7 +131,9 @@ func (g *Gateway) stateToJudge(ctx context.Context, room bus.RoomID, names []con
 	})
 }
 
-func (g *Gateway) fenceConsumer(ctx context.Context, state access.State, room bus.RoomID, name consumerName, endPulls, mayAppear bool) error {
+func (g *Gateway) fenceConsumer(
+	ctx context.Context, state access.State, room bus.RoomID, name consumerName, endPulls, mayAppear bool,
+) error {
 	switch v, heir := judgeConsumer(state, room, name); {
 	case v == dropConsumer:
 		return g.dropConsumer(ctx, room, name, mayAppear)

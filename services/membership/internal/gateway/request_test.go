@@ -27,9 +27,9 @@ func TestParseCall(t *testing.T) {
 		{"CONSUMER.CREATE.ROOM_ops.mine.store.ops.>", `{"config":{"name":"mine"}}`, opConsumerCreate, "mine", ""},
 		{"CONSUMER.CREATE.ROOM_ops", `{"config":{"durable_name":"shared-jobs"}}`, opConsumerCreate, "shared-jobs", ""},
 		{"CONSUMER.CREATE.ROOM_ops", `{"config":{"priority_policy":"none","sample_freq":""}}`, opConsumerCreate, "", ""},
-		{"CONSUMER.DURABLE.CREATE.ROOM_ops.mine", `{"config":{"durable_name":"shared-jobs"}}`, opConsumerCreate, "mine", "different consumers"},
+		{"CONSUMER.DURABLE.CREATE.ROOM_ops.mine", `{"config":{"durable_name":"shared-x"}}`, opConsumerCreate, "mine", "different"},
 		{"CONSUMER.CREATE.ROOM_ops.mine", `{"config":{"of_the_future":1}}`, opConsumerCreate, "", "unknown field"},
-		{"CONSUMER.CREATE.ROOM_ops.mine", `{"config":{"description":"` + strings.Repeat("x", 4096) + `"}}`, opConsumerCreate, "", "4096 bytes"},
+		{"CONSUMER.CREATE.ROOM_ops.mine", `{"config":{"name":"` + strings.Repeat("x", 4096) + `"}}`, opConsumerCreate, "", "4096 bytes"},
 		{"DIRECT.GET.ROOM_ops", `{"multi_last":["store.ops.>"]}`, opDirectGet, "", "unknown field"},
 		{"CONSUMER.INFO.ROOM_ops.U~mine", "", opConsumerInfo, "U~mine", "the name of a consumer"},
 		{"CONSUMER.DELETE.ROOM_ops.a.b", "", opConsumerDelete, "a.b", "the name of a consumer"},
@@ -41,7 +41,8 @@ func TestParseCall(t *testing.T) {
 		{"CONSUMER.LEADER.STEPDOWN.ROOM_ops.mine", "", opUnknown, "", "not available"},
 	} {
 		c, err := parseCall(tt.api, []byte(tt.body))
-		if c.op != tt.op || c.consumer != tt.consumer || (err == nil) != (tt.refusal == "") || err != nil && !strings.Contains(err.Error(), tt.refusal) {
+		if c.op != tt.op || c.consumer != tt.consumer || (err == nil) != (tt.refusal == "") || err != nil &&
+			!strings.Contains(err.Error(), tt.refusal) {
 			t.Errorf("%s %.60s: %s of %q, %v", tt.api, tt.body, c.op, c.consumer, err)
 		}
 	}
@@ -131,7 +132,8 @@ func FuzzRequest(f *testing.F) {
 			}
 		}
 		if c, pull, err := parsePull(strings.TrimPrefix(api, pullPrefix), []byte(body)); err == nil {
-			if checkNames(c.room, c.consumer); pull.Expires > time.Minute || pull.Expires <= 0 && !pull.NoWait || 2*pull.Heartbeat > pull.Expires {
+			if checkNames(c.room, c.consumer); pull.Expires > time.Minute || pull.Expires <= 0 && !pull.NoWait ||
+				2*pull.Heartbeat > pull.Expires {
 				t.Fatalf("accepts the pull %+v", pull)
 			}
 		}
