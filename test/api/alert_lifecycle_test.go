@@ -4,6 +4,9 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -21,6 +24,7 @@ func TestAlertsOfHooks(t *testing.T) {
 	w.As(w.Alice).Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "alerts", "durable": true})
 	w.AdminClient.MustChange(t, "PUT", "/v1/rooms/alerts/members/bob", jsonObject{"role": "reader"})
 	t.Run("lifecycle", w.testLifecycle)
+	t.Run("level 7", w.testProgramsOfLevel7)
 	t.Run("storms", w.testStorms)
 	t.Run("watchdog", w.testWatchdog)
 	t.Run("silence", w.testSilence) // last, because it kills a node
@@ -110,24 +114,69 @@ func (w *alertWorld) testLifecycle(t *testing.T) {
 	w.want(t, "list", "")
 }
 
+// The pager of level 7 pages for a document that was too large for it and stops at today's acknowledgement, and the
+// acknowledgement of its room ack counts today.
+func (w *alertWorld) testProgramsOfLevel7(t *testing.T) {
+	w.AdminClient.MustChange(t, "PUT", "/v1/rooms/alerts/members/bob", jsonObject{"role": "writer"})
+	old := func(args ...string) *exec.Cmd {
+		cmd := w.CLICommand(map[string]string{"UNIBUS_IDENTITY": w.Bob.SeedFile(t)}, args...)
+		cmd.Path = filepath.Join(cluster.Released(t, cluster.Release7), "unibusctl")
+		return cmd
+	}
+	calls := filepath.Join(t.TempDir(), "calls")
+	pager := old("room", "call", "alerts", "--exec", `echo "rings=$UNIBUS_RINGS open=$UNIBUS_OPEN" >> `+calls)
+	if err := pager.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _, _ = pager.Process.Kill(), pager.Wait() })
+	cluster.WaitFor(t, 30*time.Second, "the pager to work", func() error {
+		if out, err := old("room", "forwards", "alerts").Output(); !strings.Contains(string(out), "works") {
+			return fmt.Errorf("%s: %w", out, err)
+		}
+		return nil
+	})
+	waitForCall := func(want string) {
+		cluster.WaitFor(t, 30*time.Second, want, func() error {
+			if got, err := os.ReadFile(calls); !strings.HasSuffix(string(got), want+"\n") {
+				return fmt.Errorf("%q: %w", got, err)
+			}
+			return nil
+		})
+	}
+	secret := w.create(t, "old", 0).Secret
+	w.postUntilStored(t, 1, secret, "", stormDocument("firing", 50, 50_000))
+	waitForCall("rings=true open=50")
+	w.run(t, 0, "alert ack alerts Down")
+	waitForCall("rings=false open=0")
+	w.run(t, 0, "alert resolve alerts Down")
+	w.postUntilStored(t, 1, secret, "", "FIRING Disk")
+	if out, err := old("room", "ack", "alerts").CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	w.want(t, "list", "Disk acknowledged bob")
+	w.run(t, 0, "alert resolve alerts")
+}
+
+// stormDocument returns a document with n alerts, whose descriptions have this size.
+func stormDocument(status string, n, size int) string {
+	all := make([]string, n)
+	for i := range all {
+		all[i] = fmt.Sprintf(`{"status":%q,"labels":{"alertname":"Down","k8s.pod.name":"p%d","pod":"p%[2]d"},"annotations":{"summary":"down",`+
+			`"description":%q},"fingerprint":"%[2]x"}`, status, i, strings.Repeat("x", size))
+	}
+	return fmt.Sprintf(`{"receiver":"unibus","status":%q,"alerts":[%s],"groupKey":"g"}`, status, strings.Join(all, ","))
+}
+
 // Each alert of a document of 3 MB counts. Of one beyond the limit the first ones do, and another one stands for the rest.
 func (w *alertWorld) testStorms(t *testing.T) {
 	secret := w.create(t, "storm", 0).Secret
-	storm := func(status string, n, size int) string {
-		all := make([]string, n)
-		for i := range all {
-			all[i] = fmt.Sprintf(`{"status":%q,"labels":{"alertname":"Down","k8s.pod.name":"p%d"},"annotations":{"summary":"down",`+
-				`"description":%q},"fingerprint":"%x"}`, status, i, strings.Repeat("x", size), i)
-		}
-		return fmt.Sprintf(`{"receiver":"unibus","status":%q,"alerts":[%s],"groupKey":"g"}`, status, strings.Join(all, ","))
-	}
-	w.postUntilStored(t, 1, secret, "", storm("firing", 3000, 900))
+	w.postUntilStored(t, 1, secret, "", stormDocument("firing", 3000, 900))
 	if acked := w.alerts(t, "ack alerts Down"); len(acked) != 3000 {
 		t.Errorf("%d alerts are acknowledged", len(acked))
 	}
 	w.run(t, 1, "alert ack alerts --all")
-	w.postUntilStored(t, 2, secret, "", storm("resolved", 3000, 900))
-	w.postUntilStored(t, 3, secret, "", storm("firing", 200, 50_000))
+	w.postUntilStored(t, 2, secret, "", stormDocument("resolved", 3000, 900))
+	w.postUntilStored(t, 3, secret, "", stormDocument("firing", 200, 50_000))
 	if all := w.alerts(t, "resolve alerts --all"); len(all) != 168 || all[167].Name != "AlertsOmitted" {
 		t.Errorf("%d alerts: %.300s", len(all), summarizeAlerts(all))
 	}

@@ -63,9 +63,28 @@ func TestUIAlerts(t *testing.T) {
 	navigate(page, "rooms/ops")
 	page.WaitForText(30*time.Second, "restart db1 with care")
 	page.WaitForText(time.Second, "these are the last known messages")
+	page.WaitForText(time.Second, "Stale since")
 	picture("stale")
 	f.StartNode(2)
 	page.Wait(2*time.Minute, `(text => text.includes("restart db1") && !/Stale since|last known/.test(text))(document.body.innerText)`)
+	f.StartNode(3)
+	f.WaitHealthy(time.Minute)
+	f.checkOldAlertIsShown(t)
+}
+
+// checkOldAlertIsShown checks that a new page finds an alert from before the messages that it reads at its start.
+func (f *uiSuite) checkOldAlertIsShown(t *testing.T) {
+	as := map[string]string{"UNIBUS_IDENTITY": f.alice.SeedFile(t)}
+	if _, err := f.OpenRoom(t, f.alice, "ops").Publish(t.Context(), "alert", []byte("the backup of Friday failed")); err != nil {
+		t.Fatal(err)
+	}
+	chatter := f.CLICommand(as, "room", "pub", "ops")
+	chatter.Stdin = strings.NewReader(strings.Repeat("chatter\n", 20_001))
+	if out, err := chatter.CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out[max(0, len(out)-500):])
+	}
+	page, _ := f.page(t, f.alice)
+	page.Wait(time.Minute, `document.querySelector("#fires").innerText.includes("the backup of Friday failed")`)
 }
 
 // postAlerts reports 37 alerts with 8 names to room alerts.

@@ -26,6 +26,7 @@ type clusterView struct {
 	Summary        string              `json:"say"`   // the summary in one sentence
 	ShortSummary   string              `json:"short"` // the summary in two words; empty: no problem
 	Down           bool                `json:"off"`   // no node serves
+	HasNoQuorum    bool                `json:"-"`     // also in the seconds before the last node stops serving
 	Nodes          []nodeStatus        `json:"stations"`
 	Problems       []problem           `json:"wrong"`   // the worst first
 	HealthyNote    string              `json:"calm"`    // shown if there is no problem: the next task
@@ -146,7 +147,7 @@ func buildClusterView(health []nodes.Health, cluster *bus.Cluster, now time.Time
 	}
 	p.Down = serving == 0 && len(all) > 0
 	p.setSummary(reachable)
-	if p.Down || 2*reachable < len(all) { // a node that still serves will lose its lease soon
+	if p.HasNoQuorum = p.Down || 2*reachable < len(all); p.HasNoQuorum { // a node that still serves will lose its lease soon
 		p.mergeQuorumLoss(len(all) - reachable)
 	}
 	if reachable == 0 && len(all) > 0 && !local { // the fault may be in the local network

@@ -269,7 +269,7 @@ func (st *eventStream) streamMessages(id bus.RoomID, position uint64) {
 				_, _, lastMissed = st.manager.messagesSince(current, 0)
 				out.MissedReason = lastMissed
 			}
-			if isEmpty && st.monitor.currentView().Down { // without waiting for the request to fail
+			if isEmpty && st.monitor.currentView().HasNoQuorum { // without waiting for the request to fail
 				isEmpty = !st.sendCachedHistory(current)
 			}
 			out, n, err = st.initialBatch(current, out.MissedReason, position, current == r)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/term"
 )
 
@@ -22,6 +23,7 @@ type headerData struct {
 	Invited    []bus.RoomInvitation `json:"invited"`
 
 	ClusterProblem string   `json:"short"` // the problem of the cluster in two words
+	IsStale        bool     `json:"stale"` // new messages cannot arrive
 	ClusterDown    bool     `json:"off"`
 	NodeStates     []string `json:"dots"` // state of each node
 	NodeNames      []string `json:"names"`
@@ -54,7 +56,7 @@ func (s *server) loadHeader(context.Context) (any, error) {
 	t := s.manager
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	h.ConnStatus = string(t.status)
+	h.ConnStatus, h.IsStale = string(t.status), p.HasNoQuorum || t.conn != nil && t.status != client.Connected
 	if t.meErr != nil {
 		h.APIError = term.Printable(t.meErr.Error())
 	}

@@ -19,10 +19,7 @@ const failed = new Map();  // why an action has failed
 const nameOf = g => g.room + " " + g.id;
 
 export function heard(e) {
-  if (e.is === "top" && e.data?.me) {
-    const isStale = e.data.off || e.data.link !== "connected" || !!e.data.why;
-    if (isStale !== !!staleSince) { staleSince = isStale ? Date.now() : 0; draw(); }
-  }
+  if (e.is === "top" && e.data && e.data.stale !== !!staleSince) { staleSince = e.data.stale ? Date.now() : 0; draw(); }
   if (e.is !== "fires" || !e.data) return;
   const before = new Set(groups.map(nameOf));
   if (e.data.groups.some(g => g.rank === 0 && g.waiting && !before.has(nameOf(g)))) hidden = false;
