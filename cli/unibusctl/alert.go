@@ -185,9 +185,9 @@ func alertTestCommand(a *app) *cli.Command {
 	}
 }
 
-// roomAckAlertsCommand is the form of alert ack that level 7 had. What it prints into a pipe is the sequence number of the
+// roomAckCommand is the form of alert ack that level 7 had. What it prints into a pipe is the sequence number of the
 // acknowledgement.
-func roomAckAlertsCommand(a *app) *cli.Command {
+func roomAckCommand(a *app) *cli.Command {
 	o := alertActionOptions{Action: alerts.Action{Verb: alerts.Ack}, all: true}
 	return &cli.Command{
 		Name: "ack", ArgsUsage: "ROOM [NUMBER]", Usage: "acknowledge the alerts of a message; see also alert ack",

@@ -28,7 +28,7 @@ func roomCommand(a *app) *cli.Command {
 			roomRequestCommand(a), roomRequestsCommand(a), roomApproveCommand(a), roomDenyCommand(a),
 			roomPubCommand(a), roomSubCommand(a), roomPipeCommand(a), roomHistoryCommand(a), roomLastCommand(a),
 			roomForwardCommand(a),
-			roomForwardersCommand(a), roomPagerCommand(a), roomAckAlertsCommand(a),
+			roomForwardersCommand(a), roomPagerCommand(a), roomAckCommand(a),
 			roomRekeyCommand(a), roomCheckCommand(a), roomVerifyCommand(a), roomGrantCommand(a), roomAppointCommand(a),
 			roomInheritCommand(a),
 			roomPutCommand(a), roomGetCommand(a), roomFilesCommand(a), roomRemoveFileCommand(a),

@@ -364,11 +364,13 @@ func (t *roomManager) replayRoom(ctx context.Context, r *room) (err error) {
 	if !isLikely {
 		reqCtx, cancel := context.WithTimeout(ctx, requestTimeout)
 		defer cancel()
-		members, err := t.server.API.Members(reqCtx, r.ID(), true)
+		detail, err := t.server.API.Room(reqCtx, r.ID())
 		if err != nil {
 			return err
 		}
-		isLikely = slices.ContainsFunc(members, func(m bus.MemberInfo) bool { return m.Hook != "" })
+		// Only a room that is both large and without any sign of alerts is left unread.
+		isLikely = detail.Retention == nil || detail.Retention.Filled().MaxBytes <= bus.DefaultRoomBytes ||
+			slices.ContainsFunc(detail.Members, func(m bus.MemberInfo) bool { return m.Hook != "" })
 	}
 	var state *alerts.State
 	if isLikely {
