@@ -1,0 +1,68 @@
+package controls
+
+const askFile = "services/membership/internal/gateway/ask.go"
+
+// liveTest names a subtest of TestLiveRequests.
+func liveTest(part, message string) []Test {
+	return []Test{{Dir: "test/rooms", Name: "TestLiveRequests/" + part, WantMessage: message}}
+}
+
+// requests has the protections of live requests and their responses.
+var requests = []Control{
+	{
+		"request-writer", "readers and non-members send requests to the responders of any room",
+		[]Edit{{
+			askFile, "err := g.checkWriter(t.requester, t.room); err != nil {\n\t\treturn err\n\t}\n\tif _, err := bus.ParseTopic",
+			"_, err := bus.ParseTopic",
+		}},
+		liveTest("outsiders_request", "requests of outsiders arrive"),
+	},
+	{
+		"request-inbox", "a writer makes the gateway publish responses on any subject",
+		[]Edit{{askFile, "err != nil || !bus.OwnInbox(requester, m.Reply) {", "err != nil {"}},
+		liveTest("foreign_reply_subject", "requests with foreign reply subjects arrive"),
+	},
+	{
+		"request-subscribers", "readers receive requests, and take them from queue groups",
+		[]Edit{{"bus/access/rights.go", "if g.Role.MayPublish() && !g.Encrypted {", "if !g.Encrypted {"}},
+		liveTest("outsiders_subscribe", "an outsider subscribes to ask.private.>"),
+	},
+	{
+		"response-room", "whoever learns a reply subject responds through a room of their own",
+		[]Edit{{askFile, "isNamed := origin != string(t.room)", `isNamed := strings.HasPrefix(origin, "U")`}},
+		liveTest("outsiders_respond", "an outsider responds through their own room"),
+	},
+	{
+		"response-writer", "whoever learns a reply subject responds under their own name",
+		[]Edit{{askFile, "g.checkWriter(responder, t.room); err != nil {", "g.checkWriter(responder, t.room); false {"}},
+		liveTest("outsiders_respond", "an outsider responds under their own name"),
+	},
+	{
+		"response-requester", "a removed member still gets the responses to an open request",
+		[]Edit{{
+			askFile, "err := g.checkWriter(t.requester, t.room); err != nil {\n\t\treturn err\n\t}\n\tif !g.live.responseLimit",
+			"!g.live.responseLimit",
+		}},
+		liveTest("lost_access", "a removed requester gets the response"),
+	},
+	{
+		"request-headers", "a responder forges the name of another, or gives orders to the server",
+		[]Edit{{"services/membership/internal/gateway/ask_headers.go", "if !isRelayedHeader(name) {", "if false {"}},
+		liveTest("reserved_headers", "reserved headers arrive"),
+	},
+	{
+		"request-rate", "one member keeps the gateway and all responders busy",
+		[]Edit{{askFile, "if !g.live.requestLimit.allow(t.requester, m.Size(), now) {", "if false {"}},
+		[]Test{{Dir: "services/membership/internal/gateway", Name: "TestLiveRequestsAreRateLimited"}},
+	},
+	{
+		"ticket-expiry", "a reply subject works for as long as the gateway runs",
+		[]Edit{{"services/membership/internal/gateway/ask_ticket.go", "return t, now.Before(t.expires)", "return t, true"}},
+		[]Test{{Dir: "services/membership/internal/gateway", Name: "TestTicketsCannotBeForgedOrKept"}},
+	},
+	{
+		"response-subject", "the SDK sends the response to a request of one room into another",
+		[]Edit{{"bus/subject_request.go", "if !inRoom || ", "if false && !inRoom || "}},
+		[]Test{{Dir: "bus", Name: "FuzzResponseSubject"}},
+	},
+}
