@@ -171,6 +171,7 @@ func TestQueueFaults(t *testing.T) {
 			w.Pause(1)
 			l.waitForAllWorkers(t, "while n1 is frozen")
 			w.Kill(2)
+			cluster.Wait(t.Context(), 5*time.Second)
 			w.Resume(1)
 			w.StartNode(2)
 			w.WaitHealthy(time.Minute)

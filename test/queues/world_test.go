@@ -149,6 +149,7 @@ func (c *cliWorker) wantExit(t testing.TB, code int, words string) {
 func (w *world) stock(p *team.Person) jetstream.JetStream {
 	w.T.Helper()
 	options := append(p.Options(w.CA()), nats.MaxReconnects(-1), nats.ReconnectWait(100*time.Millisecond), nats.IgnoreAuthErrorAbort(),
+		nats.PingInterval(2*time.Second), // the default would take minutes to notice a frozen server
 		nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}))
 	nc := must(nats.Connect(w.URLs(w.NATSURL), options...))(w.T)
 	w.T.Cleanup(nc.Close)
