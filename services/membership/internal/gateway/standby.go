@@ -3,6 +3,7 @@ package gateway
 import (
 	"context"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -48,6 +49,8 @@ func (g *Gateway) serveNodes(ctx context.Context) {
 	}
 	routes := g.routes(context.WithoutCancel(ctx)) // requests in flight are finished
 	lastHeard, serving := map[string]time.Time{}, map[string][]*nats.Subscription{}
+	silent, evicting := evictions{}, sync.WaitGroup{}
+	defer evicting.Wait()
 	beat, isHeartbeatDue := bus.NextTick(time.Now(), heartbeatInterval), true
 	for {
 		now := g.cfg.Now()
@@ -65,6 +68,9 @@ func (g *Gateway) serveNodes(ctx context.Context) {
 				delete(serving, node)
 				go g.drain(subs)
 			}
+		}
+		for _, node := range silent.due(hasLease, lastHeard, now) {
+			evicting.Go(func() { g.evict(ctx, node) })
 		}
 		g.metrics.servedNodes.Set(float64(len(serving)))
 		if isHeartbeatDue {
