@@ -63,7 +63,18 @@ func checkSecretFileMode(path string, info fs.FileInfo) error {
 	if mode&0o077 == 0 || mode&0o037 == 0 && ownedByOtherUser(info) {
 		return nil
 	}
-	return E(Invalid, "%s is a secret that others can read (mode %04o)", path, mode).WithHint("chmod 600 %s", path)
+	err := E(Invalid, "%s is a secret that others can read (mode %04o)", path, mode)
+	if isKubernetesVolume(path, info) {
+		return err.WithHint("give the Secret's volume defaultMode: 0400, and the pod an fsGroup if it does not run as root")
+	}
+	return err.WithHint("chmod 600 %s", path)
+}
+
+// isKubernetesVolume reports whether Kubernetes has mounted a file, whose mode nobody can change in the pod. A
+// volume has the link ..data. A file that is mounted with subPath shows only by its owner.
+func isKubernetesVolume(path string, info fs.FileInfo) bool {
+	_, err := os.Lstat(filepath.Join(filepath.Dir(path), "..data"))
+	return err == nil || os.Getenv("KUBERNETES_SERVICE_HOST") != "" && ownedByOtherUser(info)
 }
 
 // ReadSeed reads the nkey seed of a user from a file with one line SU..., with white
