@@ -19,6 +19,13 @@ import (
 // replaced, so a program that runs for long must read it again at each connect. Errors
 // are Invalid.
 func LoadRootCAs(caFile string) (*x509.CertPool, error) {
+	if caFile == SystemCA {
+		pool, err := x509.SystemCertPool()
+		if err != nil {
+			return nil, E(Invalid, "cannot read the CAs of the system: %w", err)
+		}
+		return pool, nil
+	}
 	pem, err := ReadText(caFile)
 	if err != nil {
 		return nil, E(Invalid, "cannot read the CA: %w", err)

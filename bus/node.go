@@ -28,6 +28,7 @@ type NodeReport struct {
 	Grant  string           `json:"grant,omitempty"`  // the node that this node allows to leave service
 	Ahead  map[string]int64 `json:"ahead,omitempty"`  // ms by which the clocks of other nodes seem ahead, transmission time included
 	API    string           `json:"api,omitempty"`    // host:port of its API
+	NATS   string           `json:"nats,omitempty"`   // host:port of its nats-server, for clients
 }
 
 // NodeFault is something that a node cannot do now, or will soon be unable to do. Next

@@ -38,6 +38,13 @@ type Config struct {
 	// SignIn is the path of a profile's sign-in.json. If it is set, the Client refreshes the access of
 	// a single sign-on user before it expires.
 	SignIn string
+	// Proxy returns the HTTP proxy that is tried if a node cannot be reached directly, or nil. A Conn uses
+	// that of its DialConfig.API. nil: http.ProxyFromEnvironment, which obeys HTTPS_PROXY and NO_PROXY.
+	Proxy func(*http.Request) (*url.URL, error)
+	// Profile is where URLs and CAFile come from; it is ignored if they differ from its own. The Client then
+	// follows the addresses that the nodes announce, and stores them in the profile. It also notes there
+	// whether it has needed the proxy or WebSocket. May be empty.
+	Profile Profile
 }
 
 // Client sends signed requests of one identity to the API. It is safe for concurrent
@@ -61,51 +68,42 @@ func New(cfg Config) (*Client, error) {
 	if to.now == nil {
 		to.now = time.Now
 	}
+	var urls []string
 	for _, raw := range cfg.URLs {
 		u, err := url.Parse(strings.TrimSpace(raw))
 		if err != nil || u.Scheme != "https" || u.Host == "" || u.User != nil || strings.Trim(u.Path, "/") != "" ||
 			u.RawQuery != "" || u.Fragment != "" {
 			return nil, bus.E(bus.Invalid, "%.100q is no address of an API: https://host:port is expected", raw)
 		}
-		to.urls = append(to.urls, "https://"+u.Host)
+		urls = append(urls, "https://"+u.Host)
 	}
-	if len(to.urls) == 0 {
+	if len(urls) == 0 {
 		return nil, bus.E(bus.Invalid, "a client needs the address of at least one API")
 	}
-	to.clockOffsets, to.instances = make([]time.Duration, len(to.urls)), make([]instance, len(to.urls))
+	to.setURLs(urls)
 	to.tlsConfig = func() (*tls.Config, error) { return loadTLSConfig(cfg.TLS, cfg.CAFile) }
-	trust, err := to.tlsConfig()
-	if err != nil {
+	if _, err := to.tlsConfig(); err != nil {
 		return nil, err
 	}
+	if !slices.Equal(cfg.URLs, cfg.Profile.APIURLs) || cfg.CAFile != cfg.Profile.CA {
+		cfg.Profile = Profile{} // the addresses may be those of another cluster
+	}
+	to.routes, to.book = newRoutes(cfg.Proxy, cfg.Profile.Dir), newAddressBook(cfg.Profile, to.log)
 	transport := &http.Transport{
-		DialContext:           (&net.Dialer{Timeout: dialTimeout}).DialContext,
-		TLSClientConfig:       trust,
-		TLSHandshakeTimeout:   tlsTimeout,
+		DialTLSContext:        func(ctx context.Context, _, address string) (net.Conn, error) { return to.dialTLS(ctx, address) },
 		IdleConnTimeout:       idleTimeout,
 		ExpectContinueTimeout: readTimeout,
 		DisableCompression:    true,
 	}
-	if cfg.CAFile != "" {
-		transport.DialTLSContext = func(ctx context.Context, network, address string) (net.Conn, error) {
-			trust, err := loadTLSConfig(trust, cfg.CAFile)
-			if err != nil {
-				return nil, err
-			}
-			ctx, cancel := context.WithTimeout(ctx, dialTimeout+tlsTimeout)
-			defer cancel()
-			return (&tls.Dialer{NetDialer: &net.Dialer{Timeout: dialTimeout}, Config: trust}).DialContext(ctx, network, address)
-		}
-	}
-	// A signature is valid for one server and one path, so a redirect cannot be
-	// followed.
-	stay := func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
-	to.http = &http.Client{Transport: transport, CheckRedirect: stay}
+	to.http = &http.Client{Transport: transport, CheckRedirect: refuseRedirect}
 	single := transport.Clone()
 	single.DisableKeepAlives, single.WriteBufferSize, single.ReadBufferSize = true, transferBufferSize, transferBufferSize
-	to.transferClient = &http.Client{Transport: single, CheckRedirect: stay}
+	to.transferClient = &http.Client{Transport: single, CheckRedirect: refuseRedirect}
 	return &Client{cluster: to, refresher: newSSORefresher(cfg.SignIn, to)}, nil
 }
+
+// refuseRedirect stops at a redirect: a signature is valid for one server and one path.
+func refuseRedirect(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
 
 // Close closes idle connections. Running calls continue.
 func (c *Client) Close() { c.cluster.http.CloseIdleConnections() }

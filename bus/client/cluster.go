@@ -58,7 +58,9 @@ type cluster struct {
 	identity       sig.Signer
 	http           *http.Client
 	transferClient *http.Client // for files, with a new connection for each
-	urls           []string     // scheme and authority only
+	routes         *routes
+	book           *addressBook             // nil: the URLs do not change
+	urlList        atomic.Pointer[[]string] // see urls; scheme and authority only
 	now            func() time.Time
 	rand           io.Reader
 	log            *slog.Logger
@@ -92,6 +94,19 @@ func loadTLSConfig(base *tls.Config, caFile string) (*tls.Config, error) {
 		trust.RootCAs, err = bus.Roots(caFile)
 	}
 	return trust, err
+}
+
+// dialTLS connects to host:port of the API, directly or through the proxy.
+func (c *cluster) dialTLS(ctx context.Context, address string) (net.Conn, error) {
+	trust, err := c.tlsConfig()
+	if err != nil {
+		return nil, err
+	}
+	conn, err := c.routes.dialTLS(ctx, address, trust)
+	if err != nil {
+		return nil, err
+	}
+	return conn, nil
 }
 
 // request is one API request. Any node can serve it.
@@ -143,7 +158,7 @@ func (a *response) hadNoEffect() bool {
 
 // send tries one node after the other, as described under "Retries" in the package comment.
 func (c *cluster) send(ctx context.Context, r request) (*response, error) {
-	attempts := max(len(c.urls), minAttempts)
+	attempts := max(len(c.urls()), minAttempts)
 	var lastResponse *response // the last response of a temporarily unavailable node
 	var failures []string
 	hint := "unibusctl cluster status"
@@ -152,7 +167,7 @@ func (c *cluster) send(ctx context.Context, r request) (*response, error) {
 	maybeApplied, corrected, resigned, probed := false, false, false, false
 	first, i := int(c.preferredNode.Load()), 0
 	for n := 0; n < attempts; n++ {
-		i = (first + n) % len(c.urls)
+		i = (first + n) % len(c.urls())
 		a, connections, err := c.sendOnce(ctx, i, r)
 		switch {
 		case err != nil:
@@ -165,11 +180,11 @@ func (c *cluster) send(ctx context.Context, r request) (*response, error) {
 			if ctx.Err() != nil {
 				return nil, c.canceledError(ctx, r, i, maybeApplied || connections > 0)
 			}
-			failures = append(failures, fmt.Sprintf("%s: %v", c.urls[i], unwrapURLError(err)))
+			failures = append(failures, fmt.Sprintf("%s: %v", c.urls()[i], unwrapURLError(err)))
 			if e := new(tls.CertificateVerificationError); errors.As(err, &e) {
-				badCertificate = bus.E(bus.Unauthenticated, "%s did not prove who it is: %w", c.urls[i], err).
+				badCertificate = bus.E(bus.Unauthenticated, "%s did not prove who it is: %w", c.urls()[i], err).
 					WithHint("unibusctl env shows the CA in use")
-				if why := bus.Untrusted(c.urls[i], err); why != nil {
+				if why := bus.CertificateError(c.urls()[i], err); why != nil {
 					badCertificate = why
 				}
 			}
@@ -178,17 +193,17 @@ func (c *cluster) send(ctx context.Context, r request) (*response, error) {
 			}
 			if connections > 0 {
 				if !r.idempotent {
-					return nil, errOutcomeUnknown(r, c.urls[i], unwrapURLError(err))
+					return nil, errOutcomeUnknown(r, c.urls()[i], unwrapURLError(err))
 				}
 				maybeApplied = true
 			}
-			c.log.Debug("no answer", "node", c.urls[i], "method", r.method, "sent", connections > 0, "err", err)
-			if !probed && isDialTimeout(err) {
+			c.log.Debug("no answer", "node", c.urls()[i], "method", r.method, "sent", connections > 0, "err", err)
+			if !probed && isDialTimeout(err) && !c.hasProxy(i) {
 				probed = true
 				if open := c.findReachableNode(ctx); open >= 0 {
-					first = open - n - 1 + attempts*len(c.urls) // the loop asks this node next
+					first = open - n - 1 + attempts*len(c.urls()) // the loop asks this node next
 				} else {
-					failures, n = []string{"nobody takes a connection at " + strings.Join(c.urls, ", ")}, attempts
+					failures, n = []string{"nobody takes a connection at " + strings.Join(c.urls(), ", ")}, attempts
 					hint = networkHint
 				}
 			}
@@ -217,7 +232,7 @@ func (c *cluster) send(ctx context.Context, r request) (*response, error) {
 			}
 			c.updatePreferredNode(i, false)
 			maybeApplied = maybeApplied || !r.isRead() && !a.hadNoEffect()
-			c.log.Debug("the node asks for patience", "node", c.urls[i], "method", r.method, "status", a.status)
+			c.log.Debug("the node asks for patience", "node", c.urls()[i], "method", r.method, "status", a.status)
 		default:
 			return c.acceptResponse(i, a, maybeApplied), nil
 		}
@@ -247,13 +262,20 @@ func isDialTimeout(err error) bool {
 	return errors.As(err, &op) && op.Op == "dial" && op.Timeout()
 }
 
+// hasProxy reports whether there is a proxy for node i. Then a direct connection proves nothing.
+func (c *cluster) hasProxy(i int) bool {
+	proxy, _ := c.routes.proxyFor(hostPort(c.urls()[i]))
+	return proxy != nil
+}
+
 // findReachableNode connects to all nodes at once and returns the first that accepts, or -1.
 // Trying one after the other would take too long.
 func (c *cluster) findReachableNode(ctx context.Context) int {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	found := make(chan int, len(c.urls))
-	for i, node := range c.urls {
+	urls := c.urls()
+	found := make(chan int, len(urls))
+	for i, node := range urls {
 		go func() {
 			conn, err := new(net.Dialer).DialContext(ctx, "tcp", hostPort(node))
 			if err != nil {
@@ -264,7 +286,7 @@ func (c *cluster) findReachableNode(ctx context.Context) int {
 			found <- i
 		}()
 	}
-	for range c.urls {
+	for range urls {
 		if i := <-found; i >= 0 {
 			return i
 		}
@@ -284,7 +306,7 @@ func hostPort(url string) string {
 // acceptResponse fills in the response of node i, and prefers that node for the next request if it is
 // healthy.
 func (c *cluster) acceptResponse(i int, a *response, maybeApplied bool) *response {
-	a.maybeApplied, a.node = maybeApplied, c.urls[i]
+	a.maybeApplied, a.node = maybeApplied, c.urls()[i]
 	c.updatePreferredNode(i, a.status < 500 && a.status != http.StatusTooManyRequests)
 	return a
 }
@@ -296,7 +318,7 @@ func (c *cluster) updatePreferredNode(i int, works bool) {
 	if works {
 		c.preferredNode.Store(int32(i)) //nolint:gosec // a small number
 	} else {
-		c.preferredNode.CompareAndSwap(int32(i), int32((i+1)%len(c.urls))) //nolint:gosec // small numbers
+		c.preferredNode.CompareAndSwap(int32(i), int32((i+1)%len(c.urls()))) //nolint:gosec // small numbers
 	}
 }
 
@@ -312,7 +334,7 @@ func (c *cluster) correctClock(i int, a *response) bool {
 	offset := a.date.Sub(c.now())
 	c.clockOffsets[i] = offset
 	c.mu.Unlock()
-	c.log.Warn("the clocks differ", "node", c.urls[i], "ahead", offset.Round(time.Second))
+	c.log.Warn("the clocks differ", "node", c.urls()[i], "ahead", offset.Round(time.Second))
 	if c.onClock != nil {
 		c.onClock(offset)
 	}
@@ -326,7 +348,7 @@ func (c *cluster) waitBeforeRetry(ctx context.Context, n int, lastResponse *resp
 	var b [1]byte
 	_, _ = io.ReadFull(c.rand, b[:]) // if this fails, there is no jitter, which does no harm
 	d := time.Duration(b[0]) * 50 * time.Millisecond / 255
-	if n+1 >= len(c.urls) { // every node has been asked
+	if n+1 >= len(c.urls()) { // every node has been asked
 		d = 100*time.Millisecond + 4*d
 		if lastResponse != nil {
 			wait := lastResponse.retryAfter()
@@ -353,7 +375,7 @@ func (c *cluster) sendOnce(ctx context.Context, i int, r request) (_ *response, 
 	}
 	ctx, cancel := context.WithTimeout(ctx, cmp.Or(r.timeout, limit))
 	defer cancel()
-	if r.isRead() && len(c.urls) > 1 {
+	if r.isRead() && len(c.urls()) > 1 {
 		frozen := c.cancelIfFrozen(ctx, i, cancel)
 		defer func() {
 			if err != nil && frozen.Load() {
@@ -379,6 +401,9 @@ func (c *cluster) sendOnce(ctx context.Context, i int, r request) (_ *response, 
 	a.instanceID = run
 	if id := a.header.Get(bus.RunHeader); sig.IsRun(id) {
 		c.recordInstance(i, id, run)
+	}
+	if c.book != nil {
+		c.book.learn(a.header.Get(bus.NodesHeader), c.setURLs)
 	}
 	return a, opened.Load(), nil
 }
@@ -435,7 +460,7 @@ func (c *cluster) newHTTPRequest(ctx context.Context, i int, r request) (req *ht
 	if !strings.HasPrefix(r.path, "/") {
 		return nil, "", bus.E(bus.Invalid, "%.100q is no path: it begins with a slash", r.path)
 	}
-	req, err = http.NewRequestWithContext(ctx, r.method, c.urls[i]+r.path, bytes.NewReader(r.body))
+	req, err = http.NewRequestWithContext(ctx, r.method, c.urls()[i]+r.path, bytes.NewReader(r.body))
 	if err != nil {
 		return nil, "", bus.E(bus.Invalid, "no request can be made of %.20q %.100q: %w", r.method, r.path, err)
 	}
@@ -489,8 +514,8 @@ func errOutcomeUnknown(r request, node string, err error) error {
 
 func (c *cluster) canceledError(ctx context.Context, r request, i int, maybeApplied bool) error {
 	if maybeApplied && !r.isRead() {
-		return errOutcomeUnknown(r, c.urls[i], context.Cause(ctx))
+		return errOutcomeUnknown(r, c.urls()[i], context.Cause(ctx))
 	}
-	return bus.E(bus.Unavailable, "no answer from %s in time: %w", c.urls[i], context.Cause(ctx)).
+	return bus.E(bus.Unavailable, "no answer from %s in time: %w", c.urls()[i], context.Cause(ctx)).
 		WithHint("unibusctl cluster status")
 }

@@ -43,7 +43,10 @@ const (
 
 // DialConfig configures a Conn.
 type DialConfig struct {
-	URLs     []string    // tls://host:port of each server
+	// URLs has tls://host:port of each server. If none can be reached, the Conn falls back to WebSocket at the
+	// addresses of API, or at those of URLs that have the form wss://host:port/nats. With only these, it
+	// always uses WebSocket.
+	URLs     []string
 	TLS      *tls.Config // TLS settings with the trusted CAs; nil: those of the system
 	CAFile   string      // CA file to use instead, read at each connect; may be empty
 	Identity sig.Signer  // the user who connects
@@ -138,16 +141,18 @@ const messageIDHeader = bus.MessageIDHeader
 // Conn is a user's connection to the bus, made by Dial. It is safe for concurrent use.
 // Each subscription calls its handler with one message at a time.
 type Conn struct {
-	cfg     DialConfig
-	key     bus.UserKey
-	log     *slog.Logger
-	openCtx context.Context // ends with Close
-	stop    context.CancelFunc
-	workers sync.WaitGroup
+	cfg       DialConfig
+	transport *transport
+	key       bus.UserKey
+	log       *slog.Logger
+	openCtx   context.Context // ends with Close
+	stop      context.CancelFunc
+	workers   sync.WaitGroup
 
-	refreshSignal  chan struct{} // wakes refreshRoomsLoop
-	rekeySignal    chan struct{} // wakes rekeyLoop
-	handoverSignal chan struct{} // wakes handoverLoop, which reconnects with the current permissions
+	refreshSignal   chan struct{} // wakes refreshRoomsLoop
+	discoverySignal chan struct{} // wakes followAddressesLoop
+	rekeySignal     chan struct{} // wakes rekeyLoop
+	handoverSignal  chan struct{} // wakes handoverLoop, which reconnects with the current permissions
 
 	activeCtx    context.Context // canceled when the user is revoked, and by Close
 	cancelActive context.CancelFunc
@@ -206,12 +211,16 @@ func Dial(ctx context.Context, cfg DialConfig) (*Conn, error) {
 		return nil, bus.E(bus.Invalid, "a connection needs the address of at least one server")
 	}
 	cfg.Log = cmp.Or(cfg.Log, slog.New(slog.DiscardHandler))
+	transport, err := newTransport(ctx, cfg)
+	if err != nil {
+		return nil, err
+	}
 	run, stop := context.WithCancel(context.WithoutCancel(ctx)) // it ends with Close, not with the context of Dial
 	c := &Conn{
 		cfg: cfg, key: cfg.Identity.Key(), log: cfg.Log, openCtx: run, stop: stop,
 		refreshSignal: make(chan struct{}, 1), rekeySignal: make(chan struct{}, 1), handoverSignal: make(chan struct{}, 1),
 		subs: map[*Subscription]struct{}{}, connState: connState{status: Disconnected, changed: make(chan struct{})},
-		callbacks: make(chan func(), 64),
+		callbacks: make(chan func(), 64), transport: transport, discoverySignal: make(chan struct{}, 1),
 	}
 	c.activeCtx, c.cancelActive = context.WithCancel(run)
 	c.streams, c.dialedAt = newStreamPool(c), time.Now()
@@ -232,6 +241,9 @@ func Dial(ctx context.Context, cfg DialConfig) (*Conn, error) {
 	c.workers.Go(func() { c.refreshRoomsLoop(c.activeCtx) })
 	if cfg.API != nil && cfg.API.refresher != nil {
 		c.workers.Go(func() { cfg.API.refresher.refreshLoop(c.activeCtx) })
+	}
+	if transport.book != nil {
+		c.workers.Go(func() { c.followAddressesLoop(c.activeCtx) })
 	}
 	if cfg.Keys != nil {
 		c.workers.Go(func() { c.rekeyLoop(run) })
@@ -268,6 +280,7 @@ func (c *Conn) refreshRoomsLoop(ctx context.Context) {
 			continue
 		}
 		n = 0
+		c.updateServerPool()
 		c.mu.Lock()
 		c.roomsFetchedAt = asked
 		if !slices.Equal(c.rooms, me.Rooms) {

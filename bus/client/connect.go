@@ -14,7 +14,6 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/sys"
 )
 
 // connectFirst opens the first connection. If that takes longer than diagnoseDelay, it checks why.
@@ -39,7 +38,7 @@ func (c *Conn) connectFirst(ctx context.Context) (*serverConn, error) {
 		return l, err
 	case <-time.After(diagnoseDelay):
 	}
-	why := c.checkReachable(asking)
+	why := c.transport.findRoute(asking)
 	if why == nil && c.cfg.Once && c.cfg.API != nil {
 		if _, err := c.cfg.API.Me(asking); bus.CodeOf(err) == bus.Unauthenticated {
 			why = err
@@ -60,21 +59,11 @@ func (c *Conn) connectFirst(ctx context.Context) (*serverConn, error) {
 	return l, err
 }
 
-// checkReachable returns the reason why no server can be reached, or nil if one can be
-// reached, even if that server refuses the user.
-func (c *Conn) checkReachable(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
-	defer cancel()
-	trust, err := loadTLSConfig(c.cfg.TLS, c.cfg.CAFile)
-	if err != nil {
-		return err
-	}
-	return sys.CheckServers(ctx, c.cfg.URLs, trust)
-}
-
 // serverConn is one NATS connection to a server.
 type serverConn struct {
 	nc            *nats.Conn
+	dialer        *routeDialer
+	urls          []string  // the servers that nc knows; only refreshRoomsLoop changes them
 	acks          *ackInbox // receives the recorders' acks
 	needsHandover bool      // the connection should be replaced; guarded by Conn.mu
 
@@ -111,7 +100,8 @@ func (c *Conn) updateStatusFrom(l *serverConn) {
 func (c *Conn) connect(ctx context.Context, before string, avoid bool) (_ *serverConn, err error) {
 	l := &serverConn{denials: publishDenials{rooms: map[bus.RoomID]chan struct{}{}, changed: make(chan struct{})}}
 	for n := 0; ctx.Err() == nil; n++ {
-		urls, opts := slices.Clone(c.cfg.URLs), c.natsOptions(l)
+		l.urls, l.dialer = c.transport.serverURLs(), &routeDialer{conn: c}
+		urls, opts := slices.Clone(l.urls), c.natsOptions(l)
 		// The order is random, so that the users of a failed server spread over the
 		// others.
 		rand.Shuffle(len(urls), func(i, j int) { urls[i], urls[j] = urls[j], urls[i] })
@@ -124,9 +114,8 @@ func (c *Conn) connect(ctx context.Context, before string, avoid bool) (_ *serve
 			opts = append(opts, nats.DontRandomize())
 		}
 		if n == 0 && before == "" && len(urls) > 1 { // only the first server of the first round gets the short timeout
-			hurry := new(atomic.Bool)
-			hurry.Store(true)
-			opts = append(opts, nats.SetCustomDialer(dialer{hurry}))
+			l.dialer.direct.shortTimeout = new(atomic.Bool)
+			l.dialer.direct.shortTimeout.Store(true)
 		}
 		if l.nc, err = nats.Connect(strings.Join(urls, ","), opts...); err == nil {
 			if l.acks, err = subscribeAcks(l.nc); err == nil {
@@ -191,9 +180,9 @@ type dialer struct {
 	shortTimeout *atomic.Bool // the next server has only greetingTimeout; may be nil
 }
 
-// Dial tries the addresses of a host in any order. They share connectTimeout, because
+// dialContext tries the addresses of a host in any order. They share connectTimeout, because
 // one of them may drop all packets.
-func (d dialer) Dial(network, address string) (net.Conn, error) {
+func (d dialer) dialContext(ctx context.Context, network, address string) (net.Conn, error) {
 	timeout, hurry := connectTimeout, d.shortTimeout != nil && d.shortTimeout.Swap(false)
 	if hurry {
 		timeout = greetingTimeout
@@ -202,11 +191,12 @@ func (d dialer) Dial(network, address string) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	ips, err := net.LookupHost(host)
+	ips, err := net.DefaultResolver.LookupHost(ctx, host)
 	rand.Shuffle(len(ips), func(i, j int) { ips[i], ips[j] = ips[j], ips[i] })
 	for _, ip := range ips {
 		var c net.Conn
-		if c, err = net.DialTimeout(network, net.JoinHostPort(ip, port), timeout/time.Duration(len(ips))); err == nil {
+		tcp := net.Dialer{Timeout: timeout / time.Duration(len(ips))}
+		if c, err = tcp.DialContext(ctx, network, net.JoinHostPort(ip, port)); err == nil {
 			if hurry {
 				c = expectGreeting(c, greetingTimeout)
 			}
@@ -238,18 +228,18 @@ func (c *Conn) natsOptions(l *serverConn) []nats.Option {
 			if !bus.ServerNonce(nonce) {
 				return nil, bus.E(bus.Forbidden, "what the server wants signed is no nonce: it is not a server to trust")
 			}
+			c.transport.failures.Store(0)
 			return c.cfg.Identity.Sign(nonce)
 		}),
 		nats.Secure(c.cfg.TLS),
 		nats.Name(c.cfg.Name),
 		nats.CustomInboxPrefix(bus.InboxPrefix(c.key)),
 		nats.Timeout(connectTimeout),
-		nats.SetCustomDialer(dialer{}),
+		nats.SetCustomDialer(l.dialer),
 		nats.SkipHostLookup(), // dialer resolves host names
 		nats.MaxReconnects(-1),
 		nats.IgnoreAuthErrorAbort(), // nats.go would otherwise give up after two refusals
-		nats.IgnoreDiscoveredServers(),
-		nats.ReconnectBufSize(-1), // no message may be sent after Publish has returned an error
+		nats.ReconnectBufSize(-1),   // no message may be sent after Publish has returned an error
 		nats.CustomReconnectDelay(backoff),
 		nats.PingInterval(5 * time.Second),
 		nats.MaxPingsOutstanding(2),
@@ -268,6 +258,11 @@ func (c *Conn) natsOptions(l *serverConn) []nats.Option {
 			l.denials.recordError(err)
 			c.handleServerError(l, err)
 		}),
+	}
+	if c.transport.book == nil {
+		opts = append(opts, nats.IgnoreDiscoveredServers())
+	} else { // only as a reason to ask the API: routeDialer refuses what the profile does not have
+		opts = append(opts, nats.DiscoveredServersHandler(func(*nats.Conn) { notify(c.discoverySignal) }))
 	}
 	if c.cfg.CAFile != "" {
 		opts = append(opts, nats.ClientTLSConfig(nil, func() (*x509.CertPool, error) { return bus.Roots(c.cfg.CAFile) }))

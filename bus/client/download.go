@@ -61,7 +61,7 @@ func (d *download) attempt(ctx context.Context, f *failover) (*response, error) 
 	defer cancel()
 	watchdog := time.AfterFunc(stallTimeout, cancel) // reset whenever the transfer makes progress
 	defer watchdog.Stop()
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, d.cluster.urls[f.node]+d.path, nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, d.cluster.urls()[f.node]+d.path, nil)
 	if err != nil {
 		return nil, bus.E(bus.Invalid, "no request can be made of %.200q: %w", d.path, err)
 	}

@@ -2,7 +2,6 @@ package client
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"net"
 	"sync"
@@ -56,7 +55,7 @@ func (c *cluster) cancelIfFrozen(ctx context.Context, i int, cancel func()) (fro
 			defer responded() // also after an error: the read itself will meet it
 			c.handshake(silent, i)
 		}()
-		if sleep(silent, handshakeLead) && c.handshake(silent, (i+1)%len(c.urls)) && sleep(silent, handshakeLead/2) {
+		if sleep(silent, handshakeLead) && c.handshake(silent, (i+1)%len(c.urls())) && sleep(silent, handshakeLead/2) {
 			frozen.Store(true)
 			cancel()
 		}
@@ -66,11 +65,7 @@ func (c *cluster) cancelIfFrozen(ctx context.Context, i int, cancel func()) (fro
 
 // handshake reports whether node i completes a TLS handshake.
 func (c *cluster) handshake(ctx context.Context, i int) bool {
-	trust, err := c.tlsConfig()
-	if err != nil {
-		return false
-	}
-	conn, err := (&tls.Dialer{Config: trust}).DialContext(ctx, "tcp", hostPort(c.urls[i]))
+	conn, err := c.dialTLS(ctx, hostPort(c.urls()[i]))
 	if err == nil {
 		_ = conn.Close()
 	}

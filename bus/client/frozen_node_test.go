@@ -29,8 +29,7 @@ func TestReadFailsOverFromFrozenNode(t *testing.T) {
 	api := f.client(t, newIdentity(t))
 	defer api.Close()
 	c := api.cluster
-	c.urls = []string{"https://" + frozenAddress(t), c.urls[0]}
-	c.clockOffsets, c.instances = make([]time.Duration, 2), make([]instance, 2)
+	c.setURLs([]string{"https://" + frozenAddress(t), c.urls()[0]})
 	var err error
 	for range 10 { // on a busy machine the timeout can be first
 		if _, _, err = c.sendOnce(t.Context(), 0,
@@ -47,7 +46,7 @@ func TestGreetingTimeoutAppliesToFirstServer(t *testing.T) {
 	address := frozenAddress(t)
 	d := dialer{new(atomic.Bool)}
 	d.shortTimeout.Store(true)
-	first, err := d.Dial("tcp", address)
+	first, err := d.dialContext(t.Context(), "tcp", address)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -55,7 +54,7 @@ func TestGreetingTimeoutAppliesToFirstServer(t *testing.T) {
 	if _, err := first.Read(make([]byte, 1)); !errors.Is(err, net.ErrClosed) {
 		t.Errorf("a silent first server: %v", err)
 	}
-	second, err := d.Dial("tcp", address)
+	second, err := d.dialContext(t.Context(), "tcp", address)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -157,7 +157,7 @@ func (c *Conn) ping(l *serverConn, failover bool) {
 		case err == nil:
 			l.lastPong.advance(sent)
 			l.unresponsive.Store(false)
-		case failover && errors.Is(err, nats.ErrTimeout) && len(c.cfg.URLs) > 1 && (last == 0 || sent-last > minFailoverInterval):
+		case failover && errors.Is(err, nats.ErrTimeout) && c.transport.hasOtherServers() && (last == 0 || sent-last > minFailoverInterval):
 			c.lastFailover.advance(sent)
 			l.unresponsive.Store(true)
 			c.log.Warn("the server does not respond; connecting to another one")

@@ -25,11 +25,16 @@ type Profile struct {
 
 	APIURLs  []string `json:"api_urls"`
 	NATSURLs []string `json:"nats_urls"`
-	CA       string   `json:"ca"`                 // file with the CA of the servers
+	CA       string   `json:"ca"`                 // file with the CA of the servers, or bus.SystemCA
 	Identity string   `json:"identity"`           // file with the seed, one line SU...
 	Trust    string   `json:"trust,omitempty"`    // file for FileTrust; empty: next to the identity
 	OpsSeed  string   `json:"ops_seed,omitempty"` // seed file of a cluster operator, for unibusctl --direct
 	Invite   string   `json:"invite,omitempty"`   // id of the invite that created the profile
+
+	// Nodes has the addresses that the nodes have announced, by name. APIURLs and NATSURLs follow their
+	// changes, unless FixedAddresses is set: see Config.Profile.
+	Nodes          map[string]NodeAddresses `json:"nodes,omitempty"`
+	FixedAddresses bool                     `json:"fixed_addresses,omitempty"`
 }
 
 const (
@@ -122,7 +127,7 @@ func readProfile(dir string) (Profile, error) {
 			WithHint("unibusctl profile use NAME, or --profile NAME")
 	}
 	for _, file := range p.files() {
-		if *file != "" && !filepath.IsAbs(*file) {
+		if *file != "" && !filepath.IsAbs(*file) && (file != &p.CA || p.CA != bus.SystemCA) {
 			*file = filepath.Join(dir, *file)
 		}
 	}
@@ -158,7 +163,7 @@ func checkMisspelledKeys(data []byte) error {
 // profileKeys are the JSON keys of a profile.
 var profileKeys = map[string]bool{
 	"api_urls": true, "nats_urls": true, "ca": true, "identity": true, "trust": true,
-	"ops_seed": true, "invite": true,
+	"ops_seed": true, "invite": true, "nodes": true, "fixed_addresses": true,
 }
 
 func (p *Profile) files() []*string { return []*string{&p.CA, &p.Identity, &p.Trust, &p.OpsSeed} }
@@ -198,7 +203,9 @@ func (p Profile) Save() error {
 	kept := p
 	for _, file := range kept.files() {
 		if rel, err := filepath.Rel(p.Dir, *file); err == nil && filepath.IsLocal(rel) {
-			*file = rel
+			if *file = rel; rel == bus.SystemCA {
+				*file = "./" + rel
+			}
 		}
 	}
 	data, err := json.MarshalIndent(kept, "", "  ")
@@ -240,7 +247,7 @@ func SelectProfile(getenv func(string) string, name string) error {
 //
 //	UNIBUS_PROFILE   name of a profile, or its directory
 //	UNIBUS_IDENTITY  file with the user's seed (SU...), readable only by its owner
-//	UNIBUS_CA        file with the CA of the servers, read again at each connect
+//	UNIBUS_CA        file with the CA of the servers, read again at each connect, or "system"
 //	UNIBUS_NATS_URL  tls://host:port of each server, separated by commas
 //	UNIBUS_API_URL   https://host:port of each node, separated by commas
 //
@@ -280,7 +287,7 @@ func Environment(getenv func(string) string) (DialConfig, error) {
 	}
 	api, err := New(Config{
 		URLs: strings.Split(set["UNIBUS_API_URL"], ","), CAFile: set["UNIBUS_CA"], Identity: id,
-		SignIn: p.SignIn(),
+		SignIn: p.SignIn(), Profile: p,
 	})
 	if err != nil {
 		return DialConfig{}, err

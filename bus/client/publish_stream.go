@@ -155,7 +155,7 @@ func (s *streamPool) dialAny(node string) (w *publishStream, in *bufio.Reader, e
 	s.mu.Unlock()
 	ctx, cancel := context.WithCancel(s.conn.activeCtx)
 	defer cancel()
-	count := len(s.conn.cfg.API.cluster.urls)
+	count := len(s.conn.cfg.API.cluster.urls())
 	results := make(chan result, count)
 	for started, ended := 0, 0; ended < started || started < count && ctx.Err() == nil; {
 		var next <-chan time.Time
@@ -203,12 +203,11 @@ func (s *streamPool) dial(ctx context.Context, i int, node string) (*publishStre
 			return nil, nil, err
 		}
 		trust.NextProtos = []string{"http/1.1"} // HTTP/2 has no Upgrade
-		conn, err := (&tls.Dialer{NetDialer: &net.Dialer{Timeout: dialTimeout}, Config: trust}).DialContext(ctx, "tcp",
-			hostPort(to.urls[i]))
+		conn, err := to.routes.dialTLS(ctx, hostPort(to.urls()[i]), trust)
 		if err != nil {
 			return nil, nil, err
 		}
-		in, a, err := s.upgrade(ctx, conn.(*tls.Conn), i, node) //nolint:forcetypeassert // the type that Dialer documents
+		in, a, err := s.upgrade(ctx, conn, i, node)
 		if err == nil && a == nil {
 			return &publishStream{
 				conn: conn, out: lines.NewOutbox(conn, maxStreamBufferBytes),
@@ -241,7 +240,7 @@ func (s *streamPool) upgrade(ctx context.Context, conn *tls.Conn, i int, node st
 	if name != "" {
 		query.Set("name", strings.ToValidUTF8(name[:min(len(name), 64)], ""))
 	}
-	r, err := http.NewRequestWithContext(ctx, http.MethodGet, to.urls[i]+"/v1/line?"+query.Encode(), http.NoBody)
+	r, err := http.NewRequestWithContext(ctx, http.MethodGet, to.urls()[i]+"/v1/line?"+query.Encode(), http.NoBody)
 	if err == nil {
 		err = to.sign(r, i, sig.DigestOf(nil), "")
 	}

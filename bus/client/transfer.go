@@ -42,7 +42,7 @@ func runTransfer(ctx context.Context, c *cluster, t transfer) (*response, error)
 		case ctx.Err() != nil:
 			return nil, t.canceledError(context.Cause(ctx))
 		case err != nil:
-			t.logInterrupted(c.urls[f.node], err)
+			t.logInterrupted(c.urls()[f.node], err)
 		case a != nil && a.status == http.StatusUnauthorized && !corrected && c.correctClock(f.node, a):
 			corrected = true
 			continue
@@ -51,10 +51,10 @@ func runTransfer(ctx context.Context, c *cluster, t transfer) (*response, error)
 		case !a.isUnavailable():
 			return c.acceptResponse(f.node, a, false), nil
 		}
-		f.node = (f.node + 1) % len(c.urls)
+		f.node = (f.node + 1) % len(c.urls())
 		f.attempts++
 		if f.started && time.Since(f.lastProgress) > transferRetryTimeout ||
-			!f.started && f.attempts >= max(len(c.urls), minAttempts) || !sleep(ctx, transferRetryDelay) {
+			!f.started && f.attempts >= max(len(c.urls()), minAttempts) || !sleep(ctx, transferRetryDelay) {
 			if err != nil {
 				err = t.noNodeError(unwrapURLError(err))
 			}

@@ -46,7 +46,7 @@ func (u *upload) attempt(ctx context.Context, f *failover) (*response, error) {
 	defer watchdog.Stop()
 	body := &uploadBody{upload: u, failover: f, watchdog: watchdog}
 	defer func() { _ = body.detach() }()
-	req, err := http.NewRequestWithContext(ctx, http.MethodPut, u.cluster.urls[f.node]+u.path, body)
+	req, err := http.NewRequestWithContext(ctx, http.MethodPut, u.cluster.urls()[f.node]+u.path, body)
 	if err != nil {
 		return nil, bus.E(bus.Invalid, "no request can be made of %.200q: %w", u.path, err)
 	}

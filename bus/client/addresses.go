@@ -1,0 +1,264 @@
+package client
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"log/slog"
+	"maps"
+	"math/rand/v2"
+	"net/url"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+const (
+	// minNodes is the size of the smallest cluster. A node that names fewer has not heard from all yet.
+	minNodes = 3
+	// maxNodes limits what a response can add to a profile.
+	maxNodes = 16
+	// addressRefreshInterval is how often a Conn asks for the addresses without a reason.
+	addressRefreshInterval = 2 * time.Minute
+	// After a new server has appeared, a Conn asks at intervals that double from minAddressRefreshDelay,
+	// because the API of that node starts later.
+	minAddressRefreshDelay = 2 * time.Second
+)
+
+// NodeAddresses are the URLs that a node has announced.
+type NodeAddresses struct {
+	API  string `json:"api"`
+	NATS string `json:"nats,omitempty"` // empty: the node is of an earlier release
+}
+
+// addressBook keeps the addresses of a profile current, in memory and in its file. It is safe for
+// concurrent use.
+type addressBook struct {
+	initialNATS []string // as in the Profile that the program has
+	log         *slog.Logger
+
+	mu      sync.Mutex
+	profile Profile
+	header  string // the last bus.NodesHeader
+}
+
+// newAddressBook returns nil if a Client must keep its addresses. With the system's CAs anybody can have a
+// trusted certificate, so a load balancer could send the client elsewhere permanently.
+func newAddressBook(p Profile, log *slog.Logger) *addressBook {
+	if p.Dir == "" || p.FixedAddresses || p.CA == "" || p.CA == bus.SystemCA {
+		return nil
+	}
+	return &addressBook{initialNATS: p.NATSURLs, log: log, profile: p}
+}
+
+func (b *addressBook) natsURLs() []string {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return slices.Clone(b.profile.NATSURLs)
+}
+
+// isFollowing reports whether the profile names nodes, and not only a load balancer.
+func (b *addressBook) isFollowing() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return len(b.profile.Nodes) > 0
+}
+
+// learn takes in the bus.NodesHeader of a response. If the URLs of the API change, it calls setAPI.
+func (b *addressBook) learn(header string, setAPI func([]string)) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if header == "" || header == b.header {
+		return
+	}
+	b.header = header
+	announced := parseNodes(header)
+	next, changed := b.profile.withNodes(announced)
+	if !changed {
+		return
+	}
+	if !slices.Equal(next.APIURLs, b.profile.APIURLs) {
+		b.log.Info("the addresses of the nodes have changed", "api", strings.Join(next.APIURLs, ","))
+		setAPI(next.APIURLs)
+	}
+	b.profile = next
+	if err := storeNodes(next.Dir, announced); err != nil {
+		b.log.Debug("the profile keeps its addresses", "err", err)
+	}
+}
+
+// parseNodes reads a bus.NodesHeader. It returns nil unless all of it is valid.
+func parseNodes(header string) map[string]NodeAddresses {
+	isURL := func(raw, scheme string) bool {
+		u, err := url.Parse(raw)
+		return err == nil && u.Hostname() != "" && raw == scheme+"://"+u.Host && len(raw) <= 300
+	}
+	nodes := map[string]NodeAddresses{}
+	for entry := range strings.SplitSeq(header, ",") {
+		fields := append(strings.Fields(entry), "", "", "") // later releases may add some
+		name, node := fields[0], NodeAddresses{API: fields[1], NATS: fields[2]}
+		if !profileNamePattern.MatchString(name) || !isURL(node.API, "https") || node.NATS != "" && !isURL(node.NATS, "tls") ||
+			len(nodes) == maxNodes {
+			return nil
+		}
+		nodes[name] = node
+	}
+	return nodes
+}
+
+// withNodes returns the profile after an announcement. A node that is not announced is dropped only if the
+// announcement can be complete.
+func (p Profile) withNodes(announced map[string]NodeAddresses) (_ Profile, changed bool) {
+	if len(announced) == 0 {
+		return p, false
+	}
+	nodes := maps.Clone(announced)
+	for name, known := range p.Nodes {
+		node, ok := nodes[name]
+		if !ok && len(announced) < minNodes && len(nodes) < maxNodes || ok && node.NATS == "" && node.API == known.API {
+			nodes[name] = known
+		}
+	}
+	api, followsAPI := followNodes(p.APIURLs, p.Nodes, nodes, func(n NodeAddresses) string { return n.API })
+	servers, followsNATS := followNodes(p.NATSURLs, p.Nodes, nodes, func(n NodeAddresses) string { return n.NATS })
+	if !followsAPI && !followsNATS {
+		return p, false
+	}
+	changed = !maps.Equal(nodes, p.Nodes) || !slices.Equal(api, p.APIURLs) || !slices.Equal(servers, p.NATSURLs)
+	p.Nodes, p.APIURLs, p.NATSURLs = nodes, api, servers
+	return p, changed
+}
+
+// followNodes updates a list of URLs: a moved node gets its new address, a removed one goes, and a new one is
+// added. URLs that no node has announced stay. A list with only such URLs does not follow at all, because
+// its user reaches the cluster through a load balancer or address translation, and maybe not otherwise.
+func followNodes(urls []string, before, after map[string]NodeAddresses, urlOf func(NodeAddresses) string) (next []string, follows bool) {
+	nameIn := func(nodes map[string]NodeAddresses, raw string) string {
+		for _, name := range slices.Sorted(maps.Keys(nodes)) {
+			if u := urlOf(nodes[name]); u != "" && isSameURL(u, raw) {
+				return name
+			}
+		}
+		return ""
+	}
+	add := func(u string) {
+		if u != "" && !slices.ContainsFunc(next, func(other string) bool { return isSameURL(u, other) }) {
+			next = append(next, u)
+		}
+	}
+	for _, u := range urls {
+		switch former := nameIn(before, u); {
+		case nameIn(after, u) != "":
+			follows = true
+			add(u)
+		case former != "":
+			follows = true
+			add(urlOf(after[former]))
+		default:
+			add(u)
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(after)) {
+		add(urlOf(after[name]))
+	}
+	if !follows || len(next) == 0 {
+		return urls, false
+	}
+	return next, true
+}
+
+func isSameURL(a, b string) bool {
+	plain := func(u string) string { return strings.TrimSuffix(strings.Trim(u, " /"), ":443") }
+	return strings.EqualFold(plain(a), plain(b))
+}
+
+// storeNodes applies an announcement to profile.json as it is now, and keeps the keys that it does not know.
+// It leaves a file alone that somebody else manages: a link, a read-only file, or that of another user.
+func storeNodes(dir string, announced map[string]NodeAddresses) error {
+	file := filepath.Join(dir, profileFile)
+	info, err := os.Lstat(file)
+	if err != nil {
+		return err
+	}
+	if !info.Mode().IsRegular() || info.Mode().Perm()&0o200 == 0 || !isOwnFile(info) {
+		return os.ErrPermission
+	}
+	data, err := bus.ReadText(file)
+	if err != nil {
+		return err
+	}
+	var stored Profile
+	var keys map[string]any
+	if err := errors.Join(json.Unmarshal(data, &stored), json.Unmarshal(data, &keys)); err != nil {
+		return err
+	}
+	next, changed := stored.withNodes(announced)
+	if !changed || stored.FixedAddresses {
+		return nil
+	}
+	keys["api_urls"], keys["nats_urls"], keys["nodes"] = next.APIURLs, next.NATSURLs, next.Nodes
+	if data, err = json.MarshalIndent(keys, "", "  "); err != nil {
+		return err
+	}
+	if err := replaceFile(file, append(data, '\n')); err != nil {
+		return err
+	}
+	return os.Chmod(file, info.Mode().Perm())
+}
+
+// urls returns the URLs of the API. The list may change, but never becomes shorter, so an index stays valid.
+func (c *cluster) urls() []string { return *c.urlList.Load() }
+
+// setURLs replaces the URLs of the API. If there are fewer than before, some are listed twice.
+func (c *cluster) setURLs(urls []string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	var before []string
+	if list := c.urlList.Load(); list != nil {
+		before = *list
+	}
+	next := make([]string, max(len(urls), len(before)))
+	for i := range next {
+		next[i] = strings.Trim(urls[i%len(urls)], " /")
+		if i >= len(before) {
+			c.clockOffsets, c.instances = append(c.clockOffsets, 0), append(c.instances, instance{})
+		} else if next[i] != before[i] {
+			c.clockOffsets[i], c.instances[i] = 0, instance{}
+		}
+	}
+	c.urlList.Store(&next)
+}
+
+// followAddressesLoop keeps the addresses current while the program sends no requests of its own.
+func (c *Conn) followAddressesLoop(ctx context.Context) {
+	book := c.transport.book
+	for delay := addressRefreshInterval; ; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-c.discoverySignal:
+			delay = minAddressRefreshDelay
+		case <-time.After(delay/2 + rand.N(delay/2)):
+			delay = min(2*delay, addressRefreshInterval)
+			if book.isFollowing() || delay == addressRefreshInterval && rand.N(10) == 0 { // the cluster may have been upgraded
+				notify(c.refreshSignal)
+			}
+		}
+	}
+}
+
+// updateServerPool gives the live connection the current addresses, for its next reconnect.
+func (c *Conn) updateServerPool() {
+	l, urls := c.liveConn(), c.transport.serverURLs()
+	if slices.Equal(urls, l.urls) {
+		return
+	}
+	l.urls = slices.Clone(urls)
+	rand.Shuffle(len(urls), func(i, j int) { urls[i], urls[j] = urls[j], urls[i] })
+	_ = l.nc.SetServerPool(urls) // fails only if the connection is closed
+}

@@ -1,0 +1,260 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"net"
+	"net/netip"
+	"net/url"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/sys"
+)
+
+// This file decides whether a Conn uses the NATS ports or WebSocket on the API port. nats.go always has a
+// list of NATS addresses, and routeDialer gives it a connection of either kind. So a Conn can change its
+// route at any reconnect, and keeps its subscriptions.
+
+// transport holds the ways of a Conn to the servers. It is safe for concurrent use.
+type transport struct {
+	cfg     DialConfig
+	routes  *routes
+	direct  []string     // the URLs of NATS ports in cfg
+	bridges []string     // host:port of the wss:// URLs in cfg
+	book    *addressBook // has newer URLs than direct; may be nil
+
+	failures atomic.Int32 // dials since a server was last reached
+	probing  atomic.Bool
+
+	mu            sync.Mutex
+	directDials   context.Context // ends when the route changes to WebSocket
+	cancelDirects context.CancelFunc
+}
+
+func newTransport(ctx context.Context, cfg DialConfig) (*transport, error) {
+	t := &transport{cfg: cfg, routes: newRoutes(nil, "")}
+	t.directDials, t.cancelDirects = context.WithCancel(context.WithoutCancel(ctx))
+	for _, raw := range cfg.URLs {
+		if !strings.HasPrefix(strings.TrimSpace(raw), "wss://") {
+			t.direct = append(t.direct, raw)
+			continue
+		}
+		u, err := url.Parse(strings.TrimSpace(raw))
+		if err != nil || u.Hostname() == "" || u.User != nil || !slices.Contains([]string{"", "/", bus.WebSocketPath}, u.Path) {
+			return nil, bus.E(bus.Invalid, "a WebSocket address must be wss://host:port%s", bus.WebSocketPath)
+		}
+		t.bridges = append(t.bridges, hostPort(u.Host))
+	}
+	if cfg.API != nil {
+		t.routes = cfg.API.cluster.routes
+		if book := cfg.API.cluster.book; book != nil && slices.Equal(book.initialNATS, cfg.URLs) && len(t.bridges) == 0 {
+			t.book = book
+		}
+	}
+	return t, nil
+}
+
+// serverURLs returns the URLs for nats.go. Without NATS ports they only stand for the WebSocket addresses.
+func (t *transport) serverURLs() (urls []string) {
+	switch {
+	case t.book != nil:
+		return t.book.natsURLs()
+	case len(t.direct) > 0:
+		return slices.Clone(t.direct)
+	}
+	for _, address := range t.bridges {
+		urls = append(urls, "tls://"+address)
+	}
+	return urls
+}
+
+// bridgeAddresses returns host:port of each place at which a WebSocket may be opened.
+func (t *transport) bridgeAddresses() (addresses []string) {
+	if len(t.bridges) > 0 || t.cfg.API == nil {
+		return t.bridges
+	}
+	apiURLs := t.cfg.API.cluster.urls()
+	if !slices.ContainsFunc(slices.Concat(apiURLs, t.direct), isRemote) {
+		return nil // no firewall stands between the programs of one machine
+	}
+	for _, u := range apiURLs {
+		addresses = append(addresses, hostPort(u))
+	}
+	return addresses
+}
+
+// isRemote reports whether a URL may name another machine.
+func isRemote(raw string) bool {
+	u, err := url.Parse(strings.TrimSpace(raw))
+	if err != nil {
+		return true
+	}
+	ip, _ := netip.ParseAddr(u.Hostname())
+	return u.Hostname() != "localhost" && !ip.IsLoopback()
+}
+
+func (t *transport) usesBridge() bool {
+	return len(t.direct) == 0 || t.routes.useBridge.Load() && len(t.bridgeAddresses()) > 0
+}
+
+// hasOtherServers reports whether a new connection may reach another server. One WebSocket address may be
+// that of a load balancer.
+func (t *transport) hasOtherServers() bool { return len(t.serverURLs()) > 1 || t.usesBridge() }
+
+func (t *transport) dialBridge(ctx context.Context, first int) (net.Conn, error) {
+	trust, err := loadTLSConfig(t.cfg.TLS, t.cfg.CAFile)
+	if len(t.bridges) == 0 {
+		trust, err = t.cfg.API.cluster.tlsConfig()
+	}
+	if err != nil {
+		return nil, err
+	}
+	return t.routes.dialBridge(ctx, t.bridgeAddresses(), first, trust)
+}
+
+// findRoute tries both routes, and makes later dials use one that works. The NATS ports have a head start.
+// It returns why no server can be reached, or nil if one can, even if that server refuses the user.
+func (t *transport) findRoute(ctx context.Context) error {
+	probes := []func(context.Context) (net.Conn, error){t.probeDirect}
+	if len(t.direct) == 0 {
+		probes = nil
+	}
+	if len(t.bridgeAddresses()) > 0 {
+		probes = append(probes, func(ctx context.Context) (net.Conn, error) { return t.dialBridge(ctx, 0) })
+	}
+	conn, winner, errs := dialFirst(ctx, headStart, probes)
+	switch {
+	case len(errs) == 1:
+		return errs[0]
+	case errs != nil:
+		return errNoRoute(errs[0], errs[1])
+	}
+	_ = conn.Close()
+	if len(probes) > 1 {
+		t.setRoute(winner == 1)
+	}
+	return nil
+}
+
+// errNoRoute adds the failure of WebSocket to that of the NATS ports.
+func errNoRoute(direct, bridge error) error {
+	d, b := new(bus.Error), new(bus.Error)
+	if !errors.As(direct, &d) || !errors.As(bridge, &b) {
+		return direct
+	}
+	both := *d
+	both.Msg += "; over WebSocket: " + b.Msg
+	return &both
+}
+
+// probeDirect succeeds as soon as the NATS port of one server has proven who it is. Its connection is of no use.
+func (t *transport) probeDirect(ctx context.Context) (net.Conn, error) {
+	trust, err := loadTLSConfig(t.cfg.TLS, t.cfg.CAFile)
+	if err != nil {
+		return nil, err
+	}
+	urls := t.serverURLs()
+	done := make(chan error, len(urls)+1)
+	verify := trust.VerifyConnection
+	trust.VerifyConnection = func(state tls.ConnectionState) error {
+		if verify != nil {
+			if err := verify(state); err != nil {
+				return err
+			}
+		}
+		done <- nil
+		return nil
+	}
+	go func() {
+		ctx, cancel := context.WithTimeout(ctx, connectTimeout)
+		defer cancel()
+		done <- sys.CheckServers(ctx, urls, trust)
+	}()
+	if err := <-done; err != nil {
+		return nil, err
+	}
+	conn, _ := net.Pipe()
+	return conn, nil
+}
+
+func (t *transport) setRoute(useBridge bool) {
+	if t.routes.useBridge.Load() != useBridge {
+		t.cfg.Log.Info("another route to the servers is used", "websocket", useBridge)
+	}
+	t.routes.remember(&t.routes.useBridge, useBridge)
+	if useBridge { // a dial that waits for a firewall need not run into its timeout
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		t.cancelDirects()
+		t.directDials, t.cancelDirects = context.WithCancel(context.WithoutCancel(t.directDials))
+	}
+}
+
+// routeDialer is the dialer of one nats.Conn, which makes one dial at a time.
+type routeDialer struct {
+	conn    *Conn
+	direct  dialer
+	bridged atomic.Bool // the last dial has opened a WebSocket
+}
+
+// Dial opens a connection on the current route. If a whole round has reached no server, it looks for another
+// route in the background, so that the failover between nodes never waits for that.
+func (d *routeDialer) Dial(network, address string) (net.Conn, error) {
+	t := d.conn.transport
+	urls := t.serverURLs()
+	index := slices.IndexFunc(urls, func(u string) bool { return strings.EqualFold(natsAddress(u), address) })
+	if index < 0 && t.book != nil {
+		return nil, errors.New("not an address of the profile") // nats.go has it from a server
+	}
+	round := len(urls)
+	if t.usesBridge() {
+		round = 1 // one dial tries all nodes
+	}
+	if int(t.failures.Add(1)) > round && len(t.direct) > 0 && len(t.bridgeAddresses()) > 0 && t.probing.CompareAndSwap(false, true) {
+		go func() {
+			defer t.probing.Store(false)
+			_ = t.findRoute(d.conn.openCtx)
+		}()
+	}
+	d.bridged.Store(false)
+	t.mu.Lock()
+	directDials := t.directDials
+	t.mu.Unlock()
+	if !t.usesBridge() {
+		conn, err := d.direct.dialContext(directDials, network, address)
+		if err == nil || !t.usesBridge() {
+			return conn, err
+		}
+	}
+	conn, err := t.dialBridge(d.conn.openCtx, max(index, 0))
+	d.bridged.Store(err == nil)
+	return conn, err
+}
+
+// SkipTLSHandshake tells nats.go that the connection of the last dial has TLS already.
+func (d *routeDialer) SkipTLSHandshake() bool { return d.bridged.Load() }
+
+// natsAddress returns the host:port that nats.go dials for a URL.
+func natsAddress(raw string) string {
+	if raw = strings.TrimSpace(raw); !strings.Contains(raw, "://") {
+		raw = "tls://" + raw
+	}
+	u, err := url.Parse(raw)
+	if err != nil {
+		return ""
+	}
+	return net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), "4222"))
+}
+
+// Server returns the name of the server to which the Conn is connected, or "", and whether the connection
+// is a WebSocket.
+func (c *Conn) Server() (name string, overWebSocket bool) {
+	l := c.liveConn()
+	return l.nc.ConnectedServerName(), l.dialer.bridged.Load()
+}

@@ -1,0 +1,139 @@
+package client
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/coder/websocket"
+
+	"unibus.internal/bus"
+)
+
+const (
+	// bridgeTimeout limits the search for a node that accepts a WebSocket.
+	bridgeTimeout = dialTimeout + tlsTimeout
+	// bridgeDialStagger is how long one node may take before the next one is tried beside it.
+	bridgeDialStagger = 500 * time.Millisecond
+)
+
+// dialBridge opens a WebSocket at one of the API addresses, host:port, beginning with that of index first.
+// A single address is tried several times, because a load balancer chooses another node each time.
+func (r *routes) dialBridge(ctx context.Context, addresses []string, first int, trust *tls.Config) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, bridgeTimeout)
+	defer cancel()
+	dials := make([]func(context.Context) (net.Conn, error), max(len(addresses), minAttempts))
+	for i := range dials {
+		dials[i] = func(ctx context.Context) (net.Conn, error) {
+			return r.dialWebSocket(ctx, addresses[(first+i)%len(addresses)], trust)
+		}
+	}
+	conn, _, errs := dialFirst(ctx, bridgeDialStagger, dials)
+	if errs == nil {
+		return conn, nil
+	}
+	var causes []string
+	for i, err := range errs {
+		where := "wss://" + addresses[(first+i)%len(addresses)]
+		if why := bus.CertificateError(where, err); why != nil {
+			return nil, why
+		}
+		causes = append(causes, fmt.Sprintf("%s: %v", where, err))
+	}
+	slices.Sort(causes)
+	return nil, bus.E(bus.Unavailable, "%s", strings.Join(slices.Compact(causes), "; ")).
+		WithHint("unibusctl env shows where the address comes from")
+}
+
+// dialWebSocket opens the WebSocket of one address.
+func (r *routes) dialWebSocket(ctx context.Context, address string, trust *tls.Config) (net.Conn, error) {
+	trust = trust.Clone()
+	trust.NextProtos = []string{"http/1.1"} // HTTP/2 has no Upgrade
+	secured, err := r.dialTLS(ctx, address, trust)
+	if err != nil {
+		return nil, err
+	}
+	transport := &http.Transport{
+		DialTLSContext: func(context.Context, string, string) (net.Conn, error) { return recordWriter{secured}, nil },
+	}
+	target := "wss://" + strings.TrimSuffix(address, ":443") + bus.WebSocketPath
+	ws, resp, err := websocket.Dial(ctx, target, &websocket.DialOptions{ //nolint:bodyclose // the library closes it
+		HTTPClient: &http.Client{Transport: transport, CheckRedirect: refuseRedirect},
+	})
+	if err != nil {
+		_ = secured.NetConn().Close()
+		return nil, explainRefusedUpgrade(resp, err)
+	}
+	return webSocketConn{websocket.NetConn(context.WithoutCancel(ctx), ws, websocket.MessageBinary), ws, secured}, nil
+}
+
+// explainRefusedUpgrade returns why a WebSocket handshake has failed. resp may be nil.
+func explainRefusedUpgrade(resp *http.Response, err error) error {
+	switch {
+	case errors.Is(err, context.DeadlineExceeded):
+		return errors.New("no answer in time")
+	case resp == nil || resp.StatusCode < http.StatusMultipleChoices:
+		return unwrapURLError(err)
+	case resp.StatusCode == http.StatusUnauthorized: // the answer of an earlier release to any unknown path
+		return errors.New("the node is too old for WebSocket")
+	}
+	body, _ := io.ReadAll(resp.Body) // the library has kept its beginning
+	e := new(bus.Error)
+	if errors.As(ErrorOf(resp.StatusCode, resp.Header, body), &e) && e.Hint != "" && e.Code != bus.Unavailable {
+		return fmt.Errorf("%s (%s)", e.Msg, e.Hint)
+	}
+	return errors.New(e.Msg)
+}
+
+// recordWriter gives each TLS record writeTimeout, for the reasons of writeTimeoutConn.
+type recordWriter struct{ *tls.Conn }
+
+func (w recordWriter) Write(b []byte) (written int, err error) {
+	const maxRecordSize = 16 << 10
+	for record := range slices.Chunk(b, maxRecordSize) {
+		_ = w.SetWriteDeadline(time.Now().Add(writeTimeout)) // fails only if the connection is closed
+		n, err := w.Conn.Write(record)
+		if written += n; err != nil {
+			_ = w.NetConn().Close()
+			return written, err
+		}
+	}
+	return written, nil
+}
+
+// webSocketConn is a WebSocket that nats.go can use in place of a TCP connection.
+type webSocketConn struct {
+	net.Conn
+	ws      *websocket.Conn
+	secured *tls.Conn
+}
+
+// Write reports each failure as one of the network, so that the caller waits for the next connection.
+func (c webSocketConn) Write(b []byte) (int, error) {
+	n, err := c.Conn.Write(b)
+	if err != nil {
+		return n, &net.OpError{Op: "write", Net: "websocket", Addr: c.RemoteAddr(), Err: err}
+	}
+	return n, nil
+}
+
+// Close makes no closing handshake: nats.go holds its lock meanwhile, and the node may be frozen.
+func (c webSocketConn) Close() error {
+	err := c.secured.NetConn().Close()
+	_ = c.ws.CloseNow()
+	_ = c.Conn.Close() // stops its timers
+	return err
+}
+
+// SetWriteDeadline does nothing: see recordWriter.
+func (webSocketConn) SetWriteDeadline(time.Time) error { return nil }
+
+func (c webSocketConn) LocalAddr() net.Addr  { return c.secured.LocalAddr() }
+func (c webSocketConn) RemoteAddr() net.Addr { return c.secured.RemoteAddr() }
