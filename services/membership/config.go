@@ -34,6 +34,8 @@ type config struct {
 	roomRate                        api.Rate
 	maxRequests                     int
 	maxConnections                  int
+	maxWebSockets                   int
+	browserOrigins                  []string
 	senderRate                      api.Rate // rate limit of each sender, in KiB
 	memberLimits                    bus.MemberLimits
 	consumerLimits                  gateway.ConsumerLimits
@@ -90,6 +92,10 @@ func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (c
 	parsed("max-connections", "UNIBUS_MAX_CONNECTIONS", "0",
 		"connections to the API at most; 0: three quarters of the files that this process may have open",
 		parseInRange(&c.maxConnections, strconv.Atoi, 0, math.MaxInt, "max connections %q is no number"))
+	parsed("max-websockets", "UNIBUS_MAX_WEBSOCKETS", "2048", "NATS connections over WebSocket at most; 0 turns WebSocket off",
+		parseInRange(&c.maxWebSockets, strconv.Atoi, 0, math.MaxInt, "max websockets %q is no number"))
+	parsed("browser-origins", "UNIBUS_BROWSER_ORIGINS", "",
+		"comma list of https://HOST[:PORT] whose pages may use WebSocket and /read", parseInto(&c.browserOrigins, parseOrigins))
 	parsed("rate-sender", "UNIBUS_RATE_SENDER", "2048:16384",
 		"KiB that this node records of one sender, in all durable rooms, PER_SECOND:BURST", parseInto(&c.senderRate, api.ParseRate))
 	parsed("member-limits", "UNIBUS_MEMBER_LIMITS", "500:5000:512MiB:2GiB",

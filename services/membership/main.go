@@ -164,6 +164,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, stderr 
 	self := node.New(node.Config{
 		Node: c.node, Conn: nc, Rooms: rooms, StoreReport: c.storeReport, Monitor: c.monitor,
 		ServerCommand: c.stopServer, APIAddress: c.authorities[0], Roots: roots, CertExpiry: certs.NotAfter,
+		NATSAddress:   c.publicServerAddress(),
 		IsOperational: func() bool { return health.IsOperational() }, Ready: func() (bool, string) { return health.Ready() },
 		IsArchived: func(name string) bool {
 			room, _, known := view.State().Room(bus.RoomID(strings.TrimPrefix(name, bus.RoomStream(""))))
@@ -207,6 +208,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, stderr 
 		Health: health, Log: log, Version: version,
 		TLS:  &tls.Config{GetCertificate: certs.Get, MinVersion: tls.VersionTLS12},
 		View: view, Store: store, Audit: auditWriter, Rooms: rec, Conn: nc, Blobs: blobs, Lease: c.lease, Cluster: self.Cluster,
+		NodeAddresses: self.Addresses, Bridge: newBridge(c, roots, log, registry), BrowserOrigins: c.browserOrigins,
 		Authorities: c.authorities, Proxies: c.proxies, KeyRate: c.keyRate, AddressRate: c.addressRate,
 		MaxRequests: c.maxRequests, MaxConnections: c.maxConnections, MemberLimits: c.memberLimits,
 		Signer: audit.SeedSigner(control.SeedFile), Metrics: registry,

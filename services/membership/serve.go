@@ -128,6 +128,7 @@ func serve(ctx context.Context, c config, log *slog.Logger, p components) int {
 	log.Info("draining", "delay", c.drainDelay)
 	sdNotify(stoppingNotification(c))
 	p.health.Drain()
+	p.server.Drain()
 	if code == 0 {
 		select {
 		case <-time.After(c.drainDelay):

@@ -41,6 +41,7 @@ import (
 	"unibus.internal/bus/files"
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/sig"
+	"unibus.internal/services/membership/internal/bridge"
 	"unibus.internal/services/membership/recorder"
 	"unibus.internal/services/membership/sso"
 )
@@ -60,6 +61,10 @@ type Config struct {
 	Blobs   *files.Store
 	Lease   time.Duration
 	Cluster func() bus.Cluster // state of all nodes, as this node knows it
+
+	NodeAddresses  func() string  // the value of bus.NodesHeader; may be nil
+	Bridge         *bridge.Bridge // serves WebSocket; nil: it is turned off
+	BrowserOrigins []string       // origins of the pages that may use WebSocket and /read
 
 	Authorities  []string       // host:port for which clients may sign requests to this node; never empty
 	Proxies      []netip.Prefix // proxies whose X-Forwarded-For is trusted
@@ -83,6 +88,7 @@ type Server struct {
 	webhooks *webhookHandler // serves /hooks and /read
 
 	forecaster *capacityForecaster
+	bridge     *bridge.Bridge // may be nil
 }
 
 // ProofMargin is how long a change may take to be confirmed, in addition to the lease duration that it
@@ -129,6 +135,7 @@ func NewServer(cfg Config) *Server {
 	}
 	m.registerTransferGauge(cfg.Metrics, a.transfers.inUse)
 	s := &Server{
+		bridge:     cfg.Bridge,
 		forecaster: f,
 		routes:     newRouter(cfg.Health, buildOpenAPI(cfg.Version), g, a),
 		webhooks: &webhookHandler{
@@ -153,7 +160,7 @@ func NewServer(cfg Config) *Server {
 }
 
 // newRouter returns the router for everything but webhooks. It matches a request to its operation before
-// authentication. Only the health probes, the OpenAPI document and the SSO offer are public.
+// authentication. Only the health probes, the OpenAPI document, the SSO offer and WebSocket are public.
 func newRouter(health *Health, doc []byte, g *authMiddleware, a *api) chi.Router {
 	r := chi.NewRouter()
 	r.Get("/healthz", health.serveHealthz)
@@ -162,6 +169,7 @@ func newRouter(health *Health, doc []byte, g *authMiddleware, a *api) chi.Router
 		writeJSON(w, http.StatusOK, map[string]string{"status": "ok"})
 	})
 	r.Get("/readyz", health.serveReadyz)
+	r.Get(bus.WebSocketPath, g.handleWebSocket)
 	r.Get(ssoPath, g.handleSSOOffer)
 	r.Get("/openapi.json", func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "application/json")
@@ -228,4 +236,16 @@ func (s *Server) Serve(ln net.Listener) error {
 
 // Shutdown stops accepting connections, and waits for the requests in flight
 // until ctx ends.
-func (s *Server) Shutdown(ctx context.Context) error { return s.http.Shutdown(ctx) }
+func (s *Server) Shutdown(ctx context.Context) error {
+	if s.bridge != nil {
+		s.bridge.Close()
+	}
+	return s.http.Shutdown(ctx)
+}
+
+// Drain tells the clients on WebSockets to move to another node.
+func (s *Server) Drain() {
+	if s.bridge != nil {
+		s.bridge.Drain()
+	}
+}

@@ -137,6 +137,9 @@ func (g *authMiddleware) handler(a *api, o *operation) http.HandlerFunc {
 		}
 		defer release()
 		w.Header().Set(bus.RunHeader, g.runID)
+		if x.caller != nil && g.cfg.NodeAddresses != nil {
+			w.Header().Set(bus.NodesHeader, g.cfg.NodeAddresses())
+		}
 		x.serve(a)
 	}
 }

@@ -70,7 +70,7 @@ func (d *connLimiter) onConnState(c net.Conn, s http.ConnState) {
 	case s == http.StateNew:
 		d.addConn(c)
 	case g == nil:
-	case s == http.StateClosed: // publishStreamOperation reports this for hijacked connections
+	case s == http.StateClosed: // the handlers report this for hijacked connections
 		d.removeConn(g)
 	case s == http.StateIdle && g.anonElement != nil:
 		g.idleTimer = time.AfterFunc(anonIdleTimeout, func() { closeTCP(c) })

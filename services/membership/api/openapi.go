@@ -98,6 +98,7 @@ func buildOpenAPI(version string) []byte {
 		paths[path] = jsonObject{"get": get}
 	}
 	paths[ssoPath] = ssoOfferOpenAPI(c)
+	paths[bus.WebSocketPath] = webSocketOpenAPI()
 	doc := jsonObject{
 		"openapi": "3.1.0",
 		"info": jsonObject{

@@ -116,6 +116,10 @@ const noLeaseText = "this node has no quorum"
 // against the state of that moment.
 func (s *webhookHandler) handleRead(x *exchange) hookResponse {
 	g := s.auth
+	crossOrigin := g.allowCrossOrigin(x)
+	if x.r.Method == http.MethodOptions && x.r.Header.Get("Access-Control-Request-Method") != "" {
+		return handleReadPreflight(x, crossOrigin)
+	}
 	if x.r.Method != http.MethodGet {
 		x.w.Header().Set("Allow", http.MethodGet)
 		return hookResponse{

@@ -35,6 +35,7 @@ type Config struct {
 	// command for the local nats-server, to which "stop" or "start" is appended; nil: none
 	ServerCommand []string
 	APIAddress    string                         // host:port under which the other nodes reach the API of this one
+	NATSAddress   string                         // host:port under which clients reach the nats-server of this node
 	Roots         func() (*x509.CertPool, error) // CAs of the other nodes' APIs
 	IsOperational func() bool                    // reports whether the services of this node run and are connected
 	Ready         func() (bool, string)          // reports whether the node may serve, and else the reason
@@ -73,6 +74,7 @@ type Node struct {
 	mu           sync.Mutex
 	outOfService string // why the node has left service; "" while it serves
 	degraded     string // the node's fault, and why it serves in spite of it
+	addresses    string // see Addresses
 	allNodes     []peer // all nodes, this one included
 	stats        map[string]*peerStats
 	members      []string // names of the cluster's nodes, fetched while one is unresponsive; nil if unknown
@@ -253,6 +255,7 @@ func (n *Node) evaluateAndReport(due bool) {
 	ready, why := n.cfg.Ready()
 	r := bus.NodeReport{V: 1, Node: n.cfg.Node, Able: f.operational &&
 		len(v.faults) == 0, Away: n.OutOfServiceReason() != "", Grant: v.permit.holder(now), API: n.cfg.APIAddress}
+	r.NATS = n.cfg.NATSAddress
 	if !ready {
 		r.Why = why
 	}
@@ -314,7 +317,7 @@ func (n *Node) updateClusterView(f healthInput, own bus.NodeReport) {
 	all := append(slices.Clone(f.peers), peer{NodeReport: own, lastSeen: f.now, hasClockOffset: true})
 	slices.SortFunc(all, func(a, b peer) int { return cmp.Compare(a.Node, b.Node) })
 	n.mu.Lock()
-	n.allNodes = all
+	n.allNodes, n.addresses = all, formatAddresses(all)
 	n.mu.Unlock()
 	first := n.cfg.Node // only one node writes: the first working one by name
 	for _, p := range f.peers {

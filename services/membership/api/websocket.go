@@ -1,0 +1,124 @@
+package api
+
+import (
+	"context"
+	"net"
+	"net/http"
+	"slices"
+	"strings"
+
+	"unibus.internal/bus"
+	"unibus.internal/services/membership/internal/bridge"
+)
+
+// handleWebSocket serves GET /nats, which carries the NATS protocol: see package bridge. The request is not
+// signed, because browsers and stock clients cannot do that. The connection counts as unauthenticated until
+// its NATS login has succeeded.
+func (g *authMiddleware) handleWebSocket(w http.ResponseWriter, r *http.Request) {
+	x := &exchange{
+		auth: g, w: w, r: r, id: newRequestID(), start: g.cfg.Now(),
+		remoteAddr: clientAddress(r, g.cfg.Proxies), route: bus.WebSocketPath,
+	}
+	defer x.logRequest()
+	w.Header().Set("X-Request-Id", x.id)
+	if err := g.checkUpgrade(x); err != nil {
+		x.writeError(x.markNoEffect(err))
+		return
+	}
+	conn, _ := r.Context().Value(connContextKey{}).(net.Conn)
+	ctx := context.WithoutCancel(r.Context())
+	upgraded, err := g.cfg.Bridge.Open(w, r, bridge.Peer{
+		Address: x.remoteAddr, Network: rateLimitPrefix(x.remoteAddr),
+		Admit:   func(key bus.UserKey) bool { return g.isUser(ctx, key) && g.conns.markAuthenticated(ctx, key) },
+		OnClose: func() { g.conns.onConnState(conn, http.StateClosed) },
+	})
+	switch {
+	case err != nil:
+		x.writeError(x.markNoEffect(err))
+	case upgraded:
+		x.status = http.StatusSwitchingProtocols
+	default:
+		x.status = http.StatusBadRequest
+	}
+}
+
+// checkUpgrade makes the checks that need no connection to the NATS server.
+func (g *authMiddleware) checkUpgrade(x *exchange) error {
+	if wait, ok := g.addressLimiter.allow(rateLimitPrefix(x.remoteAddr), g.cfg.Now()); !ok {
+		return x.rateLimitError("address", wait, g.addressLimiter.rate, "UNIBUS_RATE_ADDRESS")
+	}
+	switch origins := x.r.Header.Values("Origin"); {
+	case g.cfg.Bridge == nil:
+		return bus.E(bus.NotFound, "WebSocket is turned off on this node").WithHint("an admin can set UNIBUS_MAX_WEBSOCKETS")
+	case len(origins) > 0 && !isAllowedOrigin(g.cfg.BrowserOrigins, origins):
+		x.reason = "origin"
+		return errOrigin
+	case !strings.EqualFold(x.r.Header.Get("Upgrade"), "websocket"):
+		return bus.E(bus.Invalid, "this is no WebSocket handshake").
+			WithHint("a load balancer must pass on the headers Upgrade and Connection, over HTTP/1.1")
+	}
+	if ready, _ := g.cfg.Health.Ready(); !ready {
+		return bus.E(bus.Unavailable, "this node is not ready")
+	}
+	return nil
+}
+
+// isUser reports whether a key that the NATS server has accepted belongs to a user, and not to a service or
+// an operator. The auth service may know a new user sooner than this View does.
+func (g *authMiddleware) isUser(ctx context.Context, key bus.UserKey) bool {
+	isKnown := func() bool {
+		_, _, known := g.cfg.View.State().User(key)
+		return known
+	}
+	if isKnown() {
+		return true
+	}
+	ctx, cancel := context.WithTimeout(ctx, authTimeout)
+	defer cancel()
+	return g.cfg.View.Barrier(ctx) == nil && isKnown()
+}
+
+var errOrigin = bus.E(bus.Forbidden, "pages of this origin may not use unibus").
+	WithHint("an admin can add it to UNIBUS_BROWSER_ORIGINS")
+
+// isAllowedOrigin decides about the Origin headers of a request. Browsers send one; other programs send none.
+func isAllowedOrigin(allowed, origins []string) bool {
+	return len(origins) == 1 && slices.Contains(allowed, origins[0])
+}
+
+// allowCrossOrigin lets a page of an allowed origin read the response. It reports whether the origin is allowed.
+func (g *authMiddleware) allowCrossOrigin(x *exchange) bool {
+	origins := x.r.Header.Values("Origin")
+	if !isAllowedOrigin(g.cfg.BrowserOrigins, origins) {
+		return false
+	}
+	x.w.Header().Set("Access-Control-Allow-Origin", origins[0])
+	x.w.Header().Set("Access-Control-Expose-Headers", "Retry-After, "+warningHeader)
+	x.w.Header().Set("Vary", "Origin")
+	return true
+}
+
+// handleReadPreflight answers a browser's question whether a page may send a read token.
+func handleReadPreflight(x *exchange, allowed bool) hookResponse {
+	if !allowed {
+		x.reason = "origin"
+		return hookResponse{status: http.StatusForbidden, text: ErrorWithHint(errOrigin)}
+	}
+	x.w.Header().Set("Access-Control-Allow-Methods", http.MethodGet)
+	x.w.Header().Set("Access-Control-Allow-Headers", "Authorization")
+	x.w.Header().Set("Access-Control-Max-Age", "600")
+	return hookResponse{status: http.StatusNoContent}
+}
+
+func webSocketOpenAPI() jsonObject {
+	responses := jsonObject{"101": jsonObject{"description": "The connection now carries the NATS protocol."}}
+	for _, status := range []string{"400", "403", "404", "429", "503"} {
+		responses[status] = jsonObject{"$ref": "#/components/responses/" + status}
+	}
+	return jsonObject{"get": jsonObject{
+		"operationId": "openWebSocket", "tags": []string{"cluster"}, "summary": "Connect to NATS over WebSocket",
+		"security": []jsonObject{}, "responses": responses,
+		"description": "The client must log in with a user's nkey within 5 s. " +
+			"403: the Origin is not in UNIBUS_BROWSER_ORIGINS. 404: WebSocket is turned off.",
+	}}
+}

@@ -1,0 +1,156 @@
+// Package bridge carries the NATS protocol between WebSockets on the API port and the node's own nats-server.
+//
+// The server sees an ordinary TLS client, so the auth callout decides about each login and a revoke closes
+// the connection. The server's own WebSocket listener stays shut.
+//
+// The API port may be open to more networks than the NATS port, so the bridge passes on less than the server
+// would accept. Until the login has succeeded, that is one CONNECT with known fields and one PING. Only users
+// may log in, not services and operators. Afterwards a client may publish and subscribe, but not log in again.
+//
+// Messages are streamed through fixed buffers, so the number of connections bounds the memory.
+package bridge
+
+import (
+	"cmp"
+	"context"
+	"crypto/x509"
+	"log/slog"
+	"net/http"
+	"net/netip"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/coder/websocket"
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
+
+	"unibus.internal/bus"
+)
+
+const (
+	// loginTimeout limits the time from the upgrade to the end of the login.
+	loginTimeout = 5 * time.Second
+	// maxLogins limits the connections that have not logged in yet.
+	maxLogins = 256
+)
+
+// Why a connection is refused, in metrics and logs.
+const (
+	refusedFull     = "full"
+	refusedServer   = "server"
+	refusedEvicted  = "evicted"
+	refusedTimeout  = "timeout"
+	refusedSize     = "size"
+	refusedProtocol = "protocol"
+	refusedLogin    = "login"
+	refusedNoUser   = "no_user"
+)
+
+// Config configures a Bridge.
+type Config struct {
+	Server         string                         // host:port of the node's nats-server
+	Roots          func() (*x509.CertPool, error) // the CAs of its certificate
+	MaxConnections int
+	Log            *slog.Logger
+	Metrics        prometheus.Registerer
+}
+
+// Peer is what the API knows about the sender of an upgrade request.
+type Peer struct {
+	Address netip.Addr
+	Network netip.Prefix // the addresses that count as one sender
+	// Admit is called when the server has accepted a key. It reports whether the key is a user's.
+	Admit func(bus.UserKey) bool
+	// OnClose is called when an upgraded connection has ended.
+	OnClose func()
+}
+
+// Bridge holds the WebSocket connections of a node. It is safe for concurrent use.
+type Bridge struct {
+	cfg          Config
+	loginTimeout time.Duration
+	refused      *prometheus.CounterVec
+	draining     atomic.Bool
+	running      sync.WaitGroup
+
+	mu       sync.Mutex
+	sessions map[*session]struct{}
+	logins   []*session // those that have not logged in, the oldest first
+}
+
+// New returns a Bridge without connections.
+func New(cfg Config) *Bridge {
+	b := &Bridge{cfg: cfg, loginTimeout: loginTimeout, sessions: map[*session]struct{}{}}
+	metrics := promauto.With(cfg.Metrics)
+	b.refused = metrics.NewCounterVec(prometheus.CounterOpts{
+		Name: "unibus_websocket_refused_total", Help: "WebSocket connections that were refused or cut off.",
+	}, []string{"reason"})
+	for _, reason := range []string{
+		refusedFull, refusedServer, refusedEvicted, refusedTimeout, refusedSize, refusedProtocol, refusedLogin, refusedNoUser,
+	} {
+		b.refused.WithLabelValues(reason)
+	}
+	gauge := func(name, help string, count func() int) {
+		metrics.NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help}, func() float64 {
+			b.mu.Lock()
+			defer b.mu.Unlock()
+			return float64(count())
+		})
+	}
+	gauge("unibus_websocket_connections", "WebSocket connections of users.", func() int { return len(b.sessions) - len(b.logins) })
+	gauge("unibus_websocket_logins", "WebSocket connections that have not logged in yet.", func() int { return len(b.logins) })
+	gauge("unibus_websocket_max_connections", "WebSocket connections that this node accepts.", func() int { return cfg.MaxConnections })
+	return b
+}
+
+// Open upgrades a request and serves the connection in the background. The caller must have checked its
+// origin. If the error is nil, Open has responded, and upgraded says whether it has accepted the handshake.
+func (b *Bridge) Open(w http.ResponseWriter, r *http.Request, peer Peer) (upgraded bool, err error) {
+	s := newSession(context.WithoutCancel(r.Context()), b, peer)
+	if err := b.add(s); err != nil {
+		s.cancel(nil)
+		return false, err
+	}
+	// The server comes first, so that a load balancer or client can try another node after a 503.
+	if err := s.dialServer(); err != nil {
+		b.remove(s)
+		b.refused.WithLabelValues(cmp.Or(s.refusal(nil), refusedServer)).Inc()
+		return false, bus.E(bus.Unavailable, "the NATS server of this node does not answer")
+	}
+	ws, err := websocket.Accept(hijacker{w, s}, r, &websocket.AcceptOptions{InsecureSkipVerify: true})
+	if err != nil {
+		b.remove(s)
+		return false, nil //nolint:nilerr // Accept has sent the error
+	}
+	go func() {
+		defer b.remove(s)
+		defer peer.OnClose()
+		s.run(ws)
+	}()
+	return true, nil
+}
+
+// Drain refuses new connections, and tells clients to move to another node, as nats-server does in lame
+// duck mode.
+func (b *Bridge) Drain() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.draining.Store(true)
+	for s := range b.sessions {
+		if s.admitted {
+			s.wake()
+		}
+	}
+}
+
+// Close ends all connections, and waits for that.
+func (b *Bridge) Close() {
+	b.mu.Lock()
+	b.draining.Store(true)
+	for s := range b.sessions {
+		s.cancel(nil)
+	}
+	b.mu.Unlock()
+	b.running.Wait()
+}

@@ -1,0 +1,130 @@
+package bridge
+
+import (
+	"bufio"
+	"context"
+	"crypto/tls"
+	"errors"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"time"
+
+	"github.com/coder/websocket"
+)
+
+const (
+	// maxLoginBytes limits what a client may send before it has logged in, frame headers and pings included.
+	maxLoginBytes = 16 << 10
+	// writeTimeout is how long one buffer may wait for a client or the server. It is above the server's
+	// write_deadline, so that the server decides who is a slow consumer.
+	writeTimeout = 15 * time.Second
+)
+
+// closeTCP closes a connection without the TLS close message, which could block.
+func closeTCP(c net.Conn) {
+	if secured, ok := c.(*tls.Conn); ok {
+		c = secured.NetConn()
+	}
+	_ = c.Close()
+}
+
+// limitedConn limits the time of each write, and the bytes that are read before the login.
+type limitedConn struct {
+	net.Conn
+	loggedIn  bool // set before a second goroutine uses the connection
+	bytesRead int
+}
+
+func (c *limitedConn) Read(p []byte) (int, error) {
+	if c.loggedIn {
+		return c.Conn.Read(p)
+	}
+	if c.bytesRead > maxLoginBytes {
+		return 0, refusal(refusedSize)
+	}
+	n, err := c.Conn.Read(p)
+	c.bytesRead += n
+	return n, err
+}
+
+func (c *limitedConn) Write(p []byte) (int, error) {
+	_ = c.SetWriteDeadline(time.Now().Add(writeTimeout)) // fails only if the connection is closed
+	return c.Conn.Write(p)
+}
+
+func (c *limitedConn) Close() error {
+	closeTCP(c.Conn)
+	return nil
+}
+
+// hijacker gives the WebSocket library a limitedConn that ends with its session.
+type hijacker struct {
+	http.ResponseWriter
+	session *session
+}
+
+func (h hijacker) Hijack() (net.Conn, *bufio.ReadWriter, error) {
+	conn, buffered, err := http.NewResponseController(h.ResponseWriter).Hijack()
+	if err != nil {
+		return nil, nil, err
+	}
+	h.session.client = &limitedConn{Conn: conn}
+	context.AfterFunc(h.session.ctx, func() { closeTCP(conn) })
+	const maxFrameHeader = 14 // so that a frame needs one write
+	return h.session.client, bufio.NewReadWriter(buffered.Reader, bufio.NewWriterSize(h.session.client, bufferSize+maxFrameHeader)), nil
+}
+
+// messageStream makes a stream of bytes of a WebSocket. NATS clients split operations over messages as they
+// like, and some send text messages.
+type messageStream struct {
+	// ctx never ends, or the library would register each call with it. Closing the connection ends the calls.
+	ctx     context.Context
+	ws      *websocket.Conn
+	message io.Reader // nil between messages
+}
+
+func (m *messageStream) Read(p []byte) (n int, err error) {
+	for n == 0 && err == nil {
+		if m.message == nil {
+			if _, m.message, err = m.ws.Reader(m.ctx); err != nil {
+				return 0, err
+			}
+		}
+		if n, err = m.message.Read(p); err == io.EOF { //nolint:errorlint // a wrapped EOF is a broken connection
+			m.message, err = nil, nil
+		}
+	}
+	return n, err
+}
+
+func (m *messageStream) Write(p []byte) (int, error) {
+	if err := m.ws.Write(m.ctx, websocket.MessageBinary, p); err != nil {
+		return 0, err
+	}
+	return len(p), nil
+}
+
+// flushingReader calls flush before each read, so that nothing stays in a buffer while the reader waits. A
+// read deadline only makes it call flush again.
+type flushingReader struct {
+	from  io.Reader
+	flush func() error
+}
+
+func (f flushingReader) Read(p []byte) (int, error) {
+	for {
+		if err := f.flush(); err != nil {
+			return 0, err
+		}
+		n, err := f.from.Read(p)
+		conn, isConn := f.from.(net.Conn)
+		if !isConn || !errors.Is(err, os.ErrDeadlineExceeded) {
+			return n, err
+		}
+		if err := conn.SetReadDeadline(time.Time{}); n > 0 || err != nil {
+			return n, err
+		}
+	}
+}

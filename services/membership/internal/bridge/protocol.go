@@ -1,0 +1,150 @@
+package bridge
+
+import (
+	"bufio"
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/netip"
+	"strconv"
+	"strings"
+
+	"unibus.internal/bus"
+)
+
+// bufferSize is the size of each buffer, and so the longest line. nats-server accepts lines of 4 KiB.
+const bufferSize = 8 << 10
+
+// maxNameLength limits the name that a client gives its connection, in bytes.
+const maxNameLength = 256
+
+// refusal is the error of a connection that the bridge ends on purpose. Its text is the reason.
+type refusal string
+
+func (r refusal) Error() string { return string(r) }
+
+// readLine returns the next line with its end. The line is valid until the next read.
+func readLine(in *bufio.Reader) ([]byte, error) {
+	line, err := in.ReadSlice('\n')
+	if errors.Is(err, bufio.ErrBufferFull) {
+		return nil, refusal(refusedSize)
+	}
+	return line, err
+}
+
+// hasVerb reports whether a line begins with the operation verb, in any case.
+func hasVerb(line []byte, verb string) bool {
+	n := len(verb)
+	if len(line) <= n || strings.IndexByte(" \t\r", line[n]) < 0 {
+		return false
+	}
+	for i := range n {
+		if c := line[i]; c != verb[i] && (verb[i] < 'A' || c != verb[i]+'a'-'A') {
+			return false
+		}
+	}
+	return true
+}
+
+// payloadSize returns how many bytes follow the line of a message: its last field, and the end of a line.
+func payloadSize(line []byte) (int, error) {
+	line = bytes.TrimRight(line, " \t\r\n")
+	size, err := strconv.ParseUint(string(line[bytes.LastIndexAny(line, " \t")+1:]), 10, 30)
+	if err != nil {
+		return 0, refusal(refusedProtocol)
+	}
+	return int(size) + len("\r\n"), nil
+}
+
+// checkClientLine decides whether a user who has logged in may send a line, and returns the size of its
+// payload. The server accepts a second CONNECT, by which a user could become a service. So only known
+// operations pass, and only in a form whose end the server cannot see elsewhere.
+func checkClientLine(line []byte) (payload int, err error) {
+	if end := bytes.IndexByte(line, '\r'); end < 0 || end != len(line)-len("\r\n") {
+		return 0, refusal(refusedProtocol)
+	}
+	switch {
+	case hasVerb(line, "PUB"), hasVerb(line, "HPUB"):
+		return payloadSize(line)
+	case hasVerb(line, "SUB"), hasVerb(line, "UNSUB"), hasVerb(line, "PING"), hasVerb(line, "PONG"):
+		return 0, nil
+	}
+	return 0, refusal(refusedProtocol)
+}
+
+// copyPayload copies n bytes. It does not use io.CopyN, because a read from in may flush out.
+func copyPayload(out *bufio.Writer, in *bufio.Reader, n int) error {
+	for n > 0 {
+		if _, err := in.Peek(1); err != nil {
+			return err
+		}
+		part, _ := in.Peek(min(n, in.Buffered()))
+		if _, err := out.Write(part); err != nil {
+			return err
+		}
+		_, _ = in.Discard(len(part))
+		n -= len(part)
+	}
+	return nil
+}
+
+// connectOptions are the fields of CONNECT that the server gets. Passwords and tokens are not among them.
+type connectOptions struct {
+	NKey         string `json:"nkey"`
+	Signature    string `json:"sig"`
+	Name         string `json:"name"`
+	Lang         string `json:"lang"`
+	Version      string `json:"version"`
+	Protocol     int    `json:"protocol"`
+	Verbose      bool   `json:"verbose"`
+	Pedantic     bool   `json:"pedantic"`
+	Echo         bool   `json:"echo"`
+	Headers      bool   `json:"headers"`
+	NoResponders bool   `json:"no_responders"`
+	TLSRequired  bool   `json:"tls_required"`
+}
+
+// parseConnect reads the first line of a client. The server sees only the address of the bridge, so the
+// client's address is put before the name of the connection.
+func parseConnect(line []byte, from netip.Addr) (connectOptions, bus.UserKey, error) {
+	o := connectOptions{Verbose: true, Pedantic: true, Echo: true} // the defaults of the server
+	if !hasVerb(line, "CONNECT") || json.Unmarshal(line[len("CONNECT"):], &o) != nil {
+		return o, bus.UserKey{}, refusal(refusedProtocol)
+	}
+	key, err := bus.ParseUserKey(o.NKey)
+	if err != nil || key.NKey() != o.NKey || o.Signature == "" {
+		return o, bus.UserKey{}, refusal(refusedLogin)
+	}
+	name := strings.ToValidUTF8(o.Name[:min(len(o.Name), maxNameLength)], "")
+	o.Name, o.TLSRequired = strings.TrimSpace(fmt.Sprintf("[wss %s] %s", from, name)), true
+	return o, key, nil
+}
+
+// serverInfo holds the fields of an INFO line.
+type serverInfo map[string]any
+
+// parseInfo reads an INFO line and drops what a client behind the bridge must not act on: the demand to
+// begin TLS, which the WebSocket has already, and the addresses of NATS ports.
+func parseInfo(line []byte) (serverInfo, error) {
+	var info serverInfo
+	if !hasVerb(line, "INFO") {
+		return nil, errors.New("the server has sent no INFO")
+	}
+	decoder := json.NewDecoder(bytes.NewReader(line[len("INFO"):]))
+	decoder.UseNumber()
+	if err := decoder.Decode(&info); err != nil || info == nil {
+		return nil, errors.New("the server's INFO cannot be read")
+	}
+	for _, name := range []string{"tls_required", "connect_urls", "ws_connect_urls", "host", "port", "ip", "client_ip"} {
+		delete(info, name)
+	}
+	info["tls_available"] = true // clients that insist on TLS look for this
+	return info, nil
+}
+
+// writeJSONLine writes an operation whose argument is JSON. An error shows at the next flush.
+func writeJSONLine(out *bufio.Writer, verb string, argument any) {
+	data, _ := json.Marshal(argument) // it was decoded from JSON
+	_, _ = fmt.Fprintf(out, "%s %s\r\n", verb, data)
+}

@@ -1,0 +1,274 @@
+package bridge
+
+import (
+	"bufio"
+	"context"
+	"crypto/tls"
+	"errors"
+	"net"
+	"time"
+
+	"github.com/coder/websocket"
+
+	"unibus.internal/bus"
+)
+
+const (
+	// serverTimeout limits the connection to the server. It is below the 2 s that clients wait.
+	serverTimeout = 1500 * time.Millisecond
+	// closeTimeout limits the time for the last bytes and the closing handshake.
+	closeTimeout = time.Second
+)
+
+// session is one WebSocket and its connection to the server. One goroutine makes the login. Afterwards it
+// relays what the server sends, and a second one what the client sends.
+type session struct {
+	bridge *Bridge
+	peer   Peer
+	began  time.Time
+	ctx    context.Context // closes both connections when it ends
+	cancel context.CancelCauseFunc
+
+	admitted bool // written with Bridge.mu
+
+	client     *limitedConn
+	server     *tls.Conn
+	fromClient *bufio.Reader
+	toServer   *bufio.Writer
+
+	fromServer *bufio.Reader
+	toClient   *bufio.Writer
+	info       serverInfo // the newest
+	inMessage  bool       // toClient has only a part of a message
+	hinted     bool       // the client knows that the node drains
+}
+
+func newSession(ctx context.Context, b *Bridge, peer Peer) *session {
+	s := &session{bridge: b, peer: peer, began: time.Now()}
+	s.ctx, s.cancel = context.WithCancelCause(ctx)
+	return s
+}
+
+// dialServer connects to the server as any client does: it reads INFO, and then begins TLS.
+func (s *session) dialServer() error {
+	defer time.AfterFunc(serverTimeout, func() { s.cancel(refusal(refusedServer)) }).Stop()
+	roots, err := s.bridge.cfg.Roots()
+	if err != nil {
+		return err
+	}
+	conn, err := new(net.Dialer).DialContext(s.ctx, "tcp", s.bridge.cfg.Server)
+	if err != nil {
+		return err
+	}
+	context.AfterFunc(s.ctx, func() { closeTCP(conn) })
+	s.fromServer = bufio.NewReaderSize(conn, bufferSize)
+	line, err := s.fromServer.ReadSlice('\n')
+	if err != nil {
+		return err
+	}
+	if s.info, err = parseInfo(line); err != nil {
+		return err
+	}
+	host, _, _ := net.SplitHostPort(s.bridge.cfg.Server)
+	s.server = tls.Client(conn, &tls.Config{RootCAs: roots, ServerName: host, MinVersion: tls.VersionTLS12})
+	return s.server.HandshakeContext(s.ctx)
+}
+
+// run serves the connection until one side ends it.
+func (s *session) run(ws *websocket.Conn) {
+	ws.SetReadLimit(-1) // messages are streamed, and the server limits payloads
+	stream := &messageStream{ctx: context.WithoutCancel(s.ctx), ws: ws}
+	s.toClient = bufio.NewWriterSize(stream, bufferSize)
+	s.toServer = bufio.NewWriterSize(&limitedConn{Conn: s.server}, bufferSize)
+	s.fromClient = bufio.NewReaderSize(flushingReader{stream, s.toServer.Flush}, bufferSize)
+	s.fromServer.Reset(flushingReader{s.server, s.flushToClient})
+
+	timer := time.AfterFunc(s.bridge.loginTimeout, func() { s.cancel(refusal(refusedTimeout)) })
+	key, err := s.login()
+	timer.Stop()
+	if err != nil {
+		s.report(err)
+		if reason := s.refusal(err); reason == refusedLogin || reason == refusedNoUser {
+			_, _ = s.toClient.WriteString("-ERR 'Authorization Violation'\r\n")
+		}
+		s.close(ws)
+		return
+	}
+	s.bridge.cfg.Log.Info("WebSocket login", "caller", key.NKey(), "from", s.peer.Address.String())
+	s.client.loggedIn = true
+	s.bridge.markAdmitted(s)
+	clientDone := make(chan struct{})
+	go func() {
+		defer close(clientDone)
+		s.report(s.relayClient())
+		// The server reads the rest, and then closes its side, which ends relayServer.
+		time.AfterFunc(closeTimeout, func() { s.cancel(nil) })
+		_ = s.toServer.Flush()
+		_ = s.server.CloseWrite()
+	}()
+	_ = s.relayServer() // it always ends with an error
+	s.close(ws)
+	<-clientDone
+}
+
+// close sends what is left, such as the server's last error, and ends both connections.
+func (s *session) close(ws *websocket.Conn) {
+	defer time.AfterFunc(closeTimeout, func() { s.cancel(nil) }).Stop()
+	closeTCP(s.server)
+	_ = s.toClient.Flush()
+	if s.admitted { // others get no time for a closing handshake
+		_ = ws.Close(websocket.StatusNormalClosure, "")
+	}
+	s.cancel(nil)
+	_ = ws.CloseNow()
+}
+
+// refusal returns the reason for which the bridge has ended the session, or "" if it has not.
+func (s *session) refusal(err error) string {
+	var reason refusal
+	if !errors.As(context.Cause(s.ctx), &reason) {
+		errors.As(err, &reason)
+	}
+	return string(reason)
+}
+
+// report counts a refusal. It logs at the debug level, because anybody can cause one.
+func (s *session) report(err error) {
+	if reason := s.refusal(err); reason != "" {
+		s.bridge.refused.WithLabelValues(reason).Inc()
+		s.bridge.cfg.Log.Debug("WebSocket refused", "reason", reason, "from", s.peer.Address.String())
+	}
+}
+
+// login relays CONNECT and PING. The server answers the PING only after it has accepted the key.
+func (s *session) login() (key bus.UserKey, err error) {
+	writeJSONLine(s.toClient, "INFO", s.info)
+	if err := s.toClient.Flush(); err != nil {
+		return key, err
+	}
+	line, err := readLine(s.fromClient)
+	if err != nil {
+		return key, err
+	}
+	options, key, err := parseConnect(line, s.peer.Address)
+	if err != nil {
+		return key, err
+	}
+	writeJSONLine(s.toServer, "CONNECT", options)
+	if options.Verbose { // such a client may wait for +OK before it sends PING
+		if err := s.awaitServer("+OK"); err != nil {
+			return key, err
+		}
+		_, _ = s.toClient.WriteString("+OK\r\n")
+		_ = s.toClient.Flush()
+	}
+	if line, err = readLine(s.fromClient); err != nil {
+		return key, err
+	}
+	if !hasVerb(line, "PING") {
+		return key, refusal(refusedProtocol)
+	}
+	_, _ = s.toServer.WriteString("PING\r\n")
+	if err := s.awaitServer("PONG"); err != nil {
+		return key, err
+	}
+	// Only now, when the client has proven that it holds the key, may the answer depend on whose key it is.
+	if !s.peer.Admit(key) {
+		return key, refusal(refusedNoUser)
+	}
+	_, err = s.toClient.WriteString("PONG\r\n")
+	return key, err
+}
+
+// awaitServer reads from the server during the login, up to the line with a verb.
+func (s *session) awaitServer(verb string) error {
+	if err := s.toServer.Flush(); err != nil {
+		return err
+	}
+	for {
+		line, err := readLine(s.fromServer)
+		switch {
+		case err != nil:
+			return err
+		case hasVerb(line, verb):
+			return nil
+		case string(line) == "-ERR 'Authorization Violation'\r\n":
+			return refusal(refusedLogin)
+		case hasVerb(line, "-ERR"):
+			_, _ = s.toClient.Write(line)
+			return refusal(refusedServer)
+		case hasVerb(line, "PING"):
+			_, _ = s.toServer.WriteString("PONG\r\n")
+			_ = s.toServer.Flush()
+		}
+	}
+}
+
+// relayClient passes the operations of a user on to the server.
+func (s *session) relayClient() error {
+	for {
+		line, err := readLine(s.fromClient)
+		if err != nil {
+			return err
+		}
+		payload, err := checkClientLine(line)
+		if err != nil {
+			return err
+		}
+		if _, err := s.toServer.Write(line); err != nil {
+			return err
+		}
+		if err := copyPayload(s.toServer, s.fromClient, payload); err != nil {
+			return err
+		}
+	}
+}
+
+// relayServer passes the operations of the server on. It follows their boundaries, so that it edits only
+// real INFO lines and never a payload that looks like one.
+func (s *session) relayServer() error {
+	for {
+		s.hintIfDraining()
+		line, err := readLine(s.fromServer)
+		if err != nil {
+			return err
+		}
+		if hasVerb(line, "INFO") {
+			if s.info, err = parseInfo(line); err != nil {
+				return err
+			}
+			writeJSONLine(s.toClient, "INFO", s.info)
+			continue
+		}
+		payload := 0
+		if hasVerb(line, "MSG") || hasVerb(line, "HMSG") {
+			if payload, err = payloadSize(line); err != nil {
+				return err
+			}
+		}
+		if _, err := s.toClient.Write(line); err != nil {
+			return err
+		}
+		s.inMessage = true
+		if err := copyPayload(s.toClient, s.fromServer, payload); err != nil {
+			return err
+		}
+		s.inMessage = false
+	}
+}
+
+func (s *session) flushToClient() error {
+	s.hintIfDraining()
+	return s.toClient.Flush()
+}
+
+// hintIfDraining sends the lame duck hint once, between two messages.
+func (s *session) hintIfDraining() {
+	if s.admitted && !s.inMessage && !s.hinted && s.bridge.draining.Load() {
+		s.hinted, s.info["ldm"] = true, true
+		writeJSONLine(s.toClient, "INFO", s.info)
+	}
+}
+
+// wake interrupts the wait for the server, so that the session calls hintIfDraining.
+func (s *session) wake() { _ = s.server.SetReadDeadline(time.Now()) }

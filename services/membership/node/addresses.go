@@ -1,0 +1,25 @@
+package node
+
+import "strings"
+
+// Addresses returns the value of bus.NodesHeader: where clients reach each node that has reported.
+func (n *Node) Addresses() string {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.addresses
+}
+
+// formatAddresses lists the nodes for bus.NodesHeader. A node of an earlier release reports no NATS address.
+func formatAddresses(nodes []peer) string {
+	var entries []string
+	for _, p := range nodes {
+		switch {
+		case p.API == "":
+		case p.NATS == "":
+			entries = append(entries, p.Node+" https://"+p.API)
+		default:
+			entries = append(entries, p.Node+" https://"+p.API+" tls://"+p.NATS)
+		}
+	}
+	return strings.Join(entries, ", ")
+}

@@ -1,0 +1,59 @@
+package main
+
+import (
+	"crypto/x509"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/url"
+	"strings"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"unibus.internal/services/membership/internal/bridge"
+)
+
+// newBridge returns the bridge from WebSocket to the node's server, or nil if the operator has turned it off.
+func newBridge(c config, roots func() (*x509.CertPool, error), log *slog.Logger, metrics prometheus.Registerer) *bridge.Bridge {
+	if c.maxWebSockets == 0 {
+		return nil
+	}
+	return bridge.New(bridge.Config{
+		Server: c.serverAddress(), Roots: roots, MaxConnections: c.maxWebSockets, Log: log, Metrics: metrics,
+	})
+}
+
+// serverAddress returns host:port of the node's own nats-server.
+func (c config) serverAddress() string {
+	address, _, _ := strings.Cut(c.natsURL, ",")
+	if _, rest, ok := strings.Cut(address, "://"); ok {
+		address = rest
+	}
+	u := url.URL{Host: strings.Trim(address[strings.LastIndexByte(address, '@')+1:], " /")}
+	if u.Port() == "" {
+		return net.JoinHostPort(u.Hostname(), "4222") // the default of nats.go
+	}
+	return u.Host
+}
+
+// publicServerAddress returns host:port under which clients reach the node's nats-server. The inventory
+// gives a node one public address for both of its ports.
+func (c config) publicServerAddress() string {
+	_, port, _ := net.SplitHostPort(c.serverAddress())
+	return net.JoinHostPort((&url.URL{Host: c.authorities[0]}).Hostname(), port)
+}
+
+// parseOrigins returns origins in the form in which browsers send them.
+func parseOrigins(s string) ([]string, error) {
+	origins := splitList(s)
+	for i, text := range origins {
+		origin := strings.ToLower(strings.TrimSuffix(text, "/"))
+		u, err := url.Parse(origin)
+		if err != nil || u.Scheme != "https" && u.Scheme != "http" || u.Hostname() == "" || origin != u.Scheme+"://"+u.Host ||
+			strings.Contains(origin, "*") {
+			return nil, fmt.Errorf("browser origin %q is not https://HOST or https://HOST:PORT", text)
+		}
+		origins[i] = strings.TrimSuffix(origin, map[string]string{"https": ":443", "http": ":80"}[u.Scheme])
+	}
+	return origins, nil
+}
