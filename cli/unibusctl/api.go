@@ -53,7 +53,7 @@ func (a *app) apiClient(urls, ca string, identity sig.Signer) (*client.Client, e
 	// replaced while a long command runs.
 	return newClient(a, client.Config{
 		URLs: strings.Split(urls, ","), CAFile: ca, Identity: identity,
-		SignIn: a.settings.profile.SignIn(),
+		SignIn: a.settings.profile.SignIn(), Profile: a.settings.profile,
 	}, "set --api-url URLS or UNIBUS_API_URL; unibusctl env shows what is used")
 }
 

@@ -28,7 +28,7 @@ func doctorCommand(a *app) *cli.Command {
 			"   unibusctl doctor --inventory nodes.env --node n1 --etc /etc/unibus --json",
 		Flags: []cli.Flag{
 			&cli.StringFlag{
-				Name: "inventory", TakesFile: true,
+				Name: "inventory", TakesFile: true, EnvVars: []string{"UNIBUS_INVENTORY"},
 				Usage: "`nodes.env`: also ask route ports, certificates of routes and monitors", Destination: &inventory,
 			},
 			&cli.StringFlag{

@@ -97,8 +97,13 @@ func explainRefusedKey(ctx context.Context, a *app) *bus.Error {
 	if err != nil || !a.IsStderrBrief() { // a script that retries should not fill the audit log with connections
 		return refused
 	}
+	api, err := a.openAPI() // for its addresses, if the NATS port cannot be reached
+	if err != nil {
+		return refused
+	}
+	defer api.Close()
 	conn, err := client.Dial(ctx, client.DialConfig{
-		URLs: nodes.SplitURLs(a.settings.natsURL), CAFile: a.settings.ca, Identity: id, Name: term.Program, Once: true,
+		URLs: nodes.SplitURLs(a.settings.natsURL), CAFile: a.settings.ca, Identity: id, Name: term.Program, API: api, Once: true,
 	})
 	if err == nil {
 		conn.Close()

@@ -38,6 +38,7 @@ var guideTopics = map[string][]string{
 	"load-balancer":           {"load-balancer", "failover"},
 	"monitoring":              {"monitoring", "metrics", "prometheus"},
 	"moving-in":               {"migration", "migrate"},
+	"networks":                {"proxies", "proxy", "firewall", "websocket", "browsers"},
 	"page":                    {"web-ui", "web"},
 	"people":                  {"users", "invites"},
 	"programs":                {"programs", "sdk", "forwarders", "service-accounts"},

@@ -323,7 +323,7 @@ func hookURLAndCurl(a *app, made bus.HookCreated, header string) (url, curl stri
 	for _, node := range a.endpoints().API {
 		urls = append(urls, node+path)
 	}
-	if a.settings.ca != "" {
+	if a.settings.ca != "" && a.settings.ca != bus.SystemCA {
 		request = bus.Command(" --cacert %s", a.settings.ca) + request
 	}
 	if len(urls) == 1 {

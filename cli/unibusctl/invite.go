@@ -117,6 +117,9 @@ func parseInvitedRoom(s string) (bus.InvitedRoom, error) {
 // formatJoinCommand returns the join command for an invited user. It includes --nats-url only if join could not derive it.
 func formatJoinCommand(a *app, token, pin string) string {
 	line := bus.Command("unibusctl join %s %s --ca-pin %s", a.settings.apiURL, token, pin)
+	if a.settings.ca == bus.SystemCA {
+		line = bus.Command("unibusctl join %s %s --ca %s", a.settings.apiURL, token, bus.SystemCA)
+	}
 	if id, err := readSigner(a.settings.identity); err == nil && !a.settings.direct { // the invite reaches the user out of band, so no server can forge the admin's key
 		line += " --admin " + id.Key().NKey()
 	}
@@ -133,6 +136,9 @@ func caPin(ctx context.Context, a *app) (string, error) {
 	file := a.settings.ca
 	if file == "" {
 		return "", missingCAError()
+	}
+	if file == bus.SystemCA {
+		return "", nil
 	}
 	certs, err := pki.ReadCerts(file)
 	if err != nil {

@@ -33,7 +33,8 @@ func joinCommand(a *app) *cli.Command {
 			"Without INVITE, a browser (BROWSER) opens the login page for single sign-on (OIDC). Without\n" +
 			"URL too, the user of the profile signs in again, or for the first time.\n\n" +
 			"With --ca-pin no CA file is needed: the CA is taken from the API's own connection if it has that\n" +
-			"fingerprint (openssl x509 -in CA -noout -fingerprint -sha256).\n\n" +
+			"fingerprint (openssl x509 -in CA -noout -fingerprint -sha256). At a load balancer with a public\n" +
+			"certificate, use --ca system.\n\n" +
 			"   unibusctl join https://n1:8470 ubi_... --handle bob --ca-pin 5f2c...\n" +
 			"   unibusctl join https://n1:8470,https://n2:8470 --ca-pin 5f2c...",
 		Flags: []cli.Flag{
@@ -71,7 +72,7 @@ func joinCommand(a *app) *cli.Command {
 				return signInAgain(c.Context, a, &j, dryRun)
 			}
 			if j.CA, j.NATSURL = c.String("ca"), c.String("nats-url"); !c.IsSet("nats-url") {
-				j.NATSURL = nodes.DeriveNATSURLs(j.URLs)
+				j.NATSURL, j.GuessedNATSURL = nodes.DeriveNATSURLs(j.URLs), true
 			}
 			if _, err := newClient(a, client.Config{URLs: strings.Split(j.URLs, ","), Identity: placeholderIdentity{}},
 				a.Command+" --help"); err != nil {
@@ -190,7 +191,7 @@ func runJoin(parent context.Context, a *app, j *join.Session) error {
 		_, err = k.PublishEncryptionKey(ctx)
 	}
 	if err == nil {
-		err = j.Connect(ctx, &r)
+		err = j.Connect(ctx, id, &r)
 	}
 	if err != nil {
 		return err

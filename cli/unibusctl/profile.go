@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"path/filepath"
 	"reflect"
+	"slices"
 	"strings"
 
 	"github.com/jedib0t/go-pretty/v6/table"
@@ -91,6 +92,9 @@ func runProfileSave(a *app, name string) error {
 	if a.settings.ca == "" {
 		return missingCAError()
 	}
+	if err := checkAPIURLs(a.settings.apiURL); err != nil {
+		return err
+	}
 	dir, err := client.ProfileDir(a.Getenv, name)
 	if err != nil {
 		return err
@@ -109,13 +113,25 @@ func runProfileSave(a *app, name string) error {
 		if a.IsStdin(*file) {
 			return term.Usagef("a profile keeps the names of files: none can be -")
 		}
-		if *file != "" {
+		if *file != "" && (file != &p.CA || p.CA != bus.SystemCA) {
 			if *file, err = filepath.Abs(*file); err != nil {
 				return err
 			}
 		}
 	}
 	there, err := client.OpenProfile(a.Getenv, dir)
+	if slices.Equal(there.APIURLs, p.APIURLs) { // the same cluster
+		p.Nodes = there.Nodes
+	}
+	p.FixedAddresses = there.FixedAddresses
+	if slices.Equal(there.APIURLs, p.APIURLs) { // the same cluster
+		p.Nodes = there.Nodes
+	}
+	p.FixedAddresses = there.FixedAddresses
+	if slices.Equal(there.APIURLs, p.APIURLs) { // the same cluster
+		p.Nodes = there.Nodes
+	}
+	p.FixedAddresses = there.FixedAddresses
 	if bus.CodeOf(err) != bus.NotFound && !reflect.DeepEqual(there, p) {
 		if err := a.Confirm(fmt.Sprintf("replace profile %s, which has other settings?", p.Name)); err != nil {
 			return err
@@ -130,6 +146,16 @@ func runProfileSave(a *app, name string) error {
 		}
 	}
 	printProfileStatus(a, p.Name)
+	return nil
+}
+
+// checkAPIURLs refuses addresses that no command could use, so that a profile does not keep them.
+func checkAPIURLs(urls string) error {
+	for _, raw := range nodes.SplitURLs(urls) {
+		if host := strings.TrimPrefix(raw, "https://"); host != raw && strings.Count(host, ":") > 1 && !strings.ContainsAny(host, "[@") {
+			return term.Usagef("%s is no address of an API: an IPv6 address needs brackets, as in https://[2001:db8::1]:8470", term.Quote(raw))
+		}
+	}
 	return nil
 }
 

@@ -92,7 +92,7 @@ func globalSettings(a *app) []globalSetting {
 			usage:        "membership APIs, a comma list of `URLS`",
 			profileValue: &apiURLs, stringDest: &a.settings.apiURL,
 		},
-		{name: "ca", env: []string{"UNIBUS_CA", "NATS_CA"}, usage: "`FILE` with the CA that signs the servers' certificates", profileValue: &p.CA, stringDest: &a.settings.ca},
+		{name: "ca", env: []string{"UNIBUS_CA", "NATS_CA"}, usage: "`FILE` with the CA that signs the servers' certificates, or the word system", profileValue: &p.CA, stringDest: &a.settings.ca},
 		{name: "identity", env: []string{"UNIBUS_IDENTITY"}, usage: "`FILE` with your own seed (unibusctl identity new)", profileValue: &p.Identity, stringDest: &a.settings.identity},
 		{
 			name: "trust", env: []string{"UNIBUS_TRUST"},

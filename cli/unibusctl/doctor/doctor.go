@@ -51,6 +51,7 @@ func guaranteesByCheck() map[string]string {
 		"deny.beyond":      "a member can use nothing but the room",
 		"gateway":          "users can use JetStream and requests on this node, and it can store messages",
 		"room.across":      "a message reaches members on every node",
+		"websocket":        "the same rights hold over WebSocket, where only users can log in",
 		"route.tls":        "a server cannot join the cluster without a certificate of the cluster CA",
 		"cert.client":      "clients will trust the server tomorrow too",
 		"cert.api":         "clients and load balancers will trust the API tomorrow too",

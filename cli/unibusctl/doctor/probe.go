@@ -237,6 +237,7 @@ func (v *checker) runProbes(ctx context.Context, p *probeSet) {
 				nats.Nkey(p.revoked.key.NKey(), p.revoked.keyPair.Sign))
 		})
 		work.Go(func() { v.checkNonMember(n, p) })
+		work.Go(func() { v.checkWebSocket(ctx, n, p) })
 		work.Go(func() {
 			if nc := v.checkMember(ctx, n, p); nc != nil {
 				mu.Lock()

@@ -64,6 +64,10 @@ func RotateContexts(con *term.Console, from, to bus.UserKey) (names []string, er
 func (n NATSContext) Write(con *term.Console, label, name string, selected bool) (made, path string, err error) {
 	n.Description = "unibus: " + label
 	for _, p := range []*string{&n.NKey, &n.CA} {
+		if p == &n.CA && n.CA == bus.SystemCA { // the default of the nats CLI
+			n.CA = ""
+			continue
+		}
 		if con.IsStdin(*p) {
 			return "", "", term.Usagef("a context keeps the names of files: none can be -")
 		}

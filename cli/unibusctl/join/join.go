@@ -21,10 +21,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/nats-io/nats.go"
-
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/bus/sig"
 	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/nodes"
 	"unibus.internal/cli/unibusctl/pki"
@@ -35,6 +34,7 @@ import (
 type Session struct {
 	*term.Console
 	URLs, NATSURL     string // comma-separated URLs
+	GuessedNATSURL    bool   // NATSURL is derived from URLs
 	Token             string // the invite (see ParseInvite); empty for single sign-on
 	Handle            bus.Handle
 	Admin             bus.UserKey    // the admin who created the invite; may be zero
@@ -128,6 +128,9 @@ func (j *Session) CheckCA() error {
 				Next:    "ask who invited you for the whole command",
 			}
 		}
+		if j.CA == bus.SystemCA {
+			j.Profile.CA = j.CA
+		}
 		_, err := sys.TLSConfig(j.CA)
 		return err
 	}
@@ -161,6 +164,9 @@ func Fingerprint(cert *x509.Certificate) string {
 // certificate only if it has the fingerprint and has signed the certificate of the
 // server.
 func (j *Session) SaveCA(ctx context.Context) error {
+	if j.CA == bus.SystemCA {
+		return j.makeProfileDir()
+	}
 	if j.CA != "" {
 		data, err := bus.ReadText(j.CA)
 		if err != nil {
@@ -210,11 +216,18 @@ func (j *Session) writeCA(data []byte) error {
 				j.Profile.CA).WithHint("--profile DIR, with another directory")
 		}
 	}
+	if err := j.makeProfileDir(); err != nil {
+		return err
+	}
+	return term.WriteFile(j.Profile.CA, data, 0o644, true)
+}
+
+func (j *Session) makeProfileDir() error {
 	if err := os.MkdirAll(j.Profile.Dir, 0o700); err != nil {
 		return bus.E(bus.Invalid, "the profile cannot be written: %w",
 			err).WithHint("--profile DIR, with a directory that you can write to")
 	}
-	return term.WriteFile(j.Profile.CA, data, 0o644, true)
+	return nil
 }
 
 func fetchPinnedCA(ctx context.Context, raw, pin string, now time.Time) (*x509.Certificate, error) {
@@ -228,30 +241,40 @@ func fetchPinnedCA(ctx context.Context, raw, pin string, now time.Time) (*x509.C
 	if u.Port() == "" {
 		addr = net.JoinHostPort(u.Hostname(), "443")
 	}
-	// unibusctl reads only the certificates from this connection, and verifies them
-	// below.
-	d := tls.Dialer{Config: &tls.Config{InsecureSkipVerify: true, MinVersion: tls.VersionTLS12, ServerName: u.Hostname()}}
-	conn, err := d.DialContext(ctx, "tcp", addr)
-	if op := new(net.OpError); errors.As(err, &op) { // its text repeats the address
+	// unibusctl reads only the certificates from this connection, and verifies them itself. That happens during the
+	// handshake, so that a firewall which answers in place of the node does not keep the proxy from being tried.
+	conn, err := client.DialTLS(ctx, addr, &tls.Config{
+		InsecureSkipVerify: true, MinVersion: tls.VersionTLS12, ServerName: u.Hostname(),
+		VerifyConnection: func(state tls.ConnectionState) error {
+			_, err := findPinnedCA(state.PeerCertificates, u, pin, now)
+			return err
+		},
+	})
+	if refused := new(bus.Error); errors.As(err, &refused) {
+		return nil, refused
+	}
+	if op, ok := err.(*net.OpError); ok { //nolint:errorlint // its text repeats the address; a wrapped one is a part of the text
 		err = op.Err
 	}
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", u.Host, err)
 	}
 	defer conn.Close() //nolint:errcheck // nothing was written
-	secured, ok := conn.(*tls.Conn)
-	if !ok {
-		return nil, errors.New("no TLS")
-	}
-	shown := secured.ConnectionState().PeerCertificates
+	return findPinnedCA(conn.ConnectionState().PeerCertificates, u, pin, now)
+}
+
+// findPinnedCA returns the certificate with the fingerprint pin, if it has signed the first of those that a server shows.
+func findPinnedCA(shown []*x509.Certificate, u *url.URL, pin string, now time.Time) (*x509.Certificate, error) {
+	intermediates := x509.NewCertPool()
 	for _, cert := range shown {
+		intermediates.AddCert(cert)
 		if Fingerprint(cert) != pin || !cert.IsCA {
 			continue
 		}
 		pool := x509.NewCertPool()
 		pool.AddCert(cert)
 		_, err := shown[0].Verify(x509.VerifyOptions{Roots: pool, DNSName: u.Hostname(), CurrentTime: now})
-		if why := bus.CertificateError(raw, err); why != nil && !errors.As(err, new(x509.UnknownAuthorityError)) {
+		if why := bus.CertificateError(u.String(), err); why != nil && !errors.As(err, new(x509.UnknownAuthorityError)) {
 			return nil, why.WithHint("tell the person who invited you, unless the clock of this machine is wrong")
 		}
 		if err != nil {
@@ -260,8 +283,8 @@ func fetchPinnedCA(ctx context.Context, raw, pin string, now time.Time) (*x509.C
 		}
 		return cert, nil
 	}
-	return nil, bus.E(bus.Unauthenticated, "%s does not show a CA with the fingerprint %s", u.Host, pin).
-		WithHint("compare the fingerprint with the person who invited you, or ask them for the CA and use --ca FILE")
+	_, err := shown[0].Verify(x509.VerifyOptions{Intermediates: intermediates, DNSName: u.Hostname(), CurrentTime: now})
+	return nil, errNoPinnedCA(u.Host, pin, err == nil)
 }
 
 // Result is the JSON output of join.
@@ -300,33 +323,19 @@ func (j *Session) Redeem(ctx context.Context, api *client.Client) (r Result, err
 }
 
 // Connect writes the nats context of a new user, and connects once.
-func (j *Session) Connect(ctx context.Context, r *Result) (err error) {
-	c := NATSContext{URL: j.NATSURL, NKey: r.Identity, CA: r.CA}
+func (j *Session) Connect(ctx context.Context, id sig.Signer, r *Result) (err error) {
+	server, urls, connectErr := j.connectOnce(ctx, id)
+	c := NATSContext{URL: urls, NKey: r.Identity, CA: r.CA}
 	c.SetUser(r.User.SignPub)
 	// unibusctl and Go programs need no context
 	if r.Context, r.ContextFile, err = c.Write(j.Console, string(r.User.Handle), j.Context, j.SelectContext); err != nil {
 		j.Infof("WARNING: the stock nats CLI gets no context: %v", err)
 	}
-	trust, err := sys.TLSConfig(r.CA)
-	if err != nil {
-		return err
-	}
-	checkCtx, done := context.WithTimeout(ctx, 2*time.Second)
-	err = sys.CheckServers(checkCtx, j.Profile.NATSURLs, trust)
-	done()
-	var nc *nats.Conn
-	if err == nil {
-		nc, err = sys.Connect(sys.ConnectOptions{
-			URL: j.NATSURL, SeedFile: r.Identity, CAFile: r.CA, Name: "unibusctl join", Inbox: c.InboxPrefix,
-			Timeout: 10 * time.Second, Once: true,
-		})
-	}
-	if err != nil {
+	if err := connectErr; err != nil {
 		return bus.E(bus.Unavailable, "%s is registered, but cannot connect to NATS yet: %w", r.User.Handle, err).
 			WithHint("repeat the command. If it fails again, ask who invited you whether a firewall blocks %s, or for the right --nats-url", nodes.WithoutUserinfo(j.NATSURL))
 	}
-	defer nc.Close()
-	r.Server = nc.ConnectedServerName()
+	r.Server = server
 	return nil
 }
 

@@ -40,7 +40,7 @@ func (j *Session) FindSSOProfile(name, file string) error {
 		if err != nil {
 			return err
 		}
-		same := func(p client.Profile) bool { return slices.Equal(p.APIURLs, urls) && term.Exists(p.SignIn()) }
+		same := func(p client.Profile) bool { return sharesURL(p.APIURLs, urls) && term.Exists(p.SignIn()) }
 		if i := slices.IndexFunc(all, same); i >= 0 {
 			name = all[i].Name
 		}
@@ -59,7 +59,7 @@ func (j *Session) FindSSOProfile(name, file string) error {
 		}
 	}
 	switch existing, err := client.OpenProfile(j.Getenv, dir); {
-	case err == nil && !slices.Equal(existing.APIURLs, urls):
+	case err == nil && !sharesURL(existing.APIURLs, urls):
 		return bus.E(bus.Conflict, "profile %s is there already, for another cluster",
 			p.Name).WithHint("%s ... --profile NAME, with another name", bus.ShellLiteral(j.Command))
 	case err == nil:

@@ -1,6 +1,7 @@
 package nodes
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net"
@@ -216,6 +217,16 @@ func DeriveNATSURLs(apiURLs string) string {
 			port = p - 4220
 		}
 		out = append(out, "tls://"+net.JoinHostPort(u.Hostname(), strconv.Itoa(port)))
+	}
+	return strings.Join(out, ",")
+}
+
+// WebSocketURLs returns where stock NATS clients connect over WebSocket, as a comma list.
+func WebSocketURLs(apiURLs []string) string {
+	var out []string
+	for _, raw := range apiURLs {
+		u := url.URL{Host: strings.TrimPrefix(strings.Trim(raw, " /"), "https://")}
+		out = append(out, "wss://"+net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), "443"))+bus.WebSocketPath)
 	}
 	return strings.Join(out, ",")
 }

@@ -6,12 +6,14 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net"
 	"net/http"
 	"slices"
 	"strings"
 	"time"
 
 	"unibus.internal/bus"
+	sdk "unibus.internal/bus/client"
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/term"
@@ -103,9 +105,16 @@ func (r Reach) Health(ctx context.Context) ([]Health, error) {
 	if err != nil {
 		return nil, err
 	}
+	dial := func(ctx context.Context, _, address string) (net.Conn, error) {
+		conn, err := sdk.DialTLS(ctx, address, trust)
+		if err != nil {
+			return nil, err
+		}
+		return conn, nil
+	}
 	client := &http.Client{
 		Timeout:       healthTimeout,
-		Transport:     &http.Transport{TLSClientConfig: trust, DisableKeepAlives: true},
+		Transport:     &http.Transport{DialTLSContext: dial, DisableKeepAlives: true},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
 	return MapConcurrently(r.API, func(u string) (Health, error) { return fetchHealth(ctx, client, u), nil })

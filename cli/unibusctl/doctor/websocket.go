@@ -1,0 +1,75 @@
+package doctor
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/nodes"
+)
+
+// checkWebSocket repeats the probes of the NATS port over the node's WebSocket.
+func (v *checker) checkWebSocket(ctx context.Context, n *targetNode, p *probeSet) {
+	if n.apiURL == "" || !v.offersWebSocket(ctx, n) {
+		return
+	}
+	bridged := *n
+	bridged.natsURL = nodes.WebSocketURLs([]string{n.apiURL})
+	nc, why := v.connectAs(&bridged, p.member)
+	if nc != nil {
+		defer nc.Close()
+		if why = v.echoProblem(ctx, nc, p); why == "" {
+			why = permissionMismatches(nc, false, forbiddenOperations(p, p.member.key, p.nonMember.key)...)
+		}
+	}
+	if why == "" {
+		why = v.refusalProblem(bridged.natsURL, "a revoked user", nats.Nkey(p.revoked.key.NKey(), p.revoked.keyPair.Sign))
+	}
+	if ops, err := bus.ReadSeed(v.Reach.OpsSeed); why == "" && err == nil {
+		defer ops.Wipe()
+		key, _ := ops.PublicKey()
+		why = v.refusalProblem(bridged.natsURL, "the ops key", nats.Nkey(key, ops.Sign))
+	}
+	v.addPassOrFail(n.name, "websocket", "journalctl -u unibus-membership, on the node",
+		"a member has the room and nothing else; a revoked user and the ops key are refused", why)
+}
+
+// offersWebSocket reports whether a node would accept a handshake. One that is not ready or does not answer fails the
+// check "membership". Nodes of earlier releases answer 401, and those on which WebSocket is turned off 404.
+func (v *checker) offersWebSocket(ctx context.Context, n *targetNode) bool {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	health, err := nodes.Reach{API: []string{n.apiURL}, CA: v.Reach.CA}.Health(ctx)
+	if err != nil || !health[0].Ready {
+		return false
+	}
+	trust, _ := sys.TLSConfig(v.Reach.CA) // Health has read this file
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, n.apiURL+bus.WebSocketPath, nil)
+	if err != nil {
+		return false
+	}
+	resp, err := (&http.Transport{TLSClientConfig: trust, DisableKeepAlives: true}).RoundTrip(req)
+	if err != nil {
+		return false
+	}
+	_ = resp.Body.Close()
+	return resp.StatusCode == http.StatusBadRequest
+}
+
+// refusalProblem returns "" if a login is refused.
+func (v *checker) refusalProblem(url, who string, login nats.Option) string {
+	nc, err := nats.Connect(url, v.natsOptions(login)...)
+	switch {
+	case err == nil:
+		nc.Close()
+		return who + " is ADMITTED"
+	case !errors.Is(err, nats.ErrAuthorization):
+		return fmt.Sprintf("%s was not refused, but got no answer: %v", who, err)
+	}
+	return ""
+}

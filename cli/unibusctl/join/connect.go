@@ -1,0 +1,80 @@
+package join
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/bus/sig"
+	"unibus.internal/cli/unibusctl/nodes"
+)
+
+// connectOnce connects as the programs of the profile will, so that the profile has the addresses of all nodes and
+// knows the route that works. It returns the name of the server, and the URLs for stock clients.
+func (j *Session) connectOnce(ctx context.Context, id sig.Signer) (server, urls string, err error) {
+	api, err := client.New(client.Config{URLs: j.Profile.APIURLs, CAFile: j.Profile.CA, Identity: id, Profile: j.Profile, Now: j.Now})
+	if err != nil {
+		return "", j.NATSURL, err
+	}
+	defer api.Close()
+	if err := j.learnAddresses(ctx, api); err != nil {
+		return "", j.NATSURL, err
+	}
+	urls = strings.Join(j.Profile.NATSURLs, ",")
+	conn, err := client.Dial(ctx, client.DialConfig{
+		URLs: j.Profile.NATSURLs, CAFile: j.Profile.CA, Identity: id, Name: "unibusctl join", API: api, Once: true,
+	})
+	if err != nil {
+		return "", urls, err
+	}
+	defer conn.Close()
+	server, overWebSocket := conn.Server()
+	if overWebSocket && !strings.Contains(urls, "wss://") {
+		j.Infof("the NATS port cannot be reached from here, so messages go over WebSocket on the port of the API")
+		urls = nodes.WebSocketURLs(j.Profile.APIURLs)
+	}
+	return server, urls, nil
+}
+
+// learnAddresses lets the profile learn what the nodes announce. That replaces NATS addresses which join has only guessed.
+func (j *Session) learnAddresses(ctx context.Context, api *client.Client) error {
+	if _, err := api.Me(ctx); err != nil {
+		return err
+	}
+	p, err := client.OpenProfile(j.Getenv, j.Profile.Dir)
+	if err != nil {
+		return err
+	}
+	j.Profile = p
+	var announced []string
+	for _, url := range p.APIURLs { // in the same order, by which commands pair the two lists
+		for _, node := range p.Nodes {
+			if node.API == url {
+				announced = append(announced, node.NATS)
+			}
+		}
+	}
+	if !j.GuessedNATSURL || len(announced) == 0 || len(announced) < len(p.Nodes) || slices.Contains(announced, "") {
+		return nil
+	}
+	j.Profile.NATSURLs = announced
+	return j.Profile.Save()
+}
+
+// sharesURL reports whether two lists name the same cluster. A profile's list changes as nodes move.
+func sharesURL(a, b []string) bool {
+	return slices.ContainsFunc(a, func(u string) bool { return slices.Contains(b, u) })
+}
+
+// errNoPinnedCA is the error for a server that does not show the CA of the invite. It never falls back to the CAs of
+// the system: that is the decision of whoever invites.
+func errNoPinnedCA(host, pin string, isPublic bool) error {
+	err := bus.E(bus.Unauthenticated, "%s does not show a CA with the fingerprint %s", host, pin)
+	if isPublic {
+		return err.WithHint("its certificate is one that this system trusts. If the person who invited you confirms that it is " +
+			"the cluster's load balancer, use --ca system in place of --ca-pin")
+	}
+	return err.WithHint("compare the fingerprint with the person who invited you, or ask them for the CA and use --ca FILE")
+}
