@@ -83,7 +83,7 @@ SLOW_FAULTS     := LeaseFencing.* Enforce(Faults|SilentServer|AcrossRestarts) Pa
 	DurableRoomsSurviveNodeFaults NoClientIsLost Quorum Start Callout Connections Audit DamageStaysOnItsNode \
 	Queue(Faults|MissedAdvisory|Backup)
 SLOW_OPERATIONS := Backup StateBackup FieldsSurvive ClusterReload Authorities Doctor Direct LocalCluster.+ DeployPlanted Context Import
-SLOW_SCENARIOS  := AlertsOfHooks LiveRequests.+ Gateway GatewayFence LastValue Rooms Cursors Threats
+SLOW_SCENARIOS  := WebSocket BehindProxy MovedNodes AlertsOfHooks LiveRequests.+ Gateway GatewayFence LastValue Rooms Cursors Threats
 empty :=
 SLOW := ^Test($(subst $(empty) $(empty),|,$(SLOW_RELEASES) $(SLOW_FAULTS) $(SLOW_OPERATIONS) $(SLOW_SCENARIOS)))$$
 # Behind go test -json: prints failures, and one line for each reason to skip.
@@ -136,7 +136,7 @@ convert: build tools ## The data and the backup of the build before the first re
 chaos: tools ## Long tests with killed and paused processes, at full numbers
 	@test/tools.sh conda $(TOOLS) rclone $(RCLONE_VERSION)
 	@test/tools.sh conda $(TOOLS) weed $(SEAWEEDFS_VERSION) seaweedfs
-	$(IN_TEST) $(RACE) -count=1 -v -p 1 -parallel 1 -timeout 150m -run 'Edges|TestRooms$$|TestCLI$$|TestEnforce$$|LeaseFencing|NoClientIsLost|Quorum|TestStart$$|Linearizable|EnforceMany|Threats|Interrupted|Proof|RevokeConfirmation|Connections|SDK|ClusterReload|DoctorServers|EnforceFaults|EnforceRaceMany|Partition|Storm|Durable$$|SurviveNodeFaults|CalloutKeyRotation|Authorities|Gate$$|Blobs|Backup|Sick|Damage|Churn|Cursors|StockClients|FrozenNode[AD]|DirectWithManyUsers|TestQueue|RecordersOfTwoReleases|GatewayNodeFaults' ./...
+	$(IN_TEST) $(RACE) -count=1 -v -p 1 -parallel 1 -timeout 150m -run 'TestWebSocket$$|Edges|TestRooms$$|TestCLI$$|TestEnforce$$|LeaseFencing|NoClientIsLost|Quorum|TestStart$$|Linearizable|EnforceMany|Threats|Interrupted|Proof|RevokeConfirmation|Connections|SDK|ClusterReload|DoctorServers|EnforceFaults|EnforceRaceMany|Partition|Storm|Durable$$|SurviveNodeFaults|CalloutKeyRotation|Authorities|Gate$$|Blobs|Backup|Sick|Damage|Churn|Cursors|StockClients|FrozenNode[AD]|DirectWithManyUsers|TestQueue|RecordersOfTwoReleases|GatewayNodeFaults' ./...
 	cd bus && UNIBUS_FULL=1 go test -count=1 -v -timeout 30m -run 'AccessModel' ./change
 	@# These measure times, and their clients share the processors.
 	$(IN_TEST) go test -count=1 -v -p 1 -parallel 1 -timeout 90m -run 'HeavyMember|Figures|ConfirmationsWithAFrozenNode' ./access ./rooms
@@ -189,7 +189,7 @@ monitoring: tools ## Each fault of deploy/monitoring on a live cluster, the aler
 
 tools: ## Install what tests need, and put prometheus, the proxies and ntfy into bin/tools/
 	$(call need,gcc)
-	$(call want,git certificates ip ssh rsync sqlite3 jq curl aiosmtpd)
+	$(call want,git certificates ip ssh rsync sqlite3 jq curl tinyproxy aiosmtpd)
 	@test/tools.sh unpack $(TOOLS)
 	@test/tools.sh forge $(TOOLS) $(FORGE)
 
@@ -200,6 +200,8 @@ ui: ## The page of unibusctl ui in a real Chromium and Firefox on live clusters;
 	@test/tools.sh modules $(TOOLS)/axe $(AXE)
 	@mkdir -p $(BIN)/pictures
 	$(IN_TEST) UNIBUS_PICTURES=$(BIN)/pictures $(RACE) -count=1 -v -timeout 20m -run '^TestUI' ./operate
+	@test/tools.sh modules $(TOOLS)/browser $(NATS_BROWSER)
+	$(IN_TEST) UNIBUS_BROWSER_MODULES=$(TOOLS)/browser/node_modules $(RACE) -count=1 -v -timeout 10m -run '^TestBrowser$$' ./network
 	cp $(BIN)/pictures/ui-{rooms,cluster}{,-dark}.png docs/use/
 
 .PHONY: docs

@@ -37,6 +37,7 @@ install() {
 			;;
 		gcc) packages+=(gcc libc6-dev) ;; # for the race detector
 		ip) packages+=(iproute2) ;;
+		tinyproxy) packages+=(tinyproxy-bin) ;; # without its service
 		ssh) packages+=(openssh-client) ;;
 		systemd-analyze) packages+=(systemd) ;;
 		systemd-nspawn) packages+=(systemd-container) ;;

@@ -174,6 +174,9 @@ func newSchemaFuzz(t *testing.T, seed uint64) *schemaFuzz {
 	f.Doc.Succeeded = map[string]bool{} // only what the fuzzer reaches counts
 	paths := f.Doc.Raw["paths"].(map[string]any)
 	for _, path := range slices.Sorted(maps.Keys(paths)) {
+		if path == bus.WebSocketPath { // it needs a handshake: see TestWebSocket
+			continue
+		}
 		item := paths[path].(map[string]any)
 		for _, method := range slices.Sorted(maps.Keys(item)) {
 			f.ops = append(f.ops, f.operation(t, path, method, item[method].(map[string]any)))

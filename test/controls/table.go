@@ -65,7 +65,7 @@ func GroupSubtests(c Control, test Test) (tests string, without []string) {
 
 // Table has all controls. docs/security/leases.md explains the terms of the first ones, and
 // docs/reference/encryption.md those of encrypted rooms.
-var Table = slices.Concat(core, requests, gateway, backupControls, leases, delegation, settings, damageControls, clients, queueControls, cursors)
+var Table = slices.Concat(core, requests, gateway, backupControls, leases, delegation, settings, damageControls, networks, clients, queueControls, cursors)
 
 var core = []Control{
 	// Decisions about access

@@ -83,11 +83,11 @@ func WithAPINames(names ...string) func(*cluster.Layout) error {
 			if err != nil {
 				return err
 			}
-			line := regexp.MustCompile(`(?m)^(UNIBUS_AUTHORITIES="?)`)
+			line := regexp.MustCompile(`(?m)^(UNIBUS_AUTHORITIES="?[^"\n]*)`) // the first name stays the node's own
 			if !line.Match(text) {
 				return errors.New("membership.env names no authorities")
 			}
-			if err := os.WriteFile(file, line.ReplaceAll(text, []byte("${1}"+strings.Join(names, ",")+",")), 0o600); err != nil {
+			if err := os.WriteFile(file, line.ReplaceAll(text, []byte("${1},"+strings.Join(names, ","))), 0o600); err != nil {
 				return err
 			}
 		}
@@ -99,13 +99,19 @@ func WithAPINames(names ...string) func(*cluster.Layout) error {
 // nodes. It returns its port, its admin socket and its log.
 func HAProxy(t testing.TB, c *cluster.Cluster) (port int, socket, log string) {
 	t.Helper()
+	front := loopbackFront(t, c)
+	socket, log = startHAProxy(t, c, front)
+	return front.Port, socket, log
+}
+
+func startHAProxy(t testing.TB, c *cluster.Cluster, front Front) (socket, log string) {
+	t.Helper()
 	path := Find(t, "haproxy", "haproxy")
-	port = cluster.FreePort(t)
 	dir := t.TempDir()
 	pair := filepath.Join(dir, "unibus.pem")
 	var text []byte
-	for _, name := range []string{"api.crt", "api.key"} { // the clients of the proxy trust this certificate
-		b, err := os.ReadFile(filepath.Join(c.Etc(1), "tls", name))
+	for _, name := range []string{front.Cert, front.Key} {
+		b, err := os.ReadFile(name)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -117,7 +123,7 @@ func HAProxy(t testing.TB, c *cluster.Cluster) (port int, socket, log string) {
 	config := cluster.ReadRepositoryFile(t, "deploy/haproxy/haproxy.cfg")
 	socket = filepath.Join(dir, "stats")
 	for from, to := range map[string]string{
-		"bind :443": "bind " + cluster.Loopback(port), "/etc/haproxy/unibus.pem": pair, "/etc/unibus/tls/client-ca.crt": c.CA(),
+		"bind :443": "bind " + front.Address(), "/etc/haproxy/unibus.pem": pair, "/etc/unibus/tls/client-ca.crt": c.CA(),
 		"192.0.2.1:8470": strings.TrimPrefix(c.APIURL(1), "https://"), "192.0.2.2:8470": strings.TrimPrefix(c.APIURL(2), "https://"),
 		"192.0.2.3:8470": strings.TrimPrefix(c.APIURL(3), "https://"), "\nglobal\n": "\nglobal\n  stats socket " + socket + "\n",
 	} {
@@ -134,5 +140,5 @@ func HAProxy(t testing.TB, c *cluster.Cluster) (port int, socket, log string) {
 		bytes.Contains(out, []byte("WARNING")) {
 		t.Fatalf("haproxy -c: %v\n%s", err, out)
 	}
-	return port, socket, Start(t, path, "-f", file, "-db")
+	return socket, Start(t, path, "-f", file, "-db")
 }

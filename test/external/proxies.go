@@ -23,18 +23,19 @@ func Proxies(t testing.TB, c *cluster.Cluster) map[string]int {
 		case program == "haproxy":
 			ports[program], _, _ = HAProxy(t, c)
 		default:
-			ports[program] = startProxy(t, c, program)
+			front := loopbackFront(t, c)
+			startProxy(t, c, program, front)
+			ports[program] = front.Port
 		}
 	}
 	return ports
 }
 
 // startProxy starts caddy, nginx or traefik in front of the nodes, with the configuration from
-// docs/operate/load-balancer.md. It returns its port.
-func startProxy(t testing.TB, c *cluster.Cluster, program string) (port int) {
+// docs/operate/load-balancer.md.
+func startProxy(t testing.TB, c *cluster.Cluster, program string, front Front) {
 	t.Helper()
 	path, dir := findProgram(program), t.TempDir()
-	port = cluster.FreePort(t)
 	api := func(i int) string { return strings.TrimPrefix(c.APIURL(i), "https://") }
 	lines := func(language, first string) string {
 		page := regexp.MustCompile("(?s)```" + language + "\n(" + first + ".*?)```").FindStringSubmatch(cluster.ReadRepositoryFile(t, "docs/operate/load-balancer.md"))
@@ -43,9 +44,9 @@ func startProxy(t testing.TB, c *cluster.Cluster, program string) (port int) {
 		}
 		return strings.NewReplacer(
 			"192.0.2.1:8470", api(1), "192.0.2.2:8470", api(2), "192.0.2.3:8470", api(3), "/etc/unibus/tls/client-ca.crt", c.CA(),
-			"/etc/ssl/bus.crt", filepath.Join(c.Etc(1), "tls", "api.crt"), "/etc/ssl/bus.key", filepath.Join(c.Etc(1), "tls", "api.key"),
-			"listen 443", "listen "+cluster.Loopback(port), `":443"`, `"`+cluster.Loopback(port)+`"`, "/etc/traefik", dir,
-			"bus.corp.net {", fmt.Sprintf("%s:%d {", BalancerName, port), "bus.corp.net", BalancerName,
+			"/etc/ssl/bus.crt", front.Cert, "/etc/ssl/bus.key", front.Key,
+			"listen 443", "listen "+front.Address(), `":443"`, `"`+front.Address()+`"`, "/etc/traefik", dir,
+			"bus.corp.net {", fmt.Sprintf("%s:%d {", front.Name, front.Port), "bus.corp.net", front.Name,
 		).Replace(page[1])
 	}
 	write := func(name, text string) string {
@@ -65,12 +66,11 @@ func startProxy(t testing.TB, c *cluster.Cluster, program string) (port int) {
 			"daemon off; master_process off; pid "+dir+"/pid; error_log stderr;\nevents {}\nhttp {\naccess_log off;\n"+temporary+lines("nginx", "upstream")+"}\n"))
 	case "caddy":
 		Start(t, path, "run", "--adapter", "caddyfile", "--config",
-			write("Caddyfile", "{\n\tadmin off\n\tauto_https disable_redirects\n\tdefault_bind 127.0.0.1\n\tstorage file_system "+dir+"\n}\n"+lines("caddyfile", "bus")))
+			write("Caddyfile", "{\n\tadmin off\n\tauto_https disable_redirects\n\tdefault_bind "+front.Host+"\n\tdefault_sni "+front.Name+"\n\tstorage file_system "+dir+"\n}\n"+lines("caddyfile", "bus")))
 	case "traefik":
 		write("unibus.yml", lines("yaml", "http:"))
 		Start(t, path, "--configFile="+write("traefik.yml", lines("yaml", "entryPoints:")))
 	default:
 		t.Fatalf("no lines for %s", program)
 	}
-	return port
 }

@@ -38,6 +38,7 @@ var notRun = []rule{
 	{`unibusctl (deploy|config rotate|pki (renew|rotate-ca|status .*--nodes)|cluster rollout (upgrade|reload|restart))`, "needs ssh to three machines; make fleet does the same"},
 	{`unibusctl config recover`, "needs ssh to a node"},
 	{`^(systemctl|apt-get|install|chown|runuser|rm -rf|find /|for user) |/var/l(ib|og)/|(>|--dir|doctor .*) /etc/unibus`, "needs root on a node; make fleet runs those of upgrade.md and remove.md as they stand"},
+	{`HTTPS_PROXY=|https://bus\.corp\.net .*--ca system`, "needs a proxy and a load balancer; TestBehindProxy does the same"},
 	{`systemctl reboot`, "reboots the machine"},
 	{`ntfy\.example\.org`, "needs a service that gets the messages; test/rooms gives forwarders and the pager a real one"},
 	{`^ntfy (user|access) |--env-file pager\.env`, "needs an ntfy server; TestRooms and TestPagerNight run it with a real one"},

@@ -1,0 +1,93 @@
+package network
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"unibus.internal/test/cluster"
+)
+
+// Users who have joined earlier still reach the cluster after two nodes have moved and the third has died: one who has
+// run a command meanwhile, and one whose subscriber has only been waiting.
+func TestMovedNodes(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, cluster.Options{Long: true})
+	hasAllAddresses := func(m machine, name string) error {
+		if p := m.profile(name); strings.Join(p.APIURLs, ",") != w.URLs(w.APIURL) || strings.Join(p.NATSURLs, ",") != w.URLs(w.NATSURL) {
+			return fmt.Errorf("%s has %v and %v", name, p.APIURLs, p.NATSURLs)
+		}
+		return nil
+	}
+	machines := map[string]machine{}
+	for _, name := range []string{"busy", "idle"} {
+		token, pin := w.invite(name)
+		machines[name] = w.newMachine()
+		machines[name].must("join", w.APIURL(1), token, "--ca-pin", pin) // one address, and NATS on a port that join cannot guess
+		if err := hasAllAddresses(machines[name], name); err != nil {
+			t.Fatalf("join has not learned the addresses: %v", err)
+		}
+	}
+	busy, subscriber := machines["busy"], machines["idle"].start("room", "sub", "chat")
+	send := func(text string) { busy.must("room", "pub", "chat", text) }
+	waitForDelivery(t, subscriber, "text-before", send)
+	for _, i := range []int{3, 2} {
+		w.Kill(i)
+		w.Ports[i-1].NATS, w.Ports[i-1].API = cluster.FreePort(t), cluster.FreePort(t)
+		if err := w.Prepare(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		w.StartNode(i)
+		w.WaitHealthy(patience)
+	}
+	cluster.WaitFor(t, patience, "the profiles to follow", func() error {
+		busy.must("whoami")
+		if err := hasAllAddresses(busy, "busy"); err != nil {
+			return err
+		}
+		return hasAllAddresses(machines["idle"], "idle")
+	})
+	w.Kill(1)
+	w.WaitHealthy(patience, 2, 3)
+	waitForDelivery(t, subscriber, "text-after", send)
+}
+
+// Today's client works with a cluster of level 7, which announces no addresses and has no WebSocket, and says so.
+func TestUpgradeClientFirst(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, cluster.Options{Bin: cluster.Released(t, cluster.Release7)})
+	m := w.newMachine()
+	token, pin := w.invite("early")
+	m.must("join", w.APIURL(1), token, "--ca-pin", pin, "--nats-url", w.NATSURL(1))
+	m.must("room", "pub", "kept", "hello")
+	if p := m.profile("early"); !slices.Equal(p.APIURLs, []string{w.APIURL(1)}) || p.WebSocket {
+		t.Errorf("the profile: %+v", p)
+	}
+	m.mustFail("too old for WebSocket", "room", "pub", "chat", "hello", "--nats-url", w.webSocketURL(1))
+}
+
+// The install guide's line makes valid URLs of IPv6 addresses, and profile save refuses those without brackets.
+func TestInstallGuideWithIPv6(t *testing.T) {
+	t.Parallel()
+	home := t.TempDir()
+	m := machine{
+		t: t, program: "sh", home: home, command: exec.CommandContext, env: []string{"PATH=" + os.Getenv("PATH"), "HOME=" + home},
+	}
+	inventory := "NODE_1=\"n1 public=192.0.2.1 private=10.0.0.1\"\nNODE_2=\"n2 public=2001:db8::2\"\nNODE_3=\"n3 public=bus3.example\"\n"
+	if err := os.WriteFile(filepath.Join(home, "nodes.env"), []byte(inventory), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	line := regexp.MustCompile(`(?m)^api=.*`).FindString(cluster.ReadRepositoryFile(t, "docs/operate/install.md"))
+	urls := m.must("-c", line+"\nprintf %s $api")
+	if want := "https://192.0.2.1:8470,https://[2001:db8::2]:8470,https://bus3.example:8470"; urls != want {
+		t.Fatalf("the guide makes %s, want %s", urls, want)
+	}
+	m.program = filepath.Join(cluster.Binaries(t), "unibusctl")
+	m.must("profile", "save", "good", "--api-url", urls, "--ca", "system")
+	m.mustFail("needs brackets", "profile", "save", "bad", "--api-url", "https://2001:db8::2:8470", "--ca", "system")
+}
