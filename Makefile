@@ -214,12 +214,15 @@ sso: tools ## Sign in with company accounts at two real providers, in a real Chr
 	@test/tools.sh conda $(TOOLS) gitea $(GITEA_VERSION)
 	$(IN_TEST) $(RACE) -count=1 -v -timeout 15m -run 'TestSSO$$|TestContext$$/accounts' ./operate
 
+# Debian and conda-forge have no nats.py. NATS_PY lists directories with the packages nats and nkeys, as PYTHONPATH does.
+NATS_PY ?=
 .PHONY: clients
-clients: ## The libraries of other languages through everything that happens to clients: the table of docs/use/clients.md
+clients: ## The manual's examples and every JetStream call of stock clients, through failures (NATS_PY=DIR:DIR adds nats.py)
 	$(call need,gcc)
-	$(call want,node npm libnats)
+	$(call want,node npm libnats script $(if $(NATS_PY),pynacl))
 	@test/tools.sh modules $(TOOLS)/clients $(NATS_JS)
-	$(IN_TEST) UNIBUS_CLIENTS=$(TOOLS)/clients go test -count=1 -v -timeout 40m -run 'TestClients$$' ./operate
+	$(IN_TEST) UNIBUS_CLIENTS=$(TOOLS)/clients UNIBUS_NATS_PY='$(NATS_PY)' \
+		go test -count=1 -v -timeout 40m -run 'TestStockExamples|TestStockCalls|TestClients$$' ./operate
 
 FLEET_FULL ?= 1
 .PHONY: fleet fleet-base

@@ -14,4 +14,4 @@ RCLONE_VERSION        := 1.73.3
 SEAWEEDFS_VERSION     := 4.18
 AXE                   := axe-core@4.11.1
 NATS_BROWSER          := @nats-io/nats-core@3.5.0 esbuild@0.25.10
-NATS_JS               := @nats-io/transport-node@3.5.0 nats@2.29.3
+NATS_JS               := @nats-io/transport-node@3.5.0 @nats-io/jetstream@3.4.0 nats@2.29.3

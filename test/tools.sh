@@ -35,6 +35,11 @@ install() {
 			python3 -c 'import aiosmtpd' 2>/dev/null && continue
 			packages+=(python3-aiosmtpd)
 			;;
+		pynacl) # a module: nkeys.py signs with it
+			[[ -e /usr/lib/python3/dist-packages/nacl ]] && continue
+			packages+=(python3-nacl)
+			;;
+		script) packages+=(bsdutils) ;;
 		gcc) packages+=(gcc libc6-dev) ;; # for the race detector
 		ip) packages+=(iproute2) ;;
 		tinyproxy) packages+=(tinyproxy-bin) ;; # without its service

@@ -152,6 +152,7 @@ func argumentRange(usage string) (needed, most int) {
 func TestLinksLeadSomewhere(t *testing.T) {
 	pages := regexp.MustCompile(`\bdocs/[\w./-]+\.(md|json)\b`)
 	links := regexp.MustCompile(`\]\(([^):]*)\)`)
+	goCode := regexp.MustCompile("(?ms)^```go\n.*?^```$") // a generic function looks like a link
 	other := regexp.MustCompile(`[^\p{L}\p{N} _-]`)
 	headings := func(text string) map[string]bool {
 		found, block := map[string]bool{"": true}, false
@@ -184,7 +185,7 @@ func TestLinksLeadSomewhere(t *testing.T) {
 		if !strings.HasSuffix(path, ".md") {
 			return nil
 		}
-		for _, link := range links.FindAllStringSubmatch(string(text), -1) {
+		for _, link := range links.FindAllStringSubmatch(goCode.ReplaceAllString(string(text), ""), -1) {
 			checked++
 			file, anchor, _ := strings.Cut(link[1], "#")
 			target := path

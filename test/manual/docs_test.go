@@ -50,6 +50,7 @@ var notRun = []rule{
 	{`cluster (accept|repair|forget)|kv revert`, "needs a damaged cluster; test/operate and test/access damage one for each"},
 	{`cluster convert`, "needs data from before the first release; make convert does the same"},
 	{`--appointment`, "needs a room whose owners are all lost; TestEncryptedRooms does the same"},
+	{`nats consumer next ROOM_ops`, "needs a queue and a producer; make clients runs it as it stands"},
 	{`^nats (reply|request) .ask\.ops`, "needs a second terminal; make clients does the same"},
 	{`--duration 10m`, "takes ten minutes; the same command runs without these flags"},
 }
@@ -221,7 +222,7 @@ func fillPlaceholders(line string) string {
 }
 
 var (
-	harmless = regexp.MustCompile(`^(unibusctl|nats|curl|mkdir|export|df) |^(api|HOST)=`)
+	harmless = regexp.MustCompile(`^(unibusctl|nats|curl|mkdir|export|df) |^eval "\$\(unibusctl |^(api|HOST)=`)
 	// externalRef matches an address or path outside the test, or an unfilled placeholder.
 	externalRef = regexp.MustCompile(`://[\w[]|[ =]/|\.\./|\.\.\.| [A-Z]{2,}( |$)`)
 	// falseExternalRef matches what only looks like an external reference. For example, config render only

@@ -22,7 +22,7 @@ import (
 	"unibus.internal/test/team"
 )
 
-// library is a stock NATS library, with the program in docs/use/clients.md that uses it.
+// library is a stock NATS library, with the program in docs/reference/core-clients.md that uses it.
 type library struct {
 	name     string
 	language string // language of its code block in the page
@@ -70,11 +70,11 @@ func libraries(t *testing.T, tools string) []library {
 		{"nats.js 3", "js", javascript("@nats-io/transport-node")},
 		{"nats.js 2", "js", javascript("nats")},
 		{"nats.py", "python", func(source string) ([]string, error) {
-			if exec.Command("python3", "-c", "import nats, nkeys").Run() != nil {
+			if check := append(pythonCommand(), "-c", "import nats, nkeys"); exec.Command(check[0], check[1:]...).Run() != nil {
 				return nil, errNotInstalled
 			}
 			path, err := save(t.TempDir(), "*.py", source)
-			return []string{"python3", path}, err
+			return append(pythonCommand(), path), err
 		}},
 		{"nats.c", "c", func(source string) ([]string, error) {
 			if _, err := os.Stat("/usr/include/nats/nats.h"); err != nil {
@@ -90,10 +90,10 @@ func libraries(t *testing.T, tools string) []library {
 
 var codeBlocks = regexp.MustCompile("(?ms)^```([a-z]+)\n(.*?)^```$")
 
-// documentedPrograms returns the programs in docs/use/clients.md by language. It removes the lines
+// documentedPrograms returns the programs in docs/reference/core-clients.md by language. It removes the lines
 // marked with a star, so that each program uses the default options of its library.
 func documentedPrograms(t *testing.T) map[string]string {
-	page, err := os.ReadFile("../../docs/use/clients.md")
+	page, err := os.ReadFile("../../docs/reference/core-clients.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -198,7 +198,7 @@ const copiesPerProgram = 2
 // has ended.
 const recoveryTimeout = 45 * time.Second
 
-// TestClients runs the programs of docs/use/clients.md through every situation that a
+// TestClients runs the programs of docs/reference/core-clients.md through every situation that a
 // cluster causes for its clients. Each program must keep running, and receive messages
 // again afterwards.
 func TestClients(t *testing.T) {

@@ -37,7 +37,8 @@ func (w *world) clientSettingsFollowTheKey(t *testing.T) {
 	check := func() {
 		t.Helper()
 		me := team.PublicKey(t, identity)
-		got := run(`eval "$(unibusctl env --shell)"; echo "$UNIBUS_IDENTITY|$UNIBUS_INBOX_PREFIX|$UNIBUS_JS_PREFIX|$ME"; test -f "$UNIBUS_CA"`)
+		got := run(`eval "$(unibusctl env --shell)"; echo "$UNIBUS_IDENTITY|$UNIBUS_INBOX_PREFIX|$UNIBUS_JS_PREFIX|$ME";`,
+			`test -f "$UNIBUS_CA"`)
 		if want := identity + "|_INBOX_" + me + "|js." + me + "|" + me + "\n"; got != want {
 			t.Errorf("env --shell gives %q, want %q", got, want)
 		}

@@ -426,10 +426,12 @@ func (w *world) connectAsRecorder(t *testing.T) *nats.Conn {
 // A backup has a topic twice if a replica that lags still had the replaced message.
 func (w *world) laterValueIsRestored(t *testing.T) {
 	nc, ctx, room := w.connectAsRecorder(t), timeoutContext(t), bus.Room{ID: "twice", Retention: bus.Retention{State: true}}
-	restore, err := history.BeginRestore(ctx, nc, room.ID, room.Retention, stream.Extent{Messages: 3, FirstSeq: 2, LastSeq: 6}, stream.Level8)
+	extent := stream.Extent{Messages: 3, FirstSeq: 2, LastSeq: 6}
+	restore, err := history.BeginRestore(ctx, nc, room.ID, room.Retention, extent, stream.Level8)
 	noError(t, err)
 	for i, topic := range []string{"a", "b", "a"} {
-		m := stream.Record{Key: bus.StoreSubject(room.ID, w.Admin.Key(), topic), Revision: uint64(2 + 2*i), At: time.Now(), Value: []byte("x")}
+		subject := bus.StoreSubject(room.ID, w.Admin.Key(), topic)
+		m := stream.Record{Key: subject, Revision: uint64(2 + 2*i), At: time.Now(), Value: []byte("x")}
 		noError(t, restore.Write(ctx, m))
 	}
 	noError(t, restore.Finish(ctx))
