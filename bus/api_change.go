@@ -39,7 +39,11 @@ type Change struct {
 }
 
 // AccessLossImpact lists what is affected when a user loses access, or a role in a room. It is nil if nothing is.
-type AccessLossImpact struct {
+type AccessLossImpact = Remains
+
+// Remains is the released name of [AccessLossImpact], which new code should use. The type is defined under this
+// name because the released API of other packages refers to it.
+type Remains struct {
 	Invites     []InviteInfo     `json:"invites,omitempty"`             // the user's open invites, which are now invalid
 	Invitations []OpenInvitation `json:"invitations,omitempty"`         // the user's pending invitations to rooms, which are now invalid
 	Rooms       []RoomID         `json:"rooms_without_owner,omitempty"` // rooms that are left without a permanent owner

@@ -80,14 +80,18 @@ type FormerName struct {
 
 // KeyRotation records that somebody else has rotated a member's key. Whoever created the new key can impersonate that
 // member.
-type KeyRotation struct {
+type KeyRotation = KeyGiven
+
+// KeyGiven is the released name of [KeyRotation], which new code should use. The type is defined under this
+// name because the released API of other packages refers to it.
+type KeyGiven struct {
 	By     string    `json:"by"` // nkey of an admin, or "direct"
 	Handle Handle    `json:"by_handle,omitempty"`
 	At     time.Time `json:"at"`
 }
 
 // RotatedByName returns a display name for whoever rotated the key.
-func (g KeyRotation) RotatedByName() string {
+func (g KeyGiven) RotatedByName() string {
 	if g.By == SSOActor {
 		return "a sign-in with their company account"
 	}

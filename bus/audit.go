@@ -91,7 +91,11 @@ type AuditReport struct {
 
 // AuditRetention describes the retention of one stream of the audit log. The stream must contain all entries since its
 // creation, or at least those of the last PromisedSeconds.
-type AuditRetention struct {
+type AuditRetention = AuditKept
+
+// AuditKept is the released name of [AuditRetention], which new code should use. The type is defined under this
+// name because the released API of other packages refers to it.
+type AuditKept struct {
 	Stream          string     `json:"stream"`
 	Oldest          *time.Time `json:"oldest"` // null if the stream is empty
 	PromisedSeconds int64      `json:"promised_seconds"`

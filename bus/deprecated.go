@@ -86,22 +86,12 @@ type BatchAnswers = BatchResponses
 // Deprecated: Use [BatchResponse].
 type BatchAnswer = BatchResponse
 
-// Remains is the former name of [AccessLossImpact].
-//
-// Deprecated: Use [AccessLossImpact].
-type Remains = AccessLossImpact
-
 // Owns is the former name of [MemberInfo.IsPermanentOwner].
 //
 // Deprecated: Use [MemberInfo.IsPermanentOwner].
 func (m MemberInfo) Owns() bool {
 	return m.IsPermanentOwner()
 }
-
-// KeyGiven is the former name of [KeyRotation].
-//
-// Deprecated: Use [KeyRotation].
-type KeyGiven = KeyRotation
 
 // Giver is the former name of [KeyGiven.RotatedByName].
 //
@@ -124,11 +114,6 @@ const AuditCrowdedEvery = AuditConnectionLimitInterval
 //
 // Deprecated: Use [AuditVerifyTimeout].
 const VerifyWithin = AuditVerifyTimeout
-
-// AuditKept is the former name of [AuditRetention].
-//
-// Deprecated: Use [AuditRetention].
-type AuditKept = AuditRetention
 
 // Old is the former name of [BlobName.IsLegacyName].
 //
@@ -310,11 +295,6 @@ const MaxInvite = MaxInviteTTL
 // Deprecated: Use [MaxReaderPayload].
 const ReaderPayload = MaxReaderPayload
 
-// Unerased is the former name of [UnerasedMessages].
-//
-// Deprecated: Use [UnerasedMessages].
-type Unerased = UnerasedMessages
-
 // Gone is the former name of [Room.MustPurge].
 //
 // Deprecated: Use [Room.MustPurge].
@@ -386,11 +366,6 @@ func (a Account) Newest() time.Time {
 	return a.LastTokenTime()
 }
 
-// SSOOffer is the former name of [SSOClientConfig].
-//
-// Deprecated: Use [SSOClientConfig].
-type SSOOffer = SSOClientConfig
-
 // FeedTip is the former name of [StreamHeadSubject].
 //
 // Deprecated: Use [StreamHeadSubject].
@@ -444,11 +419,6 @@ func NoUserName(s string) error {
 func MayBear(h Handle, byOps bool) error {
 	return CheckReservedHandle(h, byOps)
 }
-
-// Budget is the former name of [Quota].
-//
-// Deprecated: Use [Quota].
-type Budget = Quota
 
 // Share is the former name of [QuotaUsage].
 //

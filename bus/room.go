@@ -132,7 +132,11 @@ type Room struct {
 
 // UnerasedMessages lists, for each node, the deleted messages that may still be on its disks because the node was offline at
 // the time. A node that rejoins may catch up without overwriting them.
-type UnerasedMessages map[string]Sequences
+type UnerasedMessages = Unerased
+
+// Unerased is the released name of [UnerasedMessages], which new code should use. The type is defined under this
+// name because the released API of other packages refers to it.
+type Unerased map[string]Sequences
 
 // Validate checks every field that a decision depends on.
 func (r Room) Validate() error {

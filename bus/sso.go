@@ -241,7 +241,11 @@ func (a Account) LastTokenTime() time.Time {
 }
 
 // SSOClientConfig has the public settings that a client needs to sign in.
-type SSOClientConfig struct {
+type SSOClientConfig = SSOOffer
+
+// SSOOffer is the released name of [SSOClientConfig], which new code should use. The type is defined under this
+// name because the released API of other packages refers to it.
+type SSOOffer struct {
 	Issuer       string `json:"issuer"`
 	ClientID     string `json:"client_id"`
 	Redirect     string `json:"redirect"`

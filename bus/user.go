@@ -189,7 +189,11 @@ func (u User) ActiveAt(now time.Time) bool {
 func (u User) ExpiredAt(now time.Time) bool { return u.ExpiresAt != nil && !now.Before(*u.ExpiresAt) }
 
 // Quota is a person's quota and its usage, across all keys that they have had. An admin has no limits.
-type Quota struct {
+type Quota = Budget
+
+// Budget is the released name of [Quota], which new code should use. The type is defined under this
+// name because the released API of other packages refers to it.
+type Budget struct {
 	Rooms    QuotaUsage `json:"rooms"`          // rooms created by the person, including archived ones
 	Hooks    QuotaUsage `json:"hooks"`          // hooks created by the person, including revoked ones
 	Changes  QuotaUsage `json:"changes"`        // changes made in the last 24 hours through the responding node

@@ -167,11 +167,6 @@ func KnownSince(s State, id bus.RoomID) time.Time {
 	return OldestRecordTime(s, id)
 }
 
-// EndedShift is the former name of [ExpiredMembership].
-//
-// Deprecated: Use [ExpiredMembership].
-type EndedShift = ExpiredMembership
-
 // EndedShifts is the former name of [State.ExpiredMemberships].
 //
 // Deprecated: Use [State.ExpiredMemberships].
@@ -270,7 +265,3 @@ func (s State) Broken() []UnreadableRecord {
 	return s.UnreadableRecords()
 }
 
-// Broken is the former name of [UnreadableRecord].
-//
-// Deprecated: Use [UnreadableRecord].
-type Broken = UnreadableRecord

@@ -59,9 +59,13 @@ type entry struct {
 	raw      *stream.Record // only with Keep.Raw
 }
 
-// UnreadableRecord is an unreadable record, which denies access for its own key. Bucket and Key are as the nats kv commands show
-// them.
-type UnreadableRecord struct {
+// UnreadableRecord identifies a record that cannot be decoded, which denies access for its own key. Bucket and Key are as the
+// nats kv commands show them.
+type UnreadableRecord = Broken
+
+// Broken is the released name of [UnreadableRecord], which new code should use. The type is defined under this
+// name because the released API of other packages refers to it.
+type Broken struct {
 	Bucket   string
 	Key      string
 	Revision uint64

@@ -94,8 +94,7 @@ type (
 				Bytes uint64 `json:"bytes"`
 			} `json:"state"`
 			Config struct {
-				MaxBytes      int64 `json:"max_bytes"`
-				MaxPerSubject int64 `json:"max_msgs_per_subject"`
+				MaxBytes int64 `json:"max_bytes"`
 			} `json:"config"`
 			Cluster struct {
 				Leader string `json:"leader"`
@@ -178,13 +177,35 @@ func (m *Monitor) Streams(ctx context.Context, account string) ([]json.RawMessag
 	return j.Accounts[0].Streams, nil
 }
 
+// UnmarshalJSON decodes an account, and derives [ReplicaState.IsStateRoom] from the configuration of each stream.
+// Streams cannot get a field for that, because its unnamed struct type is part of the released API.
+func (a *JszAccount) UnmarshalJSON(data []byte) error {
+	type withoutMethods JszAccount
+	if err := json.Unmarshal(data, (*withoutMethods)(a)); err != nil || len(a.Streams) == 0 {
+		return err
+	}
+	var limits struct {
+		Streams []struct {
+			Config struct {
+				MaxPerSubject int64 `json:"max_msgs_per_subject"`
+			} `json:"config"`
+		} `json:"stream_detail"`
+	}
+	if err := json.Unmarshal(data, &limits); err != nil {
+		return err
+	}
+	for i, s := range limits.Streams {
+		a.Streams[i].State.IsStateRoom = s.Config.MaxPerSubject == 1 && strings.HasPrefix(a.Streams[i].Name, bus.RoomStream(""))
+	}
+	return nil
+}
+
 // Replicas returns the server's own replicas by stream name, if the answer has
 // streams. Stream names of unibus are unique across accounts.
 func (j *Jsz) Replicas() map[string]ReplicaState {
 	out := map[string]ReplicaState{}
 	for _, a := range j.Accounts {
 		for _, s := range a.Streams {
-			s.State.IsStateRoom = s.Config.MaxPerSubject == 1 && strings.HasPrefix(s.Name, bus.RoomStream(""))
 			out[s.Name] = s.State.ReplicaState
 		}
 	}

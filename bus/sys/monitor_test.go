@@ -1,11 +1,14 @@
 package sys
 
 import (
+	"encoding/json"
 	"io"
 	"net/http"
 	"net/http/httptest"
 	"strconv"
 	"testing"
+
+	"unibus.internal/bus"
 )
 
 func TestMonitorURL(t *testing.T) {
@@ -64,5 +67,22 @@ func TestStoreFaults(t *testing.T) {
 	answer = ""
 	if got, err := m.StoreFaults(t.Context(), "CTRL"); err == nil {
 		t.Errorf("no answer: %+v", got)
+	}
+}
+
+func TestReplicasMarksOnlyStateRooms(t *testing.T) {
+	state, plain := bus.RoomStream("state"), bus.RoomStream("plain")
+	var j Jsz
+	err := json.Unmarshal([]byte(`{"account_details": [{"name": "SYS"}, {"stream_detail": [
+		{"name": "`+plain+`", "config": {"max_msgs_per_subject": -1}, "state": {"last_seq": 3}},
+		{"name": "`+state+`", "config": {"max_msgs_per_subject": 1}, "state": {"last_seq": 7}},
+		{"name": "KV_users", "config": {"max_msgs_per_subject": 1}}]}]}`), &j)
+	if err != nil {
+		t.Fatal(err)
+	}
+	got := j.Replicas()
+	if len(got) != 3 || got[plain] != (ReplicaState{LastSeq: 3}) || got[state] != (ReplicaState{LastSeq: 7, IsStateRoom: true}) ||
+		got["KV_users"].IsStateRoom {
+		t.Errorf("got %+v", got)
 	}
 }

@@ -211,8 +211,7 @@ func (c *schemaBuilder) schemaFor(t reflect.Type) *schema {
 // releasedSchemaNames has the names under which renamed Go types were released. Generated clients name their classes
 // after the schemas.
 var releasedSchemaNames = map[string]string{
-	"AccessLossImpact": "Remains", "AuditRetention": "AuditKept", "BatchResponse": "BatchAnswer", "BatchResponses": "BatchAnswers",
-	"KeyRotation": "KeyGiven", "Quota": "Budget", "QuotaUsage": "Share", "SSOClientConfig": "SSOOffer",
+	"BatchResponse": "BatchAnswer", "BatchResponses": "BatchAnswers", "QuotaUsage": "Share",
 }
 
 func schemaName(t reflect.Type) string {
