@@ -41,6 +41,9 @@ type messagePage struct {
 	Lost     []seqRange // gaps that neither retention nor a deletion explains; older nodes omit this field
 	Last     uint64
 	State    bool // of a state room: absent messages were replaced
+
+	// ExpiredTo is the sequence of the last message that the room had, if it is empty now. Older nodes omit this field.
+	ExpiredTo uint64 `json:"expired_to"`
 }
 
 func (c *Client) fetchMessages(ctx context.Context, id bus.RoomID, q MessageQuery) (messagePage, error) {

@@ -24,10 +24,11 @@ type fakeDurableRoom struct {
 	missed chan error
 	events chan string // what the subscription reports, in order
 
-	mu       sync.Mutex
-	messages []bus.StoredMessage
-	lost     []seqRange
-	feed     func(bus.StoredMessage)
+	mu        sync.Mutex
+	messages  []bus.StoredMessage
+	lost      []seqRange
+	expiredTo uint64 // the last message, once all have expired
+	feed      func(bus.StoredMessage)
 }
 
 // newFakeDurableRoom opens the room for a reader. It is encrypted if the reader has keys.
@@ -81,6 +82,9 @@ func (d *fakeDurableRoom) serve(w http.ResponseWriter, r *http.Request) {
 			page.Messages = append(page.Messages, m)
 		}
 	}
+	if len(d.messages) == 0 && d.expiredTo > after {
+		page.ExpiredTo, page.Last = d.expiredTo, d.expiredTo
+	}
 	_ = json.NewEncoder(w).Encode(page)
 }
 
@@ -92,7 +96,7 @@ func (d *fakeDurableRoom) set(f func()) {
 
 func (d *fakeDurableRoom) store(from bus.UserKey, data []byte) {
 	d.set(func() {
-		m := bus.StoredMessage{Seq: 1, Time: time.Now().UTC(), Sender: from, Topic: "disk", Data: data}
+		m := bus.StoredMessage{Seq: d.expiredTo + 1, Time: time.Now().UTC(), Sender: from, Topic: "disk", Data: data}
 		if n := len(d.messages); n > 0 {
 			m.Seq = d.messages[n-1].Seq + 1
 		}
@@ -295,6 +299,28 @@ func TestGapReasons(t *testing.T) {
 	if got := page.splitGaps("r", 1, 12); !slices.Equal(got, want) {
 		t.Errorf("%v, want %v", got, want)
 	}
+}
+
+// If all messages of a room have expired, a reader with a cursor is told at once, and only once. A reader from the start
+// has missed nothing.
+func TestExpiryOfAllMessagesIsReported(t *testing.T) {
+	reader := &testUser{Identity: newIdentity(t)}
+	d := newFakeDurableRoom(t, reader)
+	d.set(func() { d.expiredTo = 5 })
+	_, gaps, err := d.room.HistoryPage(t.Context(), MessageQuery{After: 1})
+	if want := []Gap{{"ops", 2, 5, GapExpired}}; err != nil || !slices.Equal(gaps, want) {
+		t.Errorf("history: %v, %v; want %v", gaps, err, want)
+	}
+	d.subscribe(SubscribeOptions{From: FromSequence(2), OnGap: d.onGap})
+	d.expect("expired 2-5")
+	d.store(reader.Key(), []byte("6"))
+	d.expect("6")
+
+	d = newFakeDurableRoom(t, reader)
+	d.set(func() { d.expiredTo = 5 })
+	d.subscribe(SubscribeOptions{From: FromStart(), OnGap: d.onGap})
+	d.store(reader.Key(), []byte("6"))
+	d.expect("6")
 }
 
 // A restored room can reach the subscription's cursor before any node confirms the restore.

@@ -78,8 +78,12 @@ func (p messagePage) splitGaps(room bus.RoomID, first, last uint64) (out []Gap) 
 
 // gapsForQuery returns the gaps in the response to a query.
 func (p messagePage) gapsForQuery(room bus.RoomID, q MessageQuery) (out []Gap) {
-	if !p.State && !q.Newest && q.Since.IsZero() && len(p.Messages) > 0 {
-		out = slices.DeleteFunc(p.splitGaps(room, q.After+1, p.Messages[0].Seq-1), func(g Gap) bool { return g.Reason == GapLost })
+	if !p.State && !q.Newest && q.Since.IsZero() {
+		last := p.ExpiredTo
+		if len(p.Messages) > 0 {
+			last = p.Messages[0].Seq - 1
+		}
+		out = slices.DeleteFunc(p.splitGaps(room, q.After+1, last), func(g Gap) bool { return g.Reason == GapLost })
 	}
 	for _, lost := range p.Lost {
 		out = append(out, Gap{room, lost.First, lost.Last, GapLost})
@@ -89,7 +93,7 @@ func (p messagePage) gapsForQuery(room bus.RoomID, q MessageQuery) (out []Gap) {
 
 // HistoryPage is History, and returns the expired and the lost messages of the page as gaps,
 // instead of calling DialConfig.OnMissed for the lost ones. Expired ones are those between
-// q.After and the first message; a query by Since or Newest has none.
+// q.After and the first message, or the end of an empty room; a query by Since or Newest has none.
 func (r *Room) HistoryPage(ctx context.Context, q MessageQuery) (messages []Message, gaps []Gap, err error) {
 	for omitted := 0; ; {
 		page, err := r.conn.cfg.API.fetchMessages(ctx, r.id, q)

@@ -64,7 +64,7 @@ func (h *RoomSubscription) newSequencer(ctx, run context.Context) (*sequencer, e
 		if err != nil {
 			return nil, err
 		}
-		if len(page.Messages) > 0 {
+		if a.nextSeq += page.ExpiredTo; len(page.Messages) > 0 {
 			a.nextSeq = page.Messages[0].Seq // earlier messages are no longer stored
 			if len(page.Lost) > 0 {
 				a.nextSeq = max(1, min(a.nextSeq, page.Lost[0].First))
@@ -323,18 +323,7 @@ func (a *sequencer) fetchMissing(all bool, suspectedGap *uint64) (complete bool,
 					*suspectedGap = a.nextSeq
 					return false, nil
 				}
-				for a.nextSeq < s.Seq {
-					last := s.Seq - 1
-					if len(page.Hidden) > 0 {
-						last = min(last, page.Hidden[0]-1)
-					}
-					for _, g := range page.splitGaps(a.sub.room.id, a.nextSeq, last) {
-						a.skipGap(g)
-					}
-					a.nextSeq = last + 1
-					a.skipDeleted(&page.Hidden)
-				}
-				if s.Seq < a.nextSeq { // skipDeleted has delivered it from the feed
+				if a.skipAbsent(&page, s.Seq); s.Seq < a.nextSeq { // skipDeleted has delivered it from the feed
 					continue
 				}
 			}
@@ -345,7 +334,8 @@ func (a *sequencer) fetchMissing(all bool, suspectedGap *uint64) (complete bool,
 				return false, a.ctx.Err()
 			}
 		}
-		if a.skipDeleted(&page.Hidden); a.nextSeq == before && len(page.Messages) == 0 {
+		a.skipDeleted(&page.Hidden)
+		if a.skipAbsent(&page, page.ExpiredTo+1); a.nextSeq == before && len(page.Messages) == 0 {
 			return !a.hasMissing(), nil
 		}
 		a.processBuffered()
@@ -353,6 +343,21 @@ func (a *sequencer) fetchMissing(all bool, suspectedGap *uint64) (complete bool,
 		if !all && !a.hasMissing() {
 			return true, nil
 		}
+	}
+}
+
+// skipAbsent reports the gaps before the sequence number next, and advances to it.
+func (a *sequencer) skipAbsent(page *messagePage, next uint64) {
+	for a.nextSeq < next {
+		last := next - 1
+		if len(page.Hidden) > 0 {
+			last = min(last, page.Hidden[0]-1)
+		}
+		for _, g := range page.splitGaps(a.sub.room.id, a.nextSeq, last) {
+			a.skipGap(g)
+		}
+		a.nextSeq = last + 1
+		a.skipDeleted(&page.Hidden)
 	}
 }
 

@@ -39,6 +39,7 @@ func TestCursors(t *testing.T) {
 		{"readers survive key changes", (*cursorWorld).testReadersSurviveKeyChanges},
 		{"restore is reported to readers", (*cursorWorld).testRestoreIsReportedToReaders},
 		{"expired and lost messages are reported", (*cursorWorld).testExpiredAndLostMessagesAreReported},
+		{"expiry of all messages is reported", (*cursorWorld).testExpiryOfAllMessagesIsReported},
 		{"too many long polls block nobody", (*cursorWorld).testTooManyLongPollsBlockNobody},
 		{"forwarder works with full bucket", (*cursorWorld).testForwarderWorksWithFullBucket},
 		{"open room gets acks once durable", (*cursorWorld).testOpenRoomGetsAcksOnceDurable},
@@ -358,6 +359,32 @@ func (c *cursorWorld) testRestoreIsReportedToReaders(t *testing.T) {
 	c.read(t, 1, behind, "wait=0&from=2", http.StatusOK, fresh...) // it has missed nothing
 	c.read(t, 2, behind, "wait=0&from=10", http.StatusOK)
 	c.read(t, 3, c.createReadToken(t, id, "later"), "wait=0&from=7", http.StatusOK, "new-4;")
+}
+
+// Readers learn of the gap although no later message reveals it. The shortest --max-age is two minutes, so the test
+// removes the messages as retention would, oldest first.
+func (c *cursorWorld) testExpiryOfAllMessagesIsReported(t *testing.T) {
+	const id, expired = "emptied", "messages 2 to 3 of room emptied are no longer stored"
+	room := c.durableRoom(t, id)
+	secret, seed := c.createReadToken(t, id, "reader"), c.member(t, id, "late-reader")
+	publish(t, room, "m", 3)
+	service := c.serviceConn(t)
+	for seq := range uint64(3) {
+		noError(t, history.Remove(t.Context(), service, id, seq+1))
+	}
+	cluster.WaitFor(t, time.Minute, "every replica to have removed them", func() error {
+		found, err := history.Read(t.Context(), service, id, func(stream.Record) error { return nil })
+		if err == nil && found.Messages != 0 {
+			err = fmt.Errorf("%+v", found)
+		}
+		return err
+	})
+
+	c.read(t, 1, secret, "from=1", http.StatusOK, `{"missing":3}`, `{"next":4}`)
+	c.read(t, 2, secret, "wait=0&from=999", http.StatusConflict, "ends with message 3", "Either from is wrong", "from=4")
+	subscribe(t, room, sdk.FromSequence(2)).waitForTexts(t, expired)
+	c.start(t, seed, "room", "sub", id, "--from", "2").waitForTexts(t, expired)
+	c.start(t, seed, "room", "sub", id, "--from", "2", "--follow").waitForTexts(t, expired)
 }
 
 // Of 12 messages, retention removes 1 and 2, a member deletes 5, and 7 and 8 vanish from all nodes.
