@@ -23,7 +23,7 @@ import (
 )
 
 // Two writes that expect the same state exclude each other only if they name the same
-// filter. So every write of a user's record in unibus has one filter (bus/change/attempt.go):
+// filter. So every write of a user's record in unibus has one filter (bus/change/conditions.go):
 // with another one, a write could undo a revoke.
 func TestWritesExcludeEachOtherUnderOneFilter(t *testing.T) {
 	t.Parallel()
@@ -65,7 +65,7 @@ func TestWritesExcludeEachOtherUnderOneFilter(t *testing.T) {
 		}
 	}
 	if stored := both("users.alice", "users.*"); stored == 20 {
-		t.Log("writes under different filters exclude each other now: bus/change/attempt.go may choose the narrower one")
+		t.Log("writes under different filters exclude each other now: bus/change/conditions.go may choose the narrower one")
 	}
 
 	// Writes of memberships name the record that they follow as the id of their message. Of two

@@ -1,0 +1,72 @@
+package change
+
+import (
+	"context"
+	"fmt"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+	"unibus.internal/bus/lease"
+	"unibus.internal/bus/stream"
+)
+
+// writeCondition is the condition of a compare-and-set.
+type writeCondition struct {
+	revision uint64 // newest revision of the key; 0: the key was never written
+	filter   string // if not empty, revision is the newest one under this subject filter
+	dedupID  string // if not empty, the message ID by which the stream rejects a second write
+}
+
+// allUsersFilter matches every user record, and no other key, because all others have more
+// tokens. A write that expects the newest sequence under this filter is atomic over
+// all user records. So two admins cannot each remove the other and leave the cluster
+// without one.
+//
+// Every write of a user record uses this filter. nats-server compares the expectation
+// with stored records, and keeps simultaneous writes apart only if they expect the
+// same filter. Otherwise a write with another filter could overwrite a revoke, and so
+// undo it.
+const allUsersFilter = "$KV." + stream.Users + ".*"
+
+// beginUserWrite returns the state on which to base a change of a user, and the condition for its write: no user record
+// has changed since.
+func (a *Attempt) beginUserWrite(ctx context.Context) (access.State, writeCondition) {
+	a.lockWrites(ctx, allUsersFilter)
+	state := a.State()
+	return state, writeCondition{revision: state.LastUserSequence(), filter: allUsersFilter}
+}
+
+// beginMembershipWrite returns the state on which to base a change of a membership, and the condition for its write: no
+// membership record of the user, readable or not, has changed since. Otherwise two rooms could add a user at the same
+// moment and exceed the limit, and the user could no longer connect. Every write of a membership uses this condition,
+// for the reason given at allUsersFilter.
+//
+// With a filter, nats-server scans the members of all rooms for the user's newest record. So from level 7 on, each
+// write uses the revision of its predecessor as its message ID, and the stream rejects a duplicate ID for two minutes.
+// That is longer than a View with a valid lease can lag. The revision of the key itself protects against writers that
+// were paused for longer.
+func (a *Attempt) beginMembershipWrite(ctx context.Context, id bus.RoomID, k bus.UserKey) (access.State, writeCondition) {
+	filter := stream.Subject(stream.Members, "*."+k.Hex())
+	a.lockWrites(ctx, filter)
+	state := a.State()
+	cond := writeCondition{revision: state.NewestMembership(k), filter: filter}
+	if state.Level < stream.Level7 {
+		return state, cond
+	}
+	cond.dedupID = fmt.Sprintf("%.32s %d", k.Hex(), cond.revision)
+	if a.allWritersDeduplicate(state) {
+		cond.revision, cond.filter = access.RevisionOf(state, access.MemberKey(id, k)), ""
+	}
+	return state, cond
+}
+
+// allWritersDeduplicate reports whether every in-flight membership write carries a deduplication ID. Until then, all
+// writers need the same filter. A writer at an older level had a lease that was granted before the level was raised.
+func (h *storeCore) allWritersDeduplicate(state access.State) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if state.Level >= stream.Level7 && h.dedupOnlyAfter.IsZero() {
+		h.dedupOnlyAfter = state.Now.Add(lease.MaxLease + 2*stream.WriteTimeout)
+	}
+	return state.Level >= stream.Level7 && state.Now.After(h.dedupOnlyAfter)
+}
