@@ -83,7 +83,7 @@ func describeRetention(r bus.RoomInfo) string {
 		limits = append(limits, term.FormatDuration(time.Duration(k.MaxAgeSeconds)*time.Second))
 	}
 	if k.MaxMessages > 0 {
-		limits = append(limits, fmt.Sprintf("%d messages", k.MaxMessages))
+		limits = append(limits, term.Pluralize(int(k.MaxMessages), "message"))
 	}
 	return "at most " + strings.Join(limits, ", ")
 }
