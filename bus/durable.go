@@ -184,7 +184,8 @@ func (r Retention) Validate() error {
 	case r.MinAgeSeconds < 0 || r.MinAgeSeconds > maxRoomAge:
 		return E(Invalid, "the minimum age of messages must be from 0 to %d days", maxRoomDays)
 	case r.MaxBytes != 0 && (r.MaxBytes < minRoomBytes || r.MaxBytes > maxRoomBytes):
-		return E(Invalid, "the maximum size of a room must be from %d MiB to %d GiB, or 0 for the default", minRoomBytes>>20, maxRoomBytes>>30)
+		return E(Invalid, "the maximum size of a room must be from %d MiB to %d GiB, or 0 for the default",
+			minRoomBytes>>20, maxRoomBytes>>30)
 	case r.ArchivedSeconds < 0 || r.ArchivedSeconds > maxRoomAge:
 		return E(Invalid, "the time until an archived room is purged must be at most %d days, or 0 for never", maxRoomDays)
 	case r.MaxMessages < 0 || r.MaxMessages > maxRoomMessages:

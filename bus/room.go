@@ -15,7 +15,8 @@ type RoomID string
 // ParseRoomID accepts only ids that are exactly one token of a subject.
 func ParseRoomID(s string) (RoomID, error) {
 	if !isRoomID(s) {
-		return "", E(Invalid, "room id %s is refused: a room id is 1 to 32 of a-z 0-9 - and starts with a letter or digit%s", quoteInput(s), suggestionSuffix(suggestName(s, 32, isRoomID)))
+		return "", E(Invalid, "room id %s is refused: a room id is 1 to 32 of a-z 0-9 - and starts with a letter or digit%s",
+			quoteInput(s), suggestionSuffix(suggestName(s, 32, isRoomID)))
 	}
 	return RoomID(s), nil
 }

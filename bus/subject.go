@@ -49,7 +49,7 @@ func StoreTopic(room RoomID, topic string) string { return "store." + string(roo
 // StoreSubscribe returns the subjects that the stream of a durable room stores.
 func StoreSubscribe(room RoomID) string { return "store." + string(room) + ".>" }
 
-// StreamHeadSubject returns the subject on which the members of a durable room receive each Tip.
+// StreamHeadSubject returns the subject on which the members of a durable room receive each [StreamHead].
 func StreamHeadSubject(room RoomID) string { return "feed." + string(room) + "._tip" }
 
 // ParseRoomSubject splits a subject that begins with room, store or feed. The subject

@@ -14,7 +14,8 @@ func (s State) DependentRooms(c Change) (rooms []bus.RoomID) {
 	}
 	for _, user := range s.Affected(c) {
 		for e := range withPrefix(s.table.memberships, user.Hex()+" ") {
-			if m := e.member; m != nil && m.Through == c.Room && effectiveMembership(s, *m).Through == "" && !slices.Contains(rooms, m.Room) {
+			if m := e.member; m != nil && m.Through == c.Room && effectiveMembership(s, *m).Through == "" &&
+				!slices.Contains(rooms, m.Room) {
 				rooms = append(rooms, m.Room)
 			}
 		}

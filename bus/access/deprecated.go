@@ -22,13 +22,6 @@ func Announces(s State, id bus.RoomID) bool {
 	return AcceptsAnnouncements(s, id)
 }
 
-// MadeAt is the former name of [GrantTimestamp].
-//
-// Deprecated: Use [GrantTimestamp].
-func MadeAt(s State, by bus.UserKey, id bus.RoomID) time.Time {
-	return GrantTimestamp(s, by, id)
-}
-
 // Speaks is the former name of [Access.MayPostWithSecret].
 //
 // Deprecated: Use [Access.MayPostWithSecret].
@@ -264,4 +257,3 @@ func (s State) UserRecords() int {
 func (s State) Broken() []UnreadableRecord {
 	return s.UnreadableRecords()
 }
-

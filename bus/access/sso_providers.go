@@ -58,7 +58,8 @@ func MayChangeProvider(s State, to bus.SSOSettings) error {
 		// An entry that was left over would hand the accounts of one provider to the subjects of another.
 		for _, p := range was.Previous {
 			if p.Same && slices.Contains(to.Previous, p) {
-				return bus.E(bus.Invalid, "previous says that %s is the same provider as the new one, but not that %s is, which took it over",
+				return bus.E(bus.Invalid,
+					"previous says that %s is the same provider as the new one, but not that %s is, which took it over",
 					p.Issuer, was.Issuer).
 					WithHint("list both under previous, with the same value of same_provider")
 			}

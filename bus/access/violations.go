@@ -214,7 +214,8 @@ func (r *violationFinder) checkReadToken(u bus.User) {
 		if by, _ := r.lookupPerson(secret.SeenBy); u.Hook.Reads &&
 			r.wasRevivedByRotation(secret.SeenBy, secret.MadeAt, r.Now, true) {
 			r.report(bus.Command("unibusctl hook revoke %s %s", u.Hook.Room, u.Hook.Name),
-				"the read token %s of room %s had ended, and a new key of %s brought it back until the upgrade", u.Hook.Name, u.Hook.Room, by.Handle)
+				"the read token %s of room %s had ended, and a new key of %s brought it back until the upgrade",
+				u.Hook.Name, u.Hook.Room, by.Handle)
 			return
 		}
 	}

@@ -156,8 +156,9 @@ func (f *FileVerifier) restart(line int) {
 	if f.pendingLineNum = line + 1; f.verifier.report.LastSeq == 0 {
 		return
 	}
-	f.verifier.addFinding(0, "", 0, "line %d of %s: a new audit log begins, as after a restore, and nothing proves that the old one ended at sequence %d. "+
-		"Verify the lines before and after it as two files", line, f.name, f.verifier.report.LastSeq)
+	f.verifier.addFinding(0, "", 0,
+		"line %d of %s: a new audit log begins, as after a restore, and nothing proves that the old one ended at sequence %d. "+
+			"Verify the lines before and after it as two files", line, f.name, f.verifier.report.LastSeq)
 	report := f.Report()
 	f.earlierReport, f.verifier = &report, NewFileVerifier(f.signers).verifier
 }
@@ -216,7 +217,8 @@ func scanLinesKeepNewline(data []byte, atEOF bool) (advance int, token []byte, e
 // reportIncomplete reports a finding for leftover lines of an incomplete message when another file follows.
 func (f *FileVerifier) reportIncomplete() {
 	if len(f.pending) > 0 {
-		f.verifier.addFinding(0, "", 0, "the lines of %s from %d on belong to no whole block: somebody added or removed some", f.name, f.pendingLineNum)
+		f.verifier.addFinding(0, "", 0,
+			"the lines of %s from %d on belong to no whole block: somebody added or removed some", f.name, f.pendingLineNum)
 		f.pending = nil
 	}
 }

@@ -68,7 +68,8 @@ func verify(ctx context.Context, nc *nats.Conn, b auditStream, signers []string)
 	// A stream that drops its oldest messages stays full, except for the space of one
 	// message.
 	if info.State.FirstSeq > 1 && info.State.Bytes < uint64(info.Config.MaxBytes)/2 {
-		v.addFinding(0, "", 0, "the stream begins at sequence %d and holds %d of %d bytes: somebody removed the oldest messages; the stream was not full",
+		v.addFinding(0, "", 0,
+			"the stream begins at sequence %d and holds %d of %d bytes: somebody removed the oldest messages; the stream was not full",
 			info.State.FirstSeq, info.State.Bytes, info.Config.MaxBytes)
 	}
 	if info.State.Msgs == 0 {
@@ -150,7 +151,8 @@ func (v *verifier) checkRetention(info *jetstream.StreamInfo) {
 	}
 	v.report.Kept = append(v.report.Kept, k)
 	if missing > 0 {
-		v.addFinding(0, "", 0, "the oldest entry is %s old: the stream should keep all entries for %s, and has dropped some earlier", (promised - missing).Round(time.Second), promised)
+		v.addFinding(0, "", 0, "the oldest entry is %s old: the stream should keep all entries for %s, and has dropped some earlier",
+			(promised - missing).Round(time.Second), promised)
 	}
 }
 
@@ -192,7 +194,8 @@ func (v *verifier) checkMessage(seq uint64, subject string, data []byte) {
 		return
 	}
 	if b.At.Before(t.lastBlockAt.Add(-maxClockRegression)) {
-		v.addFinding(seq, instance, b.N, "the writer's clock went back from %s to %s", t.lastBlockAt.Format(time.RFC3339), b.At.Format(time.RFC3339))
+		v.addFinding(seq, instance, b.N, "the writer's clock went back from %s to %s",
+			t.lastBlockAt.Format(time.RFC3339), b.At.Format(time.RFC3339))
 	}
 	t.lastBlockAt = b.At
 	if sig != nil {

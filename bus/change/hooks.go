@@ -127,7 +127,8 @@ func checkNewHook(state access.State, id bus.RoomID, name bus.HookName) error {
 	}
 	switch r, _, _ := state.Room(id); {
 	case r.Encrypted:
-		return bus.E(bus.Conflict, "room %s is encrypted, and the servers have no key to write into it with: a member's own machine does it", id).
+		return bus.E(bus.Conflict,
+			"room %s is encrypted, and the servers have no key to write into it with: a member's own machine does it", id).
 			WithHint("COMMAND | unibusctl room pub %s", id)
 	case !r.Durable:
 		return bus.E(bus.Conflict, "room %s is not durable, and a hook has its messages stored", id).

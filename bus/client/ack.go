@@ -26,7 +26,7 @@ type pendingAck struct {
 
 	// These are set only if the message went over NATS.
 	server *serverConn   // the connection that carried the message
-	sentAt time.Duration // see Conn.elapsed
+	sentAt time.Duration // when the message was sent, as a value of Conn.elapsed
 }
 
 // sendForAck publishes a message once, without waiting for the ack. The caller holds publishMu.

@@ -9,10 +9,9 @@ import (
 	"unibus.internal/bus/seal"
 )
 
-// Admission signs that a user gets the key of a room once they are a member. The Conn
-// of any owner then makes the next epoch. Pass the result to Client.AdmitMember. It is
-// valid for 30 days, and only once. The error is Forbidden if this user is not an
-// owner.
+// Admission signs an admission: permission to give a user the key of a room once they are a member.
+// The Conn of any owner then creates the next epoch. Pass the result to Client.AdmitMember. It is
+// valid for 30 days, and only once. The error is Forbidden if the caller is not an owner.
 func (k *Keys) Admission(ctx context.Context, id bus.RoomID, user bus.UserKey, role bus.RoomRole) ([]byte, error) {
 	r, err := k.lockAndRefresh(ctx, id)
 	if err != nil {
@@ -25,7 +24,7 @@ func (k *Keys) Admission(ctx context.Context, id bus.RoomID, user bus.UserKey, r
 	return r.signAdmission(user, role)
 }
 
-// signAdmission signs that a user gets the key of the room.
+// signAdmission signs the permission to give a user the key of the room.
 func (r *roomKeys) signAdmission(user bus.UserKey, role bus.RoomRole) ([]byte, error) {
 	n := r.newest()
 	return seal.Admission{
@@ -133,7 +132,7 @@ func (k *Keys) Grant(ctx context.Context, id bus.RoomID, user bus.UserKey, first
 		return 0, bus.E(bus.Conflict, "the servers give no encryption key of %s", user)
 	}
 	if err := k.pinKeys(listed[i : i+1]); err != nil {
-		return 0, r.alertOn(err)
+		return 0, r.raiseAlertFor(err)
 	}
 	if err := r.extendChainTo(ctx, max(first, 1)); err != nil {
 		return 0, err

@@ -40,7 +40,7 @@ type messagePage struct {
 	Hidden   []uint64   // sequences of deleted messages in this page, and after it if no messages follow
 	Lost     []seqRange // gaps that neither retention nor a deletion explains; older nodes omit this field
 	Last     uint64
-	State    bool // of a state room: absent messages were replaced
+	State    bool // the room is a state room, so absent messages were replaced
 
 	// ExpiredTo is the sequence of the last message that the room had, if it is empty now. Older nodes omit this field.
 	ExpiredTo uint64 `json:"expired_to"`

@@ -59,7 +59,7 @@ func ParseAppointment(s string) (*seal.Appointment, error) {
 // Appointed is an owner whom an admin has appointed.
 type Appointed struct {
 	Epoch  uint64        `json:"epoch"` // the first epoch that the owner can read
-	At     time.Time     `json:"at"`    // by the clock of the new owner
+	At     time.Time     `json:"at"`    // time of the appointment, by the clock of the new owner
 	Owner  bus.UserKey   `json:"owner"`
 	Admin  bus.UserKey   `json:"admin"`
 	Passed []bus.UserKey `json:"passed"` // earlier owners who were still in the room, and could have admitted the new one

@@ -77,7 +77,7 @@ type cluster struct {
 // instance is the service process that last responded at an address. The client binds the next
 // request's signature to this instance, which saves the cluster from storing the nonce.
 type instance struct {
-	id            string    // see bus.RunHeader; empty: unknown
+	id            string    // see bus.ProcessIDHeader; empty: unknown
 	acceptedInRow int       // consecutive bound requests that the instance has accepted
 	sharedUntil   time.Time // signatures are not bound to an instance until this time
 }

@@ -347,7 +347,7 @@ func TestRestoreIsNoticedInABurst(t *testing.T) {
 	for _, text := range []string{"new 2", "new 3", "new 4"} {
 		d.store(reader.Key(), []byte(text))
 	}
-	for h.backlog.newest.Load() < d.messages[3].Time.UnixNano() {
+	for h.watermark.newest.Load() < d.messages[3].Time.UnixNano() {
 		runtime.Gosched()
 	}
 	close(burstArrived)

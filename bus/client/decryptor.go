@@ -10,11 +10,11 @@ import (
 
 // decryptor decrypts the messages of one subscription, or of one page of history.
 type decryptor struct {
-	keys       *roomKeys
-	signatures seal.Signatures
-	tracker    *seal.Tracker
-	live       bool // the room is not durable, so messages must be recent
-	partial    bool // it gets only some messages, so gaps mean nothing
+	keys        *roomKeys
+	signatures  seal.Signatures
+	tracker     *seal.Tracker
+	isPlainRoom bool // the room is not durable, so messages must be recent
+	isFiltered  bool // the subscription filters topics, so gaps are expected
 
 	createdAt time.Time // the stored messages passed to decryptAndCheck existed at this time
 
@@ -24,7 +24,7 @@ type decryptor struct {
 }
 
 func (r *roomKeys) newDecryptor(live bool) *decryptor {
-	return &decryptor{keys: r, tracker: seal.NewTracker(), live: live, createdAt: time.Now()}
+	return &decryptor{keys: r, tracker: seal.NewTracker(), isPlainRoom: live, createdAt: time.Now()}
 }
 
 // decryptAndCheck decrypts a message, and refuses one that has arrived before. It raises an alert
@@ -34,12 +34,11 @@ func (l *decryptor) decryptAndCheck(ctx context.Context, sender bus.UserKey, top
 	return l.checkOrder(sender, m, err)
 }
 
-// fetchAndDecrypt is decrypt for a message whose key may have to be requested. See decryptStored
-// for existed.
+// fetchAndDecrypt is like decrypt, but requests a missing key. See decryptStored for the parameter existed.
 func (l *decryptor) fetchAndDecrypt(
 	ctx context.Context, sender bus.UserKey, topic string, raw []byte, existed time.Time,
 ) (seal.Message, error) {
-	if !l.live {
+	if !l.isPlainRoom {
 		return l.decryptStored(ctx, sender, topic, raw, existed)
 	}
 	return l.decrypt(sender, topic, raw, func(epoch uint64) (seal.Epoch, error) { return l.keys.fetchEpoch(ctx, sender, epoch) })
@@ -57,13 +56,13 @@ func (l *decryptor) checkOrder(sender bus.UserKey, m seal.Message, err error) ([
 	}
 	k := l.keys.keys
 	if err != nil {
-		if bus.CodeOf(err) != bus.Unavailable && (l.live || !mayDecryptLater(err)) { // otherwise it is tried again
+		if bus.CodeOf(err) != bus.Unavailable && (l.isPlainRoom || !mayDecryptLater(err)) { // otherwise it is tried again
 			k.raiseAlert(l.keys.id, sender, err)
 		}
 		return nil, err
 	}
 	switch {
-	case order.Missing > 0 && !l.partial:
+	case order.Missing > 0 && !l.isFiltered:
 		hidden := min(order.Missing, l.deleted)
 		l.deleted -= hidden
 		if hidden > 0 { // nobody can prove that it was deleted by somebody with the right to do so
@@ -122,7 +121,7 @@ func (r *roomKeys) fetchEpoch(ctx context.Context, sender bus.UserKey, epoch uin
 // checkFreshness rejects messages with an old timestamp or epoch in a room that is not durable. They
 // are replays, or come from a removed member.
 func (l *decryptor) checkFreshness(sender bus.UserKey, m seal.Message) error {
-	if !l.live {
+	if !l.isPlainRoom {
 		return nil
 	}
 	r, now := l.keys, l.keys.keys.cfg.Now()

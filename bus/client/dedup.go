@@ -19,7 +19,7 @@ const (
 
 // deduplicator remembers the newest messages of a room. Two servers can deliver the same
 // message: one before a handover, the other after it. The zero value is empty.
-type deduplicator struct{ newer, older map[messageKey]arrival }
+type deduplicator struct{ newer, older map[messageKey]dedupEntry }
 
 // messageKey identifies a message. It contains the sender, because otherwise a member could
 // suppress a message of somebody else by its id.
@@ -28,7 +28,7 @@ type messageKey struct {
 	id     string
 }
 
-type arrival struct {
+type dedupEntry struct {
 	generation int
 	at         time.Time
 }
@@ -48,9 +48,9 @@ func (c *deduplicator) isDuplicate(m messageKey, generation int, now time.Time, 
 		return true
 	}
 	if c.newer == nil || len(c.newer) >= minDedupEntries && !moving {
-		c.newer, c.older = map[messageKey]arrival{}, c.newer
+		c.newer, c.older = map[messageKey]dedupEntry{}, c.newer
 	}
 	m.id = strings.Clone(m.id) // a part of the headers would keep all of them in memory
-	c.newer[m] = arrival{generation, now}
+	c.newer[m] = dedupEntry{generation, now}
 	return false
 }

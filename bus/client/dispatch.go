@@ -16,7 +16,7 @@ import (
 // the order in which the messages came.
 func (h *RoomSubscription) dispatch(ctx context.Context, m Message) {
 	selected := TopicMatches(h.opts.Topic, m.Topic)
-	if ctx.Err() != nil || !selected && (h.decryptor == nil || h.decryptor.partial) {
+	if ctx.Err() != nil || !selected && (h.decryptor == nil || h.decryptor.isFiltered) {
 		return
 	}
 	if h.decryptor == nil {
@@ -89,7 +89,7 @@ func (h *RoomSubscription) waitForKeyAndDecrypt(ctx context.Context, m Message) 
 	if began.Before(h.skipKeyWaitUntil) {
 		return seal.Message{}, errNoKey
 	}
-	existed, reported := h.backlog.knownSince(m.Time), bus.Code("")
+	existed, reported := h.watermark.knownSince(m.Time), bus.Code("")
 	defer func() {
 		if reported != "" && h.opts.OnStall != nil && ctx.Err() == nil {
 			h.opts.OnStall(nil)
@@ -107,7 +107,7 @@ func (h *RoomSubscription) waitForKeyAndDecrypt(ctx context.Context, m Message) 
 		}
 		if (n >= keyRetriesBeforeReport || refused) && reported != bus.CodeOf(err) {
 			reported = bus.CodeOf(err)
-			why := errWaitsForKey(h.room.id, err)
+			why := keyStallError(h.room.id, err)
 			if h.room.conn.reportMissed(h.room.id, why); h.opts.OnStall != nil {
 				h.opts.OnStall(why)
 			}
@@ -122,8 +122,8 @@ func (h *RoomSubscription) waitForKeyAndDecrypt(ctx context.Context, m Message) 
 	}
 }
 
-// errWaitsForKey says why delivery has stalled, with the next command of the cause.
-func errWaitsForKey(room bus.RoomID, why error) error {
+// keyStallError says why delivery has stalled, with the next command of the cause.
+func keyStallError(room bus.RoomID, why error) error {
 	e := bus.E(bus.Unavailable, "messages of room %s wait for their key: %w", room, why)
 	if cause := new(bus.Error); errors.As(why, &cause) {
 		e.Hint = cause.Hint

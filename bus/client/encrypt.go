@@ -50,7 +50,7 @@ func (r *roomKeys) errMissingKey(n *seal.Roster) error {
 		WithHint("if it does not come within ten seconds, an owner runs: unibusctl room rekey %s", r.id)
 }
 
-// seal encrypts messages, at most seal.MaxTogether.
+// seal encrypts messages, at most seal.MaxBatchSize.
 func (r *roomKeys) seal(ctx context.Context, messages ...seal.Plain) ([][]byte, error) {
 	if err := r.lock(ctx); err != nil {
 		return nil, err

@@ -38,8 +38,8 @@ func (b *feedBuffer) put(m Message) bool {
 	return true
 }
 
-// recordTip records that the message with this sequence number exists.
-func (b *feedBuffer) recordTip(seq uint64) {
+// recordHead records that the message with this sequence number exists.
+func (b *feedBuffer) recordHead(seq uint64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.highestSeq = max(b.highestSeq, seq)
@@ -47,7 +47,7 @@ func (b *feedBuffer) recordTip(seq uint64) {
 }
 
 // takeAll removes and returns the buffered messages. They count against the limits until release.
-// known is the highest sequence number passed to recordTip since the last call.
+// known is the highest sequence number passed to recordHead since the last call.
 func (b *feedBuffer) takeAll() (waiting []Message, known uint64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -62,13 +62,14 @@ func (b *feedBuffer) release(m Message) {
 	b.messages, b.bytes = b.messages-1, b.bytes-len(m.Data)
 }
 
-// handleFeedMessage buffers a message or a tip from the feed. It never blocks. If the buffer is full,
-// only the sequence number is kept, and the message is fetched from the API later.
+// handleFeedMessage buffers a message or a stream head announcement from the feed. It never blocks.
+// If the buffer is full, only the sequence number is kept, and the message is fetched from the API
+// later.
 func (h *RoomSubscription) handleFeedMessage(m *nats.Msg) {
 	if m.Subject == bus.FeedTip(h.room.id) {
 		var tip bus.Tip
 		if json.Unmarshal(m.Data, &tip) == nil {
-			h.feed.recordTip(tip.Seq)
+			h.feed.recordHead(tip.Seq)
 			if tip.Hidden != 0 && h.opts.OnHidden != nil {
 				h.opts.OnHidden(tip.Hidden)
 			}
@@ -83,7 +84,7 @@ func (h *RoomSubscription) handleFeedMessage(m *nats.Msg) {
 	}
 	out := Message{Room: h.room.id, Sender: sender, Topic: topic, Data: m.Data, Header: m.Header, Seq: seq, Time: at.UTC()}
 	if !h.feed.put(out) {
-		h.feed.recordTip(seq)
+		h.feed.recordHead(seq)
 	}
-	h.backlog.observe(at)
+	h.watermark.observe(at)
 }

@@ -59,12 +59,12 @@ func Ordered(messages []Message) []Message {
 // orderedReader buffers the messages that InOrder has read. For each message read it yields one of the
 // same session, which disturbs the order of other messages as little as possible.
 type orderedReader struct {
-	order     *reorderer
-	stats     SubscriptionStats
-	slots     []sessionKey             // the session of each buffered message, in storage order
-	ready     map[sessionKey][]Message // in the order of their sender
-	unyielded seqIndex[bool]           // sequence numbers of the buffered messages
-	bytes     int                      // total size of the buffered messages
+	order    *reorderer
+	stats    SubscriptionStats
+	slots    []sessionKey             // the session of each buffered message, in storage order
+	ready    map[sessionKey][]Message // in the order of their sender
+	buffered seqIndex[bool]           // sequence numbers of the buffered messages
+	bytes    int                      // total size of the buffered messages
 }
 
 type sessionKey struct {
@@ -81,7 +81,7 @@ func sessionKeyOf(m Message) sessionKey {
 }
 
 func newOrderedReader() *orderedReader {
-	r := &orderedReader{ready: map[sessionKey][]Message{}, unyielded: seqIndex[bool]{values: map[uint64]bool{}}}
+	r := &orderedReader{ready: map[sessionKey][]Message{}, buffered: seqIndex[bool]{values: map[uint64]bool{}}}
 	r.order = newReorderer(func(m Message) {
 		id := sessionKeyOf(m)
 		r.ready[id] = append(r.ready[id], m)
@@ -96,7 +96,7 @@ func (r *orderedReader) add(m Message) {
 		return
 	}
 	r.slots, r.bytes = append(r.slots, sessionKeyOf(m)), r.bytes+len(m.Data)
-	r.unyielded.add(m.Seq, true)
+	r.buffered.add(m.Seq, true)
 }
 
 // yieldReady yields messages until one has to wait for an earlier one of its sender, or until
@@ -115,8 +115,8 @@ func (r *orderedReader) yieldReady(yield func(Message, error) bool, all bool) bo
 			delete(r.ready, id)
 		}
 		r.slots, r.bytes = r.slots[1:], r.bytes-len(m.Data)
-		r.unyielded.remove(m.Seq)
-		if m.Next = r.unyielded.lowest(m.Seq + 1); !yield(m, nil) {
+		r.buffered.remove(m.Seq)
+		if m.Next = r.buffered.lowest(m.Seq + 1); !yield(m, nil) {
 			return false
 		}
 	}

@@ -25,8 +25,8 @@ func mayDecryptLater(err error) bool {
 	return bus.CodeOf(err) == bus.Unavailable || errors.As(err, new(keyLookupError))
 }
 
-// decryptStored decrypts a message of a durable room that existed at the time existed. Unless
-// mayDecryptLater, an error is final.
+// decryptStored decrypts a message of a durable room that is known to have been stored at the time
+// existed. An error is final unless mayDecryptLater reports true for it.
 func (l *decryptor) decryptStored(
 	ctx context.Context, sender bus.UserKey, topic string, raw []byte, existed time.Time,
 ) (seal.Message, error) {
@@ -40,21 +40,21 @@ func (l *decryptor) decryptStored(
 		return m, err
 	}
 	// The sender's rate limit may have prevented the request, or a restore has replaced the cached epoch.
-	if err := l.keys.recheck(ctx, epoch, existed); err != nil {
+	if err := l.keys.refetchKeys(ctx, epoch, existed); err != nil {
 		return seal.Message{}, keyLookupError{err}
 	}
 	return l.decrypt(sender, topic, raw, key)
 }
 
-// recheck makes sure that the key of an epoch was looked up after the time existed. It makes one
-// request per keyRequestInterval at most, and one request covers the whole backlog. So a flood of
-// invalid messages delays the others by about that time, and costs the servers little.
-func (r *roomKeys) recheck(ctx context.Context, epoch uint64, existed time.Time) error {
+// refetchKeys makes sure that the key of an epoch was looked up after the given time. It makes at most
+// one request per keyRequestInterval, which covers all queued messages. So a flood of invalid
+// messages delays the others by about that interval, and costs the servers little.
+func (r *roomKeys) refetchKeys(ctx context.Context, epoch uint64, existed time.Time) error {
 	for {
 		if err := r.lock(ctx); err != nil {
 			return err
 		}
-		wait, err := r.tryRecheck(ctx, epoch, existed)
+		wait, err := r.tryRefetchKeys(ctx, epoch, existed)
 		r.unlock()
 		if wait <= 0 {
 			return err
@@ -65,8 +65,8 @@ func (r *roomKeys) recheck(ctx context.Context, epoch uint64, existed time.Time)
 	}
 }
 
-// tryRecheck returns how long to wait if it is too early for a request. The caller holds the lock.
-func (r *roomKeys) tryRecheck(ctx context.Context, epoch uint64, existed time.Time) (wait time.Duration, err error) {
+// tryRefetchKeys returns how long to wait if it is too early for a request. The caller holds the lock.
+func (r *roomKeys) tryRefetchKeys(ctx context.Context, epoch uint64, existed time.Time) (wait time.Duration, err error) {
 	after := max(r.newest().Epoch, 1) - 1
 	if _, has := r.secrets[epoch]; !has {
 		after = min(after, epoch-1)
@@ -85,9 +85,10 @@ func (r *roomKeys) tryRecheck(ctx context.Context, epoch uint64, existed time.Ti
 	return 0, nil
 }
 
-// backlog tracks a local time by which a subscription's messages are known to have existed, without
-// storing one per message. observe is safe for concurrent use; only one goroutine calls knownSince.
-type backlog struct {
+// arrivalWatermark tracks a local time by which a subscription's messages are known to have existed, without
+// storing a time per message. observe is safe for concurrent use; only one goroutine calls
+// knownSince.
+type arrivalWatermark struct {
 	newest atomic.Int64 // when the newest received message was stored, in Unix nanoseconds
 
 	marked   int64 // the value of newest at markedAt
@@ -95,7 +96,7 @@ type backlog struct {
 }
 
 // observe records that a message with this Message.Time was received.
-func (b *backlog) observe(stored time.Time) {
+func (b *arrivalWatermark) observe(stored time.Time) {
 	for at := stored.UnixNano(); ; {
 		if was := b.newest.Load(); at <= was || b.newest.CompareAndSwap(was, at) {
 			return
@@ -104,7 +105,7 @@ func (b *backlog) observe(stored time.Time) {
 }
 
 // knownSince returns a local time at which a received message was already stored.
-func (b *backlog) knownSince(stored time.Time) time.Time {
+func (b *arrivalWatermark) knownSince(stored time.Time) time.Time {
 	if b.markedAt.IsZero() || stored.UnixNano() > b.marked {
 		b.marked = b.newest.Load()
 		b.markedAt = time.Now()

@@ -41,7 +41,7 @@ const (
 // KeysConfig configures Keys. API, Identity and Trust are required.
 type KeysConfig struct {
 	API      *Client
-	Identity seal.Identity // the same as that of API
+	Identity seal.Identity // must be the identity that API signs with
 	Trust    TrustStore    // what the client remembers of other users and rooms: see FileTrust
 
 	// OnAlert is called when the client refuses a response of the servers or a message, and when

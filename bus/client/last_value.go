@@ -94,8 +94,9 @@ func (r *Room) topicChangedError(ack bus.Recorded, topic string) error {
 	return e.WithHint("unibusctl room last %s %s", r.id, topic)
 }
 
-// lockTopic waits until no other message of a topic is in flight, and keeps later ones waiting until s is complete. In a
-// state room the message that is stored last wins, so a retry must not overtake a newer value.
+// lockTopic waits until no other message of a topic is in flight, and blocks later ones until s is
+// complete. In a state room the last stored message wins, so a retry must not overtake a newer
+// value.
 func (r *Room) lockTopic(ctx context.Context, s *PublishFuture) error {
 	for {
 		other, busy := r.topicsInFlight.LoadOrStore(s.topic, s)
@@ -110,7 +111,8 @@ func (r *Room) lockTopic(ctx context.Context, s *PublishFuture) error {
 	}
 }
 
-// skipSuperseded moves on to a message of a state room. Those before it that are absent were replaced, which is no loss.
+// skipSuperseded advances to a message of a state room. Absent messages before it were replaced,
+// and do not count as lost.
 func (a *sequencer) skipSuperseded(to uint64) {
 	for seq := range a.pending {
 		if seq < to {

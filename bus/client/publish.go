@@ -159,7 +159,7 @@ func (r *Room) PublishAsync(ctx context.Context, o OutgoingMessage) *PublishFutu
 	}
 	if !r.durable { // wait for a connection here, because the messages behind this one have other contexts
 		if err := r.conn.retryWhileDisconnected(ctx, func() error { return r.conn.checkConnected(ctx) }); err != nil {
-			r.finishUnnumbered(s, err)
+			r.finishUnsent(s, err)
 			return s
 		}
 	}
@@ -168,8 +168,8 @@ func (r *Room) PublishAsync(ctx context.Context, o OutgoingMessage) *PublishFutu
 	busy := r.sealing
 	r.sealing = true
 	r.mu.Unlock()
-	if !busy && !r.conn.startWorker(r.sealWaiting) {
-		r.sealWaiting()
+	if !busy && !r.conn.startWorker(r.sealPending) {
+		r.sealPending()
 	}
 	return s
 }
@@ -179,7 +179,7 @@ func (r *Room) PublishAsync(ctx context.Context, o OutgoingMessage) *PublishFutu
 // was already in flight would mark that number as missing, and subscribers would hold it back for
 // reorderTimeout.
 func (r *Room) acquireWindow(ctx context.Context, s *PublishFuture) error {
-	if s.exclusive = s.conditional || s.hasCallerID && r.durable && !r.idsAreNew.Load(); s.exclusive {
+	if s.exclusive = s.conditional || s.hasCallerID && r.durable && !r.expectsFreshIDs.Load(); s.exclusive {
 		select {
 		case r.exclusiveLock <- struct{}{}: // two messages with half of the slots each would deadlock
 			defer func() { <-r.exclusiveLock }()
@@ -218,11 +218,11 @@ type unsealedMessage struct {
 	ctx     context.Context
 	plain   seal.Plain
 	message *nats.Msg
-	sending *PublishFuture
+	future  *PublishFuture
 }
 
-// maxSharedSignatureSize is the size above which a message has its own signature. The others gain from
-// a shared one, and a message near the limit of the servers must not grow.
+// maxSharedSignatureSize is the size above which a message gets its own signature. Smaller messages
+// benefit from a shared one, but a message near the servers' size limit must not grow.
 const maxSharedSignatureSize = 8 << 10
 
 // countToSeal returns how many of the waiting messages are sealed next.
@@ -236,9 +236,9 @@ func countToSeal(waiting []unsealedMessage) int {
 	return n
 }
 
-// sealWaiting encrypts and sends all waiting messages, in their order. Only one call at
+// sealPending encrypts and sends all waiting messages, in their order. Only one call at
 // a time may run. After Conn.Close it does not wait long for the keys of the room.
-func (r *Room) sealWaiting() {
+func (r *Room) sealPending() {
 	closing, end := context.WithCancel(context.WithoutCancel(r.conn.openCtx))
 	defer end()
 	defer context.AfterFunc(r.conn.openCtx, func() { time.AfterFunc(handoverTimeout, end) })()
@@ -264,20 +264,20 @@ func (r *Room) sealWaiting() {
 	}
 }
 
-// finishUnnumbered completes a message that holds a window slot but has no number in the session.
-func (r *Room) finishUnnumbered(s *PublishFuture, err error) {
+// finishUnsent completes a message that holds a window slot but has no number in the session.
+func (r *Room) finishUnsent(s *PublishFuture, err error) {
 	r.releaseWindow(s.windowSlots())
 	s.complete(0, err)
 }
 
-// sealAndSend encrypts and sends messages, except for those whose context has ended. If the
-// context of the first one ends meanwhile, it returns the others. If the key is not
-// there yet, or no node answers, it returns all of them.
+// sealAndSend encrypts and sends messages, except those whose context has ended. It returns the
+// messages that still have to be sent: the rest if the first one's context ends meanwhile, and all
+// of them if the key is not available yet.
 func (r *Room) sealAndSend(closing context.Context, messages []unsealedMessage) (rest []unsealedMessage) {
 	messages = slices.DeleteFunc(messages, func(u unsealedMessage) bool {
 		err := u.ctx.Err()
 		if err != nil {
-			r.finishUnnumbered(u.sending, bus.E(bus.Unavailable, "not sent: %w", u.sending.withLastError(err)))
+			r.finishUnsent(u.future, bus.E(bus.Unavailable, "not sent: %w", u.future.withLastError(err)))
 		}
 		return err != nil
 	})
@@ -299,22 +299,22 @@ func (r *Room) sealAndSend(closing context.Context, messages []unsealedMessage) 
 	case bus.CodeOf(err) == bus.Unavailable && closing.Err() == nil:
 		why := err // the address of err would cost an allocation for each call
 		for _, u := range messages {
-			u.sending.lastErr.Store(&why)
+			u.future.lastErr.Store(&why)
 		}
 		return messages
 	}
 	for i, u := range messages {
 		if err != nil {
-			r.finishUnnumbered(u.sending, err)
+			r.finishUnsent(u.future, err)
 			continue
 		}
 		if end := u.ctx.Err(); end != nil && !r.durable { // the messages before it may have waited for a connection
-			r.finishUnnumbered(u.sending, bus.E(bus.Unavailable, "not sent: %w", end))
+			r.finishUnsent(u.future, bus.E(bus.Unavailable, "not sent: %w", end))
 			continue
 		}
-		u.sending.lastErr.Store(nil)
+		u.future.lastErr.Store(nil)
 		u.message.Data = raw[i]
-		r.startSend(u.ctx, u.message, u.sending)
+		r.startSend(u.ctx, u.message, u.future)
 	}
 	return rest
 }
@@ -325,9 +325,9 @@ func (r *Room) startSend(ctx context.Context, m *nats.Msg, s *PublishFuture) {
 	if !r.durable {
 		waitReceipt, err := r.conn.publishPlain(ctx, r.id, m)
 		if err != nil {
-			r.finishUnnumbered(s, err)
-		} else if !r.conn.startWorker(func() { r.finishUnnumbered(s, r.conn.awaitReceipt(ctx, r.id, m, waitReceipt)) }) {
-			r.finishUnnumbered(s, waitReceipt(ctx))
+			r.finishUnsent(s, err)
+		} else if !r.conn.startWorker(func() { r.finishUnsent(s, r.conn.awaitReceipt(ctx, r.id, m, waitReceipt)) }) {
+			r.finishUnsent(s, waitReceipt(ctx))
 		}
 		return
 	}
@@ -336,7 +336,7 @@ func (r *Room) startSend(ctx context.Context, m *nats.Msg, s *PublishFuture) {
 		handover = context.WithoutCancel(ctx)
 	}
 	if err := r.conn.lockForPublish(handover); err != nil {
-		r.finishUnnumbered(s, bus.E(bus.Unavailable, "not sent: %w", err))
+		r.finishUnsent(s, bus.E(bus.Unavailable, "not sent: %w", err))
 		return
 	}
 	// The lock covers the number and the first attempt, so that messages are sent in
@@ -354,7 +354,7 @@ func (r *Room) startSend(ctx context.Context, m *nats.Msg, s *PublishFuture) {
 		r.sent--
 		r.mu.Unlock()
 		_, err := r.retryUntilStored(ctx, m, first, s) // returns at once
-		r.finishUnnumbered(s, err)
+		r.finishUnsent(s, err)
 		return
 	}
 	r.mu.Unlock()
@@ -365,7 +365,7 @@ func (r *Room) startSend(ctx context.Context, m *nats.Msg, s *PublishFuture) {
 		decided := int(base - r.releasedBase) //nolint:gosec // at most maxInFlight
 		r.releasedBase = base
 		if s.hasCallerID && (s.exclusive || s.duplicate || err != nil) { // after an error, the caller may repeat it
-			r.idsAreNew.Store(!s.duplicate && err == nil)
+			r.expectsFreshIDs.Store(!s.duplicate && err == nil)
 		}
 		r.mu.Unlock()
 		r.releaseWindow(decided * s.windowSlots()) // if s is alone, decided is 1
@@ -459,7 +459,7 @@ func (r *Room) retryUntilStored(ctx context.Context, m *nats.Msg, attempt *pendi
 		case err == nil && ack.Code == bus.Conflict:
 			full := bus.E(bus.Conflict, "room %s refuses the message: %s", r.id, ack.Detail)
 			why, full.Err = full, ErrRoomFull
-			if conflicts++; conflicts < maxConflicts {
+			if conflicts++; conflicts < maxRoomFullRetries {
 				wait = minRetryDelay / 2
 			} else if !maybeStored {
 				return 0, why
@@ -495,7 +495,7 @@ func (r *Room) retryUntilStored(ctx context.Context, m *nats.Msg, attempt *pendi
 			return 0, errRevoked(r.conn.key)
 		}
 		_, hasDeadline := ctx.Deadline() // without a deadline, retry until the outcome is known
-		if ctx.Err() != nil || r.conn.openCtx.Err() != nil || hasDeadline && conflicts >= maxConflicts {
+		if ctx.Err() != nil || r.conn.openCtx.Err() != nil || hasDeadline && conflicts >= maxRoomFullRetries {
 			if ack.Code == bus.Conflict && !maybeStored {
 				return 0, why
 			}

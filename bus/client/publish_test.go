@@ -543,14 +543,14 @@ func TestBatchEncryptionKeepsMessagesIndependent(t *testing.T) {
 	var messages []unsealedMessage
 	for range 3 {
 		r.window <- struct{}{}
-		messages = append(messages, unsealedMessage{ctx: t.Context(), sending: &PublishFuture{room: r, done: make(chan struct{})}})
+		messages = append(messages, unsealedMessage{ctx: t.Context(), future: &PublishFuture{room: r, done: make(chan struct{})}})
 	}
-	first, second, third := messages[0].sending, messages[1].sending, messages[2].sending
+	first, second, third := messages[0].future, messages[1].future, messages[2].future
 	messages[0].ctx = ended
 	soon, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
 	defer cancel()
 	messages[1].ctx = soon
-	if rest := r.sealAndSend(t.Context(), messages); len(rest) != 1 || rest[0].sending != third || len(r.window) != 1 {
+	if rest := r.sealAndSend(t.Context(), messages); len(rest) != 1 || rest[0].future != third || len(r.window) != 1 {
 		t.Errorf("%d messages are left, and %d places taken", len(rest), len(r.window))
 	}
 	for _, s := range []*PublishFuture{first, second} {
@@ -558,7 +558,7 @@ func TestBatchEncryptionKeepsMessagesIndependent(t *testing.T) {
 			t.Errorf("a message whose context has ended: %v", err)
 		}
 	}
-	if r.sealAndSend(ended, []unsealedMessage{{ctx: t.Context(), sending: third}}); len(r.window) != 0 {
+	if r.sealAndSend(ended, []unsealedMessage{{ctx: t.Context(), future: third}}); len(r.window) != 0 {
 		t.Error("a closed connection waits for the keys")
 	}
 

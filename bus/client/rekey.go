@@ -13,7 +13,7 @@ import (
 	"unibus.internal/bus/seal"
 )
 
-// Admission names a user whom an owner gives the key of a room, and their role.
+// Admission names a user whom an owner admits to an encrypted room, and their role.
 type Admission struct {
 	User bus.UserKey
 	Role bus.RoomRole
@@ -34,7 +34,7 @@ type RekeyResult struct {
 	Room    bus.RoomID        `json:"room"`
 	Epoch   uint64            `json:"epoch"`
 	Members int               `json:"members"`
-	Changes []seal.Difference `json:"changes"` // compared with the previous roster
+	Changes []seal.Difference `json:"changes"` // membership changes since the previous roster
 	Already bool              `json:"already"` // the room needed no new key; nothing was changed
 	Number  string            `json:"number"`
 }
@@ -119,7 +119,7 @@ func (r *roomKeys) adoptEpoch(ctx context.Context, next *signedEpoch) error {
 		return err
 	}
 	if took := r.chain.at(next.Epoch); took == nil || took.Hash() != next.Hash() {
-		return r.alertOn(bus.E(bus.Forbidden, "the servers took our epoch %d of room %s, and show another", next.Epoch, r.id))
+		return r.raiseAlertFor(bus.E(bus.Forbidden, "the servers took our epoch %d of room %s, and show another", next.Epoch, r.id))
 	}
 	r.secrets[next.Epoch] = next.key
 	r.updateSnapshot()
@@ -171,7 +171,7 @@ func (r *roomKeys) signEpoch(
 ) (*signedEpoch, error) {
 	k := r.keys
 	if err := k.pinKeys(members); err != nil {
-		return nil, r.alertOn(err)
+		return nil, r.raiseAlertFor(err)
 	}
 	roster := seal.Roster{
 		Room: r.id, Epoch: before.Epoch + 1, Previous: before.Hash(), CreatedAt: k.cfg.Now(),

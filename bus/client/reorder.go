@@ -44,11 +44,10 @@ func parseOrderHeader(header string) (orderHeader, bool) {
 	return p, session != "" && len(session) <= 64 && err1 == nil && err2 == nil && p.base > 0 && p.base <= p.n
 }
 
-// reorderer restores the order in which each sender has sent its messages. The order can
-// change when several were in flight and a node failed. It also drops messages that a
-// sender has repeated after the stream had forgotten their ids. False headers of one
-// sender can delay or drop only messages of that sender. order is not safe for
-// concurrent use.
+// reorderer restores the order in which each sender has sent its messages. The order can change
+// when several were in flight and a node failed. It also drops messages that a sender has repeated
+// after the stream had forgotten their ids. False headers of one sender can delay or drop only
+// messages of that sender. It is not safe for concurrent use.
 type reorderer struct {
 	senders     map[bus.UserKey]*senderState
 	maxSessions int                   // maximum sessions remembered per sender
@@ -219,7 +218,7 @@ func (s *session) skip(n uint64) {
 	}
 }
 
-// deliverReady delivers the held messages whose turn has come.
+// deliverReady delivers the held messages that are next in their sender's order.
 func (o *reorderer) deliverReady(s *session) {
 	for {
 		m, ok := s.held[s.next]

@@ -12,17 +12,19 @@ import (
 )
 
 const (
-	// attemptTimeout is longer than a recorder waits for its stream, so no response comes after it.
+	// attemptTimeout limits one publish attempt. It is longer than a recorder waits for its stream,
+	// so no ack arrives after it.
 	attemptTimeout = 3 * time.Second
 	// maxInFlight is how many messages a Room may send after the oldest one that is still in flight. A
 	// subscription can hold that many until the oldest arrives.
 	maxInFlight   = 256
 	minRetryDelay = 50 * time.Millisecond
 	maxRetryDelay = time.Second
-	// maxConflicts is how often a message may be refused because the room, or the sender's share of
+	// maxRoomFullRetries is how often a message may be refused because the room, or the sender's share of
 	// it, is full. Each node counts the share by itself, so another one may still take it.
-	maxConflicts = 20
-	// receiptTimeout is longer than nats.go needs to notice that a server does not respond.
+	maxRoomFullRetries = 20
+	// receiptTimeout limits the wait for a server to confirm a plain message. It is longer than
+	// nats.go needs to notice an unresponsive server.
 	receiptTimeout = 20 * time.Second
 	// permissionGracePeriod gives a node time to learn that the user may write.
 	permissionGracePeriod = 2 * time.Second
@@ -53,12 +55,12 @@ type Room struct {
 	leader        atomic.Value  // the name of the node that leads the room's stream; nil: unknown
 	lastAckedSend latestTime    // when the newest acknowledged message was last published over NATS
 
-	honorsConditions atomic.Bool // the cluster is known to: see addCondition
+	honorsConditions atomic.Bool // the cluster is known to support conditional messages: see addCondition
 	topicsInFlight   sync.Map    // in a state room, the *PublishFuture of each topic: see lockTopic
 
-	idsAreNew atomic.Bool                      // the next message with a caller's ID is presumably no duplicate
-	requests  replyWaiters[Message]            // calls of Request that wait for a reply
-	replySub  atomic.Pointer[RoomSubscription] // receives the replies; nil before the first Request
+	expectsFreshIDs atomic.Bool                      // the next message with a caller-supplied ID is probably not a duplicate
+	requests        replyWaiters[Message]            // calls of Request that wait for a reply
+	replySub        atomic.Pointer[RoomSubscription] // receives the replies; nil before the first Request
 
 	mu           sync.Mutex
 	sent         uint64              // number of messages sent in this session
@@ -67,7 +69,7 @@ type Room struct {
 	releasedBase uint64              // the window slots of all lower message numbers are released
 
 	unsealed []unsealedMessage // messages that wait for their encryption
-	sealing  bool              // sealWaiting is running
+	sealing  bool              // sealPending is running
 }
 
 // Room returns a room of the user. It needs DialConfig.API, to ask whether the room is

@@ -23,7 +23,7 @@ type RoomKeyStatus struct {
 	// when the fingerprints were compared, in this epoch or an earlier one; null: never
 	Verified *time.Time   `json:"verified"`
 	Signer   *bus.UserKey `json:"signer"`
-	Members  int          `json:"members"` // in the signed roster
+	Members  int          `json:"members"` // number of members in the signed roster
 	HasKey   bool         `json:"has_key"` // this user can read and write
 	// whether this user is an owner in the list, or before the first list, has created the room
 	Owner         bool                `json:"owner"`
@@ -42,7 +42,7 @@ func (k *Keys) RoomStatus(ctx context.Context, id bus.RoomID) (RoomKeyStatus, er
 		return RoomKeyStatus{}, err
 	}
 	defer r.unlock()
-	if err := r.checkSkipped(ctx); err != nil {
+	if err := r.verifySkippedHistory(ctx); err != nil {
 		return RoomKeyStatus{}, err
 	}
 	return r.status(ctx)
@@ -197,7 +197,7 @@ var errTrustChanged = errors.New("another program knows more")
 //
 // A new process starts at the epoch in the trust store, not at epoch 1. If the store does not know the
 // room, the first roster has to be trusted on first use anyway, so a long history is skipped as far as
-// the servers suggest. checkSkipped verifies it later.
+// the servers suggest. verifySkippedHistory verifies it later.
 func (r *roomKeys) refreshAfter(ctx context.Context, after uint64) error {
 	for {
 		// Check the response against the trust store as it was before the request: the response cannot
@@ -209,13 +209,13 @@ func (r *roomKeys) refreshAfter(ctx context.Context, after uint64) error {
 		if len(r.chain) == 0 {
 			after = max(known.startEpoch(), 1) - 1
 		}
-		if err := r.readAfter(ctx, after, known); !errors.Is(err, errTrustChanged) {
+		if err := r.fetchEpochsAfter(ctx, after, known); !errors.Is(err, errTrustChanged) {
 			return err
 		}
 	}
 }
 
-func (r *roomKeys) readAfter(ctx context.Context, after uint64, known TrustedRoom) (err error) {
+func (r *roomKeys) fetchEpochsAfter(ctx context.Context, after uint64, known TrustedRoom) (err error) {
 	now := r.keys.cfg.Now()
 	chain, envelopes := slices.Clone(r.chain), map[uint64][]byte{}
 	var page bus.RoomKeys
@@ -224,11 +224,11 @@ func (r *roomKeys) readAfter(ctx context.Context, after uint64, known TrustedRoo
 			return err
 		}
 		if len(chain) == 0 && known.Epoch == 0 && after == 0 && page.Next > 0 && page.Begin > page.Next {
-			return r.readAfter(ctx, page.Begin-1, known)
+			return r.fetchEpochsAfter(ctx, page.Begin-1, known)
 		}
 		for _, e := range page.Epochs {
 			if chain, err = r.verifyAndAppend(chain, page.Creator, e, after); err != nil {
-				return r.alertOn(err)
+				return r.raiseAlertFor(err)
 			}
 			envelopes[e.Epoch] = e.Envelope
 		}
@@ -237,7 +237,7 @@ func (r *roomKeys) readAfter(ctx context.Context, after uint64, known TrustedRoo
 		if errors.Is(err, errTrustChanged) {
 			return err
 		}
-		return r.alertOn(err)
+		return r.raiseAlertFor(err)
 	}
 	if chain.newest().Epoch > r.newest().Epoch {
 		r.newestSeenAt = now
@@ -267,8 +267,8 @@ func (r *roomKeys) epochPages(ctx context.Context, former bus.UserKey, after uin
 	}
 }
 
-// alertOn raises an alert for err and returns it. Errors about the user's local files raise none.
-func (r *roomKeys) alertOn(err error) error {
+// raiseAlertFor raises an alert for err and returns it. Errors about the user's local files raise none.
+func (r *roomKeys) raiseAlertFor(err error) error {
 	if bus.CodeOf(err) != bus.Invalid {
 		r.keys.raiseAlert(r.id, bus.UserKey{}, err)
 	}

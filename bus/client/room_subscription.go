@@ -28,14 +28,14 @@ const (
 	keyRetriesBeforeReport = 8
 	// liveKeyTimeout is how long a message waits for its key in a room that is not durable.
 	liveKeyTimeout = 5 * time.Second
-	// decryptQueueSize is how many messages of an encrypted room are decrypted before their turn.
+	// decryptQueueSize is how many messages of an encrypted room are decrypted ahead of their delivery.
 	decryptQueueSize = 32
 	// maxLastSeqChecks is how often a RoomSubscription checks a room whose last sequence number is below the
 	// cursor. A server that has just gained or lost leadership may not know the newest messages.
 	maxLastSeqChecks = 6
-	// maxTipFetchFailures is how many fetches may fail to find a message that a tip (the feed's notice
-	// of the newest sequence number) announced, before the tip is ignored.
-	maxTipFetchFailures = 10
+	// maxHeadFetchFailures is how many fetches may fail to find a message that the feed has
+	// announced as the newest, before that announcement is ignored.
+	maxHeadFetchFailures = 10
 	// maxRestoreChecks is how often a RoomSubscription checks whether an older state of a room was restored,
 	// after a message suggests it. The node that answers may not have the restored state yet.
 	maxRestoreChecks = 5
@@ -103,9 +103,9 @@ type RoomSubscription struct {
 
 	// These are used only in encrypted rooms: see dispatch.
 	deliveryQueue    chan func()
-	skipKeyWaitUntil time.Time // see waitForKeyAndDecrypt
+	skipKeyWaitUntil time.Time // until this time, messages do not wait for a missing key: see waitForKeyAndDecrypt
 
-	backlog backlog
+	watermark arrivalWatermark
 
 	feed *feedBuffer
 
@@ -150,7 +150,7 @@ func (r *Room) Subscribe(ctx context.Context, opts SubscribeOptions, handler fun
 	h.sequencerStats.Store(&SubscriptionStats{})
 	if r.encrypted {
 		h.decryptor = r.keys.newDecryptor(!r.durable)
-		h.decryptor.partial = opts.Topic != "" && opts.Topic != ">"
+		h.decryptor.isFiltered = opts.Topic != "" && opts.Topic != ">"
 		h.deliveryQueue = make(chan func(), decryptQueueSize)
 		h.startWorker(func() { r.keys.pollEpochs(run) })
 		h.startWorker(func() {

@@ -68,7 +68,7 @@ func (r *roomKeys) fetchOlderRosters(
 		for _, e := range page.Epochs {
 			roster, err := r.parseRoster(e)
 			if err != nil {
-				return nil, nil, r.alertOn(err)
+				return nil, nil, r.raiseAlertFor(err)
 			}
 			if e.Epoch < end {
 				older, envelopes[e.Epoch] = append(older, roster), e.Envelope
@@ -80,22 +80,22 @@ func (r *roomKeys) fetchOlderRosters(
 	}
 	for _, roster := range slices.Backward(older) {
 		if roster.Room != r.id || roster.Epoch+1 != end || roster.Hash() != hash {
-			return nil, nil, r.alertOn(r.errRosterChanged(roster.Epoch))
+			return nil, nil, r.raiseAlertFor(r.errRosterChanged(roster.Epoch))
 		}
 		end, hash = roster.Epoch, roster.Previous
 	}
 	if end != first {
-		return nil, nil, r.alertOn(bus.E(bus.Forbidden, "the servers do not show epoch %d of room %s any more", first, r.id).
+		return nil, nil, r.raiseAlertFor(bus.E(bus.Forbidden, "the servers do not show epoch %d of room %s any more", first, r.id).
 			WithHint(restoreHint, r.id))
 	}
 	return older, envelopes, nil
 }
 
-// checkSkipped verifies the roster history that the client skipped on first use, so that the room's
+// verifySkippedHistory verifies the roster history that the client skipped on first use, so that the room's
 // fingerprint covers all of it. The servers have claimed that it contains no appointment. It works
 // backwards page by page and saves its progress, because years of a large room fit neither into memory
 // nor into one request's timeout. The caller holds the room's lock.
-func (r *roomKeys) checkSkipped(ctx context.Context) error {
+func (r *roomKeys) verifySkippedHistory(ctx context.Context) error {
 	for {
 		var at Skipped
 		if err := r.keys.updateTrust(func(t *Trust) { at = t.Rooms[r.id].Skipped }); err != nil || at.Epoch == 0 {
@@ -112,13 +112,13 @@ func (r *roomKeys) checkSkipped(ctx context.Context) error {
 		var before *seal.Roster
 		for _, roster := range older {
 			if roster.Appointed != nil {
-				return r.alertOn(bus.E(bus.Forbidden,
+				return r.raiseAlertFor(bus.E(bus.Forbidden,
 					"the servers have hidden that admin %s appointed %s as an owner of room %s", roster.Appointed.Admin.NKey(), roster.Signer.NKey(), r.id).
 					WithHint("find out who controls the servers; unibusctl room members %s shows who is in the room", r.id))
 			}
 			if before != nil || roster.Epoch == 1 { // otherwise the next page verifies this roster
 				if err := roster.Follows(before, r.id, r.lastResponse.Creator, nil); err != nil {
-					return r.alertOn(err)
+					return r.raiseAlertFor(err)
 				}
 			}
 			before = roster

@@ -166,7 +166,7 @@ func (h *RoomSubscription) deliveryLoop(ctx context.Context, a *sequencer) {
 				return
 			case ending && err != nil && bus.CodeOf(err) != bus.Unavailable: // the user may not read the remaining messages
 				fetchAll, a.highestSeq = false, a.nextSeq-1
-			case err == nil && !complete && len(a.pending) == 0 && failures > maxTipFetchFailures:
+			case err == nil && !complete && len(a.pending) == 0 && failures > maxHeadFetchFailures:
 				a.highestSeq, fetchAll, failures = a.nextSeq-1, false, 0
 			case err != nil || !complete:
 				failures++
@@ -209,9 +209,10 @@ func (h *RoomSubscription) deliveryLoop(ctx context.Context, a *sequencer) {
 // hasMissing reports whether a known message has not arrived.
 func (a *sequencer) hasMissing() bool { return a.highestSeq >= a.nextSeq || len(a.pending) > 0 }
 
-// processBuffered processes everything that has arrived. It runs before each read from the API,
-// because a tip can be faster than its message, and because messages arrive during a
-// read. Otherwise a subscription to a busy room would read every message from the API.
+// processBuffered processes everything that has arrived from the feed. It runs before each read
+// from the API, because the announcement of a sequence number can overtake its message, and because
+// messages arrive during a read. Otherwise a subscription to a busy room would read every message
+// from the API.
 func (a *sequencer) processBuffered() {
 	waiting, known := a.sub.feed.takeAll()
 	for _, m := range waiting {
@@ -309,7 +310,7 @@ func (a *sequencer) fetchMissing(all bool, suspectedGap *uint64) (complete bool,
 		}
 		before := a.nextSeq
 		if n := len(page.Messages); n > 0 {
-			a.sub.backlog.observe(page.Messages[n-1].Time)
+			a.sub.watermark.observe(page.Messages[n-1].Time)
 		}
 		for _, s := range page.Messages {
 			if a.skipDeleted(&page.Hidden); s.Seq < a.nextSeq {

@@ -84,7 +84,7 @@ func (s SSOSession) ExpiresSoon(now time.Time) bool {
 	return left > 0 && left < s.Ends.Sub(s.Done)/4 && (s.Refresh == "" || s.Why != "")
 }
 
-// ssoRefresher refreshes the access of one identity. A nil renewal does nothing.
+// ssoRefresher refreshes the single sign-on access of one identity. A nil ssoRefresher does nothing.
 type ssoRefresher struct {
 	file      string
 	cluster   *cluster
@@ -176,8 +176,8 @@ func (r *ssoRefresher) refresh(ctx context.Context, refused time.Time) (done boo
 	return err == nil, errors.Join(err, s.Save(r.file))
 }
 
-// refresh gets a new token and sends it to a node. A provider may accept each refresh token once, so
-// the new one is saved before anything else can fail.
+// exchangeToken gets a new token and sends it to a node. A provider may accept each refresh token
+// only once, so the new one is saved before anything else can fail.
 func (r *ssoRefresher) exchangeToken(ctx context.Context, s *SSOSession) error {
 	t, err := s.Exchange(ctx, url.Values{"grant_type": {"refresh_token"}, "refresh_token": {s.Refresh}})
 	if bus.CodeOf(err) == bus.Unauthenticated {

@@ -27,14 +27,14 @@ type Subscription struct {
 	subject    string
 	room       bus.RoomID
 	handler    func(Message)
-	rawHandler func(*nats.Msg) // instead of handler; may be nil
+	rawHandler func(*nats.Msg) // if set, it is called instead of handler
 	senders    bus.Senders
 
 	queue       string // the queue group; may be empty
 	isResponder bool   // the messages are live requests, whose reply subjects the gateway has chosen
 
-	next       *nats.Subscription // on the new connection during a handover; guarded by Conn.mu
-	sub        *nats.Subscription // on the live connection; guarded by Conn.mu
+	next       *nats.Subscription // the subscription on the new connection during a handover; guarded by Conn.mu
+	sub        *nats.Subscription // the subscription on the live connection; guarded by Conn.mu
 	generation int                // incremented for each connection that it subscribes on; guarded by Conn.mu
 
 	mu             sync.Mutex
@@ -54,9 +54,9 @@ type Subscription struct {
 	wasMember       bool      // the user was known to be in the room; guarded by Conn.mu
 	dropped         atomic.Uint64
 	undecryptable   uint64
-	reported        [2]uint64 // the numbers of dropped and unopened messages that OnMissed was called with
+	reportedCounts  [2]uint64 // the numbers of dropped and undecryptable messages that were last reported to OnMissed
 	reportScheduled bool      // a call of Err is scheduled
-	missedErr       error     // see Err
+	missedErr       error     // the newest reason why messages were missed: see Err
 }
 
 // pendingMessage is a message that waits for the handler.
@@ -229,14 +229,14 @@ func (s *Subscription) scheduleReport() {
 // reportCounts reports the messages that were missed since the last report. The caller holds mu.
 func (s *Subscription) reportCounts() {
 	s.reportScheduled = false
-	if n := s.dropped.Load(); n > s.reported[0] {
-		s.reported[0] = n
+	if n := s.dropped.Load(); n > s.reportedCounts[0] {
+		s.reportedCounts[0] = n
 		s.reportMissed(bus.E(bus.Unavailable,
 			"%d messages of room %s were dropped until now, because this program reads them too slowly", n, s.room).
 			WithHint("read them faster, or use another room that stores messages: unibusctl room create NAME --durable"))
 	}
-	if s.undecryptable > s.reported[1] {
-		s.reported[1] = s.undecryptable
+	if s.undecryptable > s.reportedCounts[1] {
+		s.reportedCounts[1] = s.undecryptable
 		s.reportMissed(errUndecryptable(s.room, s.undecryptable))
 	}
 }

@@ -59,7 +59,7 @@ func (r *roomKeys) isSuccessor(a seal.Admission, user bus.UserKey) bool {
 	})
 }
 
-// InheritResult says what a user has taken over from an earlier identity in one room.
+// InheritResult is the result of taking over one encrypted room from an earlier identity.
 type InheritResult struct {
 	Room   bus.RoomID `json:"room"`
 	Epochs int        `json:"epochs"` // number of epochs whose messages the user can read again

@@ -62,7 +62,9 @@ func (b *Store) Begin(ctx context.Context, id bus.RoomID, info bus.BlobInfo) (*U
 
 func (b *Store) begin(ctx context.Context, id bus.RoomID, info bus.BlobInfo) (*Upload, error) {
 	if !info.Name.IsLegacyName() && b.cfg.View.Level() < unicodeNamesLevel {
-		return nil, bus.E(bus.Conflict, "until the upgrade of the cluster is finished, the name of a file has only A-Z a-z 0-9 . _ + = @ , ~ - and spaces").WithHint("an operator ends it: unibusctl cluster rollout finish")
+		return nil, bus.E(bus.Conflict,
+			"until the upgrade of the cluster is finished, the name of a file has only A-Z a-z 0-9 . _ + = @ , ~ - and spaces").
+			WithHint("an operator ends it: unibusctl cluster rollout finish")
 	}
 	full := b.checkSpace(ctx, info.Size)
 	d, _, err := b.readDirectory(ctx, id)

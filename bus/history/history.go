@@ -70,7 +70,8 @@ var ErrLost = errors.New("its stream does not exist any more")
 
 func streamLostError(room bus.RoomID) error {
 	return bus.E(bus.Conflict, "room %s has lost its stored messages, and takes no new ones: %w", room, ErrLost).
-		WithHint("unibusctl --direct restore FILE --merge; without a backup: unibusctl --direct cluster repair %s --empty", bus.RoomStream(room))
+		WithHint("unibusctl --direct restore FILE --merge; without a backup: unibusctl --direct cluster repair %s --empty",
+			bus.RoomStream(room))
 }
 
 // newRoomGracePeriod is how long after its first record a room may still lack a stream. unibusctl --direct without the membership

@@ -23,20 +23,20 @@ const (
 
 	// maxAlerts is the number of alerts that are read from one document. It bounds the memory that a body can take.
 	maxAlerts = 20_000
-	// omittedName is the name of the alert that stands for alerts which a report lacks.
-	omittedName = "AlertsOmitted"
-	// cutNote is the line that the API puts before a body which it has cut.
-	cutNote = "[cut: this is the beginning of a larger document]\n"
+	// omittedAlertName is the name of the placeholder alert for alerts that are missing from a report.
+	omittedAlertName = "AlertsOmitted"
+	// truncationNote is the line that the API prepends to a body that it has truncated.
+	truncationNote = "[cut: this is the beginning of a larger document]\n"
 )
 
 type alertmanagerPayload struct {
 	GroupKey     string
 	Status       string // resolved if all alerts of the group are, including the omitted ones
 	From         string // differs between the members of an Alertmanager pair
-	Reason       string // since Alertmanager 0.35
+	Reason       string // why the notification was sent; since Alertmanager 0.35
 	CommonLabels map[string]string
 	Alerts       []alertmanagerAlert
-	Omitted      int    // with the option max_alerts
+	Omitted      int    // number of alerts that the option max_alerts has dropped
 	Unread       string // the beginning of the first part that could not be read; empty: all was read
 
 	hasGroupKey, hasReceiver, hasList, hasNamedAlert bool
@@ -48,12 +48,12 @@ type alertmanagerAlert struct {
 	StartsAt, EndsAt    time.Time
 	Fingerprint         string
 	Generator           string
-	Dashboard, Panel    string // Grafana
+	Dashboard, Panel    string // set by Grafana only
 }
 
 // parseAlertmanager returns nil if the body is not such a document, nor the beginning of one.
 func parseAlertmanager(body []byte) *alertmanagerPayload {
-	body = bytes.TrimPrefix(body, []byte(cutNote))
+	body = bytes.TrimPrefix(body, []byte(truncationNote))
 	d := json.NewDecoder(bytes.NewReader(body))
 	if open, _ := d.Token(); open != json.Delim('{') {
 		return nil
@@ -61,7 +61,7 @@ func parseAlertmanager(body []byte) *alertmanagerPayload {
 	var a alertmanagerPayload
 	broken := a.readFields(d) != nil
 	if broken {
-		a.noteUnread(body[d.InputOffset():])
+		a.recordUnparsed(body[d.InputOffset():])
 	}
 	// Alertmanager writes the receiver before the alerts, and the group key after them.
 	isKnown := a.hasGroupKey || a.hasNamedAlert || broken && a.hasReceiver && len(a.Alerts) == 0
@@ -151,7 +151,7 @@ func (a *alertmanagerPayload) addAlert(value json.RawMessage) {
 		Status, Labels, Annotations, StartsAt, EndsAt, Fingerprint, GeneratorURL, DashboardURL, PanelURL json.RawMessage
 	}
 	if json.Unmarshal(value, &fields) != nil {
-		a.noteUnread(value)
+		a.recordUnparsed(value)
 		return
 	}
 	one := alertmanagerAlert{
@@ -168,7 +168,7 @@ func (a *alertmanagerPayload) addAlert(value json.RawMessage) {
 	a.Alerts = append(a.Alerts, one)
 }
 
-func (a *alertmanagerPayload) noteUnread(part []byte) {
+func (a *alertmanagerPayload) recordUnparsed(part []byte) {
 	if a.Unread == "" {
 		text := strings.ToValidUTF8(string(part[:min(len(part), 500)]), "")
 		a.Unread = cmp.Or(singleLine(strings.TrimLeft(text, ", ")), "…")
@@ -232,7 +232,7 @@ func (a *alertmanagerPayload) alerts() (out []Alert) {
 	return out
 }
 
-// report returns the alerts of the document, and further ones that stand for what it leaves out.
+// report returns the alerts of the document, and placeholder alerts for what it omits.
 func (a *alertmanagerPayload) report() Report {
 	r := Report{Alerts: a.alerts(), Group: bus.Beginning(a.GroupKey, maxDescriptionBytes), Reminds: true}
 	omittedID := "omitted " + r.Group
@@ -253,20 +253,20 @@ func (a *alertmanagerPayload) report() Report {
 	case a.Unread == "":
 		r.Ends = []string{omittedID}
 	}
-	if lost, ok := a.unreadAlert(); ok {
+	if lost, ok := a.unparsedAlert(); ok {
 		r.Alerts = append(r.Alerts, lost)
 	}
 	return r
 }
 
-// unreadAlert returns the alert that stands for the unreadable part of the document, if that part may contain a firing
-// alert. It has no ID, because no later document can say that it is over.
-func (a *alertmanagerPayload) unreadAlert() (Alert, bool) {
+// unparsedAlert returns a placeholder alert for the unparsable part of the document, if that part may
+// contain a firing alert. It has no ID, because no later document can resolve it.
+func (a *alertmanagerPayload) unparsedAlert() (Alert, bool) {
 	one := newOmittedAlert("a part of the notification could not be read, and may contain more alerts")
 	one.Description = a.Unread
 	return one, a.Unread != "" && a.Status != statusResolved
 }
 
 func newOmittedAlert(summary string) Alert {
-	return Alert{Says: omittedName + ": " + summary, Firing: true, About: About{Name: omittedName, Summary: summary}}
+	return Alert{Says: omittedAlertName + ": " + summary, Firing: true, About: About{Name: omittedAlertName, Summary: summary}}
 }

@@ -24,9 +24,9 @@ type Alert struct {
 
 // About holds an alert's details. Fields that the sender omits are empty.
 type About struct {
-	Name     string // of the rule or monitor: many alerts can have the same
+	Name     string // name of the rule or monitor; many alerts can share it
 	Summary  string
-	Severity string // as the sender spells it
+	Severity string // severity, as the sender spells it
 	Labels   map[string]string
 	Since    time.Time
 	Until    time.Time // when the alert was resolved

@@ -185,7 +185,7 @@ func (a *alertmanagerPayload) formatText() string {
 	if a.Omitted > 0 {
 		lines = append(lines, fmt.Sprintf("and %d more", a.Omitted))
 	}
-	if lost, ok := a.unreadAlert(); ok { // as a line, so that pagers which read only the text page for it too
+	if lost, ok := a.unparsedAlert(); ok { // as a line, so that pagers which read only the text page for it too
 		lines = append(lines, "FIRING "+lost.Says)
 	}
 	return strings.Join(lines, "\n")

@@ -15,14 +15,14 @@ import (
 	"unibus.internal/bus"
 )
 
-// Report is what one message of a hook says about alerts.
+// Report lists the alerts that one message of a hook reports.
 type Report struct {
 	// Alerts are the firing and resolved alerts. One without an ID is a single event, which no message resolves.
 	Alerts []Alert
-	Ends   []string // IDs of further alerts that are over, if they were firing
+	Ends   []string // IDs of further alerts that are resolved, if they were firing
 	Group  string   // the sender's group of these alerts; may be empty
 
-	EndsGroup bool // all alerts of Group are over, including those that the message does not list
+	EndsGroup bool // all alerts of Group are resolved, including those that the message does not list
 	Reminds   bool // the sender reports an alert again from time to time while it fires
 	// IsGuess means that the text only looks like the end of an alert. If no such alert is firing, it is an ordinary message.
 	IsGuess bool
@@ -158,7 +158,7 @@ func (r Report) shorten(n int) Report {
 	return r
 }
 
-// packedDocument stands in the place of a document that is too long.
+// packedDocument replaces a document that is too long to store.
 type packedDocument struct {
 	Report string `json:"unibus_alerts"`
 }

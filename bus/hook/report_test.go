@@ -61,7 +61,7 @@ func TestLargeDocumentsKeepTheirAlerts(t *testing.T) {
 				ids[a.ID] = true
 			}
 		}
-		if omits := r.Alerts[len(r.Alerts)-1].Name == omittedName; len(ids) != c.want || omits != c.omits {
+		if omits := r.Alerts[len(r.Alerts)-1].Name == omittedAlertName; len(ids) != c.want || omits != c.omits {
 			t.Errorf("%+v: %d alerts, and says that some are omitted: %t", c, len(ids), omits)
 		}
 	}
@@ -71,9 +71,9 @@ func TestLargeDocumentsKeepTheirAlerts(t *testing.T) {
 func TestCutDocumentsPage(t *testing.T) {
 	body := strings.ReplaceAll(stormPayload(2), strings.Repeat("x", 900), "")
 	for end := strings.Index(body, "[") + 1; end < len(body); end++ {
-		m := Read("am", []byte(cutNote+body[:end]), nil)
+		m := Read("am", []byte(truncationNote+body[:end]), nil)
 		all, fromText := m.report.Alerts, Alerts([]byte(m.Text), nil)
-		if want := strings.Count(body[:end], `Z"}`) + 1; len(all) != want || len(fromText) != want || all[want-1].Name != omittedName {
+		if want := strings.Count(body[:end], `Z"}`) + 1; len(all) != want || len(fromText) != want || all[want-1].Name != omittedAlertName {
 			t.Fatalf("%s: %+v", body[:end], all)
 		}
 	}
@@ -93,9 +93,9 @@ func TestSloppyDocumentsPage(t *testing.T) {
 		"a number as a label":   {`"db1"`, "7", "Disk", start},
 		"an unknown status":     {`"firing"`, `"Alerting"`, "Disk", start},
 		"no group key":          {`"groupKey":"g",`, "", "Disk", start},
-		"an alert is no object": {`}]`, `},"CPU"]`, "Disk " + omittedName, start},
-		"a quote in a label":    {`"db1"`, `"db"1"`, omittedName, time.Time{}},
-		"the alerts as object":  {`"alerts":[`, `"alerts":`, omittedName, time.Time{}},
+		"an alert is no object": {`}]`, `},"CPU"]`, "Disk " + omittedAlertName, start},
+		"a quote in a label":    {`"db1"`, `"db"1"`, omittedAlertName, time.Time{}},
+		"the alerts as object":  {`"alerts":[`, `"alerts":`, omittedAlertName, time.Time{}},
 	} {
 		body := strings.Replace(`{"groupKey":"g","truncatedAlerts":0,"alerts":[{"status":"firing","labels":{"alertname":"Disk","host":"db1"},`+
 			`"startsAt":"2027-01-01T10:00:00Z"}]}`, c.from, c.to, 1)

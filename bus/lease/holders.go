@@ -122,7 +122,8 @@ func (v *View) recordHolders(r stream.Record, loading bool) (b barrierRecord, er
 		return barrierRecord{}, nil
 	}
 	if !known || err != nil {
-		return barrierRecord{}, fmt.Errorf("%w: %s writes at level %d, and this build knows %d to %d: install the release that the other nodes run", errUntrusted,
+		return barrierRecord{}, fmt.Errorf("%w: %s writes at level %d, and this build knows %d to %d: install the release that the other nodes run",
+			errUntrusted,
 			strings.TrimPrefix(r.Key, stream.BarrierPrefix), b.V, stream.FirstLevel, stream.NewestLevel)
 	}
 	if !loading { // a loaded barrier may be left over from an aborted upgrade

@@ -29,7 +29,7 @@ type ackMessage struct {
 	Created  time.Time `json:"created"`
 	Key      string    `json:"key"`
 	Revision uint64    `json:"revision"`
-	Enforced
+	EnforcementResult
 }
 
 // EnforcementResult is the result of enforcing a change. All instances close the same
@@ -188,7 +188,7 @@ func (v *View) acknowledge(acks []*pendingAck) {
 		}
 		value, err := json.Marshal(ackMessage{
 			V: 1, Instance: v.Instance(), Boot: boot,
-			Created: p.created, Key: p.change.Key, Revision: p.change.Revision, Enforced: p.outcome,
+			Created: p.created, Key: p.change.Key, Revision: p.change.Revision, EnforcementResult: p.outcome,
 		})
 		if err == nil {
 			err = v.cfg.Conn.Publish(ackPrefix+cmp.Or(p.writer, allInstances)+"."+boot, value)

@@ -46,7 +46,7 @@ type proof struct {
 
 type holderAck struct {
 	revision uint64
-	Enforced
+	EnforcementResult
 }
 
 // Proven summarizes how the lease holders responded to a change.
@@ -89,7 +89,7 @@ func (p *Proofs) handleAck(m *nats.Msg) {
 	defer p.mu.Unlock()
 	for w := range p.open {
 		if w.key == a.Key && w.created.Equal(a.Created) && a.Revision > w.acks[a.Boot].revision {
-			w.acks[a.Boot] = holderAck{a.Revision, a.Enforced}
+			w.acks[a.Boot] = holderAck{a.Revision, a.EnforcementResult}
 			select {
 			case w.ackCh <- struct{}{}:
 			default:

@@ -123,7 +123,7 @@ func TestCompareRecordsFindsOneLostRecord(t *testing.T) {
 func TestCompareStateRoom(t *testing.T) {
 	for messages, want := range map[uint64]int{5: 0, 4: 1} {
 		reports := map[string][]Report{}
-		for i := range uint64(Reports) {
+		for i := range uint64(ReportsPerNode) {
 			for node, s := range map[string]sys.ReplicaState{
 				"n1": {Messages: 5, FirstSeq: 90 + 10*i, LastSeq: 100 + 10*i},
 				"n2": {Messages: 5, FirstSeq: 91 + 10*i, LastSeq: 101 + 10*i},

@@ -287,7 +287,9 @@ func checkNoOtherRecords(snap *Snapshot, live recordSet, revokedKeys map[string]
 			}
 		}
 		if others > 0 {
-			return bus.E(bus.Conflict, "the cluster is not empty: %s has %d records that differ from the backup or are not in it, %s the first", part, others, first).
+			return bus.E(bus.Conflict,
+				"the cluster is not empty: %s has %d records that differ from the backup or are not in it, %s the first",
+				part, others, first).
 				WithHint("add --merge to write only what is missing; add --dry-run too, to see the differences first")
 		}
 	}
@@ -600,7 +602,9 @@ func verifyRestore(ctx context.Context, v *lease.View, p *restorePlan) error {
 	}
 	if len(wrong) > 0 {
 		slices.Sort(wrong)
-		return bus.E(bus.Internal, "%d records are not what the backup says, the first is %s: somebody changed them meanwhile, or they were lost", len(wrong), wrong[0]).
+		return bus.E(bus.Internal,
+			"%d records are not what the backup says, the first is %s: somebody changed them meanwhile, or they were lost",
+			len(wrong), wrong[0]).
 			WithHint("the same command with --merge --dry-run shows the difference")
 	}
 	return nil

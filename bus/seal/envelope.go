@@ -149,7 +149,8 @@ func OpenEnvelope(raw []byte, p *PrivateKey, r, newest *Roster) (Key, error) {
 	have := k.Commitment(r.Room, r.Epoch)
 	if subtle.ConstantTimeCompare(have[:], r.Commitment[:]) != 1 {
 		return Key{}, bus.E(bus.Unauthenticated,
-			"the envelope for epoch %d of room %s contains a key that does not match the roster: the sender gives members different keys", r.Epoch, r.Room)
+			"the envelope for epoch %d of room %s contains a key that does not match the roster: the sender gives members different keys",
+			r.Epoch, r.Room)
 	}
 	return k, nil
 }

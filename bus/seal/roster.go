@@ -258,9 +258,12 @@ func (r *Roster) VerifySuccessor(before *Roster, room bus.RoomID, creator bus.Us
 	case r.Epoch != wantEpoch:
 		return bus.E(bus.Forbidden, "the roster of room %s has epoch %d, but %d comes next", room, r.Epoch, wantEpoch)
 	case r.Previous != wantHash:
-		return bus.E(bus.Forbidden, "the roster of room %s, epoch %d, does not follow the previous roster: somebody changed the room's history", room, r.Epoch)
+		return bus.E(bus.Forbidden,
+			"the roster of room %s, epoch %d, does not follow the previous roster: somebody changed the room's history", room, r.Epoch)
 	case r.Appointed != nil && (admin == nil || !admin(r.Appointed.Admin)):
-		return bus.E(bus.Forbidden, "the roster of room %s, epoch %d, depends on an appointment by %s, whom this client does not trust as an admin", room, r.Epoch, r.Appointed.Admin).
+		return bus.E(bus.Forbidden,
+			"the roster of room %s, epoch %d, depends on an appointment by %s, whom this client does not trust as an admin",
+			room, r.Epoch, r.Appointed.Admin).
 			WithHint("unibusctl user verify %s --admin trusts them, after comparing the number with theirs", r.Appointed.Admin)
 	case r.Appointed == nil && !maySign(r.Signer):
 		return bus.E(bus.Forbidden, "the roster of room %s, epoch %d, is signed by %s, who was not an owner of the room",

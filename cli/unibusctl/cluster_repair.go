@@ -136,9 +136,9 @@ func findLaggingNode(ctx context.Context, nc *nats.Conn) (node, in string) {
 }
 
 type clusterRepairOptions struct {
-	stream, saveFile, from string
-	sysSeed, busSeed       string
-	empty, dryRun          bool
+	stream, saveFile, sourceFile string
+	sysSeed, busSeed             string
+	empty, dryRun                bool
 }
 
 func clusterRepairCommand(a *app) *cli.Command {
@@ -157,7 +157,7 @@ func clusterRepairCommand(a *app) *cli.Command {
 			&cli.StringFlag{Name: "save", TakesFile: true, Usage: "new `FILE` for the copy", Destination: &o.saveFile},
 			&cli.StringFlag{
 				Name: "from", TakesFile: true, Usage: "recreate a missing stream from the copy in `FILE`",
-				Destination: &o.from,
+				Destination: &o.sourceFile,
 			},
 			&cli.BoolFlag{Name: "empty", Usage: "recreate a lost stream without its records", Destination: &o.empty},
 			sysSeedFlag(&o.sysSeed),
@@ -168,13 +168,13 @@ func clusterRepairCommand(a *app) *cli.Command {
 		Action: func(c *cli.Context) error {
 			room, ofRoom := strings.CutPrefix(o.stream, bus.RoomStream(""))
 			switch {
-			case o.empty && (o.saveFile != "" || o.from != ""):
+			case o.empty && (o.saveFile != "" || o.sourceFile != ""):
 				return term.Usagef("--empty needs no copy")
 			case ofRoom && !o.dryRun && !o.empty:
 				return term.Usagef("the stream of a room is restored from a backup, or recreated with --empty")
 			case ofRoom:
 				return runRoomRepair(c.Context, a, bus.RoomID(room), o)
-			case !o.dryRun && !o.empty && (o.saveFile == "") == (o.from == ""):
+			case !o.dryRun && !o.empty && (o.saveFile == "") == (o.sourceFile == ""):
 				return term.Usagef("one of --save and --from names the file of the copy")
 			}
 			return runClusterRepair(c.Context, a, o)
@@ -251,7 +251,7 @@ func runClusterRepair(ctx context.Context, a *app, o clusterRepairOptions) error
 	case o.empty:
 		err = r.RecreateEmpty(ctx, &a.Console, nc)
 	case o.saveFile == "":
-		err = r.Recreate(ctx, &a.Console, nc, o.from)
+		err = r.Recreate(ctx, &a.Console, nc, o.sourceFile)
 	default:
 		var reach nodes.Reach
 		if reach, err = endpointsWithSysSeed(a, o.sysSeed); err == nil {

@@ -106,7 +106,7 @@ func runPKIInit(a *app, o pkiInitOptions) (err error) {
 		a.Infof("the certificates of %s are not valid any more: %s", strings.Join(names, ", "),
 			bus.Command("unibusctl pki issue --dir %s --inventory nodes.env --force", o.dir))
 	}
-	var rows []pki.Row
+	var rows []pki.CertStatus
 	for _, role := range pki.CAs() {
 		rows = append(rows, pki.FileCertStatuses(o.dir.CACert(role), a.Now())...)
 	}
@@ -260,7 +260,7 @@ func runPKIStatus(ctx context.Context, a *app, o pkiStatusOptions) error {
 	if err != nil {
 		return err
 	}
-	var rows []pki.Row
+	var rows []pki.CertStatus
 	if o.dir != "" {
 		rows = pki.CertStatuses(o.dir, inv.Nodes, a.Now())
 	}
@@ -291,9 +291,9 @@ func runPKIStatus(ctx context.Context, a *app, o pkiStatusOptions) error {
 	return &term.CheckResult{Code: int(s), Line: fmt.Sprintf("PKI %s - %s", strings.ToUpper(s.String()), pki.Summary(rows, s))}
 }
 
-func printCertificates(c *term.Console, s term.Severity, rows []pki.Row) error {
+func printCertificates(c *term.Console, s term.Severity, rows []pki.CertStatus) error {
 	header := table.Row{"certificate", "role", "subject", "signed by", "expires", "left", "status"}
-	return term.PrintRows(c, map[string]any{"status": s, "certificates": rows}, rows, header, func(r pki.Row) table.Row {
+	return term.PrintRows(c, map[string]any{"status": s, "certificates": rows}, rows, header, func(r pki.CertStatus) table.Row {
 		state := r.Severity.String()
 		if r.Note != "" {
 			state += ": " + r.Note

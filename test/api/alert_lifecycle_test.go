@@ -211,7 +211,7 @@ func (w *alertWorld) waitForTexts(t *testing.T, room *sdk.Room, after uint64, wa
 		history, err := room.History(t.Context(), sdk.MessageQuery{After: after, Limit: 1000})
 		var got []string
 		for _, m := range history {
-			if text, _, _ := strings.Cut(string(m.Data), ":"); m.Sender == bus.Nodes() {
+			if text, _, _ := strings.Cut(string(m.Data), ":"); m.Sender == bus.SystemKey() {
 				got = append(got, text)
 			}
 		}

@@ -115,7 +115,7 @@ func (w *world) directSide(b *testing.B, owner *team.Person) *gatewaySide {
 }
 
 func (w *world) connectService(b *testing.B, node int, key, inbox string) *nats.Conn {
-	nc, err := sys.Connect(sys.Link{
+	nc, err := sys.Connect(sys.ConnectOptions{
 		URL: w.NATSURL(node), SeedFile: w.Seed(key), CAFile: w.CA(), Name: "bench", Inbox: inbox, Timeout: 5 * time.Second,
 	})
 	must(b, err)

@@ -19,7 +19,7 @@ var requests = []Control{
 	},
 	{
 		"request-inbox", "a writer makes the gateway publish responses on any subject",
-		[]Edit{{askFile, "err != nil || !bus.OwnInbox(requester, m.Reply) {", "err != nil {"}},
+		[]Edit{{askFile, "err != nil || !bus.IsOwnInbox(requester, m.Reply) {", "err != nil {"}},
 		liveTest("foreign_reply_subject", "requests with foreign reply subjects arrive"),
 	},
 	{

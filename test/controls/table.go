@@ -743,7 +743,7 @@ var core = []Control{
 	},
 	{
 		"skipped-history", "the servers hide an appointment from a newcomer, whose number of the room is still right",
-		[]Edit{{"bus/client/room_keys.go", "err := r.checkSkipped(ctx); err != nil", "false"}},
+		[]Edit{{"bus/client/room_keys.go", "err := r.verifySkippedHistory(ctx); err != nil", "false"}},
 		[]Test{{Dir: "bus/client", Name: "TestKeysAppointmentInALongHistory"}},
 	},
 	{

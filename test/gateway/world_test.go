@@ -33,7 +33,7 @@ func startWorld(t *testing.T, o cluster.Options) *world {
 	t.Helper()
 	w := &world{World: team.Start(t, o)}
 	w.WriteAdminSeed(w.Admin)
-	nc, err := sys.Connect(sys.Link{
+	nc, err := sys.Connect(sys.ConnectOptions{
 		URL: w.URLs(w.NATSURL), SeedFile: w.Seed("membership-bus"), CAFile: w.CA(), Name: "test-gateway", Inbox: "_INBOX_membership",
 		Timeout: 2 * time.Second,
 	})

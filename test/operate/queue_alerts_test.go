@@ -37,7 +37,7 @@ func queueWithOldJob(t *testing.T, m *monitored, _ *prometheus) func() {
 
 // queueOverflows publishes more jobs than their room keeps.
 func queueOverflows(t *testing.T, m *monitored, _ *prometheus) func() {
-	m.MustAdminRequest(t, "POST", "/v1/rooms", dict{"room": "overflow", "durable": true, "retention": bus.Retention{MaxMessages: 2}.Filled()})
+	m.MustAdminRequest(t, "POST", "/v1/rooms", dict{"room": "overflow", "durable": true, "retention": bus.Retention{MaxMessages: 2}.WithDefaults()})
 	room := m.OpenRoom(t, m.Admin, "overflow")
 	_, err := room.CreateQueue(t.Context(), sdk.QueueConfig{Name: "jobs"})
 	for n := 0; n < 20 && err == nil; n++ {

@@ -43,7 +43,7 @@ func (w *world) in(t *testing.T) *world {
 // addRoom creates a durable room, and returns it as its owner has it.
 func (w *world) addRoom(id bus.RoomID, retention bus.Retention) *sdk.Room {
 	w.T.Helper()
-	w.MustAdminRequest(w.T, "POST", "/v1/rooms", map[string]any{"room": id, "owner": "owner", "durable": true, "retention": retention.Filled()})
+	w.MustAdminRequest(w.T, "POST", "/v1/rooms", map[string]any{"room": id, "owner": "owner", "durable": true, "retention": retention.WithDefaults()})
 	w.Join(id, w.writer, bus.Writer)
 	w.Join(id, w.reader, bus.Reader)
 	return w.OpenRoom(w.T, w.owner, id)
@@ -159,7 +159,7 @@ func (w *world) stock(p *team.Person) jetstream.JetStream {
 // roomsAccount connects with the key of the membership service.
 func (w *world) roomsAccount() jetstream.JetStream {
 	w.T.Helper()
-	nc := must(sys.Connect(sys.Link{
+	nc := must(sys.Connect(sys.ConnectOptions{
 		URL: w.URLs(w.NATSURL), SeedFile: w.Seed("membership-bus"), CAFile: w.CA(), Name: "test-rooms", Inbox: "_INBOX_membership",
 		Timeout: 5 * time.Second,
 	}))(w.T)
@@ -186,7 +186,7 @@ func deadLetters(t testing.TB, room *sdk.Room, queue string) (letters []sdk.Mess
 		}
 		query.After = page[len(page)-1].Seq
 		letters = append(letters, slices.DeleteFunc(page, func(m sdk.Message) bool {
-			return m.Sender != bus.Nodes() || !sdk.TopicMatches(bus.DeadLetterTopics(queue), m.Topic)
+			return m.Sender != bus.SystemKey() || !sdk.TopicMatches(bus.DeadLetterTopics(queue), m.Topic)
 		})...)
 	}
 }

@@ -35,9 +35,9 @@ const (
 // The headers of an action.
 const (
 	verbHeader      = bus.HeaderPrefix + "Alert-Action"
-	selectionHeader = bus.HeaderPrefix + "Alert-Ids"     // a Selection
-	secondsHeader   = bus.HeaderPrefix + "Alert-Seconds" // Action.For
-	byHeader        = bus.HeaderPrefix + "Alert-By"      // Action.By
+	selectionHeader = bus.HeaderPrefix + "Alert-Ids"     // contains a Selection
+	secondsHeader   = bus.HeaderPrefix + "Alert-Seconds" // contains Action.For
+	byHeader        = bus.HeaderPrefix + "Alert-By"      // contains Action.By
 )
 
 // maxIDsPerMessage keeps the headers of an action within bus.MaxHeaderBytes.
@@ -46,7 +46,7 @@ const maxIDsPerMessage = 300
 // Action is a response to alerts.
 type Action struct {
 	Verb Verb
-	For  time.Duration // of Ack and Snooze; 0: the default
+	For  time.Duration // duration of an acknowledgement or snooze; 0 means the default
 	By   string        // the user for whom the pager acts; empty for the sender
 }
 

@@ -26,7 +26,7 @@ const (
 
 const (
 	idLength     = 10   // hex digits of an ID
-	maxTextBytes = 2000 // of the name and the description that are taken from a person's message
+	maxTextBytes = 2000 // limit of the name and description that are taken from a person's message
 )
 
 // Alert is a reported problem that needs attention.

@@ -33,8 +33,9 @@ const (
 	topicRequest = "request"
 )
 
-// MaxAge is how long an alert can go unreported before doubt wins: the acknowledgement of an alert that its source should
-// have repeated ends, and so does an alert that was stored before level 8, as it did then.
+// MaxAge is how long an alert may go without a new report. After that, the acknowledgement of an
+// alert that its source should have repeated expires, and an alert that was stored before level 8
+// is closed.
 const MaxAge = 24 * time.Hour
 
 // EventKind says how an alert has changed.
@@ -67,16 +68,17 @@ type State struct {
 	Pager bus.UserKey
 
 	open       []Alert   // unresolved alerts, by sequence
-	lastSeq    uint64    // of the newest message applied
+	lastSeq    uint64    // sequence number of the newest message applied
 	now        time.Time // the latest time that Apply or Expire has seen
 	nextChange time.Time // Expire has nothing to do before this time; zero: never
 	spans      []span    // see Cursor
 }
 
-// span is the life of an alert whose last message is misread without its first one.
+// span is a range of messages about one alert. A replay must not start inside it, because the last
+// message would be misread without the first.
 type span struct {
 	first, last uint64
-	at          time.Time // of the first message
+	at          time.Time // time of the first message
 }
 
 // Apply updates the state with the next message of the room. from is its sender, or empty if unknown.

@@ -276,7 +276,7 @@ type RoomReport struct {
 	Verified bool       `json:"verified"` // written and read back, or already there
 
 	room   bus.Room
-	extent stream.Extent // of the messages in the backup
+	extent stream.Extent // range of the messages in the backup
 	files  map[string]bus.StoredBlob
 
 	// dropStream deletes the room's existing stream, which is empty or left over from an interrupted restore. It is nil

@@ -28,7 +28,7 @@ type Summary struct {
 	Bytes      int64           `json:"bytes"`
 	SHA256     string          `json:"sha256"`
 	Parts      []PartCount     `json:"parts"`
-	Contents   []*RoomContents `json:"contents"`   // of rooms that hold something
+	Contents   []*RoomContents `json:"contents"`   // one entry for each room that has contents
 	Unreadable []string        `json:"unreadable"` // bucket and key of each unreadable record; such a record denies access to its own key
 	Removed    []string        `json:"removed"`    // older backups that --keep removed
 	// Differences lists the data that single nodes have lost. The backup has it
@@ -131,8 +131,8 @@ func FileName(at time.Time) string {
 	return "unibus-" + at.UTC().Format("20060102T150405Z") + ".backup"
 }
 
-// backupName matches the files that `backup create --dir` writes; --keep removes
-// no others. unfinished matches the temporary file of a killed run.
+// backupNamePattern matches the files that `backup create --dir` writes; --keep removes no others.
+// tempFilePattern matches the temporary file of a killed run.
 var (
 	backupNamePattern = regexp.MustCompile(`^unibus-[0-9]{8}T[0-9]{6}Z\.backup$`)
 	tempFilePattern   = regexp.MustCompile(`^\.unibus-[0-9]{8}T[0-9]{6}Z\.backup[0-9]+$`)

@@ -70,7 +70,7 @@ type backupLine struct {
 	Count    *int       `json:"count,omitempty"`
 
 	Header   nats.Header `json:"headers,omitempty"`   // headers of a room message
-	FirstSeq uint64      `json:"first_seq,omitempty"` // of a room's stream, in the line that ends its part
+	FirstSeq uint64      `json:"first_seq,omitempty"` // first sequence of a room's stream; set in the line that ends the room's part
 	LastSeq  uint64      `json:"last_seq,omitempty"`
 }
 

@@ -2,7 +2,7 @@
 //
 // At 3fdae2c rooms and members had buckets of their own, and the stream of a durable room denied
 // deletions, which no stream update can change. All other data are the same. No service opens the
-// data before [Run] has finished, and each step detects what an interrupted run has done, so
+// data before [Data] has finished, and each step detects what an interrupted run has done, so
 // repeating the command resumes after any interruption.
 package convert
 

@@ -28,7 +28,7 @@ type pipe struct {
 	conn           *client.Conn
 	requestedRooms []PipeRoom // rooms to subscribe to; nil: every room of the user
 	subs           map[bus.RoomID]*client.RoomSubscription
-	archived       map[bus.RoomID]bool // archived rooms
+	archived       map[bus.RoomID]bool // rooms that are known to be archived
 	announcedRooms []bus.RoomID        // the list of subscribed rooms that was printed last
 
 	responder   client.ResponderOptions // the live requests to receive; none without a topic
@@ -36,7 +36,7 @@ type pipe struct {
 	lastRequest atomic.Int64
 	received    recent[int, client.Message] // live requests, by the number that was printed
 	replyTopics recent[roomTopic, bool]     // see expectReplies
-	names       sync.Map                    // *sharedNames by room
+	names       sync.Map                    // *syncMemberCache by room
 }
 
 // pipeResponse is the answer to line number Sent of stdin.
@@ -48,7 +48,7 @@ type pipeResponse struct {
 	Error string     `json:"error,omitempty"`
 	Hint  string     `json:"hint,omitempty"`
 
-	Responses int `json:"responses,omitempty"` // to a live request
+	Responses int `json:"responses,omitempty"` // number of responses to a live request
 }
 
 // Pipe publishes each line of stdin, and prints each line's result and every received message, until stdin ends.
@@ -213,7 +213,7 @@ type pipePublisher struct {
 	*pipe
 	lastSent     map[bus.RoomID]chan struct{} // closed when the room's latest line has been sent
 	semaphore    chan struct{}
-	openRequests chan struct{} // a semaphore too
+	openRequests chan struct{} // semaphore that limits the open live requests
 	inFlight     sync.WaitGroup
 }
 

@@ -106,9 +106,9 @@ func (p *pipe) subscribeRequests(ctx context.Context, g bus.RoomGrant) error {
 	return err
 }
 
-func (p *pipe) namesOf(r *client.Room) *sharedNames {
-	names, _ := p.names.LoadOrStore(r.ID(), newSharedNames(p.Session, r))
-	return names.(*sharedNames)
+func (p *pipe) namesOf(r *client.Room) *syncMemberCache {
+	names, _ := p.names.LoadOrStore(r.ID(), newSyncMemberCache(p.Session, r))
+	return names.(*syncMemberCache)
 }
 
 // startRequest sends the live request in line n, and prints its responses and then its result. It never blocks, because

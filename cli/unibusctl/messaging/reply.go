@@ -37,7 +37,7 @@ type responder struct {
 	*Session
 	opts  ReplyOptions
 	room  *client.Room
-	names *sharedNames
+	names *syncMemberCache
 }
 
 // waitingRequest is a request that no worker has taken yet.
@@ -51,7 +51,7 @@ type waitingRequest struct {
 func (t *Session) Reply(ctx context.Context, o ReplyOptions) error {
 	return t.retryUntilStarted(ctx, func() (started bool, err error) {
 		err = t.withRoom(ctx, o.Room, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
-			return (&responder{t, o, r, newSharedNames(t, r)}).run(ctx, func() { started = true })
+			return (&responder{t, o, r, newSyncMemberCache(t, r)}).run(ctx, func() { started = true })
 		})
 		return started, err
 	})

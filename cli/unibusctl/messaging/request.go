@@ -33,7 +33,7 @@ type RequestOptions struct {
 // Request sends a live request, and prints the responses as they arrive.
 func (t *Session) Request(ctx context.Context, o RequestOptions) error {
 	return t.withRoom(ctx, o.Room, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
-		names := newSharedNames(t, r)
+		names := newSyncMemberCache(t, r)
 		waiting, cancel := t.WithTimeout(ctx, defaultRequestTimeout)
 		defer cancel()
 		count, failed := 0, 0
@@ -70,7 +70,7 @@ func summarizeResponses(count, wanted, failed int, failure error) error {
 }
 
 // printResponse prints a response under the name of its sender. A single one is printed as it is, for scripts.
-func (t *Session) printResponse(ctx context.Context, m client.Message, names *sharedNames, single bool) error {
+func (t *Session) printResponse(ctx context.Context, m client.Message, names *syncMemberCache, single bool) error {
 	switch {
 	case t.JSON:
 		return t.PrintJSONLine(newLiveMessage(m, names.lookup(ctx, m.Sender)))
@@ -135,18 +135,18 @@ func newLiveMessage(m client.Message, sender bus.MemberInfo) liveMessage {
 	return out
 }
 
-// sharedNames is a memberCache that is safe for concurrent use.
-type sharedNames struct {
+// syncMemberCache is a memberCache that is safe for concurrent use.
+type syncMemberCache struct {
 	mu    sync.Mutex
 	cache memberCache
 }
 
-func newSharedNames(t *Session, r *client.Room) *sharedNames {
-	return &sharedNames{cache: memberCache{Session: t, room: r}}
+func newSyncMemberCache(t *Session, r *client.Room) *syncMemberCache {
+	return &syncMemberCache{cache: memberCache{Session: t, room: r}}
 }
 
 // lookup returns the member with that key. The result is empty for the zero key of an unnamed response.
-func (n *sharedNames) lookup(ctx context.Context, k bus.UserKey) bus.MemberInfo {
+func (n *syncMemberCache) lookup(ctx context.Context, k bus.UserKey) bus.MemberInfo {
 	if k == (bus.UserKey{}) {
 		return bus.MemberInfo{}
 	}

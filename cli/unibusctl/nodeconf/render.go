@@ -127,7 +127,7 @@ type nodeConfig struct {
 	Both          map[string][]string // public keys of each user: two while a key is replaced, else one
 	BusServices   string              // keys of the services in account BUS, separated by commas
 	Static        []string            // names of the users in the server's configuration
-	Mappings      []Mapping           // of account BUS
+	Mappings      []Mapping           // subject mappings of account BUS
 	RoutePassword string
 	RouteDemands  bool // the servers demand the route password, and not only a certificate
 

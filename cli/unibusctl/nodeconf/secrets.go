@@ -16,7 +16,7 @@ import (
 // they accept two generations of it.
 type Secret struct {
 	Name         string
-	file         string // in the secrets directory, beside NAME-next and NAME-old
+	file         string // file name in the secrets directory, beside NAME-next and NAME-old
 	generate     func(path string, random io.Reader) error
 	ApplyCommand string // command that applies a stage on the nodes when they have the new files
 }

@@ -5,9 +5,9 @@
 // There are two CAs. The client CA signs the certificates that clients see. The
 // cluster CA signs those that nodes show each other on routes. They are separate,
 // because a certificate for clients must not open a route. A [Dir] contains both CAs
-// and the certificates of every node. Each certificate is valid for one [Leaf] role.
+// and the certificates of every node. Each certificate is valid for one [LeafRole].
 //
-// A CA is replaced in three stages ([Rotation]), and [Overlap] makes each of them safe: no node presents a certificate
+// A CA is replaced in three stages ([Rotation]), and [CheckTrustOverlap] makes each of them safe: no node presents a certificate
 // that another node does not trust yet, and no node stops trusting a CA whose certificates another node still presents.
 // The commands that sign use the rules of [Verify], so a CA that Verify rejects signs nothing.
 package pki

@@ -16,8 +16,8 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// Row is one certificate in the output of pki status.
-type Row struct {
+// CertStatus is one certificate in the output of pki status.
+type CertStatus struct {
 	Source     string        `json:"source"` // file, or host:port
 	Role       string        `json:"role"`
 	Subject    string        `json:"subject"`
@@ -34,19 +34,19 @@ type Row struct {
 
 // TimeLeft returns the time until the certificate expires, in days, or in hours below two
 // days.
-func (r Row) TimeLeft() string { return formatDays(r.timeLeft) }
+func (r CertStatus) TimeLeft() string { return formatDays(r.timeLeft) }
 
-func newCertStatus(source string, cert *x509.Certificate, now time.Time) Row {
+func newCertStatus(source string, cert *x509.Certificate, now time.Time) CertStatus {
 	left := cert.NotAfter.Sub(now)
 	s, note := validityStatus(cert, now)
-	return Row{
+	return CertStatus{
 		Source: source, Role: cmp.Or(subjectRole(cert), "foreign"), Subject: cert.Subject.CommonName, Issuer: cert.Issuer.CommonName,
 		Serial: cert.SerialNumber.Text(16), Expires: cert.NotAfter.UTC(), Days: int(left.Hours() / 24),
 		Severity: s, Note: note, timeLeft: left,
 	}
 }
 
-func (r *Row) addProblem(s term.Severity, note string) {
+func (r *CertStatus) addProblem(s term.Severity, note string) {
 	r.Severity = r.Severity.Worse(s)
 	if r.Note != "" {
 		note = r.Note + "; " + note
@@ -55,7 +55,7 @@ func (r *Row) addProblem(s term.Severity, note string) {
 }
 
 // CertStatuses returns the certificates in a PKI directory, or in the tls directory of a node.
-func CertStatuses(dir Dir, known []nodes.Node, now time.Time) []Row {
+func CertStatuses(dir Dir, known []nodes.Node, now time.Time) []CertStatus {
 	var paths []string
 	for _, role := range CAs() {
 		paths = append(paths, dir.CACert(role))
@@ -78,7 +78,7 @@ func CertStatuses(dir Dir, known []nodes.Node, now time.Time) []Row {
 			paths = append(paths, l.Cert(role))
 		}
 	}
-	var rows []Row
+	var rows []CertStatus
 	for _, path := range paths {
 		rows = append(rows, FileCertStatuses(path, now)...)
 		cert, err := ReadCert(path)
@@ -96,13 +96,13 @@ func CertStatuses(dir Dir, known []nodes.Node, now time.Time) []Row {
 
 // FileCertStatuses returns all certificates in one file. A CA file contains two while the CA is
 // being replaced.
-func FileCertStatuses(path string, now time.Time) []Row {
+func FileCertStatuses(path string, now time.Time) []CertStatus {
 	certs, err := ReadCerts(path)
 	if err != nil {
 		role := strings.TrimSuffix(filepath.Base(path), ".crt")
-		return []Row{{Source: path, Role: role, Severity: term.Critical, Note: err.Error()}}
+		return []CertStatus{{Source: path, Role: role, Severity: term.Critical, Note: err.Error()}}
 	}
-	var rows []Row
+	var rows []CertStatus
 	for _, cert := range certs {
 		rows = append(rows, newCertStatus(path, cert, now))
 	}
@@ -111,7 +111,7 @@ func FileCertStatuses(path string, now time.Time) []Row {
 
 // PortCertStatus returns the certificate of a live port, with the problems of its dates,
 // names and role.
-func PortCertStatus(shown *nodes.Handshake, now time.Time) Row {
+func PortCertStatus(shown *nodes.Handshake, now time.Time) CertStatus {
 	row := newCertStatus(shown.Address, shown.Cert, now)
 	row.TrustedCAs = subjectNames(shown.AcceptedCAs)
 	host, _, _ := net.SplitHostPort(shown.Address)
@@ -142,7 +142,7 @@ func subjectNames(raw [][]byte) []string {
 
 // Compare adds a problem to the row if the certificate of a live port does not belong
 // to the files in dir.
-func (r *Row) Compare(dir Dir, cert *x509.Certificate, now time.Time) {
+func (r *CertStatus) Compare(dir Dir, cert *x509.Certificate, now time.Time) {
 	role := LeafRole(subjectRole(cert))
 	if !slices.Contains(LeafRoles(), role) {
 		r.addProblem(term.Critical, "is no certificate of unibus")
@@ -165,8 +165,8 @@ func (r *Row) Compare(dir Dir, cert *x509.Certificate, now time.Time) {
 
 // Summary returns the line for a monitoring system. It names the worst certificate, or
 // else the one that expires first.
-func Summary(rows []Row, s term.Severity) string {
-	var first *Row
+func Summary(rows []CertStatus, s term.Severity) string {
+	var first *CertStatus
 	for i, r := range rows {
 		if r.Severity == s && (first == nil || r.timeLeft < first.timeLeft) {
 			first = &rows[i]

@@ -101,14 +101,14 @@ func (s *State) Expired(now time.Time) bool {
 
 // CertStatuses lists the certificates on the node's disk. It flags those that differ from the PKI directory, if there is one,
 // and from the running servers, if they were probed.
-func (s *State) CertStatuses(dir Dir, now time.Time) []Row {
+func (s *State) CertStatuses(dir Dir, now time.Time) []CertStatus {
 	source := func(name string) string { return s.Node + ":" + name }
 	live := s.servedCerts != nil
-	var rows []Row
+	var rows []CertStatus
 	for _, role := range CAs() {
 		name := caFile(role)
 		if len(s.trustedCAs[role]) == 0 {
-			rows = append(rows, Row{Source: source(name), Role: string(role), Severity: term.Critical, Note: "is missing"})
+			rows = append(rows, CertStatus{Source: source(name), Role: string(role), Severity: term.Critical, Note: "is missing"})
 		}
 		for _, cert := range s.trustedCAs[role] {
 			rows = append(rows, newCertStatus(source(name), cert, now))
@@ -125,7 +125,7 @@ func (s *State) CertStatuses(dir Dir, now time.Time) []Row {
 	for _, role := range LeafRoles() {
 		cert := s.diskCerts[role]
 		if cert == nil {
-			rows = append(rows, Row{Source: source(leafFile(role)), Role: string(role), Severity: term.Critical, Note: "is missing"})
+			rows = append(rows, CertStatus{Source: source(leafFile(role)), Role: string(role), Severity: term.Critical, Note: "is missing"})
 			continue
 		}
 		row := newCertStatus(source(leafFile(role)), cert, now)

@@ -17,11 +17,11 @@ const portTimeout = 5 * time.Second
 // DiskCertificates lists the certificates on the disks of the nodes. If dir is
 // not empty, it compares them with the PKI directory; if live is set, also with
 // the nodes' ports. A node that does not answer gets a row with the error.
-func DiskCertificates(ctx context.Context, inv *nodes.Inventory, hosts []*nodes.Host, dir pki.Dir, live bool, now time.Time) []pki.Row {
-	lists, _ := nodes.MapConcurrently(hosts, func(h *nodes.Host) ([]pki.Row, error) {
+func DiskCertificates(ctx context.Context, inv *nodes.Inventory, hosts []*nodes.Host, dir pki.Dir, live bool, now time.Time) []pki.CertStatus {
+	lists, _ := nodes.MapConcurrently(hosts, func(h *nodes.Host) ([]pki.CertStatus, error) {
 		s, err := readDiskCerts(ctx, h)
 		if err != nil {
-			return []pki.Row{errorRow(h.Name, err)}, nil
+			return []pki.CertStatus{errorRow(h.Name, err)}, nil
 		}
 		if live {
 			if ports, err := inv.ProbePorts(ctx, h.Node); err == nil { // if it fails, the rows of the ports show the error
@@ -36,8 +36,8 @@ func DiskCertificates(ctx context.Context, inv *nodes.Inventory, hosts []*nodes.
 // PortCertificates reads the certificates of all ports at once. within is the
 // limit for each port; 0 means 5 s. If dir is not empty, it compares them with
 // the PKI directory. A port that does not answer gets a row with the error.
-func PortCertificates(ctx context.Context, ports []nodes.Port, dir pki.Dir, timeout time.Duration, now time.Time) []pki.Row {
-	rows, _ := nodes.MapConcurrently(ports, func(port nodes.Port) (pki.Row, error) {
+func PortCertificates(ctx context.Context, ports []nodes.Port, dir pki.Dir, timeout time.Duration, now time.Time) []pki.CertStatus {
+	rows, _ := nodes.MapConcurrently(ports, func(port nodes.Port) (pki.CertStatus, error) {
 		ctx, cancel := context.WithTimeout(ctx, cmp.Or(timeout, portTimeout))
 		defer cancel()
 		shown, err := port.Probe(ctx)
@@ -53,6 +53,6 @@ func PortCertificates(ctx context.Context, ports []nodes.Port, dir pki.Dir, time
 	return rows
 }
 
-func errorRow(source string, err error) pki.Row {
-	return pki.Row{Source: source, Role: "unknown", Severity: term.Unknown, Note: err.Error()}
+func errorRow(source string, err error) pki.CertStatus {
+	return pki.CertStatus{Source: source, Role: "unknown", Severity: term.Unknown, Note: err.Error()}
 }

@@ -18,7 +18,7 @@ import (
 
 const (
 	maxGroupAlerts = 100 // alerts of a group that the page lists
-	maxGroupPlaces = 2   // hosts or pods that the row of a group names
+	maxGroupHosts  = 2   // hosts or pods that the row of a group names
 	// maxQuietRoomMessages is the size up to which a room is searched for old alerts although nothing suggests that it has any.
 	maxQuietRoomMessages = 5000
 	replayRetryInterval  = 10 * time.Second
@@ -42,9 +42,9 @@ type alertGroup struct {
 	Since        *time.Time  `json:"since,omitempty"`
 	Until        *time.Time  `json:"until,omitempty"`
 	LastSeen     *time.Time  `json:"heard,omitempty"`       // time of the latest report
-	Seq          uint64      `json:"seq,omitempty"`         // of the first message
+	Seq          uint64      `json:"seq,omitempty"`         // sequence number of the first message
 	Where        string      `json:"where,omitempty"`       // the hosts or pods
-	Description  string      `json:"description,omitempty"` // of the first alert
+	Description  string      `json:"description,omitempty"` // description of the first alert
 	Unacked      int         `json:"waiting"`               // number of alerts that need a response
 	AckedBy      []string    `json:"by,omitempty"`          // users who have acknowledged others
 	SnoozedBy    []string    `json:"snoozed,omitempty"`
@@ -119,7 +119,7 @@ func newAlertGroup(all []alerts.Alert) alertGroup {
 	first := all[0]
 	g := alertGroup{
 		ID: first.GroupID(), Name: term.Printable(first.Name), Text: term.Printable(cmp.Or(first.Summary, first.Text)),
-		Description: term.Printable(first.Description), Where: term.Printable(describePlaces(all)),
+		Description: term.Printable(first.Description), Where: term.Printable(describeHosts(all)),
 		Rank: int(alerts.SeverityCritical - first.Level()), Count: len(all), Seq: first.Seq,
 		Selection: alerts.Selection{IDs: []string{first.GroupID()}, AsOf: all[len(all)-1].Seq}.String(),
 	}
@@ -160,8 +160,8 @@ func newAlertGroup(all []alerts.Alert) alertGroup {
 	return g
 }
 
-// describePlaces names the first hosts or pods of a group, and counts the others.
-func describePlaces(all []alerts.Alert) string {
+// describeHosts names the first hosts or pods of a group, and counts the others.
+func describeHosts(all []alerts.Alert) string {
 	var places []string
 	seen := map[string]bool{"": true}
 	for _, a := range all {
@@ -169,7 +169,7 @@ func describePlaces(all []alerts.Alert) string {
 			seen[where], places = true, append(places, where)
 		}
 	}
-	if len(places) > maxGroupPlaces {
+	if len(places) > maxGroupHosts {
 		return fmt.Sprintf("%s and %d more", places[0], len(places)-1)
 	}
 	return strings.Join(places, ", ")

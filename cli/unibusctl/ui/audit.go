@@ -23,8 +23,8 @@ const (
 // auditEvent is one event of the audit log page. Words are the parts of its sentence;
 // every second one is a name.
 type auditEvent struct {
-	At     time.Time `json:"at"`    // of the newest repetition
-	First  time.Time `json:"first"` // of the oldest repetition
+	At     time.Time `json:"at"`    // time of the newest repetition
+	First  time.Time `json:"first"` // time of the oldest repetition
 	Count  int       `json:"times"`
 	Kind   string    `json:"is"` // change, connect, no (a refusal), down (a node failed) or node (it is back)
 	Words  []string  `json:"words"`

@@ -9,8 +9,8 @@ type notifier struct {
 	next chan struct{}
 }
 
-// changed returns a channel that the next call of ring closes. Call it before you read
-// the data, or you miss a change in between.
+// changed returns a channel that the next call of notify closes. Call it before you read the data,
+// or you miss a change in between.
 func (b *notifier) changed() <-chan struct{} {
 	b.mu.Lock()
 	defer b.mu.Unlock()

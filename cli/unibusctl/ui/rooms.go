@@ -52,7 +52,7 @@ type message struct {
 	Complete   bool      `json:"whole"`          // Text is the whole message
 	Late       bool      `json:"late,omitempty"` // it was stored while this process had no connection
 
-	Alerts []alertGroup `json:"alerts,omitempty"` // that the message reports
+	Alerts []alertGroup `json:"alerts,omitempty"` // alerts that the message reports
 	Order  string       `json:"order,omitempty"`  // see bus.OrderHeader
 
 	sender bus.UserKey

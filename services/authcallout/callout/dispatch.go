@@ -87,7 +87,7 @@ func serverIDFromReply(reply string) string {
 // dispatcher tracks which instance handles which request.
 type dispatcher struct {
 	holders        func() []lease.Holder
-	publish        func(subject string, data []byte) error // in account CTRL
+	publish        func(subject string, data []byte) error // publishes in account CTRL
 	afterFunc      func(time.Duration, func())
 	claimed        recentSet[string]      // reply subjects of requests that others have claimed
 	claimedByOwner recentSet[string]      // the subset claimed by the instance on the server's own node
@@ -95,7 +95,7 @@ type dispatcher struct {
 
 	mu             sync.Mutex
 	order          standbyOrder
-	orderUpdatedAt time.Time // when turns was computed
+	orderUpdatedAt time.Time // when order was computed
 	lastProgress   time.Time // when the queue was last empty, or a worker last took a request from it
 }
 

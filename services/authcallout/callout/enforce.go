@@ -42,8 +42,8 @@ const (
 type EnforcerConfig struct {
 	View     *lease.View
 	Service  *Service                                // the Service that sends the answers
-	Control  *nats.Conn                              // account CTRL: events, lists, kicks
-	Notices  *nats.Conn                              // account BUS: hints to users
+	Control  *nats.Conn                              // connection to account CTRL, for events, connection lists and kicks
+	Notices  *nats.Conn                              // connection to account BUS, for hints to users
 	Peers    func(context.Context) ([]string, error) // names of all nodes: lease.View.Nodes
 	Services []string                                // nkeys of services in account BUS, whose connections are never closed
 	Node     string                                  // name of this node and of its nats-server
@@ -64,8 +64,8 @@ type EnforcerConfig struct {
 type Enforcer struct {
 	cfg     EnforcerConfig
 	view    enforcedView
-	send    func(subject, reply string, data []byte) error // in account CTRL
-	publish func(subject string, data []byte) error        // in account BUS; may be nil
+	send    func(subject, reply string, data []byte) error // publishes in account CTRL
+	publish func(subject string, data []byte) error        // publishes in account BUS; may be nil
 	// Waits until the own server has the published messages, or for noticeFlushTimeout.
 	flush       func()
 	serviceKeys map[string]bool
@@ -97,8 +97,8 @@ type enforcedView interface {
 	Holders() []lease.Holder
 }
 
-// NewEnforcer makes an Enforcer. The View's OnChange has to call Changed. Watch
-// subscribes to the events of the servers.
+// NewEnforcer returns an Enforcer. The View's OnChange must call HandleChange. Watch subscribes to
+// the events of the servers.
 func NewEnforcer(cfg EnforcerConfig) *Enforcer {
 	e := &Enforcer{
 		cfg: cfg, view: cfg.View, send: cfg.Control.PublishRequest, serviceKeys: map[string]bool{},

@@ -84,7 +84,7 @@ type minter struct {
 	now  func() time.Time
 	rand io.Reader // for nonces and ids; a test of golden bytes replaces it
 
-	bufferPool sync.Pool // of *draft
+	bufferPool sync.Pool // pool of *responseBuffers
 
 	mu              sync.Mutex
 	permissionCache map[bus.UserKey]cachedPermissions

@@ -186,7 +186,7 @@ func (e *Enforcer) applyLists(l sys.Lists, only string) {
 // or of one.
 func (e *Enforcer) applyServerList(l *sys.Listing, began time.Time, only string) {
 	s, _ := e.table.ensureServer([]byte(l.Server), []byte(l.Node))
-	if only == "" { // otherwise another user may have a connection there that must be closed: see Swept
+	if only == "" { // otherwise another user may have a connection there that must be closed: see IsSwept
 		s.unresponsive = false
 	}
 	for _, old := range e.table.servers {

@@ -25,7 +25,7 @@ const (
 )
 
 type batchRequest struct {
-	Requests []bus.BatchRequest `json:"requests" maxItems:"64"` // bus.MaxBatch
+	Requests []bus.BatchRequest `json:"requests" maxItems:"64"` // at most bus.MaxBatch
 }
 
 // batchOperations returns the route for batches.

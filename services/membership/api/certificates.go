@@ -28,7 +28,7 @@ type Certificates struct {
 type loadedCertificate struct {
 	tls.Certificate
 	mtime      time.Time
-	signedByCA bool // by a CA in caFile, as far as that is known
+	signedByCA bool // signed by a CA in caFile, as far as that is known
 }
 
 // LoadCertificates reads the pair and the CA. It returns an error if they are
@@ -124,7 +124,7 @@ func (c *Certificates) caMismatch() string {
 	return "not connected to the own nats-server, and the client CA on this node has not signed its certificates: unibusctl pki status --dir pki --inventory nodes.env --nodes"
 }
 
-func (c *Certificates) validityFault(now time.Time) string {
+func (c *Certificates) validityProblem(now time.Time) string {
 	if leaf := c.current.Load().Leaf; now.Before(leaf.NotBefore) || now.After(leaf.NotAfter) {
 		return fmt.Sprintf("certificate %s is valid from %s to %s", c.certFile,
 			leaf.NotBefore.UTC().Format(time.DateOnly), leaf.NotAfter.UTC().Format(time.DateOnly))

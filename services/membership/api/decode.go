@@ -114,7 +114,7 @@ func validateArray(d *json.Decoder, s *schema, at string) error {
 
 // parameter is a field of a request in the path, the query or a header.
 type parameter struct {
-	name, location string // in: path, query or header
+	name, location string // location is path, query or header
 	fieldIndex     []int
 	schema         *schema
 }

@@ -43,7 +43,7 @@ type HealthConfig struct {
 	Version            string
 	View               *lease.View
 	Conn               *nats.Conn
-	Monitor            *sys.Monitor                   // of the node's own nats-server
+	Monitor            *sys.Monitor                   // monitor of the node's own nats-server
 	Roots              func() (*x509.CertPool, error) // CAs that the anonymous probe trusts; called for each probe
 	Certs              *Certificates
 	OutOfServiceReason func() string // the reason why the node has left service; "": it has not
@@ -67,9 +67,9 @@ type Health struct {
 	reports        []stream.Health
 	followerSeenAt time.Time // last time at which a stream had a current follower
 	posture        securityPosture
-	// listenerFault describes a listener that may bypass the auth callout; "" if there is none.
+	// listenerProblem describes a listener that may bypass the auth callout; "" if there is none.
 	listenerFault string
-	connected     bool // connected to the node's own nats-server
+	connected     bool // whether it is connected to the node's own nats-server
 	draining      bool
 	startupStep   string // what startup is waiting for; "" once started
 }
@@ -323,31 +323,31 @@ func (h *Health) checks() []readinessCheck {
 	}
 	return []readinessCheck{
 		{"start", starting},
-		{"drain", reasonIf(h.draining, "draining")},
-		{"node", reasonIf(away != "", "this node has left service: "+away)},
-		{"nats", reasonIf(!h.connected, "not connected to the own nats-server")},
-		{"lease", reasonIf(!lease, "no lease: "+fault)},
-		{"buckets", h.bucketFault(now)},
-		{"users", h.usersFault(users)},
-		{"certificate", h.cfg.Certs.validityFault(now)},
-		{"probe", reasonIf(now.Sub(h.probedAt) > maxProbeAge, "the last measurement is too old")},
-		{"enforce", reasonIf(!h.posture.authEnforced, cmp.Or(h.listenerFault, "not proven that strangers are refused"))},
-		{"acl", reasonIf(!h.posture.acl, "not proven that permissions are enforced")},
-		{"tls", reasonIf(!h.posture.tls, "the connection to the own nats-server is not TLS")},
-		{"cluster", reasonIf(!h.posture.cluster, "no other server seen in the cluster")},
+		{"drain", failureReasonIf(h.draining, "draining")},
+		{"node", failureReasonIf(away != "", "this node has left service: "+away)},
+		{"nats", failureReasonIf(!h.connected, "not connected to the own nats-server")},
+		{"lease", failureReasonIf(!lease, "no lease: "+fault)},
+		{"buckets", h.bucketProblem(now)},
+		{"users", h.usersProblem(users)},
+		{"certificate", h.cfg.Certs.validityProblem(now)},
+		{"probe", failureReasonIf(now.Sub(h.probedAt) > maxProbeAge, "the last measurement is too old")},
+		{"enforce", failureReasonIf(!h.posture.authEnforced, cmp.Or(h.listenerFault, "not proven that strangers are refused"))},
+		{"acl", failureReasonIf(!h.posture.acl, "not proven that permissions are enforced")},
+		{"tls", failureReasonIf(!h.posture.tls, "the connection to the own nats-server is not TLS")},
+		{"cluster", failureReasonIf(!h.posture.cluster, "no other server seen in the cluster")},
 	}
 }
 
-func reasonIf(bad bool, why string) string {
+func failureReasonIf(bad bool, why string) string {
 	if bad {
 		return why
 	}
 	return ""
 }
 
-// usersFault reports that a repair has recreated the users stream, and nobody has restored them yet. Only
+// usersProblem reports that a repair has recreated the users stream, and nobody has restored them yet. Only
 // a new cluster may serve without users.
-func (h *Health) usersFault(users uint64) string {
+func (h *Health) usersProblem(users uint64) string {
 	for _, r := range h.reports {
 		if r.Stream == stream.Name(stream.Users) && r.Remade && users == 0 {
 			return "all users are lost: unibusctl --direct restore FILE --merge"
@@ -364,9 +364,9 @@ func ErrorWithHint(err error) string {
 	return err.Error()
 }
 
-// bucketFault returns the first fault of a stream. A leader that is missing for
+// bucketProblem returns the first fault of a stream. A leader that is missing for
 // less than leaderGrace means an election, not a fault.
-func (h *Health) bucketFault(now time.Time) string {
+func (h *Health) bucketProblem(now time.Time) string {
 	for _, want := range stream.Definitions() {
 		s := h.streams[want.Name]
 		switch {

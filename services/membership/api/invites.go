@@ -68,7 +68,7 @@ type enrollRequest struct {
 	Replace   bool   `json:"replace,omitempty" doc:"ends the key that the person has on another machine"`
 }
 
-// enrollOperation registers a new user as a user.
+// enrollOperation returns the operation that registers a new user's key, with an invite or an ID token.
 func enrollOperation(s operationSpec) operation {
 	o := baseOperation[enrollRequest, bus.Change](s, http.StatusOK, http.StatusCreated, http.StatusAccepted)
 	o.serve = func(a *api, x *exchange) error {

@@ -19,7 +19,7 @@ func (h *Health) probeListeners(ctx context.Context) (fault string) {
 	h.mu.Lock()
 	was := h.listenerFault
 	if err == nil {
-		h.listenerFault = listenerFault(&varz)
+		h.listenerFault = listenerProblem(&varz)
 	}
 	fault = h.listenerFault
 	h.mu.Unlock()
@@ -29,9 +29,9 @@ func (h *Health) probeListeners(ctx context.Context) (fault string) {
 	return fault
 }
 
-// listenerFault returns why a server does not enforce access, or "". It names no port, because
+// listenerProblem returns why a server does not enforce access, or "". It names no port, because
 // /healthz is public.
-func listenerFault(varz *sys.Varz) string {
+func listenerProblem(varz *sys.Varz) string {
 	var open []string
 	for _, l := range varz.ForeignListeners() {
 		if l.Open {

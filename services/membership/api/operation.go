@@ -83,16 +83,16 @@ type handler[In, Out any] func(a *api, ctx context.Context, c *caller, in *In) (
 type (
 	// validator is a request with rules that its schema cannot express.
 	validator interface{ check(c *caller) error }
-	// targeter is a request about a room or a user. The target is recomputed at each authorization,
+	// targetedRequest is a request about a room or a user. The target is recomputed at each authorization,
 	// because the caller's role in the room may change.
-	targeter interface{ target(c *caller) target }
+	targetedRequest interface{ target(c *caller) target }
 	// userResolver is a request that names a user. Once the caller is authorized, and so may learn whether
 	// the user exists, resolve replaces the name with the key, so that later steps refer to the same user.
 	userResolver interface{ resolve(c *caller) error }
 )
 
 func targetOf(c *caller, in any) target {
-	if d, ok := in.(targeter); ok {
+	if d, ok := in.(targetedRequest); ok {
 		return d.target(c)
 	}
 	return target{}

@@ -36,8 +36,8 @@ func (r readResult) conflictText(room bus.RoomID) string {
 		"go on with from=%d", room, r.resumeAt-1, r.resumeAt)
 }
 
-// readPage reads the messages behind a cursor. It looks for a restore afterwards, so that none can come in
-// between. final: the result is the response even if it is empty.
+// readPage reads the messages after a cursor. It checks for a restore after reading, so that it
+// cannot miss one. If final is set, the result is the response even if it is empty.
 func (s *webhookHandler) readPage(ctx context.Context, hook bus.User, q readQuery, final bool) (out readResult, err error) {
 	room := hook.Hook.Room
 	out.after, out.at = q.after, q.at

@@ -105,7 +105,7 @@ type consentRequest struct {
 	Users []userName   `json:"users" maxItems:"100" doc:"these users may add the caller to rooms without an invitation"`
 	Rooms []bus.RoomID `json:"rooms" maxItems:"100" doc:"to these rooms the caller may be added without an invitation"`
 
-	keys []bus.UserKey // of the users
+	keys []bus.UserKey // keys of Users
 }
 
 func (in *consentRequest) resolve(c *caller) error {

@@ -82,11 +82,11 @@ type Recorder struct {
 	erased         map[bus.RoomID]map[uint64]bool
 	wakeTimers     chan struct{} // wakes runTimers
 	lastToken      uint64
-	senderLimiters map[bus.UserKey]senderLimiter // by sender
+	senderLimiters map[bus.UserKey]senderLimiter // rate limiter of each sender
 	pendingMsgs    int                           // number of messages in pending
 	pendingBytes   int
 	otherStreams   int // number of streams of the account that belong to no room
-	contention     contention
+	contention     contentionTracker
 	storageLimit   int64         // bytes that all streams of the account may reserve on a node; 0: unknown
 	slotFreed      chan struct{} // closed when a message leaves pending; nil if nobody waits for that
 }
@@ -95,7 +95,7 @@ type Recorder struct {
 type room struct {
 	id               bus.RoomID
 	retention        bus.Retention
-	level            stream.Level // whose settings the stream has
+	level            stream.Level // feature level whose settings the stream has
 	durableDeadline  time.Time    // until then the room's record may still become durable; see Ensure
 	wasPlain         bool         // converted from plain: old subscribers use subjects that publish streams bypass
 	needsStreamCheck bool         // the stream may be missing, so syncRooms checks it again
@@ -106,16 +106,16 @@ type room struct {
 	sub       *nats.Subscription
 	limiter   *rate.Limiter
 	usage     roomUsage
-	// measuring is closed when the measurement that runs now has ended; nil: none does.
-	measuring    chan struct{}
-	batch        batch
-	shares       map[bus.UserKey]*senderShare
-	pendingMsgs  int // this room's messages in pending
-	pendingBytes int
-	blockedSince time.Time // see waitForCapacity; only handleMsg uses it
-	lastSeq      uint64    // highest stored sequence that this node knows
-	tipsSent     int       // number of tips published for lastSeq
-	nextTipAt    time.Time
+	// measurementDone is closed when the running measurement of usage ends. It is nil if none is running.
+	measurementDone chan struct{}
+	batch           batch
+	senderUsage     map[bus.UserKey]*senderUsage
+	pendingMsgs     int // this room's messages in pending
+	pendingBytes    int
+	blockedSince    time.Time // see waitForCapacity; only handleMsg uses it
+	lastSeq         uint64    // highest stored sequence that this node knows
+	headsSent       int       // number of stream heads published for lastSeq
+	nextHeadAt      time.Time
 }
 
 // pendingMessage is a message that JetStream has not acked yet.
@@ -125,7 +125,7 @@ type pendingMessage struct {
 	onResult      func(bus.Recorded)
 	size          int   // see Message.size
 	storedSize    int64 // bytes in the stream; see storedSizeOf
-	share         *senderShare
+	share         *senderUsage
 	sentAt        time.Time
 	lastSeqAtSend uint64 // the highest sequence that was known to be stored at that time
 }

@@ -31,13 +31,14 @@ type SilenceWatcher struct {
 	hooks map[bus.UserKey]*watchedHook
 }
 
-// watchedHook saves requests, and remembers a message that the room's retention deletes.
+// watchedHook caches what is known about a hook. It saves requests, and remembers the time of a
+// message that the room's retention has deleted.
 type watchedHook struct {
-	heardAt   time.Time // time of its newest message, or of its creation
-	isSettled bool      // at the last check, no alert was firing or due
+	lastMessageAt  time.Time // time of its newest message, or of its creation
+	hasNoOpenAlert bool      // at the last check, no alert was firing or due
 }
 
-// silenceAlert is the latest that the nodes have published about a hook. It is zero if they have published nothing.
+// silenceAlert is the latest silence alert that the nodes have published about a hook. It is zero if there is none.
 type silenceAlert struct {
 	isFiring  bool
 	since, at time.Time
@@ -54,10 +55,10 @@ func (w *SilenceWatcher) Check(ctx context.Context) {
 		}
 		h := w.hooks[u.Key]
 		if h == nil {
-			h = &watchedHook{heardAt: u.CreatedAt}
+			h = &watchedHook{lastMessageAt: u.CreatedAt}
 		}
 		watched[u.Key] = h
-		if h.isSettled && !isSilent(u.User, h.heardAt, state.Now) {
+		if h.hasNoOpenAlert && !isSilent(u.User, h.lastMessageAt, state.Now) {
 			continue
 		}
 		if err := w.checkHook(ctx, u.User, h, state.Now); err != nil {
@@ -67,28 +68,28 @@ func (w *SilenceWatcher) Check(ctx context.Context) {
 	w.hooks = watched
 }
 
-func silenceDeadline(u bus.User, heardAt time.Time) time.Time {
-	return heardAt.Add(time.Duration(u.Hook.ExpectSeconds) * time.Second)
+func silenceDeadline(u bus.User, lastMessageAt time.Time) time.Time {
+	return lastMessageAt.Add(time.Duration(u.Hook.ExpectSeconds) * time.Second)
 }
 
 // isSilent reports whether a hook is overdue. Nothing is expected from a revoked one.
-func isSilent(u bus.User, heardAt, now time.Time) bool {
-	return u.Status != bus.Revoked && now.After(silenceDeadline(u, heardAt))
+func isSilent(u bus.User, lastMessageAt, now time.Time) bool {
+	return u.Status != bus.Revoked && now.After(silenceDeadline(u, lastMessageAt))
 }
 
 // needsUpdate reports whether the room must be told that a hook is silent, or that it is not any more.
-func (last silenceAlert) needsUpdate(u bus.User, heardAt, now time.Time) bool {
-	if !isSilent(u, heardAt, now) {
+func (last silenceAlert) needsUpdate(u bus.User, lastMessageAt, now time.Time) bool {
+	if !isSilent(u, lastMessageAt, now) {
 		return last.isFiring
 	}
-	return !last.isFiring || silenceDeadline(u, heardAt).Unix() > last.since.Unix() || now.Sub(last.at) >= silenceReminderInterval
+	return !last.isFiring || silenceDeadline(u, lastMessageAt).Unix() > last.since.Unix() || now.Sub(last.at) >= silenceReminderInterval
 }
 
 func (w *SilenceWatcher) checkHook(ctx context.Context, u bus.User, h *watchedHook, now time.Time) error {
 	ctx, cancel := context.WithTimeout(ctx, silenceCheckTimeout)
 	defer cancel()
 	r, topic := w.Recorder, "alert.silence."+string(u.Handle)
-	h.isSettled = false
+	h.hasNoOpenAlert = false
 	// The alert is read first. Then a node that sees another node's resolution also sees the message that has caused it.
 	stored, err := r.LastMessage(ctx, u.Hook.Room, bus.Nodes(), topic)
 	if err != nil {
@@ -102,11 +103,11 @@ func (w *SilenceWatcher) checkHook(ctx context.Context, u bus.User, h *watchedHo
 	if err != nil {
 		return err
 	}
-	if newest.Time.After(h.heardAt) {
-		h.heardAt = newest.Time
+	if newest.Time.After(h.lastMessageAt) {
+		h.lastMessageAt = newest.Time
 	}
-	if last.needsUpdate(u, h.heardAt, now) {
-		m := newSilenceMessage(u, h.heardAt, last, now)
+	if last.needsUpdate(u, h.lastMessageAt, now) {
+		m := newSilenceMessage(u, h.lastMessageAt, last, now)
 		data, _, report := m.Encode(bus.MaxHeaderBytes)
 		result := r.Publish(ctx, u.Hook.Room, Message{
 			Sender: bus.Nodes(), RateKey: bus.Nodes(), Topic: topic, Data: data, fromSystem: true,
@@ -117,15 +118,15 @@ func (w *SilenceWatcher) checkHook(ctx context.Context, u bus.User, h *watchedHo
 		}
 		return nil
 	}
-	h.isSettled = !last.isFiring
+	h.hasNoOpenAlert = !last.isFiring
 	return nil
 }
 
 // newSilenceMessage returns the message that follows last. Its ID is the same on every node.
-func newSilenceMessage(u bus.User, heardAt time.Time, last silenceAlert, now time.Time) hook.Message {
+func newSilenceMessage(u bus.User, lastMessageAt time.Time, last silenceAlert, now time.Time) hook.Message {
 	name, status := string(u.Hook.Name), "RESOLVED"
 	a := hook.Alert{
-		ID: fmt.Sprintf("%s (hook=%s)", silenceAlertName, name), Firing: isSilent(u, heardAt, now),
+		ID: fmt.Sprintf("%s (hook=%s)", silenceAlertName, name), Firing: isSilent(u, lastMessageAt, now),
 		About: hook.About{
 			Name: silenceAlertName, Summary: "hook " + name + " sends again", Severity: "critical", Labels: map[string]string{"hook": name},
 			Since: last.since, Until: now,
@@ -133,9 +134,9 @@ func newSilenceMessage(u bus.User, heardAt time.Time, last silenceAlert, now tim
 	}
 	switch {
 	case a.Firing:
-		status, a.Since, a.Until = "FIRING", silenceDeadline(u, heardAt), time.Time{}
-		a.Summary = fmt.Sprintf("hook %s has sent nothing for %s", name, bus.BriefDuration(a.Since.Sub(heardAt)))
-		a.Description = "Nothing has arrived since " + heardAt.UTC().Format(time.DateTime) + " UTC."
+		status, a.Since, a.Until = "FIRING", silenceDeadline(u, lastMessageAt), time.Time{}
+		a.Summary = fmt.Sprintf("hook %s has sent nothing for %s", name, bus.BriefDuration(a.Since.Sub(lastMessageAt)))
+		a.Description = "Nothing has arrived since " + lastMessageAt.UTC().Format(time.DateTime) + " UTC."
 		if !u.ActiveAt(now) {
 			a.Description += " The hook has expired or is suspended: " + bus.Command("unibusctl hook list %s", u.Hook.Room)
 		}

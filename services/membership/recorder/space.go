@@ -104,22 +104,22 @@ func (r *Recorder) checkLimits(n *room, m Message, size int64) *bus.Recorded {
 	return nil
 }
 
-// senderShareDivisor counts the bytes of one sender in a room: in the present period, and in the one
-// before. A period is as long as the minimum age of the room's messages.
-type senderShare struct {
+// senderUsage counts the bytes of one sender in a room, in the current period and in the previous
+// one. A period is as long as the minimum age of the room's messages.
+type senderUsage struct {
 	periodStart       time.Time
 	current, previous int64
 }
 
 // reserve counts size bytes. It returns false if the sender would have more than their part
 // of the room.
-func (s *senderShare) reserve(size int64, retention bus.Retention, now time.Time) bool {
+func (s *senderUsage) reserve(size int64, retention bus.Retention, now time.Time) bool {
 	period := time.Duration(retention.MinAgeSeconds) * time.Second
 	switch age := now.Sub(s.periodStart); {
 	case age >= 2*period:
-		*s = senderShare{periodStart: now}
+		*s = senderUsage{periodStart: now}
 	case age >= period:
-		*s = senderShare{periodStart: s.periodStart.Add(period), previous: s.current}
+		*s = senderUsage{periodStart: s.periodStart.Add(period), previous: s.current}
 	}
 	young := s.previous - int64(float64(s.previous)*now.Sub(s.periodStart).Seconds()/period.Seconds())
 	if young+s.current+size > retention.MaxBytes/senderShareDivisor {
@@ -130,7 +130,7 @@ func (s *senderShare) reserve(size int64, retention bus.Retention, now time.Time
 }
 
 // refund undoes a reservation of size bytes made at the time taken.
-func (s *senderShare) refund(size int64, taken time.Time) {
+func (s *senderUsage) refund(size int64, taken time.Time) {
 	period := &s.current
 	if taken.Before(s.periodStart) {
 		period = &s.previous
@@ -139,14 +139,14 @@ func (s *senderShare) refund(size int64, taken time.Time) {
 }
 
 // shareFor returns the share of a sender. The caller must hold the recorder's mu.
-func (n *room) shareFor(sender bus.UserKey) *senderShare {
-	s := n.shares[sender]
+func (n *room) shareFor(sender bus.UserKey) *senderUsage {
+	s := n.senderUsage[sender]
 	if s == nil {
-		if n.shares == nil || len(n.shares) >= maxTrackedSenders {
-			n.shares = map[bus.UserKey]*senderShare{}
+		if n.senderUsage == nil || len(n.senderUsage) >= maxTrackedSenders {
+			n.senderUsage = map[bus.UserKey]*senderUsage{}
 		}
-		s = &senderShare{}
-		n.shares[sender] = s
+		s = &senderUsage{}
+		n.senderUsage[sender] = s
 	}
 	return s
 }
@@ -155,15 +155,15 @@ func (n *room) shareFor(sender bus.UserKey) *senderShare {
 // streams may exceed the rate limits.
 const uncontendedAfter = time.Second
 
-// contention records when other rooms and senders last used this node. The rate limits exist to protect
+// contentionTracker records when other rooms and senders last used this node. The rate limits exist to protect
 // them, so a sole sender may use the idle capacity without spending tokens.
-type contention struct {
+type contentionTracker struct {
 	room                       *room
 	sender                     bus.UserKey
 	otherRoomAt, otherSenderAt time.Time // when another room, or another sender, had a message
 }
 
-func (c *contention) observe(n *room, sender bus.UserKey, now time.Time) {
+func (c *contentionTracker) observe(n *room, sender bus.UserKey, now time.Time) {
 	if c.room != n {
 		c.room, c.otherRoomAt = n, now
 	}
@@ -238,14 +238,14 @@ func (r *Recorder) refreshStorageLimit(ctx context.Context) (fewer bool) {
 // measurement. All who need it at the same time share one.
 func (r *Recorder) refreshRoomUsage(n *room) {
 	r.mu.Lock()
-	running := n.measuring
+	running := n.measurementDone
 	if running == nil {
 		done := make(chan struct{})
-		n.measuring = done
+		n.measurementDone = done
 		defer func() {
 			r.mu.Lock()
 			defer r.mu.Unlock()
-			n.measuring = nil
+			n.measurementDone = nil
 			close(done)
 		}()
 	}

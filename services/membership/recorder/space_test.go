@@ -173,7 +173,7 @@ func TestFailedPublishRefundsShare(t *testing.T) {
 	}
 
 	retention, now := bus.Retention{MaxBytes: 400, MinAgeSeconds: 60}, time.Unix(1e9, 0)
-	s := &senderShare{}
+	s := &senderUsage{}
 	s.reserve(30, retention, now)
 	s.reserve(10, retention, now.Add(time.Minute))
 	if s.refund(30, now); s.previous != 0 || s.current != 10 {

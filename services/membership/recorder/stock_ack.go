@@ -25,16 +25,16 @@ const (
 	subjectInFlightText = "another message of this topic is being stored; try again"
 )
 
-// stockAck is the response to a sender over NATS. The SDK reads Recorded, and stock clients read it as JetStream's own
+// jetStreamPubAck is the response to a sender over NATS. The SDK reads Recorded, and stock clients read it as JetStream's own
 // acknowledgement. Without Error, some of them would take a rejection for a success.
-type stockAck struct {
+type jetStreamPubAck struct {
 	bus.Recorded
 	Stream string              `json:"stream"`
 	Error  *jetstream.APIError `json:"error,omitempty"`
 }
 
-func newStockAck(room bus.RoomID, result bus.Recorded) stockAck {
-	ack := stockAck{Recorded: result, Stream: bus.RoomStream(room)}
+func newStockAck(room bus.RoomID, result bus.Recorded) jetStreamPubAck {
+	ack := jetStreamPubAck{Recorded: result, Stream: bus.RoomStream(room)}
 	if result.Seq != 0 {
 		return ack
 	}

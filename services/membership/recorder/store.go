@@ -332,7 +332,7 @@ func (r *Recorder) handlePubAck(m *nats.Msg) {
 			r.detectSequenceReset(p, ack.Seq)
 		}
 		if n := p.room; ack.Seq > n.lastSeq {
-			n.lastSeq, n.tipsSent, n.nextTipAt = ack.Seq, 0, r.cfg.Now().Add(tipDelays[0])
+			n.lastSeq, n.headsSent, n.nextHeadAt = ack.Seq, 0, r.cfg.Now().Add(headAnnounceDelays[0])
 			r.wakeTimerLoop()
 		}
 		r.mu.Unlock()

@@ -9,7 +9,7 @@ import (
 )
 
 // Ensure creates the stream of a new durable room, or updates its limits. Its errors are those of
-// history.Keep. A plain room is about to become durable: then this node also begins to record it, so that
+// history.EnsureUnlessLost. A plain room is about to become durable: then this node also begins to record it, so that
 // messages are stored as soon as the first client sees the change.
 func (r *Recorder) Ensure(ctx context.Context, room bus.RoomID, retention bus.Retention, hidden bus.Sequences) error {
 	if err := ensureStream(ctx, r, room, retention, hidden); err != nil {
@@ -47,7 +47,7 @@ func (r *Recorder) NotifyHidden(room bus.RoomID, seq uint64) {
 	}
 }
 
-// Oldest returns the lowest sequence that a message can have; see history.Oldest.
+// Oldest returns the lowest sequence that a message can have; see history.OldestSequence.
 func (r *Recorder) Oldest(ctx context.Context, room bus.RoomID) uint64 {
 	return history.Oldest(ctx, r.cfg.Conn, room)
 }

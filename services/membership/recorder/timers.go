@@ -7,13 +7,13 @@ import (
 	"unibus.internal/bus"
 )
 
-// tipDelays are the delays after a room's last recorded message at which this node publishes that
-// message's sequence (a tip). If a leader dies after storing a message but before republishing it, the
-// message never reaches the feed. Without a tip, subscribers would notice the gap only at the next
-// message.
-var tipDelays = [...]time.Duration{200 * time.Millisecond, time.Second, 5 * time.Second, 20 * time.Second}
+// headAnnounceDelays are the delays after a room's last recorded message at which this node announces that
+// message's sequence as a [bus.StreamHead]. If a leader dies after storing a message but before
+// republishing it, the message never reaches the feed. Without the announcement, subscribers would
+// notice the gap only at the next message.
+var headAnnounceDelays = [...]time.Duration{200 * time.Millisecond, time.Second, 5 * time.Second, 20 * time.Second}
 
-// runTimers expires messages that were not acked in time, and publishes tips. It sleeps while there is
+// runTimers expires messages that were not acked in time, and publishes stream heads. It sleeps while there is
 // nothing to do.
 func (r *Recorder) runTimers(ctx context.Context) {
 	tick := time.NewTicker(100 * time.Millisecond)
@@ -30,7 +30,7 @@ func (r *Recorder) runTimers(ctx context.Context) {
 		case <-due:
 			now := r.cfg.Now()
 			r.expirePending(now)
-			r.publishTips(now)
+			r.publishStreamHeads(now)
 		}
 	}
 }
@@ -39,7 +39,7 @@ func (r *Recorder) isIdle() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, n := range r.rooms {
-		if n.lastSeq != 0 && n.tipsSent < len(tipDelays) {
+		if n.lastSeq != 0 && n.headsSent < len(headAnnounceDelays) {
 			return false
 		}
 	}
@@ -66,17 +66,17 @@ func (r *Recorder) expirePending(now time.Time) {
 	}
 }
 
-// publishTips publishes the tips that are due.
-func (r *Recorder) publishTips(now time.Time) {
+// publishStreamHeads publishes the stream heads that are due.
+func (r *Recorder) publishStreamHeads(now time.Time) {
 	r.mu.Lock()
 	due := map[bus.RoomID]bus.Tip{}
 	for id, n := range r.rooms {
-		if n.lastSeq == 0 || n.tipsSent == len(tipDelays) || now.Before(n.nextTipAt) {
+		if n.lastSeq == 0 || n.headsSent == len(headAnnounceDelays) || now.Before(n.nextHeadAt) {
 			continue
 		}
 		due[id] = bus.Tip{Seq: n.lastSeq}
-		if n.tipsSent++; n.tipsSent < len(tipDelays) {
-			n.nextTipAt = now.Add(tipDelays[n.tipsSent] - tipDelays[n.tipsSent-1])
+		if n.headsSent++; n.headsSent < len(headAnnounceDelays) {
+			n.nextHeadAt = now.Add(headAnnounceDelays[n.headsSent] - headAnnounceDelays[n.headsSent-1])
 		}
 	}
 	r.mu.Unlock()

@@ -56,7 +56,7 @@ type errorResponse struct {
 }
 
 // serveCall decides about a call, makes it, and responds unless it returns an error.
-func (g *Gateway) serveCall(ctx context.Context, user bus.UserKey, c *call, reply string) error {
+func (g *Gateway) serveCall(ctx context.Context, user bus.UserKey, c *apiCall, reply string) error {
 	if _, err := g.check(user, c.requirement()); err != nil {
 		return err
 	}
@@ -70,7 +70,7 @@ func (g *Gateway) serveCall(ctx context.Context, user bus.UserKey, c *call, repl
 	return g.sendIfStillAllowed(user, c, func() error { return g.respond(reply, response) })
 }
 
-func (g *Gateway) makeCall(ctx context.Context, user bus.UserKey, c *call) (response any, err error) {
+func (g *Gateway) makeCall(ctx context.Context, user bus.UserKey, c *apiCall) (response any, err error) {
 	switch c.op {
 	case opAccountInfo:
 		return g.accountInfo(ctx)
@@ -91,7 +91,7 @@ func (g *Gateway) makeCall(ctx context.Context, user bus.UserKey, c *call) (resp
 }
 
 // sendIfStillAllowed decides again before it sends a response, which may be newer than the caller's removal.
-func (g *Gateway) sendIfStillAllowed(user bus.UserKey, c *call, send func() error) error {
+func (g *Gateway) sendIfStillAllowed(user bus.UserKey, c *apiCall, send func() error) error {
 	defer g.cfg.View.Hold(user)()
 	if _, err := g.check(user, c.requirement()); err != nil {
 		return err
@@ -134,7 +134,7 @@ func (g *Gateway) streamInfo(ctx context.Context, room bus.RoomID, request strea
 }
 
 // getMessage reads one message.
-func (g *Gateway) getMessage(ctx context.Context, user bus.UserKey, c *call, reply string) error {
+func (g *Gateway) getMessage(ctx context.Context, user bus.UserKey, c *apiCall, reply string) error {
 	if c.op == opMessageGet {
 		var response struct {
 			Type    string `json:"type"`

@@ -74,7 +74,7 @@ func parseLiveRequest(senders *bus.Senders, m *nats.Msg) (t ticket, topic string
 		return t, "", false
 	}
 	requester, err := senders.Key(token[3])
-	if err != nil || !bus.OwnInbox(requester, m.Reply) {
+	if err != nil || !bus.IsOwnInbox(requester, m.Reply) {
 		return t, "", false
 	}
 	t = ticket{room: bus.RoomID(token[2]), requester: requester, inbox: m.Reply, wantsErrors: m.Header.Get(bus.ErrorsHeader) == "true"}

@@ -41,7 +41,7 @@ func (g *Gateway) auditCleanup(action string, room bus.RoomID, name consumerName
 }
 
 // auditDenial records a call that was refused for lack of a right. It ignores other errors.
-func (g *Gateway) auditDenial(user bus.UserKey, c *call, err error) {
+func (g *Gateway) auditDenial(user bus.UserKey, c *apiCall, err error) {
 	code := bus.Forbidden
 	switch e, ok := errors.AsType[*apiError](err); {
 	case e == errNoStream && c.room != "":

@@ -158,21 +158,21 @@ func (g *Gateway) handleFenceRequest(ctx context.Context, room bus.RoomID) error
 	return g.waitForFences(g.cfg.Now().Add(fenceRequestTimeout), g.fences.add(room, fenceRequest{endPulls: true}))
 }
 
-// fenceBeforeExpiries fences a room earlyEnd before a temporary membership in it expires.
+// fenceBeforeExpiries fences a room expiryMargin before a temporary membership in it expires.
 func (g *Gateway) fenceBeforeExpiries(ctx context.Context) {
 	const interval = time.Second
 	scheduled := map[access.ExpiredMembership]bool{}
 	for {
-		state := g.stateAhead()
+		state := g.stateAfterMargin()
 		state.Now = state.Now.Add(2 * interval)
 		upcoming := map[access.ExpiredMembership]bool{}
 		for _, e := range state.ExpiredMemberships() {
 			if upcoming[e] = true; scheduled[e] {
 				continue
 			}
-			time.AfterFunc(e.At.Sub(g.cfg.Now())-earlyEnd+time.Millisecond, func() {
+			time.AfterFunc(e.At.Sub(g.cfg.Now())-expiryMargin+time.Millisecond, func() {
 				// Somebody may have extended it meanwhile, and then there is nothing to fence.
-				if state := g.stateAhead(); state.IsExpiryPending(e) {
+				if state := g.stateAfterMargin(); state.IsExpiryPending(e) {
 					for _, room := range roomsToFence(nil, state, access.Change{Room: e.Room, User: e.User}) {
 						g.fences.add(room, fenceRequest{endPulls: true, blockAt: e.At})
 					}

@@ -190,14 +190,14 @@ func (c consumerConfig) asUpdateOf(existing *consumerConfig) consumerConfig {
 	}
 	for key, value := range existing.Metadata {
 		if strings.HasPrefix(key, ownMetadataPrefix) {
-			c.Metadata = withEntry(c.Metadata, key, value)
+			c.Metadata = cloneWithEntry(c.Metadata, key, value)
 		}
 	}
 	return c
 }
 
-// withEntry returns a copy of a map, which may be nil, with one more entry.
-func withEntry(m map[string]string, key, value string) map[string]string {
+// cloneWithEntry returns a copy of a map, which may be nil, with one more entry.
+func cloneWithEntry(m map[string]string, key, value string) map[string]string {
 	out := make(map[string]string, len(m)+1)
 	maps.Copy(out, m)
 	out[key] = value
@@ -228,7 +228,7 @@ func (info *consumerInfo) configForSuccessor(name consumerName) consumerConfig {
 		c.DeliverSubject = inboxPrefix + name.owner + strings.TrimPrefix(c.DeliverSubject, inboxPrefix+owner)
 	}
 	original, _ := json.Marshal(c.originalStart()) // it was decoded from JSON
-	c.Metadata = withEntry(c.Metadata, startMetadata, string(original))
+	c.Metadata = cloneWithEntry(c.Metadata, startMetadata, string(original))
 	maps.DeleteFunc(c.Metadata, func(key, _ string) bool { return strings.HasPrefix(key, "_nats.") })
 	resumeAfter := info.AckFloor.Stream
 	if info.NumAckPending == 0 {

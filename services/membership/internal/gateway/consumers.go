@@ -12,7 +12,7 @@ import (
 )
 
 // createConsumer creates or updates a consumer.
-func (g *Gateway) createConsumer(ctx context.Context, user bus.UserKey, c *call) (*consumerInfo, error) {
+func (g *Gateway) createConsumer(ctx context.Context, user bus.UserKey, c *apiCall) (*consumerInfo, error) {
 	name := resolveConsumer(user.NKey(), c.room, cmp.Or(c.consumer, rand.Text()[:12]))
 	config, err := checkConsumerConfig(c.create.Config, c.room, name)
 	if err != nil {
@@ -68,7 +68,7 @@ func (g *Gateway) createConsumer(ctx context.Context, user bus.UserKey, c *call)
 // findOrAdmit returns the existing consumer of that name. If there is none, it returns nil, or an error if a quota or
 // rate limit forbids a new one. inFlight are the other consumers that this node is creating in the room.
 func (g *Gateway) findOrAdmit(
-	ctx context.Context, user bus.UserKey, c *call, name consumerName, inFlight []consumerName,
+	ctx context.Context, user bus.UserKey, c *apiCall, name consumerName, inFlight []consumerName,
 ) (*consumerInfo, error) {
 	names, err := g.consumerNames(ctx, c.room)
 	if err != nil {
@@ -76,7 +76,7 @@ func (g *Gateway) findOrAdmit(
 	}
 	exists := slices.Contains(names, name)
 	for _, old := range names { // the move after a key rotation may not be finished, and the position would be lost
-		if v, heir := judgeConsumer(g.stateAhead(), c.room, old); v == moveConsumer && heir == name {
+		if v, heir := judgeConsumer(g.stateAfterMargin(), c.room, old); v == moveConsumer && heir == name {
 			if err := g.moveConsumer(ctx, c.room, old, heir); err != nil {
 				return nil, err
 			}
@@ -104,7 +104,7 @@ func union(a, b []consumerName) []consumerName {
 	return a
 }
 
-func (g *Gateway) deleteConsumer(ctx context.Context, user bus.UserKey, c *call) (any, error) {
+func (g *Gateway) deleteConsumer(ctx context.Context, user bus.UserKey, c *apiCall) (any, error) {
 	name := resolveConsumer(user.NKey(), c.room, c.consumer)
 	info, infoErr := g.consumerInfo(ctx, c.room, name)
 	if isGone(infoErr) {

@@ -23,7 +23,7 @@ const (
 type creationTracker struct {
 	mu       sync.Mutex
 	owners   map[roomOwner]chan struct{} // closed when the owner's lock is released
-	inFlight map[*creation]struct{}
+	inFlight map[*pendingCreation]struct{}
 	unlisted map[bus.RoomID]map[consumerName]unlistedConsumer
 }
 
@@ -32,7 +32,7 @@ type roomOwner struct {
 	owner string
 }
 
-type creation struct {
+type pendingCreation struct {
 	room bus.RoomID
 	name consumerName
 	done chan struct{}
@@ -78,7 +78,7 @@ func (t *creationTracker) begin(room bus.RoomID, name consumerName) (others []co
 			others = append(others, other.name)
 		}
 	}
-	c := &creation{room, name, make(chan struct{})}
+	c := &pendingCreation{room, name, make(chan struct{})}
 	setEntry(&t.inFlight, c, struct{}{})
 	return others, func(now time.Time, isUncertain bool) {
 		t.remember(room, name, unlistedConsumer{now.Add(listingDelay), isUncertain})

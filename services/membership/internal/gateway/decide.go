@@ -9,9 +9,9 @@ import (
 	"unibus.internal/bus/access"
 )
 
-// earlyEnd is how much earlier a temporary membership ends in the gateway than elsewhere. Nothing is written when it
+// expiryMargin is how much earlier a temporary membership ends in the gateway than elsewhere. Nothing is written when it
 // expires, so no acknowledgement could wait for the fence.
-const earlyEnd = 2 * time.Second
+const expiryMargin = 2 * time.Second
 
 // requirement is what a request needs of its caller.
 type requirement struct {
@@ -22,7 +22,7 @@ type requirement struct {
 
 // requirement returns what a call needs. Every member may read, with consumers of their own. A shared consumer hands
 // each message to only one caller, so only writers pull from it, and only owners configure it.
-func (c *call) requirement() requirement {
+func (c *apiCall) requirement() requirement {
 	r := requirement{room: c.room, role: bus.Reader, durable: true}
 	if isSharedName(c.consumer) {
 		switch c.op {
@@ -35,7 +35,7 @@ func (c *call) requirement() requirement {
 	return r
 }
 
-// decide is the decision about every request, and a pure function. a is the caller's access, earlyEnd ahead of now; nil
+// decide is the decision about every request, and a pure function. a is the caller's access, expiryMargin ahead of now; nil
 // means that there is none.
 func decide(a *access.Access, now time.Time, need requirement) (access.Grant, error) {
 	if a == nil || !a.Gateway {
@@ -94,18 +94,18 @@ func (g *Gateway) grantOf(user bus.UserKey, room bus.RoomID) access.Grant {
 	return grant
 }
 
-// accessOf returns a user's access without the temporary memberships that end within earlyEnd, or nil.
+// accessOf returns a user's access without the temporary memberships that end within expiryMargin, or nil.
 func (g *Gateway) accessOf(user bus.UserKey, now time.Time) *access.Access {
 	a, _ := g.cfg.View.Access(user) // nil if the record is unreadable
-	if a != nil && !a.IsCurrent(now.Add(earlyEnd)) {
-		a, _ = g.stateAhead().Access(user)
+	if a != nil && !a.IsCurrent(now.Add(expiryMargin)) {
+		a, _ = g.stateAfterMargin().Access(user)
 	}
 	return a
 }
 
-// stateAhead returns the records as they will be after earlyEnd, if nobody changes them.
-func (g *Gateway) stateAhead() access.State {
+// stateAfterMargin returns the records as they will be after expiryMargin, if nobody changes them.
+func (g *Gateway) stateAfterMargin() access.State {
 	state := g.cfg.View.State()
-	state.Now = state.Now.Add(earlyEnd)
+	state.Now = state.Now.Add(expiryMargin)
 	return state
 }

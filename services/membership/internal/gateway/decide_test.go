@@ -29,7 +29,7 @@ func TestDecide(t *testing.T) {
 			}
 			want := func(who string, a *access.Access, room bus.RoomID, want error) {
 				t.Helper()
-				c := call{op: op, room: room, consumer: consumer}
+				c := apiCall{op: op, room: room, consumer: consumer}
 				if _, err := decide(a, time.Now(), c.requirement()); !errors.Is(err, want) {
 					t.Errorf("%s of %s by %s: %v, want %v", op, consumer, who, err, want)
 				}
@@ -132,7 +132,7 @@ func TestRoomsToFence(t *testing.T) {
 func TestJudgeConsumer(t *testing.T) {
 	r := newRecords(t)
 	own, shared, next := consumerName{r.ann.NKey(), "x"}, consumerName{"ops", "shared-x"}, accesstest.Key(t)
-	want := func(when string, name consumerName, want verdict) {
+	want := func(when string, name consumerName, want fenceAction) {
 		t.Helper()
 		got, heir := judgeConsumer(r.State(), "ops", name)
 		if got != want || want == moveConsumer && heir != (consumerName{next.NKey(), "x"}) {
@@ -191,7 +191,7 @@ func TestFenceQueue(t *testing.T) {
 	for _, isLate := range []bool{false, true} {
 		q := newFenceQueue()
 		result := q.add("ops", fenceRequest{endPulls: true, blockAt: now, isLate: isLate})
-		if q.finish("ops", q.pending["ops"], errMayAppear) || q.countBlocked(now) != 1 || q.countBlocked(now.Add(-time.Second)) != 0 {
+		if q.finish("ops", q.pending["ops"], errConsumerMayAppear) || q.countBlocked(now) != 1 || q.countBlocked(now.Add(-time.Second)) != 0 {
 			t.Fatalf("after a failure: %+v", q.pending)
 		}
 		if q.finish("ops", q.pending["ops"], errLeaderSilent) || <-result == nil || (q.countBlocked(now) == 1) != isLate ||

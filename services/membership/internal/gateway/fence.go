@@ -30,15 +30,15 @@ const (
 var (
 	// errLeaderSilent means that the server of a consumer's leader has a route, and does not respond. No change can be
 	// confirmed until it does, so the fence fails at once, and the room need not stop storing messages.
-	errLeaderSilent = errors.New("the leader of a consumer does not respond")
-	errMayAppear    = errors.New("a consumer whose creation got no response may still appear")
+	errLeaderSilent      = errors.New("the leader of a consumer does not respond")
+	errConsumerMayAppear = errors.New("a consumer whose creation got no response may still appear")
 )
 
-// verdict is what has to happen to a consumer.
-type verdict int
+// fenceAction is what has to happen to a consumer.
+type fenceAction int
 
 const (
-	keepConsumer verdict = iota
+	keepConsumer fenceAction = iota
 	dropConsumer
 	moveConsumer // to the key that has replaced its owner's
 )
@@ -47,7 +47,7 @@ const (
 //
 // A suspended or expired user keeps their consumers. They have no connection in account BUS, so nothing reaches them,
 // and they go on at their position when they are resumed.
-func judgeConsumer(state access.State, room bus.RoomID, name consumerName) (v verdict, heir consumerName) {
+func judgeConsumer(state access.State, room bus.RoomID, name consumerName) (v fenceAction, heir consumerName) {
 	record, _, known := state.Room(room)
 	if name.isShared() {
 		// A missing or unreadable record may be repaired, and until then nobody can pull.
@@ -121,13 +121,13 @@ func withStepTimeout[T any](ctx context.Context, step func(context.Context) (T, 
 // stateToJudge returns the state by which to judge consumers. Before one is deleted it waits for a barrier: this View may
 // lag, and another node may have created the consumer for a new member.
 func (g *Gateway) stateToJudge(ctx context.Context, room bus.RoomID, names []consumerName) (access.State, error) {
-	state := g.stateAhead()
+	state := g.stateAfterMargin()
 	if !slices.ContainsFunc(names, func(n consumerName) bool { v, _ := judgeConsumer(state, room, n); return v != keepConsumer }) {
 		return state, nil
 	}
 	return withStepTimeout(ctx, func(ctx context.Context) (access.State, error) {
 		err := g.cfg.View.Barrier(ctx)
-		return g.stateAhead(), err
+		return g.stateAfterMargin(), err
 	})
 }
 
@@ -163,7 +163,7 @@ func (g *Gateway) dropConsumer(ctx context.Context, room bus.RoomID, name consum
 	case !isGone(err):
 		return fmt.Errorf("delete %s: %w", name, err)
 	case mayAppear:
-		return errMayAppear
+		return errConsumerMayAppear
 	}
 	for deadline := g.cfg.Now().Add(fenceStepTimeout); ; {
 		hasLeader, err := g.probeLeader(ctx, room, name)
@@ -206,14 +206,14 @@ func (g *Gateway) endPulls(ctx context.Context, room bus.RoomID, name consumerNa
 	if hasLeader, err := g.probeLeader(ctx, room, name); !hasLeader {
 		return err
 	}
-	var first leadership
+	var first leaderTerm
 	deadline := g.cfg.Now().Add(2 * fenceStepTimeout)
 	for timeout := electionPollTimeout; g.cfg.Now().Before(deadline); timeout += electionPollTimeout {
 		stepCtx, cancel := context.WithTimeout(ctx, timeout)
 		info, err := g.consumerInfo(stepCtx, room, name)
 		hasEnded := isGone(err)
-		if err == nil && info.leadership() != (leadership{}) {
-			if first == (leadership{}) {
+		if err == nil && info.leadership() != (leaderTerm{}) {
+			if first == (leaderTerm{}) {
 				first = info.leadership()
 			}
 			if hasEnded = info.NumWaiting == 0 || info.leadership() != first; !hasEnded {
@@ -242,7 +242,7 @@ func (g *Gateway) moveConsumer(ctx context.Context, room bus.RoomID, old, heir c
 		return err
 	}
 	if info.Config.Durable != "" {
-		if err := g.createHeir(ctx, room, info, heir); err != nil {
+		if err := g.createSuccessor(ctx, room, info, heir); err != nil {
 			return err
 		}
 	}
@@ -256,12 +256,12 @@ func (g *Gateway) moveConsumer(ctx context.Context, room bus.RoomID, old, heir c
 	return err
 }
 
-func (g *Gateway) createHeir(ctx context.Context, room bus.RoomID, info *consumerInfo, heir consumerName) error {
+func (g *Gateway) createSuccessor(ctx context.Context, room bus.RoomID, info *consumerInfo, heir consumerName) error {
 	_, finish := g.creations.begin(room, heir) // as in createConsumer
 	isUncertain := false
 	defer func() { finish(g.cfg.Now(), isUncertain) }()
 	until, _ := g.cfg.View.Lease()
-	if v, _ := judgeConsumer(g.stateAhead(), room, heir); v != keepConsumer || !g.cfg.View.IsLeaseValid(until) {
+	if v, _ := judgeConsumer(g.stateAfterMargin(), room, heir); v != keepConsumer || !g.cfg.View.IsLeaseValid(until) {
 		return errNoLease
 	}
 	request := createRequest{Stream: bus.RoomStream(room), Config: info.configForSuccessor(heir), Action: "create"}

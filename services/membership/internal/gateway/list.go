@@ -16,7 +16,7 @@ const (
 )
 
 // listPage returns the response with one page of a list; describe returns nil for an item that has disappeared.
-func listPage[T any](c *call, field string, all []T, describe func(T) (any, error)) (any, error) {
+func listPage[T any](c *apiCall, field string, all []T, describe func(T) (any, error)) (any, error) {
 	limit := infosPerPage
 	if c.op == opStreamNames || c.op == opConsumerNames {
 		limit = namesPerPage
@@ -35,7 +35,7 @@ func listPage[T any](c *call, field string, all []T, describe func(T) (any, erro
 }
 
 // listStreams lists the streams of the caller's rooms.
-func (g *Gateway) listStreams(ctx context.Context, user bus.UserKey, c *call) (any, error) {
+func (g *Gateway) listStreams(ctx context.Context, user bus.UserKey, c *apiCall) (any, error) {
 	rooms := slices.DeleteFunc(roomsWithStreams(g.accessOf(user, g.cfg.Now())), func(room bus.RoomID) bool {
 		return c.list.Subject != "" && !overlapsRoom(c.list.Subject, room)
 	})
@@ -79,7 +79,7 @@ func overlapsRoom(subject string, room bus.RoomID) bool {
 }
 
 // listConsumers lists the caller's own consumers and the shared ones.
-func (g *Gateway) listConsumers(ctx context.Context, user bus.UserKey, c *call) (any, error) {
+func (g *Gateway) listConsumers(ctx context.Context, user bus.UserKey, c *apiCall) (any, error) {
 	names, err := g.consumerNames(ctx, c.room)
 	if err != nil {
 		return nil, err

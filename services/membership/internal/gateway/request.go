@@ -45,8 +45,8 @@ func (op operation) String() string {
 	}[op]
 }
 
-// call is a parsed API request. The gateway builds what it sends to the server from these fields alone.
-type call struct {
+// apiCall is a parsed API request. The gateway builds what it sends to the server from these fields alone.
+type apiCall struct {
 	op       operation
 	room     bus.RoomID // empty for calls about the account, and for the list of streams
 	consumer string     // the name that the client uses; empty if there is none, or if the gateway has to invent one
@@ -110,10 +110,10 @@ func splitAPISubject(subject string) (user, api string) {
 }
 
 // parseCall parses every request but a pull. With an error it still returns the operation, if that is allowed.
-func parseCall(api string, body []byte) (c call, err error) {
+func parseCall(api string, body []byte) (c apiCall, err error) {
 	switch api {
 	case "INFO":
-		return call{op: opAccountInfo}, nil
+		return apiCall{op: opAccountInfo}, nil
 	case "STREAM.NAMES", "STREAM.LIST":
 		if c.op = opStreamNames; api == "STREAM.LIST" {
 			c.op = opStreamList
@@ -140,7 +140,7 @@ func parseCall(api string, body []byte) (c call, err error) {
 }
 
 // parseArguments parses the body, and the part of the subject after the name of the stream.
-func (c *call) parseArguments(argument string, body []byte) error {
+func (c *apiCall) parseArguments(argument string, body []byte) error {
 	switch c.op {
 	case opConsumerCreate:
 		name, _, _ := strings.Cut(argument, ".") // a filter may follow, which the body has too
@@ -166,7 +166,7 @@ func (c *call) parseArguments(argument string, body []byte) error {
 	return decodeBody(body, &c.list)
 }
 
-func (c *call) parseCreate(name string, body []byte) error {
+func (c *apiCall) parseCreate(name string, body []byte) error {
 	c.create = new(createRequest)
 	if err := decodeBody(body, c.create); err != nil {
 		return err
@@ -289,9 +289,9 @@ var errPullBody = badRequest("the body of a pull is empty, a number or a JSON ob
 
 // parsePull parses a pull; target is <stream>.<consumer>. It limits the times instead of refusing them, because a
 // refused pull can only time out.
-func parsePull(target string, body []byte) (c call, p pullRequest, err error) {
+func parsePull(target string, body []byte) (c apiCall, p pullRequest, err error) {
 	streamName, name, _ := strings.Cut(target, ".")
-	c = call{op: opPull, room: roomOfStream(streamName), consumer: name}
+	c = apiCall{op: opPull, room: roomOfStream(streamName), consumer: name}
 	if c.room == "" {
 		return c, p, errNoStream
 	}
@@ -349,7 +349,7 @@ func parseAck(subject string, body []byte) (a ack, ok bool) {
 	a.consumer.name, rest, _ = strings.Cut(rest, ".")
 	_, rest, _ = strings.Cut(strings.TrimPrefix(rest, "ack."), ".")
 	streamName, a.numbers, _ = strings.Cut(rest, ".")
-	if a.room = roomOfStream(streamName); a.room == "" || checkConsumerName(a.consumer.name) != nil || !isFiveNumbers(a.numbers) {
+	if a.room = roomOfStream(streamName); a.room == "" || checkConsumerName(a.consumer.name) != nil || !isAckNumbersSuffix(a.numbers) {
 		return a, false
 	}
 	if a.consumer.isShared() && a.consumer.owner != string(a.room) {
@@ -358,7 +358,7 @@ func parseAck(subject string, body []byte) (a ack, ok bool) {
 	return a, isAllowedAck(body)
 }
 
-func isFiveNumbers(s string) bool {
+func isAckNumbersSuffix(s string) bool {
 	count := 0
 	for number := range strings.SplitSeq(s, ".") {
 		if count++; number == "" || len(number) > 20 || strings.Trim(number, "0123456789") != "" {

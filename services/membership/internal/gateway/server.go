@@ -131,15 +131,15 @@ func (g *Gateway) consumerInfo(ctx context.Context, room bus.RoomID, name consum
 	return info, nil
 }
 
-// leadership identifies one term of a consumer's leader. Its zero value means that there is no leader.
-type leadership struct {
+// leaderTerm identifies one term of a consumer's leader. Its zero value means that there is no leader.
+type leaderTerm struct {
 	Leader string `json:"leader"`
 	Since  string `json:"leader_since"` // by the leader's clock, so only equality means anything
 }
 
-func (info *consumerInfo) leadership() (l leadership) {
+func (info *consumerInfo) leadership() (l leaderTerm) {
 	if json.Unmarshal(info.Cluster, &l) != nil || l.Leader == "" {
-		return leadership{}
+		return leaderTerm{}
 	}
 	return l
 }

@@ -20,7 +20,7 @@ func CheckConfig(room bus.RoomID, consumer string, filters []string, maxDeliver 
 			"terminate a job that must not be retried")
 	}
 	filters = slices.DeleteFunc(slices.Clone(filters), func(f string) bool { return f == "" })
-	deadLetters := bus.StoreSubject(room, bus.Nodes(), bus.DeadLetterTopics(name))
+	deadLetters := bus.StoreSubject(room, bus.SystemKey(), bus.DeadLetterTopics(name))
 	if len(filters) == 0 || slices.ContainsFunc(filters, func(f string) bool { return subjectsOverlap(f, deadLetters) }) {
 		return bus.E(bus.Invalid, "a queue needs a topic that does not select its own dead letters (%s), such as %s; "+
 			"as a filter subject that is store.%s.*.%s", bus.DeadLetterTopics(name), name, room, name)

@@ -29,8 +29,8 @@ const (
 	maxTerminationsPerRoom = 1024
 )
 
-// failure says why a job has failed permanently.
-type failure struct {
+// jobFailure says why a job has failed permanently.
+type jobFailure struct {
 	seq        uint64
 	deliveries uint64
 	reason     string
@@ -39,7 +39,7 @@ type failure struct {
 // termination is a worker's +TERM that waits for its dead letter.
 type termination struct {
 	queueID
-	failure
+	jobFailure
 	forward func()
 }
 
@@ -54,7 +54,7 @@ func (s *Service) Terminate(room bus.RoomID, consumer string, seq, deliveries ui
 		return
 	}
 	select {
-	case s.terminations <- termination{id, failure{seq, deliveries, terminationReason(reason)}, forward}:
+	case s.terminations <- termination{id, jobFailure{seq, deliveries, terminationReason(reason)}, forward}:
 		s.terminating[room]++
 	default:
 	}
@@ -122,7 +122,7 @@ func (s *Service) terminate(ctx context.Context, api serverAPI, t termination) e
 		}
 		return err
 	}
-	if _, err := s.storeDeadLetter(ctx, api, t.queueID, filtersOf(info.Config), t.failure); err != nil {
+	if _, err := s.storeDeadLetter(ctx, api, t.queueID, filtersOf(info.Config), t.jobFailure); err != nil {
 		return err
 	}
 	t.forward()
@@ -141,7 +141,7 @@ func (s *Service) finishExhausted(ctx context.Context, api serverAPI, q *queue) 
 			break
 		}
 		var isRemoved bool
-		f := failure{seq, uint64(max(info.Config.MaxDeliver, 0)), reasonMaxDeliveries}
+		f := jobFailure{seq, uint64(max(info.Config.MaxDeliver, 0)), reasonMaxDeliveries}
 		if isRemoved, err = s.storeDeadLetter(ctx, api, q.queueID, filtersOf(info.Config), f); err == nil {
 			err = api.forget(ctx, q.queueID, seq)
 		}
@@ -162,13 +162,13 @@ func deadLetterTopic(queue string, seq uint64) string {
 }
 
 func hasDeadLetter(ctx context.Context, api serverAPI, id queueID, seq uint64) (bool, error) {
-	m, err := api.message(ctx, id.room, messageQuery{Last: bus.StoreSubject(id.room, bus.Nodes(), deadLetterTopic(id.name, seq))})
+	m, err := api.message(ctx, id.room, messageQuery{Last: bus.StoreSubject(id.room, bus.SystemKey(), deadLetterTopic(id.name, seq))})
 	return m != nil, err
 }
 
 // storeDeadLetter returns nil once the job has a dead letter, or needs none. isRemoved reports that the job is no longer in
 // the room, so that none can be made.
-func (s *Service) storeDeadLetter(ctx context.Context, api serverAPI, id queueID, filters []string, f failure) (isRemoved bool, err error) {
+func (s *Service) storeDeadLetter(ctx context.Context, api serverAPI, id queueID, filters []string, f jobFailure) (isRemoved bool, err error) {
 	if stored, err := hasDeadLetter(ctx, api, id, f.seq); err != nil || stored {
 		return false, err
 	}
@@ -201,12 +201,12 @@ func (s *Service) storeDeadLetter(ctx context.Context, api serverAPI, id queueID
 // copy. A dead letter gets none either, or two queues could pass a job to each other for ever.
 func needsDeadLetter(room bus.Room, filters []string, job *storedMessage) bool {
 	isJob := slices.ContainsFunc(filters, func(f string) bool { return subjectsOverlap(f, job.Subject) })
-	isDeadLetter := subjectsOverlap(bus.StoreSubject(room.ID, bus.Nodes(), bus.DeadLetterTopics("*")), job.Subject)
+	isDeadLetter := subjectsOverlap(bus.StoreSubject(room.ID, bus.SystemKey(), bus.DeadLetterTopics("*")), job.Subject)
 	return isJob && !isDeadLetter && !room.Hidden.Has(job.Seq)
 }
 
 // deadLetterVersions returns the dead letter of a job, followed by smaller ones for a job at the limits of a message.
-func deadLetterVersions(queue string, job *storedMessage, f failure) []recorder.Message {
+func deadLetterVersions(queue string, job *storedMessage, f jobFailure) []recorder.Message {
 	_, sender, topic, _ := bus.ParseRoomSubject(job.Subject) // the recorder has stored it
 	own := nats.Header{
 		bus.MessageIDHeader:            {messageID(queue, f.seq)},

@@ -12,8 +12,8 @@ import (
 // This file finds jobs that the retention of a room has removed. The server skips them silently, so two samples of the queue
 // are compared.
 
-// sample is the state of a queue and its room at one time.
-type sample struct {
+// queueSample is the state of a queue and its room at one time.
+type queueSample struct {
 	created time.Time // of the consumer; zero: there is no sample
 
 	firstSeq, lastSeq, messages uint64 // of the room's stream
@@ -38,7 +38,7 @@ type retainedJobs struct {
 func subtract(a, b uint64) uint64 { return a - min(a, b) }
 
 // hasRetentionPassed reports whether the room has removed a job that was waiting, or a message that came after before.
-func hasRetentionPassed(before, now sample) bool {
+func hasRetentionPassed(before, now queueSample) bool {
 	return before.oldestSeq > 0 && now.firstSeq > before.oldestSeq || now.firstSeq > before.lastSeq+1
 }
 
@@ -46,7 +46,7 @@ func hasRetentionPassed(before, now sample) bool {
 //
 // In a room that limits the number of its messages, some may come and go between the samples. They count as jobs if the room
 // holds nothing else, or if nobody works on the queue's backlog.
-func countLost(before, now sample, retained retainedJobs) uint64 {
+func countLost(before, now queueSample, retained retainedJobs) uint64 {
 	removed := subtract(before.waiting, subtract(retained.all, retained.new))
 	if retained.all > 0 && retained.all >= now.messages || now.waiting > 0 && now.deliveries == before.deliveries && !now.hasWorkers {
 		removed += subtract(now.firstSeq, before.lastSeq+1)
@@ -67,7 +67,7 @@ func (s *Service) refresh(ctx context.Context, api serverAPI, q *queue) error {
 		return err
 	}
 	filters := filtersOf(info.Config)
-	now := sample{
+	now := queueSample{
 		created: info.Created, firstSeq: state.FirstSeq, lastSeq: max(state.LastSeq, info.Delivered.Stream), messages: state.Msgs,
 		deliveries: info.Delivered.Consumer, finished: finishedThrough(info), waiting: info.NumPending,
 		inProgress: info.NumAckPending, redelivered: info.NumRedelivered, hasWorkers: info.NumWaiting > 0,
@@ -89,7 +89,7 @@ func (s *Service) refresh(ctx context.Context, api serverAPI, q *queue) error {
 	switch before := q.sample; {
 	case before.created.IsZero():
 	case !before.created.Equal(now.created): // another queue with the same name
-		q.search, q.lost = search{}, 0
+		q.search, q.lost = missedJobSearch{}, 0
 		clear(q.exhausted)
 	case hasRetentionPassed(before, now):
 		var retained retainedJobs

@@ -9,7 +9,7 @@ import (
 
 // A queue is refused if it could receive its own dead letters, or has a delivery limit of 1.
 func TestCheckConfig(t *testing.T) {
-	nodes := bus.Nodes().NKey()
+	nodes := bus.SystemKey().NKey()
 	for filters, isValid := range map[string]bool{
 		"store.r.*.jobs store.r.*.jobs.>":   true,
 		"store.r.*.*":                       true,
@@ -45,7 +45,7 @@ func TestNeedsDeadLetter(t *testing.T) {
 		{storedMessage{Subject: "store.r.UALICE.jobs", Seq: 7}, false},
 		{storedMessage{Subject: "store.r.UALICE.text", Seq: 6}, false},
 		{storedMessage{Subject: "store.r.UALICE.unibus.dead.other.1", Seq: 6}, true},
-		{storedMessage{Subject: bus.StoreSubject("r", bus.Nodes(), "unibus.dead.other.1"), Seq: 6}, false},
+		{storedMessage{Subject: bus.StoreSubject("r", bus.SystemKey(), "unibus.dead.other.1"), Seq: 6}, false},
 	} {
 		if got := needsDeadLetter(room, filters, &c.job); got != c.want {
 			t.Errorf("%s at %d: got %t", c.job.Subject, c.job.Seq, got)
@@ -56,11 +56,11 @@ func TestNeedsDeadLetter(t *testing.T) {
 // The sender of a job cannot choose the headers by which its dead letter is identified, ordered or explained.
 func TestDeadLetterHeaders(t *testing.T) {
 	job := &storedMessage{
-		Subject: bus.StoreSubject("r", bus.Nodes(), "jobs"), Seq: 9,
+		Subject: bus.StoreSubject("r", bus.SystemKey(), "jobs"), Seq: 9,
 		Header: []byte("NATS/1.0\r\nNats-Msg-Id: x\r\nUnibus-Msg-Id: x\r\nUnibus-Order: s 1 1\r\nUnibus-DEAD-Omitted: payload\r\n" +
 			"Unibus-Tenant: 7\r\ntraceparent: 00\r\n\r\n"),
 	}
-	letter := deadLetterVersions(strings.Repeat("q", 57), job, failure{1 << 62, 3, terminationReason("a\r\nb: é")})[0]
+	letter := deadLetterVersions(strings.Repeat("q", 57), job, jobFailure{1 << 62, 3, terminationReason("a\r\nb: é")})[0]
 	if _, err := bus.ParseMessageID(letter.Header.Get(bus.MessageIDHeader)); err != nil || len(letter.Header) != 7 ||
 		letter.Header.Get(bus.MessageIDHeader) == "x" || letter.Header.Get("Unibus-Tenant") != "7" || letter.Header.Get("traceparent") != "00" ||
 		letter.Header.Get(bus.DeadLetterReasonHeader) != "terminated: a??b: ?" {
@@ -73,32 +73,32 @@ func TestDeadLetterHeaders(t *testing.T) {
 
 func TestCountLost(t *testing.T) {
 	for name, c := range map[string]struct {
-		before, now sample
+		before, now queueSample
 		retained    retainedJobs
 		want        uint64
 	}{
 		"no worker, and 4 of 10 jobs expire while 3 arrive": {
-			sample{lastSeq: 20, waiting: 10}, sample{firstSeq: 9, waiting: 9, messages: 15}, retainedJobs{all: 9, new: 3}, 4,
+			queueSample{lastSeq: 20, waiting: 10}, queueSample{firstSeq: 9, waiting: 9, messages: 15}, retainedJobs{all: 9, new: 3}, 4,
 		},
 		"a slow worker gets 30 of the 50 jobs that go": {
-			sample{lastSeq: 100, waiting: 100, deliveries: 7},
-			sample{firstSeq: 51, waiting: 100, deliveries: 37, messages: 100},
+			queueSample{lastSeq: 100, waiting: 100, deliveries: 7},
+			queueSample{firstSeq: 51, waiting: 100, deliveries: 37, messages: 100},
 			retainedJobs{all: 100, new: 50},
 			20,
 		},
 		"a worker has received all jobs before they went": {
-			sample{lastSeq: 10, waiting: 10}, sample{firstSeq: 6, deliveries: 10, messages: 5}, retainedJobs{all: 5}, 0,
+			queueSample{lastSeq: 10, waiting: 10}, queueSample{firstSeq: 6, deliveries: 10, messages: 5}, retainedJobs{all: 5}, 0,
 		},
 		"a worker starts after a burst of 30 jobs in a room for 10": {
-			sample{}, sample{firstSeq: 21, deliveries: 10, messages: 10, hasWorkers: true}, retainedJobs{all: 10, new: 10}, 20,
+			queueSample{}, queueSample{firstSeq: 21, deliveries: 10, messages: 10, hasWorkers: true}, retainedJobs{all: 10, new: 10}, 20,
 		},
 		"a worker keeps up with that burst": {
-			sample{}, sample{firstSeq: 21, deliveries: 30, messages: 10, hasWorkers: true}, retainedJobs{all: 10, new: 10}, 0,
+			queueSample{}, queueSample{firstSeq: 21, deliveries: 30, messages: 10, hasWorkers: true}, retainedJobs{all: 10, new: 10}, 0,
 		},
 		"other messages rush past a worker": {
-			sample{}, sample{firstSeq: 500, deliveries: 3, waiting: 1, messages: 10}, retainedJobs{all: 2, new: 2}, 0,
+			queueSample{}, queueSample{firstSeq: 500, deliveries: 3, waiting: 1, messages: 10}, retainedJobs{all: 2, new: 2}, 0,
 		},
-		"other messages rush past an empty queue": {sample{}, sample{firstSeq: 500, messages: 10}, retainedJobs{}, 0},
+		"other messages rush past an empty queue": {queueSample{}, queueSample{firstSeq: 500, messages: 10}, retainedJobs{}, 0},
 	} {
 		if got := countLost(c.before, c.now, c.retained); got != c.want {
 			t.Errorf("%s: got %d, want %d", name, got, c.want)

@@ -22,8 +22,8 @@ const (
 	searchWindow = 32
 )
 
-// search is the progress of the search in one queue. Sequences in (next, top] are done, and so are all up to floor.
-type search struct {
+// missedJobSearch is the progress of the search in one queue. Sequences in (next, top] are done, and so are all up to floor.
+type missedJobSearch struct {
 	floor, next, top uint64
 	isSuspected      bool // the previous sweep has seen unexplained jobs too
 }
@@ -31,7 +31,7 @@ type search struct {
 // searchMissed continues the search if a queue has failed jobs that this node does not know.
 func (s *Service) searchMissed(ctx context.Context, api serverAPI, q *queue) {
 	if q.sample.redelivered == 0 {
-		q.search = search{floor: q.sample.finished}
+		q.search = missedJobSearch{floor: q.sample.finished}
 		return
 	}
 	if q.sample.inProgress > 0 || len(q.exhausted) > 0 {

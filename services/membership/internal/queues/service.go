@@ -81,11 +81,11 @@ func parseQueueID(stream, consumer string) (queueID, bool) {
 // queue is what this node remembers about a queue.
 type queue struct {
 	queueID
-	sample    sample               // the newest one; zero before the first
+	sample    queueSample          // the newest one; zero before the first
 	exhausted map[uint64]time.Time // jobs at the delivery limit that may lack a dead letter, with the time of the advisory
 	removed   map[uint64]bool      // jobs that the server has removed while a worker had them
 	lost      uint64               // lost jobs that are not recorded in the consumer yet
-	search    search
+	search    missedJobSearch
 	isStalled bool // the log has reported the backlog
 }
 
@@ -131,7 +131,7 @@ func (s *Service) Run(ctx context.Context, nc *nats.Conn) {
 		case <-nextSweep:
 			began := time.Now()
 			s.sweep(ctx, api)
-			nextSweep = bus.NextBeat(began, sweepInterval)
+			nextSweep = bus.NextTick(began, sweepInterval)
 		}
 	}
 }
@@ -208,14 +208,14 @@ func (s *Service) sweep(ctx context.Context, api serverAPI) {
 	s.metrics.delayed.Set(float64(delayed))
 }
 
-// standbyMemory is how long a node that is not the primary remembers an advisory. A failover takes less.
-const standbyMemory = 2 * time.Minute
+// standbyRetention is how long a node that is not the primary remembers an advisory. A failover takes less.
+const standbyRetention = 2 * time.Minute
 
 // leaveToPrimary forgets what the primary node has handled by now.
 func (q *queue) leaveToPrimary(now time.Time) {
 	q.lost = 0
 	for seq, at := range q.exhausted {
-		if now.Sub(at) > standbyMemory {
+		if now.Sub(at) > standbyRetention {
 			delete(q.exhausted, seq)
 		}
 	}
