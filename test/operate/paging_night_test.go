@@ -66,6 +66,7 @@ func TestPagerNight(t *testing.T) {
 		{"a killed pager", n.playKilledPager},
 		{"a lapsed account", n.playLapsedAccount},
 		{"a lost quorum", n.playLostQuorum},
+		{"a restart without a quorum", n.playRestartWithoutQuorum},
 	} {
 		t.Logf("%s: %s", time.Now().Format(time.TimeOnly), scene.name)
 		scene.play(t)
@@ -333,8 +334,9 @@ func (n *night) playSecondOutage(t *testing.T) {
 
 	first, disk := n.model.begin(loud, n.groupWait, "DiskFull", "instance=db1"), promAlert("DiskFull", "critical", "db1")
 	n.fire(t, disk)
-	n.phones["bob"].AwaitRing(t, first.start, "DiskFull")
-	n.acknowledge(t, "cat", first) // ann sleeps
+	page := n.phones["bob"].AwaitRing(t, first.start, "DiskFull")
+	n.phones["bob"].AwaitRing(t, page.At.Add(1), "DiskFull") // everybody sleeps, until the model demands the second step
+	n.acknowledge(t, "cat", first)
 	endSilence := n.silence(t, "DiskFull")
 	disk["endsAt"] = time.Now()
 	n.fire(t, disk)
@@ -452,4 +454,23 @@ func (n *night) playLostQuorum(t *testing.T) {
 			t.Errorf("%s is told of an outage %d times, want %d", who, got, want)
 		}
 	}
+}
+
+// As after a power failure, a pager starts while the cluster does not. It still knows whom to tell.
+func (n *night) playRestartWithoutQuorum(t *testing.T) {
+	for _, p := range n.pagers {
+		p.Kill()
+	}
+	n.Kill(1)
+	n.Kill(2)
+	start := time.Now()
+	n.startPager(t)
+	took := n.phones["bob"].AwaitRing(t, start, "has not reached the cluster").At.Sub(start)
+	if t.Logf("a pager that starts without a quorum tells the person on call after %s", took); took > outageTimeout {
+		t.Error("that is too late")
+	}
+	n.StartNode(1)
+	n.StartNode(2)
+	n.WaitHealthy(2 * time.Minute)
+	n.phones["bob"].AwaitSilent(t, start, "reaches the cluster again")
 }

@@ -191,7 +191,7 @@ func (s *Server) Delete(ctx context.Context, user bus.Handle, id string) error {
 }
 
 // HasRung reports whether the server has accepted an urgent notification for the user within the period, whose ID
-// begins with prefix.
+// begins with prefix, and which no silent one has replaced.
 func (s *Server) HasRung(ctx context.Context, user bus.Handle, prefix string, period time.Duration) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, notifyTimeout)
 	defer cancel()
@@ -201,16 +201,19 @@ func (s *Server) HasRung(ctx context.Context, user bus.Handle, prefix string, pe
 		return false, err
 	}
 	defer resp.Close() //nolint:errcheck // it is read only
+	urgent := map[string]bool{}
 	for lines := bufio.NewScanner(resp); lines.Scan(); {
 		var m struct {
 			ID       string `json:"sequence_id"`
 			Priority int
 		}
 		if json.Unmarshal(lines.Bytes(), &m) == nil && m.Priority == priorityUrgent && strings.HasPrefix(m.ID, prefix) {
-			return true, nil
+			urgent[m.ID] = true
+		} else {
+			delete(urgent, m.ID)
 		}
 	}
-	return false, nil
+	return len(urgent) > 0, nil
 }
 
 // Check tests whether this login may notify a user, and whether the user's button, which has no login, may post.
