@@ -45,16 +45,31 @@ func (p *pagerCommand) settings() []pagerSetting {
 	return []pagerSetting{
 		{"ntfy", "NTFY", "", "page through the ntfy server at this `URL`", parseInto(&p.server, ntfy.ParseURL)},
 		{"exec", "COMMAND", "", "page through this shell `COMMAND`, which runs for each person", stringArg(&p.Forwarder.Command)},
-		{"exec-from", "EXEC_FROM", "1", "beside --ntfy, run --exec from this escalation `STEP` on", parseInto(&p.ExecFrom, minimumParser("--exec-from", 1))},
-		{"first", "FIRST", "", "first escalation steps: the members of these `ROOMS`, one after the other (a comma list)", parseInto(&p.First, parseRooms)},
+		{
+			"exec-from", "EXEC_FROM", "1", "beside --ntfy, run --exec from this escalation `STEP` on",
+			parseInto(&p.ExecFrom, minimumParser("--exec-from", 1)),
+		},
+		{
+			"first", "FIRST", "", "first escalation steps: the members of these `ROOMS`, one after the other (a comma list)",
+			parseInto(&p.First, parseRooms),
+		},
 		{"wait", "WAIT", "5m0s", "`TIME` until the next escalation step", parseInto(&p.Wait, parseWait)},
 		{
 			"min-severity", "MIN_SEVERITY", alerts.DefaultThreshold.String(), "`info|warning|critical`: less severe alerts arrive silently",
 			parseInto(&p.MinSeverity, alerts.ParseSeverity),
 		},
-		{"quota", "QUOTA", "250", "`NUMBER` of messages that ntfy accepts in a day; 0: no limit", parseInto(&p.Quota, minimumParser("--quota", 0))},
-		{"ping", "PING", "", "request this `URL` of an outside monitor every minute while the pager works", parseInto(&p.Ping, pager.ParsePingURL)},
-		{"state", "STATE", "", "`FILE` for the confirmed phones and the last known members; default: beside the identity", stringArg(&p.MemoryFile)},
+		{
+			"quota", "QUOTA", "250", "`NUMBER` of messages that ntfy accepts in a day; 0: no limit",
+			parseInto(&p.Quota, minimumParser("--quota", 0)),
+		},
+		{
+			"ping", "PING", "", "request this `URL` of an outside monitor every minute while the pager works",
+			parseInto(&p.Ping, pager.ParsePingURL),
+		},
+		{
+			"state", "STATE", "", "`FILE` for the confirmed phones and the last known members; default: beside the identity",
+			stringArg(&p.MemoryFile),
+		},
 	}
 }
 
@@ -71,7 +86,9 @@ func roomPagerCommand(a *app) *cli.Command {
 			Usage: "`FILE` with NAME=VALUE lines for the other flags, ROOM and secrets; - is stdin",
 		})
 	for _, s := range p.settings() {
-		flags = append(flags, &cli.StringFlag{Name: s.flag, Value: s.defaultValue, Usage: s.usage, TakesFile: strings.HasPrefix(s.usage, "`FILE`")})
+		flags = append(flags, &cli.StringFlag{
+			Name: s.flag, Value: s.defaultValue, Usage: s.usage, TakesFile: strings.HasPrefix(s.usage, "`FILE`"),
+		})
 	}
 	return &cli.Command{
 		Name: "pager", ArgsUsage: "[ROOM]", Usage: "run the pager: page people until an alert is acknowledged",

@@ -50,7 +50,8 @@ func (h *hookWorld) testPagingSurvivesFailovers(t *testing.T) {
 		h.AdminClient.MustChange(t, "PUT", "/v1/rooms/alerts/members/"+who, jsonObject{"role": "writer"})
 	}
 	env := map[string]string{"UNIBUS_IDENTITY": caller.SeedFile(t)}
-	call := []string{"room", "pager", "alerts", "--env-file", server.WritePagerSettings(t, "FIRST=", "QUOTA=0", "WAIT="+escalationDelay.String())}
+	settings := server.WritePagerSettings(t, "FIRST=", "QUOTA=0", "WAIT="+escalationDelay.String())
+	call := []string{"room", "pager", "alerts", "--env-file", settings}
 	var link struct{ Page string }
 	if res := h.CLIEnvironment(env, nil, append(call, "--link", "ann", "--json")...); json.Unmarshal([]byte(res.Stdout), &link) != nil {
 		t.Fatalf("%+v", res)

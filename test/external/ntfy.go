@@ -45,7 +45,8 @@ func StartNtfy(t testing.TB) NtfyServer {
 	s := NtfyServer{"http://" + address, Find(t, "ntfy", ""), []string{"NTFY_CONFIG_FILE=" + config, "NTFY_PASSWORD=" + NtfyPassword}}
 	Start(t, s.program, "serve", "--config="+config)
 	cluster.WaitFor(t, 30*time.Second, "ntfy", func() error { _, _, err := cluster.Get(t.Context(), s.URL+"/v1/health"); return err })
-	lines := regexp.MustCompile(`(?m)^ntfy ((?:user|access) [^#\n]*)`).FindAllStringSubmatch(cluster.ReadRepositoryFile(t, "docs/use/calls.md"), -1)
+	guide := cluster.ReadRepositoryFile(t, "docs/use/calls.md")
+	lines := regexp.MustCompile(`(?m)^ntfy ((?:user|access) [^#\n]*)`).FindAllStringSubmatch(guide, -1)
 	if len(lines) == 0 {
 		t.Fatal("docs/use/calls.md sets up no login for ntfy")
 	}
@@ -86,7 +87,8 @@ func (n Notification) Press(t testing.TB, prefix string) {
 	if len(n.Actions) == 0 {
 		t.Fatalf("no button: %+v", n)
 	}
-	resp, err := http.Post(n.Actions[0].URL, "text/plain", strings.NewReader(prefix+n.Actions[0].Body)) //nolint:noctx // the server is in this test
+	body := strings.NewReader(prefix + n.Actions[0].Body)
+	resp, err := http.Post(n.Actions[0].URL, "text/plain", body) //nolint:noctx // the server is in this test
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -112,7 +114,7 @@ func (s NtfyServer) Subscribe(t testing.TB, page string) *Phone {
 		t.Fatal(err)
 	}
 	r.SetBasicAuth("phones", NtfyPassword)
-	resp, err := http.DefaultClient.Do(r) //nolint:bodyclose // the goroutine closes it
+	resp, err := http.DefaultClient.Do(r)
 	if err != nil || resp.StatusCode != http.StatusOK {
 		t.Fatalf("a phone cannot subscribe: %v, %v", resp, err)
 	}

@@ -102,7 +102,7 @@ func (m *pagingModel) check(phones map[string][]external.Notification) (broken [
 					fail("%s is told of a muted alert", who)
 				case !slices.Contains(m.dutyAt(n.At).everybody, who):
 					fail("%s is not paged at %s, and gets %q", who, n.At, n.Message)
-				case e.loudness == silent && (n.Sounds || !slices.Contains(d.onCall, who)):
+				case e.loudness == silent && (n.Sounds || !slices.Contains(m.dutyAt(n.At).onCall, who)):
 					fail("it rings or escalates for %s", who)
 				case !e.deletedAt.IsZero() && n.At.After(e.deletedAt.Add(m.slack)):
 					fail("%s gets deleted text", who)

@@ -126,7 +126,7 @@ func (n *night) setUp(t *testing.T) {
 	for _, who := range []string{"ann", "bob", "cat"} {
 		n.subscribe(t, who).Press(t, "")
 	}
-	n.awaitStatus(t, bus.ForwardWorks, "")
+	n.awaitStatus(t, bus.ForwarderActive, "")
 	n.activePager(t).AwaitOutput(t, "No confirmed phone: admin\n")
 	n.phones["ann"].AwaitSilent(t, time.Time{}, "The access of ann expires")
 	var hook bus.HookCreated
@@ -414,7 +414,7 @@ func (n *night) playKilledPager(t *testing.T) {
 func (n *night) playLapsedAccount(t *testing.T) {
 	start := time.Now()
 	n.letAnnLapse()
-	n.awaitStatus(t, bus.ForwardStuck, "ann is on call, and is not paged: access expired")
+	n.awaitStatus(t, bus.ForwarderStalled, "ann is on call, and is not paged: access expired")
 	n.model.duties = append(n.model.duties, duty{time.Now(), []string{"bob"}, []string{"bob", "cat"}})
 	for _, who := range []string{"ann", "bob"} {
 		n.phones[who].AwaitSilent(t, start, "ann is not paged for room alerts: access expired")

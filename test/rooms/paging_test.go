@@ -125,12 +125,12 @@ func (w *pagingWorld) checkStatusNeedsAConfirmedPhone(t *testing.T) {
 	w.subscribe(t, "alice")
 	w.active = w.startPager(t)
 	w.active.AwaitOutput(t, "step 1, at once: ann (on call in room oncall)\nstep 2, after 10s: alice, ann, ben (everybody)")
-	w.awaitStatus(t, "call", bus.ForwardStuck, "nobody of step 1 has a confirmed phone")
+	w.awaitStatus(t, "call", bus.ForwarderStalled, "nobody of step 1 has a confirmed phone")
 	if w.pings.Load() > 0 {
 		t.Error("a stalled pager pings")
 	}
 	confirm.Press(t, "")
-	w.awaitStatus(t, "call", bus.ForwardWorks)
+	w.awaitStatus(t, "call", bus.ForwarderActive)
 	cluster.WaitFor(t, 30*time.Second, "a ping", func() error {
 		if w.pings.Load() == 0 {
 			return errors.New("there is none")
@@ -145,7 +145,7 @@ func (w *pagingWorld) checkStatusNeedsTheLogin(t *testing.T) {
 		file := w.ntfy.WritePagerSettings(t, setting)
 		p := external.StartPager(t, w.CLICommand(w.env, "room", "pager", "pages", "--name", string(name), "--env-file", file))
 		defer p.Kill()
-		w.awaitStatus(t, name, bus.ForwardStuck, words...)
+		w.awaitStatus(t, name, bus.ForwarderStalled, words...)
 	}
 	try("password", "NTFY_PASSWORD=wrong", "pages cannot be sent", "401")
 	w.ntfy.Run(t, "access", "phones", "ub*", "write-only")
@@ -239,7 +239,7 @@ func (w *pagingWorld) checkLostStepRoom(t *testing.T) {
 	w.AdminClient.MustChange(t, "DELETE", "/v1/rooms/oncall/members/caller", nil)
 	w.active.Stop()
 	w.active = w.startPager(t)
-	w.awaitStatus(t, "call", bus.ForwardStuck, "the step of room oncall is left out")
+	w.awaitStatus(t, "call", bus.ForwarderStalled, "the step of room oncall is left out")
 	start := w.alert(t, "fan failed")
 	w.phones["alice"].AwaitRing(t, start, "fan failed").Press(t, "")
 	w.phones["ann"].AwaitSilent(t, start, "Acknowledged by alice: fan failed")

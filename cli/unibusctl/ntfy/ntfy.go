@@ -148,7 +148,7 @@ func (s *Server) Notify(ctx context.Context, n Notification) error {
 	body, err := s.encode(n)
 	// The server refuses what is too long, and a shorter page is better than none.
 	for err == nil && (len(body) > maxRequestBytes || len(n.Text) > maxTextBytes) && n.Text != "" {
-		n.Link, n.Title, n.Text = "", bus.Beginning(n.Title, 200), bus.Beginning(n.Text, len(n.Text)*3/4)
+		n.Link, n.Title, n.Text = "", bus.Truncate(n.Title, 200), bus.Truncate(n.Text, len(n.Text)*3/4)
 		body, err = s.encode(n)
 	}
 	if err != nil {

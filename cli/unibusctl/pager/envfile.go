@@ -13,7 +13,7 @@ var assignmentPattern = regexp.MustCompile(`^(?:export[ \t]+)?([A-Za-z_][A-Za-z0
 // systemd it accepts a byte order mark, UTF-16 and export. ignored has the numbers of the lines that are neither an
 // assignment nor a comment. No error quotes the file, which has secrets.
 func ParseEnvFile(data []byte) (values map[string]string, ignored []int, err error) {
-	text := string(bus.Text(data))
+	text := string(bus.NormalizeText(data))
 	values = map[string]string{}
 	for rest := text; ; {
 		// A byte order mark also comes in the middle of files that were joined.

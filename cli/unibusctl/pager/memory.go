@@ -29,7 +29,7 @@ func (p *pager) load() {
 	m := newMemory()
 	raw, err := os.ReadFile(p.opts.MemoryFile)
 	if err == nil {
-		err = json.Unmarshal(bus.Text(raw), &m)
+		err = json.Unmarshal(bus.NormalizeText(raw), &m)
 	}
 	switch {
 	case errors.Is(err, fs.ErrNotExist):

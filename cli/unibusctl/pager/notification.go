@@ -181,7 +181,7 @@ func clip(s string, limit int) string {
 		}
 		return r
 	}, s))
-	if short := bus.Beginning(s, limit); short != s {
+	if short := bus.Truncate(s, limit); short != s {
 		return short + "…"
 	}
 	return s

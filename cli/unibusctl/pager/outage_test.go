@@ -19,7 +19,7 @@ import (
 func TestOutageNoticeHonoursExpiries(t *testing.T) {
 	lapses := func(m *bus.MemberInfo) { m.UserExpiresAt = new(testStart.Add(2 * time.Hour)) }
 	s := newSimulation(t, newRoster(writer("ann", until(time.Hour)), writer("bob", lapses), writer("cat")))
-	s.Console.Now = func() time.Time { return s.clock }
+	s.Now = func() time.Time { return s.clock }
 	p := newPager(s.Console, nil, s.opts)
 	p.memory.Roster = s.members
 	p.status.setActive(func(error) {})

@@ -33,7 +33,9 @@ func withOnCall() roster { return newRoster(writer("ann", onShift), writer("bob"
 // Escalation ends with everybody, and then repeats more and more slowly. A standby worker keeps the times.
 func TestEscalationEndsWithEverybody(t *testing.T) {
 	members := newRoster(writer("ann"), writer("bob"), writer("cat"))
-	members.First = []stepRoom{{Room: "oncall", Members: []bus.MemberInfo{writer("ann")}}, {Room: "leads", Members: []bus.MemberInfo{writer("bob")}}}
+	members.First = []stepRoom{
+		{Room: "oncall", Members: []bus.MemberInfo{writer("ann")}}, {Room: "leads", Members: []bus.MemberInfo{writer("bob")}},
+	}
 	s := newSimulation(t, members)
 	s.post(firing("DiskFull", "critical", 1))
 	for range 8 {

@@ -169,7 +169,7 @@ func (s *simulation) store(sender bus.UserKey, o client.OutgoingMessage) uint64 
 func (s *simulation) pass(d time.Duration) {
 	s.t.Helper()
 	for end, spins := s.clock.Add(d), 0; ; {
-		for _, m := range s.room[max(s.scheduler.next, 1)-1:] {
+		for _, m := range s.room[max(s.next, 1)-1:] {
 			if from, _ := s.members.member(m.Sender); !slices.Contains(s.deletedSeqs, m.Seq) {
 				s.apply(m, from)
 			}
