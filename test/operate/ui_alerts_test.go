@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/client"
 	"unibus.internal/test/browser"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
@@ -74,14 +75,18 @@ func TestUIAlerts(t *testing.T) {
 
 // checkOldAlertIsShown checks that a new page finds an alert from before the messages that it reads at its start.
 func (f *uiSuite) checkOldAlertIsShown(t *testing.T) {
-	as := map[string]string{"UNIBUS_IDENTITY": f.alice.SeedFile(t)}
-	if _, err := f.OpenRoom(t, f.alice, "ops").Publish(t.Context(), "alert", []byte("the backup of Friday failed")); err != nil {
+	room := f.OpenRoom(t, f.alice, "ops")
+	if _, err := room.Publish(t.Context(), "alert", []byte("the backup of Friday failed")); err != nil {
 		t.Fatal(err)
 	}
-	chatter := f.CLICommand(as, "room", "pub", "ops")
-	chatter.Stdin = strings.NewReader(strings.Repeat("chatter\n", 20_001))
-	if out, err := chatter.CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out[max(0, len(out)-500):])
+	var sent []*client.PublishFuture
+	for range 20_001 {
+		sent = append(sent, room.PublishAsync(t.Context(), client.OutgoingMessage{Topic: "text", Data: []byte("chatter")}))
+	}
+	for _, one := range sent {
+		if _, err := one.Wait(t.Context()); err != nil {
+			t.Fatal(err)
+		}
 	}
 	page, _ := f.page(t, f.alice)
 	page.Wait(time.Minute, `document.querySelector("#fires").innerText.includes("the backup of Friday failed")`)
