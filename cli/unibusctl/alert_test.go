@@ -18,7 +18,8 @@ func fixtureAlerts() []alerts.Alert {
 	const one = `{"status":"firing","startsAt":"2027-01-31T11:40:00Z","labels":{%s},"annotations":{%s}}`
 	var pods []string
 	for i := range 5 {
-		pods = append(pods, fmt.Sprintf(one, fmt.Sprintf(`"alertname":"PodCrashLooping","severity":"warning","pod":"api-%d","namespace":"pay"`, i),
+		pods = append(pods, fmt.Sprintf(one,
+			fmt.Sprintf(`"alertname":"PodCrashLooping","severity":"warning","pod":"api-%d","namespace":"pay"`, i),
 			`"summary":"the pod restarts"`))
 	}
 	var state alerts.State

@@ -92,7 +92,8 @@ func (w *alertWorld) testLifecycle(t *testing.T) {
 	w.run(t, 2, "alert ack alerts")
 	w.want(t, "ack alerts "+all[1].ID, "Crash acknowledged alice")
 	w.want(t, "list alerts", "Disk firing, Crash acknowledged alice")
-	if r := w.CLIEnvironment(map[string]string{"UNIBUS_IDENTITY": w.Bob.SeedFile(t)}, nil, "alert", "resolve", "alerts", "--all"); r.Code == 0 {
+	asBob := map[string]string{"UNIBUS_IDENTITY": w.Bob.SeedFile(t)}
+	if r := w.CLIEnvironment(asBob, nil, "alert", "resolve", "alerts", "--all"); r.Code == 0 {
 		t.Error("a reader has resolved alerts")
 	}
 	w.want(t, "snooze alerts --for 1s", "Disk snoozed alice")

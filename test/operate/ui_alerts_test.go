@@ -34,7 +34,8 @@ func TestUIAlerts(t *testing.T) {
 	navigate(page, "rooms/alerts")
 	page.Wait(30*time.Second, firingAlertsJS+`.length === 3 && !!document.querySelector("#said .alert")`)
 	picture("alerts")
-	page.Wait(time.Second, `(rows => rows[0].innerText.includes("instance=db1") && rows[1].innerText.includes("30 alerts pod=api-0 namespace=pay and 29 more")
+	page.Wait(time.Second, `(rows => rows[0].innerText.includes("instance=db1")
+		&& rows[1].innerText.includes("30 alerts pod=api-0 namespace=pay and 29 more")
 		&& rows[0].querySelector("a[href^='https://wiki.example.org/disk']").innerText === "wiki.example.org")(`+firingAlertsJS+`)`)
 	height, _ := page.Eval(`document.querySelector("#said").clientHeight`).(float64)
 	if t.Logf("the conversation has %.0f px", height); height < 325 {

@@ -232,10 +232,12 @@ func TestRoomOfLevel7(t *testing.T) {
 
 	r = newTestRoom(t)
 	r.say(alertmanagerKey, "am", "FIRING CPU: busy (k8s.pod.name=a, pod=), since 2027-01-01 00:00:00 UTC\n"+
-		"FIRING CPU: busy (k8s.pod.name=b, pod=), since 2027-01-01 00:00:00 UTC\n[cut: the document of 2000000 bytes does not fit into a message]")
+		"FIRING CPU: busy (k8s.pod.name=b, pod=), since 2027-01-01 00:00:00 UTC\n"+
+		"[cut: the document of 2000000 bytes does not fit into a message]")
 	resolved := strings.Replace(alertmanagerJSON(0, "", "CPU!"), `"pod"`, `"k8s.pod.name":"b","pod"`, 1)
 	r.want(r.post(alertmanagerKey, "am", resolved), "CPU resolved", "CPU firing")
-	cut := `[cut: this is the beginning of a larger document]` + "\n" + `{"receiver":"x","alerts":[{"status":"firing","labels":{"alertname":"RAM"}},{"sta`
+	cut := `[cut: this is the beginning of a larger document]` + "\n" +
+		`{"receiver":"x","alerts":[{"status":"firing","labels":{"alertname":"RAM"}},{"sta`
 	r.want(r.say(alertmanagerKey, "am", cut), "RAM fired, AlertsOmitted fired", "CPU firing, RAM firing, AlertsOmitted firing")
 }
 

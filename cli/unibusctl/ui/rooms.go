@@ -194,6 +194,7 @@ func (t *roomManager) syncRooms(ctx context.Context) (rejected bool) {
 		return refused && bus.CodeOf(err) == bus.Unauthenticated
 	}
 	t.unsubscribeLeftRooms(me.Rooms)
+	defer t.roomAdded.notify() // at the end, so that old alerts do not delay the rooms themselves
 	var all sync.WaitGroup
 	defer all.Wait()
 	semaphore := make(chan struct{}, maxParallelRooms)
@@ -269,7 +270,6 @@ func (t *roomManager) subscribe(ctx context.Context, conn *client.Conn, g bus.Ro
 	t.rooms[g.Room] = r // not earlier: a page could read the history before the subscription begins
 	t.mu.Unlock()
 	t.pendingAdded.notify()
-	t.roomAdded.notify()
 	t.server.dataChanged.notify()
 }
 
