@@ -16,7 +16,7 @@ func ParseQueueName(s string) (string, error) {
 }
 
 // DeadLetterTopics returns the filter that selects the dead letters of a queue. The last token of their topic is the
-// sequence number of the job. Members can publish under the same topics, so only a message whose sender is Nodes is a
+// sequence number of the job. Members can publish under the same topics, so only a message whose sender is SystemKey is a
 // dead letter.
 func DeadLetterTopics(queue string) string { return "unibus.dead." + queue + ".*" }
 

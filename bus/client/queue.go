@@ -286,7 +286,7 @@ func (q *Queue) Info(ctx context.Context) (QueueInfo, error) {
 		Total int `json:"total"`
 	}
 	request := map[string]any{
-		"subjects_filter": bus.StoreSubject(q.room.id, bus.Nodes(), bus.DeadLetterTopics(q.name)), "offset": math.MaxInt32,
+		"subjects_filter": bus.StoreSubject(q.room.id, bus.SystemKey(), bus.DeadLetterTopics(q.name)), "offset": math.MaxInt32,
 	}
 	_, err = q.room.conn.callJetStream(ctx, "STREAM.INFO."+bus.RoomStream(q.room.id), request, &subjects)
 	info.DeadLetters = subjects.Total

@@ -135,7 +135,7 @@ func readForwarders(ctx context.Context, view *lease.View) (cursors []bus.Forwar
 	if err != nil {
 		return nil, err
 	}
-	all, err := change.Forwards(ctx, store)
+	all, err := change.ListForwarders(ctx, store)
 	for _, f := range all {
 		cursors = append(cursors, bus.Forward{V: f.V, Room: f.Room, User: f.User, Name: f.Name, Next: f.Next, At: f.At, Since: f.Since})
 	}

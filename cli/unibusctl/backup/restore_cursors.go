@@ -133,12 +133,12 @@ func (r *cursorRestorer) restoreForwarder(ctx context.Context, f bus.Forward) (a
 	if key, isMember := r.memberAfterRestore(f.Room, f.User); !isMember || key != f.User {
 		return ActionSkip, reasonNoMember, nil
 	}
-	existing, err := change.Forward(ctx, r.live.Store, f.Room, f.User, f.Name)
+	existing, err := change.LoadForwarder(ctx, r.live.Store, f.Room, f.User, f.Name)
 	if err != nil || existing.Revision > 0 {
 		return ActionSame, "", err
 	}
 	if !r.dryRun {
-		_, err = change.KeepForward(ctx, r.live.Store, f, 0)
+		_, err = change.SaveForwarder(ctx, r.live.Store, f, 0)
 	}
 	switch bus.CodeOf(err) {
 	case bus.Conflict: // its worker was faster

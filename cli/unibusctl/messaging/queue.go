@@ -127,13 +127,13 @@ type worker struct {
 func (w *worker) senderName(ctx context.Context, sender bus.UserKey) string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return cmp.Or(w.names.lookupSender(ctx, sender).Called(), sender.NKey())
+	return cmp.Or(w.names.lookupSender(ctx, sender).DisplayName(), sender.NKey())
 }
 
 func (w *worker) handle(ctx context.Context, job *client.Job) {
 	m := job.Message
 	m.Data, _ = bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
-	failure := w.WorkerOptions.Command.RunOnce(ctx, m, w.senderName(ctx, m.Sender),
+	failure := w.Command.RunOnce(ctx, m, w.senderName(ctx, m.Sender),
 		"UNIBUS_QUEUE="+w.Queue, "UNIBUS_DELIVERIES="+strconv.Itoa(job.Deliveries))
 
 	ackCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
