@@ -79,7 +79,6 @@ var setups = []rule{
 	{`room remove oncall`, "unibusctl room add oncall ann\n%"},
 	{`unibusctl hook revoke`, "unibusctl hook create alerts --name backup\n%"},
 	{`room delete-message`, "unibusctl room pub log secret\n%"},
-	{`room ack`, "unibusctl room pub alerts failed --topic alert\n%"},
 	{`queue work builds`, "echo echo ping >resize.sh\nchmod +x resize.sh\nfollow ping said %"},
 	{`queue set builds`, "unibusctl queue create builds resize\n%"},
 	{`room put`, "echo >runbook.pdf\n%"},
