@@ -114,7 +114,7 @@ func (r *Room) ReplyError(ctx context.Context, to Message, code int, description
 			return ' '
 		}
 		return c
-	}, bus.Beginning(description, maxErrorDescription))
+	}, bus.Truncate(description, maxErrorDescription))
 	return r.respond(ctx, to, data, nats.Header{
 		bus.ServiceErrorHeader:     {cmp.Or(strings.TrimSpace(description), "failed")},
 		bus.ServiceErrorCodeHeader: {strconv.Itoa(code)},

@@ -77,8 +77,10 @@ func TestLiveRequestsSurviveNodeFaults(t *testing.T) {
 		if m, err := responses.NextMsg(time.Millisecond); err == nil {
 			t.Fatalf("the removed requester gets %q", m.Data)
 		}
-		const dropped = "unibus_gateway_live_responses_total"
-		if w.Metric(cluster.Membership, dropped+`{result="forbidden"}`)+w.Metric(cluster.Membership, dropped+`{result="unavailable"}`) == 0 {
+		count := func(result string) float64 {
+			return w.Metric(cluster.Membership, `unibus_gateway_live_responses_total{result="`+result+`"}`)
+		}
+		if count("forbidden")+count("unavailable") == 0 {
 			return errors.New("it has not")
 		}
 		return nil

@@ -182,11 +182,13 @@ func (w *world) clientsRespondToEachOther(t *testing.T, id bus.RoomID, durable b
 	}
 
 	requester := w.OpenRoom(t, r.requester, id)
-	if got, err := requestEventually(t, requester, "upper", "ping"); err != nil || string(got.Data) != "PING" || got.Sender != (bus.UserKey{}) {
+	got, err := requestEventually(t, requester, "upper", "ping")
+	if err != nil || string(got.Data) != "PING" || got.Sender != (bus.UserKey{}) {
 		t.Errorf("the SDK gets %+v, %v; want PING without a sender", got, err)
 	}
 	_, err = requester.RequestOne(timeoutContext(t), "upper", nil)
-	if failure := new(sdk.ResponseError); !errors.As(err, &failure) || *failure != (sdk.ResponseError{Code: 400, Description: "the text is empty"}) {
+	failure := new(sdk.ResponseError)
+	if !errors.As(err, &failure) || *failure != (sdk.ResponseError{Code: 400, Description: "the text is empty"}) {
 		t.Errorf("the failure of a micro service arrives as %v", err)
 	}
 
@@ -256,7 +258,8 @@ func (w *world) noRespondersFailFast(t *testing.T) {
 	r := w.newRequestRoom(t, "silent", bus.RoomOptions{})
 	subscribeFlushed(t, r.responderNC, bus.RoomSubscribe(r.id))
 	room := w.OpenRoom(t, r.requester, r.id)
-	if _, err := room.RequestOne(timeoutContext(t), "ping", nil); !errors.Is(err, sdk.ErrNoResponders) || bus.CodeOf(err) != bus.Unavailable {
+	_, err := room.RequestOne(timeoutContext(t), "ping", nil)
+	if !errors.Is(err, sdk.ErrNoResponders) || bus.CodeOf(err) != bus.Unavailable {
 		t.Errorf("without responders: %v", err)
 	}
 
@@ -453,10 +456,8 @@ func (w *world) responsesStopWithAccess(t *testing.T) {
 		noError(t, request.Respond([]byte("early")))
 		nextMessage(t, responses)
 		w.mustRun(t, append(c.command(c.name, r.requester.Name), "--yes")...)
-		again := r.requesterNC
 		if c.reconnects {
-			again = w.stockClient(t, 1, r.requester)
-			responses = subscribeFlushed(t, again, responses.Subject)
+			responses = subscribeFlushed(t, w.stockClient(t, 1, r.requester), responses.Subject)
 		}
 		before := w.Metric(cluster.Membership, dropped)
 		noError(t, request.Respond([]byte("late")))

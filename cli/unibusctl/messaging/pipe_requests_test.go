@@ -14,14 +14,14 @@ func FuzzPipeLine(f *testing.F) {
 		`{"room":"ops","topic":"t","responses":0,"timeout":0.5}`:   "",
 		`{"reply_to":1,"text":""}`:                                 "",
 		`{"reply_to":1,"failure":{"code":400,"description":"no"}}`: "",
-		`{"reply_to":1}`:                                           "neither text nor data",
-		`{"reply_to":1,"text":"x","responses":1}`:                  "not both",
-		`{"reply_to":1,"text":"x","topic":"t"}`:                    "has no topic",
-		`{"room":"ops","topic":"t","timeout":1}`:                   "timeout is for a request",
-		`{"room":"ops","topic":"t","failure":{}}`:                  "failure is for a response",
-		`{"room":"ops","topic":"t","responses":-1}`:                "0 or more",
-		`{"room":"ops","topic":"t","responses":1,"timeout":61}`:    "at most 60 seconds",
-		`{"room":"ops","topic":"t","responses":1,"id":"a"}`:        "has no id",
+		`{"reply_to":1}`: "neither text nor data",
+		`{"reply_to":1,"text":"x","responses":1}`:               "not both",
+		`{"reply_to":1,"text":"x","topic":"t"}`:                 "has no topic",
+		`{"room":"ops","topic":"t","timeout":1}`:                "timeout is for a request",
+		`{"room":"ops","topic":"t","failure":{}}`:               "failure is for a response",
+		`{"room":"ops","topic":"t","responses":-1}`:             "0 or more",
+		`{"room":"ops","topic":"t","responses":1,"timeout":61}`: "at most 60 seconds",
+		`{"room":"ops","topic":"t","responses":1,"id":"a"}`:     "has no id",
 	} {
 		_, err := parsePipeLine(line, new(client.OutgoingMessage))
 		if (err == nil) != (problem == "") || err != nil && !strings.Contains(err.Error(), problem) {

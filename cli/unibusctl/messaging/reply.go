@@ -101,7 +101,7 @@ func (r *responder) handleRequest(ctx context.Context, request waitingRequest) {
 		r.sendResponse(ctx, request.Message, []byte(r.opts.Text), nil)
 		return
 	}
-	sender := cmp.Or(r.names.lookup(ctx, request.Sender).Called(), request.Sender.NKey())
+	sender := cmp.Or(r.names.lookup(ctx, request.Sender).DisplayName(), request.Sender.NKey())
 	if r.Now().Sub(request.arrived) > MaxRequestTimeout {
 		r.Infof("WARNING: a request of %s has waited for over a minute, and is skipped; --concurrency runs more commands", sender)
 		return

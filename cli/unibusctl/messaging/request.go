@@ -81,7 +81,7 @@ func (t *Session) printResponse(ctx context.Context, m client.Message, names *sy
 	}
 	heading, text := "(unnamed)", strings.ToValidUTF8(string(m.Data), "\uFFFD")
 	if m.Sender != (bus.UserKey{}) {
-		heading = cmp.Or(names.lookup(ctx, m.Sender).Called(), m.Sender.NKey())
+		heading = cmp.Or(names.lookup(ctx, m.Sender).DisplayName(), m.Sender.NKey())
 	}
 	if failure := new(client.ResponseError); errors.As(m.Err(), &failure) {
 		heading, text = heading+" failed", failure.Error()+"\n"+text

@@ -96,7 +96,8 @@ func FuzzLiveRequest(f *testing.F) {
 			t.Errorf("%q opens as a ticket", reply)
 		}
 		if ticket, _, ok := parseLiveRequest(senders, &nats.Msg{Subject: subject, Reply: reply, Header: header}); ok {
-			if !strings.HasPrefix(ticket.inbox, "_INBOX_"+strings.Split(subject, ".")[3]+".") || strings.ContainsAny(ticket.inbox, " \t\r\n*>") {
+			ownInbox := "_INBOX_" + strings.Split(subject, ".")[3] + "."
+			if !strings.HasPrefix(ticket.inbox, ownInbox) || strings.ContainsAny(ticket.inbox, " \t\r\n*>") {
 				t.Errorf("the responses to %q go to %q", subject, ticket.inbox)
 			}
 		}

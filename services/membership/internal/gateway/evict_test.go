@@ -13,7 +13,8 @@ func TestOnlySilentGatewaysAreEvicted(t *testing.T) {
 		e, got := evictions{}, ""
 		for s := range 10 {
 			now := start.Add(time.Duration(s) * time.Second)
-			lastHeard := map[string]time.Time{"frozen": start, "away": {}, "well": now, "late": start.Add(time.Duration(s/4*4) * time.Second)}
+			late := start.Add(time.Duration(s/4*4) * time.Second)
+			lastHeard := map[string]time.Time{"frozen": start, "away": {}, "well": now, "late": late}
 			for _, node := range e.due(hasLease, lastHeard, now) {
 				got += fmt.Sprintf("%s@%d ", node, s)
 			}
