@@ -115,6 +115,10 @@ func (h *RoomSubscription) newSequencer(ctx, run context.Context) (*sequencer, e
 // newer than all delivered ones has a sequence number below nextSeq, and delivery continues with that
 // message.
 func (a *sequencer) checkRestored(ctx context.Context) (bool, error) {
+	if a.suspectedStoredAt.IsZero() { // FromStart before its first message: there is nothing to compare with
+		a.restoreChecksLeft = 0
+		return false, nil
+	}
 	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
 	room := a.sub.room

@@ -235,7 +235,9 @@ func publishValues(t *testing.T, room *sdk.Room, first, last int, topics ...stri
 func (w *world) stateReadersSeeNoLoss(t *testing.T) {
 	w.mustRun(t, "room", "create", "fleet", "--state")
 	room, ctx := w.OpenRoom(t, w.Admin, "fleet"), timeoutContext(t)
-	publishValues(t, room, 1, 1, "quiet", "a")
+	for _, topic := range []string{"a", "quiet", "a"} { // so that the room no longer begins with message 1
+		publishValues(t, room, 1, 1, topic)
+	}
 	next, at, err := room.Cursor(ctx, sdk.FromNow()) // its message will be replaced
 	noError(t, err)
 	publishValues(t, w.OpenRoom(t, w.addMember("fleet", "other", bus.Writer), "fleet"), 0, 0, "a")
@@ -278,7 +280,7 @@ func (w *world) stateReadersSeeNoLoss(t *testing.T) {
 	}
 	var hook struct{ Secret string }
 	noError(t, json.Unmarshal([]byte(w.mustRun(t, "hook", "create", "fleet", "--name", "reader", "--read", "--json")), &hook))
-	if body := w.readWithToken(t, hook.Secret, "from=2"); strings.Contains(body, `"missing"`) || strings.Count(body, `"topic"`) != 3 {
+	if body := w.readWithToken(t, hook.Secret, "from=3"); strings.Contains(body, `"missing"`) || strings.Count(body, `"topic"`) != 3 {
 		t.Errorf("a read token gets:\n%s", body)
 	}
 }
@@ -467,7 +469,7 @@ func (w *world) readWithToken(t *testing.T, secret, query string) string {
 	request.Header.Set("Authorization", "Bearer "+secret)
 	response, err := w.HTTP.Do(request)
 	noError(t, err)
-	defer response.Body.Close()
+	defer func() { _ = response.Body.Close() }()
 	body, err := io.ReadAll(response.Body)
 	noError(t, err)
 	return string(body)
