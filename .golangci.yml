@@ -131,7 +131,9 @@ linters:
         # Settings, sequences and timeouts of JetStream decide whether an answer is
         # true. Few places may get them wrong.
         jetstream:
-          files: ["!**/bus/{stream,replica,lease,change,rescue,audit,files,history}/*.go", "!**/services/membership/recorder/*.go", "!**/cli/unibusctl/convert/*.go", "!**/test/**"]
+          files: ["!**/bus/{stream,replica,lease,change,rescue,audit,files,history}/*.go", "!**/services/membership/recorder/*.go", "!**/cli/unibusctl/convert/*.go", "!**/test/**",
+            # These manage the consumers of users, and define no stream.
+            "!**/services/membership/internal/queues/*.go", "!**/cli/unibusctl/backup/*cursors.go", "!**/bus/client/{queue,jetstream_api,last_value}.go"]
           deny:
             - pkg: github.com/nats-io/nats.go/jetstream
               desc: ask bus/stream, or a package that builds on it
