@@ -41,7 +41,7 @@ func (c *Client) RoomAudit(
 func (c *Client) VerifyAudit(ctx context.Context, signers ...string) (bus.AuditReport, error) {
 	out, err := requestJSON[struct{ Report bus.AuditReport }](ctx, c, request{
 		method:  http.MethodGet,
-		apiPath: pathOf("/v1/audit/verify"), idempotent: true, timeout: bus.VerifyWithin,
+		apiPath: pathOf("/v1/audit/verify"), idempotent: true, timeout: bus.AuditVerifyTimeout,
 	}, nil)
 	for _, s := range out.Report.Signers {
 		if len(signers) > 0 && !slices.Contains(signers, s) {

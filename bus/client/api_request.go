@@ -67,7 +67,7 @@ func userPath(user string) apiPath {
 	_, noHandle := bus.ParseHandle(user)
 	_, noKey := bus.ParseUserKey(user)
 	if noHandle != nil && noKey != nil {
-		return apiPath{err: bus.NoUserName(user)}
+		return apiPath{err: bus.InvalidUserNameError(user)}
 	}
 	return pathOf("/v1/users/" + user)
 }

@@ -76,7 +76,7 @@ func appointmentsAfter(chain rosterChain, after uint64) []Appointed {
 		if i > 0 {
 			before = chain[i-1]
 		}
-		out = append(out, Appointed{r.Epoch, r.CreatedAt, r.Signer, r.Appointed.Admin, r.Passed(before)})
+		out = append(out, Appointed{r.Epoch, r.CreatedAt, r.Signer, r.Appointed.Admin, r.BypassedOwners(before)})
 	}
 	return out
 }

@@ -170,7 +170,7 @@ func (b *batch) send(ctx context.Context) ([]*response, error) {
 	case a.status != http.StatusOK:
 		return slices.Repeat([]*response{a}, len(b.requests)), nil
 	}
-	got, err := decodeResponse[bus.BatchAnswers](a, "a batch")
+	got, err := decodeResponse[bus.BatchResponses](a, "a batch")
 	if err == nil && len(got.Answers) != len(b.requests) {
 		err = bus.E(bus.Internal, "the answer to a batch is not what was asked for: %d answers to %d requests",
 			len(got.Answers), len(b.requests))

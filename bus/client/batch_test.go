@@ -44,14 +44,14 @@ func TestBatchingCombinesRequests(t *testing.T) {
 		if err := json.NewDecoder(r.Body).Decode(&in); err != nil || len(in.Requests) > bus.MaxBatch {
 			t.Errorf("%d requests: %v", len(in.Requests), err)
 		}
-		var out bus.BatchAnswers
+		var out bus.BatchResponses
 		for _, one := range in.Requests {
 			status, body := http.StatusOK, fmt.Sprintf(`{"what":%q,"verified":true}`, one.Path)
 			if strings.Contains(one.Path, "room-7/") {
 				refused.Add(1)
 				status, body = http.StatusServiceUnavailable, `{}`
 			}
-			out.Answers = append(out.Answers, bus.BatchAnswer{Status: status, Body: []byte(body)})
+			out.Answers = append(out.Answers, bus.BatchResponse{Status: status, Body: []byte(body)})
 		}
 		_ = json.NewEncoder(w).Encode(out)
 	})

@@ -169,11 +169,11 @@ func decodeResponse[T any](a *response, to string) (out T, err error) {
 func (a *response) apiError() error {
 	e := ErrorOf(a.status, a.header, a.body)
 	name := strings.TrimPrefix(a.node, "https://")
-	switch a.header.Get(bus.NameHeader) {
-	case bus.NameUnknown:
+	switch a.header.Get(bus.HostStatusHeader) {
+	case bus.HostUnknown:
 		return bus.E(bus.Unauthenticated, "this API does not answer to the name %s", name).
 			WithHint("ask it by another name, or add %s to UNIBUS_AUTHORITIES of every node", name)
-	case bus.NameChanged:
+	case bus.HostChanged:
 		return bus.E(bus.Unauthenticated, "something before the API has changed the name %s that it was asked by", name).
 			WithHint("have the proxy hand on the Host header; nginx: proxy_set_header Host $http_host; Caddy: header_up Host {hostport}")
 	}

@@ -94,7 +94,7 @@ func newFakeNode(t testing.TB, answer http.HandlerFunc) *fakeNode {
 			writeProblem(w, http.StatusUnauthorized, bus.Unauthenticated, "a signed request is needed", "")
 			return
 		}
-		w.Header().Set(bus.RunHeader, run)
+		w.Header().Set(bus.ProcessIDHeader, run)
 		f.requests.Add(1)
 		f.last.Store("body", string(body))
 		r.Body = io.NopCloser(bytes.NewReader(body))
@@ -939,12 +939,12 @@ func TestProxyErrorsNameTheirCause(t *testing.T) {
 		says   string
 	}{
 		"a name that is not the API's": {func(w http.ResponseWriter, r *http.Request) {
-			w.Header().Set(bus.NameHeader, bus.NameUnknown)
+			w.Header().Set(bus.HostStatusHeader, bus.HostUnknown)
 			writeProblem(w, http.StatusUnauthorized, bus.Unauthenticated, "a signed request is needed", "")
 		}, bus.Unauthenticated, "this API does not answer to the name 127.0.0.1:"},
 		"a proxy with a Host of its own": {func(w http.ResponseWriter, r *http.Request) {
-			if r.Header.Get(bus.AskedHeader) == r.Host {
-				w.Header().Set(bus.NameHeader, bus.NameChanged)
+			if r.Header.Get(bus.RequestedHostHeader) == r.Host {
+				w.Header().Set(bus.HostStatusHeader, bus.HostChanged)
 			}
 			writeProblem(w, http.StatusUnauthorized, bus.Unauthenticated, "a signed request is needed", "")
 		}, bus.Unauthenticated, "something before the API has changed the name 127.0.0.1:"},

@@ -91,7 +91,7 @@ func loadTLSConfig(base *tls.Config, caFile string) (*tls.Config, error) {
 	}
 	var err error
 	if caFile != "" {
-		trust.RootCAs, err = bus.Roots(caFile)
+		trust.RootCAs, err = bus.LoadRootCAs(caFile)
 	}
 	return trust, err
 }
@@ -252,7 +252,7 @@ func (c *cluster) send(ctx context.Context, r request) (*response, error) {
 		return nil, errOutcomeUnknown(r, "any node", errors.New(strings.Join(slices.Compact(failures), "; ")))
 	}
 	return nil, bus.E(bus.Unavailable, "no node answers: %s", strings.Join(slices.Compact(failures), "; ")).
-		WithHint("%s", bus.Typed(hint))
+		WithHint("%s", bus.ShellLiteral(hint))
 }
 
 // isDialTimeout reports whether a connect timed out. Then the machine is off, or a firewall
@@ -399,7 +399,7 @@ func (c *cluster) sendOnce(ctx context.Context, i int, r request) (_ *response, 
 		return nil, opened.Load(), err
 	}
 	a.instanceID = run
-	if id := a.header.Get(bus.RunHeader); sig.IsRun(id) {
+	if id := a.header.Get(bus.ProcessIDHeader); sig.IsProcessID(id) {
 		c.recordInstance(i, id, run)
 	}
 	if c.book != nil {
@@ -495,7 +495,7 @@ func (c *cluster) sign(req *http.Request, i int, body sig.Digest, run string) er
 	created := c.now().Add(c.clockOffsets[i])
 	c.mu.Unlock()
 	err = sig.SignStream(req, body, c.identity, created, nonce)
-	req.Header.Set(bus.AskedHeader, req.Host)
+	req.Header.Set(bus.RequestedHostHeader, req.Host)
 	return err
 }
 

@@ -48,7 +48,7 @@ func (c *Conn) handleNotice(m *nats.Msg) {
 		}
 		c.log.Warn("another key has taken over from this one", "to", *n.Key)
 		queueCallbackWith(c, c.cfg.OnRotated, *n.Key)
-	case bus.NoticeCrowded:
+	case bus.NoticeConnectionLimit:
 		now := time.Now()
 		if !readable || now.Sub(c.connLimitReportedAt) < connLimitReportInterval {
 			return

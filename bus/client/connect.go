@@ -225,7 +225,7 @@ func (s writeTimeoutConn) Write(b []byte) (int, error) {
 func (c *Conn) natsOptions(l *serverConn) []nats.Option {
 	opts := []nats.Option{
 		nats.Nkey(c.key.NKey(), func(nonce []byte) ([]byte, error) {
-			if !bus.ServerNonce(nonce) {
+			if !bus.IsServerNonce(nonce) {
 				return nil, bus.E(bus.Forbidden, "what the server wants signed is no nonce: it is not a server to trust")
 			}
 			c.transport.failures.Store(0)
@@ -265,7 +265,7 @@ func (c *Conn) natsOptions(l *serverConn) []nats.Option {
 		opts = append(opts, nats.DiscoveredServersHandler(func(*nats.Conn) { notify(c.discoverySignal) }))
 	}
 	if c.cfg.CAFile != "" {
-		opts = append(opts, nats.ClientTLSConfig(nil, func() (*x509.CertPool, error) { return bus.Roots(c.cfg.CAFile) }))
+		opts = append(opts, nats.ClientTLSConfig(nil, func() (*x509.CertPool, error) { return bus.LoadRootCAs(c.cfg.CAFile) }))
 	}
 	return opts
 }

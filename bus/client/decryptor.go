@@ -11,7 +11,7 @@ import (
 // decryptor decrypts the messages of one subscription, or of one page of history.
 type decryptor struct {
 	keys        *roomKeys
-	signatures  seal.Signatures
+	signatures  seal.SignatureCache
 	tracker     *seal.Tracker
 	isPlainRoom bool // the room is not durable, so messages must be recent
 	isFiltered  bool // the subscription filters topics, so gaps are expected
@@ -52,7 +52,7 @@ func (l *decryptor) checkOrder(sender bus.UserKey, m seal.Message, err error) ([
 	}
 	var order seal.Order
 	if err == nil {
-		order, err = l.tracker.See(sender, m)
+		order, err = l.tracker.Observe(sender, m)
 	}
 	k := l.keys.keys
 	if err != nil {

@@ -51,7 +51,7 @@ func (r *roomKeys) errMissingKey(n *seal.Roster) error {
 }
 
 // seal encrypts messages, at most seal.MaxBatchSize.
-func (r *roomKeys) seal(ctx context.Context, messages ...seal.Plain) ([][]byte, error) {
+func (r *roomKeys) seal(ctx context.Context, messages ...seal.Plaintext) ([][]byte, error) {
 	if err := r.lock(ctx); err != nil {
 		return nil, err
 	}

@@ -66,8 +66,8 @@ func (b *feedBuffer) release(m Message) {
 // If the buffer is full, only the sequence number is kept, and the message is fetched from the API
 // later.
 func (h *RoomSubscription) handleFeedMessage(m *nats.Msg) {
-	if m.Subject == bus.FeedTip(h.room.id) {
-		var tip bus.Tip
+	if m.Subject == bus.StreamHeadSubject(h.room.id) {
+		var tip bus.StreamHead
 		if json.Unmarshal(m.Data, &tip) == nil {
 			h.feed.recordHead(tip.Seq)
 			if tip.Hidden != 0 && h.opts.OnHidden != nil {

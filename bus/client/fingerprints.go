@@ -52,7 +52,7 @@ func (k *Keys) Fingerprint(ctx context.Context, name string) (UserFingerprint, e
 	if err != nil {
 		return UserFingerprint{}, err
 	}
-	out := UserFingerprint{User: key, NKey: key.NKey(), Number: seal.UserNumber(k.cfg.Identity.Key(), key)}
+	out := UserFingerprint{User: key, NKey: key.NKey(), Number: seal.UserFingerprint(k.cfg.Identity.Key(), key)}
 	err = k.updateTrust(func(t *Trust) {
 		if was, ok := t.Handles[bus.Handle(name)]; ok && was != key {
 			out.Was = &was

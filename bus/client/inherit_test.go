@@ -172,7 +172,7 @@ func TestInvalidSuccessorIsRejected(t *testing.T) {
 	requireNoError(t, err)
 	left := func(bus.UserKey) bool { return true }
 	good := func(a seal.Admission, chain []*seal.Roster, departed func(bus.UserKey) bool) bool {
-		return a.Succeeds("ops", next.Key(), chain, next.now(), departed)
+		return a.AllowsSuccessor("ops", next.Key(), chain, next.now(), departed)
 	}
 	if !good(a, v.rosters, left) {
 		t.Fatal("bob's next key does not get his place")

@@ -252,7 +252,7 @@ func (s *testUser) alertCount() int {
 
 func (s *testUser) seal(t testing.TB, text string) ([]byte, error) {
 	t.Helper()
-	raw, err := s.keys.keysForRoom("ops").seal(t.Context(), seal.Plain{Topic: "disk", Payload: []byte(text)})
+	raw, err := s.keys.keysForRoom("ops").seal(t.Context(), seal.Plaintext{Topic: "disk", Payload: []byte(text)})
 	if err != nil {
 		return nil, err
 	}

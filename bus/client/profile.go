@@ -278,7 +278,7 @@ func Environment(getenv func(string) string) (DialConfig, error) {
 		if e := (*bus.Error)(nil); errors.As(err, &e) {
 			next = e.Hint
 		}
-		return DialConfig{}, bus.E(bus.Invalid, "UNIBUS_IDENTITY: %w", err).WithHint("%s", bus.Typed(next))
+		return DialConfig{}, bus.E(bus.Invalid, "UNIBUS_IDENTITY: %w", err).WithHint("%s", bus.ShellLiteral(next))
 	}
 	defer clear(seed)
 	id, err := sig.ParseIdentity(seed)

@@ -164,7 +164,7 @@ func (r *Room) PublishAsync(ctx context.Context, o OutgoingMessage) *PublishFutu
 		}
 	}
 	r.mu.Lock()
-	r.unsealed = append(r.unsealed, unsealedMessage{ctx, seal.Plain{Topic: topic, Payload: bytes.Clone(m.Data)}, m, s})
+	r.unsealed = append(r.unsealed, unsealedMessage{ctx, seal.Plaintext{Topic: topic, Payload: bytes.Clone(m.Data)}, m, s})
 	busy := r.sealing
 	r.sealing = true
 	r.mu.Unlock()
@@ -216,7 +216,7 @@ func (r *Room) releaseWindow(places int) {
 // unsealedMessage is a message of PublishAsync that has to be encrypted.
 type unsealedMessage struct {
 	ctx     context.Context
-	plain   seal.Plain
+	plain   seal.Plaintext
 	message *nats.Msg
 	future  *PublishFuture
 }
@@ -227,7 +227,7 @@ const maxSharedSignatureSize = 8 << 10
 
 // countToSeal returns how many of the waiting messages are sealed next.
 func countToSeal(waiting []unsealedMessage) int {
-	n := min(len(waiting), seal.MaxTogether)
+	n := min(len(waiting), seal.MaxBatchSize)
 	if large := slices.IndexFunc(waiting[:n], func(u unsealedMessage) bool {
 		return len(u.plain.Payload) > maxSharedSignatureSize
 	}); large >= 0 {
@@ -284,7 +284,7 @@ func (r *Room) sealAndSend(closing context.Context, messages []unsealedMessage) 
 	if len(messages) == 0 {
 		return nil
 	}
-	plain := make([]seal.Plain, len(messages))
+	plain := make([]seal.Plaintext, len(messages))
 	for i, u := range messages {
 		plain[i] = u.plain
 	}

@@ -19,7 +19,7 @@ var errDenied = errors.New("the server refuses the message")
 // when the connection was made. The right to write may have come since, and then the next connection
 // accepts larger messages.
 func (l *serverConn) isReadOnlyError(err error) bool {
-	return errors.Is(err, nats.ErrMaxPayload) && l.nc.MaxPayload() == bus.ReaderPayload
+	return errors.Is(err, nats.ErrMaxPayload) && l.nc.MaxPayload() == bus.MaxReaderPayload
 }
 
 // liveRequests takes the place of a room in publishDenials. One permission covers the live requests of all rooms.

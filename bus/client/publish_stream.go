@@ -180,7 +180,7 @@ func (s *streamPool) dialAny(node string) (w *publishStream, in *bufio.Reader, e
 				s.urlIndex[node] = r.address
 				s.mu.Unlock()
 			case r.err == nil:
-				lines.Shut(r.w.conn)
+				lines.ForceClose(r.w.conn)
 			case err == nil || errors.Is(err, errStreamUnsupported): // prefer an error that may be temporary
 				err = r.err
 			}
@@ -214,7 +214,7 @@ func (s *streamPool) dial(ctx context.Context, i int, node string) (*publishStre
 				waiting: map[uint64]chan ackResult{},
 			}, in, nil
 		}
-		lines.Shut(conn)
+		lines.ForceClose(conn)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -231,7 +231,7 @@ func (s *streamPool) dial(ctx context.Context, i int, node string) (*publishStre
 func (s *streamPool) upgrade(ctx context.Context, conn *tls.Conn, i int, node string) (*bufio.Reader, *response, error) {
 	to := s.conn.cfg.API.cluster
 	state := conn.ConnectionState()
-	binding, err := lines.Binding(&state)
+	binding, err := lines.ChannelBinding(&state)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -249,7 +249,7 @@ func (s *streamPool) upgrade(ctx context.Context, conn *tls.Conn, i int, node st
 	}
 	r.Header.Set("Connection", "Upgrade")
 	r.Header.Set("Upgrade", lines.Protocol)
-	defer context.AfterFunc(ctx, func() { lines.Shut(conn) })()
+	defer context.AfterFunc(ctx, func() { lines.ForceClose(conn) })()
 	if err := r.Write(conn); err != nil {
 		return nil, nil, err
 	}
@@ -335,9 +335,9 @@ func (w *publishStream) readAcks(in *bufio.Reader) error {
 	for {
 		frame, err := lines.Read(in, buf)
 		buf = frame[:0]
-		var a lines.Answer
+		var a lines.Ack
 		if err == nil {
-			a, err = lines.ReadAnswer(frame)
+			a, err = lines.ReadAck(frame)
 		}
 		w.mu.Lock()
 		if err != nil {
@@ -349,12 +349,12 @@ func (w *publishStream) readAcks(in *bufio.Reader) error {
 			}
 			clear(w.waiting)
 			w.mu.Unlock()
-			lines.Shut(w.conn)
+			lines.ForceClose(w.conn)
 			return err
 		}
 		answer := w.waiting[a.ID]
 		delete(w.waiting, a.ID)
-		if !lines.Waits(in) {
+		if !lines.HasBufferedFrame(in) {
 			w.resetReadDeadline()
 		}
 		w.mu.Unlock()
@@ -370,7 +370,7 @@ func (w *publishStream) closeAfterFlush() {
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		if len(w.waiting) == 0 {
-			lines.Shut(w.conn)
+			lines.ForceClose(w.conn)
 			return
 		}
 		if t, ok := w.conn.(*tls.Conn); ok { // then the node ends the publish stream

@@ -26,10 +26,10 @@ func TestPublishStreamFallsBackToSubjects(t *testing.T) {
 		"it works": {serves: true, answer: func(_ net.Conn, out *lines.Outbox, _ int64, m lines.Message,
 			store func(string) uint64,
 		) {
-			out.Put(lines.Answer{ID: m.ID, Recorded: bus.Recorded{Seq: store(m.Header[bus.MessageIDHeader][0]), Leader: "n2"}})
+			out.Put(lines.Ack{ID: m.ID, Recorded: bus.Recorded{Seq: store(m.Header[bus.MessageIDHeader][0]), Leader: "n2"}})
 		}},
 		"it refuses": {answer: func(_ net.Conn, out *lines.Outbox, _ int64, m lines.Message, _ func(string) uint64) {
-			out.Put(lines.Answer{ID: m.ID, Recorded: bus.Recorded{Code: bus.Conflict, Detail: "full"}})
+			out.Put(lines.Ack{ID: m.ID, Recorded: bus.Recorded{Code: bus.Conflict, Detail: "full"}})
 		}},
 		"it freezes": {answer: func(net.Conn, *lines.Outbox, int64, lines.Message, func(string) uint64) {}},
 		"it stores, and hangs": {answer: func(_ net.Conn, _ *lines.Outbox, _ int64, m lines.Message, store func(string) uint64) {
@@ -86,7 +86,7 @@ func TestPublishStreamFallsBackToSubjects(t *testing.T) {
 					return
 				}
 				asked.Add(1)
-				if ours, err := lines.Binding(r.TLS); err != nil || r.FormValue("binding") != ours || r.FormValue("node") != "n2" {
+				if ours, err := lines.ChannelBinding(r.TLS); err != nil || r.FormValue("binding") != ours || r.FormValue("node") != "n2" {
 					t.Errorf("asked for %s: %v", r.URL, err)
 				}
 				conn, _, err := http.NewResponseController(w).Hijack()

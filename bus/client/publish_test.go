@@ -562,9 +562,9 @@ func TestBatchEncryptionKeepsMessagesIndependent(t *testing.T) {
 		t.Error("a closed connection waits for the keys")
 	}
 
-	small, large := unsealedMessage{}, unsealedMessage{plain: seal.Plain{Payload: make([]byte, maxSharedSignatureSize+1)}}
+	small, large := unsealedMessage{}, unsealedMessage{plain: seal.Plaintext{Payload: make([]byte, maxSharedSignatureSize+1)}}
 	for want, waiting := range map[int][]unsealedMessage{
-		0: nil, 1: {large, small}, 2: {small, small, large, small}, seal.MaxTogether: slices.Repeat([]unsealedMessage{small}, 40),
+		0: nil, 1: {large, small}, 2: {small, small, large, small}, seal.MaxBatchSize: slices.Repeat([]unsealedMessage{small}, 40),
 	} {
 		if got := countToSeal(waiting); got != want {
 			t.Errorf("%d of %d messages are encrypted together, want %d", got, len(waiting), want)

@@ -80,7 +80,7 @@ func (k *Keys) Rekey(ctx context.Context, id bus.RoomID, o RekeyOptions) (RekeyR
 			}
 			return RekeyResult{
 				Room: id, Epoch: before.Epoch, Members: len(before.Members), Changes: []seal.Difference{},
-				Already: true, Number: seal.RoomNumber(before),
+				Already: true, Number: seal.RoomFingerprint(before),
 			}, nil
 		}
 		next, err := r.nextEpoch(ctx, before, o)
@@ -107,7 +107,7 @@ func (k *Keys) Rekey(ctx context.Context, id bus.RoomID, o RekeyOptions) (RekeyR
 		changes := append([]seal.Difference{}, next.Differences(before)...)
 		return RekeyResult{
 			Room: id, Epoch: next.Epoch, Members: len(next.Members), Changes: changes,
-			Number: seal.RoomNumber(next.Roster),
+			Number: seal.RoomFingerprint(next.Roster),
 		}, nil
 	}
 }

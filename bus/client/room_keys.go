@@ -138,7 +138,7 @@ func (r *roomKeys) status(ctx context.Context) (RoomKeyStatus, error) {
 		return s, nil
 	}
 	_, s.HasKey = r.secrets[n.Epoch]
-	s.Epoch, s.Roster, s.Number, s.Members, s.Signer = n.Epoch, n.Hash(), seal.RoomNumber(n), len(n.Members), &n.Signer
+	s.Epoch, s.Roster, s.Number, s.Members, s.Signer = n.Epoch, n.Hash(), seal.RoomFingerprint(n), len(n.Members), &n.Signer
 	promised, err := r.preAdmitted(ctx)
 	if err != nil {
 		return s, err
@@ -162,7 +162,7 @@ func (r *roomKeys) preAdmitted(ctx context.Context) (out []Admission, err error)
 		if err := r.extendChainTo(ctx, admission.Epoch); err != nil {
 			return nil, err
 		}
-		if !admission.Good(r.id, w.User, r.chain, r.keys.cfg.Now()) {
+		if !admission.IsValid(r.id, w.User, r.chain, r.keys.cfg.Now()) {
 			if taken[admission.Owner] || !r.isSuccessor(admission, w.User) {
 				continue
 			}
@@ -319,7 +319,7 @@ func (r *roomKeys) verifyAndAppend(chain rosterChain, creator bus.UserKey, e bus
 		}
 	}
 	trusted := func(k bus.UserKey) bool { _, ok := admins[k]; return ok }
-	if err := roster.Follows(before, r.id, creator, trusted); err != nil {
+	if err := roster.VerifySuccessor(before, r.id, creator, trusted); err != nil {
 		return nil, err
 	}
 	return append(chain, roster), nil
@@ -385,7 +385,7 @@ func (r *roomKeys) openEnvelopes(
 		}
 		var key seal.Key
 		var p *seal.PrivateKey
-		n, err := seal.EnvelopeN(envelopes[epoch])
+		n, err := seal.EnvelopeKeyNumber(envelopes[epoch])
 		if err == nil {
 			p, err = private(n)
 		}

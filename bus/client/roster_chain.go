@@ -117,7 +117,7 @@ func (r *roomKeys) verifySkippedHistory(ctx context.Context) error {
 					WithHint("find out who controls the servers; unibusctl room members %s shows who is in the room", r.id))
 			}
 			if before != nil || roster.Epoch == 1 { // otherwise the next page verifies this roster
-				if err := roster.Follows(before, r.id, r.lastResponse.Creator, nil); err != nil {
+				if err := roster.VerifySuccessor(before, r.id, r.lastResponse.Creator, nil); err != nil {
 					return r.raiseAlertFor(err)
 				}
 			}

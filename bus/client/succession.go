@@ -52,7 +52,7 @@ func (k *Keys) admitSuccessor(ctx context.Context, id bus.RoomID, to bus.UserKey
 
 // isSuccessor reports whether a waiting user is the signed successor of a member who has left.
 func (r *roomKeys) isSuccessor(a seal.Admission, user bus.UserKey) bool {
-	return a.Succeeds(r.id, user, r.chain, r.keys.cfg.Now(), func(k bus.UserKey) bool {
+	return a.AllowsSuccessor(r.id, user, r.chain, r.keys.cfg.Now(), func(k bus.UserKey) bool {
 		return slices.ContainsFunc(r.lastResponse.Why, func(w bus.RekeyReason) bool {
 			return w.Why == bus.RekeyDeparted && w.User != nil && *w.User == k
 		})

@@ -234,7 +234,7 @@ func (a *alertmanagerPayload) alerts() (out []Alert) {
 
 // report returns the alerts of the document, and placeholder alerts for what it omits.
 func (a *alertmanagerPayload) report() Report {
-	r := Report{Alerts: a.alerts(), Group: bus.Beginning(a.GroupKey, maxDescriptionBytes), Reminds: true}
+	r := Report{Alerts: a.alerts(), Group: bus.Truncate(a.GroupKey, maxDescriptionBytes), Reminds: true}
 	omittedID := "omitted " + r.Group
 	switch {
 	case a.Omitted > 0 && a.Status != statusResolved:

@@ -65,7 +65,7 @@ func parseSimpleAlerts(text, document []byte) (out []Alert) {
 func (a alertmanagerAlert) details() About {
 	b := About{Name: a.name(), Summary: a.summary(), Labels: map[string]string{}, Since: a.StartsAt.UTC(), Links: a.links()}
 	if text := singleLine(cmp.Or(a.Annotations["description"], a.Annotations["message"])); text != b.Summary {
-		b.Description = bus.Beginning(text, maxDescriptionBytes)
+		b.Description = bus.Truncate(text, maxDescriptionBytes)
 	}
 	for k, v := range a.Labels {
 		if k != "alertname" {

@@ -130,7 +130,7 @@ func (m Message) Payload(maxSize int) (data []byte, original int) {
 	text, note := m.Text, fmt.Sprintf("\n[cut: the document of %d bytes does not fit into a message]", len(m.Original))
 	if len(text)+len(note) > maxSize || m.Original == nil {
 		note = fmt.Sprintf("\n[cut: this is the beginning of %d bytes]", len(text))
-		text = bus.Beginning(text, maxSize-len(note))
+		text = bus.Truncate(text, maxSize-len(note))
 	}
 	return []byte(text + note), 0
 }

@@ -83,8 +83,8 @@ func readSimpleReport(topic string, text, document []byte) Report {
 	if strings.HasPrefix(rest, "[this hook expires at ") { // the API's addition to a stored text
 		rest = ""
 	}
-	line = bus.Beginning(strings.TrimSpace(line), maxDescriptionBytes)
-	one := Alert{Says: line, Firing: true, About: About{Name: line, Description: singleLine(bus.Beginning(rest, maxDescriptionBytes))}}
+	line = bus.Truncate(strings.TrimSpace(line), maxDescriptionBytes)
+	one := Alert{Says: line, Firing: true, About: About{Name: line, Description: singleLine(bus.Truncate(rest, maxDescriptionBytes))}}
 	if name, isUp := strings.CutSuffix(line, " is up"); isUp && rest == "" {
 		one.ID, one.Firing = "check "+name, false
 		return Report{Alerts: []Alert{one}, IsGuess: true}

@@ -51,7 +51,7 @@ func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, syscall.SIGINT)
 	context.AfterFunc(ctx, stop)  // a second signal ends the process at once
 	signal.Ignore(syscall.SIGHUP) // there is nothing to reload, and a reload of all units must not end this process
-	bus.LeaveProcessors(os.Getenv)
+	bus.LimitMaxProcs(os.Getenv)
 	os.Exit(run(ctx, os.Args[1:], os.Getenv, os.Stderr))
 }
 
@@ -115,7 +115,7 @@ func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (c
 	host, _, err3 := net.SplitHostPort(c.adminListen)
 	ip := net.ParseIP(host)
 	switch {
-	case err1 != nil || c.lease < lease.Shortest || c.lease > lease.Longest:
+	case err1 != nil || c.lease < lease.MinLease || c.lease > lease.MaxLease:
 		return c, fmt.Errorf("lease %q is not a duration from 1s to 10s", length)
 	case err2 != nil:
 		return c, fmt.Errorf("user ttl %q is not a duration", ttl)
@@ -186,7 +186,7 @@ func loadProcess(c config, log *slog.Logger) (*process, error) {
 	if err != nil {
 		return nil, err
 	}
-	if _, err := bus.Roots(c.caFile); err != nil {
+	if _, err := bus.LoadRootCAs(c.caFile); err != nil {
 		return nil, err
 	}
 	busKey := ""
@@ -255,8 +255,8 @@ func loadKeys(c config) ([]callout.Keys, error) {
 const slowPingInterval = 20 * time.Second
 
 // connSettings returns the settings for one NATS connection. A pings value of 0 selects the default interval.
-func (p *process) connSettings(seed, purpose string, pings time.Duration) sys.Link {
-	return sys.Link{
+func (p *process) connSettings(seed, purpose string, pings time.Duration) sys.ConnectOptions {
+	return sys.ConnectOptions{
 		URL: p.cfg.natsURL, SeedFile: filepath.Join(p.cfg.credsDir, seed), CAFile: p.cfg.caFile,
 		Name: "unibus-authcallout " + p.cfg.node + " " + purpose, Inbox: inboxPrefix, Timeout: 5 * time.Second, Pings: pings,
 		Options: []nats.Option{nats.ErrorHandler(p.logNATSError)}, Lost: func(err error) { p.connErrors <- err },

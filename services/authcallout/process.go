@@ -73,7 +73,7 @@ func newProcess(cfg config, log *slog.Logger, keys []callout.Keys) *process {
 
 // rootCAs returns the CAs that the probes trust. They are the same as for
 // sys.Connect.
-func (p *process) rootCAs() (*x509.CertPool, error) { return bus.Roots(p.cfg.caFile) }
+func (p *process) rootCAs() (*x509.CertPool, error) { return bus.LoadRootCAs(p.cfg.caFile) }
 
 // setStatus sets the status text of `systemctl status` and /readyz.
 func (p *process) setStatus(status string) {
@@ -147,7 +147,7 @@ func (p *process) connect() (err error) {
 	p.view, err = lease.New(lease.Config{
 		Conn: p.ctrlConn, Service: "authcallout", Node: p.cfg.node, Lease: p.cfg.lease, Log: p.log,
 		OnLease:  func(held bool) { p.leaseChanges <- held },
-		OnChange: func(c access.Change, done func(lease.Enforced)) { p.enforcer.HandleChange(c, done) },
+		OnChange: func(c access.Change, done func(lease.EnforcementResult)) { p.enforcer.HandleChange(c, done) },
 	})
 	if err != nil {
 		return err
@@ -193,7 +193,7 @@ func (p *process) connect() (err error) {
 			return boolToFloat(held)
 		}),
 		newGaugeFunc("unibus_kv_broken_records", "Records that cannot be decoded. Each denies access to its own key.", func() float64 {
-			return float64(len(p.view.State().Broken()))
+			return float64(len(p.view.State().UnreadableRecords()))
 		}),
 		newGaugeFunc("unibus_enforce_connections", "Open connections of users, on all servers that answer.", func() float64 {
 			return float64(p.enforcer.NumConnections())
@@ -259,7 +259,7 @@ loop:
 			}
 			p.ready.Store(true)
 			p.log.Info("proven: the own server asks this service about strangers and refuses them")
-		case <-bus.NextBeat(time.Now(), statusInterval):
+		case <-bus.NextTick(time.Now(), statusInterval):
 			p.reportStatus(ctx)
 		}
 	}
@@ -289,7 +289,7 @@ func (p *process) handleNodeReport(m *nats.Msg) {
 	}
 	now := time.Now()
 	p.lastNodeReport.Store(&now)
-	p.view.SetAway(away)
+	p.view.SetOutOfService(away)
 }
 
 func (p *process) leaseChanged(ctx context.Context, held bool) {
@@ -312,7 +312,7 @@ func (p *process) leaseChanged(ctx context.Context, held bool) {
 func (p *process) reportStatus(ctx context.Context) {
 	_, _ = daemon.SdNotify(false, daemon.SdNotifyWatchdog)
 	if at := p.lastNodeReport.Load(); at != nil && time.Since(*at) >= nodeReportTTL { // handleNodeReport applies any newer report
-		p.view.SetAway("")
+		p.view.SetOutOfService("")
 	}
 	_, held := p.view.Lease()
 	switch {

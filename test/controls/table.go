@@ -180,7 +180,7 @@ var core = []Control{
 	},
 	{
 		"wait-in-silence", "suspended users can send messages to each other",
-		[]Edit{before("services/authcallout/callout/mint.go", "return m.admitToAccount(c, req, a, sys.WaitAccount, perms, expires)",
+		[]Edit{before("services/authcallout/callout/mint.go", "return m.admitToAccount(c, req, a, sys.SuspendedAccount, perms, expires)",
 			"perms = []byte(`\"pub\":{},\"sub\":{},\"subs\":-1,\"data\":-1,\"payload\":-1`)")},
 		[]Test{{Dir: "test/access", Name: "TestEnforce/suspend_closes_connections", WantMessage: "who waits publishes to"}},
 	},
@@ -242,7 +242,7 @@ var core = []Control{
 	},
 	{
 		"nonce", "an attacker can replay one signature forever",
-		[]Edit{{"services/authcallout/callout/decode.go", "if !bus.ServerNonce([]byte(c.nonce)) {", "if false {"}},
+		[]Edit{{"services/authcallout/callout/decode.go", "if !bus.IsServerNonce([]byte(c.nonce)) {", "if false {"}},
 		[]Test{{Dir: "services/authcallout/callout", Name: "TestVerifyClientRejectsInvalidProof"}},
 	},
 	{
@@ -481,7 +481,7 @@ var core = []Control{
 	},
 	{
 		"own-inbox", "a member makes the recorder publish to foreign rooms or to JetStream",
-		[]Edit{{"services/membership/recorder/store.go", "|| !bus.OwnInbox(sender, reply)", ""}},
+		[]Edit{{"services/membership/recorder/store.go", "|| !bus.IsOwnInbox(sender, reply)", ""}},
 		[]Test{{Dir: "test/rooms", Name: "TestRooms/recorder_replies_only_to_own_inbox", WantMessage: "alice heard"}},
 	},
 	{
@@ -507,7 +507,7 @@ var core = []Control{
 	},
 	{
 		"record-recheck", "the recorder stores messages of a member who was removed meanwhile",
-		[]Edit{{"services/membership/recorder/store.go", "&& a.Writes(id, state.Now)", ""}},
+		[]Edit{{"services/membership/recorder/store.go", "&& a.MayPublish(id, state.Now)", ""}},
 		[]Test{{Dir: "test/rooms", Name: "TestRooms/removed_member_is_not_recorded", WantMessage: "nothing more of who was removed"}},
 	},
 	{

@@ -69,7 +69,7 @@ func TestBlobs(t *testing.T) {
 	w.AddRoom("ops", b.owner, bus.RoomOptions{})
 	w.Join("ops", b.writer, bus.Writer)
 	w.Join("ops", b.reader, bus.Reader)
-	b.serviceConn, err = sys.Connect(sys.Link{
+	b.serviceConn, err = sys.Connect(sys.ConnectOptions{
 		URL: w.URLs(w.NATSURL), SeedFile: w.Seed("membership-bus"), CAFile: w.CA(), Name: "test-files",
 		Inbox: "_INBOX_membership", Timeout: 5 * time.Second,
 	})

@@ -179,7 +179,7 @@ func publish(t *testing.T, room *sdk.Room, prefix string, n int) (texts []string
 // serviceConn connects to the account of the rooms as the membership service does.
 func (c *cursorWorld) serviceConn(t *testing.T) *nats.Conn {
 	t.Helper()
-	nc, err := sys.Connect(sys.Link{
+	nc, err := sys.Connect(sys.ConnectOptions{
 		URL: c.URLs(c.NATSURL), SeedFile: c.Seed("membership-bus"), CAFile: c.CA(), Name: "test-cursors",
 		Inbox: "_INBOX_membership", Timeout: 20 * time.Second,
 	})
@@ -291,7 +291,7 @@ func (c *cursorWorld) testReadersSurviveKeyChanges(t *testing.T) {
 	cluster.WaitFor(t, time.Minute, "a stuck forwarder", func() error {
 		all, err := owner.api.Forwarders(t.Context(), id)
 		if err == nil && !slices.ContainsFunc(all,
-			func(f bus.ForwardInfo) bool { return f.Name == "forward" && f.Is == bus.ForwardStuck }) {
+			func(f bus.ForwardInfo) bool { return f.Name == "forward" && f.Is == bus.ForwarderStalled }) {
 			err = fmt.Errorf("%+v", all)
 		}
 		return err

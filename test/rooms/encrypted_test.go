@@ -582,8 +582,8 @@ func (s *encryptedWorld) testEncryptedRoomCommands(t *testing.T) {
 	want(alice, 1, "unibusctl room verify desk --accept", "room", "pub", "desk", "x")
 	want(alice, 0, "number", "room", "verify", "desk", "--accept")
 	want(alice, 0, "", "room", "pub", "desk", "x")
-	want(alice, 0, seal.UserNumber(alice.Key(), bob.Key()), "user", "verify", "bert", "--yes")
-	want(bob, 0, seal.UserNumber(alice.Key(), bob.Key()), "user", "verify", "anna")
+	want(alice, 0, seal.UserFingerprint(alice.Key(), bob.Key()), "user", "verify", "bert", "--yes")
+	want(bob, 0, seal.UserFingerprint(alice.Key(), bob.Key()), "user", "verify", "anna")
 	want(alice, 0, "removed", "room", "remove", "desk", "bert")
 	want(alice, 0, "OK", "room", "check", "desk") // the removal made the next key
 	want(alice, 0, "already_so", "room", "rekey", "desk")

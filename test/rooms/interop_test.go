@@ -203,7 +203,7 @@ func checkInteropKeys(t *testing.T, n *external.Script, v vectors) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	output, err := sender.Seal(e, seal.Plain{Topic: "log"}, seal.Plain{Topic: "disk", Payload: []byte("full")})
+	output, err := sender.Seal(e, seal.Plaintext{Topic: "log"}, seal.Plaintext{Topic: "disk", Payload: []byte("full")})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -348,7 +348,7 @@ func checkInteropRejectsForgeries(t *testing.T, n *external.Script, v vectors) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	output, err := sender.Seal(e2, seal.Plain{Topic: "disk", Payload: []byte("full")})
+	output, err := sender.Seal(e2, seal.Plaintext{Topic: "disk", Payload: []byte("full")})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -44,7 +44,7 @@ func (s *encryptedWorld) testUnusedKeysArePruned(t *testing.T) {
 		return 0
 	})
 
-	service, err := sys.Connect(sys.Link{
+	service, err := sys.Connect(sys.ConnectOptions{
 		URL: s.URLs(s.NATSURL), SeedFile: s.Seed("membership-bus"), CAFile: s.CA(), Name: "test-aged",
 		Inbox: "_INBOX_membership", Timeout: 5 * time.Second,
 	})
@@ -53,8 +53,8 @@ func (s *encryptedWorld) testUnusedKeysArePruned(t *testing.T) {
 	room, _, _ := s.Store.State().Room("aged")
 	forget := func() int {
 		t.Helper()
-		n, err := roomkeys.Forget(t.Context(), s.Store, room, func(ctx context.Context) (out roomkeys.Oldest, err error) {
-			m, err := history.First(ctx, service, "aged")
+		n, err := roomkeys.PruneKeys(t.Context(), s.Store, room, func(ctx context.Context) (out roomkeys.OldestContent, err error) {
+			m, err := history.FirstMessage(ctx, service, "aged")
 			if err == nil {
 				out.At = m.At
 				out.Epoch, err = seal.MessageEpoch(m.Data)

@@ -416,7 +416,7 @@ func (w *world) busyStateRoomIsRestored(t *testing.T) {
 }
 
 func (w *world) connectAsRecorder(t *testing.T) *nats.Conn {
-	nc, err := sys.Connect(sys.Link{
+	nc, err := sys.Connect(sys.ConnectOptions{
 		URL: w.URLs(w.NATSURL), SeedFile: w.Seed("membership-bus"), CAFile: w.CA(), Name: "test-rooms",
 		Inbox: "_INBOX_membership", Timeout: 5 * time.Second,
 	})

@@ -151,7 +151,7 @@ func (r *roomsWorld) testRecreatedStreamKeepsSequence(t *testing.T) {
 	r.mustPublish(t, alice, "anew", r.Alice, "x", "1", nil)
 	r.mustPublish(t, alice, "anew", r.Alice, "x", "2", nil)
 	r.As(r.Alice).Want(t, http.StatusOK, "DELETE", "/v1/rooms/anew/messages/2", nil)
-	service, err := sys.Connect(sys.Link{
+	service, err := sys.Connect(sys.ConnectOptions{
 		URL: r.URLs(r.NATSURL), SeedFile: r.Seed("membership-bus"), CAFile: r.CA(), Name: "test-rooms",
 		Inbox: "_INBOX_membership", Timeout: 5 * time.Second,
 	})

@@ -247,7 +247,7 @@ type messageTap struct {
 
 func newTap(t *testing.T, w *world) *messageTap {
 	t.Helper()
-	nc, err := sys.Connect(sys.Link{
+	nc, err := sys.Connect(sys.ConnectOptions{
 		URL: w.URLs(w.NATSURL), SeedFile: w.Seed("membership-bus"), CAFile: w.CA(), Name: "test-tap",
 		Inbox: "_INBOX_membership", Timeout: 5 * time.Second,
 	})

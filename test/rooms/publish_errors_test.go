@@ -37,8 +37,8 @@ func (w *world) openPublishStream(t *testing.T, node int, p *team.Person) *publi
 	dialed, err := (&tls.Dialer{Config: trust}).DialContext(timeoutContext(t), "tcp", strings.TrimPrefix(w.APIURL(node), "https://"))
 	noError(t, err)
 	conn := dialed.(*tls.Conn)
-	t.Cleanup(func() { line.Shut(conn) })
-	binding, err := line.Binding(new(conn.ConnectionState()))
+	t.Cleanup(func() { line.ForceClose(conn) })
+	binding, err := line.ChannelBinding(new(conn.ConnectionState()))
 	noError(t, err)
 	r, err := w.API(node, p).Build(t.Context(), team.Request{Method: "GET", Path: "/v1/line?binding=" + binding + "&node=" + w.Node(node)})
 	noError(t, err)
@@ -60,7 +60,7 @@ func (s *publishStream) publish(t *testing.T, room bus.RoomID, header map[string
 		noError(t, s.conn.SetReadDeadline(time.Now().Add(time.Minute)))
 		frame, err := line.Read(s.in, nil)
 		noError(t, err)
-		response, err := line.ReadAnswer(frame)
+		response, err := line.ReadAck(frame)
 		if err != nil || response.ID != s.id {
 			t.Fatalf("the answer to message %d: %+v, %v", s.id, response, err)
 		}

@@ -135,7 +135,7 @@ func (r *roomsWorld) testPublishStreamsKeepOrderAndAccess(t *testing.T) {
 	})
 
 	gone := people[0]
-	nc, err := sys.Connect(sys.Link{
+	nc, err := sys.Connect(sys.ConnectOptions{
 		URL: r.URLs(r.NATSURL), SeedFile: r.Seed("membership-bus"), CAFile: r.CA(), Name: "test-lines",
 		Inbox: "_INBOX_membership", Timeout: 5 * time.Second,
 	})

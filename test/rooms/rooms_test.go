@@ -139,7 +139,7 @@ func (r *roomsWorld) testForeignHeadersAreDropped(t *testing.T) {
 		if err != nil {
 			t.Fatalf("the feed ends before %d: %v", seq, err)
 		}
-		if m.Subject == bus.FeedTip("log") {
+		if m.Subject == bus.StreamHeadSubject("log") {
 			continue
 		}
 		for name, values := range m.Header {
@@ -203,11 +203,11 @@ func (r *roomsWorld) testRecorderRepliesOnlyToOwnInbox(t *testing.T) {
 	mu.Lock()
 	defer mu.Unlock()
 	for _, s := range received {
-		if subject, _, _ := strings.Cut(s, " "); subject != "feed.log."+r.mallory.Key().NKey()+".sent" && subject != bus.FeedTip("log") {
+		if subject, _, _ := strings.Cut(s, " "); subject != "feed.log."+r.mallory.Key().NKey()+".sent" && subject != bus.StreamHeadSubject("log") {
 			t.Errorf("alice heard %s", s)
 		}
-		if strings.HasPrefix(s, bus.FeedTip("log")) {
-			var tip bus.Tip
+		if strings.HasPrefix(s, bus.StreamHeadSubject("log")) {
+			var tip bus.StreamHead
 			if _, data, _ := strings.Cut(s, " "); json.Unmarshal([]byte(data), &tip) != nil || tip.Seq == 0 || tip.Seq > last {
 				t.Errorf("a false tip: %s", s)
 			}

@@ -59,7 +59,7 @@ func Open(t testing.TB, c *cluster.Cluster) *World {
 	if err != nil {
 		t.Fatal(err)
 	}
-	link, err := sys.Connect(sys.Link{
+	link, err := sys.Connect(sys.ConnectOptions{
 		URL: c.URLs(c.NATSURL), SeedFile: c.Seed("ops"), CAFile: c.CA(), Name: "test-store", Inbox: "_INBOX_ops", Timeout: 2 * time.Second,
 	})
 	if err != nil {

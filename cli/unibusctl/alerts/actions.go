@@ -190,7 +190,7 @@ func (s *State) applyAction(m client.Message, topic []string, from bus.MemberInf
 		act.By = cmp.Or(string(from.Handle), "the pager")
 	case m.Sender == s.Pager:
 	case s.Pager == (bus.UserKey{}):
-		act.By = bus.Beginning(act.By, 64) + " (via " + string(from.Handle) + ")"
+		act.By = bus.Truncate(act.By, 64) + " (via " + string(from.Handle) + ")"
 	default:
 		return nil
 	}

@@ -95,8 +95,8 @@ func isLegacy(m client.Message) bool { return m.Header.Get(hook.AlertsHeader) ==
 // newSingleEvent returns the alert for a text under the topic alert.
 func newSingleEvent(text, severity string) hook.Alert {
 	line, rest, _ := strings.Cut(strings.TrimSpace(text), "\n")
-	line = bus.Beginning(strings.TrimSpace(line), maxTextBytes)
-	rest = strings.Join(strings.Fields(bus.Beginning(rest, maxTextBytes)), " ")
+	line = bus.Truncate(strings.TrimSpace(line), maxTextBytes)
+	rest = strings.Join(strings.Fields(bus.Truncate(rest, maxTextBytes)), " ")
 	return hook.Alert{Says: line, Firing: true, About: hook.About{Name: line, Description: rest, Severity: severity}}
 }
 

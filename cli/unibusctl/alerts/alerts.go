@@ -85,7 +85,7 @@ type span struct {
 func (s *State) Apply(m client.Message, from bus.MemberInfo) []Event {
 	events := s.Expire(m.Time)
 	s.lastSeq = max(s.lastSeq, m.Seq)
-	if m.Sender == bus.Nodes() { // the nodes report a silent hook as a hook would
+	if m.Sender == bus.SystemKey() { // the nodes report a silent hook as a hook would
 		from = bus.MemberInfo{}
 	}
 	changes, isControl := s.applyControl(m, from)

@@ -57,7 +57,7 @@ type roomValidator struct {
 
 	room    *RoomContents // set while a part of messages is read
 	lastSeq uint64
-	files   *files.Checker // set while a part of files is read
+	files   *files.CopyChecker // set while a part of files is read
 }
 
 func (c *roomValidator) contentsFor(id bus.RoomID) *RoomContents {
@@ -87,7 +87,7 @@ func (c *roomValidator) beginPart(part string) error {
 	}
 	c.seenParts[part] = true
 	if ofFiles {
-		c.files = &files.Checker{Room: id}
+		c.files = &files.CopyChecker{Room: id}
 		return nil
 	}
 	c.room, c.lastSeq = c.contentsFor(id), 0
@@ -183,7 +183,7 @@ func contentSources(
 	seen := roomValidator{byRoom: map[bus.RoomID]*RoomContents{}}
 	var mu sync.Mutex // guards seen and snap.Differences while rooms are read concurrently
 	var messages, copies []partSource
-	for _, room := range snap.Kept() {
+	for _, room := range snap.UnpurgedRooms() {
 		if want.Messages && room.Durable {
 			messages = append(messages, partSource{
 				name:   messagesPartPrefix + string(room.ID),
@@ -224,7 +224,7 @@ func contentSources(
 		if !want.Files {
 			continue
 		}
-		stored, err := l.files.Stored(ctx, room.ID)
+		stored, err := l.files.StoredBlobs(ctx, room.ID)
 		if err != nil {
 			return nil, nil, nil, withSkipFlagHint(fmt.Errorf("the files of room %s cannot be read: %w", room.ID, err), "--without-files")
 		}
@@ -253,7 +253,7 @@ func withSkipFlagHint(err error, flag string) error {
 	if code == bus.NotFound { // NotFound would mean that the command's own object is missing, not a stream
 		code = bus.Internal
 	}
-	return bus.E(code, "%w", err).WithHint("repair it, or leave it out of the backup: %s", bus.Typed(flag))
+	return bus.E(code, "%w", err).WithHint("repair it, or leave it out of the backup: %s", bus.ShellLiteral(flag))
 }
 
 // The values of RoomReport.Action.
@@ -391,7 +391,7 @@ func (r *contentRestorer) readExistingStream(ctx context.Context, p *RoomReport)
 	if err != nil {
 		return nil, err
 	}
-	began, err := history.Began(ctx, r.rooms.nc, p.Room)
+	began, err := history.InitialSequence(ctx, r.rooms.nc, p.Room)
 	return &existingStream{RoomReport: p, clusterExtent: read.Extent, current: current, recreated: p.Count > 0 &&
 		began > p.extent.FirstSeq, clusterDigest: digest.Sum(), backupDigest: history.NewDigest()}, err
 }
@@ -460,8 +460,8 @@ func (r *contentRestorer) planFiles(ctx context.Context, c *RoomContents, room b
 	stored, remembers, deleted := []bus.StoredBlob{}, false, map[string]bool{}
 	if why == "" {
 		var err error
-		if stored, err = r.rooms.files.Stored(ctx, c.Room); err == nil && !room.Purged {
-			remembers, err = r.rooms.files.Remembers(ctx, c.Room, r.backup.CreatedAt)
+		if stored, err = r.rooms.files.StoredBlobs(ctx, c.Room); err == nil && !room.Purged {
+			remembers, err = r.rooms.files.HasDirectorySince(ctx, c.Room, r.backup.CreatedAt)
 		}
 		if err == nil {
 			deleted, err = r.filesDeletedSinceBackup(ctx, c.Room)
@@ -559,7 +559,7 @@ func (r *contentRestorer) write(ctx context.Context) error {
 			// An archived room's record may have the size limit of an empty stream. Update it, or later backups would
 			// copy that limit and could not be restored.
 			retention := r.retentionFor(current.room)
-			if err := change.HoldRoom(ctx, r.live.Store, current.Room, retention.MaxBytes); err != nil {
+			if err := change.SetReservedBytes(ctx, r.live.Store, current.Room, retention.MaxBytes); err != nil {
 				return err
 			}
 			room, err = history.BeginRestore(ctx, r.rooms.nc, current.Room,
@@ -663,7 +663,7 @@ func (f *fileRestorer) writeRecord(ctx context.Context, r stream.Record) error {
 		}
 		f.id, f.upload = id, up
 	}
-	if what == files.End {
+	if what == files.EndRecordSuffix {
 		up := f.upload
 		f.id, f.upload = "", nil
 		return up.FinishRestored(ctx)

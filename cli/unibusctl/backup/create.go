@@ -67,7 +67,7 @@ func Create(
 ) (Summary, error) {
 	snapshotCtx, stop := context.WithTimeout(ctx, snapshotTimeout)
 	defer stop()
-	snap, err := rescue.Take(snapshotCtx, view)
+	snap, err := rescue.TakeSnapshot(snapshotCtx, view)
 	if err != nil {
 		return Summary{}, err
 	}
@@ -77,7 +77,7 @@ func Create(
 	}
 	sources, roomContents := snapshotSources(snap), func() []*RoomContents { return []*RoomContents{} }
 	if want.Messages {
-		cursors, err := cursorSources(ctx, view, rooms.nc, snap.Kept(), snap.At)
+		cursors, err := cursorSources(ctx, view, rooms.nc, snap.UnpurgedRooms(), snap.At)
 		if err != nil {
 			return Summary{}, err
 		}

@@ -46,7 +46,7 @@ func (r *Restorable) drillInto(ctx context.Context, c *drillCluster, want Conten
 		nc.Close()
 		return Report{}, fmt.Errorf("%w; the servers say:\n%s", err, c.logTails())
 	}
-	live, err := admin.Open(ctx, admin.Link{Conn: nc, Now: time.Now, By: time.Now().Add(drillStartTimeout), Raw: true})
+	live, err := admin.Open(ctx, admin.OpenOptions{Conn: nc, Now: time.Now, By: time.Now().Add(drillStartTimeout), Raw: true})
 	if err != nil {
 		return Report{}, fmt.Errorf("%w; the servers say:\n%s", err, c.logTails())
 	}

@@ -37,7 +37,7 @@ func (r *Restorable) Overlay(state *Restorable) error {
 	r.state = &stateOverlay{StateFile: StateFile{state.path, state.CreatedAt, state.Digest}, replaced: r.snap}
 	r.snap = snap
 	kept := map[bus.RoomID]bool{}
-	for _, room := range snap.Kept() {
+	for _, room := range snap.UnpurgedRooms() {
 		kept[room.ID] = true
 	}
 	const why = "the room is purged in the state backup, or its record there cannot be read"
@@ -74,13 +74,13 @@ func (r *Restorable) retentionToFit(id bus.RoomID, retention bus.Retention) bus.
 	if r.state != nil {
 		own = r.state.replaced
 	}
-	rooms := own.Kept()
+	rooms := own.UnpurgedRooms()
 	i := slices.IndexFunc(rooms, func(room bus.Room) bool { return room.ID == id })
 	if i < 0 {
 		return retention
 	}
 	was := rooms[i]
-	if size := was.Reserves(); size > retention.Filled().MaxBytes {
+	if size := was.ReservedBytes(); size > retention.WithDefaults().MaxBytes {
 		retention.MaxBytes = size
 	}
 	if limit := was.Retention.MaxMessages; retention.MaxMessages != 0 && (limit == 0 || limit > retention.MaxMessages) {

@@ -36,7 +36,7 @@ func InspectStream(ctx context.Context, nc *nats.Conn, name string) (*Repair, er
 // system account.
 func (r *Repair) CheckRestart(ctx context.Context, nc, system *nats.Conn) (err error) {
 	if r.State == rescue.StreamFrozen {
-		r.Restart, err = rescue.RestartFirst(ctx, nc, system, r.Stream)
+		r.Restart, err = rescue.NodeToRestart(ctx, nc, system, r.Stream)
 	}
 	return err
 }
@@ -100,7 +100,7 @@ func (r *Repair) RecreateEmpty(ctx context.Context, con *term.Console, nc *nats.
 	if err := con.Confirm(fmt.Sprintf("make %s again, empty? All that it held is lost until a backup is restored", r.Stream)); err != nil {
 		return err
 	}
-	return r.recreateFrom(ctx, con, nc, rescue.Nothing(r.Stream, started), started)
+	return r.recreateFrom(ctx, con, nc, rescue.EmptyCopy(r.Stream, started), started)
 }
 
 func (r *Repair) recreateFromFile(ctx context.Context, con *term.Console, nc *nats.Conn, path string, started time.Time) error {
@@ -109,7 +109,7 @@ func (r *Repair) recreateFromFile(ctx context.Context, con *term.Console, nc *na
 }
 
 func (r *Repair) recreateFrom(ctx context.Context, con *term.Console, nc *nats.Conn, records rescue.Copy, started time.Time) error {
-	restored, err := rescue.RemakeStream(ctx, nc, r.Stream, records)
+	restored, err := rescue.RecreateStream(ctx, nc, r.Stream, records)
 	if err != nil {
 		return err
 	}

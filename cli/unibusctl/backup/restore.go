@@ -49,12 +49,12 @@ func (r *Restorable) HasRoomData() bool {
 
 // durableRooms returns the rooms that have a stream.
 func (r *Restorable) durableRooms() []bus.Room {
-	return slices.DeleteFunc(r.snap.Kept(), func(room bus.Room) bool { return !room.Durable })
+	return slices.DeleteFunc(r.snap.UnpurgedRooms(), func(room bus.Room) bool { return !room.Durable })
 }
 
 // archivedRooms returns the archived rooms that have a stream.
 func (r *Restorable) archivedRooms() []bus.Room {
-	return slices.DeleteFunc(r.snap.Kept(), func(room bus.Room) bool { return !room.Durable || room.Status != bus.RoomArchived })
+	return slices.DeleteFunc(r.snap.UnpurgedRooms(), func(room bus.Room) bool { return !room.Durable || room.Status != bus.RoomArchived })
 }
 
 // CheckUsersExist returns NotFound if one of the users is not in the backup. Each is a

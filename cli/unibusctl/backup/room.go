@@ -80,7 +80,7 @@ func (r *Restorable) RestoreRoom(
 	detail := fmt.Sprintf("backup of %s sha256 %s", r.CreatedAt.UTC().Format(time.RFC3339), r.Digest)
 	_, err = live.Record(ctx, "cluster.restore", bus.AuditEntry{Room: id, Detail: detail}, func() (c bus.Change, err error) {
 		if room.Purged {
-			_, err = change.Returning(ctx, live.Store, id)
+			_, err = change.BeginUnpurge(ctx, live.Store, id)
 		}
 		if err == nil {
 			err = contents.write(ctx)
@@ -92,7 +92,7 @@ func (r *Restorable) RestoreRoom(
 			err = history.Ensure(ctx, rooms.nc, id, room.Retention, room.Hidden, live.View.Level())
 		}
 		if err == nil && room.Purged {
-			_, err = change.Returned(ctx, live.Store, id)
+			_, err = change.FinishUnpurge(ctx, live.Store, id)
 		}
 		if err == nil {
 			err = cursors.restore(ctx, &out)
@@ -109,8 +109,8 @@ func (r *Restorable) restoreRoomKeys(ctx context.Context, store *change.Store, i
 	keys := slices.DeleteFunc(slices.Clone(r.snap.Part(rescue.PartRoomKeys).Records), func(k stream.Record) bool {
 		return k.Value == nil || !strings.HasPrefix(k.Key, string(id)+".")
 	})
-	return admin.Several(len(keys), admin.AtOnce, strconv.Itoa, func(i int) (struct{}, error) {
-		return struct{}{}, change.Reappear(ctx, store, stream.RoomKeys, keys[i])
+	return admin.RunConcurrently(len(keys), admin.MaxConcurrentChanges, strconv.Itoa, func(i int) (struct{}, error) {
+		return struct{}{}, change.RestoreRecord(ctx, store, stream.RoomKeys, keys[i])
 	}, func(int, struct{}) error { return nil })
 }
 
@@ -137,7 +137,7 @@ func (r *Restorable) Extract(id bus.RoomID, dir string) (out Extracted, err erro
 	if err != nil {
 		return out, err
 	}
-	if slices.ContainsFunc(r.snap.Kept(), func(room bus.Room) bool { return room.ID == id && room.Encrypted }) {
+	if slices.ContainsFunc(r.snap.UnpurgedRooms(), func(room bus.Room) bool { return room.ID == id && room.Encrypted }) {
 		return out, bus.E(bus.Conflict, "room %s is encrypted: only its members can read it", id).
 			WithHint("if it was purged, they can again after: unibusctl --direct restore %s --room %s", r.path, id)
 	}
@@ -209,7 +209,7 @@ func (x *roomExtractor) writeRecord(part string, r stream.Record) error {
 		if !whole {
 			return nil
 		}
-		if err := x.openFile(filepath.Join("files", string(name))); err != nil || what == files.End {
+		if err := x.openFile(filepath.Join("files", string(name))); err != nil || what == files.EndRecordSuffix {
 			return err
 		}
 		_, err := x.w.Write(r.Value)

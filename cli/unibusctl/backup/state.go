@@ -69,7 +69,7 @@ type StateCopier struct {
 
 // StateSource has the records of a cluster.
 type StateSource interface {
-	Cut(context.Context) (lease.Cut, error)
+	Cut(context.Context) (lease.Snapshot, error)
 	Snapshot(context.Context) (*rescue.Snapshot, error)
 }
 
@@ -81,8 +81,8 @@ type ViewSource struct{ *lease.View }
 func (v ViewSource) Snapshot(ctx context.Context) (*rescue.Snapshot, error) {
 	ctx, cancel := context.WithTimeout(ctx, snapshotTimeout)
 	defer cancel()
-	snap, err := rescue.Take(ctx, v.View)
-	if lost, _ := v.Setback(); err == nil && lost != "" {
+	snap, err := rescue.TakeSnapshot(ctx, v.View)
+	if lost, _ := v.DetectedRollback(); err == nil && lost != "" {
 		return nil, bus.E(bus.Conflict, "no state backup is made: %s", lost).WithHint("unibusctl cluster status")
 	}
 	return snap, err
@@ -116,7 +116,7 @@ func (s StateCopier) Run(ctx context.Context) (StateResult, error) {
 	if err != nil {
 		return StateResult{}, err
 	}
-	if cut.UserRecords() == 0 { // a new cluster awaiting its restore must not supersede the newest backup
+	if cut.UserRecordCount() == 0 { // a new cluster awaiting its restore must not supersede the newest backup
 		return StateResult{}, nil
 	}
 	oldest := cursor.OldestChange(writes, cut.State)

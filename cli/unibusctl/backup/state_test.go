@@ -64,9 +64,9 @@ func (c *oneUserCluster) Snapshot(context.Context) (*rescue.Snapshot, error) {
 	return snap, nil
 }
 
-func (c *oneUserCluster) Cut(ctx context.Context) (lease.Cut, error) {
+func (c *oneUserCluster) Cut(ctx context.Context) (lease.Snapshot, error) {
 	snap, err := c.Snapshot(ctx)
-	return lease.Cut{State: snap.Users(), LastSeq: c.userRevision}, err
+	return lease.Snapshot{State: snap.Users(), LastSeq: c.userRevision}, err
 }
 
 // run simulates one run on a node. during is called once while the upload command runs, and gives that command's

@@ -99,7 +99,7 @@ func forwardHandler(ctx context.Context, r *client.Room, f *forward.Forwarder, n
 		f.IsDeleted = r.IsDeleted
 	}
 	return func(m client.Message) error {
-		return f.Deliver(ctx, m, cmp.Or(names.lookupSender(ctx, m.Sender).Called(), m.Sender.NKey()))
+		return f.Deliver(ctx, m, cmp.Or(names.lookupSender(ctx, m.Sender).DisplayName(), m.Sender.NKey()))
 	}
 }
 
@@ -348,8 +348,8 @@ func (s *lookupLimiter) allow(k bus.UserKey, now time.Time, pause time.Duration)
 // lookupSender returns the member with that key. The result is empty if the key belongs to no
 // member.
 func (m *memberCache) lookupSender(ctx context.Context, k bus.UserKey) bus.MemberInfo {
-	if k == bus.Nodes() {
-		return bus.MemberInfo{Handle: bus.NodesHandle}
+	if k == bus.SystemKey() {
+		return bus.MemberInfo{Handle: bus.SystemHandle}
 	}
 	who, known := m.byKey[k]
 	if known || !m.lookups.allow(k, m.Now(), memberRefreshInterval) {
@@ -384,7 +384,7 @@ func (m *memberCache) warnKeyReplaced(member bus.MemberInfo) {
 		m.warned = map[bus.UserKey]bool{}
 	}
 	m.warned[member.SignPub] = true
-	m.Infof("WARNING: %s has given %s another key at %s, and whoever has it reads this room as %s. Ask %s", g.Giver(),
+	m.Infof("WARNING: %s has given %s another key at %s, and whoever has it reads this room as %s. Ask %s", g.RotatedByName(),
 		member.Handle, term.FormatTime(&g.At), member.Handle, member.Handle)
 }
 
@@ -395,7 +395,7 @@ func (t *Session) printMessage(m client.Message, sender bus.MemberInfo) error {
 		at = t.Now().UTC()
 	}
 	if !t.JSON {
-		who := cmp.Or(sender.Called(), m.Sender.NKey())
+		who := cmp.Or(sender.DisplayName(), m.Sender.NKey())
 		text, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
 		heading := fmt.Sprintf("%s %s %s:", term.FormatTime(&at), who, m.Topic)
 		if t.IsPretty() {
@@ -414,5 +414,5 @@ func (t *Session) printMessage(m client.Message, sender bus.MemberInfo) error {
 		Seq: m.Seq, Time: at, Sender: m.Sender, NKey: m.Sender.NKey(), Topic: m.Topic, Headers: headers,
 		Data: append([]byte{}, m.Data...),
 	}
-	return t.PrintJSONLine(stored.Heard(m.Room, sender.Handle, sender.Hook, m.Next))
+	return t.PrintJSONLine(stored.ToReceived(m.Room, sender.Handle, sender.Hook, m.Next))
 }

@@ -369,7 +369,7 @@ func (t *roomManager) replayRoom(ctx context.Context, r *room) (err error) {
 			return err
 		}
 		// Only a room that is both large and without any sign of alerts is left unread.
-		isLikely = detail.Retention == nil || detail.Retention.Filled().MaxBytes <= bus.DefaultRoomBytes ||
+		isLikely = detail.Retention == nil || detail.Retention.WithDefaults().MaxBytes <= bus.DefaultRoomBytes ||
 			slices.ContainsFunc(detail.Members, func(m bus.MemberInfo) bool { return m.Hook != "" })
 	}
 	var state *alerts.State

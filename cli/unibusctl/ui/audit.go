@@ -57,21 +57,21 @@ var auditPhrases = map[string][2]string{
 		"The archived room %r was purged, as its owners configured",
 		"purge the archived room %r",
 	},
-	admin.RoomHide:       {"%a deleted a message in %r", "delete a message in %r"},
-	admin.MemberSet:      {"%a added %u to %r", "add %u to %r"},
-	admin.MemberRemove:   {"%a removed %u from %r", "remove %u from %r"},
-	admin.MemberAccept:   {"%u has joined %r", "join %r"},
-	admin.MemberShiftEnd: {"The temporary membership of %u in %r expired", "end the membership of %u in %r"},
-	admin.HookCreate:     {"%a created %u", "create a hook in %r"},
-	admin.HookRenew:      {"%a renewed the secret of %u", "renew a hook of %r"},
-	admin.HookRevoke:     {"%a revoked %u", "revoke a hook of %r"},
-	admin.BackupCreate:   {"A backup was created", "make a backup"},
-	"invite.redeem":      {"%u has joined the bus", "join the bus"},
-	"room.blob.put":      {"%a uploaded a file to %r", "upload a file to %r"},
-	"room.blob.delete":   {"%a deleted a file of %r", "delete a file of %r"},
-	"room.rekey":         {"%a rotated the key of %r", "rotate the key of %r"},
-	"room.grant":         {"%a let %u read the history of %r", "let %u read the history of %r"},
-	"user.consent":       {"%a chose whose rooms they join", "choose whose rooms they join"},
+	admin.RoomHide:     {"%a deleted a message in %r", "delete a message in %r"},
+	admin.MemberSet:    {"%a added %u to %r", "add %u to %r"},
+	admin.MemberRemove: {"%a removed %u from %r", "remove %u from %r"},
+	admin.MemberAccept: {"%u has joined %r", "join %r"},
+	admin.MemberExpire: {"The temporary membership of %u in %r expired", "end the membership of %u in %r"},
+	admin.HookCreate:   {"%a created %u", "create a hook in %r"},
+	admin.HookRenew:    {"%a renewed the secret of %u", "renew a hook of %r"},
+	admin.HookRevoke:   {"%a revoked %u", "revoke a hook of %r"},
+	admin.BackupCreate: {"A backup was created", "make a backup"},
+	"invite.redeem":    {"%u has joined the bus", "join the bus"},
+	"room.blob.put":    {"%a uploaded a file to %r", "upload a file to %r"},
+	"room.blob.delete": {"%a deleted a file of %r", "delete a file of %r"},
+	"room.rekey":       {"%a rotated the key of %r", "rotate the key of %r"},
+	"room.grant":       {"%a let %u read the history of %r", "let %u read the history of %r"},
+	"user.consent":     {"%a chose whose rooms they join", "choose whose rooms they join"},
 }
 
 // denialReasons has, for each reason why a user could not connect, an explanation and the
@@ -184,7 +184,7 @@ func (s *server) auditOfOwnedRooms(
 		s.manager.loadMembers(ctx, r)
 		s.manager.mu.Lock()
 		for _, m := range r.members {
-			names[m.NKey] = m.Called()
+			names[m.NKey] = m.DisplayName()
 		}
 		s.manager.mu.Unlock()
 	}

@@ -174,7 +174,7 @@ func buildClusterView(health []nodes.Health, cluster *bus.Cluster, now time.Time
 	}
 	if cluster != nil {
 		for _, l := range cluster.Limits {
-			if l.Soon(now) {
+			if l.IsFullSoon(now) {
 				what := term.Printable(l.String())
 				p.Problems = append(p.Problems,
 					problem{
@@ -260,7 +260,7 @@ func (n nodeReports) evaluate() (nodeStatus, *problem) {
 	case n.peerReport != nil && len(n.peerReport.Faults) > 0:
 		f := problemFromFault(n.name, n.peerReport.Faults[0], true)
 		then := "It has left service, and returns by itself after the repair."
-		if s.serving = n.peerReport.Status == bus.NodeServes && (h == nil || h.Ready); s.serving {
+		if s.serving = n.peerReport.Status == bus.NodeServing && (h == nil || h.Ready); s.serving {
 			then = "It stays in service, because the others could not do without it."
 		}
 		f.Impact = then
@@ -269,9 +269,9 @@ func (n nodeReports) evaluate() (nodeStatus, *problem) {
 	case h != nil && !h.Ready:
 		return unhealthy(stateDegraded, "not ready", n.name+" answers, but is not ready", term.Printable(h.Error),
 			"journalctl -u unibus-membership -n 50")
-	case h == nil && n.peerReport.Status == bus.NodeSilent:
+	case h == nil && n.peerReport.Status == bus.NodeUnresponsive:
 		return unhealthy(stateDown, "unreachable", "No heartbeat from "+n.name, oneNodeDownImpact, start+"unibus.target")
-	case h == nil && n.peerReport.Status != bus.NodeServes:
+	case h == nil && n.peerReport.Status != bus.NodeServing:
 		return unhealthy(stateDegraded, "not ready", n.name+" is not ready", term.Printable(n.peerReport.Why),
 			"journalctl -u unibus-membership -n 50")
 	}

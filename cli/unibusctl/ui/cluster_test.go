@@ -20,19 +20,19 @@ func TestBuildClusterView(t *testing.T) {
 		return nodes.Health{Node: n, URL: "https://" + n + ":8470", Reached: true, Error: why}
 	}
 	sickDisk := &bus.Cluster{Node: "n1", Nodes: []bus.ClusterNode{
-		{Node: "n1", Status: bus.NodeServes, MetaLeader: true},
-		{Node: "n2", Status: bus.NodeServes},
-		{Node: "n3", Status: bus.NodeAway, Faults: []bus.NodeFault{{
+		{Node: "n1", Status: bus.NodeServing, MetaLeader: true},
+		{Node: "n2", Status: bus.NodeServing},
+		{Node: "n3", Status: bus.NodeOutOfService, Faults: []bus.NodeFault{{
 			What: "its disk takes no writes",
 			Next: "dmesg --level=err, on n3",
 		}}},
 	}}
 	full := []bus.NodeFault{{What: "its disk is full", Next: "df, on the node"}}
 	allFull := &bus.Cluster{Node: "n1", Nodes: []bus.ClusterNode{
-		{Node: "n1", Status: bus.NodeServes, Faults: full}, {
-			Node: "n2", Status: bus.NodeServes,
+		{Node: "n1", Status: bus.NodeServing, Faults: full}, {
+			Node: "n2", Status: bus.NodeServing,
 			Faults: full,
-		}, {Node: "n3", Status: bus.NodeServes, Faults: full},
+		}, {Node: "n3", Status: bus.NodeServing, Faults: full},
 	}}
 	soon, late := time.Now().Add(20*24*time.Hour), time.Now().Add(90*24*time.Hour)
 	fills := &bus.Cluster{
@@ -99,8 +99,8 @@ func TestBuildClusterView(t *testing.T) {
 		"one of the nodes": {
 			health: []nodes.Health{healthy("n1")},
 			known: &bus.Cluster{Nodes: []bus.ClusterNode{
-				{Node: "n1", Status: bus.NodeServes},
-				{Node: "n2", Status: bus.NodeSilent},
+				{Node: "n1", Status: bus.NodeServing},
+				{Node: "n2", Status: bus.NodeUnresponsive},
 			}}, say: "n2 is down. The cluster is still available.", is: "ok down", on: "n2", next: "sudo systemctl start unibus.target",
 		},
 	} {

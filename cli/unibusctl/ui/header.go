@@ -125,7 +125,7 @@ func (s *server) loadRoomPage(ctx context.Context, id bus.RoomID) (any, error) {
 			if i < 0 { // an admin need not be a member
 				return k.NKey()
 			}
-			return detail.Members[i].Called()
+			return detail.Members[i].DisplayName()
 		}
 		for _, a := range keyStatus.Appointed {
 			out.Appointed = append(out.Appointed, ownerAppointment{a.At, nameOf(a.Owner), nameOf(a.Admin)})

@@ -247,7 +247,7 @@ func (t *roomManager) subscribe(ctx context.Context, conn *client.Conn, g bus.Ro
 		return
 	}
 	r := &room{
-		Room: c, members: map[bus.UserKey]bus.MemberInfo{bus.Nodes(): {Handle: bus.NodesHandle}},
+		Room: c, members: map[bus.UserKey]bus.MemberInfo{bus.SystemKey(): {Handle: bus.SystemHandle}},
 		lookedUpAt: map[bus.UserKey]time.Time{},
 	}
 	sub, err := c.Subscribe(ctx, client.SubscribeOptions{OnHidden: func(seq uint64) { t.handleDeleted(r, seq) }},
@@ -334,7 +334,7 @@ func (t *roomManager) convertMessage(m client.Message) message {
 	s := message{
 		Seq: m.Seq, At: m.Time, sender: m.Sender, SenderKey: m.Sender.NKey(), Mine: m.Sender == t.server.API.Key(),
 		Topic: m.Topic, Size: len(body), Complete: len(body) <= maxTextBytes, Alerts: alertsInMessage(m),
-		FromNodes: m.Sender == bus.Nodes(), Order: m.Header.Get(bus.OrderHeader),
+		FromNodes: m.Sender == bus.SystemKey(), Order: m.Header.Get(bus.OrderHeader),
 	}
 	if s.At.IsZero() {
 		s.At = t.server.now()
@@ -427,7 +427,7 @@ func (t *roomManager) cachedHistory(r *room) []message {
 	slices.SortStableFunc(all, func(a, b message) int { return cmp.Compare(a.Seq, b.Seq) })
 	all = slices.CompactFunc(all, func(a, b message) bool { return a.Seq == b.Seq })
 	for i, m := range all {
-		all[i].SenderName = cmp.Or(r.members[m.sender].Called(), m.SenderKey[:8])
+		all[i].SenderName = cmp.Or(r.members[m.sender].DisplayName(), m.SenderKey[:8])
 	}
 	return all
 }
@@ -519,7 +519,7 @@ func (t *roomManager) setSenderNames(ctx context.Context, r *room, messages []me
 	defer t.mu.Unlock()
 	for i, m := range messages {
 		r.observeTimeLocked(m.At)
-		messages[i].SenderName = cmp.Or(r.members[m.sender].Called(), m.SenderKey[:8]) // the handle is not known
+		messages[i].SenderName = cmp.Or(r.members[m.sender].DisplayName(), m.SenderKey[:8]) // the handle is not known
 	}
 }
 

@@ -150,7 +150,7 @@ func (s *server) loadOwnAccess(ctx context.Context) (any, error) {
 			switch {
 			case m.Status != bus.Present || m.UserStatus == bus.Revoked:
 			case m.SignPub != me.SignPub:
-				out.OtherMembers[g.Room] = append(out.OtherMembers[g.Room], m.Called())
+				out.OtherMembers[g.Room] = append(out.OtherMembers[g.Room], m.DisplayName())
 			case m.ExpiresAt != nil:
 				out.Until[g.Room] = *m.ExpiresAt
 			}

@@ -41,7 +41,7 @@ func (s *Service) auditConnLimit(nkey string, limit int, now time.Time) {
 		return
 	}
 	s.cfg.Audit.Note(bus.AuditEntry{
-		At: now, Kind: bus.AuditConnect, Action: bus.AuditCrowded, Actor: nkey, User: nkey, Result: "deny", Code: bus.Forbidden,
+		At: now, Kind: bus.AuditConnect, Action: bus.AuditConnectionLimit, Actor: nkey, User: nkey, Result: "deny", Code: bus.Forbidden,
 		Detail: fmt.Sprintf("more than %d connections: the oldest are closed", limit),
 	})
 }

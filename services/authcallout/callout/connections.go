@@ -87,7 +87,7 @@ func (t *connTable) add(s *server, e sys.Connection, now time.Time) *connection 
 		t.users[u.nkey] = u
 	}
 	c := &connection{
-		Session: access.ReadSession(e.Tags, e.Start, e.Waits()), id: id, owner: u, host: string(e.Host),
+		Session: access.ReadSession(e.Tags, e.Start, e.IsSuspended()), id: id, owner: u, host: string(e.Host),
 		name: truncateName(e.Name), firstSeen: now,
 	}
 	t.byID[id] = c

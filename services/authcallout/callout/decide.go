@@ -54,7 +54,7 @@ func decide(a *access.Access, err error, now time.Time) outcome {
 	return outcome{
 		allow: allow, reason: reason,
 		permanent:  a.User.Status == bus.Revoked,
-		suspended:  a.Waits(now),
+		suspended:  a.IsSuspended(now),
 		logAsError: reason == "unknown_status" || reason == "too_many_rooms",
 	}
 }

@@ -217,14 +217,14 @@ func readClaims(raw []byte) (*jwt.AuthorizationRequestClaims, bool) {
 	numbers := map[string]*int64{"exp": &c.Expires, "iat": &c.IssuedAt, "nats version": &version, "client_info id": &id}
 	var read func(inside string, raw []byte) bool
 	read = func(inside string, raw []byte) bool {
-		return sys.Object(raw, func(key, value []byte) {
+		return sys.ForEachMember(raw, func(key, value []byte) {
 			name := inside + string(key)
 			switch name {
 			case "nats", "nats server_id", "nats client_info", "nats connect_opts":
 				read(string(key)+" ", value)
 			}
 			if text := texts[name]; text != nil {
-				*text = string(sys.Text(value))
+				*text = string(sys.DecodeString(value))
 			}
 			if number := numbers[name]; number != nil {
 				*number, _ = strconv.ParseInt(string(value), 10, 64)
@@ -263,7 +263,7 @@ func (c *authRequest) verifyClient() (req Request, reason string) {
 	if err != nil {
 		return Request{}, "key"
 	}
-	if !bus.ServerNonce([]byte(c.nonce)) {
+	if !bus.IsServerNonce([]byte(c.nonce)) {
 		return Request{}, "nonce"
 	}
 	if !verifyNonceSignature(key, c.nonce, c.sig) {

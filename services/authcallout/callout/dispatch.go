@@ -55,7 +55,7 @@ func newStandbyOrder(self string, holders []lease.Holder) standbyOrder {
 	for _, h := range holders {
 		switch {
 		case h.Service != "authcallout" || slices.Contains(nodes, h.Node):
-		case h.Knows() < stream.Level8:
+		case h.MaxLevel() < stream.Level8:
 			first = 1
 		default:
 			nodes = append(nodes, h.Node)

@@ -76,16 +76,16 @@ type Enforcer struct {
 	mu                 sync.Mutex
 	table              *connTable
 	kicks              map[uint64]*kick
-	lastKickID         uint64                               // ID of the most recent kick
-	pendingLists       int                                  // number of lists that are being read
-	closedWhileListing map[connID]bool                      // connections that closed while lists are read; nil if none are read
-	awaitingEvent      map[connID]bool                      // forbidden connections found in a list before their connect event arrived
-	peers              []string                             // names of all nodes
-	nextSweep          time.Time                            // time of the next sweep
-	deferredChanges    map[*kickWaiter]func(lease.Enforced) // changes that wait for a complete View
-	unresponsiveNodes  map[string]bool                      // nodes that did not answer the last request for a list
-	afterUnlock        []func()                             // functions that unlock calls after it has released mu
-	delayedKicks       *[]func()                            // kicks that wait for flush; nil if kicks need not wait
+	lastKickID         uint64                                        // ID of the most recent kick
+	pendingLists       int                                           // number of lists that are being read
+	closedWhileListing map[connID]bool                               // connections that closed while lists are read; nil if none are read
+	awaitingEvent      map[connID]bool                               // forbidden connections found in a list before their connect event arrived
+	peers              []string                                      // names of all nodes
+	nextSweep          time.Time                                     // time of the next sweep
+	deferredChanges    map[*kickWaiter]func(lease.EnforcementResult) // changes that wait for a complete View
+	unresponsiveNodes  map[string]bool                               // nodes that did not answer the last request for a list
+	afterUnlock        []func()                                      // functions that unlock calls after it has released mu
+	delayedKicks       *[]func()                                     // kicks that wait for flush; nil if kicks need not wait
 }
 
 // enforcedView has the methods of a View that an Enforcer uses.
@@ -103,7 +103,7 @@ func NewEnforcer(cfg EnforcerConfig) *Enforcer {
 	e := &Enforcer{
 		cfg: cfg, view: cfg.View, send: cfg.Control.PublishRequest, serviceKeys: map[string]bool{},
 		limitChecks: make(chan *userConns, 1024), wake: make(chan struct{}, 1),
-		table: newConnTable(), kicks: map[uint64]*kick{}, deferredChanges: map[*kickWaiter]func(lease.Enforced){},
+		table: newConnTable(), kicks: map[uint64]*kick{}, deferredChanges: map[*kickWaiter]func(lease.EnforcementResult){},
 		unresponsiveNodes: map[string]bool{}, awaitingEvent: map[connID]bool{},
 	}
 	if cfg.Notices != nil {
@@ -122,7 +122,7 @@ func (e *Enforcer) Watch() error {
 	if _, err := e.cfg.Control.Subscribe(e.inbox+".*", e.handleKickResponse); err != nil {
 		return bus.E(bus.Unavailable, "cannot hear the answers of servers: %w", err)
 	}
-	for _, account := range []string{sys.UserAccount, sys.WaitAccount} {
+	for _, account := range []string{sys.UserAccount, sys.SuspendedAccount} {
 		sub, err := e.cfg.Control.Subscribe(fmt.Sprintf(connEventsSubject, account), e.handleConnEvent)
 		if err == nil {
 			err = sub.SetPendingLimits(1<<20, 512<<20)
@@ -199,7 +199,7 @@ func (e *Enforcer) handleConnect(s *server, seen sys.Connection, reason string) 
 	if checked {
 		e.checkUser(c.owner, reason)
 	}
-	release := func(lease.Enforced) { hold() }
+	release := func(lease.EnforcementResult) { hold() }
 	switch {
 	case hold == nil:
 	case checked && c.kick != nil:
@@ -245,16 +245,16 @@ func (e *Enforcer) enforceConnLimit(ctx context.Context, u *userConns) {
 
 // closeExcess closes the user's connections beyond the limit. Only servers that returned a list count: otherwise the
 // stale connections of a killed server would displace live ones.
-func (e *Enforcer) closeExcess(u *userConns, lists sys.Lists) {
+func (e *Enforcer) closeExcess(u *userConns, lists sys.ConnectionLists) {
 	over := u.excessConns(e.cfg.Limit, func(s *server) bool { return lists.Whole[s.id] != nil })
 	if len(over) == 0 {
 		return
 	}
-	e.notify(u.key, []notice{{bus.NoticeCrowded, bus.Notice{V: 1, Most: e.cfg.Limit}}})
+	e.notify(u.key, []notice{{bus.NoticeConnectionLimit, bus.Notice{V: 1, Most: e.cfg.Limit}}})
 	if e.flush != nil {
 		defer e.delayKicksUntilFlush()()
 	}
-	if now := e.cfg.Now(); now.Sub(u.lastLimitAudit) >= bus.AuditCrowdedEvery {
+	if now := e.cfg.Now(); now.Sub(u.lastLimitAudit) >= bus.AuditConnectionLimitInterval {
 		u.lastLimitAudit = now
 		e.cfg.Service.auditConnLimit(u.nkey, e.cfg.Limit, now)
 	}
@@ -265,7 +265,7 @@ func (e *Enforcer) closeExcess(u *userConns, lists sys.Lists) {
 
 // HandleChange enforces a change that the View has applied. It calls done when the
 // connections that the change ends are closed, or after kickTimeout.
-func (e *Enforcer) HandleChange(c access.Change, done func(lease.Enforced)) {
+func (e *Enforcer) HandleChange(c access.Change, done func(lease.EnforcementResult)) {
 	e.mu.Lock()
 	defer e.unlock()
 	e.notifyOtherUsers(c)
@@ -294,7 +294,7 @@ func (e *Enforcer) HandleChange(c access.Change, done func(lease.Enforced)) {
 
 // deferChange postpones a change until the View is complete again, but for no more
 // than kickTimeout.
-func (e *Enforcer) deferChange(done func(lease.Enforced)) {
+func (e *Enforcer) deferChange(done func(lease.EnforcementResult)) {
 	s := &kickWaiter{remaining: 1, done: done}
 	e.deferredChanges[s] = done
 	time.AfterFunc(kickTimeout, func() {
@@ -303,7 +303,7 @@ func (e *Enforcer) deferChange(done func(lease.Enforced)) {
 		if _, still := e.deferredChanges[s]; still {
 			delete(e.deferredChanges, s)
 			e.cfg.Metrics.unconfirmed.WithLabelValues("no_view").Inc()
-			e.afterUnlock = append(e.afterUnlock, func() { done(lease.Enforced{Unproven: true}) })
+			e.afterUnlock = append(e.afterUnlock, func() { done(lease.EnforcementResult{Unproven: true}) })
 		}
 	})
 }
@@ -355,7 +355,7 @@ func (e *Enforcer) checkUser(u *userConns, reason string) {
 		defer e.delayKicksUntilFlush()()
 	}
 	for _, c := range u.conns {
-		s := c.Assume(cmp.Or(before, a))
+		s := c.WithAssumedRights(cmp.Or(before, a))
 		switch {
 		case c.kick != nil:
 		case c.Waits && out.allow:
@@ -438,8 +438,8 @@ type kick struct {
 // kickWaiter waits for a group of kicks. When the last has ended, done is called without holding mu.
 type kickWaiter struct {
 	remaining int
-	done      func(lease.Enforced)
-	lease.Enforced
+	done      func(lease.EnforcementResult)
+	lease.EnforcementResult
 }
 
 // kick asks the connection's server to close it. While an earlier kick of the
@@ -496,7 +496,7 @@ func (e *Enforcer) finishKick(k *kick, result sys.Outcome) {
 		"why", k.reason, "result", result, "key", truncateForLog(c.owner.nkey), "server", c.id.server.node,
 		"client", c.id.cid, "host", c.host,
 	}
-	if result.Proven() {
+	if result.IsConfirmed() {
 		e.handleDisconnect(c.id)
 		e.afterUnlock = append(e.afterUnlock, func() { e.cfg.Log.Info("connection closed", args...) })
 	} else {
@@ -506,22 +506,22 @@ func (e *Enforcer) finishKick(k *kick, result sys.Outcome) {
 		e.afterUnlock = append(e.afterUnlock, func() { e.cfg.Log.Warn("closing a connection is not proven", args...) })
 	}
 	for _, s := range k.waiters {
-		if s.Unproven = s.Unproven || !result.Proven(); result.Proven() {
+		if s.Unproven = s.Unproven || !result.IsConfirmed(); result.IsConfirmed() {
 			if s.Closed == nil {
 				s.Closed = map[string]int{}
 			}
 			s.Closed[c.id.server.node]++
 		}
 		if s.remaining--; s.remaining == 0 {
-			e.afterUnlock = append(e.afterUnlock, func() { s.done(s.Enforced) })
+			e.afterUnlock = append(e.afterUnlock, func() { s.done(s.EnforcementResult) })
 		}
 	}
 }
 
 // afterKicks calls done when all these kicks have ended.
-func (e *Enforcer) afterKicks(kicks []*kick, done func(lease.Enforced)) {
+func (e *Enforcer) afterKicks(kicks []*kick, done func(lease.EnforcementResult)) {
 	if len(kicks) == 0 {
-		e.afterUnlock = append(e.afterUnlock, func() { done(lease.Enforced{}) })
+		e.afterUnlock = append(e.afterUnlock, func() { done(lease.EnforcementResult{}) })
 		return
 	}
 	s := &kickWaiter{remaining: len(kicks), done: done}

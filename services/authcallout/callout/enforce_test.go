@@ -177,7 +177,7 @@ func (w *enforcerFixture) sendListWithAccess(a *access.Access, cids ...uint64) {
 	}
 	w.mu.Lock()
 	defer w.unlock()
-	w.applyLists(sys.Lists{Began: time.Now(), Whole: map[string]*sys.Listing{"NA": l}}, "")
+	w.applyLists(sys.ConnectionLists{Began: time.Now(), Whole: map[string]*sys.Listing{"NA": l}}, "")
 }
 
 // setAccess sets the user's access in the View. It locks mu, because timers may read it.
@@ -191,7 +191,7 @@ func (w *enforcerFixture) setAccess(a *access.Access) {
 func (w *enforcerFixture) applyChange(c access.Change, a *access.Access) (done *atomic.Bool) {
 	w.setAccess(a)
 	done = &atomic.Bool{}
-	w.HandleChange(c, func(lease.Enforced) { done.Store(true) })
+	w.HandleChange(c, func(lease.EnforcementResult) { done.Store(true) })
 	return done
 }
 
@@ -418,7 +418,7 @@ func TestConnAdmittedWithNewerRevision(t *testing.T) {
 		w.connectWithAccess(3, newer(8, devGrant, opsGrant))
 		w.Resync()
 		w.wantSent(t)
-		<-time.After(lease.Longest + maxClockSkew)
+		<-time.After(lease.MaxLease + maxClockSkew)
 		w.Resync()
 		w.wantSent(t, kickRequest(3))
 	})
@@ -635,7 +635,7 @@ func TestConnListReconcilesTable(t *testing.T) {
 			row(6, stranger, time.Minute), row(7, stranger, 20*time.Second), row(8, "USERVICE", time.Minute),
 		}}
 		w.mu.Lock()
-		w.applyLists(sys.Lists{Began: began, Whole: map[string]*sys.Listing{"NA": l}}, "")
+		w.applyLists(sys.ConnectionLists{Began: began, Whole: map[string]*sys.Listing{"NA": l}}, "")
 		w.unlock()
 		w.wantConns(t, 3, 4, 5, 6, 7) // 1 has ended
 		w.wantSent(t, kickRequest(6), kickRequest(7))
@@ -646,7 +646,7 @@ func TestConnListReconcilesTable(t *testing.T) {
 		}
 		w.mu.Lock()
 		w.pendingLists = 1
-		w.applyLists(sys.Lists{Began: time.Now(), Whole: map[string]*sys.Listing{"NB": {Server: "NB", Node: "n1"}}}, "")
+		w.applyLists(sys.ConnectionLists{Began: time.Now(), Whole: map[string]*sys.Listing{"NB": {Server: "NB", Node: "n1"}}}, "")
 		w.unlock()
 		w.wantConns(t) // the server was restarted
 	})
@@ -731,7 +731,7 @@ func TestSingleUserListDoesNotMarkServerSwept(t *testing.T) {
 		for _, only := range []string{"UOTHER", ""} {
 			w.beginListing()
 			w.mu.Lock()
-			w.applyLists(sys.Lists{Began: time.Now(), Whole: map[string]*sys.Listing{"NA": {Server: "NA", Node: "n1"}}}, only)
+			w.applyLists(sys.ConnectionLists{Began: time.Now(), Whole: map[string]*sys.Listing{"NA": {Server: "NA", Node: "n1"}}}, only)
 			w.unlock()
 			if swept := w.IsSwept("n1"); swept != (only == "") {
 				t.Errorf("after a list of %q the server is checked: %v", only, swept)
@@ -771,7 +771,7 @@ func TestConnLimitIgnoresKilledServer(t *testing.T) {
 		}
 		for _, want := range [][]string{nil, {kickRequest(0)}} {
 			w.mu.Lock()
-			w.closeExcess(w.table.users[user], sys.Lists{Whole: map[string]*sys.Listing{"NA": {}}})
+			w.closeExcess(w.table.users[user], sys.ConnectionLists{Whole: map[string]*sys.Listing{"NA": {}}})
 			w.unlock()
 			w.wantSent(t, want...)
 			addTestConn(w.table, "NA", 3, user, time.Hour)

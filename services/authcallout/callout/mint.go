@@ -153,7 +153,7 @@ const (
 func connLimits(a *access.Access) (subscriptions, payload int) {
 	payload = jwt.NoLimit
 	if !slices.ContainsFunc(a.Rooms, func(g access.Grant) bool { return g.Role.MayPublish() }) {
-		payload = bus.ReaderPayload
+		payload = bus.MaxReaderPayload
 	}
 	return baseSubscriptions + subscriptionsPerRoom*len(a.Rooms), payload
 }
@@ -254,7 +254,7 @@ func (m *minter) admitSuspended(c *authRequest, req Request, a *access.Access, e
 	perms := fmt.Appendf(nil, `"pub":{"deny":[">"]},"sub":{"allow":[%q,%q,%s],"deny":[%q]},"subs":%d,"data":-1,"payload":-1,%s`,
 		bus.InboxSubscribe(u), bus.NoticeSubscribe(u), rooms, bus.NoticeSubject(u, bus.NoticeAdmitted),
 		baseSubscriptions+subscriptionsPerRoom*len(a.Rooms), encodeTags(a))
-	return m.admitToAccount(c, req, a, sys.WaitAccount, perms, expires)
+	return m.admitToAccount(c, req, a, sys.SuspendedAccount, perms, expires)
 }
 
 // admitToAccount makes the encrypted answer that opens a connection in an account.
@@ -266,7 +266,7 @@ func (m *minter) admitToAccount(
 	}
 	now := m.now()
 	until := now.Add(m.ttl - mrand.N(m.ttl/10+1)).Unix() // jitter, so that sessions that began together do not end together
-	if e := a.Ends(); e != 0 {
+	if e := a.CredentialExpiry(); e != 0 {
 		until = min(until, e)
 	}
 	d := m.bufferPool.Get().(*responseBuffers)

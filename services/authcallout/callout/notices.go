@@ -19,13 +19,13 @@ func (e *Enforcer) notifyGainedAccess(u *userConns, before, a *access.Access) {
 	}
 	notified := false
 	for _, c := range u.conns {
-		s := c.Assume(cmp.Or(before, a))
+		s := c.WithAssumedRights(cmp.Or(before, a))
 		if c.kick != nil || c.hintedAccess == a || !s.Lacks(a, now) && !expiresTooEarly(s, a, e.cfg.TTL) {
 			continue
 		}
 		if !e.isNotifierFor(c.id.server.node) {
 			if before != a { // check again when the lease of the responsible instance would have expired
-				e.scheduleSweep(now.Add(lease.Longest + 2*maxClockSkew))
+				e.scheduleSweep(now.Add(lease.MaxLease + 2*maxClockSkew))
 			}
 			continue
 		}
@@ -52,7 +52,7 @@ func (e *Enforcer) notifyGainedAccess(u *userConns, before, a *access.Access) {
 func (e *Enforcer) isNotifierFor(node string) bool {
 	notifier := ""
 	for _, h := range e.view.Holders() {
-		if h.Service != "authcallout" || h.Knows() == stream.FirstLevel {
+		if h.Service != "authcallout" || h.MaxLevel() == stream.FirstLevel {
 			continue
 		}
 		if h.Node == node {
@@ -76,7 +76,7 @@ func (e *Enforcer) notifyLostAccess(u *userConns, before, a *access.Access) (flu
 		e.notify(u.key, []notice{{bus.NoticeRevoked, bus.Notice{V: 1}}})
 		return e.flush != nil
 	}
-	if a == nil || before == nil || before == a || !access.Beyond(a.Rooms, before.Rooms) || !decide(a, nil, e.cfg.Now()).allow {
+	if a == nil || before == nil || before == a || !access.HasExtraRights(a.Rooms, before.Rooms) || !decide(a, nil, e.cfg.Now()).allow {
 		return false
 	}
 	for _, c := range u.conns {
@@ -97,7 +97,7 @@ func (e *Enforcer) notifyOtherUsers(c access.Change) {
 	if m, ok := e.view.State().Invited(c); ok {
 		e.notify(m.User, []notice{{bus.NoticeInvited, bus.Notice{V: 1, Room: m.Room, Role: m.Role}}})
 	}
-	for room, owners := range e.view.State().Departure(c) {
+	for room, owners := range e.view.State().OwnersToNotify(c) {
 		for _, k := range owners {
 			e.notify(k, []notice{{bus.NoticeRekey, bus.Notice{V: 1, Room: room}}})
 		}

@@ -115,7 +115,7 @@ func TestHintsFailOverToNextInstance(t *testing.T) {
 		w.nextSweep = time.Now().Add(sweepInterval)
 		w.applyChange(w.userChange("dev"), w.newAccess(t, devGrant, opsGrant))
 		w.wantSent(t)
-		if left := time.Until(w.nextSweep); left > lease.Longest+2*maxClockSkew {
+		if left := time.Until(w.nextSweep); left > lease.MaxLease+2*maxClockSkew {
 			t.Errorf("nobody looks for %s whether the other instance lives", left)
 		}
 		w.Resync()
@@ -250,7 +250,7 @@ func TestOwnersGetRekeyNotice(t *testing.T) {
 		{[]lease.Holder{{Service: "membership", Node: "n0"}, calloutHolder("n1")}, 1},
 	} {
 		w.holders, w.notices = c.holders, nil
-		w.HandleChange(w.userChange("vault"), func(lease.Enforced) {})
+		w.HandleChange(w.userChange("vault"), func(lease.EnforcementResult) {})
 		if len(w.notices) != c.want {
 			t.Errorf("with %v: told %q", c.holders, w.notices)
 		}

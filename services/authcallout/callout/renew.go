@@ -25,7 +25,7 @@ const (
 // by then.
 func (e *Enforcer) requestReconnect(c *connection, reason string, wanted func() bool) {
 	e.afterUnlock = append(e.afterUnlock, func() {
-		subject, body := sys.HintRequest(c.id.server.id, c.id.cid)
+		subject, body := sys.LameDuckRequest(c.id.server.id, c.id.cid)
 		if err := e.send(subject, e.inbox+".0", body); err != nil {
 			e.cfg.Log.Warn("a hint was not sent", "err", err)
 			e.mu.Lock()
@@ -90,6 +90,6 @@ func (e *Enforcer) scheduleRenewal(c *connection) {
 // when the expiry of the user or of a temporary membership was extended, or when a temporary membership ended without
 // removing permissions.
 func expiresTooEarly(s access.Session, a *access.Access, ttl time.Duration) bool {
-	may := a.Ends()
+	may := a.CredentialExpiry()
 	return s.Ends != 0 && s.Ends < s.Start.Add(ttl).Unix() && (may == 0 || may > s.Ends)
 }

@@ -71,7 +71,7 @@ func (e *Enforcer) Run(ctx context.Context) {
 func (e *Enforcer) anyNodeResponds(ctx context.Context, nodes []string) bool {
 	ctx, cancel := context.WithTimeout(ctx, minSweepInterval/2)
 	defer cancel()
-	return sys.Answers(ctx, e.cfg.Control, nodes)
+	return sys.AnyResponds(ctx, e.cfg.Control, nodes)
 }
 
 // scheduleSweep makes the next sweep start at t or earlier. The caller must hold mu.
@@ -91,7 +91,7 @@ func (e *Enforcer) scheduleSweep(t time.Time) {
 func (e *Enforcer) sweep(ctx context.Context) {
 	e.mu.Lock()
 	now := e.cfg.Now()
-	e.nextSweep = now.Add(bus.Beat(now, sweepInterval))
+	e.nextSweep = now.Add(bus.UntilNextTick(now, sweepInterval))
 	e.mu.Unlock()
 	e.refreshPeers(ctx)
 	lists := e.listConnections(ctx, "", sweepTimeout)
@@ -110,7 +110,7 @@ func (e *Enforcer) SweepLocalServer(ctx context.Context) bool {
 	defer cancel()
 	e.beginListing()
 	lists := sys.List(ctx, e.cfg.Control, []string{e.cfg.Node}, "", e.cfg.Now)
-	done := make(chan lease.Enforced, 1)
+	done := make(chan lease.EnforcementResult, 1)
 	e.mu.Lock()
 	if _, held := e.view.Lease(); !held {
 		lists.Missing = append(lists.Missing, e.cfg.Node) // the lease has ended again
@@ -118,7 +118,7 @@ func (e *Enforcer) SweepLocalServer(ctx context.Context) bool {
 		e.checkAllUsers()
 	}
 	e.applyLists(lists, "")
-	e.afterKicks(e.pendingKicks(func(c *connection) bool { return c.id.server.node == e.cfg.Node }), func(w lease.Enforced) { done <- w })
+	e.afterKicks(e.pendingKicks(func(c *connection) bool { return c.id.server.node == e.cfg.Node }), func(w lease.EnforcementResult) { done <- w })
 	e.unlock()
 	if len(lists.Missing) > 0 {
 		return false
@@ -172,7 +172,7 @@ func (e *Enforcer) setUnresponsiveNodes(missing []string) {
 }
 
 // applyLists updates the table from the servers' connection lists. Call it once after each beginListing.
-func (e *Enforcer) applyLists(l sys.Lists, only string) {
+func (e *Enforcer) applyLists(l sys.ConnectionLists, only string) {
 	for _, list := range l.Whole {
 		e.applyServerList(list, l.Began, only)
 	}
@@ -257,7 +257,7 @@ func (e *Enforcer) removeServer(s *server) {
 
 // listConnections reads the servers' lists of connections, of all users or of one. It waits
 // for the nodes that hold the buckets, and for the servers that are in the table.
-func (e *Enforcer) listConnections(ctx context.Context, user string, timeout time.Duration) sys.Lists {
+func (e *Enforcer) listConnections(ctx context.Context, user string, timeout time.Duration) sys.ConnectionLists {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	return sys.List(ctx, e.cfg.Control, e.beginListing(), user, e.cfg.Now)

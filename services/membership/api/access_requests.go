@@ -25,14 +25,14 @@ type createAccessRequest struct {
 // different response: they are approved at once.
 func (a *api) requestAccess(ctx context.Context, c *caller, in *createAccessRequest) (bus.Change, error) {
 	r := bus.AccessRequest{Room: in.Room, Role: in.Role, Seconds: in.Seconds, Why: in.Why}
-	about := bus.AuditEntry{User: c.key.NKey(), Room: in.Room, Detail: fmt.Sprintf("%s for %s", r.Role, bus.BriefDuration(r.For()))}
-	asked, err := c.admin.Change(ctx, admin.MemberAsk, about, func() (change.Result, error) {
-		return change.AskForAccess(ctx, c.admin.Store, c.key, r)
+	about := bus.AuditEntry{User: c.key.NKey(), Room: in.Room, Detail: fmt.Sprintf("%s for %s", r.Role, bus.BriefDuration(r.Duration()))}
+	asked, err := c.admin.Change(ctx, admin.AccessRequestCreate, about, func() (change.Result, error) {
+		return change.RequestAccess(ctx, c.admin.Store, c.key, r)
 	})
 	if err != nil {
 		return asked, err
 	}
-	g, _, _, err := access.AskedFor(a.view.State(), in.Room, c.key, c.key)
+	g, _, _, err := access.GrantForRequest(a.view.State(), in.Room, c.key, c.key)
 	if err != nil { // an owner must approve, or the room does not exist
 		return asked, nil //nolint:nilerr // the caller must not learn which
 	}
@@ -71,8 +71,8 @@ func (in *denyAccessRequest) resolve(c *caller) error {
 
 func (a *api) denyAccess(ctx context.Context, c *caller, in *denyAccessRequest) (bus.Change, error) {
 	who := in.target(c).user
-	return c.admin.Change(ctx, admin.MemberRefuse, bus.AuditEntry{User: who.NKey(), Room: in.Room}, func() (change.Result, error) {
-		return change.RefuseAccess(ctx, c.admin.Store, in.Room, who)
+	return c.admin.Change(ctx, admin.AccessRequestDeny, bus.AuditEntry{User: who.NKey(), Room: in.Room}, func() (change.Result, error) {
+		return change.DenyAccess(ctx, c.admin.Store, in.Room, who)
 	})
 }
 
@@ -90,7 +90,7 @@ func accessRequestOperations() []operation {
 			summary: "Ask for access to a room for a time",
 			detail:  "The answer is the same whether or not there is such a room. The owners of the room have twelve hours to answer, with setMember and asked. If the room lets the members of another one in (grant_to), and the caller is one, they are in at once. A user can ask five times in twelve hours.",
 			body:    createAccessRequest{"ops", bus.Writer, 7200, "restore db1"}, errors: []int{http.StatusConflict},
-		}, http.StatusOK, admin.MemberAsk, (*api).requestAccess),
+		}, http.StatusOK, admin.AccessRequestCreate, (*api).requestAccess),
 		readOperation(operationSpec{
 			id: "listRequests", method: http.MethodGet, path: "/v1/requests", tag: "rooms", summary: "List who asks for access",
 			detail:   "Requests for the caller's rooms; for admins, for all rooms. Those with through needed no answer, and still give access. A non-member gets 404, as for an unknown room.",
@@ -100,6 +100,6 @@ func accessRequestOperations() []operation {
 			id: "refuseRequest", method: http.MethodDelete, path: "/v1/rooms/{room}/requests/{user}", tag: "rooms",
 			summary: "Refuse or withdraw a request for access",
 			detail:  "Owners and admins, and users for themselves. Whoever has asked does not learn of a refusal. A non-member gets 404, as for an unknown room.",
-		}, http.StatusOK, admin.MemberRefuse, (*api).denyAccess),
+		}, http.StatusOK, admin.AccessRequestDeny, (*api).denyAccess),
 	}
 }

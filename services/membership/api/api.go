@@ -151,7 +151,7 @@ func NewServer(cfg Config) *Server {
 	}
 	s.http = &http.Server{
 		Handler: http.HandlerFunc(s.serveHTTP), TLSConfig: cfg.TLS,
-		ReadHeaderTimeout: 5 * time.Second, ReadTimeout: bodyTimeout, WriteTimeout: 2*lease.Longest + 2*ProofMargin,
+		ReadHeaderTimeout: 5 * time.Second, ReadTimeout: bodyTimeout, WriteTimeout: 2*lease.MaxLease + 2*ProofMargin,
 		IdleTimeout: 60 * time.Second, MaxHeaderBytes: 16 << 10, ConnState: g.conns.onConnState, ConnContext: g.conns.connContext,
 		ErrorLog: slog.NewLogLogger(cfg.Log.Handler(), slog.LevelDebug),
 	}

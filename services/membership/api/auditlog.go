@@ -107,7 +107,7 @@ func auditOperations() []operation {
 		queryOperation(operationSpec{
 			id: "verifyAudit", method: http.MethodGet, path: "/v1/audit/verify", tag: "audit", summary: "Verify the whole audit",
 			detail:   "Admins only. If you do not trust the service, run unibusctl audit verify --direct.",
-			response: auditReportAnswer{exampleReport}, errors: []int{http.StatusForbidden}, timeout: bus.VerifyWithin,
+			response: auditReportAnswer{exampleReport}, errors: []int{http.StatusForbidden}, timeout: bus.AuditVerifyTimeout,
 		}, auditVerify, (*api).verifyAudit),
 	}
 }

@@ -130,13 +130,13 @@ func (g *authMiddleware) handler(a *api, o *operation) http.HandlerFunc {
 		if err != nil {
 			release() // release first, because writeError drains the request body
 			if name := hostMismatch(r, g.cfg.Authorities); name != "" && bus.CodeOf(err) == bus.Unauthenticated {
-				w.Header().Set(bus.NameHeader, name)
+				w.Header().Set(bus.HostStatusHeader, name)
 			}
 			x.writeError(x.markNoEffect(err)) // the client may ask another node
 			return
 		}
 		defer release()
-		w.Header().Set(bus.RunHeader, g.runID)
+		w.Header().Set(bus.ProcessIDHeader, g.runID)
 		if x.caller != nil && g.cfg.NodeAddresses != nil {
 			w.Header().Set(bus.NodesHeader, g.cfg.NodeAddresses())
 		}
@@ -421,12 +421,12 @@ func (x *exchange) serve(a *api) {
 // hostMismatch returns what is wrong with the request's Host, or "" if the Host cannot have caused the
 // rejection. The result reveals nothing about the sender.
 func hostMismatch(r *http.Request, authorities []string) string {
-	asked := r.Header.Get(bus.AskedHeader)
+	asked := r.Header.Get(bus.RequestedHostHeader)
 	switch {
-	case asked != "" && !sig.Named(r, []string{asked}):
-		return bus.NameChanged
-	case !sig.Named(r, authorities):
-		return bus.NameUnknown
+	case asked != "" && !sig.HasAuthority(r, []string{asked}):
+		return bus.HostChanged
+	case !sig.HasAuthority(r, authorities):
+		return bus.HostUnknown
 	}
 	return ""
 }

@@ -37,7 +37,7 @@ func newTestServer(t *testing.T, edit func(*Config)) (*Server, *prometheus.Regis
 	}
 	t.Cleanup(nc.Close)
 	view, err := lease.New(lease.Config{
-		Conn: nc, Service: "membership", Node: "n1", Lease: lease.Longest,
+		Conn: nc, Service: "membership", Node: "n1", Lease: lease.MaxLease,
 		Keep: access.Keep{EncryptionKeys: true},
 	})
 	if err != nil {
@@ -53,7 +53,7 @@ func newTestServer(t *testing.T, edit func(*Config)) (*Server, *prometheus.Regis
 		Health: NewHealth(HealthConfig{
 			Node: "n1", View: view, Conn: nc, Log: log, Now: time.Now,
 			OutOfServiceReason: func() string { return "" }, DegradedReason: func() string { return "" },
-			MessageLoss: func() string { return "" }, OnMeasured: store.Measured,
+			MessageLoss: func() string { return "" }, OnMeasured: store.SetStreamHealth,
 		}),
 		Log:  log,
 		View: view, Store: store, Audit: audit.NewWriter(audit.Config{
@@ -61,7 +61,7 @@ func newTestServer(t *testing.T, edit func(*Config)) (*Server, *prometheus.Regis
 			Now: time.Now,
 		}),
 		Conn:  nc,
-		Lease: lease.Longest, Authorities: []string{"127.0.0.1:8470"},
+		Lease: lease.MaxLease, Authorities: []string{"127.0.0.1:8470"},
 		KeyRate: Rate{50, 200}, AddressRate: Rate{200, 800}, MaxRequests: 4, Metrics: reg,
 	}
 	if edit != nil {
@@ -302,7 +302,7 @@ func TestSlowBodyTimesOut(t *testing.T) {
 // the hook. The creator's requests do not use the hook's slots either.
 func TestHooksHaveSeparateConcurrencyLimit(t *testing.T) {
 	s, _ := newTestServer(t, nil) // with one slot for each member
-	creator := bus.UnheldKey()
+	creator := bus.RandomPublicKey()
 	speak := func(body io.Reader) hookResponse {
 		x := &exchange{auth: s.webhooks.auth, w: httptest.NewRecorder(), r: httptest.NewRequest(http.MethodPost, webhookPath, body)}
 		return s.webhooks.ingestMessage(x, &access.Access{User: bus.User{CreatedBy: creator.NKey(), Hook: &bus.Hook{}}}, "t")

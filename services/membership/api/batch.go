@@ -31,11 +31,11 @@ type batchRequest struct {
 // batchOperations returns the route for batches.
 func batchOperations() []operation {
 	slots := make(chan struct{}, maxConcurrentBatches)
-	return []operation{newOperation[batchRequest, bus.BatchAnswers](operationSpec{
+	return []operation{newOperation[batchRequest, bus.BatchResponses](operationSpec{
 		id: batchOperationID, method: http.MethodPost, path: "/v1/batch", tag: "cluster", summary: "Send several requests as one",
 		detail:   "Admins only. The requests run side by side, in no order, and each has its own answer. Each body is a JSON document in base64, and empty for a request without one. Files, large bodies and batches cannot be in a batch.",
 		body:     batchRequest{Requests: []bus.BatchRequest{{Method: http.MethodPut, Path: "/v1/rooms/ops/members/alice", Body: []byte(`{"role":"writer"}`)}}},
-		response: bus.BatchAnswers{Answers: []bus.BatchAnswer{{Status: http.StatusOK, Body: []byte(`{"what":"alice is writer of room ops"}`)}}},
+		response: bus.BatchResponses{Answers: []bus.BatchResponse{{Status: http.StatusOK, Body: []byte(`{"what":"alice is writer of room ops"}`)}}},
 		errors:   []int{http.StatusForbidden},
 	}, meShow, []int{http.StatusOK}, func(a *api, x *exchange, in *batchRequest) error {
 		if !x.caller.isAdmin() { // non-admins are rate limited per request
@@ -47,7 +47,7 @@ func batchOperations() []operation {
 		default:
 			return x.markNoEffect(bus.E(bus.Unavailable, "this node works on too many batches"))
 		}
-		out := bus.BatchAnswers{Answers: make([]bus.BatchAnswer, len(in.Requests))}
+		out := bus.BatchResponses{Answers: make([]bus.BatchResponse, len(in.Requests))}
 		var running sync.WaitGroup
 		for i, r := range in.Requests {
 			running.Go(func() { out.Answers[i] = x.serveBatchItem(a, r) })
@@ -60,7 +60,7 @@ func batchOperations() []operation {
 
 // serveBatchItem serves one request of a batch, with an id of its own in the log and the audit log. It
 // refuses the routes that read their body themselves, and other batches.
-func (x *exchange) serveBatchItem(a *api, in bus.BatchRequest) bus.BatchAnswer {
+func (x *exchange) serveBatchItem(a *api, in bus.BatchRequest) bus.BatchResponse {
 	w := &responseBuffer{header: http.Header{}}
 	y := &exchange{
 		auth: x.auth, w: w, r: x.r, body: in.Body, id: newRequestID(), start: x.auth.cfg.Now(),
@@ -89,7 +89,7 @@ func (x *exchange) serveBatchItem(a *api, in bus.BatchRequest) bus.BatchAnswer {
 		}
 		y.serve(a)
 	}()
-	return bus.BatchAnswer{Status: w.status, Effect: w.header.Get(bus.EffectHeader), Body: w.body.Bytes()}
+	return bus.BatchResponse{Status: w.status, Effect: w.header.Get(bus.EffectHeader), Body: w.body.Bytes()}
 }
 
 // responseBuffer is an http.ResponseWriter that buffers the response.

@@ -90,7 +90,7 @@ func (a *api) putBlob(x *exchange, in *putBlobRequest) error {
 		release, err := a.view.Decide(c.key, c.reauthorize)
 		release()
 		if err == nil && !same {
-			err = files.AlreadyExists(in.Room, in.Name)
+			err = files.AlreadyExistsError(in.Room, in.Name)
 		}
 		return x.writeResult(bus.BlobChange{Room: in.Room, Blob: old.BlobInfo, Already: true}, err)
 	}

@@ -94,7 +94,7 @@ func (c *Certificates) Watch(ctx context.Context, interval time.Duration, reload
 		case <-ctx.Done():
 			return
 		case <-reload:
-		case <-bus.NextBeat(time.Now(), interval):
+		case <-bus.NextTick(time.Now(), interval):
 			if c.newestModTime().Equal(c.current.Load().mtime) {
 				continue
 			}

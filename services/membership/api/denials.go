@@ -42,5 +42,5 @@ func (t *denialAuditor) recordDenial(c *caller, act action, about target, code b
 	if about.user != (bus.UserKey{}) {
 		e.User = about.user.NKey()
 	}
-	t.writer.Note(e)
+	t.writer.RecordAsync(e)
 }

@@ -33,8 +33,8 @@ var (
 		Invitations: []bus.RoomInvitation{{Room: "night", Role: bus.Reader, By: exampleAlice, Handle: "alice", At: exampleTime}},
 	}
 	exampleBudget = bus.Budget{
-		Rooms: bus.Share{Used: 3, Limit: 500}, Hooks: bus.Share{Used: 1, Limit: 500}, Changes: bus.Share{Used: 41, Limit: 5000},
-		Reserved: bus.Share{Used: 64 << 20, Limit: 512 << 20}, Stored: bus.Share{Used: 730211, Limit: 2 << 30},
+		Rooms: bus.QuotaUsage{Used: 3, Limit: 500}, Hooks: bus.QuotaUsage{Used: 1, Limit: 500}, Changes: bus.QuotaUsage{Used: 41, Limit: 5000},
+		Reserved: bus.QuotaUsage{Used: 64 << 20, Limit: 512 << 20}, Stored: bus.QuotaUsage{Used: 730211, Limit: 2 << 30},
 	}
 	exampleAccess = bus.AccessInfo{
 		User: exampleUser, Admitted: true, Reason: "active", Rooms: []bus.RoomGrant{exampleGrant},
@@ -64,14 +64,14 @@ var (
 		},
 	}, Nodes: []bus.ClusterNode{
 		{
-			Node: "n1", Status: bus.NodeServes, Faults: []bus.NodeFault{}, Warnings: []bus.NodeFault{},
+			Node: "n1", Status: bus.NodeServing, Faults: []bus.NodeFault{}, Warnings: []bus.NodeFault{},
 			Server: "2.15.3", MetaLeader: true, Replicas: 17, Leads: 9,
 			Space:        bus.NodeSpace{Used: 48 << 20, Reserved: 6 << 30, Limit: 16 << 30, Free: 91 << 30},
 			Streams:      []bus.NodeStream{{Stream: "ROOM_ops", Bytes: 42 << 20, MaxBytes: 64 << 20}},
 			Certificates: []bus.NodeCertificate{{Role: "api", NotAfter: exampleTime}}, Messages: []int64{120, 90, 4711},
 		},
 		{
-			Node: "n3", Status: bus.NodeAway, Why: "its store takes no writes: read-only file system",
+			Node: "n3", Status: bus.NodeOutOfService, Why: "its store takes no writes: read-only file system",
 			Faults: []bus.NodeFault{{
 				What: "its store takes no writes: read-only file system",
 				Next: "df -h /var/lib/unibus; dmesg | tail, on n3",

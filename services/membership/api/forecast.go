@@ -43,7 +43,7 @@ func (s *Server) UpdateForecast(ctx context.Context) {
 		return
 	}
 	limits, now := f.measureLimits(ctx), f.cfg.Now()
-	past, err := change.Usages(ctx, f.cfg.Store)
+	past, err := change.LoadUsageHistory(ctx, f.cfg.Store)
 	if err != nil {
 		return
 	}
@@ -51,19 +51,19 @@ func (s *Server) UpdateForecast(ctx context.Context) {
 	for i := range limits {
 		l := &limits[i]
 		today.Used[l.Name] = l.Used
-		var samples []bus.Sample
+		var samples []bus.UsageSample
 		for _, u := range past {
 			if used, known := u.Used[l.Name]; known {
-				samples = append(samples, bus.Sample{At: u.At, Used: used})
+				samples = append(samples, bus.UsageSample{At: u.At, Used: used})
 			}
 		}
-		l.Full = bus.FullAt(append(samples, bus.Sample{At: today.At, Used: l.Used}), l.Limit)
+		l.Full = bus.ForecastFull(append(samples, bus.UsageSample{At: today.At, Used: l.Used}), l.Limit)
 	}
 	f.mu.Lock()
 	again := f.limits != nil
 	f.mu.Unlock()
 	if n := len(past); again && (n == 0 || past[n-1].At.Format(time.DateOnly) != today.At.Format(time.DateOnly)) {
-		if err := change.KeepUsage(ctx, f.cfg.Store, today); err != nil {
+		if err := change.SaveUsage(ctx, f.cfg.Store, today); err != nil {
 			f.cfg.Log.Warn("how full the cluster is today is not stored; the next attempt follows", "err", err)
 		}
 	}
@@ -130,24 +130,24 @@ func (f *capacityForecaster) measureLimits(ctx context.Context) (out []bus.Limit
 	if reserved, may := f.cfg.Rooms.Space(ctx); may > 0 {
 		out = append(out, bus.Limit{
 			Name: limitRooms, What: "the space for durable rooms and files", Used: reserved,
-			Limit: int64(bus.MemberPart * float64(may)),
+			Limit: int64(bus.MemberStorageFraction * float64(may)),
 			Next:  "unibusctl room list",
 		})
 	}
-	if stored, limit, err := f.cfg.Blobs.Filled(ctx); err == nil {
+	if stored, limit, err := f.cfg.Blobs.Usage(ctx); err == nil {
 		out = append(out, bus.Limit{
 			Name: limitFiles, What: "the space for files", Used: stored, Limit: limit,
 			Next: "unibusctl room list",
 		})
 	}
-	for _, h := range change.Filled(f.cfg.Store) {
+	for _, h := range change.LastStreamHealth(f.cfg.Store) {
 		what := map[string]string{
 			stream.Users: "the records of users and rooms", stream.RoomKeys: "the keys of encrypted rooms",
 			stream.Handles: "the names of users", stream.Invites: "the invites",
 		}[strings.TrimPrefix(h.Stream, "KV_")]
 		if what != "" && h.LimitBytes > 0 {
 			out = append(out, bus.Limit{
-				Name: limitRecords + " " + h.Stream, What: what, Used: int64(h.Bytes), Limit: int64(bus.MemberPart * float64(h.LimitBytes)), //nolint:gosec // they fit
+				Name: limitRecords + " " + h.Stream, What: what, Used: int64(h.Bytes), Limit: int64(bus.MemberStorageFraction * float64(h.LimitBytes)), //nolint:gosec // they fit
 				Next: fmt.Sprintf("nats --context unibus-ops stream edit %s --max-bytes SIZE", h.Stream),
 			})
 		}
@@ -174,7 +174,7 @@ func (f *capacityForecaster) roomAndUserLimits() (out []bus.Limit) {
 		}
 	}
 	state := f.cfg.View.State()
-	hidden := bus.MaxHidden / 2 // an owner can hide twice as many
+	hidden := bus.MaxDeletedSetBytes / 2 // an owner can hide twice as many
 	if state.Level < 7 {
 		hidden = bus.MaxSequences / 2
 	}
@@ -188,7 +188,7 @@ func (f *capacityForecaster) roomAndUserLimits() (out []bus.Limit) {
 		if r.Exists() {
 			successStatus[state.NewestKey(r.Creator)]++
 		}
-		if bytes := r.Reserves(); bytes > 0 {
+		if bytes := r.ReservedBytes(); bytes > 0 {
 			reserved[state.Payer(r.ID)] += bytes
 		}
 	}

@@ -25,7 +25,7 @@ func (a *api) listForwarders(ctx context.Context, c *caller, in *listForwardersQ
 			return forwardsAnswer{}, err
 		}
 	}
-	all, err := change.Forwards(ctx, c.admin.Store)
+	all, err := change.ListForwarders(ctx, c.admin.Store)
 	if err != nil {
 		return forwardsAnswer{}, err
 	}
@@ -57,7 +57,7 @@ type forwardAnswer struct {
 // getForwarder succeeds even if the forwarder does not exist: an older node returns 404 for this route,
 // which the client must not mistake for a new forwarder.
 func (a *api) getForwarder(ctx context.Context, c *caller, in *forwarderPath) (forwardAnswer, error) {
-	f, err := change.Forward(ctx, c.admin.Store, in.Room, c.key, in.Name)
+	f, err := change.LoadForwarder(ctx, c.admin.Store, in.Room, c.key, in.Name)
 	return forwardAnswer{f, c.state.Now.UTC()}, err
 }
 
@@ -90,7 +90,7 @@ func (a *api) saveForwarder(ctx context.Context, c *caller, in *saveForwarderReq
 	case room.Encrypted:
 		f.Why = "" // it may quote a message
 	}
-	info, err := change.KeepForward(ctx, c.admin.Store, f, in.Revision)
+	info, err := change.SaveForwarder(ctx, c.admin.Store, f, in.Revision)
 	return forwardAnswer{info, info.Seen}, err
 }
 
@@ -98,12 +98,12 @@ func (a *api) saveForwarder(ctx context.Context, c *caller, in *saveForwarderReq
 // no series.
 func (s *Server) UpdateForwarderMetrics(ctx context.Context) {
 	g := s.webhooks.auth
-	all, err := change.Forwards(ctx, g.cfg.Store)
+	all, err := change.ListForwarders(ctx, g.cfg.Store)
 	if err != nil {
 		g.metrics.forwards.Reset()
 		return
 	}
-	count := map[string]int{bus.ForwardWorks: 0, bus.ForwardStuck: 0, bus.ForwardUnheld: 0}
+	count := map[string]int{bus.ForwarderActive: 0, bus.ForwarderStalled: 0, bus.ForwarderNoWorker: 0}
 	for _, f := range all {
 		count[f.Is]++
 	}
@@ -120,7 +120,7 @@ func forwarderOperations() []operation {
 			V: 1, Room: "alerts", User: exampleAlice, Name: "call", Next: 4712, At: exampleTime,
 			Holder: "mon1/3f9c", Since: exampleTime,
 		},
-		Handle: "alice", Seen: exampleTime, Is: bus.ForwardWorks, Revision: 15,
+		Handle: "alice", Seen: exampleTime, Is: bus.ForwarderActive, Revision: 15,
 	}
 	const path, notFoundNote = "/v1/rooms/{room}/forwards/{forward}", "A non-member gets 404, as for an unknown room."
 	errors := []int{http.StatusForbidden, http.StatusNotFound, http.StatusConflict}

@@ -34,7 +34,7 @@ const (
 	// An election takes up to 9 s, or two rounds if the votes are split, and the
 	// next measurement notices it. This value may be long: without a quorum the
 	// node loses its lease anyway.
-	leaderGrace = 2*lease.Longest + probeInterval + probeTimeout
+	leaderGrace = 2*lease.MaxLease + probeInterval + probeTimeout
 )
 
 // HealthConfig configures a Health.
@@ -144,7 +144,7 @@ func (h *Health) Run(ctx context.Context) {
 			h.probePosture(ctx)
 		}
 		if ok, _ := h.Ready(); ok {
-			pause = bus.Beat(began, probeInterval)
+			pause = bus.UntilNextTick(began, probeInterval)
 		}
 		select {
 		case <-ctx.Done():
@@ -190,7 +190,7 @@ func (h *Health) probeStreams(ctx context.Context) {
 	nctx, stop := context.WithTimeout(pctx, probeTimeout/3)
 	near, _ := h.cfg.Monitor.Streams(nctx, "CTRL") // if this fails, every stream is queried
 	stop()
-	reports := stream.HealthNear(pctx, h.cfg.Conn, near)
+	reports := stream.HealthFromMonitor(pctx, h.cfg.Conn, near)
 	cancel()
 	h.cfg.OnMeasured(began, reports)
 	now := h.cfg.Now()
@@ -311,14 +311,14 @@ func (h *Health) checks() []readinessCheck {
 	now := h.cfg.Now()
 	_, lease := h.cfg.View.Lease()
 	fault, away := cmp.Or(h.cfg.DegradedReason(), h.cfg.View.Fault()), h.cfg.OutOfServiceReason()
-	users := h.cfg.View.State().NewestUser()
+	users := h.cfg.View.State().LastUserSequence()
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	starting := h.startupStep
 	if !h.connected {
 		starting = cmp.Or(h.cfg.Certs.caMismatch(), starting)
 	}
-	if lost, _ := h.cfg.View.Setback(); lost != "" && starting != "" { // it may be the reason why the start takes so long
+	if lost, _ := h.cfg.View.DetectedRollback(); lost != "" && starting != "" { // it may be the reason why the start takes so long
 		starting = lost
 	}
 	return []readinessCheck{
@@ -398,9 +398,9 @@ func (h *Health) warning() string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, r := range h.reports {
-		if r.Filled() >= stream.NearLimit {
+		if r.UsedFraction() >= stream.UsageWarningThreshold {
 			return fmt.Sprintf("stream %s is filled to %.0f %%; at 80 %% members can change nothing in it", r.Stream,
-				100*r.Filled())
+				100*r.UsedFraction())
 		}
 	}
 	return ""
@@ -426,7 +426,7 @@ func (h *Health) report() (Report, bool) {
 		why = h.warning()
 	}
 	next := ""
-	if lost, _ := h.cfg.View.Setback(); lost != "" {
+	if lost, _ := h.cfg.View.DetectedRollback(); lost != "" {
 		next = lease.AcceptCommand
 	}
 	h.mu.Lock()

@@ -31,7 +31,7 @@ func (a *api) lastMessage(ctx context.Context, c *caller, in *lastMessageQuery) 
 	case !ok:
 		return out, roomNotFound(in.Room)
 	case !r.Durable:
-		return out, change.NotDurable(in.Room)
+		return out, change.NotDurableError(in.Room)
 	case c.state.Level < stream.Level8: // clients conclude from a success that every recorder honors conditions
 		return out, bus.E(bus.Conflict, "last values need a cluster of level 8, and this one has level %d", c.state.Level).
 			WithHint("unibusctl cluster rollout finish")

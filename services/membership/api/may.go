@@ -85,7 +85,7 @@ func (t target) checkRoomStatus(act action) error {
 // is not listed is forbidden to everybody.
 func may(s subject, act action, t target) error {
 	switch act {
-	case meShow, meEncryptionKey, meConsent, userShow, roomList, publishStreamOpen, admin.MemberAsk:
+	case meShow, meEncryptionKey, meConsent, userShow, roomList, publishStreamOpen, admin.AccessRequestCreate:
 		return nil // these concern the caller, or show only what the caller may see
 	case userList, admin.UserAdd, admin.UserSet, admin.UserRevoke, admin.UserSuspend, admin.UserResume,
 		connectionList, admin.ConnectionKick, admin.InviteCreate, inviteList, admin.InviteWithdraw, roomListAll, auditList, auditVerify, clusterShow, ssoShow, admin.SSOSet:
@@ -122,7 +122,7 @@ func may(s subject, act action, t target) error {
 			return nil
 		}
 		return authorizeRoomManagement(s, t, t.role == bus.Owner)
-	case admin.MemberRefuse:
+	case admin.AccessRequestDeny:
 		if s.key == t.user { // requesters may withdraw, whether or not the room exists
 			return nil
 		}

@@ -57,7 +57,7 @@ func (h *Health) collect(to metricSink) {
 	to.gauge(float64(h.cfg.Certs.NotAfter().Unix()), "unibus_tls_certificate_not_after_timestamp_seconds",
 		"Expiry of the API's certificate.", "role", "api")
 	state := h.cfg.View.State()
-	to.gauge(float64(len(state.Broken())), "unibus_kv_broken_records",
+	to.gauge(float64(len(state.UnreadableRecords())), "unibus_kv_broken_records",
 		"Records that cannot be decoded. Each denies access to its own key.")
 	users, rooms := map[[2]string]int{}, map[[3]string]int{}
 	for _, u := range state.Users() {
@@ -99,7 +99,7 @@ func (h *Health) collect(to metricSink) {
 		if r.LimitBytes > 0 {
 			to.gauge(float64(r.LimitBytes), "unibus_kv_limit_bytes",
 				"Size at which a stream refuses writes. Missing if the stream drops its oldest messages instead.", "stream", r.Stream)
-			to.gauge(r.Filled(), "unibus_kv_filled_ratio",
+			to.gauge(r.UsedFraction(), "unibus_kv_filled_ratio",
 				"Used part of a stream's limits. From 0.8 on members can change nothing.", "stream", r.Stream)
 		}
 	}
@@ -116,7 +116,7 @@ func collectSSOAccounts(to metricSink, state access.State) {
 	var newest time.Time
 	for _, u := range state.Users() {
 		a := u.Account
-		if a == nil || !a.Of(sso.SSOSettings) || u.Status == bus.Revoked {
+		if a == nil || !a.BelongsTo(sso.SSOSettings) || u.Status == bus.Revoked {
 			continue
 		}
 		if a.SeenAt.After(newest) {
@@ -135,7 +135,7 @@ func collectSSOAccounts(to metricSink, state access.State) {
 		to.gauge(float64(n), "unibus_accounts",
 			"Users with a company account: current, lacking (the newest token names no group that opens rooms, or no groups at all) or expired.", "is", is)
 	}
-	if sso.Renews() && !newest.IsZero() {
+	if sso.NeedsRefresh() && !newest.IsZero() {
 		to.gauge(float64(newest.Unix()), "unibus_account_newest_timestamp_seconds", "When the provider last vouched for anybody.")
 		to.gauge(float64(sso.Lasts)/3, "unibus_account_renewal_seconds",
 			"How often clients have the provider vouch for their users.")

@@ -63,9 +63,9 @@ func buildOpenAPI(version string) []byte {
 			headers["Retry-After"] = jsonObject{"description": "Seconds.", "schema": jsonObject{"type": "integer", "minimum": 1}}
 		case http.StatusUnauthorized:
 			headers["WWW-Authenticate"] = jsonObject{"schema": jsonObject{"type": "string"}}
-			headers[bus.NameHeader] = jsonObject{
-				"description": "unknown: the API does not accept the Host of the request. changed: the Host differs from the one in " + bus.AskedHeader + ".",
-				"schema":      enumSchema("", bus.NameUnknown, bus.NameChanged),
+			headers[bus.HostStatusHeader] = jsonObject{
+				"description": "unknown: the API does not accept the Host of the request. changed: the Host differs from the one in " + bus.RequestedHostHeader + ".",
+				"schema":      enumSchema("", bus.HostUnknown, bus.HostChanged),
 			}
 		}
 		responses[strconv.Itoa(status)] = jsonObject{

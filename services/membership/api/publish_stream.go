@@ -62,7 +62,7 @@ func publishStreamOperation() operation {
 				defer release()
 				defer x.auth.conns.onConnState(conn, http.StateClosed)
 				if early {
-					line.Shut(conn)
+					line.ForceClose(conn)
 					return
 				}
 				a.recorder.PublishStreams.Serve(conn, who)
@@ -78,6 +78,6 @@ func matchesTLSBinding(c *tls.ConnectionState, binding string) bool {
 	if c == nil {
 		return false
 	}
-	ours, err := line.Binding(c)
+	ours, err := line.ChannelBinding(c)
 	return err == nil && subtle.ConstantTimeCompare([]byte(ours), []byte(binding)) == 1
 }

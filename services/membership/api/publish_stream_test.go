@@ -30,7 +30,7 @@ func TestPublishStreamIsBoundToTLSConnection(t *testing.T) {
 			t.Fatal(err)
 		}
 		is := c.ConnectionState()
-		binding, err := line.Binding(&is)
+		binding, err := line.ChannelBinding(&is)
 		if err != nil {
 			t.Fatal(err)
 		}

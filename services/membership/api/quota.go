@@ -61,15 +61,15 @@ func (b *quotaManager) usageAndLimits(person access.Person) (*quotaUsage, bus.Me
 // quota returns the current quota of a person, without the stored files.
 func (b *quotaManager) quota(person access.Person) (bus.Budget, []bus.Room) {
 	a, limits := b.usageAndLimits(person)
-	successStatus, rooms := int64(len(b.view.State().RoomsOf(person))), b.view.State().PaidBy(person)
+	successStatus, rooms := int64(len(b.view.State().RoomsOf(person))), b.view.State().RoomsChargedTo(person)
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return bus.Budget{
-		Rooms:    bus.Share{Used: successStatus, Limit: limits.Rooms},
-		Hooks:    bus.Share{Used: b.view.State().HooksMadeBy(person), Limit: limits.Rooms},
-		Changes:  bus.Share{Used: int64(a.changes + 0.5), Limit: limits.Changes},
-		Reserved: bus.Share{Used: reservedBytes(rooms), Limit: limits.Reserved},
-		Stored:   bus.Share{Used: a.uploadingBytes, Limit: limits.Stored},
+		Rooms:    bus.QuotaUsage{Used: successStatus, Limit: limits.Rooms},
+		Hooks:    bus.QuotaUsage{Used: b.view.State().CountHooksCreatedBy(person), Limit: limits.Rooms},
+		Changes:  bus.QuotaUsage{Used: int64(a.changes + 0.5), Limit: limits.Changes},
+		Reserved: bus.QuotaUsage{Used: reservedBytes(rooms), Limit: limits.Reserved},
+		Stored:   bus.QuotaUsage{Used: a.uploadingBytes, Limit: limits.Stored},
 	}, rooms
 }
 
@@ -87,7 +87,7 @@ func (b *quotaManager) quotaWithFiles(ctx context.Context, person access.Person)
 // reservedBytes returns the space that the streams of the rooms may use on each node.
 func reservedBytes(rooms []bus.Room) (bytes int64) {
 	for _, r := range rooms {
-		bytes += r.Reserves()
+		bytes += r.ReservedBytes()
 	}
 	return bytes
 }
@@ -123,7 +123,7 @@ func (b *quotaManager) chargeChange(c *caller, act action, body int) error {
 		return nil
 	}
 	person := b.view.State().Person(c.key)
-	cost := changeCost(act, body, func() int { return b.view.State().LeftBy(person) })
+	cost := changeCost(act, body, func() int { return b.view.State().CountRetiredBy(person) })
 	a, limits := b.usageAndLimits(person)
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -157,7 +157,7 @@ func (b *quotaManager) lockQuota(ctx context.Context, creator access.Person) (a 
 // checkRoomGrowth checks whether a member may raise a room's reserved space to bytes. The whole room is
 // charged to that member from then on. The caller must update the room before it calls release.
 func (b *quotaManager) checkRoomGrowth(ctx context.Context, c *caller, r bus.Room, bytes int64) (release func(), err error) {
-	more := bytes - r.Reserves()
+	more := bytes - r.ReservedBytes()
 	own := more
 	if by := b.view.State().Payer(r.ID); more > 0 && by != c.key {
 		own = bytes

@@ -129,7 +129,7 @@ func (a *api) createRoom(ctx context.Context, c *caller, in *createRoomRequest) 
 		r.Retention = *in.Retention
 	}
 	if _, _, there := a.view.State().Room(r.Room); !there { // otherwise the Store refuses
-		bytes := bus.Room{Durable: r.Durable, Retention: r.Retention}.Reserves()
+		bytes := bus.Room{Durable: r.Durable, Retention: r.Retention}.ReservedBytes()
 		release, err := a.quotas.checkRoomQuota(ctx, c, in.target(c).user, 1, bytes, bytes)
 		if err != nil {
 			return bus.Change{}, err
@@ -161,7 +161,7 @@ func (c roomContents) Purge(ctx context.Context, id bus.RoomID) (err error) {
 	if err = errors.Join(err, c.blobs.PurgeRoom(ctx, id)); err == nil && r.Encrypted && r.Purged {
 		bound, cancel := context.WithTimeout(ctx, keyPurgeTimeout)
 		defer cancel()
-		_, _ = roomkeys.Forget(bound, c.store, r, nil)
+		_, _ = roomkeys.PruneKeys(bound, c.store, r, nil)
 	}
 	return err
 }
@@ -196,8 +196,8 @@ func (a *api) patchRoom(ctx context.Context, c *caller, in *patchRoomRequest) (b
 	}
 	p.RestrictQueues = in.RestrictQueues
 	r, _, _ := a.view.State().Room(in.Room)
-	if next, err := p.Apply(r); err == nil && next.Reserves() != r.Reserves() && r.Status == bus.RoomActive {
-		release, err := a.quotas.checkRoomGrowth(ctx, c, r, next.Reserves())
+	if next, err := p.Apply(r); err == nil && next.ReservedBytes() != r.ReservedBytes() && r.Status == bus.RoomActive {
+		release, err := a.quotas.checkRoomGrowth(ctx, c, r, next.ReservedBytes())
 		if err != nil {
 			return bus.Change{}, err
 		}
@@ -236,7 +236,7 @@ func (a *api) listMessages(ctx context.Context, c *caller, in *listMessagesQuery
 	case !ok:
 		return out, roomNotFound(in.Room)
 	case !r.Durable:
-		return out, change.NotDurable(in.Room)
+		return out, change.NotDurableError(in.Room)
 	case r.Purged:
 		return out, nil
 	}

@@ -54,7 +54,7 @@ func (g *authMiddleware) buildSSOOffer(x *exchange) (bus.SSOOffer, error) {
 	challenge, err := g.ssoVerifier.Challenge()
 	return bus.SSOOffer{
 		Issuer: provider.Issuer, ClientID: provider.Client, Redirect: cmp.Or(provider.Redirect, bus.SSORedirect),
-		Renews: provider.Renews(), Challenge: challenge,
+		Renews: provider.NeedsRefresh(), Challenge: challenge,
 		Scopes: provider.Scopes, Params: provider.Params, ClientSecret: provider.ClientSecret, CA: provider.CA,
 	}, err
 }

@@ -142,7 +142,7 @@ func (a *api) getUser(ctx context.Context, c *caller, in *userPath) (userAnswer,
 	d, err := c.admin.User(ctx, string(in.User))
 	if !c.isAdmin() && d.SignPub != c.key {
 		d.Rooms, d.Account = []bus.RoomGrant{}, nil // only admins see the rooms of other users, and their groups
-		d.Invitations, d.Consent = []bus.RoomInvitation{}, (*bus.Consent)(nil).Listed()
+		d.Invitations, d.Consent = []bus.RoomInvitation{}, (*bus.Consent)(nil).WithNonNilLists()
 	}
 	return userAnswer{d}, err
 }
@@ -257,7 +257,7 @@ func (a *api) rotateUser(ctx context.Context, c *caller, in *rotateRequest) (bus
 	}
 	done, err := c.admin.Change(ctx, admin.UserRotate, bus.AuditEntry{User: from.NKey(), Detail: "to " + next.NKey()},
 		func() (change.Result, error) {
-			return c.admin.Store.RotateUserInto(ctx, from, next, admissions)
+			return c.admin.Store.RotateUserWithAdmissions(ctx, from, next, admissions)
 		})
 	if err == nil && !done.Already && from == c.key {
 		a.metrics.selfRotations.Inc()

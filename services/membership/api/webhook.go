@@ -152,11 +152,11 @@ func (s *webhookHandler) handlePost(x *exchange) hookResponse {
 func authenticateHook(state access.State, r *http.Request) (*access.Access, *signedBody) {
 	secret := requestSecret(r)
 	hash := bus.HashHookSecret(secret)
-	if a := state.SecretOf(hash); a.Speaks(hash, state.Now) {
+	if a := state.HookBySecret(hash); a.MayPostWithSecret(hash, state.Now) {
 		return a, nil
 	}
 	a := state.SignedHook(bus.Handle(secret))
-	if a == nil || !a.Writes(a.User.Hook.Room, state.Now) {
+	if a == nil || !a.MayPublish(a.User.Hook.Room, state.Now) {
 		return nil, nil
 	}
 	if body := newSignedBody(r, a.User.Hook, state.Now); body != nil {
@@ -378,7 +378,7 @@ func (s *Server) WarnExpiringHooks(ctx context.Context) {
 	for _, h := range hooks {
 		a, err := state.Access(h.SignPub)
 		// A warning in the name of a hook that expects messages would count as one. Such a hook is never silent unnoticed.
-		if err != nil || a == nil || !a.Writes(h.Room, state.Now) || h.ExpectSeconds > 0 {
+		if err != nil || a == nil || !a.MayPublish(h.Room, state.Now) || h.ExpectSeconds > 0 {
 			continue
 		}
 		from, text := expiryWarningStart(a.User), expiryWarning(a.User, state.Now)

@@ -142,7 +142,7 @@ func decompress(coding string, body []byte, bodyTruncated bool) (text []byte, tr
 // the sender does not name it.
 func toUTF8(charset string, text []byte) ([]byte, error) {
 	if len(text) >= 2 && (text[0] == 0 || text[1] == 0 || text[0] >= 0xfe || bytes.HasPrefix(text, []byte("\ufeff"))) {
-		return bus.Text(text), nil
+		return bus.NormalizeText(text), nil
 	}
 	if charset == "" || utf8.Valid(text) && !strings.HasPrefix(strings.ToLower(charset), "utf-16") {
 		return text, nil

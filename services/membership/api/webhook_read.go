@@ -205,7 +205,7 @@ func (s *webhookHandler) longPoll(x *exchange, hash string, hook bus.User, q rea
 // state. An error means that this node has no lease.
 func (s *webhookHandler) authorizeReader(hash string, fn func(state access.State)) (a *access.Access, err error) {
 	err = s.auth.cfg.View.Recheck(func(state access.State) error {
-		if a = access.Hears(state, hash); a != nil {
+		if a = access.LookupReadToken(state, hash); a != nil {
 			fn(state)
 		}
 		return nil
@@ -285,7 +285,7 @@ func encodeReadResponse(state access.State, room bus.RoomID, q readQuery, found 
 		} else if u.Hook != nil && u.Hook.Room == room {
 			by, hook = u.Handle, u.Hook.Name
 		}
-		_ = lines.Encode(m.Heard(room, by, hook, m.Seq+1)) // only valid documents
+		_ = lines.Encode(m.ToReceived(room, by, hook, m.Seq+1)) // only valid documents
 	}
 	last := cursorLine{Next: next}
 	if q.includeTime {

@@ -35,7 +35,7 @@ func newSignedBody(r *http.Request, h *bus.Hook, now time.Time) *signedBody {
 		}
 	}
 	all := []io.Writer{}
-	for _, secret := range h.Good(now) {
+	for _, secret := range h.ValidSecrets(now) {
 		if secret.Signing != "" {
 			mac := hmac.New(sha256.New, []byte(secret.Signing))
 			s.macs, all = append(s.macs, mac), append(all, mac)

@@ -43,19 +43,19 @@ func (a *Announcer) Announce(ctx context.Context) {
 func publishAnnouncement(ctx context.Context, r *Recorder, state access.State, a access.Announcement) bool {
 	if room, _, _ := state.Room(a.Room); !room.Durable {
 		if state.Now.Sub(a.At) < maxLiveAnnouncementAge {
-			if err := r.cfg.Conn.Publish(bus.RoomSubject(a.Room, bus.Nodes(), a.Topic), []byte(a.Text)); err != nil {
+			if err := r.cfg.Conn.Publish(bus.RoomSubject(a.Room, bus.SystemKey(), a.Topic), []byte(a.Text)); err != nil {
 				return false
 			}
 		}
 		return true
 	}
-	last, err := r.LastMessage(ctx, a.Room, bus.Nodes(), a.Topic)
+	last, err := r.LastMessage(ctx, a.Room, bus.SystemKey(), a.Topic)
 	if err != nil || !last.Time.IsZero() {
 		return err == nil
 	}
 	id := nats.Header{bus.MessageIDHeader: {a.Topic}} // another node may publish it at the same moment
 	result := r.Publish(ctx, a.Room, Message{
-		Sender: bus.Nodes(), RateKey: bus.Nodes(), Topic: a.Topic, Header: id,
+		Sender: bus.SystemKey(), RateKey: bus.SystemKey(), Topic: a.Topic, Header: id,
 		Data: []byte(a.Text), fromSystem: true,
 	})
 	if result.Seq == 0 {

@@ -93,7 +93,7 @@ func FuzzStoredHeaders(f *testing.F) {
 	f.Add(expectTopic, "1", expectSubject, "store.ops.*.a")
 	f.Add("Nats-Msg-Id", "a\r\nNats-Rollup: all", "tracestate", "a=b")
 	f.Add("traceſtate", "a", "Nats-TTL", "1s")
-	sender := bus.Nodes()
+	sender := bus.SystemKey()
 	f.Fuzz(func(t *testing.T, name1, value1, name2, value2 string) {
 		got, err := storedHeaders("ops", sender, header(name1, value1, name2, value2), stream.Level8)
 		if err != nil {

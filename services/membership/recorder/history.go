@@ -132,7 +132,7 @@ func (r *Recorder) readPage(ctx context.Context, room bus.RoomID, after uint64, 
 	if !since.IsZero() {
 		req.Seq, req.StartTime = 0, &since
 	}
-	msgs, more, err := stream.Direct(ctx, r.cfg.Conn, bus.RoomStream(room), req)
+	msgs, more, err := stream.DirectGet(ctx, r.cfg.Conn, bus.RoomStream(room), req)
 	if err != nil {
 		return Page{}, historyUnavailable(room, err)
 	}
@@ -207,7 +207,7 @@ func (r *Recorder) fillGaps(ctx context.Context, room bus.RoomID, first uint64, 
 		return read, nil
 	}
 	out, size := []bus.StoredMessage{}, 0
-	err = replica.Between(ctx, r.cfg.Conn, bus.RoomStream(room), first, last, func(m stream.Message) error {
+	err = replica.ReadRange(ctx, r.cfg.Conn, bus.RoomStream(room), first, last, func(m stream.Message) error {
 		s, err := r.toStoredMessage(room, m)
 		if err != nil {
 			return err

@@ -79,7 +79,7 @@ func (r *Recorder) lastBySubject(ctx context.Context, room bus.RoomID, subject s
 // this need not be exact. checkLimits has added the message to the room's usage.
 func (r *Recorder) checkStateSpace(n *room, subject string) *bus.Recorded {
 	r.mu.Lock()
-	limit := n.retention.Filled().MaxBytes
+	limit := n.retention.WithDefaults().MaxBytes
 	nearlyFull := n.usage.bytes+n.usage.bytesSince > limit-limit/stateReserveDivisor
 	r.mu.Unlock()
 	if !nearlyFull {
@@ -113,7 +113,7 @@ func (r *Recorder) startOfNewest(ctx context.Context, room bus.RoomID, last uint
 	defer cancel()
 	for after := low; low < high; after = low + (high-low)/2 { // begins with 0, because most rooms fit into a page
 		request := map[string]any{"seq": after + 1, "batch": 1, "next_by_subj": bus.StoreSubscribe(room)}
-		first, _, err := stream.Direct(ctx, r.cfg.Conn, bus.RoomStream(room), request)
+		first, _, err := stream.DirectGet(ctx, r.cfg.Conn, bus.RoomStream(room), request)
 		if err != nil {
 			return 0, historyUnavailable(room, err)
 		}

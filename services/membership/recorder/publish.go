@@ -96,7 +96,7 @@ func (r *Recorder) LastMessage(
 // accept such a message, and it takes no more than an eighth of the room's space.
 func (r *Recorder) MaxPayload(retention bus.Retention) int {
 	most := r.cfg.Conn.MaxPayload() - bus.MaxHeaderBytes - maxSystemHeaderBytes
-	return int(max(0, min(most, retention.Filled().MaxBytes/8)))
+	return int(max(0, min(most, retention.WithDefaults().MaxBytes/8)))
 }
 
 // waitForRoom returns a room that this node records, or nil if it does not record the

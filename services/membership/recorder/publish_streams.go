@@ -76,12 +76,12 @@ func (l *PublishStreams) Serve(conn net.Conn, who Caller) {
 	o := &streamConn{
 		caller: who, conn: conn, out: line.NewOutbox(conn, maxUnreadAckBytes), closed: make(chan struct{}),
 		slots:   make(chan struct{}, maxQueuedPerStream),
-		session: access.Session{Start: now, Revision: who.Access.Newest, Ends: who.Access.Ends(), Rooms: who.Access.Rooms},
+		session: access.Session{Start: now, Revision: who.Access.Newest, Ends: who.Access.CredentialExpiry(), Rooms: who.Access.Rooms},
 	}
 	o.lastActive.Store(now.UnixNano())
 	o.close = sync.OnceFunc(func() {
 		close(o.closed)
-		line.Shut(conn)
+		line.ForceClose(conn)
 	})
 	defer o.close()
 	if !l.addConn(o) {
@@ -235,7 +235,7 @@ type queuedMessage struct {
 
 func (q *queuedMessage) sendAck(result bus.Recorded) {
 	q.conn.acks.Add(1)
-	if !q.conn.out.Put(line.Answer{ID: q.id, Recorded: result}) {
+	if !q.conn.out.Put(line.Ack{ID: q.id, Recorded: result}) {
 		q.conn.close() // the client is not reading its acks
 	}
 }
@@ -343,6 +343,6 @@ func (l *PublishStreams) sendQueued(n *room, q *queuedMessage, blockedSince *tim
 // subscribeQueries subscribes to the requests that list or close publish streams.
 func (l *PublishStreams) subscribeQueries() (stop func(), err error) {
 	cfg := l.r.cfg.View.Config()
-	sub, err := line.Tell(cfg.Conn, cfg.Node, l.listConns)
+	sub, err := line.ServeQueries(cfg.Conn, cfg.Node, l.listConns)
 	return func() { _ = sub.Unsubscribe() }, err
 }

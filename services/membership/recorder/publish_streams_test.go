@@ -16,7 +16,7 @@ import (
 // would not receive those messages.
 func TestPublishStreamRejectsConvertedRoom(t *testing.T) {
 	node, client := net.Pipe()
-	defer line.Shut(client)
+	defer line.ForceClose(client)
 	busy := batch{flushing: true} // so that an accepted message waits
 	r := &Recorder{rooms: map[bus.RoomID]*room{"born": {batch: busy}, "grown": {batch: busy, wasPlain: true}}}
 	lines, o := newPublishStreams(r), &streamConn{out: line.NewOutbox(node, maxUnreadAckBytes), slots: make(chan struct{}, 2)}
@@ -33,7 +33,7 @@ func TestPublishStreamRejectsConvertedRoom(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if said, err := line.ReadAnswer(frame); err != nil || said.ID != 1 || said.Code != bus.Unavailable {
+	if said, err := line.ReadAck(frame); err != nil || said.ID != 1 || said.Code != bus.Unavailable {
 		// so the client falls back to NATS subjects
 		t.Errorf("%+v, %v", said, err)
 	}
@@ -42,7 +42,7 @@ func TestPublishStreamRejectsConvertedRoom(t *testing.T) {
 // Waiting messages count against the memory limit with their whole frame, also without a payload.
 func TestWholeFramesCountAgainstTheMemoryLimit(t *testing.T) {
 	node, client := net.Pipe()
-	defer line.Shut(client)
+	defer line.ForceClose(client)
 	const frame, fit = 64 << 10, maxPendingBytes / (64 << 10)
 	busy := &room{batch: batch{flushing: true}} // so that an accepted message waits
 	r := &Recorder{rooms: map[bus.RoomID]*room{"ops": busy}, metrics: newMetrics(prometheus.NewRegistry())}

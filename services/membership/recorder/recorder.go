@@ -174,7 +174,7 @@ func (r *Recorder) Run(ctx context.Context) {
 			r.PublishStreams.shutdown()
 			return
 		case <-r.cfg.Changed:
-		case <-bus.NextBeat(began, syncInterval):
+		case <-bus.NextTick(began, syncInterval):
 		}
 	}
 }
@@ -259,7 +259,7 @@ func (r *Recorder) cleanUpRooms(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, cleanupTimeout)
 	defer cancel()
 	for _, rec := range r.cfg.View.State().DurableRooms() {
-		if !rec.Gone() { // a restore can take a purge back
+		if !rec.MustPurge() { // a restore can take a purge back
 			r.mu.Lock()
 			delete(r.purged, rec.ID)
 			r.mu.Unlock()
@@ -267,7 +267,7 @@ func (r *Recorder) cleanUpRooms(ctx context.Context) {
 		switch {
 		case ctx.Err() != nil:
 			return
-		case rec.Gone():
+		case rec.MustPurge():
 			r.purgeOnce(ctx, rec.ID)
 		case rec.Hidden != "":
 			r.eraseOnce(ctx, rec.ID, rec.Hidden)
@@ -281,7 +281,7 @@ func (r *Recorder) purgeOnce(ctx context.Context, id bus.RoomID) {
 	r.mu.Lock()
 	done := r.purged[id]
 	r.mu.Unlock()
-	if now, _, _ := r.cfg.View.State().Room(id); done || !now.Gone() { // a restore may have begun since
+	if now, _, _ := r.cfg.View.State().Room(id); done || !now.MustPurge() { // a restore may have begun since
 		return
 	}
 	if err := r.Purge(ctx, id); err != nil {

@@ -91,7 +91,7 @@ func (w *SilenceWatcher) checkHook(ctx context.Context, u bus.User, h *watchedHo
 	r, topic := w.Recorder, "alert.silence."+string(u.Handle)
 	h.hasNoOpenAlert = false
 	// The alert is read first. Then a node that sees another node's resolution also sees the message that has caused it.
-	stored, err := r.LastMessage(ctx, u.Hook.Room, bus.Nodes(), topic)
+	stored, err := r.LastMessage(ctx, u.Hook.Room, bus.SystemKey(), topic)
 	if err != nil {
 		return err
 	}
@@ -110,7 +110,7 @@ func (w *SilenceWatcher) checkHook(ctx context.Context, u bus.User, h *watchedHo
 		m := newSilenceMessage(u, h.lastMessageAt, last, now)
 		data, _, report := m.Encode(bus.MaxHeaderBytes)
 		result := r.Publish(ctx, u.Hook.Room, Message{
-			Sender: bus.Nodes(), RateKey: bus.Nodes(), Topic: topic, Data: data, fromSystem: true,
+			Sender: bus.SystemKey(), RateKey: bus.SystemKey(), Topic: topic, Data: data, fromSystem: true,
 			Header: nats.Header{bus.MessageIDHeader: {m.ID}, hook.AlertsHeader: {report}},
 		})
 		if result.Seq == 0 {

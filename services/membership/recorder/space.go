@@ -68,7 +68,7 @@ func evictsRetained(retention bus.Retention, s roomUsage, size int64, now time.T
 	if retention.State { // its stream never evicts: see checkStateSpace
 		return false
 	}
-	retention = retention.Filled()
+	retention = retention.WithDefaults()
 	return s.projectedSize(size) > retention.MaxBytes && now.Sub(s.oldest) < time.Duration(retention.MinAgeSeconds)*time.Second
 }
 
@@ -80,7 +80,7 @@ func (r *Recorder) checkLimits(n *room, m Message, size int64) *bus.Recorded {
 	}
 	now := r.cfg.Now()
 	r.mu.Lock()
-	limit := n.retention.Filled().MaxBytes
+	limit := n.retention.WithDefaults().MaxBytes
 	outdated := n.usage.isStale(limit, size, now)
 	r.mu.Unlock()
 	if outdated {
@@ -210,7 +210,7 @@ func (r *Recorder) Space(ctx context.Context) (reserved, capacity int64) {
 func (r *Recorder) knownSpace() (reserved, capacity int64) {
 	reserved = files.StreamBytes
 	for _, room := range r.cfg.View.State().DurableRooms() {
-		reserved += room.Reserves()
+		reserved += room.ReservedBytes()
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()

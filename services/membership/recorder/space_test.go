@@ -22,7 +22,7 @@ func newRecorder(t *testing.T) *Recorder {
 		t.Fatal(err)
 	}
 	t.Cleanup(nc.Close)
-	view, err := lease.New(lease.Config{Conn: nc, Service: "membership", Node: "n1", Lease: lease.Longest})
+	view, err := lease.New(lease.Config{Conn: nc, Service: "membership", Node: "n1", Lease: lease.MaxLease})
 	if err != nil {
 		t.Fatal(err)
 	}

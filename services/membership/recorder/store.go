@@ -52,10 +52,10 @@ func (m Message) size() int { return max(m.wireSize, len(m.Data)) }
 // canWrite reports whether a message may be stored in a room.
 func canWrite(view *lease.View, state access.State, id bus.RoomID, m Message) bool {
 	if m.fromSystem {
-		return access.Announces(state, id)
+		return access.AcceptsAnnouncements(state, id)
 	}
 	a, err := view.Access(m.Sender)
-	return err == nil && a != nil && a.Writes(id, state.Now)
+	return err == nil && a != nil && a.MayPublish(id, state.Now)
 }
 
 // clusterSize is the number of nodes that share a room's subject traffic. Publish stream messages all
@@ -225,7 +225,7 @@ func (r *Recorder) addPending(p *pendingMessage, m Message) (token string, rejec
 	}
 	p.share = n.shareFor(m.RateKey)
 	// An update of a state room frees the space that it takes.
-	if !n.isState && !p.share.reserve(p.storedSize, n.retention.Filled(), p.sentAt) {
+	if !n.isState && !p.share.reserve(p.storedSize, n.retention.WithDefaults(), p.sentAt) {
 		return "", r.reject("share", bus.Conflict,
 			"you have filled your part of this room, which keeps messages for a while; an owner gives it more space: unibusctl room set "+string(n.id)+" --max-bytes SIZE")
 	}
@@ -312,7 +312,7 @@ func (r *Recorder) handlePubAck(m *nats.Msg) {
 		p.onResult(*r.rejectFullState(p.room.id))
 	case err != nil || ack.Error != nil || ack.Stream != bus.RoomStream(p.room.id) || ack.Seq == 0:
 		r.refundShare(p)
-		if ack.Error == nil || !stream.IsTaken(ack.Error) { // a slow stream gets each message again while it stores it
+		if ack.Error == nil || !stream.IsDuplicateInFlight(ack.Error) { // a slow stream gets each message again while it stores it
 			r.cfg.Log.Warn("a message is not stored", "room", p.room.id, "answer", string(m.Data[:min(len(m.Data), 200)]))
 		}
 		p.onResult(*r.reject("not_stored", bus.Unavailable, "not stored; try again"))
@@ -343,7 +343,7 @@ func (r *Recorder) handlePubAck(m *nats.Msg) {
 // subject, because a sender could use one to make this service publish in its own
 // name.
 func (r *Recorder) replyToSender(id bus.RoomID, reply string, sender bus.UserKey, result bus.Recorded) {
-	if reply == "" || !bus.OwnInbox(sender, reply) {
+	if reply == "" || !bus.IsOwnInbox(sender, reply) {
 		return
 	}
 	if err := r.publishJSON(reply, newStockAck(id, result)); err != nil {

@@ -27,7 +27,7 @@ func ensureStream(ctx context.Context, r *Recorder, room bus.RoomID, retention b
 	r.mu.Lock()
 	recorded := r.rooms[room] != nil
 	r.mu.Unlock()
-	return history.Keep(ctx, r.cfg.Conn, r.cfg.View.State(), room, retention, hidden, r.cfg.View.Level(), recorded)
+	return history.EnsureUnlessLost(ctx, r.cfg.Conn, r.cfg.View.State(), room, retention, hidden, r.cfg.View.Level(), recorded)
 }
 
 // Shrink reduces the stream of an archived room to its content; see history.Shrink.
@@ -42,14 +42,14 @@ func (r *Recorder) Erase(ctx context.Context, room bus.RoomID, seq uint64) (away
 
 // NotifyHidden tells subscribers that a message was hidden, so that they stop showing it.
 func (r *Recorder) NotifyHidden(room bus.RoomID, seq uint64) {
-	if err := r.publishJSON(bus.FeedTip(room), bus.Tip{Seq: seq, Hidden: seq}); err != nil {
+	if err := r.publishJSON(bus.StreamHeadSubject(room), bus.StreamHead{Seq: seq, Hidden: seq}); err != nil {
 		r.cfg.Log.Warn("members are not told of a hidden message", "room", room, "seq", seq, "err", err)
 	}
 }
 
 // Oldest returns the lowest sequence that a message can have; see history.OldestSequence.
 func (r *Recorder) Oldest(ctx context.Context, room bus.RoomID) uint64 {
-	return history.Oldest(ctx, r.cfg.Conn, room)
+	return history.OldestSequence(ctx, r.cfg.Conn, room)
 }
 
 // Sender returns the sender of a stored message; see history.Sender.

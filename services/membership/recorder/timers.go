@@ -69,19 +69,19 @@ func (r *Recorder) expirePending(now time.Time) {
 // publishStreamHeads publishes the stream heads that are due.
 func (r *Recorder) publishStreamHeads(now time.Time) {
 	r.mu.Lock()
-	due := map[bus.RoomID]bus.Tip{}
+	due := map[bus.RoomID]bus.StreamHead{}
 	for id, n := range r.rooms {
 		if n.lastSeq == 0 || n.headsSent == len(headAnnounceDelays) || now.Before(n.nextHeadAt) {
 			continue
 		}
-		due[id] = bus.Tip{Seq: n.lastSeq}
+		due[id] = bus.StreamHead{Seq: n.lastSeq}
 		if n.headsSent++; n.headsSent < len(headAnnounceDelays) {
 			n.nextHeadAt = now.Add(headAnnounceDelays[n.headsSent] - headAnnounceDelays[n.headsSent-1])
 		}
 	}
 	r.mu.Unlock()
 	for id, t := range due {
-		if err := r.publishJSON(bus.FeedTip(id), t); err != nil {
+		if err := r.publishJSON(bus.StreamHeadSubject(id), t); err != nil {
 			r.cfg.Log.Debug("members are not told how far a room is", "room", id, "err", err)
 		}
 	}
