@@ -124,14 +124,6 @@ func runProfileSave(a *app, name string) error {
 		p.Nodes = there.Nodes
 	}
 	p.FixedAddresses = there.FixedAddresses
-	if slices.Equal(there.APIURLs, p.APIURLs) { // the same cluster
-		p.Nodes = there.Nodes
-	}
-	p.FixedAddresses = there.FixedAddresses
-	if slices.Equal(there.APIURLs, p.APIURLs) { // the same cluster
-		p.Nodes = there.Nodes
-	}
-	p.FixedAddresses = there.FixedAddresses
 	if bus.CodeOf(err) != bus.NotFound && !reflect.DeepEqual(there, p) {
 		if err := a.Confirm(fmt.Sprintf("replace profile %s, which has other settings?", p.Name)); err != nil {
 			return err

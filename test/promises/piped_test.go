@@ -100,7 +100,10 @@ func runPiped(t *testing.T, r release, steps []step) (printed [][]string) {
 			t.Fatal(err)
 		}
 	}
-	values, paths := []string{"{dir}", c.Dir, "{api}", c.APIURL(1), "{nats}", c.NATSURL(1)}, strings.NewReplacer(c.Dir, "DIR", dir, "DIR")
+	// A profile that begins with all addresses has none to learn, and so lists the same in every release.
+	apis := c.APIURL(1) + "," + c.APIURL(2) + "," + c.APIURL(3)
+	values := []string{"{dir}", c.Dir, "{api}", c.APIURL(1), "{apis}", apis, "{nats}", c.NATSURL(1)}
+	paths := strings.NewReplacer(c.Dir, "DIR", dir, "DIR")
 	for _, s := range steps {
 		args := append(strings.Fields(strings.NewReplacer(values...).Replace(s.line)), "--yes")
 		if s.json {
