@@ -90,10 +90,25 @@ func ListForwarders(ctx context.Context, s *Store) ([]bus.ForwardInfo, error) {
 		room, _, _ := state.Room(f.Room)
 		return f.Ended || room.Status != bus.RoomActive
 	})
+	all = withoutReplaced(all, func(f bus.ForwardInfo) bool {
+		user, _, _ := state.User(f.User)
+		m, _, _ := state.Membership(f.Room, f.User)
+		return user.Status == bus.Revoked || m.Status != bus.Present
+	})
 	slices.SortFunc(all, func(a, b bus.ForwardInfo) int {
 		return cmp.Or(cmp.Compare(a.Room, b.Room), cmp.Compare(a.Name, b.Name), cmp.Compare(a.Handle, b.Handle))
 	})
 	return all, err
+}
+
+// withoutReplaced leaves out each orphaned forwarder for which another user runs one with the same room and name. Only
+// its own user could remove an orphan. Without a replacement it stays in the list, because nobody does its work.
+func withoutReplaced(all []bus.ForwardInfo, isOrphan func(bus.ForwardInfo) bool) []bus.ForwardInfo {
+	return slices.DeleteFunc(slices.Clone(all), func(f bus.ForwardInfo) bool {
+		return isOrphan(f) && slices.ContainsFunc(all, func(other bus.ForwardInfo) bool {
+			return other.Room == f.Room && other.Name == f.Name && !isOrphan(other)
+		})
+	})
 }
 
 // listAllForwarders also returns removed forwarders. Every node polls it, so it reads keys directly: creating a

@@ -6,8 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net/url"
 	"os"
+	"slices"
 	"slices"
 	"strconv"
 	"strings"
@@ -156,10 +158,21 @@ func (p *pagerCommand) configure(a *app, c *cli.Context) error {
 	case p.server.User != nil && c.String("ntfy") != "":
 		a.Infof("WARNING: all users of this machine can read the password in --ntfy: move it to the file of --env-file")
 	}
-	for name, value := range file { // the command may need secrets of its own
-		p.Forwarder.Environ = append(p.Forwarder.Environ, name+"="+value)
+	for _, name := range slices.Sorted(maps.Keys(file)) { // the command may need secrets of its own
+		p.Forwarder.Environ = append(p.Forwarder.Environ, name+"="+file[name])
+		if !p.usesVariable(name) { // a misspelled FIRST would page the wrong people
+			a.WarnAlways("%s in --env-file is not a setting of the pager, and COMMAND does not mention it", name)
+		}
 	}
 	return nil
+}
+
+// usesVariable reports whether a variable of --env-file has a visible use. Under systemd the file is also the environment.
+func (p *pagerCommand) usesVariable(name string) bool {
+	return slices.Contains([]string{"ROOM", "NTFY_USER", "NTFY_PASSWORD", "NTFY_TOKEN"}, name) ||
+		slices.ContainsFunc(p.settings(), func(s pagerSetting) bool { return s.variable == name }) ||
+		strings.HasPrefix(name, "UNIBUS_") || strings.HasPrefix(name, "SSL_CERT_") || strings.HasSuffix(strings.ToUpper(name), "_PROXY") ||
+		strings.Contains(p.Forwarder.Command, name)
 }
 
 // readEnvFile returns the assignments in a file, or none if path is empty.

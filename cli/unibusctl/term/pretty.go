@@ -2,6 +2,7 @@ package term
 
 import (
 	"fmt"
+	"math"
 	"io"
 	"regexp"
 	"strings"
@@ -97,9 +98,12 @@ func Pluralize(n int, noun string) string {
 	return fmt.Sprintf("%d %s", n, noun)
 }
 
-// PrintFields prints name-value pairs in two columns. Long values wrap within their column.
+// PrintFields prints name-value pairs in two columns. At a terminal, long values wrap within their column.
 func (c *Console) PrintFields(fields [][2]string) error {
-	width, _ := c.Out.size()
+	width, isTerminal := c.Out.size()
+	if !isTerminal {
+		width = math.MaxInt32
+	}
 	column := strings.Repeat(" ", widestTerm(fields)+len(":  "))
 	var b strings.Builder
 	for _, f := range fields {
