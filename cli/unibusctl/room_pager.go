@@ -10,7 +10,6 @@ import (
 	"net/url"
 	"os"
 	"slices"
-	"slices"
 	"strconv"
 	"strings"
 	"time"

@@ -100,7 +100,7 @@ func TestEveryRouteRequiresAuth(t *testing.T) {
 	}
 	slices.Sort(public)
 	if got, want := strings.Join(public,
-		", "), "GET /healthz, GET /livez, GET /openapi.json, GET /readyz, GET /sso, HEAD /healthz"; got != want {
+		", "), "GET /healthz, GET /livez, GET /nats, GET /openapi.json, GET /readyz, GET /sso, HEAD /healthz"; got != want {
 		t.Errorf("public routes: %s, want %s", got, want)
 	}
 	if routes != len(operations())+1 { // the publish stream route is not in operations
