@@ -73,7 +73,7 @@ func TestMetricsAreDocumented(t *testing.T) {
 				return err
 			}
 			b, err := os.ReadFile(path)
-			for _, m := range literal.FindAllStringSubmatch(string(b), -1) {
+			for _, m := range literal.FindAllStringSubmatch(strings.ReplaceAll(string(b), `json:"`, ""), -1) { // a field is no metric
 				made = append(made, m[1])
 			}
 			return err

@@ -2,8 +2,8 @@ package term
 
 import (
 	"fmt"
-	"math"
 	"io"
+	"math"
 	"regexp"
 	"strings"
 	"time"
