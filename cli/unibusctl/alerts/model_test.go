@@ -127,9 +127,10 @@ func (r *modelRun) pass(d time.Duration) {
 
 func (r *modelRun) note(events []Event) {
 	for _, e := range events {
-		if e.Kind == Fired {
+		switch e.Kind {
+		case Fired:
 			r.told[e.Alert.Name] = true
-		} else if e.Kind == Resolved || e.Kind == Closed {
+		case Resolved, Closed:
 			delete(r.told, e.Alert.Name)
 		}
 	}
