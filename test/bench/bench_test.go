@@ -289,7 +289,7 @@ func (b *bench) measureDenials() {
 
 // measureBarriers measures one barrier at a time, with longer pauses than those of the View.
 func (b *bench) measureBarriers() {
-	took := make([]time.Duration, b.scale.barriers)
+	took := make([]time.Duration, b.barriers)
 	for i := range took {
 		cluster.Wait(b.T.Context(), 30*time.Millisecond)
 		started := time.Now()
@@ -304,7 +304,7 @@ func (b *bench) measureBarriers() {
 // measureChanges measures one change after the other, without other load. All six services
 // must hold leases.
 func (b *bench) measureChanges() {
-	people := make([]*team.Person, b.scale.changes)
+	people := make([]*team.Person, b.changes)
 	for i := range people {
 		people[i] = team.NewPerson(b.T, fmt.Sprintf("changing-%d", i))
 	}
@@ -344,7 +344,7 @@ func (b *bench) measureChanges() {
 // measureDisconnects revokes users who are connected to every node. It measures the time from
 // the call until the last of their connections is closed.
 func (b *bench) measureDisconnects() {
-	took := make([]time.Duration, b.scale.changes)
+	took := make([]time.Duration, b.changes)
 	for i := range took {
 		p := b.AddUser(fmt.Sprintf("closing-%d", i))
 		closed := make(chan time.Time, len(b.Nodes()))

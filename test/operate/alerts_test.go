@@ -157,7 +157,7 @@ func providerDown(t *testing.T, m *monitored, _ *prometheus) func() {
 	c := newOIDCProvider(t)
 	m.applyProvider(t, c.issuer, "  params: prompt=consent\n  sign_in: 1h\n  lasts: 30s\n")
 	c.setNextUser(t, "1", "ida", "oncall")
-	ida := m.world.newcomer(t)
+	ida := m.newcomer(t)
 	ida.join(t, 0, "ida, member")
 	c.do(t, "stop")
 	return func() {

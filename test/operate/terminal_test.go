@@ -28,7 +28,7 @@ func TestTerminalOutput(t *testing.T) {
 
 	// shows runs a line at a terminal, and compares its exit code and all that it prints.
 	shows := func(identity, line string, code int, pattern string) error {
-		cmd := w.CLICommand(map[string]string{"UNIBUS_IDENTITY": identity, "UNIBUS_INVENTORY": "none", "SHELL": "/bin/sh"})
+		cmd := w.CLICommand(map[string]string{"UNIBUS_IDENTITY": identity, "UNIBUS_INVENTORY": "", "SHELL": "/bin/sh"})
 		cmd.Path, cmd.Args = script, []string{script, "-qec", "stty cols 80; " + bus.Command("%s ", cmd.Path) + line, "/dev/null"}
 		out, _ := cmd.Output() // the exit code tells
 		screen := strings.ReplaceAll(string(out), "\r\n", "\n")
