@@ -11,8 +11,9 @@ const (
 	MaxAccessDuration = 30 * 24 * time.Hour
 )
 
-// AccessRequest is a user's request for temporary access to a room, which need not exist. It is stored in the user's
-// record from level 7 on, and counts as consent to be added: see access.GrantForRequest.
+// AccessRequest is a user's request for temporary access to a room. The room need not exist. Requests are stored in the
+// user's record from storage level 7 on. A request also serves as the user's consent to be added to the room: see
+// access.GrantForRequest.
 type AccessRequest struct {
 	Room    RoomID    `json:"room"`
 	Role    RoomRole  `json:"role"`

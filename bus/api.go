@@ -16,16 +16,17 @@ type Problem struct {
 // ProblemType is the part of Problem.Type before the code.
 const ProblemType = "urn:unibus:error:"
 
-// If a response has EffectHeader with the value EffectNone, the request has changed nothing. The client may then retry
-// it on another node, even if it is a write.
+// EffectHeader is the response header that tells whether a request had an effect. The value EffectNone means that nothing
+// changed, so the client may retry the request on another node, even if it is a write.
 const (
 	EffectHeader = "Unibus-Effect"
 	EffectNone   = "none"
 )
 
-// A request's signature covers the server's host name. The API rejects a wrong name without giving a reason, which
-// looks like a bad key. So a client may send the host[:port] that it used in RequestedHostHeader. The error response then says
-// in HostStatusHeader whether that name is the problem. Neither header is authenticated.
+// These headers help a client to tell a wrong host name from a bad key. A request's signature covers the server's host
+// name, and the API rejects a wrong name without giving a reason. A client may send the host[:port] that it used in
+// RequestedHostHeader. The error response then reports in HostStatusHeader whether that name is the problem. Neither
+// header is authenticated.
 const (
 	RequestedHostHeader = "Unibus-Asked"
 	HostStatusHeader    = "Unibus-Name"
@@ -33,9 +34,9 @@ const (
 	HostChanged         = "changed" // the Host of the request differs from RequestedHostHeader
 )
 
-// ProcessIDHeader identifies the server process in the response to each authenticated request: 22 random
-// characters. A client can bind its next request to this process (sig.Bind), which saves the
-// cluster a nonce write.
+// ProcessIDHeader is the response header that identifies the server process by 22 random characters. It is set for every
+// authenticated request. A client can restrict its next request to this process with sig.Bind, which saves the cluster
+// from storing the request's nonce.
 const ProcessIDHeader = "Unibus-Run"
 
 // MaxBatch is the largest number of requests in one batch.

@@ -5,8 +5,8 @@ import "time"
 // UnknownNodes is the placeholder in Change.Unproven when the list of nodes cannot be read.
 const UnknownNodes = "unknown nodes (their list cannot be read)"
 
-// Change is the result of a change and its confirmation: how many services have confirmed that they no longer use the
-// previous state, and how many of the old connections are closed.
+// Change is the result of a write to users, rooms or memberships. It reports how many services have confirmed that they no
+// longer use the previous state, and how many connections with outdated rights were closed.
 type Change struct {
 	What      string   `json:"what"`
 	Revision  uint64   `json:"revision"`
@@ -24,8 +24,8 @@ type Change struct {
 	Ended     *UserKey `json:"ended,omitempty"`    // after a revoke: the revoked key, if it is a successor of the named one
 	Kept      *UserKey `json:"kept,omitempty"`     // after a revoke: a successor that an admin created, and that stays valid
 
-	// Hooks lists the hooks through which the user can still post, because they have seen a valid secret, although they
-	// have just lost the right to write in the room.
+	// Hooks lists the webhooks whose valid secret the user has seen. The user has just lost the right to write in the
+	// room, but can still post through these hooks.
 	Hooks []HookInfo `json:"hooks,omitempty"`
 
 	Remains *AccessLossImpact `json:"remains,omitempty"`
@@ -38,10 +38,11 @@ type Change struct {
 	GoneBy *time.Time `json:"gone_by,omitempty"`
 }
 
-// AccessLossImpact lists what is affected when a user loses access, or a role in a room. It is nil if nothing is.
+// AccessLossImpact lists the invites, invitations, rooms and settings that are affected when a user loses access to the
+// bus or a role in a room. A nil *AccessLossImpact means that nothing is affected.
 type AccessLossImpact = Remains
 
-// Remains is the released name of [AccessLossImpact], which new code should use. The type is defined under this
+// Remains is the older name of [AccessLossImpact]. New code should use AccessLossImpact. The type is defined under this
 // name because the released API of other packages refers to it.
 type Remains struct {
 	Invites     []InviteInfo     `json:"invites,omitempty"`             // the user's open invites, which are now invalid
@@ -51,14 +52,14 @@ type Remains struct {
 	GrantTo []EndedGrantTo `json:"grant_to,omitempty"` // the user's grant_to settings, which are now invalid
 }
 
-// EndedGrantTo is a room's grant_to setting that is invalid, because the user who set it has lost the right to.
+// EndedGrantTo identifies a room's grant_to setting, which automatically approves access requests from the members of
+// another room. The setting is no longer valid, because the user who made it has lost the right to do so.
 type EndedGrantTo struct {
 	Room    RoomID `json:"room"`
 	GrantTo RoomID `json:"grant_to"`
 }
 
-// OpenInvitation is an invitation to a room that its user had neither accepted nor
-// declined.
+// OpenInvitation is an invitation to a room that the invited user has neither accepted nor declined.
 type OpenInvitation struct {
 	Room   RoomID   `json:"room"`
 	User   UserKey  `json:"sign_pub"`

@@ -103,9 +103,8 @@ type NodeMemory struct {
 	Limit int64 `json:"limit"`
 }
 
-// NodeCertificate is the time at which a certificate of a node expires. Role is api
-// for the certificate of its API. For its nats-server, role is server for the client
-// port, and route for the connections to other nodes.
+// NodeCertificate reports when one of a node's TLS certificates expires. Role names the certificate: "api" for the HTTP
+// API, "server" for the client port of nats-server, and "route" for its connections to other nodes.
 type NodeCertificate struct {
 	Role     string    `json:"role"`
 	NotAfter time.Time `json:"not_after"`

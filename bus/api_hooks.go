@@ -17,15 +17,14 @@ type HookInfo struct {
 	Secrets   []HookSecretInfo `json:"secrets"` // the valid ones, newest first; none if the hook has expired
 	Signed    bool             `json:"signed,omitempty"`
 	Reads     bool             `json:"reads,omitempty"` // the hook is a read token: it can read the room, and cannot post
-	// the read token is invalid until renewed, because the user who saw it lost access
+	// Stopped reports that the read token is invalid until it is renewed, because the user who saw it has lost access.
 	Stopped  bool   `json:"stopped,omitempty"`
 	Revision uint64 `json:"revision"`
 
 	ExpectSeconds int64 `json:"expect_seconds,omitempty"` // see Hook.ExpectSeconds
 }
 
-// HookSecretInfo names the user to whom a secret was shown, and the time at which the
-// secret expires.
+// HookSecretInfo describes one secret of a webhook: who was shown it, and when it expires.
 type HookSecretInfo struct {
 	SeenBy string     `json:"seen_by"` // nkey, or "direct"
 	Handle Handle     `json:"handle"`  // handle of the user in SeenBy, if there is one

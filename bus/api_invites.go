@@ -22,7 +22,7 @@ type InviteInfo struct {
 	Handle    Handle        `json:"handle,omitempty"` // empty if the new user chooses it
 	Rooms     []InvitedRoom `json:"rooms"`
 	ExpiresAt time.Time     `json:"expires_at"`
-	// how long the new user has access after registration; absent if there is no such limit
+	// Access is how many seconds the new user has access after registration. It is absent if there is no such limit.
 	Access    int64      `json:"access_seconds,omitempty"`
 	Until     *time.Time `json:"access_until,omitempty"` // alternative to Access: the end of that access
 	CreatedAt time.Time  `json:"created_at"`
@@ -32,7 +32,7 @@ type InviteInfo struct {
 	Revision  uint64     `json:"revision"`
 }
 
-// InvitedRoom is a room that the new user joins with an invite, and their role there.
+// InvitedRoom names a room that a new user joins by redeeming an invite, and the user's role in that room.
 type InvitedRoom struct {
 	Room RoomID   `json:"room"`
 	Role RoomRole `json:"role"`

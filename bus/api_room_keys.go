@@ -7,19 +7,21 @@ import "time"
 type RoomKeys struct {
 	Room    RoomID  `json:"room"`
 	Creator UserKey `json:"creator"`
-	// newest epoch, or 0 if the room has no key yet; only owners, and admins who can appoint one, see an incomplete one
+	// Epoch is the newest key generation, or 0 if the room has no key yet. An incomplete epoch is visible only to owners,
+	// and to admins who can appoint an owner.
 	Epoch         uint64        `json:"epoch"`
 	RekeyRequired bool          `json:"rekey_required"` // an owner must create the next epoch
 	Why           []RekeyReason `json:"why"`
-	// members who are missing from the newest signed member list, or have a lower role there
+	// Waiting lists the members who are missing from the newest signed member list, or have a lower role in it.
 	Waiting []WaitingMember `json:"waiting"`
 	Epochs  []RoomEpoch     `json:"epochs"` // in ascending order
 	Next    uint64          `json:"next"`   // cursor for the next page, which begins after this epoch; 0 on the last page
-	// a new client may start at this epoch, because no admin appointed an owner up to it; 0: at the first
+	// Begin is the epoch at which a new client may start verifying, because no admin appointed an owner up to that epoch.
+	// 0 means the first epoch.
 	Begin uint64 `json:"begin,omitempty"`
 }
 
-// RoomEpoch is one epoch of a room: its signed member list, and the room's key
+// RoomEpoch is one key generation (epoch) of an encrypted room. It contains the signed member list, and the room key
 // encrypted for the caller.
 type RoomEpoch struct {
 	Epoch     uint64    `json:"epoch"`
@@ -50,8 +52,8 @@ type RekeyReason struct {
 	User *UserKey   `json:"user"`
 }
 
-// WaitingMember is a member who is missing from the newest signed member list, or has
-// a lower role there.
+// WaitingMember is a member of an encrypted room who is waiting for the next room key. The newest signed member list omits
+// the member, or gives them a lower role than they have now.
 type WaitingMember struct {
 	User   UserKey  `json:"sign_pub"`
 	Handle Handle   `json:"handle"`
@@ -59,11 +61,12 @@ type WaitingMember struct {
 	Has    RoomRole `json:"has,omitempty"` // role in the newest signed member list; absent if the member is not in it
 	Key    bool     `json:"key"`           // the member has published an encryption key; without it they cannot get the room's key
 
-	// an owner's signed consent that the member gets the room's key; not verified (package seal)
+	// Admission is an owner's signed permission to give the member the room key. It has not been verified: see package
+	// seal.
 	Admission []byte `json:"admission,omitempty"`
 }
 
-// MemberKey is an active member with the public key to which room keys are sealed.
+// MemberKey describes an active room member and the public key with which room keys are encrypted for that member.
 type MemberKey struct {
 	SignPub       UserKey        `json:"sign_pub"`
 	Handle        Handle         `json:"handle"`
@@ -71,8 +74,7 @@ type MemberKey struct {
 	EncryptionKey *EncryptionKey `json:"encryption_key"` // null if the member has published none
 }
 
-// GrantedKey contains the key of an earlier epoch, encrypted for a member who joined
-// later.
+// GrantedKey contains an earlier generation (epoch) of a room's key, encrypted for a member who joined later.
 type GrantedKey struct {
 	Epoch    uint64 `json:"epoch"`
 	Envelope []byte `json:"envelope"`

@@ -25,15 +25,13 @@ type RoomInfo struct {
 	RestrictQueues bool `json:"restrict_queues,omitempty"` // readers may join only their own queue groups
 }
 
-// RoomDetail is a room with its members. The field members of its JSON form is their
-// list, not their number as in RoomInfo.
+// RoomDetail describes a room and lists its members. In JSON, "members" is that list, whereas in RoomInfo it is a count.
 type RoomDetail struct {
 	RoomInfo
 	Members []MemberInfo `json:"members"`
 }
 
-// MemberInfo is one membership. A revoked user stays in the list without access, and
-// UserStatus is revoked.
+// MemberInfo describes one member of a room. A revoked user is still listed, with UserStatus Revoked, but has no access.
 type MemberInfo struct {
 	SignPub    UserKey          `json:"sign_pub"`
 	NKey       string           `json:"nkey"`
@@ -64,8 +62,8 @@ func (m MemberInfo) DisplayName() string {
 	return string(m.Handle)
 }
 
-// IsPermanentOwner reports whether a member is a permanent, active owner. A room whose owners are all temporary or inactive will be
-// left without anybody who can add members.
+// IsPermanentOwner reports whether the member is an active user whose owner role does not expire. A room without such an
+// owner will end up with nobody who can add members.
 func (m MemberInfo) IsPermanentOwner() bool {
 	return m.Status == Present && m.Role == Owner && m.ExpiresAt == nil && m.UserStatus == Active && !m.Expired
 }

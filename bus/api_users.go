@@ -62,8 +62,8 @@ type AccessInfo struct {
 	Rooms     []RoomGrant   `json:"rooms"`
 }
 
-// SubjectRule is one subject that a user's credential allows. Room and Role name the
-// membership that allows it. They are empty for the subjects that every user has.
+// SubjectRule is one NATS subject that a user may publish or subscribe to. Room and Role name the membership that allows
+// it. They are empty for the subjects that every user has.
 type SubjectRule struct {
 	Subject string   `json:"subject"`
 	Room    RoomID   `json:"room,omitempty"`
@@ -78,12 +78,12 @@ type FormerName struct {
 	Now    Handle  `json:"now"`      // the user's current handle
 }
 
-// KeyRotation records that somebody else has rotated a member's key. Whoever created the new key can impersonate that
-// member.
+// KeyRotation records that a member's key was replaced by somebody other than the member. Whoever created the new key can
+// impersonate the member.
 type KeyRotation = KeyGiven
 
-// KeyGiven is the released name of [KeyRotation], which new code should use. The type is defined under this
-// name because the released API of other packages refers to it.
+// KeyGiven is the older name of [KeyRotation]. New code should use KeyRotation. The type is defined under this name
+// because the released API of other packages refers to it.
 type KeyGiven struct {
 	By     string    `json:"by"` // nkey of an admin, or "direct"
 	Handle Handle    `json:"by_handle,omitempty"`

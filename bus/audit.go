@@ -5,9 +5,9 @@ import "time"
 // AuditKind is the kind of an audit log entry.
 type AuditKind string
 
-// The kinds of entries. Each change has an attempt, which is written before it, and an
-// outcome. Each refusal has a denial. A connect is a decision of an auth service. A
-// node entry says that another node failed or came back.
+// The kinds of audit log entries. AuditAttempt is written before each change, and AuditOutcome after it. AuditDenial
+// records a refused request. AuditConnect records an auth service's decision on a connection. AuditNode records that
+// another node failed or recovered.
 const (
 	AuditAttempt AuditKind = "attempt"
 	AuditOutcome AuditKind = "outcome"
@@ -16,16 +16,14 @@ const (
 	AuditNode    AuditKind = "node"
 )
 
-// AuditConnectionLimit is the action of an entry about a user with more connections than the
-// servers allow. While this lasts, each auth service writes one such entry every
-// AuditConnectionLimitInterval.
+// AuditConnectionLimit is the audit log action that reports a user with more connections than the servers allow. While the
+// user is over the limit, each auth service logs it once per AuditConnectionLimitInterval.
 const (
 	AuditConnectionLimit         = "connect.crowded"
 	AuditConnectionLimitInterval = 10 * time.Minute
 )
 
-// AuditResults lists the possible results of an entry. Only a connect has allow or
-// deny.
+// AuditResults returns the possible values of AuditEntry.Result. Only AuditConnect entries use "allow" and "deny".
 func AuditResults() []string {
 	return []string{"ok", "already", "unproven", "refused", "failed", "allow", "deny"}
 }
@@ -50,8 +48,8 @@ type AuditEntry struct {
 	Detail   string    `json:"detail,omitempty"` // one short human-readable line
 }
 
-// AuditRecord is an entry with its position: the stream sequence of its block and its
-// index in that block.
+// AuditRecord is an audit log entry with its position. Entries are stored in batches called blocks. Seq is the stream
+// sequence of the block, and Index is the entry's position in it.
 type AuditRecord struct {
 	AuditEntry
 	Seq      uint64 `json:"seq"`
@@ -93,15 +91,15 @@ type AuditReport struct {
 // creation, or at least those of the last PromisedSeconds.
 type AuditRetention = AuditKept
 
-// AuditKept is the released name of [AuditRetention], which new code should use. The type is defined under this
-// name because the released API of other packages refers to it.
+// AuditKept is the older name of [AuditRetention]. New code should use AuditRetention. The type is defined under this name
+// because the released API of other packages refers to it.
 type AuditKept struct {
 	Stream          string     `json:"stream"`
 	Oldest          *time.Time `json:"oldest"` // null if the stream is empty
 	PromisedSeconds int64      `json:"promised_seconds"`
 }
 
-// AuditChain is the chain of blocks that one instance of a program has written.
+// AuditChain summarizes the hash-linked audit log blocks that one program instance has written.
 type AuditChain struct {
 	Instance string `json:"instance"`
 	First    uint64 `json:"first"` // number of the oldest stored block

@@ -82,8 +82,8 @@ func suggestBlobName(refused string) string {
 	return s
 }
 
-// IsLegacyName reports whether services before level 7 can read a directory that contains this name: see stream.Level. They
-// accept only ASCII letters and digits, some punctuation and inner spaces.
+// IsLegacyName reports whether services older than storage level 7 accept the file name: see stream.Level. They can read a
+// room's file directory only if its names consist of ASCII letters, digits, some punctuation and inner spaces.
 func (n BlobName) IsLegacyName() bool {
 	return n != "" && len(n) <= 128 && isAlphanumericOr(string(n), "_+=@,~-. ") &&
 		!strings.ContainsRune("+=@,~-. ", rune(n[0])) && !strings.ContainsRune(". ", rune(n[len(n)-1]))
@@ -115,13 +115,12 @@ type BlobChange struct {
 	Already bool     `json:"already"` // the room had the same file already, or had no file to delete
 }
 
-// BlobDirectoryVersion is the only version that this build writes and understands: see
-// UserVersion.
+// BlobDirectoryVersion is the only BlobDirectory format version that this build reads and writes: see UserVersion.
 const BlobDirectoryVersion = 1
 
-// BlobDirectory is the record of all files of a room. Each room has one, so that a
-// single compare-and-set decides about a file and about the limits of the room. A file
-// that is not in the directory does not exist, even if its chunks are stored.
+// BlobDirectory is the stored list of all files in a room. Each room has a single directory, so that one compare-and-set
+// both commits a file and enforces the room's limits. A file that is not in the directory does not exist, even if its
+// chunks are stored.
 type BlobDirectory struct {
 	V     int          `json:"v"`
 	Room  RoomID       `json:"room"`
@@ -135,7 +134,8 @@ type StoredBlob struct {
 	ID string `json:"id"` // 32 lower-case hex digits
 }
 
-// Validate checks every field that a decision depends on.
+// Validate checks the directory's version, room ID and file entries. The entries must be sorted by name, without
+// duplicates.
 func (d BlobDirectory) Validate() error {
 	if d.V != BlobDirectoryVersion {
 		return E(Invalid, "directory version %d is not %d", d.V, BlobDirectoryVersion)
@@ -174,11 +174,10 @@ type BlobLimits struct {
 	Count int
 }
 
-// DefaultBlobLimits returns the limits of a service that is started without others.
+// DefaultBlobLimits returns the per-room file limits that apply unless the service is configured otherwise.
 func DefaultBlobLimits() BlobLimits { return BlobLimits{Bytes: 2 << 30, Count: 1000} }
 
-// MaxBlobCount is the largest possible limit on the number of files: one record lists
-// them all.
+// MaxBlobCount is the upper bound for BlobLimits.Count. It exists because a single record lists all files of a room.
 const MaxBlobCount = 1000
 
 // ParseBlobLimits reads "2GiB:1000": a size in whole MiB or GiB, and a number of

@@ -13,22 +13,21 @@ import (
 // These are the headers of messages between a sender, the recorder and the subscribers
 // of a durable room.
 
-// HeaderPrefix begins the names of the headers that a durable room stores. The recorder
-// stores only a few others, because the server could execute them as commands: see IsKeptHeader.
+// HeaderPrefix is the name prefix of the message headers that a durable room stores. Only a few other headers are stored,
+// because nats-server could interpret them as commands: see IsKeptHeader.
 const HeaderPrefix = "Unibus-"
 
 const (
-	// MessageIDHeader contains the sender's id of a message: 1 to 64 characters of a-z
-	// A-Z 0-9 _ - . : If the sender repeats the message with the same id within
-	// DuplicateWindow, the room stores it only once.
+	// MessageIDHeader carries the ID that the sender chose for a message. If the sender repeats the ID within
+	// DuplicateWindow, the room stores the message only once. An ID has 1 to 64 characters: ASCII letters, digits and
+	// "_-.:".
 	MessageIDHeader = HeaderPrefix + "Msg-Id"
-	// OrderHeader contains "<session> <n> <base>". The message is number n in this
-	// session of the sender, counted from 1. The sender knows for each message before
-	// base whether it was stored. A message from base on may still arrive after later
-	// ones, so a subscriber that lacks it may wait for it.
+	// OrderHeader carries a message's position in the sender's order, as "<session> <n> <base>". n numbers the messages of
+	// the sender's session, starting at 1. For every message below base, the sender already knows whether it was stored.
+	// Messages from base on may still arrive out of order, so a subscriber may wait for a missing one.
 	OrderHeader = HeaderPrefix + "Order"
-	// OriginalHeader is set on a message that a hook has rendered from a document. The payload contains the rendered
-	// text, a separator byte and the document. The value is the byte offset of the document in the payload.
+	// OriginalHeader marks a message whose text a webhook rendered from a posted document. The payload contains the
+	// rendered text, a separator byte and the document. The value is the byte offset of the document in the payload.
 	OriginalHeader = HeaderPrefix + "Original"
 )
 
@@ -36,7 +35,8 @@ const (
 // a durable room.
 const MaxHeaders, MaxHeaderBytes = 16, 4 << 10
 
-// CheckHeaders returns Invalid if a durable room refuses a message with these headers.
+// CheckHeaders validates the headers of a message for a durable room. It returns an Invalid error if they are malformed,
+// too many or too large.
 func CheckHeaders(headers map[string][]string) error {
 	size := 0
 	for name, values := range headers {
@@ -55,8 +55,8 @@ func isPrintableASCII(s string) bool {
 	return !strings.ContainsFunc(s, func(c rune) bool { return c < ' ' || c > '~' })
 }
 
-// SplitOriginal returns the text of a message and the document from which a hook has
-// made it, if there is one. header is the value of OriginalHeader.
+// SplitOriginal splits a webhook message's payload into the rendered text and the original document. header is the value
+// of OriginalHeader. If it is not a valid offset, text is the whole payload and original is nil.
 func SplitOriginal(header string, data []byte) (text, original []byte) {
 	at, err := strconv.Atoi(header)
 	if err != nil || at < 1 || at > len(data) {
@@ -65,8 +65,8 @@ func SplitOriginal(header string, data []byte) (text, original []byte) {
 	return data[:at-1], data[at:]
 }
 
-// The server adds these headers to a message of a feed. The recorder does not accept
-// them from a sender.
+// nats-server adds these headers when it republishes a stored message to a durable room's subscribers. The recorder, which
+// stores the messages, does not accept them from a sender.
 const (
 	SequenceHeader = "Nats-Sequence"
 	TimeHeader     = "Nats-Time-Stamp"
@@ -78,9 +78,10 @@ const DuplicateWindow = 2 * time.Minute
 // RoomStream returns the name of a durable room's stream, which is in account BUS.
 func RoomStream(room RoomID) string { return "ROOM_" + string(room) }
 
-// Recorded is the recorder's acknowledgement to a sender. Seq is the sequence number with which a quorum has stored the
-// message. If the recorder did not try to store it, Code is the reason. Without an acknowledgement the result is
-// unknown, and the sender must retry with the same message ID.
+// Recorded is the acknowledgement of a message published to a durable room. It comes from the recorder, the service that
+// stores messages. Seq is the sequence number under which a quorum stored the message. If the recorder did not try to
+// store the message, Code gives the reason. Without an acknowledgement the result is unknown, and the sender must retry
+// with the same message ID.
 type Recorded struct {
 	Seq       uint64 `json:"seq,omitempty"`
 	Duplicate bool   `json:"duplicate,omitempty"` // a message with this id was stored before
@@ -90,9 +91,8 @@ type Recorded struct {
 	Leader string `json:"leader,omitempty"`
 }
 
-// StreamHead is a message on the subject StreamHeadSubject. It says that the room's stream has reached
-// at least sequence Seq. A subscriber that has received less fetches the missing
-// messages.
+// StreamHead announces that a durable room's stream has reached at least sequence Seq. It is published on
+// StreamHeadSubject. A subscriber that has received less fetches the missing messages.
 type StreamHead struct {
 	Seq    uint64 `json:"seq"`
 	Hidden uint64 `json:"hidden,omitempty"` // a message that was just deleted; a best-effort hint
@@ -115,7 +115,7 @@ type MessageHeader struct {
 	Value string `json:"value"`
 }
 
-// ReceivedMessage is a received message, in the form in which programs read a room as JSON lines.
+// ReceivedMessage is a room message in the format that programs receive when they read a room as JSON lines.
 type ReceivedMessage struct {
 	Room   RoomID   `json:"room"`
 	Handle Handle   `json:"handle"`         // the sender's handle; empty if the sender is not a member
@@ -144,22 +144,24 @@ func (m StoredMessage) ToReceived(room RoomID, by Handle, hook HookName, next ui
 	return out
 }
 
-// Retention limits what a durable room stores. At a limit, the room deletes its oldest messages. 0 means no limit, but
-// for MaxBytes and MinAgeSeconds it means the default. If all messages are younger than MinAgeSeconds when MaxBytes is
-// reached, the room rejects new ones instead, so that nobody can evict recent messages by flooding. MaxMessages deletes
-// messages of any age.
+// Retention limits what a durable room stores. When a limit is reached, the room deletes its oldest messages. A zero
+// MaxBytes or MinAgeSeconds selects the default; in the other fields, zero means no limit.
+//
+// MinAgeSeconds keeps a flood from evicting recent messages: if MaxBytes is reached and all messages are younger than
+// that, the room rejects new messages instead. MaxMessages deletes messages of any age.
 type Retention struct {
 	MinAgeSeconds int64 `json:"min_age_seconds,omitempty"`
 	MaxAgeSeconds int64 `json:"max_age_seconds"`
 	MaxBytes      int64 `json:"max_bytes"` // on each node, as stored
 	MaxMessages   int64 `json:"max_messages"`
 
-	// ArchivedSeconds is how long messages and files stay after the room was archived; 0:
-	// until somebody purges them. From level 7 on.
+	// ArchivedSeconds is how long messages and files are kept after the room is archived. 0 keeps them until somebody
+	// purges them. It requires storage level 7.
 	ArchivedSeconds int64 `json:"archived_seconds,omitempty"`
 
-	// State makes a state room. It keeps only the newest message of each sender's topic, deletes no other, and rejects
-	// writes when it is full. It is set when the room is created, and never changes. From level 8 on.
+	// State makes the room a state room, which keeps only the newest message for each sender and topic. Such a room
+	// deletes no other messages, and rejects writes when it is full. State is set when the room is created, and never
+	// changes. It requires storage level 8.
 	State bool `json:"state,omitempty"`
 }
 
@@ -175,7 +177,7 @@ const (
 	maxRoomMessages  = 1 << 40
 )
 
-// Validate returns Invalid if a limit is out of its bounds. The error describes the limit in words, because the API,
+// Validate returns an Invalid error if a limit is out of range. The error describes the limit in words, because the API,
 // the flags and access files each spell its name differently.
 func (r Retention) Validate() error {
 	switch {
@@ -200,7 +202,7 @@ func (r Retention) WithDefaults() Retention {
 	return r
 }
 
-// ParseMessageID accepts the ids that MessageIDHeader describes.
+// ParseMessageID validates a message ID, which must have 1 to 64 characters: ASCII letters, digits and "_-.:".
 func ParseMessageID(s string) (string, error) {
 	if s == "" || len(s) > 64 || !isAlphanumericOr(s, "_-.:") {
 		return "", E(Invalid, "message id %s is refused: an id is 1 to 64 of a-z A-Z 0-9 _ - . : :", quoteInput(s))

@@ -11,8 +11,8 @@ import (
 // them.
 type Code string
 
-// These are all codes. An unknown error counts as Internal. It is not a decision:
-// callers must conclude neither that something is allowed nor that it is absent.
+// The error codes. An unknown error is treated as Internal. Such an error is not an answer: callers must not conclude from
+// it that something is allowed or absent.
 const (
 	Invalid         Code = "invalid"         // the request can never succeed as written
 	Unauthenticated Code = "unauthenticated" // the caller did not prove their identity
@@ -32,8 +32,8 @@ type Error struct {
 	Err  error  // the cause, for logs; may be nil
 }
 
-// E makes an Error from a format. errors.Is and errors.As find a cause that is
-// formatted with %w.
+// E returns an Error with the given code and a formatted message. A cause formatted with %w is visible to errors.Is and
+// errors.As.
 func E(code Code, format string, args ...any) *Error {
 	err := fmt.Errorf(format, args...)
 	return &Error{Code: code, Msg: err.Error(), Err: errors.Unwrap(err)}
@@ -51,8 +51,8 @@ func (e *Error) Error() string { return e.Msg }
 
 func (e *Error) Unwrap() error { return e.Err }
 
-// CodeOf returns the code of the first *Error in err's chain. For nil it returns "",
-// and for every other error Internal, so that no unknown error counts as a decision.
+// CodeOf returns the code of the first *Error in err's chain. It returns "" for nil. It returns Internal for any other
+// error, so that an unknown error is never mistaken for a definite answer.
 func CodeOf(err error) Code {
 	if err == nil {
 		return ""
@@ -64,8 +64,8 @@ func CodeOf(err error) Code {
 	return Internal
 }
 
-// ShellLiteral is a part of a command that [Command] inserts unchanged: a constant text of
-// unibus, or a result of Command or [ShellQuote].
+// ShellLiteral is text that [Command] inserts into a shell command without quoting. It must be a constant, or a result of
+// Command or [ShellQuote].
 type ShellLiteral string
 
 // Command formats a command that is safe to paste into a shell. format must be a constant. Each argument is quoted as

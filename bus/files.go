@@ -15,9 +15,8 @@ import (
 	"unicode/utf8"
 )
 
-// LoadRootCAs reads the CA certificates in a file. The file contains two while a CA is being
-// replaced, so a program that runs for long must read it again at each connect. Errors
-// are Invalid.
+// LoadRootCAs reads a pool of CA certificates from a PEM file. While a CA is being replaced, the file contains both the
+// old and the new one, so a long-running program must reload it for each connection. All errors have the code Invalid.
 func LoadRootCAs(caFile string) (*x509.CertPool, error) {
 	if caFile == SystemCA {
 		pool, err := x509.SystemCertPool()
@@ -37,8 +36,8 @@ func LoadRootCAs(caFile string) (*x509.CertPool, error) {
 	return pool, nil
 }
 
-// CertificateError explains why a client refuses the certificate of the server at address,
-// and proposes a remedy. It returns nil if err has another cause.
+// CertificateError turns a TLS certificate verification failure for the server at address into an error that explains the
+// problem and suggests a fix. It returns nil if err has another cause.
 func CertificateError(address string, err error) *Error {
 	var invalid x509.CertificateInvalidError
 	var signer x509.UnknownAuthorityError
@@ -103,9 +102,8 @@ func NormalizeText(data []byte) []byte {
 	return data
 }
 
-// utf16Order returns the byte order of a text in UTF-16, or nil for another one. Without
-// a mark, the order follows from the first character, because no text in UTF-8 has a
-// zero byte.
+// utf16Order returns the byte order of UTF-16 data, or nil if data is not UTF-16. If there is no byte order mark, it looks
+// for a zero byte in the first character, which UTF-8 text never has.
 func utf16Order(data []byte) binary.ByteOrder {
 	if len(data) < 2 || len(data)%2 != 0 {
 		return nil

@@ -16,11 +16,11 @@ type Limit struct {
 	Next  string     `json:"next"`    // the command that frees space or raises the limit
 }
 
-// LimitRooms is the name of the Limit of the space for durable rooms and files.
+// LimitRooms is the Limit.Name of the storage space for durable rooms and files.
 const LimitRooms = "rooms"
 
-// MemberStorageFraction is the part of a store that members may fill, and the Limit of that store. The
-// rest is for admins.
+// MemberStorageFraction is the fraction of a store's capacity that non-admin users may fill. It is reported as the store's
+// Limit. The rest is reserved for admins.
 const MemberStorageFraction = 0.8
 
 // CapacityWarningPeriod is how far ahead a forecast triggers a warning: long enough to order a disk.
@@ -43,7 +43,7 @@ func (l Limit) String() string {
 		l.Full.Format(time.DateOnly))
 }
 
-// UsageSample is how much was used at a time.
+// UsageSample is a measurement of a resource's usage at one point in time.
 type UsageSample struct {
 	At   time.Time
 	Used int64
@@ -58,10 +58,10 @@ const (
 	maxForecastHorizon = 10 * 366 * 24 * time.Hour
 )
 
-// ForecastFull forecasts when a limit will be reached, from samples whose last one is of today. It returns nil if that is
-// never, too far away, or not known yet. The growth rate is a median, so that a single import or cleanup does not
-// distort it. ForecastFull takes the higher of two medians: that of consecutive days, and that of all pairs of samples, which
-// also captures weekly growth.
+// ForecastFull predicts when usage will reach limit. The last of the samples must be from today. It returns nil if usage
+// will never reach the limit, the date is too far away, or there is too little history. The growth rate is a median, so
+// that a single import or cleanup does not distort it. ForecastFull takes the higher of two medians: that of consecutive
+// days, and that of all pairs of samples, which also captures weekly growth.
 func ForecastFull(samples []UsageSample, limit int64) *time.Time {
 	if len(samples) == 0 {
 		return nil

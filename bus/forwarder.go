@@ -6,16 +6,18 @@ import (
 )
 
 const (
-	// MaxForwards limits the forwarders of a cluster, and ForwardsPerUser those of one user. Each takes up to 60 KB of
-	// the 32 MiB that they share with invites. A removed forwarder counts until its record expires, a month later.
+	// MaxForwards is the maximum number of forwarders in a cluster, and ForwardsPerUser is the maximum for one user. Each
+	// forwarder uses up to 60 KB of a 32 MiB store that is shared with invites. A removed forwarder counts toward the
+	// limits until its record expires a month later.
 	MaxForwards, ForwardsPerUser = 200, 20
-	// ForwarderTimeout is the age of a forwarder's record after which it counts as having no active worker. The worker
-	// renews the record every 2 s, and a failover takes less than this.
+	// ForwarderTimeout is how long a forwarder's record may go without an update before its worker is considered gone. The
+	// worker renews the record every 2 s, and a failover takes less than this.
 	ForwarderTimeout = 30 * time.Second
 )
 
-// Forward is the state of a forwarder: its cursor in a durable room, and its active worker. It belongs to one user;
-// several machines with the same identity share it.
+// Forward is the stored state of a forwarder, which delivers a durable room's messages to an external target. It records
+// the position in the room and the active worker. A forwarder belongs to one user, and machines that use the same identity
+// share it.
 type Forward struct {
 	V      int        `json:"v"`
 	Room   RoomID     `json:"room"`
@@ -30,7 +32,7 @@ type Forward struct {
 	Ended  bool       `json:"ended,omitempty"` // the forwarder was removed
 }
 
-// Validate checks the fields. Nobody's access depends on them.
+// Validate checks that the forwarder's fields are well formed. No access decision depends on them.
 func (f Forward) Validate() error {
 	if _, err := ParseRoomID(string(f.Room)); err != nil {
 		return err

@@ -2,8 +2,9 @@ package bus
 
 import "strings"
 
-// IsKeptHeader reports whether a durable room stores a header: one that begins with HeaderPrefix, or traceparent,
-// tracestate or Content-Type. These three may be in any case, and keep the sender's spelling.
+// IsKeptHeader reports whether a durable room stores the named header with a message. It stores headers that begin with
+// HeaderPrefix, as well as traceparent, tracestate and Content-Type. These three are matched case-insensitively and stored
+// as the sender spelled them.
 func IsKeptHeader(name string) bool {
 	return strings.HasPrefix(name, HeaderPrefix) ||
 		strings.EqualFold(name, "traceparent") || strings.EqualFold(name, "tracestate") || strings.EqualFold(name, "Content-Type")

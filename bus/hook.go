@@ -52,16 +52,16 @@ type Hook struct {
 	Template string       `json:"template,omitempty"` // text/template: see package hook
 	Secrets  []HookSecret `json:"secrets"`            // newest first
 
-	// Signed means that programs can also authenticate a message with a signature, as GitHub and Gitea do. Then the URL
-	// needs no secret, but the record contains the verification key. From level 7 on.
+	// Signed lets programs also authenticate a message by signing it, as GitHub and Gitea do. The URL then needs no
+	// secret, but the record contains the verification key. It requires storage level 7.
 	Signed bool `json:"signed,omitempty"`
 
 	// Reads makes the hook a read token: its secret can read the room, and cannot post. Such a hook has no topic, so
-	// builds that do not know this field reject the record instead of allowing writes. From level 7 on.
+	// builds that do not know this field reject the record instead of allowing writes. It requires storage level 7.
 	Reads bool `json:"reads,omitempty"`
 
-	// ExpectSeconds is the longest time that may pass between two messages of the hook; 0: any. After a longer silence the
-	// nodes publish an alert in its room. From level 8 on.
+	// ExpectSeconds is the longest expected gap between two messages from the hook. After a longer silence, the nodes
+	// publish an alert in the hook's room. 0 disables the alert. It requires storage level 8.
 	ExpectSeconds int64 `json:"expect_seconds,omitempty"`
 }
 
@@ -77,7 +77,7 @@ type HookSecret struct {
 
 var errReadTokenOptions error = E(Invalid, "a hook that reads sends nothing: it has no topic, no template and no signature")
 
-// Validate checks every field that a decision depends on.
+// Validate checks the hook's room, name, topic, template size and secret hashes.
 func (h Hook) Validate() error {
 	_, room := ParseRoomID(string(h.Room))
 	_, name := ParseHookName(string(h.Name))
@@ -102,7 +102,7 @@ func (h Hook) Validate() error {
 	return nil
 }
 
-// Role returns what a hook may do in its room.
+// Role returns the hook's role in its room: Reader for a read token, and Writer otherwise.
 func (h Hook) Role() RoomRole {
 	if h.Reads {
 		return Reader
@@ -110,15 +110,15 @@ func (h Hook) Role() RoomRole {
 	return Writer
 }
 
-// ValidSecrets returns the secrets that are valid at that time. It does not check whether the
-// hook has expired: that date is in its user record.
+// ValidSecrets returns the hook's secrets that are valid at now. It does not check whether the hook itself has expired;
+// that expiry is in the hook's user record.
 func (h Hook) ValidSecrets(now time.Time) []HookSecret {
 	return slices.DeleteFunc(slices.Clone(h.Secrets),
 		func(s HookSecret) bool { return s.Until != nil && !now.Before(*s.Until) })
 }
 
-// WithSecret returns the hook with a new secret. The old secret stays valid for
-// HookOverlap, or ends at once if the hook has expired.
+// WithSecret returns a copy of the hook with s as its newest secret. The previous secret stays valid for HookOverlap. If
+// expired is true, meaning that the hook has expired, all previous secrets are dropped.
 func (h Hook) WithSecret(s HookSecret, expired bool) Hook {
 	old := h.ValidSecrets(s.MadeAt)
 	if expired {
@@ -134,7 +134,7 @@ func (h Hook) WithSecret(s HookSecret, expired bool) Hook {
 	return h
 }
 
-// HookHandle returns the handle of a hook's user.
+// HookHandle returns the generated user name (handle) of the webhook whose key is k.
 func HookHandle(k UserKey) Handle { return Handle("hook-" + k.Hex()[:10]) }
 
 // RandomPublicKey returns a public key without a known private key. It is a random point of the curve.
@@ -153,22 +153,21 @@ const HookPrefix = "ubh_"
 
 var hookSecretEncoding = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPadding(base32.NoPadding)
 
-// NewHookSecret returns 160 random bits as ubh_ and 32 characters of a-z 2-7.
+// NewHookSecret returns a new webhook secret with 160 random bits: "ubh_" followed by 32 characters from a-z and 2-7.
 func NewHookSecret() string {
 	var raw [20]byte
 	_, _ = rand.Read(raw[:]) // never fails
 	return HookPrefix + hookSecretEncoding.EncodeToString(raw[:])
 }
 
-// HookSigningKey returns the key with which a program signs its messages, if the hook of a
-// secret is signed. Nobody can find the secret from it.
+// HookSigningKey derives from a webhook's secret the key with which a program signs its messages to that hook. The secret
+// cannot be recovered from the key.
 func HookSigningKey(secret string) string {
 	sum := sha256.Sum256([]byte("unibus/v1/hook-signature\x00" + secret))
 	return "ubs_" + hookSecretEncoding.EncodeToString(sum[:20])
 }
 
-// HashHookSecret returns the hash that is stored for a secret, and that finds its
-// hook.
+// HashHookSecret returns the hash under which a webhook secret is stored and looked up.
 func HashHookSecret(secret string) string {
 	sum := sha256.Sum256([]byte("unibus/v1/hook\x00" + secret))
 	return hex.EncodeToString(sum[:])

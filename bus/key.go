@@ -39,9 +39,9 @@ func ParseUserKey(s string) (UserKey, error) {
 	return k, nil
 }
 
-// SystemKey returns the key that the nodes use as the sender of their own notices in rooms. It is the first valid point
-// whose nkey begins with UBUS2NODES2SAY2THIS2AND2NOBODY2ELSE2CAN2, which shows that it was not derived from a private
-// key.
+// SystemKey returns the sender key of the notices that the nodes themselves publish in rooms. It is the first valid curve
+// point whose nkey begins with UBUS2NODES2SAY2THIS2AND2NOBODY2ELSE2CAN2. This chosen prefix shows that the key was not
+// derived from a private key.
 func SystemKey() UserKey {
 	return UserKey{
 		0x69, 0x2d, 0x35, 0xc3, 0x24, 0xb5, 0x20, 0x63, 0x53, 0x3a, 0x25, 0xa0, 0x34, 0x7a, 0x6b, 0x82,
@@ -49,13 +49,13 @@ func SystemKey() UserKey {
 	}
 }
 
-// SystemHandle is the name of the key Nodes. No user can have it.
+// SystemHandle is the user name (handle) shown for SystemKey, the sender of the nodes' own notices. No user can have it.
 const SystemHandle Handle = "unibus"
 
-// CheckUserKey refuses bytes that are not a point of the curve, points of low order,
-// and non-canonical encodings. Anybody could sign for a point of low order, because
-// one signature is valid for every message (RFC 8032 section 5.1.7 without the
-// cofactor check). With a non-canonical encoding, one key could belong to two users.
+// CheckUserKey returns an error unless k is a safe ed25519 public key. It rejects bytes that are not a curve point, points
+// of low order, and non-canonical encodings. Anybody could sign for a point of low order, because one signature is valid
+// for every message (RFC 8032 section 5.1.7 without the cofactor check). With a non-canonical encoding, one key could
+// belong to two users.
 func CheckUserKey(k UserKey) error {
 	slot := &validKeyCache[binary.LittleEndian.Uint16(k[:])%uint16(len(validKeyCache))]
 	if known := slot.Load(); known != nil && *known == k {
@@ -77,10 +77,9 @@ func CheckUserKey(k UserKey) error {
 // tenth of the time of a signature, and each request and each record repeats it several times.
 var validKeyCache [4096]atomic.Pointer[UserKey]
 
-// isCanonical reports whether the y coordinate is less than the field's prime 2^255 - 19.
-// It compares bytes, because encoding the point again would double the time to load a
-// View. The only other second encodings, x = 0 with a sign, belong to points of low
-// order.
+// isCanonical reports whether the key's y coordinate is less than the field prime 2^255 - 19. It compares bytes, because
+// re-encoding the point would double the time that a service needs to load all records. The only other non-canonical
+// encodings, x = 0 with the sign bit set, belong to points of low order.
 func (k UserKey) isCanonical() bool {
 	for _, b := range k[1:31] {
 		if b != 0xff {
@@ -108,8 +107,8 @@ func (k UserKey) String() string { return k.NKey() }
 // MarshalText returns the hex encoding.
 func (k UserKey) MarshalText() ([]byte, error) { return []byte(k.Hex()), nil }
 
-// UnmarshalText uses ParseUserKey, so that no record can contain a key that
-// registration would refuse.
+// UnmarshalText decodes a key with ParseUserKey, so that no stored record can contain a key that registration would
+// reject.
 func (k *UserKey) UnmarshalText(b []byte) error {
 	p, err := ParseUserKey(string(b))
 	if err == nil {
@@ -122,9 +121,9 @@ func (k *UserKey) UnmarshalText(b []byte) error {
 // MLKEM768X25519: 1184 bytes of ML-KEM-768 and 32 of X25519.
 const EncryptionKeySize = 1184 + 32
 
-// EncryptionKey is the public key with which others encrypt room keys for one user.
-// The user signs it with their identity key, so no server can replace it. N counts the
-// encryption keys of one identity. A client that has seen N accepts no lower number.
+// EncryptionKey is the public key with which others encrypt room keys for one user. The user signs it with their identity
+// key, so no server can replace it. N numbers the user's successive encryption keys. A client rejects a key with a lower N
+// than it has already seen.
 type EncryptionKey struct {
 	N         uint64    `json:"n"` // counts from 1
 	Public    []byte    `json:"public"`
@@ -132,8 +131,8 @@ type EncryptionKey struct {
 	Signature []byte    `json:"signature"`
 }
 
-// encryptionKeyDomain begins the signed bytes. Neither a NATS nonce nor an HTTP
-// signature base can begin with it, so nobody can use the signature for one of these.
+// encryptionKeyDomain is the domain separation prefix for the signature of an EncryptionKey. Neither a NATS nonce nor an
+// HTTP signature base can begin with it, so the signature cannot be reused for those.
 const encryptionKeyDomain = "unibus/v1/encryption-key\x00"
 
 // SignedBytes returns the bytes that the identity key signs:
@@ -146,7 +145,7 @@ func (k EncryptionKey) SignedBytes(user UserKey) []byte {
 	return slices.Concat([]byte(encryptionKeyDomain), user[:], number, created, k.Public)
 }
 
-// Verify returns Invalid if a field is invalid, or if user has not signed the key.
+// Verify checks that the encryption key is well formed and signed by user. Otherwise it returns an Invalid error.
 func (k EncryptionKey) Verify(user UserKey) error {
 	switch {
 	case k.N == 0:
@@ -161,11 +160,10 @@ func (k EncryptionKey) Verify(user UserKey) error {
 	return nil
 }
 
-// IsServerNonce reports whether a client may sign these bytes to log in. A nats-server
-// sends a nonce of 11 to 64 characters A-Z a-z 0-9 _ - (nkey.go of nats-server,
-// base64url without padding). An attacker's server could send an HTTP request or the
-// member list of a room instead, and get it signed. Nothing else that the key signs
-// has the form of a nonce.
+// IsServerNonce reports whether nonce has the form of a nats-server login nonce, and is therefore safe for a client to
+// sign. A nats-server sends a nonce of 11 to 64 characters A-Z a-z 0-9 _ - (nkey.go of nats-server, base64url without
+// padding). An attacker's server could send an HTTP request or the member list of a room instead, and get it signed.
+// Nothing else that the key signs has the form of a nonce.
 func IsServerNonce(nonce []byte) bool {
 	return 11 <= len(nonce) && len(nonce) <= 64 && isAlphanumericOr(string(nonce), "_-")
 }

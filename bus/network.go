@@ -9,6 +9,6 @@ const WebSocketPath = "/nats"
 //	n1 https://192.0.2.1:8470 tls://192.0.2.1:4250, n2 https://192.0.2.2:8470 tls://192.0.2.2:4250
 const NodesHeader = "Unibus-Nodes"
 
-// SystemCA may stand for the name of a CA file. It means the CAs that the operating system trusts, for a
-// load balancer with a public certificate.
+// SystemCA is a special CA file name that selects the operating system's trusted CAs. Use it for a load balancer with a
+// public certificate.
 const SystemCA = "system"

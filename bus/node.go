@@ -15,8 +15,8 @@ const nodePrefix = "unibus.node."
 // its NodeReport. It does so every two seconds, and at once when the report changes.
 func NodeSubject(node string) string { return nodePrefix + node }
 
-// NodeReport is the report of a node about itself, for the services of all nodes. Its
-// size does not depend on the number of rooms.
+// NodeReport is the health report that a node publishes about itself to the services of all nodes. Its size does not
+// depend on the number of rooms.
 type NodeReport struct {
 	V      int              `json:"v"`
 	Node   string           `json:"node"`
@@ -31,8 +31,7 @@ type NodeReport struct {
 	NATS   string           `json:"nats,omitempty"`   // host:port of its nats-server, for clients
 }
 
-// NodeFault is something that a node cannot do now, or will soon be unable to do. Next
-// is the command that repairs it.
+// NodeFault describes a current or imminent problem of a node. Next is the command that fixes it.
 type NodeFault struct {
 	What string `json:"what"`
 	Next string `json:"next"`

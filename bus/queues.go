@@ -11,12 +11,14 @@ const (
 	reservedRecorderQueue = "_unibus.recorder"
 )
 
-// RecorderQueue returns the queue group in which the recorders of all nodes subscribe to a room.
+// RecorderQueue returns the NATS queue group in which the recorders, the services that store messages, subscribe to room
+// r.
 //
-// It never changes for a durable room: while recorders were in two groups, each message without an ID would be stored
-// twice. Users cannot join the group. In a room that was always durable, they cannot subscribe to its subjects. The
-// reserved name is denied to every connection, even one from before the room became durable. In the remaining rooms,
-// the legacy name is denied to connections made since the room became durable.
+// A durable room's group never changes: with recorders in two groups, each message without an ID would be stored twice.
+//
+// Users cannot join the group. In a room that was always durable, they cannot subscribe to the room's subjects at all. The
+// reserved group name is denied to every connection, even one opened before the room became durable. Other converted rooms
+// use the legacy name, which is denied to connections opened after the conversion.
 func RecorderQueue(r Room) string {
 	if r.ReservedQueue {
 		return reservedRecorderQueue
@@ -31,5 +33,5 @@ func OwnQueues(user UserKey) [2]string {
 	return [2]string{key, key + ".>"}
 }
 
-// AnyRoomSubscribe matches what RoomSubscribe returns for any room.
+// AnyRoomSubscribe is the wildcard subject that matches the messages of all rooms: see RoomSubscribe.
 const AnyRoomSubscribe = "room.>"

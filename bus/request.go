@@ -25,7 +25,7 @@ type UserPatch struct {
 	Revision  uint64     // revision of the record that the caller has read: Conflict if it has changed since; 0 accepts any
 }
 
-// Validate rejects an invalid quota, and an expiry that is not after now or that is after the year 9999.
+// Validate checks the patch's quota and expiry. A new expiry must be after now, and no later than the year 9999.
 func (p UserPatch) Validate(now time.Time) error {
 	switch {
 	case p.Budget != nil && (*p.Budget < 1 || *p.Budget > MaxQuotaMultiplier):
@@ -65,7 +65,7 @@ type RoomOptions struct {
 
 	RestrictQueues bool // see Room.RestrictQueues
 
-	// Begun says that the stream of a durable room exists already. Only the services and unibusctl --direct set it; the
+	// Begun indicates that the durable room's stream already exists. Only the services and unibusctl --direct set it; the
 	// API does not accept it.
 	Begun bool
 }
@@ -100,8 +100,8 @@ type RoomPatch struct {
 	RestrictQueues *bool // see Room.RestrictQueues; true closes the connections of the room's readers
 }
 
-// Apply returns the room with these changes. The error is Invalid if the room cannot
-// have them.
+// Apply returns a copy of r with the patch applied. It returns an Invalid or Conflict error if the room does not allow the
+// changes.
 func (p RoomPatch) Apply(r Room) (Room, error) {
 	if p.Description != nil {
 		d, err := ParseDescription(*p.Description)
@@ -146,13 +146,12 @@ type MemberGrant struct {
 	// room. Nil means that the role is permanent.
 	ExpiresAt *time.Time
 	Admission []byte // for an encrypted room: an owner's signed consent that the user gets the room's key (package seal)
-	// Asked approves the user's access request: the user need not accept an invitation, and gets no more than they
-	// requested. Without a pending request, the error is NotFound.
+	// Asked makes the grant the approval of the user's access request. The user need not accept an invitation, and gets no
+	// more than they requested. If no request is pending, the grant fails with a NotFound error.
 	Asked bool
 }
 
-// Validate refuses an unknown role, and an end that is not after now or that is after
-// the year 9999.
+// Validate checks the grant's role and expiry. An expiry must be after now, and no later than the year 9999.
 func (g MemberGrant) Validate(now time.Time) error {
 	if _, err := ParseRoomRole(string(g.Role)); err != nil {
 		return err
@@ -244,8 +243,7 @@ func (h NewHook) Validate() error {
 	return CheckHookTTL(h.TTL)
 }
 
-// CheckHookTTL refuses an invalid time until a hook expires. 0 means that it never
-// expires.
+// CheckHookTTL returns an error if ttl is not a valid lifetime for a webhook. 0 means that the hook never expires.
 func CheckHookTTL(ttl time.Duration) error {
 	if ttl < 0 || ttl > maxHookTTL || ttl%time.Second != 0 {
 		return E(Invalid, "a hook expires after 1s to 3660d, in whole seconds, not after %s", ttl)
@@ -269,7 +267,7 @@ type ConnectionQuery struct {
 
 // AuditQuery selects a page of audit entries, oldest first.
 //
-// A handle stands for all keys that the person has had. A key stands only for itself.
+// In User and Actor, a handle (user name) matches every key that the person has had. A key matches only that key.
 type AuditQuery struct {
 	User   string // the affected user
 	Actor  string // the user who made the request, or "direct"
@@ -282,11 +280,11 @@ type AuditQuery struct {
 	After  string    // cursor: the next value of the previous page
 	Limit  int       // largest number of entries in the page, at most 500; 0 means 100
 
-	// Newest selects the newest entries, and pages go backwards. Each page still has its
-	// oldest entry first. Services of earlier releases return Invalid.
+	// Newest selects the newest entries, and pages go backwards. Each page still has its oldest entry first. Services of
+	// earlier releases reject it with an Invalid error.
 	Newest bool
 
-	// Access selects from the audit log's second stream, which has only effective changes of access, and a longer
-	// retention.
+	// Access queries the audit log's second stream, which has a longer retention and contains only the access changes that
+	// took effect.
 	Access bool
 }

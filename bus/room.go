@@ -12,7 +12,7 @@ import (
 // RoomID identifies a room permanently. The ID of an archived room is never used again.
 type RoomID string
 
-// ParseRoomID accepts only ids that are exactly one token of a subject.
+// ParseRoomID validates a room ID. A valid ID is always exactly one token of a NATS subject.
 func ParseRoomID(s string) (RoomID, error) {
 	if !isRoomID(s) {
 		return "", E(Invalid, "room id %s is refused: a room id is 1 to 32 of a-z 0-9 - and starts with a letter or digit%s",
@@ -21,8 +21,8 @@ func ParseRoomID(s string) (RoomID, error) {
 	return RoomID(s), nil
 }
 
-// isRoomID matches ^[a-z0-9][a-z0-9-]{0,31}$. It uses no regular expression, because a
-// View calls it for every membership when it loads.
+// isRoomID reports whether s matches ^[a-z0-9][a-z0-9-]{0,31}$. It avoids regexp for speed: a service calls it for every
+// membership when it loads the records.
 func isRoomID(s string) bool {
 	for i := range len(s) {
 		if c := s[i]; (c < 'a' || c > 'z') && (c < '0' || c > '9') && (c != '-' || i == 0) {
@@ -77,8 +77,8 @@ const (
 	MembershipVersion = 1
 )
 
-// MaxRoomsPerUser limits the number of subjects of one connection. Each room costs the
-// servers about 8 us and 2 KiB per connection.
+// MaxRoomsPerUser is the maximum number of rooms that a user can be in. It bounds the subjects in a connection's
+// permissions: each room costs the servers about 8 us and 2 KiB per connection.
 const MaxRoomsPerUser = 500
 
 // MaxReaderPayload is the largest message, in bytes, that the servers accept from a
@@ -99,35 +99,37 @@ type Room struct {
 	ArchivedAt  *time.Time `json:"archived_at,omitempty"`
 	Retention   Retention  `json:"retention,omitzero"` // for a durable room; a zero field means its default
 	Purged      bool       `json:"purged,omitempty"`   // the room is archived, and its messages and files must be deleted
-	// with Purged: a restore is in progress, so the data must not be deleted; from level 7 on
+	// Returns, together with Purged, marks a room that is being restored, so its data must not be deleted. It requires
+	// storage level 7.
 	Returns  bool              `json:"returns,omitempty"`
 	Hidden   Sequences         `json:"hidden,omitempty"`   // messages that were deleted individually
 	Payer    UserKey           `json:"payer,omitzero"`     // the user who last raised the room's size limit; from level 7 on
 	Unerased *UnerasedMessages `json:"unerased,omitempty"` // deleted messages that may remain on some node's disk; from level 7 on
-	// the stream was created before the record, so a missing one was lost; from level 7 on
+	// Begun indicates that the room's stream was created before this record, so a missing stream means data loss. It
+	// requires storage level 7.
 	Begun bool `json:"begun,omitempty"`
-	// access requests from members of this room are approved automatically; from level 7 on
+	// GrantTo names another room whose members' access requests are approved automatically. It requires storage level 7.
 	GrantTo RoomID `json:"grant_to,omitempty"`
 
-	// GrantToBy is who set GrantTo, an nkey or "direct", and GrantToAt is when. GrantTo is valid only while that user
-	// has been an owner of the room, or an admin, without interruption. From level 8 on.
+	// GrantToBy and GrantToAt record who set GrantTo (an nkey or "direct") and when. GrantTo stays valid only while that
+	// user remains an owner of the room or an admin, without interruption. They require storage level 8.
 	GrantToBy string     `json:"grant_to_by,omitempty"`
 	GrantToAt *time.Time `json:"grant_to_at,omitempty"`
 
-	// DurableSince is when a plain room was made durable, or nil if it never changed. Clients may keep using such a
-	// room as a plain one. From level 7 on.
+	// DurableSince is when a plain room was made durable, or nil if it never changed. Clients may keep using such a room
+	// as a plain one. It requires storage level 7.
 	DurableSince *time.Time `json:"durable_since,omitempty"`
 
-	// ReservedQueue says that the recorders use the reserved queue group: see RecorderQueue. It is
-	// set together with DurableSince, from level 8 on.
+	// ReservedQueue indicates that the services that store the room's messages use the reserved queue group: see
+	// RecorderQueue. From storage level 8 on, it is set together with DurableSince.
 	ReservedQueue bool `json:"reserved_queue,omitempty"`
 
-	// RestrictQueues lets readers join only their own queue groups, so that they cannot take
-	// messages away from workers: see OwnQueues. From level 8 on.
+	// RestrictQueues lets readers join only their own queue groups, so that they cannot take messages away from workers:
+	// see OwnQueues. It requires storage level 8.
 	RestrictQueues bool `json:"restrict_queues,omitempty"`
 
-	// Holds is the space in bytes that the stream of an archived room reserves, after it was shrunk to its contents. It
-	// is 0 until then. From level 7 on.
+	// Holds is the number of bytes that an archived room's stream reserves after it has been shrunk to fit its contents.
+	// It is 0 until then. It requires storage level 7.
 	Holds int64 `json:"holds,omitempty"`
 }
 
@@ -135,11 +137,11 @@ type Room struct {
 // the time. A node that rejoins may catch up without overwriting them.
 type UnerasedMessages = Unerased
 
-// Unerased is the released name of [UnerasedMessages], which new code should use. The type is defined under this
+// Unerased is the older name of [UnerasedMessages]. New code should use UnerasedMessages. The type is defined under this
 // name because the released API of other packages refers to it.
 type Unerased map[string]Sequences
 
-// Validate checks every field that a decision depends on.
+// Validate checks the record's version, room ID, status and set of deleted messages.
 func (r Room) Validate() error {
 	if r.V != RoomVersion {
 		return E(Invalid, "room record version %d is not %d", r.V, RoomVersion)
@@ -175,8 +177,8 @@ func (r Room) PurgeAt() *time.Time {
 	return new(r.ArchivedAt.Add(time.Duration(r.Retention.ArchivedSeconds) * time.Second))
 }
 
-// MembershipStatus is the state of a membership. The record stays when a member
-// leaves, so that no service has to draw conclusions from a missing record.
+// MembershipStatus is the state of a user's membership in a room. The record is kept when a member leaves, so that no
+// service has to interpret a missing record.
 type MembershipStatus string
 
 // The states of a membership. Only Present gives access to the room.
@@ -199,7 +201,8 @@ type Membership struct {
 	AddedAt   time.Time        `json:"added_at"`           // time of the addition or invitation
 	AddedBy   string           `json:"added_by,omitempty"` // nkey of the user who added or invited them, or "direct"
 	RemovedAt *time.Time       `json:"removed_at"`         // when an absent user last left the room; null if they were never in it
-	// who removed the user by hand, possibly the user; overrides SSO groups; from level 7 on
+	// RemovedBy is who removed the user manually, possibly the user themselves. A manual removal overrides single sign-on
+	// groups. It requires storage level 7.
 	RemovedBy string `json:"removed_by,omitempty"`
 
 	// ExpiresAt is the expiry of a temporary role. From then on the member has the role Afterwards. If that is empty,
@@ -207,20 +210,21 @@ type Membership struct {
 	ExpiresAt  *time.Time `json:"expires_at,omitempty"`
 	Afterwards RoomRole   `json:"afterwards,omitempty"`
 
-	// OwnerSince is when a member was last promoted to owner. Invitations from before that stay
-	// invalid. From level 8 on; nil: never, or at an earlier level.
+	// OwnerSince is when the member was last promoted to owner. Invitations that they sent before then stay invalid. It is
+	// nil if there has been no promotion at storage level 8 or later.
 	OwnerSince *time.Time `json:"owner_since,omitempty"`
 
-	// Answers is the time of the newest access request that this record approves. Through is the grant_to room that
-	// approved it automatically: the temporary role ends with the membership there. Both from level 7 on.
+	// Answers is the time of the newest access request that this membership approved. If the approval was automatic,
+	// Through is the grant_to room whose members are approved; the temporary role ends when the user leaves that room.
+	// Both require storage level 7.
 	Answers *time.Time `json:"answers,omitempty"`
 	Through RoomID     `json:"through,omitempty"`
-	// Assigned is set if the temporary role was given without a request although Answers is set, which is never
-	// cleared. From level 8 on.
+	// Assigned indicates that the temporary role was given without an access request, even though Answers is set. It is
+	// needed because Answers is never cleared. It requires storage level 8.
 	Assigned bool `json:"assigned,omitempty"`
 
 	Adds []MemberAdd `json:"adds,omitempty"` // recent additions by users who are not admins
-	// for an encrypted room: an owner's signed consent that the user gets the room's key (package seal)
+	// Admission is an owner's signed permission to give the user the key of an encrypted room: see package seal.
 	Admission []byte `json:"admission,omitempty"`
 }
 
@@ -231,7 +235,7 @@ type MemberAdd struct {
 	At time.Time `json:"at"`
 }
 
-// Validate checks every field that a decision depends on.
+// Validate checks the record's version, room ID, user key, roles and status.
 func (m Membership) Validate() error {
 	if m.V != MembershipVersion {
 		return E(Invalid, "membership record version %d is not %d", m.V, MembershipVersion)
@@ -250,8 +254,8 @@ func (m Membership) Validate() error {
 	return nil
 }
 
-// At returns the membership as it is at that time. A temporary role expires on time, even if the record has not been
-// updated.
+// At returns the membership in effect at now, with the expiry of a temporary role applied. The role thus ends on time,
+// even if the stored record has not been updated.
 func (m Membership) At(now time.Time) Membership {
 	if m.ExpiresAt == nil || now.Before(*m.ExpiresAt) {
 		return m
@@ -270,8 +274,9 @@ func (m Membership) At(now time.Time) Membership {
 	return m
 }
 
-// IsByRequest reports whether the member has a temporary role because of an access request. Such a role is not an
-// on-call shift. Below level 8 it also reports this for a user whose request for the room was approved earlier.
+// IsByRequest reports whether the member's temporary role comes from an access request, as opposed to an on-call shift.
+// Below storage level 8, it also returns true for an assigned temporary role if an earlier request by the user for this
+// room was approved.
 func (m Membership) IsByRequest() bool {
 	return m.ExpiresAt != nil && (m.Through != "" || m.Answers != nil && !m.Assigned)
 }
@@ -294,7 +299,7 @@ type Consent struct {
 // maxConsentEntries is the largest number of users and rooms in a Consent.
 const maxConsentEntries = 100
 
-// Validate refuses too many names, and invalid ones.
+// Validate returns an error if the consent lists too many users and rooms, or an invalid one.
 func (c Consent) Validate() error {
 	if len(c.Users)+len(c.Rooms) > maxConsentEntries {
 		return E(Invalid, "at most %d users and rooms are accepted in advance", maxConsentEntries)
@@ -312,7 +317,7 @@ func (c Consent) Validate() error {
 	return nil
 }
 
-// WithNonNilLists returns a copy whose lists are not nil, even if c is nil.
+// WithNonNilLists returns a copy of c in which Users and Rooms are not nil. c itself may be nil.
 func (c *Consent) WithNonNilLists() Consent {
 	out := Consent{Users: []UserKey{}, Rooms: []RoomID{}}
 	if c != nil {
@@ -321,11 +326,10 @@ func (c *Consent) WithNonNilLists() Consent {
 	return out
 }
 
-// Empty reports whether the user accepts nothing in advance.
+// Empty reports whether the consent lists no users and no rooms, so that no invitation is accepted automatically.
 func (c Consent) Empty() bool { return len(c.Users)+len(c.Rooms) == 0 }
 
-// Covers reports whether the user accepts in advance that by adds them to the room. A
-// nil Consent accepts nothing.
+// Covers reports whether an invitation to room from the user by is accepted automatically. A nil Consent covers nothing.
 func (c *Consent) Covers(by UserKey, room RoomID) bool {
 	return c != nil && (slices.Contains(c.Users, by) || slices.Contains(c.Rooms, room))
 }

@@ -16,16 +16,13 @@ import (
 // maxSecretFileSize is the largest size of a file with a secret, in bytes.
 const maxSecretFileSize = 64 << 10
 
-// ReadSecret reads a file that contains a key or a password. The error is Invalid if
-// anybody but the owner can read the file. That secret must be replaced, because
-// changing the mode does not undo a theft.
+// ReadSecret reads a file that contains a key or a password. It returns an Invalid error if anybody but the owner can read
+// the file. Such a secret must be replaced, because changing the mode does not undo a theft.
 //
-// A group may read a file of another user, because root gives keys to services in this
-// way. ReadSecret ignores the mode on Windows, in $CREDENTIALS_DIRECTORY of systemd,
-// and in /run/secrets of a container.
+// Group read permission is allowed if another user owns the file, because root gives keys to services in this way.
+// ReadSecret ignores the mode on Windows, in $CREDENTIALS_DIRECTORY of systemd, and in /run/secrets of a container.
 //
-// The caller must clear the bytes after use. If the file does not exist, the error is
-// fs.ErrNotExist.
+// The caller must clear the bytes after use. If the file does not exist, the error is fs.ErrNotExist.
 func ReadSecret(path string) ([]byte, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -70,16 +67,17 @@ func checkSecretFileMode(path string, info fs.FileInfo) error {
 	return err.WithHint("chmod 600 %s", path)
 }
 
-// isKubernetesVolume reports whether Kubernetes has mounted a file, whose mode nobody can change in the pod. A
-// volume has the link ..data. A file that is mounted with subPath shows only by its owner.
+// isKubernetesVolume reports whether the file was mounted by Kubernetes, in which case its mode cannot be changed from
+// inside the pod. A volume is recognized by its ..data link. A file mounted with subPath can only be recognized by its
+// owner.
 func isKubernetesVolume(path string, info fs.FileInfo) bool {
 	_, err := os.Lstat(filepath.Join(filepath.Dir(path), "..data"))
 	return err == nil || os.Getenv("KUBERNETES_SERVICE_HOST") != "" && ownedByOtherUser(info)
 }
 
-// ReadSeed reads the nkey seed of a user from a file with one line SU..., with white
-// space around it. The rules and errors of ReadSecret apply. The error is also Invalid
-// if the file contains no such seed. The caller must wipe the pair after use.
+// ReadSeed reads a user's nkey seed (SU...) from a file, ignoring surrounding white space. The rules and errors of
+// ReadSecret apply. It returns an Invalid error if the file contains no user seed. The caller must wipe the key pair after
+// use.
 func ReadSeed(path string) (nkeys.KeyPair, error) {
 	data, err := ReadSecret(path)
 	if err != nil {

@@ -8,13 +8,13 @@ import (
 	"strings"
 )
 
-// Sequences is a set of messages of a durable room. It contains their stream sequences
-// as ranges in ascending order: "7 12-14". The zero value is the empty set.
+// Sequences is a set of stream sequence numbers, encoded as ascending ranges such as "7 12-14". It identifies messages of
+// a durable room. The zero value is the empty set.
 type Sequences string
 
-// The maximum encoded lengths of sets in the record of a room, in bytes. MaxDeletedSetBytes is for deleted messages, of which
-// about 6,000 non-adjacent ones fit; before level 7 that limit was MaxSequences. All sets of a room must fit into one
-// record of 64 KiB.
+// The maximum encoded lengths, in bytes, of the Sequences in a room's record. MaxDeletedSetBytes applies to the set of
+// deleted messages, and fits about 6,000 non-adjacent ones. Below storage level 7, MaxSequences applies to that set too.
+// All sets of a room must fit into one 64 KiB record.
 const (
 	MaxSequences       = 4 << 10
 	MaxDeletedSetBytes = 40 << 10
@@ -44,7 +44,7 @@ func (s Sequences) parseRanges() (out []sequenceRange, ok bool) {
 	return out, true
 }
 
-// Validate returns Invalid if the set is not in the canonical form that With produces.
+// Validate returns an Invalid error if the set is not in the canonical form that With produces.
 func (s Sequences) Validate() error {
 	if spans, ok := s.parseRanges(); !ok || len(s) > MaxDeletedSetBytes || formatRanges(spans) != s {
 		return E(Invalid, "%s are no sequences of messages", quoteInput(string(s)))
@@ -66,8 +66,8 @@ func formatRanges(spans []sequenceRange) Sequences {
 	return Sequences(b.String())
 }
 
-// Has reports whether the set contains a sequence. It reads only some of the ranges, because
-// every message of a history is looked up.
+// Has reports whether the set contains seq. It uses a binary search instead of parsing all ranges, because it is called
+// for every message of a room's history.
 func (s Sequences) Has(seq uint64) bool {
 	for s != "" {
 		begin := strings.LastIndexByte(string(s[:len(s)/2]), ' ') + 1
@@ -96,8 +96,7 @@ func (s Sequences) Last() uint64 {
 	return spans[0].last
 }
 
-// Between returns the sequences from first to last, both included, but no more than
-// limit.
+// Between returns the set's sequence numbers from first to last, inclusive. It returns at most limit numbers.
 func (s Sequences) Between(first, last uint64, limit int) []uint64 {
 	out := []uint64{}
 	spans, _ := s.parseRanges()
@@ -115,8 +114,7 @@ func (s Sequences) From(first uint64) Sequences {
 	return formatRanges(slices.DeleteFunc(spans, func(p sequenceRange) bool { return p.last < first }))
 }
 
-// With returns the set with one more sequence number. The error is Conflict if the set would be longer than limit
-// bytes.
+// With returns the set with seq added. It returns a Conflict error if the encoded set would be longer than limit bytes.
 func (s Sequences) With(seq uint64, limit int) (Sequences, error) {
 	spans, ok := s.parseRanges()
 	if !ok || seq == 0 || seq > 1<<62 {

@@ -13,12 +13,12 @@ import (
 	"unicode/utf8"
 )
 
-// SSOActor is the actor name of single sign-on in records: in CreatedBy of the users that it registers, and in AddedBy of
-// the memberships that groups grant.
+// SSOActor is the name recorded as the author of changes made by single sign-on. It appears in User.CreatedBy of users
+// registered that way, and in Membership.AddedBy of memberships granted by a group.
 const SSOActor = "sso"
 
-// SSO is the record of the single sign-on (OIDC) settings. The bucket UNIBUS_users stores it under the key sso. From
-// level 7 on.
+// SSO is the record of the single sign-on (OIDC) settings. The bucket UNIBUS_users stores it under the key sso. It
+// requires storage level 7.
 type SSO struct {
 	V int `json:"v"`
 	SSOSettings
@@ -26,7 +26,7 @@ type SSO struct {
 	ChangedBy string    `json:"changed_by"` // nkey of the admin, or "direct"
 }
 
-// SSOVersion is the only version of that record: see UserVersion.
+// SSOVersion is the only format version of the SSO record: see UserVersion.
 const SSOVersion = 1
 
 // SSOSettings configure single sign-on: the OIDC provider, how long a sign-in is valid, and which rooms each group
@@ -46,7 +46,8 @@ type SSOSettings struct {
 	CA           string `json:"ca,omitempty" maxLength:"16384" doc:"PEM; if absent, the CAs of the system"`
 	NoReplace    bool   `json:"no_replace,omitempty" doc:"nobody replaces a lost key by signing in"`
 
-	// Previous is stored from level 8 on. In a request, nil keeps the list unless Issuer or Client changes.
+	// Previous lists the issuers and clients that were configured earlier. It is stored from storage level 8 on. In a
+	// request, nil keeps the stored list unless Issuer or Client changes.
 	Previous []SSOProvider `json:"previous,omitzero" doc:"earlier values of issuer and client; if absent, the list stays unless these change"`
 }
 
@@ -148,7 +149,7 @@ func (s SSOSettings) Validate() error {
 	return nil
 }
 
-// Validate checks every field that a decision depends on.
+// Validate checks the record's version and its single sign-on settings.
 func (s SSO) Validate() error {
 	if s.V != SSOVersion {
 		return E(Invalid, "version %d of the record of the provider is not %d", s.V, SSOVersion)
@@ -192,14 +193,15 @@ type Account struct {
 	SignedInAt time.Time `json:"signed_in_at"` // time of the last interactive sign-in, by a node's clock
 	SeenAt     time.Time `json:"seen_at"`      // issue time of the newest token with one of these groups
 
-	// LacksAt is the issue time of a newer token without any configured group. If Groups is not empty, that token had
-	// no groups claim and the provider seemed misconfigured, so access is left to expire.
+	// LacksAt is the issue time of a token, newer than SeenAt, that contained none of the configured groups. If Groups is
+	// still not empty, that token had no groups claim at all. The provider then seemed misconfigured, so the user's access
+	// is left to expire.
 	LacksAt *time.Time `json:"lacks_at,omitempty"`
 	// Until is an expiry that an admin has set. Signing in does not extend access beyond it.
 	Until *time.Time `json:"until,omitempty"`
 }
 
-// Validate checks every field that a decision depends on.
+// Validate checks that the account's issuer, client, subject, SignedInAt and SeenAt are set.
 func (a Account) Validate() error {
 	if a.Issuer == "" || a.Client == "" || a.Subject == "" || a.SignedInAt.IsZero() || a.SeenAt.IsZero() {
 		return E(Invalid, "an account has an issuer, a client, a subject and two times")
@@ -212,8 +214,9 @@ func (a Account) Same(b Account) bool {
 	return a.Issuer == b.Issuer && a.Client == b.Client && a.Subject == b.Subject
 }
 
-// BelongsTo reports whether the account belongs to the configured provider, under its current issuer and client or under
-// earlier ones. A different provider may use the same subjects.
+// BelongsTo reports whether the account comes from the identity provider configured in s. It matches the current issuer
+// and client, and earlier ones that are marked as the same provider. The subject alone is not enough, because another
+// provider may use the same subjects.
 func (a Account) BelongsTo(s SSOSettings) bool {
 	previous, _ := s.PreviousOf(a)
 	return a.Issuer == s.Issuer && a.Client == s.Client || previous.Same && s.Issuer != ""
@@ -243,7 +246,7 @@ func (a Account) LastTokenTime() time.Time {
 // SSOClientConfig has the public settings that a client needs to sign in.
 type SSOClientConfig = SSOOffer
 
-// SSOOffer is the released name of [SSOClientConfig], which new code should use. The type is defined under this
+// SSOOffer is the older name of [SSOClientConfig]. New code should use SSOClientConfig. The type is defined under this
 // name because the released API of other packages refers to it.
 type SSOOffer struct {
 	Issuer       string `json:"issuer"`

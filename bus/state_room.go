@@ -1,6 +1,7 @@
 package bus
 
-// checkState returns Invalid if the retention of a state room has a limit that would delete the value of a quiet topic.
+// checkState returns an Invalid error if r sets an age or count limit for a state room, which keeps the newest message of
+// each topic. Such a limit would delete the value of a rarely updated topic.
 func (r Retention) checkState() error {
 	if r.State && (r.MaxAgeSeconds != 0 || r.MaxMessages != 0 || r.WithDefaults().MinAgeSeconds != DefaultMinAge) {
 		return E(Invalid, "a state room keeps the newest message of every topic, however old: it has no limits of age or count")
@@ -8,8 +9,8 @@ func (r Retention) checkState() error {
 	return nil
 }
 
-// withRetention returns the room with another retention. A state room stays one even if next does not say so, because
-// clients of earlier releases do not know that field.
+// withRetention returns a copy of the room with its retention set to next. It keeps Retention.State set even if next omits
+// it, because clients of earlier releases do not know that field.
 func (r Room) withRetention(next Retention) (Room, error) {
 	if next.State && !r.Retention.State {
 		return r, E(Conflict, "room %s cannot become a state room: that would delete its history", r.ID).

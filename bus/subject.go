@@ -15,9 +15,8 @@ import (
 // the server proves who sent a message.
 func RoomPublish(room RoomID, user UserKey) string { return RoomPublishBy(user)(room) }
 
-// RoomPublishBy returns RoomPublish for one user and any room. It encodes the user's
-// key only once, because that takes most of the time when permissions for many rooms
-// are made.
+// RoomPublishBy returns a function that computes RoomPublish for user and a given room. It encodes the user's key only
+// once, because encoding dominates the cost of building permissions for many rooms.
 func RoomPublishBy(user UserKey) func(RoomID) string {
 	suffix := "." + user.NKey() + ".>"
 	return func(room RoomID) string { return "room." + string(room) + suffix }
@@ -35,10 +34,9 @@ func RoomSubscribe(room RoomID) string { return "room." + string(room) + ".>" }
 // its messages. The server publishes a message there after a quorum has stored it.
 func FeedSubscribe(room RoomID) string { return "feed." + string(room) + ".>" }
 
-// StoreSubject returns the subject on which the recorder publishes a message of a
-// durable room. Only the recorder may publish there. The room's stream stores the
-// message, and the server publishes it again under FeedSubscribe, together with its
-// sequence in the stream.
+// StoreSubject returns the subject on which a message is written to a durable room's stream. Only the recorder, the
+// service that stores messages, may publish there. The room's stream stores the message, and the server publishes it again
+// under FeedSubscribe, together with its sequence in the stream.
 func StoreSubject(room RoomID, user UserKey, topic string) string {
 	return "store." + string(room) + "." + user.NKey() + "." + topic
 }
@@ -52,17 +50,15 @@ func StoreSubscribe(room RoomID) string { return "store." + string(room) + ".>" 
 // StreamHeadSubject returns the subject on which the members of a durable room receive each [StreamHead].
 func StreamHeadSubject(room RoomID) string { return "feed." + string(room) + "._tip" }
 
-// ParseRoomSubject splits a subject that begins with room, store or feed. The subject
-// names the sender. This proves who sent the message only if nobody else could publish
-// there.
+// ParseRoomSubject splits a room.*, store.* or feed.* subject into its room, sender and topic. The sender is trustworthy
+// only if nobody else could have published on that subject.
 func ParseRoomSubject(s string) (room RoomID, user UserKey, topic string, err error) {
 	return new(Senders).ParseRoomSubject(s)
 }
 
-// Senders caches the parsed keys of senders. Parsing a key proves that it is a valid
-// point with its only encoding. That costs more than the rest of the work for a
-// message, and the result never changes. The zero value is ready to use. Senders is
-// safe for concurrent use.
+// Senders caches the sender keys parsed from message subjects. Parsing checks that a key is a valid, canonically encoded
+// curve point. That costs more than the rest of the work for a message, and the result never changes. The zero value is
+// ready to use. Senders is safe for concurrent use.
 type Senders struct {
 	mu    sync.Mutex
 	cache map[string]UserKey
@@ -72,8 +68,8 @@ type Senders struct {
 // could fill the memory.
 const maxCachedSenders = 4096
 
-// Key parses the token of a subject that names the sender. It accepts only the
-// spelling of NATS, so each sender has exactly one token.
+// Key parses the sender token of a subject into a user key, using the cache. It accepts only the nkey encoding, so each
+// sender has exactly one token.
 func (s *Senders) Key(token string) (UserKey, error) {
 	s.mu.Lock()
 	k, ok := s.cache[token]
@@ -159,9 +155,9 @@ func ParseTopic(s string) (string, error) {
 	return s, nil
 }
 
-// ReceivedTopic sanitizes the topic of a message in a room that is not durable. Nothing validates what a member
-// publishes there with a NATS client, so invalid characters become dashes: a line feed, for example, could inject a
-// header into an email that a program builds from the message.
+// ReceivedTopic sanitizes the topic of a message from a non-durable room by replacing invalid characters with dashes.
+// Nothing validates what a member publishes there with a NATS client. A line feed, for example, could inject a header into
+// an email that a program builds from the message.
 func ReceivedTopic(s string) string {
 	if _, err := ParseTopic(s); err == nil {
 		return s
@@ -197,14 +193,14 @@ const (
 	NoticeRevoked         NoticeKind = "revoked"        // the user was revoked; their connections will be closed
 	NoticeRotated         NoticeKind = "rotated"        // another key has replaced this one; a revoked notice comes too
 	NoticeConnectionLimit NoticeKind = "crowded"        // the user has too many connections; the oldest ones will be closed
-	// NoticeAdmitted is never sent. An active user may subscribe to it, and a
-	// suspended one may not. So a client can find out whether its user is suspended.
+	// NoticeAdmitted is never sent; its subject serves as a permission probe. An active user may subscribe to it and a
+	// suspended user may not, so a client can find out whether its user is suspended.
 	NoticeAdmitted NoticeKind = "admitted"
 )
 
-// Notice is the message on notice.<U>.<kind>. It is only a hint: it has no signature, grants
-// nothing, and may be lost or duplicated. A forged notice only makes a client query the servers
-// again. Clients trust NoticeRevoked only if a server then rejects them.
+// Notice tells a user that their access has changed. It is published on notice.<U>.<kind>, where <U> is the user's nkey.
+// It is only a hint: it has no signature, grants nothing, and may be lost or duplicated. A forged notice only makes a
+// client query the servers again. Clients trust NoticeRevoked only if a server then rejects them.
 type Notice struct {
 	V       int      `json:"v"`
 	Room    RoomID   `json:"room,omitempty"`

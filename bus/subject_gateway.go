@@ -1,17 +1,18 @@
 package bus
 
-// This file defines the subjects on which users reach the gateway, which begin at level 8. The mappings of account BUS
-// insert the name of the node, and the server checks permissions after that: see docs/reference/protocol.md.
+// This file defines the subjects on which users reach the gateway, the service that checks their JetStream calls and live
+// requests. They require storage level 8. The subject mappings of account BUS insert the node's name, and the server
+// checks permissions on the mapped subject: see docs/reference/protocol.md.
 
 // JetStreamPrefix returns the API prefix that a user sets in a JetStream client, in place of $JS.API.
 func JetStreamPrefix(user UserKey) string { return "js." + user.NKey() }
 
-// SharedConsumerPrefix begins the name of a consumer that the writers of a room share. Every other consumer belongs to
-// the user who has created it.
+// SharedConsumerPrefix is the name prefix of the JetStream consumers that all writers of a room share. Every other
+// consumer belongs to the user who has created it.
 const SharedConsumerPrefix = "shared-"
 
-// GatewayPublish returns the publish permissions that every user has: for the JetStream API, for acks and responses in
-// their own name, for live requests, and for the flow control of push consumers.
+// GatewayPublish returns the subjects on which every user may publish. They cover JetStream API calls, acks and responses
+// sent under the user's own key, live requests, and the flow control of push consumers.
 func GatewayPublish(user UserKey) []string {
 	return []string{JetStreamPrefix(user) + ".>", "reply." + user.NKey() + ".>", RequestPublish(user), "$JS.FC.*.*.*"}
 }
@@ -20,6 +21,6 @@ func GatewayPublish(user UserKey) []string {
 // respond to its live requests.
 func RoomReply(room RoomID) string { return "reply." + string(room) + ".>" }
 
-// ServiceDiscovery matches the subjects to which services of the NATS micro framework subscribe. Every user may, because
-// some libraries stop if that is refused. Nobody can publish there.
+// ServiceDiscovery matches the discovery subjects of the NATS micro framework. Every user may subscribe to them, because
+// some libraries stop if the subscription is refused. Nobody can publish there.
 const ServiceDiscovery = "$SRV.>"

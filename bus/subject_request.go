@@ -13,8 +13,8 @@ func RequestSubject(room RoomID, user UserKey, topic string) string {
 	return "ask." + string(room) + "." + user.NKey() + "." + topic
 }
 
-// RequestPublish returns the publish permission that RequestSubject needs in any room. The server checks a permission
-// after it has mapped the subject.
+// RequestPublish returns the publish permission that a user needs to send live requests in any room. It differs from
+// RequestSubject because the server maps the subject before it checks permissions.
 func RequestPublish(user UserKey) string { return "asking.*.*." + user.NKey() + ".>" }
 
 // RequestSubscribe returns the subjects of all live requests in a room.
@@ -25,9 +25,10 @@ func RequestTopicSubscribe(room RoomID, topic string) string {
 	return "ask." + string(room) + ".*." + topic
 }
 
-// ResponseSubject returns the subject on which a user responds to a live request under their own name. reply is the
-// reply subject of the request: reply.<room>._answer.<node>.<token>. Every writer of the room may publish there, so
-// the result has the user's key in place of the room. ok is false if reply is anything else, or of another room.
+// ResponseSubject returns the subject on which user responds to a live request, so that the response identifies its
+// sender. reply is the request's reply subject: reply.<room>._answer.<node>.<token>. Any writer of the room may publish
+// there, so ResponseSubject replaces the room with the user's key. ok is false if reply has another form or names another
+// room.
 func ResponseSubject(room RoomID, user UserKey, reply string) (subject string, ok bool) {
 	rest, inRoom := strings.CutPrefix(reply, "reply."+string(room)+"._answer.")
 	node, token, _ := strings.Cut(rest, ".")
@@ -39,13 +40,14 @@ func ResponseSubject(room RoomID, user UserKey, reply string) (subject string, o
 
 // The headers of live requests and their responses.
 const (
-	// ResponderHeader has the nkey of a user who has responded on ResponseSubject. Only the gateway can set it.
+	// ResponderHeader carries the nkey of the user who sent a response on ResponseSubject. Only the gateway, which relays
+	// live requests, can set it.
 	ResponderHeader = HeaderPrefix + "Responder"
 	// ErrorsHeader, with the value true, asks the gateway to respond if it cannot deliver the request. Otherwise the
 	// request times out, because most NATS clients take every response for a success.
 	ErrorsHeader = HeaderPrefix + "Errors"
-	// RefusedHeader marks such a response, and has its Code. NotFound means that there are no responders. Only the
-	// gateway can set it.
+	// RefusedHeader marks the error response that the gateway sends for a live request that it cannot deliver. Its value
+	// is a Code; NotFound means that there are no responders. Only the gateway can set it.
 	RefusedHeader = HeaderPrefix + "Refused"
 	// ServiceErrorHeader and ServiceErrorCodeHeader are the convention of NATS services for a response that reports a
 	// failure: a description, and a number like an HTTP status.

@@ -82,13 +82,13 @@ func isInvisible(r rune) bool {
 
 const zeroWidthJoiner = '\u200d'
 
-// joiners join or separate letters, or show where a word ends.
+// joiners contains the invisible characters that join or separate letters, or mark the end of a word.
 var joiners = &unicode.RangeTable{R16: []unicode.Range16{
 	{Lo: 0x180e, Hi: 0x180e, Stride: 1},
 	{Lo: 0x200b, Hi: 0x200d, Stride: 1},
 }}
 
-// joiningScripts are the scripts that need joiners.
+// joiningScripts lists the scripts whose text needs invisible characters such as the zero-width joiner.
 var joiningScripts = []*unicode.RangeTable{
 	unicode.Arabic, unicode.Syriac, unicode.Nko, unicode.Mandaic, unicode.Mongolian, unicode.Adlam,
 	unicode.Devanagari, unicode.Bengali, unicode.Gurmukhi, unicode.Gujarati, unicode.Oriya, unicode.Tamil, unicode.Telugu, unicode.Kannada,
@@ -183,8 +183,8 @@ func isAlphanumericOr(s, others string) bool {
 	return true
 }
 
-// transliterations replaces letters that names in unibus cannot contain, and that are not
-// simply a letter with an accent.
+// transliterations maps letters that are not allowed in names to ASCII. It covers the letters for which dropping an accent
+// is not enough.
 var transliterations = strings.NewReplacer(
 	"a\u0308", "ae", "o\u0308", "oe", "u\u0308", "ue", "A\u0308", "Ae", "O\u0308", "Oe", "U\u0308", "Ue",
 	"\u00df", "ss", "\u00e6", "ae", "\u00f8", "o", "\u0153", "oe", "\u0142", "l",
@@ -216,8 +216,7 @@ func suggestName(refused string, limit int, isValid func(string) bool) string {
 	return s
 }
 
-// suggestionSuffix returns the end of the error for a refused name: the proposed name s, if
-// there is one.
+// suggestionSuffix returns a suffix for an error message that suggests the name s. It returns "" if s is empty.
 func suggestionSuffix(s string) string {
 	if s == "" {
 		return ""

@@ -50,8 +50,7 @@ func ParseDuration(s string) (time.Duration, error) {
 	return d, nil
 }
 
-// ParseSeconds is ParseDuration for a duration that is kept in whole seconds. It refuses
-// a part of a second instead of dropping it.
+// ParseSeconds is like ParseDuration, but returns an error if the duration is not a whole number of seconds.
 func ParseSeconds(s string) (time.Duration, error) {
 	d, err := ParseDuration(s)
 	if err == nil && d%time.Second != 0 {
@@ -60,9 +59,9 @@ func ParseSeconds(s string) (time.Duration, error) {
 	return d, err
 }
 
-// UntilNextTick returns the time from began until the next multiple of every on the wall clock. All processes of a cluster align
-// their periodic work to these ticks, and sleep in between: an idle process spends most of its CPU time on waking up,
-// and each message also wakes the servers.
+// UntilNextTick returns the time from began until the next tick. A tick is a wall-clock time that is a multiple of the
+// interval every. All processes of a cluster align their periodic work to these ticks, and sleep in between: an idle
+// process spends most of its CPU time on waking up, and each message also wakes the servers.
 func UntilNextTick(began time.Time, every time.Duration) time.Duration {
 	left := every - time.Duration(began.UnixNano())%every
 	if left < every/100 { // a timer may end just before its beat
@@ -71,8 +70,8 @@ func UntilNextTick(began time.Time, every time.Duration) time.Duration {
 	return left
 }
 
-// NextTick returns a channel that receives at the first tick after began: see UntilNextTick. If began is the start of the last
-// run, a slow run does not delay the next.
+// NextTick returns a channel that fires at the first wall-clock multiple of the interval every after began: see
+// UntilNextTick. Pass the start of the previous run as began, so that a slow run does not delay the next one.
 func NextTick(began time.Time, every time.Duration) <-chan time.Time {
 	return time.After(time.Until(began.Add(UntilNextTick(began, every))))
 }

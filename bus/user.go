@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// Handle is a user's unique short name. It is only for display and lookup: no subject contains it, and no key of a
-// record that grants access.
+// Handle is a user's unique short name. It is used only for display and lookup. It never appears in a subject, or in the
+// key of a record that grants access.
 type Handle string
 
 // ParseHandle accepts only handles without a special meaning in a subject, a key, a
@@ -22,8 +22,8 @@ func ParseHandle(s string) (Handle, error) {
 	return Handle(s), nil
 }
 
-// isHandle matches ^[a-z][a-z0-9_-]{0,31}$. It uses no regular expression, for the
-// same reason as isRoomID.
+// isHandle reports whether s matches ^[a-z][a-z0-9_-]{0,31}$. It avoids regexp for speed: a service calls it for every
+// user when it loads the records.
 func isHandle(s string) bool {
 	for i := range len(s) {
 		if c := s[i]; (c < 'a' || c > 'z') && (i == 0 || (c < '0' || c > '9') && c != '_' && c != '-') {
@@ -42,16 +42,17 @@ func InvalidUserNameError(s string) error {
 	return E(Invalid, "%s is neither a handle nor a user key%s", quoteInput(s), suffix)
 }
 
-// reservedHandles lists the names of programs in the audit, the log and the documentation. A
-// name with a dash at its end reserves every handle that begins with it. Instances of
-// a service have such names, and so do users that a program creates for itself.
+// reservedHandles lists the user names that are reserved because they name programs in the audit log, the logs and the
+// documentation. An entry that ends in a dash reserves every handle with that prefix. Such prefixes are used by service
+// instances, and by users that a program creates for itself.
 var reservedHandles = []string{
 	"direct", "reconciler", "recorder", "authcallout", "membership", "unibusctl", "unibus",
 	"authcallout-", "membership-", "unibusctl-", "unibus-", "doctor-", "hook-",
 }
 
-// CheckReservedHandle rejects a handle with which a user could impersonate a unibus program. With the ops seed (byOps), a program
-// may create users for itself, so the reserved prefixes are allowed.
+// CheckReservedHandle returns an error for a handle with which a user could impersonate a unibus program. byOps indicates
+// that the caller uses the operator's (ops) seed. Such a program may create users for itself, so the reserved prefixes are
+// allowed.
 func CheckReservedHandle(h Handle, byOps bool) error {
 	for _, name := range reservedHandles {
 		prefix := strings.HasSuffix(name, "-")
@@ -103,14 +104,13 @@ type User struct {
 	CreatedBy string     `json:"created_by,omitempty"` // nkey of the admin, or "direct"
 	RevokedAt *time.Time `json:"revoked_at"`
 
-	// InterruptedAt is the time at which the user was last suspended, or got a new
-	// expiry after the old one had passed. In encrypted rooms, the user cannot read
-	// the messages from the time without access. Their read tokens and invitations from
-	// before that time stay invalid.
+	// InterruptedAt marks the user's last gap in access: the time of a suspension, or of a renewal after the access had
+	// expired. In encrypted rooms, the user cannot read the messages from the time without access. Their read tokens and
+	// invitations from before that time stay invalid.
 	InterruptedAt *time.Time `json:"interrupted_at,omitempty"`
 
-	// AdminSince is when a member was last promoted to admin. Invites and other grants from before that stay invalid.
-	// From level 8 on; nil: never, or at an earlier level.
+	// AdminSince is when the user was last promoted to admin. Invites and other grants that they made before then stay
+	// invalid. It is nil if there has been no promotion at storage level 8 or later.
 	AdminSince *time.Time `json:"admin_since,omitempty"`
 
 	EncryptionKey *EncryptionKey `json:"encryption_key,omitempty"`
@@ -120,18 +120,17 @@ type User struct {
 
 	Consent *Consent `json:"consent,omitempty"` // nil if the user must accept every invitation
 
-	// Asks are the user's access requests within AccessRequestTTL, the newest last; from level 7 on. Read them with
-	// Requests. The field is a pointer so that User stays comparable.
+	// Asks are the user's access requests within AccessRequestTTL, the newest last. They require storage level 7. Read
+	// them with Requests. The field is a pointer so that User stays comparable.
 	Asks *[]AccessRequest `json:"asks,omitempty"`
 
 	Hook *Hook `json:"hook,omitempty"` // nil if the user is not a hook
 
 	Account *Account `json:"account,omitempty"` // single sign-on account; from level 7 on
 
-	// A rotation moves the handle, role and rooms of a user from an old key to a new
-	// one. The record of the old key contains RotatedTo. The record of the new key
-	// contains Rotates. Until the rotation is complete, it also contains Becomes, the
-	// status that the new key will get.
+	// RotatedTo, Rotates and Becomes track a key rotation, which moves a user's handle, role and rooms to a new key. In
+	// the old key's record, RotatedTo is the new key. In the new key's record, Rotates is the old key. Until the rotation
+	// is complete, that record also has Becomes, the status that the new key will get.
 	RotatedTo *UserKey `json:"rotated_to,omitempty"`
 	Rotates   *UserKey `json:"rotates,omitempty"`
 	Becomes   Status   `json:"becomes,omitempty"`
@@ -145,12 +144,12 @@ func (u User) Requests() []AccessRequest {
 	return *u.Asks
 }
 
-// UserVersion is the only record version that this build writes and understands. A new
-// field or meaning begins at a level of the cluster instead: see package stream.
+// UserVersion is the only User record version that this build reads and writes. New fields and meanings are introduced by
+// raising the cluster's storage level instead: see package stream.
 const UserVersion = 1
 
-// Validate checks every field that a decision depends on. An invalid record denies
-// access only to its own user.
+// Validate checks every field of the user record that access decisions depend on. An invalid record denies access only to
+// its own user.
 func (u User) Validate() error {
 	if u.V != UserVersion {
 		return E(Invalid, "user record version %d is not %d", u.V, UserVersion)
@@ -179,20 +178,20 @@ func (u User) Validate() error {
 	return nil
 }
 
-// ActiveAt reports whether the user may use the bus at that time: they are active and
-// have not expired. At the moment of ExpiresAt the user has expired.
+// ActiveAt reports whether the user may use the bus at now, that is, the user is active and has not expired. Access ends
+// exactly at ExpiresAt.
 func (u User) ActiveAt(now time.Time) bool {
 	return u.Status == Active && !u.ExpiredAt(now)
 }
 
-// ExpiredAt reports whether the user has an expiry that has passed at that time.
+// ExpiredAt reports whether the user's access has expired by now.
 func (u User) ExpiredAt(now time.Time) bool { return u.ExpiresAt != nil && !now.Before(*u.ExpiresAt) }
 
 // Quota is a person's quota and its usage, across all keys that they have had. An admin has no limits.
 type Quota = Budget
 
-// Budget is the released name of [Quota], which new code should use. The type is defined under this
-// name because the released API of other packages refers to it.
+// Budget is the older name of [Quota]. New code should use Quota. The type is defined under this name because the released
+// API of other packages refers to it.
 type Budget struct {
 	Rooms    QuotaUsage `json:"rooms"`          // rooms created by the person, including archived ones
 	Hooks    QuotaUsage `json:"hooks"`          // hooks created by the person, including revoked ones
@@ -207,8 +206,8 @@ type QuotaUsage struct {
 	Limit int64 `json:"limit"`
 }
 
-// Allows reports whether usage may grow by more. It always allows a decrease, because a user above the limit must be
-// able to free space.
+// Allows reports whether adding more to the usage stays within the limit. A decrease is always allowed, because a user
+// above the limit must be able to free space.
 func (s QuotaUsage) Allows(more int64) bool {
 	return more <= 0 || s.Limit == 0 || s.Used+more <= s.Limit
 }
@@ -222,7 +221,7 @@ type MemberLimits struct {
 // MaxQuotaMultiplier is the largest multiple of the usual limits that an admin can give a user.
 const MaxQuotaMultiplier = 1000
 
-// Times returns n times these limits. An n of 0 counts as 1.
+// Times returns the limits multiplied by n. An n of 0 is treated as 1.
 func (m MemberLimits) Times(n int) MemberLimits {
 	f := int64(max(n, 1))
 	return MemberLimits{f * m.Rooms, f * m.Changes, f * m.Reserved, f * m.Stored}

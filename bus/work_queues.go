@@ -3,7 +3,8 @@ package bus
 // A work queue is a JetStream consumer that the writers of a durable room share. This file has the names on which
 // the services and the clients agree.
 
-// maxQueueName leaves room for SharedConsumerPrefix in the name of a consumer.
+// maxQueueName is the maximum length of a work queue's name. It leaves space for SharedConsumerPrefix in the consumer
+// name.
 const maxQueueName = 57
 
 // ParseQueueName accepts the name of a work queue: 1 to 57 of a-z A-Z 0-9 _ -, beginning with a letter or digit.
@@ -15,9 +16,9 @@ func ParseQueueName(s string) (string, error) {
 	return s, nil
 }
 
-// DeadLetterTopics returns the filter that selects the dead letters of a queue. The last token of their topic is the
-// sequence number of the job. Members can publish under the same topics, so only a message whose sender is SystemKey is a
-// dead letter.
+// DeadLetterTopics returns the topic filter for a work queue's dead letters, the copies of jobs that failed permanently.
+// The last token of their topic is the sequence number of the job. Members can publish under the same topics, so only a
+// message whose sender is SystemKey is a dead letter.
 func DeadLetterTopics(queue string) string { return "unibus.dead." + queue + ".*" }
 
 // A dead letter has the payload of the job that has failed, and these headers.
@@ -25,14 +26,16 @@ const (
 	DeadLetterTopicHeader      = HeaderPrefix + "Dead-Topic"      // the topic of the job
 	DeadLetterSenderHeader     = HeaderPrefix + "Dead-Sender"     // the nkey of the job's sender
 	DeadLetterDeliveriesHeader = HeaderPrefix + "Dead-Deliveries" // how often the job was delivered
-	// DeadLetterReasonHeader is "max deliveries", or "terminated". If the worker has given a reason, a colon and that
-	// text follow.
+	// DeadLetterReasonHeader tells why a job failed permanently: "max deliveries" or "terminated". If the worker gave a
+	// reason, it follows after a colon.
 	DeadLetterReasonHeader = HeaderPrefix + "Dead-Reason"
-	// DeadLetterOmittedHeader is set if the job was too large to be copied. It is "headers" or "payload".
+	// DeadLetterOmittedHeader names the part of a failed job that was too large to copy into its dead letter: "headers" or
+	// "payload".
 	DeadLetterOmittedHeader = HeaderPrefix + "Dead-Omitted"
 )
 
-// The services record in the metadata of a queue's consumer that the room's retention has removed unfinished jobs.
+// The consumer metadata keys under which the services record that a room's retention limits removed unfinished jobs from a
+// work queue.
 const (
 	QueueLostJobsKey = "unibus.lost_jobs" // their number
 	QueueLostAtKey   = "unibus.lost_at"   // when it last happened, in RFC 3339

@@ -9,7 +9,7 @@ import (
 
 // This file decides what a request for access to a room grants.
 
-// pendingRequest is an access request, with the current state on which the decision depends.
+// pendingRequest is a user's request for temporary access to a room, together with the records needed to decide it.
 type pendingRequest struct {
 	request           bus.AccessRequest
 	room              bus.Room
@@ -19,9 +19,11 @@ type pendingRequest struct {
 	maxExpiry         *time.Time     // the expiry of the user who set grant_to
 }
 
-// maxGrant returns the most that an access request can grant. The role is at most writer. Users cannot approve their own
-// requests, except as members of the room's grant_to room, and only until that membership ends. An encrypted room has
-// no grant_to, because its key comes from an owner's client.
+// maxGrant returns the highest role and latest expiry that approving the request can grant. The role is at most writer.
+//
+// Users cannot approve their own requests, unless they are members of the trusted room named in the room's GrantTo setting.
+// through is then that room, and the grant ends no later than the membership there. GrantTo does not apply to an encrypted
+// room, because its key comes from an owner's client.
 func (a pendingRequest) maxGrant(now time.Time) (g bus.MemberGrant, through bus.RoomID, err error) {
 	r, end := a.request, now.Add(a.request.Duration()).UTC().Truncate(time.Millisecond)
 	answered := r.Refused || a.membership.Answers != nil && !r.At.After(*a.membership.Answers)
@@ -46,8 +48,8 @@ func (a pendingRequest) maxGrant(now time.Time) (g bus.MemberGrant, through bus.
 var errNoPendingRequest = bus.E(bus.NotFound, "they have not asked for access to this room, or somebody has answered").
 	WithHint("unibusctl room requests")
 
-// GrantForRequest returns the grant that results if by approves the request of who for access to a room: see
-// pendingRequest.maxGrant. by is zero for an operator with the ops seed.
+// GrantForRequest returns the role and expiry that user who gets if by approves their request for access to room id. by is
+// zero for an operator who uses the ops seed. at is the time of the request. See pendingRequest.maxGrant for the rules.
 func GrantForRequest(s State, id bus.RoomID, who, by bus.UserKey) (g bus.MemberGrant, through bus.RoomID, at time.Time, err error) {
 	a := loadPendingRequest(s, id, who)
 	a.selfApproval = by != (bus.UserKey{}) && s.Person(by).First == s.Person(who).First
@@ -55,8 +57,8 @@ func GrantForRequest(s State, id bus.RoomID, who, by bus.UserKey) (g bus.MemberG
 	return g, through, a.request.At, err
 }
 
-// qualifiesForGrantTo reports whether a membership in a grant_to room can approve a request: it must predate the
-// request, and must not itself depend on a third room.
+// qualifiesForGrantTo reports whether trusted, a membership in the room named by Room.GrantTo, entitles its user to automatic
+// approval of an access request. The membership must predate the request, and must not itself depend on a third room.
 func qualifiesForGrantTo(trusted bus.Membership, requestedAt time.Time) bool {
 	return trusted.Status == bus.Present && !trusted.AddedAt.After(requestedAt) &&
 		(trusted.Through == "" || trusted.Afterwards != "")
@@ -132,8 +134,8 @@ func AccessRequests(s State) []bus.AccessRequestInfo {
 	return out
 }
 
-// effectiveMembership returns a membership as it is now. One that was granted through another room ends with the
-// membership there, even if the user later rejoins that room.
+// effectiveMembership returns m with its expiry applied as of s.Now. A membership that was granted through another room
+// (m.Through) ends when the user's membership in that room ends, even if the user later rejoins it.
 func effectiveMembership(s State, m bus.Membership) bus.Membership {
 	if m.Through == "" || m.ExpiresAt == nil || m.Answers == nil {
 		return m.At(s.Now)

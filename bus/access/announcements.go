@@ -34,8 +34,8 @@ func AcceptsAnnouncements(s State, id bus.RoomID) bool {
 	return ok && room.Status == bus.RoomActive && !room.Encrypted && !room.Retention.State
 }
 
-// knownSecretNotices reports hooks that remain valid although a user who saw their secret has lost access. They are not
-// revoked automatically, because that could lose an alert.
+// knownSecretNotices returns a notice for each webhook whose valid secret was seen by a user who lost access after since. Such
+// hooks are not revoked automatically, because that could lose an alert.
 func knownSecretNotices(s State, since time.Time) (out []Announcement) {
 	hooks, _ := s.Hooks(bus.HookQuery{}) // only an unknown user causes an error
 	for _, h := range hooks {
@@ -72,8 +72,8 @@ func accessEndTime(u bus.User) *time.Time {
 	return u.ExpiresAt
 }
 
-// keyReplacedNotices reports members whose key was replaced through a sign-in. Whoever controls the identity provider
-// could impersonate them in this way.
+// keyReplacedNotices returns notices for the rooms of each user whose key was replaced through single sign-on after since.
+// Whoever controls the identity provider could impersonate a user in this way.
 func keyReplacedNotices(s State, since time.Time) (out []Announcement) {
 	s.table.usersByHandle.Scan(func(_ string, e *entry) bool {
 		given := e.user

@@ -12,7 +12,8 @@ import (
 // has held the required right without interruption. A thief of the key may have created the grant, so no later change
 // of the key or account makes it valid again.
 
-// Right is the permission that the creator of a lasting grant must keep. The zero Right is access to the bus.
+// Right is a permission that a user must keep for the read tokens, invitations and other grants they created to stay valid.
+// The zero Right requires only access to the bus.
 type Right struct {
 	Room  bus.RoomID // if set, requires membership of this room
 	Owner bool       // the member must be an owner
@@ -59,8 +60,8 @@ func HeldSince(s State, k bus.UserKey, r Right, since time.Time) (held bool, rea
 	return true, ""
 }
 
-// keyChain returns the record of a key, and those of the keys that replaced it while it was valid. The chain ends at a
-// key that was revoked before its rotation, because a thief may have had it.
+// keyChain returns the user record of k, followed by the records of the keys that successively replaced it. The chain ends at
+// a key that was revoked before it was replaced, because a thief may have had it.
 func (s State) keyChain(k bus.UserKey) []bus.User {
 	u, _, _ := s.User(k)
 	keys := []bus.User{u}
@@ -73,14 +74,15 @@ func (s State) keyChain(k bus.UserKey) []bus.User {
 	return keys
 }
 
-// currentKey returns the newest key that continues a key.
+// currentKey returns the user record of the newest key in k's chain of rotations, which may be k itself. See keyChain.
 func (s State) currentKey(k bus.UserKey) bus.User {
 	keys := s.keyChain(k)
 	return keys[len(keys)-1]
 }
 
-// isCopiedFrom reports whether a rotation copied a membership from the former key. A rotation copies memberships before
-// it revokes that key, and removes the originals afterwards. Nobody else can add the new key to a room until then.
+// isCopiedFrom reports whether a key rotation copied the membership m from former, the user's previous key. A rotation copies
+// memberships before it revokes that key, and removes the originals afterwards. Nobody else can add the new key to a room
+// until then.
 func (s State) isCopiedFrom(former bus.User, m bus.Membership) bool {
 	if former.RevokedAt == nil {
 		return true
@@ -90,7 +92,7 @@ func (s State) isCopiedFrom(former bus.User, m bus.Membership) bool {
 	return ok && !endedBefore && !m.AddedAt.After(*former.RevokedAt)
 }
 
-// membershipHistory returns a membership and those of former keys from which rotations have copied it, the
+// membershipHistory returns m, followed by the memberships of the user's former keys from which key rotations copied it,
 // newest first.
 func (s State) membershipHistory(m bus.Membership) []bus.Membership {
 	out := []bus.Membership{m}
@@ -110,8 +112,9 @@ func (s State) membershipHistory(m bus.Membership) []bus.Membership {
 	return out
 }
 
-// GrantTimestamp returns the creation time to store with a lasting grant; id may be empty. That is the current time, unless a
-// node with a faster clock has dated the creator's right later, in which case HeldSince would never be true.
+// GrantTimestamp returns the creation time to store with a grant, such as a read token, that user by creates in room id. id
+// may be empty. The result is normally the current time. If a node with a faster clock has given the user's rights a later
+// timestamp, it is that timestamp; otherwise HeldSince would never accept the grant.
 func GrantTimestamp(s State, by bus.UserKey, id bus.RoomID) time.Time {
 	u, _, _ := s.User(by)
 	m, _, _ := s.Membership(id, by)
@@ -124,8 +127,8 @@ func GrantTimestamp(s State, by bus.UserKey, id bus.RoomID) time.Time {
 	return at
 }
 
-// RemovedBy returns who removed a user from a room by hand, or "". Such a removal overrides SSO groups, and a temporary
-// membership or an invitation does not undo it.
+// RemovedBy returns who manually removed user k, or one of their former keys, from room id. It returns "" if nobody did. A
+// manual removal overrides SSO groups, and a temporary membership or an invitation does not undo it.
 func RemovedBy(s State, id bus.RoomID, k bus.UserKey) string {
 	for seen := map[bus.UserKey]bool{}; !seen[k]; {
 		seen[k] = true // damaged records may form a cycle
@@ -139,9 +142,9 @@ func RemovedBy(s State, id bus.RoomID, k bus.UserKey) string {
 	return ""
 }
 
-// GrantTo returns the room whose members' access requests for r are approved automatically, and the latest expiry of
-// such access (nil for no limit). trusted is empty if there is no such room; reason is then set if the setting was
-// invalidated.
+// GrantTo returns the trusted room of r: members of that room get their access requests for r approved automatically. until is
+// the latest expiry of such access, or nil for no limit. trusted is empty if r has no such room. If the setting is void
+// because the user who made it has lost their rights, reason says so.
 func GrantTo(s State, r bus.Room) (trusted bus.RoomID, until *time.Time, reason string) {
 	k, err := bus.ParseUserKey(r.GrantToBy)
 	if r.GrantTo == "" || err != nil || r.GrantToAt == nil { // set by an operator, or before level 8

@@ -8,7 +8,7 @@ import (
 
 // This file has the rule of delegation: nobody grants more, or for longer, than they hold.
 
-// Delegation is access that somebody wants to grant.
+// Delegation describes access that one user wants to grant to another, for checking by MayDelegate.
 type Delegation struct {
 	Room  bus.RoomID // empty: access to the bus itself
 	Until *time.Time // nil: permanently
@@ -22,13 +22,13 @@ type Delegation struct {
 	Control bool
 }
 
-// MayDelegate decides whether somebody may grant access. by is an nkey; an operator with the
-// ops seed and the services have other names, and no limit. The error is Forbidden. Whether by
-// is active is for the caller to check.
+// MayDelegate returns a bus.Forbidden error if by may not grant d. Nobody may grant more, or for longer, than they have
+// themselves. by is a user's nkey; any other name denotes an operator or a service, which have no limit. The caller must check
+// that by is active.
 //
-// A fixed end, that of a temporary role or of the user, limits every grant. A right that the
-// identity provider renews has no known end. It limits only grants of control, to the end of
-// the current sign-in; otherwise no user of single sign-on could add a permanent member.
+// A fixed expiry of the grantor, or of their temporary role, limits every grant. Access that the identity provider renews has
+// no known expiry. It limits only grants with d.Control set, to the end of the current sign-in; otherwise no single sign-on
+// user could add a permanent member.
 func MayDelegate(s State, by string, d Delegation) error {
 	k, err := bus.ParseUserKey(by)
 	if err != nil {
@@ -68,8 +68,8 @@ func grantTooLongError(d Delegation, end *time.Time, format string, args ...any)
 		formatRFC3339(end))
 }
 
-// FixedExpiry returns the expiry of a user that only an admin can change, or nil. For a single sign-on user that is not
-// ExpiresAt, which every sign-in extends.
+// FixedExpiry returns the expiry that an admin has set for u, or nil if there is none. For a single sign-on user it differs
+// from u.ExpiresAt, which every sign-in extends.
 func FixedExpiry(u bus.User) *time.Time {
 	if u.Account != nil {
 		return u.Account.Until
@@ -77,8 +77,8 @@ func FixedExpiry(u bus.User) *time.Time {
 	return u.ExpiresAt
 }
 
-// UserDelegation returns what a change of a user record grants. ok is false if it grants nothing. oldUser is zero for a new
-// user, and for a new key, which somebody else may hold. by is the caller.
+// UserDelegation returns the access that the caller by grants by changing a user record from oldUser to newUser. ok is false
+// if the change grants nothing. oldUser is zero for a new user, and also for a new key, which somebody else may hold.
 func UserDelegation(oldUser, newUser bus.User, by bus.UserKey) (d Delegation, ok bool) {
 	if newUser.Status == bus.Revoked {
 		return d, false
@@ -91,8 +91,8 @@ func UserDelegation(oldUser, newUser bus.User, by bus.UserKey) (d Delegation, ok
 	return Delegation{To: newUser, Until: FixedExpiry(newUser), Control: newUser.Role == bus.Admin || newUser.Key == by}, ok
 }
 
-// MemberDelegation returns what g grants to a user whose current membership is existing. ok is false if it grants nothing:
-// the user has that role for at least as long, and on no weaker terms.
+// MemberDelegation returns the access that applying g grants to user to in room id. existing is the user's current membership.
+// ok is false if g grants nothing new: the user already has the role for at least as long, and on no weaker terms.
 func MemberDelegation(existing bus.Membership, id bus.RoomID, to bus.User, g bus.MemberGrant) (d Delegation, ok bool) {
 	present := existing.Status == bus.Present
 	makesPermanent := present && existing.AddedBy == bus.SSOActor && g.ExpiresAt == nil // no SSO group can remove the role afterwards

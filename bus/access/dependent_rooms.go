@@ -6,8 +6,8 @@ import (
 	"unibus.internal/bus"
 )
 
-// DependentRooms returns the other rooms in which a change may have ended a membership, because it was granted through
-// the room of the change. No record of those rooms changes then.
+// DependentRooms returns the other rooms in which c may have ended a membership. Those memberships were granted through a
+// membership in c.Room, and end without any write to their own room's records.
 func (s State) DependentRooms(c Change) (rooms []bus.RoomID) {
 	if c.Room == "" {
 		return nil

@@ -11,9 +11,9 @@ import (
 	"unibus.internal/bus"
 )
 
-// Digest returns a hash of all records. It is the same for two States that differ only by routine
-// writes, which nobody decided and which take no access away: see withoutRoutineFields. A record that is
-// written again with the same content does not change it either. The Table must keep encryption keys.
+// Digest returns a hash of all records in s. The hash ignores automatic writes that take no access away, such as a single
+// sign-on refresh: see withoutRoutineFields. It also ignores a record being rewritten with the same content. The Table must
+// keep encryption keys.
 func Digest(s State) string {
 	sso, _ := SSO(s)
 	hash := sha256.New()
@@ -45,8 +45,8 @@ func Digest(s State) string {
 // seed can create such a handle.
 var doctorProbePattern = regexp.MustCompile(`^doctor-[0-9a-f]{8}-(in|out)$`)
 
-// withoutRoutineFields clears the fields that doctor and the refresh of a single sign-on rewrite all day.
-// Both only move an expiry forward, so an older copy of the record never grants more.
+// withoutRoutineFields returns u without the fields that unibusctl doctor and single sign-on refreshes rewrite regularly. Both
+// only extend an expiry, so an older copy of the record never grants more.
 func withoutRoutineFields(u bus.User, sso bus.SSOSettings) bus.User {
 	if u.ExpiresAt != nil && doctorProbePattern.MatchString(string(u.Handle)) {
 		return bus.User{Key: u.Key, Handle: u.Handle, Role: u.Role, Status: u.Status}

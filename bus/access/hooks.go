@@ -20,9 +20,9 @@ func (a *Access) MayPostWithSecret(hash string, now time.Time) bool {
 	return valid && a.MayPublish(a.User.Hook.Room, now)
 }
 
-// LookupReadToken returns the hook for the read token with this hash, or nil if the token is not valid. A token is valid only
-// while the user who saw it has been able to read the room without interruption, so that a former member cannot keep
-// reading.
+// LookupReadToken returns the Access of the read-only hook whose token has the given hash, or nil if the token is not valid. A
+// token is valid only while the user to whom it was shown has been able to read the room without interruption, so that a
+// former member cannot keep reading.
 func LookupReadToken(s State, hash string) *Access {
 	a := s.HookBySecret(hash)
 	if a == nil || !a.User.Hook.Reads || !a.User.ActiveAt(s.Now) || len(a.Rooms) == 0 {
@@ -47,8 +47,8 @@ func creatorStayedMember(s State, id bus.RoomID, secret bus.HookSecret) bool {
 	return held
 }
 
-// HookBySecret returns the hook to which the hash of a secret belongs, or nil. The secret may
-// be invalid by now: call MayPostWithSecret.
+// HookBySecret returns the Access of the webhook that has a secret with the given hash, or nil. It does not check that the
+// secret is still valid: call MayPostWithSecret.
 func (s State) HookBySecret(hash string) *Access {
 	k, known := s.table.secrets.Get(hash)
 	if !known {
@@ -58,7 +58,8 @@ func (s State) HookBySecret(hash string) *Access {
 	return a
 }
 
-// SignedHook returns the signed hook with that handle, or nil.
+// SignedHook returns the Access of the webhook with handle h, or nil if there is none or the hook does not use signed
+// requests.
 func (s State) SignedHook(h bus.Handle) *Access {
 	u, _, ok := s.UserByHandle(h)
 	if !ok || u.Hook == nil || !u.Hook.Signed {
@@ -68,8 +69,8 @@ func (s State) SignedHook(h bus.Handle) *Access {
 	return a
 }
 
-// HooksOf returns the hooks of a room, or of all rooms, including revoked ones, sorted by
-// room and name. Of several hooks with one name the newest comes first.
+// HooksOf returns the webhooks of room id, or of all rooms if id is empty, including revoked ones. They are sorted by room,
+// then by name, then newest first.
 func (s State) HooksOf(id bus.RoomID) (out []UserRevision) {
 	prefix := ""
 	if id != "" {
@@ -123,9 +124,9 @@ func (s State) Hooks(q bus.HookQuery) ([]bus.HookInfo, error) {
 	return out, nil
 }
 
-// HooksWithKnownSecret returns the hooks through which a user could still post, because they have seen a valid secret, although
-// they may no longer write in the room. An empty id means all rooms, and includes the hooks that outlive the user's
-// expiry. It also returns the user's read tokens that have become invalid.
+// HooksWithKnownSecret returns the webhooks through which user k could still post to room id without having write access,
+// because the user has seen a valid secret. It also returns the user's read tokens that have become invalid. If id is empty,
+// it checks all rooms, and includes the hooks that will outlive the user's expiry.
 func (s State) HooksWithKnownSecret(k bus.UserKey, id bus.RoomID) []bus.HookInfo {
 	u, _, _ := s.User(k)
 	if id == "" && u.ExpiresAt != nil && u.ExpiresAt.After(s.Now) {
@@ -174,8 +175,7 @@ func HookInfo(s State, u UserRevision) bus.HookInfo {
 	return h
 }
 
-// CountHooksCreatedBy returns the number of hooks that a person has created, and that can still send or
-// be renewed.
+// CountHooksCreatedBy returns the number of unrevoked webhooks in active rooms that p has created with any of their keys.
 func (s State) CountHooksCreatedBy(p Person) int64 { return int64(s.countHooks(p, true)) }
 
 func (s State) countHooks(p Person, exist bool) (n int) {

@@ -8,7 +8,7 @@ import (
 
 // This file converts records into the responses of the API and of unibusctl --direct.
 
-// UserInfoOf returns the public data of a user at that time.
+// UserInfoOf returns the API representation of u. now determines whether the user is reported as expired.
 func UserInfoOf(u UserRevision, now time.Time) bus.UserInfo {
 	hook := ""
 	if h := u.Hook; h != nil {
@@ -21,8 +21,8 @@ func UserInfoOf(u UserRevision, now time.Time) bus.UserInfo {
 	}
 }
 
-// UserDetail returns one user with their rooms. If the record is unreadable, the
-// error is Internal, not NotFound.
+// UserDetail returns the user with key k, together with their rooms and invitations. If the user's record exists but is
+// unreadable, it returns a bus.Internal error, not bus.NotFound.
 func UserDetail(s State, k bus.UserKey) (bus.UserDetail, error) {
 	a, err := requireAccess(s, k)
 	if err != nil {
@@ -82,8 +82,8 @@ func roomInfo(s State, r RoomRevision) bus.RoomInfo {
 	}
 }
 
-// MemberInfos returns the members of a room, sorted by key, and then its hooks. With
-// all it includes invited and former members, and revoked hooks.
+// MemberInfos returns the members of a room, sorted by key, followed by the room's webhooks. If all is true, it includes
+// invited and former members, and revoked hooks.
 func MemberInfos(s State, id bus.RoomID, all bool) []bus.MemberInfo {
 	out := []bus.MemberInfo{}
 	for _, m := range s.Members(id) {
@@ -127,7 +127,7 @@ func MemberKeys(s State, room bus.RoomID) []bus.MemberKey {
 	return out
 }
 
-// Explain returns the rights of a user on NATS, each with its reason.
+// Explain returns the NATS publish and subscribe permissions of user k, each with the room and role that grant it.
 func Explain(s State, k bus.UserKey) (bus.AccessInfo, error) {
 	a, err := requireAccess(s, k)
 	if err != nil {

@@ -8,7 +8,7 @@ import (
 	"unibus.internal/bus"
 )
 
-// Inviter returns the newest key of the user who made an invitation, or zero for an operator.
+// Inviter returns the current key of the user who created the invitation m, or the zero key if an operator created it.
 func (s State) Inviter(m bus.Membership) bus.UserKey {
 	k, err := bus.ParseUserKey(m.AddedBy)
 	if err != nil {
@@ -17,8 +17,9 @@ func (s State) Inviter(m bus.Membership) bus.UserKey {
 	return s.currentKey(k).Key
 }
 
-// Invitation returns a membership as it is now. An invitation is valid while its inviter has continuously held the
-// right to invite, and could make it again. Otherwise it counts as declined, for the returned reason.
+// Invitation checks whether the invitation m is still valid. It is valid if the inviter has held the right to invite without
+// interruption, and could issue the same invitation now. If it is not, Invitation returns m with the status Declined, and the
+// reason. Valid invitations and other memberships are returned unchanged.
 func (s State) Invitation(m bus.Membership) (now bus.Membership, reason string) {
 	if m.Status != bus.Invited {
 		return m, ""
@@ -41,14 +42,14 @@ func (s State) Invitation(m bus.Membership) (now bus.Membership, reason string) 
 	return m, fmt.Sprintf("%s, who made it, %s", cmp.Or(string(by.Handle), "somebody"), reason)
 }
 
-// invitedAt returns when an invitation was made. Earlier releases gave it a new date with each new
-// key of the invited user.
+// invitedAt returns when the invitation m was originally created. m.AddedAt may be later, because earlier releases reset it at
+// each key rotation of the invited user.
 func (s State) invitedAt(m bus.Membership) time.Time {
 	all := s.membershipHistory(m)
 	return all[len(all)-1].AddedAt
 }
 
-// Invitations returns the rooms that wait for a user's consent, sorted by id.
+// Invitations returns the valid room invitations that user k has not yet answered, sorted by room ID.
 func (s State) Invitations(k bus.UserKey) []bus.RoomInvitation {
 	out := []bus.RoomInvitation{}
 	for _, m := range s.MembershipsOf(k) {
@@ -66,7 +67,7 @@ func (s State) Invitations(k bus.UserKey) []bus.RoomInvitation {
 	return out
 }
 
-// Invited returns the invitation that a change has made, if it is still open.
+// Invited returns the membership that c wrote, and reports whether it is an unanswered invitation.
 func (s State) Invited(c Change) (bus.Membership, bool) {
 	if c.Room == "" || c.User == (bus.UserKey{}) {
 		return bus.Membership{}, false

@@ -7,19 +7,18 @@ import (
 	"unibus.internal/bus"
 )
 
-// MaxRevokeDelay is the time after which the revocation of a rotated key is certain to be in effect, because no lease lasts
-// that long.
+// MaxRevokeDelay is the time after which the revocation of a rotated key is certain to be in effect. No service may use a
+// cached state for that long.
 const MaxRevokeDelay = time.Minute
 
-// Person is a user with all keys that they have ever had. A new key does not make a
-// new person.
+// Person is a user together with every key they have had. It identifies the same user across key rotations.
 type Person struct {
 	bus.User // their newest record
 	First    bus.UserKey
 	keys     map[bus.UserKey]bool
 }
 
-// Person returns the person with this key.
+// Person returns the Person whose current or former key is k.
 func (s State) Person(k bus.UserKey) Person {
 	p := Person{First: k, keys: map[bus.UserKey]bool{}}
 	for u, _, _ := s.User(k); u.Rotates != nil && !p.keys[p.First]; u, _, _ = s.User(p.First) {
@@ -34,11 +33,11 @@ func (s State) Person(k bus.UserKey) Person {
 	return p
 }
 
-// HasKey reports whether a key is or was one of this person.
+// HasKey reports whether k is p's current key or one of p's former keys.
 func (p Person) HasKey(k bus.UserKey) bool { return p.keys[k] }
 
-// CoveredBy reports whether a consent allows this person to add its user to a room. A consent that names one of the
-// person's earlier keys still counts.
+// CoveredBy reports whether c, another user's consent setting, allows p to add that user to room. A consent that names one of
+// p's former keys also applies.
 func (p Person) CoveredBy(c *bus.Consent, room bus.RoomID) bool {
 	for k := range p.keys {
 		if c.Covers(k, room) {
@@ -54,8 +53,8 @@ func (s State) Replaced(former, by bus.UserKey) bool {
 	return former != by && p.Key == by && p.HasKey(former)
 }
 
-// successors yields the keys that have replaced a key, oldest first. It stops at an unreadable record, which grants no
-// access.
+// successors yields the user records of the keys that successively replaced u's key, oldest first. It stops at an unreadable
+// record, which grants no access.
 func (s State) successors(u bus.User) func(yield func(bus.User) bool) {
 	return func(yield func(bus.User) bool) {
 		for seen := map[bus.UserKey]bool{}; u.RotatedTo != nil && !seen[u.Key]; {
@@ -68,8 +67,8 @@ func (s State) successors(u bus.User) func(yield func(bus.User) bool) {
 	}
 }
 
-// IsSelfRotated reports whether a user replaced their own key with this one. If not,
-// an admin did.
+// IsSelfRotated reports whether u's key was created by a rotation that the user performed with their previous key, rather than
+// by an admin.
 func IsSelfRotated(u bus.User) bool { return u.Rotates != nil && u.CreatedBy == u.Rotates.NKey() }
 
 // LastRotationByOther returns the most recent rotation of a user's key that somebody else made, or nil. An admin could impersonate
@@ -91,7 +90,7 @@ func (s State) LastRotationByOther(k bus.UserKey) *bus.KeyRotation {
 	return nil
 }
 
-// Lineage says which of a user's keys a revoke applies to.
+// Lineage describes which of a user's successive keys a revocation applies to.
 type Lineage struct {
 	byHandle bool        // the user was named by handle
 	Named    bus.UserKey // the named key
@@ -99,8 +98,8 @@ type Lineage struct {
 	Kept     bus.UserKey // a newer key that remains valid, or zero
 }
 
-// Lineage finds the keys that have replaced the key of a user. A handle names a person,
-// and so every later key. A key names only itself and the keys that it made.
+// Lineage determines which key to revoke for user, which is a handle or a key. A handle covers every later key of that person.
+// A key covers only itself and the successors that its holder created by rotating it themselves.
 func (s State) Lineage(user string) (Lineage, error) {
 	u, _, err := s.Find(user)
 	if err != nil {
@@ -121,8 +120,8 @@ func (s State) Lineage(user string) (Lineage, error) {
 	return lineage, nil
 }
 
-// RelatedKeys returns the additional keys that a revoke must include: those of unfinished rotations from the last key, and
-// those that were rotated out within MaxRevokeDelay.
+// RelatedKeys returns the keys that must be revoked along with lineage.Last: the new keys of its unfinished rotations, and its
+// predecessors that were replaced within the last MaxRevokeDelay.
 func (s State) RelatedKeys(lineage Lineage) (keys []bus.UserKey) {
 	for _, u := range s.Users() {
 		if u.Rotates != nil && *u.Rotates == lineage.Last && u.Becomes != "" &&
@@ -142,8 +141,7 @@ func (s State) RelatedKeys(lineage Lineage) (keys []bus.UserKey) {
 	return keys
 }
 
-// Replacement returns the valid key that a revoke would end for a replaced key, or zero
-// if there is none.
+// Replacement returns the unrevoked successor of k that revoking k would also revoke, or the zero key if there is none.
 func (s State) Replacement(k bus.UserKey) bus.UserKey {
 	lineage, err := s.Lineage(k.Hex())
 	if u, _, ok := s.User(lineage.Last); err == nil && ok && u.Key != k && u.Status != bus.Revoked {
@@ -152,8 +150,8 @@ func (s State) Replacement(k bus.UserKey) bus.UserKey {
 	return bus.UserKey{}
 }
 
-// KeysOf returns the keys that a person has had, the newest first. A handle names a
-// person. A key (hex or nkey) names only itself, and need not belong to a user.
+// KeysOf resolves user to a list of keys. For a handle, it returns all keys that the person has had, newest first. For a key
+// (hex or nkey), it returns only that key, which need not be registered.
 func (s State) KeysOf(user string) ([]bus.UserKey, error) {
 	if k, err := bus.ParseUserKey(user); err == nil {
 		return []bus.UserKey{k}, nil

@@ -8,8 +8,9 @@ func ownQueuesOnly(room bus.Room, role bus.RoomRole) bool {
 	return room.RestrictQueues && !role.MayPublish()
 }
 
-// subscribeRules appends the right to subscribe to a subject of a room. To nats-server, a rule
-// without a queue allows every queue group, unless another rule for the subject names one.
+// subscribeRules appends to rules the permissions that let user subscribe to subject in g's room. If g.OwnQueuesOnly is set,
+// it adds a rule for each of the user's own queue groups. nats-server lets a rule without a queue allow every queue group,
+// unless another rule for the subject names one.
 func (g Grant) subscribeRules(rules []bus.SubjectRule, subject string, user bus.UserKey) []bus.SubjectRule {
 	rule := bus.SubjectRule{Subject: subject, Room: g.Room, Role: g.Role}
 	rules = append(rules, rule)
@@ -21,8 +22,8 @@ func (g Grant) subscribeRules(rules []bus.SubjectRule, subject string, user bus.
 	return rules
 }
 
-// DeniedQueues returns the queue groups that a user must not join although Permissions allows the
-// subject: those of the recorder. See bus.RecorderQueue.
+// DeniedQueues returns the queue groups that the user must not join, even on subjects that Permissions allows. They belong to
+// the recorder, the service that stores room messages. See bus.RecorderQueue.
 func (a *Access) DeniedQueues() (denied []bus.SubjectRule) {
 	for _, g := range a.Rooms {
 		if g.Role.Rank() > 0 && g.hasPlainSubjects() && denied == nil {

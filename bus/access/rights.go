@@ -9,7 +9,7 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// Access holds all data for decisions about one user.
+// Access holds everything needed to authorize one user: the user's record, and their role in each room.
 type Access struct {
 	User     bus.User
 	Revision uint64
@@ -23,7 +23,7 @@ type Access struct {
 	Gateway bool // the user may use the gateway, which begins at level 8
 }
 
-// Grant is one room of an Access.
+// Grant describes a user's rights in one room.
 type Grant struct {
 	Room      bus.RoomID
 	Role      bus.RoomRole
@@ -34,7 +34,8 @@ type Grant struct {
 	OwnQueuesOnly bool // the user may join no queue groups but bus.OwnQueues
 }
 
-// hasPlainSubjects reports whether the user may subscribe to the room's plain (non-durable) subjects.
+// hasPlainSubjects reports whether the room uses the subjects of a non-durable room. It does if it is not durable, or was made
+// durable after its creation.
 func (g Grant) hasPlainSubjects() bool { return !g.Durable || g.Grown }
 
 // coversSubscriptions reports whether g allows every subscription that other allows. Making a room durable only adds to
@@ -44,9 +45,8 @@ func (g Grant) coversSubscriptions(other Grant) bool {
 		(!g.OwnQueuesOnly || other.OwnQueuesOnly)
 }
 
-// Access returns the data about a user. If both results are nil, the user has no
-// record. An error means that the record exists and is unreadable. Neither case may
-// admit the user.
+// Access returns the rights of the user with key k. It returns nil, nil if the user has no record, and an error if the record
+// is unreadable. In both cases the caller must deny access.
 func (s State) Access(k bus.UserKey) (*Access, error) {
 	e := s.table.find(k.Hex())
 	switch {
@@ -83,9 +83,8 @@ func (s State) Access(k bus.UserKey) (*Access, error) {
 // IsCurrent reports whether no temporary membership has expired since the Access was computed.
 func (a *Access) IsCurrent(now time.Time) bool { return a.ShiftEnd.IsZero() || now.Before(a.ShiftEnd) }
 
-// Admitted decides whether a user may use the bus at the given time. The record must
-// be active and not expired, the rooms must fit into one connection, and the user must
-// not be a hook. The log, the metrics and the audit use the returned reason.
+// Admitted reports whether the user may connect to the bus at time now. The user must be active, not expired, not a webhook,
+// and in no more rooms than one connection can carry. reason is a short label for logs, metrics and the audit log.
 func (a *Access) Admitted(now time.Time) (ok bool, reason string) {
 	switch {
 	case a.User.Hook != nil:
@@ -110,10 +109,11 @@ func (a *Access) IsSuspended(now time.Time) bool {
 	return a.User.Hook == nil && a.User.Status == bus.Suspended && !a.User.ExpiredAt(now)
 }
 
-// Permissions returns exactly the subjects that an access grants, each with the room
-// and role behind it. With DeniedQueues, this is the whole access policy of account BUS.
-// Before level 8, publish is empty for a user who may write in no room. The credential must then
-// deny all subjects, because nats-server reads an empty list as "everything is allowed".
+// Permissions returns the NATS subjects to which the user may publish and subscribe, each with the room and role that grant
+// it. Together with DeniedQueues, this is the whole access policy of account BUS.
+//
+// Before storage format level 8, publish is empty for a user who may write in no room. The credential must then deny all
+// subjects, because nats-server treats an empty list as allowing everything.
 func (a *Access) Permissions() (publish, subscribe []bus.SubjectRule) {
 	publish = make([]bus.SubjectRule, 0, len(a.Rooms))
 	subscribe = make([]bus.SubjectRule, 0, len(a.Rooms)+2)
@@ -140,8 +140,8 @@ func (a *Access) Permissions() (publish, subscribe []bus.SubjectRule) {
 	return publish, subscribe
 }
 
-// withGatewayRules appends the rights to use the gateway. Those that name no room allow nothing by themselves: the
-// gateway decides about each request.
+// withGatewayRules appends the permissions for using the gateway, the service that checks users' JetStream calls and requests.
+// Rules that name no room grant nothing by themselves: the gateway authorizes each request.
 func (a *Access) withGatewayRules(publish, subscribe []bus.SubjectRule) (_, _ []bus.SubjectRule) {
 	for _, subject := range bus.GatewayPublish(a.User.Key) {
 		publish = append(publish, bus.SubjectRule{Subject: subject})
@@ -156,7 +156,7 @@ func (a *Access) withGatewayRules(publish, subscribe []bus.SubjectRule) (_, _ []
 	return publish, subscribe
 }
 
-// MayPublish reports whether a user may have a message stored in a room at that time.
+// MayPublish reports whether the user or webhook may write messages to room at time now.
 func (a *Access) MayPublish(room bus.RoomID, now time.Time) bool {
 	active, _ := a.Admitted(now)
 	if a.User.Hook != nil {
@@ -166,8 +166,8 @@ func (a *Access) MayPublish(room bus.RoomID, now time.Time) bool {
 	return active && found && a.Rooms[i].Role.MayPublish()
 }
 
-// OwnersToNotify returns the owners whom a service must notify that a room needs a new key. It covers the encrypted rooms
-// that the changed user has left, or may have left. If in doubt, it includes a room.
+// OwnersToNotify returns, by room, the owners who must be told that their encrypted room needs a new key after the change c.
+// It covers the rooms that the changed user has left or may have left. If in doubt, it includes a room.
 func (s State) OwnersToNotify(c Change) map[bus.RoomID][]bus.UserKey {
 	var rooms []bus.RoomID
 	switch {

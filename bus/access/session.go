@@ -11,10 +11,11 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// Session is a login of a user, with the rights that the user had at that time. It keeps them until it ends, because
-// nats-server authorizes a connection only once. The auth service writes the rights into the credential as tags, and
-// the servers include the tags in events and connection lists. So every service evaluates a session in the same way,
-// whichever one authorized it. A client cannot choose its tags.
+// Session describes one connection's login, and the rights that the user had at that time. The connection keeps those rights
+// until it closes, because nats-server authorizes it only once.
+//
+// The auth service writes the rights into the credential as tags, and the servers include the tags in events and connection
+// lists. So every service evaluates a session in the same way, whichever one authorized it. A client cannot choose its tags.
 type Session struct {
 	Start    time.Time // start of the connection, by the server's clock
 	Waits    bool      // the session is in the account for suspended users, which has no rights
@@ -28,7 +29,8 @@ type Session struct {
 // has closed the connection. If none is running, nats-server closes it.
 const expiryGracePeriod = 5 * time.Second
 
-// maxViewLag is the longest time by which one View with a lease can lag behind another, allowing for clock skew.
+// maxViewLag is the longest time by which one service's copy of the records can lag behind another's while both are allowed to
+// make decisions. It includes clock skew.
 const maxViewLag = 10*time.Second + stream.ClockTolerance
 
 // CredentialExpiry returns the Unix time at which a credential with this access expires, or 0 if only the session limit applies.
@@ -46,11 +48,13 @@ func (a *Access) CredentialExpiry() (end int64) {
 	return end
 }
 
-// Tags returns the tags of a session that begins with this access: "@<newest record>:<end of
-// the credential>", and <room>=<r|w> for each room, with a d before the letter in a durable
-// one, or a g if it was plain once. From level 8 on, q stands for a reader who may join only their
-// own queue groups, and a last tag "+gateway" for the rights to use the gateway. They need no
-// escapes in JSON.
+// Tags encodes the user's rights as the tags of a NATS credential, which ReadSession decodes. The tags need no escaping in
+// JSON.
+//
+// The first tag is "@<newest revision>:<credential expiry>". Then each room has a tag <room>=<right>, where right is r (read)
+// or w (write). The right has the prefix d in a durable room, or g in one that was made durable after its creation. From
+// storage format level 8 on, the right q marks a reader who may join only their own queue groups, and a final tag "+gateway"
+// marks the right to use the gateway.
 func (a *Access) Tags() []string {
 	tags := []string{fmt.Sprintf("@%d:%d", a.Newest, a.CredentialExpiry())}
 	for _, g := range a.Rooms {
@@ -79,8 +83,8 @@ func (a *Access) Tags() []string {
 
 const gatewayTag = "+gateway"
 
-// ReadSession returns the session of a connection with these tags, a JSON list as servers
-// write it. If it cannot read one of them, the session has no rights and the revision 0.
+// ReadSession decodes a connection's credential tags, as created by [Access.Tags], into a Session. tags is a JSON list as
+// nats-server writes it. If any tag is malformed, the Session has no rights and Revision 0.
 func ReadSession(tags []byte, start time.Time, waits bool) Session {
 	none := Session{Start: start, Waits: waits}
 	s := none
@@ -113,8 +117,8 @@ func ReadSession(tags []byte, start time.Time, waits bool) Session {
 	return s
 }
 
-// Exceeds reports whether a session has a right that its user does not have now. Then it
-// must be closed. a is the access of the user; nil: none.
+// Exceeds reports whether session has a right that its user no longer has, in which case the connection must be closed. a is
+// the user's current access, or nil if they have none.
 func (s State) Exceeds(session Session, a *Access) bool {
 	if a == nil {
 		return true
@@ -131,13 +135,13 @@ func (s State) Exceeds(session Session, a *Access) bool {
 	return !allowed || HasExtraRights(a.Rooms, session.Rooms)
 }
 
-// Lacks reports whether the access a has a right that the session does not have yet.
+// Lacks reports whether a, the user's current access, includes a right that the session does not have.
 func (s Session) Lacks(a *Access, now time.Time) bool {
 	return !s.Waits && !s.isAheadOfView(a, now) && (a.Gateway && !s.Gateway || HasExtraRights(s.Rooms, a.Rooms))
 }
 
-// Suffices reports whether a session can stay open although it may lack a right: it receives a room that has become
-// durable on the room's plain subjects.
+// Suffices reports whether the session can stay open without missing anything that a grants. Unlike Lacks, it ignores that a
+// room has become durable, because the session still receives that room's messages on the non-durable subjects.
 func (s Session) Suffices(a *Access) bool {
 	rooms := slices.Clone(a.Rooms)
 	for i := range rooms {
@@ -148,9 +152,9 @@ func (s Session) Suffices(a *Access) bool {
 	return (s.Gateway || !a.Gateway) && !HasExtraRights(s.Rooms, rooms)
 }
 
-// isAheadOfView reports whether another service authorized the session from a record that has not arrived here yet.
-// Until it arrives, the two cannot be compared. After maxViewLag, the revision must be from another stream, which was
-// lost.
+// isAheadOfView reports whether another service authorized the session from a record newer than those in a. The two cannot be
+// compared until that record arrives here. After maxViewLag it returns false, because the revision must then belong to another
+// stream, which was lost.
 func (s Session) isAheadOfView(a *Access, now time.Time) bool {
 	return s.Revision > a.Newest && now.Sub(s.Start) < maxViewLag
 }

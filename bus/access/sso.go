@@ -44,8 +44,8 @@ type Token struct {
 	SignedIn                time.Time // a challenge proves an interactive sign-in after this time; zero for a refreshed token
 	Groups                  []string  // nil if the token has no groups claim; empty if the user is in no group
 
-	// GroupsUnreadable means that Groups is nil although the user has groups: the claim has an unknown form, or refers
-	// to another source. Such a token removes no membership.
+	// GroupsUnreadable is true if the user has groups but they could not be read, so that Groups is nil. The claim then has an
+	// unknown form, or refers to another source. Such a token removes no membership.
 	GroupsUnreadable bool
 }
 
@@ -53,21 +53,21 @@ func (t Token) account() bus.Account {
 	return bus.Account{Issuer: t.Issuer, Client: t.Client, Subject: t.Subject}
 }
 
-// Admission is the result of evaluating an ID token for a user key.
+// Admission is the result of Admit: the user record that a single sign-on should write.
 type Admission struct {
 	New      bool        // the key is not registered yet
 	Replaces bus.UserKey // the key that must be rotated out first; zero if none
 	User     bus.User    // the user record with the SSO account; without key and handle if New
-	// Lacks is the error to return after writing the record, if the token has no group that grants access. It is nil if
-	// the sign-in succeeds.
+	// Lacks is set if the token has no group that grants access. The caller must still write the user record, and then return
+	// this error. It is nil if the sign-in succeeds.
 	Lacks error
 }
 
-// Admit evaluates an ID token for the user with key k. If replace is set, k replaces the key that the account has on
-// another machine. After an error, nothing must be written.
+// Admit decides a single sign-on with the ID token t for the key k, and returns the user record to write. If replace is set, k
+// replaces the key that the account has on another machine. If Admit returns an error, the caller must write nothing.
 //
-// Revokes and suspensions win over every token. A token that is not newer than the previous ones changes nothing, so a
-// stolen or replayed token restores no group.
+// No token overrides a revocation or suspension. A token that is not newer than the previous ones changes nothing, so a stolen
+// or replayed token restores no group.
 func Admit(s State, t Token, k bus.UserKey, replace bool) (Admission, error) {
 	sso, _ := SSO(s)
 	if sso.Issuer == "" || t.Issuer != sso.Issuer || t.Client != sso.Client {
@@ -130,11 +130,11 @@ func signInAgainError() error {
 	return bus.E(bus.Forbidden, "sign in again").WithHint("unibusctl join")
 }
 
-// findAccountHolder returns the user who has an SSO account. During a rotation two keys have the account, and the new
-// one counts once the rotation is complete. A revoked user always counts.
+// findAccountHolder returns the user who is linked to the SSO account a. During a key rotation both keys are linked, and the
+// new one is returned once the rotation is complete. A revoked user always takes precedence.
 //
-// Two users share an account if the person registered again before an admin declared two providers to be the same. Then
-// a suspended user counts, and otherwise the one with key k.
+// Two users share an account if the person registered again before an admin declared two providers to be the same. A suspended
+// user then takes precedence, and otherwise the one with key k.
 func findAccountHolder(s State, sso bus.SSOSettings, a bus.Account, k bus.UserKey) (holder bus.User, ok bool) {
 	s.table.usersByHandle.Scan(func(_ string, e *entry) bool {
 		u := e.user
@@ -150,8 +150,8 @@ func findAccountHolder(s State, sso bus.SSOSettings, a bus.Account, k bus.UserKe
 	return holder, ok
 }
 
-// checkKeyReplacement decides whether a new key may replace the current key of an SSO account. keyInUse reports that
-// the new key belongs to another user.
+// checkKeyReplacement returns an error unless a sign-in with t may replace the key of holder, the account's current user.
+// keyInUse says that the new key belongs to another user, and replace that the user asked for the replacement.
 func checkKeyReplacement(sso bus.SSO, t Token, holder bus.User, keyInUse, replace bool) error {
 	switch {
 	case holder.Status == bus.Revoked || holder.Status == bus.Suspended && holder.Becomes != bus.Active:
@@ -259,8 +259,8 @@ func WithSSOExpiry(s State, u bus.User) bus.User {
 	return u
 }
 
-// WithAdminExpiry returns a user with an SSO account after an admin has set or cleared the expiry. The account may still expire
-// earlier.
+// WithAdminExpiry returns u, who must have an SSO account, with the admin-set expiry changed to until. nil clears that expiry.
+// The user's access may still end earlier, when their sign-in expires.
 func WithAdminExpiry(s State, u bus.User, until *time.Time) bus.User {
 	sso, _ := SSO(s)
 	a := *u.Account
@@ -275,11 +275,11 @@ func WithAdminExpiry(s State, u bus.User, until *time.Time) bus.User {
 	return u
 }
 
-// GroupMembershipChanges returns the memberships of a user that must change to match their SSO groups, sorted by room. If reduce is
-// set, it returns the changes that remove a right, and otherwise the rest.
+// GroupMembershipChanges returns the memberships to write so that u's rooms match their SSO groups, sorted by room. If reduce
+// is true, it returns only the changes that remove a right; otherwise it returns all the others.
 //
-// Groups change only the memberships that groups created. A role that was granted by hand stays, and a user who was
-// removed by hand is not added again.
+// Groups affect only the memberships that groups created. A manually granted role is kept, and a manually removed user is not
+// added again.
 func GroupMembershipChanges(s State, u bus.User, reduce bool) (out []bus.Membership) {
 	if u.Account == nil {
 		return nil
@@ -321,8 +321,8 @@ func GroupMembershipChanges(s State, u bus.User, reduce bool) (out []bus.Members
 	return out
 }
 
-// membershipForGroups returns the membership that the SSO groups require, or nil if it needs no change. role is empty
-// if no group grants the room. reduced reports that a right is lost.
+// membershipForGroups returns m updated to role, the role that the user's SSO groups grant, or nil if m needs no change. role
+// is empty if no group grants the room. reduced reports whether the update removes a right.
 func membershipForGroups(m bus.Membership, role bus.RoomRole, at time.Time) (updated *bus.Membership, reduced bool) {
 	now := at.UTC().Truncate(time.Millisecond)
 	switch {

@@ -10,12 +10,12 @@ import (
 
 // This file decides what happens to accounts when the identity provider changes, or stops naming groups.
 
-// sameAccount reports whether two accounts are the same person at the present provider, under any of its addresses.
+// sameAccount reports whether a and b are the same subject at the configured identity provider, under any of its addresses.
 func sameAccount(sso bus.SSOSettings, a, b bus.Account) bool {
 	return a.Subject == b.Subject && a.BelongsTo(sso) && b.BelongsTo(sso)
 }
 
-// accountHolders returns the users with an account, each under their present key.
+// accountHolders returns the users who have a single sign-on account. It omits keys that were replaced or are not yet active.
 func accountHolders(s State) (users []bus.User) {
 	s.table.usersByHandle.Scan(func(_ string, e *entry) bool {
 		if u := e.user; u.Account != nil && u.RotatedTo == nil && u.Becomes == "" {
@@ -45,9 +45,9 @@ func describeRestriction(s State, sso bus.SSOSettings, u bus.User) string {
 	return ""
 }
 
-// MayChangeProvider rejects SSO settings under which a revoked, suspended or otherwise restricted user could sign in as
-// a new user, unless the settings list that user's provider under Previous. It compares with the stored accounts,
-// because switching SSO off discards the old settings. The error is Invalid.
+// MayChangeProvider returns a bus.Invalid error if the SSO settings to would let a revoked, suspended or otherwise restricted
+// user sign in as a new user. Listing that user's identity provider in to.Previous avoids the error. The check uses the stored
+// accounts, because switching SSO off discards the old settings.
 func MayChangeProvider(s State, to bus.SSOSettings) error {
 	was, _ := SSO(s)
 	moved := was.Issuer != to.Issuer || was.Client != to.Client
@@ -88,8 +88,9 @@ func MayChangeProvider(s State, to bus.SSOSettings) error {
 		WithHint("list that issuer and client under previous, with same_provider true if people keep their subjects, and else false")
 }
 
-// checkNewUser rejects a new user who appears to be a restricted user of an earlier provider: by name, or by subject
-// unless an admin has declared the providers to be different. A different person with the same name needs an invite.
+// checkNewUser returns an error if the new user of token t appears to be a revoked or otherwise restricted user of an earlier
+// identity provider. It matches by name, and also by subject unless an admin has declared the providers to be different. A
+// different person with the same name needs an invite.
 func checkNewUser(s State, sso bus.SSOSettings, t Token) error {
 	for _, u := range accountHolders(s) {
 		if u.Account.BelongsTo(sso) {
@@ -129,8 +130,8 @@ func missingClaimMeansNoGroups(s State, sso bus.SSOSettings, user bus.UserKey) b
 	return lacking < maxUsersWithoutClaim(active)
 }
 
-// maxUsersWithoutClaim returns how many consecutive users may lose their rooms through a missing groups claim: a tenth
-// of all users or three, but at most half.
+// maxUsersWithoutClaim returns how many users in a row may lose their rooms because their ID token has no groups claim. The
+// limit is a tenth of people or three, whichever is larger, but at most half of people, and at least one.
 func maxUsersWithoutClaim(people int) int {
 	return max(1, min(max(3, people/10), people/2))
 }

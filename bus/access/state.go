@@ -11,14 +11,14 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// State is a consistent snapshot of a Table at one time. Later changes of the records do not affect it.
+// State is a consistent, read-only snapshot of the user, room and membership records. Expiries are evaluated at the time Now.
 type State struct {
 	table *Table
 	Now   time.Time
 	Level stream.Level // storage level of the cluster
 }
 
-// At returns the State of a Table at a moment, in a cluster of that level.
+// At returns a State that evaluates t's records at time now, for a cluster with the given storage format level.
 func (t *Table) At(now time.Time, level stream.Level) State { return State{t, now, level} }
 
 // User returns one user's record and revision.
@@ -48,9 +48,8 @@ func (s State) Users() []UserRevision {
 	return out
 }
 
-// UserByHandle finds a user by the handle in the user's own record. During and after
-// rotations several keys have the same handle. UserByHandle then returns the key that
-// owns it.
+// UserByHandle returns the user whose record has the handle h. After a key rotation the records of several keys have the same
+// handle; UserByHandle returns the current owner, as ranked by handleRank.
 func (s State) UserByHandle(h bus.Handle) (owner bus.User, revision uint64, ok bool) {
 	for e := range withPrefix(s.table.usersByHandle, string(h)+" ") {
 		if !ok || s.handleRank(*e.user) > s.handleRank(owner) {
@@ -83,8 +82,8 @@ func (s State) handleRank(u bus.User) int {
 	return 3
 }
 
-// LastUserSequence returns the stream sequence of the newest user record. A write that depends on all user records uses it as
-// its condition.
+// LastUserSequence returns the stream sequence of the newest user record. A compare-and-set can expect this sequence to ensure
+// that no user record has changed.
 func (s State) LastUserSequence() uint64 { return s.table.newestUserSeq }
 
 // UserRecordCount returns the number of user records, unreadable ones included.
@@ -107,12 +106,13 @@ func (s State) Room(id bus.RoomID) (bus.Room, uint64, bool) {
 	return *e.room, e.revision, true
 }
 
-// RevisionOf returns the revision of a record in the bucket of the users, readable or not.
+// RevisionOf returns the revision of the record under key in the users bucket, even if it is unreadable, or 0 if there is
+// none.
 func RevisionOf(s State, key string) uint64 { return s.table.find(key).revision }
 
-// OldestRecordTime returns the oldest storage time of the records of a room and its members, by the stream's clock. After a
-// restore, that is later than the room's creation. A change of the room moves it only if all its memberships have
-// changed too.
+// OldestRecordTime returns the earliest stream timestamp among a room's record and its membership records. After a restore
+// from backup, that is later than the room's creation. Rewriting the room's record moves it only if all its memberships have
+// been rewritten too.
 func OldestRecordTime(s State, id bus.RoomID) time.Time {
 	since := s.table.find(RoomKey(id)).storedAt
 	for e := range withPrefix(s.table.records, memberKeyPrefix(id)) {
@@ -149,7 +149,8 @@ func (s State) asMember(e *entry) MembershipRevision {
 	return MembershipRevision{effectiveMembership(s, *e.member), e.revision}
 }
 
-// Membership returns one membership as it is now, and the revision of its record.
+// Membership returns user k's membership in room id with its expiry applied, the revision of its record, and whether it
+// exists.
 func (s State) Membership(id bus.RoomID, k bus.UserKey) (bus.Membership, uint64, bool) {
 	e := s.table.find(MemberKey(id, k))
 	if e.member == nil {
@@ -205,8 +206,8 @@ func (s State) UnreadableRecords() []UnreadableRecord {
 	return out
 }
 
-// Unreadable returns an error if a record exists and cannot be read. Nobody may overwrite
-// it, because its meaning is unknown.
+// Unreadable returns an error if the record under key exists but cannot be decoded. Such a record must not be overwritten,
+// because its meaning is unknown.
 func (s State) Unreadable(key string) error {
 	if e := s.table.find(key); e.err != nil {
 		return bus.E(bus.Conflict, "record %s of %s cannot be read: %w", key, stream.Users, e.err)
@@ -214,7 +215,7 @@ func (s State) Unreadable(key string) error {
 	return nil
 }
 
-// Raw yields every record as it is stored, sorted by key.
+// Raw yields every record as it is stored, sorted by key. It yields nothing unless the Table was created with Keep.Raw.
 func (s State) Raw() iter.Seq[stream.Record] {
 	return func(yield func(stream.Record) bool) {
 		s.table.records.Scan(func(_ string, e *entry) bool { return e.raw == nil || yield(*e.raw) })
@@ -245,7 +246,7 @@ func (s State) ExpiredMemberships() (out []ExpiredMembership) {
 	return out
 }
 
-// IsExpiryPending reports whether e is still among the ExpiredMemberships.
+// IsExpiryPending reports whether the membership e has expired and its record has still not been updated.
 func (s State) IsExpiryPending(e ExpiredMembership) bool {
 	m := s.table.find(MemberKey(e.Room, e.User)).member
 	return m != nil && m.ExpiresAt != nil && m.ExpiresAt.Equal(e.At) && !s.Now.Before(e.At)
@@ -271,7 +272,7 @@ func (s State) InterruptedRotations() (out []UserRevision) {
 	return out
 }
 
-// Find finds the user for a handle, a hex key or an nkey.
+// Find returns the user record and revision for name, which is a handle, a hex key or an nkey.
 func (s State) Find(name string) (bus.User, uint64, error) {
 	if h, err := bus.ParseHandle(name); err == nil {
 		u, rev, ok := s.UserByHandle(h)
@@ -291,8 +292,8 @@ func (s State) Find(name string) (bus.User, uint64, error) {
 	return u, rev, nil
 }
 
-// UserNotFoundError returns NotFound for a key without a record, and another error for an
-// unreadable record.
+// UserNotFoundError returns the error for a failed lookup of user k: bus.NotFound if there is no record, or bus.Internal if
+// the record is unreadable.
 func (s State) UserNotFoundError(k bus.UserKey) error {
 	if err := s.table.find(k.Hex()).err; err != nil {
 		return bus.E(bus.Internal, "record of user %s cannot be read: %w", k, err)

@@ -12,8 +12,9 @@ import (
 // its limit, or else the room's creator. Otherwise one owner could use up the quota of another. If the payer is no
 // longer an owner, the longest-standing owner is charged, so that reserved space is never left uncharged.
 
-// canBeCharged reports whether a user can be charged for a room, which requires that they can also free its space.
-// Admins have no quota, so a limit that an admin has raised counts against nobody.
+// canBeCharged reports whether a room's storage may be charged to the quota of user k, whose membership in the room is in. The
+// user must be able to free the space, and so must be an active owner or admin. Admins have no quota, so a limit that an admin
+// has raised is charged to nobody.
 func (s State) canBeCharged(k bus.UserKey, in bus.Membership) bool {
 	u, _, _ := s.User(k)
 	return u.ActiveAt(s.Now) && (u.Role == bus.Admin || in.Status == bus.Present && in.Role == bus.Owner)
@@ -42,7 +43,7 @@ func (s State) Payer(id bus.RoomID) bus.UserKey {
 	}).User
 }
 
-// NewestKey follows the rotations of a key, and returns the last key.
+// NewestKey returns the last key in the chain of rotations that starts at k, or k itself if it was never replaced.
 func (s State) NewestKey(k bus.UserKey) bus.UserKey {
 	u, _, _ := s.User(k)
 	for next := range s.successors(u) {
@@ -56,8 +57,8 @@ func (s State) RoomsOf(p Person) (rooms []bus.Room) {
 	return s.roomsWhere(func(r bus.Room) bool { return p.HasKey(r.Creator) && r.Exists() })
 }
 
-// CountRetiredBy returns the number of rooms and hooks that a person has created and that no longer exist. Their records are
-// kept permanently.
+// CountRetiredBy returns the number of rooms and webhooks that p created and that no longer exist. Their records are kept
+// permanently.
 func (s State) CountRetiredBy(p Person) int {
 	gone := s.roomsWhere(func(r bus.Room) bool { return p.HasKey(r.Creator) && !r.Exists() })
 	return len(gone) + s.countHooks(p, false)

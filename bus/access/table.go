@@ -45,7 +45,7 @@ type index[V any] = *btree.Map[string, V]
 // newIndex returns an index with small B-tree nodes, because each change copies the nodes on its path.
 func newIndex[V any]() index[V] { return btree.NewMap[string, V](8) }
 
-// entry is the newest record of a key. Of its contents at most one is set: none if the
+// entry is the newest record of a key, in decoded form. At most one of user, room, member and sso is set. None is set if the
 // record was deleted or is unreadable.
 type entry struct {
 	key      string
@@ -80,7 +80,8 @@ func NewTable(keep Keep) *Table {
 	}
 }
 
-// Clone returns a Table for further changes. Only one goroutine may clone and change.
+// Clone returns a copy of t that can be modified without affecting readers of t. Only one goroutine may clone and modify
+// tables.
 func (t *Table) Clone() *Table {
 	c := *t
 	c.records, c.memberships, c.usersByHandle, c.hooks = t.records.Copy(), t.memberships.Copy(), t.usersByHandle.Copy(), t.hooks.Copy()
@@ -94,7 +95,7 @@ func (t *Table) Len() int { return t.records.Len() }
 // Has reports whether the Table has a record of this key.
 func (t *Table) Has(key string) bool { _, ok := t.records.Get(key); return ok }
 
-// Newest returns the newest record.
+// Newest returns the key, revision and timestamp of the most recently written record.
 func (t *Table) Newest() (key string, revision uint64, at time.Time) {
 	return t.last.key, t.last.revision, t.last.storedAt
 }
@@ -104,8 +105,8 @@ func (t *Table) HasRevision(key string, revision uint64) bool {
 	return t.find(key).revision >= revision
 }
 
-// RevisionSum returns the sum of the revisions of all keys. Of two Tables of one stream, only the
-// older one can have the smaller sum.
+// RevisionSum returns the sum of the revisions of all keys. It grows with every write, so of two Tables from the same stream,
+// the one with the smaller sum is older.
 func (t *Table) RevisionSum() uint64 { return t.revisionSum }
 
 // Put adds a record. A record that is unreadable, or is stored under the wrong key, denies access for that key.
@@ -136,7 +137,8 @@ func (t *Table) Put(r stream.Record) {
 	t.put(e)
 }
 
-// Deny adds an unreadable record, of which only the key is known.
+// Deny marks key as unreadable because of err, which denies access for that key. It is for a record whose content is
+// unavailable.
 func (t *Table) Deny(key string, err error) { t.put(&entry{key: key, err: err}) }
 
 func (t *Table) put(e *entry) {
@@ -170,7 +172,7 @@ func (t *Table) put(e *entry) {
 	}
 }
 
-// removeFromIndexes removes a replaced record from the indexes that its replacement may not overwrite.
+// removeFromIndexes removes the replaced entry old from the secondary indexes, where the new entry might not overwrite it.
 func (t *Table) removeFromIndexes(old *entry) {
 	t.broken.Delete(old.key)
 	switch {
@@ -187,7 +189,7 @@ func (t *Table) removeFromIndexes(old *entry) {
 	}
 }
 
-// expiryIndexKey sorts memberships by their end date.
+// expiryIndexKey returns the key of a temporary membership in Table.expiring. The keys sort by expiry time.
 func expiryIndexKey(e *entry) string {
 	return e.member.ExpiresAt.UTC().Format("2006-01-02T15:04:05.000000000 ") + e.key
 }
@@ -218,7 +220,7 @@ func withPrefix[V any](in index[V], prefix string) iter.Seq[V] {
 	}
 }
 
-// Change is one key whose record has changed.
+// Change identifies a record that has changed, and the user or room that it concerns.
 type Change struct {
 	Key      string      // key of the record in the users bucket
 	Revision uint64      // 0: the record no longer exists
@@ -226,7 +228,7 @@ type Change struct {
 	Room     bus.RoomID
 }
 
-// ChangeOf returns what a record under this key concerns.
+// ChangeOf returns the Change for a write to key at the given revision. It parses the user and room from the key.
 func ChangeOf(key string, revision uint64) Change {
 	c := Change{Key: key, Revision: revision}
 	switch bucket, key := stream.Split(stream.Users, key); bucket {
@@ -242,8 +244,8 @@ func ChangeOf(key string, revision uint64) Change {
 	return c
 }
 
-// Since returns the changes from an older Table: every newer record, and every one that
-// is missing now, at revision 0.
+// Since returns the changes from old to t: one for each record that is newer in t, and one with revision 0 for each record
+// that t no longer has.
 func (t *Table) Since(old *Table) (changes []Change) {
 	t.records.Scan(func(key string, e *entry) bool {
 		if was := old.find(key); was.revision < e.revision || e.revision == 0 {
@@ -328,8 +330,7 @@ func DecodeMember(r stream.Record) (*bus.Membership, error) {
 	return decodeMember(r, func(string) bool { return false })
 }
 
-// decodeMember is DecodeMember with a function that reports whether a user's key is known
-// to be valid.
+// decodeMember is like DecodeMember, but skips the validation of the user's key if known returns true for it.
 func decodeMember(r stream.Record, known func(user string) bool) (*bus.Membership, error) {
 	room, user, ok := strings.Cut(r.Key, ".")
 	id, err := bus.ParseRoomID(room)

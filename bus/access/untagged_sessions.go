@@ -11,13 +11,15 @@ import (
 // when no cluster has such a service any more, together with the matching exception in services/authcallout. The rights
 // of these sessions are unknown, so they are closed when their user may have lost any right since they began.
 
-// untaggedExceeds is Exceeds for an untagged session of a user who may connect.
+// untaggedExceeds reports whether a session whose credential does not list its rights must be closed, because the user may
+// have lost a right since it started. The caller has checked that the user may connect.
 func (s State) untaggedExceeds(session Session, a *Access) bool {
 	return s.MayHaveLostRightSince(a.User.Key, session.Start.Add(-stream.ClockTolerance))
 }
 
-// StartedEarlier returns the session with an earlier start if it has no tags, because it may have been authorized on a state that
-// was older by that much.
+// StartedEarlier returns s with its start time moved back by the given duration, if the session's credential does not list its
+// rights. Such a session may have been authorized from a state that was that much older. Other sessions are returned
+// unchanged.
 func (s Session) StartedEarlier(by time.Duration) Session {
 	if s.Revision == 0 {
 		s.Start = s.Start.Add(-by)
@@ -25,8 +27,9 @@ func (s Session) StartedEarlier(by time.Duration) Session {
 	return s
 }
 
-// WithAssumedRights gives an untagged session the rights that its user had before the last change. The client is then notified of
-// new rights, possibly twice, because the service that authorized it sends a notice too.
+// WithAssumedRights returns s with the rights in before, the user's access before the last change, if the session's credential
+// does not list its rights. The client is then notified of new rights, possibly twice, because the service that authorized it
+// sends a notice too.
 func (s Session) WithAssumedRights(before *Access) Session {
 	if s.Revision == 0 && before != nil {
 		s.Rooms, s.Ends = before.Rooms, before.CredentialExpiry()
@@ -68,7 +71,7 @@ func (s State) MayHaveLostRightSince(k bus.UserKey, since time.Time) bool {
 	return false
 }
 
-// archivedAt returns the time at which a room ended. The room must not be active.
+// archivedAt returns when the room in e was archived. The room must not be active.
 func (e *entry) archivedAt() time.Time {
 	if e.room.ArchivedAt != nil {
 		return *e.room.ArchivedAt

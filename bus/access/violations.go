@@ -13,15 +13,15 @@ import (
 // because the records do not show for certain which rights the grantor had, and removing a legitimate grant locks users
 // out. So an operator decides.
 
-// Violation is a grant that needs an operator's attention.
+// Violation describes a grant from an earlier release that outlasts its grantor's rights, and that an operator should review.
 type Violation struct {
 	Found string // a one-line description
 	End   string // the command that removes the grant
 }
 
-// Violations returns the grants that outlast the right of whoever made them, sorted by room and then
-// by user. changes are the successful user.set and room.set entries of the audit log, oldest first.
-// Without them it has to guess who has set an expiry or grant_to, and when.
+// Violations returns the grants that outlast the rights of the user who made them, sorted by room and then by user. changes
+// are the successful user.set and room.set entries of the audit log, oldest first. Without them, Violations has to guess who
+// set a user's expiry or a room's GrantTo, and when.
 func Violations(s State, changes []bus.AuditEntry) []Violation {
 	r := &violationFinder{State: s, userChanges: map[bus.UserKey][]bus.AuditEntry{}, editors: map[bus.RoomID][]string{}}
 	for _, e := range changes {
@@ -64,7 +64,8 @@ func (r *violationFinder) report(end, format string, args ...any) {
 	r.found = append(r.found, Violation{fmt.Sprintf(format, args...), end})
 }
 
-// lookupPerson returns the person behind a name in a record. ok is false for an operator or a service.
+// lookupPerson returns the Person for name, the author of a record as stored in fields such as AddedBy. ok is false if name is
+// an operator or a service rather than a user key.
 func (r *violationFinder) lookupPerson(name string) (p Person, ok bool) {
 	k, err := bus.ParseUserKey(name)
 	if err != nil {
@@ -73,7 +74,7 @@ func (r *violationFinder) lookupPerson(name string) (p Person, ok bool) {
 	return r.Person(k), true
 }
 
-// lastChange returns the newest change of a person whose detail has one of these words.
+// lastChange returns the newest audit entry about p whose Detail contains one of words, or the zero entry.
 func (r *violationFinder) lastChange(p Person, words ...string) (last bus.AuditEntry) {
 	for _, e := range r.userChanges[p.First] {
 		if slices.ContainsFunc(words, func(word string) bool { return strings.Contains(e.Detail, word) }) {
@@ -83,7 +84,7 @@ func (r *violationFinder) lastChange(p Person, words ...string) (last bus.AuditE
 	return last
 }
 
-// expiryAt returns the fixed expiry that a person had at a time, or nil if they had none or got it later.
+// expiryAt returns the admin-set expiry that p had at time at. It returns nil if p has none, or if it was set after that time.
 func (r *violationFinder) expiryAt(p Person, at time.Time) *time.Time {
 	if r.lastChange(p, "expiry").At.After(at) {
 		return nil
@@ -95,7 +96,8 @@ func (r *violationFinder) maySetGrantTo(p Person, id bus.RoomID) bool {
 	return p.ActiveAt(r.Now) && MayDelegate(r.State, p.Key.NKey(), Delegation{Room: id, Control: true}) == nil
 }
 
-// checkGrantTo reports whether a room's grant_to may have been set by a user who could not set it today.
+// checkGrantTo reports whether room.GrantTo, the setting that approves access requests automatically, may have been set by a
+// user who could not set it today. It records a Violation in that case, and also if the setting has become void.
 func (r *violationFinder) checkGrantTo(room bus.Room) (suspect bool) {
 	unset := bus.Command("unibusctl room set %s --grant-to ''", room.ID)
 	if _, _, reason := GrantTo(r.State, room); reason != "" {
@@ -192,8 +194,9 @@ func (r *violationFinder) isGrantedByGroup(id bus.RoomID) bool {
 	})
 }
 
-// wasRevivedByRotation reports whether a key rotation dropped an InterruptedAt that had invalidated a grant created at
-// the time made. A grant that is no longer open counts only if it was used after the interruption.
+// wasRevivedByRotation reports whether a key rotation made an invalidated grant valid again, by dropping InterruptedAt from
+// the record of the grant's creator. made is when the grant was created. If the grant is no longer open, the result is true
+// only if it was used after the interruption.
 func (r *violationFinder) wasRevivedByRotation(creator string, made, used time.Time, open bool) bool {
 	k, err := bus.ParseUserKey(creator)
 	if err != nil {
@@ -221,8 +224,8 @@ func (r *violationFinder) checkReadToken(u bus.User) {
 	}
 }
 
-// checkUser checks the newest decision about a user's access: who registered them, rotated their key, made them an
-// admin, or set their expiry.
+// checkUser records a Violation if u's access outlasts that of the user who last granted it. That is whoever most recently
+// registered u, rotated their key, made them an admin, or set their expiry.
 func (r *violationFinder) checkUser(u bus.User) {
 	to := r.Person(u.Key)
 	first, _, _ := r.User(to.First)

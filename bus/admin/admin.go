@@ -21,10 +21,10 @@ type Admin interface {
 	User(ctx context.Context, user string) (bus.UserDetail, error)
 	AddUser(ctx context.Context, key bus.UserKey, handle bus.Handle, role bus.Role) (bus.Change, error)
 	PatchUser(ctx context.Context, user string, p bus.UserPatch) (bus.Change, error)
-	// RevokeUser permanently revokes a user, together with every key that they have rotated to since. A handle names
-	// the person, and RevokeUser revokes their newest key even if an admin created it. A key names itself and the keys
-	// that it created. If an admin created a later key, that key stays valid, and Change.Kept names it. With
-	// onlyThisKey, user must be a key, and no other key is revoked.
+	// RevokeUser permanently revokes a user, together with every key that they have rotated to since. If user is a handle,
+	// that includes the newest key, even if an admin created it. If user is a key, it includes only the successors that the
+	// key's holder created; a later key from an admin stays valid, and is returned in Change.Kept. If onlyThisKey is true,
+	// user must be a key, and no other key is revoked.
 	RevokeUser(ctx context.Context, user string, onlyThisKey bool) (bus.Change, error)
 	SuspendUser(ctx context.Context, user string) (bus.Change, error)
 	ResumeUser(ctx context.Context, user string) (bus.Change, error)
@@ -36,8 +36,7 @@ type Admin interface {
 	// Connections lists the open connections of users. If a server does not answer,
 	// there is no error, and the list names it in Missing.
 	Connections(ctx context.Context, q bus.ConnectionQuery) (bus.ConnectionList, error)
-	// Kick closes connections of a user: all of them, those to one server, or a single
-	// one.
+	// Kick closes a user's connections. A non-empty server restricts it to that server, and a non-zero cid to one connection.
 	Kick(ctx context.Context, user, server string, cid uint64) (bus.Change, error)
 
 	CreateInvite(ctx context.Context, i bus.NewInvite) (bus.InviteCreated, error)
@@ -60,7 +59,7 @@ type Admin interface {
 	// not an admin, the user may have to accept an invitation first; then
 	// Change.Invited is true.
 	SetMember(ctx context.Context, id bus.RoomID, user string, role bus.RoomRole) (bus.Change, error)
-	// AdmitMember is SetMember for a temporary membership, or for an encrypted room.
+	// AdmitMember is like SetMember, but g can also specify an expiry, or an admission to an encrypted room.
 	AdmitMember(ctx context.Context, id bus.RoomID, user string, g bus.MemberGrant) (bus.Change, error)
 	RemoveMember(ctx context.Context, id bus.RoomID, user string) (bus.Change, error)
 

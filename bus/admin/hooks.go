@@ -19,7 +19,8 @@ func (l *Live) Hooks(_ context.Context, q bus.HookQuery) ([]bus.HookInfo, error)
 	return l.View.State().Hooks(q)
 }
 
-// CreateHook creates a hook with a new secret. The hook's public key has no private key.
+// CreateHook creates a webhook for room id, and returns it with its secret. The hook is identified by a random public key that
+// has no private key.
 func (l *Live) CreateHook(ctx context.Context, id bus.RoomID, h bus.NewHook) (bus.HookCreated, error) {
 	if _, err := hook.Parse(h.Template); err != nil {
 		return bus.HookCreated{}, err

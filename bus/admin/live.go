@@ -20,22 +20,22 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// Direct is the actor name of changes that are made with the ops seed, in records and in the audit log.
+// Direct is the actor name, in records and in the audit log, for changes that an operator makes directly with the ops seed
+// instead of through the API.
 const Direct = "direct"
 
-// auditWriteTimeout is the default timeout for writing an attempt to the audit log, before the change begins.
+// auditWriteTimeout is the default timeout for writing the audit entry that precedes a change.
 const auditWriteTimeout = 1500 * time.Millisecond
 
-// Live administers the live KV, based on the data in a View. It writes the attempt of
-// a change to the audit before the change begins, and the outcome after it. A Live is
-// safe for concurrent use.
+// Live implements Admin directly on the cluster's KV records, which it reads from an in-memory lease.View. It writes one audit
+// entry before each change (the attempt) and one after it (the outcome). A Live is safe for concurrent use.
 type Live struct {
 	Config // the Store acts on behalf of the caller
 	caller Caller
 	close  func()
 }
 
-// Config contains the running parts that a Live uses.
+// Config holds the dependencies of a Live. They must already be running.
 type Config struct {
 	Conn  *nats.Conn    // connection to account CTRL
 	View  *lease.View   // must contain encryption keys
@@ -45,12 +45,12 @@ type Config struct {
 
 	Patience time.Duration // timeout for writing an attempt to the audit log; 0 means 1.5 s
 
-	// Contents creates and deletes the contents of rooms as part of a change. If it is
-	// nil, the membership services do that when they see the new record.
+	// Contents creates and deletes the messages and files of rooms as part of a change. If it is nil, the membership services
+	// do that when they see the new record.
 	Contents RoomStorage
 
-	// Unrecorded is called with each attempt that could not be written to the audit log. proceeds reports whether the
-	// change is made anyway. Unrecorded may be nil.
+	// Unrecorded, if not nil, is called when the audit entry that precedes a change cannot be written. proceeds reports
+	// whether the change is made anyway.
 	Unrecorded func(attempt bus.AuditEntry, proceeds bool, err error)
 	// Changed is called with each committed change, and the time from its write to its confirmation. It may be nil.
 	Changed func(c bus.Change, took time.Duration)
@@ -65,7 +65,7 @@ type Caller struct {
 	Request string // id in all audit entries of one request; empty means a new id for each change
 }
 
-// New returns a Live on behalf of the Store's caller.
+// New returns a Live that acts on behalf of the caller of cfg.Store.
 func New(cfg Config) *Live {
 	if cfg.Unrecorded == nil {
 		cfg.Unrecorded = func(bus.AuditEntry, bool, error) {}
@@ -77,7 +77,7 @@ func New(cfg Config) *Live {
 	return l.As(Caller{Caller: cfg.Store.Caller()})
 }
 
-// As returns the same Live on behalf of another caller.
+// As returns a copy of l that acts on behalf of c.
 func (l *Live) As(c Caller) *Live {
 	out := *l
 	out.caller, out.Store = c, l.Store.As(c.Caller)
@@ -89,25 +89,25 @@ type OpenOptions struct {
 	Conn *nats.Conn // in account CTRL; Close closes it, and so does a failed Open
 	Now  func() time.Time
 	By   time.Time // deadline for the first barrier
-	// Loading, if not nil, lets Open wait beyond By while records arrive. It is called whenever
-	// that happens, with the numbers of lease.View.LoadProgress.
+	// Loading, if not nil, lets Open keep waiting after the deadline By as long as records are arriving. It is called at each
+	// extension, with the number of records loaded so far and the total.
 	Loading func(loaded, total uint64)
-	// Patience is the timeout for writing an attempt to the audit log; 0 means 1.5 s.
+	// Patience is the timeout for writing the audit entry that precedes a change; 0 means 1.5 s.
 	Patience time.Duration
 	Raw      bool // the View also keeps records as they are stored
 
 	Contents   RoomStorage                              // see Config.Contents
 	Waiting    func(h lease.Holder, left time.Duration) // called when a change waits for the lease of h; left is the longest possible wait
 	Unrecorded func(attempt bus.AuditEntry, proceeds bool, err error)
-	// Raised is called for each full stream that gets a higher limit, with both limits
-	// in bytes. A full stream prevents every change and every proof. If Raised is nil,
-	// Open changes no limit.
+	// Raised, if not nil, lets Open raise the size limit of full streams, which would block every change and its confirmation.
+	// It is called for each such stream, with the old and new limits in bytes.
 	Raised func(stream string, from, to int64)
 }
 
-// Open returns a Live for a command with the ops seed. It needs a quorum, but no unibus service. It starts its own
-// View, and returns once the View contains everything that was committed before the call. The Live works until Close,
-// even after ctx has ended: an interrupted command still has to confirm its change and record the outcome.
+// Open returns a Live for a CLI command that runs with the operator's credentials (the ops seed). It needs a JetStream quorum,
+// but no unibus service. It starts its own View, and returns once the View contains everything that was committed before the
+// call. The Live works until Close, even after ctx is done: an interrupted command still has to confirm its change and record
+// the outcome.
 func Open(ctx context.Context, link OpenOptions) (l *Live, err error) {
 	defer func() {
 		if err != nil {
@@ -172,13 +172,13 @@ var accessRemovingActions = []string{
 	InviteWithdraw, HookRevoke,
 }
 
-// ErrUnrecorded is in the chain of the Unavailable error for a change that was not
-// made because its attempt could not be recorded.
+// ErrUnrecorded is wrapped by the bus.Unavailable error that is returned when a change was not made because the audit log
+// could not be written.
 var ErrUnrecorded = errors.New("not recorded, and not begun")
 
-// Record makes a change by calling do, and records it in the audit log. A quorum must have stored the attempt before
-// the call, unless the change only removes access. The outcome is written after the call. entry supplies User, Room and
-// Detail, and must not contain a secret.
+// Record calls do to make a change, and writes an audit entry before and after the call. If the first entry cannot be stored
+// by a quorum, Record returns an error without calling do, unless action only removes access. entry supplies the entries'
+// User, Room and Detail, and must not contain a secret.
 func (l *Live) Record(
 	ctx context.Context, action string, entry bus.AuditEntry, do func() (bus.Change, error),
 ) (bus.Change, error) {
@@ -242,10 +242,12 @@ func auditResult(c bus.Change, err error) string {
 	return "ok"
 }
 
-// Change is Record for one change of the Store. If the change is committed but not confirmed, there is no error and
-// Verified is false. If the change concerns another user than the caller, or removes access, Hooks lists the hooks
-// through which that user can still post. Remains lists the invites, invitations and rooms that the loss of access or
-// ownership affects.
+// Change calls do, which makes one change through the Store, and audits it like Record. If the change is committed but not
+// confirmed, the error is nil and Verified is false.
+//
+// If the change concerns a user other than the caller, or removes access, the result's Hooks lists the webhooks through which
+// that user can still post. The result's Remains lists the invites, invitations and rooms that the loss of access or ownership
+// affects.
 func (l *Live) Change(
 	ctx context.Context, action string, entry bus.AuditEntry, do func() (change.Result, error),
 ) (bus.Change, error) {

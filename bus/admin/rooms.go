@@ -18,21 +18,21 @@ import (
 // RoomStorage creates and deletes the messages and files of rooms. They are in account
 // BUS, and the records of the rooms are in account CTRL.
 type RoomStorage interface {
-	// Ensure creates the stream of a durable room, or sets its limits to retention. A new stream skips the sequence
-	// numbers in hidden. The error is ErrLater if only a membership service can do this, which it does once it sees the
-	// record.
+	// Ensure creates the stream of a durable room, or sets its limits to retention. A new stream skips the sequence numbers in
+	// hidden, those of deleted messages. Ensure returns ErrLater if only a membership service can do the work; that service
+	// does it when it sees the room's record.
 	Ensure(ctx context.Context, id bus.RoomID, retention bus.Retention, hidden bus.Sequences) error
 	// Purge removes the messages and files of an archived room. It may be repeated.
 	Purge(ctx context.Context, id bus.RoomID) error
-	// Erase removes one message of a durable room and overwrites its bytes. offline lists the nodes that may still have
-	// them. It may be repeated.
+	// Erase removes one message of a durable room and overwrites its bytes. offline lists the nodes that may still have the
+	// message on disk. Erase is idempotent.
 	Erase(ctx context.Context, id bus.RoomID, seq uint64) (offline []string, err error)
 	// Oldest returns the lowest sequence that a message of a durable room can have on
 	// any node, or 0 if that is unknown.
 	Oldest(ctx context.Context, id bus.RoomID) uint64
 }
 
-// ErrLater is the error of RoomStorage.Ensure if a membership service has to do the work.
+// ErrLater is returned by RoomStorage.Ensure if it leaves the work to a membership service, which does it later.
 var ErrLater = errors.New("a membership service does it")
 
 func (l *Live) ensureStream(
@@ -108,9 +108,11 @@ func (l *Live) Members(_ context.Context, id bus.RoomID, includeFormer bool) ([]
 	return access.MemberInfos(l.View.State(), id, includeFormer), nil
 }
 
-// createStream creates the stream of a new durable room before the room's record. In the reverse order, an interruption
-// could leave a room that stores nothing. A stream without a room reserves its space permanently, so precheck must
-// return an error if the Store would reject the user; otherwise a member could use up the space with rejected rooms.
+// createStream creates the stream of a new durable room. Call it before writing the room's record; in the reverse order, an
+// interruption could leave a room that stores nothing.
+//
+// precheck must return an error if the Store would reject the room's owner. A stream without a room reserves its space
+// permanently, so a user could otherwise use up the storage with rejected rooms.
 func (l *Live) createStream(ctx context.Context, id bus.RoomID, o *bus.RoomOptions, precheck func() error) (err error) {
 	if _, _, exists := l.View.State().Room(id); exists || !o.Durable || l.Contents == nil { // the Store refuses a room that exists
 		return nil
@@ -146,7 +148,7 @@ func (l *Live) CreateRoom(ctx context.Context, r bus.NewRoom) (bus.Change, error
 	})
 }
 
-// ImportRoom creates a room of another system, without members.
+// ImportRoom creates a room imported from another system, without members.
 func (l *Live) ImportRoom(ctx context.Context, i change.ImportedRoom) (bus.Change, error) {
 	return l.Change(ctx, RoomImport, bus.AuditEntry{User: i.Creator.NKey(), Room: i.ID}, func() (change.Result, error) {
 		if !i.Archived {
@@ -159,9 +161,9 @@ func (l *Live) ImportRoom(ctx context.Context, i change.ImportedRoom) (bus.Chang
 	})
 }
 
-// PatchRoom changes the description or the retention of a room. It enlarges the stream
-// before it changes the record, because the servers may have no space. A service that
-// starts later would not record a room whose record promises too much.
+// PatchRoom changes the settings of a room, such as its description or retention. It enlarges the room's stream before it
+// updates the record, because the servers may lack the space. If the record promised more than the stream can have, a service
+// that starts later would not store the room's messages.
 func (l *Live) PatchRoom(ctx context.Context, id bus.RoomID, p bus.RoomPatch) (bus.Change, error) {
 	return l.Record(ctx, RoomSet, bus.AuditEntry{Room: id}, func() (bus.Change, error) {
 		room, _, _ := l.View.State().Room(id)
@@ -221,9 +223,8 @@ func (l *Live) PurgeDue(ctx context.Context, r bus.Room) (bus.Change, error) {
 // every two to three minutes.
 const maxEraseDelay = 5 * time.Minute
 
-// HideMessage deletes one message. It writes the record first, so that no node returns
-// the message any more. If this call does not erase the bytes, the membership services
-// do it later.
+// HideMessage deletes message seq from a durable room. It first marks the message as deleted in the room's record, so that no
+// node returns it any more, and then erases its bytes. If this call does not erase them, the membership services do so later.
 func (l *Live) HideMessage(ctx context.Context, id bus.RoomID, seq uint64) (bus.Change, error) {
 	return l.Record(ctx, RoomHide, bus.AuditEntry{Room: id, Detail: fmt.Sprintf("message %d", seq)},
 		func() (bus.Change, error) {
@@ -245,7 +246,7 @@ func (l *Live) HideMessage(ctx context.Context, id bus.RoomID, seq uint64) (bus.
 		})
 }
 
-// SetMember is AdmitMember without an expiry, for a room that is not encrypted.
+// SetMember adds a user to an unencrypted room permanently, or changes their role there. See AdmitMember for other grants.
 func (l *Live) SetMember(ctx context.Context, id bus.RoomID, user string, role bus.RoomRole) (bus.Change, error) {
 	return l.AdmitMember(ctx, id, user, bus.MemberGrant{Role: role})
 }

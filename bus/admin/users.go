@@ -90,7 +90,7 @@ func (l *Live) Bootstrap(ctx context.Context, key bus.UserKey, handle bus.Handle
 		})
 }
 
-// AddUser registers a key.
+// AddUser registers key as a new user with the given handle and role.
 func (l *Live) AddUser(ctx context.Context, key bus.UserKey, handle bus.Handle, role bus.Role) (bus.Change, error) {
 	return l.Change(ctx, UserAdd, bus.AuditEntry{
 		User:   key.NKey(),
@@ -100,7 +100,7 @@ func (l *Live) AddUser(ctx context.Context, key bus.UserKey, handle bus.Handle, 
 	})
 }
 
-// changeUser makes and records a change of one user.
+// changeUser resolves user, a handle or key, calls do with the user's key, and records the change in the audit log.
 func (l *Live) changeUser(
 	ctx context.Context, action, user, detail string, do func(bus.UserKey) (change.Result, error),
 ) (bus.Change, error) {
@@ -132,7 +132,8 @@ func (l *Live) PatchUser(ctx context.Context, user string, p bus.UserPatch) (bus
 	})
 }
 
-// RevokeUser revokes a user permanently: see Admin.
+// RevokeUser permanently revokes a user and, unless onlyThisKey is true, the keys that they have rotated to. See [Admin] for
+// details.
 func (l *Live) RevokeUser(ctx context.Context, user string, onlyThisKey bool) (bus.Change, error) {
 	detail, revoke := "", func(bus.UserKey) (change.Result, error) { return l.Store.RevokePerson(ctx, user) }
 	if onlyThisKey {

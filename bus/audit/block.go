@@ -24,8 +24,8 @@ import (
 const (
 	subjectPrefix = "unibus.audit."
 	formatVersion = 1
-	// signingDomain begins the signed bytes of a checkpoint, so that nobody can take
-	// the signature for one over other data of the same key.
+	// signingDomain is the domain separation prefix of audit checkpoint signatures. It keeps them from being mistaken for
+	// signatures that the same key made over other data.
 	signingDomain   = "unibus/v1/audit-checkpoint\x00"
 	maxBlockSize    = 60 << 10 // bytes; the stream takes 64 KiB with headers
 	maxBlockEntries = 200
@@ -47,19 +47,19 @@ var (
 	accessStream = auditStream{stream.Access, "unibus.access."}
 )
 
-// chainFilter returns the filter for the subjects of all chains. Write probes use subjects
-// with more tokens, which it does not match.
+// chainFilter returns the subject filter that matches the audit blocks of all writers. It does not match write probes,
+// whose subjects have more tokens.
 func (b auditStream) chainFilter() string { return b.prefix + "*" }
 
-// block is one message of a chain. A block with a signer is a checkpoint: its
-// signature is a second line after the JSON. It covers the stored bytes, so readers
-// need no canonical JSON.
+// block is one stored message of the audit log: a batch of entries, linked by hash to the same writer's previous block. A
+// block with a Signer is a checkpoint, and its signature follows the JSON on a second line. The signature covers the
+// stored bytes, so readers need no canonical JSON.
 type block[E any] struct {
 	V        int    `json:"v"`
 	Instance string `json:"instance"`
 	N        uint64 `json:"n"`    // counts from 1
 	Prev     string `json:"prev"` // hash of the previous block's stored bytes; empty in block 1
-	// Stream sequence of the previous block: fixes the order of blocks across chains.
+	// PrevSeq is the stream sequence of the previous block. It fixes the order of blocks across the chains of all writers.
 	PrevSeq uint64              `json:"prev_seq,omitempty"`
 	At      time.Time           `json:"at"`
 	Dropped uint64              `json:"dropped,omitempty"` // entries lost since the previous block
@@ -89,8 +89,8 @@ func encodeBlock(b block[json.RawMessage], signer Signer) ([]byte, error) {
 	return base64.RawURLEncoding.AppendEncode(append(line, '\n'), sig), nil
 }
 
-// decodeBlock reads a block and checks its form. It checks neither the place in the
-// chain nor the signature. sig is nil if the block is not a checkpoint.
+// decodeBlock parses a stored audit block and checks that it is well formed. It verifies neither the link to the previous
+// block nor the signature. sig is nil unless the block is a signed checkpoint.
 func decodeBlock(data []byte) (b block[bus.AuditEntry], sig []byte, err error) {
 	line, second, signed := bytes.Cut(data, []byte("\n"))
 	if err := json.Unmarshal(line, &b); err != nil {

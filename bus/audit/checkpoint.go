@@ -17,14 +17,14 @@ import (
 
 const defaultCheckpointInterval = time.Minute
 
-// Signer signs checkpoints. nkeys.KeyPair implements it; the result of SeedSigner
-// does too, and keeps no seed in memory.
+// Signer signs the checkpoints that make the audit log tamper-evident. nkeys.KeyPair implements it. SeedSigner returns an
+// implementation that keeps no seed in memory.
 type Signer interface {
 	PublicKey() (string, error)
 	Sign(input []byte) ([]byte, error)
 }
 
-// runCheckpoints prepares a checkpoint about once a minute, if any chain has grown.
+// runCheckpoints schedules a signed checkpoint about once a minute if the audit log has grown. It runs until ctx is done.
 func (a *Writer) runCheckpoints(ctx context.Context) {
 	if a.cfg.Signer == nil {
 		return
@@ -37,8 +37,8 @@ func (a *Writer) runCheckpoints(ctx context.Context) {
 	}
 }
 
-// prepareCheckpoint makes the next block a checkpoint, unless a checkpoint of our key
-// names every head already.
+// prepareCheckpoint schedules a signed checkpoint as the Writer's next block. It does nothing if checkpoints signed with
+// the Writer's key already cover the newest block of every chain.
 func (a *Writer) prepareCheckpoint(ctx context.Context) {
 	heads, due, err := a.readHeads(ctx)
 	if err != nil {
@@ -56,10 +56,9 @@ func (a *Writer) prepareCheckpoint(ctx context.Context) {
 	a.wakeWriter()
 }
 
-// readHeads asks the stream's leader for the newest block of every chain. due is true
-// if no checkpoint of our key covers one of them. If a head disappears that the full
-// stream has not dropped, readHeads keeps naming it: our signature must not confirm a
-// rewritten stream.
+// readHeads asks the stream's leader for the head, or newest block, of every writer's chain. due is true if some head is
+// not yet covered by a checkpoint signed with our key. If a known head disappears other than through the stream's size
+// limit, readHeads keeps returning it, so that our signature never confirms a rewritten stream.
 func (a *Writer) readHeads(ctx context.Context) (heads map[string]blockRef, due bool, err error) {
 	rctx, cancel := context.WithTimeout(ctx, stream.APITimeout)
 	defer cancel()
@@ -128,8 +127,8 @@ func (a *Writer) readHeads(ctx context.Context) (heads map[string]blockRef, due 
 	return heads, due, nil
 }
 
-// SeedSigner signs with the seed in a file. It reads the file for each signature and
-// wipes the seed from memory afterwards, like the connections of our programs.
+// SeedSigner returns a Signer that uses the nkey seed in file. It reads the file for each signature and then wipes the
+// seed from memory, as the NATS connections of unibus programs do.
 func SeedSigner(file string) Signer { return seedSigner(file) }
 
 type seedSigner string

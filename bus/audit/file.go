@@ -33,12 +33,12 @@ type blockLine struct {
 // numbers and chains start again.
 const RestartLine = `{"seq":0,"notice":"a new audit log begins here, as after a restore"}` + "\n"
 
-// entryLinePrefix is the beginning of the line of an entry.
+// entryLinePrefix returns the JSON prefix of an entry's line in an export file: its sequence, index and instance.
 func entryLinePrefix(seq uint64, index int, instance string) []byte {
 	return fmt.Appendf(nil, `{"seq":%d,"index":%d,"instance":"%s",`, seq, index, instance)
 }
 
-// ExportLines returns a message as lines for a file.
+// ExportLines converts a stored audit message to the JSON lines of an export file: one per entry, and one for the block.
 func ExportLines(m bus.AuditBlock) []byte {
 	var b block[json.RawMessage]
 	line, signature, _ := bytes.Cut(m.Data, []byte("\n"))
@@ -65,12 +65,12 @@ func appendLine(to []byte, l blockLine) []byte {
 	return append(append(to, line...), '\n')
 }
 
-// parseBlockLine reports whether a line is the last one of a message.
+// parseBlockLine parses a line of an export file. ends reports whether it is a blockLine, which ends a message.
 func parseBlockLine(line []byte) (l blockLine, ends bool) {
 	return l, json.Unmarshal(line, &l) == nil && (l.Block != nil || l.Subject != "")
 }
 
-// isEntryLine reports whether a line is the entry line with this index.
+// isEntryLine reports whether a line of an export file contains the audit entry at the given index of its block.
 func isEntryLine(line []byte, index int) bool {
 	var r bus.AuditRecord
 	return json.Unmarshal(line, &r) == nil && bytes.HasPrefix(line, entryLinePrefix(r.Seq, index, r.Instance))
@@ -142,15 +142,15 @@ type FileVerifier struct {
 	earlierReport  *FileReport // report on the audit logs before the last RestartLine
 }
 
-// NewFileVerifier returns a File that trusts only checkpoints of these keys.
+// NewFileVerifier returns a FileVerifier that trusts only checkpoints signed by the given public keys.
 func NewFileVerifier(signers []string) *FileVerifier {
 	f := &FileVerifier{verifier: newVerifier(mainStream, 0, signers), signers: signers}
 	f.verifier.isFile = true
 	return f
 }
 
-// restart verifies what follows a RestartLine as a separate audit log. That is a finding unless nothing came before:
-// the line is unsigned, so it could hide that the old log was truncated.
+// restart handles a RestartLine by verifying the lines after it as a separate audit log. It reports a finding if any
+// messages came before, because the line is unsigned and could hide a truncation of the old log.
 func (f *FileVerifier) restart(line int) {
 	f.reportIncomplete()
 	if f.pendingLineNum = line + 1; f.verifier.report.LastSeq == 0 {
@@ -223,7 +223,7 @@ func (f *FileVerifier) reportIncomplete() {
 	}
 }
 
-// Report returns what the files prove.
+// Report returns the result of verifying the files read so far.
 func (f *FileVerifier) Report() FileReport {
 	v := f.verifier
 	out := FileReport{Unfinished: bytes.Count(f.pending, []byte("\n"))}
@@ -248,7 +248,7 @@ func (f *FileVerifier) Report() FileReport {
 	return out
 }
 
-// checkFileMessage checks the next message of a file.
+// checkFileMessage verifies the next audit message of an export file, and reports a finding if it is out of order.
 func (v *verifier) checkFileMessage(m bus.AuditBlock) {
 	if v.firstSeq == 0 {
 		v.firstSeq, v.report.FirstSeq = m.Seq, m.Seq
@@ -262,8 +262,8 @@ func (v *verifier) checkFileMessage(m bus.AuditBlock) {
 	v.checkMessage(m.Seq, m.Subject, m.Data)
 }
 
-// checkUncovered looks for blocks that no checkpoint covers. Recent ones are just not verified yet; an older one must have
-// been forged.
+// checkUncovered checks the blocks of chain t that no signed checkpoint covers. A recent block is only noted as
+// unverified. A block that later checkpoints should have covered is reported as forged.
 func (v *verifier) checkUncovered(name string, t *chain) {
 	i, known := t.findBlock(t.covered)
 	if known {

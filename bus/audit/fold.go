@@ -9,9 +9,9 @@ import (
 )
 
 const (
-	// The writer aggregates repeated entries. Of equal entries within a foldWindow it writes the first few, and the
-	// first from each of a few addresses. A summary entry counts the rest. Otherwise a client that repeats a request in
-	// a loop would push older entries out of the stream.
+	// The writer folds repeated entries into a summary. Of the equal entries within a foldWindow, it writes the first few
+	// in full, plus the first from each of a few addresses. One summary entry reports the number of the rest. Otherwise a
+	// client that repeats a request in a loop would push older entries out of the stream.
 	foldWindow    = time.Minute
 	maxUnfolded   = 16 // equal entries that are written in full
 	maxFoldAddrs  = 8  // addresses whose first entry is written even beyond maxUnfolded
@@ -19,16 +19,18 @@ const (
 	sweepInterval = 5 * time.Second
 )
 
-// entryQuota is the rate limit for the entries that one instance writes for one actor: burst at once, and rate per second
-// on average. One summary entry per overQuotaWindow counts the rest.
+// entryQuota is a token bucket limit on the audit entries that one instance writes for one actor. burst is the bucket
+// size, and rate is in entries per second. Entries over the limit are only counted, in one summary entry per
+// overQuotaWindow.
 type entryQuota struct{ burst, rate float64 }
 
-// overQuotaWindow is long, because summary entries do not count toward the quota.
+// overQuotaWindow is the period covered by one summary of an actor's over-quota entries. It is long because the summaries
+// themselves are not rate limited.
 const overQuotaWindow = time.Hour
 
-// Three instances together write at most 65,000 entries a day and actor into the
-// first stream, and 1,800 into the second, of up to 800 bytes each. So one member
-// needs a week to fill 384 MiB, and three months to fill 128 MiB.
+// The per-actor rate limits of the two audit streams. Per actor and day, three instances together write at most 65,000
+// entries to the main stream and 1,800 to the access stream, of up to 800 bytes each. One member thus needs a week to fill
+// the former (384 MiB), and three months to fill the latter (128 MiB).
 var (
 	mainStreamQuota   = entryQuota{5000, 0.25}
 	accessStreamQuota = entryQuota{500, 0.0065}
@@ -41,15 +43,15 @@ var nonAccessActions = []string{
 	"consumer.create", "consumer.update", "consumer.delete", "consumer.move",
 }
 
-// changesAccess reports whether the stream of access changes gets a copy of an entry:
-// the outcome of a change that had, or may have had, an effect. Attempts and
-// repetitions are not copied, so no member can fill that stream with requests.
+// changesAccess reports whether e records a change of access, and so must be copied to the access stream. That applies to
+// the outcome of a change that took effect or may have. Attempts and repetitions without effect are not copied, so no
+// member can fill that stream with requests.
 func changesAccess(e bus.AuditEntry) bool {
 	return e.Kind == bus.AuditOutcome && (e.Result == "ok" || e.Result == "unproven" || e.Result == "failed") &&
 		!slices.Contains(nonAccessActions, e.Action)
 }
 
-// foldKey is equal for entries that are folded together. It omits the name of an
+// foldKey identifies a group of repeated audit entries that are summarized (folded) together. It omits the name of an
 // unauthenticated caller, because anybody can invent names.
 type foldKey struct {
 	kind                bus.AuditKind
@@ -60,8 +62,8 @@ type foldKey struct {
 	detail              string // set for attempts only
 }
 
-// window returns how long entries are folded. A key with nothing but an actor folds the
-// entries beyond the actor's quota.
+// window returns the period over which entries with this key are collected into one summary. A key that has only an actor
+// collects that actor's over-quota entries, and has a longer period.
 func (k foldKey) window() time.Duration {
 	if k.action == "" {
 		return overQuotaWindow
@@ -88,9 +90,9 @@ func (l *tokenBucket) refill(b entryQuota, now time.Time) {
 	l.updatedAt = now
 }
 
-// suppressLocked reports whether an entry is only counted. If it is, a summary entry
-// follows after a minute, or after an hour for entries beyond the quota. The caller
-// holds mu.
+// suppressLocked reports whether e should be counted instead of written, because it is a repetition or exceeds its actor's
+// quota. A summary entry follows after a minute for repetitions, or after an hour for over-quota entries. The caller must
+// hold a.mu.
 func (a *Writer) suppressLocked(e bus.AuditEntry, now time.Time) bool {
 	k := foldKey{kind: e.Kind, action: e.Action, actor: e.Actor, user: e.User, room: e.Room, result: e.Result, code: e.Code}
 	repeats := false
@@ -136,8 +138,8 @@ func (a *Writer) suppressLocked(e bus.AuditEntry, now time.Time) bool {
 	return true
 }
 
-// foldLocked returns the fold of a key, or nil if there are too many folds. The
-// caller holds mu.
+// foldLocked returns the counter of repeated entries for k, creating it if needed. It returns nil if there are already
+// maxFolds counters. The caller must hold a.mu.
 func (a *Writer) foldLocked(k foldKey, now time.Time) *foldedEntries {
 	f := a.folds[k]
 	if f != nil && !now.Before(f.expires) {
@@ -183,7 +185,8 @@ func (a *Writer) takeQuotaLocked(actor string, now time.Time) bool {
 	return true
 }
 
-// flushFoldLocked ends a fold and writes its summary entry. The caller holds mu.
+// flushFoldLocked removes the counter f of repeated entries, and queues a summary entry if any were suppressed. The caller
+// must hold a.mu.
 func (a *Writer) flushFoldLocked(k foldKey, f *foldedEntries, now time.Time) {
 	delete(a.folds, k)
 	if f.suppressed == 0 {
@@ -201,8 +204,8 @@ func (a *Writer) flushFoldLocked(k foldKey, f *foldedEntries, now time.Time) {
 	a.noteLocked(e, now)
 }
 
-// sweepLocked ends the folds that are over, or all of them, and forgets actors with a
-// full quota. The caller holds mu.
+// sweepLocked flushes the counters of repeated entries whose window has ended, or every counter if all is true. It also
+// forgets actors whose quota has refilled completely. The caller must hold a.mu.
 func (a *Writer) sweepLocked(now time.Time, all bool) {
 	a.lastSweep = now
 	for actor, l := range a.quotas {

@@ -10,12 +10,11 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// initialBatchBlocks is how many blocks are read first. Most queries for the newest entries need no
-// more.
+// initialBatchBlocks is the number of audit blocks in the first batch that readNewest reads. Most queries need no more.
 const initialBatchBlocks = 32
 
-// readNewest reads the audit log backwards in growing batches. Like Read, it returns after 1 s with what it has found.
-// The next page ends before q.after.
+// readNewest returns a page of the newest matching entries, reading the audit log backwards in growing batches. Like Read,
+// it returns what it has found after 1 s. If q.after is set, the page contains only entries before that cursor.
 func readNewest(ctx context.Context, nc *nats.Conn, q query) (records []bus.AuditRecord, next string, err error) {
 	info, err := streamInfo(ctx, nc, q.stream)
 	if err != nil {

@@ -19,8 +19,8 @@ import (
 )
 
 const (
-	// These limits keep one request short: a rare filter over a long audit takes many
-	// short requests, not one endless request.
+	// Limits on one page of audit entries. They keep each request short, so that a rarely matching filter over a long log
+	// takes many short requests instead of one very long one.
 	maxPageBlocks   = 20_000
 	maxPageTime     = time.Second
 	maxPageSize     = 1000
@@ -52,7 +52,7 @@ func parseCursor(s string) (cursor, error) {
 	return c, nil
 }
 
-// KeyResolver returns the nkeys that entries contain for a user of a query.
+// KeyResolver maps a user named in an audit query to the nkeys under which that user appears in audit entries.
 type KeyResolver func(user string) ([]string, error)
 
 // query is a parsed bus.AuditQuery.
@@ -93,9 +93,9 @@ func (q *query) matches(e *bus.AuditEntry) bool {
 		!e.At.Before(q.Since) && (q.Until.IsZero() || e.At.Before(q.Until))
 }
 
-// consumerConfig returns the position from which the stream is read. A block is stored after
-// its entries were made, and the clocks of both sides may differ by the tolerance of
-// every service.
+// consumerConfig returns a consumer configuration that starts at the query's cursor or Since time. A block is stored after
+// its entries were made, but the writer's and the server's clocks may differ. A start by time is therefore moved back by
+// twice stream.ClockTolerance.
 func (q *query) consumerConfig() nats.ConsumerConfig {
 	switch {
 	case q.after.Seq > 0:
@@ -110,8 +110,8 @@ func (q *query) consumerConfig() nats.ConsumerConfig {
 	return nats.ConsumerConfig{DeliverPolicy: nats.DeliverAllPolicy, FilterSubject: q.stream.chainFilter()}
 }
 
-// forEachRecord calls each with the selected entries of a block. It returns false as soon
-// as each does. A message that is not a block has no entries; Verify reports it.
+// forEachRecord calls each for every entry in the block m that matches the query. If each returns false, forEachRecord
+// stops and returns false. A message that is not a valid block is skipped; Verify reports it.
 func (q *query) forEachRecord(m stream.Message, each func(bus.AuditRecord) bool) bool {
 	b, _, err := decodeBlock(m.Data)
 	if err != nil {
@@ -131,17 +131,15 @@ func (q *query) forEachRecord(m stream.Message, each func(bus.AuditRecord) bool)
 	return true
 }
 
-// Read returns a page of entries, oldest first, and the cursor for the next page. The
-// cursor is empty if Read has reached the end of the stream. A page may have fewer
-// entries than the limit, or none, although more follow: a call reads at most 20,000
-// blocks or for 1 s. After 2 s it fails with Unavailable.
+// Read returns a page of entries, oldest first, and the cursor for the next page. The cursor is empty if Read has reached
+// the end of the stream. A page may have fewer entries than the limit, or none, although more follow: a call reads at most
+// 20,000 blocks or for 1 s. After 2 s it fails with a bus.Unavailable error.
 //
-// Read returns the entries as they are stored; only Verify detects changed ones.
-// With wanted.Newest, the page has the newest entries, still the oldest of them first, and the
-// next page has those before it.
+// Read returns the entries as they are stored; only Verify detects changed ones. With wanted.Newest, the page has the
+// newest entries, still the oldest of them first, and the next page has those before it.
 //
-// Entries contain nkeys, so without keys User and Actor of the query must be nkeys too.
-// All functions of this package are safe for concurrent use.
+// Entries identify users by nkey. If keys is nil, wanted.User and wanted.Actor must therefore be nkeys. All functions of
+// this package are safe for concurrent use.
 func Read(ctx context.Context, nc *nats.Conn, wanted bus.AuditQuery, keys KeyResolver) (records []bus.AuditRecord, next string, err error) {
 	q, err := newQuery(wanted, keys)
 	switch {
@@ -186,11 +184,12 @@ func Read(ctx context.Context, nc *nats.Conn, wanted bus.AuditQuery, keys KeyRes
 	return records, next, nil
 }
 
-// maxPageBytes limits the size of the answer of Blocks. The last message may exceed it.
+// maxPageBytes limits the total size of the messages that one call of Blocks returns. The last message may exceed the
+// limit.
 const maxPageBytes = 1 << 20
 
-// Blocks returns messages with a sequence above after as they are stored, the oldest first. It
-// reads for at most 1 s. There are no more if the list is empty.
+// Blocks returns a page of raw audit log messages whose sequence is greater than after, oldest first. It reads for at most
+// 1 s. An empty list means that there are no more messages.
 func Blocks(ctx context.Context, nc *nats.Conn, after uint64) (bus.AuditBlocks, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*maxPageTime)
 	defer cancel()
@@ -215,10 +214,9 @@ func Blocks(ctx context.Context, nc *nats.Conn, after uint64) (bus.AuditBlocks, 
 	return out, err
 }
 
-// Tail calls each with every entry from now on, or after the query's cursor, or since
-// its time. It ends with ctx or with the first error of each. After a fault of the
-// cluster it continues where it was and misses nothing.
-// User and Actor of the query must be nkeys.
+// Tail follows the audit log and calls each for every entry that matches wanted. It starts at the query's cursor or Since
+// time, or with new entries if neither is set. It stops when ctx is done or each returns an error. After a cluster
+// failure, it resumes without missing entries. wanted.User and wanted.Actor must be nkeys.
 func Tail(ctx context.Context, nc *nats.Conn, wanted bus.AuditQuery, each func(bus.AuditRecord) error) error {
 	q, err := newQuery(wanted, nil)
 	if err != nil {
@@ -242,9 +240,8 @@ func Tail(ctx context.Context, nc *nats.Conn, wanted bus.AuditQuery, each func(b
 	return failed
 }
 
-// Heads returns the newest block of every chain, sorted by instance, and the creation
-// time of the stream. A backup keeps them, so that its owner can later prove how far
-// the audit log went.
+// Heads returns a reference to the newest audit block of every writing instance, sorted by instance, and the stream's
+// creation time. Backups store these, so that their owner can later prove how far the audit log reached.
 func Heads(ctx context.Context, nc *nats.Conn) (created time.Time, heads []stream.Record, err error) {
 	info, err := streamInfo(ctx, nc, mainStream)
 	if err != nil {

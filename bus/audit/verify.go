@@ -22,21 +22,20 @@ const (
 	// blocks.
 	maxClockRegression = 5 * time.Minute
 	maxFindings        = 100
-	// checkpointsToCover is the number of checkpoints by one writer after which everything stored before the first of them must
-	// be covered. A checkpoint's heads are read after the checkpoint before last was stored, and a paused server may
-	// have returned an older state.
+	// checkpointsToCover is the number of checkpoints that one writer may need to cover a block. After that many, every
+	// block stored before the first of them must be covered. One is not enough: a checkpoint may reflect the stream as of
+	// the checkpoint before last, and a paused server may have returned an even older state.
 	checkpointsToCover = 5
 )
 
-// Verify reads the whole audit and compares it with its chains and checkpoints;
-// docs/reference/audit.md says what this proves. signers are the trusted keys for checkpoints.
-// With none, Verify accepts any key, and the report lists the keys. Verify reads all
-// replicas. It reports a replica that differs, and an audit that does not reach back
-// as far as promised. The error means that the audit log could not be read; faults of the
-// audit are in the report.
+// Verify checks the whole audit log for tampering, using its hash chains and signed checkpoints. docs/reference/audit.md
+// describes what this proves. signers lists the keys trusted to sign checkpoints. If it is empty, any key is accepted, and
+// the report lists the keys found.
 //
-// The changes of access have their own stream. The report contains the findings about
-// it and the time of its oldest entry.
+// Verify reads all replicas. It also reports replicas that differ, and a log that is shorter than its minimum retention.
+// Such problems are findings in the report; an error means that the log could not be read.
+//
+// Access changes have their own stream. The report includes its findings and the time of its oldest entry.
 func Verify(ctx context.Context, nc *nats.Conn, signers []string) (bus.AuditReport, error) {
 	all, err := verify(ctx, nc, mainStream, signers)
 	if err != nil {
@@ -92,8 +91,8 @@ func verify(ctx context.Context, nc *nats.Conn, b auditStream, signers []string)
 	return v.finish(), nil
 }
 
-// verifier checks the messages of the whole stream in their order. It does no I/O, so
-// that tests can check its findings byte by byte.
+// verifier checks the messages of an audit stream for tampering, one at a time and in order. It does no I/O, so that tests
+// can check its findings byte by byte.
 type verifier struct {
 	stream          auditStream
 	firstSeq        uint64          // first sequence of the stream, which has dropped the older ones
@@ -109,7 +108,7 @@ type verifier struct {
 	firstUncovered   uint64    // sequence of the first block that is not covered yet; 0: none
 }
 
-// chain is the state of one chain during the check.
+// chain is the verifier's state for one writer's hash-linked sequence of audit blocks.
 type chain struct {
 	head           blockRef
 	lastBlockAt    time.Time
@@ -140,8 +139,8 @@ func newVerifier(b auditStream, first uint64, signers []string) *verifier {
 	return v
 }
 
-// checkRetention reports the time of the oldest entry, and a finding if the stream does not
-// reach back as far as promised.
+// checkRetention records the time of the stream's oldest entry in the report. It adds a finding if the stream has dropped
+// entries before its minimum retention period ended.
 func (v *verifier) checkRetention(info *jetstream.StreamInfo) {
 	promised, missing := stream.RetentionShortfall(v.stream.stream, info.State, info.TimeStamp)
 	k := bus.AuditRetention{Stream: v.stream.stream, PromisedSeconds: int64(promised / time.Second)}
@@ -165,7 +164,7 @@ func (v *verifier) addFinding(seq uint64, instance string, n uint64, format stri
 		bus.AuditFinding{Seq: seq, Instance: instance, N: n, Problem: fmt.Sprintf(format, args...)})
 }
 
-// checkMessage checks the next message of the stream.
+// checkMessage verifies the next message of the audit stream, and adds any problems to the report.
 func (v *verifier) checkMessage(seq uint64, subject string, data []byte) {
 	v.report.LastSeq = seq
 	instance := strings.TrimPrefix(subject, v.stream.prefix)
@@ -210,8 +209,8 @@ func (v *verifier) chain(name string) *chain {
 	return v.chains[name]
 }
 
-// linkBlock adds a block to its chain. It returns false if the block has no place there.
-// Its content must not count then.
+// linkBlock adds block b to the chain t, and reports findings if it does not follow the previous block. It returns false
+// for a duplicate or out-of-order block, whose content the caller must then ignore.
 func (v *verifier) linkBlock(t *chain, b block[bus.AuditEntry], here blockRef) bool {
 	if v.isFile && b.N == 1 && t.head.N > 0 && here.Seq > t.head.Seq { // the stream had dropped all of its blocks
 		v.checkUncovered(b.Instance, t)
@@ -262,7 +261,7 @@ func (t *chain) findBlock(n uint64) (int, bool) {
 	return slices.BinarySearchFunc(t.blocks, n, func(h blockRef, n uint64) int { return cmp.Compare(h.N, n) })
 }
 
-// removeMissing removes a late block from the list of missing ones.
+// removeMissing removes block number n, which was found out of order, from the chain's missing ranges.
 func (t *chain) removeMissing(n uint64) {
 	for i, m := range t.missing {
 		if n < m.from || n > m.to {
@@ -280,8 +279,8 @@ func (t *chain) removeMissing(n uint64) {
 	}
 }
 
-// checkCheckpoint checks a signed checkpoint and compares every chain with the head that
-// the checkpoint names.
+// checkCheckpoint verifies a checkpoint's signature. It then checks that each chain contains the block that the checkpoint
+// lists as that chain's newest.
 func (v *verifier) checkCheckpoint(own *chain, b block[bus.AuditEntry], here blockRef, data, sig []byte) {
 	if !hasValidSignature(data, b.Signer, sig) {
 		v.addFinding(here.Seq, b.Instance, b.N,
@@ -321,7 +320,8 @@ func (v *verifier) checkCheckpoint(own *chain, b block[bus.AuditEntry], here blo
 	own.heads = b.Heads
 }
 
-// checkHead compares one chain with its head in the checkpoint at sequence by.
+// checkHead checks that the named chain contains block h unchanged. by is the stream sequence of the checkpoint that lists
+// h.
 func (v *verifier) checkHead(name string, h blockRef, by uint64) {
 	t := v.chain(name)
 	if t.broken || h.Seq < t.restartSeq {
@@ -346,8 +346,7 @@ func (v *verifier) checkHead(name string, h blockRef, by uint64) {
 	}
 }
 
-// finish adds the missing blocks and the summary of each chain, and returns the
-// report.
+// finish completes and returns the report, adding findings for missing blocks and a summary of each chain.
 func (v *verifier) finish() bus.AuditReport {
 	for _, name := range slices.Sorted(maps.Keys(v.chains)) {
 		t := v.chains[name]

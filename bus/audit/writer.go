@@ -39,12 +39,12 @@ type Config struct {
 	Admin func(nkey string) bool
 }
 
-// Writer writes the chain of one instance into the audit stream: see docs/reference/audit.md.
-// It stores one block at a time; entries that arrive meanwhile share the next block.
-// It stores each block by a compare-and-set on the chain's subject. So a chain never
-// forks, even if two processes write under one name.
+// Writer appends one service instance's entries to the audit stream, as a hash-linked chain of blocks: see
+// docs/reference/audit.md. It stores one block at a time, and entries that arrive meanwhile go into the next block. Each
+// block is stored with a compare-and-set on the chain's subject, so the chain never forks, even if two processes use the
+// same instance name.
 //
-// A Writer is safe for concurrent use. It writes only while Run runs.
+// A Writer is safe for concurrent use. It writes only while Run is running.
 type Writer struct {
 	cfg          Config
 	log          *slog.Logger
@@ -76,12 +76,13 @@ type Writer struct {
 	headLoaded bool     // head and last are read from the stream
 	inflight   *inflightBlock
 	knownHeads map[string]blockRef // newest head ever read of each chain; runCheckpoints uses it until it ends
-	// The stream when checkpoints last covered all of it; only for runCheckpoints.
+	// coveredExtent and coveredAt describe the stream when checkpoints last covered all of it. Only runCheckpoints uses
+	// them.
 	coveredExtent stream.Extent
 	coveredAt     time.Time
 }
 
-// queuedEntry is an entry that waits for its block.
+// queuedEntry is an audit entry that is waiting to be written in a block.
 type queuedEntry struct {
 	entry  bus.AuditEntry
 	waiter *waiter // nil: the entry is a note
@@ -104,8 +105,8 @@ type inflightBlock struct {
 	hash    string
 }
 
-// NewWriter prepares a Writer. If the configuration cannot work, every Record returns
-// the error, and every RecordAsync is lost.
+// NewWriter returns a Writer for cfg. If cfg is invalid, Record always returns the configuration error, and RecordAsync
+// drops every entry.
 func NewWriter(cfg Config) *Writer {
 	a := newWriter(cfg, mainStream)
 	a.accessWriter = newWriter(cfg, accessStream)
@@ -141,7 +142,7 @@ func newWriter(cfg Config, b auditStream) *Writer {
 	return a
 }
 
-// Dropped returns the number of lost entries.
+// Dropped returns the total number of audit entries that the Writer has dropped instead of storing them.
 func (a *Writer) Dropped() uint64 {
 	if a.accessWriter != nil {
 		return a.totalDropped.Load() + a.accessWriter.totalDropped.Load()
@@ -157,11 +158,12 @@ func (a *Writer) Signers() []string {
 	return []string{a.signer}
 }
 
-// Record writes an entry and returns when a quorum has stored it. For a repeated
-// entry that is only counted, it returns nil at once. The error is Unavailable if ctx
-// ends before that, or if 2 s pass and ctx has no deadline. The entry may still be stored later, unless the
-// error says that nothing was recorded. While nothing can be stored, repeated entries
-// get the error too.
+// Record writes an audit entry and waits until a quorum has stored it. If the entry is a repetition that is only counted,
+// Record returns nil immediately.
+//
+// Record returns a bus.Unavailable error if ctx ends first, or after 2 s if ctx has no deadline. The entry may still be
+// stored later, unless the error says that nothing was recorded. While writes are failing, repetitions return the error
+// too.
 func (a *Writer) Record(ctx context.Context, e bus.AuditEntry) error {
 	if a.configErr != nil {
 		return a.configErr
@@ -207,10 +209,9 @@ func (a *Writer) Record(ctx context.Context, e bus.AuditEntry) error {
 	return bus.E(bus.Unavailable, "the audit did not confirm the entry; it may or may not have been recorded: %w", ctx.Err())
 }
 
-// RecordAsync writes an entry soon, or loses it: it does not block, and loses entries if too
-// many wait or the process dies. The next block gives the number of those for which
-// there was no space. Repeated logins, refusals and changes without effect are folded:
-// one entry a minute counts them.
+// RecordAsync queues an audit entry without blocking. The entry is lost if the queue is full or the process dies. The next
+// block records how many entries were lost to a full queue. Repeated logins, denials and changes without effect are
+// summarized in one entry per minute.
 func (a *Writer) RecordAsync(e bus.AuditEntry) {
 	if a.accessWriter != nil && changesAccess(e) {
 		a.accessWriter.RecordAsync(e)
@@ -224,7 +225,8 @@ func (a *Writer) RecordAsync(e bus.AuditEntry) {
 	}
 }
 
-// noteLocked queues an entry, or counts it as lost. The caller holds mu.
+// noteLocked queues an entry that no caller waits for. If the queue is full or the Writer is misconfigured, it counts the
+// entry as dropped. The caller must hold a.mu.
 func (a *Writer) noteLocked(e bus.AuditEntry, now time.Time) {
 	if a.configErr != nil || a.queuedNotes == maxQueued {
 		a.dropLocked(1, now)
@@ -235,15 +237,15 @@ func (a *Writer) noteLocked(e bus.AuditEntry, now time.Time) {
 	a.scheduleFlushLocked(now, a.queuedNotes == maxBlockEntries)
 }
 
-// dropLocked counts lost entries. The caller holds mu.
+// dropLocked adds n to the count of dropped entries, which the next block reports. The caller must hold a.mu.
 func (a *Writer) dropLocked(n uint64, now time.Time) {
 	a.totalDropped.Add(n)
 	a.dropped += n
 	a.scheduleFlushLocked(now, false)
 }
 
-// scheduleFlushLocked starts the delay after which waiting notes are written. The caller
-// holds mu.
+// scheduleFlushLocked starts the delay after which queued asynchronous entries are written. If full is true, a whole block
+// is queued, and the writer is woken at once. The caller must hold a.mu.
 func (a *Writer) scheduleFlushLocked(now time.Time, full bool) {
 	if a.oldestNoteAt.IsZero() {
 		a.oldestNoteAt = now
@@ -261,8 +263,8 @@ func (a *Writer) wakeWriter() {
 	}
 }
 
-// Run writes until ctx ends. Then it takes at most 4 s for the waiting entries of both
-// streams and, if the Writer has a signer, for a last checkpoint.
+// Run writes queued entries until ctx is done. It then spends at most 4 s flushing both audit streams and, if the Writer
+// has a signer, writing a final checkpoint.
 func (a *Writer) Run(ctx context.Context) {
 	if a.configErr != nil {
 		a.log.Error("this process writes no audit", "err", a.configErr)
@@ -312,7 +314,7 @@ func (a *Writer) Run(ctx context.Context) {
 	}
 }
 
-// idleTime returns the time until something must be written.
+// idleTime returns how long the write loop may sleep before it has work to do.
 func (a *Writer) idleTime() time.Duration {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -329,8 +331,8 @@ func (a *Writer) idleTime() time.Duration {
 	return min(noteDelay, noteDelay-now.Sub(a.oldestNoteAt))
 }
 
-// writeBlock stores the current block, or else the next one. It returns false if nothing
-// is left to write, or if ctx ended before.
+// writeBlock stores one block, retrying on failure. It continues with the block in flight, or builds a new one from the
+// queue. It returns false if there is nothing to write, or if ctx ends first.
 func (a *Writer) writeBlock(ctx context.Context) bool {
 	if a.inflight == nil {
 		a.inflight = a.dequeueBlock()
@@ -454,10 +456,9 @@ func (a *Writer) tryPublish(ctx context.Context, f *inflightBlock) (bool, error)
 	return false, nil
 }
 
-// updateHead makes the newest message on our subject the head of the chain. A writer never
-// continues from an older block than it has written or read. If the stream goes back,
-// somebody has rewritten it. Verify finds that, because the writer continues from the
-// true head.
+// updateHead sets the chain's head, the block that the next one links to, from m, the newest message on the Writer's
+// subject. The head never moves back to an older block than the Writer has written or read. If the stream has gone back,
+// somebody has rewritten it. Verify detects that, because the Writer continues from the true head.
 func (a *Writer) updateHead(m *stream.Message) {
 	if m == nil {
 		if a.head.N > 0 {
@@ -477,7 +478,7 @@ func (a *Writer) updateHead(m *stream.Message) {
 	a.lastSeq = m.Sequence
 }
 
-// errCannotSign makes the writer give up a checkpoint that it cannot sign.
+// errCannotSign indicates that signing a checkpoint failed. The Writer then skips that checkpoint.
 var errCannotSign = errors.New("cannot be signed")
 
 func (a *Writer) buildBlock(f *inflightBlock) (err error) {

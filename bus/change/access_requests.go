@@ -11,8 +11,8 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// RequestAccess records a user's request for temporary access to a room. It behaves the same whether or not the room
-// exists, and grants nothing: see AdmitMember with bus.MemberGrant.Asked.
+// RequestAccess records user k's request for temporary access to a room. It behaves the same whether or not the room exists.
+// It grants nothing: a request is approved by calling AdmitMember with bus.MemberGrant.Asked set.
 func RequestAccess(ctx context.Context, s *Store, k bus.UserKey, r bus.AccessRequest) (Result, error) {
 	if err := r.Validate(); err != nil {
 		return Result{}, err
@@ -50,11 +50,11 @@ func RequestAccess(ctx context.Context, s *Store, k bus.UserKey, r bus.AccessReq
 	return res, err
 }
 
-// requestRetryWindow is how long an identical access request counts as a retry.
+// requestRetryWindow is the time within which an identical access request is treated as a retry of the previous one.
 const requestRetryWindow = 30 * time.Second
 
-// joinedRoomSince reports whether a user has joined another room since making a request. Membership of that room may
-// approve a request automatically, but only a later one.
+// joinedRoomSince reports whether user k has joined another room since making the access request r. Such a membership can get
+// a request approved automatically, but only a request made after joining.
 func joinedRoomSince(state access.State, k bus.UserKey, r bus.AccessRequest) bool {
 	a, _ := state.Access(k) // nil after an error
 	return a != nil && slices.ContainsFunc(a.Rooms, func(g access.Grant) bool {
@@ -82,7 +82,8 @@ func DenyAccess(ctx context.Context, s *Store, id bus.RoomID, k bus.UserKey) (Re
 	return res, err
 }
 
-// withGrantTo validates the GrantTo setting of a room, and records the caller as the user who is responsible for it.
+// withGrantTo validates r.GrantTo, the room whose members' access requests are approved automatically. It returns r with the
+// caller recorded as the user responsible for that setting.
 func withGrantTo(state access.State, c Caller, oldRoom, r bus.Room) (bus.Room, error) {
 	if valid, _, _ := access.GrantTo(state, oldRoom); valid == r.GrantTo && oldRoom.GrantTo == r.GrantTo &&
 		oldRoom.GrantToBy == c.Name {
@@ -122,7 +123,8 @@ func checkGrantTo(state access.State, c Caller, id, trusted bus.RoomID) error {
 	return requireActiveRoom(state, trusted)
 }
 
-// limitGrantToRequest limits a grant to what the user requested, and records the request in the new membership.
+// limitGrantToRequest checks g against the user's pending access request. It shortens g to the requested duration, and returns
+// an error if g's role is higher than requested. It records the request in the new membership m.
 func limitGrantToRequest(state access.State, by bus.UserKey, g *bus.MemberGrant, m *bus.Membership) error {
 	requested, through, at, err := access.GrantForRequest(state, m.Room, m.User, by)
 	if err != nil {

@@ -25,8 +25,8 @@ func SetReservedBytes(ctx context.Context, s *Store, id bus.RoomID, bytes int64)
 	return err
 }
 
-// PurgeDue marks the messages and files of an archived room for removal, once the retention period that its owners set
-// has passed. If they have just extended it, the error is Conflict.
+// PurgeDue marks the messages and files of an archived room for removal, once the retention period that its owners set has
+// passed. If the period has not passed, as when they have just extended it, PurgeDue returns a bus.Conflict error.
 func PurgeDue(ctx context.Context, s *Store, id bus.RoomID) (Result, error) {
 	return s.withRetry(ctx, string(id), func(a *Attempt) (Result, error) {
 		r, rev, _ := a.State().Room(id)
@@ -51,7 +51,8 @@ func checkRetentionLevel(state access.State, keep bus.Retention) error {
 	return requireLevel(state, stream.Level7, "rooms that are purged by themselves need")
 }
 
-// CheckMakeDurable returns an error if the patch would make a plain room durable and that is not possible.
+// CheckMakeDurable returns an error if p asks to make oldRoom durable, but the room is not active or the cluster's storage
+// format is too old.
 func CheckMakeDurable(state access.State, oldRoom bus.Room, p bus.RoomPatch) error {
 	if !p.Durable || oldRoom.Durable {
 		return nil

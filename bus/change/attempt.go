@@ -10,11 +10,11 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// writeLockTimeout is the longest time for which a change waits for earlier changes under the same filter.
+// writeLockTimeout is the longest time that a change waits in lockWrites for earlier changes by this process.
 const writeLockTimeout = time.Second
 
-// Attempt is a change in progress. While it decides, changes of its caller's access are not acknowledged: see Caller.
-// It is not safe for concurrent use.
+// Attempt is one try at checking and writing a change on behalf of a caller. While it is checking or writing, a change to the
+// caller's own access cannot complete: see Caller. An Attempt is not safe for concurrent use.
 type Attempt struct {
 	*storeCore
 	caller      Caller
@@ -23,8 +23,8 @@ type Attempt struct {
 	unlock      func() // releases the write lock; nil if none is held
 }
 
-// Begin starts an Attempt on records that no View watches. It locks key against other attempts of this process. Call
-// End once the Attempt can have no further effect.
+// Begin starts an Attempt to change a record that is not cached in the lease.View. It locks key against other attempts of this
+// process. Call End once the Attempt can have no further effect.
 func (s *Store) Begin(ctx context.Context, key string) (a *Attempt, err error) {
 	done, err := s.core.lockKey(ctx, key)
 	if err != nil {
@@ -45,17 +45,17 @@ func (s *Store) newAttempt() *Attempt {
 	return a
 }
 
-// Caller returns the caller on whose behalf the Attempt decides.
+// Caller returns the caller on whose behalf the change is made.
 func (a *Attempt) Caller() Caller { return a.caller }
 
-// holdCaller marks a decision as in flight.
+// holdCaller delays the confirmation of any change to the caller's access until releaseCaller is called: see lease.View.Hold.
 func (a *Attempt) holdCaller() {
 	if a.releaseHold == nil {
 		a.releaseHold = a.view.Hold(a.caller.Key)
 	}
 }
 
-// releaseCaller marks the last decision as no longer in flight.
+// releaseCaller undoes holdCaller, so that changes to the caller's access can be confirmed again.
 func (a *Attempt) releaseCaller() {
 	if a.releaseHold != nil {
 		a.releaseHold()
@@ -63,17 +63,18 @@ func (a *Attempt) releaseCaller() {
 	}
 }
 
-// End releases the caller, and lets the next Attempt begin.
+// End finishes the Attempt. It unblocks changes to the caller's access, and releases the write lock for the next Attempt.
 func (a *Attempt) End() {
 	a.releaseCaller()
 	a.unlockWrites()
 }
 
-// lockWrites serializes the writers of this process that share a filter. The lock is held from the check until the View
-// shows the written record. Without it, all but one of many concurrent writers would lose the compare-and-set, some of
-// them every time. The lock is only an optimization: the compare-and-set still protects against other processes, and a
-// stuck writer delays the others only briefly, which matters most for a revoke. An Attempt holds one such lock at a
-// time.
+// lockWrites serializes this process's writers whose compare-and-set uses the same subject filter. The lock is held from the
+// check until the View shows the written record. Without it, all but one of many concurrent writers would lose the
+// compare-and-set, some of them every time.
+//
+// The lock is only an optimization: the compare-and-set still protects against other processes. A stuck writer delays the
+// others only briefly, which matters most for a revoke. An Attempt holds one such lock at a time.
 func (a *Attempt) lockWrites(ctx context.Context, filter string) {
 	a.unlockWrites()
 	if a.releaseHold != nil { // no decision is in flight while we wait
@@ -94,8 +95,8 @@ func (a *Attempt) unlockWrites() {
 	}
 }
 
-// ensureCurrent makes sure that the View contains every change that has returned: a valid lease guarantees that, and
-// otherwise it writes a barrier.
+// ensureCurrent makes sure that the in-memory View includes every completed change. A valid lease guarantees that. Without
+// one, ensureCurrent calls barrier.
 func (h *storeCore) ensureCurrent(ctx context.Context) error {
 	if _, held := h.view.Lease(); !held {
 		if err := h.barrier(ctx); err != nil {
@@ -106,18 +107,19 @@ func (h *storeCore) ensureCurrent(ctx context.Context) error {
 	return nil
 }
 
-// barrier writes a barrier and waits for it, within the write timeout.
+// barrier brings the View up to date by writing a record and waiting to read it back. It gives up after the write timeout.
 func (h *storeCore) barrier(ctx context.Context) error {
 	ctx, cancel := withWriteTimeout(ctx)
 	defer cancel()
 	return h.view.Barrier(ctx)
 }
 
-// timestamp returns the current time in the precision of records.
+// timestamp returns the current time as records store it: in UTC, truncated to milliseconds.
 func (h *storeCore) timestamp() time.Time { return h.now().UTC().Truncate(time.Millisecond) }
 
-// requireLevel rejects a feature that services of an earlier release would not understand. what is the start of the
-// error message, and ends with its verb.
+// requireLevel returns a bus.Conflict error if the cluster's storage format is older than level. It guards features that
+// services of an earlier release would not understand. what begins the error message and ends with a verb, as in "state rooms
+// need".
 func requireLevel(state access.State, level stream.Level, what string) error {
 	if state.Level >= level {
 		return nil

@@ -11,7 +11,7 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// bucketReader reads the buckets that no View watches, such as those of invites and handles.
+// bucketReader reads the KV buckets that are not cached in memory, such as those of invites and handles.
 type bucketReader interface {
 	Last(ctx context.Context, bucket, key string) (*stream.Message, error)
 	latestRecords(ctx context.Context, bucket string) iter.Seq2[stream.Message, error]
@@ -39,7 +39,7 @@ func (l leaderReader) Last(ctx context.Context, bucket, key string) (*stream.Mes
 	return &stream.Message{Subject: m.Subject, Sequence: m.Sequence, Header: m.Header, Data: m.Data, At: m.Time}, nil
 }
 
-// latestRecords yields the newest record of each key of a bucket that no View watches. It stops after an error.
+// latestRecords yields the newest record of each key in bucket. It stops after yielding an error.
 func (l leaderReader) latestRecords(ctx context.Context, bucket string) iter.Seq2[stream.Message, error] {
 	return func(yield func(stream.Message, error) bool) {
 		t, err := stream.Open(ctx, l.conn, stream.Name(bucket), "", stream.LastPerKey(bucket))

@@ -17,15 +17,13 @@ type writeCondition struct {
 	dedupID  string // if not empty, the message ID by which the stream rejects a second write
 }
 
-// allUsersFilter matches every user record, and no other key, because all others have more
-// tokens. A write that expects the newest sequence under this filter is atomic over
-// all user records. So two admins cannot each remove the other and leave the cluster
-// without one.
+// allUsersFilter is the subject filter that matches every user record. It matches no other key, because all others have more
+// tokens. A write that expects the newest sequence under this filter is atomic over all user records. So two admins cannot
+// each remove the other and leave the cluster without one.
 //
-// Every write of a user record uses this filter. nats-server compares the expectation
-// with stored records, and keeps simultaneous writes apart only if they expect the
-// same filter. Otherwise a write with another filter could overwrite a revoke, and so
-// undo it.
+// Every write of a user record must use this filter. nats-server compares the expected sequence with stored records, and
+// serializes simultaneous writes only if they use the same filter. A write with another filter could therefore overwrite a
+// revoke, and so undo it.
 const allUsersFilter = "$KV." + stream.Users + ".*"
 
 // beginUserWrite returns the state on which to base a change of a user, and the condition for its write: no user record
@@ -36,15 +34,14 @@ func (a *Attempt) beginUserWrite(ctx context.Context) (access.State, writeCondit
 	return state, writeCondition{revision: state.LastUserSequence(), filter: allUsersFilter}
 }
 
-// beginMembershipWrite returns the state on which to base a change of a membership, and the condition for its write: no
-// membership record of the user, readable or not, has changed since. Otherwise two rooms could add a user at the same
-// moment and exceed the limit, and the user could no longer connect. Every write of a membership uses this condition,
-// for the reason given at allUsersFilter.
+// beginMembershipWrite returns the state on which to base a change of user k's membership in room id, and the compare-and-set
+// condition for its write. The condition is that none of the user's membership records, readable or not, has changed since.
+// Otherwise two rooms could add the user at once and exceed the room limit, and the user could no longer connect. Every write
+// of a membership must use this condition, for the reason given at allUsersFilter.
 //
-// With a filter, nats-server scans the members of all rooms for the user's newest record. So from level 7 on, each
-// write uses the revision of its predecessor as its message ID, and the stream rejects a duplicate ID for two minutes.
-// That is longer than a View with a valid lease can lag. The revision of the key itself protects against writers that
-// were paused for longer.
+// A subject filter makes nats-server scan the members of all rooms. To avoid that, from storage format level 7 on each write
+// uses the revision of its predecessor as its message ID. The stream rejects a duplicate ID for two minutes, which is longer
+// than a View with a valid lease can lag. The revision of the key itself protects against writers that were paused for longer.
 func (a *Attempt) beginMembershipWrite(ctx context.Context, id bus.RoomID, k bus.UserKey) (access.State, writeCondition) {
 	filter := stream.Subject(stream.Members, "*."+k.Hex())
 	a.lockWrites(ctx, filter)
@@ -60,8 +57,9 @@ func (a *Attempt) beginMembershipWrite(ctx context.Context, id bus.RoomID, k bus
 	return state, cond
 }
 
-// allWritersDeduplicate reports whether every in-flight membership write carries a deduplication ID. Until then, all
-// writers need the same filter. A writer at an older level had a lease that was granted before the level was raised.
+// allWritersDeduplicate reports whether every membership write that may be in flight in the cluster carries a deduplication
+// ID. Until then, all writers must use the same subject filter. It becomes true a grace period after storage format level 7 is
+// first seen, when the leases of writers at an older level have expired.
 func (h *storeCore) allWritersDeduplicate(state access.State) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()

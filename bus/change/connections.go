@@ -22,14 +22,13 @@ import (
 )
 
 const (
-	// sweepTimeout is the time for which a change waits for the servers' lists, and
-	// again for the connections that it closes itself. A dead server delays a change by
-	// this much.
+	// sweepTimeout is how long a change waits for the servers to list their connections, and then again for them to close
+	// connections. A dead server delays a change by this much.
 	sweepTimeout = 2 * time.Second
 	// maxConcurrentKicks is the largest number of simultaneous requests to close a connection.
 	maxConcurrentKicks = 64
-	// nodeCacheTTL is how long the list of nodes is cached. A newer node that has authorized a connection is still
-	// found, because it holds a lease.
+	// nodeCacheTTL is how long the list of nodes is cached. A node added since then is still found if it has authorized a
+	// connection, because its auth service has a lease.
 	nodeCacheTTL = lease.MaxLease
 )
 
@@ -47,7 +46,7 @@ type serverClient struct {
 	nodesFetchedAt time.Time
 }
 
-// nodeNames returns the names of the nodes that must answer.
+// nodeNames returns the names of all nodes whose servers must respond to a query. If fresh is true, it bypasses the cache.
 func (s *serverClient) nodeNames(ctx context.Context, fresh bool) ([]string, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -62,7 +61,7 @@ func (s *serverClient) nodeNames(ctx context.Context, fresh bool) ([]string, err
 	return nodes, nil
 }
 
-// withHolders adds the nodes of the services that have a lease.
+// withHolders returns nodes plus any other node on which a service currently has a lease.
 func (s *serverClient) withHolders(nodes []string) []string {
 	if s.holders == nil {
 		return nodes
@@ -111,9 +110,9 @@ func (s *serverClient) listConnections(ctx context.Context, user bus.UserKey, no
 	return lists, nil
 }
 
-// Connections lists the open connections of users, sorted by node and connection ID. A server uses each ID once, so the
-// order is stable. A server that does not respond within two seconds is in Missing; its connections are unknown, not
-// zero. If the query names a node, only that server is queried. The list omits the services' own connections in account
+// Connections lists the open connections of users, sorted by node and connection ID. A server uses each ID once, so the order
+// is stable. A server that does not respond within two seconds is listed in the result's Missing field, and its connections
+// are unknown. If the query names a node, only that server is queried. The list omits the services' own connections in account
 // BUS.
 func (s *Store) Connections(ctx context.Context, q bus.ConnectionQuery) (bus.ConnectionList, error) {
 	state := s.core.State()
@@ -180,10 +179,11 @@ func (s *Store) Connections(ctx context.Context, q bus.ConnectionQuery) (bus.Con
 // truncateClientText limits a client-supplied string to 64 bytes of valid UTF-8.
 func truncateClientText(s string) string { return strings.ToValidUTF8(s[:min(len(s), 64)], "") }
 
-// ConnectionCursor returns the position of a connection in the list.
+// ConnectionCursor returns the pagination cursor, "<node>/<connection ID>", from which a list of connections resumes after c.
 func ConnectionCursor(c bus.ConnectionInfo) string { return fmt.Sprintf("%s/%d", c.Server, c.CID) }
 
-// ParseConnectionCursor reads the output of ConnectionCursor.
+// ParseConnectionCursor parses a cursor from ConnectionCursor. The returned function reports whether a connection sorts after
+// it.
 func ParseConnectionCursor(s string) (after func(bus.ConnectionInfo) bool, err error) {
 	node, number, ok := strings.Cut(s, "/")
 	cid, err := strconv.ParseUint(number, 10, 64)
@@ -195,9 +195,9 @@ func ParseConnectionCursor(s string) (after func(bus.ConnectionInfo) bool, err e
 	}, nil
 }
 
-// Kick closes connections of a user: all of them, those to one node, or the one with
-// that number on the node. The user may reconnect at once. Kick waits for no lease,
-// because the user's access does not change.
+// Kick closes a user's connections. A non-empty node restricts it to that node, and a non-zero cid to the connection with that
+// ID. The user may reconnect at once. Kick does not wait for confirmation by the services, because the user's access does not
+// change.
 func (s *Store) Kick(ctx context.Context, user bus.UserKey, node string, cid uint64) (Result, error) {
 	state := s.core.State()
 	if err := s.caller.Allowed(s.core.view); err != nil {

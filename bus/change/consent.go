@@ -17,8 +17,8 @@ const (
 	addLimitWindow   = 10 * time.Minute
 )
 
-// callerNeedingConsent returns the user who adds somebody to a room and needs that person's consent. ok is false for
-// admins, for the holder of the ops seed, and for users who add themselves.
+// callerNeedingConsent returns the key of the caller c, and reports whether c needs the consent of target to add them to a
+// room. Admins, operators with the ops seed, and users who add themselves need none.
 func callerNeedingConsent(state access.State, c Caller, target bus.UserKey) (by bus.UserKey, ok bool) {
 	by, err := bus.ParseUserKey(c.Name)
 	if err != nil || by == target {
@@ -28,7 +28,7 @@ func callerNeedingConsent(state access.State, c Caller, target bus.UserKey) (by 
 	return by, !known || u.Role != bus.Admin
 }
 
-// recentAdds returns the additions that still count toward maxAddsPerCaller.
+// recentAdds returns the entries of adds that are within addLimitWindow of now, and so apply to the rate limit.
 func recentAdds(adds []bus.MemberAdd, now time.Time) (out []bus.MemberAdd) {
 	for _, a := range adds {
 		if now.Sub(a.At) < addLimitWindow {
@@ -38,7 +38,7 @@ func recentAdds(adds []bus.MemberAdd, now time.Time) (out []bus.MemberAdd) {
 	return out
 }
 
-// checkAddRateLimit refuses a caller who has added the user to rooms too often.
+// checkAddRateLimit returns an error if by has already added user k to rooms maxAddsPerCaller times within addLimitWindow.
 func checkAddRateLimit(state access.State, by, k bus.UserKey) error {
 	var times []time.Time
 	for _, m := range state.MembershipsOf(k) {
@@ -57,7 +57,7 @@ func checkAddRateLimit(state access.State, by, k bus.UserKey) error {
 		state.NameOf(k), len(times), addLimitWindow.Minutes(), retryAt.UTC().Format(time.TimeOnly))
 }
 
-// AcceptRoom makes an invited user a member.
+// AcceptRoom accepts user k's invitation to room id, which makes the user a member.
 func (s *Store) AcceptRoom(ctx context.Context, id bus.RoomID, k bus.UserKey) (Result, error) {
 	return s.withRetry(ctx, access.MemberKey(id, k), func(a *Attempt) (Result, error) {
 		state, cond := a.beginMembershipWrite(ctx, id, k)

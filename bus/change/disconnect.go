@@ -14,18 +14,19 @@ import (
 // connections from before the change may still be open. The auth services close them. The writer of the change then
 // checks every server, and closes any that remain.
 
-// maxSessionStartDelay is the longest time after a change at which a session that was authorized on the old state can
-// still start.
+// maxSessionStartDelay is the longest time after a change at which a connection that was authorized before the change can
+// still be established.
 const maxSessionStartDelay = lease.MaxLease + lease.ProofMargin
 
-// DisconnectResult is the result of checking all servers after a change that takes access away.
+// DisconnectResult reports which servers confirmed that they have no connection left with rights that a change removed.
 type DisconnectResult struct {
 	Answered []string // nodes that listed their connections and have none left that must be closed
 	Missing  []string // nodes for which this is unknown
 }
 
-// closeStaleConnections completes a change that removes a right from the given users: it lists the connections on every
-// server, closes those that must end, and counts them. If err is not nil, it returns res and err unchanged.
+// closeStaleConnections closes the connections of users that still have a right which a change has just removed. It checks
+// every server, and returns res updated with the outcome. res and err are the results of the change; if err is not nil, both
+// are returned unchanged.
 func (a *Attempt) closeStaleConnections(ctx context.Context, res Result, err error, users ...bus.UserKey) (Result, error) {
 	if err != nil {
 		return res, err

@@ -11,14 +11,15 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// fenceTimeout is how long a change waits for one gateway to fence a room again.
+// fenceTimeout is how long a change waits for one gateway service to stop a room's deliveries to removed users.
 const fenceTimeout = 2 * time.Second
 
-// confirmFence makes sure that no consumer of a durable room delivers to a user whom a change has removed. It returns the
-// gateways that could not confirm that.
+// confirmFence makes sure that no consumer of a durable room still delivers to a user whom the change in res removed. It
+// returns the gateway services that could not confirm that.
 //
-// Each gateway fences the room before it acknowledges the change. One that has not done so may have forwarded a pull or
-// created a consumer after the fences of the others. It has stopped doing that by now, so one more fence is enough.
+// Normally each gateway fences the room, which stops those deliveries, before it acknowledges the change. A gateway that
+// failed to do so may have forwarded a pull or created a consumer after the others fenced. It has stopped doing that by now,
+// so fencing once more is enough.
 func (a *Attempt) confirmFence(ctx context.Context, res Result) []lease.Holder {
 	state := a.State()
 	if state.Level < stream.Level8 || a.servers.holders == nil {
@@ -38,7 +39,8 @@ func (a *Attempt) confirmFence(ctx context.Context, res Result) []lease.Holder {
 	return nil
 }
 
-// requestFence asks one gateway after the other to fence a room. It returns them all if none has done so.
+// requestFence asks the gateways in turn to stop room's deliveries to removed users, until one succeeds. It returns nil on
+// success, and otherwise all the gateways.
 func (a *Attempt) requestFence(ctx context.Context, gateways []lease.Holder, room bus.RoomID) (unfenced []lease.Holder) {
 	for _, h := range gateways {
 		callCtx, cancel := context.WithTimeout(ctx, fenceTimeout)
@@ -53,8 +55,9 @@ func (a *Attempt) requestFence(ctx context.Context, gateways []lease.Holder, roo
 	return unfenced
 }
 
-// gatewaysToRequest returns the gateways of which one must fence again. There are none if all have fenced. There are none
-// either if all have lost their lease, because each fences before its node stores another message.
+// gatewaysToRequest returns the gateway services that can be asked to fence a room again, that is, to stop its deliveries to
+// removed users. It returns none if every gateway did so for the change that proven describes. It also returns none if all
+// have lost their lease, because each then fences before its node stores another message.
 func gatewaysToRequest(proven lease.Proven, current []lease.Holder) (gateways []lease.Holder) {
 	isGateway := func(h lease.Holder) bool { return h.Service == "membership" }
 	gone := slices.Concat(proven.Expired, proven.Released)

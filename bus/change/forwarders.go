@@ -15,8 +15,9 @@ func forwardKey(f bus.Forward) string {
 	return string(f.Room) + "." + f.User.Hex() + "." + string(f.Name)
 }
 
-// SaveForwarder stores the state of a forwarder, if the stored one is still at the given revision (0 if there is none
-// yet). It waits for no confirmation, because no access decision depends on the record.
+// SaveForwarder stores the state of a forwarder, a worker that delivers a room's messages elsewhere. The write succeeds only
+// if the stored record is still at revision, which is 0 for a new forwarder. It does not wait for other services to apply the
+// record, because no access decision depends on it.
 func SaveForwarder(ctx context.Context, s *Store, f bus.Forward, revision uint64) (bus.ForwardInfo, error) {
 	if err := f.Validate(); err != nil {
 		return bus.ForwardInfo{}, err
@@ -111,8 +112,8 @@ func withoutReplaced(all []bus.ForwardInfo, isOrphan func(bus.ForwardInfo) bool)
 	})
 }
 
-// listAllForwarders also returns removed forwarders. Every node polls it, so it reads keys directly: creating a
-// consumer would be a write on all servers.
+// listAllForwarders returns every stored forwarder, including removed ones. It reads the keys one by one because every node
+// polls it, and creating a consumer would be a write on all servers.
 func listAllForwarders(ctx context.Context, s *Store) ([]bus.ForwardInfo, error) {
 	ctx, cancel := withWriteTimeout(ctx)
 	defer cancel()

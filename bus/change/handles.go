@@ -18,16 +18,15 @@ import (
 // roles by handle. So a handle never passes from one person to another: its owner keeps it after a rename, a revoke or
 // a key rotation, and an open invite reserves it for the invited user.
 
-// Reservation names the owner of a handle. User is empty if the handle has no owner. It
-// may then be that of an open invite. A reservation grants nothing. Only the user's own
-// record does.
+// Reservation is the stored record that reserves a handle (a unique user name) for the key in User. If User is empty, the
+// handle has no owner, but an open invite may name it. A reservation grants no access; only the user's own record does.
 type Reservation struct {
 	V      int        `json:"v"`
 	User   string     `json:"user"`
 	Handle bus.Handle `json:"handle"`
 }
 
-// DecodeReservation reads a record of the bucket of handles.
+// DecodeReservation decodes a record of the handles bucket.
 func DecodeReservation(r stream.Record) (h Reservation, err error) {
 	if err = json.Unmarshal(r.Value, &h); err == nil && (h.V != 1 || string(h.Handle) != r.Key) {
 		err = errors.New("the record names another handle than the one it is stored under")
@@ -67,27 +66,29 @@ func (n handleClaim) check() error {
 	return e.WithHint("choose another one; an admin can free it: unibusctl invite withdraw %s", n.invites[0].ID)
 }
 
-// reservedHandle is a reservation that a change has made and may have to undo. The zero value means none.
+// reservedHandle holds what is needed to undo a handle reservation if the change that made it fails. The zero value means that
+// there is nothing to undo.
 type reservedHandle struct {
 	previous Reservation
 	revision uint64
 }
 
-// reserveHandle reserves a handle for a key by compare-and-set. invited reports that the user
-// has an invite that names the handle. It replaces a reservation whose user does not
-// exist, which an interrupted call has left.
+// reserveHandle reserves the handle h for key by compare-and-set. invited says that the user has an invite that names the
+// handle. A reservation for a user who does not exist, left by an interrupted call, is replaced.
 func (a *Attempt) reserveHandle(ctx context.Context, h bus.Handle, key bus.UserKey, invited bool) (reservedHandle, error) {
 	return a.writeReservation(ctx, handleClaim{handle: h, key: key, invited: invited}, key.Hex())
 }
 
-// reserveForInvites makes every later claim of the handle check the open invites. Call it after the invite is stored.
-// It changes the revision of the reservation, so a concurrent claim that checked earlier fails.
+// reserveForInvites writes an ownerless reservation for h, which makes every later attempt to take h check the open invites.
+// Call it after the invite is stored. The write changes the reservation's revision, so a concurrent attempt that checked
+// earlier fails.
 func (a *Attempt) reserveForInvites(ctx context.Context, h bus.Handle) error {
 	_, err := a.writeReservation(ctx, handleClaim{handle: h, invited: true}, "")
 	return err
 }
 
-// writeReservation writes a reservation for user, if n allows it.
+// writeReservation reserves n.handle for user, a hex key or "", by compare-and-set. It returns an error if the handle is not
+// available to n.key.
 func (a *Attempt) writeReservation(ctx context.Context, n handleClaim, user string) (reservedHandle, error) {
 	if err := checkHandleAvailable(a.State(), a.caller, &n); err != nil {
 		return reservedHandle{}, err
@@ -118,7 +119,8 @@ func (a *Attempt) writeReservation(ctx context.Context, n handleClaim, user stri
 	return reservedHandle{was, rev}, err
 }
 
-// checkHandleAvailable checks a handle against the users in the View.
+// checkHandleAvailable returns an error if n.handle is a reserved name that by may not use, or belongs to another user in
+// state. It appends the handle's current owner to n.owners.
 func checkHandleAvailable(state access.State, by Caller, n *handleClaim) error {
 	if err := bus.CheckReservedHandle(n.handle, !by.isUser()); err != nil {
 		return err
@@ -129,7 +131,7 @@ func checkHandleAvailable(state access.State, by Caller, n *handleClaim) error {
 	return n.check()
 }
 
-// checkReservation checks a handle against its reservation, and against the open invites.
+// checkReservation returns an error if the stored reservation old, or an open invite, keeps n.key from taking n.handle.
 func (a *Attempt) checkReservation(ctx context.Context, n handleClaim, old Reservation) error {
 	if k, err := bus.ParseUserKey(old.User); err == nil {
 		state := a.State()
@@ -162,7 +164,7 @@ func (a *Attempt) checkChosenHandle(ctx context.Context, h bus.Handle, k bus.Use
 	return a.checkReservation(ctx, n, old)
 }
 
-// checkOpenInvites checks a handle against the open invites.
+// checkOpenInvites returns an error if n.handle is unavailable to n.key, taking into account the invites that reserve it.
 func (a *Attempt) checkOpenInvites(ctx context.Context, n handleClaim) error {
 	all, err := a.invitesWithValidity(ctx)
 	if err != nil {
@@ -176,8 +178,8 @@ func (a *Attempt) checkOpenInvites(ctx context.Context, n handleClaim) error {
 	return n.check()
 }
 
-// inviteReservesHandle reports whether an invite still reserves its handle against a key. One
-// that was redeemed does until its expiry, because its user may not be registered yet.
+// inviteReservesHandle reports whether the invite i still keeps key k from taking the invite's handle. An invite that another
+// key has redeemed does so until that key is registered or the invite expires.
 func inviteReservesHandle(state access.State, i bus.InviteInfo, k bus.UserKey) bool {
 	if !state.Now.Before(i.ExpiresAt) {
 		return false
@@ -189,8 +191,8 @@ func inviteReservesHandle(state access.State, i bus.InviteInfo, k bus.UserKey) b
 	return i.Status == bus.InviteOpen && i.Dead == ""
 }
 
-// FormerNames returns the handles that people had before, sorted. A plan needs them to
-// know which names are free.
+// FormerNames returns the handles that users had before they were renamed, sorted. Those handles stay reserved, so planning a
+// change needs them to know which names are free.
 func (s *Store) FormerNames(ctx context.Context) ([]bus.FormerName, error) {
 	out := []bus.FormerName{}
 	rctx, cancel := withWriteTimeout(ctx)
@@ -210,8 +212,8 @@ func (s *Store) FormerNames(ctx context.Context) ([]bus.FormerName, error) {
 	return out, nil
 }
 
-// listReservations yields all reservations that can be read. An error is Unavailable, and the
-// last value.
+// listReservations yields every handle reservation that can be decoded. If the read fails, it yields a bus.Unavailable error
+// and stops.
 func (h *storeCore) listReservations(ctx context.Context) iter.Seq2[Reservation, error] {
 	return func(yield func(Reservation, error) bool) {
 		for m, err := range h.latestRecords(ctx, stream.Handles) {
@@ -226,9 +228,8 @@ func (h *storeCore) listReservations(ctx context.Context) iter.Seq2[Reservation,
 	}
 }
 
-// readReservation reads the stored reservation. The revision is 0 if there is none. The
-// answer may be stale, because the next compare-and-set expects the revision that is
-// read here.
+// readReservation returns the stored reservation of h and its revision, which is 0 if there is none. A stale result is
+// harmless, because the next compare-and-set expects that revision.
 func (a *Attempt) readReservation(ctx context.Context, h bus.Handle) (Reservation, uint64, error) {
 	m, err := a.Last(ctx, stream.Handles, string(h))
 	if err != nil {
@@ -244,8 +245,8 @@ func (a *Attempt) readReservation(ctx context.Context, h bus.Handle) (Reservatio
 	return r, m.Sequence, nil
 }
 
-// releaseHandle undoes a reservation after its change was refused. If it fails, the next call for
-// this handle replaces the reservation without a user.
+// releaseHandle undoes the reservation c after the change that needed it was rejected. A failure is only logged: the next
+// attempt to take the handle replaces a reservation whose user does not exist.
 func (a *Attempt) releaseHandle(ctx context.Context, c reservedHandle) {
 	if c.revision == 0 {
 		return

@@ -11,10 +11,9 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// CreateHook creates a hook with its first secret. key is a public key without a known
-// private key. The room must be durable, because the API only stores messages and
-// never publishes in a room. It must not be encrypted, because the API has no room
-// key.
+// CreateHook creates a webhook for room id, and returns it with its first secret. key identifies the hook, and must be a
+// public key whose private key nobody knows. The room must be durable, because the API only stores messages and never
+// publishes them. It must not be encrypted, because the API has no room key.
 func (s *Store) CreateHook(ctx context.Context, id bus.RoomID, key bus.UserKey, h bus.NewHook) (bus.HookCreated, error) {
 	if err := h.Validate(); err != nil {
 		return bus.HookCreated{}, err
@@ -52,9 +51,8 @@ func (s *Store) CreateHook(ctx context.Context, id bus.RoomID, key bus.UserKey, 
 	return hookCreatedResponse(s.State(), secret, key, res, err)
 }
 
-// capExpiry returns the requested expiry, or that of the creator's own access if that is earlier. nil means never. Single
-// sign-on extends access every few days, so only an expiry that an admin has set counts; when the SSO account lapses,
-// the room gets a notice.
+// capExpiry returns the earlier of requested and the expiry that an admin has set for creator. nil means never. The expiry of
+// a single sign-on is ignored, because it is extended every few days; when the SSO account lapses, the room gets a notice.
 func capExpiry(creator bus.User, requested *time.Time) *time.Time {
 	end := access.FixedExpiry(creator)
 	if end != nil && (requested == nil || end.Before(*requested)) {
@@ -94,8 +92,8 @@ func addHookSecret(state access.State, by Caller, u *bus.User, secret string, tt
 	return access.MayDelegate(state, by.Name, access.Delegation{Room: h.Room, Until: u.ExpiresAt})
 }
 
-// limitSecretOverlap keeps a renewal from extending an old secret beyond what the user who saw that secret could grant.
-// hook is the record before the renewal.
+// limitSecretOverlap keeps the renewal of a webhook from extending its old secret beyond what the user who saw that secret
+// could grant. In that case it resets old.Until to the hook's previous expiry. hook is the record before the renewal.
 func limitSecretOverlap(state access.State, hook bus.User, old *bus.HookSecret) {
 	k, err := bus.ParseUserKey(old.SeenBy)
 	if err != nil || hook.ExpiresAt == nil || !hook.ExpiresAt.Before(*old.Until) {
@@ -108,8 +106,8 @@ func limitSecretOverlap(state access.State, hook bus.User, old *bus.HookSecret) 
 	}
 }
 
-// requireOwnerMembership rejects callers who cannot read the room themselves, and so may not create a read token for
-// it: operators, and admins who have not joined. Joining is visible to the other members.
+// requireOwnerMembership returns a bus.Forbidden error unless by is an owner of room id. Operators, and admins who have not
+// joined, cannot read the room themselves, and so may not create a read token for it. Joining is visible to the other members.
 func requireOwnerMembership(state access.State, by Caller, id bus.RoomID) error {
 	k, err := bus.ParseUserKey(by.Name)
 	own, _, _ := state.Membership(id, k)
@@ -152,9 +150,8 @@ func checkNewHook(state access.State, id bus.RoomID, name bus.HookName) error {
 	return nil
 }
 
-// RenewHook gives a hook a new secret. The old secret stays valid for bus.HookOverlap.
-// The new one is valid for ttl; 0 means without an expiry, and nil as long as the old
-// secret was.
+// RenewHook gives a webhook a new secret. The old secret stays valid for bus.HookOverlap. The new one is valid for *ttl, or
+// forever if *ttl is 0. If ttl is nil, it gets the same lifetime as the old secret.
 func (s *Store) RenewHook(ctx context.Context, id bus.RoomID, name bus.HookName, ttl *time.Duration) (bus.HookCreated, error) {
 	if ttl != nil {
 		if err := bus.CheckHookTTL(*ttl); err != nil {
@@ -208,8 +205,8 @@ func (h *storeCore) findHook(ctx context.Context, id bus.RoomID, name bus.HookNa
 	return u.Key, err
 }
 
-// updateHook changes the record of a hook. edit returns the verb for the result's text. It does not check the servers for
-// connections, because a hook has none.
+// updateHook applies edit to the record of the webhook with the given key, and writes it. edit returns the verb for
+// Result.What. Unlike a change of a user, it closes no connections, because a hook has none.
 func (s *Store) updateHook(
 	ctx context.Context, key bus.UserKey, edit func(state access.State, u *bus.User) (string, error),
 ) (Result, error) {
@@ -229,7 +226,8 @@ func (s *Store) updateHook(
 	})
 }
 
-// hookCreatedResponse returns a hook together with its new secret.
+// hookCreatedResponse builds the API response for creating or renewing a webhook, from the new secret and the write's res and
+// err.
 func hookCreatedResponse(state access.State, secret string, key bus.UserKey, res Result, err error) (bus.HookCreated, error) {
 	change, err := ToChange(res, err)
 	if err != nil {
@@ -243,7 +241,7 @@ func hookCreatedResponse(state access.State, secret string, key bus.UserKey, res
 	return out, nil
 }
 
-// hookNotAllowedError returns the error for an action that is impossible for a hook.
+// hookNotAllowedError returns the error for applying an operation that is only for ordinary users to u, which is a webhook.
 func hookNotAllowedError(u bus.User) *bus.Error {
 	return bus.E(bus.Conflict, "%s is hook %s of room %s: it sends or reads messages there, and does nothing else",
 		u.Handle, u.Hook.Name, u.Hook.Room).

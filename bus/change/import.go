@@ -15,7 +15,7 @@ import (
 // never active here. It rejects every key and ID that this cluster has ever known, so that no revoked user or archived
 // room comes back.
 
-// ImportedUser is a user of another system.
+// ImportedUser describes a user to import from another system.
 type ImportedUser struct {
 	Key       bus.UserKey
 	Handle    bus.Handle
@@ -24,9 +24,8 @@ type ImportedUser struct {
 	ExpiresAt *time.Time // nil: never
 }
 
-// ImportUser registers a user in the given state. The rules and the order of writes
-// are those of AddUser. The cluster needs a first admin before, because Bootstrap
-// fails once there is any user.
+// ImportUser registers an imported user with the given role, status and expiry. It applies the same rules, and writes in the
+// same order, as AddUser. The first admin must already exist, because Bootstrap fails once there is any user.
 func (s *Store) ImportUser(ctx context.Context, i ImportedUser) (Result, error) {
 	if i.ExpiresAt != nil && (!i.ExpiresAt.After(s.core.now()) || i.ExpiresAt.UTC().Year() > 9999) {
 		return Result{}, bus.E(bus.Invalid, "an expiry is in the future and before the year 10000; %s is not",
@@ -52,8 +51,8 @@ func (s *Store) ImportUser(ctx context.Context, i ImportedUser) (Result, error) 
 	return res, err
 }
 
-// RefusedHandles returns the handles that ImportUser would refuse, and why. It reads all
-// reservations once, because a file has thousands of users.
+// RefusedHandles returns the handles in wanted that ImportUser would reject, each with its error. It reads all handle
+// reservations in one pass, because an import file has thousands of users.
 func (s *Store) RefusedHandles(ctx context.Context, wanted map[bus.Handle]bus.UserKey) (map[bus.Handle]error, error) {
 	rctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
@@ -73,8 +72,7 @@ func (s *Store) RefusedHandles(ctx context.Context, wanted map[bus.Handle]bus.Us
 	return refused, nil
 }
 
-// ImportedRoom is a room of another system. Its creator gets no access from being
-// named here.
+// ImportedRoom describes a room to import from another system. Creator is only recorded, and gets no access to the room.
 type ImportedRoom struct {
 	ID       bus.RoomID
 	Creator  bus.UserKey
@@ -82,8 +80,8 @@ type ImportedRoom struct {
 	bus.RoomOptions
 }
 
-// ImportRoom creates a room without members. An archived room is only a record that
-// keeps its id from being used again.
+// ImportRoom creates an imported room, without members. For an archived room it only writes a record that prevents reuse of
+// the ID.
 func (s *Store) ImportRoom(ctx context.Context, i ImportedRoom) (Result, error) {
 	description, err := bus.ParseDescription(i.Description)
 	if err != nil {

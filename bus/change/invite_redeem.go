@@ -11,10 +11,9 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// inviterAsCaller returns the Caller on whose behalf an invite is redeemed: its creator. The
-// creator must be an active admin until the last write, so the Store checks that
-// before each write and holds the creator. A revoke of the creator therefore returns
-// only when none of their invites can admit anybody any more.
+// inviterAsCaller returns the creator of invite i as the Caller on whose behalf the invite is redeemed. The Store then checks
+// before each write that the creator is still an active admin, and delays changes to the creator's access meanwhile. So once a
+// revoke of the creator returns, none of their invites can admit anybody.
 func (s *Store) inviterAsCaller(i invite) Caller {
 	c := Caller{Name: i.CreatedBy, Key: s.caller.Key}
 	if k, err := bus.ParseUserKey(i.CreatedBy); err == nil {
@@ -29,10 +28,10 @@ func (s *Store) inviterAsCaller(i invite) Caller {
 	return c
 }
 
-// RedeemInvite registers key with the rights of the invite. It first binds the invite
-// to this key, which grants nothing and excludes all other keys. Then it writes the
-// user and the memberships, like AddUser and SetMember. After an interruption the
-// same key finishes with the same call, even with another handle.
+// RedeemInvite registers key as a new user with the role and rooms of the invite that token identifies. It first binds the
+// invite to key, which grants nothing yet but excludes all other keys. Then it writes the user and the memberships, like
+// AddUser and SetMember. After an interruption, calling it again with the same key completes the work, even with another
+// handle.
 func (s *Store) RedeemInvite(ctx context.Context, token string, key bus.UserKey, handle bus.Handle) (Result, error) {
 	if err := s.core.ensureCurrent(ctx); err != nil {
 		return Result{}, err

@@ -65,8 +65,7 @@ func (i invite) validate() error {
 	return nil
 }
 
-// CreateInvite creates an invite that one new key may redeem once. Only the answer
-// contains the token.
+// CreateInvite creates an invite with which one new user can register. The token is not stored; it appears only in the result.
 func (s *Store) CreateInvite(ctx context.Context, r bus.NewInvite) (bus.InviteCreated, error) {
 	if err := r.Validate(); err != nil {
 		return bus.InviteCreated{}, err
@@ -208,22 +207,21 @@ func (a *Attempt) withdrawInvite(ctx context.Context, id string) (info bus.Invit
 	}
 }
 
-// isAbandonedInvite reports whether somebody has begun to join with an invite, and has stopped
-// before they were registered. A registration that is under way takes less than
-// access.MaxRevokeDelay.
+// isAbandonedInvite reports whether somebody began to redeem the used invite i but never completed the registration. A
+// registration still in progress is assumed to take less than access.MaxRevokeDelay.
 func isAbandonedInvite(state access.State, i invite) bool {
 	_, _, joined := state.User(*i.UsedBy)
 	return !joined && i.UsedAt != nil && state.Now.Sub(*i.UsedAt) > access.MaxRevokeDelay
 }
 
-// invalidInviteError returns the error for an invalid token. All of them get the same
-// public answer, so guessing reveals nothing; reason is for the log.
+// invalidInviteError returns the error for an invalid invite token. Clients get the same response for every such error, so
+// guessing tokens reveals nothing. reason is for the log.
 func invalidInviteError(reason string) *bus.Error {
 	return bus.E(bus.Unauthenticated, "this invite cannot be redeemed: %s", reason)
 }
 
-// CheckInvite returns nil if key may redeem the token now. Otherwise the error is
-// Unauthenticated with a reason for the log, or Unavailable.
+// CheckInvite returns nil if key may redeem the invite token now. Otherwise it returns a bus.Unauthenticated error whose
+// reason is meant for the log, or a bus.Unavailable error if the invite could not be fetched.
 func (s *Store) CheckInvite(ctx context.Context, token string, key bus.UserKey) error {
 	_, _, err := s.core.loadRedeemableInvite(ctx, token, key)
 	return err
@@ -269,7 +267,8 @@ func checkInviteCreator(state access.State, i invite) error {
 	return nil
 }
 
-// InvalidInviterReason returns the reason why the invites of a creator are no longer valid, or "" if they are.
+// InvalidInviterReason returns why the invites created by createdBy are no longer valid, or "" if they are valid. The creator
+// must be an active admin or an operator.
 func InvalidInviterReason(state access.State, createdBy string) string {
 	k, err := bus.ParseUserKey(createdBy)
 	if err != nil { // the holder of the ops seed made it on a node
@@ -282,8 +281,8 @@ func InvalidInviterReason(state access.State, createdBy string) string {
 	return cannotInviteReason(u, state.Now)
 }
 
-// AdminLostReason is like InvalidInviterReason for something created at the time since. It also returns a reason if the creator
-// lost the admin role in between and has it again.
+// AdminLostReason returns why createdBy has not been an active admin continuously since the given time, or "" if they have
+// been or are an operator. Unlike InvalidInviterReason, it also detects an admin role that was lost and later regained.
 func AdminLostReason(state access.State, createdBy string, since time.Time) string {
 	k, err := bus.ParseUserKey(createdBy)
 	if reason := InvalidInviterReason(state, createdBy); reason != "" || err != nil {

@@ -18,8 +18,8 @@ func (a *Attempt) newMembership(id bus.RoomID, k bus.UserKey, role bus.RoomRole)
 	}
 }
 
-// putMembership writes a membership. The error is Conflict if another key has replaced
-// the user's key, because the rotation may have copied the previous membership.
+// putMembership writes the membership m and waits until the change is confirmed. It returns a bus.Conflict error if the user's
+// key has been rotated meanwhile, because the rotation may have copied the previous membership.
 func (a *Attempt) putMembership(ctx context.Context, m bus.Membership, cond writeCondition, releases ...func()) (Result, error) {
 	state := a.State()
 	was, _, _ := state.Membership(m.Room, m.User)
@@ -35,19 +35,20 @@ func (a *Attempt) putMembership(ctx context.Context, m bus.Membership, cond writ
 	return res, retryOnConflict(err)
 }
 
-// SetMember is AdmitMember without an end date and without an admission.
+// SetMember adds a user to a room permanently, or changes their role there. It calls AdmitMember with a grant that has only a
+// role.
 func (s *Store) SetMember(ctx context.Context, id bus.RoomID, k bus.UserKey, role bus.RoomRole) (Result, error) {
 	return s.AdmitMember(ctx, id, k, bus.MemberGrant{Role: role})
 }
 
 // AdmitMember adds a user to a room or changes their role there.
 //
-// If the caller is a user but not an admin, the new member is only invited, unless they have consented in advance: see
-// AcceptRoom. Result.Invited reports this.
+// If the caller is a non-admin user, the new member is only invited, unless they have consented in advance. Result.Invited is
+// then true, and the user joins with AcceptRoom.
 //
-// A temporary grant never reduces access: a member who has the same rights permanently keeps them. Repeating a
-// temporary grant moves its expiry. A permanent role replaces one from a single sign-on group, and no group can remove
-// it.
+// A temporary grant never reduces access: a member who has the same rights permanently keeps them. Repeating a temporary grant
+// updates its expiry. A permanent grant replaces a role that came from a single sign-on group, and no group can remove it
+// afterwards.
 func (s *Store) AdmitMember(ctx context.Context, id bus.RoomID, k bus.UserKey, grant bus.MemberGrant) (Result, error) {
 	if err := grant.Validate(s.core.now()); err != nil {
 		return Result{}, err
@@ -146,8 +147,8 @@ func (s *Store) AdmitMember(ctx context.Context, id bus.RoomID, k bus.UserKey, g
 	})
 }
 
-// holdRequest holds the requester and the user who set the room's grant_to. Withdrawing the request, or removing that
-// user's access, then waits until the request is decided.
+// holdRequest delays changes to the access of the requester k, and of the user who set the room's GrantTo, until release is
+// called. Withdrawing the access request, or removing that user's access, then waits until the request is decided.
 func (a *Attempt) holdRequest(state access.State, id bus.RoomID, k bus.UserKey) (release func()) {
 	room, _, _ := state.Room(id)
 	by, _ := bus.ParseUserKey(room.GrantToBy) // the zero key for an operator
@@ -155,7 +156,7 @@ func (a *Attempt) holdRequest(state access.State, id bus.RoomID, k bus.UserKey) 
 	return func() { releaseRequester(); releaseGrantor() }
 }
 
-// formatRole returns a member's role for the text of a result.
+// formatRole formats m's role and expiry for Result.What.
 func formatRole(m bus.Membership) string {
 	switch {
 	case m.ExpiresAt == nil:
@@ -166,14 +167,16 @@ func formatRole(m bus.Membership) string {
 	return fmt.Sprintf("%s until %s, then %s again,", m.Role, formatExpiry(m.ExpiresAt), m.Afterwards)
 }
 
-// isAssigned returns Membership.Assigned for m, which replaces old. If inherit is set, the grant neither begins nor
-// ends an on-call shift: somebody on call who requests more access stays on call.
+// isAssigned returns the value of Membership.Assigned for m, the membership that replaces old. Assigned marks a temporary role
+// as an on-call shift, given without an access request, even though Answers is set. If inherit is true, m is a shift only if
+// old was one: a user on call who requests more access stays on call.
 func isAssigned(old, m bus.Membership, inherit bool) bool {
 	wasShift := old.Status == bus.Present && old.ExpiresAt != nil && !old.IsByRequest()
 	return m.ExpiresAt != nil && cmp.Or(m.Answers, old.Answers) != nil && (!inherit || wasShift)
 }
 
-// changeRole writes the new role of a present member.
+// changeRole writes m, an existing membership with a new role. If that role may not publish, it closes the user's connections
+// that still can. already says that the role is unchanged.
 func (a *Attempt) changeRole(
 	ctx context.Context, m bus.Membership, cond writeCondition, already bool, releases ...func(),
 ) (Result, error) {
@@ -189,8 +192,7 @@ func (a *Attempt) changeRole(
 	return a.closeStaleConnections(ctx, res, err, m.User)
 }
 
-// RemoveMember removes a user from a room, or ends their invitation; an invited user
-// declines with it.
+// RemoveMember removes a user from a room, or cancels their invitation to it. An invited user also calls it to decline.
 func (s *Store) RemoveMember(ctx context.Context, id bus.RoomID, k bus.UserKey) (Result, error) {
 	return s.withRetry(ctx, access.MemberKey(id, k), func(a *Attempt) (Result, error) {
 		state, cond := a.beginMembershipWrite(ctx, id, k)
@@ -233,10 +235,10 @@ func markRemoved(m bus.Membership, state access.State) bus.Membership {
 	return m
 }
 
-// ExpireMembership confirms the expiry of a temporary membership or role. The expiry itself takes effect in every service
-// without a write: see bus.Membership.At. As for a removal, ExpireMembership writes the record in its current state and closes
-// the connections that must end. It may be repeated. If the user has a new temporary role by now, it does nothing and
-// sets Result.Already.
+// ExpireMembership records and confirms the expiry of a temporary membership or role. The expiry itself takes effect in every
+// service without a write: see bus.Membership.At. Like a removal, ExpireMembership writes the updated record and closes the
+// connections that have lost a right. It is idempotent. If the user has a new temporary role by now, it does nothing and sets
+// Result.Already.
 func (s *Store) ExpireMembership(ctx context.Context, e access.ExpiredMembership) (Result, error) {
 	return s.withRetry(ctx, access.MemberKey(e.Room, e.User), func(a *Attempt) (Result, error) {
 		state, cond := a.beginMembershipWrite(ctx, e.Room, e.User)

@@ -14,15 +14,15 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// nonceTimeout is short enough for the API to report a lost quorum within 2 s.
+// nonceTimeout is the timeout for storing a used nonce. It is short enough for the API to report a lost quorum within 2 s.
 const nonceTimeout = 1700 * time.Millisecond
 
-// ConsumeNonce marks a nonce of a key as used, on every node. The error is Unauthenticated if it was used before. It is
-// Unavailable if that is unknown; this call may then have used up the nonce, and the client must sign again with a new
-// one. It is Forbidden if members have filled their part of the bucket.
+// ConsumeNonce marks a request nonce of the user with the given key as used, cluster-wide. It returns a bus.Unauthenticated
+// error if the nonce was used before, and bus.Forbidden if non-admin users have filled their share of the bucket. It returns
+// bus.Unavailable if the outcome is unknown; the nonce may then be used up, and the client must sign again with a new one.
 //
-// It makes one create-only write. The key of the record is a hash of user and nonce, so nobody can use up another
-// user's nonce. Call it only for a known user with a valid signature, or unauthenticated clients could fill the bucket.
+// It makes one create-only write. The record's key is a hash of user and nonce, so nobody can use up another user's nonce.
+// Call it only for a known user with a valid signature, or unauthenticated clients could fill the bucket.
 func (s *Store) ConsumeNonce(ctx context.Context, key bus.UserKey, nonce string) error {
 	id := sha256.Sum256(append(append(key[:], 0), nonce...))
 	if err := s.core.chargeQuota(key, stream.Nonces, false, 1, 0); err != nil {

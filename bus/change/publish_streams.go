@@ -12,13 +12,16 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// recorderQueryTimeout is how long a connection listing waits for the recorders, which respond from memory.
+// recorderQueryTimeout is how long a connection listing waits for the recorders, the services that store room messages. They
+// respond from memory.
 const recorderQueryTimeout = time.Second
 
-// publishStreamLevel is the lowest storage level whose services support publish streams.
+// publishStreamLevel is the lowest storage format level whose services support publish streams: direct client connections for
+// publishing to durable rooms.
 const publishStreamLevel = stream.Level7
 
-// recorderNodes returns the nodes whose recorders support publish streams.
+// recorderNodes returns the nodes of the membership services in holders that are new enough to accept publish streams (direct
+// client connections).
 func recorderNodes(holders []lease.Holder) (nodes []string) {
 	for _, h := range holders {
 		if h.Service == "membership" && h.MaxLevel() >= publishStreamLevel && !slices.Contains(nodes, h.Node) {
@@ -28,8 +31,8 @@ func recorderNodes(holders []lease.Holder) (nodes []string) {
 	return nodes
 }
 
-// queryPublishStreams lists or closes the publish streams of users on all recorders. missing names the nodes that did
-// not respond.
+// queryPublishStreams lists or closes, as q specifies, users' direct publishing connections to the membership services.
+// missing names the nodes that did not respond.
 func (s *serverClient) queryPublishStreams(ctx context.Context, q line.Query) (open []bus.ConnectionInfo, missing []string) {
 	if s.holders == nil {
 		return nil, nil
@@ -39,7 +42,8 @@ func (s *serverClient) queryPublishStreams(ctx context.Context, q line.Query) (o
 	return line.QueryRecorders(ctx, s.conn, recorderNodes(s.holders()), q)
 }
 
-// addPublishStreams merges publish streams into a list of connections.
+// addPublishStreams adds to list the direct publishing connections in streams for which include returns true, and the nodes in
+// missing. It keeps list sorted.
 func addPublishStreams(
 	list *bus.ConnectionList, streams []bus.ConnectionInfo, missing []string, include func(*bus.ConnectionInfo) bool,
 ) {

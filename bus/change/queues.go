@@ -6,7 +6,8 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// checkRestrictQueuesLevel refuses the setting while auth services may run that would ignore it.
+// checkRestrictQueuesLevel returns an error if restrict, a room's RestrictQueues setting, is true while the cluster may still
+// run older auth services that would ignore it.
 func checkRestrictQueuesLevel(state access.State, restrict bool) error {
 	if !restrict {
 		return nil

@@ -15,19 +15,19 @@ import (
 // reserve.
 
 const (
-	// memberShare is the part of a bucket that members may fill.
+	// memberShare is the fraction of a bucket that non-admin users may fill.
 	memberShare = 0.8
-	// maxMeasurementAge is the time for which a measurement is valid. Five newer ones are
-	// due in that time, and an election may prevent some of them.
+	// maxMeasurementAge is how long a measurement of a bucket's usage stays valid. Five newer ones are due in that time, but a
+	// leader election may prevent some of them.
 	maxMeasurementAge = 30 * time.Second
 	// recordOverhead is the largest number of bytes that a server adds to a record:
 	// its subject, the headers of a compare-and-set and of the writer, and the frame.
 	recordOverhead = 500
 )
 
-// checkBucketQuota decides whether a write may use space in a bucket. Admins, operators and
-// services always may. A member may if the bucket is known to be filled to less than
-// memberShare. A member also may if the write ends access or finishes something.
+// checkBucketQuota returns an error if a writer with the given role may not use more space in bucket. Admins, which here
+// includes operators and services, always may. Other users may if the used fraction, filled, is known and below memberShare.
+// They also may if exempt is true, which marks a write that removes access or completes an operation.
 func checkBucketQuota(role bus.Role, exempt bool, bucket string, filled float64, known bool) error {
 	switch {
 	case role == bus.Admin || exempt:
@@ -43,8 +43,9 @@ func checkBucketQuota(role bus.Role, exempt bool, bucket string, filled float64,
 		WithHint("an admin raises its limit: nats --context unibus-ops stream edit %s --max-bytes SIZE", stream.Name(bucket))
 }
 
-// isQuotaExempt reports whether a record removes access that the previous one gave, or completes an operation. Each
-// record can do so only once, so repeated requests cannot fill a bucket.
+// isQuotaExempt reports whether replacing the record was with the record is may exceed the bucket quota. That is allowed if
+// the write removes access or completes an operation. Each record can do so only once, so repeated requests cannot fill a
+// bucket.
 func isQuotaExempt(was, is any) bool {
 	switch is := is.(type) {
 	case bus.User:
@@ -68,10 +69,11 @@ func isQuotaExempt(was, is any) bool {
 	return false
 }
 
-// QuotaExempt marks a record for which the caller has checked the space before.
+// QuotaExempt is implemented by records that skip the bucket quota check, because the caller has already checked the space for
+// them. Finishes is a marker method.
 type QuotaExempt interface{ Finishes() }
 
-// previousRecord returns the record that a new one replaces, from the View, or nil.
+// previousRecord returns the user, room or membership in state that writing record would replace, or nil.
 func previousRecord(state access.State, record any) any {
 	switch r := record.(type) {
 	case bus.User:
@@ -90,8 +92,8 @@ func previousRecord(state access.State, record any) any {
 	return nil
 }
 
-// chargeQuota checks the quota for a number of records with size bytes in total, and adds them to the last measurement.
-// who is the user who writes, or zero for a service or an operator.
+// chargeQuota checks that who may write to bucket, and adds the write to the bucket's last measured usage. The write consists
+// of the given number of records, with size bytes in total. who is zero for a service or an operator.
 func (h *storeCore) chargeQuota(who bus.UserKey, bucket string, exempt bool, records, size int) error {
 	role := bus.Admin
 	if who != (bus.UserKey{}) {
@@ -117,8 +119,8 @@ type usageSample struct {
 	at time.Time
 }
 
-// SetStreamHealth gives the Store a measurement of the streams from the time at. After 30 s
-// without one, members cannot change anything.
+// SetStreamHealth updates the bucket usage that quota checks rely on, from reports measured at time at. If it is not called
+// for 30 s, non-admin users cannot change anything.
 func (s *Store) SetStreamHealth(at time.Time, reports []stream.Health) {
 	s.core.mu.Lock()
 	defer s.core.mu.Unlock()

@@ -9,16 +9,17 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// RewindTTL is how long a record of Rewound is certain to stay in its bucket.
+// RewindTTL is the minimum time for which a record written by [Rewound] is kept.
 const RewindTTL = bus.MaxInviteTTL
 
-// rewindRecord records that the cursor of a read token belongs to the stream that was created at the time Stream.
+// rewindRecord records which stream a read token's cursor refers to. Stream is that stream's creation time.
 type rewindRecord struct {
 	V      int       `json:"v"`
 	Stream time.Time `json:"stream"`
 }
 
-// HasRewound reports whether Rewound was called for this hook and this stream of its room.
+// HasRewound reports whether the cursor of the read token hook has been reset for the restored room stream that was created at
+// streamCreated. See [Rewound].
 func HasRewound(ctx context.Context, s *Store, hook bus.UserKey, streamCreated time.Time) (bool, error) {
 	m, err := s.Last(ctx, stream.Rewinds, hook.Hex())
 	if err != nil {
@@ -28,8 +29,8 @@ func HasRewound(ctx context.Context, s *Store, hook bus.UserKey, streamCreated t
 	return m != nil && json.Unmarshal(m.Data, &r) == nil && r.Stream.Equal(streamCreated), nil
 }
 
-// Rewound records that the reader of a hook has gone back to where its restored room continues.
-// From then on its sequence numbers are those of the restored room.
+// Rewound records that the reader of the read token hook has moved its cursor back after its room was restored from a backup.
+// From then on, its sequence numbers refer to the restored stream, which was created at streamCreated.
 func Rewound(ctx context.Context, s *Store, hook bus.UserKey, streamCreated time.Time) error {
 	if err := requireLevel(s.State(), stream.Level8, "cursors of read hooks need"); err != nil {
 		return err

@@ -8,9 +8,9 @@ import (
 	"unibus.internal/bus/access"
 )
 
-// AccessLossImpact reports the invites, invitations, ownerless rooms and grant_to settings that a change of a user affects, or
-// nil if there are none. oldUser is the user's record before the change. room is empty if the change concerns all of the
-// user's access. The result is informational: no decision depends on it.
+// AccessLossImpact reports the side effects of a user's loss of access: invalidated invites, invitations and GrantTo settings,
+// and rooms left without an owner. It returns nil if there are none. oldUser is the user's record before the change. room is
+// empty if the change concerns all of the user's access. The result is informational: no decision depends on it.
 func (s *Store) AccessLossImpact(ctx context.Context, oldUser bus.User, room bus.RoomID) *bus.AccessLossImpact {
 	state := s.core.State()
 	user, _, ok := state.User(oldUser.Key)
@@ -62,8 +62,8 @@ func (s *Store) AccessLossImpact(ctx context.Context, oldUser bus.User, room bus
 	return &out
 }
 
-// endedGrantTo returns the rooms whose grant_to was set by k and is no longer valid. If only is set, it checks just
-// that room.
+// endedGrantTo returns the rooms whose automatic approval of access requests (Room.GrantTo) was set by user k and is no longer
+// valid. If only is not empty, it checks just that room.
 func endedGrantTo(state access.State, k bus.UserKey, only bus.RoomID) (out []bus.EndedGrantTo) {
 	rooms, p := []access.RoomRevision{{}}, state.Person(k)
 	if rooms[0].Room, _, _ = state.Room(only); only == "" {

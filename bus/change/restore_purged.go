@@ -9,8 +9,8 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// BeginUnpurge begins the restore of a purged room, so that restored data are not purged again. The data stay invisible
-// until FinishUnpurge. Both calls may be repeated.
+// BeginUnpurge marks a purged room as being restored, so that the restored messages and files are not deleted again. They stay
+// unreadable until FinishUnpurge. Both functions are idempotent.
 func BeginUnpurge(ctx context.Context, s *Store, id bus.RoomID) (Result, error) {
 	if s.State().Level < stream.Level7 {
 		return Result{}, bus.E(bus.Conflict, "room %s cannot get back what was purged until the upgrade of the cluster is finished", id).
@@ -25,9 +25,8 @@ func BeginUnpurge(ctx context.Context, s *Store, id bus.RoomID) (Result, error) 
 	})
 }
 
-// FinishUnpurge ends the purge of a room whose messages and files are back: its last members can
-// read them again. The room stays archived. The error is Conflict if somebody has purged it
-// again since BeginUnpurge.
+// FinishUnpurge marks a purged room as restored, so that its last members can read its messages and files again. The room
+// stays archived. It returns a bus.Conflict error if the room was purged again after BeginUnpurge.
 func FinishUnpurge(ctx context.Context, s *Store, id bus.RoomID) (Result, error) {
 	return updatePurgedRoom(ctx, s, id, func(r *bus.Room) error {
 		if r.MustPurge() {

@@ -18,14 +18,15 @@ const (
 	selfRotationWindow = 24 * time.Hour
 )
 
-// RevokePerson revokes a user, given by handle or key. It also revokes every key that the user has rotated to since. So
-// a thief who has rotated a stolen key has no access when RevokePerson returns.
+// RevokePerson revokes user, given as a handle or a key, together with every key that the user has rotated to since. So a
+// thief who has rotated a stolen key has no access when RevokePerson returns.
 //
-// A handle names a person: RevokePerson revokes their newest key, whoever created it. A key names only itself and the
-// keys that it created. If an admin has given the person a later key, that one remains valid and is in Result.Kept.
+// For a handle, it revokes the person's newest key, whoever created it. For a key, it revokes only that key and the successors
+// that its holder created. If an admin has given the person a later key, that key remains valid and is returned in
+// Result.Kept.
 //
-// Both a revoke and a rotation use a compare-and-set over all users. If a rotation wins the race, RevokePerson sees the
-// new key and revokes that one.
+// Both a revoke and a rotation use a compare-and-set over all users. If a rotation wins the race, RevokePerson sees the new
+// key and revokes that one.
 func (s *Store) RevokePerson(ctx context.Context, user string) (Result, error) {
 	for {
 		if err := s.core.ensureCurrent(ctx); err != nil {
@@ -55,9 +56,9 @@ func (s *Store) RevokePerson(ctx context.Context, user string) (Result, error) {
 // errReplaced means that the key to revoke has been replaced meanwhile.
 var errReplaced = errors.New("the key was replaced")
 
-// revokeRelatedKeys completes the revoke of a person's newest key. It also revokes the new key of an unfinished
-// rotation, so that nothing finishes that rotation, and keys that were just replaced, because their revocation may not
-// be confirmed yet.
+// revokeRelatedKeys revokes the remaining keys of a person after their newest key has been revoked, and merges the results
+// into res. It revokes the new key of an unfinished rotation, so that the rotation cannot complete. It also revokes keys that
+// were just replaced, because their revocation may not be confirmed yet.
 func (s *Store) revokeRelatedKeys(ctx context.Context, lineage access.Lineage, res Result) (Result, error) {
 	if lineage.Last != lineage.Named {
 		res.Ended = lineage.Last
@@ -77,7 +78,7 @@ func (s *Store) revokeRelatedKeys(ctx context.Context, lineage access.Lineage, r
 	return res, nil
 }
 
-// markRevoked changes a record to revoked, and reports whether it was not revoked before.
+// markRevoked sets u's status to revoked. It returns false if u was already revoked.
 func markRevoked(state access.State, u *bus.User) bool {
 	if u.Status == bus.Revoked {
 		return false

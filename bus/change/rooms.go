@@ -14,10 +14,9 @@ import (
 	"unibus.internal/bus/sys"
 )
 
-// CreateRoom creates a room with its first owner. It first writes the room record, on
-// condition that the id was never used. That record admits nobody. Then it writes the
-// owner's membership. After an interruption the room has no members, and the same
-// call finishes it.
+// CreateRoom creates a room with its first owner. It first writes the room record, which grants no access, on condition that
+// the ID was never used. Then it writes the owner's membership. If it is interrupted in between, the room has no members, and
+// repeating the call completes it.
 func (s *Store) CreateRoom(ctx context.Context, id bus.RoomID, owner bus.UserKey, o bus.RoomOptions) (Result, error) {
 	if err := o.Validate(); err != nil {
 		return Result{}, err
@@ -62,8 +61,7 @@ func (a *Attempt) writeNewRoom(ctx context.Context, r bus.Room) (Result, error) 
 	return res, err
 }
 
-// MayOwnRoom returns the error with which CreateRoom would refuse a new room of this
-// owner now.
+// MayOwnRoom returns an error if CreateRoom would currently reject owner as the owner of a new room. It writes nothing.
 func (s *Store) MayOwnRoom(owner bus.UserKey) error {
 	a := s.newAttempt()
 	defer a.End()
@@ -111,9 +109,9 @@ func (s *Store) PatchRoom(ctx context.Context, id bus.RoomID, p bus.RoomPatch) (
 	})
 }
 
-// ArchiveRoom closes a room permanently: nobody can use it any more, and its ID is never used again. The records of the
-// room and its members stay. With purge the stored messages and files are marked for removal, also in a room that is
-// archived already. Otherwise its former members can still read them.
+// ArchiveRoom closes a room permanently: nobody can use it any more, and its ID is never reused. The records of the room and
+// its members are kept. If purge is true, the stored messages and files are marked for removal, even if the room was already
+// archived. Otherwise its former members can still read them.
 func (s *Store) ArchiveRoom(ctx context.Context, id bus.RoomID, purge bool) (Result, error) {
 	return s.withRetry(ctx, string(id), func(a *Attempt) (Result, error) {
 		r, rev, ok := a.State().Room(id)
@@ -135,8 +133,8 @@ func (s *Store) ArchiveRoom(ctx context.Context, id bus.RoomID, purge bool) (Res
 	})
 }
 
-// HideMessage marks a message of a durable room as deleted; the room may be archived. It drops the marks for sequence
-// numbers before oldest, which no node stores any more.
+// HideMessage marks message seq of a durable room as deleted. The room may be archived. To save space, it also drops the
+// deletion marks of messages before oldest, which no node stores any more.
 func (s *Store) HideMessage(ctx context.Context, id bus.RoomID, seq, oldest uint64) (Result, error) {
 	return s.withRetry(ctx, string(id), func(a *Attempt) (Result, error) {
 		state := a.State()
@@ -170,8 +168,8 @@ func (s *Store) HideMessage(ctx context.Context, id bus.RoomID, seq, oldest uint
 	})
 }
 
-// MarkUnerased records that the given nodes may still have a deleted message on disk, and returns all nodes that may. Below
-// level 7 nothing is recorded.
+// MarkUnerased records that nodes may still have the deleted message seq of room id on disk. It returns those nodes together
+// with the ones recorded earlier. Below storage format level 7 it records nothing.
 func (s *Store) MarkUnerased(ctx context.Context, id bus.RoomID, seq uint64, nodes []string) ([]string, error) {
 	room, _, _ := s.State().Room(id)
 	kept := nodesKeeping(room.Unerased, seq)
@@ -239,7 +237,8 @@ func (s *Store) editUnerased(ctx context.Context, id bus.RoomID, edit func(on bu
 	return err
 }
 
-// checkRevision refuses a change that expects another revision.
+// checkRevision returns a bus.Conflict error if the expected revision want is not 0 and differs from have. what names the
+// record.
 func checkRevision(want, have uint64, what string) error {
 	if want != 0 && want != have {
 		return bus.E(bus.Conflict, "%s is at revision %d, not %d: somebody changed it meanwhile", what, have, want)
@@ -259,7 +258,7 @@ func RoomNotFoundError(id bus.RoomID) *bus.Error {
 	return bus.E(bus.NotFound, "no room %s", id).WithHint("unibusctl room list")
 }
 
-// NotDurableError returns the error for a request for stored messages of a plain room.
+// NotDurableError returns the error for requesting stored messages from a room that is not durable.
 func NotDurableError(id bus.RoomID) *bus.Error {
 	return bus.E(bus.Conflict, "room %s is not durable: it has stored nothing", id).
 		WithHint("unibusctl room set %s --durable", id)
@@ -295,8 +294,8 @@ func requireActiveUser(state access.State, k bus.UserKey) error {
 	return nil
 }
 
-// checkRoomLimit refuses a user who is in too many rooms, because the permissions
-// would not fit into a connection.
+// checkRoomLimit returns an error if user k is already in bus.MaxRoomsPerUser rooms. The permissions for more rooms would not
+// fit into one connection.
 func checkRoomLimit(state access.State, k bus.UserKey) error {
 	a, err := state.Access(k)
 	if err != nil {

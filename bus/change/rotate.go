@@ -30,8 +30,8 @@ func (s *Store) RotateUser(ctx context.Context, from, to bus.UserKey) (Result, e
 	return s.RotateUserWithAdmissions(ctx, from, to, nil)
 }
 
-// RotateUserWithAdmissions is RotateUser with admissions to encrypted rooms, in which the old key
-// asks their owners to give the new one the room's key.
+// RotateUserWithAdmissions is like RotateUser, but also stores an admission for each encrypted room in admissions. An
+// admission is the old key's request that the room's owners share the room key with the new key.
 func (s *Store) RotateUserWithAdmissions(ctx context.Context, from, to bus.UserKey, admissions map[bus.RoomID][]byte) (Result, error) {
 	if from == to {
 		return Result{}, bus.E(bus.Invalid, "a rotation needs another key")
@@ -65,8 +65,9 @@ func (s *Store) RotateUserWithAdmissions(ctx context.Context, from, to bus.UserK
 	})
 }
 
-// unfinishedRotationError converts the error of a write before step 3 that is committed but not confirmed. Otherwise
-// the rotation would count as done, although the old key is still valid and Reconcile would not finish it.
+// unfinishedRotationError turns an *Unproven error into a bus.Unavailable error if the old key from has not been revoked yet
+// (step 3 of RotateUser). Otherwise callers would treat the rotation as done, although the old key is still valid and
+// Reconcile would not finish it. Other errors are returned unchanged.
 func (a *Attempt) unfinishedRotationError(from bus.UserKey, err error) error {
 	u := new(Unproven)
 	if old, _, _ := a.State().User(from); old.RotatedTo != nil || !errors.As(err, &u) {
@@ -77,7 +78,8 @@ func (a *Attempt) unfinishedRotationError(from bus.UserKey, err error) error {
 		WithHint("repeat the command")
 }
 
-// registerNewKey is step 1. already reports that the rotation was complete.
+// registerNewKey writes the record of the new key to as suspended (step 1 of RotateUser). already reports whether the rotation
+// had been completed before.
 func (a *Attempt) registerNewKey(ctx context.Context, from, to bus.UserKey) (already bool, err error) {
 	state, cond := a.beginUserWrite(ctx)
 	old, _, ok := state.User(from)
@@ -116,8 +118,8 @@ func (a *Attempt) registerNewKey(ctx context.Context, from, to bus.UserKey) (alr
 	return false, retryOnConflict(err)
 }
 
-// successorRecord returns the first record of a new key. It copies the whole record, so that a new field
-// stays with the person unless it is cleared here.
+// successorRecord returns the initial user record for the key to, which replaces old in a rotation. It copies all of old, so
+// that fields added in the future carry over unless they are cleared here.
 func successorRecord(old bus.User, to bus.UserKey, by string, at time.Time) bus.User {
 	u := old
 	u.Key, u.CreatedAt, u.CreatedBy = to, at, by
@@ -133,16 +135,16 @@ func successorRecord(old bus.User, to bus.UserKey, by string, at time.Time) bus.
 	return u
 }
 
-// movedMembership returns a membership for the new key. Like successor, it copies the whole record.
-// An admission names a key, so the new one needs another.
+// movedMembership returns a copy of m for the user's new key to. Like successorRecord, it copies the whole record. It replaces
+// the admission to an encrypted room, because an admission is valid for only one key.
 func movedMembership(m bus.Membership, to bus.UserKey, admission []byte) bus.Membership {
 	m.User, m.Admission = to, admission
 	return m
 }
 
-// copyMemberships is step 2. It returns the number of memberships that it wrote. After step 3 the new key's memberships
-// have changes of their own, which must stay. Until step 4 it still copies later changes of the old key's memberships:
-// revokeOldKey may have missed them.
+// copyMemberships copies the memberships of the old key from to the new key to (step 2 of RotateUser), and returns the number
+// that it wrote. Once the old key is revoked, changes made directly to the new key's memberships are preserved. Until the new
+// key is active, later changes to the old key's memberships are still copied, because revokeOldKey may have missed them.
 func (a *Attempt) copyMemberships(
 	ctx context.Context, from, to bus.UserKey, admissions map[bus.RoomID][]byte,
 ) (moved int, err error) {
@@ -190,9 +192,9 @@ func (a *Attempt) copyMemberships(
 	return moved, nil
 }
 
-// revokeOldKey is step 3. before is the state before step 1. If the old key's record or its
-// memberships have changed since, the rotation begins again, because it would give back
-// what was taken meanwhile.
+// revokeOldKey revokes the key from, and records the key to as its successor (step 3 of RotateUser). before is the state at
+// the start of the rotation. If the old key's record or memberships have changed since, it returns errRaced to restart the
+// rotation, which could otherwise restore rights that were removed meanwhile.
 func (a *Attempt) revokeOldKey(ctx context.Context, from, to bus.UserKey, before access.State) (Result, error) {
 	state, cond := a.beginUserWrite(ctx) // nobody may revoke the new key meanwhile: it may belong to the last admin
 	old, rev, ok := state.User(from)
@@ -216,8 +218,8 @@ func (a *Attempt) revokeOldKey(ctx context.Context, from, to bus.UserKey, before
 	return res, retryOnConflict(err)
 }
 
-// finishRotation is steps 4 and 5. The reconciler calls it for rotations that were
-// interrupted after step 3.
+// finishRotation activates the new key and removes the old key's memberships (steps 4 and 5 of RotateUser). Reconcile also
+// runs it for rotations that were interrupted after the old key was revoked.
 func (a *Attempt) finishRotation(ctx context.Context, from, to bus.UserKey) (Result, error) {
 	state, cond := a.beginUserWrite(ctx)
 	u, _, ok := state.User(to)
@@ -246,7 +248,7 @@ func (a *Attempt) finishRotation(ctx context.Context, from, to bus.UserKey) (Res
 	return res, nil
 }
 
-// endMembership writes a membership as removed, for a key that has no access.
+// endMembership marks k's membership in room id as removed. It closes no connections, so k must be a key that has no access.
 func (a *Attempt) endMembership(
 	ctx context.Context, state access.State, id bus.RoomID, k bus.UserKey, cond writeCondition,
 ) error {
@@ -259,9 +261,8 @@ func successorRevokedError(to bus.UserKey) *bus.Error {
 	return bus.E(bus.Conflict, "the new key %s is revoked and can take over nothing", to)
 }
 
-// Reconcile finishes rotations that were interrupted after step 3 of RotateUser. It
-// gives nobody more access than an earlier call has decided. So it may run on any node,
-// at any time and repeatedly.
+// Reconcile finishes the key rotations that were interrupted after the old key was revoked. It grants no access beyond what an
+// earlier RotateUser call decided, so it may run on any node, at any time, and repeatedly.
 func (s *Store) Reconcile(ctx context.Context) error {
 	if err := s.core.barrier(ctx); err != nil {
 		return err

@@ -11,19 +11,19 @@ import (
 // Unlike the admin reserve of quota.go, these limits also hold for admins.
 
 const (
-	// maxInviteFill is the part of their bucket that new invites may fill. The rest is for the
-	// cursors of forwarders and read hooks, the daily usage, and for redeeming and withdrawing.
+	// maxInviteFill is the fraction of the invites bucket that new invites may fill. The rest is reserved for the cursors of
+	// forwarders and read tokens, the daily usage records, and for redeeming and withdrawing invites.
 	maxInviteFill = bus.MemberStorageFraction
-	// maxRecordFill is the part of their bucket that new users, rooms and memberships may fill.
-	// The rest is for revokes and for the barriers without which nobody can log in.
+	// maxRecordFill is the fraction of the users bucket that new users, rooms and memberships may fill. The rest is reserved
+	// for revokes, and for the lease renewal records without which nobody can log in.
 	maxRecordFill = 0.95
-	// maxForwardBytes limits the record of a forwarder. bus.MaxForwards of them, with all their
-	// revisions, then take less than half of the bucket, and need no other limit.
+	// maxForwardBytes is the maximum size of a forwarder's record. At this size, bus.MaxForwards records with all their
+	// revisions take less than half of the bucket, so they need no other limit.
 	maxForwardBytes = 800
 )
 
-// mayUseSharedBucket decides whether a record may use more of a shared bucket. exists: it replaces one that
-// the View has.
+// mayUseSharedBucket returns a bus.Forbidden error if bucket is too full for a new record of this kind. filled is the fraction
+// of the bucket in use. exists says that record replaces an existing one, which is always allowed.
 func mayUseSharedBucket(record any, exists bool, bucket string, filled float64) error {
 	var limit float64
 	var kind, rest string
@@ -44,8 +44,8 @@ func mayUseSharedBucket(record any, exists bool, bucket string, filled float64) 
 		WithHint("an admin raises its limit: nats --context unibus-ops stream edit %s --max-bytes SIZE", stream.Name(bucket))
 }
 
-// checkSharedBucket calls mayUseSharedBucket with the last measurement. Without a valid one it allows the
-// write: emergency commands measure nothing.
+// checkSharedBucket returns an error if bucket was too full for record when it was last measured: see mayUseSharedBucket.
+// Without a recent measurement it allows the write, because emergency commands take no measurements.
 func (a *Attempt) checkSharedBucket(bucket string, record any) error {
 	a.mu.Lock()
 	m := a.bucketUsage[stream.Name(bucket)]
@@ -56,8 +56,8 @@ func (a *Attempt) checkSharedBucket(bucket string, record any) error {
 	return mayUseSharedBucket(record, previousRecord(a.State(), record) != nil, bucket, m.UsedFraction())
 }
 
-// truncateForwarder shortens the texts of a forwarder until its record has maxForwardBytes at most.
-// The holder is compared, so it stays whole.
+// truncateForwarder shortens f.Why until the encoded record fits into maxForwardBytes, and returns an error if it cannot. It
+// never shortens f.Holder, because that field is used in comparisons.
 func truncateForwarder(f bus.Forward) (bus.Forward, error) {
 	for {
 		raw, err := json.Marshal(f)

@@ -26,8 +26,8 @@ const (
 	ssoLevel = stream.Level7
 )
 
-// ssoWriter makes changes as a service, not as the user: access must be refreshed even when members have used up their
-// share of the bucket.
+// ssoWriter writes the changes that single sign-on causes. It acts as a service rather than as the user, so that access can be
+// refreshed even when non-admin users have used up their share of the bucket.
 type ssoWriter struct{ store *Store }
 
 func newSSOWriter(s *Store) ssoWriter {
@@ -35,10 +35,10 @@ func newSSOWriter(s *Store) ssoWriter {
 	return ssoWriter{s.As(Caller{Name: bus.SSOActor, Check: func(access.State) error { return nil }})}
 }
 
-// SignIn registers the user whom an OIDC token identifies, or refreshes their access. handle may be empty. replace
-// revokes the key that the user has on another machine.
+// SignIn registers the user whom the OIDC token t identifies, or refreshes their access. handle may be empty. If replace is
+// true, k replaces the key that the user has on another machine, and that key is revoked.
 //
-// It first removes the rights that the user's groups no longer grant, then writes the user record, and then adds new
+// SignIn first removes the rights that the user's groups no longer grant, then writes the user record, and then adds new
 // rights. After an interruption, a call with the same token resumes.
 func SignIn(ctx context.Context, s *Store, t access.Token, k bus.UserKey, handle bus.Handle, replace bool) (Result, error) {
 	a := newSSOWriter(s)
@@ -126,9 +126,9 @@ func (c ssoWriter) registerUser(ctx context.Context, t access.Token, k bus.UserK
 	return res, c.reconcileRooms(ctx, k, nil, false)
 }
 
-// reconcileRooms updates the memberships that an account's groups have created, and adds missing ones. If reduce is
-// set, it handles only the memberships that lose a right. pending is the account as it is about to be stored, or nil
-// for the stored one. Each removal closes connections, which is slow, so the rooms are handled concurrently.
+// reconcileRooms brings user k's memberships in line with their SSO groups. If reduce is true, it makes only the changes that
+// remove a right; otherwise it makes all the others. pending is the account that is about to be stored, or nil to use the
+// stored one. Rooms are handled concurrently, because each removal closes connections, which is slow.
 func (c ssoWriter) reconcileRooms(ctx context.Context, k bus.UserKey, pending *bus.Account, reduce bool) error {
 	state := c.store.core.State()
 	rooms := access.GroupMembershipChanges(state, withAccount(state, k, pending), reduce)
@@ -249,8 +249,8 @@ func SetSSO(ctx context.Context, s *Store, to bus.SSOSettings) (Result, error) {
 	return res, wrapPartialSSOError(newSSOWriter(s).reconcileUsers(ctx))
 }
 
-// withPreviousProviders returns the new settings with the stored list of previous providers, so that a client that does
-// not know the list cannot erase it.
+// withPreviousProviders returns the new settings to, with the list of previous identity providers copied from was if to omits
+// it and the provider is unchanged. A client that does not know about the list therefore cannot erase it.
 func withPreviousProviders(to, was bus.SSOSettings) bus.SSOSettings {
 	if to.Previous == nil && to.Issuer == was.Issuer && to.Client == was.Client {
 		to.Previous = was.Previous

@@ -18,16 +18,15 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// Store changes users, rooms and members. It checks each change against a state that is known to be current. Then it
-// makes one compare-and-set on the record that grants or denies access, and returns once the change is confirmed: no
-// lease holder decides on the old state any more. If a change needs two writes, the first one grants nothing; each
-// method gives the order. After an interruption the same call finishes the change. Reconcile finishes rotations.
+// Store changes users, rooms and memberships. It checks each change against a state that is known to be current, and writes
+// the record that grants or denies access with one compare-and-set. It returns once the change is confirmed, meaning that no
+// service uses the old state any more.
 //
-// Repeating a change of a user, a room or a membership confirms it again. Only calls that add a user, a room or a hook
-// return Conflict instead.
+// If a change needs two writes, the first one grants nothing; each method documents the order. After an interruption,
+// repeating the call finishes the change. Reconcile finishes key rotations. Repeating a completed change confirms it again,
+// except that adding a user, room or hook twice returns a bus.Conflict error.
 //
-// A Store is safe for concurrent use. Changes of one key are serialized: each starts after the previous one is
-// confirmed.
+// A Store is safe for concurrent use. Changes of one key are serialized: each starts after the previous one is confirmed.
 type Store struct {
 	core   *storeCore
 	caller Caller
@@ -63,21 +62,21 @@ type stateView interface {
 	Instance() string
 }
 
-// Caller is the user or service for whom a Store makes a change.
+// Caller is the user or service on whose behalf a Store makes a change.
 //
-// The Store calls Check right before every write, with the records as they are then and
-// under a lease. Check reports whether the caller may still make this change. The process
-// may have been paused since the request, or the caller revoked. The Store also holds
-// Key from before the decision until the change is committed. This delays the
-// acknowledgement of every change of the caller's access. So a revoke of the caller
-// returns only when none of their changes can be stored any more.
+// Check returns an error if the caller may no longer make the change. The Store calls it right before every write, with
+// records that are known to be current, because the process may have been paused or the caller revoked since the request.
+//
+// From before the check until the write is committed, the Store also delays the confirmation of any change to Key's access. So
+// once a revoke of the caller returns, none of their changes can be stored any more.
 type Caller struct {
 	Name  string                         // name in the record of the change: an nkey, or "direct"
 	Key   bus.UserKey                    // zero: a caller whose access cannot change
 	Check func(state access.State) error // nil: always allowed
 }
 
-// Allowed checks again whether the caller may make this change. The View must have a hold on the caller's key.
+// Allowed runs c.Check, if set, against the current state of view, and returns its error. [lease.View.Hold] must be in effect
+// for c.Key.
 func (c Caller) Allowed(view interface {
 	Recheck(decide func(state access.State) error) error
 },
@@ -88,8 +87,7 @@ func (c Caller) Allowed(view interface {
 	return view.Recheck(c.Check)
 }
 
-// isUser reports whether a user asks for the change, and not the holder of the ops seed
-// or a service.
+// isUser reports whether the caller is a user, rather than a service or an operator with the ops seed.
 func (c Caller) isUser() bool {
 	_, err := bus.ParseUserKey(c.Name)
 	return err == nil
@@ -127,7 +125,7 @@ func New(cfg Config) (*Store, error) {
 	return &Store{core: h, caller: Caller{Name: cfg.Actor}, onWait: cfg.OnWait}, nil
 }
 
-// As returns the same Store for another caller.
+// As returns a copy of s that makes changes on behalf of c. The copy shares all other state with s.
 func (s *Store) As(c Caller) *Store {
 	out := *s
 	out.caller = c
@@ -137,15 +135,16 @@ func (s *Store) As(c Caller) *Store {
 // Caller returns the caller for whom this Store makes changes.
 func (s *Store) Caller() Caller { return s.caller }
 
-// State returns the records as they are now.
+// State returns a snapshot of the in-memory user, room and membership records.
 func (s *Store) State() access.State { return s.core.State() }
 
-// Last returns the newest record of a key from the bucket's leader, or nil. It needs no Attempt.
+// Last returns the newest record of key in bucket, read from the stream leader, or nil if there is none. It can be called
+// outside an Attempt.
 func (s *Store) Last(ctx context.Context, bucket, key string) (*stream.Message, error) {
 	return s.core.Last(ctx, bucket, key)
 }
 
-// Result describes a change and its confirmation by the lease holders.
+// Result describes a change, and how the services confirmed that they no longer use the previous state.
 type Result struct {
 	What     string            // human-readable summary; begins with already_<state> if Already
 	Revision uint64            // revision of the record that grants or denies access
@@ -161,8 +160,7 @@ type Result struct {
 	subject access.Change // whom and which room the record concerns
 }
 
-// Acknowledged returns how many instances of a service acknowledged the change, out
-// of those with a lease, as "3/3".
+// Acknowledged returns how many instances of service acknowledged the change, out of those that had to, in the form "2/3".
 func (r Result) Acknowledged(service string) string {
 	count := func(hs []lease.Holder) (n int) {
 		for _, h := range hs {
@@ -176,8 +174,7 @@ func (r Result) Acknowledged(service string) string {
 	return fmt.Sprintf("%d/%d", acked, acked+count(r.Expired))
 }
 
-// merge combines the results of two changes with one purpose. Texts and revision are
-// those of the first.
+// merge returns r combined with o, the result of another write of the same operation. It keeps r's summary and revision.
 func (r Result) merge(o Result) Result {
 	r.Closed += o.Closed
 	r.Elapsed += o.Elapsed
@@ -202,8 +199,8 @@ func (r Result) merge(o Result) Result {
 	return r
 }
 
-// ToChange converts a result into the response of the API and of unibusctl --direct. A change that is committed but not
-// confirmed has Verified = false and no error.
+// ToChange converts the result and error of a Store method into the response of the API and of unibusctl --direct. For a
+// change that is committed but not confirmed, it returns Verified = false and a nil error.
 func ToChange(res Result, err error) (bus.Change, error) {
 	c := bus.Change{
 		What: res.What, Revision: res.Revision, Already: res.Already, Holders: res.Holders, Expired: instanceNames(res.Expired),
@@ -246,9 +243,9 @@ func (e *Unproven) Error() string {
 	return fmt.Sprintf("committed at revision %d, not proven: still waiting for %s", e.Revision, e.Waiting[0].Instance)
 }
 
-// withRetry locks key and runs try, and repeats it on the newest state if another writer changed the record first. The
-// first attempt relies on the lease. After a lost race the View may lack a change that is not confirmed yet, so the
-// next attempts begin with a barrier.
+// withRetry locks key and calls try, retrying if another writer changed the record first. The first attempt uses the in-memory
+// View as it is, if it has a lease. Before each retry the View is brought up to date with a barrier, because it may lack the
+// competing change, which need not be confirmed yet.
 func (s *Store) withRetry(ctx context.Context, key string, try func(a *Attempt) (Result, error)) (Result, error) {
 	done, err := s.core.lockKey(ctx, key)
 	if err != nil {
@@ -310,5 +307,5 @@ func retryOnConflict(err error) error {
 	return err
 }
 
-// State returns the records as they are now.
+// State returns a snapshot of the in-memory user, room and membership records.
 func (h *storeCore) State() access.State { return h.view.State() }

@@ -17,15 +17,16 @@ import (
 // an outdated record can still be removed: a tombstone replaces it, and then expires.
 
 const (
-	// tombstoneTTL is how long a tombstone stays. A node that is down meanwhile receives it later, and drops it then.
+	// tombstoneTTL is how long a tombstone, the marker that replaces a removed record, is kept. A node that is down during
+	// that time receives the tombstone later, and drops it then.
 	tombstoneTTL = 10 * time.Second
 	// tombstoneBatchSize is how many tombstones are written before waiting for their acknowledgements.
 	tombstoneBatchSize = 256
 	listTimeout        = 10 * time.Second
 )
 
-// Keys returns the keys of a bucket that match a filter, sorted. It returns none as long as the
-// bucket keeps earlier revisions, because WriteTombstones would bring them back.
+// Keys returns the sorted keys in bucket that match filter, for use with WriteTombstones. It returns no keys if the bucket
+// keeps more than one revision per key, because an earlier revision would reappear when a tombstone expires.
 func Keys(ctx context.Context, s *Store, bucket, filter string) ([]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
@@ -47,8 +48,8 @@ func Keys(ctx context.Context, s *Store, bucket, filter string) ([]string, error
 	return keys, nil
 }
 
-// WriteTombstones replaces records with tombstones, in a bucket that no View watches. keys is a result of Keys. Use IsTombstone to
-// recognize a tombstone.
+// WriteTombstones removes the records under keys by overwriting them with tombstones, markers that soon expire. keys must come
+// from Keys, and bucket must not be one that a lease.View caches. Use IsTombstone to recognize a tombstone.
 func WriteTombstones(ctx context.Context, s *Store, bucket string, keys []string) error {
 	for batch := range slices.Chunk(keys, tombstoneBatchSize) {
 		var acks []jetstream.PubAckFuture
@@ -78,7 +79,8 @@ func WriteTombstones(ctx context.Context, s *Store, bucket string, keys []string
 	return nil
 }
 
-// RestoreRecord stores a record copied from elsewhere, if WriteTombstones has removed it here or its key was never written.
+// RestoreRecord stores r, a record copied from elsewhere, if its key is absent from bucket or was removed by WriteTombstones.
+// Otherwise it does nothing.
 func RestoreRecord(ctx context.Context, s *Store, bucket string, r stream.Record) error {
 	last, err := s.core.Last(ctx, bucket, r.Key)
 	if err != nil || last != nil && !IsTombstone(last) {

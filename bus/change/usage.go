@@ -11,14 +11,15 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// Usage is how much of each limit was used at a time, by the name of the limit. One is kept for
-// each of the last 31 days.
+// Usage is a daily sample of how much of each cluster limit is in use. Used is keyed by the name of the limit. Samples are
+// kept for 31 days.
 type Usage struct {
 	At   time.Time        `json:"at"`
 	Used map[string]int64 `json:"used"`
 }
 
-// SaveUsage stores the usage of a day, unless there is one. A cluster below level 7 keeps none.
+// SaveUsage stores u as the sample for its day, unless that day already has one. Below storage format level 7 it stores
+// nothing.
 func SaveUsage(ctx context.Context, s *Store, u Usage) error {
 	if s.State().Level < stream.Level7 {
 		return nil
@@ -32,7 +33,7 @@ func SaveUsage(ctx context.Context, s *Store, u Usage) error {
 	return err
 }
 
-// LoadUsageHistory returns the stored usages, the oldest first.
+// LoadUsageHistory returns the stored daily usage samples, oldest first.
 func LoadUsageHistory(ctx context.Context, s *Store) (out []Usage, err error) {
 	ctx, cancel := withWriteTimeout(ctx)
 	defer cancel()

@@ -46,17 +46,15 @@ func (a *Attempt) newUser(key bus.UserKey, handle bus.Handle, role bus.Role) bus
 	}
 }
 
-// AddUser registers a key. It first reserves the handle, which grants nothing. Then
-// it writes the user record, on condition that no user record has changed since the
-// check. If the key was ever registered, the error is Conflict and nothing changes.
-// A member's access ends with that of the admin who adds them, at the latest.
+// AddUser registers key as a new user. It first reserves the handle, which grants nothing. Then it writes the user record, on
+// condition that no user record has changed since the check. If key was ever registered, it returns a bus.Conflict error and
+// changes nothing. A non-admin user's access expires no later than that of the admin who adds them.
 func (s *Store) AddUser(ctx context.Context, key bus.UserKey, handle bus.Handle, role bus.Role) (Result, error) {
 	return s.addUser(ctx, key, handle, false, role, func(time.Time) *time.Time { return nil })
 }
 
-// addUser is AddUser for a user whose access may end, and who may have an invite that
-// names the handle. end receives the time at which the access begins, and returns its
-// end, or nil if there is none.
+// addUser implements AddUser, with an optional expiry. end maps the user's creation time to the expiry, or to nil for none.
+// invited says that the user has an invite that names the handle.
 func (s *Store) addUser(
 	ctx context.Context, key bus.UserKey, handle bus.Handle, invited bool, role bus.Role, end func(time.Time) *time.Time,
 ) (Result, error) {
@@ -73,8 +71,9 @@ func (s *Store) addUser(
 	return res, err
 }
 
-// newUserExpiry returns the expiry of a new user. A member's expiry is capped at the caller's, because AddUser has no
-// parameter for it. An admin's is not: MayDelegate rejects it instead.
+// newUserExpiry returns the expiry for a user whom c creates. For a non-admin it is requested, capped at the caller's own
+// expiry, because AddUser has no parameter for it. For a new admin it is not capped: access.MayDelegate rejects one that is
+// too late.
 func newUserExpiry(state access.State, c Caller, role bus.Role, requested *time.Time) *time.Time {
 	k, err := bus.ParseUserKey(c.Name)
 	if err != nil || role == bus.Admin {
@@ -84,8 +83,8 @@ func newUserExpiry(state access.State, c Caller, role bus.Role, requested *time.
 	return capExpiry(by, requested)
 }
 
-// register writes the first record of a user. The function record makes it after the
-// last barrier. invited reports that the user has an invite that names the handle.
+// register reserves handle and writes the first user record of key. It calls record to build the record in each attempt, once
+// the state is current. invited says that the user has an invite that names the handle.
 func (s *Store) register(
 	ctx context.Context, record func(*Attempt) (bus.User, error), key bus.UserKey, handle bus.Handle, invited bool,
 ) (Result, error) {
@@ -121,8 +120,8 @@ func (s *Store) register(
 	})
 }
 
-// withHandleReservation is withRetry for a change of a user that may reserve a handle. It releases the handle if the
-// change is rejected.
+// withHandleReservation runs try like withRetry, for a user change that may reserve a handle. try stores the reservation in
+// reserved, which is undone if the change ends in a bus.Conflict error.
 func (s *Store) withHandleReservation(
 	ctx context.Context, key bus.UserKey, try func(a *Attempt, reserved *reservedHandle) (Result, error),
 ) (Result, error) {
@@ -158,7 +157,7 @@ func (s *Store) RevokeUser(ctx context.Context, key bus.UserKey) (Result, error)
 	return s.updateUser(ctx, key, "revoked", func(state access.State, u *bus.User) (bool, error) { return markRevoked(state, u), nil })
 }
 
-// SuspendUser ends a user's access until ResumeUser.
+// SuspendUser blocks a user's access until ResumeUser is called.
 func (s *Store) SuspendUser(ctx context.Context, key bus.UserKey) (Result, error) {
 	return s.updateUser(ctx, key, "suspended", func(state access.State, u *bus.User) (bool, error) {
 		if err := checkUserMutable(*u); err != nil {
@@ -185,14 +184,14 @@ func (s *Store) ResumeUser(ctx context.Context, key bus.UserKey) (Result, error)
 	})
 }
 
-// timestampOf returns the time of a State in the precision of records.
+// timestampOf returns state.Now as records store it: in UTC, truncated to milliseconds.
 func timestampOf(state access.State) *time.Time {
 	t := state.Now.UTC().Truncate(time.Millisecond)
 	return &t
 }
 
-// checkUserMutable refuses a change of a hook, of a revoked user, and of a user whose
-// rotation is not complete.
+// checkUserMutable returns an error if u's record may not be changed: u is a webhook, is revoked or replaced, or is the new
+// key of an unfinished rotation.
 func checkUserMutable(u bus.User) error {
 	switch {
 	case u.Hook != nil:
@@ -296,8 +295,8 @@ func formatExpiry(t *time.Time) string {
 	return t.UTC().Format(time.RFC3339)
 }
 
-// SetEncryptionKey publishes the key for which others encrypt room keys for a user.
-// Its number must be higher than that of the previous key.
+// SetEncryptionKey stores a user's public encryption key, with which others encrypt room keys for that user. k.N must be
+// higher than the number of the previous key.
 func (s *Store) SetEncryptionKey(ctx context.Context, key bus.UserKey, k bus.EncryptionKey) (Result, error) {
 	k.CreatedAt = k.CreatedAt.UTC()
 	if err := k.Verify(key); err != nil {
@@ -318,8 +317,8 @@ func (s *Store) SetEncryptionKey(ctx context.Context, key bus.UserKey, k bus.Enc
 	})
 }
 
-// updateUser changes one user's record. outcome begins the text of the result. edit reports whether it changed the
-// record. If not, the record is rewritten unchanged, to confirm it again.
+// updateUser applies edit to the record of the user with the given key, and writes it. edit reports whether it changed the
+// record. An unchanged record is written too, to confirm it again. outcome is the first word of Result.What.
 func (s *Store) updateUser(
 	ctx context.Context, key bus.UserKey, outcome string, edit func(state access.State, u *bus.User) (bool, error),
 ) (Result, error) {
@@ -356,8 +355,8 @@ func (a *Attempt) disconnectIfDenied(ctx context.Context, res Result, err error,
 	return a.closeStaleConnections(ctx, res, err, u.Key)
 }
 
-// checkUserChange rejects a change of a user that breaks a rule about all users. An admin who becomes active again gets
-// none of their earlier invites back: see withdrawInvitesOf.
+// checkUserChange returns an error if changing oldUser to newUser would remove the last permanent admin, or grant more than
+// the caller has. If the user becomes an active admin again, it also withdraws their earlier invites: see withdrawInvitesOf.
 func (a *Attempt) checkUserChange(ctx context.Context, state access.State, oldUser, newUser bus.User) error {
 	if err := cmp.Or(checkLastAdmin(state, oldUser, newUser), mayChangeUser(state, a.caller, oldUser, newUser)); err != nil {
 		return err
@@ -368,8 +367,8 @@ func (a *Attempt) checkUserChange(ctx context.Context, state access.State, oldUs
 	return nil
 }
 
-// mayChangeUser refuses a change of a user's record that grants more than the caller holds. oldUser is
-// zero for a new user or key.
+// mayChangeUser returns an error if changing oldUser to newUser would grant more access than the caller c has. oldUser is zero
+// for a new user or key.
 func mayChangeUser(state access.State, c Caller, oldUser, newUser bus.User) error {
 	if d, gains := access.UserDelegation(oldUser, newUser, c.Key); gains {
 		return access.MayDelegate(state, c.Name, d)
@@ -396,8 +395,8 @@ func checkLastAdmin(state access.State, oldUser, newUser bus.User) error {
 	return e.WithHint("unibusctl user add --handle NAME --sign-pub KEY --role admin")
 }
 
-// isPermanentAdmin reports whether a user is a permanent admin: active and without an expiry.
-// The new key of a rotation counts from the moment at which the old key is revoked.
+// isPermanentAdmin reports whether u is an active admin without an expiry. During a key rotation, the new key is treated as
+// active as soon as the old key is revoked.
 func isPermanentAdmin(state access.State, u bus.User) bool {
 	if u.Role != bus.Admin || u.ExpiresAt != nil {
 		return false

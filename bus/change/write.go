@@ -14,8 +14,8 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// writeAndConfirm writes one record of stream.Users and waits until no lease holder decides on the previous one. Before
-// waiting, it calls releases to drop the holds on other users.
+// writeAndConfirm writes one record to the users bucket, and waits until no service uses the previous one any more. Between
+// the write and the wait it calls each function in releases, which should undo the caller's View.Hold calls for other users.
 func (a *Attempt) writeAndConfirm(
 	ctx context.Context, key string, record any, cond writeCondition, releases ...func(),
 ) (Result, error) {
@@ -50,13 +50,16 @@ func (a *Attempt) writeAndConfirm(
 	return res, err
 }
 
-// Write makes one compare-and-set in a bucket that no View watches. revision is that of the previous record, or 0 if
-// there was none. The errors are those of write.
+// Write stores record under key by compare-and-set, and returns the new revision. revision is the expected current revision,
+// or 0 for a new key. bucket must not be one that a lease.View caches.
+//
+// Write returns a bus.Conflict error if the record has changed, and bus.Forbidden if the caller may not fill the bucket any
+// further. It returns bus.Unavailable without a quorum or a response; the record may then have been stored.
 func (a *Attempt) Write(ctx context.Context, bucket, key string, record any, revision uint64) (uint64, error) {
 	return a.write(ctx, bucket, key, record, writeCondition{revision: revision})
 }
 
-// Put stores a value unconditionally in a bucket that no View watches.
+// Put stores value under key without a compare-and-set. bucket must not be one that a lease.View caches.
 func (a *Attempt) Put(ctx context.Context, bucket, key string, value []byte) error {
 	if err := a.caller.Allowed(a.view); err != nil {
 		return err
@@ -85,15 +88,15 @@ func addRecord(ctx context.Context, s *Store, bucket string, r stream.Record, co
 	return err
 }
 
-// ChargeQuota charges additional records to the caller's share of a bucket. The error is Forbidden if that share is used up.
+// ChargeQuota counts the given number of additional records, with size bytes in total, against the caller's share of bucket.
+// It returns a bus.Forbidden error if that share is exhausted.
 func (a *Attempt) ChargeQuota(bucket string, records, size int) error {
 	return a.chargeQuota(a.caller.Key, bucket, false, records, size)
 }
 
-// write makes one compare-and-set. The error is Conflict if the record has changed
-// meanwhile, and Forbidden if the caller may not fill the bucket any further. It is
-// Unavailable without a quorum, or if the answer was lost; the record may then have
-// been stored.
+// write stores record under key if cond holds, and returns the new revision. It returns a bus.Conflict error if the record has
+// changed meanwhile, and bus.Forbidden if the caller may not fill the bucket any further. It returns bus.Unavailable without a
+// quorum, or if the response was lost; the record may then have been stored.
 func (a *Attempt) write(ctx context.Context, bucket, key string, record any, cond writeCondition) (uint64, error) {
 	value, err := json.Marshal(record)
 	if err != nil {
@@ -111,7 +114,8 @@ func (a *Attempt) write(ctx context.Context, bucket, key string, record any, con
 	return a.publish(ctx, bucket, key, m, cond)
 }
 
-// publish is write for an encoded record.
+// publish rechecks the caller's permission, and publishes the encoded record m with the compare-and-set condition cond. Unlike
+// write, it checks no quota.
 func (a *Attempt) publish(ctx context.Context, bucket, key string, m *nats.Msg, cond writeCondition) (uint64, error) {
 	opts := []jetstream.PublishOpt{jetstream.WithExpectStream(stream.Name(bucket)), jetstream.WithRetryAttempts(0)}
 	if cond.filter == "" {
@@ -144,7 +148,8 @@ func (a *Attempt) publish(ctx context.Context, bucket, key string, m *nats.Msg, 
 		WithHint("repeat the command when unibusctl cluster status shows a quorum")
 }
 
-// withWriteTimeout returns a context with the deadline for the part of a change before its commit.
+// withWriteTimeout returns a context that times out after stream.WriteTimeout, the limit for the steps of a change up to its
+// commit.
 func withWriteTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(ctx, stream.WriteTimeout)
 }

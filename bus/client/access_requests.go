@@ -7,8 +7,8 @@ import (
 	"unibus.internal/bus"
 )
 
-// RequestAccess requests temporary access to a room. The response does not reveal whether the room exists,
-// except that members of a room that this room trusts are approved at once.
+// RequestAccess asks for a temporary membership in a room. The response does not reveal whether the room exists, with
+// one exception: the request is approved at once if the caller belongs to another room that the requested room trusts.
 func (c *Client) RequestAccess(ctx context.Context, r bus.AccessRequest) (bus.Change, error) {
 	in := nonZeroParams("seconds", r.Seconds, "why", r.Why)
 	in["room"], in["role"] = r.Room, r.Role
@@ -27,7 +27,7 @@ func (c *Client) AccessRequests(ctx context.Context, id bus.RoomID) ([]bus.Acces
 }
 
 // RequestedGrant returns the membership that a user has requested. To approve the request, pass the result to
-// Client.AdmitMember or Keys.AdmitMember. The error is NotFound if the user has no pending request.
+// Client.AdmitMember or Keys.AdmitMember. It returns a bus.NotFound error if the user has no pending request.
 func (c *Client) RequestedGrant(ctx context.Context, id bus.RoomID, user string) (bus.MemberGrant, error) {
 	all, err := c.AccessRequests(ctx, id)
 	if err != nil {

@@ -16,7 +16,7 @@ import (
 
 var errAckTimeout = errors.New("no node has confirmed it")
 
-// pendingAck is a sent message that waits for a recorder's ack.
+// pendingAck tracks a sent message until a node acknowledges that it is stored.
 type pendingAck struct {
 	result  chan ackResult
 	denied  <-chan struct{} // closed when the server refuses messages to the room
@@ -24,7 +24,7 @@ type pendingAck struct {
 	release func()
 	err     error
 
-	// These are set only if the message went over NATS.
+	// server and sentAt are set only if the message was sent over NATS.
 	server *serverConn   // the connection that carried the message
 	sentAt time.Duration // when the message was sent, as a value of Conn.elapsed
 }
@@ -40,7 +40,8 @@ func (c *Conn) sendForAck(id bus.RoomID, m *nats.Msg) *pendingAck {
 	return &pendingAck{result: answer, denied: l.denials.deniedChan(id), release: forget, err: err, server: l, sentAt: c.elapsed()}
 }
 
-// await waits for a recorder's ack, for at most attemptTimeout. repeats may be nil.
+// await waits up to attemptTimeout for the message's acknowledgement. If repeats is not nil, await uses it to resend a
+// message sent over NATS while the acknowledgement is overdue.
 func (q *pendingAck) await(ctx context.Context, c *Conn, repeats *repeater) (ack bus.Recorded, err error) {
 	defer q.release()
 	switch {
@@ -85,7 +86,8 @@ type replyWaiters[T any] struct {
 	open    sync.WaitGroup // counts the registered waiters
 }
 
-// register adds a waiter, and returns its id and a channel for the first reply.
+// register adds a waiter. It returns the waiter's id, a channel that receives the first reply, and a function that
+// removes the waiter.
 func (q *replyWaiters[T]) register() (id string, answer chan T, forget func()) {
 	id, answer = nuid.Next(), make(chan T, 1)
 	q.mu.Lock()
@@ -109,13 +111,13 @@ func (q *replyWaiters[T]) deliver(id string, with T) {
 	}
 }
 
-// ackInbox receives the recorders' acks on one NATS inbox of a connection.
+// ackInbox is the NATS inbox on which one connection receives the acknowledgements of its messages to durable rooms.
 type ackInbox struct {
 	replyWaiters[ackResult]
 	prefix string
 }
 
-// ackResult is a recorder's ack, or the reason why none can arrive.
+// ackResult is a node's acknowledgement of a published message, or the reason why none can arrive.
 type ackResult struct {
 	ack bus.Recorded
 	err error

@@ -19,14 +19,15 @@ import (
 )
 
 const (
-	// minNodes is the size of the smallest cluster. A node that names fewer has not heard from all yet.
+	// minNodes is the size of the smallest cluster. If a node announces fewer nodes, it has not heard from all of them
+	// yet.
 	minNodes = 3
-	// maxNodes limits what a response can add to a profile.
+	// maxNodes limits how many node addresses an API response can add to a profile.
 	maxNodes = 16
-	// addressRefreshInterval is how often a Conn asks for the addresses without a reason.
+	// addressRefreshInterval is the interval of a Conn's routine requests for the nodes' current addresses.
 	addressRefreshInterval = 2 * time.Minute
-	// After a new server has appeared, a Conn asks at intervals that double from minAddressRefreshDelay,
-	// because the API of that node starts later.
+	// minAddressRefreshDelay is how long a Conn first waits to request the nodes' addresses after a new NATS server has
+	// appeared. It repeats the request at doubling intervals, because the new node's API starts later than its server.
 	minAddressRefreshDelay = 2 * time.Second
 )
 
@@ -47,8 +48,9 @@ type addressBook struct {
 	header  string // the last bus.NodesHeader
 }
 
-// newAddressBook returns nil if a Client must keep its addresses. With the system's CAs anybody can have a
-// trusted certificate, so a load balancer could send the client elsewhere permanently.
+// newAddressBook returns an addressBook for p, or nil if the Client must not change its addresses. That is the case if
+// p is not stored, has FixedAddresses set, or has no CA of its own. With the system's CAs anybody can get a trusted
+// certificate, so a load balancer could redirect the client permanently.
 func newAddressBook(p Profile, log *slog.Logger) *addressBook {
 	if p.Dir == "" || p.FixedAddresses || p.CA == "" || p.CA == bus.SystemCA {
 		return nil
@@ -62,14 +64,16 @@ func (b *addressBook) natsURLs() []string {
 	return slices.Clone(b.profile.NATSURLs)
 }
 
-// isFollowing reports whether the profile names nodes, and not only a load balancer.
+// isFollowing reports whether the profile tracks the addresses of individual nodes, and not only that of a load
+// balancer.
 func (b *addressBook) isFollowing() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return len(b.profile.Nodes) > 0
 }
 
-// learn takes in the bus.NodesHeader of a response. If the URLs of the API change, it calls setAPI.
+// learn updates the profile, in memory and on disk, with the node addresses in header, a bus.NodesHeader value. If the
+// API URLs change, it passes the new ones to setAPI.
 func (b *addressBook) learn(header string, setAPI func([]string)) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -111,8 +115,9 @@ func parseNodes(header string) map[string]NodeAddresses {
 	return nodes
 }
 
-// withNodes returns the profile after an announcement. A node that is not announced is dropped only if the
-// announcement can be complete.
+// withNodes returns a copy of p updated with the announced node addresses, and reports whether anything changed. A
+// known node that is not announced is removed only if at least minNodes are announced, since a shorter list is
+// incomplete.
 func (p Profile) withNodes(announced map[string]NodeAddresses) (_ Profile, changed bool) {
 	if len(announced) == 0 {
 		return p, false
@@ -134,9 +139,10 @@ func (p Profile) withNodes(announced map[string]NodeAddresses) (_ Profile, chang
 	return p, changed
 }
 
-// followNodes updates a list of URLs: a moved node gets its new address, a removed one goes, and a new one is
-// added. URLs that no node has announced stay. A list with only such URLs does not follow at all, because
-// its user reaches the cluster through a load balancer or address translation, and maybe not otherwise.
+// followNodes updates urls for a change of the cluster's nodes from before to after. It replaces the URL of a moved
+// node, drops that of a removed node and adds those of new nodes. URLs that no node has announced are kept. If urls has
+// only such URLs, it is returned unchanged and follows is false: the user reaches the cluster through a load balancer
+// or NAT, and may have no other way.
 func followNodes(urls []string, before, after map[string]NodeAddresses, urlOf func(NodeAddresses) string) (next []string, follows bool) {
 	nameIn := func(nodes map[string]NodeAddresses, raw string) string {
 		for _, name := range slices.Sorted(maps.Keys(nodes)) {
@@ -177,8 +183,9 @@ func isSameURL(a, b string) bool {
 	return strings.EqualFold(plain(a), plain(b))
 }
 
-// storeNodes applies an announcement to profile.json as it is now, and keeps the keys that it does not know.
-// It leaves a file alone that somebody else manages: a link, a read-only file, or that of another user.
+// storeNodes rereads profile.json in dir, applies the announced node addresses and writes it back, preserving unknown
+// JSON keys. It does not touch a file that someone else manages: a symbolic link, a read-only file, or a file of
+// another user.
 func storeNodes(dir string, announced map[string]NodeAddresses) error {
 	file := filepath.Join(dir, profileFile)
 	info, err := os.Lstat(file)
@@ -214,7 +221,7 @@ func storeNodes(dir string, announced map[string]NodeAddresses) error {
 // urls returns the URLs of the API. The list may change, but never becomes shorter, so an index stays valid.
 func (c *cluster) urls() []string { return *c.urlList.Load() }
 
-// setURLs replaces the URLs of the API. If there are fewer than before, some are listed twice.
+// setURLs replaces the API URLs. If there are fewer than before, it repeats some, so that existing indexes stay valid.
 func (c *cluster) setURLs(urls []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -234,7 +241,8 @@ func (c *cluster) setURLs(urls []string) {
 	c.urlList.Store(&next)
 }
 
-// followAddressesLoop keeps the addresses current while the program sends no requests of its own.
+// followAddressesLoop periodically triggers an API request, whose response announces the nodes' addresses. This keeps
+// the addresses current even if the program sends no requests of its own.
 func (c *Conn) followAddressesLoop(ctx context.Context) {
 	book := c.transport.book
 	for delay := addressRefreshInterval; ; {
@@ -252,7 +260,7 @@ func (c *Conn) followAddressesLoop(ctx context.Context) {
 	}
 }
 
-// updateServerPool gives the live connection the current addresses, for its next reconnect.
+// updateServerPool passes the current server URLs to the NATS connection in use, for its next reconnect.
 func (c *Conn) updateServerPool() {
 	l, urls := c.liveConn(), c.transport.serverURLs()
 	if slices.Equal(urls, l.urls) {

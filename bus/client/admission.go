@@ -9,9 +9,9 @@ import (
 	"unibus.internal/bus/seal"
 )
 
-// Admission signs an admission: permission to give a user the key of a room once they are a member.
-// The Conn of any owner then creates the next epoch. Pass the result to Client.AdmitMember. It is
-// valid for 30 days, and only once. The error is Forbidden if the caller is not an owner.
+// Admission returns a signed statement that permits giving user the key of an encrypted room once they are a member.
+// Pass it to Client.AdmitMember. The Conn of any owner then creates a new room key that includes the user. An admission
+// is valid for 30 days, and only once. Admission returns a bus.Forbidden error if the caller is not an owner.
 func (k *Keys) Admission(ctx context.Context, id bus.RoomID, user bus.UserKey, role bus.RoomRole) ([]byte, error) {
 	r, err := k.lockAndRefresh(ctx, id)
 	if err != nil {
@@ -33,8 +33,8 @@ func (r *roomKeys) signAdmission(user bus.UserKey, role bus.RoomRole) ([]byte, e
 	}.Sign(r.keys.cfg.Identity)
 }
 
-// Accept accepts an invitation to an encrypted room. The user gets the room's key when
-// the Conn of an owner has made the next epoch.
+// Accept accepts an invitation to an encrypted room. The user can read the room once the Conn of an owner has created
+// the next room key.
 func (k *Keys) Accept(ctx context.Context, id bus.RoomID) (bus.Change, error) {
 	if _, err := k.PublishEncryptionKey(ctx); err != nil { // first, because owners need the encryption key to admit the user
 		return bus.Change{}, err
@@ -42,16 +42,16 @@ func (k *Keys) Accept(ctx context.Context, id bus.RoomID) (bus.Change, error) {
 	return k.cfg.API.AcceptRoom(ctx, id)
 }
 
-// AddMember adds a user to an encrypted room or changes their role, and gives them the
-// room's key. The user is named by handle or key, as for Resolve.
+// AddMember adds a user to an encrypted room or changes their role, and gives them the room's key. user is a handle or
+// a key, as for Resolve.
 //
-// If the user has to accept an invitation first, Change.Invited is true. The Conn of
-// an owner makes the next epoch after that.
+// If the user must accept an invitation first, Change.Invited is true. After they accept, the Conn of an owner creates
+// a new room key that includes them.
 func (k *Keys) AddMember(ctx context.Context, id bus.RoomID, user string, role bus.RoomRole) (bus.Change, RekeyResult, error) {
 	return k.AdmitMember(ctx, id, user, bus.MemberGrant{Role: role})
 }
 
-// AdmitMember is AddMember for a membership that can end at a set time. It sets
+// AdmitMember is like AddMember, but takes a bus.MemberGrant, so the membership can expire at a set time. It fills in
 // g.Admission itself.
 func (k *Keys) AdmitMember(ctx context.Context, id bus.RoomID, user string, g bus.MemberGrant) (bus.Change, RekeyResult, error) {
 	key, err := k.Resolve(ctx, user)
@@ -74,9 +74,9 @@ type AdmitResult struct {
 	Keyless error
 }
 
-// Admit is AdmitMember for a caller who may not be an owner, such as an admin. If the room's key
-// cannot be shared, the user still becomes a member, and AdmitResult.Keyless has the reason. After an
-// error nothing was changed.
+// Admit adds a user to an encrypted room, like AdmitMember, but also works for a caller who is not an owner, such as an
+// admin. If the room's key cannot be shared, the user still becomes a member, and AdmitResult.Keyless gives the reason.
+// If Admit returns an error, nothing was changed.
 func (k *Keys) Admit(ctx context.Context, id bus.RoomID, user string, g bus.MemberGrant) (a AdmitResult, err error) {
 	key, unknown := k.Resolve(ctx, user)
 	if a.Keyless = unknown; unknown == nil {
@@ -105,10 +105,9 @@ func (k *Keys) Admit(ctx context.Context, id bus.RoomID, user string, g bus.Memb
 	return a, nil
 }
 
-// Grant gives a member the keys of epochs from before they joined, so that they can
-// read older messages. It begins with epoch first, and includes only epochs whose key
-// this user has. It returns their number. The error is Forbidden if this user is not
-// an owner.
+// Grant gives a member the room keys from before they joined, so that they can read older messages. It covers the
+// epochs (key generations) from first on, as far as the caller has their keys. It returns the number of keys granted,
+// or a bus.Forbidden error if the caller is not an owner.
 func (k *Keys) Grant(ctx context.Context, id bus.RoomID, user bus.UserKey, first uint64) (int, error) {
 	r, err := k.lockAndRefresh(ctx, id)
 	if err != nil {
@@ -151,8 +150,8 @@ func (k *Keys) Grant(ctx context.Context, id bus.RoomID, user bus.UserKey, first
 	return len(keys), nil
 }
 
-// grantKeys seals epoch keys for a user and uploads the envelopes, so that all of the user's clients
-// can fetch them.
+// grantKeys encrypts room keys for a user and uploads them, so that all of the user's clients can fetch them. keys is
+// indexed by epoch (key generation).
 func (r *roomKeys) grantKeys(ctx context.Context, user bus.UserKey, public bus.EncryptionKey, keys map[uint64]seal.Key) error {
 	var granted []bus.GrantedKey
 	for _, epoch := range slices.Sorted(maps.Keys(keys)) {

@@ -34,10 +34,9 @@ func (c *Client) RoomAudit(
 	return out.Records, out.Next, err
 }
 
-// VerifyAudit makes one node check the whole audit log, and returns its report. The
-// report is as trustworthy as that node. unibusctl --direct audit verify does not
-// depend on one. If signers are given, each checkpoint that is signed with another key
-// is a finding.
+// VerifyAudit asks one node to verify the whole audit log, and returns its report. The report is only as trustworthy as
+// that node; unibusctl --direct audit verify does not rely on one. If signers are given, VerifyAudit adds a finding to
+// the report for each other key that has signed a checkpoint.
 func (c *Client) VerifyAudit(ctx context.Context, signers ...string) (bus.AuditReport, error) {
 	out, err := requestJSON[struct{ Report bus.AuditReport }](ctx, c, request{
 		method:  http.MethodGet,

@@ -16,9 +16,8 @@ func (c *Client) Cluster(ctx context.Context) (bus.Cluster, error) {
 	return getJSON[bus.Cluster](ctx, c, pathOf("/v1/cluster"))
 }
 
-// Connections returns the open connections that q selects, from all pages. The servers
-// in Missing did not answer, so their connections are unknown. Only admins may call
-// it.
+// Connections returns all open connections that match q, fetching every page. The result's Missing field lists the
+// servers that did not respond, whose connections are unknown. Only admins may call it.
 func (c *Client) Connections(ctx context.Context, q bus.ConnectionQuery) (bus.ConnectionList, error) {
 	var last bus.ConnectionList
 	missing, servers, after := map[string]bool{}, 0, ""
@@ -41,9 +40,8 @@ func (c *Client) Connections(ctx context.Context, q bus.ConnectionQuery) (bus.Co
 	return last, err
 }
 
-// Kick closes connections of a user: all of them, those to one server, or a single one
-// if cid is not 0. The user keeps their access, and their clients connect again. It is
-// retried.
+// Kick closes a user's connections. A non-empty server limits it to that server, and a non-zero cid to one connection.
+// The user keeps their access, and their clients reconnect. The request is retried if its response is lost.
 func (c *Client) Kick(ctx context.Context, user, server string, cid uint64) (bus.Change, error) {
 	return sendIdempotent[bus.Change](ctx, c, http.MethodDelete,
 		userPath(user).join("/connections").withQuery("server", server, "cid", cid), nil)

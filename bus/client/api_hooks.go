@@ -8,17 +8,16 @@ import (
 	"unibus.internal/bus"
 )
 
-// Hooks returns the hooks of a room. Without a room, it returns those of all rooms
-// that the caller is in, or of all rooms if the caller is an admin. Only admins may
-// use HookQuery.SeenBy.
+// Hooks returns the webhooks of the room q.Room. If q.Room is empty, it returns those of all the caller's rooms, or of
+// all rooms if the caller is an admin. Only admins may use HookQuery.SeenBy.
 func (c *Client) Hooks(ctx context.Context, q bus.HookQuery) ([]bus.HookInfo, error) {
 	out, err := getJSON[struct{ Hooks []bus.HookInfo }](ctx, c, pathOf("/v1/hooks").withQuery("room", q.Room, "seen_by", q.SeenBy))
 	return out.Hooks, err
 }
 
-// CreateHook creates a hook, through which everybody who has its secret can send messages to a durable
-// room. Only this response contains the secret. It is not retried. After a lost response nobody has
-// the secret, and the hook exists until it is revoked.
+// CreateHook creates a webhook, through which anybody who has its secret can post to a durable room. The secret is
+// returned only by this call. The request is not retried. If the response is lost, nobody has the secret, and the hook
+// exists until it is revoked.
 func (c *Client) CreateHook(ctx context.Context, id bus.RoomID, h bus.NewHook) (bus.HookCreated, error) {
 	in := nonZeroParams("topic", h.Topic, "template", h.Template, "expires_in_seconds", h.TTL, "signed", h.Signed, "reads", h.Reads,
 		"expect_seconds", h.Expect)
@@ -26,8 +25,8 @@ func (c *Client) CreateHook(ctx context.Context, id bus.RoomID, h bus.NewHook) (
 	return postOnce[bus.HookCreated](ctx, c, roomPath(id).join("/hooks"), in)
 }
 
-// RenewHook replaces the secret of a hook. The new secret is valid for ttl, in whole seconds. 0 means
-// forever, and nil means for as long as the previous one. It is not retried.
+// RenewHook replaces the secret of a webhook. The new secret is valid for ttl, truncated to seconds. A ttl of 0 means
+// forever, and nil means the same lifetime as the previous secret. The request is not retried.
 func (c *Client) RenewHook(ctx context.Context, id bus.RoomID, name bus.HookName, ttl *time.Duration) (bus.HookCreated, error) {
 	in := map[string]any{}
 	if ttl != nil {
@@ -36,8 +35,8 @@ func (c *Client) RenewHook(ctx context.Context, id bus.RoomID, name bus.HookName
 	return postOnce[bus.HookCreated](ctx, c, roomPath(id).join("/hooks/").joinName(name).join("/renew"), in)
 }
 
-// RevokeHook ends a hook permanently. It is retried, and then reports that the hook was already
-// revoked.
+// RevokeHook disables a webhook permanently. The request is retried if its response is lost, and the result may then
+// say that the hook was already revoked.
 func (c *Client) RevokeHook(ctx context.Context, id bus.RoomID, name bus.HookName) (bus.Change, error) {
 	return sendIdempotent[bus.Change](ctx, c, http.MethodDelete, roomPath(id).join("/hooks/").joinName(name), nil)
 }

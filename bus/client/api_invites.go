@@ -8,8 +8,8 @@ import (
 	"unibus.internal/bus"
 )
 
-// CreateInvite creates an invite. Only this response contains its token. It is not retried. After a
-// lost response nobody has the token, and the unused invite exists until it expires.
+// CreateInvite creates an invite, a token with which a new user registers. The token is returned only by this call. The
+// request is not retried. If the response is lost, nobody has the token, and the unused invite exists until it expires.
 func (c *Client) CreateInvite(ctx context.Context, i bus.NewInvite) (bus.InviteCreated, error) {
 	in := nonZeroParams("handle", i.Handle, "rooms", i.Rooms, "expires_in_seconds", i.TTL, "access_seconds", i.Access,
 		"access_until", i.Until)
@@ -24,8 +24,8 @@ func (c *Client) Invites(ctx context.Context) ([]bus.InviteInfo, error) {
 	return out.Invites, err
 }
 
-// WithdrawInvite makes an open invite invalid. already reports that it was invalid
-// before. It is retried.
+// WithdrawInvite invalidates an unused invite. already reports whether the invite was invalid before the call. The
+// request is retried if its response is lost.
 func (c *Client) WithdrawInvite(ctx context.Context, id string) (info bus.InviteInfo, already bool, err error) {
 	out, err := sendIdempotent[struct {
 		Invite  bus.InviteInfo
@@ -34,8 +34,8 @@ func (c *Client) WithdrawInvite(ctx context.Context, id string) (info bus.Invite
 	return out.Invite, out.Already, err
 }
 
-// Enroll uses an invite to register the caller's key as a new user. handle may be
-// empty if the invite names one. It is retried, because the same key may complete its
+// Enroll redeems an invite token to register the caller's key as a new user. handle may be empty if the invite
+// specifies one. The request is retried if its response is lost, because the same key may repeat it to complete its
 // registration.
 func (c *Client) Enroll(ctx context.Context, token string, handle bus.Handle) (bus.Change, error) {
 	in := nonZeroParams("handle", handle)

@@ -19,14 +19,12 @@ type MessageQuery struct {
 	Limit  int       // at most 1000; 0: 100
 }
 
-// Messages returns stored messages of a durable room. Only members may call it. To
-// read on, repeat it with After set to the last sequence number, until it returns no
-// message.
+// Messages returns one page of a durable room's stored messages. Only members may call it. To continue reading, call it
+// again with q.After set to the last sequence number received, until it returns no messages.
 //
-// If a sequence number is missing between two messages, that message never existed, was deleted, or is
-// no longer stored. A message that was stored a moment ago may be missing at the end, and appear in a
-// later call. With Newest, last is the sequence number of the newest message, even if that message is
-// no longer stored.
+// If a sequence number is missing between two messages, that message never existed, was deleted, or is no longer
+// stored. A message that was stored a moment ago may be missing at the end, and appear in a later call. If q.Newest is
+// set, last is the sequence number of the newest message, even if that message is no longer stored.
 func (c *Client) Messages(
 	ctx context.Context, id bus.RoomID, q MessageQuery,
 ) (messages []bus.StoredMessage, last uint64, err error) {
@@ -42,7 +40,8 @@ type messagePage struct {
 	Last     uint64
 	State    bool // the room is a state room, so absent messages were replaced
 
-	// ExpiredTo is the sequence of the last message that the room had, if it is empty now. Older nodes omit this field.
+	// ExpiredTo is set if the room is now empty. It is the sequence number of the last message that the room had. Older
+	// nodes omit this field.
 	ExpiredTo uint64 `json:"expired_to"`
 }
 
@@ -56,9 +55,9 @@ func (c *Client) fetchMessages(ctx context.Context, id bus.RoomID, q MessageQuer
 		"after", q.After, "limit", q.Limit))
 }
 
-// DeleteMessage removes a message from a durable room. Change.GoneBy is the time from
-// which no server has it on disk, and Change.UnerasedOn has the nodes that may keep it.
-// Its sender, the owners of the room and admins may call it. It is retried.
+// DeleteMessage removes a message from a durable room. Only its sender, the room's owners and admins may call it. In
+// the result, GoneBy is the time by which the message is gone from the servers' disks, and UnerasedOn lists the nodes
+// that may still keep it. The request is retried if its response is lost.
 func (c *Client) DeleteMessage(ctx context.Context, id bus.RoomID, seq uint64) (bus.Change, error) {
 	return sendIdempotent[bus.Change](ctx, c, http.MethodDelete, roomPath(id).join("/messages/"+strconv.FormatUint(seq, 10)), nil)
 }

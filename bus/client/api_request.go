@@ -62,7 +62,7 @@ func nonZeroParams(pairs ...any) map[string]any {
 	return out
 }
 
-// userPath returns the address of a user, who is named by handle, hex key or nkey.
+// userPath returns the API path of a user, who is named by handle, hex key or nkey.
 func userPath(user string) apiPath {
 	_, noHandle := bus.ParseHandle(user)
 	_, noKey := bus.ParseUserKey(user)
@@ -87,7 +87,8 @@ func getJSON[T any](ctx context.Context, c *Client, from apiPath) (T, error) {
 	return requestJSON[T](ctx, c, request{method: http.MethodGet, apiPath: from, idempotent: true}, nil)
 }
 
-// sendIdempotent sends a change that is retried if its response is lost.
+// sendIdempotent sends a write request with the JSON body in, and decodes the response. The request is retried if its
+// response is lost.
 func sendIdempotent[T any](ctx context.Context, c *Client, method string, to apiPath, in any) (T, error) {
 	return requestJSON[T](ctx, c, request{method: method, apiPath: to, idempotent: true}, in)
 }
@@ -97,8 +98,8 @@ func postOnce[T any](ctx context.Context, c *Client, to apiPath, in any) (T, err
 	return requestJSON[T](ctx, c, request{method: http.MethodPost, apiPath: to}, in)
 }
 
-// patchRecord changes a record. If revision is not 0, the change fails if the record has
-// changed since that revision, so it can be retried.
+// patchRecord sends a PATCH request for a user or a room. If revision is not 0, the request fails if the object has
+// changed since that revision, which makes it safe to retry.
 func patchRecord(ctx context.Context, c *Client, to apiPath, in any, revision uint64) (bus.Change, error) {
 	r := request{method: http.MethodPatch, apiPath: to, idempotent: revision != 0}
 	if revision != 0 {
@@ -107,11 +108,11 @@ func patchRecord(ctx context.Context, c *Client, to apiPath, in any, revision ui
 	return requestJSON[bus.Change](ctx, c, r, in)
 }
 
-// maxPageSize is the longest page that the services return.
+// maxPageSize is the largest number of items that the API returns in one page.
 const maxPageSize = 500
 
-// readAllPages returns the items of all pages. page fetches the page that begins at the cursor after,
-// and returns the next cursor.
+// readAllPages calls page until there are no more pages, and returns all items. page must fetch the page at the cursor
+// *after, and return its items and the next cursor. readAllPages updates *after between the calls.
 func readAllPages[T any](after *string, page func() ([]T, string, error)) ([]T, error) {
 	for out := []T{}; ; {
 		part, next, err := page()

@@ -9,13 +9,14 @@ import (
 	"unibus.internal/bus"
 )
 
-// RoomKeys returns one page of the key epochs of an encrypted room, beginning after the given epoch.
-// The response is not verified. Keys verifies it.
+// RoomKeys returns one page of an encrypted room's epochs (key generations), starting after the given epoch. It does
+// not verify the response; the Keys type does.
 func (c *Client) RoomKeys(ctx context.Context, id bus.RoomID, after uint64) (bus.RoomKeys, error) {
 	return c.FormerRoomKeys(ctx, id, bus.UserKey{}, after)
 }
 
-// FormerRoomKeys is RoomKeys with the envelopes for a key that the caller has replaced.
+// FormerRoomKeys is like RoomKeys, but returns the room keys that were encrypted for former, a previous identity key of
+// the caller.
 func (c *Client) FormerRoomKeys(ctx context.Context, id bus.RoomID, former bus.UserKey, after uint64) (bus.RoomKeys, error) {
 	query := url.Values{"after": {strconv.FormatUint(after, 10)}, "limit": {"32"}}
 	if former != (bus.UserKey{}) {
@@ -32,16 +33,16 @@ func (c *Client) MemberKeys(ctx context.Context, id bus.RoomID) ([]bus.MemberKey
 	return out.Members, err
 }
 
-// NewEpoch starts the next key epoch of an encrypted room. Keys.Rekey creates its arguments: the
-// signed roster, and the new key, encrypted for each member. It is retried, because the same list
-// stands for the same epoch.
+// NewEpoch uploads the next epoch (key generation) of an encrypted room. roster is the signed member list, and
+// envelopes holds the new key, encrypted for each member. Keys.Rekey creates both. The request is retried if its
+// response is lost, which is safe because the same roster identifies the same epoch.
 func (c *Client) NewEpoch(ctx context.Context, id bus.RoomID, roster []byte, envelopes [][]byte) (bus.Change, error) {
 	return sendIdempotent[bus.Change](ctx, c, http.MethodPost, roomPath(id).join("/epochs"),
 		map[string]any{"roster": roster, "envelopes": envelopes})
 }
 
-// GrantKeys gives a member the keys of epochs from before they joined. Keys.Grant
-// creates its arguments. It is retried.
+// GrantKeys uploads, for one member, the encrypted room keys from before they joined. Keys.Grant creates its arguments.
+// The request is retried if its response is lost.
 func (c *Client) GrantKeys(ctx context.Context, id bus.RoomID, user bus.UserKey, granted []bus.GrantedKey) (bus.Change, error) {
 	return sendIdempotent[bus.Change](ctx, c, http.MethodPut, roomPath(id).join("/keys/"+user.NKey()),
 		map[string]any{"envelopes": granted})

@@ -8,8 +8,8 @@ import (
 	"unibus.internal/bus"
 )
 
-// CreateRoom creates a room. It is not retried: after a lost response, a Conflict would not show who
-// has created the room.
+// CreateRoom creates a room. The request is not retried if its response is lost, because a bus.Conflict error from the
+// retry would not show who created the room.
 func (c *Client) CreateRoom(ctx context.Context, r bus.NewRoom) (bus.Change, error) {
 	in := nonZeroParams("owner", r.Owner, "durable", r.Durable, "encrypted", r.Encrypted, "description", r.Description,
 		"retention", r.Retention)
@@ -36,24 +36,24 @@ func (c *Client) AllRooms(ctx context.Context, q bus.RoomQuery) ([]bus.RoomInfo,
 	return readAllPages(&q.After, func() ([]bus.RoomInfo, string, error) { return c.Rooms(ctx, q) })
 }
 
-// Room returns a room with its members. It returns NotFound if the caller is neither
-// in the room nor an admin.
+// Room returns a room with its members. It returns a bus.NotFound error if the caller is neither in the room nor an
+// admin.
 func (c *Client) Room(ctx context.Context, id bus.RoomID) (bus.RoomDetail, error) {
 	out, err := getJSON[struct{ Room bus.RoomDetail }](ctx, c, roomPath(id))
 	return out.Room, err
 }
 
-// PatchRoom changes the description of a room, or how much a durable room stores. If
-// it is to store less, the oldest messages are deleted at once. If p has a revision,
-// the change is retried, and a Conflict can mean that the first attempt has succeeded.
+// PatchRoom changes a room's settings, such as its description or retention limits. Lowering a limit deletes the oldest
+// messages at once. If p.Revision is set, the request is retried after a lost response, and a bus.Conflict error can
+// then mean that the first attempt succeeded.
 func (c *Client) PatchRoom(ctx context.Context, id bus.RoomID, p bus.RoomPatch) (bus.Change, error) {
 	in := nonZeroParams("description", p.Description, "durable", p.Durable, "retention", p.Retention, "grant_to",
 		p.GrantTo, "restrict_queues", p.RestrictQueues)
 	return patchRecord(ctx, c, roomPath(id), in, p.Revision)
 }
 
-// ArchiveRoom closes a room permanently. If purge is true, its stored messages are deleted. Otherwise
-// those who were members at the end can still read them. It is retried.
+// ArchiveRoom closes a room permanently. If purge is true, its stored messages are deleted. Otherwise those who were
+// members at the end can still read them. The request is retried if its response is lost.
 func (c *Client) ArchiveRoom(ctx context.Context, id bus.RoomID, purge bool) (bus.Change, error) {
 	messages := ""
 	if purge {

@@ -22,7 +22,7 @@ func (c *Client) Budget(ctx context.Context) (bus.Budget, error) {
 	return out.Budget, err
 }
 
-// SetEncryptionKey publishes an encryption key of the caller. It is retried, because
+// SetEncryptionKey publishes an encryption key of the caller. The request is retried if its response is lost, because
 // the same key with the same number changes nothing.
 func (c *Client) SetEncryptionKey(ctx context.Context, k bus.EncryptionKey) (bus.Change, error) {
 	return sendIdempotent[bus.Change](ctx, c, http.MethodPut, pathOf("/v1/me/encryption-key"), k)
@@ -44,22 +44,22 @@ func (c *Client) AllUsers(ctx context.Context, q bus.UserQuery) ([]bus.UserInfo,
 	return readAllPages(&q.After, func() ([]bus.UserInfo, string, error) { return c.Users(ctx, q) })
 }
 
-// User returns one user. Only admins and the user themselves see the rooms. To
-// everybody else, a user who is not active is NotFound.
+// User returns the user with the given handle or key. The user's rooms are included only for admins and for that user.
+// Other callers get a bus.NotFound error if the user is not active.
 func (c *Client) User(ctx context.Context, user string) (bus.UserDetail, error) {
 	out, err := getJSON[struct{ User bus.UserDetail }](ctx, c, userPath(user))
 	return out.User, err
 }
 
-// AddUser registers a key as a new user. It is not retried: after a lost response, a Conflict would
-// not show who has registered the key. Only admins may call it.
+// AddUser registers a key as a new user. Only admins may call it. The request is not retried if its response is lost,
+// because a bus.Conflict error from the retry would not show who registered the key.
 func (c *Client) AddUser(ctx context.Context, key bus.UserKey, handle bus.Handle, role bus.Role) (bus.Change, error) {
 	return postOnce[bus.Change](ctx, c, pathOf("/v1/users"), map[string]any{"sign_pub": key, "handle": handle, "role": role})
 }
 
-// PatchUser changes a user. If p has a revision, the change is retried, and a Conflict
-// can mean that the first attempt has succeeded. Without a revision it is not retried,
-// because it could undo a change that somebody else made in between.
+// PatchUser applies p to a user. If p.Revision is set, the request is retried after a lost response, and a bus.Conflict
+// error can then mean that the first attempt succeeded. Without a revision it is not retried, because a retry could
+// undo a change that somebody else made in between.
 func (c *Client) PatchUser(ctx context.Context, user string, p bus.UserPatch) (bus.Change, error) {
 	in := nonZeroParams("handle", p.Handle, "role", p.Role, "budget", p.Budget, "no_account", p.NoAccount)
 	if p.Expires {
@@ -68,32 +68,33 @@ func (c *Client) PatchUser(ctx context.Context, user string, p bus.UserPatch) (b
 	return patchRecord(ctx, c, userPath(user), in, p.Revision)
 }
 
-// RevokeUser ends a user's access permanently. This includes the keys to which the user has moved
-// their access since: see admin.Admin. If onlyThisKey is true, user must be a key, and only that key
-// is revoked. It is retried, and then reports that the user was already revoked.
+// RevokeUser ends a user's access permanently. It also revokes any keys that have since replaced the user's key; see
+// admin.Admin. If onlyThisKey is true, user must be a key, and only that key is revoked. The request is retried if its
+// response is lost, and the result may then say that the user was already revoked.
 func (c *Client) RevokeUser(ctx context.Context, user string, onlyThisKey bool) (bus.Change, error) {
 	return sendIdempotent[bus.Change](ctx, c, http.MethodPost,
 		userPath(user).join("/revoke").withQuery("only_this_key", onlyThisKey), nil)
 }
 
-// SuspendUser stops a user's access until ResumeUser. It is retried.
+// SuspendUser stops a user's access until ResumeUser. The request is retried if its response is lost.
 func (c *Client) SuspendUser(ctx context.Context, user string) (bus.Change, error) {
 	return sendIdempotent[bus.Change](ctx, c, http.MethodPost, userPath(user).join("/suspend"), nil)
 }
 
-// ResumeUser ends a suspension. It is retried.
+// ResumeUser ends a suspension. The request is retried if its response is lost.
 func (c *Client) ResumeUser(ctx context.Context, user string) (bus.Change, error) {
 	return sendIdempotent[bus.Change](ctx, c, http.MethodPost, userPath(user).join("/resume"), nil)
 }
 
-// RotateUser moves a user's handle, role and rooms to a new key, and revokes the old
-// key. It is retried, and continues where it was interrupted.
+// RotateUser moves a user's handle, role and rooms to a new key, and revokes the old key. The request is retried if its
+// response is lost, and a retry resumes an interrupted rotation.
 func (c *Client) RotateUser(ctx context.Context, user string, to bus.UserKey) (bus.Change, error) {
 	return sendIdempotent[bus.Change](ctx, c, http.MethodPost, userPath(user).join("/rotate"), map[string]any{"sign_pub": to})
 }
 
-// ReplaceKey is RotateUser with the admissions to encrypted rooms that Keys.Successor has
-// signed. If the service is too old for them, an owner has to admit the new key.
+// ReplaceKey moves a user to a new key, like RotateUser, and also carries over their access to encrypted rooms.
+// admissions is the result of Keys.Successor. If the service is too old to accept admissions, ReplaceKey falls back to
+// RotateUser, and an owner of each room must then admit the new key.
 func (c *Client) ReplaceKey(
 	ctx context.Context, user string, to bus.UserKey, admissions map[bus.RoomID][]byte,
 ) (bus.Change, error) {

@@ -14,16 +14,15 @@ import (
 	"unibus.internal/bus/seal"
 )
 
-// appointmentPrefix begins the text of an appointment.
+// appointmentPrefix is the prefix of the tokens that Keys.Appoint returns.
 const appointmentPrefix = "uba_"
 
-// Appoint lets an admin name a new owner for an encrypted room that has lost all its
-// owners. It returns a text that the new owner needs for Rekey: see ParseAppointment
-// and RekeyOptions.Appointment. An admin also has to make them an owner with
-// Client.SetMember.
+// Appoint lets an admin name a new owner for an encrypted room that has lost all its owners. It returns a token, which
+// the new owner parses with ParseAppointment and passes to Rekey in RekeyOptions.Appointment. An admin must also give
+// them the owner role with Client.SetMember.
 //
-// Members accept the appointment only if they trust this admin: see TrustAdmin. It is
-// valid until the room has another epoch. The admin learns no key.
+// Members accept the appointment only if they trust this admin; see TrustAdmin. The token is valid until the room's key
+// next changes. The admin does not learn any room key.
 func (k *Keys) Appoint(ctx context.Context, id bus.RoomID, owner bus.UserKey) (string, error) {
 	r, err := k.lockAndRefresh(ctx, id)
 	if err != nil {
@@ -38,8 +37,7 @@ func (k *Keys) Appoint(ctx context.Context, id bus.RoomID, owner bus.UserKey) (s
 	return appointmentPrefix + base64.RawURLEncoding.EncodeToString(append(a.Admin[:], a.Signature...)), nil
 }
 
-// ParseAppointment parses the result of Keys.Appoint. The error is Invalid if it is
-// not one.
+// ParseAppointment parses a token returned by Keys.Appoint. It returns a bus.Invalid error if s is malformed.
 func ParseAppointment(s string) (*seal.Appointment, error) {
 	text, ok := strings.CutPrefix(s, appointmentPrefix)
 	raw, err := base64.RawURLEncoding.DecodeString(text)
@@ -56,7 +54,7 @@ func ParseAppointment(s string) (*seal.Appointment, error) {
 // compared the room's fingerprint (Keys.ConfirmRoom). A client learns of the appointment no later than
 // it opens or sends the first message that the new owner can read.
 
-// Appointed is an owner whom an admin has appointed.
+// Appointed records that an admin appointed a new owner of an encrypted room.
 type Appointed struct {
 	Epoch  uint64        `json:"epoch"` // the first epoch that the owner can read
 	At     time.Time     `json:"at"`    // time of the appointment, by the clock of the new owner
@@ -65,7 +63,8 @@ type Appointed struct {
 	Passed []bus.UserKey `json:"passed"` // earlier owners who were still in the room, and could have admitted the new one
 }
 
-// appointmentsAfter returns the owners appointed after an epoch, from a chain of verified rosters.
+// appointmentsAfter returns the owners that admins appointed after the given epoch (key generation). It finds them in
+// chain, the room's verified member lists.
 func appointmentsAfter(chain rosterChain, after uint64) []Appointed {
 	out := []Appointed{}
 	for i, r := range chain {
@@ -81,8 +80,9 @@ func appointmentsAfter(chain rosterChain, after uint64) []Appointed {
 	return out
 }
 
-// alertAppointments raises an alert for each appointment that this process has not reported yet,
-// unless the user has confirmed the room since. The caller holds the lock.
+// alertAppointments raises an alert for each owner that an admin has appointed in the room. It skips appointments that
+// this process has already reported, and those made before the user last confirmed the room's fingerprint. The caller
+// holds the lock.
 func (r *roomKeys) alertAppointments(ctx context.Context) error {
 	after := r.alertedEpoch
 	r.alertedEpoch = r.newest().Epoch
@@ -116,7 +116,7 @@ func (r *roomKeys) alertAppointments(ctx context.Context) error {
 	return nil
 }
 
-// warning returns the text of an alert.
+// warning returns the error that alerts the user to this appointment. name formats a user's key for display.
 func (a Appointed) warning(room bus.RoomID, name func(bus.UserKey) string) *bus.Error {
 	beside := ""
 	if len(a.Passed) > 0 {
@@ -132,8 +132,8 @@ func (a Appointed) warning(room bus.RoomID, name func(bus.UserKey) string) *bus.
 			room, a.Owner.NKey())
 }
 
-// recordOwnAppointment records that the user created an epoch with an appointment, and needs no alert
-// for it.
+// recordOwnAppointment suppresses the alert for an epoch (key generation) that this user created as the room's newly
+// appointed owner.
 func (r *roomKeys) recordOwnAppointment(epoch uint64) error {
 	r.alertedEpoch = epoch
 	return r.keys.updateTrust(func(t *Trust) {
@@ -144,12 +144,11 @@ func (r *roomKeys) recordOwnAppointment(epoch uint64) error {
 	})
 }
 
-// epochPollInterval is the average time after which a subscriber asks for new epochs in a room without
-// messages.
+// epochPollInterval is the average interval at which a subscriber checks an idle encrypted room for new keys.
 const epochPollInterval = 15 * time.Minute
 
-// pollEpochs asks for new epochs until ctx ends, so that the user learns of an appointment even if nobody
-// writes.
+// pollEpochs periodically fetches the room's new keys and member lists until ctx ends. The user thus learns that an
+// admin has appointed an owner even if nobody writes in the room.
 func (r *roomKeys) pollEpochs(ctx context.Context) {
 	for ctx.Err() == nil {
 		if r.lock(ctx) != nil {

@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// backoff returns the pause after that many rounds through the servers. It grows with
-// the rounds, and is random, so that clients do not return all at once.
+// backoff returns how long to wait after the given number of failed rounds of attempts. The delay grows exponentially
+// up to maxReconnectDelay, and has jitter so that clients do not all retry at once.
 func backoff(rounds int) time.Duration {
 	d := min(minReconnectDelay<<min(rounds, 10), maxReconnectDelay)
 	return d/2 + rand.N(d/2+1)

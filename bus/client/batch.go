@@ -23,9 +23,9 @@ const (
 	batchRetryInterval = time.Minute
 )
 
-// EnableBatching makes the Client combine concurrent calls into one HTTP request, which costs the cluster
-// much less. Each call returns when its whole batch is complete. It is meant for admins who make many
-// changes at once. Nodes of older releases get the calls one after the other.
+// EnableBatching makes the Client combine concurrent calls into one HTTP request, which costs the cluster much less.
+// Each call returns when its whole batch is complete. It is meant for admins who make many changes at once. If a node
+// is too old for batches, the calls are sent one at a time.
 func (c *Client) EnableBatching() {
 	c.batcher.CompareAndSwap(nil, &batcher{
 		cluster: c.cluster, unbatchedLock: make(chan struct{}, 1),

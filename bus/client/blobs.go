@@ -34,8 +34,8 @@ const (
 
 // BlobOptions are options for PutBlob and GetBlob. The zero value is valid.
 type BlobOptions struct {
-	// Replace makes PutBlob replace an existing file with that name. Without it,
-	// PutBlob returns Conflict, unless the existing file has the same content.
+	// Replace makes PutBlob overwrite an existing file of the same name. Without it, PutBlob returns a bus.Conflict
+	// error, unless the existing file has the same content.
 	Replace bool
 	// Progress is called after each piece, with the number of bytes transferred and
 	// the size of the file. done decreases when an upload starts again. May be nil.
@@ -57,20 +57,18 @@ func (c *Client) Blobs(ctx context.Context, id bus.RoomID) (bus.BlobList, error)
 	return getJSON[bus.BlobList](ctx, c, roomPath(id).join("/blobs"))
 }
 
-// DeleteBlob deletes a file of a room. It is retried.
+// DeleteBlob deletes a file of a room. The request is retried if its response is lost.
 func (c *Client) DeleteBlob(ctx context.Context, id bus.RoomID, name bus.BlobName) (bus.BlobChange, error) {
 	file, _ := blobPath(id, name)
 	return sendIdempotent[bus.BlobChange](ctx, c, http.MethodDelete, file, nil)
 }
 
-// PutBlob stores content as a file of a room. It starts at the beginning of content
-// and reads it twice: once for the digest that it signs, and once to send it. If a
-// node fails, it sends the whole file to the next one. It holds only one piece of the
-// file in memory. If content grows during the upload, the new part is not stored.
+// PutBlob uploads content as a file of a room. It reads content twice from the beginning: once to compute the digest
+// that it signs, and once to send it. If a node fails, it sends the whole file to the next one. It holds only one piece
+// of the file in memory. If content grows during the upload, the new part is not stored.
 //
-// Other members see the file only when it is completely stored and its digest is
-// correct. If ctx ends during the upload, the error is Unavailable, and the file may
-// be stored or not.
+// Other members see the file only once it is completely stored and its digest is verified. If ctx ends during the
+// upload, PutBlob returns a bus.Unavailable error, and the file may or may not be stored.
 func (c *Client) PutBlob(
 	ctx context.Context, id bus.RoomID, name bus.BlobName, content io.ReadSeeker, o BlobOptions,
 ) (bus.BlobChange, error) {
@@ -115,11 +113,11 @@ func isRoomEncrypted(ctx context.Context, c *Client, id bus.RoomID, k *Keys) (bo
 	return k.checkEncrypted(id, r.Encrypted)
 }
 
-// stableReader reads a file several times. Each pass ends where the first pass ended, so that a log
-// that grows during its upload still matches the signed digest.
+// stableReader ensures that repeated passes over a file return the same bytes. Each pass ends where the first one
+// ended, so that a log that grows during its upload still matches the signed digest.
 //
-// If the bytes differ from those of the first pass, a later pass fails with errFileChanged before it
-// returns the last of them.
+// If the content has changed since the first pass, a later pass fails with errFileChanged before it returns its final
+// bytes.
 type stableReader struct {
 	content  io.ReadSeeker
 	offset   int64
@@ -159,7 +157,7 @@ func (f *stableReader) Read(p []byte) (int, error) {
 	return n, err //nolint:wrapcheck // as io.Reader wants it
 }
 
-// encryptingReader reads a file in encrypted form.
+// encryptingReader encrypts content as it is read.
 type encryptingReader struct {
 	file      *seal.File
 	content   io.ReadSeeker
@@ -199,14 +197,13 @@ func hashContent(ctx context.Context, sum hash.Hash, content io.ReadSeeker) (siz
 	}
 }
 
-// GetBlob writes a file of a room to w, and returns its description. If the transfer
-// is interrupted, it continues at the next node. It holds only one piece of the file
-// in memory. If it returns an error, do not use what was written to w: only nil means
-// that the file is complete and correct.
+// GetBlob downloads a file of a room to w, and returns its metadata. An interrupted transfer resumes at the next node.
+// Only one piece of the file is held in memory. If GetBlob returns an error, discard what was written to w: it may be
+// incomplete or wrong.
 //
-// In an encrypted room, GetBlob decrypts the file. The description then has the proven
-// sender, and the time by the sender's clock. The error is NotFound also if the user has
-// no key of the file because it is older than their membership: see Keys.Grant.
+// In an encrypted room, GetBlob decrypts the file. The metadata then has the verified sender, and the time by the
+// sender's clock. If the file predates the user's membership and they have no key for it, GetBlob returns a
+// bus.NotFound error; see Keys.Grant.
 func (c *Client) GetBlob(ctx context.Context, id bus.RoomID, name bus.BlobName, w io.Writer, o BlobOptions) (bus.BlobInfo, error) {
 	from, name := blobPath(id, name)
 	if from.err != nil {

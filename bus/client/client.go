@@ -38,12 +38,12 @@ type Config struct {
 	// SignIn is the path of a profile's sign-in.json. If it is set, the Client refreshes the access of
 	// a single sign-on user before it expires.
 	SignIn string
-	// Proxy returns the HTTP proxy that is tried if a node cannot be reached directly, or nil. A Conn uses
-	// that of its DialConfig.API. nil: http.ProxyFromEnvironment, which obeys HTTPS_PROXY and NO_PROXY.
+	// Proxy returns the HTTP proxy to try when a node cannot be reached directly, or nil for no proxy. A Conn uses the
+	// Proxy of its DialConfig.API. The default is http.ProxyFromEnvironment, which obeys HTTPS_PROXY and NO_PROXY.
 	Proxy func(*http.Request) (*url.URL, error)
-	// Profile is where URLs and CAFile come from; it is ignored if they differ from its own. The Client then
-	// follows the addresses that the nodes announce, and stores them in the profile. It also notes there
-	// whether it has needed the proxy or WebSocket. May be empty.
+	// Profile is the stored profile from which URLs and CAFile were taken. It is optional, and is ignored if its values
+	// differ from URLs and CAFile. With a profile, the Client follows the addresses that the nodes announce and saves
+	// them in the profile. It also records there whether it needed the proxy or WebSocket.
 	Profile Profile
 }
 
@@ -55,8 +55,8 @@ type Client struct {
 	refresher *ssoRefresher           // nil: the user has no single sign-on session
 }
 
-// New returns a Client without connecting. The error is Invalid if the identity or the
-// addresses are missing, or if an address or the CA file is not valid.
+// New returns a Client without connecting. It returns a bus.Invalid error if the identity or the addresses are missing,
+// or if an address or the CA file is not valid.
 func New(cfg Config) (*Client, error) {
 	if cfg.Identity == nil {
 		return nil, bus.E(bus.Invalid, "a client needs an identity to sign with")
@@ -102,7 +102,8 @@ func New(cfg Config) (*Client, error) {
 	return &Client{cluster: to, refresher: newSSORefresher(cfg.SignIn, to)}, nil
 }
 
-// refuseRedirect stops at a redirect: a signature is valid for one server and one path.
+// refuseRedirect keeps an http.Client from following redirects, because a request's signature is valid for only one
+// server and path.
 func refuseRedirect(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
 
 // Close closes idle connections. Running calls continue.

@@ -26,29 +26,28 @@ import (
 
 const (
 	dialTimeout = 1500 * time.Millisecond
-	// probeTimeout bounds the search for a reachable node, which tries all nodes at once after one of
-	// them did not respond.
+	// probeTimeout limits the search for a reachable node. The search dials all nodes at once after one has failed to
+	// respond.
 	probeTimeout = time.Second
 	tlsTimeout   = 2500 * time.Millisecond
 	readTimeout  = 5 * time.Second
-	// changeTimeout is longer than a service works on one change: the longest lease
-	// (10 s) and 5 s for the rest.
+	// changeTimeout limits one attempt of a write request. It exceeds the time that a service may spend on a write: up
+	// to 10 s until the other services' cached state expires (the longest lease), plus 5 s for the rest.
 	changeTimeout = 18 * time.Second
-	// idleTimeout is far below that of the services. If a service closed an idle
-	// connection just as a change is sent on it, the result of the change would be
-	// unknown.
+	// idleTimeout is how long the client keeps an idle HTTP connection. It is far below the services' own idle timeout:
+	// if a service closed a connection just as a write request was sent on it, the outcome would be unknown.
 	idleTimeout = 5 * time.Second
 	// maxRetryAfter is the longest Retry-After that the client waits for. If a node asks for more, the
 	// request fails with the node's error.
 	maxRetryAfter   = time.Second
 	minAttempts     = 3
 	maxResponseSize = 32 << 20
-	// sharedAddressTTL is how long the client assumes that several service instances share an address,
-	// after one of them rejected a request that was signed for another.
+	// sharedAddressTTL is how long the client assumes that several service processes share one address. It starts when
+	// one process rejects a request that was signed for another.
 	sharedAddressTTL = 10 * time.Minute
-	// minAcceptedToBind is how many consecutive requests one service instance must have accepted
-	// before the client binds the signatures of changes to it. If several instances share the address,
-	// a rejected change would leave a valid signature that the named instance would still accept.
+	// minAcceptedToBind is how many consecutive requests a service process must accept before the client signs write
+	// requests for that process alone. The caution is needed when several processes share an address: a write that the
+	// wrong one rejects leaves a valid signature, which the intended one would still accept.
 	minAcceptedToBind = 8
 )
 
@@ -74,8 +73,8 @@ type cluster struct {
 	instances    []instance      // by node index
 }
 
-// instance is the service process that last responded at an address. The client binds the next
-// request's signature to this instance, which saves the cluster from storing the nonce.
+// instance describes the service process that last responded at an address. The client makes the next request's
+// signature valid for this process only ("binds" it), so that the cluster need not store the nonce.
 type instance struct {
 	id            string    // see bus.ProcessIDHeader; empty: unknown
 	acceptedInRow int       // consecutive bound requests that the instance has accepted
@@ -150,13 +149,14 @@ func (a *response) isUnavailable() bool {
 	}, a.status)
 }
 
-// hadNoEffect reports whether the node has refused the request before it had any effect. This holds
-// for every 429, and for responses that say so in EffectHeader.
+// hadNoEffect reports whether the node refused the request without applying any of it. That is true of every 429
+// response, and of responses that say so in bus.EffectHeader.
 func (a *response) hadNoEffect() bool {
 	return a.status == http.StatusTooManyRequests || a.header.Get(bus.EffectHeader) == bus.EffectNone
 }
 
-// send tries one node after the other, as described under "Retries" in the package comment.
+// send sends r to one node after another until it gets a final response or runs out of attempts. See "Retries" in the
+// package comment.
 func (c *cluster) send(ctx context.Context, r request) (*response, error) {
 	attempts := max(len(c.urls()), minAttempts)
 	var lastResponse *response // the last response of a temporarily unavailable node
@@ -255,21 +255,22 @@ func (c *cluster) send(ctx context.Context, r request) (*response, error) {
 		WithHint("%s", bus.ShellLiteral(hint))
 }
 
-// isDialTimeout reports whether a connect timed out. Then the machine is off, or a firewall
-// drops the packets. A running machine would accept or refuse the connection.
+// isDialTimeout reports whether err is a dial timeout. Such a timeout means that the machine is off or a firewall drops
+// the packets, since a running machine would accept or refuse the connection.
 func isDialTimeout(err error) bool {
 	op := new(net.OpError)
 	return errors.As(err, &op) && op.Op == "dial" && op.Timeout()
 }
 
-// hasProxy reports whether there is a proxy for node i. Then a direct connection proves nothing.
+// hasProxy reports whether a proxy is configured for node i. If so, a failed direct connection does not show that the
+// node is down.
 func (c *cluster) hasProxy(i int) bool {
 	proxy, _ := c.routes.proxyFor(hostPort(c.urls()[i]))
 	return proxy != nil
 }
 
-// findReachableNode connects to all nodes at once and returns the first that accepts, or -1.
-// Trying one after the other would take too long.
+// findReachableNode dials all nodes at once and returns the index of the first that accepts, or -1 if none does.
+// Dialing them in turn would take too long.
 func (c *cluster) findReachableNode(ctx context.Context) int {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
@@ -294,7 +295,7 @@ func (c *cluster) findReachableNode(ctx context.Context) int {
 	return -1
 }
 
-// hostPort returns where to connect for a URL.
+// hostPort returns the host:port of an https URL. The default port is 443.
 func hostPort(url string) string {
 	address := strings.TrimPrefix(url, "https://")
 	if _, _, err := net.SplitHostPort(address); err != nil {
@@ -303,8 +304,8 @@ func hostPort(url string) string {
 	return address
 }
 
-// acceptResponse fills in the response of node i, and prefers that node for the next request if it is
-// healthy.
+// acceptResponse records the node's URL and maybeApplied in a, the response of node i, and returns a. If the node is
+// healthy, the next request tries it first.
 func (c *cluster) acceptResponse(i int, a *response, maybeApplied bool) *response {
 	a.maybeApplied, a.node = maybeApplied, c.urls()[i]
 	c.updatePreferredNode(i, a.status < 500 && a.status != http.StatusTooManyRequests)
@@ -322,10 +323,11 @@ func (c *cluster) updatePreferredNode(i int, works bool) {
 	}
 }
 
-// correctClock adopts the clock of a node that refused a request. It returns false if the
-// request's own time was near enough to the node's, so that the refusal has another
-// reason. Requests that failed together because of one wrong clock are therefore all
-// sent again. The Date header is as authentic as the node's certificate.
+// correctClock handles a request that node i refused because of clock skew: it records the node's clock offset for
+// later signatures and returns true. It returns false if the time in the request's signature was close enough to the
+// node's, so the refusal has another cause. Because it checks the signed time and not the current offset, all requests
+// that failed from the same skew are retried. The node's time comes from the Date header, which is as authentic as the
+// node's certificate.
 func (c *cluster) correctClock(i int, a *response) bool {
 	if a.date.IsZero() || a.date.Sub(a.signedAt).Abs() <= sig.Window {
 		return false
@@ -364,10 +366,9 @@ func (c *cluster) waitBeforeRetry(ctx context.Context, n int, lastResponse *resp
 	return sleep(ctx, d)
 }
 
-// sendOnce signs and sends the request once. If the error is a *bus.Error, nothing was
-// sent. Any other error means that the connection to the node failed. Over the first of
-// the opened connections, the node may have got the request. net/http repeats it by itself
-// over a second one.
+// sendOnce signs r and sends it to node i, without retrying. A *bus.Error means that nothing was sent; any other error
+// means that the connection failed. connections is the number of connections used. If it is at least 1, the node may
+// have received the request. If it is more, net/http has resent the request on its own.
 func (c *cluster) sendOnce(ctx context.Context, i int, r request) (_ *response, connections int32, err error) {
 	limit := changeTimeout
 	if r.isRead() {
@@ -408,8 +409,8 @@ func (c *cluster) sendOnce(ctx context.Context, i int, r request) (_ *response, 
 	return a, opened.Load(), nil
 }
 
-// recordInstance records the service instance that accepted a request to node i. asked is the instance
-// that the request was bound to, or empty.
+// recordInstance records that the service process id responded for node i. asked is the process that the request was
+// signed for, or empty. If the two match, the process's count of accepted requests grows.
 func (c *cluster) recordInstance(i int, id, asked string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -422,8 +423,8 @@ func (c *cluster) recordInstance(i int, id, asked string) {
 	}
 }
 
-// unbindInstance stops binding signatures to an instance of node i after a rejected request: the
-// instance has exited, or several share the address.
+// unbindInstance stops signing requests to node i for one specific service process, for sharedAddressTTL. It is called
+// when a request signed for process id was rejected: that process has exited, or several share the address.
 func (c *cluster) unbindInstance(i int, id string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -432,7 +433,7 @@ func (c *cluster) unbindInstance(i int, id string) {
 	}
 }
 
-// readResponse reads a response of at most that many bytes.
+// readResponse reads an HTTP response. It returns an error if the body is larger than maxSize bytes.
 func readResponse(resp *http.Response, maxSize int64) (*response, error) {
 	body, err := io.ReadAll(io.LimitReader(resp.Body, maxSize+1))
 	if err != nil {
@@ -453,9 +454,9 @@ func readResponse(resp *http.Response, maxSize int64) (*response, error) {
 	return a, nil
 }
 
-// newHTTPRequest builds and signs a request for node i. run is the instance that the signature is
-// bound to, or empty. Requests that are not idempotent are never bound: without a quorum their nonce
-// cannot be stored, so they are rejected before they can have an effect.
+// newHTTPRequest builds and signs a request for node i. run is the ID of the only service process for which the
+// signature is valid, or empty if any process may accept it. For a request that is not idempotent, run is always empty.
+// The cluster must then store the nonce, so without a quorum it rejects the request before it has any effect.
 func (c *cluster) newHTTPRequest(ctx context.Context, i int, r request) (req *http.Request, run string, err error) {
 	if !strings.HasPrefix(r.path, "/") {
 		return nil, "", bus.E(bus.Invalid, "%.100q is no path: it begins with a slash", r.path)
@@ -481,8 +482,9 @@ func (c *cluster) newHTTPRequest(ctx context.Context, i int, r request) (req *ht
 	return req, run, c.sign(req, i, sig.DigestOf(r.body), run)
 }
 
-// sign signs a request by the clock of node i. It sets no limit for the body: the services
-// decide which routes accept a large one.
+// sign signs req, using the local time corrected by the clock offset of node i. If run is not empty, only the service
+// process with that ID accepts the signature. sign does not limit the size of the body: the services decide which
+// routes accept a large one.
 func (c *cluster) sign(req *http.Request, i int, body sig.Digest, run string) error {
 	nonce, err := sig.NewNonce(c.rand)
 	if err != nil {

@@ -25,16 +25,17 @@ const (
 	writeTimeout = 10 * time.Second
 	// diagnoseDelay is how long Dial tries to connect before it looks for the cause of the delay.
 	diagnoseDelay = 500 * time.Millisecond
-	// minReconnectDelay and maxReconnectDelay bound the pause between two rounds through all servers.
-	// The pause is the same after an outage and after a refusal.
+	// minReconnectDelay and maxReconnectDelay bound the pause after all servers have been tried. The pause is the same
+	// whether the servers were unreachable or refused the user.
 	minReconnectDelay = 100 * time.Millisecond
 	maxReconnectDelay = 10 * time.Second
-	// handoverTimeout bounds each step of a handover. Only the last step, in which the
-	// old server sends its remaining messages, has drainTimeout.
+	// handoverTimeout limits each step of a handover, the move of a Conn to a new NATS connection. The exception is the
+	// last step, in which the old server sends its remaining messages: drainTimeout limits that one.
 	handoverTimeout = 2 * time.Second
 	drainTimeout    = 30 * time.Second
-	// reconnectHintDelay lets several reconnect hints for one change arrive. reconnectHintJitter
-	// spreads the reconnects of a room's clients, which may all get the hint at the same time.
+	// reconnectHintDelay is how long a Conn waits after a server tells it to reconnect, so that several hints about one
+	// change cause only one reconnect. reconnectHintJitter spreads out the reconnects of a room's clients, which may
+	// all get the hint at the same time.
 	reconnectHintDelay  = 20 * time.Millisecond
 	reconnectHintJitter = 80 * time.Millisecond
 	// connLimitReportInterval is the shortest time between two calls of DialConfig.OnCrowded.
@@ -43,25 +44,25 @@ const (
 
 // DialConfig configures a Conn.
 type DialConfig struct {
-	// URLs has tls://host:port of each server. If none can be reached, the Conn falls back to WebSocket at the
-	// addresses of API, or at those of URLs that have the form wss://host:port/nats. With only these, it
-	// always uses WebSocket.
+	// URLs lists the NATS servers, each as tls://host:port. If none can be reached, the Conn falls back to WebSocket.
+	// For that it uses the addresses of API, or the entries of URLs that have the form wss://host:port/nats. If all
+	// entries have that form, it always uses WebSocket.
 	URLs     []string
 	TLS      *tls.Config // TLS settings with the trusted CAs; nil: those of the system
 	CAFile   string      // CA file to use instead, read at each connect; may be empty
 	Identity sig.Signer  // the user who connects
 	Name     string      // admins see it in unibusctl conn list; may be empty
-	// Once makes Dial return as soon as it knows that no server can be reached, or
-	// that the API refuses the identity too. It is for commands that a person waits
-	// for. Without Once, Dial tries until its context ends.
+	// Once makes Dial fail as soon as it knows that no server can be reached, or that both the servers and the API
+	// refuse the identity. It is meant for interactive commands. Without Once, Dial keeps trying until its context
+	// ends.
 	Once bool
 
-	// API is needed for Conn.Room and Conn.Rooms. Without it, a program learns that it
-	// may not use a room only when it publishes there.
+	// API is the HTTP client that Conn.Room and Conn.Rooms require. Without it, a program learns that it may not use a
+	// room only when it publishes there.
 	API *Client
 
-	// Keys are needed in encrypted rooms. If the user owns such a room, the Conn also
-	// makes its new keys, for example after a member has left.
+	// Keys manages the user's encryption keys, and is required for encrypted rooms. If the user owns such a room, the
+	// Conn also rotates the room's key, for example after a member has left.
 	Keys *Keys
 
 	// The Conn calls the following functions one at a time, in order. Each may be nil.
@@ -73,9 +74,9 @@ type DialConfig struct {
 	// invitations from before Dial. Client.AcceptRoom accepts one, or Keys.Accept in
 	// an encrypted room. May be nil.
 	OnInvited func(bus.RoomInvitation)
-	// OnRotated is called when the user's access has moved to another key. This key is
-	// then revoked. If the user does not know the other key, a thief has made it, and
-	// an admin must revoke the user by handle. May be nil.
+	// OnRotated is called when the user's key has been replaced by the key to. The key of this Conn is then revoked. If
+	// the user does not recognize the new key, someone has stolen the old one, and an admin must revoke the user by
+	// handle. May be nil.
 	OnRotated func(to bus.UserKey)
 	// OnCrowded is called when the user has more connections than the servers allow.
 	// The servers then close the user's oldest connections, possibly this one. most is
@@ -112,8 +113,8 @@ const (
 	Closed       Status = "closed"       // Close was called
 )
 
-// Message is one message of a room. The servers let users publish only under their own
-// key, so Sender is proven.
+// Message is a message received from a room. Sender is authentic, because the servers let users publish only under
+// their own key.
 type Message struct {
 	Room   bus.RoomID
 	Sender bus.UserKey
@@ -126,16 +127,15 @@ type Message struct {
 	Seq  uint64
 	Time time.Time
 
-	// Next is for programs that continue after a restart. Store Next and Time once the
-	// message has been processed, and pass them to FromCursor. Then no message is
-	// missed, and a few may be delivered twice.
+	// Next is the cursor from which a program can resume after a restart. Store Next and Time once the message has been
+	// processed, and pass them to FromCursor. No message is then missed, but a few may be delivered twice.
 	Next uint64
 
 	replySubject string // only of a live request
 }
 
-// messageIDHeader is the header with the id of a message. During a handover a message can arrive over
-// both connections; the id shows the second copy.
+// messageIDHeader is the header that carries a message's ID. While a Conn moves to a new NATS connection, a message can
+// arrive over both connections, and the ID identifies the duplicate.
 const messageIDHeader = bus.MessageIDHeader
 
 // Conn is a user's connection to the bus, made by Dial. It is safe for concurrent use.
@@ -185,24 +185,21 @@ type connState struct {
 	changed  chan struct{} // closed when status changes
 }
 
-// Dial connects to the bus. It returns when the connection is open, or with an error
-// when ctx ends: Unavailable if no server could be reached, Unauthenticated if the
-// servers refuse the identity. The connection then lives until Close, independent of
-// ctx.
+// Dial connects to the bus and returns when the connection is open. The connection lives until Close, independent of
+// ctx. If ctx ends first, Dial returns a bus.Unavailable error if no server could be reached, or a bus.Unauthenticated
+// error if the servers refuse the identity.
 //
-// The Conn reconnects after every failure, also after a refusal. Servers refuse revoked, expired and
-// unknown users with the same message, and a user may be readmitted later. Conn.Status returns the
-// state. The Conn of a suspended user connects again when the user is resumed. A Conn gives up only if
-// it gets a notice that the user is revoked, and a server then refuses it. A client that is not
-// connected at that moment misses the notice.
+// The Conn reconnects after every failure, even after a refusal: servers refuse revoked, expired and unknown users with
+// the same message, and a user may be readmitted later. Conn.Status returns the current state. The Conn of a suspended
+// user reconnects when the user is resumed. A Conn gives up only if it is notified that the user is revoked and a
+// server then refuses it. A client that is disconnected at that moment misses the notice.
 //
-// The servers set the permissions of a connection when it is made. If the user gets more permissions,
-// the Conn opens a second connection, moves its subscriptions there and closes the first. No message
-// is lost. A message that was not published by a Conn may be delivered twice if it is sent in these
-// milliseconds.
+// The servers fix a connection's permissions when it is opened. If the user gains permissions, the Conn opens a second
+// connection, moves its subscriptions there and closes the first. No message is lost. A message that was not published
+// by a Conn may be delivered twice if it is sent during those milliseconds.
 //
-// If the user loses permissions, the servers close the connection, and the Conn connects again. In
-// rooms that are not durable, it misses the messages of that time.
+// If the user loses permissions, the servers close the connection, and the Conn reconnects. In rooms that are not
+// durable, it misses the messages sent in between.
 func Dial(ctx context.Context, cfg DialConfig) (*Conn, error) {
 	if cfg.Identity == nil {
 		return nil, bus.E(bus.Invalid, "a connection needs an identity")
@@ -264,7 +261,8 @@ func (c *Conn) state() connState {
 // Key returns the public key of the user.
 func (c *Conn) Key() bus.UserKey { return c.key }
 
-// refreshRoomsLoop keeps Rooms up to date.
+// refreshRoomsLoop fetches the user's rooms and invitations from the API whenever refreshSignal fires, and reports
+// changes to the callbacks. It keeps the result of Conn.Rooms up to date.
 func (c *Conn) refreshRoomsLoop(ctx context.Context) {
 	for n := 0; waitForSignal(ctx, c.refreshSignal); {
 		if c.cfg.API == nil {
@@ -309,9 +307,9 @@ func (c *Conn) Rooms() []bus.RoomGrant {
 	return slices.Clone(c.rooms)
 }
 
-// Flush returns when a server has received everything that was published before. If
-// ctx has no deadline, Flush waits at most 10 s. The error is Unavailable, or
-// Unauthenticated if the user is suspended or revoked.
+// Flush waits until a server has received everything that was published before the call. If ctx has no deadline, Flush
+// waits at most 10 s. On failure it returns a bus.Unavailable error, or a bus.Unauthenticated error if the user is
+// suspended or revoked.
 func (c *Conn) Flush(ctx context.Context) error {
 	if _, bounded := ctx.Deadline(); !bounded {
 		var cancel context.CancelFunc
@@ -329,8 +327,8 @@ func errSuspended(k bus.UserKey) error {
 	return bus.E(bus.Unauthenticated, "%s is suspended", k).WithHint("ask an admin: unibusctl user resume %s", k)
 }
 
-// checkConnected waits for the end of a handover. It returns an error if there is no
-// connection then.
+// checkConnected returns an error if the Conn is not connected. If the Conn is moving to a new NATS connection, it
+// first waits until publishing is allowed again.
 func (c *Conn) checkConnected(ctx context.Context) error {
 	if err := c.lockForPublish(ctx); err != nil {
 		return err

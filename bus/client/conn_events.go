@@ -12,15 +12,15 @@ import (
 	"unibus.internal/bus"
 )
 
-// liveConn returns the live connection.
+// liveConn returns the NATS connection that the Conn currently uses.
 func (c *Conn) liveConn() *serverConn {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.live
 }
 
-// requestHandover asks for l to be replaced: the user has gained permissions, the server is about to
-// stop, or nats.go has closed l permanently.
+// requestHandover marks the NATS connection l for replacement by a new one. It is called when the user has gained
+// permissions, the server is unresponsive or about to stop, or nats.go has closed l permanently.
 func (c *Conn) requestHandover(l *serverConn) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -30,10 +30,10 @@ func (c *Conn) requestHandover(l *serverConn) {
 	}
 }
 
-// handleNotice handles the notices on notice.<U>.>, on every connection. They are only
-// hints: a forged notice makes the client connect or ask the API once more. If the
-// user may have got a room, the Conn first connects again and then asks for the rooms,
-// so that OnRooms is called when the room can be used.
+// handleNotice handles a notice that the services sent to the user on notice.<U>.>. Every connection subscribes to
+// these. Notices are only hints: a forged one merely causes an extra reconnect or API request. If the user may have
+// gained a room, the Conn reconnects before it fetches the room list, so that the room is usable when OnRooms is
+// called.
 func (c *Conn) handleNotice(m *nats.Msg) {
 	var n bus.Notice
 	readable := json.Unmarshal(m.Data, &n) == nil
@@ -84,8 +84,9 @@ func (c *Conn) handleReconnect(l *serverConn) {
 	}
 }
 
-// handleServerError handles the errors of a server: it refuses the user, or a subscription to a
-// room of which the user is no longer a member.
+// handleServerError handles an asynchronous error from the server of l. An authorization error changes the Conn's
+// status. A permission violation triggers a refresh of the room list, because the user may have been removed from a
+// room.
 func (c *Conn) handleServerError(l *serverConn, err error) {
 	c.log.Warn("the server refuses", "err", err)
 	switch {
@@ -97,9 +98,9 @@ func (c *Conn) handleServerError(l *serverConn, err error) {
 	}
 }
 
-// handleAuthError handles a refusal of the user. A refusal alone may be temporary, and a notice alone may be
-// forged with a stolen key of the services. Only both together mean that the user is revoked
-// permanently.
+// handleAuthError handles a server's refusal to authenticate the user. It sets the status to Revoked and closes l if a
+// revocation notice has also arrived, and to Refused otherwise. Both signs are needed: a refusal alone may be
+// temporary, and a notice alone may be forged with a stolen service key.
 func (c *Conn) handleAuthError(l *serverConn) {
 	if !c.revokeNoticed.Load() {
 		c.setStatus(Refused)

@@ -16,7 +16,8 @@ import (
 	"unibus.internal/bus"
 )
 
-// connectFirst opens the first connection. If that takes longer than diagnoseDelay, it checks why.
+// connectFirst opens the Conn's first NATS connection. If that takes longer than diagnoseDelay, it looks for the cause
+// in parallel, to find another route or return a better error.
 func (c *Conn) connectFirst(ctx context.Context) (*serverConn, error) {
 	trying, giveUp := context.WithCancel(ctx)
 	defer giveUp()
@@ -75,8 +76,8 @@ type serverConn struct {
 	lastPong     latestTime  // send time of the newest ping that got a pong
 }
 
-// setLive makes l the live connection. Reconnect hints are not repeated, so it acts on one that l has
-// already received. The caller holds mu.
+// setLive makes l the NATS connection that the Conn uses. If l has already been marked for replacement, setLive starts
+// that replacement, because servers do not repeat their reconnect hints. The caller holds mu.
 func (c *Conn) setLive(l *serverConn) {
 	c.live = l
 	if l.needsHandover {
@@ -84,8 +85,8 @@ func (c *Conn) setLive(l *serverConn) {
 	}
 }
 
-// updateStatusFrom sets the status from a connection that has just become live. Its earlier events did
-// not change the status.
+// updateStatusFrom sets the Conn's status to Connected or Disconnected, according to the state of l. It is called when
+// the Conn starts to use l, because the earlier events of l did not change the status.
 func (c *Conn) updateStatusFrom(l *serverConn) {
 	if l.nc.IsConnected() {
 		c.setStatus(Connected)
@@ -94,9 +95,9 @@ func (c *Conn) updateStatusFrom(l *serverConn) {
 	}
 }
 
-// connect opens a connection. It tries all servers until one accepts the user or ctx
-// ends. It tries the server named before first, if there is one: messages that are
-// published through two servers may arrive in another order. With avoid, it tries that one last.
+// connect opens a NATS connection, trying all servers until one accepts the user or ctx ends. before is the URL of the
+// previously used server, or empty. That server is tried first, because messages published through two different
+// servers may be reordered. If avoid is set, it is tried last instead.
 func (c *Conn) connect(ctx context.Context, before string, avoid bool) (_ *serverConn, err error) {
 	l := &serverConn{denials: publishDenials{rooms: map[bus.RoomID]chan struct{}{}, changed: make(chan struct{})}}
 	for n := 0; ctx.Err() == nil; n++ {
@@ -146,8 +147,8 @@ func (c *Conn) connect(ctx context.Context, before string, avoid bool) (_ *serve
 		WithHint("unibusctl cluster status")
 }
 
-// isSuspended reports whether the user is suspended. A suspended user may connect, and may
-// subscribe to every notice except the one that this function tries.
+// isSuspended reports whether the user is suspended, by subscribing to the bus.NoticeAdmitted subject. A suspended user
+// may still connect, and may subscribe to every notice subject except that one.
 func (c *Conn) isSuspended(nc *nats.Conn) bool {
 	probe, err := nc.SubscribeSync(bus.NoticeSubject(c.key, bus.NoticeAdmitted))
 	if err != nil {
@@ -161,8 +162,8 @@ func (c *Conn) isSuspended(nc *nats.Conn) bool {
 	return errors.Is(err, nats.ErrPermissionViolation)
 }
 
-// waitForDisconnect waits until the server closes the connection, as it does when the user is resumed.
-// With Once it returns immediately.
+// waitForDisconnect waits until the server closes nc, which it does when a suspended user is resumed. It waits at most
+// maxReconnectDelay, and not at all if DialConfig.Once is set.
 func (c *Conn) waitForDisconnect(ctx context.Context, nc *nats.Conn) {
 	lost := nc.StatusChanged(nats.RECONNECTING, nats.CLOSED)
 	if c.cfg.Once || !nc.IsConnected() {
@@ -180,8 +181,8 @@ type dialer struct {
 	shortTimeout *atomic.Bool // the next server has only greetingTimeout; may be nil
 }
 
-// dialContext tries the addresses of a host in any order. They share connectTimeout, because
-// one of them may drop all packets.
+// dialContext opens a TCP connection, trying the host's IP addresses in random order. The timeout is divided among the
+// addresses, because one of them may drop all packets.
 func (d dialer) dialContext(ctx context.Context, network, address string) (net.Conn, error) {
 	timeout, hurry := connectTimeout, d.shortTimeout != nil && d.shortTimeout.Swap(false)
 	if hurry {
@@ -206,13 +207,13 @@ func (d dialer) dialContext(ctx context.Context, network, address string) (net.C
 	return nil, err
 }
 
-// writeTimeoutConn is a TCP connection that closes itself if the server takes nothing for
-// writeTimeout. nats.go holds its lock while it writes, so neither its pings nor Close
-// could end the connection to a server that has vanished. nats.FlusherTimeout does not
-// help: it limits the time for a whole message, and a slow link may need longer.
+// writeTimeoutConn is a TCP connection that closes itself if a write blocks for writeTimeout. nats.go holds its lock
+// while it writes, so neither its pings nor Close could end the connection to a server that has vanished.
+// nats.FlusherTimeout does not help: it limits the time for a whole message, and a slow link may need longer.
 type writeTimeoutConn struct{ net.Conn }
 
-// Write gets at most one TLS record, of up to 16 KiB.
+// Write writes b, and closes the connection if the write fails or times out. b is at most one TLS record, of up to 16
+// KiB.
 func (s writeTimeoutConn) Write(b []byte) (int, error) {
 	_ = s.SetWriteDeadline(time.Now().Add(writeTimeout)) // fails only if the connection is closed
 	n, err := s.Conn.Write(b)

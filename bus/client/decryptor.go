@@ -18,8 +18,8 @@ type decryptor struct {
 
 	createdAt time.Time // the stored messages passed to decryptAndCheck existed at this time
 
-	// deleted counts the messages that the servers report as deleted, minus those already matched to a
-	// gap in a sender's counter.
+	// deleted is the number of messages that the servers report as deleted and that have not yet been matched to a gap
+	// in a sender's message counter.
 	deleted uint64
 }
 
@@ -27,14 +27,15 @@ func (r *roomKeys) newDecryptor(live bool) *decryptor {
 	return &decryptor{keys: r, tracker: seal.NewTracker(), isPlainRoom: live, createdAt: time.Now()}
 }
 
-// decryptAndCheck decrypts a message, and refuses one that has arrived before. It raises an alert
-// if a message is missing or late.
+// decryptAndCheck decrypts a message and returns its payload. It rejects replayed messages, and raises an alert if one
+// of the sender's messages is missing or late.
 func (l *decryptor) decryptAndCheck(ctx context.Context, sender bus.UserKey, topic string, raw []byte) ([]byte, error) {
 	m, err := l.fetchAndDecrypt(ctx, sender, topic, raw, l.createdAt)
 	return l.checkOrder(sender, m, err)
 }
 
-// fetchAndDecrypt is like decrypt, but requests a missing key. See decryptStored for the parameter existed.
+// fetchAndDecrypt decrypts a message, and fetches its key from the servers if the key is not cached. existed is a local
+// time at which the message was already stored; it is used only in durable rooms (see decryptStored).
 func (l *decryptor) fetchAndDecrypt(
 	ctx context.Context, sender bus.UserKey, topic string, raw []byte, existed time.Time,
 ) (seal.Message, error) {
@@ -44,8 +45,8 @@ func (l *decryptor) fetchAndDecrypt(
 	return l.decrypt(sender, topic, raw, func(epoch uint64) (seal.Epoch, error) { return l.keys.fetchEpoch(ctx, sender, epoch) })
 }
 
-// checkOrder rejects stale and replayed messages after decryption, and raises an alert for missing or
-// late ones. It must be called in order of arrival.
+// checkOrder takes the result of decrypting a message, and returns the payload unless the message is stale or replayed.
+// It raises an alert if one of the sender's messages is missing or late. It must be called in order of arrival.
 func (l *decryptor) checkOrder(sender bus.UserKey, m seal.Message, err error) ([]byte, error) {
 	if err == nil {
 		err = l.checkFreshness(sender, m)
@@ -77,7 +78,8 @@ func (l *decryptor) checkOrder(sender bus.UserKey, m seal.Message, err error) ([
 	return m.Payload, nil
 }
 
-// decrypt verifies and decrypts a message. It is safe for concurrent use if key is.
+// decrypt verifies and decrypts a message, calling key to look up the room key that the message names. It is safe for
+// concurrent use if the key function is.
 func (l *decryptor) decrypt(
 	sender bus.UserKey, topic string, raw []byte, key func(epoch uint64) (seal.Epoch, error),
 ) (seal.Message, error) {
@@ -95,10 +97,11 @@ func (l *decryptor) decrypt(
 	return e.Open(sender, topic, raw, &l.signatures)
 }
 
-// errNoKey is returned by cachedEpoch. The servers may have the key.
+// errNoKey means that the key of a message is not cached. The servers may still have it.
 var errNoKey = bus.E(bus.Unavailable, "the key of a message is not known yet")
 
-// cachedEpoch returns an epoch whose key this user has. It does not ask the servers.
+// cachedEpoch returns the cached key and member list of an epoch (key generation), or errNoKey. It does not contact the
+// servers.
 func (r *roomKeys) cachedEpoch(epoch uint64) (seal.Epoch, error) {
 	if e, ok := r.snapshot.Load().epochs[epoch]; ok {
 		return e, nil
@@ -106,7 +109,8 @@ func (r *roomKeys) cachedEpoch(epoch uint64) (seal.Epoch, error) {
 	return seal.Epoch{}, errNoKey
 }
 
-// fetchEpoch returns a cached epoch, or fetches it from the servers if its key is missing.
+// fetchEpoch returns the key and member list of an epoch (key generation), and fetches them from the servers if the key
+// is not cached. Fetches are rate limited per sender.
 func (r *roomKeys) fetchEpoch(ctx context.Context, sender bus.UserKey, epoch uint64) (seal.Epoch, error) {
 	if e, err := r.cachedEpoch(epoch); err == nil {
 		return e, nil
@@ -118,8 +122,8 @@ func (r *roomKeys) fetchEpoch(ctx context.Context, sender bus.UserKey, epoch uin
 	return r.lookupEpoch(ctx, sender, epoch)
 }
 
-// checkFreshness rejects messages with an old timestamp or epoch in a room that is not durable. They
-// are replays, or come from a removed member.
+// checkFreshness rejects a message whose timestamp is too far from now, or that is encrypted with an outdated room key.
+// Such a message is a replay, or comes from a removed member. The check does not apply in durable rooms.
 func (l *decryptor) checkFreshness(sender bus.UserKey, m seal.Message) error {
 	if !l.isPlainRoom {
 		return nil

@@ -8,21 +8,22 @@ import (
 )
 
 const (
-	// dedupWindow is the greatest time between two copies of a message. A server that is busy delivers
-	// its copy some seconds after the other.
+	// dedupWindow is the longest time between two copies of a message for the second to be recognized as a duplicate. A
+	// busy server can deliver its copy several seconds late.
 	dedupWindow = 10 * time.Second
 	// maxDedupIDLength is the greatest length of a message id that is remembered.
 	maxDedupIDLength = 64
-	// minDedupEntries is how many messages a subscription remembers at least.
+	// minDedupEntries is the minimum number of recent messages that a subscription remembers in order to detect
+	// duplicates.
 	minDedupEntries = 1024
 )
 
-// deduplicator remembers the newest messages of a room. Two servers can deliver the same
-// message: one before a handover, the other after it. The zero value is empty.
+// deduplicator detects duplicates among a room's recent messages. When a Conn moves to a new NATS connection, the old
+// and the new server can both deliver the same message. The zero value is ready to use.
 type deduplicator struct{ newer, older map[messageKey]dedupEntry }
 
-// messageKey identifies a message. It contains the sender, because otherwise a member could
-// suppress a message of somebody else by its id.
+// messageKey identifies a message for deduplication. It includes the sender, so that a member cannot suppress another
+// member's message by reusing its id.
 type messageKey struct {
 	sender bus.UserKey
 	id     string
@@ -33,9 +34,9 @@ type dedupEntry struct {
 	at         time.Time
 }
 
-// isDuplicate records a message that arrived at now, and reports whether another connection has
-// already delivered it. The same id over the same connection is no duplicate: the sender has published
-// it again. During a handover (moving), no entry is evicted.
+// isDuplicate records a message that arrived at now, and reports whether a different connection has already delivered
+// it. generation identifies the connection. The same id on the same connection is not a duplicate, because the sender
+// has published it again. moving is true while the Conn switches connections; no entries are evicted then.
 func (c *deduplicator) isDuplicate(m messageKey, generation int, now time.Time, moving bool) bool {
 	if m.id == "" || len(m.id) > maxDedupIDLength {
 		return false

@@ -65,8 +65,8 @@ func (h *RoomSubscription) callHandler(m Message) {
 	h.handler(m)
 }
 
-// runInOrder runs do after all earlier deliveries. In an encrypted room it only queues the call, and
-// blocks if decryptQueueSize calls are already queued.
+// runInOrder runs do after all messages received earlier have been delivered. In an unencrypted room it calls do
+// directly. In an encrypted room it queues the call, and blocks if decryptQueueSize calls are already queued.
 func (h *RoomSubscription) runInOrder(ctx context.Context, do func()) {
 	if h.deliveryQueue == nil {
 		do()
@@ -78,12 +78,11 @@ func (h *RoomSubscription) runInOrder(ctx context.Context, do func()) {
 	}
 }
 
-// waitForKeyAndDecrypt decrypts a message whose key has to be requested first. In a durable room,
-// the message waits until the keys can be fetched, however long that takes. If it were left
-// out, a program that stores its position would never get it.
+// waitForKeyAndDecrypt fetches the key of m, retrying as needed, and decrypts m. In a durable room it waits
+// indefinitely: if the message were skipped, a program that saves its cursor would never receive it.
 //
-// In other rooms a message waits for liveKeyTimeout at most. After that, no message waits for the same
-// time again, so that a member who names unknown keys cannot block the messages of others.
+// In other rooms it waits for about liveKeyTimeout at most. After such a timeout, messages with a missing key fail at
+// once for an equally long period, so that a member who uses unknown keys cannot block the messages of others.
 func (h *RoomSubscription) waitForKeyAndDecrypt(ctx context.Context, m Message) (seal.Message, error) {
 	began := time.Now()
 	if began.Before(h.skipKeyWaitUntil) {
@@ -122,7 +121,8 @@ func (h *RoomSubscription) waitForKeyAndDecrypt(ctx context.Context, m Message) 
 	}
 }
 
-// keyStallError says why delivery has stalled, with the next command of the cause.
+// keyStallError returns the error reported when delivery has stalled because a room key cannot be fetched. It wraps why
+// and keeps its hint.
 func keyStallError(room bus.RoomID, why error) error {
 	e := bus.E(bus.Unavailable, "messages of room %s wait for their key: %w", room, why)
 	if cause := new(bus.Error); errors.As(why, &cause) {

@@ -171,6 +171,6 @@
 //
 // Every call ends with its context. One attempt takes at most 5 s for a read and 18 s
 // for a change. There are at most three attempts, or one per node if there are more
-// nodes. The client ignores redirects and the proxy settings of the environment. A
-// Client is safe for concurrent use.
+// nodes. The client ignores redirects. It uses a proxy only as a fallback; see
+// Config.Proxy. A Client is safe for concurrent use.
 package client

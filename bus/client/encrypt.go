@@ -8,8 +8,8 @@ import (
 	"unibus.internal/bus/seal"
 )
 
-// currentEpoch returns the newest epoch, to encrypt with. It fails if this user has no key
-// of that epoch: a removed member could read a message under an older one.
+// currentEpoch returns the room's newest key and member list, for encrypting. It fails if this user does not have the
+// newest key. It never falls back to an older key, which a removed member might know.
 func (r *roomKeys) currentEpoch(ctx context.Context) (seal.Epoch, error) {
 	now := r.keys.cfg.Now()
 	if age := now.Sub(r.refreshedAt); age > maxKeyAge || age > keyRefreshInterval && now.Sub(r.refreshFailedAt) > keyRetryInterval {
@@ -50,7 +50,7 @@ func (r *roomKeys) errMissingKey(n *seal.Roster) error {
 		WithHint("if it does not come within ten seconds, an owner runs: unibusctl room rekey %s", r.id)
 }
 
-// seal encrypts messages, at most seal.MaxBatchSize.
+// seal encrypts and signs messages with the room's current key. It accepts at most seal.MaxBatchSize messages.
 func (r *roomKeys) seal(ctx context.Context, messages ...seal.Plaintext) ([][]byte, error) {
 	if err := r.lock(ctx); err != nil {
 		return nil, err
@@ -88,9 +88,9 @@ func (k *Keys) newFileDecryptor(ctx context.Context, id bus.RoomID, name bus.Blo
 	return seal.NewOpener(name, w, func(epoch uint64) (seal.Epoch, error) { return r.fetchEpoch(ctx, k.cfg.Identity.Key(), epoch) })
 }
 
-// checkEncrypted reports whether a room is encrypted. reported is what the servers claim. If they
-// report as unencrypted a room that the trust store knows as encrypted, the error is Forbidden:
-// otherwise they could make a sender publish plaintext. k may be nil.
+// checkEncrypted reports whether a room is encrypted. reported is what the servers claim. It returns a bus.Forbidden
+// error if they claim that the room is unencrypted but the trust store knows it as encrypted. Without this check, the
+// servers could trick a sender into publishing plaintext. k may be nil.
 func (k *Keys) checkEncrypted(id bus.RoomID, reported bool) (bool, error) {
 	if reported || k == nil {
 		return reported, nil

@@ -21,7 +21,8 @@ import (
 // list of NATS addresses, and routeDialer gives it a connection of either kind. So a Conn can change its
 // route at any reconnect, and keeps its subscriptions.
 
-// transport holds the ways of a Conn to the servers. It is safe for concurrent use.
+// transport chooses how a Conn reaches the servers: directly on their NATS ports, or over WebSocket. It is safe for
+// concurrent use.
 type transport struct {
 	cfg     DialConfig
 	routes  *routes
@@ -60,7 +61,8 @@ func newTransport(ctx context.Context, cfg DialConfig) (*transport, error) {
 	return t, nil
 }
 
-// serverURLs returns the URLs for nats.go. Without NATS ports they only stand for the WebSocket addresses.
+// serverURLs returns the server URLs to pass to nats.go. If only WebSocket addresses are configured, it returns a
+// tls:// placeholder for each.
 func (t *transport) serverURLs() (urls []string) {
 	switch {
 	case t.book != nil:
@@ -74,7 +76,7 @@ func (t *transport) serverURLs() (urls []string) {
 	return urls
 }
 
-// bridgeAddresses returns host:port of each place at which a WebSocket may be opened.
+// bridgeAddresses returns the host:port addresses at which the Conn may open a WebSocket to the servers.
 func (t *transport) bridgeAddresses() (addresses []string) {
 	if len(t.bridges) > 0 || t.cfg.API == nil {
 		return t.bridges
@@ -103,8 +105,8 @@ func (t *transport) usesBridge() bool {
 	return len(t.direct) == 0 || t.routes.useBridge.Load() && len(t.bridgeAddresses()) > 0
 }
 
-// hasOtherServers reports whether a new connection may reach another server. One WebSocket address may be
-// that of a load balancer.
+// hasOtherServers reports whether reconnecting could reach a different server. That is always true over WebSocket,
+// because even a single address may be a load balancer.
 func (t *transport) hasOtherServers() bool { return len(t.serverURLs()) > 1 || t.usesBridge() }
 
 func (t *transport) dialBridge(ctx context.Context, first int) (net.Conn, error) {
@@ -118,8 +120,8 @@ func (t *transport) dialBridge(ctx context.Context, first int) (net.Conn, error)
 	return t.routes.dialBridge(ctx, t.bridgeAddresses(), first, trust)
 }
 
-// findRoute tries both routes, and makes later dials use one that works. The NATS ports have a head start.
-// It returns why no server can be reached, or nil if one can, even if that server refuses the user.
+// findRoute probes both the NATS ports and WebSocket, and makes later dials use one that works. The NATS ports get a
+// head start. It returns an error only if no server can be reached; a server that refuses the user is still reachable.
 func (t *transport) findRoute(ctx context.Context) error {
 	probes := []func(context.Context) (net.Conn, error){t.probeDirect}
 	if len(t.direct) == 0 {
@@ -142,7 +144,7 @@ func (t *transport) findRoute(ctx context.Context) error {
 	return nil
 }
 
-// errNoRoute adds the failure of WebSocket to that of the NATS ports.
+// errNoRoute combines the errors from dialing the NATS ports (direct) and WebSocket (bridge) into one.
 func errNoRoute(direct, bridge error) error {
 	d, b := new(bus.Error), new(bus.Error)
 	if !errors.As(direct, &d) || !errors.As(bridge, &b) {
@@ -153,7 +155,8 @@ func errNoRoute(direct, bridge error) error {
 	return &both
 }
 
-// probeDirect succeeds as soon as the NATS port of one server has proven who it is. Its connection is of no use.
+// probeDirect checks whether any server can be reached on its NATS port. It succeeds as soon as one presents a valid
+// certificate. The returned connection is a dummy that should only be closed.
 func (t *transport) probeDirect(ctx context.Context) (net.Conn, error) {
 	trust, err := loadTLSConfig(t.cfg.TLS, t.cfg.CAFile)
 	if err != nil {
@@ -196,15 +199,16 @@ func (t *transport) setRoute(useBridge bool) {
 	}
 }
 
-// routeDialer is the dialer of one nats.Conn, which makes one dial at a time.
+// routeDialer is the custom dialer of one nats.Conn. It connects either directly or over WebSocket. It relies on
+// nats.go making one dial at a time.
 type routeDialer struct {
 	conn    *Conn
 	direct  dialer
 	bridged atomic.Bool // the last dial has opened a WebSocket
 }
 
-// Dial opens a connection on the current route. If a whole round has reached no server, it looks for another
-// route in the background, so that the failover between nodes never waits for that.
+// Dial connects to a server, directly or over WebSocket, whichever is currently selected. Once dials to all servers
+// have failed, it probes both routes in the background, so that failover between nodes never waits for the probe.
 func (d *routeDialer) Dial(network, address string) (net.Conn, error) {
 	t := d.conn.transport
 	urls := t.serverURLs()

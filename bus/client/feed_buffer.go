@@ -11,8 +11,8 @@ import (
 	"unibus.internal/bus"
 )
 
-// feedBuffer holds the messages of a room's live feed that a RoomSubscription has not delivered yet. It is safe
-// for concurrent use.
+// feedBuffer holds the messages that a RoomSubscription has received over NATS from a durable room but not yet
+// delivered. It is safe for concurrent use.
 type feedBuffer struct {
 	ready chan struct{} // signaled after each put or tip
 
@@ -25,7 +25,7 @@ type feedBuffer struct {
 
 func newFeedBuffer() *feedBuffer { return &feedBuffer{ready: make(chan struct{}, 1)} }
 
-// put adds a message, or returns false if the limits do not allow that.
+// put adds a message to the buffer. It returns false if the buffer is full.
 func (b *feedBuffer) put(m Message) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -46,7 +46,7 @@ func (b *feedBuffer) recordHead(seq uint64) {
 	notify(b.ready)
 }
 
-// takeAll removes and returns the buffered messages. They count against the limits until release.
+// takeAll removes and returns the buffered messages. Each still occupies buffer capacity until it is passed to release.
 // known is the highest sequence number passed to recordHead since the last call.
 func (b *feedBuffer) takeAll() (waiting []Message, known uint64) {
 	b.mu.Lock()
@@ -62,9 +62,9 @@ func (b *feedBuffer) release(m Message) {
 	b.messages, b.bytes = b.messages-1, b.bytes-len(m.Data)
 }
 
-// handleFeedMessage buffers a message or a stream head announcement from the feed. It never blocks.
-// If the buffer is full, only the sequence number is kept, and the message is fetched from the API
-// later.
+// handleFeedMessage handles a NATS message from a durable room's live feed: either a newly stored message, which it
+// buffers, or an announcement of the newest sequence number. It never blocks. If the buffer is full, it keeps only the
+// sequence number, and the message is fetched from the API later.
 func (h *RoomSubscription) handleFeedMessage(m *nats.Msg) {
 	if m.Subject == bus.StreamHeadSubject(h.room.id) {
 		var tip bus.StreamHead

@@ -9,9 +9,9 @@ import (
 	"unibus.internal/bus/seal"
 )
 
-// Resolve returns the key of a user, who is named by handle or key. It remembers for
-// which key a handle stands. The error is Forbidden if the servers later give another
-// key for the same handle.
+// Resolve returns the key of the user identified by name, which is a handle or a key. It records a handle's key in the
+// trust store on first use, and returns a bus.Forbidden error if the servers later give a different key for that
+// handle.
 func (k *Keys) Resolve(ctx context.Context, name string) (bus.UserKey, error) {
 	key, named, err := k.lookupUser(ctx, name)
 	if err != nil || !named {
@@ -24,8 +24,8 @@ func (k *Keys) Resolve(ctx context.Context, name string) (bus.UserKey, error) {
 	return key, nil
 }
 
-// lookupUser asks the servers for the key of a user, unless name is that key. named reports
-// whether it is a handle.
+// lookupUser returns the key of the user identified by name. If name is a handle and not a key, it asks the servers,
+// and named is true.
 func (k *Keys) lookupUser(ctx context.Context, name string) (key bus.UserKey, named bool, err error) {
 	if key, err = bus.ParseUserKey(name); err == nil {
 		return key, false, nil
@@ -89,8 +89,8 @@ func (k *Keys) TrustAdmin(admin bus.UserKey) error {
 	})
 }
 
-// ConfirmRoom records that the members have compared a room's fingerprint, and that it matches. The
-// error is Conflict if the room has a newer epoch.
+// ConfirmRoom records that the user has compared the room fingerprint in s with other members, and that it matched. It
+// returns a bus.Conflict error if the room's key has changed since s was obtained.
 func (k *Keys) ConfirmRoom(s RoomKeyStatus) error {
 	now := k.nowInSeconds()
 	return k.cfg.Trust.Update(func(t *Trust) error {
@@ -104,9 +104,9 @@ func (k *Keys) ConfirmRoom(s RoomKeyStatus) error {
 	})
 }
 
-// ForgetRoom makes the client accept the epochs that the servers return next, even if it has seen
-// newer ones. This is necessary after the restore of a backup. The client still remembers that the
-// room is encrypted. Other programs that use the same TrustStore have to be restarted.
+// ForgetRoom discards what the client knows of a room's key history, so that it accepts the history that the servers
+// return next, even an older one. This is necessary after a backup has been restored. The client still remembers that
+// the room is encrypted. Other programs that use the same TrustStore must be restarted.
 func (k *Keys) ForgetRoom(ctx context.Context, id bus.RoomID) error {
 	r := k.keysForRoom(id)
 	if err := r.lock(ctx); err != nil {

@@ -8,15 +8,16 @@ import (
 	"unibus.internal/bus"
 )
 
-// Forwarder returns the stored state of one of the caller's forwarders in a durable room, and the
-// node's current time. Machines with the same identity share that state. Its revision is 0 if
-// none is stored yet.
+// Forwarder returns the stored state of one of the caller's forwarders, and the node's current time. A forwarder is a
+// worker that delivers a durable room's messages elsewhere. Machines with the same identity share its state. The
+// revision is 0 if no state is stored yet.
 func (c *Client) Forwarder(ctx context.Context, id bus.RoomID, name bus.HookName) (bus.ForwardInfo, time.Time, error) {
 	return c.forwarderRequest(ctx, http.MethodGet, id, name, nil)
 }
 
-// UpdateForwarder replaces a forwarder's state if its revision still matches. Otherwise the error
-// is Conflict, which the caller's own write can cause if its response was lost.
+// UpdateForwarder replaces the stored state of a forwarder (a worker that delivers a room's messages elsewhere),
+// provided that its revision still equals revision. Otherwise it returns a bus.Conflict error. The conflict may be with
+// the caller's own write, if the response to that write was lost.
 func (c *Client) UpdateForwarder(
 	ctx context.Context, id bus.RoomID, name bus.HookName, state bus.Forward, revision uint64,
 ) (bus.ForwardInfo, time.Time, error) {

@@ -13,17 +13,19 @@ import (
 // TCP connections, so only the lack of any answer gives it away.
 
 const (
-	// greetingTimeout is how long the first server of a new Conn may take to send anything.
+	// greetingTimeout is how long a new Conn waits for the first bytes from the first server that it tries.
 	greetingTimeout = 500 * time.Millisecond
-	// slowReadThreshold is the time after which a read checks whether its node is frozen.
+	// slowReadThreshold is how long an API read may take before the client checks whether the node is frozen, that is,
+	// accepts connections but never responds.
 	slowReadThreshold = 300 * time.Millisecond
-	// handshakeLead is by how much another node must be faster for a node to count as frozen.
+	// handshakeLead is the head start that a slow node gets in a TLS handshake race against another node. If it still
+	// loses, it is considered frozen.
 	handshakeLead = 200 * time.Millisecond
 )
 
 var errFrozen = errors.New("it does not respond")
 
-// greetingTimeoutConn closes itself unless the server sends something in time.
+// greetingTimeoutConn is a connection that closes itself unless the server's first bytes arrive before its timer fires.
 type greetingTimeoutConn struct {
 	net.Conn
 	timer *time.Timer
@@ -40,9 +42,9 @@ func (c *greetingTimeoutConn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// cancelIfFrozen calls cancel if a read at node i is slow, and that node cannot even complete a TLS
-// handshake while the next one can. A slow query or a slow link therefore cancels nothing. ctx must
-// end with the read. frozen says afterwards whether cancel was called.
+// cancelIfFrozen watches an API read at node i in the background, and calls cancel if the node appears frozen. A node
+// appears frozen if the read is slow and the node cannot complete a TLS handshake while the next node can. A slow query
+// or a slow link therefore cancels nothing. ctx must end when the read does. frozen is set to true if cancel is called.
 func (c *cluster) cancelIfFrozen(ctx context.Context, i int, cancel func()) (frozen *atomic.Bool) {
 	frozen = new(atomic.Bool)
 	go func() {

@@ -11,7 +11,8 @@ import (
 // GapReason says why a reader does not get messages of a durable room.
 type GapReason string
 
-// The reasons of a Gap. A deleted message is not a gap, and neither is a replaced one in a state room.
+// The possible values of Gap.Reason. A deleted message is not reported as a gap. Neither is a message that a newer one
+// has replaced in a state room.
 const (
 	// GapExpired means that the room no longer stores the messages, usually because of its retention.
 	GapExpired GapReason = "expired"
@@ -23,15 +24,15 @@ const (
 	GapUndecryptable GapReason = "undecryptable"
 )
 
-// Gap is a range of messages of a durable room that a reader does not get.
+// Gap is a range of messages in a durable room that cannot be delivered to a reader.
 type Gap struct {
 	Room        bus.RoomID
 	First, Last uint64 // sequence numbers, both included
 	Reason      GapReason
 }
 
-// Err describes the gap as a *bus.Error with the next command. Its code is Invalid for
-// GapUndecryptable, and otherwise NotFound.
+// Err returns the gap as a *bus.Error whose hint suggests a command to run. The code is bus.Invalid for
+// GapUndecryptable, and bus.NotFound otherwise.
 func (g Gap) Err() error {
 	which := fmt.Sprintf("messages %d to %d of room %s are", g.First, g.Last, g.Room)
 	if g.First == g.Last {
@@ -51,7 +52,8 @@ func (g Gap) Err() error {
 // seqRange is a range of sequence numbers, both included.
 type seqRange struct{ First, Last uint64 }
 
-// splitGaps splits a range of absent messages by their reason, and leaves out the deleted ones.
+// splitGaps divides the missing sequence numbers from first to last into gaps of expired and of lost messages. It
+// leaves out messages that were deleted.
 func (p messagePage) splitGaps(room bus.RoomID, first, last uint64) (out []Gap) {
 	for first <= last {
 		i, hidden := slices.BinarySearch(p.Hidden, first)
@@ -76,7 +78,7 @@ func (p messagePage) splitGaps(room bus.RoomID, first, last uint64) (out []Gap) 
 	return out
 }
 
-// gapsForQuery returns the gaps in the response to a query.
+// gapsForQuery returns the ranges of expired and of lost messages in p, which is the response to q.
 func (p messagePage) gapsForQuery(room bus.RoomID, q MessageQuery) (out []Gap) {
 	if !p.State && !q.Newest && q.Since.IsZero() {
 		last := p.ExpiredTo
@@ -91,9 +93,10 @@ func (p messagePage) gapsForQuery(room bus.RoomID, q MessageQuery) (out []Gap) {
 	return out
 }
 
-// HistoryPage is History, and returns the expired and the lost messages of the page as gaps,
-// instead of calling DialConfig.OnMissed for the lost ones. Expired ones are those between
-// q.After and the first message, or the end of an empty room; a query by Since or Newest has none.
+// HistoryPage is like History, but also returns the gaps in the page: the ranges of expired and of lost messages. It
+// does not call DialConfig.OnMissed for lost messages. The expired messages are those between q.After and the first
+// message of the page, or the end of the room if the room is empty. A query by Since or Newest reports no expired
+// messages.
 func (r *Room) HistoryPage(ctx context.Context, q MessageQuery) (messages []Message, gaps []Gap, err error) {
 	for omitted := 0; ; {
 		page, err := r.conn.cfg.API.fetchMessages(ctx, r.id, q)
@@ -119,8 +122,8 @@ func (r *Room) HistoryPage(ctx context.Context, q MessageQuery) (messages []Mess
 	}
 }
 
-// reportGap tells the owner of a subscription about messages that the room no longer stores,
-// before any later message is delivered.
+// reportGap reports messages that the room no longer stores to the subscription's OnLost and OnGap callbacks, or else
+// to DialConfig.OnMissed. It does so before any later message is delivered.
 func (h *RoomSubscription) reportGap(ctx context.Context, g Gap) {
 	h.runInOrder(ctx, func() {
 		if h.opts.OnLost != nil {

@@ -10,7 +10,8 @@ import (
 	"github.com/nats-io/nats.go"
 )
 
-// handoverLoop replaces the connection after each reconnect hint.
+// handoverLoop moves the Conn to a new NATS connection whenever handoverSignal fires, for example after the user has
+// gained permissions. It retries a move that fails.
 func (c *Conn) handoverLoop(ctx context.Context) {
 	for waitForSignal(ctx, c.handoverSignal) {
 		if !sleep(ctx, reconnectHintDelay+rand.N(reconnectHintJitter)) {
@@ -28,9 +29,9 @@ func (c *Conn) handoverLoop(ctx context.Context) {
 	}
 }
 
-// handOver moves all subscriptions to a new connection. Messages of the new connection
-// wait until the old one is empty, so that the order is kept. Those that the old one
-// has delivered too are dropped.
+// handOver opens a new NATS connection, moves all subscriptions to it and closes the old one. To preserve order,
+// messages from the new connection are buffered until the old one is drained. Messages that arrive on both are
+// delivered once.
 func (c *Conn) handOver(ctx context.Context) error {
 	opening, cancel := context.WithTimeout(ctx, handoverTimeout)
 	defer cancel()
@@ -105,8 +106,8 @@ func (c *Conn) handOver(ctx context.Context) error {
 	return nil
 }
 
-// prepareSubscriptions creates the subscriptions that a new connection does not have yet. The caller
-// holds mu.
+// prepareSubscriptions subscribes on the new connection l for each Subscription that is not subscribed there yet. The
+// caller holds mu.
 func (c *Conn) prepareSubscriptions(l *serverConn) (err error) {
 	for s := range c.subs {
 		if s.next == nil {
@@ -116,8 +117,8 @@ func (c *Conn) prepareSubscriptions(l *serverConn) (err error) {
 	return err
 }
 
-// drain closes a connection after the server has sent all its messages. After hurry is
-// closed, it waits at most handoverTimeout.
+// drain closes l after the server has delivered its remaining messages. Once the channel hurry is closed, it waits at
+// most another handoverTimeout.
 func (c *Conn) drain(hurry <-chan struct{}, l *serverConn) {
 	closed := l.nc.StatusChanged(nats.CLOSED)
 	if err := l.nc.Drain(); err != nil { // it is not connected, so nothing is in flight

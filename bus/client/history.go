@@ -10,12 +10,13 @@ import (
 	"unibus.internal/bus"
 )
 
-// History reads stored messages of a durable room: see Client.Messages. It omits
-// messages of an encrypted room that cannot be decrypted, and calls
-// DialConfig.OnMissed with their number. If it would omit a whole page, it reads the
-// next one, so that an empty result means that no message follows. If a key may still
-// arrive, it omits nothing, and the error is Unavailable. If the keys cannot be fetched, it
-// returns that error. It also calls OnMissed for messages that the cluster has lost.
+// History returns one page of a durable room's stored messages; see Client.Messages. It calls DialConfig.OnMissed for
+// messages that the cluster has lost.
+//
+// In an encrypted room, History omits messages that cannot be decrypted, and reports their count to OnMissed. If a
+// whole page would be omitted, it reads the next one, so an empty result always means that no message follows. If a
+// missing key may still arrive, History omits nothing and returns a bus.Unavailable error. If the keys cannot be
+// fetched, it returns that error.
 func (r *Room) History(ctx context.Context, q MessageQuery) ([]Message, error) {
 	messages, gaps, err := r.HistoryPage(ctx, q)
 	for _, g := range gaps {
@@ -26,7 +27,8 @@ func (r *Room) History(ctx context.Context, q MessageQuery) ([]Message, error) {
 	return messages, err
 }
 
-// decryptPage returns the messages of a page that can be decrypted.
+// decryptPage converts a page of stored messages to Messages, and decrypts them if the room is encrypted. It omits
+// those that can never be decrypted, and returns an error if a later attempt might succeed.
 func (r *Room) decryptPage(ctx context.Context, page messagePage) ([]Message, error) {
 	out := make([]Message, 0, len(page.Messages))
 	var decryptor *decryptor
@@ -73,9 +75,9 @@ func (r *Room) Cursor(ctx context.Context, from StartPosition) (next uint64, at 
 	return page[0].Seq, page[0].Time.Add(-1), nil
 }
 
-// checkSeqReached returns nil if a durable room has ever had a message with that sequence
-// number. It returns Conflict if the room has not, because an older state was
-// restored. A subscription behind that number would take new messages for known ones.
+// checkSeqReached checks that a durable room's sequence numbers have reached seq. If not, as after the restore of an
+// older backup, it returns a bus.Conflict error. A subscription that started after seq would then mistake new messages
+// for ones it had already seen.
 func (r *Room) checkSeqReached(ctx context.Context, seq uint64) error {
 	for n := 0; ; n++ {
 		next, _, err := r.Cursor(ctx, FromNow())
@@ -94,7 +96,7 @@ func (r *Room) checkSeqReached(ctx context.Context, seq uint64) error {
 	}
 }
 
-// messageFromStored converts a message of the API.
+// messageFromStored converts a stored message, as the API returns it, to a Message.
 func messageFromStored(room bus.RoomID, s bus.StoredMessage) Message {
 	m := Message{Room: room, Sender: s.Sender, Topic: s.Topic, Data: s.Data, Header: nats.Header{}, Seq: s.Seq, Time: s.Time}
 	for _, h := range s.Headers {

@@ -9,23 +9,22 @@ import (
 	"unibus.internal/bus"
 )
 
-// These bound how far InOrder reads ahead. A sender has at most maxInFlight messages in flight, but
-// many others may send meanwhile.
+// maxReadAhead and maxReadAheadBytes limit how far InOrder reads ahead. One sender has at most maxInFlight messages in
+// flight, but many other senders may publish in between.
 const (
 	maxReadAhead      = 4096
 	maxReadAheadBytes = 64 << 20
-	// maxStoredSessions is how many sessions of a sender InOrder remembers. Each command that sends a
-	// message begins one.
+	// maxStoredSessions is how many sessions per sender InOrder remembers. A session is one run of a sender's message
+	// numbering; each command that sends a message starts a new one.
 	maxStoredSessions = 64
 )
 
-// InOrder yields stored messages of a durable room in the order in which each sender has
-// sent them, and each of them once. A room can store the messages that a sender has in
-// flight in another order: each goes to the node that is fastest. Subscriptions restore
-// the order by themselves, and Room.History returns what the room has stored.
+// InOrder reorders the stored messages of a durable room, so that each sender's messages appear once and in the order
+// in which they were sent. The stored order can differ, because each of a sender's in-flight messages goes to whichever
+// node is fastest. Subscriptions restore the order themselves, but Room.History returns the stored order.
 //
-// messages must have ascending sequence numbers. The result reads them ahead of what it
-// yields, only as far as necessary. An error ends it, after the messages before the error.
+// messages must have ascending sequence numbers. The returned iterator reads ahead only as far as necessary. If
+// messages yields an error, the iterator yields the messages read so far and then the error, and stops.
 func InOrder(messages iter.Seq2[Message, error]) iter.Seq2[Message, error] {
 	return func(yield func(Message, error) bool) {
 		r := newOrderedReader()
@@ -56,8 +55,8 @@ func Ordered(messages []Message) []Message {
 	return out
 }
 
-// orderedReader buffers the messages that InOrder has read. For each message read it yields one of the
-// same session, which disturbs the order of other messages as little as possible.
+// orderedReader is the reordering buffer behind InOrder. It swaps messages only with others from the same session of
+// the same sender, which disturbs the order of all other messages as little as possible.
 type orderedReader struct {
 	order    *reorderer
 	stats    SubscriptionStats
@@ -99,8 +98,8 @@ func (r *orderedReader) add(m Message) {
 	r.buffered.add(m.Seq, true)
 }
 
-// yieldReady yields messages until one has to wait for an earlier one of its sender, or until
-// none is left if all is true. It returns false if yield does.
+// yieldReady yields buffered messages, and stops at the first that must wait for an earlier message from its sender. If
+// all is true, it yields every buffered message without waiting. It returns false if yield returns false.
 func (r *orderedReader) yieldReady(yield func(Message, error) bool, all bool) bool {
 	for len(r.slots) > 0 {
 		id := r.slots[0]
@@ -123,7 +122,8 @@ func (r *orderedReader) yieldReady(yield func(Message, error) bool, all bool) bo
 	return true
 }
 
-// skipMissing stops waiting for the next message of a session that has held ones.
+// skipMissing gives up waiting for the next missing messages of session id, and delivers the buffered messages that
+// directly follow them. The session must have buffered messages.
 func (o *reorderer) skipMissing(id sessionKey) {
 	for _, s := range o.senders[id.sender].sessions {
 		if s.id == id.id {

@@ -14,14 +14,15 @@ import (
 )
 
 const (
-	// jetStreamTimeout limits a call of the gateway with all its attempts. It is longer than a failover.
+	// jetStreamTimeout limits a JetStream API call, including all its retries. It is longer than a failover takes.
 	jetStreamTimeout = 30 * time.Second
-	// jetStreamAttemptTimeout limits one attempt.
+	// jetStreamAttemptTimeout limits one attempt of a JetStream API call.
 	jetStreamAttemptTimeout = 3 * time.Second
 )
 
-// callJetStream makes a request to the JetStream API through the gateway, and repeats it while the cluster is unavailable.
-// isRepeated reports that an earlier attempt may have taken effect. The error is a *jetstream.APIError or a *bus.Error.
+// callJetStream sends a JetStream API request through the gateway, the service that authorizes users' JetStream calls,
+// and decodes the reply into response. It retries while the cluster is unavailable. isRepeated reports whether it
+// retried, in which case an earlier attempt may have taken effect. The error is a *jetstream.APIError or a *bus.Error.
 func (c *Conn) callJetStream(ctx context.Context, subject string, request, response any) (isRepeated bool, err error) {
 	var body []byte
 	if request != nil {
@@ -52,8 +53,9 @@ func (c *Conn) callJetStream(ctx context.Context, subject string, request, respo
 	return isRepeated, nil
 }
 
-// requestUntilAnswered repeats a NATS request until it gets a response that checkRetry does not reject. After a failed
-// attempt, an error of diagnose ends it.
+// requestUntilAnswered retries a NATS request, for up to jetStreamTimeout, until it gets a response for which
+// checkRetry returns nil. After each failed attempt it calls diagnose, and gives up if that returns an error.
+// isRepeated reports whether it retried.
 func (c *Conn) requestUntilAnswered(
 	ctx context.Context, subject string, body []byte, checkRetry func(*nats.Msg) error, diagnose func(context.Context) error,
 ) (m *nats.Msg, isRepeated bool, err error) {

@@ -20,13 +20,14 @@ type keyLookupError struct{ error }
 
 func (e keyLookupError) Unwrap() error { return e.error }
 
-// mayDecryptLater reports whether a message that failed with err must be tried again.
+// mayDecryptLater reports whether the decryption error err may be temporary, so that the message must be tried again.
 func mayDecryptLater(err error) bool {
 	return bus.CodeOf(err) == bus.Unavailable || errors.As(err, new(keyLookupError))
 }
 
-// decryptStored decrypts a message of a durable room that is known to have been stored at the time
-// existed. An error is final unless mayDecryptLater reports true for it.
+// decryptStored decrypts a message of a durable room, and fetches its key if needed. existed is a local time at which
+// the message was already stored. The message is rejected as invalid only on the basis of keys fetched after that time.
+// An error is permanent unless mayDecryptLater reports true for it.
 func (l *decryptor) decryptStored(
 	ctx context.Context, sender bus.UserKey, topic string, raw []byte, existed time.Time,
 ) (seal.Message, error) {
@@ -46,9 +47,9 @@ func (l *decryptor) decryptStored(
 	return l.decrypt(sender, topic, raw, key)
 }
 
-// refetchKeys makes sure that the key of an epoch was looked up after the given time. It makes at most
-// one request per keyRequestInterval, which covers all queued messages. So a flood of invalid
-// messages delays the others by about that interval, and costs the servers little.
+// refetchKeys ensures that the key of an epoch (key generation) has been requested from the servers since the time
+// existed. It makes at most one request per keyRequestInterval, and one request serves all queued messages. A flood of
+// invalid messages therefore delays other messages by only about that interval, and costs the servers little.
 func (r *roomKeys) refetchKeys(ctx context.Context, epoch uint64, existed time.Time) error {
 	for {
 		if err := r.lock(ctx); err != nil {
@@ -65,7 +66,8 @@ func (r *roomKeys) refetchKeys(ctx context.Context, epoch uint64, existed time.T
 	}
 }
 
-// tryRefetchKeys returns how long to wait if it is too early for a request. The caller holds the lock.
+// tryRefetchKeys requests the room's keys from the servers, unless a request made after existed has already covered
+// epoch. If the previous request was too recent, it instead returns how long to wait. The caller holds the lock.
 func (r *roomKeys) tryRefetchKeys(ctx context.Context, epoch uint64, existed time.Time) (wait time.Duration, err error) {
 	after := max(r.newest().Epoch, 1) - 1
 	if _, has := r.secrets[epoch]; !has {
@@ -85,9 +87,8 @@ func (r *roomKeys) tryRefetchKeys(ctx context.Context, epoch uint64, existed tim
 	return 0, nil
 }
 
-// arrivalWatermark tracks a local time by which a subscription's messages are known to have existed, without
-// storing a time per message. observe is safe for concurrent use; only one goroutine calls
-// knownSince.
+// arrivalWatermark provides a local time by which a received message is known to have been stored, without keeping an
+// arrival time for each message. observe is safe for concurrent use; only one goroutine may call knownSince.
 type arrivalWatermark struct {
 	newest atomic.Int64 // when the newest received message was stored, in Unix nanoseconds
 
@@ -104,7 +105,8 @@ func (b *arrivalWatermark) observe(stored time.Time) {
 	}
 }
 
-// knownSince returns a local time at which a received message was already stored.
+// knownSince returns a time on the local clock by which a received message had certainly been stored. stored is the
+// message's Time, which comes from a server's clock.
 func (b *arrivalWatermark) knownSince(stored time.Time) time.Time {
 	if b.markedAt.IsZero() || stored.UnixNano() > b.marked {
 		b.marked = b.newest.Load()
@@ -113,10 +115,10 @@ func (b *arrivalWatermark) knownSince(stored time.Time) time.Time {
 	return b.markedAt
 }
 
-// lookupEpoch returns an epoch that is named in a message or a file of the sender. The error
-// is Unavailable if this user's key of that epoch may still arrive. It is NotFound if
-// the epoch was made without this user: a new member has no older keys, and that is no
-// attack.
+// lookupEpoch returns the key and member list of the epoch (key generation) that a message or file from sender names.
+// It fetches them if necessary. It returns a bus.Unavailable error if this user's copy of the key may still arrive. It
+// returns a bus.NotFound error if the user was not a member in that epoch. That is normal for a new member and does not
+// indicate an attack.
 func (r *roomKeys) lookupEpoch(ctx context.Context, sender bus.UserKey, epoch uint64) (seal.Epoch, error) {
 	if err := r.extendChainTo(ctx, epoch); err != nil {
 		return seal.Epoch{}, keyLookupError{err}

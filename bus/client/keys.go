@@ -14,25 +14,25 @@ import (
 )
 
 const (
-	// keyRefreshInterval is how long a client sends without checking for a newer epoch. If no node
-	// responds, it keeps using the cached key for up to maxKeyAge, and retries every keyRetryInterval.
+	// keyRefreshInterval is how long a client encrypts with a room's cached key before it checks for a newer one. If no
+	// node responds, it keeps using the cached key for up to maxKeyAge, and retries every keyRetryInterval.
 	keyRefreshInterval = 30 * time.Second
 	keyRetryInterval   = 10 * time.Second
 	maxKeyAge          = 5 * time.Minute
-	// A message with an unknown epoch triggers a key request. Unsuccessful requests are rate limited
-	// per sender: a burst of keyRequestBurst, then one per keyRequestInterval. A member who sends
-	// invalid messages can therefore neither cause a request for each of them, nor use up the limit of
-	// other senders.
+	// keyRequestBurst and keyRequestInterval limit the key requests caused by messages that use an unknown room key.
+	// Each sender may cause a burst of keyRequestBurst unsuccessful requests, then one per keyRequestInterval. A member
+	// who sends invalid messages can therefore neither cause a request for each, nor use up the limit of other senders.
 	keyRequestBurst    = 8
 	keyRequestInterval = time.Second
-	// keyUploadTimeout is how much later than a new epoch its keys may arrive at the servers. Only
-	// owners, and admins who can appoint one, see an epoch before its keys are there.
+	// keyUploadTimeout is how long the members' copies of a new room key may take to reach the servers after the key's
+	// epoch (generation) was created. Until they arrive, only owners, and admins who can appoint an owner, see the
+	// epoch.
 	keyUploadTimeout = 10 * time.Second
-	// oldEpochGrace is how long messages of the previous epoch are accepted in a room
-	// that is not durable. They may have been in flight when the epoch ended.
+	// oldEpochGrace is how long messages encrypted with the previous room key are still accepted in a room that is not
+	// durable. They may have been in flight when the key changed.
 	oldEpochGrace = time.Minute
-	// clockTolerance is the greatest age of a message in a room that is not durable,
-	// by the clocks of both machines. An older one is a replay.
+	// clockTolerance is the maximum age of an encrypted message in a room that is not durable, including the skew
+	// between the sender's and the receiver's clocks. An older message is treated as a replay.
 	clockTolerance         = 5 * time.Minute
 	maxRekeyAttempts       = 8
 	maxEnvelopesPerRequest = 32 // envelopes in one request
@@ -60,21 +60,19 @@ type Alert struct {
 	Err  error
 }
 
-// Keys holds a user's keys of encrypted rooms, and verifies what the servers say about
-// them. It accepts only what the right user has signed, and what does not contradict
-// anything seen before (docs/reference/encryption.md, docs/security/decisions/rooms.md). Keys is safe for concurrent
-// use.
+// Keys holds a user's keys for encrypted rooms, and verifies the key data that the servers return. It accepts only data
+// that is signed by the right user and consistent with everything seen before (see docs/reference/encryption.md and
+// docs/security/decisions/rooms.md). Keys is safe for concurrent use.
 //
-// If Keys refuses a response of the servers, the error is Forbidden and names the contradiction. A
-// retry does not help.
+// When Keys rejects a response, it returns a bus.Forbidden error that names the inconsistency. A retry does not help.
 type Keys struct {
 	cfg         KeysConfig
 	rooms       sync.Map // *roomKeys by id
 	privateKeys sync.Map // *seal.PrivateKey by its number
 }
 
-// NewKeys returns Keys without connecting. The error is Invalid if a required field is
-// missing, or if API has another identity.
+// NewKeys returns a Keys without connecting. It returns a bus.Invalid error if a required field is missing, or if
+// cfg.API signs with an identity other than cfg.Identity.
 func NewKeys(cfg KeysConfig) (*Keys, error) {
 	if cfg.API == nil || cfg.Identity == nil || cfg.Trust == nil {
 		return nil, bus.E(bus.Invalid, "keys need an API, an identity and a store of what is trusted")
@@ -115,9 +113,8 @@ func (k *Keys) privateKey(n uint64) (*seal.PrivateKey, error) {
 	return p, err
 }
 
-// PublishEncryptionKey returns the user's encryption key, and publishes it if the servers have
-// none. The error is Forbidden if the servers have a key that does not belong to this
-// identity.
+// PublishEncryptionKey returns the user's public encryption key, and uploads it if the servers have none. It returns a
+// bus.Forbidden error if the servers have a key that does not belong to this identity.
 func (k *Keys) PublishEncryptionKey(ctx context.Context) (bus.EncryptionKey, error) {
 	me, err := k.cfg.API.Me(ctx)
 	if err != nil {
@@ -142,8 +139,8 @@ func (k *Keys) PublishEncryptionKey(ctx context.Context) (bus.EncryptionKey, err
 	return k.publishKey(ctx, n)
 }
 
-// RotateEncryptionKey publishes a new encryption key of the user. Owners use it from the next epoch
-// of their rooms on. The previous key still opens what was encrypted for it.
+// RotateEncryptionKey publishes a new encryption key for the user. Room owners start to use it the next time they
+// change their room's key. The previous key still decrypts what was encrypted for it.
 func (k *Keys) RotateEncryptionKey(ctx context.Context) (bus.EncryptionKey, error) {
 	has, err := k.PublishEncryptionKey(ctx)
 	if err != nil {
@@ -167,7 +164,8 @@ func (k *Keys) publishKey(ctx context.Context, n uint64) (bus.EncryptionKey, err
 	return bound, k.pinKeys([]bus.MemberKey{{SignPub: k.cfg.Identity.Key(), EncryptionKey: &bound}})
 }
 
-// pinKeys checks encryption keys against the known ones, and remembers them.
+// pinKeys checks the members' encryption keys against those in the trust store, and saves them there. It returns an
+// error if a key is not signed by its user or conflicts with a stored key.
 func (k *Keys) pinKeys(members []bus.MemberKey) error {
 	return k.cfg.Trust.Update(func(t *Trust) error {
 		for _, m := range members {

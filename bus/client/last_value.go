@@ -12,12 +12,13 @@ import (
 	"unibus.internal/bus"
 )
 
-// ErrTopicChanged is the cause of the Conflict with which a room refuses a conditional message, because the newest
-// message of its topic is not the expected one. Test for it with errors.Is, read the topic again, and retry.
+// ErrTopicChanged means that a conditional publish was refused because the topic's newest message is not the expected
+// one. It is wrapped in a bus.Conflict error. Test for it with errors.Is, then read the topic again and retry.
 var ErrTopicChanged = errors.New("the topic has another newest message")
 
-// LastMessage returns the newest stored message of a topic in a durable room, from any sender, or nil if there is
-// none. It needs one request, and sees every message that was confirmed before. It needs a cluster of level 8.
+// LastMessage returns the newest stored message of a topic in a durable room, from any sender, or nil if there is none.
+// It makes one request, and sees every message that was acknowledged before the call. The cluster must be at storage
+// format level 8 or later.
 func (c *Client) LastMessage(ctx context.Context, id bus.RoomID, topic string) (*bus.StoredMessage, error) {
 	topic, err := bus.ParseTopic(topic)
 	if err != nil {
@@ -30,8 +31,8 @@ func (c *Client) LastMessage(ctx context.Context, id bus.RoomID, topic string) (
 	return &out.Messages[0], nil
 }
 
-// Last is Client.LastMessage, and decrypts the message. If the topic has no message, found is false and m.Seq is 0,
-// which is what CompareAndPublish expects then.
+// Last returns the newest stored message of a topic, like Client.LastMessage, and decrypts it if necessary. If the
+// topic has no message, found is false and m.Seq is 0, which is the value to pass to CompareAndPublish in that case.
 func (r *Room) Last(ctx context.Context, topic string) (m Message, found bool, err error) {
 	stored, err := r.conn.cfg.API.LastMessage(ctx, r.id, topic)
 	if err != nil {
@@ -51,17 +52,19 @@ func (r *Room) Last(ctx context.Context, topic string) (m Message, found bool, e
 	return messages[0], true, nil
 }
 
-// CompareAndPublish is Publish on condition that the newest message of the topic, from any sender, has the sequence
-// number last. 0 means that the topic has no message. Otherwise nothing is stored, and the error is ErrTopicChanged.
+// CompareAndPublish publishes a message only if the topic's newest message, from any sender, has the sequence number
+// last. A last of 0 requires that the topic has no message. If the condition fails, nothing is stored, and the error
+// wraps ErrTopicChanged.
 //
 // Of several conditional messages that expect the same number, at most one is stored. An unconditional message that is
-// published at the same instant can go unnoticed, so let all writers of the topic use conditions. The room must be
+// published at the same instant can go unnoticed, so all writers of the topic should use conditions. The room must be
 // durable, and not encrypted.
 func (r *Room) CompareAndPublish(ctx context.Context, topic string, data []byte, last uint64) (seq uint64, err error) {
 	return r.PublishAsync(ctx, OutgoingMessage{Topic: topic, Data: data, IfLast: &last}).Wait(ctx)
 }
 
-// addCondition makes m a conditional message.
+// addCondition adds headers to m so that it is stored only if the topic's newest message has the sequence number last.
+// It returns an error if the room or the cluster does not support conditions.
 func (r *Room) addCondition(ctx context.Context, m *nats.Msg, topic string, last uint64) error {
 	if r.encrypted { // readers would report the refused message as suppressed
 		return bus.E(bus.Invalid, "room %s is encrypted, and takes no conditional messages", r.id)
@@ -80,7 +83,8 @@ func (r *Room) addCondition(ctx context.Context, m *nats.Msg, topic string, last
 	return bus.CheckHeaders(m.Header)
 }
 
-// topicChangedError returns the error for an acknowledgement that says that a condition has failed, or nil.
+// topicChangedError returns an error that wraps ErrTopicChanged if ack reports that the condition of a conditional
+// publish failed. Otherwise it returns nil.
 func (r *Room) topicChangedError(ack bus.Recorded, topic string) error {
 	last, failed := strings.CutPrefix(ack.Detail, "wrong last sequence: ")
 	if !failed || ack.Code != bus.Conflict {
@@ -94,9 +98,9 @@ func (r *Room) topicChangedError(ack bus.Recorded, topic string) error {
 	return e.WithHint("unibusctl room last %s %s", r.id, topic)
 }
 
-// lockTopic waits until no other message of a topic is in flight, and blocks later ones until s is
-// complete. In a state room the last stored message wins, so a retry must not overtake a newer
-// value.
+// lockTopic waits until no other message on the topic of s is in flight, and blocks later ones until s is complete. It
+// is used in state rooms, which keep only the last stored message of a topic: there, a retried old value must not
+// overwrite a newer one.
 func (r *Room) lockTopic(ctx context.Context, s *PublishFuture) error {
 	for {
 		other, busy := r.topicsInFlight.LoadOrStore(s.topic, s)
@@ -111,8 +115,8 @@ func (r *Room) lockTopic(ctx context.Context, s *PublishFuture) error {
 	}
 }
 
-// skipSuperseded advances to a message of a state room. Absent messages before it were replaced,
-// and do not count as lost.
+// skipSuperseded advances the next expected sequence number to to, without reporting a gap. It is used in state rooms,
+// where missing messages have been replaced by newer ones and are not lost.
 func (a *sequencer) skipSuperseded(to uint64) {
 	for seq := range a.pending {
 		if seq < to {

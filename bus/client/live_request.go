@@ -13,11 +13,11 @@ import (
 	"unibus.internal/bus"
 )
 
-// maxRequestTimeout is how long the gateway passes on the responses to a request.
+// maxRequestTimeout is the longest that a live request can last. After that, the nodes stop forwarding its responses.
 const maxRequestTimeout = time.Minute
 
-// ErrNoResponders is the cause of the Unavailable with which a live request fails at once, because nobody subscribes to
-// its topic. Test for it with errors.Is.
+// ErrNoResponders means that a live request (see Room.RequestMany) failed at once because nobody subscribes to its
+// topic. It is wrapped in a bus.Unavailable error. Test for it with errors.Is.
 var ErrNoResponders = errors.New("no responders")
 
 // ResponseError is a failure that a responder has reported, with Room.ReplyError or as a NATS micro service.
@@ -28,8 +28,8 @@ type ResponseError struct {
 
 func (e *ResponseError) Error() string { return e.Description + " (" + strconv.Itoa(e.Code) + ")" }
 
-// Err returns the failure that a response reports, or nil. The error wraps a *ResponseError. It is Invalid for the codes
-// 400 to 499, and otherwise Internal.
+// Err returns the failure that a responder reported in this response, or nil. The error is a *bus.Error that wraps a
+// *ResponseError. Its code is bus.Invalid for response codes 400 to 499, and bus.Internal otherwise.
 func (m Message) Err() error {
 	description, number := m.Header.Get(bus.ServiceErrorHeader), m.Header.Get(bus.ServiceErrorCodeHeader)
 	if description == "" && number == "" {
@@ -46,7 +46,7 @@ func (m Message) Err() error {
 
 // RequestOptions configures Room.RequestMany.
 type RequestOptions struct {
-	// Header has the headers of the request. The gateway drops those that begin with Nats-.
+	// Header holds the request's headers. The nodes drop those whose names begin with Nats-.
 	Header nats.Header
 	// Max ends the request after this many responses. 0 means no limit.
 	Max int
@@ -55,8 +55,9 @@ type RequestOptions struct {
 	Idle time.Duration
 }
 
-// RequestOne sends a live request, and returns the first response. If that reports a failure, the error is its Err.
-// RequestMany has the details and the other errors.
+// RequestOne sends a live request, which is not stored and reaches only current responders, and returns the first
+// response. If the response reports a failure, RequestOne also returns the response's Err. See RequestMany for details
+// and other errors.
 func (r *Room) RequestOne(ctx context.Context, topic string, data []byte) (response Message, err error) {
 	for response, err = range r.RequestMany(ctx, topic, data, RequestOptions{Max: 1}) {
 		if err == nil {
@@ -66,16 +67,17 @@ func (r *Room) RequestOne(ctx context.Context, topic string, data []byte) (respo
 	return response, err
 }
 
-// RequestMany sends a live request when the iteration begins, and yields the responses as they arrive. It ends as opts
-// says, at the deadline of ctx, or after a minute. An error is always the last value.
+// RequestMany returns an iterator that sends a live request and yields the responses as they arrive. The request is
+// sent when iteration begins. Iteration ends when a limit in opts is reached, at the deadline of ctx, or after a
+// minute. An error is always the last value.
 //
-// A live request goes to the writers who subscribe to its topic at that moment, with SubscribeRequests or any NATS
-// client. It is delivered at most once, and never stored. Only the requester receives the responses. Their Sender is
-// proven, or zero if the responder has not used its name, as is usual for other NATS clients.
+// A live request goes to the room's writers who subscribe to its topic at that moment, with SubscribeRequests or any
+// NATS client. It is delivered at most once, and never stored. Only the requester receives the responses. A response's
+// Sender is authentic, or zero if the responder did not identify itself, as is usual for other NATS clients.
 //
-// The error is Unavailable if no response arrives in time, and at once if there are no responders: see ErrNoResponders.
-// It is Forbidden if the user may not write in the room. It is Invalid in an encrypted room, and Conflict in a cluster
-// below level 8; Request works in both.
+// The iterator yields a bus.Unavailable error if no response arrives in time, or at once if there are no responders
+// (see ErrNoResponders). It yields bus.Forbidden if the user may not write in the room, bus.Invalid in an encrypted
+// room, and bus.Conflict if the cluster is below storage format level 8. Request works in the last two cases.
 func (r *Room) RequestMany(ctx context.Context, topic string, data []byte, opts RequestOptions) iter.Seq2[Message, error] {
 	return func(yield func(Message, error) bool) {
 		ctx, cancel := context.WithTimeout(ctx, maxRequestTimeout)
@@ -134,8 +136,8 @@ func errNoLiveRequests() error {
 		WithHint("unibusctl cluster status")
 }
 
-// sendUntilDelivered returns the first response. It sends the request again only if it has certainly reached no
-// responder, as while the gateway of a node restarts.
+// sendUntilDelivered sends the request and returns the first response. It resends only if the request certainly reached
+// no responder, for example while the node service that forwards requests is restarting.
 func (q *liveRequest) sendUntilDelivered(ctx context.Context) (Message, error) {
 	c, started := q.room.conn, time.Now()
 	for wait := minRetryDelay; ; wait = min(2*wait, maxRetryDelay) {
@@ -178,7 +180,8 @@ func (q *liveRequest) attempt(ctx context.Context) (response Message, again bool
 	}
 }
 
-// nextResponse waits for a further response. The error wraps context.DeadlineExceeded if the time is over.
+// nextResponse waits for the next response, for at most idle if idle is positive. On a timeout, the error wraps
+// context.DeadlineExceeded.
 func (q *liveRequest) nextResponse(ctx context.Context, idle time.Duration) (Message, error) {
 	if idle > 0 {
 		var cancel context.CancelFunc
@@ -228,7 +231,8 @@ func (c *Conn) publishLive(ctx context.Context, m *nats.Msg) (denied <-chan stru
 	return denied, err
 }
 
-// explainDenial returns why the server refuses live requests in a room, or nil if a later attempt may succeed.
+// explainDenial finds out why the server denied a live request, or a subscription to such requests, in room. It returns
+// an error if the cluster does not support them or the user may not write in the room, and nil if a retry may succeed.
 func (c *Conn) explainDenial(ctx context.Context, room bus.RoomID, started time.Time) error {
 	refused, err := c.isSubscriptionRefused(ctx, serviceProbeSubject)
 	switch {

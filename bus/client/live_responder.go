@@ -16,11 +16,14 @@ import (
 )
 
 const (
-	// serviceProbeSubject is a subject to which a connection may subscribe if, and only if, it has the rights of level 8.
+	// serviceProbeSubject is used to detect whether the cluster supports queues and live requests. A connection may
+	// subscribe to it only if it has the permissions that storage format level 8 introduced.
 	serviceProbeSubject = "$SRV._probe"
-	// maxQueueNameLength leaves room for a name that begins with an nkey.
+	// maxQueueNameLength is the maximum length of a queue group name. It leaves room for a name that begins with an
+	// nkey.
 	maxQueueNameLength = 128
-	// maxErrorDescription keeps the headers of a response below the gateway's limit.
+	// maxErrorDescription is the maximum length of the description in Room.ReplyError. It keeps the response's headers
+	// below the size that the nodes accept.
 	maxErrorDescription = 1000
 )
 
@@ -33,8 +36,9 @@ type ResponderOptions struct {
 	Queue string
 }
 
-// SubscribeRequests receives the live requests of a room until Unsubscribe, and calls handler with one at a time. Respond
-// with Reply or ReplyError, within a minute and from any goroutine. ctx limits only the call of SubscribeRequests.
+// SubscribeRequests subscribes to the room's live requests, those sent with RequestOne or RequestMany, until
+// Unsubscribe. It calls handler with one request at a time. Respond with Reply or ReplyError within a minute, from any
+// goroutine. ctx limits only the call of SubscribeRequests.
 //
 // Only writers receive live requests, and only while they are connected. The errors are those of RequestMany.
 func (r *Room) SubscribeRequests(ctx context.Context, opts ResponderOptions, handler func(Message)) (*Subscription, error) {
@@ -64,8 +68,8 @@ func (r *Room) SubscribeRequests(ctx context.Context, opts ResponderOptions, han
 	return sub, nil
 }
 
-// awaitResponderRights returns when the connection may subscribe to the requests of the room. A user who has just become
-// a writer needs a handover first.
+// awaitResponderRights waits until the connection has permission to subscribe to the room's requests. A user who has
+// just become a writer gets that permission only after the Conn has reconnected.
 func (r *Room) awaitResponderRights(ctx context.Context) error {
 	// A request has a sender and a topic, so none arrives here.
 	probe := strings.TrimSuffix(bus.RequestSubscribe(r.id), ">") + "_probe"
@@ -106,8 +110,8 @@ func (c *Conn) isSubscriptionRefused(ctx context.Context, subject string) (refus
 	return refused, err
 }
 
-// ReplyError responds to a live request with a failure, as a NATS micro service does. code is like an HTTP status, and
-// data may be nil. The error is Invalid if the message is no live request of this room.
+// ReplyError responds to the live request to with a failure, as a NATS micro service does. code is like an HTTP status,
+// and data may be nil. ReplyError returns a bus.Invalid error if the message is not a live request of this room.
 func (r *Room) ReplyError(ctx context.Context, to Message, code int, description string, data []byte) error {
 	description = strings.Map(func(c rune) rune {
 		if unicode.IsControl(c) {
@@ -121,7 +125,7 @@ func (r *Room) ReplyError(ctx context.Context, to Message, code int, description
 	})
 }
 
-// respond sends the response to a live request, under the user's name.
+// respond publishes a response to the live request to, on a subject that identifies this user as the responder.
 func (r *Room) respond(ctx context.Context, to Message, data []byte, header nats.Header) error {
 	subject, ok := bus.ResponseSubject(r.id, r.conn.key, to.replySubject)
 	if !ok {

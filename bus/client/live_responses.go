@@ -12,11 +12,12 @@ import (
 	"unibus.internal/bus"
 )
 
-// maxSeenResponses limits the memory that a responder can fill with invented message ids.
+// maxSeenResponses limits how many response ids a request remembers for deduplication, so that a responder cannot
+// exhaust memory with made-up ids.
 const maxSeenResponses = 64 << 10
 
-// responseInbox receives the responses to all live requests of a Conn. Its subscription moves with the Conn, so a
-// request outlasts a handover. The zero value is ready to use.
+// responseInbox receives the responses to all live requests of a Conn. Its subscription moves when the Conn switches to
+// a new NATS connection, so pending requests survive the switch. The zero value is ready to use.
 type responseInbox struct {
 	senders bus.Senders
 
@@ -94,8 +95,8 @@ func (q *responseQueue) close() {
 	delete(q.inbox.queues, q.id)
 }
 
-// next returns the oldest response, and waits for one if necessary. Responses that have arrived in time are returned
-// even if ctx has ended since. The error is errDenied if denied is closed.
+// next removes and returns the oldest queued response, and waits for one if necessary. A response that arrived in time
+// is returned even if ctx has ended since. If the channel denied is closed during the wait, next returns errDenied.
 func (q *responseQueue) next(ctx context.Context, c *Conn, denied <-chan struct{}) (*nats.Msg, error) {
 	for {
 		if ctx.Err() != nil {

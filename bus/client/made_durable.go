@@ -6,9 +6,9 @@ import (
 	"unibus.internal/bus"
 )
 
-// upgradeRoomsMadeDurable makes each open Room that has become durable since it was opened wait for
-// acks. Otherwise Publish would report success for messages that a failing node loses. The caller
-// holds mu.
+// upgradeRoomsMadeDurable finds the open Rooms that have been made durable since they were opened, and makes their
+// publishes wait for storage acknowledgements. Otherwise Publish would report success for messages that a failing node
+// loses. The caller holds mu.
 func (c *Conn) upgradeRoomsMadeDurable() {
 	c.openRooms.Range(func(_, value any) bool {
 		r := value.(*Room)

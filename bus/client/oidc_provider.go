@@ -70,8 +70,8 @@ func FindProvider(ctx context.Context, o bus.SSOOffer) (Provider, error) {
 	return p, nil
 }
 
-// Exchange posts a form to the provider's token endpoint. The error is Unauthenticated if the provider
-// rejects it, and Unavailable if the provider does not respond.
+// Exchange posts form to the provider's token endpoint and returns the issued tokens. It returns a bus.Unauthenticated
+// error if the provider rejects the form, and a bus.Unavailable error if the provider does not respond.
 func (p Provider) Exchange(ctx context.Context, form url.Values) (t Tokens, err error) {
 	form.Set("client_id", p.ClientID)
 	if p.ClientSecret != "" {

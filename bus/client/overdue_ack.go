@@ -20,29 +20,32 @@ import (
 // because all copies have the same id.
 
 const (
-	// overdueInterval is the time between the steps for a message without a confirmation.
+	// overdueInterval is the time between recovery attempts, such as pinging the server or resending, for a message
+	// whose acknowledgement is overdue.
 	overdueInterval = 500 * time.Millisecond
 	// pingTimeout is how long the connected server may take to answer a ping while an ack is overdue.
 	pingTimeout = 750 * time.Millisecond
-	// minFailoverInterval keeps a client on a slow link from changing servers all the time.
+	// minFailoverInterval is the minimum time between two moves away from an unresponsive server. It keeps a client on
+	// a slow link from switching servers constantly.
 	minFailoverInterval = 30 * time.Second
-	// silentFlushTimeout replaces handoverTimeout when the client leaves a silent server.
+	// silentFlushTimeout limits the final flush of a connection whose server has stopped responding. It is used instead
+	// of the longer handoverTimeout.
 	silentFlushTimeout = 50 * time.Millisecond
 )
 
-// subjectCopies is how many copies of an overdue message are published over NATS at each step. Each
-// copy reaches a frozen recorder with a chance of one in three, so fewer than one message in 10,000
-// loses the original and all copies. In a room that was not always durable the copies start later,
-// because subscribers from that time receive every copy.
+// subjectCopies is how many copies of an unacknowledged message to publish over NATS at each retry step. If one of the
+// three nodes is frozen, each copy goes to it with a chance of one in three, so fewer than one message in 10,000 loses
+// the original and all copies. subjectCopiesOncePlain is for rooms that were made durable after their creation. Its
+// copies start later, because subscribers from before that change receive every copy.
 var (
 	subjectCopies          = [...]int{0, 2, 2, 3, 3}
 	subjectCopiesOncePlain = [...]int{0, 0, 1, 3, 4}
 )
 
-// elapsed returns the time since Dial. Unlike a time.Time, it fits into an atomic.
+// elapsed returns the time since Dial. It serves as a timestamp that, unlike a time.Time, fits into an atomic integer.
 func (c *Conn) elapsed() time.Duration { return time.Since(c.dialedAt) }
 
-// latestTime is a result of Conn.elapsed that only moves forward.
+// latestTime is an atomic timestamp that only moves forward. Its values come from Conn.elapsed.
 type latestTime struct{ at atomic.Int64 }
 
 func (l *latestTime) load() time.Duration { return time.Duration(l.at.Load()) }
@@ -53,7 +56,7 @@ func (l *latestTime) advance(to time.Duration) {
 	}
 }
 
-// repeater repeats the message of one attempt while its confirmation is overdue.
+// repeater sends extra copies of a message while the acknowledgement of a publish attempt is overdue.
 type repeater struct {
 	room    *Room
 	message *nats.Msg
@@ -66,7 +69,8 @@ type repeater struct {
 	cancel     context.CancelFunc // nil before the first copy
 }
 
-// step is called every overdueInterval until the attempt ends.
+// step makes one attempt to recover an unacknowledged message. It pings the server if the message may not have reached
+// it, and sends copies if the message seems lost. It is called every overdueInterval until the publish attempt ends.
 func (p *repeater) step(ctx context.Context) {
 	r, c, step := p.room, p.room.conn, p.steps
 	p.steps++
@@ -103,8 +107,9 @@ func (p *repeater) step(ctx context.Context) {
 	}
 }
 
-// seemsLost reports whether a later message has been confirmed, or this is the oldest one. If all
-// are late, the room is slow, and only the oldest is repeated: more copies would slow it further.
+// seemsLost reports whether the unacknowledged message is worth resending: either a message sent after it has been
+// acknowledged, or it is the oldest one in flight. If all messages are late, the room is merely slow. Only the oldest
+// is then resent, because more copies would slow the room further.
 func (p *repeater) seemsLost() bool {
 	r := p.room
 	if r.lastAckedSend.load() > max(p.attempt.sentAt, p.lastCopyAt) {
@@ -115,8 +120,9 @@ func (p *repeater) seemsLost() bool {
 	return r.lowestUnacked() == p.number
 }
 
-// awaitCopyAck passes the confirmation of a copy on to the attempt. It ignores refusals, because a room
-// refuses a copy while it stores another one.
+// awaitCopyAck waits in the background for the acknowledgement of the resent copy q, and delivers it as the result of
+// the original attempt. It ignores errors, because a room refuses a copy while it is storing another copy of the same
+// message.
 func (p *repeater) awaitCopyAck(ctx context.Context, q *pendingAck) {
 	if p.cancel == nil {
 		p.waitCtx, p.cancel = context.WithCancel(ctx)
@@ -135,7 +141,7 @@ func (p *repeater) awaitCopyAck(ctx context.Context, q *pendingAck) {
 	}()
 }
 
-// stop ends the attempt. It reports whether copies were sent.
+// stop stops waiting for the acknowledgements of resent copies. It reports whether any copies were sent.
 func (p *repeater) stop() bool {
 	if p.cancel != nil {
 		p.cancel()
@@ -143,8 +149,8 @@ func (p *repeater) stop() bool {
 	return p.cancel != nil
 }
 
-// ping finds out in the background whether a server responds. With failover, the Conn moves to
-// another server if it does not.
+// ping checks in the background whether the server of l responds. If it does not and failover is true, the Conn moves
+// to another server.
 func (c *Conn) ping(l *serverConn, failover bool) {
 	if !l.pinging.CompareAndSwap(false, true) {
 		return

@@ -15,10 +15,9 @@ import (
 	"unibus.internal/bus/sig"
 )
 
-// Profile holds a user's connection settings: the addresses of the cluster, its CA and the user's key.
-// It is stored as profile.json in a directory of its own. That file may contain relative paths, and
-// here all paths are absolute. unibusctl join creates a profile, and OpenProfile and Environment read
-// it.
+// Profile holds a user's connection settings: the addresses of the cluster, its CA and the user's key. It is stored as
+// profile.json in a directory of its own. Paths may be relative in that file, but are always absolute in a Profile.
+// unibusctl join creates a profile, and OpenProfile and Environment read it.
 type Profile struct {
 	Name string `json:"-"` // name of the directory
 	Dir  string `json:"-"`
@@ -31,8 +30,8 @@ type Profile struct {
 	OpsSeed  string   `json:"ops_seed,omitempty"` // seed file of a cluster operator, for unibusctl --direct
 	Invite   string   `json:"invite,omitempty"`   // id of the invite that created the profile
 
-	// Nodes has the addresses that the nodes have announced, by name. APIURLs and NATSURLs follow their
-	// changes, unless FixedAddresses is set: see Config.Profile.
+	// Nodes maps each node's name to the addresses that it has announced. When these change, APIURLs and NATSURLs are
+	// updated too, unless FixedAddresses is set. See Config.Profile.
 	Nodes          map[string]NodeAddresses `json:"nodes,omitempty"`
 	FixedAddresses bool                     `json:"fixed_addresses,omitempty"`
 }
@@ -57,9 +56,9 @@ func ProfilesDir(getenv func(string) string) string {
 	return ""
 }
 
-// ProfileDir returns the directory of a profile, which need not exist. A name with a
-// slash is the directory itself. The error is Invalid if the name is not allowed, or
-// if there is no ProfilesDir.
+// ProfileDir returns the directory of the named profile. The directory need not exist. A name that contains a slash is
+// treated as the directory's path. ProfileDir returns a bus.Invalid error if the name is not allowed, or if ProfilesDir
+// is empty.
 func ProfileDir(getenv func(string) string, name string) (string, error) {
 	if strings.ContainsRune(name, '/') {
 		return filepath.Abs(name)
@@ -74,10 +73,9 @@ func ProfileDir(getenv func(string) string, name string) (string, error) {
 	return filepath.Join(dir, name), nil
 }
 
-// OpenProfile reads the profile with that name. If name is empty, it reads the one
-// that UNIBUS_PROFILE names, or else the selected one. If there is none, it returns an
-// empty Profile. The error is NotFound if there is no profile of that name, and
-// Invalid if it cannot be read.
+// OpenProfile reads the named profile. An empty name defaults to $UNIBUS_PROFILE, and then to the selected profile. If
+// neither is set, OpenProfile returns an empty Profile. It returns a bus.NotFound error if the profile does not exist,
+// and a bus.Invalid error if it cannot be read.
 func OpenProfile(getenv func(string) string, name string) (Profile, error) {
 	name = cmp.Or(name, getenv("UNIBUS_PROFILE"))
 	if name == "" {
@@ -168,8 +166,8 @@ var profileKeys = map[string]bool{
 
 func (p *Profile) files() []*string { return []*string{&p.CA, &p.Identity, &p.Trust, &p.OpsSeed} }
 
-// SignIn returns the path of the file that has the refresh token of a single sign-on account, which
-// need not exist. It is empty for an empty Profile.
+// SignIn returns the path of the file that stores the profile's single sign-on refresh token. The file need not exist.
+// For an empty Profile, SignIn returns "".
 func (p Profile) SignIn() string {
 	if p.Dir == "" {
 		return ""
@@ -177,8 +175,7 @@ func (p Profile) SignIn() string {
 	return filepath.Join(p.Dir, SignInFile)
 }
 
-// Profiles returns all profiles of the person, sorted by name. It omits those that
-// cannot be read.
+// Profiles returns all profiles in ProfilesDir, sorted by name. It omits those that cannot be read.
 func Profiles(getenv func(string) string) ([]Profile, error) {
 	dir := ProfilesDir(getenv)
 	if dir == "" {
@@ -221,8 +218,8 @@ func (p Profile) Save() error {
 	return nil
 }
 
-// SelectProfile makes a profile the default, for calls and commands that name none. It
-// returns Invalid for a directory, which only UNIBUS_PROFILE can select.
+// SelectProfile makes the named profile the default for calls and commands that specify none. It returns a bus.Invalid
+// error if name is a directory path, which only UNIBUS_PROFILE can select.
 func SelectProfile(getenv func(string) string, name string) error {
 	dir, err := ProfileDir(getenv, name)
 	if err == nil && strings.ContainsRune(name, '/') {
@@ -251,9 +248,9 @@ func SelectProfile(getenv func(string) string, name string) error {
 //	UNIBUS_NATS_URL  tls://host:port of each server, separated by commas
 //	UNIBUS_API_URL   https://host:port of each node, separated by commas
 //
-// The error is Invalid if a value is missing or wrong, and NotFound if there is no
-// profile of that name. Environment does not set DialConfig.Keys. A program that uses
-// encrypted rooms makes them with NewKeys.
+// Environment returns a bus.Invalid error if a value is missing or wrong, and a
+// bus.NotFound error if the named profile does not exist. It does not set DialConfig.Keys;
+// a program that uses encrypted rooms creates its Keys with NewKeys.
 func Environment(getenv func(string) string) (DialConfig, error) {
 	p, err := OpenProfile(getenv, "")
 	if err != nil {

@@ -16,7 +16,8 @@ import (
 )
 
 const (
-	// headStart is how long the way that has worked last is tried alone.
+	// headStart is how long the preferred way of connecting is tried alone, before an alternative such as a proxy or
+	// WebSocket is tried in parallel.
 	headStart = 300 * time.Millisecond
 	// maxProxyResponseSize limits the response to CONNECT.
 	maxProxyResponseSize = 16 << 10
@@ -33,8 +34,8 @@ func (r *routes) proxyFor(address string) (*url.URL, error) {
 	return r.proxy(&http.Request{URL: &url.URL{Scheme: "https", Host: address}})
 }
 
-// dialTLS implements DialTLS. A way has worked only once the server has proven who it is, because some
-// firewalls accept every connection.
+// dialTLS opens a TLS connection to address, directly or through the proxy, and remembers which way worked. A way is
+// considered working only after the TLS handshake succeeds, because some firewalls accept every TCP connection.
 func (r *routes) dialTLS(ctx context.Context, address string, config *tls.Config) (*tls.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout+tlsTimeout)
 	defer cancel()
@@ -71,7 +72,7 @@ func (r *routes) dialTLS(ctx context.Context, address string, config *tls.Config
 	return conn, nil
 }
 
-// startTLS makes the handshake, and closes conn if it fails.
+// startTLS performs a client TLS handshake on conn. It closes conn if the handshake fails.
 func startTLS(ctx context.Context, conn net.Conn, address string, config *tls.Config) (*tls.Conn, error) {
 	config, _ = loadTLSConfig(config, "") // a copy
 	host, _, _ := net.SplitHostPort(address)
@@ -129,8 +130,9 @@ func requestTunnel(conn net.Conn, user *url.Userinfo, address string) error {
 	return nil
 }
 
-// dialFirst starts the dials in order, each after a delay or when one has failed, and returns the first
-// connection and its index. It closes the others. If all fail, it returns their errors, in order.
+// dialFirst races the dials and returns the first connection that succeeds, with its index. It starts them in order,
+// each after delay or as soon as an earlier one fails. It closes any other connections. If all dials fail, it returns
+// their errors, in order.
 func dialFirst[C io.Closer](
 	ctx context.Context, delay time.Duration, dials []func(context.Context) (C, error),
 ) (conn C, index int, errs []error) {

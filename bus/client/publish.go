@@ -21,35 +21,36 @@ import (
 type OutgoingMessage struct {
 	Topic string // one or more tokens, such as log.n1
 	Data  []byte
-	// ID lets a program repeat a message after a restart: the room stores messages of
-	// one user with the same ID only once within two minutes. It has up to 64
-	// characters of a-z A-Z 0-9 _ - . and a colon. If it is empty, PublishAsync makes a new
-	// one. In a durable room, the first message with an ID is sent alone, and so is
-	// each one after a repetition or an error.
+	// ID is an optional deduplication key, which lets a program resend a message after a restart. Within two minutes,
+	// the room stores only one message per user and ID. An ID has up to 64 characters from a-z A-Z 0-9 _ - . and the
+	// colon. If ID is empty, PublishAsync generates one.
+	//
+	// In a durable room, the first message with a caller-supplied ID is sent alone, with no other message in flight. So
+	// is the next such message after a duplicate or an error.
 	ID string
 	// Header may contain headers whose names begin with Unibus-, and traceparent, tracestate and
 	// Content-Type. Each has one value, which is a line of ASCII. It is not encrypted.
 	Header nats.Header
-	// IfLast, if not nil, is the condition of Room.CompareAndPublish. Such a message is sent alone.
+	// IfLast, if not nil, makes the publish conditional, as described at Room.CompareAndPublish. A conditional message
+	// is sent with no other message in flight.
 	IfLast *uint64
 }
 
-// Publish sends a message. In a durable room, it returns when a majority of the nodes has stored the
-// message, with its sequence number. It sends the message again until it gets a response or ctx ends.
-// After that the message may or may not be stored, and the error is Unavailable. The error is Conflict
-// if the message is not stored because the room or the sender's share of it is full, or the room has
-// lost its messages: see ErrRoomFull.
+// Publish sends a message to the room. It returns a bus.Forbidden error if the user may not write there.
 //
-// In other rooms Publish returns 0 when a server has received the message, and sends
-// nothing twice: see Conn.Publish. The error is Forbidden if the user may not write in
-// the room.
+// In a durable room, Publish returns the message's sequence number once a majority of the nodes has stored it. It
+// resends the message until it gets a response or ctx ends. If ctx ends first, it returns a bus.Unavailable error, and
+// the message may or may not be stored. A bus.Conflict error means that the message was not stored: the room or the
+// sender's share of it is full, or the room has lost its messages. See ErrRoomFull.
+//
+// In other rooms, Publish returns 0 once a server has received the message, and never sends it twice. See Conn.Publish.
 func (r *Room) Publish(ctx context.Context, topic string, data []byte) (seq uint64, err error) {
 	return r.PublishAsync(ctx, OutgoingMessage{Topic: topic, Data: data}).Wait(ctx)
 }
 
-// ErrRoomFull is the cause of a Conflict with which a durable room refuses a message for now: the
-// room or the sender's share of it is full, or the room waits for a restore. Test for it with
-// errors.Is. A later attempt can succeed.
+// ErrRoomFull is wrapped in the bus.Conflict error returned when a durable room temporarily refuses messages. Either
+// the room or the sender's share of it is full, or the room is waiting for a restore. Test for it with errors.Is. A
+// later attempt can succeed.
 var ErrRoomFull = errors.New("the room takes no more messages now")
 
 // PublishFuture is the pending result of Room.PublishAsync.
@@ -67,8 +68,8 @@ type PublishFuture struct {
 	lastErr     atomic.Pointer[error] // the reason why the last attempt failed; nil: none has
 }
 
-// Wait waits for the message and returns the same results as Room.Publish. It returns
-// Unavailable if ctx ends first; the message may still be sent then.
+// Wait blocks until the publish has finished, and returns the same results as Room.Publish. If ctx ends first, Wait
+// returns a bus.Unavailable error, and the message may still be sent.
 func (s *PublishFuture) Wait(ctx context.Context) (seq uint64, err error) {
 	select {
 	case <-s.done:
@@ -109,7 +110,7 @@ func (s *PublishFuture) errUnconfirmed(end error) error {
 	return e
 }
 
-// withLastError adds the reason why the last attempt failed to the error of a context.
+// withLastError returns the context error end, combined with the error of the last failed attempt if there was one.
 func (s *PublishFuture) withLastError(end error) error {
 	if last := s.lastErr.Load(); last != nil {
 		return fmt.Errorf("%w: %w", *last, end)
@@ -174,10 +175,10 @@ func (r *Room) PublishAsync(ctx context.Context, o OutgoingMessage) *PublishFutu
 	return s
 }
 
-// acquireWindow waits for a slot in the send window. A message that may be a duplicate, or is conditional,
-// takes all slots: if the room does not take it, its number in this session is never stored. A later message that
-// was already in flight would mark that number as missing, and subscribers would hold it back for
-// reorderTimeout.
+// acquireWindow waits for a slot in the send window, which limits the messages in flight. A message that is conditional
+// or may be a duplicate takes all slots, so that it is sent alone. The room may decline to store such a message, which
+// leaves a gap in this sender's numbering. A later message already in flight would mark that number as missing, and
+// subscribers would delay the later message for reorderTimeout.
 func (r *Room) acquireWindow(ctx context.Context, s *PublishFuture) error {
 	if s.exclusive = s.conditional || s.hasCallerID && r.durable && !r.expectsFreshIDs.Load(); s.exclusive {
 		select {
@@ -213,7 +214,7 @@ func (r *Room) releaseWindow(places int) {
 	}
 }
 
-// unsealedMessage is a message of PublishAsync that has to be encrypted.
+// unsealedMessage is a message passed to PublishAsync that is waiting to be encrypted.
 type unsealedMessage struct {
 	ctx     context.Context
 	plain   seal.Plaintext
@@ -225,7 +226,8 @@ type unsealedMessage struct {
 // benefit from a shared one, but a message near the servers' size limit must not grow.
 const maxSharedSignatureSize = 8 << 10
 
-// countToSeal returns how many of the waiting messages are sealed next.
+// countToSeal returns how many messages from the front of waiting to encrypt next, under one shared signature. A
+// message larger than maxSharedSignatureSize is encrypted alone.
 func countToSeal(waiting []unsealedMessage) int {
 	n := min(len(waiting), seal.MaxBatchSize)
 	if large := slices.IndexFunc(waiting[:n], func(u unsealedMessage) bool {
@@ -236,8 +238,8 @@ func countToSeal(waiting []unsealedMessage) int {
 	return n
 }
 
-// sealPending encrypts and sends all waiting messages, in their order. Only one call at
-// a time may run. After Conn.Close it does not wait long for the keys of the room.
+// sealPending encrypts and sends all queued messages, in order. Only one call may run at a time. After Conn.Close, it
+// waits at most handoverTimeout for the room's keys.
 func (r *Room) sealPending() {
 	closing, end := context.WithCancel(context.WithoutCancel(r.conn.openCtx))
 	defer end()
@@ -264,15 +266,16 @@ func (r *Room) sealPending() {
 	}
 }
 
-// finishUnsent completes a message that holds a window slot but has no number in the session.
+// finishUnsent releases the send window slots of s and completes s with err. It is for messages that have not been
+// given a number in the sender's order.
 func (r *Room) finishUnsent(s *PublishFuture, err error) {
 	r.releaseWindow(s.windowSlots())
 	s.complete(0, err)
 }
 
-// sealAndSend encrypts and sends messages, except those whose context has ended. It returns the
-// messages that still have to be sent: the rest if the first one's context ends meanwhile, and all
-// of them if the key is not available yet.
+// sealAndSend encrypts and sends messages, and fails those whose context has ended. It returns the messages that the
+// caller must retry. If the room's key is not available yet, that is all of them. If the first message's context ends
+// during encryption, it is all but the first.
 func (r *Room) sealAndSend(closing context.Context, messages []unsealedMessage) (rest []unsealedMessage) {
 	messages = slices.DeleteFunc(messages, func(u unsealedMessage) bool {
 		err := u.ctx.Err()
@@ -319,7 +322,7 @@ func (r *Room) sealAndSend(closing context.Context, messages []unsealedMessage) 
 	return rest
 }
 
-// startSend makes the first attempt to send a message that holds a window slot. Retries run in the
+// startSend makes the first attempt to send m. s must already hold its slot in the send window. Retries run in the
 // background.
 func (r *Room) startSend(ctx context.Context, m *nats.Msg, s *PublishFuture) {
 	if !r.durable {
@@ -377,7 +380,8 @@ func (r *Room) startSend(ctx context.Context, m *nats.Msg, s *PublishFuture) {
 	}
 }
 
-// sendFirstAttempt sends a message to a durable room, over a publish stream if one is open.
+// sendFirstAttempt sends m to a durable room and returns its pending acknowledgement. It uses a publish stream (a
+// direct connection to a node) if one is open, and NATS otherwise.
 func (r *Room) sendFirstAttempt(m *nats.Msg) *pendingAck {
 	leader, _ := r.leader.Load().(string)
 	if w := r.conn.streams.streamTo(leader); w != nil {
@@ -388,8 +392,8 @@ func (r *Room) sendFirstAttempt(m *nats.Msg) *pendingAck {
 	return r.conn.sendForAck(r.id, m)
 }
 
-// lowestUnacked returns the lowest number of a message that is neither stored nor given
-// up, or the number of the next message. The caller holds mu.
+// lowestUnacked returns the sender-assigned number of the oldest message that is still in flight, that is, neither
+// stored nor abandoned. If there is none, it returns the number that the next message will get. The caller holds mu.
 func (r *Room) lowestUnacked() uint64 {
 	for ; r.base <= r.sent; r.base++ {
 		if _, under := r.unacked[r.base]; under {
@@ -399,7 +403,7 @@ func (r *Room) lowestUnacked() uint64 {
 	return r.base
 }
 
-// buildMessage returns the NATS message for o, not encrypted, and its topic.
+// buildMessage validates o, and returns its topic and the unencrypted NATS message for it.
 func (r *Room) buildMessage(o OutgoingMessage) (topic string, m *nats.Msg, err error) {
 	if topic, err = bus.ParseTopic(o.Topic); err != nil {
 		return "", nil, err
@@ -428,7 +432,8 @@ func (r *Room) buildMessage(o OutgoingMessage) (topic string, m *nats.Msg, err e
 	return topic, m, nil
 }
 
-// retryUntilStored sends a message again until it is stored or refused, or ctx ends.
+// retryUntilStored waits for the acknowledgement of attempt, and resends m until it is stored or refused, or ctx ends.
+// It returns the sequence number of the stored message.
 func (r *Room) retryUntilStored(ctx context.Context, m *nats.Msg, attempt *pendingAck, s *PublishFuture) (uint64, error) {
 	wait, started := minRetryDelay, time.Now()
 	firstSentAt := started

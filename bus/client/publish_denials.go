@@ -11,18 +11,19 @@ import (
 	"unibus.internal/bus"
 )
 
-// errDenied means that a server denies the user's messages to a room. A new write permission may just
-// not have reached it yet: see Conn.checkWriteDenied.
+// errDenied means that a server denied the user permission to publish to a room. The denial may be temporary, if a new
+// write permission has not reached the server yet; see Conn.checkWriteDenied.
 var errDenied = errors.New("the server refuses the message")
 
-// isReadOnlyError reports whether a message was not sent because the user could publish in no room
-// when the connection was made. The right to write may have come since, and then the next connection
-// accepts larger messages.
+// isReadOnlyError reports whether a publish failed because l is a read-only connection. A user who may publish in no
+// room gets a connection with a small payload limit, so the error is nats.ErrMaxPayload. If the user has since gained
+// write permission, the next connection accepts larger messages.
 func (l *serverConn) isReadOnlyError(err error) bool {
 	return errors.Is(err, nats.ErrMaxPayload) && l.nc.MaxPayload() == bus.MaxReaderPayload
 }
 
-// liveRequests takes the place of a room in publishDenials. One permission covers the live requests of all rooms.
+// liveRequests is the pseudo room id under which publishDenials records denied live requests. One entry suffices,
+// because one permission covers the live requests of all rooms.
 const liveRequests bus.RoomID = "_requests"
 
 // publishDenials records the rooms in which one connection may not publish. The server reports a
@@ -43,7 +44,8 @@ func (r *publishDenials) deniedChan(id bus.RoomID) <-chan struct{} {
 	return r.deniedChanLocked(id)
 }
 
-// deniedChanLocked returns the channel of a room. The caller holds mu.
+// deniedChanLocked returns the channel that is closed when a publish to room id is denied, and creates it if needed.
+// The caller holds mu.
 func (r *publishDenials) deniedChanLocked(id bus.RoomID) chan struct{} {
 	if r.rooms[id] == nil {
 		r.rooms[id] = make(chan struct{})
@@ -51,7 +53,8 @@ func (r *publishDenials) deniedChanLocked(id bus.RoomID) chan struct{} {
 	return r.rooms[id]
 }
 
-// recordError records an error that nats.go reports, if it is a refusal.
+// recordError records an asynchronous nats.go error if it is a permission violation, and marks the room that it names
+// as denied.
 func (r *publishDenials) recordError(err error) {
 	if !errors.Is(err, nats.ErrPermissionViolation) {
 		return
@@ -69,14 +72,16 @@ func (r *publishDenials) recordError(err error) {
 	r.setLast(err)
 }
 
-// setLast sets the newest refusal. The caller holds mu.
+// setLast records err as the most recent permission violation, and wakes the goroutines that wait for a change. The
+// caller holds mu.
 func (r *publishDenials) setLast(err error) {
 	r.last = err
 	close(r.changed)
 	r.changed = make(chan struct{})
 }
 
-// reset removes all refusals, because the next connection may have other permissions.
+// reset forgets all recorded denials. It is called on disconnect, because the next connection may have other
+// permissions.
 func (r *publishDenials) reset() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -84,8 +89,8 @@ func (r *publishDenials) reset() {
 	r.setLast(nil)
 }
 
-// waitForReports waits until nats.go has reported all refusals from before the last answered ping. It
-// returns whether messages to that room were refused.
+// waitForReports reports whether the server has denied a publish to room id. nats.go delivers permission errors
+// asynchronously, so it first waits for all errors that arrived before the last answered ping.
 func (r *publishDenials) waitForReports(ctx context.Context, nc *nats.Conn, id bus.RoomID) (refused bool) {
 	for {
 		newest := nc.LastError()

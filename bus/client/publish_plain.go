@@ -14,9 +14,9 @@ import (
 	"unibus.internal/bus"
 )
 
-// checkWriteDenied returns an error if the user may not write in a room. It is called after a
-// server has refused a message, or after nobody has answered it. Nil means that the
-// user may write, or that this is not known yet.
+// checkWriteDenied returns a bus.Forbidden error if the user may not write in room id. It returns nil if the user may
+// write, or if that is not known yet. It is called after a failed publish that began at started. refused is true if a
+// server denied the message, and false if nobody responded.
 func (c *Conn) checkWriteDenied(id bus.RoomID, started time.Time, refused bool) error {
 	notify(c.refreshSignal)
 	c.mu.Lock()
@@ -37,8 +37,8 @@ func (c *Conn) checkWriteDenied(id bus.RoomID, started time.Time, refused bool) 
 	return bus.E(bus.Forbidden, "you may not write into room %s", id).WithHint("unibusctl room show %s", id)
 }
 
-// lockForPublish read-locks publishMu, or returns the error of ctx. If the old server does not
-// respond, a handover holds that lock for many seconds.
+// lockForPublish read-locks publishMu, or returns the error of ctx if ctx ends first. The wait can take many seconds
+// while the Conn is moving away from an unresponsive server.
 func (c *Conn) lockForPublish(ctx context.Context) error {
 	for !c.publishMu.TryRLock() {
 		if !sleep(ctx, 5*time.Millisecond) {
@@ -48,9 +48,9 @@ func (c *Conn) lockForPublish(ctx context.Context) error {
 	return nil
 }
 
-// publishPlain publishes a message to a room that is not durable, after waiting for a connection if
-// necessary. The caller must call waitReceipt, which returns when the server has received the message.
-// A handover waits for that call.
+// publishPlain publishes a message to a room that is not durable, and first waits for a connection if necessary. On
+// success the caller must call waitReceipt, which blocks until the server has received the message. Until then, the
+// Conn cannot switch to a new NATS connection.
 func (c *Conn) publishPlain(ctx context.Context, id bus.RoomID, m *nats.Msg) (waitReceipt func(context.Context) error, err error) {
 	var l *serverConn
 	var before uint64
@@ -85,8 +85,7 @@ func (c *Conn) publishPlain(ctx context.Context, id bus.RoomID, m *nats.Msg) (wa
 	}, nil
 }
 
-// errNotReceived returns the error of a message to a room that is not durable, if no server has
-// confirmed it.
+// errNotReceived returns the error for a message whose receipt no server has confirmed, in a room that is not durable.
 func errNotReceived(id bus.RoomID, why error) error {
 	return bus.E(bus.Unavailable, "the members of room %s may or may not have received the message: no server has confirmed it: %w",
 		id,
@@ -94,8 +93,8 @@ func errNotReceived(id bus.RoomID, why error) error {
 		WithHint("send it again if twice is better than never")
 }
 
-// awaitReceipt waits until a server has received a message. It sends the message again only
-// after a refusal, because such a room delivers each message at most once.
+// awaitReceipt waits until a server has received m, a message to a room that is not durable. It resends m only if the
+// server denied it, because such a room must deliver each message at most once.
 func (c *Conn) awaitReceipt(ctx context.Context, id bus.RoomID, m *nats.Msg, waitReceipt func(context.Context) error) error {
 	wait, started := minRetryDelay, time.Now()
 	for {
@@ -120,14 +119,13 @@ func (c *Conn) awaitReceipt(ctx context.Context, id bus.RoomID, m *nats.Msg, wai
 	}
 }
 
-// Publish sends a message to a room that is neither durable nor encrypted, and returns
-// when a server has received it. While no server can be reached, Publish waits. If ctx
-// ends before that, nothing was sent, and the error is Unavailable.
+// Publish sends a message to a room that is neither durable nor encrypted, and returns when a server has received it.
+// While no server can be reached, Publish waits. If ctx ends during that wait, nothing was sent, and Publish returns a
+// bus.Unavailable error.
 //
-// Publish returns Forbidden if the user may not write in the room. It returns
-// Unavailable if the connection breaks before the server has confirmed the message.
-// The room may then have received it, and Publish does not send it again. Room.PublishAsync
-// does not wait for the server.
+// Publish returns a bus.Forbidden error if the user may not write in the room. It returns a bus.Unavailable error if
+// the connection breaks before the server has confirmed the message. The room may then have received the message, and
+// Publish does not resend it. To publish without waiting for the server, use Room.PublishAsync.
 func (c *Conn) Publish(ctx context.Context, room bus.RoomID, topic string, data []byte) error {
 	topic, err := bus.ParseTopic(topic)
 	if err == nil {
@@ -152,8 +150,8 @@ func (c *Conn) Publish(ctx context.Context, room bus.RoomID, topic string, data 
 	return c.awaitReceipt(ctx, room, m, waitReceipt)
 }
 
-// checkPlaintextAllowed returns an error if the client remembers the room as encrypted, whatever the
-// servers say now. It looks up each other room once.
+// checkPlaintextAllowed returns an error if the trust store knows room as encrypted, whatever the servers now claim. A
+// successful check is cached.
 func (c *Conn) checkPlaintextAllowed(room bus.RoomID) error {
 	if _, looked := c.plaintextRooms.Load(room); looked {
 		return nil

@@ -23,37 +23,39 @@ import (
 )
 
 const (
-	// A Conn opens a publish stream after streamOpenThreshold messages that are less than
-	// streamBurstGap apart.
+	// streamOpenThreshold and streamBurstGap determine when a Conn opens a publish stream (a direct connection to a
+	// node): after streamOpenThreshold messages that are less than streamBurstGap apart.
 	streamOpenThreshold, streamBurstGap = 16, time.Second
-	// streamSilenceTimeout is how long the node may be silent while an ack is outstanding. After that,
-	// messages go over NATS until the node responds again. The stream is closed only after
-	// streamReadTimeout, because new streams would add load to a busy machine.
+	// streamSilenceTimeout is how long a publish stream may be silent while an ack is outstanding. After that, messages
+	// go over NATS until the node responds again. The stream is closed only after streamReadTimeout, because new
+	// streams would add load to a busy machine.
 	streamSilenceTimeout, streamReadTimeout = 500 * time.Millisecond, 5 * time.Second
-	// streamDialStagger is how long one address may take before the next one is tried beside it.
+	// streamDialStagger is how long a dial for a publish stream may take before the next address is tried in parallel.
 	streamDialStagger = 150 * time.Millisecond
 	// streamIdleTimeout is the time after which an unused publish stream ends.
 	streamIdleTimeout = time.Minute
 	// maxStreamBufferBytes limits the data buffered for a node that does not read.
 	maxStreamBufferBytes = 1 << 20
-	// The pause after a publish stream has failed doubles from minStreamBackoff to maxStreamBackoff,
-	// until one has lived for streamStableAfter.
+	// minStreamBackoff and maxStreamBackoff bound the delay before a failed publish stream is reopened. The delay
+	// doubles with each failure, and is reset once a stream has lasted for streamStableAfter.
 	minStreamBackoff, maxStreamBackoff, streamStableAfter = time.Second, time.Minute, 10 * time.Second
 	// noStreamBackoff is the retry delay if no API address leads to the node, or if the node is too
 	// old for publish streams.
 	noStreamBackoff = 5 * time.Minute
 )
 
-// errStreamLost means that a publish stream has ended, or is silent. The message may be stored.
+// errStreamLost means that a publish stream ended or went silent before a message was acknowledged. The message may or
+// may not be stored.
 var errStreamLost = errors.New("the line to the node is silent")
 
-// errStreamUnsupported means that an API address cannot provide a publish stream to the node: it leads
-// to another or an old node, a proxy terminates TLS, or the user may not write in any room.
+// errStreamUnsupported means that a publish stream to the wanted node cannot be opened at an API address. Possible
+// causes: the address leads to a different node, the node is too old, a proxy terminates TLS, or the user may not write
+// in any room.
 var errStreamUnsupported = errors.New("no line from there")
 
-// streamPool holds a Conn's publish streams to recorders: see package line. They are only a fast path
-// for the first attempt of a message. After any failure, the next attempt goes over NATS with the same
-// message id.
+// streamPool holds a Conn's publish streams: direct connections to nodes that bypass NATS (see package line). They are
+// only a fast path for the first attempt to send a message. After any failure, the next attempt goes over NATS with the
+// same message id.
 type streamPool struct {
 	conn *Conn
 
@@ -76,8 +78,8 @@ func newStreamPool(c *Conn) *streamPool {
 	return &streamPool{conn: c, open: map[string]*publishStream{}, urlIndex: map[string]int{}, backoffs: map[string]streamBackoff{}}
 }
 
-// streamTo returns the publish stream to a node, or nil. During a burst of messages it opens one in
-// the background, for later messages.
+// streamTo returns the publish stream to node, or nil if none is open and responsive. Call it once per message: when it
+// detects a burst of messages, it opens a stream in the background for later ones.
 func (s *streamPool) streamTo(node string) *publishStream {
 	api := s.conn.cfg.API
 	if node == "" || api == nil || api.Key() != s.conn.key { // a stream publishes as the user who signed its request
@@ -103,8 +105,8 @@ func (s *streamPool) streamTo(node string) *publishStream {
 	return nil
 }
 
-// streamToNow is streamTo for a message whose ack is overdue: it starts opening the stream without
-// waiting for a burst.
+// streamToNow is like streamTo, but starts to open a missing stream at once instead of waiting for a burst of messages.
+// It is used when an ack is overdue.
 func (s *streamPool) streamToNow(node string) *publishStream {
 	s.mu.Lock()
 	s.lastSend, s.burstCount = time.Now(), max(s.burstCount, streamOpenThreshold)
@@ -192,7 +194,7 @@ func (s *streamPool) dialAny(node string) (w *publishStream, in *bufio.Reader, e
 	return nil, nil, cmp.Or(err, ctx.Err())
 }
 
-// dial opens a publish stream over an address of the API.
+// dial opens a publish stream to node through the API address with index i.
 func (s *streamPool) dial(ctx context.Context, i int, node string) (*publishStream, *bufio.Reader, error) {
 	to := s.conn.cfg.API.cluster
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout+tlsTimeout)
@@ -227,7 +229,8 @@ func (s *streamPool) dial(ctx context.Context, i int, node string) (*publishStre
 	}
 }
 
-// upgrade upgrades a connection to a publish stream. It returns the response only if the node refuses.
+// upgrade sends the signed HTTP Upgrade request that turns conn into a publish stream. On success it returns the reader
+// for the stream. If the node refuses, it returns the node's response instead.
 func (s *streamPool) upgrade(ctx context.Context, conn *tls.Conn, i int, node string) (*bufio.Reader, *response, error) {
 	to := s.conn.cfg.API.cluster
 	state := conn.ConnectionState()
@@ -266,7 +269,8 @@ func (s *streamPool) upgrade(ctx context.Context, conn *tls.Conn, i int, node st
 	return nil, a, err
 }
 
-// publishStream is a direct connection to a node's recorder, which carries messages and their acks.
+// publishStream is a direct connection to the service that stores messages on one node (the recorder). It carries
+// messages and their acks, bypassing NATS.
 type publishStream struct {
 	conn net.Conn
 	out  *lines.Outbox
@@ -285,7 +289,8 @@ func (w *publishStream) isSilent(now time.Time) bool {
 	return len(w.waiting) > 0 && now.Sub(w.lastActivity) > streamSilenceTimeout
 }
 
-// send sends a message. It returns nil if the publish stream cannot take it.
+// send queues m on the publish stream and returns its pending ack. It returns nil if m is too large, or if the stream
+// is closed or its buffer is full.
 func (w *publishStream) send(id bus.RoomID, m *nats.Msg) *pendingAck {
 	if len(m.Data) > lines.MaxPayload {
 		return nil
@@ -319,7 +324,8 @@ func (w *publishStream) send(id bus.RoomID, m *nats.Msg) *pendingAck {
 	}}
 }
 
-// resetReadDeadline sets the time by which the node must have sent something. The caller holds mu.
+// resetReadDeadline restarts the stream's read timeout: streamReadTimeout if an ack is outstanding, and
+// streamIdleTimeout otherwise. The caller holds mu.
 func (w *publishStream) resetReadDeadline() {
 	timeout := streamIdleTimeout
 	if len(w.waiting) > 0 {

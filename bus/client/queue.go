@@ -24,11 +24,13 @@ const (
 	defaultMaxAckPending = 1000
 )
 
-// QueueConfig configures a work queue. CreateQueue gives a zero field its default, and UpdateQueue leaves it as it is.
+// QueueConfig configures a work queue. For a field with the zero value, CreateQueue uses the default, and UpdateQueue
+// keeps the current setting.
 type QueueConfig struct {
 	Name string // see bus.ParseQueueName
-	// Topics selects the messages that are jobs, with wildcards as in SubscribeOptions.Topic. They must not overlap, or select
-	// the queue's own dead letters, as ">" would. The default is Name and all topics below it.
+	// Topics lists the topic filters that select the queue's jobs, with wildcards as in SubscribeOptions.Topic. The
+	// filters must not overlap. They must not match the queue's own dead letters (copies of failed jobs), as ">" would.
+	// The default is Name and all topics below it.
 	Topics []string
 	// MaxDeliver is how often a job is delivered before it becomes a dead letter: at least 2, or -1 for no limit. The default
 	// is 5.
@@ -75,12 +77,13 @@ type Queue struct {
 // Name returns the name of the queue.
 func (q *Queue) Name() string { return q.name }
 
-// subject returns the end of the API subjects of the queue's consumer.
+// subject returns "<stream>.<consumer>", the suffix of the JetStream API subjects for the queue's consumer.
 func (q *Queue) subject() string {
 	return bus.RoomStream(q.room.id) + "." + bus.SharedConsumerPrefix + q.name
 }
 
-// newQueue returns an error unless the room and the cluster can have a queue with this name.
+// newQueue returns a Queue value for name, without creating the queue on the servers. It returns an error if the name
+// is invalid, or if the room or the cluster does not support queues.
 func (r *Room) newQueue(ctx context.Context, name string) (*Queue, error) {
 	if _, err := bus.ParseQueueName(name); err != nil {
 		return nil, err
@@ -109,8 +112,9 @@ func (r *Room) checkHasQueues(ctx context.Context) error {
 
 // CreateQueue creates a work queue, or returns the existing one if it has the same configuration.
 //
-// The error is Forbidden unless the user owns the room, and Conflict if the queue exists with another configuration. As for
-// all methods about queues, it is Invalid in a plain, encrypted or state room, and Conflict in a cluster below level 8.
+// It returns a bus.Forbidden error unless the user owns the room, and a bus.Conflict error if the queue exists with
+// another configuration. Like all queue methods, it returns bus.Invalid in a room that is not durable, is encrypted or
+// is a state room, and bus.Conflict if the cluster's storage format is below level 8.
 func (r *Room) CreateQueue(ctx context.Context, cfg QueueConfig) (*Queue, error) {
 	q, err := r.newQueue(ctx, cfg.Name)
 	if err != nil {
@@ -129,9 +133,9 @@ func (r *Room) CreateQueue(ctx context.Context, cfg QueueConfig) (*Queue, error)
 	return q.configure(ctx, "create", consumer, cfg)
 }
 
-// UpdateQueue changes the fields of a queue that are not zero in cfg, except for DeliverNew. The queue keeps its position, so
-// a new topic applies only to the messages after it. The error is NotFound if there is no such queue, and Forbidden unless
-// the user owns the room.
+// UpdateQueue applies the non-zero fields of cfg, except DeliverNew, to an existing queue. The queue keeps its
+// position, so a new topic applies only to later messages. UpdateQueue returns a bus.NotFound error if there is no such
+// queue, and a bus.Forbidden error unless the user owns the room.
 func (r *Room) UpdateQueue(ctx context.Context, cfg QueueConfig) (*Queue, error) {
 	q, err := r.newQueue(ctx, cfg.Name)
 	if err != nil {
@@ -169,12 +173,12 @@ func (q *Queue) configure(ctx context.Context, action string, consumer jetstream
 	return q, nil
 }
 
-// filterPrefix is the part of a filter subject before its topic.
+// filterPrefix returns the part of the consumer's filter subjects that precedes the topic.
 func (q *Queue) filterPrefix() string {
 	return strings.TrimSuffix(bus.StoreSubscribe(q.room.id), ">") + "*."
 }
 
-// Queue returns a work queue of the room. The error is NotFound if there is none with this name.
+// Queue returns the room's work queue with the given name. It returns a bus.NotFound error if there is none.
 func (r *Room) Queue(ctx context.Context, name string) (*Queue, error) {
 	q, err := r.newQueue(ctx, name)
 	if err == nil {
@@ -235,7 +239,8 @@ func (r *Room) Queues(ctx context.Context) ([]QueueInfo, error) {
 	return all, nil
 }
 
-// consumerInfo waits for the end of an election, during which the servers report no position.
+// consumerInfo returns the JetStream info of the queue's consumer. During a leader election the servers report no
+// position, so it waits until the consumer has a leader.
 func (q *Queue) consumerInfo(ctx context.Context) (*jetstream.ConsumerInfo, error) {
 	ctx, cancel := context.WithTimeout(ctx, jetStreamTimeout)
 	defer cancel()

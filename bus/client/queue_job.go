@@ -12,14 +12,15 @@ import (
 	"unibus.internal/bus"
 )
 
-// maxTermReason is how much of a worker's reason a dead letter keeps, in bytes.
+// maxTermReason is how many bytes of the reason passed to Job.Term are kept in the job's dead letter.
 const maxTermReason = 200
 
-// Job is one delivery of a message to a worker. Finish it with Ack, Nak, NakWithDelay or Term. Otherwise it is delivered
-// again after the queue's ack wait.
+// Job is one delivery of a queued message to a worker. Finish it with Ack, Nak, NakWithDelay or Term. Otherwise it is
+// redelivered after QueueConfig.AckWait.
 //
-// These methods return when the servers have confirmed them, and retry for up to 30 s through a failover. After Unavailable
-// the job may be delivered again. The other errors are those of Queue.Consume. A Job is safe for concurrent use.
+// These methods wait for the servers' confirmation, and retry for up to 30 s to survive a failover. If one returns a
+// bus.Unavailable error, the job may be redelivered. The other errors are those of Queue.Consume. A Job is safe for
+// concurrent use.
 type Job struct {
 	Message
 	// Deliveries is 1 for the first delivery of the job, 2 for the second, and so on.
@@ -30,7 +31,7 @@ type Job struct {
 	isFinished atomic.Bool
 }
 
-// newJob returns nil if m is not a message of the queue's room.
+// newJob converts a JetStream delivery to a Job. It returns nil if m is not a message of the queue's room.
 func (q *Queue) newJob(m *nats.Msg) *Job {
 	meta, err := m.Metadata()
 	room, sender, topic, subjectErr := q.room.conn.responses.senders.ParseRoomSubject(m.Subject)
@@ -49,7 +50,7 @@ func (q *Queue) newJob(m *nats.Msg) *Job {
 // Ack reports that the job is done.
 func (j *Job) Ack(ctx context.Context) error { return j.finish(ctx, "+ACK") }
 
-// Nak hands the job back, to be delivered again at once. The delivery counts towards the queue's limit.
+// Nak returns the job to the queue for immediate redelivery. This delivery still counts towards QueueConfig.MaxDeliver.
 func (j *Job) Nak(ctx context.Context) error { return j.finish(ctx, "-NAK") }
 
 // NakWithDelay hands the job back, to be delivered again after delay.
@@ -57,13 +58,14 @@ func (j *Job) NakWithDelay(ctx context.Context, delay time.Duration) error {
 	return j.finish(ctx, fmt.Sprintf(`-NAK {"delay":%d}`, max(delay, 0)))
 }
 
-// Term reports that the job can never succeed, and returns when its dead letter is stored. The dead letter has the first 200
-// bytes of reason, which all members of the room can read.
+// Term reports that the job can never succeed. It returns once the job's dead letter, a copy of the failed job, is
+// stored in the room. The dead letter includes the first 200 bytes of reason, which all members of the room can read.
 func (j *Job) Term(ctx context.Context, reason string) error {
 	return j.finish(ctx, strings.TrimSpace("+TERM "+reason[:min(len(reason), maxTermReason)]))
 }
 
-// InProgress begins the queue's ack wait anew. It does not wait for a confirmation. Queue.Consume calls it while a handler runs.
+// InProgress restarts the job's AckWait timer, to postpone redelivery. It does not wait for a confirmation.
+// Queue.Consume calls it automatically while a handler runs.
 func (j *Job) InProgress() error {
 	if j.isFinished.Load() { // it would replace the delay of a NakWithDelay
 		return nil

@@ -14,8 +14,8 @@ import (
 )
 
 const (
-	// pullExpiry is how long one request for jobs stays open. A request that is lost in a failover is noticed only by the
-	// missing end of it, pullGrace later.
+	// pullExpiry is how long one pull request for jobs stays open. If the server has not reported the expiry pullGrace
+	// later, the request is considered lost. There is no other way to notice a request that was lost in a failover.
 	pullExpiry, pullGrace = 4 * time.Second, time.Second
 	// handBackTimeout limits the wait for the Nak of a job that has arrived after the worker was stopped.
 	handBackTimeout = 2 * time.Second
@@ -28,8 +28,9 @@ type ConsumeOptions struct {
 	Concurrency int
 }
 
-// Next waits for one job, until ctx ends. If the work can take longer than the queue's ack wait, call Job.InProgress
-// meanwhile. The errors are those of Consume, and Unavailable if no job arrives in time.
+// Next waits for one job and returns it. If the work can take longer than QueueConfig.AckWait, call Job.InProgress
+// periodically. Next returns a bus.Unavailable error if ctx ends before a job arrives. Its other errors are those of
+// Consume.
 func (q *Queue) Next(ctx context.Context) (job *Job, err error) {
 	for job == nil && err == nil {
 		if ctx.Err() != nil {
@@ -43,12 +44,12 @@ func (q *Queue) Next(ctx context.Context) (job *Job, err error) {
 	return nil, err
 }
 
-// Consume calls handler for each job until ctx ends, and then returns nil once all handlers have returned. It takes a job only
-// when a handler is free, and reports it as in progress while the handler runs. The handler finishes the job, as with Job.Ack.
-// It should use a context that outlives ctx for that.
+// Consume calls handler for each job until ctx ends, and then returns nil once all handlers have returned. It takes a
+// job only when a handler is free, and reports it as in progress while the handler runs. The handler must finish the
+// job, for example with Job.Ack, and should use a context that outlives ctx for that.
 //
-// Consume continues through failovers and a suspension. It ends with NotFound if the queue is deleted, with Forbidden if the
-// user may not write in the room, and with Unauthenticated if the user is revoked.
+// Consume keeps running through failovers and while the user is suspended. It returns a bus.NotFound error if the queue
+// is deleted, bus.Forbidden if the user may not write in the room, and bus.Unauthenticated if the user is revoked.
 func (q *Queue) Consume(ctx context.Context, opts ConsumeOptions, handler func(*Job)) error {
 	if opts.Concurrency < 0 || opts.Concurrency > maxConcurrency {
 		return bus.E(bus.Invalid, "the concurrency of a worker is 1 to %d", maxConcurrency)
@@ -77,7 +78,8 @@ func (q *Queue) Consume(ctx context.Context, opts ConsumeOptions, handler func(*
 	return nil
 }
 
-// handle runs the handler of one job, unless the worker has been stopped.
+// handle calls handler for job, and reports the job as in progress while handler runs. If ctx has already ended, it
+// returns the job to the queue instead.
 func (q *Queue) handle(ctx context.Context, job *Job, handler func(*Job)) {
 	lasting, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
@@ -95,14 +97,15 @@ func (q *Queue) handle(ctx context.Context, job *Job, handler func(*Job)) {
 	handler(job)
 }
 
-// progressInterval lets two reports of progress get lost. It is at most 1 s, because an owner may shorten the ack wait while
-// the worker runs.
+// progressInterval returns how often a worker reports a running job as in progress. The interval is short enough that
+// two reports can be lost without a redelivery. It is at most 1 s, because an owner may shorten ackWait while the
+// worker runs.
 func progressInterval(ackWait time.Duration) time.Duration {
 	return min(max(ackWait, time.Second)/4, time.Second)
 }
 
-// fetch makes one request for up to batch jobs, and calls deliver for each. It returns an error only if further requests are
-// pointless.
+// fetch makes one pull request for up to batch jobs, and calls deliver for each. It returns an error only for a
+// permanent failure.
 func (q *Queue) fetch(ctx context.Context, batch int, deliver func(*Job)) error {
 	c := q.room.conn
 	if err := q.checkMayWork(ctx); err != nil {
@@ -125,7 +128,8 @@ func (q *Queue) fetch(ctx context.Context, batch int, deliver func(*Job)) error 
 	return q.diagnose(ctx)
 }
 
-// diagnose looks for a permanent reason why a pull or an ack has got no response. The protocol cannot tell one.
+// diagnose checks whether a pull or an ack went unanswered for a permanent reason: the queue is gone, or the user may
+// not write in the room. It returns that error, or nil. The JetStream protocol itself does not report these causes.
 func (q *Queue) diagnose(ctx context.Context) error {
 	if err := q.checkMayWork(ctx); err != nil {
 		return err
@@ -139,8 +143,9 @@ func (q *Queue) diagnose(ctx context.Context) error {
 	return nil
 }
 
-// pull reports whether the request has ended normally. It has a subscription of its own, so that the server drops the request
-// when the worker gives it up, instead of spending a delivery on it.
+// pull sends one JetStream pull request for up to batch jobs, and calls deliver for each. It reports whether the
+// request ended normally, by filling the batch or expiring. Each request has its own subscription, so that the server
+// drops an abandoned request instead of wasting a delivery on it.
 func (q *Queue) pull(ctx context.Context, disconnected <-chan struct{}, batch int, deliver func(*Job)) bool {
 	nc := q.room.conn.liveConn().nc
 	arrived := make(chan *nats.Msg, batch+1)
@@ -180,7 +185,8 @@ func (q *Queue) pull(ctx context.Context, disconnected <-chan struct{}, batch in
 	return batch == 0 || isExpired
 }
 
-// checkMayWork returns Forbidden if the user may not write in the room. It asks the API only if the known rooms say so.
+// checkMayWork returns a bus.Forbidden error if the user may not write in the room, and so may not take jobs. It asks
+// the API only if the cached room list does not show write permission.
 func (q *Queue) checkMayWork(ctx context.Context) error {
 	c := q.room.conn
 	c.mu.Lock()
@@ -192,7 +198,8 @@ func (q *Queue) checkMayWork(ctx context.Context) error {
 	return q.checkRole(ctx)
 }
 
-// checkRole returns nil if the API does not respond, because the gateway decides anyway.
+// checkRole asks the API whether the user may write in the queue's room, and returns a bus.Forbidden error if not. It
+// returns nil if the API request fails, because the nodes enforce the permission anyway.
 func (q *Queue) checkRole(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, jetStreamAttemptTimeout)
 	defer cancel()

@@ -19,8 +19,7 @@ type Admission struct {
 	Role bus.RoomRole
 }
 
-// RekeyOptions are additional changes for the next epoch. The zero value is the usual
-// one.
+// RekeyOptions holds the options of Keys.Rekey. The zero value suits a routine key change.
 type RekeyOptions struct {
 	Admit       []Admission
 	Appointment *seal.Appointment // makes this user an owner: see Appoint
@@ -39,17 +38,16 @@ type RekeyResult struct {
 	Number  string            `json:"number"`
 }
 
-// Rekey gives a room a new key, and with it a new epoch, if it needs one. Only an
-// owner can do so; to others it returns Forbidden.
+// Rekey creates a new key for an encrypted room if the room needs one. Each key starts a new epoch, with its own signed
+// member list. Rekey returns a bus.Forbidden error unless the caller is an owner.
 //
-// The members of the previous epoch get the new key, except those who have left
-// according to the servers. Nobody else gets it, and nobody gets a higher role, unless
-// RekeyOptions.Admit names them or an owner has signed an admission: see
+// The members of the previous epoch get the new key, except those who have left according to the servers. Nobody else
+// gets it, and nobody gets a higher role, unless RekeyOptions.Admit names them or an owner has signed an admission; see
 // Keys.Admission.
 //
-// If another owner makes an epoch at the same time, Rekey uses that one if it is
-// sufficient, and otherwise tries again. The error is Unavailable if the newest epoch was
-// interrupted within the last ten seconds.
+// If another owner creates an epoch at the same time, Rekey uses that one if it is sufficient, and otherwise tries
+// again. It returns a bus.Unavailable error if the upload of the newest epoch was interrupted within the last ten
+// seconds.
 func (k *Keys) Rekey(ctx context.Context, id bus.RoomID, o RekeyOptions) (RekeyResult, error) {
 	r := k.keysForRoom(id)
 	if err := r.lock(ctx); err != nil {
@@ -112,7 +110,7 @@ func (k *Keys) Rekey(ctx context.Context, id bus.RoomID, o RekeyOptions) (RekeyR
 	}
 }
 
-// adoptEpoch checks that the servers have stored an epoch that this client created, and caches its
+// adoptEpoch verifies that the servers have stored next, a room key generation that this client created, and caches its
 // key.
 func (r *roomKeys) adoptEpoch(ctx context.Context, next *signedEpoch) error {
 	if err := r.refresh(ctx); err != nil {
@@ -133,14 +131,16 @@ func hasAllMembers(r *seal.Roster, who []Admission) bool {
 	})
 }
 
-// signedEpoch is a signed roster, its key, and the key's envelopes for the members.
+// signedEpoch is a newly created generation of a room's key: the signed member list, the key, and a copy of the key
+// encrypted for each member.
 type signedEpoch struct {
 	*seal.Roster
 	key       seal.Key
 	envelopes [][]byte
 }
 
-// nextEpoch creates the next epoch. before is the newest one.
+// nextEpoch decides who is in the room's next epoch (key generation), and creates that epoch without uploading it.
+// before is the signed member list of the current epoch.
 func (r *roomKeys) nextEpoch(ctx context.Context, before *seal.Roster, o RekeyOptions) (*signedEpoch, error) {
 	k := r.keys
 	listed, err := k.cfg.API.MemberKeys(ctx, r.id)
@@ -165,7 +165,8 @@ func (r *roomKeys) nextEpoch(ctx context.Context, before *seal.Roster, o RekeyOp
 	return r.signEpoch(before, members, k.cfg.Identity, o.Appointment)
 }
 
-// signEpoch creates an epoch for these members.
+// signEpoch generates a new room key, signs the member list that follows before, and encrypts the key for each of
+// members.
 func (r *roomKeys) signEpoch(
 	before *seal.Roster, members []bus.MemberKey, signer seal.Identity, appointment *seal.Appointment,
 ) (*signedEpoch, error) {
@@ -196,8 +197,8 @@ func (r *roomKeys) signEpoch(
 	return &signedEpoch{signed, key, envelopes}, err
 }
 
-// sealEnvelopes encrypts the key for all members, on all processors. In a large room, this is most of
-// the work for a new epoch, and the owner's other work on this room waits for it.
+// sealEnvelopes encrypts a room key for each member of r, in parallel on all CPUs. In a large room this is most of the
+// cost of a key change, and it blocks the owner's other work on the room.
 func sealEnvelopes(id seal.Identity, r *seal.Roster, key seal.Key, public map[bus.UserKey]bus.EncryptionKey) ([][]byte, error) {
 	envelopes, errs := make([][]byte, len(r.Members)), make([]error, len(r.Members))
 	var next atomic.Int64
@@ -219,8 +220,8 @@ func sealEnvelopes(id seal.Identity, r *seal.Roster, key seal.Key, public map[bu
 	return envelopes, nil
 }
 
-// nextMembers decides who gets the next key. The servers' list can remove members but never add one. A
-// user in that list whom no owner has admitted gets no key.
+// nextMembers returns the users who get the room's next key, with their roles. listed is the member list according to
+// the servers. It can remove members but never add one: a listed user whom no owner has admitted gets no key.
 func (r *roomKeys) nextMembers(before *seal.Roster, listed []bus.MemberKey, o RekeyOptions) (map[bus.UserKey]bus.RoomRole, error) {
 	me := r.keys.cfg.Identity.Key()
 	listedRoles := map[bus.UserKey]bus.RoomRole{}
@@ -262,9 +263,9 @@ func (r *roomKeys) nextMembers(before *seal.Roster, listed []bus.MemberKey, o Re
 	return roles, nil
 }
 
-// RekeyIfNeeded makes the next epoch of a room if the room needs one and this user is an owner.
-// The Conn of an owner calls it. Of the new members, it admits only those whom an
-// owner has admitted in advance.
+// RekeyIfNeeded creates a new key for an encrypted room if the room needs one and this user is an owner. An owner's
+// Conn calls it automatically. New members get the key only if an owner has signed an admission for them; see
+// Keys.Admission.
 func (k *Keys) RekeyIfNeeded(ctx context.Context, id bus.RoomID) error {
 	r, err := k.lockAndRefresh(ctx, id)
 	if err != nil {

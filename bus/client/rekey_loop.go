@@ -12,8 +12,8 @@ const (
 	// rekeyCheckInterval is the average interval at which an owner checks whether a room needs a new
 	// key, because notices can be lost.
 	rekeyCheckInterval = 2 * time.Minute
-	// rekeyCheckJitter spreads the owners of a room. The first one makes the key, and the others find
-	// nothing to do.
+	// rekeyCheckJitter is the maximum random delay before an owner checks whether a room needs a new key. It staggers
+	// the room's owners, so that the first creates the key and the others find nothing to do.
 	rekeyCheckJitter = 2 * time.Second
 	rekeyTimeout     = time.Minute
 )

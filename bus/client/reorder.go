@@ -12,19 +12,21 @@ import (
 )
 
 const (
-	// reorderTimeout is how long a message waits for earlier ones of its sender. It must be longer
-	// than a sender needs to repeat messages that failing nodes have lost, through several elections
-	// in a row. On a machine with seven times its possible load, that took 49 s. A sender that has
-	// ended does not repeat its messages, so the wait is then useless.
+	// reorderTimeout is how long a subscription holds back a message while it waits for earlier ones from the same
+	// sender. It must exceed the time that a sender needs to resend messages lost by failing nodes, even across several
+	// elections in a row. That took 49 s on a machine loaded to seven times its capacity. If the sender has exited,
+	// nothing is resent and the wait is in vain.
 	reorderTimeout = 90 * time.Second
-	// These bound what a subscription remembers for each sender.
+	// maxSessions, maxHeld and maxSkipped bound the state that a subscription keeps to reorder a sender's messages: the
+	// sender's sessions, its buffered messages, and the skipped message numbers of each session.
 	maxSessions = 8
 	maxHeld     = 1024
 	maxSkipped  = 4096
 )
 
-// orderHeader is the content of bus.OrderHeader: the message's number n in its sender's session, and
-// the lowest number that was unacknowledged when it was sent.
+// orderHeader is the parsed value of bus.OrderHeader, which lets subscribers restore a sender's order. n is the
+// message's number within the sender's session. base is the lowest number that was still unacknowledged when the
+// message was sent.
 type orderHeader struct {
 	session string
 	n, base uint64
@@ -44,10 +46,10 @@ func parseOrderHeader(header string) (orderHeader, bool) {
 	return p, session != "" && len(session) <= 64 && err1 == nil && err2 == nil && p.base > 0 && p.base <= p.n
 }
 
-// reorderer restores the order in which each sender has sent its messages. The order can change
-// when several were in flight and a node failed. It also drops messages that a sender has repeated
-// after the stream had forgotten their ids. False headers of one sender can delay or drop only
-// messages of that sender. It is not safe for concurrent use.
+// reorderer restores the order in which each sender sent its messages. The stored order can differ if several messages
+// were in flight when a node failed. It also drops duplicates that were resent after JetStream's deduplication window
+// had passed. A sender that forges its order headers can delay or drop only its own messages. A reorderer is not safe
+// for concurrent use.
 type reorderer struct {
 	senders     map[bus.UserKey]*senderState
 	maxSessions int                   // maximum sessions remembered per sender
@@ -113,8 +115,9 @@ func newReorderer(hand func(Message), stats *SubscriptionStats) *reorderer {
 	}
 }
 
-// sessionFor returns the session of a message. A new session begins at the base that its
-// sender gives.
+// sessionFor returns the reordering state for the sender session that p names, and creates it if needed. A new session
+// expects message number p.base first. If the sender has too many sessions, the least recently used one is flushed and
+// evicted.
 func (o *reorderer) sessionFor(m Message, p orderHeader) *session {
 	s := o.senders[m.Sender]
 	if s == nil {
@@ -150,7 +153,8 @@ func (o *reorderer) recordEarlier(m Message) {
 	}
 }
 
-// add processes the next message of the room's stream.
+// add takes the next message in the room's stored order. It delivers the message, buffers it until its sender's earlier
+// messages arrive, or drops it as a duplicate.
 func (o *reorderer) add(m Message, now time.Time) {
 	p, ok := parseOrderHeader(m.Header.Get(bus.OrderHeader))
 	if !ok {
@@ -188,7 +192,8 @@ func (o *reorderer) add(m Message, now time.Time) {
 	}
 }
 
-// skipTo stops waiting for the messages before number n.
+// skipTo stops waiting for the missing messages of s that are numbered below n, and delivers the buffered messages that
+// this unblocks.
 func (o *reorderer) skipTo(s *session, n uint64) {
 	for s.next < n {
 		first := n
@@ -201,14 +206,15 @@ func (o *reorderer) skipTo(s *session, n uint64) {
 	}
 }
 
-// flushSession delivers all held messages of a session, without those that are missing.
+// flushSession delivers all buffered messages of s in order, without waiting for the missing ones.
 func (o *reorderer) flushSession(s *session) {
 	for len(s.held) > 0 {
 		o.skipTo(s, slices.Min(slices.Collect(maps.Keys(s.held))))
 	}
 }
 
-// skip marks the numbers from next to n as not delivered, as far as the limits allow.
+// skip records the message numbers from s.next up to, but not including, n as skipped, so that a late arrival is not
+// mistaken for a duplicate. It remembers at most maxSkipped numbers.
 func (s *session) skip(n uint64) {
 	for from := max(s.next, n-min(n, maxSkipped)); from < n; from++ {
 		if len(s.skipped) >= maxSkipped {
@@ -233,8 +239,8 @@ func (o *reorderer) deliverReady(s *session) {
 	}
 }
 
-// expire delivers messages that have waited long enough. It returns when to call it
-// again, or zero if no message waits.
+// expire delivers the buffered messages whose wait for earlier messages has timed out. It returns the time of the next
+// timeout, or the zero time if no message is buffered.
 func (o *reorderer) expire(now time.Time) time.Time {
 	for {
 		first := o.held.values[o.held.lowest(math.MaxUint64)]

@@ -9,10 +9,10 @@ import (
 	"unibus.internal/bus"
 )
 
-// Request publishes a request and returns the first reply that a member sends with Reply. It returns
-// Unavailable if ctx ends first. All members receive the request and the replies, and any member can
-// reply; Message.Sender says which one did. The request is a message like any other, so it reaches Subscribe, a durable
-// room stores it, and an encrypted room encrypts it. For private responses and other NATS clients, use RequestOne.
+// Request publishes a request and returns the first reply that a member sends with Reply. It returns a bus.Unavailable
+// error if ctx ends first. All members receive the request and the replies, and any member can reply; Message.Sender
+// says which one did. The request is a message like any other, so it reaches Subscribe, a durable room stores it, and
+// an encrypted room encrypts it. For private responses and other NATS clients, use RequestOne.
 func (r *Room) Request(ctx context.Context, topic string, data []byte) (Message, error) {
 	if err := r.subscribeReplies(ctx); err != nil {
 		return Message{}, err
@@ -49,13 +49,13 @@ func (r *Room) subscribeReplies(ctx context.Context) error {
 	return nil
 }
 
-// IsRequest reports whether the message is a live request or was sent with Room.Request, so that its sender waits for
-// Room.Reply.
+// IsRequest reports whether the sender of the message is waiting for a Room.Reply. That is true of messages sent with
+// Room.Request, RequestOne or RequestMany.
 func (m Message) IsRequest() bool { return m.replySubject != "" || m.Header.Get(requestHeader) != "" }
 
-// Reply replies to a live request, or to a message that was sent with Request. The error is Invalid if the message is not a
-// request in this room, and otherwise that of Publish. Nothing confirms the response to a live request, so Reply does not
-// wait for a server then.
+// Reply responds to a request that was sent with Request, RequestOne or RequestMany. It returns a bus.Invalid error if
+// to is not a request in this room. Its other errors are those of Publish. Responses to RequestOne and RequestMany are
+// not acknowledged, so for those Reply does not wait for a server.
 func (r *Room) Reply(ctx context.Context, to Message, data []byte) error {
 	if to.replySubject != "" {
 		return r.respond(ctx, to, data, nats.Header{})

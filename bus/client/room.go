@@ -12,21 +12,22 @@ import (
 )
 
 const (
-	// attemptTimeout limits one publish attempt. It is longer than a recorder waits for its stream,
-	// so no ack arrives after it.
+	// attemptTimeout limits one publish attempt. It is longer than the storing service (the recorder) waits for
+	// JetStream, so no ack arrives after the timeout.
 	attemptTimeout = 3 * time.Second
-	// maxInFlight is how many messages a Room may send after the oldest one that is still in flight. A
-	// subscription can hold that many until the oldest arrives.
+	// maxInFlight is the size of a Room's send window, counted from its oldest unacknowledged message. A subscription
+	// can buffer that many messages while it waits for the oldest one.
 	maxInFlight   = 256
 	minRetryDelay = 50 * time.Millisecond
 	maxRetryDelay = time.Second
-	// maxRoomFullRetries is how often a message may be refused because the room, or the sender's share of
-	// it, is full. Each node counts the share by itself, so another one may still take it.
+	// maxRoomFullRetries limits the attempts to send a message that is refused because the room, or the sender's share
+	// of it, is full. Each node tracks the share separately, so another node may still accept the message.
 	maxRoomFullRetries = 20
 	// receiptTimeout limits the wait for a server to confirm a plain message. It is longer than
 	// nats.go needs to notice an unresponsive server.
 	receiptTimeout = 20 * time.Second
-	// permissionGracePeriod gives a node time to learn that the user may write.
+	// permissionGracePeriod is how long a publish is retried after being denied. It gives the nodes time to learn that
+	// the user has just been allowed to write.
 	permissionGracePeriod = 2 * time.Second
 	// replyTopicPrefix is the first token of reply topics: _re.<requester>.<id>.
 	replyTopicPrefix = "_re"
@@ -46,7 +47,8 @@ type Room struct {
 
 	alwaysDurable bool // the room was created durable, so no client subscribes to the senders' subjects
 
-	// durableSender sends in place of this Room once the room has become durable; nil before.
+	// durableSender is the Room to which publishes are forwarded after this room has been made durable. It is nil until
+	// then.
 	durableSender atomic.Pointer[Room]
 
 	session       string
@@ -72,9 +74,9 @@ type Room struct {
 	sealing  bool              // sealPending is running
 }
 
-// Room returns a room of the user. It needs DialConfig.API, to ask whether the room is
-// durable or encrypted, and DialConfig.Keys if it is encrypted. The error is NotFound
-// if the user is not in the room. Each call with the same id returns the same Room.
+// Room returns the Room with the given id. Calls with the same id return the same Room. It requires DialConfig.API, to
+// look up whether the room is durable or encrypted. An encrypted room also requires DialConfig.Keys. Room returns a
+// bus.NotFound error if the user is not a member.
 func (c *Conn) Room(ctx context.Context, id bus.RoomID) (*Room, error) {
 	id, err := bus.ParseRoomID(string(id))
 	if err != nil {
@@ -119,15 +121,16 @@ func (c *Conn) newRoom(id bus.RoomID, durable, encrypted bool) *Room {
 // ID returns the id of the room.
 func (r *Room) ID() bus.RoomID { return r.id }
 
-// Durable reports whether the room stored its messages when Conn.Room first returned it. If it
-// becomes durable later, Publish and PublishAsync wait for confirmations from then on, and
-// subscriptions stay those of a plain room.
+// Durable reports whether the room was durable (stored its messages) when Conn.Room first returned it. If the room is
+// made durable later, Publish and PublishAsync start to wait until messages are stored, but subscriptions still behave
+// as in a room that is not durable.
 func (r *Room) Durable() bool { return r.durable }
 
-// Encrypted reports whether only members can read the messages.
+// Encrypted reports whether the room is end-to-end encrypted, so that only its members can read the messages.
 func (r *Room) Encrypted() bool { return r.encrypted }
 
-// IsState reports whether the room keeps only the newest message of each sender's topic: see bus.Retention.
+// IsState reports whether the room is a state room, which keeps only the newest message per sender and topic. See
+// bus.Retention.
 func (r *Room) IsState() bool { return r.isState }
 
 // Members returns the members of the room.

@@ -13,19 +13,21 @@ import (
 	"unibus.internal/bus/seal"
 )
 
-// RoomKeyStatus is the state of an encrypted room. All fields are verified, except
-// RekeyRequired, Why and Waiting, which come from the servers.
+// RoomKeyStatus describes the current key and the members of an encrypted room. The client has verified all fields
+// except RekeyRequired, Why and Waiting, which are as the servers report them.
 type RoomKeyStatus struct {
 	Room   bus.RoomID `json:"room"`
 	Epoch  uint64     `json:"epoch"` // 0: the room has no key yet
 	Roster seal.Hash  `json:"roster"`
 	Number string     `json:"number"` // the fingerprint to compare with other members; empty without an epoch
-	// when the fingerprints were compared, in this epoch or an earlier one; null: never
+	// Verified is when the room's fingerprint was compared with other members, under the current key or an earlier one.
+	// It is nil if that never happened.
 	Verified *time.Time   `json:"verified"`
 	Signer   *bus.UserKey `json:"signer"`
 	Members  int          `json:"members"` // number of members in the signed roster
 	HasKey   bool         `json:"has_key"` // this user can read and write
-	// whether this user is an owner in the list, or before the first list, has created the room
+	// Owner reports whether this user is an owner in the signed member list. If the room has no such list yet, it
+	// reports whether this user created the room.
 	Owner         bool                `json:"owner"`
 	RekeyRequired bool                `json:"rekey_required"`
 	Why           []bus.RekeyReason   `json:"why"`
@@ -34,8 +36,8 @@ type RoomKeyStatus struct {
 	Appointed     []Appointed         `json:"appointed"` // owners whom admins have appointed since the fingerprints were compared
 }
 
-// RoomStatus reads the keys of a room from the servers, verifies them, and returns the state of the room. A
-// user's first call reads the room's whole history. If ctx ends before, the next call continues.
+// RoomStatus fetches and verifies the keys of an encrypted room, and returns their status. A user's first call verifies
+// the room's whole key history. If ctx ends first, the next call resumes that work.
 func (k *Keys) RoomStatus(ctx context.Context, id bus.RoomID) (RoomKeyStatus, error) {
 	r, err := k.lockAndRefresh(ctx, id)
 	if err != nil {
@@ -61,7 +63,7 @@ func (k *Keys) lockAndRefresh(ctx context.Context, id bus.RoomID) (*roomKeys, er
 	return r, err
 }
 
-// keysForRoom returns the roomKeys of a room. There is only one for each room.
+// keysForRoom returns the key cache of room id, and creates it on first use.
 func (k *Keys) keysForRoom(id bus.RoomID) *roomKeys {
 	known, ok := k.rooms.Load(id)
 	if !ok {
@@ -106,7 +108,8 @@ type knownEpochs struct {
 	newestSeenAt time.Time
 }
 
-// updateSnapshot publishes a new knownEpochs. The caller holds the lock.
+// updateSnapshot replaces the snapshot of the room's keys that decryption reads without locking. The caller holds the
+// lock.
 func (r *roomKeys) updateSnapshot() {
 	s := &knownEpochs{epochs: map[uint64]seal.Epoch{}, newest: r.newest().Epoch, newestSeenAt: r.newestSeenAt}
 	for epoch, key := range r.secrets {
@@ -151,7 +154,8 @@ func (r *roomKeys) status(ctx context.Context) (RoomKeyStatus, error) {
 	return s, err
 }
 
-// preAdmitted returns the waiting members whom an owner has admitted in advance.
+// preAdmitted returns the members who are waiting for the room's key and have a valid signed admission. An admission is
+// signed by an owner, or by a departed member for their own replacement key.
 func (r *roomKeys) preAdmitted(ctx context.Context) (out []Admission, err error) {
 	taken := map[bus.UserKey]bool{} // departed members who already have a successor
 	for _, w := range r.lastResponse.Waiting {
@@ -181,23 +185,23 @@ func lowerRole(a, b bus.RoomRole) bus.RoomRole {
 	return a
 }
 
-// refresh reads new epochs, and the newest known one again: this user's key of it may
-// have arrived. After the restore of a backup, the room may have another epoch with the
-// same number. Nobody could read what is sent under the old one.
+// refresh fetches and verifies the room's new epochs (key generations). It also fetches the newest known epoch again,
+// for two reasons. This user's copy of its key may have arrived since. And after a backup is restored, a different
+// epoch may have the same number, so nobody could read messages encrypted with the cached key.
 func (r *roomKeys) refresh(ctx context.Context) error {
 	return r.refreshAfter(ctx, max(r.newest().Epoch, 1)-1)
 }
 
-// errTrustChanged means that another process of this user has stored a different epoch in the trust
-// store since the request was sent.
+// errTrustChanged means that another process of this user changed the room's entry in the trust store while the room's
+// keys were being fetched. The fetch must be repeated.
 var errTrustChanged = errors.New("another program knows more")
 
-// refreshAfter fetches and verifies the epochs after the given one. If one is invalid, it changes
-// nothing and returns the reason.
+// refreshAfter fetches and verifies the room's epochs (key generations) that follow the epoch after. If one is invalid,
+// it changes nothing and returns an error.
 //
-// A new process starts at the epoch in the trust store, not at epoch 1. If the store does not know the
-// room, the first roster has to be trusted on first use anyway, so a long history is skipped as far as
-// the servers suggest. verifySkippedHistory verifies it later.
+// A new process starts at the epoch in the trust store, not at epoch 1. If the store does not know the room, the first
+// member list must be trusted on first use anyway, so a long history is skipped as far as the servers suggest.
+// verifySkippedHistory verifies the skipped part later.
 func (r *roomKeys) refreshAfter(ctx context.Context, after uint64) error {
 	for {
 		// Check the response against the trust store as it was before the request: the response cannot
@@ -252,8 +256,9 @@ func (r *roomKeys) fetchEpochsAfter(ctx context.Context, after uint64, known Tru
 	return nil
 }
 
-// epochPages yields the epochs after the given one as the servers have them, with this user's
-// keys, or those of an identity that they had before.
+// epochPages returns an iterator over the unverified pages of the room's epochs (key generations) that follow the epoch
+// after. The pages include the room keys encrypted for this user or, if former is not zero, for that previous identity
+// of the user.
 func (r *roomKeys) epochPages(ctx context.Context, former bus.UserKey, after uint64) iter.Seq2[bus.RoomKeys, error] {
 	return func(yield func(bus.RoomKeys, error) bool) {
 		for {
@@ -267,7 +272,8 @@ func (r *roomKeys) epochPages(ctx context.Context, former bus.UserKey, after uin
 	}
 }
 
-// raiseAlertFor raises an alert for err and returns it. Errors about the user's local files raise none.
+// raiseAlertFor raises an alert for err and returns err. It raises none for a bus.Invalid error, which indicates a
+// problem with the user's local files.
 func (r *roomKeys) raiseAlertFor(err error) error {
 	if bus.CodeOf(err) != bus.Invalid {
 		r.keys.raiseAlert(r.id, bus.UserKey{}, err)
@@ -275,7 +281,7 @@ func (r *roomKeys) raiseAlertFor(err error) error {
 	return err
 }
 
-// parseRoster reads a roster that the servers return.
+// parseRoster parses the signed member list in e, and checks that it is for the epoch that e claims.
 func (r *roomKeys) parseRoster(e bus.RoomEpoch) (*seal.Roster, error) {
 	roster, err := seal.ParseRoster(e.Roster)
 	if bus.CodeOf(err) == bus.Conflict { // of a newer release
@@ -291,9 +297,9 @@ func (r *roomKeys) parseRoster(e bus.RoomEpoch) (*seal.Roster, error) {
 	return roster, nil
 }
 
-// verifyAndAppend verifies the next roster and appends it to the chain. If the chain is empty and
-// starts after epoch 1, the first roster is either verified by pinChain against the trust store, or
-// trusted on first use.
+// verifyAndAppend verifies that the roster (signed member list) in e follows the last one in chain, and appends it. If
+// chain is empty and after is not 0, there is no predecessor to check. That first roster is then either verified later
+// by pinChain against the trust store, or trusted on first use.
 func (r *roomKeys) verifyAndAppend(chain rosterChain, creator bus.UserKey, e bus.RoomEpoch, after uint64) (rosterChain, error) {
 	roster, err := r.parseRoster(e)
 	if err != nil {
@@ -334,8 +340,9 @@ func (r *roomKeys) errRosterChanged(epoch uint64) error {
 // seen.
 const restoreHint = "if a backup was restored: unibusctl room verify %s --accept, then restart your programs"
 
-// pinChain checks the chain, and the epoch count that the servers report, against the trust store, and
-// saves the new state there. The error is errTrustChanged if the stored state no longer equals known.
+// pinChain checks a room's signed member lists against the trust store, and saves the newest one there. epochs is the
+// number of key generations that the servers report, which must match chain. known is the trust store's entry from
+// before chain was fetched. If the entry has changed since, pinChain returns errTrustChanged.
 func (r *roomKeys) pinChain(chain rosterChain, epochs uint64, known TrustedRoom, now time.Time) error {
 	return r.keys.cfg.Trust.Update(func(t *Trust) error {
 		was := t.Rooms[r.id]
@@ -373,8 +380,9 @@ func (r *roomKeys) pinChain(chain rosterChain, epochs uint64, known TrustedRoom,
 	})
 }
 
-// openEnvelopes decrypts the epoch keys that this user does not have yet. The envelopes are sealed for
-// the user's current identity, or for a former one.
+// openEnvelopes decrypts the room keys in envelopes that this user does not have yet, and returns them by epoch (key
+// generation). private returns the decryption keys of the user's current identity, or of the former identity given by
+// of. An envelope that cannot be decrypted raises an alert and is skipped.
 func (r *roomKeys) openEnvelopes(
 	envelopes map[uint64][]byte, of bus.UserKey, private func(n uint64) (*seal.PrivateKey, error),
 ) map[uint64]seal.Key {

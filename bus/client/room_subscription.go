@@ -10,34 +10,34 @@ import (
 )
 
 const (
-	// These limit the messages that a RoomSubscription buffers while the handler runs or an earlier message is
-	// fetched. Messages beyond the limits are fetched from the API later, which costs the nodes much
+	// maxBufferedMessages and maxBufferedBytes limit what a RoomSubscription buffers while its handler runs or it
+	// fetches an earlier message. Messages beyond the limits are fetched from the API later, which costs the nodes much
 	// more.
 	maxBufferedMessages, maxBufferedBytes = 16 << 10, 16 << 20
 
 	fetchPageSize = 1000
-	// lookBackMessages is how many messages before its start a RoomSubscription reads. They show which messages
-	// of a sender are already known, if that sender had several in flight.
+	// lookBackMessages is how many messages a RoomSubscription reads before its start position. If a sender had several
+	// messages in flight at that point, these show which of them were stored earlier and need not be waited for.
 	lookBackMessages = 256
-	// gapCheckInterval is the average time between two checks for missing messages when nothing else
-	// causes one.
+	// gapCheckInterval is the average time between a subscription's periodic checks for missing messages.
 	gapCheckInterval = time.Minute
 	fetchTimeout     = 10 * time.Second
-	// keyRetriesBeforeReport is how often a RoomSubscription asks for the key of a stored message before it
-	// calls DialConfig.OnMissed. This takes about 15 s.
+	// keyRetriesBeforeReport is how many times a RoomSubscription requests the decryption key of a stored message
+	// before it calls DialConfig.OnMissed. The attempts take about 15 s.
 	keyRetriesBeforeReport = 8
-	// liveKeyTimeout is how long a message waits for its key in a room that is not durable.
+	// liveKeyTimeout is how long a received message waits for its decryption key in a room that is not durable.
 	liveKeyTimeout = 5 * time.Second
 	// decryptQueueSize is how many messages of an encrypted room are decrypted ahead of their delivery.
 	decryptQueueSize = 32
-	// maxLastSeqChecks is how often a RoomSubscription checks a room whose last sequence number is below the
-	// cursor. A server that has just gained or lost leadership may not know the newest messages.
+	// maxLastSeqChecks is how many times a RoomSubscription checks a room whose last sequence number is below the
+	// subscription's cursor. One check is not enough: a server that has just gained or lost leadership may not know the
+	// newest messages.
 	maxLastSeqChecks = 6
-	// maxHeadFetchFailures is how many fetches may fail to find a message that the feed has
-	// announced as the newest, before that announcement is ignored.
+	// maxHeadFetchFailures is how many times a subscription tries to fetch a message that the room's live feed
+	// announced as the newest. If the message is still not found, the announcement is ignored.
 	maxHeadFetchFailures = 10
-	// maxRestoreChecks is how often a RoomSubscription checks whether an older state of a room was restored,
-	// after a message suggests it. The node that answers may not have the restored state yet.
+	// maxRestoreChecks is how many times a RoomSubscription asks whether its room was restored from a backup, after a
+	// message suggests so. One check is not enough: the responding node may not have the restored state yet.
 	maxRestoreChecks = 5
 )
 
@@ -53,10 +53,9 @@ type SubscribeOptions struct {
 	// to be delivered. first and last are their sequence numbers. It is never called
 	// while the handler runs. May be nil.
 	OnLost func(first, last uint64)
-	// OnGap is called for all messages of a durable room that the subscription passes without
-	// delivering them, with the reason, before the handler gets a later one. It is never called
-	// while the handler runs. If it is nil, DialConfig.OnMissed is called instead, except for
-	// expired messages if OnLost is set.
+	// OnGap is called for each range of messages that the subscription skips in a durable room. The Gap gives the
+	// reason. The call comes before the handler gets a later message, and never while the handler runs. If OnGap is
+	// nil, DialConfig.OnMissed is called instead, except that expired messages go only to OnLost if that is set.
 	OnGap func(Gap)
 	// OnStall is called with the reason when delivery in a durable room has stalled because
 	// a key cannot be fetched, and with nil when it continues. DialConfig.OnMissed gets the
@@ -101,7 +100,7 @@ type RoomSubscription struct {
 	stop    context.CancelFunc
 	workers sync.WaitGroup
 
-	// These are used only in encrypted rooms: see dispatch.
+	// deliveryQueue and skipKeyWaitUntil are used only in encrypted rooms. See dispatch.
 	deliveryQueue    chan func()
 	skipKeyWaitUntil time.Time // until this time, messages do not wait for a missing key: see waitForKeyAndDecrypt
 
@@ -128,7 +127,7 @@ type RoomSubscription struct {
 // works or no node can be reached, messages wait in the room.
 //
 // If the user is removed from the room, delivery stops. It continues at the same position when the
-// user is readmitted again. If an older state of the room is restored, DialConfig.OnMissed is called,
+// user is readmitted. If an older state of the room is restored, DialConfig.OnMissed is called,
 // and delivery continues with the messages that are stored after that. Some of their sequence numbers
 // were in use before.
 //
@@ -213,10 +212,9 @@ func (h *RoomSubscription) Unsubscribe() {
 	h.workers.Wait()
 }
 
-// Drain is Unsubscribe after the handler has got every message that the room has now. It
-// is for an archived room: nobody writes there any more, and the servers refuse the
-// subscription at each connection. If ctx ends before that, the subscription stays, and the
-// error is Unavailable.
+// Drain waits until the handler has received every message that the room has now, and then unsubscribes. It is meant
+// for archived rooms, where nobody writes any more and the servers refuse the subscription at each reconnect. If ctx
+// ends first, Drain returns a bus.Unavailable error and the subscription stays active.
 func (h *RoomSubscription) Drain(ctx context.Context) error {
 	h.startDrain()
 	wait := func(done <-chan struct{}) error {
@@ -243,7 +241,7 @@ func (h *RoomSubscription) Drain(ctx context.Context) error {
 	return err
 }
 
-// Stats returns the counts up to now.
+// Stats returns the subscription's current message counters.
 func (h *RoomSubscription) Stats() SubscriptionStats {
 	s := *h.sequencerStats.Load()
 	s.Delivered, s.Undecryptable, s.Dropped = h.delivered.Load(), h.undecryptable.Load(), h.sub.Dropped()
@@ -251,6 +249,6 @@ func (h *RoomSubscription) Stats() SubscriptionStats {
 	return s
 }
 
-// Err returns the newest reason why messages were missed, or nil. It is an error as
-// for DialConfig.OnMissed. Err also works after Unsubscribe.
+// Err returns the most recent reason why messages were missed, or nil. DialConfig.OnMissed lists the possible errors.
+// Err may be called after Unsubscribe.
 func (h *RoomSubscription) Err() error { return h.sub.Err() }

@@ -9,11 +9,11 @@ import (
 	"unibus.internal/bus/seal"
 )
 
-// rosterChain holds consecutive verified rosters of a room, up to the newest. It need not start at
-// epoch 1: a room can have thousands of epochs, and a sender needs only the last one.
+// rosterChain holds a room's verified rosters (signed member lists), one per consecutive epoch (key generation), up to
+// the newest. It need not start at epoch 1: a room can have thousands of epochs, and a sender needs only the last one.
 type rosterChain []*seal.Roster
 
-// newest returns the newest roster. Before the first key it has epoch 0 and no members.
+// newest returns the last member list in the chain. For an empty chain it returns a list with epoch 0 and no members.
 func (c rosterChain) newest() *seal.Roster {
 	if len(c) == 0 {
 		return &seal.Roster{}
@@ -21,7 +21,7 @@ func (c rosterChain) newest() *seal.Roster {
 	return c[len(c)-1]
 }
 
-// at returns the roster of an epoch, or nil.
+// at returns the signed member list of the given epoch (key generation), or nil if the chain does not include it.
 func (c rosterChain) at(epoch uint64) *seal.Roster {
 	if len(c) == 0 || epoch < c[0].Epoch || epoch > c.newest().Epoch {
 		return nil
@@ -33,8 +33,8 @@ func (c rosterChain) at(epoch uint64) *seal.Roster {
 // history backwards does not cost one request per epoch.
 const minRosterPage = 32
 
-// extendChainTo extends the chain back to an epoch, if it starts later. Each roster contains the hash
-// of its predecessor, so the servers cannot substitute older rosters. The caller holds the room's
+// extendChainTo fetches older signed member lists and keys, if necessary, so that r.chain reaches back to epoch. Each
+// list contains the hash of its predecessor, so the servers cannot substitute older ones. The caller holds the room's
 // lock.
 func (r *roomKeys) extendChainTo(ctx context.Context, epoch uint64) error {
 	if len(r.chain) == 0 || epoch == 0 || epoch >= r.chain[0].Epoch {
@@ -50,8 +50,9 @@ func (r *roomKeys) extendChainTo(ctx context.Context, epoch uint64) error {
 	return nil
 }
 
-// fetchOlderRosters fetches the rosters before epoch end, back to epoch first or further, with this
-// user's key envelopes. The last roster must have the given hash.
+// fetchOlderRosters fetches and verifies the rosters (signed member lists) of the epochs from first up to, but not
+// including, end. It may start earlier than first. The last roster must have the given hash. It also returns this
+// user's encrypted copies of the room keys, by epoch.
 func (r *roomKeys) fetchOlderRosters(
 	ctx context.Context, first, end uint64, hash seal.Hash,
 ) (older rosterChain, envelopes map[uint64][]byte, err error) {
@@ -91,10 +92,10 @@ func (r *roomKeys) fetchOlderRosters(
 	return older, envelopes, nil
 }
 
-// verifySkippedHistory verifies the roster history that the client skipped on first use, so that the room's
-// fingerprint covers all of it. The servers have claimed that it contains no appointment. It works
-// backwards page by page and saves its progress, because years of a large room fit neither into memory
-// nor into one request's timeout. The caller holds the room's lock.
+// verifySkippedHistory verifies the old signed member lists that the client skipped when it first saw the room, so that
+// the room's fingerprint covers its whole history. It also checks the servers' claim that no admin appointed an owner
+// in that period. It works backwards page by page and saves its progress, because years of a large room's history fit
+// neither into memory nor into one request's timeout. The caller holds the room's lock.
 func (r *roomKeys) verifySkippedHistory(ctx context.Context) error {
 	for {
 		var at Skipped

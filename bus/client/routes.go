@@ -13,14 +13,15 @@ import (
 )
 
 const (
-	// routeFile is the file in a profile that says which fallbacks have worked. It may be deleted.
+	// routeFile is the name of the file in a profile that records whether the proxy or WebSocket was needed to reach
+	// the cluster. It is safe to delete.
 	routeFile = "route.json"
-	// routeTTL is how long new programs begin with a fallback. Then they try the direct way first again,
-	// because the machine may be in another network.
+	// routeTTL is how long newly started programs keep preferring a saved fallback (the proxy or WebSocket). After that
+	// they try a direct connection first again, because the machine may have moved to another network.
 	routeTTL = time.Hour
 )
 
-// routes knows on which ways this machine reaches the cluster. It is safe for concurrent use.
+// routes remembers whether this machine needs a proxy or WebSocket to reach the cluster. It is safe for concurrent use.
 type routes struct {
 	proxy func(*http.Request) (*url.URL, error)
 	file  string // empty: nothing is stored
@@ -37,8 +38,8 @@ type storedRoute struct {
 	At        time.Time `json:"at"`
 }
 
-// newRoutes returns the routes of a profile's directory, which may be empty. A nil proxy means the
-// environment's.
+// newRoutes returns a routes that is loaded from and saved in the profile directory dir. If dir is "", nothing is
+// persisted. A nil proxy defaults to http.ProxyFromEnvironment.
 func newRoutes(proxy func(*http.Request) (*url.URL, error), dir string) *routes {
 	r := &routes{proxy: proxy}
 	if proxy == nil {
@@ -56,7 +57,8 @@ func newRoutes(proxy func(*http.Request) (*url.URL, error), dir string) *routes 
 	return r
 }
 
-// remember sets useProxy or useBridge, and stores a change.
+// remember sets choice, which is r.useProxy or r.useBridge, to value. If that changes it, remember saves the routes in
+// the profile.
 func (r *routes) remember(choice *atomic.Bool, value bool) {
 	if choice.Swap(value) == value || r.file == "" {
 		return

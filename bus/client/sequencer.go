@@ -9,7 +9,8 @@ import (
 	"unibus.internal/bus"
 )
 
-// sequencer puts the messages of a durable room in order. Only one goroutine uses it.
+// sequencer delivers a durable room's messages to a subscription in sequence order, and fetches missing ones from the
+// API. It is not safe for concurrent use.
 type sequencer struct {
 	sub               *RoomSubscription
 	ctx               context.Context
@@ -22,13 +23,14 @@ type sequencer struct {
 	stats             SubscriptionStats
 	handlerTime       time.Duration // time spent in the handler
 
-	// These are nextSeq and lastStoredAt from when a restore was first suspected. Messages delivered
-	// since then may belong to the restored room, and must not mask earlier ones.
+	// suspectedSeq and suspectedStoredAt are the values of nextSeq and lastStoredAt when a restore from a backup was
+	// first suspected. The check uses these values, because messages delivered since then may come from the restored
+	// room and would mask earlier ones.
 	suspectedSeq      uint64
 	suspectedStoredAt time.Time
 }
 
-// suspectRestore schedules that many checks for whether the room was restored from a backup.
+// suspectRestore schedules at least the given number of checks for whether the room was restored from a backup.
 func (a *sequencer) suspectRestore(checks int) {
 	if a.restoreChecksLeft == 0 {
 		a.suspectedSeq, a.suspectedStoredAt = a.nextSeq, a.lastStoredAt
@@ -36,11 +38,12 @@ func (a *sequencer) suspectRestore(checks int) {
 	a.restoreChecksLeft = max(a.restoreChecksLeft, checks)
 }
 
-// now returns a clock that stops while the handler works. Otherwise a message that
-// waits for an earlier one of its sender would give up because the handler is slow.
+// now returns the current time minus the total time spent in the handler. Reordering timeouts use this clock, so that a
+// slow handler does not make them expire.
 func (a *sequencer) now() time.Time { return time.Now().Add(-a.handlerTime) }
 
-// newSequencer determines the start position, and reads the messages just before it.
+// newSequencer returns a sequencer positioned at the subscription's start. It also reads the messages just before that
+// position, to learn which message comes next from each sender.
 func (h *RoomSubscription) newSequencer(ctx, run context.Context) (*sequencer, error) {
 	a := &sequencer{sub: h, ctx: run, pending: map[uint64]Message{}}
 	a.order = newReorderer(func(m Message) {
@@ -111,9 +114,9 @@ func (h *RoomSubscription) newSequencer(ctx, run context.Context) (*sequencer, e
 	return a, nil
 }
 
-// checkRestored checks whether the room was restored from a backup. In that case a message that is
-// newer than all delivered ones has a sequence number below nextSeq, and delivery continues with that
-// message.
+// checkRestored reports whether the room was restored from a backup. The sign of a restore is a message that is newer
+// than all delivered ones but has a sequence number that was already passed. If there is one, checkRestored calls
+// DialConfig.OnMissed and rewinds delivery to that message.
 func (a *sequencer) checkRestored(ctx context.Context) (bool, error) {
 	if a.suspectedStoredAt.IsZero() { // FromStart before its first message: there is nothing to compare with
 		a.restoreChecksLeft = 0
@@ -148,8 +151,8 @@ func (a *sequencer) recordEarlier(page []bus.StoredMessage) {
 	}
 }
 
-// deliveryLoop delivers the messages of the feed, and reads those from the API that the feed
-// has left out.
+// deliveryLoop delivers a durable room's messages as they arrive over NATS, and fetches any missing ones from the API.
+// It runs until ctx ends or the subscription is drained.
 func (h *RoomSubscription) deliveryLoop(ctx context.Context, a *sequencer) {
 	var retry <-chan time.Time // when to try again after a failure
 	failures, suspectedGap := 0, uint64(0)
@@ -210,13 +213,12 @@ func (h *RoomSubscription) deliveryLoop(ctx context.Context, a *sequencer) {
 	}
 }
 
-// hasMissing reports whether a known message has not arrived.
+// hasMissing reports whether a message that is known to exist has not been received yet.
 func (a *sequencer) hasMissing() bool { return a.highestSeq >= a.nextSeq || len(a.pending) > 0 }
 
-// processBuffered processes everything that has arrived from the feed. It runs before each read
-// from the API, because the announcement of a sequence number can overtake its message, and because
-// messages arrive during a read. Otherwise a subscription to a busy room would read every message
-// from the API.
+// processBuffered processes all messages and sequence number announcements that have arrived over NATS. It must run
+// before each fetch from the API, because an announcement can overtake its message, and because messages arrive during
+// a fetch. Otherwise a subscription to a busy room would fetch every message from the API.
 func (a *sequencer) processBuffered() {
 	waiting, known := a.sub.feed.takeAll()
 	for _, m := range waiting {
@@ -225,7 +227,8 @@ func (a *sequencer) processBuffered() {
 	a.highestSeq = max(a.highestSeq, known)
 }
 
-// processMessage processes a message of the feed.
+// processMessage handles a message received over NATS. It delivers the message if it is next in sequence, buffers it if
+// it is early, and drops it if it is a duplicate.
 func (a *sequencer) processMessage(m Message) {
 	switch {
 	case m.Seq < a.nextSeq:
@@ -249,7 +252,7 @@ func (a *sequencer) processMessage(m Message) {
 	}
 }
 
-// dropPending removes a buffered message that waits for earlier ones.
+// dropPending discards the buffered out-of-order message with sequence number seq, if there is one.
 func (a *sequencer) dropPending(seq uint64) {
 	if m, ok := a.pending[seq]; ok {
 		delete(a.pending, seq)
@@ -268,7 +271,8 @@ func (a *sequencer) deliverPending() {
 	}
 }
 
-// recordStoredAt records the storage time of a message before nextSeq.
+// recordStoredAt advances lastStoredAt to at, the storage time of a message that the sequencer has passed. It never
+// moves lastStoredAt back.
 func (a *sequencer) recordStoredAt(at time.Time) {
 	if at.After(a.lastStoredAt) {
 		a.lastStoredAt = at
@@ -281,8 +285,8 @@ func (a *sequencer) deliver(m Message) {
 	a.order.add(m, a.now())
 }
 
-// expireHeld delivers messages that have waited long enough for earlier ones of their
-// sender. The channel receives when the next one is due.
+// expireHeld delivers the messages whose wait for their sender's earlier messages has timed out. It returns a channel
+// that fires at the next such timeout, or nil if no message is waiting.
 func (a *sequencer) expireHeld() <-chan time.Time {
 	if at := a.order.expire(a.now()); !at.IsZero() {
 		return time.After(at.Sub(a.now()))
@@ -290,9 +294,10 @@ func (a *sequencer) expireHeld() <-chan time.Time {
 	return nil
 }
 
-// fetchMissing fetches missing messages from the API. If all is true it reads up to the newest
-// message, otherwise until no known message is missing. suspectedGap is a sequence number that one
-// node has omitted. Another node may have that message, so it counts as lost only the second time.
+// fetchMissing fetches missing messages from the API and delivers them. If all is true, it reads up to the room's
+// newest message; otherwise it stops once no known message is missing. *suspectedGap carries between calls a sequence
+// number that a response omitted. Another node may still have that message, so it is reported as lost only when it is
+// omitted a second time.
 func (a *sequencer) fetchMissing(all bool, suspectedGap *uint64) (complete bool, err error) {
 	for {
 		ctx, cancel := context.WithTimeout(a.ctx, fetchTimeout)
@@ -351,7 +356,8 @@ func (a *sequencer) fetchMissing(all bool, suspectedGap *uint64) (complete bool,
 	}
 }
 
-// skipAbsent reports the gaps before the sequence number next, and advances to it.
+// skipAbsent advances the sequencer to sequence number next, and reports the messages that it skips as gaps. Deleted
+// messages are not reported.
 func (a *sequencer) skipAbsent(page *messagePage, next uint64) {
 	for a.nextSeq < next {
 		last := next - 1
@@ -366,9 +372,9 @@ func (a *sequencer) skipAbsent(page *messagePage, next uint64) {
 	}
 }
 
-// skipDeleted delivers the pending messages that are next in sequence, and skips deleted ones. hidden
-// is the sorted list of deleted sequence numbers. A deleted message is not a loss, and is not
-// delivered even if it arrived before its deletion.
+// skipDeleted advances the sequencer past deleted messages, and delivers the buffered messages that become next in
+// sequence. hidden is the sorted list of deleted sequence numbers; the handled ones are removed from it. A deleted
+// message is not reported as lost, and is not delivered even if it arrived before its deletion.
 func (a *sequencer) skipDeleted(hidden *[]uint64) {
 	for ; len(*hidden) > 0; *hidden = (*hidden)[1:] {
 		a.dropPending((*hidden)[0])

@@ -7,8 +7,8 @@ import (
 	"unibus.internal/bus"
 )
 
-// SSOOffer returns the single sign-on (OIDC) provider to use, with a fresh challenge. It needs no
-// registered user. The error is NotFound if single sign-on is not configured.
+// SSOOffer returns the single sign-on (OIDC) provider to use, with a fresh challenge. The caller need not be a
+// registered user. It returns a bus.NotFound error if single sign-on is not configured.
 func (c *Client) SSOOffer(ctx context.Context) (bus.SSOOffer, error) {
 	out, err := requestJSON[bus.SSOOffer](ctx, c,
 		request{method: http.MethodGet, apiPath: pathOf("/sso"), idempotent: true, newRoute: true}, nil)
@@ -19,8 +19,8 @@ func (c *Client) SSOOffer(ctx context.Context) (bus.SSOOffer, error) {
 	return out, err
 }
 
-// SignIn registers the caller's key for a single sign-on account, or refreshes the access of its user.
-// It is retried, because the same token has the same effect.
+// SignIn presents a single sign-on token to register the caller's key as a user, or to extend an existing user's
+// access. The request is retried if its response is lost, because sending the same token twice has the same effect.
 func (c *Client) SignIn(ctx context.Context, in bus.SignIn) (bus.Change, error) {
 	return sendIdempotent[bus.Change](ctx, c, http.MethodPost, pathOf("/v1/enroll"), in)
 }
@@ -32,7 +32,7 @@ func (c *Client) SSO(ctx context.Context) (bus.SSO, error) {
 	return out.SSO, err
 }
 
-// SetSSO changes the single sign-on settings. Only admins may call it. It is retried.
+// SetSSO changes the single sign-on settings. Only admins may call it. The request is retried if its response is lost.
 func (c *Client) SetSSO(ctx context.Context, to bus.SSOSettings) (bus.Change, error) {
 	return requestJSON[bus.Change](ctx, c, request{
 		method: http.MethodPut, apiPath: pathOf("/v1/sso"),

@@ -20,7 +20,8 @@ import (
 // SignInFile is the name of the file in a profile that has the refresh token.
 const SignInFile = "sign-in.json"
 
-// SSOSession is the content of SignInFile. Several processes share the file, under a lock.
+// SSOSession is the saved state of a user's single sign-on: the provider, the refresh token and when access expires. It
+// is stored in SignInFile, which several processes share under a lock.
 type SSOSession struct {
 	V    int         `json:"v"`
 	User bus.UserKey `json:"user"`
@@ -33,21 +34,21 @@ type SSOSession struct {
 	Why     string    `json:"why,omitempty"`
 }
 
-// The bounds of the retry delay, and the interval at which the clock is checked, because the machine
-// may have been asleep.
+// maxRefreshDelay and minRefreshDelay bound the delay before a failed single sign-on refresh is retried.
+// refreshPollInterval is how often the clock is checked for a due refresh, because the machine may have been asleep.
 const (
 	maxRefreshDelay, minRefreshDelay = 10 * time.Minute, time.Second
 	refreshPollInterval              = 10 * time.Second
 )
 
-// MarkRefreshed records that access now lasts until the given time. The next refresh is due after a third
-// of that period, so that access survives a provider outage of more than half of it.
+// MarkRefreshed records a successful refresh at now, which extended the user's access to until. It schedules the next
+// refresh after a third of that period, so that access survives a provider outage of more than half the period.
 func (s *SSOSession) MarkRefreshed(now, until time.Time) {
 	s.Done, s.Ends, s.Tried, s.Why = now, until, time.Time{}, ""
 	s.Next = now.Add(max(minRefreshDelay, until.Sub(now)/3))
 }
 
-// nextAttempt returns when the next attempt may begin.
+// nextAttempt returns when the next token refresh is due. After a failed refresh, that is the end of the retry delay.
 func (s *SSOSession) nextAttempt() time.Time {
 	if s.Tried.IsZero() {
 		return s.Next
@@ -55,7 +56,7 @@ func (s *SSOSession) nextAttempt() time.Time {
 	return s.Tried.Add(min(maxRefreshDelay, max(minRefreshDelay, s.Ends.Sub(s.Tried).Abs()/10)))
 }
 
-// Save writes the file, which only its owner can read.
+// Save writes the session to file, which only its owner can read.
 func (s *SSOSession) Save(file string) error {
 	data, err := json.MarshalIndent(s, "", "  ")
 	if err == nil {
@@ -67,8 +68,7 @@ func (s *SSOSession) Save(file string) error {
 	return nil
 }
 
-// ReadSignIn reads the file. The error is os.ErrNotExist if nobody has signed in with this
-// profile.
+// ReadSignIn reads an SSOSession from file. The error wraps os.ErrNotExist if nobody has signed in with this profile.
 func ReadSignIn(file string) (s SSOSession, err error) {
 	data, err := os.ReadFile(file)
 	if err == nil {
@@ -77,8 +77,8 @@ func ReadSignIn(file string) (s SSOSession, err error) {
 	return s, err
 }
 
-// ExpiresSoon reports whether the user should sign in again: access is in its last quarter, and cannot be
-// refreshed automatically.
+// ExpiresSoon reports whether the user should sign in again. That is the case if less than a quarter of the access
+// period remains and automatic refresh is unavailable or failing.
 func (s SSOSession) ExpiresSoon(now time.Time) bool {
 	left := s.Ends.Sub(now)
 	return left > 0 && left < s.Ends.Sub(s.Done)/4 && (s.Refresh == "" || s.Why != "")
@@ -93,7 +93,8 @@ type ssoRefresher struct {
 	nextCheck time.Time // when the file must be read again
 }
 
-// newSSORefresher returns nil if the profile has no such file.
+// newSSORefresher returns a refresher for the single sign-on session stored in file. It returns nil if file is empty or
+// does not exist.
 func newSSORefresher(file string, to *cluster) *ssoRefresher {
 	if file == "" {
 		return nil
@@ -142,8 +143,9 @@ func (r *ssoRefresher) refreshLoop(ctx context.Context) {
 	}
 }
 
-// refresh refreshes access under the file lock. refused is the start time of a rejected request, or
-// zero.
+// refresh renews the user's single sign-on access if that is needed, while holding the session file's lock. If refused
+// is zero, it refreshes only when a refresh is due. Otherwise refused is the start time of a rejected request, and it
+// refreshes unless another process has done so since. done reports whether access was renewed.
 func (r *ssoRefresher) refresh(ctx context.Context, refused time.Time) (done bool, err error) {
 	unlock, err := lockFile(r.file + ".lock")
 	if err != nil { // without the lock two programs could use one refresh token, and end both sign-ins
@@ -176,8 +178,8 @@ func (r *ssoRefresher) refresh(ctx context.Context, refused time.Time) (done boo
 	return err == nil, errors.Join(err, s.Save(r.file))
 }
 
-// exchangeToken gets a new token and sends it to a node. A provider may accept each refresh token
-// only once, so the new one is saved before anything else can fail.
+// exchangeToken trades the refresh token for a new ID token, and sends that to a node to extend the user's access. A
+// provider may accept each refresh token only once, so the new refresh token is saved before anything else can fail.
 func (r *ssoRefresher) exchangeToken(ctx context.Context, s *SSOSession) error {
 	t, err := s.Exchange(ctx, url.Values{"grant_type": {"refresh_token"}, "refresh_token": {s.Refresh}})
 	if bus.CodeOf(err) == bus.Unauthenticated {

@@ -27,9 +27,8 @@ func FromNow() StartPosition { return StartPosition{} }
 // FromStart starts with the oldest message that a durable room stores.
 func FromStart() StartPosition { return StartPosition{kind: fromStart} }
 
-// FromSequence starts with the message of that sequence number in a durable room.
-// Room.Subscribe returns Conflict if the room has never had the message before it.
-// This happens after an older state of the room was restored.
+// FromSequence starts with message seq of a durable room. Room.Subscribe returns a bus.Conflict error if the room has
+// not reached seq-1, which can happen after the room was restored from a backup.
 func FromSequence(seq uint64) StartPosition {
 	return StartPosition{seq: max(seq, 1), kind: fromSequence}
 }

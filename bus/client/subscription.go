@@ -16,12 +16,12 @@ import (
 const (
 	// missedReportInterval is the shortest time between two reports of missed messages.
 	missedReportInterval = time.Second
-	// These limit what waits for the handler of a Subscription.
+	// maxPendingMessages and maxPendingBytes limit the messages queued for the handler of a Subscription.
 	maxPendingMessages, maxPendingBytes = 512 << 10, 64 << 20
 )
 
-// Subscription is a subscription to a room that is not durable, or to live requests. Conn.Subscribe and
-// Room.SubscribeRequests return it. It is safe for concurrent use.
+// Subscription receives the messages of a room that is not durable, or a room's live requests (requests that are not
+// stored). Conn.Subscribe and Room.SubscribeRequests return it. It is safe for concurrent use.
 type Subscription struct {
 	conn       *Conn
 	subject    string
@@ -65,16 +65,15 @@ type pendingMessage struct {
 	size int
 }
 
-// Subscribe receives every new message of a room, including the user's own. It is for
-// rooms that are neither durable nor encrypted; Room.Subscribe works in all rooms.
+// Subscribe receives every new message of a room, including the user's own. It is for rooms that are neither durable
+// nor encrypted; Room.Subscribe works in all rooms.
 //
-// The handler is called with one message at a time. It must return quickly. If
-// messages wait for too long, the client drops them, or a server closes the
-// connection. DialConfig.OnMissed and Subscription.Err report this.
+// The handler is called with one message at a time. It must return quickly. If messages wait for too long, the client
+// drops them, or a server closes the connection. DialConfig.OnMissed and Subscription.Err report this.
 //
-// The subscription moves with the Conn from server to server. If the user is removed from the room, or
-// was never in it, it receives nothing until the user is readmitted. The error is Invalid for a wrong
-// room id, Unavailable if the Conn is closed, and Unauthenticated if the user is revoked.
+// The subscription moves with the Conn from server to server. While the user is not a member of the room, it receives
+// nothing. Subscribe returns a bus.Invalid error for a malformed room id, bus.Unavailable if the Conn is closed, and
+// bus.Unauthenticated if the user is revoked.
 func (c *Conn) Subscribe(room bus.RoomID, handler func(Message)) (*Subscription, error) {
 	room, err := bus.ParseRoomID(string(room))
 	if err != nil {
@@ -115,7 +114,8 @@ func (s *Subscription) Unsubscribe() {
 	}
 }
 
-// end drops the messages that wait for the handler, and all later ones.
+// end marks the subscription as ended. It discards the messages queued for the handler, and later messages are dropped
+// too.
 func (s *Subscription) end() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -144,7 +144,8 @@ func (s *Subscription) idle() chan struct{} {
 	return none
 }
 
-// prepareHandover subscribes on the new connection of a handover. The caller holds Conn.mu.
+// prepareHandover subscribes on nc, the NATS connection that is about to replace the current one. Messages from nc are
+// buffered until completeHandover. The caller holds Conn.mu.
 func (s *Subscription) prepareHandover(nc *nats.Conn) (err error) {
 	s.mu.Lock()
 	s.nextGeneration, s.held = s.generation+1, nil
@@ -153,7 +154,8 @@ func (s *Subscription) prepareHandover(nc *nats.Conn) (err error) {
 	return err
 }
 
-// subscribeOn subscribes on a connection. The caller holds Conn.mu.
+// subscribeOn creates the underlying NATS subscription on nc. It tags that subscription's messages with a new
+// generation number, which tells the connections apart. The caller holds Conn.mu.
 func (s *Subscription) subscribeOn(nc *nats.Conn) (*nats.Subscription, error) {
 	s.generation++
 	generation := s.generation
@@ -164,15 +166,16 @@ func (s *Subscription) subscribeOn(nc *nats.Conn) (*nats.Subscription, error) {
 	return sub, err
 }
 
-// oldConnDrained returns a channel that is closed when the old connection has delivered all
-// its messages. The caller holds Conn.mu.
+// oldConnDrained returns a channel that is closed when the NATS connection being replaced has delivered all its
+// messages for this subscription. The caller holds Conn.mu.
 func (s *Subscription) oldConnDrained() <-chan struct{} {
 	done := make(chan struct{})
 	s.sub.SetClosedHandler(func(string) { close(done) })
 	return done
 }
 
-// cancelHandover cancels the handover of this subscription. The caller holds Conn.mu.
+// cancelHandover abandons the subscription's move to a new NATS connection, and discards the messages buffered from
+// that connection. The caller holds Conn.mu.
 func (s *Subscription) cancelHandover() {
 	s.next = nil
 	s.mu.Lock()
@@ -180,8 +183,8 @@ func (s *Subscription) cancelHandover() {
 	s.mu.Unlock()
 }
 
-// completeHandover enqueues the held messages of the new connection. It is called once the old
-// connection is drained.
+// completeHandover finishes the subscription's move to a new NATS connection, by queuing the messages buffered from
+// that connection for the handler. It is called once the old connection is drained.
 func (s *Subscription) completeHandover() {
 	s.acceptMu.Lock()
 	defer s.acceptMu.Unlock()
@@ -196,8 +199,8 @@ func (s *Subscription) completeHandover() {
 	s.flushingHeld = false
 }
 
-// Err returns the newest reason why messages were missed, or nil. It is an error as
-// for DialConfig.OnMissed. Err also works after Unsubscribe.
+// Err returns the most recent reason why messages were missed, or nil. DialConfig.OnMissed lists the possible errors.
+// Err may be called after Unsubscribe.
 func (s *Subscription) Err() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -226,7 +229,8 @@ func (s *Subscription) scheduleReport() {
 	}
 }
 
-// reportCounts reports the messages that were missed since the last report. The caller holds mu.
+// reportCounts calls DialConfig.OnMissed if more messages were dropped or could not be decrypted since the last report.
+// The caller holds mu.
 func (s *Subscription) reportCounts() {
 	s.reportScheduled = false
 	if n := s.dropped.Load(); n > s.reportedCounts[0] {
@@ -246,7 +250,7 @@ func errUndecryptable(room bus.RoomID, n uint64) error {
 		WithHint("unibusctl room check %s", room)
 }
 
-// reportMissed records why messages are missed, and reports it. The caller holds mu.
+// reportMissed saves why as the result of Err and passes it to DialConfig.OnMissed. The caller holds mu.
 func (s *Subscription) reportMissed(why error) {
 	s.missedErr = why
 	s.conn.reportMissed(s.room, why)
@@ -259,8 +263,8 @@ func (c *Conn) reportMissed(room bus.RoomID, why error) {
 	}
 }
 
-// reportRemovals notifies the subscriptions of rooms that the user is no longer in. c.rooms must come
-// from a request that was sent at the time asked. The caller holds mu.
+// reportRemovals reports a bus.Forbidden error on each subscription whose room the user is no longer in. asked is when
+// c.rooms was requested from the API; subscriptions created since then are skipped. The caller holds mu.
 func (c *Conn) reportRemovals(asked time.Time) {
 	for s := range c.subs {
 		if !asked.After(s.subscribedAt) {
@@ -282,8 +286,8 @@ func (c *Conn) reportRemovals(asked time.Time) {
 	}
 }
 
-// receive accepts a message from a connection. During a handover it holds those of the
-// new connection.
+// receive queues a message from NATS for the handler. generation identifies the connection that delivered it. While the
+// Conn moves to a new connection, that connection's messages are buffered until the old one is drained.
 func (s *Subscription) receive(m *nats.Msg, generation int) {
 	s.mu.Lock()
 	if generation == s.nextGeneration {
@@ -297,10 +301,10 @@ func (s *Subscription) receive(m *nats.Msg, generation int) {
 	s.enqueue(m, generation)
 }
 
-// enqueue queues a message for the handler, unless the message has no valid subject of a room, or has
-// already come over another connection. The caller holds acceptMu.
+// enqueue queues a message for the handler. It drops the message if its subject is not a valid room subject, or if it
+// has already arrived over another connection. The caller holds acceptMu.
 //
-// Messages do not wait in nats.go, because it drops them when it closes a connection.
+// The Subscription has its own queue because nats.go drops its pending messages when it closes a connection.
 func (s *Subscription) enqueue(m *nats.Msg, generation int) {
 	s.mu.Lock()
 	ended, moving := s.ended, s.nextGeneration != 0

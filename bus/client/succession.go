@@ -50,7 +50,7 @@ func (k *Keys) admitSuccessor(ctx context.Context, id bus.RoomID, to bus.UserKey
 	return r.signAdmission(to, me.Role)
 }
 
-// isSuccessor reports whether a waiting user is the signed successor of a member who has left.
+// isSuccessor reports whether a is a valid admission in which a departed member names user as their replacement key.
 func (r *roomKeys) isSuccessor(a seal.Admission, user bus.UserKey) bool {
 	return a.AllowsSuccessor(r.id, user, r.chain, r.keys.cfg.Now(), func(k bus.UserKey) bool {
 		return slices.ContainsFunc(r.lastResponse.Why, func(w bus.RekeyReason) bool {
@@ -64,16 +64,15 @@ type InheritResult struct {
 	Room   bus.RoomID `json:"room"`
 	Epochs int        `json:"epochs"` // number of epochs whose messages the user can read again
 	HasKey bool       `json:"has_key"`
-	// Err is the reason why something is missing, or nil. The error is Unavailable if a
-	// later call can succeed. Otherwise an owner has to admit the user.
+	// Err is the reason why some of the room's keys could not be taken over, or nil. If it is a bus.Unavailable error,
+	// a later call of Keys.Inherit can succeed. Otherwise an owner must admit the user.
 	Err error  `json:"-"`
 	Why string `json:"why,omitempty"` // the text of Err
 }
 
-// Inherit takes over the encrypted rooms of an identity that this one has replaced. It
-// leaves out rooms in which the earlier identity had no key, or whose keys this one has
-// already. Afterwards every program with the new identity can read the messages, and the
-// old identity is not needed any more.
+// Inherit transfers the keys of encrypted rooms from former, the user's previous identity, to the current one.
+// Afterwards every program with the new identity can read those rooms' messages, and former is no longer needed. The
+// result omits rooms in which former had no key, or whose keys the current identity already has.
 func (k *Keys) Inherit(ctx context.Context, former seal.Identity) ([]InheritResult, error) {
 	public, err := k.PublishEncryptionKey(ctx)
 	if err != nil {
@@ -102,8 +101,9 @@ func (k *Keys) Inherit(ctx context.Context, former seal.Identity) ([]InheritResu
 	return out, nil
 }
 
-// inherit takes over one room. public is this user's encryption key, as PublishEncryptionKey has checked
-// it. One that the servers name later could be their own.
+// inherit transfers the keys of one room from the user's former identity to the current one, by encrypting them for
+// public. public must be the user's encryption key as verified by PublishEncryptionKey, because a key fetched later
+// could be one that the servers have substituted.
 func (r *roomKeys) inherit(
 	ctx context.Context, former seal.Identity, public bus.EncryptionKey, active bool,
 ) (InheritResult, error) {
@@ -151,8 +151,8 @@ func (r *roomKeys) inherit(
 	return out, nil
 }
 
-// formerKeys opens the envelopes of the earlier identity for epochs whose key this user
-// does not have.
+// formerKeys fetches and decrypts the room keys that were encrypted for the user's former identity. It returns those
+// that the current identity lacks, by epoch (key generation).
 func (r *roomKeys) formerKeys(ctx context.Context, former seal.Identity) (map[uint64]seal.Key, error) {
 	envelopes := map[uint64][]byte{}
 	for page, err := range r.epochPages(ctx, former.Key(), 0) {
@@ -171,9 +171,9 @@ func (r *roomKeys) formerKeys(ctx context.Context, former seal.Identity) (map[ui
 	}), nil
 }
 
-// signSuccessionEpoch creates the epoch in which the former identity, an owner, admits the new one. It
-// is for rooms with no other owner. The former identity signs that roster and so must be in it; the
-// next roster omits it.
+// signSuccessionEpoch creates and uploads a new room key in which former, the user's previous identity and an owner,
+// admits the current identity. It is for rooms with no other owner. former signs the new member list and so must be in
+// it; the next list omits former.
 func (r *roomKeys) signSuccessionEpoch(
 	ctx context.Context, before *seal.Roster, former seal.Identity, mine bus.EncryptionKey,
 ) error {

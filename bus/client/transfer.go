@@ -12,8 +12,8 @@ import (
 
 // transfer is an upload or a download.
 type transfer interface {
-	// attempt makes the transfer with one node. If it is complete, the response may be nil. If the
-	// error is a *bus.Error, another attempt does not help.
+	// attempt tries the transfer once, with the node f.node. On success, the response may be nil. A *bus.Error is
+	// permanent; other errors can be retried.
 	attempt(ctx context.Context, f *failover) (*response, error)
 	logInterrupted(node string, why error) // logs an attempt that got no response
 	canceledError(why error) error         // the caller's context has ended
@@ -63,8 +63,8 @@ func runTransfer(ctx context.Context, c *cluster, t transfer) (*response, error)
 	}
 }
 
-// sendTransfer signs and sends one request of a transfer. It uses a new connection, because
-// net/http would repeat a request by itself if a kept connection breaks.
+// sendTransfer signs and sends one request of a file upload or download. It uses a new connection, because net/http
+// would silently resend the request if a reused connection broke.
 func (c *cluster) sendTransfer(node int, req *http.Request, d sig.Digest) (*http.Response, error) {
 	if err := c.sign(req, node, d, ""); err != nil {
 		return nil, err

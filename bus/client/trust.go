@@ -15,9 +15,8 @@ import (
 	"unibus.internal/bus/seal"
 )
 
-// Trust is what a client of encrypted rooms remembers, so that the servers cannot show
-// something else later. The client trusts each key and each room as it first sees
-// them: see Keys.
+// Trust records the user keys and encrypted rooms that a client has seen, so that the client can detect if the servers
+// later present different ones. Each key and room is trusted on first use. See Keys.
 type Trust struct {
 	V       int                          `json:"v"`
 	Users   map[bus.UserKey]TrustedUser  `json:"users"`
@@ -35,8 +34,8 @@ type TrustedUser struct {
 	Verified *time.Time `json:"verified,omitempty"` // when the users compared their fingerprints
 }
 
-// TrustedRoom identifies the newest signed roster of a room that the client has accepted. The client
-// refuses older lists, and other lists for the same epoch.
+// TrustedRoom identifies the newest roster (signed member list) that the client has accepted for a room. The client
+// rejects older rosters, and any different roster for the same epoch (key generation).
 type TrustedRoom struct {
 	Epoch    uint64     `json:"epoch"` // 0: the client accepts any; see Keys.ForgetRoom
 	Roster   seal.Hash  `json:"roster"`
@@ -47,14 +46,15 @@ type TrustedRoom struct {
 	Skipped   Skipped `json:"skipped,omitzero"`
 }
 
-// Skipped names the oldest roster of a room that the client has verified, if there are older ones.
+// Skipped identifies the oldest roster (signed member list) that the client has verified for a room. It is set only if
+// the room has older rosters, which the client skipped.
 type Skipped struct {
 	Epoch  uint64    `json:"epoch"`
 	Roster seal.Hash `json:"roster"`
 }
 
-// startEpoch returns the epoch from which a new process loads rosters. It needs the newest one, and
-// all with appointments that still need an alert.
+// startEpoch returns the first epoch (key generation) whose signed member list a new process must load. The process
+// needs the newest accepted list, and every list with an owner appointment that the user has not been alerted to.
 func (t TrustedRoom) startEpoch() uint64 { return min(t.Epoch, t.Appointed) }
 
 // TrustedAdmin is an admin whom the user trusts to appoint owners.
@@ -64,8 +64,8 @@ type TrustedAdmin struct {
 
 const trustVersion = 1
 
-// pinHandle returns Forbidden if a handle stands for another key than before. It
-// remembers the key of a new handle.
+// pinHandle records that handle h belongs to key k. It returns a bus.Forbidden error if h is already recorded with a
+// different key.
 func (t *Trust) pinHandle(h bus.Handle, k bus.UserKey) error {
 	if h == "" {
 		return nil
@@ -78,9 +78,9 @@ func (t *Trust) pinHandle(h bus.Handle, k bus.UserKey) error {
 	return nil
 }
 
-// pinEncryptionKey checks a user's encryption key against the newest known one, and remembers it. The
-// error is Forbidden if the user has not signed the key, if it is older, or if it is another key with
-// the same number.
+// pinEncryptionKey checks a user's encryption key against the newest one recorded, and records it. It returns a
+// bus.Forbidden error if the key is not signed by the user, is older than the recorded key, or differs from a recorded
+// key with the same number.
 func (t *Trust) pinEncryptionKey(user bus.UserKey, k *bus.EncryptionKey, now time.Time) error {
 	if err := k.Verify(user); err != nil {
 		return bus.E(bus.Forbidden, "the encryption key that the servers give for %s is not signed by them: %w", user, err)
@@ -160,9 +160,9 @@ func applyTrustUpdate(old []byte, f func(*Trust) error) (b []byte, changed bool,
 	return append(b, '\n'), !bytes.Equal(b, before), nil
 }
 
-// FileTrust returns a store in a file with mode 0600. On Unix, several programs can
-// share the file. Update replaces it as a whole, and returns Forbidden if others may
-// write to the file, because they could decide whom to trust.
+// FileTrust returns a TrustStore backed by a file with mode 0600. On Unix, several programs can share the file. Update
+// replaces the whole file. It returns a bus.Forbidden error if other users can write to the file, because they could
+// then decide whom to trust.
 func FileTrust(path string) TrustStore { return &fileTrust{path: path} }
 
 type fileTrust struct {
@@ -217,7 +217,8 @@ func (s *fileTrust) read() ([]byte, error) {
 	return b, nil
 }
 
-// replaceFile replaces a file at once, with mode 0600.
+// replaceFile atomically replaces the file at path with one that contains b and has mode 0600. A file that is a mount
+// point is overwritten in place instead.
 func replaceFile(path string, b []byte) error {
 	if is, err := bus.OverwriteMount(path, b); is {
 		return err //nolint:wrapcheck // the callers wrap it

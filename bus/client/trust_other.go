@@ -4,7 +4,7 @@ package client
 
 import "os"
 
-// lockFile does not lock on this system, so two programs must not share a file.
+// lockFile does nothing on non-Unix systems, so two programs must not share a file there.
 func lockFile(string) (unlock func(), err error) { return func() {}, nil }
 
 // isOwnFile is always true on this system, where a new file inherits the rights of its directory.

@@ -7,8 +7,8 @@ import (
 	"syscall"
 )
 
-// lockFile waits for a lock on a file that is never removed. The system releases the
-// lock when the process ends, even after a crash.
+// lockFile takes an exclusive lock on the file at path, and blocks until it gets the lock. The file is created if
+// needed and never removed. The system releases the lock when the process ends, even after a crash.
 func lockFile(path string) (unlock func(), err error) {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {

@@ -83,8 +83,8 @@ type uploadBody struct {
 	readErr  error // error from reading the local content
 }
 
-// detach makes sure that the content is not read any more. It returns the error of
-// reading it, if there was one.
+// detach stops all further reads of the upload's content. It returns the error from reading the content, if there was
+// one.
 func (o *uploadBody) detach() (local error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -20,12 +20,12 @@ import (
 const (
 	// bridgeTimeout limits the search for a node that accepts a WebSocket.
 	bridgeTimeout = dialTimeout + tlsTimeout
-	// bridgeDialStagger is how long one node may take before the next one is tried beside it.
+	// bridgeDialStagger is how long a WebSocket dial to one node may take before the next node is tried in parallel.
 	bridgeDialStagger = 500 * time.Millisecond
 )
 
-// dialBridge opens a WebSocket at one of the API addresses, host:port, beginning with that of index first.
-// A single address is tried several times, because a load balancer chooses another node each time.
+// dialBridge opens a WebSocket that carries the NATS protocol. It tries the API addresses, each a host:port, starting
+// at index first. A single address is tried several times, because a load balancer may choose another node each time.
 func (r *routes) dialBridge(ctx context.Context, addresses []string, first int, trust *tls.Config) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, bridgeTimeout)
 	defer cancel()
@@ -52,7 +52,7 @@ func (r *routes) dialBridge(ctx context.Context, addresses []string, first int, 
 		WithHint("unibusctl env shows where the address comes from")
 }
 
-// dialWebSocket opens the WebSocket of one address.
+// dialWebSocket opens a WebSocket to the NATS endpoint at one API address, given as host:port.
 func (r *routes) dialWebSocket(ctx context.Context, address string, trust *tls.Config) (net.Conn, error) {
 	trust = trust.Clone()
 	trust.NextProtos = []string{"http/1.1"} // HTTP/2 has no Upgrade
@@ -92,7 +92,8 @@ func explainRefusedUpgrade(resp *http.Response, err error) error {
 	return errors.New(e.Msg)
 }
 
-// recordWriter gives each TLS record writeTimeout, for the reasons of writeTimeoutConn.
+// recordWriter is a TLS connection that applies writeTimeout to each TLS record, and closes itself if a write fails.
+// This detects a vanished server without limiting the time for a large message; see writeTimeoutConn.
 type recordWriter struct{ *tls.Conn }
 
 func (w recordWriter) Write(b []byte) (written int, err error) {
@@ -115,7 +116,8 @@ type webSocketConn struct {
 	secured *tls.Conn
 }
 
-// Write reports each failure as one of the network, so that the caller waits for the next connection.
+// Write writes b to the WebSocket. It wraps every failure in a *net.OpError, so that the caller treats it as a lost
+// connection and waits for the next one.
 func (c webSocketConn) Write(b []byte) (int, error) {
 	n, err := c.Conn.Write(b)
 	if err != nil {
@@ -124,7 +126,8 @@ func (c webSocketConn) Write(b []byte) (int, error) {
 	return n, nil
 }
 
-// Close makes no closing handshake: nats.go holds its lock meanwhile, and the node may be frozen.
+// Close closes the connection at once, without the WebSocket closing handshake. The handshake could block on an
+// unresponsive node while nats.go holds its lock.
 func (c webSocketConn) Close() error {
 	err := c.secured.NetConn().Close()
 	_ = c.ws.CloseNow()
@@ -132,7 +135,7 @@ func (c webSocketConn) Close() error {
 	return err
 }
 
-// SetWriteDeadline does nothing: see recordWriter.
+// SetWriteDeadline does nothing, because recordWriter sets its own deadline for each TLS record.
 func (webSocketConn) SetWriteDeadline(time.Time) error { return nil }
 
 func (c webSocketConn) LocalAddr() net.Addr  { return c.secured.LocalAddr() }

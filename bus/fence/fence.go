@@ -16,7 +16,8 @@ import (
 	"unibus.internal/bus"
 )
 
-// Everybody who may request a barrier may use these subjects, also with the configuration of an earlier release.
+// The subject prefixes of fence requests and responses. They are under unibus.ask, which every process that renews a lease may
+// use, even with the NATS configuration of an earlier release.
 const (
 	requestPrefix  = "unibus.ask.gateway-"
 	responsePrefix = "unibus.ask.fenced."
@@ -31,8 +32,9 @@ type response struct {
 	Error string `json:"error,omitempty"`
 }
 
-// Request makes the gateway of a node fence a room. Without a room, the gateway only checks that it could work: that it
-// has its key, and that its server accepts it. The error is Unavailable.
+// Request asks the gateway service on node to fence room: to stop its consumers' deliveries to users who have lost access. If
+// room is empty, the gateway only checks that it could do so: that it has its key, and that its server accepts the key. Any
+// failure is returned as a bus.Unavailable error.
 func Request(ctx context.Context, nc *nats.Conn, node string, room bus.RoomID) error {
 	if err := send(ctx, nc, node, room); err != nil {
 		return bus.E(bus.Unavailable, "the gateway of %s: %w", node, err)
@@ -62,7 +64,8 @@ func send(ctx context.Context, nc *nats.Conn, node string, room bus.RoomID) erro
 	return errors.New(result.Error)
 }
 
-// Serve responds to the requests for a node. It calls handle in a new goroutine for each.
+// Serve subscribes to the requests that [Request] sends to node. For each one it calls handle in a new goroutine, and sends
+// the result back.
 func Serve(nc *nats.Conn, node string, handle func(room bus.RoomID) error) (*nats.Subscription, error) {
 	return nc.Subscribe(requestPrefix+node+".*", func(m *nats.Msg) {
 		var r request

@@ -23,13 +23,12 @@ import (
 //
 // Chunks without a description are not a file: somebody removed it during the copy.
 
-// EndRecordSuffix follows the id of a file in the key of its last record.
+// EndRecordSuffix is the key suffix of the record that ends a file in a backup copy. The full key is <id>.file.
 const EndRecordSuffix = "file"
 
-// Save calls each with the files of a room, one after another, and returns the
-// complete files. A file gets its last record only if Save has read all of it and its
-// digest matches. A file that somebody removes or replaces meanwhile gets none. The
-// size of the files does not affect the memory that Save needs.
+// Save copies a room's files by calling each with their records, one file after another. It returns the files that it
+// copied completely. A file's end record is emitted only if the whole file was read and its digest matches. A file that is
+// removed or replaced during the copy gets no end record. Memory use does not depend on file size.
 func (b *Store) Save(ctx context.Context, id bus.RoomID, each func(stream.Record) error) ([]bus.StoredBlob, error) {
 	d, _, err := b.readDirectory(ctx, id)
 	if err != nil {
@@ -69,7 +68,7 @@ func (b *Store) Save(ctx context.Context, id bus.RoomID, each func(stream.Record
 	return check.Files, nil
 }
 
-// CopyChecker reads a copy of one room's files and collects the complete ones.
+// CopyChecker validates the records that Store.Save produced for one room, and collects the complete files in Files.
 type CopyChecker struct {
 	Room  bus.RoomID
 	Files []bus.StoredBlob
@@ -81,8 +80,7 @@ type CopyChecker struct {
 	names     map[bus.BlobName]bool
 }
 
-// Add checks the next record. The error is Invalid if the records are not a valid
-// copy.
+// Add validates the next record of the copy. It returns a bus.Invalid error if the copy is damaged.
 func (f *CopyChecker) Add(r stream.Record) error {
 	wrong := func(why string) error {
 		return bus.E(bus.Invalid, "the copy of the files of room %s is damaged at %.60q: %s", f.Room, r.Key, why)
@@ -125,15 +123,15 @@ func (f *CopyChecker) Add(r stream.Record) error {
 	return nil
 }
 
-// StoredBlobs returns the descriptions of a room's files, which a copy must preserve. It
-// is as current as List.
+// StoredBlobs returns the metadata of a room's files, including the storage IDs, which a backup must preserve. Like List,
+// it reflects every change that completed before the call.
 func (b *Store) StoredBlobs(ctx context.Context, id bus.RoomID) ([]bus.StoredBlob, error) {
 	d, _, err := b.readDirectory(ctx, id)
 	return d.Blobs, err
 }
 
-// HasDirectorySince reports whether the store has existed since before that time and has a directory for the room, so that a
-// missing file must have been deleted. Otherwise the file may have been lost.
+// HasDirectorySince reports whether the store was created before at and has a file directory for the room. If so, a
+// missing file must have been deleted on purpose. Otherwise it may have been lost.
 func (b *Store) HasDirectorySince(ctx context.Context, id bus.RoomID, at time.Time) (bool, error) {
 	_, sequence, err := b.readDirectory(ctx, id)
 	if err != nil || sequence == 0 {
@@ -146,8 +144,8 @@ func (b *Store) HasDirectorySince(ctx context.Context, id bus.RoomID, at time.Ti
 	return s.CachedInfo().Created.Before(at), nil
 }
 
-// BeginRestored is Begin for a file from a backup, which keeps its time. End the
-// upload with FinishRestored or Abort.
+// BeginRestored starts the upload of a file from a backup. It is like Begin, but keeps the file's original creation time.
+// End the upload with FinishRestored or Abort.
 func (b *Store) BeginRestored(ctx context.Context, id bus.RoomID, info bus.BlobInfo) (*Upload, error) {
 	u, err := b.begin(ctx, id, info)
 	if err == nil {
@@ -156,8 +154,8 @@ func (b *Store) BeginRestored(ctx context.Context, id bus.RoomID, info bus.BlobI
 	return u, err
 }
 
-// FinishRestored commits the upload, unless a file has the same name already, and
-// reads the file back to check it.
+// FinishRestored commits the upload of a restored file, then reads the file back to verify its digest. It fails if the
+// room already has a file with that name.
 func (u *Upload) FinishRestored(ctx context.Context) error {
 	if _, err := u.Commit(ctx, change.Caller{}, true); err != nil {
 		return err

@@ -14,8 +14,8 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// purgeTimeout is the timeout for removing the chunks of a large file: the servers
-// took 4.5 s for 1 GiB. Reconcile removes the rest.
+// purgeTimeout is the timeout for purging a file's chunks. It allows for large files: purging 1 GiB took 4.5 s. After a
+// timeout, Reconcile removes the remaining chunks.
 const purgeTimeout = 10 * time.Second
 
 // PurgeRoom removes all files of a room. Before the call, the caller makes sure that
@@ -55,12 +55,11 @@ func (b *Store) purgeRooms(ctx context.Context) error {
 	return nil
 }
 
-// Reconcile removes the chunks that interrupted uploads, deletions and purges have
-// left, and returns the number of those files. Several nodes may run it at once.
+// Reconcile removes the orphaned chunks of interrupted uploads, deletions and purges. It returns the number of files whose
+// chunks it removed. Several nodes may run it at once.
 //
-// Before it removes the chunks of an upload, it writes the directory again. The
-// uploader may have slept. Its commit then fails the compare-and-set, reads the
-// directory again, and finds that its own marker is too old.
+// Before removing an upload's chunks, it rewrites the room's directory, in case the uploader is only paused. The
+// uploader's commit then fails its compare-and-set, retries, and finds that its upload marker is too old.
 func (b *Store) Reconcile(ctx context.Context) (removed int, err error) {
 	if err := b.purgeRooms(ctx); err != nil {
 		return 0, err
@@ -103,7 +102,8 @@ func (b *Store) Reconcile(ctx context.Context) (removed int, err error) {
 	return removed, nil
 }
 
-// listMarkers returns the markers of all rooms. It misses those that are written meanwhile.
+// listMarkers returns the marker messages of all rooms. A marker flags a file that is being uploaded or deleted. Markers
+// written during the call may be missed.
 func (b *Store) listMarkers(ctx context.Context) (out []stream.Message, err error) {
 	subjects, err := stream.Subjects(ctx, b.cfg.Conn, Stream, subjectPrefix+"U.*.*")
 	if err != nil {
@@ -119,8 +119,8 @@ func (b *Store) listMarkers(ctx context.Context) (out []stream.Message, err erro
 	return out, nil
 }
 
-// removeChunks deletes the chunks of a file and then their marker. After an interruption
-// Reconcile continues.
+// removeChunks deletes a file's chunks, and then the marker message that flags them for cleanup. It only logs a failure,
+// because Reconcile finishes the job later.
 func (b *Store) removeChunks(ctx context.Context, id bus.RoomID, blob string) {
 	err := b.purge(ctx, chunksFilter(id, blob))
 	if err == nil {

@@ -24,7 +24,7 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// Stream holds the files of all rooms, in account BUS. Its subjects are
+// Stream is the name of the JetStream stream in account BUS that stores the files of all rooms. Its subjects are
 //
 //	$O.UNIBUS_blobs.D.<room>              the directory of the room's files
 //	$O.UNIBUS_blobs.C.<room>.<id>.<n>     chunk n of the file with that id
@@ -50,13 +50,13 @@ const (
 	StreamBytes = 4 << 30
 	// maxMessageSize is the size of the largest message of Stream, in bytes: a directory.
 	maxMessageSize = 512 << 10
-	// reservedBytes is the part of Stream that no upload may use, in bytes. To delete a file,
-	// a Store must write a marker and the new directory of the room, which has up to 512
-	// KiB. To read one, it must write a barrier.
+	// reservedBytes is the space in the file stream that uploads may not use, so that deleting and reading still work when
+	// it is full. Deleting a file writes a marker and the room's new directory, of up to 512 KiB. Reading writes a small
+	// message to confirm that the replica is current.
 	reservedBytes = 16 << 20
 
-	// chunkTotalTimeout is the time for all attempts at one chunk: two elections of 5
-	// to 8 s fit into it.
+	// chunkTotalTimeout bounds all attempts to read or write one chunk. It is long enough for two leader elections of 5 to
+	// 8 s.
 	chunkTotalTimeout = 20 * time.Second
 	chunkTimeout      = 4 * time.Second
 	retryInterval     = 250 * time.Millisecond
@@ -69,10 +69,9 @@ const (
 	maxResponseSize = 8 << 20
 )
 
-// streamConfig returns the settings of Stream. Direct reads let any replica deliver
-// chunks, even without a leader. This is safe because chunks never change;
-// directories are read only behind a barrier. Purges remove the chunks of deleted
-// files.
+// streamConfig returns the settings of Stream. Direct reads let any replica deliver chunks, even without a leader. This is
+// safe because chunks never change; directories are read only after a test write has confirmed that the replica is
+// current. Purges remove the chunks of deleted files.
 func streamConfig(level stream.Level) jetstream.StreamConfig {
 	return jetstream.StreamConfig{
 		Name: Stream, Subjects: []string{subjectPrefix + ">"},
@@ -92,8 +91,8 @@ type Config struct {
 	Now    func() time.Time // nil: time.Now
 }
 
-// Store stores the files of rooms. Each change calls the Check of its change.Caller. Reads
-// check no rights: that is up to the caller. A Store is safe for concurrent use.
+// Store stores the files of rooms. Writes check permissions by calling Check on their change.Caller. Reads do not check
+// permissions; the caller must. A Store is safe for concurrent use.
 type Store struct {
 	cfg     Config
 	js      jetstream.JetStream
@@ -114,9 +113,9 @@ func Open(cfg Config) *Store {
 	return b
 }
 
-// Bootstrap creates the stream if it is missing, and verifies it. If the cluster has a
-// newer level, the stream gets its settings. The error is Unavailable if the servers do
-// not answer, and Conflict if the stream has other settings.
+// Bootstrap creates the file stream if it is missing, and verifies its configuration. If the cluster has a newer storage
+// level, it upgrades the stream to that level. It returns a bus.Unavailable error if the servers do not respond, and a
+// bus.Conflict error if the configuration is wrong.
 func (b *Store) Bootstrap(ctx context.Context) error {
 	want := b.cfg.View.Level()
 	is, err := stream.Ensure(ctx, b.js, streamConfig(want), stream.APITimeout)
@@ -147,8 +146,7 @@ func markerSubject(id bus.RoomID, blob string) string {
 	return subjectPrefix + "U." + string(id) + "." + blob
 }
 
-// List returns the files of a room. It includes every change that was answered before
-// the call.
+// List returns the files of a room. The result reflects every change that completed before the call.
 func (b *Store) List(ctx context.Context, id bus.RoomID) (bus.BlobList, error) {
 	d, _, err := b.readDirectory(ctx, id)
 	if err != nil {
@@ -198,8 +196,8 @@ func (b *Store) Size(ctx context.Context, rooms []bus.Room) (bytes int64, err er
 	return bytes, nil
 }
 
-// Find returns the file with that name. The error NotFound proves that there is none, and
-// proposes a file whose name looks the same.
+// Find returns the room's file with the given name. It returns a bus.NotFound error only if the file definitely does not
+// exist. The error's hint suggests a file with a similar name, if there is one.
 func (b *Store) Find(ctx context.Context, id bus.RoomID, name bus.BlobName) (bus.StoredBlob, error) {
 	d, _, err := b.readDirectory(ctx, id)
 	if err != nil {
@@ -231,8 +229,8 @@ func findBlob(d bus.BlobDirectory, name bus.BlobName) (int, bool) {
 	})
 }
 
-// readDirectory returns the record of a room and its sequence, which is 0 if there is no
-// record.
+// readDirectory returns a room's current file directory and its stream sequence. The sequence is 0 if the room has no
+// directory yet.
 func (b *Store) readDirectory(ctx context.Context, id bus.RoomID) (bus.BlobDirectory, uint64, error) {
 	d := bus.BlobDirectory{V: bus.BlobDirectoryVersion, Room: id}
 	msgs, err := b.readCurrent(ctx, directorySubject(id))
@@ -254,10 +252,9 @@ func (b *Store) readDirectory(ctx context.Context, id bus.RoomID) (bus.BlobDirec
 	return d, msgs[0].Sequence, nil
 }
 
-// readCurrent reads the current last message of every subject that matches a filter. An
-// answer counts only if it contains the barrier that was written just before, or a
-// newer one. Then it comes neither from a lagging replica nor from a leader without a
-// quorum.
+// readCurrent returns the up-to-date last message of every subject that matches one of filters. It first writes a barrier
+// message, and accepts only a response that contains that message or a newer one. This rules out a lagging replica and a
+// leader without a quorum.
 func (b *Store) readCurrent(ctx context.Context, filters ...string) ([]stream.Message, error) {
 	ctx, cancel := context.WithTimeout(ctx, chunkTimeout)
 	defer cancel()
@@ -289,9 +286,9 @@ func (b *Store) readCurrent(ctx context.Context, filters ...string) ([]stream.Me
 	}
 }
 
-// getLastMessages reads the last message of every subject that matches a filter. An answer ends after
-// maxResponseSize, so it asks again for what was stored later. The next answer may come from
-// another replica, and repeat a subject with a newer message.
+// getLastMessages returns the last message of every subject that matches one of filters. A response is limited to
+// maxResponseSize, so it may need several requests. A later response may come from another replica and repeat a subject
+// with a newer message.
 func (b *Store) getLastMessages(ctx context.Context, filters []string) ([]stream.Message, error) {
 	last := map[string]stream.Message{}
 	for from := uint64(0); ; {
@@ -309,7 +306,7 @@ func (b *Store) getLastMessages(ctx context.Context, filters []string) ([]stream
 	}
 }
 
-// checkSpace returns a Conflict if the store has no space for so many more bytes.
+// checkSpace returns a bus.Conflict error if the store has no space for size more bytes.
 func (b *Store) checkSpace(ctx context.Context, size int64) error {
 	s, err := b.js.Stream(ctx, Stream)
 	if err != nil {
@@ -322,8 +319,8 @@ func (b *Store) checkSpace(ctx context.Context, size int64) error {
 	return nil
 }
 
-// wrapStoreError distinguishes a full store from a temporary failure, by nats-server's error
-// codes (its errors.json). Either the account or the stream can be full.
+// wrapStoreError converts a JetStream error to a bus.Conflict error if the account or the stream is full, and to a
+// bus.Unavailable error otherwise. The error codes come from nats-server's errors.json.
 func (b *Store) wrapStoreError(err error, what string) *bus.Error {
 	const errInsufficient, errStorage = 10023, 10047
 	var api *jetstream.APIError
@@ -333,7 +330,7 @@ func (b *Store) wrapStoreError(err error, what string) *bus.Error {
 	return bus.E(bus.Unavailable, "%s: %w", what, err).WithHint("unibusctl cluster status")
 }
 
-// Delete removes a file. already is true if there was none.
+// Delete removes a file from a room. already is true if the file did not exist.
 func (b *Store) Delete(
 	ctx context.Context, id bus.RoomID, name bus.BlobName, c change.Caller,
 ) (gone bus.BlobInfo, already bool, err error) {
@@ -363,13 +360,13 @@ var (
 	// errDirectoryChanged marks a lost compare-and-set: the change must start again from the
 	// newest directory.
 	errDirectoryChanged = errors.New("the directory has changed")
-	// errNothingToDo ends a change that would have no effect.
+	// errNothingToDo is returned by an edit function to make updateDirectory succeed without writing.
 	errNothingToDo = errors.New("nothing to do")
 )
 
-// updateDirectory makes one compare-and-set on a room's directory, and repeats it with the
-// newest directory if another writer was faster. It holds the caller from before the
-// check until the write is committed or refused.
+// updateDirectory applies edit to a room's file directory with a compare-and-set, retrying if another writer got there
+// first. From the final permission check until the write completes, it delays the acknowledgement of changes to c's
+// access: see lease.View.Hold.
 func (b *Store) updateDirectory(
 	ctx context.Context, id bus.RoomID, c change.Caller, edit func(bus.BlobDirectory) (bus.BlobDirectory, error),
 ) error {
@@ -427,8 +424,8 @@ func (b *Store) tryUpdateDirectory(
 	return e
 }
 
-// encodeDirectory returns the record of a directory. The error is Conflict if long names make it
-// larger than a message of the stream.
+// encodeDirectory encodes a room's file directory as JSON. It returns a bus.Conflict error if long file names make it too
+// large for one stream message.
 func encodeDirectory(d bus.BlobDirectory) ([]byte, error) {
 	var b bytes.Buffer
 	e := json.NewEncoder(&b)
@@ -443,9 +440,9 @@ func encodeDirectory(d bus.BlobDirectory) ([]byte, error) {
 	return bytes.TrimSpace(b.Bytes()), nil
 }
 
-// Read calls emit with n bytes of a file from an offset on, piece by piece, in order.
-// emit must not keep a piece. Read fetches the next pieces in advance. The error is
-// NotFound if somebody removes the file meanwhile.
+// Read reads n bytes of file s, starting at offset, and passes them to emit in order, one piece at a time. emit must not
+// retain a piece. Read prefetches the following pieces. It returns a bus.NotFound error if the file is removed during the
+// read.
 func (b *Store) Read(ctx context.Context, id bus.RoomID, s bus.StoredBlob, offset, n int64, emit func([]byte) error) error {
 	if n == 0 {
 		return nil

@@ -18,17 +18,16 @@ import (
 )
 
 const (
-	// An upload renews its marker every markerRenewInterval. It cannot be committed if the
-	// marker is older than maxCommitMarkerAge, and Reconcile removes it if the marker is
-	// older than staleMarkerAge. The time between the two limits covers a pause of
-	// either process and the difference of the clocks.
+	// An upload shows that it is alive by rewriting a marker message every markerRenewInterval. It cannot be committed
+	// once the marker is older than maxCommitMarkerAge. Reconcile removes the upload once the marker is older than
+	// staleMarkerAge. The gap between the two limits allows for clock differences and for a pause of either process.
 	markerRenewInterval = time.Minute
 	maxCommitMarkerAge  = 5 * time.Minute
 	staleMarkerAge      = 15 * time.Minute
 )
 
-// unicodeNamesLevel is the first level at which a directory may contain a name for which [bus.BlobName.IsLegacyName] is false. Older
-// services could not read any file of such a room.
+// unicodeNamesLevel is the first storage level that allows any Unicode file name: see [bus.BlobName.IsLegacyName]. A
+// single such name would keep older services from reading any file in the room.
 const unicodeNamesLevel = 7
 
 // Upload is one file that is being stored in a room. Only one goroutine may use it.
@@ -49,9 +48,8 @@ type Upload struct {
 	err error // first errors of storing chunks
 }
 
-// Begin prepares the upload of a file with a known size. The error is Conflict if the
-// room or the store has no space for it now, or if a service of the cluster could not read
-// its name. Commit checks the space again.
+// Begin starts the upload of a file whose size is known. It returns a bus.Conflict error if the room or the store has no
+// space for the file, or if the cluster's storage level does not allow its name. Commit checks the space again.
 func (b *Store) Begin(ctx context.Context, id bus.RoomID, info bus.BlobInfo) (*Upload, error) {
 	var err error
 	if info.Name, err = bus.ParseBlobName(string(info.Name)); err != nil {
@@ -106,8 +104,9 @@ func (u *Upload) release() {
 	}
 }
 
-// withFile returns a copy of the directory with the file added, replacing one of the same name. pendingBytes is the size of
-// other uploads in progress. The error is Conflict or Invalid if the room has no space.
+// withFile returns a copy of the directory with the file added, replacing one of the same name. pendingBytes is the size
+// of other uploads in progress. It returns a bus.Invalid error if the file alone exceeds the room's limit, and a
+// bus.Conflict error if the room is full.
 func (b *Store) withFile(d bus.BlobDirectory, s bus.StoredBlob, pendingBytes int64) (bus.BlobDirectory, error) {
 	i, there := findBlob(d, s.Name)
 	blobs := slices.Clone(d.Blobs)
@@ -135,8 +134,8 @@ func (b *Store) withFile(d bus.BlobDirectory, s bus.StoredBlob, pendingBytes int
 	return d, nil
 }
 
-// renewMarker writes the marker, which says that the chunks under this id belong to an
-// upload.
+// renewMarker rewrites the upload's marker message, which tells Reconcile that the upload is active and that its chunks
+// must be kept.
 func (u *Upload) renewMarker(ctx context.Context) error {
 	before := u.store.cfg.Now()
 	if err := u.store.writeMarker(ctx, u.room, u.info.ID); err != nil {
@@ -146,8 +145,8 @@ func (u *Upload) renewMarker(ctx context.Context) error {
 	return nil
 }
 
-// markerAge returns the time since the marker was renewed, by the clock that shows more:
-// the monotonic clock may stand still while a machine sleeps.
+// markerAge returns the time since the upload last renewed its marker message. It uses the larger of the monotonic and
+// wall-clock durations, because the monotonic clock may stop while a machine sleeps.
 func (u *Upload) markerAge() time.Duration {
 	now := u.store.cfg.Now()
 	return max(now.Sub(u.markerRenewedAt), now.Round(0).Sub(u.markerRenewedAt.Round(0)))
@@ -159,10 +158,9 @@ func (b *Store) writeMarker(ctx context.Context, id bus.RoomID, blob string) err
 	return b.publishWithRetry(ctx, markerSubject(id, blob), []byte(b.cfg.View.Instance()))
 }
 
-// publishWithRetry repeats the storing of one message until it succeeds or ctx ends. Storing it
-// twice does no harm. It waits for the current attempt even after ctx has ended:
-// otherwise the message could arrive after the purge that should remove it.
-// errUnconfirmed means that this may still happen.
+// publishWithRetry publishes one message, retrying temporary failures until ctx ends. Storing the message twice is
+// harmless. It waits for the current attempt even after ctx has ended, because the message could otherwise arrive after
+// the purge that should remove it. An error that wraps errUnconfirmed means that this may still happen.
 func (b *Store) publishWithRetry(ctx context.Context, subject string, data []byte) error {
 	unconfirmed := false
 	failed := func(err error) *bus.Error {
@@ -190,13 +188,12 @@ func (b *Store) publishWithRetry(ctx context.Context, subject string, data []byt
 	}
 }
 
-// Buffer returns an empty chunk for Write. The caller may drop it instead.
+// Buffer returns a pooled chunk buffer to fill and pass to Upload.Write. The caller may also just discard it.
 func (b *Store) Buffer() *[ChunkSize]byte { return b.buffers.Get().(*[ChunkSize]byte) } //nolint:forcetypeassert // New makes no other
 
-// Write stores the next n bytes, which must be a full chunk unless it is the last. It
-// returns before they are stored, and reports the error of an earlier chunk. It
-// blocks while maxInflightChunks chunks are being stored. The caller must not use the buffer
-// afterwards.
+// Write stores the first n bytes of buf as the file's next chunk. Every chunk but the last must be full. Write returns
+// before the chunk is stored, so an error refers to an earlier chunk. It blocks while maxInflightChunks chunks are in
+// flight. The caller must not use buf afterwards.
 func (u *Upload) Write(buf *[ChunkSize]byte, n int) error {
 	if err := u.chunkErr(); err != nil {
 		return err
@@ -235,8 +232,8 @@ func (u *Upload) chunkErr() error {
 	return u.err
 }
 
-// Abort removes the stored chunks. If another chunk may still arrive, the marker
-// stays, and Reconcile removes that chunk later.
+// Abort cancels the upload and removes its stored chunks. If an unconfirmed chunk may still arrive, Abort keeps the
+// upload's marker message, so that Reconcile removes that chunk later.
 func (u *Upload) Abort(ctx context.Context) {
 	u.release()
 	if err := u.chunkErr(); !errors.Is(err, errUnconfirmed) {
@@ -248,12 +245,12 @@ func (u *Upload) Abort(ctx context.Context) {
 	}
 }
 
-// Commit adds the complete file to the room, in place of one with the same name. If
-// fresh is true, such a file is a Conflict instead. Commit waits until every chunk is
-// stored. Then one compare-and-set on the directory decides. Right before it Commit
-// checks the caller again, and holds the caller until the answer. After an error
-// nothing has changed and the chunks are removed, except after Unavailable: the file
-// may then exist.
+// Commit waits until all chunks are stored, and then adds the file to the room with one compare-and-set on the directory.
+// It replaces a file of the same name, or returns a bus.Conflict error instead if fresh is true.
+//
+// Just before the write, Commit checks c's permission again. Changes to c's access are not acknowledged until the write
+// completes. After a bus.Unavailable error, the file may exist. After any other error, nothing has changed and the chunks
+// are removed.
 func (u *Upload) Commit(ctx context.Context, c change.Caller, fresh bool) (bus.BlobInfo, error) {
 	u.writing.Wait()
 	if err := u.chunkErr(); err != nil {
@@ -308,7 +305,7 @@ func (u *Upload) Commit(ctx context.Context, c change.Caller, fresh bool) (bus.B
 	return u.info.BlobInfo, nil
 }
 
-// AlreadyExistsError returns the error for a new file with the name of another one.
+// AlreadyExistsError returns the bus.Conflict error for an upload whose name is already used by a file in the room.
 func AlreadyExistsError(id bus.RoomID, name bus.BlobName) error {
 	return bus.E(bus.Conflict, "room %s already has a file %s", id, name).WithHint("unibusctl room put %s FILE --replace", id)
 }

@@ -8,8 +8,8 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// originKey marks, in its metadata, a stream that was created at level 8 or later. A stream that
-// is raised to that level does not get it.
+// originKey is the metadata key that marks a stream created at storage format level 8 or later. A stream that was
+// created earlier and then upgraded does not have it.
 const originKey = "unibus-created-at-level"
 
 func streamMetadata(level stream.Level) map[string]string {
@@ -20,9 +20,9 @@ func streamMetadata(level stream.Level) map[string]string {
 	return m
 }
 
-// Created returns when a room's stream was created. Older messages come from a backup, and later ones may reuse the
-// sequence numbers of lost ones. It returns zero for a stream from before level 8, because no node has recorded which
-// readers have handled that restore.
+// Created returns when a room's stream was created. Messages older than that were restored from a backup, and newer
+// ones may reuse the sequence numbers of lost messages. For a stream created before storage format level 8, Created
+// returns the zero time, because no node has recorded which readers have handled such a restore.
 func Created(info *jetstream.StreamInfo) time.Time {
 	if info.Config.Metadata[originKey] == "" {
 		return time.Time{}

@@ -14,8 +14,8 @@ import (
 
 var errFound = errors.New("this is the first message")
 
-// FirstMessage returns the oldest message that any node has of a durable room, or nil if there is
-// none. The error is NotFound if the room has no stream, and otherwise Unavailable.
+// FirstMessage returns the oldest message of a durable room that any node stores, or nil if there is none. It returns a
+// bus.NotFound error if the room has no stream, and a bus.Unavailable error for any other failure.
 func FirstMessage(ctx context.Context, nc *nats.Conn, room bus.RoomID) (first *stream.Message, err error) {
 	err = replica.ReadRange(ctx, nc, bus.RoomStream(room), 1, math.MaxUint64, func(m stream.Message) error {
 		first = &m

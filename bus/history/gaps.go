@@ -7,19 +7,18 @@ import (
 	"unibus.internal/bus"
 )
 
-// Gap is a range of sequence numbers, both included.
+// Gap is an inclusive range of sequence numbers.
 type Gap struct {
 	First uint64 `json:"first"`
 	Last  uint64 `json:"last"`
 }
 
-// Unexplained returns the parts of a gap that neither retention nor a deletion explains, in
-// ascending order. They prove that confirmed messages were lost.
+// Unexplained returns the parts of missing that were removed neither by retention nor by a deletion, in ascending
+// order. Any such part proves that acknowledged messages were lost.
 //
-// missing is a range of which no replica stores a message. oldest is the first sequence of the
-// room's stream: retention only ever removes the oldest messages, so it explains everything
-// below. deleted is bus.Room.Hidden. Read both after the messages, or a message that was
-// removed in between looks lost.
+// missing is a range in which no replica stores a message. oldest is the first sequence number of the room's stream.
+// Retention removes only the oldest messages, so it accounts for everything below that. deleted is bus.Room.Hidden.
+// Read oldest and deleted after the messages, or a message that was removed in between looks lost.
 func Unexplained(missing Gap, oldest uint64, deleted bus.Sequences) []Gap {
 	var lost []Gap
 	next := max(missing.First, oldest, 1)
@@ -39,7 +38,8 @@ func Unexplained(missing Gap, oldest uint64, deleted bus.Sequences) []Gap {
 	return lost
 }
 
-// parseGap parses "7" or "12-14". Anything else is the zero Gap, which explains nothing.
+// parseGap parses a sequence number ("7") or a range ("12-14"). For any other input it returns the zero Gap, which
+// covers no message.
 func parseGap(s string) Gap {
 	low, high, isRange := strings.Cut(s, "-")
 	if !isRange {

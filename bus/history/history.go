@@ -24,11 +24,10 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// Stream returns the definition of the stream of a durable room at a level of the
-// cluster. It disables rollups,
-// message lifetimes and purges, because these could delete other messages. Only Erase
-// deletes single messages. Direct reads may return an old state. That is acceptable
-// for messages, but would not be for decisions about access.
+// Stream returns the JetStream configuration of a durable room's stream, for the given retention and storage format
+// level. It disables rollups, per-message TTLs and purges, because these could delete other messages. Only Erase
+// deletes single messages. It allows direct reads, which may return stale data. That is acceptable for messages, but
+// would not be for access decisions.
 func Stream(room bus.RoomID, keep bus.Retention, level stream.Level) jetstream.StreamConfig {
 	keep = keep.WithDefaults()
 	none := func(n int64) int64 {
@@ -52,8 +51,8 @@ func Stream(room bus.RoomID, keep bus.Retention, level stream.Level) jetstream.S
 	return config
 }
 
-// Verify is stream.Verify without the limits of the stream and its level, which may
-// differ. Ensure corrects them.
+// Verify checks that the stream configuration got matches want, as stream.Verify does. It ignores differences in the
+// retention limits and the storage format level, because Ensure corrects those.
 func Verify(got, want jetstream.StreamConfig) error {
 	if _, err := stream.LevelOf(got); err != nil {
 		return err
@@ -65,7 +64,7 @@ func Verify(got, want jetstream.StreamConfig) error {
 
 const ensureTimeout = 5 * time.Second
 
-// ErrLost is in the chain of the error for a room whose stream is gone with all messages.
+// ErrLost is wrapped in the error returned when a room's stream, with all its messages, no longer exists.
 var ErrLost = errors.New("its stream does not exist any more")
 
 func streamLostError(room bus.RoomID) error {
@@ -74,25 +73,27 @@ func streamLostError(room bus.RoomID) error {
 			bus.RoomStream(room))
 }
 
-// newRoomGracePeriod is how long after its first record a room may still lack a stream. unibusctl --direct without the membership
-// key creates such rooms, and so does a restore of the records alone. Every running recorder creates their streams
-// within seconds.
+// newRoomGracePeriod is how long a new room may lack a stream before the stream is considered lost. It starts when the
+// room is first written to the control-plane state. Rooms without a stream come from unibusctl --direct without the
+// membership key, and from restoring only the control-plane state. Any running recorder (the service that stores
+// messages) creates their streams within seconds.
 const newRoomGracePeriod = 10 * time.Minute
 
-// restoredRecordThreshold is the gap between a room's creation and its first record in this cluster above which the record must
-// come from a backup.
+// restoredRecordThreshold is used to recognize rooms restored from a backup. A room was restored if it was first stored
+// in this cluster at least this long after its creation time.
 const restoredRecordThreshold = 20 * time.Second
 
-// mayCreateStream reports whether a room without a stream may get a new one. Otherwise the room has had a stream, and an empty
-// one would hide the loss. known is the time of the room's first record in this cluster, and recorded is true if the
-// stream has been seen before.
+// mayCreateStream reports whether a missing stream may be created for room. It returns false if the room has had a
+// stream before, because an empty one would hide the loss. known is when the room was first stored in this cluster.
+// recorded reports whether the caller has seen the stream before.
 func mayCreateStream(room bus.Room, known, now time.Time, recorded bool) bool {
 	had := recorded || room.Begun && known.Sub(room.CreatedAt) < restoredRecordThreshold
 	return !had && now.Sub(known) < newRoomGracePeriod
 }
 
-// EnsureUnlessLost is Ensure for callers that have the access state, for both new and existing rooms. It does not create a stream
-// for a room that has had one, and returns ErrLost instead. recorded reports that the caller has seen the stream.
+// EnsureUnlessLost is like Ensure, but does not recreate a lost stream. If state shows that the room had a stream that
+// is now missing, it returns an error that wraps ErrLost. recorded reports whether the caller has seen the stream
+// before. It works for both new and existing rooms.
 func EnsureUnlessLost(
 	ctx context.Context, nc *nats.Conn, state access.State, room bus.RoomID, keep bus.Retention, hidden bus.Sequences,
 	level stream.Level, recorded bool,
@@ -102,9 +103,10 @@ func EnsureUnlessLost(
 		mayCreateStream(r, access.OldestRecordTime(state, room), state.Now, recorded))
 }
 
-// RecreateEmpty creates an empty stream for a room that has lost its own, after an operator has accepted the loss. Readers skip
-// sequence numbers that they have already seen, so the stream starts at the current Unix time in milliseconds, which
-// the old one cannot have reached. The error is Conflict if the stream exists.
+// RecreateEmpty creates an empty stream for a room whose stream was lost, after an operator has accepted the loss.
+// Readers skip sequence numbers that they have already seen, so the new stream starts at the current Unix time in
+// milliseconds, a number that the old stream cannot have reached. RecreateEmpty returns a bus.Conflict error if the
+// stream exists.
 func RecreateEmpty(ctx context.Context, nc *nats.Conn, room bus.Room, level stream.Level, now time.Time) error {
 	ctx, cancel := context.WithTimeout(ctx, ensureTimeout)
 	defer cancel()
@@ -122,12 +124,15 @@ func RecreateEmpty(ctx context.Context, nc *nats.Conn, room bus.Room, level stre
 	return nil
 }
 
-// Ensure creates the stream of a durable room, or sets its limits to keep and its other
-// settings to those of the level, if it has older ones. If the room may have had a stream,
-// call EnsureUnlessLost. A new stream begins after the hidden messages of the room, because a new message
-// with the number of one would be hidden too. nc is a connection to the account BUS. The
-// error is Conflict if the account has no space left, or if the existing stream has other
-// settings than that of a room. Otherwise it is Unavailable.
+// Ensure creates or updates the stream of a durable room. It sets the retention limits to keep, and upgrades the other
+// settings if they are from a storage format older than level. If the room may have lost its stream, call
+// EnsureUnlessLost instead.
+//
+// hidden lists the room's deleted messages. A new stream starts after them, because a new message that reused one of
+// their numbers would be treated as deleted. nc must be connected to the account BUS.
+//
+// Ensure returns a bus.Conflict error if the account has no space left, or if the existing stream is not configured as
+// a room's stream. Any other failure is a bus.Unavailable error.
 func Ensure(ctx context.Context, nc *nats.Conn, room bus.RoomID, keep bus.Retention, hidden bus.Sequences, level stream.Level) error {
 	return ensureStream(ctx, nc, room, keep, hidden, level, true)
 }
@@ -183,8 +188,8 @@ func findStream(ctx context.Context, nc *nats.Conn, room bus.RoomID) (jetstream.
 	return stream.Find(ctx, stream.JetStream(nc), bus.RoomStream(room))
 }
 
-// InitialSequence returns the lowest number that a message of the stream of a room can have had.
-// The error is ErrLost if there certainly is no stream, and else Unavailable.
+// InitialSequence returns the sequence number at which a room's stream started. If the stream certainly does not exist,
+// the error wraps ErrLost. Any other failure is a bus.Unavailable error.
 func InitialSequence(ctx context.Context, nc *nats.Conn, room bus.RoomID) (uint64, error) {
 	s, err := findStream(ctx, nc, room)
 	if errors.Is(err, jetstream.ErrStreamNotFound) {
@@ -214,9 +219,9 @@ func wrapStreamError(room bus.RoomID, err error) error {
 	return bus.E(bus.Unavailable, "the stream of room %s cannot be made now: %w", room, err).WithHint("unibusctl cluster status")
 }
 
-// DropEmpty deletes the stream of a room that stores no message, although services may write
-// into it. If it has got one, it stays, and the error is Conflict. After an interruption the
-// room takes no messages until the same call is repeated.
+// DropEmpty deletes a room's stream if the stream is empty. It is safe to call while services are writing to the
+// stream. If the stream contains a message, DropEmpty keeps it and returns a bus.Conflict error. If DropEmpty is
+// interrupted, the room accepts no messages until it is called again.
 func DropEmpty(ctx context.Context, nc *nats.Conn, room bus.RoomID) error {
 	js := stream.JetStream(nc)
 	limited, cancel := context.WithTimeout(ctx, ensureTimeout)
@@ -255,7 +260,7 @@ func Drop(ctx context.Context, nc *nats.Conn, room bus.RoomID) error {
 	return nil
 }
 
-// Sender returns the sender of a message. The error is NotFound only if the room
+// Sender returns the key of the user who sent message seq of a room. It returns a bus.NotFound error only if the room
 // certainly does not store that message.
 func Sender(ctx context.Context, nc *nats.Conn, room bus.RoomID, seq uint64) (bus.UserKey, error) {
 	var out bus.UserKey
@@ -270,10 +275,9 @@ func Sender(ctx context.Context, nc *nats.Conn, room bus.RoomID, seq uint64) (bu
 	return out, err
 }
 
-// Erase deletes a message from the stream of a room on every node, and makes the
-// servers overwrite its bytes. away has the nodes that have not confirmed it. They delete the
-// message when they return, and may leave its bytes on the disk. The log files of the servers
-// may contain the message for some more minutes. Erase is safe to repeat.
+// Erase deletes a message from a room's stream on every node, and makes the servers overwrite its bytes. away lists the
+// nodes that have not confirmed the deletion. Those nodes delete the message when they come back, but may leave its
+// bytes on disk. The servers' log files may contain the message for a few more minutes. Erase is safe to repeat.
 func Erase(ctx context.Context, nc *nats.Conn, room bus.RoomID, seq uint64) (away []string, err error) {
 	s, err := deleteMessage(ctx, nc, room, seq)
 	if err != nil || s == nil {
@@ -287,13 +291,14 @@ func Erase(ctx context.Context, nc *nats.Conn, room bus.RoomID, seq uint64) (awa
 	return away, err
 }
 
-// Remove is Erase without the wait for a confirmation of every node.
+// Remove deletes a message from a room's stream, like Erase, but does not wait for every node to confirm the deletion.
 func Remove(ctx context.Context, nc *nats.Conn, room bus.RoomID, seq uint64) error {
 	_, err := deleteMessage(ctx, nc, room, seq)
 	return err
 }
 
-// deleteMessage returns the stream of the room, or nil if there is none.
+// deleteMessage deletes and overwrites message seq in a room's stream, and returns the stream. It returns nil and no
+// error if the room has no stream. A message that is already gone is not an error.
 func deleteMessage(ctx context.Context, nc *nats.Conn, room bus.RoomID, seq uint64) (jetstream.Stream, error) {
 	ctx, cancel := context.WithTimeout(ctx, ensureTimeout)
 	defer cancel()
@@ -315,12 +320,13 @@ func deleteMessage(ctx context.Context, nc *nats.Conn, room bus.RoomID, seq uint
 	return s, nil
 }
 
-// replicaConfirmTimeout is how long to wait for replicas to confirm. It exceeds two replica heartbeats.
+// replicaConfirmTimeout is how long to wait for a stream's replicas to confirm that they are up to date. It is longer
+// than two replica heartbeats.
 const replicaConfirmTimeout = 2500 * time.Millisecond
 
-// unconfirmedNodes returns the nodes that have not confirmed that they hold the state of a
-// stream after that moment. A server that has just lost its power looks current for about
-// ten seconds, and online for more than two minutes.
+// unconfirmedNodes waits for the replicas of s to catch up, and returns the nodes that have not done so in time. A
+// replica must also have been active after since, because a server that has just lost power still looks current for
+// about ten seconds, and online for more than two minutes. known is false if the replicas' state could not be read.
 func unconfirmedNodes(ctx context.Context, s jetstream.Stream, since time.Time) (nodes []string, known bool) {
 	ctx, cancel := context.WithTimeout(ctx, replicaConfirmTimeout)
 	defer cancel()
@@ -342,8 +348,8 @@ func unconfirmedNodes(ctx context.Context, s jetstream.Stream, since time.Time) 
 	}
 }
 
-// OldestSequence returns the lowest sequence that a message of a room can have on any node. It
-// returns 0 if that is unknown, or while a replica lags.
+// OldestSequence returns the lowest sequence number that any node may still store for a room. It returns 0 if that is
+// unknown, or while a replica lags.
 func OldestSequence(ctx context.Context, nc *nats.Conn, room bus.RoomID) uint64 {
 	ctx, cancel := context.WithTimeout(ctx, ensureTimeout)
 	defer cancel()
@@ -358,18 +364,16 @@ func OldestSequence(ctx context.Context, nc *nats.Conn, room bus.RoomID) uint64 
 	return info.State.FirstSeq
 }
 
-// pollInterval is the time between two checks of something that is still running.
+// pollInterval is the time between two checks while waiting for a stream operation to finish.
 const pollInterval = 250 * time.Millisecond
 
-// Read calls each for every message of a durable room, from the oldest to the newest
-// at the time of the call. A record has the subject under which the message is stored,
-// its headers, sequence number and time. If one node has lost a message, Read takes it
-// from another node, and the returned comparison names the loss. Messages that the
-// limits of the room delete meanwhile may be missing. Read needs the same memory for
-// rooms of any size.
+// Read passes every message of a durable room to the function each, from the oldest to the newest at the time of the
+// call. A record holds the message's stored subject, headers, sequence number and time. If one node has lost a message,
+// Read takes it from another node, and the returned comparison reports the loss. Messages that retention removes during
+// the call may be missing. Memory use does not depend on the size of the room.
 //
-// The error is NotFound only if the stream certainly does not exist. Read returns
-// errors of each unchanged. All others are Unavailable.
+// Read returns a bus.NotFound error only if the stream certainly does not exist. An error from the callback is returned
+// unchanged. Any other failure is a bus.Unavailable error.
 func Read(ctx context.Context, nc *nats.Conn, room bus.RoomID, each func(stream.Record) error) (replica.Comparison, error) {
 	out, err := replica.Read(ctx, nc, bus.RoomStream(room), func(m stream.Message) error {
 		return each(toRecord(m))
@@ -391,7 +395,7 @@ type Digest struct{ h hash.Hash }
 // NewDigest returns the digest of an empty series.
 func NewDigest() Digest { return Digest{sha256.New()} }
 
-// Add adds the next message.
+// Add adds the message r to the digest. The order of the calls matters.
 func (d Digest) Add(r stream.Record) {
 	header := encodeHeader(r.Header)
 	fmt.Fprintf(d.h, "%d %d %s %d %d ", r.Revision, r.At.UnixNano(), r.Key, len(header), len(r.Value))
@@ -402,7 +406,7 @@ func (d Digest) Add(r stream.Record) {
 // Sum returns the digest of all messages so far, as 64 hex digits.
 func (d Digest) Sum() string { return hex.EncodeToString(d.h.Sum(nil)) }
 
-// encodeHeader encodes headers like the client library.
+// encodeHeader encodes h in the NATS wire format, with the names sorted.
 func encodeHeader(h nats.Header) []byte {
 	if len(h) == 0 {
 		return nil
@@ -418,10 +422,9 @@ func encodeHeader(h nats.Header) []byte {
 	return b.Bytes()
 }
 
-// CheckMessage returns Invalid if a record cannot be a message of the room, or if its
-// sequence number is not higher than after. Restore puts only such messages into the
-// stream. The check is not stricter than the stream itself, so that every message that
-// was read can be restored, even one that no recorder would store.
+// CheckMessage returns a bus.Invalid error if r is not a valid message of the room, or if its sequence number is not
+// greater than after. Restore writes only messages that pass this check. The check is no stricter than the stream
+// itself, so every message read from a stream can be restored, even one that unibus would refuse to store.
 func CheckMessage(room bus.RoomID, r stream.Record, after uint64) error {
 	topic, ok := strings.CutPrefix(r.Key, strings.TrimSuffix(bus.StoreSubscribe(room), ">"))
 	for token := range strings.SplitSeq(topic, ".") {

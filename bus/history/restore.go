@@ -22,12 +22,13 @@ import (
 )
 
 const (
-	// restoreChunkSize is how many bytes of the archive are sent at once. The next chunk
-	// follows when the server has confirmed the last one. It gives up if its disk needs
-	// more than 5 s for one.
+	// restoreChunkSize is how many bytes of the restore archive are sent to the server at once. Each chunk is sent
+	// after the previous one is acknowledged. The server aborts the restore if writing one chunk to disk takes more
+	// than 5 s.
 	restoreChunkSize = 64 << 10
-	// maxChunkInterval is the longest pause between two chunks. The server gives up after 5 s,
-	// and the medium of a backup may need longer for the next message.
+	// maxChunkInterval is the longest pause allowed between two chunks of a restore; longer pauses are filled with
+	// padding. The server aborts a restore after 5 s of silence, and reading the next message from the backup may take
+	// longer than that.
 	maxChunkInterval = time.Second
 	// chunkAckTimeout limits the wait for a chunk's acknowledgement. loadTimeout applies to the last chunk, which is
 	// acknowledged when the leader has everything on disk.
@@ -35,9 +36,9 @@ const (
 	loadTimeout     = 2 * time.Minute
 )
 
-// Restore fills the stream of a durable room that has no stream yet. Call Write for
-// each message in order, and then Finish, or else Abandon, after which no stream remains.
-// A Restore is not safe for concurrent use.
+// Restore creates the stream of a durable room from backed-up messages. The room must not have a stream yet. Call Write
+// for each message in order, and then either Finish or Abandon. Abandon leaves no stream behind. A Restore is not safe
+// for concurrent use.
 type Restore struct {
 	nc      *nats.Conn
 	js      jetstream.JetStream
@@ -59,13 +60,12 @@ type Restore struct {
 	finished   bool
 }
 
-// BeginRestore prepares the server for the messages of a room. extent is their number
-// and range, as the backup states them.
+// BeginRestore starts restoring a room's stream on the server. extent is the count and sequence range of the messages,
+// as stated by the backup. No service may be storing the room's messages yet, because it would already have created the
+// stream.
 //
-// It uses the restore function of nats-server, with an archive that is made from the
-// messages. Publishing the messages again would change their times, on which the
-// room's retention and `since` depend, and would drop messages with equal ids. No
-// service may record the room yet, because it would already have created the stream.
+// The messages are packed into an archive for the stream restore API of nats-server. Republishing them instead would
+// change their timestamps, on which retention and `since` queries depend, and would drop messages with equal ids.
 func BeginRestore(
 	ctx context.Context, nc *nats.Conn, room bus.RoomID, keep bus.Retention, extent stream.Extent, level stream.Level,
 ) (*Restore, error) {
@@ -124,22 +124,22 @@ func (r *Restore) keepAlive(ctx context.Context) {
 	}
 }
 
-// Abandon ends a Restore that will not be finished. The server then soon forgets it. After
-// Finish it does nothing.
+// Abandon cancels the restore. The server discards it shortly afterwards. After Finish, Abandon does nothing.
 func (r *Restore) Abandon() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.finished = true
 }
 
-// newArchive returns a writer in the format that the server reads. It uses no
-// goroutine, and ends each block before it returns.
+// newArchive returns an S2 writer for the archive format that nats-server restores from. The writer starts no
+// goroutine, so it writes each full block to w before it returns.
 func newArchive(w io.Writer) *s2.Writer {
 	return s2.NewWriter(w, s2.WriterUncompressed(), s2.WriterConcurrency(1), s2.WriterBlockSize(restoreChunkSize))
 }
 
-// request sends the restore request or a chunk. It returns the subject for the chunks, which only the response to the
-// request contains. The error tells a missing permission from a server that does not respond.
+// request sends the initial restore request or a chunk of the archive, and waits for the response. For the initial
+// request, it returns the subject to which the chunks must be sent. Its errors distinguish a missing permission from a
+// server that does not respond.
 func (r *Restore) request(ctx context.Context, subject string, data []byte, timeout time.Duration) (to string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -203,8 +203,8 @@ func (r *Restore) writeEntry(name string, at time.Time, seq uint64, header, data
 	return nil
 }
 
-// Write adds the next message. The error is Invalid if it cannot be a message of the
-// room, or is not in order.
+// Write adds the next message to the restore. It returns a bus.Invalid error if m is not a valid message of the room or
+// is out of order.
 func (r *Restore) Write(ctx context.Context, m stream.Record) error {
 	if err := CheckMessage(r.room, m, r.lastSeq); err != nil {
 		return err
@@ -224,7 +224,7 @@ func (r *Restore) Write(ctx context.Context, m stream.Record) error {
 	return r.sendChunks(ctx, restoreChunkSize)
 }
 
-// sendChunks sends finished parts of the archive while there are at least that many bytes.
+// sendChunks sends the buffered archive data to the server in chunks, until fewer than minBytes remain.
 func (r *Restore) sendChunks(ctx context.Context, minBytes int) error {
 	for r.sendErr == nil && r.unsent.Len() >= minBytes {
 		_, r.sendErr = r.request(ctx, r.chunkSubject, r.unsent.Next(restoreChunkSize), chunkAckTimeout)

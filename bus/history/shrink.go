@@ -12,9 +12,9 @@ import (
 // reservationUnit is the unit in which the streams of archived rooms reserve space.
 const reservationUnit = 64 << 10
 
-// Shrink makes the stream of an archived room reserve only what it stores, and returns that
-// number of bytes. The caller must know that nothing is written into it any more, and that
-// all replicas hold the same messages: one that holds more would lose the oldest.
+// Shrink lowers the size limit of an archived room's stream to what it currently stores, which frees reserved space. It
+// returns the resulting limit in bytes. The caller must ensure that nothing writes to the stream any more, and that all
+// replicas hold the same messages: a replica that holds more would lose its oldest ones.
 func Shrink(ctx context.Context, nc *nats.Conn, room bus.RoomID) (int64, error) {
 	ctx, cancel := context.WithTimeout(ctx, ensureTimeout)
 	defer cancel()

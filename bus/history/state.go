@@ -11,11 +11,11 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// ReadRoom is Read for any kind of durable room.
+// ReadRoom is like Read, but also handles state rooms, which keep only the newest message of each topic.
 //
-// In a state room, Read would miss a topic that is replaced while it runs: the old message is gone, and the new one is
-// beyond its end. ReadRoom adds the newest message of each such topic, so it returns every topic that had a value at the
-// time of the call. A topic can occur twice; its later message counts.
+// Read would miss a topic whose message is replaced during the call: the old message is gone, and the new one is past
+// the end of the range being read. ReadRoom adds the newest message of each such topic, so it returns every topic that
+// had a value at the time of the call. If a topic occurs twice, the later message is the current one.
 func ReadRoom(ctx context.Context, nc *nats.Conn, room bus.Room, each func(stream.Record) error) (replica.Comparison, error) {
 	if !room.Retention.State {
 		return Read(ctx, nc, room.ID, each)
@@ -43,7 +43,8 @@ func ReadRoom(ctx context.Context, nc *nats.Conn, room bus.Room, each func(strea
 	return out, err
 }
 
-// stateDigests has the digest of the newest message of each subject of a state room, by the hash of the subject.
+// stateDigests maps the SHA-256 hash of each subject to the digest of that subject's newest message. It is used for
+// state rooms, which keep one message per subject.
 type stateDigests map[[sha256.Size]byte]string
 
 func digestOf(m stream.Record) string {

@@ -14,8 +14,8 @@ import (
 	"unibus.internal/bus"
 )
 
-// This file reads the document that Alertmanager sends (version 4), and that Grafana and scripts imitate. It takes
-// whatever it can read, because a document that is rejected pages nobody.
+// This file reads the document that Alertmanager sends (version 4), and that Grafana and scripts imitate. The parser is
+// lenient, because nobody would be paged for a rejected document.
 
 const (
 	statusFiring   = "firing"
@@ -51,7 +51,8 @@ type alertmanagerAlert struct {
 	Dashboard, Panel    string // set by Grafana only
 }
 
-// parseAlertmanager returns nil if the body is not such a document, nor the beginning of one.
+// parseAlertmanager parses an Alertmanager webhook payload, which may be truncated. It returns nil if body is not such a
+// payload.
 func parseAlertmanager(body []byte) *alertmanagerPayload {
 	body = bytes.TrimPrefix(body, []byte(truncationNote))
 	d := json.NewDecoder(bytes.NewReader(body))
@@ -122,7 +123,8 @@ func (a *alertmanagerPayload) readField(d *json.Decoder, name string) error {
 	return nil
 }
 
-// readAlerts reads the list of alerts one by one, so that those before a cut or an error are kept.
+// readAlerts decodes the alerts array one element at a time, so that the alerts before a truncation or syntax error are
+// kept.
 func (a *alertmanagerPayload) readAlerts(d *json.Decoder) error {
 	open, err := d.Token()
 	if err != nil || open == nil {
@@ -175,7 +177,7 @@ func (a *alertmanagerPayload) recordUnparsed(part []byte) {
 	}
 }
 
-// decodeText returns a JSON string, or any other value as it is written. null is empty.
+// decodeText returns the value of a JSON string, or the raw JSON text of any other value. It returns "" for null.
 func decodeText(value json.RawMessage) string {
 	var text string
 	if json.Unmarshal(value, &text) != nil {
@@ -184,7 +186,8 @@ func decodeText(value json.RawMessage) string {
 	return text
 }
 
-// decodeTexts returns the fields of a JSON object as texts, or nil for any other value.
+// decodeTexts decodes a JSON object into a map of strings, using decodeText for each value. It returns nil if value is not
+// an object.
 func decodeTexts(value json.RawMessage) map[string]string {
 	var fields map[string]json.RawMessage
 	if json.Unmarshal(value, &fields) != nil || fields == nil {
@@ -232,7 +235,8 @@ func (a *alertmanagerPayload) alerts() (out []Alert) {
 	return out
 }
 
-// report returns the alerts of the document, and placeholder alerts for what it omits.
+// report converts the payload to a Report. It adds placeholder alerts for alerts that the sender omitted or that could not
+// be parsed.
 func (a *alertmanagerPayload) report() Report {
 	r := Report{Alerts: a.alerts(), Group: bus.Truncate(a.GroupKey, maxDescriptionBytes), Reminds: true}
 	omittedID := "omitted " + r.Group

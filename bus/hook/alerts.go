@@ -49,7 +49,8 @@ func Alerts(text, document []byte) []Alert {
 	return parseSimpleAlerts(text, document)
 }
 
-// parseSimpleAlerts is Alerts for all senders but Alertmanager and Grafana.
+// parseSimpleAlerts extracts the alerts from an Uptime Kuma or GitHub document, or else from the lines of text. It handles
+// all senders other than Alertmanager and Grafana.
 func parseSimpleAlerts(text, document []byte) (out []Alert) {
 	if a, ok := parseSingleAlert(document); ok {
 		return []Alert{a}
@@ -88,7 +89,7 @@ func severityLabel(labels map[string]string) string {
 	return cmp.Or(labels["severity"], labels["priority"], labels["level"])
 }
 
-// parseDetails reads the parts of a line that formatLine has written.
+// parseDetails builds an alert's details from the name, summary, labels and times of a text line written by formatLine.
 func parseDetails(name, summary, labels, times string) About {
 	b := About{Name: name, Summary: summary, Labels: map[string]string{}}
 	at := labelPattern.FindAllStringSubmatchIndex(labels, -1)
@@ -110,10 +111,12 @@ func parseDetails(name, summary, labels, times string) About {
 	return b
 }
 
-// dottedLabelPattern matches the first label of a line if its name is one like k8s.pod.name, which labelPattern misses.
+// dottedLabelPattern matches the first label in an alert's text line, even if its name contains dots, like k8s.pod.name.
+// labelPattern misses such names.
 var dottedLabelPattern = regexp.MustCompile(` \([\w./-]+=`)
 
-// parseAlertLine reads a line that a sender has written, or formatLine for a message that was stored without a Report.
+// parseAlertLine parses a text line that begins with FIRING, TRIGGERED or RESOLVED into an alert. The line comes either
+// from the sender, or from formatLine if the message was stored without a Report.
 func parseAlertLine(line string) (a Alert, ok bool) {
 	status, about, _ := strings.Cut(line, " ")
 	status = strings.TrimSuffix(status, ":")

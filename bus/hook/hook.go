@@ -30,20 +30,20 @@ type Message struct {
 	Text     string
 	Original []byte // the JSON document from which the text was made; nil: the text is the whole body
 	ID       string // 64 hex digits; equal for equal content under the same topic
-	// Alerts is true if the message lists the current alerts. Another message with the same ID is then a duplicate. For
-	// other messages a retry cannot be distinguished from a repeated event.
+	// Alerts is true if the message lists the sender's current alerts. In that case, another message with the same ID is a
+	// duplicate. For other messages, the same ID may mean either a retry or a repeated event.
 	Alerts bool
 
 	report Report
 }
 
-// maxTemplateInput is the size of the largest alert document that a template gets. A document takes many times its size
-// in memory once it is decoded for a template.
+// maxTemplateInput is the size of the largest alert document that is passed to a template. The limit exists because the
+// decoded document takes many times its size in memory.
 const maxTemplateInput = 2 << 20
 
-// Read converts the body of a webhook into a message under a topic. t may be nil. If
-// the template fails, no message is lost: the text then contains the error, followed
-// by the text that Read makes without a template.
+// Read converts a webhook request body into a message for topic, rendered with the template t. t may be nil. A failing
+// template does not lose the message: the text is then the error, followed by the text that Read produces without a
+// template.
 func Read(topic string, body []byte, t *Template) Message {
 	a := parseAlertmanager(body)
 	if a == nil {
@@ -61,7 +61,8 @@ func Read(topic string, body []byte, t *Template) Message {
 	return m
 }
 
-// readDocument converts a body that is not a document of Alertmanager.
+// readDocument converts a webhook body that is not an Alertmanager payload into a message, applying the template t if
+// there is one.
 func readDocument(topic string, body []byte, t *Template) Message {
 	m := Message{Text: string(body)}
 	document, isJSON := decodeObject(body)
@@ -116,10 +117,9 @@ func contentID(topic, kind string, parts ...[]byte) string {
 	return hex.EncodeToString(sum.Sum(nil))
 }
 
-// Payload returns the message as the room stores it, in at most that many bytes.
-// original is the offset of the original document in data, or 0 if data does not
-// contain it. If the message is too long, Payload first omits the original and then
-// cuts the text. A note in the text says so.
+// Payload encodes the message for storage in a room, in at most maxSize bytes. original is the offset of the original
+// document in data, or 0 if data does not contain it. If the message is too long, Payload first omits the document and
+// then truncates the text. It appends a note about this to the text.
 func (m Message) Payload(maxSize int) (data []byte, original int) {
 	switch whole := len(m.Text) + 1 + len(m.Original); {
 	case m.Original == nil && len(m.Text) <= maxSize:
@@ -135,9 +135,9 @@ func (m Message) Payload(maxSize int) (data []byte, original int) {
 	return []byte(text + note), 0
 }
 
-// dedupeParts returns the content from which the id of the message is made. It omits what
-// differs between the two members of an Alertmanager pair, and between receivers. A
-// reminder gets another id than the message that it repeats.
+// dedupeParts returns the parts of the payload that are hashed into the message ID for deduplication. It omits fields that
+// differ between the two instances of a redundant Alertmanager pair, or between receivers. A reminder gets a different ID
+// from the message that it repeats.
 func (a *alertmanagerPayload) dedupeParts() (parts [][]byte) {
 	for _, one := range a.Alerts {
 		name := one.Fingerprint
@@ -164,9 +164,9 @@ func (a *alertmanagerPayload) dedupeParts() (parts [][]byte) {
 	return parts
 }
 
-// Returned reports whether the payload now is a return to an earlier state, and not a duplicate: last is about the same
-// alert group, has different content, and comes from the same sender. The other member of an Alertmanager pair may just
-// be late.
+// Returned reports whether the Alertmanager payload now, which repeats an earlier payload, is a real return to that state
+// instead of a duplicate. That is the case if the latest payload, last, has the same alert group and sender but different
+// content. The sender must match because the other instance of an Alertmanager pair may just be late.
 func Returned(last, now []byte) bool {
 	a, b := parseAlertmanager(last), parseAlertmanager(now)
 	return a != nil && b != nil && a.GroupKey == b.GroupKey && a.From == b.From &&
@@ -246,7 +246,7 @@ func (a alertmanagerAlert) formatLabels() string {
 	return " (" + strings.Join(labels, ", ") + ")"
 }
 
-// labelPattern matches the beginning of a label within the line of an alert.
+// labelPattern matches the start of a name=value label in the text line of an alert.
 var labelPattern = regexp.MustCompile(` (\(?\w+=)`)
 
 // singleLine collapses an alert's text to one line. Otherwise whoever sets a label could inject a line that looks like
@@ -259,8 +259,8 @@ func singleLine(s string) string {
 	return labelPattern.ReplaceAllString(s, "\u00a0$1")
 }
 
-// flattenLabels puts the labels and summaries of a document of Alertmanager or Grafana on
-// one line each, before a template gets it.
+// flattenLabels collapses each label and summary in a decoded Alertmanager or Grafana document to one line, in place. It
+// prepares the document for a template. If all is true, it collapses every string field.
 func flattenLabels(value any, all bool) {
 	switch value := value.(type) {
 	case []any:

@@ -15,20 +15,23 @@ import (
 	"unibus.internal/bus"
 )
 
-// Report lists the alerts that one message of a hook reports.
+// Report describes the firing and resolved alerts in one webhook message.
 type Report struct {
-	// Alerts are the firing and resolved alerts. One without an ID is a single event, which no message resolves.
+	// Alerts lists the firing and resolved alerts. An alert without an ID is a one-time event that no later message can
+	// resolve.
 	Alerts []Alert
 	Ends   []string // IDs of further alerts that are resolved, if they were firing
 	Group  string   // the sender's group of these alerts; may be empty
 
 	EndsGroup bool // all alerts of Group are resolved, including those that the message does not list
 	Reminds   bool // the sender reports an alert again from time to time while it fires
-	// IsGuess means that the text only looks like the end of an alert. If no such alert is firing, it is an ordinary message.
+	// IsGuess indicates that the text merely looks like the resolution of an alert. If no matching alert is firing, the
+	// message is an ordinary one.
 	IsGuess bool
 }
 
-// AlertsHeader is set on a stored message of a hook that reports alerts, from level 8 on.
+// AlertsHeader is the header that contains or locates the Report of a stored webhook message. It is set on messages that
+// report alerts, from storage level 8 on.
 const AlertsHeader = bus.HeaderPrefix + "Alerts"
 
 // Values of AlertsHeader, which say where the report is.
@@ -40,15 +43,16 @@ const (
 
 const (
 	topicAlert = "alert"
-	// maxInlineBytes leaves room for the other headers within bus.MaxHeaderBytes.
+	// maxInlineBytes is the size limit for a report that is stored directly in AlertsHeader. It leaves space for the other
+	// headers within bus.MaxHeaderBytes.
 	maxInlineBytes = 3 << 10
 	// maxReportBytes limits an unpacked report, so that a small message cannot take much memory.
 	maxReportBytes = 16 << 20
 )
 
-// ReadReport returns what a stored message of a hook says about alerts. header is the value of [AlertsHeader], and
-// text and document are the results of [bus.SplitOriginal]. Messages from before level 8 have no such header: their
-// document is read, or else their text. So is a message whose report is damaged, or in a later format.
+// ReadReport extracts the alerts from a stored webhook message. header is the value of [AlertsHeader], and text and
+// document are the results of [bus.SplitOriginal]. Messages from before storage level 8 lack that header, so ReadReport
+// parses their document, or else their text. It does the same if the stored report is damaged or has a newer format.
 func ReadReport(topic, header string, text, document []byte) Report {
 	packed, _ := strings.CutPrefix(header, reportInline)
 	if header == reportPacked {
@@ -73,7 +77,7 @@ func ReadReport(topic, header string, text, document []byte) Report {
 	return r
 }
 
-// readSimpleReport returns the report of any sender but Alertmanager and Grafana.
+// readSimpleReport extracts the alerts from a message whose sender is neither Alertmanager nor Grafana.
 func readSimpleReport(topic string, text, document []byte) Report {
 	if all := parseSimpleAlerts(text, document); all != nil {
 		return Report{Alerts: all}
@@ -98,13 +102,13 @@ func readSimpleReport(topic string, text, document []byte) Report {
 	return Report{Alerts: []Alert{one}}
 }
 
-// NewMessage returns a message with a text for people, that reports one alert.
+// NewMessage returns a message with the given ID and human-readable text that reports the single alert a.
 func NewMessage(id, text string, a Alert) Message {
 	return Message{ID: id, Text: text, report: Report{Alerts: []Alert{a}}}
 }
 
-// WithoutWatchdog returns the message without the alerts that always fire to show that monitoring works. Its text and its
-// document stay the same.
+// WithoutWatchdog returns a copy of the message whose report omits watchdog alerts, which always fire to show that
+// monitoring works. The text and the original document are unchanged.
 func (m Message) WithoutWatchdog() Message {
 	m.report.Alerts = slices.DeleteFunc(slices.Clone(m.report.Alerts), func(a Alert) bool {
 		return a.Name == "Watchdog" || a.Name == "DeadMansSwitch"
@@ -112,9 +116,9 @@ func (m Message) WithoutWatchdog() Message {
 	return m
 }
 
-// Encode is like [Message.Payload], and also returns the value of [AlertsHeader]; it is empty if the message is not about
-// alerts. If the message is too long, its alerts are kept in a compact form in place of the original document. If even
-// that does not fit, one alert says how many are left out.
+// Encode is like [Message.Payload], but also returns the value for [AlertsHeader]. header is empty if the message reports
+// no alerts. If the message is too long, a compressed list of its alerts replaces the original document. If even that does
+// not fit, some alerts are dropped, and a placeholder alert gives their number.
 func (m Message) Encode(maxSize int) (data []byte, original int, header string) {
 	data, original = m.Payload(maxSize)
 	if len(m.report.Alerts)+len(m.report.Ends) == 0 {
@@ -143,7 +147,8 @@ func (m Message) Encode(maxSize int) (data []byte, original int, header string) 
 	return slices.Concat(text, []byte("\n"), document), len(text) + 1, reportPacked
 }
 
-// shorten returns the report without descriptions, and with the first n alerts, firing ones first.
+// shorten returns a copy of the report with only n alerts, preferring firing ones, and without descriptions. If it drops a
+// firing alert, it adds a placeholder alert.
 func (r Report) shorten(n int) Report {
 	all := slices.Clone(r.Alerts)
 	rank := map[bool]int{true: 0, false: 1}
@@ -158,7 +163,8 @@ func (r Report) shorten(n int) Report {
 	return r
 }
 
-// packedDocument replaces a document that is too long to store.
+// packedDocument is the JSON object that is stored instead of a webhook document that is too long. It contains the
+// compressed Report.
 type packedDocument struct {
 	Report string `json:"unibus_alerts"`
 }
@@ -192,8 +198,8 @@ type storedAbout struct {
 	Description string            `json:"description,omitempty"`
 }
 
-// packReport returns a report as JSON, compressed with gzip, in base64. It is empty if readers would refuse the report
-// for its size.
+// packReport encodes a report as gzip-compressed JSON in base64. It returns "" if the report is too large for readers to
+// accept.
 func packReport(r Report) string {
 	s := storedReport{Ends: r.Ends, Group: r.Group, EndsGroup: r.EndsGroup, Reminds: r.Reminds, IsGuess: r.IsGuess}
 	for _, a := range r.Alerts {

@@ -15,10 +15,9 @@ import (
 	"unibus.internal/bus"
 )
 
-// Template makes a text from a JSON document, in the language of text/template. The
-// owner of a room writes it, and the services execute it. Therefore it cannot call
-// other templates, and its time, its output and the arguments of its functions are
-// limited. It is safe for concurrent use.
+// Template is a restricted text/template that renders a webhook's JSON document as message text. Room owners write
+// templates and the services execute them. A template therefore cannot call other templates, and its run time, output and
+// function arguments are limited. It is safe for concurrent use.
 type Template struct{ text *template.Template }
 
 const (
@@ -31,12 +30,11 @@ var (
 	errTemplateTooLarge = errors.New("it makes or reads too much text")
 )
 
-// deadlineCheckFunc is the name of a function that every loop calls.
+// deadlineCheckFunc is the name of the template function that is inserted into every loop to enforce the time limit.
 const deadlineCheckFunc = "tick"
 
-// expandingFormatPattern matches formats that can make a long text from a short one: by a width of
-// four or more digits, a width from an argument, or an argument that is named by its
-// index and so can be repeated.
+// expandingFormatPattern matches printf formats that can turn short input into very long output. These have a width of
+// four or more digits, a width taken from an argument, or an explicit argument index, which can repeat an argument.
 var expandingFormatPattern = regexp.MustCompile(`%[^a-zA-Z%]*([0-9]{4}|[*\[])`)
 
 // templateFuncs returns replacements for the functions of text/template that produce text.
@@ -98,8 +96,8 @@ func templateFuncs(deadline time.Time) template.FuncMap {
 	}
 }
 
-// sizeOf returns the number of bytes of all texts in the values, plus 16 for each
-// value. A format may write the type of a value, or pad the value to a width.
+// sizeOf estimates the formatted size of decoded JSON values: the length of all strings, plus 16 bytes per value. The
+// extra bytes allow for formats that print a value's type or pad it.
 func sizeOf(values ...any) (n int) {
 	for _, v := range values {
 		n += 16
@@ -119,8 +117,7 @@ func sizeOf(values ...any) (n int) {
 	return n
 }
 
-// Parse parses a template. It returns nil for an empty text. Errors have the code
-// Invalid.
+// Parse parses a webhook template. It returns nil if text is empty. All errors have the code bus.Invalid.
 func Parse(text string) (*Template, error) {
 	if text == "" {
 		return nil, nil
@@ -192,11 +189,12 @@ func (t *Template) execute(document any) (string, error) {
 	return strings.TrimSpace(out.String()), err
 }
 
-// noValue is what text/template writes, in one piece, for a field that a document does not
-// have. Senders leave out fields, and the readers of a room cannot know what it means.
+// noValue is the placeholder that text/template emits, in a single Write, for a missing field. It is removed from the
+// output, because senders often omit fields and the placeholder means nothing to a room's readers.
 const noValue = "<no value>"
 
-// limitedWriter is a writer that fails after maxOutputSize bytes. It leaves out noValue.
+// limitedWriter collects template output, and fails if it would exceed maxOutputSize bytes. It drops the "<no value>"
+// placeholder.
 type limitedWriter struct{ *strings.Builder }
 
 func (l *limitedWriter) Write(p []byte) (int, error) {

@@ -15,15 +15,15 @@ import (
 // docs/security/leases.md explains the proof and the purpose of each rule.
 
 const (
-	// renewInterval is the interval at which a service requests a new proof: see bus.UntilNextTick.
+	// renewInterval is the interval at which a service requests a lease renewal. bus.UntilNextTick aligns the requests.
 	renewInterval = time.Second
-	// renewRetryInterval is the time after which an unanswered request for a proof is
-	// repeated.
+	// renewRetryInterval is the time after which an unanswered request for a lease renewal is repeated.
 	renewRetryInterval = 500 * time.Millisecond
-	// firstWriterDelay is how long the first service in the order collects renewal requests before it writes a barrier.
+	// firstWriterDelay is how long a service collects renewal requests before it writes one barrier record for all of them. It
+	// applies to the service that is first in line to write.
 	firstWriterDelay = 15 * time.Millisecond
-	// nextWriterDelay is the extra delay of each further service, which writes a barrier only if its token has not arrived by
-	// then.
+	// nextWriterDelay is the additional delay for each later service in the line of barrier writers. A later service writes
+	// only if no barrier has renewed its lease by then.
 	nextWriterDelay = 300 * time.Millisecond
 	// renewRequestTTL is how long another service's renewal request stays valid.
 	renewRequestTTL = 2 * renewInterval
@@ -34,10 +34,10 @@ const (
 	// partitionedBackoff replaces unansweredBackoff for a service that receives nothing from other nodes.
 	partitionedBackoff = 4 * time.Second
 
-	// minBarrierInterval limits the cost of many unknown clients to 100 barriers a second, which all callers share.
+	// minBarrierInterval is the minimum time between on-demand barrier writes, which all callers share. It limits the load
+	// that many unknown clients can cause to 100 writes a second.
 	minBarrierInterval = 10 * time.Millisecond
-	// barrierTimeout is the time after which a barrier on demand counts as lost, and
-	// another one begins.
+	// barrierTimeout is how long to wait for an on-demand barrier write to be read back before starting another one.
 	barrierTimeout = 250 * time.Millisecond
 )
 
@@ -51,9 +51,9 @@ type leaseClaim struct {
 	Age      time.Duration // of a copied claim: time since its last token was written
 }
 
-// MarshalText writes a claim as one line: instance, boot, lease, and the token, or a
-// plus sign and the age. Claims are short, because every server syncs a record with the
-// claims of all services each second. An idle cluster writes hardly anything else.
+// MarshalText encodes the claim as one line: instance, boot ID, lease duration, and then either the token or "+" and the age.
+// The format is compact because every server syncs a record with the claims of all services to disk each second. An idle
+// cluster writes hardly anything else.
 func (c leaseClaim) MarshalText() ([]byte, error) {
 	line := c.Instance + " " + c.Boot + " " + c.Lease.String()
 	switch {
@@ -84,13 +84,14 @@ func (c *leaseClaim) UnmarshalText(line []byte) (err error) {
 	return err
 }
 
-// nodeName returns the node of the boot.
+// nodeName returns the node part of the claim's instance name, <service>-<node>.
 func (c leaseClaim) nodeName() string {
 	_, node, _ := strings.Cut(c.Instance, "-")
 	return node
 }
 
-// barrierTracker tracks the barriers in flight and the renewal requests of other services. View.mu guards it.
+// barrierTracker tracks this process's barriers (writes that it waits to read back, to confirm that its View is current) and
+// the lease renewal requests of other services. View.mu guards it.
 type barrierTracker struct {
 	self      leaseClaim              // this boot and its current lease length; 0: it may not hold a lease
 	isService bool                    // true for a service, false for a CLI command
@@ -128,8 +129,7 @@ type timedClaim struct {
 	at time.Time
 }
 
-// storedBarrier is one of our barriers that JetStream has acknowledged but the feed
-// has not delivered.
+// storedBarrier is a barrier write of this process that JetStream has acknowledged but the View has not yet read back.
 type storedBarrier struct {
 	start   time.Time // start time of the barrier
 	ackedAt time.Time // time of the acknowledgement
@@ -142,7 +142,7 @@ func newBarrierTracker(us leaseClaim) barrierTracker {
 	}
 }
 
-// wakeLoop wakes keepLease.
+// wakeLoop wakes the lease renewal loop, keepLease, without blocking.
 func (b *barrierTracker) wakeLoop() {
 	select {
 	case b.wakeCh <- struct{}{}:
@@ -150,13 +150,14 @@ func (b *barrierTracker) wakeLoop() {
 	}
 }
 
-// reset discards all proofs and the barriers in flight.
+// reset forgets all completed and in-flight barriers, so that none of them can grant a lease.
 func (b *barrierTracker) reset() {
 	b.provenAt, b.stored, b.waitingSince = time.Time{}, nil, time.Time{}
 	clear(b.inflight)
 }
 
-// switchBoot continues as another boot, with a lease of this length.
+// switchBoot replaces the tracker's boot ID, which identifies one run of this process, and sets the lease duration. It
+// discards the renewal state of the old ID.
 func (b *barrierTracker) switchBoot(boot string, length time.Duration) {
 	delete(b.requests, b.self.Boot)
 	delete(b.writtenClaims, b.self.Boot)
@@ -173,14 +174,13 @@ type renewStep struct {
 
 // nextStep returns the next action of the lease renewal loop.
 //
-// Only one on-demand barrier is in flight at a time. It started before later callers arrived, so it proves nothing to
-// them. They share the next one, which starts when the first is proven. Otherwise many unknown clients on a busy
-// machine could queue up barriers and slow everyone down. A barrier that is not proven in time counts as lost.
+// Only one on-demand barrier is in flight at a time. It confirms nothing for callers that arrive after it started. Those
+// callers share the next barrier, which starts when the first has been read back. Otherwise many unknown clients on a busy
+// machine could queue up barriers and slow everyone down. A barrier that is not read back in time is treated as lost.
 //
-// All services share a renewal: each sends a request to the service that wrote the last
-// shared record, and that one writes the next. If a service does not receive its token,
-// it asks everybody. Then the first service by name writes, and the next one if that
-// does not help.
+// All services renew their leases with one shared record. Each sends its request to the service that wrote the last shared
+// record, and that service writes the next. A service whose token does not arrive sends its request to all services. Then the
+// first service by name writes the record; if that does not help, the second does.
 func (b *barrierTracker) nextStep(now time.Time) renewStep {
 	rest := renewInterval
 	wakeWithin := func(d time.Duration) { rest = min(rest, max(d, time.Millisecond)) }
@@ -227,8 +227,8 @@ func (b *barrierTracker) nextStep(now time.Time) renewStep {
 	return renewStep{wait: rest}
 }
 
-// writeTime returns the time at which this service writes a shared record, if none has arrived
-// by then.
+// writeTime returns when this service should write the shared record that renews all requested leases, unless another service
+// has written one by then.
 func (b *barrierTracker) writeTime(now time.Time, interval time.Duration) time.Time {
 	turn := b.waitingSince.Add(firstWriterDelay)
 	switch {
@@ -258,8 +258,8 @@ func (b *barrierTracker) backoffLeft(now time.Time) time.Duration {
 	return backoff - now.Sub(b.unansweredSince)
 }
 
-// countRequestsBefore counts the other boots with a valid renewal request whose instance name sorts before instance. An empty
-// instance counts all.
+// countRequestsBefore returns the number of unexpired renewal requests from other processes whose instance name sorts before
+// instance. If instance is empty, it counts the requests of all other processes.
 func (b *barrierTracker) countRequestsBefore(now time.Time, instance string) (n int) {
 	for boot, a := range b.requests {
 		if boot != b.self.Boot && now.Sub(a.at) < renewRequestTTL && (instance == "" || a.Instance < instance) {
@@ -269,8 +269,8 @@ func (b *barrierTracker) countRequestsBefore(now time.Time, instance string) (n 
 	return n
 }
 
-// expectsRequest reports whether a boot that was included in a record written within the window has not yet requested its
-// next renewal.
+// expectsRequest reports whether a renewal request from another process is still expected. That is the case if this service
+// wrote a renewal for the process within window, and the process has not requested another since.
 func (b *barrierTracker) expectsRequest(now time.Time, window time.Duration) bool {
 	for boot, a := range b.writtenClaims {
 		if _, asks := b.requests[boot]; !asks && boot != b.self.Boot && now.Sub(a.at) < window {
@@ -280,7 +280,7 @@ func (b *barrierTracker) expectsRequest(now time.Time, window time.Duration) boo
 	return false
 }
 
-// startOnDemand starts an on-demand barrier, which serves all callers that were already waiting.
+// startOnDemand starts a barrier for all callers that are waiting in View.Barrier. It returns the claim to write.
 func (b *barrierTracker) startOnDemand(token string, now time.Time) leaseClaim {
 	b.demandPending, b.demandToken, b.demandStartedAt = false, token, now
 	return b.trackToken(token, now)
@@ -301,7 +301,8 @@ func (b *barrierTracker) startRenewal(token string, now time.Time) (c leaseClaim
 	return c, to
 }
 
-// trackToken records when a token was created. The resulting lease counts from that time.
+// trackToken records the start of the barrier with the given token, and returns this process's claim with that token. The
+// resulting lease is measured from now.
 func (b *barrierTracker) trackToken(token string, now time.Time) leaseClaim {
 	maps.DeleteFunc(b.inflight, func(_ string, s barrierStart) bool { return now.Sub(s.at) > 3*MaxLease })
 	b.inflight[token] = barrierStart{now, b.minSeq}
@@ -310,9 +311,9 @@ func (b *barrierTracker) trackToken(token string, now time.Time) leaseClaim {
 	return c
 }
 
-// sharedClaims returns the claims for all current requests. Their record replaces the previous
-// one under its key. A writer whose View loads now sees only this record, so it also
-// copies the boots of the previous one whose leases may still run.
+// sharedClaims returns the lease claims to write into the next shared barrier record: one for each unexpired renewal request.
+// It also copies the claims of the previous record whose leases may still be valid. The new record overwrites that one, so a
+// View that loads later would otherwise not know to wait for those leases.
 func (b *barrierTracker) sharedClaims(now time.Time) (claims []leaseClaim) {
 	b.writtenToken = b.renewToken
 	for boot, a := range b.requests {
@@ -336,7 +337,7 @@ func (b *barrierTracker) sharedClaims(now time.Time) (claims []leaseClaim) {
 	return claims
 }
 
-// addRequest records another boot's renewal request.
+// addRequest records a lease renewal request from another process and wakes the renewal loop.
 func (b *barrierTracker) addRequest(c leaseClaim, now time.Time) {
 	maps.DeleteFunc(b.requests, func(_ string, a timedClaim) bool { return now.Sub(a.at) > renewRequestTTL })
 	b.requests[c.Boot] = timedClaim{c, now}
@@ -351,7 +352,7 @@ func (b *barrierTracker) markPeerContact(c leaseClaim, now time.Time) {
 	}
 }
 
-// removeBoot deletes what is known of a boot that has given up its lease.
+// removeBoot forgets the process run that c identifies, after it has released its lease.
 func (b *barrierTracker) removeBoot(c leaseClaim) {
 	delete(b.requests, c.Boot)
 	delete(b.writtenClaims, c.Boot)
@@ -374,8 +375,9 @@ func (b *barrierTracker) isSeqReused(token string, seq uint64) bool {
 	return ok && seq <= s.minSeq
 }
 
-// markDelivered handles the token of a barrier that the feed has delivered at the stream's
-// time at. It reports whether this is a new proof. The error means that the clocks differ.
+// markDelivered records that the barrier with the given token was read back from the stream, where it has the timestamp at. It
+// reports whether the token belongs to an in-flight barrier, which confirms that the View is current. It returns an error if
+// the stream's clock and the local clock differ too much.
 func (b *barrierTracker) markDelivered(token string, at, now time.Time) (proves bool, err error) {
 	s, ok := b.inflight[token]
 	if !ok {

@@ -7,13 +7,13 @@ import (
 	"unibus.internal/bus/access"
 )
 
-// Decide calls decide with the current state. The result is valid at the moment Decide returns: the lease was held
-// throughout, even if the process was paused. Otherwise the error is Unavailable. (A View without leases must have just
-// run a barrier.)
+// Decide calls decide with the current state to make an access decision about user. It returns a bus.Unavailable error unless
+// the View had a lease throughout the call, even if the process was paused. The result is therefore valid when Decide returns.
+// (For a View configured without a lease, the caller must have just called Barrier.)
 //
-// From before the decision until release is called, no change of the user's access is acknowledged. So when such a
-// change returns, no decision on the old state can still take effect. Call release when the effect of the decision has
-// ended. It is never nil, and may be called repeatedly.
+// Until release is called, the View acknowledges no change to the user's access. So once such a change returns, no decision
+// based on the old state can still take effect. Call release when the effect of the decision has ended. release is never nil,
+// and may be called repeatedly.
 func (v *View) Decide(user bus.UserKey, decide func(state access.State) error) (release func(), err error) {
 	release = v.Hold(user)
 	decided := false
@@ -27,9 +27,9 @@ func (v *View) Decide(user bus.UserKey, decide func(state access.State) error) (
 	return release, err
 }
 
-// Recheck is Decide without a hold, for a user who is already held or a decision that has no side effect. Callers that
-// check one user often may use v.Access instead of the state's Access method, because it is cached until the next
-// change.
+// Recheck is like Decide, but does not delay the acknowledgement of changes. Use it if [View.Hold] is already in effect for
+// the user, or if the decision has no side effect. Callers that check one user often may use v.Access instead of the state's
+// Access method, because it is cached until the next change.
 func (v *View) Recheck(decide func(state access.State) error) error {
 	at := v.cfg.Now()
 	v.mu.RLock()
@@ -43,10 +43,9 @@ func (v *View) Recheck(decide func(state access.State) error) error {
 	return err
 }
 
-// Lease returns the end of the lease, and whether it still runs. Check it again with
-// Lasts after a decision, because the process may have been paused in between. A
-// second call of Lease would not do: the View may have a new lease by then, which
-// proves nothing about the data that were read under the old one.
+// Lease returns when the View's lease expires, and whether the lease is valid now. After a decision, pass until to
+// [View.IsLeaseValid], because the process may have been paused in between. Calling Lease again is not enough: the View may
+// have a new lease by then, which says nothing about data read under the old one.
 func (v *View) Lease() (until time.Time, held bool) {
 	v.mu.RLock()
 	defer v.mu.RUnlock()

@@ -17,22 +17,23 @@ import (
 
 const (
 	minReloadBackoff = 200 * time.Millisecond
-	// maxReloadBackoff is the longest backoff before a reload. Without a backoff many Views could keep an overloaded cluster
-	// overloaded. Detection, backoff and reload together still fit into a lease.
+	// maxReloadBackoff is the longest pause before a View reloads the stream after a failure. Without a pause many Views could
+	// keep an overloaded cluster overloaded. Detecting the failure, pausing and reloading together still take less than one
+	// lease.
 	maxReloadBackoff = 2 * time.Second
 	// urgentRequestTimeout is the request timeout while a lease is running out. A request sent during a leader election is never
 	// answered, and an election may take 9 s of the lease's 10 s, so no time is left for a longer wait.
 	urgentRequestTimeout = 700 * time.Millisecond
-	// feedStallTimeout is how long a feed may take to deliver one of this View's stored barriers before it counts as stalled.
-	// For leases under 4 s it is half the lease.
+	// feedStallTimeout is how long the View's consumer may take to deliver a barrier record that JetStream has stored. After
+	// that the consumer is considered stalled. For leases under 4 s, half the lease is used instead.
 	feedStallTimeout = 2 * time.Second
-	// remoteFeedStallTimeout replaces feedStallTimeout for a feed from another node that has long been idle. That node has
-	// probably died, and the election has used up most of the lease.
+	// remoteFeedStallTimeout replaces feedStallTimeout if the View's consumer is on another node and has long been idle. That
+	// node has probably died, and the leader election has used up most of the lease.
 	remoteFeedStallTimeout = 400 * time.Millisecond
 )
 
-// Run feeds the View and renews its lease until ctx ends. Then it releases the lease.
-// It never returns earlier.
+// Run keeps the View up to date and renews its lease until ctx is done. It then releases the lease and returns. It never
+// returns earlier.
 func (v *View) Run(ctx context.Context) {
 	var done sync.WaitGroup
 	done.Go(func() { v.followStream(ctx) })
@@ -40,7 +41,8 @@ func (v *View) Run(ctx context.Context) {
 	done.Wait()
 }
 
-// followStream keeps the data current. Each attempt loads the whole stream into new data.
+// followStream consumes the users stream to keep the View up to date, until ctx is done. After each failure it reloads the
+// whole stream into a new table.
 func (v *View) followStream(ctx context.Context) {
 	pause := minReloadBackoff
 	var lost time.Time // time at which the last working feed ended
@@ -98,9 +100,9 @@ func (v *View) followStream(ctx context.Context) {
 	}
 }
 
-// errUntrusted marks a feed whose earlier records may be wrong too, so the lease ends at once. A
-// lost message is a smaller fault: the records before it came without a gap, so their barriers
-// remain valid, and the View applies no record after the gap.
+// errUntrusted marks a consumer failure after which the records already read may be wrong too, so the lease ends at once. A
+// lost message is not such a failure. The records before it arrived without a gap, so their barriers remain valid, and the
+// View applies no record after the gap.
 var errUntrusted = errors.New("untrusted")
 
 // activeFeed is the state of the consumer that currently feeds the View. View.mu guards it.
@@ -114,11 +116,11 @@ type activeFeed struct {
 	deliveredBarrier   bool      // the feed has delivered one of this View's barriers
 }
 
-// feedHeartbeat is the interval of heartbeats. It is long, because the barriers that
-// arrive each second already show that a feed works.
+// feedHeartbeat is the heartbeat interval of the View's consumer. It is long because the barrier records that arrive each
+// second already show that the consumer works.
 const feedHeartbeat = 20 * time.Second
 
-// loadIdleTimeout is how long a load waits for the next message.
+// loadIdleTimeout is how long a View waits for the next message while it loads the stream.
 const loadIdleTimeout = 1500 * time.Millisecond
 
 var (
@@ -126,8 +128,8 @@ var (
 	errReplicaBehind = errors.New("the replica is older than the data of this process")
 	errServerChanged = errors.New("this process has connected to another node")
 	errRecordsLost   = errors.New("the replica has lost records: unibusctl cluster check --deep")
-	// errReplicaOutdated is errRecordsLost with proof. Without a leader, a replica that only lags also appears to have lost
-	// records.
+	// errReplicaOutdated wraps errRecordsLost for a loss that is certain and not only suspected. Without a stream leader, a
+	// replica that merely lags also appears to have lost records.
 	errReplicaOutdated  = fmt.Errorf("%w", errRecordsLost)
 	errUnreadableRecord = errors.New("no node can read the record")
 	errRemoteConsumer   = errors.New("the consumer is not on the node that this process is connected to")
@@ -216,8 +218,8 @@ func (v *View) runFeed(ctx context.Context, reqTimeout time.Duration, hurry bool
 	}, s, info, reqTimeout)
 }
 
-// checkIdentity deletes all data if the stream was recreated. No earlier revision
-// means anything then.
+// checkIdentity checks that the stream has not been recreated, by comparing created with the creation time that the View
+// knows. If they differ, earlier revisions are meaningless: it discards the View's data and lease, and returns errUntrusted.
 func (v *View) checkIdentity(created time.Time) error {
 	v.mu.Lock()
 	defer v.mu.Unlock()

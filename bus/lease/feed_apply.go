@@ -9,7 +9,7 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// advance records the position up to which the stream has been read.
+// advance records r as the last record read from the stream.
 func (d *viewData) advance(r stream.Record) { d.lastSeq, d.lastTime = r.Revision, r.At }
 
 func (v *View) loadRecord(d *viewData, r stream.Record) error {
@@ -32,12 +32,11 @@ func (v *View) loadRecord(d *viewData, r stream.Record) error {
 	return err
 }
 
-// installData replaces the data by newly loaded ones. It acknowledges all records
-// that are newer than before, because a writer may wait for them.
+// installData replaces the View's data with the newly loaded data d. It acknowledges every record that has changed, because
+// its writer may be waiting.
 //
-// It returns false if the replica is older than the View's data and the lease still
-// runs. The lease was proven for newer data, so the View keeps the old ones. Without
-// a lease the replica may be right, since records expire.
+// If d is older than the View's data and the lease is still valid, installData keeps the current data and returns false: the
+// lease was granted for the newer data. Without a lease it accepts d, which may be correct because records expire.
 func (v *View) installData(d viewData, f activeFeed) bool {
 	v.mu.Lock()
 	if d.lastSeq < v.data.lastSeq {
@@ -76,8 +75,8 @@ func (v *View) installData(d viewData, f activeFeed) bool {
 	return true
 }
 
-// applyRecord adds one new record to the current data. writer is the instance that has
-// written it; "": unknown.
+// applyRecord applies a newly delivered record to the View. writer is the service instance that wrote the record, or "" if
+// unknown.
 func (v *View) applyRecord(r stream.Record, writer string) error {
 	v.mu.Lock()
 	v.data.advance(r)

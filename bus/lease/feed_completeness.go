@@ -10,13 +10,14 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// countKeys returns the state of the stream, with a list of its barriers.
+// countKeys fetches the stream's info, which includes the number of keys and the list of barrier subjects.
 func countKeys(ctx context.Context, s jetstream.Stream) (*jetstream.StreamInfo, error) {
 	return s.Info(ctx, jetstream.WithSubjectFilter(stream.Subject(stream.Users, stream.BarrierPrefix+">")))
 }
 
-// confirmLoss is lacksRecords, but fetches the stream state again before it blames the replica. The leader counts the keys a
-// moment before it lists the barriers, and a barrier that expires in between looks like a lost record.
+// confirmLoss reports whether the replica from which d was loaded has lost records. If only the key count in before suggests a
+// loss, it calls again for a fresh stream state and repeats the check. The leader counts the keys a moment before it lists the
+// barriers, so a barrier that expires in between looks like a lost record.
 func (d *viewData) confirmLoss(before jetstream.StreamState, again func() (jetstream.StreamState, error)) bool {
 	if !d.lacksRecords(before) || d.isOutdated() {
 		return d.lacksRecords(before)
@@ -25,16 +26,15 @@ func (d *viewData) confirmLoss(before jetstream.StreamState, again func() (jetst
 	return err != nil || d.lacksRecords(state)
 }
 
-// lacksRecords reports whether the replica has lost records of these newly loaded data.
+// lacksRecords reports whether the newly loaded data d are missing records, which means that the replica has lost them. before
+// is the stream's state before the load, and must list the barrier subjects.
 //
-// The stream may have had more records before the load than were loaded. The server
-// counts keys in memory, but does not deliver a record that is damaged on its disk. A
-// record's key never disappears. Barriers do not count: a server that was killed brings
-// back old ones that had made room for newer ones, and never lets them expire again.
-// The state must list the barriers of the stream.
+// It compares the number of loaded keys with the server's count. The server counts keys in memory, but does not deliver a
+// record that is damaged on its disk. A record's key never disappears. Barriers are excluded: a server that was killed brings
+// back old ones that had made room for newer ones, and never expires them again.
 //
-// If only the newest record of a key is lost, an older one takes its place, such as the
-// one from before a revoke. No count shows that: see isOutdated.
+// If only the newest record of a key is lost, an older one reappears, such as the one from before a revoke. The count does not
+// show that; isOutdated does.
 func (d *viewData) lacksRecords(before jetstream.StreamState) bool {
 	return uint64(d.Len()+len(before.Subjects)) < before.NumSubjects || d.isOutdated() //nolint:gosec // not negative
 }

@@ -2,8 +2,8 @@ package lease
 
 import "time"
 
-// watchFeed ends an unreliable feed. If a server can no longer read its disk, its
-// consumers send heartbeats but no records. The caller holds mu.
+// watchFeed stops the View's consumer if it has stalled, or if the process is now connected to another server. A server that
+// can no longer read its disk sends heartbeats but no records. The caller holds mu.
 func (v *View) watchFeed(now time.Time, server string) {
 	f := &v.feed
 	if !v.live || f.stop == nil {
@@ -22,9 +22,10 @@ func (v *View) watchFeed(now time.Time, server string) {
 	f.stop = nil
 }
 
-// isFeedStalled reports whether the feed has failed to deliver one of this View's barriers although JetStream has stored
-// it. The oldest such barrier counts, because a new one comes every second. A feed that still delivers records is only
-// slow, as long as the lease allows it, and so is one that this process reads too slowly. The caller holds mu.
+// isFeedStalled reports whether the View's consumer is overdue in delivering a barrier record that JetStream has stored. It
+// checks the oldest such record, because a new one is written every second. A consumer that still delivers other records is
+// considered slow rather than stalled, as long as the lease allows. So is one that this process reads too slowly. The caller
+// holds mu.
 func (v *View) isFeedStalled(now time.Time) bool {
 	stored, f, timeout := v.barriers.stored, &v.feed, feedStallTimeout
 	if v.cfg.Lease != 0 {
@@ -40,7 +41,8 @@ func (v *View) isFeedStalled(now time.Time) bool {
 	return late > timeout && (now.Sub(f.lastRecordAt) > timeout || late > MaxLease/2)
 }
 
-// isRemoteIdle reports whether the feed is on another node, and has missed two renewals.
+// isRemoteIdle reports whether the consumer is on another node and has delivered nothing for more than three renewal
+// intervals.
 func (f *activeFeed) isRemoteIdle(now time.Time) bool {
 	return f.reader != nil && f.reader.Node != f.server && now.Sub(f.lastRecordAt) > 3*renewInterval
 }

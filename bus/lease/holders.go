@@ -12,7 +12,7 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// Holder is one boot of a service that decides from a View.
+// Holder identifies a lease holder: one run (boot) of a service process that makes access decisions from a View.
 type Holder struct {
 	Instance    string
 	Boot        string
@@ -23,10 +23,11 @@ type Holder struct {
 	leaseExpiry time.Time     // when that remaining lease ends, by the waiting process's clock
 }
 
-// holderSet maps the ID of every boot with a barrier in the stream to its lease state.
+// holderSet maps boot IDs, which identify runs of service processes, to their lease state. It has an entry for every run with
+// a barrier record in the stream.
 type holderSet map[string]*holderState
 
-// holderState describes a boot that decides from a View, as far as the stream shows it.
+// holderState is the lease state of one run of a service process, as derived from its barrier records in the stream.
 type holderState struct {
 	leaseClaim
 	releasedAt    time.Time // zero: it has not released its lease
@@ -35,9 +36,8 @@ type holderState struct {
 	lastBarrierAt time.Time // stream time of the newest barrier
 }
 
-// leaseLeftAt returns the longest time for which the boot's lease may still run at that
-// moment. The lease began no later than the newest barrier, by a clock that may be
-// behind ours.
+// leaseLeftAt returns an upper bound on the remaining duration of h's lease at time at. The lease began no later than h's
+// newest barrier record, whose timestamp comes from a clock that may be behind ours.
 func (h *holderState) leaseLeftAt(at time.Time) time.Duration {
 	if !h.releasedAt.IsZero() || h.Lease == 0 {
 		return 0
@@ -45,7 +45,7 @@ func (h *holderState) leaseLeftAt(at time.Time) time.Duration {
 	return min(max(0, h.Lease+stream.ClockTolerance-at.Sub(h.lastBarrierAt)), h.Lease)
 }
 
-// filter returns the boots for which wanted returns true, sorted by instance.
+// filter returns the lease holders for which wanted returns true, sorted by instance name.
 func (hs holderSet) filter(wanted func(*holderState) bool) (out []Holder) {
 	for _, h := range hs {
 		if wanted(h) {
@@ -57,8 +57,8 @@ func (hs holderSet) filter(wanted func(*holderState) bool) (out []Holder) {
 	return out
 }
 
-// activeAt returns the boots that may still decide on the state before a change with this
-// sequence and stream time.
+// activeAt returns the lease holders that may still be using the state from before a change. seq and at are the change's
+// sequence number and stream timestamp.
 func (hs holderSet) activeAt(seq uint64, at time.Time) []Holder {
 	out := hs.filter(func(h *holderState) bool {
 		// A boot whose first barrier came after the change has loaded the change. The time
@@ -71,8 +71,8 @@ func (hs holderSet) activeAt(seq uint64, at time.Time) []Holder {
 	return out
 }
 
-// addClaim records a claim from a barrier record. A loaded record may have replaced older ones under its key, so its boots
-// may be older than the record.
+// addClaim updates the lease state of the process that c identifies, from the barrier record r. loading is true while the
+// stream is being loaded. A loaded record may have overwritten older ones, so the process may have started before r.
 func (hs holderSet) addClaim(c leaseClaim, r stream.Record, released, loading bool) {
 	h := hs[c.Boot]
 	if h == nil {
@@ -101,8 +101,7 @@ func (hs holderSet) addClaim(c leaseClaim, r stream.Record, released, loading bo
 	}
 }
 
-// Holders returns the boots that hold a lease now, as far as this View knows, sorted
-// by instance.
+// Holders returns the service processes that currently have a lease, as far as this View knows, sorted by instance name.
 func (v *View) Holders() []Holder {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
@@ -110,8 +109,8 @@ func (v *View) Holders() []Holder {
 	return v.holders.filter(func(h *holderState) bool { return h.leaseLeftAt(now) > 0 })
 }
 
-// recordHolders stores the boots that a barrier record names, and returns the decoded
-// record. An error means that a service of a later level is running. The caller holds mu.
+// recordHolders decodes the barrier record r, updates the lease state of the processes that it lists, and returns it. It
+// returns an error if the record comes from a running service with a newer storage format. The caller holds mu.
 func (v *View) recordHolders(r stream.Record, loading bool) (b barrierRecord, err error) {
 	err = json.Unmarshal(r.Value, &b)
 	if b.V == 0 { // a probe

@@ -20,7 +20,7 @@ const (
 	WriterHeader = "Unibus-Writer"
 )
 
-// ackMessage states that a boot's View holds this revision of a key, or a newer one.
+// ackMessage acknowledges a change: it tells the writer that the sender's View has applied Revision of Key, or a newer one.
 // Created distinguishes a recreated stream from the old one.
 type ackMessage struct {
 	V        int       `json:"v"`
@@ -32,16 +32,19 @@ type ackMessage struct {
 	EnforcementResult
 }
 
-// EnforcementResult is the result of enforcing a change. All instances close the same
-// connections. For each server, the first instance counts all of them, and the others
-// only the rest. So the number of closed connections is the sum of the largest counts.
+// EnforcementResult reports which client connections a service closed to enforce a change of access.
+//
+// All service instances try to close the same connections. On each server, the first instance counts all of them, and later
+// ones only those that remain. The total is therefore the sum, over all servers, of the largest count reported.
 type EnforcementResult struct {
 	Closed map[string]int `json:"closed_on,omitempty"` // connections that were closed for the change, by node
-	// A server did not confirm that it closed a connection or ended a delivery, or the View could not tell which ones.
+	// Unproven is true if a server did not confirm that it closed a connection or ended a delivery, or if the View could not
+	// tell which ones to end.
 	Unproven bool `json:"unproven,omitempty"`
 }
 
-// hold is a decision in flight.
+// hold marks an access decision about a user as in progress. Acknowledgements of changes to that user wait until it is
+// released.
 type hold struct {
 	view        *View
 	user        bus.UserKey
@@ -49,14 +52,14 @@ type hold struct {
 	pendingAcks []*pendingAck // guarded by holds.mu
 }
 
-// holdSet has the decisions that are in flight. It has its own lock. Take it after View.mu.
+// holdSet tracks the access decisions in progress, by user. Its mutex must be locked after View.mu.
 type holdSet struct {
 	mu     sync.Mutex
 	byUser map[bus.UserKey]map[*hold]struct{}
 }
 
-// pendingAck is an acknowledgement that is sent when remaining reaches zero. The count is one for the enforcement of
-// the change, which markEnforced removes, plus one for each hold.
+// pendingAck is the acknowledgement of a change, waiting to be sent when remaining reaches zero. remaining starts at one,
+// which markEnforced subtracts, plus one for each affected access decision in progress.
 type pendingAck struct {
 	change    access.Change
 	writer    string // the instance that gets the acknowledgement; "": everybody
@@ -68,9 +71,9 @@ type pendingAck struct {
 	releasedBoot string // if set, announce that this boot has released its lease instead of acknowledging a change
 }
 
-// Hold marks a decision about a user as in flight. Call it before you read the View, and
-// release when the decision can have no further effect. Acknowledgements of changes that
-// arrive meanwhile wait for it, and so does the writer. release may be called repeatedly.
+// Hold marks an access decision about user as in progress. Until release is called, the View does not acknowledge new changes
+// that affect the user, so their writers wait. Call Hold before reading the View, and release when the decision can have no
+// further effect. release may be called repeatedly.
 func (v *View) Hold(user bus.UserKey) (release func()) { return v.newHold(user).release }
 
 func (v *View) newHold(user bus.UserKey) *hold {
@@ -103,8 +106,9 @@ func (h *hold) release() {
 	})
 }
 
-// pendingFor returns one acknowledgement per change. Each waits for markEnforced, and for all open holds that the
-// change affects. The caller holds View.mu and has just changed the table, so later holds read the new state.
+// pendingFor creates a pending acknowledgement for each change. Each one waits for markEnforced, and for the decisions in
+// progress that the change affects. The caller holds View.mu and has just applied the changes, so later decisions read the new
+// state.
 func (s *holdSet) pendingFor(changes []access.Change, created time.Time, writer string) []*pendingAck {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -129,8 +133,8 @@ func (s *holdSet) pendingFor(changes []access.Change, created time.Time, writer 
 	return out
 }
 
-// markEnforced marks changes as enforced, and returns the acknowledgements that wait for
-// nothing else.
+// markEnforced records that the changes of acks have been enforced. It returns the acknowledgements that are now ready to
+// send.
 func (s *holdSet) markEnforced(acks ...*pendingAck) (free []*pendingAck) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -146,7 +150,7 @@ func (s *holdSet) markEnforced(acks ...*pendingAck) (free []*pendingAck) {
 	return free
 }
 
-// markEnforcedWith is markEnforced with the result of the enforcement. Only the first result counts.
+// markEnforcedWith is like markEnforced, but also stores the result e in p. Later results for the same p are ignored.
 func (s *holdSet) markEnforcedWith(p *pendingAck, e EnforcementResult) []*pendingAck {
 	s.mu.Lock()
 	if !p.enforced {
@@ -156,9 +160,8 @@ func (s *holdSet) markEnforcedWith(p *pendingAck, e EnforcementResult) []*pendin
 	return s.markEnforced(p)
 }
 
-// dispatchChanges calls OnChange for each change, in the order of the stream. The
-// acknowledgement follows when the change is enforced and no hold is left. Without
-// OnChange only holds delay it.
+// dispatchChanges calls Config.OnChange, if set, for each change in stream order. Each change is acknowledged once OnChange
+// has reported it enforced and the affected decisions in progress have ended.
 func (v *View) dispatchChanges(acks []*pendingAck) {
 	if v.cfg.OnChange == nil {
 		v.acknowledge(v.holds.markEnforced(acks...))
@@ -169,8 +172,8 @@ func (v *View) dispatchChanges(acks []*pendingAck) {
 	}
 }
 
-// acknowledge sends acknowledgements. If one is lost, the writer waits until our
-// lease is over, and the result is still correct.
+// acknowledge publishes acks to the writers of the changes. Losing one is safe: the writer then waits until this View's lease
+// expires.
 func (v *View) acknowledge(acks []*pendingAck) {
 	if len(acks) == 0 {
 		return

@@ -24,15 +24,14 @@ type levelState struct {
 	needsRefresh   bool         // a barrier had a higher level than the metadata
 }
 
-// Level returns the level in which this process must write records, and settings of
-// streams. It never shrinks.
+// Level returns the storage format level in which this process must write records and stream settings. It never decreases.
 func (v *View) Level() stream.Level {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
 	return v.levels.confirmedLevel
 }
 
-// observe notes the level of a new barrier. The caller holds View.mu.
+// observe updates l with the storage format level of a newly delivered barrier record. The caller holds View.mu.
 func (l *levelState) observe(written stream.Level) {
 	l.needsRefresh = l.needsRefresh || written > l.inMetadata
 	if written <= l.inMetadata {
@@ -40,8 +39,8 @@ func (l *levelState) observe(written stream.Level) {
 	}
 }
 
-// refreshStreamLevel reads the level from the stream metadata again if a barrier had a higher one. If the request fails, the next
-// barrier triggers a retry.
+// refreshStreamLevel rereads the storage format level from the stream metadata if a barrier record has shown a higher level.
+// If the request fails, the next barrier triggers a retry.
 func (v *View) refreshStreamLevel(ctx context.Context) {
 	v.mu.Lock()
 	doubt := v.levels.needsRefresh
@@ -72,7 +71,7 @@ func (v *View) setStreamLevel(level stream.Level) {
 // release has no suffix, and copies the IDs of others without parsing them.
 func newBootID() string { return randomHex(8) + "_" + strconv.Itoa(int(stream.NewestLevel)) }
 
-// MaxLevel returns the newest level that the build of this boot can read.
+// MaxLevel returns the newest storage format level that the holder's build can read.
 func (h Holder) MaxLevel() stream.Level {
 	_, level, _ := strings.Cut(h.Boot, "_")
 	n, err := strconv.Atoi(level)
@@ -82,14 +81,14 @@ func (h Holder) MaxLevel() stream.Level {
 	return stream.Level(n)
 }
 
-// Upgrade describes the progress of a cluster's upgrade to the newest level.
+// Upgrade describes the progress of a cluster's upgrade to the newest storage format level.
 type Upgrade struct {
 	Level stream.Level
 	Older []string // services of an older release, which would lose their lease at the newest level
 	Away  []string // nodes on which a service does not run, or has no lease
 }
 
-// Upgrade returns the state of the upgrade. nodes are those of Nodes.
+// Upgrade reports how ready the cluster is for the newest storage format level. nodes is the result of [View.Nodes].
 func (v *View) Upgrade(nodes []string) Upgrade {
 	u := Upgrade{Level: v.Level()}
 	seen := map[string]bool{}
@@ -107,11 +106,12 @@ func (v *View) Upgrade(nodes []string) Upgrade {
 	return u
 }
 
-// RaiseLevel raises the cluster to the newest level, and calls raised for each stream whose
-// settings it changes. First it marks the users stream, so that no older build can open the
-// cluster. Then it writes a barrier of the new level, which ends the lease of every older service.
-// It is idempotent, and needs the ops credentials. The membership service raises the streams of
-// account BUS when it sees the level.
+// RaiseLevel upgrades the cluster to the newest storage format level, and calls raised for each stream whose settings it
+// changes. It is idempotent, and needs the operator (ops) credentials.
+//
+// First it marks the users stream, so that no older build can open the cluster. Then it writes a barrier record of the new
+// level, which ends the lease of every older service. The membership service upgrades the streams of account BUS when it sees
+// the new level.
 func (v *View) RaiseLevel(ctx context.Context, raised func(stream string)) error {
 	for _, name := range stream.Names() {
 		changed, err := stream.RaiseLevel(ctx, v.js, name, stream.NewestLevel)

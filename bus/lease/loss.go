@@ -12,22 +12,23 @@ import (
 // previous table. It then reads another replica. If none has the record, it stops deciding as after a rollback
 // (rollback.go).
 
-// Checkpoint records the revision sum that a complete replica must have reached at a stream position and at every later
-// one.
+// Checkpoint is used to detect lost records. It stores the sum of all record revisions at one stream position. A replica with
+// a smaller sum at that position or a later one is incomplete.
 type Checkpoint struct {
 	Place StreamPosition `json:"place"` // position of the newest record that is not a barrier
 	Sum   uint64         `json:"sum"`   // sum of all revisions: see access.Table.RevisionSum
-	// Accepted is the revision at which an operator last accepted a loss before; 0: never. The
-	// next such acceptance makes the Checkpoint void.
+	// Accepted is the revision at which an operator had last accepted a data loss, or 0 if never. A later acceptance
+	// invalidates the Checkpoint.
 	Accepted uint64 `json:"accepted,omitempty"`
 }
 
-// replaces reports whether c is a stricter checkpoint than old, in the same stream.
+// replaces reports whether c supersedes old, a checkpoint of the same stream: c follows a later accepted data loss, or follows
+// the same one and has a larger sum.
 func (c Checkpoint) replaces(old Checkpoint) bool {
 	return c.Accepted > old.Accepted || c.Accepted == old.Accepted && c.Sum > old.Sum
 }
 
-// isComparable reports whether other Views may check their data against d. That ends once a loss is
+// isComparable reports whether other Views may use d as a reference to detect lost records. It is false once a loss has been
 // reported, so that a loss that an operator accepts does not stop the services again.
 func (d *viewData) isComparable() bool {
 	return !d.staleAfterAcceptedLoss && (d.rollback.revision == 0 || d.rollback.Accepted)
@@ -38,14 +39,15 @@ func (d *viewData) hasReached(c Checkpoint) bool {
 	return c.Place.Created.Equal(d.created) && c.Accepted >= d.rollback.revision && c.Place.Seq <= d.lastSeq
 }
 
-// applyCheckpoint raises the minimum revision sum to that of a Checkpoint.
+// applyCheckpoint raises the revision sum that d is expected to have to c.Sum, if d has been read up to c's position.
 func (d *viewData) applyCheckpoint(c Checkpoint) {
 	if d.hasReached(c) {
 		d.barrierSum = max(d.barrierSum, c.Sum)
 	}
 }
 
-// applyBarrierSum stores the sum of a barrier that the stream has delivered.
+// applyBarrierSum raises the revision sum that d is expected to have to the sum in the barrier record b. It ignores a record
+// whose writer had missed a recreation or rollback of the stream.
 func (d *viewData) applyBarrierSum(b barrierRecord) {
 	late := b.V >= stream.Level8 && b.Accepted < d.rollback.revision // the writer had not yet read the rollback record
 	if b.Created.Equal(d.created) && !late {                         // the writer may not know yet that the stream was recreated
@@ -53,8 +55,8 @@ func (d *viewData) applyBarrierSum(b barrierRecord) {
 	}
 }
 
-// findRegressions records the keys for which an earlier table had a newer record. Later writes can
-// hide a loss in the revision sum, but not in this comparison.
+// findRegressions sets d.regressedKeys to the keys for which old has a newer record than d. Later writes can hide such a loss
+// in the sum of revisions, but not in this comparison.
 func (d *viewData) findRegressions(old *viewData) {
 	d.regressedKeys = nil
 	if !old.isComparable() || !d.hasReached(Checkpoint{
@@ -70,14 +72,13 @@ func (d *viewData) findRegressions(old *viewData) {
 	}
 }
 
-// isOutdated reports whether the data lack a revision that some service has seen. The stream is
-// ordered, so a complete replica delivers that revision before any barrier whose sum includes it.
-// The result is meaningless during a load.
+// isOutdated reports whether d is missing a record revision that some service has seen. The stream is ordered, so a complete
+// replica delivers a revision before any barrier whose revision sum includes it. The result is meaningless while d is loading.
 func (d *viewData) isOutdated() bool {
 	return d.RevisionSum() < d.barrierSum || len(d.regressedKeys) > 0
 }
 
-// updateCheckpoint updates the Checkpoint from complete data.
+// updateCheckpoint advances w.Checkpoint to the newest record and revision sum of d, which must be fully loaded.
 func (w *lossDetector) updateCheckpoint(d *viewData) {
 	key, revision, at := d.Newest()
 	c := Checkpoint{StreamPosition{d.created, revision, at, w.node, key}, d.RevisionSum(), d.rollback.revision}
@@ -86,14 +87,15 @@ func (w *lossDetector) updateCheckpoint(d *viewData) {
 	}
 }
 
-// mergeCheckpoint records the Checkpoint of another service.
+// mergeCheckpoint adopts c, the Checkpoint of another service, if w has none or c supersedes it.
 func (w *lossDetector) mergeCheckpoint(c Checkpoint) {
 	if own := w.Checkpoint; own.Place.Created.IsZero() || own.Place.Created.Equal(c.Place.Created) && c.replaces(own) {
 		w.Checkpoint = c
 	}
 }
 
-// stopForLostRecords ends the lease, because no replica has the records that d lacks. The caller holds mu.
+// stopForLostRecords ends the lease until an operator accepts the data loss. It is called when no replica has the records that
+// are missing from d. The caller holds mu.
 func (v *View) stopForLostRecords(d *viewData) {
 	if v.lossDetector.rollback != nil {
 		return
@@ -109,7 +111,7 @@ func (v *View) stopForLostRecords(d *viewData) {
 	v.stopForRollback(rollbackRecord{Seen: StreamPosition{d.created, d.lastSeq, d.lastTime, v.cfg.Node, ""}, Damage: true})
 }
 
-// describeDamage describes a loss in the middle of the stream.
+// describeDamage returns the message that tells an operator that records in the middle of the stream are lost.
 func describeDamage(seen StreamPosition) string {
 	return fmt.Sprintf("access records are lost on all replicas, as %s found at %s. Restore a backup or repeat what took access away, then: %s",
 		seen.By, seen.At.UTC().Format(time.RFC3339), AcceptCommand)

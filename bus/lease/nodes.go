@@ -10,9 +10,9 @@ import (
 	"unibus.internal/bus/sys"
 )
 
-// Nodes returns the names of all nodes to which users may be connected, dead ones included. A
-// node counts until an operator removes it, also one without a replica of the users, as in a
-// cluster of more than three. The error is Unavailable if a name is unknown.
+// Nodes returns the names of all nodes to which users may be connected. A node is listed until an operator removes it, even if
+// it is down or has no replica of the users stream (as in a cluster of more than three). Nodes returns a bus.Unavailable error
+// if the name of a node is unknown.
 func (v *View) Nodes(ctx context.Context) ([]string, error) {
 	peers, err := stream.Peers(ctx, v.cfg.Conn)
 	if err != nil {
@@ -31,7 +31,7 @@ func (v *View) Nodes(ctx context.Context) ([]string, error) {
 	return requiredNodes(peers, members, v.holders.filter(func(h *holderState) bool { return h.leaseLeftAt(now) > 0 }))
 }
 
-// OnNode reports whether the holder is a service, whose Node is a node of the cluster.
+// OnNode reports whether h is the auth or membership service, in which case h.Node names a node of the cluster.
 func (h Holder) OnNode() bool { return h.Service == "authcallout" || h.Service == "membership" }
 
 // requiredNodes returns the nodes that must confirm a change: the members of the cluster, and any
@@ -53,9 +53,9 @@ func requiredNodes(peers []string, members sys.Members, deciding []Holder) ([]st
 	return nodes, nil
 }
 
-// withServiceNodes extends peers, the nodes with replicas, by the other nodes that run services
-// whose barriers have not expired. With too few peers it adds none, because a node has just been
-// removed and its barriers are still in the stream.
+// withServiceNodes returns peers, the nodes with a replica, plus any other node whose services have unexpired barrier records.
+// If there are fewer peers than stream.Replicas, it adds none: a node has just been removed, and its barriers are still in the
+// stream.
 func (hs holderSet) withServiceNodes(peers []string) []string {
 	if len(peers) < stream.Replicas {
 		return peers

@@ -19,21 +19,23 @@ import (
 // to notice that and to reload. So a service leaves its own node only for a fault.
 
 const (
-	// localFeedDelay is the delay before a feed that landed on another node by chance tries the local node.
+	// localFeedDelay is how long a View waits before moving its consumer to the local node, if the consumer was placed on
+	// another node by chance.
 	localFeedDelay = time.Second
-	// localFeedRetryDelay is the delay before a feed that has left the local node tries it again.
+	// localFeedRetryDelay is how long a View waits before moving its consumer back to the local node after a fault there.
 	localFeedRetryDelay = 30 * time.Second
-	// localFeedRepairDelay is the delay before trying the local node again if its replica provably lacks a record.
+	// localFeedRepairDelay is how long a View waits before moving its consumer back to a local replica that is known to lack a
+	// record.
 	localFeedRepairDelay = 10 * time.Minute
 	// localFeedTimeout limits one attempt to open a consumer on the local node. The old feed keeps running meanwhile.
 	localFeedTimeout = 10 * time.Second
-	// maxFailedAttempts is the number of attempts after which the last replica that may be complete
-	// counts as unreadable.
+	// maxFailedAttempts is the number of failed loads after which a View gives up on the last replica that might still have
+	// all records.
 	maxFailedAttempts = 3
 )
 
-// replicaPicker tracks which replica the next feed should read, from what failed since the last healthy
-// feed. Only followStream uses it.
+// replicaPicker chooses the stream replica that a View reads next, based on the failures since its last healthy consumer. Only
+// followStream uses it.
 type replicaPicker struct {
 	replicaIndex   int            // whose replica to read: 0 is our own node (see also Config.Brief), 1 and 2 are the others
 	incomplete     []string       // nodes whose replica lacks a record
@@ -42,8 +44,8 @@ type replicaPicker struct {
 	localReader    *stream.Reader // a consumer on our own node for the next attempt; may be nil
 }
 
-// countIncomplete returns the number of replicas that lack a record, or stream.Replicas if none is left to try. A single bad disk
-// never yields stream.Replicas, however often its replica is read.
+// countIncomplete returns the number of replicas found to be missing a record. It returns stream.Replicas only if no replica
+// is left to try. A single bad disk never gives that result, however often its replica is read.
 func (p *replicaPicker) countIncomplete(c *jetstream.ClusterInfo) int {
 	if len(p.incomplete) > stream.Replicas/2 && (len(p.candidateNodes(c)) == 0 || p.failedAttempts >= maxFailedAttempts) {
 		return stream.Replicas
@@ -65,7 +67,7 @@ func (p *replicaPicker) candidateNodes(c *jetstream.ClusterInfo) (names []string
 	return slices.DeleteFunc(names, func(n string) bool { return n == "" || slices.Contains(p.incomplete, n) })
 }
 
-// chooseNode returns the node whose replica the next feed should read; "": any.
+// chooseNode returns the node whose replica the View should read next, or "" if any node will do.
 func (p *replicaPicker) chooseNode(c *jetstream.ClusterInfo, own string, brief bool) string {
 	untried, others := p.candidateNodes(c), otherNodes(c, own)
 	switch {
@@ -79,8 +81,8 @@ func (p *replicaPicker) chooseNode(c *jetstream.ClusterInfo, own string, brief b
 	return own
 }
 
-// recordFeedEnd notes the end of a feed that has read the replica of a node. live reports whether it had
-// loaded the data, and proven whether it had also delivered a barrier of ours.
+// recordFeedEnd updates p after a consumer of node's replica has ended with err. own is the local node. live says whether the
+// consumer had loaded all records, and proven whether it had also delivered one of this View's barriers.
 func (p *replicaPicker) recordFeedEnd(node, own string, live, proven bool, err error) {
 	if proven {
 		p.incomplete, p.failedAttempts, p.outdated = nil, 0, false
@@ -105,14 +107,14 @@ func (p *replicaPicker) recordFeedEnd(node, own string, live, proven bool, err e
 	}
 }
 
-// takeLocalReader returns the prepared consumer, which the caller must close, or nil.
+// takeLocalReader removes and returns the consumer that was opened in advance on the local node, or nil. The caller must close
+// it.
 func (p *replicaPicker) takeLocalReader() (r *stream.Reader) {
 	r, p.localReader = p.localReader, nil
 	return r
 }
 
-// otherNodes returns the other nodes than our own with a replica of the stream, the
-// leader first.
+// otherNodes returns the nodes, except own, that have a current replica of the stream. The leader comes first.
 func otherNodes(c *jetstream.ClusterInfo, own string) (names []string) {
 	if c == nil {
 		return nil
@@ -135,15 +137,15 @@ func hasReplica(c *jetstream.ClusterInfo, node string) bool {
 		slices.ContainsFunc(c.Replicas, func(r *jetstream.PeerInfo) bool { return r.Name == node })
 }
 
-// feedConsumer returns the configuration of a feed's consumer.
+// feedConsumer returns the configuration of the consumer through which a View reads the users stream.
 func feedConsumer() nats.ConsumerConfig {
 	start := stream.LastPerKey(stream.Users)
 	start.Heartbeat = feedHeartbeat
 	return start
 }
 
-// openLocal returns a consumer on our own node, or nil when ctx ends. It begins after wait, and
-// tries only while the present feed keeps the lease fresh.
+// openLocal opens a consumer on the local node own, retrying until it succeeds. It returns nil if ctx is done first. It starts
+// after wait, and tries only while the current consumer works and the lease was renewed recently.
 func (v *View) openLocal(ctx context.Context, own string, wait time.Duration) *stream.Reader {
 	for stream.Pause(ctx, wait) == nil {
 		v.mu.RLock()

@@ -10,13 +10,14 @@ import (
 // This file distinguishes a View that is busy loading from one that has no quorum.
 
 const (
-	// recordTimeout is how long a command keeps waiting after a record has arrived. Only a quorum
-	// can create a consumer, so the cluster had one a moment ago.
+	// recordTimeout is how long a CLI command keeps waiting for its View to load after each record arrives. Only a quorum can
+	// create a consumer, so a record shows that the cluster had one a moment ago.
 	recordTimeout = 5 * time.Second
 	// openTimePerKey is the time that a busy server may need for each key, before its consumer
 	// delivers the first record.
 	openTimePerKey = 20 * time.Microsecond
-	// maxLoads is the number of loads that count as progress. It is enough to try every replica.
+	// maxLoads is the number of attempts to load the stream that may extend the load deadline. It is enough to try every
+	// replica.
 	maxLoads = 3 * stream.Replicas
 )
 
@@ -34,8 +35,7 @@ func (p *loadProgress) extend(by time.Duration) {
 	}
 }
 
-// LoadProgress returns how many records the View has loaded, and of how many. Both are 0 unless it is
-// loading now.
+// LoadProgress returns the number of records loaded so far and the total to load. Both are 0 unless the View is loading.
 func (v *View) LoadProgress() (loaded, total uint64) {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
@@ -53,9 +53,9 @@ func (v *View) updateProgress(loaded, pending uint64) {
 	v.progress.extend(recordTimeout)
 }
 
-// WithLoadDeadline is context.WithDeadline for the first proof of a View. The deadline moves while
-// records arrive, so a large or busy cluster gets the time that it needs, and one without a quorum
-// gets none. moved, if not nil, is called each time; never after cancel has returned.
+// WithLoadDeadline is like context.WithDeadline, but extends the deadline while the View is receiving records. Use it to wait
+// for the View's first Barrier: a large or busy cluster gets the time that it needs, and one without a quorum gets no
+// extension. moved, if not nil, is called at each extension, but never after cancel has returned.
 func (v *View) WithLoadDeadline(ctx context.Context, by time.Time, moved func()) (_ context.Context, cancel context.CancelFunc) {
 	ctx, end := context.WithCancelCause(ctx)
 	done := make(chan struct{})

@@ -15,22 +15,22 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// ProofMargin is added to the lease of a holder that does not respond. Expiries are whole seconds,
-// so a server may accept the holder's last response for up to one second longer.
+// ProofMargin is the extra time that a writer waits after the lease of an unresponsive service has expired. Credential
+// expiries are whole seconds, so a server may accept that service's last response for up to one second longer.
 const ProofMargin = time.Second
 
-// Proofs collects the acknowledgements of changes that this process makes.
+// Proofs collects the acknowledgements that services send when they have applied a change written by this process.
 type Proofs struct {
 	view *View
 	mu   sync.Mutex
 	open map[*proof]struct{}
 }
 
-// Proof waits until no service decides on the state before a change any more.
+// Proof tracks the confirmation of one change. A change is confirmed when no service uses the previous state any more.
 type Proof interface {
-	// Wait returns when every lease holder has acknowledged the change at rev, or its
-	// lease, counted from the commit, is over. It calls onWait with each holder for which
-	// it waits long. Otherwise the error is Unproven.
+	// Wait blocks until every lease holder has acknowledged the change at revision rev, or its lease has expired. Leases are
+	// measured from committed at the latest. Wait calls onWait once for each holder that is slow to respond. If ctx is done
+	// first, it returns an *Unproven error.
 	Wait(ctx context.Context, rev uint64, committed time.Time, onWait func(Holder, time.Duration)) (Proven, error)
 	// End stops collecting acknowledgements.
 	End()
@@ -49,15 +49,15 @@ type holderAck struct {
 	EnforcementResult
 }
 
-// Proven summarizes how the lease holders responded to a change.
+// Proven summarizes how the services with a lease responded to a change.
 type Proven struct {
 	Holders int      // number of lease holders at the time of the change
 	Acked   []Holder // those that acknowledged the change or released their lease
 	Expired []Holder // those that did neither, until their lease was over
 	Closed  int      // number of connections that were closed for the change
 
-	// Failed are those in Acked that could not enforce the change, and Released those that gave up their lease instead
-	// of acknowledging it.
+	// Failed lists the holders in Acked that could not enforce the change. Released lists those that released their lease
+	// instead of acknowledging the change.
 	Failed, Released []Holder
 }
 
@@ -69,7 +69,7 @@ func (e *Unproven) Error() string {
 	return fmt.Sprintf("not proven: still waiting for %s", e.Waiting[0].Instance)
 }
 
-// Proofs begins to collect the acknowledgements for this View's instance.
+// Proofs subscribes to the acknowledgements of changes that this process writes, and returns their collector.
 func (v *View) Proofs() (*Proofs, error) {
 	p := &Proofs{view: v, open: map[*proof]struct{}{}}
 	for _, to := range []string{v.Instance(), allInstances} {
@@ -98,7 +98,7 @@ func (p *Proofs) handleAck(m *nats.Msg) {
 	}
 }
 
-// Of begins the proof of a change of this key. Call it before the write, and End when the
+// Of returns a Proof that collects the acknowledgements of a change to key. Call Of before the write, and Proof.End when the
 // result is known.
 func (p *Proofs) Of(key string) Proof {
 	p.view.mu.RLock()
@@ -182,15 +182,15 @@ func (w *proof) wait(ctx context.Context, rev uint64, committed time.Time, onWai
 // than a lease.
 var unknownHolders = Holder{Instance: "services that ran before the stream was created"}
 
-// holdersBefore returns the boots that may still decide on the state before rev. If the stream is younger than the longest
-// lease, there may be holders that it has never seen. Their leases expire at unknownUntil.
+// holdersBefore returns the lease holders that may still be using the state from before revision rev. If the stream is younger
+// than the longest lease, there may also be holders that have never written to it. Their leases expire by unknownUntil.
 func (v *View) holdersBefore(rev uint64) (holders []Holder, unknownUntil time.Time) {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
 	return v.holders.activeAt(rev, v.data.lastTime), v.data.created.Add(MaxLease + stream.ClockTolerance)
 }
 
-// releasedHolders returns the boots that have released their lease.
+// releasedHolders returns the service processes that have released their lease.
 func (v *View) releasedHolders() []Holder {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
@@ -216,8 +216,7 @@ func (w *proof) pendingHolders(rev uint64, holders []Holder, committed time.Time
 	return out, deadline
 }
 
-// countClosed adds what the holders have reported: the number of connections that the auth services have closed for the
-// change, and who has not enforced it.
+// countClosed fills in r.Closed, r.Failed and r.Released from the acknowledgements of the change at revision rev.
 func (w *proof) countClosed(rev uint64, r *Proven) {
 	w.owner.mu.Lock()
 	defer w.owner.mu.Unlock()

@@ -22,16 +22,15 @@ const (
 	// or allInstances, and the boot that asks.
 	requestPrefix = "unibus.ask."
 	allInstances  = "all"
-	// sharedPrefix begins the keys of records that a boot writes for several
-	// services. The keys of its own records have the name of its instance instead.
+	// sharedPrefix is the key prefix of barrier records that renew the leases of several services at once. A record that a
+	// process writes only for itself has its instance name in the key instead.
 	sharedPrefix = stream.BarrierPrefix + "shared."
 
 	barrierTTL = 5 * time.Minute
 )
 
-// barrierRecord is the record by which Views prove that they are current. A boot
-// writes its own barriers under _barrier.<instance>.<boot>, and shared ones under
-// _barrier.shared.<boot>-<n>.
+// barrierRecord is the record that a View writes and reads back to confirm that it is current. A process writes its own under
+// the key _barrier.<instance>.<boot>, and those for several services under _barrier.shared.<boot>-<n>.
 type barrierRecord struct {
 	V        stream.Level `json:"v"`                  // storage level of the writer
 	Released bool         `json:"released,omitempty"` // only in a boot's own record: nobody needs to wait for this boot
@@ -42,10 +41,10 @@ type barrierRecord struct {
 	Accepted uint64    `json:"accepted,omitempty"` // from level 8 on: see Checkpoint.Accepted
 }
 
-// ownKey returns the key under which a boot writes its own barriers.
+// ownKey returns the key of the barrier records that the claim's process writes only for itself.
 func (c leaseClaim) ownKey() string { return stream.BarrierPrefix + c.Instance + "." + c.Boot }
 
-// newBarrierRecord returns a record with these claims. The caller holds mu.
+// newBarrierRecord returns a barrier record with the given lease claims and the View's revision sum. The caller holds mu.
 func (v *View) newBarrierRecord(claims ...leaseClaim) barrierRecord {
 	d := &v.data
 	b := barrierRecord{V: v.levels.inMetadata, Claims: claims, Created: d.created}
@@ -58,9 +57,8 @@ func (v *View) newBarrierRecord(claims ...leaseClaim) barrierRecord {
 	return b
 }
 
-// Barrier returns when the View provably holds all records that were committed before
-// the call. Concurrent callers share barriers. Without a quorum the error is
-// bus.Unavailable.
+// Barrier blocks until the View has applied all records that were committed before the call. It does so by writing a record
+// and waiting to read it back; concurrent callers share these writes. Without a quorum it returns a bus.Unavailable error.
 func (v *View) Barrier(ctx context.Context) error {
 	asked := v.cfg.Now()
 	for {
@@ -79,15 +77,14 @@ func (v *View) Barrier(ctx context.Context) error {
 	}
 }
 
-// Snapshot is everything in the stream at one moment.
+// Snapshot is a consistent copy of all records in the users stream at one moment.
 type Snapshot struct {
 	access.State
 	Created time.Time // creation time of the stream
 	LastSeq uint64    // sequence of the newest record
 }
 
-// Snapshot returns all records as they are at a moment after the call. The View must keep raw
-// records.
+// Snapshot returns a copy of all records that includes every write committed before the call. It requires Config.Keep.Raw.
 func (v *View) Snapshot(ctx context.Context) (Snapshot, error) {
 	if !v.cfg.Keep.Raw {
 		return Snapshot{}, bus.E(bus.Internal, "a copy of a View that keeps no raw records")
@@ -104,8 +101,8 @@ func (v *View) Snapshot(ctx context.Context) (Snapshot, error) {
 	return Snapshot{v.data.At(v.cfg.Now(), v.levels.confirmedLevel), v.data.created, v.data.lastSeq}, nil
 }
 
-// keepLease renews the lease, and reports when it is gained or lost. When ctx ends,
-// it tells all writers not to wait for this boot.
+// keepLease runs the lease renewal loop, and calls Config.OnLease when the lease is gained or lost. When ctx is done, it
+// releases the lease, so that writers do not wait for this process.
 func (v *View) keepLease(ctx context.Context) {
 	handlers := map[string]nats.MsgHandler{v.barriers.inbox + ".*": v.handleBarrierAck}
 	if v.cfg.Lease != 0 {
@@ -209,7 +206,7 @@ func (v *View) runStep(s renewStep) error {
 	}
 }
 
-// publishClaim sends a claim to an instance, or to everybody.
+// publishClaim publishes the lease claim c to the service instance to, which may be allInstances.
 func publishClaim(nc *nats.Conn, c leaseClaim, to string) error {
 	value, err := json.Marshal(c)
 	if err != nil {
@@ -229,8 +226,8 @@ func writeBarrier(nc *nats.Conn, key, reply string, r barrierRecord) error {
 	return nc.PublishMsg(m)
 }
 
-// handleRenewRequest stores the request of another service, so that one record serves both. A
-// claim without a lease says that the boot has given up its own.
+// handleRenewRequest queues another service's lease renewal request, so that one barrier record can renew both leases. A
+// request with a zero lease duration announces that the sender has released its lease.
 func (v *View) handleRenewRequest(m *nats.Msg) {
 	var c leaseClaim
 	if json.Unmarshal(m.Data, &c) != nil || !strings.HasSuffix(m.Subject, "."+c.Boot) {
@@ -251,8 +248,8 @@ func (v *View) handleRenewRequest(m *nats.Msg) {
 	}
 }
 
-// handleBarrierAck handles JetStream's answer to a barrier. The answer proves nothing.
-// It shows why barriers fail, and which ones the feed has to deliver.
+// handleBarrierAck handles JetStream's publish acknowledgement of a barrier record. The acknowledgement does not confirm that
+// the View is current. It only shows why a write failed, or which records the View's consumer must now deliver.
 func (v *View) handleBarrierAck(m *nats.Msg) {
 	var ack struct {
 		Error *struct {
@@ -274,10 +271,9 @@ func (v *View) handleBarrierAck(m *nats.Msg) {
 	}
 }
 
-// handleBarrier handles a barrier that the feed has delivered. Our own token proves that
-// the View holds all records from before the token was made, provided that the clocks
-// of the stream and this process agree. moved reports whether there is a new proof;
-// barriers of others wake nobody. The caller holds mu.
+// handleBarrier processes a barrier record that the View's consumer has delivered. If the record has this process's token, the
+// View has applied all records from before the token was created, provided that the stream's clock and the local clock agree.
+// moved reports whether that is the case; barriers of other processes wake no waiters. The caller holds mu.
 func (v *View) handleBarrier(r stream.Record) (moved bool, err error) {
 	b, err := v.recordHolders(r, false)
 	if err != nil {

@@ -21,7 +21,7 @@ const (
 	// rollbackKey is the key of the newest rollback record. The record does not expire, because a node may return after
 	// months. Older builds treat it as a probe.
 	rollbackKey = stream.BarrierPrefix + "setback.state"
-	// rollbackMinLevel is the first level at which services write rollback records.
+	// rollbackMinLevel is the first storage format level at which services record a detected rollback in the stream.
 	rollbackMinLevel = 7
 	// positionRecipient replaces the recipient in the subject of a message that only reports its sender's stream position. Older
 	// builds do not subscribe to it.
@@ -45,12 +45,12 @@ type PersistedState struct {
 	// Record is the position of the newest record that is not a barrier. Such records are never deleted, so if its
 	// key has an older revision, the stream has lost the record, however far it has advanced since.
 	Record StreamPosition `json:"record"`
-	// Checkpoint shows the loss of earlier records too. View.PersistedState has it from level 8 on.
+	// Checkpoint detects the loss of records older than Record. View.PersistedState sets it from storage format level 8 on.
 	Checkpoint Checkpoint `json:"checkpoint,omitzero"`
 }
 
-// rollbackRecord is the record stored under rollbackKey. It reports that the stream no longer reaches a position that a
-// service has seen, or that an operator has accepted this.
+// rollbackRecord reports a data loss: the stream no longer contains a position that a service has seen. If Accepted is set, an
+// operator has accepted the loss. The record is stored under rollbackKey.
 type rollbackRecord struct {
 	Seen     StreamPosition `json:"seen"`
 	Accepted bool           `json:"accepted,omitempty"`
@@ -77,12 +77,13 @@ type lossDetector struct {
 	acceptedAt    time.Time       // positions seen before this time are ignored
 }
 
-// lacksRecordAt reports whether the data lack a record that was seen in this stream.
+// lacksRecordAt reports whether d is missing the record that was seen at position r of the same stream.
 func (d *viewData) lacksRecordAt(r StreamPosition) bool {
 	return r.Created.Equal(d.created) && !d.HasRevision(r.Key, r.Seq)
 }
 
-// trackNewestRecord notes the newest record, unless the data have lost an earlier one.
+// trackNewestRecord updates the checkpoint and sets w.Record to the newest record in d. If d is missing the record that
+// w.Record refers to, it keeps w.Record and sets w.recordMissing instead.
 func (w *lossDetector) trackNewestRecord(d *viewData) {
 	w.updateCheckpoint(d)
 	if w.recordMissing = d.lacksRecordAt(w.Record); !w.recordMissing {
@@ -91,15 +92,17 @@ func (w *lossDetector) trackNewestRecord(d *viewData) {
 	}
 }
 
-// observePosition records a stream position. After a rollback the lost position stays the newest until an operator accepts the
-// loss. Services that learn of the acceptance late still publish that position, so it is ignored.
+// observePosition sets w.Newest to p if p is a later stream position. After a rollback, the lost position remains the newest
+// until an operator accepts the loss. Positions from before the acceptance are ignored, because services that learn of it late
+// still publish them.
 func (w *lossDetector) observePosition(p StreamPosition) {
 	if w.rollback == nil && p.At.After(w.acceptedAt) && (p.Seq > w.Newest.Seq || !p.Created.Equal(w.Newest.Created)) {
 		w.Newest = p
 	}
 }
 
-// minBarrierSeq returns the sequence number that a barrier starting now must exceed.
+// minBarrierSeq returns the highest sequence number seen in the stream with the given creation time, or 0. A barrier written
+// from now on must get a higher one.
 func (w *lossDetector) minBarrierSeq(created time.Time) uint64 {
 	if !w.Newest.Created.Equal(created) {
 		return 0
@@ -133,7 +136,8 @@ func (w *lossDetector) unreportedRollback(known rollbackRecord) *rollbackRecord 
 	return &s
 }
 
-// unreportedRollback returns the rollback record that this View has to write, or nil. The caller holds mu.
+// unreportedRollback returns a record of the data loss that this View has detected but not yet reported in the stream, or nil.
+// The caller holds mu.
 func (v *View) unreportedRollback() *rollbackRecord {
 	if !v.live || v.levels.confirmedLevel < rollbackMinLevel {
 		return nil
@@ -149,7 +153,7 @@ func (v *View) unreportedRollback() *rollbackRecord {
 	return s
 }
 
-// PersistedState returns what must be kept until the next start, for Config.Memory.
+// PersistedState returns the state that the process should save and pass as Config.Memory at its next start.
 func (v *View) PersistedState() PersistedState {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
@@ -160,15 +164,16 @@ func (v *View) PersistedState() PersistedState {
 	return m
 }
 
-// positionMessage is what a service without a lease publishes about its stream position. Older builds read only the Place.
+// positionMessage is the message in which a service without a lease publishes the newest stream position it knows. Older
+// builds read only the StreamPosition.
 type positionMessage struct {
 	StreamPosition
 	Checkpoint Checkpoint `json:"checkpoint,omitzero"`
 }
 
-// publishPosition publishes the View's stream position to all services. A service without a lease repeats this, because it may
-// be the only one that remembers the position, and the others need it before their first lease. Errors are therefore
-// ignored.
+// publishPosition sends the newest stream position that v knows to all services, so that they can detect a rollback before
+// their first lease. A service without a lease calls it repeatedly, because it may be the only one that remembers the
+// position. Errors are therefore ignored.
 func publishPosition(v *View) {
 	v.mu.RLock()
 	m := positionMessage{v.lossDetector.Newest, v.lossDetector.Checkpoint}
@@ -193,8 +198,8 @@ func handlePosition(v *View, m *nats.Msg) {
 	v.lossDetector.mergeCheckpoint(p.Checkpoint)
 }
 
-// stopForRollback ends the lease until an operator accepts the servers' state. A CLI command has no lease and continues, because
-// it must be able to repair that state. The caller holds mu.
+// stopForRollback records the data loss s and ends the lease until an operator accepts the loss. A CLI command has no lease
+// and keeps working, because it must be able to repair the state. The caller holds mu.
 func (v *View) stopForRollback(s rollbackRecord) {
 	if v.lossDetector.rollback != nil {
 		return
@@ -206,7 +211,8 @@ func (v *View) stopForRollback(s rollbackRecord) {
 	}
 }
 
-// applyRollbackRecord handles the record under rollbackKey. The caller holds mu.
+// applyRollbackRecord applies r, a record that reports a data loss or an operator's acceptance of one. A report ends the
+// lease; an acceptance lets the View get a new one. The caller holds mu.
 func (v *View) applyRollbackRecord(d *viewData, r stream.Record) {
 	s := rollbackRecord{revision: r.Revision}
 	if err := json.Unmarshal(r.Value, &s); err != nil {
@@ -226,7 +232,8 @@ func (v *View) applyRollbackRecord(d *viewData, r stream.Record) {
 	}
 }
 
-// writeRollbackRecord writes a rollback record, unless the stream has a newer one than the caller has seen.
+// writeRollbackRecord publishes s under rollbackKey. The server rejects the write unless the key is still at revision
+// s.revision.
 func writeRollbackRecord(nc *nats.Conn, s rollbackRecord) error {
 	value, err := json.Marshal(s)
 	if err != nil {

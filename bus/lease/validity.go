@@ -8,8 +8,8 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// IsLeaseValid reports whether the lease that expires at until is still valid. If it is after a decision,
-// all data that were read since the call of Lease were current.
+// IsLeaseValid reports whether the lease with the expiry until, as returned by [View.Lease], is still valid. If so, all data
+// read from the View since that call to Lease were current.
 func (v *View) IsLeaseValid(until time.Time) bool {
 	v.mu.RLock()
 	givenUp := !until.After(v.releasedUntil)
@@ -21,7 +21,7 @@ func (v *View) IsLeaseValid(until time.Time) bool {
 
 func (v *View) leaseLocked() (time.Time, bool) { return v.leaseAt(v.cfg.Now()) }
 
-// leaseAt is leaseLocked for a caller that has already read the clock.
+// leaseAt returns when the lease expires, and whether it is valid at time now. The caller holds mu.
 func (v *View) leaseAt(now time.Time) (time.Time, bool) {
 	start := v.barriers.provenAt
 	if start.IsZero() || v.barriers.self.Lease == 0 || v.lossDetector.rollback != nil {
@@ -35,7 +35,7 @@ func (v *View) leaseAt(now time.Time) (time.Time, bool) {
 	return start.Add(v.cfg.Lease), held
 }
 
-// Fault returns the reason why there is no lease, as a text for people, or "".
+// Fault returns a human-readable reason why the View has no lease, or "" if it has one.
 func (v *View) Fault() string {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
@@ -64,12 +64,11 @@ func (v *View) dropLease(why string) {
 	v.fault = why
 }
 
-// SetOutOfService gives up the lease, and takes no new one until it is called with "". why is
-// the reason for which this node has left service. Changes then no longer wait for this
-// service, even if its server is stopped next.
+// SetOutOfService releases the lease because this node is leaving service for the reason why. The View takes no new lease
+// until SetOutOfService is called with "". Writers then no longer wait for this service, even if its server is stopped next.
 //
-// The others learn of it when all decisions that are in flight have ended. Later
-// decisions find no lease. SetOutOfService does not wait for that. It may be called repeatedly.
+// Other services are notified once all decisions in progress have ended; later decisions find no lease. SetOutOfService does
+// not wait for the notification. It may be called repeatedly.
 func (v *View) SetOutOfService(why string) {
 	v.mu.Lock()
 	if (v.outOfService == "") == (why == "") {
@@ -95,8 +94,8 @@ func (v *View) SetOutOfService(why string) {
 	v.acknowledge(v.holds.markEnforced(open...))
 }
 
-// stop releases the lease permanently. The last write of a cancelled request may still be in flight. Writers are then
-// notified when it has ended, or wait for the lease to expire.
+// stop releases the lease permanently. The last write of a cancelled request may still be in flight. In that case other
+// writers are notified only when it has ended, or else wait for the lease to expire.
 func (v *View) stop() {
 	v.mu.Lock()
 	v.dropLease("stopping")
@@ -106,17 +105,17 @@ func (v *View) stop() {
 	v.acknowledge(v.holds.markEnforced(open...))
 }
 
-// pendingRelease returns a pending announcement that a boot has released its lease. It waits for markEnforced and for all
-// decisions in flight. The caller holds mu.
+// pendingRelease prepares the announcement that the process run with the ID boot has released its lease. The announcement is
+// sent after markEnforced is called and all decisions in progress have ended. The caller holds mu.
 func (v *View) pendingRelease(boot string) []*pendingAck {
 	open := v.holds.pendingFor([]access.Change{{}}, time.Time{}, "")
 	open[0].releasedBoot = boot
 	return open
 }
 
-// announceRelease tells all writers not to wait for a boot of this process. Call it when no
-// decision of that boot is in flight any more. The message reaches the writers that run
-// now, also if the stream takes no writes. The record is for later ones.
+// announceRelease tells all writers that the process run with the ID boot has released its lease. Call it only when all
+// decisions under that lease have ended. It publishes a message, which reaches running writers even if the stream accepts no
+// writes, and stores a record for writers that start later.
 func announceRelease(v *View, boot string) {
 	c := leaseClaim{Instance: v.Instance(), Boot: boot}
 	v.mu.RLock()

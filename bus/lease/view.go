@@ -20,7 +20,8 @@ import (
 )
 
 const (
-	// MaxLease outlasts the election of a stream leader, which takes 5 to 8 s.
+	// MaxLease is the longest lease that a service may be configured with. It outlasts the election of a stream leader, which
+	// takes 5 to 8 s.
 	MaxLease = 10 * time.Second
 	// MinLease is the shortest lease that a service may be configured with.
 	MinLease = time.Second
@@ -47,13 +48,13 @@ type Config struct {
 
 	Memory PersistedState // see View.PersistedState; may be zero
 
-	// Brief is for a short-lived process. Its feed may come from any node, which saves the servers
-	// two of three consumers: see stream.Open.
+	// Brief marks a short-lived process. Its consumer may be on any node, which saves the servers two of three consumers: see
+	// stream.Open.
 	Brief bool
 }
 
-// View is a current copy of users, rooms and members, with the proof of how current
-// it is. It is safe for concurrent use. It has data only while Run runs.
+// View is an in-memory copy of the user, room and membership records that follows their stream. It tracks a lease: the time
+// for which the copy is known to be current. A View is safe for concurrent use, and has data only while Run is running.
 type View struct {
 	cfg Config
 	log *slog.Logger
@@ -146,8 +147,8 @@ func (v *View) Instance() string { return v.barriers.self.Instance }
 // Config returns the configuration of the View, with its defaults.
 func (v *View) Config() Config { return v.cfg }
 
-// State returns the records as they are now. Only a lease, or a barrier right before,
-// proves that they are current: see Decide.
+// State returns a snapshot of the View's records. The snapshot is known to be current only while the View has a lease, or
+// right after Barrier: see Decide.
 func (v *View) State() access.State {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
@@ -173,8 +174,8 @@ func (v *View) Access(k bus.UserKey) (*access.Access, error) {
 	return a, err
 }
 
-// IsLoaded reports whether the records are loaded and their feed works. They then show a
-// state that existed at one time. Only a lease proves that it still does.
+// IsLoaded reports whether the View has loaded all records and its consumer is working. The records then show a state that
+// existed at some time; only a lease guarantees that it is still current.
 func (v *View) IsLoaded() bool {
 	v.mu.RLock()
 	defer v.mu.RUnlock()

@@ -25,13 +25,13 @@ import (
 )
 
 const (
-	// MaxPayload is the largest payload of a message on a publish stream. Larger ones would be no faster than on the
-	// room's subject.
+	// MaxPayload is the largest message payload that a publish stream carries. Larger messages would be no faster there
+	// than over NATS.
 	MaxPayload = 64 << 10
-	// maxFrameSize leaves room for the topic and the headers.
+	// maxFrameSize is the largest valid frame: MaxPayload plus room for the topic and the headers.
 	maxFrameSize = MaxPayload + 8<<10
-	// maxSkippedFrame is the largest oversized frame that is skipped and gets an error response. A larger length means
-	// that the stream is corrupt.
+	// maxSkippedFrame is the size up to which an oversized frame is skipped and answered with an error. A larger length
+	// means that the stream is corrupt.
 	maxSkippedFrame = 64 << 20
 	// writeTimeout is how long a write may block because the peer does not read.
 	writeTimeout = 10 * time.Second
@@ -91,7 +91,8 @@ func (o *Outbox) Put(f Frame) bool {
 	return true
 }
 
-// Finish calls last when all frames are sent, or when sending has failed. Put accepts no more frames afterwards.
+// Finish arranges for last to be called once all queued frames are sent, or sending has failed. Put accepts no more
+// frames after Finish.
 func (o *Outbox) Finish(last func()) {
 	o.mu.Lock()
 	o.onFinish = last
@@ -127,7 +128,8 @@ func (o *Outbox) writeLoop() {
 	}
 }
 
-// ForceClose closes a connection at once. Close of a TLS connection can wait for the other side.
+// ForceClose closes c immediately. For a TLS connection it closes the underlying connection, because tls.Conn.Close can
+// block on the peer.
 func ForceClose(c net.Conn) {
 	if t, ok := c.(*tls.Conn); ok {
 		c = t.NetConn()
@@ -135,7 +137,8 @@ func ForceClose(c net.Conn) {
 	_ = c.Close()
 }
 
-// Read reads the next frame into buf, or into a larger buffer.
+// Read reads the next length-prefixed frame from in and returns its contents. It uses buf if that is large enough, and
+// allocates a new buffer otherwise.
 func Read(in *bufio.Reader, buf []byte) ([]byte, error) {
 	head, err := in.Peek(4)
 	if err != nil {
@@ -168,9 +171,8 @@ const (
 	reasonHeaders = "the message has more than 16 headers"
 )
 
-// NextMessage reads the next message from a sender, and returns it with the size of its frame.
-// After a *LimitError the caller can go on with the next one. An oversized frame is skipped
-// without taking memory.
+// NextMessage reads the next message from in, and returns it with the size of its frame. After a *LimitError the stream
+// is still usable, and the caller can read the next message. An oversized frame is skipped without being buffered.
 func NextMessage(in *bufio.Reader) (m Message, size int, err error) {
 	frame, err := Read(in, nil)
 	if errors.Is(err, errBadFrame) { // Read has left the frame in the buffer
@@ -210,7 +212,7 @@ func HasBufferedFrame(in *bufio.Reader) bool {
 	return size <= maxFrameSize && in.Buffered() >= 4+int(size)
 }
 
-// Message is a message to store.
+// Message is a message that a client sends over a publish stream, to be stored in a durable room.
 type Message struct {
 	ID     uint64 // matches the message to its Ack
 	Room   bus.RoomID
@@ -259,8 +261,8 @@ func (r *frameReader) readString() string {
 	return s
 }
 
-// ReadMessage reads a frame from a sender. Nothing in it is checked but its form. Data is a
-// part of the frame. The error is a *LimitError if the form is right but the message too large.
+// ReadMessage decodes a frame as a Message. It checks only the encoding, not the values of the fields. The returned
+// Data aliases frame. If the frame is well-formed but the message is too large, the error is a *LimitError.
 func ReadMessage(frame []byte) (Message, error) {
 	r := frameReader{rest: frame}
 	m := Message{ID: r.readUvarint(), Room: bus.RoomID(r.readString()), Topic: r.readString()}
@@ -282,7 +284,8 @@ func ReadMessage(frame []byte) (Message, error) {
 	return m, nil
 }
 
-// Ack is the recorder's acknowledgement or error for the message with the same ID.
+// Ack is a node's response to the Message with the same ID. It either confirms that the message is stored or reports an
+// error.
 type Ack struct {
 	ID uint64
 	bus.Recorded
@@ -297,7 +300,7 @@ func (a Ack) appendTo(b []byte) []byte {
 	return appendString(appendString(appendString(b, string(a.Code)), a.Detail), a.Leader)
 }
 
-// ReadAck reads a frame from a recorder.
+// ReadAck decodes a frame as an Ack.
 func ReadAck(frame []byte) (Ack, error) {
 	r := frameReader{rest: frame}
 	a := Ack{ID: r.readUvarint()}

@@ -11,15 +11,16 @@ import (
 	"unibus.internal/bus"
 )
 
-// Publish streams are not connections to a nats-server, so code that lists or closes connections also queries the
-// recorders. Everybody who may request a barrier may use these subjects, because they have the form
-// unibus.ask.<recipient>.<requester>.
+// These are the subject prefixes for queries about publish streams and for the responses. Publish streams bypass
+// nats-server, so code that lists or closes connections must also query the recorders, the services at which the
+// streams end. The subjects have the form unibus.ask.<recipient>.<requester>, so every identity that may request a
+// barrier (a write that confirms a service's state is current) may use them too.
 const (
 	queryPrefix    = "unibus.ask.lines."
 	responsePrefix = "unibus.ask.told."
 )
 
-// Query selects publish streams.
+// Query selects the publish streams (direct connections from users to nodes) that QueryRecorders lists or closes.
 type Query struct {
 	User  *bus.UserKey `json:"user,omitempty"` // nil: all users
 	Node  string       `json:"node,omitempty"` // empty: all nodes
@@ -27,7 +28,7 @@ type Query struct {
 	Close bool         `json:"close,omitempty"`
 }
 
-// queryResponse is one page of a recorder's response to a Query.
+// queryResponse is one page of a node's response to a Query.
 type queryResponse struct {
 	Node string               `json:"node"`
 	Open []bus.ConnectionInfo `json:"open"`
@@ -37,8 +38,8 @@ type queryResponse struct {
 // connsPerPage is the number of publish streams in one response page, which must fit into a message.
 const connsPerPage = 1000
 
-// QueryRecorders returns the selected publish streams of the nodes, and closes them if q.Close is set. silent lists the nodes that
-// have not responded when ctx ends.
+// QueryRecorders asks the given nodes for their open publish streams that match q. If q.Close is set, the nodes also
+// close those streams. silent lists the nodes that had not responded when ctx ended.
 func QueryRecorders(ctx context.Context, nc *nats.Conn, nodes []string, q Query) (open []bus.ConnectionInfo, silent []string) {
 	silent = slices.Clone(nodes)
 	if q.Node != "" {

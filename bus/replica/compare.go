@@ -13,7 +13,7 @@ import (
 // the result of sys.Jsz.Replicas.
 type Report = map[string]sys.ReplicaState
 
-// ReportsPerNode is the number of reports per node that Compare uses, the newest ones.
+// ReportsPerNode is how many of each node's newest reports Compare uses.
 const ReportsPerNode = 3
 
 // Difference describes a stream whose replicas have different content.
@@ -24,20 +24,18 @@ type Difference struct {
 	Lags   bool   `json:"lags,omitempty"` // Node has not received the newest messages, which is no proof of damage
 }
 
-// Compare finds replicas that differ from the others. reports holds the reports of
-// each node, oldest first. servers is the number of servers in the cluster: if there are
-// more than replicas, a node that lacks a stream has lost nothing. Compare does no I/O.
+// Compare finds stream replicas that differ from the others, using the counts that the servers report. reports contains
+// each node's reports, oldest first. servers is the cluster size: with more servers than replicas, a node may lack a
+// stream without having lost it. Compare does no I/O.
 //
-// The reports of different servers have different times, and each server drops expired
-// messages at its own time. So single counts of healthy replicas always differ. A
-// damaged replica differs permanently: over several reports the ranges of its counts
-// do not even touch those of the others. The counts of a bucket with barriers say
-// nothing, because a server that was killed keeps old barriers for ever: see
-// CompareRecords.
+// Single counts differ even between healthy replicas, because servers report and expire messages at different times. A
+// damaged replica differs permanently: over several reports, the range of its counts does not overlap those of the others.
+// The counts of the users bucket are ignored, because a killed server keeps old barrier (synchronization) messages
+// forever: see CompareRecords.
 //
-// The caller must pass reports of the same period, at least a second apart, and omit
-// silent nodes. Compare ignores a node with fewer than ReportsPerNode reports. A replica lags
-// if its newest report is behind the oldest ones of two others.
+// The caller must pass reports from the same period, at least a second apart, and omit unresponsive nodes. Compare ignores
+// a node with fewer than ReportsPerNode reports. A replica lags if its newest report is behind the oldest reports of two
+// others.
 func Compare(reports map[string][]Report, servers int) []Difference {
 	nodes, streams := []string{}, map[string]bool{}
 	for node, all := range reports {
@@ -76,10 +74,12 @@ func Compare(reports map[string][]Report, servers int) []Difference {
 	return out
 }
 
-// UserRecords is the name, in a Report for CompareRecords, of the users bucket without its barriers.
+// UserRecords is the pseudo stream name for the users bucket in a Report passed to CompareRecords. Its counts include only
+// real records, not barrier (synchronization) messages.
 const UserRecords = "records"
 
-// CompareRecords is Compare for the records in the users bucket. The reports need not be recent, so it finds no lag.
+// CompareRecords is like Compare, but for the record counts of the users bucket. The reports need not be recent, so it
+// does not report lagging replicas.
 func CompareRecords(reports map[string][]Report) []Difference {
 	out := slices.DeleteFunc(Compare(reports, 0), func(d Difference) bool { return d.Lags })
 	for i := range out {
@@ -88,7 +88,8 @@ func CompareRecords(reports map[string][]Report) []Difference {
 	return out
 }
 
-// findLagging returns the index of a replica that is behind all others, of which there are at least two, or -1.
+// findLagging returns the index of the replica that is behind all the others, or -1 if there is none. It needs at least
+// two other replicas to compare with.
 func findLagging(seen []replicaSummary) int {
 	return slices.IndexFunc(seen, func(s replicaSummary) bool {
 		ahead := 0
@@ -192,8 +193,8 @@ func findDifference(nodes []string, seen []replicaSummary) (d Difference, found 
 	return d, true
 }
 
-// hasLessThan reports whether a replica has less than another one that differs. A replica
-// that has more may hold the last copy of a message.
+// hasLessThan reports whether replica s has fewer messages or more gaps than o, from which it is known to differ. The
+// direction matters, because the replica with more may have the last copy of a message.
 func (s replicaSummary) hasLessThan(o replicaSummary) bool {
 	if s.reports == 0 || o.reports == 0 {
 		return s.reports == 0

@@ -20,26 +20,25 @@ import (
 )
 
 const (
-	// stallTimeout is the longest time without progress: two elections fit into it.
+	// stallTimeout is how long a read may go without progress before it fails. It is long enough for two leader elections.
 	stallTimeout  = 20 * time.Second
 	retryInterval = 250 * time.Millisecond
 	// thirdReplicaTimeout is how long a read waits for a third replica while two are available. On a busy machine a healthy
 	// replica can take longer.
 	thirdReplicaTimeout = 3 * time.Second
-	// confirmPeriod is the time for which a difference must last to count. Replicas drop
-	// expired messages with a delay and by their own clocks, which may differ by
-	// stream.ClockTolerance.
+	// confirmPeriod is how long a difference between replicas must persist before it is reported. Replicas drop expired
+	// messages with a delay and by their own clocks, which may differ by stream.ClockTolerance.
 	confirmPeriod = stream.ClockTolerance + 3*time.Second
-	// idleTimeout is the time after which a replica with heartbeats but without messages has
-	// reached its end.
+	// idleTimeout is how long a replica may send only heartbeats before the reader concludes that it has no more messages.
 	idleTimeout = 2 * stream.Heartbeat
-	// maxSequences is the number of sequences that are kept of each difference.
+	// maxSequences is the maximum number of sequence numbers recorded for each difference between replicas.
 	maxSequences = 1000
-	// maxGaps is more than the deletions of a room can cause.
+	// maxGaps is the maximum length of Comparison.Gaps. It exceeds the number of gaps that deleting a room's messages can
+	// cause.
 	maxGaps = 1 << 16
 )
 
-// Comparison is the result of Read.
+// Comparison is the result of comparing the replicas of a stream with Read.
 type Comparison struct {
 	Stream string `json:"stream"`
 	stream.Extent
@@ -47,27 +46,24 @@ type Comparison struct {
 	Missing     []string     `json:"missing"` // the other nodes that should have a replica. Slow ones too, so this proves no loss
 	Differences []Difference `json:"differences"`
 
-	// Gaps has the ranges, after the first message, of which no replica stores a message: the
-	// first maxGaps of them. Only the caller can tell whether they were deleted on purpose.
+	// Gaps lists the sequence ranges after the first message for which no replica has a message, up to maxGaps of them.
+	// Only the caller can tell whether those messages were deleted on purpose.
 	Gaps [][2]uint64 `json:"-"`
 	// Lost is set by the caller: a description of the unexplained gaps, or "".
 	Lost string `json:"lost,omitempty"`
 }
 
-// Read calls each with the messages of a stream, oldest first, up to the newest one
-// at the time of the call. It compares the replicas message by message, and takes a
-// message that one replica has lost from another. Messages that expire meanwhile may
-// be missing. The size of the stream does not affect the memory that Read needs.
+// Read calls each with the messages of a stream, oldest first, up to the newest one at the time of the call. It compares
+// the replicas message by message, and takes a message that one replica has lost from another. Messages that expire
+// meanwhile may be missing. The size of the stream does not affect the memory that Read needs.
 //
-// If each is nil, Read only compares, and no payload leaves the nodes. Still it finds
-// damaged payloads, because a server reads every record from its disk and omits one
-// with a wrong checksum. Sequence, time, subject, headers and size reveal other
-// differences.
+// If each is nil, Read only compares, and no payload leaves the nodes. Still it finds damaged payloads, because a server
+// reads every record from its disk and omits one with a wrong checksum. Sequence, time, subject, headers and size reveal
+// other differences.
 //
-// Read reports only differences that last for five seconds, because writes, limits
-// and expiry reach the replicas at different moments. The error is Unavailable if
-// fewer than two replicas answer. It is NotFound if the stream does not exist, which
-// is proven. An error of each ends the reading and is returned unchanged.
+// Read reports only differences that last for five seconds, because writes, limits and expiry reach the replicas at
+// different moments. It returns a bus.Unavailable error if fewer than two replicas respond, and a bus.NotFound error if
+// the stream is confirmed not to exist. If each returns an error, Read stops and returns it unchanged.
 func Read(ctx context.Context, nc *nats.Conn, name string, each func(stream.Message) error) (Comparison, error) {
 	out := Comparison{Stream: name, Nodes: []string{}, Missing: []string{}, Differences: []Difference{}}
 	r := &replicaReader{nc: nc, name: name, callback: each, compareAll: true}
@@ -125,18 +121,16 @@ func ReadLastPerSubject(ctx context.Context, nc *nats.Conn, name, filter string,
 	return collect(ctx, &replicaReader{nc: nc, name: name, filter: filter, callback: each}, 1, 0)
 }
 
-// ReadRange calls each with the messages from one sequence to another, both included,
-// oldest first, from any replica that has them. It reports no differences. Its errors
-// are those of Read.
+// ReadRange calls each for the messages with sequence numbers in [from, to], oldest first. It takes each message from any
+// replica that has it. It reports no differences. Its errors are those of Read.
 func ReadRange(ctx context.Context, nc *nats.Conn, name string, from, to uint64, each func(stream.Message) error) error {
 	return collect(ctx, &replicaReader{nc: nc, name: name, callback: each}, from, to)
 }
 
-// Last returns the newest message of all subjects that match filter, or nil if there
-// is none. Call it after one replica, even the leader's, has answered that there is
-// none. If that is true, Last costs only one more request: the leader counts the
-// messages of each subject in memory, including those that its disk has lost. The
-// error is Unavailable.
+// Last returns the newest message whose subject matches filter, from any replica, or nil if there is none. Use it to
+// double-check a "not found" response from a single replica, even the leader. If there really is no message, this costs
+// only one more request, because the leader counts each subject's messages in memory, including those lost from its disk.
+// Errors have the code bus.Unavailable.
 func Last(ctx context.Context, nc *nats.Conn, name, filter string) (*stream.Message, error) {
 	unread := func(err error) error {
 		return bus.E(bus.Unavailable, "stream %s cannot be read: %w", name, err).WithHint("unibusctl cluster status")
@@ -161,8 +155,8 @@ func Last(ctx context.Context, nc *nats.Conn, name, filter string) (*stream.Mess
 	return out, err
 }
 
-// ReadLeaderless calls each with the messages of a stream that has no leader. last holds
-// the newest sequence of each node that answers. It reports no differences.
+// ReadLeaderless calls each for the messages of a stream that has no leader, merging the replicas. last maps each
+// responding node to its newest sequence number. Differences between replicas are not reported.
 func ReadLeaderless(ctx context.Context, nc *nats.Conn, name string, last map[string]uint64, each func(stream.Message) error) error {
 	r := &replicaReader{nc: nc, name: name, callback: each, startedAt: time.Now(), leaderless: true}
 	r.nodes = slices.SortedFunc(maps.Keys(last), func(a, b string) int { return cmp.Compare(last[b], last[a]) })
@@ -213,8 +207,8 @@ func (r *replicaReader) unavailable(err error) error {
 	return bus.E(bus.Unavailable, "stream %s cannot be read: %w", r.name, err).WithHint("unibusctl cluster status")
 }
 
-// loadStreamInfo reads the state of the stream from its leader. It does not trust a leader
-// without a running, current follower.
+// loadStreamInfo fetches the stream's last sequence and replica nodes from its leader. It retries until the leader has an
+// online, current follower, because an isolated leader cannot be trusted.
 func (r *replicaReader) loadStreamInfo(ctx context.Context) error {
 	if r.leaderless {
 		return nil
@@ -256,8 +250,8 @@ func (r *replicaReader) loadStreamInfo(ctx context.Context) error {
 	}
 }
 
-// openSources opens the replica of each node that is not open yet, from a sequence on. It
-// waits only a short time for a third one.
+// openSources opens a reader, starting at sequence from, on each replica that has none yet. Once two are open, it waits
+// only thirdReplicaTimeout for the third.
 func (r *replicaReader) openSources(ctx context.Context, from uint64) error {
 	start := nats.ConsumerConfig{DeliverPolicy: nats.DeliverByStartSequencePolicy, OptStartSeq: from, HeadersOnly: r.callback == nil}
 	if r.filter != "" {
@@ -312,7 +306,8 @@ func (r *replicaReader) close() {
 	r.sources = nil
 }
 
-// fillHead reads the next message of a replica.
+// fillHead reads the replica's next message into l.head, unless one is already there. It sets l.done at the end of the
+// replica, or beyond the sequence to if that is not 0.
 func (r *replicaReader) fillHead(l *replicaSource, to uint64) error {
 	if l.hasHead || l.done {
 		return nil
@@ -346,7 +341,7 @@ func (r *replicaReader) fillHead(l *replicaSource, to uint64) error {
 // finding is one kind of difference between replicas. node is the node to rebuild, or "" if that is unclear.
 type finding struct{ node, description string }
 
-// maxLeaderRetries is the number of leaders in a row that may disappear during one reading.
+// maxLeaderRetries is how many successive leader failures one read tolerates.
 const maxLeaderRetries = 3
 
 // readAll reads to the end of the stream. Only the leader is sure to have the most recently acknowledged messages. If it
@@ -378,8 +373,8 @@ func (r *replicaReader) readAll(ctx context.Context, from, to uint64) (map[findi
 	}
 }
 
-// readPass reads all replicas in parallel, from one sequence to another; to = 0 means the
-// end. It returns the differences with their first sequences.
+// readPass merges the messages with sequences in [from, to] from all replicas, and passes them to the callback. A to of 0
+// means the end of the stream. It returns each difference found, with the first sequences that it affects.
 func (r *replicaReader) readPass(ctx context.Context, from, to uint64) (map[finding][]uint64, error) {
 	found := map[finding][]uint64{}
 	r.sources = map[string]*replicaSource{}
@@ -402,8 +397,8 @@ func (r *replicaReader) readPass(ctx context.Context, from, to uint64) (map[find
 	}
 }
 
-// nextSeq returns the lowest remaining sequence that any replica has, or 0 if none has
-// one. It drops a node that fails or takes too long, unless all of them are compared.
+// nextSeq returns the lowest unread sequence number on any replica, or 0 if all are exhausted. A replica that fails or
+// stalls is dropped. It is reopened if all replicas must be compared, or if fewer than two remain.
 func (r *replicaReader) nextSeq(ctx context.Context, from, to uint64) (uint64, error) {
 	for {
 		low, broken := uint64(0), error(nil)
@@ -434,7 +429,7 @@ func (r *replicaReader) nextSeq(ctx context.Context, from, to uint64) (uint64, e
 	}
 }
 
-// addGapBefore notes the sequences that are missing between the newest message so far and seq.
+// addGapBefore records a gap if sequence numbers are missing between the newest message read so far and seq.
 func (r *replicaReader) addGapBefore(seq uint64) {
 	if r.compareAll && r.messages > 0 && seq > r.newestSeq+1 && len(r.gaps) < maxGaps {
 		r.gaps = append(r.gaps, [2]uint64{r.newestSeq + 1, seq - 1})
@@ -449,12 +444,13 @@ func (r *replicaReader) countMessage(m stream.Message) {
 	r.newestSeq = max(r.newestSeq, m.Sequence)
 }
 
-// barrierSubjectPrefix is the subject prefix of barriers, which are not data. A server that has reloaded its store may bring back
-// some that the others have dropped.
+// barrierSubjectPrefix is the subject prefix of barriers, the short-lived messages that services write to confirm that
+// they are up to date. They are not data. A server that reloads its store may bring back barriers that the others have
+// dropped.
 var barrierSubjectPrefix = stream.Subject(stream.Users, stream.BarrierPrefix)
 
-// mergeAt compares the replicas at one sequence, and returns the message that most of
-// them have.
+// mergeAt compares the replicas' messages at sequence seq, and returns the version that most of them have. It records
+// differences in found.
 func (r *replicaReader) mergeAt(seq uint64, found map[finding][]uint64) stream.Message {
 	var has, lacks []*replicaSource
 	for _, node := range slices.Sorted(maps.Keys(r.sources)) {
@@ -506,9 +502,8 @@ func (r *replicaReader) mergeAt(seq uint64, found map[finding][]uint64) stream.M
 	return best.head
 }
 
-// isExpired reports whether a message has outlived its own lifetime. Servers may keep
-// such messages: one that was killed brings back old barriers, and forgets that they
-// expire.
+// isExpired reports whether a message is older than its Nats-TTL header allows. Such messages can still be stored: a
+// server that was killed brings back old ones and forgets that they expire.
 func isExpired(m stream.Message) bool {
 	life, err := time.ParseDuration(m.Header.Get("Nats-TTL"))
 	return err == nil && time.Since(m.At) > life

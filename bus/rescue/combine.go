@@ -9,9 +9,10 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// Combine returns the records to restore with the messages and files of a full backup: those of state,
-// a later snapshot of the same cluster. Both must have passed Check. The error is Invalid if state is
-// from another cluster or older, because it could bring back access that full has ended.
+// Combine merges a full backup with state, a later control-plane snapshot of the same cluster. It returns the records to
+// restore along with the full backup's messages and files. Both snapshots must have passed Check. It returns a bus.Invalid
+// error if state is from another cluster or is older than full, because it could then bring back access that had been
+// removed.
 func Combine(full, state *Snapshot) (*Snapshot, error) {
 	if !sameCluster(full, state) {
 		return nil, bus.E(bus.Invalid, "the state backup is from another cluster than the backup; a restored cluster is another one too").
@@ -28,8 +29,9 @@ func Combine(full, state *Snapshot) (*Snapshot, error) {
 	return &out, nil
 }
 
-// sameCluster compares the creation times of the streams. One match is enough, because a repair
-// creates a single stream again. The signer proves nothing: copies of a cluster share their keys.
+// sameCluster reports whether two snapshots come from the same cluster, by comparing stream creation times. One match is
+// enough, because a repair recreates a single stream. Comparing signers would not work, because copies of a cluster share
+// their keys.
 func sameCluster(a, b *Snapshot) bool {
 	return slices.ContainsFunc(a.Parts, func(p Part) bool {
 		other := b.Part(p.Name)
@@ -37,9 +39,9 @@ func sameCluster(a, b *Snapshot) bool {
 	})
 }
 
-// isOlder reports whether snapshot a lacks anything that b has. Revisions decide, because the two snapshots have their
-// times from different clocks. Users, rooms and members are never removed, so a later snapshot has each of them at the
-// same revision or a higher one.
+// isOlder reports whether snapshot a lacks anything that b has. It compares revisions first, because the snapshots'
+// timestamps come from different clocks. Users, rooms and members are never removed, so a later snapshot has each of them
+// at the same revision or a higher one.
 func isOlder(a, b *Snapshot) bool {
 	advanced := false
 	for _, name := range []string{PartUsers, PartRooms, PartMembers} {
@@ -64,9 +66,9 @@ func recordsByKey(p *Part) map[string]stream.Record {
 	return out
 }
 
-// withOutdatedEnvelopes returns the room keys of state, and the envelopes that only full has. The
-// cluster has removed those with the last message of their epoch, but the restore brings such
-// messages back. An envelope opens nothing that its member could not read at the time.
+// withOutdatedEnvelopes returns the room key records of state, plus the encrypted room keys (envelopes) that only full
+// has. The cluster deleted those along with the last message that needed them, but the restore brings such messages back.
+// An old envelope reveals nothing that its member could not read at the time.
 func withOutdatedEnvelopes(state, full *Snapshot) []stream.Record {
 	kept := map[bus.RoomID]bool{}
 	for _, room := range state.UnpurgedRooms() {

@@ -23,13 +23,15 @@ import (
 // so older builds do not mistake it for an invite.
 var cursorSubject = stream.Subject(stream.Invites, "backup.state")
 
-// Position is a sequence in one stream. It means nothing in a stream that was created again.
+// Position is a sequence number in a stream, with the stream's creation time. It is meaningless once the stream has been
+// recreated.
 type Position struct {
 	Created  time.Time `json:"created"`
 	Sequence uint64    `json:"sequence"`
 }
 
-// StateCursor records what the newest state backup contains. No access decision depends on it.
+// StateCursor records how much of the control-plane state the newest state backup contains. No access decision depends on
+// it.
 type StateCursor struct {
 	V        int      `json:"v"`
 	Records  Position `json:"records"` // users, rooms and members are copied up to here
@@ -45,7 +47,8 @@ type StateCursor struct {
 	PendingSince time.Time `json:"pending_since,omitzero"`
 	Disabled     bool      `json:"disabled,omitempty"` // the operator has turned state backups off
 
-	// Revision is that of the stored cursor, and 0 if there is none. StoredAt is its time.
+	// Revision and StoredAt are the stream sequence and write time of the stored cursor. Revision is 0 if no cursor is
+	// stored.
 	Revision uint64    `json:"-"`
 	StoredAt time.Time `json:"-"`
 }
@@ -53,8 +56,9 @@ type StateCursor struct {
 // Enabled reports whether the operator has set up state backups.
 func (c StateCursor) Enabled() bool { return c.V != 0 && !c.Disabled }
 
-// LoadStateCursor reads the cursor of a cluster. It is not Enabled if there is none. The answer may be
-// a moment old; StoreStateCursor then fails. The error is Unavailable.
+// LoadStateCursor reads the cluster's record of its newest state backup. If there is none, it returns a cursor that is not
+// Enabled. The result may be slightly stale, in which case a later StoreStateCursor fails. Errors have the code
+// bus.Unavailable.
 func LoadStateCursor(ctx context.Context, nc *nats.Conn) (StateCursor, error) {
 	fail := func(err error) (StateCursor, error) {
 		return StateCursor{}, bus.E(bus.Unavailable, "read the cursor of state backups: %w", err).WithHint("unibusctl cluster status")
@@ -85,8 +89,9 @@ func LoadStateCursor(ctx context.Context, nc *nats.Conn) (StateCursor, error) {
 	return c, nil
 }
 
-// StoreStateCursor replaces the cursor of a cluster of level 8 or later, and returns its new revision.
-// The error is Conflict if the stored one is not at c.Revision any more, and otherwise Unavailable.
+// StoreStateCursor saves the state backup cursor c with a compare-and-set, and returns its new revision. The cluster must
+// be at storage level 8 or later. It returns a bus.Conflict error if the stored cursor is no longer at c.Revision, and a
+// bus.Unavailable error if the write fails otherwise.
 func StoreStateCursor(ctx context.Context, nc *nats.Conn, c StateCursor) (uint64, error) {
 	data, err := json.Marshal(c)
 	if err != nil {
@@ -105,12 +110,13 @@ func StoreStateCursor(ctx context.Context, nc *nats.Conn, c StateCursor) (uint64
 	return ack.Sequence, nil
 }
 
-// Writes has the time of the first write after a cursor in each stream; zero: there is none.
+// Writes contains, for the users stream and the room keys stream, the time of the first write after a StateCursor. A zero
+// time means that there was no write.
 type Writes struct{ Records, RoomKeys time.Time }
 
-// WritesAfter looks for records that were written after those of the cursor. It takes a few small
-// requests, however large the cluster is. Barriers and the removal of outdated room keys are left
-// out. The error is Unavailable.
+// WritesAfter returns the times of the first writes that the state backup described by c does not contain. It takes a few
+// small requests, regardless of cluster size. It ignores barrier (synchronization) writes and deletions of outdated room
+// keys. Errors have the code bus.Unavailable.
 func (c StateCursor) WritesAfter(ctx context.Context, nc *nats.Conn) (w Writes, err error) {
 	// The keys of barriers have three tokens, so these filters skip the many that are there.
 	if w.Records, err = firstWrite(ctx, nc, stream.Users, c.Records, "*", "*.*", "member.>"); err == nil {
@@ -155,7 +161,7 @@ func firstWrite(ctx context.Context, nc *nats.Conn, bucket string, after Positio
 	return first, nil
 }
 
-// earlierTime returns the earlier time. The zero time stands for none.
+// earlierTime returns the earlier of a and b, ignoring a zero time.
 func earlierTime(a, b time.Time) time.Time {
 	if a.IsZero() || !b.IsZero() && b.Before(a) {
 		return b
@@ -163,9 +169,10 @@ func earlierTime(a, b time.Time) time.Time {
 	return a
 }
 
-// OldestChange returns the time of the oldest change that is not backed up, or the zero time. state
-// must keep encryption keys, and be read after w. Routine writes alone are not a change. If one
-// precedes a change, the result is its time, which is too early but never too late.
+// OldestChange returns the time of the oldest change that is not backed up, or the zero time if there is none. w is the
+// result of WritesAfter. state must be read after w, and must include encryption keys. Routine writes that leave
+// access.Digest unchanged are not changes. If one precedes a real change, its time is returned, so the result may be too
+// early but never too late.
 func (c StateCursor) OldestChange(w Writes, state access.State) time.Time {
 	if !c.PendingSince.IsZero() {
 		return c.PendingSince
@@ -176,7 +183,7 @@ func (c StateCursor) OldestChange(w Writes, state access.State) time.Time {
 	return w.RoomKeys
 }
 
-// Cursor returns the cursor for a copy of the snapshot, without the name of that copy.
+// Cursor returns the StateCursor that describes a backup of this snapshot. The backup's file name is left empty.
 func (s *Snapshot) Cursor() StateCursor {
 	c := StateCursor{V: 1, Records: Position{Created: s.Part(PartUsers).Created}, RoomKeys: Position{Created: s.Part(PartRoomKeys).Created}}
 	table := access.NewTable(access.Keep{EncryptionKeys: true})

@@ -24,17 +24,17 @@ import (
 // StreamState tells whether a stream accepts writes.
 type StreamState string
 
-// A frozen stream serves reads but accepts no write. Often its leader hangs after other servers were killed, and a
-// restart helps: see NodeToRestart. Otherwise a server bug has stopped all replicas at the same position, and only a new
-// stream helps.
+// The states of a stream. A frozen stream serves reads but accepts no writes. Often its leader hangs after other servers
+// were killed, and a restart helps: see NodeToRestart. Otherwise a server bug has stopped all replicas at the same
+// position, and only a new stream helps.
 const (
 	StreamWritable StreamState = "writes"
 	StreamFrozen   StreamState = "frozen"
 	StreamMissing  StreamState = "missing"
 )
 
-// frozenProbeAttempts is the number of writes that must fail, so that an election does not
-// look like a frozen stream.
+// frozenProbeAttempts is how many test writes must fail before a stream is considered frozen. Several are needed, so that
+// a leader election is not mistaken for a freeze.
 const frozenProbeAttempts = 6
 
 // StreamNameOf returns the name of a stream of account CTRL. It accepts the full
@@ -50,9 +50,9 @@ func StreamNameOf(word string) (string, error) {
 	return "", bus.E(bus.NotFound, "no stream %.70q: there are %s", word, strings.Join(names, ", "))
 }
 
-// StateOf writes to the stream until its state is clear, for at most 15 s. The error
-// is Unavailable if it stays unclear: without a quorum every stream looks frozen.
-// StateOf needs the rights of ops.
+// StateOf determines whether a stream is writable, frozen or missing, by attempting writes for at most 15 s. It returns a
+// bus.Unavailable error if it cannot tell, because without a quorum every stream looks frozen. It needs the operator's
+// (ops) credentials.
 func StateOf(ctx context.Context, nc *nats.Conn, name string) (StreamState, error) {
 	js := stream.JetStream(nc)
 	ictx, cancel := context.WithTimeout(ctx, stream.APITimeout)
@@ -95,8 +95,9 @@ func StateOf(ctx context.Context, nc *nats.Conn, name string) (StreamState, erro
 // recentRestartWindow is how recently a server must have restarted to count as an attempt to fix a frozen stream.
 const recentRestartWindow = time.Hour
 
-// NodeToRestart returns the node whose server has to be restarted before a frozen stream may be
-// deleted, or "" if that was done or cannot help. system is a connection in the system account.
+// NodeToRestart returns the node whose nats-server must be restarted, as a first remedy, before a frozen (unwritable)
+// stream may be deleted. It returns "" if a restart was already tried or cannot help. system is a connection to the system
+// account.
 func NodeToRestart(ctx context.Context, nc, system *nats.Conn, name string) (string, error) {
 	up, err := sys.Uptimes(ctx, system, stream.Replicas)
 	if err != nil {
@@ -130,11 +131,10 @@ func pickNodeToRestart(leader string, up map[string]time.Duration, since time.Du
 	return ""
 }
 
-// SaveStream calls each with every message of a frozen stream, oldest first; the key
-// is the subject. Such a stream has no leader that knows the committed messages, and
-// some replica may lack some. But two of three replicas hold every acknowledged
-// message, so any two replicas together are complete. system is a connection in the
-// system account.
+// SaveStream copies a frozen (unwritable) stream by calling each for every message, oldest first. Each record's key is the
+// message's subject. A frozen stream has no leader that knows which messages are committed, and a replica may lack some.
+// But every acknowledged message is on two of the three replicas, so any two together are complete. system is a connection
+// to the system account.
 func SaveStream(ctx context.Context, nc, system *nats.Conn, name string, each func(stream.Record) error) (out stream.Extent, err error) {
 	held, err := sys.Replicas(ctx, system, "CTRL", name, stream.Replicas)
 	if err != nil {
@@ -159,8 +159,8 @@ func SaveStream(ctx context.Context, nc, system *nats.Conn, name string, each fu
 	return out, err
 }
 
-// DeleteStream deletes a frozen stream. It refuses a stream that accepts a write
-// after all, because that stream could receive a revoke between its copy and its end.
+// DeleteStream deletes a stream after confirming that it is frozen, meaning that it accepts no writes. It refuses to
+// delete a writable stream, because a revocation could be written after the stream was copied, and would be lost.
 func DeleteStream(ctx context.Context, nc *nats.Conn, name string) error {
 	state, err := StateOf(ctx, nc, name)
 	if err == nil {
@@ -172,7 +172,8 @@ func DeleteStream(ctx context.Context, nc *nats.Conn, name string) error {
 	return stream.Delete(ctx, nc, name)
 }
 
-// Repairable returns an error unless the stream is frozen.
+// Repairable returns nil if s is StreamFrozen. Otherwise it returns an error that explains why the named stream cannot be
+// repaired.
 func (s StreamState) Repairable(name string) error {
 	switch s {
 	case StreamFrozen:
@@ -184,8 +185,8 @@ func (s StreamState) Repairable(name string) error {
 		WithHint("unibusctl --direct cluster check")
 }
 
-// loadPrefix begins the subjects from which a stream receives its messages during a
-// repair. Only ops may publish there.
+// loadPrefix is the subject prefix under which a repair loads messages into a recreated stream. Only the operator (ops)
+// may publish there.
 const loadPrefix = "unibus.repair."
 
 // EmptyCopy returns an empty Copy, for a lost stream that has no backup. The new stream starts above every revision that
@@ -197,19 +198,18 @@ func EmptyCopy(name string, now time.Time) Copy {
 	}
 }
 
-// Copy reads a copy of a stream. Each call begins at its first message.
+// Copy iterates over a saved copy of a stream, calling each for every record. Every call starts again at the first record.
 type Copy func(each func(stream.Record) error) error
 
-// RecreateStream creates a missing stream from a copy, with the definition of the
-// cluster's level. It returns when all three replicas hold it, its content has been read back,
-// and it accepts writes.
+// RecreateStream creates a missing stream from a copy, configured for the cluster's storage level. It returns once all
+// three replicas have the content, the content has been read back, and the stream accepts writes.
 //
-// During the repair the stream has other subjects, so nobody can write to it, and no
-// View accepts it: it becomes visible all at once. For a bucket RecreateStream keeps
-// the newest record of each key, with revisions higher than all old ones. For the
-// audit it keeps every message at its old sequence. An empty stream may exist
-// already, because a service has started meanwhile, and so may the rest of an
-// interrupted repair. RecreateStream replaces both.
+// While it is being loaded, the stream has different subjects, so services can neither write to it nor use it. It thus
+// becomes visible all at once. For a bucket, RecreateStream keeps the newest record of each key, with revisions higher
+// than all old ones. For the audit log, it keeps every message at its old sequence.
+//
+// RecreateStream replaces an empty stream that a starting service has created meanwhile, and the remains of an interrupted
+// repair.
 func RecreateStream(ctx context.Context, nc *nats.Conn, name string, from Copy) (stream.Extent, error) {
 	keep, first, err := selectMessages(name, from)
 	if err != nil {
@@ -295,7 +295,8 @@ func selectMessages(name string, from Copy) (keep map[uint64]int64, first uint64
 	return keep, max(first, 1), err
 }
 
-// deleteIfEmpty deletes an existing stream of that name if it holds no records.
+// deleteIfEmpty deletes the named stream if it has no records or is left over from an interrupted repair. It returns a
+// bus.Conflict error if the stream has records, and nil if it does not exist.
 func deleteIfEmpty(ctx context.Context, js jetstream.JetStream, nc *nats.Conn, name string) error {
 	st, err := stream.Find(ctx, js, name)
 	if errors.Is(err, jetstream.ErrStreamNotFound) {
@@ -321,10 +322,11 @@ func deleteIfEmpty(ctx context.Context, js jetstream.JetStream, nc *nats.Conn, n
 	return stream.Delete(ctx, nc, name)
 }
 
-// maxPendingAcks is the largest number of unacknowledged messages.
+// maxPendingAcks is the maximum number of unacknowledged publishes while a repair loads a stream.
 const maxPendingAcks = 256
 
-// loadMessages publishes the chosen messages in order, and returns a digest of them.
+// loadMessages publishes the records of from whose revisions are in keep to the recreated stream, in order. It returns
+// their digest and the sequence range that they now occupy.
 func loadMessages(
 	ctx context.Context, nc *nats.Conn, name string, first uint64, keep map[uint64]int64, from Copy,
 ) (sum [sha256.Size]byte, out stream.Extent, err error) {

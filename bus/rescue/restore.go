@@ -19,21 +19,22 @@ import (
 
 // RestoreOptions configures a restore.
 type RestoreOptions struct {
-	// Merge allows a cluster that has other records than the snapshot. The restore
-	// then writes only missing records and changes no existing one, except that a
-	// user or room that has ended on either side ends here too.
+	// Merge allows restoring into a cluster whose records differ from the snapshot. The restore then only adds missing
+	// records. As the one exception, a user who is revoked or a room that is archived in the snapshot is also revoked or
+	// archived in the cluster.
 	Merge bool
 	// Revoked lists keys that were revoked after the snapshot was taken; see
 	// KeysToRevoke. The restore writes them as revoked.
 	Revoked []bus.UserKey
-	// DryRun makes the plan and writes nothing.
+	// DryRun reports what the restore would do, without writing anything.
 	DryRun bool
 }
 
 // RestoreReport is the result of a restore, or of a dry run.
 type RestoreReport struct {
 	Parts []PartReport `json:"parts"`
-	// Users who were active here and are revoked now, because the snapshot or RestoreOptions.Revoked says so.
+	// Revoked lists the users who were active in the cluster, and whom the restore revoked because of the snapshot or
+	// RestoreOptions.Revoked.
 	Revoked  []bus.UserKey   `json:"revoked"`
 	Archived []bus.RoomID    `json:"archived"` // rooms that were active here and are archived now, because the snapshot says so
 	Skipped  []SkippedRecord `json:"skipped"`
@@ -42,9 +43,9 @@ type RestoreReport struct {
 	Wider    []WiderAccess   `json:"wider,omitempty"` // access that the cluster grants beyond the snapshot; only with Merge
 }
 
-// RestoredHook is a hook that the cluster did not have before the restore. Its secret works again if KnownTo is empty.
-// A backup cannot show whether a hook was revoked since. But a hook whose secret a revoked user knows stays revoked,
-// because revoking it is offered together with revoking the user.
+// RestoredHook describes a webhook that a restore added to the cluster. If KnownTo is empty, the hook's secret works
+// again, because a backup cannot show whether the hook was revoked later. If a revoked user knows the secret, the hook is
+// restored as revoked, because revoking a user also offers to revoke such hooks.
 type RestoredHook struct {
 	Room    bus.RoomID   `json:"room"`
 	Name    bus.HookName `json:"name"`
@@ -52,7 +53,7 @@ type RestoredHook struct {
 	KnownTo bus.Handle   `json:"known_to,omitempty"` // the user in RestoreOptions.Revoked because of whom the hook is restored as revoked
 }
 
-// PartReport counts the records of one part.
+// PartReport counts what a restore did with the records of one snapshot part, such as users or rooms.
 type PartReport struct {
 	Part       string `json:"part"`
 	Snapshot   int    `json:"snapshot"`
@@ -77,16 +78,13 @@ var writeOrder = []string{PartHandles, PartRoomKeys, PartRooms, PartMembers, Par
 // restoreWriters is the largest number of simultaneous writes.
 const restoreWriters = 32
 
-// Restore adds the records of a snapshot that the cluster has never had. It changes an
-// existing record only to revoke a user or to archive a room. The Store's View must
-// keep Raw records, and the streams must have three replicas.
+// Restore writes the records of a snapshot that the cluster has never had. It changes an existing record only to revoke a
+// user or to archive a room. The store's View must keep raw records, and the streams must have three replicas.
 //
-// Without Merge every record of the cluster must be in the snapshot with the same
-// content; otherwise the error is bus.Conflict. The same snapshot may be restored
-// again, which finishes an interrupted restore. A user who is revoked here, in the
-// snapshot or by the options is revoked afterwards. A handle stays with the key that
-// has it here. After the last write Restore reads every record back behind a barrier
-// and compares it.
+// Without o.Merge, every record in the cluster must also be in the snapshot with the same content; otherwise Restore
+// returns a bus.Conflict error. Restoring the same snapshot again finishes an interrupted restore. A user who is revoked
+// in the cluster, in the snapshot or by o.Revoked ends up revoked. A handle stays with the key that has it in the cluster.
+// After the last write, Restore waits until v is current, and then verifies every record.
 //
 // The snapshot decides who may do what, so it must come from a trusted source.
 func Restore(ctx context.Context, v *lease.View, store *change.Store, snap *Snapshot, o RestoreOptions) (RestoreReport, error) {
@@ -197,8 +195,8 @@ func (p *restorePlan) skip(part, key, why string) {
 	p.parts[part].Skipped++
 }
 
-// planRestore does no I/O. now is also the time of revocation for the users in
-// RestoreOptions.Revoked.
+// planRestore decides which records of snap to write or skip, given the cluster's current records in live. It does no I/O.
+// now is also used as the revocation time of the users in o.Revoked.
 func planRestore(snap *Snapshot, live recordSet, o RestoreOptions, now time.Time) (*restorePlan, error) {
 	p := &restorePlan{
 		now: now, parts: map[string]*PartReport{}, writes: recordSet{}, unchanged: recordSet{},
@@ -237,7 +235,8 @@ func planRestore(snap *Snapshot, live recordSet, o RestoreOptions, now time.Time
 	return p, nil
 }
 
-// restoredHooks returns the snapshot's hooks that a restore makes usable again, or would if these users were not revoked.
+// restoredHooks returns the snapshot's webhooks that a restore makes usable again. It also returns, with KnownTo set,
+// those that must be revoked because a user in revoked knows their secret.
 func (s *Snapshot) restoredHooks(revoked []bus.UserKey, live recordSet, now time.Time) (out []RestoredHook) {
 	was := s.Users()
 	was.Now = now
@@ -265,8 +264,8 @@ func (s *Snapshot) restoredHooks(revoked []bus.UserKey, live recordSet, now time
 	return out
 }
 
-// checkNoOtherRecords returns an error if the cluster has a record that is not in the snapshot, or
-// has other content there.
+// checkNoOtherRecords returns a bus.Conflict error if the cluster has a record that is missing from the snapshot or
+// differs from the snapshot's version.
 func checkNoOtherRecords(snap *Snapshot, live recordSet, revokedKeys map[string]bool, now time.Time) error {
 	for _, part := range []string{PartUsers, PartRooms, PartMembers, PartRoomKeys, PartHandles} {
 		was := map[string]stream.Record{}
@@ -296,8 +295,8 @@ func checkNoOtherRecords(snap *Snapshot, live recordSet, revokedKeys map[string]
 	return nil
 }
 
-// planUsers keeps two rules that a restore must never break. A user who is revoked
-// here or in the snapshot is revoked afterwards, and a handle keeps its owner.
+// planUsers adds the snapshot's user records to the restore plan, while enforcing two invariants. A user who is revoked in
+// the cluster or in the snapshot ends up revoked. A handle keeps its current owner.
 func (p *restorePlan) planUsers(snap *Snapshot, live recordSet, revokedKeys map[string]bool, now time.Time) {
 	handles := map[bus.Handle]string{}
 	for key, r := range live[PartUsers] {
@@ -347,8 +346,8 @@ func (p *restorePlan) planUsers(snap *Snapshot, live recordSet, revokedKeys map[
 	})
 }
 
-// compare compares the records of a part with the cluster. It calls missing for a
-// record that the cluster lacks, and differs for one that has other content here.
+// compare checks the snapshot records rs against the cluster's records in live. It calls missing for a record that the
+// cluster lacks, and differs for one whose content differs. Equal records are noted as unchanged.
 func (p *restorePlan) compare(
 	part string, rs []stream.Record, live recordSet, missing func(r stream.Record), differs func(r, there stream.Record),
 ) {
@@ -370,7 +369,7 @@ func (p *restorePlan) keepExisting(part, why string) func(r, there stream.Record
 	return func(r, _ stream.Record) { p.skip(part, r.Key, why) }
 }
 
-// valueOrZero returns what p points to, or the zero value.
+// valueOrZero returns *p, or the zero value if p is nil. It passes err through unchanged.
 func valueOrZero[T any](p *T, err error) (v T, _ error) {
 	if p != nil {
 		v = *p
@@ -378,7 +377,7 @@ func valueOrZero[T any](p *T, err error) (v T, _ error) {
 	return v, err
 }
 
-// revokedRecord returns a user's record as a revoke would have changed it.
+// revokedRecord marks u as revoked at now, and returns the user record r with that new value.
 func revokedRecord(r stream.Record, u *bus.User, now time.Time) stream.Record {
 	u.Status, u.RevokedAt, u.Becomes = bus.Revoked, &now, ""
 	if value, err := json.Marshal(u); err == nil {
@@ -387,8 +386,8 @@ func revokedRecord(r stream.Record, u *bus.User, now time.Time) stream.Record {
 	return r
 }
 
-// planRooms plans the rooms. It returns the ids that belong to a different room here:
-// the members and keys in the snapshot must not be restored into that room.
+// planRooms adds the snapshot's room records to the restore plan. It returns the room IDs that may denote a different room
+// in the cluster, each with the reason. The snapshot's members and keys must not be restored into those rooms.
 func (p *restorePlan) planRooms(snap *Snapshot, live recordSet) (foreign map[string]string) {
 	foreign = map[string]string{}
 	p.compare(PartRooms, snap.Part(PartRooms).Records, live, func(r stream.Record) {
@@ -414,9 +413,9 @@ func (p *restorePlan) planRooms(snap *Snapshot, live recordSet) (foreign map[str
 	return foreign
 }
 
-// Restorable reports whether the messages and files of a room in the snapshot may be
-// restored, and returns the record to use. why is the reason if they may not, or "".
-// known reports whether the room exists here already.
+// Restorable checks whether a room's messages and files may be restored from the snapshot into the cluster described by
+// state. It returns the room record to use. known reports whether the cluster already has the room. why is the reason not
+// to restore, or "" if restoring is allowed.
 func (s *Snapshot) Restorable(state access.State, id bus.RoomID) (room bus.Room, known bool, why string) {
 	p := s.Part(PartRooms)
 	i := slices.IndexFunc(p.Records, func(r stream.Record) bool { return r.Key == string(id) })
@@ -512,8 +511,8 @@ func (p *restorePlan) planRoomKeys(snap *Snapshot, live recordSet, foreign map[s
 	}, p.keepExisting(PartRoomKeys, "there is another record here, which stays"))
 }
 
-// writePart writes the records of one part, several at once. Revoked users come
-// first, so that never both keys of a rotation in the snapshot are active.
+// writePart concurrently writes the planned records of one snapshot part. It writes revoked users first, so that the old
+// and new keys of a key rotation are never both active.
 func writePart(ctx context.Context, store *change.Store, part string, p *restorePlan) error {
 	rounds := make([][]stream.Record, 2)
 	for _, r := range p.writes[part] {
@@ -575,7 +574,7 @@ func writeRecord(ctx context.Context, store *change.Store, part string, r stream
 	return err
 }
 
-// verifyRestore reads everything back and compares it with the plan.
+// verifyRestore reads the cluster's records after a restore, and returns an error if they do not match the plan.
 func verifyRestore(ctx context.Context, v *lease.View, p *restorePlan) error {
 	live, err := readClusterRecords(ctx, v)
 	if err != nil {

@@ -42,7 +42,7 @@ var bucketByPart = map[string]string{
 	PartRoomKeys: stream.RoomKeys,
 }
 
-// Part is one part of a Snapshot, its records sorted by key.
+// Part is the section of a Snapshot with one kind of record, such as users or rooms. Its records are sorted by key.
 type Part struct {
 	Name    string
 	Stream  string
@@ -50,7 +50,7 @@ type Part struct {
 	Records []stream.Record
 }
 
-// Snapshot holds the records of account CTRL at one moment.
+// Snapshot is a copy of the control-plane records (account CTRL) at one point in time.
 type Snapshot struct {
 	At    time.Time    // the moment, by the clock of the process that took the snapshot
 	Level stream.Level // storage level of the cluster at that time
@@ -69,18 +69,16 @@ func (s *Snapshot) Part(name string) *Part {
 	return &s.Parts[i]
 }
 
-// TakeSnapshot returns a consistent and complete snapshot. The View must keep raw records, and its
-// connection needs the right to write into the buckets.
+// TakeSnapshot returns a consistent and complete copy of the control-plane records. v must keep raw records, and its
+// connection must be allowed to write to the buckets.
 //
-// Consistent: users, rooms and members are those of one moment after the call, because
-// they are in one stream. Handles and room keys are read afterwards, behind a new
-// record of our own. So they contain at least everything to which the copy refers, and
-// they grant nothing by themselves.
+// Users, rooms and members share one stream, so they reflect a single moment after the call began. Handles and room keys
+// are read afterwards, following a marker write. They therefore include at least everything that the other parts refer to,
+// and they grant nothing by themselves.
 //
-// Complete: every part is compared with all replicas. If the replica that feeds the
-// View has lost a record, the record comes from another one.
+// Every part is compared with all replicas. If the replica that feeds v has lost a record, it is taken from another one.
 //
-// The error is Unavailable without a quorum.
+// Without a quorum, TakeSnapshot returns a bus.Unavailable error.
 func TakeSnapshot(ctx context.Context, v *lease.View) (*Snapshot, error) {
 	out, err := snapshotRecords(ctx, v)
 	if err != nil {
@@ -94,7 +92,7 @@ func TakeSnapshot(ctx context.Context, v *lease.View) (*Snapshot, error) {
 	return out, nil
 }
 
-// snapshotRecords returns the snapshot without the audit.
+// snapshotRecords is like TakeSnapshot, but omits the audit log part.
 func snapshotRecords(ctx context.Context, v *lease.View) (*Snapshot, error) {
 	cut, err := v.Snapshot(ctx)
 	if err != nil {
@@ -131,8 +129,8 @@ func snapshotRecords(ctx context.Context, v *lease.View) (*Snapshot, error) {
 	return &Snapshot{At: cut.Now, Level: cut.Level, Parts: parts, Differences: slices.Concat(found...)}, cmp.Or(failed...)
 }
 
-// fillFromReplicas adds to the parts of one stream the records that any of its replicas holds up
-// to a sequence, and sorts the parts.
+// fillFromReplicas completes parts with the records, up to sequence end, that any replica of their stream has. All parts
+// must belong to the same stream. It sorts their records, and returns the differences between the replicas.
 func fillFromReplicas(ctx context.Context, nc *nats.Conn, end uint64, parts []Part) ([]replica.Difference, error) {
 	records := map[string]map[string]stream.Record{} // by bucket and key
 	for _, p := range parts {
@@ -162,8 +160,8 @@ func fillFromReplicas(ctx context.Context, nc *nats.Conn, end uint64, parts []Pa
 	return found.Differences, err
 }
 
-// UnpurgedRooms returns the rooms that are not purged, sorted by id, without a View. It
-// omits unreadable records.
+// UnpurgedRooms returns the rooms whose data has not been purged, sorted by ID. It reads the stream directly, so it needs
+// no lease.View. It omits unreadable records.
 func UnpurgedRooms(ctx context.Context, nc *nats.Conn) ([]bus.Room, error) {
 	rooms := map[string]stream.Record{}
 	err := replica.ReadLastPerSubject(ctx, nc, stream.Name(stream.Users), stream.Subject(stream.Rooms, ">"), func(m stream.Message) error {
@@ -181,12 +179,12 @@ func sortRecords(rs []stream.Record) {
 	slices.SortFunc(rs, func(a, b stream.Record) int { return cmp.Compare(a.Key, b.Key) })
 }
 
-// syncKeyPrefix is the prefix of the keys that syncedPart writes. They look like barriers, so no reader mistakes them for
-// records.
+// syncKeyPrefix is the key prefix of the markers that syncedPart writes. It starts with stream.BarrierPrefix, so that no
+// reader mistakes them for records.
 const syncKeyPrefix = stream.BarrierPrefix + "backup."
 
-// syncedPart returns an empty Part for a bucket that no View follows. It first writes a marker record, so that the newest
-// record which the leader reports afterwards is at least that recent.
+// syncedPart returns an empty Part for a bucket that is not cached in a lease.View. It first writes a marker to the
+// bucket, which ensures that later reads from the leader are at least that recent.
 func syncedPart(ctx context.Context, nc *nats.Conn, part string) (Part, error) {
 	bucket := bucketByPart[part]
 	fail := func(err error) (Part, error) {
@@ -210,9 +208,8 @@ func syncedPart(ctx context.Context, nc *nats.Conn, part string) (Part, error) {
 	return Part{Name: part, Stream: stream.Name(bucket), Created: st.CachedInfo().Created}, nil
 }
 
-// Check reads every record as a View would, and returns the unreadable ones. They
-// deny access to their keys before and after a restore. The error means that the
-// snapshot itself is invalid.
+// Check validates the snapshot, and returns the records that the services could not decode. Such records deny access for
+// their keys, both before and after a restore. An error means that the snapshot itself is malformed.
 func (s *Snapshot) Check() ([]access.UnreadableRecord, error) {
 	var out []access.UnreadableRecord
 	seen := map[string]bool{}
@@ -246,8 +243,8 @@ func (s *Snapshot) Check() ([]access.UnreadableRecord, error) {
 	return out, nil
 }
 
-// isValidRecordKey reports whether a key can belong to a record. It must not contain
-// wildcards, nor look like a barrier, which a View would trust.
+// isValidRecordKey reports whether key is acceptable as a record's key in a snapshot. It must not contain wildcards. Nor
+// may it look like a barrier key, which a service would trust as confirmation that its data is current.
 func isValidRecordKey(key string) bool {
 	if key == "" || len(key) > 200 || strings.HasPrefix(key, "_") {
 		return false
@@ -262,7 +259,7 @@ func isValidRecordKey(key string) bool {
 	return true
 }
 
-// checkReadable returns the error that a View would report for one record, or nil.
+// checkReadable returns the error that a service would get when decoding record r of the given snapshot part, or nil.
 func checkReadable(part string, r stream.Record) (err error) {
 	switch part {
 	case PartUsers:
@@ -290,8 +287,9 @@ func sameValue(a, b stream.Record) bool {
 	return (a.Value == nil) == (b.Value == nil) && bytes.Equal(a.Value, b.Value)
 }
 
-// isEquivalent reports whether two records of a part are equal, apart from what the membership services change on their own:
-// the expiry of a temporary membership, and the space that an archived room releases. Their clocks may be ahead of now.
+// isEquivalent reports whether two records of a snapshot part are equal, ignoring changes that the services make
+// automatically. These are the expiry of a temporary membership, and the space that an archived room releases. It allows
+// for service clocks that are ahead of now.
 func isEquivalent(part string, a, b stream.Record, now time.Time) bool {
 	now = now.Add(stream.ClockTolerance)
 	switch {
@@ -309,7 +307,8 @@ func isEquivalent(part string, a, b stream.Record, now time.Time) bool {
 	return false
 }
 
-// normalizeRoom returns the room without its reserved space, and marked as purged if the purge is due.
+// normalizeRoom prepares a room record for comparison. It clears the reserved space (Holds), and sets Purged if the
+// automatic purge is due at now.
 func normalizeRoom(r bus.Room, now time.Time) bus.Room {
 	if at := r.PurgeAt(); at != nil && !now.Before(*at) {
 		r.Purged = true
@@ -318,8 +317,8 @@ func normalizeRoom(r bus.Room, now time.Time) bus.Room {
 	return r
 }
 
-// KeysToRevoke returns the keys of the snapshot that RevokePerson would end for a user:
-// a handle, hex or nkey. The error is NotFound if the snapshot has no such user.
+// KeysToRevoke returns the keys in the snapshot that RevokePerson would revoke for user. user is a handle, hex key or
+// nkey. It returns a bus.NotFound error if the snapshot has no such user.
 func (s *Snapshot) KeysToRevoke(user string) ([]bus.UserKey, error) {
 	state := s.Users()
 	who, err := state.Lineage(user)
@@ -329,7 +328,7 @@ func (s *Snapshot) KeysToRevoke(user string) ([]bus.UserKey, error) {
 	return append(state.RelatedKeys(who), who.Last), nil
 }
 
-// Users returns the users of the snapshot as they were then.
+// Users returns an access.State that contains only the snapshot's users, as of the snapshot's time.
 func (s *Snapshot) Users() access.State {
 	t := access.NewTable(access.Keep{})
 	for _, r := range s.Part(PartUsers).Records {
@@ -338,7 +337,8 @@ func (s *Snapshot) Users() access.State {
 	return t.At(s.At, s.Level)
 }
 
-// ReadableAt returns an error unless every service of a cluster at that level can read the records.
+// ReadableAt returns a bus.Conflict error if the snapshot's storage level is higher than level. Some services of a cluster
+// at that level might not be able to read its records.
 func (s *Snapshot) ReadableAt(level stream.Level) error {
 	if s.Level > level {
 		return bus.E(bus.Conflict, "the backup has records of level %d, and this cluster is at level %d", s.Level, level).

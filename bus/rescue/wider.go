@@ -12,8 +12,8 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// WiderAccess is access that the cluster grants and the snapshot does not. A merge does not change it. If the snapshot
-// is the newer of the two, that access was removed but is still in effect in this cluster.
+// WiderAccess describes access that the cluster grants but the snapshot does not. A merging restore leaves it unchanged.
+// If the snapshot is newer than the cluster's records, this access was removed but is still in effect in the cluster.
 type WiderAccess struct {
 	Part string `json:"part"`
 	Key  string `json:"key"`
@@ -21,8 +21,8 @@ type WiderAccess struct {
 	Next string `json:"next"` // the command that ends it
 }
 
-// findWiderAccess compares the records that both sides have. It cannot tell which side is newer: the times
-// and revisions of a standby are those of its last restore.
+// findWiderAccess returns the access that the cluster grants beyond the snapshot, among the records that both have. It
+// cannot tell which side is newer, because a standby cluster's times and revisions date from its last restore.
 func findWiderAccess(snap *Snapshot, live recordSet, p *restorePlan) (out []WiderAccess) {
 	users := snap.Users()
 	for _, s := range p.skipped {
@@ -132,7 +132,7 @@ func reportWiderMember(savedRecord, liveRecord stream.Record, users access.State
 	}
 }
 
-// endsEarlier compares two expiries; nil is never.
+// endsEarlier reports whether expiry a is before expiry b. A nil expiry means never.
 func endsEarlier(a, b *time.Time) bool { return a != nil && (b == nil || a.Before(*b)) }
 
 func formatTime(t *time.Time) string { return t.UTC().Format(time.RFC3339) }

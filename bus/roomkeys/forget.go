@@ -13,8 +13,8 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// keyGracePeriod is how long after an epoch has ended new messages may still use its key. A client uses an old key for five
-// minutes at most; the rest allows for programs and machines that are suspended meanwhile.
+// keyGracePeriod is how long new messages may still use a room key after it has been replaced. Clients use an old key for
+// at most five minutes. The rest of the period allows for suspended programs and machines.
 const keyGracePeriod = 7 * 24 * time.Hour
 
 // OldestContent describes the oldest message or file that a room stores.
@@ -23,12 +23,12 @@ type OldestContent struct {
 	Epoch uint64    // the epoch that the oldest message claims; 0: unknown
 }
 
-// PruneKeys deletes a room's keys that nobody can use any more, and returns the number of records: everything of a purged
-// room, and otherwise the envelopes of epochs older than anything the room stores. Rosters are kept, because each
-// proves who could sign the next, and a client that was offline verifies that chain. If oldest fails, nothing is
-// deleted.
+// PruneKeys deletes the key records of an encrypted room that are no longer needed, and returns their number. For a purged
+// room, it deletes all of them. Otherwise it deletes the encrypted keys (envelopes) of epochs older than the room's oldest
+// content, which oldest reports. If oldest fails, nothing is deleted.
 //
-// It does nothing before level 7: see change.Keys.
+// Signed member lists (rosters) are kept. Each proves who could sign the next, and a client that was offline verifies that
+// chain. PruneKeys does nothing below storage level 7: see change.Keys.
 func PruneKeys(ctx context.Context, store *change.Store, room bus.Room, oldest func(context.Context) (OldestContent, error)) (int, error) {
 	filter := string(room.ID) + ".*.*"
 	switch {
@@ -53,7 +53,8 @@ func PruneKeys(ctx context.Context, store *change.Store, room bus.Room, oldest f
 	return len(keys), change.WriteTombstones(ctx, store, stream.RoomKeys, keys)
 }
 
-// epochFromKey returns the epoch in the key of an envelope. An unknown key is never outdated.
+// epochFromKey parses the epoch number from a KV key of the form <room>.<epoch>.<suffix>. For a malformed key it returns
+// the maximum value, so that the record is never pruned.
 func epochFromKey(key string) uint64 {
 	_, rest, _ := strings.Cut(key, ".")
 	epoch, _, _ := strings.Cut(rest, ".")
@@ -64,9 +65,9 @@ func epochFromKey(key string) uint64 {
 	return n
 }
 
-// firstNeededEpoch returns the oldest epoch whose key may still be needed. Both the time and the epoch of the oldest stored
-// item can be too late: a conversion of old data rewrites messages, and a member can claim any epoch. So the earlier of
-// the two counts.
+// firstNeededEpoch returns the oldest epoch (key generation) whose room key may still be needed for the stored content. It
+// uses the earlier of stored.At and the start of stored.Epoch, because either can be too late: a data conversion rewrites
+// messages, and a member can claim any epoch.
 func firstNeededEpoch(ctx context.Context, from recordReader, room bus.RoomID, stored OldestContent) (uint64, error) {
 	epochs := newEpochStore(from, room)
 	newest, err := epochs.newestEpoch(ctx)

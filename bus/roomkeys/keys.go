@@ -19,31 +19,31 @@ import (
 )
 
 const (
-	// epochUploadTimeout is the time for storing the envelopes of an epoch. After it an
-	// incomplete epoch counts as abandoned, and the room needs another one.
+	// epochUploadTimeout is the time allowed for storing a new room key for all members. An epoch that is still incomplete
+	// after that is considered abandoned, and the room needs another one.
 	epochUploadTimeout = 10 * time.Second
-	// envelopeWriters is the number of records with envelopes that are written at once.
+	// envelopeWriters is the maximum number of concurrent writes when storing the members' encrypted copies of a room key.
 	envelopeWriters = 64
-	// maxEpochAge is the longest time for which a room key is used. A stolen key
-	// reveals no later messages.
+	// maxEpochAge is the age at which a room key must be replaced. It limits how many later messages a stolen key reveals.
 	maxEpochAge = 30 * 24 * time.Hour
-	// maxClockSkew is the largest expected difference between the clocks of two
-	// services. A member who returned less than this before an epoch was made counts
-	// as returned after it, so the room needs a new key.
+	// maxClockSkew is the largest expected difference between the clocks of two services. A member who regained access
+	// less than this long before a room key was created is treated as having regained it afterwards, so the room needs a
+	// new key.
 	maxClockSkew = 5 * time.Second
 )
 
-// MaxEpochs is the largest number of epochs in one page of Read. maxPageBytes limits
-// the size of its rosters.
+// Limits on one page returned by Read. MaxEpochs is the maximum number of epochs, and maxPageBytes bounds the total size
+// of their signed member lists.
 const (
 	MaxEpochs    = 32
 	maxPageBytes = 1 << 20
 )
 
-// Read returns the stored keys of an encrypted room for one user: all rosters after an epoch, the user's own envelopes,
-// and the reasons why the room needs a new key. to is the user's key, or an earlier key of theirs whose envelopes are
-// wanted. A user who has rotated their key thus keeps their encrypted rooms if the client still has the old key: it
-// opens the old envelopes and stores new ones.
+// Read returns a page of an encrypted room's key data for user. For each epoch following after, it contains the signed
+// member list and the room key encrypted for to. It also gives the reasons why the room needs a new key.
+//
+// to is the user's current key or an earlier one. A client that still has the old key after a rotation can thus decrypt
+// the room keys and store them again for the new key.
 func Read(ctx context.Context, from recordReader, room bus.RoomID, user, to bus.UserKey, after uint64, limit int) (bus.RoomKeys, error) {
 	state := from.State()
 	if to != user && !state.Replaced(to, user) {
@@ -115,9 +115,9 @@ func notEncryptedError(room bus.RoomID) *bus.Error {
 	return bus.E(bus.Conflict, "room %s is not encrypted; that is fixed when a room is made", room).WithHint("unibusctl room move --help")
 }
 
-// compareRoster compares the newest roster with the records of members and users. It
-// does so at each call and stores nothing when a member leaves, so no crash between two
-// writes can lose a reason for a new key.
+// compareRoster compares a room's newest signed member list with its current members and users. It returns the reasons why
+// the room needs a new key, and the members who are waiting for one. The result is computed on each call instead of being
+// stored when a member leaves, so a crash between two writes cannot lose a reason.
 func compareRoster(state access.State, room bus.RoomID, newest *epochRecord) (why []bus.RekeyReason, waiting []bus.WaitingMember) {
 	why, waiting = []bus.RekeyReason{}, []bus.WaitingMember{}
 	roster := &seal.Roster{}
@@ -152,7 +152,8 @@ func compareRoster(state access.State, room bus.RoomID, newest *epochRecord) (wh
 	return why, waiting
 }
 
-// rekeyReasonFor returns the reason why one roster member makes a new room key necessary, or "".
+// rekeyReasonFor reports why the room needs a new key because of index, an entry in the member list of epoch e. It returns
+// "" if there is no such reason.
 func rekeyReasonFor(state access.State, room bus.RoomID, e *epochRecord, index seal.Member) bus.RekeyCause {
 	m, rev, ok := state.Membership(room, index.User)
 	u, _, known := state.User(index.User)
@@ -171,12 +172,13 @@ func rekeyReasonFor(state access.State, room bus.RoomID, e *epochRecord, index s
 	return ""
 }
 
-// NewEpoch makes the next epoch of a room. It first writes the epoch, on condition
-// that nobody has made one with that number, which decides every race. Then it writes
-// the envelopes, and then the epoch again as complete. After an interruption nobody
-// gets a key of this epoch, and Read reports it as incomplete. The same call
-// with the same roster finishes it. The error is Conflict if somebody else was
-// faster, or if a record has changed since the roster was made.
+// NewEpoch stores the next key generation (epoch) of an encrypted room: its signed member list, and the room key encrypted
+// for each member (envelopes). It first creates the epoch record, which fails if that number is taken and so settles any
+// race. It then writes the envelopes, and finally marks the epoch complete.
+//
+// If NewEpoch is interrupted, nobody gets the epoch's key, and Read reports the epoch as incomplete. Calling it again with
+// the same roster finishes the work. It returns a bus.Conflict error if somebody else created the epoch first, or if a
+// member's record has changed since the roster was made.
 func NewEpoch(ctx context.Context, store *change.Store, roster *seal.Roster, envelopes [][]byte) (change.Result, error) {
 	room := roster.Room
 	a, err := store.Begin(ctx, "epoch "+string(room))
@@ -236,7 +238,8 @@ func epochConflictError(r *seal.Roster) *bus.Error {
 		r.Room).WithHint("unibusctl room rekey %s makes the next one if it is needed", r.Room)
 }
 
-// checkSuccessor refuses a roster that no member's client would accept.
+// checkSuccessor returns an error unless the signed member list r is a valid successor of the room's newest epoch. It
+// rejects lists that no member's client would accept.
 func checkSuccessor(state access.State, r *seal.Roster, newest *epochRecord) error {
 	room, _, ok := state.Room(r.Room)
 	switch {
@@ -272,8 +275,9 @@ func checkSuccessor(state access.State, r *seal.Roster, newest *epochRecord) err
 	})
 }
 
-// appointedAfter returns the time since which the appointing admin must have been an admin. An appointment has no date,
-// but it is younger than the admin's key and the epoch that it names, and making the appointee an owner confirms it.
+// appointedAfter returns the time since which the admin who appointed r's signer as owner must have been an admin. The
+// appointment itself has no date. It must be newer than the admin's key and the epoch that it names, and it was confirmed
+// when the appointee became an owner. The result is the latest of these times.
 func appointedAfter(state access.State, r *seal.Roster, newest *epochRecord) time.Time {
 	admin, _, _ := state.User(r.Appointed.Admin)
 	m, _, _ := state.Membership(r.Room, r.Signer)
@@ -287,8 +291,9 @@ func appointedAfter(state access.State, r *seal.Roster, newest *epochRecord) tim
 	return slices.MaxFunc(times, time.Time.Compare)
 }
 
-// checkEpoch compares a roster and its envelopes with the records, and returns the
-// revision of the room's newest membership.
+// checkEpoch checks a new signed member list and its encrypted keys against the current members and users. It returns the
+// highest revision among the room's memberships. If stored is true, the epoch is already complete, and the per-member
+// checks are skipped.
 func checkEpoch(state access.State, by bus.UserKey, r *seal.Roster, envelopes [][]byte, stored bool) (newest uint64, err error) {
 	if len(envelopes) != len(r.Members) {
 		return 0, bus.E(bus.Invalid, "there are %d envelopes for %d members", len(envelopes), len(r.Members))
@@ -322,15 +327,15 @@ func checkEpoch(state access.State, by bus.UserKey, r *seal.Roster, envelopes []
 	return newest, nil
 }
 
-// maySend reports whether a user may submit a roster. Its signer is either the user or, one last time, an earlier key
-// of theirs, for when no owner is left to admit the new key. In that case the roster must make the new key an owner.
-// The signature is the proof.
+// maySend reports whether user may submit the signed member list r. Normally user must be its signer. The signer may also
+// be an earlier key of user, provided that r makes the new key an owner. This last use of the old key, proven by the
+// signature, covers rooms where no other owner is left to admit the new key.
 func maySend(state access.State, user bus.UserKey, r *seal.Roster) bool {
 	return r.Signer == user || state.Replaced(r.Signer, user) && r.IsOwner(user)
 }
 
-// writeEnvelopes writes many records at once. In sequence a thousand envelopes would
-// take seconds.
+// writeEnvelopes stores the members' encrypted copies of a room key. It writes concurrently, because a thousand sequential
+// writes would take seconds.
 func writeEnvelopes(ctx context.Context, a *change.Attempt, r *seal.Roster, entries []kvEntry) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -362,8 +367,8 @@ func writeEnvelopes(ctx context.Context, a *change.Attempt, r *seal.Roster, entr
 	return nil
 }
 
-// putEnvelopes replaces existing envelopes. If an interrupted epoch is finished later, it has the
-// same recipients and the same key, encrypted into other bytes.
+// putEnvelopes writes one record of encrypted room keys, overwriting any existing value. That is safe because a retry of
+// an interrupted epoch has the same recipients and the same key; only the ciphertext differs.
 func putEnvelopes(ctx context.Context, a *change.Attempt, room bus.RoomID, e kvEntry) error {
 	err := a.Put(ctx, stream.RoomKeys, e.key, e.value)
 	if known := new(bus.Error); err != nil && !errors.As(err, &known) {
@@ -372,9 +377,8 @@ func putEnvelopes(ctx context.Context, a *change.Attempt, room bus.RoomID, e kvE
 	return err
 }
 
-// Grant gives a member the keys of epochs from before they joined, so that they
-// can read older messages. Only envelopes that an owner, or the member, has made for
-// this member can be opened.
+// Grant stores room keys from before a member joined, so that the member can read older messages. The keys must have been
+// encrypted for this member by an owner or by the member; otherwise they cannot be opened.
 func Grant(ctx context.Context, store *change.Store, room bus.RoomID, user bus.UserKey, envelopes []bus.GrantedKey) (change.Result, error) {
 	a, err := store.Begin(ctx, "grant "+string(room)+user.Hex())
 	if err != nil {

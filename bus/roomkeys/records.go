@@ -18,23 +18,25 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// A room starts an epoch for each change of members, and each epoch has a roster entry and an envelope for each member.
-// From level 7 on they are stored compactly: rosters, which are kept permanently, as deltas, and envelopes packed
-// together, because a server spends memory on each key.
+// Each change of members starts a new epoch, with a roster entry and an encrypted room key (envelope) for every member.
+// From storage level 7 on, these are stored compactly. Rosters, which are kept permanently, are stored as deltas.
+// Envelopes are packed several to a record, because each KV key costs server memory.
 
 const (
 	// The versions of an epochRecord.
 	versionPlain, versionCompact = 1, 2
 	// fullRosterInterval is the number of epochs between two rosters that are stored in full. It must be a power of two.
 	fullRosterInterval = 256
-	// envelopesPerRecord is the number of envelopes in one record. A member reads the whole record to get one envelope.
+	// envelopesPerRecord is the number of envelopes (room keys encrypted for one member each) that are packed into one KV
+	// record. A member reads the whole record to get one envelope.
 	envelopesPerRecord = 16
 	// maxRosterSize limits the size of a decompressed roster, in bytes.
 	maxRosterSize = 256 << 10
 )
 
-// epochRecord is the record <room>.<epoch> in KV_UNIBUS_room_keys. Creating it
-// creates the epoch. It is written again when all envelopes are stored.
+// epochRecord is the stored form of one key generation (epoch) of a room, under <room>.<epoch> in KV_UNIBUS_room_keys. The
+// epoch exists once this record is created. The record is rewritten as complete when all members' encrypted keys are
+// stored.
 type epochRecord struct {
 	V         int        `json:"v"`
 	Room      bus.RoomID `json:"room"`
@@ -50,10 +52,12 @@ type epochRecord struct {
 	rev    uint64
 }
 
-// Finishes marks the record as one whose space NewEpoch has already checked, for the whole epoch.
+// Finishes is a marker method that exempts the record from the space check on write. NewEpoch has already checked the
+// space for the whole epoch.
 func (*epochRecord) Finishes() {}
 
-// envelopeRecord is the record <room>.<epoch>.<user hex>: a grant, or an envelope of a plain epoch.
+// envelopeRecord stores a room key encrypted for one user, under <room>.<epoch>.<user hex>. It is used for keys added by
+// Grant, and for epochs in the unpacked versionPlain format.
 type envelopeRecord struct {
 	V        int    `json:"v"`
 	Envelope []byte `json:"envelope"`
@@ -67,8 +71,8 @@ func (e *epochRecord) envelopeKey(user bus.UserKey) string {
 	return epochKey(e.Room, e.Epoch) + "." + user.Hex()
 }
 
-// packKey returns the key of the record with the envelope for the member at this roster index. The value is binary,
-// because JSON would be a third larger.
+// packKey returns the KV key of the packed record that contains the encrypted room key for the member at index in the
+// roster. That record's value is binary, because JSON would be a third larger.
 func (e *epochRecord) packKey(index int) string {
 	return epochKey(e.Room, e.Epoch) + ".p" + strconv.Itoa(index/envelopesPerRecord)
 }
@@ -84,7 +88,8 @@ func (e *epochRecord) singleEnvelopeEntry(user bus.UserKey, envelope []byte) kvE
 	return kvEntry{e.envelopeKey(user), value}
 }
 
-// envelopeEntries returns the records of the envelopes, which are in the order of the roster.
+// envelopeEntries returns the KV entries that store the members' encrypted room keys. envelopes must be in the order of
+// the roster's members.
 func (e *epochRecord) envelopeEntries(envelopes [][]byte) (out []kvEntry) {
 	for index, envelope := range envelopes {
 		switch {
@@ -97,9 +102,9 @@ func (e *epochRecord) envelopeEntries(envelopes [][]byte) (out []kvEntry) {
 	return out
 }
 
-// deltaBaseEpoch returns the epoch whose roster is the base of this epoch's delta, or 0 if the roster is stored in full.
-// Counting from 0, the base is the epoch with its lowest set bit cleared. It is usually recent, so the delta is small,
-// and a full roster is at most eight steps away.
+// deltaBaseEpoch returns the epoch against whose member list the given epoch's list is delta-encoded, or 0 if the list is
+// stored in full. With epochs numbered from 0, the base is the epoch number with its lowest set bit cleared. The base is
+// usually recent, so the delta is small, and a full list is at most eight steps away.
 func deltaBaseEpoch(epoch uint64) uint64 {
 	n := epoch - 1
 	if n%fullRosterInterval == 0 {
@@ -129,7 +134,7 @@ func decodeDelta(delta, base []byte) ([]byte, error) {
 	return r.DecodeAll(delta, nil)
 }
 
-// recordReader reads the buckets. It is a change.Store or one of its attempts.
+// recordReader provides read access to the control-plane KV buckets. *change.Store and *change.Attempt implement it.
 type recordReader interface {
 	State() access.State
 	Last(ctx context.Context, bucket, key string) (*stream.Message, error)
@@ -171,7 +176,8 @@ func (s *epochStore) getEpoch(ctx context.Context, epoch uint64) (*epochRecord, 
 	return s.decode(ctx, m)
 }
 
-// requireEpoch returns an epoch that must exist, because a later one does.
+// requireEpoch is like getEpoch, but returns an error if the epoch is missing. Use it when a later epoch is known to
+// exist.
 func (s *epochStore) requireEpoch(ctx context.Context, epoch uint64) (*epochRecord, error) {
 	e, err := s.getEpoch(ctx, epoch)
 	if err == nil && e == nil {
@@ -204,9 +210,9 @@ func (s *epochStore) decode(ctx context.Context, m *stream.Message) (_ *epochRec
 	return e, nil
 }
 
-// newestEpoch returns the newest epoch, or nil if the room has no key yet. The last record written may belong to an earlier
-// epoch: a complete epoch is written twice, and a restore writes them in any order. So it does an exponential
-// search from there.
+// newestEpoch returns the newest epoch, or nil if the room has no key yet. The last record written may belong to an
+// earlier epoch: a complete epoch is written twice, and a restore writes them in any order. newestEpoch therefore searches
+// forward from that record, in exponentially growing steps.
 func (s *epochStore) newestEpoch(ctx context.Context) (*epochRecord, error) {
 	m, err := s.lastRecord(ctx, string(s.room)+".*")
 	if m == nil {
@@ -230,7 +236,7 @@ func (s *epochStore) newestEpoch(ctx context.Context) (*epochRecord, error) {
 	return s.decode(ctx, m) // it refuses a key without a number
 }
 
-// getEnvelope returns a user's envelope of an epoch, or nil.
+// getEnvelope returns the room key of epoch e as encrypted for user, or nil if none is stored.
 func (s *epochStore) getEnvelope(ctx context.Context, e *epochRecord, user bus.UserKey) ([]byte, error) {
 	index := slices.IndexFunc(e.roster.Members, func(m seal.Member) bool { return m.User == user })
 	if e.V == versionCompact && index >= 0 {
@@ -256,11 +262,12 @@ func (s *epochStore) getEnvelope(ctx context.Context, e *epochRecord, user bus.U
 	return one.Envelope, nil
 }
 
-// maxAppointmentScan is how many epochs from an earlier level a new epoch searches for appointments. Searching all of them could
-// exceed the request timeout.
+// maxAppointmentScan is the maximum number of older epochs that newEpochRecord scans for owners appointed by an admin.
+// Epochs from earlier storage levels need this scan, and scanning all of them could exceed the request timeout.
 const maxAppointmentScan = 64
 
-// newEpochRecord returns the record of a roster that follows the newest epoch, which may be nil.
+// newEpochRecord builds the record for a new epoch with the given signed member list. newest is the preceding epoch, or
+// nil for the first.
 func (s *epochStore) newEpochRecord(ctx context.Context, roster *seal.Roster, newest *epochRecord) (*epochRecord, error) {
 	state := s.reader.State()
 	e := &epochRecord{

@@ -11,9 +11,9 @@ import (
 // AdmissionTTL is the longest time for which an Admission is valid.
 const AdmissionTTL = 30 * 24 * time.Hour
 
-// Admission is an owner's signed permission to give a user the keys of a room once
-// the user is a member. With it any owner can make the next epoch without asking a
-// person again. The servers store admissions and cannot forge them.
+// Admission is an owner's signed permission to give a user the keys of a room once the user is a member. It lets any
+// owner's client create the next room key for that user without asking a person again. The servers store admissions and
+// cannot forge them.
 type Admission struct {
 	Room   bus.RoomID
 	User   bus.UserKey
@@ -63,18 +63,18 @@ func ParseAdmission(raw []byte) (Admission, error) {
 	return a, nil
 }
 
-// IsValid reports whether an owner may act on the admission now. chain holds the
-// verified rosters of the room up to the newest, without a gap, and that of the admission.
+// IsValid reports whether the admission still allows an owner to give user the keys of room. chain is the room's verified
+// rosters (signed member lists), without gaps, up to the newest. It must include the roster that the admission names.
 //
-// An admission works once: it ends with the first later roster that contains the
-// user. Otherwise a server could bring back a user whom an owner has removed since.
+// An admission can be used only once: it ends with the first later roster that contains the user. Otherwise a server could
+// bring back a user whom an owner has since removed.
 func (a Admission) IsValid(room bus.RoomID, user bus.UserKey, chain []*Roster, now time.Time) bool {
 	return a.isValidFor(room, user, chain, now) && chain[len(chain)-1].IsOwner(a.Owner)
 }
 
-// AllowsSuccessor reports whether an owner may let the user replace the member who signed the admission. Members of any role
-// sign one for their next key before they rotate. departed reports whether a member has left according to the servers,
-// so that one membership never admits a second user.
+// AllowsSuccessor reports whether the admission lets user replace the member who signed it. Before a key rotation, a
+// member of any role signs such an admission for their next key. departed reports whether the servers say that a member
+// has left. The signer must have left, so that one membership never admits a second user.
 func (a Admission) AllowsSuccessor(room bus.RoomID, user bus.UserKey, chain []*Roster, now time.Time, departed func(bus.UserKey) bool) bool {
 	if !a.isValidFor(room, user, chain, now) {
 		return false

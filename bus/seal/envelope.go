@@ -15,13 +15,12 @@ const (
 	envelopeVersion = 1
 	sealedSize      = 1120 + 32 + 16 // encapsulated key, room key, tag
 
-	// EnvelopeSize is the length of every envelope.
+	// EnvelopeSize is the length in bytes of an envelope, which is a room key encrypted for one member.
 	EnvelopeSize = 1 + 32 + 8 + sealedSize + ed25519.SignatureSize
 )
 
-// envelope is an envelope as it is stored. The reader knows the room, epoch, roster
-// and recipient already. The envelope does not repeat them, but its signature and its
-// encryption cover them. So nobody can be misled by a false copy.
+// envelope is the stored form of a room key encrypted for one member. It omits the room, epoch, roster and recipient,
+// which the reader already knows, so it cannot misstate them. Its signature and its encryption still cover them.
 //
 //	01 | sender | n of the recipient's key, 8 bytes |
 //	1168 bytes of HPKE: encapsulated key, then ciphertext | 64 bytes of signature
@@ -44,7 +43,8 @@ func parseEnvelope(raw []byte) (e envelope, err error) {
 	return e, bus.CheckUserKey(e.sender)
 }
 
-// envelopeContext returns the bytes that bind an envelope to its only purpose:
+// envelopeContext returns the bytes that bind an envelope, an encrypted room key, to one room, epoch, roster, recipient
+// and sender:
 //
 //	room, length and bytes | epoch, 8 bytes | hash of the roster | commitment |
 //	recipient | n, 8 bytes | hash of the recipient's encryption key | sender
@@ -63,9 +63,9 @@ func envelopeSignedBytes(context, sealed []byte) []byte {
 	return append(append([]byte(domainEnvelope), context...), sum[:]...)
 }
 
-// SealEnvelope encrypts the key of the roster's epoch for one user. public is the
-// user's encryption key, which the caller has verified. A user who is not in the
-// roster can read the history of that epoch with it.
+// SealEnvelope returns an envelope: the room key k, encrypted for user and signed by s. r is the roster (signed member
+// list) of the key's epoch. public is the user's encryption key, which the caller must have verified. The user need not be
+// in the roster; the envelope then lets them read the history of that epoch.
 func SealEnvelope(s sig.Signer, r *Roster, k Key, user bus.UserKey, public bus.EncryptionKey) ([]byte, error) {
 	to := Member{User: user, N: public.N, Key: HashOf(public.Public)}
 	if m, ok := r.Member(user); ok && (m.N != to.N || m.Key != to.Key) {
@@ -93,8 +93,8 @@ func SealEnvelope(s sig.Signer, r *Roster, k Key, user bus.UserKey, public bus.E
 	return append(append(appendU64(out, to.N), sealed...), signature...), nil
 }
 
-// CheckEnvelope verifies that sender made an envelope for a user under this roster.
-// It needs no secret. Only the recipient can check the key inside.
+// CheckEnvelope verifies that the envelope raw, an encrypted room key, was signed by sender for user and for the member
+// list r. It needs no secret. Only the recipient can check the key inside.
 func CheckEnvelope(raw []byte, r *Roster, sender, user bus.UserKey, public bus.EncryptionKey) error {
 	e, err := parseEnvelope(raw)
 	if err != nil {
@@ -112,16 +112,17 @@ func (e *envelope) check(r *Roster, sender bus.UserKey, to Member) error {
 	return nil
 }
 
-// EnvelopeKeyNumber returns the number n of the encryption key that opens an envelope.
+// EnvelopeKeyNumber returns the number of the recipient's encryption key that decrypts the envelope raw: see
+// bus.EncryptionKey.
 func EnvelopeKeyNumber(raw []byte) (uint64, error) {
 	e, err := parseEnvelope(raw)
 	return e.keyNumber, err
 }
 
-// OpenEnvelope decrypts the key in an envelope. r is the verified roster of the
-// envelope's epoch, newest the newest verified roster of the room. The sender must be
-// an owner in one of the two: today's owners may give keys of earlier epochs. It can also
-// be the recipient, who has got the key with an earlier identity.
+// OpenEnvelope verifies an envelope and decrypts the room key in it. r is the verified roster (signed member list) of the
+// key's epoch, and newest is the room's newest verified roster. The sender must be an owner in either roster, because
+// current owners may share earlier keys. The sender may also be the recipient, who obtained the key under a previous
+// identity.
 func OpenEnvelope(raw []byte, p *PrivateKey, r, newest *Roster) (Key, error) {
 	e, err := parseEnvelope(raw)
 	if err != nil {

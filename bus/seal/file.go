@@ -66,7 +66,7 @@ type File struct {
 	signature  []byte
 }
 
-// NewFileVerifier prepares the encryption of a file with that name.
+// NewFile returns a File that encrypts the named file with the room key of epoch e, and signs it with s.
 func NewFile(e Epoch, s sig.Signer, name bus.BlobName, random io.Reader, now time.Time) (*File, error) {
 	if err := e.Roster.checkWriter(s.Key()); err != nil {
 		return nil, err
@@ -192,8 +192,7 @@ func (f *File) sign(sum [sha256.Size]byte) ([]byte, error) {
 	return f.signature, nil
 }
 
-// OpenedFile describes a file that was decrypted to its end. All its fields are
-// proven.
+// OpenedFile describes a file that has been completely decrypted. All its fields are authenticated.
 type OpenedFile struct {
 	Epoch     uint64
 	Sender    bus.UserKey
@@ -202,9 +201,8 @@ type OpenedFile struct {
 	SHA256    Hash      // hash of the plaintext
 }
 
-// Opener decrypts the encrypted file that is written to it. Do not use its output
-// before Finish has succeeded. Only Finish proves that the file is complete and names
-// its author: until then another member may have written it in the sender's name.
+// Opener is an io.Writer that decrypts an encrypted room file. Do not use its output before Finish has succeeded. Only
+// Finish verifies that the file is complete and who wrote it. Until then, the data may have been forged by another member.
 type Opener struct {
 	w           io.Writer
 	name        bus.BlobName
@@ -222,8 +220,8 @@ type Opener struct {
 	out            []byte
 }
 
-// NewOpener decrypts the file with that name into w. It calls epoch once, for the
-// roster and key of the epoch that the file names.
+// NewOpener returns an Opener that decrypts the named file into w. It calls epoch once, to get the member list and room
+// key for the epoch number in the file's header.
 func NewOpener(name bus.BlobName, w io.Writer, epoch func(uint64) (Epoch, error)) *Opener {
 	return &Opener{w: w, name: name, lookupEpoch: epoch, ciphertextHash: sha256.New(), plaintextHash: sha256.New()}
 }

@@ -16,15 +16,15 @@ func hpkeSuite() (hpke.KEM, hpke.KDF, hpke.AEAD) {
 	return hpke.MLKEM768X25519(), hpke.HKDFSHA256(), hpke.ChaCha20Poly1305()
 }
 
-// Identity is the identity of a member. It signs, and derives secrets that nobody
-// else can derive. *sig.Identity implements it.
+// Identity is a member's private identity key, which can sign and derive secrets that nobody else can. *sig.Identity
+// implements it.
 type Identity interface {
 	sig.Signer
 	Derive(purpose []byte) ([32]byte, error)
 }
 
-// PrivateKey opens envelopes. It is derived from the identity, so the user has
-// nothing else to store or lose.
+// PrivateKey is a user's private encryption key, which decrypts the room keys sent to that user. It is derived from the
+// user's identity, so there is nothing else to store or lose.
 type PrivateKey struct {
 	user      bus.UserKey
 	keyNumber uint64
@@ -51,20 +51,19 @@ func NewPrivateKey(id Identity, n uint64) (*PrivateKey, error) {
 	return &PrivateKey{user: id.Key(), keyNumber: n, key: key}, nil
 }
 
-// N returns the number n of the key.
+// N returns the key's number among the user's successive encryption keys, starting at 1.
 func (p *PrivateKey) N() uint64 { return p.keyNumber }
 
-// Public returns the public key, to which others encrypt, and its hash, by which a
-// roster names it.
+// Public returns the public encryption key, and the hash that identifies it in a room's signed member list.
 func (p *PrivateKey) Public() (public []byte, hash Hash) {
 	public = p.key.PublicKey().Bytes()
 	return public, HashOf(public)
 }
 
-// HashOf returns the hash by which a roster names an encryption key.
+// HashOf returns the hash that identifies a public encryption key in a room's signed member list.
 func HashOf(public []byte) Hash { return sha256.Sum256(public) }
 
-// Bind signs the public key, so that it can be published.
+// Bind returns p's public key signed by the identity id, ready to be published.
 func (p *PrivateKey) Bind(id sig.Signer, created time.Time) (bus.EncryptionKey, error) {
 	public, _ := p.Public()
 	k := bus.EncryptionKey{N: p.keyNumber, Public: public, CreatedAt: created.UTC().Truncate(time.Millisecond)}

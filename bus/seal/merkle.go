@@ -19,8 +19,8 @@ const MaxBatchSize = 16
 // pathEntrySize is the size of one hash in a Merkle proof.
 const pathEntrySize = sha256.Size
 
-// merkleTree has the root at 1, and the children of node n at 2n and 2n+1. Its lowest level
-// has the leaves, followed by zeros up to a power of two.
+// merkleTree is a Merkle tree stored as an array. The root is at index 1, and the children of node n are at 2n and 2n+1.
+// The lowest level contains the leaves, padded with zero hashes to a power of two.
 type merkleTree []Hash
 
 func newMerkleTree(leaves []Hash) merkleTree {
@@ -36,7 +36,8 @@ func newMerkleTree(leaves []Hash) merkleTree {
 	return t
 }
 
-// hashLeaf and hashChildren use different prefix bytes, so that no message can pass for an inner node.
+// hashLeaf returns the Merkle leaf hash of a message. Its prefix byte differs from that of hashChildren, so that a message
+// cannot be mistaken for an inner node.
 func hashLeaf(data, payload []byte) Hash {
 	h := sha256.New()
 	_, _ = h.Write([]byte{0})
@@ -92,9 +93,8 @@ func rootFromPath(leaf Hash, path []byte) Hash {
 
 func signedRoot(root Hash) []byte { return append([]byte(domainMessages), root[:]...) }
 
-// SignatureCache remembers verified signatures, because the next messages may share them. A
-// reader needs one for each subscription. The zero value is ready for use, and safe for
-// concurrent use. A nil *Signatures remembers nothing.
+// SignatureCache caches verified signatures, because the messages of a batch share one. A reader needs one cache per
+// subscription. The zero value is ready to use, and is safe for concurrent use. A nil *SignatureCache caches nothing.
 type SignatureCache struct{ cache [64]atomic.Pointer[signature] }
 
 type signature struct {
@@ -103,8 +103,8 @@ type signature struct {
 	bytes  [ed25519.SignatureSize]byte
 }
 
-// verify reports whether the signature is valid. shared says that other messages may
-// have the same one.
+// verify reports whether s is a valid signature. It uses the cache only if shared is true, meaning that other messages may
+// have the same signature.
 func (k *SignatureCache) verify(s signature, shared bool) bool {
 	if k == nil || !shared {
 		return ed25519.Verify(s.signer[:], signedRoot(s.root), s.bytes[:])

@@ -17,29 +17,30 @@ import (
 )
 
 const (
-	// A later release may add a version, and must read all earlier ones forever. A room's
-	// owner raises it with a new epoch, and only when the signed encryption keys of all
-	// members say that their programs know it: until then a sender writes version 1.
+	// messageVersion is the format version of encrypted messages. A later release may add a version, but must always read
+	// all earlier ones. A room's owner raises the version with a new epoch, and only when every member's signed encryption
+	// key declares support for it. Until then, senders write version 1.
 	messageVersion = 1
 	headerSize     = 1 + 8 + sessionSize + 8 + 8 + chacha20poly1305.NonceSizeX
 	sessionSize    = 16
 
-	// MessageOverhead is the number of bytes that encryption adds to a payload. Each
-	// message of several that are sealed together has up to 128 more.
+	// MessageOverhead is the number of bytes that encryption adds to a payload. Messages that are encrypted as a batch
+	// have up to 128 more bytes each.
 	MessageOverhead = headerSize + ed25519.SignatureSize + 1 + chacha20poly1305.Overhead
 )
 
-// Session identifies one run of one sender. Its message counter starts at 1.
+// Session is a random ID for the lifetime of one Sender. The message counter starts at 1 in each session.
 type Session [sessionSize]byte
 
-// Epoch is a roster with its key. Messages are encrypted under one epoch.
+// Epoch is one generation of an encrypted room's key, together with the signed list of members who get that key. Each
+// message is encrypted under one epoch.
 type Epoch struct {
 	Roster *Roster
 	Key    Key
 }
 
-// Sender encrypts the messages of one member in one room. It counts them, so that
-// readers notice missing, repeated and late messages.
+// Sender encrypts the messages of one member in one room. It numbers them, so that readers can detect missing, repeated
+// and late messages.
 type Sender struct {
 	signer sig.Signer
 	random io.Reader
@@ -50,7 +51,7 @@ type Sender struct {
 	counter uint64
 }
 
-// NewSender begins a session. random must be safe for concurrent use.
+// NewSender returns a Sender with a new random session ID. random must be safe for concurrent use.
 func NewSender(s sig.Signer, random io.Reader, now func() time.Time) (*Sender, error) {
 	out := &Sender{signer: s, random: random, now: now}
 	if _, err := io.ReadFull(random, out.session[:]); err != nil {
@@ -122,7 +123,7 @@ func (s *Sender) Seal(e Epoch, messages ...Plaintext) ([][]byte, error) {
 	return out, nil
 }
 
-// aead encrypts the messages of the epoch.
+// aead returns the cipher that encrypts and decrypts messages under this epoch's key.
 func (e Epoch) aead() cipher.AEAD {
 	key := e.Key.Derive("message-key", e.Roster.Room, e.Roster.Epoch)
 	aead, _ := chacha20poly1305.NewX(key[:]) // fails only for a key of another length
@@ -145,9 +146,9 @@ type Message struct {
 	Payload []byte
 }
 
-// MessageEpoch returns the epoch that a message claims, which tells the reader which
-// key to use. It proves nothing. The error is Conflict if a newer release has sealed the
-// message.
+// MessageEpoch returns the epoch number in an encrypted message's header, which tells the reader which room key to use.
+// The number is not authenticated. MessageEpoch returns a bus.Conflict error if the message has the format of a newer
+// release.
 func MessageEpoch(raw []byte) (uint64, error) {
 	if err := checkVersion("a message", raw, messageVersion); err != nil {
 		return 0, err
@@ -158,8 +159,8 @@ func MessageEpoch(raw []byte) (uint64, error) {
 	return binary.BigEndian.Uint64(raw[1:]), nil
 }
 
-// Open decrypts a message. It proves that sender sent it to this room, topic and
-// roster, and was allowed to. A Tracker detects repeated messages. known may be nil.
+// Open decrypts a message. It verifies that sender was allowed to write, and sent the message for this room, topic and
+// member list. It does not detect replays; use a Tracker for that. The signature cache known may be nil.
 func (e Epoch) Open(sender bus.UserKey, topic string, raw []byte, known *SignatureCache) (Message, error) {
 	epoch, err := MessageEpoch(raw)
 	if err != nil {

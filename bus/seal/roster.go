@@ -14,11 +14,11 @@ import (
 	"unibus.internal/bus/sig"
 )
 
-// MaxMembers is the largest number of members in a roster, which then has 146 KB.
+// MaxMembers is the maximum number of members of an encrypted room. A Roster of that size takes 146 KB.
 const MaxMembers = 2000
 
-// Member is one entry of a roster: a user who gets the room key, the user's role, and the encryption key for which the
-// room key is encrypted.
+// Member is one entry of a Roster. It names a user who gets the room key, the user's role, and the public key with which
+// the room key is encrypted for them.
 type Member struct {
 	User bus.UserKey
 	Role bus.RoomRole
@@ -42,16 +42,16 @@ type Roster struct {
 	raw  []byte
 }
 
-// Appointment is an admin's signed permission for the signer of a roster to be an
-// owner. It is needed when all owners of a room are lost. The admin gets no key by
-// it. It is valid for one roster only, the one that follows Previous.
+// Appointment is an admin's signed permission for a user to become an owner of an encrypted room and sign its next roster
+// (member list). It is needed when the room has lost all its owners. It does not give the admin the room key. It is valid
+// for one roster only: the successor of the one in Roster.Previous.
 type Appointment struct {
 	Admin     bus.UserKey
 	Signature []byte
 }
 
-// Appoint allows owner to sign the roster of that epoch, although the previous roster
-// does not list them as an owner.
+// Appoint returns an admin's signed permission for owner to sign the room's roster (member list) for epoch, even though
+// the previous roster does not list them as an owner.
 func Appoint(admin sig.Signer, room bus.RoomID, epoch uint64, previous Hash, owner bus.UserKey) (*Appointment, error) {
 	s, err := admin.Sign(appointmentBytes(room, epoch, previous, owner))
 	if err != nil {
@@ -106,9 +106,8 @@ func (r *Roster) signedBytes() []byte {
 	return b
 }
 
-// Sign sorts the members, signs the roster, and returns it as ParseRoster would. The
-// signer must be an owner in it. VerifySuccessor checks the rights that the previous roster
-// gives the signer.
+// Sign sorts the members, signs the roster with s, and returns the result as ParseRoster would. The signer must be listed
+// as an owner in this roster. Sign does not check that the previous roster authorizes the signer; VerifySuccessor does.
 func (r Roster) Sign(s sig.Signer) (*Roster, error) {
 	r.Signer, r.CreatedAt = s.Key(), r.CreatedAt.UTC().Truncate(time.Millisecond)
 	r.Members = slices.SortedFunc(slices.Values(r.Members), func(a, b Member) int { return bytes.Compare(a.User[:], b.User[:]) })
@@ -225,13 +224,13 @@ func (r *Roster) Member(u bus.UserKey) (Member, bool) {
 	return r.Members[i], true
 }
 
-// IsOwner reports whether the roster makes a user an owner.
+// IsOwner reports whether the roster lists u as an owner.
 func (r *Roster) IsOwner(u bus.UserKey) bool {
 	m, ok := r.Member(u)
 	return ok && m.Role == bus.Owner
 }
 
-// checkWriter returns an error unless the roster lets a user write.
+// checkWriter returns a bus.Forbidden error unless the roster lists u as a writer or owner.
 func (r *Roster) checkWriter(u bus.UserKey) error {
 	if m, _ := r.Member(u); !m.Role.MayPublish() {
 		return bus.E(bus.Forbidden, "the roster of room %s, epoch %d, does not let %s write", r.Room, r.Epoch, u)
@@ -239,14 +238,13 @@ func (r *Roster) checkWriter(u bus.UserKey) error {
 	return nil
 }
 
-// VerifySuccessor returns nil if r is a valid successor of the roster before, or, with a nil
-// before, a valid first roster. An owner in the previous roster must have signed it,
-// and the creator of the room the first one. admin reports whether the reader trusts
-// an admin's appointments; VerifySuccessor calls it only for an appointment, and nil trusts
-// nobody.
+// VerifySuccessor checks that r is a valid successor of the roster before. If before is nil, r must be a valid first
+// roster. A first roster must be signed by the room's creator, and a later one by an owner in before or by a user whom an
+// admin appointed. admin reports whether the reader trusts an admin's appointments. It is called only for an appointment,
+// and a nil admin trusts nobody.
 //
-// It is no proof that r itself lists the signer as an owner: its author could write
-// anything. The error Forbidden means that somebody tried to forge a roster.
+// It is not enough that r itself lists its signer as an owner, because its author could write anything. A bus.Forbidden
+// error means that somebody tried to forge a roster.
 func (r *Roster) VerifySuccessor(before *Roster, room bus.RoomID, creator bus.UserKey, admin func(bus.UserKey) bool) error {
 	wantEpoch, wantHash, maySign := uint64(1), Hash{}, func(u bus.UserKey) bool { return u == creator }
 	if before != nil {
@@ -272,8 +270,9 @@ func (r *Roster) VerifySuccessor(before *Roster, room bus.RoomID, creator bus.Us
 	return nil
 }
 
-// BypassedOwners returns the owners whom an appointment has bypassed: those of the previous roster who are still in r. They
-// could have signed r themselves, and appointments are meant for rooms that have lost all owners.
+// BypassedOwners returns the owners in the previous roster who are still members in r, if r was signed under an admin's
+// Appointment. Those owners could have signed r themselves, whereas appointments are meant for rooms that have lost all
+// owners.
 func (r *Roster) BypassedOwners(before *Roster) []bus.UserKey {
 	out := []bus.UserKey{}
 	if r.Appointed == nil || before == nil {
@@ -287,7 +286,7 @@ func (r *Roster) BypassedOwners(before *Roster) []bus.UserKey {
 	return out
 }
 
-// Difference is one change between two rosters, to show to people.
+// Difference describes, for display, how one user's role differs between two signed member lists.
 type Difference struct {
 	User bus.UserKey  `json:"sign_pub"`
 	Was  bus.RoomRole `json:"was"` // empty: not in the roster

@@ -10,26 +10,23 @@ import (
 )
 
 const (
-	// windowSize is the number of message numbers that a reader remembers per
-	// session, counted back from the highest. An older message is refused, because a
-	// reader cannot tell it from a repeated one.
+	// windowSize is the size of the replay window: how many message counters a reader remembers per session, counting back
+	// from the highest. An older message is rejected, because it cannot be told from a replay.
 	windowSize = 1024
-	// maxSessions is the number of sessions that a reader remembers per sender. The
-	// sender signs the name of a session, so nobody else can use up a sender's
-	// sessions.
+	// maxSessions is the number of sessions that a reader remembers per sender to detect replays. Session IDs are signed
+	// by the sender, so nobody else can use up a sender's slots.
 	maxSessions = 64
 )
 
-// Order compares a message with the earlier ones of its session.
+// Order describes whether a message arrived in order, relative to the sender's other messages in the same session.
 type Order struct {
 	Missing uint64 // number of messages directly before this one that have not arrived
 	Late    bool   // a newer message has arrived before it
 }
 
-// Tracker remembers the messages that one reader has received from a room. It is
-// empty after a restart. The servers can then present old messages as new, and only
-// their times reveal it. The first message of a session may have any number, because
-// a reader who joins late has missed nothing.
+// Tracker detects replayed, missing and late messages by remembering what one reader has received from a room. Its state
+// is lost on restart. The servers can then replay old messages, and only the timestamps reveal it. The first message seen
+// in a session may have any counter, because a reader who joins late has missed nothing.
 type Tracker struct {
 	mu      sync.Mutex
 	senders map[bus.UserKey]*senderSessions
@@ -53,8 +50,8 @@ type replayWindow struct {
 // NewTracker returns an empty Tracker.
 func NewTracker() *Tracker { return &Tracker{senders: map[bus.UserKey]*senderSessions{}} }
 
-// Observe records a decrypted message. The error Conflict means that the message has
-// arrived before, or is too old to tell.
+// Observe records a decrypted message and reports whether it arrived in order. It returns a bus.Conflict error if the
+// message is a replay, or is too old to rule that out.
 func (t *Tracker) Observe(sender bus.UserKey, m Message) (Order, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -96,7 +93,8 @@ func replayError(sender bus.UserKey, m Message) error {
 	return bus.E(bus.Conflict, "message %d of %s has arrived before", m.Counter, sender)
 }
 
-// evictOldest removes the session whose newest message is the oldest.
+// evictOldest makes room for a new session by removing the least recently used one, judged by send time. It does nothing
+// below maxSessions.
 func (s *senderSessions) evictOldest() {
 	if len(s.windows) < maxSessions {
 		return

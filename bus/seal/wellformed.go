@@ -9,15 +9,15 @@ import (
 // other binary formats that happen to begin with the same version byte.
 const maxPlausibleEpoch = 1<<32 - 1
 
-// IsMessage reports whether data has the form of an encrypted message. It needs no key, so a
-// server can use it to refuse clear text that was sent by mistake. It proves nothing else.
+// IsMessage reports whether data looks like an encrypted message. It needs no key, so a server can use it to reject
+// plaintext that was sent by mistake. It does not authenticate the data.
 func IsMessage(data []byte) bool {
 	epoch, err := MessageEpoch(data)
 	return err == nil && plausibleEpoch(epoch)
 }
 
-// IsFile is IsMessage for a file of size bytes that begins with start. start must have at least
-// 9 bytes, unless the file is shorter.
+// IsFile reports whether a file looks like an encrypted file, given its first bytes and its total size. Like IsMessage, it
+// needs no key. start must have at least 9 bytes, unless the file is shorter.
 func IsFile(start []byte, size int64) bool {
 	const minSize = fileHeaderSize + fileChunkOverhead + ed25519.SignatureSize
 	return size >= minSize && len(start) >= 9 && start[0] == fileVersion && plausibleEpoch(binary.BigEndian.Uint64(start[1:]))

@@ -14,9 +14,8 @@ import (
 	"unibus.internal/bus"
 )
 
-// These prefixes begin all bytes that are signed, hashed or used to derive a key.
-// Each purpose has its own. The zero byte ends each prefix, so none is the beginning
-// of another.
+// Domain separation prefixes for everything that is signed, hashed or used to derive a key. Each purpose has its own
+// prefix. Each ends in a zero byte, so none is a prefix of another.
 const (
 	domainIdentity    = "unibus/v1/encryption-seed\x00"
 	domainRoster      = "unibus/v1/roster\x00"
@@ -63,7 +62,7 @@ func (h *Hash) UnmarshalText(b []byte) error {
 	return nil
 }
 
-// Key is the key of one epoch of one room.
+// Key is the symmetric key of an encrypted room for one epoch (key generation).
 type Key [32]byte
 
 // NewKey reads a new key from r, a source of randomness.
@@ -74,7 +73,7 @@ func NewKey(r io.Reader) (k Key, err error) {
 	return k, nil
 }
 
-// Format prints no key for any verb, so that %v cannot write one into a log.
+// Format prints a placeholder for every verb, so that %v cannot leak the key into a log.
 func (Key) Format(s fmt.State, _ rune) { fmt.Fprint(s, "(room key)") }
 
 // Derive returns the key for one purpose, a name of lower-case letters and hyphens.
@@ -90,9 +89,9 @@ func (k Key) Derive(purpose string, room bus.RoomID, epoch uint64) [32]byte {
 	return [32]byte(out)
 }
 
-// Commitment returns the value by which a roster names the key without revealing it.
-// It prevents a sender from giving two members two keys under one roster.
-// ChaCha20-Poly1305 alone does not: one ciphertext can decrypt under two keys.
+// Commitment returns a hash that identifies the key without revealing it. The room's signed member list contains this
+// hash, which prevents a sender from giving different keys to different members. ChaCha20-Poly1305 alone does not prevent
+// that, because one ciphertext can decrypt under two keys.
 func (k Key) Commitment(room bus.RoomID, epoch uint64) Hash {
 	return Hash(k.Derive("commitment", room, epoch))
 }
@@ -103,7 +102,7 @@ func appendRoom(b []byte, room bus.RoomID) []byte {
 
 func appendU64(b []byte, n uint64) []byte { return binary.BigEndian.AppendUint64(b, n) }
 
-// wireReader decodes a format. After the first failure every call fails.
+// wireReader reads the fields of a binary format from a byte slice. After the first failure, all later reads fail too.
 type wireReader struct {
 	rest   []byte
 	failed bool
@@ -146,11 +145,11 @@ func (r *wireReader) role() bus.RoomRole {
 	return []bus.RoomRole{bus.Reader, bus.Writer, bus.Owner}[n-1]
 }
 
-// atEnd reports whether all was as expected, and nothing is left.
+// atEnd reports whether all reads succeeded and no input remains.
 func (r *wireReader) atEnd() bool { return !r.failed && len(r.rest) == 0 }
 
-// cutSignature splits data from the signature at its end. Data that are shorter than one
-// have no body.
+// cutSignature splits raw into a body and the trailing ed25519 signature. If raw is shorter than a signature, the body is
+// empty.
 func cutSignature(raw []byte) (body, signature []byte) {
 	end := max(len(raw)-ed25519.SignatureSize, 0)
 	return raw[:end], raw[end:]

@@ -46,8 +46,8 @@ func ParseIdentity(seed []byte) (*Identity, error) {
 // Key returns the public key.
 func (id *Identity) Key() bus.UserKey { return id.key }
 
-// Sign signs message as it is. The caller makes sure that nobody can take message for
-// something else that the same key signs: see docs/security/decisions/access.md.
+// Sign signs message without adding a prefix. The caller must ensure that message cannot be mistaken for anything else
+// that the same key signs: see docs/security/decisions/access.md.
 func (id *Identity) Sign(message []byte) ([]byte, error) {
 	return ed25519.Sign(id.private, message), nil
 }

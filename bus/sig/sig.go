@@ -15,14 +15,13 @@ import (
 	"unibus.internal/bus"
 )
 
-// The fixed parts of the profile.
+// The constants of the unibus-v1 profile of HTTP message signatures (RFC 9421).
 const (
 	Tag   = "unibus-v1" // tag parameter of the signature; another purpose needs another tag
 	Label = "ub1"       // names the signature in both headers
 
-	// Window is the largest allowed difference between created and the verifier's
-	// clock, in either direction. Nonces must be remembered for longer than twice
-	// this time.
+	// Window is the maximum difference, in either direction, between a signature's creation time and the verifier's clock.
+	// Nonces must be remembered for longer than twice this time.
 	Window = 60 * time.Second
 
 	// MaxBody is the largest body, in bytes, that Sign and Verify accept. Routes for
@@ -40,8 +39,8 @@ const (
 	maxMethod          = 16
 )
 
-// ErrSkew is in the chain of an error if the clock is the only problem: the request
-// and its signature are valid, but created is outside the window.
+// ErrSkew indicates that a request and its signature are valid, but the signature's creation time differs from the
+// verifier's clock by more than Window. It is returned wrapped; use errors.Is.
 var ErrSkew = errors.New("created is outside the window")
 
 // Verified is a request that Verify has accepted. Only Verify makes one.
@@ -54,8 +53,8 @@ type Verified struct {
 	Created time.Time // whole seconds, at most Window from now
 }
 
-// signedValues holds the signed values. Both sides build the signed text and both
-// headers from it alone.
+// signedValues contains the parts of a request that a signature covers. Signer and verifier both build the signed text and
+// the signature headers from these values alone.
 type signedValues struct {
 	method    string
 	authority string
@@ -72,8 +71,8 @@ func (s *signedValues) params() string {
 		`";keyid="` + s.key.NKey() + `";alg="ed25519";tag="` + Tag + `"`
 }
 
-// base returns the signature base of RFC 9421 section 2.5. No value in it can contain
-// a line feed, so two different statements never have the same base.
+// base returns the signature base of RFC 9421 section 2.5. No value in it can contain a line feed, so different values
+// never have the same base.
 func (s *signedValues) base() []byte {
 	return []byte(`"@method": ` + s.method +
 		"\n\"@authority\": " + s.authority +
@@ -95,12 +94,12 @@ type Digest [sha256.Size]byte
 // DigestOf returns the digest of a complete body.
 func DigestOf(body []byte) Digest { return sha256.Sum256(body) }
 
-// Field returns the digest as Content-Digest and Repr-Digest write it (RFC 9530).
+// Field formats the digest as the value of a Content-Digest or Repr-Digest header (RFC 9530).
 func (d Digest) Field() string {
 	return "sha-256=:" + base64.StdEncoding.EncodeToString(d[:]) + ":"
 }
 
-// ParseDigest reads the output of Field and accepts no other spelling.
+// ParseDigest parses a digest header value. It accepts only the exact format that Digest.Field produces.
 func ParseDigest(field string) (d Digest, ok bool) {
 	text, _ := strings.CutPrefix(field, "sha-256=:")
 	raw, err := base64.StdEncoding.DecodeString(strings.TrimSuffix(text, ":"))
@@ -111,13 +110,12 @@ func ParseDigest(field string) (d Digest, ok bool) {
 	return d, d.Field() == field
 }
 
-// Sign adds Content-Digest, Signature-Input and Signature to a request that is about
-// to be sent with that body. It replaces existing ones. The authority is req.Host, or
-// else the host of the URL, in lower case and without the default port. Sign sets
-// req.Host to it, so that the server sees the signed authority. Each attempt needs
-// its own nonce (NewNonce), so sign a request again before you repeat it.
+// Sign adds Content-Digest, Signature-Input and Signature to a request that is about to be sent with that body. It
+// replaces existing ones. The authority is req.Host, or else the host of the URL, in lower case and without the default
+// port. Sign sets req.Host to it, so that the server sees the signed authority. Each attempt needs its own nonce
+// (NewNonce), so sign a request again before you repeat it.
 //
-// If no server would accept the request, Sign returns Invalid and changes nothing.
+// If no server would accept the request, Sign returns a bus.Invalid error and changes nothing.
 func Sign(req *http.Request, body []byte, s Signer, created time.Time, nonce string) error {
 	if len(body) > MaxBody {
 		return bus.E(bus.Invalid, "cannot sign this request: %s", reasonTooLarge)
@@ -125,8 +123,8 @@ func Sign(req *http.Request, body []byte, s Signer, created time.Time, nonce str
 	return SignStream(req, DigestOf(body), s, created, nonce)
 }
 
-// SignStream is Sign for a body of any length, on a route that accepts one. The
-// caller may send the body while reading it, and needs only its digest in advance.
+// SignStream is like Sign, but takes the body's digest, for routes that accept a body of any length. The caller may send
+// the body while reading it, and needs only its digest in advance.
 func SignStream(req *http.Request, body Digest, s Signer, created time.Time, nonce string) error {
 	st := signedValues{
 		method: cmp.Or(req.Method, http.MethodGet), authority: lowerASCII(cmp.Or(req.Host, req.URL.Host)), digest: body.Field(),
@@ -165,13 +163,12 @@ func SignStream(req *http.Request, body Digest, s Signer, created time.Time, non
 	return nil
 }
 
-// Verify checks a request that a server received, and returns its signer. body is the
-// whole body, read to its end, because trailers appear only then. authorities lists
-// the names of this server for clients, as host:port without a default port. Verify
-// compares them with the Host of the request only, and never reads X-Forwarded-*
-// headers. Call it before anything rewrites the URL.
+// Verify checks a request that a server received, and returns its signer. body is the whole body, read to its end, because
+// trailers appear only then. authorities lists the names of this server for clients, as host:port without a default port.
+// Verify compares them with the Host of the request only, and never reads X-Forwarded-* headers. Call it before anything
+// rewrites the URL.
 //
-// All errors are Unauthenticated. A client can repair only ErrSkew.
+// All errors have the code bus.Unauthenticated. ErrSkew is the only one that a client can fix.
 func Verify(r *http.Request, body []byte, authorities []string, now time.Time) (Verified, error) {
 	if len(body) > MaxBody {
 		return Verified{}, unauthenticatedError(reasonTooLarge)
@@ -215,8 +212,8 @@ func unauthenticatedError(reason string) error {
 	return bus.E(bus.Unauthenticated, "request refused: %s", reason)
 }
 
-// HasAuthority reports whether a request addresses this server by one of these authorities. It proves
-// nothing, and only serves to explain a rejected request.
+// HasAuthority reports whether the request's Host is one of authorities. It authenticates nothing, and is only used to
+// explain why a request was rejected.
 func HasAuthority(r *http.Request, authorities []string) bool {
 	return isKnownAuthority(lowerASCII(r.Host), authorities)
 }
@@ -225,8 +222,8 @@ func isKnownAuthority(authority string, authorities []string) bool {
 	return slices.ContainsFunc(authorities, func(a string) bool { return lowerASCII(a) == authority })
 }
 
-// parseHeaders reads the three headers of a request and accounts for each of their bytes. reason
-// is the reason for a refusal, or empty.
+// parseHeaders strictly parses a request's Signature-Input, Signature and Content-Digest headers, checking every byte.
+// reason tells why the request must be rejected, or is empty.
 func parseHeaders(r *http.Request) (st signedValues, signature []byte, reason string) {
 	if reason = checkFraming(r); reason != "" {
 		return st, nil, reason
@@ -279,8 +276,8 @@ func parseHeaders(r *http.Request) (st signedValues, signature []byte, reason st
 	return st, signature, ""
 }
 
-// checkFraming refuses a request whose digested bytes may differ from the bytes that
-// the handler reads.
+// checkFraming returns a reason to reject a request that has a Content-Encoding or trailers, or "" if it has neither. With
+// those, the digested bytes could differ from the bytes that the handler reads.
 func checkFraming(r *http.Request) (reason string) {
 	switch {
 	case len(r.Header.Values("Content-Encoding")) > 0:
@@ -312,8 +309,8 @@ func (s *signedValues) check() (reason string) {
 	return ""
 }
 
-// Bind returns a nonce for a request that only one API process may accept. run is the ID that this
-// process sends in its responses (bus.ProcessIDHeader), and has the form of a nonce from NewNonce.
+// Bind prefixes nonce with a server process ID, so that only that API process accepts the signed request. run is the ID
+// that the process sends in bus.ProcessIDHeader. It has the same form as a nonce from NewNonce.
 func Bind(run, nonce string) string { return run + processIDSeparator + nonce }
 
 // IsProcessID reports whether s has the form of a process ID.
@@ -329,9 +326,9 @@ func cutProcessID(bound string) (run, nonce string, ok bool) {
 	return "", bound, false
 }
 
-// splitTarget splits a request target that has only one interpretation: origin form,
-// strictly by RFC 3986, no segment that a proxy would merge or resolve, no encoded
-// separator, dot or control byte, and no question mark without a query.
+// splitTarget splits a request target into path and query, or returns the reason why it is ambiguous. The target must be
+// in origin form and strictly follow RFC 3986. It must not contain a segment that a proxy would merge or resolve, an
+// encoded separator, dot or control byte, or a question mark without a query.
 func splitTarget(target string) (path, query, reason string) {
 	path, raw, has := strings.Cut(target, "?")
 	switch {
@@ -353,8 +350,8 @@ func splitTarget(target string) (path, query, reason string) {
 	return path, "?" + raw, ""
 }
 
-// isValidEncoding reports whether s contains only characters that RFC 3986 allows in a path,
-// and neither an escaped control byte nor an escaped byte of never.
+// isValidEncoding reports whether s contains only characters that RFC 3986 allows in a path. Percent-escapes must not
+// encode a control byte or any byte listed in never.
 func isValidEncoding(s, never string) bool {
 	for i := 0; i < len(s); i++ {
 		if s[i] != '%' {

@@ -14,9 +14,9 @@ import (
 // maxDirectBatch is the largest number of messages that a server returns to one request of DirectGet.
 const maxDirectBatch = 1024
 
-// DirectGet asks any replica of a stream for several messages, in the terms of nats-server's
-// JSApiMsgGetRequest. It works without a leader, and the replica may lag. more reports whether
-// others follow that match too.
+// DirectGet fetches a batch of messages from any replica of a stream. request is encoded as nats-server's
+// JSApiMsgGetRequest. DirectGet works without a leader, but the replica may lag. more reports whether further messages
+// match.
 func DirectGet(ctx context.Context, nc *nats.Conn, name string, request any) (msgs []Message, more bool, err error) {
 	body, err := json.Marshal(request)
 	if err != nil {

@@ -11,17 +11,18 @@ import (
 )
 
 const (
-	// notFoundConfirmations is how many "not found" responses prove that a stream does not exist.
+	// notFoundConfirmations is how many "not found" responses Find needs to conclude that a stream does not exist.
 	notFoundConfirmations = 3
 	notFoundRetryInterval = 200 * time.Millisecond
 )
 
-// nonexistentConsumer is the name of a consumer that never exists.
+// nonexistentConsumer is a consumer name that is never used. Find tries to delete it to get an answer from the JetStream
+// meta leader.
 const nonexistentConsumer = "unibus-nobody"
 
-// Find returns a stream. The error is ErrStreamNotFound only if the absence is proven. A server that is still starting
-// also reports existing streams as not found. So Find also asks the JetStream meta leader, which alone knows all
-// streams, and retries.
+// Find looks up a stream by name. It returns jetstream.ErrStreamNotFound only after confirming that the stream does not
+// exist. A server that is still starting also reports existing streams as not found. So Find also asks the JetStream meta
+// leader, which alone knows all streams, and retries.
 func Find(ctx context.Context, js jetstream.JetStream, name string) (jetstream.Stream, error) {
 	s, err := js.Stream(ctx, name)
 	for try := 1; errors.Is(err, jetstream.ErrStreamNotFound); try++ {

@@ -14,9 +14,9 @@ import (
 	"unibus.internal/bus"
 )
 
-// Health is a stream's report about its replicas. It proves nothing: a stream may
-// report a leader and current followers and still accept no write. Only a lease or
-// Probe proves that it does.
+// Health is the state that a stream reports about its replicas and size. It does not guarantee that writes work: a stream
+// may report a leader and current followers and still accept none. Only a successful write, such as Probe or a lease
+// renewal, shows that.
 type Health struct {
 	Stream           string `json:"stream"`
 	Replicas         int    `json:"replicas"`
@@ -39,8 +39,8 @@ type Health struct {
 	Behind []string `json:"-"`
 }
 
-// CurrentReplicas returns the number of replicas that have everything. Replicas is only their wanted
-// number, which a server reports from the first moment of a change on.
+// CurrentReplicas returns the number of replicas that are up to date, including the leader. In contrast, h.Replicas is the
+// configured number, which a server reports as soon as a change begins.
 func (h Health) CurrentReplicas() int {
 	if h.Leader == "" {
 		return h.FollowersCurrent
@@ -51,8 +51,8 @@ func (h Health) CurrentReplicas() int {
 // IsCatchingUp reports whether a running follower lags.
 func (h Health) IsCatchingUp() bool { return h.Err == nil && len(h.Behind) > 0 }
 
-// UsageWarningThreshold is the filled part of a stream from which operators are warned. From 0.8
-// on, members' writes are refused.
+// UsageWarningThreshold is the fraction of a stream's limit at which operators are warned. At 0.8, writes by non-admin
+// users are rejected.
 const UsageWarningThreshold = 0.6
 
 // UsedFraction returns the used part of the stream's limits: 1 is full. It is 0 for a
@@ -80,10 +80,10 @@ func HealthOfAll(ctx context.Context, nc *nats.Conn) []Health {
 	return out
 }
 
-// HealthFromMonitor returns the same as HealthOfAll at a tenth of the cost. near is the local server's
-// monitoring response about its streams (sys.Monitor.Streams). If that server lacks a stream or
-// knows no leader for it, HealthFromMonitor queries the stream itself. Only the leader's node knows
-// the state of the followers.
+// HealthFromMonitor returns the health of every control-plane stream, like HealthOfAll, but uses monitoring data and costs
+// a tenth as much. near is the local server's monitoring response about its streams (sys.Monitor.Streams). If that server
+// lacks a stream or knows no leader for it, HealthFromMonitor queries the stream itself. Only the leader's node knows the
+// state of the followers.
 func HealthFromMonitor(ctx context.Context, nc *nats.Conn, near []json.RawMessage) []Health {
 	known := map[string]*jetstream.StreamInfo{} // an operator's own streams too
 	for _, data := range near {
@@ -151,11 +151,11 @@ func healthFrom(info *jetstream.StreamInfo) Health {
 	return h
 }
 
-// Peers returns the names of all nodes that hold the bucket of users, dead ones
-// included. Callers need it to know when all nodes have answered. It takes at most
-// 2 s, and repeats its request every 0.5 s. A leader that is paused or has just died
-// never answers, and its successor answers only new requests. A change that only
-// waits for this list must wait for neither.
+// Peers returns the names of all nodes that have a replica of the users bucket, including nodes that are down. Callers use
+// the list to tell when all nodes have responded.
+//
+// Peers takes at most 2 s, and resends its request every 0.5 s. A leader that is paused or has just died never responds,
+// and its successor responds only to new requests. Resending keeps both from delaying the caller.
 func Peers(ctx context.Context, nc *nats.Conn) ([]string, error) {
 	js := JetStream(nc)
 	ctx, cancel := context.WithTimeout(ctx, APITimeout)
@@ -184,14 +184,13 @@ func Peers(ctx context.Context, nc *nats.Conn) ([]string, error) {
 	return names, nil
 }
 
-// ProbeKey is the key that Probe writes. It has the prefix of barriers, so no bucket
-// takes it for a record, and no compare-and-set on records matches it.
+// ProbeKey is the key that Probe writes to test a stream. It starts with BarrierPrefix, so it is never mistaken for a
+// record, and no compare-and-set on records matches it.
 const ProbeKey = BarrierPrefix + "probe.ops"
 
-// ProbeAll writes one record to each stream of account CTRL, all at the same time,
-// and returns the errors by stream. A stream may report a leader and current replicas
-// and still hang every write. So a rolling restart calls ProbeAll before it
-// continues. It needs the rights of ops.
+// ProbeAll writes one record to each stream of account CTRL, all at the same time, and returns the errors by stream. A
+// stream may report a leader and current replicas and still hang every write. So a rolling restart calls ProbeAll before
+// it continues. It needs the operator's (ops) credentials.
 func ProbeAll(ctx context.Context, nc *nats.Conn) map[string]error {
 	names := Names()
 	failures := make([]error, len(names))
@@ -209,8 +208,8 @@ func ProbeAll(ctx context.Context, nc *nats.Conn) map[string]error {
 	return failed
 }
 
-// Probe writes one record to a stream of account CTRL and waits until it is stored.
-// It needs the rights of ops.
+// Probe checks that a control-plane (account CTRL) stream accepts writes, by storing one test message. It needs the
+// operator's (ops) credentials.
 func Probe(ctx context.Context, nc *nats.Conn, name string) error {
 	js := JetStream(nc)
 	m := nats.NewMsg(strings.TrimSuffix(Definition(name).Subjects[0], ">") + ProbeKey)

@@ -14,8 +14,8 @@ import (
 // Heartbeat is the interval at which a consumer without messages sends a heartbeat.
 const Heartbeat = 500 * time.Millisecond
 
-// Record is one message of a stream. Its value may be unreadable: a backup keeps such
-// a record too, so that it denies its key also after a restore.
+// Record is one message of a stream, viewed as a key and a value. The value may be unparsable. Backups keep such records
+// too, so that they still deny access for their key after a restore.
 type Record struct {
 	Key      string // key in a bucket; in another stream the whole subject
 	Revision uint64
@@ -24,7 +24,7 @@ type Record struct {
 	Header   nats.Header // headers of a message in a room; nil for a record
 }
 
-// Extent describes the messages in a stream, or in a copy of it.
+// Extent is the message count and sequence range of a stream, or of a copy of it.
 type Extent struct {
 	Messages uint64 `json:"messages"`
 	FirstSeq uint64 `json:"first_seq"`
@@ -51,12 +51,11 @@ func (m Message) Record(prefix string) Record {
 	return r
 }
 
-// ErrForeign is the error of a Reader that received a message from anybody but its
-// consumer.
+// ErrForeign is returned by a Reader that receives a message that did not come from its JetStream consumer.
 var ErrForeign = errors.New("received a message that did not come from the stream")
 
-// Reader is an ordered consumer of one stream. Only one goroutine may use it, and
-// must close it.
+// Reader reads one stream in order through a JetStream consumer. It is not safe for concurrent use, and must be closed
+// after use.
 type Reader struct {
 	Pending uint64 // number of stored messages when the consumer was created
 	Node    string // name of the server whose replica it reads
@@ -73,9 +72,8 @@ type Reader struct {
 	deleteConsumer func()
 }
 
-// maxPlacementAttempts is the number of consumers that Open creates at most to get one on the
-// wanted node. Each one misses it with a probability of 2/3, so all of them do once
-// in 3,000 cases.
+// maxPlacementAttempts is the maximum number of consumers that Open creates while trying to get one on the preferred node.
+// Each attempt misses with probability 2/3, so all of them miss about once in 3,000 calls.
 const maxPlacementAttempts = 20
 
 // LastPerKey returns a configuration that delivers the newest record of every key in a
@@ -84,13 +82,12 @@ func LastPerKey(bucket string) nats.ConsumerConfig {
 	return nats.ConsumerConfig{DeliverPolicy: nats.DeliverLastPerSubjectPolicy, FilterSubject: Subject(bucket, ">")}
 }
 
-// Open creates an ordered consumer. start says where it begins, and may change the
-// interval of heartbeats. ctx limits only the creation.
+// Open returns a Reader for the named stream. start sets the start position, and may override the heartbeat interval. ctx
+// applies only to creating the Reader.
 //
-// near names the node whose replica the Reader should use; "" allows any. A server
-// chooses the node of a consumer at random and accepts no preference. So Open creates
-// consumers until one is on that node. After 20 attempts, or half of the time that
-// ctx leaves, it accepts any node. Node names the actual one.
+// near names the node whose replica the Reader should use; "" allows any. The server places consumers at random, so Open
+// keeps creating consumers until one is on that node. After 20 attempts, or half of ctx's remaining time, it accepts any
+// node. Reader.Node names the node that was chosen.
 func Open(ctx context.Context, nc *nats.Conn, name, near string, start nats.ConsumerConfig) (*Reader, error) {
 	js, err := nc.JetStream(nats.MaxWait(APITimeout))
 	if err != nil {
@@ -187,8 +184,8 @@ func (r *Reader) Messages(ctx context.Context) iter.Seq2[Message, error] {
 	}
 }
 
-// ErrLost is the error of Stored if the replica counts messages and does not deliver them. It
-// cannot read them from its disk, or is too busy.
+// ErrLost is returned by Reader.Stored if the replica reports pending messages but does not deliver them. The replica
+// either cannot read them from disk or is too busy.
 var ErrLost = errors.New("the replica is busy, or has lost messages: unibusctl cluster check --deep")
 
 // Stored yields the messages that the stream holds now, like Messages, and ends after
@@ -230,8 +227,8 @@ func (r *Reader) toMessage(msg *nats.Msg) (Message, error) {
 	return m, nil
 }
 
-// handleControl handles a message without payload: a heartbeat or flow control. A heartbeat
-// names the last sent message. If we have not received that one, a message was lost.
+// handleControl handles a JetStream heartbeat or flow control message. A heartbeat names the last message that the
+// consumer sent. If the Reader has not received that message, it was lost, and handleControl returns an error.
 func (r *Reader) handleControl(msg *nats.Msg, status string) error {
 	if status != "100" {
 		return fmt.Errorf("consumer ended with status %s %s", status, msg.Header.Get("Description"))

@@ -14,9 +14,9 @@ import (
 // subjects are deleted between two pages.
 const pageOverlap = 1000
 
-// Subjects returns the subjects of a stream that match a filter, sorted. It misses those that
-// are new since the call. The servers name at most 100,000 of them in one answer, and the
-// Info function of nats.go may ask for the rest without end while others are added.
+// Subjects returns the sorted subjects of a stream that match filter. It may miss subjects that are added during the call.
+// It does its own paging: the server returns at most 100,000 subjects per response, and Stream.Info of nats.go may page
+// forever while subjects are being added.
 func Subjects(ctx context.Context, nc *nats.Conn, name, filter string) ([]string, error) {
 	return allPages(func(offset int) ([]string, int, error) {
 		body, err := json.Marshal(map[string]any{"subjects_filter": filter, "offset": offset})

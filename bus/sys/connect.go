@@ -29,10 +29,9 @@ type ConnectOptions struct {
 	Lost func(error)
 }
 
-// Connect opens a connection. That of a service reconnects for ever. Authentication
-// errors do not close it, although two from one server usually end a NATS client. Some
-// other errors of a server do: see ConnectOptions.Lost. The connection buffers nothing while it is
-// disconnected, so no write can arrive after its caller got an error.
+// Connect opens a NATS connection. Unless l.Once is set, the connection reconnects forever. Authentication errors do not close
+// it, although a NATS client normally gives up after two from one server. Some other server errors do close it: see
+// ConnectOptions.Lost. It buffers nothing while disconnected, so no write can arrive after its caller got an error.
 func Connect(l ConnectOptions) (*nats.Conn, error) {
 	auth, err := nkeyOption(l.SeedFile)
 	if err != nil {
@@ -87,7 +86,8 @@ func IsLeaderless(nc *nats.Conn, timeout time.Duration) bool {
 	return err == nil && json.Unmarshal(m.Data, &answer) == nil && answer.Error.Code == errCodeNoLeader
 }
 
-// nkeyOption reads the seed for each signature and then wipes it from memory.
+// nkeyOption returns a NATS option that authenticates with the nkey seed in file. The seed is read for each signature, and
+// then wiped from memory.
 func nkeyOption(file string) (nats.Option, error) {
 	kp, err := bus.ReadSeed(file)
 	if err != nil {
@@ -111,7 +111,7 @@ func nkeyOption(file string) (nats.Option, error) {
 	}), nil
 }
 
-// TLSConfig returns a TLS configuration that trusts only the CAs that are in a file now.
+// TLSConfig returns a TLS configuration that trusts only the CAs in caFile. It reads the file once.
 func TLSConfig(caFile string) (*tls.Config, error) {
 	pool, err := bus.LoadRootCAs(caFile)
 	if err != nil {

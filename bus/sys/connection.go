@@ -25,8 +25,8 @@ type Event struct {
 	Connection
 }
 
-// ParseEvent reads an event and allocates only for the fields that are used: each
-// auth service receives two events for every connection in the cluster.
+// ParseEvent parses a server's CONNECT or DISCONNECT event, and reports whether it is valid. It allocates only for the fields
+// that are used, because each auth service receives two events for every connection in the cluster.
 func ParseEvent(data []byte) (e Event, ok bool) {
 	ok = ForEachMember(data, func(key, value []byte) {
 		switch string(key) {
@@ -65,11 +65,11 @@ func (c *Connection) setField(key, value []byte) {
 	}
 }
 
-// IsSuspended reports whether the connection is one of a suspended user.
+// IsSuspended reports whether the connection belongs to a suspended user.
 func (c *Connection) IsSuspended() bool { return string(c.Account) == SuspendedAccount }
 
-// Traffic holds the other values of a listed connection. The server has counted them;
-// only Lang and Version come from the client.
+// Traffic holds the statistics and client details that a server's connection list (CONNZ) reports for one connection. Only
+// Lang and Version are supplied by the client.
 type Traffic struct {
 	Port         int       `json:"port"`
 	Lang         string    `json:"lang"`
@@ -83,7 +83,7 @@ type Traffic struct {
 	Subs         int       `json:"subscriptions"`
 }
 
-// Traffic returns these values of a listed connection. For an event they are zero.
+// Traffic returns the connection's statistics. They are zero if c comes from an event rather than a connection list.
 func (c *Connection) Traffic() (t Traffic) {
 	_ = json.Unmarshal(c.rawJSON, &t) // unreadable values stay zero
 	return t

@@ -11,14 +11,14 @@ import (
 	"unibus.internal/bus"
 )
 
-// StoreFault is a fault that a server reports about its own store.
+// StoreFault is a problem that a nats-server's health check reports about its own JetStream storage.
 type StoreFault struct {
 	Kind   FaultKind
 	Stream string // "" for a fault of the whole server
 	Detail string
 }
 
-// FaultKind is the meaning of a StoreFault for the node.
+// FaultKind classifies a StoreFault.
 type FaultKind int
 
 // The kinds of StoreFault.
@@ -40,8 +40,8 @@ type healthError struct {
 	Error  string `json:"error"`
 }
 
-// isOfRoomConsumer reports whether the error is about a consumer of a room. Users create and delete those all the time,
-// and one that is just missing or elects a leader says nothing about the store.
+// isOfRoomConsumer reports whether e is about a consumer of a room's stream. Users create and delete those all the time, so
+// one that is briefly missing or electing a leader does not indicate a storage fault.
 func (e healthError) isOfRoomConsumer() bool {
 	return e.Type == "CONSUMER" && strings.HasPrefix(e.Stream, bus.RoomStream(""))
 }
@@ -56,9 +56,9 @@ func (h healthResponse) faults() (out []StoreFault) {
 	return out
 }
 
-// StoreFaults asks /healthz about the streams of one account and about JetStream as a
-// whole. The server answers from its own state alone. A healthy server has no faults.
-// The error means that the question failed.
+// StoreFaults returns the faults that the server's /healthz endpoint reports for JetStream as a whole and for the streams of
+// account. The server checks only its own state, and a healthy one reports none. An error means that the request itself
+// failed.
 func (m *Monitor) StoreFaults(ctx context.Context, account string) ([]StoreFault, error) {
 	const path = "/healthz"
 	resp, err := m.doRequest(ctx, path+"?details=true&account="+url.QueryEscape(account))
@@ -76,9 +76,8 @@ func (m *Monitor) StoreFaults(ctx context.Context, account string) ([]StoreFault
 	return h.faults(), nil
 }
 
-// classifyFault classifies the error texts of nats-server: monitor.go, healthz, and
-// jetstream_cluster.go, isStreamHealthy. The server has no other texts for these
-// faults.
+// classifyFault returns the FaultKind for an error text from nats-server's health check. The texts come from healthz in
+// monitor.go and isStreamHealthy in jetstream_cluster.go. The server has no other texts for these faults.
 func classifyFault(text string) FaultKind {
 	for part, kind := range map[string]FaultKind{
 		"write error": FaultWriteFailed, "apply error": FaultWriteFailed, "JetStream not enabled": FaultWriteFailed, "stream catching up": FaultCopying,

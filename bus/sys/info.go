@@ -93,9 +93,9 @@ func CheckServers(ctx context.Context, servers []string, trust *tls.Config) erro
 	return bus.E(why.Code, "no server can be reached: %s", strings.Join(causes, "; ")).WithHint("%s", bus.ShellLiteral(why.Hint))
 }
 
-// CheckTLS opens a TLS session with a server, tls://host:port, and closes it. The
-// error names the address and the cause. It is Unavailable if no nats-server answers
-// before ctx ends, and Unauthenticated if the certificate is refused.
+// CheckTLS performs a TLS handshake with server, given as tls://host:port, and then disconnects. It returns a bus.Unavailable
+// error if no nats-server responds before ctx is done, and bus.Unauthenticated if the certificate is rejected. The error names
+// the address and the cause.
 func CheckTLS(ctx context.Context, server string, trust *tls.Config) error {
 	u, err := url.Parse(server)
 	if err != nil || u.Hostname() == "" {
@@ -125,11 +125,10 @@ func CheckTLS(ctx context.Context, server string, trust *tls.Config) error {
 	return bus.E(bus.Unavailable, "%s: %w", where, err).WithHint("unibusctl env shows where the address comes from")
 }
 
-// TLSConn is a connection for the client side of a TLS handshake on any port of
-// unibus. A nats-server sends an INFO line on its client port before TLS, and TLSConn
-// drops it. Routes and the API begin with TLS. The caller need not know the kind of
-// port, because the first received byte tells. The INFO line and the client's first
-// TLS message may cross on the way.
+// TLSConn wraps a client connection so that a TLS handshake works on any unibus port. It discards the plaintext INFO line that
+// nats-server sends on its client port before TLS; the route and API ports send none. The caller need not know the kind of
+// port, because TLSConn detects it from the first byte received. The client may send its first TLS message before the INFO
+// line arrives.
 type TLSConn struct {
 	net.Conn
 	reader  *bufio.Reader
@@ -137,7 +136,7 @@ type TLSConn struct {
 	gotInfo bool
 }
 
-// NewTLSConn wraps a connection from which nobody has read yet.
+// NewTLSConn returns a TLSConn that wraps conn. Nothing must have been read from conn yet.
 func NewTLSConn(conn net.Conn) *TLSConn {
 	return &TLSConn{Conn: conn, reader: bufio.NewReaderSize(conn, maxInfoSize)}
 }

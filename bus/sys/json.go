@@ -66,7 +66,7 @@ func scanList(data []byte, begin, end byte, one func(rest []byte) ([]byte, bool)
 	}
 }
 
-// cutValue splits one raw JSON value off the front.
+// cutValue splits data into its first raw JSON value and the rest.
 func cutValue(data []byte) (v, rest []byte, ok bool) {
 	if len(data) == 0 {
 		return nil, nil, false
@@ -102,7 +102,8 @@ func cutValue(data []byte) (v, rest []byte, ok bool) {
 	return data[:n], data[n:], n > 0
 }
 
-// quotedLen returns the length of the string at the front, with its quotes, or -1.
+// quotedLen returns the length, including quotes, of the JSON string at the start of data, or -1 if the string is
+// unterminated.
 func quotedLen(data []byte) int {
 	for i := 1; ; {
 		n := bytes.IndexByte(data[i:], '"')

@@ -9,7 +9,7 @@ import (
 	"github.com/nats-io/nats.go"
 )
 
-// Outcome is the result of closing a connection.
+// Outcome is the result of asking a server to close a client connection.
 type Outcome string
 
 // The outcomes. Only Closed and Gone prove that the connection no longer exists.
@@ -40,7 +40,7 @@ func connectionRequest(cid uint64) []byte {
 	return append(strconv.AppendUint([]byte(`{"cid":`), cid, 10), '}')
 }
 
-// OutcomeOf reads the answer to a KickRequest.
+// OutcomeOf returns the Outcome that m, a server's response to a KickRequest, reports.
 func OutcomeOf(m *nats.Msg) Outcome {
 	if len(m.Data) == 0 {
 		return Unreachable // no responders
@@ -61,7 +61,7 @@ func OutcomeOf(m *nats.Msg) Outcome {
 	return Refused
 }
 
-// Kick closes one connection and waits for the answer until ctx ends.
+// Kick asks the server with the given ID to close the client connection cid. It waits for the response until ctx is done.
 func Kick(ctx context.Context, nc *nats.Conn, server string, cid uint64) Outcome {
 	subject, body := KickRequest(server, cid)
 	m, err := nc.RequestWithContext(ctx, subject, body)

@@ -11,10 +11,10 @@ import (
 )
 
 const (
-	// listSubject asks all servers at once (accounts.conf maps it to
-	// $SYS.REQ.SERVER.PING.CONNZ).
+	// listSubject is the subject for requesting the connection lists of all servers. accounts.conf maps it to
+	// $SYS.REQ.SERVER.PING.CONNZ.
 	listSubject = "sys.connz"
-	// UserAccount is the account of the users.
+	// UserAccount is the NATS account to which users connect.
 	UserAccount = "BUS"
 	// SuspendedAccount is the account in which the clients of suspended users wait until a
 	// resume. Nobody can publish there.
@@ -31,8 +31,8 @@ type listRequest struct {
 	Exact      bool   `json:"exact_match,omitempty"`
 }
 
-// responseBufferSize is the number of responses that may be buffered. SubscribeSync would allocate 512 KiB for them on every
-// change of access.
+// responseBufferSize is the capacity of the channels that receive server responses. Using SubscribeSync instead would allocate
+// 512 KiB on every change of access.
 const responseBufferSize = 256
 
 func sendListRequest(nc *nats.Conn, inbox string, r listRequest) error {
@@ -44,16 +44,16 @@ func sendListRequest(nc *nats.Conn, inbox string, r listRequest) error {
 	return nc.PublishRequest(listSubject, inbox, body)
 }
 
-// ConnectionLists holds the answers of all servers to one request.
+// ConnectionLists holds the connection list of each server, as collected by one call to List.
 type ConnectionLists struct {
 	Began   time.Time           // time before the first server was queried
 	Whole   map[string]*Listing // by server id: lists of which every page has arrived
 	Missing []string            // names of the nodes whose full list has not arrived
 }
 
-// List requests the connections of all users, or of one user, from every server. It waits for the
-// named nodes until ctx ends. A node that does not respond is in Missing; its list does not count
-// as empty. List also returns the lists of other servers that respond.
+// List requests from every server the connections of the user with the given nkey, or of all users if user is empty. It waits
+// for the servers named in nodes until ctx is done. A node that does not respond is listed in Missing, and must not be assumed
+// to have no connections. The result also includes any other servers that respond.
 func List(ctx context.Context, nc *nats.Conn, nodes []string, user string, now func() time.Time) ConnectionLists {
 	out := ConnectionLists{Began: now(), Whole: map[string]*Listing{}}
 	open := map[string]*Listing{}
@@ -165,9 +165,9 @@ func parsePage(data []byte) (p connzPage, ok bool) {
 	return p, ok && p.server != ""
 }
 
-// Listing collects the pages of one server's list, which is sorted by cid. The list
-// changes while it is read, so each page overlaps the previous one. No connection was
-// skipped if the page begins at or before the last connection of the previous page.
+// Listing is one server's list of connections, assembled from pages sorted by connection ID. The list changes while it is
+// read, so each page is requested to overlap the previous one. If a page begins at or before the last connection of the
+// previous page, no connection was skipped.
 type Listing struct {
 	Server, Node string // id and name
 	Rows         []Connection
@@ -180,7 +180,7 @@ const (
 	pageOverlap = 32
 )
 
-// addPage adds a page. It returns the offset of the next page, unless the list is done.
+// addPage merges p into the listing, and returns the offset of the next page to request. After the last page it sets l.done.
 func (l *Listing) addPage(p connzPage) (next int) {
 	switch {
 	case p.offset == 0:

@@ -1,14 +1,14 @@
 package sys
 
-// ForeignListener is a way into a nats-server other than its client and route ports. It can have
-// logins of its own, which never reach the auth callout.
+// ForeignListener describes a kind of nats-server listener other than the client and route ports. Such a listener can have its
+// own logins, which bypass the auth callout.
 type ForeignListener struct {
 	Kind string // gateway, leafnode, mqtt or websocket
 	Open bool
 }
 
-// ForeignListeners returns every kind, open or not. An outgoing leaf node connection counts too,
-// because the other end can then use the account.
+// ForeignListeners reports, for each of gateway, leafnode, MQTT and WebSocket, whether the server has it enabled. An outgoing
+// leaf node connection is reported as open too, because the other end can then use the account.
 func (v *Varz) ForeignListeners() []ForeignListener {
 	return []ForeignListener{
 		{"gateway", v.Gateway.Port != 0},

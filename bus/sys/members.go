@@ -10,15 +10,16 @@ import (
 )
 
 const (
-	// membersSubject asks all servers at once from account CTRL (accounts.conf maps it to
-	// $SYS.REQ.SERVER.PING.STATSZ). The services of every release may publish there, so with an
-	// older accounts.conf the request fails at once.
+	// membersSubject is the subject on which account CTRL asks all servers for the cluster's members. accounts.conf maps it to
+	// $SYS.REQ.SERVER.PING.STATSZ. The services of every release may publish to it, so with an older accounts.conf the request
+	// fails at once instead of timing out.
 	membersSubject = "unibus.ask.servers.statsz"
 	// membersTimeout is the longest wait for the answer of the cluster's leader.
 	membersTimeout = time.Second
 )
 
-// ErrNoMembers is the error of RequestMembers if accounts.conf is that of an older release.
+// ErrNoMembers is returned by RequestMembers if the servers use the accounts.conf of an older release, which does not support
+// the request.
 var ErrNoMembers = errors.New("accounts.conf does not let the services ask for the members of the cluster")
 
 // Members are the servers of a cluster, including dead ones. A server is a member from its first
@@ -28,8 +29,9 @@ type Members struct {
 	Names []string // nil unless the leader has answered; no other server lists them
 }
 
-// RequestMembers requests the cluster's members from the servers, in account CTRL. If a server reports exactly known
-// members, it does not wait for the leader.
+// RequestMembers asks the servers for the size of the cluster and the names of its servers. nc must be in account CTRL. Only
+// the JetStream leader reports the names. If another server first reports a size equal to known, RequestMembers returns at
+// once, without names.
 func RequestMembers(ctx context.Context, nc *nats.Conn, known int) (Members, error) {
 	inbox := nc.NewInbox()
 	sub, err := nc.ChanSubscribe(inbox, make(chan *nats.Msg, responseBufferSize))
@@ -61,7 +63,7 @@ func RequestMembers(ctx context.Context, nc *nats.Conn, known int) (Members, err
 	}
 }
 
-// parseMembers reads one server's answer. It is zero if the server runs no JetStream.
+// parseMembers parses one server's STATSZ response. It returns the zero Members if the server does not run JetStream.
 func parseMembers(data []byte) Members {
 	var a struct {
 		Server struct{ Name string }

@@ -107,7 +107,8 @@ type (
 		Messages uint64 `json:"messages"`
 		FirstSeq uint64 `json:"first_seq"`
 		LastSeq  uint64 `json:"last_seq"`
-		// IsStateRoom says that each message replaces an earlier one, so that FirstSeq jumps.
+		// IsStateRoom is true if the stream belongs to a state room, which keeps only the newest message of each subject. Its
+		// FirstSeq can therefore jump.
 		IsStateRoom bool `json:"state_room,omitempty"`
 	}
 
@@ -119,8 +120,8 @@ type (
 	}
 )
 
-// maxMonitorBody is the longest accepted answer, in bytes. A stream needs about 1 KiB
-// of it.
+// maxMonitorBody is the maximum size of a response from the monitoring port, in bytes. Each stream adds about 1 KiB to a
+// response.
 const maxMonitorBody = 16 << 20
 
 // Monitor reads the monitoring port of a server, which answers without
@@ -130,8 +131,8 @@ type Monitor struct {
 	client *http.Client
 }
 
-// NewMonitor prepares a Monitor of http://HOST:PORT. Nothing authenticates the
-// answers, so the caller makes sure that the address is on loopback.
+// NewMonitor returns a Monitor for the URL base, of the form http://HOST:PORT. Responses are not authenticated, so the caller
+// must make sure that the address is on loopback.
 func NewMonitor(base string) (*Monitor, error) {
 	u, err := url.Parse(base)
 	if err != nil || u.Scheme != "http" || u.Host == "" || strings.Trim(u.Path, "/") != "" || u.RawQuery != "" || u.User != nil {
@@ -163,8 +164,7 @@ func (m *Monitor) JszStreams(ctx context.Context) (j Jsz, err error) {
 	return j, m.get(ctx, "/jsz?accounts=true&streams=true&config=true", &j)
 }
 
-// Streams reads the server's own replicas of all streams of an account, each in the
-// form in which JetStream describes a stream.
+// Streams returns the server's own replica of each stream in account, as raw JSON in the format of JetStream's stream info.
 func (m *Monitor) Streams(ctx context.Context, account string) ([]json.RawMessage, error) {
 	var j struct {
 		Accounts []struct {
@@ -200,8 +200,8 @@ func (a *JszAccount) UnmarshalJSON(data []byte) error {
 	return nil
 }
 
-// Replicas returns the server's own replicas by stream name, if the answer has
-// streams. Stream names of unibus are unique across accounts.
+// Replicas returns the state of the server's own replicas, by stream name. It is empty unless j was requested with streams.
+// unibus stream names are unique across accounts.
 func (j *Jsz) Replicas() map[string]ReplicaState {
 	out := map[string]ReplicaState{}
 	for _, a := range j.Accounts {
@@ -242,7 +242,8 @@ func (m *Monitor) ReceivedMessages(ctx context.Context, account string) (int64, 
 // Healthz returns nil if the server reports that it has caught up with the cluster.
 func (m *Monitor) Healthz(ctx context.Context) error { return m.get(ctx, "/healthz", &struct{}{}) }
 
-// get reads one answer. For /healthz the status code is the answer.
+// get requests path and decodes the JSON response into into. Any status other than 200 is an error, which is how /healthz
+// reports a failure.
 func (m *Monitor) get(ctx context.Context, path string, into any) error {
 	resp, err := m.doRequest(ctx, path)
 	if err != nil {

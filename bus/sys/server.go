@@ -46,9 +46,9 @@ func RequestVarz(ctx context.Context, nc *nats.Conn, id string) (Varz, error) {
 	return *a.Data, nil
 }
 
-// Reload makes the server with that id read its configuration again, and waits for
-// the answer until ctx ends (nats-server events.go, reloadConfig). The error is
-// bus.Invalid if the server refuses the new configuration; it then keeps the old one.
+// Reload makes the server with the given ID reload its configuration, and waits for the response until ctx is done
+// (nats-server events.go, reloadConfig). It returns a bus.Invalid error if the server rejects the new configuration; the
+// server then keeps the old one.
 func Reload(ctx context.Context, nc *nats.Conn, id string) error {
 	m, err := nc.RequestWithContext(ctx, "$SYS.REQ.SERVER."+id+".RELOAD", nil)
 	if err != nil {
@@ -64,8 +64,8 @@ func Reload(ctx context.Context, nc *nats.Conn, id string) error {
 	return nil
 }
 
-// Uptimes asks all servers for how long they have run, by their own clocks, and returns the
-// answers by name. It waits for number servers, but at most 2 s, and then returns fewer.
+// Uptimes returns each server's uptime, measured by its own clock, keyed by server name. It waits until number servers have
+// responded, or for at most 2 s, so the result may have fewer entries.
 func Uptimes(ctx context.Context, nc *nats.Conn, number int) (map[string]time.Duration, error) {
 	type data struct{ Start, Now time.Time }
 	out := map[string]time.Duration{}
@@ -78,7 +78,7 @@ func Uptimes(ctx context.Context, nc *nats.Conn, number int) (map[string]time.Du
 	return out, err
 }
 
-// Server describes a server that answered.
+// Server describes a running nats-server, as reported by [Servers].
 type Server struct {
 	Name, ID       string
 	ConfigLoadTime time.Time // by the server's clock
@@ -87,10 +87,9 @@ type Server struct {
 	Connections    int       // connections of users, in account BUS
 }
 
-// Servers asks all servers for VARZ and CONNZ, and returns them sorted by name. It
-// waits for number servers; if number is 0, it waits 2 s. The error is
-// bus.Unavailable if fewer servers answer, or if a server gives only one of the two
-// answers.
+// Servers describes all servers, sorted by name, from their VARZ and CONNZ responses. It waits until number servers have
+// responded; if number is 0, it waits 2 s. It returns a bus.Unavailable error if fewer respond, or if a server sends only one
+// of the two responses.
 func Servers(ctx context.Context, nc *nats.Conn, number int) ([]Server, error) {
 	type data struct {
 		ConfigLoadTime *time.Time `json:"config_load_time"` // VARZ, with the next two
@@ -138,16 +137,15 @@ func Servers(ctx context.Context, nc *nats.Conn, number int) ([]Server, error) {
 	return out, nil
 }
 
-// Route is a connection between two servers, which it names by their ids. A new
-// connection between the same servers has another number.
+// Route is a cluster connection between the servers with the IDs Server and Remote. A new connection between the same servers
+// gets a different Number.
 type Route struct {
 	Server, Remote string
 	Number         uint64
 }
 
-// Routes asks number servers for their routes and waits at most 2 s. The result has
-// each route twice, once from each end. The error is bus.Unavailable if fewer servers
-// answer.
+// Routes returns the routes of all servers. Each route appears twice, once from each end. It returns a bus.Unavailable error
+// if fewer than number servers respond within 2 s.
 func Routes(ctx context.Context, nc *nats.Conn, number int) (map[Route]bool, error) {
 	answered, out := map[string]bool{}, map[Route]bool{}
 	err := requestAll(ctx, nc, map[string]string{"$SYS.REQ.SERVER.PING.ROUTEZ": ""}, func(a serverResponse[Routez]) (enough bool) {
@@ -167,9 +165,8 @@ func Routes(ctx context.Context, nc *nats.Conn, number int) (map[Route]bool, err
 	return out, err
 }
 
-// Replicas asks all servers for the state of their own replica of a stream, and
-// returns the answers by server name. It waits for number replicas, but at most 2 s,
-// and then returns fewer.
+// Replicas returns the state of each server's own replica of a stream, keyed by server name. It waits until number replicas
+// have been reported, or for at most 2 s, so the result may have fewer entries.
 func Replicas(ctx context.Context, nc *nats.Conn, account, stream string, number int) (map[string]ReplicaState, error) {
 	out := map[string]ReplicaState{}
 	err := requestAll(ctx, nc, map[string]string{
@@ -190,9 +187,8 @@ func Replicas(ctx context.Context, nc *nats.Conn, account, stream string, number
 	return out, err
 }
 
-// ReplicasByServer asks all servers which streams they hold a replica of, in all accounts, and returns
-// the answers by server name. It waits for number servers, but at most 2 s, and then returns
-// fewer.
+// ReplicasByServer returns the state of every stream replica in all accounts, keyed by server name and then by stream name. It
+// waits until number servers have responded, or for at most 2 s, so the result may have fewer entries.
 func ReplicasByServer(ctx context.Context, nc *nats.Conn, number int) (map[string]map[string]ReplicaState, error) {
 	out := map[string]map[string]ReplicaState{}
 	err := requestAll(ctx, nc, map[string]string{"$SYS.REQ.SERVER.PING.JSZ": `{"accounts":true,"streams":true}`},
@@ -206,10 +202,9 @@ func ReplicasByServer(ctx context.Context, nc *nats.Conn, number int) (map[strin
 	return out, err
 }
 
-// StoreFaults asks all servers for the faults of their own stores, in all accounts, and
-// returns the answers by server name. A replica that is still being filled is a fault,
-// while JSZ can show it as current. StoreFaults waits for number servers, but at most
-// 2 s, and then returns fewer.
+// StoreFaults returns the storage faults that each server's health check reports for all accounts, keyed by server name. A
+// replica that is still being copied is reported as a fault, although JSZ can show it as current. StoreFaults waits until
+// number servers have responded, or for at most 2 s, so the result may have fewer entries.
 func StoreFaults(ctx context.Context, nc *nats.Conn, number int) (map[string][]StoreFault, error) {
 	out := map[string][]StoreFault{}
 	err := requestAll(ctx, nc, map[string]string{"$SYS.REQ.SERVER.PING.HEALTHZ": `{"details":true}`},
@@ -253,9 +248,8 @@ func requestAll[T any](ctx context.Context, nc *nats.Conn, requests map[string]s
 	}
 }
 
-// PeerID returns the id by which the servers count a member of the cluster (nats-server
-// events.go, getHash). They know the names of members only since the last restart, and
-// forget that of a server which was dead before it.
+// PeerID returns the JetStream peer ID of the server with the given name (nats-server events.go, getHash). Servers may know a
+// peer only by this ID: after a restart they no longer know the name of a server that was already down.
 func PeerID(name string) string {
 	const digits = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
 	sum := sha256.Sum256([]byte(name))
@@ -266,10 +260,9 @@ func PeerID(name string) string {
 	return string(id)
 }
 
-// RemovePeer asks the JetStream leader to remove a server from the cluster
-// (nats-server jetstream_api.go, jsLeaderServerRemoveRequest). Only the leader
-// answers, and the cluster may lack one for some seconds, so RemovePeer repeats the
-// request until ctx ends. The error is bus.NotFound if the server is not a member.
+// RemovePeer asks the JetStream leader to remove the named server from the cluster (nats-server jetstream_api.go,
+// jsLeaderServerRemoveRequest). Only the leader responds, and the cluster may lack one for some seconds, so RemovePeer repeats
+// the request until ctx is done. It returns a bus.NotFound error if the server is not a member.
 func RemovePeer(ctx context.Context, nc *nats.Conn, name string) error {
 	body, err := json.Marshal(map[string]string{"peer": name, "peer_id": PeerID(name)})
 	if err != nil {

@@ -10,10 +10,9 @@ import (
 // can bypass the auth callout or their permissions through known flaws.
 const OldestVersion = "2.15.3"
 
-// VersionAllowed reports whether a nats-server is OldestVersion or newer. It expects
-// the version as INFO and VARZ write it, and refuses every other form. A pre-release
-// counts as its release. Only a pre-release of OldestVersion itself is refused,
-// because it may lack a fix.
+// VersionAllowed reports whether version, in the form that nats-server reports in INFO and VARZ, is OldestVersion or newer. It
+// returns false for any other form. A pre-release is treated like its release, except that a pre-release of OldestVersion is
+// rejected because it may lack a fix.
 func VersionAllowed(version string) bool {
 	core, _, pre := strings.Cut(version, "-")
 	got, ok := parseVersion(core)

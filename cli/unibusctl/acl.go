@@ -137,8 +137,9 @@ func isValidSubject(s string, wildcards bool) bool {
 	return true
 }
 
-// mapPublishSubject returns the subject on which the server checks the permission for a live request or an ack: see
-// nodeconf.Mappings. No permission depends on the node.
+// mapPublishSubject returns the subject that the server checks permissions against when a client publishes to subject. It
+// differs from subject for live requests and JetStream acks, which the server maps first; see nodeconf.Mappings. The node name
+// in the result is a placeholder, because no permission depends on it.
 func mapPublishSubject(subject string) string {
 	switch tokens := strings.Split(subject, "."); {
 	case tokens[0] == "ask" && len(tokens) > 3:

@@ -124,7 +124,7 @@ func parseActionTime(s string) (time.Duration, error) {
 	return d, err
 }
 
-// choose returns the open alerts that the command line means. It is an error if there are none.
+// choose returns the open alerts that the command's arguments and flags select. It returns an error if they select none.
 func (o alertActionOptions) choose(open []alerts.Alert) (chosen []alerts.Alert, err error) {
 	list := bus.Command("unibusctl alert list %s", o.room)
 	inQuestion := func(all []alerts.Alert) []alerts.Alert {
@@ -185,8 +185,8 @@ func alertTestCommand(a *app) *cli.Command {
 	}
 }
 
-// roomAckCommand is the form of alert ack that level 7 had. What it prints into a pipe is the sequence number of the
-// acknowledgement.
+// roomAckCommand returns `room ack`, the older form of `alert ack` from storage level 7. When its output is piped, it prints
+// the sequence number of the acknowledgement.
 func roomAckCommand(a *app) *cli.Command {
 	o := alertActionOptions{Action: alerts.Action{Verb: alerts.Ack}, all: true}
 	return &cli.Command{

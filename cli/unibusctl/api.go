@@ -20,8 +20,8 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// openAPI returns a client of the API for the user of --identity. It does not connect yet,
-// so a missing setting is an error before any request is sent.
+// openAPI returns an API client that acts as the --identity user. It does not connect, so a missing setting is reported before
+// any request is sent.
 func (a *app) openAPI() (*client.Client, error) {
 	if a.settings.identity == "" {
 		return nil, &term.UsageError{
@@ -139,7 +139,8 @@ func runAPI(ctx context.Context, a *app, o apiOptions) error {
 	})
 }
 
-// requestBody reads --data. It refuses everything but JSON, as the API would.
+// requestBody returns the request body given by --data: literal text, @FILE, or "-" for stdin. Like the API, it rejects
+// anything but JSON.
 func requestBody(a *app, data string) (body []byte, err error) {
 	name, isFile := strings.CutPrefix(data, "@")
 	switch {

@@ -101,8 +101,7 @@ func (a *app) rootCommand() *cli.Command {
 	}
 }
 
-// completeHint completes the hint of an error with the settings of this command line, such
-// as --identity and --direct.
+// completeHint adds this command line's settings, such as --identity and --direct, to the command that err's hint suggests.
 func completeHint(a *app, err error) error {
 	var usage *term.UsageError
 	var e *bus.Error

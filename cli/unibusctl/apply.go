@@ -92,7 +92,7 @@ func readAccessFile(a *app, name string) (access.File, error) {
 	return access.Parse(file)
 }
 
-// ssoAdminOf returns the backend's interface to the single sign-on settings.
+// ssoAdminOf returns the interface through which b reads and changes the single sign-on settings.
 func ssoAdminOf(b backend) admin.Accounts {
 	if d, ok := b.(*directBackend); ok {
 		return admin.LiveAccounts{Live: d.Live}

@@ -31,7 +31,7 @@ func auditCommand(a *app) *cli.Command {
 	}
 }
 
-// auditFilters returns the flags that choose entries.
+// auditFilters returns the flags that filter audit log entries. They store their values in q.
 func auditFilters(q *bus.AuditQuery) []cli.Flag {
 	q.Limit = 500 // page size
 	return []cli.Flag{
@@ -150,10 +150,8 @@ func fetchAuditRecords(ctx context.Context, b backend, q bus.AuditQuery, limit i
 	}
 }
 
-// newHandleResolver returns a function that replaces a key by its handle, for people who read a
-// table. The function returns an unknown key unchanged. It does the same for keys that
-// share a handle, such as a key and its replacement, because the handle would be
-// ambiguous.
+// newHandleResolver returns a function that maps a user's key to their handle, for display in tables. The function returns the
+// key unchanged if it is unknown, or if its handle is ambiguous because another key, such as its replacement, shares it.
 func newHandleResolver(ctx context.Context, a *app, b backend) func(nkey string) string {
 	if a.JSON { // JSON output keeps the keys
 		return func(nkey string) string { return nkey }
@@ -237,8 +235,8 @@ func runAuditTail(ctx context.Context, a *app, q bus.AuditQuery) error {
 	}
 }
 
-// rewindIfReplaced resets the cursor of a tail if the last printed entry is no longer in the audit
-// log. After a restore the sequence numbers restart, and the cursor would skip the first entries.
+// rewindIfReplaced resets the cursor in q if last, the entry most recently printed by `audit tail`, is no longer in the audit
+// log. After a restore the sequence numbers restart, and the old cursor would skip the first entries.
 func rewindIfReplaced(ctx context.Context, a *app, b backend, q *bus.AuditQuery, last *bus.AuditRecord) error {
 	ctx, cancel := a.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
@@ -256,7 +254,8 @@ func rewindIfReplaced(ctx context.Context, a *app, b backend, q *bus.AuditQuery,
 	return nil
 }
 
-// printTail prints one page and advances the cursor past it. more reports that another page is available.
+// printTail prints the next page of audit log entries and advances the cursor in q past it. more reports whether another page
+// is available.
 func printTail(
 	ctx context.Context, a *app, b backend, q *bus.AuditQuery, last *bus.AuditRecord, handleOf func(string) string,
 ) (more bool, err error) {

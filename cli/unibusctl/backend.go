@@ -25,7 +25,7 @@ type backend interface {
 // interruptGracePeriod is how long a change may continue after an interrupt.
 const interruptGracePeriod = 500 * time.Millisecond
 
-// openBackend returns the backend that --direct selects.
+// openBackend returns a direct connection to the KV store if --direct is set, and an API client otherwise.
 func (a *app) openBackend(ctx context.Context) (backend, error) {
 	if a.settings.direct {
 		return a.openDirect(ctx)
@@ -33,8 +33,8 @@ func (a *app) openBackend(ctx context.Context) (backend, error) {
 	return a.openAPI()
 }
 
-// withBackend runs do on the backend that --direct selects, for at most limit. The command
-// line is parsed by then, so that a mistake is reported before unibusctl connects.
+// withBackend opens the backend (see openBackend) and calls do with a timeout of limit. Call it only after parsing the command
+// line, so that usage errors are reported before unibusctl connects.
 func (a *app) withBackend(ctx context.Context, limit time.Duration, do func(ctx context.Context, b backend) error) error {
 	b, err := a.openBackend(ctx)
 	if err != nil {
@@ -46,7 +46,7 @@ func (a *app) withBackend(ctx context.Context, limit time.Duration, do func(ctx 
 	return do(ctx, b)
 }
 
-// readBackend runs a command that changes nothing.
+// readBackend opens the backend and calls do with the timeout for read-only commands.
 func (a *app) readBackend(ctx context.Context, do func(ctx context.Context, b backend) error) error {
 	return a.withBackend(ctx, term.ReadTimeout, do)
 }

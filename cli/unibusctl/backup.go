@@ -23,8 +23,8 @@ import (
 )
 
 const (
-	// initialSyncTimeout bounds the initial sync of the view for a backup or restore. It is longer than a leader election,
-	// because these commands run unattended.
+	// initialSyncTimeout limits how long a backup or restore waits to load the control-plane state. It is longer than a leader
+	// election, because these commands run unattended.
 	initialSyncTimeout = 15 * time.Second
 	// backupTimeout and restoreTimeout limit the whole command. They include the
 	// contents of rooms, which may be many gigabytes.
@@ -153,8 +153,8 @@ func runBackupCreate(ctx context.Context, a *app, o backupCreateOptions, recipie
 	})
 }
 
-// recordBackup writes the audit entry of a backup. The key of membership may not write to the chain of the ops seed, so its
-// backups have a chain of their own.
+// recordBackup records a finished backup in the audit log. A backup made with the membership service's key goes into a
+// separate hash chain, because that key may not write to the operator's chain.
 func recordBackup(ctx context.Context, a *app, live *admin.Live, v backup.Summary, isMembershipKey bool) {
 	host, _ := os.Hostname()
 	entry := bus.AuditEntry{
@@ -168,8 +168,8 @@ func recordBackup(ctx context.Context, a *app, live *admin.Live, v backup.Summar
 	}
 }
 
-// withRawState runs do with access to the raw control-plane records. Given a seed of account BUS, it also opens the
-// messages and files of rooms.
+// withRawState connects to the cluster and calls do with access to the control-plane records as they are stored. If
+// busSeedPath names a seed for the NATS account BUS, do also gets access to the messages and files of rooms.
 func withRawState(
 	ctx context.Context, a *app, limit time.Duration, dial func(context.Context) (*nats.Conn, error),
 	busSeedPath string, do func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error,
@@ -275,7 +275,8 @@ func openVerifiedBackup(a *app, o backupSource) (*backup.File, error) {
 	return backup.Open(file, o.signer)
 }
 
-// openRestorableBackup opens a backup to restore it.
+// openRestorableBackup opens a backup, verifies its signature, and decrypts and checks its records, so that it is ready to
+// restore.
 func openRestorableBackup(a *app, o backupSource) (*backup.Restorable, error) {
 	if o.keys == nil { // fail before checking the signature over many gigabytes
 		return nil, term.Usagef("--age-identity FILE is missing: the key that can read the backup")

@@ -18,7 +18,8 @@ import (
 )
 
 const (
-	// stateExecTimeout leaves time for a second attempt within five minutes of a change.
+	// stateExecTimeout limits the --exec command that uploads a state backup. It leaves time for a second attempt within five
+	// minutes of a change.
 	stateExecTimeout = 90 * time.Second
 	// stateReadTimeout bounds a state backup, excluding the time of the --exec command.
 	stateReadTimeout = 3 * time.Minute
@@ -135,7 +136,7 @@ func runBackupState(ctx context.Context, a *app, o backupStateOptions, recipient
 	return printStateBackup(a, v)
 }
 
-// dialForLevel connects, and reads the level of the cluster. It waits for an election.
+// dialForLevel connects to the cluster and returns its storage format level. It keeps retrying during a leader election.
 func dialForLevel(ctx context.Context, dial func(context.Context) (*nats.Conn, error)) (*nats.Conn, stream.Level, error) {
 	ctx, cancel := context.WithTimeout(ctx, initialSyncTimeout)
 	defer cancel()
@@ -169,8 +170,8 @@ func disableStateBackups(ctx context.Context, a *app, cursors backup.CursorStore
 	return a.PrintResult(map[string]bool{"disabled": true}, "state backups are disabled until a timer runs again; no alert watches them")
 }
 
-// printStateBackup prints on stdout only if a new file was written, so that a timer with --quiet
-// logs one line per backup.
+// printStateBackup prints the result of a state backup. Without --json it writes to stdout only if a new file was made, so
+// that a timer running with --quiet logs one line per backup.
 func printStateBackup(a *app, v backup.StateResult) error {
 	switch {
 	case v.Copied || a.JSON:
@@ -183,7 +184,7 @@ func printStateBackup(a *app, v backup.StateResult) error {
 	return nil
 }
 
-// stateBackupFlags returns the flags with which restore and drill take a state backup.
+// stateBackupFlags returns the flags that name a newer state backup to use in `restore` and `backup drill`.
 func stateBackupFlags(o *backupSource) []cli.Flag {
 	return []cli.Flag{
 		&cli.StringFlag{

@@ -54,9 +54,9 @@ func bootstrapCommand(a *app) *cli.Command {
 	}
 }
 
-// loadOrCreateAdminKey returns the key to register. It writes a new key to its file before
-// anything else happens, because nobody could act as an admin whose seed is lost. If
-// the file exists, an earlier attempt has failed, and loadOrCreateAdminKey uses its key.
+// loadOrCreateAdminKey returns the first admin's public key: public if out is empty, and otherwise the key in the seed file
+// out. If that file does not exist, it creates a new key and saves it before anything is registered, because an admin whose
+// seed is lost is useless. An existing file is left from a failed attempt, and is reused.
 func loadOrCreateAdminKey(a *app, public, out string) (bus.UserKey, error) {
 	if out == "" {
 		return bus.ParseUserKey(public)

@@ -25,8 +25,8 @@ func (a *app) promptAndMakeChange(ctx context.Context, question string, do func(
 	return a.makeChange(ctx, do)
 }
 
-// applyChange applies a change, prints the result and then calls then. Unlike makeChange, it also suits changes that
-// write no record.
+// applyChange makes a change by calling do, prints the result, and then calls the function then. Unlike makeChange, it prints
+// no replica status, so it also suits changes that write no control-plane record.
 func (a *app) applyChange(
 	ctx context.Context, do func(ctx context.Context, b backend) (bus.Change, error),
 	then func(context.Context, backend),
@@ -62,8 +62,8 @@ func (a *app) applyChange(
 	})
 }
 
-// replicaStatusLine returns the line about the replicas of the users bucket that follows each write.
-// It is empty over the API, which does not report them.
+// replicaStatusLine returns the status line about the users bucket's replicas that is printed after each write. It returns ""
+// unless --direct is set, because the API does not report replicas.
 func replicaStatusLine(ctx context.Context, b backend) string {
 	if d, ok := b.(*directBackend); ok {
 		return d.replicaStatus(ctx)
@@ -87,10 +87,10 @@ func checkConfirmed(c bus.Change, next string) error {
 	return nil
 }
 
-// runWithInterruptGrace opens the backend and runs do, which makes a change.
+// runWithInterruptGrace opens the backend and calls do, which makes a change.
 //
-// An operator who interrupts a change wants to know whether it was made. The change therefore continues for
-// interruptGracePeriod, which is usually long enough. Otherwise the error carries unknownOutcomeHint.
+// After an interrupt, do may continue for interruptGracePeriod, because the operator wants to know whether the change was
+// made. If do does not finish in that time, the returned error has the hint unknownOutcomeHint.
 func (a *app) runWithInterruptGrace(
 	parent context.Context, unknownOutcomeHint string, do func(ctx context.Context, b backend) error,
 ) error {

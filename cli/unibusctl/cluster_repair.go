@@ -182,7 +182,8 @@ func clusterRepairCommand(a *app) *cli.Command {
 	}
 }
 
-// parseRepairStream accepts the streams of account CTRL, and those of rooms.
+// parseRepairStream validates the stream name given to `cluster repair`. It accepts the control-plane streams (account CTRL)
+// and the streams of rooms.
 func parseRepairStream(word string) (string, error) {
 	room, ofRoom := strings.CutPrefix(word, bus.RoomStream(""))
 	if !ofRoom {
@@ -192,7 +193,7 @@ func parseRepairStream(word string) (string, error) {
 	return word, err
 }
 
-// runRoomRepair recreates the lost stream of a room, empty. It never modifies an existing stream.
+// runRoomRepair recreates a room's lost stream as an empty stream. It never modifies an existing stream.
 func runRoomRepair(ctx context.Context, a *app, id bus.RoomID, o clusterRepairOptions) error {
 	d, err := a.openDirect(ctx)
 	if err != nil {
@@ -264,8 +265,8 @@ func runClusterRepair(ctx context.Context, a *app, o clusterRepairOptions) error
 	return printRepair(a, *r)
 }
 
-// diagnoseFrozenStream queries the servers for whether a restart may fix a frozen stream. Without the sys seed it skips the
-// check, which the repair itself makes later.
+// diagnoseFrozenStream asks the servers whether a restart may fix a frozen stream, and records the answer in r. Without the
+// system account's seed it skips this check, which the repair itself makes later.
 func diagnoseFrozenStream(ctx context.Context, a *app, nc *nats.Conn, r *backup.Repair, sysSeed string) error {
 	reach, err := endpointsWithSysSeed(a, sysSeed)
 	if r.State != rescue.StreamFrozen || err != nil || !term.Exists(reach.SysSeed) {

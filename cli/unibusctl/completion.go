@@ -15,8 +15,8 @@ import (
 // does not answer.
 const completionTimeout = time.Second
 
-// completeNames completes the names of the users, rooms, hooks and nodes that the caller
-// may see. After any error there are none: a shell cannot show it.
+// completeNames returns shell completions for the names of users, rooms, webhooks and nodes that the caller may see. On error
+// it returns none, because a shell cannot display the error.
 func completeNames(ctx context.Context, a *app, command, noun string, before []string) []string {
 	ctx, cancel := context.WithTimeout(ctx, completionTimeout)
 	defer cancel()
@@ -44,8 +44,8 @@ func completeNames(ctx context.Context, a *app, command, noun string, before []s
 	return names
 }
 
-// userNames returns all unrevoked users for an admin, and the members of room for other callers. If a non-admin
-// listed all users, the audit log would record a denial.
+// userNames returns user handles for shell completion: all unrevoked users for an admin, and the members of room for anyone
+// else. If a non-admin listed all users, the audit log would record a denial.
 func userNames(ctx context.Context, a *app, b backend, room bus.RoomID) ([]string, error) {
 	if me, _ := b.Me(ctx); a.settings.direct || me.Role == bus.Admin {
 		users, err := b.AllUsers(ctx, bus.UserQuery{})

@@ -9,8 +9,8 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// parseTimeOrDuration parses a time, or a duration. A duration counts from now, into the future if
-// sign is 1 and into the past if it is -1.
+// parseTimeOrDuration parses s as an absolute time or as a duration relative to now. A duration lies in the future if sign is
+// 1, and in the past if sign is -1.
 func (a *app) parseTimeOrDuration(s string, sign int) (time.Time, error) {
 	if d, err := bus.ParseDuration(s); err == nil {
 		return a.Now().Add(time.Duration(sign) * d).UTC().Truncate(time.Millisecond), nil
@@ -22,10 +22,10 @@ func (a *app) parseTimeOrDuration(s string, sign int) (time.Time, error) {
 	return t, err
 }
 
-// parsePastTime parses a time, or how long ago it was.
+// parsePastTime parses s as an absolute time or as a duration before now.
 func (a *app) parsePastTime(s string) (time.Time, error) { return a.parseTimeOrDuration(s, -1) }
 
-// clusterNow returns the time by the clock of the cluster, as far as it is known.
+// clusterNow returns the current time on the cluster's clock: the local time plus the last known offset.
 func clusterNow(a *app) time.Time { return a.Now().Add(time.Duration(a.clockOffset.Load())) }
 
 // fetchClusterTime returns the cluster's current time. It first sends a request, whose response updates the clock offset.
@@ -80,7 +80,7 @@ func (d *deadline) resolveTime(ctx context.Context, a *app, b backend) (*time.Ti
 	return &at, nil
 }
 
-// remaining returns the deadline as a duration from now on, in whole seconds; 0: never.
+// remaining returns the time until the deadline, in whole seconds, or 0 if the deadline is "never".
 func (d *deadline) remaining(ctx context.Context, a *app, b backend) (time.Duration, error) {
 	switch {
 	case d.duration != 0:

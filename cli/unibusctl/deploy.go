@@ -58,7 +58,8 @@ func deployFlags(o *deploy.Options) []cli.Flag {
 	}
 }
 
-// deployNodesCommand adds flags and an action to a deploy command that works on what is already installed.
+// deployNodesCommand completes command with flags and an action that calls run. It is for deploy commands that act on files
+// already installed on the nodes.
 func deployNodesCommand(a *app, run func(context.Context, *term.Console, deploy.Options) error, command cli.Command) *cli.Command {
 	var o deploy.Options
 	command.Flags = deployFlags(&o)

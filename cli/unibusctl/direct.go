@@ -20,21 +20,21 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// directSyncTimeout bounds connecting and confirming that the view is current, unless --timeout is set. Without a quorum a
-// command fails after this time. The wait is extended while records are still arriving.
+// directSyncTimeout is the default limit for connecting with --direct and loading the current control-plane state. --timeout
+// overrides it. Without a quorum, a command fails after this time. The wait is extended while records are still arriving.
 const directSyncTimeout = 2200 * time.Millisecond
 
-// directBackend is the backend for --direct, the break-glass path. It connects to the live KV
-// itself, and needs a quorum and the ops seed, but no service. Like a service it waits
-// for every lease holder and writes to the audit.
+// directBackend is the backend for --direct, the operator's emergency access. It reads and writes the control-plane KV store
+// itself, so it needs a quorum and the ops seed but no running service. Like a service, it waits for all running services to
+// confirm each change, and writes to the audit log.
 type directBackend struct {
 	*admin.Live
 	app   *app
 	rooms *roomStorage
 }
 
-// openDirect connects to the live KV with the ops seed. The View that it returns
-// contains everything that was committed before the command started.
+// openDirect connects to the control-plane KV store with the ops seed. The returned backend's View contains everything that
+// was committed before the command started.
 func (a *app) openDirect(ctx context.Context) (*directBackend, error) {
 	if err := requireDirect(a); err != nil {
 		return nil, err
@@ -42,7 +42,7 @@ func (a *app) openDirect(ctx context.Context) (*directBackend, error) {
 	return a.openLive(ctx, liveOptions{dial: a.endpoints().DialOps})
 }
 
-// requireDirect returns the usage error of commands that need --direct.
+// requireDirect returns a usage error unless both --direct and the ops seed are set.
 func requireDirect(a *app) error {
 	if !a.settings.direct {
 		return &term.UsageError{Problem: "this command needs --direct", Next: a.Command + " --direct ..., on a node, with --ops-seed FILE"}
@@ -149,13 +149,13 @@ func (d *directBackend) HideMessage(ctx context.Context, id bus.RoomID, seq uint
 	return d.Live.HideMessage(ctx, id, seq)
 }
 
-// membershipBusSeedFile is the file with the key of membership for account BUS, where the
-// messages and files of rooms are stored.
+// membershipBusSeedFile is the name of the file with the membership service's seed for the NATS account BUS, which stores the
+// messages and files of rooms.
 const membershipBusSeedFile = "membership-bus.nk"
 
-// roomStorage creates and deletes the stored messages and files of rooms. The ops seed has no access to account BUS, so
-// this needs the membership seed in the same directory. Without that seed the command prints a warning, and a
-// membership service does the work when it reads the record.
+// roomStorage creates and deletes the stored messages and files of rooms for --direct commands. The ops seed has no access to
+// the NATS account BUS, so it uses the membership service's seed from the same directory. If that seed is missing, the command
+// prints a warning, and a membership service does the work when it sees the changed room record.
 type roomStorage struct {
 	app  *app
 	seed string
@@ -170,8 +170,8 @@ func (r *roomStorage) connect(ctx context.Context) (*nats.Conn, error) {
 	return dialMembership(r.app, r.seed)(ctx)
 }
 
-// withConn runs do with a connection to account BUS. If the seed is missing, it only prints left as a warning: the work
-// is left to a membership service.
+// withConn calls do with a connection to the NATS account BUS. If the seed is missing, it skips do and prints left, which
+// describes the work left to a membership service, as a warning.
 func (r *roomStorage) withConn(ctx context.Context, left string, do func(nc *nats.Conn) error) error {
 	nc, err := r.connect(ctx)
 	if err != nil {

@@ -93,7 +93,7 @@ func runDoctor(ctx context.Context, a *app, o doctor.Options, inventory string) 
 	return showDoctor(a, r, took, names)
 }
 
-// openLiveAt connects to the live KV of the cluster at reach, for doctor and for
+// openLiveAt connects to the control-plane KV store of the cluster at reach, using the ops seed. It is used by doctor and by
 // rollouts.
 func (a *app) openLiveAt(ctx context.Context, reach nodes.Reach) (*admin.Live, error) {
 	d, err := a.openLive(ctx, liveOptions{dial: reach.DialOps})
@@ -103,7 +103,7 @@ func (a *app) openLiveAt(ctx context.Context, reach nodes.Reach) (*admin.Live, e
 	return d.Live, nil
 }
 
-// printDoctorReport prints every check. It returns the exit code of the worst one.
+// printDoctorReport prints the result of every check. The returned error carries the exit code of the worst result.
 func printDoctorReport(a *app, r doctor.Report, took time.Duration) error {
 	worst, bad := r.Worst(), r.Failed()
 	if !a.JSON {

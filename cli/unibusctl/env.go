@@ -59,7 +59,8 @@ type clientSettings struct {
 	NKey        string `json:"nkey"`
 }
 
-// loadClientSettings takes the prefixes from the key file, so they follow a rotation.
+// loadClientSettings returns the settings that a standard NATS client needs to connect as the user. It derives the subject
+// prefixes from the key file, so that they stay correct after a key rotation.
 func loadClientSettings(a *app) (c clientSettings, err error) {
 	if a.settings.ca == "" {
 		return c, missingCAError()

@@ -89,8 +89,8 @@ func explainUsage(a *app, usage *term.UsageError, err error) error {
 	return err
 }
 
-// explainRefusedKey finds out whether the user is suspended. The API never says why it rejects a
-// key, but the NATS servers let a suspended user find out.
+// explainRefusedKey returns a more specific error for a key that the cluster has rejected, if possible. The API never says why
+// it rejects a key, but connecting to the NATS servers reveals whether the user is suspended.
 func explainRefusedKey(ctx context.Context, a *app) *bus.Error {
 	refused := bus.E(bus.Unauthenticated, "the cluster does not accept your key: it is suspended, revoked, expired or not registered")
 	id, err := readSigner(a.settings.identity)
@@ -139,7 +139,8 @@ func quorumError(health []nodes.Health) *bus.Error {
 	return bus.E(bus.Unavailable, "%s", noQuorumMessage(health)).WithHint("unibusctl status")
 }
 
-// durableHint returns a hint on how to get a durable room, if "room set ROOM --durable" would be refused.
+// durableHint returns advice on how to get a durable room. It suggests `room set ROOM --durable` unless that would be refused,
+// as it is for an encrypted room.
 func durableHint(ctx context.Context, a *app, room string) string {
 	switch {
 	case a.Command == term.Program+" room create":

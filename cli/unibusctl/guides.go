@@ -48,7 +48,7 @@ var guideTopics = map[string][]string{
 	"when-something-is-wrong": {"troubleshooting", "quorum"},
 }
 
-// showGuide returns a page of the manual of this version.
+// showGuide returns the embedded guide with the given name or alias, wrapped to width. ok is false if there is no such guide.
 func showGuide(name string, width int) (text string, ok bool) {
 	pages, err := guide.Pages(docs.Guides)
 	if err != nil {

@@ -35,7 +35,8 @@ type hookOptions struct {
 	expires *deadline
 }
 
-// lifetime returns how long the secret is valid: nil without --expires, and 0 if it never expires.
+// lifetime returns how long the webhook's secret should be valid. It returns nil if --expires was not given, and a pointer to
+// 0 for a secret that never expires.
 func (o hookOptions) lifetime(ctx context.Context, a *app, b backend) (*time.Duration, error) {
 	if o.expires == nil {
 		return nil, nil
@@ -301,18 +302,17 @@ func printSecret(a *app, made bus.HookCreated, header string) (err error) {
 	return err
 }
 
-// signedURL returns the URL for programs that sign. It contains no secret.
+// signedURL returns the webhook's URL for senders that sign their requests. Unlike url, it does not contain the secret.
 func signedURL(url string, made bus.HookCreated) string {
 	return strings.TrimSuffix(url, made.Secret) + string(made.Hook.Handle)
 }
 
-// bearerHeaderPrefix is the HTTP header for the secret of a hook, without the secret.
+// bearerHeaderPrefix is the start of the HTTP header that carries a webhook's secret.
 const bearerHeaderPrefix = "Authorization: Bearer "
 
-// hookURLAndCurl returns the URL that contains the secret of a hook, and a curl command
-// that sends the secret in a header instead. If there are several nodes, the command
-// tries them in turn, because the first one may be off. To read, the secret is never part of
-// the URL.
+// hookURLAndCurl returns a webhook's URL, which contains its secret, and a curl command that sends the secret in a header
+// instead. With several nodes the command tries each in turn, because the first may be down. For a read token, the URL never
+// contains the secret.
 func hookURLAndCurl(a *app, made bus.HookCreated, header string) (url, curl string) {
 	var urls []string
 	path, secret := "/hooks", "/"+made.Secret
@@ -341,8 +341,8 @@ func describeHookExpiry(t *time.Time) string {
 	return "until " + term.FormatTime(t)
 }
 
-// revokeExposedHooks revokes the hooks whose secret a revoked user has seen. After an error, the
-// change still lists the hooks that are not revoked.
+// revokeExposedHooks revokes the webhooks in c.Hooks, whose secrets a revoked user has seen, and returns the updated change.
+// On error, its Hooks field lists those that are not yet revoked.
 func revokeExposedHooks(ctx context.Context, b backend, c bus.Change) (bus.Change, error) {
 	for len(c.Hooks) > 0 {
 		h := c.Hooks[0]
@@ -357,8 +357,8 @@ func revokeExposedHooks(ctx context.Context, b backend, c bus.Change) (bus.Chang
 	return c, nil
 }
 
-// printExposedHooks prints the hooks through which a user can still post after losing access, and
-// the command that revokes them. With --json they are part of the change.
+// printExposedHooks prints the webhooks through which a user can still post after losing access, and the command that revokes
+// them. With --json it prints nothing, because the JSON output of the change includes them.
 func printExposedHooks(a *app, c bus.Change) {
 	if a.JSON || len(c.Hooks) == 0 {
 		return

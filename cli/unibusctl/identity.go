@@ -75,7 +75,7 @@ func identityConvertCommand(a *app) *cli.Command {
 	}
 }
 
-// makeIdentity writes a new seed to a file.
+// makeIdentity generates a user key, writes its seed to path, and returns the public key.
 func makeIdentity(a *app, path string, force bool) (bus.UserKey, error) {
 	pair, err := nkeys.CreatePairWithRand(nkeys.PrefixByteUser, a.rand)
 	if err != nil {

@@ -129,9 +129,8 @@ func formatJoinCommand(a *app, token, pin string) string {
 	return line
 }
 
-// caPin returns the fingerprint of the CA that join gets from the API, in the form of
-// openssl x509 -fingerprint -sha256 without colons. While the CA is being replaced, the
-// file has two, and only a node can say which one is in use.
+// caPin returns the SHA-256 fingerprint, in hex, of the CA that an invited user's join command will fetch from the API. During
+// a CA rotation the local CA file holds two certificates, so caPin asks a node which one is in use.
 func caPin(ctx context.Context, a *app) (string, error) {
 	file := a.settings.ca
 	if file == "" {

@@ -111,8 +111,8 @@ func signInAgain(ctx context.Context, a *app, j *join.Session, dryRun bool) erro
 	return runJoin(ctx, a, j)
 }
 
-// readInvite parses an invite. It can come from stdin, because every user of this machine
-// can see the arguments.
+// readInvite parses the invite token s, or reads it from stdin if s is "-". Stdin is safer, because every user of the machine
+// can see command-line arguments.
 func readInvite(a *app, s string) (string, error) {
 	if a.settings.direct {
 		return "", errJoinDirect
@@ -319,8 +319,8 @@ func runUserContext(ctx context.Context, a *app, o userContextOptions) error {
 	return nil
 }
 
-// loadContextUser returns a user, and checks that the seed file is theirs. A context named
-// after alice with the key of another user would act as that other user.
+// loadContextUser looks up the user named who, and checks that the --identity seed belongs to that user. Otherwise a nats CLI
+// context named after one user could act as another.
 func loadContextUser(ctx context.Context, a *app, who string) (u bus.UserDetail, err error) {
 	if who, err = parseUserName(who); err != nil {
 		return u, err

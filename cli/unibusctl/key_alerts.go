@@ -11,8 +11,8 @@ import (
 // alertRepeatInterval is the shortest time between two identical warnings about an encrypted room.
 const alertRepeatInterval = time.Minute
 
-// newAlertPrinter returns a function that prints the alerts of encrypted rooms, without repetitions. A member who joined
-// late gets the same alert for every earlier message.
+// newAlertPrinter returns a function that prints security warnings about encrypted rooms, suppressing repeats. Without that, a
+// member who joined late would get the same warning for every earlier message.
 func newAlertPrinter(a *app) func(client.Alert) {
 	var mu sync.Mutex
 	printedAt := map[string]time.Time{}

@@ -56,7 +56,7 @@ func parseInto[T any](to *T, parse func(string) (T, error)) valueParser {
 	}
 }
 
-// skipIfEmpty wraps a parser so that an empty value counts as an unset flag, as for filters.
+// skipIfEmpty wraps parse so that an empty value is ignored, as if the flag were not set. Filter flags use it.
 func skipIfEmpty(parse valueParser) valueParser {
 	return func(c *cli.Context, s string) error {
 		if s == "" {
@@ -118,8 +118,8 @@ func stringArg(to *string) valueParser { return parseInto(to, parseString) }
 
 func parseString(s string) (string, error) { return s, nil }
 
-// parseArgs parses the arguments of a command in their order. Those that the usage has in
-// brackets may be missing. The last parser gets all that follow, if the usage ends in "...".
+// parseArgs returns a Before hook that parses a command's positional arguments in order, one with each parser. Arguments that
+// ArgsUsage shows in brackets are optional. If ArgsUsage ends in "...", the last parser handles all remaining arguments.
 func parseArgs(parsers ...valueParser) cli.BeforeFunc {
 	return func(c *cli.Context) error {
 		usage := strings.Fields(c.Command.ArgsUsage)

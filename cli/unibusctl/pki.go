@@ -113,7 +113,7 @@ func runPKIInit(a *app, o pkiInitOptions) (err error) {
 	return printCertificates(&a.Console, term.OK, rows)
 }
 
-// readOptionalInventory reads an inventory. It returns an empty one without a file.
+// readOptionalInventory reads the inventory in file, or returns an empty inventory if file is "".
 func readOptionalInventory(file string) (*nodes.Inventory, error) {
 	if file == "" {
 		return &nodes.Inventory{}, nil
@@ -203,7 +203,7 @@ func pkiVerifyCommand(a *app) *cli.Command {
 	}
 }
 
-// formatPKIFinding formats a finding for the pki commands. Its fix is the next command to run.
+// formatPKIFinding formats a finding as "FILE: PROBLEM: FIX" for the pki commands, where FIX is the next command to run.
 func formatPKIFinding(f term.Finding) string {
 	return fmt.Sprintf("%s: %s: %s", f.File, f.Problem, f.Fix)
 }

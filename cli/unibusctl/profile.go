@@ -141,7 +141,7 @@ func runProfileSave(a *app, name string) error {
 	return nil
 }
 
-// checkAPIURLs refuses addresses that no command could use, so that a profile does not keep them.
+// checkAPIURLs returns an error if any of the comma-separated API URLs is unusable, so that it is not saved in a profile.
 func checkAPIURLs(urls string) error {
 	for _, raw := range nodes.SplitURLs(urls) {
 		if host := strings.TrimPrefix(raw, "https://"); host != raw && strings.Count(host, ":") > 1 && !strings.ContainsAny(host, "[@") {
@@ -151,11 +151,11 @@ func checkAPIURLs(urls string) error {
 	return nil
 }
 
-// profileOverrideVars lists the variables that have priority over a profile.
+// profileOverrideVars lists the environment variables that take precedence over a profile's settings.
 var profileOverrideVars = []string{"UNIBUS_PROFILE", "UNIBUS_API_URL", "UNIBUS_NATS_URL", "UNIBUS_CA", "UNIBUS_IDENTITY"}
 
-// printProfileStatus tells the user whether a profile is used from now on. If it is not, it
-// prints the command that changes this.
+// printProfileStatus tells the user whether later commands will use the named profile. If they will not, it prints the command
+// that fixes this.
 func printProfileStatus(a *app, name string) {
 	if set := filterSetEnvVars(a, profileOverrideVars); len(set) > 0 {
 		a.Infof("WARNING: %s have priority over profile %s: unset %s", strings.Join(set, ", "), name, strings.Join(set, " "))

@@ -34,7 +34,8 @@ func queueCommand(a *app) *cli.Command {
 	}
 }
 
-// queueConfigFlags returns the flags that queue create and queue set share. Only the help of create has defaults.
+// queueConfigFlags returns the flags that `queue create` and `queue set` share. showDefaults adds the default values to their
+// help, which only create wants.
 func queueConfigFlags(cfg *client.QueueConfig, showDefaults bool) []cli.Flag {
 	usage := func(text, byDefault string) string {
 		if showDefaults {
@@ -91,7 +92,7 @@ func queueArgs(room *bus.RoomID, name *string) cli.BeforeFunc {
 	return parseArgs(parseInto(room, bus.ParseRoomID), parseInto(name, bus.ParseQueueName))
 }
 
-// withQueue runs do with the state of the queue that open returns.
+// withQueue opens a room, calls open to get one of its queues, and calls do with the room and the queue's info.
 func withQueue(
 	ctx context.Context, a *app, room bus.RoomID, open func(context.Context, *client.Room) (*client.Queue, error),
 	do func(*client.Room, client.QueueInfo) error,

@@ -18,7 +18,8 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// defaultIdle ends a request for all responses: nothing tells the requester how many responders there are.
+// defaultIdle is how long a request for all responses waits for another one before it ends. It is needed because the requester
+// cannot know how many responders there are.
 const defaultIdle = time.Second
 
 func requestCommand(a *app) *cli.Command {

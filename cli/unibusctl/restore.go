@@ -228,9 +228,9 @@ func busSeedFlag(to *string) cli.Flag {
 // skipRoomDataHint is the hint for an operator who lacks the seed of account BUS.
 const skipRoomDataHint = "to leave them out: --without-messages --without-files"
 
-// findBusSeed returns the path of the membership seed for account BUS, which stores the messages and files of rooms.
-// That is given (--bus-seed) if set, or else the default file in the directory of beside. If the file is missing,
-// otherwise is the hint of the error.
+// findBusSeed returns the path of the membership service's seed for the NATS account BUS, which stores the messages and files
+// of rooms. It returns given, the value of --bus-seed, if that is set. Otherwise it looks for the default file in the same
+// directory as the file beside. If that is missing, it returns an error with the hint otherwise.
 func findBusSeed(given, beside, otherwise string) (string, error) {
 	if given != "" {
 		return given, nil
@@ -248,8 +248,8 @@ func findBusSeed(given, beside, otherwise string) (string, error) {
 	return file, nil
 }
 
-// dialMembership returns a function that connects with the key of a membership
-// service. systemd protects its seed, so the mode of the file is not checked.
+// dialMembership returns a function that connects to NATS with the membership service's seed file. It does not check the
+// file's mode, because systemd protects that seed.
 func dialMembership(a *app, seed string) func(context.Context) (*nats.Conn, error) {
 	return func(ctx context.Context) (*nats.Conn, error) {
 		return a.endpoints().Dial(ctx, seed, "_INBOX_membership")
@@ -305,8 +305,8 @@ func printRestore(a *app, v backup.Report) error {
 	return err
 }
 
-// warnOfWiderAccess lists the grants that --merge has kept although the backup revokes them. A job that keeps a
-// standby current must see this even with --quiet.
+// warnOfWiderAccess warns about the grants that `restore --merge` has kept although the backup revokes them. It prints even
+// with --quiet, so that a job which keeps a standby cluster current reports them.
 func warnOfWiderAccess(a *app, wider []rescue.WiderAccess) {
 	if len(wider) == 0 {
 		return

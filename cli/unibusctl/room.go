@@ -145,7 +145,7 @@ func readRetention(c *cli.Context, keep *bus.Retention) (err error) {
 	return keep.Validate()
 }
 
-// parseAge parses a duration, and returns it in seconds. 0 is no limit.
+// parseAge parses a duration and returns it in seconds. It accepts zero, which means no limit.
 func parseAge(s string) (int64, error) {
 	if d, err := time.ParseDuration(s); err == nil && d == 0 || s == "0d" {
 		return 0, nil
@@ -232,8 +232,8 @@ func runRoomList(ctx context.Context, a *app) error {
 		})
 }
 
-// visibleRooms returns all rooms to an admin and with --direct, and otherwise the caller's own.
-// invited are the invitations of the caller.
+// visibleRooms returns the rooms that the caller may list: all rooms for an admin or with --direct, and otherwise the caller's
+// own. invited holds the caller's pending room invitations.
 func visibleRooms(ctx context.Context, a *app, b backend) (rooms []bus.RoomInfo, invited []bus.RoomInvitation, err error) {
 	all, invited := a.settings.direct, []bus.RoomInvitation{}
 	if !all {

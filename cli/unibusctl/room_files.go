@@ -16,8 +16,8 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// withFiles runs a command on the files of a room. It is not available with --direct, because an
-// operator who is not a member must not read them.
+// withFiles calls do with a client for accessing a room's files as the --identity user. It fails with --direct, because an
+// operator who is not a member must not read the files.
 func withFiles(a *app, do func(m memberClient) error) error {
 	return withMemberClient(a, "files go over the API, as one of the room's members", do)
 }

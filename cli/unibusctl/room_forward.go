@@ -29,7 +29,7 @@ func forwarderFlags(a *app, s *messaging.ForwarderOptions, name string) []cli.Fl
 	}
 }
 
-// initWorker sets a unique worker ID and the timeout of the forwarder's command.
+// initWorker gives s a unique worker ID, and sets the timeout of its forwarder's command.
 func initWorker(a *app, s *messaging.ForwarderOptions, defaultTimeout time.Duration) error {
 	var random [4]byte
 	if _, err := io.ReadFull(a.rand, random[:]); err != nil {

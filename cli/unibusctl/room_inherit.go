@@ -85,8 +85,8 @@ func rekeyAdmitCommand(id bus.RoomID, user string) string {
 	return bus.Command("unibusctl room rekey %s --admit %s", id, user)
 }
 
-// inheritRooms gives the user's current key access to the encrypted rooms of the previous keys that
-// user rotate has saved. A failure does not stop the command, because a later command tries again.
+// inheritRooms gives the user's current key access to the encrypted rooms of their previous keys, whose seeds `user rotate`
+// has saved. It only warns on failure, because a later command tries again.
 func inheritRooms(ctx context.Context, a *app, m memberClient) {
 	path := a.settings.identity + previousSeedsSuffix
 	data, err := bus.ReadSecret(path)
@@ -124,7 +124,7 @@ func inheritRooms(ctx context.Context, a *app, m memberClient) {
 	}
 }
 
-// rotateKey replaces the key of a user, and says what happens to their encrypted rooms.
+// rotateKey replaces a user's key with the key to, and prints what happens to the user's encrypted rooms.
 func rotateKey(ctx context.Context, a *app, b backend, user string, to bus.UserKey) (done bus.Change, _ error) {
 	u, err := b.User(ctx, user)
 	if err != nil { // RotateUser returns a more specific error
@@ -153,7 +153,8 @@ func rotateKey(ctx context.Context, a *app, b backend, user string, to bus.UserK
 	return change, err
 }
 
-// rotateContexts updates the contexts of the nats CLI on this machine, whose prefixes contain the old key.
+// rotateContexts updates this machine's nats CLI contexts after a key rotation, because their subject prefixes contain the old
+// key.
 func rotateContexts(a *app, from, to bus.UserKey) {
 	if from == to { // a repeated rotation
 		return
@@ -167,7 +168,7 @@ func rotateContexts(a *app, from, to bus.UserKey) {
 	}
 }
 
-// rotateOwnKey is rotateKey for the user of --identity, whose old seed is available locally.
+// rotateOwnKey is like rotateKey, but for the --identity user, whose old seed is available locally.
 func rotateOwnKey(ctx context.Context, a *app, api *client.Client, own *sig.Identity, to bus.UserKey) (bus.Change, error) {
 	mine, err := api.AllRooms(ctx, bus.RoomQuery{})
 	if err != nil {
@@ -199,8 +200,8 @@ func rotateOwnKey(ctx context.Context, a *app, api *client.Client, own *sig.Iden
 	return change, err
 }
 
-// admitSuccessor returns signed admissions of the new key to the user's encrypted rooms. Without
-// them, an owner has to admit the new key.
+// admitSuccessor returns, for each of the user's encrypted rooms, a statement signed with the old key that admits the new key
+// to. Without it, a room owner has to admit the new key.
 func admitSuccessor(ctx context.Context, a *app, api *client.Client, own seal.Identity, to bus.UserKey) map[bus.RoomID][]byte {
 	k, err := newRoomKeys(a, api, own, trustFile(a))
 	if err != nil {
@@ -214,8 +215,8 @@ func admitSuccessor(ctx context.Context, a *app, api *client.Client, own seal.Id
 	return admissions
 }
 
-// savePreviousSeed copies the seed of the identity to the file from which inheritRooms reads it.
-// forget undoes that.
+// savePreviousSeed adds the identity's current seed to its file of previous seeds, which inheritRooms reads after a key
+// rotation. Calling forget undoes this.
 func savePreviousSeed(a *app) (forget func(), err error) {
 	path := a.settings.identity + previousSeedsSuffix
 	nothing := func() {}

@@ -21,8 +21,8 @@ import (
 // because it needs the same protection.
 const trustSuffix = ".trust"
 
-// trustFile returns the file of --trust, or else the one next to the identity. The
-// trust file of a profile counts only together with the identity of that profile.
+// trustFile returns the path of the file with the identity's pinned keys: the value of --trust, or else a file next to the
+// identity. A profile's trust file is used only together with that profile's identity.
 func trustFile(a *app) string {
 	if from := a.settingSource("trust"); from != a.settingSource("identity") && strings.HasPrefix(from, "profile ") {
 		return a.settings.identity + trustSuffix
@@ -30,7 +30,7 @@ func trustFile(a *app) string {
 	return cmp.Or(a.settings.trust, a.settings.identity+trustSuffix)
 }
 
-// newRoomKeys returns the encryption keys of an identity. It prints their alerts to stderr.
+// newRoomKeys returns the manager of an identity's keys for encrypted rooms. It prints security warnings to stderr.
 func newRoomKeys(a *app, api *client.Client, id seal.Identity, trust string) (*client.Keys, error) {
 	return client.NewKeys(client.KeysConfig{
 		API: api, Identity: id, Trust: client.FileTrust(trust), Now: a.Now,
@@ -53,7 +53,8 @@ func newMemberClient(a *app, api *client.Client) (m memberClient, err error) {
 	return m, err
 }
 
-// withMemberClient runs do as the --identity user. With --direct it returns a usage error, which why explains.
+// withMemberClient calls do with a client that acts as the --identity user. With --direct it instead returns a usage error
+// that gives why as the reason.
 func withMemberClient(a *app, why string, do func(m memberClient) error) error {
 	if a.settings.direct {
 		return &term.UsageError{Problem: why + ": leave --direct out", Next: a.Command}
@@ -70,8 +71,8 @@ func withMemberClient(a *app, why string, do func(m memberClient) error) error {
 	return do(m)
 }
 
-// withKeys runs a command that needs the encryption keys of --identity. It first
-// publishes their public half, so that others can admit the user.
+// withKeys calls do with the --identity user's keys for encrypted rooms. It first publishes the user's public encryption key,
+// so that others can admit the user to such rooms.
 func withKeys(ctx context.Context, a *app, do func(ctx context.Context, k *client.Keys, api *client.Client) error) error {
 	return withMemberClient(a, "keys belong to members, and go over the API", func(m memberClient) error {
 		ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
@@ -130,7 +131,8 @@ func roomRekeyCommand(a *app) *cli.Command {
 	}
 }
 
-// resolveAdmission parses USER[:ROLE]. The default is the role that the user has as a member.
+// resolveAdmission parses USER[:ROLE] into an admission to the encrypted room id. If ROLE is omitted, it uses the user's
+// current role in the room.
 func resolveAdmission(ctx context.Context, k *client.Keys, api *client.Client, id bus.RoomID, s string) (client.Admission, error) {
 	name, roleName, given := strings.Cut(s, ":")
 	user, err := k.Resolve(ctx, name)
@@ -370,7 +372,7 @@ func roomAppointCommand(a *app) *cli.Command {
 	}
 }
 
-// withKeysForUser is withKeys for commands about a user, who is named by handle or key.
+// withKeysForUser is like withKeys, but also resolves name, a handle or key, and passes that user's key to do.
 func withKeysForUser(ctx context.Context, a *app, name string, do func(ctx context.Context, k *client.Keys, user bus.UserKey) error) error {
 	return withKeys(ctx, a, func(ctx context.Context, k *client.Keys, _ *client.Client) error {
 		user, err := k.Resolve(ctx, name)

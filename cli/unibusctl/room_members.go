@@ -62,7 +62,8 @@ func roomAddCommand(a *app) *cli.Command {
 	}
 }
 
-// warnIfPermanent warns that --expires has had no effect, because it never lowers a permanent role.
+// warnIfPermanent warns that --expires had no effect if the user's membership in the room is permanent. --expires never
+// shortens a permanent role.
 func warnIfPermanent(ctx context.Context, a *app, b backend, id bus.RoomID, user string) {
 	members, _ := b.Members(ctx, id, false) // the change has succeeded
 	if has := currentGrant(members, user); has.Role != "" && has.ExpiresAt == nil {
@@ -71,8 +72,8 @@ func warnIfPermanent(ctx context.Context, a *app, b backend, id bus.RoomID, user
 	}
 }
 
-// buildMemberGrant returns the request that gives a user a role in a room. Without a role on
-// the command line, members and invited users keep theirs.
+// buildMemberGrant returns the grant that `room add` requests for a user. If the command line names no role, an existing
+// member or invited user keeps their current role.
 func buildMemberGrant(ctx context.Context, a *app, b backend, user string, o roomAddOptions) (grant bus.MemberGrant, err error) {
 	if grant.Role = o.role; o.expires != nil {
 		grant.ExpiresAt, err = o.expires.resolveTime(ctx, a, b)
@@ -145,8 +146,8 @@ func removeMember(ctx context.Context, a *app, b backend, id bus.RoomID, user st
 	return b.RemoveMember(ctx, id, user)
 }
 
-// changeMembers applies do to each user. It changes nothing if any user is unknown, and continues after a change that
-// is committed but unconfirmed.
+// changeMembers calls do for each user, to change their membership in room id. It changes nothing if any user is unknown. It
+// continues after a change that was saved but not confirmed by all nodes.
 func changeMembers(
 	parent context.Context, a *app, id bus.RoomID, users []string,
 	do func(ctx context.Context, b backend, user string) (bus.Change, error),
@@ -193,7 +194,8 @@ func memberMatches(m bus.MemberInfo, user string) bool {
 	return string(m.Handle) == user || m.SignPub.NKey() == user || m.SignPub.Hex() == user
 }
 
-// memberStatus is effectiveStatus for a member.
+// memberStatus returns the user status to display for a room member. An active user whose access has expired is shown as
+// "expired".
 func memberStatus(m bus.MemberInfo) string {
 	if m.UserStatus == bus.Active && m.Expired {
 		return statusExpired
@@ -247,8 +249,7 @@ func checkUsersExist(ctx context.Context, a *app, b backend, id bus.RoomID, user
 	return nil
 }
 
-// addSwappedArgsHint adds a hint to the error about a missing room if ROOM and USER are in the
-// wrong order.
+// addSwappedArgsHint adds a hint to err, an error about a missing room, if the ROOM and USER arguments appear to be swapped.
 func addSwappedArgsHint(ctx context.Context, a *app, b backend, id bus.RoomID, user string, err error) error {
 	room, not := bus.ParseRoomID(user)
 	e := new(bus.Error)
@@ -261,8 +262,8 @@ func addSwappedArgsHint(ctx context.Context, a *app, b backend, id bus.RoomID, u
 	return e.WithHint("%s %s %s: the room comes first", bus.ShellLiteral(a.Command), room, id)
 }
 
-// requireAPI returns a usage error with --direct, for commands that act for the caller
-// alone and so need the API.
+// requireAPI returns a usage error if --direct is set. It guards commands that act on the caller's own behalf and so need the
+// API.
 func requireAPI(a *app) error {
 	if a.settings.direct {
 		return &term.UsageError{Problem: "this command acts for you, over the API: leave --direct out", Next: a.Command}
@@ -322,8 +323,8 @@ func acceptRoom(ctx context.Context, a *app, b *client.Client, id bus.RoomID) (b
 	return change, err
 }
 
-// setAutoAccept parses a comma list. Each name means the user with that handle if there is one,
-// and otherwise a room.
+// setAutoAccept sets the users and rooms whose invitations the caller accepts automatically. names is a comma-separated list.
+// A name without a "user:" or "room:" prefix refers to the user with that handle if there is one, and otherwise to a room.
 func setAutoAccept(ctx context.Context, a *app, b *client.Client, names string) (bus.Change, error) {
 	var users, notes []string
 	var rooms []bus.RoomID

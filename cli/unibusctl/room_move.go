@@ -30,8 +30,8 @@ func roomMoveCommand(a *app) *cli.Command {
 	}
 }
 
-// grantAfterMove returns a member's grant in the new room, or the reason why they are skipped. Roles that depend on a group
-// or another room are not copied, because the copy would outlive its source.
+// grantAfterMove returns the grant that member m should get in the destination of `room move`, or the reason why m is skipped.
+// Roles that depend on a group or another room are not copied, because the copy would outlive its source.
 func grantAfterMove(m bus.MemberInfo) (grant bus.MemberGrant, skipReason string) {
 	switch {
 	case m.Hook != "":
@@ -48,14 +48,15 @@ func grantAfterMove(m bus.MemberInfo) (grant bus.MemberGrant, skipReason string)
 	return bus.MemberGrant{Role: m.Role, ExpiresAt: m.ExpiresAt}, ""
 }
 
-// roomMove is the state of both rooms before a move. Their Members include invited and former ones.
+// roomMove holds the source and destination rooms of `room move`, as they were before the move. Their Members include invited
+// and former members.
 type roomMove struct {
 	from, to bus.RoomDetail
 	caller   bus.UserInfo // the user who moves the room; zero with --direct
 }
 
-// runRoomMove copies the members and announces the move. The announcement comes last, so that
-// everybody who reads it is already in the new room.
+// runRoomMove copies the members of room from to room to, and then announces the move in the old room. The announcement comes
+// last, so that everyone who reads it is already in the new room.
 func runRoomMove(ctx context.Context, a *app, from, to bus.RoomID) error {
 	if from == to {
 		return term.Usagef("ROOM and NEW are the same room")
@@ -132,7 +133,7 @@ func (v roomMove) memberGrant(m bus.MemberInfo, direct bool) (grant bus.MemberGr
 	return bus.MemberGrant{}, fmt.Sprintf("%s is not taken along: %s", m.DisplayName(), skipReason)
 }
 
-// coversGrant reports whether a member has, or is invited to, at least that role for at least as long.
+// coversGrant reports whether m's membership or invitation already gives at least grant's role for at least as long.
 func coversGrant(m bus.MemberInfo, grant bus.MemberGrant) bool {
 	switch {
 	case m.Status != bus.Present && m.Status != bus.Invited:
@@ -143,7 +144,7 @@ func coversGrant(m bus.MemberInfo, grant bus.MemberGrant) bool {
 	return m.Afterwards.Rank() >= grant.Role.Rank()
 }
 
-// uncopiedSettings describes the settings in which the new room differs.
+// uncopiedSettings describes the old room's settings that the new room does not share, since a move does not copy them.
 func (v roomMove) uncopiedSettings() (out []string) {
 	switch {
 	case v.from.Retention == nil:

@@ -110,8 +110,8 @@ func roomPagerCommand(a *app) *cli.Command {
 	}
 }
 
-// configure takes each setting from its flag, or else from the file of --env-file. With that flag the environment
-// counts after the file, because a systemd unit has its defaults there.
+// configure reads each pager setting from its flag, or else from the --env-file. If --env-file is given, the environment is a
+// last fallback, because a systemd unit keeps its defaults there.
 func (p *pagerCommand) configure(a *app, c *cli.Context) error {
 	file, err := readEnvFile(a, p.envFile)
 	if err != nil {
@@ -215,7 +215,7 @@ func parseWait(s string) (time.Duration, error) {
 	return wait, nil
 }
 
-// minimumParser returns a parser for the whole numbers from least on.
+// minimumParser returns a parser that accepts integers greater than or equal to least.
 func minimumParser(flag string, least int) func(string) (int, error) {
 	return func(s string) (int, error) {
 		n, err := strconv.Atoi(s)

@@ -16,9 +16,9 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// settings are the values of the global flags. The first source that has a value wins:
-// flag, profile named by --profile, UNIBUS_ variable, selected profile, variable of
-// the nats CLI, default.
+// settings holds the values of the global flags. Each is taken from the first of these sources that has a value: the flag, the
+// profile named by --profile, a UNIBUS_ environment variable, the selected profile, a nats CLI environment variable, the
+// default.
 type settings struct {
 	direct   bool
 	natsURL  string // comma-separated URLs
@@ -39,8 +39,8 @@ type settingOrigin struct {
 	From  string `json:"from"` // "flag --x", "env X", "profile X" or "default"
 }
 
-// globalSetting describes one global flag. Its name, variables and default are defined
-// nowhere else. A secret is in a file, and the setting is the path of that file.
+// globalSetting is the single definition of a global flag: its name, environment variables and default. A setting never holds
+// a secret itself, only the path of a file that contains it.
 type globalSetting struct {
 	name, alias  string
 	env          []string
@@ -138,8 +138,7 @@ func globalFlags(a *app) []cli.Flag {
 	return flags
 }
 
-// configure takes each setting from its first source. The error about an invalid value
-// names that source.
+// configure resolves each global setting from its highest-priority source. An error about an invalid value names that source.
 func (a *app) configure(c *cli.Context) error {
 	if err := openProfile(a, c.String("profile")); err != nil {
 		return err
@@ -181,7 +180,8 @@ func warnIfSSOExpiresSoon(a *app, p client.Profile) {
 	a.Infof("WARNING: your access ends at %s%s: run unibusctl join", term.FormatTime(&s.Ends), why)
 }
 
-// openProfile reads the profile. The commands join, profile and version work without one.
+// openProfile loads the named profile, or the selected one, into a.settings. It ignores errors for the commands join, profile
+// and version, which work without a profile.
 func openProfile(a *app, name string) (err error) {
 	a.settings.profile, err = client.OpenProfile(a.Getenv, name)
 	if words := strings.Fields(a.Command); len(words) > 1 && (words[1] == "join" || words[1] == "profile" || words[1] == "version") {
@@ -190,10 +190,9 @@ func openProfile(a *app, name string) (err error) {
 	return err
 }
 
-// findOrigin returns the value of a setting and its source. The profile has priority
-// over the variables of other programs, which may be set for another cluster. With
-// --profile no variable counts: it could send the command to another cluster, or under
-// another identity.
+// findOrigin returns a setting's value and where it came from. The profile takes precedence over other programs' environment
+// variables, which may be set for another cluster. If --profile is given, environment variables are ignored for the settings
+// that a profile has, because they could redirect the command to another cluster or identity.
 func findOrigin(a *app, c *cli.Context, g globalSetting) settingOrigin {
 	if c.IsSet(g.name) {
 		return settingOrigin{g.name, fmt.Sprint(c.Value(g.name)), "flag --" + g.name}
@@ -221,7 +220,7 @@ func findOrigin(a *app, c *cli.Context, g globalSetting) settingOrigin {
 	return settingOrigin{g.name, g.defaultValue, "default"}
 }
 
-// settingSource returns the source of a setting's value, as in origin.From.
+// settingSource returns where the named setting's value came from, in the form of settingOrigin.From.
 func (a *app) settingSource(name string) string {
 	for _, o := range a.settings.origins {
 		if o.Name == name {
@@ -284,8 +283,7 @@ var natsContextOverrideVars = []string{
 	"NATS_URL", "NATS_CA", "NATS_USER", "NATS_PASSWORD", "NATS_TOKEN", "NATS_CREDS", "NATS_NKEY", "NATS_JWT", "NATS_SEED", "NATS_CERT", "NATS_KEY", "NATS_SOCKS_PROXY", "NATS_CONTEXT",
 }
 
-// warnIfNATSVarsSet warns about variables of other programs that the nats CLI prefers to a
-// context.
+// warnIfNATSVarsSet warns if any environment variable is set that would override a nats CLI context.
 func warnIfNATSVarsSet(a *app) {
 	if set := filterSetEnvVars(a, natsContextOverrideVars); len(set) > 0 {
 		a.Infof("WARNING: the nats CLI prefers %s to its contexts: unset %s", strings.Join(set, ", "), strings.Join(set, " "))

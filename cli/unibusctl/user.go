@@ -190,7 +190,7 @@ func effectiveStatus(a *app, u bus.UserInfo) string {
 	return string(u.Status)
 }
 
-// formatRole returns the role of a user, or the name of its hook.
+// formatRole returns a user's role for display, or "hook NAME" if the user represents a webhook.
 func formatRole(u bus.UserInfo) string {
 	if u.Hook != "" {
 		return "hook " + u.Hook
@@ -285,7 +285,7 @@ func formatQuotaUsage(s bus.QuotaUsage, shift int, unit string) string {
 	return strings.TrimSpace(fmt.Sprintf("%d of %d %s", s.Used>>shift, s.Limit>>shift, unit))
 }
 
-// userChangeCommand adds the USER argument and an action that calls change to a command without flags.
+// userChangeCommand completes command, which has no flags, with a USER argument and an action that calls change for that user.
 func userChangeCommand(
 	a *app, change func(b backend, ctx context.Context, user string) (bus.Change, error), command cli.Command,
 ) *cli.Command {
@@ -368,8 +368,8 @@ func planRevoke(ctx context.Context, a *app, b backend, o userRevokeOptions) err
 		effectiveStatus(a, u.UserInfo)), append(describeMemberships(u), hooks...)...)
 }
 
-// describeExposedHooks lists the hooks whose secret a user knows, for --dry-run. revoke reports
-// whether the real run ends them.
+// describeExposedHooks describes, for --dry-run, what happens to each webhook whose secret u knows. revoke says whether the
+// real run would revoke those webhooks.
 func describeExposedHooks(ctx context.Context, b backend, u bus.UserDetail, revoke bool) (out []string, err error) {
 	hooks, err := b.Hooks(ctx, bus.HookQuery{SeenBy: u.NKey})
 	for _, h := range hooks {
@@ -388,7 +388,7 @@ func describeExposedHooks(ctx context.Context, b backend, u bus.UserDetail, revo
 }
 
 // printAccessLossImpact prints the invites, invitations, auto-approvals and ownerless rooms that are affected when a user
-// loses access or a role. With --json they are part of the change.
+// loses access or a role. With --json it prints nothing, because the JSON output of the change includes them.
 func printAccessLossImpact(a *app, c bus.Change) {
 	if a.JSON || c.Remains == nil {
 		return

@@ -15,7 +15,7 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// maxUnfoldedAlerts is how many alerts of a group get rows of their own at a terminal.
+// maxUnfoldedAlerts is the largest group of similar alerts that a terminal shows as individual rows.
 const maxUnfoldedAlerts = 3
 
 // alertInfo is the JSON of an alert.
@@ -40,7 +40,8 @@ type alertInfo struct {
 	level alerts.Severity
 }
 
-// describeAlerts returns the alerts of some rooms: those that need a response first, and then by severity and age.
+// describeAlerts converts the open alerts of several rooms for output. It sorts those that need a response first, and then by
+// severity and age.
 func describeAlerts(open map[bus.RoomID][]alerts.Alert, now time.Time) []alertInfo {
 	all := []alertInfo{}
 	for room, these := range open {
@@ -63,7 +64,7 @@ func describeAlerts(open map[bus.RoomID][]alerts.Alert, now time.Time) []alertIn
 	return all
 }
 
-// headline returns the name, place and summary of an alert.
+// headline returns a one-line description of the alert: its name, the affected host or pod, and its summary.
 func (i alertInfo) headline() string {
 	text := i.Name
 	if i.Where != "" {
@@ -95,7 +96,8 @@ func printAlertRows(a *app, doc any, all []alertInfo) error {
 		})
 }
 
-// foldAlerts replaces each large group by one entry with the group's ID. Its alerts have the same status and responder.
+// foldAlerts replaces each large group of alerts with a single entry that has the group's ID. It groups only alerts with the
+// same room, group ID, status and responding user.
 func foldAlerts(all []alertInfo) (out []alertInfo) {
 	key := func(i alertInfo) string { return fmt.Sprint(i.Room, " ", i.GroupID, " ", i.Status, " ", i.By) }
 	groups := map[string][]alertInfo{}
@@ -139,7 +141,8 @@ func showAlerts(a *app, all []alertInfo) error {
 	return err
 }
 
-// describeTimeLeft is empty after until, when an acknowledgement lasts only because the alert is not reported any more.
+// describeTimeLeft returns a suffix such as ", 5m left" for an acknowledgement or snooze that ends at until. It returns ""
+// once that time has passed; an acknowledgement then lasts only because the alert is no longer being reported.
 func describeTimeLeft(a *app, until time.Time) string {
 	if left := until.Sub(clusterNow(a)); left > 0 {
 		return ", " + term.FormatDuration(max(left.Round(time.Minute), time.Minute)) + " left"
@@ -182,7 +185,7 @@ func showAlertDetails(a *app, all []alertInfo) error {
 	return nil
 }
 
-// printAlertChange prints the alerts that an action of the user act.By has covered.
+// printAlertChange prints the alerts that act has affected, in their state after the action.
 func printAlertChange(a *app, room bus.RoomID, act alerts.Action, change messaging.AlertChange) error {
 	now, after := clusterNow(a), make([]alerts.Alert, len(change.Alerts))
 	for n, one := range change.Alerts {

@@ -13,8 +13,8 @@ import (
 // The view_*.go files format output for terminals. The stable formats for pipes and --json are defined next to each
 // command.
 
-// changeRewrites rewrite Change.What for terminals; the field itself cannot be reworded, because scripts parse it.
-// The first matching pattern wins, and text after the match is kept.
+// changeRewrites lists the patterns that reword bus.Change.What for display in a terminal. The field itself cannot be
+// reworded, because scripts parse it. The first matching pattern wins, and text after the match is kept.
 var changeRewrites = []struct {
 	what     *regexp.Regexp
 	sentence string
@@ -51,11 +51,11 @@ var changeRewrites = []struct {
 	{regexp.MustCompile(`^already_\w+:?`), "No change:"},
 }
 
-// pastTenseVerbPattern matches the verbs with which the other results begin. Only they get a capital letter,
-// because a handle must keep its spelling.
+// pastTenseVerbPattern matches the first word of those change descriptions that may be capitalized. Others may start with a
+// handle, which must keep its spelling.
 var pastTenseVerbPattern = regexp.MustCompile(`^(suspended|revoked|archived|purged|the) `)
 
-// describeChange returns what a change did, in plain words.
+// describeChange rewords what, the value of bus.Change.What, as a sentence for a terminal.
 func describeChange(what string) string {
 	for _, s := range changeRewrites {
 		if m := s.what.FindStringSubmatchIndex(what); m != nil {
@@ -68,7 +68,7 @@ func describeChange(what string) string {
 	return what
 }
 
-// printChange prints a change that is confirmed.
+// printChange prints the result of a change that the cluster has confirmed.
 func printChange(a *app, c bus.Change) error {
 	if !a.IsPretty() {
 		return a.Printf("%s", formatChangeLine(c))
@@ -97,8 +97,8 @@ func printChange(a *app, c bus.Change) error {
 	return a.PrintWrapped("%s.", details)
 }
 
-// confirmationNote describes how many nodes have confirmed a change. The other nodes fail closed until they have applied
-// it.
+// confirmationNote returns a note that says how many nodes have confirmed a change, and reports whether all have. The
+// remaining nodes deny access until they have applied the change.
 func confirmationNote(c bus.Change) (note string, all bool) {
 	var confirmed, total int
 	if _, err := fmt.Sscanf(c.Callouts, "%d/%d", &confirmed, &total); err != nil || confirmed == 0 {
@@ -122,7 +122,8 @@ func describeNewRoom(r bus.NewRoom) string {
 	return s
 }
 
-// labelForOutput returns the glossary term at a terminal, and otherwise the released term on which scripts rely.
+// labelForOutput chooses between two names for the same thing. It returns glossary, the current term, at a terminal, and
+// otherwise released, the older term on which scripts rely.
 func labelForOutput(a *app, released, glossary string) string {
 	if a.IsPretty() {
 		return glossary

@@ -97,13 +97,13 @@ func problemsOf(n nodeView, now time.Time) (problems []bus.NodeFault) {
 	return append([]bus.NodeFault{own}, problems...)
 }
 
-// lacksQuorum reports whether no node serves because too few of them run.
+// lacksQuorum reports whether no node is ready because fewer than a quorum of nodes are running.
 func lacksQuorum(health []nodes.Health) bool {
 	return nodes.CountReady(health) == 0 && tooFewNodesRunning(health)
 }
 
-// tooFewNodesRunning reports whether some nodes respond, but fewer than a quorum. They serve until
-// their leases expire.
+// tooFewNodesRunning reports whether at least one node responds, but fewer than a quorum do. Such nodes may still report that
+// they are ready, until their leases expire.
 func tooFewNodesRunning(health []nodes.Health) bool {
 	running := countReached(health)
 	return running > 0 && running < quorum && len(health) >= stream.Replicas
@@ -122,7 +122,7 @@ func noQuorumMessage(health []nodes.Health) string {
 	return fmt.Sprintf("no quorum: only %d of %d nodes is running, and %d are needed", countReached(health), len(health), quorum)
 }
 
-// nextStep returns the next command for nodes that are not ready. waited is true if cluster wait has already timed
+// nextStep returns the command to suggest when some nodes are not ready. waited is true if `cluster wait` has already timed
 // out.
 func nextStep(health []nodes.Health, waited bool) string {
 	const wait = "unibusctl cluster wait"
@@ -145,7 +145,7 @@ func startNodesHint(names string) string {
 	return "start " + names + ". On a machine that is up, see why it has stopped: systemctl status 'unibus-*'"
 }
 
-// checkAllServing returns the error of cluster status, or nil if all nodes serve.
+// checkAllServing returns nil if all nodes are ready, and otherwise the error that `cluster status` reports.
 func checkAllServing(health []nodes.Health) error {
 	ready := nodes.CountReady(health)
 	if ready == len(health) {
@@ -304,7 +304,7 @@ func showStreams(a *app, streams []nodes.StreamHealth) error {
 		})
 }
 
-// nameFromInventory names the nodes that do not answer, if there is an inventory with their addresses.
+// nameFromInventory fills in the names of the unreachable nodes in health, if an inventory file lists their addresses.
 func nameFromInventory(a *app, health []nodes.Health) {
 	inv, err := nodes.ReadInventory(cmp.Or(a.Getenv("UNIBUS_INVENTORY"), "nodes.env"))
 	if err != nil {

@@ -43,7 +43,7 @@ func showDoctor(a *app, r doctor.Report, took time.Duration, names map[string]st
 	return cmp.Or(err, error(&term.CheckResult{Code: int(r.Worst())}))
 }
 
-// downNodes returns the nodes on which nothing answers.
+// downNodes returns the nodes on which, according to the failed checks, neither the NATS server nor the API responds.
 func downNodes(failed []doctor.Check) (down []string) {
 	silent := map[string]int{}
 	for _, c := range failed {
@@ -84,7 +84,7 @@ func rankOfNode(name string) int {
 	return 0
 }
 
-// checkKind returns "bucket" for "bucket KV_UNIBUS_users".
+// checkKind returns the first word of a check's name, such as "bucket" for "bucket KV_UNIBUS_users".
 func checkKind(c doctor.Check) string {
 	kind, _, _ := strings.Cut(c.Name, " ")
 	return kind
@@ -107,7 +107,8 @@ func printDoctorAdvice(a *app, r doctor.Report) {
 	}
 }
 
-// doctorPhrases maps phrases in the details of checks, which pipes and the JSON output keep, to the glossary's words.
+// doctorPhrases rewords the details of doctor's checks for display in a terminal. Piped and JSON output keep the original
+// wording.
 var doctorPhrases = strings.NewReplacer(
 	"the state cannot be proven current", "cannot confirm that the control-plane state is current",
 	"takes no write", "accepts no writes",

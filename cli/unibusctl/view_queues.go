@@ -68,7 +68,8 @@ func printQueue(a *app, q client.QueueInfo) error {
 	return a.PrintFields(f)
 }
 
-// lostJobsWarningPeriod is how long after a loss the commands warn of it. The count stays.
+// lostJobsWarningPeriod is how long after a queue has lost jobs the commands keep warning about it. The count of lost jobs is
+// kept beyond that.
 const lostJobsWarningPeriod = 7 * 24 * time.Hour
 
 func warnOfLostJobs(a *app, q client.QueueInfo) {

@@ -154,7 +154,7 @@ func showHooks(a *app, hooks []bus.HookInfo) error {
 	return err
 }
 
-// showForwarders prints the forwarders, and returns the exit code of a check.
+// showForwarders prints the status of the forwarders. The returned error carries a Nagios exit code for that status.
 func showForwarders(a *app, all []bus.ForwardInfo) error {
 	count := map[string]int{}
 	err := showList(a, all, table.Row{"room", "name", "user", "status", "cursor", "worker"}, func(f bus.ForwardInfo) table.Row {

@@ -19,7 +19,7 @@ func showProfiles(a *app, profiles []client.Profile, selected string) error {
 	})
 }
 
-// showSettings prints the addresses, and the other settings that do not have their default.
+// showSettings prints the URL settings, and every other setting that is not at its default.
 func showSettings(a *app, settings []settingOrigin) error {
 	var f fieldList
 	for _, o := range settings {

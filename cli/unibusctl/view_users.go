@@ -15,8 +15,8 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// showList prints a table without the columns that are empty in every row. Without rows it prints
-// nothing, and the command prints a hint on stderr.
+// showList prints list as a table, omitting the columns that are empty in every row. For an empty list it prints nothing; the
+// caller prints a hint on stderr instead.
 func showList[T any](a *app, list []T, header table.Row, row func(T) table.Row) error {
 	if len(list) == 0 {
 		return nil
@@ -50,7 +50,7 @@ func (f *fieldList) add(name string, value any) {
 // ageOf returns how long ago something happened.
 func ageOf(a *app, t time.Time) string { return term.FormatDuration(clusterNow(a).Sub(t)) }
 
-// expiresIn returns when something expires, or "" if it does not.
+// expiresIn formats an expiry time relative to now, such as "in 5m" or "2h ago". It returns "" if t is nil.
 func expiresIn(a *app, t *time.Time) string {
 	switch {
 	case t == nil:
@@ -63,7 +63,7 @@ func expiresIn(a *app, t *time.Time) string {
 
 var nkeyPattern = regexp.MustCompile(`\bU[A-Z2-7]{55}\b`)
 
-// shortKey abbreviates an nkey to what tells users apart. It returns a handle unchanged.
+// shortKey abbreviates a user nkey to its first eight characters. It returns any other string, such as a handle, unchanged.
 func shortKey(s string) string {
 	if len(s) != 56 || s[0] != 'U' {
 		return s
@@ -150,7 +150,7 @@ func showConnections(a *app, list []bus.ConnectionInfo) error {
 	})
 }
 
-// showAccess prints the subjects of a user, with KEY in place of their key.
+// showAccess prints the subjects that a user may publish and subscribe to, with the user's key shown as KEY.
 func showAccess(a *app, x bus.AccessInfo) error {
 	var rows []table.Row
 	for i, r := range slices.Concat(x.Publish, x.Subscribe) {

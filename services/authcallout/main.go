@@ -38,8 +38,8 @@ var version = "devel" // set by the linker
 const (
 	exitUnavailable = 69
 	exitConfig      = 78
-	// authConnections is the number of connections for answers. A server handles
-	// the answers of one connection one after the other.
+	// authConnections is the number of NATS connections used for authorization responses. There are several because a
+	// server processes the responses on one connection sequentially.
 	authConnections = 2
 	inboxPrefix     = "_INBOX_authcallout"
 	authSeedFile    = "authcallout-auth.nk"
@@ -219,7 +219,8 @@ func logStartupError(log *slog.Logger, code int, err error) int {
 	return code
 }
 
-// loadKeys reads the current keys, and the second generation if there is one.
+// loadKeys reads the current issuer and curve keys from the credentials directory. It also reads the next pair (the
+// "-next" files), which exists while keys are being replaced.
 func loadKeys(c config) ([]callout.Keys, error) {
 	var keys []callout.Keys
 	for _, suffix := range []string{"", "-next"} {

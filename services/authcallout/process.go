@@ -52,8 +52,8 @@ type process struct {
 	lastNodeReport atomic.Pointer[time.Time] // when the last node health report arrived
 }
 
-// nodeReportTTL is how long a health report from this node's membership service stays valid. A new one arrives every two
-// seconds. Without a report only the lease decides.
+// nodeReportTTL is how long a health report from this node's membership service stays valid. A new one arrives every
+// two seconds. Without a valid report, the service responds to requests whenever it holds its lease.
 const nodeReportTTL = 10 * time.Second
 
 func newProcess(cfg config, log *slog.Logger, keys []callout.Keys) *process {
@@ -225,8 +225,8 @@ func (p *process) closeConnections() {
 	}
 }
 
-// serve handles requests until ctx ends. It then waits until no server can act on a response any more, and only then
-// flushes the audit log and releases the lease.
+// serve handles requests until ctx ends, and returns the exit code. On shutdown it first waits until no server can act
+// on an authorization response any more. Only then does it flush the audit log and release the lease.
 func (p *process) serve(ctx context.Context) int {
 	answering, stopAnswering := context.WithCancel(context.WithoutCancel(ctx))
 	deciding, stopDeciding := context.WithCancel(context.WithoutCancel(ctx))
@@ -367,8 +367,10 @@ func (p *process) verifyCallout(ctx context.Context) error {
 	return nil
 }
 
-// The first probe usually arrives. But next to an older release this instance handles it only after the standby delay,
-// and on a busy machine another instance may take it over. So the first pauses are short, and all fifty take 8 s.
+// maxProbes and maxProbeInterval bound the test connections with which verifyCallout checks the local server at
+// startup. The first probe usually reaches this instance. Retries are needed if another instance takes the request: one
+// of an older release has priority, and on a busy machine any may take over. The first pauses are short, and all fifty
+// probes take 8 s.
 const (
 	maxProbes        = 50
 	maxProbeInterval = 200 * time.Millisecond
@@ -377,11 +379,10 @@ const (
 // statusInterval is the interval at which the service reports to systemd.
 const statusInterval = 2 * time.Second
 
-// serverRetryInterval is the time between two attempts to reach the own server.
+// serverRetryInterval is the time between two attempts to reach the local nats-server.
 const serverRetryInterval = 100 * time.Millisecond
 
-// isListening reports whether the own server can send requests to this instance
-// now.
+// isListening reports whether the local nats-server can currently send authorization requests to this instance.
 func (p *process) isListening() bool {
 	for _, nc := range p.authConns {
 		if !nc.IsConnected() {
@@ -391,8 +392,9 @@ func (p *process) isListening() bool {
 	return p.service.Joined()
 }
 
-// probe connects once without a key and once with an unknown key. refused refers to the second attempt, because only
-// that request can arrive here.
+// probe tries to connect to the local server twice: without a key, and with the unregistered key pub. admitted reports
+// whether either attempt succeeded. refused reports whether the second attempt was denied; only that attempt can be
+// recognized when it reaches this service.
 func (p *process) probe(pub string, kp nkeys.KeyPair) (admitted, refused bool) {
 	common := []nats.Option{
 		nats.ClientTLSConfig(nil, p.rootCAs), nats.NoReconnect(), nats.Timeout(2 * time.Second),

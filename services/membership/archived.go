@@ -11,14 +11,14 @@ import (
 )
 
 const (
-	// archiveScanInterval is the interval at which a node looks for work with archived rooms.
+	// archiveScanInterval is how often a node checks for archived rooms that need to be shrunk or purged.
 	archiveScanInterval = 5 * time.Second
 	// archiveDrainDelay is how long after a room is archived messages may still be in flight to it.
 	archiveDrainDelay = 20 * time.Second
-	// archiveRemeasureInterval is the time after which a node measures an archived room again: its messages
-	// may expire.
+	// archiveRemeasureInterval is how often an archived room's size is measured again. The room can shrink further as
+	// its messages expire.
 	archiveRemeasureInterval = time.Hour
-	// archiveRetryDelay is the pause after a failure.
+	// archiveRetryDelay is how long to wait before retrying an archived room that could not be shrunk or purged.
 	archiveRetryDelay = 30 * time.Second
 )
 

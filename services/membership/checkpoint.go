@@ -19,14 +19,14 @@ import (
 const (
 	checkpointFile     = "newest.json"
 	checkpointInterval = 10 * time.Second
-	// idleCheckpointInterval is the checkpoint interval while only barriers are written. No access
-	// depends on barriers, so an idle cluster need not write more often.
+	// idleCheckpointInterval is how often the checkpoint is saved while the users stream receives only barriers, the
+	// writes with which services renew their leases. Barriers do not affect access, so an idle cluster need not save
+	// more often.
 	idleCheckpointInterval = 5 * time.Minute
 )
 
-// loadCheckpoint returns the stream position that this node had seen before it last stopped.
-// Without a directory or a readable file it returns the zero value; the other nodes may still have
-// theirs.
+// loadCheckpoint returns the position in the users stream that this node had reached before it last stopped. It returns
+// the zero value if dir is empty or the file cannot be read; the other nodes may still have their checkpoints.
 func loadCheckpoint(dir string, log *slog.Logger) (m lease.PersistedState) {
 	if dir == "" {
 		return m
@@ -41,7 +41,8 @@ func loadCheckpoint(dir string, log *slog.Logger) (m lease.PersistedState) {
 	return m
 }
 
-// saveCheckpoints periodically writes the newest position to disk until ctx ends.
+// saveCheckpoints periodically saves this node's position in the users stream, as returned by memory, to a file in dir.
+// It runs until ctx ends, and does nothing if dir is empty.
 func saveCheckpoints(ctx context.Context, dir string, log *slog.Logger, memory func() lease.PersistedState) {
 	if dir == "" {
 		return

@@ -178,8 +178,9 @@ func splitList(s string) []string {
 	return out
 }
 
-// parseAuthorities returns the names for which a request may be signed. Clients omit
-// the default port, so it is omitted here too.
+// parseAuthorities parses a comma-separated list of the HOST[:PORT] names for which clients may sign requests to this
+// node. If the list is empty, it returns the loopback names with the port of listen. It strips the default port 443,
+// because clients omit it.
 func parseAuthorities(s, listen string) ([]string, error) {
 	names := splitList(s)
 	if len(names) == 0 {
@@ -199,9 +200,9 @@ func parseAuthorities(s, listen string) ([]string, error) {
 	return names, nil
 }
 
-// requireLoopback returns an error if an address is not on loopback. Other machines must
-// not read metrics and profiles, and another machine must not answer for the node's
-// own server.
+// requireLoopback returns an error unless addr is a loopback address. It is applied to the admin listener, whose
+// metrics and profiles other machines must not read, and to the nats-server monitor, which no other machine must be
+// able to impersonate.
 func requireLoopback(what, addr string) error {
 	host, _, err := net.SplitHostPort(addr)
 	if ip := net.ParseIP(host); err != nil || ip == nil || !ip.IsLoopback() {

@@ -14,15 +14,15 @@ import (
 )
 
 const (
-	// keyPruneInterval is the average time between two searches for outdated keys.
+	// keyPruneInterval is the average time between two searches for room encryption keys that are no longer needed.
 	keyPruneInterval = time.Hour
 	// keyPruneTimeout limits the pruning of one room's keys. The next run continues.
 	keyPruneTimeout = time.Minute
 )
 
-// pruneRoomKeys removes the keys of encrypted rooms that nobody can use any more. Otherwise they would fill
-// their bucket after some years, and then no member could be added or removed. The first node with a lease
-// does this.
+// pruneRoomKeys periodically removes the keys of encrypted rooms that nobody can use any more, until ctx ends.
+// Otherwise the keys would fill their bucket after some years, and then no member could be added or removed. Only the
+// primary node does the work.
 func pruneRoomKeys(ctx context.Context, log *slog.Logger, p components) {
 	purged := map[bus.RoomID]bool{} // rooms without any keys left
 	for stream.Pause(ctx, keyPruneInterval/2+rand.N(keyPruneInterval)) == nil {
@@ -46,7 +46,8 @@ func pruneRoomKeys(ctx context.Context, log *slog.Logger, p components) {
 	}
 }
 
-// findOldestContent returns the oldest message or file of a room.
+// findOldestContent returns the time of a room's oldest stored message or file, and the encryption key generation
+// (epoch) of its oldest message.
 func findOldestContent(ctx context.Context, p components, room bus.Room) (out roomkeys.OldestContent, err error) {
 	if room.Durable {
 		m, err := history.FirstMessage(ctx, p.roomsConn, room.ID)

@@ -41,8 +41,8 @@ const hookWarningInterval = 10 * time.Second
 // forecastCheckInterval is how often a node checks whether the capacity forecast is due.
 const forecastCheckInterval = 30 * time.Second
 
-// shutdownGrace is more than the recorder (8 s), the audit log (4 s) and the release of the lease (1 s)
-// may take after the last request.
+// shutdownGrace is the time allowed for shutdown after the last HTTP request. It exceeds the combined time needed to
+// stop the recorder (8 s), flush the audit log (4 s) and release the lease (1 s).
 const shutdownGrace = 15 * time.Second
 
 // components holds the objects that exist as long as the process.
@@ -66,10 +66,10 @@ type components struct {
 	fatalErrs     chan error // errors that end the process
 }
 
-// serve runs the node until ctx ends. Then it stops in this order. It answers 503, so that load balancers
-// choose other nodes. It finishes the requests in flight. It stores the messages that the recorder has
-// received. It writes the rest of the audit log. At last it releases the lease, when no decision is made
-// any more.
+// serve runs the node until ctx ends, and returns the exit code. It shuts down in this order. First the health checks
+// return 503, so that load balancers choose other nodes. Then it finishes the requests in flight, stores the messages
+// that the recorder has received, and flushes the audit log. It releases the lease last, when no more access decisions
+// are being made.
 func serve(ctx context.Context, c config, log *slog.Logger, p components) int {
 	workCtx, stopWork := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopWork()
@@ -159,8 +159,8 @@ func stoppingNotification(c config) string {
 	return fmt.Sprintf("%s\nEXTEND_TIMEOUT_USEC=%d", daemon.SdNotifyStopping, timeout.Microseconds())
 }
 
-// bootstrap creates or verifies the buckets. It repeats that until it succeeds,
-// because the other nodes may start later. /healthz shows the current obstacle.
+// bootstrap creates or verifies the cluster's KV buckets. It retries until it succeeds, because the other nodes may
+// start later. Meanwhile /healthz shows what it is waiting for.
 func bootstrap(ctx context.Context, log *slog.Logger, p components) {
 	p.health.SetStartupStep("waiting for the cluster")
 	for ctx.Err() == nil {

@@ -32,8 +32,8 @@ const (
 	exitUsage = 64
 	exitIO    = 74
 
-	// storeTimeout makes a store command time out before systemd kills it, because systemd would
-	// then not start the server.
+	// storeTimeout limits a "unibus-membership store" command. It makes the command give up before systemd kills it, in
+	// which case systemd would not start nats-server.
 	storeTimeout = 4 * time.Minute
 )
 
@@ -92,8 +92,8 @@ func runStore(ctx context.Context, args []string, stderr io.Writer) int {
 	return 0
 }
 
-// refuseRoot refuses to run as root in a store that belongs to another user. The check, which runs
-// as that user, could not use the files that root creates.
+// refuseRoot returns an error if this process runs as root and the JetStream store in dir belongs to another user. The
+// regular store check runs as that user, and could not use files created by root.
 func refuseRoot(dir string) error {
 	info, err := os.Stat(filepath.Join(dir, "jetstream"))
 	if err != nil {

@@ -19,8 +19,8 @@ import (
 	"unibus.internal/services/membership/recorder"
 )
 
-// nodeRank returns the number of membership services with a lease whose name sorts before this one. Tasks
-// that need only one node run at rank 0.
+// nodeRank returns this node's zero-based position, by name, among the membership services that hold a lease. Tasks
+// that only one node should run are run by the node with rank 0.
 func nodeRank(view *lease.View) (turn int) {
 	for _, h := range view.Holders() {
 		if h.Service == "membership" && h.Instance < view.Instance() {
@@ -48,8 +48,8 @@ func runEvery(ctx context.Context, interval time.Duration, do func()) {
 	}
 }
 
-// runReconciler finishes interrupted rotations at random intervals, on the first node with
-// a lease. If two nodes do it at the same time, that does no harm.
+// runReconciler finishes interrupted rotations of user keys at random intervals, until ctx ends. Only the primary node
+// does the work, but it is harmless if two nodes do so at once.
 func runReconciler(ctx context.Context, log *slog.Logger, view *lease.View, store *change.Store) {
 	for stream.Pause(ctx, reconcileInterval+rand.N(reconcileInterval)) == nil {
 		if !isPrimary(view) {
@@ -63,12 +63,13 @@ func runReconciler(ctx context.Context, log *slog.Logger, view *lease.View, stor
 	}
 }
 
-// expiryStagger is how long a node waits for each lower-ranked node to record an expired membership.
+// expiryStagger is how long a node waits, per node ranked before it, before it records an expired membership itself.
+// The delay lets the primary node normally do the work alone.
 const expiryStagger = 2 * time.Second
 
-// expireMemberships records the expiry of each temporary membership, and confirms that the user has no
-// more access. The access itself has already ended. The primary node does this, and the others only if it
-// has not.
+// expireMemberships writes the expiry of each temporary membership to the control-plane state, and confirms that all
+// services have enforced it. This is bookkeeping: the user's access has already ended at the expiry time. The primary
+// node does it first, and the others step in only if it has not.
 func expireMemberships(ctx context.Context, log *slog.Logger, p components) {
 	live := admin.New(admin.Config{Conn: p.ctrlConn, View: p.view, Store: p.store, Audit: p.audit, Now: time.Now})
 	ends := membershipExpirer{log, live.ExpireMembership, map[access.ExpiredMembership]time.Time{}}
@@ -83,8 +84,8 @@ func expireMemberships(ctx context.Context, log *slog.Logger, p components) {
 	})
 }
 
-// membershipExpirer records expired temporary memberships, and retries those that are not confirmed yet.
-// It must track them itself, because the View returns each one only until its expiry is recorded.
+// membershipExpirer records expired temporary memberships, and retries until all services have confirmed each one. It
+// tracks the unconfirmed ones itself, because the View stops listing a membership once its expiry has been recorded.
 type membershipExpirer struct {
 	log         *slog.Logger
 	expire      func(context.Context, access.ExpiredMembership) (bus.Change, error)
@@ -127,9 +128,9 @@ func publishNotices(ctx context.Context, p components) {
 	})
 }
 
-// maintainBlobStore creates the store of files, gives it the settings of the cluster's level, and
-// removes the remains of interrupted uploads and deletions. The node serves without the
-// store; until it is there, requests for files get Unavailable.
+// maintainBlobStore creates the store for room files, and updates its settings when the cluster's storage level rises.
+// It also periodically removes the remains of interrupted uploads and deletions. The node serves even without the
+// store; file requests fail with bus.Unavailable until it exists.
 func maintainBlobStore(ctx context.Context, log *slog.Logger, p components) {
 	var (
 		storeLevel stream.Level // 0: the store is not there yet
@@ -167,8 +168,8 @@ func maintainBlobStore(ctx context.Context, log *slog.Logger, p components) {
 	})
 }
 
-// runWatchdog pings the watchdog while this loop runs, with or without a quorum. It also sets the status
-// text of `systemctl status`.
+// runWatchdog pings the systemd watchdog every two seconds until ctx ends, whether or not the node has a quorum. It
+// also sets the status text shown by `systemctl status`.
 func runWatchdog(ctx context.Context, health *api.Health) {
 	lastStatus := ""
 	runEvery(ctx, 2*time.Second, func() {

@@ -36,14 +36,15 @@ func (c config) serverAddress() string {
 	return u.Host
 }
 
-// publicServerAddress returns host:port under which clients reach the node's nats-server. The inventory
-// gives a node one public address for both of its ports.
+// publicServerAddress returns the host:port at which clients reach this node's nats-server. It combines the API's
+// public host with the NATS port, because the deployment inventory gives a node one public address for both.
 func (c config) publicServerAddress() string {
 	_, port, _ := net.SplitHostPort(c.serverAddress())
 	return net.JoinHostPort((&url.URL{Host: c.authorities[0]}).Hostname(), port)
 }
 
-// parseOrigins returns origins in the form in which browsers send them.
+// parseOrigins parses a comma-separated list of web origins, and normalizes each to the form that browsers send in the
+// Origin header.
 func parseOrigins(s string) ([]string, error) {
 	origins := splitList(s)
 	for i, text := range origins {

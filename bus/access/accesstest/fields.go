@@ -7,7 +7,8 @@ import (
 	"unibus.internal/bus"
 )
 
-// Fate says what an operation does with a field: Kept, Secret, or the reason why it drops the field.
+// Fate says what happens to a field when an operation, such as export or restore, copies its record. It is Kept, Secret, or
+// the reason why the field is dropped.
 type Fate string
 
 const (
@@ -31,7 +32,7 @@ const (
 	unaffected      Fate = "the operation does not copy this kind of record"
 )
 
-// Field is a field of a stored record, and its fate in each operation that copies records.
+// Field names a field of a stored record, and says whether each operation that copies records preserves it.
 type Field struct {
 	Name string // path from the record's type, such as Room.Retention.MaxBytes
 
@@ -40,13 +41,14 @@ type Field struct {
 	Restore Fate // backup, then restore: whole, with --merge, and with --room
 	Move    Fate // room move
 
-	// Rotation is user rotate. It leaves rooms and hooks as they are, so whoever reads a key in them must
-	// follow it to the person: see access.HeldSince. TestRotationKeepsFields in bus/change checks this column.
+	// Rotation is the field's fate when a user's key is replaced (user rotate). Rooms and hooks are not rewritten, so code
+	// that reads a key from them must resolve it to the user's current key: see access.HeldSince. TestRotationKeepsFields in
+	// bus/change checks this column.
 	Rotation Fate
 }
 
-// Fields classifies every field of the records about access. A new field needs a row here, and a value in
-// NewSamples. TestFieldsSurvive in test/operate then sends it through each operation that keeps it.
+// Fields lists every field of the access records, and what each copying operation does with it. A new field needs a row here,
+// and a value in NewSamples. TestFieldsSurvive in test/operate then checks it against each operation that keeps it.
 var Fields = []Field{
 	// name, export, import, restore, move, rotation
 	{"Room.V", Kept, Kept, Kept, droppedInternal, Kept},
@@ -168,7 +170,7 @@ func (f Field) Value(record any) (value reflect.Value, ok bool) {
 	return value, value.IsValid()
 }
 
-// fieldNames returns the names that Fields must have.
+// fieldNames returns the path of every record field, found by reflection. Fields must have a row for each.
 func fieldNames() (names []string) {
 	// Operations copy these as a whole. They look into every other struct of package bus.
 	whole := map[reflect.Type]bool{reflect.TypeFor[bus.EncryptionKey](): true, reflect.TypeFor[bus.Consent](): true}

@@ -28,10 +28,10 @@ func New(*testing.T) *Records {
 	}
 }
 
-// State returns the records as they are at T.
+// State returns a snapshot of the records, evaluated at time r.T.
 func (r *Records) State() access.State { return r.At(r.T, r.Level) }
 
-// Put stores a record at T. A State from before does not change.
+// Put stores a record with the timestamp r.T. States returned earlier are not affected.
 func (r *Records) Put(revision uint64, key string, value []byte) {
 	r.Table = r.Clone()
 	r.Table.Put(stream.Record{Key: key, Revision: revision, At: r.T, Value: value})
@@ -65,7 +65,7 @@ func Encode(t *testing.T, v any) []byte {
 	return b
 }
 
-// User returns an active member.
+// User returns the record of an active, non-admin user with key k and handle h.
 func User(k bus.UserKey, h bus.Handle) bus.User {
 	return bus.User{V: 1, Key: k, Handle: h, Role: bus.Member, Status: bus.Active}
 }

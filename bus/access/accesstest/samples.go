@@ -7,7 +7,7 @@ import (
 	"unibus.internal/bus"
 )
 
-// Samples are valid records that belong together. Each of Fields has a value in at least one of them.
+// Samples is a consistent set of valid records for tests. Every field listed in Fields is set in at least one of them.
 type Samples struct {
 	Users   []bus.User
 	Rooms   []bus.Room
@@ -30,8 +30,8 @@ func (s Samples) All() []any {
 	return all
 }
 
-// NewSamples returns records with new keys, whose handles and room ids begin with prefix. A running cluster leaves
-// them as they are for an hour after now. ca is a certificate in PEM.
+// NewSamples returns sample records with newly generated keys. Their handles and room IDs begin with prefix. A running cluster
+// does not modify them for an hour after now. ca is a PEM-encoded certificate.
 func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	t.Helper()
 	now = now.UTC().Truncate(time.Second)

@@ -19,10 +19,9 @@ import (
 const (
 	// StateTimeout limits the time to read all users, rooms and members.
 	StateTimeout = time.Minute
-	// progressInterval is the pause between two lines about the progress of many changes.
+	// progressInterval is the minimum time between progress lines while a plan is applied.
 	progressInterval = 3 * time.Second
-	// maxApplyAttempts is how often Apply compares the current state with the file, if steps
-	// fail.
+	// maxApplyAttempts is the maximum number of times that Apply plans and runs the changes when steps fail.
 	maxApplyAttempts = 10
 )
 
@@ -38,7 +37,7 @@ type ApplyOptions struct {
 	Options // Apply sets Options.LostSecrets itself
 	Check   bool
 	Direct  bool // the file is applied with --direct, by an operator rather than a user
-	// AfterWrite returns a line about the last write, or "".
+	// AfterWrite returns a note to print after the last change has been made, or "" if there is none.
 	AfterWrite func(ctx context.Context) string
 	// Join returns a function that formats the join command for an invite token.
 	Join func(ctx context.Context) (func(token string) string, error)
@@ -68,7 +67,7 @@ type appliedHook struct {
 	Name   bus.HookName `json:"name"`
 	Secret string       `json:"secret"`
 
-	// For a signed hook: the end of its URL, and the key with which the sender signs.
+	// SignedPath is the last part of a signed webhook's URL. SigningSecret is the key with which the sender signs.
 	SignedPath    string `json:"signed_path,omitempty"`
 	SigningSecret string `json:"signing_secret,omitempty"`
 }
@@ -95,8 +94,8 @@ type applier struct {
 	lastProgressAt       time.Time // when progress was last printed
 }
 
-// Apply prints the steps that lead to the state in a file, and performs them with --yes. If one
-// fails, it plans again from the current state, up to maxApplyAttempts times.
+// Apply prints the steps that would bring the cluster to the state that f describes, and runs them if --yes was given. If a
+// step fails, Apply plans again from the current state, up to maxApplyAttempts times.
 func Apply(ctx context.Context, con *term.Console, b Cluster, f File, o ApplyOptions) error {
 	r := &applier{
 		Console: con, ApplyOptions: o, cluster: b, file: f, rooms: append([]bus.RoomID{}, slices.Sorted(maps.Keys(f.Rooms))...),
@@ -122,7 +121,8 @@ func Apply(ctx context.Context, con *term.Console, b Cluster, f File, o ApplyOpt
 	}
 }
 
-// printLine prints a line of data. The JSON output has the same in one object at the end.
+// printLine prints one line of text output. With --json it prints nothing, because the same data is printed as one object at
+// the end.
 func (r *applier) printLine(format string, args ...any) error {
 	if r.JSON {
 		return nil
@@ -153,8 +153,8 @@ func (r *applier) makePlan(ctx context.Context) (Plan, error) {
 	return MakePlan(r.file, s, r.Options)
 }
 
-// recordStep records a step for the JSON output, or prints it. A minus marks a step that
-// takes access away.
+// recordStep adds a step to the result and, in text mode, prints it. The line starts with "-" if the step removes access, and
+// with "+" otherwise.
 func (r *applier) recordStep(s Step) error {
 	r.result.Steps = append(r.result.Steps, appliedStep{What: s.Description, RevokesAccess: s.Revokes})
 	return r.printLine("%s %s", map[bool]string{true: "-", false: "+"}[s.Revokes], r.forOutput(s.Description))
@@ -170,8 +170,8 @@ func (r *applier) recordNotes(p Plan) {
 	}
 }
 
-// printPlan prints the steps of a plan without doing them. With Check it returns an error
-// if there are any.
+// printPlan prints the steps of a plan without running them. If r.Check is set, it returns an error when the plan has any
+// steps.
 func (r *applier) printPlan(p Plan) error {
 	for _, s := range p.Steps {
 		if err := r.recordStep(s); err != nil {
@@ -296,14 +296,15 @@ func (r *applier) reportStep(s Step, done StepResult) error {
 	return nil
 }
 
-// applyStep performs one step. An interrupt does not end it.
+// applyStep runs one step with its own timeout. Canceling parent does not interrupt the step.
 func (r *applier) applyStep(parent context.Context, s Step) (StepResult, error) {
 	ctx, cancel := r.WithTimeout(context.WithoutCancel(parent), term.ChangeTimeout)
 	defer cancel()
 	return s.Do(ctx, r.cluster)
 }
 
-// trackOutcome records what is unresolved after a step: a missing confirmation, or a secret in a lost response.
+// trackOutcome remembers what a step has left unresolved: a change that the services have not confirmed, or a new secret whose
+// response was lost.
 func (r *applier) trackOutcome(s Step, done StepResult, err error) {
 	mayBeDone := err == nil || bus.CodeOf(err) == bus.Unavailable || bus.CodeOf(err) == bus.Internal
 	r.revocationsToConfirm = slices.DeleteFunc(r.revocationsToConfirm, func(d Step) bool { return d.Description == s.Description })
@@ -322,8 +323,8 @@ func (r *applier) trackOutcome(s Step, done StepResult, err error) {
 	}
 }
 
-// confirmRevocations repeats unconfirmed steps that removed access, because the next plan will not contain them. It
-// must run before any step that grants access, which the repeats could undo.
+// confirmRevocations repeats the steps that removed access but were not confirmed by the services, because the next plan will
+// not contain them. It must run before any step that grants access, since a repeated step could undo the grant.
 func (r *applier) confirmRevocations(parent context.Context) {
 	for _, s := range r.revocationsToConfirm {
 		if parent.Err() == nil {
@@ -356,8 +357,8 @@ func (r *applier) unconfirmedError() error {
 		WithHint("%s", bus.ShellLiteral(cmp.Or(strings.Join(next, "; "), "unibusctl cluster status")))
 }
 
-// reportFailure prints the result of a run that has performed some steps before the error. It
-// contains secrets that cannot be shown again.
+// reportFailure prints the partial result of a run that failed with err. The result must be printed because it contains
+// secrets that cannot be shown again.
 func (r *applier) reportFailure(err error) error {
 	if len(r.LostSecrets) > 0 {
 		r.Infof("WARNING: %s may exist, but nobody has its secret: see unibusctl invite withdraw, unibusctl hook renew",
@@ -391,8 +392,8 @@ func (r *applier) reportSuccess(ctx context.Context) error {
 	return nil
 }
 
-// ReadNodeCerts reads the state of a cluster, to compare a file with it. It reads the members of the given rooms only, or
-// of all rooms if rooms is nil. direct means that the caller is an operator rather than a user.
+// ReadState reads the current state of a cluster for comparison with an access file. It reads the members of the given rooms
+// only, or of all rooms if rooms is nil. direct means that the caller is an operator rather than a user.
 func ReadState(ctx context.Context, b Cluster, now time.Time, direct bool, rooms []bus.RoomID) (s State, err error) {
 	s.Now = now
 	if !direct {
@@ -440,8 +441,8 @@ func ReadState(ctx context.Context, b Cluster, now time.Time, direct bool, rooms
 	return s, err
 }
 
-// withoutPendingKeys drops the new key of an interrupted rotation. It is suspended and has the handle of the old key,
-// which still counts.
+// withoutPendingKeys returns users without the new keys that interrupted key rotations have left behind. Such a key is
+// suspended and has the same handle as the old key, which remains the user's current one.
 func withoutPendingKeys(users []bus.UserInfo) []bus.UserInfo {
 	current := map[bus.Handle]bus.UserInfo{}
 	for _, u := range users {
@@ -454,8 +455,8 @@ func withoutPendingKeys(users []bus.UserInfo) []bus.UserInfo {
 	return slices.DeleteFunc(users, func(u bus.UserInfo) bool { return u.Status != bus.Revoked && u.SignPub != current[u.Handle].SignPub })
 }
 
-// readLimits adds the room counts and free space that the plan needs to check limits. It queries only what the file
-// could exceed.
+// readLimits adds to s the per-user room counts and the free storage, which the planner checks against the cluster's limits.
+// It queries only what the file could exceed.
 func (s *State) readLimits(ctx context.Context, b Cluster, f File) error {
 	in, others, durable := map[bus.Handle]int{}, 0, false
 	read := map[bus.RoomID]bool{} // false: a room whose members are not in s

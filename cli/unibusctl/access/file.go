@@ -19,7 +19,8 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// File is a parsed access file. Omitting a line from it never grants access.
+// File is a parsed access file, the YAML document that declares a cluster's users, rooms and memberships. Omitting a line from
+// it never grants access.
 type File struct {
 	// Version determines what a missing setting means: see settingOrDefault. A file without one has version 1.
 	Version int `yaml:"version,omitempty" json:"version,omitempty"`
@@ -33,9 +34,9 @@ type File struct {
 // fileVersion is the version that Export writes.
 const fileVersion = 2
 
-// settingOrDefault returns the value of a setting that version 1 did not export, and whether the file determines it. In
-// version 1 a missing setting is left unchanged. From version 2 on it means the default, so that apply notices when
-// someone has changed it.
+// settingOrDefault resolves an optional setting that version 1 of the file format did not export. stated is false if the
+// setting should be left unchanged, which is what a nil value means in version 1. From version 2 on, nil means the default
+// (usual), so that apply notices when someone has changed the setting.
 func settingOrDefault[T any](f File, value *T, usual T) (_ T, stated bool) {
 	if value != nil {
 		return *value, true
@@ -43,7 +44,7 @@ func settingOrDefault[T any](f File, value *T, usual T) (_ T, stated bool) {
 	return usual, f.Version >= 2
 }
 
-// User is the entry of one user.
+// User is one user's entry in an access file.
 type User struct {
 	Key     string     `yaml:"key,omitempty" json:"key,omitempty"`         // empty: the user registers one with an invite
 	Role    bus.Role   `yaml:"role,omitempty" json:"role,omitempty"`       // empty: member
@@ -51,27 +52,28 @@ type User struct {
 	Expires string     `yaml:"expires,omitempty" json:"expires,omitempty"` // a time, or never; empty: unchanged
 	Budget  *int       `yaml:"budget,omitempty" json:"budget,omitempty"`   // quota multiplier; if nil, see settingOrDefault
 
-	// ExpiresAfter is for an invite: how long access lasts after the user has joined.
+	// ExpiresAfter is how long an invited user's access lasts after the user has joined.
 	ExpiresAfter string `yaml:"expires_after,omitempty" json:"expires_after,omitempty"`
 }
 
-// Room is the entry of one room. Durable and Encrypted cannot change after its
-// creation.
+// Room is one room's entry in an access file. Durable and Encrypted cannot change after the room is created.
 type Room struct {
 	Description *Text      `yaml:"description,omitempty" json:"description,omitempty"` // nil: unchanged
 	Durable     bool       `yaml:"durable,omitempty" json:"durable,omitempty"`
 	Encrypted   bool       `yaml:"encrypted,omitempty" json:"encrypted,omitempty"`
 	Retention   *Retention `yaml:"retention,omitempty,flow" json:"retention,omitempty"` // nil: unchanged
-	// empty means no room; if nil, see settingOrDefault
+	// GrantTo is the room whose members' access requests are approved automatically. An empty ID means no room; for nil, see
+	// settingOrDefault.
 	GrantTo *bus.RoomID           `yaml:"grant_to,omitempty" json:"grant_to,omitempty"`
 	Members map[bus.Handle]string `yaml:"members,omitempty" json:"members,omitempty"` // role of each member, in the format described at membership
 	Hooks   map[bus.HookName]Hook `yaml:"hooks,omitempty" json:"hooks,omitempty"`
 
-	// RestrictQueues stays as it is if nil, in every version of the file, because switching it off gives access.
+	// RestrictQueues sets whether the room restricts its queue groups. In every file version, nil leaves the setting
+	// unchanged, because turning it off grants access.
 	RestrictQueues *bool `yaml:"restrict_queues,omitempty" json:"restrict_queues,omitempty"`
 }
 
-// Hook is the entry of one hook. Only Expires can change after its creation.
+// Hook is one webhook's entry in an access file. Only Expires can change after the webhook is created.
 type Hook struct {
 	Topic    string `yaml:"topic,omitempty" json:"topic,omitempty"`       // default topic; empty means the hook's name
 	Template Text   `yaml:"template,omitempty" json:"template,omitempty"` // the template's text, not a path
@@ -99,9 +101,8 @@ func membershipOf(m bus.MemberInfo) membership {
 	return membership{role: m.Role, until: m.ExpiresAt, afterwards: m.Afterwards}
 }
 
-// exportMembership returns the file entry for a member. If it is applied later or elsewhere, it
-// must neither turn an invitation into a membership, nor grant a role that outlives the membership
-// from which it was derived.
+// exportMembership formats a room member's role for an access file. Applying the result later or on another cluster must not
+// turn an invitation into a membership. Nor may it grant a role that outlives the membership from which the role was derived.
 func exportMembership(m bus.MemberInfo) string {
 	out := membershipOf(m)
 	switch {
@@ -143,7 +144,7 @@ func (m membership) permanentRole() bus.RoomRole {
 	return m.role
 }
 
-// Test is a condition that must be true after the file was applied.
+// Test is an assertion in an access file that a user can, or cannot, publish or subscribe to a room once the file is applied.
 type Test struct {
 	User    bus.Handle
 	Allowed bool
@@ -152,7 +153,8 @@ type Test struct {
 	text    string
 }
 
-// Tests are the tests of a file: a list of USER: SENTENCE, or one mapping.
+// Tests is the tests section of an access file. In YAML it is a list of "USER: can|cannot publish|subscribe ROOM" entries, or
+// a single mapping of such entries.
 type Tests []Test
 
 // Rooms returns the rooms in the tests. MakePlan needs their members, even if the file has
@@ -207,8 +209,8 @@ func parseTest(user, sentence string) (Test, error) {
 // maxFileBytes is the maximum size of an access file, enough for several hundred thousand lines.
 const maxFileBytes = 16 << 20
 
-// Parse reads a complete file or rejects it, because a skipped line could be the one that removes access, or name a
-// member whom Options.Prune would then remove.
+// Parse parses an access file. It rejects the whole file on any error, because a skipped line could be the one that removes
+// access, or could name a member whom Options.Prune would then remove.
 func Parse(r io.Reader) (f File, err error) {
 	text, err := io.ReadAll(io.LimitReader(r, maxFileBytes+1))
 	switch {
@@ -251,7 +253,7 @@ func Parse(r io.Reader) (f File, err error) {
 // zeroBasedErrorPattern matches the YAML errors whose line numbers start at 0. For line 0 the parser omits the number.
 var zeroBasedErrorPattern = regexp.MustCompile(`^yaml: (?:line (\d+): )?(did not find expected (?:<document start>|node content|'-' indicator|key|',' or '[]}]').*)$`)
 
-// fixErrorLine returns an error of the parser with the right line.
+// fixErrorLine corrects the line number in those YAML parser errors that count lines from 0.
 func fixErrorLine(err error) error {
 	m := zeroBasedErrorPattern.FindStringSubmatch(err.Error())
 	if m == nil {
@@ -261,8 +263,8 @@ func fixErrorLine(err error) error {
 	return fmt.Errorf("yaml: line %d: %s", n+1, m[2])
 }
 
-// checkNoEmptyValues rejects a name or value that a template has left empty. The YAML parser skips
-// an entry without a name, and treats an empty value as absent.
+// checkNoEmptyValues returns an error if the YAML tree contains an empty name or value, as an unset template variable
+// produces. The YAML parser skips an entry without a name, and treats an empty value as absent.
 func checkNoEmptyValues(n *yaml.Node, path []string) error {
 	if n.Kind != yaml.MappingNode {
 		for _, c := range n.Content {

@@ -14,9 +14,9 @@ import (
 )
 
 const (
-	// inviteTTL is how long an invite of a plan is valid.
+	// inviteTTL is the lifetime of the invites that a plan creates.
 	inviteTTL = 7 * 24 * time.Hour
-	// imminentExpiry is how near an expiry must be to count as a loss of access.
+	// imminentExpiry is the window within which an upcoming expiry is treated as a loss of access.
 	imminentExpiry = 24 * time.Hour
 )
 
@@ -40,8 +40,8 @@ func (s State) hasAccess(u bus.UserInfo) bool {
 	return u.Status == bus.Active && (u.ExpiresAt == nil || u.ExpiresAt.After(s.Now))
 }
 
-// isInviteInvalidated reports whether an open invite can no longer be used, because its creator is no longer an admin
-// or has another key. Nodes of older releases do not report that.
+// isInviteInvalidated reports whether an open invite is unusable because its creator is no longer an admin or has changed
+// keys. It checks the creator itself, because nodes of older releases do not mark such invites.
 func (s State) isInviteInvalidated(i bus.InviteInfo) bool {
 	if i.Dead != "" {
 		return true
@@ -57,8 +57,8 @@ func (s State) isInviteInvalidated(i bus.InviteInfo) bool {
 type Options struct {
 	Prune           bool // suspend users and remove members that the file does not name
 	MaxLosingAccess int  // people who may lose all access; 0: at most a tenth, and not the caller
-	// LostSecrets lists the Step.Secret of earlier steps whose response was lost. They may have created an invite or hook
-	// whose secret no one has, so the plan creates a new secret.
+	// LostSecrets lists the Step.Secret values of earlier steps whose responses were lost. Those steps may have created an
+	// invite or webhook whose secret nobody knows, so the plan creates a new secret.
 	LostSecrets []string
 
 	Accounts admin.Accounts // reads and changes the single sign-on settings
@@ -90,13 +90,13 @@ type Plan struct {
 	Notes         []string // what the operator has to do or decide by hand
 	LosingAccess  []string // people who lose all their access, now or within a day
 	AwaitsInvitee bool     // part of the file can be applied only after an invited user has joined
-	// ManualFixes counts the Notes about differences between the state and the file that no step can fix.
+	// ManualFixes is the number of Notes that describe a difference which no step can fix and an operator must fix by hand.
 	ManualFixes int
 	// Refusal, if set, says why the Steps may be shown but not applied. The Notes have the details.
 	Refusal error
 }
 
-// planner collects a Plan. Its maps have the state after the steps so far.
+// planner builds a Plan. Its maps hold the state that the cluster will have after the steps planned so far.
 type planner struct {
 	State
 	file           File
@@ -110,7 +110,7 @@ type planner struct {
 	noAccess       map[bus.Handle]bool // users without access
 	isAdmin        map[bus.Handle]bool // admins
 	hasExpiry      map[bus.Handle]bool // users whose access expires
-	// invited has the handle of every open invite; false: the plan withdraws the invite
+	// invited maps the handle of each open invite to whether the invite is kept (true) or withdrawn by the plan (false).
 	invited       map[bus.Handle]bool
 	steps         []phasedStep
 	losingAccess  []string
@@ -145,9 +145,8 @@ const (
 	phaseRevokeSelf // the caller needs their rights for all other steps
 )
 
-// MakePlan compares a file with the state and returns the steps. The error lists
-// everything that is wrong with the file, including its tests that would fail. After
-// an error nothing may be changed.
+// MakePlan returns the steps that bring the cluster from state s to the state that f describes. The error lists every problem
+// with the file, including tests in it that would fail. If there is an error, the caller must not apply any step.
 func MakePlan(f File, s State, o Options) (Plan, error) {
 	p := &planner{
 		State: s, file: f, opts: o, users: map[bus.Handle]bus.UserInfo{}, rooms: map[bus.RoomID]bus.RoomDetail{},
@@ -245,7 +244,8 @@ func (p *planner) addDifference(format string, args ...any) {
 	p.addNote(format, args...)
 }
 
-// addStep adds a step to the plan. about becomes its ConflictKey, and proof its ConfirmCommand.
+// addStep adds a step that calls do to phase r of the plan. what becomes the step's Description, about its ConflictKey, and
+// proof its ConfirmCommand.
 func (p *planner) addStep(r phase, about any, what, proof string, do func(ctx context.Context, a admin.Admin) (bus.Change, error)) {
 	step := Step{Description: what, ConflictKey: fmt.Sprint(about), Do: func(ctx context.Context, a admin.Admin) (StepResult, error) {
 		c, err := do(ctx, a)
@@ -272,7 +272,7 @@ func (p *planner) revokePhaseFor(h bus.Handle) phase {
 	return phaseRevoke
 }
 
-// markLosesAccess notes that a user loses all access, if they have any.
+// markLosesAccess adds user h to the list of users who lose all access, unless h has no access to lose.
 func (p *planner) markLosesAccess(h bus.Handle) {
 	if _, exists := p.existingUsers[h]; exists && !p.noAccess[h] && !slices.Contains(p.losingAccess, string(h)) {
 		p.losingAccess = append(p.losingAccess, string(h))
@@ -288,8 +288,8 @@ func (p *planner) countAdmins() (n int) {
 	return n
 }
 
-// checkLockout refuses a file that leaves no admin. It also refuses a file that takes all
-// access from many people, or from the caller, unless Options.MaxLosingAccess allows that number.
+// checkLockout records a problem if the plan would leave no admin. It also records one if the caller, or more than a tenth of
+// the users, would lose all access, unless Options.MaxLosingAccess allows that many.
 func (p *planner) checkLockout(people, before int) {
 	if p.countAdmins() == 0 && before > 0 {
 		p.addProblem("no admin would be left")

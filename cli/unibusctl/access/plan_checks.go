@@ -7,7 +7,7 @@ import (
 	"unibus.internal/bus"
 )
 
-// checkLimits rejects up front what the cluster would reject in the middle of the run.
+// checkLimits records a problem for each cluster limit that the plan would exceed, so that apply does not fail halfway.
 func (p *planner) checkLimits() {
 	in := maps.Clone(p.OtherRoomCounts)
 	if in == nil {

@@ -14,8 +14,8 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// planHooks plans the changes to the hooks of a room. A hook's expiry changes only together with
-// its secret, which every sender then needs, so the plan leaves that to the operator.
+// planHooks plans the changes to a room's webhooks. It leaves expiry changes to the operator, because changing a webhook's
+// expiry also replaces its secret, which every sender must then be given.
 func (p *planner) planHooks(id bus.RoomID, want Room) {
 	if len(want.Hooks) > 0 && (!want.Durable || want.Encrypted) {
 		p.addProblem("room %s can have no hooks: it has to be durable and not encrypted", id)
@@ -116,9 +116,8 @@ func hookTTL(end, now time.Time) time.Duration {
 	return max(end.Sub(now).Truncate(time.Second), time.Second)
 }
 
-// sameExpiry reports whether a hook or an invited user expires when the file says. It ignores
-// differences below a minute, because a hook's lifetime has whole seconds and starts when a node
-// creates the hook.
+// sameExpiry reports whether two expiry times are both nil or less than a minute apart. The tolerance is needed because a
+// webhook's lifetime is in whole seconds and starts when a node creates the webhook.
 func sameExpiry(a, b *time.Time) bool {
 	return a == nil && b == nil || a != nil && b != nil && a.Sub(*b).Abs() < time.Minute
 }

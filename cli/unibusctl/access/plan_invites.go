@@ -12,7 +12,7 @@ import (
 	"unibus.internal/bus/admin"
 )
 
-// accessAfterJoin returns how long an invited user has access; 0: the entry does not say.
+// accessAfterJoin returns how long an invited user's access lasts after joining, or 0 if u does not set expires_after.
 func accessAfterJoin(u User) (time.Duration, error) {
 	switch {
 	case u.ExpiresAfter == "":
@@ -23,8 +23,8 @@ func accessAfterJoin(u User) (time.Duration, error) {
 	return bus.ParseSeconds(u.ExpiresAfter)
 }
 
-// planOpenInvite plans to withdraw an open invite that contradicts the file. Any other one
-// counts as a user, who has these roles when they join.
+// planOpenInvite plans to withdraw an open invite if it contradicts the file. Otherwise the planner treats the invitee as a
+// user with the roles that the invite grants.
 func (p *planner) planOpenInvite(i bus.InviteInfo) {
 	h, stays := i.Handle, !p.inviteContradictsFile(i)
 	p.invited[h] = p.invited[h] || stays
@@ -45,9 +45,9 @@ func (p *planner) planOpenInvite(i bus.InviteInfo) {
 
 func inviteLabel(h bus.Handle) string { return "the invite of " + string(h) }
 
-// inviteContradictsFile reports whether an open invite grants something other than the file does, grants something that
-// Options.Prune removes, has lost its token, or is invalidated. A room that only the file has is no contradiction: a
-// later run adds the user to it.
+// inviteContradictsFile reports whether an open invite must be withdrawn. That is the case if its grants differ from the
+// file's, Options.Prune would remove one of them, its token was lost, or it is invalidated. An invite that merely lacks a room
+// listed in the file is kept, because a later run adds the user to that room.
 func (p *planner) inviteContradictsFile(i bus.InviteInfo) bool {
 	want, named := p.file.Users[i.Handle]
 	switch {

@@ -69,8 +69,8 @@ func (p *planner) planRoom(id bus.RoomID, want Room) {
 	}
 }
 
-// parseMembers returns the unexpired memberships of a room in the file. owned reports whether the
-// file names an owner, and owner is the first one who is already a user.
+// parseMembers returns the unexpired memberships that the file lists for a room. owned reports whether the file names an
+// owner. owner is the first named owner who is already a user.
 func (p *planner) parseMembers(id bus.RoomID, want Room) (members map[bus.Handle]membership, owner bus.Handle, owned bool) {
 	members = map[bus.Handle]membership{}
 	for _, h := range slices.Sorted(maps.Keys(want.Members)) {
@@ -105,8 +105,8 @@ func (p *planner) parseMembers(id bus.RoomID, want Room) (members map[bus.Handle
 	return members, owner, owned
 }
 
-// isInvitationAccepted reports whether an "invited as" entry counts as an ordinary membership,
-// because the user has accepted the invitation. Otherwise it records how the state differs.
+// isInvitationAccepted reports whether user h has accepted the room invitation that an "invited as" entry describes. If so,
+// the entry is treated as an ordinary membership. If not, it records how the cluster differs from the file.
 func (p *planner) isInvitationAccepted(id bus.RoomID, h bus.Handle, want membership) bool {
 	var have bus.MemberInfo
 	for _, m := range p.rooms[id].Members {
@@ -126,7 +126,7 @@ func (p *planner) isInvitationAccepted(id bus.RoomID, h bus.Handle, want members
 	return false
 }
 
-// planNewRoom plans to make a room.
+// planNewRoom adds the step that creates a room.
 func (p *planner) planNewRoom(id bus.RoomID, owner bus.Handle, want Room) bus.RoomDetail {
 	r := bus.NewRoom{Room: id, Owner: p.users[owner].SignPub.NKey(), RoomOptions: bus.RoomOptions{
 		Durable:   want.Durable,
@@ -183,7 +183,7 @@ func (p *planner) planMakeDurable(have bus.RoomDetail, want Room) bus.RoomDetail
 	return have
 }
 
-// membershipKey names a membership for Step.ConflictKey.
+// membershipKey returns the Step.ConflictKey for changes to user h's membership in a room.
 func membershipKey(id bus.RoomID, h bus.Handle) string { return fmt.Sprintf("%s/%s", id, h) }
 
 // planMember plans the role of a user in a room. It does not end a temporary membership that is missing from the file.

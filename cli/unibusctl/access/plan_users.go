@@ -12,7 +12,7 @@ import (
 	"unibus.internal/bus/admin"
 )
 
-// planEndAccess takes all access from a user.
+// planEndAccess adds a step that removes all of a user's access by calling do. verb names the action, such as "suspend".
 func (p *planner) planEndAccess(h bus.Handle, verb string, do func(a admin.Admin, ctx context.Context, user string) (bus.Change, error)) {
 	p.markLosesAccess(h)
 	p.noAccess[h] = true
@@ -20,9 +20,9 @@ func (p *planner) planEndAccess(h bus.Handle, verb string, do func(a admin.Admin
 		func(ctx context.Context, a admin.Admin) (bus.Change, error) { return do(a, ctx, string(h)) })
 }
 
-// checkHandleOwner reports whether the file may grant something to the user who has this handle. A handle without a key
-// in the file belongs to whoever redeems the invite made for it. Otherwise anyone could join first, under the name of
-// an expected user.
+// checkHandleOwner reports whether the file may grant rights to the user who currently has handle h. If the file gives no key
+// for h, the user must have got the handle from an invite made for it. Otherwise anyone could join first under the name of an
+// expected user.
 func (p *planner) checkHandleOwner(h bus.Handle) bool {
 	want, named := p.file.Users[h]
 	have, exists := p.existingUsers[h]
@@ -152,7 +152,8 @@ func (p *planner) planQuota(have bus.UserInfo, want User) {
 		})
 }
 
-// planNewUser plans to add a user. It returns false if that is refused, or left to an invite.
+// planNewUser adds the step that creates a user. It returns false if the user cannot be added, or will be added by an invite
+// instead.
 func (p *planner) planNewUser(h bus.Handle, key bus.UserKey, want User, end *time.Time) bool {
 	former := slices.IndexFunc(p.FormerNames, func(f bus.FormerName) bool { return f.Handle == h })
 	other, taken := p.handlesByKey[key]

@@ -61,7 +61,7 @@ func exportRetention(record bus.Retention) *Retention {
 	return file
 }
 
-// applyTo returns a retention with the values that the file has. r may be nil.
+// applyTo returns record with its limits overridden by those that are set in r. r may be nil.
 func (r *Retention) applyTo(record bus.Retention) (_ bus.Retention, err error) {
 	if r == nil {
 		return record, nil
@@ -83,7 +83,8 @@ func (r *Retention) applyTo(record bus.Retention) (_ bus.Retention, err error) {
 	return record, record.Validate()
 }
 
-// RetentionChanges describes how two retentions differ. deletes reports that the second one has a lower limit.
+// RetentionChanges describes the differences between two retention settings. deletes reports whether to lowers a limit, which
+// may delete messages.
 func RetentionChanges(from, to bus.Retention) (changes []string, deletes bool) {
 	from, to = from.WithDefaults(), to.WithDefaults()
 	if from.State != to.State {
@@ -155,8 +156,8 @@ func (s State) exportRoom(r bus.RoomInfo) Room {
 	return out
 }
 
-// grantTo returns the room whose members are approved automatically. It omits an archived room,
-// which approves nobody and which no file may name.
+// grantTo returns the room whose members' requests for access to r are approved automatically. It returns "" if that room is
+// archived, because an archived room approves nobody and no access file may name it.
 func (s State) grantTo(r bus.RoomInfo) bus.RoomID {
 	archived := func(other bus.RoomDetail) bool { return other.Room == r.GrantTo && other.Status != bus.RoomActive }
 	if r.GrantTo == "" || slices.ContainsFunc(s.Rooms, archived) {
@@ -165,7 +166,7 @@ func (s State) grantTo(r bus.RoomInfo) bus.RoomID {
 	return r.GrantTo
 }
 
-// desiredRetention returns the retention that a room is to have.
+// desiredRetention returns the room's current retention with the limits from the access file applied.
 func (p *planner) desiredRetention(have bus.RoomInfo, want Room) bus.Retention {
 	var current bus.Retention
 	if have.Retention != nil {
@@ -188,7 +189,7 @@ func (p *planner) desiredRetention(have bus.RoomInfo, want Room) bus.Retention {
 	return current
 }
 
-// planRoomSettings plans the settings of a room that exists, or that an earlier step makes.
+// planRoomSettings plans the changes to a room's settings. The room must exist or be created by an earlier step.
 func (p *planner) planRoomSettings(have bus.RoomInfo, want Room) {
 	id := have.Room
 	if want.Description != nil && string(*want.Description) != have.Description {
@@ -217,7 +218,7 @@ func (p *planner) planRoomSettings(have bus.RoomInfo, want Room) {
 	})
 }
 
-// planRestrictQueues plans restrict_queues.
+// planRestrictQueues plans the change to a room's restrict_queues setting. A nil want leaves the setting unchanged.
 func (p *planner) planRestrictQueues(have bus.RoomInfo, want *bool) {
 	id, patch := have.Room, bus.RoomPatch{RestrictQueues: want}
 	switch {
@@ -238,7 +239,8 @@ func (p *planner) patchRoom(r phase, id bus.RoomID, what, proof string, patch bu
 	})
 }
 
-// planGrantTo plans grant_to. It runs after all rooms are planned, because the setting names another room.
+// planGrantTo plans the changes to each room's grant_to setting. It runs after all rooms are planned, because the setting
+// names another room.
 func (p *planner) planGrantTo() {
 	for _, id := range slices.Sorted(maps.Keys(p.file.Rooms)) {
 		room, exists := p.rooms[id]
@@ -265,7 +267,8 @@ func (p *planner) planGrantTo() {
 	}
 }
 
-// mayGrantTo rejects up front a grant_to that the cluster would reject in the middle of the run.
+// mayGrantTo reports whether room's grant_to setting may name the room to. If not, it records a problem, so that apply does
+// not fail halfway.
 func (p *planner) mayGrantTo(room bus.RoomDetail, to bus.RoomID) bool {
 	other, exists := p.rooms[to]
 	_, planned := p.file.Rooms[to]

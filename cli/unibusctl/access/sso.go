@@ -117,7 +117,8 @@ func formatSeconds(s int64) string {
 	return bus.BriefDuration(time.Duration(s) * time.Second)
 }
 
-// ReadSSO adds the provider to a state. Clusters of older releases have none.
+// ReadSSO reads the cluster's single sign-on settings into s. It leaves s unchanged on clusters of older releases, which have
+// no such settings.
 func (s *State) ReadSSO(ctx context.Context, from admin.Accounts) error {
 	is, err := from.SSO(ctx)
 	if bus.CodeOf(err) == bus.NotFound {
@@ -187,8 +188,8 @@ func (p *planner) planSSO() {
 	p.addStep(r, "sso", what, "", func(ctx context.Context, _ admin.Admin) (bus.Change, error) { return p.opts.Accounts.SetSSO(ctx, want) })
 }
 
-// normalizedSSO returns the settings in the order of a file, without rooms that were archived since:
-// no file may name them.
+// normalizedSSO returns the single sign-on settings sorted as in an access file. It omits archived rooms, because no access
+// file may name them.
 func (s State) normalizedSSO() bus.SSOSettings {
 	out := s.SSO
 	out.Groups = []bus.SSOGroup{}

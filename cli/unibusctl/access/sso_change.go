@@ -17,9 +17,9 @@ type PreviousProvider struct {
 	Same   *bool  `yaml:"same_provider" json:"same_provider"` // required, because neither value is a safe default
 }
 
-// checkProviderChange records which users a new issuer or client affects. It rejects the plan if
-// the state shows that the cluster would reject it: see MayChangeProvider in package bus/access,
-// which also knows who was removed from a room.
+// checkProviderChange adds notes about the users affected by a change of the OIDC issuer or client. It rejects the plan if the
+// known state shows that the cluster would reject the change. The cluster's own check, MayChangeProvider in package
+// bus/access, also knows who was removed from a room.
 func (p *planner) checkProviderChange(have, want bus.SSOSettings) {
 	if have.Issuer == want.Issuer && have.Client == want.Client && slices.Equal(have.Previous, want.Previous) {
 		return
@@ -38,7 +38,8 @@ func (p *planner) checkProviderChange(have, want bus.SSOSettings) {
 	}
 }
 
-// noteAffectedUsers notes what happens to the users of one earlier issuer and client.
+// noteAffectedUsers adds a note to the plan that explains how a change of OIDC provider affects users. All of them must have
+// signed in with the same earlier issuer and client.
 func (p *planner) noteAffectedUsers(users []bus.UserInfo, have, want bus.SSOSettings) {
 	var active, restricted []string
 	for _, u := range users {

@@ -6,8 +6,8 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// rewrites put the steps and notes of a plan into the glossary's words. The texts themselves cannot change, because pipes
-// and the JSON output carry them. The first matching pattern wins, and text after the match is kept.
+// rewrites lists the patterns that reword a plan's steps and notes for display in a terminal. The original texts cannot
+// change, because piped and JSON output contain them. The first matching pattern wins, and text after the match is kept.
 var rewrites = []struct {
 	pattern  *regexp.Regexp
 	sentence string
@@ -35,7 +35,7 @@ var rewrites = []struct {
 	{regexp.MustCompile(`^(hook \S+) reads room (\S+), so an owner of the room makes it`), "$1 is a read token, which an owner of room $2 must create"},
 }
 
-// reword returns a step or note as a terminal shows it.
+// reword returns the text of a plan's step or note, reworded for display in a terminal.
 func reword(text string) string {
 	for _, r := range rewrites {
 		if m := r.pattern.FindStringSubmatchIndex(text); m != nil {

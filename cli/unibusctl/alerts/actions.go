@@ -14,10 +14,10 @@ import (
 	"unibus.internal/bus/client"
 )
 
-// Verb is what a responder does with alerts.
+// Verb is the kind of action that a user takes on alerts, such as acknowledging or snoozing them.
 type Verb string
 
-// The verbs.
+// The actions that a user can take on alerts.
 const (
 	Ack     Verb = "ack"
 	Unack   Verb = "unack" // also ends a snooze
@@ -25,14 +25,15 @@ const (
 	Snooze  Verb = "snooze"
 )
 
-// How long an acknowledgement or snooze lasts. The first is also the default time between the reminders of Alertmanager.
+// Default and maximum durations of acknowledgements and snoozes. DefaultAckTimeout equals Alertmanager's default interval
+// between reminders.
 const (
 	DefaultAckTimeout = 4 * time.Hour
 	DefaultSnooze     = time.Hour
 	MaxActionTime     = 7 * 24 * time.Hour
 )
 
-// The headers of an action.
+// Headers of the room message that carries an Action.
 const (
 	verbHeader      = bus.HeaderPrefix + "Alert-Action"
 	selectionHeader = bus.HeaderPrefix + "Alert-Ids"     // contains a Selection
@@ -43,7 +44,7 @@ const (
 // maxIDsPerMessage keeps the headers of an action within bus.MaxHeaderBytes.
 const maxIDsPerMessage = 300
 
-// Action is a response to alerts.
+// Action is a user's response to alerts, such as an acknowledgement or a snooze.
 type Action struct {
 	Verb Verb
 	For  time.Duration // duration of an acknowledgement or snooze; 0 means the default
@@ -61,14 +62,16 @@ func (act Action) Duration() time.Duration {
 	return DefaultAckTimeout
 }
 
-// Selection names the alerts that somebody has seen: those with one of the IDs or group IDs that were first reported no
-// later than in message AsOf. So it covers neither a later member of a group, nor a later outage of the same alert.
+// Selection identifies the alerts that a user has seen. It matches an alert whose ID or group ID is in IDs and that was first
+// reported at or before sequence number AsOf. It therefore excludes alerts that join a group later, and later outages of the
+// same alert.
 type Selection struct {
 	IDs  []string
 	AsOf uint64
 }
 
-// String returns the selection in digits, a-f and underscores.
+// String encodes the selection as AsOf followed by the IDs, separated by underscores. The result contains only digits, a-f and
+// underscores.
 func (x Selection) String() string {
 	return strings.Join(append([]string{strconv.FormatUint(x.AsOf, 10)}, x.IDs...), "_")
 }
@@ -112,7 +115,7 @@ func (s *State) find(x Selection) (out []*Alert) {
 	return out
 }
 
-// findSame returns the open alerts of which all has a copy.
+// findSame returns pointers to the open alerts in s that have the same ID and sequence number as an alert in all.
 func (s *State) findSame(all []Alert) (out []*Alert) {
 	seqs := make(map[string]uint64, len(all))
 	for _, a := range all {
@@ -126,7 +129,8 @@ func (s *State) findSame(all []Alert) (out []*Alert) {
 	return out
 }
 
-// Do applies an action of the user act.By at once, without waiting for its messages.
+// Do applies act to the given alerts in s immediately, on behalf of user act.By. It does not wait for the action's messages to
+// arrive from the room.
 func (s *State) Do(act Action, all []Alert, now time.Time) []Event {
 	return append(s.Expire(now), s.do(act, s.findSame(all), now)...)
 }
@@ -165,7 +169,7 @@ func (s *State) do(act Action, all []*Alert, now time.Time) (events []Event) {
 // IsAck reports whether topic is that of an acknowledgement.
 func IsAck(topic string) bool { return strings.HasPrefix(topic, topicAck+".") }
 
-// AckMessage returns an acknowledgement. which is an alert's sequence number, or FIRST-LAST for all
+// AckMessage returns the room message that acknowledges alerts. which is an alert's sequence number, or FIRST-LAST for all
 // unacknowledged alerts in that range. who is the acknowledging user, or empty for the sender.
 func AckMessage(which, who string) client.OutgoingMessage {
 	return client.OutgoingMessage{
@@ -173,13 +177,13 @@ func AckMessage(which, who string) client.OutgoingMessage {
 	}
 }
 
-// IsAction reports whether a message has the form of a response to alerts.
+// IsAction reports whether m's topic and headers mark it as an Action on alerts, such as an acknowledgement.
 func IsAction(m client.Message) bool {
 	return IsAck(m.Topic) || strings.HasPrefix(m.Topic, topicAlert+".") && m.Header.Get(verbHeader) != ""
 }
 
-// applyAction applies a message for which IsAction is true. One that cannot be read changes nothing, so its alerts go on
-// paging.
+// applyAction applies the Action in m, for which IsAction must be true. A malformed message changes nothing, so its alerts
+// keep paging.
 func (s *State) applyAction(m client.Message, topic []string, from bus.MemberInfo) []Event {
 	act := Action{Verb: Verb(m.Header.Get(verbHeader)), By: m.Header.Get(byHeader)}
 	if topic[0] == topicAck && len(topic) > 2 {
@@ -216,7 +220,8 @@ func (s *State) Ack(which, who string) (changed bool) {
 	return len(s.do(Action{Verb: Ack, By: who}, s.findBySeq(which), s.now)) > 0
 }
 
-// findBySeq returns the alerts that one message has reported, or the unacknowledged ones of the messages FIRST-LAST.
+// findBySeq returns the open alerts selected by which. A single sequence number selects all alerts that the message reported.
+// A range FIRST-LAST selects only the unacknowledged alerts of those messages.
 func (s *State) findBySeq(which string) (out []*Alert) {
 	from, to, isRange := strings.Cut(which, "-")
 	first, _ := strconv.ParseUint(from, 10, 64)
@@ -229,10 +234,11 @@ func (s *State) findBySeq(which string) (out []*Alert) {
 	return out
 }
 
-// Messages returns the messages that apply an action to exactly these alerts. Call it before Do.
+// Messages returns the room messages that apply act to exactly the given alerts. Call it before Do.
 //
-// Pagers of level 7 read only the topic, and know only acknowledgements of whole messages. They get one, also for a
-// resolution, wherever it covers no other alert. For the rest they go on paging.
+// Older pagers (storage level 7) read only the topic, and can only acknowledge all alerts of a message at once. For them, an
+// acknowledgement or resolution uses an ack topic whenever that covers no other alert. They keep paging for the remaining
+// alerts.
 func (s *State) Messages(act Action, all []Alert) (out []client.OutgoingMessage) {
 	chosen := map[*Alert]bool{}
 	for _, a := range s.findSame(all) {
@@ -267,7 +273,8 @@ func (s *State) Messages(act Action, all []Alert) (out []client.OutgoingMessage)
 	return append(out, s.encodeAction(act, rest, "")...)
 }
 
-// encodeAction returns the messages of an action. If which is set, the last one has it in its topic.
+// encodeAction encodes an action on the given alerts as one or more room messages. If which is not empty, the last message
+// uses it in an ack topic (see AckMessage).
 func (s *State) encodeAction(act Action, all []*Alert, which string) (out []client.OutgoingMessage) {
 	for part := range slices.Chunk(all, maxIDsPerMessage) {
 		x := Selection{AsOf: s.lastSeq}
@@ -314,7 +321,7 @@ func (v Verb) Past() string {
 	return map[Verb]string{Ack: "acknowledged", Unack: "unacknowledged", Resolve: "resolved", Snooze: "snoozed"}[v]
 }
 
-// TestMessage returns an alert that shows whether paging works.
+// TestMessage returns a message that raises a test alert, for checking that paging works.
 func TestMessage(from string, severity Severity) client.OutgoingMessage {
 	return client.OutgoingMessage{
 		Topic: topicAlert, Header: nats.Header{severityHeader: {severity.String()}},

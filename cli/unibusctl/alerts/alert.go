@@ -62,7 +62,8 @@ type reminder struct {
 	report hook.Alert
 }
 
-// Reported returns the alerts that a message reports, as they would be if they were new.
+// Reported returns the firing and the resolved alerts in report r of message m. It builds each alert as if m were its first
+// report.
 func Reported(m client.Message, r hook.Report) (firing, resolved []Alert) {
 	for n, one := range r.Alerts {
 		if one.Firing {
@@ -88,11 +89,11 @@ func newAlert(m client.Message, r hook.Report, n int) Alert {
 	return a
 }
 
-// isLegacy reports whether a hook's message about alerts was stored before level 8. The builds of that time dropped an alert
-// after MaxAge, so their rooms are full of alerts that nobody had a reason to resolve.
+// isLegacy reports whether a webhook's alert message was stored before storage level 8. Older builds dropped an alert after
+// MaxAge, so their rooms contain many alerts that nobody had a reason to resolve.
 func isLegacy(m client.Message) bool { return m.Header.Get(hook.AlertsHeader) == "" }
 
-// newSingleEvent returns the alert for a text under the topic alert.
+// newSingleEvent converts a message published under the topic "alert" to a firing alert, named after the text's first line.
 func newSingleEvent(text, severity string) hook.Alert {
 	line, rest, _ := strings.Cut(strings.TrimSpace(text), "\n")
 	line = bus.Truncate(strings.TrimSpace(line), maxTextBytes)
@@ -105,23 +106,24 @@ func shorten(id string) string {
 	return hex.EncodeToString(sum[:idLength/2])
 }
 
-// ID identifies an alert in its room. All readers compute the same one, and an alert that fires again has it again.
+// ID returns the alert's identifier within its room. All readers compute the same ID, and an alert that fires again keeps it.
 func (a Alert) ID() string { return a.shortID }
 
-// GroupID is like an ID for all alerts with the same name and severity.
+// GroupID returns an identifier shared by all alerts with the same name and severity.
 func (a Alert) GroupID() string { return shorten("group " + a.Level().String() + " " + a.Name) }
 
 // IsSingleEvent reports whether the alert is a message that its sender will neither repeat nor resolve.
 func (a Alert) IsSingleEvent() bool { return a.id == "" }
 
-// isRestartedBy reports whether a firing report with the alert's ID is a new outage. Alertmanager never reports the end
-// of a silenced alert, so a later start is the only sign.
+// isRestartedBy reports whether report, a firing report with a's ID, describes a new outage rather than the ongoing one.
+// Alertmanager never reports the end of a silenced alert, so a later start time is the only sign.
 func (a *Alert) isRestartedBy(report hook.Alert) bool {
 	// Whole seconds, because the text of messages from before level 8 has no more.
 	return report.Restarts || !a.Since.IsZero() && report.Since.Unix() > a.Since.Unix()
 }
 
-// isNewerThan reports whether a resolving report is about an earlier outage, as from the late member of a pair.
+// isNewerThan reports whether a began after the outage that report resolves. Such a stale report can come from the slower of
+// two redundant senders.
 func (a *Alert) isNewerThan(report hook.Alert) bool {
 	return !report.Until.IsZero() && !report.Since.IsZero() && report.Since.Unix() < a.Since.Unix() && report.Until.Unix() <= a.Since.Unix()
 }
@@ -163,7 +165,8 @@ func (a Alert) Status(now time.Time) Status {
 	return Firing
 }
 
-// nextEvent returns how the alert changes next without a message; at is zero if it does not.
+// nextEvent returns the time and kind of the alert's next timed change, such as the end of a snooze. at is zero if there is
+// none.
 func (a *Alert) nextEvent() (at time.Time, kind EventKind) {
 	switch {
 	case a.SnoozedBy != "":

@@ -33,9 +33,8 @@ const (
 	topicRequest = "request"
 )
 
-// MaxAge is how long an alert may go without a new report. After that, the acknowledgement of an
-// alert that its source should have repeated expires, and an alert that was stored before level 8
-// is closed.
+// MaxAge is how long an alert may go without a new report. After that time, its acknowledgement expires if its source normally
+// sends reminders. An alert that was stored before storage level 8 is closed instead.
 const MaxAge = 24 * time.Hour
 
 // EventKind says how an alert has changed.
@@ -50,7 +49,8 @@ const (
 	WasSnoozed  EventKind = "snoozed"
 	AckExpired  EventKind = "acknowledgement expired"
 	SnoozeEnded EventKind = "snooze ended"
-	// Closed ends a single event whose acknowledgement has run out, and an alert from before level 8 after MaxAge.
+	// Closed means that an alert ended without being resolved. It applies to a one-off alert whose acknowledgement has
+	// expired, and to an alert stored before storage level 8 once MaxAge has passed.
 	Closed EventKind = "closed"
 )
 
@@ -63,8 +63,8 @@ type Event struct {
 
 // State is the alert state of a room after the messages applied so far. It is not safe for concurrent use.
 type State struct {
-	// Pager is the user who pages for the room, and the only one who may acknowledge for others.
-	// Readers who do not know the pager leave it zero: then any member may, and AckedBy also names that member.
+	// Pager is the key of the user that runs the room's pager. Only this user may acknowledge on behalf of others. If Pager is
+	// zero, any member may do so, and AckedBy then also names that member.
 	Pager bus.UserKey
 
 	open       []Alert   // unresolved alerts, by sequence
@@ -100,8 +100,9 @@ func (s *State) Apply(m client.Message, from bus.MemberInfo) []Event {
 	return append(events, changes...)
 }
 
-// applyControl applies an action or an access request, and passes over a page record; isControl is false for other
-// messages. It ignores hooks, because anyone with a hook's secret can choose its topics.
+// applyControl applies m if it is an action on alerts or an access request, and skips it if it is the record of a page.
+// isControl is false for all other messages. Messages from webhooks are never control messages, because anyone with a
+// webhook's secret can choose its topics.
 func (s *State) applyControl(m client.Message, from bus.MemberInfo) (events []Event, isControl bool) {
 	topic, fromPager := strings.Split(m.Topic, "."), m.Sender == s.Pager
 	if from.Hook != "" || from.Handle == "" && !fromPager {
@@ -118,7 +119,8 @@ func (s *State) applyControl(m client.Message, from bus.MemberInfo) (events []Ev
 	return nil, true
 }
 
-// ReadReport returns what a message says about alerts. A person's message is an alert only under the topic alert.
+// ReadReport parses the alerts that m reports. A message that is not from a webhook reports an alert only if its topic is
+// "alert".
 func ReadReport(m client.Message, fromHook bool) hook.Report {
 	text, document := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
 	switch {
@@ -188,7 +190,8 @@ func (s *State) applyReport(m client.Message, r hook.Report) (events []Event) {
 	return events
 }
 
-// indexByID returns the open alerts that a report can be about.
+// indexByID returns the open alerts by ID, for matching against report r. It returns nil if r cannot refer to an existing
+// alert.
 func (s *State) indexByID(r hook.Report) map[string]*Alert {
 	if len(r.Alerts) == 1 && r.Alerts[0].ID == "" && len(r.Ends) == 0 && !r.EndsGroup {
 		return nil
@@ -196,7 +199,7 @@ func (s *State) indexByID(r hook.Report) map[string]*Alert {
 	return maps.Collect(s.allByID())
 }
 
-// allByID yields the open alerts that a message can resolve.
+// allByID iterates over the open alerts that have an ID from their source. Only those can be resolved by a later report.
 func (s *State) allByID() iter.Seq2[string, *Alert] {
 	return func(yield func(string, *Alert) bool) {
 		for i := range s.open {
@@ -219,7 +222,7 @@ func (s *State) noteReminder(a *Alert, m client.Message, report hook.Alert) {
 	s.schedule(a)
 }
 
-// resolve marks an alert for dropEnded, and appends the event.
+// resolve marks a as ended, so that dropEnded removes it, and appends a Resolved event to events.
 func (s *State) resolve(events []Event, a *Alert, by string) []Event {
 	if a.ended {
 		return events
@@ -251,8 +254,8 @@ func IsRelevant(topic string, from bus.MemberInfo) bool {
 	return from.Hook != "" || from.Handle == "" || slices.Contains([]string{topicAlert, topicAck, topicPage, topicRequest}, first)
 }
 
-// Remove takes the text of a deleted message out of the state. Its alerts end, unless another message has reported them
-// too: then they continue with that one.
+// Remove updates the state after the message with sequence number seq was deleted. The alerts that it reported end, unless a
+// later message has also reported them. Those continue with the later message's text and sequence number.
 func (s *State) Remove(seq uint64) {
 	for i := range s.open {
 		a := &s.open[i]
@@ -286,7 +289,7 @@ func (s *State) insert(all ...Alert) {
 	s.open = slices.Insert(s.open, i, all...)
 }
 
-// schedule makes sure that Expire looks at an alert when it changes by itself.
+// schedule moves s.nextChange earlier if necessary, so that Expire handles a's next timed change.
 func (s *State) schedule(a *Alert) {
 	if at, _ := a.nextEvent(); !at.IsZero() && (s.nextChange.IsZero() || at.Before(s.nextChange)) {
 		s.nextChange = at
@@ -339,8 +342,8 @@ func (s *State) Unacked() (out []Alert) {
 // LastSeq returns the sequence number of the newest message that was applied.
 func (s *State) LastSeq() uint64 { return s.lastSeq }
 
-// Cursor returns the position from which a replay rebuilds the same open alerts: at most that of the oldest open alert, or
-// else next. at is the time of the message before next.
+// Cursor returns the position from which replaying the room rebuilds the same open alerts. That is next, or an earlier
+// position no later than the oldest open alert. at is the time of the message before next.
 func (s *State) Cursor(next uint64, at time.Time) (uint64, time.Time) {
 	if len(s.open) > 0 && s.open[0].Seq < next {
 		next, at = s.open[0].Seq, s.open[0].At.Add(-1)

@@ -9,10 +9,10 @@ import (
 	"unibus.internal/bus"
 )
 
-// minPrefix is how many digits of an ID are enough to name it.
+// minPrefix is the minimum length of an ID prefix that can select an alert.
 const minPrefix = 4
 
-// AppliesTo reports whether the verb is meant for an alert when the user has not named that alert by itself.
+// AppliesTo reports whether v should be applied to a when the user selected several alerts at once rather than naming a.
 func (v Verb) AppliesTo(a Alert) bool {
 	switch v {
 	case Ack:
@@ -26,8 +26,9 @@ func (v Verb) AppliesTo(a Alert) bool {
 	}
 }
 
-// Find returns the alerts that a user's word names: an ID or its beginning, a group ID, a name, or the sequence number of a
-// message, with or without #. The error is NotFound if it names none, and Invalid if it could mean different ones.
+// Find returns the open alerts that match word. word is an alert ID or its prefix, a group ID, an alert name, or a message's
+// sequence number with an optional #. Find returns a bus.NotFound error if nothing matches, and a bus.Invalid error if word is
+// ambiguous.
 func Find(open []Alert, word string) ([]Alert, error) {
 	seq, _ := strconv.ParseUint(strings.TrimPrefix(word, "#"), 10, 64)
 	hasPrefix := func(id string) bool { return len(word) >= minPrefix && strings.HasPrefix(id, strings.ToLower(word)) }
@@ -59,7 +60,8 @@ func (a Alert) IsReportedBy(seq uint64) bool {
 	return a.Seq == seq || a.reminder != nil && a.reminder.seq == seq
 }
 
-// After returns the alert as it is after an action of the user act.By. A resolved alert is returned unchanged.
+// After returns a copy of the alert with act applied on behalf of user act.By. If act resolves the alert, the copy is
+// unchanged.
 func (a Alert) After(act Action, now time.Time) Alert {
 	new(State).do(act, []*Alert{&a}, now)
 	return a

@@ -19,7 +19,7 @@ const (
 	requestClosed      = "over"
 )
 
-// PagedHeader has the handles of the users whom the pager has notified, comma-separated.
+// PagedHeader is the header that lists the handles of the users whom the pager has notified, separated by commas.
 const PagedHeader = bus.HeaderPrefix + "Called"
 
 // applyRequest applies the pager's message about an access request.
@@ -38,8 +38,8 @@ func (s *State) applyRequest(m client.Message, topic []string) {
 	})
 }
 
-// RequestMessages returns the messages that the pager must publish so that the room reflects the current access
-// requests. owners returns the owners of a room, as in PagedHeader.
+// RequestMessages returns the messages that the pager must publish so that its room reflects the access requests in all.
+// owners returns a room's owners as comma-separated handles.
 func (s *State) RequestMessages(all []bus.AccessRequestInfo, owners func(bus.RoomID) string) (out []client.OutgoingMessage) {
 	current := map[string]bool{}
 	for _, r := range all {

@@ -9,7 +9,7 @@ import (
 // Severity says how urgent an alert is. A greater one is more urgent.
 type Severity int
 
-// The severities, and the least one that pages unless the pager is told otherwise.
+// Severities in ascending order. DefaultThreshold is the lowest severity that pages by default.
 const (
 	SeverityInfo Severity = iota
 	SeverityWarning
@@ -18,7 +18,7 @@ const (
 	DefaultThreshold = SeverityWarning
 )
 
-// severityHeader is the severity of a person's message under the topic alert.
+// severityHeader is the header that carries the severity of an alert published by a user under the topic "alert".
 const severityHeader = bus.HeaderPrefix + "Severity"
 
 // SeverityOf returns the severity for the label of a monitoring tool. An unknown or empty label is critical, so that it

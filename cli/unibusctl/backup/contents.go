@@ -67,7 +67,8 @@ func (c *roomValidator) contentsFor(id bus.RoomID) *RoomContents {
 	return c.byRoom[id]
 }
 
-// beginPart ignores a part that this version does not know.
+// beginPart starts validating the named part (section) of the backup. It ignores parts that hold neither messages nor files of
+// a room.
 func (c *roomValidator) beginPart(part string) error {
 	c.room, c.files = nil, nil
 	name, ofFiles := strings.CutPrefix(part, filesPartPrefix)
@@ -156,8 +157,8 @@ type Rooms struct {
 	files *files.Store
 }
 
-// OpenRooms takes ownership of nc, which must have the rights of membership in
-// account BUS. Close closes nc.
+// OpenRooms returns a Rooms that uses nc, which must have the membership service's rights in the NATS account BUS. It takes
+// ownership of nc, which Close closes.
 func OpenRooms(nc *nats.Conn, view *lease.View) *Rooms {
 	// The services enforce the limits of rooms. A restore must accept every file
 	// that was within the limits when it was stored.
@@ -171,12 +172,11 @@ func (l *Rooms) Close() {
 	}
 }
 
-// contentSources returns a source for the messages of each durable room and one
-// for the files of each room. The messages end at the newest one when their part
-// begins; a file is in the backup only if it is complete. If something cannot be
-// read, the backup fails, and the error names it.
+// contentSources returns the backup parts for room contents: one for each durable room's messages and one for each room's
+// files. A part includes the messages stored when reading of it begins, and only completely uploaded files. If something
+// cannot be read, the backup fails with an error that names it.
 //
-// Call done when the sources are not needed any more.
+// The caller must call done when it has finished with the sources.
 func contentSources(
 	ctx context.Context, snap *rescue.Snapshot, view *lease.View, l *Rooms, want Contents,
 ) (sources []partSource, counted func() []*RoomContents, done func(), err error) {
@@ -284,9 +284,8 @@ type RoomReport struct {
 	dropStream func(context.Context, *nats.Conn, bus.RoomID) error
 }
 
-// contentRestorer restores the contents of rooms before the records of the rooms.
-// Until those records exist, nobody has access to a room, and no recorder writes
-// into it.
+// contentRestorer restores the messages and files of rooms. It runs before the rooms' control-plane records are restored.
+// Until those exist, no user can access a room and no service writes to it.
 type contentRestorer struct {
 	live             *admin.Live
 	logf             func(format string, args ...any)
@@ -317,9 +316,8 @@ func (r *contentRestorer) scanBackup(h lineHandler) error {
 	return err
 }
 
-// plan decides what to do with each room, and writes nothing. It returns Conflict
-// if the cluster holds something that the backup does not have, unless merge is
-// set.
+// plan decides what to restore for each room, without writing anything. Unless r.merge is set, it returns a bus.Conflict error
+// if the cluster holds data that is not in the backup.
 func (r *contentRestorer) plan(ctx context.Context, want Contents) error {
 	streams := map[string]*existingStream{}
 	for _, c := range r.backup.rooms {
@@ -376,7 +374,8 @@ type existingStream struct {
 	backupDigest  history.Digest    // digest of the same range in the backup
 }
 
-// readExistingStream returns NotFound if the cluster has no stream of the room.
+// readExistingStream reads the cluster's current stream of room p, for comparison with the backup. It returns a bus.NotFound
+// error if the stream does not exist.
 func (r *contentRestorer) readExistingStream(ctx context.Context, p *RoomReport) (*existingStream, error) {
 	digest, current := history.NewDigest(), map[string]uint64{}
 	read, err := history.ReadRoom(ctx, r.rooms.nc, p.room, func(m stream.Record) error {
@@ -521,7 +520,7 @@ func (r *contentRestorer) filesDeletedSinceBackup(ctx context.Context, id bus.Ro
 	}
 }
 
-// write carries out the plan. It reads the backup once.
+// write restores the messages and files that plan marked with ActionWrite. It reads the backup once.
 func (r *contentRestorer) write(ctx context.Context) error {
 	writes := map[string]*RoomReport{}
 	for _, p := range r.report {
@@ -599,9 +598,9 @@ func (r *contentRestorer) write(ctx context.Context) error {
 	})
 }
 
-// createMissingStreams creates the streams of durable rooms that are new to this cluster. The recorder creates none
-// for an archived room, and may take the missing stream of an empty room for a loss. Rooms that already existed are
-// skipped: if their stream is missing, messages were lost, and that must stay visible.
+// createMissingStreams creates the streams of restored durable rooms that are new to this cluster. The recorder, which
+// normally creates streams, skips archived rooms and may report an empty room's missing stream as data loss. Rooms that
+// already existed are skipped: if their stream is missing, messages were lost, and that must stay visible.
 func (r *contentRestorer) createMissingStreams(ctx context.Context) error {
 	if r.rooms == nil {
 		return nil
@@ -631,8 +630,8 @@ func (r *contentRestorer) retentionFor(room bus.Room) bus.Retention {
 	return out
 }
 
-// extendPastDeleted extends the extent of a restored stream to the room's last deleted message. Otherwise a new message
-// would reuse a deleted sequence number, and be treated as deleted too.
+// extendPastDeleted raises e.LastSeq to the highest sequence number in hidden, the room's deleted messages. Otherwise a new
+// message would reuse a deleted sequence number, and be treated as deleted too.
 func extendPastDeleted(e stream.Extent, hidden bus.Sequences) stream.Extent {
 	if e.LastSeq = max(e.LastSeq, hidden.Last()); e.Messages == 0 {
 		e.FirstSeq = e.LastSeq + 1

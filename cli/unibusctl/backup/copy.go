@@ -12,10 +12,9 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// SaveCopy writes the messages of one stream to path, in the lines of a backup
-// but in plaintext. The holder of the ops seed can read the streams anyway, and
-// an operator who has to repair a stream should not have to look for another key
-// first. path must not exist.
+// SaveCopy writes the messages of one stream to a new file at path, in the backup's line format but unencrypted. Anyone with
+// the ops seed (the operator's NATS key) can read the streams anyway, and repairing a stream should not require a second key.
+// path must not exist.
 func SaveCopy(
 	path, name string, at time.Time, each func(emit func(stream.Record) error) (stream.Extent, error),
 ) (extent stream.Extent, err error) {
@@ -45,7 +44,7 @@ func SaveCopy(
 	return extent, commitFile(f.Name(), path)
 }
 
-// OpenCopy returns a function that reads the file of SaveCopy. It may be called
+// OpenCopy returns a function that iterates over the records in a file written by SaveCopy. The function may be called
 // repeatedly.
 func OpenCopy(path, name string) rescue.Copy {
 	return func(each func(stream.Record) error) error {

@@ -31,8 +31,7 @@ type Summary struct {
 	Contents   []*RoomContents `json:"contents"`   // one entry for each room that has contents
 	Unreadable []string        `json:"unreadable"` // bucket and key of each unreadable record; such a record denies access to its own key
 	Removed    []string        `json:"removed"`    // older backups that --keep removed
-	// Differences lists the data that single nodes have lost. The backup has it
-	// from other nodes.
+	// Differences lists data that was missing from individual nodes' replicas. The backup read that data from other nodes.
 	Differences []replica.Difference `json:"differences"`
 	Decrypted   bool                 `json:"decrypted"` // false: only the signature was checked
 }
@@ -57,11 +56,10 @@ type Target struct {
 	Stdout io.Writer
 }
 
-// Create writes a backup to a target. view must be raw. The
-// backup holds its records as they are at one moment, and then the contents of
-// rooms that want selects; rooms may be nil if want selects none. Create reads
-// all replicas, so that data that one node has lost comes from another. If it
-// cannot read something, it fails and leaves no file.
+// Create writes an encrypted, signed backup to the given target. It holds a consistent snapshot of the control-plane records,
+// followed by the room contents that want selects. view must have been opened in raw mode; rooms may be nil if want selects
+// nothing. Create reads all replicas, so data that one node has lost comes from another. If it cannot read something, it fails
+// and leaves no file.
 func Create(
 	ctx context.Context, to Target, view *lease.View, rooms *Rooms, want Contents, recipients []age.Recipient, signer Signer,
 ) (Summary, error) {
@@ -106,8 +104,8 @@ func Create(
 	return s, nil
 }
 
-// Verify returns the contents of a backup. Without keys it cannot look into the
-// encrypted parts, but Open has checked the signature over every byte.
+// Verify decrypts and checks a backup and returns its summary. If keys is nil, it skips the encrypted parts; Open has already
+// verified the signature over the whole file.
 func Verify(path string, f *File, keys []age.Identity) (Summary, error) {
 	s := summaryOf(path, f)
 	if keys == nil {
@@ -138,9 +136,8 @@ var (
 	tempFilePattern   = regexp.MustCompile(`^\.unibus-[0-9]{8}T[0-9]{6}Z\.backup[0-9]+$`)
 )
 
-// Prune removes the oldest backups of a directory, so that keep of them are left.
-// Call it only when the newest backup has been written and read back; Prune never
-// removes that one. It also removes temporary files of killed runs after an hour.
+// Prune deletes the oldest backups in dir until keep remain. It never deletes the backup named newest, and must be called only
+// after that backup has been written and read back. It also deletes temporary files of killed runs once they are an hour old.
 func Prune(dir string, keep int, newest string, now time.Time) ([]string, error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil {

@@ -22,7 +22,7 @@ import (
 // This file saves how far the readers of durable rooms have come: durable consumers, which include work queues, and
 // forwarders. They are read before the messages, so no cursor is ahead of its room.
 
-// The parts of a backup with cursors. Each is absent if it would be empty.
+// Names of the backup parts that store the positions of consumers and forwarders. An empty part is omitted.
 const (
 	partConsumers  = "consumers"
 	partForwarders = "forwarders"
@@ -31,13 +31,15 @@ const (
 // consumerTimeout limits the time to read or create one consumer. It is longer than an election.
 const consumerTimeout = 20 * time.Second
 
-// savedConsumer is the value of a record in the part consumers.
+// savedConsumer is a durable consumer's configuration and position, as stored in a backup.
 type savedConsumer struct {
 	Room bus.RoomID `json:"room"`
-	// StreamCreated tells the stream that had the consumer from one that was restored or recreated since.
+	// StreamCreated is the creation time of the consumer's stream. It reveals whether the stream has since been restored or
+	// recreated.
 	StreamCreated time.Time                `json:"stream_created"`
 	Config        jetstream.ConsumerConfig `json:"config"`
-	// Next is the first message that is not certainly done. It is 0 if the consumer still begins where Config says.
+	// Next is the sequence number of the first message not known to be processed. It is 0 if the consumer is still at the
+	// start position in Config.
 	Next uint64 `json:"next"`
 }
 
@@ -58,7 +60,7 @@ func (c savedConsumer) validate() error {
 	return nil
 }
 
-// savedCursors holds the cursors of a backup.
+// savedCursors holds the consumer and forwarder positions read from a backup.
 type savedCursors struct {
 	consumers  []savedConsumer
 	forwarders []bus.Forward
@@ -66,7 +68,7 @@ type savedCursors struct {
 
 func isCursorPart(part string) bool { return part == partConsumers || part == partForwarders }
 
-// add decodes and checks a record of a part with cursors.
+// add decodes and validates one record from the backup's consumers or forwarders part, and appends it to s.
 func (s *savedCursors) add(part string, r stream.Record) (err error) {
 	if part == partConsumers {
 		var c savedConsumer
@@ -85,7 +87,7 @@ func (s *savedCursors) add(part string, r stream.Record) (err error) {
 	return nil
 }
 
-// cursorSources reads the cursors in the given rooms.
+// cursorSources returns the backup parts that store the positions of the given rooms' consumers and of the forwarders.
 func cursorSources(ctx context.Context, view *lease.View, nc *nats.Conn, rooms []bus.Room, at time.Time) ([]partSource, error) {
 	forwarders, err := readForwarders(ctx, view)
 	if err != nil {
@@ -110,7 +112,7 @@ func cursorSources(ctx context.Context, view *lease.View, nc *nats.Conn, rooms [
 	), nil
 }
 
-// jsonSource returns a part with one record for each value, or no part if there are none.
+// jsonSource returns a backup part that stores each value as one JSON record, or nil if values is empty.
 func jsonSource[T any](name string, at time.Time, values []T, key func(T) string) []partSource {
 	if len(values) == 0 {
 		return nil
@@ -129,7 +131,7 @@ func jsonSource[T any](name string, at time.Time, values []T, key func(T) string
 	}}}
 }
 
-// readForwarders returns the cursors of the forwarders, without their workers.
+// readForwarders returns each forwarder's position in its room, omitting the data about its current worker.
 func readForwarders(ctx context.Context, view *lease.View) (cursors []bus.Forward, err error) {
 	store, err := change.New(change.Config{View: view, Actor: "backup"})
 	if err != nil {
@@ -142,8 +144,8 @@ func readForwarders(ctx context.Context, view *lease.View) (cursors []bus.Forwar
 	return cursors, err
 }
 
-// readConsumers returns the durable consumers of a room's members. It returns none if the stream is missing, which the part
-// with its messages reports.
+// readConsumers returns the durable consumers of a room's members. A missing stream yields no consumers and no error, because
+// backing up the room's messages reports it.
 func readConsumers(ctx context.Context, nc *nats.Conn, room bus.RoomID) (saved []savedConsumer, err error) {
 	var s jetstream.Stream
 	var names []string
@@ -176,7 +178,8 @@ func readConsumers(ctx context.Context, nc *nats.Conn, room bus.RoomID) (saved [
 	return saved, nil
 }
 
-// readConsumer reads the info of a push or pull consumer from its leader. Without one the servers report no position.
+// readConsumer returns the info of a push or pull consumer. It retries until the consumer has a leader, because the servers
+// report no position without one.
 func readConsumer(ctx context.Context, nc *nats.Conn, room bus.RoomID, name string) (info *jetstream.ConsumerInfo, err error) {
 	err = retryDuringElection(ctx, func(ctx context.Context) error {
 		info = new(jetstream.ConsumerInfo)
@@ -191,7 +194,8 @@ func readConsumer(ctx context.Context, nc *nats.Conn, room bus.RoomID, name stri
 	return info, err
 }
 
-// callConsumerAPI makes one request about a consumer. The library has separate functions for push and pull consumers.
+// callConsumerAPI sends a raw $JS.API.CONSUMER request and decodes the reply into response. Unlike the functions of nats.go,
+// it works for both push and pull consumers.
 func callConsumerAPI(ctx context.Context, nc *nats.Conn, verb string, room bus.RoomID, name string, body []byte, response any) error {
 	m, err := nc.RequestWithContext(ctx, "$JS.API.CONSUMER."+verb+"."+bus.RoomStream(room)+"."+name, body)
 	if err != nil {
@@ -224,8 +228,8 @@ func retryDuringElection(ctx context.Context, request func(context.Context) erro
 	}
 }
 
-// nextUnfinished returns the value of savedConsumer.Next. The servers do not tell which messages after the first
-// unacknowledged one are done, so those are delivered again after a restore.
+// nextUnfinished returns the sequence number from which a restored consumer should resume, or 0 for its configured start. The
+// servers do not report which messages after the first unacknowledged one are done, so those are redelivered after a restore.
 func nextUnfinished(info *jetstream.ConsumerInfo) uint64 {
 	switch policy := info.Config.DeliverPolicy; {
 	case info.Delivered.Consumer == 0 && (policy == jetstream.DeliverByStartSequencePolicy || policy == jetstream.DeliverByStartTimePolicy):

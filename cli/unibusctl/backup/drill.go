@@ -101,9 +101,9 @@ func startCluster(ctx context.Context, program string) (_ *drillCluster, err err
 	return c, nil
 }
 
-// config uses no TLS: the servers listen on loopback only, and only this user can
-// read their password. Its limits are higher than those of any cluster. The rooms of a
-// large one reserve more space than a drill needs.
+// config returns the nats-server configuration of temporary server i. It uses no TLS, because the servers listen only on
+// loopback and only the current user can read their password. Its limits exceed those of any real cluster, because a large
+// cluster's rooms reserve more space than a test restore needs.
 func (c *drillCluster) config(i int, ports []int) string {
 	routes := []string{}
 	for j := range stream.Replicas {

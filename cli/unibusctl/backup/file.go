@@ -45,8 +45,8 @@ const (
 	// maxLineBytes limits the length of a line. nats-server allows a max_payload of 64
 	// MiB, and base64 makes a message longer.
 	maxLineBytes = 96 << 20
-	// maxSnapshotBytes limits the memory that a restore needs for records. The
-	// MaxBytes of all buckets together are less, also if an operator has trebled them.
+	// maxSnapshotBytes limits the memory that a restore uses for control-plane records. It exceeds the combined MaxBytes of
+	// all buckets, even if an operator has tripled them.
 	maxSnapshotBytes int64 = 4 << 30
 )
 
@@ -55,7 +55,7 @@ type Head struct {
 	Signer    string    `json:"signer"`
 }
 
-// backupLine is one line of the encrypted text.
+// backupLine is one JSON line of a backup's decrypted payload.
 type backupLine struct {
 	Snapshot int        `json:"unibus_snapshot,omitempty"` // set in the first line; see snapshotInfo
 	Program  string     `json:"program,omitempty"`
@@ -98,8 +98,8 @@ func levelForVersion(number int) stream.Level {
 	return 0
 }
 
-// partSource is one part of a backup. each streams its records, because the contents
-// of rooms do not fit into memory.
+// partSource supplies the records of one named part (section) of a backup. forEachRecord streams them, because room contents
+// do not fit in memory.
 type partSource struct {
 	name, stream  string
 	created       time.Time
@@ -121,8 +121,7 @@ func snapshotSources(s *rescue.Snapshot) []partSource {
 	return out
 }
 
-// writeLines writes the plaintext of the encrypted text, and counts the records
-// of each part.
+// writeLines writes a backup's payload to w as unencrypted JSON lines, and returns the number of records in each part.
 func writeLines(w io.Writer, from snapshotInfo, sources []partSource) ([]PartCount, error) {
 	e := json.NewEncoder(w)
 	e.SetEscapeHTML(false)
@@ -206,9 +205,8 @@ func writeBackup(
 	return counts, head, err
 }
 
-// saveToFile writes a backup to a temporary file, reads it back, and then gives it its
-// name. So a full disk, a crash or a second run leaves no incomplete backup and
-// replaces no existing one.
+// saveToFile writes a backup to a temporary file, verifies it by reading it back, and then moves it to to.Path. A full disk, a
+// crash or a concurrent run therefore never leaves an incomplete backup or replaces an existing one.
 func (to Target) saveToFile(
 	from snapshotInfo, sources []partSource, recipients []age.Recipient, signer Signer,
 ) ([]PartCount, *File, error) {
@@ -234,7 +232,7 @@ func (to Target) saveToFile(
 	return counts, written, commitFile(f.Name(), path)
 }
 
-// writeToStdout writes a backup to stdout. The result has no contents to read.
+// writeToStdout writes a backup to to.Stdout. The returned File only describes the backup and cannot be read.
 func (to Target) writeToStdout(
 	from snapshotInfo, sources []partSource, recipients []age.Recipient, signer Signer,
 ) ([]PartCount, *File, error) {
@@ -255,9 +253,9 @@ type writerFunc func([]byte) (int, error)
 
 func (f writerFunc) Write(p []byte) (int, error) { return f(p) }
 
-// diskReserveWriter fails before the disk is full. Otherwise a nats-server with its store on the same disk would
-// disable JetStream, on all nodes at once, since they all back up in the same night. A small backup may use more of the
-// reserve, because it may be needed just when the disk is full.
+// diskReserveWriter is a writer that fails before the disk fills up. A full disk would make a nats-server that shares it
+// disable JetStream, and on all nodes at once, since they back up in the same night. A small backup may use more of the
+// reserved space, because it may be needed just when the disk is full.
 type diskReserveWriter struct {
 	io.Writer
 	diskSpace func() (free, size uint64, err error)
@@ -282,8 +280,7 @@ func (s *diskReserveWriter) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// commitFile gives a finished file its name. It returns Conflict if that name is
-// taken.
+// commitFile hard-links the finished file to path and syncs the directory. It returns a bus.Conflict error if path exists.
 func commitFile(finished, path string) error {
 	switch err := os.Link(finished, path); {
 	case errors.Is(err, fs.ErrExist):
@@ -317,8 +314,8 @@ type File struct {
 
 func (b *File) Close() { _ = b.f.Close() }
 
-// Open reads the whole file. It returns Invalid unless signer, a public nkey, has
-// signed every byte.
+// Open opens the backup at path and verifies its signature over the whole file. It returns a bus.Invalid error unless the file
+// was signed by signer, a public nkey.
 func Open(path, signer string) (*File, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -410,7 +407,7 @@ func (b *File) ReadAt(p []byte, off int64) (n int, err error) {
 	return n, nil
 }
 
-// decrypt returns the decrypted text.
+// decrypt returns a reader for the backup's decrypted payload.
 func (b *File) decrypt(identities []age.Identity) (io.Reader, error) {
 	ciphertext := bufio.NewReaderSize(io.NewSectionReader(b, b.payloadStart, b.payloadEnd-b.payloadStart), blockSize)
 	r, err := age.Decrypt(ciphertext, identities...)
@@ -435,9 +432,8 @@ type decodedBackup struct {
 	cursors savedCursors
 }
 
-// decode decrypts the backup. It keeps the records in memory. It checks the
-// contents of rooms and does not keep them. It counts the records of unknown
-// parts, which another version of unibus has written.
+// decode decrypts the backup and loads its control-plane records into memory. It validates room contents without keeping them.
+// For unknown parts, written by another version of unibus, it only counts the records.
 func (b *File) decode(identities []age.Identity) (*decodedBackup, error) {
 	r, err := b.decrypt(identities)
 	if err != nil {
@@ -450,8 +446,7 @@ func (b *File) decode(identities []age.Identity) (*decodedBackup, error) {
 	return in, nil
 }
 
-// readLines is the reverse of writeLines. It returns an error if the last line of
-// the snapshot is missing.
+// readLines parses a payload written by writeLines. It returns an error if the snapshot's final line is missing.
 func readLines(r io.Reader) (*decodedBackup, error) {
 	known := map[string]bool{
 		rescue.PartUsers: true, rescue.PartRooms: true, rescue.PartMembers: true, rescue.PartHandles: true, rescue.PartRoomKeys: true, rescue.PartAudit: true,
@@ -499,8 +494,8 @@ type lineHandler struct {
 	onPartEnd   func(part string, e stream.Extent) error // e.Messages is the number of records in the part
 }
 
-// scanLines passes each part and record to h as it reads them. They are complete
-// only if scanLines returns no error.
+// scanLines reads a backup's decrypted payload and passes each part and record to h. The data passed to h is complete only if
+// scanLines returns no error.
 func scanLines(r io.Reader, h lineHandler) (from snapshotInfo, counts []PartCount, err error) {
 	in := bufio.NewScanner(r)
 	in.Buffer(make([]byte, 64<<10), maxLineBytes)

@@ -10,25 +10,25 @@ import (
 
 // This file restores the messages and files of a backup with the records of a newer state backup.
 
-// StateFile describes the state backup of a restore.
+// StateFile identifies the state backup (control-plane records only) that a restore used in addition to the full backup.
 type StateFile struct {
 	File      string    `json:"file"`
 	CreatedAt time.Time `json:"created_at"`
 	SHA256    string    `json:"sha256"`
 }
 
-// stateOverlay is what Overlay has changed in a Restorable.
+// stateOverlay records that Overlay replaced a backup's records with those of a newer state backup.
 type stateOverlay struct {
 	StateFile
 	replaced *rescue.Snapshot // the records of the backup itself
 	skipped  []*RoomReport    // contents of rooms that were purged between the two files
 }
 
-// Overlay replaces the records of the backup by those of a newer state backup, whose file is not
-// needed afterwards. Its errors are those of rescue.Combine.
+// Overlay replaces the backup's control-plane records with those of state, a newer records-only backup. The file of state may
+// be closed afterwards. Overlay returns any error from rescue.Combine.
 //
-// The newer records also apply to the restored contents: a room that was purged between the two backups stays empty,
-// and deleted messages stay deleted.
+// The newer records also apply to the restored contents: a room that was purged between the two backups stays empty, and
+// deleted messages stay deleted.
 func (r *Restorable) Overlay(state *Restorable) error {
 	snap, err := rescue.Combine(r.snap, state.snap)
 	if err != nil {
@@ -58,7 +58,7 @@ func (r *Restorable) Overlay(state *Restorable) error {
 	return nil
 }
 
-// StateAt returns the time of the records that a restore writes.
+// StateAt returns when the control-plane records to be restored were backed up.
 func (r *Restorable) StateAt() time.Time {
 	if r.state != nil {
 		return r.state.CreatedAt

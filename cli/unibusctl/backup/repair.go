@@ -15,7 +15,7 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// Repair is the repair of one stream, and the JSON output of cluster repair.
+// Repair describes the repair of one stream. It is also the JSON output of `cluster repair`.
 type Repair struct {
 	Stream    string             `json:"stream"`
 	State     rescue.StreamState `json:"state"`             // before the repair
@@ -90,7 +90,7 @@ func (r *Repair) Recreate(ctx context.Context, con *term.Console, nc *nats.Conn,
 	return r.recreateFromFile(ctx, con, nc, path, started)
 }
 
-// RecreateEmpty recreates a missing stream without records, for when no copy exists.
+// RecreateEmpty recreates a missing stream as an empty one. It is the last resort when no copy of the stream exists.
 func (r *Repair) RecreateEmpty(ctx context.Context, con *term.Console, nc *nats.Conn) error {
 	if r.State != rescue.StreamMissing {
 		return bus.E(bus.Conflict, "stream %s exists, and stays as it is",
@@ -130,7 +130,7 @@ func (r *Repair) writeAuditEntry(ctx context.Context, con *term.Console, nc *nat
 	}
 }
 
-// RecordInChain writes one entry to a chain of the audit log, and waits until it is stored.
+// RecordInChain appends entry to the named hash chain of the audit log, and waits until it is stored.
 func RecordInChain(ctx context.Context, nc *nats.Conn, chain string, entry bus.AuditEntry, timeout time.Duration) error {
 	w := audit.NewWriter(audit.Config{Conn: nc, Instance: chain})
 	run, stop := context.WithCancel(ctx)

@@ -40,9 +40,9 @@ func Read(path string, f *File, keys []age.Identity) (*Restorable, error) {
 	return &Restorable{File: f, path: path, keys: keys, decodedBackup: *in}, nil
 }
 
-// HasRoomData reports whether a restore writes into account BUS: messages, files, or the
-// streams of archived rooms.
-// With a state backup any durable room may need a stream, because the backup does not know the newest ones.
+// HasRoomData reports whether a restore must write to the NATS account BUS, which holds messages, files and the streams of
+// archived rooms. If a newer state backup is overlaid, any durable room may need a stream, because the full backup lacks the
+// newest rooms.
 func (r *Restorable) HasRoomData() bool {
 	return len(r.rooms)+len(r.cursors.consumers) > 0 || len(r.archivedRooms()) > 0 || r.state != nil && len(r.durableRooms()) > 0
 }
@@ -57,8 +57,7 @@ func (r *Restorable) archivedRooms() []bus.Room {
 	return slices.DeleteFunc(r.snap.UnpurgedRooms(), func(room bus.Room) bool { return !room.Durable || room.Status != bus.RoomArchived })
 }
 
-// CheckUsersExist returns NotFound if one of the users is not in the backup. Each is a
-// handle or a key.
+// CheckUsersExist returns a bus.NotFound error if any of the users is not in the backup. Each user is given by handle or key.
 func (r *Restorable) CheckUsersExist(users []string) error {
 	_, err := resolveRevokedKeys(r.snap, users)
 	return err

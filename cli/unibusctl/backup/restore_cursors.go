@@ -19,10 +19,11 @@ import (
 )
 
 const (
-	// originalStartKey is the metadata in which a consumer that was recreated at a position keeps the start that its client has
-	// asked for. The gateway shows that start to the client, and accepts it in updates.
+	// originalStartKey is the consumer metadata key that stores the start position originally requested by the client. It is
+	// set when a restore recreates the consumer at another position. The JetStream gateway shows the original start to the
+	// client, and accepts it in updates.
 	originalStartKey = "unibus.start"
-	// pushDelay pauses a restored push consumer until its owner's membership has been checked once more.
+	// pushDelay is how long a restored push consumer stays paused, so that its owner's membership is checked again first.
 	pushDelay = 10 * time.Second
 )
 
@@ -35,8 +36,9 @@ type cursorRestorer struct {
 	results []*RoomReport
 }
 
-// newCursorRestorer must be called after plan and before write. It returns one without cursors if no messages are restored,
-// because a cursor without them would skip new ones.
+// newCursorRestorer returns a restorer for the backup's consumer and forwarder positions. It must be called after
+// contents.plan and before contents.write. If messages are not being restored, the restorer has nothing to do, because a
+// position without its messages would skip new ones.
 func newCursorRestorer(ctx context.Context, contents *contentRestorer, o Options) (*cursorRestorer, error) {
 	r := &cursorRestorer{contentRestorer: contents, dryRun: o.DryRun}
 	if !o.Contents.Messages {
@@ -62,7 +64,7 @@ func newCursorRestorer(ctx context.Context, contents *contentRestorer, o Options
 	return r, nil
 }
 
-// restore writes the cursors that the cluster lacks, and adds the results to a report.
+// restore recreates the consumers and forwarder positions that the cluster lacks, and appends the results to out.
 func (r *cursorRestorer) restore(ctx context.Context, out *Report) error {
 	defer func() { out.Contents = append(out.Contents, r.results...) }()
 	if len(r.saved.consumers)+len(r.saved.forwarders) == 0 {
@@ -84,7 +86,8 @@ func (r *cursorRestorer) restore(ctx context.Context, out *Report) error {
 	return nil
 }
 
-// restoreOne calls restore if the room can have cursors, and counts the result.
+// restoreOne calls restore for one consumer or forwarder of room id, and records the outcome. It skips rooms that are inactive
+// or not being restored.
 func (r *cursorRestorer) restoreOne(kind string, id bus.RoomID, restore func() (action, why string, err error)) (err error) {
 	if r.onlyRoom != "" && id != r.onlyRoom {
 		return nil
@@ -113,14 +116,15 @@ func (r *cursorRestorer) restoreOne(kind string, id bus.RoomID, restore func() (
 
 const reasonNoMember = "their user is no longer a member"
 
-// currentMember returns the newest key of a user, and whether that is a member of the room.
+// currentMember returns the newest key of the user who has or had key, and reports whether that user is a member of the room.
 func currentMember(state access.State, room bus.RoomID, key bus.UserKey) (bus.UserKey, bool) {
 	user := state.Person(key).User
 	m, _, _ := state.Membership(room, user.Key)
 	return user.Key, user.Status != bus.Revoked && m.Status == bus.Present
 }
 
-// memberAfterRestore is currentMember. In a dry run, a membership that the cluster has never had comes from the backup.
+// memberAfterRestore returns a user's newest key and reports whether the user is a member of the room once the restore is
+// done. In a dry run, it assumes that a membership unknown to the cluster will be restored from the backup.
 func (r *cursorRestorer) memberAfterRestore(room bus.RoomID, key bus.UserKey) (bus.UserKey, bool) {
 	state := r.live.View.State()
 	if _, _, known := state.Membership(room, key); r.dryRun && !known {
@@ -195,7 +199,8 @@ func (r *cursorRestorer) restoreConsumer(ctx context.Context, c savedConsumer) (
 	return ActionWrite, "", err
 }
 
-// planConsumer decides by the room's stream whether a consumer is created.
+// planConsumer inspects the room's stream to decide whether a saved consumer should be recreated. It returns the action and
+// the reason.
 func (r *cursorRestorer) planConsumer(ctx context.Context, c savedConsumer, name string) (action, why string, err error) {
 	isReplaced := slices.ContainsFunc(r.report, func(p *RoomReport) bool {
 		return p.Room == c.Room && p.Kind == "messages" && p.Action == ActionWrite
@@ -219,7 +224,7 @@ func (r *cursorRestorer) planConsumer(ctx context.Context, c savedConsumer, name
 	return ActionWrite, "", nil
 }
 
-// configAtPosition returns the configuration with which a consumer goes on where it was.
+// configAtPosition returns a consumer configuration that resumes delivery at c's saved position.
 func configAtPosition(c savedConsumer) jetstream.ConsumerConfig {
 	config := c.Config
 	config.Metadata = map[string]string{}

@@ -26,7 +26,7 @@ import (
 
 // This file restores a single room from a backup, into the cluster or into a directory.
 
-// roomContents returns what the backup has of a room.
+// roomContents returns the summary of a room's messages and files in the backup, or a bus.NotFound error if there are none.
 func (r *Restorable) roomContents(id bus.RoomID) (*RoomContents, error) {
 	i := slices.IndexFunc(r.rooms, func(c *RoomContents) bool { return c.Room == id })
 	if i < 0 {
@@ -159,7 +159,7 @@ func (r *Restorable) Extract(id bus.RoomID, dir string) (out Extracted, err erro
 	return Extracted{Room: id, Dir: dir, Messages: c.Messages, Files: c.Files}, err
 }
 
-// roomExtractor writes one file at a time.
+// roomExtractor writes a room's messages and files from a backup into a directory. It keeps one output file open at a time.
 type roomExtractor struct {
 	dir        string
 	room       bus.RoomID

@@ -27,14 +27,15 @@ import (
 // cursor that records what was copied. Usually the first node to see a change copies it.
 
 const (
-	// refreshCursorAfter keeps the cursor of a quiet cluster alive: its bucket drops records after a month.
+	// refreshCursorAfter is the age at which an unchanged state backup cursor is rewritten, because its bucket drops records
+	// after a month.
 	refreshCursorAfter = 24 * time.Hour
-	// maxCopies limits how often one run copies the state because other nodes did so at the same time.
+	// maxCopies is the maximum number of backups that one run makes when it races with other nodes.
 	maxCopies = 4
 )
 
-// StateName returns the name of a state backup. No pattern for full backups matches it, so neither
-// --keep nor a job that prunes *.backup at the destination counts it.
+// StateName returns the file name of a state backup made at the given time. The name does not end in .backup, so neither
+// --keep nor a job that prunes *.backup at the destination mistakes it for a full backup.
 func StateName(at time.Time) string {
 	return "unibus-" + at.UTC().Format("20060102T150405Z") + ".state"
 }
@@ -49,10 +50,10 @@ type StateResult struct {
 	Signer    string    `json:"signer,omitempty"`
 }
 
-// StateCopier copies the control-plane state if it has changed.
+// StateCopier uploads a backup of the control-plane state (users, rooms and memberships) if it has changed since the last one.
 type StateCopier struct {
 	Cursors CursorStore
-	// Writes is rescue.StateCursor.WritesAfter on the cluster.
+	// Writes reports the writes to the control-plane state since the given cursor. See rescue.StateCursor.WritesAfter.
 	Writes func(context.Context, rescue.StateCursor) (rescue.Writes, error)
 	// Source loads all records, which is costly in a large cluster. It is called at most once, and only
 	// if something was written.
@@ -67,17 +68,18 @@ type StateCopier struct {
 	Warn       func(format string, args ...any)
 }
 
-// StateSource has the records of a cluster.
+// StateSource provides the control-plane records that a StateCopier backs up.
 type StateSource interface {
 	Cut(context.Context) (lease.Snapshot, error)
 	Snapshot(context.Context) (*rescue.Snapshot, error)
 }
 
-// ViewSource is the StateSource of a raw View.
+// ViewSource is a StateSource backed by a lease.View, the in-memory copy of the records. The view must have been opened in raw
+// mode.
 type ViewSource struct{ *lease.View }
 
-// Snapshot refuses a cluster that knows that it has lost records: its state must not become the newest
-// file at the destination.
+// Snapshot returns a consistent snapshot of the records. It returns a bus.Conflict error if the cluster is known to have lost
+// records, because that state must not become the newest backup.
 func (v ViewSource) Snapshot(ctx context.Context) (*rescue.Snapshot, error) {
 	ctx, cancel := context.WithTimeout(ctx, snapshotTimeout)
 	defer cancel()
@@ -133,8 +135,8 @@ func (s StateCopier) Run(ctx context.Context) (StateResult, error) {
 	return s.copyUntilNewest(ctx, source, cursor, oldest.UTC())
 }
 
-// copyUntilNewest copies the state, and repeats while another node's file with different content may have arrived later
-// or have a later name. This ensures that the newest file always has the newest state.
+// copyUntilNewest uploads a state backup, and makes sure that the newest file at the destination has the newest state. It
+// uploads again if another node's file with different content may have arrived later or may have a later name.
 func (s StateCopier) copyUntilNewest(
 	ctx context.Context, source StateSource, cursor rescue.StateCursor, oldest time.Time,
 ) (StateResult, error) {
@@ -165,9 +167,9 @@ func (s StateCopier) copyUntilNewest(
 	return StateResult{}, bus.E(bus.Unavailable, "other nodes keep copying the state at the same time; the next run copies it again")
 }
 
-// markPending records that a copy has begun. The command may deliver the file and still fail, so from
-// now on the state counts as changed even if somebody reverts the change. The copy matters more than
-// this record, so a failure is only a warning.
+// markPending records in the cursor that an upload has begun. The upload command may deliver the file and still fail, so from
+// now on the state is treated as changed even if somebody reverts the change. Failing to store the cursor is only a warning,
+// because the backup matters more.
 func (s StateCopier) markPending(ctx context.Context, cursor rescue.StateCursor, oldest time.Time) rescue.StateCursor {
 	if !cursor.PendingSince.IsZero() {
 		return cursor
@@ -185,8 +187,8 @@ func (s StateCopier) markPending(ctx context.Context, cursor rescue.StateCursor,
 	return pending
 }
 
-// commitCursor stores the cursor for our file. newest is false if another node has recorded a file with different
-// content since before was loaded; current is then that node's cursor.
+// commitCursor stores copied, the cursor of the file just uploaded. If another node has recorded a file with different content
+// since before was loaded, it returns that node's cursor and false.
 func (s StateCopier) commitCursor(
 	ctx context.Context, before, copied rescue.StateCursor,
 ) (current rescue.StateCursor, newest bool, err error) {
@@ -207,7 +209,7 @@ func (s StateCopier) commitCursor(
 	}
 }
 
-// upload builds the file in memory, so that a full disk stops no state backup.
+// upload builds a state backup from snap and passes it to s.Upload. It builds the file in memory, so it works on a full disk.
 func (s StateCopier) upload(ctx context.Context, name string, snap *rescue.Snapshot) (StateResult, error) {
 	if _, err := snap.Check(); err != nil {
 		return StateResult{}, err
@@ -241,14 +243,15 @@ func latest(first time.Time, others ...time.Time) time.Time {
 	return first
 }
 
-// CursorStore keeps the cursor of state backups. Store returns the new revision, or Conflict if the
-// stored cursor is not at the Revision of its argument.
+// CursorStore persists the cursor that marks the last state backup. Store returns the new revision, or a bus.Conflict error if
+// the stored revision differs from its argument's Revision.
 type CursorStore interface {
 	Load(context.Context) (rescue.StateCursor, error)
 	Store(context.Context, rescue.StateCursor) (uint64, error)
 }
 
-// ClusterCursor keeps the cursor in a cluster of level 8 or later, for all nodes and for the alert.
+// ClusterCursor is a CursorStore that keeps the cursor in the cluster, where all nodes and the backup alert can read it. It
+// requires storage level 8 or later.
 type ClusterCursor struct{ Conn *nats.Conn }
 
 func (c ClusterCursor) Load(ctx context.Context) (rescue.StateCursor, error) {
@@ -259,8 +262,8 @@ func (c ClusterCursor) Store(ctx context.Context, cursor rescue.StateCursor) (ui
 	return rescue.StoreStateCursor(ctx, c.Conn, cursor)
 }
 
-// FileCursor is the path of a file that keeps the cursor of one node, because a cluster below level 8
-// stores none. Without a path nothing is kept, and each run copies.
+// FileCursor is a CursorStore that keeps one node's cursor in the file at this path. It is for clusters below storage level 8,
+// which cannot store the cursor. With an empty path nothing is kept, and every run makes a backup.
 type FileCursor string
 
 func (path FileCursor) Load(context.Context) (c rescue.StateCursor, err error) {

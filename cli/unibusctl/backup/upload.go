@@ -15,7 +15,7 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// maxCommandOutput is how much of the end of a command's output is kept for an error.
+// maxCommandOutput is the number of trailing bytes of a command's output that are kept for the error message.
 const maxCommandOutput = 2 << 10
 
 // Command is a shell command of the operator's that reads a file from stdin and stores it elsewhere.
@@ -25,8 +25,8 @@ type Command struct {
 	Timeout time.Duration
 }
 
-// Upload runs the command with the name of the file in UNIBUS_BACKUP_NAME. The file counts as copied
-// only if the command has read all of it and exits with 0. Otherwise the error is Unavailable.
+// Upload runs the command with file on stdin and name in UNIBUS_BACKUP_NAME. It returns a bus.Unavailable error unless the
+// command reads all of its input and exits with status 0.
 func (c Command) Upload(ctx context.Context, name string, file []byte) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, c.Timeout,
 		fmt.Errorf("it was stopped after %s; --exec-timeout changes this limit", c.Timeout))

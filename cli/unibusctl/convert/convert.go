@@ -23,7 +23,7 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// The buckets that the first release does not have.
+// KV buckets of the pre-release storage format, which the first release no longer uses.
 const (
 	oldRoomsBucket       = "UNIBUS_rooms"
 	oldMembersBucket     = "UNIBUS_members"
@@ -42,9 +42,9 @@ type Report struct {
 	Already  bool   `json:"already"` // an earlier run has converted everything
 }
 
-// Data converts the data of a cluster whose services do not run. ctrl is a connection with
-// the rights of ops, and rooms one to account BUS. The error is Conflict if a service of
-// 3fdae2c still runs, or if there is no space, and otherwise Unavailable.
+// Data converts a cluster's data from the pre-release format (commit 3fdae2c). The cluster's services must be stopped. ctrl is
+// a connection with operator (ops) rights, and rooms is a connection to the NATS account BUS. Data returns a bus.Conflict
+// error if an old service is still running or storage is full, and a bus.Unavailable error for other failures.
 func Data(ctx context.Context, ctrl, rooms *nats.Conn, logf func(format string, args ...any)) (out Report, err error) {
 	js := stream.JetStream(ctrl)
 	users, err := js.Stream(ctx, stream.Name(stream.Users))
@@ -108,7 +108,7 @@ func convertRecords(ctx context.Context, js jetstream.JetStream, nc *nats.Conn, 
 	return updateStreamConfig(ctx, js, stream.Users, func(current, want *jetstream.StreamConfig) { current.Metadata = want.Metadata })
 }
 
-// checkServicesStopped refuses to convert while a service of 3fdae2c may still write.
+// checkServicesStopped returns an error if a pre-release service (commit 3fdae2c) may still be writing.
 func checkServicesStopped(ctx context.Context, js jetstream.JetStream) error {
 	s, err := js.Stream(ctx, stream.Name(oldMembersBucket))
 	if err != nil {
@@ -216,7 +216,7 @@ func tempRoomID(room bus.RoomID) bus.RoomID {
 	return bus.RoomID(hex.EncodeToString(name[:16]))
 }
 
-// rewriteSubject returns the subject of a stored message in another room.
+// rewriteSubject replaces the room ID from with to in the subject of a stored message.
 func rewriteSubject(subject string, from, to bus.RoomID) string {
 	return "store." + string(to) + strings.TrimPrefix(subject, "store."+string(from))
 }

@@ -27,11 +27,11 @@ type Sources struct {
 	root string // filesystem root of the installed package; empty means /
 }
 
-// DefaultUnitsDir is the default directory of the units, in a checkout.
+// DefaultUnitsDir is the default directory of the systemd units, relative to a source checkout.
 const DefaultUnitsDir = "deploy/systemd"
 
-// programPaths maps names in Bin to paths on a node. /usr/sbin/nats-server belongs to
-// the distribution and is too old, so ours has another path.
+// programPaths maps each program's file name in Sources.Bin to its install path on a node. nats-server avoids /usr/sbin, where
+// the distribution installs its own, outdated version.
 var programPaths = map[string]string{
 	"unibusctl":          "/usr/bin/unibusctl",
 	"unibus-authcallout": "/usr/sbin/unibus-authcallout",
@@ -42,7 +42,8 @@ var programPaths = map[string]string{
 // stateBackupDropinDir is the drop-in directory of the state backup unit, which the first releases do not have.
 const stateBackupDropinDir = "/usr/lib/systemd/system/unibus-backup-state.service.d"
 
-// unitFiles maps patterns in Units to directories on a node.
+// unitFiles maps glob patterns under Sources.Units to the directories on a node in which the matching systemd files are
+// installed.
 var unitFiles = []struct{ pattern, dir string }{
 	{"*.service", "/usr/lib/systemd/system"},
 	{"unibus-authcallout.service.d/*.conf", "/usr/lib/systemd/system/unibus-authcallout.service.d"},
@@ -118,7 +119,7 @@ func (d Sources) commonFiles() (files []nodes.File, arch string, err error) {
 	return files, arch, nil
 }
 
-// installedPath returns the path of an installed file of this machine.
+// installedPath returns the local path of target, a file of the installed unibus package.
 func (d Sources) installedPath(target string) string {
 	return filepath.Join(cmp.Or(d.root, "/"), target)
 }

@@ -118,8 +118,8 @@ func stage(ctx context.Context, c *term.Console, o Options, content Sources, app
 	return d.printPlan(ctx, apply)
 }
 
-// buildFiles makes all files of a node. It refuses a configuration in which config
-// check finds an error, because the server would not start with it.
+// buildFiles generates the files to install on node h. It returns an error if `config check` finds an error in the
+// configuration, because the server would not start with it.
 func (d *deployment) buildFiles(ctx context.Context, h *host, common []nodes.File, content Sources) error {
 	files, err := nodeconf.Node{
 		Inventory: d.inventory, Name: h.Name, Secrets: content.Secrets, PKI: pki.Dir(content.PKI),
@@ -230,16 +230,16 @@ func Status(ctx context.Context, c *term.Console, o Options) error {
 	return d.reportUnits(ctx, "report")
 }
 
-// unitReport is a unit in the JSON of start and status. A node that does not
-// answer has one unit "-" in the state "unreachable", and its status is the
-// error.
+// unitReport is one systemd unit in the JSON output of `deploy start` and `deploy status`. An unreachable node is reported as
+// a single unit named "-", with the state "unreachable" and the error as its status.
 type unitReport struct {
 	Node string `json:"node"`
 	nodes.Unit
 }
 
-// reportUnits runs verb on each node and prints the units. For status, an unreachable node gets a row and the other
-// nodes are still queried. A start stops at that node, so that the operator can decide how to proceed.
+// reportUnits runs verb ("start" or "report") on each node and prints the state of its systemd units. With "report", an
+// unreachable node gets a row and the other nodes are still queried. With "start", it stops at that node, so that the operator
+// can decide how to proceed.
 func (d *deployment) reportUnits(ctx context.Context, verb string) error {
 	all, bad := []unitReport{}, ""
 	for _, h := range d.hosts {
@@ -276,10 +276,9 @@ func (d *deployment) reportUnits(ctx context.Context, verb string) error {
 
 var backupIDPattern = regexp.MustCompile(`^[0-9TZ.]{1,32}$`)
 
-// Rollback restores the files as they were before a stage: the one whose backup is named by to, or
-// the last one. Without --yes it only lists them. It returns bus.Conflict if the nodes differ in
-// their last stage and o.Only is empty. Unless uninstall is set, it also does so if it would remove
-// the configuration of a running node.
+// Rollback undoes a Stage by restoring the nodes' files from the backup with ID to, or from the latest backup if to is empty.
+// Without --yes it only lists the files. It returns a bus.Conflict error if o.Only is empty and the nodes' latest backups
+// differ. Unless uninstall is set, it also returns one rather than remove the configuration of a running node.
 func Rollback(ctx context.Context, c *term.Console, o Options, to string, uninstall bool) error {
 	if to != "" && !backupIDPattern.MatchString(to) {
 		return term.Usagef("%s is not the id of a backup", term.Quote(to))

@@ -15,7 +15,7 @@ import (
 	"unibus.internal/cli/unibusctl/nodes"
 )
 
-// nodeReport is a node in the JSON of plan, stage and rollback.
+// nodeReport describes one node in the JSON output of `deploy plan`, `deploy stage` and `deploy rollback`.
 type nodeReport struct {
 	Node    string       `json:"node"`
 	SSH     string       `json:"ssh"`
@@ -65,9 +65,9 @@ func unitsToRestart(changes []fileChange) []string {
 // unitFile returns the path of a unit. It is also the prefix of the unit's drop-ins.
 func unitFile(unit string) string { return "/usr/lib/systemd/system/" + unit + ".service" }
 
-// rolloutCommand returns the verb of the rollout that applies the changes: upgrade, or
-// restart if the unit of a running service has changed. An upgrade does not find
-// changed units, because a process does not show with which unit it was started.
+// rolloutCommand returns the `cluster rollout` subcommand that activates the staged files: "restart" if the systemd unit of a
+// running service has changed, and "upgrade" otherwise. An upgrade cannot detect changed units, because a process does not
+// reveal the unit file that started it.
 func rolloutCommand(all []nodeReport) string {
 	for _, n := range all {
 		for _, unit := range n.Restart {

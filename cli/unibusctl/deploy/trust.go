@@ -12,7 +12,7 @@ import (
 	"unibus.internal/cli/unibusctl/pki"
 )
 
-// trustReport lists the secrets and CAs of a stage that one node does not recognize.
+// trustReport lists the secrets and CAs about to be deployed that one node does not recognize.
 type trustReport struct {
 	node           string
 	unknownSecrets []string // names of the secrets that it does not know
@@ -48,7 +48,8 @@ func (d *deployment) checkSecretsAndCAs(ctx context.Context, content Sources) er
 	return nil
 }
 
-// readTrustReport returns nil for a node that was never deployed.
+// readTrustReport reads a node's secrets and certificates, and reports which secrets and CAs in content the node does not
+// recognize. It returns nil for a node that was never deployed.
 func readTrustReport(ctx context.Context, h *nodes.Host, content Sources) (*trustReport, error) {
 	files, err := h.Read(ctx, slices.Concat(nodeconf.NodeSecretFiles(), pki.CertificateFiles())...)
 	if err != nil || len(files) == 0 {

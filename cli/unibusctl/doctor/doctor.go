@@ -27,8 +27,8 @@ const (
 	requestTimeout = 3 * time.Second // limit for one request
 )
 
-// Check is the result of one check. It names the guarantee that holds if the status is OK, and is broken or unconfirmed
-// otherwise.
+// Check is the result of one health check. Guarantee describes what an OK status proves; any other status means that the
+// guarantee is broken or unconfirmed.
 type Check struct {
 	Status    term.Severity `json:"status"`
 	Node      string        `json:"node"` // "cluster" if the check concerns all nodes
@@ -86,7 +86,7 @@ type Options struct {
 	Now       func() time.Time
 }
 
-// OpenLiveFunc opens the control-plane state with the ops seed of reach.
+// OpenLiveFunc opens the control-plane state directly over NATS, authenticating with the operator's key in reach.OpsSeed.
 type OpenLiveFunc func(ctx context.Context, reach nodes.Reach) (*admin.Live, error)
 
 // Report is the result of all checks.
@@ -158,7 +158,8 @@ func (v *checker) addCheck(s term.Severity, node, check, next, format string, ar
 	v.checks = append(v.checks, Check{s, node, check, term.OneLine(fmt.Sprintf(format, args...)), guaranteesByCheck()[kind], next})
 }
 
-// addPassOrFail records a check as Critical with the reason why, or as OK if why is empty.
+// addPassOrFail records a check as OK, with the detail ok, if why is empty. Otherwise it records it as Critical, with the
+// detail why and the hint next.
 func (v *checker) addPassOrFail(node, check, next, ok, why string) {
 	if why != "" {
 		v.addCheck(term.Critical, node, check, next, "%s", why)
@@ -192,8 +193,8 @@ func (v *checker) listNodes() {
 	}
 }
 
-// runChecks runs all checks that need no probe user at once. Meanwhile it prepares
-// the probe users, and then connects to every node with them.
+// runChecks runs all checks. Those that need no probe user (a test user owned by doctor) run concurrently while the probe
+// users are prepared. It then connects to every node as those users.
 func (v *checker) runChecks(ctx context.Context) {
 	v.forEachNode(func(p *targetNode) { v.checkServer(ctx, p) })
 	var work sync.WaitGroup
@@ -254,9 +255,8 @@ func (v *checker) checkStreams(ctx context.Context) {
 	}
 }
 
-// streamHealth returns the health of the streams. While a follower is behind, it asks
-// again: on a busy stream a healthy follower is often one record behind, but not
-// each time.
+// streamHealth returns the health of all streams. It retries briefly while a follower lags, because a healthy follower of a
+// busy stream is often one record behind, but not on every try.
 func (v *checker) streamHealth(ctx context.Context, nc *nats.Conn) []stream.Health {
 	reports := stream.HealthOfAll(ctx, nc)
 	again := time.NewTicker(250 * time.Millisecond)

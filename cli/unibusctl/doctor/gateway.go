@@ -11,7 +11,8 @@ import (
 
 const gatewayTimeout = 5 * time.Second
 
-// checkGateways checks that the gateway of each node has its key, and that its server has the mappings.
+// checkGateways checks that each node's JetStream gateway has its key, and that the node's nats-server has the subject
+// mappings that route requests to the gateway.
 func (v *checker) checkGateways(ctx context.Context, d *admin.Live) {
 	if d.View.Level() < stream.Level8 { // cluster rollout finish checks them
 		return

@@ -18,8 +18,8 @@ const (
 	auditTimeout = 5 * time.Second
 )
 
-// checkGrants reports grants stored by earlier releases that exceed or outlast their creator's own
-// access, and each grant_to whose creator has lost the right to set it.
+// checkGrants reports grants, stored by earlier releases, that exceed or outlast their creator's own access. It also reports
+// each room whose automatic approval setting (grant_to) was made by a user who has since lost the right to set it.
 func (v *checker) checkGrants(ctx context.Context, d *admin.Live) {
 	state := d.View.State()
 	found := access.Violations(state, nil)
@@ -41,8 +41,8 @@ func (v *checker) checkGrants(ctx context.Context, d *admin.Live) {
 	}
 }
 
-// needsAudit reports whether the audit log could reveal a violation that the records do not.
-// Reading it is slow, and unnecessary in most clusters.
+// needsAudit reports whether checkGrants must read the audit log to find excessive grants that state alone does not reveal.
+// Reading the log is slow, and unnecessary in most clusters.
 func needsAudit(state access.State) bool {
 	temporaryAdmin := func(u access.UserRevision) bool { return u.Role == bus.Admin && access.FixedExpiry(u.User) != nil }
 	unsigned := func(r access.RoomRevision) bool { return r.GrantTo != "" && r.GrantToBy == "" }
@@ -57,7 +57,7 @@ func needsAudit(state access.State) bool {
 		slices.ContainsFunc(state.Memberships(), through)
 }
 
-// settingChanges returns the successful changes of the settings of users and rooms.
+// settingChanges returns the audit log entries of successful changes to user and room settings.
 func settingChanges(ctx context.Context, d *admin.Live) (changes []bus.AuditEntry, err error) {
 	ctx, cancel := context.WithTimeout(ctx, auditTimeout)
 	defer cancel()

@@ -82,7 +82,7 @@ func (v *checker) handshakeProblem(ctx context.Context, address string) string {
 	return ""
 }
 
-// checkNode runs the checks of one node that need no probe user.
+// checkNode runs those checks of one node that do not require logging in as a test user.
 func (v *checker) checkNode(ctx context.Context, p *targetNode) {
 	var work sync.WaitGroup
 	work.Go(func() { v.checkMembership(ctx, p) })
@@ -135,7 +135,8 @@ func (v *checker) checkConnectionRefused(p *targetNode, check, next string, with
 	v.addPassOrFail(p.name, check, next, fmt.Sprintf("refused in %s", took), why)
 }
 
-// checkMembership checks /healthz, and compares the Date of the answer with the clock.
+// checkMembership checks the /healthz endpoint of a node's membership service, and compares the response's Date header with
+// the local clock.
 func (v *checker) checkMembership(ctx context.Context, p *targetNode) {
 	if p.apiURL == "" {
 		v.addSkipped("the API of " + p.name + ": give its --api-url")
@@ -186,8 +187,8 @@ func (v *checker) checkMembership(ctx context.Context, p *targetNode) {
 	}
 }
 
-// clockOffset returns the smallest possible offset of a clock that sent date between began and ended. date has whole
-// seconds. The offset is 0 if a correct clock could have sent it.
+// clockOffset returns the smallest offset from the local clock that explains a remote timestamp, date, produced between the
+// local times began and ended. date has a resolution of one second. The result is 0 if the clocks may agree.
 func clockOffset(date, began, ended time.Time) time.Duration {
 	if ahead := date.Sub(ended); ahead > 0 {
 		return ahead
@@ -222,9 +223,8 @@ func (v *checker) checkCertificate(ctx context.Context, p *targetNode, check str
 	v.addCheck(term.OK, p.name, check, "", "%d days left", row.Days)
 }
 
-// checkRouteTLS checks that the server refuses routes without a certificate and with one
-// of another CA. On the node itself it also tries the server's certificate for
-// clients.
+// checkRouteTLS checks that the server refuses route connections that present no certificate or one from a foreign CA. When
+// run on the node itself, it also checks that the server's client-facing certificate is refused.
 func (v *checker) checkRouteTLS(ctx context.Context, p *targetNode, address string) {
 	tries := map[string][]tls.Certificate{"no certificate": nil}
 	if own, err := (pki.Issuer{Now: v.Now(), Rand: rand.Reader}).NewCA(pki.ClusterCA); err == nil {
@@ -284,8 +284,8 @@ func tryRoute(ctx context.Context, address string, certs []tls.Certificate) stri
 	return "ADMITTED: the server continued the connection"
 }
 
-// timeoutProblem reports a timeout as a failure: a server that refuses a connection
-// closes it at once.
+// timeoutProblem returns a problem description if err is a timeout, and "" otherwise. A timeout is a failure because a server
+// that refuses a connection closes it at once.
 func timeoutProblem(err error) string {
 	if e := net.Error(nil); errors.As(err, &e) && e.Timeout() {
 		return "was not refused in time"
@@ -293,8 +293,7 @@ func timeoutProblem(err error) string {
 	return ""
 }
 
-// checkLoopback checks that the listeners for loopback cannot be reached from other
-// machines.
+// checkLoopback checks that a node's loopback-only ports are not reachable on its other addresses.
 func (v *checker) checkLoopback(ctx context.Context, p *targetNode) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
@@ -399,9 +398,8 @@ func (v *checker) checkVarz(ctx context.Context, p *targetNode) {
 	v.checkConfigDrift(ctx, p, z.ConfigDigest)
 }
 
-// fetchVarz reads the VARZ of a server. With the sys seed it can ask any server.
-// Without it, it asks the monitor, which works only on the node itself. asked is
-// false if neither is possible.
+// fetchVarz reads a server's VARZ. It uses the system account if reach has its seed, and otherwise the HTTP monitoring port,
+// which is reachable only on the node itself. asked is false if neither is possible.
 func fetchVarz(ctx context.Context, reach nodes.Reach, natsURL string, known *nodes.Node) (z sys.Varz, asked bool, err error) {
 	if reach.SysSeed != "" {
 		z, err = reach.Varz(ctx, natsURL)
@@ -422,7 +420,7 @@ func fetchVarz(ctx context.Context, reach nodes.Reach, natsURL string, known *no
 
 var digestPattern = regexp.MustCompile(`[0-9a-f]{64}`)
 
-// checkConfigDrift checks that the server runs the configuration on its disk.
+// checkConfigDrift checks that the server's running configuration, whose digest is runs, matches the one on disk.
 func (v *checker) checkConfigDrift(ctx context.Context, p *targetNode, runs string) {
 	if v.Etc == "" || v.Node != p.name {
 		return

@@ -29,10 +29,9 @@ const (
 	ackTimeout = 2 * time.Second
 )
 
-// probeUser is one of doctor's own users. Its key is derived from the ops seed,
-// so every run has the same users and the key is stored nowhere. This gives the
-// holder of the ops seed no new rights, because that seed may write any user
-// record.
+// probeUser is a test user as which doctor connects to check permissions. Its key is derived from the ops seed (the operator's
+// key), so every run uses the same users and the key is stored nowhere. This gives the operator no new rights, because the ops
+// seed may already write any user record.
 type probeUser struct {
 	keyPair nkeys.KeyPair
 	key     bus.UserKey
@@ -60,8 +59,8 @@ func deriveProbe(seedFile, purpose string) (p probeUser, err error) {
 	return p, err
 }
 
-// prepareProbes creates the probe users if they are missing, and lets them connect for
-// a minute. It also returns the holders of leases.
+// prepareProbes creates doctor's test users if they are missing, and lets them connect for a minute. It also returns the
+// service instances that currently hold a lease on the control-plane state.
 func (v *checker) prepareProbes(ctx context.Context) (*probeSet, []lease.Holder) {
 	p := &probeSet{}
 	for _, u := range []struct {
@@ -101,8 +100,8 @@ func (v *checker) prepareProbes(ctx context.Context) (*probeSet, []lease.Holder)
 	return p, d.View.Holders()
 }
 
-// checkConnectionLimits reports users with so many clients that these evict each other's connections. The auth services
-// record that in the audit log.
+// checkConnectionLimits reports users who exceed their connection limit, so that their clients evict each other. It finds them
+// in the audit log, where the auth services record such evictions.
 func (v *checker) checkConnectionLimits(ctx context.Context, d *admin.Live) {
 	records, _, err := d.Audit(ctx, bus.AuditQuery{Action: bus.AuditConnectionLimit, Since: v.Now().Add(-bus.AuditConnectionLimitInterval)})
 	if err != nil {
@@ -146,8 +145,9 @@ func (v *checker) checkForwarders(ctx context.Context, d *admin.Live) {
 	v.addCheck(term.OK, "cluster", "forwards", "", "%d, and all work", len(all))
 }
 
-// registerProbeUsers creates the missing records and sets the expiry of the probe users. It does not wait for
-// confirmation: a service syncs with a barrier before it denies a user, so they can connect immediately.
+// registerProbeUsers creates any missing records for doctor's test users and sets their expiry. It does not wait for the
+// services to confirm the change. The users can still connect immediately, because a service catches up with all changes
+// before it denies a user.
 func (v *checker) registerProbeUsers(ctx context.Context, d *admin.Live, p *probeSet) error {
 	// otherwise a probe user would be the first user, and bootstrap could not register the first admin
 	if d.View.State().UserRecordCount() == 0 {
@@ -212,7 +212,8 @@ func (v *checker) registerProbeUsers(ctx context.Context, d *admin.Live, p *prob
 	return nil
 }
 
-// checkCalloutLeases checks that every node has an auth service with a lease.
+// checkCalloutLeases checks that each node runs an auth callout service that holds a lease, which it needs to authorize
+// clients.
 func (v *checker) checkCalloutLeases(holders []lease.Holder) {
 	for _, p := range v.nodes {
 		why := ""
@@ -341,7 +342,8 @@ func (v *checker) checkNonMember(n *targetNode, p *probeSet) {
 	v.addPassOrFail(n.name, "allow.roomless", "journalctl -u unibus-authcallout, on the node", "inbox and notices, nothing more", why)
 }
 
-// checkMember tests the member of the probe room. It returns the connection, or nil.
+// checkMember connects to a node as the test user who belongs to doctor's test room, and checks that user's permissions. It
+// returns the connection, or nil if connecting failed.
 func (v *checker) checkMember(ctx context.Context, n *targetNode, p *probeSet) *nats.Conn {
 	next := "unibusctl --direct acl explain " + p.member.key.NKey()
 	nc, why := v.connectAs(n, p.member)

@@ -13,7 +13,7 @@ import (
 	"unibus.internal/cli/unibusctl/nodes"
 )
 
-// checkWebSocket repeats the probes of the NATS port over the node's WebSocket.
+// checkWebSocket repeats the login and permission checks of the NATS port on the node's WebSocket endpoint.
 func (v *checker) checkWebSocket(ctx context.Context, n *targetNode, p *probeSet) {
 	if n.apiURL == "" || !v.offersWebSocket(ctx, n) {
 		return
@@ -39,8 +39,9 @@ func (v *checker) checkWebSocket(ctx context.Context, n *targetNode, p *probeSet
 		"a member has the room and nothing else; a revoked user and the ops key are refused", why)
 }
 
-// offersWebSocket reports whether a node would accept a handshake. One that is not ready or does not answer fails the
-// check "membership". Nodes of earlier releases answer 401, and those on which WebSocket is turned off 404.
+// offersWebSocket reports whether a node accepts WebSocket handshakes. It returns false for a node that is unreachable or not
+// ready, which the "membership" check reports. Nodes of earlier releases respond with 401, and nodes with WebSocket disabled
+// with 404.
 func (v *checker) offersWebSocket(ctx context.Context, n *targetNode) bool {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -61,7 +62,8 @@ func (v *checker) offersWebSocket(ctx context.Context, n *targetNode) bool {
 	return resp.StatusCode == http.StatusBadRequest
 }
 
-// refusalProblem returns "" if a login is refused.
+// refusalProblem tries to connect to url with login. It returns "" if the server rejects the login as expected, and a
+// description of the problem otherwise.
 func (v *checker) refusalProblem(url, who string, login nats.Option) string {
 	nc, err := nats.Connect(url, v.natsOptions(login)...)
 	switch {

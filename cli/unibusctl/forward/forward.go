@@ -35,12 +35,12 @@ const (
 	maxOutputBytes = 64 << 10
 	// deletedCheckTimeout limits the request that checks whether a message was deleted.
 	deletedCheckTimeout = 10 * time.Second
-	// truncateAfter is how long the command may reject a message before it gets a version truncated to about
-	// maxTruncatedBytes. ntfy accepts 4,095 bytes of UTF-8, and chat services often 2,000 characters.
+	// truncateAfter is how long the command may keep rejecting a message before the forwarder tries a version truncated to
+	// about maxTruncatedBytes. ntfy accepts 4,095 bytes of UTF-8, and chat services often 2,000 characters.
 	truncateAfter     = 5 * time.Second
 	maxTruncatedBytes = 1000
-	// truncateWindow is how long after a truncation further rejected messages are truncated at once, so that
-	// thirty long messages delay an alert no more than one does.
+	// truncateWindow is the period after a truncation in which other rejected messages are truncated without waiting. A burst
+	// of long messages therefore delays an alert no more than a single one does.
 	truncateWindow = 10 * time.Second
 )
 
@@ -141,9 +141,9 @@ func (f *Forwarder) Deliver(ctx context.Context, m client.Message, sender string
 	return f.retry(ctx, m, "stored as forwarded", func() error { return f.SaveCursor(m.Room, m.Next, m.Time) })
 }
 
-// attemptDelivery makes one delivery attempt. If the command has rejected the message for a while, it gets a
-// truncated version. If that fails too, the target is at fault, and delivery stays blocked. If it succeeds, the
-// whole message is tried once more, in case the target has just recovered.
+// attemptDelivery runs the command for m, and falls back to a truncated version if the command has been rejecting m for a
+// while. If the truncated version fails too, the destination is at fault and delivery stays blocked. If it succeeds, the full
+// message is tried once more, in case the destination has just recovered.
 func (f *Forwarder) attemptDelivery(ctx context.Context, m client.Message, sender string, refused bool) error {
 	text, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
 	short, recentlyTruncated := truncate(m, text), time.Since(f.lastTruncated) < truncateWindow
@@ -225,7 +225,7 @@ func (f *Forwarder) retry(ctx context.Context, m client.Message, done string, do
 	}
 }
 
-// ErrOutputTooLarge means that a command has printed more than the limit of Output.
+// ErrOutputTooLarge is returned by Forwarder.Output when the command's output exceeds the limit.
 var ErrOutputTooLarge = errors.New("the output of the command is too large")
 
 // Output runs the command for m without retries, and returns its stdout, also if it fails. It is safe for concurrent use.

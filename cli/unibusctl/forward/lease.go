@@ -14,16 +14,17 @@ import (
 )
 
 const (
-	// The active worker writes the record every renewInterval, and standby workers read it every pollInterval.
+	// renewInterval is how often the active worker renews the lease record, and pollInterval is how often standby workers read
+	// it.
 	renewInterval, pollInterval = 2 * time.Second, time.Second
-	// takeoverTimeout is how long the record may stay unchanged before a standby worker takes over.
+	// takeoverTimeout is how long the lease record may go unrenewed before a standby worker takes over.
 	takeoverTimeout = 5 * time.Second
 	// requestTimeout limits one request. It is also the time that the active worker gets to renew its lease
 	// after an outage.
 	requestTimeout = 3 * time.Second
-	// minWriteInterval is the pause between two writes while the cursor moves quickly.
+	// minWriteInterval is the minimum time between writes of the lease record while the cursor advances quickly.
 	minWriteInterval = 300 * time.Millisecond
-	// warnInterval is the time between two warnings that the record cannot be written.
+	// warnInterval is the minimum time between warnings that the lease record cannot be written.
 	warnInterval = 5 * time.Minute
 )
 
@@ -48,7 +49,7 @@ type Lease struct {
 	failingSince time.Time // when writes of the record began to fail; zero: they succeed
 	warnedAt     time.Time // time of the last warning about failed writes
 
-	// Only the goroutine of Run uses these cursors.
+	// lastCursor and initialCursor are accessed only by the goroutine that calls Run.
 	lastCursor    bus.Forward // the newest one that this process has read or reached
 	initialCursor bus.Forward // start of a new forwarder; "now" must not move while the record cannot be written
 
@@ -169,8 +170,8 @@ func (h *Lease) acquire(ctx context.Context, begin func(context.Context) (uint64
 	}
 }
 
-// tryAcquire makes this process the active worker, unless another one was faster. With force it also succeeds if
-// the record cannot be written now.
+// tryAcquire tries to make this process the active worker by writing the lease record. It fails if another process wrote the
+// record first. With force it succeeds even if the record cannot be written now.
 func (h *Lease) tryAcquire(
 	ctx context.Context, f bus.ForwardInfo, begin func(context.Context) (uint64, time.Time, error), force bool) (err error,
 ) {
@@ -221,7 +222,7 @@ func (h *Lease) putRecord(ctx context.Context, f bus.ForwardInfo) (bus.ForwardIn
 	})
 }
 
-// doRequest makes one request, and records the server time of the response.
+// doRequest calls request with a timeout and, on success, records the server time from the response.
 func (h *Lease) doRequest(
 	ctx context.Context, request func(context.Context) (bus.ForwardInfo, time.Time, error)) (bus.ForwardInfo, error,
 ) {
@@ -236,7 +237,7 @@ func (h *Lease) doRequest(
 	return f, err
 }
 
-// renewLoop renews the record until ctx ends.
+// renewLoop rewrites the lease record periodically, and whenever it changes, until ctx is done.
 func (h *Lease) renewLoop(ctx context.Context) {
 	for {
 		select {
@@ -252,8 +253,8 @@ func (h *Lease) renewLoop(ctx context.Context) {
 	}
 }
 
-// renew writes the record, and cancels the work if another process has taken over. It ignores the cancellation
-// of ctx, because the next write needs the resulting revision.
+// renew rewrites the lease record, and cancels this worker's work if another process has taken over. It ignores the
+// cancellation of ctx, because the next write needs the resulting revision.
 func (h *Lease) renew(ctx context.Context) {
 	h.writeMu.Lock()
 	defer h.writeMu.Unlock()
@@ -276,8 +277,8 @@ func (h *Lease) renew(ctx context.Context) {
 	}
 }
 
-// recordWriteResult warns if writes fail for longer than an election takes, and reports when they recover. The
-// caller holds writeMu, or no write is running.
+// recordWriteResult tracks the outcome of writing the lease record. It warns if writes keep failing for longer than a leader
+// election takes, and reports when they recover. The caller must hold writeMu, unless no write is running.
 func (h *Lease) recordWriteResult(err error) {
 	if err == nil {
 		if !h.warnedAt.IsZero() {
@@ -293,8 +294,8 @@ func (h *Lease) recordWriteResult(err error) {
 	}
 }
 
-// RenewIfStale renews the record before a command runs, unless it was renewed recently. This process may have
-// been frozen and replaced, in which case ctx is cancelled.
+// RenewIfStale renews the lease unless it was renewed recently. Call it before running a command, because this process may
+// have been paused and replaced by another worker. In that case the work's context is canceled.
 func (h *Lease) RenewIfStale(ctx context.Context) {
 	h.mu.Lock()
 	// the monotonic clock stops while the machine sleeps
@@ -305,7 +306,7 @@ func (h *Lease) RenewIfStale(ctx context.Context) {
 	}
 }
 
-// Advance moves the cursor, which is stored asynchronously.
+// Advance moves the forwarder's cursor to sequence number next. The cursor is stored asynchronously.
 func (h *Lease) Advance(next uint64, at time.Time) {
 	h.updateRecord(func(f *bus.ForwardInfo) bool {
 		same := f.Next == next
@@ -314,7 +315,8 @@ func (h *Lease) Advance(next uint64, at time.Time) {
 	})
 }
 
-// SetStalled records why and since when the target rejects messages. nil clears the stall.
+// SetStalled marks the forwarder as stalled, recording why and since when its destination has been rejecting messages. A nil
+// error clears the mark.
 func (h *Lease) SetStalled(why error) {
 	now := h.ServerTime().UTC()
 	h.updateRecord(func(f *bus.ForwardInfo) bool {

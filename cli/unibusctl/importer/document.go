@@ -19,14 +19,14 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// Limits of a file. A file that exceeds one is refused, never cut.
+// Limits on an import file. A file that exceeds one is rejected, never truncated.
 const (
 	maxDocuments  = 1_000_000
 	maxLineBytes  = 16 << 10 // bytes; the longest valid document has 3 KiB
 	maxLineErrors = 20       // reading stops after so many refused lines
 )
 
-// Documents are the parsed lines of a file.
+// Documents is a parsed import file, in which each JSON line describes one user, room or membership.
 type Documents struct {
 	name    string               // file name, for error messages
 	admins  map[bus.UserKey]bool // users of the file who may become admins here
@@ -35,7 +35,7 @@ type Documents struct {
 	members []memberDocument
 }
 
-// In each document type, line is the 1-based line number in the file.
+// The parsed lines of an import file. In each document type, line is the 1-based line number.
 type (
 	userDocument struct {
 		line int
@@ -67,7 +67,7 @@ type lineError struct {
 	reason string
 }
 
-// openDocuments reads a file; "-" is stdin.
+// openDocuments opens and parses the import file at path, or stdin if path is "-".
 func openDocuments(path string, stdin func() io.Reader) (*Documents, []lineError, error) {
 	if path == "-" {
 		return readDocuments("stdin", stdin())
@@ -80,8 +80,8 @@ func openDocuments(path string, stdin func() io.Reader) (*Documents, []lineError
 	return readDocuments(path, f)
 }
 
-// readDocuments parses a file. It ignores blank lines, because editors add them. Every
-// other line gives a document or a refusal.
+// readDocuments parses an import file. Each line yields a document or a lineError, except for blank lines, which editors add
+// and which are ignored.
 func readDocuments(name string, from io.Reader) (*Documents, []lineError, error) {
 	d := &Documents{name: name}
 	from, err := decodeText(from)
@@ -133,8 +133,9 @@ func decodeText(from io.Reader) (io.Reader, error) {
 	return bytes.NewReader(bus.NormalizeText(data)), err
 }
 
-// parseLine parses line n. problems lists the line's errors. uniqueIDs lists its identifiers, which no other line may
-// have: if one document says that a key is active and another that it is revoked, neither can be trusted.
+// parseLine parses line number n of an import file and adds its document to d. problems lists the line's errors. uniqueIDs
+// lists the identifiers that the line defines, which no other line may repeat: if two lines disagree about a key, neither can
+// be trusted.
 func (d *Documents) parseLine(line []byte, n int) (uniqueIDs, problems []string) {
 	f, err := parseFields(line)
 	if err != nil {
@@ -189,8 +190,8 @@ type fieldParser struct {
 	problems  []string
 }
 
-// parseFields parses one flat JSON object. It is stricter than json.Unmarshal, which
-// accepts "Role" for "role" and takes the last of two roles.
+// parseFields parses line as one flat JSON object. It is stricter than json.Unmarshal, which accepts "Role" for "role" and
+// takes the last of two roles.
 func parseFields(line []byte) (*fieldParser, error) {
 	if !utf8.Valid(line) {
 		return nil, errors.New("it is not UTF-8")
@@ -240,7 +241,7 @@ func (f *fieldParser) takeBool(name string) bool {
 	return v
 }
 
-// takeString takes a string field and parses it.
+// takeString removes the named string field from f and returns it as converted by parse. Errors are recorded in f.
 func takeString[T any](f *fieldParser, name string, parse func(string) (T, error)) (out T) {
 	s, ok := takeField[string](f, name)
 	if !ok {
@@ -263,7 +264,7 @@ func oneOf[T ~string](words ...T) func(string) (T, error) {
 	}
 }
 
-// takeTime takes a time, or null, which gives nil.
+// takeTime removes the named field from f and parses it as a time. It returns nil for JSON null.
 func (f *fieldParser) takeTime(name string) *time.Time {
 	if v, there := f.remaining[name]; there && v == nil {
 		delete(f.remaining, name)

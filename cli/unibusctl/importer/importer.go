@@ -38,7 +38,7 @@ type Options struct {
 	Timeout time.Duration // time limit of each change
 }
 
-// Report is the JSON document of an import.
+// Report is the JSON output of an import.
 type Report struct {
 	Source      string                   `json:"source"`
 	DryRun      bool                     `json:"dry_run"`
@@ -48,7 +48,8 @@ type Report struct {
 	NotInSource map[Kind][]string        `json:"only_here"`
 }
 
-// Read parses the file of o and checks its counts. It does not need the cluster.
+// Read parses the import file o.File and checks that it has the numbers of users, rooms and members in o.Expect. It does not
+// contact the cluster.
 func Read(con *term.Console, o Options) (*Documents, error) {
 	if o.Write && o.Expect == nil {
 		return nil, term.Usagef("--yes needs --expect users=N,rooms=N,members=N with the counts of the other system")
@@ -71,9 +72,8 @@ func Read(con *term.Console, o Options) (*Documents, error) {
 	return docs, err
 }
 
-// Run plans the import, writes it if o.Write is set, and prints a Report. After
-// an interruption a new run continues: the same file gives the same plan, without
-// the finished changes.
+// Run plans the import, performs it if o.Write is set, and prints a Report. An interrupted import can be resumed by running it
+// again, because the same file yields the same plan minus the finished changes.
 func Run(ctx context.Context, con *term.Console, live *admin.Live, docs *Documents, o Options) error {
 	p := &planner{state: live.View.State(), docs: docs}
 	wanted := map[bus.Handle]bus.UserKey{}
@@ -117,8 +117,8 @@ func Run(ctx context.Context, con *term.Console, live *admin.Live, docs *Documen
 	return nil
 }
 
-// reportLineErrors reports all refused lines. The first one is in the returned error,
-// because --quiet prints only that.
+// reportLineErrors returns the first invalid line as an error, which is printed even with --quiet, and prints the other
+// invalid lines.
 func reportLineErrors(con *term.Console, name string, refused []lineError) error {
 	for _, r := range refused[1:] {
 		con.Infof("%s:%d: %s", name, r.line, r.reason)
@@ -139,7 +139,7 @@ func (r *Report) countConflicts() (n int) {
 	return n
 }
 
-// progressInterval is the pause between two lines about the progress of an import.
+// progressInterval is the minimum time between progress lines during an import.
 const progressInterval = 3 * time.Second
 
 // writeResult is the result of one change.
@@ -148,10 +148,10 @@ type writeResult struct {
 	err error
 }
 
-// write applies the planned changes and waits until each is confirmed. Revokes come first, then users, rooms and
-// members; the changes of one stage run concurrently. If a record has changed since the plan was made, its document is
-// in conflict. An error with an unknown outcome ends the run. A revoke that a node has not confirmed does not stop
-// later revokes, because each of them only removes access.
+// write applies the planned changes and waits until the services confirm each. It revokes users first, then creates users,
+// rooms and members; the changes within each stage run concurrently. An item whose record has changed since planning is marked
+// as a conflict. An error that leaves the outcome unknown ends the run. An unconfirmed revocation does not stop later
+// revocations, because they only remove access.
 func (r *Report) write(ctx context.Context, con *term.Console, live *admin.Live, timeout time.Duration) error {
 	var stages [4][]*Item
 	total, done := 0, 0

@@ -13,7 +13,7 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// Kind is the kind of a document.
+// Kind is the type of object that a line of an import file describes: a user, a room or a membership.
 type Kind string
 
 // The kinds, in the order in which an import writes them.
@@ -25,7 +25,7 @@ const (
 
 var kinds = []Kind{Users, Rooms, Members}
 
-// Outcome is what an import does with a document.
+// Outcome is what an import does with one line of the import file.
 type Outcome string
 
 // The outcomes.
@@ -40,7 +40,7 @@ const (
 
 var outcomes = []Outcome{Create, Revoke, Unchanged, KeptExisting, Skipped, Conflict}
 
-// Item is the plan for one document.
+// Item is the planned action for one line of the import file.
 type Item struct {
 	Kind    Kind    `json:"kind"`
 	Name    string  `json:"name"`
@@ -55,8 +55,8 @@ type Item struct {
 	revoke bus.UserKey
 }
 
-// planner decides what to do with each document. It makes no requests: the same
-// state and the same file always give the same plan.
+// planner decides what an import does with each line of the import file. It makes no requests, so the same state and file
+// always yield the same plan.
 type planner struct {
 	state          access.State         // this cluster's state, read after a barrier
 	refusedHandles map[bus.Handle]error // handles that were used in this cluster before, or that an invite reserves
@@ -73,7 +73,7 @@ type planner struct {
 	notInSource     map[Kind][]string
 }
 
-// plan decides about all documents, in the order in which they are written.
+// plan decides the outcome of every document in the import file, in the order in which they will be written to the cluster.
 func (p *planner) plan() {
 	p.names, p.skippedUsers, p.statusAfter = map[bus.UserKey]bus.Handle{}, map[bus.UserKey]string{}, map[bus.UserKey]bus.Status{}
 	p.inConflict = map[any]bool{}
@@ -124,8 +124,8 @@ func (p *planner) plan() {
 	p.listNotInSource()
 }
 
-// missingDependency returns the conflict of a document that refers to a missing user or
-// room.
+// missingDependency returns a Conflict item for a document that refers to a user or room which will not exist after the
+// import.
 func (p *planner) missingDependency(what string, id any) Item {
 	if p.inConflict[id] {
 		return newItem(Conflict, "%s is in conflict", what)
@@ -181,9 +181,8 @@ func (p *planner) planUser(u userDocument) Item {
 	return i
 }
 
-// planExistingUser decides about a user whom this cluster knows, or knew. An import
-// gives such a user no access. It only revokes the user here if the other system
-// has done so.
+// planExistingUser plans the import of a user whose key this cluster already has on record. An import never grants such a user
+// access. It only revokes the user if the source system has done so.
 func (p *planner) planExistingUser(u userDocument, current bus.User) Item {
 	next := p.state.Replacement(u.Key) // the valid key to which the user has rotated, if any
 	admitted := func(o userDocument) bool { return o.Key == next && o.Status != bus.Revoked }
@@ -320,9 +319,8 @@ func formatExpiry(t *time.Time) string {
 	return term.FormatTime(t)
 }
 
-// listNotInSource lists the active users, rooms and members that are not in the
-// file. Either they were created here, or the other system has deleted them. It
-// skips a kind of which the file has no documents.
+// listNotInSource collects in p.notInSource the cluster's active users, rooms and members that the import file lacks. They
+// were either created in this cluster or deleted in the source system. It skips any kind for which the file has no lines.
 func (p *planner) listNotInSource() {
 	p.notInSource = map[Kind][]string{Users: {}, Rooms: {}, Members: {}}
 	there := map[any]bool{}
@@ -375,8 +373,7 @@ func countOutcomes(items []Item) map[Kind]map[Outcome]int {
 	return out
 }
 
-// resolveAdmins finds the users of --admins. Each must be an active admin in the other
-// system.
+// resolveAdmins returns the keys of the users named by --admins. Each must be an active admin in the import file.
 func (d *Documents) resolveAdmins(names []string) (map[bus.UserKey]bool, error) {
 	admins := map[string]bus.UserKey{}
 	var handles []string

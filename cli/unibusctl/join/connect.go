@@ -11,8 +11,8 @@ import (
 	"unibus.internal/cli/unibusctl/nodes"
 )
 
-// connectOnce connects as the programs of the profile will, so that the profile has the addresses of all nodes and
-// knows the route that works. It returns the name of the server, and the URLs for stock clients.
+// connectOnce makes a trial connection with the profile's settings, so that the profile learns all node addresses and a route
+// that works. It returns the server's name and the URLs for standard NATS clients.
 func (j *Session) connectOnce(ctx context.Context, id sig.Signer) (server, urls string, err error) {
 	api, err := client.New(client.Config{URLs: j.Profile.APIURLs, CAFile: j.Profile.CA, Identity: id, Profile: j.Profile, Now: j.Now})
 	if err != nil {
@@ -38,7 +38,8 @@ func (j *Session) connectOnce(ctx context.Context, id sig.Signer) (server, urls 
 	return server, urls, nil
 }
 
-// learnAddresses lets the profile learn what the nodes announce. That replaces NATS addresses which join has only guessed.
+// learnAddresses updates the profile with the addresses that the nodes announce. They replace any NATS addresses that join has
+// only guessed.
 func (j *Session) learnAddresses(ctx context.Context, api *client.Client) error {
 	if _, err := api.Me(ctx); err != nil {
 		return err
@@ -63,13 +64,14 @@ func (j *Session) learnAddresses(ctx context.Context, api *client.Client) error 
 	return j.Profile.Save()
 }
 
-// sharesURL reports whether two lists name the same cluster. A profile's list changes as nodes move.
+// sharesURL reports whether a and b have a URL in common, which means that they name the same cluster. The lists need not be
+// equal, because a profile's URLs change as nodes move.
 func sharesURL(a, b []string) bool {
 	return slices.ContainsFunc(a, func(u string) bool { return slices.Contains(b, u) })
 }
 
-// errNoPinnedCA is the error for a server that does not show the CA of the invite. It never falls back to the CAs of
-// the system: that is the decision of whoever invites.
+// errNoPinnedCA returns the error for a server that does not present the CA whose fingerprint came with the invite. join never
+// falls back to the system's CAs, because that is the inviter's decision.
 func errNoPinnedCA(host, pin string, isPublic bool) error {
 	err := bus.E(bus.Unauthenticated, "%s does not show a CA with the fingerprint %s", host, pin)
 	if isPublic {

@@ -25,13 +25,14 @@ type NATSContext struct {
 	APIPrefix   string `json:"jetstream_api_prefix,omitempty"` // empty for the keys of operators, which need no gateway
 }
 
-// SetUser sets the two prefixes that a user's client needs.
+// SetUser sets the inbox prefix and the JetStream API prefix that a client needs to connect as the user with the given key.
 func (n *NATSContext) SetUser(key bus.UserKey) {
 	n.InboxPrefix, n.APIPrefix = bus.InboxPrefix(key), bus.JetStreamPrefix(key)
 }
 
-// RotateContexts gives the prefixes of a new key to each context of the old one, and returns their names. The old key is
-// revoked, so these contexts work again as soon as their key file has the new one. Other fields stay.
+// RotateContexts updates the nats CLI contexts after a user's key has been replaced, and returns the names of those it
+// changed. In each context for the key from, it sets the inbox and JetStream prefixes of the key to, and keeps all other
+// fields. The old key is revoked, so the contexts work again as soon as their key file holds the new one.
 func RotateContexts(con *term.Console, from, to bus.UserKey) (names []string, err error) {
 	dir, err := natsConfigDir(con.Getenv)
 	if err != nil {
@@ -59,8 +60,8 @@ func RotateContexts(con *term.Console, from, to bus.UserKey) (names []string, er
 	return names, nil
 }
 
-// Write writes a context file with absolute paths. Without a name it uses
-// unibus-<label>, and adds a server if that context belongs to another cluster.
+// Write saves n as a nats CLI context, with absolute file paths, and returns its name and path. If name is empty, it uses
+// unibus-<label>, with a server address appended if a context of another cluster already has that name.
 func (n NATSContext) Write(con *term.Console, label, name string, selected bool) (made, path string, err error) {
 	n.Description = "unibus: " + label
 	for _, p := range []*string{&n.NKey, &n.CA} {
@@ -124,8 +125,8 @@ func isOtherClusterContext(path string, n NATSContext) bool {
 	return true
 }
 
-// withServerSuffix adds the first server of a cluster to a name, because another cluster uses the
-// name alone.
+// withServerSuffix returns name with the first server address in urls appended. It distinguishes names that two clusters would
+// otherwise share.
 func withServerSuffix(name, urls string) string {
 	server, _, _ := strings.Cut(urls, ",")
 	return name + "-" + strings.Trim(nonAlphanumericPattern.ReplaceAllString(strings.TrimPrefix(server, "tls://"), "-"), "-")
@@ -133,7 +134,7 @@ func withServerSuffix(name, urls string) string {
 
 var nonAlphanumericPattern = regexp.MustCompile(`[^A-Za-z0-9]+`)
 
-// ParseContextName checks the name of a context.
+// ParseContextName returns s if it is a valid name for a nats CLI context, and a usage error otherwise.
 func ParseContextName(s string) (string, error) {
 	if !contextNamePattern.MatchString(s) {
 		return "", term.Usagef("context name %s is refused: use a-z A-Z 0-9 _ -", term.Quote(s))

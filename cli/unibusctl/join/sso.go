@@ -192,8 +192,8 @@ func listenForRedirect(ctx context.Context, redirect string) (*redirectListener,
 	return &redirectListener{l, u.String()}, nil
 }
 
-// serve waits for the browser's redirect. Any web page can send the browser here, so only a request with the right
-// state is accepted.
+// serve accepts the browser's OIDC redirect and sends its query parameters to callbacks. Any web page can send the browser to
+// this listener, so only a request with the expected state parameter is accepted.
 func (l *redirectListener) serve(ctx context.Context, state string, callbacks chan<- url.Values) {
 	s := &http.Server{ReadHeaderTimeout: 5 * time.Second, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "text/plain; charset=utf-8")

@@ -20,15 +20,16 @@ import (
 
 // This file keeps the cursor of an export, and finds it again after any interruption.
 
-// The cursor is stored in two files. The first holds only the sequence number, because earlier releases and scripts
-// read it. The second holds the message's fingerprint, to distinguish it from a message with the same sequence number
-// in the audit log of a restored cluster.
+// File name suffixes of the two files that store an export's cursor. The first file holds only the sequence number, because
+// earlier releases and scripts read it. The second holds that message's hash, to distinguish it from a message with the same
+// sequence number in the audit log of a restored cluster.
 const (
 	cursorSuffix      = ".place"
 	fingerprintSuffix = ".sum"
 )
 
-// fingerprint hashes the last line of a message, which contains its timestamp and its position in the hash chain.
+// fingerprint returns a hash that identifies an exported audit message. It hashes only the last line, which contains the
+// timestamp and the position in the hash chain.
 func fingerprint(lines []byte) string {
 	lines = bytes.TrimSuffix(lines, []byte("\n"))
 	sum := sha256.Sum256(lines[bytes.LastIndexByte(lines, '\n')+1:])
@@ -83,8 +84,8 @@ func (j *Journal) saveCursor() error {
 	return err
 }
 
-// resume finds where the last run stopped. The cursor may lag behind the export file, so the file takes precedence; if
-// the file is empty, the most recently rotated file does.
+// resume determines the last message that the previous run exported. It prefers the end of the export file to the cursor,
+// which may lag behind. If the export file is empty, it uses the most recently rotated file.
 func (j *Journal) resume(warn func(format string, args ...any)) error {
 	end, err := readTail(j.path)
 	if err != nil {
@@ -119,8 +120,8 @@ func (j *Journal) resume(warn func(format string, args ...any)) error {
 // rotatedSuffix matches what logrotate appends to a name: .1, or -20261224.
 var rotatedSuffix = regexp.MustCompile(`^[.-][0-9][0-9._-]*$`)
 
-// newestRotatedTail returns the end of the rotated file that was written last. It only reads, and skips
-// files that it cannot read or that hold no whole message, such as an extract of entries.
+// newestRotatedTail returns the tail of the most recently written file that logrotate has rotated from path. It modifies
+// nothing. It skips files that are unreadable or hold no complete message, such as a hand-made extract.
 func newestRotatedTail(path string) (newest fileTail) {
 	entries, _ := os.ReadDir(filepath.Dir(path)) // on error, fall back to the cursor
 	for _, e := range entries {
@@ -142,7 +143,7 @@ func newestRotatedTail(path string) (newest fileTail) {
 // maxMessageBytes is an upper bound on the exported size of one message.
 const maxMessageBytes = 1 << 20
 
-// fileTail describes the end of an export.
+// fileTail describes the end of an audit export file: its last complete message and any bytes after it.
 type fileTail struct {
 	name         string
 	modified     time.Time
@@ -152,7 +153,7 @@ type fileTail struct {
 	trailing     []byte // bytes after the last complete message
 }
 
-// readTail returns the zero value for a file that does not exist.
+// readTail reads the end of the named export file. It returns the zero fileTail if the file does not exist.
 func readTail(name string) (fileTail, error) {
 	info, err := os.Stat(name)
 	switch {

@@ -13,10 +13,10 @@ import (
 	"golang.org/x/text/transform"
 )
 
-// Decode returns the original text of an export that logrotate has compressed or a Windows editor has saved. It undoes
-// gzip, UTF-16, a byte order mark, CRLF and trailing blank lines. None of these changes an entry, and the result must
-// still match the hashes byte for byte. Other formats return an error that names the format, so that they are not
-// mistaken for tampering.
+// Decode returns a reader for the original text of an audit export that was compressed by logrotate or saved by a Windows
+// editor. It undoes gzip, UTF-16, a byte order mark, CRLF and trailing blank lines. None of these alters an entry, so the
+// result must still match the hashes exactly. For other formats it returns an error that names the format, so that they are
+// not mistaken for tampering.
 func Decode(file io.Reader) (io.Reader, error) {
 	in := bufio.NewReader(file)
 	if startsWith(in, "\x1f\x8b") {
@@ -55,8 +55,8 @@ func startsWith(in *bufio.Reader, magic string) bool {
 	return string(head) == magic
 }
 
-// lineReader ends each line with a line feed, and leaves out blank lines at the end. An incomplete last
-// line gets none, because the export may be writing it.
+// lineReader is a reader that normalizes line endings to LF and drops trailing blank lines. It does not terminate an
+// incomplete last line, because a running export may still be writing it.
 type lineReader struct {
 	lines      *bufio.Scanner
 	blankLines int    // blank lines seen since lastLine

@@ -24,7 +24,8 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// Source returns the audit log's messages after a sequence number. It is audit.Blocks or a call of the API.
+// Source fetches the audit log messages that follow the given sequence number. It is either audit.Blocks or a request to the
+// HTTP API.
 type Source func(ctx context.Context, after uint64) (bus.AuditBlocks, error)
 
 // Journal is an open audit log export. A file lock ensures that only one process writes it at a time.
@@ -63,8 +64,8 @@ func Open(ctx context.Context, c *term.Console, path string) (*Journal, error) {
 	return j, nil
 }
 
-// OpenStream returns a Journal that writes to out. If cursor is empty, it begins with the oldest message and creates no
-// file. After a crash the last messages may be repeated.
+// OpenStream returns a Journal that writes to out and keeps its position in the file named cursor. If cursor is empty, it
+// starts at the oldest message and creates no file. After a crash, the last messages may be repeated.
 func OpenStream(ctx context.Context, c *term.Console, out io.Writer, cursor string) (*Journal, error) {
 	j := &Journal{path: "stdout", out: out}
 	if cursor != "" {
@@ -133,7 +134,7 @@ func (j *Journal) reopen() error {
 	return err
 }
 
-// write adds messages to the file, all of them or none.
+// write appends audit messages to the export file. It writes either all of them or none.
 func (j *Journal) write(blocks []bus.AuditBlock) error {
 	var lines []byte
 	if j.needsRestartLine {
@@ -185,8 +186,8 @@ const (
 	requestTimeout              = term.ReadTimeout
 )
 
-// Follow exports the existing audit log and then polls for new messages. If once is set, it returns after the last
-// existing message, with Conflict if the audit log was replaced. Otherwise it retries after errors, and logs each error
+// Follow exports the existing audit log and then polls for new messages. If once is set, it returns after the last existing
+// message, with a bus.Conflict error if the audit log was replaced. Otherwise it retries after errors, and logs each error
 // once.
 func (j *Journal) Follow(ctx context.Context, c *term.Console, fetch Source, once bool) error {
 	for lastWarning := ""; ; {
@@ -263,8 +264,9 @@ func (j *Journal) exportBatch(ctx context.Context, c *term.Console, fetch Source
 	return true, nil
 }
 
-// verifyStartSeq returns the sequence from which to re-read the last exported message, or the newest messages if the
-// log is shorter. It goes back several sequences, because write probes use up sequences too.
+// verifyStartSeq returns the sequence number after which to fetch in order to re-read the last exported message. If the log is
+// now shorter than the export, it selects the log's newest messages instead. It then goes back several sequence numbers,
+// because health checks that test writing also use some up.
 func (j *Journal) verifyStartSeq(batch bus.AuditBlocks) uint64 {
 	const newest = 16
 	if batch.Last < j.lastSeq {
@@ -294,8 +296,8 @@ func (j *Journal) wasLogReplaced(check bus.AuditBlocks) bool {
 	return !found && check.First <= j.lastSeq && j.lastSeq <= check.Last
 }
 
-// warnOfChainGaps warns of blocks that the responding server has omitted, for example because its disk is damaged. Gaps
-// in sequence numbers are normal, so it follows each block's link to its predecessor.
+// warnOfChainGaps warns if the responding server omitted audit blocks, for example because its disk is damaged. Gaps in
+// sequence numbers are normal, so it checks each block's link to its predecessor instead.
 func (j *Journal) warnOfChainGaps(c *term.Console, blocks []bus.AuditBlock) {
 	if j.lastSeqByWriter == nil {
 		j.lastSeqByWriter = map[string]uint64{}

@@ -21,7 +21,7 @@ import (
 // and for some bad includes it ends the process instead of returning an error. So
 // a simple scan of each file runs first and finds these cases.
 
-// confPos is a position in a configuration.
+// confPos is a position in a nats-server configuration file.
 type confPos struct {
 	file string
 	line int
@@ -37,8 +37,8 @@ const (
 	confBool
 )
 
-// confValue is one value. kind says which of the fields text, fields and items is
-// set. All methods accept a nil *confValue, which is a missing value.
+// confValue is a value in a nats-server configuration. kind determines which of text, fields and items is set. A nil
+// *confValue stands for a missing value, and all methods accept it.
 type confValue struct {
 	kind      confKind
 	pos       confPos     // position of the value, or of the variable's definition if it is a variable
@@ -54,9 +54,8 @@ type confField struct {
 	value *confValue
 }
 
-// lookup follows a path of keys, such as "cluster.listen|port". A bar separates aliases,
-// of which the first one that is set counts. nats-server ignores the case of keys; of
-// two keys that differ only in case, the last one counts.
+// lookup returns the value at a dotted path of keys, such as "cluster.listen|port", or nil. "|" separates aliases; the first
+// alias that is set wins. As in nats-server, keys are case-insensitive, and the last of several matching keys wins.
 func (v *confValue) lookup(path string) *confValue {
 	if v == nil {
 		return nil
@@ -149,15 +148,14 @@ type confFile struct {
 	rawValues map[confKey]string
 }
 
-// replacedBlock is a block without effect, because a later one of the same name
-// replaces it.
+// replacedBlock is a configuration block that has no effect because a later block with the same name replaces it.
 type replacedBlock struct {
 	name           string
 	newPos, oldPos confPos
 }
 
-// confKey is a key at its position. confFile.rawValues maps it to the source text of its value, because the parser
-// expands 1m to 1000000 and variables to their values.
+// confKey identifies a configuration key by name and position. It indexes confFile.rawValues, which keeps each value's source
+// text because the parser expands 1m to 1000000 and variables to their values.
 type confKey struct {
 	pos confPos
 	key string
@@ -176,7 +174,7 @@ func readConf(path string) (*confFile, error) {
 	return c, nil
 }
 
-// confBlock is a block, list or quoted string whose end has not been reached yet.
+// confBlock is a block, list or quoted string that the configuration scanner has opened and not yet closed.
 type confBlock struct {
 	pos    confPos
 	blocks map[string]confPos // the blocks inside, by name
@@ -186,8 +184,8 @@ type confBlock struct {
 var confTokenPattern = regexp.MustCompile(`(?i)#.*|//.*|"(?:\\.|[^"\\])*"|'[^']*'|` +
 	`include[ \t]+("[^"]*"|'[^']*'|[^\s;}]+)|[a-z+-]+://[^\s,;\]}]*|[{}\[\]]|[^\s{}\[\],;:=]+`)
 
-// parseFile scans one file, reads the files that it includes into the block outer, and parses it. from is the position
-// of the include.
+// parseFile parses the configuration file at path and, recursively, the files that it includes. from is the position of the
+// include directive that named path, and outer is the block containing that directive.
 //
 // Like the server, it parses each file separately, so an error always refers to a line of that file.
 func (c *confFile) parseFile(path string, from confPos, open []string, outer *confBlock) (map[string]any, error) {
@@ -254,8 +252,8 @@ func (c *confFile) parseFile(path string, from confPos, open []string, outer *co
 
 var parseErrorPattern = regexp.MustCompile(`^(?:Parse error|variable reference for '([^']*)') on line (\d+)(?:: '(.*)'| .*)$`)
 
-// locateParseError adds the position to an error of the parser. If a block is still open
-// at the end of the file, that is the beginning of the innermost open block.
+// locateParseError converts an error from the nats-server configuration parser to a confError with a position. If the file
+// ends inside a block, the position is the start of the innermost open block.
 func locateParseError(err error, path string, open []*confBlock) error {
 	out := &confError{pos: confPos{path, 1}, problem: err.Error(), fix: "correct the line; nats-server -t shows what it expects"}
 	m := parseErrorPattern.FindStringSubmatch(err.Error())
@@ -275,7 +273,7 @@ func locateParseError(err error, path string, open []*confBlock) error {
 	return out
 }
 
-// confToken is a value of the parser with the position of its key.
+// confToken is a value returned by the nats-server configuration parser, together with the position of its key.
 type confToken interface {
 	Value() any
 	Line() int

@@ -38,9 +38,9 @@ func (l *linter) checkFiles() {
 	})
 }
 
-// checkManualEdits warns of manual changes that the next render would undo, because the node may need them. It is
-// skipped if there is a critical finding, which may be about the same edit. Unreadable files are reported by
-// checkFiles.
+// checkManualEdits warns about generated files that were edited by hand, because the next `config render` would undo edits
+// that the node may need. It does nothing if there is already a critical finding, which may concern the same edit. checkFiles
+// reports unreadable files.
 func (l *linter) checkManualEdits() {
 	if l.findings.Worst() == term.Critical {
 		return
@@ -54,7 +54,7 @@ func (l *linter) checkManualEdits() {
 	}
 }
 
-// checkEnvFile finds placeholders and seeds in the KEY=VALUE lines of a file.
+// checkEnvFile reports leftover placeholders and nkey seeds in a file of KEY=VALUE lines.
 func (l *linter) checkEnvFile(path string) {
 	data, err := os.ReadFile(path)
 	if err != nil {
@@ -118,9 +118,8 @@ func (l *linter) checkKeys() {
 	}
 }
 
-// checkSeedFile checks a file with a seed of k, and returns its public key if the file is
-// valid. missing is the consequence of a missing file, or "" if the file is
-// optional.
+// checkSeedFile validates the seed file of key k, named by at, and returns its public key. missing describes the consequence
+// of an absent file, or is "" if the file is optional.
 func (l *linter) checkSeedFile(k nodeconf.Key, at confPos, missing string) (public string, ok bool) {
 	data, err := os.ReadFile(at.file)
 	switch {
@@ -144,7 +143,7 @@ func (l *linter) checkSeedFile(k nodeconf.Key, at confPos, missing string) (publ
 	return public, true
 }
 
-// checkKeyInConfig checks that the configuration has the public key in the right place.
+// checkKeyInConfig checks that the nats-server configuration lists public, the public key of k, in the setting that needs it.
 func (l *linter) checkKeyInConfig(k nodeconf.Key, at confPos, public string) {
 	switch k.Prefix {
 	case nkeys.PrefixByteAccount, nkeys.PrefixByteCurve:
@@ -219,8 +218,8 @@ func (l *linter) checkCertificateNames() {
 	}
 }
 
-// checkTLSPaths checks the file names in the configuration. A manual edit easily
-// confuses the files of the two CAs.
+// checkTLSPaths checks that each TLS setting names the expected certificate or key file. Manual edits easily mix up the files
+// of the client CA and the cluster CA.
 func (l *linter) checkTLSPaths() {
 	for _, r := range []struct{ path, want, why string }{ // want: the file of the tls directory that the setting must name
 		{"tls.cert_file", "server.crt", "clients trust the client CA alone"},
@@ -245,9 +244,8 @@ func (l *linter) checkTLSPaths() {
 	}
 }
 
-// configuredEtcDir returns the node's directory according to the paths in the configuration.
-// It differs from the real directory if the configuration was rendered for
-// another place (config render --etc).
+// configuredEtcDir returns the node's configuration directory as implied by the certificate path in the configuration. It
+// differs from l.dir if the configuration was generated for another location (config render --etc).
 func (l *linter) configuredEtcDir() string {
 	if l.conf == nil {
 		return ""

@@ -73,8 +73,8 @@ func (l *linter) path(name string) string { return filepath.Join(l.dir, filepath
 // setting returns a setting of nats-server, or nil if it is not set.
 func (l *linter) setting(path string) *confValue { return l.conf.root.lookup(path) }
 
-// settingPos returns the position at which to correct a setting: its own, or that of
-// the innermost existing block around it.
+// settingPos returns the position at which to report a problem with a setting. If the setting is missing, that is the position
+// of the innermost enclosing block that exists.
 func (l *linter) settingPos(path string) confPos {
 	for path != "" {
 		if v := l.setting(path); v != nil {
@@ -85,7 +85,8 @@ func (l *linter) settingPos(path string) confPos {
 	return confPos{l.path(mainConf), 1}
 }
 
-// check runs all checks that do not need nats-server. against may be empty.
+// check runs all checks that do not need the nats-server binary. If against is not empty, it also checks a reload from the
+// configuration in that directory.
 func (l *linter) check(against string) {
 	if !l.loadConfig() {
 		return

@@ -7,8 +7,8 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// checkReloadFrom warns of changes that are disruptive when a server running the configuration in old reloads this one.
-// nats-server accepts all of these at a reload; validateReload finds the changes that it rejects.
+// checkReloadFrom warns about changes that would be disruptive if a server running the configuration in directory old reloaded
+// the one being checked. nats-server accepts these changes at a reload; validateReload finds those that it rejects.
 func (l *linter) checkReloadFrom(old string) {
 	running := &linter{dir: old}
 	var err error

@@ -20,8 +20,7 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// requiredSetting is a setting that needs a certain value. nats-server accepts other
-// values too.
+// requiredSetting describes a nats-server setting whose value unibus restricts more than nats-server itself does.
 type requiredSetting struct {
 	path    string // dotted path of the setting; a bar separates aliases
 	isValid func(v *confValue) bool
@@ -127,7 +126,8 @@ func isOff(v *confValue) bool {
 
 var aliasSuffixPattern = regexp.MustCompile(`\|[^.]*`)
 
-// canonicalPath returns a path with the first of several aliases, which is the common one.
+// canonicalPath reduces each list of aliases in a setting's path to the first, most common one: "cluster.listen|port" becomes
+// "cluster.listen".
 func canonicalPath(path string) string { return aliasSuffixPattern.ReplaceAllString(path, "") }
 
 // checkAccounts checks the auth callout, and the rights of the users in the
@@ -183,7 +183,7 @@ func (l *linter) checkAuthCallout() bool {
 	return true
 }
 
-// staticUser is a user in the configuration of the server.
+// staticUser is a user defined in the nats-server configuration file rather than authorized by the auth callout.
 type staticUser struct {
 	account     string
 	nkey        string
@@ -273,15 +273,14 @@ func (l *linter) checkStaticUser(u staticUser) {
 	}
 }
 
-// isBreakGlass reports whether u may do everything in its account. That holds for
-// sys in SYS and for ops in CTRL; ops is the only user of CTRL without a seed on
-// the nodes.
+// isBreakGlass reports whether u is an operator's emergency user, which may do everything in its account. These are the user
+// sys in account SYS and the user ops in account CTRL. ops is the only CTRL user whose seed is not on the nodes.
 func (u staticUser) isBreakGlass() bool {
 	return u.account == "SYS" || u.account == "CTRL" && (u.name == "" || u.name == "ops")
 }
 
-// isRestrictive reports whether a rule forbids anything. A missing or empty rule
-// allows everything.
+// isRestrictive reports whether a publish or subscribe permission forbids any subject. A missing or empty rule allows
+// everything.
 func isRestrictive(rule *confValue) bool {
 	allow := rule.strings()
 	if rule != nil && rule.kind == confMap {
@@ -293,12 +292,12 @@ func isRestrictive(rule *confValue) bool {
 	return len(allow) > 0 && !slices.Contains(allow, ">")
 }
 
-// maxStorageFraction is the largest part of a node's store that all accounts may fill
-// together. The rest makes sure that a revoke can always be stored.
+// maxStorageFraction is the largest fraction of a node's JetStream storage that all accounts together may fill. The remainder
+// ensures that a revocation can always be stored.
 const maxStorageFraction = 0.7
 
-// checkStorageLimits adds up the storage limits of the accounts. The server counts every
-// replica against an account's limit, so each node stores only a third of it.
+// checkStorageLimits checks that the accounts' combined storage limits fit within a node's JetStream storage. The server
+// counts all three replicas against an account's limit, so each node stores only a third of it.
 func (l *linter) checkStorageLimits() {
 	const path = "jetstream.max_file_store|max_file"
 	store, ok := l.setting(path).number()
@@ -382,8 +381,8 @@ func portOf(address string) int {
 	return n
 }
 
-// checkMonitor checks that only this machine can reach the monitor, which needs no
-// password and shows subjects, users and addresses.
+// checkMonitor checks that the HTTP monitoring port is reachable only from the node itself. The port needs no password and
+// reveals subjects, users and addresses.
 func (l *linter) checkMonitor() {
 	found := false
 	for _, names := range []string{"http", "https", "http_port|monitor_port", "https_port"} {
@@ -478,8 +477,7 @@ var (
 	urlVariablePattern     = regexp.MustCompile(`^[a-z+-]+://[^/]*\$`)
 )
 
-// checkValues finds errors that can occur in any value: units, variables, passwords,
-// seeds and placeholders.
+// checkValues checks every configuration value for mistakes involving units, variables, passwords, seeds and placeholders.
 func (l *linter) checkValues() {
 	for _, r := range l.conf.replaced {
 		l.addFinding(term.Warning, r.newPos, fmt.Sprintf("this %s block replaces the whole one at %s:%d", r.name,

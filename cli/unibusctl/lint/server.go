@@ -140,9 +140,9 @@ func (l *linter) checkServerVersion(ctx context.Context, binary string) {
 
 var serverErrorPattern = regexp.MustCompile(`^(.+?):(\d+):\d+: (.*)$`)
 
-// addServerFindings adds the errors of nats-server. It skips a line that already has
-// a critical finding, because the linter's text is clearer. An error without a
-// line may be about any critical finding, so it is added only if there is none.
+// addServerFindings adds a finding for each error in out, the output of nats-server -t. It skips lines that already have a
+// critical finding, because the linter's text is clearer. An error without a line number may duplicate any critical finding,
+// so it is added only if there is none.
 func (l *linter) addServerFindings(out string) {
 	for line := range strings.Lines(out) {
 		at, problem := confPos{file: l.path(mainConf)}, strings.TrimPrefix(strings.TrimSpace(line), "nats-server: ")
@@ -157,10 +157,9 @@ func (l *linter) addServerFindings(out string) {
 	}
 }
 
-// runnableConfig returns the path of a main configuration file that nats-server can read on this
-// machine. If the configuration names its certificates in another directory, it makes a copy that
-// names those in the node's directory. The copy contains the route password until remove deletes
-// it.
+// runnableConfig returns the path of a main configuration file that nats-server can load on this machine. If the configuration
+// refers to certificates in another directory, the result is a temporary copy that refers to those in l.dir. The copy contains
+// the route password, so the caller must call remove.
 func (l *linter) runnableConfig() (file string, remove func(), err error) {
 	etc := l.configuredEtcDir()
 	if etc == "" || sameFile(etc, l.dir) {

@@ -10,11 +10,11 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// MaxAlertHistory is how many of a room's newest messages are read for its alerts.
+// MaxAlertHistory is the maximum number of recent messages that are replayed to rebuild a room's alert state.
 const MaxAlertHistory = 100_000
 
-// ReplayAlerts returns the alert state of a durable room after message last, from at most MaxAlertHistory messages.
-// isComplete is false if the room has older ones. Each request may take timeout.
+// ReplayAlerts rebuilds a durable room's alert state by replaying its messages up to sequence number last. It reads at most
+// MaxAlertHistory messages; isComplete is false if older ones were skipped. timeout limits each request.
 func ReplayAlerts(
 	ctx context.Context, api *client.Client, r *client.Room, last uint64, timeout time.Duration,
 ) (state *alerts.State, isComplete bool, err error) {
@@ -56,7 +56,8 @@ func ReplayAlerts(
 	return state, isComplete, nil
 }
 
-// loadAlerts returns the current alert state of a room. now is called after the requests, which set the cluster's clock.
+// loadAlerts returns the current alert state of a room. It calls now only after its requests, because their responses update
+// the estimate of the cluster's time. now is called after the requests, which set the cluster's clock.
 func (t *Session) loadAlerts(ctx context.Context, r *client.Room, now func() time.Time) (*alerts.State, error) {
 	if err := requireAlertRoom(r); err != nil {
 		return nil, err
@@ -116,13 +117,14 @@ func (t *Session) ListAlerts(ctx context.Context, rooms []bus.RoomID, now func()
 	return open, nil
 }
 
-// AlertChange is the result of an action: the alerts that it covers, and the last message that records it.
+// AlertChange is the result of ChangeAlerts: the affected alerts, and the sequence number of the last message that records the
+// action.
 type AlertChange struct {
 	Alerts []alerts.Alert
 	Seq    uint64
 }
 
-// ChangeAlerts applies an action of the user to the alerts that choose selects from the open ones of a room.
+// ChangeAlerts applies act, such as an acknowledgement, to alerts in room id. choose selects them from the room's open alerts.
 func (t *Session) ChangeAlerts(
 	ctx context.Context, id bus.RoomID, act alerts.Action, now func() time.Time, choose func([]alerts.Alert) ([]alerts.Alert, error),
 ) (change AlertChange, err error) {
@@ -152,7 +154,7 @@ func PublishAll(ctx context.Context, r *client.Room, all []client.OutgoingMessag
 	return seq, nil
 }
 
-// PublishAlert publishes a message under the topic alert, and returns its alert.
+// PublishAlert publishes out, a message with the topic "alert", to a room and returns the alert that it raises.
 func (t *Session) PublishAlert(ctx context.Context, id bus.RoomID, out client.OutgoingMessage) (alerts.Alert, error) {
 	m := client.Message{Room: id, Topic: out.Topic, Header: out.Header, Data: out.Data}
 	err := t.withRoom(ctx, id, func(ctx context.Context, r *client.Room, _ *outageReporter) (err error) {

@@ -74,7 +74,7 @@ func ValidateCheckOptions(o CheckOptions) error {
 	return nil
 }
 
-// checker is one run of Check.
+// checker holds the state of one call to Session.Check.
 type checker struct {
 	*term.Console
 	CheckOptions
@@ -88,7 +88,7 @@ type checker struct {
 	ackLatencies []time.Duration // publish latencies of the stored messages
 }
 
-// nodeSubscriber is the subscriber on one node.
+// nodeSubscriber is a subscription through a single node, with which Session.Check measures that node's delivery.
 type nodeSubscriber struct {
 	name string
 	conn *client.Conn
@@ -101,8 +101,8 @@ type nodeSubscriber struct {
 	result         checkNode
 }
 
-// Check sends numbered messages to a room, subscribes on each node, and reports lost,
-// doubled and reordered messages. It returns a *term.CheckResult.
+// Check tests delivery: it publishes numbered messages to a room, subscribes on each node, and reports lost, duplicated and
+// reordered messages. The returned error is a *term.CheckResult.
 func (t *Session) Check(ctx context.Context, o CheckOptions) error {
 	k := &checker{Console: t.Console, CheckOptions: o, session: t}
 	r, err := k.run(ctx)
@@ -172,8 +172,8 @@ func (k *checker) run(ctx context.Context) (r checkReport, err error) {
 	return r, nil
 }
 
-// makeRoom makes a room, and returns a function that archives it and reports success.
-// With --room it uses that room, and the function does nothing.
+// makeRoom creates a temporary room for the check. The returned function archives the room and reports whether that succeeded.
+// If --room was given, makeRoom uses that room and the function does nothing.
 func (k *checker) makeRoom(ctx context.Context) (clean func() bool, err error) {
 	if k.Room != "" {
 		return func() bool { return true }, nil
@@ -219,8 +219,8 @@ func (k *checker) openRoom(ctx context.Context, conn *client.Conn) (*client.Room
 	return r, err
 }
 
-// subscribeOnNode subscribes on one node only. If that fails, it prints a warning, and the
-// subscriber counts as not reached.
+// subscribeOnNode subscribes to the test room through the server at the given URL only. On failure it prints a warning and
+// returns a subscriber that is marked as not reached.
 func (k *checker) subscribeOnNode(ctx context.Context, at string) *nodeSubscriber {
 	e := &nodeSubscriber{name: at, seen: map[uint64]bool{}}
 	if u, err := url.Parse(at); err == nil && u.Host != "" {

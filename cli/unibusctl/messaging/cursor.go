@@ -19,7 +19,7 @@ func warnGap(c *term.Console, g client.Gap) {
 	c.WarnAlways("%v", g.Err())
 }
 
-// warnMissed prints a warning even with --quiet, because nothing else reveals that messages are missing.
+// warnMissed prints a warning that messages were missed. It does so even with --quiet, because nothing else reveals the loss.
 func warnMissed(c *term.Console, why error) {
 	if c.Quiet {
 		c.WarnAlways("%v", why)
@@ -28,8 +28,8 @@ func warnMissed(c *term.Console, why error) {
 	c.Warn(why)
 }
 
-// parseCursor parses NEXT@TIME: the fields next and time of the last message that a program has
-// processed. The time shows whether the room was restored since.
+// parseCursor parses a cursor of the form NEXT@TIME, built from the "next" and "time" fields of the last message that a
+// program processed. The time reveals whether the room has since been restored from a backup.
 func parseCursor(text, next, at string) (From, error) {
 	seq, err1 := strconv.ParseUint(next, 10, 62)
 	stored, err2 := time.Parse(time.RFC3339Nano, at)
@@ -42,8 +42,8 @@ func parseCursor(text, next, at string) (From, error) {
 	}, nil
 }
 
-// historyQuery returns the first query for the stored messages behind a cursor. After a restore it
-// begins with the first message that has come since, as a subscription does.
+// historyQuery returns the query for the first page of stored messages at position from. If the room was restored from a
+// backup after the cursor was taken, the query starts at the first message newer than the cursor, as a subscription does.
 func (t *Session) historyQuery(ctx context.Context, id bus.RoomID, from From) (client.MessageQuery, error) {
 	if from.at.IsZero() {
 		return from.query, nil

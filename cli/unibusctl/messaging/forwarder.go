@@ -33,7 +33,8 @@ func (t *Session) RunForwarder(ctx context.Context, s ForwarderOptions) error {
 	})
 }
 
-// WithLease runs work in a room while this process holds the forwarder's lease.
+// WithLease waits until this process is the forwarder's active worker, and then calls work with the room and the stored
+// cursor.
 func (t *Session) WithLease(
 	ctx context.Context, s ForwarderOptions, work func(ctx context.Context, r *client.Room, next uint64,
 		at time.Time) error,

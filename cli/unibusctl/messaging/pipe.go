@@ -13,7 +13,7 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// subscribeRetry is the pause before a pipe tries again to subscribe to a new room.
+// subscribeRetry is the delay before Session.Pipe retries a failed subscription to a new room.
 const subscribeRetry = 2 * time.Second
 
 // PipeRoom is a room that Pipe subscribes to, with its start position.
@@ -22,7 +22,7 @@ type PipeRoom struct {
 	From From
 }
 
-// pipe is one run of Pipe.
+// pipe holds the state of one call to Session.Pipe, which bridges JSON lines on stdin and stdout to rooms.
 type pipe struct {
 	*Session
 	conn           *client.Conn
@@ -39,7 +39,7 @@ type pipe struct {
 	names       sync.Map                    // *syncMemberCache by room
 }
 
-// pipeResponse is the answer to line number Sent of stdin.
+// pipeResponse is the JSON line that reports the result of an input line. Sent is the number of that line.
 type pipeResponse struct {
 	Sent  int        `json:"sent"`
 	Room  bus.RoomID `json:"room,omitempty"`
@@ -51,8 +51,8 @@ type pipeResponse struct {
 	Responses int `json:"responses,omitempty"` // number of responses to a live request
 }
 
-// Pipe publishes each line of stdin, and prints each line's result and every received message, until stdin ends.
-// Input and output are JSON lines. If responder has a topic, the pipe also receives those live requests.
+// Pipe publishes each line of stdin and prints its result, along with every message received, until stdin ends. Input and
+// output are JSON lines. If responder.Topic is set, Pipe also receives and prints the requests sent to that topic.
 func (t *Session) Pipe(ctx context.Context, named []PipeRoom, responder client.ResponderOptions) error {
 	ctx, end := context.WithCancelCause(ctx)
 	defer end(nil)
@@ -89,10 +89,9 @@ func (t *Session) Pipe(ctx context.Context, named []PipeRoom, responder client.R
 	return causeOr(ctx, p.publishStdin(ctx, rooms))
 }
 
-// subscribeAll subscribes to the wanted rooms that have no subscription yet. If the list of
-// rooms has changed, it prints the new one. It keeps the subscription to a room that
-// the user has lost, unless the room is archived: messages arrive again as soon as the user
-// is readmitted.
+// subscribeAll subscribes to each wanted room that has no subscription yet, and prints the list of rooms if it has changed. It
+// keeps the subscription to a room that the user can no longer access, so that messages resume as soon as the user is
+// readmitted. Subscriptions to archived rooms are dropped.
 func (p *pipe) subscribeAll(ctx context.Context, grants []bus.RoomGrant) error {
 	wanted, present := p.requestedRooms, map[bus.RoomID]bus.RoomGrant{}
 	for _, g := range grants {
@@ -122,8 +121,8 @@ func (p *pipe) subscribeAll(ctx context.Context, grants []bus.RoomGrant) error {
 	return p.PrintJSONLine(map[string]any{"hearing": sub})
 }
 
-// unsubscribeArchived ends the subscriptions to archived rooms, of which there are more each day. The
-// servers would refuse all of them after each reconnect.
+// unsubscribeArchived ends the subscriptions to rooms that have been archived. Otherwise they would accumulate, and the
+// servers would refuse each of them after every reconnect.
 func (p *pipe) unsubscribeArchived(ctx context.Context, present map[bus.RoomID]bus.RoomGrant) {
 	for id, h := range p.subs {
 		if _, ok := present[id]; ok || p.archived[id] || h == nil {
@@ -167,8 +166,8 @@ func (p *pipe) subscribeRoom(ctx context.Context, w PipeRoom) error {
 	return err
 }
 
-// publishStdin sends the messages in stdin. It returns when stdin has ended and every message
-// is answered.
+// publishStdin publishes the messages read from stdin. It returns when stdin has ended and the result of every message has
+// been printed.
 func (p *pipe) publishStdin(ctx context.Context, rooms <-chan []bus.RoomGrant) error {
 	lines, readErr := p.readStdinLines(ctx, maxJSONLine)
 	s := pipePublisher{
@@ -208,7 +207,7 @@ func (p *pipe) publishStdin(ctx context.Context, rooms <-chan []bus.RoomGrant) e
 	}
 }
 
-// pipePublisher sends the messages in stdin. Only one goroutine calls publishLine.
+// pipePublisher publishes the messages that a pipe reads from stdin. Only one goroutine may call publishLine.
 type pipePublisher struct {
 	*pipe
 	lastSent     map[bus.RoomID]chan struct{} // closed when the room's latest line has been sent

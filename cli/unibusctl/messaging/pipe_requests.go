@@ -12,11 +12,12 @@ import (
 )
 
 const (
-	// maxOpenRequests limits the live requests of a pipe that wait for responses.
+	// maxOpenRequests is the maximum number of requests that a pipe may have awaiting responses.
 	maxOpenRequests = 1024
-	// maxRemembered is how many received requests a pipe can respond to, and how many of its own ones it remembers.
+	// maxRemembered limits how many received requests a pipe remembers in order to respond to them. The same limit applies to
+	// the requests that it has sent.
 	maxRemembered = 16 << 10
-	// requestHeader marks a message of Room.Request. The replies have the topic _re.<requester>.<its value>.
+	// requestHeader marks a message sent by Room.Request. Replies use the topic _re.<requester's key>.<header value>.
 	requestHeader = bus.HeaderPrefix + "Request"
 )
 
@@ -29,7 +30,7 @@ type pipeLine struct {
 	Failure   *responseFailure `json:"failure"`
 }
 
-// parsePipeLine parses one line of stdin, and fills o like parseOutgoing.
+// parsePipeLine parses one JSON line of a pipe's input, and stores the message that it describes in o.
 func parsePipeLine(line string, o *client.OutgoingMessage) (in pipeLine, err error) {
 	if err := decodeOutgoing(line, &in, &in.outgoingLine); err != nil {
 		return in, err
@@ -82,8 +83,8 @@ func (r *recent[K, V]) get(k K) (v V, ok bool) {
 	return v, ok
 }
 
-// subscribeRequests receives the live requests of a room, if the pipe is to. Unless the room was named, it skips one
-// whose requests the user cannot receive.
+// subscribeRequests subscribes to the live requests of room g, if the pipe has a responder topic. If no rooms were named
+// explicitly, it skips rooms in which the user cannot receive requests.
 func (p *pipe) subscribeRequests(ctx context.Context, g bus.RoomGrant) error {
 	if p.responder.Topic == "" || p.requestSubs[g.Room] != nil || p.requestedRooms == nil && (g.Encrypted || !g.Role.MayPublish()) {
 		return nil
@@ -111,8 +112,8 @@ func (p *pipe) namesOf(r *client.Room) *syncMemberCache {
 	return names.(*syncMemberCache)
 }
 
-// startRequest sends the live request in line n, and prints its responses and then its result. It never blocks, because
-// the next line may be the response for which the open requests wait.
+// startRequest sends the request on input line n in the background, and prints its responses followed by its result. It never
+// blocks, because the next input line may be the response that an open request is waiting for.
 func (s *pipePublisher) startRequest(ctx context.Context, n int, in pipeLine, out client.OutgoingMessage) {
 	select {
 	case s.openRequests <- struct{}{}:
@@ -149,7 +150,7 @@ func (p *pipe) request(ctx context.Context, n int, in pipeLine, out client.Outgo
 	return count, nil
 }
 
-// reply sends the response in a line, and returns the room of its request.
+// reply sends data as the response to the received request that in.ReplyTo identifies. It returns the request's room.
 func (p *pipe) reply(ctx context.Context, in pipeLine, data []byte) (bus.RoomID, error) {
 	request, ok := p.received.get(in.ReplyTo)
 	switch {
@@ -173,7 +174,8 @@ type roomTopic struct {
 	topic string
 }
 
-// expectReplies makes the pipe print the replies to a message that has the header of Room.Request.
+// expectReplies registers the reply topic of out, so that the pipe prints the replies to it. It does nothing unless out
+// carries requestHeader.
 func (p *pipe) expectReplies(room bus.RoomID, out client.OutgoingMessage) {
 	if id := out.Header.Get(requestHeader); id != "" {
 		p.replyTopics.put(roomTopic{room, "_re." + p.conn.Key().NKey() + "." + id}, true)

@@ -16,7 +16,7 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// The exit codes of a worker's command that mean more than a failure.
+// Exit codes of a worker's command that are handled differently from an ordinary failure.
 const (
 	exitBadJob        = 65 // EX_DATAERR of sysexits(3)
 	exitNotExecutable = 126
@@ -30,7 +30,7 @@ const (
 	finalAckTimeout = 5 * time.Second
 )
 
-// InRoom connects, and runs do in a room.
+// InRoom connects to the cluster, opens room id and calls do with it.
 func (t *Session) InRoom(ctx context.Context, id bus.RoomID, do func(context.Context, *client.Room) error) error {
 	return t.withRoom(ctx, id, func(ctx context.Context, r *client.Room, _ *outageReporter) error { return do(ctx, r) })
 }
@@ -90,8 +90,8 @@ type WorkerOptions struct {
 	Command     *forward.Forwarder
 }
 
-// Work runs the worker until ctx ends. Commands that are running then get a few seconds, and their jobs are handed back unless
-// they succeed.
+// Work runs o.Command for each job in a queue until ctx is done. Commands still running at that point get a few seconds to
+// finish; unless they succeed, their jobs are returned to the queue.
 func (t *Session) Work(ctx context.Context, o WorkerOptions) error {
 	return t.retryUntilStarted(ctx, func() (started bool, err error) {
 		err = t.withRoom(ctx, o.Room, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
@@ -113,7 +113,7 @@ func (t *Session) Work(ctx context.Context, o WorkerOptions) error {
 	})
 }
 
-// worker is one run of Work.
+// worker holds the state of one call to Session.Work, which runs a command for each job in a queue.
 type worker struct {
 	*Session
 	WorkerOptions
@@ -150,8 +150,8 @@ func (w *worker) handle(ctx context.Context, job *client.Job) {
 	}
 }
 
-// reportFailure hands a job back or terminates it. A dead letter gets only the exit code, because the command's output may
-// contain secrets.
+// reportFailure handles a failed job by returning it to the queue for a retry, or by terminating it for good. The dead letter
+// of a terminated job records only the exit code, because the command's output may contain secrets.
 func (w *worker) reportFailure(ctx context.Context, job *client.Job, failure error, isStopping bool) error {
 	code, reason := -1, "the command did not finish"
 	if exit := new(exec.ExitError); errors.As(failure, &exit) {
@@ -176,7 +176,8 @@ func (w *worker) reportFailure(ctx context.Context, job *client.Job, failure err
 	return job.Term(ctx, reason)
 }
 
-// isLastDelivery asks for the limit each time, because an owner may change it. If that fails, the servers enforce it.
+// isLastDelivery reports whether job has reached the queue's MaxDeliver limit. It fetches the limit on each call, because a
+// room owner may change it. If that fails, it returns false and leaves enforcement to the servers.
 func (w *worker) isLastDelivery(ctx context.Context, job *client.Job) bool {
 	if job.Deliveries == 1 {
 		return false

@@ -16,9 +16,10 @@ import (
 )
 
 const (
-	// maxWaitingRequests limits the requests that wait for a command. Further ones get a failure at once.
+	// maxWaitingRequests is the maximum number of requests queued for the reply command. Further requests get an error
+	// response immediately.
 	maxWaitingRequests = 256
-	// maxResponseSize leaves room for the headers.
+	// maxResponseSize is the maximum size of a response's payload. It leaves space for headers within MaxMessageSize.
 	maxResponseSize = MaxMessageSize - 4<<10
 )
 
@@ -32,7 +33,7 @@ type ReplyOptions struct {
 	Count       int                // stop after this many requests; 0: never
 }
 
-// responder is one run of Reply.
+// responder holds the state of one call to Session.Reply, which responds to requests in a room.
 type responder struct {
 	*Session
 	opts  ReplyOptions
@@ -115,7 +116,8 @@ func (r *responder) handleRequest(ctx context.Context, request waitingRequest) {
 	r.sendResponse(ctx, request.Message, output, &responseFailure{http.StatusInternalServerError, describeCommandFailure(err)})
 }
 
-// describeCommandFailure returns what the requester learns about a failure. The command's stderr stays on this machine.
+// describeCommandFailure returns the text that is sent to the requester when the reply command fails. It never includes the
+// command's stderr.
 func describeCommandFailure(err error) string {
 	exit := new(exec.ExitError)
 	switch {
@@ -127,7 +129,8 @@ func describeCommandFailure(err error) string {
 	return "the command did not finish"
 }
 
-// sendResponse responds even if ctx has ended, because the command has run.
+// sendResponse sends the response to request to, and prints a warning if that fails. It ignores the cancellation of ctx,
+// because the command has already run.
 func (r *responder) sendResponse(ctx context.Context, to client.Message, data []byte, failure *responseFailure) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), defaultRequestTimeout)
 	defer cancel()
@@ -136,7 +139,7 @@ func (r *responder) sendResponse(ctx context.Context, to client.Message, data []
 	}
 }
 
-// respond sends a response, which reports a failure unless that is nil.
+// respond replies to the request to with data. If failure is not nil, it sends an error response.
 func respond(ctx context.Context, r *client.Room, to client.Message, data []byte, failure *responseFailure) error {
 	if failure != nil {
 		return r.ReplyError(ctx, to, failure.Code, failure.Description, data)

@@ -17,7 +17,8 @@ import (
 )
 
 const (
-	// MaxRequestTimeout is how long the gateway passes on the responses to a live request.
+	// MaxRequestTimeout is the longest that a request can wait for responses, because the cluster stops forwarding them after
+	// that time.
 	MaxRequestTimeout     = time.Minute
 	defaultRequestTimeout = 10 * time.Second
 )
@@ -56,7 +57,8 @@ func (t *Session) Request(ctx context.Context, o RequestOptions) error {
 	})
 }
 
-// summarizeResponses returns the error with which a request ends. failure is that of the last failed response.
+// summarizeResponses returns an error if fewer than wanted responses arrived or any of them reported a failure. failure is the
+// error from the last failed response.
 func summarizeResponses(count, wanted, failed int, failure error) error {
 	switch {
 	case count < wanted:
@@ -69,7 +71,8 @@ func summarizeResponses(count, wanted, failed int, failure error) error {
 	return nil
 }
 
-// printResponse prints a response under the name of its sender. A single one is printed as it is, for scripts.
+// printResponse prints a response, preceded by its sender's name. If single is set, it prints only the payload, for use in
+// scripts.
 func (t *Session) printResponse(ctx context.Context, m client.Message, names *syncMemberCache, single bool) error {
 	switch {
 	case t.JSON:
@@ -100,7 +103,7 @@ type liveMessage struct {
 	Text    *string             `json:"text,omitempty"`
 	Failure *responseFailure    `json:"failure,omitempty"`
 
-	// Only room pipe sets these.
+	// The following fields are set only by `room pipe`.
 	Request    int `json:"request,omitempty"`     // the value for reply_to
 	ResponseTo int `json:"response_to,omitempty"` // the line of stdin that has the request
 }
@@ -145,7 +148,7 @@ func newSyncMemberCache(t *Session, r *client.Room) *syncMemberCache {
 	return &syncMemberCache{cache: memberCache{Session: t, room: r}}
 }
 
-// lookup returns the member with that key. The result is empty for the zero key of an unnamed response.
+// lookup returns the room member with key k. It returns the zero value for the zero key, which an anonymous response carries.
 func (n *syncMemberCache) lookup(ctx context.Context, k bus.UserKey) bus.MemberInfo {
 	if k == (bus.UserKey{}) {
 		return bus.MemberInfo{}

@@ -27,8 +27,8 @@ type Session struct {
 	Dial func(ctx context.Context, configure func(*client.DialConfig)) (*client.Conn, error)
 }
 
-// withRoom connects and runs do in a room. It cancels do when the user loses access to the room, or the key is
-// revoked.
+// withRoom connects to the cluster, opens room id and calls do with it. It cancels do's context if the user loses access to
+// the room or the user's key is revoked.
 func (t *Session) withRoom(
 	ctx context.Context, id bus.RoomID, do func(ctx context.Context, r *client.Room, o *outageReporter) error,
 ) error {
@@ -47,8 +47,8 @@ func (t *Session) withRoom(
 	return causeOr(ctx, do(ctx, r, o))
 }
 
-// openRoom looks up a room, and retries until the read timeout. A program's first request needs a write, so it
-// fails for some seconds after a node has died, which is just when alerts are sent.
+// openRoom opens room id, retrying until the read timeout while the cluster is unavailable. A client's first request needs a
+// write on the servers, so it fails for a few seconds after a node dies, which is just when alerts are sent.
 func (t *Session) openRoom(ctx context.Context, conn *client.Conn, id bus.RoomID) (*client.Room, error) {
 	reqCtx, cancel := t.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
@@ -71,11 +71,12 @@ func causeOr(ctx context.Context, err error) error {
 	return err
 }
 
-// outageWarningDelay suppresses warnings about short outages, such as the reload of a server.
+// outageWarningDelay is how long a disconnection must last before a warning is printed. It hides short ones, such as a server
+// reload.
 const outageWarningDelay = time.Second
 
-// outageReporter informs a person about interruptions of a connection, if they matter. The
-// SDK calls its methods one at a time.
+// outageReporter prints warnings about connection outages that affect the user. The client package calls its methods one at a
+// time.
 type outageReporter struct {
 	*term.Console
 	cancel         context.CancelCauseFunc
@@ -120,7 +121,7 @@ func (o *outageReporter) handleStatus(s client.Status) {
 	}
 }
 
-// RevokedError returns the error with which a command ends whose key is revoked.
+// RevokedError returns the error that a command reports when the user's key has been revoked.
 func RevokedError() error {
 	return bus.E(bus.Unauthenticated, "your key is revoked permanently").WithHint("use the new key, if you have replaced it. Otherwise make one for an admin, who gives it your name and rooms: unibusctl user rotate --help")
 }
@@ -149,7 +150,8 @@ type From struct {
 	at       time.Time // time of the message before the cursor; zero: unknown
 }
 
-// ParseFrom parses now, start, a sequence, a cursor with its time, or what parseTime takes.
+// ParseFrom parses the value of --from: "now", "start", a sequence number, a cursor of the form NEXT@TIME, or a time that
+// parseTime accepts.
 func ParseFrom(s string, parseTime func(string) (time.Time, error)) (From, error) {
 	switch s {
 	case "now":
@@ -218,10 +220,9 @@ func (t *Session) PublishQuietly(ctx context.Context, id bus.RoomID, o client.Ou
 	})
 }
 
-// PublishLines sends the lines of stdin. In a durable room each line waits until the
-// one before it is stored, so that all members and the history have them in the same
-// order. In another room the connection keeps the order. There only the first line
-// waits, because its answer shows whether the user may write.
+// PublishLines publishes each line of stdin as a message. In a durable room it waits for each line to be stored before sending
+// the next, so that all members and the history see the same order. In other rooms the connection preserves the order, and it
+// waits only for the first line, whose result shows whether the user may publish.
 func (t *Session) PublishLines(ctx context.Context, id bus.RoomID, topic string, asJSON bool) error {
 	return t.withRoom(ctx, id, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
 		p := &linePublisher{Session: t, room: r, topic: topic, asJSON: asJSON}
@@ -229,7 +230,7 @@ func (t *Session) PublishLines(ctx context.Context, id bus.RoomID, topic string,
 	})
 }
 
-// linePublisher is one run of PublishLines.
+// linePublisher holds the state of one call to Session.PublishLines, which publishes the lines of stdin.
 type linePublisher struct {
 	*Session
 	room     *client.Room
@@ -280,7 +281,7 @@ func (p *linePublisher) run(ctx context.Context) error {
 	return nil
 }
 
-// send sends the message in a line. It leaves out blank lines.
+// send publishes one line of stdin as a message. It skips blank lines.
 func (p *linePublisher) send(ctx context.Context, line stdinLine) error {
 	o, err := client.OutgoingMessage{Topic: p.topic, Data: []byte(line.text)}, line.err
 	if err == nil && strings.TrimSpace(line.text) == "" {
@@ -323,7 +324,8 @@ func (p *linePublisher) send(ctx context.Context, line stdinLine) error {
 // fullRoomRetryInterval is the time between two attempts to send a line to a full room.
 const fullRoomRetryInterval = 3 * time.Second
 
-// completeOldest counts the oldest in-flight message as sent, unless err is set.
+// completeOldest handles err, the publish result of the oldest in-flight message. On success it removes the message from
+// p.inFlight and counts it as sent. Otherwise it prints how many messages were sent and returns err.
 func (p *linePublisher) completeOldest(err error) error {
 	if err != nil {
 		if p.sent > 0 {
@@ -346,8 +348,8 @@ func (p *linePublisher) drain(ctx context.Context, limit int) error {
 	return nil
 }
 
-// awaitAck waits until the servers have accepted a message. If that takes long, it says
-// why. In a durable room it prints the sequence.
+// awaitAck waits until the servers have accepted a published message, and prints a warning with the reason if that is slow. In
+// a durable room it prints the message's sequence number.
 func (t *Session) awaitAck(ctx context.Context, r *client.Room, s *client.PublishFuture) error {
 	warnCtx, cancel := t.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()

@@ -18,11 +18,10 @@ import (
 	"unibus.internal/bus/client"
 )
 
-// maxJSONLine limits a line of JSON. The largest message fits, also if a program escapes
-// each of its characters.
+// maxJSONLine is the maximum length of a JSON input line. It fits the largest message even if every character is escaped.
 const maxJSONLine = 6*MaxMessageSize + 64<<10
 
-// stdinLine is one line of stdin, without its end.
+// stdinLine is one line of stdin, without its line ending.
 type stdinLine struct {
 	text string
 	err  error // the line is too long, and text is empty
@@ -121,13 +120,12 @@ func (s *nonNull[T]) UnmarshalJSON(b []byte) error {
 	return json.Unmarshal(b, &s.value)
 }
 
-// errNoText refuses a line that would send an empty message without saying so.
+// errNoText is the error for an input line that has neither text nor data, and so would send an empty message by accident.
 var errNoText = bus.E(bus.Invalid, "a line of stdin has neither text nor data").
 	WithHint(`{"room":"ops","text":"disk full"}, or "text":"" for an empty message`)
 
-// parseOutgoing parses one line of JSON. The room is empty if the line names none, and o.Data is nil if
-// it has neither text nor data. Such a line must at least name a topic: programs use room pipe to
-// send signals that have no content.
+// parseOutgoing parses one JSON input line into o, and returns the room that the line names, if any. o.Data is nil if the line
+// has neither text nor data. Such a line must at least name a topic; programs use `room pipe` to send signals without content.
 func parseOutgoing(line string, o *client.OutgoingMessage) (bus.RoomID, error) {
 	var in outgoingLine
 	if err := decodeOutgoing(line, &in, &in); err != nil {
@@ -136,7 +134,8 @@ func parseOutgoing(line string, o *client.OutgoingMessage) (bus.RoomID, error) {
 	return in.Room, in.copyTo(o)
 }
 
-// decodeOutgoing decodes one line of JSON into document, which is in or embeds it.
+// decodeOutgoing decodes one JSON line into document, rejecting unknown fields. in must point to document itself or to the
+// outgoingLine embedded in it.
 func decodeOutgoing(line string, document any, in *outgoingLine) error {
 	d := json.NewDecoder(strings.NewReader(line))
 	d.DisallowUnknownFields()
@@ -158,7 +157,7 @@ func decodeOutgoing(line string, document any, in *outgoingLine) error {
 	return nil
 }
 
-// copyTo sets the fields of o that the line has.
+// copyTo copies the fields that are present in the input line to o.
 func (in *outgoingLine) copyTo(o *client.OutgoingMessage) error {
 	if !in.Text.present && !in.Data.present && in.Topic == "" {
 		return errNoText

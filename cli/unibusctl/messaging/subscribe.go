@@ -142,8 +142,8 @@ func (t *Session) consume(
 	return err
 }
 
-// resumeCursor returns where a forwarder starts: at next and at, the cursor from its file. If there is no cursor
-// yet, it resolves from, and saves the result first.
+// resumeCursor returns the position at which a forwarder starts reading. next and at are the cursor from its cursor file. If
+// there is no cursor yet, it resolves from to a cursor and saves that before returning.
 func (t *Session) resumeCursor(
 	ctx context.Context, r *client.Room, f *forward.Forwarder, next uint64, at time.Time,
 	from client.StartPosition) (client.StartPosition, error,
@@ -276,8 +276,9 @@ func (t *Session) FindNewest(
 	return found[max(0, len(found)-limit):], err
 }
 
-// readStored iterates in stored order over the messages from q up to, but excluding, the sequence number end. It
-// warns about each gap that it passes, but about expired messages at the start only when resuming from a cursor.
+// readStored iterates in order over a room's stored messages, from q up to but excluding sequence number end. It warns about
+// each gap that it passes. It warns about expired messages at the start only if resumes is set, meaning that q comes from a
+// cursor.
 func (t *Session) readStored(
 	ctx context.Context, r *client.Room, q client.MessageQuery, end uint64, resumes bool,
 ) iter.Seq2[client.Message, error] {
@@ -322,14 +323,15 @@ type memberCache struct {
 	warned  map[bus.UserKey]bool // members that warnKeyReplaced has already reported
 }
 
-// memberRefreshInterval is the shortest time between two requests for the members because of one sender.
+// memberRefreshInterval is the minimum time between reloads of the member list for the same unknown sender.
 const memberRefreshInterval = time.Minute
 
 // lookupLimiter rate-limits reloads of the member list. It maps each unknown sender to the time of its last
 // lookup, so that one unknown sender does not delay the lookup of another.
 type lookupLimiter map[bus.UserKey]time.Time
 
-// maxLookups limits the lookups per interval: a history can be full of former members.
+// maxLookups is the maximum number of member list reloads per interval. It is needed because a room's history can be full of
+// former members.
 const maxLookups = 8
 
 // allow reports whether the members may be reloaded for the unknown sender k, and records the lookup.
@@ -372,8 +374,8 @@ func (m *memberCache) lookupSender(ctx context.Context, k bus.UserKey) bus.Membe
 // keyWarningPeriod is how long readers are warned after a member's key was replaced by somebody else.
 const keyWarningPeriod = 7 * 24 * time.Hour
 
-// warnKeyReplaced warns once if somebody else has replaced the key of a member. Whoever made the
-// new key can read and write as that member.
+// warnKeyReplaced warns, once per member, if someone other than the member has recently replaced the member's key. Whoever
+// made the new key can read and write as that member.
 func (m *memberCache) warnKeyReplaced(member bus.MemberInfo) {
 	g := member.KeyGiven
 	if g == nil || member.Status != bus.Present || member.UserStatus == bus.Revoked ||

@@ -14,22 +14,23 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// GatewayKey is the name of the key with which the gateway of the membership service connects to account BUS.
+// GatewayKey is the name of the nkey with which the membership service's JetStream gateway connects to the NATS account BUS.
 //
-// A secrets directory from before level 8 has no file for it. The key is then derived from three others, so that an
-// upgrade needs no extra step, and every copy and backup of the directory gives the same key. Two of the three are on
-// no node, so only somebody who has the whole directory can derive it.
+// A secrets directory created before storage level 8 has no file for this key. The key is then derived from three other keys,
+// so that an upgrade needs no extra step and every copy of the directory yields the same key. Two of the three are on no node,
+// so only someone with the whole directory can derive it.
 const GatewayKey = "membership-gateway"
 
 const gatewayKeyFile = GatewayKey + ".nk"
 
-// lacksGatewayKey reports whether dir has no generation of the gateway's key.
+// lacksGatewayKey reports whether dir has no seed file for GatewayKey, whether current, next or old.
 func lacksGatewayKey(dir string) bool {
 	files := []string{gatewayKeyFile, pki.GenerationPath(gatewayKeyFile, "next"), pki.GenerationPath(gatewayKeyFile, "old")}
 	return !slices.ContainsFunc(files, func(file string) bool { return term.Exists(filepath.Join(dir, file)) })
 }
 
-// readCurrentSeed reads the generation of a key that the nodes use.
+// readCurrentSeed returns the current seed and public key of k from the secrets directory dir. It derives the gateway's key if
+// dir has no file for it.
 func readCurrentSeed(dir string, k Key) (seed []byte, public string, err error) {
 	if k.Name != GatewayKey || !lacksGatewayKey(dir) {
 		return readSeed(dir, k.File(), k)
@@ -41,7 +42,8 @@ func readCurrentSeed(dir string, k Key) (seed []byte, public string, err error) 
 	return seed, public, err
 }
 
-// deriveGatewaySeed returns the content that the missing file of the gateway's key stands for.
+// deriveGatewaySeed derives the seed of GatewayKey from the ops, sys and issuer seeds in dir. It serves directories that have
+// no file for that key.
 func deriveGatewaySeed(dir string) ([]byte, error) {
 	var material []byte
 	for _, k := range Keys() {
@@ -62,8 +64,8 @@ func deriveGatewaySeed(dir string) ([]byte, error) {
 	return append(seed, '\n'), err
 }
 
-// saveDerivedGatewayKey writes a derived key to its file. It must precede every rotation, which could otherwise change
-// the key without stages.
+// saveDerivedGatewayKey writes the derived gateway seed to dir, unless dir already has one. Call it before any rotation,
+// because rotating one of the keys that it is derived from would otherwise change it abruptly.
 func saveDerivedGatewayKey(dir string) error {
 	if !lacksGatewayKey(dir) {
 		return nil

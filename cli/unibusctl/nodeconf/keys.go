@@ -47,10 +47,10 @@ const routePasswordFile = "route.pass"
 
 func (k Key) File() string { return k.Name + ".nk" }
 
-// NextFile returns the file name of the next generation of the key.
+// NextFile returns the name of the file that holds the key's replacement during a rotation.
 func (k Key) NextFile() string { return pki.GenerationPath(k.File(), "next") }
 
-// Public returns the public key of a seed of this kind.
+// Public returns the public key for seed. It returns an error if seed is not of k's nkey type.
 func (k Key) Public(seed []byte) (string, error) {
 	seed = bytes.TrimSpace(seed)
 	if got, _, err := nkeys.DecodeSeed(seed); err != nil || got != k.Prefix {
@@ -64,15 +64,14 @@ func (k Key) Public(seed []byte) (string, error) {
 	return pair.PublicKey()
 }
 
-// HasAlternateFile reports whether a node always has two files for this key. Outside a rotation both are identical, because
-// systemd does not start a unit with a missing credential, and because the second file must be overwritten after a
-// rotation to erase the old seed.
+// HasAlternateFile reports whether a node always stores two seed files for this key, so that it can accept two keys during a
+// rotation. Outside a rotation the files are identical. The second file is kept because systemd does not start a unit with a
+// missing credential, and because overwriting it after a rotation erases the old seed.
 func (k Key) HasAlternateFile() bool { return k.Name == "issuer" || k.Name == "xkey" }
 
-// Init makes every key and the route password in dir. It returns the public keys
-// by name. With force it replaces existing files and removes second generations,
-// which the servers would accept too. The whole cluster then has to be set up
-// again. Without force it refuses if one of the files exists.
+// Init generates all of a cluster's nkeys and its route password in dir, and returns the public keys by name. Without force it
+// returns an error if any of the files exists. With force it replaces them, and removes the next and old files of unfinished
+// rotations, which the servers would also accept. The whole cluster must then be set up again.
 func Init(dir string, random io.Reader, force bool) (map[string]string, error) {
 	var made, second []string
 	for _, s := range Secrets() {
@@ -102,8 +101,8 @@ func Init(dir string, random io.Reader, force bool) (map[string]string, error) {
 	return public, makePassword(filepath.Join(dir, routePasswordFile), random, force)
 }
 
-// refuseExisting runs before the first write, so that a refusal never leaves a
-// mixture of old and new keys.
+// refuseExisting returns a bus.Conflict error if any of the named files exists in dir. Call it before the first write, so that
+// a failure never leaves a mixture of old and new keys.
 func refuseExisting(dir string, names []string) error {
 	for _, name := range names {
 		path := filepath.Join(dir, name)
@@ -118,7 +117,7 @@ func refuseExisting(dir string, names []string) error {
 	return nil
 }
 
-// makePrivateDir makes dir, or checks that others have no access to it.
+// makePrivateDir creates dir if necessary, and returns an error if other users can access it.
 func makePrivateDir(dir string) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return fmt.Errorf("make a directory: %w", err)
@@ -144,7 +143,7 @@ func makeKey(path string, prefix nkeys.PrefixByte, random io.Reader, force bool)
 	return public, term.WriteFile(path, append(seed, '\n'), 0o600, force)
 }
 
-// makePassword writes 256 random bits, in characters that never need quotes.
+// makePassword writes a random 256-bit password to path, using only characters that need no quoting.
 func makePassword(path string, random io.Reader, force bool) error {
 	raw := make([]byte, 32)
 	if _, err := io.ReadFull(random, raw); err != nil {
@@ -159,8 +158,8 @@ type secrets struct {
 	seeds         map[string][]byte // by key name, with the line break of the file
 	routePassword string
 
-	// These fields support rotation (config rotate). alternateSeeds has the other generation of each key: the next one
-	// if it exists, else the old one, else the current one. routePasswordOptional means that the servers do not require
+	// The following fields support rotation (config rotate). alternateSeeds holds each key's second accepted seed: the next
+	// one if it exists, else the old one, else the current one. routePasswordOptional means that the servers do not require
 	// the route password.
 	alternateSeeds        map[string][]byte
 	routePasswordOptional bool
@@ -213,7 +212,7 @@ func readSecrets(dir string) (*secrets, error) {
 	return s, nil
 }
 
-// readSeed reads one generation of a key.
+// readSeed reads a seed of key k from the named file in dir, and returns it with its public key.
 func readSeed(dir, file string, k Key) (seed []byte, public string, err error) {
 	path := filepath.Join(dir, file)
 	if seed, err = readRequiredSecret(path, dir); err != nil {

@@ -37,7 +37,7 @@ func NodeSecretFiles() []string {
 
 var routeURLPattern = regexp.MustCompile(`"nats-route://unibus-route:([A-Za-z0-9_-]+)@`)
 
-// ParseNodeSecrets returns the secrets in the files of a node. It is empty for a machine that has
+// ParseNodeSecrets extracts the secrets from files read from a node, keyed by file name. The result is empty if the node has
 // none.
 func ParseNodeSecrets(files map[string][]byte) NodeSecrets {
 	out := NodeSecrets{}
@@ -62,8 +62,8 @@ func ParseNodeSecrets(files map[string][]byte) NodeSecrets {
 
 func equalTrimmed(a, b []byte) bool { return bytes.Equal(bytes.TrimSpace(a), bytes.TrimSpace(b)) }
 
-// Unknown returns the names of the secrets for which the node's value matches no generation in dir: neither the current
-// one, nor the next or old one of a rotation.
+// Unknown returns the names of the node's secrets that the secrets directory dir does not contain, either as the current value
+// or as the next or old value of a rotation.
 func (h NodeSecrets) Unknown(dir string) ([]string, error) {
 	var out []string
 	for _, s := range Secrets() {
@@ -90,14 +90,14 @@ func (h NodeSecrets) Unknown(dir string) ([]string, error) {
 	return out, nil
 }
 
-// Recovered is one secret after Recover.
+// Recovered reports what NodeSecrets.Recover did with one secret.
 type Recovered struct {
 	Secret string `json:"secret"`
 	State  string `json:"state"` // kept, taken (from the node), or new
 }
 
-// Recover completes a secrets directory from the secrets of a running node. It regenerates the ops and sys keys if they
-// are missing, because no node has them. A secret that the node does not know is replaced only with force. rotating
+// Recover fills in the secrets directory dir from a running node's secrets. It generates new ops and sys keys if they are
+// missing, because no node has them. A secret in dir that the node does not know is replaced only if force is set. rotating
 // lists the secrets whose rotation was in progress.
 func (h NodeSecrets) Recover(dir string, random io.Reader, force bool) (out []Recovered, rotating []string, err error) {
 	for _, k := range Keys() {

@@ -24,22 +24,22 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// templates are the configuration files of every cluster. They are embedded,
-// because unibusctl also checks the files that it has rendered, and both must be
-// of the same version. deploy/nats shows their output for an example inventory;
-// TestDeployNATS keeps it up to date.
+// templates holds the templates of a node's configuration files. They are embedded because unibusctl also checks the files
+// that it renders, and templates and checks must have the same version. deploy/nats shows their output for an example
+// inventory; TestDeployNATS keeps it up to date.
 //
 //go:embed templates
 var templates embed.FS
 
-// LocalConf belongs to the operator. It is created once and never changed.
+// LocalConf is the path of the nats-server configuration file for an operator's own settings on a node. unibusctl creates it
+// once and never changes it.
 const LocalConf = "nats/conf.d/local.conf"
 
 // CommonFile is an optional file beside the inventory, with settings of nats-server
 // for all nodes. Only the operator writes it.
 const CommonFile = "nats.conf"
 
-// Node names a node and the sources of its files.
+// Node identifies a node and the inputs from which its configuration files are generated.
 type Node struct {
 	Inventory *nodes.Inventory
 	Name      string
@@ -149,8 +149,8 @@ type storageLimits struct {
 	CtrlNode, BusNode int // each account's share on one node
 }
 
-// splitStorage gives the accounts their parts of a node's storage. Both together are less
-// than 70 %, so that full rooms never prevent a revoke.
+// splitStorage divides a node's storage, in GiB, between the NATS accounts CTRL and BUS. Together they get less than 70%, so
+// that full rooms never prevent a revocation from being stored.
 func splitStorage(store int) storageLimits {
 	ctrl := store / 8 // the streams reserve 1.875, and store is at least 16
 	bus := (7*store-1)/10 - ctrl
@@ -217,8 +217,8 @@ func listenHost(address string) string {
 	return "0.0.0.0"
 }
 
-// routeListenHost returns the private address if the cluster has a private
-// network, so that the route port is not public.
+// routeListenHost returns the address on which a node listens for routes. It is the node's private address if the cluster uses
+// a private network, so that the route port is not public.
 func routeListenHost(inv *nodes.Inventory, n nodes.Node) string {
 	if _, err := netip.ParseAddr(n.Private); err == nil && inv.RouteNetwork == "private" {
 		return n.Private
@@ -274,8 +274,8 @@ const (
 	SecretsConf          = "nats/conf.d/secrets.conf"
 )
 
-// withGeneratedHeader adds the header to a rendered file. The operator's own file gets
-// none, because its changes are allowed.
+// withGeneratedHeader returns the file with the given name and body, prefixed by a header with the body's checksum. LocalConf
+// gets no header, because the operator may edit it.
 func withGeneratedHeader(name string, body []byte) nodes.File {
 	f := nodes.File{Name: name, Mode: 0o644, Data: body}
 	switch name {
@@ -294,8 +294,8 @@ func bodyChecksum(body []byte) string {
 	return hex.EncodeToString(sum[:])
 }
 
-// Edited reports whether a file was rendered, and whether it has been edited
-// since.
+// Edited inspects a configuration file's contents. rendered reports whether unibusctl generated the file, and edited whether
+// it has been modified since.
 func Edited(data []byte) (edited, rendered bool) {
 	rest, ok := bytes.CutPrefix(data, []byte(headerLine))
 	if !ok {

@@ -12,8 +12,8 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// Secret is a secret that can be replaced while the nodes are running, because
-// they accept two generations of it.
+// Secret is a cluster secret that can be rotated while the nodes run, because they accept its old and new values at the same
+// time.
 type Secret struct {
 	Name         string
 	file         string // file name in the secrets directory, beside NAME-next and NAME-old
@@ -21,7 +21,7 @@ type Secret struct {
 	ApplyCommand string // command that applies a stage on the nodes when they have the new files
 }
 
-// Secrets lists every secret that can be replaced in stages.
+// Secrets returns all secrets that can be rotated without downtime.
 func Secrets() []Secret {
 	const restart, reload = "unibusctl cluster rollout upgrade", "unibusctl cluster rollout reload"
 	out := []Secret{{
@@ -37,9 +37,9 @@ func Secrets() []Secret {
 	return out
 }
 
-// completedStage returns the last finished stage of the replacement, or "". The files in
-// dir show it. Issue first writes NAME-old and then renames NAME-next to NAME, so
-// it is unfinished while both exist.
+// completedStage returns the last completed stage of the secret's rotation, or "" if no rotation is in progress. It infers the
+// stage from the files in dir. The issue stage writes NAME-old and then renames NAME-next to NAME, so it is incomplete while
+// both exist.
 func (s Secret) completedStage(dir string) string {
 	switch {
 	case term.Exists(filepath.Join(dir, pki.GenerationPath(s.file, "next"))):
@@ -50,8 +50,8 @@ func (s Secret) completedStage(dir string) string {
 	return ""
 }
 
-// IsStagePending reports whether a stage still has to be done. It returns bus.Conflict if
-// another stage has to come first.
+// IsStagePending reports whether the given stage of the secret's rotation has yet to be applied. It returns a bus.Conflict
+// error if another stage must come first.
 func (s Secret) IsStagePending(dir, stage string) (bool, error) {
 	done := s.completedStage(dir)
 	if err := s.checkStageOrder(done, stage); err != nil {

@@ -55,14 +55,13 @@ func (r Reach) requireCA() error {
 	return nil
 }
 
-// DialOps connects to account CTRL with the key ops. It refuses a seed file that
-// others can read.
+// DialOps connects to CTRL, the NATS account of the control-plane state, with the operator's key in r.OpsSeed. It refuses a
+// seed file that others can read.
 func (r Reach) DialOps(ctx context.Context) (*nats.Conn, error) {
 	return r.dialWithSeedCheck(ctx, r.OpsSeed, "_INBOX_ops")
 }
 
-// DialSys connects to the system account with the key sys. It refuses a seed file
-// that others can read.
+// DialSys connects to the NATS system account with the key in r.SysSeed. It refuses a seed file that others can read.
 func (r Reach) DialSys(ctx context.Context) (*nats.Conn, error) {
 	return r.dialWithSeedCheck(ctx, r.SysSeed, sysInbox)
 }
@@ -76,9 +75,8 @@ func (r Reach) dialWithSeedCheck(ctx context.Context, seed, inbox string) (*nats
 
 const sysInbox = "_INBOX_sys"
 
-// DialSysAt connects like DialSys, but to the server of one node if its URL is
-// known. If a reload reopens the routes of that server, an answer over another
-// server would be lost.
+// DialSysAt is like DialSys but connects to the named node's server if it is among r.NATS. A reload may reopen that server's
+// routes, which would lose a response sent through another server.
 func (r Reach) DialSysAt(ctx context.Context, node string) (*nats.Conn, error) {
 	for _, u := range r.NATS {
 		switch nc, err := r.dialOne(u, r.SysSeed, sysInbox, dialTimeout); {
@@ -203,8 +201,8 @@ func SplitURLs(list string) (urls []string) {
 	return urls
 }
 
-// DeriveNATSURLs derives the NATS servers from the API's addresses: the same hosts, with a
-// port that is lower by 4220, as on every node of unibus.
+// DeriveNATSURLs guesses the NATS URLs from a comma-separated list of API URLs. It keeps the hosts and subtracts 4220 from
+// each port, which is the offset between the two on a unibus node.
 func DeriveNATSURLs(apiURLs string) string {
 	var out []string
 	for raw := range strings.SplitSeq(apiURLs, ",") {
@@ -221,7 +219,7 @@ func DeriveNATSURLs(apiURLs string) string {
 	return strings.Join(out, ",")
 }
 
-// WebSocketURLs returns where stock NATS clients connect over WebSocket, as a comma list.
+// WebSocketURLs converts API URLs to the comma-separated wss:// URLs at which standard NATS clients can connect.
 func WebSocketURLs(apiURLs []string) string {
 	var out []string
 	for _, raw := range apiURLs {

@@ -63,8 +63,8 @@ func Install(files []File, etc string, dryRun bool) ([]Change, error) {
 	return changes, nil
 }
 
-// compare returns the change that makes target like f: "create", "owner" or "replace".
-// It returns "" if target is correct.
+// compare returns the action needed to make the file at target match f: "create", "owner" or "replace". It returns "" if the
+// file already matches.
 func (f File) compare(target string) (what string, err error) {
 	info, err := os.Stat(target)
 	switch {
@@ -120,9 +120,8 @@ type Target struct {
 	Secret bool   // its content is never shown
 }
 
-// etcOwners lists the mode and group of files below Etc; the first matching
-// pattern counts. tmpfiles.d has the same list, for operators who copy files by
-// hand. A file without a pattern is a secret that only root may read.
+// etcOwners maps patterns of files under EtcDir to their mode and group; the first match wins. A file that matches no pattern
+// is a secret that only root may read. tmpfiles.d has the same list, for operators who copy files by hand.
 var etcOwners = []struct {
 	pattern string
 	mode    fs.FileMode

@@ -41,7 +41,7 @@ type Health struct {
 	Date string            `json:"-"` // the node's time, as in the HTTP header
 
 	Hint string `json:"next,omitempty"` // a suggested command, if there is exactly one fix
-	// DamagedReplicas is the number of its replicas that were found damaged and are not repaired.
+	// DamagedReplicas is the number of stream replicas on the node that were found damaged and have not been repaired.
 	DamagedReplicas int `json:"damaged,omitempty"`
 }
 
@@ -62,8 +62,9 @@ func RenewCommand(node string) string {
 	return bus.Command("unibusctl pki renew --node %s --dir pki --inventory nodes.env", node)
 }
 
-// QuorumHint returns a hint for when two of three nodes are reachable and neither is ready, or "". A server with an empty
-// store does not count toward a quorum until it has been refilled, and refilling needs a quorum.
+// QuorumHint returns advice for the case that exactly two of three nodes are reachable and neither is ready. Otherwise it
+// returns "". One of the two may have an empty store: such a server does not count toward a quorum until it has recovered its
+// data, which itself needs a quorum.
 func QuorumHint(nodes []Health) string {
 	reached := 0
 	for _, n := range nodes {
@@ -150,8 +151,8 @@ func fetchHealth(ctx context.Context, client *http.Client, url string) Health {
 	return h
 }
 
-// NameSilent fills in the name of an unreachable node by elimination. That works only if exactly one of the known nodes
-// did not respond.
+// NameSilent fills in the Node field of an unreachable node in health, by finding the one node in known that did not respond.
+// It works only if exactly one known node did not respond.
 func NameSilent(health []Health, known []bus.ClusterNode) {
 	var silent []*Health
 	answers := map[string]bool{}
@@ -231,8 +232,8 @@ func (r Reach) ProbeWrites(ctx context.Context) map[string]error {
 	return stream.ProbeAll(ctx, nc)
 }
 
-// EvaluateHealth returns a Nagios code and its line for the health of nodes and streams,
-// and for the errors of ProbeWrites.
+// EvaluateHealth summarizes the health of nodes and streams as a Nagios exit code and status line. writes holds the errors
+// from ProbeWrites.
 func EvaluateHealth(nodes []Health, streams []StreamHealth, writes map[string]error) term.CheckResult {
 	ready, reached := CountReady(nodes), 0
 	var down []string

@@ -64,15 +64,15 @@ func (inv *Inventory) Hosts(by Access) ([]*Host, error) {
 // no systemd units.
 func (h *Host) IsLocal() bool { return h.transport.Local != "" }
 
-// Change is one file that differs on a node.
+// Change is a file that must be installed or fixed on a node, because the node's copy is missing or differs.
 type Change struct {
 	File
 	Target Target
 	Action string // create, replace, or owner if only owner or mode differ
 }
 
-// Compare returns the files that differ on the node. It returns an error if the
-// node has another name than in the inventory, or cannot take the changes.
+// Compare returns the changes needed for the node to have the given files. It returns an error if the node's deployed name
+// differs from the inventory, or if the changes cannot be installed there.
 func (h *Host) Compare(ctx context.Context, files []File) ([]Change, error) {
 	if h.IsLocal() {
 		return Install(files, h.EtcDir, true)
@@ -88,8 +88,8 @@ func (h *Host) Compare(ctx context.Context, files []File) ([]Change, error) {
 	return p.Changes, h.CheckDeployable(p)
 }
 
-// Read returns the contents of files by name. The names are those of [File]. A
-// missing file is left out.
+// Read returns the contents of the named files on the node, keyed by name. Names are interpreted like File.Name. Missing files
+// are omitted.
 func (h *Host) Read(ctx context.Context, names ...string) (map[string][]byte, error) {
 	if !h.IsLocal() {
 		return h.readBySSH(ctx, names)
@@ -112,9 +112,9 @@ func (h *Host) Read(ctx context.Context, names ...string) (map[string][]byte, er
 // sort by time.
 func BackupID(now time.Time) string { return now.UTC().Format("20060102T150405.000Z") }
 
-// InstallChanges installs the changes that Send has transferred, each file atomically, and saves the replaced files in the
-// backup named id. If it resumes an interrupted run, it returns the ID of that run's backup. verb is "place", or
-// "renew" for certificates, which a rollback restores only if their backup is named explicitly.
+// InstallChanges installs the files that Send has transferred, each atomically, and saves the replaced files in the backup
+// named id. If it resumes an interrupted run, it returns the ID of that run's backup. verb is "place" for ordinary files and
+// "renew" for certificates. A rollback restores renewed certificates only if their backup is named explicitly.
 func (h *Host) InstallChanges(ctx context.Context, verb string, changes []Change, id string) (backup string, err error) {
 	if !h.IsLocal() {
 		output, err := h.Run(ctx, verb, id)
@@ -144,11 +144,11 @@ func (h *Host) InstallChanges(ctx context.Context, verb string, changes []Change
 	return id, nil
 }
 
-// ScriptOutput is the output of a function of node.sh. Each line begins with a word for
-// its kind.
+// ScriptOutput holds the lines printed by node.sh, the script that runs on a node. The first word of each line says what kind
+// of line it is.
 type ScriptOutput []string
 
-// Get returns the rest of the first line of a kind, or "".
+// Get returns the text after the first word of the first line that starts with kind, or "" if there is no such line.
 func (a ScriptOutput) Get(kind string) string {
 	for _, l := range a {
 		if rest, ok := strings.CutPrefix(l, kind+" "); ok {
@@ -188,7 +188,7 @@ func (a ScriptOutput) Units() []Unit {
 	return out
 }
 
-// Probe is the state of a node that is reached by ssh.
+// Probe describes the state of a remote node before a deployment. Host.Probe returns it.
 type Probe struct {
 	Name             string           // name of the node that is deployed there; empty if none
 	Arch             string           // architecture, as uname -m prints it
@@ -199,8 +199,7 @@ type Probe struct {
 	Changes          []Change         // the files that differ, in the order in which they were given
 }
 
-// Probe reads the state that a deployment needs to know, and compares files. It
-// changes nothing.
+// Probe inspects the node before a deployment and compares its files with the given ones. It changes nothing.
 func (h *Host) Probe(ctx context.Context, files []File) (*Probe, error) {
 	words := []string{"probe"}
 	for _, f := range files {
@@ -258,8 +257,8 @@ func diffFiles(files []File, existing map[string]remoteFile) []Change {
 	return changes
 }
 
-// CheckDeployable returns an error if the node has another name than in the inventory, if
-// it lacks a program, or if it has too little space for the changes.
+// CheckDeployable returns an error if p shows that the node is deployed under a different name, lacks a required program, or
+// has too little disk space for the changes.
 func (h *Host) CheckDeployable(p *Probe) error {
 	switch {
 	case len(p.MissingPrograms) > 0:
@@ -272,13 +271,13 @@ func (h *Host) CheckDeployable(p *Probe) error {
 	return h.checkFreeSpace(p)
 }
 
-// minFreeBytes is the space that must stay free after a stage, in bytes. A full disk
-// stops the servers, and with them the bus.
+// minFreeBytes is the disk space that must remain free on a node after files are deployed. A full disk stops the servers, and
+// with them the bus.
 const minFreeBytes = 64 << 20
 
-// checkFreeSpace checks the free space. It counts each file three times: the transferred
-// file, its copy beside the target, and the backup of the replaced file. Usually all
-// directories are on one file system, so /var/lib needs space for all three.
+// checkFreeSpace returns an error if the node has too little disk space for p.Changes. It counts each file three times: the
+// transferred file, its copy beside the target, and the backup of the replaced file. Usually all directories share a file
+// system, so /var/lib needs space for all three.
 func (h *Host) checkFreeSpace(p *Probe) error {
 	need := map[string]int64{}
 	for _, c := range p.Changes {
@@ -311,8 +310,8 @@ func (h *Host) WipeStore(ctx context.Context) error {
 	return h.runLocal(ctx, "empty")
 }
 
-// ReplaceReplica restarts the node so that it moves its replica of a stream aside. The other nodes then fill a new
-// replica.
+// ReplaceReplica restarts the node with its replica of the stream moved aside. The node then rebuilds the replica from the
+// other nodes.
 func (h *Host) ReplaceReplica(ctx context.Context, stream string) error {
 	if h.IsLocal() {
 		return h.runLocal(ctx, "replace", stream)
@@ -321,8 +320,8 @@ func (h *Host) ReplaceReplica(ctx context.Context, stream string) error {
 	return err
 }
 
-// ClearDamage clears the node's warning about a damaged replica, and deletes the files that were moved aside. If the
-// server still uses the damaged files, it changes nothing and returns inUse.
+// ClearDamage clears the node's warning about a damaged replica of the stream, and deletes the files that were moved aside. If
+// the server still uses the damaged files, it changes nothing and returns true.
 func (h *Host) ClearDamage(ctx context.Context, stream string) (inUse bool, err error) {
 	if h.IsLocal() {
 		err = h.runLocal(ctx, "clear", stream)
@@ -335,7 +334,7 @@ func (h *Host) ClearDamage(ctx context.Context, stream string) (inUse bool, err 
 	return false, err
 }
 
-// runLocal acts on a node in a directory of this machine. It has no units; unibus-local
+// runLocal runs `unibus-local verb` for a node that lives in a local directory. Such a node has no systemd units; unibus-local
 // runs its services.
 func (h *Host) runLocal(ctx context.Context, verb string, args ...string) error {
 	self, err := os.Executable()

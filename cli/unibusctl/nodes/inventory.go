@@ -35,8 +35,8 @@ type Inventory struct {
 	StorageGB      int      // what JetStream may store on each node, in GiB
 }
 
-// minStorageGB is the default and the smallest value of StorageGB. Account CTRL
-// gets an eighth of it, and its streams need that.
+// minStorageGB is the default and minimum value of Inventory.StorageGB. The control-plane account CTRL gets an eighth of the
+// storage, and its streams need an eighth of this value.
 const minStorageGB = 16
 
 // Node is one machine of the cluster. Several nodes can share a machine if their
@@ -50,8 +50,8 @@ type Node struct {
 	Ports    Ports
 	Line     int // line of the node's row, for error messages
 
-	// SharedNames lists the names of all nodes, separated by spaces, if any node's public address is an IP address.
-	// Otherwise it is empty. See setSharedNames.
+	// SharedNames is a space-separated list of all nodes' names, for inclusion in this node's certificates. It is empty unless
+	// some node's public address is an IP address. See setSharedNames.
 	SharedNames string
 }
 
@@ -69,14 +69,13 @@ func (inv *Inventory) RouteHost(n Node) string {
 	return n.Public
 }
 
-// RouteAddress returns RouteHost and the port.
+// RouteAddress returns the host:port to which other nodes connect their routes to n.
 func (inv *Inventory) RouteAddress(n Node) string {
 	return net.JoinHostPort(inv.RouteHost(n), strconv.Itoa(n.Ports.Route))
 }
 
-// Authorities returns the names for which clients may sign requests to a node's
-// API: those in its certificate, and its load balancers. The other nodes refuse a
-// request that was signed for this one.
+// Authorities returns the host names and ports that node n accepts as the target of a signed API request. They are the names
+// in its certificate and those of the load balancers. Other nodes reject a request that was signed for n.
 func (inv *Inventory) Authorities(n Node) []string {
 	var out []string
 	for _, host := range append(n.Addresses(), n.Name, "127.0.0.1", "localhost", "::1") {
@@ -125,7 +124,7 @@ func (n Node) NATSURL() string { return "tls://" + n.NATSAddress() }
 
 func (n Node) APIURL() string { return "https://" + n.APIAddress() }
 
-// byName maps the keys in a node's row to the ports.
+// byName maps each port's key in the inventory file, such as "nats", to its field in p.
 func (p *Ports) byName() map[string]*int {
 	return map[string]*int{
 		"nats": &p.NATS, "route": &p.Route, "monitor": &p.Monitor, "api": &p.API,
@@ -172,7 +171,7 @@ var (
 	networkPattern    = regexp.MustCompile(`^(public|private)$`)
 	namePattern       = regexp.MustCompile(`^[a-z][a-z0-9-]{0,31}$`)
 	hostPattern       = regexp.MustCompile(`^[A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?(\.[A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?)*$`)
-	// HOST may be an alias of ssh, and USER that of a domain
+	// sshPattern matches [USER@]HOST. HOST may be an ssh alias, and USER may be a domain user with an @ of its own.
 	sshPattern         = regexp.MustCompile(`^([A-Za-z0-9_][A-Za-z0-9._+@-]*@)?[A-Za-z0-9_][A-Za-z0-9._:-]*$`)
 	nodeKeyPattern     = regexp.MustCompile(`^NODE_([1-9][0-9]{0,2})$`)
 	placeholderPattern = regexp.MustCompile(`(?i)change[_-]?me|replace[_-]?me|<[^>]*>|\btodo\b|\bxxx+\b|(^|\.)example(\.(com|net|org))?$|your[_-](host|server|address|ip)`)
@@ -192,8 +191,8 @@ func IsLoopback(host string) bool {
 // operator has to replace.
 func IsPlaceholder(s string) bool { return placeholderPattern.MatchString(s) }
 
-// splitAssignments splits a line as a shell would. It refuses everything that
-// needs a real shell, because this file must have the same meaning for both.
+// splitAssignments splits a line into KEY=VALUE assignments as a shell would. It rejects syntax that needs a real shell,
+// because the inventory must mean the same to unibusctl and to a shell that sources it.
 func splitAssignments(text string) ([]assignment, error) {
 	var out []assignment
 	for {
@@ -277,8 +276,8 @@ func (p *inventoryParser) assign(a assignment) error {
 
 const invalidPortFormat = "=%s is not a port (1 to 65535)"
 
-// stringSetter returns a function that stores a value if it matches form, and otherwise returns an error made from
-// errFormat.
+// stringSetter returns a function that stores its argument in *to if it matches form, and otherwise returns an error formatted
+// with errFormat.
 func stringSetter(to *string, form *regexp.Regexp, errFormat string) func(string) error {
 	return func(value string) error {
 		if !form.MatchString(value) {
@@ -301,8 +300,8 @@ func intSetter(to *int, lowest, highest int, errFormat string) func(string) erro
 	}
 }
 
-// setAuthorities reads the names of load balancers. It removes port 443, because
-// clients sign the name without the default port.
+// setAuthorities parses API_AUTHORITIES, the comma-separated list of load balancer names. It removes port 443, because clients
+// sign the name without the default port.
 func (p *inventoryParser) setAuthorities(list string) error {
 	for name := range strings.SplitSeq(list, ",") {
 		host, port, given := strings.Cut(name, ":")
@@ -320,8 +319,7 @@ func (p *inventoryParser) setAuthorities(list string) error {
 	return nil
 }
 
-// finish builds the nodes when all defaults are known, and compares them with
-// each other.
+// finish parses the node rows once all defaults are known, checks the nodes for conflicts, and returns the inventory.
 func (p *inventoryParser) finish() (*Inventory, error) {
 	for _, missing := range []struct{ key, value, such string }{
 		{"UNIBUS_CLUSTER", p.inv.Cluster, "UNIBUS_CLUSTER=unibus"},
@@ -346,10 +344,9 @@ func (p *inventoryParser) finish() (*Inventory, error) {
 	return p.inv, p.checkCollisions()
 }
 
-// setSharedNames sets SharedNames, which pki adds to the certificates of all nodes. A node tells
-// its clients the public addresses of all nodes. If such an address is a DNS name, a client expects
-// that name in the certificate. If it is an IP address, the client expects the name under which it
-// found its first node.
+// setSharedNames sets Node.SharedNames, the names that every node's certificate must include. A node advertises the public
+// addresses of all nodes to its clients. When a client reconnects to a DNS name, it expects that name in the certificate. When
+// it reconnects to an IP address, it expects the name of the node that it first connected to.
 func (inv *Inventory) setSharedNames() {
 	var names []string
 	byAddress := false
@@ -406,7 +403,7 @@ func (p *inventoryParser) parseNode(row assignment) (Node, error) {
 	return n, nil
 }
 
-// setField stores a field of a row.
+// setField validates one key=value pair from the node's inventory row and stores it in n.
 func (n *Node) setField(key, value string) error {
 	if value == "" || IsPlaceholder(value) {
 		return fmt.Errorf("%s=%s is a placeholder: write the real value", key, value)

@@ -16,8 +16,8 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// findLosses sets Lost in the comparisons of rooms that have a gap which neither retention nor a deletion explains.
-// All replicas agree on such a gap, so only the room's record reveals it.
+// findLosses sets Lost in each comparison of a room's stream that has a gap explained by neither retention nor a deletion. All
+// replicas agree on such a gap, so it can be recognized only from the room's record of its retention and deletions.
 func findLosses(ctx context.Context, ops, membership *nats.Conn, all []replica.Comparison) error {
 	if !slices.ContainsFunc(all, func(c replica.Comparison) bool {
 		return len(c.Gaps) > 0 && strings.HasPrefix(c.Stream, bus.RoomStream(""))

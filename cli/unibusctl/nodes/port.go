@@ -25,7 +25,7 @@ func (inv *Inventory) TLSPorts(n Node) []Port {
 	return []Port{{n.NATSAddress(), "server"}, {n.APIAddress(), "api"}, {inv.RouteAddress(n), "route"}}
 }
 
-// TLSPorts returns the ports of the URLs of r.
+// TLSPorts returns the TLS ports named by r's NATS and API URLs.
 func (r Reach) TLSPorts() []Port {
 	var out []Port
 	for _, u := range r.NATS {
@@ -45,7 +45,7 @@ func HostPort(raw string) string {
 	return raw
 }
 
-// handshakeTimeout limits the time for all ports of one node.
+// handshakeTimeout limits the total time for the TLS handshakes with all ports of one node.
 const handshakeTimeout = 5 * time.Second
 
 // Handshake is the result of a TLS handshake with a port.

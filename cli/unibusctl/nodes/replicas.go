@@ -22,15 +22,15 @@ import (
 const (
 	// maxConcurrentCompares is the number of streams that CompareReplicas reads at the same time.
 	maxConcurrentCompares = 4
-	// A stream whose replica did not respond in time is compared again on its own, at most maxCompareRetries times. No
-	// retry starts after compareRetryTimeout.
+	// maxCompareRetries limits how often a stream is compared again, on its own, after one of its replicas timed out. No retry
+	// starts after compareRetryTimeout.
 	maxCompareRetries, compareRetryTimeout = 3, time.Minute
 )
 
-// CompareReplicas compares the replicas of every stream, message by message. It reads the buckets and the audit log with the
-// ops key, and the messages and files of rooms with membership's key for account BUS, whose seed is in the file
-// busSeed. It stops at the first stream that it cannot read. A node that times out on one stream but responded for
-// others is retried.
+// CompareReplicas compares the replicas of every stream, message by message. It reads the KV buckets and the audit log with
+// r.OpsSeed. It reads the messages and files of rooms with busSeed, the seed file of the membership service's key for account
+// BUS. It stops at the first stream that it cannot read. If a node times out on one stream but responded for others, that
+// stream is retried.
 func (r Reach) CompareReplicas(ctx context.Context, busSeed string) ([]replica.Comparison, error) {
 	ops, err := r.DialOps(ctx)
 	if err != nil {
@@ -94,7 +94,8 @@ func (r Reach) CompareReplicas(ctx context.Context, busSeed string) ([]replica.C
 	return out, findLosses(ctx, ops, membership, out)
 }
 
-// CompareStream is CompareReplicas for one stream. The error is NotFound if it does not exist.
+// CompareStream is like CompareReplicas but compares only the named stream. It returns a bus.NotFound error if the stream does
+// not exist.
 func (r Reach) CompareStream(ctx context.Context, busSeed, name string) (replica.Comparison, error) {
 	dial := r.DialOps
 	if !slices.Contains(stream.Names(), name) {
@@ -125,9 +126,8 @@ func comparisonsToRetry(all []replica.Comparison) (again []int) {
 	return again
 }
 
-// ignoreIfPurged returns the error of reading a stream, or nil if the stream belonged to a
-// room that is not kept any more. A comparison may take half an hour, and somebody may
-// purge rooms meanwhile.
+// ignoreIfPurged returns err, the error from reading the named stream, unless the stream's room has been purged. kept returns
+// the rooms that are not purged. A comparison may take half an hour, and rooms may be purged meanwhile.
 func ignoreIfPurged(err error, name string, kept func() ([]bus.Room, error)) error {
 	if !strings.HasPrefix(name, bus.RoomStream("")) {
 		return err
@@ -150,8 +150,8 @@ func lostStreamHint(name string) string {
 	return bus.Command("unibusctl --direct cluster repair %s --dry-run", name)
 }
 
-// EvaluateReplicas returns a Nagios code and status line for a comparison of replicas. An error is critical only if it
-// proves that a stream is lost. No refill is suggested for a node that merely timed out.
+// EvaluateReplicas summarizes the result of CompareReplicas as a Nagios exit code and status line. err is critical only if it
+// proves that a stream is lost. It does not suggest rebuilding the store of a node that merely timed out.
 func EvaluateReplicas(all []replica.Comparison, err error) term.CheckResult {
 	damaged, missing, unclear := map[string]int{}, map[string]int{}, ""
 	var lost []string

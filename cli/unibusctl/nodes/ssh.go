@@ -24,16 +24,16 @@ import (
 //go:embed node.sh
 var nodeScript string
 
-// sshTimeout limits one call. Installing all files takes about a second.
+// sshTimeout limits one ssh command. Installing all files takes about a second.
 const sshTimeout = 2 * time.Minute
 
-// rootShellCommand is the command that ssh runs. It reads the script from stdin, so
-// that no part of it is visible in a process list of the node. The login shell may be
-// fish or csh, so it gets nothing but a program and a word in single quotes.
+// rootShellCommand is the remote command that ssh runs to start a root shell. The shell reads the script from stdin, so that
+// none of it appears in the node's process list. The login shell may be fish or csh, so the command is only a program with a
+// single-quoted argument.
 const rootShellCommand = `sh -c 'if [ "$(id -u)" = 0 ]; then exec sh -s; else exec sudo -n sh -s; fi'`
 
-// These limits protect the operator's memory from a compromised node. Legitimate output contains at most configuration
-// files.
+// Limits on the output read from a node. They protect the operator's machine from a compromised node; legitimate output
+// contains at most configuration files.
 const (
 	maxStdoutBytes = 16 << 20 // bytes
 	maxStderrBytes = 64 << 10
@@ -54,10 +54,10 @@ func (h *Host) sshOptions() []string {
 	return out
 }
 
-// Run calls a function of node.sh as root. The script first checks that the machine has the node name from the
-// inventory, because an address can point at another machine. words are the function's name and its arguments, which
-// are paths and IDs without quotes or spaces. If the function reports a fault, Run returns bus.Conflict. If the output
-// is incomplete, it returns bus.Unavailable, and the function may or may not have done its work.
+// Run calls a function of the script node.sh on the node, as root. words holds the function's name and arguments, which are
+// paths and IDs without quotes or spaces. The script first checks that the machine has the node name from the inventory,
+// because an address can point at another machine. Run returns a bus.Conflict error if the function reports a failure. It
+// returns a bus.Unavailable error if the output is incomplete; the function may or may not have done its work.
 func (h *Host) Run(ctx context.Context, words ...string) (ScriptOutput, error) {
 	if h.IsLocal() {
 		return nil, bus.E(bus.Invalid, "%s is a directory of this machine: it has no units", h.Name)
@@ -225,8 +225,8 @@ func (h *Host) Send(ctx context.Context, changes []Change) error {
 	return nil
 }
 
-// rsyncShell returns a command for rsync -e. A path may have spaces and quotes: rsync reads
-// two single quotes inside of quotes as one.
+// rsyncShell joins words into a command for rsync's -e option, quoting each so that paths may contain spaces and quotes.
+// Inside quotes, rsync reads two single quotes as one.
 func rsyncShell(words []string) string {
 	quoted := make([]string, len(words))
 	for i, w := range words {
@@ -235,8 +235,8 @@ func rsyncShell(words []string) string {
 	return strings.Join(quoted, " ")
 }
 
-// rsyncHost puts an IPv6 address into brackets. rsync needs them, and ssh does
-// not accept them.
+// rsyncHost converts an ssh destination to rsync's syntax by putting an IPv6 address in brackets, which ssh itself does not
+// accept.
 func rsyncHost(ssh string) string {
 	at := strings.LastIndexByte(ssh, '@') // a domain user's name contains an @ too
 	user, host := ssh[:at+1], ssh[at+1:]

@@ -35,7 +35,8 @@ const (
 	idleTimeout = 2 * time.Minute
 
 	maxRedirects = 10
-	// The server refuses a request of more than 8,192 bytes, and turns a text of 4,096 into an attachment.
+	// Size limits for ntfy. The server rejects requests larger than 8,192 bytes, and turns a text of 4,096 bytes into an
+	// attachment.
 	maxRequestBytes, maxTextBytes = 8000, 4000
 
 	prioritySilent, priorityUrgent = 2, 5
@@ -50,8 +51,8 @@ type Server struct {
 // Notification is a push notification. It replaces the recipient's earlier notification with the same ID.
 type Notification struct {
 	To bus.Handle
-	// ID has up to 64 letters, digits and hyphens. Android makes no sound for a notification that replaces one
-	// that still shows, so each page needs a new ID.
+	// ID identifies the notification with up to 64 letters, digits and hyphens. Each page needs a new ID, because Android
+	// plays no sound when a notification replaces one that is still visible.
 	ID     string
 	Title  string
 	Text   string
@@ -101,8 +102,8 @@ func (s *Server) topicURL(topic string) *url.URL {
 	return &u
 }
 
-// SubscribeLinks returns the link by which the ntfy app of a person subscribes, and the same address for a
-// browser.
+// SubscribeLinks returns the ntfy:// link with which the user's ntfy app subscribes to their notifications, and the equivalent
+// URL for a browser.
 func (s *Server) SubscribeLinks(user bus.Handle) (link, page string) {
 	u := s.topicURL(s.topic("hears", user))
 	page = u.String()
@@ -113,8 +114,8 @@ func (s *Server) SubscribeLinks(user bus.Handle) (link, page string) {
 	return u.String(), page
 }
 
-// SignButton returns a button token that binds a payload to a user, a room and an expiry time. A stolen token
-// can do nothing but submit that payload.
+// SignButton returns a signed token for a notification's button, which binds payload to a user, a room and an expiry time. A
+// stolen token can do nothing but submit that payload.
 func (s *Server) SignButton(room bus.RoomID, user bus.Handle, payload string, until time.Time) string {
 	text := fmt.Sprintf("%s.%s.%d", payload, user, until.Unix())
 	return text + "." + hex.EncodeToString(s.mac("says", string(room), text)[:16])
@@ -143,7 +144,7 @@ func (s *Server) PhoneID(user bus.Handle) string {
 	return hex.EncodeToString(s.mac("phone", s.URL.Host+s.URL.Path, string(user))[:8])
 }
 
-// Notify sends a notification. Success means that the server has it, not that a phone subscribes.
+// Notify sends a notification. A nil error means that the ntfy server has accepted it, not that any phone is subscribed.
 func (s *Server) Notify(ctx context.Context, n Notification) error {
 	body, err := s.encode(n)
 	// The server refuses what is too long, and a shorter page is better than none.
@@ -185,13 +186,13 @@ func (s *Server) encode(n Notification) ([]byte, error) {
 	return body.Bytes(), err
 }
 
-// Delete removes a notification from a user's phones. Servers before 2.16 return an error.
+// Delete removes a notification from a user's phones. ntfy servers older than 2.16 return an error.
 func (s *Server) Delete(ctx context.Context, user bus.Handle, id string) error {
 	return s.send(ctx, http.MethodDelete, "/"+s.topic("hears", user)+"/"+id, nil)
 }
 
-// HasRung reports whether the server has accepted an urgent notification for the user within the period, whose ID
-// begins with prefix, and which no silent one has replaced.
+// HasRung reports whether the ntfy server accepted an urgent notification for the user within the last period. It considers
+// only notifications whose ID starts with prefix and that no silent notification has replaced.
 func (s *Server) HasRung(ctx context.Context, user bus.Handle, prefix string, period time.Duration) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, notifyTimeout)
 	defer cancel()
@@ -216,8 +217,9 @@ func (s *Server) HasRung(ctx context.Context, user bus.Handle, prefix string, pe
 	return len(urgent) > 0, nil
 }
 
-// Check tests whether this login may notify a user, and whether the user's button, which has no login, may post.
-// It publishes nothing, and so uses no quota: the server checks access first, and then refuses the priority.
+// Check verifies that s's credentials may send notifications to the user, and that the user's acknowledge button may post
+// without credentials. It publishes nothing and so uses no quota: it sends an invalid priority, which ntfy rejects only after
+// checking access.
 func (s *Server) Check(ctx context.Context, user bus.Handle) error {
 	const query = "?priority=unibus-check"
 	err := s.send(ctx, http.MethodPost, "/"+s.topic("hears", user)+query, nil)
@@ -292,7 +294,7 @@ func (s *Server) doRequest(ctx context.Context, method, path string, body io.Rea
 	return resp.Body, nil
 }
 
-// redactURL removes the URL, which holds topics and a password, from an error of net/http.
+// redactURL strips the request URL from a net/http error, because the URL contains secret topics and a password.
 func redactURL(err error) error {
 	if e := new(url.Error); errors.As(err, &e) {
 		return e.Err

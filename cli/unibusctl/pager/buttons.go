@@ -14,10 +14,10 @@ import (
 )
 
 const (
-	// buttonLifetime is how long an acknowledge button works. Its expiry also tells when it was sent, so this must not
-	// change between releases.
+	// buttonLifetime is how long a notification's acknowledge button stays valid. It must not change between releases, because
+	// the time at which a button was sent is computed from its expiry.
 	buttonLifetime = 24 * time.Hour
-	// confirmLifetime is how long the button works that confirms a phone.
+	// confirmLifetime is how long the Confirm button stays valid. A user presses it to show that their phone receives pages.
 	confirmLifetime = 30 * 24 * time.Hour
 	confirmPayload  = "confirm"
 )
@@ -31,8 +31,8 @@ type press struct {
 // sentAt returns when the notification with this button was sent, rounded down to a second.
 func (p press) sentAt() time.Time { return ntfy.ButtonExpiry(p.Button).Add(-buttonLifetime) }
 
-// buttonPayload returns what names the alerts of a page in its button, and a time at which all of them were due.
-// If possible that is FIRST-LAST, a range of sequence numbers, which pagers of earlier releases understand.
+// buttonPayload returns the payload of the acknowledge button for the alerts in shown, and a time at which all of them were
+// due. If possible, the payload is a range of sequence numbers, FIRST-LAST, which pagers of earlier releases understand.
 func (s *scheduler) buttonPayload(shown []group, now time.Time) (payload string, sent time.Time) {
 	all := slices.Concat(shown...)
 	first, last := slices.MinFunc(all, compareSeq).Seq, slices.MaxFunc(all, compareSeq).Seq
@@ -58,8 +58,8 @@ func (s *scheduler) buttonPayload(shown []group, now time.Time) (payload string,
 	return selection.String(), sent
 }
 
-// selectPressed returns the alerts that a press acknowledges: those that its notification showed, if they have been
-// unacknowledged ever since. So a press that ntfy replays cannot undo an unack or an expiry.
+// selectPressed returns the alerts that a button press acknowledges: those that its notification showed and that have stayed
+// unacknowledged since. A press that ntfy replays therefore cannot renew an acknowledgement that was withdrawn or has expired.
 func (s *scheduler) selectPressed(p press, now time.Time) []alerts.Alert {
 	var named []alerts.Alert
 	if a, b, isRange := strings.Cut(p.payload, "-"); isRange {
@@ -74,8 +74,8 @@ func (s *scheduler) selectPressed(p press, now time.Time) []alerts.Alert {
 	})
 }
 
-// listenForButtons receives the button presses of all people who can be paged, until ctx ends. A standby worker
-// listens too, so that it knows the confirmed phones when it takes over.
+// listenForButtons receives the button presses of everyone who can be paged, until ctx is done. A standby pager listens too,
+// so that it knows which phones are confirmed to receive pages when it takes over.
 func (p *pager) listenForButtons(ctx context.Context) {
 	for {
 		select {
@@ -87,7 +87,8 @@ func (p *pager) listenForButtons(ctx context.Context) {
 	}
 }
 
-// listenUntilChanged listens to the current people, and returns when they change.
+// listenUntilChanged receives the button presses of the users who can currently be paged. It returns when that set of users
+// changes or ctx is done.
 func (p *pager) listenUntilChanged(ctx context.Context) {
 	people := p.cachedRoster().pageable(p.now())
 	listenCtx, cancel := context.WithCancel(ctx)
@@ -105,8 +106,8 @@ func (p *pager) listenUntilChanged(ctx context.Context) {
 	<-done
 }
 
-// listen subscribes again whenever the connection ends. It backs off, because retries use up the rate limit that
-// pages need.
+// listen subscribes to the given users' button presses on ntfy, and resubscribes whenever the connection ends. It backs off
+// between attempts, because they count against the same rate limit as pages.
 func (p *pager) listen(ctx context.Context, people []bus.Handle) {
 	for wait := time.Second; ; wait = min(2*wait, 3*minRetryInterval) {
 		start, hasOpened := time.Now(), false
@@ -129,7 +130,8 @@ func (p *pager) listen(ctx context.Context, people []bus.Handle) {
 	}
 }
 
-// handlePress verifies a press, and queues it for the active worker. Any valid press shows that the phone gets pages.
+// handlePress verifies a button press and queues it for the active worker. A valid press also marks the user's phone as
+// confirmed, since it shows that the phone receives pages.
 func (p *pager) handlePress(pressed ntfy.ButtonPress) {
 	now := p.now()
 	payload, ok := p.opts.Ntfy.VerifyButton(p.opts.Room, pressed, now)
@@ -153,8 +155,8 @@ func (p *pager) handlePress(pressed ntfy.ButtonPress) {
 	}
 }
 
-// RequestConfirmation sends a silent notification with a button, by which a person shows that the phone is
-// subscribed. ntfy cannot tell that. The server keeps the notification for a phone that subscribes later.
+// RequestConfirmation sends the user a silent notification with a Confirm button. Pressing it proves that the user's phone is
+// subscribed, which ntfy itself cannot report. ntfy keeps the notification for a phone that subscribes later.
 func RequestConfirmation(ctx context.Context, server *ntfy.Server, room bus.RoomID, who bus.Handle, now time.Time) error {
 	return server.Notify(ctx, ntfy.Notification{
 		To: who, ID: notificationPrefix(room, kindConfirm), Title: string(room) + ": confirm this phone",

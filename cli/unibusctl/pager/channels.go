@@ -14,10 +14,11 @@ import (
 	"unibus.internal/cli/unibusctl/ntfy"
 )
 
-// quotaPeriod is the period of Options.Quota.
+// quotaPeriod is the time window over which Options.Quota limits the number of ntfy messages.
 const quotaPeriod = 24 * time.Hour
 
-// channels sends notifications through ntfy and the command. It is safe for concurrent use.
+// channels sends notifications through the pager's two delivery channels: ntfy and a shell command. It is safe for concurrent
+// use.
 type channels struct {
 	ntfy     *ntfy.Server       // nil: there is only the command
 	command  *forward.Forwarder // its Command may be empty
@@ -25,14 +26,14 @@ type channels struct {
 	quota    int
 	now      func() time.Time
 	status   *status
-	// sender returns the room and user that the command gets in its environment.
+	// sender returns the room (as a message) and the user to pass to the shell command in its environment.
 	sender func() (client.Message, bus.Handle)
 
 	mu   sync.Mutex
 	sent []time.Time // when ntfy has accepted a message, within quotaPeriod
 }
 
-// route is a set of channels.
+// route selects the channels for a notification: ntfy, the shell command, or both.
 type route struct{ ntfy, exec bool }
 
 func (r route) isEmpty() bool { return r == route{} }
@@ -44,12 +45,12 @@ type delivery struct {
 	open int // for UNIBUS_OPEN
 }
 
-// routeAt returns the channels of an escalation step.
+// routeAt returns the delivery channels to use at the given escalation step.
 func (c *channels) routeAt(step int) route {
 	return route{ntfy: c.ntfy != nil, exec: c.command.Command != "" && (c.ntfy == nil || step >= c.execFrom)}
 }
 
-// sendAll sends the deliveries concurrently, and returns the channels that have accepted each.
+// sendAll sends the notifications concurrently and returns, for each one, the channels that accepted it.
 func (c *channels) sendAll(ctx context.Context, all []delivery) []route {
 	accepted := make([]route, len(all))
 	ntfyErrs, execErrs := make([]error, len(all)), make([]error, len(all))
@@ -98,7 +99,8 @@ func (c *channels) runCommand(ctx context.Context, d delivery) error {
 		"UNIBUS_TO="+string(d.To), "UNIBUS_OPEN="+strconv.Itoa(d.open), "UNIBUS_RINGS="+strconv.FormatBool(d.Urgent))
 }
 
-// deleteAll removes notifications that newer ones have replaced. A failure only leaves one more on a phone.
+// deleteAll deletes superseded notifications from users' phones. It ignores errors, because a failure only leaves an extra
+// notification on a phone.
 func (c *channels) deleteAll(ctx context.Context, ids map[bus.Handle]string) {
 	var running sync.WaitGroup
 	for user, id := range ids {
@@ -119,7 +121,7 @@ func (c *channels) count() {
 	}
 }
 
-// hasUsed reports whether the messages of the last day have used up this share of the quota.
+// hasUsed reports whether the ntfy messages sent in the last day have reached the given fraction of the daily quota.
 func (c *channels) hasUsed(share float64) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

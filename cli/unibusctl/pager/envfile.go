@@ -9,9 +9,9 @@ import (
 
 var assignmentPattern = regexp.MustCompile(`^(?:export[ \t]+)?([A-Za-z_][A-Za-z0-9_]*)[ \t]*=[ \t]*`)
 
-// ParseEnvFile reads NAME=VALUE lines with the quoting of systemd's EnvironmentFile, and expands nothing. Unlike
-// systemd it accepts a byte order mark, UTF-16 and export. ignored has the numbers of the lines that are neither an
-// assignment nor a comment. No error quotes the file, which has secrets.
+// ParseEnvFile parses NAME=VALUE lines using the quoting rules of systemd's EnvironmentFile, without expanding variables.
+// Unlike systemd, it accepts a byte order mark, UTF-16 and an "export" prefix. ignored lists the numbers of lines that are
+// neither assignments nor comments. Errors never quote the file, because it contains secrets.
 func ParseEnvFile(data []byte) (values map[string]string, ignored []int, err error) {
 	text := string(bus.NormalizeText(data))
 	values = map[string]string{}
@@ -39,7 +39,8 @@ func ParseEnvFile(data []byte) (values map[string]string, ignored []int, err err
 	}
 }
 
-// cutValue reads the value at the start of s: quoted parts, which can span lines, and then the rest of the line.
+// cutValue parses the value at the start of s and returns the remaining text. A value consists of quoted parts, which may span
+// lines, followed by the rest of the line. isClosed is false if a quote is left open.
 func cutValue(s string) (value, rest string, isClosed bool) {
 	var out []byte
 	for s != "" && (s[0] == '\'' || s[0] == '"') {

@@ -5,12 +5,12 @@ import "time"
 const (
 	// maxRepeatInterval is the longest time between two pages for an unacknowledged alert, unless --wait is longer.
 	maxRepeatInterval = 2 * time.Hour
-	// maxExtraPages is how often new alerts page at once while earlier ones are unacknowledged. Further ones wait
-	// until --wait has passed since the last page, so that a storm does not use up the quota.
+	// maxExtraPages is how many times new alerts may trigger an immediate page while earlier alerts are unacknowledged. After
+	// that, they wait until --wait has passed since the last page, so that an alert storm does not exhaust the quota.
 	maxExtraPages = 3
 )
 
-// escalation is the progress of paging for the alerts that are unacknowledged.
+// escalation tracks how far paging has escalated for the current unacknowledged alerts.
 type escalation struct {
 	step       int       // starts at 1; beyond the number of steps it counts the repeats of the last one
 	since      time.Time // when the step began
@@ -18,21 +18,22 @@ type escalation struct {
 	extraPages int // pages for new alerts between two steps
 }
 
-// policy is what the timing of pages depends on.
+// policy holds the parameters that determine the timing of pages.
 type policy struct {
 	steps    int // at least 1
 	wait     time.Duration
 	isSaving bool // the quota is running out
 }
 
-// demand describes the unacknowledged alerts, of which there is at least one.
+// demand summarizes a non-empty set of unacknowledged alerts, for deciding when the next page is due.
 type demand struct {
 	hasPaged bool // one has been paged for
 	hasNew   bool // one has not
 	isUrgent bool // a new one must not wait: it is more severe than the others, or no notification shows any of them
 }
 
-// duration returns how long a step lasts. Repeats of the last step take twice as long each time.
+// duration returns how long the given escalation step lasts before the next page. Each repeat of the last step lasts twice as
+// long as the one before, up to a limit.
 func (p policy) duration(step int) time.Duration {
 	limit, d := max(maxRepeatInterval, p.wait), p.wait
 	if step > p.steps && p.isSaving {
@@ -44,7 +45,7 @@ func (p policy) duration(step int) time.Duration {
 	return min(d, limit)
 }
 
-// next returns when the next page is due, and the escalation after it if it is sent now.
+// next returns the time at which the next page is due, and the escalation state that results if that page is sent now.
 func (e escalation) next(d demand, p policy, now time.Time) (due time.Time, after escalation) {
 	if !d.hasPaged {
 		return now, escalation{step: 1, since: now, lastPage: now}
@@ -70,8 +71,8 @@ func (e escalation) next(d demand, p policy, now time.Time) (due time.Time, afte
 	return due, after
 }
 
-// hurry returns the escalation after a page that has reached nobody: the next step begins at the time at, and
-// repeats do not slow down.
+// hurry returns the escalation state to use after a page has reached nobody. The next step begins at the given time, and
+// repeats do not back off.
 func (e escalation) hurry(p policy, at time.Time) escalation {
 	e.step, e.since = min(e.step, p.steps-1), at.Add(-p.wait)
 	return e

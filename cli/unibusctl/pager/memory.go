@@ -11,8 +11,8 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// memory is what a pager keeps in a local file, because the cluster cannot tell it after a restart. It has no secret
-// and no text of an alert. Losing it costs only warnings.
+// memory is the state that a pager saves in a local file, because it cannot get it from the cluster after a restart. It
+// contains no secrets and no alert text. Losing it affects only warnings.
 type memory struct {
 	Roster    roster          // whom to tell if the cluster is down; its Room is empty if nobody is known
 	Confirmed map[string]bool // the phones that have pressed a button, by ntfy.Server.PhoneID
@@ -21,7 +21,7 @@ type memory struct {
 
 func newMemory() memory { return memory{Confirmed: map[string]bool{}, Announced: map[string]bool{}} }
 
-// load reads the memory of an earlier run.
+// load reads p.memory from the state file that an earlier run saved, if there is one.
 func (p *pager) load() {
 	if p.opts.MemoryFile == "" {
 		return
@@ -43,7 +43,7 @@ func (p *pager) load() {
 	}
 }
 
-// save writes the memory if it has changed.
+// save writes p.memory to the pager's state file if it has changed.
 func (p *pager) save() {
 	p.saveMu.Lock()
 	defer p.saveMu.Unlock()

@@ -17,14 +17,14 @@ import (
 const (
 	// The cluster is probed every probeInterval, and every failedProbeInterval while that fails.
 	probeInterval, failedProbeInterval = 5 * time.Second, 2 * time.Second
-	// refreshInterval is how often the active worker requests the roster between pages. All workers share the rate
-	// limit of their key, so a standby does that less often.
+	// refreshInterval is how often the active pager reloads the room's members between pages. A standby reloads them less
+	// often, because all pager processes share one key and its rate limit.
 	refreshInterval = 10 * time.Second
-	// The login to ntfy is checked every loginInterval, and every failedLoginInterval while anything fails. ntfy locks
-	// out a machine that has more than one failed login a minute for long.
+	// loginInterval is how often the ntfy login is checked, and failedLoginInterval how often while something is failing. ntfy
+	// locks out a machine that keeps failing to log in more than once a minute.
 	loginInterval, failedLoginInterval = 5 * time.Minute, time.Minute
 	pingInterval, pingTimeout          = time.Minute, 10 * time.Second
-	// expiryWarning is how long before their access expires people are told.
+	// expiryWarning is how far in advance users are warned that their access will expire.
 	expiryWarning = 24 * time.Hour
 )
 
@@ -34,8 +34,8 @@ func (p *pager) cachedRoster() roster {
 	return p.memory.Roster
 }
 
-// refresh requests the roster. With an error it returns the last known one. A room of --first that the pager cannot
-// read is left out, because the other steps must still work.
+// refresh reloads the roster: the members of the alert room and of the rooms named by --first. On error it returns the last
+// known roster. It omits a --first room that the pager cannot read, because the other escalation steps must still work.
 func (p *pager) refresh(ctx context.Context) (roster, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -63,7 +63,8 @@ func (p *pager) refresh(ctx context.Context) (roster, error) {
 	return r, nil
 }
 
-// review follows a change of the roster or of the confirmed phones: in the status, the log and the subscription.
+// review updates the pager's status, its logged escalation schedule and its ntfy subscription. It is called after the room's
+// members or the set of confirmed phones have changed.
 func (p *pager) review() {
 	p.reviewMu.Lock()
 	defer p.reviewMu.Unlock()
@@ -124,7 +125,8 @@ func describeSchedule(plan schedule, o Options) []string {
 	return lines
 }
 
-// checkSchedule returns why the team cannot rely on its first page, or nil.
+// checkSchedule returns an error describing why the first page of an alert might not reach the people on call, or nil if there
+// is no such problem.
 func checkSchedule(members roster, plan schedule, unconfirmed []bus.Handle) error {
 	var problems []string
 	for _, room := range members.First {
@@ -149,7 +151,8 @@ func checkSchedule(members roster, plan schedule, unconfirmed []bus.Handle) erro
 	return errors.New(strings.Join(problems, "; "))
 }
 
-// watchCluster keeps the roster current, and tells people when the cluster is lost, until ctx ends.
+// watchCluster probes the cluster until ctx is done. It keeps the cached room members current, and notifies the people on call
+// when the cluster becomes unreachable.
 func (p *pager) watchCluster(ctx context.Context) {
 	var o outage
 	for {
@@ -171,7 +174,7 @@ func (p *pager) watchCluster(ctx context.Context) {
 	}
 }
 
-// probe returns why the pager cannot learn of alerts now, or nil.
+// probe checks that the pager can currently receive alerts from the cluster, and returns the reason if it cannot.
 func (p *pager) probe(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*requestTimeout)
 	defer cancel()
@@ -210,14 +213,15 @@ func (p *pager) syncClock(ctx context.Context) error {
 	return err
 }
 
-// note is a remark about somebody who is skipped, or soon will be. It has no text of an alert.
+// note is a notice that a user is not being paged, or soon will not be, for example because their access expires. It contains
+// no alert text.
 type note struct {
 	key  string // a note is sent once while its key applies
 	text string
 	to   []bus.Handle
 }
 
-// notesAt returns the notes that apply at a time.
+// notesAt returns a notice for each user who, at the given time, cannot be paged or is about to lose access.
 func (r roster) notesAt(now time.Time) (all []note) {
 	plan := r.scheduleAt(now)
 	for _, k := range plan.skipped {
@@ -244,7 +248,8 @@ func (r roster) notesAt(now time.Time) (all []note) {
 	return all
 }
 
-// announce sends the notes that are new: to the room, and silently to the people concerned.
+// announce sends each notice about users who cannot be paged, unless it was sent before. It publishes the notice in the room
+// and sends a silent notification to the people concerned.
 func (p *pager) announce(ctx context.Context) {
 	if !p.status.isActive() {
 		return
@@ -304,8 +309,8 @@ func (p *pager) watchLogin(ctx context.Context) {
 	}
 }
 
-// pingMonitor requests the URL of an outside monitor while this process is the active worker, and works. A standby
-// worker is silent, because its pings would hide the problems of the active one.
+// pingMonitor periodically requests the URL of an external heartbeat monitor while this process is the active pager and has no
+// problems. A standby does not ping, because its pings would hide the active pager's problems.
 func (p *pager) pingMonitor(ctx context.Context) {
 	var pingedAt time.Time
 	var failure string

@@ -11,8 +11,8 @@ import (
 	"unibus.internal/cli/unibusctl/alerts"
 )
 
-// Limits of a notification, in bytes. JSON escaping at most doubles what clip returns, so a request stays below
-// ntfy's 8,192 bytes. Unescaped, all of it stays below the 4,000 bytes at which push services cut the text.
+// Size limits for a notification, in bytes. JSON escaping at most doubles the size of the text, so a request stays below
+// ntfy's limit of 8,192 bytes. The unescaped text stays below the 4,000 bytes at which push services truncate it.
 const (
 	maxBodyBytes        = 2100 // the text without its last two lines
 	maxTitleBytes       = 120
@@ -28,10 +28,11 @@ type content struct {
 	shown             []group // the alerts that the text names, and that the button acknowledges
 }
 
-// group is the alerts with one name and severity, which take one line. The first one stands for all.
+// group is a set of alerts with the same name and severity, shown as one line of a notification. The first alert represents
+// the group.
 type group []*tracked
 
-// foldGroups returns the groups in the order in which their first alerts come.
+// foldGroups groups alerts by name and severity. The groups are in order of first appearance.
 func foldGroups(all []*tracked) (groups []group) {
 	index := map[string]int{}
 	for _, t := range all {
@@ -44,7 +45,7 @@ func foldGroups(all []*tracked) (groups []group) {
 	return groups
 }
 
-// sortByUrgency returns the alerts with the new ones first, then the more severe, then the later.
+// sortByUrgency returns the alerts sorted with those not yet paged for first, then by descending severity, then newest first.
 func sortByUrgency(all []*tracked) []*tracked {
 	rank := func(t *tracked) int {
 		if t.isPaged() {
@@ -57,7 +58,8 @@ func sortByUrgency(all []*tracked) []*tracked {
 	})
 }
 
-// composePage returns the page for unacknowledged alerts. The most urgent one leads with all its details.
+// composePage builds the notification that pages for the given unacknowledged alerts. The most urgent alert comes first, with
+// all its details.
 func composePage(room bus.RoomID, due []*tracked, skipped []skip) content {
 	groups := foldGroups(sortByUrgency(due))
 	lead := groups[0][0]
@@ -88,8 +90,8 @@ func composePage(room bus.RoomID, due []*tracked, skipped []skip) content {
 	return c
 }
 
-// composeUpdate returns a silent notification with the status of each group. It does not change while a part of a
-// group resolves, because each change costs a message.
+// composeUpdate builds a silent notification with one status line for each group of similar alerts. The text stays the same
+// when only part of a group resolves, because every change costs an ntfy message.
 func composeUpdate(room bus.RoomID, all []*tracked) content {
 	c := content{text: "The alert was deleted."}
 	groups := foldGroups(slices.SortedStableFunc(slices.Values(all), func(a, b *tracked) int { return cmp.Compare(b.Seq, a.Seq) }))
@@ -110,8 +112,8 @@ func composeUpdate(room bus.RoomID, all []*tracked) content {
 	return c
 }
 
-// formatStatus returns the beginning of a group's line: the status of an alert that is still open, or else how the
-// first one has ended.
+// formatStatus returns the status prefix for the group's line in a notification. It is the status of the first alert that is
+// still open or, if all have ended, how the first alert ended.
 func (g group) formatStatus() string {
 	t := g[max(0, slices.IndexFunc(g, func(t *tracked) bool { return !t.hasEnded }))]
 	switch {
@@ -129,7 +131,7 @@ func (g group) formatStatus() string {
 	return ""
 }
 
-// formatLine returns a group in one line.
+// formatLine returns a one-line summary of the group: its first alert's headline and the affected hosts or pods.
 func (g group) formatLine() string {
 	places := g.formatPlaces(1)
 	if places == "" {
@@ -158,7 +160,7 @@ func (g group) formatPlaces(limit int) string {
 	}
 }
 
-// formatName returns the severity, as its sender spells it, and the name.
+// formatName returns the alert's name, prefixed with its severity label as the sender spelled it.
 func formatName(a alerts.Alert) string {
 	if a.Severity == "" {
 		return cmp.Or(a.Name, a.Text, "Alert")

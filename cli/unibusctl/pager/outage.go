@@ -12,17 +12,21 @@ import (
 )
 
 const (
-	// outageTimeout is how long the cluster may fail before people are told. The loss of one node is over sooner.
+	// outageTimeout is how long the cluster must be unreachable before the people on call are notified. Recovery from the loss
+	// of a single node takes less time.
 	outageTimeout = 25 * time.Second
-	// standbyDelay lets the active worker tell them first.
+	// standbyDelay is the extra time that a standby pager waits before reporting an outage, so that the active pager reports
+	// it first.
 	standbyDelay = 8 * time.Second
-	// duplicateWindow is the time in which a notice of another worker makes one of this worker unnecessary.
+	// duplicateWindow is the period after another pager process has sent a notice in which a standby does not send the same
+	// one.
 	duplicateWindow = 2 * time.Minute
 	// firstOutageRepeat is the time after which the notice is repeated. Later repeats take twice as long each time.
 	firstOutageRepeat = 30 * time.Minute
 )
 
-// outage is a time in which every probe has failed. Its times are local, and its zero value means that there is none.
+// outage tracks a period in which every probe of the cluster has failed. Its times come from the local clock. The zero value
+// means no outage.
 type outage struct {
 	since    time.Time
 	told     []bus.Handle // since the last repeat, by any worker
@@ -32,9 +36,9 @@ type outage struct {
 	phones   map[bus.Handle]*phone // the notices that this process has sent
 }
 
-// reportOutage rings for the last known people on call, once the cluster has failed for a while. The notice has no
-// text of an alert and no button, because their access cannot be checked. Nobody can acknowledge it, so it does not
-// escalate.
+// reportOutage pages the people last known to be on call once the cluster has been unreachable for outageTimeout. The notice
+// contains no alert text and no button, because the recipients' access cannot be checked. Nobody can acknowledge it, so it
+// does not escalate.
 func (p *pager) reportOutage(ctx context.Context, o *outage, cause error) {
 	now := time.Now()
 	if o.since.IsZero() {
@@ -78,7 +82,7 @@ func (p *pager) reportOutage(ctx context.Context, o *outage, cause error) {
 	p.channels.deleteAll(ctx, replaced)
 }
 
-// reportRecovery ends an outage, and silently replaces its notices.
+// reportRecovery ends outage o, and replaces the notifications sent about it with silent ones that announce the recovery.
 func (p *pager) reportRecovery(ctx context.Context, o *outage) {
 	p.status.set(checkCluster, nil)
 	var deliveries []delivery
@@ -95,8 +99,8 @@ func (p *pager) reportRecovery(ctx context.Context, o *outage) {
 	p.channels.sendAll(ctx, deliveries)
 }
 
-// sendLastNotice tells the people on call that the pager stops because of cause. Then it forgets them, so that a
-// service which is restarted again and again tells them only once.
+// sendLastNotice tells the people on call that the pager is stopping because of cause. It then clears the saved list of
+// people, so that a service that is restarted repeatedly notifies them only once.
 func (p *pager) sendLastNotice(ctx context.Context, cause error) {
 	why, isFinal := map[bus.Code]string{
 		bus.Unauthenticated: "the cluster refuses its key",
@@ -119,8 +123,8 @@ func (p *pager) sendLastNotice(ctx context.Context, cause error) {
 	}
 }
 
-// sendNotice rings for the people for whom no other worker has just sent a notice of this kind. told includes the
-// others. If ntfy cannot say who they are, it rings for all.
+// sendNotice sends the urgent notification n to the users in who. A standby pager skips users to whom another pager process
+// has just sent a notice of the same kind; if ntfy cannot report that, it skips nobody. told includes the skipped users.
 func (p *pager) sendNotice(
 	ctx context.Context, who []bus.Handle, kind string, n ntfy.Notification,
 ) (told []bus.Handle, sent map[bus.Handle]route) {

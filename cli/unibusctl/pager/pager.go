@@ -22,10 +22,10 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// requestTimeout limits requests to the API, so that pages are hardly late without a quorum.
+// requestTimeout limits API requests. It is short, so that pages are barely delayed when the cluster has no quorum.
 const requestTimeout = 3 * time.Second
 
-// Options configures a pager. It needs Ntfy, the Forwarder's command, or both.
+// Options configures a pager. At least one delivery channel must be set: Ntfy or Forwarder.Command.
 type Options struct {
 	messaging.ForwarderOptions
 	First       []bus.RoomID    // rooms whose members are the first escalation steps
@@ -73,8 +73,8 @@ type pager struct {
 	hasWarned bool // that the memory cannot be saved
 }
 
-// Run pages people while this process is the active worker, and stands by otherwise. It returns when ctx ends, or
-// after a last notice when the pager has lost its access.
+// Run runs the pager. It pages people while this process is the active worker, and stands by otherwise. It returns when ctx is
+// done, or when the pager loses its access, in which case it first notifies the people on call.
 func Run(ctx context.Context, session *messaging.Session, o Options) error {
 	p := newPager(session.Console, session.API, o)
 	p.load()
@@ -140,7 +140,7 @@ func sleep(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// signal wakes the receiver of a channel with room for one value. It does not block.
+// signal does a non-blocking send on c, which must have a buffer of one.
 func signal(c chan<- struct{}) {
 	select {
 	case c <- struct{}{}:

@@ -9,9 +9,9 @@ import (
 	"unibus.internal/bus"
 )
 
-// roster holds the members of the alert room and of the rooms of --first, as the API last described them. It is
-// never changed, only replaced. Its methods take the time, so that a roster which cannot be refreshed still
-// honours the expiries that it knows.
+// roster is a snapshot of the members of the alert room and of the rooms named by --first, from which the pager decides whom
+// to page. It is immutable. Its methods take the current time, so that known expiries still apply when the roster cannot be
+// refreshed.
 type roster struct {
 	Pager   bus.UserKey
 	Room    bus.RoomID
@@ -19,14 +19,14 @@ type roster struct {
 	First   []stepRoom
 }
 
-// stepRoom is a room of --first.
+// stepRoom is a room named by the --first flag. Its members form one of the first escalation steps.
 type stepRoom struct {
 	Room    bus.RoomID
 	Members []bus.MemberInfo
 	Lost    bool // the pager is not a member, or there is no such room
 }
 
-// schedule says who is paged at one time.
+// schedule lists who is paged at each escalation step, as of one point in time.
 type schedule struct {
 	steps   []step // none is empty, and the last one is everybody; nil if nobody can be paged
 	skipped []skip
@@ -45,14 +45,14 @@ type skip struct {
 	isOnCall bool // the team relies on this person
 }
 
-// The reasons of a skip.
+// Reasons why a user cannot be paged.
 const (
 	accessExpired = "access expired"
 	suspended     = "suspended"
 	notWriter     = "may not write in the room"
 )
 
-// memberAt applies the expiries of a membership and its user.
+// memberAt returns m as it will be at the given time, after any expiry of the membership or of the user has taken effect.
 func memberAt(m bus.MemberInfo, now time.Time) bus.MemberInfo {
 	m.Expired = m.Expired || m.UserExpiresAt != nil && !now.Before(*m.UserExpiresAt)
 	if m.ExpiresAt != nil && !now.Before(*m.ExpiresAt) {
@@ -64,7 +64,8 @@ func memberAt(m bus.MemberInfo, now time.Time) bus.MemberInfo {
 	return m
 }
 
-// isByRequest also reads Through, which is all that a node of an earlier release reports.
+// isByRequest reports whether m got its membership through an access request. It also checks m.Through, because nodes of
+// earlier releases do not set m.ByRequest.
 func isByRequest(m bus.MemberInfo) bool { return m.ByRequest || m.Through != "" }
 
 func isOnShift(m bus.MemberInfo) bool { return m.ExpiresAt != nil && !isByRequest(m) }
@@ -77,7 +78,7 @@ func (r roster) member(k bus.UserKey) (m bus.MemberInfo, ok bool) {
 	return m, false
 }
 
-// people returns the people among the members of a room.
+// people returns the members that are present at the given time, excluding revoked users, webhooks and the pager itself.
 func (r roster) people(members []bus.MemberInfo, now time.Time) (out []bus.MemberInfo) {
 	for _, m := range members {
 		if m = memberAt(m, now); m.Status == bus.Present && m.UserStatus != bus.Revoked && m.Hook == "" && m.SignPub != r.Pager {
@@ -92,7 +93,8 @@ func (r roster) writers(now time.Time) []bus.MemberInfo {
 	return slices.DeleteFunc(r.people(r.Members, now), func(m bus.MemberInfo) bool { return !m.Role.MayPublish() })
 }
 
-// pageable returns the people who may get the text of alerts, and may acknowledge them.
+// pageable returns the users who can be paged: the active members who may write in the alert room, and so may see and
+// acknowledge its alerts.
 func (r roster) pageable(now time.Time) (out []bus.Handle) {
 	for _, m := range r.writers(now) {
 		if m.UserStatus == bus.Active && !m.Expired {
@@ -102,8 +104,8 @@ func (r roster) pageable(now time.Time) (out []bus.Handle) {
 	return sortHandles(out)
 }
 
-// scheduleAt returns the escalation steps: each room of --first, the on-call shift of the alert room, and
-// everybody. Guests, who are in a room because of an access request, are paged only if nobody else can be.
+// scheduleAt returns the escalation steps at the given time: first the members of each --first room, then the alert room's
+// on-call shift, then everybody. Users who are in a room only through an access request are paged only if nobody else can be.
 func (r roster) scheduleAt(now time.Time) (s schedule) {
 	pageable := r.pageable(now)
 	selectPeople := func(members []bus.MemberInfo) (out []bus.Handle) {
@@ -179,7 +181,8 @@ func (s *schedule) addSkip(k skip) {
 	s.skipped = append(s.skipped, k)
 }
 
-// peopleAt returns the people of a step, counted from 1. The last step repeats.
+// peopleAt returns the users to page at escalation step n, counting from 1. Beyond the last step it returns the last step's
+// users.
 func (s schedule) peopleAt(n int) []bus.Handle {
 	if len(s.steps) == 0 {
 		return nil

@@ -20,16 +20,16 @@ import (
 )
 
 const (
-	// A page that has failed is retried after minRetryInterval, and then twice as late each time. ntfy's rate limit
-	// counts failed requests too.
+	// A failed page is retried after minRetryInterval, and the delay doubles each time up to maxRetryInterval. Failed requests
+	// also count against ntfy's rate limit.
 	minRetryInterval, maxRetryInterval = 10 * time.Second, time.Minute
 	// idleInterval is the longest time between two runs of the scheduler.
 	idleInterval = time.Minute
 )
 
-// The pager records each page in the room, under call.LAST.STEP.NAME, so that a standby worker continues at the
-// same step. LAST is the sequence number of the newest alert. Pagers of earlier releases read and write these
-// records too, without the last two headers.
+// Topics and headers of the messages in which the pager records each page in the room, so that a standby can continue at the
+// same escalation step. The topic is call.LAST.STEP.NAME, where LAST is the sequence number of the newest alert. Pagers of
+// earlier releases also use these records, but without the last two headers.
 const (
 	pageTopic = "call"
 	noteTopic = pageTopic + ".note" // a remark for people
@@ -52,18 +52,20 @@ const (
 
 // cluster is what the scheduler needs from the bus.
 type cluster interface {
-	// cachedRoster returns the last known roster, and currentRoster requests it first.
+	// cachedRoster returns the last known room members. currentRoster reloads them first.
 	cachedRoster() roster
 	currentRoster(ctx context.Context) roster
-	// owners returns the owners of a room, as last known if the request fails.
+	// owners returns the owners of a room. If the request fails, it returns the last known owners.
 	owners(ctx context.Context, room bus.RoomID) []bus.Handle
-	// deleted returns those of the messages that are known to be deleted.
+	// deleted returns the sequence numbers in seqs whose messages are known to be deleted.
 	deleted(ctx context.Context, seqs []uint64) []uint64
-	// unconfirmed returns those of the people who may never have subscribed.
+	// unconfirmed returns those users in people who have not confirmed that their phone receives pages.
 	unconfirmed(people []bus.Handle) []bus.Handle
-	// isStillActive reports whether no other worker has taken over, as happens while a process is frozen.
+	// isStillActive reports whether this process is still the active pager. Another one may have taken over while it was
+	// paused.
 	isStillActive(ctx context.Context) bool
-	// publishAsync does not wait for the room, because paging continues without a quorum.
+	// publishAsync publishes m to the alert room without waiting for the result, because paging must continue when the cluster
+	// has no quorum.
 	publishAsync(ctx context.Context, m client.OutgoingMessage)
 }
 
@@ -87,7 +89,7 @@ type scheduler struct {
 	quotaWarnedAt time.Time
 }
 
-// alertKey tells apart the outages of one alert.
+// alertKey identifies one occurrence of an alert. An alert that fires again has the same ID but a new sequence number.
 type alertKey struct {
 	id  string
 	seq uint64
@@ -95,7 +97,8 @@ type alertKey struct {
 
 func keyOf(a alerts.Alert) alertKey { return alertKey{a.ID(), a.Seq} }
 
-// tracked is an alert with what the pager has done about it. Notifications keep it after it has ended.
+// tracked is an alert together with the pager's record of paging for it. Notifications may still refer to it after the alert
+// has ended.
 type tracked struct {
 	alerts.Alert
 	groupID   string
@@ -110,9 +113,9 @@ func (t *tracked) isPaged() bool { return !t.pagedFor.IsZero() && t.pagedFor.Equ
 
 func (t *tracked) isFiring(now time.Time) bool { return !t.hasEnded && t.Status(now) == alerts.Firing }
 
-// lane is the notifications of one kind. All its alerts share one notification and one escalation: a hundred
-// notifications would bury the important one. Access requests have a lane of their own, so that one which waits for
-// an owner does not escalate alerts.
+// lane holds the paging state for one kind of notification, such as pages or access requests. All alerts in a lane share one
+// notification and one escalation, because a hundred notifications would bury the important one. Access requests have their
+// own lane, so that a request waiting for an owner does not escalate alerts.
 type lane struct {
 	kind string
 	escalation
@@ -123,7 +126,7 @@ type lane struct {
 	retryInterval time.Duration
 }
 
-// phone is the notification that one person has.
+// phone describes the notification that is currently shown on one user's phone.
 type phone struct {
 	id     string // at ntfy; empty: there is none
 	via    route
@@ -142,7 +145,7 @@ func newScheduler(c *term.Console, o Options, pager bus.UserKey, cl cluster, ch 
 	return s
 }
 
-// apply applies the next message of the room.
+// apply updates the scheduler with the next message from the alert room. from is the message's sender.
 func (s *scheduler) apply(m client.Message, from bus.MemberInfo) {
 	s.noteEvents(s.state.Apply(m, from))
 	s.next = m.Next
@@ -171,7 +174,8 @@ func (s *scheduler) noteEvents(events []alerts.Event) {
 	}
 }
 
-// remove forgets the alerts of a deleted message. The next run takes their text off the phones.
+// remove drops the alerts reported by the deleted message seq. The next call to run removes their text from users'
+// notifications.
 func (s *scheduler) remove(seq uint64) {
 	s.state.Remove(seq)
 	for _, l := range s.lanes {
@@ -183,7 +187,7 @@ func (s *scheduler) remove(seq uint64) {
 	}
 }
 
-// sync brings the tracked alerts in line with the state.
+// sync updates s.open and s.byKey to match the open alerts in s.state, and marks the other tracked alerts as ended.
 func (s *scheduler) sync() {
 	for _, t := range s.open {
 		t.hasEnded = true
@@ -211,7 +215,7 @@ func (s *scheduler) kindOf(t *tracked) string {
 	return kindPage
 }
 
-// due returns the alerts of a lane that need a response.
+// due returns the firing alerts that belong to lane l, that is, those that are neither acknowledged nor snoozed.
 func (s *scheduler) due(l *lane, now time.Time) []*tracked {
 	return filter(s.open, func(t *tracked) bool { return t.isFiring(now) && s.kindOf(t) == l.kind })
 }
@@ -239,7 +243,7 @@ func (s *scheduler) policy(l *lane, plan schedule) policy {
 	return p
 }
 
-// run sends one round of what is due, and returns the time until it must run again.
+// run sends one round of the pages and updates that are due, and returns how long to wait before calling it again.
 func (s *scheduler) run(ctx context.Context) time.Duration {
 	now := s.now()
 	s.noteEvents(s.state.Expire(now))
@@ -269,7 +273,8 @@ func (s *scheduler) run(ctx context.Context) time.Duration {
 	return max(0, min(wait, s.update(ctx, now)))
 }
 
-// page rings the people of the next step, or with isRetry only those whom the last page has not reached.
+// page sends a page for l's due alerts to the users of the next escalation step. If isRetry is set, it pages only the users
+// whom the previous page failed to reach.
 func (s *scheduler) page(ctx context.Context, l *lane, isRetry bool) {
 	if !s.cluster.isStillActive(ctx) {
 		return
@@ -338,8 +343,8 @@ func markPaged(due, shown []*tracked) {
 	}
 }
 
-// dropDeleted returns the due alerts of a lane. Before a repeat it checks the messages that the page would show,
-// because the subscription misses deletions while it is disconnected.
+// dropDeleted returns l's due alerts, without those whose message has been deleted. Before a repeated page it asks the cluster
+// about the messages that the page would show, because the subscription misses deletions while disconnected.
 func (s *scheduler) dropDeleted(ctx context.Context, l *lane) []*tracked {
 	due := s.due(l, s.now())
 	if len(due) == 0 || demandOf(due).hasNew {
@@ -357,9 +362,9 @@ func (s *scheduler) dropDeleted(ctx context.Context, l *lane) []*tracked {
 	return s.due(l, s.now())
 }
 
-// recipients returns the people of a lane's current step. A new alert also rings for the earlier steps, whose people
-// would otherwise be the last to hear of it. Access requests ring for the owners of their rooms, who alone can
-// approve them.
+// recipients returns the users to page at l's current escalation step. For a new alert it includes the users of earlier steps,
+// who would otherwise be the last to learn of it. For access requests it returns the owners of the requested rooms, who alone
+// can approve them.
 func (s *scheduler) recipients(ctx context.Context, l *lane, due []*tracked, members roster, hasNew bool) (who []bus.Handle) {
 	plan := members.scheduleAt(s.now())
 	switch {
@@ -392,7 +397,8 @@ func (s *scheduler) notification(to bus.Handle, id string, c content, now time.T
 	return n
 }
 
-// notePage records that a person was paged, and returns the ID of the notification that this has replaced.
+// notePage records that user who was paged with notification id. It returns the ID of the user's previous notification, which
+// the new one supersedes.
 func (l *lane) notePage(who bus.Handle, id string, via route, due []*tracked) (replaced string) {
 	p := l.phoneOf(who)
 	if !slices.ContainsFunc(p.alerts, func(t *tracked) bool { return !t.hasEnded }) {
@@ -413,7 +419,7 @@ func (l *lane) phoneOf(who bus.Handle) *phone {
 	return l.phones[who]
 }
 
-// add adds alerts to a notification. Earlier ones stay while they are open, so that the person hears of their end.
+// add adds alerts to the notification. It keeps earlier alerts that are still open, so that the user is told when they end.
 func (p *phone) add(all []*tracked) {
 	isAdded := make(map[*tracked]bool, len(all))
 	for _, t := range all {
@@ -422,7 +428,8 @@ func (p *phone) add(all []*tracked) {
 	p.alerts = append(filter(p.alerts, func(t *tracked) bool { return !t.hasEnded && !isAdded[t] }), all...)
 }
 
-// scheduleRetry plans the next attempt after a page. If it has reached nobody, the next step begins then too.
+// scheduleRetry schedules another attempt, with backoff, if a page did not reach all its recipients. If the page reached
+// nobody, the retry also moves on to the next escalation step.
 func (s *scheduler) scheduleRetry(l *lane, rules policy, hasReached bool) {
 	if hasReached && len(l.unreached) == 0 {
 		l.retryInterval = 0
@@ -440,7 +447,7 @@ func (s *scheduler) scheduleRetry(l *lane, rules policy, hasReached bool) {
 	s.WarnAlways("%s could not be paged; trying again in %s", joinHandles(l.unreached, ", "), l.retryInterval)
 }
 
-// record logs a page, and publishes it in the room.
+// record logs that a page was sent, and publishes a record of it in the alert room for standby pagers.
 func (s *scheduler) record(ctx context.Context, l *lane, id string, last uint64, reached, byCommand []bus.Handle, skipped []skip) {
 	text := "paged " + joinHandles(reached, ", ")
 	if doubtful := s.cluster.unconfirmed(filter(reached, func(h bus.Handle) bool { return !slices.Contains(byCommand, h) })); doubtful != nil {
@@ -462,7 +469,8 @@ func (s *scheduler) record(ctx context.Context, l *lane, id string, last uint64,
 	})
 }
 
-// applyRecord applies the record of a page that another worker has sent.
+// applyRecord updates the escalation state from m, the room's record of a page sent by another pager process. It ignores this
+// process's own records.
 func (s *scheduler) applyRecord(m client.Message, topic []string) {
 	id := m.Header.Get(idHeader)
 	if s.ownPages[id] {

@@ -9,7 +9,8 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// check is something that must be in order for the pager to have the status works. The most serious comes first.
+// check identifies one of the pager's health checks, all of which must pass for its status to be "works". The constants are
+// ordered by decreasing severity.
 type check int
 
 const (
@@ -25,8 +26,8 @@ const (
 	checkCount
 )
 
-// status collects the pager's problems, logs their changes, and passes them to the forwarder's record. It is safe
-// for concurrent use.
+// status tracks the results of the pager's health checks. It logs changes and reports them to the cluster, through the pager's
+// lease record. It is safe for concurrent use.
 type status struct {
 	*term.Console
 
@@ -60,7 +61,8 @@ func (s *status) get(c check) error {
 	return s.problems[c]
 }
 
-// setActive passes each change to report from now on. nil means that this process stands by.
+// setActive marks this process as the active pager, and calls report with its current problems, now and after every change. A
+// nil report marks it as a standby.
 func (s *status) setActive(report func(error)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -15,13 +15,14 @@ const (
 	// updateRetryInterval is the pause after a silent notification has failed.
 	updateRetryInterval = time.Minute
 
-	// The rest of the quota is for pages. After infoShare of it, ntfy gets no alerts below the threshold. After
-	// savingShare it gets no silent notifications at all, and repeats are as slow as they get.
+	// infoShare and savingShare are fractions of the daily ntfy quota that reserve the rest for pages. Once infoShare is used,
+	// alerts below the paging threshold are not sent to ntfy. Once savingShare is used, no silent notifications are sent, and
+	// pages repeat at the longest interval.
 	infoShare, savingShare = 0.25, 0.5
 )
 
-// addInfo adds new alerts that do not ring to the silent notifications of the first step. Access that was granted
-// without approval goes to the owners of its room.
+// addInfo queues silent notifications about new alerts below the paging threshold, for the users of the first escalation step.
+// Notices of automatically granted access go to the owners of the affected room instead.
 func (s *scheduler) addInfo(ctx context.Context, now time.Time) {
 	l, members := s.lanes[kindInfo], s.cluster.cachedRoster()
 	fresh := filter(s.open, func(t *tracked) bool {
@@ -56,8 +57,9 @@ type pendingUpdate struct {
 	hasDeleted bool // the outdated one shows a deleted message
 }
 
-// outdated returns the notifications that need a silent update. A page is left alone while one of its alerts is
-// unacknowledged: a phone that is offline gets only the last version of a notification, and would never ring.
+// outdated returns the notifications whose content is out of date and that need a silent update. It skips a page while any of
+// its alerts is unacknowledged, because an offline phone receives only the last version of a notification and would never
+// ring.
 func (s *scheduler) outdated(now time.Time) (all []pendingUpdate) {
 	for _, l := range s.lanes {
 		for h, p := range l.phones {
@@ -122,7 +124,7 @@ func (s *scheduler) update(ctx context.Context, now time.Time) time.Duration {
 	return 0
 }
 
-// isWithinQuota reports whether ntfy may get a silent notification of this kind.
+// isWithinQuota reports whether enough of the daily ntfy quota is left to send a silent notification of this kind.
 func (s *scheduler) isWithinQuota(kind string, now time.Time) bool {
 	share := savingShare
 	if kind == kindInfo {

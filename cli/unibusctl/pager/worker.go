@@ -14,7 +14,8 @@ import (
 )
 
 const (
-	// catchUpTimeout is the time without a message after which a worker counts as caught up.
+	// catchUpTimeout is how long a worker waits without receiving a message before it assumes that it has read the room's
+	// backlog.
 	catchUpTimeout = 3 * time.Second
 	// ackTimeout limits the publishing of an acknowledgement.
 	ackTimeout = 5 * time.Second
@@ -24,7 +25,8 @@ const (
 	lookupInterval = 5 * time.Second
 )
 
-// worker connects a scheduler to the bus while this process holds the lease. Only the goroutine of run uses it.
+// worker feeds the scheduler with the room's messages and publishes on its behalf, while this process is the active pager.
+// Only the goroutine that calls run uses it.
 type worker struct {
 	*pager
 	room      *client.Room
@@ -37,7 +39,7 @@ type worker struct {
 	retryPressesAt    time.Time // zero: no press waits
 }
 
-// work pages for the messages from the cursor on, until ctx ends.
+// work reads the alert room from the cursor (next, at) and pages for its alerts until ctx is done.
 func (p *pager) work(ctx context.Context, room *client.Room, next uint64, at time.Time) error {
 	p.clockOffset.Store(int64(p.opts.Forwarder.Lease.ServerTime().Sub(p.Now().Round(0))))
 	if _, err := p.refresh(ctx); err != nil { // without the members, acknowledgements would be ignored
@@ -164,7 +166,8 @@ func (w *worker) handlePresses(ctx context.Context) {
 	w.status.set(checkAcknowledging, nil)
 }
 
-// acknowledge publishes the acknowledgement for a press, if its user may write in the room now.
+// acknowledge publishes the acknowledgement for a button press, provided that the user who pressed it may still write in the
+// room.
 func (w *worker) acknowledge(ctx context.Context, p press) error {
 	pressed := w.scheduler.selectPressed(p, w.now())
 	if len(pressed) == 0 {
@@ -265,8 +268,8 @@ func (w *worker) isStillActive(ctx context.Context) bool {
 	return ctx.Err() == nil
 }
 
-// publishAsync lets the message outlive the worker, but does not let a long outage fill the room's queue of messages
-// in flight, which would block paging.
+// publishAsync publishes m without waiting for the result. The attempt outlives ctx but ends after an hour. Otherwise a long
+// outage would fill the room's queue of in-flight messages and block paging.
 func (w *worker) publishAsync(ctx context.Context, m client.OutgoingMessage) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Hour)
 	sending := w.room.PublishAsync(ctx, m)

@@ -34,9 +34,9 @@ const (
 
 const organization = "unibus"
 
-// CA is the purpose of a certificate authority. It is stored in the certificate (OU), so that a
-// misnamed file is noticed. If the two CAs were mixed up, the owner of a client certificate could
-// join the cluster as a route, and read and write every account.
+// CA identifies one of a cluster's two certificate authorities by its purpose: client connections or routes. The purpose is
+// stored in the certificate's OU, so that a misnamed file is detected. If the two CAs were mixed up, the owner of a client
+// certificate could join the cluster as a route, and read and write every account.
 type CA string
 
 const (
@@ -58,10 +58,8 @@ func (r CA) String() string {
 	return "client CA"
 }
 
-// usage returns the purposes for which certificates of the CA are valid. Verifiers,
-// such as those of Go and OpenSSL, apply them to the whole chain. So the client CA
-// cannot sign a certificate that opens a route, even on a node that trusts it by
-// mistake.
+// usage returns the extended key usages that the CA permits. Verifiers, such as those of Go and OpenSSL, apply them to the
+// whole chain. So the client CA cannot sign a certificate that opens a route, even on a node that trusts it by mistake.
 func (r CA) usage() []x509.ExtKeyUsage {
 	if r == ClusterCA {
 		return []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth}
@@ -87,7 +85,7 @@ func (r LeafRole) authority() CA {
 	return ClientCA
 }
 
-// usage returns the exact purposes in a certificate of this role.
+// usage returns the extended key usages that a certificate with this role must have, no more and no fewer.
 func (r LeafRole) usage() []x509.ExtKeyUsage { return r.authority().usage() }
 
 // Dir is the PKI directory. It has the files of both CAs, and one subdirectory per
@@ -196,9 +194,8 @@ func subjectRole(cert *x509.Certificate) string {
 	return s.OrganizationalUnit[0]
 }
 
-// NodeNames returns the names for which a node's certificate has to be valid: its
-// addresses, the names that its own services use, and for the server also the names
-// that all nodes share.
+// NodeNames returns the names that node n's certificate for the given role must cover. They are the node's addresses, its
+// name, and the loopback names that its own services use. The server certificate also covers n.SharedNames.
 func NodeNames(n nodes.Node, role LeafRole) []string {
 	var names []string
 	all := append(n.Addresses(), n.Name, "localhost", "127.0.0.1", "::1")
@@ -235,9 +232,8 @@ func Names(cert *x509.Certificate) []string {
 	return names
 }
 
-// write stores a pair, the key first. After a crash in between, the certificate does
-// not match the key, which every check reports. In the other order, a crash could
-// leave a certificate whose key is lost.
+// write saves the key and then the certificate. A crash in between leaves a certificate that does not match the key, which
+// every check reports. In the other order, a crash could leave a certificate whose key is lost.
 func (p *KeyPair) write(certPath, keyPath string, force bool) error {
 	if err := p.writeKey(keyPath, force); err != nil {
 		return err

@@ -17,13 +17,13 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// A certificate is reported when it expires within these durations.
+// Remaining lifetimes below which a certificate's expiry is reported as a warning or as critical.
 const (
 	expiryWarningThreshold  = 30 * 24 * time.Hour
 	expiryCriticalThreshold = 7 * 24 * time.Hour
 )
 
-// Report is the result of a check of files.
+// Report is the result of checking PKI files: the number of files checked and the problems found.
 type Report struct {
 	Files    int
 	Findings term.Findings
@@ -34,11 +34,10 @@ type Report struct {
 type checker struct {
 	dir Dir
 	now time.Time
-	// inventory is the name of the inventory file in findings. It may be empty.
+	// inventory is the name of the inventory file, for use in findings. It may be empty.
 	inventory string
-	// onNode is set if dir is the tls directory of a node. It then has the leaves of
-	// one node next to the CA certificates, but no CA key. The group of the services
-	// may read the keys there.
+	// onNode is set if dir is a node's tls directory rather than the operator's PKI directory. A tls directory holds one
+	// node's certificates and the CA certificates, but no CA key. The services' group may read the keys in it.
 	onNode bool
 
 	trustedCAs map[CA][]*x509.Certificate
@@ -121,8 +120,9 @@ func (k *checker) caProblem(role CA, cert *x509.Certificate) (problem, fix strin
 	return "", ""
 }
 
-// externalCAProblem explains why an imported CA cannot be the client CA, or returns "". Importing it lets existing
-// clients keep their trust. It may allow more usages than unibus needs, because routes do not trust it.
+// externalCAProblem returns the reason why an imported CA certificate cannot serve as the client CA, or "" if it can.
+// Importing a CA lets existing clients keep trusting it. The CA may allow more key usages than unibus needs, because routes do
+// not trust it.
 func externalCAProblem(cert *x509.Certificate) string {
 	serves := func(u x509.ExtKeyUsage) bool { return u == x509.ExtKeyUsageServerAuth || u == x509.ExtKeyUsageAny }
 	switch {
@@ -178,7 +178,7 @@ func (k *checker) checkLeaves(dir LeafDir, n nodes.Node) {
 	}
 }
 
-// checkLeaf checks one certificate with its key. It returns nil if there is none.
+// checkLeaf checks node n's certificate and key for the given role. It returns the certificate, or nil if it cannot be read.
 func (k *checker) checkLeaf(dir LeafDir, role LeafRole, n nodes.Node) *x509.Certificate {
 	certPath, keyPath, fix := dir.Cert(role), dir.Key(role), k.issueHint(n.Name, true)
 	k.Files += 2
@@ -231,8 +231,8 @@ func (k *checker) leafProblems(cert *x509.Certificate, role LeafRole, n nodes.No
 	return problems
 }
 
-// chainProblem returns the problem if cert is not signed by the CA with this role, or
-// if the other CA has signed it. It ignores the dates.
+// chainProblem checks that cert is signed by the CA with the given role and not by the other CA. It returns a description of
+// the problem, or "". It ignores validity dates.
 func (k *checker) chainProblem(cert *x509.Certificate, role CA) string {
 	if isSignedByAny(cert, k.trustedCAs[role.other()]) {
 		return fmt.Sprintf("is signed by the %s, not by the %s", role.other(), role)
@@ -274,7 +274,7 @@ func (k *checker) checkValidity(path string, cert *x509.Certificate, fix string)
 	}
 }
 
-// validityStatus returns the severity of a certificate's dates, and the problem in words.
+// validityStatus checks cert's validity period against now, and returns the severity and a description of any problem.
 func validityStatus(cert *x509.Certificate, now time.Time) (term.Severity, string) {
 	left := cert.NotAfter.Sub(now)
 	switch {
@@ -352,8 +352,8 @@ func (d Dir) Nodes() []string {
 	return names
 }
 
-// hasLeaf reports whether dir contains a certificate or key of a node. If a whole PKI
-// directory does, it is the tls directory of a node.
+// hasLeaf reports whether dir directly contains a node's certificate or key. This distinguishes a node's tls directory from
+// the top of a PKI directory.
 func hasLeaf(dir LeafDir) bool {
 	return slices.ContainsFunc(LeafRoles(), func(r LeafRole) bool { return term.Exists(dir.Cert(r)) || term.Exists(dir.Key(r)) })
 }
@@ -442,8 +442,8 @@ func (k *checker) reinitHint() string {
 	return bus.Command("unibusctl pki init --dir %s --force, then issue all certificates again", k.dir)
 }
 
-// restoreHint returns the fix for a wrong CA file. A new CA is the last resort, because
-// every node then needs new certificates.
+// restoreHint returns advice for repairing a missing or invalid CA file. It suggests a new CA only as a last resort, because
+// every node would then need new certificates.
 func (k *checker) restoreHint(role CA) string {
 	if k.onNode {
 		return fmt.Sprintf("install %s.crt of the PKI directory again", role)

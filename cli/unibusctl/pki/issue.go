@@ -15,9 +15,9 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// Init makes both CAs. If one of the files exists, it makes neither. With force it
-// replaces them, and every certificate that they have signed becomes useless. client
-// is an existing CA that becomes the client CA, or nil.
+// Init creates the client CA and the cluster CA in d. If client is not nil, that existing CA becomes the client CA. If any CA
+// file exists, Init creates nothing unless force is set. Replacing the CAs invalidates every certificate that they have
+// signed.
 func (d Dir) Init(m Issuer, client *KeyPair, force bool) error {
 	for _, role := range CAs() {
 		for _, path := range []string{d.CAKey(role), d.CACert(role)} {
@@ -103,8 +103,8 @@ func parseKey(data []byte) (crypto.Signer, error) {
 	}
 }
 
-// Signers returns both CAs with their keys. If either has a problem, neither may sign, because the
-// two files may have been swapped.
+// Signers loads both CAs with their private keys. It returns an error if either CA has a problem, because their files may have
+// been swapped.
 func (d Dir) Signers(now time.Time) (map[CA]*KeyPair, error) {
 	check := &checker{dir: d, now: now}
 	check.checkCAs()
@@ -135,9 +135,9 @@ type IssueResult struct {
 	State   string    `json:"state"` // issued, kept, replaced
 }
 
-// Issue makes the certificates of the given nodes. It keeps those that are still
-// correct, and returns their warnings. An incorrect one is an error. With force Issue
-// replaces all of them. It finds these errors before it writes the first file.
+// Issue creates the certificates of the given nodes. It keeps existing certificates that are still correct, and returns any
+// warnings about them. If an existing certificate is incorrect, it returns an error before writing any file. With force it
+// replaces all certificates.
 func (d Dir) Issue(m Issuer, inventory string, to []nodes.Node, force bool) (issued []IssueResult, warnings term.Findings, err error) {
 	cas, err := d.Signers(m.Now)
 	if err != nil {

@@ -9,9 +9,8 @@ import (
 	"unibus.internal/cli/unibusctl/nodes"
 )
 
-// NodeFiles returns the certificates and keys of a node, with names below its etc
-// directory. The keys of the CAs never leave the PKI directory. inventory is the name
-// of the inventory file in hints.
+// NodeFiles returns the certificates and keys to install on a node, named relative to its etc directory. It never includes the
+// CAs' private keys. inventory is the name of the inventory file, for use in error hints.
 func (d Dir) NodeFiles(inventory, node string) ([]nodes.File, error) {
 	var out []nodes.File
 	for _, ca := range CAs() {

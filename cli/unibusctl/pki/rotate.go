@@ -18,7 +18,7 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// The stages of a rotation, in their order.
+// The stages of a key or CA rotation, in order: trust the new one, switch to it, and stop trusting the old one.
 const (
 	StageTrust  = "trust"
 	StageIssue  = "issue"
@@ -46,8 +46,8 @@ func GenerationPath(file, generation string) string {
 	return strings.TrimSuffix(file, ext) + "-" + generation + ext
 }
 
-// PromoteNext makes the next generation of a secret the current one, and keeps the old one. doing describes the operation
-// in error messages.
+// PromoteNext replaces the secret in file with its "next" version (see GenerationPath), and keeps the previous secret as the
+// "old" version. doing describes the operation in error messages.
 func PromoteNext(file, doing string) error {
 	old, err := bus.ReadSecret(file)
 	if err != nil {
@@ -62,8 +62,8 @@ func PromoteNext(file, doing string) error {
 	return nil
 }
 
-// CheckStageOrder returns an error if the stage want cannot follow the stage done. used, missing and unused are the error texts
-// for the three possible mistakes.
+// CheckStageOrder returns an error if rotation stage want cannot follow stage done. The error text is used if the new secret
+// is already in use, missing if there is no new secret, and unused if the new secret is not in use yet.
 func CheckStageOrder(done, want, used, missing, unused string) error {
 	switch {
 	case want == StageTrust && done == StageIssue:
@@ -116,7 +116,7 @@ func (r Rotation) CheckOrder(want string) error {
 		fmt.Sprintf("there is no new %s to issue from", r.Role), fmt.Sprintf("the new %s has signed nothing yet", r.Role))
 }
 
-// TrustAfter returns the trusted CAs and the signing CA at the end of a stage.
+// TrustAfter returns the CAs that are trusted, and the CA that signs, once the given rotation stage is complete.
 func (r Rotation) TrustAfter(stage string) (bundle []*x509.Certificate, signer *x509.Certificate) {
 	switch {
 	case r.next == nil:
@@ -157,7 +157,7 @@ func CheckTrustOverlap(role CA, bundle []*x509.Certificate, signer *x509.Certifi
 	return nil
 }
 
-// Files returns the names of the files that a stage changes on one node.
+// Files returns the names of the files that the given rotation stage changes on the node with state s.
 func (r Rotation) Files(stage string, s *State) []string {
 	switch {
 	case stage == StageTrust && r.stage == "", stage == StageRetire && r.stage == StageIssue:
@@ -231,8 +231,8 @@ func encodeCerts(certs ...*x509.Certificate) []byte {
 	return out.Bytes()
 }
 
-// IssueAll makes new certificates in the PKI directory: those that are missing, and
-// those for which due returns true.
+// IssueAll issues each node certificate that is missing from the PKI directory, and reissues each one for which due returns
+// true.
 func (d Dir) IssueAll(m Issuer, known []nodes.Node, cas map[CA]*KeyPair, due func(nodes.Node, LeafRole, *x509.Certificate) bool) error {
 	for _, n := range known {
 		for _, role := range d.dueLeaves(n, due) {

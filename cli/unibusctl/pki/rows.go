@@ -109,8 +109,8 @@ func FileCertStatuses(path string, now time.Time) []CertStatus {
 	return rows
 }
 
-// PortCertStatus returns the certificate of a live port, with the problems of its dates,
-// names and role.
+// PortCertStatus returns the status of the certificate that a TLS port presented, including any problems with its dates, names
+// and role.
 func PortCertStatus(shown *nodes.Handshake, now time.Time) CertStatus {
 	row := newCertStatus(shown.Address, shown.Cert, now)
 	row.TrustedCAs = subjectNames(shown.AcceptedCAs)
@@ -140,8 +140,7 @@ func subjectNames(raw [][]byte) []string {
 	return out
 }
 
-// Compare adds a problem to the row if the certificate of a live port does not belong
-// to the files in dir.
+// Compare adds a problem to r if cert, which a node's port presented, does not match the files in the PKI directory dir.
 func (r *CertStatus) Compare(dir Dir, cert *x509.Certificate, now time.Time) {
 	role := LeafRole(subjectRole(cert))
 	if !slices.Contains(LeafRoles(), role) {
@@ -163,8 +162,8 @@ func (r *CertStatus) Compare(dir Dir, cert *x509.Certificate, now time.Time) {
 	}
 }
 
-// Summary returns the line for a monitoring system. It names the worst certificate, or
-// else the one that expires first.
+// Summary returns a one-line summary of rows for a monitoring system. It names the certificate with the worst status or, if
+// all are OK, the one that expires first.
 func Summary(rows []CertStatus, s term.Severity) string {
 	var first *CertStatus
 	for i, r := range rows {

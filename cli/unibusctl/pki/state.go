@@ -34,10 +34,9 @@ func CertificateFiles() []string {
 	return []string{caFile(ClientCA), caFile(ClusterCA), leafFile(ServerLeaf), leafFile(APILeaf), leafFile(RouteLeaf)}
 }
 
-// ReadNodeCerts returns the state of a node's disk from the contents of CertificateFiles. If a
-// CA file is missing, the node trusts no CA for that role. If a file is damaged, ReadNodeCerts
-// returns an error, because its callers must know what the node trusts before they change
-// anything.
+// ReadNodeCerts parses the certificates on a node's disk. files holds the contents of the files named by CertificateFiles. A
+// missing CA file means that the node trusts no CA for that role. A damaged file is an error, because callers must know what
+// the node trusts before they change anything.
 func ReadNodeCerts(node string, files map[string][]byte) (*State, error) {
 	s := &State{Node: node, trustedCAs: map[CA][]*x509.Certificate{}, diskCerts: map[LeafRole]*x509.Certificate{}}
 	for name, data := range files {

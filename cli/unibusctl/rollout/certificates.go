@@ -20,8 +20,8 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// certLoadTimeout limits the time until a node serves its new certificates. nats-server has already reloaded by then,
-// and membership polls its files.
+// certLoadTimeout limits the wait for a node to serve its new certificates. nats-server has already reloaded by then, but the
+// membership service only polls its files.
 const certLoadTimeout = 30 * time.Second
 
 // CertificateOptions adds the PKI directory to Options. The trusted CA is read from that directory.
@@ -50,9 +50,9 @@ func newCertDeployer(c *term.Console, o CertificateOptions) (*certDeployer, erro
 	return &certDeployer{g, o.Dir, pki.Issuer{Now: c.Now(), Rand: o.Rand}, hosts}, err
 }
 
-// Renew replaces the certificates that have expired, expire soon, or differ from what would be issued now. With all it
-// replaces every certificate. only limits which nodes get new certificates. Renew then copies the changed files to all
-// nodes, one at a time. Without --yes it only lists them.
+// Renew reissues the certificates that have expired, expire soon, or differ from what would be issued now, or every
+// certificate if all is set. If only is not empty, it names the nodes that get new certificates. Renew then copies the changed
+// files to all nodes, one at a time. Without --yes it only lists the files.
 func Renew(ctx context.Context, c *term.Console, o CertificateOptions, only []string, all bool) error {
 	r, err := newCertDeployer(c, o)
 	if err != nil {
@@ -118,8 +118,8 @@ func (r *certDeployer) applyChange(
 	return r.deployAndReport(ctx, run)
 }
 
-// replaceExpired installs new certificates on all nodes after the old ones have expired. No client trusts these nodes,
-// so the health gate is skipped, and the servers are reloaded over ssh instead of over NATS. That closes no connections
+// replaceExpired installs new certificates on all nodes after the old ones have expired. Since no client trusts these nodes,
+// it skips the usual health checks and reloads the servers over ssh instead of NATS. That kind of reload closes no connections
 // either.
 func (r *certDeployer) replaceExpired(ctx context.Context, states []*pki.State) error {
 	id := nodes.BackupID(r.Now())
@@ -201,8 +201,8 @@ func RotateCA(ctx context.Context, c *term.Console, o CertificateOptions, role p
 	return nil
 }
 
-// readStates reads the state of every node. If one node does not answer, it returns
-// an error, because a change of certificates could then cut that node off.
+// readStates reads the certificates that each node stores and serves. It returns an error if any node does not respond,
+// because changing certificates could then cut that node off.
 func (r *certDeployer) readStates(ctx context.Context) ([]*pki.State, error) {
 	return nodes.MapConcurrently(r.hosts, func(h *nodes.Host) (*pki.State, error) {
 		changes, err := r.diffFiles(ctx, h)
@@ -248,7 +248,7 @@ func readDiskCerts(ctx context.Context, h *nodes.Host) (*pki.State, error) {
 	return pki.ReadNodeCerts(h.Name, files)
 }
 
-// nodeCertResult is a node in the JSON of renew and rotate-ca.
+// nodeCertResult describes one node in the JSON output of `pki renew` and `pki rotate-ca`.
 type nodeCertResult struct {
 	Node        string   `json:"node"`
 	Files       []string `json:"files"`   // files that were replaced, or would be
@@ -259,8 +259,8 @@ type nodeCertResult struct {
 	Done        bool     `json:"done"`    // the node uses the files of the PKI directory
 }
 
-// planNodes lists the files that a run would replace on each node: those that it
-// would make anew, and those that already differ from the PKI directory.
+// planNodes lists, for each node, the files that would be replaced: those that would be reissued, and those that already
+// differ from the PKI directory.
 func (r *certDeployer) planNodes(states []*pki.State, renewed func(i int, s *pki.State) []string) []nodeCertResult {
 	var out []nodeCertResult
 	for i, s := range states {

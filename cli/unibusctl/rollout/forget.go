@@ -13,8 +13,7 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// forgetTimeout is long enough for the servers to elect a new leader, in case the dead
-// node was their leader.
+// forgetTimeout limits the removal of a dead node. It allows for a leader election, in case the dead node was the leader.
 const forgetTimeout = 20 * time.Second
 
 // RemoveNode removes a dead node from the JetStream cluster, after asking for confirmation. It refuses a node that is

@@ -14,8 +14,8 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// gateTimeout is long enough for a restarted node: its server has to catch up, the
-// streams elect leaders, and the services renew their leases.
+// gateTimeout is the default limit on waiting for the cluster to be healthy after a node restarts. It allows the server to
+// catch up, the streams to elect leaders, and the services to renew their leases.
 const gateTimeout = 120 * time.Second
 
 // healthGate decides whether the cluster is healthy enough to take the next node down.
@@ -28,8 +28,8 @@ type healthGate struct {
 	isRepair bool // if set, damage on other nodes does not fail the health check
 }
 
-// checkOnce checks the cluster once. why is empty if it is healthy. The node except may be down,
-// because it is the next to be changed.
+// checkOnce checks the cluster's health once. why describes the problem, and is empty if the cluster is healthy. The node
+// named by except may be down, because it is the next to be changed.
 func (g *healthGate) checkOnce(ctx context.Context, except string) (why string, err error) {
 	health, err := g.endpoints.Health(ctx)
 	if err != nil {
@@ -68,7 +68,7 @@ func (g *healthGate) checkOnce(ctx context.Context, except string) (why string, 
 	return describeIncompleteStore(g.inventory, stores, except), nil
 }
 
-// storeFaults asks the servers for the faults of their stores.
+// storeFaults asks each server for the problems of its JetStream store, and returns them by node name.
 func (g *healthGate) storeFaults(ctx context.Context) (map[string][]sys.StoreFault, error) {
 	nc, err := g.endpoints.DialSys(ctx)
 	if err != nil {
@@ -94,8 +94,9 @@ func describeIncompleteStore(inv *nodes.Inventory, stores map[string][]sys.Store
 	return ""
 }
 
-// waitUntilHealthy returns once checkOnce and doctor both find nothing wrong. Doctor may fail at first, because a
-// killed service keeps its lease for some seconds, and changes wait for that lease.
+// waitUntilHealthy waits until the cluster passes both checkOnce and the checks of `unibusctl doctor`, ignoring the node named
+// by except. The latter may fail at first, because a killed service keeps its lease for a few seconds and changes wait for
+// that lease.
 func (g *healthGate) waitUntilHealthy(ctx context.Context, except string) error {
 	ctx, cancel := context.WithTimeout(ctx, cmp.Or(g.GateTimeout, gateTimeout))
 	defer cancel()
@@ -123,7 +124,8 @@ func (g *healthGate) waitUntilHealthy(ctx context.Context, except string) error 
 	}
 }
 
-// runDoctor returns an error if doctor finds a failure that is not caused by the node except.
+// runDoctor runs the checks of `unibusctl doctor`, and returns an error for any failure that is not caused by the node named
+// by except.
 func (g *healthGate) runDoctor(ctx context.Context, except string) error {
 	o := doctor.Options{Reach: g.endpoints, Inventory: g.inventory, Live: g.Live, Now: g.Now}
 	ctx, cancel := o.WithTimeout(ctx)

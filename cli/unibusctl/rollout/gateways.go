@@ -13,8 +13,8 @@ import (
 
 const gatewayCheckTimeout = 8 * time.Second
 
-// CheckGateways returns an error if the gateway of one of the nodes could not work. From level 8 on such a node would
-// store no messages. nc is a connection to account CTRL.
+// CheckGateways returns an error unless the JetStream gateway of each named node is able to work. From storage level 8 on, a
+// node without a working gateway stores no messages. nc is a connection to the NATS account CTRL.
 func CheckGateways(ctx context.Context, nc *nats.Conn, names []string) error {
 	ctx, cancel := context.WithTimeout(ctx, gatewayCheckTimeout)
 	defer cancel()

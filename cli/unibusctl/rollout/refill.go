@@ -16,11 +16,10 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// refillTimeout limits the time in which the other nodes restore the data of an
-// emptied one.
+// refillTimeout limits the wait for a node whose store was wiped to copy all data from the other nodes.
 const refillTimeout = time.Hour
 
-// refillResult is the JSON of a refill.
+// refillResult is the JSON output of Refill and RefillStream, which rebuild a node's replicas from the other nodes.
 type refillResult struct {
 	Node        string               `json:"node"`
 	Stream      string               `json:"stream,omitempty"` // set if only one stream was refilled
@@ -30,18 +29,16 @@ type refillResult struct {
 	ElapsedMS   int64                `json:"elapsed_ms"`
 }
 
-// Refill deletes the JetStream store of one node, so that the other nodes
-// replicate everything to it again. busSeed is the parameter of
-// nodes.Reach.CompareReplicas.
+// Refill deletes one node's JetStream store, so that the other nodes replicate everything to it again. It prints one result,
+// and done reports whether the store was rebuilt. busSeed is passed to nodes.Reach.CompareReplicas.
 //
-// A new replica copies the stream's leader, and with it any loss that the leader
-// has. So Refill first checks that the other nodes serve and hold the same
-// messages in every stream. When the server of the node stops, another node
-// becomes leader of its streams.
+// A new replica copies the stream's leader, including any data loss there. Refill therefore first checks that the other nodes
+// are ready and hold the same messages in every stream. When the node's server stops, another node becomes the leader of its
+// streams.
 //
-// Repeating the command resumes after an interruption: Refill waits while the node is still catching up, and the server
-// never starts with a half-deleted store. Refill leaves a node unchanged if it is not running, if it merely timed out,
-// or, unless anyway is set, if it has all data. It prints one result. done reports whether the store was rebuilt.
+// Refill leaves the node unchanged if it is not running or has merely timed out. It also does so if the node has all data,
+// unless anyway is set. Repeating the command resumes after an interruption: Refill waits while the node is still catching up,
+// and the server never starts with a half-deleted store.
 func Refill(ctx context.Context, c *term.Console, node, busSeed string, anyway bool, o Options) (done bool, err error) {
 	o.GateTimeout = cmp.Or(o.GateTimeout, refillTimeout)
 	g, err := newHealthGate(c, o)
@@ -109,7 +106,7 @@ func (g *healthGate) host(node string) (*nodes.Host, error) {
 	return hosts[slices.IndexFunc(hosts, func(h *nodes.Host) bool { return h.Name == node })], nil
 }
 
-// requireOthersReady returns an error unless all other nodes serve.
+// requireOthersReady returns an error unless every node other than the named one is ready.
 func (g *healthGate) requireOthersReady(ctx context.Context, node string) error {
 	health, err := g.endpoints.Health(ctx)
 	if err != nil {
@@ -124,8 +121,8 @@ func (g *healthGate) requireOthersReady(ctx context.Context, node string) error 
 	return nil
 }
 
-// findDamage says how a node differs from the others. It returns an error unless the
-// others serve and hold the same data.
+// findDamage compares a node's replicas with those of the other nodes, and returns what the node lacks. It returns an error
+// unless the other nodes are ready and hold identical data.
 func (g *healthGate) findDamage(ctx context.Context, node, busSeed string) (refillResult, error) {
 	if err := g.requireOthersReady(ctx, node); err != nil {
 		return refillResult{}, err
@@ -146,8 +143,8 @@ func (g *healthGate) findDamage(ctx context.Context, node, busSeed string) (refi
 }
 
 const (
-	// missingStreamChecks is how many times a server must report a stream as missing, because it could still be
-	// starting.
+	// missingStreamChecks is how many times a server must report a stream as missing before that is believed, since the server
+	// could still be starting.
 	missingStreamChecks        = 3
 	missingStreamCheckInterval = 2 * time.Second
 )
@@ -178,9 +175,8 @@ func (g *healthGate) confirmStreamsMissing(ctx context.Context, node string, str
 	}
 }
 
-// checkReplicasLost returns an error unless the answers of the servers prove that a node has lost its
-// replicas of these streams: two others hold them, and its own server lacks them or cannot run
-// them.
+// checkReplicasLost returns an error unless the servers' reports prove that node has lost its replica of each of the streams.
+// That requires that two other nodes hold the stream, and that the node's own server lacks it or cannot run it.
 func checkReplicasLost(
 	node string, streams []string, held map[string]map[string]sys.ReplicaState, faults map[string][]sys.StoreFault,
 ) error {
@@ -236,8 +232,9 @@ func (g *healthGate) waitForCatchUp(ctx context.Context, node string) error {
 	}
 }
 
-// catchUpStatus describes what a node's server has yet to replicate, or "", and reports whether it is copying messages
-// now. It returns an error if the server does not respond, because a stopped server may have all data.
+// catchUpStatus reports a node's replication progress. lacks describes what its server has yet to replicate, or is "" if
+// nothing. copies reports whether it is copying messages now. It returns an error if the server does not respond, because a
+// stopped server may have all data.
 func catchUpStatus(node string, stores map[string][]sys.StoreFault) (lacks string, copies bool, err error) {
 	faults, answered := stores[node]
 	if !answered {

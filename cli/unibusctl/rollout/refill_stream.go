@@ -15,15 +15,15 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// metaGroup is the Raft group with the servers' list of streams. It has no messages to compare.
+// metaGroup is the name of JetStream's meta Raft group, which holds the list of streams. It has no messages to compare.
 const metaGroup = "_meta_"
 
-// RefillStream repairs one replica of a node. It compares all three replicas, message by message, and goes on only if
-// the two others are equal. If the node's replica differs, or the server still uses files that were found damaged, it
-// restarts the node, which sets them aside and copies the stream again. When all three are equal, it ends the node's
-// warning and deletes the files that were set aside.
+// RefillStream repairs one node's replica of the named stream. It compares all three replicas message by message, and
+// continues only if the other two are identical. If the node's replica differs, or its server still uses files that were found
+// damaged, it restarts the node, which moves the files aside and copies the stream again. Once all three replicas match, it
+// clears the node's damage warning and deletes the moved files.
 //
-// After an interruption the same command continues. busSeed is the parameter of nodes.Reach.CompareReplicas.
+// Repeating the command resumes after an interruption. busSeed is passed to nodes.Reach.CompareReplicas.
 func RefillStream(ctx context.Context, c *term.Console, node, name, busSeed string, o Options) error {
 	o.GateTimeout = cmp.Or(o.GateTimeout, refillTimeout)
 	g, err := newHealthGate(c, o)
@@ -86,8 +86,8 @@ func (g *healthGate) clearDeleted(ctx context.Context, h *nodes.Host, v refillRe
 	return g.PrintResult(v, "there is no stream %s, and %s keeps nothing of it", v.Stream, h.Name)
 }
 
-// verifyReplaced waits until a restarted node serves and has the same messages as the others, and
-// then clears its damage warning.
+// verifyReplaced waits until the restarted node h is ready and its replica of the named stream matches the others. It then
+// clears the node's damage warning.
 func (g *healthGate) verifyReplaced(ctx context.Context, h *nodes.Host, name, busSeed string) error {
 	for g.endpoints.AllReady(ctx) != nil {
 		if stream.Pause(ctx, 500*time.Millisecond) != nil {
@@ -110,8 +110,8 @@ func (g *healthGate) verifyReplaced(ctx context.Context, h *nodes.Host, name, bu
 	return err
 }
 
-// findStreamDamage says how one replica of a node differs from the others. It returns an error unless the other nodes
-// serve and hold the same messages in that stream.
+// findStreamDamage compares a node's replica of the named stream with the other replicas, and returns the differences. It
+// returns an error unless the other nodes are ready and their replicas are identical.
 func (g *healthGate) findStreamDamage(ctx context.Context, node, name, busSeed string) (refillResult, error) {
 	v := refillResult{Node: node, Stream: name, Differences: []replica.Difference{}, Missing: []string{}}
 	if err := g.requireOthersReady(ctx, node); err != nil {

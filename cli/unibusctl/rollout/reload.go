@@ -173,11 +173,9 @@ func reloadServer(ctx context.Context, reach nodes.Reach, node string, clock fun
 	}
 }
 
-// checkHarmfulReload returns an error after two harmful changes that nats-server applies
-// without a warning: another cluster name and a smaller message limit. A server
-// does not say what is in its files before it loads them, so only the first
-// reloaded node shows the change; config check --against finds it earlier. If
-// another server already has the smaller limit, the change is intended.
+// checkHarmfulReload returns an error if a reload has changed the node's cluster name or lowered its message size limit.
+// nats-server applies both harmful changes without a warning. A lower limit is accepted as intended if another server already
+// has it. These changes become visible only after the first node has reloaded; `config check --against` finds them earlier.
 func checkHarmfulReload(before []sys.Server, node string, varz sys.Varz) error {
 	least := 0
 	for i, s := range before {

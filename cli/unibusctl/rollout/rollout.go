@@ -54,10 +54,10 @@ func WaitHealthy(ctx context.Context, c *term.Console, o Options) (nodes int, er
 	return len(g.inventory.Nodes), g.waitUntilHealthy(ctx, "")
 }
 
-// Run changes the nodes that need it, one at a time, and waits for a healthy cluster before and
-// after each. The verb is restart (all services), upgrade (services whose files have changed since
-// their start) or reload (nats-server loads changed files). It stops at the first failure. Without
-// --yes it only shows which nodes need it. It prints one document.
+// Run performs a rolling change: it applies verb to each node that needs it, one at a time, and waits for a healthy cluster
+// before and after each. verb is "restart" (all services), "upgrade" (restart the services whose files have changed since they
+// started) or "reload" (nats-server loads changed files). Run stops at the first failure. Without --yes it only shows which
+// nodes need the change. It prints a single result.
 func Run(ctx context.Context, c *term.Console, verb string, o Options) error {
 	g, err := newHealthGate(c, o)
 	if err != nil {
@@ -108,8 +108,8 @@ func Run(ctx context.Context, c *term.Console, verb string, o Options) error {
 	})
 }
 
-// rollSequentially calls do for each node that has a unit due, in order. It stops at the
-// first failure, because the next node would be the second one that is down.
+// rollSequentially calls do, in order, for each node in rolled that has systemd units to restart or reload. It stops at the
+// first failure, because continuing would take a second node down.
 func rollSequentially(rolled []nodeRolloutResult, do func(i int) error) error {
 	for i := range rolled {
 		if len(rolled[i].Units) == 0 {
@@ -137,8 +137,8 @@ func withResumeHint(err error, node, verb string, o Options) error {
 		WithHint("%s; then: unibusctl cluster rollout %s %s", bus.ShellLiteral(first), verb, options)
 }
 
-// pendingUnits lists the units of a node to which verb applies. systemd restarts them in
-// the right order.
+// pendingUnits returns the systemd units on node h that verb ("restart", "upgrade" or "reload") must act on. systemd restarts
+// them in the right order.
 func (g *healthGate) pendingUnits(ctx context.Context, h *nodes.Host, verb string) ([]string, error) {
 	current := false // the server runs the configuration on its disk
 	if verb != "restart" {

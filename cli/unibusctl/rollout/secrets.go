@@ -12,11 +12,9 @@ import (
 	"unibus.internal/cli/unibusctl/pki"
 )
 
-// CheckDeployed checks that every node runs with the keys and the configuration of
-// want: its files are the same, its server reports their digest, and its services
-// were started after the files were written. The last check needs ssh. If a node
-// differs, CheckDeployed returns bus.Conflict. It sets Name, Etc and State of want for
-// each node.
+// CheckDeployed returns a bus.Conflict error unless every node runs with the keys and configuration that want describes. A
+// node's files must match, its server must report their digest, and its services must have started after the files were
+// written. The last check needs ssh. want's Name, Etc and State are filled in for each node.
 func CheckDeployed(ctx context.Context, reach nodes.Reach, access nodes.Access, want nodeconf.Node) error {
 	hosts, err := want.Inventory.Hosts(access)
 	if err != nil {

@@ -11,7 +11,7 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// portTimeout limits the time for one port.
+// portTimeout is the default limit on reading the certificate of one port.
 const portTimeout = 5 * time.Second
 
 // DiskCertificates lists the certificates on the disks of the nodes. If dir is
@@ -33,9 +33,8 @@ func DiskCertificates(ctx context.Context, inv *nodes.Inventory, hosts []*nodes.
 	return slices.Concat(lists...)
 }
 
-// PortCertificates reads the certificates of all ports at once. within is the
-// limit for each port; 0 means 5 s. If dir is not empty, it compares them with
-// the PKI directory. A port that does not answer gets a row with the error.
+// PortCertificates reads the certificates of all ports concurrently. timeout limits each port; 0 means 5 s. If dir is not
+// empty, the certificates are compared with that PKI directory. A port that does not respond gets a row with the error.
 func PortCertificates(ctx context.Context, ports []nodes.Port, dir pki.Dir, timeout time.Duration, now time.Time) []pki.CertStatus {
 	rows, _ := nodes.MapConcurrently(ports, func(port nodes.Port) (pki.CertStatus, error) {
 		ctx, cancel := context.WithTimeout(ctx, cmp.Or(timeout, portTimeout))

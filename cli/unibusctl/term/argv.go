@@ -18,12 +18,11 @@ type commandLine struct {
 	syntax        Syntax
 }
 
-// parseLine parses argv with the command tree.
+// parseLine parses argv against the command tree under root.
 //
-// It accepts a command's flags anywhere after it, and global flags anywhere. It refuses a
-// word that starts with a dash and is no flag. "--" ends the flags. Every other word behind
-// a command without subcommands is an argument, also if it is the name of a command or a
-// flag. On error the returned line still names the command.
+// A command's flags may appear anywhere after it, and global flags anywhere. A word that starts with a dash but is not a known
+// flag is an error, unless it follows "--". After a command without subcommands, every other word is an argument, even if it
+// is the name of a command or flag. On error the returned line still names the command.
 func parseLine(root *cli.Command, argv []string) (*commandLine, error) {
 	return Syntax{}.parse(root, argv)
 }
@@ -77,7 +76,7 @@ func isFlag(word string) bool { return len(word) > 1 && word[0] == '-' }
 
 func (l *commandLine) selectedCommand() *cli.Command { return l.path[len(l.path)-1] }
 
-// name returns the command as a person types it.
+// name returns the full name of the selected command, such as "unibusctl room create".
 func (l *commandLine) name() string {
 	names := make([]string, len(l.path))
 	for i, c := range l.path {
@@ -131,8 +130,8 @@ func (l *commandLine) pasteErrorHint(words ...string) string {
 	return ""
 }
 
-// suggestedVerbs maps the verbs of other tools to commands that do something similar, and are only
-// suggested. See also synonyms.
+// suggestedVerbs maps verbs from other tools to similar unibusctl commands. Unlike synonyms, these commands are only suggested
+// in an error, never run.
 var suggestedVerbs = map[string][]string{
 	"all": {"list"}, "status": {"show", "list"}, "show": {"list"}, "info": {"list"}, "describe": {"list"}, "make": {"create", "add"},
 	"delete": {"revoke", "archive", "withdraw"}, "del": {"revoke", "archive", "withdraw"}, "remove": {"revoke", "archive", "withdraw"},

@@ -73,7 +73,7 @@ func flagAwaitingValue(s Syntax, root *cli.Command, done []string) cli.Flag {
 	return nil
 }
 
-// placeholderPattern finds the name of a flag's value in its usage: `USER`, `reader|writer`.
+// placeholderPattern matches the backquoted name of a flag's value in its usage text, such as `USER` or `reader|writer`.
 var placeholderPattern = regexp.MustCompile("`([^`]*)`")
 
 // nextPlaceholder returns the placeholder, such as USER, of the next word: the value of flag, or else the next argument.

@@ -102,7 +102,7 @@ func (c *Console) PrintVersion() error {
 	return c.PrintResult(map[string]string{"version": v}, "%s %s", Program, v)
 }
 
-// runCommand parses the flag values, calls before, and runs the selected command.
+// runCommand parses the flag values, calls the before hook, and runs the selected command.
 func runCommand(ctx context.Context, c *Console, line *commandLine, before cli.BeforeFunc) error {
 	values, err := parseFlagValues(ctx, line)
 	for i := 0; err == nil && i < len(values); i++ {

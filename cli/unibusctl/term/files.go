@@ -9,15 +9,15 @@ import (
 	"unibus.internal/bus"
 )
 
-// WriteFile writes a whole file or nothing: neither a reader nor a crash sees half of
-// it, except if the file is itself a mount. Without force it never replaces an existing
-// file, even if two processes write at once, because a lost key cannot be restored.
+// WriteFile writes data to path atomically, so that neither a reader nor a crash sees a partial file. The exception is a file
+// that is itself a mount point. Without force it never replaces an existing file, even if two processes write at once, because
+// a lost key cannot be restored.
 func WriteFile(path string, data []byte, mode fs.FileMode, force bool) error {
 	return writeFileAtomic(path, data, mode, force, func(*PendingFile) {})
 }
 
-// WriteFile writes a new file of a command, as [WriteFile] does. If path is -, the data
-// goes to stdout, and the reports of the command to stderr.
+// WriteFile writes a command's output file, as the function [WriteFile] does. If path is "-", the data goes to stdout and the
+// command's other output goes to stderr.
 func (c *Console) WriteFile(path string, data []byte, mode fs.FileMode, force bool) error {
 	if path != "-" {
 		return WriteFile(path, data, mode, force)
@@ -29,8 +29,8 @@ func (c *Console) WriteFile(path string, data []byte, mode fs.FileMode, force bo
 	return err
 }
 
-// ReplaceSecret replaces a file that another program reads, as WriteFile does with force.
-// An existing file keeps its owner and mode, if this process may give it that owner.
+// ReplaceSecret atomically creates or replaces a secret file that another program reads. An existing file keeps its owner and
+// mode, if this process is allowed to set that owner.
 func ReplaceSecret(path string, data []byte) error {
 	return writeFileAtomic(path, data, 0o600, true, func(f *PendingFile) {
 		if old, err := os.Stat(path); err == nil {

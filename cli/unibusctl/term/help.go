@@ -20,8 +20,8 @@ func (c *Console) helpWidth() int {
 	return min(cmp.Or(width, pipeWidth), maxHelpWidth)
 }
 
-// printHelp writes help to stdout if the user has asked for it. After a mistake
-// unibusctl prints one line and a hint instead.
+// printHelp writes the selected command's help to stdout. It is only for explicit requests; after a usage error, unibusctl
+// prints one line and a hint instead.
 func printHelp(c *Console, l *commandLine) error {
 	h := &helpWriter{width: c.helpWidth()}
 	writeHelp(h, l)
@@ -64,7 +64,7 @@ func writeHelp(h *helpWriter, l *commandLine) {
 	}
 }
 
-// writeCommands lists the subcommands by task. Those in no group come last.
+// writeCommands writes the help's list of subcommands, grouped as in Syntax.Groups. Ungrouped commands come last.
 func writeCommands(h *helpWriter, l *commandLine) {
 	groups := slices.Clone(l.syntax.Groups[l.syntaxKey()])
 	rest := slices.DeleteFunc(commandNames(l.selectedCommand()), func(name string) bool {

@@ -41,8 +41,8 @@ type roffWriter struct {
 	err error
 }
 
-// roffEscaper escapes text for roff. A backslash would begin an escape, and a minus would
-// become a hyphen, which nobody can paste into a shell.
+// roffEscaper escapes text for roff. Unescaped, a backslash would start an escape sequence, and "-" would become a typographic
+// hyphen that does not work when pasted into a shell.
 var roffEscaper = strings.NewReplacer(`\`, `\e`, "-", `\-`)
 
 func (r *roffWriter) writeLine(format string, args ...any) {
@@ -114,8 +114,8 @@ func (r *roffWriter) writeFlags(flags []cli.Flag) {
 	}
 }
 
-// writeAliases lists the other names of commands. A deprecated one has its own section, with its flags,
-// because scripts still use it.
+// writeAliases writes the manual's sections on command aliases and deprecated commands. Each deprecated command is documented
+// with its flags, because scripts still use it.
 func (r *roffWriter) writeAliases(root *cli.Command, syntax Syntax) {
 	r.writeSection("ALIASES")
 	for _, name := range slices.Sorted(maps.Keys(syntax.Aliases)) {

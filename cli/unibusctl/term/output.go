@@ -19,8 +19,8 @@ import (
 	"unibus.internal/bus"
 )
 
-// Print prints data on stdout: v as JSON with --json, and otherwise the table that
-// fill fills. v must marshal to an object with snake_case names and times in UTC.
+// Print prints a command's result on stdout. With --json it prints v, and otherwise a table that it populates by calling fill.
+// v must marshal to an object with snake_case names and times in UTC.
 func (c *Console) Print(v any, fill func(t table.Writer)) error {
 	if c.JSON {
 		return c.printJSON(v, "  ")
@@ -38,7 +38,8 @@ func (c *Console) PrintResult(v any, format string, args ...any) error {
 	return c.Printf(format, args...)
 }
 
-// ReportCheck returns the *CheckResult of a check command. With --json it prints v instead of the status line.
+// ReportCheck finishes a monitoring command by returning a *CheckResult with the given exit code and status line. With --json
+// it prints v, which replaces the status line.
 func (c *Console) ReportCheck(v any, code int, line string) error {
 	if c.JSON {
 		if err := c.Print(v, nil); err != nil {
@@ -116,8 +117,7 @@ func (c *Console) Infof(format string, args ...any) {
 	}
 }
 
-// Warn prints an error that does not end the command, and the command to run next.
-// With --quiet it prints nothing.
+// Warn prints a non-fatal error on stderr, followed by its hint if it has one. With --quiet it prints nothing.
 func (c *Console) Warn(err error) {
 	c.Infof("WARNING: %v", err)
 	if next := c.errorHint(err); next != "" {
@@ -213,7 +213,7 @@ func (c *Console) ReportError(err error) int {
 	return code
 }
 
-// errorHint returns the hint of an error.
+// errorHint returns the suggested next step that err carries, or "" if there is none.
 func (c *Console) errorHint(err error) string {
 	var usage *UsageError
 	if errors.As(err, &usage) {
@@ -226,7 +226,7 @@ func (c *Console) errorHint(err error) string {
 	return ""
 }
 
-// PrintPlan prints what a command would have changed without --dry-run.
+// PrintPlan prints the change that a command would have made if --dry-run had not been given.
 func (c *Console) PrintPlan(what string, details ...string) error {
 	if c.JSON {
 		if details == nil {

@@ -8,7 +8,7 @@ import (
 	"unicode"
 )
 
-// errorLinePattern finds the line in an error of the YAML parser or of text/template.
+// errorLinePattern captures the line number in an error from the YAML parser or text/template.
 var errorLinePattern = regexp.MustCompile(`(?:line |template: \w+:)(\d+):`)
 
 // ExplainSyntax adds the likely cause to a parser's error if the text contains characters that
@@ -41,7 +41,8 @@ func isFence(line string) bool {
 	return strings.HasPrefix(line, "```") || strings.HasPrefix(line, "~~~")
 }
 
-// describePasteError describes the first suspicious thing in a line and its remedy, or returns "".
+// describePasteError describes the first likely copy-and-paste artifact in line, such as a Markdown code fence or a lookalike
+// character, and how to fix it. It returns "" if there is none.
 func describePasteError(line string) string {
 	if isFence(line) {
 		return "a Markdown code fence: delete this line and the other one of the pair"

@@ -29,8 +29,8 @@ func NewPendingFile(path string, mode fs.FileMode) (*PendingFile, error) {
 	return p, nil
 }
 
-// isSpecialFile reports whether a path is a device, a pipe or a link such as /dev/stdout. A rename does not
-// write into these: it removes them, and root can do that to /dev/null.
+// isSpecialFile reports whether path is a device, a pipe or a link such as /dev/stdout. Renaming a file onto such a path would
+// replace it rather than write to it, and root could destroy /dev/null that way.
 func isSpecialFile(path string) bool {
 	if target, err := os.Readlink(path); err == nil && (strings.HasPrefix(target, "/proc/") || strings.HasPrefix(target, "/dev/fd/")) {
 		return true

@@ -22,8 +22,7 @@ type Progress struct {
 	lastDrawnAt time.Time
 }
 
-// Progress starts the line for one transfer. Several transfers can run at the same
-// time.
+// Progress returns a new progress line for the named transfer. Several transfers can run at the same time.
 func (c *Console) Progress(name string) *Progress {
 	p := &Progress{name: OneLine(name), now: c.Now}
 	width, tty := c.Err.size()

@@ -13,9 +13,9 @@ import (
 	"unibus.internal/bus"
 )
 
-// Screen is stdout or stderr. It has no Write method, so a command can print only
-// through the [Console]. Names, messages and errors come from members and from nodes,
-// and must not control the terminal of an operator.
+// Screen is an output stream, stdout or stderr, that sanitizes what is printed. It has no Write method, so a command can print
+// only through the [Console]. Names, messages and errors come from other users and from nodes, and must not be able to control
+// the operator's terminal.
 type Screen struct {
 	w           io.Writer
 	width       int             // fixed width from NewTerminalScreen; 0 means query the terminal
@@ -72,10 +72,8 @@ func isTerminal(stream any) bool {
 	return ok && term.IsTerminal(int(f.Fd()))
 }
 
-// Printable returns text as a terminal may show it: see [bus.Characters]. Each character
-// that could control the terminal or hide text becomes a replacement character. All line
-// ends become line feeds, and the byte order mark of a file that Windows has saved is
-// left out.
+// Printable returns s sanitized for display in a terminal; see [bus.Characters]. It replaces each character that could control
+// the terminal or hide text with U+FFFD. It also converts all line endings to LF and drops a leading byte order mark.
 func Printable(s string) string {
 	if !strings.ContainsFunc(s, needsSanitizing) {
 		return s

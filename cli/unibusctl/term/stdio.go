@@ -114,14 +114,14 @@ func (c *Console) SpoolStdin() (*os.File, error) {
 	return f, nil
 }
 
-// Flags with TakesFile name an input file, for which "-" means stdin. These flags are the exceptions.
+// Exceptions to the rule that a flag with TakesFile names an input file, for which "-" means stdin.
 var (
 	outputFileFlags     = []string{"out", "dir", "nats-server"} // each command handles "-" itself, where it can
 	persistentFileFlags = []string{"save", "state", "trust"}    // files that the command reads again
 )
 
-// isDirectoryFlag reports whether a flag names a directory that a command may write to. Such a flag
-// refuses a -, which would become a directory of that name.
+// isDirectoryFlag reports whether f names a directory that a command may write to. Such flags reject the value "-", which
+// would otherwise create a directory of that name.
 func isDirectoryFlag(f *cli.StringFlag) bool {
 	return slices.Contains([]string{"dir", "secrets", "pki"}, f.Name) || f.Name == "out" && !f.TakesFile
 }

@@ -8,30 +8,30 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// Syntax extends the command tree with other spellings, and groups it for the help. Commands are
+// Syntax adds aliases and other alternative spellings to the command tree, and groups the commands for the help. Commands are
 // written without the program's name, as in "room approve"; "" is the root.
 type Syntax struct {
 	// Aliases maps an alias to the command line that it runs.
 	Aliases map[string]string
-	// Deprecated maps the former name of a command to today's. It still runs, and only the
-	// manual page lists it.
+	// Deprecated maps a command's former name to its current one. The former name still works, but only the manual page lists
+	// it.
 	Deprecated map[string]string
-	// PositionalFlags names the flags of a command whose values may also follow its arguments.
+	// PositionalFlags maps a command to those of its flags whose values may also be given as extra positional arguments.
 	PositionalFlags map[string][]string
-	// Hints explains commands and flags that people guess but that do not exist. A key is a
-	// command, a command and a flag, or a flag alone.
+	// Hints maps commands and flags that do not exist, but that users often try, to the error to show. A key is a command, a
+	// command and a flag, or a flag alone.
 	Hints map[string]UsageError
-	// Groups orders the subcommands of a command by task.
+	// Groups maps a command to the sections in which the help lists its subcommands.
 	Groups map[string][]Group
 }
 
-// Group is one section in a list of commands. It may also name aliases.
+// Group is a titled section in the help's list of commands. Commands may include aliases.
 type Group struct {
 	Title    string
 	Commands []string
 }
 
-// synonyms maps the verbs of other tools to commands that do the same. The first that exists runs.
+// synonyms maps verbs from other tools to equivalent unibusctl subcommands. The first listed subcommand that exists is run.
 var synonyms = map[string][]string{
 	"ls": {"list", "status"}, "list": {"status"},
 	"info": {"show", "status"}, "describe": {"show", "status"}, "view": {"show"}, "show": {"status"}, "health": {"status"},
@@ -88,7 +88,8 @@ func (l *commandLine) expandAlias(word string, rest []string) (argv []string, ok
 	return append([]string{noun.Name, verb}, rest[1:]...), verb != ""
 }
 
-// findNoun returns the command with subcommands that a word names, also in the plural.
+// findNoun returns the top-level command group, such as "room", that word names in the singular or plural. It returns nil if
+// there is none.
 func findNoun(root *cli.Command, word string) *cli.Command {
 	noun := cmp.Or(root.Command(word), root.Command(strings.TrimSuffix(word, "s")))
 	if noun == nil || len(noun.Subcommands) == 0 {
@@ -97,8 +98,8 @@ func findNoun(root *cli.Command, word string) *cli.Command {
 	return noun
 }
 
-// resolveVerb returns the subcommand for the verb of another tool, or "". As in kubectl, get
-// shows one thing if a name follows, and otherwise lists all.
+// resolveVerb returns the subcommand of noun that corresponds to a verb from another tool, or "". As in kubectl, "get" shows
+// one object if a name follows, and otherwise lists all.
 func resolveVerb(noun *cli.Command, verb string, rest []string) string {
 	candidates := synonyms[verb]
 	switch {
@@ -117,7 +118,8 @@ func resolveVerb(noun *cli.Command, verb string, rest []string) string {
 	return ""
 }
 
-// movePositionalFlags turns surplus arguments into the values of the flags that Syntax.Operands names.
+// movePositionalFlags turns extra positional arguments into values of the flags that Syntax.PositionalFlags lists for the
+// command.
 func (l *commandLine) movePositionalFlags() {
 	own := len(strings.Fields(l.selectedCommand().ArgsUsage))
 	for _, name := range l.syntax.PositionalFlags[l.syntaxKey()] {
@@ -130,7 +132,7 @@ func (l *commandLine) movePositionalFlags() {
 	}
 }
 
-// unknownCommand explains a word that is no subcommand.
+// unknownCommand returns the usage error for a word that is not a subcommand, with a suggestion if there is one.
 func (l *commandLine) unknownCommand(word string) error {
 	problem, names := "unknown command "+Quote(word), commandNames(l.selectedCommand())
 	if hint, ok := l.syntax.Hints[l.syntaxKey(word)]; ok {
@@ -157,7 +159,7 @@ func (l *commandLine) unknownCommand(word string) error {
 	return &UsageError{Problem: problem + cmp.Or(l.pasteErrorHint(word), suggestTypo(word, names))}
 }
 
-// findNestedCommands returns the commands with this verb one level down: "room ack" for ack.
+// findNestedCommands returns the commands one level further down that match verb. For example, it finds "room ack" for "ack".
 func (l *commandLine) findNestedCommands(verb string) (found []string) {
 	for _, verbs := range [][]string{{verb}, synonyms[verb], suggestedVerbs[verb]} {
 		for _, noun := range l.selectedCommand().Subcommands {
@@ -172,7 +174,7 @@ func (l *commandLine) findNestedCommands(verb string) (found []string) {
 	return found[:min(len(found), 3)]
 }
 
-// unknownFlag explains a flag that the command does not have.
+// unknownFlag returns the usage error for a flag that the command does not have, with a suggestion if there is one.
 func (l *commandLine) unknownFlag(flagText string) error {
 	problem := "unknown flag " + Quote(flagText)
 	for _, key := range []string{l.syntaxKey(flagText), flagText} {

@@ -8,8 +8,7 @@ import (
 	"github.com/jedib0t/go-pretty/v6/text"
 )
 
-// Table keeps each row on one line, because a second line in a cell would look like the
-// next row.
+// Table is a table.Writer that keeps each row on one line, because a second line in a cell would look like the next row.
 type Table struct {
 	table.Writer
 	header table.Row
@@ -40,8 +39,8 @@ func (t *Table) AppendRows(all []table.Row, config ...table.RowConfig) {
 	}
 }
 
-// RenderTable returns a table as text. It has plain columns, which leave the most space for values,
-// and borders only with --color always in a window that is wide enough.
+// RenderTable returns t as text. It normally uses plain columns, which leave the most space for values. It draws borders only
+// with --color always, and only if they fit the terminal.
 func (c *Console) RenderTable(t *Table) string {
 	width, _ := c.Out.size()
 	if c.Color == "always" {
@@ -75,7 +74,7 @@ func (t *Table) renderPlain(width int) string {
 	return strings.Join(lines, "\n")
 }
 
-// minWrapWidth is the width below which a wrapped column is harder to read than labels.
+// minWrapWidth is the minimum width of a wrapped column. Below it, printing rows as labelled values is easier to read.
 const minWrapWidth = 20
 
 // wrapLastColumn wraps the text of the last column within that column. lines are the rows of the

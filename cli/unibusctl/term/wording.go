@@ -6,8 +6,9 @@ import (
 	"strings"
 )
 
-// olderPhrases maps phrases in the errors of released services and commands to the glossary's words. The nodes may run
-// any release, and scripts match some of these phrases, so they are replaced only for a terminal.
+// olderPhrases replaces outdated wording in the messages of released services and commands with the current terms. It is
+// applied only to terminal output, because scripts match some of the old phrases. Nodes may run any release, so they may still
+// send them.
 var olderPhrases = strings.NewReplacer(
 	"committed, not proven", "saved, but not confirmed",
 	"not proven: still waiting", "not confirmed: still waiting",
@@ -22,14 +23,14 @@ var olderPhrases = strings.NewReplacer(
 	"is revoked, for good", "is permanently revoked",
 )
 
-// pluralAfterOne matches the number 1 followed by a noun that unibus counts, in the plural.
+// pluralAfterOne matches the number 1 followed by one of a fixed set of plural nouns, as in "1 files".
 var pluralAfterOne = regexp.MustCompile(`(^|[\s(])1 (block|byte|certificate|change|client|connection|document|file|line|member|` +
 	`message|node|place|record|replica|room|route|stream)s\b( are| were| have)?`)
 
 var singularVerbs = map[string]string{" are": " is", " were": " was", " have": " has"}
 
-// Reword returns a message of unibus as a terminal shows it: in the glossary's words, and with the singular after the
-// number 1. It must not be applied to text that users have written.
+// Reword prepares one of unibus's own messages for display in a terminal. It replaces outdated terms and uses the singular
+// after the number 1. It must not be applied to text written by users.
 func Reword(message string) string {
 	return pluralAfterOne.ReplaceAllStringFunc(olderPhrases.Replace(message), func(match string) string {
 		m := pluralAfterOne.FindStringSubmatch(match)
@@ -37,7 +38,7 @@ func Reword(message string) string {
 	})
 }
 
-// Reportf is like Printf for a sentence of unibus that contains no text of users. A terminal gets it reworded.
+// Reportf is like Printf, but applies Reword if stdout is a terminal. The text must not contain anything written by users.
 func (c *Console) Reportf(format string, args ...any) error {
 	return c.Printf("%s", c.rewordStdout(fmt.Sprintf(format, args...)))
 }

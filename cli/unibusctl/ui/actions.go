@@ -12,7 +12,7 @@ import (
 	"unibus.internal/cli/unibusctl/alerts"
 )
 
-// changeTimeout is enough for one node that times out and a second one that answers.
+// changeTimeout limits a request that changes access. It allows for one node to time out and a second one to respond.
 const changeTimeout = 40 * time.Second
 
 // actionRequest is the body of a POST to /do/. Each action uses some of its fields.
@@ -40,8 +40,8 @@ type actionRequest struct {
 	ID        string            `json:"id"`
 }
 
-// actionFunc handles one kind of request from the browser. Unless it changes access, it is cancelled when the
-// browser closes the request.
+// actionFunc handles one kind of POST request from the browser. ctx is canceled when the browser closes the request, unless
+// the action changes access.
 type actionFunc func(ctx context.Context, s *server, in actionRequest) (any, error)
 
 // actionHandlers maps each path below /do/ to its handler. The API does the authorization, as it does for the
@@ -136,12 +136,12 @@ var actionHandlers = map[string]actionFunc{
 		}
 		return s.addMember(ctx, in, grant)
 	}),
-	// requests temporary access to a room
+	// "ask" requests temporary access to a room.
 	"ask": accessChange(func(ctx context.Context, s *server, in actionRequest) (bus.Change, error) {
 		return s.API.RequestAccess(ctx,
 			bus.AccessRequest{Room: in.Room, Role: bus.RoomRole(in.Role), Seconds: int64(in.Hours) * 3600, Why: in.Text})
 	}),
-	// lists access requests for one room, or for all
+	// "requests" lists the access requests for one room, or for all rooms.
 	"requests": func(ctx context.Context, s *server, in actionRequest) (any, error) {
 		all, err := s.API.AccessRequests(ctx, in.Room)
 		return map[string]any{"requests": all}, err
@@ -156,7 +156,7 @@ var actionHandlers = map[string]actionFunc{
 	"refuse": accessChange(func(ctx context.Context, s *server, in actionRequest) (bus.Change, error) {
 		return s.API.DenyAccessRequest(ctx, in.Room, in.User)
 	}),
-	// also to leave a room, or to decline an invitation
+	// "remove" removes a member. It is also used to leave a room or to decline an invitation.
 	"remove": accessChange(func(ctx context.Context, s *server, in actionRequest) (bus.Change, error) {
 		sealed := s.isEncrypted(in.Room)
 		change, err := s.API.RemoveMember(ctx, in.Room, in.User)
@@ -330,7 +330,7 @@ func (s *server) handleUpload(w http.ResponseWriter, r *http.Request, id bus.Roo
 	return nil
 }
 
-// keysOf returns the keys that encrypt the files of a room, or nil if the room is not
+// keysOf returns the user's key store, for encrypting and decrypting a room's files. It returns nil if the room is not
 // encrypted.
 func (s *server) keysOf(id bus.RoomID) *client.Keys {
 	if s.isEncrypted(id) {

@@ -19,7 +19,8 @@ import (
 const (
 	maxGroupAlerts = 100 // alerts of a group that the page lists
 	maxGroupHosts  = 2   // hosts or pods that the row of a group names
-	// maxQuietRoomMessages is the size up to which a room is searched for old alerts although nothing suggests that it has any.
+	// maxQuietRoomMessages is the largest number of messages for which a room's history is searched for old alerts even though
+	// nothing suggests that it has any.
 	maxQuietRoomMessages = 5000
 	replayRetryInterval  = 10 * time.Second
 )
@@ -30,7 +31,7 @@ type firingAlerts struct {
 	Complete bool         `json:"known"` // the history of every room has been read
 }
 
-// alertGroup has the alerts of a room with the same name and severity.
+// alertGroup is the web UI's view of a room's alerts that share a name and severity.
 type alertGroup struct {
 	ID           string      `json:"id"`
 	Room         bus.RoomID  `json:"room,omitempty"`
@@ -160,7 +161,7 @@ func newAlertGroup(all []alerts.Alert) alertGroup {
 	return g
 }
 
-// describeHosts names the first hosts or pods of a group, and counts the others.
+// describeHosts lists the hosts or pods that the alerts are about. If there are many, it names the first and counts the rest.
 func describeHosts(all []alerts.Alert) string {
 	var places []string
 	seen := map[string]bool{"": true}
@@ -200,8 +201,8 @@ func formatLabels(all, without map[string]string) string {
 	return term.Printable(strings.Join(out, " "))
 }
 
-// alertsInMessage returns the alerts in a message, grouped. The page shows them only if the message
-// is from a hook.
+// alertsInMessage returns the alerts that m reports, grouped by name and severity. The web UI shows them only if m is from a
+// webhook.
 func alertsInMessage(m client.Message) (out []alertGroup) {
 	report := alerts.ReadReport(m, true)
 	if len(report.Alerts) == 1 && (report.Alerts[0].ID == "" || report.IsGuess) { // its own text says more than a box
@@ -250,8 +251,8 @@ func (t *roomManager) processPending(ctx context.Context) {
 	}
 }
 
-// loadBacklog reads a durable room's unread messages, and those within alerts.MaxAge. It reads at most the
-// newest maxBacklog messages. Older alerts are left to replayOlderAlerts.
+// loadBacklog reads a durable room's unread messages and those newer than alerts.MaxAge, up to the newest maxBacklog messages.
+// replayOlderAlerts finds older alerts later.
 func (t *roomManager) loadBacklog(ctx context.Context, r *room) error {
 	api, id := t.server.API, r.ID()
 	newest, last, err := api.Messages(ctx, id, client.MessageQuery{Newest: true, Limit: 1})
@@ -331,13 +332,15 @@ func (t *roomManager) loadBacklog(ctx context.Context, r *room) error {
 	return nil
 }
 
-// alertReplay is the work that remains until a room's alert state includes the alerts from before its backlog.
+// alertReplay marks a room whose older history must still be replayed, because its alert state covers only the recent messages
+// read at startup.
 type alertReplay struct {
 	isLikely bool             // the room may have alerts even if it has no hook
 	applied  []client.Message // messages after room.appliedSeq, which the new state needs too
 }
 
-// replayOlderAlerts completes the alert states of the rooms, one after the other, until ctx ends.
+// replayOlderAlerts replays each room's older history, one room at a time, to find open alerts that predate its recent
+// messages. It runs until ctx is done.
 func (t *roomManager) replayOlderAlerts(ctx context.Context) {
 	for {
 		wake := t.roomAdded.changed()
@@ -394,7 +397,8 @@ func (t *roomManager) replayRoom(ctx context.Context, r *room) (err error) {
 	return nil
 }
 
-// respond publishes the user's action for those alerts of a selection to which it applies.
+// respond publishes an action, such as an acknowledgement, on alerts in room id. which is an encoded alerts.Selection.
+// Selected alerts to which verb does not apply are skipped.
 func (s *server) respond(ctx context.Context, id bus.RoomID, verb alerts.Verb, which string) error {
 	selection, ok := alerts.ParseSelection(which)
 	if !ok || verb.Past() == "" {

@@ -20,8 +20,8 @@ const (
 	mergeWindow    = time.Hour // equal events with less time between them are merged
 )
 
-// auditEvent is one event of the audit log page. Words are the parts of its sentence;
-// every second one is a name.
+// auditEvent is one entry on the web UI's audit log page. Words holds the parts of the sentence that describes it, alternating
+// between plain text and names.
 type auditEvent struct {
 	At     time.Time `json:"at"`    // time of the newest repetition
 	First  time.Time `json:"first"` // time of the oldest repetition
@@ -74,8 +74,7 @@ var auditPhrases = map[string][2]string{
 	"user.consent":     {"%a chose whose rooms they join", "choose whose rooms they join"},
 }
 
-// denialReasons has, for each reason why a user could not connect, an explanation and the
-// command that helps.
+// denialReasons maps each reason for denying a connection to an explanation and a command that fixes it.
 var denialReasons = map[string][2]string{
 	"revoked":   {"their key is revoked", "unibusctl user rotate %s --sign-pub KEY"},
 	"suspended": {"they are suspended", "unibusctl user resume %s"},
@@ -193,10 +192,9 @@ func (s *server) auditOfOwnedRooms(
 	}), names, truncated, nil
 }
 
-// readNewestAudit reads the audit log backwards from now, or q.Until, to q.Since, or until it has read
-// maxAuditPages pages. It returns all records since the time oldest. The API returns the
-// oldest records of a query first, so this function queries one span of time after the other,
-// each twice as long as the last. If q.User is set, records with that user as actor
+// readNewestAudit reads the audit log backwards from q.Until, or from now, until it reaches q.Since or has read maxAuditPages
+// pages. The result is complete from the time oldest on. The API returns a query's oldest records first, so this function
+// queries successively earlier time spans, each twice as long as the last. If q.User is set, records with that user as actor
 // are included.
 func readNewestAudit(
 	ctx context.Context, read func(context.Context, bus.AuditQuery) ([]bus.AuditRecord, string, error), q bus.AuditQuery,
@@ -285,7 +283,8 @@ func sourceAddresses(r bus.AuditRecord) []string {
 	return []string{term.Printable(r.From)}
 }
 
-// fillPhrase puts names into a phrase. Every second word of the result is a name.
+// fillPhrase splits phrase at its placeholders, such as %a, and substitutes names for them. The result alternates between
+// plain text and names.
 func fillPhrase(phrase string, names map[byte]string) (words []string) {
 	for phrase != "" {
 		text, rest, named := strings.Cut(phrase, "%")

@@ -112,8 +112,8 @@ func (d *authenticator) newLoginLink(address string) string {
 	return "http://" + address + "/#" + secret
 }
 
-// redeemLink exchanges the secret of a link for the secret of a new session. It returns
-// Unauthenticated if the link was used before or is too old.
+// redeemLink exchanges a login link's secret for the secret of a new session. It returns a bus.Unauthenticated error if the
+// link was already used or has expired.
 func (d *authenticator) redeemLink(secret string) (string, error) {
 	session, key := d.newSecret(), sha256.Sum256([]byte(secret))
 	d.mu.Lock()
@@ -127,8 +127,8 @@ func (d *authenticator) redeemLink(secret string) (string, error) {
 	return session, nil
 }
 
-// hasValidOrigin reports whether the Host and Origin headers of a request name exactly this
-// server.
+// hasValidOrigin reports whether a request's Host and Origin headers name exactly this server. Only GET and HEAD requests may
+// omit Origin.
 func (d *authenticator) hasValidOrigin(r *http.Request) bool {
 	origins := r.Header.Values("Origin")
 	reads := r.Method == http.MethodGet || r.Method == http.MethodHead
@@ -141,8 +141,8 @@ func (d *authenticator) hasValidOrigin(r *http.Request) bool {
 	return len(origins) == 1 && origins[0] == "http://"+r.Host
 }
 
-// hasValidSession reports whether a request has the secret of a session, and notes that the
-// session is used.
+// hasValidSession reports whether a request carries the bearer token of a live session. If so, it resets the session's idle
+// timeout.
 func (d *authenticator) hasValidSession(r *http.Request) bool {
 	secret, ok := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer ")
 	if !ok {

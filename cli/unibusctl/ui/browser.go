@@ -16,11 +16,10 @@ import (
 var redirectPage = template.Must(template.New("").Parse(`<!doctype html><meta charset="utf-8"><meta name="referrer" content="no-referrer">` +
 	`<meta http-equiv="refresh" content="0;url={{.}}"><title>unibus</title><a href="{{.}}">unibus</a>`))
 
-// openBrowser opens the page in the user's browser. It passes the link in a file that
-// only they can read, because everybody can read the arguments of a program. The file
-// is in the home directory and not hidden, because a browser from a snap sees neither
-// /tmp nor hidden files. It returns, and deletes the file, when the link has
-// expired or ctx ends.
+// openBrowser opens the login link in the user's browser. It passes the link in a file that only the user can read, because a
+// program's arguments are visible to everyone. The file is in the home directory and not hidden, because a browser installed
+// as a snap can see neither /tmp nor hidden files. openBrowser deletes the file and returns when the link expires or ctx is
+// done.
 func (s *server) openBrowser(ctx context.Context, link string) {
 	program := map[string][]string{"darwin": {"open"}, "windows": {"rundll32", "url.dll,FileProtocolHandler"}}[runtime.GOOS]
 	if program == nil {

@@ -59,7 +59,7 @@ type nodeStatus struct {
 	serving bool // a degraded node may still serve
 }
 
-// problem is a problem, with the commands that repair it.
+// problem is a cluster problem shown in the web UI, with the commands that repair it.
 type problem struct {
 	Nodes    []string `json:"at"` // names of nodes
 	Warn     bool     `json:"warn"`
@@ -79,7 +79,7 @@ type diskUsage struct {
 	bus.NodeSpace
 }
 
-// streamUsage is a stream, with what happens when it is full.
+// streamUsage describes a stream on the cluster page, including what it stores and what happens when it is full.
 type streamUsage struct {
 	Contents string `json:"holds"`
 	Leader   string `json:"led"` // name of the leading node
@@ -87,7 +87,8 @@ type streamUsage struct {
 	bus.NodeStream
 }
 
-// pendingUpgrade returns a reminder of an upgrade that is not finished, and the next command.
+// pendingUpgrade returns a reminder about an unfinished cluster upgrade and the command that continues it, or empty strings if
+// there is none.
 func pendingUpgrade(cluster *bus.Cluster) (say, next string) {
 	switch {
 	case cluster.Level >= cluster.NewestLevel:
@@ -99,7 +100,7 @@ func pendingUpgrade(cluster *bus.Cluster) (say, next string) {
 	return "The upgrade is not finished: the cluster still writes as the older release did. When no node has to go back to it:", "unibusctl cluster rollout finish"
 }
 
-// nodeReports is what is known about one node.
+// nodeReports combines what one node reports about itself with what another node reports about it.
 type nodeReports struct {
 	name       string
 	health     *nodes.Health    // its own answer; nil: its address is not known
@@ -207,8 +208,8 @@ func nameFromURL(url string) string {
 	return ":" + port
 }
 
-// mergeQuorumLoss replaces the problems of single nodes with one for the lost quorum. downCount is the number of
-// nodes that are down.
+// mergeQuorumLoss replaces the problems of individual nodes with a single problem that describes the loss of quorum. downCount
+// is the number of nodes that are down.
 func (p *clusterView) mergeQuorumLoss(downCount int) {
 	all := problem{
 		Title: "The nodes have no quorum", Impact: "Until two nodes are up, new connections, stored messages and revocations all fail.",
@@ -234,14 +235,13 @@ func (p *clusterView) mergeQuorumLoss(downCount int) {
 	p.Problems = []problem{all}
 }
 
-// oneNodeDownImpact is the consequence of losing one node.
+// oneNodeDownImpact is the text that explains the consequence of losing one node.
 const oneNodeDownImpact = "Clients fail over to the other nodes. One more failure loses the quorum."
 
 func (s nodeStatus) isHealthy() bool { return s.State == stateHealthy || s.State == stateLeader }
 
-// evaluate returns the state of a node, and its problem if it has one. The node's own
-// answer takes precedence over what others report, because they wait some seconds
-// before they call a node silent.
+// evaluate returns the node's status and its problem, if any. The node's own health response takes precedence over other
+// nodes' reports, because those take a few seconds to mark a node as unresponsive.
 func (n nodeReports) evaluate() (nodeStatus, *problem) {
 	s := nodeStatus{Name: n.name, State: stateHealthy, Label: "healthy", serving: true}
 	unhealthy := func(is, word, what, then string, next ...string) (nodeStatus, *problem) {
@@ -338,8 +338,8 @@ func (p *clusterView) setSummary(reachable int) {
 // maxStreamsShown is how many streams the page shows, the fullest first.
 const maxStreamsShown = 12
 
-// streamDescriptions says what each stream contains, except for those of rooms, and what happens
-// when it is full. The default is that changes are refused.
+// streamDescriptions maps each stream name, except those of rooms, to a description of its contents and of what happens when
+// it is full. An empty second text means that changes are refused.
 var streamDescriptions = map[string][2]string{
 	"KV_UNIBUS_users":     {"users, rooms and members"},
 	"KV_UNIBUS_room_keys": {"keys of encrypted rooms"}, "KV_UNIBUS_invites": {"invites"}, "KV_UNIBUS_handles": {"names of users"},

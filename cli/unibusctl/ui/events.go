@@ -16,9 +16,8 @@ import (
 )
 
 const (
-	// maxStreams is how many pages can receive events at the same time. A browser
-	// opens at most six connections to one address, and the pages need some of them
-	// for requests.
+	// maxStreams is the maximum number of browser tabs that can receive events at the same time. A browser opens at most six
+	// connections to one address, and the tabs need some of them for requests.
 	maxStreams          = 4
 	heartbeatInterval   = time.Second            // an idle stream sends an event this often
 	minEventInterval    = 100 * time.Millisecond // shortest time between two events of one part
@@ -26,15 +25,15 @@ const (
 	writeTimeout        = 10 * time.Second
 )
 
-// event is one line of the stream that a page receives.
+// event is one JSON line of the event stream that the server sends to a browser tab.
 type event struct {
 	Kind  string         `json:"is"` // the part of the page that the event updates
 	Data  any            `json:"data,omitempty"`
 	Error *errorResponse `json:"fault,omitempty"` // why the data of this part is not available
 }
 
-// eventStream sends events to one open page. Each part of the page has its own goroutine.
-// Only the goroutine of the request writes.
+// eventStream sends events to one open browser tab. Each section of the page is produced by its own goroutine, but only the
+// HTTP handler's goroutine writes to the connection.
 type eventStream struct {
 	*server
 	ctx     context.Context //nolint:containedctx // the context of the request
@@ -94,7 +93,7 @@ func (s *server) handleEvents(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// startView starts the goroutines that send the sections of a view.
+// startView starts the goroutines that send the data for the view named by at, such as "rooms/ops".
 func (st *eventStream) startView(at string) {
 	st.poll("top", st.dataChanged, heartbeatInterval, st.loadHeader)
 	st.poll("fires", st.dataChanged, 10*time.Second, st.loadFiringAlerts)
@@ -165,8 +164,7 @@ func (s *server) removeStream(st *eventStream) {
 	s.monitor.setOpenTabs(len(s.streams))
 }
 
-// send passes an event to the goroutine that writes. It returns false when the stream
-// has ended.
+// send queues an event for writing to the browser. It returns false if the stream has ended.
 func (st *eventStream) send(e event) bool { return st.sendLine(encodeEvent(e)) }
 
 func (st *eventStream) sendLine(line []byte) bool {
@@ -215,8 +213,8 @@ func (st *eventStream) poll(section string, changed *notifier, every time.Durati
 	})
 }
 
-// throttle waits for minEventInterval, which limits how often a part is computed while data changes
-// all the time. It returns false when the stream has ended.
+// throttle sleeps for minEventInterval, to limit how often a section of the page is recomputed while its data keeps changing.
+// It returns false if the stream has ended.
 func (st *eventStream) throttle() bool {
 	select {
 	case <-time.After(minEventInterval):
@@ -313,7 +311,8 @@ func (st *eventStream) streamMessages(id bus.RoomID, position uint64) {
 	}
 }
 
-// sendCachedHistory sends what this process has of a room whose history cannot be read, and reports whether it has anything.
+// sendCachedHistory sends the browser the room's cached messages, as a fallback when its history cannot be read. It reports
+// whether it sent any.
 func (st *eventStream) sendCachedHistory(r *room) bool {
 	cached := st.manager.cachedHistory(r)
 	return r.Durable() && len(cached) > 0 && st.sendBatch(messageBatch{
@@ -332,8 +331,8 @@ func (st *eventStream) sendBatch(out messageBatch) bool {
 	return st.send(event{Kind: "said", Data: out})
 }
 
-// initialBatch returns the messages that a page shows first, or the newest ones if it shows the room
-// again. n is the number of the newest message that this process had received before.
+// initialBatch returns the messages to show when a room is opened, or its newest messages if reloaded is set. n is the number
+// of messages that this process had received in the room before the call.
 func (st *eventStream) initialBatch(
 	r *room, missed string, position uint64, reloaded bool) (out messageBatch, n uint64, err error,
 ) {

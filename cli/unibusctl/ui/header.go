@@ -11,7 +11,7 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// headerData is the data that every page shows.
+// headerData is the data shown on every page of the web UI: the user, the connection status and the list of rooms.
 type headerData struct {
 	Me         string               `json:"me"`
 	NKey       string               `json:"nkey"`
@@ -88,7 +88,7 @@ type roomPage struct {
 	VerifyCommand string             `json:"verify"`    // the command that accepts them
 }
 
-// ownerAppointment is an owner whom an admin has appointed, with both names.
+// ownerAppointment records that an admin appointed a user as owner of a room.
 type ownerAppointment struct {
 	At    time.Time `json:"at"`
 	Owner string    `json:"owner"`

@@ -14,9 +14,8 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// clusterReportTTL is how long the page shows the last report of the nodes about each other,
-// while no newer one arrives. What a node reports about itself is never older than a
-// second or so.
+// clusterReportTTL is how long the web UI keeps showing the nodes' last report about each other when no newer one arrives.
+// Each node's own health is never more than about a second old.
 const clusterReportTTL = 20 * time.Second
 
 // clusterMonitor asks the nodes for their health once a second while a page is open. It is safe
@@ -55,7 +54,7 @@ func newClusterMonitor(s *server) *clusterMonitor {
 	return w
 }
 
-// setOpenTabs sets how many pages are open.
+// setOpenTabs records the number of open browser tabs. The monitor polls only while there is at least one.
 func (w *clusterMonitor) setOpenTabs(pages int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -144,7 +143,8 @@ func (w *clusterMonitor) pollHealth(ctx context.Context) {
 	w.server.dataChanged.notify()
 }
 
-// pollBackup requests the time of the latest backup, at most once a minute. Backups are audited from level 7 on.
+// pollBackup fetches the time of the latest backup, at most once a minute. It requires storage level 7 or later, from which
+// backups are recorded in the audit log.
 func (w *clusterMonitor) pollBackup(ctx context.Context) {
 	w.mu.Lock()
 	due := w.cluster != nil && w.cluster.Level >= 7 && w.server.now().Sub(w.backupPolledAt) >= time.Minute

@@ -33,13 +33,14 @@ type prefsStore struct {
 	memoryDrafts map[bus.RoomID]string // drafts that stay in memory, such as those for encrypted rooms
 }
 
-// prefsFile is the content of the file.
+// prefsFile is the JSON content of the web UI's preferences file.
 type prefsFile struct {
 	Read      map[bus.RoomID]uint64 `json:"read"`  // sequence of the newest message that was read
 	Shortcuts string                `json:"keys"`  // "off" disables keyboard shortcuts of one key
 	Nodes     map[string]string     `json:"nodes"` // names by API address, because a node that is down cannot report its name
 
-	// ReadAt is a time by which the room had stored every read message. It is used to detect a restore.
+	// ReadAt holds, for each room, a time by which all messages that the user has read had been stored. It is used to detect
+	// that the room was restored from a backup.
 	ReadAt map[bus.RoomID]time.Time `json:"read_at,omitempty"`
 
 	Drafts map[bus.RoomID]string `json:"drafts,omitempty"` // unsent messages
@@ -69,7 +70,7 @@ func openPrefs(path string) (*prefsStore, error) {
 	return p, nil
 }
 
-// load merges the file into memory. Of two read cursors the later one wins.
+// load merges the preferences file into p. If both have a read cursor for a room, the later one wins.
 func (p *prefsStore) load() error {
 	data, err := os.ReadFile(p.path)
 	if err != nil {
@@ -96,7 +97,7 @@ func (p *prefsStore) load() error {
 	return nil
 }
 
-// mergeByRoom returns the values on disk, overridden by the local values of the dirty rooms.
+// mergeByRoom returns the per-room values in onDisk, overridden by those in local for each room that dirty marks as changed.
 func mergeByRoom[T any](onDisk, local map[bus.RoomID]T, dirty map[bus.RoomID]bool) map[bus.RoomID]T {
 	out := map[bus.RoomID]T{}
 	for id, v := range onDisk {
@@ -148,8 +149,8 @@ func (p *prefsStore) setNotify(id bus.RoomID, on bool) {
 	p.Notify[id], p.dirtyNotify[id], p.saved = on, true, false
 }
 
-// readSeq returns the read position of a room. known is false if the page runs for the
-// first time: then all existing messages count as read.
+// readSeq returns the sequence number of the newest message that the user has read in a room. known is false on the web UI's
+// first run, when all existing messages should be treated as read.
 func (p *prefsStore) readSeq(id bus.RoomID) (seq uint64, known bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -163,14 +164,14 @@ func (p *prefsStore) readTime(id bus.RoomID) time.Time {
 	return p.ReadAt[id]
 }
 
-// rewind moves a read position back, after a restore.
+// rewind moves a room's read cursor back to seq, after the room was restored from a backup.
 func (p *prefsStore) rewind(id bus.RoomID, seq uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.Read[id], p.rewound[id], p.saved = seq, true, false
 }
 
-// advance moves a read position forward. See prefsFile.ReadAt for at.
+// advance moves a room's read cursor forward to seq. at is a time by which that message had been stored.
 func (p *prefsStore) advance(id bus.RoomID, seq uint64, at time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -202,7 +203,7 @@ func (p *prefsStore) setShortcuts(keys string) {
 	p.Shortcuts, p.shortcutsDirty, p.saved = keys, true, false
 }
 
-// save merges with the file on disk and rewrites it, if anything has changed.
+// save writes unsaved preferences to disk, after merging in any changes that other processes have made to the file.
 func (p *prefsStore) save() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()

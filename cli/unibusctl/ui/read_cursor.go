@@ -11,8 +11,8 @@ import (
 // This file keeps a user's read cursor from passing messages that they have not seen, and
 // tells them of those that they cannot see.
 
-// recordMissed keeps the newest reason why messages of a room are missed, for its page. The room
-// need not be subscribed yet.
+// recordMissed stores the latest reason why messages of a room were missed, for display in the web UI. The room need not be
+// subscribed yet.
 func (t *roomManager) recordMissed(id bus.RoomID, why error) {
 	t.mu.Lock()
 	t.missed[id] = why.Error()
@@ -20,8 +20,9 @@ func (t *roomManager) recordMissed(id bus.RoomID, why error) {
 	t.server.dataChanged.notify()
 }
 
-// resubscribe makes syncRooms subscribe to a restored room again. Its sequence numbers are reused, so open tabs
-// and the alert state would mistake new messages for duplicates.
+// resubscribe drops a room's subscription and cached state, so that syncRooms subscribes to it afresh. It is needed after the
+// room is restored from a backup: sequence numbers are then reused, so open tabs and the alert state would mistake new
+// messages for duplicates.
 func (t *roomManager) resubscribe(id bus.RoomID) {
 	t.mu.Lock()
 	r := t.rooms[id]
@@ -33,15 +34,17 @@ func (t *roomManager) resubscribe(id bus.RoomID) {
 	t.syncNeeded.notify()
 }
 
-// observeTimeLocked notes the time of a stored message that a page may show. The caller holds roomManager.mu.
+// observeTimeLocked advances r.newestAt to at, the timestamp of a stored message that the web UI may show. The caller must
+// hold roomManager.mu.
 func (r *room) observeTimeLocked(at time.Time) {
 	if at.After(r.newestAt) {
 		r.newestAt = at
 	}
 }
 
-// readCursor returns the newest message that the user has read in a durable room that ends
-// with last. After a restore it moves the cursor back before the messages that have come since.
+// readCursor returns the sequence number of the newest message that the user has read in a durable room. last and lastAt
+// describe the room's newest message. If the room was restored from a backup, the cursor is moved back to before the messages
+// that have arrived since.
 func (t *roomManager) readCursor(ctx context.Context, id bus.RoomID, last uint64, lastAt time.Time) (uint64, error) {
 	prefs := t.server.prefs
 	read, known := prefs.readSeq(id)

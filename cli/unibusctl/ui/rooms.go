@@ -30,14 +30,13 @@ const (
 	requestTimeout    = 12 * time.Second // enough for two nodes that time out and a third that answers
 )
 
-// Topics of the messages that the page sends. The text of a message with topicFile is
-// the name of a file in the room.
+// Topics of the messages that the web UI publishes. The text of a topicFile message is the name of a file in the room.
 const (
 	topicText = "text"
 	topicFile = "file"
 )
 
-// message is one message in the form that the page shows.
+// message is a room message in the JSON form that is sent to the browser.
 type message struct {
 	Index      uint64    `json:"n"`   // counts the messages received in the room; 0: this one is from the history
 	Seq        uint64    `json:"seq"` // 0: the room is not durable
@@ -176,9 +175,9 @@ func (t *roomManager) run(ctx context.Context, cfg client.DialConfig) error {
 	}
 }
 
-// syncRooms asks the API for the user and their rooms, and subscribes to new rooms. It
-// returns true if both the API and the NATS servers refuse the user. This is the
-// only sign of a revoked key for somebody who was not connected at that moment.
+// syncRooms fetches the user and their rooms from the API, and subscribes to any new rooms. It returns true if both the API
+// and the NATS servers reject the user. For a user who was not connected when their key was revoked, that is the only sign of
+// the revocation.
 func (t *roomManager) syncRooms(ctx context.Context) (rejected bool) {
 	reqCtx, cancel := context.WithTimeout(ctx, requestTimeout)
 	me, err := t.server.API.Me(reqCtx)
@@ -273,7 +272,7 @@ func (t *roomManager) subscribe(ctx context.Context, conn *client.Conn, g bus.Ro
 	t.server.dataChanged.notify()
 }
 
-// handleMessage stores a message that was received.
+// handleMessage adds a received message to the room's cache, and notifies the open tabs.
 func (t *roomManager) handleMessage(r *room, m client.Message) {
 	t.mu.Lock()
 	defer t.server.dataChanged.notify()
@@ -320,15 +319,15 @@ func (t *roomManager) handleDeleted(r *room, seq uint64) {
 	}
 }
 
-// deletedSince returns the sequence numbers of the deleted messages, skipping the first n.
+// deletedSince returns the sequence numbers of the room's messages whose deletion this process has seen, skipping the first n
+// deletions.
 func (t *roomManager) deletedSince(r *room, n int) []uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return slices.Clone(r.deleted[min(n, len(r.deleted)):])
 }
 
-// convertMessage converts a message to the form that the page shows, without the name of the
-// sender.
+// convertMessage converts m to the form that is sent to the browser. It leaves the sender's name unset.
 func (t *roomManager) convertMessage(m client.Message) message {
 	body, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
 	s := message{
@@ -351,8 +350,8 @@ func (t *roomManager) convertMessage(m client.Message) message {
 	return s
 }
 
-// findRoom returns a subscribed room. It returns NotFound if the user is not a member,
-// and Unavailable if the room is not subscribed yet.
+// findRoom returns a subscribed room. It returns a bus.NotFound error if the user is not a member, and a bus.Unavailable error
+// if the room is not subscribed yet.
 func (t *roomManager) findRoom(id bus.RoomID) (*room, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -409,8 +408,8 @@ func (t *roomManager) awaitJoinedRoom(ctx context.Context, id bus.RoomID) {
 	}
 }
 
-// messagesSince returns the messages that were received after number n. gap is true if some of
-// them are no longer kept. missed says why messages were missed most recently.
+// messagesSince returns the room's messages after the first n that this process received. gap is true if some of them are no
+// longer cached. missed is the latest reason why messages were missed, if any.
 func (t *roomManager) messagesSince(r *room, n uint64) (messages []message, gap bool, missed string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -432,9 +431,8 @@ func (t *roomManager) cachedHistory(r *room) []message {
 	return all
 }
 
-// loadHistory reads the messages of a durable room before a sequence, or the newest ones
-// if before is 0. more is true if there may be older ones. Those of one sender are in the
-// order in which they were sent.
+// loadHistory reads one page of a durable room's messages that precede sequence number before, or the newest page if before is
+// 0. more is true if there may be older messages. Each sender's messages are in the order in which they were sent.
 func (t *roomManager) loadHistory(ctx context.Context, r *room, before uint64) (page []message, more bool, err error) {
 	var found []client.Message
 	if before == 0 {
@@ -462,8 +460,8 @@ func (t *roomManager) loadHistory(ctx context.Context, r *room, before uint64) (
 	return page, more, nil
 }
 
-// loadAround reads the page of a durable room that starts after position-before. hasNewer is true if there may
-// be newer messages.
+// loadAround reads one page of a durable room's messages, starting after sequence number position minus before. hasNewer is
+// true if there may be newer messages.
 func (t *roomManager) loadAround(ctx context.Context, r *room, position, before uint64) (page []message, hasNewer bool, err error) {
 	after := position - min(position, before)
 	found, err := r.History(ctx, client.MessageQuery{After: after, Limit: pageSize})
@@ -481,8 +479,8 @@ func (t *roomManager) loadAround(ctx context.Context, r *room, position, before 
 	return page, len(found) > 0, err
 }
 
-// readBefore reads the messages right before a sequence. Deleted and expired messages
-// leave holes in the sequences, so it looks further back until it finds some.
+// readBefore reads the stored messages that immediately precede sequence number before. Deleted and expired messages leave
+// gaps, so it searches further back until it finds some.
 func readBefore(ctx context.Context, r *client.Room, before uint64) (found []client.Message, more bool, err error) {
 	for back := uint64(pageSize); ; back *= 4 {
 		after := max(before, back+1) - back - 1
@@ -510,7 +508,7 @@ func readBefore(ctx context.Context, r *client.Room, before uint64) (found []cli
 	}
 }
 
-// setSenderNames sets the names of the senders, also of those who have left the room.
+// setSenderNames fills in SenderName in each message, including for senders who have left the room.
 func (t *roomManager) setSenderNames(ctx context.Context, r *room, messages []message) {
 	for _, m := range messages {
 		t.resolveSender(ctx, r, m.sender)
@@ -523,8 +521,8 @@ func (t *roomManager) setSenderNames(ctx context.Context, r *room, messages []me
 	}
 }
 
-// resolveSender reloads the members if sender is unknown, at most every five seconds per sender. A limit per
-// room would leave the second of two new members unnamed, and ignore their acknowledgements.
+// resolveSender reloads the room's members if sender is unknown, at most once every five seconds for each sender. If the limit
+// were per room, the second of two new members would stay unnamed, and their alert acknowledgements would be ignored.
 func (t *roomManager) resolveSender(ctx context.Context, r *room, sender bus.UserKey) {
 	t.mu.Lock()
 	_, known := r.members[sender]
@@ -549,7 +547,7 @@ func (t *roomManager) loadMembers(ctx context.Context, r *room) {
 	}
 }
 
-// cacheMembers stores who the members are.
+// cacheMembers adds members to the room's cache, which maps sender keys to members.
 func (t *roomManager) cacheMembers(r *room, members []bus.MemberInfo) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

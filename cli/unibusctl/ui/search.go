@@ -17,7 +17,7 @@ const (
 	searchTimeout = 30 * time.Second
 )
 
-// searchResult is the result of a search, the newest first.
+// searchResult holds the messages found by a search, newest first.
 type searchResult struct {
 	Hits            []searchHit  `json:"hits"`
 	More            bool         `json:"more"`  // there may be older ones

@@ -34,8 +34,8 @@ var webFiles embed.FS
 const contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 'sha256-%s'; img-src data:; connect-src 'self'; " +
 	"form-action 'none'; base-uri 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'"
 
-// buildIndexPage returns the page without data, and the policy for all responses. The style
-// sheet is inlined, so that a browser can paint after one response.
+// buildIndexPage returns the web UI's static HTML page and the Content-Security-Policy for all responses. The style sheet is
+// inlined, so that a browser can paint after one response.
 func buildIndexPage() (page []byte, rules string) {
 	page, _ = webFiles.ReadFile("web/index.html") // the files are embedded in the program
 	style, _ := webFiles.ReadFile("web/ui.css")
@@ -49,11 +49,10 @@ func buildIndexPage() (page []byte, rules string) {
 // machine could otherwise hold connections for ever.
 const unauthenticatedReadTimeout = 3 * time.Second
 
-// maxBodyBytes limits requests other than files, in bytes. A message of 1 MB is longer as
-// JSON.
+// maxBodyBytes limits the body of every request except a file upload. It allows for the JSON encoding of a 1 MB message.
 const maxBodyBytes = 4 << 20
 
-// Options configure the server of the page.
+// Options configures the web UI's server.
 type Options struct {
 	Listen         string                                        // loopback address, host:port; port 0 means any free port
 	Open           bool                                          // open the page in a browser
@@ -84,8 +83,8 @@ type server struct {
 	streams []*eventStream // open streams, the oldest first
 }
 
-// Run serves the page until ctx ends or the user's identity is permanently rejected. Its
-// first line on stdout is the URL of the page.
+// Run serves the web UI until ctx is done or the user's identity is permanently rejected. The first line that it prints on
+// stdout is the UI's URL.
 func Run(ctx context.Context, c *term.Console, o Options) error {
 	at, err := netip.ParseAddrPort(o.Listen)
 	if err != nil || !at.Addr().IsLoopback() {
@@ -183,8 +182,8 @@ func (s *server) savePrefsLoop(ctx context.Context) {
 	}
 }
 
-// handler serves the static files to everybody on this machine, and everything else
-// only with the secret of a session.
+// handler returns the web UI's HTTP handler. It serves static files to anyone on this machine, and everything else only to
+// requests with a valid session.
 func (s *server) handler() http.Handler {
 	files, _ := fs.Sub(webFiles, "web") // the folder is embedded in the program
 	inside := http.NewServeMux()
@@ -274,7 +273,7 @@ func newErrorResponse(err error) *errorResponse {
 	return f
 }
 
-// writeJSON sends v, or the fault if err is set.
+// writeJSON writes v as the JSON response or, if err is not nil, an errorResponse with the matching HTTP status.
 func writeJSON(w http.ResponseWriter, v any, err error) {
 	status := http.StatusOK
 	if err != nil {

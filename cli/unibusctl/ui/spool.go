@@ -9,8 +9,8 @@ import (
 	"os"
 )
 
-// spoolFile buffers an upload in a temporary file, because its digest must be signed before the first byte is
-// sent. It may be meant for an encrypted room, so it is encrypted with a key that only this process has.
+// spoolFile buffers an upload in a temporary file, because the upload's digest must be signed before its first byte is sent.
+// The upload may be meant for an encrypted room, so the file is encrypted with a key that only this process has.
 type spoolFile struct {
 	cipher.StreamReader
 	file *os.File
@@ -38,7 +38,8 @@ func newSpoolFile(body io.Reader, key []byte) (*spoolFile, error) {
 	return s, nil
 }
 
-// stream needs no nonce, because each file has a key of its own.
+// stream returns a new cipher stream for the file, positioned at its start. A zero IV is safe, because each file has its own
+// key.
 func (s *spoolFile) stream() cipher.Stream { return cipher.NewCTR(s.key, make([]byte, aes.BlockSize)) }
 
 // Seek supports only rewinding to the start, which is all that an upload needs.

@@ -125,7 +125,7 @@ type ownAccessPage struct {
 	RotateCommands []string                 `json:"rekey"` // commands that replace the user's key
 }
 
-// maxRoomsQueried limits views that need one API request per room.
+// maxRoomsQueried is the maximum number of rooms that a view queries if it needs one API request per room.
 const maxRoomsQueried = 40
 
 func (s *server) loadOwnAccess(ctx context.Context) (any, error) {

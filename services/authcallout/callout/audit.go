@@ -12,9 +12,9 @@ type Auditor interface {
 	Note(e bus.AuditEntry)
 }
 
-// auditDecision writes an audit log entry for a client that has proven its key. It skips unanswered requests, which are not
-// decisions, and forged ones. It also skips denials without a proven key: anybody can cause any number of those under
-// any name, so only a metric counts them.
+// auditDecision writes an audit log entry for the decision to admit or deny a client whose signature was verified. It
+// skips unanswered requests, which are not decisions, and forged ones. It also skips denials of clients without a valid
+// signature. Anybody can cause any number of those under any name, so they are only counted in a metric.
 func (s *Service) auditDecision(c *authRequest, out outcome, now time.Time) {
 	if s.cfg.Audit == nil || c == nil || !c.keyVerified || out.noResponse {
 		return

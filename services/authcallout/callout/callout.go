@@ -55,16 +55,16 @@ import (
 const (
 	// Subject is the subject on which servers send authorization requests (nats-server auth_callout.go).
 	Subject = "$SYS.REQ.USER.AUTH"
-	// Queue is the prefix of an instance's queue group name; the node name follows. Every instance therefore receives
-	// each request, on one of its connections.
+	// Queue is the prefix of an auth service instance's queue group name; the node name is appended to it. Each
+	// instance thus has its own group and receives every request, on one of its connections.
 	Queue = "unibus-authcallout"
 	// Deadline is the longest time from receipt to reply. Some clients wait only
 	// 2 s for a connection.
 	Deadline = 1500 * time.Millisecond
 	// responseTTL is how long a server accepts an authorization response.
 	responseTTL = 2 * time.Second
-	// expiryMargin allows for rounding to seconds and for clock skew. After responseTTL plus this margin, no server
-	// accepts the response.
+	// expiryMargin is the time added to responseTTL to allow for rounding to seconds and for clock skew. Once both have
+	// passed, no server accepts the authorization response.
 	expiryMargin = 3 * time.Second
 	// maxRequestAge is the age at which a request is ignored, because most clients have
 	// stopped waiting. It is measured with the server's clock, in whole seconds.
@@ -85,13 +85,14 @@ type Config struct {
 	Now       func() time.Time
 	RateLimit RateLimit // connect rate limit per user; zero: unlimited
 
-	// IsSwept reports whether the open connections of a node's server have been checked. Until then the Service does not
-	// respond to that server. If nil, all servers count as checked.
+	// IsSwept reports whether the open connections on a node's nats-server have been checked against current
+	// permissions. The Service does not respond to a server until they have. If IsSwept is nil, all servers are treated
+	// as checked.
 	IsSwept func(node string) bool
 }
 
-// accessView provides the data for decisions. It is a View; tests use one that
-// changes its answers between two calls.
+// accessView is the source of the user permissions on which the Service bases its decisions. It is implemented by
+// lease.View; tests substitute a fake whose results change between two calls.
 type accessView interface {
 	Lease() (until time.Time, held bool)
 	Access(k bus.UserKey) (*access.Access, error)
@@ -147,16 +148,16 @@ func New(cfg Config) (*Service, error) {
 	}, nil
 }
 
-// Listen sets the connections to account AUTH. The Service subscribes on them
-// when it joins the queue group.
+// Listen sets the NATS connections, in account AUTH, on which the Service receives authorization requests. It does not
+// subscribe; Join does.
 func (s *Service) Listen(conns ...*nats.Conn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.conns = conns
 }
 
-// Join enters the queue group. Join and Leave may be called at any time and
-// repeatedly.
+// Join subscribes the Service to authorization requests in its queue group. Join and Leave may be called at any time
+// and repeatedly.
 func (s *Service) Join() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -178,8 +179,8 @@ func (s *Service) Join() error {
 	return nil
 }
 
-// Leave leaves the queue group immediately. Requests that were received but not yet queued get no response, as if there
-// were no lease.
+// Leave unsubscribes from authorization requests immediately. Requests that were received but not yet queued get no
+// response.
 func (s *Service) Leave() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -202,9 +203,9 @@ func (s *Service) Joined() bool {
 	return s.joined
 }
 
-// enqueue queues a request, or drops it if the queue is full. A request that waits
-// too long is worthless anyway, and a client without an answer waits for its
-// timeout before it sends the next request.
+// enqueue queues an authorization request for the workers, or drops it if the queue is full. Dropping is safe: a
+// request that waits too long is useless anyway, and a client that gets no response waits for its timeout before
+// retrying.
 func (s *Service) enqueue(j authJob) (queued bool) {
 	select {
 	case s.jobs <- j:
@@ -216,8 +217,9 @@ func (s *Service) enqueue(j authJob) (queued bool) {
 	}
 }
 
-// Run handles requests until ctx ends, with one worker per CPU. It then finishes the queued requests and waits until
-// every response has been used or has expired. After that the lease may be released.
+// Run handles authorization requests until ctx ends, with one worker per CPU. It then finishes the queued requests and
+// waits until every response has been used by a server or has expired. The caller may release the View's lease after
+// Run returns.
 func (s *Service) Run(ctx context.Context) {
 	var workers sync.WaitGroup
 	stop := make(chan struct{})
@@ -234,9 +236,9 @@ func (s *Service) Run(ctx context.Context) {
 	s.inflight.waitIdle(responseTTL + expiryMargin)
 }
 
-// leaveAndDrain returns when every request that a server has sent to this
-// instance is queued. It can drain, unlike Leave, because the connections are
-// closed soon.
+// leaveAndDrain drains the subscriptions for authorization requests, and waits up to Deadline until every request
+// already sent to this instance is queued. Unlike Leave, it can use Drain, because the connections are about to be
+// closed.
 func (s *Service) leaveAndDrain() {
 	s.mu.Lock()
 	subs := s.subs
@@ -318,12 +320,13 @@ func (s *Service) handleJob(ctx context.Context, j authJob) {
 	s.decideAndReply(ctx, j, c, req)
 }
 
-// decideAndReply sets a hold on the user before it reads the View, and keeps the hold until the server has used the
-// response or the response has expired.
+// decideAndReply decides whether a verified user may connect, and sends the response. Before reading the View it sets a
+// hold on the user, which delays the acknowledgement of changes to that user. The hold lasts until the server has used
+// the response or the response has expired.
 //
-// A denial of a proven key may be based on stale data, unless the user is revoked. So the Service first runs a barrier
-// to make the View current, and decides again. The barrier runs outside the workers, so that a flood of unknown keys
-// cannot delay registered users.
+// A denial may be based on stale data, so before denying, the Service brings the View up to date with a barrier write
+// and decides again. A revoked user is denied at once, because revocation is final. The barrier runs outside the
+// workers, so that a flood of unknown keys cannot delay registered users.
 func (s *Service) decideAndReply(ctx context.Context, j authJob, c *authRequest, req Request) {
 	release := s.view.Hold(req.User)
 	v := s.evaluate(req)
@@ -351,14 +354,16 @@ func (s *Service) decideAndReply(ctx context.Context, j authJob, c *authRequest,
 	}()
 }
 
-// decision is a decision and the data on which it is based.
+// decision is the outcome of an authorization request, with the user's access and the lease expiry on which it is
+// based.
 type decision struct {
 	access      *access.Access
 	leaseExpiry time.Time // end of the lease
 	outcome     outcome
 }
 
-// evaluate decides a request from the in-memory View and its lease, without I/O.
+// evaluate decides an authorization request from the in-memory View, without I/O. If the View has no lease, its data
+// may be stale, and the outcome is to send no response.
 func (s *Service) evaluate(req Request) decision {
 	until, held := s.view.Lease()
 	if !held {
@@ -368,8 +373,8 @@ func (s *Service) evaluate(req Request) decision {
 	return decision{access, until, decide(access, err, s.cfg.Now())}
 }
 
-// reply sends the response for a decision, if there is one. It releases the hold once no server can act on the
-// response.
+// reply sends the authorization response for decision v, unless the outcome is to send none. It calls release, which
+// lets changes to the user be acknowledged again, once no server can act on the response.
 func (s *Service) reply(j authJob, c *authRequest, req Request, release func(), v decision) {
 	kept := false
 	defer func() {
@@ -433,9 +438,9 @@ func (s *Service) deny(j authJob, c *authRequest, out outcome, access *access.Ac
 	s.recordOutcome(j, c, out, access)
 }
 
-// recordOutcome logs and counts a decision. The key in the log line is proven only if
-// the result is allow or the reason is about a user. c is nil if no genuine
-// server made the request.
+// recordOutcome writes the outcome of an authorization request to the log, the metrics and the audit log. The logged
+// key is only what the client claimed, unless the result is allow or the reason concerns the user's record. c is nil if
+// the request did not come from a genuine server.
 func (s *Service) recordOutcome(j authJob, c *authRequest, out outcome, access *access.Access) {
 	now := s.cfg.Now()
 	took := now.Sub(j.received)
@@ -462,8 +467,8 @@ func (s *Service) recordOutcome(j authJob, c *authRequest, out outcome, access *
 // truncateForLog truncates untrusted text for the log.
 func truncateForLog(s string) string { return s[:min(len(s), 56)] }
 
-// Expect returns a channel that is closed when a request with this proven key arrives. The startup self-test uses it to
-// verify that the server calls this service. Call forget to stop waiting.
+// Expect returns a channel that is closed when an authorization request arrives with a valid signature by key k. The
+// startup self-test uses it to verify that the server calls this service. Call forget to stop waiting.
 func (s *Service) Expect(k bus.UserKey) (seen <-chan struct{}, forget func()) {
 	ch := make(chan struct{})
 	s.mu.Lock()

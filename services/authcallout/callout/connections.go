@@ -21,7 +21,8 @@ type connTable struct {
 	servers map[string]*server    // by id; a server has a new id after each start
 }
 
-// connID identifies a connection for ever, because a server never reuses a cid.
+// connID identifies a client connection by its server and client ID (cid). It is never reused, because a server never
+// reuses a cid.
 type connID struct {
 	server *server
 	cid    uint64
@@ -139,12 +140,12 @@ func (t *connTable) connsOnServer(s *server, only string) (out []*connection) {
 	return out
 }
 
-// excessConns returns the connections beyond the limit, the oldest first, so the user
-// keeps the newest ones. It does not count connections that are being closed, or
-// those of servers that do not answer, which may not exist any more.
+// excessConns returns the user's connections that exceed limit, oldest first, so that the user keeps the newest ones.
+// It ignores connections that are being closed. It also ignores those on unresponsive servers, which may no longer
+// exist.
 //
-// Several instances may each know only some of the connections. Together they still never close too many, because an
-// instance closes a connection only if it knows limit newer ones.
+// Each auth service instance may know only some of the connections. Together the instances still never close too many,
+// because an instance closes a connection only if it knows of at least limit newer ones.
 func (u *userConns) excessConns(limit int, isResponsive func(*server) bool) []*connection {
 	if len(u.conns) <= limit {
 		return nil

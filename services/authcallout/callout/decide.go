@@ -40,9 +40,8 @@ func noResponseOutcome(reason string, err error) outcome {
 	return outcome{noResponse: true, reason: reason, err: err}
 }
 
-// decide admits a user only if the user's record is readable, active and not
-// expired. It is a pure function. The rights of an admission are those of the
-// access.
+// decide reports whether a user with access a may connect. It admits the user only if the user's record is readable
+// (err is nil), active and not expired. An admitted connection gets the permissions in a. It is a pure function.
 func decide(a *access.Access, err error, now time.Time) outcome {
 	switch {
 	case err != nil:

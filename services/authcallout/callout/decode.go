@@ -67,8 +67,8 @@ func newRequestDecoder(keys []Keys, now func() time.Time) *requestDecoder {
 	return &requestDecoder{keys: keys, now: now, sharedKeys: map[string]*[32]byte{}}
 }
 
-// open decrypts a request and checks that a genuine, current server made it for
-// us. If it returns an error, the Service does not answer, because no genuine
+// open decrypts an authorization request and verifies that it is recent, signed by a nats-server of an allowed version,
+// and addressed to one of our issuer keys. If open returns an error, the Service does not respond, because no genuine
 // server is waiting.
 func (o *requestDecoder) open(m *nats.Msg) (*authRequest, error) {
 	serverKey := m.Header.Get(serverKeyHeader)
@@ -120,7 +120,8 @@ func (o *requestDecoder) open(m *nats.Msg) (*authRequest, error) {
 	}, nil
 }
 
-// decrypt tries our curve keys, the current one first.
+// decrypt decrypts an authorization request, trying each of the service's curve keys, the current one first. It returns
+// the JWT and the shared key that decrypted it.
 func (o *requestDecoder) decrypt(data []byte, serverKey string) (token []byte, shared *[32]byte, err error) {
 	if len(data) > maxRequestSize || len(data) < len(sealVersion)+sealNonceSize+box.Overhead ||
 		!bytes.HasPrefix(data, []byte(sealVersion)) {
@@ -199,9 +200,9 @@ func verifyToken(token []byte) (*jwt.AuthorizationRequestClaims, error) {
 	return claims, nil
 }
 
-// readClaims reads only the claims that open uses, in a fraction of the time that
-// encoding/json needs for all of them. It does not check whether the others are valid.
-// That is safe, because the server that signs them has encoded them itself.
+// readClaims parses the JSON claims of an authorization request, extracting only the fields that requestDecoder.open
+// uses. This is much faster than encoding/json. The other fields are not validated, which is safe because the signing
+// server encoded them itself.
 func readClaims(raw []byte) (*jwt.AuthorizationRequestClaims, bool) {
 	c := new(jwt.AuthorizationRequestClaims)
 	r := &c.AuthorizationRequest
@@ -244,10 +245,9 @@ func decodePart(part []byte, into any) error {
 	return json.Unmarshal(raw, into)
 }
 
-// verifyClient checks that the client has signed the nonce of this connection with the
-// key that it names. The server does not check that; it knows only the keys in
-// its own configuration. reason says why the client is denied, or "" if the proof is
-// valid.
+// verifyClient checks that the client signed the connection's nonce with the nkey that it presented. The server cannot
+// be relied on for this, because it knows only the keys in its own configuration. reason is empty if the signature is
+// valid; otherwise it says why the client is denied.
 func (c *authRequest) verifyClient() (req Request, reason string) {
 	switch {
 	case c.clientKind != "Client" || c.clientType != "nats":
@@ -273,8 +273,8 @@ func (c *authRequest) verifyClient() (req Request, reason string) {
 	return Request{User: key}, ""
 }
 
-// verifyNonceSignature checks the signature. Clients use two forms of base64, and it accepts
-// both.
+// verifyNonceSignature reports whether sig is key's signature of nonce. It accepts both raw URL and standard base64,
+// because clients use either.
 func verifyNonceSignature(key bus.UserKey, nonce, sig string) bool {
 	raw, err := base64.RawURLEncoding.DecodeString(sig)
 	if err != nil {

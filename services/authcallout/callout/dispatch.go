@@ -24,18 +24,21 @@ import (
 // own lease and hold.
 
 const (
-	// claimPrefix begins the subject of a claim in account CTRL. The sender's node follows,
-	// and the payload is the reply subject of the request.
+	// claimPrefix is the subject prefix, in account CTRL, on which an instance announces (claims) that it is handling
+	// an authorization request. The sender's node name follows the prefix. The payload is the request's reply subject.
 	claimPrefix = "unibus.ask.login."
-	// replyPrefix begins the reply subject of a request. The sys.PeerID of its server follows.
+	// replyPrefix is the prefix of an authorization request's reply subject. It is followed by the sys.PeerID of the
+	// server that sent the request.
 	replyPrefix = "$SYS._INBOX."
-	// standbyDelay is how long each standby instance waits for the one before it to claim a request.
+	// standbyDelay is how long each standby instance waits for the preceding instance to announce that it is handling a
+	// request.
 	standbyDelay = 300 * time.Millisecond
-	// maxStandbyRank caps the standby rank, so that the last instance can still respond within the Deadline.
+	// maxStandbyRank is the largest number of standbyDelay periods that an instance waits before handling a request. It
+	// lets the last instance still respond within Deadline.
 	maxStandbyRank = 3
 	// standbyOrderTTL is how long the order of the instances is cached.
 	standbyOrderTTL = 250 * time.Millisecond
-	// maxReplySubjectLen is longer than any reply subject of a server.
+	// maxReplySubjectLen is an upper bound on the length of an authorization request's reply subject.
 	maxReplySubjectLen = 64
 	// maxRecentKeys limits the memory of a recentSet.
 	maxRecentKeys = 64 << 10
@@ -47,9 +50,10 @@ type standbyOrder struct {
 	defaultRank int
 }
 
-// newStandbyOrder orders the instances that hold a lease: first the one on the server's node, then
-// the following ones by name. Older releases share one queue group and send no claims, so
-// while one of them runs it comes before all others.
+// newStandbyOrder computes, for each server, the position of node self in the order in which auth service instances
+// take over that server's requests. Only instances that hold a lease are included. The instance on the server's node
+// comes first, and the others follow by name, wrapping around. Instances of older releases share one queue group and do
+// not announce which requests they handle, so while one is running it precedes all others.
 func newStandbyOrder(self string, holders []lease.Holder) standbyOrder {
 	nodes, first := []string{self}, 0
 	for _, h := range holders {
@@ -70,7 +74,8 @@ func newStandbyOrder(self string, holders []lease.Holder) standbyOrder {
 	return t
 }
 
-// rankFor returns this instance's standby rank for the request with this reply subject.
+// rankFor returns how many standbyDelay periods this instance waits before handling the request with the given reply
+// subject.
 func (t standbyOrder) rankFor(reply string) int {
 	if turn, ok := t.byServer[serverIDFromReply(reply)]; ok {
 		return turn
@@ -99,8 +104,9 @@ type dispatcher struct {
 	lastProgress   time.Time // when the queue was last empty, or a worker last took a request from it
 }
 
-// WatchClaims subscribes to the claims of the other instances, and sends its own, on a
-// connection to account CTRL. Call it before Join.
+// WatchClaims subscribes to claims, the messages with which auth service instances announce the requests they are
+// handling. The Service also publishes its own claims on control, which must be a connection to account CTRL. Call
+// WatchClaims before Join.
 func (s *Service) WatchClaims(control *nats.Conn) error {
 	s.dispatch.publish = control.Publish
 	if _, err := control.Subscribe(claimPrefix+"*", s.handleClaim); err != nil {
@@ -147,8 +153,9 @@ func (s *Service) standbyRank(reply string, now time.Time) int {
 	return d.order.rankFor(reply)
 }
 
-// claimRequest queues a request that no other instance has claimed, and publishes the claim. It does not publish if the
-// request may not get handled: the queue is full, or the workers are blocked, for example on a full log pipe.
+// claimRequest queues a request and announces to the other instances that this one is handling it. It does nothing if
+// another instance has already announced that. It skips the announcement if the request might not be handled here: the
+// queue is full, or the workers are blocked, for example on a full log pipe.
 func (s *Service) claimRequest(j authJob) {
 	d := &s.dispatch
 	if d.claimed.has(j.msg.Reply) {

@@ -22,17 +22,17 @@ import (
 const DefaultUserConnections = 50
 
 const (
-	// connEventsSubject is the subject of a server's events about an account. One
-	// subscription receives them all, so the event of a connection's end never arrives
-	// before that of its beginning.
+	// connEventsSubject is the subject pattern for the servers' events about an account. A single subscription receives
+	// all of them, so a connection's disconnect event never arrives before its connect event.
 	connEventsSubject = "$SYS.ACCOUNT.%s.*"
-	// kickTimeout is the longest time for which a server that does not answer delays
-	// the acknowledgement of a change.
+	// kickTimeout is how long to wait for a server to confirm that it has closed a connection. It bounds how long an
+	// unresponsive server can delay the acknowledgement of a change.
 	kickTimeout = time.Second
-	// noticeFlushTimeout limits how long a kick waits for the preceding notice to be flushed.
+	// noticeFlushTimeout limits how long closing a connection is delayed so that a notice to its user can be flushed
+	// first.
 	noticeFlushTimeout = 50 * time.Millisecond
-	// limitCheckInterval is the shortest time between two checks of one user's limit. Clients
-	// that reconnect automatically would otherwise keep all auth services busy.
+	// limitCheckInterval is the minimum time between two checks of one user's connection limit. Without it, clients
+	// that reconnect automatically would keep all auth services busy.
 	limitCheckInterval = time.Second
 	// maxClockSkew is the largest allowed difference between the clocks of the nodes.
 	maxClockSkew = 2 * time.Second
@@ -54,19 +54,19 @@ type EnforcerConfig struct {
 	Now      func() time.Time
 }
 
-// Enforcer closes the connections that the View does not allow: after a change that removes permissions, when a user or
-// a temporary membership expires, when a connection opens during a change, and when a user has too many connections.
-// Every instance does this independently, because closing a connection twice is harmless. After a change that only adds
-// permissions, the user gets a notice and their clients get a reconnect hint.
+// Enforcer closes client connections that their users' current permissions no longer allow. It acts when a change
+// removes permissions, when a user or a temporary membership expires, when a connection opens during a change, and when
+// a user has too many connections. Every auth service instance does this independently, because closing a connection
+// twice is harmless. After a change that only adds permissions, it notifies the user and asks their clients to
+// reconnect.
 //
-// An Enforcer is safe for concurrent use. Only Run, SweepLocalServer and Watch wait for
-// servers.
+// An Enforcer is safe for concurrent use. Only Run, SweepLocalServer and Watch wait for servers.
 type Enforcer struct {
 	cfg     EnforcerConfig
 	view    enforcedView
 	send    func(subject, reply string, data []byte) error // publishes in account CTRL
 	publish func(subject string, data []byte) error        // publishes in account BUS; may be nil
-	// Waits until the own server has the published messages, or for noticeFlushTimeout.
+	// flush waits until the local nats-server has received the published messages, for at most noticeFlushTimeout.
 	flush       func()
 	serviceKeys map[string]bool
 	inbox       string // servers answer kicks on <inbox>.<number>
@@ -97,8 +97,8 @@ type enforcedView interface {
 	Holders() []lease.Holder
 }
 
-// NewEnforcer returns an Enforcer. The View's OnChange must call HandleChange. Watch subscribes to
-// the events of the servers.
+// NewEnforcer returns a new Enforcer. The caller must arrange for the View's OnChange callback to call HandleChange,
+// and must call Watch to subscribe to server events.
 func NewEnforcer(cfg EnforcerConfig) *Enforcer {
 	e := &Enforcer{
 		cfg: cfg, view: cfg.View, send: cfg.Control.PublishRequest, serviceKeys: map[string]bool{},
@@ -116,7 +116,8 @@ func NewEnforcer(cfg EnforcerConfig) *Enforcer {
 	return e
 }
 
-// Watch subscribes to the servers' events and to their answers.
+// Watch subscribes to the servers' connect and disconnect events, and to their responses to requests to close a
+// connection.
 func (e *Enforcer) Watch() error {
 	e.inbox = e.cfg.Control.NewInbox()
 	if _, err := e.cfg.Control.Subscribe(e.inbox+".*", e.handleKickResponse); err != nil {
@@ -186,9 +187,9 @@ func (e *Enforcer) handleDisconnect(id connID) {
 	}
 }
 
-// handleConnect adds a new connection and checks it against the user's current access, which may have changed since login. The
-// login's hold delays the acknowledgement of such a change until the check is done and the connection is closed if
-// necessary.
+// handleConnect adds a new connection to the table and checks it against the user's current access, which may have
+// changed since login. The acknowledgement of such a change is held back from the time of the login. handleConnect lets
+// it proceed once the check is done and the connection, if forbidden, is closed.
 func (e *Enforcer) handleConnect(s *server, seen sys.Connection, reason string) *connection {
 	c := e.table.add(s, seen, e.cfg.Now())
 	e.scheduleRenewal(c)
@@ -213,8 +214,9 @@ func (e *Enforcer) handleConnect(s *server, seen sys.Connection, reason string) 
 	return c
 }
 
-// scheduleLimitCheck schedules enforceConnLimit for a user with too many connections. That queries the servers first, because a
-// killed server sends no disconnect events and its connections must not count.
+// scheduleLimitCheck schedules a call to enforceConnLimit if the user appears to have too many connections. Nothing is
+// closed yet, because the servers must be queried first: a killed server sends no disconnect events, so the table may
+// contain connections that no longer exist.
 func (e *Enforcer) scheduleLimitCheck(u *userConns) {
 	if u.limitCheckQueued || u.excessConns(e.cfg.Limit, func(s *server) bool { return !s.unresponsive }) == nil {
 		return
@@ -231,8 +233,8 @@ func (e *Enforcer) scheduleLimitCheck(u *userConns) {
 	})
 }
 
-// enforceConnLimit reads the servers' current lists, and closes the user's connections
-// beyond the limit.
+// enforceConnLimit fetches the user's current connections from the servers and closes those that exceed the per-user
+// limit.
 func (e *Enforcer) enforceConnLimit(ctx context.Context, u *userConns) {
 	lists := e.listConnections(ctx, u.nkey, limitCheckTimeout)
 	e.mu.Lock()
@@ -243,8 +245,8 @@ func (e *Enforcer) enforceConnLimit(ctx context.Context, u *userConns) {
 	e.closeExcess(u, lists)
 }
 
-// closeExcess closes the user's connections beyond the limit. Only servers that returned a list count: otherwise the
-// stale connections of a killed server would displace live ones.
+// closeExcess closes the user's oldest connections until the per-user limit is met. It considers only servers that
+// returned a connection list. Otherwise the stale connections of a killed server would displace live ones.
 func (e *Enforcer) closeExcess(u *userConns, lists sys.ConnectionLists) {
 	over := u.excessConns(e.cfg.Limit, func(s *server) bool { return lists.Whole[s.id] != nil })
 	if len(over) == 0 {
@@ -263,8 +265,8 @@ func (e *Enforcer) closeExcess(u *userConns, lists sys.ConnectionLists) {
 	}
 }
 
-// HandleChange enforces a change that the View has applied. It calls done when the
-// connections that the change ends are closed, or after kickTimeout.
+// HandleChange closes the connections that are no longer allowed after change c, which the View has already applied. It
+// calls done when they are closed, or after kickTimeout.
 func (e *Enforcer) HandleChange(c access.Change, done func(lease.EnforcementResult)) {
 	e.mu.Lock()
 	defer e.unlock()
@@ -292,8 +294,8 @@ func (e *Enforcer) HandleChange(c access.Change, done func(lease.EnforcementResu
 	e.afterKicks(e.pendingKicks(func(k *connection) bool { return k.owner.key == c.User }), done)
 }
 
-// deferChange postpones a change until the View is complete again, but for no more
-// than kickTimeout.
+// deferChange postpones the enforcement of a change until the View has loaded all records again. If that takes longer
+// than kickTimeout, it calls done with an unconfirmed result.
 func (e *Enforcer) deferChange(done func(lease.EnforcementResult)) {
 	s := &kickWaiter{remaining: 1, done: done}
 	e.deferredChanges[s] = done
@@ -308,8 +310,8 @@ func (e *Enforcer) deferChange(done func(lease.EnforcementResult)) {
 	})
 }
 
-// Resync compares every connection with the View again, and makes a sweep. Call it
-// when a lease has begun, or when events may have been lost.
+// Resync rechecks every known connection against the View, and schedules a fetch of the servers' connection lists. Call
+// it when the View acquires a lease, or when connection events may have been lost.
 func (e *Enforcer) Resync() {
 	e.mu.Lock()
 	defer e.unlock()
@@ -320,7 +322,8 @@ func (e *Enforcer) Resync() {
 	e.checkAllUsers()
 }
 
-// checkAllUsers compares all connections with the View, and so enforces the deferred changes.
+// checkAllUsers checks every connection against its user's current access. This also completes the changes that
+// deferChange postponed.
 func (e *Enforcer) checkAllUsers() {
 	for _, u := range e.table.users {
 		e.checkUser(u, "narrowed")
@@ -331,15 +334,15 @@ func (e *Enforcer) checkAllUsers() {
 	}
 }
 
-// isViewComplete reports whether the View is complete. An incomplete View would deny access to
-// everybody.
+// isViewComplete reports whether the View has loaded all records. A partly loaded View must not be enforced, because it
+// would deny access to everybody.
 func (e *Enforcer) isViewComplete() bool {
 	_, held := e.view.Lease()
 	return held || e.view.Complete()
 }
 
-// checkUser checks all connections of a user against the user's current access. It closes those with too many permissions,
-// and sends a reconnect hint to those with too few.
+// checkUser checks all connections of a user against the user's current access. It closes connections that have
+// permissions the user has lost, and asks clients whose connections lack new permissions to reconnect.
 func (e *Enforcer) checkUser(u *userConns, reason string) {
 	now := e.cfg.Now()
 	a, _ := e.view.Access(u.key)
@@ -372,8 +375,8 @@ func (e *Enforcer) checkUser(u *userConns, reason string) {
 	e.scheduleExpiry(u, a, now)
 }
 
-// delayKicksUntilFlush delays subsequent kicks until the caller calls end and the notices are flushed. Kicks and notices take
-// the same route through the cluster, so the notices arrive first.
+// delayKicksUntilFlush holds back requests to close connections (kicks) until the caller calls end and the pending
+// notices to users are flushed. Kicks and notices take the same route through the cluster, so the notices arrive first.
 func (e *Enforcer) delayKicksUntilFlush() (end func()) {
 	var kicks []func()
 	e.delayedKicks = &kicks
@@ -411,8 +414,8 @@ func (e *Enforcer) scheduleExpiry(u *userConns, a *access.Access, now time.Time)
 	u.expiryTimer = time.AfterFunc(min(left, time.Hour), func() { e.handleExpiry(u) })
 }
 
-// handleExpiry rechecks a user at an expiry time. A View without the user may be empty because it is loading a new stream, so
-// the check waits until the View is complete.
+// handleExpiry rechecks a user's connections when the user or one of their temporary memberships expires. If the user
+// is missing from a View that is still loading a new stream, the check is retried until loading is complete.
 func (e *Enforcer) handleExpiry(u *userConns) {
 	e.mu.Lock()
 	defer e.unlock()
@@ -435,7 +438,8 @@ type kick struct {
 	waiters   []*kickWaiter
 }
 
-// kickWaiter waits for a group of kicks. When the last has ended, done is called without holding mu.
+// kickWaiter waits for a group of attempts to close connections. When the last attempt ends, done is called without
+// Enforcer.mu held.
 type kickWaiter struct {
 	remaining int
 	done      func(lease.EnforcementResult)
@@ -468,7 +472,7 @@ func (e *Enforcer) kick(c *connection, reason string) {
 	})
 }
 
-// handleKickResponse handles a server's answer to a kick.
+// handleKickResponse handles a server's response to a request to close a connection.
 func (e *Enforcer) handleKickResponse(m *nats.Msg) {
 	number, err := strconv.ParseUint(m.Subject[strings.LastIndexByte(m.Subject, '.')+1:], 10, 64)
 	if err != nil {
@@ -485,7 +489,8 @@ func (e *Enforcer) finishKickByID(number uint64, result sys.Outcome) {
 	}
 }
 
-// finishKick records the result of a kick, and completes the waiters for which it was the last one.
+// finishKick records the result of an attempt to close a connection. It completes each waiter that has no other attempt
+// outstanding.
 func (e *Enforcer) finishKick(k *kick, result sys.Outcome) {
 	k.timer.Stop()
 	delete(e.kicks, k.id)
@@ -518,7 +523,7 @@ func (e *Enforcer) finishKick(k *kick, result sys.Outcome) {
 	}
 }
 
-// afterKicks calls done when all these kicks have ended.
+// afterKicks arranges for done to be called once all the given attempts to close connections have ended.
 func (e *Enforcer) afterKicks(kicks []*kick, done func(lease.EnforcementResult)) {
 	if len(kicks) == 0 {
 		e.afterUnlock = append(e.afterUnlock, func() { done(lease.EnforcementResult{}) })
@@ -542,9 +547,9 @@ func (e *Enforcer) pendingKicks(match func(*connection) bool) (out []*kick) {
 
 func matchAll(*connection) bool { return true }
 
-// NumClosing returns the number of connections that still have a permission their user has lost, and whose server has not
-// yet confirmed the close. Connections that are closed only to force a reconnect do not count: after the loss of a node
-// that would be all of its connections, one after the other.
+// NumClosing returns the number of connections that still have a permission their user has lost, and whose server has
+// not yet confirmed closing them. It excludes connections that are closed only to force a reconnect. After the loss of
+// a node, all of that node's connections would otherwise be included, one after another.
 func (e *Enforcer) NumClosing() (n int) {
 	e.mu.Lock()
 	defer e.mu.Unlock()

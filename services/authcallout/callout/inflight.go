@@ -5,8 +5,9 @@ import (
 	"time"
 )
 
-// inflightResponses tracks the responses that a server may still act on. Each keeps a hold on its user until the server reports
-// the connection or the response expires.
+// inflightResponses tracks the authorization responses that a server may still act on. Each response keeps a hold on
+// its user, which delays the acknowledgement of changes to that user. The hold is released when the server reports the
+// connection or the response expires.
 type inflightResponses struct {
 	mu    sync.Mutex
 	byKey map[responseKey]*inflightResponse
@@ -29,8 +30,9 @@ func newInflightResponses() *inflightResponses {
 	return e
 }
 
-// add registers a response. Call it before sending, because the connect event may arrive immediately. end removes
-// this response, but not a later one with the same key.
+// add registers an authorization response for the duration life; hold is called when the response is removed. Call add
+// before sending, because the connect event may arrive immediately. The returned function removes this response, but
+// not a later one with the same key.
 func (e *inflightResponses) add(k responseKey, hold func(), life time.Duration) (end func()) {
 	x := &inflightResponse{releaseHold: hold}
 	end = func() { e.release(k, x) }
@@ -46,9 +48,9 @@ func (e *inflightResponses) add(k responseKey, hold func(), life time.Duration) 
 	return end
 }
 
-// remove removes a response and returns the function that releases its hold, which the caller must call. It returns nil
-// if this instance did not send the response or the response has expired. If only is not nil, no other response is
-// removed.
+// remove removes the response registered under k and returns its release function, which the caller must call. It
+// returns nil if this instance did not send the response or the response has expired. If only is not nil, the entry is
+// removed only if it is that response.
 func (e *inflightResponses) remove(k responseKey, only *inflightResponse) (hold func()) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -63,7 +65,7 @@ func (e *inflightResponses) remove(k responseKey, only *inflightResponse) (hold 
 	return x.releaseHold
 }
 
-// release removes a response that no server can act on any more, and releases its hold.
+// release removes a response that no server can act on any more, and stops it from delaying changes to its user.
 func (e *inflightResponses) release(k responseKey, only *inflightResponse) {
 	if hold := e.remove(k, only); hold != nil {
 		hold()

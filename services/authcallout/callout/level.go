@@ -9,11 +9,13 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// renewalSpacing spreads the reconnects after a raise of the level: 10,000 connections take 50 s.
+// renewalSpacing is the average time between client reconnects after the cluster's storage level is raised. At this
+// rate, 10,000 connections take 50 s.
 const renewalSpacing = 5 * time.Millisecond
 
-// renewAtNewLevel waits until the cluster has level 8, and then makes the clients of older sessions reconnect, which
-// gives them the rights to use the gateway. No record changes when the level is raised, so nothing else would.
+// renewAtNewLevel waits until the cluster's storage format reaches level 8, then makes clients that connected earlier
+// reconnect, so that they gain permission to use the gateway. Raising the level changes no record, so nothing else
+// would trigger these reconnects.
 func (e *Enforcer) renewAtNewLevel(ctx context.Context) {
 	for e.view.State().Level < stream.Level8 {
 		select {

@@ -90,12 +90,12 @@ type minter struct {
 	permissionCache map[bus.UserKey]cachedPermissions
 }
 
-// responseBuffers has the buffers for one answer. They are reused, because each connection
-// would otherwise leave 20 KB for the garbage collector.
+// responseBuffers holds the scratch buffers for building one authorization response. They are reused, because each
+// connection would otherwise leave 20 KB of garbage.
 type responseBuffers struct{ claims, user, response []byte }
 
-// cachedPermissions is the JSON text of a user's permissions, limits and tags. It is valid
-// while the View returns the same access.
+// cachedPermissions is the JSON encoding of a user's permissions, limits and tags. It is valid as long as the View
+// returns the same *access.Access for that user.
 type cachedPermissions struct {
 	access      *access.Access
 	permissions []byte
@@ -113,8 +113,8 @@ func newMinter(keys []Keys, ttl time.Duration, now func() time.Time) (*minter, e
 	}}, permissionCache: map[bus.UserKey]cachedPermissions{}}, nil
 }
 
-// buildPermissions returns the permissions of an access, and nothing else. An empty list
-// would allow everything, so a user without publish rights gets an explicit deny.
+// buildPermissions converts a user's access into NATS publish and subscribe permissions. An empty allow list would
+// allow everything, so a user who may not publish gets an explicit deny.
 func buildPermissions(a *access.Access) jwt.Permissions {
 	var p jwt.Permissions
 	publish, subscribe := a.Permissions()
@@ -141,8 +141,7 @@ func formatRule(r bus.SubjectRule) string {
 	return r.Subject + " " + r.Queue
 }
 
-// Limits of a connection: subscriptions for each room, and subscriptions for other
-// purposes.
+// The subscription limit of a connection is baseSubscriptions plus subscriptionsPerRoom for each of the user's rooms.
 const (
 	subscriptionsPerRoom = 7
 	baseSubscriptions    = 512
@@ -158,9 +157,8 @@ func connLimits(a *access.Access) (subscriptions, payload int) {
 	return baseSubscriptions + subscriptionsPerRoom*len(a.Rooms), payload
 }
 
-// validatePermissions tests the result of buildPermissions independently. It returns an error if the
-// permissions would allow everything, name another user, or let a client answer
-// on a subject that somebody else has chosen.
+// validatePermissions is an independent safety check on the result of buildPermissions. It returns an error if the
+// permissions would allow everything, name another user, or let a client reply on a subject chosen by somebody else.
 func validatePermissions(p jwt.Permissions, user bus.UserKey) error {
 	if p.Resp != nil {
 		return errors.New("response permissions are never given")
@@ -205,7 +203,8 @@ func roomFromSubject(subject string) (bus.RoomID, bool) {
 	return id, ok1 && ok2 && err == nil
 }
 
-// encodePermissions renders a user's permissions, once for each change.
+// encodePermissions returns a user's permissions, limits and tags as JSON fields for the user JWT. The result is cached
+// until the user's access changes.
 func (m *minter) encodePermissions(a *access.Access) ([]byte, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -232,8 +231,8 @@ func (m *minter) encodePermissions(a *access.Access) ([]byte, error) {
 	return members, nil
 }
 
-// admit makes the encrypted answer that opens a connection with the rights of an
-// access. The server ignores the answer after expires.
+// admit builds the encrypted authorization response that admits a client with the permissions in a. The server ignores
+// the response after expires.
 func (m *minter) admit(c *authRequest, req Request, a *access.Access, expires time.Time) ([]byte, error) {
 	perms, err := m.encodePermissions(a)
 	if err != nil {
@@ -242,9 +241,9 @@ func (m *minter) admit(c *authRequest, req Request, a *access.Access, expires ti
 	return m.admitToAccount(c, req, a, sys.UserAccount, perms, expires)
 }
 
-// admitSuspended builds the encrypted response that admits a suspended user to the account WAIT, where nobody can publish. A
-// denial would be worse: after two of them most client libraries stop reconnecting, and some drop a denied
-// subscription. So the clients may subscribe to everything that a member may. They receive only the notices about
+// admitSuspended builds the encrypted response that admits a suspended user to the account WAIT, where nobody can
+// publish. A denial would be worse, because most client libraries stop reconnecting after two denials. Some also drop a
+// denied subscription, so the client may subscribe to everything that a member may. It receives only the notices about
 // revocation and about too many connections.
 func (m *minter) admitSuspended(c *authRequest, req Request, a *access.Access, expires time.Time) ([]byte, error) {
 	u, rooms := a.User.Key, `"room.>","feed.>"`
@@ -257,7 +256,8 @@ func (m *minter) admitSuspended(c *authRequest, req Request, a *access.Access, e
 	return m.admitToAccount(c, req, a, sys.SuspendedAccount, perms, expires)
 }
 
-// admitToAccount makes the encrypted answer that opens a connection in an account.
+// admitToAccount builds the encrypted authorization response that admits a client to the given NATS account with the
+// JSON-encoded permissions perms.
 func (m *minter) admitToAccount(
 	c *authRequest, req Request, a *access.Access, account string, perms []byte, expires time.Time,
 ) ([]byte, error) {
@@ -277,11 +277,12 @@ func (m *minter) admitToAccount(
 	return m.sealResponse(d, c, "jwt", d.user, expires)
 }
 
-// The claims are formatted, not encoded as JSON, because encoding a whole JWT
-// would take a tenth of the time of a connect. That is safe: every value is a
-// number, an nkey, hex, base64 or a constant, and none of these needs escapes.
-// aud is the account of the session (nats-server reads it so without an
-// operator). A limit of -1 means that of nats-server.conf; 0 would allow nothing.
+// Format strings for the claims of the user JWT and of the authorization response. They are used instead of
+// encoding/json, which would take a tenth of the time of a connect. This is safe because every value is a number, an
+// nkey, hex, base64 or a constant, so none needs escaping.
+//
+// In the user claims, aud is the session's account, which is how nats-server interprets it without an operator. A limit
+// of -1 selects the limit in nats-server.conf; 0 would allow nothing.
 const (
 	userClaimsFormat = `{"aud":%q,"exp":%d,"jti":%q,"iat":%d,"iss":%q,"name":%q,"sub":%q,"nats":{%s,` +
 		`"allowed_connection_types":["STANDARD"],"type":"user","version":2}}`
@@ -295,8 +296,8 @@ func (m *minter) deny(c *authRequest, expires time.Time) ([]byte, error) {
 	return m.sealResponse(d, c, "error", []byte(DeniedMessage), expires)
 }
 
-// sealResponse makes the encrypted answer. It uses the buffers of d, and value may be
-// in them. The returned slice is a new one, which the caller may keep.
+// sealResponse builds, signs and encrypts an authorization response in which field is set to value. It uses d as
+// scratch space, and value may point into d. The returned slice is newly allocated, so the caller may keep it.
 func (m *minter) sealResponse(d *responseBuffers, c *authRequest, field string, value []byte, expires time.Time) ([]byte, error) {
 	d.claims = fmt.Appendf(d.claims[:0], responseClaimsFormat,
 		c.serverID, expires.Unix(), m.tokenID(), m.now().Unix(), c.keys.Issuer.Public, c.userNKey, field, value)

@@ -10,8 +10,8 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// notifyGainedAccess sends a reconnect hint to each client whose connection has fewer permissions than its user has now, or expires
-// earlier. It also sends the user a notice about the new permissions.
+// notifyGainedAccess asks a user's clients to reconnect if their connections have fewer permissions, or expire earlier,
+// than the user's current access a allows. It also sends the user a notice about the new permissions.
 func (e *Enforcer) notifyGainedAccess(u *userConns, before, a *access.Access) {
 	now := e.cfg.Now()
 	if !decide(a, nil, now).allow {
@@ -45,10 +45,11 @@ func (e *Enforcer) notifyGainedAccess(u *userConns, before, a *access.Access) {
 	}
 }
 
-// isNotifierFor reports whether this instance sends the hints and notices for a node. All instances see the same state, so
-// one is enough: the one on that node, or else the first by name. If they disagree, two may send. A duplicate hint
-// costs one more reconnect; a missing one would leave the user without a room. Instances of the first release notify
-// only the users they admitted, so they are skipped.
+// isNotifierFor reports whether this instance is responsible for sending reconnect requests and notices to the clients
+// on node. All instances see the same state, so one sender is enough: the instance on that node, or else the first by
+// name. If instances disagree, two may send. A duplicate costs one more reconnect, whereas a missing one would leave
+// the user without access to a room. Instances of the first release are never chosen, because they notify only the
+// users they admitted.
 func (e *Enforcer) isNotifierFor(node string) bool {
 	notifier := ""
 	for _, h := range e.view.Holders() {
@@ -65,9 +66,9 @@ func (e *Enforcer) isNotifierFor(node string) bool {
 	return notifier == e.cfg.Node
 }
 
-// notifyLostAccess sends a user a notice about lost permissions. The notice may arrive too late, because the connection is about
-// to be closed. A revoked user cannot be notified later, so in that case every instance sends the notice, and the
-// result is true: the notice must be flushed before any connection is closed.
+// notifyLostAccess sends a user a notice about lost permissions. The notice may arrive too late, because the connection
+// is about to be closed. A revoked user cannot be notified later, so every instance sends the notice of a revocation.
+// In that case flushFirst is true, and the caller must flush the notice before closing any connection.
 func (e *Enforcer) notifyLostAccess(u *userConns, before, a *access.Access) (flushFirst bool) {
 	if a != nil && a.User.Status == bus.Revoked && (before == nil || before.User.Status != bus.Revoked) {
 		if to := a.User.RotatedTo; to != nil { // if a thief has rotated the key, this notice tells the owner
@@ -88,8 +89,8 @@ func (e *Enforcer) notifyLostAccess(u *userConns, before, a *access.Access) (flu
 	return false
 }
 
-// notifyOtherUsers sends notices about a change to other users: to the owners of an
-// encrypted room if it may need a new key, and to an invited user.
+// notifyOtherUsers sends the notices about change c that go to invitees and room owners. An invited user is told of the
+// invitation. The owners of an encrypted room are told if the room may need a new key.
 func (e *Enforcer) notifyOtherUsers(c access.Change) {
 	if !e.isNotifierFor("") {
 		return
@@ -109,8 +110,8 @@ type notice struct {
 	body bus.Notice
 }
 
-// diffNotices returns the differences between two accesses of a user, by room. It
-// is a pure function. Both accesses are sorted by room.
+// diffNotices returns one notice for each room that a user joined, left or changed role in between before and after.
+// The rooms of both must be sorted. It is a pure function.
 func diffNotices(before, after *access.Access, state access.State) (out []notice) {
 	was := map[bus.RoomID]access.Grant{}
 	for _, g := range before.Rooms {

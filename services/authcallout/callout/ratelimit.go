@@ -27,7 +27,7 @@ func ParseRateLimit(s string) (RateLimit, error) {
 	return p, nil
 }
 
-// maxTrackedUsers limits the number of users in memory.
+// maxTrackedUsers limits the number of users that a connectLimiter tracks in memory.
 const maxTrackedUsers = 16 << 10
 
 // connectLimiter rate-limits connects per user. Without it a client that reconnects in a loop could starve all other users.

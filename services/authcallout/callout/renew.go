@@ -21,8 +21,8 @@ const (
 	drainTimeout = 35 * time.Second
 )
 
-// requestReconnect sends a client a reconnect hint, and closes the connection after a grace period, unless wanted returns false
-// by then.
+// requestReconnect asks a client to reconnect, and closes its connection after a grace period. The connection stays
+// open if wanted returns false at that point.
 func (e *Enforcer) requestReconnect(c *connection, reason string, wanted func() bool) {
 	e.afterUnlock = append(e.afterUnlock, func() {
 		subject, body := sys.LameDuckRequest(c.id.server.id, c.id.cid)
@@ -51,8 +51,8 @@ func (e *Enforcer) requestReconnect(c *connection, reason string, wanted func() 
 	time.AfterFunc(reconnectTimeout, func() { check(false) })
 }
 
-// hasReplacement reports whether a new connection with the same host and name has opened
-// since that time. It is probably from the same program.
+// hasReplacement reports whether c's user has opened another connection with the same host and client name after since.
+// Such a connection probably belongs to the same program.
 func (c *connection) hasReplacement(since time.Time) bool {
 	for _, o := range c.owner.conns {
 		if o != c && o.firstSeen.After(since) && o.host == c.host && o.name == c.name {
@@ -62,9 +62,10 @@ func (c *connection) hasReplacement(since time.Time) bool {
 	return false
 }
 
-// scheduleRenewal schedules a connection to be closed after 80 to 90 % of its session. To the client that looks like a network
-// failure, after which every library reconnects. If the server closed the connection for an expired credential, some
-// libraries would stop reconnecting. Every instance picks its own random time, and the earliest wins.
+// scheduleRenewal schedules a connection to be closed after 80 to 90 % of its session lifetime, so that the client
+// reconnects and gets a new credential. The client sees a network failure, after which every library reconnects. If the
+// server instead closed the connection for an expired credential, some libraries would stop reconnecting. Every
+// instance picks its own random time, and the earliest wins.
 func (e *Enforcer) scheduleRenewal(c *connection) {
 	if e.cfg.TTL == 0 {
 		return

@@ -13,19 +13,20 @@ import (
 )
 
 const (
-	// sweepInterval is the longest time between two sweeps, minSweepInterval the
-	// shortest. A sweep compares all connections with the View.
+	// sweepInterval and minSweepInterval are the longest and shortest time between two sweeps. A sweep fetches the
+	// servers' connection lists and checks every connection against its user's current access.
 	sweepInterval     = 30 * time.Second
 	minSweepInterval  = time.Second
 	sweepTimeout      = 2 * time.Second
 	limitCheckTimeout = 250 * time.Millisecond
-	// connEventTimeout is how long after a connection was listed its connect event counts as lost. It is measured from the list,
-	// because the login may have been slow.
+	// connEventTimeout is how long to wait for the connect event of a connection found in a server's list before
+	// treating the event as lost. It is measured from the listing, not from the connection's start, because the login
+	// may have been slow.
 	connEventTimeout = 3 * time.Second
 )
 
-// Run sweeps connections until ctx ends: periodically, and whenever scheduleSweep requests it. It also enforces the
-// connection limit per user.
+// Run checks the connections on all servers against current permissions until ctx ends. It does so periodically, and
+// whenever scheduleSweep requests it. It also enforces the per-user connection limit.
 func (e *Enforcer) Run(ctx context.Context) {
 	capping := make(chan struct{})
 	go func() {
@@ -86,8 +87,8 @@ func (e *Enforcer) scheduleSweep(t time.Time) {
 	}
 }
 
-// sweep reads the lists of all servers, and closes the connections that the View
-// does not allow. If no event was lost, it finds none.
+// sweep fetches the connection lists of all servers and closes the connections that current permissions do not allow.
+// It finds such connections only if a connection event was lost.
 func (e *Enforcer) sweep(ctx context.Context) {
 	e.mu.Lock()
 	now := e.cfg.Now()
@@ -101,10 +102,10 @@ func (e *Enforcer) sweep(ctx context.Context) {
 	e.setUnresponsiveNodes(lists.Missing)
 }
 
-// SweepLocalServer reads the list of the node's own server, and closes the connections
-// that the View does not allow. It returns true if the server has closed them. An
-// instance that was cut off calls it before it admits anybody again, because
-// meanwhile its server kept all connections.
+// SweepLocalServer fetches the connection list of the local nats-server and closes the connections that current
+// permissions do not allow. It reports whether the server confirmed closing all of them. An instance that was cut off
+// from the cluster calls it before admitting clients again, because its server kept all connections open in the
+// meantime.
 func (e *Enforcer) SweepLocalServer(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, kickTimeout)
 	defer cancel()
@@ -131,9 +132,9 @@ func (e *Enforcer) SweepLocalServer(ctx context.Context) bool {
 	}
 }
 
-// IsSwept reports whether the connections of a node's server were checked since it
-// last failed to answer. Until then the Service admits nobody there, because
-// connections from the time without contact must be closed first.
+// IsSwept reports whether the connections on node's server have been checked since that server was last unresponsive.
+// If not, it schedules a check. The Service admits no client on that server until then, because connections that became
+// forbidden during the outage must be closed first.
 func (e *Enforcer) IsSwept(node string) bool {
 	e.mu.Lock()
 	defer e.unlock()
@@ -181,9 +182,8 @@ func (e *Enforcer) applyLists(l sys.ConnectionLists, only string) {
 	}
 }
 
-// applyServerList updates the table with the list of one server, and closes the
-// connections that must not be open. The list has the connections of all users,
-// or of one.
+// applyServerList updates the connection table from one server's connection list, and closes the connections that are
+// not allowed. If only is not empty, the list covers just the user with that nkey.
 func (e *Enforcer) applyServerList(l *sys.Listing, began time.Time, only string) {
 	s, _ := e.table.ensureServer([]byte(l.Server), []byte(l.Node))
 	if only == "" { // otherwise another user may have a connection there that must be closed: see IsSwept
@@ -216,8 +216,9 @@ func (e *Enforcer) applyServerList(l *sys.Listing, began time.Time, only string)
 	}
 }
 
-// recheckConn checks a known connection from a list against the View. If its server was unreachable, the client may have
-// missed a hint. checkUser repeats a hint about new permissions, and the renewal timer any other.
+// recheckConn checks an already known connection that appears in a server's list against the user's current access. If
+// the server was unreachable, the client may have missed a request to reconnect. checkUser repeats such a request if it
+// was about new permissions; the renewal timer repeats any other.
 func (e *Enforcer) recheckConn(c *connection) {
 	if _, held := e.view.Lease(); !held || c.kick != nil {
 		return
@@ -233,8 +234,8 @@ func (e *Enforcer) recheckConn(c *connection) {
 	e.checkUser(c.owner, "narrowed")
 }
 
-// reportMissedEvent reports a forbidden connection that only a sweep has found, if its event has not
-// arrived since.
+// reportMissedEvent logs and counts a forbidden connection that was found only in a server's connection list. It does
+// nothing if the connection's connect event has arrived in the meantime.
 func (e *Enforcer) reportMissedEvent(c *connection) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -255,16 +256,17 @@ func (e *Enforcer) removeServer(s *server) {
 	delete(e.table.servers, s.id)
 }
 
-// listConnections reads the servers' lists of connections, of all users or of one. It waits
-// for the nodes that hold the buckets, and for the servers that are in the table.
+// listConnections fetches the connection lists of the servers, for one user or, if user is empty, for all. It waits up
+// to timeout for every cluster node and every server in the connection table.
 func (e *Enforcer) listConnections(ctx context.Context, user string, timeout time.Duration) sys.ConnectionLists {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	return sys.List(ctx, e.cfg.Control, e.beginListing(), user, e.cfg.Now)
 }
 
-// beginListing returns the nodes that must send a connection list. Until applyLists is called, the Enforcer remembers each
-// closed connection, because a list may be older than the disconnect event.
+// beginListing marks the start of a fetch of connection lists, and returns the nodes that must respond. Until
+// applyLists is called, the Enforcer remembers each closed connection, because a list may be older than the disconnect
+// event.
 func (e *Enforcer) beginListing() []string {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -281,8 +283,8 @@ func (e *Enforcer) beginListing() []string {
 	return slices.Sorted(maps.Keys(nodes))
 }
 
-// refreshPeers updates the list of nodes that hold the buckets. They have to answer
-// even if no event has ever come from them.
+// refreshPeers updates the list of cluster nodes, which are the nodes that store the KV buckets. Each is expected to
+// list its connections, even if it has never sent an event.
 func (e *Enforcer) refreshPeers(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, sweepTimeout)
 	defer cancel()

@@ -20,9 +20,9 @@ type createAccessRequest struct {
 	Why     string       `json:"why,omitempty" maxLength:"200"`
 }
 
-// requestAccess stores the access request in the caller's own user record, so the code path and the timing
-// do not reveal whether the room exists. Only members of the room named in its grant_to setting get a
-// different response: they are approved at once.
+// requestAccess handles a user's request for a temporary membership in a room. It stores the request in the caller's
+// own user record, so that neither the code path nor the timing reveals whether the room exists. The exception is a
+// caller who belongs to the room named in the target room's grant_to setting: that request is approved at once.
 func (a *api) requestAccess(ctx context.Context, c *caller, in *createAccessRequest) (bus.Change, error) {
 	r := bus.AccessRequest{Room: in.Room, Role: in.Role, Seconds: in.Seconds, Why: in.Why}
 	about := bus.AuditEntry{User: c.key.NKey(), Room: in.Room, Detail: fmt.Sprintf("%s for %s", r.Role, bus.BriefDuration(r.Duration()))}
@@ -61,7 +61,8 @@ func (a *api) listAccessRequests(_ context.Context, c *caller, in *listAccessReq
 
 type denyAccessRequest struct{ memberPath }
 
-// resolve skips the room lookup when callers withdraw their own request.
+// resolve looks up the room named in the request path. It skips the lookup when callers withdraw their own access
+// request.
 func (in *denyAccessRequest) resolve(c *caller) error {
 	if in.target(c).user == c.key {
 		return nil

@@ -91,8 +91,8 @@ type Server struct {
 	bridge     *bridge.Bridge // may be nil
 }
 
-// ProofMargin is how long a change may take to be confirmed, in addition to the lease duration that it
-// waits for.
+// ProofMargin is the time allowed, on top of one lease duration, for confirming that all services have applied a
+// change.
 const ProofMargin = 5 * time.Second
 
 // NewServer returns a Server with all routes.

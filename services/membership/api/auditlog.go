@@ -51,8 +51,8 @@ type roomAuditQuery struct {
 	Newest bool      `query:"newest" doc:"the newest entries, and then those before them"`
 }
 
-// listRoomAudit omits client addresses and denied requests: owners manage the room, and do not monitor its
-// users.
+// listRoomAudit returns a page of the audit log entries for successful changes to one room. It omits client addresses
+// and denied requests, because owners manage the room but should not monitor its users.
 func (a *api) listRoomAudit(ctx context.Context, c *caller, in *roomAuditQuery) (auditAnswer, error) {
 	records, next, err := c.admin.Audit(ctx,
 		bus.AuditQuery{

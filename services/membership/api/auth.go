@@ -25,18 +25,18 @@ const (
 	// authTimeout limits all cluster calls made while authenticating a request, so that a client gets a
 	// response within two seconds even without a quorum.
 	authTimeout = 1500 * time.Millisecond
-	// readersPerSlot is the number of bodies that are read at once, for each
-	// slot. Bodies are read before a request takes a slot. One address can begin
-	// 2,800 requests within bodyTimeout (by default), and 4,096 bodies can be
-	// read at once, so one slow address cannot block the others.
+	// readersPerSlot is how many request bodies may be read concurrently for each request allowed in flight
+	// (Config.MaxRequests). A body is read before its request is counted as in flight. With the defaults, 4,096 bodies
+	// can be read at once, while one address can start only 2,800 requests within bodyTimeout. One slow address
+	// therefore cannot block the others.
 	readersPerSlot = 16
 	// nonceRetryAfter is the Retry-After delay when non-admins have used up their share of the nonce
 	// bucket. Nonces expire after five minutes.
 	nonceRetryAfter = 30 * time.Second
 )
 
-// caller is a user who has signed this request and is active. Only checkRequest creates one, and a handler
-// of the signed routes needs one.
+// caller is the active user who signed an API request. Every handler of a signed route requires one, and only
+// checkRequest authenticates one.
 type caller struct {
 	key        bus.UserKey
 	state      access.State // snapshot from the caller's last authorization
@@ -81,19 +81,19 @@ type exchange struct {
 	reason string // reason of a rejection, for metric and log
 }
 
-// newCaller returns a caller for the signing key, which may belong to no user.
+// newCaller returns a caller for the key that signed the request. The key is not necessarily that of a registered user.
 func (x *exchange) newCaller() *caller {
 	return &caller{key: x.key, requestID: x.id, remoteAddr: x.remoteAddr.String()}
 }
 
-// authMiddleware authenticates every request except health probes and documentation, including requests
-// that match no route. No response depends on the route until the caller is authenticated, so that
-// outsiders cannot discover which paths exist.
+// authMiddleware authenticates every request except health probes and documentation, including requests that match no
+// route. No response depends on the route until the caller is authenticated, so that outsiders cannot discover which
+// paths exist.
 //
-// The order of the checks is itself a protection. The cheapest ones come first. An unauthenticated client
-// causes no I/O except for shared barriers and, on the route for new users, the lookup of an invite. Only
-// an active user or the holder of an invite causes a write, which records the nonce. The nonce is recorded
-// before anything else happens.
+// The order of the checks is itself a protection: the cheapest come first. An unauthenticated client causes no I/O,
+// with two exceptions: a barrier (a refresh of the View, shared among requests), and an invite lookup on the enrollment
+// route. Only an active user or a client with a valid invite causes a write, which records the nonce. The nonce is
+// recorded before the operation runs.
 type authMiddleware struct {
 	cfg         Config
 	audit       *denialAuditor
@@ -266,9 +266,9 @@ func (g *authMiddleware) verifySignature(x *exchange) (v sig.Verified, err error
 	return v, err
 }
 
-// lookupCaller returns the current status of a key. If the View says that the user may not enter,
-// lookupCaller makes a barrier and looks again, because a confirmed grant may not have reached this node
-// yet. A revoke is final and needs no barrier.
+// lookupCaller looks up the user whose key signed the request, and returns the key's status as reason. If the View does
+// not show the user as active, lookupCaller brings the View up to date and checks once more, because a confirmed grant
+// may not have reached this node yet. A revocation is final, so it is not checked again.
 func (g *authMiddleware) lookupCaller(ctx context.Context, x *exchange) (c *caller, reason string, err error) {
 	c = x.newCaller()
 	for retried := false; ; retried = true {
@@ -296,8 +296,8 @@ const (
 	keyStatusRevoked = "revoked"
 )
 
-// keyStatus returns the status of a key. A user who is in too many rooms to
-// connect counts as active here, and can so leave some.
+// keyStatus returns keyStatusActive if the user with access a may call the API, and otherwise the reason why not. A
+// user who is in too many rooms to connect to NATS is still treated as active, so that they can leave some rooms.
 func keyStatus(a *access.Access, err error, now time.Time) string {
 	switch {
 	case err != nil:
@@ -312,9 +312,9 @@ func keyStatus(a *access.Access, err error, now time.Time) string {
 	return reason
 }
 
-// consumeNonce records the nonce so that no node accepts the request again. For a request bound to this
-// process the in-memory cache is enough. But writing the nonce to the cluster also proves that this node
-// has a quorum, which some requests need.
+// consumeNonce records a request's nonce so that no node accepts the request again. If the signature is bound to this
+// process, the in-memory cache is enough to prevent a replay. Some operations write the nonce to the cluster even then,
+// because the write also shows that this node has a quorum.
 func (g *authMiddleware) consumeNonce(ctx context.Context, x *exchange, v sig.Verified) error {
 	var err error
 	// A request for a publish stream is valid on one TLS connection only. Clients open one to get
@@ -375,8 +375,9 @@ func (g *authMiddleware) authenticateEnrollment(ctx context.Context, x *exchange
 	return nil
 }
 
-// checkInvite checks that the token is valid for this key now. Before a rejection it makes a barrier and
-// checks again, because an isolated leader may answer for seconds that it does not know the invite.
+// checkInvite checks that an invite token is currently valid for key k. Before rejecting the token, it brings the View
+// up to date and checks again, because an isolated leader may report for several seconds that the invite does not
+// exist.
 func (g *authMiddleware) checkInvite(ctx context.Context, x *exchange, token string, k bus.UserKey) error {
 	for retried := false; ; retried = true {
 		err := g.cfg.Store.CheckInvite(ctx, token, k)
@@ -405,8 +406,8 @@ func (x *exchange) rateLimitError(by string, wait time.Duration, r Rate, setting
 	return tooManyRequests(wait, by, r, setting)
 }
 
-// serve runs the operation. It refuses a request without a caller, which only the auth middleware can
-// make. The route for new users needs their invite instead.
+// serve runs the request's operation and writes any error as the response. It rejects the request unless the auth
+// middleware has set x.caller. The enrollment route accepts a verified invite instead.
 func (x *exchange) serve(a *api) {
 	x.route = x.op.path
 	err := error(errUnauthenticated)

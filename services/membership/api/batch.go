@@ -19,8 +19,8 @@ import (
 
 const (
 	batchOperationID = "batch"
-	// maxConcurrentBatches limits the batches that one node works on, because each counts as one request
-	// against the limits of the auth middleware.
+	// maxConcurrentBatches limits the batch requests that one node processes at a time. A separate limit is needed
+	// because the auth middleware treats a whole batch as a single request.
 	maxConcurrentBatches = 4
 )
 

@@ -25,13 +25,13 @@ import (
 // caller loses access.
 
 const (
-	// maxTransfers limits the transfers through a node, maxTransfersPerUser those of one user. A transfer
-	// takes long and uses a slot that other requests need.
+	// maxTransfers limits the concurrent file uploads and downloads on a node, and maxTransfersPerUser those of one
+	// user. A transfer is slow and occupies an in-flight request slot that other requests need.
 	maxTransfers        = 32
 	maxTransfersPerUser = 4
-	// chunkTimeout limits the time to receive or to send one chunk, so that a slow client does not keep
-	// its slot. chunkIdleTimeout limits the time from one chunk to the next, because the store may wait
-	// for two elections meanwhile.
+	// chunkTimeout limits the time to receive or send one chunk of a file, so that a slow client cannot occupy a
+	// transfer slot for long. chunkIdleTimeout limits the time between chunks. It is longer because the file store may
+	// have to wait for two leader elections.
 	chunkTimeout     = 15 * time.Second
 	chunkIdleTimeout = 4 * chunkTimeout
 )
@@ -192,7 +192,7 @@ func (a *api) deleteBlob(ctx context.Context, c *caller, in *blobPath) (bus.Blob
 	})
 }
 
-// changeBlob makes a change of a room's files and records it.
+// changeBlob calls do, which changes a room's files, and records the change in the audit log.
 func (c *caller) changeBlob(
 	ctx context.Context, act action, id bus.RoomID, detail string, do func(who change.Caller) (bus.BlobChange, error),
 ) (out bus.BlobChange, err error) {
@@ -258,8 +258,8 @@ func (a *api) getBlob(x *exchange, in *getBlobRequest) error {
 	return nil
 }
 
-// sendBlob sends the bytes. If it sends the whole file, it checks the digest before it sends the last
-// chunk.
+// sendBlob writes n bytes of a stored file, starting at offset, to the response. When sending the whole file, it
+// verifies the digest before sending the last chunk.
 func (a *api) sendBlob(x *exchange, id bus.RoomID, blob bus.StoredBlob, offset, n int64) error {
 	ctl := http.NewResponseController(x.w)
 	var sum hash.Hash

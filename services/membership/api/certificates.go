@@ -14,10 +14,9 @@ import (
 	"unibus.internal/bus"
 )
 
-// Certificates serves a certificate from files, and loads a renewed pair without
-// a restart. If the new pair is invalid, it logs that and keeps the old one. It
-// also sends the CA, for new users who know only its fingerprint (unibusctl join
-// --ca-pin).
+// Certificates serves the API's TLS certificate from files, and loads a renewed certificate and key without a restart.
+// If the new pair is invalid, it logs the error and keeps the old one. The served chain includes the CA, for new users
+// who know only its fingerprint (unibusctl join --ca-pin).
 type Certificates struct {
 	certFile, keyFile, caFile string
 	log                       *slog.Logger
@@ -56,8 +55,8 @@ func (c *Certificates) Reload() error {
 	return nil
 }
 
-// withIssuer returns the certificate and the CA in caFile that has signed it. If
-// none of them has, it returns only the certificate.
+// withIssuer returns a DER chain of leaf and the CA in caFile that signed it. If no CA in the file signed leaf, the
+// chain contains only leaf.
 func withIssuer(leaf *x509.Certificate, caFile string) ([][]byte, error) {
 	rest, err := os.ReadFile(caFile)
 	if err != nil {
@@ -86,8 +85,8 @@ func (c *Certificates) newestModTime() time.Time {
 	return newest
 }
 
-// Watch reloads the files until ctx ends: when they have changed, which it checks
-// at each interval, and on each value from reload.
+// Watch reloads the certificate files when they change, until ctx ends. It checks their modification time every
+// interval. It also reloads them whenever a signal arrives on reload.
 func (c *Certificates) Watch(ctx context.Context, interval time.Duration, reload <-chan os.Signal) {
 	for {
 		select {

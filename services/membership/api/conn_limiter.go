@@ -23,11 +23,10 @@ const (
 	anonIdleTimeout = 10 * time.Second
 )
 
-// connLimiter limits the number of connections. A process without free file descriptors
-// could answer nobody, not even a load balancer, so there must be fewer
-// connections than files. If there are too many, the oldest connection without a
-// signed request is closed. So an address that opens many connections loses
-// mostly its own, and a user has as much time for the first request as possible.
+// connLimiter limits the number of open HTTP connections, so that the process never runs out of file descriptors.
+// Without free descriptors it could not even answer a load balancer. At the limit, it closes the oldest connection that
+// has not yet carried a signed request. An address that opens many connections thus loses mostly its own, and a user
+// has as long as possible to send a first request.
 type connLimiter struct {
 	maxConns int
 	proxies  []netip.Prefix
@@ -48,8 +47,8 @@ type trackedConn struct {
 	idleTimer   *time.Timer
 }
 
-// newConnLimiter returns a connLimiter for limit connections. 0 means three quarters of the files that this
-// process may open, but at most 16,384, because a connection needs 38 KB of memory.
+// newConnLimiter returns a connLimiter that allows limit connections. If limit is 0, it allows three quarters of the
+// process's open file limit, but at most 16,384, because a connection needs 38 KB of memory.
 func newConnLimiter(limit int, proxies []netip.Prefix) *connLimiter {
 	var files syscall.Rlimit
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files); limit == 0 && err == nil {

@@ -48,7 +48,8 @@ func decodeJSON(body []byte, s *schema, into any) error {
 	return nil
 }
 
-// validateValue checks the next value of d. json.Valid has accepted the document.
+// validateValue reads the next JSON value from d and checks it against schema s. at names the value in error messages.
+// The document must already have passed json.Valid.
 func validateValue(d *json.Decoder, s *schema, at string) error {
 	t, err := d.Token()
 	if err != nil {
@@ -125,8 +126,8 @@ type requestShape struct {
 	body   *schema // nil: a body is not allowed
 }
 
-// newRequestShape reads the shape from the struct that a handler takes. Its fields with the tag json
-// are the body.
+// newRequestShape derives an operation's parameters and body schema from t, the handler's request struct. Fields tagged
+// path, query or header are parameters; fields tagged json form the body.
 func newRequestShape(t reflect.Type) *requestShape {
 	s := &requestShape{}
 	c := &schemaBuilder{inline: true}
@@ -145,8 +146,8 @@ func newRequestShape(t reflect.Type) *requestShape {
 	return s
 }
 
-// bind fills a handler's struct from a request. It returns Invalid if the request
-// does not match the shape.
+// bind decodes a request's parameters and body into the struct that into points to. It returns a bus.Invalid error if
+// the request does not match the shape.
 func (s *requestShape) bind(r *http.Request, body []byte, into any) error {
 	v := reflect.ValueOf(into).Elem()
 	query, err := url.ParseQuery(r.URL.RawQuery)

@@ -22,13 +22,14 @@ type denialAuditor struct {
 // push all other entries out of the audit log.
 var denialRate = Rate{PerSecond: 0.2, Burst: 20}
 
-// onAuditFailure counts an attempt that could not be written to the audit log.
+// onAuditFailure logs and counts a failure to write the audit log entry for an attempted change.
 func (t *denialAuditor) onAuditFailure(e bus.AuditEntry, _ bool, err error) {
 	t.metrics.auditFailed.Inc()
 	t.log.Warn("attempt not recorded", "action", e.Action, "request", e.Request, "err", err)
 }
 
-// recordDenial records that a known key was refused: by the auth middleware, or by may.
+// recordDenial writes an audit log entry for a request by a known key that failed authentication or authorization.
+// Entries are rate limited per key.
 func (t *denialAuditor) recordDenial(c *caller, act action, about target, code bus.Code, detail string) {
 	if _, ok := t.denials.allow(c.key, t.now()); !ok {
 		t.metrics.auditDropped.Inc()

@@ -11,7 +11,8 @@ import (
 const (
 	// maxDiscard limits how much of an unread body the server reads before it answers.
 	maxDiscard = 32 << 20
-	// discardIdleTimeout ends that early, so that a stalled client gets its response too.
+	// discardIdleTimeout is how long discardBody waits for more of a request body before giving up, so that a stalled
+	// client still gets its response.
 	discardIdleTimeout = time.Second
 )
 

@@ -141,7 +141,8 @@ var (
 	}
 )
 
-// exampleProblem uses the code that makes the real problem documents.
+// exampleProblem returns an example problem document for an HTTP status, for the OpenAPI document. It is built by the
+// same code as real error responses.
 func exampleProblem(status int) bus.Problem {
 	for code, s := range statusByCode {
 		if s == status {

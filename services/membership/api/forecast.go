@@ -31,12 +31,13 @@ type capacityForecaster struct {
 // and a measurement scans every user.
 const forecastInterval = time.Hour
 
-// A per-room or per-user limit is listed only from minListedUsageRatio on, because there may be thousands.
-// maxListedLimits caps that list.
+// minListedUsageRatio is the fraction of a per-room or per-user limit that must be in use for the capacity forecast to
+// list it, because there may be thousands. maxListedLimits is the most such limits that are listed.
 const minListedUsageRatio, maxListedLimits = 0.25, 20
 
-// UpdateForecast measures all limits if the interval has passed or a client has read them, and stores each
-// day's usage. Without a quorum the last result is kept.
+// UpdateForecast measures the usage of all capacity limits and forecasts when each will be reached. It does so only if
+// forecastInterval has passed or a client has read the forecast since the last measurement. It also stores one usage
+// sample per day. Without a quorum the previous result is kept.
 func (s *Server) UpdateForecast(ctx context.Context) {
 	f := s.forecaster
 	if _, held := f.cfg.View.Lease(); !held || !f.isDue() {
@@ -76,8 +77,8 @@ func (s *Server) UpdateForecast(ctx context.Context) {
 	f.exportMetrics(limits)
 }
 
-// isDue reports whether the limits have to be measured. Right after a start that is twice, because
-// not everything is known then.
+// isDue reports whether usage should be measured again, and clears any pending refresh request. After startup the first
+// two calls both report true, because the first measurement may be incomplete.
 func (f *capacityForecaster) isDue() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -86,7 +87,8 @@ func (f *capacityForecaster) isDue() bool {
 	return due
 }
 
-// exportMetrics sets one metric for each kind of limit, to the earliest date.
+// exportMetrics sets a gauge for each kind of limit to the earliest time at which a limit of that kind is forecast to
+// be reached.
 func (f *capacityForecaster) exportMetrics(limits []bus.Limit) {
 	first := map[string]float64{}
 	for _, kind := range limitKinds {
@@ -125,7 +127,7 @@ func (f *capacityForecaster) listLimits() []bus.Limit {
 	return slices.Clone(f.limits)
 }
 
-// measureLimits returns all limits without their dates.
+// measureLimits returns every capacity limit with its current usage. It leaves the forecast date (Limit.Full) unset.
 func (f *capacityForecaster) measureLimits(ctx context.Context) (out []bus.Limit) {
 	if reserved, may := f.cfg.Rooms.Space(ctx); may > 0 {
 		out = append(out, bus.Limit{

@@ -11,7 +11,7 @@ import (
 	"unibus.internal/bus"
 )
 
-// messageFields are the fields of a form that can hold the message of a webhook, the best first.
+// messageFields lists the form fields that can contain a webhook's message, in order of preference.
 var messageFields = []string{"payload", "text", "message"}
 
 // formField is the field of a multipart form that holds the message.
@@ -26,9 +26,10 @@ func formBoundary(h http.Header) (boundary string, ok bool) {
 	return params["boundary"], err == nil && kind == "multipart/form-data"
 }
 
-// readFormField returns the best of messageFields, or the only field of the form. It keeps at most
-// maxHookBodySize bytes of one field, so attachments of any size may come before or after it. truncated
-// says that form is only the beginning of the body. The error is Invalid.
+// readFormField extracts a webhook's message from a multipart form. It returns the most preferred field named in
+// messageFields, or the form's only field. It keeps at most maxHookBodySize bytes of a single field, so attachments of
+// any size may precede or follow the message. The truncated argument means that form is only the beginning of the body.
+// Errors have the code bus.Invalid.
 func readFormField(form io.Reader, boundary string, truncated bool) (formField, error) {
 	var best formField
 	unnamed := len(messageFields)

@@ -54,8 +54,9 @@ type forwardAnswer struct {
 	Now     time.Time       `json:"now"` // this node's clock; the caller's may be wrong
 }
 
-// getForwarder succeeds even if the forwarder does not exist: an older node returns 404 for this route,
-// which the client must not mistake for a new forwarder.
+// getForwarder returns the stored state of one of the caller's forwarders, the workers that deliver a room's messages
+// elsewhere. It succeeds even if the forwarder does not exist. A 404 would be ambiguous: older nodes return it for this
+// route, and the client must not mistake that for a new forwarder.
 func (a *api) getForwarder(ctx context.Context, c *caller, in *forwarderPath) (forwardAnswer, error) {
 	f, err := change.LoadForwarder(ctx, c.admin.Store, in.Room, c.key, in.Name)
 	return forwardAnswer{f, c.state.Now.UTC()}, err
@@ -73,7 +74,8 @@ type saveForwarderRequest struct {
 	Ended    bool       `json:"ended,omitempty" doc:"removes the forward"`
 }
 
-// saveForwarder is not audited: it changes no access, and is called every few seconds.
+// saveForwarder stores the cursor and worker status of one of the caller's forwarders. It writes no audit log entry,
+// because it changes no access and is called every few seconds.
 func (a *api) saveForwarder(ctx context.Context, c *caller, in *saveForwarderRequest) (forwardAnswer, error) {
 	f := bus.Forward{
 		V: 1, Room: in.Room, User: c.key, Name: in.Name, Next: in.Next, Holder: in.Holder, Since: in.Since,

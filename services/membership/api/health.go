@@ -24,16 +24,17 @@ import (
 
 const (
 	probeInterval = 5 * time.Second
-	// first pause after a change; it doubles up to maxProbeBackoff while the node may not serve
+	// minProbeBackoff is the first delay between health probes after a state change. While the node is not ready, the
+	// delay doubles up to maxProbeBackoff.
 	minProbeBackoff = 50 * time.Millisecond
 	maxProbeBackoff = time.Second
 	maxProbeAge     = 2*probeInterval + probeTimeout
 	probeTimeout    = 1500 * time.Millisecond
 	postureInterval = 10 * time.Second
 
-	// An election takes up to 9 s, or two rounds if the votes are split, and the
-	// next measurement notices it. This value may be long: without a quorum the
-	// node loses its lease anyway.
+	// leaderGrace is how long a stream may be without a leader before the node reports itself unhealthy. It covers an
+	// election, which takes up to 9 s or two rounds if the vote is split, plus the probe that notices the result. A
+	// long value is safe, because without a quorum the node loses its lease anyway.
 	leaderGrace = 2*lease.MaxLease + probeInterval + probeTimeout
 )
 
@@ -56,7 +57,8 @@ type HealthConfig struct {
 	Now        func() time.Time
 }
 
-// Health measures whether this node may serve. It is safe for concurrent use.
+// Health periodically checks whether this node is fit to serve clients, and provides the results for /healthz and
+// /readyz. It is safe for concurrent use.
 type Health struct {
 	cfg      HealthConfig
 	probeNow chan struct{} // makes Run measure at once
@@ -67,15 +69,16 @@ type Health struct {
 	reports        []stream.Health
 	followerSeenAt time.Time // last time at which a stream had a current follower
 	posture        securityPosture
-	// listenerProblem describes a listener that may bypass the auth callout; "" if there is none.
+	// listenerFault describes a nats-server listener through which clients may bypass the auth callout. It is empty if
+	// there is none.
 	listenerFault string
 	connected     bool // whether it is connected to the node's own nats-server
 	draining      bool
 	startupStep   string // what startup is waiting for; "" once started
 }
 
-// streamObservation holds the time at which a stream was last seen with a leader and the right definition.
-// During an election it stays unchanged, for leaderGrace at most.
+// streamObservation records when a stream was last seen with a leader and the expected configuration. During an
+// election it is not updated, which is tolerated for up to leaderGrace.
 type streamObservation struct {
 	at  time.Time
 	err error
@@ -89,7 +92,7 @@ type securityPosture struct {
 	cluster      bool
 }
 
-// NewHealth returns a Health. It answers 503 until Run has measured.
+// NewHealth returns a new Health. Its endpoints respond with 503 until Run has completed a health check.
 func NewHealth(cfg HealthConfig) *Health {
 	return &Health{
 		cfg: cfg, probeNow: make(chan struct{}, 1), streams: map[string]streamObservation{},
@@ -112,25 +115,26 @@ func (h *Health) triggerProbe() {
 	}
 }
 
-// IsOperational reports whether the services of this node are started and connected to
-// their server. Another node may leave service only if this holds for the rest.
-// The lease does not matter here: a faulty node may prevent all others from
-// getting one, and then it is all the more important that it leaves.
+// IsOperational reports whether this node's services have started, are not draining, and are connected to their
+// nats-server. A faulty node may take itself out of service only if the remaining nodes are operational. The lease is
+// deliberately ignored: a faulty node may prevent all others from getting one, and then it is all the more important
+// that it leaves.
 func (h *Health) IsOperational() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.startupStep == "" && !h.draining && h.connected
 }
 
-// Drain makes the node answer 503 while it finishes its requests.
+// Drain makes the health endpoints respond with 503, so that load balancers send no new requests while the node
+// finishes its current ones.
 func (h *Health) Drain() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.draining = true
 }
 
-// Run measures until ctx ends. After a start, or when the connection to the
-// server is back, it measures at short intervals until the node may serve.
+// Run checks the node's health periodically until ctx ends. After startup, or after reconnecting to nats-server, it
+// checks at short intervals until the node is ready.
 func (h *Health) Run(ctx context.Context) {
 	go h.watchConnection(ctx)
 	var lastPosture time.Time
@@ -262,8 +266,9 @@ func (h *Health) hasPermissionLimits(ctx context.Context) bool {
 	return p.Publish != nil && len(p.Publish.Allow) > 0 && p.Subscribe != nil && len(p.Subscribe.Allow) > 0
 }
 
-// rejectsAnonymous connects to the local server without credentials. If the server accepts that, the node
-// must leave service at once. A server that does not answer admits nobody, so that is no failure.
+// rejectsAnonymous reports whether the local nats-server keeps out a client without credentials, by trying to connect
+// as one. If the connection is accepted, the node must go out of service at once. A server that does not respond admits
+// nobody, so it passes the check. An unreachable server does not pass.
 func (h *Health) rejectsAnonymous() bool {
 	nc, err := nats.Connect(h.cfg.Conn.ConnectedUrl(), nats.ClientTLSConfig(nil, h.cfg.Roots), nats.NoReconnect(),
 		nats.Timeout(probeTimeout), nats.Name("unibus posture probe"))
@@ -297,7 +302,7 @@ type readinessCheck struct {
 	failure string
 }
 
-// Ready reports whether this node may serve now, and else the reason.
+// Ready reports whether this node is currently fit to serve clients. If it is not, Ready also returns the reason.
 func (h *Health) Ready() (bool, string) {
 	for _, c := range h.checks() {
 		if c.failure != "" {
@@ -345,8 +350,8 @@ func failureReasonIf(bad bool, why string) string {
 	return ""
 }
 
-// usersProblem reports that a repair has recreated the users stream, and nobody has restored them yet. Only
-// a new cluster may serve without users.
+// usersProblem returns a failure message if a repair has recreated the users stream and the users have not been
+// restored yet. Otherwise it returns "". Only a new cluster may serve without users.
 func (h *Health) usersProblem(users uint64) string {
 	for _, r := range h.reports {
 		if r.Stream == stream.Name(stream.Users) && r.Remade && users == 0 {
@@ -364,8 +369,8 @@ func ErrorWithHint(err error) string {
 	return err.Error()
 }
 
-// bucketProblem returns the first fault of a stream. A leader that is missing for
-// less than leaderGrace means an election, not a fault.
+// bucketProblem describes the first problem found among the cluster's own streams, or returns "" if there is none. A
+// stream without a leader for less than leaderGrace is assumed to be holding an election and is not reported.
 func (h *Health) bucketProblem(now time.Time) string {
 	for _, want := range stream.Definitions() {
 		s := h.streams[want.Name]
@@ -448,7 +453,7 @@ func (h *Health) serveHealthz(w http.ResponseWriter, _ *http.Request) {
 	writeJSON(w, healthStatusCode(ok), r)
 }
 
-// serveReadyz answers with each condition of /healthz.
+// serveReadyz serves /readyz, which lists the result of each individual check behind /healthz.
 func (h *Health) serveReadyz(w http.ResponseWriter, _ *http.Request) {
 	parts := map[string]string{}
 	ok := true

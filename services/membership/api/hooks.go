@@ -47,8 +47,9 @@ type createHookRequest struct {
 	ExpectSeconds    int          `json:"expect_seconds,omitempty" minimum:"10" maximum:"31622400" doc:"a longer silence raises an alert"`
 }
 
-// createHook and renewHook return the same status whether or not the change is confirmed, because the
-// client must read the secret. The change in the response body says whether it is.
+// createHook creates a webhook and returns its secret. Like renewHook, it responds with the same HTTP status whether or
+// not all services have confirmed the change, because the client must read the secret in either case. The change in the
+// response body says whether it was confirmed.
 func (a *api) createHook(ctx context.Context, c *caller, in *createHookRequest) (bus.HookCreated, error) {
 	release, err := a.quotas.checkHookQuota(ctx, c)
 	if err != nil {

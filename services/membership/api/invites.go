@@ -55,8 +55,8 @@ func (a *api) withdrawInvite(ctx context.Context, c *caller, in *invitePath) (in
 	return inviteWithdrawnAnswer{i, already}, err
 }
 
-// enrollOperationID is the only route that accepts a key that belongs to no user. authenticateEnrollment reads the
-// body before the invite is verified.
+// enrollOperationID is the ID of the operation that registers a new user. It is the only operation that accepts a
+// signature by an unregistered key. Its body is parsed, by authenticateEnrollment, before the invite is verified.
 const enrollOperationID = "enroll"
 
 type enrollRequest struct {

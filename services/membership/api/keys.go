@@ -12,8 +12,8 @@ import (
 	"unibus.internal/bus/seal"
 )
 
-// The responses of these routes are either public among the members, or encrypted to one of them. This
-// service never sees a key that it could use.
+// roomKeysRequest holds the parameters for reading an encrypted room's keys. Everything that the key routes return is
+// either public among the members or encrypted to one of them, so this service never sees a key that it could use.
 
 type roomKeysRequest struct {
 	roomPath
@@ -102,8 +102,8 @@ func (a *api) grantKeys(ctx context.Context, c *caller, in *grantKeysRequest) (b
 	})
 }
 
-// maxEpochBodySize is the size of a roster of 2,000 members with their envelopes, in
-// base64.
+// maxEpochBodySize limits the body of a request for a new room key. It fits a signed list of 2,000 members and an
+// encrypted copy of the key for each, in base64.
 const maxEpochBodySize = 4 << 20
 
 // keyOperations returns the routes for the keys of encrypted rooms.

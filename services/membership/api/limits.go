@@ -38,11 +38,12 @@ func ParseRate(s string) (Rate, error) {
 // would take ten times as long.
 const adminRateFactor = 10
 
-// maxBuckets limits the token buckets in one generation of a limiter.
+// maxBuckets is the maximum number of token buckets in each of a rateLimiter's two maps.
 const maxBuckets = 8192
 
-// rateLimiter has a token bucket for each key, in limited memory. When the current generation is full it
-// replaces the previous one, which is dropped. An attacker with so many addresses has many buckets anyway.
+// rateLimiter keeps a token bucket for each key, in bounded memory. Buckets live in two maps: when the current map is
+// full, it becomes the previous one, and the old previous map is dropped. That resets some limits, but an attacker with
+// enough addresses to cause it has many buckets anyway.
 type rateLimiter[K comparable] struct {
 	rate Rate
 

@@ -7,11 +7,13 @@ import (
 	"unibus.internal/bus/sys"
 )
 
-// listenersUnknown is the fault until the monitor of the server has answered once.
+// listenersUnknown is the health failure reported until nats-server's monitoring endpoint has responded once. Until
+// then the server's listeners are unknown.
 const listenersUnknown = "not proven that its nats-server has no other listeners: its monitor (UNIBUS_MONITOR_URL) does not answer"
 
-// probeListeners notes whether the local server has a way in that bypasses the auth callout. Without a
-// response the last result stays: a listener only comes and goes with a restart.
+// probeListeners checks whether the local nats-server has a listener that bypasses the auth callout. It stores and
+// returns a description of the problem, or "" if there is none. If the monitoring endpoint does not respond, the
+// previous result is kept, because listeners change only on a restart.
 func (h *Health) probeListeners(ctx context.Context) (fault string) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
@@ -29,8 +31,8 @@ func (h *Health) probeListeners(ctx context.Context) (fault string) {
 	return fault
 }
 
-// listenerProblem returns why a server does not enforce access, or "". It names no port, because
-// /healthz is public.
+// listenerProblem describes the listeners in varz that bypass access control, or returns "" if there are none. The text
+// omits port numbers, because /healthz is public.
 func listenerProblem(varz *sys.Varz) string {
 	var open []string
 	for _, l := range varz.ForeignListeners() {

@@ -8,7 +8,7 @@ import (
 // action names the action of a request. The audit log uses the same names.
 type action string
 
-// Package admin names the other actions, which it records.
+// Actions defined by the API. The remaining actions are defined in package admin, which writes their audit log entries.
 const (
 	meShow            action = "me.show"
 	meEncryptionKey   action = "user.encryption_key"
@@ -42,13 +42,13 @@ const (
 	ssoShow           action = "sso.show"
 )
 
-// subject is the caller, with the data that authorization needs.
+// subject is the user who attempts an action, reduced to the data needed for authorization.
 type subject struct {
 	key  bus.UserKey
 	role bus.Role
 }
 
-// target is the object of an action.
+// target describes the user and room that an action applies to, for authorization.
 type target struct {
 	user       bus.UserKey  // the affected user; zero: none, or an unknown one
 	room       bus.RoomID   // the affected room
@@ -58,8 +58,8 @@ type target struct {
 	roomRecord bus.Room     // zero if the room does not exist
 }
 
-// checkRoomStatus returns an error if the room does not allow this action any more. Those who were
-// members when a room was archived can still read its files, and its messages too.
+// checkRoomStatus returns an error if act is a file action that the room no longer allows because it is missing,
+// archived or purged. Users who were members when a room was archived can still read its files and messages.
 func (t target) checkRoomStatus(act action) error {
 	switch act {
 	default:
@@ -77,12 +77,12 @@ func (t target) checkRoomStatus(act action) error {
 	return nil
 }
 
-// may makes all authorization decisions of the API. It returns nil, Forbidden or NotFound. It is called
-// with the newest state before a response is sent, and before each write.
+// may checks whether user s may perform act on target t. It makes every authorization decision of the API, and returns
+// nil, a bus.Forbidden error or a bus.NotFound error. It is called with the latest state before a response is sent and
+// before each write.
 //
-// A non-member gets NotFound for every action on a room, worded as for a room
-// that does not exist. A member without the right gets Forbidden. An action that
-// is not listed is forbidden to everybody.
+// For any action on a room, a non-member gets bus.NotFound, with the same text as for a room that does not exist. A
+// member who lacks the permission gets bus.Forbidden. An unknown action is forbidden to everybody.
 func may(s subject, act action, t target) error {
 	switch act {
 	case meShow, meEncryptionKey, meConsent, userShow, roomList, publishStreamOpen, admin.AccessRequestCreate:
@@ -142,7 +142,8 @@ func forbidUnless(allowed bool, otherwise string) error {
 	return bus.E(bus.Forbidden, "%s", otherwise)
 }
 
-// authorizeRoomManagement decides about the management of a room. An admin may do everything; a non-member gets NotFound.
+// authorizeRoomManagement authorizes an action that manages a room. An admin is always authorized, and a non-member
+// gets a bus.NotFound error. A member is authorized if allowed is true.
 func authorizeRoomManagement(s subject, t target, allowed bool) error {
 	switch {
 	case s.role == bus.Admin:
@@ -153,8 +154,8 @@ func authorizeRoomManagement(s subject, t target, allowed bool) error {
 	return forbidUnless(allowed, "only an owner of the room or an admin may do this")
 }
 
-// authorizeRoomContent decides about the messages and files of a room. They are for its members
-// only, so an admin needs a membership too.
+// authorizeRoomContent authorizes access to a room's messages or files. A member is authorized if allowed is true. A
+// non-member gets a bus.NotFound error, even if they are an admin.
 func authorizeRoomContent(s subject, t target, allowed bool) error {
 	switch {
 	case t.role.Rank() == 0 && s.role == bus.Admin && t.roomExists: // admins can list all rooms, so this response reveals nothing

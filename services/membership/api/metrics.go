@@ -18,7 +18,7 @@ import (
 // metricSink receives metrics that are computed at scrape time.
 type metricSink chan<- prometheus.Metric
 
-// add adds one value. labels are names, each followed by its value.
+// add emits one metric sample. labels holds alternating label names and values.
 func (s metricSink) add(kind prometheus.ValueType, value float64, name, help string, labels ...string) {
 	var names, values []string
 	for pair := range slices.Chunk(labels, 2) {
@@ -278,8 +278,8 @@ const (
 	reasonLease   = "lease"
 )
 
-// observeChange counts the result of a committed change. It records the duration only if the change was
-// confirmed. A kick commits no record, so it has no duration.
+// observeChange updates the metrics for a committed change. It records the duration only if all services confirmed the
+// change. A request that only closes connections commits no record, so its duration is not recorded.
 func (m *metrics) observeChange(c bus.Change, took time.Duration) {
 	m.connsClosed.Add(float64(c.Closed))
 	switch {

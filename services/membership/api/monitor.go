@@ -10,7 +10,7 @@ import (
 	"unibus.internal/bus/sys"
 )
 
-// monitorTimeout is how long a scrape waits for a hanging server.
+// monitorTimeout is how long a Prometheus scrape waits for nats-server's monitoring endpoint.
 const monitorTimeout = time.Second
 
 // MonitorCollector returns the state of the node's own nats-server as metrics,

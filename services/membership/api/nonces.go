@@ -13,13 +13,13 @@ const (
 	// nonceRetention is the minimum time for which a nonce is remembered. Requests are valid for twice
 	// sig.Window; the extra minute allows for a clock that is set back.
 	nonceRetention = 2*sig.Window + time.Minute
-	// maxCachedNonces limits the nonces per retention period. They take about 10 MiB. One admin can use
-	// 9,000 in that time, another user 1,000.
+	// maxCachedNonces limits the nonces that a nonceCache stores per nonceRetention period. That many take about 10
+	// MiB. One admin can use 9,000 in that period, and any other user 1,000.
 	maxCachedNonces = 1 << 18
 )
 
-// nonceCache remembers the nonces of the requests that only this process may accept. It is
-// safe for concurrent use.
+// nonceCache prevents replays of requests whose signature is bound to this process, by remembering their nonces in
+// memory. It is safe for concurrent use.
 type nonceCache struct {
 	capacity int
 
@@ -28,9 +28,9 @@ type nonceCache struct {
 	current, previous map[[16]byte]struct{} // nonces since rotatedAt, and those of the period before
 }
 
-// consume marks a nonce of a key as used. The error is Unauthenticated if it was used
-// before. It is Conflict if there is no space for it; the client must then sign with a
-// nonce that all nodes share.
+// consume marks a nonce as used by key. It returns a bus.Unauthenticated error if the nonce was used before. If the
+// cache is full it returns a bus.Conflict error; the client must then sign a request that is not bound to this process,
+// whose nonce is stored in the cluster.
 func (s *nonceCache) consume(key bus.UserKey, nonce string, now time.Time) error {
 	sum := sha256.Sum256(append(key[:], nonce...))
 	id := [16]byte(sum[:])

@@ -30,9 +30,9 @@ type operationSpec struct {
 	body, response   any           // examples; the default is that of a change
 	errors           []int         // besides commonErrorStatuses; writeOperation has a default
 	timeout          time.Duration // only for queryOperation; 0 means changeTimeout
-	// leaseOnly means that the lease of this node is enough to answer. The request uses nothing but the
-	// View, and a change is a compare-and-set on what the View has. Without a quorum, any other data can
-	// be old, and then the request must fail.
+	// leaseOnly marks an operation that this node may serve on its lease alone, without checking for a quorum. Such an
+	// operation reads only the in-memory View, and any write is a compare-and-set against what it read. Other
+	// operations must fail without a quorum, because their data could be stale.
 	leaseOnly bool
 }
 
@@ -76,7 +76,7 @@ type api struct {
 	metrics        *metrics
 }
 
-// handler serves an authorized request. c.admin makes changes on their behalf.
+// handler serves an authorized request from caller c. It makes changes on the caller's behalf through c.admin.
 type handler[In, Out any] func(a *api, ctx context.Context, c *caller, in *In) (Out, error)
 
 // A request type may implement these interfaces. Their methods run in this order.
@@ -126,12 +126,12 @@ func newOperation[In, Out any](
 	return o
 }
 
-// maxLargeBodies limits the large bodies that are read at once, because they need memory.
-// maxLargeBodiesPerUser is the limit for one user.
+// maxLargeBodies limits how many large request bodies are read concurrently, to bound memory use. maxLargeBodiesPerUser
+// is the limit for one user.
 const maxLargeBodies, maxLargeBodiesPerUser = 12, 3
 
-// readLargeBody reads a large body, if the caller is authorized for act in the room of the path, and checks it
-// against the signed digest. The nonce of the request is recorded already.
+// readLargeBody reads a large request body into x.body and verifies it against the signed digest. It first checks that
+// the caller may perform act in the room named in the path. The request's nonce has already been recorded.
 func (a *api) readLargeBody(x *exchange, act action) error {
 	room, err := bus.ParseRoomID(chi.URLParam(x.r, "room"))
 	if err == nil {
@@ -176,7 +176,8 @@ func (a *api) authorizeRequest(c *caller, act action, in any) error {
 	return nil
 }
 
-// authorize calls may, and records a rejection in the audit log.
+// authorize checks that the caller may perform act on t, and that the room's status allows it. It records a permission
+// denial in the audit log.
 func (a *api) authorize(c *caller, act action, t target) error {
 	err := may(c.subject(), act, t)
 	if err != nil {
@@ -186,8 +187,8 @@ func (a *api) authorize(c *caller, act action, t target) error {
 	return t.checkRoomStatus(act)
 }
 
-// readOperation returns an operation that is served from the View. It authorizes and reads in one step, so
-// once a change to the caller's access has returned, no response is built from what they could see before.
+// readOperation returns an operation that is served from the in-memory View. It authorizes and reads in one atomic
+// step. Once a change to the caller's access has returned, no response is therefore built from their earlier access.
 func readOperation[In, Out any](s operationSpec, act action, h handler[In, Out]) operation {
 	s.leaseOnly = true
 	return newOperation[In, Out](s, act, []int{http.StatusOK}, func(a *api, x *exchange, in *In) error {
@@ -204,8 +205,8 @@ func readOperation[In, Out any](s operationSpec, act action, h handler[In, Out])
 	})
 }
 
-// queryOperation returns an operation that needs data outside the View and may be slow. It must not block
-// access changes for that long, so the caller is authorized again once the result is ready.
+// queryOperation returns a read operation that needs data outside the in-memory View and may be slow. Changes to the
+// caller's access are not blocked while it runs. Instead, the caller is authorized again once the result is ready.
 func queryOperation[In, Out any](s operationSpec, act action, h handler[In, Out]) operation {
 	return newOperation[In, Out](s, act, []int{http.StatusOK}, func(a *api, x *exchange, in *In) error {
 		timeout := cmp.Or(s.timeout, a.changeTimeout)
@@ -239,8 +240,9 @@ func writeOperation[In, Out any](s operationSpec, successStatus int, act action,
 	})
 }
 
-// applyChange carries out a change. It continues if the client closes the connection, because a half-finished
-// change is worse. Right before each write, caller.reauthorize authorizes again.
+// applyChange charges a write request to the caller's quota, runs do and sends the response. The change continues if
+// the client disconnects, because a half-finished change would be worse. The caller is authorized again right before
+// each write.
 func (a *api) applyChange(x *exchange, successStatus int, act action, do func(ctx context.Context) (any, error)) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(x.r.Context()), a.changeTimeout)
 	defer cancel()
@@ -276,8 +278,9 @@ func (a *api) reauthorize(state access.State, c *caller, act action, in any) (*c
 	return &fresh, cmp.Or(may(fresh.subject(), act, t), t.checkRoomStatus(act))
 }
 
-// writeChangeResult sends the response to a change: successStatus if the change is new and confirmed, and
-// 202 if it is committed but not confirmed.
+// writeChangeResult sends the response to a write request. The status is successStatus for a new change that all
+// services have confirmed, 202 for one that is committed but not yet confirmed, and 200 if nothing had to change. If
+// err is not nil, it returns err instead.
 func (x *exchange) writeChangeResult(successStatus int, out any, err error) error {
 	if errors.Is(err, admin.ErrUnrecorded) {
 		return x.markNoEffect(err)

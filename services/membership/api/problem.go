@@ -19,8 +19,8 @@ var statusByCode = map[bus.Code]int{
 // errMethod is the error for a known path with a wrong method.
 var errMethod = bus.E(bus.Invalid, "this route has no such method").WithHint("GET /openapi.json lists them")
 
-// tooLargeError is the error for a request body above the limit of its route. Its code is invalid,
-// and its status 413.
+// tooLargeError is the error for a request body that exceeds its route's limit. It has the code bus.Invalid and the
+// HTTP status 413.
 type tooLargeError struct{ error }
 
 func (e tooLargeError) Unwrap() error { return e.error }
@@ -29,13 +29,12 @@ func bodyTooLarge(limit int64) error {
 	return tooLargeError{bus.E(bus.Invalid, "the body is larger than %d KiB", limit>>10)}
 }
 
-// retryAfter is sent with every 503. An election takes some seconds, a short
+// retryAfter is the Retry-After delay sent with every 503 response. A leader election takes a few seconds, and a brief
 // overload less.
 const retryAfter = 2 * time.Second
 
-// rateLimitedError is the error for a caller who sends too many requests. Its code is
-// unavailable, because a retry can succeed. The status 429 says that the cause is
-// the caller.
+// rateLimitedError is the error for a caller who sends too many requests. It has the code bus.Unavailable, because a
+// retry can succeed, and the HTTP status 429, because the caller is the cause.
 type rateLimitedError struct {
 	err   *bus.Error
 	retry time.Duration

@@ -26,7 +26,8 @@ type publishStreamQuery struct {
 	Name    string   `query:"name" maxLength:"64"`
 }
 
-// publishStreamOperation upgrades a request to a publish stream.
+// publishStreamOperation returns the operation that upgrades an HTTP connection to a publish stream, a direct
+// connection for publishing to durable rooms.
 func publishStreamOperation() operation {
 	slots := newSemaphore("lines", maxPublishStreams, maxPublishStreamsPerUser)
 	o := newOperation[publishStreamQuery,

@@ -58,7 +58,8 @@ func (b *quotaManager) usageAndLimits(person access.Person) (*quotaUsage, bus.Me
 	return a, limits
 }
 
-// quota returns the current quota of a person, without the stored files.
+// quota returns a user's quota limits and current usage, and the rooms charged to that user. The usage excludes stored
+// files.
 func (b *quotaManager) quota(person access.Person) (bus.Budget, []bus.Room) {
 	a, limits := b.usageAndLimits(person)
 	successStatus, rooms := int64(len(b.view.State().RoomsOf(person))), b.view.State().RoomsChargedTo(person)
@@ -102,13 +103,14 @@ var quotaExemptActions = map[action]bool{
 // bodyBytesPerChange is the number of request body bytes that count as one additional change.
 const bodyBytesPerChange = 16 << 10
 
-// deletedRecordsPerChange is the number of deleted rooms and hooks that make creating a new one cost one
-// additional change. They do not count against the other quotas, but their records stay, so a loop that
-// creates and purges rooms would otherwise fill the users bucket in a week.
+// deletedRecordsPerChange sets a surcharge for creating a room or hook. For every deletedRecordsPerChange rooms and
+// hooks that the user has deleted, a creation uses one more change of the daily quota. Deleted rooms and hooks use no
+// other quota, but their records remain. Without the surcharge, a loop that creates and purges rooms would fill the
+// users bucket in a week.
 const deletedRecordsPerChange = 25
 
-// changeCost returns how many changes a request counts as. countDeleted returns the number of the caller's
-// deleted rooms and hooks.
+// changeCost returns how many changes of the daily quota a write request uses. body is the size of the request body.
+// countDeleted returns the number of the caller's deleted rooms and hooks.
 func changeCost(act action, body int, countDeleted func() int) float64 {
 	cost := 1 + body/bodyBytesPerChange
 	if act == admin.RoomCreate || act == admin.HookCreate {
@@ -117,7 +119,8 @@ func changeCost(act action, body int, countDeleted func() int) float64 {
 	return float64(cost)
 }
 
-// chargeChange counts a change of a member. It returns an error if the quota of the day is used up.
+// chargeChange counts one write request against the caller's daily quota. It returns an error if the quota is
+// exhausted. Admins and quotaExemptActions are not charged.
 func (b *quotaManager) chargeChange(c *caller, act action, body int) error {
 	if c.isAdmin() || quotaExemptActions[act] {
 		return nil
@@ -142,8 +145,8 @@ func quotaExceededError(code bus.Code, u bus.User, what string) *bus.Error {
 		WithHint("unibusctl whoami shows it; an admin raises it: unibusctl user set %s --budget %d", u.Handle, 2*max(u.Budget, 1))
 }
 
-// lockQuota locks a user's quota. Before calling release, the caller must finish the change that it has
-// checked, or add it to uploadingBytes.
+// lockQuota locks a user's quota, so that checking and using it is atomic. Before calling release, the caller must
+// either complete the checked change or add its size to uploadingBytes.
 func (b *quotaManager) lockQuota(ctx context.Context, creator access.Person) (a *quotaUsage, release func(), err error) {
 	a, _ = b.usageAndLimits(creator)
 	select {
@@ -165,8 +168,9 @@ func (b *quotaManager) checkRoomGrowth(ctx context.Context, c *caller, r bus.Roo
 	return b.checkRoomQuota(ctx, c, c.key, 0, more, own)
 }
 
-// checkRoomQuota checks that the cluster has space for bytes more, and that the user's quota allows rooms
-// more rooms and own more reserved bytes. The caller must make the change before it calls release.
+// checkRoomQuota checks that rooms may be created or enlarged at the expense of the user with key by. rooms is the
+// number of new rooms, bytes the additional space needed in the cluster, and own the additional space charged to that
+// user. The caller must make the change before calling release.
 func (b *quotaManager) checkRoomQuota(
 	ctx context.Context, c *caller, by bus.UserKey, rooms, bytes, own int64,
 ) (release func(), err error) {

@@ -13,7 +13,7 @@ import (
 // This file finds the cursors of /read that are from before a restore. A restored room gives the
 // sequence numbers of lost messages to new ones, which such a cursor would skip.
 
-// readResult is the result of one read of a room from a cursor.
+// readResult is the result of reading a room's messages from a cursor for GET /read.
 type readResult struct {
 	recorder.Page
 	after    uint64    // the page follows this sequence
@@ -36,8 +36,9 @@ func (r readResult) conflictText(room bus.RoomID) string {
 		"go on with from=%d", room, r.resumeAt-1, r.resumeAt)
 }
 
-// readPage reads the messages after a cursor. It checks for a restore after reading, so that it
-// cannot miss one. If final is set, the result is the response even if it is empty.
+// readPage reads the messages that follow the cursor in q. It then checks whether the room was restored from a backup,
+// which can invalidate the cursor. Checking after the read ensures that no restore is missed. final means that the
+// result will be sent even if it is empty, so the check cannot be skipped.
 func (s *webhookHandler) readPage(ctx context.Context, hook bus.User, q readQuery, final bool) (out readResult, err error) {
 	room := hook.Hook.Room
 	out.after, out.at = q.after, q.at
@@ -69,7 +70,8 @@ func (s *webhookHandler) readPage(ctx context.Context, hook bus.User, q readQuer
 	return out, nil
 }
 
-// rewindByTime moves a cursor back if a message before it is newer than the cursor.
+// rewindByTime moves a cursor back, and reads the page again, if a message at or before the cursor's sequence was
+// stored after the cursor's timestamp. That happens when a restored room reuses sequence numbers.
 func (s *webhookHandler) rewindByTime(ctx context.Context, room bus.RoomID, r readResult) (readResult, error) {
 	newer, err := s.recorder.Messages(ctx, room, 0, r.at.Add(1), 1)
 	switch {
@@ -85,10 +87,10 @@ func (s *webhookHandler) rewindByTime(ctx context.Context, room bus.RoomID, r re
 	return r, err
 }
 
-// checkSequenceCursor returns the sequence at which a reader whose cursor has no timestamp must resume, or
-// 0 if the cursor is valid. A sequence alone does not show whether it predates a restore. So after a
-// restore, all sequences past the end of the backup are rejected until the hook has read once from that
-// point.
+// checkSequenceCursor validates a read cursor that has a sequence number but no timestamp. It returns 0 if the cursor
+// is valid, and otherwise the sequence at which the reader must resume. A sequence alone does not show whether it
+// predates a restore from backup. After a restore, all sequences past the end of the backup are therefore rejected
+// until the hook has read once from that point.
 func (s *webhookHandler) checkSequenceCursor(ctx context.Context, hook bus.User, q readQuery) (resume uint64, err error) {
 	room, store := hook.Hook.Room, s.auth.cfg.Store
 	created, last, err := s.recorder.StreamCreated(ctx, room)

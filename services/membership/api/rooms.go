@@ -57,9 +57,8 @@ type membersAnswer struct {
 	Members []bus.MemberInfo `json:"members"`
 }
 
-// roomTarget returns a room as a target, with the caller's current role in it. The
-// role still counts when the room is archived, so an owner can repeat the
-// archiving.
+// roomTarget returns the authorization target for an action on user in room id, including the caller's current role
+// there. The role is reported even for an archived room, so that an owner can repeat the archive request.
 func (c *caller) roomTarget(id bus.RoomID, user bus.UserKey) target {
 	t := target{room: id, user: user}
 	m, _, ok := c.state.Membership(id, c.key)
@@ -151,8 +150,8 @@ type roomContents struct {
 // 100,000.
 const keyPurgeTimeout = 2 * time.Second
 
-// Purge deletes the messages, files and keys of a room. If it leaves something, a
-// recorder and the reconcilers of files and keys delete that later.
+// Purge deletes a room's messages, files and encryption keys. Anything that it fails to delete is removed later in the
+// background, by a recorder or by the periodic cleanup of files and keys.
 func (c roomContents) Purge(ctx context.Context, id bus.RoomID) (err error) {
 	r, _, _ := c.view.State().Room(id)
 	if r.Durable {
@@ -259,8 +258,9 @@ type messagePath struct {
 
 func (p *messagePath) target(c *caller) target { return c.roomTarget(p.Room, p.sender) }
 
-// hideMessage authorizes the caller twice. A non-member gets the response for an unknown room. Only then
-// it reads who has sent the message, on which the right depends.
+// hideMessage deletes one message from a durable room. The caller is authorized twice. The first check, before this
+// handler runs, gives a non-member the same response as for an unknown room. Only then does hideMessage look up the
+// message's sender and check the permission to delete, which depends on the sender.
 func (a *api) hideMessage(x *exchange, in *messagePath) error {
 	c := x.caller
 	r, _, ok := c.state.Room(in.Room)

@@ -38,7 +38,7 @@ type schema struct {
 	nullable bool
 }
 
-// kind returns the type without "null".
+// kind returns the schema's JSON type, ignoring the "null" alternative of a nullable type.
 func (s *schema) kind() string {
 	switch t := s.Type.(type) {
 	case string:
@@ -67,7 +67,7 @@ type userName string
 // publicKeyParam is a key in a request, as hex or nkey. It may belong to no user.
 type publicKeyParam string
 
-// patchTime distinguishes a missing time from null.
+// patchTime is a time field in a PATCH request. It distinguishes an absent field from an explicit null.
 type patchTime struct {
 	set   bool
 	value *time.Time
@@ -97,7 +97,8 @@ type nodeName string
 // auditActionPattern is the name of an action, or a prefix with a star.
 type auditActionPattern string
 
-// auditActor names a user, or is direct.
+// auditActor selects who made an audited request: a user's handle or key, or "direct" for changes made with unibusctl
+// --direct.
 type auditActor string
 
 // auditResult is the result in an audit entry.
@@ -159,8 +160,9 @@ func scalarSchema(t reflect.Type) (schema, bool) {
 	return schema{}, false
 }
 
-// schemaBuilder makes schemas from Go types. For a request (inline) there are no references and no additional
-// properties, and a pointer is an optional field. For a response a pointer is a field that may be null.
+// schemaBuilder builds JSON schemas from Go types. With inline set, it builds request schemas: they have no references,
+// allow no additional properties, and treat a pointer as an optional field. Otherwise it builds response schemas, in
+// which a pointer is a nullable field.
 type schemaBuilder struct {
 	inline     bool
 	components map[string]*schema
@@ -208,8 +210,8 @@ func (c *schemaBuilder) schemaFor(t reflect.Type) *schema {
 	panic(fmt.Sprintf("api: no schema for %s", t)) // a mistake in the table of routes, found at the start
 }
 
-// releasedSchemaNames has the names under which renamed Go types were released. Generated clients name their classes
-// after the schemas.
+// releasedSchemaNames maps the names of renamed Go types to their original schema names. Schema names must not change,
+// because generated clients name their classes after them.
 var releasedSchemaNames = map[string]string{
 	"BatchResponse": "BatchAnswer", "BatchResponses": "BatchAnswers", "QuotaUsage": "Share",
 }
@@ -275,8 +277,8 @@ func applyTags(s *schema, tag reflect.StructTag) {
 	}
 }
 
-// check returns the error of a scalar value. The text never contains the value, because a seed that was
-// pasted into the wrong field must not appear in a response or a log.
+// check validates a scalar JSON value against s. It returns why the value is invalid, or "" if it is valid. The text
+// never contains the value, because a seed pasted into the wrong field must not appear in a response or a log.
 func (s *schema) check(v any) (why string) {
 	switch v := v.(type) {
 	case nil:

@@ -16,7 +16,8 @@ import (
 // provider. Enrollment is in invites.go.
 
 const (
-	// ssoPath needs no authentication, because a user who signs in has no registered key yet.
+	// ssoPath is the route that tells a client how to sign in through the identity provider. It needs no
+	// authentication, because a user who signs in has no registered key yet.
 	ssoPath = "/sso"
 	// tokenVerifyTimeout limits the verification of an ID token, which may have to fetch the provider's
 	// keys.
@@ -59,7 +60,7 @@ func (g *authMiddleware) buildSSOOffer(x *exchange) (bus.SSOOffer, error) {
 	}, err
 }
 
-// ssoOfferOpenAPI describes the public route.
+// ssoOfferOpenAPI returns the OpenAPI description of the unauthenticated GET /sso route.
 func ssoOfferOpenAPI(c *schemaBuilder) jsonObject {
 	example := bus.SSOOffer{
 		Issuer: "https://id.example.org/realms/corp", ClientID: "unibus", Redirect: bus.SSORedirect,

@@ -46,9 +46,9 @@ func userNotFound(name userName) error {
 	return bus.E(bus.NotFound, "no user %s", name).WithHint("unibusctl user list")
 }
 
-// findUser returns the user whom a request names. An admin finds every user. Others find active users,
-// themselves, and users who are or were in the given room. For all other users they get the same response
-// as for an unknown one.
+// findUser looks up a user by handle or key, subject to what the caller may see. An admin can find every user. Other
+// callers can find themselves, active users, and current or former members of room. Any other user is reported as not
+// found, exactly like an unknown one.
 func (c *caller) findUser(name userName, room bus.RoomID) (bus.User, error) {
 	u, _, err := c.state.Find(string(name))
 	code := bus.CodeOf(err)
@@ -61,8 +61,8 @@ func (c *caller) findUser(name userName, room bus.RoomID) (bus.User, error) {
 	return bus.User{}, userNotFound(name)
 }
 
-// lookupUserKey returns the key of a user, or the zero key if findUser fails. An action can so be authorized
-// before the caller learns whether the user exists.
+// lookupUserKey returns the named user's key, or the zero key if the user is unknown or not visible to the caller. This
+// allows an action to be authorized before the caller learns whether the user exists.
 func (c *caller) lookupUserKey(name userName, room bus.RoomID) bus.UserKey {
 	u, _ := c.findUser(name, room)
 	return u.Key
@@ -201,7 +201,8 @@ type revokeRequest struct {
 	OnlyThisKey bool `query:"only_this_key" doc:"the user must be named by key; the keys that have replaced it stay valid"`
 }
 
-// resolve keeps the name, because revoking by handle affects different keys than revoking by key.
+// resolve checks that the user to be revoked exists. Unlike userPath.resolve, it does not replace the name with a key,
+// because revoking by handle affects different keys than revoking by key.
 func (in *revokeRequest) resolve(c *caller) error {
 	_, err := c.findUser(in.User, "")
 	return err
@@ -223,16 +224,17 @@ func (in *rotateRequest) check(*caller) error {
 	return err
 }
 
-// isApplied reports whether the rotation itself has ended the caller's access. Users who rotate their own
-// key lose their access before the new key is active, and the change goes on.
+// isApplied reports whether the caller's key has already been replaced by the new key in this request. Users who rotate
+// their own key lose access before the new key is active, and the rotation must still be allowed to finish.
 func (in *rotateRequest) isApplied(state access.State, caller bus.UserKey) bool {
 	next, err := bus.ParseUserKey(string(in.SignPub))
 	u, _, _ := state.User(caller)
 	return err == nil && u.RotatedTo != nil && *u.RotatedTo == next
 }
 
-// parseAdmissions returns the admissions by room. The old key must have signed them for the
-// new one.
+// parseAdmissions verifies the admissions in a key rotation request and returns them by room. An admission is a signed
+// statement that a key may receive an encrypted room's key. Each must be signed by the old key, from, and name the new
+// key, to.
 func parseAdmissions(in []roomAdmission, from, to bus.UserKey) (map[bus.RoomID][]byte, error) {
 	out := map[bus.RoomID][]byte{}
 	for _, a := range in {

@@ -23,10 +23,11 @@ import (
 
 const (
 	webhookPath = "/hooks"
-	// At most maxHookBodySize bytes of a body are stored; 2,000 alerts take 1.2 MB. A body above
-	// largeHookBodySize needs a slot in largeBodies.
+	// maxHookBodySize is the most bytes of a webhook body that are stored; 2,000 alerts take 1.2 MB. A body larger than
+	// largeHookBodySize must acquire the largeBodies semaphore before it is read.
 	maxHookBodySize, largeHookBodySize = 2 << 20, 64 << 10
-	// maxAlertsBodySize is the limit for a document of Alertmanager, whose alerts are stored in a compact form.
+	// maxAlertsBodySize is the size limit for an Alertmanager webhook body. It exceeds maxHookBodySize because alerts
+	// are stored in a compact form.
 	maxAlertsBodySize = 8 << 20
 	// parseWaitTimeout is how long a body may wait for a free parser slot.
 	parseWaitTimeout = time.Second
@@ -109,8 +110,8 @@ func (s *webhookHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// handlePost checks the secret before it buffers any of the body, so that unauthenticated clients use no
-// memory. Every invalid secret gets the same response, and costs one map lookup.
+// handlePost serves a webhook POST. It checks the secret before buffering any of the body, so that unauthenticated
+// clients use no memory. Every invalid secret gets the same response and costs one map lookup.
 func (s *webhookHandler) handlePost(x *exchange) hookResponse {
 	g := s.auth
 	if x.r.Method != http.MethodPost {
@@ -184,8 +185,8 @@ func (s *webhookHandler) unavailable(x *exchange, reason string) hookResponse {
 	return unavailableResponse
 }
 
-// reasonHeader names the cause of a 503. That response has no body, because curl --retry does not
-// always retry one that has.
+// reasonHeader is the response header that gives the cause of a webhook's 503. The response has no body, because curl
+// --retry does not always retry a response with one.
 const reasonHeader = "Unibus-Reason"
 
 var reasonTexts = map[string]string{
@@ -200,8 +201,8 @@ func requestSecret(r *http.Request) string {
 	return cmp.Or(strings.Trim(strings.TrimPrefix(r.URL.Path, webhookPath), "/"), headerSecret(r))
 }
 
-// headerSecret returns the secret in a header. Programs that cannot set the Authorization
-// header to a token may offer a password, or their own header.
+// headerSecret returns the hook secret from the request headers, or "". It accepts a bearer token. For programs that
+// cannot send one, it also accepts a basic auth password or X-Gitlab-Token.
 func headerSecret(r *http.Request) string {
 	if secret := r.Header.Get("X-Gitlab-Token"); secret != "" {
 		return secret
@@ -216,8 +217,9 @@ func headerSecret(r *http.Request) string {
 	return strings.TrimSpace(secret)
 }
 
-// ingestMessage reads the message and stores it. Its slots count against the hook's creator. Like a signed
-// request, it acquires an in-flight slot only after it has read the body.
+// ingestMessage reads a webhook's body and stores it as a message in the hook's room. Concurrency limits are charged to
+// the hook's creator. As with a signed API request, the request is counted as in flight only after its body has been
+// read.
 func (s *webhookHandler) ingestMessage(x *exchange, a *access.Access, topic string) hookResponse {
 	signature, _ := x.r.Body.(*signedBody) // nil if a secret has authenticated the request
 	g, h, rateKey := s.auth, a.User.Hook, a.User.Key
@@ -305,8 +307,9 @@ func (s *webhookHandler) ingestMessage(x *exchange, a *access.Access, topic stri
 	return answer
 }
 
-// asHeartbeat prepares the message of a hook that expects messages. Only a stored message shows that the hook is alive, so
-// a repeated one counts as a duplicate only within a quarter of that interval.
+// asHeartbeat adapts a message for a hook that raises an alert after expectSeconds of silence. Only a stored message
+// shows that the sender is alive. The message ID is therefore changed so that repeats are deduplicated only within a
+// quarter of that interval.
 func asHeartbeat(m hook.Message, expectSeconds int64, now time.Time) hook.Message {
 	if quarter := max(1, expectSeconds/4); m.Alerts && quarter < int64(bus.DuplicateWindow/time.Second) {
 		m.ID = fmt.Sprintf("%s.%d", m.ID[:48], now.Unix()/quarter)
@@ -392,8 +395,9 @@ func (s *Server) WarnExpiringHooks(ctx context.Context) {
 	}
 }
 
-// publishWarning stores a message in the name of a hook, if it is needed. It does so once for each id;
-// another node may use the same id at the same time.
+// publishWarning publishes text to a hook's room with the hook as sender, provided that needed returns true. It
+// publishes at most once for each id. The id is also the message ID, because another node may publish the same warning
+// concurrently.
 func (s *webhookHandler) publishWarning(ctx context.Context, h bus.HookInfo, id, text string, needed func() (bool, error)) {
 	warningKey := h.SignPub.Hex() + id
 	if s.warned[warningKey] {

@@ -29,9 +29,9 @@ type hookBody struct {
 	formErr   error // why the form has no such field
 }
 
-// readHookBody keeps as much of a body as readWithinLimit, and reads it to its end, because a signature
-// covers all of it. Of a form that is not compressed it keeps only the message field. The error is that of
-// the connection.
+// readHookBody reads a webhook's request body, keeping as much as readWithinLimit allows. It always reads to the end,
+// because a signature covers the whole body. From an uncompressed multipart form it keeps only the message field. It
+// returns an error only if reading from the connection fails.
 func readHookBody(h http.Header, body io.Reader) (b hookBody, err error) {
 	source := &stickyReader{r: body}
 	if boundary, ok := formBoundary(h); ok && h.Get("Content-Encoding") == "" {
@@ -45,8 +45,8 @@ func readHookBody(h http.Header, body io.Reader) (b hookBody, err error) {
 	return b, err
 }
 
-// readWithinLimit reads maxHookBodySize bytes, or maxAlertsBodySize of a document of alerts. truncated reports
-// whether r has more.
+// readWithinLimit reads up to maxHookBodySize bytes from r, or up to maxAlertsBodySize if the data is an Alertmanager
+// document. truncated reports whether r had more.
 func readWithinLimit(r io.Reader) (data []byte, truncated bool, err error) {
 	limit := maxHookBodySize
 	data, err = io.ReadAll(io.LimitReader(r, maxHookBodySize+1))
@@ -83,9 +83,9 @@ func (b hookBody) text(h http.Header) (text []byte, truncated bool, err error) {
 	return text, b.truncated, err
 }
 
-// decodeHookBody returns the text of a body, within the same limits. truncated reports whether the
-// text was cut short; bodyTruncated says that the body already was. The error is Invalid and names the
-// cause.
+// decodeHookBody extracts the UTF-8 text of a webhook body, undoing compression, character set and form encoding.
+// Decompressed data is subject to the size limits of readWithinLimit. bodyTruncated says that body is already
+// incomplete, and truncated reports whether the text is. Errors have the code bus.Invalid and name the cause.
 func decodeHookBody(h http.Header, body []byte, bodyTruncated bool) (text []byte, truncated bool, err error) {
 	text, truncated, err = decompress(h.Get("Content-Encoding"), body, bodyTruncated)
 	if err != nil {

@@ -21,8 +21,8 @@ import (
 )
 
 const (
-	// readPath differs from webhookPath because webhook senders turn a redirected POST into a GET, and
-	// would take its 200 for a delivered message.
+	// readPath is the route on which programs read a room with a read token. It is separate from webhookPath because
+	// webhook senders turn a redirected POST into a GET, and would mistake its 200 for a successful delivery.
 	readPath = "/read"
 	// defaultReadWait is how long a long poll waits for new messages by default. maxReadWait is below the
 	// 60 s after which load balancers time out.
@@ -50,8 +50,8 @@ type readQuery struct {
 	warnInBody  bool   // the warning is in the last line too
 }
 
-// parseReadQuery ignores unknown parameters with a warning, because callers of earlier releases may
-// send some.
+// parseReadQuery parses the query parameters of GET /read. Unknown parameters produce a warning instead of an error,
+// because clients written for earlier releases may send them.
 func parseReadQuery(query url.Values) (q readQuery, err error) {
 	q.wait = defaultReadWait
 	if s := query.Get("from"); s == "new" {
@@ -88,8 +88,9 @@ func parseReadQuery(query url.Values) (q readQuery, err error) {
 	return q, nil
 }
 
-// lettersOnly makes a name fit for a header and for the last line, of which scripts take all
-// digits as the cursor.
+// lettersOnly truncates a query parameter name to 32 bytes and replaces everything but ASCII letters, '_' and '-' with
+// '?'. The result is safe to quote in a header. It is also safe in the last line of a /read response, where scripts
+// treat all digits as the cursor.
 func lettersOnly(name string) string {
 	return strings.Map(func(r rune) rune {
 		if r == '_' || r == '-' || r < unicode.MaxASCII && unicode.IsLetter(r) {
@@ -99,7 +100,8 @@ func lettersOnly(name string) string {
 	}, name[:min(len(name), 32)])
 }
 
-// retryLater rejects a read with a temporary error. Unlike senders, readers get a text body.
+// retryLater returns a 503 response with Retry-After for GET /read. Unlike the 503 for a webhook POST, it has a text
+// body.
 func (s *webhookHandler) retryLater(x *exchange, reason, text string) hookResponse {
 	x.reason = reason
 	x.w.Header().Set("Retry-After", strconv.Itoa(int(retryAfter/time.Second)))
@@ -201,8 +203,9 @@ func (s *webhookHandler) longPoll(x *exchange, hash string, hook bus.User, q rea
 	}
 }
 
-// authorizeReader returns the hook if the secret is a valid read token, and then calls fn with the same
-// state. An error means that this node has no lease.
+// authorizeReader looks up the read token whose secret has the given hash. If the token is valid, it calls fn with the
+// state used for the check and returns the token's access; otherwise it returns nil. An error means that this node has
+// no lease, so its state may be stale.
 func (s *webhookHandler) authorizeReader(hash string, fn func(state access.State)) (a *access.Access, err error) {
 	err = s.auth.cfg.View.Recheck(func(state access.State) error {
 		if a = access.LookupReadToken(state, hash); a != nil {
@@ -248,8 +251,9 @@ type (
 	}
 )
 
-// encodeReadResponse returns the NDJSON lines of a response: whether the room was restored, how many
-// messages after the cursor are missing, the messages except those just hidden, and the next cursor.
+// encodeReadResponse returns the NDJSON body of a GET /read response. Its lines are, in order: a notice if the room was
+// restored, a count of missing messages if there are any, the messages, and the next cursor. Messages that were deleted
+// since they were read are left out.
 func encodeReadResponse(state access.State, room bus.RoomID, q readQuery, found readResult) *bytes.Buffer {
 	r, _, _ := state.Room(room)
 	page, next, at := found.Messages, max(found.after, found.ExpiredTo)+1, found.at

@@ -24,7 +24,8 @@ type signedBody struct {
 	signature []byte
 }
 
-// newSignedBody returns nil if the sender has signed nothing.
+// newSignedBody wraps a webhook's request body so that its HMAC signature can be verified after reading. It returns nil
+// if the request has no signature header or the hook has no valid signing secret.
 func newSignedBody(r *http.Request, h *bus.Hook, now time.Time) *signedBody {
 	s := &signedBody{Closer: r.Body}
 	for _, name := range []string{"X-Hub-Signature-256", "X-Gitea-Signature", "X-Hub-Signature"} {

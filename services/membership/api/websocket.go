@@ -42,7 +42,8 @@ func (g *authMiddleware) handleWebSocket(w http.ResponseWriter, r *http.Request)
 	}
 }
 
-// checkUpgrade makes the checks that need no connection to the NATS server.
+// checkUpgrade checks a WebSocket handshake before connecting to the NATS server. It checks the rate limit, the Origin
+// and Upgrade headers, and that this node is ready and has WebSocket enabled.
 func (g *authMiddleware) checkUpgrade(x *exchange) error {
 	if wait, ok := g.addressLimiter.allow(rateLimitPrefix(x.remoteAddr), g.cfg.Now()); !ok {
 		return x.rateLimitError("address", wait, g.addressLimiter.rate, "UNIBUS_RATE_ADDRESS")
@@ -81,7 +82,8 @@ func (g *authMiddleware) isUser(ctx context.Context, key bus.UserKey) bool {
 var errOrigin = bus.E(bus.Forbidden, "pages of this origin may not use unibus").
 	WithHint("an admin can add it to UNIBUS_BROWSER_ORIGINS")
 
-// isAllowedOrigin decides about the Origin headers of a request. Browsers send one; other programs send none.
+// isAllowedOrigin reports whether origins, a request's Origin headers, consists of exactly one allowed origin. Browsers
+// send one such header; other programs send none.
 func isAllowedOrigin(allowed, origins []string) bool {
 	return len(origins) == 1 && slices.Contains(allowed, origins[0])
 }
@@ -98,7 +100,8 @@ func (g *authMiddleware) allowCrossOrigin(x *exchange) bool {
 	return true
 }
 
-// handleReadPreflight answers a browser's question whether a page may send a read token.
+// handleReadPreflight responds to the CORS preflight for GET /read, in which a browser asks whether a page may send a
+// read token.
 func handleReadPreflight(x *exchange, allowed bool) hookResponse {
 	if !allowed {
 		x.reason = "origin"

@@ -2,7 +2,8 @@ package node
 
 import "strings"
 
-// Addresses returns the value of bus.NodesHeader: where clients reach each node that has reported.
+// Addresses returns the addresses at which clients can reach each known node, formatted as the value of
+// bus.NodesHeader.
 func (n *Node) Addresses() string {
 	n.mu.Lock()
 	defer n.mu.Unlock()

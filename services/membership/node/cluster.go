@@ -17,11 +17,12 @@ import (
 	"unibus.internal/bus/sys"
 )
 
-// statsSubjectSuffix follows bus.NodeSubject in the subject of a node's measurements.
+// statsSubjectSuffix is appended to bus.NodeSubject to form the subject on which a node publishes its stats.
 const statsSubjectSuffix = ".measures"
 
-// refreshMembers fetches the cluster's member list if a node is unresponsive. A server does not
-// know the name of a dead node that it has never seen; such a list is discarded.
+// refreshMembers fetches the names of the cluster's members while any node is unresponsive, so that nodes removed by
+// the operator can be forgotten. It discards a list with an unnamed member, which occurs when the server has never seen
+// a node that is now dead.
 func (n *Node) refreshMembers(ctx context.Context) {
 	var members []string
 	if slices.ContainsFunc(n.Cluster().Nodes, func(c bus.ClusterNode) bool { return c.Status == bus.NodeUnresponsive }) {
@@ -63,9 +64,8 @@ func (n *Node) publishStats(ctx context.Context) {
 	}
 }
 
-// recordPeerStats stores the measurements of a node, and returns the streams that this node
-// lacks. The server itself may not notice a missing stream, if its own list of
-// streams is damaged.
+// recordPeerStats stores the JSON-encoded stats that a node has published. It returns the streams that other nodes have
+// but this node lacks. The local server may not notice such a stream itself if its own list of streams is damaged.
 func (n *Node) recordPeerStats(data []byte) (missing []string) {
 	var m nodeStats
 	if json.Unmarshal(data, &m) != nil || m.Node == "" {
@@ -96,8 +96,8 @@ func (n *Node) recordPeerStats(data []byte) (missing []string) {
 	return missing
 }
 
-// ReplicasMatch reports whether the replicas of a stream on at least three nodes are known to hold the
-// same messages, and no other node has one.
+// ReplicasMatch reports whether all replicas of the named stream are known to hold the same messages. It requires at
+// least three replicas, and recent stats from every node that has one.
 func (n *Node) ReplicasMatch(name string) bool {
 	now := n.cfg.Now()
 	n.mu.Lock()
@@ -114,8 +114,8 @@ func (n *Node) ReplicasMatch(name string) bool {
 	return len(held) == 1 && slices.Max(slices.Collect(maps.Values(held))) >= stream.Replicas
 }
 
-// differencesLocked compares the replicas of all nodes with recent measurements. The
-// caller holds mu.
+// differencesLocked compares the stream replicas of all nodes that have published stats recently, and returns the
+// differences. The caller must hold mu.
 func (n *Node) differencesLocked() []replica.Difference {
 	now := n.cfg.Now()
 	reports, records, servers := map[string][]replica.Report{}, map[string][]replica.Report{}, 0

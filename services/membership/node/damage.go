@@ -101,15 +101,15 @@ func (n *Node) noticesLocked(node string) []storecheck.DamageNotice {
 	return nil
 }
 
-// provesDamage reports whether a difference between replicas can only be caused by damage. In a
-// bucket, a server that was killed may keep expired messages forever. The counts of the users
-// bucket exclude them.
+// provesDamage reports whether a difference between replicas can only have been caused by damage. Lag is not damage.
+// Neither is a difference in a KV bucket, because a server that was killed may keep expired messages forever. The users
+// bucket is an exception, because its counts exclude those messages.
 func provesDamage(d replica.Difference) bool {
 	return !d.Lags && (d.Stream == stream.Name(stream.Users) || !strings.HasPrefix(d.Stream, "KV_"))
 }
 
-// affectsNode reports whether a node must warn of a replica difference. If no single node can be
-// identified, two may be damaged, so all nodes warn.
+// affectsNode reports whether replica difference d should be shown as a warning for node. If d indicates damage but no
+// single node can be blamed, two may be damaged, so it applies to every node.
 func affectsNode(d replica.Difference, node string) bool {
 	return d.Node == node || d.Node == "" && provesDamage(d)
 }
@@ -147,7 +147,8 @@ func (n *Node) damagedStreamsLocked(node string) (streams []string) {
 	return streams
 }
 
-// healthyPeerLocked returns another node that reports and whose replica of a stream is not known to be damaged, or "".
+// healthyPeerLocked returns the name of a live peer whose replica of the named stream is not known to be damaged, or ""
+// if there is none. The caller must hold mu.
 func (n *Node) healthyPeerLocked(name string) string {
 	now := n.cfg.Now()
 	for _, p := range n.allNodes {
@@ -158,8 +159,9 @@ func (n *Node) healthyPeerLocked(name string) string {
 	return ""
 }
 
-// stepDownDamaged gives up the leadership of damaged replicas. Only a leader is the source of a catch-up. The server has no
-// way to refuse the next election, so this repeats until the replica is replaced.
+// stepDownDamaged makes this node give up the leadership of each stream whose local replica is damaged. This keeps the
+// damage from spreading, because followers catch up only from the leader. The server cannot decline the next election,
+// so the call must be repeated until the replica is replaced.
 func (n *Node) stepDownDamaged(ctx context.Context) {
 	successors := map[string]string{}
 	n.mu.Lock()
@@ -211,7 +213,8 @@ func parseAPIError(answer []byte) error {
 	return errors.New(a.Error.Description)
 }
 
-// watchStore follows the report of the store check until ctx ends.
+// watchStore periodically reads the report of the background check for damaged JetStream files, and gives up the
+// leadership of damaged replicas. It runs until ctx ends.
 func (n *Node) watchStore(ctx context.Context) {
 	for started := n.cfg.Now(); ; {
 		began := time.Now()
@@ -225,9 +228,9 @@ func (n *Node) watchStore(ctx context.Context) {
 	}
 }
 
-// restartFault returns the fault with which this node requests a restart of its server, if it should
-// request one now. The server is restarted once per damage notice: if that does not help, a second restart
-// would not either.
+// restartFault returns a fault that requests a restart of the local nats-server, so that damaged files can be
+// quarantined. It returns nil if no restart is needed or none is safe now. The server is restarted only once per damage
+// notice: if that does not help, a second restart would not either.
 func (n *Node) restartFault(f healthInput) []fault {
 	requested := slices.ContainsFunc(n.decision.faults, func(f fault) bool { return f.What == restartForDamageText })
 	stopped := !n.health.unreachableSince.IsZero() && strings.HasSuffix(n.supervisor.stopReason, restartForDamageText)
@@ -254,9 +257,9 @@ func (n *Node) restartFault(f healthInput) []fault {
 	return []fault{{bus.NodeFault{What: restartForDamageText, Next: "unibusctl cluster status"}, true}}
 }
 
-// mayRequestRestart reports whether this node may report its damage as a fault now. A faulty node
-// lets no other node leave service. So it requests a restart only while all others serve, and if
-// two request one at once, the one whose name sorts last waits.
+// mayRequestRestart reports whether this node may now request a restart of its server to quarantine damaged files. The
+// request marks the node as faulty, which prevents any other node from leaving service. It is therefore allowed only
+// while all other nodes are serving. If two nodes request a restart at once, the one whose name sorts last waits.
 func (f healthInput) mayRequestRestart() bool {
 	serve := 0
 	for _, p := range f.peers {

@@ -13,14 +13,15 @@ import (
 const (
 	// reportTTL is how long a peer's report stays valid. It tolerates one lost report.
 	reportTTL = 5 * time.Second
-	// A permit expires permitTTL after its holder's last report of a fault. Another node can get
-	// one after permitCooldown. The difference exceeds reportTTL, so by then the first holder knows
-	// that its permit has expired.
+	// permitTTL is how long a node's permission to leave service stays valid after that node last reported a fault.
+	// permitCooldown is how long after that report a different node can be given permission. The difference exceeds
+	// reportTTL, so by then the first node knows that its permission has expired.
 	permitTTL, permitCooldown = 8 * time.Second, 15 * time.Second
 	// clockSkewGrace is how long two peers must disagree with the local clock before that is a fault. Both
 	// send a new report within that time; a process that was paused first receives stale ones.
 	clockSkewGrace = time.Second
-	// peerExpiry is the time after which an unresponsive node's permit is no longer required. A restart takes less.
+	// peerExpiry is how long a peer must be unresponsive before a faulty node may leave service without that peer's
+	// permission. It is longer than a restart takes.
 	peerExpiry = 2 * time.Minute
 	// minServingPeers is the number of other nodes that must serve before a node may leave:
 	// the quorum of three replicas.
@@ -37,12 +38,12 @@ type healthInput struct {
 	faults      []fault // current faults of its server
 	peers       []peer  // all other nodes that have ever reported, sorted by name
 
-	// From the previous decision:
+	// permit and skewSince are carried over from the previous decision.
 	permit    drainPermit
 	skewSince time.Time
 }
 
-// fault is a bus.NodeFault with its consequence.
+// fault is a problem of this node, together with whether it requires stopping the nats-server.
 type fault struct {
 	bus.NodeFault
 	mustStop bool // the running server harms the cluster, and must be stopped
@@ -81,12 +82,12 @@ type decision struct {
 	skewSince time.Time // since when peers disagree with the local clock; zero if they agree
 }
 
-// evaluate decides whether a node serves. It does no I/O. Every node calls it every two seconds and
-// whenever a peer's report changes, and publishes the result.
+// evaluate decides whether this node stays in service or takes itself out because of a fault. It does no I/O. Every
+// node calls it every two seconds and whenever a peer's report changes, and publishes the result.
 //
-// A node may leave service while every other node permits it, and at least two do. A faulty node
-// gives no new permits, and each node gives only one at a time. So two nodes never leave together:
-// each would need the other's permit.
+// A node may leave service only while all other nodes, and at least two, permit it. A faulty node grants no new
+// permits, and each node grants only one at a time. Two nodes therefore never leave together: each would need the
+// other's permit.
 func evaluate(f healthInput) decision {
 	v := decision{faults: f.faults}
 	if wrong, why := f.clockFault(); wrong {
@@ -108,7 +109,8 @@ func evaluate(f healthInput) decision {
 
 func (f healthInput) isFresh(p peer) bool { return f.now.Sub(p.lastSeen) < reportTTL }
 
-// clockFault reports whether two peers disagree with the local clock and agree with each other.
+// clockFault reports whether the local clock is wrong, and if so returns the fault. The clock is considered wrong if at
+// least two peers disagree with it while agreeing with each other.
 func (f healthInput) clockFault() (bool, fault) {
 	var off []time.Duration
 	var who []string
@@ -134,7 +136,8 @@ func (f healthInput) clockFault() (bool, fault) {
 	}, true}
 }
 
-// nextPermit returns the permit that this node gives from now on.
+// nextPermit decides which faulty peer, if any, this node now permits to leave service. It renews or keeps the current
+// permit until permitCooldown has passed. It grants a new one only if this node is healthy and operational.
 func (f healthInput) nextPermit(healthy bool) drainPermit {
 	needs := func(p peer) bool { return f.isFresh(p) && len(p.Faults) > 0 }
 	g, free := f.permit, healthy && f.operational

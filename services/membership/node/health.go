@@ -13,23 +13,24 @@ import (
 )
 
 const (
-	// checkInterval is the interval at which a node checks its own server and reports. It
-	// is a compromise: even an idle bus pays for each check and report. checkTimeout
-	// is shorter, so that a hanging server does not delay a report.
+	// checkInterval is how often a node checks its nats-server and publishes a health report. It is a compromise,
+	// because checks and reports cost resources even on an idle bus. checkTimeout limits one check. It is shorter, so
+	// that a hung server does not delay a report.
 	checkInterval = 2 * time.Second
 	checkTimeout  = 1500 * time.Millisecond
-	// A request must hang for hangTimeout, and a stream must be missing for missingStreamTimeout, before
-	// it counts as a fault. The machine may be busy, and a starting server loads its streams one after the
-	// other.
+	// hangTimeout is how long health checks must hang, and missingStreamTimeout how long a stream must be missing,
+	// before that is treated as a fault. The delays allow for a busy machine, and for a starting server, which loads
+	// its streams one at a time.
 	hangTimeout, missingStreamTimeout = 6 * time.Second, 30 * time.Second
-	// recoveryTime is how long a store must work after a failed write. A server with a faulty disk looks
-	// healthy for a moment, because it creates its replica again before the next write fails.
+	// recoveryTime is how long the JetStream store must go without a failed write before it is considered healthy
+	// again. A server with a faulty disk looks healthy for a moment, because it recreates its replica before the next
+	// write fails.
 	recoveryTime = 5 * time.Second
 )
 
-// monitoredAccount is the account whose streams are checked every two seconds. The services write to it every
-// second, so it shows first that a store accepts no writes. Its number of streams does not grow with the
-// number of rooms. statsCollector checks the other account.
+// monitoredAccount is the NATS account whose streams are health-checked every two seconds. The services write to it
+// every second, so it is the first to show that the store rejects writes. Its number of streams does not grow with the
+// number of rooms. The account with the rooms' streams is checked by statsCollector.
 const monitoredAccount = "CTRL"
 
 // serverHealth derives the faults of the local server from its responses.
@@ -40,7 +41,7 @@ type serverHealth struct {
 	missingStreams, writeError                string
 	unreachableSince                          time.Time // since when the server accepts no connection
 	unknownStreams                            []string  // streams that both other nodes hold and this server does not know
-	// two other nodes serve; only checked while the local server is unresponsive
+	// peersServing is set if two other nodes are serving. It is checked only while the local server is unresponsive.
 	peersServing      bool
 	jetStreamDisabled bool   // the server has switched its streams off, until it is restarted
 	storeDir          string // directory of the server's streams; "" until the first measurement
@@ -53,7 +54,7 @@ func checkServer(ctx context.Context, monitor *sys.Monitor) ([]sys.StoreFault, e
 	return monitor.StoreFaults(ctx, monitoredAccount)
 }
 
-// observe records the response to the check that began at now.
+// observe updates the server's health with the result (found, err) of a check that began at now.
 func (e *serverHealth) observe(now time.Time, found []sys.StoreFault, err error) {
 	since := func(t *time.Time, lasts bool) {
 		switch {
@@ -86,8 +87,9 @@ func (e *serverHealth) observe(now time.Time, found []sys.StoreFault, err error)
 	since(&e.missingSince, len(missing) > 0)
 }
 
-// shortCause shortens the error text of a failed write, because its beginning contains file paths
-// and /healthz is public. After a full disk a server disables JetStream.
+// shortCause reduces the error text of a failed write to its final cause. The rest contains file paths, which must not
+// appear in the public /healthz. The "not enabled" error becomes jetStreamDisabledText, because a server disables
+// JetStream after its disk fills up.
 func shortCause(detail string) string {
 	if strings.Contains(detail, "not enabled") {
 		return jetStreamDisabledText

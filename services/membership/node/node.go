@@ -32,7 +32,8 @@ type Config struct {
 	Conn    *nats.Conn // connection to account CTRL
 	Rooms   *nats.Conn // connection to account BUS
 	Monitor *sys.Monitor
-	// command for the local nats-server, to which "stop" or "start" is appended; nil: none
+	// ServerCommand is the command that controls the local nats-server; "stop" or "start" is appended as the last
+	// argument. If it is nil, the node never stops or starts the server.
 	ServerCommand []string
 	APIAddress    string                         // host:port under which the other nodes reach the API of this one
 	NATSAddress   string                         // host:port under which clients reach the nats-server of this node
@@ -40,12 +41,14 @@ type Config struct {
 	IsOperational func() bool                    // reports whether the services of this node run and are connected
 	Ready         func() (bool, string)          // reports whether the node may serve, and else the reason
 	CertExpiry    func() time.Time               // returns the expiry of the API certificate
-	// reports whether a stream belongs to an archived room, whose size limit equals its content
+	// IsArchived reports whether a stream belongs to an archived room. Such a stream always looks full, because its
+	// size limit is set to its size.
 	IsArchived      func(stream string) bool
 	Audit           func(e bus.AuditEntry) // writes to the audit log; must not block
 	OnServiceChange func(away string)      // called when OutOfServiceReason changes
 
-	// StoreReport is the file in which the background check of the store reports; "": there is no such check.
+	// StoreReport is the path of the report file written by the background check for damaged JetStream files. It is
+	// empty if no such check runs.
 	StoreReport string
 
 	// WaitReleased waits until no service of this node has a lease. Only then is the server
@@ -194,9 +197,9 @@ func (n *Node) runChecks(ctx context.Context, to chan<- checkResult) {
 // wallClock returns the wall clock time, which peers compare with their own.
 func wallClock(now func() time.Time) time.Time { return now().Round(0) }
 
-// handleReport processes a peer's report. changed is true if it differs from the previous one or the
-// clocks seem to differ, so this node must evaluate again. reportNow is true if this node must also report
-// at once, because clockFault needs fresh reports from both sides.
+// handleReport records a peer's health report. changed means that this node must re-evaluate its health, because the
+// report differs from the previous one or the two clocks appear to differ. reportNow means that this node must also
+// publish its own report at once, because detecting a wrong clock needs fresh reports from both sides.
 func (n *Node) handleReport(data []byte) (changed, reportNow bool) {
 	var r bus.NodeReport
 	if json.Unmarshal(data, &r) != nil || r.V != 1 || r.Node == "" || r.Node == n.cfg.Node {
@@ -223,8 +226,8 @@ func (n *Node) handleReport(data []byte) (changed, reportNow bool) {
 	return changed || apart, reportNow
 }
 
-// dropRemovedPeers drops the silent nodes that the operator has removed from the cluster. Their
-// last report could contain a fault, and the alert about it would never end.
+// dropRemovedPeers forgets the unresponsive nodes that the operator has removed from the cluster. Otherwise a fault in
+// such a node's last report would keep an alert firing forever.
 func (n *Node) dropRemovedPeers(now time.Time) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -237,8 +240,8 @@ func (n *Node) dropRemovedPeers(now time.Time) {
 	}
 }
 
-// evaluateAndReport decides whether this node serves. It publishes a report if one is due or if
-// the decision has changed.
+// evaluateAndReport decides whether this node stays in service, and applies the decision. It publishes a health report
+// if due is true or the report has changed.
 func (n *Node) evaluateAndReport(due bool) {
 	now := n.cfg.Now()
 	n.dropRemovedPeers(now)
@@ -278,7 +281,8 @@ func (n *Node) evaluateAndReport(due bool) {
 	n.updateClusterView(f, r)
 }
 
-// applyDecision puts a decision into effect.
+// applyDecision takes this node out of service, or back into it, as v requires. It stops or starts the nats-server if
+// necessary, and logs the transition.
 func (n *Node) applyDecision(now time.Time, v decision) {
 	n.decision = v
 	why := n.supervisor.decide(v, &n.health)

@@ -15,13 +15,13 @@ import (
 	"unibus.internal/bus/sys"
 )
 
-// countInterval is the time between two counts of the records. It is long, because a count needs a
-// consumer, which all servers must persist.
+// countInterval is how often a node counts the records in its replica of the users bucket. It is long because each
+// count needs a consumer, which all servers must persist.
 const countInterval = time.Minute
 
-// countRecords periodically counts the records in the local replica of the users bucket, until ctx
-// ends. The server's own count cannot be compared, because it includes barriers, and a server that
-// was killed keeps old ones forever.
+// countRecords periodically counts the records in the local replica of the users bucket, so that the replicas can be
+// compared. It runs until ctx ends. The server's own message count is unsuitable: it includes barriers (short-lived
+// synchronization writes), and a server that was killed keeps old ones forever.
 func (n *Node) countRecords(ctx context.Context) {
 	users := stream.Name(stream.Users)
 	for {

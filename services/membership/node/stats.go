@@ -19,16 +19,16 @@ import (
 const (
 	statsInterval  = 10 * time.Second
 	minutesPerHour = 60 // length of the message rate history
-	// The node warns when less than lowSpaceRatio of a file system is free, and from certExpiryWarning
-	// before a certificate expires.
+	// lowSpaceRatio is the fraction of free disk space below which the node warns. certExpiryWarning is how long before
+	// a certificate expires the node starts to warn.
 	lowSpaceRatio     = 0.1
 	certExpiryWarning = 30 * 24 * time.Hour
 	// maxReportedStreams is the number of streams that a node reports, the fullest first.
 	maxReportedStreams = 20
 )
 
-// nodeStats holds the measurements that a node publishes every ten seconds: the part
-// of bus.ClusterNode that takes longer to find out or grows with the number of rooms.
+// nodeStats holds the measurements that a node publishes every ten seconds. They supply the fields of bus.ClusterNode
+// that are slow to collect or that grow with the number of rooms.
 type nodeStats struct {
 	Node         string                `json:"node"`
 	Warnings     []bus.NodeFault       `json:"warnings"`
@@ -154,9 +154,9 @@ func (m *statsCollector) recordMessageRate(now time.Time, received int64) {
 	m.lastReceived, m.sampledAt = received, now
 }
 
-// diskSpace returns the space on the file system of a directory, in bytes. This
-// process may not read the store itself. It then asks about the parent directory,
-// which is usually on the same file system.
+// diskSpace returns the free and total bytes of the file system that contains dir, or zeros on error. This process may
+// lack permission to access the JetStream store. In that case it uses the nearest accessible parent directory, which is
+// usually on the same file system.
 func diskSpace(dir string) (free, size uint64) {
 	for ; dir != "" && dir != "."; dir = filepath.Dir(dir) {
 		var fs syscall.Statfs_t

@@ -18,8 +18,8 @@ const (
 	// stopRetryInterval is the interval at which the stop command is repeated if the server
 	// still runs.
 	stopRetryInterval = 30 * time.Second
-	// The start command runs when the server has been unreachable for startDelay, and then every
-	// startRetryInterval.
+	// startDelay is how long the local nats-server must be unreachable before the start command is run. The command is
+	// then repeated every startRetryInterval.
 	startDelay, startRetryInterval = 5 * time.Second, 10 * time.Second
 	// frozenTimeout is how long a server must be completely unresponsive before this node stops it
 	// without the permission of its peers.
@@ -27,16 +27,16 @@ const (
 	// commandTimeout limits the stop and start commands. It is longer than a stop takes, because
 	// the stop command kills the server after 2 s.
 	commandTimeout = 20 * time.Second
-	// releaseTimeout is how long the services of this node may take to release their
-	// leases. After it the others wait until the leases end.
+	// releaseTimeout is how long to wait for this node's services to release their leases before its nats-server is
+	// stopped. If they take longer, the other nodes must wait for the leases to expire.
 	releaseTimeout = 2 * time.Second
 
 	frozenText = "its nats-server was stopped: it was frozen"
 )
 
-// supervisor stops the local nats-server while it harms the cluster, and starts it whenever it is
-// down. This process lacks the privileges for either, so it runs a command that the operator has
-// configured. The one in deploy/systemd starts only a server that it has stopped itself.
+// supervisor stops the local nats-server while it is harming the cluster, and starts it whenever it is down. This
+// process lacks the privileges to do either directly, so it runs a command that the operator has configured. The
+// command provided in deploy/systemd starts a server only if that same command stopped it.
 type supervisor struct {
 	cfg         Config
 	isConnected func() bool // this process has a connection to the server
@@ -62,8 +62,8 @@ func (k *supervisor) setAPI(node, api string) {
 	k.peerAPIs[node] = api
 }
 
-// decide requests a stop or a start if the decision needs one. It returns the reason if the server is
-// stopped.
+// decide requests that the local nats-server be stopped or started, as required by the node's health decision v and the
+// server's health e. It returns the reason why the server was stopped, or "" if it was not.
 func (k *supervisor) decide(v decision, e *serverHealth) string {
 	now := k.cfg.Now()
 	request := func(action string, every time.Duration) {
@@ -171,9 +171,9 @@ func (k *supervisor) peersAreServing(ctx context.Context) bool {
 	return k.twoPeersMatch(ctx, func(r *http.Response) bool { return r.StatusCode == http.StatusOK })
 }
 
-// twoPeersMatch reports whether the /healthz responses of two peers satisfy match. It uses their public
-// APIs, because this node receives no reports without its server. A peer that does not respond does not
-// count.
+// twoPeersMatch reports whether the /healthz responses of at least two peers satisfy match. It queries their HTTPS
+// APIs, because this node receives no health reports while its nats-server is down. A peer that does not respond is not
+// a match.
 func (k *supervisor) twoPeersMatch(ctx context.Context, match func(*http.Response) bool) bool {
 	roots, err := k.cfg.Roots()
 	if err != nil {

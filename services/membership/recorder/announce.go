@@ -11,11 +11,12 @@ import (
 )
 
 const (
-	// maxAnnouncementAge is how long an announcement can still be published in a durable room. It is lost
-	// only if all services were down for longer.
+	// maxAnnouncementAge is how long after an event its system announcement may still be published in a durable room.
+	// An announcement is lost only if all services were down for longer.
 	maxAnnouncementAge = time.Hour
-	// maxLiveAnnouncementAge is the same for plain rooms. They have no history to check for duplicates, so
-	// another node that takes over would repeat older announcements.
+	// maxLiveAnnouncementAge is how long after an event its system announcement may still be published in a plain
+	// (unstored) room. It is short because such a room has no history to check for duplicates, so a node that takes
+	// over would repeat older announcements.
 	maxLiveAnnouncementAge = time.Minute
 )
 

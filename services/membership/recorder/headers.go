@@ -81,8 +81,9 @@ var (
 	errConditionsTooNew = bus.E(bus.Invalid, "expected sequences need a cluster of level 8: an admin has to finish the upgrade")
 )
 
-// checkServerHeader decides about one header that begins with Nats-. isCondition says that the server must get it. The
-// others are refused, because a sender relies on their effect. Before level 8 they are dropped, as earlier releases do.
+// checkServerHeader validates one header of a user's message whose name begins with "Nats-". isCondition reports that
+// it is an expected-sequence header, which must be passed on to JetStream. Unsupported headers cause an error, because
+// the sender relies on their effect. Below storage level 8 they are silently dropped instead, as in earlier releases.
 func checkServerHeader(room bus.RoomID, name string, in nats.Header, level stream.Level) (isCondition bool, err error) {
 	value, valid := in.Get(name), len(in[name]) == 1
 	switch name {
@@ -115,7 +116,8 @@ func checkServerHeader(room bus.RoomID, name string, in nats.Header, level strea
 	return true, nil
 }
 
-// isStoreFilter reports whether s selects stored messages of a room by sender and topic.
+// isStoreFilter reports whether s is a valid subject filter over room's stored messages, of the form
+// store.<room>.<sender>.<topic> with optional wildcards.
 func isStoreFilter(room bus.RoomID, s string) bool {
 	rest, ok := strings.CutPrefix(s, strings.TrimSuffix(bus.StoreSubscribe(room), ">"))
 	tokens := strings.Split(rest, ".")

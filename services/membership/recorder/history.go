@@ -29,20 +29,20 @@ type Page struct {
 	Lost     []history.Gap       // gaps in that range that no replica has and retention does not explain
 	Last     uint64              // only from Latest: the newest sequence, even if that is no longer stored
 
-	// ExpiredTo is set if the room stores no message any more, although it has had some in the range of the page. It
-	// is the sequence of the last one. Otherwise only the next message would reveal the gap.
+	// ExpiredTo is the sequence of the room's last message if all its messages are gone and some were in the page's
+	// range. Otherwise it is 0. Without it, a reader would notice the gap only when the next message arrived.
 	ExpiredTo uint64
 
 	full bool // more may follow
 }
 
-// Messages returns stored messages of a room: those with a sequence above after, or, if
-// since is not zero, those stored since that time. It returns at most limit messages, and
-// fewer if they are large. If there are no more messages, the page is empty.
+// Messages returns a page of a room's stored messages with sequences above after. If since is not zero, it returns
+// those stored since that time instead. It returns at most limit messages, and fewer if they are large. If there are no
+// more messages, the page is empty.
 //
-// A missing message that is neither hidden nor lost has expired. Any replica may answer;
-// if it lacks messages that the leader has, Messages reads them from the other
-// replicas. Its errors are Unavailable.
+// A missing message that is listed in neither Page.Hidden nor Page.Lost has expired. Any replica may respond; if it
+// lacks messages that the leader has, Messages reads them from the other replicas. Errors have the code
+// bus.Unavailable.
 func (r *Recorder) Messages(ctx context.Context, room bus.RoomID, after uint64, since time.Time, limit int) (Page, error) {
 	page, err := r.readPage(ctx, room, after, since, limit)
 	if err != nil {
@@ -51,8 +51,8 @@ func (r *Recorder) Messages(ctx context.Context, room bus.RoomID, after uint64, 
 	return r.withoutHidden(room, page, after, since), nil
 }
 
-// Latest returns the newest messages of a room, at most limit, and fewer if they are
-// large. Its errors are Unavailable.
+// Latest returns up to limit of a room's newest messages, and fewer if they are large. Errors have the code
+// bus.Unavailable.
 func (r *Recorder) Latest(ctx context.Context, room bus.RoomID, limit int) (Page, error) {
 	last, err := r.lastSequence(ctx, room)
 	if err != nil {
@@ -76,8 +76,8 @@ func (r *Recorder) Latest(ctx context.Context, room bus.RoomID, limit int) (Page
 	}
 }
 
-// StreamCreated returns history.Created for the stream of a room, and its newest sequence. Its
-// errors are Unavailable.
+// StreamCreated returns the creation time of a room's stream, as defined by history.Created, and the stream's last
+// sequence. Errors have the code bus.Unavailable.
 func (r *Recorder) StreamCreated(ctx context.Context, room bus.RoomID) (created time.Time, last uint64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, streamTimeout)
 	defer cancel()
@@ -88,8 +88,8 @@ func (r *Recorder) StreamCreated(ctx context.Context, room bus.RoomID) (created 
 	return history.Created(s.CachedInfo()), s.CachedInfo().State.LastSeq, nil
 }
 
-// withoutHidden filters a page by the room's current record, so that a message hidden during the read is
-// not reported as a gap.
+// withoutHidden removes deleted (hidden) messages from a page and lists them in Page.Hidden. It uses the room's current
+// record, so that a message deleted during the read is not reported as a gap.
 func (r *Recorder) withoutHidden(room bus.RoomID, page Page, after uint64, since time.Time) Page {
 	rec, _, _ := r.cfg.View.State().Room(room)
 	page.Messages, page.Hidden = filterHidden(rec, page.Messages, page.full, after, since)
@@ -99,7 +99,8 @@ func (r *Recorder) withoutHidden(room bus.RoomID, page Page, after uint64, since
 	return page
 }
 
-// filterHidden removes the hidden messages from a page, and returns their sequences.
+// filterHidden removes the messages that rec marks as deleted (hidden) from page. It returns the remaining messages,
+// and the deleted sequences in the range that the page covers.
 func filterHidden(
 	rec bus.Room, page []bus.StoredMessage, full bool, after uint64, since time.Time,
 ) (messages []bus.StoredMessage, hidden []uint64) {
@@ -117,7 +118,8 @@ func filterHidden(
 	return page, rec.Hidden.Between(first, last, MaxMessages)
 }
 
-// readPage reads a page with all messages that are still stored, including hidden ones.
+// readPage reads a page of a room's messages from its stream. The page includes messages that are marked as deleted but
+// still stored.
 func (r *Recorder) readPage(ctx context.Context, room bus.RoomID, after uint64, since time.Time, limit int) (Page, error) {
 	ctx, cancel := context.WithTimeout(ctx, streamTimeout)
 	defer cancel()
@@ -148,8 +150,8 @@ func (r *Recorder) readPage(ctx context.Context, room bus.RoomID, after uint64, 
 // errPageFull ends the reading of a page.
 var errPageFull = errors.New("the page is full")
 
-// hasGap reports whether a sequence from first to last is neither in the page nor
-// hidden.
+// hasGap reports whether any sequence from first to last is missing from page without being in hidden, the set of
+// deleted messages.
 func hasGap(page []bus.StoredMessage, first, last uint64, hidden bus.Sequences) bool {
 	for _, m := range page {
 		for ; first < m.Seq && first <= last; first++ {
@@ -167,11 +169,11 @@ func hasGap(page []bus.StoredMessage, first, last uint64, hidden bus.Sequences) 
 	return false
 }
 
-// fillGaps adds the messages that the responding replica has lost to a page. first is the sequence at
-// which the page should begin, or 0 if unknown.
+// fillGaps completes a page that was read from a single replica, by fetching the messages it lacks from the other
+// replicas. first is the sequence at which the page should begin, or 0 if unknown.
 //
-// Except for hidden messages, a room loses only its oldest ones. So a page without
-// another gap is complete. What the other replicas lack too is lost.
+// Apart from explicitly deleted messages, a room drops only its oldest ones, so a page with no other gap is complete.
+// Messages that no replica has are reported as lost.
 func (r *Recorder) fillGaps(ctx context.Context, room bus.RoomID, first uint64, limit int, read Page) (Page, error) {
 	rec, _, _ := r.cfg.View.State().Room(room)
 	if rec.Retention.State { // nearly every gap is a message that a newer one has replaced
@@ -240,8 +242,8 @@ func expiredTo(info *jetstream.StreamInfo, first uint64) uint64 {
 	return info.State.LastSeq
 }
 
-// lostBetween returns the gaps from first to last that prove a loss. page has all messages that
-// any replica stores in that range.
+// lostBetween returns the gaps from first to last that neither retention nor deletion explains, and that are therefore
+// data loss. page must contain every message that any replica stores in that range.
 func (r *Recorder) lostBetween(
 	ctx context.Context, room bus.RoomID, page []bus.StoredMessage, first, last uint64,
 ) (lost []history.Gap, err error) {
@@ -263,8 +265,8 @@ func (r *Recorder) lostBetween(
 	return append(lost, history.Unexplained(history.Gap{First: first, Last: last}, oldest, rec.Hidden)...), nil
 }
 
-// lastSequence returns the sequence of the newest message of a room, even if that is no
-// longer stored; 0 if there was none. It asks the leader. Its errors are Unavailable.
+// lastSequence asks the stream leader for the sequence of a room's newest message, even if that message is no longer
+// stored. It returns 0 if the room never had a message. Errors have the code bus.Unavailable.
 func (r *Recorder) lastSequence(ctx context.Context, room bus.RoomID) (uint64, error) {
 	ctx, cancel := context.WithTimeout(ctx, streamTimeout)
 	defer cancel()

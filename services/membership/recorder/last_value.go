@@ -16,12 +16,13 @@ import (
 
 // This file reads the newest message of a topic, and has the rules of state rooms.
 
-// stateReserveDivisor keeps an eighth of a state room for topics that exist. The server counts a new message before it
-// removes the one that it replaces, so in a room that is filled to the brim no value could change any more.
+// stateReserveDivisor reserves an eighth of the space in a state room, which keeps only each topic's latest value, for
+// updates to existing topics. The server accounts for a new message before removing the one it replaces, so no value
+// could be updated in a completely full room.
 const stateReserveDivisor = 8
 
-// Last returns the newest message of a topic from any sender, or nil if there is none. The room's leader answers, so
-// the result includes every confirmed message. Its errors are Unavailable.
+// Last returns the newest message on a topic from any sender, or nil if there is none. It reads from the stream's
+// leader, so it sees every acknowledged message. Errors have the code bus.Unavailable.
 func (r *Recorder) Last(ctx context.Context, room bus.RoomID, topic string) (*bus.StoredMessage, error) {
 	ctx, cancel := context.WithTimeout(ctx, streamTimeout)
 	defer cancel()
@@ -39,7 +40,8 @@ func (r *Recorder) Last(ctx context.Context, room bus.RoomID, topic string) (*bu
 	return &out, err
 }
 
-// lastBySubject asks the leader. The library would use a direct read, which a lagging replica may answer.
+// lastBySubject returns the last message on subject in a room's stream, or nil if there is none. It queries the stream
+// leader itself, because nats.go would use a direct get, which a lagging replica may answer.
 func (r *Recorder) lastBySubject(ctx context.Context, room bus.RoomID, subject string) (*stream.Message, error) {
 	request, err := json.Marshal(map[string]string{"last_by_subj": subject})
 	if err != nil {
@@ -75,8 +77,9 @@ func (r *Recorder) lastBySubject(ctx context.Context, room bus.RoomID, subject s
 	return out, err
 }
 
-// checkStateSpace rejects a new topic in a state room that is nearly full. The server enforces the limit itself, so
-// this need not be exact. checkLimits has added the message to the room's usage.
+// checkStateSpace rejects a message on a new topic if the state room, which keeps each topic's latest value, is nearly
+// full. It returns nil to accept the message. The check need not be exact, because the server enforces the limit
+// itself. checkLimits must already have added the message to the room's usage.
 func (r *Recorder) checkStateSpace(n *room, subject string) *bus.Recorded {
 	r.mu.Lock()
 	limit := n.retention.WithDefaults().MaxBytes
@@ -101,8 +104,9 @@ func (r *Recorder) rejectFullState(id bus.RoomID) *bus.Recorded {
 		"the state room is full; an owner deletes messages or gives it more space: unibusctl room set "+string(id)+" --max-bytes SIZE")
 }
 
-// startOfNewest returns the sequence after which a room has at most limit messages up to last. In a state room most
-// sequences have no message any more, so it bisects.
+// startOfNewest returns the sequence after which to read in order to get a room's newest limit messages, ending at
+// last. In a state room, which keeps only each topic's latest value, most sequences no longer have a message, so it
+// uses a binary search.
 func (r *Recorder) startOfNewest(ctx context.Context, room bus.RoomID, last uint64, limit int) (uint64, error) {
 	want := uint64(limit) //nolint:gosec // a limit is positive
 	low, high := uint64(0), last-min(last, want)

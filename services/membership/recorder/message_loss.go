@@ -24,14 +24,16 @@ type messageLoss struct {
 }
 
 const (
-	// lostRoomInterval is how often a recorder looks for the stream of a lost room that gets no messages.
+	// lostRoomInterval is how often a recorder checks in the background whether a room's missing stream has been
+	// restored.
 	lostRoomInterval = time.Second
-	// minProbeInterval limits how often messages to a lost room make it look.
+	// minProbeInterval is the minimum time between the checks for a restored stream that incoming messages trigger.
 	minProbeInterval = 50 * time.Millisecond
 )
 
-// isClosedByLoss reports whether a room takes no messages because its stream is gone. A restore changes no record, so
-// nothing announces it: this looks for the stream, and opens the room at once if it is back.
+// isClosedByLoss reports whether a room rejects messages because its stream is missing. It checks whether the stream
+// has been restored, and reopens the room at once if so. Polling is necessary because a restore changes no record and
+// so causes no notification.
 func (r *Recorder) isClosedByLoss(n *room) bool {
 	r.mu.Lock()
 	lost := n.loss.streamLost
@@ -61,7 +63,8 @@ func (r *Recorder) isClosedByLoss(n *room) bool {
 	return false
 }
 
-// watchLostRooms opens restored rooms that get no messages, so that /healthz stops reporting them.
+// watchLostRooms periodically checks rooms whose stream is missing, and reopens those that have been restored. This
+// lets /healthz stop reporting a room even if nobody publishes to it.
 func (r *Recorder) watchLostRooms(ctx context.Context) {
 	for stream.Pause(ctx, lostRoomInterval) == nil {
 		var lost []*room
@@ -98,9 +101,9 @@ func restoreHint(id bus.RoomID) string {
 		bus.RoomStream(id))
 }
 
-// detectSequenceReset checks the sequence of a message that was just stored. If it is not above the last
-// one known when the message was sent, the stream was reset: an older release has recreated a lost stream,
-// or it was rolled back. The caller holds mu.
+// detectSequenceReset records a stream reset if seq, the sequence just assigned to p, is not above the last sequence
+// known when p was sent. A reset means that an older release recreated a lost stream, or that the stream was rolled
+// back. The caller must hold mu.
 func (r *Recorder) detectSequenceReset(p *pendingMessage, seq uint64) {
 	if seq <= p.lastSeqAtSend && p.room.lastSeq >= p.lastSeqAtSend { // otherwise the reset was already recorded
 		r.recordSequenceReset(p.room, seq)
@@ -128,9 +131,9 @@ func (r *Recorder) wasRecreatedEmpty(ctx context.Context, n *room) bool {
 	return err == nil && newest == 0
 }
 
-// detectMissingStreams reports whether the account has lost a stream, allowing for rooms that were created
-// or purged. If so, recordRoom checks the stream of every room. While nothing is lost this costs no
-// request.
+// detectMissingStreams reports whether a stream has disappeared, given the account's current number of streams. It
+// allows for rooms that were created or purged. If one has, it marks every room so that recordRoom checks its stream.
+// As long as nothing is lost, this needs no extra request.
 func (r *Recorder) detectMissingStreams(streams int) (fewer bool) {
 	for _, room := range r.cfg.View.State().DurableRooms() {
 		if !room.Purged {
@@ -149,8 +152,8 @@ func (r *Recorder) detectMissingStreams(streams int) (fewer bool) {
 	return fewer
 }
 
-// MessageLoss returns a text with the number of rooms that have lost stored messages, or "". It
-// names none, because /healthz is public.
+// MessageLoss returns a health warning with the number of rooms that have lost stored messages, or "" if none has. It
+// does not name the rooms, because /healthz is public.
 func (r *Recorder) MessageLoss() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -17,18 +17,18 @@ const (
 	// newRoomTimeout is how long Publish waits for a room that this node does not record yet, because the
 	// room may be new.
 	newRoomTimeout = time.Second
-	// maxSystemHeaderBytes is the largest size of the headers that the sender does not
-	// choose, in bytes.
+	// maxSystemHeaderBytes is the space, in bytes, reserved for the message headers that the recorder and the server
+	// add.
 	maxSystemHeaderBytes = 1 << 10
 )
 
 // publishRetryTimeout is how long PublishWithRetry keeps trying. An election takes up to 9 s.
 const publishRetryTimeout = 15 * time.Second
 
-// PublishWithRetry is Publish for senders that never retry. While this node has a connection and a lease,
-// it retries for publishRetryTimeout, because a room's stream has no leader for a moment after a server
-// dies. The message needs an id, or it could be stored twice. A rate limited sender gets the error at
-// once.
+// PublishWithRetry is like Publish but retries temporary failures, for senders that never retry themselves. A room's
+// stream has no leader for a moment after a server dies, so it keeps trying for up to publishRetryTimeout. It gives up
+// early if this node loses its connection or its lease, or if the sender is rate limited. The message must have an ID,
+// or it could be stored twice.
 func (r *Recorder) PublishWithRetry(ctx context.Context, id bus.RoomID, m Message) bus.Recorded {
 	ctx, cancel := context.WithTimeout(ctx, publishRetryTimeout)
 	defer cancel()
@@ -54,9 +54,9 @@ const (
 	roomOverloadText = "too much is under way in this room; try again"
 )
 
-// Publish stores a message of a hook, whose sender waits for the response over HTTP. The checks, limits
-// and holds are the same as for a message of a member. If there is no response in time, or if a retry can
-// succeed, the code is Unavailable.
+// Publish stores a message in a durable room and waits for the result. It is used for webhooks, whose senders wait over
+// HTTP. The message passes the same authorization and limits as one that a member publishes over NATS. The result's
+// code is bus.Unavailable if JetStream does not respond in time or if a retry may succeed.
 func (r *Recorder) Publish(ctx context.Context, id bus.RoomID, m Message) bus.Recorded {
 	ctx, cancel := context.WithTimeout(ctx, publishTimeout)
 	defer cancel()
@@ -74,7 +74,8 @@ func (r *Recorder) Publish(ctx context.Context, id bus.RoomID, m Message) bus.Re
 	}
 }
 
-// LastMessage returns the newest message of a user under a topic. If there is none, its time is zero.
+// LastMessage returns the newest message that sender published on topic in a room. If there is none, it returns an
+// empty message with a zero Time.
 func (r *Recorder) LastMessage(
 	ctx context.Context, id bus.RoomID, sender bus.UserKey, topic string,
 ) (*jetstream.RawStreamMsg, error) {
@@ -92,15 +93,15 @@ func (r *Recorder) LastMessage(
 	return m, nil
 }
 
-// MaxPayload returns the largest payload of a message in a room, in bytes. The servers
-// accept such a message, and it takes no more than an eighth of the room's space.
+// MaxPayload returns the maximum payload size, in bytes, for a room with the given retention. A message of that size
+// fits the servers' limit and takes at most an eighth of the room's space.
 func (r *Recorder) MaxPayload(retention bus.Retention) int {
 	most := r.cfg.Conn.MaxPayload() - bus.MaxHeaderBytes - maxSystemHeaderBytes
 	return int(max(0, min(most, retention.WithDefaults().MaxBytes/8)))
 }
 
-// waitForRoom returns a room that this node records, or nil if it does not record the
-// room in time.
+// waitForRoom waits until this node is recording the room with the given ID, and returns the room. It returns nil after
+// newRoomTimeout.
 func (r *Recorder) waitForRoom(ctx context.Context, id bus.RoomID) *room {
 	ctx, cancel := context.WithTimeout(ctx, newRoomTimeout)
 	defer cancel()

@@ -21,15 +21,16 @@ const (
 	maxUnreadAckBytes = 256 << 10
 	// streamIdleTimeout closes an idle publish stream. Clients close theirs earlier.
 	streamIdleTimeout = 5 * time.Minute
-	// maxStreamLifetime limits the age of a publish stream, like that of a session on a nats-server.
+	// maxStreamLifetime is how long a publish stream may stay open. It mirrors the session limit of a NATS connection.
 	maxStreamLifetime = 12 * time.Hour
-	// firstCID is higher than any connection ID of a nats-server, so that the IDs do not collide.
+	// firstCID is the base from which the connection IDs of publish streams are numbered. It is higher than any
+	// nats-server connection ID, so the two never collide.
 	firstCID = 1 << 40
 )
 
-// PublishStreams holds the open publish streams of a Recorder: see package line. Their messages pass the
-// same checks and limits as any other, so a stream that stays open after a revoke does no harm. It is
-// closed only so that the client learns that it has lost access.
+// PublishStreams tracks a Recorder's open publish streams, the direct connections over which clients publish to durable
+// rooms (see package line). Each message on a stream is authorized and rate limited like any other, so a stream that
+// stays open after a revocation does no harm. It is closed only so that the client learns that it has lost access.
 type PublishStreams struct {
 	r *Recorder
 
@@ -69,8 +70,8 @@ func newPublishStreams(r *Recorder) *PublishStreams {
 	return &PublishStreams{r: r, conns: map[*streamConn]struct{}{}, lastCID: firstCID}
 }
 
-// Serve accepts a publish stream and stores its messages until it is closed. The HTTP request, and nothing
-// else, must have been read from conn.
+// Serve accepts a publish stream on conn and stores its messages until it is closed. The caller must have read the HTTP
+// upgrade request from conn, and nothing beyond it.
 func (l *PublishStreams) Serve(conn net.Conn, who Caller) {
 	now := l.r.cfg.Now()
 	o := &streamConn{
@@ -171,7 +172,7 @@ func (l *PublishStreams) shutdown() {
 	l.closeMatching(func(*streamConn) bool { return true })
 }
 
-// listConns returns the matching streams, and closes them if the query says so.
+// listConns returns the publish streams that match q. If q.Close is set, it also closes them.
 func (l *PublishStreams) listConns(q line.Query) []bus.ConnectionInfo {
 	out := []bus.ConnectionInfo{}
 	l.closeMatching(func(o *streamConn) bool {
@@ -240,9 +241,9 @@ func (q *queuedMessage) sendAck(result bus.Recorded) {
 	}
 }
 
-// batch holds a room's publish stream messages that are in flight together. Messages that arrive meanwhile
-// wait, and are sent when the last one in flight is acked or times out, so the servers handle several
-// messages per wakeup. Guarded by the recorder's mu.
+// batch groups the messages that publish streams send to one room, so that the servers handle several per wakeup. While
+// one group is in flight to JetStream, new messages wait. They are sent together when the last message in flight is
+// acked or times out. A batch is guarded by Recorder.mu.
 type batch struct {
 	last     *pendingMessage // nil if nothing is in flight
 	waiting  []*queuedMessage
@@ -290,7 +291,7 @@ func (l *PublishStreams) enqueue(q *queuedMessage, id bus.RoomID) {
 	}
 }
 
-// finishMessage runs the last step for a message, and frees its queue slot.
+// finishMessage calls do, which sends or rejects q, and then frees q's slot in its publish stream's queue.
 func (l *PublishStreams) finishMessage(q *queuedMessage, do func()) {
 	do()
 	<-q.conn.slots

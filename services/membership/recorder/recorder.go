@@ -20,27 +20,26 @@ import (
 )
 
 const (
-	// storeTimeout is the time after which a recorder gives up a message that the stream has not
-	// confirmed. Clients wait longer for their response.
+	// storeTimeout is how long a recorder waits for JetStream to acknowledge a message before giving up on it. Clients
+	// wait longer than this for their response.
 	storeTimeout  = 2 * time.Second
 	streamTimeout = 5 * time.Second
 	// drainTimeout limits the time in which a stopping recorder handles the messages
 	// that it has already received.
 	drainTimeout = 5 * time.Second
-	// syncInterval is the interval at which the recorder compares the durable rooms with
-	// those that it records, if nothing triggers that earlier.
+	// syncInterval is how often the recorder updates its subscriptions to match the set of durable rooms, unless a
+	// change triggers the update earlier.
 	syncInterval = 10 * time.Second
-	// cleanupTimeout limits the time for deleting what interrupted changes have left. The
-	// recording of a new room must not wait longer for that.
+	// cleanupTimeout limits each attempt to finish interrupted room purges and message deletions. It bounds how long
+	// that cleanup can delay the recording of a new room.
 	cleanupTimeout = 2 * time.Second
 
-	// Limits of the messages that wait for their stream at the same time, per room and
-	// in total.
+	// Limits on the messages that have been sent to JetStream but not yet acknowledged, per room and in total.
 	maxPendingMsgsPerRoom, maxPendingBytesPerRoom = 2048, 8 << 20
 	maxPendingMsgs, maxPendingBytes               = 8192, 64 << 20
-	// Limits of the queue of received messages of one room. maxQueueWait is the longest time that a
-	// message may wait in it. Together with storeTimeout that is less than the time for which a sender
-	// waits for the response.
+	// Limits on one room's queue of received messages that have not yet been sent to JetStream. maxQueueWait is the
+	// longest a message may wait in the queue. The sum of maxQueueWait and storeTimeout is less than the time a sender
+	// waits for its response.
 	maxQueuedMsgs, maxQueuedBytes = 4096, 8 << 20
 	maxQueueWait                  = 700 * time.Millisecond
 )
@@ -59,12 +58,13 @@ type Config struct {
 	SenderRate  rate.Limit
 	SenderBurst int
 	Changed     <-chan struct{} // gets a value when durable rooms or the lease may have changed
-	// IsFenced reports whether no consumer of a room can deliver to a removed user. Until then nothing is stored there.
+	// IsFenced reports whether it is certain that no consumer of a room can still deliver to a user who was removed
+	// from it. The recorder stores nothing in the room while this is false.
 	IsFenced func(bus.RoomID) bool
 }
 
-// Recorder records durable rooms while Run runs. Its other methods, except for Publish, work without Run.
-// It is safe for concurrent use.
+// Recorder stores the messages published to durable rooms in their JetStream streams, and reads them back. It stores
+// messages only while Run is running, so Publish requires Run; its other methods do not. It is safe for concurrent use.
 type Recorder struct {
 	PublishStreams *PublishStreams // the open publish streams
 
@@ -99,7 +99,8 @@ type room struct {
 	durableDeadline  time.Time    // until then the room's record may still become durable; see Ensure
 	wasPlain         bool         // converted from plain: old subscribers use subjects that publish streams bypass
 	needsStreamCheck bool         // the stream may be missing, so syncRooms checks it again
-	// encrypted says that the room stores only what has the form of an encrypted message.
+	// encrypted is set for an end-to-end encrypted room. The recorder then rejects messages that are not in the
+	// encrypted format.
 	encrypted bool
 	isState   bool // see bus.Retention.State
 	loss      messageLoss
@@ -143,9 +144,9 @@ func New(cfg Config) *Recorder {
 	return r
 }
 
-// Run records until ctx ends. Then it still stores and answers the messages that this
-// node has already received, because no other node gets them. For that it needs the
-// lease.
+// Run stores the messages of durable rooms until ctx ends. Before returning, it stores and acknowledges the messages
+// that this node has already received, because no other node will get them. The View must keep its lease until Run
+// returns.
 func (r *Recorder) Run(ctx context.Context) {
 	acks, err := r.cfg.Conn.Subscribe(r.inbox+".*", r.handlePubAck)
 	if err != nil {
@@ -179,9 +180,9 @@ func (r *Recorder) Run(ctx context.Context) {
 	}
 }
 
-// waitForPending waits until all received messages are handled and no message waits for its
-// stream. It does not wait for received ones without a connection, because they could
-// not be answered.
+// waitForPending waits until all received messages have been handled and none is awaiting a JetStream ack. It stops
+// waiting for unhandled messages after drainTimeout, or if the NATS connection is down, because their senders could not
+// be answered.
 func (r *Recorder) waitForPending() {
 	begun := r.cfg.Now()
 	tick := time.NewTicker(10 * time.Millisecond)
@@ -200,8 +201,8 @@ func (r *Recorder) waitForPending() {
 	}
 }
 
-// syncRooms subscribes to all active durable rooms, and unsubscribes from the others. Without a lease it
-// records none.
+// syncRooms subscribes to all active durable rooms and unsubscribes from the others. If the View has no lease, and so
+// may be stale, it unsubscribes from every room.
 func (r *Recorder) syncRooms(parent context.Context) {
 	if _, held := r.cfg.View.Lease(); !held {
 		r.unsubscribeAll()
@@ -235,7 +236,8 @@ func (r *Recorder) syncRooms(parent context.Context) {
 	r.cleanUpRooms(parent)
 }
 
-// recordAll returns the number of rooms that this node does not record.
+// recordAll starts recording each room in want, several at a time. It returns the number of rooms that could not be
+// recorded.
 func (r *Recorder) recordAll(ctx context.Context, want map[bus.RoomID]bus.Room) int64 {
 	var wg sync.WaitGroup
 	var unrecorded atomic.Int64
@@ -253,8 +255,8 @@ func (r *Recorder) recordAll(ctx context.Context, want map[bus.RoomID]bus.Room) 
 	return unrecorded.Load()
 }
 
-// cleanUpRooms deletes the messages that interrupted changes have left. It continues at the
-// next call.
+// cleanUpRooms finishes room purges and message deletions that were interrupted. It stops after cleanupTimeout, and the
+// next call continues the work.
 func (r *Recorder) cleanUpRooms(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, cleanupTimeout)
 	defer cancel()
@@ -275,8 +277,8 @@ func (r *Recorder) cleanUpRooms(ctx context.Context) {
 	}
 }
 
-// purgeOnce deletes the messages that are left of an archived room, if the change that
-// archived it was interrupted.
+// purgeOnce deletes the stream of an archived room that is marked for purging, in case the original purge was
+// interrupted. It does nothing if this recorder has already purged the room.
 func (r *Recorder) purgeOnce(ctx context.Context, id bus.RoomID) {
 	r.mu.Lock()
 	done := r.purged[id]
@@ -289,9 +291,8 @@ func (r *Recorder) purgeOnce(ctx context.Context, id bus.RoomID) {
 	}
 }
 
-// recordRoom creates or updates the stream of a room, and subscribes to the room. It reports whether this node
-// records the room now. It also subscribes to a room that has lost its stream, because the senders must be
-// told.
+// recordRoom creates or updates a room's stream and subscribes to the room's messages. It reports whether this node can
+// now store them. If the room's stream has been lost it still subscribes, so that senders get an error.
 func (r *Recorder) recordRoom(ctx context.Context, rec bus.Room) bool {
 	id, retention, level := rec.ID, rec.Retention, r.cfg.View.Level()
 	r.mu.Lock()
@@ -356,8 +357,8 @@ func (r *Recorder) recordRoom(ctx context.Context, rec bus.Room) bool {
 	return !lost
 }
 
-// durableRecordTimeout is how long a recorder waits for the record of a room that becomes durable. If it
-// does not come, the recorder leaves the room again.
+// durableRecordTimeout is how long a recorder waits for a room that is being converted to be marked durable in its
+// record. If that does not happen in time, the recorder stops recording the room.
 const durableRecordTimeout = 30 * time.Second
 
 // drainAll stops recording, after the received messages are handled. The other nodes
@@ -370,11 +371,12 @@ func (r *Recorder) drainAll() {
 	}
 }
 
-// unsubscribeAll stops recording at once, because nothing may be recorded without a lease. It
-// does not drain the subscriptions. If the connection breaks while a subscription
-// drains, the client library subscribes again after the reconnect, and then forgets
-// the subscription without telling the server. The server would then send a share of
-// the messages to a subscription that nobody reads.
+// unsubscribeAll stops recording all rooms immediately. It is called when the lease is lost, because messages can then
+// no longer be authorized.
+//
+// It deliberately does not drain the subscriptions. If the connection breaks during a drain, nats.go resubscribes after
+// reconnecting and then forgets the subscription without telling the server. The server would then send a share of the
+// messages to a subscription that nobody reads.
 func (r *Recorder) unsubscribeAll() {
 	r.PublishStreams.closeMatching(func(*streamConn) bool { return true })
 	r.mu.Lock()

@@ -15,16 +15,17 @@ import (
 
 const (
 	silenceAlertName = "HookSilent"
-	// silenceReminderInterval is how often the alert is reported again, so that it returns after somebody has resolved it
-	// although the hook is still silent.
+	// silenceReminderInterval is how often the alert about a silent hook is published again. The repeat reopens an
+	// alert that somebody resolved while the hook was still silent.
 	silenceReminderInterval = 4 * time.Hour
-	// silenceCheckTimeout keeps a room without a leader from delaying the checks of the others for long.
+	// silenceCheckTimeout limits the silence check of one hook, so that a room whose stream has no leader cannot delay
+	// the other checks for long.
 	silenceCheckTimeout = 5 * time.Second
 )
 
-// SilenceWatcher publishes an alert when a hook that expects messages is silent, and resolves it when the hook sends again.
-// The alert comes from the nodes and not from the hook, because an expired or suspended hook cannot write. All that it
-// needs to know is in the room, so another node can take over at any time.
+// SilenceWatcher publishes an alert when a webhook that is expected to post regularly falls silent, and resolves the
+// alert when the hook posts again. The alert is sent under the system's identity, because an expired or suspended hook
+// cannot write. All the state it needs is stored in the room, so another node can take over at any time.
 type SilenceWatcher struct {
 	Recorder *Recorder
 
@@ -45,7 +46,8 @@ type silenceAlert struct {
 	seq       uint64
 }
 
-// Check looks at each hook once. Call it repeatedly. If several nodes do so at the same time, the room stores each alert once.
+// Check checks every hook that is expected to post regularly, and publishes or resolves its silence alert as needed.
+// Call it periodically. Several nodes may do so concurrently; the room stores each alert only once.
 func (w *SilenceWatcher) Check(ctx context.Context) {
 	state := w.Recorder.cfg.View.State()
 	watched := map[bus.UserKey]*watchedHook{}
@@ -77,7 +79,8 @@ func isSilent(u bus.User, lastMessageAt, now time.Time) bool {
 	return u.Status != bus.Revoked && now.After(silenceDeadline(u, lastMessageAt))
 }
 
-// needsUpdate reports whether the room must be told that a hook is silent, or that it is not any more.
+// needsUpdate reports whether a new silence alert must be published for hook u. That is the case if the hook has fallen
+// silent or recovered since the last alert, or if a reminder is due.
 func (last silenceAlert) needsUpdate(u bus.User, lastMessageAt, now time.Time) bool {
 	if !isSilent(u, lastMessageAt, now) {
 		return last.isFiring
@@ -122,7 +125,8 @@ func (w *SilenceWatcher) checkHook(ctx context.Context, u bus.User, h *watchedHo
 	return nil
 }
 
-// newSilenceMessage returns the message that follows last. Its ID is the same on every node.
+// newSilenceMessage builds the firing or resolved alert for hook u, given the previously published alert last. Every
+// node computes the same message ID, so duplicates are dropped.
 func newSilenceMessage(u bus.User, lastMessageAt time.Time, last silenceAlert, now time.Time) hook.Message {
 	name, status := string(u.Hook.Name), "RESOLVED"
 	a := hook.Alert{

@@ -16,20 +16,22 @@ import (
 // a full stream drops its oldest messages, even young ones.
 
 const (
-	// usageMaxAge is how long a room's measured usage is valid, or usageMaxAgeNearFull if the room is more
-	// than half full. The usage is always refreshed before a message larger than 1/64 of the limit
-	// (largeMessageDivisor).
+	// usageMaxAge is how long a measurement of a room's size stays valid. usageMaxAgeNearFull applies instead if the
+	// room is more than half full. A message larger than the room's limit divided by largeMessageDivisor always
+	// triggers a new measurement.
 	usageMaxAge, usageMaxAgeNearFull, largeMessageDivisor = 250 * time.Millisecond, 20 * time.Millisecond, 64
-	// usageTimeout limits the time of one measurement. If the leader did not answer, usageRetryDelay is
-	// the time until the next one.
+	// usageTimeout limits one request for the size of a room's stream. usageRetryDelay is how long to wait before the
+	// next request if the stream's leader did not respond.
 	usageTimeout, usageRetryDelay = 300 * time.Millisecond, time.Second
 	// recordOverhead is the space that a stream needs for a message besides its subject,
 	// headers and payload: fileStoreMsgSizeRaw of nats-server.
 	recordOverhead = 34
-	// maxTrackedSenders limits the number of senders in senderLimiters, and in the shares of each room.
+	// maxTrackedSenders limits the number of senders for which the recorder tracks rate limits, and for which each room
+	// tracks space usage.
 	maxTrackedSenders = 10_000
-	// senderShareDivisor limits one sender to a quarter of a room, per node and minimum age. A sender who
-	// publishes through all three nodes thus leaves a quarter to the others.
+	// senderShareDivisor limits the space that one sender may fill through one node to a quarter of a room, within each
+	// period of the room's minimum message age. A sender who publishes through all three nodes thus still leaves a
+	// quarter for the others.
 	senderShareDivisor = 4
 )
 
@@ -42,15 +44,16 @@ type roomUsage struct {
 	leader     string    // name of the node that has answered
 }
 
-// storedSizeOf returns the bytes by which a message enlarges its stream. The headers count,
-// because those of a short message are larger than its payload.
+// storedSizeOf returns the number of bytes that m occupies in a stream. It includes the headers, which in a short
+// message are larger than the payload.
 func storedSizeOf(m *nats.Msg) int64 { return int64(m.Size()) + recordOverhead }
 
 // projectedSize returns the largest possible size of the room with one more message. It assumes
 // that the two other nodes have recorded as much as this one since the measurement.
 func (s roomUsage) projectedSize(size int64) int64 { return s.bytes + 3*s.bytesSince + size }
 
-// isStale reports whether the room must be measured before this message.
+// isStale reports whether the room's size must be measured again before storing a message of the given size. limit is
+// the room's maximum size.
 func (s roomUsage) isStale(limit, size int64, now time.Time) bool {
 	age := now.Sub(s.measuredAt)
 	return age > usageMaxAge || age > usageMaxAgeNearFull && s.projectedSize(size) > limit/2 ||
@@ -72,8 +75,8 @@ func evictsRetained(retention bus.Retention, s roomUsage, size int64, now time.T
 	return s.projectedSize(size) > retention.MaxBytes && now.Sub(s.oldest) < time.Duration(retention.MinAgeSeconds)*time.Second
 }
 
-// checkLimits returns nil if the limits allow a sender to store a message in a room, and else the
-// rejection. size is the result of storedSizeOf.
+// checkLimits checks a message against the room's space limit and the sender's rate limit. It returns the rejection for
+// the sender, or nil if the message may be stored. size is the result of storedSizeOf.
 func (r *Recorder) checkLimits(n *room, m Message, size int64) *bus.Recorded {
 	if r.isClosedByLoss(n) {
 		return r.reject("lost", bus.Conflict, streamLostText)
@@ -111,8 +114,8 @@ type senderUsage struct {
 	current, previous int64
 }
 
-// reserve counts size bytes. It returns false if the sender would have more than their part
-// of the room.
+// reserve adds size bytes to the sender's usage. It returns false, and adds nothing, if that would exceed the share of
+// the room that one sender may fill.
 func (s *senderUsage) reserve(size int64, retention bus.Retention, now time.Time) bool {
 	period := time.Duration(retention.MinAgeSeconds) * time.Second
 	switch age := now.Sub(s.periodStart); {
@@ -138,7 +141,8 @@ func (s *senderUsage) refund(size int64, taken time.Time) {
 	*period = max(0, *period-size) // it is 0 if the reservation was two periods ago
 }
 
-// shareFor returns the share of a sender. The caller must hold the recorder's mu.
+// shareFor returns the tracker of how much of the room a sender has recently filled, creating it if necessary. The
+// caller must hold Recorder.mu.
 func (n *room) shareFor(sender bus.UserKey) *senderUsage {
 	s := n.senderUsage[sender]
 	if s == nil {
@@ -155,8 +159,9 @@ func (n *room) shareFor(sender bus.UserKey) *senderUsage {
 // streams may exceed the rate limits.
 const uncontendedAfter = time.Second
 
-// contentionTracker records when other rooms and senders last used this node. The rate limits exist to protect
-// them, so a sole sender may use the idle capacity without spending tokens.
+// contentionTracker records when this node last handled a message for a different room, or from a different sender.
+// Rate limits exist only to protect other traffic, so a sender that has the node to itself may exceed them on a publish
+// stream.
 type contentionTracker struct {
 	room                       *room
 	sender                     bus.UserKey
@@ -217,8 +222,9 @@ func (r *Recorder) knownSpace() (reserved, capacity int64) {
 	return reserved, r.storageLimit
 }
 
-// refreshStorageLimit reads the storage limit of the account. That limit counts every replica. It reports whether
-// a room may have lost its stream: see detectMissingStreams.
+// refreshStorageLimit fetches the JetStream account's storage limit and stores the part available on one node; the
+// account limit covers all replicas. It reports whether the account has fewer streams than expected, which means that a
+// room may have lost its stream.
 func (r *Recorder) refreshStorageLimit(ctx context.Context) (fewer bool) {
 	info, err := r.js.AccountInfo(ctx)
 	if err != nil {
@@ -234,8 +240,8 @@ func (r *Recorder) refreshStorageLimit(ctx context.Context) (fewer bool) {
 	return fewer
 }
 
-// refreshRoomUsage reads the size of a room from its leader. Without a response it keeps the previous
-// measurement. All who need it at the same time share one.
+// refreshRoomUsage fetches the size of a room's stream from its leader. If the leader does not respond, the previous
+// measurement is kept. Concurrent callers share one request.
 func (r *Recorder) refreshRoomUsage(n *room) {
 	r.mu.Lock()
 	running := n.measurementDone

@@ -20,13 +20,15 @@ const (
 )
 
 const (
-	// wrongSequenceText begins the description of errCodeWrongSequence, and the SDK knows it.
+	// wrongSequenceText is the prefix of the server's description for errCodeWrongSequence. The SDK recognizes the
+	// error by this text.
 	wrongSequenceText   = "wrong last sequence"
 	subjectInFlightText = "another message of this topic is being stored; try again"
 )
 
-// jetStreamPubAck is the response to a sender over NATS. The SDK reads Recorded, and stock clients read it as JetStream's own
-// acknowledgement. Without Error, some of them would take a rejection for a success.
+// jetStreamPubAck is the response to a message published over NATS. The unibus SDK reads the Recorded fields, while
+// standard NATS clients parse it as a JetStream publish ack. Error is set on a rejection, because some of those clients
+// would otherwise treat it as a success.
 type jetStreamPubAck struct {
 	bus.Recorded
 	Stream string              `json:"stream"`

@@ -58,9 +58,9 @@ func canWrite(view *lease.View, state access.State, id bus.RoomID, m Message) bo
 	return err == nil && a != nil && a.MayPublish(id, state.Now)
 }
 
-// clusterSize is the number of nodes that share a room's subject traffic. Publish stream messages all
-// arrive at one node, which may therefore accept as many as the whole cluster: each costs one rate limit
-// token, and any other message costs clusterSize tokens.
+// clusterSize is the number of nodes among which a room's NATS messages are spread. It is also the number of rate limit
+// tokens that such a message costs. A message on a publish stream costs only one token, because all of those arrive at
+// a single node, which may therefore accept as many as the whole cluster.
 const clusterSize = 3
 
 func (m Message) rateTokens() int {
@@ -78,7 +78,8 @@ func (r *Recorder) storeMessage(n *room, m Message, onResult func(bus.Recorded))
 	}
 }
 
-// publishToStream returns nil if the message was sent; onResult is then called when the ack arrives.
+// publishToStream validates and authorizes a message and publishes it to the room's stream. It returns the rejection if
+// the message was not sent. Otherwise it returns nil, and onResult is called when JetStream's ack arrives.
 func (r *Recorder) publishToStream(n *room, m Message, onResult func(bus.Recorded)) (rejection *bus.Recorded) {
 	if n.encrypted && !seal.IsMessage(m.Data) {
 		return r.reject("clear_text", bus.Invalid,
@@ -144,7 +145,7 @@ func (r *Recorder) publishToStream(n *room, m Message, onResult func(bus.Recorde
 	return r.reject("not_sent", bus.Unavailable, "this node has no connection to its server")
 }
 
-// reject counts a rejection, and returns it for the sender.
+// reject counts a rejected message in the metrics under the label why, and returns the result to send to its sender.
 func (r *Recorder) reject(why string, code bus.Code, detail string) *bus.Recorded {
 	r.metrics.rejected.WithLabelValues(why).Inc()
 	return &bus.Recorded{Code: code, Detail: detail}
@@ -165,14 +166,14 @@ var errNotFenced = errors.New("a consumer of this room may still deliver to a fo
 // errWriteForbidden is the rejection of a sender without the right to write.
 var errWriteForbidden = bus.E(bus.Forbidden, "not allowed to write into this room")
 
-// waitForCapacity makes a message wait while too many others wait for their stream. If it
-// were refused at once, its sender would repeat it after later messages, and
-// subscribers would have to wait for it to restore the order.
+// waitForCapacity blocks while too many messages are awaiting JetStream acks to admit another of the given size.
+// Rejecting the message at once would be worse: its sender would retry it after later messages, and subscribers would
+// have to wait for it to restore the order.
 //
-// The messages behind it wait too. So maxQueueWait applies to the whole queue, and begins when the first
-// message had to wait, which the queue keeps in blockedSince. After that time all messages in the queue
-// are refused. Otherwise the recorder would only record messages that their senders have already given up.
-// more reports whether the queue has further messages.
+// Blocking also delays the messages queued behind this one, so maxQueueWait applies to the queue as a whole. It runs
+// from *blockedSince, the time when the first message had to wait. Once it has passed, queued messages that do not fit
+// are rejected without waiting. Otherwise the recorder would only store messages that their senders have already given
+// up on. more reports whether further messages are queued; if none are, *blockedSince is reset.
 func (r *Recorder) waitForCapacity(n *room, size int, blockedSince *time.Time, more func() bool) {
 	for {
 		r.mu.Lock()
@@ -212,8 +213,9 @@ func (r *Recorder) hasCapacity(n *room, size int) bool {
 		r.pendingMsgs < maxPendingMsgs && r.pendingBytes+size <= maxPendingBytes
 }
 
-// addPending adds a message to pending, or returns the rejection. Only an accepted message counts for the
-// share of its sender, because senders repeat refused ones.
+// addPending registers a message as awaiting its JetStream ack, and returns the token for the ack's reply subject. It
+// returns a rejection instead if a limit is exceeded. Only an accepted message is charged to the sender's share of the
+// room, because senders retry rejected ones.
 func (r *Recorder) addPending(p *pendingMessage, m Message) (token string, rejection *bus.Recorded) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -249,8 +251,8 @@ func (r *Recorder) wakeTimerLoop() {
 	}
 }
 
-// refundShare corrects the share of a sender after an attempt that has stored nothing. The
-// sender repeats the message, and would otherwise use up the share during an election.
+// refundShare gives back the room space that was charged to a sender for a message that was not stored. Otherwise the
+// sender's retries during a leader election would use up their share of the room.
 func (r *Recorder) refundShare(p *pendingMessage) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -8,9 +8,9 @@ import (
 	"unibus.internal/bus/history"
 )
 
-// Ensure creates the stream of a new durable room, or updates its limits. Its errors are those of
-// history.EnsureUnlessLost. A plain room is about to become durable: then this node also begins to record it, so that
-// messages are stored as soon as the first client sees the change.
+// Ensure creates the stream of a new durable room, or updates the limits of an existing one. It returns the errors of
+// history.EnsureUnlessLost. If the room is plain and about to become durable, this node also starts recording it, so
+// that messages are stored as soon as the first client sees the change.
 func (r *Recorder) Ensure(ctx context.Context, room bus.RoomID, retention bus.Retention, hidden bus.Sequences) error {
 	if err := ensureStream(ctx, r, room, retention, hidden); err != nil {
 		return err
@@ -40,14 +40,14 @@ func (r *Recorder) Erase(ctx context.Context, room bus.RoomID, seq uint64) (away
 	return history.Erase(ctx, r.cfg.Conn, room, seq)
 }
 
-// NotifyHidden tells subscribers that a message was hidden, so that they stop showing it.
+// NotifyHidden tells a room's subscribers that the message with sequence seq was deleted, so that they stop showing it.
 func (r *Recorder) NotifyHidden(room bus.RoomID, seq uint64) {
 	if err := r.publishJSON(bus.StreamHeadSubject(room), bus.StreamHead{Seq: seq, Hidden: seq}); err != nil {
 		r.cfg.Log.Warn("members are not told of a hidden message", "room", room, "seq", seq, "err", err)
 	}
 }
 
-// Oldest returns the lowest sequence that a message can have; see history.OldestSequence.
+// Oldest returns a lower bound on the sequences of the messages that a room still stores; see history.OldestSequence.
 func (r *Recorder) Oldest(ctx context.Context, room bus.RoomID) uint64 {
 	return history.OldestSequence(ctx, r.cfg.Conn, room)
 }
@@ -59,8 +59,8 @@ func (r *Recorder) Sender(ctx context.Context, room bus.RoomID, seq uint64) (bus
 	return history.Sender(ctx, r.cfg.Conn, room, seq)
 }
 
-// eraseOnce erases the hidden messages of a room, if the change that hid them was
-// interrupted.
+// eraseOnce removes from a room's stream the messages that are marked as deleted (hidden), in case the original
+// deletion was interrupted. It skips those that this recorder has already removed.
 func (r *Recorder) eraseOnce(ctx context.Context, room bus.RoomID, hidden bus.Sequences) {
 	r.mu.Lock()
 	known := r.erased[room]

@@ -6,8 +6,9 @@ import (
 	"unibus.internal/bus"
 )
 
-// PublishSystem is Publish for a message of the nodes themselves, such as a dead letter. It sets the sender to
-// bus.SystemKey. Callers use a RateKey of their own, so that their messages cannot crowd out the security notices.
+// PublishSystem is like Publish for a message that the cluster itself sends, such as a dead letter. It sets the sender
+// to bus.SystemKey. Each caller should set its own m.RateKey, so that its messages cannot use up the rate limit of
+// security notices.
 func (r *Recorder) PublishSystem(ctx context.Context, id bus.RoomID, m Message) bus.Recorded {
 	m.Sender, m.fromSystem = bus.SystemKey(), true
 	return r.Publish(ctx, id, m)

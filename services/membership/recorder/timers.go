@@ -13,8 +13,8 @@ import (
 // notice the gap only at the next message.
 var headAnnounceDelays = [...]time.Duration{200 * time.Millisecond, time.Second, 5 * time.Second, 20 * time.Second}
 
-// runTimers expires messages that were not acked in time, and publishes stream heads. It sleeps while there is
-// nothing to do.
+// runTimers expires messages that JetStream has not acked in time, and announces each room's latest sequence to
+// subscribers when due. It runs until ctx ends and sleeps while there is nothing to do.
 func (r *Recorder) runTimers(ctx context.Context) {
 	tick := time.NewTicker(100 * time.Millisecond)
 	defer tick.Stop()
@@ -46,9 +46,8 @@ func (r *Recorder) isIdle() bool {
 	return len(r.pending) == 0
 }
 
-// expirePending drops the messages that JetStream has not acked in time. Their senders get no
-// response, because the result is unknown. Such a message may be stored, so it still counts for the share
-// of its sender.
+// expirePending gives up on the messages that JetStream has not acked in time. Their senders get no response, because
+// the result is unknown. Such a message may have been stored, so it stays charged to the sender's share of the room.
 func (r *Recorder) expirePending(now time.Time) {
 	r.mu.Lock()
 	var late []string
@@ -66,7 +65,8 @@ func (r *Recorder) expirePending(now time.Time) {
 	}
 }
 
-// publishStreamHeads publishes the stream heads that are due.
+// publishStreamHeads announces the latest stored sequence to the subscribers of each room for which an announcement is
+// due; see headAnnounceDelays.
 func (r *Recorder) publishStreamHeads(now time.Time) {
 	r.mu.Lock()
 	due := map[bus.RoomID]bus.StreamHead{}

@@ -69,8 +69,8 @@ func New(signer Signer, now func() time.Time) *Verifier {
 	return &Verifier{signer: signer, now: now, fetchLock: make(chan struct{}, 1)}
 }
 
-// Challenge returns the challenge for the current second. It is cached, because anybody can request
-// one and each costs a signature.
+// Challenge returns a signed timestamp that the client binds into the nonce of its OIDC sign-in. The result is cached
+// for the current second, because anybody can request one and each costs a signature.
 func (v *Verifier) Challenge() (string, error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -119,9 +119,9 @@ func invalidToken(format string, args ...any) error {
 	return bus.E(bus.Unauthenticated, format, args...)
 }
 
-// VerifyToken verifies the ID token that a user has sent with their key. revision is the revision
-// of the SSO settings. The error is Unauthenticated, or Unavailable if the provider's keys cannot
-// be fetched.
+// VerifyToken verifies the OIDC ID token that a client has sent together with its key k. revision is the revision of
+// settings, and invalidates the cached provider keys when it changes. It returns a bus.Unauthenticated error if the
+// token is invalid, or a bus.Unavailable error if the provider's keys cannot be fetched.
 func (v *Verifier) VerifyToken(
 	ctx context.Context, settings bus.SSO, revision uint64, k bus.UserKey, in bus.SignIn,
 ) (access.Token, error) {
@@ -184,9 +184,9 @@ var allowedAlgorithms = []string{
 	oidc.PS384, oidc.PS512, oidc.EdDSA,
 }
 
-// checkTokenType returns why a token signed by the provider is not an ID token for this client, or
-// "". Providers sign other tokens with the same key: access tokens, which a user's programs pass to
-// third parties, and logout tokens.
+// checkTokenType checks that a token signed by the provider is an ID token for this client. It returns "" if so, and
+// otherwise the reason. The check is needed because providers sign other tokens with the same key: logout tokens, and
+// access tokens, which a user's programs pass to third parties.
 func checkTokenType(raw, client string, audience []string, claims map[string]json.RawMessage) string {
 	text := func(name string) (s string) { _ = json.Unmarshal(claims[name], &s); return s }
 	head, _, _ := strings.Cut(raw, ".")
@@ -233,9 +233,9 @@ func parseGroups(claims map[string]json.RawMessage, claim string) []string {
 	return nil
 }
 
-// groupsUnreadable reports whether a token shows that the user has groups but does not list them:
-// the claim has another form, or there are too many for a token (distributed claims, and hasgroups
-// of Entra ID).
+// groupsUnreadable reports whether a token indicates that the user has groups but does not list them in a usable form.
+// Either the claim has an unexpected type, or the groups did not fit in the token (distributed claims, or Entra ID's
+// hasgroups).
 func groupsUnreadable(claims map[string]json.RawMessage, claim string) bool {
 	claim = cmp.Or(claim, bus.SSOClaim)
 	var elsewhere map[string]json.RawMessage
@@ -349,7 +349,8 @@ func (b *limitedTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	return resp, err
 }
 
-// keySet distinguishes an invalid signature from an unreachable provider.
+// keySet is an oidc.KeySet that records any error from fetching the provider's keys, so that an unreachable provider
+// can be told apart from an invalid signature.
 type keySet struct {
 	keys     *oidc.RemoteKeySet
 	fetchErr error

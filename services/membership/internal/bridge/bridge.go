@@ -35,7 +35,7 @@ const (
 	maxLogins = 256
 )
 
-// Why a connection is refused, in metrics and logs.
+// Reasons for refusing a connection, as used in metrics and logs.
 const (
 	refusedFull     = "full"
 	refusedServer   = "server"
@@ -60,7 +60,8 @@ type Config struct {
 type Peer struct {
 	Address netip.Addr
 	Network netip.Prefix // the addresses that count as one sender
-	// Admit is called when the server has accepted a key. It reports whether the key is a user's.
+	// Admit is called after nats-server has accepted the client's key. It reports whether the key belongs to a user, as
+	// opposed to a service or an operator. If not, the connection is refused.
 	Admit func(bus.UserKey) bool
 	// OnClose is called when an upgraded connection has ended.
 	OnClose func()
@@ -104,8 +105,9 @@ func New(cfg Config) *Bridge {
 	return b
 }
 
-// Open upgrades a request and serves the connection in the background. The caller must have checked its
-// origin. If the error is nil, Open has responded, and upgraded says whether it has accepted the handshake.
+// Open upgrades an HTTP request to a WebSocket and relays it to nats-server in the background. The caller must have
+// checked the request's Origin. If err is nil, Open has written the response, and upgraded reports whether the
+// handshake succeeded. Otherwise the caller must respond.
 func (b *Bridge) Open(w http.ResponseWriter, r *http.Request, peer Peer) (upgraded bool, err error) {
 	s := newSession(context.WithoutCancel(r.Context()), b, peer)
 	if err := b.add(s); err != nil {

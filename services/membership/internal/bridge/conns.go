@@ -17,8 +17,8 @@ import (
 const (
 	// maxLoginBytes limits what a client may send before it has logged in, frame headers and pings included.
 	maxLoginBytes = 16 << 10
-	// writeTimeout is how long one buffer may wait for a client or the server. It is above the server's
-	// write_deadline, so that the server decides who is a slow consumer.
+	// writeTimeout limits one write to the client or to nats-server. It is longer than the server's write_deadline, so
+	// that the server is the one to detect slow consumers.
 	writeTimeout = 15 * time.Second
 )
 
@@ -59,7 +59,8 @@ func (c *limitedConn) Close() error {
 	return nil
 }
 
-// hijacker gives the WebSocket library a limitedConn that ends with its session.
+// hijacker wraps an http.ResponseWriter so that Hijack returns a limitedConn to the WebSocket library. The connection
+// is closed when the session ends.
 type hijacker struct {
 	http.ResponseWriter
 	session *session
@@ -76,10 +77,11 @@ func (h hijacker) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 	return h.session.client, bufio.NewReadWriter(buffered.Reader, bufio.NewWriterSize(h.session.client, bufferSize+maxFrameHeader)), nil
 }
 
-// messageStream makes a stream of bytes of a WebSocket. NATS clients split operations over messages as they
-// like, and some send text messages.
+// messageStream adapts a WebSocket to a byte stream. It ignores message boundaries and types, because NATS clients
+// split protocol operations across messages arbitrarily, and some send text messages.
 type messageStream struct {
-	// ctx never ends, or the library would register each call with it. Closing the connection ends the calls.
+	// ctx is never canceled; with a cancelable context the WebSocket library would register a callback for every call.
+	// Closing the connection ends pending calls instead.
 	ctx     context.Context
 	ws      *websocket.Conn
 	message io.Reader // nil between messages
@@ -106,8 +108,8 @@ func (m *messageStream) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// flushingReader calls flush before each read, so that nothing stays in a buffer while the reader waits. A
-// read deadline only makes it call flush again.
+// flushingReader is a reader that calls flush before each read, so that no output stays buffered while it blocks. An
+// expired read deadline is not an error: the reader clears it, calls flush again and continues reading.
 type flushingReader struct {
 	from  io.Reader
 	flush func() error

@@ -8,12 +8,13 @@ import (
 	"unibus.internal/bus"
 )
 
-// loginGrace is how long a login is safe from newer ones of its own network. Without it, many clients that
-// reconnect from behind one address would evict each other, and none would finish.
+// loginGrace is how long a connection that is still logging in is protected from eviction by newer connections from the
+// same network. Without it, many clients reconnecting from behind one address would evict each other, and none would
+// finish.
 const loginGrace = time.Second
 
-// add registers a connection that has not logged in. If there is no room, another such connection may
-// have to go. Users who have logged in never do.
+// add registers a new connection that has not logged in yet. At the connection limit it either evicts another
+// connection that has not logged in, or returns an error. Logged-in connections are never evicted.
 func (b *Bridge) add(s *session) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -35,8 +36,9 @@ func (b *Bridge) add(s *session) error {
 	return nil
 }
 
-// chooseEviction returns the login that makes room for a new one from a network, or nil if the new one is
-// refused. It is the oldest of the network with the most logins, so a flood mostly displaces itself.
+// chooseEviction picks the pending login to close in favor of a new connection from the network from. It returns nil if
+// the new connection should be refused instead. It picks the oldest login of the network that has the most, so a flood
+// mostly displaces itself.
 func chooseEviction(logins []*session, from netip.Prefix, now time.Time) (victim *session) {
 	counts := map[netip.Prefix]int{}
 	for _, s := range logins {
@@ -70,7 +72,8 @@ func (b *Bridge) remove(s *session) {
 	b.running.Done()
 }
 
-// forget frees the place of a connection. The caller holds mu.
+// forget removes a session from the bridge, so that it no longer uses up the connection limits. The caller must hold
+// mu.
 func (b *Bridge) forget(s *session) {
 	delete(b.sessions, s)
 	b.logins = slices.DeleteFunc(b.logins, func(other *session) bool { return other == s })

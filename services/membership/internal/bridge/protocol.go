@@ -24,7 +24,7 @@ type refusal string
 
 func (r refusal) Error() string { return string(r) }
 
-// readLine returns the next line with its end. The line is valid until the next read.
+// readLine returns the next line, including its line terminator. The slice is valid until the next read.
 func readLine(in *bufio.Reader) ([]byte, error) {
 	line, err := in.ReadSlice('\n')
 	if errors.Is(err, bufio.ErrBufferFull) {
@@ -47,7 +47,8 @@ func hasVerb(line []byte, verb string) bool {
 	return true
 }
 
-// payloadSize returns how many bytes follow the line of a message: its last field, and the end of a line.
+// payloadSize returns the number of bytes that follow a message's NATS control line: the size in the line's last field,
+// plus the trailing CRLF.
 func payloadSize(line []byte) (int, error) {
 	line = bytes.TrimRight(line, " \t\r\n")
 	size, err := strconv.ParseUint(string(line[bytes.LastIndexAny(line, " \t")+1:]), 10, 30)
@@ -57,9 +58,9 @@ func payloadSize(line []byte) (int, error) {
 	return int(size) + len("\r\n"), nil
 }
 
-// checkClientLine decides whether a user who has logged in may send a line, and returns the size of its
-// payload. The server accepts a second CONNECT, by which a user could become a service. So only known
-// operations pass, and only in a form whose end the server cannot see elsewhere.
+// checkClientLine validates a NATS protocol line from a logged-in client, and returns the size of the payload that
+// follows. Only known operations are allowed, because the server would accept a second CONNECT, with which a user could
+// log in as a service. The line's only CR must be in its final CRLF, so that the server cannot split it differently.
 func checkClientLine(line []byte) (payload int, err error) {
 	if end := bytes.IndexByte(line, '\r'); end < 0 || end != len(line)-len("\r\n") {
 		return 0, refusal(refusedProtocol)
@@ -73,7 +74,7 @@ func checkClientLine(line []byte) (payload int, err error) {
 	return 0, refusal(refusedProtocol)
 }
 
-// copyPayload copies n bytes. It does not use io.CopyN, because a read from in may flush out.
+// copyPayload copies n bytes from in to out. It avoids io.CopyN, because reading from in may flush out.
 func copyPayload(out *bufio.Writer, in *bufio.Reader, n int) error {
 	for n > 0 {
 		if _, err := in.Peek(1); err != nil {
@@ -89,7 +90,8 @@ func copyPayload(out *bufio.Writer, in *bufio.Reader, n int) error {
 	return nil
 }
 
-// connectOptions are the fields of CONNECT that the server gets. Passwords and tokens are not among them.
+// connectOptions holds the fields of a client's CONNECT that the bridge forwards to nats-server. Passwords and tokens
+// are deliberately omitted.
 type connectOptions struct {
 	NKey         string `json:"nkey"`
 	Signature    string `json:"sig"`
@@ -105,8 +107,8 @@ type connectOptions struct {
 	TLSRequired  bool   `json:"tls_required"`
 }
 
-// parseConnect reads the first line of a client. The server sees only the address of the bridge, so the
-// client's address is put before the name of the connection.
+// parseConnect parses a client's CONNECT line, and returns the options to forward and the client's key. It prefixes the
+// connection name with the client's address, because the server sees only the address of the bridge.
 func parseConnect(line []byte, from netip.Addr) (connectOptions, bus.UserKey, error) {
 	o := connectOptions{Verbose: true, Pedantic: true, Echo: true} // the defaults of the server
 	if !hasVerb(line, "CONNECT") || json.Unmarshal(line[len("CONNECT"):], &o) != nil {

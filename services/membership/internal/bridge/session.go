@@ -14,14 +14,14 @@ import (
 )
 
 const (
-	// serverTimeout limits the connection to the server. It is below the 2 s that clients wait.
+	// serverTimeout limits the time to connect to nats-server. It is shorter than the 2 s that clients wait.
 	serverTimeout = 1500 * time.Millisecond
 	// closeTimeout limits the time for the last bytes and the closing handshake.
 	closeTimeout = time.Second
 )
 
-// session is one WebSocket and its connection to the server. One goroutine makes the login. Afterwards it
-// relays what the server sends, and a second one what the client sends.
+// session is one WebSocket and its connection to nats-server. One goroutine performs the login and then relays from the
+// server to the client. A second goroutine relays from the client to the server.
 type session struct {
 	bridge *Bridge
 	peer   Peer
@@ -180,7 +180,8 @@ func (s *session) login() (key bus.UserKey, err error) {
 	return key, err
 }
 
-// awaitServer reads from the server during the login, up to the line with a verb.
+// awaitServer reads and discards lines from nats-server during the login, until one begins with verb. It answers PINGs,
+// and returns an error if the server sends -ERR.
 func (s *session) awaitServer(verb string) error {
 	if err := s.toServer.Flush(); err != nil {
 		return err
@@ -224,8 +225,8 @@ func (s *session) relayClient() error {
 	}
 }
 
-// relayServer passes the operations of the server on. It follows their boundaries, so that it edits only
-// real INFO lines and never a payload that looks like one.
+// relayServer forwards NATS protocol operations from the server to the client. It tracks where each operation ends, so
+// that it rewrites only real INFO lines and never a payload that looks like one.
 func (s *session) relayServer() error {
 	for {
 		s.hintIfDraining()
@@ -262,7 +263,8 @@ func (s *session) flushToClient() error {
 	return s.toClient.Flush()
 }
 
-// hintIfDraining sends the lame duck hint once, between two messages.
+// hintIfDraining sends the client an INFO with the lame duck flag if the bridge is draining. It does so only once, and
+// never in the middle of a message.
 func (s *session) hintIfDraining() {
 	if s.admitted && !s.inMessage && !s.hinted && s.bridge.draining.Load() {
 		s.hinted, s.info["ldm"] = true, true

@@ -12,7 +12,8 @@ import (
 	"unibus.internal/bus"
 )
 
-// handleAPI handles js.<U>.<node>.<API subject>. Only the user U can publish there.
+// handleAPI handles a user's JetStream API request on js.<U>.<node>.<API subject>, where U is the user's nkey. The
+// subject authenticates the request, because only that user may publish on it.
 func (g *Gateway) handleAPI(ctx context.Context, m *nats.Msg) {
 	nkey, api := splitAPISubject(m.Subject)
 	user, err := g.senders.Key(nkey)
@@ -43,8 +44,9 @@ func (g *Gateway) handleAPI(ctx context.Context, m *nats.Msg) {
 	}()
 }
 
-// respondError lets a refused direct get time out. Clients read its errors only from a status line, which nats.go cannot
-// write, and nats.js takes any other response for the end of a batch.
+// respondError sends err to reply as a JetStream API error. For a direct get it sends nothing, and the client times
+// out. Clients read direct get errors only from a status line, which nats.go cannot write, and nats.js treats any other
+// response as the end of a batch.
 func (g *Gateway) respondError(api, reply string, err error) {
 	if !strings.HasPrefix(api, "DIRECT.GET.") {
 		_ = g.respond(reply, errorResponse{toAPIError(err)}) // the client times out
@@ -55,7 +57,8 @@ type errorResponse struct {
 	Error *apiError `json:"error,omitempty"`
 }
 
-// serveCall decides about a call, makes it, and responds unless it returns an error.
+// serveCall authorizes a JetStream API call, executes it and sends the response to reply. If it returns an error, it
+// has sent no response.
 func (g *Gateway) serveCall(ctx context.Context, user bus.UserKey, c *apiCall, reply string) error {
 	if _, err := g.check(user, c.requirement()); err != nil {
 		return err
@@ -90,7 +93,8 @@ func (g *Gateway) makeCall(ctx context.Context, user bus.UserKey, c *apiCall) (r
 	}
 }
 
-// sendIfStillAllowed decides again before it sends a response, which may be newer than the caller's removal.
+// sendIfStillAllowed authorizes a call again and, if it is still allowed, calls send. The second check is needed
+// because the response may contain data from after the user was removed from the room.
 func (g *Gateway) sendIfStillAllowed(user bus.UserKey, c *apiCall, send func() error) error {
 	defer g.cfg.View.Hold(user)()
 	if _, err := g.check(user, c.requirement()); err != nil {
@@ -114,7 +118,8 @@ func (g *Gateway) respond(reply string, response any) error {
 // responseType returns the type field of a response.
 func responseType(name string) string { return "io.nats.jetstream.api.v1." + name + "_response" }
 
-// accountInfo returns only the API level and the caller's limit. The usage of the account would tell about other rooms.
+// accountInfo returns a JetStream account info response with only the API level and the caller's consumer limits. Usage
+// is reported as zero, because the real figures would reveal information about other rooms.
 func (g *Gateway) accountInfo(ctx context.Context) (any, error) {
 	account, err := g.serverAccount(ctx)
 	return map[string]any{

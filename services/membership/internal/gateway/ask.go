@@ -22,7 +22,7 @@ import (
 // published after the confirmation of a change meets the new state, or a node without a lease.
 
 const (
-	// responseTimeout is how long a request can be answered.
+	// responseTimeout is how long after a live (NATS request-reply) request the gateway still relays responses to it.
 	responseTimeout = time.Minute
 	// responseGracePeriod is how long a stopping gateway waits for the responses to its last request.
 	responseGracePeriod = time.Second
@@ -30,7 +30,8 @@ const (
 
 var errNoResponders = bus.E(bus.NotFound, "no responders")
 
-// liveRequests is what a gateway needs for live requests. It has nothing for a single one: see ticket.
+// liveRequests holds the gateway's shared state for relaying live requests, which are NATS request-reply messages
+// within a room. It keeps no per-request state; that travels in the reply subject (see ticket).
 type liveRequests struct {
 	tickets       ticketSealer
 	requestLimit  *volumeLimiter[bus.UserKey]
@@ -48,26 +49,30 @@ func newLiveRequests(cfg Config) *liveRequests {
 	}
 }
 
-// liveRequestSubject returns where the server of a node puts the live requests of its clients.
+// liveRequestSubject returns the subject pattern to which a node's nats-server maps its clients' live (request-reply)
+// requests.
 func liveRequestSubject(node string) string { return "asking." + node + ".*.*.>" }
 
-// subscribeResponses must be called before the first request is passed on. No other node can take these over, because
-// only this process can open its tickets.
+// subscribeResponses subscribes to the responses to the live requests that this gateway relays. It must be called
+// before the first request is relayed. No other node can take over these responses, because only this process can
+// decrypt their reply subjects.
 func (g *Gateway) subscribeResponses() {
 	if _, err := g.nc.Subscribe("reply.*._answer."+g.cfg.Node+".*", g.handleLiveResponse); err != nil {
 		g.cfg.Log.Error("the gateway cannot subscribe", "err", err)
 	}
 }
 
-// awaitLastResponses lets a gateway that has stopped taking requests pass on the responses to the last ones.
+// awaitLastResponses waits until responseGracePeriod has passed since the last relayed request, so that a stopping
+// gateway can still relay the responses.
 func (g *Gateway) awaitLastResponses(ctx context.Context) {
 	if idle := g.cfg.Now().Sub(time.Unix(0, g.live.lastRequest.Load())); idle < responseGracePeriod {
 		_ = stream.Pause(context.WithoutCancel(ctx), responseGracePeriod-max(idle, 0))
 	}
 }
 
-// parseLiveRequest returns the ticket and the topic of a request on asking.<node>.<room>.<U>.<topic...>. ok is false if
-// there is nowhere to send a response or an error. The room and the topic are not validated yet.
+// parseLiveRequest parses a request on asking.<node>.<room>.<U>.<topic...>, where U is the requester's nkey. It returns
+// the topic and a ticket that says where responses go. ok is false if the request has no valid inbox for a response or
+// an error. The room and the topic are not validated.
 func parseLiveRequest(senders *bus.Senders, m *nats.Msg) (t ticket, topic string, ok bool) {
 	token := strings.SplitN(m.Subject, ".", 5)
 	if len(token) != 5 {
@@ -122,8 +127,8 @@ func (g *Gateway) relayRequest(t ticket, topic string, m *nats.Msg) error {
 	})
 }
 
-// checkWriter returns nil if a user may send and answer the live requests of a room. A foreign room gets the same error
-// as one that does not exist.
+// checkWriter returns nil if user may write in room, and so may send and answer its live requests. A room of which the
+// user is not a member yields the same error as one that does not exist.
 func (g *Gateway) checkWriter(user bus.UserKey, room bus.RoomID) error {
 	switch _, err := g.authorize(user, room, bus.Writer); {
 	case err == nil:
@@ -147,8 +152,9 @@ func (g *Gateway) publishLive(m *nats.Msg) error {
 	}
 }
 
-// refuseRequest tells the requester why a request has reached nobody. Most clients take any response for a success, so
-// they only get one if they ask for it, or if the request can never have worked.
+// refuseRequest sends the requester an error response that explains why a live request was not delivered. Most clients
+// treat any response as a success, so it is sent only if the requester opted in to errors or the request itself is
+// invalid.
 func (g *Gateway) refuseRequest(t ticket, why error) {
 	code := bus.CodeOf(why)
 	if !t.wantsErrors && code != bus.Invalid {
@@ -173,8 +179,9 @@ func (g *Gateway) handleLiveResponse(m *nats.Msg) {
 	g.live.metrics.responses[liveResultOf(g.relayResponse(m))].Inc()
 }
 
-// relayResponse passes on a message on reply.<room or U>._answer.<node>.<ticket>. The server has checked that its
-// publisher writes in that room, or is that user.
+// relayResponse forwards a response to a live request to the requester's inbox. The response arrives on
+// reply.<origin>._answer.<node>.<ticket>, where origin is a room or a user's nkey. The server has already checked that
+// the publisher is a writer in that room, or is that user.
 func (g *Gateway) relayResponse(m *nats.Msg) error {
 	now := g.cfg.Now()
 	origin, _, _ := strings.Cut(strings.TrimPrefix(m.Subject, "reply."), ".")

@@ -35,9 +35,10 @@ func relayedHeaders(in nats.Header) (out nats.Header, err error) {
 	return out, nil
 }
 
-// isRelayedHeader reports whether a user may set a header. Servers obey those that begin with Nats-: Nats-Trace-Dest
-// would make one publish on any subject, with the gateway's rights. Clients take Status for a report of the server, and
-// trust the gateway's own headers. Some of them ignore case.
+// isRelayedHeader reports whether the gateway forwards a user's header with the given name. It drops names that begin
+// with "Nats-", apart from the service error headers, because servers act on them. Nats-Trace-Dest, for example, would
+// make a server publish on any subject with the gateway's permissions. It also drops Status, Description and the
+// gateway's own headers, which clients trust. The comparison ignores case, as some clients do.
 func isRelayedHeader(name string) bool {
 	for _, allowed := range []string{bus.ServiceErrorHeader, bus.ServiceErrorCodeHeader} {
 		if strings.EqualFold(name, allowed) {
@@ -52,8 +53,8 @@ func isRelayedHeader(name string) bool {
 	return !strings.EqualFold(name[:min(len(name), len("Nats-"))], "Nats-")
 }
 
-// isHeaderName reports whether a name is a token of HTTP. Clients disagree about all others: one that trims spaces would
-// read a reserved name.
+// isHeaderName reports whether name is a valid HTTP token. Other names are unsafe because clients parse them
+// differently: a client that trims spaces could read one as a reserved name.
 func isHeaderName(name string) bool {
 	return name != "" && !strings.ContainsFunc(name, func(c rune) bool {
 		return c <= ' ' || c > '~' || strings.ContainsRune(`"(),/:;<=>?@[\]{}`, c)

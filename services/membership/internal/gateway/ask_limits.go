@@ -17,8 +17,8 @@ var (
 	errUnknownTicket   = bus.E(bus.NotFound, "the request has expired, or is of an earlier process")
 )
 
-// volumeLimiter limits the messages and bytes per second of each key, and allows those of one second at once. Only users
-// who can connect and rooms that exist become keys, so their number limits its size.
+// volumeLimiter limits the messages and bytes per second for each key, with a burst of one second's worth. It never
+// evicts keys. Its size is still bounded, because the only keys are users who can connect and rooms that exist.
 type volumeLimiter[K comparable] struct {
 	bytes, minSize int // a smaller message counts as minSize
 
@@ -41,7 +41,7 @@ func (l *volumeLimiter[K]) allow(key K, size int, now time.Time) bool {
 	return b.AllowN(now, max(size, l.minSize))
 }
 
-// liveResult is what has become of a live request or response.
+// liveResult classifies the outcome of relaying a live request or response, for metrics.
 type liveResult int
 
 const (
@@ -73,7 +73,7 @@ func liveResultOf(err error) liveResult {
 	return liveUnavailable
 }
 
-// liveMetrics has a counter for each result.
+// liveMetrics counts relayed live requests and responses by outcome.
 type liveMetrics struct {
 	requests, responses [numLiveResults]prometheus.Counter
 }

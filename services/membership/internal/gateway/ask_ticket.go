@@ -24,9 +24,11 @@ type ticket struct {
 }
 
 const (
-	// ticketHeaderSize counts the expiry, the flag and the requester, which the room, a space and the inbox follow.
+	// ticketHeaderSize is the size of the fixed part of an encoded ticket: the expiry, the wantsErrors flag and the
+	// requester's key. The room, a space and the inbox follow it.
 	ticketHeaderSize = 8 + 1 + len(bus.UserKey{})
-	// maxTokenLength is more than the longest room and inbox need.
+	// maxTokenLength is the maximum length of an encrypted ticket in a subject. It is more than the longest room ID and
+	// inbox require.
 	maxTokenLength = 512
 )
 
@@ -43,7 +45,7 @@ func newTicketSealer(now time.Time) ticketSealer {
 	return ticketSealer{aead, now}
 }
 
-// seal returns a ticket as one token of a subject.
+// seal encrypts t and encodes it as a single NATS subject token.
 func (s ticketSealer) seal(t ticket) string {
 	const nonceSize = chacha20poly1305.NonceSizeX
 	b := make([]byte, nonceSize, nonceSize+ticketHeaderSize+len(t.room)+1+len(t.inbox)+chacha20poly1305.Overhead)
@@ -58,7 +60,8 @@ func (s ticketSealer) seal(t ticket) string {
 	return base64.RawURLEncoding.EncodeToString(s.aead.Seal(b[:nonceSize], b[:nonceSize], b[nonceSize:], nil))
 }
 
-// open returns the ticket in a token. ok is false unless this process has sealed it and it has not expired.
+// open decrypts a subject token produced by seal. ok is false if this process did not produce the token or the ticket
+// has expired.
 func (s ticketSealer) open(token string, now time.Time) (t ticket, ok bool) {
 	const nonceSize = chacha20poly1305.NonceSizeX
 	if len(token) > maxTokenLength {

@@ -16,7 +16,7 @@ const (
 	actionMove   = "consumer.move"
 	actionCall   = "jetstream" // of a denial
 
-	// auditActor is the actor of what the gateway does by itself.
+	// auditActor is the actor recorded in the audit log for actions that the gateway takes on its own.
 	auditActor = "gateway"
 )
 

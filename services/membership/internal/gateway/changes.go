@@ -15,20 +15,23 @@ import (
 // This file decides when a room is fenced.
 
 const (
-	// moveTimeout is the longest time for which the move of consumers delays a key rotation.
+	// moveTimeout is the longest that a user's key rotation waits for their consumers to be moved to the new key.
 	moveTimeout = 2 * time.Second
-	// fenceRequestTimeout limits the wait for a fence that the writer of a change has requested.
+	// fenceRequestTimeout limits how long the gateway waits for a room to be fenced (deliveries to removed users
+	// stopped) when the process that made a change requests it.
 	fenceRequestTimeout = 5 * time.Second
-	// sweepInterval is the interval at which one node looks for consumers that no change has removed, such as those of
-	// revoked users.
+	// sweepInterval is how often one node looks for leftover consumers that no membership change has removed, such as
+	// those of revoked users.
 	sweepInterval = time.Minute
-	// maxSweepFailures ends a sweep, because each failed fence is repeated until it succeeds.
+	// maxSweepFailures is the number of failed rooms after which a sweep for leftover consumers stops. The limit bounds
+	// the load, because the cleanup of each failed room is retried until it succeeds.
 	maxSweepFailures = 8
 )
 
 var errFenceTimeout = errors.New("the room is not fenced yet")
 
-// HandleLease must be called when the View gains or loses its lease.
+// HandleLease tells the gateway whether the View holds its lease, the permission to decide from its in-memory state. It
+// must be called whenever the lease is gained or lost.
 func (g *Gateway) HandleLease(held bool) {
 	if !held {
 		g.fences.mu.Lock()
@@ -39,7 +42,8 @@ func (g *Gateway) HandleLease(held bool) {
 	notify(g.leaseCh)
 }
 
-// HandleChange enforces a change that the View has applied, and then calls done. It does not block.
+// HandleChange enforces a change that the View has applied, and calls done when it has finished. It stops deliveries to
+// users who lost access to a room, and moves consumers after a key rotation. It does not block.
 func (g *Gateway) HandleChange(c access.Change, done func(lease.EnforcementResult)) {
 	state, before := g.cfg.View.State(), g.fences.previous
 	g.fences.previous = &state
@@ -78,14 +82,15 @@ func (g *Gateway) HandleChange(c access.Change, done func(lease.EnforcementResul
 	done(lease.EnforcementResult{})
 }
 
-// hasConsumers reports whether users can have consumers in a room, or could before its record was lost.
+// hasConsumers reports whether a room may have user consumers: it is durable and not encrypted. A room whose record is
+// missing is assumed to have them.
 func hasConsumers(state access.State, id bus.RoomID) bool {
 	room, _, known := state.Room(id)
 	return !known || room.Durable && !room.Encrypted
 }
 
-// roomsToFence returns the rooms in which a change may leave somebody with deliveries that they have no right to. It is
-// a pure function. before is the state at the previous change, or nil.
+// roomsToFence returns the rooms in which, after change c, a consumer may be delivering to a user who is no longer
+// entitled to the messages. before is the state at the previous change, or nil. It is a pure function.
 func roomsToFence(before *access.State, state access.State, c access.Change) []bus.RoomID {
 	if state.Level < stream.Level8 {
 		return nil
@@ -101,10 +106,11 @@ func roomsToFence(before *access.State, state access.State, c access.Change) []b
 	return slices.DeleteFunc(rooms, func(room bus.RoomID) bool { return !hasConsumers(state, room) })
 }
 
-// needsFence is roomsToFence for the room of the change itself.
+// needsFence reports whether change c may have taken away somebody's right to deliveries in c.Room, so that the room's
+// consumers must be checked (fenced).
 //
-// A record that is written again without a difference needs a fence too, because that is how a change is confirmed after
-// a failure. A change of a user's own record needs none: a user who may not connect has no inbox.
+// A record that is rewritten unchanged also needs a fence, because rewriting is how a change is confirmed after a
+// failure. A change to a user's own record needs none, because a user who may not connect has no inbox.
 func needsFence(before *access.State, state access.State, c access.Change) bool {
 	if c.Room == "" {
 		return false
@@ -124,7 +130,8 @@ func needsFence(before *access.State, state access.State, c access.Change) bool 
 	return role == "" && m.Status != bus.Invited && m.Status != bus.Declined
 }
 
-// waitForFences returns the first error of some fences, or an error if they are not done at the deadline.
+// waitForFences waits for a result from each channel, as returned by fenceQueue.add, and returns the first error. It
+// also returns an error if the deadline passes or the gateway stops first.
 func (g *Gateway) waitForFences(deadline time.Time, results ...<-chan error) error {
 	timeout := time.NewTimer(deadline.Sub(g.cfg.Now()))
 	defer timeout.Stop()
@@ -143,7 +150,8 @@ func (g *Gateway) waitForFences(deadline time.Time, results ...<-chan error) err
 	return nil
 }
 
-// handleFenceRequest serves fence.Request.
+// handleFenceRequest handles a fence.Request, which asks this node to stop a room's deliveries to users who have lost
+// access. It returns when that is done. If room is empty, it only checks that the gateway is configured correctly.
 func (g *Gateway) handleFenceRequest(ctx context.Context, room bus.RoomID) error {
 	if room == "" {
 		return g.checkSetup(ctx)
@@ -158,7 +166,8 @@ func (g *Gateway) handleFenceRequest(ctx context.Context, room bus.RoomID) error
 	return g.waitForFences(g.cfg.Now().Add(fenceRequestTimeout), g.fences.add(room, fenceRequest{endPulls: true}))
 }
 
-// fenceBeforeExpiries fences a room expiryMargin before a temporary membership in it expires.
+// fenceBeforeExpiries stops deliveries to users whose temporary membership is about to expire. It fences each affected
+// room expiryMargin before the expiry, and runs until ctx ends.
 func (g *Gateway) fenceBeforeExpiries(ctx context.Context) {
 	const interval = time.Second
 	scheduled := map[access.ExpiredMembership]bool{}
@@ -188,7 +197,9 @@ func (g *Gateway) fenceBeforeExpiries(ctx context.Context) {
 	}
 }
 
-// sweepConsumers deletes or moves, one room after the other, the consumers that no fence was needed for.
+// sweepConsumers periodically goes through all rooms and cleans up consumers that no membership change has dealt with.
+// It deletes those whose owner has lost access, and moves those whose owner has a new key. Only one node does the work.
+// It runs until ctx ends.
 func (g *Gateway) sweepConsumers(ctx context.Context) {
 	for stream.Pause(ctx, bus.UntilNextTick(time.Now(), sweepInterval)) == nil {
 		g.creations.prune(g.cfg.Now())
@@ -208,7 +219,8 @@ func (g *Gateway) sweepConsumers(ctx context.Context) {
 	}
 }
 
-// isFirstGateway reports whether this node has a lease, and no membership service with one sorts before it.
+// isFirstGateway reports whether this node sorts first among the membership services that hold a lease. It is used to
+// pick one node for cluster-wide work.
 func (g *Gateway) isFirstGateway() bool {
 	for _, h := range g.cfg.View.Holders() {
 		if h.Service == "membership" {

@@ -25,7 +25,8 @@ const (
 	maxDurableInactive   = 30 * 24 * time.Hour
 )
 
-// consumerConfig has every field of a consumer that the gateway knows. A request with any other is refused.
+// consumerConfig is the JetStream consumer configuration, with every field that the gateway understands. A request that
+// contains any other field is rejected.
 type consumerConfig struct {
 	Durable     string `json:"durable_name,omitempty"`
 	Name        string `json:"name,omitempty"`
@@ -55,7 +56,8 @@ type consumerConfig struct {
 	Metadata          map[string]string `json:"metadata,omitempty"`
 	PauseUntil        *time.Time        `json:"pause_until,omitempty"` // the nats CLI always sends it
 
-	// These are refused. They are here because some clients send their zero values.
+	// The following fields are unsupported, and setting them is an error. They are declared because some clients send
+	// their zero values.
 	SampleFrequency string        `json:"sample_freq,omitempty"`
 	Direct          bool          `json:"direct,omitempty"`
 	Sourcing        bool          `json:"sourcing,omitempty"`
@@ -80,13 +82,14 @@ func (p startPosition) hasStart(other startPosition) bool {
 const (
 	// ownMetadataPrefix begins the keys of a consumer's metadata that only unibus sets.
 	ownMetadataPrefix = "unibus."
-	// startMetadata is the key of the original startPosition, as JSON, of a consumer that was created again at its
-	// acknowledged position. Clients see the original, because they compare it with what they would create.
+	// startMetadata is the consumer metadata key that stores the original startPosition, as JSON, when the gateway
+	// recreates a consumer at its acknowledged position. Clients are shown the original, because they compare it with
+	// the configuration that they would create.
 	startMetadata = ownMetadataPrefix + "start"
 )
 
-// checkConsumerConfig returns the configuration that the server gets for a user's request, or an error. It is a pure
-// function. Limits that a client library exceeds by default are applied instead of refused.
+// checkConsumerConfig validates a user's consumer configuration and returns the one to send to the server. Values that
+// client libraries set above our limits by default are clamped instead of rejected. It is a pure function.
 func checkConsumerConfig(c consumerConfig, room bus.RoomID, name consumerName) (consumerConfig, error) {
 	if err := cmp.Or(checkDelivery(&c, name), checkFilters(&c, room), checkTimes(&c)); err != nil {
 		return consumerConfig{}, err
@@ -183,7 +186,8 @@ func (c *consumerConfig) originalStart() startPosition {
 	return original
 }
 
-// asUpdateOf returns c with what unibus has added to an existing consumer.
+// asUpdateOf returns c adjusted for use as an update of existing. It carries over the metadata that unibus added. If c
+// asks for the consumer's original start position, it also keeps the existing, possibly advanced, one.
 func (c consumerConfig) asUpdateOf(existing *consumerConfig) consumerConfig {
 	if c.hasStart(existing.originalStart()) {
 		c.startPosition = existing.startPosition
@@ -204,7 +208,8 @@ func cloneWithEntry(m map[string]string, key, value string) map[string]string {
 	return out
 }
 
-// forClient returns the description that the consumer's user gets. It returns nil for nil.
+// forClient returns a copy of info as the consumer's user should see it, with the owner prefix removed from names and
+// the original start position restored. It returns nil if info is nil.
 func (info *consumerInfo) forClient() *consumerInfo {
 	if info == nil {
 		return nil
@@ -219,8 +224,8 @@ func (info *consumerInfo) forClient() *consumerInfo {
 	return &out
 }
 
-// configForSuccessor returns the configuration with which another key goes on where a durable consumer has stopped.
-// Messages after the first unacknowledged one are delivered again.
+// configForSuccessor returns the configuration for a consumer called name that resumes where this durable consumer
+// stopped. It is used after a user's key is rotated. Messages from the first unacknowledged one on are delivered again.
 func (info *consumerInfo) configForSuccessor(name consumerName) consumerConfig {
 	c := info.Config
 	c.Name, c.Durable = name.String(), name.String()

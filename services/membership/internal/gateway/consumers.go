@@ -65,8 +65,9 @@ func (g *Gateway) createConsumer(ctx context.Context, user bus.UserKey, c *apiCa
 	return info.forClient(), nil
 }
 
-// findOrAdmit returns the existing consumer of that name. If there is none, it returns nil, or an error if a quota or
-// rate limit forbids a new one. inFlight are the other consumers that this node is creating in the room.
+// findOrAdmit returns the existing consumer with the given name. If there is none, it checks that a new one may be
+// created: it returns nil, nil if so, and an error if a quota or rate limit forbids it. inFlight lists the other
+// consumers that this node is creating in the room.
 func (g *Gateway) findOrAdmit(
 	ctx context.Context, user bus.UserKey, c *apiCall, name consumerName, inFlight []consumerName,
 ) (*consumerInfo, error) {
@@ -94,7 +95,7 @@ func (g *Gateway) findOrAdmit(
 	return nil, g.checkQuotas(ctx, user, c.room, name, union(names, inFlight))
 }
 
-// union returns a with those of b that it lacks.
+// union appends to a the names in b that a does not already contain, and returns the result.
 func union(a, b []consumerName) []consumerName {
 	for _, name := range b {
 		if !slices.Contains(a, name) {

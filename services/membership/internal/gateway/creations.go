@@ -13,13 +13,14 @@ const (
 	// listingDelay is how long the server's list may still lack a new consumer, and how long a creation without a
 	// response may still take effect.
 	listingDelay = 10 * time.Second
-	// lingerTimeout is how long a fence keeps looking for a deleted consumer that has not been seen to stop. By then the
-	// other servers have dropped a paused one.
+	// lingerTimeout is how long the gateway keeps checking on a deleted consumer whose leader has not been seen to
+	// stop. By then the other servers have dropped a server that is paused.
 	lingerTimeout = 2 * time.Minute
 )
 
-// creationTracker knows the consumers that may deliver although the server's list lacks them: those that this node is
-// creating or has just created, and those that it has deleted without proof. The zero value is ready to use.
+// creationTracker tracks the consumers that may be delivering even though the server's consumer list omits them. These
+// are consumers that this node is creating or has just created, and deleted ones that it has not seen stop. The zero
+// value is ready to use.
 type creationTracker struct {
 	mu       sync.Mutex
 	owners   map[roomOwner]chan struct{} // closed when the owner's lock is released
@@ -69,7 +70,8 @@ func (t *creationTracker) lockOwner(ctx context.Context, room bus.RoomID, owner 
 	}
 }
 
-// begin registers a creation, and returns the others that are in flight in the room.
+// begin registers that this node is creating a consumer, and returns the other consumers that it is creating in the
+// room. The caller must call finish afterwards, with isUncertain set if the server did not respond.
 func (t *creationTracker) begin(room bus.RoomID, name consumerName) (others []consumerName, finish func(now time.Time, isUncertain bool)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -89,7 +91,8 @@ func (t *creationTracker) begin(room bus.RoomID, name consumerName) (others []co
 	}
 }
 
-// remember makes fences look for a consumer until a time.
+// remember records that a consumer may exist until c.until even if the server does not list it, so that it is still
+// checked when a user is removed from the room.
 func (t *creationTracker) remember(room bus.RoomID, name consumerName, c unlistedConsumer) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -108,7 +111,7 @@ func (t *creationTracker) forget(room bus.RoomID, name consumerName) {
 	delete(t.unlisted[room], name)
 }
 
-// prune forgets the consumers whose time is over.
+// prune removes the unlisted consumers whose tracking period has ended.
 func (t *creationTracker) prune(now time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -118,7 +121,8 @@ func (t *creationTracker) prune(now time.Time) {
 	})
 }
 
-// await waits for the creations in a room that are in flight now, and returns the consumers that may be unlisted.
+// await waits for the consumer creations currently in flight in a room to finish. It then returns the room's consumers
+// that may exist without appearing in the server's list.
 func (t *creationTracker) await(ctx context.Context, room bus.RoomID, now time.Time) (map[consumerName]unlistedConsumer, error) {
 	t.mu.Lock()
 	var pending []chan struct{}

@@ -9,19 +9,20 @@ import (
 	"unibus.internal/bus/access"
 )
 
-// expiryMargin is how much earlier a temporary membership ends in the gateway than elsewhere. Nothing is written when it
-// expires, so no acknowledgement could wait for the fence.
+// expiryMargin is how much earlier the gateway treats a temporary membership as expired than other components do. The
+// margin gives it time to stop the user's deliveries. That cannot be done afterwards as for a removal, because an
+// expiry writes no change whose acknowledgement could be delayed.
 const expiryMargin = 2 * time.Second
 
-// requirement is what a request needs of its caller.
+// requirement describes the permission that a request requires of its caller.
 type requirement struct {
 	room    bus.RoomID // empty: the caller only has to be admitted
 	role    bus.RoomRole
 	durable bool // the room must have a stream
 }
 
-// requirement returns what a call needs. Every member may read, with consumers of their own. A shared consumer hands
-// each message to only one caller, so only writers pull from it, and only owners configure it.
+// requirement returns the permission that the call requires. Every member may read, using their own consumers. A shared
+// consumer delivers each message to only one caller, so only writers may pull from it and only owners may configure it.
 func (c *apiCall) requirement() requirement {
 	r := requirement{room: c.room, role: bus.Reader, durable: true}
 	if isSharedName(c.consumer) {
@@ -35,8 +36,9 @@ func (c *apiCall) requirement() requirement {
 	return r
 }
 
-// decide is the decision about every request, and a pure function. a is the caller's access, expiryMargin ahead of now; nil
-// means that there is none.
+// decide checks whether a caller with access a meets need, and returns the caller's grant for the room. Every gateway
+// request is authorized here. a must be the access as of expiryMargin after now, or nil if the caller has none. It is a
+// pure function.
 func decide(a *access.Access, now time.Time, need requirement) (access.Grant, error) {
 	if a == nil || !a.Gateway {
 		return access.Grant{}, errNoStream
@@ -71,7 +73,9 @@ func findGrant(a *access.Access, room bus.RoomID) access.Grant {
 	return a.Rooms[i]
 }
 
-// check calls decide under the lease. It takes no hold.
+// check authorizes user for need against the current View. It returns errNoLease if the View's lease is not valid,
+// because the data may then be stale. It does not delay concurrent changes to the user; callers that need that must
+// call View.Hold.
 func (g *Gateway) check(user bus.UserKey, need requirement) (access.Grant, error) {
 	until, _ := g.cfg.View.Lease()
 	now := g.cfg.Now()
@@ -82,12 +86,14 @@ func (g *Gateway) check(user bus.UserKey, need requirement) (access.Grant, error
 	return grant, err
 }
 
-// authorize is check for a request that needs no stream.
+// authorize checks that user has at least the given role in room. Unlike a JetStream call, it does not require the room
+// to be durable.
 func (g *Gateway) authorize(user bus.UserKey, room bus.RoomID, role bus.RoomRole) (access.Grant, error) {
 	return g.check(user, requirement{room: room, role: role})
 }
 
-// grantOf returns a user's place in a room without a lease. Its role is empty if there is none.
+// grantOf returns a user's grant for a room, whose Role is empty if the user has no access. It does not check the
+// View's lease, so the result may be stale.
 func (g *Gateway) grantOf(user bus.UserKey, room bus.RoomID) access.Grant {
 	now := g.cfg.Now()
 	grant, _ := decide(g.accessOf(user, now), now, requirement{room: room})

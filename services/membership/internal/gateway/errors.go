@@ -27,9 +27,10 @@ const (
 	codeConsumerExists   = 10148
 )
 
-// The errors of decisions are constant, so that a flood of refused pulls allocates nothing.
+// The authorization errors are preallocated, so that a flood of rejected pulls allocates nothing.
 var (
-	// errNoStream is the same for a foreign room and for one that does not exist.
+	// errNoStream is returned both for a room that does not exist and for one of which the caller is not a member, so
+	// that the two cannot be told apart.
 	errNoStream   = &apiError{http.StatusNotFound, codeStreamNotFound, "stream not found"}
 	errNotDurable = badRequest("the room is not durable, so it has no stream; an owner changes that with unibusctl room set ROOM --durable")
 	errEncrypted  = forbidden("the room is encrypted, so it has no JetStream or live requests; use the Go SDK or unibusctl room sub")
@@ -63,7 +64,8 @@ func isGone(err error) bool {
 	return hasErrCode(err, codeConsumerNotFound) || hasErrCode(err, codeStreamNotFound)
 }
 
-// toAPIError returns the error that a client gets. Any other error is a request that the servers have not answered.
+// toAPIError converts err to the JetStream API error to send to a client. An error that is not already an *apiError is
+// reported as JetStream not responding.
 func toAPIError(err error) *apiError {
 	if e, ok := errors.AsType[*apiError](err); ok {
 		return e

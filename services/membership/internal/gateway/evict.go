@@ -11,18 +11,21 @@ import (
 // would stay in the queue group, and swallow its share of the requests that the others have taken over.
 
 const (
-	// evictionDelay follows a takeover. A gateway that has been paused itself reads the heartbeats that it has missed meanwhile.
+	// evictionDelay is how long after taking over from a silent gateway this one waits before disconnecting it. If this
+	// gateway was the one that was paused, the delay lets it read the heartbeats that it missed.
 	evictionDelay = heartbeatInterval
-	// evictionInterval is the time between two attempts while a node stays silent.
+	// evictionInterval is the time between attempts to disconnect another node's gateway while it sends no heartbeats.
 	evictionInterval = 5 * time.Second
 	evictionTimeout  = 2 * time.Second
 )
 
-// evictions has, for each silent node, when its gateway's connection is to be closed next.
+// evictions maps each node whose gateway has stopped sending heartbeats to the time of the next attempt to disconnect
+// that gateway.
 type evictions map[string]time.Time
 
-// due returns the nodes whose gateways are to be disconnected now. One that has announced its absence is not: it has a
-// zero time in lastHeard, and leaves the queue group by itself.
+// due updates the schedule and returns the nodes whose silent gateways should be disconnected now. lastHeard holds each
+// node's last heartbeat. A zero time means that the gateway announced its absence; it is skipped, because it leaves the
+// queue group by itself.
 func (e evictions) due(hasLease bool, lastHeard map[string]time.Time, now time.Time) (nodes []string) {
 	for node, at := range lastHeard {
 		switch next, isScheduled := e[node]; {
@@ -37,7 +40,8 @@ func (e evictions) due(hasLease bool, lastHeard map[string]time.Time, now time.T
 	return nodes
 }
 
-// evict closes the connections that have the gateways' key on a node. A gateway that wakes up connects again.
+// evict disconnects the gateway of another node by closing the connections on that node's server that use the gateway
+// key. If that gateway recovers, it reconnects.
 func (g *Gateway) evict(ctx context.Context, node string) {
 	ctx, cancel := context.WithTimeout(ctx, evictionTimeout)
 	defer cancel()

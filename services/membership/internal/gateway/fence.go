@@ -20,7 +20,8 @@ import (
 // server would go on delivering into their inbox.
 
 const (
-	// fenceStepTimeout limits each step of a fence. A request during an election is never answered.
+	// fenceStepTimeout limits each JetStream request made while stopping a room's deliveries to removed users. A
+	// request sent during a leader election is never answered.
 	fenceStepTimeout = 2 * time.Second
 	// electionPollTimeout limits a request to a consumer that is electing a leader.
 	electionPollTimeout = 250 * time.Millisecond
@@ -28,13 +29,14 @@ const (
 )
 
 var (
-	// errLeaderSilent means that the server of a consumer's leader has a route, and does not respond. No change can be
-	// confirmed until it does, so the fence fails at once, and the room need not stop storing messages.
+	// errLeaderSilent means that the server that leads a consumer is still connected to the cluster but does not
+	// respond. No change can be confirmed until it does. The attempt to stop deliveries therefore fails at once, and
+	// the room can keep storing messages.
 	errLeaderSilent      = errors.New("the leader of a consumer does not respond")
 	errConsumerMayAppear = errors.New("a consumer whose creation got no response may still appear")
 )
 
-// fenceAction is what has to happen to a consumer.
+// fenceAction says whether a consumer must be kept, deleted or moved after access to its room has changed.
 type fenceAction int
 
 const (
@@ -43,10 +45,11 @@ const (
 	moveConsumer // to the key that has replaced its owner's
 )
 
-// judgeConsumer decides about an existing consumer, and is a pure function. heir is its name after a move.
+// judgeConsumer decides whether an existing consumer must be kept, deleted, or moved to its owner's new key. For a
+// move, heir is the consumer's new name. It is a pure function.
 //
-// A suspended or expired user keeps their consumers. They have no connection in account BUS, so nothing reaches them,
-// and they go on at their position when they are resumed.
+// A suspended or expired user keeps their consumers. Such a user has no connection in account BUS, so nothing reaches
+// them, and they continue from their position when their access is restored.
 func judgeConsumer(state access.State, room bus.RoomID, name consumerName) (v fenceAction, heir consumerName) {
 	record, _, known := state.Room(room)
 	if name.isShared() {
@@ -118,8 +121,9 @@ func withStepTimeout[T any](ctx context.Context, step func(context.Context) (T, 
 	return step(ctx)
 }
 
-// stateToJudge returns the state by which to judge consumers. Before one is deleted it waits for a barrier: this View may
-// lag, and another node may have created the consumer for a new member.
+// stateToJudge returns the state to use for deciding which of the named consumers to keep. If any would be deleted or
+// moved, it first brings the View up to date. The View may lag, and another node may have created the consumer for a
+// new member.
 func (g *Gateway) stateToJudge(ctx context.Context, room bus.RoomID, names []consumerName) (access.State, error) {
 	state := g.stateAfterMargin()
 	if !slices.ContainsFunc(names, func(n consumerName) bool { v, _ := judgeConsumer(state, room, n); return v != keepConsumer }) {
@@ -179,11 +183,13 @@ func (g *Gateway) dropConsumer(ctx context.Context, room bus.RoomID, name consum
 	}
 }
 
-// invalidPull is refused by every consumer, because its heartbeat is longer than its expiry.
+// invalidPull is a pull request that every consumer rejects, because its heartbeat interval is longer than its expiry.
+// It is used to probe a consumer's leader.
 var invalidPull = pullRequest{Batch: 1, Expires: 1, Heartbeat: time.Hour}
 
-// probeLeader sends a consumer an invalid pull. Only its leader responds, and only after it has handled all pulls that
-// this gateway has sent before. A request to the API could overtake those.
+// probeLeader reports whether a consumer has a leader, by sending it an invalid pull request. Only the leader responds,
+// and only after handling all earlier pulls from this gateway. An ordinary API request would not do, because it could
+// overtake those pulls.
 func (g *Gateway) probeLeader(ctx context.Context, room bus.RoomID, name consumerName) (hasLeader bool, err error) {
 	// The first probe is short, because a leader that stops or steps down drops its queued pulls without a response.
 	for _, timeout := range []time.Duration{electionPollTimeout, fenceStepTimeout} {
@@ -200,8 +206,8 @@ func (g *Gateway) probeLeader(ctx context.Context, room bus.RoomID, name consume
 	return false, errLeaderSilent
 }
 
-// endPulls ends the pulls that wait at a shared consumer now, by making it elect a leader. Only a leader's memory has
-// them. Workers are told of the new leader, and pull again.
+// endPulls cancels the pull requests currently waiting at a shared consumer, by forcing a leader election. Waiting
+// pulls exist only in the leader's memory. Workers are notified of the new leader and pull again.
 func (g *Gateway) endPulls(ctx context.Context, room bus.RoomID, name consumerName) error {
 	if hasLeader, err := g.probeLeader(ctx, room, name); !hasLeader {
 		return err
@@ -231,8 +237,9 @@ func (g *Gateway) endPulls(ctx context.Context, room bus.RoomID, name consumerNa
 	return fmt.Errorf("%s has not elected a leader", name)
 }
 
-// moveConsumer gives the durable consumer of a replaced key to the new key, and deletes any other. All nodes may do that
-// at the same time: they create the same consumer.
+// moveConsumer transfers a consumer to its owner's new key after a key rotation. A durable consumer is recreated under
+// the name heir and the old one is deleted; an ephemeral one is only deleted. All nodes may do this concurrently,
+// because they create the same consumer.
 func (g *Gateway) moveConsumer(ctx context.Context, room bus.RoomID, old, heir consumerName) error {
 	info, err := g.consumerInfo(ctx, room, old)
 	if isGone(err) {

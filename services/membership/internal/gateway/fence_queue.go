@@ -20,23 +20,26 @@ const (
 	maxFenceBackoff   = 2 * time.Second
 )
 
-// fenceRequest asks for a fence that begins after it.
+// fenceRequest is a request to fence a room, that is, to stop its deliveries to users who have lost access. Only a
+// fence that starts after the request was made satisfies it.
 type fenceRequest struct {
 	endPulls bool
 	blockAt  time.Time // from then on the recorder stores nothing in the room until the fence is done; zero: never
-	// isLate says that the removal may be confirmed already. The room then stays blocked even if a leader is silent.
+	// isLate means that the user's removal may already have been confirmed. The recorder then stays blocked from
+	// storing in the room even if the fence fails because a consumer's leader does not respond.
 	isLate bool
 	done   chan error // gets one result
 }
 
-// fenceQueue has the requests that no fence has fulfilled yet.
+// fenceQueue holds, for each room, the outstanding requests to stop deliveries to users who have lost access (to fence
+// the room).
 type fenceQueue struct {
 	wake chan struct{}
 
 	mu      sync.Mutex
 	pending map[bus.RoomID][]fenceRequest
 	running map[bus.RoomID]bool
-	// isCurrent says that a fence of every room was requested after the present lease began.
+	// isCurrent is set once every room has been queued for fencing since the View last acquired its lease.
 	isCurrent bool
 	previous  *access.State // the state at the last change; only HandleChange uses it
 }
@@ -45,7 +48,8 @@ func newFenceQueue() fenceQueue {
 	return fenceQueue{wake: make(chan struct{}, 1), pending: map[bus.RoomID][]fenceRequest{}, running: map[bus.RoomID]bool{}}
 }
 
-// add requests a fence, and returns the channel of its result.
+// add queues a request to stop a room's deliveries to users who have lost access. It returns the channel that receives
+// the result.
 func (q *fenceQueue) add(room bus.RoomID, r fenceRequest) <-chan error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -81,8 +85,9 @@ func (q *fenceQueue) countBlocked(now time.Time) (rooms int) {
 	return rooms
 }
 
-// IsFenced reports whether the recorder may store a message in a room: no consumer of the room can deliver it to a user
-// whose removal may have been confirmed. Call it under the lease.
+// IsFenced reports whether the recorder may store a message in a room. That is the case if no consumer of the room can
+// deliver to a user whose removal may already have been confirmed. The result is valid only while the View holds its
+// lease.
 func (g *Gateway) IsFenced(room bus.RoomID) bool {
 	q := &g.fences
 	q.mu.Lock()
@@ -92,8 +97,9 @@ func (g *Gateway) IsFenced(room bus.RoomID) bool {
 	return q.isCurrent && (len(requests) == 0 || !isBlocked(requests, g.cfg.Now()))
 }
 
-// requestAllFencesLocked requests a fence of every room if a lease has begun. While this node had none, changes were
-// confirmed without it, and perhaps without any gateway.
+// requestAllFencesLocked queues a check of every room's consumers, once each time the View acquires its lease. While
+// this node had no lease, removals were confirmed without it, and possibly without any gateway stopping the deliveries.
+// The caller must hold g.fences.mu.
 func (g *Gateway) requestAllFencesLocked() {
 	if g.fences.isCurrent {
 		return
@@ -113,7 +119,8 @@ func (g *Gateway) requestAllFencesLocked() {
 	}
 }
 
-// runFences starts a worker for each room with requests, until ctx ends.
+// runFences processes the queue of requests to stop deliveries to removed users, until ctx ends. It starts one worker
+// for each room that has requests.
 func (g *Gateway) runFences(ctx context.Context) {
 	q := &g.fences
 	slots := make(chan struct{}, maxParallelFences)
@@ -137,7 +144,8 @@ func (g *Gateway) runFences(ctx context.Context) {
 	}
 }
 
-// fenceUntilDone fences a room until it has no requests left.
+// fenceUntilDone calls fenceRoom for a room, backing off after failures, until the room has no queued requests left.
+// slots limits how many rooms are processed concurrently.
 func (g *Gateway) fenceUntilDone(ctx context.Context, room bus.RoomID, slots chan struct{}) {
 	q := &g.fences
 	for backoff := minFenceBackoff; ; {
@@ -177,7 +185,9 @@ func (g *Gateway) fenceUntilDone(ctx context.Context, room bus.RoomID, slots cha
 	}
 }
 
-// finish ends the requests that a fence has decided, and reports whether the room has none left.
+// finish sends err, the result of one fenceRoom call, to the requests that the call covered, and removes them from the
+// queue. It reports whether the room has no requests left. After errLeaderSilent it queues a retry. After any other
+// error it leaves the requests queued and sends nothing.
 func (q *fenceQueue) finish(room bus.RoomID, requests []fenceRequest, err error) (isIdle bool) {
 	if err != nil && !errors.Is(err, errLeaderSilent) {
 		return false

@@ -22,13 +22,14 @@ import (
 type Config struct {
 	View *lease.View
 	Node string
-	// Connect opens a connection to account BUS with the gateway's key. With once it fails at the first error;
-	// otherwise the connection tries again for ever.
+	// Connect opens a connection to account BUS with the gateway's key. If once is true, it fails on the first error;
+	// otherwise the connection retries indefinitely.
 	Connect func(once bool) (*nats.Conn, error)
 	Limits  ConsumerLimits
 	// OnFenced is called when the recorder may store messages in a room again. It must not block.
 	OnFenced func()
-	// OnTerminate gets each +TERM of a shared consumer, and must not block. It calls forward once the job has its dead letter.
+	// OnTerminate is called for each +TERM ack of a job on a shared consumer, and must not block. It must call forward,
+	// which passes the ack on to the server, once the job's dead letter has been stored.
 	OnTerminate func(room bus.RoomID, consumer string, seq, deliveries uint64, reason string, forward func())
 
 	Audit   func(bus.AuditEntry)
@@ -37,7 +38,8 @@ type Config struct {
 	Metrics prometheus.Registerer
 }
 
-// Gateway is the gateway of one node. The View must call HandleChange and HandleLease. It is safe for concurrent use.
+// Gateway authorizes the JetStream calls and live requests of one node's clients and forwards them. The View must call
+// HandleChange and HandleLease. A Gateway is safe for concurrent use.
 type Gateway struct {
 	cfg     Config
 	metrics *metrics
@@ -49,7 +51,8 @@ type Gateway struct {
 	stopped    chan struct{} // closed when Run returns
 	leaseCh    chan struct{} // gets a value when the lease begins or ends
 
-	// pulls is held for reading from the decision about a pull until the pull is written.
+	// pulls is read-locked from the authorization of a pull request until the request is published. Taking the write
+	// lock thus waits for all pulls that were authorized earlier.
 	pulls     sync.RWMutex
 	fences    fenceQueue
 	creations creationTracker
@@ -74,7 +77,8 @@ type route struct {
 	handle  nats.MsgHandler
 }
 
-// routes lists what the gateway serves for its own node, and for another node while that node's gateway is silent.
+// routes returns the subjects that the gateway subscribes to, with their handlers. It serves them for its own node, and
+// for another node while that node's gateway sends no heartbeats.
 func (g *Gateway) routes(ctx context.Context) []route {
 	return []route{
 		{func(node string) string { return "js.*." + node + ".>" }, func(m *nats.Msg) { g.handleAPI(ctx, m) }},
@@ -83,7 +87,7 @@ func (g *Gateway) routes(ctx context.Context) []route {
 	}
 }
 
-// tasks lists what runs while the gateway has its connection.
+// tasks returns the background loops that run while the gateway is connected.
 func (g *Gateway) tasks() []func(context.Context) {
 	return []func(context.Context){
 		g.serveNodes,
@@ -117,8 +121,9 @@ func (g *Gateway) Run(ctx context.Context) {
 	_ = g.nc.FlushTimeout(time.Second)
 }
 
-// connect waits for level 8 and opens the connection. It returns false if ctx ends first. It must not connect earlier:
-// an auth service with the settings of an earlier release would close the connection.
+// connect waits until the cluster's storage format is at level 8, and then opens the gateway's NATS connection. It
+// returns false if ctx ends first. It must not connect earlier, because an auth service configured for an earlier
+// release would close the connection.
 func (g *Gateway) connect(ctx context.Context) bool {
 	for {
 		if g.cfg.View.Level() >= stream.Level8 {
@@ -141,7 +146,8 @@ func (g *Gateway) connect(ctx context.Context) bool {
 	}
 }
 
-// WaitConn returns the gateway's connection as soon as there is one, which is from level 8 on. Run closes it.
+// WaitConn waits until the gateway has connected to NATS, and returns the connection. The gateway connects only once
+// the cluster's storage format is at level 8. Run closes the connection.
 func (g *Gateway) WaitConn(ctx context.Context) (*nats.Conn, error) {
 	select {
 	case <-g.opened:
@@ -161,7 +167,8 @@ func (g *Gateway) conn() *nats.Conn {
 	}
 }
 
-// Fault returns why the gateway cannot work until an operator has acted, or "".
+// Fault describes a configuration problem that keeps the gateway from working and needs an operator. It returns "" if
+// there is none.
 func (g *Gateway) Fault() string {
 	const next = "; it needs the configuration of this release: unibusctl deploy stage, then cluster rollout restart"
 	nc, err := g.conn(), g.connectErr.Load()
@@ -174,11 +181,12 @@ func (g *Gateway) Fault() string {
 	return ""
 }
 
-// kickDelay is longer than an auth service takes to close a connection whose key it does not know.
+// kickDelay is how long checkSetup waits to see whether its test connection is closed. It is longer than an auth
+// service takes to close a connection with an unknown key.
 const kickDelay = 300 * time.Millisecond
 
-// checkSetup returns an error if the gateway could not work at level 8, because its key, the server or an auth service
-// has the configuration of an earlier release.
+// checkSetup tests whether the gateway will work once the cluster's storage format is raised to level 8. It returns an
+// error if the gateway's key, the server or an auth service is still configured for an earlier release.
 func (g *Gateway) checkSetup(ctx context.Context) error {
 	nc, err := g.cfg.Connect(true)
 	if err != nil {

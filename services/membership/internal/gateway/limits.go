@@ -23,7 +23,8 @@ func newRateLimits() rateLimits {
 	}
 }
 
-// limiter is a token bucket for each user. Only users who can connect get one, so their number limits its size.
+// limiter is a rate limiter with one token bucket per user. Buckets are never evicted, but only users who can connect
+// get one, which bounds its size.
 type limiter struct {
 	perSecond, burst float64
 

@@ -15,7 +15,8 @@ const (
 	infosPerPage = 256
 )
 
-// listPage returns the response with one page of a list; describe returns nil for an item that has disappeared.
+// listPage builds the JetStream list response for the page of all that c requests, with the items under the JSON key
+// field. describe converts one item, and returns nil for an item that no longer exists.
 func listPage[T any](c *apiCall, field string, all []T, describe func(T) (any, error)) (any, error) {
 	limit := infosPerPage
 	if c.op == opStreamNames || c.op == opConsumerNames {

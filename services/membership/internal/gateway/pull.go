@@ -9,11 +9,12 @@ import (
 	"unibus.internal/bus"
 )
 
-// This file has the two paths that every consumed message takes. They start no goroutine and take no hold.
+// This file handles pulls and acks, which occur for every consumed message. To stay cheap, they start no goroutine and
+// do not call View.Hold.
 
-// handlePull passes a pull on with the caller's reply subject, so the messages go from the server straight to the
-// caller. A refused pull gets no response: nats.go cannot write a status line, and some clients would take any other
-// response for a message.
+// handlePull authorizes a pull request and forwards it with the caller's reply subject, so that the messages go from
+// the server straight to the caller. A rejected pull gets no response: nats.go cannot write a status line, and some
+// clients would mistake any other response for a message.
 func (g *Gateway) handlePull(user bus.UserKey, nkey, target string, m *nats.Msg) error {
 	c, pull, err := parsePull(target, m.Data)
 	if err != nil {
@@ -33,8 +34,8 @@ func (g *Gateway) handlePull(user bus.UserKey, nkey, target string, m *nats.Msg)
 	return g.nc.PublishRequest(subject, m.Reply, body)
 }
 
-// handleAck passes an ack on. It needs no decision: the server has checked the sender's permission for the owner of the
-// consumer, and a connection that has lost a permission is closed.
+// handleAck forwards a user's ack to the consumer. It performs no authorization of its own. The server has already
+// checked that the sender may ack for the consumer's owner, and a connection that loses a permission is closed.
 func (g *Gateway) handleAck(m *nats.Msg) {
 	a, ok := parseAck(m.Subject, m.Data)
 	if !ok {
@@ -60,8 +61,9 @@ func (g *Gateway) forwardAck(a ack, m *nats.Msg) {
 	}
 }
 
-// mayConfirmAck reports whether the server may confirm an ack to a reply subject. The ack of a shared consumer does not
-// say which writer has sent it, so there the inbox of any writer has to do.
+// mayConfirmAck reports whether the server may send its confirmation of an ack to the subject reply. For a user's own
+// consumer, reply must be in that user's inbox. An ack for a shared consumer does not identify its sender, so the inbox
+// of any writer in the room is accepted.
 func (g *Gateway) mayConfirmAck(a ack, reply string) bool {
 	nkey := inboxOwner(reply)
 	if !a.consumer.isShared() || nkey == "" {

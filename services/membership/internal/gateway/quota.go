@@ -10,8 +10,9 @@ import (
 	"unibus.internal/bus"
 )
 
-// ConsumerLimits are the quotas of consumers. Each consumer is a Raft group, which costs every server memory and
-// processor time even while it is idle. Nodes count by themselves, so simultaneous requests can exceed a limit by a few.
+// ConsumerLimits holds the limits on the number of JetStream consumers. Each consumer is a Raft group, which costs
+// every server memory and CPU time even while idle. Each node enforces the limits independently, so concurrent requests
+// can exceed a limit slightly.
 type ConsumerLimits struct {
 	PerOwner   int // of one user in one room, and the shared ones of a room
 	PerUser    int // of one user in all rooms, with the shared ones of the rooms that they own
@@ -32,14 +33,16 @@ func ParseConsumerLimits(s string) (ConsumerLimits, error) {
 	return l, nil
 }
 
-// maxPerRoom leaves space in a page of namesPerPage for the consumers of services.
+// maxPerRoom is the highest allowed value of ConsumerLimits.PerRoom. It ensures that a room's consumers, including
+// those of services, fit in one page of the server's list (namesPerPage).
 const maxPerRoom = 800
 
 func quotaError(format string, args ...any) *apiError {
 	return &apiError{http.StatusBadRequest, codeMaxConsumers, "maximum consumers limit reached: " + fmt.Sprintf(format, args...)}
 }
 
-// checkQuotas returns an error if there may be no further consumer. inRoom are the consumers of the room.
+// checkQuotas returns an error if creating the named consumer would exceed one of the ConsumerLimits. inRoom lists the
+// room's existing consumers.
 func (g *Gateway) checkQuotas(ctx context.Context, user bus.UserKey, room bus.RoomID, name consumerName, inRoom []consumerName) error {
 	limits := g.cfg.Limits
 	switch isFull := countOwnedBy(inRoom, name.owner) >= limits.PerOwner; {
@@ -62,8 +65,8 @@ func (g *Gateway) checkQuotas(ctx context.Context, user bus.UserKey, room bus.Ro
 	return g.checkUserQuota(ctx, user)
 }
 
-// checkUserQuota counts a user's consumers in all rooms. Without it, one user with many rooms could use up the quota of
-// the cluster.
+// checkUserQuota returns an error if user has reached the limit on consumers across all rooms. Without this limit, one
+// user with many rooms could use up the cluster's quota.
 func (g *Gateway) checkUserQuota(ctx context.Context, user bus.UserKey) error {
 	limits, nkey := g.cfg.Limits, user.NKey()
 	rooms := roomsWithStreams(g.accessOf(user, g.cfg.Now()))

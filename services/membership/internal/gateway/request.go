@@ -68,7 +68,8 @@ type streamInfoRequest struct {
 	SubjectsFilter string `json:"subjects_filter,omitempty"`
 }
 
-// getRequest selects one message. It has no fields for a batch, whose messages the gateway could not check one by one.
+// getRequest is the body of a JetStream request for one stored message. It omits the batch fields, because the gateway
+// could not check the messages of a batch individually.
 type getRequest struct {
 	Seq           uint64     `json:"seq,omitempty"`
 	LastBySubject string     `json:"last_by_subj,omitempty"`
@@ -102,14 +103,16 @@ var roomOperations = []struct {
 	{"CONSUMER.LIST.", opConsumerList},
 }
 
-// splitAPISubject splits js.<U>.<node>.<API subject>.
+// splitAPISubject splits a subject of the form js.<U>.<node>.<API subject> into the user's nkey U and the JetStream API
+// subject.
 func splitAPISubject(subject string) (user, api string) {
 	user, rest, _ := strings.Cut(strings.TrimPrefix(subject, "js."), ".")
 	_, api, _ = strings.Cut(rest, ".")
 	return user, api
 }
 
-// parseCall parses every request but a pull. With an error it still returns the operation, if that is allowed.
+// parseCall parses any JetStream API request other than a pull. api is the subject without the "$JS.API." prefix. On
+// error, c.op is still set if the subject names a supported operation.
 func parseCall(api string, body []byte) (c apiCall, err error) {
 	switch api {
 	case "INFO":
@@ -184,8 +187,9 @@ func (c *apiCall) parseCreate(name string, body []byte) error {
 	return checkConsumerName(c.consumer)
 }
 
-// decodeBody decodes one JSON object, and refuses unknown fields. The caller encodes the result again: the server matches
-// names without regard to case, so it could read the original differently.
+// decodeBody decodes one JSON object and rejects unknown fields. The caller must re-encode the result instead of
+// forwarding the original body. The server matches field names case-insensitively, so it could interpret the original
+// differently.
 func decodeBody(body []byte, into any) error {
 	if len(body) > maxBodyBytes {
 		return badRequest("the request has more than %d bytes", maxBodyBytes)
@@ -216,7 +220,8 @@ func roomOfStream(name string) bus.RoomID {
 
 var errConsumerName = badRequest("the name of a consumer is 1 to 64 of A-Z a-z 0-9 _ -, and begins with a letter or digit")
 
-// checkConsumerName refuses every name with a character that means something in a subject, a file name or a mapping.
+// checkConsumerName returns an error unless name is 1 to 64 letters, digits, '_' or '-', starting with a letter or
+// digit. This excludes every character that is special in a subject, a file name or a subject mapping.
 func checkConsumerName(name string) error {
 	if name == "" || len(name) > 64 {
 		return errConsumerName
@@ -231,8 +236,8 @@ func checkConsumerName(name string) error {
 	return nil
 }
 
-// consumerName is the name of a user's or a room's consumer on the servers. It contains the owner, so that a mapping
-// can turn the subject of an ack into one that only the owner may use.
+// consumerName is the server-side name of a consumer, written <owner>~<name>. Including the owner lets a subject
+// mapping turn the consumer's ack subject into one on which only the owner may publish.
 type consumerName struct {
 	owner string // an nkey; for a shared consumer, the room
 	name  string // as clients see it
@@ -244,7 +249,8 @@ func (n consumerName) isShared() bool { return isSharedName(n.name) }
 
 func isSharedName(name string) bool { return strings.HasPrefix(name, bus.SharedConsumerPrefix) }
 
-// resolveConsumer returns the consumer that a user means by a name.
+// resolveConsumer converts the consumer name that a client used into the server-side name. The owner is the room for a
+// shared consumer, and otherwise the user with the given nkey.
 func resolveConsumer(nkey string, room bus.RoomID, name string) consumerName {
 	if isSharedName(name) {
 		return consumerName{string(room), name}
@@ -255,8 +261,8 @@ func resolveConsumer(nkey string, room bus.RoomID, name string) consumerName {
 // inboxPrefix begins the inbox of every user. The nkey follows.
 const inboxPrefix = "_INBOX_"
 
-// inboxOwner returns the nkey of the user in whose inbox a subject is, or "". It is bus.IsOwnInbox for paths that must not
-// allocate.
+// inboxOwner returns the nkey of the user whose inbox contains subject, or "" if subject is not a valid inbox subject.
+// It applies the rules of bus.IsOwnInbox without allocating.
 func inboxOwner(subject string) string {
 	rest, ok := strings.CutPrefix(subject, inboxPrefix)
 	nkey, rest, _ := strings.Cut(rest, ".")
@@ -287,8 +293,8 @@ type pullRequest struct {
 
 var errPullBody = badRequest("the body of a pull is empty, a number or a JSON object")
 
-// parsePull parses a pull; target is <stream>.<consumer>. It limits the times instead of refusing them, because a
-// refused pull can only time out.
+// parsePull parses a pull request for target, which has the form <stream>.<consumer>. It clamps an out-of-range expiry
+// or heartbeat instead of returning an error, because the client of a rejected pull would only see a timeout.
 func parsePull(target string, body []byte) (c apiCall, p pullRequest, err error) {
 	streamName, name, _ := strings.Cut(target, ".")
 	c = apiCall{op: opPull, room: roomOfStream(streamName), consumer: name}
@@ -340,8 +346,9 @@ type ack struct {
 // maxAckBytes limits the body of an ack, which may have a delay or a reason.
 const maxAckBytes = 512
 
-// parseAck parses reply.<owner>.<name>.ack.<node>.<stream>.<five numbers>. The server has checked that the sender is the
-// owner, or a writer of the room that is the owner. Everything after the owner is the sender's choice.
+// parseAck parses an ack on reply.<owner>.<name>.ack.<node>.<stream>.<five numbers>. The owner is a user or a room, and
+// the server has checked that the sender is that user or a writer in that room. Everything after the owner is chosen by
+// the sender and is untrusted.
 func parseAck(subject string, body []byte) (a ack, ok bool) {
 	var streamName string
 	rest := strings.TrimPrefix(subject, "reply.")
@@ -368,8 +375,8 @@ func isAckNumbersSuffix(s string) bool {
 	return count == 5
 }
 
-// isAllowedAck accepts an ack, a nak, a term and a report of progress. It refuses +NXT, which is a pull to any subject
-// that no lease would cover.
+// isAllowedAck reports whether body is an ack, nak, term or in-progress acknowledgement. It rejects +NXT, which would
+// pull messages to an arbitrary subject without the gateway's authorization.
 func isAllowedAck(body []byte) bool {
 	switch string(body) {
 	case "", "+ACK", "+OK", "+WPI":

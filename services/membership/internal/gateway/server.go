@@ -18,9 +18,11 @@ import (
 
 const (
 	apiPrefix = "$JS.API."
-	// apiTimeout is shorter than the 5 s for which most clients wait, so that they get an error that says why.
+	// apiTimeout limits the gateway's JetStream API requests. It is shorter than the 5 s that most clients wait, so
+	// that they get an explanatory error instead of a timeout.
 	apiTimeout = 4 * time.Second
-	// maxParallelCalls limits the calls that one request or fence has in flight.
+	// maxParallelCalls limits the concurrent JetStream API calls made for one user request or one check of a room's
+	// consumers.
 	maxParallelCalls = 8
 )
 
@@ -38,7 +40,8 @@ func (g *Gateway) request(ctx context.Context, subject string, body any) (*nats.
 	return g.nc.RequestWithContext(ctx, apiPrefix+subject, data)
 }
 
-// callAPI makes a call, and decodes the response unless that is nil. If the server refuses, the error is an *apiError.
+// callAPI sends a JetStream API request and decodes the reply into response, unless response is nil. If the server
+// rejects the request, the error is an *apiError.
 func (g *Gateway) callAPI(ctx context.Context, subject string, request, response any) error {
 	m, err := g.request(ctx, subject, request)
 	if err != nil {
@@ -76,7 +79,8 @@ func (g *Gateway) serverAccount(ctx context.Context) (account serverAccount, err
 	return account, err
 }
 
-// consumerNames returns the consumers of users in a room. Those of services have no owner in their name.
+// consumerNames lists the user-owned and shared consumers of a room. It omits the consumers of services, whose names
+// have no owner prefix.
 func (g *Gateway) consumerNames(ctx context.Context, room bus.RoomID) (names []consumerName, err error) {
 	for offset := 0; ; {
 		var page struct {

@@ -28,8 +28,10 @@ const (
 	queueGroup    = "gateway"
 )
 
-// nodesToServe returns for each node whether this gateway serves its clients. lastHeard has the last heartbeat of each
-// other node. Without a lease a gateway can only refuse, which is still better than silence if no other one is there.
+// nodesToServe reports, for each node, whether this gateway should serve that node's clients. own is this node, and
+// lastHeard holds the last heartbeat of every other node. With a lease, the gateway serves its own node and every
+// silent one. Without a lease it can only reject requests, so it serves its own node only if all other gateways are
+// silent; an error is better than no response.
 func nodesToServe(own string, hasLease bool, lastHeard map[string]time.Time, now time.Time) map[string]bool {
 	serve := map[string]bool{own: true}
 	for node, at := range lastHeard {
@@ -40,7 +42,8 @@ func nodesToServe(own string, hasLease bool, lastHeard map[string]time.Time, now
 	return serve
 }
 
-// serveNodes keeps the subscriptions of the routes in line with nodesToServe, until ctx ends.
+// serveNodes exchanges heartbeats with the other gateways until ctx ends. It subscribes to the requests of each node
+// that this gateway should serve, as decided by nodesToServe, and unsubscribes from the rest.
 func (g *Gateway) serveNodes(ctx context.Context) {
 	heartbeats := make(chan *nats.Msg, 64)
 	if _, err := g.nc.ChanSubscribe(heartbeatPrefix+"*", heartbeats); err != nil {

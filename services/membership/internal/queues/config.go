@@ -7,8 +7,8 @@ import (
 	"unibus.internal/bus"
 )
 
-// CheckConfig returns Invalid unless a shared consumer with these settings can be a work queue. consumer is the name that
-// clients use, and filters are its filter subjects.
+// CheckConfig checks that a shared consumer's settings are valid for a work queue, and returns a bus.Invalid error if
+// not. consumer is the name that clients use, and filters are its filter subjects.
 func CheckConfig(room bus.RoomID, consumer string, filters []string, maxDeliver int) error {
 	name, err := bus.ParseQueueName(strings.TrimPrefix(consumer, bus.SharedConsumerPrefix))
 	if err != nil {

@@ -20,12 +20,14 @@ import (
 const (
 	reasonMaxDeliveries = "max deliveries"
 	reasonTerminated    = "terminated"
-	// maxReasonBytes limits the reason that a worker gives.
+	// maxReasonBytes limits the length of the reason that a worker gives for terminating a job.
 	maxReasonBytes = 200
-	// terminationTimeout is how long a termination is retried. An election takes up to 9 s.
+	// terminationTimeout is how long the service keeps trying to store the dead letter for a job that a worker has
+	// terminated. A leader election takes up to 9 s.
 	terminationTimeout = 15 * time.Second
 	retryInterval      = 250 * time.Millisecond
-	// maxTerminationsPerRoom keeps the writers of one room from filling the backlog of terminations.
+	// maxTerminationsPerRoom limits one room's terminated jobs that are waiting for a dead letter, so that a single
+	// room cannot fill the shared backlog.
 	maxTerminationsPerRoom = 1024
 )
 
@@ -36,7 +38,7 @@ type jobFailure struct {
 	reason     string
 }
 
-// termination is a worker's +TERM that waits for its dead letter.
+// termination is a worker's +TERM ack, held back until the job's dead letter has been stored.
 type termination struct {
 	queueID
 	jobFailure
@@ -107,8 +109,9 @@ func (s *Service) retryTermination(ctx context.Context, api serverAPI, t termina
 	}
 }
 
-// terminate checks the sequence first, because the writer has chosen it. Otherwise any message of the room could be turned
-// into a dead letter, which the nodes would then vouch for.
+// terminate stores the dead letter for a job that a worker has terminated, and then forwards the +TERM to the server.
+// It first checks that the sequence is that of a delivered, unfinished job, because the worker supplies it. Otherwise a
+// worker could have any message in the room republished as a dead letter under the system's identity.
 func (s *Service) terminate(ctx context.Context, api serverAPI, t termination) error {
 	info, err := api.consumerInfo(ctx, t.queueID)
 	if err != nil {
@@ -166,8 +169,8 @@ func hasDeadLetter(ctx context.Context, api serverAPI, id queueID, seq uint64) (
 	return m != nil, err
 }
 
-// storeDeadLetter returns nil once the job has a dead letter, or needs none. isRemoved reports that the job is no longer in
-// the room, so that none can be made.
+// storeDeadLetter publishes the dead letter for a failed job, unless one already exists or none is needed. isRemoved
+// reports that the job is no longer in the room's stream, so no dead letter can be made.
 func (s *Service) storeDeadLetter(ctx context.Context, api serverAPI, id queueID, filters []string, f jobFailure) (isRemoved bool, err error) {
 	if stored, err := hasDeadLetter(ctx, api, id, f.seq); err != nil || stored {
 		return false, err
@@ -197,15 +200,17 @@ func (s *Service) storeDeadLetter(ctx context.Context, api serverAPI, id queueID
 	return false, nil
 }
 
-// needsDeadLetter reports whether a message is a job whose failure is published. A deleted message must not come back as a
-// copy. A dead letter gets none either, or two queues could pass a job to each other for ever.
+// needsDeadLetter reports whether a failed message should get a dead letter. It must match the queue's filters. A
+// deleted message gets none, because it must not reappear as a copy. A dead letter gets none either, or two queues
+// could pass a job back and forth forever.
 func needsDeadLetter(room bus.Room, filters []string, job *storedMessage) bool {
 	isJob := slices.ContainsFunc(filters, func(f string) bool { return subjectsOverlap(f, job.Subject) })
 	isDeadLetter := subjectsOverlap(bus.StoreSubject(room.ID, bus.SystemKey(), bus.DeadLetterTopics("*")), job.Subject)
 	return isJob && !isDeadLetter && !room.Hidden.Has(job.Seq)
 }
 
-// deadLetterVersions returns the dead letter of a job, followed by smaller ones for a job at the limits of a message.
+// deadLetterVersions returns the candidate dead letters for a job, to be tried in order. The first is a full copy. The
+// others omit the headers, and then also the payload, in case the copy exceeds the limits for a message.
 func deadLetterVersions(queue string, job *storedMessage, f jobFailure) []recorder.Message {
 	_, sender, topic, _ := bus.ParseRoomSubject(job.Subject) // the recorder has stored it
 	own := nats.Header{
@@ -227,13 +232,14 @@ func deadLetterVersions(queue string, job *storedMessage, f jobFailure) []record
 	}
 }
 
-// messageID fits the limit of 64 characters for every name and sequence.
+// messageID returns the deduplication ID for a job's dead letter. It is a hash, so that it fits the 64-character limit
+// for any queue name and sequence.
 func messageID(queue string, seq uint64) string {
 	return fmt.Sprintf("%x", sha256.Sum256([]byte(deadLetterTopic(queue, seq))))
 }
 
-// copiedHeaders returns the headers of a job without those that describe its own publication, and those that would
-// pose as the headers of a dead letter.
+// copiedHeaders decodes a job's headers and returns those to copy to its dead letter. It drops headers that describe
+// the job's original publication, and any that could be mistaken for the dead letter's own.
 func copiedHeaders(raw []byte) nats.Header {
 	header, err := nats.DecodeHeadersMsg(raw)
 	if err != nil {

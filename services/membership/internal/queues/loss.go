@@ -37,15 +37,17 @@ type retainedJobs struct {
 // subtract returns a-b, or 0 if b is larger.
 func subtract(a, b uint64) uint64 { return a - min(a, b) }
 
-// hasRetentionPassed reports whether the room has removed a job that was waiting, or a message that came after before.
+// hasRetentionPassed reports whether retention may have removed undelivered jobs between the samples before and now.
+// That is the case if the stream has dropped the oldest job that was waiting at the earlier sample, or any message that
+// arrived after that sample.
 func hasRetentionPassed(before, now queueSample) bool {
 	return before.oldestSeq > 0 && now.firstSeq > before.oldestSeq || now.firstSeq > before.lastSeq+1
 }
 
-// countLost returns how many jobs were removed between two samples before any worker had received them.
+// countLost estimates how many jobs retention removed between two samples before any worker had received them.
 //
-// In a room that limits the number of its messages, some may come and go between the samples. They count as jobs if the room
-// holds nothing else, or if nobody works on the queue's backlog.
+// In a room with a message limit, some messages may both arrive and be removed between the samples. They are assumed to
+// be jobs if the room contains nothing but jobs, or if the queue has a backlog and no workers.
 func countLost(before, now queueSample, retained retainedJobs) uint64 {
 	removed := subtract(before.waiting, subtract(retained.all, retained.new))
 	if retained.all > 0 && retained.all >= now.messages || now.waiting > 0 && now.deliveries == before.deliveries && !now.hasWorkers {
@@ -55,8 +57,9 @@ func countLost(before, now queueSample, retained retainedJobs) uint64 {
 	return subtract(removed, subtract(subtract(now.deliveries, before.deliveries), deliveredAndRetained))
 }
 
-// refresh takes a new sample of a queue, and counts the jobs that were lost since the last one. The requests are not atomic.
-// Their order makes a busy queue err towards no loss.
+// refresh takes a new sample of a queue's state, and adds to q.lost the jobs that retention has removed since the
+// previous sample. Its JetStream requests are not atomic. They are ordered so that, for a busy queue, any error is an
+// undercount.
 func (s *Service) refresh(ctx context.Context, api serverAPI, q *queue) error {
 	state, err := api.streamState(ctx, q.room)
 	if err != nil {

@@ -5,7 +5,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 )
 
-// metrics has no labels, because none may contain a room. The log names the queue.
+// metrics holds the work queue metrics. They have no labels, because a label must not reveal a room's name. The log
+// identifies the affected queue instead.
 type metrics struct {
 	queues, waiting, oldest, delayed prometheus.Gauge
 	deadLetters, lost                prometheus.Counter

@@ -16,19 +16,23 @@ import (
 // idle queue, and pauses it.
 
 const (
-	// searchPause is the longest time for which one sweep pauses a queue.
+	// searchPause is the longest that a queue is paused at a time while searching for failed jobs whose advisory was
+	// missed.
 	searchPause = 5 * time.Second
-	// searchWindow is the number of sequences whose jobs are listed at once.
+	// searchWindow is the number of stream sequences that the search for failed jobs examines per batch.
 	searchWindow = 32
 )
 
-// missedJobSearch is the progress of the search in one queue. Sequences in (next, top] are done, and so are all up to floor.
+// missedJobSearch tracks one queue's search for jobs that reached the delivery limit without any node receiving the
+// advisory. Sequences up to floor, and those in (next, top], have been searched.
 type missedJobSearch struct {
 	floor, next, top uint64
 	isSuspected      bool // the previous sweep has seen unexplained jobs too
 }
 
-// searchMissed continues the search if a queue has failed jobs that this node does not know.
+// searchMissed looks for jobs in q that reached the delivery limit without this node receiving the advisory, and stores
+// their dead letters. It runs only while no worker has a job, pauses the queue meanwhile, and resumes where the
+// previous call stopped.
 func (s *Service) searchMissed(ctx context.Context, api serverAPI, q *queue) {
 	if q.sample.redelivered == 0 {
 		q.search = missedJobSearch{floor: q.sample.finished}
@@ -61,7 +65,8 @@ func (s *Service) searchMissed(ctx context.Context, api serverAPI, q *queue) {
 	}
 }
 
-// probeJobs searches until all jobs are found, the pause is about to end, or a worker has a job.
+// probeJobs tests the jobs of a paused queue, newest first, to find those that have reached the delivery limit. It
+// stops when it has found them all, when the pause is about to end, or when a worker has a job.
 func (s *Service) probeJobs(ctx context.Context, api serverAPI, q *queue) error {
 	deadline := s.cfg.Now().Add(searchPause - time.Second)
 	info, err := api.consumerInfo(ctx, q.queueID)
@@ -96,7 +101,9 @@ func (s *Service) probeJobs(ctx context.Context, api serverAPI, q *queue) error 
 	return nil
 }
 
-// probeJob stores the dead letter of one job if it is a failed one, and returns the new info of the queue.
+// probeJob tests whether the job at seq has reached the delivery limit, and stores its dead letter if so. It
+// acknowledges the job and checks whether the consumer's count of redelivered messages falls. It returns the updated
+// consumer info.
 func (s *Service) probeJob(
 	ctx context.Context, api serverAPI, q *queue, seq uint64, before *jetstream.ConsumerInfo,
 ) (after *jetstream.ConsumerInfo, err error) {

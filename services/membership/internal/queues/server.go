@@ -26,8 +26,8 @@ type serverAPI struct {
 
 func newServerAPI(nc *nats.Conn) serverAPI { return serverAPI{nc, stream.JetStream(nc)} }
 
-// call sends one request to the JetStream API. The library would ask for the stream's info first, and read messages from
-// any replica.
+// call sends one request to the JetStream API and decodes the response. It is used instead of the nats.go helpers,
+// which would fetch the stream's info first and read messages from any replica.
 func (a serverAPI) call(ctx context.Context, subject string, request, response any) error {
 	m, err := a.request(ctx, subject, request)
 	if err != nil {
@@ -76,7 +76,8 @@ func (a serverAPI) consumerNames(ctx context.Context, room bus.RoomID) (names []
 	}
 }
 
-// errNoLeader is the error for the info of a consumer during an election, whose counts are all zero.
+// errNoLeader is returned for a consumer that is electing a leader. Its info is unusable then, because all counts are
+// zero.
 var errNoLeader = errors.New("the queue has no leader")
 
 func (a serverAPI) consumerInfo(ctx context.Context, id queueID) (*jetstream.ConsumerInfo, error) {
@@ -189,8 +190,9 @@ func filtersOf(config jetstream.ConsumerConfig) []string {
 	return config.FilterSubjects
 }
 
-// finishedThrough returns the sequence up to which no worker has a job, and none will get one. The ack floor alone is not
-// enough, because it does not move when a job reaches the delivery limit.
+// finishedThrough returns the highest stream sequence up to which all of a queue's jobs are finished, that is, neither
+// in progress nor due for redelivery. The ack floor alone is not enough, because it does not advance when a job reaches
+// the delivery limit.
 func finishedThrough(info *jetstream.ConsumerInfo) uint64 {
 	if info.NumAckPending == 0 {
 		return info.Delivered.Stream

@@ -23,11 +23,13 @@ const (
 	sweepInterval = 10 * time.Second
 	// discoveryInterval is how often the rooms are searched for queues whose creation this node has not noticed.
 	discoveryInterval = time.Minute
-	// backlogWarningAge is the age of a waiting job at which the log names its queue. The alert has the same threshold.
+	// backlogWarningAge is how long a job may wait before a warning about its queue is logged. The monitoring alert
+	// uses the same threshold.
 	backlogWarningAge = 15 * time.Minute
-	// maxBacklog limits the advisories that wait for the main loop, and the terminations that wait for their dead letter.
+	// maxBacklog is the capacity of the buffers for unprocessed JetStream advisories and for terminated jobs that await
+	// their dead letter.
 	maxBacklog = 16384
-	// terminationWorkers is the number of terminations that are handled at once.
+	// terminationWorkers is the number of goroutines that store dead letters for jobs terminated by workers.
 	terminationWorkers = 16
 )
 
@@ -37,14 +39,15 @@ type Config struct {
 	Log     *slog.Logger
 	Now     func() time.Time
 	Metrics prometheus.Registerer
-	// IsPrimary reports whether this node does the tasks for a single node.
+	// IsPrimary reports whether this node is the one that runs the tasks that only one node in the cluster should run.
 	IsPrimary func() bool
-	// Publish stores a message of the nodes; see recorder.PublishSystem.
+	// Publish stores a message in a room under the system's identity; see recorder.PublishSystem.
 	Publish func(context.Context, bus.RoomID, recorder.Message) bus.Recorded
 }
 
-// Service looks after the queues of all rooms while Run runs. Every node runs one, so that it has the advisories and the
-// earlier samples when it becomes the primary.
+// Service stores dead letters, detects lost jobs and exports metrics for the work queues of all rooms. It works while
+// Run is running. Only the primary node acts on advisories, but every node runs a Service, so that it already has the
+// advisories and earlier samples if it becomes the primary.
 type Service struct {
 	cfg          Config
 	metrics      metrics
@@ -71,7 +74,8 @@ func (id queueID) consumer() string {
 	return string(id.room) + "~" + bus.SharedConsumerPrefix + id.name
 }
 
-// parseQueueID returns false if a consumer is not a queue.
+// parseQueueID returns the ID of the work queue with the given server-side stream and consumer names. It returns false
+// if the consumer is not a work queue.
 func parseQueueID(stream, consumer string) (queueID, bool) {
 	room, name, ok := strings.Cut(consumer, "~"+bus.SharedConsumerPrefix)
 	id := queueID{bus.RoomID(room), name}
@@ -105,7 +109,7 @@ const (
 	reasonRemoved = "Unacknowledged message was deleted"
 )
 
-// Run works until ctx ends. nc is the connection of the gateway.
+// Run monitors the work queues and stores their dead letters until ctx ends. nc must be the gateway's NATS connection.
 func (s *Service) Run(ctx context.Context, nc *nats.Conn) {
 	api := newServerAPI(nc)
 	advisories := make(chan *nats.Msg, maxBacklog)
@@ -173,7 +177,8 @@ func (s *Service) track(id queueID) *queue {
 	return s.queues[id]
 }
 
-// sweep samples every queue, and does the work that is due.
+// sweep samples the state of every queue and updates the metrics. On the primary node it also stores outstanding dead
+// letters and records lost jobs.
 func (s *Service) sweep(ctx context.Context, api serverAPI) {
 	if _, held := s.cfg.View.Lease(); !held {
 		return
@@ -211,7 +216,8 @@ func (s *Service) sweep(ctx context.Context, api serverAPI) {
 // standbyRetention is how long a node that is not the primary remembers an advisory. A failover takes less.
 const standbyRetention = 2 * time.Minute
 
-// leaveToPrimary forgets what the primary node has handled by now.
+// leaveToPrimary discards pending work that the primary node is assumed to have done: the count of lost jobs, and
+// advisories older than standbyRetention. It is called on the other nodes.
 func (q *queue) leaveToPrimary(now time.Time) {
 	q.lost = 0
 	for seq, at := range q.exhausted {
@@ -221,7 +227,8 @@ func (q *queue) leaveToPrimary(now time.Time) {
 	}
 }
 
-// checkBacklog returns the age of the oldest waiting job, and names a stalled queue in the log.
+// checkBacklog returns the age of q's oldest waiting job. It logs a warning when that age first exceeds
+// backlogWarningAge.
 func (s *Service) checkBacklog(q *queue) (age time.Duration) {
 	if q.sample.oldestSeq > 0 {
 		age = s.cfg.Now().Sub(q.sample.oldestAt)

@@ -14,7 +14,8 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// Monitor is a prometheus.Collector. It exports nothing unless state backups are set up.
+// Monitor is a prometheus.Collector that exports the age of the oldest control-plane change that has not been backed
+// up. It exports nothing unless state backups are configured.
 type Monitor struct {
 	view *lease.View
 
@@ -24,11 +25,11 @@ type Monitor struct {
 	oldestPendingChange time.Time // time of the oldest change that is not backed up; zero if there is none
 }
 
-// NewMonitor returns a Monitor. The View must keep encryption keys.
+// NewMonitor returns a new Monitor. view must be configured to retain encryption keys (access.Keep.EncryptionKeys).
 func NewMonitor(view *lease.View) *Monitor { return &Monitor{view: view} }
 
-// Refresh looks for changes that are not backed up. If the request fails, the last result is kept,
-// so its age keeps growing.
+// Refresh finds the oldest change that has not been backed up. If the lookup fails, the previous result is kept, so the
+// exported age keeps growing.
 func (m *Monitor) Refresh(ctx context.Context) {
 	if _, held := m.view.Lease(); !held || m.view.Level() < stream.Level8 {
 		return

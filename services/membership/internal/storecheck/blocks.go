@@ -110,7 +110,8 @@ func (r blockReader) update(known []block) (blocks, stale []block, err error) {
 	return blocks, stale, nil
 }
 
-// updateBlock reads a block, and reports whether the data that were read from it before are unchanged.
+// updateBlock updates b from its block file, reading only the new records if possible. continued reports whether the
+// earlier contents of b were kept; it is false if the file was read again from the beginning.
 func (r blockReader) updateBlock(b *block) (continued bool, err error) {
 	path := filepath.Join(r.dir, b.name())
 	info, err := stat(path)
@@ -165,7 +166,8 @@ func (r blockReader) updateBlock(b *block) (continued bool, err error) {
 // grown since its size was read.
 const maxFileLen = 1 << 40
 
-// addSample adds a message as the newest sample of its block.
+// addSample remembers record r as the block's newest sample, a message whose later disappearance may indicate damage.
+// The block keeps one sample per subject, and at most maxSamples.
 func (b *block) addSample(r *record) {
 	w := sampleMessage{Seq: r.seq, Time: r.time, Size: r.size}
 	// One of each subject is enough: the older one is the first to be removed on purpose.

@@ -40,7 +40,7 @@ type logChanges struct {
 	hasUnknownEntry    bool     // an entry could not be parsed, and may have removed anything
 }
 
-// add adds a record of the log.
+// add parses one Raft log record and adds its stream operations to the summary.
 func (c *logChanges) add(r *record) {
 	const normalEntry, oldSnapshotEntry, snapshotEntry = 0, 1, 6
 	d := decoder{data: r.payload}
@@ -101,9 +101,10 @@ type missingSample struct {
 	newerSeqs    int64 // number of later sequence numbers, on disk or in the snapshot
 }
 
-// isExplained reports whether the server may have removed the message on purpose. It does no I/O.
-// After a power cut the newest messages may be only in the log, so they are counted in both places:
-// a doubtful case is not reported as damage.
+// isExplained reports whether the server may have removed the missing message on purpose, through a deletion, a purge
+// or a stream limit. It does no I/O. After a power cut the newest messages may be only in the Raft log, so the size
+// checks add the log's messages to those on disk. This can count a message twice, which ensures that a doubtful case is
+// not reported as damage.
 func (r missingSample) isExplained() bool {
 	c, log := r.config, r.log
 	switch {

@@ -42,10 +42,12 @@ func newHash(key string) hash.Hash64 {
 	return h
 }
 
-// blockKey returns the key of the checksums in a block file of a stream or of a Raft log.
+// blockKey returns the hash key that nats-server uses for the checksums in block file number index of the named stream
+// or Raft log.
 func blockKey(name string, index int) string { return fmt.Sprintf("%s-%d", name, index) }
 
-// verifyChecksum returns data without the checksum at its end, and reports whether that is right.
+// verifyChecksum returns data without its trailing checksum, and reports whether the checksum is correct for the hash
+// key key.
 func verifyChecksum(key string, data []byte) ([]byte, bool) {
 	if len(data) < checksumLen {
 		return nil, false
@@ -69,7 +71,8 @@ type record struct {
 // hasTTL reports whether the message has a per-message TTL.
 func (r *record) hasTTL() bool { return bytes.Contains(r.header, []byte("Nats-TTL:")) }
 
-// readRecords calls each for the records of a block file. The error is errTorn, errBadRecord, or one of the disk.
+// readRecords parses a block file and calls each for every record. It returns errTorn if the file ends inside a record,
+// errBadRecord if a record is corrupt, or the error from reading the file.
 func readRecords(from io.Reader, key string, each func(*record)) error {
 	in, h := bufio.NewReaderSize(from, 32<<10), newHash(key)
 	var buf []byte
@@ -128,7 +131,7 @@ func (r *record) parse(buf []byte, h hash.Hash64) bool {
 	return h.Sum64() == r.checksum
 }
 
-// decoder reads numbers from a buffer. After its end it returns zeros, and failed is set.
+// decoder reads little-endian integers and varints from a buffer. A read past the end returns zero and sets failed.
 type decoder struct {
 	data   []byte
 	failed bool
@@ -187,7 +190,8 @@ func (s *snapshot) isRemoved(seq uint64) bool {
 	return found || seq < s.firstSeq
 }
 
-// parseSnapshot parses the file of a snapshot. The error is errBadChecksum or errUnknownFormat.
+// parseSnapshot parses the contents of a Raft group's snapshot file. It returns errBadChecksum if the file is corrupt,
+// or errUnknownFormat if it cannot be decoded.
 func parseSnapshot(group string, data []byte) (snapshot, error) {
 	body, ok := verifyChecksum(group, data)
 	if !ok {
@@ -279,7 +283,7 @@ func parseIndex(name string, data []byte) (lastSeq uint64, err error) {
 	return d.uvarint(), nil
 }
 
-// commitIndex returns the index up to which the log was committed when this entry was written.
+// commitIndex returns the Raft commit index that the log entry r recorded when it was written.
 func commitIndex(r *record) uint64 {
 	d := decoder{data: r.payload}
 	d.take(16) // leader, term

@@ -75,7 +75,8 @@ type cachedFile[T any] struct {
 	err   error
 }
 
-// load returns the content of the file. The error is fs.ErrNotExist, one of the disk, or that of parse.
+// load returns the parsed contents of the file at path, parsing it again only if it has changed. It returns an error
+// matching fs.ErrNotExist if the file is missing, and otherwise any I/O or parse error.
 func (c *cachedFile[T]) load(path string, parse func([]byte) (T, error)) (value T, err error) {
 	info, err := stat(path)
 	if err != nil {
@@ -97,7 +98,7 @@ func (r *replica) dropCaches() {
 	r.term, r.peers = cachedFile[uint64]{}, cachedFile[bool]{}
 }
 
-// inspection is one comparison of a replica with its ledger.
+// inspection is one check of a replica's files against its ledger, the record of their last verified state.
 type inspection struct {
 	*replica
 	now           time.Time
@@ -115,9 +116,11 @@ func (in *inspection) addDamage(part Part, file, format string, args ...any) {
 	in.findings = append(in.findings, damage{part, file, fmt.Sprintf(format, args...)})
 }
 
-// run computes nextLedger and findings, and leaves the ledger unchanged. The order matters while
-// the server is running. Each file is read before the one that would explain its change: the index
-// before the blocks, the blocks before the log, and the log before the snapshot.
+// run checks the replica's files for damage. It stores what it finds in findings and the files' new state in
+// nextLedger, leaving the current ledger unchanged.
+//
+// The order of reads matters while the server is running. Each file is read before the one that would explain a change
+// in it: the index before the blocks, the blocks before the log, and the log before the snapshot.
 func (in *inspection) run() error {
 	in.nextLedger = in.ledger
 	for _, dir := range []string{in.raftDir, in.streamDir} {
@@ -139,7 +142,8 @@ func (in *inspection) hasDamage(part Part) bool {
 	return slices.ContainsFunc(in.findings, func(d damage) bool { return d.part == part })
 }
 
-// readIndex returns the last sequence in the index of a directory, or 0.
+// readIndex returns the last sequence recorded in the index.db under dir, or 0 if it is missing or corrupt. A corrupt
+// index is recorded as damage; of names what the index belongs to, for the description.
 func (in *inspection) readIndex(c *cachedFile[uint64], dir, name, of string) (uint64, error) {
 	path := filepath.Join(dir, "msgs", "index.db")
 	lastSeq, err := c.load(path, func(data []byte) (uint64, error) { return parseIndex(name, data) })
@@ -150,7 +154,7 @@ func (in *inspection) readIndex(c *cachedFile[uint64], dir, name, of string) (ui
 	return lastSeq, ignoreMissing(err)
 }
 
-// checkRaft checks the log, the snapshot, the term and the peers.
+// checkRaft checks the replica's Raft log, snapshot, term file and peers file for damage.
 func (in *inspection) checkRaft() (err error) {
 	if _, err := in.readIndex(&in.indexes[1], in.raftDir, in.Group, "Raft log"); err != nil {
 		return err
@@ -256,7 +260,8 @@ func (in *inspection) loadSnapshot() error {
 	return nil
 }
 
-// checkTermAndPeers checks the two files without a checksum. The server replaces them in one step.
+// checkTermAndPeers checks the Raft term file (tav.idx) and peers file (peers.idx) for damage. Neither has a checksum,
+// but the server replaces them atomically, so a malformed one is not the result of a crash.
 func (in *inspection) checkTermAndPeers() error {
 	path := filepath.Join(in.raftDir, "tav.idx")
 	term, err := in.term.load(path, func(data []byte) (uint64, error) {
@@ -289,7 +294,8 @@ type messageFiles struct {
 	seen         map[uint64]bool // whether each known sample was found again
 }
 
-// errNotReplicated is the error for a stream with one replica. It could not be refilled.
+// errNotReplicated is returned for a stream that has only one replica. Such a stream is not checked, because there is
+// no other copy from which to repair it.
 var errNotReplicated = errors.New("the stream has no other replica")
 
 // readMessages reads the stream's settings, index and blocks. It returns nil if there are no messages to check.
@@ -412,8 +418,10 @@ func (in *inspection) checkSamples(m *messageFiles, highest uint64) error {
 	return nil
 }
 
-// lostSyncedPart reports whether a block contained the last message of the snapshot, and now ends
-// before it. Its samples then also represent the earlier messages, which the log does not have.
+// lostSyncedPart reports whether a block has lost messages that the server had synced. was is the block's previous
+// state. It is true if the server is stopped, and the block began at or before the snapshot's last message but now ends
+// before it. The block's missing sample messages then indicate damage, because the Raft log cannot replay messages from
+// before the snapshot.
 func (in *inspection) lostSyncedPart(was block) bool {
 	lastSeq := in.snapshot.lastSeq
 	return in.serverStopped && was.First <= lastSeq && !slices.ContainsFunc(in.nextLedger.Blocks, func(b block) bool {

@@ -39,7 +39,8 @@ type Report struct {
 	Problem string         `json:"problem,omitempty"` // why some files are not checked
 }
 
-// ReadReport reads the file that Watch writes, and returns the time of the last check too.
+// ReadReport reads the report file that Store.Watch writes. It also returns the time of the last check, which is the
+// file's modification time.
 func ReadReport(path string) (r Report, checked time.Time, err error) {
 	info, err := os.Stat(path)
 	if err != nil {
@@ -51,7 +52,8 @@ func ReadReport(path string) (r Report, checked time.Time, err error) {
 
 func (s *Store) noticeDir(stream string) string { return filepath.Join(s.stateDir, "damaged", stream) }
 
-// notices returns the stored notices by stream. An unreadable notice is returned too.
+// notices returns the stored damage notices, keyed by stream name. A notice that cannot be read is replaced by a
+// placeholder, so that the damage is still reported.
 func (s *Store) notices() (map[string]DamageNotice, error) {
 	names, err := listDir(s.noticeDir(""))
 	out := map[string]DamageNotice{}
@@ -73,7 +75,8 @@ func (s *Store) saveNotice(n DamageNotice) error {
 	return writeJSON(filepath.Join(s.noticeDir(n.Stream), "notice.json"), n, 0o600, true)
 }
 
-// addFindings returns the notice of a replica after more findings. old is the zero value if it had none.
+// addFindings returns a replica's damage notice updated with newly found damage. old is the existing notice, or the
+// zero value if there is none.
 func addFindings(old DamageNotice, stream string, found []damage, now time.Time) DamageNotice {
 	n := old
 	if n.Since.IsZero() {
@@ -91,13 +94,13 @@ func addFindings(old DamageNotice, stream string, found []damage, now time.Time)
 	return n
 }
 
-// backupDirNames are the subdirectories of a notice that hold the quarantined files of the first
-// and the latest damage.
+// backupDirNames names the two subdirectories in which a replica's quarantined files are kept: one for the first time
+// it was damaged, and one for the most recent.
 var backupDirNames = [2]string{"first", "latest"}
 
-// movedPaths returns the files of a replica that may be quarantined, with their names in the
-// quarantine directory. The stream comes first, so that an interrupted move never leaves an empty
-// log next to old messages.
+// movedPaths returns the files and directories to move when quarantining the replica, as pairs of quarantine name and
+// store path. It includes the Raft log if log is true. The stream directory comes first, so that an interrupted move
+// never leaves an empty log next to old messages.
 func (r *replica) movedPaths(log bool) (paths [][2]string) {
 	if r.streamDir != "" {
 		paths = append(paths, [2]string{"stream", r.streamDir})
@@ -137,8 +140,9 @@ func (s *Store) quarantine(r *replica, log bool) error {
 	return nil
 }
 
-// replaceFile removes a damaged file that the server can rebuild. A lost term is replaced by the
-// next one, in which the replica has not voted according to the ledger.
+// replaceFile repairs a damaged index, peers or term file. It deletes an index or peers file, which the server
+// rebuilds. It overwrites a term file with the term after the last one in the ledger, since the replica is not known to
+// have voted in that term.
 func (r *replica) replaceFile(d damage) error {
 	switch d.part {
 	case PartIndex, PartPeers:
@@ -209,7 +213,8 @@ func (s *Store) RestoreQuarantined(ctx context.Context, stream string) error {
 	})
 }
 
-// updateNotice calls do with the notice and the replica of a stream, which may be the zero value and nil.
+// updateNotice locks the store and calls do with a stream's damage notice and replica. The notice is the zero value if
+// there is none, and the replica is nil if the store has none.
 func (s *Store) updateNotice(ctx context.Context, stream string, do func(DamageNotice, *replica) error) error {
 	if !IsValidStreamName(stream) {
 		return fmt.Errorf("%q is not the name of a stream", stream)

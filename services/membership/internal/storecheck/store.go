@@ -20,7 +20,8 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// Store is the store of one nats-server. Several processes may use it at once, but only one goroutine in each.
+// Store checks the JetStream files of one nats-server for damage. Several processes may use the same store at once, but
+// a Store is not safe for concurrent use by multiple goroutines.
 type Store struct {
 	root     string // the directory "jetstream" in the server's store_dir
 	stateDir string // ledgers and notices
@@ -40,7 +41,7 @@ type raftGroupMeta struct {
 	} `json:"metadata"`
 }
 
-// Open returns the store with this store_dir. It does no I/O.
+// Open returns a Store for the nats-server whose store_dir is dir. It does no I/O.
 func Open(dir string, log *slog.Logger, now func() time.Time) *Store {
 	root := filepath.Join(dir, "jetstream")
 	return &Store{
@@ -49,8 +50,8 @@ func Open(dir string, log *slog.Logger, now func() time.Time) *Store {
 	}
 }
 
-// lock takes an exclusive lock on the store. It writes nothing, so it works on a full disk. The
-// error is fs.ErrNotExist if the server has never run.
+// lock takes an exclusive file lock on the store, waiting until ctx ends. It writes nothing, so it works on a full
+// disk. It returns an error matching fs.ErrNotExist if the server has never run.
 func (s *Store) lock(ctx context.Context) (unlock func(), err error) {
 	f, err := os.Open(s.root)
 	if err != nil {
@@ -75,8 +76,8 @@ func (s *Store) ledgerPath(stream string) string {
 	return filepath.Join(s.stateDir, "ledger", stream+".json")
 }
 
-// ledgerFile is the stored form of a ledger. The ledger is on the same disk, and a corrupt one would
-// report good files as damaged.
+// ledgerFile is the on-disk form of a ledger, the record of a replica's last verified state. It has a checksum because
+// it shares the disk with the files it describes, and a corrupt ledger would make good files look damaged.
 type ledgerFile struct {
 	Version  int             `json:"version"`
 	Checksum uint64          `json:"checksum"`
@@ -137,8 +138,8 @@ func (s *Store) loadLedgers() error {
 	return nil
 }
 
-// findReplicas updates s.replicas to the replicas that have a Raft group now, and the known ones
-// whose messages are still on disk.
+// findReplicas scans the store and updates s.replicas. It includes every replica that has a Raft group directory, and
+// previously known replicas whose messages are still on disk.
 func (s *Store) findReplicas() error {
 	if err := s.loadLedgers(); err != nil {
 		return err
@@ -188,7 +189,8 @@ func (s *Store) removeLedger(stream string) error {
 	return ignoreMissing(os.Remove(s.ledgerPath(stream)))
 }
 
-// inspect compares a replica with its ledger.
+// inspect checks a replica's files against their last verified state. stopped means that the server is not running.
+// reread selects the blocks to read again from the beginning.
 func (s *Store) inspect(r *replica, stopped bool, reread func(*block) bool) (*inspection, error) {
 	in := &inspection{replica: r, now: s.now(), serverStopped: stopped, shouldReread: reread}
 	err := in.run()
@@ -198,12 +200,13 @@ func (s *Store) inspect(r *replica, stopped bool, reread func(*block) bool) (*in
 	return in, err
 }
 
-// saveInterval is the longest time for which a ledger change without a new sample stays unsaved.
-// The users bucket gets barriers all the time, and a sync at each check would dominate the cost of
-// an idle node.
+// saveInterval is the longest that a minor change to a replica's ledger (its last verified state) stays unsaved. A
+// change is minor if, among other things, it adds no sample message. The users bucket is written to constantly, so
+// syncing its ledger at every check would dominate the cost of an idle node.
 const saveInterval = time.Minute
 
-// commitInspection saves the ledger that an inspection has produced.
+// commitInspection adopts the state found by an inspection as the replica's last verified state. It writes the state to
+// disk at once if the change is important, and otherwise at most once per saveInterval.
 func (s *Store) commitInspection(in *inspection) error {
 	_, stored := s.ledgers[in.Stream]
 	in.unsaved = in.unsaved || !stored || !reflect.DeepEqual(in.ledger, in.nextLedger)
@@ -232,10 +235,10 @@ func (s *Store) replicasByPriority() []*replica {
 
 func (s *Store) failurePath() string { return filepath.Join(s.stateDir, "failure") }
 
-// Check checks the store while the server is stopped, and quarantines damaged replicas. It reads
-// everything that has changed since the last check, and spends up to thorough on re-reading
-// unchanged files. It returns the notices that it has created or changed. After an error the server
-// may still start; Watch reports the error until a Check has succeeded.
+// Check looks for damage while the server is stopped, and quarantines damaged replicas. It reads everything that has
+// changed since the last check, and spends up to the duration thorough re-reading unchanged files. It returns the
+// damage notices that it created or changed. The server may be started even if Check fails; Watch then reports the
+// error until a later Check succeeds.
 func (s *Store) Check(ctx context.Context, thorough time.Duration) (changed []DamageNotice, err error) {
 	unlock, err := s.lock(ctx)
 	if errors.Is(err, fs.ErrNotExist) {

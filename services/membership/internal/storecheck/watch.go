@@ -28,15 +28,16 @@ const (
 	// changes its files in several steps.
 	confirmDelay = time.Second
 
-	// Damage that changes neither the size nor the modification time of a file is found by
-	// scrubbing: reading the file again. A growing block is scrubbed after activeScrubInterval, and
-	// any other after scrubInterval. The rates limit each kind, in bytes per second.
+	// These constants pace scrubbing, the re-reading of block files to find damage that changes neither a file's size
+	// nor its modification time. A block that has grown is scrubbed after activeScrubInterval, and any other after
+	// scrubInterval. Each kind has its own rate limit, in bytes per second.
 	activeScrubInterval, activeScrubRate = 30 * time.Second, 512 << 10
 	scrubInterval, scrubRate             = time.Hour, 256 << 10
 	burstTime                            = time.Minute
 )
 
-// readBudget is a token bucket that limits the read rate. One block may overdraw it.
+// readBudget is a token bucket that limits how many bytes per second are re-read to check for damage. The last block
+// selected may take the balance below zero.
 type readBudget struct {
 	rate, remaining float64
 }
@@ -168,8 +169,8 @@ func (w *watcher) checkAll(ctx context.Context) Report {
 	return newReport(notices, errors.Join(errs...))
 }
 
-// checkReplicas inspects the replicas, and returns the inspections that found damage. The ledgers
-// of those replicas are left unchanged.
+// checkReplicas inspects the given replicas and returns the inspections that found damage. It updates the saved state
+// (ledger) only of undamaged replicas. Errors are appended to *errs.
 func (w *watcher) checkReplicas(
 	all []*replica, notices map[string]DamageNotice, reread func(*block) bool, errs *[]error,
 ) (suspects []*inspection) {
@@ -193,7 +194,8 @@ func (w *watcher) checkReplicas(
 	return suspects
 }
 
-// suspectBlocks returns a filter for the blocks that these inspections have read from their beginning.
+// suspectBlocks returns a predicate that matches the blocks that the given inspections read from the beginning. It is
+// used to read those blocks again when confirming suspected damage.
 func suspectBlocks(suspects []*inspection) func(*block) bool {
 	chosen := map[uint64]bool{}
 	for _, in := range suspects {
@@ -206,7 +208,8 @@ func suspectBlocks(suspects []*inspection) func(*block) bool {
 	return func(b *block) bool { return chosen[b.File.Inode] }
 }
 
-// recordFinding makes the notice for a confirmed finding.
+// recordFinding logs the confirmed damage from an inspection and returns the replica's updated damage notice, which it
+// queues for saving. It deletes a damaged index right away.
 func (w *watcher) recordFinding(in *inspection, old DamageNotice) DamageNotice {
 	n := addFindings(old, in.Stream, in.findings, in.now)
 	for _, d := range in.findings {
@@ -221,7 +224,8 @@ func (w *watcher) recordFinding(in *inspection, old DamageNotice) DamageNotice {
 	return n
 }
 
-// chooseRereads returns a filter for the blocks to scrub in this check.
+// chooseRereads returns a predicate that matches the blocks to re-read in full during this check, to find silent
+// corruption. It picks those that are due, within the read rate limits.
 func (w *watcher) chooseRereads() func(*block) bool {
 	now := w.now()
 	elapsed := max(0, now.Sub(w.lastCheckAt))
