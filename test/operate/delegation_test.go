@@ -61,6 +61,7 @@ func TestDelegationAcrossAnUpgrade(t *testing.T) {
 		before.run(0, w.Admin, strings.TrimPrefix(command, "unibusctl "))
 	}
 
+	w.RestartWithCurrentConfig()
 	before.run(0, w.Admin, "cluster rollout finish --yes")
 	w.WaitHealthy(time.Minute)
 	after := &escalationAttempt{world: w, t: t, issuer: provider.URL, prefix: "new"}

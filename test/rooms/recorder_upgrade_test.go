@@ -62,6 +62,7 @@ func TestRecordersOfTwoReleasesShareOneQueue(t *testing.T) {
 	if r := w.CLI("room", "set", room, "--restrict-queues"); r.Code != 1 {
 		t.Errorf("queue groups are restricted at level 7: %+v", r)
 	}
+	w.RestartWithCurrentConfig()
 	w.mustRun(t, "cluster", "rollout", "finish", "--yes")
 	storesOnce("after rollout finish")
 }
