@@ -106,7 +106,7 @@ func TestContext(t *testing.T) {
 		u := alice.Key().NKey()
 		for _, subject := range []string{
 			"room.dev." + u + ".x", "room.ops." + bob.Key().NKey() + ".x", "feed.ops." + u + ".x", "notice." + u + ".x",
-			"_INBOX_" + bob.Key().NKey() + ".x", "$KV.UNIBUS_users.x", "unibus.ack.x.y", "x",
+			"_INBOX_" + bob.Key().NKey() + ".x", "$KV.UNIBUS_users.x", "$JS.API.STREAM.LIST", "unibus.ack.x.y", "x",
 		} {
 			s.wantDenied(publishViolation, "--context", "unibus-alice", "pub", subject, "x")
 		}
@@ -114,7 +114,7 @@ func TestContext(t *testing.T) {
 			s.wantDenied(subscribeViolation, "--context", "unibus-alice", "sub", subject, "--wait", "5s")
 		}
 		s.wantDenied(publishViolation, "--context", "unibus-bob", "pub", "room.ops."+bob.Key().NKey()+".x", "a reader does not speak")
-		s.wantDenied(publishViolation, "--context", "unibus-alice", "--timeout", "1s", "kv", "ls")
+		s.wantDenied("not found", "--context", "unibus-alice", "kv", "info", "UNIBUS_users") // the gateway knows only rooms
 	})
 	t.Run("selected", func(t *testing.T) {
 		r := s.writeContext("--direct", "user", "context", alice.Key().NKey(),
