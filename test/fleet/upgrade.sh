@@ -22,7 +22,7 @@ older() {
 		mv "$dir.new/bin/authcallout" "$dir.new/bin/unibus-authcallout" 2>/dev/null || true
 		cp "$bin/nats-server" "$dir.new/bin/"
 		cp "$bin/tools/nfpm" "$dir.new/bin/tools/"
-		GOWORK=off "$dir.new/tree/deploy/package/build.sh" "$dir.new/bin" "$dir.new" "$1" >/dev/null || fail "commit $1 makes no package"
+		GOWORK=off "$dir.new/tree/deploy/package/build.sh" "$dir.new/bin" "$dir.new" "$1" "$bin/tools/nfpm" >/dev/null || fail "commit $1 makes no package"
 		mv "$dir.new" "$dir"
 	fi
 	echo "$dir"
