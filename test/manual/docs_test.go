@@ -31,7 +31,7 @@ func (r rule) matches(line string) bool { return regexp.MustCompile(r.pattern).M
 // notRun lists the lines that are skipped, with the reasons. "As it stands" means that the named
 // test takes the line from the page.
 var notRun = []rule{
-	{`^unibusctl (pki|room (call|appoint|verify)|user verify|hook renew)$|^unibus-backup 1`, "only names a command, or shows a file"},
+	{`^unibusctl (pki|apply|room|room (call|pager|put|appoint|verify)|user verify|hook renew)$|^unibus-backup 1`, "only names a command, or shows a file"},
 	{`^make |^export PATH=|^cp deploy/`, "needs this repository; TestLocalCluster runs what make up does"},
 	{`hello|^go (mod tidy|run)|^export GOWORK`, "builds a program; TestLocalCluster runs it as it stands"},
 	{`^go (install|get|mod edit)|^export GO(PROXY|PRIVATE)|^ssh-keygen`, "needs a signed release; make elsewhere installs one"},
@@ -76,6 +76,7 @@ var setups = []rule{
 	{`room accept`, "UNIBUS_IDENTITY=bob.nk unibusctl room create ops\nUNIBUS_IDENTITY=bob.nk unibusctl room add ops admin\n%"},
 	{`room add vault`, "UNIBUS_IDENTITY=bob.nk unibusctl room check\n%"},
 	{`room appoint`, "UNIBUS_IDENTITY=bob.nk unibusctl room check\nunibusctl room add vault bob --role owner\n%"},
+	{`alert ack alerts DiskFull`, "curl -fsS --cacert client-ca.crt -d 'FIRING DiskFull' $(unibusctl hook create alerts disk | grep -m1 -o 'https:[^ ]*')\n%"},
 	{`room remove oncall`, "unibusctl room add oncall ann\n%"},
 	{`unibusctl hook revoke`, "unibusctl hook create alerts --name backup\n%"},
 	{`room delete-message`, "unibusctl room pub log secret\n%"},
@@ -108,6 +109,8 @@ var placeholders = []rule{
 	{`(audit verify.* --signer) UA?\.\.\.`, `$1 $$(key secrets/membership-ctrl.nk)`},
 	{`--signer U\.\.\.`, `--signer $$(key secrets/ops.nk)`},
 	{`--since \.\.\.`, "--since 1h"},
+	{`--stream ROOM_ops`, "--stream KV_UNIBUS_users"},
+	{`room add ops USER`, "room add ops bob"},
 	{`log 4711`, "log 1"},
 	{`from=42`, "from=1&wait=0"},
 	{`IDENTITY=identity\.nk`, "IDENTITY=admin.nk"},
