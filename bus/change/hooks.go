@@ -33,6 +33,9 @@ func (s *Store) CreateHook(ctx context.Context, id bus.RoomID, key bus.UserKey, 
 		if err := requireLevel(state, stream.Level8, "hooks that expect messages need"); h.Expect != 0 && err != nil {
 			return Result{}, err
 		}
+		if room, _, _ := state.Room(id); h.Expect != 0 && room.Retention.State {
+			return Result{}, bus.E(bus.Conflict, "room %s keeps state and has no alerts, so a hook there cannot expect messages", id)
+		}
 		u := a.newUser(key, bus.HookHandle(key), bus.Member)
 		u.Hook = &bus.Hook{
 			Room: id, Name: h.Name, Topic: cmp.Or(h.Topic, string(h.Name)), Template: h.Template,

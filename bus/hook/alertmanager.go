@@ -31,7 +31,7 @@ const (
 
 type alertmanagerPayload struct {
 	GroupKey     string
-	Status       string // resolved if all alerts of the group are, including the omitted ones
+	Status       string // resolved if all listed alerts are; it says nothing about the omitted ones
 	From         string // differs between the members of an Alertmanager pair
 	Reason       string // why the notification was sent; since Alertmanager 0.35
 	CommonLabels map[string]string
@@ -238,22 +238,21 @@ func (a *alertmanagerPayload) alerts() (out []Alert) {
 // report converts the payload to a Report. It adds placeholder alerts for alerts that the sender omitted or that could not
 // be parsed.
 func (a *alertmanagerPayload) report() Report {
-	r := Report{Alerts: a.alerts(), Group: bus.Truncate(a.GroupKey, maxDescriptionBytes), Reminds: true}
-	omittedID := "omitted " + r.Group
+	r := Report{Alerts: a.alerts(), Reminds: true}
+	omittedID := "omitted " + bus.Truncate(a.GroupKey, maxDescriptionBytes)
 	switch {
-	case a.Omitted > 0 && a.Status != statusResolved:
-		// Which alerts are left out is unknown, so every notification but a reminder may be about a new one.
+	case a.Omitted > 0:
+		// Which alerts are left out is unknown, so every notification but a reminder may be about a new one. Alertmanager
+		// computes the status and the common labels after it has cut the list, so neither describes the omitted alerts.
 		one := newOmittedAlert(fmt.Sprintf("%d more alerts were left out of the notification (max_alerts)", a.Omitted))
-		one.ID, one.Restarts, one.Severity = omittedID, !a.isReminder(), singleLine(severityLabel(a.CommonLabels))
+		one.ID, one.Restarts = omittedID, !a.isReminder()
 		if name := singleLine(a.CommonLabels["alertname"]); name != "" {
-			one.Labels = map[string]string{"omitted": name}
+			one.Labels = map[string]string{"after": name}
 		}
 		if strings.HasPrefix(a.From, "http") {
 			one.Links = []string{singleLine(a.From)}
 		}
 		r.Alerts = append(r.Alerts, one)
-	case a.Omitted > 0:
-		r.EndsGroup = a.hasGroupKey
 	case a.Unread == "":
 		r.Ends = []string{omittedID}
 	}

@@ -21,10 +21,8 @@ type Report struct {
 	// resolve.
 	Alerts []Alert
 	Ends   []string // IDs of further alerts that are resolved, if they were firing
-	Group  string   // the sender's group of these alerts; may be empty
 
-	EndsGroup bool // all alerts of Group are resolved, including those that the message does not list
-	Reminds   bool // the sender reports an alert again from time to time while it fires
+	Reminds bool // the sender reports an alert again from time to time while it fires
 	// IsGuess indicates that the text merely looks like the resolution of an alert. If no matching alert is firing, the
 	// message is an ordinary one.
 	IsGuess bool
@@ -79,11 +77,18 @@ func ReadReport(topic, header string, text, document []byte) Report {
 
 // readSimpleReport extracts the alerts from a message whose sender is neither Alertmanager nor Grafana.
 func readSimpleReport(topic string, text, document []byte) Report {
+	line, rest, _ := strings.Cut(strings.TrimSpace(string(text)), "\n")
 	if all := parseSimpleAlerts(text, document); all != nil {
-		return Report{Alerts: all}
+		// A later line that only looks like a resolution must not swallow what the first line reports.
+		_, isStatusLine := parseAlertLine(strings.TrimSpace(line))
+		_, isKnownDocument := parseSingleAlert(document)
+		isGuess := topic == topicAlert && !isStatusLine && !isKnownDocument && !slices.ContainsFunc(all, func(a Alert) bool { return a.Firing })
+		if isGuess {
+			all[0].Says = bus.Truncate(strings.TrimSpace(line), maxDescriptionBytes)
+		}
+		return Report{Alerts: all, IsGuess: isGuess}
 	}
 	// healthchecks.io sends only "NAME is down", which is an alert under the topic alert, and "NAME is up".
-	line, rest, _ := strings.Cut(strings.TrimSpace(string(text)), "\n")
 	if strings.HasPrefix(rest, "[this hook expires at ") { // the API's addition to a stored text
 		rest = ""
 	}
@@ -171,12 +176,10 @@ type packedDocument struct {
 
 // storedReport is the JSON of a Report: see docs/reference/protocol.md.
 type storedReport struct {
-	Alerts    []storedAlert `json:"alerts"`
-	Ends      []string      `json:"ends,omitempty"`
-	Group     string        `json:"group,omitempty"`
-	EndsGroup bool          `json:"ends_group,omitempty"`
-	Reminds   bool          `json:"reminds,omitempty"`
-	IsGuess   bool          `json:"guess,omitempty"`
+	Alerts  []storedAlert `json:"alerts"`
+	Ends    []string      `json:"ends,omitempty"`
+	Reminds bool          `json:"reminds,omitempty"`
+	IsGuess bool          `json:"guess,omitempty"`
 }
 
 type storedAlert struct {
@@ -201,7 +204,7 @@ type storedAbout struct {
 // packReport encodes a report as gzip-compressed JSON in base64. It returns "" if the report is too large for readers to
 // accept.
 func packReport(r Report) string {
-	s := storedReport{Ends: r.Ends, Group: r.Group, EndsGroup: r.EndsGroup, Reminds: r.Reminds, IsGuess: r.IsGuess}
+	s := storedReport{Ends: r.Ends, Reminds: r.Reminds, IsGuess: r.IsGuess}
 	for _, a := range r.Alerts {
 		s.Alerts = append(s.Alerts, storedAlert{a.ID, a.Says, !a.Firing, a.Restarts, storedAbout(a.About)})
 	}
@@ -231,7 +234,7 @@ func unpackReport(packed string) (r Report, ok bool) {
 	if err != nil || json.Unmarshal(plain, &size) != nil || len(size.Alerts) > maxAlerts+2 || json.Unmarshal(plain, &s) != nil {
 		return r, false
 	}
-	r = Report{Ends: s.Ends, Group: s.Group, EndsGroup: s.EndsGroup, Reminds: s.Reminds, IsGuess: s.IsGuess}
+	r = Report{Ends: s.Ends, Reminds: s.Reminds, IsGuess: s.IsGuess}
 	for _, a := range s.Alerts {
 		r.Alerts = append(r.Alerts, Alert{ID: a.ID, Says: a.Text, Firing: !a.Resolved, Restarts: a.Restarts, About: About(a.storedAbout)})
 	}

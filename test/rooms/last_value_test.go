@@ -294,6 +294,7 @@ func (w *world) stateRoomRefusesSettings(t *testing.T) {
 		"age or count":        {"room", "create", "counted", "--state", "--max-messages", "5"},
 		"cannot be encrypted": {"room", "create", "secret", "--state", "--encrypted"},
 		"has no alerts":       {"room", "ack", "fixed"},
+		"cannot expect":       {"hook", "create", "fixed", "nightly", "--expect", "1h"},
 	} {
 		if r := w.CLI(args...); r.Code == 0 || !strings.Contains(r.Stderr, text) {
 			t.Errorf("%v: exit %d: %s%s", args, r.Code, r.Stdout, r.Stderr)

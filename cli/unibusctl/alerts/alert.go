@@ -47,7 +47,6 @@ type Alert struct {
 
 	id         string // the hook's key followed by hook.Alert.ID; empty: a single event, which no message will resolve
 	shortID    string
-	group      string    // see hook.Report.Group
 	reminds    bool      // see hook.Report.Reminds
 	isLegacy   bool      // its latest report was stored before level 8
 	reminder   *reminder // the latest report after the first
@@ -79,7 +78,7 @@ func Reported(m client.Message, r hook.Report) (firing, resolved []Alert) {
 func newAlert(m client.Message, r hook.Report, n int) Alert {
 	one := r.Alerts[n]
 	a := Alert{
-		Seq: m.Seq, At: m.Time, LastSeen: m.Time, Text: one.Says, About: one.About, group: r.Group, reminds: r.Reminds,
+		Seq: m.Seq, At: m.Time, LastSeen: m.Time, Text: one.Says, About: one.About, reminds: r.Reminds,
 		shortID: shorten(fmt.Sprintf("%s %d %d", m.Room, m.Seq, n)),
 	}
 	if one.ID != "" {

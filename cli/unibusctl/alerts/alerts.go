@@ -173,13 +173,6 @@ func (s *State) applyReport(m client.Message, r hook.Report) (events []Event) {
 			events = s.resolve(events, a, "")
 		}
 	}
-	if r.EndsGroup {
-		for id, a := range s.allByID() {
-			if a.group == r.Group && strings.HasPrefix(id, sender) {
-				events = s.resolve(events, a, "")
-			}
-		}
-	}
 	if len(known) > 0 {
 		s.dropEnded()
 	}
@@ -193,7 +186,7 @@ func (s *State) applyReport(m client.Message, r hook.Report) (events []Event) {
 // indexByID returns the open alerts by ID, for matching against report r. It returns nil if r cannot refer to an existing
 // alert.
 func (s *State) indexByID(r hook.Report) map[string]*Alert {
-	if len(r.Alerts) == 1 && r.Alerts[0].ID == "" && len(r.Ends) == 0 && !r.EndsGroup {
+	if len(r.Alerts) == 1 && r.Alerts[0].ID == "" && len(r.Ends) == 0 {
 		return nil
 	}
 	return maps.Collect(s.allByID())

@@ -253,7 +253,12 @@ func TestOmittedAlertsPage(t *testing.T) {
 	r.want(post(`"truncatedAlerts":1,"notification_reason":"repeat interval elapsed",`, "A"), "", "A acknowledged, AlertsOmitted acknowledged")
 	r.want(post(`"truncatedAlerts":"1",`, "A"), "AlertsOmitted fired", "A acknowledged, AlertsOmitted firing")
 	r.want(post("", "A", "B"), "AlertsOmitted resolved, B fired", "A acknowledged, B firing")
-	r.want(post(`"status":"resolved","truncatedAlerts":1,`, "A!"), "A resolved, B resolved", "")
+	// The status and the common labels are those of the listed alerts only.
+	r.want(post(`"status":"resolved","commonLabels":{"severity":"info"},"truncatedAlerts":1,`, "A!"),
+		"A resolved, AlertsOmitted fired", "B firing, AlertsOmitted firing")
+	if omitted := r.Open()[1]; !omitted.Rings(SeverityCritical) {
+		t.Errorf("the omitted alerts have the severity of the others: %+v", omitted)
+	}
 }
 
 func TestTextsOfOtherMonitors(t *testing.T) {
@@ -273,6 +278,8 @@ func TestTextsOfOtherMonitors(t *testing.T) {
 	r.want(post("alert", "RESOLVED: shop - check failed"), "shop - check failed resolved", "")
 	r.want(post("alert", "RESOLVED: shop - check failed"), "", "")
 	r.want(post("x", "RESOLVED job\nFIRING job"), "job fired", "job firing")
+	r.want(post("alert", "all is well\nRESOLVED job"), "job resolved", "")
+	r.want(post("alert", "Backup failed\nRESOLVED 3 of 10 hosts"), "Backup failed fired", "Backup failed firing")
 }
 
 // An action covers exactly the chosen alerts. Its topics, which are all that a pager of level 7 reads, never cover more.
