@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
-	"errors"
 	"reflect"
 	"slices"
 
@@ -32,8 +31,8 @@ func (g *Gateway) createConsumer(ctx context.Context, user bus.UserKey, c *apiCa
 	// From here on a fence waits for this creation, and so finds the consumer. One that has begun earlier is for a
 	// change that the decision below sees.
 	others, finish := g.creations.begin(c.room, name)
-	isUncertain := false
-	defer func() { finish(g.cfg.Now(), isUncertain) }()
+	outcome := notSent
+	defer func() { finish(g.cfg.Now(), outcome) }()
 	defer g.cfg.View.Hold(user)()
 	if _, err := g.check(user, c.requirement()); err != nil {
 		return nil, err
@@ -50,9 +49,8 @@ func (g *Gateway) createConsumer(ctx context.Context, user bus.UserKey, c *apiCa
 	}
 	info := new(consumerInfo)
 	request := createRequest{Stream: bus.RoomStream(c.room), Config: config, Action: c.create.Action}
-	if err := g.callConsumer(ctx, "CREATE", c.room, name, request, info); err != nil {
-		_, isRefused := errors.AsType[*apiError](err)
-		isUncertain = !isRefused
+	err = g.callConsumer(ctx, "CREATE", c.room, name, request, info)
+	if outcome = outcomeOf(err); err != nil {
 		return nil, err
 	}
 	switch {

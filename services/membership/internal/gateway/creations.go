@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"sync"
 	"time"
@@ -70,9 +71,27 @@ func (t *creationTracker) lockOwner(ctx context.Context, room bus.RoomID, owner 
 	}
 }
 
+// creationOutcome is what is known about a consumer after an attempt to create it.
+type creationOutcome int
+
+const (
+	notSent    creationOutcome = iota // the gateway itself refused the request
+	answered                          // the consumer may exist, although the server does not list it yet
+	unanswered                        // the consumer may still appear later
+)
+
+// outcomeOf returns the outcome of a CREATE request that ended with err.
+func outcomeOf(err error) creationOutcome {
+	if _, isRefused := errors.AsType[*apiError](err); err != nil && !isRefused {
+		return unanswered
+	}
+	return answered
+}
+
 // begin registers that this node is creating a consumer, and returns the other consumers that it is creating in the
-// room. The caller must call finish afterwards, with isUncertain set if the server did not respond.
-func (t *creationTracker) begin(room bus.RoomID, name consumerName) (others []consumerName, finish func(now time.Time, isUncertain bool)) {
+// room. The caller must call finish afterwards. A name that was never sent is not remembered, or a member could slow down
+// their own removal with thousands of refused requests.
+func (t *creationTracker) begin(room bus.RoomID, name consumerName) (others []consumerName, finish func(time.Time, creationOutcome)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for other := range t.inFlight {
@@ -82,8 +101,10 @@ func (t *creationTracker) begin(room bus.RoomID, name consumerName) (others []co
 	}
 	c := &pendingCreation{room, name, make(chan struct{})}
 	setEntry(&t.inFlight, c, struct{}{})
-	return others, func(now time.Time, isUncertain bool) {
-		t.remember(room, name, unlistedConsumer{now.Add(listingDelay), isUncertain})
+	return others, func(now time.Time, outcome creationOutcome) {
+		if outcome != notSent {
+			t.remember(room, name, unlistedConsumer{now.Add(listingDelay), outcome == unanswered})
+		}
 		t.mu.Lock()
 		defer t.mu.Unlock()
 		delete(t.inFlight, c)

@@ -265,17 +265,15 @@ func (g *Gateway) moveConsumer(ctx context.Context, room bus.RoomID, old, heir c
 
 func (g *Gateway) createSuccessor(ctx context.Context, room bus.RoomID, info *consumerInfo, heir consumerName) error {
 	_, finish := g.creations.begin(room, heir) // as in createConsumer
-	isUncertain := false
-	defer func() { finish(g.cfg.Now(), isUncertain) }()
+	outcome := notSent
+	defer func() { finish(g.cfg.Now(), outcome) }()
 	until, _ := g.cfg.View.Lease()
 	if v, _ := judgeConsumer(g.stateAfterMargin(), room, heir); v != keepConsumer || !g.cfg.View.IsLeaseValid(until) {
 		return errNoLease
 	}
 	request := createRequest{Stream: bus.RoomStream(room), Config: info.configForSuccessor(heir), Action: "create"}
 	err := g.callConsumer(ctx, "CREATE", room, heir, request, nil)
-	if _, isRefused := errors.AsType[*apiError](err); err != nil && !isRefused {
-		isUncertain = true
-	}
+	outcome = outcomeOf(err)
 	if hasErrCode(err, codeConsumerExists) {
 		return nil
 	}

@@ -145,7 +145,8 @@ func (s *Service) finishExhausted(ctx context.Context, api serverAPI, q *queue) 
 		}
 		var isRemoved bool
 		f := jobFailure{seq, uint64(max(info.Config.MaxDeliver, 0)), reasonMaxDeliveries}
-		if isRemoved, err = s.storeDeadLetter(ctx, api, q.queueID, filtersOf(info.Config), f); err == nil {
+		// The server has named this job, so it counts even if an owner has changed the filters since its first delivery.
+		if isRemoved, err = s.storeDeadLetter(ctx, api, q.queueID, []string{">"}, f); err == nil {
 			err = api.forget(ctx, q.queueID, seq)
 		}
 		if err == nil {

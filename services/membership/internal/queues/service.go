@@ -112,9 +112,12 @@ const (
 // Run monitors the work queues and stores their dead letters until ctx ends. nc must be the gateway's NATS connection.
 func (s *Service) Run(ctx context.Context, nc *nats.Conn) {
 	api := newServerAPI(nc)
-	advisories := make(chan *nats.Msg, maxBacklog)
-	for _, prefix := range []string{advisoryCreated, advisoryMaxDeliveries, advisoryTerminated} {
-		sub, err := nc.ChanSubscribe(prefix+"*.*", advisories)
+	// Any reader can cause terminations in bulk. They must not push out the advisories that lead to dead letters.
+	advisories, terminations := make(chan *nats.Msg, maxBacklog), make(chan *nats.Msg, maxBacklog)
+	for prefix, ch := range map[string]chan *nats.Msg{
+		advisoryCreated: advisories, advisoryMaxDeliveries: advisories, advisoryTerminated: terminations,
+	} {
+		sub, err := nc.ChanSubscribe(prefix+"*.*", ch)
 		if err != nil {
 			s.cfg.Log.Error("queues get no dead letters from this node", "err", err)
 			return
@@ -131,6 +134,8 @@ func (s *Service) Run(ctx context.Context, nc *nats.Conn) {
 		case <-ctx.Done():
 			return
 		case m := <-advisories:
+			s.handleAdvisory(ctx, api, m)
+		case m := <-terminations:
 			s.handleAdvisory(ctx, api, m)
 		case <-nextSweep:
 			began := time.Now()
