@@ -40,7 +40,6 @@ func TestCLI(t *testing.T) {
 	direct := &adminMode{world: w, suffix: "d", flags: []string{"--direct"}}
 	api := &adminMode{world: w, suffix: "a"}
 	t.Run("the same over both", func(t *testing.T) { checkSameInBothModes(t, direct, api) })
-	archiveTwoRooms(t, api)
 	t.Run("audit", func(t *testing.T) { checkAuditInBothModes(t, direct, api) })
 	t.Run("as it was typed", func(t *testing.T) { checkArgumentsHonored(t, direct, api) })
 	t.Run("self-service", func(t *testing.T) { checkSelfService(t, api) })
@@ -48,6 +47,7 @@ func TestCLI(t *testing.T) {
 	t.Run("causes", func(t *testing.T) { checkCommonErrors(t, api) })
 	t.Run("races", func(t *testing.T) { checkConflictingChanges(t, direct, api) })
 	t.Run("without an audit", func(t *testing.T) { checkWithoutAuditLog(t, direct, api) })
+	archiveTwoRooms(t, api) // only now, or the purge could be recorded in the log that was just deleted
 	t.Run("access as a file", func(t *testing.T) { checkApplyAndExport(t, api) })
 	t.Run("what will be full", func(t *testing.T) { checkStorageForecast(t, api) })
 	t.Run("what is over", func(t *testing.T) { checkArchivedRooms(t, api) })
@@ -73,7 +73,7 @@ func (y *adminMode) backupBeforeArchive() string { return filepath.Join(y.Dir, "
 // checkArchivedRooms checks that an archived room releases unused space and keeps its messages, unless its
 // owners have set a purge time.
 func checkArchivedRooms(t *testing.T, y *adminMode) {
-	cluster.WaitFor(t, time.Minute, "an archived room to give back its space, and another to be purged", func() error {
+	cluster.WaitFor(t, 2*time.Minute, "an archived room to give back its space, and another to be purged", func() error {
 		stays, _, _ := y.View.State().Room("stays")
 		if goes, _, _ := y.View.State().Room("goes"); stays.ReservedBytes() > 64<<10 || !goes.Purged {
 			return fmt.Errorf("%d bytes are reserved, purged %v", stays.ReservedBytes(), goes.Purged)
