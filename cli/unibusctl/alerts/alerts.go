@@ -5,8 +5,6 @@ package alerts
 
 import (
 	"cmp"
-	"iter"
-	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -189,18 +187,13 @@ func (s *State) indexByID(r hook.Report) map[string]*Alert {
 	if len(r.Alerts) == 1 && r.Alerts[0].ID == "" && len(r.Ends) == 0 {
 		return nil
 	}
-	return maps.Collect(s.allByID())
-}
-
-// allByID iterates over the open alerts that have an ID from their source. Only those can be resolved by a later report.
-func (s *State) allByID() iter.Seq2[string, *Alert] {
-	return func(yield func(string, *Alert) bool) {
-		for i := range s.open {
-			if a := &s.open[i]; a.id != "" && !yield(a.id, a) {
-				return
-			}
+	byID := map[string]*Alert{}
+	for i := range s.open {
+		if a := &s.open[i]; a.id != "" { // only an alert with an ID from its source can be resolved by a later report
+			byID[a.id] = a
 		}
 	}
+	return byID
 }
 
 // noteReminder records that an open alert was reported again.
