@@ -36,6 +36,8 @@ type InviteInfo struct {
 type InvitedRoom struct {
 	Room RoomID   `json:"room"`
 	Role RoomRole `json:"role"`
+
+	Topics *TopicPermissions `json:"topics,omitempty"` // absent if the user gets the whole room
 }
 
 // InviteCreated is a new invite with its token. The token is returned only once.

@@ -52,6 +52,9 @@ type MemberInfo struct {
 	Revision   uint64           `json:"revision"`
 
 	UserExpiresAt *time.Time `json:"user_expires_at,omitempty"` // when the user's access expires; absent if never
+
+	// Topics is absent if the member has the whole room. To a caller who is limited too, the lists of others are empty.
+	Topics *TopicPermissions `json:"topics,omitempty"`
 }
 
 // DisplayName returns the display name of a member.

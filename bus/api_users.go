@@ -50,6 +50,8 @@ type RoomGrant struct {
 	Role      RoomRole `json:"role"`
 	Durable   bool     `json:"durable"`
 	Encrypted bool     `json:"encrypted"`
+
+	Topics *TopicPermissions `json:"topics,omitempty"` // with the user's handle filled in; absent if the user has the whole room
 }
 
 // AccessInfo explains what a user may do on NATS, and why.

@@ -149,11 +149,22 @@ type MemberGrant struct {
 	// Asked makes the grant the approval of the user's access request. The user need not accept an invitation, and gets no
 	// more than they requested. If no request is pending, the grant fails with a NotFound error.
 	Asked bool
+
+	// Topics limits the member to some topics. If it is nil, a member keeps the limits that they have, unless AllTopics
+	// is set, and a new member gets the whole room.
+	Topics    *TopicPermissions
+	AllTopics bool
 }
 
-// Validate checks the grant's role and expiry. An expiry must be after now, and no later than the year 9999.
+// Validate checks the grant's role, topics and expiry. An expiry must be after now, and no later than the year 9999.
 func (g MemberGrant) Validate(now time.Time) error {
 	if _, err := ParseRoomRole(string(g.Role)); err != nil {
+		return err
+	}
+	if g.Topics != nil && g.AllTopics {
+		return E(Invalid, "a membership has either topic patterns or all topics")
+	}
+	if err := g.Topics.Validate(g.Role); err != nil {
 		return err
 	}
 	if g.Asked && g.ExpiresAt == nil {

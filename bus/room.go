@@ -223,6 +223,12 @@ type Membership struct {
 	// needed because Answers is never cleared. It requires storage level 8.
 	Assigned bool `json:"assigned,omitempty"`
 
+	// Topics limits the member to some topics, in a temporary role as in the permanent one. It is nil if the member has
+	// the whole room. TopicsChangedAt is when an earlier membership of the user last got other topics. Both require
+	// storage level 8.
+	Topics          *TopicPermissions `json:"topics,omitempty"`
+	TopicsChangedAt *time.Time        `json:"topics_changed_at,omitempty"`
+
 	Adds []MemberAdd `json:"adds,omitempty"` // recent additions by users who are not admins
 	// Admission is an owner's signed permission to give the user the key of an encrypted room: see package seal.
 	Admission []byte `json:"admission,omitempty"`
@@ -235,7 +241,7 @@ type MemberAdd struct {
 	At time.Time `json:"at"`
 }
 
-// Validate checks the record's version, room ID, user key, roles and status.
+// Validate checks the record's version, room ID, user key, roles, topics and status.
 func (m Membership) Validate() error {
 	if m.V != MembershipVersion {
 		return E(Invalid, "membership record version %d is not %d", m.V, MembershipVersion)
@@ -245,7 +251,7 @@ func (m Membership) Validate() error {
 	if role == nil && m.Afterwards != "" {
 		_, role = ParseRoomRole(string(m.Afterwards))
 	}
-	if err := cmp.Or(room, CheckUserKey(m.User), role); err != nil {
+	if err := cmp.Or(room, CheckUserKey(m.User), role, m.Topics.Validate(m.Role)); err != nil {
 		return err
 	}
 	if !slices.Contains([]MembershipStatus{Present, Removed, Invited, Declined}, m.Status) {

@@ -140,6 +140,9 @@ func (s SSOSettings) Validate() error {
 			if err := cmp.Or(room, role); err != nil {
 				return err
 			}
+			if r.Topics != nil {
+				return E(Invalid, "group %s is refused: a group gives whole rooms, and has no topic permissions", quoteInput(g.Group))
+			}
 		}
 		rooms += len(g.Rooms)
 	}

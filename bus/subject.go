@@ -34,6 +34,16 @@ func RoomSubscribe(room RoomID) string { return "room." + string(room) + ".>" }
 // its messages. The server publishes a message there after a quorum has stored it.
 func FeedSubscribe(room RoomID) string { return "feed." + string(room) + ".>" }
 
+// RoomTopicSubscribe returns the part of RoomSubscribe with a topic, which may contain wildcards.
+func RoomTopicSubscribe(room RoomID, topic string) string {
+	return "room." + string(room) + ".*." + topic
+}
+
+// FeedTopicSubscribe returns the part of FeedSubscribe with a topic, which may contain wildcards.
+func FeedTopicSubscribe(room RoomID, topic string) string {
+	return "feed." + string(room) + ".*." + topic
+}
+
 // StoreSubject returns the subject on which a message is written to a durable room's stream. Only the recorder, the
 // service that stores messages, may publish there. The room's stream stores the message, and the server publishes it again
 // under FeedSubscribe, together with its sequence in the stream.

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// Handle is a user's unique short name. It is used only for display and lookup. It never appears in a subject, or in the
-// key of a record that grants access.
+// Handle is a user's unique short name. It is used for display and lookup, and in TopicPermissions. It never appears in
+// the key of a record that grants access.
 type Handle string
 
 // ParseHandle accepts only handles without a special meaning in a subject, a key, a

@@ -95,6 +95,9 @@ var Fields = []Field{
 	{"Membership.Answers", droppedHistory, droppedHistory, Kept, droppedHistory, Kept},
 	{"Membership.Through", droppedDerived, droppedDerived, Kept, droppedDerived, droppedDerived},
 	{"Membership.Assigned", droppedHistory, droppedHistory, Kept, droppedHistory, Kept},
+	{"Membership.Topics.Subscribe", Kept, notImportable, Kept, Kept, Kept},
+	{"Membership.Topics.Publish", Kept, notImportable, Kept, Kept, Kept},
+	{"Membership.TopicsChangedAt", droppedHistory, droppedHistory, Kept, droppedHistory, Kept},
 	{"Membership.Adds", droppedHistory, droppedHistory, Kept, droppedHistory, Kept},
 	{"Membership.Admission", droppedPersonal, droppedPersonal, Kept, droppedPersonal, boundToKey},
 

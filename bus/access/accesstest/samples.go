@@ -106,17 +106,21 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	visitor := user("visitor")
 	visit := member(ops, visitor, bus.Reader)
 	visit.ExpiresAt = &future
+	agent := user("agent")
+	limited := member(ops, agent, bus.Writer)
+	limited.Topics = &bus.TopicPermissions{Subscribe: []string{"cmd.{handle}.>", "cmd.all.>"}, Publish: []string{"status.{handle}.>"}}
+	limited.TopicsChangedAt = &past
 	byGroup, removed := member(ops, staff, bus.Reader), member(vault, guest, bus.Reader)
 	byGroup.AddedBy = bus.SSOActor
 	removed.Status, removed.RemovedAt, removed.RemovedBy, removed.Admission = bus.Removed, &past, "direct", []byte("admission")
 
 	return Samples{
-		Users: []bus.User{owner, paused, guest, invited, staff, visitor, oldKey, newKey, nextKey, sender, reader},
+		Users: []bus.User{owner, paused, guest, invited, staff, visitor, oldKey, newKey, nextKey, sender, reader, agent},
 		Rooms: []bus.Room{ops, oncall, vault, purged, fleet},
 		Members: []bus.Membership{
 			member(ops, owner, bus.Owner), member(oncall, owner, bus.Owner), member(vault, owner, bus.Owner),
 			member(oncall, guest, bus.Reader), temporary, visit, through, open, byGroup, removed,
-			member(fleet, owner, bus.Owner),
+			member(fleet, owner, bus.Owner), limited,
 		},
 		SSO: bus.SSO{V: bus.SSOVersion, ChangedAt: past, ChangedBy: "direct", SSOSettings: bus.SSOSettings{
 			Issuer: "https://id.example.org", Client: "unibus", Lasts: 10 * 86400, SignIn: 30 * 86400,

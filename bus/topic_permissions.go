@@ -1,0 +1,193 @@
+package bus
+
+import (
+	"slices"
+	"strings"
+)
+
+// TopicPermissions limits a membership to some topics of its room. It requires storage level 8.
+//
+// It is used as a pointer, and nil allows every topic. An empty list allows no topic in that direction. A pattern consists
+// of dot-separated tokens: * matches any one token, a final > matches one or more, and {handle} is the member's handle.
+// A value is never modified, so records can share it.
+type TopicPermissions struct {
+	Subscribe []string `json:"subscribe"` // topics that the member may read, and whose live requests they receive
+	Publish   []string `json:"publish"`   // topics on which a writer may send messages and live requests
+}
+
+// HandlePlaceholder is the token of a topic pattern that stands for the member's handle. A handle is always one valid token.
+const HandlePlaceholder = "{handle}"
+
+// Every pattern becomes several rules in the credential of a connection, which has to fit into one NATS message.
+const (
+	// MaxTopicPatterns is the largest number of patterns in each list of a TopicPermissions.
+	MaxTopicPatterns = 16
+	// MaxTopicPatternsPerUser is the largest number of patterns in all memberships of a user.
+	MaxTopicPatternsPerUser = 128
+
+	maxTopicPatternLength = 128
+)
+
+// FeaturesHeader is the HTTP request header in which a client lists the features that it understands, separated by
+// commas. TopicsFeature is such a feature: the client knows that a membership can have TopicPermissions. Every other
+// client sees the role of such a membership as LimitedRole, so that it cannot take it for a membership of the whole room.
+const (
+	FeaturesHeader          = "Unibus-Features"
+	TopicsFeature           = "topics"
+	LimitedRole    RoomRole = "limited" // it is never stored, and cannot be granted
+)
+
+// Validate returns an Invalid error if a member with this role cannot have the permissions.
+func (p *TopicPermissions) Validate(role RoomRole) error {
+	switch {
+	case p == nil:
+		return nil
+	case role == Owner:
+		return E(Invalid, "an owner cannot be limited to topics, because owners change memberships")
+	case !role.MayPublish() && len(p.Publish) > 0:
+		return E(Invalid, "a reader cannot publish: give the role writer, or no patterns for publishing")
+	case len(p.Subscribe) > MaxTopicPatterns || len(p.Publish) > MaxTopicPatterns:
+		return E(Invalid, "a membership has at most %d patterns for subscribing, and as many for publishing", MaxTopicPatterns)
+	}
+	for _, pattern := range slices.Concat(p.Subscribe, p.Publish) {
+		if !isTopicPattern(pattern) {
+			return E(Invalid, "topic pattern %s is refused: it is a topic of up to %d characters in which a token may be *, "+
+				"one token may be %s, and the last may be >", quoteInput(pattern), maxTopicPatternLength, HandlePlaceholder)
+		}
+	}
+	for _, pattern := range p.Subscribe {
+		// nats-server matches the > of a subscription against a * of a permission as if it were one token.
+		if rest, ok := strings.CutSuffix(pattern, "*"); ok {
+			return E(Invalid, "a pattern for subscribing cannot end in *, because NATS then also allows longer topics: write %s",
+				quoteInput(rest+">"))
+		}
+	}
+	return nil
+}
+
+func isTopicPattern(pattern string) bool {
+	tokens := strings.Split(pattern, ".")
+	for i, token := range tokens {
+		if token == "*" || token == HandlePlaceholder || token == ">" && i == len(tokens)-1 {
+			tokens[i] = "x"
+		}
+	}
+	_, err := ParseTopic(strings.Join(tokens, "."))
+	return err == nil && len(pattern) <= maxTopicPatternLength && strings.Count(pattern, HandlePlaceholder) <= 1
+}
+
+// Equal reports whether both have the same patterns in the same order.
+func (p *TopicPermissions) Equal(other *TopicPermissions) bool {
+	if p == nil || other == nil {
+		return p == other
+	}
+	return slices.Equal(p.Subscribe, other.Subscribe) && slices.Equal(p.Publish, other.Publish)
+}
+
+// String returns a text such as "subscribe cmd.{handle}.> cmd.all.>, publish status.{handle}.>".
+func (p *TopicPermissions) String() string {
+	if p == nil {
+		return "all topics"
+	}
+	var parts []string
+	if len(p.Subscribe) > 0 {
+		parts = append(parts, "subscribe "+strings.Join(p.Subscribe, " "))
+	}
+	if len(p.Publish) > 0 {
+		parts = append(parts, "publish "+strings.Join(p.Publish, " "))
+	}
+	if len(parts) == 0 {
+		return "no topics"
+	}
+	return strings.Join(parts, ", ")
+}
+
+// Expand returns the permissions of the member with the handle h. The lists of the result are not nil.
+func (p *TopicPermissions) Expand(h Handle) *TopicPermissions {
+	if p == nil {
+		return nil
+	}
+	expand := func(patterns []string) []string {
+		out := make([]string, len(patterns))
+		for i, pattern := range patterns {
+			out[i] = strings.ReplaceAll(pattern, HandlePlaceholder, string(h))
+		}
+		return out
+	}
+	return &TopicPermissions{Subscribe: expand(p.Subscribe), Publish: expand(p.Publish)}
+}
+
+// MaySubscribe reports whether one pattern allows reading every topic that filter matches. filter is a topic, and may
+// have wildcards. Call Expand first.
+func (p *TopicPermissions) MaySubscribe(filter string) bool {
+	return p == nil || anyPatternCovers(p.Subscribe, filter)
+}
+
+// MayPublish reports whether a pattern allows publishing on topic. It does not check the member's role. Call Expand first.
+func (p *TopicPermissions) MayPublish(topic string) bool {
+	return p == nil || anyPatternCovers(p.Publish, topic)
+}
+
+// Includes reports whether p allows everything that other allows.
+func (p *TopicPermissions) Includes(other *TopicPermissions) bool {
+	if p == nil || other == nil {
+		return p == nil
+	}
+	return !slices.ContainsFunc(other.Subscribe, func(s string) bool { return !p.MaySubscribe(s) }) &&
+		!slices.ContainsFunc(other.Publish, func(s string) bool { return !p.MayPublish(s) })
+}
+
+// Readable returns filters that together match the topics which filter matches and which the member may read. None of
+// them covers another, but two may match the same topic. Call Expand first.
+func (p *TopicPermissions) Readable(filter string) (filters []string) {
+	if p == nil {
+		return []string{filter}
+	}
+	for _, pattern := range p.Subscribe {
+		if both, ok := intersectPatterns(pattern, filter); ok && !anyPatternCovers(filters, both) {
+			filters = append(slices.DeleteFunc(filters, func(f string) bool { return patternCovers(both, f) }), both)
+		}
+	}
+	return filters
+}
+
+func anyPatternCovers(patterns []string, filter string) bool {
+	return slices.ContainsFunc(patterns, func(pattern string) bool { return patternCovers(pattern, filter) })
+}
+
+// patternCovers reports whether pattern matches every topic that filter matches.
+func patternCovers(pattern, filter string) bool {
+	for {
+		p, patternRest, patternGoesOn := strings.Cut(pattern, ".")
+		f, filterRest, filterGoesOn := strings.Cut(filter, ".")
+		switch {
+		case f == "":
+			return false
+		case p == ">":
+			return true
+		case f == ">", p != "*" && p != f:
+			return false
+		case !patternGoesOn || !filterGoesOn:
+			return patternGoesOn == filterGoesOn
+		}
+		pattern, filter = patternRest, filterRest
+	}
+}
+
+// intersectPatterns returns the pattern that matches the topics which both a and b match. ok is false if there are none.
+func intersectPatterns(a, b string) (both string, ok bool) {
+	x, y := strings.Split(a, "."), strings.Split(b, ".")
+	for i := range min(len(x), len(y)) {
+		switch {
+		case x[i] == ">":
+			return strings.Join(append(x[:i], y[i:]...), "."), true
+		case y[i] == ">":
+			return strings.Join(x, "."), true
+		case x[i] == "*":
+			x[i] = y[i]
+		case y[i] != "*" && y[i] != x[i]:
+			return "", false
+		}
+	}
+	return strings.Join(x, "."), len(x) == len(y)
+}
