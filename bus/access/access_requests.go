@@ -140,8 +140,9 @@ func effectiveMembership(s State, m bus.Membership) bus.Membership {
 	if m.Through == "" || m.ExpiresAt == nil || m.Answers == nil {
 		return m.At(s.Now)
 	}
-	room, trusted := s.table.find(RoomKey(m.Through)).room, s.table.find(MemberKey(m.Through, m.User)).member
-	if room != nil && room.Status == bus.RoomActive && trusted != nil && qualifiesForGrantTo(trusted.At(s.Now), *m.Answers) {
+	room, trusted := s.table.find(RoomKey(m.Through)).room, s.table.find(MemberKey(m.Through, m.User))
+	if room != nil && room.Status == bus.RoomActive && trusted.member != nil &&
+		qualifiesForGrantTo(trusted.membership().At(s.Now), *m.Answers) {
 		return m.At(s.Now)
 	}
 	if s.Now.Before(*m.ExpiresAt) {

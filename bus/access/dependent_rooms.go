@@ -14,8 +14,10 @@ func (s State) DependentRooms(c Change) (rooms []bus.RoomID) {
 	}
 	for _, user := range s.Affected(c) {
 		for e := range withPrefix(s.table.memberships, user.Hex()+" ") {
-			if m := e.member; m != nil && m.Through == c.Room && effectiveMembership(s, *m).Through == "" &&
-				!slices.Contains(rooms, m.Room) {
+			if e.member == nil || e.member.rest.Through != c.Room {
+				continue
+			}
+			if m := e.membership(); effectiveMembership(s, m).Through == "" && !slices.Contains(rooms, m.Room) {
 				rooms = append(rooms, m.Room)
 			}
 		}

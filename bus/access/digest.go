@@ -28,7 +28,7 @@ func Digest(s State) string {
 			room.Holds = 0 // measured every hour
 			content = room
 		case e.member != nil:
-			content = e.member
+			content = new(e.membership())
 		case e.sso != nil:
 			content = e.sso
 		}

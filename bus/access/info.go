@@ -67,17 +67,11 @@ func roomInfo(s State, r RoomRevision) bus.RoomInfo {
 		retention = &filled
 	}
 	grantTo, _, _ := GrantTo(s, r.Room)
-	members := 0
-	for _, m := range s.Members(r.ID) {
-		if m.Status == bus.Present {
-			members++
-		}
-	}
 	return bus.RoomInfo{
 		Room: r.ID, Status: r.Status, Durable: r.Durable, Encrypted: r.Encrypted, Description: r.Description,
 		Creator: r.Creator, CreatedAt: r.CreatedAt, ArchivedAt: r.ArchivedAt,
 		Retention: retention, Purged: r.Purged, Reserved: r.ReservedBytes(), PurgeAt: r.PurgeAt(), GrantTo: grantTo,
-		Members: members, Revision: r.Revision,
+		Members: s.countPresent(r.ID), Revision: r.Revision,
 		DurableSince: r.DurableSince, RestrictQueues: r.RestrictQueues,
 	}
 }
@@ -85,8 +79,12 @@ func roomInfo(s State, r RoomRevision) bus.RoomInfo {
 // MemberInfos returns the members of a room, sorted by key, followed by the room's webhooks. If all is true, it includes
 // invited and former members, and revoked hooks.
 func MemberInfos(s State, id bus.RoomID, all bool) []bus.MemberInfo {
-	out := []bus.MemberInfo{}
-	for _, m := range s.Members(id) {
+	return memberInfos(s, id, s.Members(id), all)
+}
+
+func memberInfos(s State, id bus.RoomID, members []MembershipRevision, all bool) []bus.MemberInfo {
+	out := make([]bus.MemberInfo, 0, len(members))
+	for _, m := range members {
 		m.Membership, _ = s.Invitation(m.Membership) // an invalidated invitation counts as declined
 		if m.Status != bus.Present && !all {
 			continue

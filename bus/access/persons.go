@@ -123,9 +123,8 @@ func (s State) Lineage(user string) (Lineage, error) {
 // RelatedKeys returns the keys that must be revoked along with lineage.Last: the new keys of its unfinished rotations, and its
 // predecessors that were replaced within the last MaxRevokeDelay.
 func (s State) RelatedKeys(lineage Lineage) (keys []bus.UserKey) {
-	for _, u := range s.Users() {
-		if u.Rotates != nil && *u.Rotates == lineage.Last && u.Becomes != "" &&
-			(lineage.byHandle || IsSelfRotated(u.User)) {
+	for e := range withPrefix(s.table.rotations, lineage.Last.Hex()+" ") {
+		if u := e.user; u.Becomes != "" && (lineage.byHandle || IsSelfRotated(*u)) {
 			keys = append(keys, u.Key)
 		}
 	}

@@ -136,17 +136,16 @@ func signInAgainError() error {
 // Two users share an account if the person registered again before an admin declared two providers to be the same. A suspended
 // user then takes precedence, and otherwise the one with key k.
 func findAccountHolder(s State, sso bus.SSOSettings, a bus.Account, k bus.UserKey) (holder bus.User, ok bool) {
-	s.table.usersByHandle.Scan(func(_ string, e *entry) bool {
+	for e := range withPrefix(s.table.accounts, accountPrefix(a.Subject)) {
 		u := e.user
-		if u.Account == nil || !sameAccount(sso, *u.Account, a) || u.RotatedTo != nil {
-			return true
+		if !sameAccount(sso, *u.Account, a) || u.RotatedTo != nil {
+			continue
 		}
 		preferred := holder.Status == bus.Active && u.Becomes == "" && (u.Status == bus.Suspended || u.Key == k)
 		if !ok || holder.Becomes != "" || u.Status == bus.Revoked || preferred {
 			holder, ok = *u, true
 		}
-		return true
-	})
+	}
 	return holder, ok
 }
 

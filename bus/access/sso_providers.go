@@ -18,13 +18,15 @@ func sameAccount(sso bus.SSOSettings, a, b bus.Account) bool {
 // accountHolders returns the users who have a single sign-on account. It omits keys that were replaced or are not yet active.
 func accountHolders(s State) (users []bus.User) {
 	s.table.usersByHandle.Scan(func(_ string, e *entry) bool {
-		if u := e.user; u.Account != nil && u.RotatedTo == nil && u.Becomes == "" {
+		if u := e.user; holdsAccount(u) {
 			users = append(users, *u)
 		}
 		return true
 	})
 	return users
 }
+
+func holdsAccount(u *bus.User) bool { return u.Account != nil && u.RotatedTo == nil && u.Becomes == "" }
 
 // describeRestriction describes the restriction that a user would escape by signing in as a new user, or returns "".
 func describeRestriction(s State, sso bus.SSOSettings, u bus.User) string {
@@ -92,8 +94,10 @@ func MayChangeProvider(s State, to bus.SSOSettings) error {
 // identity provider. It matches by name, and also by subject unless an admin has declared the providers to be different. A
 // different person with the same name needs an invite.
 func checkNewUser(s State, sso bus.SSOSettings, t Token) error {
-	for _, u := range accountHolders(s) {
-		if u.Account.BelongsTo(sso) {
+	similar := slices.Collect(withPrefix(s.table.usersByHandle, string(bus.HandleFrom(t.Name))+" "))
+	for _, e := range slices.AppendSeq(similar, withPrefix(s.table.accounts, accountPrefix(t.Subject))) {
+		u := *e.user
+		if !holdsAccount(&u) || u.Account.BelongsTo(sso) {
 			continue
 		}
 		_, differs := sso.PreviousOf(*u.Account)

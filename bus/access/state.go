@@ -146,7 +146,7 @@ type MembershipRevision struct {
 }
 
 func (s State) asMember(e *entry) MembershipRevision {
-	return MembershipRevision{effectiveMembership(s, *e.member), e.revision}
+	return MembershipRevision{effectiveMembership(s, e.membership()), e.revision}
 }
 
 // Membership returns user k's membership in room id with its expiry applied, the revision of its record, and whether it
@@ -156,7 +156,7 @@ func (s State) Membership(id bus.RoomID, k bus.UserKey) (bus.Membership, uint64,
 	if e.member == nil {
 		return bus.Membership{}, 0, false
 	}
-	return effectiveMembership(s, *e.member), e.revision, true
+	return effectiveMembership(s, e.membership()), e.revision, true
 }
 
 // Members returns all present and former members of a room, sorted by key.
@@ -236,7 +236,7 @@ type EndedShift struct {
 // ExpiredMemberships returns the expired memberships whose records are not updated yet, oldest first.
 func (s State) ExpiredMemberships() (out []ExpiredMembership) {
 	s.table.expiring.Scan(func(_ string, e *entry) bool {
-		m := e.member
+		m := e.membership()
 		if s.Now.Before(*m.ExpiresAt) {
 			return false
 		}
@@ -249,26 +249,25 @@ func (s State) ExpiredMemberships() (out []ExpiredMembership) {
 // IsExpiryPending reports whether the membership e has expired and its record has still not been updated.
 func (s State) IsExpiryPending(e ExpiredMembership) bool {
 	m := s.table.find(MemberKey(e.Room, e.User)).member
-	return m != nil && m.ExpiresAt != nil && m.ExpiresAt.Equal(e.At) && !s.Now.Before(e.At)
+	return m != nil && m.rest.ExpiresAt != nil && m.rest.ExpiresAt.Equal(e.At) && !s.Now.Before(e.At)
 }
 
 // InterruptedRotations returns the old keys of rotations that stopped after the old key was
 // revoked: the new key is not active yet, or the old key still has memberships.
 func (s State) InterruptedRotations() (out []UserRevision) {
-	for _, old := range s.Users() {
-		if old.RotatedTo == nil {
+	for e := range withPrefix(s.table.rotations, "") {
+		u, before := e.user, s.table.find(e.user.Rotates.Hex())
+		if before.user == nil || before.user.RotatedTo == nil || *before.user.RotatedTo != u.Key || u.Status == bus.Revoked {
 			continue
 		}
-		u, _, ok := s.User(*old.RotatedTo)
-		if !ok || u.Rotates == nil || *u.Rotates != old.Key || u.Status == bus.Revoked {
-			continue
-		}
+		old := before.asUser()
 		if u.Becomes != "" || slices.ContainsFunc(s.MembershipsOf(old.Key), func(m MembershipRevision) bool {
 			return m.Status == bus.Present
 		}) {
 			out = append(out, old)
 		}
 	}
+	slices.SortStableFunc(out, func(a, b UserRevision) int { return cmp.Compare(a.Handle, b.Handle) })
 	return out
 }
 

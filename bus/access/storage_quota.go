@@ -32,9 +32,7 @@ func (s State) Payer(id bus.RoomID) bus.UserKey {
 			return k
 		}
 	}
-	owners := slices.DeleteFunc(s.Members(r.ID), func(m MembershipRevision) bool {
-		return m.Status != bus.Present || m.Role != bus.Owner || !s.canBeCharged(m.User, m.Membership)
-	})
+	owners := slices.DeleteFunc(s.owners(r.ID), func(m MembershipRevision) bool { return !s.canBeCharged(m.User, m.Membership) })
 	if len(owners) == 0 {
 		return first
 	}

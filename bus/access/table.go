@@ -17,17 +17,23 @@ import (
 // Table holds the newest record of every key in the users bucket. A Table that has been shared with readers is
 // immutable: its single writer continues with a Clone.
 type Table struct {
-	retain        Keep
-	records       index[*entry]      // all records by key
-	memberships   index[*entry]      // memberships by user and room, unreadable and deleted ones too
-	usersByHandle index[*entry]      // users by handle and key: several keys share a handle after a rotation
-	hooks         index[*entry]      // by room and key; revoked ones too
-	secrets       index[bus.UserKey] // hooks by the hash of a secret
-	expiring      index[*entry]      // temporary memberships by expiry, including expired ones
-	broken        index[*entry]      // unreadable records by key
-	newestUserSeq uint64             // sequence of the newest record of a user
-	last          *entry             // the most recently written record
-	revisionSum   uint64             // sum of the revisions of all keys; it never decreases
+	retain         Keep
+	records        index[*entry]      // all records by key
+	memberships    index[*entry]      // memberships by user and room, unreadable and deleted ones too
+	usersByHandle  index[*entry]      // users by handle and key: several keys share a handle after a rotation
+	hooks          index[*entry]      // by room and key; revoked ones too
+	secrets        index[bus.UserKey] // hooks by the hash of a secret
+	expiring       index[*entry]      // temporary memberships by expiry, including expired ones
+	broken         index[*entry]      // unreadable records by key
+	temporary      index[*entry]      // the same by key
+	owners         index[*entry]      // memberships with the role owner, now or after their expiry, by key
+	permanentCount index[int]         // the number of present members without an expiry, by room
+	accounts       index[*entry]      // users with an SSO account by subject, handle and key
+	rotations      index[*entry]      // users who replace a key by that key, handle and own key
+	terms          termsCache
+	newestUserSeq  uint64 // sequence of the newest record of a user
+	last           *entry // the most recently written record
+	revisionSum    uint64 // sum of the revisions of all keys; it never decreases
 }
 
 // Keep selects optional data that a Table retains, beyond what decisions need.
@@ -53,7 +59,8 @@ type entry struct {
 	storedAt time.Time // when the record was stored, by the stream's clock
 	user     *bus.User
 	room     *bus.Room
-	member   *bus.Membership // as stored; effectiveMembership applies the expiry
+	member   *memberTerms // see membership
+	addedAt  int64        // of a membership: see termsCache.pack
 	sso      *bus.SSO
 	err      error          // why the record is unreadable
 	raw      *stream.Record // only with Keep.Raw
@@ -77,6 +84,8 @@ func NewTable(keep Keep) *Table {
 	return &Table{
 		retain: keep, last: &entry{}, records: newIndex[*entry](), memberships: newIndex[*entry](), usersByHandle: newIndex[*entry](),
 		hooks: newIndex[*entry](), secrets: newIndex[bus.UserKey](), expiring: newIndex[*entry](), broken: newIndex[*entry](),
+		temporary: newIndex[*entry](), owners: newIndex[*entry](), permanentCount: newIndex[int](), accounts: newIndex[*entry](),
+		rotations: newIndex[*entry](), terms: termsCache{},
 	}
 }
 
@@ -86,6 +95,8 @@ func (t *Table) Clone() *Table {
 	c := *t
 	c.records, c.memberships, c.usersByHandle, c.hooks = t.records.Copy(), t.memberships.Copy(), t.usersByHandle.Copy(), t.hooks.Copy()
 	c.secrets, c.expiring, c.broken = t.secrets.Copy(), t.expiring.Copy(), t.broken.Copy()
+	c.temporary, c.owners, c.permanentCount = t.temporary.Copy(), t.owners.Copy(), t.permanentCount.Copy()
+	c.accounts, c.rotations = t.accounts.Copy(), t.rotations.Copy()
 	return &c
 }
 
@@ -121,7 +132,10 @@ func (t *Table) Put(r stream.Record) {
 	case stream.Rooms:
 		e.room, e.err = DecodeRoom(inBucket)
 	case stream.Members:
-		e.member, e.err = decodeMember(inBucket, t.hasValidatedKey)
+		var m *bus.Membership
+		if m, e.err = decodeMember(inBucket, t.hasValidatedKey); m != nil {
+			e.member, e.addedAt = t.terms.pack(*m)
+		}
 	default:
 		if key == SSOKey {
 			e.sso, e.err = DecodeSSO(inBucket)
@@ -142,6 +156,16 @@ func (t *Table) Put(r stream.Record) {
 func (t *Table) Deny(key string, err error) { t.put(&entry{key: key, err: err}) }
 
 func (t *Table) put(e *entry) {
+	// The key of a record overlaps with its key in the second index, so one string holds both.
+	var secondKey string
+	room, user, isMember := splitMemberKey(e.key)
+	if isMember {
+		both := e.key + " " + room
+		e.key, secondKey = both[:len(e.key)], both[len(e.key)-len(user):]
+	} else if e.user != nil {
+		secondKey = string(e.user.Handle) + " " + e.key
+		e.key, e.user.Handle = secondKey[len(secondKey)-len(e.key):], bus.Handle(secondKey[:len(e.user.Handle)])
+	}
 	if old, _ := t.records.Set(e.key, e); old != nil {
 		t.revisionSum -= old.revision
 		t.removeFromIndexes(old)
@@ -153,16 +177,17 @@ func (t *Table) put(e *entry) {
 	if !strings.Contains(e.key, ".") {
 		t.newestUserSeq = max(t.newestUserSeq, e.revision)
 	}
-	if room, user, ok := splitMemberKey(e.key); ok {
-		t.memberships.Set(user+" "+room, e)
+	if isMember {
+		t.memberships.Set(secondKey, e)
 	}
 	switch {
 	case e.err != nil:
 		t.broken.Set(e.key, e)
-	case e.member != nil && e.member.ExpiresAt != nil:
-		t.expiring.Set(expiryIndexKey(e), e)
+	case e.member != nil:
+		t.indexMember(e, true)
 	case e.user != nil:
-		t.usersByHandle.Set(string(e.user.Handle)+" "+e.key, e)
+		t.usersByHandle.Set(secondKey, e)
+		t.indexUser(e, true)
 		if h := e.user.Hook; h != nil {
 			t.hooks.Set(string(h.Room)+" "+e.key, e)
 			for _, s := range h.Secrets {
@@ -176,9 +201,10 @@ func (t *Table) put(e *entry) {
 func (t *Table) removeFromIndexes(old *entry) {
 	t.broken.Delete(old.key)
 	switch {
-	case old.member != nil && old.member.ExpiresAt != nil:
-		t.expiring.Delete(expiryIndexKey(old))
+	case old.member != nil:
+		t.indexMember(old, false)
 	case old.user != nil:
+		t.indexUser(old, false)
 		t.usersByHandle.Delete(string(old.user.Handle) + " " + old.key)
 		if h := old.user.Hook; h != nil {
 			t.hooks.Delete(string(h.Room) + " " + old.key)
@@ -191,7 +217,7 @@ func (t *Table) removeFromIndexes(old *entry) {
 
 // expiryIndexKey returns the key of a temporary membership in Table.expiring. The keys sort by expiry time.
 func expiryIndexKey(e *entry) string {
-	return e.member.ExpiresAt.UTC().Format("2006-01-02T15:04:05.000000000 ") + e.key
+	return e.member.rest.ExpiresAt.UTC().Format("2006-01-02T15:04:05.000000000 ") + e.key
 }
 
 // hasValidatedKey reports whether the Table has a readable membership of a user. If so, the user's key has been

@@ -49,8 +49,8 @@ func (s State) MayHaveLostRightSince(k bus.UserKey, since time.Time) bool {
 		if e.member == nil {
 			continue
 		}
-		m, changed := e.member.At(s.Now), e.storedAt
-		if end := e.member.ExpiresAt; end != nil && m.ExpiresAt == nil && end.After(changed) {
+		m, changed := e.membership().At(s.Now), e.storedAt
+		if end := e.member.rest.ExpiresAt; end != nil && m.ExpiresAt == nil && end.After(changed) {
 			changed = *end
 		}
 		room := s.table.find(RoomKey(m.Room))

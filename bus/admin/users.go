@@ -45,16 +45,17 @@ func (l *Live) Users(_ context.Context, q bus.UserQuery) (users []bus.UserInfo, 
 			return nil, "", errInvalidCursor
 		}
 	}
-	all := slices.DeleteFunc(l.View.State().Users(), func(u access.UserRevision) bool {
-		return q.Status != "" && u.Status != q.Status || q.Role != "" && u.Role != q.Role
-	})
-	slices.SortFunc(all, func(x, y access.UserRevision) int { return slices.Compare(x.Key[:], y.Key[:]) })
-	page, next := paginate(all, q.Limit, q.After, func(u access.UserRevision) string { return u.Key.Hex() })
-	users = make([]bus.UserInfo, len(page))
-	for i, u := range page {
-		users[i] = access.UserInfoOf(u, l.Now())
+	users, limit := []bus.UserInfo{}, cmp.Or(q.Limit, defaultPageSize)
+	for u := range access.UsersAfter(l.View.State(), q.After) {
+		if q.Status != "" && u.Status != q.Status || q.Role != "" && u.Role != q.Role {
+			continue
+		}
+		if len(users) == limit {
+			return users, users[limit-1].SignPub.Hex(), nil
+		}
+		users = append(users, access.UserInfoOf(u, l.Now()))
 	}
-	return users, next, nil
+	return users, "", nil
 }
 
 // AllUsers returns all users that q selects, without pages.
