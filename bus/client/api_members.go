@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"net/http"
+	"slices"
 
 	"unibus.internal/bus"
 )
@@ -12,6 +13,32 @@ import (
 func (c *Client) Members(ctx context.Context, id bus.RoomID, gone bool) ([]bus.MemberInfo, error) {
 	out, err := getJSON[struct{ Members []bus.MemberInfo }](ctx, c, roomPath(id).join("/members").withQuery("all", gone))
 	return out.Members, err
+}
+
+// MemberQuery selects members of a room. If both User and Owners are set, it selects the members that match either. If
+// neither is set, it selects all.
+type MemberQuery struct {
+	User   string // a handle or key
+	Owners bool   // the present owners
+	All    bool   // include invited and former members
+}
+
+// FindMembers returns the members of a room that q selects. Its cost does not depend on the number of other members.
+func (c *Client) FindMembers(ctx context.Context, id bus.RoomID, q MemberQuery) ([]bus.MemberInfo, error) {
+	if q.User == "" && !q.Owners {
+		return c.Members(ctx, id, q.All)
+	}
+	out, err := getJSON[struct{ Members []bus.MemberInfo }](ctx, c,
+		roomPath(id).join("/members").withQuery("all", q.All, "user", q.User, "owners", q.Owners))
+	if bus.CodeOf(err) != bus.Invalid {
+		return out.Members, err
+	}
+	all, err := c.Members(ctx, id, q.All) // nodes of earlier releases do not know the parameters
+	return slices.DeleteFunc(all, func(m bus.MemberInfo) bool {
+		named := q.User != "" && (string(m.Handle) == q.User || m.NKey == q.User || m.SignPub.Hex() == q.User)
+		owns := q.Owners && m.Status == bus.Present && m.Role == bus.Owner
+		return !named && !owns
+	}), err
 }
 
 // SetMember adds a user to a room or changes their role. If the caller is not an admin, a user who is not in the room

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"net/http"
+	"slices"
 
 	"unibus.internal/bus"
 )
@@ -41,6 +42,22 @@ func (c *Client) AllRooms(ctx context.Context, q bus.RoomQuery) ([]bus.RoomInfo,
 func (c *Client) Room(ctx context.Context, id bus.RoomID) (bus.RoomDetail, error) {
 	out, err := getJSON[struct{ Room bus.RoomDetail }](ctx, c, roomPath(id))
 	return out.Room, err
+}
+
+// RoomInfo is like Room, but returns only the number of members. Its cost does not depend on that number.
+func (c *Client) RoomInfo(ctx context.Context, id bus.RoomID) (bus.RoomInfo, error) {
+	type response struct {
+		Room        bus.RoomDetail
+		MemberCount int `json:"member_count"`
+	}
+	path := roomPath(id)
+	out, err := getJSON[response](ctx, c, path.withQuery("brief", true))
+	if bus.CodeOf(err) == bus.Invalid { // nodes of earlier releases do not know the parameter
+		out, err = getJSON[response](ctx, c, path)
+		out.MemberCount = len(slices.DeleteFunc(out.Room.Members, func(m bus.MemberInfo) bool { return m.Hook != "" }))
+	}
+	out.Room.RoomInfo.Members = out.MemberCount
+	return out.Room.RoomInfo, err
 }
 
 // PatchRoom changes a room's settings, such as its description or retention limits. Lowering a limit deletes the oldest

@@ -88,7 +88,7 @@ func (c *Conn) Room(ctx context.Context, id bus.RoomID) (*Room, error) {
 	if c.cfg.API == nil {
 		return nil, bus.E(bus.Invalid, "a Room needs DialConfig.API")
 	}
-	info, err := c.cfg.API.Room(ctx, id)
+	info, err := c.cfg.API.RoomInfo(ctx, id)
 	if err != nil {
 		return nil, err
 	}

@@ -26,7 +26,7 @@ func withFiles(a *app, do func(m memberClient) error) error {
 func publishEncryptionKey(ctx context.Context, a *app, m memberClient, id bus.RoomID) error {
 	ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
 	defer cancel()
-	room, err := m.api.Room(ctx, id)
+	room, err := m.api.RoomInfo(ctx, id)
 	if err == nil && room.Encrypted {
 		_, err = m.keys.PublishEncryptionKey(ctx)
 	}

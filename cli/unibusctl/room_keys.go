@@ -458,7 +458,7 @@ func keysIfEncrypted(ctx context.Context, a *app, b backend, id bus.RoomID) (*cl
 	if !ok {
 		return nil, nil // --direct has no identity; an owner who is online makes the key
 	}
-	r, err := b.Room(ctx, id)
+	r, err := api.RoomInfo(ctx, id)
 	if bus.CodeOf(err) == bus.NotFound { // the caller has left the room, or made it for another user
 		return nil, nil
 	}

@@ -65,7 +65,7 @@ func roomAddCommand(a *app) *cli.Command {
 // warnIfPermanent warns that --expires had no effect if the user's membership in the room is permanent. --expires never
 // shortens a permanent role.
 func warnIfPermanent(ctx context.Context, a *app, b backend, id bus.RoomID, user string) {
-	members, _ := b.Members(ctx, id, false) // the change has succeeded
+	members, _ := ownersAndUser(ctx, b, id, user, false) // the change has succeeded
 	if has := currentGrant(members, user); has.Role != "" && has.ExpiresAt == nil {
 		a.WarnAlways("--expires has no effect: %s is a permanent %s, and stays one. For a temporary membership, first run: %s",
 			user, has.Role, bus.Command("unibusctl room remove %s %s", id, user))
@@ -79,7 +79,7 @@ func buildMemberGrant(ctx context.Context, a *app, b backend, user string, o roo
 		grant.ExpiresAt, err = o.expires.resolveTime(ctx, a, b)
 		return grant, err
 	}
-	members, err := b.Members(ctx, o.room, true)
+	members, err := ownersAndUser(ctx, b, o.room, user, true)
 	if err != nil {
 		return grant, nil //nolint:nilerr // the change itself returns a better error
 	}
@@ -138,7 +138,7 @@ func roomRemoveCommand(a *app) *cli.Command {
 
 // removeMember removes a user from a room. It asks for confirmation if the user is the last owner.
 func removeMember(ctx context.Context, a *app, b backend, id bus.RoomID, user string) (bus.Change, error) {
-	if members, err := b.Members(ctx, id, false); err == nil { // else the change itself returns a better error
+	if members, err := ownersAndUser(ctx, b, id, user, false); err == nil { // else the change itself returns a better error
 		if err := confirmIfLastOwner(a, members, id, user); err != nil {
 			return bus.Change{}, err
 		}

@@ -124,6 +124,8 @@ type planner struct {
 	reservedBytes       int64               // bytes that the new streams reserve on each node
 	ownershipReported   map[bus.Handle]bool // handles that checkHandleOwner has reported
 	firstDateOnlyExpiry string              // the first expiry that is a date without a time
+
+	memberIndex map[bus.RoomID]map[bus.Handle]int // see findMember
 }
 
 type phasedStep struct {
@@ -152,7 +154,7 @@ func MakePlan(f File, s State, o Options) (Plan, error) {
 		State: s, file: f, opts: o, users: map[bus.Handle]bus.UserInfo{}, rooms: map[bus.RoomID]bus.RoomDetail{},
 		roles: map[bus.RoomID]map[bus.Handle]bus.RoomRole{}, noAccess: map[bus.Handle]bool{}, isAdmin: map[bus.Handle]bool{},
 		invited: map[bus.Handle]bool{}, existingUsers: map[bus.Handle]bus.UserInfo{}, handlesByKey: map[bus.UserKey]bus.Handle{}, choseOwnHandle: map[bus.UserKey]bool{},
-		hasExpiry: map[bus.Handle]bool{}, ownershipReported: map[bus.Handle]bool{},
+		hasExpiry: map[bus.Handle]bool{}, ownershipReported: map[bus.Handle]bool{}, memberIndex: map[bus.RoomID]map[bus.Handle]int{},
 	}
 	for _, u := range s.Users {
 		p.handlesByKey[u.SignPub] = u.Handle

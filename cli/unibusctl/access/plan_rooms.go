@@ -190,8 +190,7 @@ func membershipKey(id bus.RoomID, h bus.Handle) string { return fmt.Sprintf("%s/
 func (p *planner) planMember(r bus.RoomDetail, h bus.Handle, want membership) {
 	var have membership
 	who := p.users[h].SignPub.NKey()
-	if i := slices.IndexFunc(r.Members, func(m bus.MemberInfo) bool { return m.Handle == h }); i >= 0 {
-		m := r.Members[i]
+	if m, ok := p.findMember(r, h); ok {
 		have = membershipOf(m)
 		if m.Status == bus.Invited && have.String() == want.String() {
 			p.addNote("%s is invited to room %s, and has not accepted yet", h, r.Room)
@@ -233,6 +232,22 @@ func (p *planner) planMember(r bus.RoomDetail, h bus.Handle, want membership) {
 		admit(want.role, want.until)
 		p.roles[r.Room][h] = want.role
 	}
+}
+
+// findMember returns the first member of r with the handle h.
+func (p *planner) findMember(r bus.RoomDetail, h bus.Handle) (bus.MemberInfo, bool) {
+	index := p.memberIndex[r.Room]
+	if index == nil {
+		index = make(map[bus.Handle]int, len(r.Members))
+		for i := range slices.Backward(r.Members) {
+			index[r.Members[i].Handle] = i
+		}
+		p.memberIndex[r.Room] = index
+	}
+	if i, ok := index[h]; ok {
+		return r.Members[i], true
+	}
+	return bus.MemberInfo{}, false
 }
 
 // formatOwners returns the names of a room's owners, in brackets, for a note.

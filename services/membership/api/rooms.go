@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/access"
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/change"
 	"unibus.internal/bus/files"
@@ -47,7 +48,8 @@ type roomsAnswer struct {
 }
 
 type roomAnswer struct {
-	Room bus.RoomDetail `json:"room"`
+	Room        bus.RoomDetail `json:"room"`
+	MemberCount int            `json:"member_count,omitempty" doc:"the number of present members, without hooks"`
 }
 
 func (r roomAnswer) revision() uint64 { return r.Room.Revision }
@@ -85,9 +87,17 @@ func (a *api) listRooms(ctx context.Context, c *caller, in *listRoomsQuery) (roo
 	return roomsAnswer{rooms, next}, err
 }
 
-func (a *api) getRoom(ctx context.Context, c *caller, in *roomPath) (roomAnswer, error) {
+type getRoomQuery struct {
+	roomPath
+	Brief bool `query:"brief" doc:"leave the list of members empty, which is faster in a large room"`
+}
+
+func (a *api) getRoom(ctx context.Context, c *caller, in *getRoomQuery) (roomAnswer, error) {
+	if info, ok := access.RoomInfo(c.state, in.Room); ok && in.Brief {
+		return roomAnswer{bus.RoomDetail{RoomInfo: info, Members: []bus.MemberInfo{}}, info.Members}, nil
+	}
 	r, err := c.admin.Room(ctx, in.Room)
-	return roomAnswer{r}, err
+	return roomAnswer{r, r.RoomInfo.Members}, err
 }
 
 type createRoomRequest struct {
@@ -293,9 +303,15 @@ func (a *api) hideMessage(x *exchange, in *messagePath) error {
 type listMembersQuery struct {
 	roomPath
 	All bool `query:"all" doc:"include invited and former members"`
+
+	User   userName `query:"user" doc:"only this user, and the owners if owners is true"`
+	Owners bool     `query:"owners" doc:"only the present owners, and the user if one is named"`
 }
 
 func (a *api) listMembers(ctx context.Context, c *caller, in *listMembersQuery) (membersAnswer, error) {
+	if _, _, ok := c.state.Room(in.Room); ok && (in.User != "" || in.Owners) {
+		return membersAnswer{in.Room, access.SelectMembers(c.state, in.Room, in.All, string(in.User), in.Owners)}, nil
+	}
 	members, err := c.admin.Members(ctx, in.Room, in.All)
 	return membersAnswer{in.Room, members}, err
 }
@@ -341,7 +357,7 @@ func roomOperations() []operation {
 		}, roomList, (*api).listRooms),
 		readOperation(operationSpec{
 			id: "showRoom", method: http.MethodGet, path: "/v1/rooms/{room}", tag: "rooms", summary: "Show a room and its members",
-			detail: "Members and admins. " + notFoundNote, response: roomAnswer{exampleRoomDetail}, errors: notFound,
+			detail: "Members and admins. " + notFoundNote, response: roomAnswer{exampleRoomDetail, 1}, errors: notFound,
 		}, roomShow, (*api).getRoom),
 		writeOperation(operationSpec{
 			id: "changeRoom", method: http.MethodPatch, path: "/v1/rooms/{room}", tag: "rooms",
