@@ -46,6 +46,9 @@ const (
 	// ErrorsHeader, with the value true, asks the gateway to respond if it cannot deliver the request. Otherwise the
 	// request times out, because most NATS clients take every response for a success.
 	ErrorsHeader = HeaderPrefix + "Errors"
+	// OneEachHeader, with the value true, asks the gateway to pass on only the first response of each responder, and one
+	// response without a name. No responder can then crowd out the others by sending many.
+	OneEachHeader = HeaderPrefix + "One-Each"
 	// RefusedHeader marks the error response that the gateway sends for a live request that it cannot deliver. Its value
 	// is a Code; NotFound means that there are no responders. Only the gateway can set it.
 	RefusedHeader = HeaderPrefix + "Refused"

@@ -40,8 +40,8 @@ var requests = []Control{
 	{
 		"response-requester", "a removed member still gets the responses to an open request",
 		[]Edit{{
-			askFile, "err := g.checkWriter(t.requester, t.room); err != nil {\n\t\treturn err\n\t}\n\tif !g.live.responseLimit",
-			"!g.live.responseLimit",
+			askFile, "err := g.checkWriter(t.requester, t.room); err != nil {\n\t\treturn err\n\t}\n\tif !g.live.allowResponse",
+			"!g.live.allowResponse",
 		}},
 		liveTest("lost_access", "a removed requester gets the response"),
 	},

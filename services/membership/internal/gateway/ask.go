@@ -35,7 +35,8 @@ var errNoResponders = bus.E(bus.NotFound, "no responders")
 type liveRequests struct {
 	tickets       ticketSealer
 	requestLimit  *volumeLimiter[bus.UserKey]
-	responseLimit *volumeLimiter[bus.RoomID] // most responses have no sender
+	responseLimit *volumeLimiter[string] // by responder's nkey; responses without a name share the limit of their room
+	answered      answeredRequests
 	metrics       liveMetrics
 	lastRequest   atomic.Int64 // Unix time in nanoseconds
 }
@@ -44,7 +45,7 @@ func newLiveRequests(cfg Config) *liveRequests {
 	return &liveRequests{
 		tickets:       newTicketSealer(cfg.Now()),
 		requestLimit:  newVolumeLimiter[bus.UserKey](5000, 16<<20),
-		responseLimit: newVolumeLimiter[bus.RoomID](50_000, 64<<20),
+		responseLimit: newVolumeLimiter[string](50_000, 64<<20),
 		metrics:       newLiveMetrics(cfg.Metrics),
 	}
 }
@@ -83,6 +84,7 @@ func parseLiveRequest(senders *bus.Senders, m *nats.Msg) (t ticket, topic string
 		return t, "", false
 	}
 	t = ticket{room: bus.RoomID(token[2]), requester: requester, inbox: m.Reply, wantsErrors: m.Header.Get(bus.ErrorsHeader) == "true"}
+	t.oneEach = m.Header.Get(bus.OneEachHeader) == "true"
 	return t, token[4], true
 }
 
@@ -118,7 +120,7 @@ func (g *Gateway) relayRequest(t ticket, topic string, m *nats.Msg) error {
 	if err != nil {
 		return err
 	}
-	t.expires = now.Add(responseTimeout)
+	t.topic, t.expires = topic, now.Add(responseTimeout)
 	g.live.lastRequest.Store(now.UnixNano())
 	return g.publishLive(&nats.Msg{
 		Subject: "asked." + strings.SplitN(m.Subject, ".", 3)[2], // the server maps it to ask.
@@ -202,7 +204,7 @@ func (g *Gateway) relayResponse(m *nats.Msg) error {
 	if err := g.checkWriter(t.requester, t.room); err != nil {
 		return err
 	}
-	if !g.live.responseLimit.allow(t.room, m.Size(), now) {
+	if !g.live.allowResponse(t, origin, m.Size(), now) {
 		return errTooManyRequests
 	}
 	if isNoRespondersStatus(m) {
@@ -226,6 +228,15 @@ func (g *Gateway) relayResponse(m *nats.Msg) error {
 		}, nil)
 	}
 	return err
+}
+
+// allowResponse applies the limits on responses. They are kept for each origin, so that no responder can use up the share
+// of another.
+func (l *liveRequests) allowResponse(t ticket, origin string, size int, now time.Time) bool {
+	if t.oneEach && !l.answered.add(origin, t.id) {
+		return false
+	}
+	return l.responseLimit.allow(origin, size, now)
 }
 
 // isNoRespondersStatus reports whether m is the server's report that nobody subscribes to a request.

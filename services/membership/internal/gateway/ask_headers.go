@@ -45,7 +45,7 @@ func isRelayedHeader(name string) bool {
 			return true
 		}
 	}
-	for _, reserved := range []string{"Status", "Description", bus.ResponderHeader, bus.RefusedHeader, bus.ErrorsHeader} {
+	for _, reserved := range []string{"Status", "Description", bus.ResponderHeader, bus.RefusedHeader, bus.ErrorsHeader, bus.OneEachHeader} {
 		if strings.EqualFold(name, reserved) {
 			return false
 		}

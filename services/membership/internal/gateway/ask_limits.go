@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"errors"
+	"slices"
 	"sync"
 	"time"
 
@@ -39,6 +40,35 @@ func (l *volumeLimiter[K]) allow(key K, size int, now time.Time) bool {
 		l.buckets[key] = b
 	}
 	return b.AllowN(now, max(size, l.minSize))
+}
+
+// maxRememberedResponses is how many answered requests are remembered for each responder.
+const maxRememberedResponses = 64
+
+// answeredRequests remembers the latest requests with bus.OneEachHeader that each responder has answered. Each responder
+// has its own list, so none can push out the entries of another. Like volumeLimiter it never evicts keys. The zero value
+// is ready to use.
+type answeredRequests struct {
+	mu       sync.Mutex
+	byOrigin map[string][]uint64 // ticket IDs, the newest last
+}
+
+// add records that origin has answered the request with this ticket ID, and reports whether that is its first response.
+func (a *answeredRequests) add(origin string, id uint64) (isFirst bool) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	ids := a.byOrigin[origin]
+	if slices.Contains(ids, id) {
+		return false
+	}
+	if len(ids) == maxRememberedResponses {
+		ids = slices.Delete(ids, 0, 1)
+	}
+	if a.byOrigin == nil {
+		a.byOrigin = map[string][]uint64{}
+	}
+	a.byOrigin[origin] = append(ids, id)
+	return true
 }
 
 // liveResult classifies the outcome of relaying a live request or response, for metrics.

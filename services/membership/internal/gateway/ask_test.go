@@ -32,10 +32,14 @@ func TestTicketsCannotBeForgedOrKept(t *testing.T) {
 	sealer := newTicketSealer(start)
 	longest := ticket{
 		room: bus.RoomID(strings.Repeat("r", 32)), requester: user, inbox: bus.InboxPrefix(user) + "." + strings.Repeat("x", 128),
-		wantsErrors: true, expires: start.Add(time.Minute),
+		topic: strings.Repeat("t", 16*65), wantsErrors: true, oneEach: true, expires: start.Add(time.Minute),
 	}
 	token := sealer.seal(longest)
-	if got, ok := sealer.open(token, start.Add(59*time.Second)); !ok || got != longest {
+	got, ok := sealer.open(token, start.Add(59*time.Second))
+	if again, _ := sealer.open(sealer.seal(longest), start); again.id == got.id {
+		t.Error("two requests have the same ID")
+	}
+	if got.id = 0; !ok || got != longest {
 		t.Errorf("got %+v, %v", got, ok)
 	}
 	if _, ok := bus.ResponseSubject("ops", user, "reply.ops._answer.n1."+token); !ok || token == sealer.seal(longest) {
@@ -71,6 +75,28 @@ func TestVolumeLimiter(t *testing.T) {
 	got := []int{allowed("small", 1), allowed("large", 2000), allowed("small", 1)}
 	now = now.Add(time.Second / 2)
 	if got = append(got, allowed("small", 1)); fmt.Sprint(got) != "[100 5 0 50]" {
+		t.Errorf("got %v", got)
+	}
+}
+
+// A responder who floods a request uses up no other responder's limit, and gets one response through if the request says so.
+func TestResponderCannotCrowdOutOthers(t *testing.T) {
+	now := time.Unix(1000, 0)
+	live := newLiveRequests(Config{Now: func() time.Time { return now }})
+	passed := func(request ticket, origin string) (n int) {
+		for range 100 {
+			if live.allowResponse(request, origin, 1<<20, now) {
+				n++
+			}
+		}
+		return n
+	}
+	first, second := ticket{id: 1, room: "ops", oneEach: true}, ticket{id: 2, room: "ops", oneEach: true}
+	got := []int{
+		passed(ticket{room: "ops"}, "flooder"), passed(ticket{room: "ops"}, "ops"),
+		passed(first, "web-1"), passed(second, "web-1"), passed(first, "web-1"), passed(first, "web-2"),
+	}
+	if fmt.Sprint(got) != "[64 64 1 1 0 1]" {
 		t.Errorf("got %v", got)
 	}
 }

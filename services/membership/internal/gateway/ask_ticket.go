@@ -16,20 +16,29 @@ import (
 // ticket says where the responses to one live request go. The gateway stores none: it encrypts the ticket into the last
 // token of the request's reply subject. So open requests take no memory, and nobody can evict those of others.
 type ticket struct {
+	id          uint64 // random; set by open
 	room        bus.RoomID
+	topic       string
 	requester   bus.UserKey
 	inbox       string // responders must not learn it: they could make the server send to it
 	wantsErrors bool   // see bus.ErrorsHeader
+	oneEach     bool   // see bus.OneEachHeader
 	expires     time.Time
 }
 
 const (
-	// ticketHeaderSize is the size of the fixed part of an encoded ticket: the expiry, the wantsErrors flag and the
-	// requester's key. The room, a space and the inbox follow it.
+	// ticketHeaderSize is the size of the fixed part of an encoded ticket: the expiry, the flags and the requester's
+	// key. The room, the topic and the inbox follow it, separated by spaces.
 	ticketHeaderSize = 8 + 1 + len(bus.UserKey{})
-	// maxTokenLength is the maximum length of an encrypted ticket in a subject. It is more than the longest room ID and
-	// inbox require.
-	maxTokenLength = 512
+	// maxTokenLength is the maximum length of an encrypted ticket in a subject. It is more than the longest room ID,
+	// topic and inbox require.
+	maxTokenLength = 2048
+)
+
+// The flags of an encoded ticket.
+const (
+	flagWantsErrors = 1 << iota
+	flagOneEach
 )
 
 // ticketSealer encrypts tickets with a key that only this process has. It is safe for concurrent use.
@@ -48,15 +57,19 @@ func newTicketSealer(now time.Time) ticketSealer {
 // seal encrypts t and encodes it as a single NATS subject token.
 func (s ticketSealer) seal(t ticket) string {
 	const nonceSize = chacha20poly1305.NonceSizeX
-	b := make([]byte, nonceSize, nonceSize+ticketHeaderSize+len(t.room)+1+len(t.inbox)+chacha20poly1305.Overhead)
+	b := make([]byte, nonceSize, nonceSize+ticketHeaderSize+len(t.room)+len(t.topic)+len(t.inbox)+2+chacha20poly1305.Overhead)
 	_, _ = rand.Read(b)
 	b = binary.BigEndian.AppendUint64(b, uint64(t.expires.Sub(s.start))) //nolint:gosec // open converts it back
 	flag := byte(0)
 	if t.wantsErrors {
-		flag = 1
+		flag |= flagWantsErrors
+	}
+	if t.oneEach {
+		flag |= flagOneEach
 	}
 	b = append(append(b, flag), t.requester[:]...)
-	b = append(append(append(b, t.room...), ' '), t.inbox...)
+	b = append(append(b, t.room...), ' ')
+	b = append(append(append(b, t.topic...), ' '), t.inbox...)
 	return base64.RawURLEncoding.EncodeToString(s.aead.Seal(b[:nonceSize], b[:nonceSize], b[nonceSize:], nil))
 }
 
@@ -71,12 +84,15 @@ func (s ticketSealer) open(token string, now time.Time) (t ticket, ok bool) {
 	if err != nil || len(b) < nonceSize {
 		return t, false
 	}
+	id := binary.BigEndian.Uint64(b) // of the nonce, which the decryption authenticates
 	if b, err = s.aead.Open(b[nonceSize:nonceSize], b[:nonceSize], b[nonceSize:], nil); err != nil {
 		return t, false
 	}
-	room, inbox, _ := strings.Cut(string(b[ticketHeaderSize:]), " ")
+	room, rest, _ := strings.Cut(string(b[ticketHeaderSize:]), " ")
+	topic, inbox, _ := strings.Cut(rest, " ")
 	t = ticket{
-		room: bus.RoomID(room), requester: bus.UserKey(b[9:ticketHeaderSize]), inbox: inbox, wantsErrors: b[8] == 1,
+		id: id, room: bus.RoomID(room), topic: topic, requester: bus.UserKey(b[9:ticketHeaderSize]), inbox: inbox,
+		wantsErrors: b[8]&flagWantsErrors != 0, oneEach: b[8]&flagOneEach != 0,
 		expires: s.start.Add(time.Duration(binary.BigEndian.Uint64(b))), //nolint:gosec // see seal
 	}
 	return t, now.Before(t.expires)
