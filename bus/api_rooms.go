@@ -42,6 +42,7 @@ type MemberInfo struct {
 	Expired    bool             `json:"user_expired,omitempty"` // the user's access has expired; UserStatus may still be active
 	KeyGiven   *KeyRotation     `json:"key_given,omitempty"`    // set if somebody else, such as an admin, has rotated the member's key
 	Hook       HookName         `json:"hook,omitempty"`         // name of the hook, if the member is one
+	Machine    bool             `json:"machine,omitempty"`      // the member is a host or program
 	AddedAt    time.Time        `json:"added_at"`
 	RemovedAt  *time.Time       `json:"removed_at"`
 	ExpiresAt  *time.Time       `json:"expires_at,omitempty"` // expiry of a temporary role; absent if the role is permanent

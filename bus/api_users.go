@@ -19,6 +19,7 @@ type UserInfo struct {
 	Hook      string     `json:"hook,omitempty"`    // ROOM/NAME, if the user is a hook
 	Expired   bool       `json:"expired,omitempty"` // ExpiresAt has passed; Status may still be active
 	Account   *Account   `json:"account,omitempty"` // single sign-on account; visible only to admins and the user
+	Machine   bool       `json:"machine,omitempty"` // the user is a host or program
 	Revision  uint64     `json:"revision"`
 }
 

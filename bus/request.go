@@ -21,6 +21,7 @@ type UserPatch struct {
 	Expires   bool       // set the expiry to ExpiresAt
 	ExpiresAt *time.Time // nil if the access never expires
 	Budget    *int       // quota, as a multiple of the default member limits
+	Machine   *bool      // see User.Machine
 	NoAccount bool       // unlink the single sign-on account, so that it no longer controls access
 	Revision  uint64     // revision of the record that the caller has read: Conflict if it has changed since; 0 accepts any
 }

@@ -124,6 +124,10 @@ type User struct {
 	// them with Requests. The field is a pointer so that User stays comparable.
 	Asks *[]AccessRequest `json:"asks,omitempty"`
 
+	// Machine marks a host or program. It changes no rights: lists show machines apart from people, and they are never
+	// paged. It requires storage level 8.
+	Machine bool `json:"machine,omitempty"`
+
 	Hook *Hook `json:"hook,omitempty"` // nil if the user is not a hook
 
 	Account *Account `json:"account,omitempty"` // single sign-on account; from level 7 on

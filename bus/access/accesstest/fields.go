@@ -114,6 +114,7 @@ var Fields = []Field{
 	{"User.AdminSince", droppedHistory, droppedHistory, Kept, unaffected, Kept},
 	{"User.EncryptionKey", droppedPersonal, droppedPersonal, Kept, unaffected, boundToKey},
 	{"User.Budget", Kept, notImportable, Kept, unaffected, Kept},
+	{"User.Machine", Kept, notImportable, Kept, unaffected, Kept},
 	{"User.Consent", droppedPersonal, droppedPersonal, Kept, unaffected, Kept},
 	{"User.Asks", droppedPersonal, droppedPersonal, Kept, unaffected, Kept},
 	{"User.RotatedTo", droppedEnded, droppedHistory, Kept, unaffected, boundToKey},

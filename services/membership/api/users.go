@@ -179,12 +179,13 @@ type patchUserRequest struct {
 	Role      *bus.Role   `json:"role"`
 	ExpiresAt patchTime   `json:"expires_at" doc:"null: no expiry"`
 	Budget    *int        `json:"budget" minimum:"1" maximum:"1000" doc:"factor by which the usual limits of a member are multiplied"`
+	Machine   *bool       `json:"machine" doc:"whether the user is a host or program: machines are listed apart, and never paged"`
 	NoAccount bool        `json:"no_account,omitempty" doc:"the user is an ordinary one from now on: no company account ends or prolongs their access"`
 }
 
 func (in *patchUserRequest) check(*caller) error {
-	if in.Handle == nil && in.Role == nil && !in.ExpiresAt.set && in.Budget == nil && !in.NoAccount {
-		return invalidf("nothing to change: give handle, role, expires_at, budget or no_account")
+	if in.Handle == nil && in.Role == nil && !in.ExpiresAt.set && in.Budget == nil && in.Machine == nil && !in.NoAccount {
+		return invalidf("nothing to change: give handle, role, expires_at, budget, machine or no_account")
 	}
 	return nil
 }
@@ -192,7 +193,7 @@ func (in *patchUserRequest) check(*caller) error {
 func (a *api) patchUser(ctx context.Context, c *caller, in *patchUserRequest) (bus.Change, error) {
 	return c.admin.PatchUser(ctx, string(in.User), bus.UserPatch{
 		Handle: in.Handle, Role: in.Role, Expires: in.ExpiresAt.set, ExpiresAt: in.ExpiresAt.value, Budget: in.Budget,
-		NoAccount: in.NoAccount, Revision: in.IfMatch.revision(),
+		Machine: in.Machine, NoAccount: in.NoAccount, Revision: in.IfMatch.revision(),
 	})
 }
 
