@@ -45,6 +45,7 @@ import (
 	"unibus.internal/bus/sys"
 	"unibus.internal/services/membership/api"
 	"unibus.internal/services/membership/internal/gateway"
+	"unibus.internal/services/membership/internal/presence"
 	"unibus.internal/services/membership/internal/queues"
 	"unibus.internal/services/membership/node"
 	"unibus.internal/services/membership/recorder"
@@ -118,10 +119,11 @@ func run(ctx context.Context, args []string, getenv func(string) string, stderr 
 	var view *lease.View
 	var rec *recorder.Recorder
 	var gate *gateway.Gateway
+	var tracker *presence.Tracker
 	view, err = lease.New(lease.Config{
 		Conn: nc, Service: "membership", Node: c.node, Lease: c.lease, Log: log,
 		Keep: access.Keep{EncryptionKeys: true}, Memory: loadCheckpoint(c.stateDir, log),
-		OnLease: func(held bool) { gate.HandleLease(held); notifyRecorder() },
+		OnLease: func(held bool) { gate.HandleLease(held); tracker.HandleLease(held); notifyRecorder() },
 		OnChange: func(ch access.Change, done func(lease.EnforcementResult)) {
 			// Only durable rooms matter to the recorder. If every new room triggered
 			// it, many new rooms would delay the acknowledgements of the View.
@@ -139,6 +141,10 @@ func run(ctx context.Context, args []string, getenv func(string) string, stderr 
 	}
 	if c.checkOnly {
 		return 0
+	}
+	tracker, err = presence.New(presence.Config{Conn: nc, View: view, Node: c.node, StateDir: c.stateDir, Log: log, Now: time.Now})
+	if err != nil {
+		return startupFailure(log, exitUnavailable, err)
 	}
 	store, err := change.New(change.Config{View: view, Actor: "reconciler"})
 	if err != nil {
@@ -211,7 +217,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, stderr 
 		NodeAddresses: self.Addresses, Bridge: newBridge(c, roots, log, registry), BrowserOrigins: c.browserOrigins,
 		Authorities: c.authorities, Proxies: c.proxies, KeyRate: c.keyRate, AddressRate: c.addressRate,
 		MaxRequests: c.maxRequests, MaxConnections: c.maxConnections, MemberLimits: c.memberLimits,
-		Signer: audit.SeedSigner(control.SeedFile), Metrics: registry,
+		Signer: audit.SeedSigner(control.SeedFile), Metrics: registry, Presence: tracker,
 	})
 	ln, err := net.Listen("tcp", c.listen)
 	if err != nil {
@@ -223,7 +229,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, stderr 
 	}
 	return serve(ctx, c, log, components{
 		ctrlConn: nc, roomsConn: rooms, recorder: rec, gateway: gate, view: view, store: store, blobs: blobs, audit: auditWriter,
-		queues: workQueues, health: health, node: self, certs: certs, registry: registry,
+		queues: workQueues, presence: tracker, health: health, node: self, certs: certs, registry: registry,
 		server: server, apiListener: ln, adminListener: admin, fatalErrs: failed,
 	})
 }

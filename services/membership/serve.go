@@ -25,6 +25,7 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/services/membership/api"
 	"unibus.internal/services/membership/internal/gateway"
+	"unibus.internal/services/membership/internal/presence"
 	"unibus.internal/services/membership/internal/queues"
 	"unibus.internal/services/membership/node"
 	"unibus.internal/services/membership/recorder"
@@ -52,6 +53,7 @@ type components struct {
 	recorder      *recorder.Recorder
 	gateway       *gateway.Gateway
 	queues        *queues.Service
+	presence      *presence.Tracker
 	view          *lease.View
 	store         *change.Store
 	blobs         *files.Store
@@ -105,6 +107,7 @@ func serve(ctx context.Context, c config, log *slog.Logger, p components) int {
 		runEvery(workCtx, forecastCheckInterval, func() { p.server.UpdateForecast(workCtx) })
 	})
 	background.Go(func() { reclaimArchivedRooms(workCtx, log, p) })
+	background.Go(func() { p.presence.Run(workCtx) })
 	background.Go(func() { p.recorder.Run(workCtx) })
 	background.Go(func() { p.gateway.Run(workCtx) })
 	background.Go(func() {

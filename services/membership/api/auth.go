@@ -255,6 +255,7 @@ func (g *authMiddleware) authenticate(x *exchange) error {
 		return err
 	}
 	x.caller = c
+	g.cfg.Presence.HandleRequest(c.key)
 	return nil
 }
 

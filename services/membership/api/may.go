@@ -22,6 +22,7 @@ const (
 	roomListAll       action = "room.list_all"
 	roomShow          action = "room.show"
 	roomMessages      action = "room.messages"
+	roomPresence      action = "room.presence"
 	memberList        action = "room.member.list"
 	meConsent         action = "user.consent"
 	publishStreamOpen action = "line.open"
@@ -100,6 +101,11 @@ func may(s subject, act action, t target) error {
 		return authorizeRoomContent(s, t, true)
 	case roomMessages: // messages are for members only; an admin has to join first, which the members see
 		return authorizeRoomContent(s, t, true)
+	case roomPresence: // an admin who is no owner has the list of connections, but not the past
+		if t.role.Rank() == 0 && s.role != bus.Admin {
+			return roomNotFound(t.room)
+		}
+		return forbidUnless(t.role == bus.Owner, "only an owner of the room may see who is connected")
 	case roomRekey, roomGrant: // an admin who is not an owner has no key to give
 		if t.role.Rank() == 0 && s.role != bus.Admin {
 			return roomNotFound(t.room)

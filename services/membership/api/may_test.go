@@ -42,6 +42,7 @@ var mayTable = map[action]string{
 	admin.RoomCreate:          "y     f     f      f      f      f        y",
 	roomShow:                  "y     y     y      y      n      n        y",
 	memberList:                "y     y     y      y      n      n        y",
+	roomPresence:              "f     y     f      f      n      n        f",
 	roomAudit:                 "y     y     f      f      n      n        f",
 	admin.RoomSet:             "y     y     f      f      n      n        f",
 	admin.RoomArchive:         "y     y     f      f      n      n        f",

@@ -19,6 +19,7 @@ import (
 	"unibus.internal/bus/files"
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/sig"
+	"unibus.internal/services/membership/internal/presence"
 	"unibus.internal/services/membership/recorder"
 )
 
@@ -63,6 +64,7 @@ type api struct {
 	cluster  func() bus.Cluster
 
 	forecaster *capacityForecaster
+	presence   *presence.Tracker
 
 	changeTimeout time.Duration // time limit of a change: a lease and ProofMargin
 

@@ -1,0 +1,44 @@
+package presence
+
+import (
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+)
+
+// fileName is the name of the ledger's file in the state directory.
+const fileName = "presence.json"
+
+// load merges the file in dir into the ledger. A missing file is no error, and a damaged one adds nothing.
+func (l *ledger) load(dir string) error {
+	data, err := os.ReadFile(filepath.Join(dir, fileName))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	var s snapshot
+	if err := json.Unmarshal(data, &s); err != nil {
+		return err
+	}
+	l.merge(s)
+	return nil
+}
+
+// save replaces the file in dir. It does not sync it: after a power failure the other nodes have the data, and without any
+// file the observation begins anew.
+func (l *ledger) save(dir string) error {
+	all, _ := l.changesAfter(0)
+	data, err := json.Marshal(all)
+	if err != nil {
+		return err
+	}
+	file := filepath.Join(dir, fileName)
+	if err := os.WriteFile(file+".new", data, 0o600); err != nil {
+		return err
+	}
+	return os.Rename(file+".new", file)
+}

@@ -1,0 +1,108 @@
+package presence
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"slices"
+	"strings"
+
+	"github.com/nats-io/nats.go"
+)
+
+// The membership services fetch each other's ledgers on these subjects, which end in the ID of the request. They have the
+// form unibus.ask.*.*, which every release's accounts.conf allows.
+const (
+	requestPrefix  = "unibus.ask.presence."
+	responsePrefix = "unibus.ask.sightings."
+)
+
+const (
+	// sightingsPerPage keeps a page well below the largest message.
+	sightingsPerPage = 5000
+	// maxPendingPages is how many pages may wait to be merged.
+	maxPendingPages = 256
+)
+
+// cursor says how much of a peer's ledger this node has merged.
+type cursor struct {
+	Boot    string `json:"boot"` // identifies the peer's process, because versions begin anew with each
+	Version uint64 `json:"version"`
+}
+
+// ledgerRequest asks all other nodes for the changes of their ledgers.
+type ledgerRequest struct {
+	Node    string            `json:"node"`
+	Cursors map[string]cursor `json:"cursors"` // by node
+}
+
+// ledgerPage is one part of a node's response. Only the last has the observed periods and the cursor.
+type ledgerPage struct {
+	snapshot
+	Node   string  `json:"node"`
+	Index  int     `json:"index"`
+	Cursor *cursor `json:"cursor,omitempty"`
+}
+
+func (t *Tracker) handleLedgerRequest(m *nats.Msg) {
+	var request ledgerRequest
+	if json.Unmarshal(m.Data, &request) != nil || request.Node == t.cfg.Node {
+		return
+	}
+	for _, page := range t.pagesAfter(request.Cursors[t.cfg.Node]) {
+		if body, err := json.Marshal(page); err == nil {
+			_ = t.cfg.Conn.Publish(responsePrefix+strings.TrimPrefix(m.Subject, requestPrefix), body) // or the requester times out
+		}
+	}
+}
+
+// pagesAfter returns what has changed in this node's ledger since c, in at least one page.
+func (t *Tracker) pagesAfter(c cursor) (pages []ledgerPage) {
+	if c.Boot != t.boot {
+		c.Version = 0
+	}
+	changes, version := t.ledger.changesAfter(c.Version)
+	seen := map[string]int64{}
+	for nkey, at := range changes.Seen {
+		if seen[nkey] = at; len(seen) == sightingsPerPage {
+			pages = append(pages, ledgerPage{snapshot: snapshot{Seen: seen}, Node: t.cfg.Node, Index: len(pages)})
+			seen = map[string]int64{}
+		}
+	}
+	return append(pages, ledgerPage{snapshot{seen, changes.Observed}, t.cfg.Node, len(pages), &cursor{t.boot, version}})
+}
+
+// fetchLedgers merges the ledgers of the other nodes. It returns the nodes whose whole response has not arrived when ctx
+// ends. The caller holds the survey lock.
+func (t *Tracker) fetchLedgers(ctx context.Context, nodes []string) (silent []string) {
+	silent = slices.DeleteFunc(slices.Clone(nodes), func(n string) bool { return n == t.cfg.Node })
+	id, responses := rand.Text(), make(chan *nats.Msg, maxPendingPages)
+	sub, err := t.cfg.Conn.ChanSubscribe(responsePrefix+id, responses)
+	if err != nil {
+		return silent
+	}
+	defer func() { _ = sub.Unsubscribe() }()
+	body, err := json.Marshal(ledgerRequest{t.cfg.Node, t.cursors})
+	if err != nil || t.cfg.Conn.Publish(requestPrefix+id, body) != nil {
+		return silent
+	}
+	next := map[string]int{} // the index of each node's next page
+	for len(silent) > 0 {
+		select {
+		case <-ctx.Done():
+			return silent
+		case m := <-responses:
+			var page ledgerPage
+			if json.Unmarshal(m.Data, &page) != nil || page.Index != next[page.Node] {
+				continue // after a lost page the node stays silent
+			}
+			next[page.Node]++
+			t.ledger.merge(page.snapshot)
+			if page.Cursor != nil {
+				t.cursors[page.Node] = *page.Cursor
+				silent = slices.DeleteFunc(silent, func(n string) bool { return n == page.Node })
+			}
+		}
+	}
+	return silent
+}

@@ -1,0 +1,212 @@
+package presence
+
+import (
+	"context"
+	"crypto/rand"
+	"log/slog"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+	"unibus.internal/bus/lease"
+	"unibus.internal/bus/stream"
+	"unibus.internal/bus/sys"
+)
+
+// eventsSubject has the connect and disconnect events of all servers.
+const eventsSubject = "$SYS.ACCOUNT." + sys.UserAccount + ".*"
+
+// minRetryInterval is the first wait after a survey that began no observed period. It doubles up to surveyInterval, because
+// a node may be down for days.
+const minRetryInterval = 2 * time.Second
+
+// Config configures a Tracker.
+type Config struct {
+	Conn     *nats.Conn // in account CTRL
+	View     *lease.View
+	Node     string
+	StateDir string // empty: after a restart, only the other nodes know the past
+	Log      *slog.Logger
+	Now      func() time.Time
+}
+
+// Tracker is one node's knowledge of the presence of users. It is safe for concurrent use.
+type Tracker struct {
+	cfg         Config
+	boot        string // see cursor
+	ledger      ledger
+	events      *nats.Subscription
+	leaseLosses atomic.Uint64
+
+	surveying chan struct{} // the survey lock, which guards the following fields
+	last      *survey
+	nodes     []string
+	cursors   map[string]cursor // by node
+}
+
+// New loads the ledger and subscribes to events. The subscriptions end with cfg.Conn.
+func New(cfg Config) (*Tracker, error) {
+	t := &Tracker{cfg: cfg, boot: rand.Text(), surveying: make(chan struct{}, 1), last: &survey{}, cursors: map[string]cursor{}}
+	if cfg.StateDir != "" {
+		if err := t.ledger.load(cfg.StateDir); err != nil {
+			cfg.Log.Warn("this node does not know when users were last seen, and asks the others", "err", err)
+		}
+	}
+	var err error
+	if t.events, err = cfg.Conn.Subscribe(eventsSubject, t.handleEvent); err != nil {
+		return nil, err
+	}
+	if _, err = cfg.Conn.Subscribe(requestPrefix+"*", t.handleLedgerRequest); err != nil {
+		return nil, err
+	}
+	return t, nil
+}
+
+func (t *Tracker) handleEvent(m *nats.Msg) {
+	if e, ok := sys.ParseEvent(m.Data); ok && len(e.User) > 0 {
+		t.ledger.see(string(e.User), t.cfg.Now())
+	}
+}
+
+// HandleRequest records an authenticated API request of a user. t may be nil.
+func (t *Tracker) HandleRequest(user bus.UserKey) {
+	if t != nil {
+		t.ledger.see(user.NKey(), t.cfg.Now())
+	}
+}
+
+// HandleLease must be called when the View gains or loses its lease. Without a quorum nobody can connect.
+func (t *Tracker) HandleLease(held bool) {
+	if !held {
+		t.leaseLosses.Add(1)
+	}
+}
+
+// Run makes the periodic surveys and saves the ledger, until ctx ends.
+func (t *Tracker) Run(ctx context.Context) {
+	defer t.save()
+	retry, epoch := minRetryInterval, ""
+	for t.cfg.View.WaitLease(ctx) == nil {
+		s, err := t.currentSurvey(ctx)
+		wait := surveyInterval
+		switch {
+		case err != nil || s.epoch == "":
+			wait, retry = retry, min(2*retry, surveyInterval)
+		case s.epoch != epoch: // more restarts tend to follow, and each would cost a whole interval
+			wait, retry, epoch = surveyInterval/10, minRetryInterval, s.epoch
+		}
+		t.save()
+		if stream.Pause(ctx, wait) != nil {
+			return
+		}
+	}
+}
+
+func (t *Tracker) save() {
+	if t.cfg.StateDir == "" || t.cfg.View.Level() < stream.Level8 {
+		return
+	}
+	if err := t.ledger.save(t.cfg.StateDir); err != nil {
+		t.cfg.Log.Warn("this node cannot save when users were last seen", "err", err)
+	}
+}
+
+// Report returns the presence of the members of a room, without hooks and revoked users. While a node is silent, a member
+// who is not connected to another node has the state bus.PresenceUnknown.
+func (t *Tracker) Report(ctx context.Context, state access.State, room bus.RoomID) (bus.RoomPresence, error) {
+	s, err := t.currentSurvey(ctx)
+	if err != nil {
+		return bus.RoomPresence{}, err
+	}
+	out := bus.RoomPresence{
+		Room: room, At: s.ended.UTC().Truncate(time.Millisecond), Since: optionalTime(t.ledger.firstObserved()),
+		Silent: append([]string{}, s.silent...), Members: []bus.MemberPresence{},
+	}
+	for _, m := range state.Members(room) {
+		u, _, ok := state.User(m.User)
+		if !ok || m.Status != bus.Present || u.Status == bus.Revoked {
+			continue
+		}
+		nkey := m.User.NKey()
+		out.Members = append(out.Members, bus.MemberPresence{
+			NKey: nkey, Handle: u.Handle, State: s.stateOf(nkey), LastSeen: optionalTime(t.ledger.lastSeen(nkey)),
+		})
+	}
+	return out, nil
+}
+
+func (s *survey) stateOf(nkey string) bus.PresenceState {
+	switch {
+	case s.connected[nkey]:
+		return bus.PresenceConnected
+	case len(s.silent) > 0:
+		return bus.PresenceUnknown
+	}
+	return bus.PresenceOffline
+}
+
+func optionalTime(t time.Time) *time.Time {
+	if t.IsZero() {
+		return nil
+	}
+	return &t
+}
+
+// IsAbsent reports whether a user is proven to have been absent for at least d: they have no connection now, and have had
+// neither a connection nor a signed API request for d of observed time. The absence begins no earlier than the last write
+// of the user's record, because a user who was just created, resumed, renewed or restored could not connect before.
+//
+// While a node is silent, IsAbsent returns false or a bus.Unavailable error. It does no I/O for a user seen within d.
+func (t *Tracker) IsAbsent(ctx context.Context, user bus.UserKey, d time.Duration) (bool, error) {
+	state, nkey := t.cfg.View.State(), user.NKey()
+	written, ok := access.UserStoredAt(state, user)
+	if !ok {
+		return false, state.UserNotFoundError(user)
+	}
+	absentSince := func() time.Time {
+		if seen := t.ledger.lastSeen(nkey); seen.After(written) {
+			return seen
+		}
+		return written
+	}
+	if t.cfg.Now().Sub(absentSince()) < d {
+		return false, nil
+	}
+	isAbsentIn := func(s *survey) (bool, error) {
+		return decideAbsence(s, nkey, t.ledger.observedAfter(absentSince()), d)
+	}
+	s, err := t.currentSurvey(ctx)
+	if err != nil {
+		return false, err
+	}
+	if absent, err := isAbsentIn(s); !absent {
+		return false, err
+	}
+	// The survey may be some seconds old, so ask again about this user.
+	unlock, err := t.lock(ctx)
+	if err != nil {
+		return false, err
+	}
+	defer unlock()
+	return isAbsentIn(t.queryNodes(ctx, &user))
+}
+
+// decideAbsence decides whether a user has been absent for d, given a survey and the observed time since they were last
+// seen.
+func decideAbsence(s *survey, nkey string, observed, d time.Duration) (bool, error) {
+	switch {
+	case s.connected[nkey]:
+		return false, nil
+	case len(s.silent) > 0:
+		return false, bus.E(bus.Unavailable, "it is unknown who is connected to %s", strings.Join(s.silent, " and ")).
+			WithHint("unibusctl cluster status")
+	case s.epoch == "":
+		return false, bus.E(bus.Unavailable, "users cannot log in at the moment, so nobody counts as absent").
+			WithHint("unibusctl cluster status")
+	}
+	return observed >= d && observed > 0, nil
+}
