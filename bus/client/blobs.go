@@ -103,7 +103,7 @@ func (c *Client) PutBlob(
 
 // isRoomEncrypted reports whether a room stores encrypted files.
 func isRoomEncrypted(ctx context.Context, c *Client, id bus.RoomID, k *Keys) (bool, error) {
-	r, err := c.Room(ctx, id)
+	r, err := c.RoomInfo(ctx, id)
 	if err != nil {
 		return false, err
 	}

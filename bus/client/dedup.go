@@ -20,7 +20,15 @@ const (
 
 // deduplicator detects duplicates among a room's recent messages. When a Conn moves to a new NATS connection, the old
 // and the new server can both deliver the same message. The zero value is ready to use.
-type deduplicator struct{ newer, older map[messageKey]dedupEntry }
+//
+// Copies come only over different connections, which is rare. So the recent messages are just appended to a list, which is
+// indexed for dedupWindow after each change of the connection.
+type deduplicator struct {
+	newer, older []dedupEntry
+	index        map[messageKey]dedupEntry // the newest entry of each key; nil while no copy can arrive
+	generation   int                       // of the last message
+	switchedAt   time.Time                 // when generation last changed
+}
 
 // messageKey identifies a message for deduplication. It includes the sender, so that a member cannot suppress another
 // member's message by reusing its id.
@@ -30,6 +38,7 @@ type messageKey struct {
 }
 
 type dedupEntry struct {
+	key        messageKey
 	generation int
 	at         time.Time
 }
@@ -41,17 +50,38 @@ func (c *deduplicator) isDuplicate(m messageKey, generation int, now time.Time, 
 	if m.id == "" || len(m.id) > maxDedupIDLength {
 		return false
 	}
-	first, known := c.newer[m]
-	if !known {
-		first, known = c.older[m]
+	if generation != c.generation {
+		if c.generation, c.switchedAt = generation, now; c.index == nil && len(c.newer) > 0 {
+			c.buildIndex()
+		}
 	}
-	if known && first.generation != generation && now.Sub(first.at) < dedupWindow {
+	if c.index != nil && now.Sub(c.switchedAt) >= dedupWindow {
+		c.index = nil
+	}
+	if first, known := c.index[m]; known && first.generation != generation && now.Sub(first.at) < dedupWindow {
 		return true
 	}
-	if c.newer == nil || len(c.newer) >= minDedupEntries && !moving {
-		c.newer, c.older = map[messageKey]dedupEntry{}, c.newer
+	if len(c.newer) >= minDedupEntries && !moving {
+		if c.newer, c.older = c.older[:0], c.newer; cap(c.newer) > 2*minDedupEntries { // it has grown during a move
+			c.newer = nil
+		}
+		if c.index != nil {
+			c.buildIndex()
+		}
 	}
 	m.id = strings.Clone(m.id) // a part of the headers would keep all of them in memory
-	c.newer[m] = dedupEntry{generation, now}
+	entry := dedupEntry{m, generation, now}
+	if c.newer = append(c.newer, entry); c.index != nil {
+		c.index[m] = entry
+	}
 	return false
+}
+
+func (c *deduplicator) buildIndex() {
+	c.index = make(map[messageKey]dedupEntry, len(c.older)+len(c.newer))
+	for _, entries := range [][]dedupEntry{c.older, c.newer} {
+		for _, e := range entries {
+			c.index[e.key] = e
+		}
+	}
 }

@@ -28,10 +28,16 @@ func (h *RoomSubscription) dispatch(ctx context.Context, m Message) {
 	var opened seal.Message
 	var err error
 	ready := make(chan struct{})
-	go func() {
+	decrypt := func() {
 		defer close(ready)
 		opened, err = h.decryptor.decrypt(m.Sender, m.Topic, m.Data, h.decryptor.keys.cachedEpoch)
-	}()
+	}
+	// One worker takes all messages of a sender, so that a signature that several of them share is verified once.
+	select {
+	case h.decryptQueues[int(m.Sender[0])%len(h.decryptQueues)] <- decrypt:
+	case <-ctx.Done():
+		return
+	}
 	h.runInOrder(ctx, func() {
 		select {
 		case <-ready:
@@ -58,6 +64,21 @@ func (h *RoomSubscription) dispatch(ctx context.Context, m Message) {
 			h.callHandler(m)
 		}
 	})
+}
+
+// startQueue starts a worker that runs the functions sent to the returned channel, in order, until ctx ends.
+func (h *RoomSubscription) startQueue(ctx context.Context) chan func() {
+	queue := make(chan func(), decryptQueueSize)
+	h.startWorker(func() {
+		for ctx.Err() == nil {
+			select {
+			case do := <-queue:
+				do()
+			case <-ctx.Done():
+			}
+		}
+	})
+	return queue
 }
 
 func (h *RoomSubscription) callHandler(m Message) {

@@ -21,20 +21,22 @@ type pendingFlush struct {
 	err  error
 }
 
-// wait returns nil when the server has received everything that was sent before the
-// call.
-func (r *flusher) wait(ctx context.Context, nc *nats.Conn) error {
+// nextFlush returns a flush that covers everything that was sent before the call.
+func (r *flusher) nextFlush(ctx context.Context, nc *nats.Conn) *pendingFlush {
 	r.mu.Lock()
-	mine := r.next
-	if mine == nil {
-		mine = &pendingFlush{done: make(chan struct{})}
-		r.next = mine
-		go r.ping(context.WithoutCancel(ctx), nc, mine)
+	defer r.mu.Unlock()
+	if r.next == nil {
+		r.next = &pendingFlush{done: make(chan struct{})}
+		go r.ping(context.WithoutCancel(ctx), nc, r.next)
 	}
-	r.mu.Unlock()
+	return r.next
+}
+
+// wait returns nil when the server has answered the ping.
+func (f *pendingFlush) wait(ctx context.Context) error {
 	select {
-	case <-mine.done:
-		return mine.err
+	case <-f.done:
+		return f.err
 	case <-ctx.Done():
 		return ctx.Err()
 	}

@@ -71,6 +71,11 @@ type PublishFuture struct {
 // Wait blocks until the publish has finished, and returns the same results as Room.Publish. If ctx ends first, Wait
 // returns a bus.Unavailable error, and the message may still be sent.
 func (s *PublishFuture) Wait(ctx context.Context) (seq uint64, err error) {
+	select { // much cheaper than a select that can block
+	case <-s.done:
+		return s.seq, s.err
+	default:
+	}
 	select {
 	case <-s.done:
 	case <-ctx.Done():
@@ -189,6 +194,13 @@ func (r *Room) acquireWindow(ctx context.Context, s *PublishFuture) error {
 		}
 	}
 	for n := range s.windowSlots() {
+		if ctx.Err() == nil {
+			select { // much cheaper than a select that can block
+			case r.window <- struct{}{}:
+				continue
+			default:
+			}
+		}
 		select {
 		case r.window <- struct{}{}:
 		case <-ctx.Done():
@@ -248,7 +260,10 @@ func (r *Room) sealPending() {
 		r.mu.Lock()
 		n := countToSeal(r.unsealed)
 		next := slices.Clone(r.unsealed[:n])
-		r.unsealed = slices.Delete(r.unsealed, 0, n)
+		clear(r.unsealed[:n])
+		if r.unsealed = r.unsealed[n:]; len(r.unsealed) == 0 {
+			r.unsealed = nil
+		}
 		r.sealing = n > 0
 		r.mu.Unlock()
 		if n == 0 {
@@ -326,12 +341,7 @@ func (r *Room) sealAndSend(closing context.Context, messages []unsealedMessage) 
 // background.
 func (r *Room) startSend(ctx context.Context, m *nats.Msg, s *PublishFuture) {
 	if !r.durable {
-		waitReceipt, err := r.conn.publishPlain(ctx, r.id, m)
-		if err != nil {
-			r.finishUnsent(s, err)
-		} else if !r.conn.startWorker(func() { r.finishUnsent(s, r.conn.awaitReceipt(ctx, r.id, m, waitReceipt)) }) {
-			r.finishUnsent(s, waitReceipt(ctx))
-		}
+		r.sendPlain(ctx, m, s)
 		return
 	}
 	handover := ctx
@@ -413,7 +423,7 @@ func (r *Room) buildMessage(o OutgoingMessage) (topic string, m *nats.Msg, err e
 	} else if _, err := bus.ParseMessageID(o.ID); err != nil {
 		return "", nil, err
 	}
-	m = nats.NewMsg(bus.RoomSubject(r.id, r.conn.key, topic))
+	m = nats.NewMsg(r.subjectPrefix + topic)
 	for name, values := range o.Header {
 		if !bus.IsKeptHeader(name) || len(values) != 1 {
 			return "", nil, bus.E(bus.Invalid, "a header begins with %s and has one value; the only others are traceparent, "+
@@ -422,7 +432,7 @@ func (r *Room) buildMessage(o OutgoingMessage) (topic string, m *nats.Msg, err e
 		m.Header[name] = values
 	}
 	m.Header.Set(bus.MessageIDHeader, o.ID)
-	if r.durable {
+	if r.durable && len(o.Header) > 0 {
 		m.Header.Set(bus.OrderHeader, orderHeader{r.session, 1, 1}.encode()) // startSend sets the real numbers
 		if err := bus.CheckHeaders(m.Header); err != nil {
 			return "", nil, err

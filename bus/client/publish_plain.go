@@ -48,41 +48,62 @@ func (c *Conn) lockForPublish(ctx context.Context) error {
 	return nil
 }
 
+// receipt stands for the confirmation that a server has received a message to a room that is not durable. The zero value
+// stands for a message that was denied without being sent.
+type receipt struct {
+	server     *serverConn
+	reconnects uint64 // of that connection, before the message was sent
+	flush      *pendingFlush
+}
+
 // publishPlain publishes a message to a room that is not durable, and first waits for a connection if necessary. On
-// success the caller must call waitReceipt, which blocks until the server has received the message. Until then, the
-// Conn cannot switch to a new NATS connection.
-func (c *Conn) publishPlain(ctx context.Context, id bus.RoomID, m *nats.Msg) (waitReceipt func(context.Context) error, err error) {
-	var l *serverConn
-	var before uint64
-	err = c.retryWhileDisconnected(ctx, func() error {
+// success the caller must call wait or release on the receipt. Until then, the Conn cannot switch to a new NATS
+// connection.
+func (c *Conn) publishPlain(ctx context.Context, m *nats.Msg) (receipt, error) {
+	var r receipt
+	err := c.retryWhileDisconnected(ctx, func() error {
 		if err := c.lockForPublish(ctx); err != nil {
 			return err
 		}
-		l = c.liveConn()
-		before = l.nc.Stats().Reconnects
-		err := l.nc.PublishMsg(m)
+		r.server = c.liveConn()
+		r.reconnects = r.server.nc.Stats().Reconnects
+		err := r.server.nc.PublishMsg(m)
 		if err != nil {
 			c.publishMu.RUnlock()
 		}
 		return err
 	})
-	if l.isReadOnlyError(err) {
-		return func(context.Context) error { return errDenied }, nil
+	if r.server.isReadOnlyError(err) {
+		return receipt{}, nil
 	}
 	if err != nil {
-		return nil, err
+		return receipt{}, err
 	}
-	return func(ctx context.Context) error {
-		defer c.publishMu.RUnlock()
-		err := l.flusher.wait(ctx, l.nc)
-		switch {
-		case err != nil, l.nc.Stats().Reconnects != before:
-			return errNotReceived(id, cmp.Or(err, nats.ErrDisconnected))
-		case l.denials.waitForReports(ctx, l.nc, id):
-			return errDenied
-		}
-		return nil
-	}, nil
+	r.flush = r.server.flusher.nextFlush(ctx, r.server.nc)
+	return r, nil
+}
+
+// release lets c switch to a new NATS connection again.
+func (r receipt) release(c *Conn) {
+	if r.server != nil {
+		c.publishMu.RUnlock()
+	}
+}
+
+// wait blocks until the server has received the message to room id, and then releases the receipt. It returns errDenied if
+// the server has refused the message.
+func (r receipt) wait(ctx context.Context, c *Conn, id bus.RoomID) error {
+	if r.server == nil {
+		return errDenied
+	}
+	defer r.release(c)
+	switch err := r.flush.wait(ctx); {
+	case err != nil, r.server.nc.Stats().Reconnects != r.reconnects:
+		return errNotReceived(id, cmp.Or(err, nats.ErrDisconnected))
+	case r.server.denials.waitForReports(ctx, r.server.nc, id):
+		return errDenied
+	}
+	return nil
 }
 
 // errNotReceived returns the error for a message whose receipt no server has confirmed, in a room that is not durable.
@@ -93,30 +114,35 @@ func errNotReceived(id bus.RoomID, why error) error {
 		WithHint("send it again if twice is better than never")
 }
 
-// awaitReceipt waits until a server has received m, a message to a room that is not durable. It resends m only if the
-// server denied it, because such a room must deliver each message at most once.
-func (c *Conn) awaitReceipt(ctx context.Context, id bus.RoomID, m *nats.Msg, waitReceipt func(context.Context) error) error {
+// retryDenied resends m, a message to a room that is not durable, until a server has received it or the denial is certain.
+// It is only for a message that the server has denied, because such a room must deliver each message at most once.
+func (c *Conn) retryDenied(ctx context.Context, id bus.RoomID, m *nats.Msg) error {
 	wait, started := minRetryDelay, time.Now()
 	for {
-		err := waitReceipt(ctx)
-		if !errors.Is(err, errDenied) {
-			return err
-		}
 		if err := c.checkWriteDenied(id, started, true); err != nil {
 			return err
 		}
 		select {
 		case <-ctx.Done():
-			return bus.E(bus.Unavailable, "not sent: %w", errors.Join(ctx.Err(), err))
+			return bus.E(bus.Unavailable, "not sent: %w", errors.Join(ctx.Err(), errDenied))
 		case <-c.openCtx.Done():
 			return bus.E(bus.Unavailable, "not sent: the connection is closed")
 		case <-time.After(wait/2 + rand.N(wait)):
 		}
 		wait = min(2*wait, maxRetryDelay)
-		if waitReceipt, err = c.publishPlain(ctx, id, m); err != nil {
+		if err := c.publishAndWait(ctx, id, m); !errors.Is(err, errDenied) {
 			return err
 		}
 	}
+}
+
+// publishAndWait makes one attempt to send m to a room that is not durable.
+func (c *Conn) publishAndWait(ctx context.Context, id bus.RoomID, m *nats.Msg) error {
+	sent, err := c.publishPlain(ctx, m)
+	if err != nil {
+		return err
+	}
+	return sent.wait(ctx, c, id)
 }
 
 // Publish sends a message to a room that is neither durable nor encrypted, and returns when a server has received it.
@@ -143,11 +169,10 @@ func (c *Conn) Publish(ctx context.Context, room bus.RoomID, topic string, data 
 	m := nats.NewMsg(bus.RoomSubject(room, c.key, topic))
 	m.Data = data
 	m.Header.Set(messageIDHeader, nuid.Next())
-	waitReceipt, err := c.publishPlain(ctx, room, m)
-	if err != nil {
+	if err := c.publishAndWait(ctx, room, m); !errors.Is(err, errDenied) {
 		return err
 	}
-	return c.awaitReceipt(ctx, room, m, waitReceipt)
+	return c.retryDenied(ctx, room, m)
 }
 
 // checkPlaintextAllowed returns an error if the trust store knows room as encrypted, whatever the servers now claim. A

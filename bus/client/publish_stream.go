@@ -308,7 +308,7 @@ func (w *publishStream) send(id bus.RoomID, m *nats.Msg) *pendingAck {
 		w.resetReadDeadline()
 	}
 	w.mu.Unlock()
-	topic := strings.SplitN(m.Subject, ".", 4)[3]
+	_, topic, _ := cutSenderAndTopic(m.Subject)
 	if !w.out.Put(lines.Message{ID: n, Room: id, Topic: topic, Header: m.Header, Data: m.Data}) {
 		w.mu.Lock()
 		defer w.mu.Unlock()

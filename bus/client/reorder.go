@@ -126,7 +126,7 @@ func (o *reorderer) sessionFor(m Message, p orderHeader) *session {
 	}
 	for i, known := range s.sessions {
 		if known.id == p.session {
-			s.sessions = append(append(s.sessions[:i:i], s.sessions[i+1:]...), known)
+			s.sessions = append(slices.Delete(s.sessions, i, i+1), known)
 			return known
 		}
 	}

@@ -45,6 +45,8 @@ type Room struct {
 	isState   bool
 	keys      *roomKeys // nil unless the room is encrypted
 
+	subjectPrefix string // the subject of a message without its topic
+
 	alwaysDurable bool // the room was created durable, so no client subscribes to the senders' subjects
 
 	// durableSender is the Room to which publishes are forwarded after this room has been made durable. It is nil until
@@ -69,6 +71,8 @@ type Room struct {
 	unacked      map[uint64]struct{} // sent messages that are neither stored nor given up
 	base         uint64              // see lowestUnacked; never decreases
 	releasedBase uint64              // the window slots of all lower message numbers are released
+
+	receipts *receiptBatch // the batch that the next message may join; can be nil
 
 	unsealed []unsealedMessage // messages that wait for their encryption
 	sealing  bool              // sealPending is running
@@ -112,8 +116,8 @@ func (c *Conn) Room(ctx context.Context, id bus.RoomID) (*Room, error) {
 func (c *Conn) newRoom(id bus.RoomID, durable, encrypted bool) *Room {
 	return &Room{
 		conn: c, id: id, durable: durable, encrypted: encrypted, session: nuid.Next(), window: make(chan struct{}, maxInFlight),
-		exclusiveLock: make(chan struct{}, 1),
-		unacked:       map[uint64]struct{}{}, base: 1, releasedBase: 1,
+		exclusiveLock: make(chan struct{}, 1), subjectPrefix: bus.RoomSubject(id, c.key, ""),
+		unacked: map[uint64]struct{}{}, base: 1, releasedBase: 1,
 		requests: replyWaiters[Message]{waiting: map[string]chan Message{}},
 	}
 }

@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -29,6 +30,8 @@ const (
 	liveKeyTimeout = 5 * time.Second
 	// decryptQueueSize is how many messages of an encrypted room are decrypted ahead of their delivery.
 	decryptQueueSize = 32
+	// maxDecryptWorkers limits the goroutines that decrypt for one subscription.
+	maxDecryptWorkers = 4
 	// maxLastSeqChecks is how many times a RoomSubscription checks a room whose last sequence number is below the
 	// subscription's cursor. One check is not enough: a server that has just gained or lost leadership may not know the
 	// newest messages.
@@ -100,7 +103,8 @@ type RoomSubscription struct {
 	stop    context.CancelFunc
 	workers sync.WaitGroup
 
-	// deliveryQueue and skipKeyWaitUntil are used only in encrypted rooms. See dispatch.
+	// decryptQueues, deliveryQueue and skipKeyWaitUntil are used only in encrypted rooms. See dispatch.
+	decryptQueues    []chan func()
 	deliveryQueue    chan func()
 	skipKeyWaitUntil time.Time // until this time, messages do not wait for a missing key: see waitForKeyAndDecrypt
 
@@ -150,17 +154,11 @@ func (r *Room) Subscribe(ctx context.Context, opts SubscribeOptions, handler fun
 	if r.encrypted {
 		h.decryptor = r.keys.newDecryptor(!r.durable)
 		h.decryptor.isFiltered = opts.Topic != "" && opts.Topic != ">"
-		h.deliveryQueue = make(chan func(), decryptQueueSize)
+		h.deliveryQueue = h.startQueue(run)
+		for range min(runtime.GOMAXPROCS(0), maxDecryptWorkers) {
+			h.decryptQueues = append(h.decryptQueues, h.startQueue(run))
+		}
 		h.startWorker(func() { r.keys.pollEpochs(run) })
-		h.startWorker(func() {
-			for run.Err() == nil {
-				select {
-				case do := <-h.deliveryQueue:
-					do()
-				case <-run.Done():
-				}
-			}
-		})
 	}
 	h.sub = &Subscription{
 		conn: r.conn, subject: bus.RoomSubscribe(r.id), room: r.id, wasMember: true,

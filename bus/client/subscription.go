@@ -42,9 +42,9 @@ type Subscription struct {
 	held           []*nats.Msg // messages of the new connection, until the old one is empty
 	ended          bool
 
-	pending      []pendingMessage // messages that wait for the handler
-	pendingBytes int              // total size of pending
-	workerDone   chan struct{}    // closed when handlerLoop ends; nil if it is not running
+	pending      messageQueue  // messages that wait for the handler
+	pendingBytes int           // total size of pending
+	workerDone   chan struct{} // closed when handlerLoop ends; nil if it is not running
 
 	acceptMu     sync.Mutex // held during enqueue; also guards the fields below
 	dedup        deduplicator
@@ -119,7 +119,7 @@ func (s *Subscription) Unsubscribe() {
 func (s *Subscription) end() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.ended, s.pending, s.pendingBytes = true, nil, 0
+	s.ended, s.pending, s.pendingBytes = true, messageQueue{}, 0
 }
 
 // drain waits until the handler has processed all messages or ctx ends. Then it ends
@@ -315,15 +315,15 @@ func (s *Subscription) enqueue(m *nats.Msg, generation int) {
 		}
 		return
 	}
-	token := strings.SplitN(m.Subject, ".", 4)
-	if ended || len(token) != 4 {
+	token, topic, ok := cutSenderAndTopic(m.Subject)
+	if ended || !ok {
 		return
 	}
 	id, replySubject := m.Header.Get(messageIDHeader), ""
 	if s.isResponder { // the end of the reply subject is random, so it identifies the request
 		id, replySubject = m.Reply[max(0, len(m.Reply)-maxDedupIDLength):], m.Reply
 	}
-	sender, err := s.senders.Key(token[2])
+	sender, err := s.senders.Key(token)
 	if err != nil || s.dedup.isDuplicate(messageKey{sender, id}, generation, time.Now(), moving || s.flushingHeld) {
 		return
 	}
@@ -333,14 +333,14 @@ func (s *Subscription) enqueue(m *nats.Msg, generation int) {
 	switch {
 	case s.ended:
 		return
-	case len(s.pending) >= maxPendingMessages, s.pendingBytes+size > maxPendingBytes:
+	case s.pending.len >= maxPendingMessages, s.pendingBytes+size > maxPendingBytes:
 		s.dropped.Add(1)
 		s.scheduleReport()
 		return
 	}
-	s.pending = append(s.pending, pendingMessage{Message{
+	s.pending.push(pendingMessage{Message{
 		Room: s.room, Sender: sender,
-		Topic: bus.ReceivedTopic(token[3]), Data: m.Data, Header: m.Header, replySubject: replySubject,
+		Topic: bus.ReceivedTopic(topic), Data: m.Data, Header: m.Header, replySubject: replySubject,
 	}, size})
 	s.pendingBytes += size
 	if s.workerDone == nil {
@@ -349,19 +349,24 @@ func (s *Subscription) enqueue(m *nats.Msg, generation int) {
 	}
 }
 
+// cutSenderAndTopic splits a subject of the form KIND.ROOM.SENDER.TOPIC.
+func cutSenderAndTopic(subject string) (sender, topic string, ok bool) {
+	_, rest, _ := strings.Cut(subject, ".")
+	_, rest, _ = strings.Cut(rest, ".")
+	return strings.Cut(rest, ".")
+}
+
 // handlerLoop calls the handler until no message waits.
 func (s *Subscription) handlerLoop() {
 	for {
 		s.mu.Lock()
-		if len(s.pending) == 0 {
+		if s.pending.len == 0 {
 			close(s.workerDone)
-			s.workerDone, s.pending = nil, nil // the array may be large
+			s.workerDone = nil
 			s.mu.Unlock()
 			return
 		}
-		m := s.pending[0]
-		s.pending[0] = pendingMessage{} // otherwise the array would keep it in memory
-		s.pending = s.pending[1:]
+		m := s.pending.pop()
 		s.pendingBytes -= m.size
 		s.mu.Unlock()
 		s.handler(m.Message)

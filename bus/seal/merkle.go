@@ -1,6 +1,7 @@
 package seal
 
 import (
+	"crypto/cipher"
 	"crypto/ed25519"
 	"crypto/sha256"
 	"math/bits"
@@ -18,6 +19,9 @@ const MaxBatchSize = 16
 
 // pathEntrySize is the size of one hash in a Merkle proof.
 const pathEntrySize = sha256.Size
+
+// maxPathEntries is the number of hashes in a Merkle proof of the largest batch.
+const maxPathEntries = 4
 
 // merkleTree is a Merkle tree stored as an array. The root is at index 1, and the children of node n are at 2n and 2n+1.
 // The lowest level contains the leaves, padded with zero hashes to a power of two.
@@ -54,10 +58,10 @@ func hashChildren(left, right Hash) Hash {
 	return sha256.Sum256(b[:])
 }
 
-// path returns the Merkle proof of a leaf: its node index as one byte, and the sibling of each node up to the root.
-func (t merkleTree) path(leaf int) []byte {
+// appendPath appends the Merkle proof of a leaf: its node index as one byte, and the sibling of each node up to the root.
+func (t merkleTree) appendPath(out []byte, leaf int) []byte {
 	n := len(t)/2 + leaf
-	out := []byte{byte(n)} //nolint:gosec // below 2*MaxBatchSize
+	out = append(out, byte(n)) //nolint:gosec // below 2*MaxBatchSize
 	for ; n > 1; n /= 2 {
 		out = append(out, t[n^1][:]...)
 	}
@@ -95,7 +99,28 @@ func signedRoot(root Hash) []byte { return append([]byte(domainMessages), root[:
 
 // SignatureCache caches verified signatures, because the messages of a batch share one. A reader needs one cache per
 // subscription. The zero value is ready to use, and is safe for concurrent use. A nil *SignatureCache caches nothing.
-type SignatureCache struct{ cache [64]atomic.Pointer[signature] }
+type SignatureCache struct {
+	cache  [64]atomic.Pointer[signature]
+	cipher atomic.Pointer[epochCipher] // of the last message, because deriving its key costs as much as decrypting
+}
+
+type epochCipher struct {
+	epoch Epoch
+	aead  cipher.AEAD
+}
+
+// aeadOf returns e.aead().
+func (k *SignatureCache) aeadOf(e Epoch) cipher.AEAD {
+	if k == nil {
+		return e.aead()
+	}
+	known := k.cipher.Load()
+	if known == nil || known.epoch != e {
+		known = &epochCipher{e, e.aead()}
+		k.cipher.Store(known)
+	}
+	return known.aead
+}
 
 type signature struct {
 	signer bus.UserKey

@@ -116,9 +116,9 @@ func (s *Sender) Seal(e Epoch, messages ...Plaintext) ([][]byte, error) {
 	aead := e.aead()
 	out := make([][]byte, len(messages))
 	for i, m := range messages {
-		plain := slices.Concat(signature, t.path(i), m.Payload)
-		sealed := append(make([]byte, 0, headerSize+len(plain)+chacha20poly1305.Overhead), headers[i]...)
-		out[i] = aead.Seal(sealed, headers[i][headerSize-chacha20poly1305.NonceSizeX:], plain, data[i])
+		b := append(make([]byte, 0, MessageOverhead+maxPathEntries*pathEntrySize+len(m.Payload)), headers[i]...)
+		b = append(t.appendPath(append(b, signature...), i), m.Payload...)
+		out[i] = aead.Seal(b[:headerSize], headers[i][headerSize-chacha20poly1305.NonceSizeX:], b[headerSize:], data[i]) // in place
 	}
 	return out, nil
 }
@@ -131,7 +131,8 @@ func (e Epoch) aead() cipher.AEAD {
 }
 
 func messageAssociatedData(r *Roster, sender bus.UserKey, topic string, header []byte) []byte {
-	b := appendRoom([]byte(domainMessage), r.Room)
+	b := make([]byte, 0, len(domainMessage)+1+len(r.Room)+len(r.hash)+len(sender)+2+len(topic)+len(header))
+	b = appendRoom(append(b, domainMessage...), r.Room)
 	b = append(append(b, r.hash[:]...), sender[:]...)
 	b = binary.BigEndian.AppendUint16(b, uint16(len(topic))) //nolint:gosec // callers bound it
 	return append(append(b, topic...), header...)
@@ -178,7 +179,7 @@ func (e Epoch) Open(sender bus.UserKey, topic string, raw []byte, known *Signatu
 	}
 	header := raw[:headerSize]
 	ad := messageAssociatedData(r, sender, topic, header)
-	plain, err := e.aead().Open(nil, header[headerSize-chacha20poly1305.NonceSizeX:], raw[headerSize:], ad)
+	plain, err := known.aeadOf(e).Open(nil, header[headerSize-chacha20poly1305.NonceSizeX:], raw[headerSize:], ad)
 	if err != nil {
 		return Message{}, bus.E(bus.Unauthenticated,
 			"a message of %s in room %s cannot be decrypted: it was changed, or sent to another place", sender, r.Room)

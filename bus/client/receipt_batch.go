@@ -1,0 +1,66 @@
+package client
+
+import (
+	"context"
+	"errors"
+
+	"github.com/nats-io/nats.go"
+)
+
+// receiptBatch holds messages to a room that is not durable, which one goroutine confirms together. They have the same fate
+// because they share a connection, a ping and a context. Room.mu guards it.
+type receiptBatch struct {
+	receipt  receipt
+	done     <-chan struct{} // of the context
+	messages []sentMessage
+}
+
+type sentMessage struct {
+	message *nats.Msg
+	future  *PublishFuture
+}
+
+// sendPlain sends m to a room that is not durable, and completes s in the background.
+func (r *Room) sendPlain(ctx context.Context, m *nats.Msg, s *PublishFuture) {
+	sent, err := r.conn.publishPlain(ctx, m)
+	if err != nil {
+		r.finishUnsent(s, err)
+		return
+	}
+	r.mu.Lock()
+	if b := r.receipts; b != nil && b.receipt == sent && b.done == ctx.Done() {
+		b.messages = append(b.messages, sentMessage{m, s})
+		r.mu.Unlock()
+		sent.release(r.conn) // the batch keeps the Conn from switching
+		return
+	}
+	b := &receiptBatch{sent, ctx.Done(), []sentMessage{{m, s}}}
+	r.receipts = b
+	r.mu.Unlock()
+	if !r.conn.startWorker(func() { r.confirmBatch(ctx, b) }) {
+		r.confirmBatch(ctx, b)
+	}
+}
+
+// confirmBatch waits for the receipt of b and completes its messages.
+func (r *Room) confirmBatch(ctx context.Context, b *receiptBatch) {
+	err := b.receipt.wait(ctx, r.conn, r.id)
+	r.mu.Lock()
+	if r.receipts == b {
+		r.receipts = nil
+	}
+	r.mu.Unlock()
+	if !errors.Is(err, errDenied) {
+		r.releaseWindow(len(b.messages)) // only messages to durable rooms take several slots
+		for _, m := range b.messages {
+			m.future.complete(0, err)
+		}
+		return
+	}
+	for _, m := range b.messages {
+		retry := func() { r.finishUnsent(m.future, r.conn.retryDenied(ctx, r.id, m.message)) }
+		if !r.conn.startWorker(retry) {
+			retry()
+		}
+	}
+}
