@@ -10,6 +10,7 @@ type ConnectionInfo struct {
 	SignPub       UserKey   `json:"sign_pub"`
 	NKey          string    `json:"nkey"`
 	Handle        Handle    `json:"handle"`
+	Machine       bool      `json:"machine,omitempty"`
 	Suspended     bool      `json:"suspended"` // the user is suspended, so the connection receives no messages
 	Address       string    `json:"address"`   // host:port
 	Since         time.Time `json:"since"`

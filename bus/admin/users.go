@@ -125,6 +125,9 @@ func (l *Live) PatchUser(ctx context.Context, user string, p bus.UserPatch) (bus
 	if p.Expires {
 		words = append(words, "expiry")
 	}
+	if p.Machine != nil {
+		words = append(words, "machine", strconv.FormatBool(*p.Machine))
+	}
 	if p.NoAccount {
 		words = append(words, "no account")
 	}

@@ -154,7 +154,7 @@ func (s *Store) Connections(ctx context.Context, q bus.ConnectionQuery) (bus.Con
 			}
 			t := c.Traffic()
 			out.Connections = append(out.Connections, bus.ConnectionInfo{
-				Server: l.Node, CID: c.CID, SignPub: k, NKey: k.NKey(), Handle: u.Handle, Suspended: c.IsSuspended(),
+				Server: l.Node, CID: c.CID, SignPub: k, NKey: k.NKey(), Handle: u.Handle, Machine: u.Machine, Suspended: c.IsSuspended(),
 				Address: net.JoinHostPort(string(c.Host),
 					strconv.Itoa(t.Port)), Since: c.Start.UTC(), LastActivity: t.LastActivity.UTC(),
 				Name: truncateClientText(string(c.Name)), Lang: truncateClientText(t.Lang),
@@ -170,7 +170,7 @@ func (s *Store) Connections(ctx context.Context, q bus.ConnectionQuery) (bus.Con
 	open, missing := s.core.servers.queryPublishStreams(ctx, streamQuery)
 	addPublishStreams(&out, open, missing, func(c *bus.ConnectionInfo) bool {
 		u, _, _ := state.User(c.SignPub)
-		c.Handle = u.Handle
+		c.Handle, c.Machine = u.Handle, u.Machine
 		return inRoom(c.SignPub)
 	})
 	return out, nil

@@ -26,15 +26,20 @@ func requestCommand(a *app) *cli.Command {
 	var o messaging.RequestOptions
 	o.Header = nats.Header{}
 	var words []string
+	var all bool
 	return &cli.Command{
 		Name: "request", ArgsUsage: "ROOM TOPIC [TEXT|-]", Usage: "send a request in a room, and print the responses",
 		Description: "The request reaches the writers who respond to its topic now, and is never stored. Only you get the\n" +
 			"responses. With -, stdin is the request. It waits 10 seconds, or as --timeout says, up to a minute.\n" +
 			"Exit code 3 if there are no responders or too few responses, 1 if a response reports a failure.\n\n" +
 			"   unibusctl request ops status.web-1\n   unibusctl request ops upper 'some text' --timeout 30s\n" +
-			"   unibusctl request ops uptime --count 0",
+			"   unibusctl request ops uptime --count 0\n   unibusctl request fleet cmd.all.uptime --all",
 		Flags: []cli.Flag{
 			&cli.IntFlag{Name: "count", Value: 1, Usage: "wait for `N` responses; 0: all, until --idle", Destination: &o.Max},
+			&cli.BoolFlag{
+				Name: "all", Usage: "wait for all machines that may read the topic, and name those that do not respond",
+				Destination: &all,
+			},
 			&cli.DurationFlag{
 				Name: "idle", Usage: "end if no further response arrives for this `DURATION`; with --count 0, the default is 1s",
 				Destination: &o.Idle,
@@ -44,7 +49,12 @@ func requestCommand(a *app) *cli.Command {
 			}},
 		},
 		Before: parseArgs(parseInto(&o.Room, bus.ParseRoomID), parseInto(&o.Topic, bus.ParseTopic), appendArg(&words, parseString)),
-		Action: func(c *cli.Context) error { return runRequest(c.Context, a, o, cmp.Or(words...)) },
+		Action: func(c *cli.Context) error {
+			if all && c.IsSet("count") {
+				return term.Usagef("--all waits for all machines, so it takes no --count")
+			}
+			return runRequest(c.Context, a, o, cmp.Or(words...), all)
+		},
 	}
 }
 
@@ -67,7 +77,7 @@ func (h headerValue) Set(line string) error {
 	return nil
 }
 
-func runRequest(ctx context.Context, a *app, o messaging.RequestOptions, text string) (err error) {
+func runRequest(ctx context.Context, a *app, o messaging.RequestOptions, text string, all bool) (err error) {
 	switch {
 	case o.Max < 0 || o.Idle < 0:
 		return term.Usagef("--count and --idle are 0 or more")
@@ -84,7 +94,12 @@ func runRequest(ctx context.Context, a *app, o messaging.RequestOptions, text st
 			return bus.E(bus.Invalid, "stdin holds more than the 1 MiB of a request")
 		}
 	}
-	return withMessagingSession(a, func(t *messaging.Session) error { return t.Request(ctx, o) })
+	return withMessagingSession(a, func(t *messaging.Session) error {
+		if all {
+			return t.RequestAll(ctx, o)
+		}
+		return t.Request(ctx, o)
+	})
 }
 
 func replyCommand(a *app) *cli.Command {

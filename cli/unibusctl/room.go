@@ -314,25 +314,46 @@ func formatRetention(k bus.Retention, r bus.RoomInfo) string {
 	return s
 }
 
+type roomMembersOptions struct {
+	all, machines, presence bool
+}
+
 func roomMembersCommand(a *app) *cli.Command {
 	var id bus.RoomID
-	var all bool
+	var o roomMembersOptions
 	return &cli.Command{
 		Name: "members", ArgsUsage: "ROOM", Usage: "list the members of a room",
-		Description: "   unibusctl room members ops --json",
-		Flags:       []cli.Flag{&cli.BoolFlag{Name: "all", Usage: "also those who left, declined or were removed", Destination: &all}},
-		Before:      parseArgs(parseInto(&id, bus.ParseRoomID)),
-		Action:      func(c *cli.Context) error { return runRoomMembers(c.Context, a, id, all) },
+		Description: "On a terminal, owners also see who is connected, and when the others were last seen.\n\n" +
+			"   unibusctl room members ops --json\n   unibusctl room members fleet --machines --presence --json",
+		Flags: []cli.Flag{
+			&cli.BoolFlag{Name: "all", Usage: "also those who left, declined or were removed", Destination: &o.all},
+			&cli.BoolFlag{Name: "machines", Usage: "only machines", Destination: &o.machines},
+			&cli.BoolFlag{Name: "presence", Usage: "for owners: print who is connected, also into a pipe or as JSON", Destination: &o.presence},
+		},
+		Before: parseArgs(parseInto(&id, bus.ParseRoomID)),
+		Action: func(c *cli.Context) error { return runRoomMembers(c.Context, a, id, o) },
 	}
 }
 
-func runRoomMembers(ctx context.Context, a *app, id bus.RoomID, all bool) error {
-	members, err := queryBackend(ctx, a, func(ctx context.Context, b backend) ([]bus.MemberInfo, error) { return b.Members(ctx, id, true) })
+func runRoomMembers(ctx context.Context, a *app, id bus.RoomID, o roomMembersOptions) error {
+	var members []bus.MemberInfo
+	var presence memberPresence
+	err := a.readBackend(ctx, func(ctx context.Context, b backend) (err error) {
+		if members, err = b.Members(ctx, id, true); err == nil {
+			presence, err = loadPresence(ctx, a, b, id, members, o.presence)
+		}
+		return err
+	})
 	if err != nil {
 		return err
 	}
-	members = slices.DeleteFunc(members, func(m bus.MemberInfo) bool { return !all && m.Status != bus.Present && m.Status != bus.Invited })
+	members = slices.DeleteFunc(members, func(m bus.MemberInfo) bool {
+		return !o.all && m.Status != bus.Present && m.Status != bus.Invited || o.machines && !m.Machine
+	})
 	sortByHandle(members)
+	if o.machines && len(members) == 0 {
+		a.Infof("room %s has no machines; unibusctl user set USER --machine marks one", id)
+	}
 	given := slices.DeleteFunc(slices.Clone(members), func(m bus.MemberInfo) bool { return m.KeyGiven == nil })
 	defer func() {
 		for _, m := range given {
@@ -340,7 +361,10 @@ func runRoomMembers(ctx context.Context, a *app, id bus.RoomID, all bool) error 
 		}
 	}()
 	if a.IsBrief() {
-		return showMembers(a, members)
+		return showMembers(a, id, members, presence)
+	}
+	if o.presence {
+		return printPresence(a, members, presence)
 	}
 	return a.Print(map[string]any{"room": id, "members": members}, func(t table.Writer) {
 		head := table.Row{"handle", "role", "status", "user", "nkey", "added", "until", "then"}

@@ -72,6 +72,7 @@ func userAddCommand(a *app) *cli.Command {
 	var handle bus.Handle
 	var key bus.UserKey
 	var role bus.Role
+	var isMachine bool
 	return &cli.Command{
 		Name: "add", Usage: "add a user who already has a key",
 		Description: "A key can be registered only once: adding it again is refused and changes nothing.\n" +
@@ -87,17 +88,35 @@ func userAddCommand(a *app) *cli.Command {
 				Action: parseInto(&key, parsePastedKey),
 			},
 			&cli.StringFlag{Name: "role", Value: string(bus.Member), Usage: "`member|admin`", Action: parseInto(&role, bus.ParseRole)},
+			&cli.BoolFlag{Name: "machine", Usage: "a host or program: listed apart from people, and never paged", Destination: &isMachine},
 		},
 		Action: func(c *cli.Context) error {
 			return a.makeChange(c.Context, func(ctx context.Context, b backend) (bus.Change, error) {
-				return b.AddUser(ctx, key, handle, role)
+				added, err := b.AddUser(ctx, key, handle, role)
+				if err != nil || !isMachine {
+					return added, err
+				}
+				return markAddedMachine(ctx, b, added, key, handle)
 			})
 		},
 	}
 }
 
+// markAddedMachine marks a user who was just added as a machine, and returns the result of both changes.
+func markAddedMachine(ctx context.Context, b backend, added bus.Change, key bus.UserKey, handle bus.Handle) (bus.Change, error) {
+	isMachine := true
+	marked, err := b.PatchUser(ctx, key.NKey(), bus.UserPatch{Machine: &isMachine})
+	if err != nil {
+		return marked, bus.E(bus.CodeOf(err), "%s is added, but not marked as a machine: %w", handle, err).
+			WithHint("unibusctl user set %s --machine", handle)
+	}
+	marked.What = added.What + ", a machine"
+	return marked, nil
+}
+
 type userListOptions struct {
 	namesOnly bool
+	machines  bool
 	status    string
 	role      bus.Role
 }
@@ -109,6 +128,7 @@ func userListCommand(a *app) *cli.Command {
 		Description: "   unibusctl user list --status suspended --json",
 		Flags: []cli.Flag{
 			&cli.BoolFlag{Name: "names", Usage: "print only handles, one per line", Destination: &o.namesOnly},
+			&cli.BoolFlag{Name: "machines", Usage: "only machines", Destination: &o.machines},
 			&cli.StringFlag{
 				Name: "status", Usage: "only `active|suspended|revoked|expired`",
 				Action: skipIfEmpty(parseInto(&o.status,
@@ -128,7 +148,7 @@ func runUserList(ctx context.Context, a *app, o userListOptions) error {
 	}
 	none := len(users) == 0
 	users = slices.DeleteFunc(users, func(u bus.UserInfo) bool {
-		return o.status != "" && effectiveStatus(a, u) != o.status || o.role != "" && u.Role != o.role
+		return o.status != "" && effectiveStatus(a, u) != o.status || o.role != "" && u.Role != o.role || o.machines && !u.Machine
 	})
 	// A revoked key and its replacement have the same handle.
 	slices.SortFunc(users, func(x, y bus.UserInfo) int {
@@ -475,6 +495,7 @@ type userSetOptions struct {
 func userSetCommand(a *app) *cli.Command {
 	var o userSetOptions
 	var budget int
+	var isMachine bool
 	return &cli.Command{
 		Name: "set", ArgsUsage: "USER", Usage: "change a user's handle, role, expiry or quota",
 		Description: "Refused if somebody changes the user at the same moment. The last active admin stays one.\n\n" +
@@ -495,6 +516,10 @@ func userSetCommand(a *app) *cli.Command {
 				Usage: "`N` times a member's default quota, which whoami shows", Destination: &budget,
 			},
 			&cli.BoolFlag{
+				Name: "machine", Usage: "mark as a host or program, which is never paged; --machine=false removes the mark",
+				Destination: &isMachine,
+			},
+			&cli.BoolFlag{
 				Name: "no-sso", Aliases: []string{"no-account"},
 				Usage:       "unlink from single sign-on, which then neither refreshes nor ends their access",
 				Destination: &o.patch.NoAccount,
@@ -508,8 +533,11 @@ func userSetCommand(a *app) *cli.Command {
 			if c.IsSet("quota") {
 				p.Budget = &budget
 			}
-			if p.Handle == nil && p.Role == nil && !p.Expires && p.Budget == nil && !p.NoAccount {
-				return term.Usagef("nothing to change: --handle, --role, --expires or --quota, or --no-sso")
+			if c.IsSet("machine") {
+				p.Machine = &isMachine
+			}
+			if p.Handle == nil && p.Role == nil && !p.Expires && p.Budget == nil && p.Machine == nil && !p.NoAccount {
+				return term.Usagef("nothing to change: --handle, --role, --expires or --quota, or --machine or --no-sso")
 			}
 			return runUserSet(c.Context, a, o)
 		},
@@ -565,6 +593,9 @@ func describePatch(u bus.UserInfo, p bus.UserPatch) []string {
 	}
 	if p.Budget != nil {
 		differ("budget", fmt.Sprint(max(u.Budget, 1)), fmt.Sprint(*p.Budget))
+	}
+	if p.Machine != nil {
+		differ("machine", fmt.Sprint(u.Machine), fmt.Sprint(*p.Machine))
 	}
 	if p.NoAccount && u.Account != nil {
 		differ("account", u.Account.Subject, "none")

@@ -59,12 +59,16 @@ func showRoom(a *app, r bus.RoomDetail) error {
 	if r.RestrictQueues {
 		f.add("Queue groups", "readers may join only their own")
 	}
-	f.add("Members", joinEach(r.Members, func(m bus.MemberInfo) string {
+	listed, folded := foldMachines(r.Members, isMachineMember)
+	f.add("Members", joinEach(listed, func(m bus.MemberInfo) string {
 		if m.Hook != "" {
 			return m.DisplayName()
 		}
 		return fmt.Sprintf("%s (%s)", m.Handle, m.Role)
 	}))
+	if len(folded) > 0 {
+		f.add("Machines", len(folded))
+	}
 	return a.PrintFields(f)
 }
 
@@ -88,8 +92,10 @@ func describeRetention(r bus.RoomInfo) string {
 	return "at most " + strings.Join(limits, ", ")
 }
 
-func showMembers(a *app, members []bus.MemberInfo) error {
-	return showList(a, members, table.Row{"handle", "role", "status", "age", "expires", "key"}, func(m bus.MemberInfo) table.Row {
+func showMembers(a *app, id bus.RoomID, members []bus.MemberInfo, p memberPresence) error {
+	listed, folded := foldMachines(members, isMachineMember)
+	defer p.explain(a, listed)
+	err := showList(a, listed, table.Row{"handle", "role", "status", "presence", "age", "expires", "key"}, func(m bus.MemberInfo) table.Row {
 		expires, key := expiresIn(a, m.ExpiresAt), ""
 		if m.Afterwards != "" {
 			expires += ", then " + string(m.Afterwards)
@@ -98,8 +104,14 @@ func showMembers(a *app, members []bus.MemberInfo) error {
 			key = "replaced by " + m.KeyGiven.RotatedByName()
 		}
 		status := cmp.Or(statusUnlessDefault(m.Status, bus.Present), memberStatus(m))
-		return table.Row{m.DisplayName(), m.Role, status, ageOf(a, m.AddedAt), expires, key}
+		return table.Row{markMachine(m.DisplayName(), m.Machine), m.Role, status, p.describe(a, m), ageOf(a, m.AddedAt), expires, key}
 	})
+	if err != nil {
+		return err
+	}
+	return showFolded(a, folded, func(m bus.MemberInfo) string {
+		return cmp.Or(string(p.byNKey[m.NKey].State), statusUnlessDefault(m.Status, bus.Present), memberStatus(m))
+	}, bus.Command("unibusctl room members %s --machines", id))
 }
 
 func showFiles(a *app, files []bus.BlobInfo, members []bus.MemberInfo) error {

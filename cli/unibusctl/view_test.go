@@ -178,7 +178,15 @@ func terminalScreens() map[string]func(a *app) error {
 			})
 		},
 		"room show":    func(a *app) error { return showRoom(a, bus.RoomDetail{RoomInfo: alerts, Members: members[:2]}) },
-		"room members": func(a *app) error { return showMembers(a, members) },
+		"room members": func(a *app) error { return showMembers(a, "alerts", members, memberPresence{}) },
+		"room members with presence": func(a *app) error {
+			all, p := fixtureFleet()
+			return showMembers(a, "fleet", all, p)
+		},
+		"room members --machines": func(a *app) error {
+			all, p := fixtureFleet()
+			return showMembers(a, "fleet", all[:4], p)
+		},
 		"room files": func(a *app) error {
 			return showFiles(a, []bus.BlobInfo{{
 				Name: "runbook.pdf", Size: 3 << 19,

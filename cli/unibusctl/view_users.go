@@ -73,17 +73,22 @@ func shortKey(s string) string {
 
 func showUsers(a *app, users []bus.UserInfo) error {
 	header := table.Row{"handle", "role", "status", "key", "age", "expires", "sso groups"}
-	return showList(a, users, header, func(u bus.UserInfo) table.Row {
+	listed, folded := foldMachines(users, isMachineUser)
+	err := showList(a, listed, header, func(u bus.UserInfo) table.Row {
 		return table.Row{
-			u.Handle, formatRole(u), effectiveStatus(a, u), shortKey(u.NKey), ageOf(a, u.CreatedAt),
+			markMachine(u.Handle, u.Machine), formatRole(u), effectiveStatus(a, u), shortKey(u.NKey), ageOf(a, u.CreatedAt),
 			expiresIn(a, u.ExpiresAt), formatSSOGroups(u.Account),
 		}
 	})
+	if err != nil {
+		return err
+	}
+	return showFolded(a, folded, func(u bus.UserInfo) string { return effectiveStatus(a, u) }, "unibusctl user list --machines")
 }
 
 func showUser(a *app, u bus.UserDetail, quota *bus.Quota) error {
 	var f fieldList
-	f.add("Handle", u.Handle)
+	f.add("Handle", markMachine(u.Handle, u.Machine))
 	f.add("Role", formatRole(u.UserInfo))
 	f.add("Status", effectiveStatus(a, u.UserInfo))
 	f.add("Key", u.NKey)

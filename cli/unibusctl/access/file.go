@@ -51,6 +51,7 @@ type User struct {
 	Status  bus.Status `yaml:"status,omitempty" json:"status,omitempty"`   // empty: unchanged
 	Expires string     `yaml:"expires,omitempty" json:"expires,omitempty"` // a time, or never; empty: unchanged
 	Budget  *int       `yaml:"budget,omitempty" json:"budget,omitempty"`   // quota multiplier; if nil, see settingOrDefault
+	Machine *bool      `yaml:"machine,omitempty" json:"machine,omitempty"` // a host or program; if nil, see settingOrDefault
 
 	// ExpiresAfter is how long an invited user's access lasts after the user has joined.
 	ExpiresAfter string `yaml:"expires_after,omitempty" json:"expires_after,omitempty"`
@@ -360,6 +361,9 @@ func Export(s State) File {
 		}
 		if u.Budget > 1 {
 			entry.Budget = &u.Budget
+		}
+		if u.Machine {
+			entry.Machine = &u.Machine
 		}
 		f.Users[u.Handle] = entry
 	}

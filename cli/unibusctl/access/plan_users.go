@@ -111,6 +111,7 @@ func (p *planner) planUser(h bus.Handle, want User) {
 		})
 	}
 	p.planQuota(have, want)
+	p.planMachine(have, want)
 	if want.Expires != "" && !p.planExpiry(h, have, want, end) {
 		return
 	}
@@ -150,6 +151,21 @@ func (p *planner) planQuota(have bus.UserInfo, want User) {
 		func(ctx context.Context, a admin.Admin) (bus.Change, error) {
 			return a.PatchUser(ctx, have.SignPub.NKey(), bus.UserPatch{Budget: &budget})
 		})
+}
+
+// planMachine plans whether a user is marked as a machine.
+func (p *planner) planMachine(have bus.UserInfo, want User) {
+	isMachine, stated := settingOrDefault(p.file, want.Machine, false)
+	if !stated || isMachine == have.Machine {
+		return
+	}
+	what := fmt.Sprintf("mark %s as a person", have.Handle)
+	if isMachine {
+		what = fmt.Sprintf("mark %s as a machine", have.Handle)
+	}
+	p.addStep(phaseUsers, have.Handle, what, "", func(ctx context.Context, a admin.Admin) (bus.Change, error) {
+		return a.PatchUser(ctx, have.SignPub.NKey(), bus.UserPatch{Machine: &isMachine})
+	})
 }
 
 // planNewUser adds the step that creates a user. It returns false if the user cannot be added, or will be added by an invite

@@ -78,9 +78,13 @@ func (r roster) member(k bus.UserKey) (m bus.MemberInfo, ok bool) {
 	return m, false
 }
 
-// people returns the members that are present at the given time, excluding revoked users, webhooks and the pager itself.
+// people returns the members that are present at the given time, excluding revoked users, webhooks, machines and the pager
+// itself.
 func (r roster) people(members []bus.MemberInfo, now time.Time) (out []bus.MemberInfo) {
 	for _, m := range members {
+		if m.Machine {
+			continue
+		}
 		if m = memberAt(m, now); m.Status == bus.Present && m.UserStatus != bus.Revoked && m.Hook == "" && m.SignPub != r.Pager {
 			out = append(out, m)
 		}

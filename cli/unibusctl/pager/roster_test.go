@@ -15,6 +15,7 @@ func TestSchedule(t *testing.T) {
 	granted := func(m *bus.MemberInfo) { m.Through = "dev" }
 	lapses := func(m *bus.MemberInfo) { m.UserExpiresAt = new(testStart.Add(time.Minute)) }
 	isSuspended := func(m *bus.MemberInfo) { m.UserStatus = bus.Suspended }
+	isMachine := func(m *bus.MemberInfo) { m.Machine = true }
 	ann, bob := writer("ann"), writer("bob")
 	room := func(members ...bus.MemberInfo) []stepRoom { return []stepRoom{{Room: "oncall", Members: members}} }
 	type members = []bus.MemberInfo
@@ -33,6 +34,7 @@ func TestSchedule(t *testing.T) {
 		"a writer requests more": {
 			members: members{ann, writer("bob", onShift, requested, func(m *bus.MemberInfo) { m.Afterwards = bus.Writer })}, steps: "ann,bob",
 		},
+		"a machine":            {members: members{ann, writer("web-1", onShift, isMachine)}, first: room(writer("web-2", isMachine)), steps: "ann"},
 		"a reader":             {members: members{ann, writer("bob", onShift, func(m *bus.MemberInfo) { m.Role = bus.Reader })}, steps: "ann"},
 		"a revoked key":        {members: members{ann, writer("bob", func(m *bus.MemberInfo) { m.UserStatus = bus.Revoked })}, steps: "ann"},
 		"a shift in a room":    {members: members{ann, bob}, first: room(writer("ann", onShift), bob), steps: "ann ann,bob"},

@@ -106,6 +106,8 @@ func (st *eventStream) startView(at string) {
 			st.workers.Go(func() { st.streamMessages(id, position) })
 			st.poll("room", st.accessChanged, 10*time.Second,
 				func(ctx context.Context) (any, error) { return st.loadRoomPage(ctx, id) })
+			st.poll("presence", st.accessChanged, 10*time.Second,
+				func(ctx context.Context) (any, error) { return st.loadPresence(ctx, id) })
 		}
 	case "cluster":
 		st.poll("cluster", st.dataChanged, heartbeatInterval,

@@ -181,8 +181,9 @@ func (w *clusterMonitor) currentView() clusterView {
 
 // connectedUser is a user who is connected to a node.
 type connectedUser struct {
-	Name  string `json:"name"`
-	Moved bool   `json:"moved,omitempty"` // they were connected to a node that is down now
+	isMachine bool
+	Name      string `json:"name"`
+	Moved     bool   `json:"moved,omitempty"` // they were connected to a node that is down now
 }
 
 // usersByNode returns who is connected to each node, each user once per node.
@@ -195,7 +196,7 @@ func (w *clusterMonitor) usersByNode(all []bus.ConnectionInfo) map[string][]conn
 	}
 	out := map[string][]connectedUser{}
 	for _, c := range all {
-		g := connectedUser{Name: cmp.Or(string(c.Handle), c.NKey[:8]), Moved: gone[w.lastNodeByUser[c.SignPub]]}
+		g := connectedUser{Name: cmp.Or(string(c.Handle), c.NKey[:8]), Moved: gone[w.lastNodeByUser[c.SignPub]], isMachine: c.Machine}
 		if !g.Moved {
 			w.lastNodeByUser[c.SignPub] = c.Server
 		}
@@ -204,7 +205,9 @@ func (w *clusterMonitor) usersByNode(all []bus.ConnectionInfo) map[string][]conn
 		}
 	}
 	for _, here := range out {
-		slices.SortFunc(here, func(a, b connectedUser) int { return cmp.Compare(a.Name, b.Name) })
+		slices.SortFunc(here, func(a, b connectedUser) int {
+			return cmp.Or(compareMachines(a.isMachine, b.isMachine), cmp.Compare(a.Name, b.Name))
+		})
 	}
 	return out
 }

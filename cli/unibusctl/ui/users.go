@@ -56,7 +56,7 @@ func (s *server) loadUsersPage(ctx context.Context) (any, error) {
 		})
 	}
 	out := usersPage{Users: []userRow{}, Missing: append([]string{}, list.Missing...), Invites: []bus.InviteInfo{}}
-	active, connected := 0, 0
+	active, connected := map[bool]int{}, map[bool]int{} // by whether they are machines
 	for _, u := range users {
 		if u.Status == bus.Revoked {
 			continue
@@ -64,13 +64,13 @@ func (s *server) loadUsersPage(ctx context.Context) (any, error) {
 		p := userRow{UserInfo: u, Connections: on[u.SignPub]}
 		out.Users = append(out.Users, p)
 		if u.Hook == "" && u.Status == bus.Active && (u.ExpiresAt == nil || s.now().Before(*u.ExpiresAt)) {
-			if active++; len(p.Connections) > 0 {
-				connected++
+			if active[u.Machine]++; len(p.Connections) > 0 {
+				connected[u.Machine]++
 			}
 		}
 	}
 	slices.SortFunc(out.Users, func(a, b userRow) int {
-		return cmp.Or(cmp.Compare(a.Hook, b.Hook),
+		return cmp.Or(compareMachines(a.Machine, b.Machine), cmp.Compare(a.Hook, b.Hook),
 			cmp.Compare(a.Handle, b.Handle))
 	})
 	for _, i := range invites {
@@ -78,19 +78,22 @@ func (s *server) loadUsersPage(ctx context.Context) (any, error) {
 			out.Invites = append(out.Invites, i)
 		}
 	}
-	out.Headline = fmt.Sprintf("%s, %d connected", plural(active, "active user"), connected)
+	out.Headline = fmt.Sprintf("%s, %d connected", plural(active[false], "active user"), connected[false])
+	if active[true] > 0 {
+		out.Headline += fmt.Sprintf("; %s, %d connected", plural(active[true], "machine"), connected[true])
+	}
 	return out, nil
 }
 
 // knownHandles returns the handles for autocompletion: all users for an admin, and otherwise those who share a
-// room with the user.
+// room with the user. People come first.
 func (s *server) knownHandles(ctx context.Context) []string {
-	known := map[string]bool{}
+	isMachine := map[string]bool{}
 	if s.manager.isAdmin() {
 		all, _ := s.API.AllUsers(ctx, bus.UserQuery{}) // on error there are just fewer suggestions
 		for _, u := range all {
 			if u.Hook == "" && u.Status == bus.Active && !u.Expired {
-				known[string(u.Handle)] = true
+				isMachine[string(u.Handle)] = u.Machine
 			}
 		}
 	}
@@ -99,11 +102,13 @@ func (s *server) knownHandles(ctx context.Context) []string {
 	for _, r := range s.manager.rooms {
 		for _, m := range r.members {
 			if m.Hook == "" && m.UserStatus == bus.Active && !m.Expired {
-				known[string(m.Handle)] = true
+				isMachine[string(m.Handle)] = m.Machine
 			}
 		}
 	}
-	return slices.Sorted(maps.Keys(known))
+	return slices.SortedFunc(maps.Keys(isMachine), func(a, b string) int {
+		return cmp.Or(compareMachines(isMachine[a], isMachine[b]), cmp.Compare(a, b))
+	})
 }
 
 // loadConnectedUsers returns who is connected to each node, each user once.
@@ -146,6 +151,9 @@ func (s *server) loadOwnAccess(ctx context.Context) (any, error) {
 			return nil, err
 		}
 		out.OtherMembers[g.Room] = []string{}
+		slices.SortFunc(members, func(a, b bus.MemberInfo) int {
+			return cmp.Or(compareMachines(a.Machine, b.Machine), cmp.Compare(a.DisplayName(), b.DisplayName()))
+		})
 		for _, m := range members {
 			switch {
 			case m.Status != bus.Present || m.UserStatus == bus.Revoked:
@@ -155,7 +163,6 @@ func (s *server) loadOwnAccess(ctx context.Context) (any, error) {
 				out.Until[g.Room] = *m.ExpiresAt
 			}
 		}
-		slices.Sort(out.OtherMembers[g.Room])
 	}
 	out.Headline = "You are in " + plural(len(me.Rooms), "room") + "."
 	return out, nil

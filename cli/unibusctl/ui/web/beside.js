@@ -2,6 +2,7 @@
 import { el, put, cmd, ask, field, choice, hooks, doubt, suggest, sentence, when, size } from "./dom.js";
 import { act } from "./call.js";
 import { here } from "./here.js";
+import { memberLists } from "./members.js";
 import { get } from "./write.js";
 
 const does = { reader: "reader", writer: "writer", owner: "owner" };
@@ -16,10 +17,11 @@ export const silent = hooks => hooks.filter(expired).map(h => el("div", { class:
 export function beside() {
   const { about, room, top } = here;
   const owns = about.members.some(m => m.nkey === top.nkey && m.role === "owner"), may = owns || top.admin;
+  const lists = memberLists({ room, members: about.members, presence: here.presence }, (m, presence) => (may || m.nkey === top.nkey) ?
+    el("button", { id: "in-" + m.nkey, class: "btn add member", onclick: () => member(m, may) }, el("bdi", {}, m.handle), right(m), presence) : el("span", {}, el("bdi", {}, m.handle), right(m)), beside);
   put(el("aside", { id: "about", class: "side", "aria-label": "About " + room },
     el("h2", {}, "Members"),
-    el("ul", {}, about.members.map(m => el("li", {}, (may || m.nkey === top.nkey) ?
-      el("button", { id: "in-" + m.nkey, class: "btn add", onclick: () => member(m, may) }, el("bdi", {}, m.handle), right(m)) : el("span", {}, el("bdi", {}, m.handle), right(m))))),
+    lists.people,
     may && el("button", { id: "add", class: "btn add", onclick: add }, "Add a member"),
     about.encrypted && [el("h2", {}, "Room fingerprint"), about.say ? el("p", {}, sentence(about.say)) : about.keyed ?
       el("p", {}, "Compare it with other members by voice: ", el("b", { class: "num" }, about.number)) : el("p", {}, "You wait for its key. The first owner who is online makes it."),
@@ -29,7 +31,8 @@ export function beside() {
       el("ul", {}, about.hooks.map(h => el("li", {}, may ? el("button", { id: "hook-" + h.name, class: "btn add", onclick: () => hook(h) }, h.name, reads(h), expired(h) && el("small", {}, el("b", {}, "expired"))) : el("span", {}, h.name, reads(h), expired(h) && el("small", {}, el("b", {}, "expired")))))),
       may && el("button", { id: "new-hook", class: "btn add", onclick: () => hook() }, "Add a webhook")],
     el("h2", {}, "Files"),
-    about.files.length ? el("ul", {}, about.files.map(f => el("li", {}, el("button", { id: "file-" + f.name, class: "btn add", onclick: e => get(e.currentTarget, f.name) }, el("bdi", {}, f.name), el("small", {}, size(f.size)))))) : el("p", { class: "soft" }, "None yet")));
+    about.files.length ? el("ul", {}, about.files.map(f => el("li", {}, el("button", { id: "file-" + f.name, class: "btn add", onclick: e => get(e.currentTarget, f.name) }, el("bdi", {}, f.name), el("small", {}, size(f.size)))))) : el("p", { class: "soft" }, "None yet"),
+    lists.machines));
 }
 
 const reads = h => h.reads && el("small", {}, h.stopped ? " read token, stopped: a user who knew its secret has left" : " read token");

@@ -38,7 +38,7 @@ function unknown(fault) {
 // -- For admins --
 
 // called shows a person's handle, or the name and room of a hook.
-const called = u => { const [room, hook] = u.hook?.split("/") ?? []; return hook ? [el("bdi", {}, hook), el("small", {}, " hook of " + room)] : el("bdi", {}, u.handle); };
+const called = u => { const [room, hook] = u.hook?.split("/") ?? []; return hook ? [el("bdi", {}, hook), el("small", {}, " hook of " + room)] : [el("bdi", {}, u.handle), u.machine && el("small", {}, " machine")]; };
 const first = (a, b) => new Date(a.since) - new Date(b.since);
 const where = on => [...new Set(on.map(c => c.server))].join(" and ") + ", since " + when([...on].sort(first)[0].since);
 const over = u => u.expires_at && new Date(u.expires_at) < Date.now();
@@ -48,16 +48,18 @@ const ends = u => u.status !== "active" ? el("span", { class: "plate" }, u.statu
 const vouched = a => (a.groups.join(", ") || "no group that opens rooms") + (a.lacks_at && a.groups.length ? "; no longer reported by the provider" : "");
 
 let sought = ""; // a part of the names that are listed
-const manyUsers = 12;
+const manyUsers = 12, maxMachines = 10;
 
 function users() {
-  const listed = all.users.filter(u => (u.handle + " " + (u.hook ?? "")).toLowerCase().includes(sought.trim().toLowerCase()));
+  const found = all.users.filter(u => (u.handle + " " + (u.hook ?? "")).toLowerCase().includes(sought.trim().toLowerCase()));
+  const machines = found.filter(u => u.machine), listed = [...found.filter(u => !u.machine), ...machines.slice(0, maxMachines)];
   put(el("header", { id: "verdict", class: "verdict" }, el("h1", {}, all.say), el("button", { id: "invite", class: "btn main", onclick: invite }, "Invite a user")));
   put(el("section", { id: "users", class: "part" },
-    all.users.length > manyUsers && el("input", { id: "seek", type: "search", placeholder: "Find a user", "aria-label": "Find a user", autocomplete: "off", value: sought, oninput: e => { sought = e.target.value; users(); } }),
+    (all.users.length > manyUsers || sought || machines.length > maxMachines) && el("input", { id: "seek", type: "search", placeholder: "Find a user", "aria-label": "Find a user", autocomplete: "off", value: sought, oninput: e => { sought = e.target.value; users(); } }),
     el("table", {}, el("thead", {}, el("tr", {}, el("th", {}, "Name"), el("th", { class: "wide" }, "Role"), el("th", {}, "Connected"), el("th", {}, "Expires"))),
       el("tbody", {}, listed.map(u => el("tr", {}, el("td", {}, el("a", { href: "#/people/" + u.handle, "aria-current": u.handle === one && "true", data: { row: "" } }, called(u))),
         el("td", { class: "wide" }, u.role), el("td", {}, u.on?.length ? where(u.on) : el("span", { class: "soft" }, u.hook ? "by HTTP" : "no")), el("td", {}, ends(u), u.account && el("small", {}, " SSO groups: ", el("bdi", {}, vouched(u.account)))))))),
+    machines.length > maxMachines && el("p", { class: "soft" }, `${machines.length - maxMachines} more machines are not listed. Search for a name to find them.`),
     all.missing.length > 0 && el("p", { class: "soft" }, `${all.missing.join(" and ")} did not answer: who is connected there is not known.`),
     el("h2", {}, "Invites"),
     all.invites.length ? el("table", {}, el("tbody", {}, all.invites.map(i => el("tr", {}, el("td", {}, el("bdi", {}, i.handle || "any name"), el("small", {}, i.rooms.length ? " into " + i.rooms.map(r => r.room).join(", ") : "")),

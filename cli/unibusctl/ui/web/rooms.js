@@ -16,7 +16,7 @@ export function show(main, at, head) {
   }
   delete main.dataset.about;
   if (id !== here.room || !$("#said") && id) {
-    here.room = id; here.about = here.grant = undefined;
+    here.room = id; here.about = here.presence = here.grant = undefined;
     talk();
     put(el("aside", { id: "about", class: "side" }));
   }
@@ -27,6 +27,7 @@ export function heard(e, head) {
   if (e.is === "top") { here.top = head; return list(); }
   if (!here.room) return;
   if (e.is === "room" && e.data) { here.about = e.data; beside(); title(); said.filesChanged(); put(el("div", { id: "silent" }, silent(e.data.hooks))); }
+  if (e.is === "presence") { here.presence = e.data ?? { members: {}, silent: [], failed: true }; if (here.about) beside(); }
   if (e.is === "said") e.data ? (said.heard(e.data), begun(e.data.draft)) : said.note(trouble(e.fault));
 }
 
@@ -114,7 +115,7 @@ function talk() {
 function title() {
   const { room, about } = here;
   if (!room) return;
-  const shifts = about?.members.filter(m => m.expires_at).map(m => `${m.handle} is a member until ${when(m.expires_at)}`) ?? [];
+  const shifts = about?.members.filter(m => m.expires_at && !m.machine).map(m => `${m.handle} is a member until ${when(m.expires_at)}`) ?? [];
   put(el("header", { id: "title" }, el("a", { class: "back", href: "#/rooms", "aria-label": "All rooms", onclick: back }, "‹ Rooms"),
     el("h1", {}, room, about?.encrypted && [" ", lock()]), el("span", { class: "soft about" }, el("bdi", {}, about?.description || (about?.encrypted ? "Only its members can read this. The servers cannot." : about && !about.durable ? "Stores nothing: you get the messages that are sent while you are here." : shifts.join(", ")))),
     here.grant && bell(here.grant), el("button", { id: "who", class: "btn add more", onclick: () => $("#main").toggleAttribute("data-about") }, about ? about.members.length + (about.members.length === 1 ? " member" : " members") : "")));
