@@ -30,6 +30,12 @@ type InviteInfo struct {
 	UsedBy    *UserKey   `json:"used_by"`
 	Dead      string     `json:"dead,omitempty"` // why an open invite is no longer valid, such as "ann, who made it, is revoked"
 	Revision  uint64     `json:"revision"`
+
+	// Reusable is absent for an invite that works once. A reusable invite stays open when Uses has reached its limit. If it
+	// was taken over, CreatedBy is the admin who did that, and TakenOverFrom the one before.
+	Reusable      *InviteReuse `json:"reusable,omitempty"`
+	Uses          int          `json:"uses,omitempty"`
+	TakenOverFrom string       `json:"taken_over_from,omitempty"`
 }
 
 // InvitedRoom names a room that a new user joins by redeeming an invite, and the user's role in that room.

@@ -20,6 +20,7 @@ type UserInfo struct {
 	Expired   bool       `json:"expired,omitempty"` // ExpiresAt has passed; Status may still be active
 	Account   *Account   `json:"account,omitempty"` // single sign-on account; visible only to admins and the user
 	Machine   bool       `json:"machine,omitempty"` // the user is a host or program
+	Invite    string     `json:"invite,omitempty"`  // ID of the reusable invite that enrolled the user
 	Revision  uint64     `json:"revision"`
 }
 

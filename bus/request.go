@@ -182,6 +182,8 @@ type NewInvite struct {
 	TTL    time.Duration // lifetime of the invite in whole seconds; 0 means DefaultInviteTTL
 	Access time.Duration // duration of the new user's access after registration, in whole seconds; 0: no expiry
 	Until  *time.Time    // alternative to Access: the end of that access; the invite expires then, if not earlier
+
+	Reusable *InviteReuse // nil for an invite that works once
 }
 
 // The limits of invites. DefaultInviteTTL, MinInviteTTL and MaxInviteTTL are times after which
@@ -196,9 +198,14 @@ const (
 	maxInviteAccess = 36500 * 24 * time.Hour
 )
 
-// Validate rejects durations that are out of bounds, both Access and Until being set, and too many rooms.
+// Validate rejects durations that are out of bounds, both Access and Until being set, too many rooms, invalid topic
+// permissions, and what a reusable invite must not grant.
 func (i NewInvite) Validate() error {
-	if i.TTL != 0 && (i.TTL < MinInviteTTL || i.TTL > MaxInviteTTL) {
+	if i.Reusable != nil {
+		if err := i.validateReusable(); err != nil {
+			return err
+		}
+	} else if i.TTL != 0 && (i.TTL < MinInviteTTL || i.TTL > MaxInviteTTL) {
 		return E(Invalid, "an invite is good for 1m to 720h, not %s", i.TTL)
 	}
 	if i.Access < 0 || i.Access > maxInviteAccess || i.Access != 0 && i.Access < MinInviteTTL {
@@ -209,6 +216,18 @@ func (i NewInvite) Validate() error {
 	}
 	if len(i.Rooms) > MaxInvitedRooms {
 		return E(Invalid, "an invite leads into at most %d rooms", MaxInvitedRooms)
+	}
+	patterns := 0
+	for _, r := range i.Rooms {
+		if err := r.Topics.Validate(r.Role); err != nil {
+			return err
+		}
+		if r.Topics != nil {
+			patterns += len(r.Topics.Subscribe) + len(r.Topics.Publish)
+		}
+	}
+	if patterns > MaxTopicPatternsPerUser {
+		return E(Invalid, "an invite has at most %d topic patterns in all its rooms", MaxTopicPatternsPerUser)
 	}
 	return nil
 }

@@ -128,6 +128,8 @@ type User struct {
 	// paged. It requires storage level 8.
 	Machine bool `json:"machine,omitempty"`
 
+	Enrollment *Enrollment `json:"enrollment,omitempty"` // nil unless a reusable invite enrolled the user; from level 8 on
+
 	Hook *Hook `json:"hook,omitempty"` // nil if the user is not a hook
 
 	Account *Account `json:"account,omitempty"` // single sign-on account; from level 7 on

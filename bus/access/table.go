@@ -30,6 +30,8 @@ type Table struct {
 	permanentCount index[int]         // the number of present members without an expiry, by room
 	accounts       index[*entry]      // users with an SSO account by subject, handle and key
 	rotations      index[*entry]      // users who replace a key by that key, handle and own key
+	enrolled       index[*entry]      // users of reusable invites by invite and key
+	inviteUses     index[int]         // the number of handles that each reusable invite has created
 	terms          termsCache
 	newestUserSeq  uint64 // sequence of the newest record of a user
 	last           *entry // the most recently written record
@@ -51,8 +53,8 @@ type index[V any] = *btree.Map[string, V]
 // newIndex returns an index with small B-tree nodes, because each change copies the nodes on its path.
 func newIndex[V any]() index[V] { return btree.NewMap[string, V](8) }
 
-// entry is the newest record of a key, in decoded form. At most one of user, room, member and sso is set. None is set if the
-// record was deleted or is unreadable.
+// entry is the newest record of a key, in decoded form. At most one of user, room, member, sso and invite is set. None is set
+// if the record was deleted or is unreadable.
 type entry struct {
 	key      string
 	revision uint64
@@ -62,6 +64,7 @@ type entry struct {
 	member   *memberTerms // see membership
 	addedAt  int64        // of a membership: see termsCache.pack
 	sso      *bus.SSO
+	invite   *ReusableInvite
 	err      error          // why the record is unreadable
 	raw      *stream.Record // only with Keep.Raw
 }
@@ -85,7 +88,7 @@ func NewTable(keep Keep) *Table {
 		retain: keep, last: &entry{}, records: newIndex[*entry](), memberships: newIndex[*entry](), usersByHandle: newIndex[*entry](),
 		hooks: newIndex[*entry](), secrets: newIndex[bus.UserKey](), expiring: newIndex[*entry](), broken: newIndex[*entry](),
 		temporary: newIndex[*entry](), owners: newIndex[*entry](), permanentCount: newIndex[int](), accounts: newIndex[*entry](),
-		rotations: newIndex[*entry](), terms: termsCache{},
+		rotations: newIndex[*entry](), terms: termsCache{}, enrolled: newIndex[*entry](), inviteUses: newIndex[int](),
 	}
 }
 
@@ -97,6 +100,7 @@ func (t *Table) Clone() *Table {
 	c.secrets, c.expiring, c.broken = t.secrets.Copy(), t.expiring.Copy(), t.broken.Copy()
 	c.temporary, c.owners, c.permanentCount = t.temporary.Copy(), t.owners.Copy(), t.permanentCount.Copy()
 	c.accounts, c.rotations = t.accounts.Copy(), t.rotations.Copy()
+	c.enrolled, c.inviteUses = t.enrolled.Copy(), t.inviteUses.Copy()
 	return &c
 }
 
@@ -139,6 +143,10 @@ func (t *Table) Put(r stream.Record) {
 	default:
 		if key == SSOKey {
 			e.sso, e.err = DecodeSSO(inBucket)
+			break
+		}
+		if IsInviteKey(key) {
+			e.invite, e.err = DecodeInvite(inBucket)
 			break
 		}
 		if e.user, e.err = DecodeUser(inBucket); e.user != nil && !t.retain.EncryptionKeys {
@@ -188,6 +196,7 @@ func (t *Table) put(e *entry) {
 	case e.user != nil:
 		t.usersByHandle.Set(secondKey, e)
 		t.indexUser(e, true)
+		t.indexEnrollment(e)
 		if h := e.user.Hook; h != nil {
 			t.hooks.Set(string(h.Room)+" "+e.key, e)
 			for _, s := range h.Secrets {
@@ -205,6 +214,7 @@ func (t *Table) removeFromIndexes(old *entry) {
 		t.indexMember(old, false)
 	case old.user != nil:
 		t.indexUser(old, false)
+		t.unindexEnrollment(old)
 		t.usersByHandle.Delete(string(old.user.Handle) + " " + old.key)
 		if h := old.user.Hook; h != nil {
 			t.hooks.Delete(string(h.Room) + " " + old.key)

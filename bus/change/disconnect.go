@@ -2,7 +2,6 @@ package change
 
 import (
 	"context"
-	"slices"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
@@ -43,10 +42,13 @@ func (a *Attempt) closeStaleConnections(ctx context.Context, res Result, err err
 		res.Swept = &DisconnectResult{Missing: []string{bus.UnknownNodes}}
 	} else {
 		res.Swept = &DisconnectResult{}
-		state := a.State()
+		state, affected := a.State(), make(map[bus.UserKey]bool, len(users))
+		for _, k := range users {
+			affected[k] = true
+		}
 		a.servers.closeConnections(ctx, &res, lists, func(c sys.Connection) bool {
 			k, err := bus.ParseUserKey(string(c.User))
-			if err != nil || !slices.Contains(users, k) {
+			if err != nil || !affected[k] {
 				return false
 			}
 			is, _ := a.view.Access(k) // nil if the record cannot be read

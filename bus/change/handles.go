@@ -24,6 +24,9 @@ type Reservation struct {
 	V      int        `json:"v"`
 	User   string     `json:"user"`
 	Handle bus.Handle `json:"handle"`
+
+	// Invites lists the IDs of the invites that name the handle, separated by spaces. It is written from level 8 on.
+	Invites string `json:"invites,omitempty"`
 }
 
 // DecodeReservation decodes a record of the handles bucket.
@@ -39,6 +42,7 @@ type handleClaim struct {
 	handle  bus.Handle
 	key     bus.UserKey      // the key that wants the handle; zero for a new user whose key is not known yet
 	invited bool             // an admin chose the handle for this user in an invite
+	invite  string           // ID of the new invite for which the handle is being reserved
 	owners  []access.Person  // current and former owners of the handle
 	invites []bus.InviteInfo // open invites that name the handle, and used ones whose user is not registered yet
 }
@@ -79,11 +83,11 @@ func (a *Attempt) reserveHandle(ctx context.Context, h bus.Handle, key bus.UserK
 	return a.writeReservation(ctx, handleClaim{handle: h, key: key, invited: invited}, key.Hex())
 }
 
-// reserveForInvites writes an ownerless reservation for h, which makes every later attempt to take h check the open invites.
+// reserveForInvite writes an ownerless reservation for h, which makes every later attempt to take h check the open invites.
 // Call it after the invite is stored. The write changes the reservation's revision, so a concurrent attempt that checked
 // earlier fails.
-func (a *Attempt) reserveForInvites(ctx context.Context, h bus.Handle) error {
-	_, err := a.writeReservation(ctx, handleClaim{handle: h, invited: true}, "")
+func (a *Attempt) reserveForInvite(ctx context.Context, h bus.Handle, id string) error {
+	_, err := a.writeReservation(ctx, handleClaim{handle: h, invited: true, invite: id}, "")
 	return err
 }
 
@@ -94,6 +98,7 @@ func (a *Attempt) writeReservation(ctx context.Context, n handleClaim, user stri
 		return reservedHandle{}, err
 	}
 	is, was := Reservation{V: 1, User: user, Handle: n.handle}, Reservation{V: 1, Handle: n.handle}
+	is.Invites, _ = a.listedInvites(ctx, was, n.invite)                              // an empty list needs no read
 	rev, err := a.write(ctx, stream.Handles, string(n.handle), is, writeCondition{}) // most handles are new
 	for try := 0; bus.CodeOf(err) == bus.Conflict && try < 2; try++ {
 		var old uint64
@@ -110,6 +115,9 @@ func (a *Attempt) writeReservation(ctx context.Context, n handleClaim, user stri
 		}
 		if k, err := bus.ParseUserKey(was.User); err == nil && a.State().Person(k).HasKey(n.key) {
 			return reservedHandle{}, nil // the user owns it already, and keeps it if the change fails
+		}
+		if is.Invites, err = a.listedInvites(ctx, was, n.invite); err != nil {
+			return reservedHandle{}, err
 		}
 		rev, err = a.write(ctx, stream.Handles, string(n.handle), is, writeCondition{revision: old})
 	}
@@ -146,7 +154,7 @@ func (a *Attempt) checkReservation(ctx context.Context, n handleClaim, old Reser
 	if n.invited {
 		return n.check()
 	}
-	return a.checkOpenInvites(ctx, n)
+	return a.checkOpenInvites(ctx, n, old)
 }
 
 // checkChosenHandle checks a handle that a new user has chosen, before the invite is bound to their key. It always
@@ -165,8 +173,8 @@ func (a *Attempt) checkChosenHandle(ctx context.Context, h bus.Handle, k bus.Use
 }
 
 // checkOpenInvites returns an error if n.handle is unavailable to n.key, taking into account the invites that reserve it.
-func (a *Attempt) checkOpenInvites(ctx context.Context, n handleClaim) error {
-	all, err := a.invitesWithValidity(ctx)
+func (a *Attempt) checkOpenInvites(ctx context.Context, n handleClaim, old Reservation) error {
+	all, err := a.invitesNaming(ctx, n.handle, old)
 	if err != nil {
 		return err
 	}

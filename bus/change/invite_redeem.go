@@ -89,7 +89,7 @@ func (s *Store) RedeemInvite(ctx context.Context, token string, key bus.UserKey,
 		if _, _, ok := s.core.State().Membership(r.Room, key); ok {
 			continue
 		}
-		_, err := s.SetMember(ctx, r.Room, key, r.Role)
+		_, err := s.AdmitMember(ctx, r.Room, key, bus.MemberGrant{Role: r.Role, Topics: r.Topics})
 		if code := bus.CodeOf(err); code == bus.Conflict || code == bus.NotFound { // the room was archived meanwhile
 			s.core.log.Warn("an invite led into a room that is closed", "invite", i.ID, "room", r.Room, "err", err)
 			continue

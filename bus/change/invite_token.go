@@ -1,11 +1,15 @@
 package change
 
 import (
+	"crypto/rand"
 	"crypto/sha256"
 	"encoding/base32"
+	"encoding/hex"
 	"fmt"
 	"regexp"
 	"strings"
+
+	"unibus.internal/bus"
 )
 
 // inviteToken is the token of an invite: ubi_<id>_<secret>. The secret has 160 random
@@ -23,6 +27,14 @@ func parseInviteToken(s string) (inviteToken, error) {
 		return inviteToken{}, invalidInviteError("not a token")
 	}
 	return inviteToken{m[1], m[2]}, nil
+}
+
+func newInviteToken() (inviteToken, error) {
+	raw := make([]byte, 8+20)
+	if _, err := rand.Read(raw); err != nil {
+		return inviteToken{}, bus.E(bus.Internal, "randomness: %w", err)
+	}
+	return inviteToken{id: hex.EncodeToString(raw[:8]), secret: secretEncoding.EncodeToString(raw[8:])}, nil
 }
 
 func (t inviteToken) String() string { return "ubi_" + t.id + "_" + t.secret }

@@ -3,9 +3,7 @@ package change
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"crypto/subtle"
-	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -65,7 +63,8 @@ func (i invite) validate() error {
 	return nil
 }
 
-// CreateInvite creates an invite with which one new user can register. The token is not stored; it appears only in the result.
+// CreateInvite creates an invite with which one new user can register, or many if r.Reusable is set. The token is not stored;
+// it appears only in the result.
 func (s *Store) CreateInvite(ctx context.Context, r bus.NewInvite) (bus.InviteCreated, error) {
 	if err := r.Validate(); err != nil {
 		return bus.InviteCreated{}, err
@@ -73,27 +72,27 @@ func (s *Store) CreateInvite(ctx context.Context, r bus.NewInvite) (bus.InviteCr
 	if err := (bus.UserPatch{Expires: true, ExpiresAt: r.Until}).Validate(s.core.now()); err != nil {
 		return bus.InviteCreated{}, err
 	}
+	if r.Reusable != nil {
+		return s.createReusableInvite(ctx, r)
+	}
 	if err := s.core.ensureCurrent(ctx); err != nil {
 		return bus.InviteCreated{}, err
 	}
 	a := s.newAttempt()
 	defer a.End()
 	state := a.State()
-	for _, room := range r.Rooms {
-		if err := requireActiveRoom(state, room.Room); err != nil {
-			return bus.InviteCreated{}, err
-		}
+	if err := checkInvitedRooms(state, r.Rooms); err != nil {
+		return bus.InviteCreated{}, err
 	}
 	if r.Handle != "" {
 		if err := checkHandleAvailable(state, a.caller, &handleClaim{handle: r.Handle, invited: true}); err != nil {
 			return bus.InviteCreated{}, err
 		}
 	}
-	raw := make([]byte, 8+20)
-	if _, err := rand.Read(raw); err != nil {
-		return bus.InviteCreated{}, bus.E(bus.Internal, "randomness: %w", err)
+	token, err := newInviteToken()
+	if err != nil {
+		return bus.InviteCreated{}, err
 	}
-	token := inviteToken{id: hex.EncodeToString(raw[:8]), secret: secretEncoding.EncodeToString(raw[8:])}
 	i := invite{
 		V: 1, ID: token.id, Secret: token.hash(), Status: bus.InviteOpen, Role: r.Role, Handle: r.Handle, Rooms: r.Rooms,
 		ExpiresAt: a.timestamp().Add(cmp.Or(r.TTL,
@@ -123,22 +122,39 @@ func (s *Store) CreateInvite(ctx context.Context, r bus.NewInvite) (bus.InviteCr
 	}
 	rev, err := a.write(ctx, stream.Invites, i.ID, i, writeCondition{})
 	if err == nil && i.Handle != "" {
-		if err = a.reserveForInvites(ctx, i.Handle); err != nil { // somebody has just taken the handle
+		if err = a.reserveForInvite(ctx, i.Handle, i.ID); err != nil { // somebody has just taken the handle
 			_, _, _ = a.withdrawInvite(ctx, i.ID) // nobody has the token
 		}
 	}
 	return bus.InviteCreated{InviteInfo: i.info(rev), Token: token.String()}, err
 }
 
+// checkInvitedRooms returns an error if an invite cannot lead into one of rooms.
+func checkInvitedRooms(state access.State, rooms []bus.InvitedRoom) error {
+	for _, r := range rooms {
+		if err := cmp.Or(requireActiveRoom(state, r.Room), access.CheckTopics(state, r.Room, r.Role, r.Topics)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // Invites returns all invites whose records still exist, newest first. If an open invite is no longer valid, Dead has
 // the reason.
 func (s *Store) Invites(ctx context.Context) ([]bus.InviteInfo, error) {
-	return s.core.invitesWithValidity(ctx)
+	all, err := s.core.listInvites(ctx)
+	state := s.State()
+	all = append(withValidity(state, all), reusableInviteInfos(state)...)
+	slices.SortFunc(all, compareNewestFirst)
+	return all, err
 }
 
-func (h *storeCore) invitesWithValidity(ctx context.Context) ([]bus.InviteInfo, error) {
-	out, err := h.listInvites(ctx)
-	state := h.State()
+func compareNewestFirst(a, b bus.InviteInfo) int {
+	return cmp.Or(b.CreatedAt.Compare(a.CreatedAt), cmp.Compare(a.ID, b.ID))
+}
+
+// withValidity sets Dead in those invites of out that are open but no longer valid, and returns out.
+func withValidity(state access.State, out []bus.InviteInfo) []bus.InviteInfo {
 	for n, i := range out {
 		if i.Status != bus.InviteOpen {
 			continue
@@ -149,10 +165,10 @@ func (h *storeCore) invitesWithValidity(ctx context.Context) ([]bus.InviteInfo, 
 			}
 		}
 	}
-	return out, err
+	return out
 }
 
-// listInvites reads all invites.
+// listInvites reads all invites that work once.
 func (h *storeCore) listInvites(ctx context.Context) ([]bus.InviteInfo, error) {
 	out := []bus.InviteInfo{}
 	ctx, cancel := withWriteTimeout(ctx)
@@ -166,17 +182,21 @@ func (h *storeCore) listInvites(ctx context.Context) ([]bus.InviteInfo, error) {
 			out = append(out, i.info(m.Sequence))
 		}
 	}
-	slices.SortFunc(out, func(a, b bus.InviteInfo) int {
-		return cmp.Or(b.CreatedAt.Compare(a.CreatedAt), cmp.Compare(a.ID, b.ID))
-	})
+	slices.SortFunc(out, compareNewestFirst)
 	return out, nil
 }
 
 // WithdrawInvite invalidates an invite that is open, or whose user never finished joining. already reports that it was
-// withdrawn before.
+// withdrawn before. The hosts of a reusable invite keep their access: see RevokeInviteUsers.
 func (s *Store) WithdrawInvite(ctx context.Context, id string) (info bus.InviteInfo, already bool, err error) {
 	if !inviteIDPattern.MatchString(id) {
 		return info, false, bus.E(bus.Invalid, "an invite id is 16 hex digits").WithHint("unibusctl invite list")
+	}
+	if err := s.core.ensureCurrent(ctx); err != nil {
+		return info, false, err
+	}
+	if access.RevisionOf(s.State(), access.InviteKey(id)) != 0 {
+		return s.withdrawReusableInvite(ctx, id)
 	}
 	a := s.newAttempt()
 	defer a.End()

@@ -24,7 +24,7 @@ func (s *Store) AccessLossImpact(ctx context.Context, oldUser bus.User, room bus
 		if err != nil {
 			s.core.log.Warn("whether a user has left invites is not known", "user", user.Handle, "err", err)
 		}
-		out.Invites = slices.DeleteFunc(all, func(i bus.InviteInfo) bool {
+		out.Invites = slices.DeleteFunc(append(all, reusableInviteInfos(state)...), func(i bus.InviteInfo) bool {
 			return i.Status != bus.InviteOpen || i.CreatedBy != user.Key.NKey() || !now.Before(i.ExpiresAt)
 		})
 	}

@@ -148,6 +148,9 @@ func movedMembership(m bus.Membership, to bus.UserKey, admission []byte) bus.Mem
 func (a *Attempt) copyMemberships(
 	ctx context.Context, from, to bus.UserKey, admissions map[bus.RoomID][]byte,
 ) (moved int, err error) {
+	if u, _, _ := a.State().User(to); isReclaimed(u) { // a rebuilt host gets only the rooms of its invite
+		return 0, nil
+	}
 	// Another call may be faster, and step 5 ends the memberships of the old key.
 	keepCopy := func(state access.State, original, copied uint64) bool {
 		old, _, _ := state.User(from)
@@ -273,5 +276,5 @@ func (s *Store) Reconcile(ctx context.Context) error {
 		}
 		s.core.log.Warn("interrupted rotation finished", "from", old.Key, "to", *old.RotatedTo)
 	}
-	return nil
+	return s.revokeAbandonedReclaims(ctx)
 }

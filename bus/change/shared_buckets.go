@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/access"
 	"unibus.internal/bus/stream"
 )
 
@@ -33,6 +34,9 @@ func mayUseSharedBucket(record any, exists bool, bucket string, filled float64) 
 		limit, kind, rest = maxInviteFill, "invites", "cursors; invites leave it after 31 days"
 	case bus.User, bus.Room, bus.Membership:
 		limit, kind, rest = maxRecordFill, "users, rooms and members", "logins and revokes"
+	case access.ReusableInvite:
+		exists = r.Status != bus.InviteOpen || r.TakenOverFrom != ""
+		limit, kind, rest = maxRecordFill, "reusable invites", "logins and revokes"
 	default:
 		return nil
 	}

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -43,6 +44,9 @@ type storeCore struct {
 	log     *slog.Logger
 	now     func() time.Time
 	servers *serverClient
+
+	queuedWrites   atomic.Uint64                           // see writesPerPause
+	scannedInvites atomic.Pointer[map[bus.Handle][]string] // see scanInvitesOnce
 
 	mu             sync.Mutex
 	keyLocks       map[string]chan struct{}

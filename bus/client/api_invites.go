@@ -2,18 +2,23 @@ package client
 
 import (
 	"context"
+	"encoding/json"
 	"net/http"
 	"net/url"
 
 	"unibus.internal/bus"
 )
 
-// CreateInvite creates an invite, a token with which a new user registers. The token is returned only by this call. The
-// request is not retried. If the response is lost, nobody has the token, and the unused invite exists until it expires.
+// CreateInvite creates an invite, a token with which a new user registers, or many hosts if i.Reusable is set. The token is
+// returned only by this call. The request is not retried. If the response is lost, nobody has the token, and the
+// unused invite exists until it expires.
 func (c *Client) CreateInvite(ctx context.Context, i bus.NewInvite) (bus.InviteCreated, error) {
 	in := nonZeroParams("handle", i.Handle, "rooms", i.Rooms, "expires_in_seconds", i.TTL, "access_seconds", i.Access,
 		"access_until", i.Until)
 	in["role"] = i.Role
+	if i.Reusable != nil {
+		in["reusable"] = i.Reusable
+	}
 	out, err := postOnce[struct{ Invite bus.InviteCreated }](ctx, c, pathOf("/v1/invites"), in)
 	return out.Invite, err
 }
@@ -34,11 +39,53 @@ func (c *Client) WithdrawInvite(ctx context.Context, id string) (info bus.Invite
 	return out.Invite, out.Already, err
 }
 
+// TakeOverInvite makes the caller the admin on whose rights a reusable invite rests, so that it survives the departure of its
+// creator. That must happen before the departure. already reports that the caller was that admin before.
+func (c *Client) TakeOverInvite(ctx context.Context, id string) (info bus.InviteInfo, already bool, err error) {
+	out, err := sendIdempotent[struct {
+		Invite  bus.InviteInfo
+		Already bool
+	}](ctx, c, http.MethodPost, pathOf("/v1/invites/"+url.PathEscape(id)+"/take-over"), nil)
+	return out.Invite, out.Already, err
+}
+
+// RevokeInviteUsers withdraws a reusable invite, revokes every user whom it has enrolled, and closes their connections. It
+// spares users who have been made admins. If the result is not Verified, repeat the call.
+func (c *Client) RevokeInviteUsers(ctx context.Context, id string) (bus.Change, error) {
+	return sendIdempotent[bus.Change](ctx, c, http.MethodPost, pathOf("/v1/invites/"+url.PathEscape(id)+"/revoke-users"), nil)
+}
+
+// EnrollHost is like Enroll, for a host that starts unattended. It retries until the registration is confirmed, a node refuses
+// it definitely, or ctx ends. So it outlasts the failure of a node, and waits until a handle can be reclaimed.
+func (c *Client) EnrollHost(ctx context.Context, token string, handle bus.Handle) (bus.Change, error) {
+	for round := 0; ; round++ {
+		change, err := c.Enroll(ctx, token, handle)
+		isFinal := err == nil && change.Verified || err != nil && bus.CodeOf(err) != bus.Unavailable
+		if isFinal || !sleep(ctx, maxRetryAfter+backoff(round)) {
+			return change, err
+		}
+	}
+}
+
+// maxBusyRounds bounds how long Enroll waits for busy nodes if its context has no deadline.
+const maxBusyRounds = 60
+
 // Enroll redeems an invite token to register the caller's key as a new user. handle may be empty if the invite
-// specifies one. The request is retried if its response is lost, because the same key may repeat it to complete its
-// registration.
+// specifies one, or is reusable. The request is retried if its response is lost, because the same key may repeat it to
+// complete its registration. It is also retried while the nodes are busy, as when a fleet starts behind one address.
 func (c *Client) Enroll(ctx context.Context, token string, handle bus.Handle) (bus.Change, error) {
 	in := nonZeroParams("handle", handle)
 	in["token"] = token
-	return sendIdempotent[bus.Change](ctx, c, http.MethodPost, pathOf("/v1/enroll"), in)
+	body, _ := json.Marshal(in) // two strings
+	r := request{method: http.MethodPost, apiPath: pathOf("/v1/enroll"), body: body, idempotent: true}
+	for round := 0; ; round++ {
+		a, err := c.send(ctx, r)
+		if err != nil {
+			return bus.Change{}, err
+		}
+		isBusy := a.status == http.StatusTooManyRequests && a.retryAfter() <= maxRetryAfter
+		if !isBusy || round == maxBusyRounds || !sleep(ctx, a.retryAfter()+backoff(round)) {
+			return decodeResponse[bus.Change](a, r.method+" "+r.path)
+		}
+	}
 }

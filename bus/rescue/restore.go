@@ -332,6 +332,8 @@ func (p *restorePlan) planUsers(snap *Snapshot, live recordSet, revokedKeys map[
 		switch {
 		case r.Key == access.SSOKey:
 			p.skip(PartUsers, r.Key, "the provider of accounts is set here, and stays as it is")
+		case access.IsInviteKey(r.Key):
+			p.skip(PartUsers, r.Key, "the invite is here, and stays as it is")
 		case revokedKeys[r.Key] && err == nil && cur.Status == bus.Revoked:
 			p.parts[PartUsers].Same++ // an earlier run of this restore has revoked the user
 		case err != nil:

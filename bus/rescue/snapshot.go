@@ -27,6 +27,7 @@ import (
 
 // The parts of a snapshot, in their stored order. Invites and nonces are not
 // included: otherwise a restore would make used or withdrawn ones valid again.
+// Reusable invites are among the users, without their secrets.
 const (
 	PartUsers    = "users"
 	PartRooms    = "rooms"
@@ -126,6 +127,7 @@ func snapshotRecords(ctx context.Context, v *lease.View) (*Snapshot, error) {
 		all.Go(func() { found[i], failed[i] = fillFromReplicas(ctx, v.Config().Conn, math.MaxUint64, parts[i:i+1]) })
 	}
 	all.Wait()
+	dropInviteSecrets(parts[0].Records)
 	return &Snapshot{At: cut.Now, Level: cut.Level, Parts: parts, Differences: slices.Concat(found...)}, cmp.Or(failed...)
 }
 
@@ -265,6 +267,10 @@ func checkReadable(part string, r stream.Record) (err error) {
 	case PartUsers:
 		if r.Key == access.SSOKey {
 			_, err = access.DecodeSSO(r)
+			return err
+		}
+		if access.IsInviteKey(r.Key) {
+			_, err = access.DecodeInvite(r)
 			return err
 		}
 		_, err = access.DecodeUser(r)

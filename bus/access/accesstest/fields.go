@@ -25,6 +25,7 @@ const (
 	droppedEnded    Fate = "what has ended is left out"
 	droppedPersonal Fate = "only the user can set it"
 	setBySignIn     Fate = "a sign-in creates it"
+	setByInvite     Fate = "joining with a reusable invite creates it"
 	droppedDerived  Fate = "it rests on another decision, so the operation grants nothing for it"
 	notImportable   Fate = "import documents do not have it, and refuse unknown fields; apply sets it afterwards"
 	setByNewRoom    Fate = "the new room has its own; room move names what differs"
@@ -120,6 +121,11 @@ var Fields = []Field{
 	{"User.RotatedTo", droppedEnded, droppedHistory, Kept, unaffected, boundToKey},
 	{"User.Rotates", droppedHistory, droppedHistory, Kept, unaffected, boundToKey},
 	{"User.Becomes", droppedInternal, droppedInternal, Kept, unaffected, droppedInternal},
+
+	{"User.Enrollment.Invite", setByInvite, setByInvite, Kept, unaffected, Kept},
+	{"User.Enrollment.Handle", setByInvite, setByInvite, Kept, unaffected, Kept},
+	{"User.Enrollment.ExpiredAt", setByInvite, setByInvite, Kept, unaffected, Kept},
+	{"User.Enrollment.Until", setByInvite, setByInvite, Kept, unaffected, Kept},
 
 	{"User.Hook.Room", Kept, notImportable, Kept, unaffected, Kept},
 	{"User.Hook.Name", Kept, notImportable, Kept, unaffected, Kept},

@@ -47,6 +47,7 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	owner.Role, owner.AdminSince = bus.Admin, &past
 	paused.Status, paused.InterruptedAt, paused.ExpiresAt, paused.Budget = bus.Suspended, &past, &future, 3
 	paused.Machine = true
+	paused.Enrollment = &bus.Enrollment{Invite: "9f86d081884c7d65", Handle: paused.Handle, ExpiredAt: &past, Until: &future}
 	paused.Consent = &bus.Consent{Users: []bus.UserKey{owner.Key}, Rooms: []bus.RoomID{id("ops")}}
 	paused.EncryptionKey = &bus.EncryptionKey{N: 1, Public: []byte("public"), CreatedAt: past, Signature: []byte("signature")}
 	guest.Asks = &[]bus.AccessRequest{{Room: id("ops"), Role: bus.Writer, Seconds: 360000, At: now}}

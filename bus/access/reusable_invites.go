@@ -1,0 +1,132 @@
+package access
+
+import (
+	"cmp"
+	"iter"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+)
+
+// inviteKeyPrefix begins the key of a reusable invite in the users bucket. The key is a single token, like a user's key, so
+// the compare-and-set of each user record also fails if an invite has changed.
+const inviteKeyPrefix = "invite-"
+
+// ReusableInvite is the record of an invite with which many hosts enrol themselves. It has no counter: see InviteUses.
+type ReusableInvite struct {
+	V  int    `json:"v"`
+	ID string `json:"id"`
+	// Secret is a hash of the token. Backups omit it, so that no restore makes a withdrawn invite work again.
+	Secret    string            `json:"secret_sha256,omitempty"`
+	Status    bus.InviteStatus  `json:"status"` // open or withdrawn
+	Reuse     bus.InviteReuse   `json:"reuse"`
+	Rooms     []bus.InvitedRoom `json:"rooms"`
+	ExpiresAt time.Time         `json:"expires_at"`
+	Access    int64             `json:"access_seconds,omitempty"` // duration of each host's access; 0 means no expiry
+	Until     *time.Time        `json:"access_until,omitempty"`   // expiry of that access, as an alternative to Access
+	CreatedAt time.Time         `json:"created_at"`
+
+	// CreatedBy is the admin on whose rights the invite rests: its creator, or whoever took it over last. They must have been
+	// an admin ever since HeldSince. TakenOverFrom is the previous value.
+	CreatedBy     string    `json:"created_by"`
+	HeldSince     time.Time `json:"held_since"`
+	TakenOverFrom string    `json:"taken_over_from,omitempty"`
+
+	// RevokingSince is set while the users of a withdrawn invite are being revoked. If that is interrupted, a node finishes it.
+	RevokingSince *time.Time `json:"revoking_since,omitempty"`
+}
+
+// Validate checks every field that access decisions depend on.
+func (i ReusableInvite) Validate() error {
+	if i.V != 1 || i.Status != bus.InviteOpen && i.Status != bus.InviteWithdrawn {
+		return bus.E(bus.Invalid, "an invite of version %d with the status %.20q is unknown", i.V, i.Status)
+	}
+	err := bus.NewInvite{Role: bus.Member, Rooms: i.Rooms, Reusable: &i.Reuse}.Validate()
+	for _, r := range i.Rooms {
+		_, roomErr := bus.ParseRoomID(string(r.Room))
+		_, roleErr := bus.ParseRoomRole(string(r.Role))
+		err = cmp.Or(err, roomErr, roleErr, r.Topics.Validate(r.Role))
+	}
+	return err
+}
+
+// InviteKey returns the key of a reusable invite's record in the users bucket.
+func InviteKey(id string) string { return inviteKeyPrefix + id }
+
+// IsInviteKey reports whether key, a key of the users bucket, is that of a reusable invite.
+func IsInviteKey(key string) bool { return strings.HasPrefix(key, inviteKeyPrefix) }
+
+// DecodeInvite decodes the record of a reusable invite.
+func DecodeInvite(r stream.Record) (*ReusableInvite, error) {
+	var i ReusableInvite
+	if err := unmarshal(r, &i); err != nil {
+		return nil, err
+	}
+	if InviteKey(i.ID) != r.Key {
+		return nil, errKeyMismatch
+	}
+	return validated(i)
+}
+
+// InviteByID returns a reusable invite and the revision of its record.
+func InviteByID(s State, id string) (ReusableInvite, uint64, bool) {
+	e := s.table.find(InviteKey(id))
+	if e.invite == nil {
+		return ReusableInvite{}, 0, false
+	}
+	return *e.invite, e.revision, true
+}
+
+// ReusableInvites yields every reusable invite with the revision of its record, sorted by ID.
+func ReusableInvites(s State) iter.Seq2[ReusableInvite, uint64] {
+	return func(yield func(ReusableInvite, uint64) bool) {
+		for e := range withPrefix(s.table.records, inviteKeyPrefix) {
+			if e.invite != nil && !yield(*e.invite, e.revision) {
+				return
+			}
+		}
+	}
+}
+
+// InviteUses returns how many handles a reusable invite has created. It is derived from the user records, so the write that
+// registers a host is also the one that takes a use, and no interruption can separate the two.
+func InviteUses(s State, id string) int {
+	n, _ := s.table.inviteUses.Get(id)
+	return n
+}
+
+// EnrolledUsers yields the records of all keys that the hosts of a reusable invite have had, revoked ones included.
+func EnrolledUsers(s State, id string) iter.Seq[UserRevision] {
+	return func(yield func(UserRevision) bool) {
+		for e := range withPrefix(s.table.enrolled, id+" ") {
+			if !yield(e.asUser()) {
+				return
+			}
+		}
+	}
+}
+
+// indexEnrollment adds the record of a user to the indexes of reusable invites.
+func (t *Table) indexEnrollment(e *entry) {
+	if e.user.Enrollment != nil {
+		t.enrolled.Set(e.user.Enrollment.Invite+" "+e.key, e)
+		t.countUse(e.user, 1)
+	}
+}
+
+// unindexEnrollment undoes indexEnrollment.
+func (t *Table) unindexEnrollment(e *entry) {
+	if e.user.Enrollment != nil {
+		t.enrolled.Delete(e.user.Enrollment.Invite + " " + e.key)
+		t.countUse(e.user, -1)
+	}
+}
+
+func (t *Table) countUse(u *bus.User, delta int) {
+	if u.Rotates == nil { // only the first key of a host has taken a use
+		n, _ := t.inviteUses.Get(u.Enrollment.Invite)
+		t.inviteUses.Set(u.Enrollment.Invite, n+delta)
+	}
+}

@@ -1,0 +1,168 @@
+package change
+
+import (
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+)
+
+// This file has the decisions about reusable invites, as pure functions. Every host holds the token, so they must keep one
+// host from taking over another.
+
+// enrollment is what a key gets from a reusable invite.
+type enrollment struct {
+	handle   bus.Handle
+	enrolled bool                // the key has its handle already, and at most the last steps are missing
+	replaces access.UserRevision // the user whose handle the key reclaims; zero for a new handle
+	absence  time.Duration       // how long that user must have been absent; 0 if that is known already
+}
+
+// decideEnrollment returns what key gets from invite i, whose token the caller has verified. handle may be empty.
+func decideEnrollment(state access.State, i access.ReusableInvite, key bus.UserKey, handle bus.Handle) (enrollment, error) {
+	u, _, known := state.User(key)
+	isOurs := known && isEnrolledBy(u, i.ID)
+	if isOurs && !isAwaitingHandle(state, u) {
+		return enrollment{handle: u.Handle, enrolled: true}, checkEnrolledHost(state, u)
+	}
+	if reason := invalidatedReason(state, i); reason != "" {
+		return enrollment{}, invalidInviteError(reason)
+	}
+	if !state.Now.Before(i.ExpiresAt) {
+		return enrollment{}, invalidInviteError("expired")
+	}
+	if isOurs {
+		handle = u.Handle
+	} else if err := requireUnregistered(state, key); err != nil {
+		return enrollment{}, err
+	}
+	if handle == "" { // derived from the key, so that a retry chooses the same one
+		handle = bus.Handle(strings.TrimSuffix(i.Reuse.Handles, "*") + key.Hex()[:8])
+	}
+	if !i.Reuse.Matches(handle) {
+		return enrollment{}, bus.E(bus.Invalid, "this invite is for handles that match %s", i.Reuse.Handles).
+			WithHint("the same command with such a --handle, or without one")
+	}
+	if err := bus.CheckReservedHandle(handle, false); err != nil {
+		return enrollment{}, err
+	}
+	holder, revision, taken := state.UserByHandle(handle)
+	if !taken {
+		if access.InviteUses(state, i.ID) >= i.Reuse.MaxUses {
+			return enrollment{}, bus.E(bus.Conflict, "this invite is used up: its limit is %d", i.Reuse.MaxUses).
+				WithHint("ask an admin for a new one")
+		}
+		return enrollment{handle: handle}, nil
+	}
+	reason := reclaimRefusal(i, holder, state.Now)
+	if reason == "" && isOurs && *u.Rotates != holder.Key {
+		reason = "another host has reclaimed it"
+	}
+	if reason != "" {
+		return enrollment{}, bus.E(bus.Conflict, "handle %s is taken: %s", handle, reason).WithHint("the same command with another --handle")
+	}
+	e := enrollment{handle: handle, replaces: access.UserRevision{User: holder, Revision: revision}}
+	if !isExpiredByAbsence(holder) { // such a host was absent for longer: see bus.InviteReuse.Validate
+		e.absence = time.Duration(i.Reuse.ReclaimAfter) * time.Second
+	}
+	return e, nil
+}
+
+// reclaimRefusal returns why invite i cannot give the handle of holder to a new key, however long holder has been absent. It
+// returns "" if it can.
+func reclaimRefusal(i access.ReusableInvite, holder bus.User, now time.Time) string {
+	switch {
+	case i.Reuse.ReclaimAfter == 0:
+		return "this invite gives no handle to a second key"
+	case !isEnrolledBy(holder, i.ID) || holder.Enrollment.Handle != holder.Handle:
+		return "this invite did not create it"
+	case holder.Status != bus.Active:
+		return "its user is " + string(holder.Status)
+	case holder.Role != bus.Member || holder.Account != nil:
+		return "its user is no longer a plain host"
+	case holder.ExpiredAt(now) && !isExpiredByAbsence(holder), isExpiredByAbsence(holder) && hasPassed(holder.Enrollment.Until, now):
+		return "the access of its user has ended"
+	}
+	return ""
+}
+
+func hasPassed(t *time.Time, now time.Time) bool { return t != nil && !now.Before(*t) }
+
+func isEnrolledBy(u bus.User, id string) bool {
+	return u.Enrollment != nil && u.Enrollment.Invite == id
+}
+
+// isReclaimed reports whether u is the key of a rebuilt host, which got its handle from a reusable invite.
+func isReclaimed(u bus.User) bool {
+	return u.Enrollment != nil && u.Rotates != nil && u.CreatedBy == bus.InviteActor
+}
+
+// isAwaitingHandle reports whether u has begun to reclaim a handle, and the previous key has not been replaced by u yet.
+func isAwaitingHandle(state access.State, u bus.User) bool {
+	if !isReclaimed(u) || u.Becomes == "" {
+		return false
+	}
+	old, _, _ := state.User(*u.Rotates)
+	return old.RotatedTo == nil || *old.RotatedTo != u.Key
+}
+
+// isExpiredByAbsence reports whether u has expired because it was absent, and no admin has set another expiry since.
+func isExpiredByAbsence(u bus.User) bool {
+	return u.Enrollment != nil && u.Enrollment.ExpiredAt != nil && sameTime(u.Enrollment.ExpiredAt, u.ExpiresAt)
+}
+
+// checkEnrolledHost returns an error if u, a host that repeats its enrollment, has lost its access.
+func checkEnrolledHost(state access.State, u bus.User) error {
+	switch {
+	case u.Status == bus.Revoked:
+		return bus.E(bus.Forbidden, "the key with which this host joined as %s is revoked", u.Handle).WithHint("ask an admin")
+	case isReclaimed(u) && u.Becomes != "":
+		return nil
+	case u.Status != bus.Active:
+		return bus.E(bus.Forbidden, "%s is suspended", u.Handle).WithHint("an admin runs: unibusctl user resume %s", u.Handle)
+	case u.ExpiredAt(state.Now):
+		return bus.E(bus.Forbidden, "the access of %s has expired", u.Handle).
+			WithHint("an admin runs: unibusctl user set %s --expires never", u.Handle)
+	}
+	return nil
+}
+
+// enrolledUser returns the first record of a key that invite i enrols. It takes nothing from the user whom it replaces except
+// an expiry, which no host can shed by being rebuilt.
+func enrolledUser(state access.State, i access.ReusableInvite, key bus.UserKey, e enrollment) bus.User {
+	now := timestampOf(state)
+	u := bus.User{
+		V: bus.UserVersion, Key: key, Handle: e.handle, Role: bus.Member, Status: bus.Active, CreatedAt: *now, CreatedBy: bus.InviteActor,
+		Machine: true, Enrollment: &bus.Enrollment{Invite: i.ID, Handle: e.handle}, ExpiresAt: i.Until,
+	}
+	if i.Access != 0 {
+		u.ExpiresAt = new(now.Add(time.Duration(i.Access) * time.Second))
+	}
+	u.ExpiresAt = newUserExpiry(state, Caller{Name: i.CreatedBy}, bus.Member, u.ExpiresAt)
+	if old := e.replaces.User; old.Handle != "" {
+		if isExpiredByAbsence(old) {
+			old.ExpiresAt = old.Enrollment.Until
+		}
+		u.ExpiresAt = earlier(u.ExpiresAt, old.ExpiresAt)
+		u.Status, u.Rotates, u.Becomes = bus.Suspended, &old.Key, bus.Active
+		u.InterruptedAt = now // ends the read tokens and invitations that the old key created
+	}
+	return u
+}
+
+// needsInvitedRoom reports whether u, a host of a reusable invite, has yet to be added to one of the invite's rooms. Neither
+// repeating the enrollment nor rebuilding the host undoes a removal.
+func needsInvitedRoom(state access.State, u bus.User, id bus.RoomID) bool {
+	return u.CreatedBy == bus.InviteActor && u.Status == bus.Active && requireActiveRoom(state, id) == nil &&
+		access.RevisionOf(state, access.MemberKey(id, u.Key)) == 0 && access.RemovedBy(state, id, u.Key) == ""
+}
+
+// absenceLimit returns the time of absence after which u expires, or 0 if u does not expire that way.
+func absenceLimit(state access.State, u bus.User) time.Duration {
+	if u.Enrollment == nil || !u.ActiveAt(state.Now) || u.Role != bus.Member || u.Account != nil {
+		return 0
+	}
+	i, _, _ := access.InviteByID(state, u.Enrollment.Invite)
+	return time.Duration(i.Reuse.ExpireAbsent) * time.Second
+}

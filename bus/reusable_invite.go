@@ -1,0 +1,89 @@
+package bus
+
+import (
+	"strings"
+	"time"
+)
+
+// InviteActor is the name in User.CreatedBy and Membership.AddedBy of the records that a reusable invite creates.
+const InviteActor = "invite"
+
+// The limits of reusable invites. MinAbsence and MaxAbsence bound InviteReuse.ReclaimAfter and InviteReuse.ExpireAbsent.
+const (
+	MaxReusableInviteTTL = 365 * 24 * time.Hour
+	MaxInviteUses        = 100_000
+	MinAbsence           = 10 * time.Second
+	MaxAbsence           = 365 * 24 * time.Hour
+
+	// maxHandlePrefix leaves room for the 8 digits of a generated handle.
+	maxHandlePrefix = 24
+)
+
+// InviteReuse holds the settings of a reusable invite, with which many hosts enrol themselves. It needs storage level 8.
+type InviteReuse struct {
+	// MaxUses is how many handles the invite creates at most. Revoking a host frees no use, and reclaiming a handle takes none.
+	MaxUses int `json:"max_uses"`
+	// Handles is the pattern of those handles: a prefix and a star, such as "web-*".
+	Handles string `json:"handles"`
+	// ReclaimAfter is the number of seconds that a host must have been absent before a new key can have its handle. 0 means never.
+	ReclaimAfter int64 `json:"reclaim_after_seconds,omitempty"`
+	// ExpireAbsent is the number of seconds of absence after which a host expires. 0 means never.
+	ExpireAbsent int64 `json:"expire_absent_seconds,omitempty"`
+}
+
+// Validate checks every field.
+func (r InviteReuse) Validate() error {
+	isAbsence := func(seconds int64) bool {
+		return seconds == 0 || int64(MinAbsence/time.Second) <= seconds && seconds <= int64(MaxAbsence/time.Second)
+	}
+	prefix, hasStar := strings.CutSuffix(r.Handles, "*")
+	switch {
+	case r.MaxUses < 1 || r.MaxUses > MaxInviteUses:
+		return E(Invalid, "a reusable invite has 1 to %d uses, not %d", MaxInviteUses, r.MaxUses)
+	case !hasStar || !isHandle(prefix) || len(prefix) > maxHandlePrefix:
+		return E(Invalid, "the handle pattern %s is refused: it must be the first 1 to %d characters of a handle and a star, such as web-*",
+			quoteInput(r.Handles), maxHandlePrefix)
+	case CheckReservedHandle(Handle(prefix+"0"), false) != nil:
+		return E(Invalid, "the handle pattern %s is refused: such handles are reserved for programs", r.Handles)
+	case !isAbsence(r.ReclaimAfter) || !isAbsence(r.ExpireAbsent):
+		return E(Invalid, "a time of absence is 10s to 365d")
+	case r.ExpireAbsent != 0 && r.ReclaimAfter > r.ExpireAbsent:
+		return E(Invalid, "a handle cannot become free for a rebuilt host later than its absent host expires")
+	}
+	return nil
+}
+
+// Matches reports whether h is a valid handle that matches the pattern r.Handles.
+func (r InviteReuse) Matches(h Handle) bool {
+	prefix := strings.TrimSuffix(r.Handles, "*")
+	return isHandle(string(h)) && len(h) > len(prefix) && strings.HasPrefix(string(h), prefix)
+}
+
+// validateReusable checks the rules for reusable invites. Every host holds the token, so it must grant no power over other users.
+func (i NewInvite) validateReusable() error {
+	switch {
+	case i.Role != Member:
+		return E(Invalid, "a reusable invite gives only the role member")
+	case i.Handle != "":
+		return E(Invalid, "a reusable invite has a pattern for handles, not one handle")
+	case i.TTL != 0 && (i.TTL < MinInviteTTL || i.TTL > MaxReusableInviteTTL):
+		return E(Invalid, "a reusable invite is valid for 1m to 365d, not %s", BriefDuration(i.TTL))
+	}
+	for _, r := range i.Rooms {
+		if r.Role == Owner {
+			return E(Invalid, "a reusable invite cannot make owners of room %s: each host could remove the others", r.Room)
+		}
+	}
+	return i.Reusable.Validate()
+}
+
+// Enrollment is the part of a user's record that says which reusable invite enrolled them. It stays through key rotations.
+type Enrollment struct {
+	Invite string `json:"invite"` // ID of the invite
+	Handle Handle `json:"handle"` // the handle that the invite created; an admin may have renamed the user since
+
+	// ExpiredAt is when the host expired because it was absent. It applies only while it equals User.ExpiresAt. Until is the
+	// expiry that the user had before then, or nil.
+	ExpiredAt *time.Time `json:"expired_at,omitempty"`
+	Until     *time.Time `json:"until,omitempty"`
+}
