@@ -11,8 +11,8 @@ import (
 // of dot-separated tokens: * matches any one token, a final > matches one or more, and {handle} is the member's handle.
 // A value is never modified, so records can share it.
 type TopicPermissions struct {
-	Subscribe []string `json:"subscribe"` // topics that the member may read, and whose live requests they receive
-	Publish   []string `json:"publish"`   // topics on which a writer may send messages and live requests
+	Subscribe []string `json:"subscribe,omitempty"` // topics that the member may read, and whose live requests they receive
+	Publish   []string `json:"publish,omitempty"`   // topics on which a writer may send messages and live requests
 }
 
 // HandlePlaceholder is the token of a topic pattern that stands for the member's handle. A handle is always one valid token.
@@ -102,7 +102,7 @@ func (p *TopicPermissions) String() string {
 	return strings.Join(parts, ", ")
 }
 
-// Expand returns the permissions of the member with the handle h. The lists of the result are not nil.
+// Expand returns the permissions of the member with the handle h.
 func (p *TopicPermissions) Expand(h Handle) *TopicPermissions {
 	if p == nil {
 		return nil

@@ -59,8 +59,10 @@ func GrantForRequest(s State, id bus.RoomID, who, by bus.UserKey) (g bus.MemberG
 
 // qualifiesForGrantTo reports whether trusted, a membership in the room named by Room.GrantTo, entitles its user to automatic
 // approval of an access request. The membership must predate the request, and must not itself depend on a third room.
+// It must also have had all topics since then.
 func qualifiesForGrantTo(trusted bus.Membership, requestedAt time.Time) bool {
 	return trusted.Status == bus.Present && !trusted.AddedAt.After(requestedAt) &&
+		trusted.Topics == nil && (trusted.TopicsChangedAt == nil || !trusted.TopicsChangedAt.After(requestedAt)) &&
 		(trusted.Through == "" || trusted.Afterwards != "")
 }
 

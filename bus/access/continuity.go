@@ -15,7 +15,7 @@ import (
 // Right is a permission that a user must keep for the read tokens, invitations and other grants they created to stay valid.
 // The zero Right requires only access to the bus.
 type Right struct {
-	Room  bus.RoomID // if set, requires membership of this room
+	Room  bus.RoomID // if set, requires membership of this room, with all its topics
 	Owner bool       // the member must be an owner
 	Admin bool       // being an admin also suffices
 }
@@ -25,9 +25,9 @@ type Right struct {
 func HeldSince(s State, k bus.UserKey, r Right, since time.Time) (held bool, reason string) {
 	after := func(t *time.Time) bool { return t != nil && t.After(since) }
 	var (
-		u                                  bus.User
-		m                                  bus.Membership
-		interrupted, left, promoted, admin bool
+		u                                           bus.User
+		m                                           bus.Membership
+		interrupted, left, promoted, limited, admin bool
 	)
 	// Before level 8 a rotation dropped these times, so every key has to be read.
 	keys := s.keyChain(k)
@@ -37,6 +37,7 @@ func HeldSince(s State, k bus.UserKey, r Right, since time.Time) (held bool, rea
 		interrupted = interrupted || after(u.InterruptedAt)
 		left = left || after(&m.AddedAt) && (i == 0 || !s.isCopiedFrom(keys[i-1], m))
 		promoted = promoted || after(m.OwnerSince)
+		limited = limited || m.Topics != nil || after(m.TopicsChangedAt)
 		admin = u.Role == bus.Admin && !after(u.AdminSince)
 	}
 	switch {
@@ -56,6 +57,8 @@ func HeldSince(s State, k bus.UserKey, r Right, since time.Time) (held bool, rea
 		return false, "had left the room"
 	case r.Owner && promoted:
 		return false, "was no owner of the room for a time"
+	case limited:
+		return false, "is or was limited to some topics of the room"
 	}
 	return true, ""
 }
@@ -119,7 +122,7 @@ func GrantTimestamp(s State, by bus.UserKey, id bus.RoomID) time.Time {
 	u, _, _ := s.User(by)
 	m, _, _ := s.Membership(id, by)
 	at := s.Now.UTC().Truncate(time.Millisecond)
-	for _, t := range []*time.Time{u.InterruptedAt, u.AdminSince, &m.AddedAt, m.OwnerSince} {
+	for _, t := range []*time.Time{u.InterruptedAt, u.AdminSince, &m.AddedAt, m.OwnerSince, m.TopicsChangedAt} {
 		if t != nil && t.After(at) {
 			at = *t
 		}

@@ -98,6 +98,9 @@ func MemberDelegation(existing bus.Membership, id bus.RoomID, to bus.User, g bus
 	makesPermanent := present && existing.AddedBy == bus.SSOActor && g.ExpiresAt == nil // no SSO group can remove the role afterwards
 	hasRole := existing.PermanentRole().Rank() >= g.Role.Rank() ||
 		existing.Through == "" && existing.Role.Rank() >= g.Role.Rank() && !expiresAfter(g.ExpiresAt, existing.ExpiresAt)
+	if (g.AllTopics || g.Topics != nil) && !existing.Topics.Includes(g.Topics) {
+		hasRole = false
+	}
 	return Delegation{Room: id, To: to, Until: g.ExpiresAt, Control: makesPermanent ||
 		g.Role == bus.Owner}, makesPermanent || !present || !hasRole
 }

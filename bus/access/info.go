@@ -46,7 +46,7 @@ func requireAccess(s State, k bus.UserKey) (*Access, error) {
 func (a *Access) roomGrants() []bus.RoomGrant {
 	out := make([]bus.RoomGrant, len(a.Rooms))
 	for i, g := range a.Rooms {
-		out[i] = bus.RoomGrant{Room: g.Room, Role: g.Role, Durable: g.Durable, Encrypted: g.Encrypted}
+		out[i] = bus.RoomGrant{Room: g.Room, Role: g.Role, Durable: g.Durable, Encrypted: g.Encrypted, Topics: g.Topics}
 	}
 	return out
 }
@@ -94,7 +94,7 @@ func memberInfos(s State, id bus.RoomID, members []MembershipRevision, all bool)
 			SignPub: m.User, NKey: m.User.NKey(), Handle: u.Handle, Role: m.Role, Status: m.Status, UserStatus: u.Status,
 			AddedAt: m.AddedAt, RemovedAt: m.RemovedAt, ExpiresAt: m.ExpiresAt, Afterwards: m.Afterwards, Revision: m.Revision,
 			Expired: u.ExpiredAt(s.Now), KeyGiven: s.LastRotationByOther(m.User), Through: m.Through, ByGroup: m.AddedBy == bus.SSOActor,
-			ByRequest: m.IsByRequest(), UserExpiresAt: u.ExpiresAt,
+			ByRequest: m.IsByRequest(), UserExpiresAt: u.ExpiresAt, Topics: m.Topics,
 		})
 	}
 	for _, u := range s.HooksOf(id) {

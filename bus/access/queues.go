@@ -2,8 +2,8 @@ package access
 
 import "unibus.internal/bus"
 
-// ownQueuesOnly reports whether a member may join only their own queue groups in a room. Writers are not restricted:
-// workers must publish replies, and a writer can disrupt them anyway.
+// ownQueuesOnly reports whether a member may join only their own queue groups in a room. Writers of the whole room are
+// not restricted: workers must publish replies, and such a writer can disrupt them anyway.
 func ownQueuesOnly(room bus.Room, role bus.RoomRole) bool {
 	return room.RestrictQueues && !role.MayPublish()
 }

@@ -32,17 +32,21 @@ type Grant struct {
 	Grown     bool // the room was plain and is durable now, so its plain subjects still work
 
 	OwnQueuesOnly bool // the user may join no queue groups but bus.OwnQueues
+
+	// Topics is set for a limited membership, with the user's handle filled in. Role then applies only to these topics, so
+	// code that does not look at Topics must refuse the user.
+	Topics *bus.TopicPermissions
 }
 
 // hasPlainSubjects reports whether the room uses the subjects of a non-durable room. It does if it is not durable, or was made
 // durable after its creation.
 func (g Grant) hasPlainSubjects() bool { return !g.Durable || g.Grown }
 
-// coversSubscriptions reports whether g allows every subscription that other allows. Making a room durable only adds to
+// coversSubscriptions reports whether g allows every subscription and topic that other allows. Making a room durable only adds to
 // its members' rights.
 func (g Grant) coversSubscriptions(other Grant) bool {
 	return g.Role.Rank() > 0 && (g.Durable || !other.Durable) && (g.hasPlainSubjects() || !other.hasPlainSubjects()) &&
-		(!g.OwnQueuesOnly || other.OwnQueuesOnly)
+		(!g.OwnQueuesOnly || other.OwnQueuesOnly) && g.Topics.Includes(other.Topics)
 }
 
 // Access returns the rights of the user with key k. It returns nil, nil if the user has no record, and an error if the record
@@ -66,7 +70,7 @@ func (s State) Access(k bus.UserKey) (*Access, error) {
 	for _, m := range s.MembershipsOf(k) {
 		r, _, ok := s.Room(m.Room)
 		a.Newest = max(a.Newest, s.table.find(RoomKey(m.Room)).revision)
-		if !ok || r.Status != bus.RoomActive || m.Status != bus.Present {
+		if !ok || r.Status != bus.RoomActive || m.Status != bus.Present || r.Encrypted && m.Topics != nil {
 			continue
 		}
 		if m.ExpiresAt != nil && (a.ShiftEnd.IsZero() || m.ExpiresAt.Before(a.ShiftEnd)) {
@@ -74,7 +78,7 @@ func (s State) Access(k bus.UserKey) (*Access, error) {
 		}
 		a.Rooms = append(a.Rooms, Grant{
 			Room: m.Room, Role: m.Role, Durable: r.Durable, Encrypted: r.Encrypted, Grown: r.DurableSince != nil,
-			OwnQueuesOnly: ownQueuesOnly(r, m.Role),
+			OwnQueuesOnly: ownQueuesOnly(r, m.Role) || r.RestrictQueues && m.Topics != nil, Topics: m.Topics.Expand(e.user.Handle),
 		})
 	}
 	return a, nil
@@ -121,6 +125,10 @@ func (a *Access) Permissions() (publish, subscribe []bus.SubjectRule) {
 		bus.SubjectRule{Subject: bus.NoticeSubscribe(a.User.Key)})
 	publishSubject := bus.RoomPublishBy(a.User.Key)
 	for _, g := range a.Rooms {
+		if g.Topics != nil {
+			publish, subscribe = g.withTopicRules(publish, subscribe, a)
+			continue
+		}
 		if g.Role.MayPublish() {
 			publish = append(publish, bus.SubjectRule{Subject: publishSubject(g.Room), Room: g.Room, Role: g.Role})
 		}
@@ -148,7 +156,7 @@ func (a *Access) withGatewayRules(publish, subscribe []bus.SubjectRule) (_, _ []
 	}
 	subscribe = append(subscribe, bus.SubjectRule{Subject: bus.ServiceDiscovery})
 	for _, g := range a.Rooms {
-		if g.Role.MayPublish() && !g.Encrypted {
+		if g.Role.MayPublish() && !g.Encrypted && g.Topics == nil {
 			publish = append(publish, bus.SubjectRule{Subject: bus.RoomReply(g.Room), Room: g.Room, Role: g.Role})
 			subscribe = append(subscribe, bus.SubjectRule{Subject: bus.RequestSubscribe(g.Room), Room: g.Room, Role: g.Role})
 		}
@@ -156,14 +164,24 @@ func (a *Access) withGatewayRules(publish, subscribe []bus.SubjectRule) (_, _ []
 	return publish, subscribe
 }
 
-// MayPublish reports whether the user or webhook may write messages to room at time now.
+// MayPublish reports whether the user or webhook may write messages on every topic of room at time now. It is false for a
+// limited membership: see MayPublishTopic.
 func (a *Access) MayPublish(room bus.RoomID, now time.Time) bool {
+	g := a.activeGrant(room, now)
+	return g.Role.MayPublish() && g.Topics == nil
+}
+
+// activeGrant returns the grant of the user or webhook for room, or the zero Grant if they have no access there at time now.
+func (a *Access) activeGrant(room bus.RoomID, now time.Time) Grant {
 	active, _ := a.Admitted(now)
 	if a.User.Hook != nil {
 		active = a.User.ActiveAt(now)
 	}
 	i, found := slices.BinarySearchFunc(a.Rooms, room, func(g Grant, id bus.RoomID) int { return cmp.Compare(g.Room, id) })
-	return active && found && a.Rooms[i].Role.MayPublish()
+	if !active || !found {
+		return Grant{}
+	}
+	return a.Rooms[i]
 }
 
 // OwnersToNotify returns, by room, the owners who must be told that their encrypted room needs a new key after the change c.

@@ -54,7 +54,8 @@ func (a *Access) CredentialExpiry() (end int64) {
 // The first tag is "@<newest revision>:<credential expiry>". Then each room has a tag <room>=<right>, where right is r (read)
 // or w (write). The right has the prefix d in a durable room, or g in one that was made durable after its creation. From
 // storage format level 8 on, the right q marks a reader who may join only their own queue groups, and a final tag "+gateway"
-// marks the right to use the gateway.
+// marks the right to use the gateway. The right v is to a writer what q is to a reader, and the right of a limited membership
+// is followed by its patterns: see encodeTopics.
 func (a *Access) Tags() []string {
 	tags := []string{fmt.Sprintf("@%d:%d", a.Newest, a.CredentialExpiry())}
 	for _, g := range a.Rooms {
@@ -62,9 +63,12 @@ func (a *Access) Tags() []string {
 			continue
 		}
 		right := "r"
-		if g.Role.MayPublish() {
+		switch {
+		case g.Role.MayPublish() && g.OwnQueuesOnly:
+			right = "v"
+		case g.Role.MayPublish():
 			right = "w"
-		} else if g.OwnQueuesOnly {
+		case g.OwnQueuesOnly:
 			right = "q"
 		}
 		switch {
@@ -73,7 +77,7 @@ func (a *Access) Tags() []string {
 		case g.Durable:
 			right = "d" + right
 		}
-		tags = append(tags, string(g.Room)+"="+right)
+		tags = append(tags, string(g.Room)+"="+right+encodeTopics(g.Topics))
 	}
 	if a.Gateway {
 		tags = append(tags, gatewayTag)
@@ -102,6 +106,12 @@ func ReadSession(tags []byte, start time.Time, waits bool) Session {
 	for _, tag := range all[1:] {
 		room, right, _ := strings.Cut(tag, "=")
 		g := Grant{Room: bus.RoomID(room), Role: bus.Reader, Grown: strings.HasPrefix(right, "g")}
+		right, patterns, isLimited := strings.Cut(right, "/")
+		if isLimited {
+			if g.Topics = decodeTopics(patterns); g.Topics == nil {
+				return none
+			}
+		}
 		g.Durable = g.Grown || strings.HasPrefix(right, "d")
 		switch right {
 		case "r", "dr", "gr":
@@ -109,6 +119,8 @@ func ReadSession(tags []byte, start time.Time, waits bool) Session {
 			g.OwnQueuesOnly = true
 		case "w", "dw", "gw":
 			g.Role = bus.Writer
+		case "v", "dv", "gv":
+			g.Role, g.OwnQueuesOnly = bus.Writer, true
 		default:
 			return none
 		}

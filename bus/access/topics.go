@@ -1,6 +1,9 @@
 package access
 
 import (
+	"strings"
+	"time"
+
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
 )
@@ -24,4 +27,92 @@ func CheckTopics(s State, id bus.RoomID, role bus.RoomRole, topics *bus.TopicPer
 			WithHint("use a room for each group of readers")
 	}
 	return nil
+}
+
+// MayPublishTopic reports whether the user or webhook may write a message on one topic of room at time now.
+func (a *Access) MayPublishTopic(room bus.RoomID, topic string, now time.Time) bool {
+	g := a.activeGrant(room, now)
+	return g.Role.MayPublish() && g.Topics.MayPublish(topic)
+}
+
+// TopicsOf returns the topic permissions of user k in room id, with the handle filled in. It returns nil if there are no
+// limits, which does not mean that the user is a member.
+func TopicsOf(s State, id bus.RoomID, k bus.UserKey) *bus.TopicPermissions {
+	m, _, _ := s.Membership(id, k)
+	if m.Topics == nil {
+		return nil
+	}
+	u, _, _ := s.User(k)
+	return m.Topics.Expand(u.Handle)
+}
+
+// MayReadSubject reports whether topics allows reading every message of room id that subject matches. subject is a filter
+// on the room's stream, as consumers and conditions have one.
+func MayReadSubject(topics *bus.TopicPermissions, id bus.RoomID, subject string) bool {
+	if topics == nil {
+		return true
+	}
+	rest, inRoom := strings.CutPrefix(subject, strings.TrimSuffix(bus.StoreSubscribe(id), ">"))
+	sender, topic, _ := strings.Cut(rest, ".")
+	return inRoom && sender != ">" && topics.MaySubscribe(topic)
+}
+
+// MayConsume reports whether topics allows a consumer of room id with these filters. Without any, it gets every message.
+func MayConsume(topics *bus.TopicPermissions, id bus.RoomID, filter string, filters []string) bool {
+	if (filter != "" || len(filters) == 0) && !MayReadSubject(topics, id, filter) {
+		return false
+	}
+	for _, f := range filters {
+		if !MayReadSubject(topics, id, f) {
+			return false
+		}
+	}
+	return true
+}
+
+// withTopicRules appends the permissions of a limited membership. They lack bus.RoomReply, on which writers acknowledge
+// shared consumers and respond anonymously, and bus.StreamHeadSubject, which tells when others publish.
+func (g Grant) withTopicRules(publish, subscribe []bus.SubjectRule, a *Access) (_, _ []bus.SubjectRule) {
+	if g.Role.Rank() == 0 {
+		return publish, subscribe
+	}
+	rule := func(subject string) bus.SubjectRule {
+		return bus.SubjectRule{Subject: subject, Room: g.Room, Role: g.Role}
+	}
+	for _, pattern := range g.Topics.Publish {
+		if g.Role.MayPublish() {
+			publish = append(publish, rule(bus.RoomSubject(g.Room, a.User.Key, pattern)))
+		}
+	}
+	for _, pattern := range g.Topics.Readable(">") {
+		if g.hasPlainSubjects() {
+			subscribe = g.subscribeRules(subscribe, bus.RoomTopicSubscribe(g.Room, pattern), a.User.Key)
+		}
+		if g.Durable {
+			subscribe = g.subscribeRules(subscribe, bus.FeedTopicSubscribe(g.Room, pattern), a.User.Key)
+		}
+		if a.Gateway && g.Role.MayPublish() {
+			subscribe = append(subscribe, rule(bus.RequestTopicSubscribe(g.Room, pattern)))
+		}
+	}
+	return publish, subscribe
+}
+
+// encodeTopics returns "/<subscribe>/<publish>" for the tag of a session, or "" for nil. Each list is joined by commas,
+// and has ~ in place of >, which nats-server would escape in JSON.
+func encodeTopics(topics *bus.TopicPermissions) string {
+	if topics == nil {
+		return ""
+	}
+	return strings.ReplaceAll("/"+strings.Join(topics.Subscribe, ",")+"/"+strings.Join(topics.Publish, ","), ">", "~")
+}
+
+// decodeTopics parses the result of encodeTopics after its first slash. It returns nil if the text is malformed.
+func decodeTopics(text string) *bus.TopicPermissions {
+	subscribe, publish, ok := strings.Cut(strings.ReplaceAll(text, "~", ">"), "/")
+	if !ok {
+		return nil
+	}
+	isComma := func(c rune) bool { return c == ',' }
+	return &bus.TopicPermissions{Subscribe: strings.FieldsFunc(subscribe, isComma), Publish: strings.FieldsFunc(publish, isComma)}
 }

@@ -60,8 +60,8 @@ func (s State) MayHaveLostRightSince(k bus.UserKey, since time.Time) bool {
 		case m.Status == bus.Removed && m.RemovedAt == nil:
 			return true
 		case m.Status != bus.Present: // removed before that moment, or never more than invited
-		case later(changed) && !m.Role.MayPublish():
-			return true // the user may have been a writer before
+		case later(changed) && (!m.Role.MayPublish() || m.Topics != nil):
+			return true // the user may have been a writer of the whole room before
 		case room.room != nil && ownQueuesOnly(*room.room, m.Role) && later(room.storedAt):
 			return true // the room may have restricted its queue groups
 		case room.room != nil && room.room.Status != bus.RoomActive && later(room.archivedAt()):

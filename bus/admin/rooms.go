@@ -257,6 +257,9 @@ func (l *Live) AdmitMember(ctx context.Context, id bus.RoomID, user string, g bu
 	if g.ExpiresAt != nil {
 		detail += " until " + g.ExpiresAt.UTC().Format(time.RFC3339)
 	}
+	if g.Topics != nil || g.AllTopics {
+		detail += ", " + g.Topics.String()
+	}
 	return l.changeMember(ctx, MemberSet, id, user, detail, func(k bus.UserKey) (change.Result, error) {
 		return l.Store.AdmitMember(ctx, id, k, g)
 	})

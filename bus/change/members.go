@@ -27,6 +27,9 @@ func (a *Attempt) putMembership(ctx context.Context, m bus.Membership, cond writ
 	if promoted && state.Level >= stream.Level8 {
 		m.OwnerSince = timestampOf(state)
 	}
+	if err := checkPatternLimit(state, was, m); err != nil {
+		return Result{}, err
+	}
 	m.Answers = cmp.Or(m.Answers, was.Answers) // otherwise the access request would be pending again
 	res, err := a.writeAndConfirm(ctx, access.MemberKey(m.Room, m.User), m, cond, releases...)
 	if u, _, _ := a.State().User(m.User); err == nil && u.RotatedTo != nil {
@@ -48,7 +51,7 @@ func (s *Store) SetMember(ctx context.Context, id bus.RoomID, k bus.UserKey, rol
 //
 // A temporary grant never reduces access: a member who has the same rights permanently keeps them. Repeating a temporary grant
 // updates its expiry. A permanent grant replaces a role that came from a single sign-on group, and no group can remove it
-// afterwards.
+// afterwards. A member keeps their topic permissions unless the grant names others: see topicsAfterGrant.
 func (s *Store) AdmitMember(ctx context.Context, id bus.RoomID, k bus.UserKey, grant bus.MemberGrant) (Result, error) {
 	if err := grant.Validate(s.core.now()); err != nil {
 		return Result{}, err
@@ -93,11 +96,14 @@ func (s *Store) AdmitMember(ctx context.Context, id bus.RoomID, k bus.UserKey, g
 		case gains && delegationErr != nil && m.Through == "": // with Through, the room's grant_to setting authorizes it
 			return Result{}, delegationErr
 		}
+		if err := setTopics(state, &m, old, g, grant.ExpiresAt != nil); err != nil {
+			return Result{}, err
+		}
 		m.Role, m.Adds, m.Admission, m.ExpiresAt = g.Role, recentAdds(old.Adds, state.Now), g.Admission, g.ExpiresAt
 		m.Assigned = state.Level >= stream.Level8 && isAssigned(old, m, g.Asked || keepsRole)
 		if needsConsent && (!present || old.Role.Rank() < g.Role.Rank()) {
 			if is, _ := state.Invitation(old); is.Status == bus.Invited && old.Role == g.Role &&
-				sameTime(old.ExpiresAt, g.ExpiresAt) && bytes.Equal(old.Admission, g.Admission) {
+				sameTime(old.ExpiresAt, g.ExpiresAt) && bytes.Equal(old.Admission, g.Admission) && old.Topics.Equal(m.Topics) {
 				return Result{
 					Already: true, Invited: true, Revision: rev,
 					What: fmt.Sprintf("already_invited %s to room %s", state.NameOf(k), id),
@@ -109,7 +115,7 @@ func (s *Store) AdmitMember(ctx context.Context, id bus.RoomID, k bus.UserKey, g
 			m.Adds = append(m.Adds, bus.MemberAdd{By: by, At: a.timestamp()})
 		}
 		if present {
-			already := old.Role == g.Role && sameTime(old.ExpiresAt, g.ExpiresAt)
+			already := old.Role == g.Role && sameTime(old.ExpiresAt, g.ExpiresAt) && old.Topics.Equal(m.Topics)
 			if m.ExpiresAt != nil {
 				m.Afterwards = old.PermanentRole()
 			}
@@ -126,6 +132,7 @@ func (s *Store) AdmitMember(ctx context.Context, id bus.RoomID, k bus.UserKey, g
 			}
 			old.Role, old.ExpiresAt, old.Afterwards, old.Adds = g.Role, m.ExpiresAt, m.Afterwards, m.Adds
 			old.Answers, old.Through, old.Assigned = m.Answers, m.Through, m.Assigned
+			old.Topics, old.TopicsChangedAt = m.Topics, m.TopicsChangedAt
 			return a.changeRole(ctx, old, cond, already, release)
 		}
 		if u := user; needsConsent && !state.Person(by).CoveredBy(u.Consent, id) {
@@ -134,15 +141,15 @@ func (s *Store) AdmitMember(ctx context.Context, id bus.RoomID, k bus.UserKey, g
 				m.RemovedBy = access.RemovedBy(state, id, k)
 			}
 			res, err := a.putMembership(ctx, m, cond)
-			res.Invited, res.What = true, fmt.Sprintf("%s is invited to room %s as %s, and in it once they accept",
-				u.Handle, id, formatRole(m))
+			res.Invited, res.What = true, fmt.Sprintf("%s is invited to room %s as %s, and in it once they accept%s",
+				u.Handle, id, formatRole(m), formatTopics(m))
 			return res, err
 		}
 		if err := checkRoomLimit(state, k); err != nil {
 			return Result{}, err
 		}
 		res, err := a.putMembership(ctx, m, cond, release)
-		res.What = fmt.Sprintf("%s is %s of room %s", state.NameOf(k), formatRole(m), id)
+		res.What = fmt.Sprintf("%s is %s of room %s%s", state.NameOf(k), formatRole(m), id, formatTopics(m))
 		return res, err
 	})
 }
@@ -175,18 +182,18 @@ func isAssigned(old, m bus.Membership, inherit bool) bool {
 	return m.ExpiresAt != nil && cmp.Or(m.Answers, old.Answers) != nil && (!inherit || wasShift)
 }
 
-// changeRole writes m, an existing membership with a new role. If that role may not publish, it closes the user's connections
-// that still can. already says that the role is unchanged.
+// changeRole writes m, an existing membership with a new role. If that role may not publish on every topic, it closes the
+// user's connections that have lost a right. already says that role and topics are unchanged.
 func (a *Attempt) changeRole(
 	ctx context.Context, m bus.Membership, cond writeCondition, already bool, releases ...func(),
 ) (Result, error) {
 	res, err := a.putMembership(ctx, m, cond, releases...)
 	name := a.State().NameOf(m.User)
-	res.Already, res.What = already, fmt.Sprintf("%s is %s of room %s", name, formatRole(m), m.Room)
+	res.Already, res.What = already, fmt.Sprintf("%s is %s of room %s%s", name, formatRole(m), m.Room, formatTopics(m))
 	if already {
-		res.What = fmt.Sprintf("already_%s %s in room %s", m.Role, name, m.Room)
+		res.What = fmt.Sprintf("already_%s %s in room %s%s", m.Role, name, m.Room, formatTopics(m))
 	}
-	if m.Role.MayPublish() {
+	if m.Role.MayPublish() && m.Topics == nil {
 		return res, err
 	}
 	return a.closeStaleConnections(ctx, res, err, m.User)

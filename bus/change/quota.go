@@ -57,7 +57,8 @@ func isQuotaExempt(was, is any) bool {
 			!oldRoom.Purged && is.Purged || is.Hidden != oldRoom.Hidden)
 	case bus.Membership:
 		was, known := was.(bus.Membership)
-		return known && (was.Status == bus.Present && (is.Status == bus.Removed || is.Role.Rank() < was.Role.Rank()) ||
+		return known && (was.Status == bus.Present && (is.Status == bus.Removed || is.Role.Rank() < was.Role.Rank() ||
+			was.Topics == nil && is.Topics != nil) ||
 			was.Status == bus.Invited && is.Status == bus.Declined)
 	case invite:
 		return is.Status != bus.InviteOpen

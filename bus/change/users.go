@@ -226,7 +226,7 @@ func (s *Store) PatchUser(ctx context.Context, key bus.UserKey, p bus.UserPatch)
 		}
 		u := applyUserPatch(oldUser, p, state)
 		if u.Handle != oldUser.Handle {
-			err := checkHandleAvailable(state, a.caller, &handleClaim{handle: u.Handle, key: key})
+			err := cmp.Or(checkRename(state, oldUser), checkHandleAvailable(state, a.caller, &handleClaim{handle: u.Handle, key: key}))
 			if err == nil && *reserved == (reservedHandle{}) {
 				*reserved, err = a.reserveHandle(ctx, u.Handle, key, false)
 			}

@@ -130,6 +130,10 @@ func reportWiderMember(savedRecord, liveRecord stream.Record, users access.State
 		add(bus.Command("unibusctl room remove %s %s", live.Room, name),
 			"%s is %s of room %s until %s in the backup, and longer here", name, live.Role, live.Room, formatTime(saved.ExpiresAt))
 	}
+	if saved.Status == bus.Present && !saved.Topics.Includes(live.Topics) {
+		add(bus.Command("unibusctl room add %s %s --subscribe PATTERN --publish PATTERN", live.Room, name),
+			"%s has more topics of room %s here than in the backup (%s)", name, live.Room, saved.Topics)
+	}
 }
 
 // endsEarlier reports whether expiry a is before expiry b. A nil expiry means never.

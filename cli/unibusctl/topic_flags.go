@@ -27,5 +27,5 @@ func (t *topicFlags) permissions() *bus.TopicPermissions {
 	if t.subscribe == nil && t.publish == nil {
 		return nil
 	}
-	return &bus.TopicPermissions{Subscribe: append([]string{}, t.subscribe...), Publish: append([]string{}, t.publish...)}
+	return &bus.TopicPermissions{Subscribe: t.subscribe, Publish: t.publish}
 }

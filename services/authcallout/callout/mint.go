@@ -173,7 +173,7 @@ func validatePermissions(p jwt.Permissions, user bus.UserKey) error {
 		if slices.Contains(gateway, s) {
 			continue
 		}
-		if room, ok := roomFromSubject(s); !ok || s != publishSubject(room) && s != bus.RoomReply(room) {
+		if room, ok := roomFromSubject(s); !ok || !isPartOf(publishSubject(room), s) && s != bus.RoomReply(room) {
 			return fmt.Errorf("publish %q is no right of %s", s, user)
 		}
 	}
@@ -184,12 +184,25 @@ func validatePermissions(p jwt.Permissions, user bus.UserKey) error {
 			return fmt.Errorf("queue group %q is no right of %s", queue, user)
 		}
 		room, ok := roomFromSubject(s)
-		inRoom := ok && (s == bus.RoomSubscribe(room) || s == bus.FeedSubscribe(room) || s == bus.RequestSubscribe(room))
+		inRoom := ok && (s == bus.RoomSubscribe(room) || s == bus.FeedSubscribe(room) || s == bus.RequestSubscribe(room) ||
+			isTopicRule(room, s))
 		if !inRoom && s != bus.InboxSubscribe(user) && s != bus.NoticeSubscribe(user) && s != bus.ServiceDiscovery {
 			return fmt.Errorf("subscribe %q is no right of %s", s, user)
 		}
 	}
 	return nil
+}
+
+// isPartOf reports whether subject lies within all, a subject that ends in ">".
+func isPartOf(all, subject string) bool {
+	return strings.HasPrefix(subject, strings.TrimSuffix(all, ">"))
+}
+
+// isTopicRule reports whether s allows subscribing to some topics of room. It must not end in "*", which nats-server would
+// also let a subscription with ">" match.
+func isTopicRule(room bus.RoomID, s string) bool {
+	return !strings.HasSuffix(s, "*") && (isPartOf(bus.RoomTopicSubscribe(room, ">"), s) ||
+		isPartOf(bus.FeedTopicSubscribe(room, ">"), s) || isPartOf(bus.RequestTopicSubscribe(room, ">"), s))
 }
 
 // encodeTags encodes a session's permissions as JWT tags, which servers include in connection events: see access.Session.

@@ -45,6 +45,7 @@ type caller struct {
 	remoteAddr string      // address, for the audit log
 	admin      *admin.Live // acts on behalf of the caller
 
+	knowsTopics bool                           // the client has sent bus.TopicsFeature
 	reauthorize func(state access.State) error // authorizes the caller again for the same request
 }
 
@@ -83,7 +84,7 @@ type exchange struct {
 
 // newCaller returns a caller for the key that signed the request. The key is not necessarily that of a registered user.
 func (x *exchange) newCaller() *caller {
-	return &caller{key: x.key, requestID: x.id, remoteAddr: x.remoteAddr.String()}
+	return &caller{key: x.key, requestID: x.id, remoteAddr: x.remoteAddr.String(), knowsTopics: hasFeature(x.r.Header, bus.TopicsFeature)}
 }
 
 // authMiddleware authenticates every request except health probes and documentation, including requests that match no

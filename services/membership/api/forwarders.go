@@ -36,7 +36,9 @@ func (a *api) listForwarders(ctx context.Context, c *caller, in *listForwardersQ
 			return err
 		}
 		all = slices.DeleteFunc(all, func(f bus.ForwardInfo) bool {
-			return in.Room != "" && f.Room != in.Room || may(c.subject(), forwardList, c.roomTarget(f.Room, bus.UserKey{})) != nil
+			t := c.roomTarget(f.Room, bus.UserKey{})
+			isHidden := t.topics != nil && !c.isAdmin() && f.User != c.key // its last error may quote a message
+			return in.Room != "" && f.Room != in.Room || isHidden || may(c.subject(), forwardList, t) != nil
 		})
 		return nil
 	})
@@ -48,6 +50,9 @@ type forwarderPath struct {
 	roomPath
 	Name bus.HookName `path:"forward" json:"-"`
 }
+
+// A forwarder's state is only a cursor. Its worker reads the messages as any other client does.
+func (p *forwarderPath) target(c *caller) target { return c.topicTarget(p.Room) }
 
 type forwardAnswer struct {
 	Forward bus.ForwardInfo `json:"forward"`

@@ -43,7 +43,7 @@ func (a *api) createInvite(ctx context.Context, c *caller, in *createInviteReque
 
 func (a *api) listInvites(ctx context.Context, c *caller, _ *emptyRequest) (invitesAnswer, error) {
 	all, err := c.admin.Invites(ctx)
-	return invitesAnswer{all}, err
+	return invitesAnswer{c.visibleInvites(all)}, err
 }
 
 type invitePath struct {

@@ -19,6 +19,8 @@ func (in *lastMessageQuery) check(*caller) error {
 	return err
 }
 
+func (in *lastMessageQuery) target(c *caller) target { return c.topicTarget(in.Room, in.Topic) }
+
 type lastMessageResponse struct {
 	Room     bus.RoomID          `json:"room"`
 	Messages []bus.StoredMessage `json:"messages"` // one or none

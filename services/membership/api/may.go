@@ -57,6 +57,12 @@ type target struct {
 	everMember bool         // the caller is or was a member of that room, or is or was invited
 	roomExists bool         // the room exists
 	roomRecord bus.Room     // zero if the room does not exist
+
+	// topics is set if the caller's membership is limited. The room's content is then closed to the caller, unless the
+	// request obeys the limits. reads lists the topic filters that the response of such a request covers.
+	topics      *bus.TopicPermissions
+	obeysTopics bool
+	reads       []string
 }
 
 // checkRoomStatus returns an error if act is a file action that the room no longer allows because it is missing,
@@ -95,7 +101,12 @@ func may(s subject, act action, t target) error {
 		return forbidUnless(s.role == bus.Admin || s.key == t.user, "only an admin may do this to somebody else")
 	case admin.RoomCreate:
 		return forbidUnless(s.role == bus.Admin || s.key == t.user, "only an admin may make a room for somebody else")
-	case roomShow, memberList, hookList, forwardList, roomKeys:
+	case roomShow, memberList, forwardList, roomKeys:
+		return authorizeRoomManagement(s, t, t.role.Rank() > 0)
+	case hookList: // hooks name topics
+		if t.topics != nil && s.role != bus.Admin {
+			return wholeRoomError(t.room)
+		}
 		return authorizeRoomManagement(s, t, t.role.Rank() > 0)
 	case forwardSave: // only their own forwarders: the record contains the caller's key
 		return authorizeRoomContent(s, t, true)
@@ -169,6 +180,10 @@ func authorizeRoomContent(s subject, t target, allowed bool) error {
 			WithHint("unibusctl room members %s", t.room)
 	case t.role.Rank() == 0:
 		return roomNotFound(t.room)
+	case t.topics != nil && !t.obeysTopics:
+		return wholeRoomError(t.room)
+	case !t.topics.Includes(&bus.TopicPermissions{Subscribe: t.reads}):
+		return bus.E(bus.Forbidden, "you may not read this topic of room %s", t.room).WithHint("unibusctl room members %s", t.room)
 	}
 	return forbidUnless(allowed, "only a writer or an owner of the room may do this")
 }

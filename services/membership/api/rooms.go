@@ -50,6 +50,8 @@ type roomsAnswer struct {
 type roomAnswer struct {
 	Room        bus.RoomDetail `json:"room"`
 	MemberCount int            `json:"member_count,omitempty" doc:"the number of present members, without hooks"`
+
+	Topics *bus.TopicPermissions `json:"topics,omitempty" doc:"the caller's limits in the room, with the handle filled in"`
 }
 
 func (r roomAnswer) revision() uint64 { return r.Room.Revision }
@@ -65,7 +67,7 @@ func (c *caller) roomTarget(id bus.RoomID, user bus.UserKey) target {
 	t := target{room: id, user: user}
 	m, _, ok := c.state.Membership(id, c.key)
 	if t.everMember = ok; m.Status == bus.Present {
-		t.role = m.Role
+		t.role, t.topics = m.Role, access.TopicsOf(c.state, id, c.key)
 	}
 	t.roomRecord, _, t.roomExists = c.state.Room(id)
 	return t
@@ -93,11 +95,16 @@ type getRoomQuery struct {
 }
 
 func (a *api) getRoom(ctx context.Context, c *caller, in *getRoomQuery) (roomAnswer, error) {
+	if err := c.requireTopicsFeature(in.Room); err != nil { // the SDK asks for the room before it publishes or subscribes
+		return roomAnswer{}, err
+	}
+	topics := c.roomTarget(in.Room, bus.UserKey{}).topics
 	if info, ok := access.RoomInfo(c.state, in.Room); ok && in.Brief {
-		return roomAnswer{bus.RoomDetail{RoomInfo: info, Members: []bus.MemberInfo{}}, info.Members}, nil
+		return roomAnswer{bus.RoomDetail{RoomInfo: info, Members: []bus.MemberInfo{}}, info.Members, topics}, nil
 	}
 	r, err := c.admin.Room(ctx, in.Room)
-	return roomAnswer{r, r.RoomInfo.Members}, err
+	r.Members = c.visibleMembers(in.Room, r.Members)
+	return roomAnswer{r, r.RoomInfo.Members, topics}, err
 }
 
 type createRoomRequest struct {
@@ -226,7 +233,11 @@ type listMessagesQuery struct {
 	Since  time.Time `query:"since" doc:"only messages stored since this time; after is ignored"`
 	Newest bool      `query:"newest" doc:"the newest messages; after and since are ignored"`
 	Limit  int       `query:"limit" minimum:"1" maximum:"1000" default:"100"`
+
+	reads []string // the topic filters that the page covers; none until it is read
 }
+
+func (in *listMessagesQuery) target(c *caller) target { return c.topicTarget(in.Room, in.reads...) }
 
 type messagesAnswer struct {
 	Room      bus.RoomID          `json:"room"`
@@ -235,7 +246,9 @@ type messagesAnswer struct {
 	Last      uint64              `json:"last"`
 	Lost      []history.Gap       `json:"lost"`
 	State     bool                `json:"state,omitempty" doc:"a state room: missing sequences were replaced by newer messages"`
-	ExpiredTo uint64              `json:"expired_to,omitempty" doc:"the room is empty: the messages up to this sequence have expired, or were deleted"`
+	ExpiredTo uint64              `json:"expired_to,omitempty" doc:"the room is empty, or filtered is set: the messages up to this sequence have expired, or were deleted"`
+	Filtered  bool                `json:"filtered,omitempty" doc:"the caller is limited to some topics: missing sequences belong to others"`
+	Through   uint64              `json:"through,omitempty" doc:"with filtered: the page has all of the caller's messages up to this sequence"`
 }
 
 func (a *api) listMessages(ctx context.Context, c *caller, in *listMessagesQuery) (messagesAnswer, error) {
@@ -249,14 +262,25 @@ func (a *api) listMessages(ctx context.Context, c *caller, in *listMessagesQuery
 	case r.Purged:
 		return out, nil
 	}
+	topics := access.TopicsOf(c.state, in.Room, c.key)
+	in.reads = topics.Readable(">")
 	var page recorder.Page
-	var err error
-	if in.Newest {
+	err := c.requireTopicsFeature(in.Room) // an older client would report the other topics' sequences as gaps
+	switch {
+	case err != nil:
+	case topics != nil && in.Newest:
+		page, err = a.recorder.LatestMatching(ctx, in.Room, in.reads, in.Limit)
+	case topics != nil:
+		page, err = a.recorder.Matching(ctx, in.Room, in.reads, in.After, in.Since, in.Limit)
+	case in.Newest:
 		page, err = a.recorder.Latest(ctx, in.Room, in.Limit)
-	} else {
+	default:
 		page, err = a.recorder.Messages(ctx, in.Room, in.After, in.Since, in.Limit)
 	}
-	return messagesAnswer{in.Room, page.Messages, page.Hidden, page.Last, page.Lost, r.Retention.State, page.ExpiredTo}, err
+	return messagesAnswer{
+		Room: in.Room, Messages: page.Messages, Hidden: page.Hidden, Last: page.Last, Lost: page.Lost, State: r.Retention.State,
+		ExpiredTo: page.ExpiredTo, Filtered: topics != nil, Through: page.Through,
+	}, err
 }
 
 type messagePath struct {
@@ -310,10 +334,11 @@ type listMembersQuery struct {
 
 func (a *api) listMembers(ctx context.Context, c *caller, in *listMembersQuery) (membersAnswer, error) {
 	if _, _, ok := c.state.Room(in.Room); ok && (in.User != "" || in.Owners) {
-		return membersAnswer{in.Room, access.SelectMembers(c.state, in.Room, in.All, string(in.User), in.Owners)}, nil
+		members := access.SelectMembers(c.state, in.Room, in.All, string(in.User), in.Owners)
+		return membersAnswer{in.Room, c.visibleMembers(in.Room, members)}, nil
 	}
 	members, err := c.admin.Members(ctx, in.Room, in.All)
-	return membersAnswer{in.Room, members}, err
+	return membersAnswer{in.Room, c.visibleMembers(in.Room, members)}, err
 }
 
 type setMemberRequest struct {
@@ -322,6 +347,9 @@ type setMemberRequest struct {
 	ExpiresAt *time.Time   `json:"expires_at,omitempty" doc:"end of a shift: then the user gets their permanent role back, or leaves the room"`
 	Admission []byte       `json:"admission,omitempty" doc:"only for an encrypted room: the caller's signed statement that the user may get its key, see docs/reference/encryption.md"`
 	Asked     bool         `json:"asked,omitempty" doc:"answers the user's request for access: they are a member at once, and get no more than they have asked for"`
+
+	Topics    *bus.TopicPermissions `json:"topics,omitempty" doc:"limits the member to these topics; if absent, a member keeps their limits"`
+	AllTopics bool                  `json:"all_topics,omitempty" doc:"lifts the member's limits"`
 }
 
 func (in *setMemberRequest) check(c *caller) error {
@@ -335,8 +363,9 @@ func (in *setMemberRequest) check(c *caller) error {
 }
 
 func (a *api) setMember(ctx context.Context, c *caller, in *setMemberRequest) (bus.Change, error) {
-	return c.admin.AdmitMember(ctx, in.Room, string(in.User),
-		bus.MemberGrant{Role: in.Role, ExpiresAt: in.ExpiresAt, Admission: in.Admission, Asked: in.Asked})
+	return c.admin.AdmitMember(ctx, in.Room, string(in.User), bus.MemberGrant{
+		Role: in.Role, ExpiresAt: in.ExpiresAt, Admission: in.Admission, Asked: in.Asked, Topics: in.Topics, AllTopics: in.AllTopics,
+	})
 }
 
 // roomOperations returns the routes for rooms.
@@ -357,7 +386,7 @@ func roomOperations() []operation {
 		}, roomList, (*api).listRooms),
 		readOperation(operationSpec{
 			id: "showRoom", method: http.MethodGet, path: "/v1/rooms/{room}", tag: "rooms", summary: "Show a room and its members",
-			detail: "Members and admins. " + notFoundNote, response: roomAnswer{exampleRoomDetail, 1}, errors: notFound,
+			detail: "Members and admins. " + notFoundNote, response: roomAnswer{exampleRoomDetail, 1, nil}, errors: notFound,
 		}, roomShow, (*api).getRoom),
 		writeOperation(operationSpec{
 			id: "changeRoom", method: http.MethodPatch, path: "/v1/rooms/{room}", tag: "rooms",
@@ -377,13 +406,7 @@ func roomOperations() []operation {
 			summary: "Read the stored messages of a durable room",
 			detail:  "Members only; an admin has to join first. The last members can still read an archived room. The messages are sorted by sequence. For the next page, send the last sequence as after, until a page is empty. If a sequence is missing between two messages, that message is hidden (and listed in hidden), was lost by the cluster (and is in a range of lost), or has expired. The newest message may be missing for a moment. With newest=true, last is the sequence of the newest message, even if that is no longer stored. " + notFoundNote,
 			response: messagesAnswer{
-				"ops",
-				[]bus.StoredMessage{exampleMessage},
-				[]uint64{},
-				0,
-				[]history.Gap{{First: 7, Last: 9}},
-				false,
-				0,
+				Room: "ops", Messages: []bus.StoredMessage{exampleMessage}, Hidden: []uint64{}, Lost: []history.Gap{{First: 7, Last: 9}},
 			},
 			errors: []int{http.StatusNotFound, http.StatusConflict},
 		}, roomMessages, (*api).listMessages),

@@ -184,6 +184,9 @@ func (c *schemaBuilder) schemaFor(t reflect.Type) *schema {
 		if !c.inline && s.MaxLength != nil {
 			s.MaxLength = nil // the limit is only for requests
 		}
+		if !c.inline && t == reflect.TypeFor[bus.RoomRole]() {
+			s.Enum = append(slices.Clip(s.Enum), string(bus.LimitedRole))
+		}
 		if s.Pattern != "" {
 			s.pattern = regexp.MustCompile(s.Pattern)
 		}

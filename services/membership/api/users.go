@@ -70,6 +70,7 @@ func (c *caller) lookupUserKey(name userName, room bus.RoomID) bus.UserKey {
 
 func (a *api) getMe(_ context.Context, c *caller, _ *emptyRequest) (userAnswer, error) {
 	d, err := access.UserDetail(c.state, c.key)
+	d.Rooms = c.visibleGrants(d.Rooms)
 	return userAnswer{d}, err
 }
 
@@ -140,6 +141,7 @@ func (a *api) listUsers(ctx context.Context, c *caller, in *listUsersQuery) (use
 
 func (a *api) getUser(ctx context.Context, c *caller, in *userPath) (userAnswer, error) {
 	d, err := c.admin.User(ctx, string(in.User))
+	d.Rooms = c.visibleGrants(d.Rooms)
 	if !c.isAdmin() && d.SignPub != c.key {
 		d.Rooms, d.Account = []bus.RoomGrant{}, nil // only admins see the rooms of other users, and their groups
 		d.Invitations, d.Consent = []bus.RoomInvitation{}, (*bus.Consent)(nil).WithNonNilLists()
@@ -270,6 +272,7 @@ func (a *api) rotateUser(ctx context.Context, c *caller, in *rotateRequest) (bus
 
 func (a *api) explainAccess(ctx context.Context, c *caller, in *userPath) (accessAnswer, error) {
 	x, err := c.admin.Access(ctx, string(in.User))
+	x.Rooms = c.visibleGrants(x.Rooms)
 	return accessAnswer{x}, err
 }
 

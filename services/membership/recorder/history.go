@@ -33,6 +33,9 @@ type Page struct {
 	// range. Otherwise it is 0. Without it, a reader would notice the gap only when the next message arrived.
 	ExpiredTo uint64
 
+	// Through is set only by Matching and LatestMatching. No message up to this sequence is left out of the page.
+	Through uint64
+
 	full bool // more may follow
 }
 

@@ -43,7 +43,13 @@ func (r *Recorder) Last(ctx context.Context, room bus.RoomID, topic string) (*bu
 // lastBySubject returns the last message on subject in a room's stream, or nil if there is none. It queries the stream
 // leader itself, because nats.go would use a direct get, which a lagging replica may answer.
 func (r *Recorder) lastBySubject(ctx context.Context, room bus.RoomID, subject string) (*stream.Message, error) {
-	request, err := json.Marshal(map[string]string{"last_by_subj": subject})
+	return r.getFromLeader(ctx, room, map[string]any{"last_by_subj": subject})
+}
+
+// getFromLeader returns the message that query selects in a room's stream, or nil if there is none. query is encoded as
+// nats-server's JSApiMsgGetRequest.
+func (r *Recorder) getFromLeader(ctx context.Context, room bus.RoomID, query map[string]any) (*stream.Message, error) {
+	request, err := json.Marshal(query)
 	if err != nil {
 		return nil, err
 	}

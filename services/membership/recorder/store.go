@@ -55,7 +55,15 @@ func canWrite(view *lease.View, state access.State, id bus.RoomID, m Message) bo
 		return access.AcceptsAnnouncements(state, id)
 	}
 	a, err := view.Access(m.Sender)
-	return err == nil && a != nil && a.MayPublish(id, state.Now)
+	return err == nil && a != nil && a.MayPublishTopic(id, m.Topic, state.Now) && mayUseCondition(state, id, m)
+}
+
+// mayUseCondition reports whether the sender may use the subject that the message's condition names. The result of a
+// condition tells whether that subject has a message, so a limited member could otherwise probe the names of other topics.
+func mayUseCondition(state access.State, id bus.RoomID, m Message) bool {
+	subject := m.Header.Get(jetstream.ExpectedLastSubjSeqSubjHeader)
+	return subject == "" || subject == bus.StoreTopic(id, m.Topic) || subject == bus.StoreSubject(id, m.Sender, m.Topic) ||
+		access.MayReadSubject(access.TopicsOf(state, id, m.Sender), id, subject)
 }
 
 // clusterSize is the number of nodes among which a room's NATS messages are spread. It is also the number of rate limit

@@ -60,7 +60,7 @@ type errorResponse struct {
 // serveCall authorizes a JetStream API call, executes it and sends the response to reply. If it returns an error, it
 // has sent no response.
 func (g *Gateway) serveCall(ctx context.Context, user bus.UserKey, c *apiCall, reply string) error {
-	if _, err := g.check(user, c.requirement()); err != nil {
+	if err := g.checkCall(user, c); err != nil {
 		return err
 	}
 	if c.op == opMessageGet || c.op == opDirectGet {
@@ -97,7 +97,7 @@ func (g *Gateway) makeCall(ctx context.Context, user bus.UserKey, c *apiCall) (r
 // because the response may contain data from after the user was removed from the room.
 func (g *Gateway) sendIfStillAllowed(user bus.UserKey, c *apiCall, send func() error) error {
 	defer g.cfg.View.Hold(user)()
-	if _, err := g.check(user, c.requirement()); err != nil {
+	if err := g.checkCall(user, c); err != nil {
 		return err
 	}
 	err := send()
@@ -157,7 +157,12 @@ func (g *Gateway) getMessage(ctx context.Context, user bus.UserKey, c *apiCall, 
 		if g.isDeleted(c.room, response.Message.Seq) {
 			return errNoMessage
 		}
-		return g.sendIfStillAllowed(user, c, func() error { return g.respond(reply, response) })
+		return g.sendIfStillAllowed(user, c, func() error {
+			if !g.mayRead(user, c.room, response.Message.Subject) {
+				return errNoMessage
+			}
+			return g.respond(reply, response)
+		})
 	}
 	subject := "DIRECT.GET." + bus.RoomStream(c.room)
 	found, err := g.request(ctx, subject, c.get)
@@ -166,7 +171,7 @@ func (g *Gateway) getMessage(ctx context.Context, user bus.UserKey, c *apiCall, 
 	}
 	seq, _ := strconv.ParseUint(found.Header.Get(nats.JSSequence), 10, 64)
 	return g.sendIfStillAllowed(user, c, func() error {
-		if seq == 0 || g.isDeleted(c.room, seq) {
+		if seq == 0 || g.isDeleted(c.room, seq) || !g.mayRead(user, c.room, found.Header.Get(nats.JSSubject)) {
 			// nats.go cannot write a status line. So the server says "not found" itself, to a request that cannot match.
 			return g.nc.PublishRequest(apiPrefix+subject, reply, []byte(`{"last_by_subj":"none"}`))
 		}

@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -28,7 +29,10 @@ const (
 	responseGracePeriod = time.Second
 )
 
-var errNoResponders = bus.E(bus.NotFound, "no responders")
+var (
+	errNoResponders   = bus.E(bus.NotFound, "no responders")
+	errTopicForbidden = bus.E(bus.Forbidden, "your membership of the room does not allow this topic")
+)
 
 // liveRequests holds the gateway's shared state for relaying live requests, which are NATS request-reply messages
 // within a room. It keeps no per-request state; that travels in the reply subject (see ticket).
@@ -110,11 +114,15 @@ func (g *Gateway) relayRequest(t ticket, topic string, m *nats.Msg) error {
 	if _, err := bus.ParseRoomID(string(t.room)); err != nil {
 		return err
 	}
-	if err := g.checkWriter(t.requester, t.room); err != nil {
+	topics, err := g.checkWriter(t.requester, t.room)
+	if err != nil {
 		return err
 	}
 	if _, err := bus.ParseTopic(topic); err != nil {
 		return err
+	}
+	if !topics.MayPublish(topic) {
+		return errTopicForbidden
 	}
 	header, err := relayedHeaders(m.Header)
 	if err != nil {
@@ -129,18 +137,18 @@ func (g *Gateway) relayRequest(t ticket, topic string, m *nats.Msg) error {
 	})
 }
 
-// checkWriter returns nil if user may write in room, and so may send and answer its live requests. A room of which the
-// user is not a member yields the same error as one that does not exist.
-func (g *Gateway) checkWriter(user bus.UserKey, room bus.RoomID) error {
-	switch _, err := g.authorize(user, room, bus.Writer); {
+// checkWriter checks that user may write in room, and so may send and answer live requests on the returned topics. A room of
+// which the user is not a member yields the same error as one that does not exist.
+func (g *Gateway) checkWriter(user bus.UserKey, room bus.RoomID) (*bus.TopicPermissions, error) {
+	switch grant, err := g.authorize(user, room, bus.Writer); {
 	case err == nil:
-		return nil
+		return grant.Topics, nil
 	case errors.Is(err, errNoLease):
-		return bus.E(bus.Unavailable, "%w", err)
+		return nil, bus.E(bus.Unavailable, "%w", err)
 	case errors.Is(err, errEncrypted):
-		return bus.E(bus.Invalid, "room %s is encrypted, and live requests are not: use another room, or Room.Request of the Go SDK", room)
+		return nil, bus.E(bus.Invalid, "room %s is encrypted, and live requests are not: use another room, or Room.Request of the Go SDK", room)
 	}
-	return bus.E(bus.Forbidden, "you may not write into room %s", room)
+	return nil, bus.E(bus.Forbidden, "you may not write into room %s", room)
 }
 
 func (g *Gateway) publishLive(m *nats.Msg) error {
@@ -197,12 +205,12 @@ func (g *Gateway) relayResponse(m *nats.Msg) error {
 		if err != nil {
 			return bus.E(bus.Forbidden, "the response comes through another room")
 		}
-		if err := g.checkWriter(responder, t.room); err != nil {
-			return err
+		if topics, err := g.checkWriter(responder, t.room); err != nil || !topics.MaySubscribe(t.topic) {
+			return cmp.Or(err, error(errTopicForbidden))
 		}
 	}
-	if err := g.checkWriter(t.requester, t.room); err != nil {
-		return err
+	if topics, err := g.checkWriter(t.requester, t.room); err != nil || !topics.MayPublish(t.topic) {
+		return cmp.Or(err, error(errTopicForbidden))
 	}
 	if !g.live.allowResponse(t, origin, m.Size(), now) {
 		return errTooManyRequests

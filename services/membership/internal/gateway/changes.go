@@ -120,13 +120,13 @@ func needsFence(before *access.State, state access.State, c access.Change) bool 
 		return room.Status != bus.RoomActive
 	}
 	role := roleIn(state, c.Room, c.User)
-	if user, _, _ := state.User(c.User); role.MayPublish() || user.Status == bus.Revoked {
+	m, _, _ := state.Membership(c.Room, c.User)
+	if user, _, _ := state.User(c.User); role.MayPublish() && m.Topics == nil || user.Status == bus.Revoked {
 		return false
 	}
-	if before == nil || roleIn(*before, c.Room, c.User) != "" {
+	if before == nil || roleIn(*before, c.Room, c.User) != "" || role != "" && m.Topics != nil && m.TopicsChangedAt != nil {
 		return true
 	}
-	m, _, _ := state.Membership(c.Room, c.User)
 	return role == "" && m.Status != bus.Invited && m.Status != bus.Declined
 }
 

@@ -34,7 +34,7 @@ func (g *Gateway) createConsumer(ctx context.Context, user bus.UserKey, c *apiCa
 	outcome := notSent
 	defer func() { finish(g.cfg.Now(), outcome) }()
 	defer g.cfg.View.Hold(user)()
-	if _, err := g.check(user, c.requirement()); err != nil {
+	if err := g.checkCall(user, c); err != nil {
 		return nil, err
 	}
 	existing, err := g.findOrAdmit(ctx, user, c, name, others)
@@ -110,7 +110,7 @@ func (g *Gateway) deleteConsumer(ctx context.Context, user bus.UserKey, c *apiCa
 		return nil, infoErr
 	}
 	defer g.cfg.View.Hold(user)() // a former owner must not delete a queue
-	if _, err := g.check(user, c.requirement()); err != nil {
+	if err := g.checkCall(user, c); err != nil {
 		return nil, err
 	}
 	if err := g.callConsumer(ctx, "DELETE", c.room, name, nil, nil); err != nil {

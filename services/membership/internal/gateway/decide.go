@@ -19,13 +19,16 @@ type requirement struct {
 	room    bus.RoomID // empty: the caller only has to be admitted
 	role    bus.RoomRole
 	durable bool // the room must have a stream
+	// obeysTopics says that the caller of decide applies the grant's topic permissions. Otherwise a limited member is refused.
+	obeysTopics bool
 }
 
 // requirement returns the permission that the call requires. Every member may read, using their own consumers. A shared
 // consumer delivers each message to only one caller, so only writers may pull from it and only owners may configure it.
 func (c *apiCall) requirement() requirement {
-	r := requirement{room: c.room, role: bus.Reader, durable: true}
+	r := requirement{room: c.room, role: bus.Reader, durable: true, obeysTopics: true}
 	if isSharedName(c.consumer) {
+		r.obeysTopics = false // its filters and its jobs belong to the whole room
 		switch c.op {
 		case opPull:
 			r.role = bus.Writer
@@ -57,6 +60,8 @@ func decide(a *access.Access, now time.Time, need requirement) (access.Grant, er
 		return grant, errEncrypted
 	case need.durable && !grant.Durable:
 		return grant, errNotDurable
+	case grant.Topics != nil && !need.obeysTopics:
+		return grant, errLimited
 	case grant.Role.Rank() >= need.role.Rank():
 		return grant, nil
 	case need.role == bus.Owner:
@@ -86,17 +91,26 @@ func (g *Gateway) check(user bus.UserKey, need requirement) (access.Grant, error
 	return grant, err
 }
 
+// checkCall authorizes a JetStream call, including the subjects that it names.
+func (g *Gateway) checkCall(user bus.UserKey, c *apiCall) error {
+	grant, err := g.check(user, c.requirement())
+	if err != nil {
+		return err
+	}
+	return decideTopics(grant, c)
+}
+
 // authorize checks that user has at least the given role in room. Unlike a JetStream call, it does not require the room
-// to be durable.
+// to be durable. The caller must apply the topic permissions of the grant.
 func (g *Gateway) authorize(user bus.UserKey, room bus.RoomID, role bus.RoomRole) (access.Grant, error) {
-	return g.check(user, requirement{room: room, role: role})
+	return g.check(user, requirement{room: room, role: role, obeysTopics: true})
 }
 
 // grantOf returns a user's grant for a room, whose Role is empty if the user has no access. It does not check the
 // View's lease, so the result may be stale.
 func (g *Gateway) grantOf(user bus.UserKey, room bus.RoomID) access.Grant {
 	now := g.cfg.Now()
-	grant, _ := decide(g.accessOf(user, now), now, requirement{room: room})
+	grant, _ := decide(g.accessOf(user, now), now, requirement{room: room, obeysTopics: true})
 	return grant
 }
 

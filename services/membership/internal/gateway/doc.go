@@ -6,7 +6,7 @@
 //
 //  1. It responds only into the caller's inbox, and passes on no header or body that it has not parsed.
 //  2. Before its node acknowledges a removal, it fences the room: it deletes the user's consumers, and ends the waiting
-//     pulls of shared consumers.
+//     pulls of shared consumers. After a change of the user's topics it does the same for the consumers that exceed them.
 //  3. A temporary membership ends two seconds early here, so that the fence is done when it expires.
 //  4. After its node has gained a lease, it fences each room before the recorder stores anything in it.
 //  5. If a fence fails, the change is not confirmed.

@@ -36,6 +36,7 @@ var (
 	errEncrypted  = forbidden("the room is encrypted, so it has no JetStream or live requests; use the Go SDK or unibusctl room sub")
 	errNotWriter  = forbidden("only the writers of the room may do this")
 	errNotOwner   = forbidden("only the owners of the room may create, update or delete a shared consumer")
+	errLimited    = forbidden("your membership is limited to some topics, and shared consumers belong to the whole room")
 	errNoLease    = unavailable("this node cannot decide now; try again")
 	errRateLimit  = &apiError{http.StatusTooManyRequests, codeBadRequest, "too many requests; try again later"}
 	errNoMessage  = &apiError{http.StatusNotFound, codeMessageNotFound, "no message found"}

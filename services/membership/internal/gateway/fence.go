@@ -148,6 +148,8 @@ func (g *Gateway) fenceConsumer(
 		}
 	case endPulls && name.isShared():
 		return g.endPulls(ctx, room, name)
+	case !name.isShared():
+		return g.fenceTopics(ctx, state, room, name, mayAppear)
 	}
 	return nil
 }
@@ -169,6 +171,11 @@ func (g *Gateway) dropConsumer(ctx context.Context, room bus.RoomID, name consum
 	case mayAppear:
 		return errConsumerMayAppear
 	}
+	return g.awaitStopped(ctx, room, name)
+}
+
+// awaitStopped waits until a deleted consumer has no leader any more.
+func (g *Gateway) awaitStopped(ctx context.Context, room bus.RoomID, name consumerName) error {
 	for deadline := g.cfg.Now().Add(fenceStepTimeout); ; {
 		hasLeader, err := g.probeLeader(ctx, room, name)
 		switch {
@@ -270,6 +277,9 @@ func (g *Gateway) createSuccessor(ctx context.Context, room bus.RoomID, info *co
 	until, _ := g.cfg.View.Lease()
 	if v, _ := judgeConsumer(g.stateAfterMargin(), room, heir); v != keepConsumer || !g.cfg.View.IsLeaseValid(until) {
 		return errNoLease
+	}
+	if !mayKeepFilters(g.stateAfterMargin(), room, heir, &info.Config) {
+		return nil
 	}
 	request := createRequest{Stream: bus.RoomStream(room), Config: info.configForSuccessor(heir), Action: "create"}
 	err := g.callConsumer(ctx, "CREATE", room, heir, request, nil)

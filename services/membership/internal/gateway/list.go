@@ -79,7 +79,7 @@ func overlapsRoom(subject string, room bus.RoomID) bool {
 	return len(tokens) > 2
 }
 
-// listConsumers lists the caller's own consumers and the shared ones.
+// listConsumers lists the caller's own consumers, and the shared ones unless the caller is limited to some topics.
 func (g *Gateway) listConsumers(ctx context.Context, user bus.UserKey, c *apiCall) (any, error) {
 	names, err := g.consumerNames(ctx, c.room)
 	if err != nil {
@@ -87,6 +87,10 @@ func (g *Gateway) listConsumers(ctx context.Context, user bus.UserKey, c *apiCal
 	}
 	nkey := user.NKey()
 	names = slices.DeleteFunc(names, func(n consumerName) bool { return n != resolveConsumer(nkey, c.room, n.name) })
+	if g.grantOf(user, c.room).Topics != nil {
+		names = slices.DeleteFunc(names, consumerName.isShared)
+	}
+	c.listsShared = slices.ContainsFunc(names, consumerName.isShared)
 	slices.SortFunc(names, func(a, b consumerName) int { return strings.Compare(a.name, b.name) })
 	return listPage(c, "consumers", names, func(n consumerName) (any, error) {
 		if c.op == opConsumerNames {

@@ -70,5 +70,9 @@ func (g *Gateway) mayConfirmAck(a ack, reply string) bool {
 		return nkey == a.consumer.owner
 	}
 	user, err := g.senders.Key(nkey)
-	return err == nil && g.grantOf(user, a.room).Role.MayPublish()
+	if err != nil {
+		return false
+	}
+	grant := g.grantOf(user, a.room)
+	return grant.Role.MayPublish() && grant.Topics == nil
 }

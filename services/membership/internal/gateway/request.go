@@ -55,6 +55,8 @@ type apiCall struct {
 	info   streamInfoRequest
 	get    getRequest
 	create *createRequest
+
+	listsShared bool // the response names shared consumers, which the last check before it is sent has to know
 }
 
 type listRequest struct {
