@@ -53,6 +53,7 @@ func allCommands(a *app) []*cli.Command {
 		pkiCommand(a),
 		configCommand(a),
 		deployCommand(a),
+		localCommand(a),
 		profileCommand(a),
 		envCommand(a),
 		versionCommand(a),

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -180,11 +181,11 @@ func warnIfSSOExpiresSoon(a *app, p client.Profile) {
 	a.Infof("WARNING: your access ends at %s%s: run unibusctl join", term.FormatTime(&s.Ends), why)
 }
 
-// openProfile loads the named profile, or the selected one, into a.settings. It ignores errors for the commands join, profile
-// and version, which work without a profile.
+// openProfile loads the named profile, or the selected one, into a.settings. It ignores errors for the commands join, local,
+// profile and version, which work without a profile.
 func openProfile(a *app, name string) (err error) {
 	a.settings.profile, err = client.OpenProfile(a.Getenv, name)
-	if words := strings.Fields(a.Command); len(words) > 1 && (words[1] == "join" || words[1] == "profile" || words[1] == "version") {
+	if words := strings.Fields(a.Command); len(words) > 1 && slices.Contains([]string{"join", "local", "profile", "version"}, words[1]) {
 		return nil
 	}
 	return err

@@ -53,7 +53,7 @@ func commandGroups() map[string][]term.Group {
 	group := func(title string, commands ...string) term.Group { return term.Group{Title: title, Commands: commands} }
 	return map[string][]term.Group{
 		"": {
-			group("Get started", "join", "whoami", "ui"),
+			group("Get started", "local", "join", "whoami", "ui"),
 			group("Rooms and messages", "room", "pub", "sub", "history", "queue", "request", "reply", "hook", "alert"),
 			group("Users and access", "user", "invite", "conn", "acl", "audit", "apply", "access"),
 			group("Operate the cluster", "status", "doctor", "check", "cluster", "backup", "restore"),
@@ -107,6 +107,7 @@ func guessHints() map[string]term.UsageError {
 	add("identity makes and reads the key of a user", "unibusctl identity --help", "key", "keys", "nkey")
 	add("backups are files in the directory that backup create was given", "unibusctl backup verify --help", "backup ls", "backup list")
 	add("a guide lists the steps", "unibusctl help install", "install", "init", "setup")
+	add("local runs a cluster on this machine", "unibusctl local --help", "up", "down", "start", "stop", "local start", "local stop")
 	add("status asks every node", "unibusctl status", "ping", "rtt", "info")
 	add("a hook has a token for HTTP; users have keys", "unibusctl hook create --help", "token", "tokens")
 	add("single sign-on is a setting of the nodes", "unibusctl help sso", "sso", "oidc")

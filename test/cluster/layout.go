@@ -4,11 +4,8 @@ import (
 	"bufio"
 	"bytes"
 	"context"
-	"crypto/sha256"
-	"encoding/hex"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"maps"
 	"net"
@@ -248,57 +245,6 @@ func (l *Layout) Command(i int, s Service) (Command, error) {
 		c.Env = append(c.Env, k+"="+env[k])
 	}
 	return c, nil
-}
-
-// Digest returns a hash of everything that determines how a service of node i
-// runs: its command, environment, binary and configuration files.
-func (l *Layout) Digest(i int, s Service) (string, error) {
-	c, err := l.Command(i, s)
-	if err != nil {
-		return "", err
-	}
-	h := sha256.New()
-	fmt.Fprintf(h, "%q %q\n", c.Args, c.Env[len(baseEnv("")):])
-	files := []string{c.Path}
-	for _, sub := range configDirs[s] {
-		found, err := regularFiles(filepath.Join(l.Etc(i), sub))
-		if err != nil {
-			return "", err
-		}
-		files = append(files, found...)
-	}
-	for _, f := range files {
-		if err := hashFile(h, f); err != nil {
-			return "", err
-		}
-	}
-	return hex.EncodeToString(h.Sum(nil)), nil
-}
-
-// configDirs lists the subdirectories of a node's etc that a service reads.
-var configDirs = map[Service][]string{
-	NATS: {"nats", "tls"}, Authcallout: {"creds", "tls"}, Membership: {"creds", "tls"},
-}
-
-func regularFiles(dir string) (files []string, err error) {
-	err = filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
-		if err == nil && d.Type().IsRegular() {
-			files = append(files, path)
-		}
-		return err
-	})
-	return files, err
-}
-
-func hashFile(h io.Writer, path string) error {
-	f, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = f.Close() }()
-	fmt.Fprintf(h, "%s\n", path)
-	_, err = io.Copy(h, f)
-	return err
 }
 
 // readEnvFile parses KEY=VALUE lines like EnvironmentFile of systemd. It knows

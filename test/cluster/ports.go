@@ -15,16 +15,6 @@ type Ports struct {
 	NATS, Route, Monitor, API, MembershipAdmin, AuthcalloutAdmin int
 }
 
-// StandardPorts returns the ports of node i (1, 2, 3) of a local cluster. With
-// offset 0 they are those in the README.
-func StandardPorts(i, offset int) Ports {
-	n := i - 1 + offset
-	return Ports{
-		NATS: 4250 + n, Route: 6250 + n, Monitor: 8222 + n,
-		API: 8470 + n, MembershipAdmin: 9470 + n, AuthcalloutAdmin: 9480 + n,
-	}
-}
-
 // BlockPorts returns the ports of node i in a block of consecutive ports.
 func BlockPorts(i, base int) Ports {
 	n := base + (i-1)*portsPerNode

@@ -47,6 +47,9 @@ type Node struct {
 	PKI       pki.Dir
 	Etc       string // the directory of the files on the node
 	State     string // the directory for data on the node
+
+	// ListenHost is the address of the ports for clients. If it is empty, it follows from the node's public address.
+	ListenHost string
 }
 
 // Files returns all configuration files of the node. It writes nothing, so an
@@ -63,7 +66,7 @@ func (r Node) Files() ([]nodes.File, error) {
 			WithHint("add the missing NODE_ rows to %s", inv.Path)
 	}
 	for _, p := range []*string{&r.Etc, &r.State} {
-		if *p, err = configPath(*p); err != nil {
+		if *p, err = ConfigPath(*p); err != nil {
 			return nil, err
 		}
 	}
@@ -72,6 +75,9 @@ func (r Node) Files() ([]nodes.File, error) {
 		return nil, err
 	}
 	c := newNodeConfig(inv, n, s, r.Etc, r.State)
+	if r.ListenHost != "" {
+		c.Listen, c.APIListen = hostPort(r.ListenHost, n.Ports.NATS), hostPort(r.ListenHost, n.Ports.API)
+	}
 	common, err := bus.ReadText(filepath.Join(filepath.Dir(inv.Path), CommonFile))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, bus.E(bus.Invalid, "cannot read the settings of all nodes: %w", err)
@@ -94,9 +100,9 @@ func (r Node) Files() ([]nodes.File, error) {
 	return files, nil
 }
 
-// configPath makes a path absolute, because a server may start in any directory.
+// ConfigPath makes a path absolute, because a server may start in any directory.
 // It refuses characters that nats-server, systemd and a shell quote differently.
-func configPath(p string) (string, error) {
+func ConfigPath(p string) (string, error) {
 	abs, err := filepath.Abs(p)
 	if err != nil {
 		return "", fmt.Errorf("find %s: %w", p, err)

@@ -334,17 +334,16 @@ func (h *Host) ClearDamage(ctx context.Context, stream string) (inUse bool, err 
 	return false, err
 }
 
-// runLocal runs `unibus-local verb` for a node that lives in a local directory. Such a node has no systemd units; unibus-local
-// runs its services.
+// runLocal runs `unibusctl local node VERB` for a node that lives in a local directory, and so has no systemd units.
 func (h *Host) runLocal(ctx context.Context, verb string, args ...string) error {
 	self, err := os.Executable()
 	if err != nil {
-		return fmt.Errorf("find unibus-local: %w", err)
+		return fmt.Errorf("find unibusctl: %w", err)
 	}
-	cmd := exec.CommandContext(ctx, filepath.Join(filepath.Dir(self), "unibus-local"), append([]string{verb, h.Name}, args...)...)
-	cmd.Env = append(os.Environ(), "UNIBUS_RUN_DIR="+h.transport.Local)
+	cmd := exec.CommandContext(ctx, self, append([]string{"local", "node", "--quiet", "--dir", h.transport.Local, verb, h.Name}, args...)...)
 	if output, err := cmd.CombinedOutput(); err != nil {
-		return h.commandError(ctx, "unibus-local", err, string(output))
+		problem, _, _ := strings.Cut(string(output), "\n") // a hint may follow
+		return h.commandError(ctx, term.Program, err, strings.TrimPrefix(problem, term.Program+": "))
 	}
 	return nil
 }

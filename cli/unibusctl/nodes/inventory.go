@@ -1,6 +1,7 @@
 package nodes
 
 import (
+	"errors"
 	"fmt"
 	"maps"
 	"math"
@@ -432,6 +433,14 @@ func (n *Node) setField(key, value string) error {
 	}
 	*text = value
 	return nil
+}
+
+// CheckHost returns an error unless s can be the address of a node. Its text continues a sentence that begins with s.
+func CheckHost(s string) error {
+	if IsPlaceholder(s) {
+		return errors.New("is a placeholder: write the real name")
+	}
+	return checkAddress(s)
 }
 
 // checkAddress accepts an IP address or DNS name to which another machine can

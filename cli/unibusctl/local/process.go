@@ -1,0 +1,149 @@
+package local
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+)
+
+// maxLogBytes is the size at which a log is rotated. One older log is kept.
+const maxLogBytes = 16 << 20
+
+// process identifies a process during one boot. The kernel reuses a pid, but not with the same start time.
+type process struct {
+	PID   int    `json:"pid"`
+	Start uint64 `json:"start"` // in clock ticks since boot
+	Exe   string `json:"exe"`   // at its start; a package upgrade may rename the file
+
+	Digest string `json:"digest,omitempty"` // of a service: see Cluster.digest
+}
+
+// isAlive reports whether the process runs. A zombie does not; a paused process does.
+func (p process) isAlive() bool {
+	now, state, err := inspectProcess(p.PID)
+	return err == nil && state != 'Z' && state != 'X' && now.Start == p.Start
+}
+
+// signal sends sig to the process, unless it has ended. It opens a handle before it checks the identity, so the signal cannot
+// reach a later process with the same pid.
+func (p process) signal(sig syscall.Signal) error {
+	if p.PID <= 0 {
+		return nil
+	}
+	handle, err := os.FindProcess(p.PID)
+	if err != nil {
+		return fmt.Errorf("open process %d: %w", p.PID, err)
+	}
+	defer handle.Release() //nolint:errcheck // it only closes a descriptor
+	if !p.isAlive() {
+		return nil
+	}
+	if err := handle.Signal(sig); err != nil && !errors.Is(err, os.ErrProcessDone) {
+		return fmt.Errorf("signal process %d: %w", p.PID, err)
+	}
+	return nil
+}
+
+// inspectProcess returns the identity and the state letter of a process.
+func inspectProcess(pid int) (process, byte, error) {
+	dir := filepath.Join("/proc", strconv.Itoa(pid))
+	stat, err := os.ReadFile(filepath.Join(dir, "stat"))
+	if err != nil {
+		return process{}, 0, err
+	}
+	// The second field is the command in parentheses, and may contain spaces and parentheses itself.
+	fields := strings.Fields(string(stat[strings.LastIndexByte(string(stat), ')')+1:]))
+	if len(fields) < 20 {
+		return process{}, 0, fmt.Errorf("unexpected format of %s/stat", dir)
+	}
+	start, err := strconv.ParseUint(fields[19], 10, 64)
+	if err != nil {
+		return process{}, 0, fmt.Errorf("start time of process %d: %w", pid, err)
+	}
+	exe, _ := os.Readlink(filepath.Join(dir, "exe")) // a sandboxed service hides it
+	return process{PID: pid, Start: start, Exe: strings.TrimSuffix(exe, " (deleted)")}, fields[0][0], nil
+}
+
+// bootID returns a text that differs after each boot, or "" if the kernel has none.
+func bootID() string {
+	id, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")
+	return strings.TrimSpace(string(id))
+}
+
+// launch starts the command, and leaves it running when the caller ends.
+func (c command) launch() (process, error) {
+	cmd, err := c.start()
+	if err != nil {
+		return process{}, err
+	}
+	p, _, err := inspectProcess(cmd.Process.Pid) // nobody has reaped it, so the pid is still its own
+	if err != nil {
+		return process{}, errors.Join(fmt.Errorf("a local cluster needs /proc: %w", err), cmd.Process.Kill())
+	}
+	p.Exe = c.path
+	return p, cmd.Process.Release()
+}
+
+// run runs the command to its end.
+func (c command) run() error {
+	cmd, err := c.start()
+	if err == nil {
+		err = cmd.Wait()
+	}
+	if err != nil {
+		return fmt.Errorf("%s: %w: %s", filepath.Base(c.path), err, lastLines(c.log, 1))
+	}
+	return nil
+}
+
+func (c command) start() (*exec.Cmd, error) {
+	_ = rotateLog(c.log) // a full disk must not keep a service down
+	log, err := os.OpenFile(c.log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+	if err != nil {
+		return nil, fmt.Errorf("open a log: %w", err)
+	}
+	defer log.Close() //nolint:errcheck // the child has its own copy
+	cmd := exec.Command(c.path, c.args...)
+	cmd.Env = append([]string{"PATH=" + os.Getenv("PATH"), "HOME=" + c.home}, c.environ()...)
+	cmd.Stdout, cmd.Stderr, cmd.Dir = log, log, filepath.Dir(c.log)
+	detach(cmd)
+	if err := cmd.Start(); err != nil {
+		return nil, fmt.Errorf("start %s: %w", c.path, err)
+	}
+	return cmd, nil
+}
+
+// rotateLog copies a large log to PATH.1 and empties it. Its writer appends, and so need not reopen it.
+func rotateLog(path string) error {
+	if info, err := os.Stat(path); err != nil || info.Size() < maxLogBytes {
+		return nil //nolint:nilerr // there is no log yet
+	}
+	tail, err := readTail(path, 2*maxLogBytes)
+	if err == nil {
+		err = os.WriteFile(path+".1", tail, 0o600)
+	}
+	return errors.Join(err, os.Truncate(path, 0))
+}
+
+func readTail(path string, size int64) ([]byte, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()                  //nolint:errcheck // nothing was written
+	_, _ = f.Seek(-size, io.SeekEnd) // fails for a shorter file, which is then read from its start
+	return io.ReadAll(io.LimitReader(f, size))
+}
+
+// lastLines returns the end of a log, or "" if it cannot be read.
+func lastLines(path string, n int) string {
+	tail, _ := readTail(path, 8<<10)
+	lines := strings.Split(strings.TrimRight(string(tail), "\n"), "\n")
+	return strings.Join(lines[max(0, len(lines)-n):], "\n")
+}

@@ -1,0 +1,216 @@
+package local
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"maps"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"unicode"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/nodes"
+)
+
+// service is one kind of process of a node.
+type service string
+
+const (
+	natsServer  service = "nats"
+	authcallout service = "authcallout"
+	membership  service = "membership"
+	storeCheck  service = "store" // starts and ends with nats-server
+)
+
+// services returns the services in the order in which a node starts them.
+func services() []service { return []service{natsServer, authcallout, membership} }
+
+func (s service) ports(p nodes.Ports) []int {
+	switch s {
+	case natsServer:
+		return []int{p.NATS, p.Route, p.Monitor}
+	case membership:
+		return []int{p.API, p.MembershipAdmin}
+	}
+	return []int{p.AuthcalloutAdmin}
+}
+
+// packagePath returns where the package installs the program of a service.
+func (s service) packagePath() string {
+	if s == natsServer {
+		return "/usr/lib/unibus/nats-server"
+	}
+	return "/usr/sbin/unibus-" + string(s)
+}
+
+// findPrograms looks for the program of each service, once.
+func (c *Cluster) findPrograms() error {
+	if c.programs != nil {
+		return nil
+	}
+	self, err := os.Executable()
+	if err != nil {
+		return fmt.Errorf("find the programs: %w", err)
+	}
+	found := map[service]string{}
+	for _, s := range services() {
+		if found[s], err = findProgram(programCandidates(filepath.Dir(self), s)); err != nil {
+			return bus.E(bus.NotFound, "%s is missing: it is neither in %s, in %s nor in PATH",
+				filepath.Base(s.packagePath()), filepath.Dir(self), filepath.Dir(s.packagePath())).
+				WithHint("install the package unibus, or unpack the archive with all programs for Linux")
+		}
+	}
+	c.programs = found
+	return nil
+}
+
+// programCandidates lists the places of a service's program, best first. The last one is looked up in PATH.
+func programCandidates(ownDir string, s service) []string {
+	name := filepath.Base(s.packagePath())
+	if ownDir == "/usr/bin" { // the distribution's nats-server may be there, and is too old
+		return []string{s.packagePath(), filepath.Join(ownDir, name), name}
+	}
+	return []string{filepath.Join(ownDir, name), s.packagePath(), name}
+}
+
+func findProgram(candidates []string) (path string, err error) {
+	for _, candidate := range candidates {
+		if path, err = exec.LookPath(candidate); err == nil {
+			return filepath.EvalSymlinks(path)
+		}
+	}
+	return "", err
+}
+
+// command describes how to start one process of a node.
+type command struct {
+	path string
+	args []string
+	env  map[string]string // besides PATH and HOME nothing is inherited, so the caller's UNIBUS_ variables have no effect
+	home string
+	log  string // stdout and stderr are appended to this file
+}
+
+func (c command) environ() (lines []string) {
+	for _, name := range slices.Sorted(maps.Keys(c.env)) {
+		lines = append(lines, name+"="+c.env[name])
+	}
+	return lines
+}
+
+// serviceCommand returns the command of a service. It has the arguments and settings of the service's unit.
+func (c *Cluster) serviceCommand(node string, s service) (command, error) {
+	if err := c.findPrograms(); err != nil {
+		return command{}, err
+	}
+	etc := c.path(node, "etc")
+	cmd := command{path: c.programs[s], env: map[string]string{}, home: c.path(node), log: c.logFile(node, s)}
+	if s == natsServer {
+		cmd.args, cmd.env["GOMEMLIMIT"] = []string{"-c", filepath.Join(etc, "nats", "nats-server.conf")}, "512MiB"
+		return cmd, nil
+	}
+	if err := readEnvFile(filepath.Join(etc, string(s)+".env"), cmd.env); err != nil {
+		return command{}, err
+	}
+	cmd.env["UNIBUS_CREDS_DIR"] = filepath.Join(etc, "creds")
+	cmd.env["UNIBUS_STATE_DIR"] = c.path(node)
+	cmd.env["UNIBUS_DRAIN_DELAY"] = "0s" // all nodes stop together, so a load balancer has no other to turn to
+	cmd.env["GOMEMLIMIT"] = "128MiB"
+	if s == membership {
+		self, err := c.ownPathWithoutSpaces()
+		if err != nil {
+			return command{}, err
+		}
+		cmd.env["GOMEMLIMIT"] = "256MiB"
+		cmd.env["UNIBUS_STORE_REPORT"] = c.storeReportFile(node)
+		cmd.env["UNIBUS_STOP_SERVER"] = strings.Join([]string{self, "local", "node", "--dir", c.Dir, "server", node}, " ")
+	}
+	if err := readEnvFile(c.settingsFile(s), cmd.env); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return command{}, err
+	}
+	return cmd, nil
+}
+
+// settingsFile returns the optional file with the operator's settings of a service, for all nodes.
+func (c *Cluster) settingsFile(s service) string { return c.path(string(s) + ".env") }
+
+// ownPathWithoutSpaces returns a path of this program for UNIBUS_STOP_SERVER, which has no quoting. If necessary it makes a link
+// in the cluster's directory, whose path has no spaces.
+func (c *Cluster) ownPathWithoutSpaces() (string, error) {
+	self, err := os.Executable()
+	if err != nil || !strings.ContainsFunc(self, unicode.IsSpace) {
+		return self, err
+	}
+	link := c.path(".unibusctl")
+	if target, _ := os.Readlink(link); target == self {
+		return link, nil
+	}
+	_ = os.Remove(link) // Symlink fails if it is still there
+	return link, os.Symlink(self, link)
+}
+
+// readEnvFile adds the KEY=VALUE lines of a file to env. Like systemd it skips comments, and removes quotes around a value.
+func readEnvFile(path string, env map[string]string) error {
+	text, err := bus.ReadText(path)
+	if err != nil {
+		return err
+	}
+	for i, line := range strings.Split(string(text), "\n") {
+		if line = strings.TrimSpace(line); line == "" || line[0] == '#' {
+			continue
+		}
+		key, value, ok := strings.Cut(line, "=")
+		if !ok || key == "" || strings.ContainsFunc(key, unicode.IsSpace) {
+			return bus.E(bus.Invalid, "%s:%d: expected KEY=VALUE", path, i+1) // the line may hold a secret
+		}
+		if n := len(value); n >= 2 && (value[0] == '"' || value[0] == '\'') && value[n-1] == value[0] {
+			value = value[1 : n-1]
+		}
+		env[key] = value
+	}
+	return nil
+}
+
+// digest returns a hash of everything that determines how a service runs: its command, program and configuration files.
+func (c *Cluster) digest(node string, s service) (string, error) {
+	cmd, err := c.serviceCommand(node, s)
+	if err != nil {
+		return "", err
+	}
+	h := sha256.New()
+	fmt.Fprintf(h, "%q %q\n", cmd.args, cmd.environ())
+	ownDir := "creds"
+	if s == natsServer {
+		ownDir = "nats"
+	}
+	for _, root := range []string{cmd.path, c.path(node, "etc", ownDir), c.path(node, "etc", "tls")} {
+		err := filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
+			if err != nil || !d.Type().IsRegular() {
+				return err
+			}
+			return hashFile(h, path)
+		})
+		if err != nil {
+			return "", err
+		}
+	}
+	return hex.EncodeToString(h.Sum(nil)), nil
+}
+
+func hashFile(h io.Writer, path string) error {
+	f, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	defer f.Close() //nolint:errcheck // nothing was written
+	fmt.Fprintf(h, "%s\n", path)
+	_, err = io.Copy(h, f)
+	return err
+}

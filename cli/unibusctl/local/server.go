@@ -1,0 +1,72 @@
+package local
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"time"
+)
+
+const (
+	serverStopTimeout = 2 * time.Second // a nats-server is killed after this
+	diskProbeTimeout  = 5 * time.Second
+)
+
+// HaltServer stops the nats-server of a node. Its membership service requests this while the disk or the clock is faulty.
+func (c *Cluster) HaltServer(ctx context.Context, node string) error {
+	return c.withNode(ctx, node, func() error {
+		if !c.isRunning(node, natsServer) {
+			return nil
+		}
+		key := processKey(node, natsServer)
+		c.state.Halted = append(c.state.Halted, key)
+		_ = c.terminate(ctx, []string{key}, serverStopTimeout) // a server that waits for a frozen disk ends when the disk responds
+		c.stopWatch(node)
+		c.Infof("stop %s", key)
+		return errors.Join(c.saveState(), c.writeDescription())
+	})
+}
+
+// ResumeServer starts the nats-server of a node if HaltServer has stopped it, and if its disk takes writes.
+func (c *Cluster) ResumeServer(ctx context.Context, node string) error {
+	// A membership service calls this every few seconds while its server is down, and must not delay other commands.
+	if err := c.loadState(); err != nil || !c.isHalted(node) {
+		return err
+	}
+	return c.withNode(ctx, node, func() error {
+		if !c.isHalted(node) || c.isRunning(node, natsServer) {
+			return nil
+		}
+		key := processKey(node, natsServer)
+		if err := probeDisk(c.path(node, "state")); err != nil {
+			return fmt.Errorf("%s stays stopped: its store takes no writes: %w", key, err)
+		}
+		if c.state.Supervisor.isAlive() {
+			c.state.Halted = slices.DeleteFunc(c.state.Halted, func(k string) bool { return k == key })
+			return c.saveState()
+		}
+		return errors.Join(c.start(node, natsServer), c.writeDescription())
+	})
+}
+
+// probeDisk returns an error unless the disk stores 8 MiB in a directory in time.
+func probeDisk(dir string) error {
+	done := make(chan error, 1)
+	go func() {
+		f, err := os.CreateTemp(dir, ".probe-*")
+		if err != nil {
+			done <- err
+			return
+		}
+		_, err = f.Write(make([]byte, 8<<20))
+		done <- errors.Join(err, f.Sync(), f.Close(), os.Remove(f.Name()))
+	}()
+	select {
+	case err := <-done:
+		return err
+	case <-time.After(diskProbeTimeout):
+		return errors.New("no response")
+	}
+}

@@ -1,0 +1,166 @@
+package local
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"os/user"
+	"slices"
+	"strconv"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/nodes"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+const (
+	stateFile   = "processes.json"
+	lockTimeout = 30 * time.Second
+)
+
+// state has everything that is needed to stop the cluster. It is written at every start and stop, so that down also finds the
+// processes of an up that was killed.
+type state struct {
+	Boot       string             `json:"boot,omitempty"`     // see bootID
+	Ports      []nodes.Ports      `json:"ports"`              // on which the processes were started
+	Processes  map[string]process `json:"processes"`          // by "n1/nats"
+	Halted     []string           `json:"halted,omitempty"`   // servers that were stopped by their own node
+	Watchers   map[string]process `json:"watchers,omitempty"` // the background checks of the stores; "1" is that of n1
+	Supervisor process            `json:"supervisor,omitzero"`
+}
+
+func processKey(node string, s service) string { return node + "/" + string(s) }
+
+func (c *Cluster) isRunning(node string, s service) bool {
+	return c.state.Processes[processKey(node, s)].isAlive()
+}
+
+func (c *Cluster) isHalted(node string) bool {
+	return slices.Contains(c.state.Halted, processKey(node, natsServer))
+}
+
+// withLock reads the state and the inventory, and runs work while no other command changes the cluster.
+func (c *Cluster) withLock(ctx context.Context, work func() error) error {
+	return c.withStateLock(ctx, func() error {
+		if err := c.loadInventory(); err != nil {
+			return err
+		}
+		return work()
+	})
+}
+
+// withStateLock is like withLock, for work that must go on while the inventory has a mistake.
+func (c *Cluster) withStateLock(ctx context.Context, work func() error) error {
+	if err := c.checkOwner(); err != nil {
+		return err
+	}
+	f, err := os.OpenFile(c.path("lock"), os.O_CREATE|os.O_RDWR, 0o600)
+	if err != nil {
+		return err
+	}
+	defer f.Close() //nolint:errcheck // nothing was written
+	waiting, cancel := context.WithTimeout(ctx, lockTimeout)
+	defer cancel()
+	busy := poll(waiting, func() error {
+		var locked bool
+		if locked, err = tryLock(f); !locked && err == nil {
+			return errors.New("locked")
+		}
+		return nil
+	})
+	if busy != nil {
+		return bus.E(bus.Unavailable, "another command works on %s: wait until it is done", c.Dir)
+	}
+	if err != nil {
+		return fmt.Errorf("lock %s: %w", f.Name(), err)
+	}
+	if err := c.loadState(); err != nil {
+		return err
+	}
+	return work()
+}
+
+// checkOwner keeps root from changing another user's cluster. That user could neither read the new files nor stop the new
+// processes, and could have prepared the directory so that root overwrites something else.
+func (c *Cluster) checkOwner() error {
+	info, err := os.Stat(c.Dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		return c.noClusterError()
+	}
+	if err != nil || os.Geteuid() != 0 || ownerOf(info) == 0 {
+		return err
+	}
+	owner := "#" + strconv.Itoa(ownerOf(info))
+	if u, err := user.LookupId(owner[1:]); err == nil {
+		owner = u.Username
+	}
+	return bus.E(bus.Forbidden, "%s belongs to the user %s", c.Dir, owner).WithHint("the same command after sudo -u %s", owner)
+}
+
+func (c *Cluster) noClusterError() error {
+	return bus.E(bus.Unavailable, "there is no cluster in %s", c.Dir).WithHint("%s", c.withDir("unibusctl local up"))
+}
+
+func (c *Cluster) loadState() error {
+	c.state = state{Processes: map[string]process{}, Watchers: map[string]process{}}
+	if err := c.readJSON(stateFile, &c.state); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return bus.E(bus.Invalid, "the list of started processes cannot be read: %w", err).
+			WithHint("stop what still runs in %s, then remove %s", c.Dir, c.path(stateFile))
+	}
+	c.state.forgetEarlierBoot(bootID())
+	return nil
+}
+
+// forgetEarlierBoot removes the processes of an earlier boot, whose pids and start times may belong to other processes now.
+// Earlier releases did not store the boot, so their processes are recognized by the program.
+func (s *state) forgetEarlierBoot(boot string) {
+	isGone := func(_ string, p process) bool {
+		if s.Boot != "" {
+			return s.Boot != boot
+		}
+		now, _, err := inspectProcess(p.PID)
+		return err != nil || now.Exe != p.Exe
+	}
+	maps.DeleteFunc(s.Processes, isGone)
+	maps.DeleteFunc(s.Watchers, isGone)
+	if isGone("", s.Supervisor) {
+		s.Supervisor = process{}
+	}
+	s.Boot = boot
+}
+
+func (c *Cluster) saveState() error { return c.writeJSON(stateFile, c.state) }
+
+// readJSON leaves v unchanged if the file has no content, as after a power cut.
+func (c *Cluster) readJSON(name string, v any) error {
+	data, err := os.ReadFile(c.path(name))
+	if err != nil || len(bytes.Trim(data, "\x00\n")) == 0 {
+		return err
+	}
+	if err := json.Unmarshal(data, v); err != nil {
+		return fmt.Errorf("%s: %w", c.path(name), err)
+	}
+	return nil
+}
+
+func (c *Cluster) writeJSON(name string, v any) error {
+	data, err := json.MarshalIndent(v, "", "  ")
+	if err != nil {
+		return err
+	}
+	return c.writeFile(name, append(data, '\n'))
+}
+
+// writeFile replaces a file of the cluster's directory if its content differs.
+func (c *Cluster) writeFile(name string, data []byte) error {
+	if old, err := os.ReadFile(c.path(name)); err == nil && bytes.Equal(old, data) {
+		return nil
+	}
+	return term.WriteFile(c.path(name), data, 0o600, true)
+}

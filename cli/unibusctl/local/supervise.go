@@ -1,0 +1,190 @@
+package local
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"os"
+	"syscall"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+)
+
+const (
+	superviseInterval = time.Second
+	renewInterval     = 12 * time.Hour
+	// A service that ends again soon after its restart waits twice as long each time, between these bounds.
+	minRestartDelay, maxRestartDelay = time.Second, 30 * time.Second
+	// supervisorStopTimeout covers SIGTERM and SIGKILL, for the services and then for the servers.
+	supervisorStopTimeout = 5 * stopTimeout
+
+	supervisorLockFile = "supervisor.lock"
+)
+
+// Supervise is like Up, but stays: it calls ready when the cluster is healthy, and then restarts services that end, rotates
+// their logs and renews the certificates. It stops the cluster and returns nil when ctx is done or the last node has moved away.
+func (c *Cluster) Supervise(ctx context.Context, o UpOptions, ready func(Started) error) (err error) {
+	if err := c.prepareDir(); err != nil {
+		return err
+	}
+	var lock *os.File
+	var started Started
+	err = c.withLock(ctx, func() error {
+		if lock, err = c.lockSupervisor(); err != nil {
+			return err
+		}
+		if c.inventory != nil && len(c.localNodes()) == 0 {
+			return nil
+		}
+		if c.state.Supervisor, _, err = inspectProcess(os.Getpid()); err != nil {
+			return err
+		}
+		started, err = c.up(ctx, o)
+		return err
+	})
+	if lock == nil {
+		return err
+	}
+	defer lock.Close() //nolint:errcheck // nothing was written
+	if err == nil && len(c.localNodes()) > 0 {
+		err = ready(started)
+	}
+	if err == nil {
+		notifyReady()
+		c.keepRunning(ctx)
+	}
+	if ctx.Err() != nil { // a requested stop is no failure, not even during the start
+		err = nil
+	}
+	ctx = context.WithoutCancel(ctx)
+	stopErr := c.withStateLock(ctx, func() error {
+		if len(c.state.Processes) == 0 {
+			return nil
+		}
+		c.Infof("Stopping the cluster; its data stay in %s.", c.Dir)
+		return c.stopAll(ctx)
+	})
+	return errors.Join(err, stopErr)
+}
+
+// restart is the history of one service, for its next delay.
+type restart struct {
+	at    time.Time
+	delay time.Duration
+}
+
+// isDue reports whether a service that has ended may be started now, and if so records that start.
+func (r *restart) isDue(now time.Time) bool {
+	since := now.Sub(r.at)
+	if since < r.delay {
+		return false
+	}
+	if since > 2*maxRestartDelay {
+		r.delay = 0
+	}
+	r.at, r.delay = now, min(max(2*r.delay, minRestartDelay), maxRestartDelay)
+	return true
+}
+
+// keepRunning returns when ctx is done or no node is left. It reads the state anew in each round, because other commands stop
+// nodes too.
+func (c *Cluster) keepRunning(ctx context.Context) {
+	restarts, renewedAt, reported := map[string]*restart{}, c.Now(), ""
+	for len(c.localNodes()) > 0 || c.inventory == nil {
+		if stream.Pause(ctx, superviseInterval) != nil {
+			return
+		}
+		reapChildren()
+		err := c.withStateLock(ctx, func() error {
+			err := errors.Join(c.loadInventory(), c.restartEnded(restarts)) // after a mistake the earlier inventory stays
+			if c.Now().Sub(renewedAt) > renewInterval {
+				renewedAt, err = c.Now(), errors.Join(err, c.renewCertificates())
+			}
+			return err
+		})
+		if err == nil {
+			reported = ""
+		} else if err.Error() != reported && ctx.Err() == nil { // the other services go on
+			reported = err.Error()
+			c.Warn(err)
+		}
+	}
+	c.Infof("%v", c.allMovedError())
+}
+
+func (c *Cluster) restartEnded(restarts map[string]*restart) (err error) {
+	isDue := func(key string) bool {
+		if restarts[key] == nil {
+			restarts[key] = &restart{}
+		}
+		return restarts[key].isDue(c.Now())
+	}
+	for _, n := range c.localNodes() {
+		for _, s := range services() {
+			key, log := processKey(n.Name, s), c.logFile(n.Name, s)
+			err = errors.Join(err, rotateLog(log))
+			if c.isRunning(n.Name, s) || s == natsServer && c.isHalted(n.Name) || !isDue(key) {
+				continue
+			}
+			c.Infof("%s has ended, and is started again. The end of %s: %s", key, log, lastLines(log, 1))
+			err = errors.Join(err, c.start(n.Name, s), c.writeDescription())
+		}
+		err = errors.Join(err, rotateLog(c.logFile(n.Name, storeCheck)))
+		if c.isRunning(n.Name, natsServer) && !c.state.Watchers[watcherKey(n.Name)].isAlive() && isDue(processKey(n.Name, storeCheck)) {
+			c.watchStore(n.Name)
+			err = errors.Join(err, c.saveState())
+		}
+	}
+	return err
+}
+
+// lockSupervisor takes the lock that a supervisor holds while it runs. Unlike a pid, the lock also shows a supervisor in another
+// container, whose stores must not be opened twice.
+func (c *Cluster) lockSupervisor() (*os.File, error) {
+	f, err := os.OpenFile(c.path(supervisorLockFile), os.O_CREATE|os.O_RDWR, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	locked, err := tryLock(f)
+	if locked {
+		return f, nil
+	}
+	_ = f.Close() // nothing was written
+	if err != nil {
+		return nil, err
+	}
+	return nil, bus.E(bus.Conflict, "the cluster in %s already runs in the foreground, as a service or in a container", c.Dir).
+		WithHint("restart it there to apply a change; to see its processes: %s", c.withDir("unibusctl local status"))
+}
+
+func (c *Cluster) checkNotSupervised() error {
+	f, err := c.lockSupervisor()
+	if err != nil {
+		return err
+	}
+	return f.Close()
+}
+
+// stopSupervisor ends the supervisor, if there is one. Otherwise it would restart what Down stops.
+func (c *Cluster) stopSupervisor(ctx context.Context) (wasRunning bool, err error) {
+	if err := cmp.Or(c.checkOwner(), c.loadState()); err != nil {
+		return false, err
+	}
+	supervisor := c.state.Supervisor
+	if !supervisor.isAlive() {
+		return false, c.checkNotSupervised()
+	}
+	if err := supervisor.signal(syscall.SIGTERM); err != nil {
+		return false, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, supervisorStopTimeout)
+	defer cancel()
+	return true, poll(ctx, func() error {
+		if supervisor.isAlive() {
+			return bus.E(bus.Unavailable, "the supervisor (pid %d) still runs", supervisor.PID)
+		}
+		return nil
+	})
+}

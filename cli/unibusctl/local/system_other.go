@@ -1,0 +1,27 @@
+//go:build !linux
+
+package local
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"os/exec"
+	"syscall"
+)
+
+// Open refuses other systems than Linux, so nothing calls these.
+
+const sigContinue = syscall.Signal(0)
+
+func detach(*exec.Cmd) {}
+
+func detachAsOwner(*exec.Cmd, fs.FileInfo) {}
+
+func ownerOf(fs.FileInfo) int { return -1 }
+
+func tryLock(*os.File) (bool, error) { return false, errors.ErrUnsupported }
+
+func reapChildren() {}
+
+func notifyReady() {}

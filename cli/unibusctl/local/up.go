@@ -1,0 +1,224 @@
+package local
+
+import (
+	"context"
+	"errors"
+	"net"
+	"os"
+	"slices"
+	"strconv"
+	"syscall"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/nodeconf"
+	"unibus.internal/cli/unibusctl/nodes"
+)
+
+// UpOptions are remembered in the cluster's directory. An empty value keeps the earlier one.
+type UpOptions struct {
+	Host   string // name or IP address by which clients reach this machine
+	Listen string // address of the client ports; by default loopback for a Host on loopback, and else all addresses
+	Ports  []nodes.Ports
+}
+
+// Started describes a healthy cluster.
+type Started struct {
+	Description
+	Dir                string
+	IsNew, IsUnchanged bool   // it got its first admin; nothing had to be started
+	Profile            string // name of the admin's profile, or its directory if it could not be given a name
+	IsOldLevel         bool   // its data have the format of an earlier release
+	HostErr            error  // why this machine cannot reach the cluster under its public name
+}
+
+// Up creates the cluster if necessary, starts the services that do not run, restarts those whose program or configuration has
+// changed, and waits until all are healthy. If it is interrupted, it stops what it has started.
+func (c *Cluster) Up(ctx context.Context, o UpOptions) (started Started, err error) {
+	if err := c.prepareDir(); err != nil {
+		return started, err
+	}
+	err = c.withLock(ctx, func() error {
+		if err := c.checkNotSupervised(); err != nil {
+			return err
+		}
+		started, err = c.up(ctx, o)
+		return err
+	})
+	return started, err
+}
+
+// prepareDir creates the cluster's directory, unless the cluster could not run there.
+func (c *Cluster) prepareDir() error {
+	if _, err := nodeconf.ConfigPath(c.Dir); err != nil {
+		return bus.E(bus.Invalid, "%w", err).WithHint("name a directory without spaces and shell characters with --dir")
+	}
+	if err := c.findPrograms(); err != nil {
+		return err
+	}
+	if err := c.loadInventory(); err != nil {
+		return err
+	}
+	if c.inventory == nil {
+		if err := c.checkDirUnused(); err != nil {
+			return err
+		}
+	}
+	if err := os.MkdirAll(c.Dir, 0o700); err != nil {
+		return bus.E(bus.Invalid, "the cluster's directory cannot be made: %w", err).WithHint("name another one with --dir")
+	}
+	return nil
+}
+
+func (c *Cluster) up(ctx context.Context, o UpOptions) (started Started, err error) {
+	if c.inventory != nil && len(c.localNodes()) == 0 {
+		return started, c.allMovedError()
+	}
+	if err := c.checkPortsFree(plannedNodes(c.inventory, o.Host, o.Ports)); err != nil {
+		return started, err
+	}
+	if err := c.applyOptions(o); err != nil {
+		return started, err
+	}
+	if err := c.stopOutdated(ctx); err != nil {
+		return started, err
+	}
+	keys, err := c.startMissing(ctx)
+	if err = errors.Join(err, c.writeDescription()); err == nil {
+		started, err = c.finishStart(ctx)
+	}
+	if ctx.Err() != nil {
+		return started, errors.Join(ctx.Err(), c.stop(ctx, keys), c.writeDescription())
+	}
+	started.IsUnchanged = len(keys) == 0 && !started.IsNew
+	return started, err
+}
+
+// Render writes keys, certificates and configuration, and starts nothing.
+func (c *Cluster) Render(ctx context.Context, o UpOptions) error {
+	if err := c.prepareDir(); err != nil {
+		return err
+	}
+	return c.withLock(ctx, func() error { return c.applyOptions(o) })
+}
+
+func (c *Cluster) applyOptions(o UpOptions) error {
+	if err := c.writeRows(formatRows(plannedNodes(c.inventory, o.Host, o.Ports))); err != nil {
+		return err
+	}
+	if o.Listen != "" {
+		if err := c.writeJSON(optionsFile, savedOptions{Listen: o.Listen}); err != nil {
+			return err
+		}
+	}
+	return c.configure()
+}
+
+// checkPortsFree checks all ports before anything is changed, so that a conflict cannot leave half a cluster.
+func (c *Cluster) checkPortsFree(planned []nodes.Node) error {
+	var ours []int
+	for i, ports := range c.state.Ports[:min(len(c.state.Ports), len(planned))] {
+		for _, s := range services() {
+			if c.isRunning(planned[i].Name, s) {
+				ours = append(ours, s.ports(ports)...)
+			}
+		}
+	}
+	for _, n := range planned {
+		for _, s := range services() {
+			for _, port := range s.ports(n.Ports) {
+				if !isLocal(n) || slices.Contains(ours, port) {
+					continue
+				}
+				l, err := net.Listen("tcp", ":"+strconv.Itoa(port))
+				if errors.Is(err, syscall.EADDRINUSE) {
+					return bus.E(bus.Conflict, "port %d (%s of %s) is taken by another program", port, s, n.Name).
+						WithHint("stop it, or move this cluster with --port-offset %d or UNIBUS_PORT_OFFSET", nextPortOffset(n.Ports))
+				}
+				if err != nil {
+					return err
+				}
+				_ = l.Close() // nothing was accepted
+			}
+		}
+	}
+	return nil
+}
+
+// stopOutdated stops the services whose program or configuration has changed since their start.
+func (c *Cluster) stopOutdated(ctx context.Context) error {
+	var outdated []string
+	for _, n := range c.localNodes() {
+		for _, s := range services() {
+			if !c.isRunning(n.Name, s) {
+				continue
+			}
+			digest, err := c.digest(n.Name, s)
+			if err != nil {
+				return err
+			}
+			if key := processKey(n.Name, s); c.state.Processes[key].Digest != digest {
+				outdated = append(outdated, key)
+			}
+		}
+	}
+	if len(outdated) == 0 {
+		return nil
+	}
+	c.Infof("Restarting %d of the processes, because their program or configuration has changed.", len(outdated))
+	return c.stop(ctx, outdated)
+}
+
+// startMissing starts every service that does not run, and returns the keys of those that it has started.
+func (c *Cluster) startMissing(ctx context.Context) (keys []string, err error) {
+	c.state.Ports = nil
+	for _, n := range c.inventory.Nodes {
+		c.state.Ports = append(c.state.Ports, n.Ports)
+	}
+	for _, s := range services() {
+		for _, n := range c.localNodes() {
+			if ctx.Err() != nil {
+				return keys, ctx.Err()
+			}
+			if c.isRunning(n.Name, s) {
+				continue
+			}
+			if len(keys) == 0 {
+				c.Infof("Starting the cluster in %s ...", c.Dir)
+			}
+			keys = append(keys, processKey(n.Name, s))
+			if err := c.start(n.Name, s); err != nil {
+				return keys, err
+			}
+		}
+	}
+	return keys, c.saveState()
+}
+
+// finishStart waits for the started services, and makes the caller the admin.
+func (c *Cluster) finishStart(ctx context.Context) (started Started, err error) {
+	if err := c.waitHealthy(ctx); err != nil {
+		return started, err
+	}
+	isNew, level, err := c.bootstrap(ctx)
+	if err != nil {
+		return started, err
+	}
+	if err := c.saveProfile(); err != nil {
+		return started, err
+	}
+	started = Started{Description: c.describe(), Dir: c.Dir, IsNew: isNew, IsOldLevel: level < stream.NewestLevel}
+	if started.Profile, err = c.linkProfile(); err != nil {
+		c.detailf("the profile has no name: %v", err)
+		started.Profile = c.Dir
+	}
+	if n := c.localNodes()[0]; n.Public != loopback {
+		started.HostErr = c.getHealth(ctx, n.APIURL()+"/healthz")
+	}
+	return started, nil
+}
+
+func (c *Cluster) allMovedError() error {
+	return bus.E(bus.Conflict, "all nodes of %s have moved to machines of their own, and this directory is no longer needed", c.Dir).
+		WithHint("unibusctl cluster status")
+}
