@@ -1,5 +1,5 @@
-// Package manual runs each command line of the manual, unless notRun says why not. A
-// command line is a line of a code block, or a call of unibusctl within a sentence.
+// Package manual runs the commands of the manual. TestPages runs the console blocks of each page in order, and compares their
+// output. TestDocs runs each other code block, and each call of unibusctl within a sentence, unless notRun says why not.
 package manual
 
 import (
@@ -37,10 +37,9 @@ var notRun = []rule{
 	{`^go (install|get|mod edit)|^export GO(PROXY|PRIVATE)|^ssh-keygen`, "needs a signed release; make elsewhere installs one"},
 	{`unibusctl (deploy|config rotate|pki (renew|rotate-ca|status .*--nodes)|cluster rollout (upgrade|reload|restart))`, "needs ssh to three machines; make fleet does the same"},
 	{`unibusctl config recover`, "needs ssh to a node"},
-	{`^(systemctl|apt-get|install|chown|runuser|rm -rf|find /|for user) |/var/l(ib|og)/|(>|--dir|doctor .*) /etc/unibus`, "needs root on a node; make fleet runs those of upgrade.md and remove.md as they stand"},
+	{`^(systemctl|journalctl|apt-get|install|chown|runuser|rm -rf|find /|for user) |/var/l(ib|og)/|(>|--dir|doctor .*) /etc/unibus`, "needs root on a node; make fleet runs those of upgrade.md and remove.md as they stand"},
 	{`HTTPS_PROXY=|https://bus\.corp\.net .*--ca system`, "needs a proxy and a load balancer; TestBehindProxy does the same"},
 	{`systemctl reboot`, "reboots the machine"},
-	{`ntfy\.example\.org`, "needs a service that gets the messages; test/rooms gives forwarders and the pager a real one"},
 	{`^ntfy (user|access) |--env-file pager\.env`, "needs an ntfy server; TestRooms and TestPagerNight run it with a real one"},
 	{`^#!/bin/sh`, "is a job for cron; TestHooks runs it as it stands"},
 	{`^(sqlite3|jq|for file|old\(\))|--direct import`, "needs another system; TestImport runs it as it stands"},
@@ -61,28 +60,18 @@ var setups = []rule{
 	{`join .*ubi_`, "[ -e invite ] || unibusctl invite create --handle alice --room ops:writer >invite\n%"},
 	{`sub 'room\.dev`, "! % 2>said\ngrep 'permissions violation' said"},
 	{`^nats --server`, "export UNIBUS_NATS_URL=@NATS UNIBUS_CA=client-ca.crt UNIBUS_IDENTITY=admin.nk ME=$(key admin.nk)\nfollow ping said %"},
-	{`room sub|^nats .* sub `, `follow ping said %`},
+	{`queue delete builds`, "unibusctl queue create builds resize\n%"},
+	{`(room|unibusctl) sub |^nats .* sub `, `follow ping said %`},
 	{`room forward ops`, "follow ping said %\nunibusctl room forwarders ops --remove forward"},
-	{`^unibusctl reply`, `follow responding said %`},
-	{`request ops lower`, "! % 2>said\ngrep 'no responders' said"},
-	{`^unibusctl request`, "unibusctl reply ops '*' pong --count 1 2>said & until grep -qs responding said; do kill -0 $! || exit; done\n%\nwait\nrm said"},
 	{`unibusctl ui`, `follow http said %`},
 	{`audit export`, `follow user.add audit.jsonl %`},
 	{`--sign-pub U`, "mkdir -p ~/.config/unibus/alice\n[ -e *-new.nk ] || unibusctl identity new --out a-new.nk\n%"},
 	{`profile save alice`, "[ -e alice.nk ]\n%"},
 	{`identity new --out alice\.nk`, "rm alice.nk\n%"},
 	{`room inherit`, "unibusctl room pub vault before\nunibusctl identity new --out a-new.nk\nunibusctl --direct user rotate admin --sign-pub U... --yes\nUNIBUS_IDENTITY=a-new.nk %"},
-	{`room request `, "UNIBUS_IDENTITY=bob.nk %"},
 	{`room accept`, "UNIBUS_IDENTITY=bob.nk unibusctl room create ops\nUNIBUS_IDENTITY=bob.nk unibusctl room add ops admin\n%"},
 	{`room add vault`, "UNIBUS_IDENTITY=bob.nk unibusctl room check\n%"},
 	{`room appoint`, "UNIBUS_IDENTITY=bob.nk unibusctl room check\nunibusctl room add vault bob --role owner\n%"},
-	{`alert ack alerts DiskFull`, "curl -fsS --cacert client-ca.crt -d 'FIRING DiskFull' $(unibusctl hook create alerts disk | grep -m1 -o 'https:[^ ]*')\n%"},
-	{`room remove oncall`, "unibusctl room add oncall ann\n%"},
-	{`unibusctl hook revoke`, "unibusctl hook create alerts --name backup\n%"},
-	{`room delete-message`, "unibusctl room pub log secret\n%"},
-	{`queue work builds`, "echo echo ping >resize.sh\nchmod +x resize.sh\nfollow ping said %"},
-	{`queue set builds`, "unibusctl queue create builds resize\n%"},
-	{`room put`, "echo >runbook.pdf\n%"},
 	{`--remove forward`, "follow ping said unibusctl room forward ops --exec COMMAND\n%"},
 	{`apply access`, "[ -e access.yaml ] || unibusctl access export >access.yaml\n%"},
 	{`(config|pki) init`, "(mkdir -p fresh && cp nodes.env fresh && cd fresh && %)"},
@@ -111,8 +100,6 @@ var placeholders = []rule{
 	{`--since \.\.\.`, "--since 1h"},
 	{`--stream ROOM_ops`, "--stream KV_UNIBUS_users"},
 	{`room add ops USER`, "room add ops bob"},
-	{`log 4711`, "log 1"},
-	{`from=42`, "from=1&wait=0"},
 	{`IDENTITY=identity\.nk`, "IDENTITY=admin.nk"},
 	{`=ca\.crt`, "=client-ca.crt"},
 	{`export FILE`, "export audit.jsonl"},
@@ -169,14 +156,8 @@ var (
 
 func examples(t *testing.T) (all []example) {
 	t.Helper()
-	var pages []string
-	for _, pattern := range []string{"README.md", "deploy/*/*.md", "docs/*/*.md", "docs/*/*/*.md"} {
-		found, _ := filepath.Glob(cluster.RepositoryFile(pattern))
-		pages = append(pages, found...)
-	}
 	seen := map[string]bool{}
-	for _, page := range pages {
-		page, _ = filepath.Rel(cluster.RepositoryFile("."), page)
+	for _, page := range pageNames() {
 		text := cluster.ReadRepositoryFile(t, page)
 		add := func(lines ...string) {
 			if len(lines) == 0 {
@@ -195,6 +176,7 @@ func examples(t *testing.T) (all []example) {
 		}
 		for _, block := range codeBlock.FindAllStringSubmatch(text, -1) {
 			switch lines := prompted.FindAllString(block[2], -1); {
+			case block[1] == "console" || block[1] == "text":
 			case lines != nil: // the rest is output
 				add(lines...)
 			case block[1] == "sh": // a script counts as one line
@@ -265,9 +247,21 @@ func TestDocsAreRunOrListed(t *testing.T) {
 		}
 	}
 	t.Logf("%d lines are run, %d are not", len(run), len(left))
-	if len(run) < len(left) {
+	if len(run)+countConsoleCommands(t) < len(left) {
 		t.Error("most lines are not run")
 	}
+}
+
+func countConsoleCommands(t *testing.T) (n int) {
+	t.Helper()
+	for _, name := range pageNames() {
+		for _, s := range parsePage(name, cluster.ReadRepositoryFile(t, name)).steps {
+			if s.kind == runCommand {
+				n++
+			}
+		}
+	}
+	return n
 }
 
 // buildScript returns the lines, each wrapped in its setup.
