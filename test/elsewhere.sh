@@ -40,7 +40,7 @@ profile=$work/run there 'unibusctl room create ops'
 join=$(profile=$work/run there 'unibusctl invite create --handle alice --room ops:writer')
 there "$join"
 
-# heard DIRECTORY: the program of README.md, built there, hears itself.
+# heard DIRECTORY: the program of docs/use/go-sdk.md, built there, hears itself.
 heard() {
 	there "cd $1 && go mod tidy && go build -o hello ."
 	(cd "$work/empty" && exec env -i HOME="$work/home" timeout -s INT 60 "$1/hello" >"$work/said" 2>&1) &
@@ -54,7 +54,7 @@ heard() {
 }
 for from in web git; do
 	mkdir "$work/empty/$from"
-	awk '/^```/ { open = $0 == "```go"; next } open' README.md >"$work/empty/$from/main.go"
+	awk '/^```/ { open = $0 == "```go"; next } open' docs/use/go-sdk.md >"$work/empty/$from/main.go"
 done
 there 'cd web && go mod init hello && go get unibus.internal/bus@latest'
 heard web

@@ -58,7 +58,7 @@ func TestDocumentedCommandsAreUnderstood(t *testing.T) {
 }
 
 // commandPrefixPattern matches the words that may precede a command.
-var commandPrefixPattern = regexp.MustCompile(`^(\$|sudo|[A-Z_]+=.*)$`)
+var commandPrefixPattern = regexp.MustCompile(`^((\[[\w-]+\])?\$|sudo|[A-Z_]+=.*)$`)
 
 // commandsIn splits a line as a shell does, as far as the pages need it. It returns
 // the words after each unibusctl.
@@ -158,6 +158,9 @@ func TestLinksLeadSomewhere(t *testing.T) {
 		found, block := map[string]bool{"": true}, false
 		for line := range strings.Lines(text) {
 			block = block != strings.HasPrefix(line, "```")
+			if id, ok := strings.CutPrefix(line, `<a id="`); ok { // keeps a released link to a renamed heading
+				found[strings.TrimSuffix(id, "\"></a>\n")] = true
+			}
 			if h, ok := strings.CutPrefix(line, "#"); ok && !block {
 				h = strings.ToLower(strings.TrimSpace(strings.TrimLeft(h, "#")))
 				found[strings.ReplaceAll(other.ReplaceAllString(h, ""), " ", "-")] = true

@@ -174,7 +174,7 @@ func TestLocalCluster(t *testing.T) {
 		}
 		b.checkIsAdmin(t, "--profile", "local-2")
 	})
-	t.Run("the first program", func(t *testing.T) { checkReadmeProgram(t, a) })
+	t.Run("the first program", func(t *testing.T) { checkSDKProgram(t, a) })
 
 	// Only the next up restarts a killed process or node.
 	if s := a.must(1, "kill", "n9"); !strings.Contains(s.Stderr, "n9") {
@@ -291,20 +291,20 @@ func (r *localRunner) checkIsAdmin(t *testing.T, flags ...string) {
 	}
 }
 
-// The program in README.md can be built as README.md says, in its own module, and
-// prints what README.md shows.
-func checkReadmeProgram(t *testing.T, r *localRunner) {
-	readme, err := os.ReadFile("../../README.md")
+// The program in docs/use/go-sdk.md can be built as that page says, in its own module, and
+// prints what the page shows.
+func checkSDKProgram(t *testing.T, r *localRunner) {
+	page, err := os.ReadFile("../../docs/use/go-sdk.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, rest, there := strings.Cut(string(readme), "\n```go\n")
+	_, rest, there := strings.Cut(string(page), "\n```go\n")
 	program, rest, closed := strings.Cut(rest, "```\n")
 	_, rest, lines := strings.Cut(rest, "```\n")
 	shell, rest, end := strings.Cut(rest, "$ go run .\n")
 	want, _, done := strings.Cut(rest, "\n")
 	if !there || !closed || !lines || !end || !done {
-		t.Fatal("README.md holds no program, or not how to run it")
+		t.Fatal("docs/use/go-sdk.md holds no program, or not how to run it")
 	}
 	dir := t.TempDir()
 	bus, err := filepath.Abs("../../bus")

@@ -103,12 +103,15 @@ func (n *night) setUp(t *testing.T) {
 	for _, name := range []string{"bob", "cat"} {
 		n.AddUser(name)
 	}
-	_, commands, _ := strings.Cut(cluster.ReadRepositoryFile(t, "docs/use/calls.md"), "```\n")
+	_, commands, _ := strings.Cut(cluster.ReadRepositoryFile(t, "docs/use/calls.md"), "```console\n")
 	commands, _, _ = strings.Cut(commands, "```")
 	printed := ""
 	for line := range strings.Lines(commands) {
-		line, _, _ = strings.Cut(line, "#")
-		args := strings.Fields(line)[1:]
+		line, isCommand := strings.CutPrefix(line, "$ unibusctl ")
+		if !isCommand {
+			continue
+		}
+		args := strings.Fields(line)
 		if args[0] == "join" { // the invite has printed the beginning
 			args = append(strings.Fields(regexp.MustCompile(`unibusctl (join .*)`).FindStringSubmatch(printed)[1]), args[len(args)-2:]...)
 		}

@@ -28,11 +28,11 @@ func recipeFromDocs(t *testing.T, from, to string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	row := regexp.MustCompile("(?m)^\\| " + to + ".* \\| `'(.*)'` \\|$").FindSubmatch(page)
-	if row == nil {
+	recipe := regexp.MustCompile(`(?ms)^\*\*(?:To|By) ` + to + `.*?^COMMAND='([^\n]*)'$`).FindSubmatch(page)
+	if recipe == nil {
 		t.Fatalf("the page has no command for %s", to)
 	}
-	return strings.ReplaceAll(string(row[1]), `\|`, "|")
+	return string(recipe[1])
 }
 
 func requirePrograms(t *testing.T, names ...string) {

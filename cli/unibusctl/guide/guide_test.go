@@ -21,6 +21,10 @@ You **let** somebody in, as [the guide](other.md#x) or [NATS](https://nats.io) s
 |---|---|---|
 | ` + "`UNIBUS_LEASE`" + ` | 10s | how long |
 
+<!-- setup: for the tests -->
+
+<a id="former-heading"></a>
+
 1. First.
    And on.
 

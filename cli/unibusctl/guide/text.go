@@ -7,7 +7,7 @@ import (
 
 var (
 	linkPattern              = regexp.MustCompile(`\[((?:[^\]\\]|\\.)*)\]\(([^)]*)\)`)
-	htmlTagPattern           = regexp.MustCompile(`^</?(picture|source|img)\b`)
+	htmlTagPattern           = regexp.MustCompile(`^<(/?(picture|source|img|a)\b|!--)`)
 	parenthesizedLinkPattern = regexp.MustCompile(` \(\[[^\]]*\]\([^):]*\)\)`) // a link alone in parentheses
 	listItemPattern          = regexp.MustCompile(`^( *)([-*]|\d+\.) +`)
 	cellSeparatorPattern     = regexp.MustCompile(`(^|[^\\])\|`)
@@ -32,7 +32,9 @@ func (p Page) Text(width int) string {
 			w.indent = at
 		case trimmed == "":
 			w.flushParagraph()
-			w.writeLine("")
+			if !strings.HasSuffix(w.b.String(), "\n\n") { // a picture or comment leaves no second empty line
+				w.writeLine("")
+			}
 		case htmlTagPattern.MatchString(trimmed):
 		case strings.HasPrefix(line, "#"):
 			w.flushParagraph()
