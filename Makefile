@@ -204,9 +204,18 @@ ui: ## The page of unibusctl ui in a real Chromium and Firefox on live clusters;
 	$(IN_TEST) UNIBUS_BROWSER_MODULES=$(TOOLS)/browser/node_modules $(RACE) -count=1 -v -timeout 10m -run '^TestBrowser$$' ./network
 	cp $(BIN)/pictures/ui-{rooms,cluster}{,-dark}.png docs/use/
 
-.PHONY: docs
-docs: tools ## The command lines of the manual on a live cluster; test/manual says which it leaves out, and why
-	$(IN_TEST) go test -count=1 -v -timeout 10m ./manual
+.PHONY: docs site
+docs: tools site ## Run the manual's commands on live clusters, and compare their output (UPDATE=1 rewrites it); try the site
+	$(call need,node npm chromium)
+	@test/tools.sh modules $(TOOLS)/clients $(NATS_JS)
+	@mkdir -p $(BIN)/pictures
+	$(IN_TEST) UNIBUS_UPDATE=$(UPDATE) UNIBUS_CLIENTS=$(TOOLS)/clients UNIBUS_SITE=$(BIN)/site UNIBUS_PICTURES=$(BIN)/pictures \
+		go test -count=1 -v -parallel 4 -timeout 30m ./manual
+
+site: ## The manual with navigation and search in bin/site/; it needs no web server and no network
+	$(call need,mkdocs-material)
+	@mkdir -p $(BIN)/site-source
+	PYTHONDONTWRITEBYTECODE=1 mkdocs build --quiet --config-file docs/site/mkdocs.yml
 
 .PHONY: sso
 sso: tools ## Sign in with company accounts at two real providers, in a real Chromium
