@@ -17,7 +17,7 @@ func UserInfoOf(u UserRevision, now time.Time) bus.UserInfo {
 	return bus.UserInfo{
 		Hook: hook, SignPub: u.Key, NKey: u.Key.NKey(), Handle: u.Handle, Role: u.Role, Status: u.Status,
 		ExpiresAt: u.ExpiresAt, CreatedAt: u.CreatedAt, RevokedAt: u.RevokedAt, Budget: u.Budget, Revision: u.Revision,
-		Expired: u.ExpiredAt(now), Account: u.Account,
+		Expired: u.ExpiredAt(now), Account: u.Account, Machine: u.Machine,
 	}
 }
 
@@ -94,7 +94,7 @@ func memberInfos(s State, id bus.RoomID, members []MembershipRevision, all bool)
 			SignPub: m.User, NKey: m.User.NKey(), Handle: u.Handle, Role: m.Role, Status: m.Status, UserStatus: u.Status,
 			AddedAt: m.AddedAt, RemovedAt: m.RemovedAt, ExpiresAt: m.ExpiresAt, Afterwards: m.Afterwards, Revision: m.Revision,
 			Expired: u.ExpiredAt(s.Now), KeyGiven: s.LastRotationByOther(m.User), Through: m.Through, ByGroup: m.AddedBy == bus.SSOActor,
-			ByRequest: m.IsByRequest(), UserExpiresAt: u.ExpiresAt, Topics: m.Topics,
+			ByRequest: m.IsByRequest(), UserExpiresAt: u.ExpiresAt, Machine: u.Machine, Topics: m.Topics,
 		})
 	}
 	for _, u := range s.HooksOf(id) {

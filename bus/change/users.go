@@ -225,6 +225,11 @@ func (s *Store) PatchUser(ctx context.Context, key bus.UserKey, p bus.UserPatch)
 			return Result{}, err
 		}
 		u := applyUserPatch(oldUser, p, state)
+		if u.Machine {
+			if err := requireLevel(state, stream.Level8, "machines need"); err != nil {
+				return Result{}, err
+			}
+		}
 		if u.Handle != oldUser.Handle {
 			err := cmp.Or(checkRename(state, oldUser), checkHandleAvailable(state, a.caller, &handleClaim{handle: u.Handle, key: key}))
 			if err == nil && *reserved == (reservedHandle{}) {
@@ -239,10 +244,13 @@ func (s *Store) PatchUser(ctx context.Context, key bus.UserKey, p bus.UserPatch)
 		}
 		res, err := a.writeAndConfirm(ctx, key.Hex(), u, cond)
 		res.Already = u.Handle == oldUser.Handle && u.Role == oldUser.Role && sameTime(u.ExpiresAt, oldUser.ExpiresAt) &&
-			u.Budget == oldUser.Budget && (!p.NoAccount || oldUser.Account == nil)
+			u.Budget == oldUser.Budget && u.Machine == oldUser.Machine && (!p.NoAccount || oldUser.Account == nil)
 		res.What = fmt.Sprintf("changed %s: %s, %s, expires %s", oldUser.Handle, u.Handle, u.Role, formatExpiry(u.ExpiresAt))
 		if res.Already {
 			res.What = fmt.Sprintf("already_so %s: %s, expires %s", u.Handle, u.Role, formatExpiry(u.ExpiresAt))
+		}
+		if p.Machine != nil {
+			res.What += map[bool]string{true: ", a machine", false: ", a person"}[u.Machine]
 		}
 		return a.disconnectIfDenied(ctx, res, retryOnConflict(err), u)
 	})
@@ -277,6 +285,9 @@ func applyUserPatch(u bus.User, p bus.UserPatch, state access.State) bus.User {
 	}
 	if p.Budget != nil {
 		u.Budget = *p.Budget
+	}
+	if p.Machine != nil {
+		u.Machine = *p.Machine
 	}
 	if p.Handle != nil {
 		u.Handle = *p.Handle

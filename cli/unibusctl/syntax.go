@@ -133,7 +133,7 @@ func guessHints() map[string]term.UsageError {
 		"room history --count", "audit list -n")
 	add("request sends a request to programs; room request asks for access to a room", "unibusctl room request --help",
 		"request --for", "request --why")
-	add("--count N waits for N responses, and --count 0 for all", "", "request --replies", "request --all")
+	add("--count N waits for N responses, and --count 0 for all", "", "request --replies")
 	add("--exec runs a command for each request", "", "reply --command", "reply --echo")
 	add("the file is the argument", "unibusctl apply --help", "apply -f", "apply --file")
 	add("--retention limits the age of the messages of a durable room", "", "room create --ttl", "room set --ttl")
