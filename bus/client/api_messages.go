@@ -22,8 +22,10 @@ type MessageQuery struct {
 // Messages returns one page of a durable room's stored messages. Only members may call it. To continue reading, call it
 // again with q.After set to the last sequence number received, until it returns no messages.
 //
-// If a sequence number is missing between two messages, that message never existed, was deleted, or is no longer
-// stored. A message that was stored a moment ago may be missing at the end, and appear in a later call. If q.Newest is
+// If a sequence number is missing between two messages, that message never existed, was deleted, is no longer
+// stored, or has a topic that the caller may not read.
+//
+// A message that was stored a moment ago may be missing at the end, and appear in a later call. If q.Newest is
 // set, last is the sequence number of the newest message, even if that message is no longer stored.
 func (c *Client) Messages(
 	ctx context.Context, id bus.RoomID, q MessageQuery,
@@ -43,6 +45,11 @@ type messagePage struct {
 	// ExpiredTo is set if the room is now empty. It is the sequence number of the last message that the room had. Older
 	// nodes omit this field.
 	ExpiredTo uint64 `json:"expired_to"`
+
+	// Filtered is set for a limited member. Absent messages then belong to other topics, unless Lost or ExpiredTo covers
+	// them. The page has all of the member's messages up to the sequence number Through.
+	Filtered bool
+	Through  uint64
 }
 
 func (c *Client) fetchMessages(ctx context.Context, id bus.RoomID, q MessageQuery) (messagePage, error) {

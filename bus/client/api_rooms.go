@@ -46,7 +46,14 @@ func (c *Client) Room(ctx context.Context, id bus.RoomID) (bus.RoomDetail, error
 
 // RoomInfo is like Room, but returns only the number of members. Its cost does not depend on that number.
 func (c *Client) RoomInfo(ctx context.Context, id bus.RoomID) (bus.RoomInfo, error) {
+	info, _, err := c.roomInfoAndTopics(ctx, id)
+	return info, err
+}
+
+// roomInfoAndTopics also returns the caller's topic permissions in the room.
+func (c *Client) roomInfoAndTopics(ctx context.Context, id bus.RoomID) (bus.RoomInfo, *bus.TopicPermissions, error) {
 	type response struct {
+		Topics      *bus.TopicPermissions
 		Room        bus.RoomDetail
 		MemberCount int `json:"member_count"`
 	}
@@ -57,7 +64,7 @@ func (c *Client) RoomInfo(ctx context.Context, id bus.RoomID) (bus.RoomInfo, err
 		out.MemberCount = len(slices.DeleteFunc(out.Room.Members, func(m bus.MemberInfo) bool { return m.Hook != "" }))
 	}
 	out.Room.RoomInfo.Members = out.MemberCount
-	return out.Room.RoomInfo, err
+	return out.Room.RoomInfo, out.Topics, err
 }
 
 // PatchRoom changes a room's settings, such as its description or retention limits. Lowering a limit deletes the oldest

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"maps"
 	"net"
+	"reflect"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -167,6 +168,9 @@ type Conn struct {
 	connLimitReportedAt time.Time                // when OnCrowded was last called
 	callbacks           chan func()              // queued calls of the DialConfig callbacks
 
+	topics          atomic.Pointer[map[bus.RoomID]*bus.TopicPermissions] // replaced under mu; see topicsOf
+	topicsFetchedAt time.Time                                            // guarded by mu
+
 	openRooms      sync.Map    // *Room by its id
 	plaintextRooms sync.Map    // ids of rooms that are not remembered as encrypted
 	revokeNoticed  atomic.Bool // a revocation notice has arrived
@@ -281,7 +285,8 @@ func (c *Conn) refreshRoomsLoop(ctx context.Context) {
 		c.updateServerPool()
 		c.mu.Lock()
 		c.roomsFetchedAt = asked
-		if !slices.Equal(c.rooms, me.Rooms) {
+		c.learnTopics(asked, me.Rooms...)
+		if !reflect.DeepEqual(c.rooms, me.Rooms) && len(c.rooms)+len(me.Rooms) > 0 {
 			c.rooms = me.Rooms
 			notify(c.rekeySignal)
 			queueCallbackWith(c, c.cfg.OnRooms, slices.Clone(me.Rooms))

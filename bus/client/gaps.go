@@ -82,7 +82,7 @@ func (p messagePage) splitGaps(room bus.RoomID, first, last uint64) (out []Gap) 
 func (p messagePage) gapsForQuery(room bus.RoomID, q MessageQuery) (out []Gap) {
 	if !p.State && !q.Newest && q.Since.IsZero() {
 		last := p.ExpiredTo
-		if len(p.Messages) > 0 {
+		if len(p.Messages) > 0 && !p.Filtered {
 			last = p.Messages[0].Seq - 1
 		}
 		out = slices.DeleteFunc(p.splitGaps(room, q.After+1, last), func(g Gap) bool { return g.Reason == GapLost })

@@ -80,7 +80,7 @@ func (c *Conn) handOver(ctx context.Context) error {
 			continue
 		}
 		moved, emptied = append(moved, s), append(emptied, s.oldConnDrained())
-		_ = s.sub.Drain() // fails only if the connection is closed
+		s.sub.drain()
 		s.sub, s.next = s.next, nil
 	}
 	c.mu.Unlock()

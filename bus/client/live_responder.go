@@ -51,11 +51,12 @@ func (r *Room) SubscribeRequests(ctx context.Context, opts ResponderOptions, han
 	if len(opts.Queue) > maxQueueNameLength || strings.ContainsFunc(opts.Queue, func(c rune) bool { return c <= ' ' || c > '~' }) {
 		return nil, bus.E(bus.Invalid, "the name of a queue group has at most %d ASCII characters, and no spaces", maxQueueNameLength)
 	}
-	if err := r.awaitResponderRights(ctx); err != nil {
+	topic := cmp.Or(opts.Topic, ">")
+	if err := r.awaitResponderRights(ctx, topic); err != nil {
 		return nil, err
 	}
 	sub, err := r.conn.subscribe(&Subscription{
-		conn: r.conn, subject: bus.RequestTopicSubscribe(r.id, cmp.Or(opts.Topic, ">")), queue: opts.Queue, room: r.id,
+		conn: r.conn, subject: bus.RequestTopicSubscribe(r.id, topic), requestTopic: topic, queue: opts.Queue, room: r.id,
 		isResponder: true, wasMember: true, handler: handler,
 	})
 	if err != nil {
@@ -70,11 +71,16 @@ func (r *Room) SubscribeRequests(ctx context.Context, opts ResponderOptions, han
 
 // awaitResponderRights waits until the connection has permission to subscribe to the room's requests. A user who has
 // just become a writer gets that permission only after the Conn has reconnected.
-func (r *Room) awaitResponderRights(ctx context.Context) error {
-	// A request has a sender and a topic, so none arrives here.
-	probe := strings.TrimSuffix(bus.RequestSubscribe(r.id), ">") + "_probe"
+func (r *Room) awaitResponderRights(ctx context.Context, topic string) error {
 	started := time.Now()
 	for wait := minRetryDelay; ; wait = min(2*wait, maxRetryDelay) {
+		if err := r.conn.checkSubscribeTopic(ctx, r.id, topic); err != nil {
+			return err
+		}
+		probe := strings.TrimSuffix(bus.RequestSubscribe(r.id), ">") + "_probe" // it is no sender, so no request arrives here
+		if filters := r.conn.topicsOf(r.id).Readable(topic); len(filters) > 0 {
+			probe += "." + filters[0]
+		}
 		if refused, err := r.conn.isSubscriptionRefused(ctx, probe); err != nil || !refused {
 			return err
 		}

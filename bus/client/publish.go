@@ -2,6 +2,7 @@ package client
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -142,6 +143,9 @@ func (r *Room) PublishAsync(ctx context.Context, o OutgoingMessage) *PublishFutu
 	}
 	s := &PublishFuture{room: r, topic: o.Topic, conditional: o.IfLast != nil, hasCallerID: o.ID != "", done: make(chan struct{})}
 	topic, m, err := r.buildMessage(o)
+	if err == nil {
+		err = r.conn.checkPublishTopic(ctx, r.id, topic)
+	}
 	if err == nil && s.conditional {
 		err = r.addCondition(ctx, m, topic, *o.IfLast)
 	}
@@ -486,7 +490,7 @@ func (r *Room) retryUntilStored(ctx context.Context, m *nats.Msg, attempt *pendi
 			s.lastErr.Store(&why)
 		}
 		if refused := errors.Is(err, errDenied); refused || errors.Is(err, errAckTimeout) {
-			if err := r.conn.checkWriteDenied(r.id, started, refused); err != nil {
+			if err := cmp.Or(r.conn.checkWriteDenied(r.id, started, refused), r.conn.checkDeniedTopic(r.id, m)); err != nil {
 				return 0, err
 			}
 		}

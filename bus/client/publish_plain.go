@@ -119,7 +119,7 @@ func errNotReceived(id bus.RoomID, why error) error {
 func (c *Conn) retryDenied(ctx context.Context, id bus.RoomID, m *nats.Msg) error {
 	wait, started := minRetryDelay, time.Now()
 	for {
-		if err := c.checkWriteDenied(id, started, true); err != nil {
+		if err := cmp.Or(c.checkWriteDenied(id, started, true), c.checkDeniedTopic(id, m)); err != nil {
 			return err
 		}
 		select {
@@ -163,7 +163,7 @@ func (c *Conn) Publish(ctx context.Context, room bus.RoomID, topic string, data 
 	if slices.ContainsFunc(c.Rooms(), func(g bus.RoomGrant) bool { return g.Room == room && g.Encrypted }) {
 		return bus.E(bus.Invalid, "room %s is encrypted: publish by Conn.Room", room)
 	}
-	if err := c.checkPlaintextAllowed(room); err != nil {
+	if err := cmp.Or(c.checkPlaintextAllowed(room), c.checkPublishTopic(ctx, room, topic)); err != nil {
 		return err
 	}
 	m := nats.NewMsg(bus.RoomSubject(room, c.key, topic))

@@ -92,10 +92,14 @@ func (c *Conn) Room(ctx context.Context, id bus.RoomID) (*Room, error) {
 	if c.cfg.API == nil {
 		return nil, bus.E(bus.Invalid, "a Room needs DialConfig.API")
 	}
-	info, err := c.cfg.API.RoomInfo(ctx, id)
+	asked := time.Now()
+	info, topics, err := c.cfg.API.roomInfoAndTopics(ctx, id)
 	if err != nil {
 		return nil, err
 	}
+	c.mu.Lock()
+	c.learnTopics(asked, bus.RoomGrant{Room: id, Topics: topics})
+	c.mu.Unlock()
 	encrypted, err := c.cfg.Keys.checkEncrypted(id, info.Encrypted)
 	if err != nil {
 		return nil, err

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"runtime"
 	"sync"
@@ -137,8 +138,14 @@ type RoomSubscription struct {
 //
 // In a room that is not durable, opts.From must be FromNow, and messages can be
 // missed: see Conn.Subscribe.
+//
+// A member who is limited to some topics receives only those, and gets a bus.Forbidden error if opts.Topic selects none of
+// them. In a durable room they arrive in the order in which they were stored, and OnHidden is not called.
 func (r *Room) Subscribe(ctx context.Context, opts SubscribeOptions, handler func(Message)) (*RoomSubscription, error) {
 	if err := validateTopicFilter(opts.Topic); err != nil {
+		return nil, err
+	}
+	if err := r.conn.checkSubscribeTopic(ctx, r.id, cmp.Or(opts.Topic, ">")); err != nil {
 		return nil, err
 	}
 	if !r.durable && opts.From.kind != fromNow {

@@ -100,7 +100,11 @@ func (h *RoomSubscription) newSequencer(ctx, run context.Context) (*sequencer, e
 		a.nextSeq = from.seq
 		a.recordEarlier(page)
 	default:
-		page, last, err := api.Messages(ctx, room, MessageQuery{Newest: true, Limit: lookBackMessages})
+		limit := lookBackMessages
+		if a.isLimited() {
+			limit = 1
+		}
+		page, last, err := api.Messages(ctx, room, MessageQuery{Newest: true, Limit: limit})
 		if err != nil {
 			return nil, err
 		}
@@ -190,7 +194,10 @@ func (h *RoomSubscription) deliveryLoop(ctx context.Context, a *sequencer) {
 				}
 			}
 		}
-		held := a.expireHeld()
+		held, interval := a.expireHeld(), gapCheckInterval
+		if a.isLimited() { // no announcement tells of a missed message
+			interval /= 3
+		}
 		stats := a.stats
 		h.sequencerStats.Store(&stats)
 		if ending && !fetchAll && held == nil && !a.hasMissing() {
@@ -206,7 +213,7 @@ func (h *RoomSubscription) deliveryLoop(ctx context.Context, a *sequencer) {
 		case <-state.changed:
 		case <-retry:
 			retry = nil
-		case <-time.After(gapCheckInterval/2 + rand.N(gapCheckInterval)):
+		case <-time.After(interval/2 + rand.N(interval)):
 			fetchAll = true
 		case <-held:
 		}
@@ -282,8 +289,15 @@ func (a *sequencer) recordStoredAt(at time.Time) {
 func (a *sequencer) deliver(m Message) {
 	a.nextSeq = m.Seq + 1
 	a.recordStoredAt(m.Time)
+	if a.isLimited() { // a sender's earlier messages may have other topics, and would be awaited in vain
+		a.order.deliver(m)
+		return
+	}
 	a.order.add(m, a.now())
 }
+
+// isLimited reports whether the user may read only some topics of the room.
+func (a *sequencer) isLimited() bool { return a.sub.room.conn.topicsOf(a.sub.room.id) != nil }
 
 // expireHeld delivers the messages whose wait for their sender's earlier messages has timed out. It returns a channel
 // that fires at the next such timeout, or nil if no message is waiting.
@@ -305,7 +319,9 @@ func (a *sequencer) fetchMissing(all bool, suspectedGap *uint64) (complete bool,
 			MessageQuery{After: a.nextSeq - 1, Limit: fetchPageSize})
 		cancel()
 		if len(page.Messages) > 0 && a.nextSeq > 1 { // the feed missed these messages, so it may have missed a restore too
-			a.suspectRestore(1)
+			if _, wasReceived := a.pending[page.Messages[0].Seq]; !wasReceived || !page.Filtered {
+				a.suspectRestore(1)
+			}
 		}
 		if err == nil && a.restoreChecksLeft > 0 {
 			// check this before accepting messages, because others may have to come before them
@@ -320,6 +336,17 @@ func (a *sequencer) fetchMissing(all bool, suspectedGap *uint64) (complete bool,
 		before := a.nextSeq
 		if n := len(page.Messages); n > 0 {
 			a.sub.watermark.observe(page.Messages[n-1].Time)
+		}
+		if page.Filtered {
+			if err := a.deliverFiltered(&page); err != nil {
+				return false, err
+			}
+			hasAdvanced := a.nextSeq > before
+			a.processBuffered()
+			if isDone := !a.hasMissing() && (!all || len(page.Messages) == 0); isDone || !hasAdvanced {
+				return !a.hasMissing(), nil
+			}
+			continue
 		}
 		for _, s := range page.Messages {
 			if a.skipDeleted(&page.Hidden); s.Seq < a.nextSeq {

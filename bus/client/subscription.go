@@ -33,9 +33,12 @@ type Subscription struct {
 	queue       string // the queue group; may be empty
 	isResponder bool   // the messages are live requests, whose reply subjects the gateway has chosen
 
-	next       *nats.Subscription // the subscription on the new connection during a handover; guarded by Conn.mu
-	sub        *nats.Subscription // the subscription on the live connection; guarded by Conn.mu
-	generation int                // incremented for each connection that it subscribes on; guarded by Conn.mu
+	requestTopic string   // the topic filter of a responder
+	filters      []string // the result of currentFilters at the last subscribeOn; guarded by Conn.mu
+
+	next       natsSubscriptions // the subscription on the new connection during a handover; guarded by Conn.mu
+	sub        natsSubscriptions // the subscription on the live connection; guarded by Conn.mu
+	generation int               // incremented for each connection that it subscribes on; guarded by Conn.mu
 
 	mu             sync.Mutex
 	nextGeneration int         // generation of the new connection during a handover; else 0
@@ -107,11 +110,8 @@ func (s *Subscription) Unsubscribe() {
 	defer s.conn.mu.Unlock()
 	delete(s.conn.subs, s)
 	s.end()
-	for _, sub := range []*nats.Subscription{s.sub, s.next} {
-		if sub != nil {
-			_ = sub.Unsubscribe() // the connection may be closed
-		}
-	}
+	s.sub.unsubscribe()
+	s.next.unsubscribe()
 }
 
 // end marks the subscription as ended. It discards the messages queued for the handler, and later messages are dropped
@@ -156,21 +156,32 @@ func (s *Subscription) prepareHandover(nc *nats.Conn) (err error) {
 
 // subscribeOn creates the underlying NATS subscription on nc. It tags that subscription's messages with a new
 // generation number, which tells the connections apart. The caller holds Conn.mu.
-func (s *Subscription) subscribeOn(nc *nats.Conn) (*nats.Subscription, error) {
+func (s *Subscription) subscribeOn(nc *nats.Conn) (natsSubscriptions, error) {
 	s.generation++
 	generation := s.generation
-	sub, err := nc.QueueSubscribe(s.subject, s.queue, func(m *nats.Msg) { s.receive(m, generation) })
-	if err == nil && s.rawHandler == nil {
-		err = sub.SetPendingLimits(-1, -1) // enqueue limits the queue, and counts what it drops
+	s.filters = s.currentFilters()
+	subs, err := s.subscribeFilters(nc, func(m *nats.Msg) { s.receive(m, generation) })
+	for _, sub := range subs {
+		if err == nil && s.rawHandler == nil {
+			err = sub.SetPendingLimits(-1, -1) // enqueue limits the queue, and counts what it drops
+		}
 	}
-	return sub, err
+	return subs, err
 }
 
 // oldConnDrained returns a channel that is closed when the NATS connection being replaced has delivered all its
 // messages for this subscription. The caller holds Conn.mu.
 func (s *Subscription) oldConnDrained() <-chan struct{} {
 	done := make(chan struct{})
-	s.sub.SetClosedHandler(func(string) { close(done) })
+	var closed atomic.Int64
+	all := int64(len(s.sub))
+	for _, sub := range s.sub {
+		sub.SetClosedHandler(func(string) {
+			if closed.Add(1) == all {
+				close(done)
+			}
+		})
+	}
 	return done
 }
 
