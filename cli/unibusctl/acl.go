@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/jedib0t/go-pretty/v6/table"
@@ -108,10 +109,22 @@ func runACLCanI(ctx context.Context, a *app, o aclCanIOptions) error {
 			break
 		}
 	}
+	if room, topic, ok := parseRequestSubject(o.subject); ok && answer.Allowed && o.verb == "publish" { // the gateway checks these
+		if i := slices.IndexFunc(x.Rooms, func(g bus.RoomGrant) bool { return g.Room == room && !g.Topics.MayPublish(topic) }); i >= 0 {
+			answer.Allowed, answer.Rule = false, nil
+			answer.Reason = fmt.Sprintf("%s is limited in room %s: %s", x.User.Handle, room, x.Rooms[i].Topics)
+		}
+	}
 	if answer.Allowed {
 		return a.ReportCheck(answer, term.ExitDone, "yes: "+answer.Reason)
 	}
 	return a.ReportCheck(answer, term.ExitFailed, "no: "+answer.Reason)
+}
+
+// parseRequestSubject returns the room and topic of a live request's subject.
+func parseRequestSubject(subject string) (room bus.RoomID, topic string, ok bool) {
+	room, _, topic, err := bus.ParseRoomSubject(subject)
+	return room, topic, err == nil && strings.HasPrefix(subject, "ask.")
 }
 
 // ruleCoversSubject reports whether rule matches every subject that subject matches. subject may

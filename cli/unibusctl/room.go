@@ -371,6 +371,10 @@ func runRoomMembers(ctx context.Context, a *app, id bus.RoomID, o roomMembersOpt
 		if len(given) > 0 {
 			head = append(head, "key")
 		}
+		hasTopics := slices.ContainsFunc(members, func(m bus.MemberInfo) bool { return m.Topics != nil })
+		if hasTopics {
+			head = append(head, "topics")
+		}
 		t.AppendHeader(head)
 		for _, m := range members {
 			then := "-"
@@ -383,6 +387,9 @@ func runRoomMembers(ctx context.Context, a *app, id bus.RoomID, o roomMembersOpt
 			}
 			if k := m.KeyGiven; k != nil {
 				row = append(row, fmt.Sprintf("given by %s, %s", k.RotatedByName(), k.At.Format(time.DateOnly)))
+			}
+			if hasTopics {
+				row = append(append(row, "-")[:len(head)-1], m.Topics.String())
 			}
 			t.AppendRow(row)
 		}

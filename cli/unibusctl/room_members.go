@@ -20,6 +20,8 @@ type roomAddOptions struct {
 	role      bus.RoomRole
 	roleIsSet bool      // whether --role was given; otherwise a member keeps their role
 	expires   *deadline // set for a temporary membership
+	topics    topicFlags
+	allTopics bool
 }
 
 func roomAddCommand(a *app) *cli.Command {
@@ -31,8 +33,11 @@ func roomAddCommand(a *app) *cli.Command {
 			"online. An owner adds the same user three times within ten minutes at most.\n\n" +
 			"--expires makes a temporary membership. When it expires, the user has their permanent role again, or leaves the room. It\n" +
 			"never lowers a permanent role. Without it the role is permanent.\n\n" +
-			"   unibusctl room add ops alice --role writer\n   unibusctl room add oncall bob --role writer --expires 8h",
-		Flags: []cli.Flag{
+			"--subscribe and --publish limit a member to some topics, and replace their earlier limits. A direction without a\n" +
+			"pattern allows no topic. Without these flags a member keeps their limits.\n\n" +
+			"   unibusctl room add ops alice --role writer\n   unibusctl room add oncall bob --role writer --expires 8h\n" +
+			"   unibusctl room add fleet web-1 --subscribe 'cmd.{handle}.>'",
+		Flags: slices.Concat([]cli.Flag{
 			&cli.StringFlag{
 				Name: "role", Value: string(bus.Writer),
 				Usage:  "`reader|writer|owner`; a member keeps the role they have unless it is given",
@@ -43,13 +48,22 @@ func roomAddCommand(a *app) *cli.Command {
 				Usage:  "make the membership temporary: until this `TIME`, or for a duration (8h, 3d)",
 				Action: parseIntoNew(&o.expires, a.parseDeadline),
 			},
-		},
+		}, o.topics.flags(), []cli.Flag{
+			&cli.BoolFlag{Name: "all-topics", Usage: "lift the limits that --subscribe and --publish have set", Destination: &o.allTopics},
+		}),
 		Before: parseArgs(parseInto(&o.room, bus.ParseRoomID), appendArg(&o.users, parseUserName)),
 		Action: func(c *cli.Context) error {
 			o.roleIsSet = c.IsSet("role")
+			if o.allTopics && o.topics.permissions() != nil {
+				return term.Usagef("--all-topics excludes --subscribe and --publish")
+			}
 			return changeMembers(c.Context, a, o.room, o.users, func(ctx context.Context, b backend, user string) (bus.Change, error) {
 				grant, err := buildMemberGrant(ctx, a, b, user, o)
 				if err != nil {
+					return bus.Change{}, err
+				}
+				grant.Topics, grant.AllTopics = o.topics.permissions(), o.allTopics
+				if err := grant.Topics.Validate(grant.Role); err != nil {
 					return bus.Change{}, err
 				}
 				change, err := addMember(ctx, a, b, o.room, user, grant)

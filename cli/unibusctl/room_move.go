@@ -41,11 +41,11 @@ func grantAfterMove(m bus.MemberInfo) (grant bus.MemberGrant, skipReason string)
 	case m.ByGroup:
 		return grant, "they are here through a group of their company account"
 	case m.Afterwards != "":
-		return bus.MemberGrant{Role: m.Afterwards}, ""
+		return bus.MemberGrant{Role: m.Afterwards, Topics: m.Topics}, ""
 	case m.Through != "":
 		return grant, fmt.Sprintf("they are here only as a member of room %s", m.Through)
 	}
-	return bus.MemberGrant{Role: m.Role, ExpiresAt: m.ExpiresAt}, ""
+	return bus.MemberGrant{Role: m.Role, ExpiresAt: m.ExpiresAt, Topics: m.Topics}, ""
 }
 
 // roomMove holds the source and destination rooms of `room move`, as they were before the move. Their Members include invited
@@ -121,6 +121,10 @@ func (v roomMove) memberGrant(m bus.MemberInfo, direct bool) (grant bus.MemberGr
 		return bus.MemberGrant{}, ""
 	case there.Status == bus.Removed || there.Status == bus.Declined: // a repeated move must not undo that
 		skipReason = fmt.Sprintf("they have left room %s, or were removed", v.to.Room)
+	case m.Topics != nil && v.to.Encrypted:
+		skipReason = "they are limited to some topics, which an encrypted room does not allow"
+	case m.Topics != nil && there.Status != "" && !there.Topics.Equal(m.Topics): // the move must not change those
+		skipReason = fmt.Sprintf("they have other topics in room %s", v.to.Room)
 	case status != string(bus.Active) && (v.to.Encrypted || !direct && v.caller.Role != bus.Admin):
 		skipReason = "they are " + status // only an admin can add them, and nobody can give them a key
 	}

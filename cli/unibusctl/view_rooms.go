@@ -64,7 +64,7 @@ func showRoom(a *app, r bus.RoomDetail) error {
 		if m.Hook != "" {
 			return m.DisplayName()
 		}
-		return fmt.Sprintf("%s (%s)", m.Handle, m.Role)
+		return fmt.Sprintf("%s (%s)", m.Handle, describeRole(m))
 	}))
 	if len(folded) > 0 {
 		f.add("Machines", len(folded))
@@ -95,6 +95,7 @@ func describeRetention(r bus.RoomInfo) string {
 func showMembers(a *app, id bus.RoomID, members []bus.MemberInfo, p memberPresence) error {
 	listed, folded := foldMachines(members, isMachineMember)
 	defer p.explain(a, listed)
+	defer explainTopics(a, members)
 	err := showList(a, listed, table.Row{"handle", "role", "status", "presence", "age", "expires", "key"}, func(m bus.MemberInfo) table.Row {
 		expires, key := expiresIn(a, m.ExpiresAt), ""
 		if m.Afterwards != "" {
@@ -104,7 +105,7 @@ func showMembers(a *app, id bus.RoomID, members []bus.MemberInfo, p memberPresen
 			key = "replaced by " + m.KeyGiven.RotatedByName()
 		}
 		status := cmp.Or(statusUnlessDefault(m.Status, bus.Present), memberStatus(m))
-		return table.Row{markMachine(m.DisplayName(), m.Machine), m.Role, status, p.describe(a, m), ageOf(a, m.AddedAt), expires, key}
+		return table.Row{markMachine(m.DisplayName(), m.Machine), describeRole(m), status, p.describe(a, m), ageOf(a, m.AddedAt), expires, key}
 	})
 	if err != nil {
 		return err

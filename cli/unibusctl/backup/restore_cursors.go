@@ -114,7 +114,15 @@ func (r *cursorRestorer) restoreOne(kind string, id bus.RoomID, restore func() (
 	return nil
 }
 
-const reasonNoMember = "their user is no longer a member"
+const (
+	reasonNoMember    = "their user is no longer a member"
+	reasonOtherTopics = "they select topics that their user may no longer read"
+)
+
+// mayKeepFilters reports whether a user may read all that a consumer selects. Nobody checks a consumer's filters later.
+func mayKeepFilters(state access.State, room bus.RoomID, user bus.UserKey, config jetstream.ConsumerConfig) bool {
+	return access.MayConsume(access.TopicsOf(state, room, user), room, config.FilterSubject, config.FilterSubjects)
+}
 
 // currentMember returns the newest key of the user who has or had key, and reports whether that user is a member of the room.
 func currentMember(state access.State, room bus.RoomID, key bus.UserKey) (bus.UserKey, bool) {
@@ -162,6 +170,9 @@ func (r *cursorRestorer) restoreConsumer(ctx context.Context, c savedConsumer) (
 		if !isMember {
 			return ActionSkip, reasonNoMember, nil
 		}
+		if !mayKeepFilters(r.live.View.State(), c.Room, newest, config) {
+			return ActionSkip, reasonOtherTopics, nil
+		}
 		config.Name, config.Durable = newest.NKey()+"~"+name, newest.NKey()+"~"+name
 		config.DeliverSubject = strings.Replace(config.DeliverSubject, bus.InboxPrefix(user), bus.InboxPrefix(newest), 1)
 		user = newest
@@ -186,10 +197,13 @@ func (r *cursorRestorer) restoreConsumer(ctx context.Context, c savedConsumer) (
 	if err = call("CREATE", request); errors.Is(err, jetstream.ErrConsumerExists) { // its client was faster
 		return ActionSame, "", nil
 	}
-	if err == nil && isPush {
+	if err == nil && notUser == nil {
 		if err = r.live.View.Barrier(ctx); err == nil {
-			if newest, isMember := currentMember(r.live.View.State(), c.Room, user); !isMember || newest != user {
+			if newest, isMember := currentMember(r.live.View.State(), c.Room, user); isPush && (!isMember || newest != user) {
 				return ActionSkip, reasonNoMember, call("DELETE", nil)
+			}
+			if !mayKeepFilters(r.live.View.State(), c.Room, user, config) {
+				return ActionSkip, reasonOtherTopics, call("DELETE", nil)
 			}
 		}
 	}

@@ -92,9 +92,10 @@ func (r roster) people(members []bus.MemberInfo, now time.Time) (out []bus.Membe
 	return out
 }
 
-// writers returns the people who have a role that may write in the alert room.
+// writers returns the people who have a role that may write in the alert room. It leaves out those who are limited to some
+// topics, because a page would show them the others.
 func (r roster) writers(now time.Time) []bus.MemberInfo {
-	return slices.DeleteFunc(r.people(r.Members, now), func(m bus.MemberInfo) bool { return !m.Role.MayPublish() })
+	return slices.DeleteFunc(r.people(r.Members, now), func(m bus.MemberInfo) bool { return !m.Role.MayPublish() || m.Topics != nil })
 }
 
 // pageable returns the users who can be paged: the active members who may write in the alert room, and so may see and

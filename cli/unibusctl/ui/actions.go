@@ -38,6 +38,9 @@ type actionRequest struct {
 	Handle    bus.Handle        `json:"handle"`
 	Rooms     []bus.InvitedRoom `json:"rooms"`
 	ID        string            `json:"id"`
+
+	Topics    *bus.TopicPermissions `json:"topics"` // nil: unchanged, unless AllTopics is set
+	AllTopics bool                  `json:"all_topics"`
 }
 
 // actionFunc handles one kind of POST request from the browser. ctx is canceled when the browser closes the request, unless
@@ -129,7 +132,7 @@ var actionHandlers = map[string]actionFunc{
 		return change, err
 	}),
 	"add": accessChange(func(ctx context.Context, s *server, in actionRequest) (bus.Change, error) {
-		grant := bus.MemberGrant{Role: bus.RoomRole(in.Role), ExpiresAt: in.Until}
+		grant := bus.MemberGrant{Role: bus.RoomRole(in.Role), ExpiresAt: in.Until, Topics: in.Topics, AllTopics: in.AllTopics}
 		if in.Hours != 0 {
 			end := s.now().Add(time.Duration(in.Hours) * time.Hour)
 			grant.ExpiresAt = &end

@@ -109,6 +109,10 @@ func (s *server) loadRoomPage(ctx context.Context, id bus.RoomID) (any, error) {
 	})
 	slices.SortFunc(detail.Members, func(a, b bus.MemberInfo) int { return cmp.Compare(a.Handle, b.Handle) })
 	out := roomPage{RoomDetail: detail, Files: []bus.BlobInfo{}, HasKey: true}
+	if slices.ContainsFunc(detail.Members, func(m bus.MemberInfo) bool { return m.SignPub == s.API.Key() && m.Topics != nil }) {
+		out.Hooks = []bus.HookInfo{} // files and hooks belong to the whole room
+		return out, nil
+	}
 	files, err := s.API.Blobs(ctx, id)
 	if err != nil {
 		return nil, err

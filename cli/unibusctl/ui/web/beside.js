@@ -3,10 +3,11 @@ import { el, put, cmd, ask, field, choice, hooks, doubt, suggest, sentence, when
 import { act } from "./call.js";
 import { here } from "./here.js";
 import { memberLists } from "./members.js";
+import { describeTopics, readTopics, topicFields } from "./topics.js";
 import { get } from "./write.js";
 
 const does = { reader: "reader", writer: "writer", owner: "owner" };
-const right = m => el("small", {}, does[m.role], m.expires_at && ` until ${when(m.expires_at)}`,
+const right = m => el("small", {}, does[m.role], m.topics && ", some topics", m.expires_at && ` until ${when(m.expires_at)}`,
   m.user_status === "suspended" ? ", suspended" : m.user_expired && ", expired",
   m.key_given && Date.now() - new Date(m.key_given.at) < 6048e5 && el("b", { class: "given" }, ` ${m.key_given.by_handle || (m.key_given.by === "sso" ? "single sign-on" : "an operator")} replaced their key, ${when(m.key_given.at)}: ask them`));
 
@@ -17,6 +18,7 @@ export const silent = hooks => hooks.filter(expired).map(h => el("div", { class:
 export function beside() {
   const { about, room, top } = here;
   const owns = about.members.some(m => m.nkey === top.nkey && m.role === "owner"), may = owns || top.admin;
+  const limits = about.members.find(m => m.nkey === top.nkey)?.topics;
   const lists = memberLists({ room, members: about.members, presence: here.presence }, (m, presence) => (may || m.nkey === top.nkey) ?
     el("button", { id: "in-" + m.nkey, class: "btn add member", onclick: () => member(m, may) }, el("bdi", {}, m.handle), right(m), presence) : el("span", {}, el("bdi", {}, m.handle), right(m)), beside);
   put(el("aside", { id: "about", class: "side", "aria-label": "About " + room },
@@ -30,8 +32,8 @@ export function beside() {
     about.durable && !about.encrypted && (may || about.hooks.length > 0) && [el("h2", {}, "Webhooks"),
       el("ul", {}, about.hooks.map(h => el("li", {}, may ? el("button", { id: "hook-" + h.name, class: "btn add", onclick: () => hook(h) }, h.name, reads(h), expired(h) && el("small", {}, el("b", {}, "expired"))) : el("span", {}, h.name, reads(h), expired(h) && el("small", {}, el("b", {}, "expired")))))),
       may && el("button", { id: "new-hook", class: "btn add", onclick: () => hook() }, "Add a webhook")],
-    el("h2", {}, "Files"),
-    about.files.length ? el("ul", {}, about.files.map(f => el("li", {}, el("button", { id: "file-" + f.name, class: "btn add", onclick: e => get(e.currentTarget, f.name) }, el("bdi", {}, f.name), el("small", {}, size(f.size)))))) : el("p", { class: "soft" }, "None yet"),
+    el("h2", {}, limits ? "Your topics" : "Files"),
+    limits ? el("p", { class: "soft" }, `You ${describeTopics(limits)}.`) : about.files.length ? el("ul", {}, about.files.map(f => el("li", {}, el("button", { id: "file-" + f.name, class: "btn add", onclick: e => get(e.currentTarget, f.name) }, el("bdi", {}, f.name), el("small", {}, size(f.size)))))) : el("p", { class: "soft" }, "None yet"),
     lists.machines));
 }
 
@@ -65,9 +67,9 @@ function add() {
   const user = suggest(el("input", { name: "user", required: true, autocomplete: "off" }), act("people").catch(() => []));
   ask({
     title: "Add a member to " + room, yes: "Add", text: !top.admin && "They get an invitation first.",
-    fields: [field("Name", user), field("Role", choice("role", { reader: "reader", writer: "writer", owner: "owner" }, "writer")), ends()],
+    fields: [field("Name", user), field("Role", choice("role", { reader: "reader", writer: "writer", owner: "owner" }, "writer")), ends(), ...(here.about.encrypted ? [] : topicFields())],
     act: async (form, out) => {
-      const change = await act("add", { room, user: form.elements.user.value.trim(), role: form.elements.role.value, for: +form.elements.for.value });
+      const change = await act("add", { room, user: form.elements.user.value.trim(), role: form.elements.role.value, for: +form.elements.for.value, ...readTopics(form) });
       if (change.invited) { out.replaceChildren(el("p", {}, "They are invited, and become a member once they accept.")); return true; }
     },
   });
@@ -79,12 +81,12 @@ function member(m, may) {
   if (self) return ask({ title: `Leave ${room}?`, text: "Only an owner or an admin can bring you back.", yes: "Leave", keep: "Stay", bad: true, act: async () => { await act("remove", { room, user: m.nkey }); location.hash = "#/rooms"; } });
   const how = choice("role", { reader: "reader", writer: "writer", owner: "owner", "": "none: remove from the room" }, m.role);
   ask({
-    title: `${m.handle} in ${room}`, yes: "Change", fields: [field("Role", how), ends(m.expires_at)],
+    title: `${m.handle} in ${room}`, yes: "Change", fields: [field("Role", how), ends(m.expires_at), ...(here.about.encrypted ? [] : topicFields(m.topics))],
     act: async (form, out) => {
       const hours = form.elements.for.value, ranks = Object.keys(does);
       // only a role above the permanent one can have an end
       const until = hours === "" && ranks.indexOf(how.value) > ranks.indexOf(m.afterwards) ? m.expires_at : undefined;
-      const change = await (how.value ? act("add", { room, user: m.nkey, role: how.value, for: +hours, until }) : act("remove", { room, user: m.nkey }));
+      const change = await (how.value ? act("add", { room, user: m.nkey, role: how.value, for: +hours, until, ...readTopics(form, m.topics) }) : act("remove", { room, user: m.nkey }));
       const left = [hooks(change), doubt(change)].filter(Boolean);
       if (left.length) { out.replaceChildren(...left); return true; }
     },
