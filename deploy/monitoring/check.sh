@@ -6,6 +6,13 @@ set -euo pipefail
 
 if [[ -n ${1:-} ]]; then PATH=$PATH:$(cd "$1" && pwd); fi
 cd "$(dirname "$0")"
+
+# The rules of earlier releases stay in use, so the headings that they link to must stay too.
+while IFS='#' read -r page anchor; do
+	headings=$(sed -nE 's/.*<a id="([^"]*)".*/\1/p; /^#+ /{s/^#+ //; s/[^A-Za-z0-9 _-]//g; s/ /-/g; p}' "../../$page")
+	grep -qixF -- "$anchor" <<<"$headings" || { echo "released alerts link to $page#$anchor, which is gone" >&2; exit 1; }
+done <released-links.txt
+
 if ! command -v promtool >/dev/null; then
 	echo "SKIP monitoring: there is no promtool (Debian: apt-get install prometheus)"
 	exit 0
@@ -16,6 +23,12 @@ check() {
 }
 check promtool check rules unibus.rules.yml
 check promtool test rules unibus.rules.test.yml
+linked=$(./link-runbooks.sh https://wiki.example.org/unibus/ <unibus.rules.yml)
+check promtool check rules <(echo "$linked")
+if grep 'runbook_url:' <<<"$linked" | grep -vE ': https://wiki\.example\.org/unibus/[a-z]+/[a-z-]+\.html#[a-z0-9-]+$' >&2; then
+	echo "link-runbooks.sh makes no web address of these" >&2
+	exit 1
+fi
 check promtool check config prometheus.yml
 check promtool check config --agent prometheus.yml
 check promtool check config prometheus-central.yml
