@@ -166,22 +166,26 @@ year: ## A year of a team of 50 in half an hour, and what follows for five years
 	$(IN_TEST) UNIBUS_YEAR_DAYS=$(DAYS) UNIBUS_YEAR_OF=$(OF) go test -count=1 -v -timeout 90m -run 'TestYear$$' ./bench
 
 .PHONY: package
-package: build ## A .deb and a .rpm for a node in bin/package/
+package: build ## The packages for nodes and for clients, as .deb and .rpm, in bin/package/
 	$(call need,git)
 	$(call install,$(TOOLS),nfpm,github.com/goreleaser/nfpm/v2/cmd/nfpm,github.com/goreleaser/nfpm/v2,$(NFPM_VERSION))
 	@rm -rf $(BIN)/package
 	@deploy/package/build.sh $(BIN) $(BIN)/package $(VERSION) $(TOOLS)/nfpm
 
 KEY ?= FILE
+PARTS ?=
 .PHONY: release
-release: ## All files of a release in bin/release/, signed: VERSION=v1.0.0 KEY=FILE
+release: ## All files of a release in bin/release/, signed: VERSION=v1.0.0 KEY=FILE RPM_KEY=ID
+	$(call need,gpg rpmsign ssh mkdocs-material)
 	$(call install,$(TOOLS),nfpm,github.com/goreleaser/nfpm/v2/cmd/nfpm,github.com/goreleaser/nfpm/v2,$(NFPM_VERSION))
 	@deploy/package/release.sh $(VERSION) $(KEY) $(BIN)/release $(TOOLS)
 
 .PHONY: elsewhere
-elsewhere: build ## Install bin/release as its users do, with no checkout, and use it (after make release)
-	$(call need,python3)
-	@test/elsewhere.sh $(BIN)/release $(BIN)
+elsewhere: build fleet-base ## Install bin/release as its users do, with no checkout, and use it (after make release; root)
+	$(call need,python3 curl jq openssl ssh)
+	$(call want,rpm podman runc iptables)
+	$(call install,$(TOOLS),nfpm,github.com/goreleaser/nfpm/v2/cmd/nfpm,github.com/goreleaser/nfpm/v2,$(NFPM_VERSION))
+	@test/elsewhere.sh $(BIN)/release $(BIN) $(PARTS)
 
 .PHONY: monitoring tools
 monitoring: tools ## Each fault of deploy/monitoring on a live cluster, the alert that a real Prometheus raises, and a night of paging
@@ -263,7 +267,7 @@ check-tools: check-needs
 	$(call install,$(TOOLS),golangci-lint,github.com/golangci/golangci-lint/v2/cmd/golangci-lint,github.com/golangci/golangci-lint/v2,$(GOLANGCI_LINT_VERSION))
 
 check-format: check-tools
-	@bad=$$($(TOOLS)/gofumpt -l $(MODULES)); [[ -z $$bad ]] || { echo "not formatted (bin/tools/gofumpt -w .):"; echo "$$bad"; exit 1; }
+	@bad=$$($(TOOLS)/gofumpt -l $(MODULES) deploy/package/image); [[ -z $$bad ]] || { echo "not formatted (bin/tools/gofumpt -w .):"; echo "$$bad"; exit 1; }
 
 check-lint: check-tools
 	@bad=; for m in $(MODULES); do echo "lint $$m"; (cd $$m && $(TOOLS)/golangci-lint run --config $(CURDIR)/.golangci.yml ./...) || bad+=" $$m"; done; [[ -z $$bad ]] || { echo "not clean:$$bad"; exit 1; }

@@ -43,6 +43,8 @@ install() {
 		gcc) packages+=(gcc libc6-dev) ;; # for the race detector
 		ip) packages+=(iproute2) ;;
 		tinyproxy) packages+=(tinyproxy-bin) ;; # without its service
+		gpg) packages+=(gnupg) ;; # with its agent
+		rpmsign) packages+=(rpm) ;;
 		ssh) packages+=(openssh-client) ;;
 		systemd-analyze) packages+=(systemd) ;;
 		systemd-nspawn) packages+=(systemd-container) ;;

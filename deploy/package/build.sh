@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # usage: build.sh BIN OUT VERSION NFPM [ARCH HOST]
-# Makes OUT/unibus_VERSION_ARCH.deb and OUT/unibus-VERSION.ARCH.rpm from the
+# Makes the packages unibus and unibusctl in OUT, each as .deb and .rpm, from the
 # programs in BIN. VERSION is what git describe says: see version.sh. From equal programs
 # of one commit come equal packages. HOST has the same programs for this machine, if those
 # in BIN are for another ARCH.
@@ -44,16 +44,30 @@ page unibus-authcallout 'decides who may connect to the bus, and closes who may 
 "$host/unibusctl" manual | gzip -9n >"$STAGE/unibusctl.1.gz"
 for shell in bash zsh fish; do "$host/unibusctl" completion $shell >"$STAGE/unibusctl.$shell"; done
 
-# nats-server is somebody else's, and its licence goes with it.
-{
-	printf 'unibus is for the use of those who run it.\n\n'
-	printf '/usr/lib/unibus/nats-server: Copyright The NATS Authors, unchanged, under this licence:\n\n'
-	cat "$(cd test && go list -m -f '{{.Dir}}' github.com/nats-io/nats-server/v2)/LICENSE"
-} >"$STAGE/copyright"
+mkdir "$STAGE/docs"
+(cd docs && find . -name '*.md' -exec cp --parents -t "$STAGE/docs" {} +)
+cp NEWS.md "$STAGE/docs"
+chmod -R u=rwX,go=rX "$STAGE/docs"
+find "$STAGE/docs" -exec touch -d "@$SOURCE_DATE_EPOCH" {} + # nfpm keeps the times in a tree
 
-# nfpm knows variables in some places only.
-sed -e "s|\${STAGE}|$STAGE|" -e "s|\${ARCH}|$arch|" -e "s|\${VERSION}|$version|" deploy/package/nfpm.yaml >"$STAGE/nfpm.yaml"
-for kind in deb rpm; do
-	said=$("$nfpm" package --config "$STAGE/nfpm.yaml" --packager "$kind" --target "$out/" 2>&1) || { echo "$said" >&2; exit 1; }
-	grep '^created' <<<"$said"
-done
+# A client needs only the user of pagers and forwarders.
+for kind in sysusers tmpfiles; do grep -E '^[a-z].*unibus-forward' "deploy/systemd/$kind.d/unibus.conf" >"$STAGE/$kind.conf"; done
+
+# package NAME PROGRAM...
+package() {
+	local name=$1 script kind said
+	shift
+	deploy/package/notices.sh "$@" >"$STAGE/copyright"
+	for script in postinstall preremove postremove; do
+		sed "s/^package=.*/package=$name/" "deploy/package/$script.sh" >"$STAGE/$script.sh"
+	done
+	# nfpm knows variables in some places only.
+	sed -e "s|\${STAGE}|$STAGE|" -e "s|\${ARCH}|$arch|" -e "s|\${VERSION}|$version|" -e "s|\${PACKAGE}|$name|" \
+		"deploy/package/$name.yaml" deploy/package/common.yaml >"$STAGE/nfpm.yaml"
+	for kind in deb rpm; do
+		said=$("$nfpm" package --config "$STAGE/nfpm.yaml" --packager "$kind" --target "$out/" 2>&1) || { echo "$said" >&2; exit 1; }
+		grep '^created' <<<"$said"
+	done
+}
+package unibus "$STAGE"/bin/*
+package unibusctl "$STAGE/bin/unibusctl"

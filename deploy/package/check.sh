@@ -2,7 +2,8 @@
 # usage: check.sh DIR
 # Looks into the packages in DIR: what is where, with which mode and owner; that
 # the .deb installs, upgrades and removes cleanly into an empty root; that the
-# scripts start and restart nothing. Tells SKIP for what this machine lacks.
+# scripts start nothing and restart no node. Tells SKIP for what this machine lacks.
+# make elsewhere tries the packages of a release on a booted system.
 set -euo pipefail
 
 dir=$(cd "$1" && pwd)
@@ -40,6 +41,7 @@ want='/usr/bin/unibusctl 755
 /usr/share/unibus/dropins/nats-limits.conf 644
 /usr/share/unibus/monitoring/unibus.rules.yml 644
 /usr/share/unibus/monitoring/grafana/cluster.json 644
+/usr/share/unibus/monitoring/link-runbooks.sh 755
 /usr/share/unibus/haproxy/haproxy.cfg 644
 /usr/share/unibus/hooks/github.tmpl 644
 /usr/share/bash-completion/completions/unibusctl 644
@@ -51,12 +53,18 @@ want='/usr/bin/unibusctl 755
 /usr/share/doc/unibus/copyright 644
 /etc/unibus/nats/conf.d/local.conf 640'
 
-# Nothing but these words may be said to systemd, by no script of either package.
+# The files of the client package outside /usr/share.
+want_client='/usr/bin/unibusctl
+/usr/lib/systemd/system/unibus-call@.service
+/usr/lib/systemd/system/unibus-forward@.service
+/usr/lib/sysusers.d/unibusctl.conf
+/usr/lib/tmpfiles.d/unibusctl.conf'
+
+# The scripts only query systemd, and restart pagers and forwarders. What they print is advice.
 scripts() {
-	if said=$(grep -oE 'systemctl( --quiet)? +[a-z-]+' "$@" | grep -vE 'systemctl( --quiet)? +(daemon-reload|is-active|disable)$'); then
-		fail "a script says: $said"
-	fi
-	if said=$(grep -nE '(deb-systemd|invoke-rc\.d|service +unibus|systemctl +disable)' "$@" | grep -v 'echo '); then
+	local said
+	if said=$(grep -hvE '^\s*(echo|printf) ' "$@" | grep -oE '(systemctl( --quiet)? +[a-z-]+( "[$]unit")?|deb-systemd|invoke-rc\.d|(^|\s)service +unibus)' |
+		grep -vE '^systemctl( --quiet)? +(daemon-reload|is-active|list-units|try-restart "[$]unit")$'); then
 		fail "a script says: $said"
 	fi
 }
@@ -74,7 +82,7 @@ fi
 root=$(mktemp -d)
 trap 'rm -rf "$root"' EXIT
 
-deb=$(ls "$dir"/*.deb)
+deb=$(ls "$dir"/unibus_*.deb) client=$(ls "$dir"/unibusctl_*.deb)
 if command -v dpkg-deb >/dev/null; then
 	mkdir "$root/deb"
 	dpkg-deb -x "$deb" "$root/deb"
@@ -91,6 +99,15 @@ if command -v dpkg-deb >/dev/null; then
 	dpkg-deb -e "$deb" "$root/control"
 	scripts "$root"/control/{preinst,postinst,prerm,postrm}
 	! grep -rlE 'SU[A-Z2-7]{56}|PRIVATE KEY' "$root/deb/etc" "$root/deb/usr/share/unibus" || fail "a seed or key is in the .deb"
+	for file in "$deb" "$client"; do
+		! dpkg-deb -f "$file" Depends Recommends | grep ssh-server || fail "${file##*/} makes apt install an SSH server"
+	done
+	for module in nats-io/nats-server/v2 nats-io/nats.go coreos/go-oidc/v3; do
+		grep -qE "^github.com/$module@.*: LICENSE$" "$root/deb/usr/share/doc/unibus/copyright" || fail "the .deb lacks the licence of $module"
+	done
+	has=$(dpkg-deb --fsys-tarfile "$client" | tar -t | sed -n 's|^\.\(/.*[^/]\)$|\1|p' | LC_ALL=C sort)
+	[[ $(grep -v '^/usr/share/' <<<"$has") == "$want_client" ]] || fail "the client's .deb has: $(grep -v '^/usr/share/' <<<"$has")"
+	grep -qx /usr/share/doc/unibusctl/copyright <<<"$has" || fail "the client's .deb has no licences"
 else
 	echo "SKIP package: there is no dpkg-deb to look into the .deb with"
 fi
@@ -132,11 +149,13 @@ if [[ $(id -u) == 0 ]] && command -v dpkg >/dev/null && command -v systemd-sysus
 	[[ $(ls "$at/etc/unibus/nats/conf.d") == local.conf ]] || fail "a purge left $(ls "$at/etc/unibus/nats/conf.d")"
 	[[ -d $at/var/lib/unibus/jetstream ]] || fail "a purge took the store away"
 	[[ ! -e $at/usr/sbin/unibus-membership ]] || fail "a purge left a program"
+	run -i "$client"
+	[[ -x $at/usr/bin/unibusctl ]] || fail "the client package brings no unibusctl"
 else
 	echo "SKIP package: only root with dpkg and systemd can try to install it"
 fi
 
-rpm=$(ls "$dir"/*.rpm)
+rpm=$(ls "$dir"/unibus-*.rpm)
 if command -v rpm >/dev/null; then
 	list=$(rpm -qp --qf '[%{FILENAMES} %{FILEMODES:octal} %{FILEFLAGS:fflags}\n]' "$rpm" 2>/dev/null)
 	while read -r path mode; do
@@ -147,6 +166,9 @@ if command -v rpm >/dev/null; then
 	grep -q '^/etc/unibus/nats/conf.d/local.conf 100640 cn$' <<<"$list" || fail "local.conf of the .rpm: $(grep local.conf <<<"$list")"
 	rpm -qp --scripts "$rpm" >"$root/rpm" 2>/dev/null
 	scripts "$root/rpm"
+	! rpm -qp --requires --recommends "$rpm" 2>/dev/null | grep ssh-server || fail "the .rpm makes dnf install an SSH server"
+	has=$(rpm -qpl "$dir"/unibusctl-*.rpm 2>/dev/null | grep -v '^/usr/share/' | LC_ALL=C sort)
+	[[ $has == "$want_client" ]] || fail "the client's .rpm has: $has"
 else
 	echo "SKIP package: there is no rpm to look into the .rpm with (Debian: apt-get install rpm)"
 fi

@@ -101,7 +101,7 @@ remove() {
 upgrade() {
 	local was old n
 	was=$(older "$FLEET_FROM")
-	old=$(find "$was" -maxdepth 1 -name '*.deb')
+	old=$(find "$was" -maxdepth 1 -name 'unibus_*.deb')
 	disk op
 	mkdir -p "$work/op/root/srv/bus"
 	give "$old"
