@@ -1,73 +1,109 @@
 #!/usr/bin/env bash
-# usage: elsewhere.sh RELEASE BIN
-# Gets unibusctl and the SDK as docs/operate/upgrade.md says, with an empty home and no
-# checkout: from RELEASE (make release) on a web server, and the SDK also from a bare git
-# repository. They must do the main job of README.md on a local cluster of the programs in BIN.
+# usage: elsewhere.sh RELEASE BIN [PART...]
+# Installs and uses RELEASE (make release) as its users do, with an empty home and no checkout.
+# Commands come from the manual where it has them. BIN has the programs of make build. The parts:
+#
+#   files    signatures, licences, and the links of alerts into the site
+#   deb      from the .deb to the first message on a booted Debian without Go; upgrades and removal (root)
+#   rpm      installation, upgrade and removal by rpm (root)
+#   archive  from the archive to the first message on such a system, as an ordinary user (root)
+#   image    the trial and clients under podman (root)
+#   modules  unibusctl and the SDK by go install and go get
+# shellcheck disable=SC2034 # the files in test/elsewhere use the variables
 set -euo pipefail
 
 release=$(cd "$1" && pwd) bin=$(cd "$2" && pwd)
+shift 2
 cd "$(dirname "$0")/.."
 repo=$PWD
-work=$(mktemp -d)
-export UNIBUS_PORT_OFFSET=${UNIBUS_PORT_OFFSET:-700} UNIBUS_RUN_DIR=$work/run
-web=
-trap '[[ -z $web ]] || kill $web; "$bin/unibus-local" down >/dev/null 2>&1 || true; chmod -R u+w "$work"; rm -rf "$work"' EXIT
+work=$(mktemp -d "${TMPDIR:-/var/tmp}/unibus-elsewhere.XXXXXX")
+
+# at_exit COMMAND: runs it at the end, before the commands that were registered earlier.
+cleanups=()
+at_exit() { cleanups=("$1" "${cleanups[@]}"); }
+cleanup() {
+	local command
+	for command in "${cleanups[@]}"; do eval "$command" >/dev/null 2>&1 || true; done
+	rm -rf --one-file-system "$work"
+}
+trap cleanup EXIT
+trap 'exit 130' INT TERM HUP
+
 fail() { echo "FAIL elsewhere: $*" >&2; exit 1; }
 
-version=$(<"$release/go/unibus.internal/bus/@v/list")
-mkdir "$work"/{home,empty,git}
-python3 -u -m http.server --bind 127.0.0.1 --directory "$release" 0 >"$work/web" 2>&1 &
-web=$!
-until port=$(sed -nE 's/.* port ([0-9]+) .*/\1/p' "$work/web") && [[ -n $port ]]; do
-	kill -0 $web || fail "no web server: $(<"$work/web")"
-	read -r -t 0.1 <> <(:) || true
-done
+# quietly COMMAND...: keeps its output in $work/said, and shows it only if the command fails.
+quietly() { "$@" >"$work/said" 2>&1 || fail "$*: $(<"$work/said")"; }
 
-# there COMMAND: runs it in the empty directory. Modules of others come from this machine if it
-# has them, and so does what is compiled.
-cache=$(go env GOCACHE) proxy=file://$(go env GOMODCACHE)/cache/download,$(go env GOPROXY)
-sources=(GOPROXY="http://127.0.0.1:$port/go,$proxy" GONOSUMDB=unibus.internal)
-there() {
-	(cd "$work/empty" && env -i PATH="$work/home/go/bin:$PATH" HOME="$work/home" GOCACHE="$cache" CGO_ENABLED=0 \
-		GOFLAGS='-trimpath -modcacherw' "${sources[@]}" UNIBUS_PROFILE="${profile:-}" bash -euc "$1") || fail "$1"
+# said TEXT: the output of the last quiet command must contain the text.
+said() { grep -qF -- "$1" "$work/said" || fail "'$1' is not in: $(<"$work/said")"; }
+
+# refuses TEXT COMMAND...: the command must fail, and say the text.
+refuses() {
+	if "${@:2}" >"$work/said" 2>&1; then fail "was not refused: ${*:2}"; fi
+	said "$1"
 }
-there 'go install unibus.internal/cli/unibusctl@latest'
-[[ $(there 'unibusctl --version') == *"${version#v}"* ]] || fail "installed is $(there 'unibusctl --version'), not $version"
-echo "go install: $(there 'unibusctl --version')"
 
-"$bin/unibus-local" up >"$work/log" 2>&1 || fail "no cluster: $(tail -n 3 "$work/log")"
-profile=$work/run there 'unibusctl room create ops'
-join=$(profile=$work/run there 'unibusctl invite create --handle alice --room ops:writer')
-there "$join"
-
-# heard DIRECTORY: the program of docs/use/go-sdk.md, built there, hears itself.
-heard() {
-	there "cd $1 && go mod tidy && go build -o hello ."
-	(cd "$work/empty" && exec env -i HOME="$work/home" timeout -s INT 60 "$1/hello" >"$work/said" 2>&1) &
-	local pid=$! end=$((SECONDS + 55))
-	until grep -qx 'hello: hi all' "$work/said" 2>/dev/null; do
-		((SECONDS < end)) || fail "the program says: $(<"$work/said")"
+# within SECONDS COMMAND...: repeats the command until it succeeds.
+within() {
+	local end=$((SECONDS + $1))
+	shift
+	until "$@" >"$work/said" 2>&1; do
+		((SECONDS < end)) || fail "not in time: $*: $(<"$work/said")"
 		read -r -t 0.2 <> <(:) || true
 	done
-	kill "$pid" || fail "the program ends by itself: $(<"$work/said")"
-	wait "$pid" || true
 }
-for from in web git; do
-	mkdir "$work/empty/$from"
-	awk '/^```/ { open = $0 == "```go"; next } open' docs/use/go-sdk.md >"$work/empty/$from/main.go"
-done
-there 'cd web && go mod init hello && go get unibus.internal/bus@latest'
-heard web
-echo "the SDK from a web server: $(<"$work/said")"
 
-# Nobody has this name, so git asks the repository on this machine.
-git clone -q --bare "$repo" "$work/git/unibus.git"
-for tag in "$version" "bus/$version"; do git -C "$work/git/unibus.git" tag -f "$tag" HEAD >/dev/null; done
-for scheme in https http git+ssh ssh git; do
-	HOME=$work/home git config --global --add "url.file://$work/git/.insteadOf" "$scheme://git.invalid/team/"
+# documented PAGE WORDS: prints the first command of a page in docs/operate that begins with these words.
+documented() {
+	awk -v words="$2" '/^```/ { open = !open; next } open && index($0, words) == 1 { sub(/ +# .*/, ""); print; found = 1; exit }
+		END { exit !found }' "$repo/docs/operate/$1" | sed "s/VERSION/$plain/g" || fail "$1 has no command '$2'"
+}
+
+# serve DIR: starts a web server, and puts its address into url. Like a bucket, it answers 403 for a missing file.
+serve() {
+	local log port
+	log=$(mktemp -p "$work")
+	python3 -u -c 'import functools, http.server as h, sys
+class Bucket(h.SimpleHTTPRequestHandler):
+    def send_error(self, code, *args):
+        super().send_error(403 if code == 404 else code)
+server = h.ThreadingHTTPServer(("127.0.0.1", 0), functools.partial(Bucket, directory=sys.argv[1]))
+print("port", server.server_port)
+server.serve_forever()' "$1" >"$log" 2>&1 &
+	at_exit "kill $!"
+	within 30 grep '^port ' "$log"
+	read -r _ port <"$work/said"
+	url=http://127.0.0.1:$port
+}
+
+# first_message ADMIN USER: invites bob, who joins and sends a message that the admin reads. ADMIN and USER
+# are functions that run a command line as that person.
+first_message() {
+	local join
+	quietly "$1" 'unibusctl room create ops --durable'
+	join=$("$1" 'unibusctl invite create bob --room ops' 2>"$work/said") || fail "no invite: $(<"$work/said")"
+	quietly "$2" "$join"
+	quietly "$2" "unibusctl pub ops 'hi all'"
+	quietly "$1" 'unibusctl sub ops --from start --count 1'
+	said bob
+	said 'hi all'
+}
+
+# The time is printed and not judged, because it depends on what else the machine does.
+start_clock() { began=${EPOCHREALTIME/[.,]/}; }
+print_clock() {
+	local tenths=$(((${EPOCHREALTIME/[.,]/} - began) / 100000))
+	echo "$1 to the first message: $((tenths / 10)).$((tenths % 10)) s (wanted: under 60 s)"
+}
+
+[[ -f $release/SHA256SUMS.sig ]] || fail "$release has no release: make release"
+version=$(<"$release/go/unibus.internal/bus/@v/list")
+plain=${version#v} arch=$(go env GOHOSTARCH)
+
+for file in files system packages archive image modules; do
+	# shellcheck source=/dev/null
+	source "test/elsewhere/$file.sh"
 done
-sources=(GOPROXY="$proxy" GOPRIVATE=git.invalid)
-there "cd git && go mod init hello &&
-	go mod edit -require unibus.internal/bus@$version -replace unibus.internal/bus=git.invalid/team/unibus.git/bus@$version && go mod tidy"
-heard git
-echo "the SDK from a git repository: $(<"$work/said")"
+(($#)) || set -- files deb rpm archive image modules
+for part; do declare -F "try_$part" >/dev/null || fail "there is no part $part"; done
+for part; do "try_$part"; done
