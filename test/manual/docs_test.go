@@ -35,6 +35,8 @@ var notRun = []rule{
 	{`^make |^export PATH=|^cp deploy/`, "needs this repository; TestLocalCluster runs what make up does"},
 	{`hello|^go (mod tidy|run)|^export GOWORK`, "builds a program; TestLocalCluster runs it as it stands"},
 	{`^go (install|get|mod edit)|^export GO(PROXY|PRIVATE)|^ssh-keygen`, "needs a signed release; make elsewhere installs one"},
+	{`^(podman|rpmkeys) `, "needs a release; make elsewhere runs it as it stands"},
+	{`^(dnf|skopeo|kubectl) `, "needs Fedora, a registry or Kubernetes; make elsewhere does the same with rpm and podman"},
 	{`unibusctl (deploy|config rotate|pki (renew|rotate-ca|status .*--nodes)|cluster rollout (upgrade|reload|restart))`, "needs ssh to three machines; make fleet does the same"},
 	{`unibusctl config recover`, "needs ssh to a node"},
 	{`^(systemctl|journalctl|apt-get|install|chown|runuser|rm -rf|find /|for user) |/var/l(ib|og)/|(>|--dir|doctor .*) /etc/unibus`, "needs root on a node; make fleet runs those of upgrade.md and remove.md as they stand"},
