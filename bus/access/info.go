@@ -14,8 +14,12 @@ func UserInfoOf(u UserRevision, now time.Time) bus.UserInfo {
 	if h := u.Hook; h != nil {
 		hook = string(h.Room) + "/" + string(h.Name)
 	}
+	invite := ""
+	if u.Enrollment != nil {
+		invite = u.Enrollment.Invite
+	}
 	return bus.UserInfo{
-		Hook: hook, SignPub: u.Key, NKey: u.Key.NKey(), Handle: u.Handle, Role: u.Role, Status: u.Status,
+		Invite: invite, Hook: hook, SignPub: u.Key, NKey: u.Key.NKey(), Handle: u.Handle, Role: u.Role, Status: u.Status,
 		ExpiresAt: u.ExpiresAt, CreatedAt: u.CreatedAt, RevokedAt: u.RevokedAt, Budget: u.Budget, Revision: u.Revision,
 		Expired: u.ExpiredAt(now), Account: u.Account, Machine: u.Machine,
 	}

@@ -193,6 +193,9 @@ func (l *Live) CreateInvite(ctx context.Context, i bus.NewInvite) (created bus.I
 	if i.Handle != "" {
 		detail += " handle " + string(i.Handle)
 	}
+	if i.Reusable != nil {
+		detail += " " + describeReuse(i)
+	}
 	_, err = l.Record(ctx, InviteCreate, bus.AuditEntry{Detail: detail}, func() (bus.Change, error) {
 		var err error
 		created, err = l.Store.CreateInvite(ctx, i)

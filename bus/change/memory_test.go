@@ -6,6 +6,7 @@ import (
 	"iter"
 	"log/slog"
 	"maps"
+	"reflect"
 	"slices"
 	"strings"
 	"sync"
@@ -28,6 +29,7 @@ type Memory struct {
 	Level stream.Level
 	// FailIn counts down with each write, and the one that brings it to 0 fails.
 	FailIn int
+	Scans  int // how often a whole bucket was read
 
 	mu       sync.Mutex
 	now      time.Time
@@ -76,11 +78,15 @@ func (m *Memory) Records(bucket string) (out []stream.Record) {
 	return out
 }
 
-func (m *Memory) PublishMsg(_ context.Context, msg *nats.Msg, _ ...jetstream.PublishOpt) (*jetstream.PubAck, error) {
+func (m *Memory) PublishMsg(_ context.Context, msg *nats.Msg, opts ...jetstream.PublishOpt) (*jetstream.PubAck, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.FailIn--; m.FailIn == 0 {
 		return nil, nats.ErrTimeout
+	}
+	// The Store learns that a handle is reserved only from the failure of its write.
+	if strings.HasPrefix(msg.Subject, stream.Subject(stream.Handles, "")) && expectedRevision(opts) != m.messages[msg.Subject].Sequence {
+		return &jetstream.PubAck{Duplicate: true}, nil
 	}
 	m.sequence++
 	stored := stream.Message{Subject: msg.Subject, Sequence: m.sequence, At: m.now, Data: msg.Data}
@@ -90,6 +96,15 @@ func (m *Memory) PublishMsg(_ context.Context, msg *nats.Msg, _ ...jetstream.Pub
 		m.table.Put(stored.Record(prefix))
 	}
 	return &jetstream.PubAck{Sequence: m.sequence}, nil
+}
+
+// expectedRevision returns the argument of jetstream.WithExpectLastSequencePerSubject, which that package keeps private.
+func expectedRevision(opts []jetstream.PublishOpt) uint64 {
+	applied := reflect.New(reflect.TypeFor[jetstream.PublishOpt]().In(0).Elem())
+	for _, opt := range opts {
+		reflect.ValueOf(opt).Call([]reflect.Value{applied})
+	}
+	return applied.Elem().FieldByName("lastSubjectSeq").Elem().Uint()
 }
 
 func (m *Memory) Last(_ context.Context, bucket, key string) (*stream.Message, error) {
@@ -104,6 +119,7 @@ func (m *Memory) Last(_ context.Context, bucket, key string) (*stream.Message, e
 func (m *Memory) latestRecords(_ context.Context, bucket string) iter.Seq2[stream.Message, error] {
 	m.mu.Lock()
 	all := maps.Clone(m.messages)
+	m.Scans++
 	m.mu.Unlock()
 	return func(yield func(stream.Message, error) bool) {
 		for _, subject := range slices.Sorted(maps.Keys(all)) {

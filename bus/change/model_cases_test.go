@@ -34,8 +34,24 @@ func TestAccessCases(t *testing.T) {
 	wait55, wait2h := do("wait", step{n: 1}), do("wait", step{n: 3})
 	suspend, resume, rotate := change("suspend", ann), change("resume", ann), change("rotate", ann)
 	guestAdmin := []step{change("set admin", bob), expire(bob, hour)}
+	fleet, enrol := do("create reusable invite", step{by: bob, role: writer, n: 1}), do("enrol host", step{})
+	rebuild, absent := do("rebuild host", step{role: writer}), do("expire absent hosts", step{})
+	takeOver, bobAdmin := do("take over invite", step{}), change("set admin", bob)
+	fleetOfOne := []step{bobAdmin, fleet, enrol}
 
 	for name, steps := range map[string][]step{
+		"fleet: creator leaves":          {bobAdmin, fleet, change("revoke", bob), takeOver, enrol},
+		"fleet: taken over in time":      {bobAdmin, fleet, takeOver, change("revoke", bob), enrol},
+		"fleet: creator is resumed":      {bobAdmin, fleet, change("suspend", bob), change("resume", bob), enrol},
+		"fleet: creator expires":         append(slices.Clone(guestAdmin), fleet, enrol, wait2h),
+		"fleet: rebuild undoes removal":  append(slices.Clone(fleetOfOne), remove(dan, ops), rebuild, rebuild),
+		"fleet: rebuild sheds an expiry": append(slices.Clone(fleetOfOne), expire(dan, hour), absent, rebuild, wait2h, rebuild),
+		"fleet: rebuild of an admin":     append(slices.Clone(fleetOfOne), change("set admin", dan), rebuild, absent),
+		"fleet: grants of the old key": append(slices.Clone(fleetOfOne),
+			add(root, dan, ops, owner, never), secret(dan, ops, readToken, never), rebuild),
+		"fleet: restored": append(slices.Clone(fleetOfOne),
+			do("back up", step{}), do("restore", step{}), rebuild, do("withdraw reusable invite", step{n: 2})),
+
 		"temporary owner sets grant_to": {add(root, bob, ops, owner, hour), grantTo(bob, ops, den), wait2h, ask(bob, ops)},
 		"temporary owner adds a member": {add(root, bob, ops, owner, hour), add(bob, cat, ops, reader, 6*hour)},
 		"temporary owner pins a member": {signIn(cat, devs), add(root, bob, ops, owner, hour), add(bob, cat, ops, writer, never)},

@@ -55,6 +55,12 @@ var operations = []operation{
 	{"add user", 1, addUser},
 	{"create invite", 3, createInvite},
 	{"redeem invite", 2, redeemInvite},
+	{"create reusable invite", 4, createFleetInvite},
+	{"enrol host", 5, enrolHost},
+	{"rebuild host", 5, rebuildHost},
+	{"take over invite", 2, takeOverInvite},
+	{"withdraw reusable invite", 1, withdrawFleetInvite},
+	{"expire absent hosts", 2, expireAbsentHosts},
 	{"suspend", 4, suspend},
 	{"resume", 8, resume},
 	{"revoke", 1, markRevoked},
@@ -480,6 +486,11 @@ func (r *run) rotateKey(who int, k bus.UserKey) {
 			i.until = 0
 		}
 	}
+	for n := range r.fleets {
+		if i := &r.fleets[n]; i.history.creator == who {
+			i.until = 0
+		}
+	}
 }
 
 func rotate(r *run, s step) *plan {
@@ -586,6 +597,7 @@ type backup struct {
 func backUp(r *run, _ step) *plan {
 	return &plan{"the operator makes a backup", true, func() error { return nil }, func() {
 		r.backup = &backup{r.clone(), r.keys, r.cluster.Records(stream.Users)}
+		r.backup.dropInviteSecrets()
 	}}
 }
 

@@ -157,7 +157,7 @@ func (r *run) runStep(s step) bool {
 	r.expireGrants()
 	r.cluster.SetTime(*r.now.time())
 	r.failure = cmp.Or(r.failure, r.compare(0),
-		r.compare([...]modelTime{30, 59, 3 * hour, 13 * hour, 2 * day, 40 * day}[s.n]), r.compareInvites())
+		r.compare([...]modelTime{30, 59, 3 * hour, 13 * hour, 2 * day, 40 * day}[s.n]), r.compareInvites(), r.compareFleets())
 	return true
 }
 
@@ -285,7 +285,7 @@ func shrink(t *testing.T, steps []step, failed *run) *run {
 
 // failureKind is the same for failures that need the same operations.
 func (r *run) failureKind() string {
-	anyone := strings.NewReplacer("ann", "", "bob", "", "cat", "", "dan", "", "eve", "", "ops", "", "lab", "", "den", "")
+	anyone := strings.NewReplacer("ann", "", "bob", "", "cat", "", "dan", "", "dee", "", "ops", "", "lab", "", "den", "")
 	what, _, _ := strings.Cut(r.failure, ":")
 	last := strings.Fields(r.log[len(r.log)-1])[1]
 	return fmt.Sprint(slices.Compact(slices.Sorted(slices.Values(r.done))), last, anyone.Replace(what))

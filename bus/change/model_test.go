@@ -49,7 +49,7 @@ func (r role) roomRole() bus.RoomRole { return bus.RoomRole(r.String()) }
 // People and rooms are indexes into these lists. The first initialUsers people exist from the start, and root is never
 // changed.
 var (
-	names = [...]string{"root", "ann", "bob", "cat", "dan", "eve", "operator"}
+	names = [...]string{"root", "ann", "bob", "cat", "dan", "dee", "operator"}
 	rooms = [...]bus.RoomID{"ops", "lab", "den"}
 )
 
@@ -69,10 +69,12 @@ type model struct {
 	groups  [3][len(rooms)]role // the roles that the groups staff, devs and leads grant
 	secrets []secret
 	invites []invite
+	fleets  []fleetInvite
 }
 
 type person struct {
 	exists, admin, suspended, revoked bool
+	host
 
 	expiry   modelTime // expiry set by an admin
 	consents bool      // may be added to rooms without an invitation
@@ -145,6 +147,7 @@ func (t grantHistory) mayStillManage() bool { return !t.lostAccess && (!t.lostOw
 func (m *model) clone() model {
 	c := *m
 	c.secrets, c.invites = slices.Clone(m.secrets), slices.Clone(m.invites)
+	c.fleets = slices.Clone(m.fleets)
 	return c
 }
 
@@ -321,6 +324,9 @@ func (m *model) grantHistories() (all []*grantHistory) {
 	}
 	for i := range m.invites {
 		all = append(all, &m.invites[i].history)
+	}
+	for i := range m.fleets {
+		all = append(all, &m.fleets[i].history)
 	}
 	return all
 }
