@@ -115,7 +115,8 @@ func NewServer(cfg Config) *Server {
 		nonces:   &nonceCache{capacity: maxCachedNonces}, ssoVerifier: sso.New(cfg.Signer, cfg.Now),
 		memberInFlight: newSemaphore("requests of members in flight", max(1, cfg.MaxRequests*7/8),
 			max(1, cfg.MaxRequests/4)),
-		conns: newConnLimiter(cfg.MaxConnections, cfg.Proxies),
+		enrollments: newSemaphore("joining hosts", max(1, cfg.MaxRequests/4), max(1, cfg.MaxRequests/4)),
+		conns:       newConnLimiter(cfg.MaxConnections, cfg.Proxies),
 	}
 	g.runID, _ = sig.NewNonce(rand.Reader)
 	f := &capacityForecaster{cfg: cfg, metrics: m}

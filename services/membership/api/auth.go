@@ -15,6 +15,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
 	"unibus.internal/bus/admin"
+	"unibus.internal/bus/change"
 	"unibus.internal/bus/sig"
 	"unibus.internal/services/membership/sso"
 )
@@ -77,6 +78,9 @@ type exchange struct {
 	invite        *enrollRequest // verified for key; set only when a new user enrolls
 	token         *access.Token  // verified OIDC token, used instead of an invite
 
+	enrollment    *change.EnrollmentPlan // set if the invite is reusable
+	endEnrollment func()                 // releases the slot of that enrollment; may be nil
+
 	status int
 	code   bus.Code
 	reason string // reason of a rejection, for metric and log
@@ -112,6 +116,7 @@ type authMiddleware struct {
 	bodyReaders    *semaphore                // held while a body is read
 	inFlight       *semaphore                // the requests in flight
 	memberInFlight *semaphore                // in-flight requests of non-admins
+	enrollments    *semaphore                // in-flight requests with a reusable invite
 	conns          *connLimiter
 }
 
@@ -127,6 +132,11 @@ func (g *authMiddleware) handler(a *api, o *operation) http.HandlerFunc {
 		}
 		w.Header().Set("X-Request-Id", x.id)
 		defer x.logRequest()
+		defer func() {
+			if x.endEnrollment != nil {
+				x.endEnrollment()
+			}
+		}()
 		release, err := g.checkRequest(x)
 		if err != nil {
 			release() // release first, because writeError drains the request body
@@ -363,7 +373,7 @@ func (g *authMiddleware) authenticateEnrollment(ctx context.Context, x *exchange
 		if err := g.verifyIDToken(x, in); err != nil {
 			return err
 		}
-	} else if err := g.checkInvite(ctx, x, string(in.Token), v.Key); err != nil {
+	} else if err := g.checkInvite(ctx, x, in); err != nil {
 		return err
 	}
 	// A member can repeat the request with the invite that they have used.
@@ -377,14 +387,17 @@ func (g *authMiddleware) authenticateEnrollment(ctx context.Context, x *exchange
 	return nil
 }
 
-// checkInvite checks that an invite token is currently valid for key k. Before rejecting the token, it brings the View
-// up to date and checks again, because an isolated leader may report for several seconds that the invite does not
-// exist.
-func (g *authMiddleware) checkInvite(ctx context.Context, x *exchange, token string, k bus.UserKey) error {
+// checkInvite checks that an invite token is currently valid for the request's key. Before rejecting the token, it brings
+// the View up to date and checks again, because an isolated leader may report for several seconds that the invite does
+// not exist.
+func (g *authMiddleware) checkInvite(ctx context.Context, x *exchange, in enrollRequest) error {
 	for retried := false; ; retried = true {
-		err := g.cfg.Store.CheckInvite(ctx, token, k)
-		switch code := bus.CodeOf(err); {
-		case code == "" || code == bus.Unavailable || code == bus.Internal:
+		err := g.planEnrollment(ctx, x, in)
+		if err == nil && x.enrollment == nil {
+			err = g.cfg.Store.CheckInvite(ctx, string(in.Token), x.key)
+		}
+		switch {
+		case bus.CodeOf(err) != bus.Unauthenticated:
 			return err
 		case retried:
 			return x.rejectAuth("enroll", err)

@@ -28,15 +28,17 @@ type createInviteRequest struct {
 	Role             bus.Role          `json:"role"`
 	Handle           bus.Handle        `json:"handle,omitempty" doc:"if absent, the new user chooses one"`
 	Rooms            []bus.InvitedRoom `json:"rooms,omitempty" doc:"the new user becomes a member of these rooms"`
-	ExpiresInSeconds int               `json:"expires_in_seconds,omitempty" minimum:"60" maximum:"2592000" doc:"validity of the invite; if absent, one day"`
+	ExpiresInSeconds int               `json:"expires_in_seconds,omitempty" minimum:"60" maximum:"31536000" doc:"validity of the invite, at most 30 days unless it is reusable; if absent, one day"`
 	AccessSeconds    int64             `json:"access_seconds,omitempty" minimum:"60" maximum:"3153600000" doc:"how long the new user has access after registering; if absent, without an end"`
 	AccessUntil      *time.Time        `json:"access_until,omitempty" doc:"instead of access_seconds: the time at which the new user's access ends; the invite ends then too, or earlier"`
+
+	Reusable *bus.InviteReuse `json:"reusable,omitempty" doc:"lets max_uses hosts join, with handles that match a pattern such as web-*"`
 }
 
 func (a *api) createInvite(ctx context.Context, c *caller, in *createInviteRequest) (inviteCreatedAnswer, error) {
 	i, err := c.admin.CreateInvite(ctx, bus.NewInvite{
 		Role: in.Role, Handle: in.Handle, Rooms: in.Rooms, TTL: time.Duration(in.ExpiresInSeconds) * time.Second,
-		Access: time.Duration(in.AccessSeconds) * time.Second, Until: in.AccessUntil,
+		Access: time.Duration(in.AccessSeconds) * time.Second, Until: in.AccessUntil, Reusable: in.Reusable,
 	})
 	return inviteCreatedAnswer{i}, err
 }
@@ -61,7 +63,7 @@ const enrollOperationID = "enroll"
 
 type enrollRequest struct {
 	Token  inviteToken `json:"token,omitempty" doc:"of the invite; absent with an id_token"`
-	Handle string      `json:"handle,omitempty" maxLength:"64" doc:"required if the invite sets no handle"`
+	Handle string      `json:"handle,omitempty" maxLength:"64" doc:"required if the invite sets no handle and is not reusable"`
 
 	IDToken   string `json:"id_token,omitempty" maxLength:"49152" doc:"of the company's provider, in place of an invite"`
 	Challenge string `json:"challenge,omitempty" maxLength:"200" doc:"of GET /sso; absent for a refreshed token, which only prolongs access"`
@@ -94,6 +96,10 @@ func enrollOperation(s operationSpec) operation {
 			}
 			return x.writeChangeResult(http.StatusCreated, done, err)
 		}
+		if x.enrollment != nil {
+			done, err := l.Enroll(ctx, x.enrollment)
+			return x.writeChangeResult(http.StatusCreated, done, err)
+		}
 		done, err := l.Change(ctx, string(inviteRedeem), bus.AuditEntry{User: x.key.NKey()}, func() (change.Result, error) {
 			return l.Store.RedeemInvite(ctx, string(in.Token), x.key, bus.Handle(in.Handle))
 		})
@@ -104,10 +110,10 @@ func enrollOperation(s operationSpec) operation {
 
 // inviteOperations returns the routes for invites.
 func inviteOperations() []operation {
-	return []operation{
+	return append([]operation{
 		writeOperation(operationSpec{
 			id: "createInvite", method: http.MethodPost, path: "/v1/invites", tag: "invites", summary: "Invite somebody",
-			detail: "Admins only. Only this answer contains the token. Anybody who has the token can become a user with it, once.",
+			detail: "Admins only. Only this answer contains the token. Anybody who has the token can become a user with it: once, unless it is reusable.",
 			body: createInviteRequest{
 				Role: bus.Member, Handle: "bob",
 				Rooms: []bus.InvitedRoom{{Room: "ops", Role: bus.Writer}}, ExpiresInSeconds: 3600,
@@ -132,5 +138,5 @@ func inviteOperations() []operation {
 			body:    enrollRequest{Token: exampleToken, Handle: "bob"}, response: exampleChange,
 			errors: []int{http.StatusForbidden, http.StatusConflict},
 		}),
-	}
+	}, reusableInviteOperations()...)
 }

@@ -17,7 +17,7 @@ const (
 	userAccess        action = "user.access"
 	connectionList    action = "connection.list"
 	inviteList        action = "invite.list"
-	inviteRedeem      action = "invite.redeem"
+	inviteRedeem      action = admin.InviteRedeem
 	roomList          action = "room.list"
 	roomListAll       action = "room.list_all"
 	roomShow          action = "room.show"
@@ -95,7 +95,8 @@ func may(s subject, act action, t target) error {
 	case meShow, meEncryptionKey, meConsent, userShow, roomList, publishStreamOpen, admin.AccessRequestCreate:
 		return nil // these concern the caller, or show only what the caller may see
 	case userList, admin.UserAdd, admin.UserSet, admin.UserRevoke, admin.UserSuspend, admin.UserResume,
-		connectionList, admin.ConnectionKick, admin.InviteCreate, inviteList, admin.InviteWithdraw, roomListAll, auditList, auditVerify, clusterShow, ssoShow, admin.SSOSet:
+		connectionList, admin.ConnectionKick, admin.InviteCreate, inviteList, admin.InviteWithdraw, admin.InviteTakeOver,
+		roomListAll, auditList, auditVerify, clusterShow, ssoShow, admin.SSOSet:
 		return forbidUnless(s.role == bus.Admin, "only an admin may do this")
 	case admin.UserRotate, userAccess:
 		return forbidUnless(s.role == bus.Admin || s.key == t.user, "only an admin may do this to somebody else")

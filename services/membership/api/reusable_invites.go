@@ -1,0 +1,73 @@
+package api
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/admin"
+	"unibus.internal/bus/change"
+)
+
+// reclaimRetryAfter is the Retry-After delay for a host whose handle is not free yet.
+const reclaimRetryAfter = 10 * time.Second
+
+type inviteTakenOverAnswer struct {
+	Invite  bus.InviteInfo `json:"invite"`
+	Already bool           `json:"already"`
+}
+
+func (a *api) takeOverInvite(ctx context.Context, c *caller, in *invitePath) (inviteTakenOverAnswer, error) {
+	i, already, err := c.admin.TakeOverInvite(ctx, string(in.ID))
+	return inviteTakenOverAnswer{i, already}, err
+}
+
+func (a *api) revokeInviteUsers(ctx context.Context, c *caller, in *invitePath) (bus.Change, error) {
+	return c.admin.RevokeInviteUsers(ctx, string(in.ID))
+}
+
+// planEnrollment sets x.enrollment if in has the token of a reusable invite with which the request's key may enrol. It decides
+// before anything is written, so that a host which is refused in a loop fills neither the nonces nor the audit log.
+func (g *authMiddleware) planEnrollment(ctx context.Context, x *exchange, in enrollRequest) error {
+	plan, err := g.cfg.Store.PlanEnrollment(ctx, string(in.Token), x.key, bus.Handle(in.Handle), g.cfg.Presence.IsAbsent)
+	if e := new(bus.Error); errors.As(err, &e) && e.Code != bus.Unauthenticated {
+		// The key is nobody's. Entries with this code are folded whatever key they name.
+		g.audit.recordDenial(x.newCaller(), inviteRedeem, target{}, bus.Unauthenticated, fmt.Sprintf("invite %.16s: %s", in.Token[4:], e.Msg))
+		if errors.Is(err, change.ErrNotAbsent) {
+			return &rateLimitedError{e, reclaimRetryAfter}
+		}
+	}
+	if plan == nil {
+		return err
+	}
+	// Hosts join one after another. Those that would only wait must not take the slots of other requests.
+	if x.endEnrollment, err = g.acquireSlot(g.enrollments, bus.UserKey{}); err != nil {
+		return &rateLimitedError{bus.E(bus.Unavailable, "many hosts are joining at the moment").WithHint("repeat the command"), time.Second}
+	}
+	x.enrollment = plan
+	return nil
+}
+
+// reusableInviteOperations returns the routes that only reusable invites have.
+func reusableInviteOperations() []operation {
+	reusable := exampleInvite
+	reusable.Handle, reusable.Reusable, reusable.Uses = "", &bus.InviteReuse{MaxUses: 400, Handles: "web-*"}, 12
+	return []operation{
+		writeOperation(operationSpec{
+			id: "takeOverInvite", method: http.MethodPost, path: "/v1/invites/{id}/take-over", tag: "invites",
+			summary: "Take over a reusable invite",
+			detail: "Admins only. From now on the invite rests on the caller's rights, and survives the departure of its creator. " +
+				"An invite that is no longer valid cannot be taken over.",
+			response: inviteTakenOverAnswer{reusable, false},
+		}, http.StatusOK, admin.InviteTakeOver, (*api).takeOverInvite),
+		writeOperation(operationSpec{
+			id: "revokeInviteUsers", method: http.MethodPost, path: "/v1/invites/{id}/revoke-users", tag: "invites",
+			summary: "Withdraw a reusable invite, and revoke its users",
+			detail: "Admins only. Closes the users' connections, and spares those who have been made admins. " +
+				"Works even if the audit cannot be written. After a 503, repeat the request.",
+		}, http.StatusOK, admin.InviteWithdraw, (*api).revokeInviteUsers),
+	}
+}
