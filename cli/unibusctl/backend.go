@@ -15,6 +15,7 @@ import (
 // a command works the same with either.
 type backend interface {
 	admin.Admin
+	admin.ReusableInvites
 	// Me returns the user of --identity.
 	Me(ctx context.Context) (bus.UserDetail, error)
 	// FormerNames returns the previous handles of renamed users, for --dry-run.

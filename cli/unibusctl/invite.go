@@ -22,10 +22,13 @@ import (
 func inviteCommand(a *app) *cli.Command {
 	return &cli.Command{
 		Name: "invite", Usage: "invite new users, who make their own key",
-		Description: "An invite works once and for a limited time. Anybody who has it can become a user: send it over\na channel that you trust.",
+		Description: "An invite works for a limited time, and once unless it is reusable (unibusctl help fleets). Anybody\n" +
+			"who has it can become a user: send it over a channel that you trust.",
 		Subcommands: []*cli.Command{
 			inviteCreateCommand(a, "create", "create an invite, and print the command to send"),
 			inviteListCommand(a),
+			inviteShowCommand(a),
+			inviteTakeOverCommand(a),
 			inviteWithdrawCommand(a),
 		},
 	}
@@ -33,12 +36,15 @@ func inviteCommand(a *app) *cli.Command {
 
 func inviteCreateCommand(a *app, name, usage string) *cli.Command {
 	var i bus.NewInvite
+	var reuse reuseFlags
+	var topics topicFlags
 	return &cli.Command{
 		Name: name, Usage: usage,
 		Description: "The line on stdout is the whole command: API, invite, and the fingerprint of the CA, so that\n" +
 			"the new user needs nothing else.\n\n" +
-			"   unibusctl invite create bob --room ops:writer --room dev:reader --expires 24h",
-		Flags: []cli.Flag{
+			"   unibusctl invite create bob --room ops:writer --room dev:reader --expires 24h\n" +
+			"   unibusctl invite create --uses 400 --handles 'web-*' --room fleet --expires 90d",
+		Flags: slices.Concat([]cli.Flag{
 			&cli.StringFlag{Name: "role", Value: string(bus.Member), Usage: "`member|admin`", Action: parseInto(&i.Role, bus.ParseRole)},
 			&cli.StringFlag{
 				Name: "handle", Usage: "`NAME` of the new user; default: they choose",
@@ -50,16 +56,32 @@ func inviteCreateCommand(a *app, name, usage string) *cli.Command {
 				Action: parseIntoList(&i.Rooms, parseInvitedRoom),
 			},
 			&cli.StringFlag{
-				Name: "expires", Value: "24h", Usage: "`DURATION` for which the invite is valid, 1m to 30d",
-				Action: parseInto(&i.TTL, parseInviteTTL),
+				Name: "expires", Value: "24h", Usage: "`DURATION` for which the invite is valid, 1m to 30d, or to 365d with --uses",
+				Action: func(c *cli.Context, s string) error {
+					if c.IsSet("uses") {
+						return parseInto(&i.TTL, bus.ParseSeconds)(c, s)
+					}
+					return parseInto(&i.TTL, parseInviteTTL)(c, s)
+				},
 			},
 			&cli.StringFlag{
 				Name:   "expires-after",
 				Usage:  "`DURATION` of the user's access after joining, such as 30d; default: unlimited",
 				Action: parseInto(&i.Access, bus.ParseSeconds),
 			},
+		}, topics.flags(), reuse.flags()),
+		Action: func(c *cli.Context) (err error) {
+			if i.Reusable, err = reuse.reuse(); err != nil {
+				return err
+			}
+			if i.Reusable != nil && i.TTL == 0 { // it would mean the default
+				return term.Usagef("a reusable invite is valid for 1m to 365d")
+			}
+			if err := limitInvitedRooms(i.Rooms, topics.permissions()); err != nil {
+				return err
+			}
+			return runInviteCreate(c.Context, a, i)
 		},
-		Action: func(c *cli.Context) error { return runInviteCreate(c.Context, a, i) },
 	}
 }
 
@@ -85,7 +107,13 @@ func runInviteCreate(ctx context.Context, a *app, i bus.NewInvite) error {
 			return err
 		}
 		join := formatJoinCommand(a, made.Token, pin)
-		if a.IsBrief() {
+		if made.Reusable != nil {
+			join += " --retry " + bus.BriefDuration(fleetRetry)
+		}
+		if a.IsBrief() && made.Reusable != nil {
+			a.Infof("Created invite %s for %s, valid for %s. Each host runs:", made.ID, describeHosts(*made.Reusable),
+				term.FormatDuration(i.TTL))
+		} else if a.IsBrief() {
 			a.Infof("Created an invite for %s, valid for %s. Send them this command:", describeInvitee(made.InviteInfo),
 				term.FormatDuration(i.TTL))
 		} else if !a.JSON {
@@ -159,8 +187,18 @@ func caPin(ctx context.Context, a *app) (string, error) {
 		WithHint("unibusctl cluster status")
 }
 
+func describeHosts(r bus.InviteReuse) string {
+	if r.MaxUses == 1 {
+		return "1 host named " + r.Handles
+	}
+	return fmt.Sprintf("up to %d hosts named %s", r.MaxUses, r.Handles)
+}
+
 func describeInvite(i bus.InviteInfo) string {
 	s := string(i.Role)
+	if i.Reusable != nil {
+		s = describeHosts(*i.Reusable)
+	}
 	if i.Handle != "" {
 		s += " " + string(i.Handle)
 	}
@@ -213,6 +251,11 @@ func runInviteList(ctx context.Context, a *app) error {
 				status = "expired"
 			case i.Dead != "":
 				status = "dead: " + i.Dead
+			case isUsedUp(i):
+				status = statusUsedUp
+			}
+			if i.Reusable != nil {
+				i.Handle, used = bus.Handle(i.Reusable.Handles), formatUses(i)
 			}
 			if i.UsedBy != nil {
 				used = cmp.Or(string(names[*i.UsedBy]), i.UsedBy.NKey())
@@ -226,11 +269,22 @@ func runInviteList(ctx context.Context, a *app) error {
 
 func inviteWithdrawCommand(a *app) *cli.Command {
 	var id string
+	var revokeUsers bool
 	return &cli.Command{
 		Name: "withdraw", ArgsUsage: "ID", Usage: "withdraw an open invite",
-		Description: "   unibusctl invite withdraw 9f86d081884c7d65 --yes",
-		Before:      parseArgs(parseInto(&id, parseInviteID)),
-		Action:      func(c *cli.Context) error { return runInviteWithdraw(c.Context, a, id) },
+		Description: "The hosts of a reusable invite keep their access, unless you add --revoke-users.\n\n" +
+			"   unibusctl invite withdraw 9f86d081884c7d65 --yes",
+		Flags: []cli.Flag{&cli.BoolFlag{
+			Name: "revoke-users", Destination: &revokeUsers,
+			Usage: "also revoke all users of a reusable invite, and close their connections",
+		}},
+		Before: parseArgs(parseInto(&id, parseInviteID)),
+		Action: func(c *cli.Context) error {
+			if revokeUsers {
+				return runInviteRevokeUsers(c.Context, a, id)
+			}
+			return runInviteWithdraw(c.Context, a, id)
+		},
 	}
 }
 
@@ -258,6 +312,9 @@ func runInviteWithdraw(ctx context.Context, a *app, id string) error {
 			what = describeChange(what) + "."
 		}
 		err = a.PrintResult(map[string]any{"what": what, "already": already, "invite": info}, "%s", what)
+		if info.Uses > 0 && !already && !a.JSON {
+			a.Infof("its hosts keep their access; to end that: %s", bus.Command("unibusctl invite withdraw %s --revoke-users", id))
+		}
 		a.PrintNote(replicaStatusLine(ctx, b))
 		return err
 	})

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"strings"
+	"time"
 
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
@@ -21,15 +22,17 @@ import (
 
 func joinCommand(a *app) *cli.Command {
 	j := join.Session{Console: &a.Console}
-	var out string
+	var out, inviteFile string
 	var dryRun bool
+	var retry time.Duration
 	return &cli.Command{
 		Name: "join", ArgsUsage: "[URL] [INVITE]", Usage: "become a user with an invite, or by single sign-on",
 		Description: "URL is the API, or a comma list of the nodes' APIs; INVITE is what an admin's unibusctl invite\n" +
 			"create printed, or - to read it from stdin. It makes a key, redeems the invite with it, connects\n" +
 			"once, and keeps all that in a profile (unibusctl profile), which unibusctl and Go programs use from\n" +
-			"then on. The stock nats CLI gets a context. After an interruption, repeat the command. It ignores\n" +
-			"variables, which may be set for another cluster.\n\n" +
+			"then on. The stock nats CLI gets a context. After an interruption, repeat the command. Repeating it\n" +
+			"later does no harm. It ignores variables other than UNIBUS_INVITE, which may be set for another\n" +
+			"cluster.\n\n" +
 			"Without INVITE, a browser (BROWSER) opens the login page for single sign-on (OIDC). Without\n" +
 			"URL too, the user of the profile signs in again, or for the first time.\n\n" +
 			"With --ca-pin no CA file is needed: the CA is taken from the API's own connection if it has that\n" +
@@ -61,15 +64,29 @@ func joinCommand(a *app) *cli.Command {
 				Destination: &j.SelectContext,
 			},
 			&cli.BoolFlag{Name: "replace", Usage: "with single sign-on: revoke your key on another machine", Destination: &j.Replace},
+			&cli.StringFlag{
+				Name: "invite-file", TakesFile: true, Destination: &inviteFile,
+				Usage: "`FILE` with the invite, in place of INVITE; the variable " + inviteVariable + " may hold it too",
+			},
+			&cli.StringFlag{
+				Name: "retry", Action: parseInto(&retry, bus.ParseDuration),
+				Usage: "with an invite: keep trying for `DURATION` while the cluster is unavailable or the handle is not free yet",
+			},
 			term.DryRunFlag(&dryRun),
 		},
 		Before: parseArgs(stringArg(&j.URLs), parseInto(&j.Token, func(s string) (string, error) { return readInvite(a, s) })),
-		Action: func(c *cli.Context) error { // join uses only flags, and ignores environment variables
+		Action: func(c *cli.Context) (err error) { // join takes no settings from environment variables
 			if a.settings.direct {
 				return errJoinDirect
 			}
+			if j.URLs == "" && inviteFile != "" {
+				return term.Usagef("URL is missing")
+			}
 			if j.URLs == "" {
 				return signInAgain(c.Context, a, &j, dryRun)
+			}
+			if j.Token, err = findInviteToken(a, j.Token, inviteFile); err != nil {
+				return err
 			}
 			if j.CA, j.NATSURL = c.String("ca"), c.String("nats-url"); !c.IsSet("nats-url") {
 				j.NATSURL, j.GuessedNATSURL = nodes.DeriveNATSURLs(j.URLs), true
@@ -91,7 +108,10 @@ func joinCommand(a *app) *cli.Command {
 			if dryRun {
 				return planJoin(a, &j)
 			}
-			return runJoin(c.Context, a, &j)
+			if j.Token == "" { // a retry would open the browser again
+				retry = 0
+			}
+			return retryWhileUnavailable(c.Context, a, retry, func(isLast bool) error { return runJoin(c.Context, a, &j, isLast) })
 		},
 	}
 }
@@ -108,7 +128,7 @@ func signInAgain(ctx context.Context, a *app, j *join.Session, dryRun bool) erro
 	if dryRun {
 		return planJoin(a, j)
 	}
-	return runJoin(ctx, a, j)
+	return runJoin(ctx, a, j, true)
 }
 
 // readInvite parses the invite token s, or reads it from stdin if s is "-". Stdin is safer, because every user of the machine
@@ -148,7 +168,8 @@ func planJoin(a *app, j *join.Session) error {
 		"write a context for nats, with the servers "+nodes.WithoutUserinfo(j.NATSURL), "connect once")
 }
 
-func runJoin(parent context.Context, a *app, j *join.Session) error {
+// runJoin makes one try. Unless it is the last one, it prints no result that is not confirmed.
+func runJoin(parent context.Context, a *app, j *join.Session, isLast bool) error {
 	ctx, cancel := a.WithTimeout(parent, term.ChangeTimeout)
 	defer func() { cancel() }()
 	if err := j.SaveCA(ctx); err != nil {
@@ -183,11 +204,15 @@ func runJoin(parent context.Context, a *app, j *join.Session) error {
 	if err != nil {
 		return err
 	}
+	if !r.Change.Verified && !isLast {
+		return checkConfirmed(r.Change, "")
+	}
 	k, err := newRoomKeys(a, api, id, j.Profile.Identity+trustSuffix)
 	if err == nil && j.Admin != (bus.UserKey{}) { // pin the admin now; later only the untrusted servers could name one
 		err = k.TrustAdmin(j.Admin)
 	}
-	if err == nil { // owners need this key to add the new user to encrypted rooms
+	// Owners need this key to add the new user to encrypted rooms. A host has none, and the key would triple its record.
+	if err == nil && r.User.Invite == "" {
 		_, err = k.PublishEncryptionKey(ctx)
 	}
 	if err == nil {

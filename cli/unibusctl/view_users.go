@@ -93,6 +93,7 @@ func showUser(a *app, u bus.UserDetail, quota *bus.Quota) error {
 	f.add("Status", effectiveStatus(a, u.UserInfo))
 	f.add("Key", u.NKey)
 	f.add("Created", term.FormatTime(&u.CreatedAt))
+	f.add("Invite", u.Invite)
 	if u.ExpiresAt != nil {
 		f.add("Expires", term.FormatTime(u.ExpiresAt)+" ("+expiresIn(a, u.ExpiresAt)+")")
 	}
@@ -133,6 +134,9 @@ func showInvites(a *app, invites []bus.InviteInfo, handles map[bus.UserKey]bus.H
 	return showList(a, invites, table.Row{"id", "status", "user", "role", "expires", "rooms"}, func(i bus.InviteInfo) table.Row {
 		status, user, expires := string(i.Status), string(i.Handle), ""
 		rooms := joinEach(i.Rooms, func(r bus.InvitedRoom) string { return fmt.Sprintf("%s:%s", r.Room, r.Role) })
+		if i.Reusable != nil {
+			user = fmt.Sprintf("%s (%s)", i.Reusable.Handles, formatUses(i))
+		}
 		switch {
 		case i.UsedBy != nil:
 			user = cmp.Or(string(handles[*i.UsedBy]), shortKey(i.UsedBy.NKey()))
@@ -142,7 +146,7 @@ func showInvites(a *app, invites []bus.InviteInfo, handles map[bus.UserKey]bus.H
 		case i.Dead != "":
 			status, rooms = "invalidated", strings.TrimSpace(rooms+" ("+i.Dead+")")
 		default:
-			expires = expiresIn(a, &i.ExpiresAt)
+			status, expires = inviteStatus(a, i), expiresIn(a, &i.ExpiresAt)
 		}
 		return table.Row{i.ID, status, user, i.Role, expires, rooms}
 	})

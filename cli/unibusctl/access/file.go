@@ -351,8 +351,9 @@ func (t Text) MarshalYAML() (any, error) {
 // changes nothing.
 func Export(s State) File {
 	f := File{Version: fileVersion, SSO: exportSSO(s), Users: map[bus.Handle]User{}, Rooms: map[bus.RoomID]Room{}}
+	omitted := s.hostsToOmit()
 	for _, u := range s.Users {
-		if u.Status == bus.Revoked || isServiceHandle(u.Handle) || u.Account != nil {
+		if u.Status == bus.Revoked || isServiceHandle(u.Handle) || u.Account != nil || omitted[u.SignPub] {
 			continue
 		}
 		entry := User{

@@ -105,6 +105,7 @@ type planner struct {
 	existingUsers  map[bus.Handle]bus.UserInfo // users who existed before this run, excluding revoked ones
 	handlesByKey   map[bus.UserKey]bus.Handle  // handles of all users, including revoked ones
 	choseOwnHandle map[bus.UserKey]bool        // users who have chosen their handle themselves
+	invitedRooms   hostInvites
 	rooms          map[bus.RoomID]bus.RoomDetail
 	roles          map[bus.RoomID]map[bus.Handle]bus.RoomRole
 	noAccess       map[bus.Handle]bool // users without access
@@ -154,10 +155,13 @@ func MakePlan(f File, s State, o Options) (Plan, error) {
 		State: s, file: f, opts: o, users: map[bus.Handle]bus.UserInfo{}, rooms: map[bus.RoomID]bus.RoomDetail{},
 		roles: map[bus.RoomID]map[bus.Handle]bus.RoomRole{}, noAccess: map[bus.Handle]bool{}, isAdmin: map[bus.Handle]bool{},
 		invited: map[bus.Handle]bool{}, existingUsers: map[bus.Handle]bus.UserInfo{}, handlesByKey: map[bus.UserKey]bus.Handle{}, choseOwnHandle: map[bus.UserKey]bool{},
-		hasExpiry: map[bus.Handle]bool{}, ownershipReported: map[bus.Handle]bool{}, memberIndex: map[bus.RoomID]map[bus.Handle]int{},
+		hasExpiry: map[bus.Handle]bool{}, ownershipReported: map[bus.Handle]bool{}, invitedRooms: s.hostInvites(), memberIndex: map[bus.RoomID]map[bus.Handle]int{},
 	}
 	for _, u := range s.Users {
 		p.handlesByKey[u.SignPub] = u.Handle
+		if u.Invite != "" {
+			p.choseOwnHandle[u.SignPub] = true
+		}
 		if current, known := p.users[u.Handle]; !known || current.Status == bus.Revoked {
 			p.users[u.Handle] = u
 			if u.Status != bus.Revoked {
@@ -169,7 +173,7 @@ func MakePlan(f File, s State, o Options) (Plan, error) {
 	for h, u := range p.users {
 		p.noAccess[h] = !s.hasAccess(u)
 		p.isAdmin[h], p.hasExpiry[h] = u.Role == bus.Admin, u.ExpiresAt != nil
-		if !p.noAccess[h] && !isServiceHandle(h) {
+		if _, named := f.Users[h]; !p.noAccess[h] && !isServiceHandle(h) && (named || !isPlainHost(u)) {
 			people++
 		}
 	}
@@ -194,7 +198,8 @@ func MakePlan(f File, s State, o Options) (Plan, error) {
 	}
 	if o.Prune {
 		for _, h := range slices.Sorted(maps.Keys(p.users)) {
-			if _, named := f.Users[h]; !named && p.users[h].Status == bus.Active && !isServiceHandle(h) && p.users[h].Account == nil {
+			if _, named := f.Users[h]; !named && p.users[h].Status == bus.Active && !isServiceHandle(h) && p.users[h].Account == nil &&
+				!isPlainHost(p.users[h]) {
 				p.planEndAccess(h, "suspend", admin.Admin.SuspendUser)
 			}
 		}

@@ -1,0 +1,51 @@
+package access
+
+import (
+	"slices"
+
+	"unibus.internal/bus"
+)
+
+// Hosts that a reusable invite has enrolled come and go without anybody editing the file. So export omits them and pruning
+// spares them, as far as they have only what their invite gives.
+
+// hostInvites maps the ID of each reusable invite to the rooms that it gives.
+type hostInvites map[string][]bus.InvitedRoom
+
+func (s State) hostInvites() hostInvites {
+	out := hostInvites{}
+	for _, i := range s.Invites {
+		if i.Reusable != nil {
+			out[i.ID] = i.Rooms
+		}
+	}
+	return out
+}
+
+// isPlainHost reports whether a reusable invite has enrolled u, and nobody has made u an admin since.
+func isPlainHost(u bus.UserInfo) bool { return u.Invite != "" && u.Role == bus.Member }
+
+// gives reports whether m, a membership of u in room, is no more than u's invite gives.
+func (h hostInvites) gives(u bus.UserInfo, room bus.RoomID, m bus.MemberInfo) bool {
+	return slices.ContainsFunc(h[u.Invite], func(r bus.InvitedRoom) bool {
+		return r.Room == room && m.Role.Rank() <= r.Role.Rank() && r.Topics.Expand(u.Handle).Includes(m.Topics.Expand(u.Handle))
+	})
+}
+
+// hostsToOmit returns the hosts that export leaves out: those that have nothing beyond their invite.
+func (s State) hostsToOmit() map[bus.UserKey]bool {
+	invites, hosts, omit := s.hostInvites(), map[bus.UserKey]bus.UserInfo{}, map[bus.UserKey]bool{}
+	for _, u := range s.Users {
+		if isPlainHost(u) && u.Budget <= 1 {
+			hosts[u.SignPub], omit[u.SignPub] = u, true
+		}
+	}
+	for _, r := range s.Rooms {
+		for _, m := range r.Members {
+			if r.Status == bus.RoomActive && omit[m.SignPub] && !invites.gives(hosts[m.SignPub], r.Room, m) {
+				delete(omit, m.SignPub)
+			}
+		}
+	}
+	return omit
+}

@@ -1,0 +1,232 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+// fleetRetry is the --retry of the join command that is printed for a reusable invite.
+const fleetRetry = 10 * time.Minute
+
+// reuseFlags holds the flags of invite create that make an invite reusable.
+type reuseFlags struct {
+	uses                       int
+	handles                    string
+	reclaimAfter, expireAbsent time.Duration
+}
+
+func (r *reuseFlags) flags() []cli.Flag {
+	return []cli.Flag{
+		&cli.StringFlag{Name: "uses", Usage: "make it reusable: up to `N` hosts can join with it", Action: parseInto(&r.uses, parseUses)},
+		&cli.StringFlag{Name: "handles", Usage: "with --uses: `PATTERN` of the hosts' handles, such as 'web-*'", Destination: &r.handles},
+		&cli.StringFlag{
+			Name: "reclaim-after", Action: parseInto(&r.reclaimAfter, bus.ParseSeconds),
+			Usage: "with --uses: a rebuilt host gets the handle of one that has been absent for `DURATION`; default: never",
+		},
+		&cli.StringFlag{
+			Name: "expire-absent", Action: parseInto(&r.expireAbsent, bus.ParseSeconds),
+			Usage: "with --uses: a host expires once it has been absent for `DURATION`; default: never",
+		},
+	}
+}
+
+func parseUses(s string) (int, error) {
+	n, err := strconv.Atoi(s)
+	if err != nil || n < 1 || n > bus.MaxInviteUses {
+		return 0, bus.E(bus.Invalid, "a reusable invite has 1 to %d uses, not %.20q", bus.MaxInviteUses, s)
+	}
+	return n, nil
+}
+
+// reuse returns nil if no flag was given.
+func (r *reuseFlags) reuse() (*bus.InviteReuse, error) {
+	switch {
+	case *r == reuseFlags{}:
+		return nil, nil
+	case r.uses == 0:
+		return nil, term.Usagef("--handles, --reclaim-after and --expire-absent are for a reusable invite: add --uses N")
+	case r.handles == "":
+		return nil, term.Usagef("a reusable invite needs a pattern for the handles of its hosts: add --handles 'web-*'")
+	}
+	return &bus.InviteReuse{
+		MaxUses: r.uses, Handles: r.handles,
+		ReclaimAfter: int64(r.reclaimAfter / time.Second), ExpireAbsent: int64(r.expireAbsent / time.Second),
+	}, nil
+}
+
+// limitInvitedRooms applies topics, which may be nil, to every room of an invite. Its patterns for publishing apply only to
+// writers, if there are any.
+func limitInvitedRooms(rooms []bus.InvitedRoom, topics *bus.TopicPermissions) error {
+	if topics == nil {
+		return nil
+	}
+	if len(rooms) == 0 {
+		return term.Usagef("--subscribe and --publish limit the rooms of the invite: add --room ROOM")
+	}
+	hasWriter := slices.ContainsFunc(rooms, func(r bus.InvitedRoom) bool { return r.Role.MayPublish() })
+	for n, r := range rooms {
+		if rooms[n].Topics = topics; hasWriter && !r.Role.MayPublish() {
+			rooms[n].Topics = &bus.TopicPermissions{Subscribe: topics.Subscribe, Publish: []string{}}
+		}
+	}
+	return nil
+}
+
+// inviteStatus returns the status of an invite as people need it: an open invite may be of no use any more.
+func inviteStatus(a *app, i bus.InviteInfo) string {
+	switch {
+	case i.Status != bus.InviteOpen:
+		return string(i.Status)
+	case !clusterNow(a).Before(i.ExpiresAt):
+		return statusExpired
+	case i.Dead != "":
+		return "invalidated: " + i.Dead
+	case isUsedUp(i):
+		return statusUsedUp
+	}
+	return string(i.Status)
+}
+
+const statusUsedUp = "used up"
+
+func isUsedUp(i bus.InviteInfo) bool { return i.Reusable != nil && i.Uses >= i.Reusable.MaxUses }
+
+func formatUses(i bus.InviteInfo) string { return fmt.Sprintf("%d of %d", i.Uses, i.Reusable.MaxUses) }
+
+func inviteShowCommand(a *app) *cli.Command {
+	var id string
+	return &cli.Command{
+		Name: "show", ArgsUsage: "ID", Usage: "show an invite, and who joined with it",
+		Description: "   unibusctl invite show 9f86d081884c7d65",
+		Before:      parseArgs(parseInto(&id, parseInviteID)),
+		Action:      func(c *cli.Context) error { return runInviteShow(c.Context, a, id) },
+	}
+}
+
+func findInvite(ctx context.Context, b backend, id string) (bus.InviteInfo, error) {
+	invites, err := b.Invites(ctx)
+	if n := slices.IndexFunc(invites, func(i bus.InviteInfo) bool { return i.ID == id }); n >= 0 {
+		return invites[n], nil
+	}
+	return bus.InviteInfo{}, cmp.Or(err, error(bus.E(bus.NotFound, "no invite %s", id).WithHint("unibusctl invite list")))
+}
+
+func runInviteShow(ctx context.Context, a *app, id string) error {
+	var invite bus.InviteInfo
+	all, err := queryBackend(ctx, a, func(ctx context.Context, b backend) (_ []bus.UserInfo, err error) {
+		if invite, err = findInvite(ctx, b, id); err != nil {
+			return nil, err
+		}
+		return b.AllUsers(ctx, bus.UserQuery{})
+	})
+	if err != nil {
+		return err
+	}
+	users, names := []bus.UserInfo{}, map[string]string{}
+	for _, u := range all {
+		names[u.NKey] = string(u.Handle)
+		if u.Invite == id || invite.UsedBy != nil && u.SignPub == *invite.UsedBy {
+			users = append(users, u)
+		}
+	}
+	slices.SortFunc(users, func(x, y bus.UserInfo) int {
+		return cmp.Or(cmp.Compare(x.Handle, y.Handle), x.CreatedAt.Compare(y.CreatedAt))
+	})
+	if a.JSON {
+		return a.Print(map[string]any{"invite": invite, "users": users}, nil)
+	}
+	if err := a.PrintFields(inviteFields(a, invite, names)); err != nil || len(users) == 0 {
+		return err
+	}
+	if err := a.Printf(""); err != nil {
+		return err
+	}
+	return showUsers(a, users)
+}
+
+// inviteFields describes an invite. names has the handle of each nkey.
+func inviteFields(a *app, i bus.InviteInfo, names map[string]string) (f fieldList) {
+	absence := func(name string, seconds int64) {
+		if seconds != 0 {
+			f.add(name, "after an absence of "+term.FormatDuration(time.Duration(seconds)*time.Second))
+		}
+	}
+	f.add("Invite", i.ID)
+	f.add("Status", inviteStatus(a, i))
+	f.add("For", describeInvite(i))
+	if i.Reusable != nil {
+		f.add("Uses", formatUses(i))
+		absence("Reclaim", i.Reusable.ReclaimAfter)
+		absence("Hosts expire", i.Reusable.ExpireAbsent)
+	}
+	for _, r := range i.Rooms {
+		room := fmt.Sprintf("%s (%s)", r.Room, r.Role)
+		if r.Topics != nil {
+			room += ": " + r.Topics.String()
+		}
+		f.add("Room", room)
+	}
+	admin := cmp.Or(names[i.CreatedBy], i.CreatedBy)
+	if i.TakenOverFrom != "" {
+		admin += ", who took it over from " + cmp.Or(names[i.TakenOverFrom], i.TakenOverFrom)
+	}
+	f.add("Admin", admin)
+	f.add("Expires", term.FormatTime(&i.ExpiresAt))
+	return f
+}
+
+func inviteTakeOverCommand(a *app) *cli.Command {
+	var id string
+	return &cli.Command{
+		Name: "take-over", ArgsUsage: "ID", Usage: "keep a reusable invite valid when its creator leaves",
+		Description: "An invite ends when its admin is revoked, suspended or demoted, or gets a new key. Take it over\n" +
+			"before that. Its token stays the same, so whoever knew it still does.\n\n" +
+			"   unibusctl invite take-over 9f86d081884c7d65",
+		Before: parseArgs(parseInto(&id, parseInviteID)),
+		Action: func(c *cli.Context) error { return runInviteTakeOver(c.Context, a, id) },
+	}
+}
+
+func runInviteTakeOver(ctx context.Context, a *app, id string) error {
+	return a.runWithInterruptGrace(ctx, bus.Command("unibusctl invite show %s shows it", id), func(ctx context.Context, b backend) error {
+		info, already, err := b.TakeOverInvite(ctx, id)
+		if err != nil {
+			return err
+		}
+		what := "took over invite " + id
+		if already {
+			what = "already_so: invite " + id + " is yours"
+		}
+		line := what
+		if a.IsPretty() {
+			line = strings.Replace(describeChange(what), "took", "Took", 1) + "."
+		}
+		return a.PrintResult(map[string]any{"what": what, "already": already, "invite": info}, "%s", line)
+	})
+}
+
+// runInviteRevokeUsers looks the invite up only for the question, so that with --yes the withdrawal needs nothing else to work.
+func runInviteRevokeUsers(ctx context.Context, a *app, id string) error {
+	users := "all its users"
+	if !a.Yes {
+		invite, err := queryBackend(ctx, a, func(ctx context.Context, b backend) (bus.InviteInfo, error) { return findInvite(ctx, b, id) })
+		if err != nil {
+			return err
+		}
+		if invite.Reusable != nil {
+			users = fmt.Sprintf("all its users (%d, %s)", invite.Uses, invite.Reusable.Handles)
+		}
+	}
+	return a.promptAndMakeChange(ctx, fmt.Sprintf("withdraw invite %s and revoke %s permanently?", id, users),
+		func(ctx context.Context, b backend) (bus.Change, error) { return b.RevokeInviteUsers(ctx, id) })
+}
