@@ -83,7 +83,7 @@ SLOW_FAULTS     := LeaseFencing.* Enforce(Faults|SilentServer|AcrossRestarts) Pa
 	DurableRoomsSurviveNodeFaults NoClientIsLost Quorum Start Callout Connections Audit DamageStaysOnItsNode \
 	Queue(Faults|MissedAdvisory|Backup)
 SLOW_OPERATIONS := Backup StateBackup FieldsSurvive ClusterReload Authorities Doctor Direct LocalCluster.+ DeployPlanted Context Import
-SLOW_SCENARIOS  := WebSocket BehindProxy MovedNodes AlertsOfHooks LiveRequests.+ Gateway GatewayFence LastValue Rooms Cursors Threats
+SLOW_SCENARIOS  := WebSocket BehindProxy MovedNodes AlertsOfHooks LiveRequests.+ Gateway GatewayFence LastValue ReusableInvites Rooms Cursors Threats
 empty :=
 SLOW := ^Test($(subst $(empty) $(empty),|,$(SLOW_RELEASES) $(SLOW_FAULTS) $(SLOW_OPERATIONS) $(SLOW_SCENARIOS)))$$
 # Behind go test -json: prints failures, and one line for each reason to skip.
@@ -136,7 +136,7 @@ convert: build tools ## The data and the backup of the build before the first re
 chaos: tools ## Long tests with killed and paused processes, at full numbers
 	@test/tools.sh conda $(TOOLS) rclone $(RCLONE_VERSION)
 	@test/tools.sh conda $(TOOLS) weed $(SEAWEEDFS_VERSION) seaweedfs
-	$(IN_TEST) $(RACE) -count=1 -v -p 1 -parallel 1 -timeout 150m -run 'TestWebSocket$$|Edges|TestRooms$$|TestCLI$$|TestEnforce$$|LeaseFencing|NoClientIsLost|Quorum|TestStart$$|Linearizable|EnforceMany|Threats|Interrupted|Proof|RevokeConfirmation|Connections|SDK|ClusterReload|DoctorServers|EnforceFaults|EnforceRaceMany|Partition|Storm|Durable$$|SurviveNodeFaults|CalloutKeyRotation|Authorities|Gate$$|Blobs|Backup|Sick|Damage|Churn|Cursors|StockClients|FrozenNode[AD]|DirectWithManyUsers|TestQueue|RecordersOfTwoReleases|GatewayNodeFaults' ./...
+	$(IN_TEST) $(RACE) -count=1 -v -p 1 -parallel 1 -timeout 150m -run 'TestWebSocket$$|Edges|TestRooms$$|TestCLI$$|TestEnforce$$|LeaseFencing|NoClientIsLost|Quorum|TestStart$$|Linearizable|EnforceMany|EnrollMany|ReusableInvites|Threats|Interrupted|Proof|RevokeConfirmation|Connections|SDK|ClusterReload|DoctorServers|EnforceFaults|EnforceRaceMany|Partition|Storm|Durable$$|SurviveNodeFaults|CalloutKeyRotation|Authorities|Gate$$|Blobs|Backup|Sick|Damage|Churn|Cursors|StockClients|FrozenNode[AD]|DirectWithManyUsers|TestQueue|RecordersOfTwoReleases|GatewayNodeFaults' ./...
 	cd bus && UNIBUS_FULL=1 go test -count=1 -v -timeout 30m -run 'AccessModel' ./change
 	@# These measure times, and their clients share the processors.
 	$(IN_TEST) go test -count=1 -v -p 1 -parallel 1 -timeout 90m -run 'HeavyMember|Figures|ConfirmationsWithAFrozenNode' ./access ./rooms

@@ -1,0 +1,25 @@
+package controls
+
+// inviteControls has the protections of reusable invites.
+var inviteControls = []Control{
+	{
+		"invite-uses", "more hosts join than an invite allows",
+		[]Edit{{"bus/change/enroll_rules.go", "access.InviteUses(state, i.ID) >= i.Reuse.MaxUses", "false"}},
+		[]Test{{Dir: "bus/change", Name: "TestLastUseGoesToOneHost"}},
+	},
+	{
+		"reclaim-absence", "a host takes the handle of one that is connected",
+		[]Edit{{"bus/change/enroll.go", "if !absent {", "if !absent && false {"}},
+		[]Test{{Dir: "bus/change", Name: "TestNoHostTakesOverAnother"}},
+	},
+	{
+		"reclaim-rooms", "the reconciler gives a rebuilt host the rooms of the old key",
+		[]Edit{{"bus/change/rotate.go", "isReclaimed(u) {", "isReclaimed(u) && false {"}},
+		[]Test{{Dir: "bus/change", Name: "TestRebuiltHostGetsOnlyTheInvite"}},
+	},
+	{
+		"invite-withdrawn", "a host joins after the withdrawal of its invite",
+		[]Edit{{"bus/change/reusable_invites.go", "case i.Status != bus.InviteOpen:", "case false:"}},
+		[]Test{{Dir: "bus/change", Name: "TestWithdrawalStopsPlannedJoins"}},
+	},
+}
