@@ -12,8 +12,7 @@ var requests = []Control{
 	{
 		"request-writer", "readers and non-members send requests to the responders of any room",
 		[]Edit{{
-			askFile, "err := g.checkWriter(t.requester, t.room); err != nil {\n\t\treturn err\n\t}\n\tif _, err := bus.ParseTopic",
-			"_, err := bus.ParseTopic",
+			askFile, "if err != nil {\n\t\treturn err\n\t}\n\tif _, err := bus.ParseTopic", "if _, err := bus.ParseTopic",
 		}},
 		liveTest("outsiders_request", "requests of outsiders arrive"),
 	},
@@ -24,7 +23,7 @@ var requests = []Control{
 	},
 	{
 		"request-subscribers", "readers receive requests, and take them from queue groups",
-		[]Edit{{"bus/access/rights.go", "if g.Role.MayPublish() && !g.Encrypted {", "if !g.Encrypted {"}},
+		[]Edit{{"bus/access/rights.go", "if g.Role.MayPublish() && !g.Encrypted &&", "if !g.Encrypted &&"}},
 		liveTest("outsiders_subscribe", "an outsider subscribes to ask.private.>"),
 	},
 	{
@@ -34,15 +33,12 @@ var requests = []Control{
 	},
 	{
 		"response-writer", "whoever learns a reply subject responds under their own name",
-		[]Edit{{askFile, "g.checkWriter(responder, t.room); err != nil {", "g.checkWriter(responder, t.room); false {"}},
+		[]Edit{{askFile, "g.checkWriter(responder, t.room); err != nil ||", "g.checkWriter(responder, t.room); false ||"}},
 		liveTest("outsiders_respond", "an outsider responds under their own name"),
 	},
 	{
 		"response-requester", "a removed member still gets the responses to an open request",
-		[]Edit{{
-			askFile, "err := g.checkWriter(t.requester, t.room); err != nil {\n\t\treturn err\n\t}\n\tif !g.live.allowResponse",
-			"!g.live.allowResponse",
-		}},
+		[]Edit{{askFile, "g.checkWriter(t.requester, t.room); err != nil ||", "g.checkWriter(t.requester, t.room); false ||"}},
 		liveTest("lost_access", "a removed requester gets the response"),
 	},
 	{

@@ -65,7 +65,7 @@ func GroupSubtests(c Control, test Test) (tests string, without []string) {
 
 // Table has all controls. docs/security/leases.md explains the terms of the first ones, and
 // docs/reference/encryption.md those of encrypted rooms.
-var Table = slices.Concat(core, requests, gateway, backupControls, leases, delegation, settings, damageControls, networks, clients, queueControls, cursors)
+var Table = slices.Concat(core, requests, topics, gateway, backupControls, leases, delegation, settings, damageControls, networks, clients, queueControls, cursors)
 
 var core = []Control{
 	// Decisions about access
@@ -507,7 +507,7 @@ var core = []Control{
 	},
 	{
 		"record-recheck", "the recorder stores messages of a member who was removed meanwhile",
-		[]Edit{{"services/membership/recorder/store.go", "&& a.MayPublish(id, state.Now)", ""}},
+		[]Edit{{"services/membership/recorder/store.go", "&& a.MayPublishTopic(id, m.Topic, state.Now)", ""}},
 		[]Test{{Dir: "test/rooms", Name: "TestRooms/removed_member_is_not_recorded", WantMessage: "nothing more of who was removed"}},
 	},
 	{

@@ -1,0 +1,40 @@
+package controls
+
+// topicTest names a subtest of TestTopicPermissions.
+func topicTest(part, message string) []Test {
+	return []Test{{Dir: "test/gateway", Name: "TestTopicPermissions/" + part, WantMessage: message}}
+}
+
+// topics has the protections of memberships that are limited to some topics.
+var topics = []Control{
+	{
+		"topics-recorder", "a limited member publishes on every topic over a publish stream",
+		[]Edit{{"bus/access/topics.go", " && g.Topics.MayPublish(topic)", ""}},
+		topicTest("SDK", "a publish stream with the topic"),
+	},
+	{
+		"topics-condition", "a limited member finds the names of other topics with conditional messages",
+		[]Edit{{"services/membership/recorder/store.go", " && mayUseCondition(state, id, m)", ""}},
+		topicTest("stock_subjects", "a condition on another topic"),
+	},
+	{
+		"topics-get", "a limited member reads every message by its sequence number",
+		[]Edit{{"services/membership/internal/gateway/topics.go", ` && access.MayReadSubject(grant.Topics, room, subject)`, ""}},
+		topicTest("stock_JetStream", "a direct get of another topic"),
+	},
+	{
+		"topics-fence", "a consumer goes on delivering the topics that its owner has lost",
+		[]Edit{{"services/membership/internal/gateway/topics.go", "m.Topics == nil || m.TopicsChangedAt == nil", "m.V > 0"}},
+		topicTest("narrowing", "the consumers after the narrowing"),
+	},
+	{
+		"topics-response", "a host responds to the requests for other hosts",
+		[]Edit{{askFile, "!topics.MaySubscribe(t.topic)", "topics == nil && false"}},
+		topicTest("requests", "a host responds to a request that it may not read"),
+	},
+	{
+		"topics-older-client", "an older unibusctl exports a limited membership as a whole one",
+		[]Edit{{"services/membership/api/topics.go", "return bus.LimitedRole", "return role"}},
+		topicTest("HTTP", "for an older client"),
+	},
+}
