@@ -52,6 +52,23 @@ var requests = []Control{
 		[]Test{{Dir: "services/membership/internal/gateway", Name: "TestLiveRequestsAreRateLimited"}},
 	},
 	{
+		"response-one-each", "one host buries the responses of the others under its own",
+		[]Edit{{askFile, "if t.oneEach && !l.answered.add(origin, t.id) {", "if false {"}},
+		[]Test{{Dir: "services/membership/internal/gateway", Name: "TestResponderCannotCrowdOutOthers"}},
+	},
+	{
+		"presence-owners", "every member sees when the others are connected",
+		[]Edit{{
+			"services/membership/api/may.go", `forbidUnless(t.role == bus.Owner, "only an owner of the room may see who is connected")`, "nil",
+		}},
+		[]Test{{Dir: "services/membership/api", Name: "TestMay"}},
+	},
+	{
+		"absence-observed", "an outage makes every host absent, so that its handle can be taken",
+		[]Edit{{"services/membership/internal/presence/survey.go", `next.epoch != "" && next.epoch == previous.epoch && `, ""}},
+		[]Test{{Dir: "services/membership/internal/presence", Name: "TestAbsenceCountsOnlyObservedTime"}},
+	},
+	{
 		"ticket-expiry", "a reply subject works for as long as the gateway runs",
 		[]Edit{{"services/membership/internal/gateway/ask_ticket.go", "return t, now.Before(t.expires)", "return t, true"}},
 		[]Test{{Dir: "services/membership/internal/gateway", Name: "TestTicketsCannotBeForgedOrKept"}},
