@@ -42,6 +42,7 @@ type plan struct {
 var operations = []operation{
 	{"wait", 6, wait},
 	{"add member", 14, addMember},
+	{"set topics", 8, setTopics},
 	{"accept", 5, accept},
 	{"remove member", 4, removeMember},
 	{"consent", 1, consent},
@@ -108,7 +109,8 @@ func addMember(r *run, s step) *plan {
 	has := s.role <= seat.permanent || seat.through == noRoom && s.role <= seat.temporary && until <= seat.until
 	return &plan{
 		fmt.Sprintf("%s adds %s to %s as %s %s", names[s.by], names[s.who], rooms[s.room], s.role, s.minutes.describe()),
-		has && !makesPermanent || r.mayGrant(s.by, s.room, until, p.expiry, makesPermanent || s.role == owner),
+		(s.role != owner || seat.topics == allTopics) &&
+			(has && !makesPermanent || r.mayGrant(s.by, s.room, until, p.expiry, makesPermanent || s.role == owner)),
 		func() error {
 			return errorOf(r.storeFor(s.by).AdmitMember(r.ctx, rooms[s.room], r.keys[s.who],
 				bus.MemberGrant{Role: s.role.roomRole(), ExpiresAt: until.time()}))

@@ -229,9 +229,16 @@ func (r *run) compare(later modelTime) (difference string) {
 				got = role(a.Rooms[slices.IndexFunc(a.Rooms, func(g access.Grant) bool { return g.Room == id })].Role.Rank())
 			}
 			check(got, m.roleOf(who, room), "%s in %s", names[who], id)
-			check(a.MayPublish(id, state.Now), m.roleOf(who, room) >= writer, "%s may write in %s", names[who], id)
-			check(hasRule(publish, bus.RoomReply(id)), m.roleOf(who, room) >= writer, "%s may ack jobs and respond in %s", names[who], id)
-			check(hasRule(subscribe, bus.RequestSubscribe(id)), m.roleOf(who, room) >= writer, "%s may receive requests in %s", names[who], id)
+			topics := m.people[who].rooms[room].topics
+			writesAll := m.roleOf(who, room) >= writer && topics == allTopics
+			check(a.MayPublish(id, state.Now), writesAll, "%s may write in %s", names[who], id)
+			check(hasRule(publish, bus.RoomReply(id)), writesAll, "%s may ack jobs and respond in %s", names[who], id)
+			check(hasRule(subscribe, bus.RequestSubscribe(id)), writesAll, "%s may receive requests in %s", names[who], id)
+			for _, topic := range []string{"cmd." + names[who] + ".run", "cmd.all.run", "cmd.other.run"} {
+				reads := m.roleOf(who, room) != none && topics.has(topic, who)
+				check(allowsSubject(subscribe, "feed."+string(id)+".U."+topic), reads, "%s may read %s in %s", names[who], topic, id)
+				check(a.MayPublishTopic(id, topic, state.Now), writesAll, "%s may publish %s in %s", names[who], topic, id)
+			}
 			invited := slices.ContainsFunc(invitations, func(i bus.RoomInvitation) bool { return i.Room == id })
 			check(invited, m.invited(who, room), "%s is invited to %s", names[who], id)
 			asks := slices.ContainsFunc(requests, func(q bus.AccessRequestInfo) bool {

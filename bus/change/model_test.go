@@ -93,6 +93,7 @@ type roomAccess struct {
 	until         modelTime
 	through       int  // the room whose membership the temporary role depends on
 	removedByHand bool // removed by hand, so no SSO group adds the person again
+	topics        topicSet
 
 	invitation pendingGrant
 	request    pendingGrant
@@ -155,7 +156,7 @@ func (s roomAccess) role() role { return max(s.permanent, s.temporary) }
 
 // countsForGrantTo reports whether a membership counts for the grant_to of another room.
 func (s roomAccess) countsForGrantTo() bool {
-	return s.permanent != none || s.temporary != none && s.through == noRoom
+	return s.topics == allTopics && (s.permanent != none || s.temporary != none && s.through == noRoom)
 }
 
 // expiresAt returns when the person's access expires unless it is refreshed.
@@ -289,7 +290,9 @@ func (m *model) expireGrants() {
 				(m.rooms[s.through].archived || !seats[s.through].countsForGrantTo()) {
 				s.temporary = none
 			}
-			s.byGroup = s.byGroup && s.role() != none
+			if s.role() == none {
+				s.byGroup, s.topics = false, allTopics
+			}
 		}
 	}
 	for _, t := range m.grantHistories() {
@@ -300,7 +303,7 @@ func (m *model) expireGrants() {
 		p := &m.people[t.creator]
 		t.lostAccess = t.lostAccess || !m.active(t.creator)
 		t.lostAdmin = t.lostAdmin || !p.admin
-		t.lostMembership = t.lostMembership || p.rooms[t.room].role() == none
+		t.lostMembership = t.lostMembership || p.rooms[t.room].role() == none || p.rooms[t.room].topics != allTopics
 		t.lostOwner = t.lostOwner || p.rooms[t.room].role() != owner
 	}
 	for room := range m.rooms {
