@@ -266,15 +266,22 @@ func printJoinResult(a *app, r join.Result) error {
 // natsExampleCommand returns a command of the nats CLI that this user has the right to run.
 func natsExampleCommand(r join.Result) string {
 	for _, g := range r.User.Rooms {
-		if g.Role.MayPublish() {
+		if g.Role.MayPublish() && g.Topics == nil {
 			return bus.Command("nats --context %s pub %s 'hi all'", r.Context, bus.RoomSubject(g.Room, r.User.SignPub, "hello"))
 		}
 	}
 	subject := bus.NoticeSubscribe(r.User.SignPub)
 	if len(r.User.Rooms) > 0 {
-		subject = bus.RoomSubscribe(r.User.Rooms[0].Room)
-		if r.User.Rooms[0].Durable {
-			subject = bus.FeedSubscribe(r.User.Rooms[0].Room)
+		switch g := r.User.Rooms[0]; {
+		case g.Topics == nil && g.Durable:
+			subject = bus.FeedSubscribe(g.Room)
+		case g.Topics == nil:
+			subject = bus.RoomSubscribe(g.Room)
+		case len(g.Topics.Subscribe) == 0:
+		case g.Durable:
+			subject = bus.FeedTopicSubscribe(g.Room, g.Topics.Subscribe[0])
+		default:
+			subject = bus.RoomTopicSubscribe(g.Room, g.Topics.Subscribe[0])
 		}
 	}
 	return bus.Command("nats --context %s sub %s", r.Context, subject)

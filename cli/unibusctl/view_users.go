@@ -173,6 +173,13 @@ func showAccess(a *app, x bus.AccessInfo) error {
 		func(r table.Row) table.Row { return r }); err != nil || len(rows) == 0 {
 		return err
 	}
+	for _, g := range x.Rooms {
+		if g.Topics != nil {
+			if err := a.PrintWrapped("Limited in room %s: %s", g.Room, g.Topics); err != nil {
+				return err
+			}
+		}
+	}
 	return a.PrintWrapped("KEY is %s", x.User.NKey)
 }
 

@@ -89,17 +89,23 @@ type Hook struct {
 //
 // Two more forms describe access that depends on another decision, and grant nothing: "invited as MEMBERSHIP" until the
 // user accepts, and "ROLE through ROOM" for a user who was added by grant_to.
+//
+// Topic permissions follow after commas: see parseTopics.
 type membership struct {
 	role       bus.RoomRole
 	until      *time.Time
 	afterwards bus.RoomRole
 	invited    bool
 	through    bus.RoomID
+
+	// If the file has neither, a member keeps their limits, because lifting them grants access.
+	topics    *bus.TopicPermissions
+	allTopics bool
 }
 
 // membershipOf returns the roles of a member, regardless of how they were granted.
 func membershipOf(m bus.MemberInfo) membership {
-	return membership{role: m.Role, until: m.ExpiresAt, afterwards: m.Afterwards}
+	return membership{role: m.Role, until: m.ExpiresAt, afterwards: m.Afterwards, topics: m.Topics}
 }
 
 // exportMembership formats a room member's role for an access file. Applying the result later or on another cluster must not
@@ -110,9 +116,9 @@ func exportMembership(m bus.MemberInfo) string {
 	case m.Status == bus.Invited:
 		out.invited = true
 	case m.Through != "" && m.Afterwards != "":
-		out = membership{role: m.Afterwards}
+		out = membership{role: m.Afterwards, topics: m.Topics}
 	case m.Through != "":
-		out = membership{role: m.Role, through: m.Through}
+		out = membership{role: m.Role, through: m.Through, topics: m.Topics}
 	}
 	return out.String()
 }
@@ -130,6 +136,9 @@ func (m membership) String() string {
 	}
 	if m.afterwards != "" {
 		s += " then " + string(m.afterwards)
+	}
+	if m.namesTopics() {
+		s += ", " + m.topics.String()
 	}
 	return s
 }
@@ -151,6 +160,7 @@ type Test struct {
 	Allowed bool
 	Publish bool // false: subscribe
 	Room    bus.RoomID
+	Topic   string // empty: any topic
 	text    string
 }
 
@@ -197,14 +207,17 @@ func (t *Tests) UnmarshalYAML(n *yaml.Node) error {
 func parseTest(user, sentence string) (Test, error) {
 	t := Test{text: user + ": " + sentence}
 	w := strings.Fields(sentence)
-	if len(w) != 3 || w[0] != "can" && w[0] != "cannot" || w[1] != "publish" && w[1] != "subscribe" {
-		return t, fmt.Errorf("%.80q is no test: USER: can|cannot publish|subscribe ROOM", t.text)
+	if len(w) != 3 && len(w) != 4 || w[0] != "can" && w[0] != "cannot" || w[1] != "publish" && w[1] != "subscribe" {
+		return t, fmt.Errorf("%.80q is no test: USER: can|cannot publish|subscribe ROOM [TOPIC]", t.text)
 	}
 	t.Allowed, t.Publish = w[0] == "can", w[1] == "publish"
-	var err1, err2 error
+	var err1, err2, err3 error
 	t.User, err1 = bus.ParseHandle(user)
 	t.Room, err2 = bus.ParseRoomID(w[2])
-	return t, errors.Join(err1, err2)
+	if len(w) == 4 {
+		t.Topic, err3 = bus.ParseTopic(w[3])
+	}
+	return t, errors.Join(err1, err2, err3)
 }
 
 // maxFileBytes is the maximum size of an access file, enough for several hundred thousand lines.
@@ -413,7 +426,7 @@ func Export(s State) File {
 		f.Users[i.Handle] = entry
 		for _, r := range i.Rooms {
 			if room, exists := f.Rooms[r.Room]; exists {
-				room.Members[i.Handle] = string(r.Role)
+				room.Members[i.Handle] = membership{role: r.Role, topics: r.Topics}.String()
 			}
 		}
 	}
@@ -437,6 +450,14 @@ func formatOptionalTime(t *time.Time) string {
 }
 
 func parseMembership(s string) (m membership, err error) {
+	roles, topics, hasTopics := strings.Cut(s, ",")
+	if m, err = parseRoles(roles); err == nil && hasTopics {
+		err = m.parseTopics(topics)
+	}
+	return m, err
+}
+
+func parseRoles(s string) (m membership, err error) {
 	w := strings.Fields(s)
 	if m.invited = len(w) > 2 && w[0] == "invited" && w[1] == "as"; m.invited {
 		w = w[2:]

@@ -127,6 +127,7 @@ type planner struct {
 	firstDateOnlyExpiry string              // the first expiry that is a date without a time
 
 	memberIndex map[bus.RoomID]map[bus.Handle]int // see findMember
+	topics      map[string]*bus.TopicPermissions  // by membershipKey, as they are after the plan
 }
 
 type phasedStep struct {
@@ -156,6 +157,7 @@ func MakePlan(f File, s State, o Options) (Plan, error) {
 		roles: map[bus.RoomID]map[bus.Handle]bus.RoomRole{}, noAccess: map[bus.Handle]bool{}, isAdmin: map[bus.Handle]bool{},
 		invited: map[bus.Handle]bool{}, existingUsers: map[bus.Handle]bus.UserInfo{}, handlesByKey: map[bus.UserKey]bus.Handle{}, choseOwnHandle: map[bus.UserKey]bool{},
 		hasExpiry: map[bus.Handle]bool{}, ownershipReported: map[bus.Handle]bool{}, invitedRooms: s.hostInvites(), memberIndex: map[bus.RoomID]map[bus.Handle]int{},
+		topics: map[string]*bus.TopicPermissions{},
 	}
 	for _, u := range s.Users {
 		p.handlesByKey[u.SignPub] = u.Handle
@@ -182,6 +184,9 @@ func MakePlan(f File, s State, o Options) (Plan, error) {
 		p.roles[r.Room] = map[bus.Handle]bus.RoomRole{}
 		for _, m := range r.Members {
 			p.roles[r.Room][m.Handle] = m.Role
+			if m.Topics != nil {
+				p.topics[membershipKey(r.Room, m.Handle)] = m.Topics
+			}
 		}
 	}
 	for _, i := range s.Invites {

@@ -50,7 +50,7 @@ func (p *planner) runFileTests() {
 		if status := p.file.Users[t.User].Status; p.noAccess[t.User] || status == bus.Suspended || status == bus.Revoked {
 			role = ""
 		}
-		if may := role.Rank() > 0 && (!t.Publish || role.MayPublish()); may != t.Allowed {
+		if may := role.Rank() > 0 && (!t.Publish || role.MayPublish()) && p.allowsTopic(t); may != t.Allowed {
 			p.addProblem("the test %q fails", t.text)
 		}
 	}

@@ -38,7 +38,7 @@ func (p *planner) planOpenInvite(i bus.InviteInfo) {
 	}
 	for _, r := range i.Rooms {
 		if p.roles[r.Room] != nil && p.users[h].Handle == "" {
-			p.roles[r.Room][h] = r.Role
+			p.roles[r.Room][h], p.topics[membershipKey(r.Room, h)] = r.Role, r.Topics
 		}
 	}
 }
@@ -77,7 +77,7 @@ func (p *planner) inviteContradictsFile(i bus.InviteInfo) bool {
 			return known && p.opts.Prune
 		}
 		m, _ := parseMembership(role) // planRoom reports the error
-		return m.permanentRole() != r.Role
+		return m.permanentRole() != r.Role || m.namesTopics() && !m.topics.Equal(r.Topics)
 	})
 }
 
@@ -98,7 +98,7 @@ func (p *planner) planInvite(h bus.Handle, want User) {
 	for _, id := range slices.Sorted(maps.Keys(p.file.Rooms)) {
 		m, err := parseMembership(p.file.Rooms[id].Members[h])
 		if _, exists := p.rooms[id]; err == nil && exists && m.permanentRole() != "" && len(i.Rooms) < bus.MaxInvitedRooms {
-			i.Rooms = append(i.Rooms, bus.InvitedRoom{Room: id, Role: m.permanentRole()})
+			i.Rooms = append(i.Rooms, bus.InvitedRoom{Room: id, Role: m.permanentRole(), Topics: m.topics})
 		}
 	}
 	what := fmt.Sprintf("invite %s, %s", h, i.Role)

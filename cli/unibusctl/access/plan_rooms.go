@@ -54,6 +54,7 @@ func (p *planner) planRoom(id bus.RoomID, want Room) {
 			p.planMember(have, h, members[h])
 		} else if u.Handle == "" {
 			p.roles[id][h] = members[h].role // the role that they have when they join
+			p.planTopics(have.RoomInfo, h, membership{}, members[h])
 		}
 	}
 	p.planHooks(id, want)
@@ -80,7 +81,7 @@ func (p *planner) parseMembers(id bus.RoomID, want Room) (members map[bus.Handle
 			continue
 		}
 		if m.until != nil && !m.until.After(p.Now) { // the temporary membership has expired
-			if m = (membership{role: m.afterwards, invited: m.invited}); m.role == "" {
+			if m = (membership{role: m.afterwards, invited: m.invited, topics: m.topics, allTopics: m.allTopics}); m.role == "" {
 				continue
 			}
 		}
@@ -196,21 +197,27 @@ func (p *planner) planMember(r bus.RoomDetail, h bus.Handle, want membership) {
 			p.addNote("%s is invited to room %s, and has not accepted yet", h, r.Room)
 		}
 	}
+	topicsDiffer := p.planTopics(r.RoomInfo, h, have, want)
 	admit := func(role bus.RoomRole, until *time.Time) {
 		stepPhase := phaseMembers
-		if until == nil && role.Rank() < have.permanentRole().Rank() {
+		grant := bus.MemberGrant{Role: role, ExpiresAt: until, Topics: want.topics, AllTopics: want.allTopics && topicsDiffer}
+		widens := topicsDiffer && !have.topics.Includes(want.topics)
+		if lost := have.permanentRole().Rank() - role.Rank(); until == nil && !widens && (lost > 0 || lost == 0 && topicsDiffer) {
 			stepPhase = phaseRevoke
 		} else if !p.checkHandleOwner(h) {
 			return
 		}
-		what := membership{role: role, until: until}
+		what, topics := membership{role: role, until: until}, ""
+		if topicsDiffer {
+			topics = " (" + want.topics.String() + ")"
+		}
 		proof := bus.Command("unibusctl room add %s %s --role %s", r.Room, h, role)
 		if want.until != nil { // repeating the permanent role would undo the temporary one that follows
 			proof = bus.Command("unibusctl room add %s %s --role %s --expires %s", r.Room, h, want.role, want.until.Format(time.RFC3339))
 		}
-		p.addStep(stepPhase, membershipKey(r.Room, h), fmt.Sprintf("make %s %s of room %s", h, what, r.Room), proof,
+		p.addStep(stepPhase, membershipKey(r.Room, h), fmt.Sprintf("make %s %s of room %s%s", h, what, r.Room, topics), proof,
 			func(ctx context.Context, a admin.Admin) (bus.Change, error) {
-				return a.AdmitMember(ctx, r.Room, who, bus.MemberGrant{Role: role, ExpiresAt: until})
+				return a.AdmitMember(ctx, r.Room, who, grant)
 			})
 		if r.Encrypted && role.Rank() > have.role.Rank() {
 			p.addNote("an owner of room %s%s gives %s its key: %s", r.Room, formatOwners(r), h,
@@ -218,9 +225,9 @@ func (p *planner) planMember(r bus.RoomDetail, h bus.Handle, want membership) {
 		}
 	}
 	lasting := want.permanentRole()
-	if lasting != "" && lasting != have.permanentRole() {
+	if lasting != "" && (lasting != have.permanentRole() || topicsDiffer) {
 		admit(lasting, nil)
-		have = membership{role: lasting}
+		have, topicsDiffer = membership{role: lasting}, false
 		p.roles[r.Room][h] = lasting
 	}
 	switch {
@@ -228,7 +235,7 @@ func (p *planner) planMember(r bus.RoomDetail, h bus.Handle, want membership) {
 	case have.permanentRole().Rank() >= want.role.Rank():
 		p.addDifference("%s is %s of room %s for good, which an end in the file does not change: %s", h,
 			have.permanentRole(), r.Room, bus.Command("unibusctl room remove %s %s", r.Room, h))
-	case have.role != want.role || have.until == nil || !have.until.Equal(*want.until):
+	case have.role != want.role || have.until == nil || !have.until.Equal(*want.until) || topicsDiffer:
 		admit(want.role, want.until)
 		p.roles[r.Room][h] = want.role
 	}

@@ -1,0 +1,68 @@
+package access
+
+import (
+	"strings"
+
+	"unibus.internal/bus"
+)
+
+// This file has the topic permissions of the memberships in an access file.
+
+// parseTopics parses what follows the roles of a membership: "subscribe PATTERN..., publish PATTERN...", either of the two,
+// "no topics", or "all topics".
+func (m *membership) parseTopics(s string) error {
+	topics := new(bus.TopicPermissions)
+	switch strings.Join(strings.Fields(s), " ") {
+	case "all topics":
+		m.allTopics = true
+		return nil
+	case "no topics":
+	default:
+		for clause := range strings.SplitSeq(s, ",") {
+			switch w := strings.Fields(clause); {
+			case len(w) > 1 && w[0] == "subscribe" && topics.Subscribe == nil:
+				topics.Subscribe = w[1:]
+			case len(w) > 1 && w[0] == "publish" && topics.Publish == nil:
+				topics.Publish = w[1:]
+			default:
+				return bus.E(bus.Invalid, "%.80q names no topics: write ROLE, subscribe PATTERN..., publish PATTERN... or ROLE, all topics",
+					strings.TrimSpace(clause))
+			}
+		}
+	}
+	m.topics = topics
+	if err := topics.Validate(m.role); err != nil || m.afterwards == "" {
+		return err
+	}
+	return topics.Validate(m.afterwards)
+}
+
+func (m membership) namesTopics() bool { return m.topics != nil || m.allTopics }
+
+// planTopics records the topics that user h has in room r once the file is applied, and reports whether they must change.
+func (p *planner) planTopics(r bus.RoomInfo, h bus.Handle, have, want membership) (differ bool) {
+	switch {
+	case want.topics != nil && r.Encrypted:
+		p.addProblem("%s in %s: an encrypted room has no topic permissions", h, r.Room)
+	case want.namesTopics():
+		p.topics[membershipKey(r.Room, h)] = want.topics
+		return !want.topics.Equal(have.topics)
+	case have.topics != nil && want.role == bus.Owner:
+		p.addProblem("%s in %s is limited to some topics, and an owner cannot be: write owner, all topics", h, r.Room)
+	case have.topics != nil:
+		p.addDifference("%s is limited in room %s (%s), and stays so until the file says: %s, all topics", h, r.Room, have.topics, want)
+	}
+	return false
+}
+
+// allowsTopic reports whether the planned topic permissions allow what t tests. A test without a topic asks for any.
+func (p *planner) allowsTopic(t Test) bool {
+	switch topics := p.topics[membershipKey(t.Room, t.User)].Expand(t.User); {
+	case topics == nil:
+		return true
+	case t.Publish:
+		return t.Topic == "" && len(topics.Publish) > 0 || topics.MayPublish(t.Topic)
+	default:
+		return t.Topic == "" && len(topics.Subscribe) > 0 || topics.MaySubscribe(t.Topic)
+	}
+}
