@@ -60,6 +60,7 @@ func TestTopicPermissions(t *testing.T) {
 	w.run(t, "requests", f.testRequests)
 	w.run(t, "commands", f.testCommands)
 	w.run(t, "older release", f.testOlderRelease)
+	w.run(t, "largest credential", testLargestCredential)
 	w.run(t, "narrowing", testNarrowing)
 	w.run(t, "no loss", f.testNoLoss) // last, because it kills a node
 }
@@ -520,11 +521,29 @@ func (f *fleet) testOlderRelease(t *testing.T, w *world) {
 	for _, command := range []string{
 		"room add live web-1", "room add live web-1 --role writer", "room add live web-1 --role owner",
 		"room add live web-1 --role owner --expires 1h", "access apply --yes " + whole, "room move live next",
+		"--direct room add live web-1 --role writer",
 	} {
 		out, _ := w.runAs(t, old, w.Admin, strings.Fields(command)...)
 		t.Logf("the old unibusctl %s: %s", command, out)
 		wantEqual(t, "after the old "+command, []string{w.topicsOf("live", f.host), w.topicsOf("next", f.host)}, limitedHost, " , all topics")
 	}
+}
+
+// A user with as many long patterns as allowed can connect, in the kind of room that needs the most rules for each.
+func testLargestCredential(t *testing.T, w *world) {
+	p, api, topics := w.AddUser(strings.Repeat("h", 32)), w.SDK(t, w.Admin), new(bus.TopicPermissions)
+	for n := range bus.MaxTopicPatterns {
+		topics.Subscribe = append(topics.Subscribe, fmt.Sprintf("%064d.%052d.{handle}.>", n, n))
+	}
+	for n := range bus.MaxTopicPatternsPerUser / bus.MaxTopicPatterns {
+		room := bus.RoomID(fmt.Sprintf("%032d", n))
+		w.AddRoom(room, w.Admin, bus.RoomOptions{RestrictQueues: true})
+		must(api.PatchRoom(t.Context(), room, bus.RoomPatch{Durable: true, Retention: &bus.Retention{MaxBytes: 1 << 20}}))(t)
+		w.limit(t, room, p, topics)
+	}
+	w.WaitForLogin(p, w.Nodes()...)
+	_, err := api.AdmitMember(t.Context(), "live", p.Name, bus.MemberGrant{Role: bus.Reader, Topics: topics})
+	wantCode(t, "more patterns", err, bus.Conflict)
 }
 
 // Once a narrowing is confirmed, nothing of the lost topics reaches the user, and what is left keeps working.

@@ -35,7 +35,7 @@ func (c *caller) requireTopicsFeature(id bus.RoomID) error {
 		return nil
 	}
 	return bus.E(bus.Forbidden, "you are limited to some topics of room %s, and this client is too old for that", id).
-		WithHint("upgrade unibusctl or the SDK; another HTTP client sends the header %s: %s", bus.FeaturesHeader, bus.TopicsFeature)
+		WithHint("upgrade it; an HTTP client of your own sends the header %s: %s", bus.FeaturesHeader, bus.TopicsFeature)
 }
 
 // visibleRole returns the role to show for a membership with these topics. An older client would copy a known role
