@@ -38,7 +38,7 @@ type SSOSettings struct {
 	SignIn int64      `json:"sign_in_seconds" doc:"how long it lasts at most after the last sign-in at the provider's page"`
 	Groups []SSOGroup `json:"groups"`
 
-	Claim        string `json:"claim,omitempty" doc:"where an ID token has the groups; if absent, groups"`
+	Claim        string `json:"claim,omitempty" doc:"where an ID token has the groups; dots lead into objects; if absent, groups"`
 	Scopes       string `json:"scopes,omitempty" doc:"if absent, openid profile, and groups and offline_access if the provider has them"`
 	Params       string `json:"params,omitempty" doc:"further parameters of the provider's page, as in a query"`
 	Redirect     string `json:"redirect,omitempty" doc:"if absent, http://127.0.0.1/"`
@@ -49,6 +49,25 @@ type SSOSettings struct {
 	// Previous lists the issuers and clients that were configured earlier. It is stored from storage level 8 on. In a
 	// request, nil keeps the stored list unless Issuer or Client changes.
 	Previous []SSOProvider `json:"previous,omitzero" doc:"earlier values of issuer and client; if absent, the list stays unless these change"`
+	// Userinfo makes nodes read the groups from the provider's userinfo endpoint if the ID token has none. Clients then send their
+	// access token to the nodes. It is stored from storage level 8 on. In a request, nil keeps the stored value unless Issuer or
+	// Client changes.
+	Userinfo *bool `json:"userinfo,omitempty" doc:"also read groups at userinfo; if absent, it stays unless issuer or client changes"`
+}
+
+// UsesUserinfo reports whether Userinfo is set and true.
+func (s SSOSettings) UsesUserinfo() bool { return s.Userinfo != nil && *s.Userinfo }
+
+// ClientConfig returns what a client needs to sign in with these settings, without a challenge.
+func (s SSOSettings) ClientConfig() SSOClientConfig {
+	c := SSOClientConfig{
+		Issuer: s.Issuer, ClientID: s.Client, Redirect: cmp.Or(s.Redirect, SSORedirect), Renews: s.NeedsRefresh(),
+		Scopes: s.Scopes, Params: s.Params, ClientSecret: s.ClientSecret, CA: s.CA, Userinfo: s.UsesUserinfo(),
+	}
+	if c.Scopes == "" && s.Claim == "hd" { // Google names the domain only with this scope
+		c.Scopes = "openid profile email"
+	}
+	return c
 }
 
 // SSOProvider is an issuer and client ID that were configured earlier, and that existing accounts may still refer to.
@@ -261,6 +280,14 @@ type SSOOffer struct {
 	Params       string `json:"params,omitempty"`
 	ClientSecret string `json:"client_secret,omitempty"`
 	CA           string `json:"ca,omitempty"`
+	Userinfo     bool   `json:"userinfo,omitempty"` // the nodes need the access token besides the ID token
+}
+
+// AllowsEndpoint reports whether tokens may be sent to, or keys read from, a URL that the provider's configuration names. It
+// must have TLS, unless both it and the issuer are on the loopback interface.
+func (o SSOOffer) AllowsEndpoint(endpoint string) bool {
+	u, err := url.Parse(endpoint)
+	return err == nil && u.Host != "" && (u.Scheme == "https" || u.Scheme == "http" && isLoopback(u.Hostname()) && isLoopbackURL(o.Issuer))
 }
 
 // SignIn is the request to sign in with an OIDC ID token.
@@ -269,6 +296,10 @@ type SignIn struct {
 	Challenge string `json:"challenge,omitempty"` // empty for a refreshed token
 	Handle    Handle `json:"handle,omitempty"`
 	Replace   bool   `json:"replace,omitempty"` // this key replaces the account's key on another machine
+
+	// AccessToken lets a node read the groups from the provider's userinfo endpoint. Set it only if SSOClientConfig.Userinfo is
+	// true: the token may be valid for other services too, and older nodes reject the field.
+	AccessToken string `json:"access_token,omitempty"`
 }
 
 // SSONonce returns the nonce of a sign-in. It binds the provider's token to one key and one

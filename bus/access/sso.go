@@ -223,7 +223,7 @@ func applyToken(s State, sso bus.SSO, u bus.User, t Token) (a bus.Account, group
 func missingGroupsError(claim string, groups []string) error {
 	if groups == nil {
 		return bus.E(bus.Forbidden, "the provider does not say in which groups your account is: its token has no claim %.60q", claim).
-			WithHint("ask an admin: you may be in no group, or it needs a scope or a setting at the provider")
+			WithHint("ask an admin: you may be in no group, or a setting is missing, which unibusctl sso test names")
 	}
 	more := ""
 	if len(groups) > 10 {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"reflect"
 	"slices"
+	"strings"
 	"sync"
 
 	"unibus.internal/bus"
@@ -214,11 +215,9 @@ func SetSSO(ctx context.Context, s *Store, to bus.SSOSettings) (Result, error) {
 			}
 		}
 		current, _ := access.SSO(state)
-		to := withPreviousProviders(to, current.SSOSettings)
-		if to.Previous != nil {
-			if err := requireLevel(state, stream.Level8, "a list of previous providers needs"); err != nil {
-				return Result{}, err
-			}
+		to := withOmittedSettings(to, current.SSOSettings)
+		if err := checkSSOLevel(state, to, current.SSOSettings); err != nil {
+			return Result{}, err
 		}
 		if err := access.MayChangeProvider(state, to); err != nil {
 			return Result{}, err
@@ -249,16 +248,36 @@ func SetSSO(ctx context.Context, s *Store, to bus.SSOSettings) (Result, error) {
 	return res, wrapPartialSSOError(newSSOWriter(s).reconcileUsers(ctx))
 }
 
-// withPreviousProviders returns the new settings to, with the list of previous identity providers copied from was if to omits
-// it and the provider is unchanged. A client that does not know about the list therefore cannot erase it.
-func withPreviousProviders(to, was bus.SSOSettings) bus.SSOSettings {
-	if to.Previous == nil && to.Issuer == was.Issuer && to.Client == was.Client {
+// withOmittedSettings returns the new settings to, with the settings of level 8 copied from was if to omits them and the
+// provider is unchanged. A client that does not know these settings therefore cannot erase them.
+func withOmittedSettings(to, was bus.SSOSettings) bus.SSOSettings {
+	sameProvider := to.Issuer == was.Issuer && to.Client == was.Client
+	if to.Previous == nil && sameProvider {
 		to.Previous = was.Previous
+	}
+	if to.Userinfo == nil && sameProvider {
+		to.Userinfo = was.Userinfo
 	}
 	if len(to.Previous) == 0 || to.Issuer == "" {
 		to.Previous = nil
 	}
+	if !to.UsesUserinfo() || to.Issuer == "" {
+		to.Userinfo = nil
+	}
 	return to
+}
+
+// checkSSOLevel returns an error if a service of level 7 may run, and would misread the new settings to.
+func checkSSOLevel(state access.State, to, was bus.SSOSettings) error {
+	switch {
+	case to.Previous != nil:
+		return requireLevel(state, stream.Level8, "a list of previous providers needs")
+	case to.UsesUserinfo():
+		return requireLevel(state, stream.Level8, "reading groups from userinfo needs")
+	case to.Claim != was.Claim && strings.Contains(to.Claim, ".") && !strings.Contains(to.Claim, "://"): // a URL is one name
+		return requireLevel(state, stream.Level8, "a nested claim needs")
+	}
+	return nil
 }
 
 // wrapPartialSSOError wraps an error that occurred after new SSO settings were stored, but before they were applied to

@@ -60,3 +60,35 @@ func TestSetSSOWithAnotherIssuer(t *testing.T) {
 		t.Errorf("%+v, %v", is, err)
 	}
 }
+
+// Services of level 7 know neither userinfo nor nested claims, and clients of that level must not erase the setting.
+func TestSetSSOWithSettingsOfLevel8(t *testing.T) {
+	s, r, _ := newTestStore(t)
+	setUpSSO(t, s, r)
+	was, _ := access.SSO(s.State())
+	set := func(claim string, userinfo *bool) (bus.SSO, error) {
+		to := was.SSOSettings
+		to.Claim, to.Userinfo = claim, userinfo
+		_, err := SetSSO(t.Context(), s, to)
+		is, _ := access.SSO(s.State())
+		return is, err
+	}
+	if _, err := set("", new(true)); bus.CodeOf(err) != bus.Conflict {
+		t.Errorf("userinfo at level 7: %v", err)
+	}
+	if _, err := set("realm_access.roles", nil); bus.CodeOf(err) != bus.Conflict {
+		t.Errorf("a nested claim at level 7: %v", err)
+	}
+	if is, err := set("https://corp.example/groups", new(false)); err != nil || is.Userinfo != nil {
+		t.Errorf("a URL as the claim at level 7: %+v, %v", is, err)
+	}
+	r.Level = stream.Level8
+	for _, x := range []struct {
+		userinfo *bool
+		want     bool
+	}{{new(true), true}, {nil, true}, {new(false), false}} {
+		if is, err := set("realm_access.roles", x.userinfo); err != nil || is.UsesUserinfo() != x.want {
+			t.Errorf("%+v, %v, want userinfo %t", is, err, x.want)
+		}
+	}
+}

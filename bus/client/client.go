@@ -106,8 +106,12 @@ func New(cfg Config) (*Client, error) {
 // server and path.
 func refuseRedirect(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
 
-// Close closes idle connections. Running calls continue.
-func (c *Client) Close() { c.cluster.http.CloseIdleConnections() }
+// Close closes idle connections. Running calls continue. If a single sign-on refresh is waiting for a slow identity provider,
+// Close waits for it, because the session is lost if the program exits first.
+func (c *Client) Close() {
+	c.refresher.finish()
+	c.cluster.http.CloseIdleConnections()
+}
 
 // Key returns the public key of the identity.
 func (c *Client) Key() bus.UserKey { return c.cluster.identity.Key() }

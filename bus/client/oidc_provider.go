@@ -5,20 +5,25 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
-	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"net/url"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/coreos/go-oidc/v3/oidc"
+	"golang.org/x/oauth2"
+	"golang.org/x/oauth2/clientcredentials"
+
 	"unibus.internal/bus"
 )
 
 // Provider is an OpenID Connect (OIDC) identity provider as a client uses it: an authorization page
-// and a token endpoint. The nodes verify the tokens that it issues.
+// and a token endpoint. The nodes verify the tokens that it issues. Requests obey HTTPS_PROXY and NO_PROXY.
 type Provider struct {
 	Issuer       string `json:"issuer"`
 	ClientID     string `json:"client_id"`
@@ -27,39 +32,63 @@ type Provider struct {
 	PageURL      string `json:"-"`
 	TokenURL     string `json:"token_url"`
 	Scopes       string `json:"-"`
+
+	// BasicAuth makes Exchange try client_secret_basic before client_secret_post.
+	BasicAuth bool `json:"basic_auth,omitempty"`
 }
 
 // Tokens holds the provider's response to a sign-in or a token refresh.
 type Tokens struct {
 	ID      string `json:"id_token"`
 	Refresh string `json:"refresh_token"` // may be empty
+	Access  string `json:"access_token"`  // nodes need it only if bus.SSOClientConfig.Userinfo is set
+
+	// BasicAuth reports whether the provider accepted client_secret_basic. Keep it in Provider.BasicAuth.
+	BasicAuth bool `json:"-"`
 }
 
-// providerTimeout limits one request to the provider.
-const providerTimeout = 5 * time.Second
+const (
+	// providerTimeout limits discovery, and each step of connecting to the provider.
+	providerTimeout = 5 * time.Second
+	// tokenTimeout limits a request to the token endpoint. It is long because the request may use up a refresh token, whose
+	// successor is only in the response.
+	tokenTimeout            = 30 * time.Second
+	maxProviderResponseSize = 1 << 20
+)
 
-// FindProvider fetches a provider's endpoints by OIDC discovery.
+// FindProvider fetches a provider's endpoints by OIDC discovery. It returns a bus.Invalid error if the provider has
+// another issuer or an endpoint without TLS. Every other error is bus.Unavailable; it wraps a bus.NotFound error if
+// a server responded, but has no OIDC configuration at this address.
 func FindProvider(ctx context.Context, o bus.SSOOffer) (Provider, error) {
 	p := Provider{Issuer: o.Issuer, ClientID: o.ClientID, ClientSecret: o.ClientSecret, CA: o.CA}
+	ctx, cancel := context.WithTimeout(ctx, providerTimeout)
+	defer cancel()
+	transport := p.newTransport(http.ProxyFromEnvironment)
+	found, err := oidc.NewProvider(oidc.ClientContext(ctx, &http.Client{Transport: transport}), o.Issuer)
 	var doc struct {
-		Issuer string   `json:"issuer"`
-		Page   string   `json:"authorization_endpoint"`
-		Token  string   `json:"token_endpoint"`
-		Scopes []string `json:"scopes_supported"`
+		Keys        string   `json:"jwks_uri"`
+		Scopes      []string `json:"scopes_supported"`
+		AuthMethods []string `json:"token_endpoint_auth_methods_supported"`
 	}
-	status, body, err := p.send(ctx, http.MethodGet, strings.TrimSuffix(o.Issuer, "/")+"/.well-known/openid-configuration", nil)
 	if err == nil {
-		err = json.Unmarshal(body, &doc)
+		err = found.Claims(&doc)
 	}
-	if err == nil && (status != http.StatusOK || doc.Page == "" || doc.Token == "") {
-		err = fmt.Errorf("it has no configuration for OpenID Connect, status %d", status)
+	if err == nil && (found.Endpoint().AuthURL == "" || found.Endpoint().TokenURL == "") {
+		err = errors.New("an endpoint is missing")
 	}
 	if err != nil {
-		return p, bus.E(bus.Unavailable, "the provider of accounts, %s, cannot be used: %w", o.Issuer, err).
-			WithHint("is this machine in the right network? Repeat the command")
+		return p, explainDiscoveryError(o.Issuer, transport.status, cmp.Or(ctx.Err(), err))
 	}
-	p.PageURL, p.TokenURL, p.Scopes = doc.Page, doc.Token, o.Scopes
-	if p.Scopes == "" {
+	p.PageURL, p.TokenURL = found.Endpoint().AuthURL, found.Endpoint().TokenURL
+	for _, endpoint := range []string{p.PageURL, p.TokenURL, cmp.Or(doc.Keys, p.TokenURL)} {
+		if !o.AllowsEndpoint(endpoint) {
+			return p, bus.E(bus.Invalid, "the identity provider %s names the endpoint %.200q, which is not https", o.Issuer, endpoint).
+				WithHint("an admin sets the provider's public URL, or makes its reverse proxy send X-Forwarded-Proto")
+		}
+	}
+	p.BasicAuth = p.ClientSecret != "" && slices.Contains(doc.AuthMethods, "client_secret_basic") &&
+		!slices.Contains(doc.AuthMethods, "client_secret_post")
+	if p.Scopes = o.Scopes; p.Scopes == "" {
 		p.Scopes = "openid profile"
 		for _, more := range []string{"groups", "offline_access"} { // some providers reject unknown scopes
 			if slices.Contains(doc.Scopes, more) && (more != "offline_access" || o.Renews) {
@@ -70,64 +99,132 @@ func FindProvider(ctx context.Context, o bus.SSOOffer) (Provider, error) {
 	return p, nil
 }
 
-// Exchange posts form to the provider's token endpoint and returns the issued tokens. It returns a bus.Unauthenticated
-// error if the provider rejects the form, and a bus.Unavailable error if the provider does not respond.
-func (p Provider) Exchange(ctx context.Context, form url.Values) (t Tokens, err error) {
-	form.Set("client_id", p.ClientID)
-	if p.ClientSecret != "" {
-		form.Set("client_secret", p.ClientSecret)
-	}
-	status, body, err := p.send(ctx, http.MethodPost, p.TokenURL, form)
-	if err != nil {
-		return t, bus.E(bus.Unavailable, "the provider of accounts, %s, does not answer: %w", p.Issuer, err).
-			WithHint("repeat the command")
-	}
-	var refusal struct {
-		Error string `json:"error"`
-		Why   string `json:"error_description"`
-	}
-	_ = json.Unmarshal(body, &refusal)
+// explainDiscoveryError returns the error of FindProvider. status is that of the last response, or 0 if there was none.
+func explainDiscoveryError(issuer string, status int, err error) error {
+	hint := "is this machine in the right network, or does it need HTTPS_PROXY? Repeat the command"
+	mismatch := new(oidc.IssuerMismatchError)
 	switch {
-	case status >= http.StatusInternalServerError || status == http.StatusTooManyRequests:
-		return t, bus.E(bus.Unavailable, "the provider of accounts, %s, answers with status %d", p.Issuer, status).
-			WithHint("repeat the command")
-	case status != http.StatusOK:
-		return t, bus.E(bus.Unauthenticated, "the provider of accounts refuses: %.200q",
-			cmp.Or(refusal.Why, refusal.Error, http.StatusText(status))).WithHint("unibusctl join")
+	case errors.As(err, &mismatch) && mismatch.Discovered != "":
+		e := bus.E(bus.Invalid, "the identity provider at %s calls itself %.200q, and the issuer must match exactly",
+			issuer, mismatch.Discovered)
+		if strings.Contains(mismatch.Discovered, "{tenantid}") { // Entra ID's addresses for all tenants
+			return e.WithHint("an admin puts the ID of the tenant into issuer, in place of common or organizations")
+		}
+		return e.WithHint("an admin sets issuer: %s", fmt.Sprintf("%.200s", mismatch.Discovered))
+	case errors.As(err, new(*tls.CertificateVerificationError)):
+		hint = "if a private CA has signed its certificate, an admin puts that CA into ca in the section sso"
+	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled), errors.As(err, new(*url.Error)):
+	case status == http.StatusOK, status == http.StatusNotFound:
+		err = bus.E(bus.NotFound, "it has no configuration for OpenID Connect, status %d", status)
+		hint = "check issuer: it is the address before /.well-known/openid-configuration"
+	case status != 0: // the text of err has the whole response
+		err = fmt.Errorf("it responds with status %d", status)
 	}
-	if err := json.Unmarshal(body, &t); err != nil || t.ID == "" {
-		return t, bus.E(bus.Invalid, "the provider of accounts gives no ID token").
-			WithHint("ask an admin: the scopes of the provider need openid")
+	return bus.E(bus.Unavailable, "the identity provider %s cannot be used: %w", issuer, unwrapURLError(err)).
+		WithHint("%s", bus.ShellLiteral(hint))
+}
+
+// Exchange posts form to the provider's token endpoint and returns the issued tokens. It returns a bus.Unauthenticated
+// error if the provider rejects the form, and a bus.Unavailable error if the provider does not respond, or a proxy responds
+// in its place. If the response has no ID token, Exchange returns the other tokens and a bus.Invalid error.
+func (p Provider) Exchange(ctx context.Context, form url.Values) (t Tokens, err error) {
+	return p.exchange(ctx, form, http.ProxyFromEnvironment)
+}
+
+func (p Provider) exchange(ctx context.Context, form url.Values, proxy func(*http.Request) (*url.URL, error)) (Tokens, error) {
+	ctx, cancel := context.WithTimeout(ctx, tokenTimeout)
+	defer cancel()
+	// A secret must never go to the target of a redirect.
+	ctx = oidc.ClientContext(ctx, &http.Client{Transport: p.newTransport(proxy), CheckRedirect: refuseRedirect})
+	basicAuth := p.BasicAuth
+	token, err := p.requestToken(ctx, form, basicAuth)
+	// Discovery lists the methods of all clients, but many providers accept only one for each client. The detection of
+	// package oauth2 would repeat the request after any error, and so could present a refresh token twice.
+	if oauthErrorCode(err) == "invalid_client" {
+		basicAuth = !basicAuth
+		token, err = p.requestToken(ctx, form, basicAuth)
+	}
+	if err != nil {
+		return Tokens{}, p.explainTokenError(err)
+	}
+	t := Tokens{Refresh: token.RefreshToken, Access: token.AccessToken, BasicAuth: basicAuth}
+	if t.ID, _ = token.Extra("id_token").(string); t.ID == "" {
+		return t, bus.E(bus.Invalid, "the identity provider gives no ID token").
+			WithHint("an admin finds the cause with: unibusctl sso test")
 	}
 	return t, nil
 }
 
-func (p Provider) send(ctx context.Context, method, to string, form url.Values) (int, []byte, error) {
-	ctx, cancel := context.WithTimeout(ctx, providerTimeout)
-	defer cancel()
-	r, err := http.NewRequestWithContext(ctx, method, to, strings.NewReader(form.Encode()))
-	if err != nil {
-		return 0, nil, err
+func (p Provider) requestToken(ctx context.Context, form url.Values, basicAuth bool) (*oauth2.Token, error) {
+	// Despite its name, this type sends any grant: grant_type in EndpointParams replaces its own.
+	config := clientcredentials.Config{
+		ClientID: p.ClientID, ClientSecret: p.ClientSecret, TokenURL: p.TokenURL, EndpointParams: form, AuthStyle: oauth2.AuthStyleInParams,
 	}
-	r.Header.Set("Accept", "application/json")
-	if form != nil {
-		r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
+	if basicAuth {
+		config.AuthStyle = oauth2.AuthStyleInHeader
 	}
-	transport := &http.Transport{Proxy: http.ProxyFromEnvironment, DisableKeepAlives: true}
-	client := &http.Client{Transport: transport}
-	if form != nil { // never send a secret to a redirect target
-		client.CheckRedirect = func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
+	return config.Token(ctx)
+}
+
+// oauthErrorCode returns the code with which the provider rejected a token request (RFC 6749, 5.2). It returns "" for
+// every other error, such as the error page of a proxy.
+func oauthErrorCode(err error) string {
+	e := new(oauth2.RetrieveError)
+	rejections := []int{http.StatusOK, http.StatusBadRequest, http.StatusUnauthorized, http.StatusForbidden}
+	if !errors.As(err, &e) || !slices.Contains(rejections, e.Response.StatusCode) {
+		return ""
+	}
+	return e.ErrorCode
+}
+
+func (p Provider) explainTokenError(err error) error {
+	response := new(oauth2.RetrieveError)
+	if !errors.As(err, &response) {
+		return bus.E(bus.Unavailable, "the identity provider %s does not answer: %w", p.Issuer, unwrapURLError(err)).
+			WithHint("repeat the command")
+	}
+	code := oauthErrorCode(err)
+	if code == "" {
+		return bus.E(bus.Unavailable, "the identity provider %s answers with status %d", p.Issuer, response.Response.StatusCode).
+			WithHint("repeat the command")
+	}
+	e := bus.E(bus.Unauthenticated, "the identity provider refuses: %.200q", cmp.Or(response.ErrorDescription, code))
+	if e.Err = err; code == "invalid_client" {
+		return e.WithHint("an admin checks client and client_secret in the section sso, or makes it a public client at the provider")
+	}
+	return e.WithHint("unibusctl join")
+}
+
+// providerTransport limits the size of responses, and records the status of the last one. It serves one call at a time.
+type providerTransport struct {
+	http.RoundTripper
+	status int
+}
+
+func (p Provider) newTransport(proxy func(*http.Request) (*url.URL, error)) *providerTransport {
+	transport := &http.Transport{
+		Proxy: proxy, DisableKeepAlives: true,
+		DialContext: (&net.Dialer{Timeout: providerTimeout}).DialContext, TLSHandshakeTimeout: providerTimeout,
 	}
 	if p.CA != "" {
 		roots := x509.NewCertPool()
 		roots.AppendCertsFromPEM([]byte(p.CA))
 		transport.TLSClientConfig = &tls.Config{RootCAs: roots, MinVersion: tls.VersionTLS12}
 	}
-	answer, err := client.Do(r)
+	return &providerTransport{RoundTripper: transport}
+}
+
+func (t *providerTransport) RoundTrip(r *http.Request) (*http.Response, error) {
+	r = r.Clone(r.Context())
+	r.Header.Set("Accept", "application/json")
+	resp, err := t.RoundTripper.RoundTrip(r)
 	if err != nil {
-		return 0, nil, unwrapURLError(err)
+		return nil, err
 	}
-	defer answer.Body.Close() //nolint:errcheck // the body is only read
-	body, err := io.ReadAll(io.LimitReader(answer.Body, 1<<20))
-	return answer.StatusCode, body, err
+	t.status = resp.StatusCode
+	resp.Body = struct {
+		io.Reader
+		io.Closer
+	}{io.LimitReader(resp.Body, maxProviderResponseSize), resp.Body}
+	return resp, nil
 }

@@ -36,9 +36,11 @@ type SSOSession struct {
 
 // maxRefreshDelay and minRefreshDelay bound the delay before a failed single sign-on refresh is retried.
 // refreshPollInterval is how often the clock is checked for a due refresh, because the machine may have been asleep.
+// maxRefreshWait is how long a call waits for a refresh while access is still valid.
 const (
 	maxRefreshDelay, minRefreshDelay = 10 * time.Minute, time.Second
 	refreshPollInterval              = 10 * time.Second
+	maxRefreshWait                   = 5 * time.Second
 )
 
 // MarkRefreshed records a successful refresh at now, which extended the user's access to until. It schedules the next
@@ -86,11 +88,22 @@ func (s SSOSession) ExpiresSoon(now time.Time) bool {
 
 // ssoRefresher refreshes the single sign-on access of one identity. A nil ssoRefresher does nothing.
 type ssoRefresher struct {
-	file      string
-	cluster   *cluster
-	refreshMu sync.Mutex
+	file    string
+	cluster *cluster
+
+	exchangeMu sync.Mutex // held from the use of a refresh token until its successor is saved
+
 	mu        sync.Mutex
-	nextCheck time.Time // when the file must be read again
+	nextCheck time.Time   // when the file must be read again
+	running   *refreshRun // nil between refreshes
+}
+
+// refreshRun is one refresh in the background. It outlives the call that has started it if the provider is slow.
+type refreshRun struct {
+	cancel    context.CancelFunc // has no effect once the refresh token is in use
+	done      chan struct{}
+	refreshed bool // valid when done is closed
+	canceled  bool // likewise
 }
 
 // newSSORefresher returns a refresher for the single sign-on session stored in file. It returns nil if file is empty or
@@ -105,8 +118,30 @@ func newSSORefresher(file string, to *cluster) *ssoRefresher {
 	return &ssoRefresher{file: file, cluster: to}
 }
 
-// refreshIfDue refreshes the user's access if a refresh is due. It ignores errors, because access
-// stays valid until it expires. It does not wait for a refresh in another goroutine.
+// start begins a refresh, unless one is running. It returns the running one. rejectedAt is as for refresh.
+func (r *ssoRefresher) start(ctx context.Context, rejectedAt time.Time) (run *refreshRun, started bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.running != nil {
+		return r.running, false
+	}
+	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	run = &refreshRun{cancel: cancel, done: make(chan struct{})}
+	r.running = run
+	go func() {
+		defer cancel()
+		run.refreshed, _ = r.refresh(ctx, rejectedAt)
+		run.canceled = !run.refreshed && ctx.Err() != nil
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.running = nil
+		close(run.done)
+	}()
+	return run, true
+}
+
+// refreshIfDue refreshes the user's access if a refresh is due. It ignores errors, because access stays valid until it
+// expires. Until then it waits for a slow provider only for maxRefreshWait, and not for a refresh of another goroutine.
 func (r *ssoRefresher) refreshIfDue(ctx context.Context) {
 	if r == nil {
 		return
@@ -114,22 +149,56 @@ func (r *ssoRefresher) refreshIfDue(ctx context.Context) {
 	r.mu.Lock()
 	due := !r.cluster.now().Before(r.nextCheck)
 	r.mu.Unlock()
-	if due && r.refreshMu.TryLock() {
-		defer r.refreshMu.Unlock()
-		_, _ = r.refresh(ctx, time.Time{})
+	if !due {
+		return
+	}
+	run, started := r.start(ctx, time.Time{})
+	if !started {
+		return
+	}
+	select {
+	case <-run.done:
+		return
+	case <-time.After(maxRefreshWait):
+	}
+	if s, err := ReadSignIn(r.file); err == nil && !r.cluster.now().Before(s.Ends) {
+		select {
+		case <-run.done:
+		case <-ctx.Done():
+		}
 	}
 }
 
 // refreshAfterRejection refreshes access after a request that started at began was rejected. It
 // reports whether access was refreshed, by this process or another.
 func (r *ssoRefresher) refreshAfterRejection(ctx context.Context, began time.Time) bool {
-	if r == nil {
-		return false
+	for r != nil {
+		run, started := r.start(ctx, began)
+		select {
+		case <-run.done:
+		case <-ctx.Done():
+			return false
+		}
+		if started && !run.canceled {
+			return run.refreshed
+		}
 	}
-	r.refreshMu.Lock()
-	defer r.refreshMu.Unlock()
-	done, _ := r.refresh(ctx, began)
-	return done
+	return false
+}
+
+// finish waits until a refresh token that is in use has been replaced, and cancels a refresh that has not used one yet. A
+// process that exits in between loses its session.
+func (r *ssoRefresher) finish() {
+	if r == nil {
+		return
+	}
+	r.mu.Lock()
+	if r.running != nil {
+		r.running.cancel()
+	}
+	r.mu.Unlock()
+	r.exchangeMu.Lock()
+	defer r.exchangeMu.Unlock()
 }
 
 // refreshLoop refreshes access until ctx ends.
@@ -141,6 +210,7 @@ func (r *ssoRefresher) refreshLoop(ctx context.Context) {
 		r.mu.Unlock()
 		sleep(ctx, min(refreshPollInterval, max(minRefreshDelay/4, wait)))
 	}
+	r.finish()
 }
 
 // refresh renews the user's single sign-on access if that is needed, while holding the session file's lock. If refused
@@ -169,6 +239,11 @@ func (r *ssoRefresher) refresh(ctx context.Context, refused time.Time) (done boo
 	case refused.IsZero() && now.Before(s.nextAttempt()), !refused.IsZero() && now.Sub(s.Tried) < minRefreshDelay:
 		return false, nil
 	}
+	r.exchangeMu.Lock()
+	defer r.exchangeMu.Unlock()
+	if ctx.Err() != nil {
+		return false, ctx.Err()
+	}
 	// the provider may accept a refresh token once: its response must not be lost
 	err = r.exchangeToken(context.WithoutCancel(ctx), &s)
 	if err != nil {
@@ -178,24 +253,29 @@ func (r *ssoRefresher) refresh(ctx context.Context, refused time.Time) (done boo
 	return err == nil, errors.Join(err, s.Save(r.file))
 }
 
-// exchangeToken trades the refresh token for a new ID token, and sends that to a node to extend the user's access. A
-// provider may accept each refresh token only once, so the new refresh token is saved before anything else can fail.
+// exchangeToken trades the refresh token for a new ID token, and sends that to a node to extend the user's access.
 func (r *ssoRefresher) exchangeToken(ctx context.Context, s *SSOSession) error {
-	t, err := s.Exchange(ctx, url.Values{"grant_type": {"refresh_token"}, "refresh_token": {s.Refresh}})
+	api := &Client{cluster: r.cluster} // has no refresher, which avoids recursion
+	t, err := r.useRefreshToken(ctx, s)
 	if bus.CodeOf(err) == bus.Unauthenticated {
-		s.Refresh = ""
+		// Dex keeps one refresh token for a person, so another machine with this key may be the one that refreshes access.
+		if me, meErr := api.Me(ctx); meErr == nil && me.ExpiresAt != nil && me.ExpiresAt.After(s.Ends) {
+			s.MarkRefreshed(r.cluster.now(), *me.ExpiresAt)
+			return nil
+		}
 	}
 	if err != nil {
 		return err
 	}
-	if t.Refresh != "" && t.Refresh != s.Refresh {
-		s.Refresh = t.Refresh
-		if err := s.Save(r.file); err != nil {
-			return err
-		}
+	config, err := api.SSOOffer(ctx) // an admin may have set userinfo since the sign-in
+	if err != nil {
+		return err
 	}
-	api := &Client{cluster: r.cluster} // has no refresher, which avoids recursion
-	if _, err := api.SignIn(ctx, bus.SignIn{IDToken: t.ID}); err != nil {
+	in := bus.SignIn{IDToken: t.ID}
+	if config.Userinfo && config.Issuer == s.Issuer && config.ClientID == s.ClientID {
+		in.AccessToken = t.Access
+	}
+	if _, err := api.SignIn(ctx, in); err != nil {
 		return err
 	}
 	me, err := api.Me(ctx)
@@ -203,6 +283,23 @@ func (r *ssoRefresher) exchangeToken(ctx context.Context, s *SSOSession) error {
 		s.MarkRefreshed(r.cluster.now(), *me.ExpiresAt)
 	}
 	return err
+}
+
+// useRefreshToken requests new tokens. A provider may accept each refresh token only once, so the new one is saved before
+// anything else can fail, also if the response is otherwise useless. The old one is dropped only if the provider says that it
+// is invalid: any other error may pass.
+func (r *ssoRefresher) useRefreshToken(ctx context.Context, s *SSOSession) (Tokens, error) {
+	t, err := s.exchange(ctx, url.Values{"grant_type": {"refresh_token"}, "refresh_token": {s.Refresh}}, r.cluster.routes.proxy)
+	if oauthErrorCode(err) == "invalid_grant" {
+		s.Refresh = ""
+	}
+	if t.Refresh != "" && (t.Refresh != s.Refresh || t.BasicAuth != s.BasicAuth) {
+		s.Refresh, s.BasicAuth = t.Refresh, t.BasicAuth
+		if err := s.Save(r.file); err != nil {
+			return t, err
+		}
+	}
+	return t, err
 }
 
 // sendWithRefresh sends a request, in a batch if possible. If the nodes reject the caller, it

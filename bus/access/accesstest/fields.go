@@ -159,6 +159,7 @@ var Fields = []Field{
 	{"SSO.CA", Kept, notImportable, Kept, unaffected, Kept},
 	{"SSO.NoReplace", Kept, notImportable, Kept, unaffected, Kept},
 	{"SSO.Previous", Kept, notImportable, Kept, unaffected, Kept},
+	{"SSO.Userinfo", Kept, notImportable, Kept, unaffected, Kept},
 	{"SSO.ChangedAt", droppedHistory, droppedHistory, Kept, unaffected, Kept},
 	{"SSO.ChangedBy", droppedHistory, droppedHistory, Kept, unaffected, Kept},
 }

@@ -128,7 +128,7 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 			Issuer: "https://id.example.org", Client: "unibus", Lasts: 10 * 86400, SignIn: 30 * 86400,
 			Groups: []bus.SSOGroup{{Group: "oncall", Rooms: []bus.InvitedRoom{{Room: ops.ID, Role: bus.Reader}}}},
 			Claim:  "roles", Scopes: "openid roles", Params: "prompt=consent", Redirect: "http://localhost/",
-			ClientSecret: "public", CA: ca, NoReplace: true,
+			ClientSecret: "public", CA: ca, NoReplace: true, Userinfo: new(true),
 			Previous: []bus.SSOProvider{{Issuer: "https://id.example.org/auth", Client: "unibus", Same: true}},
 		}},
 	}
