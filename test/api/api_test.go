@@ -110,6 +110,13 @@ func (a *apiWorld) testSingleSignOnProvider(t *testing.T) {
 		t.Errorf("%+v", out.SSO)
 	}
 	a.As(a.Alice).Want(t, http.StatusServiceUnavailable, "POST", "/v1/enroll", jsonObject{"id_token": "a.b.c"})
+	trial := set(nobody, "company")
+	trial["id_token"] = "a.b.c"
+	a.As(a.Alice).Want(t, http.StatusForbidden, "POST", "/v1/sso/test", trial)
+	var tested struct{ Test struct{ Rejected string } }
+	if a.AdminClient.Want(t, http.StatusOK, "POST", "/v1/sso/test", trial).Decode(t, &tested); tested.Test.Rejected == "" {
+		t.Error("a test accepts a malformed token")
+	}
 	a.AdminClient.MustChange(t, "PUT", "/v1/sso",
 		jsonObject{"sso": jsonObject{
 			"issuer": "", "client": "", "lasts_seconds": 0, "sign_in_seconds": 0,

@@ -65,7 +65,7 @@ func GroupSubtests(c Control, test Test) (tests string, without []string) {
 
 // Table has all controls. docs/security/leases.md explains the terms of the first ones, and
 // docs/reference/encryption.md those of encrypted rooms.
-var Table = slices.Concat(core, requests, topics, gateway, backupControls, leases, delegation, settings, damageControls, networks, clients, queueControls, cursors)
+var Table = slices.Concat(core, requests, topics, gateway, backupControls, leases, delegation, settings, singleSignOn, damageControls, networks, clients, queueControls, cursors)
 
 var core = []Control{
 	// Decisions about access
@@ -156,7 +156,7 @@ var core = []Control{
 	},
 	{
 		"sso-key", "whoever gets hold of somebody's ID token is in with a key of their own",
-		[]Edit{{"services/membership/sso/sso.go", `in.Challenge != "" && token.Nonce != bus.SSONonce(k, in.Challenge)`, "false"}},
+		[]Edit{{"services/membership/sso/sso.go", `nonce != "" && token.Nonce != nonce`, "false"}},
 		[]Test{{Dir: "services/membership/sso", Name: "TestVerifyIDToken"}},
 	},
 	{

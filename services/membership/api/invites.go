@@ -68,6 +68,8 @@ type enrollRequest struct {
 	IDToken   string `json:"id_token,omitempty" maxLength:"49152" doc:"of the company's provider, in place of an invite"`
 	Challenge string `json:"challenge,omitempty" maxLength:"200" doc:"of GET /sso; absent for a refreshed token, which only prolongs access"`
 	Replace   bool   `json:"replace,omitempty" doc:"ends the key that the person has on another machine"`
+
+	AccessToken string `json:"access_token,omitempty" maxLength:"32768" doc:"issued with the id_token; only if GET /sso has userinfo"`
 }
 
 // enrollOperation returns the operation that registers a new user's key, with an invite or an ID token.

@@ -1,7 +1,6 @@
 package api
 
 import (
-	"cmp"
 	"context"
 	"net/http"
 	"reflect"
@@ -10,6 +9,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
 	"unibus.internal/bus/admin"
+	"unibus.internal/services/membership/sso"
 )
 
 // This file serves the single sign-on (OIDC) offer and the admin routes that configure the identity
@@ -20,7 +20,7 @@ const (
 	// authentication, because a user who signs in has no registered key yet.
 	ssoPath = "/sso"
 	// tokenVerifyTimeout limits the verification of an ID token, which may have to fetch the provider's
-	// keys.
+	// keys and userinfo.
 	tokenVerifyTimeout = 8 * time.Second
 )
 
@@ -52,12 +52,10 @@ func (g *authMiddleware) buildSSOOffer(x *exchange) (bus.SSOOffer, error) {
 		return bus.SSOOffer{}, bus.E(bus.NotFound, "nobody signs in with a company account here").
 			WithHint("ask an admin for an invite: unibusctl invite create")
 	}
-	challenge, err := g.ssoVerifier.Challenge()
-	return bus.SSOOffer{
-		Issuer: provider.Issuer, ClientID: provider.Client, Redirect: cmp.Or(provider.Redirect, bus.SSORedirect),
-		Renews: provider.NeedsRefresh(), Challenge: challenge,
-		Scopes: provider.Scopes, Params: provider.Params, ClientSecret: provider.ClientSecret, CA: provider.CA,
-	}, err
+	offer := provider.ClientConfig()
+	var err error
+	offer.Challenge, err = g.ssoVerifier.Challenge()
+	return offer, err
 }
 
 // ssoOfferOpenAPI returns the OpenAPI description of the unauthenticated GET /sso route.
@@ -99,7 +97,8 @@ func (g *authMiddleware) verifyIDToken(x *exchange, in enrollRequest) error {
 	}
 	ctx, cancel := context.WithTimeout(x.r.Context(), tokenVerifyTimeout)
 	defer cancel()
-	token, err := g.ssoVerifier.VerifyToken(ctx, provider, revision, x.key, bus.SignIn{IDToken: in.IDToken, Challenge: in.Challenge})
+	token, err := g.ssoVerifier.VerifyToken(ctx, provider, revision, x.key,
+		bus.SignIn{IDToken: in.IDToken, Challenge: in.Challenge, AccessToken: in.AccessToken})
 	if bus.CodeOf(err) == bus.Unauthenticated {
 		g.cfg.Log.Info("the token of an account proves nothing", "request", x.id, "err", err)
 		return x.rejectAuth("account", err)
@@ -121,6 +120,29 @@ type ssoRequest struct {
 }
 
 func (in *ssoRequest) check(*caller) error { return in.SSO.Validate() }
+
+type ssoTestRequest struct {
+	SSO         bus.SSOSettings `json:"sso"`
+	IDToken     string          `json:"id_token" maxLength:"49152"`
+	AccessToken string          `json:"access_token,omitempty" maxLength:"32768" doc:"needed if the settings have userinfo"`
+	Nonce       string          `json:"nonce,omitempty" maxLength:"200" doc:"of the sign-in; absent for a refreshed token"`
+}
+
+func (in *ssoTestRequest) check(*caller) error {
+	if in.SSO.Issuer == "" {
+		return invalidf("issuer is missing")
+	}
+	return in.SSO.Validate()
+}
+
+type ssoTestResponse struct {
+	Test sso.Inspection `json:"test"`
+}
+
+func (a *api) testSSO(ctx context.Context, c *caller, in *ssoTestRequest) (ssoTestResponse, error) {
+	now := func() time.Time { return c.state.Now }
+	return ssoTestResponse{sso.Inspect(ctx, in.SSO, now, bus.SignIn{IDToken: in.IDToken, AccessToken: in.AccessToken}, in.Nonce)}, nil
+}
 
 // ssoOperations returns the routes for the SSO identity provider.
 func ssoOperations() []operation {
@@ -149,5 +171,14 @@ func ssoOperations() []operation {
 		}, http.StatusOK, admin.SSOSet, func(_ *api, ctx context.Context, c *caller, in *ssoRequest) (bus.Change, error) {
 			return admin.LiveAccounts{Live: c.admin}.SetSSO(ctx, in.SSO)
 		}),
+		queryOperation(operationSpec{
+			id: "testSSO", method: http.MethodPost, path: "/v1/sso/test", tag: "sso", summary: "Test single sign-on settings with an ID token",
+			detail: "Admins only. This node verifies the token under the given settings, and returns what it has read. Nothing is changed.",
+			body:   ssoTestRequest{SSO: example, IDToken: "eyJh.eyJp.c2ln", Nonce: "MFRGGZDF"},
+			response: ssoTestResponse{sso.Inspection{
+				Claims: `{"groups":["oncall"],"preferred_username":"ann","sub":"8f3a"}`, Handle: "ann", Groups: []string{"oncall"}, HasGroups: true,
+			}},
+			errors: []int{http.StatusForbidden},
+		}, ssoShow, (*api).testSSO),
 	}
 }

@@ -9,14 +9,9 @@ import (
 	"cmp"
 	"context"
 	"crypto/subtle"
-	"crypto/tls"
-	"crypto/x509"
 	"encoding/base64"
 	"encoding/json"
-	"errors"
 	"fmt"
-	"io"
-	"net/http"
 	"slices"
 	"strconv"
 	"strings"
@@ -24,7 +19,6 @@ import (
 	"time"
 
 	"github.com/coreos/go-oidc/v3/oidc"
-	"golang.org/x/time/rate"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
@@ -58,10 +52,11 @@ type Verifier struct {
 	challenge   string // cached for the Unix second challengeAt
 	challengeAt int64
 
-	fetchLock chan struct{} // held while the provider's configuration is fetched; guards the following fields
-	provider  cachedProvider
-	failedAt  time.Time // time of the last failed fetch
-	lastErr   error
+	fetchLock      chan struct{} // held while the provider's configuration is fetched; guards the following fields
+	cached         cachedProvider
+	failedAt       time.Time // time of the last failed fetch
+	failedRevision uint64    // revision of the settings in that fetch
+	lastErr        error
 }
 
 // New returns a Verifier.
@@ -130,46 +125,77 @@ func (v *Verifier) VerifyToken(
 		return none, invalidToken("nobody can sign in with an account")
 	}
 	var signedIn time.Time
+	var nonce string
 	if in.Challenge != "" { // first, because it costs no request
 		var err error
 		if signedIn, err = v.verifyChallenge(in.Challenge); err != nil {
 			return none, err
 		}
+		nonce = bus.SSONonce(k, in.Challenge)
 	}
-	known, err := v.providerKeys(ctx, settings.SSOSettings, revision)
+	read, err := v.readToken(ctx, settings.SSOSettings, revision, in, nonce)
 	if err != nil {
-		return none, providerUnavailable(settings.Issuer, err)
+		return none, err
 	}
-	keys := &keySet{keys: known}
+	read.SignedIn = signedIn
+	return read.Token, nil
+}
+
+// tokenContents is the result of readToken, with the claims that it was derived from.
+type tokenContents struct {
+	access.Token
+	claims, userinfo claimSet
+}
+
+// readToken verifies an ID token, and finds the user's name and groups. nonce is empty for a refreshed token. After an error
+// the result has only the claims that were read until then.
+func (v *Verifier) readToken(
+	ctx context.Context, settings bus.SSOSettings, revision uint64, in bus.SignIn, nonce string,
+) (out tokenContents, err error) {
+	known, err := v.loadProvider(ctx, settings, revision)
+	if err != nil {
+		return out, providerUnavailable(settings.Issuer, err)
+	}
+	keys := &keySet{keys: known.keys}
 	token, err := oidc.NewVerifier(settings.Issuer, keys,
 		&oidc.Config{ClientID: settings.Client, SupportedSigningAlgs: allowedAlgorithms, Now: v.now}).Verify(ctx, in.IDToken)
 	switch {
 	case keys.fetchErr != nil:
-		return none, providerUnavailable(settings.Issuer, keys.fetchErr)
+		return out, providerUnavailable(settings.Issuer, keys.fetchErr)
 	case err != nil:
-		return none, invalidToken("%w", err)
+		return out, invalidToken("%w", err)
 	}
-	claims := map[string]json.RawMessage{}
-	if err := token.Claims(&claims); err != nil {
-		return none, invalidToken("its claims cannot be read: %w", err)
+	if err := token.Claims(&out.claims); err != nil {
+		return out, invalidToken("its claims cannot be read: %w", err)
 	}
-	if why := checkTokenType(in.IDToken, settings.Client, token.Audience, claims); why != "" {
-		return none, invalidToken("%s", why)
-	}
-	switch {
-	case in.Challenge != "" && token.Nonce != bus.SSONonce(k, in.Challenge):
-		return none, invalidToken("the token is for another key, or for another challenge")
+	switch why := checkTokenType(in.IDToken, settings.Client, token.Audience, out.claims, nonce != ""); {
+	case why != "":
+		return out, invalidToken("%s", why)
+	case nonce != "" && token.Nonce != nonce:
+		return out, invalidToken("the token is for another key, or for another challenge")
 	case token.Subject == "" || token.IssuedAt.Unix() <= 0:
-		return none, invalidToken("the token has no subject or no time")
+		return out, invalidToken("the token has no subject or no time")
 	case token.IssuedAt.Sub(v.now()) > maxClockSkew:
-		return none, invalidToken("the token is from the future: the clocks of the provider and this node differ by %s",
+		return out, invalidToken("the token is from the future: the clocks of the provider and this node differ by %s",
 			token.IssuedAt.Sub(v.now()).Round(time.Second))
 	}
-	return access.Token{
-		Issuer: settings.Issuer, Client: settings.Client, Subject: token.Subject, At: token.IssuedAt.UTC(), SignedIn: signedIn,
-		Name: preferredName(claims), Groups: parseGroups(claims, settings.Claim),
-		GroupsUnreadable: groupsUnreadable(claims, settings.Claim),
-	}, nil
+	// The signed groups of the ID token take precedence.
+	groups, unreadable := parseGroups(out.claims, settings.Claim), groupsUnreadable(out.claims, settings.Claim)
+	needsName := nonce != "" && preferredName(out.claims) == ""
+	if settings.UsesUserinfo() && (groups == nil || needsName) {
+		if out.userinfo, err = known.userinfo.fetch(ctx, token, in.AccessToken); err != nil {
+			return out, err
+		}
+	}
+	if groups == nil {
+		groups = parseGroups(out.userinfo, settings.Claim)
+		unreadable = groups == nil && (unreadable || groupsUnreadable(out.userinfo, settings.Claim))
+	}
+	out.Token = access.Token{
+		Issuer: settings.Issuer, Client: settings.Client, Subject: token.Subject, At: token.IssuedAt.UTC(),
+		Name: cmp.Or(preferredName(out.claims), preferredName(out.userinfo)), Groups: groups, GroupsUnreadable: unreadable,
+	}
+	return out, nil
 }
 
 func providerUnavailable(issuer string, err error) error {
@@ -186,8 +212,8 @@ var allowedAlgorithms = []string{
 
 // checkTokenType checks that a token signed by the provider is an ID token for this client. It returns "" if so, and
 // otherwise the reason. The check is needed because providers sign other tokens with the same key: logout tokens, and
-// access tokens, which a user's programs pass to third parties.
-func checkTokenType(raw, client string, audience []string, claims map[string]json.RawMessage) string {
+// access tokens, which a user's programs pass to third parties. needsNonce says that the caller checks the nonce.
+func checkTokenType(raw, client string, audience []string, claims claimSet, needsNonce bool) string {
 	text := func(name string) (s string) { _ = json.Unmarshal(claims[name], &s); return s }
 	head, _, _ := strings.Cut(raw, ".")
 	var header struct {
@@ -204,161 +230,14 @@ func checkTokenType(raw, client string, audience []string, claims map[string]jso
 		return fmt.Sprintf("it is a token of type %.40q", header.Typ)
 	case text("typ") != "" && !slices.Contains([]string{"ID", "JWT"}, text("typ")): // Keycloak
 		return fmt.Sprintf("it is a token of type %.40q", text("typ"))
-	case claims["events"] != nil || claims["scope"] != nil || claims["scp"] != nil:
-		return "it is a logout token or an access token"
+	case claims["events"] != nil:
+		return "it is a logout token"
+	case (claims["scope"] != nil || claims["scp"] != nil) && !needsNonce && claims["azp"] == nil && claims["at_hash"] == nil:
+		// Some providers put the scope into ID tokens too. Such a token must show that it was issued to this client, and is not an
+		// access token that another client has requested for this audience.
+		return "it is an access token"
 	case claims["azp"] != nil && text("azp") != client, claims["azp"] == nil && len(audience) > 1:
 		return "it was made for another client"
 	}
 	return ""
-}
-
-// parseGroups returns the groups in a token's claim, which is a list or a single string. It returns
-// nil if the token has no such claim.
-func parseGroups(claims map[string]json.RawMessage, claim string) []string {
-	if claim == "" {
-		claim = bus.SSOClaim
-	}
-	raw, there := claims[claim]
-	if !there || string(raw) == "null" {
-		return nil
-	}
-	list := []string{}
-	if json.Unmarshal(raw, &list) == nil {
-		return list
-	}
-	var one string
-	if json.Unmarshal(raw, &one) == nil {
-		return []string{one}
-	}
-	return nil
-}
-
-// groupsUnreadable reports whether a token indicates that the user has groups but does not list them in a usable form.
-// Either the claim has an unexpected type, or the groups did not fit in the token (distributed claims, or Entra ID's
-// hasgroups).
-func groupsUnreadable(claims map[string]json.RawMessage, claim string) bool {
-	claim = cmp.Or(claim, bus.SSOClaim)
-	var elsewhere map[string]json.RawMessage
-	_ = json.Unmarshal(claims["_claim_names"], &elsewhere) // most tokens have none
-	raw, there := claims[claim]
-	return parseGroups(claims, claim) == nil &&
-		(there && string(raw) != "null" || elsewhere[claim] != nil || claim == bus.SSOClaim && claims["hasgroups"] != nil)
-}
-
-// preferredName returns the user's name from the claims, from which a handle is suggested.
-func preferredName(claims map[string]json.RawMessage) string {
-	for _, claim := range []string{"preferred_username", "nickname", "email", "name"} {
-		var s string
-		if json.Unmarshal(claims[claim], &s) == nil && bus.HandleFrom(s) != "" {
-			return s
-		}
-	}
-	return ""
-}
-
-// cachedProvider holds the cached signing keys of the identity provider.
-type cachedProvider struct {
-	revision  uint64
-	expiresAt time.Time
-	keys      *oidc.RemoteKeySet
-}
-
-// providerKeys returns the provider's signing keys. It refetches them when the provider's record changes,
-// and after providerCacheTTL. Only one fetch runs at a time, with a delay after a failure, because any
-// client can send tokens.
-func (v *Verifier) providerKeys(ctx context.Context, settings bus.SSOSettings, revision uint64) (*oidc.RemoteKeySet, error) {
-	select {
-	case v.fetchLock <- struct{}{}:
-		defer func() { <-v.fetchLock }()
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	}
-	now := v.now()
-	if v.provider.revision == revision && now.Before(v.provider.expiresAt) {
-		return v.provider.keys, nil
-	}
-	if now.Sub(v.failedAt) < providerRetryDelay {
-		return nil, v.lastErr
-	}
-	keys, err := discoverKeys(context.WithoutCancel(ctx), settings) // a client that disconnects must not fail the fetch for others
-	if err != nil {
-		v.failedAt, v.lastErr = now, err
-		return nil, err
-	}
-	v.provider = cachedProvider{revision, now.Add(providerCacheTTL), keys}
-	return keys, nil
-}
-
-func discoverKeys(ctx context.Context, settings bus.SSOSettings) (*oidc.RemoteKeySet, error) {
-	client, err := newProviderClient(settings)
-	if err != nil {
-		return nil, err
-	}
-	ctx = oidc.ClientContext(ctx, client)
-	found, err := oidc.NewProvider(ctx, settings.Issuer)
-	if err != nil {
-		return nil, err
-	}
-	var doc struct {
-		Keys string `json:"jwks_uri"`
-	}
-	if err := found.Claims(&doc); err != nil || doc.Keys == "" {
-		return nil, errors.New("its configuration names no keys")
-	}
-	return oidc.NewRemoteKeySet(ctx, doc.Keys), nil
-}
-
-// newProviderClient returns an HTTP client for the provider.
-func newProviderClient(settings bus.SSOSettings) (*http.Client, error) {
-	transport, ok := http.DefaultTransport.(*http.Transport)
-	if !ok {
-		return nil, errors.New("no transport")
-	}
-	transport = transport.Clone()
-	if settings.CA != "" {
-		roots := x509.NewCertPool()
-		if !roots.AppendCertsFromPEM([]byte(settings.CA)) {
-			return nil, errors.New("its CA cannot be read")
-		}
-		transport.TLSClientConfig = &tls.Config{RootCAs: roots, MinVersion: tls.VersionTLS12}
-	}
-	return &http.Client{
-		Timeout:   providerTimeout,
-		Transport: &limitedTransport{transport, rate.NewLimiter(rate.Every(providerTimeout), 8)},
-	}, nil
-}
-
-// limitedTransport limits the request rate to the provider and the size of its responses. Otherwise forged
-// tokens could make a node flood the provider.
-type limitedTransport struct {
-	http.RoundTripper
-	rate *rate.Limiter
-}
-
-func (b *limitedTransport) RoundTrip(r *http.Request) (*http.Response, error) {
-	if !b.rate.Allow() {
-		return nil, errors.New("this node has asked too often")
-	}
-	resp, err := b.RoundTripper.RoundTrip(r)
-	if err == nil {
-		resp.Body = struct {
-			io.Reader
-			io.Closer
-		}{io.LimitReader(resp.Body, maxResponseSize), resp.Body}
-	}
-	return resp, err
-}
-
-// keySet is an oidc.KeySet that records any error from fetching the provider's keys, so that an unreachable provider
-// can be told apart from an invalid signature.
-type keySet struct {
-	keys     *oidc.RemoteKeySet
-	fetchErr error
-}
-
-// VerifySignature implements oidc.KeySet.
-func (s *keySet) VerifySignature(ctx context.Context, jwt string) ([]byte, error) {
-	payload, err := s.keys.VerifySignature(ctx, jwt)
-	s.fetchErr = errors.Unwrap(err) // only a request that has failed is a cause
-	return payload, err
 }

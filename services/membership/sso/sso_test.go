@@ -31,6 +31,10 @@ type fakeProvider struct {
 	key         *rsa.PrivateKey
 	keyID       atomic.Pointer[string] // the kid of the signing key
 	keyRequests atomic.Int64           // requests for the key set
+
+	otherKeys []any            // further entries of the key set
+	config    map[string]any   // replaces entries of the configuration
+	userinfo  http.HandlerFunc // serves /userinfo
 }
 
 func base64URL(b []byte) string { return base64.RawURLEncoding.EncodeToString(b) }
@@ -44,18 +48,24 @@ func newFakeProvider(t *testing.T) *fakeProvider {
 	c.keyID.Store(new("one"))
 	c.Server = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "application/json")
+		if r.URL.Path == "/userinfo" {
+			c.userinfo(w, r)
+			return
+		}
 		if r.URL.Path != "/keys" {
-			_ = json.NewEncoder(w).Encode(map[string]any{
-				"issuer": c.URL, "jwks_uri": c.URL + "/keys",
+			config := map[string]any{
+				"issuer": c.URL, "jwks_uri": c.URL + "/keys", "userinfo_endpoint": c.URL + "/userinfo",
 				"id_token_signing_alg_values_supported": []string{"RS256"},
-			})
+			}
+			maps.Copy(config, c.config)
+			_ = json.NewEncoder(w).Encode(config)
 			return
 		}
 		c.keyRequests.Add(1)
-		_ = json.NewEncoder(w).Encode(map[string]any{"keys": []any{map[string]string{
+		_ = json.NewEncoder(w).Encode(map[string]any{"keys": append(slices.Clone(c.otherKeys), map[string]string{
 			"kty": "RSA", "use": "sig", "alg": "RS256", "kid": *c.keyID.Load(), "n": base64URL(key.N.Bytes()),
 			"e": base64URL(big.NewInt(int64(key.E)).Bytes()),
-		}}})
+		})})
 	}))
 	t.Cleanup(c.Close)
 	return c
@@ -88,6 +98,7 @@ func TestVerifyIDToken(t *testing.T) {
 	v := New(nodeKey{private}, func() time.Time { return now })
 	sso := bus.SSO{V: 1, SSOSettings: bus.SSOSettings{Issuer: c.URL, Client: "unibus"}}
 	ann, eve := bus.RandomPublicKey(), bus.RandomPublicKey()
+	refreshed := func(in *bus.SignIn) { in.Challenge = "" }
 	for name, x := range map[string]struct {
 		header, claims map[string]any // in place of the good ones; nil: without
 		edit           func(in *bus.SignIn)
@@ -96,27 +107,30 @@ func TestVerifyIDToken(t *testing.T) {
 		refused        string
 		groups         []string
 	}{
-		"good":                 {groups: []string{"oncall"}},
-		"refreshed":            {claims: map[string]any{"nonce": nil}, edit: func(in *bus.SignIn) { in.Challenge = "" }, groups: []string{"oncall"}},
-		"one group as a text":  {claims: map[string]any{"groups": "ops"}, groups: []string{"ops"}},
-		"no groups":            {claims: map[string]any{"groups": []string{}}, groups: []string{}},
-		"groups are not said":  {claims: map[string]any{"groups": nil}},
-		"another key":          {key: eve, refused: "for another key"},
-		"no nonce":             {claims: map[string]any{"nonce": nil}, refused: "for another key"},
-		"an old challenge":     {after: challengeTTL + time.Second, claims: map[string]any{"exp": now.Add(9 * time.Hour).Unix()}, refused: "not valid any more"},
-		"a forged challenge":   {edit: func(in *bus.SignIn) { in.Challenge = "1764590400." + base64URL(make([]byte, 64)) }, refused: "no node of this cluster"},
-		"no challenge at all":  {edit: func(in *bus.SignIn) { in.Challenge = "soon" }, refused: "no challenge"},
-		"expired":              {after: 10 * time.Minute, refused: "expired"},
-		"from the future":      {claims: map[string]any{"iat": now.Add(time.Hour).Unix()}, refused: "from the future"},
-		"for another client":   {claims: map[string]any{"aud": "wiki"}, refused: "expected audience"},
-		"made for another one": {claims: map[string]any{"azp": "wiki"}, refused: "for another client"},
-		"for several clients":  {claims: map[string]any{"aud": []string{"wiki", "unibus"}}, refused: "for another client"},
-		"of another provider":  {claims: map[string]any{"iss": "https://id.example.org"}, refused: "different provider"},
-		"an access token":      {header: map[string]any{"typ": "at+jwt"}, refused: "token of type"},
-		"Keycloak's":           {claims: map[string]any{"typ": "Bearer"}, refused: "token of type"},
-		"a scope":              {claims: map[string]any{"scope": "openid"}, refused: "an access token"},
-		"a logout token":       {claims: map[string]any{"events": map[string]any{}}, refused: "a logout token"},
-		"without a signature":  {header: map[string]any{"alg": "none"}, refused: "malformed jwt"},
+		"good":                   {groups: []string{"oncall"}},
+		"refreshed":              {claims: map[string]any{"nonce": nil}, edit: func(in *bus.SignIn) { in.Challenge = "" }, groups: []string{"oncall"}},
+		"one group as a text":    {claims: map[string]any{"groups": "ops"}, groups: []string{"ops"}},
+		"no groups":              {claims: map[string]any{"groups": []string{}}, groups: []string{}},
+		"groups are not said":    {claims: map[string]any{"groups": nil}},
+		"another key":            {key: eve, refused: "for another key"},
+		"no nonce":               {claims: map[string]any{"nonce": nil}, refused: "for another key"},
+		"an old challenge":       {after: challengeTTL + time.Second, claims: map[string]any{"exp": now.Add(9 * time.Hour).Unix()}, refused: "not valid any more"},
+		"a forged challenge":     {edit: func(in *bus.SignIn) { in.Challenge = "1764590400." + base64URL(make([]byte, 64)) }, refused: "no node of this cluster"},
+		"no challenge at all":    {edit: func(in *bus.SignIn) { in.Challenge = "soon" }, refused: "no challenge"},
+		"expired":                {after: 10 * time.Minute, refused: "expired"},
+		"from the future":        {claims: map[string]any{"iat": now.Add(time.Hour).Unix()}, refused: "from the future"},
+		"for another client":     {claims: map[string]any{"aud": "wiki"}, refused: "expected audience"},
+		"made for another one":   {claims: map[string]any{"azp": "wiki"}, refused: "for another client"},
+		"for several clients":    {claims: map[string]any{"aud": []string{"wiki", "unibus"}}, refused: "for another client"},
+		"of another provider":    {claims: map[string]any{"iss": "https://id.example.org"}, refused: "different provider"},
+		"an access token":        {header: map[string]any{"typ": "at+jwt"}, refused: "token of type"},
+		"Keycloak's":             {claims: map[string]any{"typ": "Bearer"}, refused: "token of type"},
+		"a scope":                {claims: map[string]any{"scope": "openid"}, groups: []string{"oncall"}},
+		"refreshed with a scope": {claims: map[string]any{"scope": "openid", "azp": "unibus"}, edit: refreshed, groups: []string{"oncall"}},
+		"a scope and no client":  {claims: map[string]any{"scope": "openid"}, edit: refreshed, refused: "an access token"},
+		"a scope and no nonce":   {claims: map[string]any{"scp": "openid", "nonce": nil}, refused: "for another key"},
+		"a logout token":         {claims: map[string]any{"events": map[string]any{}}, refused: "a logout token"},
+		"without a signature":    {header: map[string]any{"alg": "none"}, refused: "malformed jwt"},
 		"changed claims": {
 			edit: func(in *bus.SignIn) {
 				part := strings.Split(in.IDToken, ".")

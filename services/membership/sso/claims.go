@@ -1,0 +1,100 @@
+package sso
+
+import (
+	"cmp"
+	"encoding/json"
+	"slices"
+	"strings"
+
+	"unibus.internal/bus"
+)
+
+// claimSet holds the claims of an ID token or of a userinfo response.
+type claimSet = map[string]json.RawMessage
+
+// findClaim returns the value of a claim, or nil if it is absent or null. Dots in name lead into nested objects, as in
+// realm_access.roles. Keys may contain dots themselves, so the longest key wins. ok is false if the path leads through a
+// value that is not an object.
+func findClaim(claims claimSet, name string) (value json.RawMessage, ok bool) {
+	for end := len(name); end > 0; end = strings.LastIndexByte(name[:end], '.') {
+		value = claims[name[:end]]
+		if value == nil || string(value) == "null" {
+			continue
+		}
+		if end == len(name) {
+			return value, true
+		}
+		var inner claimSet
+		if json.Unmarshal(value, &inner) != nil {
+			return nil, false
+		}
+		return findClaim(inner, name[end+1:])
+	}
+	return nil, true
+}
+
+// parseGroups returns the groups in a claim, which is a list, a single string, or a map with a key for each group. It
+// returns nil if the claim is absent or has another form.
+func parseGroups(claims claimSet, claim string) []string {
+	raw, _ := findClaim(claims, cmp.Or(claim, bus.SSOClaim))
+	if raw == nil {
+		return nil
+	}
+	list := []string{}
+	if json.Unmarshal(raw, &list) == nil {
+		return list
+	}
+	var one string
+	if json.Unmarshal(raw, &one) == nil {
+		return []string{one}
+	}
+	var byName map[string]any
+	if json.Unmarshal(raw, &byName) != nil {
+		return nil
+	}
+	groups := []string{}
+	for name, value := range byName {
+		switch value := value.(type) {
+		case map[string]any: // Zitadel describes each role in an object
+			groups = append(groups, name)
+		case bool:
+			if value {
+				groups = append(groups, name)
+			}
+		default: // the keys are no groups, as in {"roles": [...]}
+			return nil
+		}
+	}
+	slices.Sort(groups)
+	return groups
+}
+
+// groupsUnreadable reports whether claims indicate that the user has groups but do not list them in a usable form.
+// Either the claim has an unexpected type, or the groups did not fit in the token (distributed claims, or Entra ID's
+// hasgroups).
+func groupsUnreadable(claims claimSet, claim string) bool {
+	claim = cmp.Or(claim, bus.SSOClaim)
+	if parseGroups(claims, claim) != nil {
+		return false
+	}
+	var elsewhere claimSet
+	_ = json.Unmarshal(claims["_claim_names"], &elsewhere) // most tokens have none
+	for name := range elsewhere {
+		if name == claim || strings.HasPrefix(claim, name+".") {
+			return true
+		}
+	}
+	raw, ok := findClaim(claims, claim)
+	return raw != nil || !ok || claim == bus.SSOClaim && claims["hasgroups"] != nil
+}
+
+// preferredName returns the user's name from the claims, from which a handle is suggested.
+func preferredName(claims claimSet) string {
+	for _, claim := range []string{"preferred_username", "nickname", "email", "name"} {
+		var s string
+		if json.Unmarshal(claims[claim], &s) == nil && bus.HandleFrom(s) != "" {
+			return s
+		}
+	}
+	return ""
+}

@@ -1,0 +1,160 @@
+package sso
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"errors"
+	"io"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/coreos/go-oidc/v3/oidc"
+	"github.com/go-jose/go-jose/v4"
+	"golang.org/x/time/rate"
+
+	"unibus.internal/bus"
+)
+
+// This file fetches and caches the identity provider's configuration and signing keys.
+
+// provider is what a node has learned from the identity provider's configuration.
+type provider struct {
+	keys     *oidc.RemoteKeySet
+	userinfo *userinfoClient
+}
+
+// cachedProvider is the provider for one revision of the settings.
+type cachedProvider struct {
+	revision  uint64
+	expiresAt time.Time
+	provider
+}
+
+// loadProvider returns the provider. It refetches its configuration when the settings change, and after
+// providerCacheTTL. Only one fetch runs at a time, with a delay after a failure, because any client can send tokens.
+func (v *Verifier) loadProvider(ctx context.Context, settings bus.SSOSettings, revision uint64) (provider, error) {
+	select {
+	case v.fetchLock <- struct{}{}:
+		defer func() { <-v.fetchLock }()
+	case <-ctx.Done():
+		return provider{}, ctx.Err()
+	}
+	now := v.now()
+	if v.cached.revision == revision && now.Before(v.cached.expiresAt) {
+		return v.cached.provider, nil
+	}
+	if v.failedRevision == revision && now.Sub(v.failedAt) < providerRetryDelay {
+		return provider{}, v.lastErr
+	}
+	found, err := discover(context.WithoutCancel(ctx), settings) // a client that disconnects must not fail the fetch for others
+	if err != nil {
+		v.failedAt, v.failedRevision, v.lastErr = now, revision, err
+		return provider{}, err
+	}
+	v.cached = cachedProvider{revision, now.Add(providerCacheTTL), found}
+	return found, nil
+}
+
+func discover(ctx context.Context, settings bus.SSOSettings) (provider, error) {
+	transport, err := newProviderTransport(settings)
+	if err != nil {
+		return provider{}, err
+	}
+	ctx = oidc.ClientContext(ctx, &http.Client{
+		Timeout:   providerTimeout,
+		Transport: &limitedTransport{transport, rate.NewLimiter(rate.Every(providerTimeout), 8), dropUnusableKeys},
+	})
+	found, err := oidc.NewProvider(ctx, settings.Issuer)
+	if err != nil {
+		return provider{}, err
+	}
+	var doc struct {
+		Keys string `json:"jwks_uri"`
+	}
+	config := settings.ClientConfig()
+	if err := found.Claims(&doc); err != nil || !config.AllowsEndpoint(doc.Keys) {
+		return provider{}, errors.New("its configuration names no keys at an https address")
+	}
+	return provider{oidc.NewRemoteKeySet(ctx, doc.Keys), &userinfoClient{
+		provider: found, allowed: config.AllowsEndpoint(found.UserInfoEndpoint()), limiters: map[string]*rate.Limiter{},
+		http: &http.Client{
+			Timeout: providerTimeout, Transport: &limitedTransport{transport, rate.NewLimiter(rate.Inf, 0), bytes.Clone},
+			// An access token must never go to the target of a redirect.
+			CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+		},
+	}}, nil
+}
+
+// newProviderTransport returns a transport that trusts the provider's CA, and obeys HTTPS_PROXY.
+func newProviderTransport(settings bus.SSOSettings) (*http.Transport, error) {
+	transport, ok := http.DefaultTransport.(*http.Transport)
+	if !ok {
+		return nil, errors.New("no transport")
+	}
+	transport = transport.Clone()
+	if settings.CA != "" {
+		roots := x509.NewCertPool()
+		if !roots.AppendCertsFromPEM([]byte(settings.CA)) {
+			return nil, errors.New("its CA cannot be read")
+		}
+		transport.TLSClientConfig = &tls.Config{RootCAs: roots, MinVersion: tls.VersionTLS12}
+	}
+	return transport, nil
+}
+
+// limitedTransport limits the request rate to the provider and the size of its responses. Otherwise forged
+// tokens could make a node flood the provider.
+type limitedTransport struct {
+	http.RoundTripper
+	rate   *rate.Limiter
+	filter func(body []byte) []byte
+}
+
+func (b *limitedTransport) RoundTrip(r *http.Request) (*http.Response, error) {
+	if !b.rate.Allow() {
+		return nil, errors.New("this node has asked too often")
+	}
+	resp, err := b.RoundTripper.RoundTrip(r)
+	if err != nil {
+		return nil, err
+	}
+	defer resp.Body.Close() //nolint:errcheck // the body is only read
+	body, err := io.ReadAll(io.LimitReader(resp.Body, maxResponseSize))
+	if err != nil {
+		return nil, err
+	}
+	resp.Body, resp.ContentLength = io.NopCloser(bytes.NewReader(b.filter(body))), -1
+	return resp, nil
+}
+
+// dropUnusableKeys removes the keys that cannot be parsed from a key set, as RFC 7517, section 5 asks. Package oidc rejects
+// the whole set for some of them, such as a key on an unknown curve. Other documents are returned unchanged.
+func dropUnusableKeys(body []byte) []byte {
+	var doc claimSet
+	var keys []json.RawMessage
+	if json.Unmarshal(body, &doc) != nil || json.Unmarshal(doc["keys"], &keys) != nil {
+		return body
+	}
+	keys = slices.DeleteFunc(keys, func(raw json.RawMessage) bool { return new(jose.JSONWebKey).UnmarshalJSON(raw) != nil })
+	doc["keys"], _ = json.Marshal(keys) // both values were parsed from JSON
+	body, _ = json.Marshal(doc)
+	return body
+}
+
+// keySet is an oidc.KeySet that records any error from fetching the provider's keys, so that an unreachable provider
+// can be told apart from an invalid signature.
+type keySet struct {
+	keys     *oidc.RemoteKeySet
+	fetchErr error
+}
+
+// VerifySignature implements oidc.KeySet.
+func (s *keySet) VerifySignature(ctx context.Context, jwt string) ([]byte, error) {
+	payload, err := s.keys.VerifySignature(ctx, jwt)
+	s.fetchErr = errors.Unwrap(err) // only a request that has failed is a cause
+	return payload, err
+}

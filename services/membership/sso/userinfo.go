@@ -1,0 +1,77 @@
+package sso
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"sync"
+	"time"
+
+	"github.com/coreos/go-oidc/v3/oidc"
+	"golang.org/x/oauth2"
+	"golang.org/x/time/rate"
+
+	"unibus.internal/bus"
+)
+
+// A node asks the userinfo endpoint about one person once in userinfoInterval, after a burst of userinfoBurst.
+const (
+	userinfoInterval = time.Second
+	userinfoBurst    = 10
+)
+
+// userinfoClient reads claims from the provider's userinfo endpoint. The node does that itself, because the response is
+// not signed: a client could forge a copy.
+type userinfoClient struct {
+	provider *oidc.Provider
+	http     *http.Client
+	allowed  bool // the endpoint exists and has TLS
+
+	mu       sync.Mutex
+	limiters map[string]*rate.Limiter // by the subject of a verified token; dropped with the cached provider
+}
+
+func (c *userinfoClient) allow(subject string) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.limiters[subject] == nil {
+		c.limiters[subject] = rate.NewLimiter(rate.Every(userinfoInterval), userinfoBurst)
+	}
+	return c.limiters[subject].Allow()
+}
+
+// fetch returns the claims about the person of a verified ID token. Every failure is an error and never an empty
+// result, so that it costs nobody their rooms.
+func (c *userinfoClient) fetch(ctx context.Context, token *oidc.IDToken, accessToken string) (claimSet, error) {
+	switch {
+	case accessToken == "":
+		return nil, bus.E(bus.Invalid, "the groups are read from the provider's userinfo endpoint, and the request has no access token").
+			WithHint("upgrade this client, and run: unibusctl join")
+	case token.AccessTokenHash != "" && token.VerifyAccessToken(accessToken) != nil:
+		// Some providers, such as Dex, respond with the groups from the time when the access token was issued.
+		return nil, invalidToken("the access token was not issued with this ID token")
+	case !c.allowed:
+		return nil, userinfoUnavailable(errors.New("its configuration names no such endpoint with https"))
+	case !c.allow(token.Subject):
+		return nil, userinfoUnavailable(errors.New("this node has asked too often"))
+	}
+	info, err := c.provider.UserInfo(oidc.ClientContext(ctx, c.http), oauth2.StaticTokenSource(&oauth2.Token{AccessToken: accessToken}))
+	var claims claimSet
+	if err == nil {
+		err = info.Claims(&claims)
+	}
+	switch {
+	case err != nil:
+		return nil, userinfoUnavailable(err)
+	case info.Subject == "": // such as an error document with status 200
+		return nil, userinfoUnavailable(errors.New("its response has no subject"))
+	case info.Subject != token.Subject:
+		return nil, invalidToken("the access token is for another person")
+	}
+	return claims, nil
+}
+
+func userinfoUnavailable(err error) error {
+	return bus.E(bus.Unavailable, "this node cannot read the groups from the provider's userinfo endpoint: %.200q", err.Error()).
+		WithHint("repeat the command. If it fails again, an admin runs: unibusctl sso test")
+}
