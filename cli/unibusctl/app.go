@@ -37,6 +37,7 @@ func allCommands(a *app) []*cli.Command {
 		replyCommand(a),
 		applyCommand(a),
 		accessCommand(a),
+		ssoCommand(a),
 		hookCommand(a),
 		queueCommand(a),
 		alertCommand(a),

@@ -27,6 +27,9 @@ func applyCommand(a *app) *cli.Command {
 			"   unibusctl apply access.yaml\n   unibusctl apply access.yaml --yes\n   unibusctl apply access.yaml --check",
 		Flags: []cli.Flag{
 			&cli.BoolFlag{Name: "check", Usage: "change nothing; exit code 1 if the state differs from the file", Destination: &o.Check},
+			&cli.BoolFlag{
+				Name: "skip-issuer-check", Usage: "do not ask a new identity provider whether issuer is right", Destination: &o.SkipIssuerCheck,
+			},
 			&cli.GenericFlag{
 				Name: "prune", Value: &p,
 				Usage: "suspend users and remove members that the file does not name; if more than a tenth of the people would lose all access, allow it with =`N`, their number",

@@ -44,8 +44,9 @@ func commandSyntax() term.Syntax {
 			"backup create": {"out"},
 			"backup key":    {"out"},
 		},
-		Hints:  guessHints(),
-		Groups: commandGroups(),
+		GuideFirst: map[string]bool{"sso": true},
+		Hints:      guessHints(),
+		Groups:     commandGroups(),
 	}
 }
 
@@ -55,7 +56,7 @@ func commandGroups() map[string][]term.Group {
 		"": {
 			group("Get started", "local", "join", "whoami", "ui"),
 			group("Rooms and messages", "room", "pub", "sub", "history", "queue", "request", "reply", "hook", "alert"),
-			group("Users and access", "user", "invite", "conn", "acl", "audit", "apply", "access"),
+			group("Users and access", "user", "invite", "conn", "acl", "audit", "apply", "access", "sso"),
 			group("Operate the cluster", "status", "doctor", "check", "cluster", "backup", "restore"),
 			group("Install and migrate", "pki", "config", "deploy", "bootstrap", "import"),
 			group("Settings and tools", "profile", "identity", "env", "api", "completion", "version"),
@@ -110,7 +111,7 @@ func guessHints() map[string]term.UsageError {
 	add("local runs a cluster on this machine", "unibusctl local --help", "up", "down", "start", "stop", "local start", "local stop")
 	add("status asks every node", "unibusctl status", "ping", "rtt", "info")
 	add("a hook has a token for HTTP; users have keys", "unibusctl hook create --help", "token", "tokens")
-	add("single sign-on is a setting of the nodes", "unibusctl help sso", "sso", "oidc")
+	add("single sign-on is a setting of the nodes", "unibusctl help sso", "oidc")
 	add("the audit log records who did what", "unibusctl audit list", "events")
 	add("pki manages certificates", "unibusctl pki --help", "cert", "certs", "tls")
 	add("a rollout goes through the nodes one at a time", "unibusctl cluster rollout --help", "upgrade", "restart")

@@ -37,6 +37,8 @@ type ApplyOptions struct {
 	Options // Apply sets Options.LostSecrets itself
 	Check   bool
 	Direct  bool // the file is applied with --direct, by an operator rather than a user
+	// SkipIssuerCheck accepts a new identity provider without asking it for its configuration.
+	SkipIssuerCheck bool
 	// AfterWrite returns a note to print after the last change has been made, or "" if there is none.
 	AfterWrite func(ctx context.Context) string
 	// Join returns a function that formats the join command for an invite token.
@@ -146,6 +148,9 @@ func (r *applier) makePlan(ctx context.Context) (Plan, error) {
 	}
 	if err == nil && r.file.SSO != nil {
 		err = s.ReadSSO(ctx, r.Accounts)
+	}
+	if err == nil {
+		err = r.checkIssuer(ctx, s.SSO)
 	}
 	if err != nil {
 		return Plan{}, err

@@ -32,6 +32,7 @@ type SSO struct {
 	Replace      *bool  `yaml:"replace,omitempty" json:"replace,omitempty"` // nil: people may replace their own key by signing in
 
 	Previous *[]PreviousProvider `yaml:"previous,omitempty" json:"previous,omitempty"` // if nil, see settingOrDefault
+	Userinfo *bool               `yaml:"userinfo,omitempty" json:"userinfo,omitempty"` // if nil, see settingOrDefault
 }
 
 // noIssuer is the issuer value that disables single sign-on.
@@ -60,6 +61,9 @@ func (s SSO) settings() (out bus.SSOSettings, err error) {
 		Claim: s.Claim, Scopes: s.Scopes, Params: s.Params, Redirect: s.Redirect, ClientSecret: s.ClientSecret, CA: string(s.CA),
 		NoReplace: s.Replace != nil && !*s.Replace,
 	}
+	if s.Userinfo != nil && *s.Userinfo {
+		out.Userinfo = new(true)
+	}
 	for _, name := range slices.Sorted(maps.Keys(s.Groups)) {
 		g := bus.SSOGroup{Group: name, Rooms: []bus.InvitedRoom{}}
 		for _, id := range slices.Sorted(maps.Keys(s.Groups[name])) {
@@ -78,6 +82,29 @@ func (s SSO) settings() (out bus.SSOSettings, err error) {
 	return out, out.Validate()
 }
 
+// SSOSettings returns the single sign-on settings that a cluster with the settings have would get from the file. They are zero if
+// the file has no such section.
+func (f File) SSOSettings(have bus.SSOSettings) (bus.SSOSettings, error) {
+	if f.SSO == nil {
+		return bus.SSOSettings{}, nil
+	}
+	want, err := f.SSO.settings()
+	if err != nil {
+		return want, err
+	}
+	if want.Scopes != have.Scopes && want.Scopes != "" && !slices.Contains(strings.Fields(want.Scopes), "openid") {
+		return want, bus.E(bus.Invalid, "scopes are separated by spaces, and one of them must be openid")
+	}
+	sameProvider := have.Issuer == want.Issuer && have.Client == want.Client
+	if _, stated := settingOrDefault(f, f.SSO.Previous, nil); !stated && sameProvider {
+		want.Previous = have.Previous
+	}
+	if _, stated := settingOrDefault(f, f.SSO.Userinfo, false); !stated && sameProvider {
+		want.Userinfo = have.Userinfo
+	}
+	return want, nil
+}
+
 // exportSSO returns the sso section for a state, or nil if single sign-on is off.
 func exportSSO(s State) *SSO {
 	if s.SSO.Issuer == "" {
@@ -87,6 +114,7 @@ func exportSSO(s State) *SSO {
 	out := &SSO{
 		Issuer: is.Issuer, Client: is.Client, SignIn: formatSeconds(is.SignIn), Groups: map[string]map[bus.RoomID]bus.RoomRole{},
 		Claim: is.Claim, Scopes: is.Scopes, Params: is.Params, Redirect: is.Redirect, ClientSecret: is.ClientSecret, CA: Text(is.CA),
+		Userinfo: is.Userinfo,
 	}
 	if is.NeedsRefresh() {
 		out.Lasts = formatSeconds(is.Lasts)
@@ -134,7 +162,7 @@ func (p *planner) planSSO() {
 	if p.file.SSO == nil {
 		return
 	}
-	want, err := p.file.SSO.settings()
+	want, err := p.file.SSOSettings(p.SSO)
 	if err != nil {
 		p.addProblem("sso: %v", err)
 		return
@@ -161,11 +189,11 @@ func (p *planner) planSSO() {
 	}
 	have := p.normalizedSSO()
 	moved := have.Issuer != want.Issuer || have.Client != want.Client
-	if _, stated := settingOrDefault(p.file, p.file.SSO.Previous, nil); !stated && !moved {
-		want.Previous = have.Previous
-	}
 	if reflect.DeepEqual(have, want) {
 		return
+	}
+	if want.Userinfo == nil && have.Userinfo != nil {
+		want.Userinfo = new(false) // nil would keep the setting
 	}
 	p.checkProviderChange(have, want)
 	if want.Previous == nil && have.Previous != nil {

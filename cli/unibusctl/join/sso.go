@@ -6,10 +6,10 @@ import (
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
-	"encoding/base64"
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"net/http"
 	"net/url"
@@ -19,6 +19,9 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/coreos/go-oidc/v3/oidc"
+	"golang.org/x/oauth2"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
@@ -90,77 +93,133 @@ func (j *Session) Authorize(ctx context.Context, api *client.Client) (p Authoriz
 	if p.provider, err = client.FindProvider(ctx, p.clientConfig); err != nil {
 		return p, err
 	}
-	listener, err := listenForRedirect(ctx, p.clientConfig.Redirect)
-	if err != nil {
-		return p, err
-	}
-	defer listener.Close() //nolint:errcheck // the command ends
-	query, err := url.ParseQuery(p.clientConfig.Params)
-	if err != nil {
-		return p, bus.E(bus.Invalid, "the parameters of the provider's page are wrong: %w",
-			err).WithHint("ask an admin: params in the access file")
-	}
-	state, verifier := rand.Text(), rand.Text()+rand.Text()
-	sum := sha256.Sum256([]byte(verifier))
-	for name, value := range map[string]string{
-		"client_id": p.provider.ClientID, "response_type": "code", "redirect_uri": listener.uri, "scope": p.provider.Scopes, "state": state,
-		"nonce": bus.SSONonce(api.Key(), p.clientConfig.Challenge), "code_challenge": base64.RawURLEncoding.EncodeToString(sum[:]), "code_challenge_method": "S256",
-	} {
-		query.Set(name, value)
-	}
-	page := p.provider.PageURL + map[bool]string{true: "&", false: "?"}[strings.Contains(p.provider.PageURL, "?")] + query.Encode()
-	ctx, cancel := context.WithTimeout(ctx, signInTimeout)
-	defer cancel()
-	code, err := j.waitForAuthCode(ctx, listener, page, state, p.provider.Issuer)
-	if err != nil {
-		return p, err
-	}
-	p.tokens, err = p.provider.Exchange(ctx, url.Values{
-		"grant_type": {"authorization_code"}, "code": {code},
-		"redirect_uri": {listener.uri}, "code_verifier": {verifier},
-	})
-	return p, err
+	return p, j.authorize(ctx, &p, bus.SSONonce(api.Key(), p.clientConfig.Challenge))
 }
 
-// waitForAuthCode opens the login page and returns the authorization code, from the browser's redirect or from a pasted
-// redirect URL.
-func (j *Session) waitForAuthCode(ctx context.Context, listener *redirectListener, page, state, issuer string) (string, error) {
+// authorize lets the user sign in at p.provider, and stores the tokens in p.
+func (j *Session) authorize(ctx context.Context, p *Authorization, nonce string) error {
+	ctx, cancel := context.WithTimeout(ctx, signInTimeout)
+	defer cancel()
+	listener, err := listenForRedirect(ctx, p.clientConfig.Redirect)
+	if err != nil {
+		return err
+	}
+	defer listener.Close() //nolint:errcheck // the command ends
+	state, verifier := rand.Text(), oauth2.GenerateVerifier()
+	callbacks := make(chan url.Values)
+	go listener.serve(ctx, state, callbacks)
+	go j.readPastedRedirects(ctx, state, callbacks)
+	for {
+		page, err := p.loginURL(listener.uri, state, nonce, verifier)
+		if err != nil {
+			return err
+		}
+		response, err := j.waitForRedirect(ctx, page, callbacks)
+		if err != nil {
+			return err
+		}
+		if response.Get("error") == "invalid_scope" && p.dropGuessedScope() {
+			j.Infof("the provider does not give this client the scope groups: trying without it")
+			continue
+		}
+		if err := j.checkRedirect(response, p.provider); err != nil {
+			return err
+		}
+		p.tokens, err = p.provider.Exchange(ctx, url.Values{
+			"grant_type": {"authorization_code"}, "code": {response.Get("code")},
+			"redirect_uri": {listener.uri}, "code_verifier": {verifier},
+		})
+		p.provider.BasicAuth = p.tokens.BasicAuth
+		return err
+	}
+}
+
+// loginURL returns the address of the provider's login page.
+func (p *Authorization) loginURL(redirect, state, nonce, verifier string) (string, error) {
+	params, err := url.ParseQuery(p.clientConfig.Params)
+	if err != nil {
+		return "", bus.E(bus.Invalid, "the parameters of the provider's page are wrong: %w",
+			err).WithHint("ask an admin: params in the access file")
+	}
+	config := oauth2.Config{
+		ClientID: p.provider.ClientID, Endpoint: oauth2.Endpoint{AuthURL: p.provider.PageURL},
+		RedirectURL: redirect, Scopes: strings.Fields(p.provider.Scopes),
+	}
+	page, err := url.Parse(config.AuthCodeURL(state, oidc.Nonce(nonce), oauth2.S256ChallengeOption(verifier)))
+	if err != nil {
+		return "", bus.E(bus.Invalid, "the provider's login page has no valid address: %w", err)
+	}
+	maps.Copy(params, page.Query()) // options of package oauth2 cannot repeat a parameter, such as resource
+	page.RawQuery = params.Encode()
+	return page.String(), nil
+}
+
+// dropGuessedScope removes the scope groups, unless an admin has asked for it, and reports whether it did. Keycloak lists the
+// scopes of the whole realm, and refuses those that are not assigned to the client.
+func (p *Authorization) dropGuessedScope() bool {
+	scopes := strings.Fields(p.provider.Scopes)
+	i := slices.Index(scopes, "groups")
+	if i < 0 || p.clientConfig.Scopes != "" {
+		return false
+	}
+	p.provider.Scopes = strings.Join(slices.Delete(scopes, i, i+1), " ")
+	return true
+}
+
+// waitForRedirect opens the login page, and returns the parameters of the address at which the browser ends.
+func (j *Session) waitForRedirect(ctx context.Context, page string, callbacks <-chan url.Values) (url.Values, error) {
 	j.Infof("sign in with single sign-on, on this machine or another one:")
 	j.Infof("%s", page)
 	j.Infof("a browser on another machine ends at a page that it cannot open: paste the address of that page here")
 	j.openBrowser(ctx, page)
-	callbacks := make(chan url.Values)
-	go listener.serve(ctx, state, callbacks)
-	go func() {
-		for lines := bufio.NewScanner(j.In); lines.Scan(); {
-			u, err := url.Parse(strings.TrimSpace(lines.Text()))
-			if err != nil || u.Query().Get("state") != state {
-				if strings.TrimSpace(lines.Text()) != "" {
-					j.Infof("this is not the address at which this sign-in ends: it has state=%s in it", state)
-				}
-				continue
+	select {
+	case response := <-callbacks:
+		return response, nil
+	case <-ctx.Done():
+		return nil, bus.E(bus.Unavailable, "nobody has signed in").WithHint("%s", bus.ShellLiteral(j.Command))
+	}
+}
+
+// readPastedRedirects sends the parameters of each redirect URL that the user pastes to callbacks.
+func (j *Session) readPastedRedirects(ctx context.Context, state string, callbacks chan<- url.Values) {
+	for lines := bufio.NewScanner(j.In); lines.Scan() && ctx.Err() == nil; {
+		u, err := url.Parse(strings.TrimSpace(lines.Text()))
+		if err != nil || u.Query().Get("state") != state {
+			if strings.TrimSpace(lines.Text()) != "" {
+				j.Infof("this is not the address at which this sign-in ends: it has state=%s in it", state)
 			}
-			select {
-			case callbacks <- u.Query():
-			case <-ctx.Done():
-			}
+			continue
+		}
+		select {
+		case callbacks <- u.Query():
+		case <-ctx.Done():
+		}
+		if u.Query().Has("code") {
 			return
 		}
-	}()
-	select {
-	case q := <-callbacks:
-		switch by := q.Get("iss"); {
-		case by != "" && by != issuer:
-			return "", bus.E(bus.Unauthenticated, "another provider has answered: %.100q", by).WithHint("%s", bus.ShellLiteral(j.Command))
-		case q.Get("code") == "":
-			return "", bus.E(bus.Unauthenticated, "the provider of accounts refuses: %.200q",
-				cmp.Or(q.Get("error_description"), q.Get("error"), "no reason")).
-				WithHint("%s; if it refuses again, ask an admin", bus.ShellLiteral(j.Command))
-		}
-		return q.Get("code"), nil
-	case <-ctx.Done():
-		return "", bus.E(bus.Unavailable, "nobody has signed in").WithHint("%s", bus.ShellLiteral(j.Command))
 	}
+}
+
+// checkRedirect returns an error unless the provider's redirect has an authorization code.
+func (j *Session) checkRedirect(response url.Values, p client.Provider) error {
+	if by := response.Get("iss"); by != "" && by != p.Issuer {
+		return bus.E(bus.Unauthenticated, "another provider has answered: %.100q", by).WithHint("%s", bus.ShellLiteral(j.Command))
+	}
+	if response.Get("code") != "" {
+		return nil
+	}
+	refusal := bus.E(bus.Unauthenticated, "the identity provider refuses: %.200q",
+		cmp.Or(response.Get("error_description"), response.Get("error"), "no reason"))
+	switch response.Get("error") {
+	case "invalid_scope":
+		return refusal.WithHint("an admin gives the client the scopes %s at the provider, or sets scopes in the section sso", p.Scopes)
+	case "unauthorized_client", "unsupported_response_type":
+		return refusal.WithHint("an admin allows the authorization code flow for the client %s at the provider", p.ClientID)
+	case "access_denied":
+		return refusal.WithHint("%s; if it refuses again, an admin assigns your account to the client at the provider",
+			bus.ShellLiteral(j.Command))
+	}
+	return refusal.WithHint("%s; if it refuses again, ask an admin", bus.ShellLiteral(j.Command))
 }
 
 // redirectListener receives the OIDC redirect from the browser.
@@ -238,11 +297,14 @@ func (j *Session) SignIn(ctx context.Context, api *client.Client, p Authorizatio
 	if err := j.Profile.Save(); err != nil {
 		return r, err
 	}
-	r.Change, err = api.SignIn(ctx,
-		bus.SignIn{IDToken: p.tokens.ID, Challenge: p.clientConfig.Challenge, Handle: j.Handle, Replace: j.Replace})
+	in := bus.SignIn{IDToken: p.tokens.ID, Challenge: p.clientConfig.Challenge, Handle: j.Handle, Replace: j.Replace}
+	if p.clientConfig.Userinfo {
+		in.AccessToken = p.tokens.Access
+	}
+	r.Change, err = api.SignIn(ctx, in)
 	if e := new(bus.Error); errors.As(err, &e) && e.Code == bus.Unauthenticated && e.Hint == "" {
 		return r, bus.E(bus.Unauthenticated, "the nodes do not accept what the provider says").
-			WithHint("%s; if they refuse again, an admin finds the reason in the log of the node: journalctl -u unibus-membership",
+			WithHint("%s; if they refuse again, an admin finds the reason with unibusctl sso test, or journalctl -u unibus-membership",
 				bus.ShellLiteral(j.Command))
 	}
 	if err == nil {

@@ -28,9 +28,13 @@ func printHelp(c *Console, l *commandLine) error {
 	return c.Out.print(h.String())
 }
 
-// guideFor returns the guide that "help NAME" requests. A command of the same name takes precedence.
+// guideFor returns the guide that "help NAME" requests. A command of the same name takes precedence, unless
+// Syntax.GuideFirst lists it.
 func guideFor(c *Console, root *cli.Command, argv []string) (text string, ok bool) {
-	if c.Guide == nil || len(argv) != 2 || argv[0] != "help" || root.Command(argv[1]) != nil {
+	if c.Guide == nil || len(argv) != 2 || argv[0] != "help" {
+		return "", false
+	}
+	if root.Command(argv[1]) != nil && !c.Syntax.GuideFirst[argv[1]] {
 		return "", false
 	}
 	return c.Guide(argv[1], c.helpWidth())

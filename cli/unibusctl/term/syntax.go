@@ -11,6 +11,8 @@ import (
 // Syntax adds aliases and other alternative spellings to the command tree, and groups the commands for the help. Commands are
 // written without the program's name, as in "room approve"; "" is the root.
 type Syntax struct {
+	// GuideFirst has the commands for which "help NAME" prints the guide of the same name. "NAME --help" is unaffected.
+	GuideFirst map[string]bool
 	// Aliases maps an alias to the command line that it runs.
 	Aliases map[string]string
 	// Deprecated maps a command's former name to its current one. The former name still works, but only the manual page lists

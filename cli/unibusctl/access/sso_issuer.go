@@ -1,0 +1,43 @@
+package access
+
+import (
+	"context"
+	"errors"
+	"net/url"
+	"regexp"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+)
+
+// exampleHost matches the domains that RFC 2606 reserves for documentation.
+var exampleHost = regexp.MustCompile(`(?i)(^|\.)example(\.(com|net|org))?$`)
+
+// checkIssuer asks a new identity provider for its configuration, once in a run. It returns an error if the response shows that
+// nobody could sign in. Without a response it only warns, because the nodes may reach what this machine cannot.
+func (r *applier) checkIssuer(ctx context.Context, have bus.SSOSettings) error {
+	if r.SkipIssuerCheck || r.file.SSO == nil {
+		return nil
+	}
+	r.SkipIssuerCheck = true
+	want, err := r.file.SSOSettings(have)
+	if err != nil || want.Issuer == "" || want.Issuer == have.Issuer && want.CA == have.CA {
+		return err
+	}
+	if u, err := url.Parse(want.Issuer); err == nil && exampleHost.MatchString(u.Hostname()) {
+		r.Infof("WARNING: sso: issuer %s is an example address, at which nobody can sign in", want.Issuer)
+		return nil
+	}
+	_, err = client.FindProvider(ctx, want.ClientConfig())
+	failure := new(bus.Error)
+	switch {
+	case !errors.As(err, &failure):
+		return err
+	case failure.Code == bus.Invalid, bus.CodeOf(failure.Err) == bus.NotFound:
+		return bus.E(bus.Invalid, "nothing was changed: sso: %v", failure).
+			WithHint("%s (--skip-issuer-check applies the file anyway)", bus.ShellLiteral(failure.Hint))
+	}
+	r.Infof("WARNING: sso: the issuer was not checked: %v", failure)
+	r.Infof("Try: unibusctl sso test")
+	return nil
+}

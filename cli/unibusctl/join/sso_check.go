@@ -1,0 +1,236 @@
+package join
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"net/http/cookiejar"
+	"net/url"
+	"strings"
+	"time"
+
+	"golang.org/x/oauth2"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+// This file implements unibusctl sso test: a real sign-in, whose tokens the nodes verify without registering anybody.
+
+// Node is a client for one API address of the cluster.
+type Node struct {
+	URL string
+	API *client.Client
+}
+
+// SSOReport is the result of CheckSSO, and the JSON output of sso test.
+type SSOReport struct {
+	Issuer   string            `json:"issuer"`
+	Scopes   string            `json:"scopes"`
+	Claims   map[string]any    `json:"claims"`
+	Userinfo map[string]any    `json:"userinfo,omitempty"`
+	Handle   bus.Handle        `json:"handle"`
+	Groups   []string          `json:"groups"`
+	Rooms    []bus.InvitedRoom `json:"rooms"`
+	Refresh  bool              `json:"refreshed"` // a refresh was needed, tried and successful
+	Findings []SSOFinding      `json:"findings"`
+}
+
+// SSOFinding is one mistake in the settings of unibus or of the provider, and its fix.
+type SSOFinding struct {
+	Severity term.Severity `json:"severity"`
+	Problem  string        `json:"problem"`
+	Fix      string        `json:"fix"`
+}
+
+func (r *SSOReport) addFinding(severity term.Severity, fix, format string, args ...any) {
+	r.Findings = append(r.Findings, SSOFinding{severity, fmt.Sprintf(format, args...), fix})
+}
+
+// inspection is a node's response to POST /v1/sso/test.
+type inspection struct {
+	Rejected, Claims, Userinfo string
+	Handle                     bus.Handle
+	Groups                     []string
+	Unreachable                bool
+	HasGroups                  bool `json:"has_groups"`
+	GroupsUnreadable           bool `json:"groups_unreadable"`
+}
+
+// CheckSSO signs the user in under settings that need not be applied yet, and has each node verify the tokens. It changes nothing
+// in the cluster or in any profile. It returns an error if it gets no token, or if no node responds.
+func (j *Session) CheckSSO(ctx context.Context, settings bus.SSOSettings, nodes []Node) (r SSOReport, err error) {
+	p := Authorization{clientConfig: settings.ClientConfig()}
+	if p.provider, err = client.FindProvider(ctx, p.clientConfig); err != nil {
+		return r, err
+	}
+	if err := p.probeLoginPage(ctx); err != nil {
+		return r, err
+	}
+	j.Infof("if the browser shows an error, check that the provider has the client %s with the redirect URI %s",
+		settings.Client, p.clientConfig.Redirect)
+	nonce := rand.Text()
+	if err := j.authorize(ctx, &p, nonce); err != nil {
+		return r, err
+	}
+	r = SSOReport{Issuer: settings.Issuer, Scopes: p.provider.Scopes, Claims: map[string]any{}, Findings: []SSOFinding{}}
+	seen, node, err := j.inspectOnAllNodes(ctx, &r, nodes, settings, p.tokens, nonce)
+	if err != nil {
+		return r, err
+	}
+	// The access token is sent without the setting only if it may explain why there are no groups, or no name.
+	var withUserinfo inspection
+	if seen.Rejected == "" && (!seen.HasGroups || seen.Handle == "") && !settings.UsesUserinfo() {
+		other := settings
+		other.Userinfo = new(true)
+		withUserinfo, _ = j.inspect(ctx, node, other, p.tokens, nonce) // it only improves the advice
+	}
+	r.diagnose(settings, seen, withUserinfo)
+	if seen.Rejected == "" && settings.NeedsRefresh() {
+		j.checkRefresh(ctx, &r, node, settings, p, seen)
+	}
+	return r, ctx.Err()
+}
+
+// inspectOnAllNodes returns the first node that accepts the tokens, or else the first that responds, and what it has read. It
+// adds a finding for each node that does not.
+func (j *Session) inspectOnAllNodes(
+	ctx context.Context, r *SSOReport, nodes []Node, settings bus.SSOSettings, t client.Tokens, nonce string,
+) (best inspection, bestNode Node, err error) {
+	var reasons []inspection
+	rejectedBy := map[string][]string{}
+	for _, node := range nodes {
+		seen, nodeErr := j.inspect(ctx, node, settings, t, nonce)
+		if nodeErr != nil {
+			err = cmp.Or(err, nodeErr)
+			r.addFinding(term.Warning, "repeat the test when unibusctl status shows that all nodes are healthy and upgraded",
+				"%s was not tested: %v", node.URL, nodeErr)
+			continue
+		}
+		if bestNode.API == nil || best.Rejected != "" && seen.Rejected == "" {
+			best, bestNode = seen, node
+		}
+		if seen.Rejected != "" {
+			if rejectedBy[seen.Rejected] == nil {
+				reasons = append(reasons, seen)
+			}
+			rejectedBy[seen.Rejected] = append(rejectedBy[seen.Rejected], node.URL)
+		}
+	}
+	if bestNode.API == nil {
+		return best, bestNode, err
+	}
+	for _, seen := range reasons {
+		r.addFinding(term.Critical, fixForRejection(seen), "%s: %s", strings.Join(rejectedBy[seen.Rejected], ", "), seen.Rejected)
+	}
+	return best, bestNode, nil
+}
+
+func (j *Session) inspect(ctx context.Context, node Node, settings bus.SSOSettings, t client.Tokens, nonce string) (inspection, error) {
+	ctx, cancel := j.WithTimeout(ctx, term.ChangeTimeout)
+	defer cancel()
+	settings.Groups, settings.Previous = []bus.SSOGroup{}, nil // the node does not need them, and a request is limited
+	request := map[string]any{"sso": settings, "id_token": t.ID}
+	if nonce != "" {
+		request["nonce"] = nonce
+	}
+	if settings.UsesUserinfo() {
+		request["access_token"] = t.Access
+	}
+	body, err := json.Marshal(request)
+	if err != nil {
+		return inspection{}, err
+	}
+	status, header, response, err := node.API.Do(ctx, http.MethodPost, "/v1/sso/test", body)
+	if status == http.StatusNotFound {
+		return inspection{}, bus.E(bus.Conflict, "the node runs a release without this test").WithHint("unibusctl help upgrade")
+	}
+	if err == nil {
+		err = client.ErrorOf(status, header, response)
+	}
+	var out struct{ Test inspection }
+	if err == nil {
+		err = json.Unmarshal(response, &out)
+	}
+	return out.Test, err
+}
+
+// checkRefresh uses the refresh token once, as a client would after a third of the setting lasts.
+func (j *Session) checkRefresh(ctx context.Context, r *SSOReport, node Node, settings bus.SSOSettings, p Authorization, first inspection) {
+	const withoutRefresh = "take lasts out of the section sso, so that access lasts until the next sign-in"
+	if p.tokens.Refresh == "" {
+		r.addFinding(term.Critical, "allow the scope offline_access and refresh tokens for the client; some providers also need "+
+			"params: prompt=consent. Or "+withoutRefresh, "the provider gives no refresh token, so access would end after lasts")
+		return
+	}
+	t, err := p.provider.Exchange(ctx, url.Values{"grant_type": {"refresh_token"}, "refresh_token": {p.tokens.Refresh}})
+	var seen inspection
+	if err == nil {
+		seen, err = j.inspect(ctx, node, settings, t, "")
+	}
+	switch {
+	case bus.CodeOf(err) == bus.Unavailable:
+		r.addFinding(term.Critical, "repeat the test", "the refresh was not tested: %v", err)
+	case err != nil:
+		r.addFinding(term.Critical, "allow the refresh token grant for the client, or "+withoutRefresh, "a refresh fails: %v", err)
+	case seen.Rejected != "":
+		r.addFinding(term.Critical, withoutRefresh, "a refreshed token is rejected: %s", seen.Rejected)
+	case first.HasGroups && !seen.HasGroups:
+		r.addFinding(term.Critical, "set userinfo: true, or "+withoutRefresh,
+			"a refreshed token has no groups, so users would lose their rooms")
+	default:
+		r.Refresh = true
+	}
+}
+
+// probeLoginPage returns an error if the provider rejects the client or its redirect URI. A provider shows that only in the
+// browser, while the command would wait. Any other outcome is left to the real sign-in.
+func (p *Authorization) probeLoginPage(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+	listener, err := listenForRedirect(ctx, p.clientConfig.Redirect)
+	if err != nil {
+		return err
+	}
+	_ = listener.Close() // only its address is needed
+	page, err := p.loginURL(listener.uri, rand.Text(), rand.Text(), oauth2.GenerateVerifier())
+	if err != nil {
+		return err
+	}
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, page, nil)
+	if err != nil {
+		return err
+	}
+	transport := &http.Transport{Proxy: http.ProxyFromEnvironment, DisableKeepAlives: true}
+	if roots := x509.NewCertPool(); roots.AppendCertsFromPEM([]byte(p.provider.CA)) {
+		transport.TLSClientConfig = &tls.Config{RootCAs: roots, MinVersion: tls.VersionTLS12}
+	}
+	jar, _ := cookiejar.New(nil) // it never fails
+	browser := &http.Client{Transport: transport, Jar: jar, CheckRedirect: func(next *http.Request, via []*http.Request) error {
+		if next.URL.Host != request.URL.Host || len(via) > 5 {
+			return http.ErrUseLastResponse
+		}
+		return nil
+	}}
+	response, err := browser.Do(request)
+	if err != nil {
+		return nil
+	}
+	defer response.Body.Close() //nolint:errcheck // only the status counts
+	if response.StatusCode != http.StatusBadRequest && response.StatusCode != http.StatusNotFound {
+		return nil
+	}
+	rejected := bus.E(bus.Invalid, "the provider rejects the client %.200q or its redirect URI %s, with status %d",
+		p.provider.ClientID, listener.uri, response.StatusCode)
+	if listener.uri == p.clientConfig.Redirect {
+		return rejected.WithHint("check client, and register exactly this redirect URI at the provider")
+	}
+	return rejected.WithHint("check client. If the provider compares ports, as Dex and Okta do, register http://127.0.0.1:8765/ " +
+		"there, and set redirect: http://127.0.0.1:8765/")
+}
