@@ -221,11 +221,13 @@ site: ## The manual with navigation and search in bin/site/; it needs no web ser
 	@mkdir -p $(BIN)/site-source
 	PYTHONDONTWRITEBYTECODE=1 mkdocs build --quiet --config-file docs/site/mkdocs.yml
 
+# Debian and conda-forge have no Dex. DEX is the path of a dex binary.
+DEX ?=
 .PHONY: sso
-sso: tools ## Sign in with company accounts at two real providers, in a real Chromium
+sso: tools ## Single sign-on at two real providers, in a real Chromium (DEX=FILE adds Dex)
 	$(call want,chromium curl node npm)
 	@test/tools.sh conda $(TOOLS) gitea $(GITEA_VERSION)
-	$(IN_TEST) $(RACE) -count=1 -v -timeout 15m -run 'TestSSO$$|TestContext$$/accounts' ./operate
+	$(IN_TEST) UNIBUS_DEX='$(abspath $(DEX))' $(RACE) -count=1 -v -timeout 15m -run 'TestSSO|TestContext$$/accounts' ./operate
 
 # Debian and conda-forge have no nats.py. NATS_PY lists directories with the packages nats and nkeys, as PYTHONPATH does.
 NATS_PY ?=

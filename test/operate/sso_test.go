@@ -26,11 +26,16 @@ import (
 // oidcProvider runs oidc-provider. Its login page signs everybody in as the user of the last setNextUser call.
 type oidcProvider struct {
 	*external.Script
-	issuer string
+	issuer  string
+	options dict
 }
 
-func newOIDCProvider(t *testing.T) *oidcProvider {
-	c := &oidcProvider{Script: external.NewScript(t, "testdata/company/provider.mjs")}
+func newOIDCProvider(t *testing.T) *oidcProvider { return newOIDCProviderWith(t, dict{}) }
+
+// newOIDCProviderWith starts a provider with further options of start in provider.mjs.
+func newOIDCProviderWith(t *testing.T, options dict) *oidcProvider {
+	options["op"], options["client"] = "start", "unibus"
+	c := &oidcProvider{Script: external.NewScript(t, "testdata/company/provider.mjs"), options: options}
 	c.start(t)
 	return c
 }
@@ -38,7 +43,7 @@ func newOIDCProvider(t *testing.T) *oidcProvider {
 func (c *oidcProvider) start(t *testing.T) {
 	t.Helper()
 	var made struct{ Issuer string }
-	c.MustCall(t, dict{"op": "start", "client": "unibus"}, &made)
+	c.MustCall(t, c.options, &made)
 	c.issuer = made.Issuer
 }
 

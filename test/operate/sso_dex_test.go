@@ -1,0 +1,144 @@
+package operate
+
+import (
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	sdk "unibus.internal/bus/client"
+	"unibus.internal/test/cluster"
+	"unibus.internal/test/external"
+)
+
+// Dex has no directory of its own that can change while it runs. It gets users and groups from oidc-provider, at each sign-in
+// and refresh. The client unibus has no redirect URIs, so that Dex accepts every loopback port.
+const dexConfig = `issuer: %[1]s
+storage: {type: memory}
+web: {http: '127.0.0.1:%[2]d'}
+oauth2: {skipApprovalScreen: true}
+staticClients:
+  - {id: unibus, name: unibus, public: true}
+  - {id: exact, name: exact, public: true, redirectURIs: ['http://127.0.0.1/', '%[4]s']}
+connectors:
+  - type: oidc
+    id: directory
+    name: directory
+    config:
+      issuer: %[3]s
+      clientID: unibus
+      clientSecret: secret
+      redirectURI: %[1]s/callback
+      scopes: [profile, groups, offline_access]
+      userNameKey: preferred_username
+      insecureSkipEmailVerified: true
+      insecureEnableGroups: true
+`
+
+// TestSSODex signs a user in at a real Dex, and off-boards her step by step.
+func TestSSODex(t *testing.T) {
+	program := os.Getenv("UNIBUS_DEX")
+	if !cluster.Full || program == "" {
+		t.Skip("it needs a Dex binary: make sso DEX=FILE")
+	}
+	t.Parallel()
+	w := newWorld(t, cluster.Options{Long: true, Lease: cluster.ShortLease})
+	w.WriteAdminSeed(w.Admin)
+	port := cluster.FreePort(t)
+	issuer, redirect := fmt.Sprintf("http://127.0.0.1:%d/dex", port), fmt.Sprintf("http://127.0.0.1:%d/", cluster.FreePort(t))
+	directory := newOIDCProviderWith(t, dict{"settings": dict{
+		"token_endpoint_auth_method": "client_secret_basic", "client_secret": "secret", "redirect_uris": []string{issuer + "/callback"},
+	}})
+	config := filepath.Join(t.TempDir(), "dex.yaml")
+	if err := os.WriteFile(config, fmt.Appendf(nil, dexConfig, issuer, port, directory.issuer, redirect), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	external.Start(t, program, "serve", config)
+	cluster.WaitFor(t, time.Minute, "Dex", func() error {
+		status, _, err := cluster.Get(t.Context(), issuer+"/keys")
+		if err == nil && status != http.StatusOK {
+			err = fmt.Errorf("status %d", status)
+		}
+		return err
+	})
+
+	directory.setNextUser(t, "1", "ann", "oncall", "dev")
+	exact := "  issuer: " + issuer + "\n  client: exact\n"
+	w.wantAdminCLI(t, 1, "set redirect: ", "sso", "test", writeSSOFile(t, exact))
+	w.wantAdminCLI(t, 0, "sso-ops (writer)", "sso", "test", writeSSOFile(t, exact+"  redirect: "+redirect+"\n"))
+	w.applyProvider(t, issuer, "  sign_in: 1h\n  lasts: 15s\n")
+	t.Logf("sso test:\n%s", w.wantAdminCLI(t, 0, "refresh: works", "sso", "test"))
+
+	ann := w.newcomer(t)
+	t.Logf("join:\n%s", ann.join(t, 0, "ann, member, who is now connected"))
+	w.waitInRooms(t, "ann", "sso-alerts:reader sso-ops:writer")
+	ann.run(t, 0, "", "room", "pub", "sso-ops", "hi")
+
+	t.Run("leaves a group", func(t *testing.T) {
+		directory.setNextUser(t, "1", "ann", "dev")
+		ann.useUntilGroups(t, "ann", "dev")
+		w.waitInRooms(t, "ann", "sso-ops:reader")
+		ann.run(t, 1, "", "room", "pub", "sso-ops", "hi")
+	})
+	t.Run("leaves the last group", func(t *testing.T) {
+		directory.setNextUser(t, "1", "ann")
+		ann.useUntilGroups(t, "ann", "")
+		w.waitInRooms(t, "ann", "")
+		ann.run(t, 1, `its token has no claim "groups"`, "join")
+		directory.setNextUser(t, "1", "ann", "oncall")
+		ann.useUntilGroups(t, "ann", "oncall")
+		w.waitInRooms(t, "ann", "sso-alerts:reader sso-ops:writer")
+	})
+
+	// The sign-in on the second machine ends the refresh token of the first, which shares the key and so the access.
+	second := w.newcomer(t)
+	if err := os.CopyFS(second.home, os.DirFS(ann.home)); err != nil {
+		t.Fatal(err)
+	}
+	files, _ := filepath.Glob(filepath.Join(second.home, ".config/unibus/*/*"))
+	for _, file := range files {
+		err := os.Chmod(file, 0o700)
+		if filepath.Base(file) == sdk.SignInFile {
+			err = os.Remove(file)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	second.run(t, 0, "who is now connected", "join")
+	env := second.env("")
+	cfg, err := sdk.Environment(func(name string) string { return env[name] })
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer cfg.API.Close()
+	conn, err := sdk.Dial(t.Context(), cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	t.Run("two machines", func(t *testing.T) {
+		cluster.Hold(t, 20*time.Second, "access on the first machine", func() error {
+			if output := ann.run(t, 0, "", "whoami"); strings.Contains(output, "WARNING") {
+				return fmt.Errorf("she is warned: %s", output)
+			}
+			return nil
+		})
+	})
+	t.Run("is removed", func(t *testing.T) {
+		directory.disable(t, "1")
+		began := time.Now()
+		cluster.WaitFor(t, time.Minute, "the end of her access and connection", func() error {
+			if u := w.ssoUser(t, "ann"); u.ActiveAt(time.Now()) || conn.Status() == sdk.Connected {
+				return fmt.Errorf("she is %s, and her access lasts until %s", conn.Status(), u.ExpiresAt)
+			}
+			return nil
+		})
+		t.Logf("out after %s, with lasts: 15s", time.Since(began).Round(100*time.Millisecond))
+		ann.run(t, 1, "unibusctl join", "whoami")
+		second.run(t, 1, "unibusctl join", "whoami")
+	})
+}
