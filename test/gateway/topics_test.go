@@ -442,8 +442,12 @@ func (w *world) runAs(t *testing.T, bin string, p *team.Person, args ...string) 
 	if bin != "" {
 		cmd.Path = filepath.Join(bin, "unibusctl")
 	}
-	out, err := cmd.CombinedOutput()
-	return string(out), err == nil
+	var out bytes.Buffer
+	cmd.Stdout, cmd.Stderr = &out, &out
+	must(0, cmd.Start())(t)
+	defer time.AfterFunc(patience, func() { _ = cmd.Process.Kill() }).Stop() // room sub waits if it is wrongly allowed
+	err := cmd.Wait()
+	return out.String(), err == nil
 }
 
 func (w *world) topicsOf(room bus.RoomID, p *team.Person) string {
@@ -506,6 +510,7 @@ func (f *fleet) testCommands(t *testing.T, w *world) {
 // The released unibusctl neither widens a limited membership, nor works with one as if it were whole.
 func (f *fleet) testOlderRelease(t *testing.T, w *world) {
 	old := cluster.Released(t, cluster.Release7)
+	w.limit(t, "live", f.host, hostTopics)
 	for _, command := range []string{"room history fleet", "room sub live --count 1", "room pub live --topic status.web-1.load 1"} {
 		if out, ok := w.runAs(t, old, f.host, strings.Fields(command)...); ok || !strings.Contains(out, "this client is too old") {
 			t.Errorf("the old unibusctl %s: %s", command, out)
