@@ -500,8 +500,8 @@ func (f *fleet) testCommands(t *testing.T, w *world) {
 	must(0, os.WriteFile(file, []byte(w.mustRun(t, "access", "export")), 0o600))(t)
 	w.mustRun(t, "room", "add", "live", "web-1", "--all-topics")
 	wantEqual(t, "after --all-topics", []string{w.topicsOf("live", f.host)}, "present writer, all topics")
-	w.mustRun(t, "access", "apply", file, "--yes")
-	wantEqual(t, "after access apply", []string{w.topicsOf("live", f.host)}, limitedHost)
+	w.mustRun(t, "apply", file, "--yes")
+	wantEqual(t, "after apply", []string{w.topicsOf("live", f.host)}, limitedHost)
 	if out := w.mustRun(t, "audit", "list", "--room", "live", "--json"); !strings.Contains(out, "subscribe cmd.{handle}.") {
 		t.Errorf("the audit log lacks the patterns: %s", out)
 	}
@@ -525,7 +525,7 @@ func (f *fleet) testOlderRelease(t *testing.T, w *world) {
 	must(0, os.WriteFile(whole, []byte("rooms:\n  live:\n    members:\n      web-1: writer\n"), 0o600))(t)
 	for _, command := range []string{
 		"room add live web-1", "room add live web-1 --role writer", "room add live web-1 --role owner",
-		"room add live web-1 --role owner --expires 1h", "access apply --yes " + whole, "room move live next",
+		"room add live web-1 --role owner --expires 1h", "apply --yes " + whole, "room move live next",
 		"--direct room add live web-1 --role writer",
 	} {
 		out, _ := w.runAs(t, old, w.Admin, strings.Fields(command)...)
