@@ -12,7 +12,7 @@ import (
 // This file finds the invites that name a handle without reading all invites. From level 8 on, the handle's reservation lists
 // them. Invites from before are found by one scan in the life of a process.
 
-// invitesNaming returns the invites that name the handle of the reservation r. It may omit those that reserve it no more.
+// invitesNaming returns the invites that name h, whose reservation is r. It may omit those that reserve h no more.
 func (a *Attempt) invitesNaming(ctx context.Context, h bus.Handle, r Reservation) ([]bus.InviteInfo, error) {
 	if a.State().Level < stream.Level8 {
 		all, err := a.listInvites(ctx)

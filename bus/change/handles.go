@@ -98,7 +98,9 @@ func (a *Attempt) writeReservation(ctx context.Context, n handleClaim, user stri
 		return reservedHandle{}, err
 	}
 	is, was := Reservation{V: 1, User: user, Handle: n.handle}, Reservation{V: 1, Handle: n.handle}
-	is.Invites, _ = a.listedInvites(ctx, was, n.invite)                              // an empty list needs no read
+	if a.State().Level >= stream.Level8 {
+		is.Invites = n.invite
+	}
 	rev, err := a.write(ctx, stream.Handles, string(n.handle), is, writeCondition{}) // most handles are new
 	for try := 0; bus.CodeOf(err) == bus.Conflict && try < 2; try++ {
 		var old uint64
@@ -157,8 +159,8 @@ func (a *Attempt) checkReservation(ctx context.Context, n handleClaim, old Reser
 	return a.checkOpenInvites(ctx, n, old)
 }
 
-// checkChosenHandle checks a handle that a new user has chosen, before the invite is bound to their key. It always
-// checks the open invites, because invites from older releases have no reservation.
+// checkChosenHandle checks a handle that a new user has chosen, before the invite is bound to their key. It checks
+// the open invites even without a reservation, because invites from older releases have none.
 func (a *Attempt) checkChosenHandle(ctx context.Context, h bus.Handle, k bus.UserKey) error {
 	n := handleClaim{handle: h, key: k}
 	err := checkHandleAvailable(a.State(), a.caller, &n)

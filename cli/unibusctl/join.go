@@ -221,10 +221,10 @@ func runJoin(parent context.Context, a *app, j *join.Session, isLast bool) error
 	if err != nil {
 		return err
 	}
-	return printJoinResult(a, r)
+	return printJoinResult(a, r, j.Profile.Dir)
 }
 
-func printJoinResult(a *app, r join.Result) error {
+func printJoinResult(a *app, r join.Result, profileDir string) error {
 	if a.JSON {
 		if err := a.Print(r, nil); err != nil {
 			return err
@@ -251,7 +251,11 @@ func printJoinResult(a *app, r join.Result) error {
 			return err
 		}
 	}
-	printProfileStatus(a, r.Profile)
+	if dir, err := client.ProfileDir(a.Getenv, r.Profile); err == nil && dir == profileDir {
+		printProfileStatus(a, r.Profile)
+	} else { // such a profile has no name by which it could be selected
+		a.Infof("unibusctl and programs use this profile with: %s", bus.Command("export UNIBUS_PROFILE=%s", profileDir))
+	}
 	if r.Context != "" {
 		warnIfNATSVarsSet(a)
 		a.Infof("the stock nats CLI works: %s", natsExampleCommand(r))

@@ -34,6 +34,7 @@ func TestAPI(t *testing.T) {
 	}{
 		{"user actions take effect", a.testUserActionsTakeEffect},
 		{"invite creates one user", a.testInviteCreatesOneUser},
+		{"reusable invite creates several", a.testReusableInvite},
 		{"room lifecycle", a.testRoomLifecycle},
 		{"single sign on provider", a.testSingleSignOnProvider},
 		{"hook lifecycle", a.testHookLifecycle},
@@ -189,6 +190,25 @@ func (a *apiWorld) testUserActionsTakeEffect(t *testing.T) {
 	if !x.Access.Admitted || len(x.Access.Subscribe) == 0 {
 		t.Errorf("access: %+v", x)
 	}
+}
+
+// A reusable invite creates users up to its limit, and can be withdrawn with them.
+func (a *apiWorld) testReusableInvite(t *testing.T) {
+	var made struct{ Invite bus.InviteCreated }
+	reusable := jsonObject{"max_uses": 1, "handles": "host-*"}
+	a.AdminClient.Want(t, http.StatusBadRequest, "POST", "/v1/invites", jsonObject{"role": "admin", "reusable": reusable})
+	a.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/invites", jsonObject{"role": "member", "reusable": reusable}).Decode(t, &made)
+	host, token, path := a.As(team.NewPerson(t, "host")), jsonObject{"token": made.Invite.Token}, "/v1/invites/"+made.Invite.ID
+	host.Want(t, http.StatusCreated, "POST", "/v1/enroll", token)
+	host.Want(t, http.StatusOK, "POST", "/v1/enroll", token)
+	a.As(team.NewPerson(t, "late")).Want(t, http.StatusConflict, "POST", "/v1/enroll", token)
+	for _, action := range []string{"/take-over", "/revoke-users"} {
+		host.Want(t, http.StatusForbidden, "POST", path+action, nil)
+		a.AdminClient.Want(t, http.StatusNotFound, "POST", "/v1/invites/0123456789abcdef"+action, nil)
+		a.AdminClient.Want(t, http.StatusOK, "POST", path+action, nil)
+	}
+	host.Want(t, http.StatusUnauthorized, "GET", "/v1/me", nil)
+	a.As(team.NewPerson(t, "later")).Want(t, http.StatusUnauthorized, "POST", "/v1/enroll", token)
 }
 
 // An invite creates one user, with the key that redeems it.

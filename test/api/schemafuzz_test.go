@@ -83,6 +83,7 @@ type schemaFuzz struct {
 	victims      []*team.Person
 	tokens       []string     // of open invites
 	invites      []string     // ids of other open invites
+	reusable     []string     // ids of a reusable invite to take over, and of one to withdraw
 	sealer       *team.Person // owns the room vault, which is encrypted
 	epoch        jsonObject   // the body that creates the next epoch of vault
 	requestCount atomic.Int64
@@ -170,6 +171,12 @@ func newSchemaFuzz(t *testing.T, seed uint64) *schemaFuzz {
 		} else {
 			f.invites = append(f.invites, made.Invite.ID)
 		}
+	}
+	for range 2 {
+		var made struct{ Invite bus.InviteCreated }
+		f.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/invites",
+			jsonObject{"role": "member", "reusable": jsonObject{"max_uses": 5, "handles": "h*"}}).Decode(t, &made)
+		f.reusable = append(f.reusable, made.Invite.ID)
 	}
 	f.Doc.Succeeded = map[string]bool{} // only what the fuzzer reaches counts
 	paths := f.Doc.Raw["paths"].(map[string]any)
@@ -672,7 +679,14 @@ func (f *schemaFuzz) existingValue(rng *rand.Rand, c *fuzzCase, name string) any
 			return f.tokens[0]
 		}
 		return pick(rng, f.tokens)
+	case "handles":
+		return "web-*"
+	case "max_uses":
+		return int64(1 + rng.IntN(9))
 	case "id":
+		if n := slices.Index([]string{"takeOverInvite", "revokeInviteUsers"}, c.op.id); n >= 0 && (first || rng.IntN(2) == 0) {
+			return f.reusable[n]
+		}
 		if first {
 			return f.invites[0]
 		}

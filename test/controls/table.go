@@ -65,7 +65,7 @@ func GroupSubtests(c Control, test Test) (tests string, without []string) {
 
 // Table has all controls. docs/security/leases.md explains the terms of the first ones, and
 // docs/reference/encryption.md those of encrypted rooms.
-var Table = slices.Concat(core, requests, topics, gateway, backupControls, leases, delegation, settings, singleSignOn, damageControls, networks, clients, queueControls, cursors)
+var Table = slices.Concat(core, requests, topics, gateway, backupControls, leases, delegation, settings, singleSignOn, damageControls, networks, clients, queueControls, inviteControls, cursors)
 
 var core = []Control{
 	// Decisions about access

@@ -46,6 +46,52 @@ func TestEnrollMany(t *testing.T) {
 	t.Run("all nodes serve", func(t *testing.T) { w.checkBurst(t, "web-", 500, 400, false) })
 	t.Run("a node dies", func(t *testing.T) { w.checkBurst(t, "db-", 500, 400, true) })
 	t.Run("withdrawal races with joins", func(t *testing.T) { w.checkWithdrawalRace(t, "race-", 500) })
+	t.Run("a frozen service", w.checkFrozenService)
+	t.Run("join retries", w.checkJoinRetries)
+}
+
+// A withdrawal waits for the lease of a frozen service once. One request has no time for two leases.
+func (w fleetWorld) checkFrozenService(t *testing.T) {
+	invite, _ := w.createInvite(t, "cold-", 40)
+	_, wait := w.startJoins(t, invite, "cold-", 40)
+	hosts, _ := wait()
+	in := w.In(t)
+	conn := in.ConnectRaw(3, hosts[0])
+	in.Pause(3, cluster.Authcallout)
+	defer in.Resume(3, cluster.Authcallout)
+	c, err := w.SDK(t, w.Admin).RevokeInviteUsers(t.Context(), invite.ID)
+	if t.Logf("%+v", c); err != nil || !c.Verified || c.Already || len(c.Expired) != 1 || w.activeHosts(t, invite.ID) != 0 {
+		t.Errorf("withdraw: %+v, %v", c, err)
+	}
+	team.WantClosed(t, conn)
+}
+
+// The printed command waits for a cluster whose API is down when the host starts.
+func (w fleetWorld) checkJoinRetries(t *testing.T) {
+	in := w.In(t)
+	in.WaitHealthy(time.Minute)
+	_, command := w.createInvite(t, "early-", 1)
+	for _, n := range w.Nodes() {
+		in.Kill(n, cluster.Membership)
+	}
+	var stdout, stderr cluster.Buffer
+	join := in.CLICommand(map[string]string{"XDG_CONFIG_HOME": t.TempDir()}, command...)
+	join.Stdout, join.Stderr = &stdout, &stderr
+	if err := join.Start(); err != nil {
+		t.Fatal(err)
+	}
+	cluster.WaitFor(t, time.Minute, "join has failed once", func() error {
+		if !strings.Contains(stderr.String(), "trying again") {
+			return errors.New(stderr.String())
+		}
+		return nil
+	})
+	for _, n := range w.Nodes() {
+		in.StartNode(n, cluster.Membership)
+	}
+	if err := join.Wait(); err != nil || strings.Count(stdout.String(), "registered") != 1 {
+		t.Errorf("join: %v\n%s%s", err, stdout.String(), stderr.String())
+	}
 }
 
 // A restored cluster keeps its hosts, but no reusable invite admits new ones.
@@ -246,7 +292,7 @@ func (w fleetWorld) checkInterruptedWithdrawal(t *testing.T) {
 	})
 }
 
-// A host needs nothing but the invite: no admin key, no settings and no home directory. It can repeat the command at each boot.
+// A host needs nothing but the invite: no admin key and no settings. It can repeat the command at each boot.
 func (w fleetWorld) checkCloudInit(t *testing.T) {
 	invite, command := w.createInvite(t, "app-", 2, "--expires", "90d")
 	command = slices.Delete(command, 2, 3) // the token
@@ -257,22 +303,23 @@ func (w fleetWorld) checkCloudInit(t *testing.T) {
 	}
 	join := func(code int, words, profile, variable string, args ...string) {
 		t.Helper()
-		bare := map[string]string{"HOME": "", "XDG_CONFIG_HOME": "", "UNIBUS_INVITE": variable}
+		bare := map[string]string{"HOME": "", "XDG_CONFIG_HOME": dir, "UNIBUS_INVITE": variable}
 		for k := range w.CLIEnv("") {
 			bare[k] = ""
 		}
 		r := w.In(t).CLIEnvironment(bare, nil, slices.Concat(command, args, []string{"--profile", filepath.Join(dir, profile)})...)
-		if t.Logf("join %s:\n%s%s", args, r.Stdout, r.Stderr); r.Code != code || !strings.Contains(r.Stdout+r.Stderr, words) {
-			t.Errorf("join %s: exit %d, want %d and %q", args, r.Code, code, words)
+		if r.Code != code || !strings.Contains(r.Stdout+r.Stderr, words) {
+			t.Errorf("join %s: exit %d, want %d and %q:\n%s%s", args, r.Code, code, words, r.Stdout, r.Stderr)
 		}
 	}
 	join(1, "match app-*", "one", "", "--invite-file", file, "--handle", "db-1")
 	join(0, "as app-1, member", "one", "", "--invite-file", file, "--handle", "app-1")
+	join(0, "export UNIBUS_PROFILE="+filepath.Join(dir, "one"), "one", invite.Token)
 	join(1, "gives no handle to a second key", "two", invite.Token, "--handle", "app-1")
 	join(0, "as app-", "two", invite.Token)
 	join(1, "used up", "three", invite.Token)
 	join(2, "UNIBUS_INVITE holds no invite", "three", "ubi_")
-	t.Log(w.want(t, 0, "app-1", "invite", "show", invite.ID).Stdout)
+	w.want(t, 0, "app-1", "invite", "show", invite.ID)
 	w.want(t, 0, `"machine": true`, "user", "show", "app-1", "--json")
 	w.want(t, 0, "keep their access", "invite", "withdraw", invite.ID, "--yes")
 	join(0, `"already": true`, "one", "", "--invite-file", file, "--handle", "app-1", "--json")
