@@ -1,0 +1,116 @@
+# The manual as a static site: make site. hooks.py adapts the repository's Markdown files, and checks the result.
+site_name: unibus
+docs_dir: ../../bin/site-source
+site_dir: ../../bin/site
+use_directory_urls: false # so that links work without a web server
+strict: true
+hooks: [hooks.py]
+extra_css: [site.css]
+extra: {generator: false, homepage: index.html}
+
+theme:
+  name: material
+  font: false # the default fonts come from Google
+  features: [navigation.sections, navigation.top]
+  palette:
+    - media: "(prefers-color-scheme: light)"
+      scheme: default
+      primary: blue grey
+      toggle: {icon: material/weather-night, name: Switch to dark mode}
+    - media: "(prefers-color-scheme: dark)"
+      scheme: slate
+      primary: blue grey
+      toggle: {icon: material/weather-sunny, name: Switch to light mode}
+
+plugins:
+  - search: {separator: '[\s\-/.,:()]+'}
+
+markdown_extensions:
+  - tables
+  - pymdownx.superfences
+  - pymdownx.highlight: {guess_lang: false}
+  - toc:
+      permalink: true
+      toc_depth: 3
+      slugify: !!python/name:pymdownx.slugs.gfm # the anchors of a repository browser, which alert rules link to
+
+nav:
+  - Get started:
+      - Overview: index.md
+      - start/tutorial.md
+      - Concepts: start/concepts.md
+      - FAQ: start/faq.md
+      - start/glossary.md
+  - Manage access:
+      - use/people.md
+      - use/rooms.md
+      - use/topic-permissions.md
+      - use/encrypted-rooms.md
+      - use/sign-in.md
+      - use/fleets.md
+      - use/access-as-a-file.md
+      - use/page.md
+  - Write programs:
+      - use/programs.md
+      - use/clients.md
+      - use/clients-javascript.md
+      - use/clients-go.md
+      - use/go-sdk.md
+      - use/queues.md
+      - use/requests.md
+      - use/networks.md
+  - Handle alerts:
+      - use/hooks.md
+      - use/alerts.md
+      - use/calls.md
+  - Install:
+      - operate/requirements.md
+      - operate/install.md
+      - operate/one-machine.md
+      - operate/containers.md
+      - operate/company-accounts.md
+      - operate/load-balancer.md
+      - operate/moving-in.md
+  - Operate:
+      - operate/when-something-is-wrong.md
+      - operate/monitoring.md
+      - operate/backups.md
+      - operate/certificates-and-keys.md
+      - operate/maintenance.md
+      - operate/settings.md
+      - operate/upgrade.md
+      - NEWS.md
+      - operate/remove.md
+  - Reference:
+      - reference/commands.md
+      - reference/api.md
+      - reference/protocol.md
+      - reference/jetstream.md
+      - reference/jetstream-calls.md
+      - reference/core-clients.md
+      - reference/metrics.md
+      - reference/performance.md
+      - reference/storage.md
+      - reference/backup.md
+      - reference/audit.md
+      - reference/encryption.md
+      - Deployment files:
+          - deploy/systemd/README.md
+          - deploy/nats/README.md
+          - deploy/haproxy/README.md
+          - deploy/monitoring/README.md
+          - deploy/package/README.md
+  - Security and design:
+      - security/threat-model.md
+      - security/leases.md
+      - Decisions:
+          - security/decisions/README.md
+          - security/decisions/access.md
+          - security/decisions/changes.md
+          - security/decisions/connections.md
+          - security/decisions/rooms.md
+          - security/decisions/gateway.md
+          - security/decisions/api.md
+          - security/decisions/limits.md
+          - security/decisions/nodes.md
+      - CONTRIBUTING.md
