@@ -6,5 +6,5 @@ import "embed"
 
 // Guides are the pages for people who use unibus, and for those who run it.
 //
-//go:embed use/*.md operate/*.md
+//go:embed start/*.md use/*.md operate/*.md
 var Guides embed.FS

@@ -27,15 +27,15 @@ await() {
 	done
 }
 
-# example runs the lines of "Try it" that begin with $, in one shell, and checks their results.
+# example runs the lines of README.md's "Try it" and of the Go SDK's page that begin with $, in one shell, and checks their results.
 example() (
 	set -m # each program in the background gets a process group, with what it starts
 	trap 'kill -- $(jobs -p | sed s/^/-/) 2>/dev/null || true' EXIT
 	local log=$HOME/example command
-	mapfile -t commands < <(sed -n '/^## Try it/,/^## Who/s/^\$ //p' README.md)
+	mapfile -t commands < <(sed -n '/^## Try it/,/^## When/s/^\$ //p' README.md && sed -n 's/^\$ //p' docs/use/go-sdk.md)
 	((${#commands[@]} > 10)) || fail "README.md has no example"
 	mkdir hello
-	awk '/^```/ { open = $0 == "```go"; next } open' README.md >hello/main.go
+	awk '/^```/ { open = $0 == "```go"; next } open' docs/use/go-sdk.md >hello/main.go
 	for command in "${commands[@]}"; do
 		echo "$ $command"
 		case $command in
@@ -44,11 +44,11 @@ example() (
 			eval "${command% &} >$log.sub 2>&1 &"
 			await "$log.sub" Subscribing
 			;;
-		'unibusctl room pub '*)
+		'unibusctl pub '*)
 			eval "$command"
 			await "$log.sub" 'hi all'
 			;;
-		*"sub 'room.dev.>'")
+		*"sub 'room.dev.>'"*)
 			! eval "timeout 30 $command" >"$log" 2>&1 || fail "a foreign room is open"
 			await "$log" 'Permissions Violation'
 			;;
