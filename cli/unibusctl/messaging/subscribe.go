@@ -81,6 +81,9 @@ func (t *Session) subscribeOnce(ctx context.Context, h SubscribeOptions) (starte
 		err = t.consume(ctx, r, client.SubscribeOptions{From: from.start, Topic: h.Topic}, h.Count, handle, func() {
 			o.subscribedRoom.Store(r)
 			started = true
+			if t.IsStderrBrief() {
+				t.Infof("Subscribed to room %s. Ctrl-C stops.", h.Room)
+			}
 		})
 		// a usage error, or systemd would restart until the room's sequence reaches the stale cursor
 		if !started && f != nil && f.CursorFile != "" && next > 0 && at.IsZero() && bus.CodeOf(err) == bus.Conflict {
