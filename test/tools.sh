@@ -39,6 +39,10 @@ install() {
 			[[ -e /usr/lib/python3/dist-packages/nacl ]] && continue
 			packages+=(python3-nacl)
 			;;
+		mkdocs-material) # a theme, whose package brings mkdocs
+			[[ -e /usr/share/mkdocs/themes/material ]] && continue
+			packages+=(mkdocs-material)
+			;;
 		script) packages+=(bsdutils) ;;
 		gcc) packages+=(gcc libc6-dev) ;; # for the race detector
 		ip) packages+=(iproute2) ;;

@@ -138,13 +138,13 @@ const omission = "..."
 
 // varying matches what differs from run to run. Days and hours are compared, because they come from flags and defaults.
 var varying = regexp.MustCompile(strings.Join([]string{
-	`\bU[A-Z2-7]*(\.\.\.|…)`,                               // a key
-	`\bage1\w*(\.\.\.)?`,                                   // the recipient of backups
-	`\b\d{4}-\d\d-\d\d([T ]\d\d:\d\d(:\d\d(\.\d+)?)?Z?)?`, // a date
+	`\bU[A-Z2-7]*(\.\.\.|…)`,                                 // a key
+	`\bage1\w*(\.\.\.)?`,                                     // the recipient of backups
+	`\b(\d{4}-)?\d\d-\d\d([T ]\d\d:\d\d(:\d\d(\.\d+)?)?Z?)?`, // a date
 	`\b\d\d:\d\d(:\d\d(\.\d+)?)?`,
 	`\b[0-9a-f]{8,}\b`, `\b[0-9a-f]{4}\.\.\.`, // IDs and hashes
-	`\b\d{5}( \d{5})+\b`,                      // a fingerprint
-	`"value":"[\w -]{12,}"`,                   // the ID of a message
+	`\b\d{5}( \d{5})+\b`,                // a fingerprint
+	`"value":"[\w -]{12,}"|Msg-Id: \w+`, // the ID of a message
 	`[+-]?\b(\d+m)?\d+(\.\d+)? ?(µs|ms|s|m)\b`,
 	`\b\d+(\.\d+)? ?(B|bytes)\b`, `\b\d+\.\d+ ?[KMG]iB\b`,
 	`\bn[123]\b`, // any node can lead or answer

@@ -156,6 +156,8 @@ var shortened = []struct {
 }
 
 var (
+	// progressPattern matches the lines with which a command explains a wait. They depend on the speed of the machine.
+	progressPattern = regexp.MustCompile(`(?m)^waiting for .*\n(  .*\n)?`)
 	longKeyPattern  = regexp.MustCompile(`(U[A-Z2-7]{7})[A-Z2-7]{48}`)
 	longHashPattern = regexp.MustCompile(`\b([0-9a-f]{4})[0-9a-f]{60}\b|\b(age1)\w{50,}`)
 )
@@ -171,6 +173,12 @@ func (s *session) fillCommand(text string) string {
 
 // asShown returns real output in the form of the pages: with the usual addresses and paths, and with long values cut.
 func (s *session) asShown(raw string) []string {
+	// A test's paths are longer than a reader's, and would get a line of their own.
+	raw = regexp.MustCompile(`\r\n  (`+regexp.QuoteMeta(filepath.Dir(s.dir))+`\S*)(?:\r\n  (\.+\r))?`).ReplaceAllString(raw, " $1$2")
+	raw = progressPattern.ReplaceAllString(raw, "")
+	if s.world != nil { // an invite names the NATS ports only if they are not the usual ones
+		raw = strings.ReplaceAll(raw, " --nats-url "+s.world.URLs(s.world.NATSURL), "")
+	}
 	toShown := slices.Clone(s.toReal)
 	slices.Reverse(toShown)
 	raw = strings.NewReplacer(append(toShown, s.dir+"/", "")...).Replace(raw)
