@@ -147,7 +147,8 @@ var varying = regexp.MustCompile(strings.Join([]string{
 	`"value":"[\w -]{12,}"|Msg-Id: \w+`, // the ID of a message
 	`[+-]?\b(\d+m)?\d+(\.\d+)? ?(µs|ms|s|m)\b`,
 	`\b\d+(\.\d+)? ?(B|bytes)\b`, `\b\d+\.\d+ ?[KMG]iB\b`,
-	`\bn[123]\b`, // any node can lead or answer
+	`\b(RECEIVED|FETCHED|sent|stored|audit) \d+|\d+ checks`,
+	`\bn[123]\b|127\.0\.0\.1:847\d`, // any node can lead or answer, and one that is down may be known only by its address
 }, "|"))
 
 func maskOutput(lines []string) string {

@@ -174,8 +174,8 @@ func (s *session) fillCommand(text string) string {
 // asShown returns real output in the form of the pages: with the usual addresses and paths, and with long values cut.
 func (s *session) asShown(raw string) []string {
 	// A test's paths are longer than a reader's, and would get a line of their own.
-	raw = regexp.MustCompile(`\r\n  (`+regexp.QuoteMeta(filepath.Dir(s.dir))+`\S*)(?:\r\n  (\.+\r))?`).ReplaceAllString(raw, " $1$2")
-	raw = progressPattern.ReplaceAllString(raw, "")
+	raw = regexp.MustCompile(`\r\n  (`+regexp.QuoteMeta(filepath.Dir(s.dir))+`)`).ReplaceAllString(raw, " $1")
+	raw = strings.NewReplacer("\r\n  ...\r", " ...\r", "\r\n  .\r", ".\r").Replace(progressPattern.ReplaceAllString(raw, ""))
 	if s.world != nil { // an invite names the NATS ports only if they are not the usual ones
 		raw = strings.ReplaceAll(raw, " --nats-url "+s.world.URLs(s.world.NATSURL), "")
 	}
