@@ -109,7 +109,7 @@ func (a *api) getRoom(ctx context.Context, c *caller, in *getRoomQuery) (roomAns
 
 type createRoomRequest struct {
 	Room        bus.RoomID     `json:"room"`
-	Durable     bool           `json:"durable,omitempty" doc:"the room stores its messages; cannot be changed later"`
+	Durable     bool           `json:"durable,omitempty" doc:"the room stores its messages; a plain room can be made durable later, but not the reverse"`
 	Encrypted   bool           `json:"encrypted,omitempty" doc:"end-to-end encryption; cannot be changed later"`
 	Description string         `json:"description,omitempty" maxLength:"200"`
 	Retention   *bus.Retention `json:"retention,omitempty" doc:"how much a durable room stores; all but state can be changed later"`
