@@ -21,10 +21,6 @@ CODE_BLOCK = re.compile(r"(^ *```.*?^ *```$)", re.M | re.S)
 LINK = re.compile(r"\[([^\]]*)\]\(([^):#]+)(#[^)]*)?\)")
 PICTURE = re.compile(r'\b(src|srcset)="([^":]+)"')
 
-# The search ranks guides above the pages that mention every subject.
-GUIDES = ("start/concepts", "use/", "operate/")
-GUIDE_BOOST = 3
-
 
 def site_path(file):
     """Returns where a file of the repository is in the site's source."""
@@ -95,9 +91,6 @@ def write_offline_search(site):
     """A page from file:// may neither fetch the index nor start a worker from a file, so one script carries both."""
     index_file = site / "search/search_index.json"
     index = json.loads(index_file.read_text(encoding="utf-8"))
-    for entry in index["docs"]:
-        if entry["location"].startswith(GUIDES):
-            entry["boost"] = GUIDE_BOOST
     (worker,) = (site / "assets/javascripts/workers").glob("search.*.min.js")
     script = (
         f"var __search = {{index: Promise.resolve({json.dumps(index, sort_keys=True)}),\n"

@@ -32,6 +32,7 @@ func TestSite(t *testing.T) {
 		"end-to-end encryption": "use/encrypted-rooms.html",
 	} {
 		page := b.Open(root+"use/page.html", desktop)
+		page.Wait(3*time.Minute, `document.querySelector(".md-search-result__meta").textContent.includes("Type to start")`)
 		page.Click(".md-search__input")
 		page.Type(query)
 		page.Press("End") // the theme searches when a key is released
