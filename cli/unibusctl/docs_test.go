@@ -24,6 +24,9 @@ var documentedCommandPattern = regexp.MustCompile("(?m)^[^`\n]*?\\bunibusctl [^\
 func TestDocumentedCommandsAreUnderstood(t *testing.T) {
 	checked := 0
 	err := filepath.WalkDir("../..", func(path string, d fs.DirEntry, err error) error {
+		if err == nil && d.IsDir() && path == "../../bin" { // what make has built and unpacked
+			return fs.SkipDir
+		}
 		if err != nil || d.IsDir() || !strings.HasSuffix(path, ".md") {
 			return err //nolint:wrapcheck // an error in the test's own tree
 		}
@@ -31,10 +34,13 @@ func TestDocumentedCommandsAreUnderstood(t *testing.T) {
 		if err != nil {
 			return err //nolint:wrapcheck // as above
 		}
-		block := false
+		block, isConsole := false, false
 		for n, line := range strings.Split(string(text), "\n") {
 			if strings.HasPrefix(strings.TrimSpace(line), "```") {
-				block = !block
+				block, isConsole = !block, line == "```console"
+				continue
+			}
+			if isConsole && !strings.Contains(line, "$ ") { // output, which make docs compares
 				continue
 			}
 			for _, shown := range documentedCommandPattern.FindAllString(line, -1) {
