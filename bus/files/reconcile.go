@@ -56,7 +56,7 @@ func (b *Store) purgeRooms(ctx context.Context) error {
 }
 
 // Reconcile removes the orphaned chunks of interrupted uploads, deletions and purges. It returns the number of files whose
-// chunks it removed. Several nodes may run it at once.
+// chunks it removed. It also gives back the space that no file needs. Several nodes may run it at once.
 //
 // Before removing an upload's chunks, it rewrites the room's directory, in case the uploader is only paused. The
 // uploader's commit then fails its compare-and-set, retries, and finds that its upload marker is too old.
@@ -99,7 +99,10 @@ func (b *Store) Reconcile(ctx context.Context) (removed int, err error) {
 			return removed, bus.E(bus.Unavailable, "chunks of room %s not removed: %w", id, err)
 		}
 	}
-	return removed, nil
+	if len(markers) > removed { // an upload may need what it has reserved
+		return removed, nil
+	}
+	return removed, b.releaseSpace(ctx)
 }
 
 // listMarkers returns the marker messages of all rooms. A marker flags a file that is being uploaded or deleted. Markers

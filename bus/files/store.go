@@ -2,6 +2,7 @@ package files
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -46,7 +47,8 @@ const (
 	// maxInflightChunks is the number of chunks of one file that are sent at once and kept in
 	// memory.
 	maxInflightChunks = 8
-	// StreamBytes is the space that Stream reserves on each node, in bytes.
+	// StreamBytes is the space that Stream reserves on each node before level 8, in bytes. From then on it reserves what the
+	// files use, and StreamBytes is the default of the limit.
 	StreamBytes = 4 << 30
 	// maxMessageSize is the size of the largest message of Stream, in bytes: a directory.
 	maxMessageSize = 512 << 10
@@ -89,6 +91,9 @@ type Config struct {
 	Limits bus.BlobLimits
 	Log    *slog.Logger
 	Now    func() time.Time // nil: time.Now
+
+	// TotalBytes limits the size of all files together, from level 8 on. If it is 0, only the storage of the nodes does.
+	TotalBytes int64
 }
 
 // Store stores the files of rooms. Writes check permissions by calling Check on their change.Caller. Reads do not check
@@ -97,6 +102,8 @@ type Store struct {
 	cfg     Config
 	js      jetstream.JetStream
 	buffers sync.Pool // pool of *[ChunkSize]byte
+
+	growMu sync.Mutex // held while the full stream is enlarged
 
 	mu           sync.Mutex
 	pendingBytes map[bus.RoomID]int64 // bytes of current uploads through this process
@@ -118,7 +125,11 @@ func Open(cfg Config) *Store {
 // bus.Conflict error if the configuration is wrong.
 func (b *Store) Bootstrap(ctx context.Context) error {
 	want := b.cfg.View.Level()
-	is, err := stream.Ensure(ctx, b.js, streamConfig(want), stream.APITimeout)
+	config := streamConfig(want)
+	if isElastic(config) {
+		config = withReservation(config, reservedBytes)
+	}
+	is, err := stream.Ensure(ctx, b.js, config, stream.APITimeout)
 	if err != nil {
 		return err
 	}
@@ -128,6 +139,9 @@ func (b *Store) Bootstrap(ctx context.Context) error {
 	}
 	if err == nil {
 		_, err = stream.RaiseLevel(ctx, b.js, Stream, want)
+	}
+	if err == nil && want >= stream.Level8 {
+		_ = b.releaseSpace(ctx) // Reconcile tries again
 	}
 	return err
 }
@@ -169,7 +183,7 @@ func (b *Store) Usage(ctx context.Context) (used, may int64, err error) {
 		return 0, 0, err
 	}
 	i := s.CachedInfo()
-	return int64(i.State.Bytes), i.Config.MaxBytes - reservedBytes, nil //nolint:gosec // it fits
+	return int64(i.State.Bytes), cmp.Or(b.limit(i.Config), StreamBytes) - reservedBytes, nil //nolint:gosec // it fits
 }
 
 // Size returns the total size of the files of some rooms, in bytes.
@@ -259,7 +273,7 @@ func (b *Store) readCurrent(ctx context.Context, filters ...string) ([]stream.Me
 	ctx, cancel := context.WithTimeout(ctx, chunkTimeout)
 	defer cancel()
 	barrier := subjectPrefix + "B." + b.cfg.View.Instance()
-	ack, err := b.js.Publish(ctx, barrier, nil, jetstream.WithExpectStream(Stream), jetstream.WithRetryAttempts(0))
+	ack, err := b.publish(ctx, barrier, nil)
 	if err != nil {
 		return nil, b.wrapStoreError(err, "the blob store cannot be read now")
 	}
@@ -306,26 +320,18 @@ func (b *Store) getLastMessages(ctx context.Context, filters []string) ([]stream
 	}
 }
 
-// checkSpace returns a bus.Conflict error if the store has no space for size more bytes.
-func (b *Store) checkSpace(ctx context.Context, size int64) error {
-	s, err := b.js.Stream(ctx, Stream)
-	if err != nil {
-		return b.wrapStoreError(err, "the file cannot be stored now")
-	}
-	i := s.CachedInfo()
-	if int64(i.State.Bytes)+size+reservedBytes > i.Config.MaxBytes { //nolint:gosec // it fits
-		return bus.E(bus.Conflict, "the blob store of the cluster has no space for this file").WithHint("unibusctl room rm ROOM FILE")
-	}
-	return nil
-}
-
 // wrapStoreError converts a JetStream error to a bus.Conflict error if the account or the stream is full, and to a
 // bus.Unavailable error otherwise. The error codes come from nats-server's errors.json.
 func (b *Store) wrapStoreError(err error, what string) *bus.Error {
-	const errInsufficient, errStorage = 10023, 10047
+	const errAccount, errInsufficient, errStorage = 10002, 10023, 10047
+	if growth := new(growthError); errors.As(err, &growth) {
+		return growth.refusal
+	}
 	var api *jetstream.APIError
-	if stream.IsFull(err) || errors.As(err, &api) && (api.ErrorCode == errInsufficient || api.ErrorCode == errStorage) {
-		return bus.E(bus.Conflict, "the blob store of the cluster is full: %w", err).WithHint("unibusctl room rm ROOM FILE")
+	if stream.IsFull(err) ||
+		errors.As(err, &api) && (api.ErrorCode == errAccount || api.ErrorCode == errInsufficient || api.ErrorCode == errStorage) {
+		return bus.E(bus.Conflict, "the nodes have no space for more files: %w", err).
+			WithHint("unibusctl room rm ROOM FILE, or archive a durable room; or an operator raises STORAGE_GB in nodes.env")
 	}
 	return bus.E(bus.Unavailable, "%s: %w", what, err).WithHint("unibusctl cluster status")
 }
@@ -406,8 +412,7 @@ func (b *Store) tryUpdateDirectory(
 	}
 	ctx, cancel := context.WithTimeout(ctx, stream.WriteTimeout)
 	defer cancel()
-	_, err = b.js.Publish(ctx, directorySubject(id), value, jetstream.WithExpectStream(Stream),
-		jetstream.WithRetryAttempts(0), jetstream.WithExpectLastSequencePerSubject(sequence))
+	_, err = b.publish(ctx, directorySubject(id), value, jetstream.WithExpectLastSequencePerSubject(sequence))
 	var api *jetstream.APIError
 	switch {
 	case err == nil:

@@ -64,7 +64,6 @@ func (b *Store) begin(ctx context.Context, id bus.RoomID, info bus.BlobInfo) (*U
 			"until the upgrade of the cluster is finished, the name of a file has only A-Z a-z 0-9 . _ + = @ , ~ - and spaces").
 			WithHint("an operator ends it: unibusctl cluster rollout finish")
 	}
-	full := b.checkSpace(ctx, info.Size)
 	d, _, err := b.readDirectory(ctx, id)
 	if err != nil {
 		return nil, err
@@ -77,9 +76,6 @@ func (b *Store) begin(ctx context.Context, id bus.RoomID, info bus.BlobInfo) (*U
 	}
 	b.mu.Lock()
 	if _, err = b.withFile(d, u.info, b.pendingBytes[id]); err == nil {
-		err = full
-	}
-	if err == nil {
 		b.pendingBytes[id] += info.Size
 	}
 	b.mu.Unlock()
@@ -87,7 +83,10 @@ func (b *Store) begin(ctx context.Context, id bus.RoomID, info bus.BlobInfo) (*U
 		return nil, err
 	}
 	u.ctx, u.cancel = context.WithCancel(ctx)
-	if err := u.renewMarker(ctx); err != nil {
+	if err = b.checkSpace(ctx, info.Size); err == nil { // only now, so that a refused upload reserves nothing
+		err = u.renewMarker(ctx)
+	}
+	if err != nil {
 		u.release()
 		return nil, err
 	}
@@ -123,12 +122,12 @@ func (b *Store) withFile(d bus.BlobDirectory, s bus.StoredBlob, pendingBytes int
 	switch {
 	case len(blobs) > min(l.Count, bus.MaxBlobCount):
 		return d, bus.E(bus.Conflict, "room %s has %d files and may not have more", d.Room,
-			len(d.Blobs)).WithHint("unibusctl room rm %s FILE", d.Room)
+			len(d.Blobs)).WithHint("unibusctl room rm %s FILE; the limit is UNIBUS_BLOB_LIMITS, at most %d", d.Room, bus.MaxBlobCount)
 	case s.Size > l.Bytes:
-		return d, bus.E(bus.Invalid, "a file may have at most %d bytes", l.Bytes)
+		return d, bus.E(bus.Invalid, "a file may have at most %d bytes", l.Bytes).WithHint("an operator raises UNIBUS_BLOB_LIMITS")
 	case total > l.Bytes:
 		return d, bus.E(bus.Conflict, "room %s would hold %d bytes, but may hold %d; this counts current uploads", d.Room,
-			total, l.Bytes).WithHint("unibusctl room files %s", d.Room)
+			total, l.Bytes).WithHint("unibusctl room files %s; or an operator raises UNIBUS_BLOB_LIMITS", d.Room)
 	}
 	d.Blobs = blobs
 	return d, nil
@@ -172,7 +171,7 @@ func (b *Store) publishWithRetry(ctx context.Context, subject string, data []byt
 	}
 	for {
 		try, cancel := context.WithTimeout(context.WithoutCancel(ctx), chunkTimeout)
-		_, err := b.js.Publish(try, subject, data, jetstream.WithExpectStream(Stream), jetstream.WithRetryAttempts(0))
+		_, err := b.publish(try, subject, data)
 		cancel()
 		if err == nil {
 			return nil

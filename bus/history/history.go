@@ -214,7 +214,7 @@ func wrapStreamError(room bus.RoomID, err error) error {
 	var api *jetstream.APIError
 	if errors.As(err, &api) && slices.Contains(noSpaceCodes, api.ErrorCode) {
 		return bus.E(bus.Conflict, "there is no space for the messages of room %s: %s", room, strings.ToLower(api.Description)).
-			WithHint("archive a durable room that is over, or lower the retention of one")
+			WithHint("archive a durable room that is over, or lower the retention of one; an operator raises STORAGE_GB in nodes.env")
 	}
 	return bus.E(bus.Unavailable, "the stream of room %s cannot be made now: %w", room, err).WithHint("unibusctl cluster status")
 }

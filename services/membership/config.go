@@ -40,6 +40,7 @@ type config struct {
 	memberLimits                    bus.MemberLimits
 	consumerLimits                  gateway.ConsumerLimits
 	blobLimits                      bus.BlobLimits
+	fileStorage                     int64
 	stopServer                      []string
 	stateDir, storeReport           string
 	logFormat                       string
@@ -111,6 +112,8 @@ func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (c
 		"monitor listener of this node's nats-server, for metrics", parseInto(&c.monitor, sys.NewMonitor))
 	parsed("blob-limits", "UNIBUS_BLOB_LIMITS", "2GiB:1000",
 		"how much one room may store, SIZE:FILES; the same on every node", parseInto(&c.blobLimits, bus.ParseBlobLimits))
+	parsed("file-storage", "UNIBUS_FILE_STORAGE", "4GiB",
+		"how much all files together may store, in MiB or GiB; the same on every node", parseInto(&c.fileStorage, parseFileStorage))
 	text(&c.stateDir, "state-dir", "UNIBUS_STATE_DIR", getenv("STATE_DIRECTORY"),
 		"directory in which this node remembers how far the records of the cluster had come; it must not be that of nats-server")
 	text(&c.storeReport, "store-report", "UNIBUS_STORE_REPORT", "",
@@ -209,4 +212,13 @@ func requireLoopback(what, addr string) error {
 		return fmt.Errorf("%s address %q is not on loopback", what, addr)
 	}
 	return nil
+}
+
+// parseFileStorage parses the limit of all files together. It is large enough for the space that deletions need.
+func parseFileStorage(s string) (int64, error) {
+	limits, err := bus.ParseBlobLimits(s + ":1")
+	if err != nil || limits.Bytes < 64<<20 {
+		return 0, fmt.Errorf("file storage %q is not a size from 64MiB, such as 4GiB", s)
+	}
+	return limits.Bytes, nil
 }

@@ -458,7 +458,7 @@ var core = []Control{
 	},
 	{
 		"blob-barrier", "a stale replica decides which files exist",
-		[]Edit{before("bus/files/store.go", "ack, err := b.js.Publish(ctx, barrier,", "return b.getLastMessages(ctx, filters)")},
+		[]Edit{before("bus/files/store.go", "ack, err := b.publish(ctx, barrier,", "return b.getLastMessages(ctx, filters)")},
 		[]Test{{Dir: "test/rooms", Name: "TestBlobs/transfers_survive_node_kill", WantMessage: "without a quorum"}},
 	},
 	{
@@ -468,7 +468,7 @@ var core = []Control{
 	},
 	{
 		"blob-reserve", "no file can be deleted from a full store",
-		[]Edit{{"bus/files/store.go", "if int64(i.State.Bytes)+size+reservedBytes >", "if false && int64(i.State.Bytes)+size+reservedBytes >"}},
+		[]Edit{{"bus/files/reservation.go", "int64(i.State.Bytes) + size + reservedBytes", "int64(0)"}},
 		[]Test{{Dir: "test/rooms", Name: "TestBlobs/full_store_allows_deletes", WantMessage: "nobody was refused"}},
 	},
 	{

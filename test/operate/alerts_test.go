@@ -300,6 +300,7 @@ func bucketNearLimit(t *testing.T, m *monitored, _ *prometheus) func() {
 
 // roomsNearLimit creates an empty room that reserves nearly all storage for rooms.
 func roomsNearLimit(_ *testing.T, m *monitored, _ *prometheus) func() {
+	reserveFourGiB(m.world)
 	m.AddRoom("greedy", m.Admin, bus.RoomOptions{Durable: true, Retention: bus.Retention{MaxBytes: 3 << 30}})
 	return func() { m.Must(m.Store.ArchiveRoom(m.T.Context(), "greedy", true)) }
 }

@@ -521,6 +521,7 @@ func (d *directSuite) checkDurableRooms(t *testing.T) {
 	wants("minutes", 9, 32<<20)
 	d.want(t, 1, "room minutes keeps no message 7", "room", "hide", "minutes", "7", "--yes")
 	d.want(t, 0, "owned by owner", "room", "create", "vast", "--owner", "owner", "--durable", "--max-bytes", "4GiB")
+	d.want(t, 0, "owned by owner", "room", "create", "huge", "--owner", "owner", "--durable", "--max-bytes", "4GiB")
 	d.want(t, 1, "there is no space for the messages of room minutes", "room", "set", "minutes", "--max-bytes", "4GiB")
 	var show struct {
 		Room struct{ Retention bus.Retention }
@@ -528,6 +529,7 @@ func (d *directSuite) checkDurableRooms(t *testing.T) {
 	if d.decode(t, &show, "room", "show", "minutes"); show.Room.Retention.MaxBytes != 32<<20 {
 		t.Errorf("the record promises what was refused: %+v", show.Room.Retention)
 	}
+	d.want(t, 0, "archived room huge", "room", "archive", "huge", "--messages", "purge", "--yes")
 	d.want(t, 0, "archived room vast", "room", "archive", "vast", "--messages", "purge", "--yes")
 	d.want(t, 0, "archived room minutes", "room", "archive", "minutes", "--messages", "purge", "--yes")
 	if _, err := stored("minutes"); !errors.Is(err, jetstream.ErrStreamNotFound) {

@@ -32,7 +32,8 @@ func (p *planner) checkLimits() {
 		}
 	}
 	if p.FreeBytes > 0 && p.reservedBytes > p.FreeBytes {
-		p.addProblem("the new durable rooms would reserve %d MiB on each node, and %d are left: archive others with --messages purge", p.reservedBytes>>20, p.FreeBytes>>20)
+		p.addProblem("the new durable rooms would reserve %d MiB on each node, and %d are left: archive others with --messages purge, "+
+			"or raise STORAGE_GB in nodes.env", p.reservedBytes>>20, p.FreeBytes>>20)
 	}
 }
 

@@ -182,7 +182,8 @@ func (b *quotaManager) checkRoomQuota(
 		case bytes > 0 && reserved+bytes > capacity*8/10:
 			return bus.E(bus.Conflict,
 				"durable rooms and files reserve %d MiB of %d on each node, and members may take 80 %%", reserved>>20, capacity>>20).
-				WithHint("archive a durable room that is over, which frees its space within a minute, or ask an admin to make the room")
+				WithHint("archive a durable room that is over, which frees its space within a minute, " +
+					"or ask an admin to make the room; an operator raises STORAGE_GB in nodes.env")
 		case !quota.Rooms.Allows(rooms):
 			return quotaExceededError(bus.Conflict, creator,
 				fmt.Sprintf("%d rooms made; purged ones do not count", quota.Rooms.Used))

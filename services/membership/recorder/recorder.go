@@ -87,6 +87,7 @@ type Recorder struct {
 	pendingBytes   int
 	otherStreams   int // number of streams of the account that belong to no room
 	contention     contentionTracker
+	fileBytes      int64         // bytes that the files reserve on a node
 	storageLimit   int64         // bytes that all streams of the account may reserve on a node; 0: unknown
 	slotFreed      chan struct{} // closed when a message leaves pending; nil if nobody waits for that
 }

@@ -213,13 +213,12 @@ func (r *Recorder) Space(ctx context.Context) (reserved, capacity int64) {
 }
 
 func (r *Recorder) knownSpace() (reserved, capacity int64) {
-	reserved = files.StreamBytes
 	for _, room := range r.cfg.View.State().DurableRooms() {
 		reserved += room.ReservedBytes()
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return reserved, r.storageLimit
+	return reserved + r.fileBytes, r.storageLimit
 }
 
 // refreshStorageLimit fetches the JetStream account's storage limit and stores the part available on one node; the
@@ -231,7 +230,13 @@ func (r *Recorder) refreshStorageLimit(ctx context.Context) (fewer bool) {
 		return false // keep the previous value
 	}
 	fewer = r.detectMissingStreams(info.Streams)
+	lookup, cancel := context.WithTimeout(ctx, usageTimeout) // a stream without a leader does not respond
+	defer cancel()
+	fileStream, err := r.js.Stream(lookup, files.Stream)
 	r.mu.Lock()
+	if err == nil { // otherwise keep the previous value
+		r.fileBytes = fileStream.CachedInfo().Config.MaxBytes
+	}
 	r.storageLimit = info.Limits.MaxStore / stream.Replicas
 	r.mu.Unlock()
 	reserved, capacity := r.knownSpace()

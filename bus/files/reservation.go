@@ -1,0 +1,150 @@
+package files
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"strconv"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+)
+
+// nats-server reserves a stream's size limit, so from level 8 on that limit follows the size of the files. Any node may change
+// it at any time, without a lock. This is safe because the stream refuses writes when it is full, and a lower limit deletes
+// nothing. A write that finds the stream full enlarges it and tries again.
+
+const (
+	// reservationStep is the unit in which the stream reserves space, in bytes.
+	reservationStep = 64 << 20
+	// reservationKey is the entry in the stream's metadata that repeats the size limit which a Store has set. If the two
+	// differ, an operator has edited the stream, and their limit stays.
+	reservationKey = "unibus.reserved"
+	// maxGrowths limits how often one write enlarges the stream, because other uploads may take the new space first.
+	maxGrowths = 4
+)
+
+// isElastic reports whether a Store may change the size limit of the stream with this configuration.
+func isElastic(c jetstream.StreamConfig) bool {
+	if level, err := stream.LevelOf(c); err != nil || level < stream.Level8 { // earlier releases never enlarge it
+		return false
+	}
+	if set, ok := c.Metadata[reservationKey]; ok {
+		return set == strconv.FormatInt(c.MaxBytes, 10)
+	}
+	return c.MaxBytes == StreamBytes
+}
+
+// withReservation returns c with a size limit of at least the given number of bytes.
+func withReservation(c jetstream.StreamConfig, bytes int64) jetstream.StreamConfig {
+	c.MaxBytes = (bytes + reservationStep - 1) / reservationStep * reservationStep
+	c.Metadata = maps.Clone(c.Metadata)
+	c.Metadata[reservationKey] = strconv.FormatInt(c.MaxBytes, 10)
+	return c
+}
+
+// limit returns the largest size that the stream with this configuration may reach, in bytes. It returns 0 if only the storage
+// of the nodes limits it.
+func (b *Store) limit(c jetstream.StreamConfig) int64 {
+	if isElastic(c) {
+		return b.cfg.TotalBytes
+	}
+	return c.MaxBytes
+}
+
+// checkSpace reserves the space for size more bytes. It returns a bus.Conflict error if there is none.
+func (b *Store) checkSpace(ctx context.Context, size int64) error {
+	s, err := b.js.Stream(ctx, Stream)
+	if err != nil {
+		return b.wrapStoreError(err, "the file cannot be stored now")
+	}
+	i := s.CachedInfo()
+	need := int64(i.State.Bytes) + size + reservedBytes //nolint:gosec // it fits
+	if limit := b.limit(i.Config); limit > 0 && need > limit {
+		return limitError(i.Config, limit)
+	}
+	if need <= i.Config.MaxBytes {
+		return nil
+	}
+	return b.reserve(ctx, i.Config, need)
+}
+
+func limitError(c jetstream.StreamConfig, limit int64) *bus.Error {
+	e := bus.E(bus.Conflict, "the cluster has no space for this file: all files together may have %d MiB", limit>>20)
+	switch level, _ := stream.LevelOf(c); {
+	case isElastic(c):
+		return e.WithHint("unibusctl room rm ROOM FILE; or an operator raises UNIBUS_FILE_STORAGE on every node")
+	case level < stream.Level8:
+		return e.WithHint("unibusctl room rm ROOM FILE; or an operator finishes the upgrade and raises UNIBUS_FILE_STORAGE")
+	}
+	return e.WithHint("unibusctl room rm ROOM FILE; or an operator raises max_bytes of stream %s, which was set by hand", Stream)
+}
+
+// reserve sets the size limit of the stream, whose configuration is c, to at least the given number of bytes.
+func (b *Store) reserve(ctx context.Context, c jetstream.StreamConfig, bytes int64) error {
+	if _, err := b.js.UpdateStream(ctx, withReservation(c, bytes)); err != nil {
+		return b.wrapStoreError(err, "the space for the file cannot be reserved now")
+	}
+	return nil
+}
+
+// publish stores one message. If the stream is full, because uploads through several nodes have shared one reservation, it
+// enlarges the stream. It returns the error of the last attempt to store the message.
+func (b *Store) publish(ctx context.Context, subject string, data []byte, opts ...jetstream.PublishOpt) (*jetstream.PubAck, error) {
+	opts = append(opts, jetstream.WithExpectStream(Stream), jetstream.WithRetryAttempts(0))
+	for growths := 0; ; growths++ {
+		ack, err := b.js.Publish(ctx, subject, data, opts...)
+		if !stream.IsFull(err) || growths == maxGrowths {
+			return ack, err
+		}
+		if refusal := b.grow(ctx); refusal != nil {
+			return nil, &growthError{full: err, refusal: refusal}
+		}
+	}
+}
+
+// grow enlarges the full stream, unless another call has just done so.
+func (b *Store) grow(ctx context.Context) *bus.Error {
+	b.growMu.Lock()
+	defer b.growMu.Unlock()
+	s, err := b.js.Stream(ctx, Stream)
+	if err != nil {
+		return b.wrapStoreError(err, "the file cannot be stored now")
+	}
+	i := s.CachedInfo()
+	used, limit := int64(i.State.Bytes), b.limit(i.Config) //nolint:gosec // it fits
+	switch {
+	case limit > 0 && used+maxMessageSize > limit:
+		return limitError(i.Config, limit)
+	case !isElastic(i.Config) || used+reservedBytes <= i.Config.MaxBytes:
+		return nil
+	}
+	var refusal *bus.Error
+	_ = errors.As(b.reserve(ctx, i.Config, used+reservedBytes), &refusal)
+	return refusal
+}
+
+// growthError is the error of a message that was not stored, because the stream is full and could not be enlarged.
+type growthError struct {
+	full    error
+	refusal *bus.Error
+}
+
+func (e *growthError) Error() string { return e.refusal.Error() }
+func (e *growthError) Unwrap() error { return e.full }
+
+// releaseSpace gives back the reserved space that the files do not use.
+func (b *Store) releaseSpace(ctx context.Context) error {
+	s, err := b.js.Stream(ctx, Stream)
+	if err != nil {
+		return b.wrapStoreError(err, "the blob store cannot be read now")
+	}
+	i := s.CachedInfo()
+	need := int64(i.State.Bytes) + reservedBytes //nolint:gosec // it fits
+	if !isElastic(i.Config) || i.Config.MaxBytes < need+reservationStep {
+		return nil
+	}
+	return b.reserve(ctx, i.Config, need)
+}

@@ -1,0 +1,144 @@
+package rooms
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"unibus.internal/bus"
+	sdk "unibus.internal/bus/client"
+	"unibus.internal/bus/files"
+	"unibus.internal/bus/sys"
+	"unibus.internal/test/cluster"
+)
+
+// TestGrowth checks what lets a cluster grow: files reserve the space that they use, and reads return only the part of a room
+// that they need.
+func TestGrowth(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, cluster.Options{Env: map[cluster.Service]map[string]string{cluster.Membership: {"UNIBUS_FILE_STORAGE": "128MiB"}}})
+	w.WriteAdminSeed(w.Admin)
+	w.AddRoom("ops", w.Admin, bus.RoomOptions{Durable: true})
+	t.Run("members", func(t *testing.T) { checkMemberLookups(t, &world{w.In(t)}) })
+	t.Run("files", func(t *testing.T) { checkFileReservation(t, &world{w.In(t)}) })
+}
+
+func checkMemberLookups(t *testing.T, w *world) {
+	hosts, api := w.AddUsers(5, "host", "ops"), w.SDK(t, w.Admin)
+	if info, err := api.RoomInfo(t.Context(), "ops"); err != nil || info.Members != 6 || !info.Durable {
+		t.Errorf("the room: %+v, %v; want 6 members", info, err)
+	}
+	found, err := api.FindMembers(t.Context(), "ops", sdk.MemberQuery{User: hosts[2].Name, Owners: true})
+	if err != nil || len(found) != 2 || found[0].Role == found[1].Role {
+		t.Errorf("one user and the owner: %+v, %v", found, err)
+	}
+	outsider := w.SDK(t, w.AddUser("outsider"))
+	_, err = outsider.RoomInfo(t.Context(), "ops")
+	if _, err2 := outsider.FindMembers(t.Context(), "ops", sdk.MemberQuery{Owners: true}); bus.CodeOf(err) != bus.NotFound ||
+		bus.CodeOf(err2) != bus.NotFound {
+		t.Errorf("a non-member gets %v and %v, want not_found", err, err2)
+	}
+	var paged []bus.UserInfo
+	for q := (bus.UserQuery{Limit: 2, Role: bus.Member}); ; {
+		page, next, err := api.Users(t.Context(), q)
+		if paged, q.After = append(paged, page...), next; err != nil || len(page) != 2 {
+			t.Fatalf("a page of %d users: %v", len(page), err)
+		}
+		if next == "" {
+			break
+		}
+	}
+	if len(paged) != 6 {
+		t.Errorf("the pages have %d users, want 6", len(paged))
+	}
+}
+
+func checkFileReservation(t *testing.T, w *world) {
+	ctx, api := t.Context(), w.SDK(t, w.Admin)
+	nc, err := sys.Connect(sys.ConnectOptions{
+		URL: w.NATSURL(1), SeedFile: w.Seed("membership-bus"), CAFile: w.CA(), Name: "test-files", Inbox: "_INBOX_membership",
+		Timeout: 5 * time.Second,
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer nc.Close()
+	js, _ := jetstream.New(nc)
+	var config jetstream.StreamConfig
+	wantReserved := func(mib int64) {
+		t.Helper()
+		cluster.WaitFor(t, 30*time.Second, "the reservation", func() error {
+			s, err := js.Stream(ctx, files.Stream)
+			if err != nil {
+				return err
+			}
+			if config = s.CachedInfo().Config; config.MaxBytes != mib<<20 {
+				return fmt.Errorf("the files reserve %d MiB, want %d", config.MaxBytes>>20, mib)
+			}
+			return nil
+		})
+	}
+	put := func(name bus.BlobName, mib int) error {
+		_, err := api.PutBlob(ctx, "ops", name, bytes.NewReader(make([]byte, mib<<20)), sdk.BlobOptions{})
+		return err
+	}
+	wantRefusal := func(err error, setting string) {
+		t.Helper()
+		if e, ok := errors.AsType[*bus.Error](err); !ok || e.Code != bus.Conflict || !strings.Contains(e.Hint, setting) {
+			t.Errorf("got %+v, want a conflict that names %s", e, setting)
+		}
+	}
+	wantReserved(64)
+	small := config
+	wantRefusal(put("huge", 120), "UNIBUS_FILE_STORAGE")
+
+	// Rooms may take all that the files leave: 9 GiB with the 32 MiB of ops.
+	filler := map[bus.RoomID]int64{"a": 4096, "b": 4096, "c": 928}
+	for id, mib := range filler {
+		keep := bus.RoomOptions{Durable: true, Retention: bus.Retention{MaxBytes: mib << 20}}
+		if _, err := api.CreateRoom(ctx, bus.NewRoom{Room: id, RoomOptions: keep}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	wantRefusal(put("large", 66), "STORAGE_GB")
+	_, err = api.CreateRoom(ctx, bus.NewRoom{Room: "d", RoomOptions: bus.RoomOptions{Durable: true}})
+	wantRefusal(err, "STORAGE_GB")
+	if _, err := api.ArchiveRoom(ctx, "c", true); err != nil {
+		t.Fatal(err)
+	}
+	if err := put("large", 66); err != nil {
+		t.Fatal(err)
+	}
+	wantReserved(128)
+
+	// A late update from another node lowers the limit below the size of the files. That deletes nothing, and the next write
+	// raises it again, even without the third node.
+	if _, err := js.UpdateStream(ctx, small); err != nil {
+		t.Fatal(err)
+	}
+	wantReserved(64)
+	w.Term(3)
+	cluster.WaitFor(t, time.Minute, "the download", func() error {
+		_, err := api.GetBlob(ctx, "ops", "large", io.Discard, sdk.BlobOptions{})
+		return err
+	})
+	cluster.WaitFor(t, time.Minute, "an upload", func() error { return put("small", 1) })
+	wantReserved(128)
+
+	store := files.Open(files.Config{Conn: nc, View: w.View, Log: slog.New(slog.DiscardHandler)})
+	cluster.WaitFor(t, time.Minute, "the deletion", func() error {
+		_, err := api.DeleteBlob(ctx, "ops", "large")
+		if err == nil {
+			_, err = store.Reconcile(ctx)
+		}
+		return err
+	})
+	wantReserved(64)
+}
