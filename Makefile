@@ -83,7 +83,7 @@ SLOW_FAULTS     := LeaseFencing.* Enforce(Faults|SilentServer|AcrossRestarts) Pa
 	DurableRoomsSurviveNodeFaults NoClientIsLost Quorum Start Callout Connections Audit DamageStaysOnItsNode \
 	Queue(Faults|MissedAdvisory|Backup)
 SLOW_OPERATIONS := Backup StateBackup FieldsSurvive ClusterReload Authorities Doctor Direct LocalCluster.+ DeployPlanted Context Import
-SLOW_SCENARIOS  := TopicPermissions WebSocket BehindProxy MovedNodes AlertsOfHooks LiveRequests.+ Gateway GatewayFence LastValue Presence FleetExample ReusableInvites Rooms Cursors Threats
+SLOW_SCENARIOS  := TopicPermissions WebSocket BehindProxy MovedNodes AlertsOfHooks LiveRequests.+ Gateway GatewayFence Growth LastValue Presence FleetExample ReusableInvites Rooms Cursors Threats
 empty :=
 SLOW := ^Test($(subst $(empty) $(empty),|,$(SLOW_RELEASES) $(SLOW_FAULTS) $(SLOW_OPERATIONS) $(SLOW_SCENARIOS)))$$
 # Behind go test -json: prints failures, and one line for each reason to skip.
