@@ -41,7 +41,7 @@ leader() { cut -d' ' -f1 <"/proc/$nspawn/task/$nspawn/children"; }
 
 power_off() {
 	[[ -n $nspawn ]] || return 0
-	kill -KILL "$(leader)"
+	kill -KILL "$(leader)" || kill -KILL "$nspawn" # it may not have a child yet
 	wait "$nspawn" || true
 	nspawn=
 }
@@ -49,7 +49,7 @@ power_off() {
 # enter COMMAND...: runs it in the system. Before nspawn has changed the root, that would be this machine.
 enter() {
 	local pid
-	pid=$(leader) && [[ $(<"/proc/$pid/comm") == systemd ]] || return
+	pid=$(leader) && grep -qsx systemd "/proc/$pid/comm" || return
 	nsenter -t "$pid" -m -u -i -n -p -r -w env -i PATH=/usr/sbin:/usr/bin "$@" </dev/null
 }
 
