@@ -248,6 +248,10 @@ fleet-base:
 fleet: package fleet-base ## Three booted Debian systems, reached by ssh, from the inventory to the loss of all disks (root)
 	@FLEET_FULL=$(FLEET_FULL) test/fleet/fleet.sh
 
+.PHONY: grow
+grow: package fleet-base ## A cluster on one booted system grows to three while users send, and the first one dies (root)
+	@FLEET_GROW=1 test/fleet/fleet.sh
+
 FUZZTIME ?= 20s
 fuzz: ## Fuzz every fuzz target for FUZZTIME, then a cluster by its own OpenAPI document
 	@for m in $(UNITS); do (cd $$m && for p in $$(go list ./...); do \

@@ -24,7 +24,7 @@ func localCommand(a *app) *cli.Command {
 			"One machine is not highly available, but the cluster can grow to three without losing anything.\n" +
 			"This needs Linux.\n\n" +
 			"   unibusctl local up\n   unibusctl local status\n   unibusctl local down",
-		Subcommands: []*cli.Command{localUpCommand(a), localDownCommand(a), localStatusCommand(a), localNodeCommand(a)},
+		Subcommands: []*cli.Command{localUpCommand(a), localDownCommand(a), localStatusCommand(a), localGrowCommand(a), localNodeCommand(a)},
 	}
 }
 
@@ -190,6 +190,38 @@ func localStatusCommand(a *app) *cli.Command {
 	})
 }
 
+func localGrowCommand(a *app) *cli.Command {
+	var o local.GrowOptions
+	return withLocalCluster(a, cli.Command{
+		Name: "grow", Usage: "move the nodes to three machines, one at a time",
+		Description: "The inventory names the machines of n1, n2 and n3, as for deploy. Only n1 may stay on this machine.\n" +
+			"Two nodes serve at any time, and users, rooms, messages and keys stay as they are. The cluster's keys are\n" +
+			"copied beside the inventory. Without --yes it only checks the machines. After a failure, repeat it.\n\n" +
+			"   unibusctl local grow --inventory nodes.env --yes",
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "inventory", Required: true, TakesFile: true, Usage: "`FILE` with the three machines", Destination: &o.Inventory},
+			&cli.StringFlag{Name: "ssh-config", TakesFile: true, Usage: "`FILE` for ssh -F", Destination: &o.SSHConfig},
+			&cli.StringFlag{Name: "bin", Usage: "`DIR` of the programs for the nodes, as for deploy stage", Destination: &o.Bin},
+			&cli.StringFlag{Name: "units", Usage: "`DIR` of the units, as for deploy stage", Destination: &o.Units},
+		},
+	}, func(c *cli.Context, cluster *local.Cluster) error {
+		grown, err := cluster.Grow(c.Context, o)
+		if err != nil {
+			return err
+		}
+		err = term.PrintRows(&a.Console, map[string]any{"done": a.Yes, "nodes": grown.Moves}, grown.Moves,
+			table.Row{"node", "machine", "moved"}, func(m local.Move) table.Row { return table.Row{m.Node, m.SSH, m.Done} })
+		if !a.Yes {
+			a.Infof("Nothing was changed. Next: the same with --yes")
+			return err
+		}
+		a.Infof("The cluster runs on three machines. Its keys are now beside %s: back them up.", o.Inventory)
+		a.Infof("%s has old copies of keys and messages, and is no longer needed.", cluster.Dir)
+		printProfileStatus(a, grown.Profile)
+		return err
+	})
+}
+
 // localNodeCommand does for a local node what systemd and ssh do for a deployed one. Its callers are the membership service,
 // other commands and the Makefile.
 func localNodeCommand(a *app) *cli.Command {
@@ -222,6 +254,8 @@ func runLocalNode(ctx context.Context, cluster *local.Cluster, words []string) e
 		return cluster.ReplaceReplica(ctx, words[1], words[2])
 	case is("clear", 2):
 		return cluster.ClearDamage(ctx, words[1], words[2])
+	case is("retire", 2):
+		return cluster.Retire(ctx, words[1], words[2])
 	case is("server", 2) && words[2] == "stop":
 		return cluster.HaltServer(ctx, words[1])
 	case is("server", 2) && words[2] == "start":

@@ -12,6 +12,8 @@
 #              both CAs and the issuer under load; .ci/run does not set it
 # FLEET_FROM   a commit: upgrade from its packages by docs/operate/upgrade.md, under load,
 #              go back, finish and remove, instead of everything else
+# FLEET_GROW   not empty: grow a cluster from one machine to three by docs/operate/one-machine.md,
+#              instead of everything else
 # FLEET_CACHE  directory for the base system (default: unibus-fleet in the user's
 #              cache directory)
 set -euo pipefail
@@ -226,6 +228,10 @@ main() {
 	# unibus is not installed yet, so a failed boot is a problem of this machine.
 	for n in 1 2 3; do comes_up "$n" || skip "a system does not boot here: $(tr -d '\r' <"$work/n$n.console" | grep . | tail -n 1)"; done
 	step "three systems are up, reached by ssh"
+	if [[ -n ${FLEET_GROW:-} ]]; then
+		grow
+		return
+	fi
 
 	cat >"$work/nodes.env" <<-END
 		UNIBUS_CLUSTER=fleet
@@ -243,4 +249,6 @@ main() {
 source "$(dirname "${BASH_SOURCE[0]}")/life.sh"
 # shellcheck source=/dev/null
 source "$(dirname "${BASH_SOURCE[0]}")/upgrade.sh"
+# shellcheck source=/dev/null
+source "$(dirname "${BASH_SOURCE[0]}")/grow.sh"
 main "$@"

@@ -683,7 +683,7 @@ func (f *uiSuite) checkDeadNode(t *testing.T) {
 	f.alicePage.Wait(10*time.Second, "document.querySelectorAll('.on li').length > 7")
 	f.Kill(2)
 	took := f.alicePage.WaitForText(3*time.Second, "n2 is down. The cluster is still available.")
-	f.alicePage.WaitForText(time.Second, "make up")
+	f.alicePage.WaitForText(time.Second, "unibusctl local up")
 	f.alicePage.Wait(time.Second, "document.querySelector('#node-n2').dataset.is === 'down'")
 	t.Logf("shown after %s", took.Round(time.Millisecond))
 	f.alicePage.Wait(15*time.Second, "!!document.querySelector('.on .moved')")

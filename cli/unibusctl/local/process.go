@@ -19,7 +19,7 @@ const maxLogBytes = 16 << 20
 type process struct {
 	PID   int    `json:"pid"`
 	Start uint64 `json:"start"` // in clock ticks since boot
-	Exe   string `json:"exe"`   // at its start; a package upgrade may rename the file
+	Exe   string `json:"exe"`
 
 	Digest string `json:"digest,omitempty"` // of a service: see Cluster.digest
 }
@@ -50,30 +50,26 @@ func (p process) signal(sig syscall.Signal) error {
 	return nil
 }
 
-// inspectProcess returns the identity and the state letter of a process.
+// inspectProcess returns the identity and the state letter of a process. Its Exe is only the first 15 bytes of the program's
+// name, because a sandboxed service hides the path.
 func inspectProcess(pid int) (process, byte, error) {
 	dir := filepath.Join("/proc", strconv.Itoa(pid))
-	stat, err := os.ReadFile(filepath.Join(dir, "stat"))
+	data, err := os.ReadFile(filepath.Join(dir, "stat"))
 	if err != nil {
 		return process{}, 0, err
 	}
 	// The second field is the command in parentheses, and may contain spaces and parentheses itself.
-	fields := strings.Fields(string(stat[strings.LastIndexByte(string(stat), ')')+1:]))
-	if len(fields) < 20 {
+	stat := string(data)
+	end := strings.LastIndexByte(stat, ')')
+	fields := strings.Fields(stat[end+1:])
+	if end < 0 || len(fields) < 20 {
 		return process{}, 0, fmt.Errorf("unexpected format of %s/stat", dir)
 	}
 	start, err := strconv.ParseUint(fields[19], 10, 64)
 	if err != nil {
 		return process{}, 0, fmt.Errorf("start time of process %d: %w", pid, err)
 	}
-	exe, _ := os.Readlink(filepath.Join(dir, "exe")) // a sandboxed service hides it
-	return process{PID: pid, Start: start, Exe: strings.TrimSuffix(exe, " (deleted)")}, fields[0][0], nil
-}
-
-// bootID returns a text that differs after each boot, or "" if the kernel has none.
-func bootID() string {
-	id, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")
-	return strings.TrimSpace(string(id))
+	return process{PID: pid, Start: start, Exe: stat[strings.IndexByte(stat, '(')+1 : end]}, fields[0][0], nil
 }
 
 // launch starts the command, and leaves it running when the caller ends.

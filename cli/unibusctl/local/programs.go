@@ -204,6 +204,19 @@ func (c *Cluster) digest(node string, s service) (string, error) {
 	return hex.EncodeToString(h.Sum(nil)), nil
 }
 
+// digests returns the digest of each service on this machine, by its key.
+func (c *Cluster) digests() (all map[string]string, err error) {
+	all = map[string]string{}
+	for _, n := range c.localNodes() {
+		for _, s := range services() {
+			if all[processKey(n.Name, s)], err = c.digest(n.Name, s); err != nil {
+				return nil, err
+			}
+		}
+	}
+	return all, nil
+}
+
 func hashFile(h io.Writer, path string) error {
 	f, err := os.Open(path)
 	if err != nil {

@@ -10,8 +10,10 @@ import (
 	"maps"
 	"os"
 	"os/user"
+	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"unibus.internal/bus"
@@ -27,7 +29,6 @@ const (
 // state has everything that is needed to stop the cluster. It is written at every start and stop, so that down also finds the
 // processes of an up that was killed.
 type state struct {
-	Boot       string             `json:"boot,omitempty"`     // see bootID
 	Ports      []nodes.Ports      `json:"ports"`              // on which the processes were started
 	Processes  map[string]process `json:"processes"`          // by "n1/nats"
 	Halted     []string           `json:"halted,omitempty"`   // servers that were stopped by their own node
@@ -113,26 +114,22 @@ func (c *Cluster) loadState() error {
 		return bus.E(bus.Invalid, "the list of started processes cannot be read: %w", err).
 			WithHint("stop what still runs in %s, then remove %s", c.Dir, c.path(stateFile))
 	}
-	c.state.forgetEarlierBoot(bootID())
+	c.state.forgetForeignProcesses()
 	return nil
 }
 
-// forgetEarlierBoot removes the processes of an earlier boot, whose pids and start times may belong to other processes now.
-// Earlier releases did not store the boot, so their processes are recognized by the program.
-func (s *state) forgetEarlierBoot(boot string) {
-	isGone := func(_ string, p process) bool {
-		if s.Boot != "" {
-			return s.Boot != boot
-		}
+// forgetForeignProcesses removes the entries whose pid belongs to another program now. After a reboot, even the start time can be
+// the same. The kernel's boot ID would not do: in some containers a sandboxed service sees another one than a shell.
+func (s *state) forgetForeignProcesses() {
+	isForeign := func(_ string, p process) bool {
 		now, _, err := inspectProcess(p.PID)
-		return err != nil || now.Exe != p.Exe
+		return err == nil && !strings.HasPrefix(filepath.Base(p.Exe), now.Exe)
 	}
-	maps.DeleteFunc(s.Processes, isGone)
-	maps.DeleteFunc(s.Watchers, isGone)
-	if isGone("", s.Supervisor) {
+	maps.DeleteFunc(s.Processes, isForeign)
+	maps.DeleteFunc(s.Watchers, isForeign)
+	if isForeign("", s.Supervisor) {
 		s.Supervisor = process{}
 	}
-	s.Boot = boot
 }
 
 func (c *Cluster) saveState() error { return c.writeJSON(stateFile, c.state) }

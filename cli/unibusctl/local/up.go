@@ -147,19 +147,14 @@ func (c *Cluster) checkPortsFree(planned []nodes.Node) error {
 
 // stopOutdated stops the services whose program or configuration has changed since their start.
 func (c *Cluster) stopOutdated(ctx context.Context) error {
+	digests, err := c.digests()
+	if err != nil {
+		return err
+	}
 	var outdated []string
-	for _, n := range c.localNodes() {
-		for _, s := range services() {
-			if !c.isRunning(n.Name, s) {
-				continue
-			}
-			digest, err := c.digest(n.Name, s)
-			if err != nil {
-				return err
-			}
-			if key := processKey(n.Name, s); c.state.Processes[key].Digest != digest {
-				outdated = append(outdated, key)
-			}
+	for key, p := range c.state.Processes {
+		if p.isAlive() && p.Digest != digests[key] {
+			outdated = append(outdated, key)
 		}
 	}
 	if len(outdated) == 0 {

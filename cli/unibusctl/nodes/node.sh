@@ -337,6 +337,11 @@ empty() {
 	report
 }
 
+# stored: prints the directory of the server's store, if it holds anything.
+stored() {
+	[ -z "$(ls -A /var/lib/unibus/jetstream/jetstream 2>/dev/null)" ] || echo "store /var/lib/unibus"
+}
+
 # store VERB STREAM: changes what the check of the store knows about one replica. Root
 # makes no files in a directory that the server's user owns.
 store() {

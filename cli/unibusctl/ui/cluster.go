@@ -162,8 +162,8 @@ func buildClusterView(health []nodes.Health, cluster *bus.Cluster, now time.Time
 		}}
 	}
 	for i := range p.Problems {
-		if local { // on this machine make up starts whatever is down
-			p.Problems[i].RunOn, p.Problems[i].Commands = "", []string{"make up"}
+		if local { // on this machine one command starts whatever is down
+			p.Problems[i].RunOn, p.Problems[i].Commands = "", []string{"unibusctl local up"}
 		}
 	}
 	for _, n := range all {

@@ -64,7 +64,7 @@ func TestBuildClusterView(t *testing.T) {
 		}, say: "n2 is down. The cluster is still available.", is: "ok down ok", on: "n2", next: "sudo systemctl start unibus-nats"},
 		"on this machine": {
 			health: []nodes.Health{healthy("n1"), dead("n2"), healthy("n3")}, local: true,
-			say: "n2 is down. The cluster is still available.", is: "ok down ok", next: "make up",
+			say: "n2 is down. The cluster is still available.", is: "ok down ok", next: "unibusctl local up",
 		},
 		"a disk": {health: []nodes.Health{
 			healthy("n1"), healthy("n2"),
@@ -94,7 +94,7 @@ func TestBuildClusterView(t *testing.T) {
 		},
 		"nobody here": {
 			health: []nodes.Health{dead("n1"), dead("n2"), dead("n3")}, local: true,
-			say: "No node answers.", is: "down down down", next: "make up", off: true,
+			say: "No node answers.", is: "down down down", next: "unibusctl local up", off: true,
 		},
 		"one of the nodes": {
 			health: []nodes.Health{healthy("n1")},

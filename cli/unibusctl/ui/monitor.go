@@ -22,7 +22,7 @@ const clusterReportTTL = 20 * time.Second
 // for concurrent use.
 type clusterMonitor struct {
 	server *server
-	local  bool // all nodes are on this machine, started by make up
+	local  bool // all nodes are on this machine, started by unibusctl local up
 
 	mu             sync.Mutex
 	openTabs       int // number of open pages
