@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
@@ -27,6 +28,22 @@ func TestSSOProviders(t *testing.T) {
 	t.Run("groups at userinfo", func(t *testing.T) { checkUserinfo(t, w) })
 	t.Run("shapes of claims", func(t *testing.T) { checkClaimShapes(t, w) })
 	t.Run("faults in a refresh", func(t *testing.T) { checkRefreshFaults(t, w) })
+	t.Run("HTTPS_PROXY", func(t *testing.T) { checkProviderProxy(t, w) })
+}
+
+// checkProviderProxy uses a proxy that refuses every tunnel, and an issuer that has no address without one.
+func checkProviderProxy(t *testing.T, w *world) {
+	requests := make(chan string, 10)
+	proxy := httptest.NewServer(http.HandlerFunc(func(response http.ResponseWriter, r *http.Request) {
+		requests <- r.Method + " " + r.Host
+		response.WriteHeader(http.StatusBadGateway)
+	}))
+	defer proxy.Close()
+	r := w.CLIEnvironment(map[string]string{"HTTPS_PROXY": proxy.URL}, nil,
+		"sso", "test", writeSSOFile(t, ssoSection("https://id.invalid", "")))
+	if r.Code != 3 || len(requests) != 1 || <-requests != "CONNECT id.invalid:443" {
+		t.Errorf("exit %d: %s", r.Code, r.Stderr)
+	}
 }
 
 // writeSSOFile writes an access file in which the group oncall opens sso-ops. section has the other lines of the section sso.
