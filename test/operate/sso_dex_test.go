@@ -70,7 +70,7 @@ func TestSSODex(t *testing.T) {
 	w.wantAdminCLI(t, 1, "set redirect: ", "sso", "test", writeSSOFile(t, exact))
 	w.wantAdminCLI(t, 0, "sso-ops (writer)", "sso", "test", writeSSOFile(t, exact+"  redirect: "+redirect+"\n"))
 	w.applyProvider(t, issuer, "  sign_in: 1h\n  lasts: 15s\n")
-	t.Logf("sso test:\n%s", w.wantAdminCLI(t, 0, "refresh: works", "sso", "test"))
+	t.Logf("sso test:\n%s", w.wantAdminCLI(t, 0, "refresh:  works", "sso", "test"))
 
 	ann := w.newcomer(t)
 	t.Logf("join:\n%s", ann.join(t, 0, "ann, member, who is now connected"))
@@ -89,7 +89,12 @@ func TestSSODex(t *testing.T) {
 		w.waitInRooms(t, "ann", "")
 		ann.run(t, 1, `its token has no claim "groups"`, "join")
 		directory.setNextUser(t, "1", "ann", "oncall")
-		ann.useUntilGroups(t, "ann", "oncall")
+		cluster.WaitFor(t, 20*time.Second, "a token of a later second", func() error { // the refused sign-in has ended her refresh token
+			if r := w.CLIEnvironment(ann.env(curl), nil, "join"); r.Code != 0 {
+				return fmt.Errorf("exit %d: %s", r.Code, r.Stderr)
+			}
+			return nil
+		})
 		w.waitInRooms(t, "ann", "sso-alerts:reader sso-ops:writer")
 	})
 

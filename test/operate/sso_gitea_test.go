@@ -170,7 +170,7 @@ func (c *giteaSuite) checkChromiumLogin(t *testing.T) {
 	c.waitInRooms(t, "ann", "sso-alerts:reader sso-ops:writer")
 	page, _ := (&uiSuite{world: c.world, Browser: b}).page(t, c.Admin)
 	navigate(page, "people")
-	page.WaitForText(10*time.Second, "by account: company:oncall")
+	page.WaitForText(10*time.Second, "SSO groups: company:oncall")
 	navigate(page, "people/ann")
 	page.WaitForText(10*time.Second, "signed in")
 	if faults := b.PageErrors(); len(faults) > 0 {
