@@ -332,7 +332,7 @@ func (j *Session) SignIn(ctx context.Context, api *client.Client, p Authorizatio
 func refreshAdvice(o bus.SSOClientConfig, session client.SSOSession) string {
 	switch {
 	case session.Refresh != "":
-		return ", and unibus prolongs it while it is used on this machine"
+		return ", and unibus refreshes it while it is used on this machine"
 	case o.Renews:
 		return fmt.Sprintf("; then run unibusctl join again. The provider gives no refresh token: an admin can add the scope offline_access (%s)",
 			"scopes in the access file")
