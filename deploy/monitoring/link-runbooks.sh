@@ -4,7 +4,8 @@
 # As shipped, the links are paths in the repository, which the receiver of an alert cannot open.
 set -eu
 
-if [ $# != 1 ] || [ "$(printf '%s' "$1" | wc -l)" != 0 ] || ! printf '%s\n' "$1" | grep -qxE 'https?://[][A-Za-z0-9.:-]+(/[A-Za-z0-9._~%+/-]*)?'; then
+if [ $# != 1 ] || [ "$(printf '%s' "$1" | wc -l)" != 0 ] ||
+	! printf '%s\n' "$1" | grep -qxE 'https?://[][A-Za-z0-9.:-]+(/[A-Za-z0-9._~%+/-]*)?'; then
 	echo "usage: link-runbooks.sh URL <unibus.rules.yml >rules.yml, with a URL such as https://wiki.example.org/unibus" >&2
 	exit 2
 fi

@@ -27,6 +27,7 @@ want='/usr/bin/unibusctl 755
 /usr/lib/systemd/system/unibus-membership.service.d/zzzz-keys.conf 644
 /usr/lib/systemd/system/unibus-backup.service.d/zzzz-keys.conf 644
 /usr/lib/systemd/system/unibus-store.service 644
+/usr/lib/systemd/system/unibus-local.service 644
 /usr/lib/systemd/system/unibus-halt.service 644
 /usr/lib/systemd/system/unibus-halt.path 644
 /usr/lib/systemd/system/unibus-backup.service 644
@@ -63,7 +64,8 @@ want_client='/usr/bin/unibusctl
 # The scripts only query systemd, and restart pagers and forwarders. What they print is advice.
 scripts() {
 	local said
-	if said=$(grep -hvE '^\s*(echo|printf) ' "$@" | grep -oE '(systemctl( --quiet)? +[a-z-]+( "[$]unit")?|deb-systemd|invoke-rc\.d|(^|\s)service +unibus)' |
+	if said=$(grep -hvE '^\s*(echo|printf) ' "$@" |
+		grep -oE '(systemctl( --quiet)? +[a-z-]+( "[$]unit")?|deb-systemd|invoke-rc\.d|(^|\s)service +unibus)' |
 		grep -vE '^systemctl( --quiet)? +(daemon-reload|is-active|list-units|try-restart "[$]unit")$'); then
 		fail "a script says: $said"
 	fi

@@ -11,7 +11,8 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
 # Another release of Go may compress differently.
-GOTOOLCHAIN=$(sed -nE 's/^GO_VERSION *:= *//p' "$here/../../tools.mk") GOWORK=off GOOS='' GOARCH='' go build -C "$here/image" -o "$work/image" .
+GOTOOLCHAIN=$(sed -nE 's/^GO_VERSION *:= *//p' "$here/../../tools.mk") GOWORK=off GOOS='' GOARCH='' \
+	go build -C "$here/image" -o "$work/image" .
 programs=()
 for bin; do programs+=("$bin"/{unibusctl,unibus-membership,unibus-authcallout,nats-server}); done
 "$here/notices.sh" "${programs[@]}" >"$work/copyright"

@@ -12,7 +12,8 @@ refuse() {
 	stop=$1
 	shift
 	# One that is stopping still writes. Whoever stops a target does not wait for its units.
-	running=$(systemctl list-units --plain --no-legend --state=active,activating,reloading,deactivating "$@" | cut -d' ' -f1 | paste -sd' ' -)
+	running=$(systemctl list-units --plain --no-legend --state=active,activating,reloading,deactivating "$@" |
+		cut -d' ' -f1 | paste -sd' ' -)
 	if [ -n "$running" ]; then
 		printf 'unibus: still running: %s\nunibus: stop with: systemctl disable --now %s\n' "$running" "${stop:-$running}" >&2
 		exit 1

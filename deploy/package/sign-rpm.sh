@@ -21,6 +21,7 @@ if (($#)); then
 	said=$(rpmsign --addsign --define "__gpg $(command -v gpg)" --define "_gpg_name $fingerprint" \
 		--define "_gpg_sign_cmd_extra_args ${options[*]}" "$@" 2>&1) || fail "rpmsign: $said"
 else
-	said=$(gpg "${options[@]}" --local-user "$fingerprint" --output /dev/null --yes --detach-sign 2>&1 <<<trial) || fail "RPM_KEY cannot sign: $said"
+	said=$(gpg "${options[@]}" --local-user "$fingerprint" --output /dev/null --yes --detach-sign 2>&1 <<<trial) ||
+		fail "RPM_KEY cannot sign: $said"
 fi
 gpg --batch --armor --export-options export-minimal --export "$fingerprint"

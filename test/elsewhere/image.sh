@@ -130,11 +130,11 @@ check_image_file() {
 	local file=$release/unibus-$plain-image.tar dir=$work/image archive name index manifest program digest
 	mkdir -p "$dir/layout"
 	tar -xf "$file" -C "$dir/layout"
-	index=$(jq -r '.manifests[0].digest' "$dir/layout/index.json")
+	index=$dir/layout/blobs/$(jq -r '.manifests[0].digest | sub(":"; "/")' "$dir/layout/index.json")
 	for archive in "$release/unibus-$plain"-linux-*.tar.gz; do
 		name=$(basename "$archive" .tar.gz)
 		tar -xf "$archive" -C "$dir"
-		manifest=$(jq -er --arg arch "${name##*-}" '.manifests[] | select(.platform.architecture == $arch).digest' "$dir/layout/blobs/${index/://}") ||
+		manifest=$(jq -er --arg arch "${name##*-}" '.manifests[] | select(.platform.architecture == $arch).digest' "$index") ||
 			fail "there is no image for $name"
 		digest=$(jq -r '.layers[0].digest' "$dir/layout/blobs/${manifest/://}")
 		mkdir "$dir/root"
@@ -147,7 +147,8 @@ check_image_file() {
 		said 'ISRG Root X1'
 		rm -rf "$dir/root"
 	done
-	digest=$(umask 077 && SOURCE_DATE_EPOCH=$(stat -c %Y "$dir/layout/index.json") deploy/package/image.sh "$dir/again.tar" "$version" "$dir"/unibus-*/bin)
-	cmp -s "$file" "$dir/again.tar" || fail "a second build gives $digest, not $index"
-	echo "a second build of the image for $(jq -r '[.manifests[].platform.architecture] | join(" and ")' "$dir/layout/blobs/${index/://}") gives $digest again"
+	digest=$(umask 077 && SOURCE_DATE_EPOCH=$(stat -c %Y "$dir/layout/index.json") \
+		deploy/package/image.sh "$dir/again.tar" "$version" "$dir"/unibus-*/bin)
+	cmp -s "$file" "$dir/again.tar" || fail "a second build gives $digest, not ${index##*/}"
+	echo "a second build of the image for $(jq -r '[.manifests[].platform.architecture] | join(" and ")' "$index") gives $digest again"
 }

@@ -16,7 +16,9 @@ make_single() {
 }
 
 # pulls_in DEB: prints the packages that apt would install with it on an empty Debian.
-pulls_in() { apt-get -s -o Dir::State::status=/dev/null -o APT::Install-Recommends=true install "$1" 2>/dev/null | awk '$1 == "Inst" { print $2 }'; }
+pulls_in() {
+	apt-get -s -o Dir::State::status=/dev/null -o APT::Install-Recommends=true install "$1" 2>/dev/null | awk '$1 == "Inst" { print $2 }'
+}
 
 try_deb() {
 	has_base || return 0
@@ -72,7 +74,8 @@ workers_run() {
 	local text=message-$((++messages)) unit
 	within 60 as_root "runuser -u ann -- unibusctl pub ops $text; grep $text /var/lib/unibus-forward/ops/got"
 	for unit in unibus-forward@ops unibus-call@ops; do
-		within 10 as_root "test /proc/\$(systemctl show -P MainPID $unit)/exe -ef /usr/bin/unibusctl || systemctl status $unit --lines 10 | (cat; false)"
+		within 10 as_root "test /proc/\$(systemctl show -P MainPID $unit)/exe -ef /usr/bin/unibusctl ||
+			{ systemctl status $unit; false; }"
 	done
 }
 messages=0
@@ -88,7 +91,8 @@ upgrade_restarts() {
 upgrade_from_single() {
 	local file old='apt-get install --allow-downgrades /var/tmp/unibus_*.deb' conf=/etc/unibus/nats/conf.d/local.conf
 	cp "$work"/single/*.deb "$root/var/tmp/"
-	quietly as_root "rm -rf /etc/unibus; $old; echo '# mine' >>$conf; $1; grep -x '# mine' $conf; dpkg --verify unibus | (! grep -v -e $conf -e /usr/share/)"
+	quietly as_root "rm -rf /etc/unibus; $old; echo '# mine' >>$conf; $1; grep -x '# mine' $conf
+		dpkg --verify unibus | (! grep -v -e $conf -e /usr/share/)"
 	quietly as_root "$old; $2; test ! -e /usr/sbin/unibus-membership; apt-get purge unibus; grep -x '# mine' $conf; unibusctl version"
 	said "unibusctl $version"
 	echo "apt upgrades the package of $single to either package"

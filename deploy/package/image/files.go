@@ -33,16 +33,18 @@ type file struct {
 
 // listFiles returns all that is in the image, in a fixed order. The programs are where the package puts them.
 func (r release) listFiles(bin string) ([]file, error) {
+	passwd := fmt.Appendf(nil, "root:x:0:0::/:/sbin/nologin\nunibus:x:%[1]d:%[1]d::/%s:/sbin/nologin\n", userID, home)
 	files := []file{
 		{name: home + "/", mode: 0o700, owner: userID}, // a new volume takes over this owner
 		{name: "tmp/", mode: 0o1777},
-		{name: "etc/passwd", mode: 0o644, data: fmt.Appendf(nil, "root:x:0:0::/:/sbin/nologin\nunibus:x:%[1]d:%[1]d::/%s:/sbin/nologin\n", userID, home)},
+		{name: "etc/passwd", mode: 0o644, data: passwd},
 		{name: "etc/group", mode: 0o644, data: fmt.Appendf(nil, "root:x:0:\nunibus:x:%d:\n", userID)},
 		{name: "etc/ssl/certs/ca-certificates.crt", mode: 0o644, data: encodeRoots()},
 		{name: "usr/share/doc/ca-certificates/copyright", mode: 0o644, data: []byte(rootsNotice)},
 		{name: "usr/share/doc/unibus/copyright", mode: 0o644, data: r.notices},
 	}
-	for _, name := range []string{"usr/bin/unibusctl", "usr/sbin/unibus-membership", "usr/sbin/unibus-authcallout", "usr/lib/unibus/nats-server"} {
+	programs := []string{"usr/bin/unibusctl", "usr/sbin/unibus-membership", "usr/sbin/unibus-authcallout", "usr/lib/unibus/nats-server"}
+	for _, name := range programs {
 		data, err := os.ReadFile(filepath.Join(bin, path.Base(name)))
 		if err != nil {
 			return nil, fmt.Errorf("read a program: %w", err)
@@ -68,7 +70,10 @@ func packFiles(files []file, modified time.Time) ([]byte, error) {
 	var archive bytes.Buffer
 	w := tar.NewWriter(&archive)
 	for _, f := range addParents(files) {
-		header := &tar.Header{Name: f.name, Mode: f.mode, Uid: f.owner, Gid: f.owner, Size: int64(len(f.data)), ModTime: modified, Typeflag: tar.TypeReg}
+		header := &tar.Header{
+			Typeflag: tar.TypeReg, Name: f.name, Size: int64(len(f.data)),
+			Mode: f.mode, Uid: f.owner, Gid: f.owner, ModTime: modified,
+		}
 		if strings.HasSuffix(f.name, "/") {
 			header.Typeflag = tar.TypeDir
 		}
