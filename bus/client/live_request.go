@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
 )
@@ -204,7 +205,10 @@ func (q *liveRequest) nextResponse(ctx context.Context, idle time.Duration) (Mes
 func (q *liveRequest) toMessage(m *nats.Msg) Message {
 	response := Message{Room: q.room.id, Topic: q.topic, Data: m.Data, Header: m.Header}
 	if name := m.Header.Get(bus.ResponderHeader); name != "" {
-		response.Sender, _ = q.room.conn.responses.senders.Key(name) // the gateway has parsed it before
+		// The gateway has validated the key. Doing so again would be most of the cost of a response.
+		if key, err := nkeys.Decode(nkeys.PrefixByteUser, []byte(name)); err == nil && len(key) == len(response.Sender) {
+			response.Sender = bus.UserKey(key)
+		}
 	}
 	return response
 }

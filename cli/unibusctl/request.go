@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"os"
+	"runtime/debug"
 	"strings"
 	"time"
 
@@ -96,6 +97,7 @@ func runRequest(ctx context.Context, a *app, o messaging.RequestOptions, text st
 	}
 	return withMessagingSession(a, func(t *messaging.Session) error {
 		if all {
+			debug.SetGCPercent(400) // the command is too short for collections to be worth their time
 			return t.RequestAll(ctx, o)
 		}
 		return t.Request(ctx, o)

@@ -74,7 +74,7 @@ func TestFleetExample(t *testing.T) {
 	request(operator, pingAll+" --idle 2s", 3, "1 of 3 machines did not respond", "web-1: ok", "web-2: ok", "web-3 did not respond")
 	request(operator, "cmd.web-2.ping --all", 0, "1 of 1 machine responded", "web-2: ok")
 	request(operator, "cmd.db.reboot --all", 1, "1 of 1 machine reported a failure",
-		"    exit status 1 (500)", "    unknown command", "db-1 failed:")
+		"  exit status 1 (500)", "  unknown command", "db-1 failed:")
 	request(operator, "cmd.web-3.ping --all --json", 3, "1 of 1", `{"expected":1,"responded":0,"failed":[],"missing":["web-3"]}`)
 	request(operator, "other --all", 1, "no machine in room fleet may respond to topic other")
 	request(operator, pingAll+" --count 2", 2, "--count")

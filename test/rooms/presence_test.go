@@ -1,7 +1,9 @@
 package rooms
 
 import (
+	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"os"
@@ -57,7 +59,7 @@ func (r presenceRoom) waitFor(t *testing.T, node int, want string) map[bus.Handl
 }
 
 // Owners, and nobody else, see who is connected and when the others were last seen. A silent node makes that unknown, and
-// the times survive a lost disk and a restart of all nodes.
+// the times survive a lost disk and a restart of all nodes. The time of an outage does not count as absence.
 func TestPresence(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Lease: cluster.ShortLease, Long: true})
@@ -87,8 +89,17 @@ func TestPresence(t *testing.T) {
 	}
 	r.checkCommands(t, hosts["on-n1"])
 
+	reclaim := r.enrolAbsentHost(t)
 	w.Kill(3)
+	killed := time.Now()
 	r.waitFor(t, 2, "ann unknown, cron unknown, http unknown, new unknown never, on-n1 connected, on-n3 unknown; silent [n3]")
+
+	cluster.Hold(t, bus.MinAbsence/2, "an absent host keeps its handle while a node is dead", func() error {
+		if reclaim.try() == nil {
+			return errors.New("another key has it")
+		}
+		return nil
+	})
 
 	wantSameTimes := func(when string, got map[bus.Handle]time.Time) {
 		t.Helper()
@@ -99,9 +110,14 @@ func TestPresence(t *testing.T) {
 		}
 	}
 	noError(t, os.RemoveAll(filepath.Join(w.NodeDir(3), "presence.json")))
+	outage := time.Since(killed)
 	w.StartNode(3)
 	wantSameTimes("after n3 has lost its file",
 		r.waitFor(t, 3, "ann offline, cron offline, http offline, new offline never, on-n1 connected, on-n3 offline; silent []"))
+	cluster.WaitFor(t, 2*time.Minute, "a rebuilt host gets the handle", reclaim.try)
+	if observed := time.Since(reclaim.since) - outage; observed < bus.MinAbsence {
+		t.Errorf("the handle was free after %s of absence, and an outage of %s", observed, outage)
+	}
 
 	for _, node := range w.Nodes() {
 		w.Term(node, cluster.Membership)
@@ -111,6 +127,28 @@ func TestPresence(t *testing.T) {
 	}
 	wantSameTimes("after a restart of all nodes",
 		r.waitFor(t, 1, "ann offline, cron offline, http offline, new offline never, on-n1 connected, on-n3 offline; silent []"))
+}
+
+// absentHost is a host that has enrolled, and never connects.
+type absentHost struct {
+	since time.Time
+	try   func() error // enrols a new key with its handle
+}
+
+func (r presenceRoom) enrolAbsentHost(t *testing.T) absentHost {
+	invite, err := r.SDK(t, r.Admin).CreateInvite(timeoutContext(t), bus.NewInvite{
+		Role: bus.Member, Reusable: &bus.InviteReuse{MaxUses: 1, Handles: "web-*", ReclaimAfter: int64(bus.MinAbsence / time.Second)},
+	})
+	noError(t, err)
+	since, rebuilt := time.Now(), r.SDK(t, team.NewPerson(t, "rebuilt"))
+	_, err = r.SDK(t, team.NewPerson(t, "web-1")).EnrollHost(timeoutContext(t), invite.Token, "web-1")
+	noError(t, err)
+	return absentHost{since, func() error {
+		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+		defer cancel()
+		_, err := rebuilt.Enroll(ctx, invite.Token, "web-1")
+		return err
+	}}
 }
 
 // checkCommands checks who gets the presence, that a pipe gets it only on request, and that machines can be marked.

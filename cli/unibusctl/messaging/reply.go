@@ -52,7 +52,9 @@ type waitingRequest struct {
 func (t *Session) Reply(ctx context.Context, o ReplyOptions) error {
 	return t.retryUntilStarted(ctx, func() (started bool, err error) {
 		err = t.withRoom(ctx, o.Room, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
-			return (&responder{t, o, r, newSyncMemberCache(t, r)}).run(ctx, func() { started = true })
+			names := newSyncMemberCache(t, r)
+			names.cache.expectsFewSenders = true
+			return (&responder{t, o, r, names}).run(ctx, func() { started = true })
 		})
 		return started, err
 	})

@@ -22,40 +22,25 @@ type requestSummary struct {
 	Missing   []bus.Handle `json:"missing"` // machines that have not responded in time
 }
 
-// isExpected reports whether a member is a machine that receives live requests on a topic, and may respond to them.
-func isExpected(m bus.MemberInfo, topic string) bool {
-	return m.Machine && m.Status == bus.Present && m.UserStatus == bus.Active && !m.Expired && m.Role.MayPublish() &&
-		m.Topics.Expand(m.Handle).MaySubscribe(topic)
-}
-
 // RequestAll sends a live request, prints the responses until every machine that may read its topic has responded, and then
 // names those that have not.
 func (t *Session) RequestAll(ctx context.Context, o RequestOptions) error {
-	loadMembers := t.prefetchMembers(ctx, o.Room)
+	var pending map[string]bus.Handle
+	loaded := make(chan error, 1)
+	go func() { // while the connection is being made
+		var err error
+		pending, err = t.loadExpected(ctx, o)
+		loaded <- err
+	}()
 	return t.withRoom(ctx, o.Room, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
-		members, err := loadMembers()
+		err := <-loaded
 		if bus.CodeOf(err) == bus.Unavailable { // withRoom has waited for the cluster meanwhile
-			members, err = t.prefetchMembers(ctx, o.Room)()
+			pending, err = t.loadExpected(ctx, o)
 		}
 		if err != nil {
 			return err
 		}
-		names, pending := newSyncMemberCache(t, r), map[bus.UserKey]bus.Handle{}
-		names.cache.byKey = make(map[bus.UserKey]bus.MemberInfo, len(members))
-		for _, m := range members {
-			if names.cache.byKey[m.SignPub] = m; isExpected(m, o.Topic) && m.SignPub != t.API.Key() {
-				pending[m.SignPub] = m.Handle
-			}
-		}
-		if names.cache.byKey[t.API.Key()].Topics != nil { // the list hides the topics of the others, so some would not be expected
-			return bus.E(bus.Forbidden, "you are limited to some topics of room %s, and cannot see which machines may respond", o.Room).
-				WithHint("unibusctl request %s %s --count 0", o.Room, o.Topic)
-		}
-		if len(pending) == 0 {
-			return bus.E(bus.NotFound, "no machine in room %s may respond to topic %s, so nothing was sent", o.Room, o.Topic).
-				WithHint("unibusctl room members %s --machines", o.Room)
-		}
-		summary, err := t.collectResponses(ctx, r, o, names, pending)
+		summary, err := t.collectResponses(ctx, r, o, pending)
 		if err != nil {
 			return err
 		}
@@ -63,53 +48,63 @@ func (t *Session) RequestAll(ctx context.Context, o RequestOptions) error {
 	})
 }
 
-// prefetchMembers begins to load the members of a room, and returns a function that waits for them. Call that function at
-// most once.
-func (t *Session) prefetchMembers(ctx context.Context, id bus.RoomID) func() ([]bus.MemberInfo, error) {
-	var members []bus.MemberInfo
-	done := make(chan error, 1)
-	go func() {
-		ctx, cancel := t.WithTimeout(ctx, term.ReadTimeout)
-		defer cancel()
-		var err error
-		members, err = t.API.Members(ctx, id, false)
-		done <- err
-	}()
-	return func() ([]bus.MemberInfo, error) {
-		err := <-done
-		return members, err
+// loadExpected returns the handles of the machines that should respond to a request, by nkey. It fails if there are none.
+func (t *Session) loadExpected(ctx context.Context, o RequestOptions) (map[string]bus.Handle, error) {
+	ctx, cancel := t.WithTimeout(ctx, term.ReadTimeout)
+	defer cancel()
+	machines, err := t.API.Responders(ctx, o.Room, o.Topic)
+	if bus.CodeOf(err) == bus.NotFound { // of the route, because withRoom reports a missing room first
+		return nil, bus.E(bus.Conflict, "--all needs a cluster of level 8: %w", err).WithHint("unibusctl cluster status")
 	}
+	if err != nil {
+		return nil, err
+	}
+	expected := make(map[string]bus.Handle, len(machines))
+	for _, m := range machines {
+		expected[m.NKey] = m.Handle
+	}
+	if delete(expected, t.API.Key().NKey()); len(expected) == 0 {
+		return nil, bus.E(bus.NotFound, "no machine in room %s may respond to topic %s, so nothing was sent", o.Room, o.Topic).
+			WithHint("unibusctl room members %s --machines", o.Room)
+	}
+	return expected, nil
 }
 
 // collectResponses sends the request, and removes each machine that responds from pending. Other responses are printed, but
 // not counted.
 func (t *Session) collectResponses(
-	ctx context.Context, r *client.Room, o RequestOptions, names *syncMemberCache, pending map[bus.UserKey]bus.Handle,
+	ctx context.Context, r *client.Room, o RequestOptions, pending map[string]bus.Handle,
 ) (requestSummary, error) {
 	summary := requestSummary{Expected: len(pending), Failed: []bus.Handle{}}
 	opts := client.RequestOptions{Header: nats.Header{}, Idle: o.Idle}
 	maps.Copy(opts.Header, o.Header)
 	opts.Header.Set(bus.OneEachHeader, "true")
+	names := newSyncMemberCache(t, r)
+	names.cache.byKey = make(map[bus.UserKey]bus.MemberInfo)
 	waiting, cancel := t.WithTimeout(ctx, defaultRequestTimeout)
 	defer cancel()
 	for m, err := range r.RequestMany(waiting, o.Topic, o.Data, opts) {
 		if errors.Is(err, client.ErrNoResponders) || errors.Is(err, context.DeadlineExceeded) {
 			break
 		}
-		if err == nil {
-			err = t.printResponse(ctx, m, names, false)
-		}
 		if err != nil {
 			return summary, err
 		}
-		if m.Sender == (bus.UserKey{}) {
+		nkey := m.Header.Get(bus.ResponderHeader)
+		handle, isPending := pending[nkey]
+		if isPending {
+			names.cache.byKey[m.Sender] = bus.MemberInfo{Handle: handle}
+		}
+		if err := t.printResponse(ctx, m, names, false); err != nil {
+			return summary, err
+		}
+		if nkey == "" {
 			t.Infof("WARNING: a response without a name counts for no machine, and further ones are dropped: unibusctl help requests")
 		}
-		handle, isPending := pending[m.Sender]
 		if isPending && m.Err() != nil {
 			summary.Failed = append(summary.Failed, handle)
 		}
-		if delete(pending, m.Sender); len(pending) == 0 {
+		if delete(pending, nkey); len(pending) == 0 {
 			break
 		}
 	}

@@ -323,7 +323,10 @@ type memberCache struct {
 	room    *client.Room
 	byKey   map[bus.UserKey]bus.MemberInfo
 	lookups lookupLimiter
-	warned  map[bus.UserKey]bool // members that warnKeyReplaced has already reported
+	// expectsFewSenders looks up the first senders one by one. Otherwise one request to a fleet would make each host load
+	// the list of all hosts.
+	expectsFewSenders bool
+	warned            map[bus.UserKey]bool // members that warnKeyReplaced has already reported
 }
 
 // memberRefreshInterval is the minimum time between reloads of the member list for the same unknown sender.
@@ -362,11 +365,17 @@ func (m *memberCache) lookupSender(ctx context.Context, k bus.UserKey) bus.Membe
 	}
 	ctx, cancel := m.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
-	current, err := m.room.Members(ctx)
+	var query client.MemberQuery
+	if m.expectsFewSenders && len(m.byKey) < maxLookups/2 {
+		query.User = k.NKey()
+	}
+	current, err := m.API.FindMembers(ctx, m.room.ID(), query)
 	if err != nil {
 		return bus.MemberInfo{}
 	}
-	m.byKey = map[bus.UserKey]bus.MemberInfo{}
+	if m.byKey == nil || query.User == "" {
+		m.byKey = map[bus.UserKey]bus.MemberInfo{}
+	}
 	for _, member := range current {
 		m.byKey[member.SignPub] = member
 		m.warnKeyReplaced(member)

@@ -1,0 +1,59 @@
+package api
+
+import (
+	"context"
+	"net/http"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+)
+
+type respondersQuery struct {
+	roomPath
+	Topic string `query:"topic" doc:"required; without wildcards"`
+}
+
+type respondersAnswer struct {
+	Machines []responder `json:"machines"`
+}
+
+// responder is much shorter than bus.MemberInfo, because each request to a fleet begins with this list.
+type responder struct {
+	NKey   string     `json:"nkey"`
+	Handle bus.Handle `json:"handle"`
+}
+
+func (in *respondersQuery) check(*caller) error {
+	_, err := bus.ParseTopic(in.Topic)
+	return err
+}
+
+func (*api) listResponders(_ context.Context, c *caller, in *respondersQuery) (respondersAnswer, error) {
+	out := respondersAnswer{[]responder{}}
+	if access.TopicsOf(c.state, in.Room, c.key) != nil { // the list would reveal the topics of others
+		return out, bus.E(bus.Forbidden, "you are limited to some topics of room %s, and cannot see which machines may respond", in.Room).
+			WithHint("unibusctl request %s %s --count 0", in.Room, in.Topic)
+	}
+	for _, m := range c.state.Members(in.Room) {
+		u, _, _ := c.state.User(m.User)
+		if u.Machine && u.ActiveAt(c.state.Now) && m.Status == bus.Present && m.Role.MayPublish() &&
+			m.Topics.Expand(u.Handle).MaySubscribe(in.Topic) {
+			out.Machines = append(out.Machines, responder{m.User.NKey(), u.Handle})
+		}
+	}
+	return out, nil
+}
+
+// responderOperations returns the route for the machines that may respond to a live request.
+func responderOperations() []operation {
+	return []operation{
+		readOperation(operationSpec{
+			id: "listResponders", method: http.MethodGet, path: "/v1/rooms/{room}/responders", tag: "rooms",
+			summary: "List the machines that may respond to a live request",
+			detail: "Admins, and members who are not limited to some topics. It lists the active machines that write in the room " +
+				"and may read the topic, whether they are connected or not.",
+			response: respondersAnswer{[]responder{{exampleMember.NKey, "web-1"}}},
+			errors:   []int{http.StatusForbidden, http.StatusNotFound},
+		}, memberList, (*api).listResponders),
+	}
+}
