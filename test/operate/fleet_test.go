@@ -404,7 +404,8 @@ func (w fleetWorld) checkBackup(t *testing.T) {
 	w.want(t, 0, "", "--direct", "backup", "create", "--out", file, "--recipients-file", key+".pub")
 	w.enrol(t, invite, "saved-2")
 
-	restored := fleetWorld{&world{team.Open(t, cluster.Start(t, cluster.Options{Authcallout: true, Membership: true, Lease: 4 * time.Second}))}}
+	empty := cluster.Start(t, cluster.Options{Authcallout: true, Membership: true, Lease: 4 * time.Second})
+	restored := fleetWorld{&world{team.Open(t, empty)}}
 	restored.WriteAdminSeed(w.Admin)
 	restored.want(t, 0, "", "--direct", "restore", file, "--age-identity", key, "--signer", team.PublicKey(t, w.Seed("ops")), "--yes")
 	restored.WaitForLogin(host, 1, 2, 3)
