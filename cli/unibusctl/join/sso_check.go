@@ -6,7 +6,6 @@ import (
 	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
-	"encoding/json"
 	"fmt"
 	"net/http"
 	"net/http/cookiejar"
@@ -51,16 +50,6 @@ type SSOFinding struct {
 
 func (r *SSOReport) addFinding(severity term.Severity, fix, format string, args ...any) {
 	r.Findings = append(r.Findings, SSOFinding{severity, fmt.Sprintf(format, args...), fix})
-}
-
-// inspection is a node's response to POST /v1/sso/test.
-type inspection struct {
-	Rejected, Claims, Userinfo string
-	Handle                     bus.Handle
-	Groups                     []string
-	Unreachable                bool
-	HasGroups                  bool `json:"has_groups"`
-	GroupsUnreadable           bool `json:"groups_unreadable"`
 }
 
 // CheckSSO signs the user in under settings that need not be applied yet, and has each node verify the tokens. It changes nothing
@@ -130,35 +119,6 @@ func (j *Session) inspectOnAllNodes(
 		r.addFinding(term.Critical, fixForRejection(seen), "%s: %s", strings.Join(rejectedBy[seen.Rejected], ", "), seen.Rejected)
 	}
 	return best, bestNode, nil
-}
-
-func (j *Session) inspect(ctx context.Context, node Node, settings bus.SSOSettings, t client.Tokens, nonce string) (inspection, error) {
-	ctx, cancel := j.WithTimeout(ctx, term.ChangeTimeout)
-	defer cancel()
-	settings.Groups, settings.Previous = []bus.SSOGroup{}, nil // the node does not need them, and a request is limited
-	request := map[string]any{"sso": settings, "id_token": t.ID}
-	if nonce != "" {
-		request["nonce"] = nonce
-	}
-	if settings.UsesUserinfo() {
-		request["access_token"] = t.Access
-	}
-	body, err := json.Marshal(request)
-	if err != nil {
-		return inspection{}, err
-	}
-	status, header, response, err := node.API.Do(ctx, http.MethodPost, "/v1/sso/test", body)
-	if status == http.StatusNotFound {
-		return inspection{}, bus.E(bus.Conflict, "the node runs a release without this test").WithHint("unibusctl help upgrade")
-	}
-	if err == nil {
-		err = client.ErrorOf(status, header, response)
-	}
-	var out struct{ Test inspection }
-	if err == nil {
-		err = json.Unmarshal(response, &out)
-	}
-	return out.Test, err
 }
 
 // checkRefresh uses the refresh token once, as a client would after a third of the setting lasts.
