@@ -43,6 +43,7 @@ var notRun = []rule{
 	{`unibusctl config recover`, "needs ssh to a node"},
 	{`^(systemctl|journalctl|apt-get|install|chown|runuser|rm -rf|find /|for user) |/var/l(ib|og)/|(>|--dir|doctor .*) /etc/unibus`, "needs root on a node; make fleet runs those of upgrade.md and remove.md as they stand"},
 	{`HTTPS_PROXY=|https://bus\.corp\.net .*--ca system`, "needs a proxy and a load balancer; TestBehindProxy does the same"},
+	{`^npm install`, "make docs installs these modules at their pinned versions"},
 	{`systemctl reboot`, "reboots the machine"},
 	{`^ntfy (user|access) |--env-file pager\.env`, "needs an ntfy server; TestRooms and TestPagerNight run it with a real one"},
 	{`^#!/bin/sh`, "is a job for cron; TestHooks runs it as it stands"},
@@ -61,8 +62,6 @@ var notRun = []rule{
 // setups wrap a line in the commands that a reader has run before it. % stands for the line.
 var setups = []rule{
 	{`invite create`, `% >invite`},
-	{`join .*ubi_`, "[ -e invite ] || unibusctl invite create --handle alice --room ops:writer >invite\n%"},
-	{`sub 'room\.dev`, "! % 2>said\ngrep 'permissions violation' said"},
 	{`^nats --server`, "export UNIBUS_NATS_URL=@NATS UNIBUS_CA=client-ca.crt UNIBUS_IDENTITY=admin.nk ME=$(key admin.nk)\nfollow ping said %"},
 	{`queue delete builds`, "unibusctl queue create builds resize\n%"},
 	{`(room|unibusctl) sub |^nats .* sub `, `follow ping said %`},
@@ -152,6 +151,7 @@ type example struct {
 
 var (
 	codeBlock   = regexp.MustCompile("(?ms)^ *```(\\w*)\n(.*?)^ *```$")
+	savedScript = regexp.MustCompile("(?ms)^<!-- file: [^\n]*\n+```sh\n.*?^```$") // TestPages runs it
 	inSentence  = regexp.MustCompile("`((?:[^`]*\\|\\s)?unibusctl\\s[a-z-][^`]*)`|`[^`]*`")
 	commandLine = regexp.MustCompile(`(?m)^(?:[a-z][\w-]*(?: +[^{ ]|=)|\d.* unibusctl |.*bin/unibusctl ).*`)
 	prompted    = regexp.MustCompile(`(?m)^\$ .*`)
@@ -178,7 +178,7 @@ func examples(t *testing.T) (all []example) {
 				all, seen[same] = append(all, e), true
 			}
 		}
-		for _, block := range codeBlock.FindAllStringSubmatch(text, -1) {
+		for _, block := range codeBlock.FindAllStringSubmatch(savedScript.ReplaceAllString(text, ""), -1) {
 			switch lines := prompted.FindAllString(block[2], -1); {
 			case block[1] == "console" || block[1] == "text":
 			case lines != nil: // the rest is output

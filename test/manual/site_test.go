@@ -19,6 +19,7 @@ func TestSite(t *testing.T) {
 	if !cluster.Full || site == "" {
 		t.Skip("UNIBUS_FULL is not set: make docs")
 	}
+	site = filepath.Clean(site)
 	b, root := browser.Start(t), "file://"+site+"/"
 	desktop, phone := browser.Viewport{Width: 1400, Height: 900}, browser.Viewport{Width: 380, Height: 800}
 
@@ -36,12 +37,13 @@ func TestSite(t *testing.T) {
 		page.Click(".md-search__input")
 		page.Type(query)
 		page.Press("End") // the theme searches when a key is released
-		page.Wait(time.Minute, `document.querySelector(".md-search-result__link")`)
+		page.Wait(time.Minute, `!!document.querySelector(".md-search-result__link")`)
 		found := page.Eval(`[...document.querySelectorAll(".md-search-result__item > a")].slice(0, 4).map(a => a.href).join(" ")`)
 		if !strings.HasPrefix(fmt.Sprint(found), root+want) {
 			t.Errorf("the search for %q finds %s, want %s first", query, strings.ReplaceAll(fmt.Sprint(found), root, ""), want)
 		}
 		takePicture(page, "search-"+strings.Fields(query)[0])
+		page.Close()
 	}
 
 	files, _ := filepath.Glob(site + "/*/*.html")
