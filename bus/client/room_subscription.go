@@ -173,6 +173,7 @@ func (r *Room) Subscribe(ctx context.Context, opts SubscribeOptions, handler fun
 	}
 	if r.durable {
 		h.sub.subject, h.sub.rawHandler = bus.FeedSubscribe(r.id), h.handleFeedMessage
+		h.sub.filtersChanged = make(chan struct{}, 1)
 	}
 	_, err := r.conn.subscribe(h.sub)
 	if err == nil && r.durable {

@@ -210,6 +210,8 @@ func (h *RoomSubscription) deliveryLoop(ctx context.Context, a *sequencer) {
 		case <-last:
 			last, ending, fetchAll, retry = nil, true, true, nil
 		case <-h.feed.ready:
+		case <-h.sub.filtersChanged: // the feed has lacked the new topics since the change
+			fetchAll = true
 		case <-state.changed:
 		case <-retry:
 			retry = nil

@@ -36,6 +36,10 @@ type Subscription struct {
 	requestTopic string   // the topic filter of a responder
 	filters      []string // the result of currentFilters at the last subscribeOn; guarded by Conn.mu
 
+	// filtersChanged is signaled once the Subscription has moved to other filters. Only durable rooms set it.
+	filtersChanged chan struct{}
+	hasNewFilters  atomic.Bool // the next handover has to signal filtersChanged
+
 	next       natsSubscriptions // the subscription on the new connection during a handover; guarded by Conn.mu
 	sub        natsSubscriptions // the subscription on the live connection; guarded by Conn.mu
 	generation int               // incremented for each connection that it subscribes on; guarded by Conn.mu
@@ -159,7 +163,10 @@ func (s *Subscription) prepareHandover(nc *nats.Conn) (err error) {
 func (s *Subscription) subscribeOn(nc *nats.Conn) (natsSubscriptions, error) {
 	s.generation++
 	generation := s.generation
-	s.filters = s.currentFilters()
+	if filters := s.currentFilters(); !slices.Equal(filters, s.filters) {
+		s.filters = filters
+		s.hasNewFilters.Store(generation > 1)
+	}
 	subs, err := s.subscribeFilters(nc, func(m *nats.Msg) { s.receive(m, generation) })
 	for _, sub := range subs {
 		if err == nil && s.rawHandler == nil {
@@ -208,6 +215,9 @@ func (s *Subscription) completeHandover() {
 		s.enqueue(m, generation)
 	}
 	s.flushingHeld = false
+	if s.hasNewFilters.Swap(false) {
+		notify(s.filtersChanged)
+	}
 }
 
 // Err returns the most recent reason why messages were missed, or nil. DialConfig.OnMissed lists the possible errors.
