@@ -62,6 +62,7 @@ func TestTopicPermissions(t *testing.T) {
 	w.run(t, "older release", f.testOlderRelease)
 	w.run(t, "largest credential", testLargestCredential)
 	w.run(t, "narrowing", testNarrowing)
+	w.run(t, "real gaps", f.testRealGaps)
 	w.run(t, "no loss", f.testNoLoss) // last, because it kills a node
 }
 
@@ -558,7 +559,7 @@ func testNarrowing(t *testing.T, w *world) {
 	ctx, admin, p := t.Context(), w.connect(t, 1, w.Admin), w.addMember("bob", room, bus.Owner)
 	token := must(w.SDK(t, p).CreateHook(ctx, room, bus.NewHook{Name: "reader", Reads: true}))(t).Secret
 	read := func() int {
-		r := must(http.NewRequestWithContext(ctx, http.MethodGet, w.APIURL(3)+"/read", nil))(t)
+		r := must(http.NewRequestWithContext(ctx, http.MethodGet, w.APIURL(3)+"/read?wait=0", nil))(t)
 		r.Header.Set("Authorization", "Bearer "+token)
 		response := must(w.HTTP.Do(r))(t)
 		defer response.Body.Close()
@@ -600,6 +601,24 @@ func testNarrowing(t *testing.T, w *world) {
 	if status := read(); status == http.StatusOK {
 		t.Error("the read token works after its creator was limited")
 	}
+}
+
+// A limited member is told of expired and of lost messages, and of no other gap.
+func (f *fleet) testRealGaps(t *testing.T, w *world) {
+	const room = "gaps"
+	w.addRoom(t, room)
+	w.limit(t, room, f.host, hostTopics)
+	admin, host := w.connect(t, 1, w.Admin), w.OpenRoom(t, f.host, room)
+	for seq := 1; seq <= 8; seq++ {
+		admin.publish(t, room, []string{"cmd.web-1.run", secretTopic}[seq%2], fmt.Sprint(seq))
+	}
+	stream := must(w.service.Stream(t.Context(), bus.RoomStream(room)))(t)
+	must(0, stream.DeleteMsg(t.Context(), 1))(t) // as retention does
+	const expired = "message 1 of room gaps is no longer stored"
+	subscribe(t, host, sdk.FromSequence(1)).want(t, "after an expiry", expired, "2", "4", "6", "8")
+	must(0, stream.DeleteMsg(t.Context(), 4))(t)
+	subscribe(t, host, sdk.FromSequence(1)).want(t, "after a loss",
+		expired, "2", "message 4 of room gaps is lost: neither retention nor a deletion explains the gap", "6", "8")
 }
 
 // A limited member gets each of their messages once and in order, and hears of no gap, also if a node dies.
