@@ -114,7 +114,7 @@ func TestReordererBoundsHostileSender(t *testing.T) {
 // This holds if a tip was faster than its message, and if messages came during a read.
 func TestBufferedMessagesAreNotFetched(t *testing.T) {
 	var heard []uint64
-	h := &RoomSubscription{feed: newFeedBuffer()}
+	h := &RoomSubscription{room: &Room{conn: new(Conn)}, feed: newFeedBuffer()}
 	a := &sequencer{sub: h, nextSeq: 5, highestSeq: 4, pending: map[uint64]Message{}}
 	a.order = newReorderer(func(m Message) { heard = append(heard, m.Seq) }, &a.stats)
 	for seq := uint64(5); seq <= 9; seq++ {
@@ -135,7 +135,7 @@ func TestBufferedMessagesAreNotFetched(t *testing.T) {
 // after them.
 func TestDeletedMessagesAreSkipped(t *testing.T) {
 	var heard []uint64
-	a := &sequencer{sub: &RoomSubscription{feed: newFeedBuffer()}, nextSeq: 5, highestSeq: 9, pending: map[uint64]Message{}}
+	a := &sequencer{sub: &RoomSubscription{room: &Room{conn: new(Conn)}, feed: newFeedBuffer()}, nextSeq: 5, highestSeq: 9, pending: map[uint64]Message{}}
 	a.order = newReorderer(func(m Message) { heard = append(heard, m.Seq) }, &a.stats)
 	for _, seq := range []uint64{6, 7, 8} {
 		a.pending[seq] = Message{Seq: seq}

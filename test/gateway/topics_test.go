@@ -378,7 +378,7 @@ func (f *fleet) testSDK(t *testing.T, w *world) {
 // The SDK does not send a forbidden topic, so this uses a publish stream by hand.
 func (f *fleet) testPublishStream(t *testing.T, w *world) {
 	conn := must((&tls.Dialer{Config: w.TLSConfig}).DialContext(t.Context(), "tcp", strings.TrimPrefix(w.APIURL(1), "https://")))(t)
-	defer conn.Close()
+	defer line.ForceClose(conn)
 	binding := must(line.ChannelBinding(new(conn.(*tls.Conn).ConnectionState())))(t)
 	r := must(w.API(1, f.host).Build(t.Context(), team.Request{Method: "GET", Path: "/v1/line?binding=" + binding + "&node=n1"}))(t)
 	r.Header.Set("Connection", "Upgrade")
@@ -559,11 +559,9 @@ func testNarrowing(t *testing.T, w *world) {
 	ctx, admin, p := t.Context(), w.connect(t, 1, w.Admin), w.addMember("bob", room, bus.Owner)
 	token := must(w.SDK(t, p).CreateHook(ctx, room, bus.NewHook{Name: "reader", Reads: true}))(t).Secret
 	read := func() int {
-		r := must(http.NewRequestWithContext(ctx, http.MethodGet, w.APIURL(3)+"/read?wait=0", nil))(t)
-		r.Header.Set("Authorization", "Bearer "+token)
-		response := must(w.HTTP.Do(r))(t)
-		defer response.Body.Close()
-		return response.StatusCode
+		q := team.Request{Method: "GET", Path: "/read?wait=0", Header: http.Header{"Authorization": {"Bearer " + token}}}
+		r := must(w.API(3, nil).Send(ctx, q))(t)
+		return r.Status
 	}
 	if status := read(); status != http.StatusOK {
 		t.Errorf("the read token at first: %d", status)
