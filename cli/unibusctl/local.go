@@ -159,9 +159,9 @@ func localDownCommand(a *app) *cli.Command {
 		case err != nil:
 			return err
 		case wasRunning:
-			a.Infof("Stopped the cluster; its data stay in %s.", cluster.Dir)
+			a.Infof("Stopped the cluster; its data stay in %s.", cluster.ShortDir())
 		default:
-			a.Infof("Nothing is running in %s.", cluster.Dir)
+			a.Infof("Nothing is running in %s.", cluster.ShortDir())
 		}
 		if a.JSON {
 			return a.Print(map[string]any{"dir": cluster.Dir, "was_running": wasRunning}, nil)

@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"strings"
 	"time"
 
 	"unibus.internal/bus"
@@ -92,6 +93,16 @@ func (c *Cluster) adminSeedFile() string { return c.path("admin.nk") }
 
 func (c *Cluster) logFile(node string, s service) string {
 	return c.path(node, "log", string(s)+".log")
+}
+
+// ShortDir returns the cluster's directory for messages, with ~ for the home directory.
+func (c *Cluster) ShortDir() string {
+	if home := filepath.Clean(c.Getenv("HOME")); filepath.IsAbs(home) {
+		if rest, ok := strings.CutPrefix(c.Dir, home+"/"); ok {
+			return "~/" + rest
+		}
+	}
+	return c.Dir
 }
 
 // withDir completes a command line so that it acts on this cluster.

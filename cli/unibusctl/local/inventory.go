@@ -97,9 +97,10 @@ func (c *Cluster) loadInventory() error {
 	return nil
 }
 
-// checkDirUnused returns an error if a new cluster would overwrite or adopt files of somebody else.
+// checkDirUnused returns an error if a new cluster would overwrite or adopt files of somebody else. A disk may already
+// be mounted at a node's state/.
 func (c *Cluster) checkDirUnused() error {
-	for _, name := range []string{"profile.json", "admin.nk", "secrets", "pki", "env", "cluster.json", "n1", "n2", "n3"} {
+	for _, name := range []string{"profile.json", "admin.nk", "secrets", "pki", "env", "cluster.json", "n1/etc", "n2/etc", "n3/etc"} {
 		if term.Exists(c.path(name)) && !term.Exists(c.path(stateFile)) {
 			return c.foreignFileError(name)
 		}

@@ -63,7 +63,7 @@ func (c *Cluster) Supervise(ctx context.Context, o UpOptions, ready func(Started
 		if len(c.state.Processes) == 0 {
 			return nil
 		}
-		c.Infof("Stopping the cluster; its data stay in %s.", c.Dir)
+		c.Infof("Stopping the cluster; its data stay in %s.", c.ShortDir())
 		return c.stopAll(ctx)
 	})
 	return errors.Join(err, stopErr)

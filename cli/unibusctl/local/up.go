@@ -179,7 +179,7 @@ func (c *Cluster) startMissing(ctx context.Context) (keys []string, err error) {
 				continue
 			}
 			if len(keys) == 0 {
-				c.Infof("Starting the cluster in %s ...", c.Dir)
+				c.Infof("Starting the cluster in %s ...", c.ShortDir())
 			}
 			keys = append(keys, processKey(n.Name, s))
 			if err := c.start(n.Name, s); err != nil {
