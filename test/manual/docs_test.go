@@ -48,7 +48,7 @@ var notRun = []rule{
 	{`^ntfy (user|access) |--env-file pager\.env`, "needs an ntfy server; TestRooms and TestPagerNight run it with a real one"},
 	{`^#!/bin/sh`, "is a job for cron; TestHooks runs it as it stands"},
 	{`^(sqlite3|jq|for file|old\(\))|--direct import`, "needs another system; TestImport runs it as it stands"},
-	{`unibusctl join( \S+ --ca-pin \S+)?$|--no-sso`, "needs a provider of company accounts; make sso does the same"},
+	{`unibusctl join( \S+ --ca-pin \S+)?$|--no-sso|unibusctl sso test`, "needs a provider of company accounts; make sso does the same"},
 	{`--direct bootstrap|restore .*(backup\.key --dry-run|--revoked)`, "needs an empty cluster; make fleet and TestBackup do the same"},
 	{`restore .*--state-backup`, "needs an empty cluster; TestStateBackup does the same"},
 	{`cluster (accept|repair|forget)|kv revert`, "needs a damaged cluster; test/operate and test/access damage one for each"},
