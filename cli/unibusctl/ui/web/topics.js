@@ -20,13 +20,14 @@ export function describeTopics(topics) {
  */
 export function topicFields(topics) {
   const input = (/** @type {keyof Topics} */ name, /** @type {string} */ example) =>
-    el("input", { name, value: topics?.[name]?.join(" ") ?? "", placeholder: example, autocomplete: "off", spellcheck: false });
-  const patterns = el("div", { hidden: !topics },
-    field("May subscribe to", input("subscribe", "cmd.{handle}.> cmd.all.>")),
-    field("May publish on", input("publish", "status.{handle}.>")));
-  const which = el("select", { name: "topics", onchange: () => { patterns.hidden = which.value === "all"; } },
+    el("input", { name, value: topics?.[name]?.join(" ") ?? "", placeholder: "none, or such as " + example, autocomplete: "off", spellcheck: false });
+  const patterns = [field("May subscribe to", input("subscribe", "cmd.{handle}.> cmd.all.>")),
+    field("May publish on", input("publish", "status.{handle}.>"))];
+  const show = () => { for (const one of patterns) one.hidden = which.value === "all"; };
+  const which = el("select", { name: "topics", onchange: show },
     el("option", { value: "all", selected: !topics }, "all"), el("option", { value: "some", selected: !!topics }, "only some"));
-  return [field("Topics", which), patterns];
+  show();
+  return [field("Topics", which), ...patterns];
 }
 
 /**
