@@ -55,7 +55,9 @@ func localUpCommand(a *app) *cli.Command {
 			"to 4252.\n\n" +
 			"   unibusctl local up\n   unibusctl local up --host bus.corp.net --foreground",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "host", Usage: "`NAME` or IP address by which clients reach this machine ($UNIBUS_LOCAL_HOST); default: 127.0.0.1"},
+			&cli.StringFlag{
+				Name: "host", Usage: "`NAME` or IP address by which clients reach this machine ($UNIBUS_LOCAL_HOST); default: 127.0.0.1",
+			},
 			&cli.StringFlag{
 				Name:  "listen",
 				Usage: "`127.0.0.1|0.0.0.0`: where clients can connect ($UNIBUS_LOCAL_LISTEN); default: everywhere if there is a --host",

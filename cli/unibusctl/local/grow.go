@@ -237,7 +237,8 @@ func (g *growth) moveAll(ctx context.Context) error {
 
 func (g *growth) withResumeHint(err error, h *nodes.Host) error {
 	return &term.OutcomeError{Err: bus.E(cmp.Or(bus.CodeOf(err), bus.Internal), "the move stopped at %s; the other two nodes still serve: %w",
-		h.Name, err).WithHint("check that the machines reach each other's ports, read journalctl -u 'unibus-*' on %s, and repeat the command", h.SSH)}
+		h.Name, err).
+		WithHint("check that the machines reach each other's ports, read journalctl -u 'unibus-*' on %s, and repeat the command", h.SSH)}
 }
 
 // stage installs programs and configuration on all machines. It starts nothing.
