@@ -84,7 +84,7 @@ func timeFleetCommand(cmd *exec.Cmd) (float64, error) {
 	err := cmd.Run()
 	took := time.Since(began).Seconds() * 1000
 	if n := strings.Count(stdout.String(), "pong"); err != nil || n != fleetHosts {
-		return 0, fmt.Errorf("%s has printed %d responses and ended with %v: %s", filepath.Base(cmd.Path), n, err, &stderr) //nolint:errorlint // may be nil
+		return 0, fmt.Errorf("%s has printed %d responses and ended with %s: %s", filepath.Base(cmd.Path), n, cmd.ProcessState, &stderr)
 	}
 	return took, nil
 }
@@ -99,10 +99,12 @@ func (w *world) startFleet(b *testing.B, owner *team.Person) []*team.Person {
 			p := team.NewPerson(b, fmt.Sprintf("web-%d", i))
 			hosts[i] = p
 			put(stream.Users, p.Key().Hex(), bus.User{
-				V: bus.UserVersion, Key: p.Key(), Handle: bus.Handle(p.Name), Role: bus.Member, Status: bus.Active, CreatedAt: now, Machine: true,
+				V: bus.UserVersion, Key: p.Key(), Handle: bus.Handle(p.Name), Role: bus.Member, Status: bus.Active,
+				CreatedAt: now, Machine: true,
 			})
 			put(stream.Members, "fleet."+p.Key().Hex(), bus.Membership{
-				V: bus.MembershipVersion, Room: "fleet", User: p.Key(), Role: bus.Writer, Status: bus.Present, AddedAt: now, Topics: topics,
+				V: bus.MembershipVersion, Room: "fleet", User: p.Key(), Role: bus.Writer, Status: bus.Present,
+				AddedAt: now, Topics: topics,
 			})
 		}
 	})

@@ -67,7 +67,8 @@ func TestFleetExample(t *testing.T) {
 			t.Errorf("%s: %+v, want exit code %d, %q and %q", line, res, code, stdout, stderr)
 		}
 	}
-	request(operator, pingAll, 3, "3 of 3 machines did not respond", "web-1 did not respond", "web-2 did not respond", "web-3 did not respond")
+	request(operator, pingAll, 3, "3 of 3 machines did not respond",
+		"web-1 did not respond", "web-2 did not respond", "web-3 did not respond")
 	for _, name := range []string{"web-1", "web-2", "db-1"} {
 		w.startOnNode1(t, hosts[name], reply...).waitForLine("responding to")
 	}

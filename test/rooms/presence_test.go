@@ -183,7 +183,8 @@ func (r presenceRoom) checkCommands(t *testing.T, writer *team.Person) {
 		res := team.RetryCommand(func() cluster.Result {
 			return r.CLIEnvironment(map[string]string{"UNIBUS_IDENTITY": c.as.SeedFile(t)}, nil, strings.Fields(c.line)...)
 		})
-		if out := res.Stdout + res.Stderr; res.Code != c.code || !strings.Contains(out, c.has) || c.lacks != "" && strings.Contains(out, c.lacks) {
+		out := res.Stdout + res.Stderr
+		if res.Code != c.code || !strings.Contains(out, c.has) || c.lacks != "" && strings.Contains(out, c.lacks) {
 			t.Errorf("%s as %s: %+v, want exit code %d with %q and without %q", c.line, c.as.Name, res, c.code, c.has, c.lacks)
 		}
 	}
