@@ -377,6 +377,21 @@ func (f *fleet) testSDK(t *testing.T, w *world) {
 
 // The SDK does not send a forbidden topic, so this uses a publish stream by hand.
 func (f *fleet) testPublishStream(t *testing.T, w *world) {
+	for topic, want := range map[string]bus.Code{"status.web-1.load": "", "status.web-2.load": bus.Forbidden, "cmd.all.run": bus.Forbidden} {
+		var ack line.Ack
+		cluster.WaitFor(t, patience, "a node that records the room", func() (err error) {
+			if ack, err = f.publishOverStream(t, w, topic); err == nil && ack.Code == bus.Unavailable {
+				err = errors.New(ack.Detail)
+			}
+			return err
+		})
+		if ack.Code != want {
+			t.Errorf("a publish stream with the topic %s: %+v, want %q", topic, ack, want)
+		}
+	}
+}
+
+func (f *fleet) publishOverStream(t *testing.T, w *world, topic string) (line.Ack, error) {
 	conn := must((&tls.Dialer{Config: w.TLSConfig}).DialContext(t.Context(), "tcp", strings.TrimPrefix(w.APIURL(1), "https://")))(t)
 	defer line.ForceClose(conn)
 	binding := must(line.ChannelBinding(new(conn.(*tls.Conn).ConnectionState())))(t)
@@ -384,16 +399,20 @@ func (f *fleet) testPublishStream(t *testing.T, w *world) {
 	r.Header.Set("Connection", "Upgrade")
 	r.Header.Set("Upgrade", line.Protocol)
 	must(0, errors.Join(conn.SetDeadline(time.Now().Add(patience)), r.Write(conn)))(t)
-	in, out := bufio.NewReader(conn), line.NewOutbox(conn, 1<<20)
-	if response := must(http.ReadResponse(in, r))(t); response.StatusCode != http.StatusSwitchingProtocols { //nolint:bodyclose // it has none
-		t.Fatalf("the publish stream: %s", response.Status)
+	in := bufio.NewReader(conn)
+	response, err := http.ReadResponse(in, r) //nolint:bodyclose // the connection is closed
+	if err != nil {
+		return line.Ack{}, err
 	}
-	for topic, want := range map[string]bus.Code{"status.web-1.load": "", "status.web-2.load": bus.Forbidden, "cmd.all.run": bus.Forbidden} {
-		out.Put(line.Message{ID: 1, Room: "fleet", Topic: topic})
-		if ack := must(line.ReadAck(must(line.Read(in, nil))(t)))(t); ack.Code != want {
-			t.Errorf("a publish stream with the topic %s: %+v, want %q", topic, ack, want)
-		}
+	if response.StatusCode != http.StatusSwitchingProtocols {
+		return line.Ack{}, errors.New(response.Status)
 	}
+	line.NewOutbox(conn, 1<<20).Put(line.Message{ID: 1, Room: "fleet", Topic: topic})
+	frame, err := line.Read(in, nil)
+	if err != nil {
+		return line.Ack{}, err
+	}
+	return line.ReadAck(frame)
 }
 
 func (f *fleet) testRequests(t *testing.T, w *world) {
