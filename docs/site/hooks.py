@@ -87,10 +87,15 @@ def on_post_page(output, page, config):
     return re.sub(r'<script src="([./]*)assets/javascripts/bundle', r'<script src="\1search/offline.js"></script>\g<0>', output)
 
 
-def write_offline_search(site):
+def write_offline_search(site, keywords):
     """A page from file:// may neither fetch the index nor start a worker from a file, so one script carries both."""
     index_file = site / "search/search_index.json"
     index = json.loads(index_file.read_text(encoding="utf-8"))
+    entries = {entry["location"]: entry for entry in index["docs"]}
+    for location, words in keywords.items():
+        if location not in entries:
+            raise PluginError(f"the keywords in docs/site/mkdocs.yml name {location}, which does not exist")
+        entries[location]["tags"] = words
     (worker,) = (site / "assets/javascripts/workers").glob("search.*.min.js")
     script = (
         f"var __search = {{index: Promise.resolve({json.dumps(index, sort_keys=True)}),\n"
@@ -135,7 +140,7 @@ def check_links(site):
 
 def on_post_build(config):
     site = Path(config["site_dir"]).resolve()
-    write_offline_search(site)
+    write_offline_search(site, config["extra"]["keywords"])
     # These need a known address, have the date of the build, or serve only other languages and debuggers.
     for unused in [site / "404.html", *site.glob("sitemap.xml*"), *site.rglob("*.map")]:
         unused.unlink()

@@ -6,7 +6,15 @@ use_directory_urls: false # so that links work without a web server
 strict: true
 hooks: [hooks.py]
 extra_css: [site.css]
-extra: {generator: false, homepage: index.html}
+extra:
+  generator: false
+  homepage: index.html
+  # The search puts these first: the guide before the reference of the same name, and words that a title lacks.
+  keywords:
+    use/people.html#audit-log: [audit, SIEM]
+    operate/backups.html: [backup, disaster]
+    operate/company-accounts.html: [SSO, OIDC]
+    start/concepts.html#high-availability-and-failover: [failover]
 
 theme:
   name: material

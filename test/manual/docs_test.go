@@ -38,8 +38,10 @@ var notRun = []rule{
 	{`^(podman|rpmkeys) `, "needs a release; make elsewhere runs it as it stands"},
 	{`^(dnf|skopeo|kubectl) `, "needs Fedora, a registry or Kubernetes; make elsewhere does the same with rpm and podman"},
 	{`unibusctl (deploy|config rotate|pki (renew|rotate-ca|status .*--nodes)|cluster rollout (upgrade|reload|restart))`, "needs ssh to three machines; make fleet does the same"},
-	{`^sudo -u unibus-local|/etc/unibus/local\.env|^mkdir ~/bus|^cat >nodes\.env|^(UNIBUS_CLUSTER|ROUTE_NETWORK|NODE_\d)=|^END$|^podman exec`,
-		"needs root on three machines, or the image; make grow runs those of one-machine.md as they stand"},
+	{
+		`^sudo -u unibus-local|/etc/unibus/local\.env|^mkdir ~/bus|^cat >nodes\.env|^(UNIBUS_CLUSTER|ROUTE_NETWORK|NODE_\d)=|^END$|^podman exec`,
+		"needs root on three machines, or the image; make grow runs those of one-machine.md as they stand",
+	},
 	{`unibusctl config recover`, "needs ssh to a node"},
 	{`^(systemctl|journalctl|apt-get|install|chown|runuser|rm -rf|find /|for user) |/var/l(ib|og)/|(>|--dir|doctor .*) /etc/unibus`, "needs root on a node; make fleet runs those of upgrade.md and remove.md as they stand"},
 	{`HTTPS_PROXY=|https://bus\.corp\.net .*--ca system`, "needs a proxy and a load balancer; TestBehindProxy does the same"},

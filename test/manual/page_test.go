@@ -138,7 +138,7 @@ const omission = "..."
 
 // varying matches what differs from run to run. Days and hours are compared, because they come from flags and defaults.
 var varying = regexp.MustCompile(strings.Join([]string{
-	`\bU[A-Z2-7]*(\.\.\.|…)`,                                 // a key
+	`(\b|_)U[A-Z2-7]*(\.\.\.|…)`,                             // a key
 	`\bage1\w*(\.\.\.)?`,                                     // the recipient of backups
 	`\b(\d{4}-)?\d\d-\d\d([T ]\d\d:\d\d(:\d\d(\.\d+)?)?Z?)?`, // a date
 	`\b\d\d:\d\d(:\d\d(\.\d+)?)?`,
@@ -186,6 +186,7 @@ func TestOutputMatches(t *testing.T) {
 	}{
 		{"Revoked bob in 12 ms on n1.", "Revoked  bob in 1.5 s\non n3.", true},
 		{"key UB32ASU3... at 2026-12-26 10:15", "key UDXK2MA7... at 2027-01-02 09:00", true},
+		{"_INBOX_UB32ASU3...", "_INBOX_UDXK2MA7...", true},
 		{"first\n...\nlast", "first\nsecond\nthird\nlast", true},
 		{"first\n...", "other\nfirst", false},
 		{"Revoked bob.", "Revoked ann.", false},

@@ -92,7 +92,11 @@ var ownClusterLock sync.Mutex
 
 func startSession(t *testing.T, p *page) *session {
 	t.Helper()
-	root := cluster.TempDir(t)
+	root, err := os.MkdirTemp("", "page") //nolint:usetesting // a terminal would cut the long paths of t.TempDir in two
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = os.RemoveAll(root) })
 	s := &session{t: t, page: p, dir: filepath.Join(root, "work"), homes: filepath.Join(root, "homes")}
 	tools := filepath.Join(root, "tools")
 	if err := errors.Join(os.Mkdir(s.dir, 0o700), os.Mkdir(tools, 0o700), os.Symlink(cluster.NatsCLI(t), filepath.Join(tools, "nats"))); err != nil {
