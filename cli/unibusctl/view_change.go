@@ -104,6 +104,11 @@ func confirmationNote(c bus.Change) (note string, all bool) {
 	if _, err := fmt.Sscanf(c.Callouts, "%d/%d", &confirmed, &total); err != nil || confirmed == 0 {
 		return "", true
 	}
+	// After a crash and a quick restart, a node's auth service is counted twice until the first one's lease has ended.
+	var checked, servers int
+	if _, err := fmt.Sscanf(c.Servers, "%d/%d", &checked, &servers); err == nil && checked == servers && confirmed == servers {
+		total = servers
+	}
 	if total = max(total, stream.Replicas); confirmed < total {
 		return fmt.Sprintf(" (confirmed on %d of %d nodes)", confirmed, total), false
 	}
