@@ -17,6 +17,11 @@ type MessageQuery struct {
 	Since  time.Time // if set, After is ignored
 	Newest bool      // if set, After and Since are ignored
 	Limit  int       // at most 1000; 0: 100
+
+	// Topic lets the nodes leave out the messages of other topics, so that a read costs only what it returns. It has the
+	// syntax of SubscribeOptions.Topic. Nodes of earlier releases ignore it, and so does Room.History in an encrypted room.
+	// So check each message with TopicMatches.
+	Topic string
 }
 
 // Messages returns one page of a durable room's stored messages. Only members may call it. To continue reading, call it
@@ -58,8 +63,16 @@ func (c *Client) fetchMessages(ctx context.Context, id bus.RoomID, q MessageQuer
 	} else if !q.Since.IsZero() {
 		q.After = 0
 	}
-	return getJSON[messagePage](ctx, c, roomPath(id).join("/messages").withQuery("newest", q.Newest, "since", q.Since,
-		"after", q.After, "limit", q.Limit))
+	if err := validateTopicFilter(q.Topic); err != nil {
+		return messagePage{}, err
+	}
+	page, err := getJSON[messagePage](ctx, c, roomPath(id).join("/messages").withQuery("newest", q.Newest, "since", q.Since,
+		"after", q.After, "limit", q.Limit, "topic", q.Topic))
+	if q.Topic != "" && bus.CodeOf(err) == bus.Invalid { // nodes of earlier releases do not know the parameter
+		q.Topic = ""
+		return c.fetchMessages(ctx, id, q)
+	}
+	return page, err
 }
 
 // DeleteMessage removes a message from a durable room. Only its sender, the room's owners and admins may call it. In

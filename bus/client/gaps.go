@@ -98,6 +98,9 @@ func (p messagePage) gapsForQuery(room bus.RoomID, q MessageQuery) (out []Gap) {
 // message of the page, or the end of the room if the room is empty. A query by Since or Newest reports no expired
 // messages.
 func (r *Room) HistoryPage(ctx context.Context, q MessageQuery) (messages []Message, gaps []Gap, err error) {
+	if r.encrypted { // only all messages of a sender show whether the servers withhold one
+		q.Topic = ""
+	}
 	for omitted := 0; ; {
 		page, err := r.conn.cfg.API.fetchMessages(ctx, r.id, q)
 		if err != nil {

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -27,6 +29,7 @@ func TestGrowth(t *testing.T) {
 	w.WriteAdminSeed(w.Admin)
 	w.AddRoom("ops", w.Admin, bus.RoomOptions{Durable: true})
 	t.Run("members", func(t *testing.T) { checkMemberLookups(t, &world{w.In(t)}) })
+	t.Run("history", func(t *testing.T) { checkTopicHistory(t, &world{w.In(t)}) })
 	t.Run("files", func(t *testing.T) { checkFileReservation(t, &world{w.In(t)}) })
 }
 
@@ -57,6 +60,54 @@ func checkMemberLookups(t *testing.T, w *world) {
 	}
 	if len(paged) != 6 {
 		t.Errorf("the pages have %d users, want 6", len(paged))
+	}
+}
+
+// checkTopicHistory reads a rare topic. The API returns nothing else, and the command prints what a scan would.
+func checkTopicHistory(t *testing.T, w *world) {
+	room := w.OpenRoom(t, w.Admin, "ops")
+	var rare []uint64
+	for n := range 30 {
+		seq, err := room.Publish(timeoutContext(t), "disk.n"+strconv.Itoa(n%2), []byte("disk "+strconv.Itoa(n)))
+		for range 10 {
+			if err == nil {
+				_, err = room.Publish(timeoutContext(t), "log", []byte("noise"))
+			}
+		}
+		if rare = append(rare, seq); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for q, want := range map[sdk.MessageQuery][]uint64{
+		{Topic: "disk.*"}:                           rare,
+		{Topic: "disk.>", Newest: true, Limit: 4}:   rare[26:],
+		{Topic: "*.n1", After: rare[26], Limit: 10}: {rare[27], rare[29]},
+		{Topic: "disk"}:                             nil,
+	} {
+		page, gaps, err := room.HistoryPage(t.Context(), q)
+		var got []uint64
+		for _, m := range page {
+			got = append(got, m.Seq)
+		}
+		if err != nil || len(gaps) > 0 || !slices.Equal(got, want) {
+			t.Errorf("%+v: got %v, gaps %v, %v; want %v", q, got, gaps, err, want)
+		}
+	}
+	for args, want := range map[string]string{
+		"--topic disk.n0 --limit 3":          "24 26 28",
+		"--topic disk.* --limit 3 --grep 1":  "18 19 21",
+		"--topic disk.n1 --from 2 --limit 2": "1 3",
+		"--topic disk.n1 --limit 0 --grep 5": "5 15 25",
+		"--topic nothing":                    "",
+	} {
+		r := w.CLI(append([]string{"room", "history", "ops"}, strings.Fields(args)...)...)
+		var got []string
+		for line := range strings.Lines(r.Stdout) {
+			got = append(got, strings.TrimSpace(line[strings.LastIndexByte(line, ' '):]))
+		}
+		if r.Code != 0 || strings.Join(got, " ") != want || strings.Contains(r.Stderr, "WARNING") {
+			t.Errorf("room history %s: %+v; want the messages %s", args, r, want)
+		}
 	}
 }
 

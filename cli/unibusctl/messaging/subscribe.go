@@ -195,6 +195,14 @@ func (w Filter) Matches(m client.Message, sender bus.MemberInfo) bool {
 		func(word string) bool { return !strings.Contains(low, word) })
 }
 
+// topicHint returns the client.MessageQuery.Topic for the filter. It leaves out a topic that selects everything or nothing.
+func (w Filter) topicHint() string {
+	if _, err := bus.ParseTopic(strings.ReplaceAll(strings.TrimSuffix(w.Topic, ".>"), "*", "x")); err != nil {
+		return ""
+	}
+	return w.Topic
+}
+
 // History prints up to limit stored messages (0: all), starting at from, or the newest ones if from is nil. It
 // returns how many it printed.
 func (t *Session) History(ctx context.Context, id bus.RoomID, from *From, filter Filter, limit int) (printed int, err error) {
@@ -232,6 +240,7 @@ func (t *Session) printHistory(
 		}
 		return len(found), nil
 	}
+	q.Topic = filter.topicHint()
 	for m, err := range client.InOrder(t.readStored(ctx, names.room, q, math.MaxUint64, from.isCursor)) {
 		if err != nil {
 			return printed, err
@@ -263,10 +272,20 @@ func (t *Session) FindNewest(
 	if err == nil && !filter.Since.IsZero() {
 		first, _, err = r.Cursor(reqCtx, client.FromTime(filter.Since))
 	}
+	topic := filter.topicHint()
+	if err == nil && topic != "" && !r.Encrypted() { // the nodes find these without reading other topics
+		var newest []client.Message
+		var gaps []client.Gap
+		newest, gaps, err = r.HistoryPage(reqCtx, client.MessageQuery{Newest: true, Limit: min(limit, maxHistoryPage), Topic: topic})
+		if len(newest) > 0 && len(gaps) == 0 { // otherwise the loop reports the gaps in their order
+			end = newest[0].Seq
+			found = slices.DeleteFunc(newest, func(m client.Message) bool { return !match(m) })
+		}
+	}
 	for step := uint64(limit); err == nil && end > first && len(found) < limit; step *= 4 { //nolint:gosec // not negative
 		begin := end - min(end-first, step)
 		var earlier []client.Message
-		for m, err := range t.readStored(ctx, r, client.MessageQuery{After: begin - 1}, end, false) {
+		for m, err := range t.readStored(ctx, r, client.MessageQuery{After: begin - 1, Topic: topic}, end, false) {
 			if err != nil {
 				return append(earlier, found...), err
 			}
@@ -279,6 +298,13 @@ func (t *Session) FindNewest(
 	return found[max(0, len(found)-limit):], err
 }
 
+const (
+	maxHistoryPage = 1000
+	// The nodes select a topic's messages one at a time, which costs about filteredReadCost times as much for each as reading
+	// all. So a page of at least minDensePage messages of a frequent topic makes a reader go on without the filter.
+	filteredReadCost, minDensePage = 4, 100
+)
+
 // readStored iterates in order over a room's stored messages, from q up to but excluding sequence number end. It warns about
 // each gap that it passes. It warns about expired messages at the start only if resumes is set, meaning that q comes from a
 // cursor.
@@ -287,7 +313,7 @@ func (t *Session) readStored(
 ) iter.Seq2[client.Message, error] {
 	return func(yield func(client.Message, error) bool) {
 		for q.After+1 < end {
-			q.Limit = int(min(1000, end-1-q.After)) //nolint:gosec // at most 1000
+			q.Limit = int(min(maxHistoryPage, end-1-q.After)) //nolint:gosec // at most 1000
 			reqCtx, cancel := t.WithTimeout(ctx, term.ReadTimeout)
 			page, gaps, err := r.HistoryPage(reqCtx, q)
 			cancel()
@@ -312,7 +338,11 @@ func (t *Session) readStored(
 				warnBefore(end)
 				return
 			}
-			q, resumes = client.MessageQuery{After: page[len(page)-1].Seq}, true
+			last := page[len(page)-1].Seq
+			if n := uint64(len(page)); n >= minDensePage && last-page[0].Seq < n*filteredReadCost {
+				q.Topic = ""
+			}
+			q, resumes = client.MessageQuery{After: last, Topic: q.Topic}, true
 		}
 	}
 }

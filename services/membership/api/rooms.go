@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net/http"
@@ -233,6 +234,7 @@ type listMessagesQuery struct {
 	Since  time.Time `query:"since" doc:"only messages stored since this time; after is ignored"`
 	Newest bool      `query:"newest" doc:"the newest messages; after and since are ignored"`
 	Limit  int       `query:"limit" minimum:"1" maximum:"1000" default:"100"`
+	Topic topicFilter `query:"topic"`
 
 	reads []string // the topic filters that the page covers; none until it is read
 }
@@ -247,7 +249,7 @@ type messagesAnswer struct {
 	Lost      []history.Gap       `json:"lost"`
 	State     bool                `json:"state,omitempty" doc:"a state room: missing sequences were replaced by newer messages"`
 	ExpiredTo uint64              `json:"expired_to,omitempty" doc:"the room is empty, or filtered is set: the messages up to this sequence have expired, or were deleted"`
-	Filtered  bool                `json:"filtered,omitempty" doc:"the caller is limited to some topics: missing sequences belong to others"`
+	Filtered  bool                `json:"filtered,omitempty" doc:"topic was given, or the caller is limited to some topics: missing sequences belong to others"`
 	Through   uint64              `json:"through,omitempty" doc:"with filtered: the page has all of the caller's messages up to this sequence"`
 }
 
@@ -263,14 +265,15 @@ func (a *api) listMessages(ctx context.Context, c *caller, in *listMessagesQuery
 		return out, nil
 	}
 	topics := access.TopicsOf(c.state, in.Room, c.key)
-	in.reads = topics.Readable(">")
+	in.reads = topics.Readable(cmp.Or(string(in.Topic), ">"))
+	filtered := topics != nil || in.Topic != ""
 	var page recorder.Page
 	err := c.requireTopicsFeature(in.Room) // an older client would report the other topics' sequences as gaps
 	switch {
 	case err != nil:
-	case topics != nil && in.Newest:
+	case filtered && in.Newest:
 		page, err = a.recorder.LatestMatching(ctx, in.Room, in.reads, in.Limit)
-	case topics != nil:
+	case filtered:
 		page, err = a.recorder.Matching(ctx, in.Room, in.reads, in.After, in.Since, in.Limit)
 	case in.Newest:
 		page, err = a.recorder.Latest(ctx, in.Room, in.Limit)
@@ -279,7 +282,7 @@ func (a *api) listMessages(ctx context.Context, c *caller, in *listMessagesQuery
 	}
 	return messagesAnswer{
 		Room: in.Room, Messages: page.Messages, Hidden: page.Hidden, Last: page.Last, Lost: page.Lost, State: r.Retention.State,
-		ExpiredTo: page.ExpiredTo, Filtered: topics != nil, Through: page.Through,
+		ExpiredTo: page.ExpiredTo, Filtered: filtered, Through: page.Through,
 	}, err
 }
 
