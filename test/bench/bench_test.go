@@ -44,14 +44,15 @@ const (
 	roomsPerBulkUser = 2 // of each user who only takes up memory
 	// Aims, printed beside the measured figures.
 	aimCalloutCPU = "0.42"
-	aimRatio      = "0.60"
+	aimRatio      = "0.62"
 )
 
 // BenchmarkUnibus measures a live cluster of three nodes. It prints the figures of
 // docs/reference/performance.md, and runs once, regardless of b.N.
 func BenchmarkUnibus(b *testing.B) {
 	s := scale{rounds: 5, users: 1000, idle: 10 * time.Second, unknownKeys: 1000, barriers: 200, changes: 200, byRooms: 100, bulkUsers: 10_000}
-	runBench(b, s)
+	small := scale{rounds: 2, users: 300, idle: time.Second, unknownKeys: 50, barriers: 5, changes: 5, byRooms: 10, bulkUsers: 1000}
+	runBench(b, sized(s, small))
 }
 
 // bench is one run. The unibus cluster and the baseline both run all the time, so that each round

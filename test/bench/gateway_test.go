@@ -51,9 +51,9 @@ func BenchmarkGateway(b *testing.B) {
 		name, aim, format string
 		measure           func(*gatewaySide, *testing.B) float64
 	}{
-		{"fetch and ack", ">= 0.6x", "%.0f a second", (*gatewaySide).fetchAndAck},
+		{"fetch and ack", ">= 0.85x", "%.0f a second", (*gatewaySide).fetchAndAck},
 		{"one job at a time", ">= 0.8x", "%.0f a second", (*gatewaySide).workOnJobs},
-		{"median request", "<= 2.2x", "%.3f ms", (*gatewaySide).medianRequest},
+		{"median request", "<= 1.6x", "%.3f ms", (*gatewaySide).medianRequest},
 	} {
 		sides, results := []*gatewaySide{direct, member}, [2][]float64{}
 		var ratios []float64

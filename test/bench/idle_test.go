@@ -19,7 +19,7 @@ import (
 const idleDuration = 30 * time.Second
 
 // idleBaseline is the release whose processor time at rest this commit may exceed by a tenth.
-const idleBaseline = "3126b621"
+const idleBaseline = olderRelease
 
 // BenchmarkIdle compares a cluster at rest with one of idleBaseline, and with its
 // nats-servers alone. Both clusters are measured at the same time, because what a wakeup

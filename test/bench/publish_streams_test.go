@@ -14,7 +14,7 @@ import (
 // messages are stored, and how many one subscriber receives. It takes a few minutes, and runs once,
 // regardless of b.N.
 func BenchmarkLines(b *testing.B) {
-	runBenchLines(b, roomScale{rounds: 7, clients: 32, concurrent: 6400})
+	runBenchLines(b, roomScale{rounds: sized(7, 2), clients: 32, concurrent: 6400})
 }
 
 func runBenchLines(t testing.TB, s roomScale) {
@@ -36,7 +36,7 @@ func runBenchLines(t testing.TB, s roomScale) {
 	for _, m := range []struct {
 		inFlight int
 		aim      string
-	}{{1, ">= 0.95x"}, {16, ">= 0.65x"}} {
+	}{{1, ">= 1x"}, {16, ">= 0.65x"}} {
 		all := func(ask func(int, int) error) func() loadResult {
 			return func() loadResult { return runLoad(b.t, b.clients*m.inFlight, b.concurrent, ask) }
 		}
@@ -51,7 +51,7 @@ func runBenchLines(t testing.TB, s roomScale) {
 		}
 	}
 	b.compare("heard a second, of bare publishers", ">= 0.8x", hears(ways[0]), hears(ways[1]))
-	b.compare("published and heard a second", "",
+	b.compare("published and heard a second", ">= 0.85x",
 		func() loadResult { return b.sendConcurrently(ways[0]) }, func() loadResult { return b.sendConcurrently(ways[1]) })
 }
 

@@ -39,7 +39,7 @@ const (
 // the same stream. It prints the figures of docs/reference/performance.md, and runs once,
 // regardless of b.N.
 func BenchmarkRooms(b *testing.B) {
-	runBenchRooms(b, roomScale{rounds: 5, clients: 32, sequential: 300, concurrent: 9600})
+	runBenchRooms(b, roomScale{rounds: sized(5, 2), clients: 32, sequential: sized(300, 30), concurrent: 9600})
 }
 
 // roomBench is one run. Each round measures all delivery paths in turn.

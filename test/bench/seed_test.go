@@ -78,22 +78,7 @@ func (b *bench) seedUsers(first, n, rooms int) []*team.Person {
 // permissions.
 func startBaseline(t testing.TB, users []*team.Person) *world {
 	t.Helper()
-	c := cluster.Start(t, cluster.Options{Edit: func(l *cluster.Layout) error {
-		for i := range l.Ports {
-			file := filepath.Join(l.Etc(i+1), "nats", "conf.d", "accounts.conf")
-			text, err := os.ReadFile(file)
-			if err != nil {
-				return err
-			}
-			if text, err = withStaticUsers(text, users); err != nil {
-				return err
-			}
-			if err := os.WriteFile(file, text, 0o600); err != nil {
-				return err
-			}
-		}
-		return nil
-	}})
+	c := cluster.Start(t, cluster.Options{Edit: editAccounts(func(text []byte) ([]byte, error) { return withStaticUsers(text, users) })})
 	trust, err := wire.LoadTLSConfig(c.CA())
 	if err != nil {
 		t.Fatal(err)
@@ -101,6 +86,26 @@ func startBaseline(t testing.TB, users []*team.Person) *world {
 	w := &world{&team.World{Cluster: c, T: t, TLSConfig: trust}}
 	w.mustAuthenticate(users[0])
 	return w
+}
+
+// editAccounts returns an Edit of cluster.Options that changes accounts.conf on every node.
+func editAccounts(edit func([]byte) ([]byte, error)) func(*cluster.Layout) error {
+	return func(l *cluster.Layout) error {
+		for i := range l.Ports {
+			file := filepath.Join(l.Etc(i+1), "nats", "conf.d", "accounts.conf")
+			text, err := os.ReadFile(file)
+			if err != nil {
+				return err
+			}
+			if text, err = edit(text); err != nil {
+				return err
+			}
+			if err := os.WriteFile(file, text, 0o600); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
 }
 
 // withStaticUsers removes the auth callout from a rendered accounts.conf, and adds

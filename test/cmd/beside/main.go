@@ -13,6 +13,7 @@ import (
 	"log"
 	"os"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -21,7 +22,6 @@ import (
 type goal struct {
 	measure         string
 	row             string  // row of the benchmark output; "a > b" is row b below row a
-	olderRow        string  // the row of the older build, if that has another name
 	figureIndex     int     // index of the number within that row
 	unit            string  // suffix of the number
 	atLeast         float64 // lower bound; 0: see atMost
@@ -30,17 +30,33 @@ type goal struct {
 }
 
 var goals = []goal{
-	{measure: "stored a second, 32 senders who wait for each answer, beside bare JetStream", row: "stored a second, 32 senders, 1 in flight each, durable room", olderRow: "stored a second, 32 at a time, durable room", figureIndex: 1, unit: "x", atLeast: 0.95},
+	{measure: "plain room, delivered a second, beside bare NATS", row: "heard a second, 32 publishers, plain room", figureIndex: 1, unit: "x", atLeast: 0.8},
+	{measure: "encrypted room, the same", row: "heard a second, 32 publishers, encrypted room", figureIndex: 1, unit: "x", atLeast: 0.3},
+	{measure: "durable room, sent and delivered a second, beside bare JetStream", row: "published and heard a second, durable room", figureIndex: 1, unit: "x", atLeast: 0.85},
+	{measure: "durable room, 32 senders who wait for each answer", row: "stored a second, 32 senders, 1 in flight each, durable room", figureIndex: 1, unit: "x", atLeast: 1},
 	{measure: "the same with 16 messages in flight for each", row: "stored a second, 32 senders, 16 in flight each, durable room", figureIndex: 1, unit: "x", atLeast: 0.65},
 	{measure: "heard a second, beside a bare consumer", row: "heard a second, of bare publishers, durable room", figureIndex: 1, unit: "x", atLeast: 0.8},
-	{measure: "published and heard a second, beside bare JetStream", row: "heard a second, 32 publishers, durable room", figureIndex: 1, unit: "x"},
 	{measure: "stored one after the other, p50 beside a bare publish", row: "stored, one after the other, durable room", figureIndex: 2, unit: "x", atMost: 1.6},
 	{measure: "the same 31 beside one who repeats ids, beside one who does not", row: "stored a second by the others, beside one who repeats ids", figureIndex: 1, unit: "x", atLeast: 0.9},
-	{measure: "CPU of the auth services for a login, in its four signatures", row: "4 ed25519 operations of it: the floor, and how far above", figureIndex: 1, unit: "x", atMost: 2.6},
-	{measure: "logins a second, beside static users", row: "callout / static, same round", unit: "x"},
+	{measure: "gateway: fetch and ack, beside direct access", row: "fetch and ack, gateway / service key", unit: "x", atLeast: 0.85},
+	{measure: "gateway: median request, beside direct subjects", row: "median request, gateway / service key", unit: "x", atMost: 1.6},
+	{measure: "logins a second, beside static users", row: "callout / static, same round", unit: "x", atLeast: 0.62},
+	{measure: "CPU of the auth services for a login, in its four signatures", row: "4 ed25519 operations of it: the floor, and how far above", figureIndex: 1, unit: "x", atMost: 2.1},
+	{measure: "heap for each access record", row: "heap of that View", figureIndex: 1, unit: " B", atMost: 400},
+	{measure: "upload of a file, beside JetStream's object store", row: "upload of a file / object store", unit: "x", atLeast: 0.9},
+	{measure: "download of a file, the same", row: "download of a file / object store", unit: "x", atLeast: 0.9},
+	{measure: "publishing, waiting, beside a RabbitMQ quorum queue", row: "publishing, waiting / RabbitMQ", unit: "x", atLeast: 1},
+	{measure: "publishing, pipelined, the same", row: "publishing, pipelined / RabbitMQ", unit: "x", atLeast: 1},
+	{measure: "work queue, waiting, the same", row: "work queue, waiting / RabbitMQ", unit: "x", atLeast: 1},
+	{measure: "work queue, pipelined, the same", row: "work queue, pipelined / RabbitMQ", unit: "x", atLeast: 1},
+	{measure: "room pub with 20,000 users, beside 200", row: "room pub, many users / few", unit: "x", atMost: 1.5},
+	{measure: "login, the same", row: "login, many users / few", unit: "x", atMost: 1.5},
+	{measure: "sign-in, the same", row: "sign-in, many users / few", unit: "x", atMost: 1.5},
+	{measure: "join, the same", row: "join without a handle in the invite, many users / few", unit: "x", atMost: 1.5},
+	{measure: "room add, the same", row: "room add, many users / few", unit: "x", atMost: 1.5},
+	{measure: "user suspend, the same", row: "user suspend, many users / few", unit: "x", atMost: 1.5},
 	{measure: "change of a member's role, p50 in raw writes", row: "PUT .../members/{user}, 1 client: p50 / p99 > p50 in raw puts", unit: "x", atMost: 4},
 	{measure: "changes of a role a second, 32 clients", row: "PUT .../members/{user}, 32 clients, three nodes: a second", atLeast: 0.9, relativeToOlder: true},
-	{measure: "heard a second by one listener in an encrypted room", row: "heard a second, 32 publishers, encrypted room", atLeast: 0.9, relativeToOlder: true},
 }
 
 func main() {
@@ -70,7 +86,7 @@ func main() {
 
 // formatRow returns the line of the table for the goal.
 func (g goal) formatRow(older, newer map[string]string) string {
-	olderValue, olderErr := g.parseFigure(older[cmp.Or(g.olderRow, g.row)])
+	olderValue, olderErr := g.parseFigure(older[g.row])
 	newerValue, err := g.parseFigure(newer[g.row])
 	if err != nil || olderErr != nil && g.relativeToOlder {
 		return fmt.Sprintf("| %-80s | not measured |", g.measure)
@@ -91,7 +107,9 @@ func (g goal) formatRow(older, newer map[string]string) string {
 	}
 	if !met {
 		above, _, _ := strings.Cut(g.row, " > ")
-		verdict = "missed, bound by " + newer[above+" > bound by"]
+		if verdict = "missed"; newer[above+" > bound by"] != "" {
+			verdict += ", bound by " + newer[above+" > bound by"]
+		}
 	}
 	return fmt.Sprintf("| %-80s | %8s | %8s | %-12s | %s |", g.measure, before, show(newerValue), wanted, verdict)
 }
@@ -107,9 +125,9 @@ func (g goal) parseFigure(result string) (float64, error) {
 }
 
 // parseResults returns the results of all rows, and their names in order. An indented row belongs to the last row before
-// it that is not indented.
+// it that is not indented. A row that occurs in several rounds gets the median of each of its figures.
 func parseResults(text string) (rows map[string]string, names []string) {
-	rows, above := map[string]string{}, ""
+	rounds, above := map[string][]string{}, ""
 	for line := range strings.Lines(text) {
 		cells := strings.Split(line, "|")
 		if len(cells) < 4 {
@@ -121,7 +139,34 @@ func parseResults(text string) (rows map[string]string, names []string) {
 		} else {
 			above = name
 		}
-		rows[name], names = strings.TrimSpace(cells[2]), append(names, name)
+		if rounds[name] == nil {
+			names = append(names, name)
+		}
+		rounds[name] = append(rounds[name], strings.TrimSpace(cells[2]))
+	}
+	rows = map[string]string{}
+	for name, results := range rounds {
+		rows[name] = medianResult(results)
 	}
 	return rows, names
+}
+
+// medianResult returns the first result, with each figure replaced by the median of that figure in all results.
+func medianResult(results []string) string {
+	index := -1
+	return numberPattern.ReplaceAllStringFunc(results[0], func(string) string {
+		index++
+		var figures []string
+		for _, r := range results {
+			if all := numberPattern.FindAllString(r, -1); index < len(all) {
+				figures = append(figures, all[index])
+			}
+		}
+		slices.SortFunc(figures, func(a, b string) int {
+			x, _ := strconv.ParseFloat(a, 64) // the pattern has matched
+			y, _ := strconv.ParseFloat(b, 64)
+			return cmp.Compare(x, y)
+		})
+		return figures[len(figures)/2]
+	})
 }

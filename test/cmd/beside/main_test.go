@@ -23,3 +23,11 @@ func TestGoalRowShowsWhetherGoalIsMet(t *testing.T) {
 		}
 	}
 }
+
+// Each figure of a row is the median of its rounds.
+func TestRoundsGiveTheirMedian(t *testing.T) {
+	rows, names := parseResults("| heard | 900, 0.70x | |\n| heard | 10000, 0.50x | |\n| heard | 2000, 0.95x | |\n")
+	if len(names) != 1 || rows["heard"] != "2000, 0.70x" {
+		t.Errorf("got %q with the names %q", rows, names)
+	}
+}

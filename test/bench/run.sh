@@ -1,0 +1,40 @@
+#!/usr/bin/env bash
+# usage: run.sh DIR OLDER ROUNDS
+# Runs the benchmarks of this tree and of the commit OLDER, writes their output to DIR, and prints both beside the goals.
+#
+# The SDK is part of a benchmark's process, so each build runs its own benchmarks, with its own bare baseline. Those that both
+# builds have take turns for ROUNDS rounds. PAIRED and OTHERS select the benchmarks; UNIBUS_BENCH_SMALL=1 shortens them.
+set -euo pipefail
+
+out=$(realpath "$1") older=$2 rounds=$3
+read -ra paired <<<"${PAIRED-Unibus Rooms Lines API}"
+read -ra others <<<"${OTHERS-Gateway Files RabbitMQ Growth WebSocket Idle FirstHour Rekey}"
+cd "$(dirname "$0")/../.."
+tmp=$(mktemp -d)
+trap 'rm -rf "$tmp"' EXIT
+git archive "$older" | tar -x -C "$tmp"
+[[ -z ${UNIBUS_BENCH_SMALL-} ]] || sed -Ei 's/\brounds: [0-9]+/rounds: 1/' "$tmp"/test/bench/*_test.go
+
+failed=0
+bench() { # TREE NAME FILE
+	(cd "$1/test" && UNIBUS_FULL=1 go test -count=1 -timeout 90m -run '^$' -benchtime 1x -bench "^Benchmark$2\$" ./bench) | tee -a "$out/$3"
+}
+this() { bench . "$1" bench.txt || failed=1; }
+that() { bench "$tmp" "$1" bench-older.txt || echo "$1 of $older has failed; its other figures count"; }
+
+: >"$out/bench.txt"
+: >"$out/bench-older.txt"
+for ((round = 0; round < rounds; round++)); do
+	for name in "${paired[@]}"; do
+		if ((round % 2)); then
+			this "$name"
+			that "$name"
+		else
+			that "$name"
+			this "$name"
+		fi
+	done
+done
+for name in "${others[@]}"; do this "$name"; done
+(cd test && go run ./cmd/beside "$out/bench-older.txt" "$out/bench.txt")
+exit $failed
