@@ -149,14 +149,13 @@ controls: ## Prove that the tests notice: take one protection away at a time
 	$(IN_TEST) go test -count=1 -v -parallel 8 -timeout 90m -run 'TestControls' .
 
 # The build that make bench measures beside this one, by its own benchmarks.
-OLDER ?= a62de10
-BENCH := go test -count=1 -timeout 90m -run '^$$' -benchtime 1x
-bench: ## Measure a real cluster beside static users, bare servers and an older build, for docs/reference/performance.md
+OLDER ?= 3126b621
+ROUNDS ?= 3
+SMALL ?=
+bench: ## Measure a real cluster beside bare servers, RabbitMQ and an older build (SMALL=1 ROUNDS=1: only try it)
 	@mkdir -p $(BIN)
-	@older=$$(mktemp -d); trap 'rm -rf $$older' EXIT; git archive $(OLDER) | tar -x -C $$older; \
-		(cd $$older/test; $(CLEAN_ENV) GOFLAGS= $(BENCH) -bench 'Unibus|API|Rooms' ./bench | tee $(BIN)/bench-older.txt) || echo 'a benchmark of the older build failed; its other figures count'
-	$(IN_TEST) $(BENCH) -bench . ./bench | tee $(BIN)/bench.txt
-	@cd test && go run ./cmd/beside $(BIN)/bench-older.txt $(BIN)/bench.txt
+	@test/tools.sh conda $(TOOLS) rabbitmq-server $(RABBITMQ_VERSION)
+	$(CLEAN_ENV) UNIBUS_BENCH_SMALL=$(SMALL) test/bench/run.sh $(BIN) $(OLDER) $(ROUNDS)
 
 # Programs of an earlier commit live through the same year: make year OF=a62de10
 DAYS ?= 250
