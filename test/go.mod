@@ -18,6 +18,8 @@ require (
 	unibus.internal/bus v0.0.0
 )
 
+require github.com/rabbitmq/amqp091-go v1.17.0
+
 require (
 	github.com/coreos/go-oidc/v3 v3.22.0 // indirect
 	github.com/go-jose/go-jose/v4 v4.1.8 // indirect
