@@ -7,7 +7,6 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"syscall"
 	"testing"
 	"time"
 
@@ -90,9 +89,7 @@ func BenchmarkGrowth(b *testing.B) {
 				must(b, os.WriteFile(file, exported.Bytes(), 0o600))
 			}
 			must(b, os.RemoveAll(backup))
-			state := f.run(b, io.Discard, c.args...)
-			usage[i] = fmt.Sprintf("%.2f s, %d MiB", (state.UserTime() + state.SystemTime()).Seconds(),
-				state.SysUsage().(*syscall.Rusage).Maxrss>>10)
+			usage[i] = f.measureUsage(b, c.args...)
 		}
 		t.row(c.name+": CPU and memory of unibusctl, few / many", "linear", "%s / %s", usage[0], usage[1])
 	}
@@ -124,14 +121,33 @@ func newFleet(b *testing.B, users int) *fleet {
 }
 
 // run runs unibusctl as the admin.
-func (f *fleet) run(b *testing.B, stdout io.Writer, args ...string) *os.ProcessState {
+func (f *fleet) run(b *testing.B, stdout io.Writer, args ...string) {
 	var stderr bytes.Buffer
 	cmd := f.CLICommand(nil, args...)
 	cmd.Stdout, cmd.Stderr = stdout, &stderr
 	if err := cmd.Run(); err != nil {
 		b.Errorf("unibusctl %v: %v: %.1000s", args, err, &stderr)
 	}
-	return cmd.ProcessState
+}
+
+// measureUsage returns the processor time and the peak memory of a command. It watches the process, because the kernel's own
+// figure includes the memory of the parent.
+func (f *fleet) measureUsage(b *testing.B, args ...string) string {
+	cmd, ended := f.CLICommand(nil, args...), make(chan error, 1)
+	must(b, cmd.Start())
+	go func() { ended <- cmd.Wait() }()
+	for peak := int64(0); ; {
+		select {
+		case err := <-ended:
+			if err != nil {
+				b.Errorf("unibusctl %v: %v", args, err)
+			}
+			return fmt.Sprintf("%.2f s, %d MiB", (cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()).Seconds(), peak>>10)
+		case <-time.After(5 * time.Millisecond):
+			kib, _ := cluster.ProcessMemoryKiB(cmd.Process.Pid, "VmHWM") // 0 once it has ended
+			peak = max(peak, kib)
+		}
+	}
 }
 
 func (f *fleet) publish(b *testing.B) { f.run(b, io.Discard, "room", "pub", fleetRoom, "hello") }

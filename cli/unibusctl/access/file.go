@@ -25,10 +25,10 @@ type File struct {
 	// Version determines what a missing setting means: see settingOrDefault. A file without one has version 1.
 	Version int `yaml:"version,omitempty" json:"version,omitempty"`
 
-	SSO   *SSO                `yaml:"sso,omitempty" json:"sso,omitempty"`
-	Users map[bus.Handle]User `yaml:"users,omitempty" json:"users,omitempty"`
-	Rooms map[bus.RoomID]Room `yaml:"rooms,omitempty" json:"rooms,omitempty"`
-	Tests Tests               `yaml:"tests,omitempty" json:"-"`
+	SSO   *SSO                       `yaml:"sso,omitempty" json:"sso,omitempty"`
+	Users largeMap[bus.Handle, User] `yaml:"users,omitempty" json:"users,omitempty"`
+	Rooms map[bus.RoomID]Room        `yaml:"rooms,omitempty" json:"rooms,omitempty"`
+	Tests Tests                      `yaml:"tests,omitempty" json:"-"`
 }
 
 // fileVersion is the version that Export writes.
@@ -65,9 +65,9 @@ type Room struct {
 	Retention   *Retention `yaml:"retention,omitempty,flow" json:"retention,omitempty"` // nil: unchanged
 	// GrantTo is the room whose members' access requests are approved automatically. An empty ID means no room; for nil, see
 	// settingOrDefault.
-	GrantTo *bus.RoomID           `yaml:"grant_to,omitempty" json:"grant_to,omitempty"`
-	Members map[bus.Handle]string `yaml:"members,omitempty" json:"members,omitempty"` // role of each member, in the format described at membership
-	Hooks   map[bus.HookName]Hook `yaml:"hooks,omitempty" json:"hooks,omitempty"`
+	GrantTo *bus.RoomID                  `yaml:"grant_to,omitempty" json:"grant_to,omitempty"`
+	Members largeMap[bus.Handle, string] `yaml:"members,omitempty" json:"members,omitempty"` // role of each member, in the format described at membership
+	Hooks   map[bus.HookName]Hook        `yaml:"hooks,omitempty" json:"hooks,omitempty"`
 
 	// RestrictQueues sets whether the room restricts its queue groups. In every file version, nil leaves the setting
 	// unchanged, because turning it off grants access.

@@ -1,0 +1,55 @@
+package access
+
+import (
+	"slices"
+
+	"go.yaml.in/yaml/v3"
+)
+
+// largeMap is a map of which an access file can have tens of thousands of entries. The YAML library compares each key of a
+// mapping with every other, so a largeMap gives it a few keys at a time.
+type largeMap[K comparable, V any] map[K]V
+
+const keysPerDecode = 64
+
+// UnmarshalYAML has the older of the library's two signatures, because only that one keeps refusing unknown fields.
+func (m *largeMap[K, V]) UnmarshalYAML(decode func(any) error) error {
+	var found nodeFinder
+	if err := decode(&found); err != nil {
+		return err
+	}
+	n := found.node
+	if n == nil || n.Kind != yaml.MappingNode || len(n.Content) <= 2*keysPerDecode || !hasDistinctPlainKeys(n) {
+		return decode((*map[K]V)(m))
+	}
+	all := n.Content
+	defer func() { n.Content = all }()
+	for some := range slices.Chunk(all, 2*keysPerDecode) {
+		n.Content = some
+		if err := decode((*map[K]V)(m)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// nodeFinder receives the node that is being decoded.
+type nodeFinder struct{ node *yaml.Node }
+
+func (f *nodeFinder) UnmarshalYAML(n *yaml.Node) error {
+	f.node = n
+	return nil
+}
+
+// hasDistinctPlainKeys reports whether a mapping has no duplicate key, alias or merge, whose meaning depends on the other keys.
+func hasDistinctPlainKeys(n *yaml.Node) bool {
+	seen := make(map[string]bool, len(n.Content)/2)
+	for pair := range slices.Chunk(n.Content, 2) {
+		key := pair[0]
+		if key.Kind != yaml.ScalarNode || key.ShortTag() == "!!merge" || seen[key.Value] {
+			return false
+		}
+		seen[key.Value] = true
+	}
+	return true
+}
