@@ -16,6 +16,9 @@ func (t *Table) indexMember(e *entry, add bool) {
 	if m.Role == bus.Owner || m.Afterwards == bus.Owner {
 		setIf(t.owners, e.key, e, add)
 	}
+	if m.Status == bus.Invited {
+		setIf(t.invited, e.key, e, add)
+	}
 	switch {
 	case m.ExpiresAt != nil:
 		setIf(t.expiring, expiryIndexKey(e), e, add)
@@ -68,6 +71,14 @@ func (s State) countPresent(id bus.RoomID) int {
 func (s State) owners(id bus.RoomID) []MembershipRevision {
 	return slices.DeleteFunc(s.memberships(s.table.owners, memberKeyPrefix(id)), func(m MembershipRevision) bool {
 		return m.Status != bus.Present || m.Role != bus.Owner
+	})
+}
+
+// InvitationsTo returns the memberships of a room whose status is Invited, sorted by key. Some may be invalid: see
+// State.Invitation.
+func InvitationsTo(s State, id bus.RoomID) []MembershipRevision {
+	return slices.DeleteFunc(s.memberships(s.table.invited, memberKeyPrefix(id)), func(m MembershipRevision) bool {
+		return m.Status != bus.Invited
 	})
 }
 

@@ -64,6 +64,10 @@ func checkRoomLookups(t *testing.T, s access.State, id bus.RoomID, k bus.UserKey
 	if info, _ := access.RoomInfo(s, id); info.Members != len(access.MemberInfos(s, id, false)) {
 		t.Fatalf("%d members are counted, and these are present: %+v", info.Members, access.MemberInfos(s, id, false))
 	}
+	invited := slices.DeleteFunc(s.Members(id), func(m access.MembershipRevision) bool { return m.Status != bus.Invited })
+	if got := access.InvitationsTo(s, id); len(got)+len(invited) > 0 && !reflect.DeepEqual(got, invited) {
+		t.Fatalf("invitations: got %+v, want %+v", got, invited)
+	}
 	for _, user := range []string{"", k.Hex(), k.NKey(), s.NameOf(k), "user"} {
 		for _, owners := range []bool{false, true} {
 			want := slices.DeleteFunc(access.MemberInfos(s, id, true), func(m bus.MemberInfo) bool {

@@ -26,6 +26,7 @@ type Table struct {
 	expiring       index[*entry]      // temporary memberships by expiry, including expired ones
 	broken         index[*entry]      // unreadable records by key
 	temporary      index[*entry]      // the same by key
+	invited        index[*entry]      // invitations by key
 	owners         index[*entry]      // memberships with the role owner, now or after their expiry, by key
 	permanentCount index[int]         // the number of present members without an expiry, by room
 	accounts       index[*entry]      // users with an SSO account by subject, handle and key
@@ -87,7 +88,8 @@ func NewTable(keep Keep) *Table {
 	return &Table{
 		retain: keep, last: &entry{}, records: newIndex[*entry](), memberships: newIndex[*entry](), usersByHandle: newIndex[*entry](),
 		hooks: newIndex[*entry](), secrets: newIndex[bus.UserKey](), expiring: newIndex[*entry](), broken: newIndex[*entry](),
-		temporary: newIndex[*entry](), owners: newIndex[*entry](), permanentCount: newIndex[int](), accounts: newIndex[*entry](),
+		temporary: newIndex[*entry](), owners: newIndex[*entry](), invited: newIndex[*entry](),
+		permanentCount: newIndex[int](), accounts: newIndex[*entry](),
 		rotations: newIndex[*entry](), terms: termsCache{}, enrolled: newIndex[*entry](), inviteUses: newIndex[int](),
 	}
 }
@@ -99,7 +101,7 @@ func (t *Table) Clone() *Table {
 	c.records, c.memberships, c.usersByHandle, c.hooks = t.records.Copy(), t.memberships.Copy(), t.usersByHandle.Copy(), t.hooks.Copy()
 	c.secrets, c.expiring, c.broken = t.secrets.Copy(), t.expiring.Copy(), t.broken.Copy()
 	c.temporary, c.owners, c.permanentCount = t.temporary.Copy(), t.owners.Copy(), t.permanentCount.Copy()
-	c.accounts, c.rotations = t.accounts.Copy(), t.rotations.Copy()
+	c.accounts, c.rotations, c.invited = t.accounts.Copy(), t.rotations.Copy(), t.invited.Copy()
 	c.enrolled, c.inviteUses = t.enrolled.Copy(), t.inviteUses.Copy()
 	return &c
 }

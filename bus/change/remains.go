@@ -41,15 +41,13 @@ func (s *Store) AccessLossImpact(ctx context.Context, oldUser bus.User, room bus
 		default:
 			continue
 		}
-		members := access.MemberInfos(state, m.Room, true)
-		for _, x := range members {
-			i, _, _ := state.Membership(m.Room, x.SignPub)
-			if _, invalidReason := state.Invitation(i); invalidReason != "" && i.AddedBy == user.Key.NKey() {
-				out.Invitations = append(out.Invitations,
-					bus.OpenInvitation{Room: m.Room, User: x.SignPub, Handle: x.Handle, Role: x.Role})
+		for _, i := range access.InvitationsTo(state, m.Room) {
+			if _, invalidReason := state.Invitation(i.Membership); invalidReason != "" && i.AddedBy == user.Key.NKey() {
+				invitee, _, _ := state.User(i.User)
+				out.Invitations = append(out.Invitations, bus.OpenInvitation{Room: m.Room, User: i.User, Handle: invitee.Handle, Role: i.Role})
 			}
 		}
-		if m.Role == bus.Owner && !slices.ContainsFunc(members, func(x bus.MemberInfo) bool {
+		if m.Role == bus.Owner && !slices.ContainsFunc(access.SelectMembers(state, m.Room, false, "", true), func(x bus.MemberInfo) bool {
 			return x.SignPub != user.Key && x.IsPermanentOwner()
 		}) {
 			out.Rooms = append(out.Rooms, m.Room)
