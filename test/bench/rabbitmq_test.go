@@ -106,7 +106,7 @@ func startRoomQueue(b *testing.B, senders int) broker {
 func startRabbitMQ(b *testing.B, senders int) broker {
 	urls := startRabbitNodes(b)
 	open := func(node int) (ch *amqp.Channel) {
-		cluster.WaitFor(b, 3*time.Minute, "RabbitMQ", func() error {
+		cluster.WaitFor(b, 2*time.Minute, "RabbitMQ", func() error {
 			conn, err := amqp.Dial(urls[node])
 			if err != nil {
 				return err
@@ -160,9 +160,10 @@ func startRabbitMQ(b *testing.B, senders int) broker {
 
 // startRabbitNodes starts three nodes that listen only on loopback, with their own port mapper, and returns their URLs.
 func startRabbitNodes(b *testing.B) (urls []string) {
-	server, err := filepath.EvalSymlinks(external.Find(b, "rabbitmq-server", ""))
+	server := external.Find(b, "rabbitmq-server", "") // a script that looks at the name by which it is called
+	script, err := filepath.EvalSymlinks(server)
 	must(b, err)
-	bin := filepath.Dir(server)
+	bin := filepath.Dir(script)
 	for dir := bin; dir != filepath.Dir(dir); dir = filepath.Dir(dir) { // Erlang is in the same conda environment
 		if _, err := os.Stat(filepath.Join(dir, "bin", "epmd")); err == nil {
 			bin = filepath.Join(dir, "bin")
