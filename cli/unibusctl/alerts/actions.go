@@ -199,12 +199,12 @@ func (s *State) applyAction(m client.Message, topic []string, from bus.MemberInf
 		return nil
 	}
 	if act.Verb == "" {
-		return s.do(Action{Verb: Ack, By: act.By}, s.findBySeq(topic[1]), m.Time)
+		return s.do(Action{Verb: Ack, By: act.By}, readableBy(from, s.findBySeq(topic[1])), m.Time)
 	}
 	seconds, _ := strconv.ParseUint(m.Header.Get(secondsHeader), 10, 31)
 	act.For = time.Duration(seconds) * time.Second
 	x, _ := ParseSelection(m.Header.Get(selectionHeader))
-	all := s.find(x)
+	all := readableBy(from, s.find(x))
 	if act.Verb == Resolve {
 		for _, a := range all {
 			if a.reminder != nil { // a replay that begins at the reminder might take it for a later alert
@@ -213,6 +213,13 @@ func (s *State) applyAction(m client.Message, topic []string, from bus.MemberInf
 		}
 	}
 	return s.do(act, all, m.Time)
+}
+
+// readableBy removes from all the alerts whose topic the member may not read. A permission to publish on a topic such as
+// alert.web-1.disk must not let a limited member silence the alerts of others.
+func readableBy(member bus.MemberInfo, all []*Alert) []*Alert {
+	topics := member.Topics.Expand(member.Handle)
+	return slices.DeleteFunc(all, func(a *Alert) bool { return !topics.MaySubscribe(a.topic) })
 }
 
 // Ack acknowledges the alerts that which selects (see AckMessage), and reports whether that changed anything.

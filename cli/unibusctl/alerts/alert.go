@@ -47,6 +47,7 @@ type Alert struct {
 
 	id         string // the hook's key followed by hook.Alert.ID; empty: a single event, which no message will resolve
 	shortID    string
+	topic      string    // topic of the first report
 	reminds    bool      // see hook.Report.Reminds
 	isLegacy   bool      // its latest report was stored before level 8
 	reminder   *reminder // the latest report after the first
@@ -79,7 +80,7 @@ func newAlert(m client.Message, r hook.Report, n int) Alert {
 	one := r.Alerts[n]
 	a := Alert{
 		Seq: m.Seq, At: m.Time, LastSeen: m.Time, Text: one.Says, About: one.About, reminds: r.Reminds,
-		shortID: shorten(fmt.Sprintf("%s %d %d", m.Room, m.Seq, n)),
+		shortID: shorten(fmt.Sprintf("%s %d %d", m.Room, m.Seq, n)), topic: m.Topic,
 	}
 	if one.ID != "" {
 		a.id, a.isLegacy = m.Sender.Hex()+" "+one.ID, isLegacy(m)

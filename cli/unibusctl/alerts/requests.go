@@ -34,7 +34,7 @@ func (s *State) applyRequest(m client.Message, topic []string) {
 	line, _, _ := strings.Cut(string(m.Data), "\n")
 	s.insert(Alert{
 		Seq: m.Seq, At: m.Time, Text: line, Room: bus.RoomID(topic[1]),
-		AutoGranted: status == requestAutoGranted, id: id,
+		AutoGranted: status == requestAutoGranted, id: id, topic: m.Topic,
 	})
 }
 
