@@ -235,6 +235,10 @@ func (p *planner) planMember(r bus.RoomDetail, h bus.Handle, want membership) {
 	case have.permanentRole().Rank() >= want.role.Rank():
 		p.addDifference("%s is %s of room %s for good, which an end in the file does not change: %s", h,
 			have.permanentRole(), r.Room, bus.Command("unibusctl room remove %s %s", r.Room, h))
+		if topicsDiffer { // no step changes them, so the file's tests must see the present ones
+			p.topics[membershipKey(r.Room, h)] = have.topics
+			p.addDifference("%s keeps their topics in room %s (%s), because a temporary role cannot change them", h, r.Room, have.topics)
+		}
 	case have.role != want.role || have.until == nil || !have.until.Equal(*want.until) || topicsDiffer:
 		admit(want.role, want.until)
 		p.roles[r.Room][h] = want.role

@@ -23,7 +23,11 @@ func TestPlanOfTopics(t *testing.T) {
 	if got := Export(state).Rooms["fleet"].Members["web-1"]; got != same {
 		t.Errorf("the export has %q", got)
 	}
+	temporary := "writer until " + state.Now.Add(time.Hour).UTC().Format(time.RFC3339) + ", subscribe a.>\ntests:\n- web-1: "
 	for entry, want := range map[string]string{
+		temporary + "cannot subscribe fleet cmd.all.x": "fails",
+		temporary + "can subscribe fleet cmd.all.x":    "",
+
 		same:                           "",
 		"writer":                       "",
 		"writer, all topics":           "make web-1 writer of room fleet (all topics)",
