@@ -215,7 +215,7 @@ func (g *Gateway) relayResponse(m *nats.Msg) error {
 	if !g.live.allowResponse(t, origin, m.Size(), now) {
 		return errTooManyRequests
 	}
-	if isNoRespondersStatus(m) {
+	if isNoRespondersStatus(m, isNamed) {
 		g.refuseRequest(t, errNoResponders)
 		return errNoResponders
 	}
@@ -247,9 +247,10 @@ func (l *liveRequests) allowResponse(t ticket, origin string, size int, now time
 	return l.responseLimit.allow(origin, size, now)
 }
 
-// isNoRespondersStatus reports whether m is the server's report that nobody subscribes to a request.
-func isNoRespondersStatus(m *nats.Msg) bool {
-	return len(m.Data) == 0 && m.Header.Get("Status") == "503" && m.Header.Get("Nats-Subject") != ""
+// isNoRespondersStatus reports whether m is the server's report that nobody subscribes to a request. The server never
+// responds under a name, so a named responder cannot end a request to all hosts with these headers.
+func isNoRespondersStatus(m *nats.Msg, isNamed bool) bool {
+	return !isNamed && len(m.Data) == 0 && m.Header.Get("Status") == "503" && m.Header.Get("Nats-Subject") != ""
 }
 
 func withHeader(h nats.Header, name, value string) nats.Header {
