@@ -15,7 +15,7 @@ const MaxRevokeDelay = time.Minute
 type Person struct {
 	bus.User // their newest record
 	First    bus.UserKey
-	keys     map[bus.UserKey]bool
+	keys     map[bus.UserKey]bool // false for a key that precedes a reclaim
 }
 
 // Person returns the Person whose current or former key is k.
@@ -26,31 +26,44 @@ func (s State) Person(k bus.UserKey) Person {
 		p.First = *u.Rotates
 	}
 	clear(p.keys)
-	for next := &p.First; next != nil && !p.keys[*next]; next = p.RotatedTo {
+	for next := &p.First; next != nil && !p.HasKey(*next); next = p.RotatedTo {
+		if p.User, _, _ = s.User(*next); isReclaimed(p.User) {
+			for former := range p.keys {
+				p.keys[former] = false
+			}
+		}
 		p.keys[*next] = true
-		p.User, _, _ = s.User(*next)
 	}
 	return p
 }
 
+// isReclaimed reports whether u got its handle from a reusable invite, in place of an absent host. Anybody with the invite's token
+// can do that, so u has the former key's obligations, such as its quota, but none of its rights.
+func isReclaimed(u bus.User) bool {
+	return u.Enrollment != nil && u.Rotates != nil && u.CreatedBy == bus.InviteActor
+}
+
 // HasKey reports whether k is p's current key or one of p's former keys.
-func (p Person) HasKey(k bus.UserKey) bool { return p.keys[k] }
+func (p Person) HasKey(k bus.UserKey) bool {
+	_, ok := p.keys[k]
+	return ok
+}
 
 // CoveredBy reports whether c, another user's consent setting, allows p to add that user to room. A consent that names one of
-// p's former keys also applies.
+// p's former keys also applies, unless the handle has been reclaimed since.
 func (p Person) CoveredBy(c *bus.Consent, room bus.RoomID) bool {
-	for k := range p.keys {
-		if c.Covers(k, room) {
+	for k, isOwn := range p.keys {
+		if isOwn && c.Covers(k, room) {
 			return true
 		}
 	}
 	return false
 }
 
-// Replaced reports whether former is an earlier key of the person whose current key is by.
+// Replaced reports whether former is an earlier key of the person whose current key is by, with no reclaim in between.
 func (s State) Replaced(former, by bus.UserKey) bool {
 	p := s.Person(by)
-	return former != by && p.Key == by && p.HasKey(former)
+	return former != by && p.Key == by && p.keys[former]
 }
 
 // successors yields the user records of the keys that successively replaced u's key, oldest first. It stops at an unreadable

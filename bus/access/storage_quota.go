@@ -41,10 +41,14 @@ func (s State) Payer(id bus.RoomID) bus.UserKey {
 	}).User
 }
 
-// NewestKey returns the last key in the chain of rotations that starts at k, or k itself if it was never replaced.
+// NewestKey returns the last key in the chain of rotations that starts at k, or k itself if it was never replaced. The chain
+// ends before a key that has reclaimed the handle, because that key inherits nothing, such as messages or consumers.
 func (s State) NewestKey(k bus.UserKey) bus.UserKey {
 	u, _, _ := s.User(k)
 	for next := range s.successors(u) {
+		if isReclaimed(next) {
+			break
+		}
 		k = next.Key
 	}
 	return k

@@ -87,7 +87,7 @@ func (l *Live) Enroll(ctx context.Context, p *change.EnrollmentPlan) (bus.Change
 	return l.Record(ctx, action, entry, func() (bus.Change, error) { return l.toChange(l.Store.Enroll(ctx, p)) })
 }
 
-// ExpireAbsentHost ends the access of a host that change.Store.AbsentHosts has returned.
+// ExpireAbsentHost ends the access of one of change.Store.ExpiringHosts, which the caller has just found absent.
 func (l *Live) ExpireAbsentHost(ctx context.Context, host access.UserRevision) (bus.Change, error) {
 	entry := bus.AuditEntry{User: host.Key.NKey(), Detail: "absent for longer than invite " + host.Enrollment.Invite + " allows"}
 	return l.Record(ctx, UserExpire, entry, func() (bus.Change, error) { return l.toChange(l.Store.ExpireAbsentHost(ctx, host)) })

@@ -223,11 +223,13 @@ func (b *batch) finishEnrollment(ctx context.Context, p *EnrollmentPlan) error {
 	for _, r := range p.invite.Rooms {
 		err := b.commit(ctx, func() (plannedWrite, error) {
 			state, cond := b.beginMembershipWrite(ctx, r.Room, p.key)
-			if u, _, _ := state.User(p.key); !needsInvitedRoom(state, u, r.Room) {
+			u, _, _ := state.User(p.key)
+			if !needsInvitedRoom(state, u, r.Room) {
 				return plannedWrite{}, checkEnrolledHost(state, u)
 			}
-			m := b.newMembership(r.Room, p.key, r.Role)
-			m.Topics = r.Topics
+			role, topics := hostGrant(state, u, r)
+			m := b.newMembership(r.Room, p.key, role)
+			m.Topics = topics
 			return plannedWrite{access.MemberKey(r.Room, p.key), m, cond}, checkRoomLimit(state, p.key)
 		})
 		if err != nil {
@@ -266,28 +268,25 @@ func (b *batch) rewriteIfUnconfirmed(ctx context.Context, p *EnrollmentPlan) err
 	})
 }
 
-// AbsentHosts returns the hosts of a reusable invite that have been absent for as long as the invite allows. It stops at the
-// first error of isAbsent.
-func (s *Store) AbsentHosts(ctx context.Context, invite string, isAbsent AbsenceCheck) (hosts []access.UserRevision, err error) {
-	state := s.State()
-	for u := range access.EnrolledUsers(state, invite) {
-		limit := absenceLimit(state, u.User)
-		if limit == 0 {
-			continue
-		}
-		absent, err := isAbsent(ctx, u.Key, limit)
-		if err != nil {
-			return nil, err
-		}
-		if absent {
-			hosts = append(hosts, u)
-		}
-	}
-	return hosts, nil
+// ExpiringHost is a host that expires once it has been absent for Limit.
+type ExpiringHost struct {
+	access.UserRevision
+	Limit time.Duration
 }
 
-// ExpireAbsentHost ends the access of a host that AbsentHosts has returned. It returns a bus.Conflict error if the host's record
-// has changed since. An admin can undo it by setting another expiry.
+// ExpiringHosts returns the hosts of a reusable invite that expire if they are absent.
+func (s *Store) ExpiringHosts(invite string) (hosts []ExpiringHost) {
+	state := s.State()
+	for u := range access.EnrolledUsers(state, invite) {
+		if limit := absenceLimit(state, u.User); limit != 0 {
+			hosts = append(hosts, ExpiringHost{u, limit})
+		}
+	}
+	return hosts
+}
+
+// ExpireAbsentHost ends the access of one of ExpiringHosts, which the caller has just found absent. It returns a bus.Conflict
+// error if the host's record has changed since it was listed. An admin can undo it by setting another expiry.
 func (s *Store) ExpireAbsentHost(ctx context.Context, host access.UserRevision) (Result, error) {
 	return s.updateUser(ctx, host.Key, "expired", func(state access.State, u *bus.User) (bool, error) {
 		if _, revision, _ := state.User(u.Key); revision != host.Revision || absenceLimit(state, *u) == 0 {

@@ -1,6 +1,8 @@
 package change
 
 import (
+	"cmp"
+	"slices"
 	"strings"
 	"time"
 
@@ -31,6 +33,10 @@ func decideEnrollment(state access.State, i access.ReusableInvite, key bus.UserK
 	}
 	if !state.Now.Before(i.ExpiresAt) {
 		return enrollment{}, invalidInviteError("expired")
+	}
+	if hasOnlyArchivedRooms(state, i) {
+		return enrollment{}, bus.E(bus.Conflict, "this invite admits no more hosts: %s", roomsArchivedReason).
+			WithHint("ask an admin for a new one")
 	}
 	if isOurs {
 		handle = u.Handle
@@ -67,6 +73,14 @@ func decideEnrollment(state access.State, i access.ReusableInvite, key bus.UserK
 		e.absence = time.Duration(i.Reuse.ReclaimAfter) * time.Second
 	}
 	return e, nil
+}
+
+const roomsArchivedReason = "all of its rooms are archived"
+
+// hasOnlyArchivedRooms reports whether invite i has rooms, and a host could join none of them.
+func hasOnlyArchivedRooms(state access.State, i access.ReusableInvite) bool {
+	isActive := func(r bus.InvitedRoom) bool { return requireActiveRoom(state, r.Room) == nil }
+	return len(i.Rooms) > 0 && !slices.ContainsFunc(i.Rooms, isActive)
 }
 
 // reclaimRefusal returns why invite i cannot give the handle of holder to a new key, however long holder has been absent. It
@@ -156,6 +170,23 @@ func enrolledUser(state access.State, i access.ReusableInvite, key bus.UserKey, 
 func needsInvitedRoom(state access.State, u bus.User, id bus.RoomID) bool {
 	return u.CreatedBy == bus.InviteActor && u.Status == bus.Active && requireActiveRoom(state, id) == nil &&
 		access.RevisionOf(state, access.MemberKey(id, u.Key)) == 0 && access.RemovedBy(state, id, u.Key) == ""
+}
+
+// hostGrant returns the role and topics that host u gets in the room r of its invite. A rebuilt host gets no more than its former
+// key had there, so that a reclaim does not undo what an owner has narrowed.
+func hostGrant(state access.State, u bus.User, r bus.InvitedRoom) (bus.RoomRole, *bus.TopicPermissions) {
+	old, ok := lastMembership(state, r.Room, u.Key)
+	if !ok {
+		return r.Role, r.Topics
+	}
+	role, topics := r.Role, narrowerTopics(old.Topics, r.Topics, u.Handle)
+	if had := cmp.Or(old.Afterwards, old.Role); !had.MayPublish() {
+		role = bus.Reader
+	}
+	if topics != nil && !role.MayPublish() {
+		topics = &bus.TopicPermissions{Subscribe: topics.Subscribe}
+	}
+	return role, topics
 }
 
 // absenceLimit returns the time of absence after which u expires, or 0 if u does not expire that way.

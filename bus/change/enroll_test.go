@@ -305,3 +305,80 @@ func TestInviteCarriesTopics(t *testing.T) {
 		t.Errorf("the membership is %+v", m)
 	}
 }
+
+// A reclaim does not undo what an owner has narrowed, wherever it is interrupted and however often it is repeated.
+func TestRebuiltHostStaysNarrowed(t *testing.T) {
+	for want, grant := range map[string]bus.MemberGrant{
+		"reader, subscribe cmd.{handle}.>": {Role: bus.Reader},
+		"writer, subscribe cmd.web-1.ping": {Role: bus.Writer, Topics: &bus.TopicPermissions{Subscribe: []string{"cmd.web-1.ping", "other.>"}}},
+		"writer, publish status.{handle}.>": {
+			Role: bus.Writer, Topics: &bus.TopicPermissions{Subscribe: []string{"*.*.ping"}, Publish: []string{">"}},
+		},
+	} {
+		for failIn := range 6 {
+			f, k := newFleet(t, 1), bus.RandomPublicKey()
+			old := f.addHost("web-1")
+			f.must(errorOf(f.store.AdmitMember(f.ctx, "ops", old, grant)))
+			f.must(errorOf(f.store.AdmitMember(f.ctx, "ops", old, bus.MemberGrant{Role: bus.Writer, ExpiresAt: new(startTime.Add(time.Hour))})))
+			f.cluster.FailIn = failIn
+			_, _ = f.join(k, "web-1")
+			f.cluster.FailIn = 0
+			f.must(f.store.Reconcile(f.ctx))
+			f.must(errorOf(f.join(k, "web-1")))
+			k = f.addHost("web-1")
+			if m, _, _ := f.cluster.State().Membership("ops", k); fmt.Sprintf("%s, %s", m.Role, m.Topics) != want {
+				t.Errorf("write %d failed: %s, %s; want %s", failIn, m.Role, m.Topics, want)
+			}
+		}
+	}
+}
+
+// The key of a rebuilt host does not own what the keys before it have made. A key that it rotates to owns what it has made.
+func TestReclaimEndsTheChainOfKeys(t *testing.T) {
+	f, rotated := newFleet(t, 1), bus.RandomPublicKey()
+	old, rebuilt := f.addHost("web-1"), f.addHost("web-1")
+	f.must(errorOf(f.store.RotateUser(f.ctx, rebuilt, rotated)))
+	state := f.cluster.State()
+	if state.NewestKey(old) != old || state.Replaced(old, rotated) {
+		t.Error("the rebuilt host inherits from the old key")
+	}
+	if state.NewestKey(rebuilt) != rotated || !state.Replaced(rebuilt, rotated) || !state.Person(rotated).HasKey(old) {
+		t.Error("the rotation or the quota is not followed")
+	}
+}
+
+// A limited member gets no more topics by leaving and requesting access, with the same key or a new one.
+func TestAccessRequestKeepsFormerTopics(t *testing.T) {
+	for _, rotates := range []bool{false, true} {
+		f := newFleet(t, 1)
+		k := f.addHost("web-1")
+		f.must(errorOf(f.store.RemoveMember(f.ctx, "ops", k)))
+		if old := k; rotates {
+			k = bus.RandomPublicKey()
+			f.must(errorOf(f.store.RotateUser(f.ctx, old, k)))
+		}
+		f.cluster.SetTime(startTime.Add(time.Minute))
+		_, err := change.RequestAccess(f.ctx, f.store, k, bus.AccessRequest{Room: "ops", Role: bus.Writer, Seconds: 3600})
+		f.must(err)
+		grant := bus.MemberGrant{Role: bus.Writer, ExpiresAt: new(startTime.Add(time.Hour)), Asked: true}
+		f.must(errorOf(f.storeFor(root).AdmitMember(f.ctx, "ops", k, grant)))
+		if m, _, _ := f.cluster.State().Membership("ops", k); m.Status != bus.Present || !m.Topics.Equal(hostTopics) {
+			t.Errorf("with a new key: %t: %s with %s", rotates, m.Status, m.Topics)
+		}
+	}
+}
+
+// An invite whose rooms are all archived is listed as dead and admits nobody. Its hosts can still repeat their join.
+func TestInviteWithArchivedRoomsIsDead(t *testing.T) {
+	f := newFleet(t, 2)
+	k := f.addHost("web-1")
+	f.must(errorOf(f.store.ArchiveRoom(f.ctx, "ops", false)))
+	for _, handle := range []bus.Handle{"web-1", "web-2"} {
+		wantRefusal(t, errorOf(f.join(strangerKey, handle)), bus.Conflict, "archived")
+	}
+	f.must(errorOf(f.join(k, "web-1")))
+	info, _, err := f.storeFor(root).TakeOverInvite(f.ctx, f.invite.ID)
+	if err != nil || !strings.Contains(info.Dead, "archived") || info.Uses != 1 {
+		t.Errorf("%+v, %v", info, err)
+	}
+}

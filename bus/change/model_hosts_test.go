@@ -38,6 +38,8 @@ func (m *model) isFleetOpen(i fleetInvite) bool {
 	return m.now < i.until && !i.history.lostAccess && !i.history.lostAdmin
 }
 
+func (m *model) admitsHosts(i fleetInvite) bool { return m.isFleetOpen(i) && !m.rooms[i.room].archived }
+
 func (p person) isPlainHost() bool {
 	return p.fleet != 0 && !p.admin && !p.account && !p.suspended && !p.revoked
 }
@@ -123,14 +125,12 @@ func enrolHost(r *run, s step) *plan {
 	}
 	return &plan{
 		fmt.Sprintf("%s joins with reusable invite %d, again if write %d fails", names[who], number, s.n),
-		r.isFleetOpen(*i) && i.uses < i.maxUses,
+		r.admitsHosts(*i) && i.uses < i.maxUses,
 		func() error { return r.joinFleet(i.token, k, who, s.n, false) },
 		func() {
 			i.uses++
 			r.people[who], r.keys[who] = person{exists: true, expiry: r.expiryOf(i.history.creator), host: host{fleet: number}}, k
-			if !r.rooms[i.room].archived {
-				r.grantRole(who, i.room, i.role, never, noRoom)
-			}
+			r.grantRole(who, i.room, i.role, never, noRoom)
 		},
 	}
 }
@@ -144,7 +144,7 @@ func rebuildHost(r *run, s step) *plan {
 	}
 	return &plan{
 		fmt.Sprintf("%s (absent: %t) is rebuilt with reusable invite %d, again if write %d fails", names[who], absent, number, s.n),
-		r.isFleetOpen(*i) && i.reclaims && old.fleet == number && old.isPlainHost() && r.now < old.ownExpiry() &&
+		r.admitsHosts(*i) && i.reclaims && old.fleet == number && old.isPlainHost() && r.now < old.ownExpiry() &&
 			(absent || old.ownExpiry() != old.expiry),
 		func() error { return r.joinFleet(i.token, k, who, s.n, absent) },
 		func() {
@@ -152,10 +152,11 @@ func rebuildHost(r *run, s step) *plan {
 			p := &r.people[who]
 			*p = person{exists: true, expiry: min(old.ownExpiry(), r.expiryOf(i.history.creator)), host: host{fleet: number}}
 			for room := range p.rooms {
-				p.rooms[room].removedByHand = old.rooms[room].removedByHand
+				p.rooms[room].removedByHand, p.rooms[room].lastTopics = old.rooms[room].removedByHand, old.rooms[room].lastTopics
 			}
-			if !r.rooms[i.room].archived && !p.rooms[i.room].removedByHand {
-				r.grantRole(who, i.room, i.role, never, noRoom)
+			if had := old.rooms[i.room]; !had.removedByHand {
+				r.grantRole(who, i.room, min(i.role, had.permanent), never, noRoom)
+				p.rooms[i.room].topics = had.topics
 			}
 			for _, h := range r.grantHistories() {
 				h.lostAccess = h.lostAccess || h.creator == who
@@ -214,11 +215,12 @@ func expireAbsentHosts(r *run, s step) *plan {
 	return &plan{
 		fmt.Sprintf("the hosts of reusable invite %d are found absent", number), true,
 		func() error {
-			hosts, err := r.cluster.Store.AbsentHosts(r.ctx, i.id, absence(true))
-			for n := 0; n < len(hosts) && err == nil; n++ {
-				_, err = r.cluster.Store.ExpireAbsentHost(r.ctx, hosts[n])
+			for _, h := range r.cluster.Store.ExpiringHosts(i.id) {
+				if _, err := r.cluster.Store.ExpireAbsentHost(r.ctx, h.UserRevision); err != nil {
+					return err
+				}
 			}
-			return err
+			return nil
 		},
 		func() {
 			for who := range r.people {
@@ -250,7 +252,7 @@ var strangerKey = bus.RandomPublicKey()
 func (r *run) compareFleets() string {
 	for n, i := range r.fleets {
 		p, _ := r.cluster.Store.PlanEnrollment(r.ctx, i.token, strangerKey, "", absence(true))
-		if got := p != nil; got != (r.isFleetOpen(i) && i.uses < i.maxUses) {
+		if got := p != nil; got != (r.admitsHosts(i) && i.uses < i.maxUses) {
 			return fmt.Sprintf("reusable invite %d admits a host: %v in unibus, %v in the model", n+1, got, !got)
 		}
 		if got := access.InviteUses(r.cluster.State(), i.id); got != i.uses {

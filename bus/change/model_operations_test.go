@@ -122,6 +122,7 @@ func addMember(r *run, s step) *plan {
 			case r.isAdmin(s.by) || p.consents && !sameInvitation || seat.role() != none:
 				r.grantRole(s.who, s.room, s.role, until, noRoom)
 			case !sameInvitation:
+				seat.lastTopics = allTopics
 				seat.invitation = pendingGrant{role: s.role, until: until, history: grantHistory{creator: s.by, room: s.room}}
 			}
 		},
@@ -149,7 +150,7 @@ func removeMember(r *run, s step) *plan {
 		fmt.Sprintf("%s removes %s from %s", names[s.by], names[s.who], rooms[s.room]), true,
 		func() error { return errorOf(r.storeFor(s.by).RemoveMember(r.ctx, rooms[s.room], r.keys[s.who])) },
 		func() {
-			*was = roomAccess{removedByHand: was.removedByHand || was.role() != none, request: was.request}
+			*was = roomAccess{removedByHand: was.removedByHand || was.role() != none, request: was.request, lastTopics: was.lastTopics}
 		},
 	}
 }
@@ -194,6 +195,9 @@ func setGrantTo(r *run, s step) *plan {
 // approveRequest grants a person the role that they requested, unless they have more.
 func (r *run) approveRequest(who, room int, until modelTime, through int) {
 	s := &r.people[who].rooms[room]
+	if s.role() == none {
+		s.topics = s.lastTopics
+	}
 	if asked := s.request.role; s.temporary < asked || s.through != noRoom || s.until <= until {
 		r.grantRole(who, room, asked, until, through)
 	}

@@ -94,6 +94,7 @@ type roomAccess struct {
 	through       int  // the room whose membership the temporary role depends on
 	removedByHand bool // removed by hand, so no SSO group adds the person again
 	topics        topicSet
+	lastTopics    topicSet // those of the latest membership, which an access request keeps
 
 	invitation pendingGrant
 	request    pendingGrant
@@ -292,6 +293,8 @@ func (m *model) expireGrants() {
 			}
 			if s.role() == none {
 				s.byGroup, s.topics = false, allTopics
+			} else {
+				s.lastTopics = s.topics
 			}
 		}
 	}

@@ -27,7 +27,9 @@ func reusableInviteInfo(state access.State, i access.ReusableInvite, revision ui
 		Reusable: &i.Reuse, Uses: access.InviteUses(state, i.ID), TakenOverFrom: i.TakenOverFrom,
 	}
 	if i.Status == bus.InviteOpen {
-		info.Dead = invalidatedReason(state, i)
+		if info.Dead = invalidatedReason(state, i); info.Dead == "" && hasOnlyArchivedRooms(state, i) {
+			info.Dead = roomsArchivedReason
+		}
 	}
 	return info
 }

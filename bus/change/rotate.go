@@ -256,6 +256,9 @@ func (a *Attempt) endMembership(
 	ctx context.Context, state access.State, id bus.RoomID, k bus.UserKey, cond writeCondition,
 ) error {
 	m, _, _ := state.Membership(id, k)
+	if m.Afterwards != "" { // hostGrant must not take a temporary role for the permanent one
+		m.Role = m.Afterwards
+	}
 	_, err := a.writeAndConfirm(ctx, access.MemberKey(id, k), markRemoved(m, state), cond)
 	return retryOnConflict(err)
 }

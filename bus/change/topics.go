@@ -1,6 +1,7 @@
 package change
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 
@@ -10,10 +11,11 @@ import (
 
 // topicsAfterGrant returns the topic permissions that a user with the membership old has after the grant g.
 //
-// A grant that names none keeps the limits, so neither an older client nor an approved access request widens them. A
-// membership has one set of topics, so a temporary grant cannot change those of a role that outlasts it.
+// A grant that names none keeps the limits, so neither an older client nor an approved access request widens them. An access
+// request also keeps those of a membership that has ended. A membership has one set of topics, so a temporary grant cannot
+// change those of a role that outlasts it.
 func topicsAfterGrant(old bus.Membership, g bus.MemberGrant, isTemporary bool, name string) (*bus.TopicPermissions, error) {
-	if old.Status != bus.Present && old.Status != bus.Invited {
+	if old.Status != bus.Present && old.Status != bus.Invited && !g.Asked {
 		return g.Topics, nil
 	}
 	if g.Topics == nil && !g.AllTopics {
@@ -36,10 +38,50 @@ func topicsAfterGrant(old bus.Membership, g bus.MemberGrant, isTemporary bool, n
 	return g.Topics, nil
 }
 
+// lastMembership returns the membership in room id of user k or else of their newest former key that has one, in any status.
+func lastMembership(state access.State, id bus.RoomID, k bus.UserKey) (bus.Membership, bool) {
+	for seen := map[bus.UserKey]bool{}; !seen[k]; {
+		seen[k] = true // damaged records may form a cycle
+		if m, _, ok := state.Membership(id, k); ok {
+			return m, true
+		}
+		if u, _, _ := state.User(k); u.Rotates != nil {
+			k = *u.Rotates
+		}
+	}
+	return bus.Membership{}, false
+}
+
+// narrowerTopics returns permissions that allow the member h only what both old and offered allow. In each direction it returns
+// the offered patterns if the old ones cover them all, and otherwise those old patterns that the offered ones cover.
+func narrowerTopics(old, offered *bus.TopicPermissions, h bus.Handle) *bus.TopicPermissions {
+	if old == nil || offered == nil {
+		return cmp.Or(old, offered)
+	}
+	covered := func(patterns, by []string) []string {
+		limit := (&bus.TopicPermissions{Subscribe: by}).Expand(h)
+		return slices.DeleteFunc(slices.Clone(patterns), func(p string) bool {
+			return !limit.MaySubscribe(strings.ReplaceAll(p, bus.HandlePlaceholder, string(h)))
+		})
+	}
+	narrower := func(old, offered []string) []string {
+		if len(covered(offered, old)) == len(offered) {
+			return offered
+		}
+		return covered(old, offered)
+	}
+	return &bus.TopicPermissions{Subscribe: narrower(old.Subscribe, offered.Subscribe), Publish: narrower(old.Publish, offered.Publish)}
+}
+
 // setTopics sets the topic permissions of m, the membership that replaces old because of the grant g. isTemporary
 // says whether the caller asked for an expiry, which g lacks if the user has the role permanently.
 func setTopics(state access.State, m *bus.Membership, old bus.Membership, g bus.MemberGrant, isTemporary bool) error {
-	topics, err := topicsAfterGrant(old, g, isTemporary, state.NameOf(m.User))
+	last := old
+	if g.Asked && old.Status == "" {
+		last, _ = lastMembership(state, m.Room, m.User)
+		last.Status = bus.Removed // it belongs to a former key
+	}
+	topics, err := topicsAfterGrant(last, g, isTemporary, state.NameOf(m.User))
 	if err != nil {
 		return err
 	}

@@ -41,7 +41,7 @@ func maintainHosts(ctx context.Context, log *slog.Logger, p components) {
 				_, err = live.RevokeInviteUsers(opCtx, i.ID)
 			case limit != 0 && !state.Now.Before(nextSearch[i.ID]):
 				nextSearch[i.ID] = state.Now.Add(min(limit/10, maxAbsenceCheckInterval))
-				err = expireAbsentHosts(opCtx, live, i.ID, p.presence.IsAbsent)
+				err = expireAbsentHosts(opCtx, p.store.ExpiringHosts(i.ID), p.presence.IsAbsent, live.ExpireAbsentHost)
 			}
 			cancel()
 			if err != nil && ctx.Err() == nil {
@@ -51,12 +51,20 @@ func maintainHosts(ctx context.Context, log *slog.Logger, p components) {
 	})
 }
 
-func expireAbsentHosts(ctx context.Context, live *admin.Live, invite string, isAbsent change.AbsenceCheck) error {
-	hosts, err := live.Store.AbsentHosts(ctx, invite, isAbsent)
-	if err != nil {
-		return err
-	}
+// expireAbsentHosts expires each absent host right after its own check, so that it has next to no time to reconnect in between,
+// and an error or timeout loses no earlier work. Several hosts are handled at once, because each expiry waits for a confirmation.
+func expireAbsentHosts(
+	ctx context.Context, hosts []change.ExpiringHost, isAbsent change.AbsenceCheck,
+	expire func(context.Context, access.UserRevision) (bus.Change, error),
+) error {
 	return admin.RunConcurrently(len(hosts), admin.MaxConcurrentUserChanges, strconv.Itoa, func(n int) (bus.Change, error) {
-		return live.ExpireAbsentHost(ctx, hosts[n])
+		if absent, err := isAbsent(ctx, hosts[n].Key, hosts[n].Limit); err != nil || !absent {
+			return bus.Change{}, err
+		}
+		done, err := expire(ctx, hosts[n].UserRevision)
+		if bus.CodeOf(err) == bus.Conflict { // the host was changed meanwhile, which starts its absence anew
+			return done, nil
+		}
+		return done, err
 	}, func(int, bus.Change) error { return nil })
 }
