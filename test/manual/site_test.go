@@ -58,7 +58,10 @@ func TestSite(t *testing.T) {
 	for _, name := range []string{"index", "start/tutorial", "start/concepts", "operate/when-something-is-wrong"} {
 		for _, viewport := range []browser.Viewport{desktop, phone} {
 			viewport.Height = 2000
-			takePicture(b.Open(root+name+".html", viewport), fmt.Sprintf("%s-%d", filepath.Base(name), viewport.Width))
+			page := b.Open(root+name+".html", viewport)
+			page.Wait(time.Minute, `document.readyState == "complete" && document.documentElement.classList.contains("js")`)
+			takePicture(page, fmt.Sprintf("%s-%d", filepath.Base(name), viewport.Width))
+			page.Close()
 		}
 	}
 
