@@ -19,25 +19,25 @@ var errAckTimeout = errors.New("no node has confirmed it")
 // pendingAck tracks a sent message until a node acknowledges that it is stored.
 type pendingAck struct {
 	result  chan ackResult
-	denied  <-chan struct{} // closed when the server refuses messages to the room
-	stream  *publishStream  // the stream that carried the message; nil if it went over NATS
+	stream  *publishStream // the stream that carried the message; nil if it went over NATS
 	release func()
 	err     error
 
-	// server and sentAt are set only if the message was sent over NATS.
-	server *serverConn   // the connection that carried the message
-	sentAt time.Duration // when the message was sent, as a value of Conn.elapsed
+	// These are set only if the message was sent over NATS.
+	server  *serverConn // the connection that carried the message
+	subject string
+	sentAt  time.Duration // when the message was sent, as a value of Conn.elapsed
 }
 
 // sendForAck publishes a message once, without waiting for the ack. The caller holds publishMu.
-func (c *Conn) sendForAck(id bus.RoomID, m *nats.Msg) *pendingAck {
+func (c *Conn) sendForAck(m *nats.Msg) *pendingAck {
 	l := c.liveConn()
 	token, answer, forget := l.acks.register()
 	err := l.nc.PublishMsg(&nats.Msg{Subject: m.Subject, Reply: l.acks.prefix + token, Header: m.Header, Data: m.Data})
 	if l.isReadOnlyError(err) {
 		err = errDenied
 	}
-	return &pendingAck{result: answer, denied: l.denials.deniedChan(id), release: forget, err: err, server: l, sentAt: c.elapsed()}
+	return &pendingAck{result: answer, release: forget, err: err, server: l, subject: m.Subject, sentAt: c.elapsed()}
 }
 
 // await waits up to attemptTimeout for the message's acknowledgement. If repeats is not nil, await uses it to resend a
@@ -54,11 +54,20 @@ func (q *pendingAck) await(ctx context.Context, c *Conn, repeats *repeater) (ack
 	if q.stream != nil {
 		interval = streamSilenceTimeout
 	}
+	overdue := time.NewTimer(interval)
+	defer overdue.Stop()
 	for {
+		var denialsChanged <-chan struct{}
+		if q.server != nil {
+			var denied bool
+			if denied, denialsChanged = q.server.denials.isDenied(q.subject); denied && len(q.result) == 0 {
+				return ack, errDenied
+			}
+		}
 		select {
 		case r := <-q.result:
 			return r.ack, r.err
-		case <-time.After(interval):
+		case <-overdue.C:
 			switch now := time.Now(); {
 			case q.stream == nil && now.Sub(started) >= attemptTimeout:
 				return ack, errAckTimeout
@@ -69,8 +78,8 @@ func (q *pendingAck) await(ctx context.Context, c *Conn, repeats *repeater) (ack
 			case q.stream.isSilent(now), now.Sub(started) > attemptTimeout:
 				return ack, errStreamLost
 			}
-		case <-q.denied:
-			return ack, errDenied
+			overdue.Reset(interval)
+		case <-denialsChanged:
 		case <-c.activeCtx.Done():
 			return ack, nats.ErrConnectionClosed
 		case <-ctx.Done():

@@ -99,7 +99,7 @@ func (c *Conn) updateStatusFrom(l *serverConn) {
 // previously used server, or empty. That server is tried first, because messages published through two different
 // servers may be reordered. If avoid is set, it is tried last instead.
 func (c *Conn) connect(ctx context.Context, before string, avoid bool) (_ *serverConn, err error) {
-	l := &serverConn{denials: publishDenials{rooms: map[bus.RoomID]chan struct{}{}, changed: make(chan struct{})}}
+	l := &serverConn{denials: publishDenials{requests: make(chan struct{}), changed: make(chan struct{})}}
 	for n := 0; ctx.Err() == nil; n++ {
 		l.urls, l.dialer = c.transport.serverURLs(), &routeDialer{conn: c}
 		urls, opts := slices.Clone(l.urls), c.natsOptions(l)

@@ -223,7 +223,7 @@ func (c *Conn) publishLive(ctx context.Context, m *nats.Msg) (denied <-chan stru
 		}
 		defer c.publishMu.RUnlock()
 		l = c.liveConn()
-		denied = l.denials.deniedChan(liveRequests)
+		denied = l.denials.requestsDenied()
 		return l.nc.PublishMsg(m)
 	})
 	switch {

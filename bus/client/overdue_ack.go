@@ -103,7 +103,7 @@ func (p *repeater) step(ctx context.Context) {
 		copies = min(copies, 1)
 	}
 	for ; received && copies > 0; copies-- {
-		p.awaitCopyAck(ctx, c.sendForAck(r.id, p.message))
+		p.awaitCopyAck(ctx, c.sendForAck(p.message))
 	}
 }
 

@@ -403,7 +403,7 @@ func (r *Room) sendFirstAttempt(m *nats.Msg) *pendingAck {
 			return q
 		}
 	}
-	return r.conn.sendForAck(r.id, m)
+	return r.conn.sendForAck(m)
 }
 
 // lowestUnacked returns the sender-assigned number of the oldest message that is still in flight, that is, neither
@@ -526,7 +526,7 @@ func (r *Room) retryUntilStored(ctx context.Context, m *nats.Msg, attempt *pendi
 		r.mu.Lock() // earlier messages may have been given up meanwhile
 		m.Header.Set(bus.OrderHeader, orderHeader{r.session, s.number, r.lowestUnacked()}.encode())
 		r.mu.Unlock()
-		attempt = r.conn.sendForAck(r.id, m)
+		attempt = r.conn.sendForAck(m)
 		r.conn.publishMu.RUnlock()
 	}
 }

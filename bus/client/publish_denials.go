@@ -5,13 +5,14 @@ import (
 	"errors"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
 )
 
-// errDenied means that a server denied the user permission to publish to a room. The denial may be temporary, if a new
+// errDenied means that a server denied the user permission to publish on a subject. The denial may be temporary, if a new
 // write permission has not reached the server yet; see Conn.checkWriteDenied.
 var errDenied = errors.New("the server refuses the message")
 
@@ -22,38 +23,40 @@ func (l *serverConn) isReadOnlyError(err error) bool {
 	return errors.Is(err, nats.ErrMaxPayload) && l.nc.MaxPayload() == bus.MaxReaderPayload
 }
 
-// liveRequests is the pseudo room id under which publishDenials records denied live requests. One entry suffices,
-// because one permission covers the live requests of all rooms.
-const liveRequests bus.RoomID = "_requests"
+// maxDeniedSubjects is the most denials that a connection remembers. A program can invent topics without end.
+const maxDeniedSubjects = 4096
 
-// publishDenials records the rooms in which one connection may not publish. The server reports a
-// permission violation before it answers the next ping, and nats.go passes it on in another goroutine.
-// A connection's permissions never change, so one denial applies to all messages to that room.
+// errDenialsForgotten means that the server's denial of a message, if there was one, is no longer known.
+var errDenialsForgotten = errors.New("the server has refused too many topics at once")
+
+// publishDenials records the subjects on which one connection may not publish. The server reports a permission violation
+// before it answers the next ping, and nats.go passes it on in another goroutine. A connection's permissions never change,
+// so one denial applies to all messages with that subject. It says nothing about other topics of the same room.
 type publishDenials struct {
-	mu      sync.Mutex
-	rooms   map[bus.RoomID]chan struct{} // closed when a message was refused
-	last    error                        // the newest refusal that nats.go has reported
-	changed chan struct{}                // closed when last changes
+	overflows atomic.Uint64 // how often subjects was full
+
+	mu       sync.Mutex
+	subjects map[string]bool // replaced and never cleared, because a confirmation may still need it
+	requests chan struct{}   // closed when a live request was refused; one permission covers those of all rooms
+	last     error           // the newest refusal that nats.go has reported
+	changed  chan struct{}   // closed when last changes
 }
 
-// deniedChan returns a channel that is closed when the server has refused a message to that
-// room.
-func (r *publishDenials) deniedChan(id bus.RoomID) <-chan struct{} {
+// isDenied reports whether the server has refused a message with this subject. changed is closed when that may have changed.
+func (r *publishDenials) isDenied(subject string) (denied bool, changed <-chan struct{}) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.deniedChanLocked(id)
+	return r.subjects[subject], r.changed
 }
 
-// deniedChanLocked returns the channel that is closed when a publish to room id is denied, and creates it if needed.
-// The caller holds mu.
-func (r *publishDenials) deniedChanLocked(id bus.RoomID) chan struct{} {
-	if r.rooms[id] == nil {
-		r.rooms[id] = make(chan struct{})
-	}
-	return r.rooms[id]
+// requestsDenied returns a channel that is closed when the server has refused a live request.
+func (r *publishDenials) requestsDenied() <-chan struct{} {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.requests
 }
 
-// recordError records an asynchronous nats.go error if it is a permission violation, and marks the room that it names
+// recordError records an asynchronous nats.go error if it is a permission violation, and marks the subject that it names
 // as denied.
 func (r *publishDenials) recordError(err error) {
 	if !errors.Is(err, nats.ErrPermissionViolation) {
@@ -61,13 +64,23 @@ func (r *publishDenials) recordError(err error) {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if id, ok := parseDeniedRoom(err.Error()); ok {
-		refused := r.deniedChanLocked(id)
+	subject := parseDeniedSubject(err.Error())
+	switch kind, _, _ := strings.Cut(subject, "."); kind {
+	case "ask", "asking": // before and after the server's mapping
 		select {
-		case <-refused:
+		case <-r.requests:
 		default:
-			close(refused)
+			close(r.requests)
 		}
+	case "room":
+		if len(r.subjects) >= maxDeniedSubjects && !r.subjects[subject] {
+			r.subjects = nil
+			r.overflows.Add(1)
+		}
+		if r.subjects == nil {
+			r.subjects = map[string]bool{}
+		}
+		r.subjects[subject] = true
 	}
 	r.setLast(err)
 }
@@ -85,47 +98,57 @@ func (r *publishDenials) setLast(err error) {
 func (r *publishDenials) reset() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	clear(r.rooms)
+	r.subjects, r.requests = nil, make(chan struct{})
 	r.setLast(nil)
 }
 
-// waitForReports reports whether the server has denied a publish to room id. nats.go delivers permission errors
-// asynchronously, so it first waits for all errors that arrived before the last answered ping.
-func (r *publishDenials) waitForReports(ctx context.Context, nc *nats.Conn, id bus.RoomID) (refused bool) {
+// waitForReports returns the denied subjects, which mu guards, or nil if there are none. nats.go delivers permission errors
+// asynchronously, so it first waits for all errors that arrived before the last answered ping. overflows is the value of
+// r.overflows before the messages in question were sent. After an error, the subjects may be incomplete.
+func (r *publishDenials) waitForReports(ctx context.Context, nc *nats.Conn, overflows uint64) (map[string]bool, error) {
 	for {
 		newest := nc.LastError()
 		r.mu.Lock()
-		room, last, moved := r.deniedChanLocked(id), r.last, r.changed
+		subjects, last, changed := r.subjects, r.last, r.changed
 		r.mu.Unlock()
-		select {
-		case <-room:
-			return true
-		default:
-		}
 		if !errors.Is(newest, nats.ErrPermissionViolation) || errors.Is(last, newest) {
-			return false
+			if r.overflows.Load() != overflows {
+				return subjects, errDenialsForgotten
+			}
+			return subjects, nil
 		}
 		select {
-		case <-room:
-			return true
-		case <-moved:
+		case <-changed:
 		case <-ctx.Done():
-			return false
+			return subjects, ctx.Err()
 		}
 	}
 }
 
-// parseDeniedRoom returns the room in an error text such as: Permissions Violation for Publish to
+// confirmation has the results of the messages that share a receipt.
+type confirmation struct {
+	denials *publishDenials
+	denied  map[string]bool // nil if nothing was denied
+	err     error           // the result of all other subjects
+}
+
+// resultOf returns errDenied if the server has refused the message with this subject, and nil if it has accepted it.
+func (c confirmation) resultOf(subject string) error {
+	if c.denied == nil {
+		return c.err
+	}
+	c.denials.mu.Lock()
+	defer c.denials.mu.Unlock()
+	if c.denied[subject] {
+		return errDenied
+	}
+	return c.err
+}
+
+// parseDeniedSubject returns the subject in an error text such as: Permissions Violation for Publish to
 // "room.ops.U....text".
-func parseDeniedRoom(text string) (bus.RoomID, bool) {
+func parseDeniedSubject(text string) string {
 	_, quoted, _ := strings.Cut(text, `Publish to "`)
 	subject, _, _ := strings.Cut(quoted, `"`)
-	switch kind, _, _ := strings.Cut(subject, "."); kind {
-	case "ask", "asking": // before and after the server's mapping
-		return liveRequests, true
-	case "room":
-		id, _, _, err := bus.ParseRoomSubject(subject)
-		return id, err == nil
-	}
-	return "", false
+	return subject
 }

@@ -53,6 +53,7 @@ func (c *Conn) lockForPublish(ctx context.Context) error {
 type receipt struct {
 	server     *serverConn
 	reconnects uint64 // of that connection, before the message was sent
+	overflows  uint64 // of its denials, likewise
 	flush      *pendingFlush
 }
 
@@ -66,7 +67,7 @@ func (c *Conn) publishPlain(ctx context.Context, m *nats.Msg) (receipt, error) {
 			return err
 		}
 		r.server = c.liveConn()
-		r.reconnects = r.server.nc.Stats().Reconnects
+		r.reconnects, r.overflows = r.server.nc.Stats().Reconnects, r.server.denials.overflows.Load()
 		err := r.server.nc.PublishMsg(m)
 		if err != nil {
 			c.publishMu.RUnlock()
@@ -90,20 +91,20 @@ func (r receipt) release(c *Conn) {
 	}
 }
 
-// wait blocks until the server has received the message to room id, and then releases the receipt. It returns errDenied if
-// the server has refused the message.
-func (r receipt) wait(ctx context.Context, c *Conn, id bus.RoomID) error {
+// wait blocks until the server has received or refused the messages to room id, and then releases the receipt.
+func (r receipt) wait(ctx context.Context, c *Conn, id bus.RoomID) confirmation {
 	if r.server == nil {
-		return errDenied
+		return confirmation{err: errDenied}
 	}
 	defer r.release(c)
-	switch err := r.flush.wait(ctx); {
-	case err != nil, r.server.nc.Stats().Reconnects != r.reconnects:
-		return errNotReceived(id, cmp.Or(err, nats.ErrDisconnected))
-	case r.server.denials.waitForReports(ctx, r.server.nc, id):
-		return errDenied
+	if err := r.flush.wait(ctx); err != nil || r.server.nc.Stats().Reconnects != r.reconnects {
+		return confirmation{err: errNotReceived(id, cmp.Or(err, nats.ErrDisconnected))}
 	}
-	return nil
+	denied, err := r.server.denials.waitForReports(ctx, r.server.nc, r.overflows)
+	if err != nil {
+		err = errNotReceived(id, err)
+	}
+	return confirmation{denials: &r.server.denials, denied: denied, err: err}
 }
 
 // errNotReceived returns the error for a message whose receipt no server has confirmed, in a room that is not durable.
@@ -142,7 +143,7 @@ func (c *Conn) publishAndWait(ctx context.Context, id bus.RoomID, m *nats.Msg) e
 	if err != nil {
 		return err
 	}
-	return sent.wait(ctx, c, id)
+	return sent.wait(ctx, c, id).resultOf(m.Subject)
 }
 
 // Publish sends a message to a room that is neither durable nor encrypted, and returns when a server has received it.

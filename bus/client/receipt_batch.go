@@ -7,8 +7,8 @@ import (
 	"github.com/nats-io/nats.go"
 )
 
-// receiptBatch holds messages to a room that is not durable, which one goroutine confirms together. They have the same fate
-// because they share a connection, a ping and a context. Room.mu guards it.
+// receiptBatch holds messages to a room that is not durable, which one goroutine confirms together. They share a
+// connection, a ping and a context, but the server accepts or refuses each topic by itself. Room.mu guards it.
 type receiptBatch struct {
 	receipt  receipt
 	done     <-chan struct{} // of the context
@@ -44,20 +44,26 @@ func (r *Room) sendPlain(ctx context.Context, m *nats.Msg, s *PublishFuture) {
 
 // confirmBatch waits for the receipt of b and completes its messages.
 func (r *Room) confirmBatch(ctx context.Context, b *receiptBatch) {
-	err := b.receipt.wait(ctx, r.conn, r.id)
+	confirmed := b.receipt.wait(ctx, r.conn, r.id)
 	r.mu.Lock()
 	if r.receipts == b {
 		r.receipts = nil
 	}
 	r.mu.Unlock()
-	if !errors.Is(err, errDenied) {
-		r.releaseWindow(len(b.messages)) // only messages to durable rooms take several slots
-		for _, m := range b.messages {
-			m.future.complete(0, err)
-		}
-		return
-	}
+	var denied []sentMessage
+	finished := b.messages[:0]
 	for _, m := range b.messages {
+		if errors.Is(confirmed.resultOf(m.message.Subject), errDenied) {
+			denied = append(denied, m)
+		} else {
+			finished = append(finished, m)
+		}
+	}
+	r.releaseWindow(len(finished)) // only messages to durable rooms take several slots
+	for _, m := range finished {
+		m.future.complete(0, confirmed.err)
+	}
+	for _, m := range denied {
 		retry := func() { r.finishUnsent(m.future, r.conn.retryDenied(ctx, r.id, m.message)) }
 		if !r.conn.startWorker(retry) {
 			retry()

@@ -71,8 +71,7 @@ func (c *Conn) isTopicAllowed(ctx context.Context, room bus.RoomID, allows func(
 	return allows(c.topicsOf(room))
 }
 
-// checkPublishTopic returns a bus.Forbidden error if the user is known to be limited to other topics. Such a message must
-// not reach a server, whose refusal would count against all messages for the room on that connection.
+// checkPublishTopic returns a bus.Forbidden error if the user is known to be limited to other topics.
 func (c *Conn) checkPublishTopic(ctx context.Context, room bus.RoomID, topic string) error {
 	if c.topicsOf(room) == nil || c.isTopicAllowed(ctx, room, func(p *bus.TopicPermissions) bool { return p.MayPublish(topic) }) {
 		return nil
@@ -81,13 +80,12 @@ func (c *Conn) checkPublishTopic(ctx context.Context, room bus.RoomID, topic str
 }
 
 // checkDeniedTopic is called after a server has denied a message. It returns a bus.Forbidden error if the topic is the
-// reason, and then replaces the connection, which remembers the denial.
+// reason.
 func (c *Conn) checkDeniedTopic(room bus.RoomID, m *nats.Msg) error {
 	_, _, topic, err := bus.ParseRoomSubject(m.Subject)
 	if err != nil || c.topicsOf(room).MayPublish(topic) {
 		return nil //nolint:nilerr // the subject was built from a valid topic
 	}
-	notify(c.handoverSignal)
 	return c.topicError(room, "publish on", topic)
 }
 

@@ -57,6 +57,7 @@ func TestTopicPermissions(t *testing.T) {
 	w.run(t, "stock JetStream", f.testStockJetStream)
 	w.run(t, "HTTP", f.testHTTP)
 	w.run(t, "SDK", f.testSDK)
+	w.run(t, "denied topic", f.testDeniedTopic)
 	w.run(t, "requests", f.testRequests)
 	w.run(t, "commands", f.testCommands)
 	w.run(t, "older release", f.testOlderRelease)
@@ -413,6 +414,31 @@ func (f *fleet) publishOverStream(t *testing.T, w *world, topic string) (line.Ac
 		return line.Ack{}, err
 	}
 	return line.ReadAck(frame)
+}
+
+// A Conn without the API cannot know its limits, so the server refuses the topic. Other topics still arrive exactly once.
+func (f *fleet) testDeniedTopic(t *testing.T, w *world) {
+	ctx, admin := t.Context(), w.connect(t, 1, w.Admin)
+	conn := w.Connect(t, f.host, func(c *sdk.DialConfig) { c.API = nil })
+	sub := must(admin.nc.SubscribeSync("room.live.*.status.web-1.once"))(t)
+	cluster.WaitFor(t, patience, "the subscription on the host's node", func() error {
+		must(0, conn.Publish(ctx, "live", "status.web-1.once", []byte("ping")))(t)
+		_, err := sub.NextMsg(time.Second)
+		return err
+	})
+	wantCode(t, "publish on another topic", conn.Publish(ctx, "live", "status.web-2.once", nil), bus.Forbidden)
+	for _, text := range []string{"first", "last"} {
+		if err := conn.Publish(ctx, "live", "status.web-1.once", []byte(text)); err != nil {
+			t.Errorf("the %s message after a denied topic: %v", text, err)
+		}
+	}
+	var got []string
+	for !slices.Contains(got, "last") {
+		if text := string(must(sub.NextMsg(patience))(t).Data); text != "ping" {
+			got = append(got, text)
+		}
+	}
+	wantEqual(t, "after a denied topic", got, "first", "last")
 }
 
 func (f *fleet) testRequests(t *testing.T, w *world) {
