@@ -159,12 +159,20 @@ func checkUserinfo(t *testing.T, w *world) {
 		Handle    string
 		Rooms     []bus.InvitedRoom
 		Refreshed bool
-		Findings  []any
+		Claims    map[string]any
+		Findings  []struct{ Problem string }
 	}
 	output := w.wantAdminCLI(t, 0, "nothing was changed", "sso", "test", file, "--json")
 	if err := json.Unmarshal([]byte(output), &report); err != nil || report.Handle != "una" || len(report.Rooms) != 1 ||
-		!report.Refreshed || len(report.Findings) > 0 {
+		!report.Refreshed {
 		t.Errorf("%v: %s", err, output)
+	}
+	wantFindings := 0
+	if report.Claims["at_hash"] == nil { // it depends on the provider's release
+		wantFindings = 1
+	}
+	if len(report.Findings) != wantFindings || wantFindings == 1 && !strings.Contains(report.Findings[0].Problem, "no at_hash") {
+		t.Errorf("want no finding but that of a missing at_hash: %s", output)
 	}
 	if export := w.CLI("access", "export").Stdout; strings.Contains(export, "sso") || strings.Contains(w.CLI("user", "list").Stdout, "una") {
 		t.Errorf("a refused file or a test has changed something:\n%s", export)

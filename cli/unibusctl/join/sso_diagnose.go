@@ -42,6 +42,10 @@ func (r *SSOReport) diagnose(settings bus.SSOSettings, seen, withUserinfo inspec
 			"test with an account that is in a group. If yours is, add the claim at the provider (a mapper or a scope), or set claim"),
 			"the provider sends no claim %q", claim)
 	}
+	if seen.Userinfo != "" && seen.HasGroups && r.Claims["at_hash"] == nil {
+		r.addFinding(term.Warning, "put the groups into the ID token, or make sure that all clients of the provider get the same groups",
+			"the ID token has no at_hash, so a user may be able to present the groups of another client's access token")
+	}
 	switch {
 	case seen.Handle != "":
 	case withUserinfo.Handle != "":

@@ -51,6 +51,17 @@ func TestDiagnoseNamesTheFix(t *testing.T) {
 	}
 }
 
+func TestUserinfoWithoutHashIsAWarning(t *testing.T) {
+	settings := bus.SSOSettings{Groups: []bus.SSOGroup{{Group: "oncall"}}}
+	for claims, want := range map[string]int{`{}`: 1, `{"at_hash":"x"}`: 0} {
+		var r SSOReport
+		r.diagnose(settings, inspection{Claims: claims, Userinfo: `{}`, Handle: "ann", HasGroups: true, Groups: []string{"oncall"}}, inspection{})
+		if len(r.Findings) != want || want == 1 && r.Findings[0].Severity != term.Warning {
+			t.Errorf("%s: %+v", claims, r.Findings)
+		}
+	}
+}
+
 // pastingBrowser is a stderr that answers each login URL as a user would who pastes the provider's redirect. The provider refuses
 // the scope groups.
 type pastingBrowser struct {

@@ -101,6 +101,41 @@ func TestUserinfo(t *testing.T) {
 	}
 }
 
+func TestUserinfoOfAnotherClient(t *testing.T) {
+	c := newFakeProvider(t)
+	jwt := func(claims string) string { return "e30." + base64URL([]byte(claims)) + ".c2ln" }
+	for _, x := range []struct {
+		accessToken, more string
+		code              bus.Code
+	}{
+		{"opaque", `,"aud":["unibus","api"],"azp":"unibus"`, ""},
+		{jwt(`{"azp":"unibus","aud":"account"}`), "", ""},
+		{"opaque", `,"aud":"wiki"`, bus.Unauthenticated},
+		{"opaque", `,"aud":"unibus","azp":"wiki"`, bus.Unauthenticated},
+		{jwt(`{"azp":"wiki","aud":"unibus"}`), "", bus.Unauthenticated},
+		{jwt(`{"client_id":"wiki"}`), "", bus.Unauthenticated},
+	} {
+		c.userinfo = func(w http.ResponseWriter, _ *http.Request) {
+			_, _ = io.WriteString(w, `{"sub":"8f3a","groups":["oncall"]`+x.more+`}`)
+		}
+		_, err := c.verify(t, New(nil, time.Now), true, bus.SignIn{IDToken: c.idToken(t, nil), AccessToken: x.accessToken})
+		if bus.CodeOf(err) != x.code {
+			t.Errorf("%+v: %v", x, err)
+		}
+	}
+}
+
+func TestUserinfoErrorHasNoAccessToken(t *testing.T) {
+	c := newFakeProvider(t)
+	c.userinfo = func(w http.ResponseWriter, r *http.Request) {
+		http.Error(w, "rejected: "+r.Header.Get("Authorization"), http.StatusUnauthorized)
+	}
+	_, err := c.verify(t, New(nil, time.Now), true, bus.SignIn{IDToken: c.idToken(t, nil), AccessToken: strings.Repeat("secret", 100)})
+	if err == nil || strings.Contains(err.Error(), "secret") || !strings.Contains(err.Error(), "rejected") {
+		t.Error(err)
+	}
+}
+
 func TestUnusableKeysAreIgnored(t *testing.T) {
 	c := newFakeProvider(t)
 	c.otherKeys = []any{

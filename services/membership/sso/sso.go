@@ -183,7 +183,7 @@ func (v *Verifier) readToken(
 	groups, unreadable := parseGroups(out.claims, settings.Claim), groupsUnreadable(out.claims, settings.Claim)
 	needsName := nonce != "" && preferredName(out.claims) == ""
 	if settings.UsesUserinfo() && (groups == nil || needsName) {
-		if out.userinfo, err = known.userinfo.fetch(ctx, token, in.AccessToken); err != nil {
+		if out.userinfo, err = known.userinfo.fetch(ctx, token, settings.Client, in.AccessToken); err != nil {
 			return out, err
 		}
 	}
