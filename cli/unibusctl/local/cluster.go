@@ -41,7 +41,7 @@ type Cluster struct {
 	programs  map[service]string
 }
 
-// Open returns the cluster in a directory. It reads and changes nothing.
+// Open returns the cluster in a directory. It changes nothing.
 func Open(console *term.Console, o Options) (c *Cluster, err error) {
 	if runtime.GOOS != "linux" {
 		return nil, bus.E(bus.Invalid, "nodes run only on Linux, and this is %s: run the cluster in a container or on another machine, "+
@@ -56,7 +56,13 @@ func Open(console *term.Console, o Options) (c *Cluster, err error) {
 	if o.Dir, err = filepath.Abs(o.Dir); err != nil {
 		return nil, err
 	}
-	return &Cluster{Console: console, Options: o}, nil
+	c = &Cluster{Console: console, Options: o}
+	if os.Geteuid() != 0 && term.Exists(c.Dir) { // root may look at the cluster of the service, and grow it
+		if err := c.checkOwner(); err != nil {
+			return nil, err
+		}
+	}
+	return c, nil
 }
 
 // defaultDir returns $UNIBUS_RUN_DIR, or else a directory among the user's data. If that does not exist but the profile "local"

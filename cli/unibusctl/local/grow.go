@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
 
 	"unibus.internal/bus"
@@ -29,6 +30,7 @@ type GrowOptions struct {
 	Inventory  string // path of its inventory; secrets/, pki/ and the admin's key are copied beside it
 	SSHConfig  string // file for ssh -F; may be empty
 	Bin, Units string // as in deploy.Sources
+	Dead       string // a moved node whose earlier machine is switched off for good; may be empty
 }
 
 // Move is the move of one node to a machine of its own.
@@ -102,6 +104,9 @@ func (c *Cluster) planGrowth(o GrowOptions) (g *growth, err error) {
 	if err := checkTarget(c.inventory, g.target); err != nil {
 		return nil, err
 	}
+	if o.Dead != "" && !slices.ContainsFunc(g.target.Nodes, func(n nodes.Node) bool { return n.Name == o.Dead }) {
+		return nil, term.Usagef("--dead needs the name of a node, and %s has no %s", o.Inventory, term.Quote(o.Dead))
+	}
 	if g.hosts, err = g.target.Hosts(nodes.Access{SSHConfig: o.SSHConfig}); err != nil {
 		return nil, err
 	}
@@ -145,6 +150,7 @@ func (g *growth) hasMoved(h *nodes.Host) bool {
 // checkMachines returns an error if a machine cannot take its node. It changes nothing.
 func (g *growth) checkMachines(ctx context.Context) error {
 	ownID, _ := os.ReadFile("/etc/machine-id") // without one, a conflict of ports shows at the gate
+	var empty []string                         // nodes that have left this machine, and would start without data
 	for i, h := range g.hosts {
 		probe, err := h.Probe(ctx, nil)
 		if err != nil {
@@ -157,28 +163,61 @@ func (g *growth) checkMachines(ctx context.Context) error {
 			return bus.E(bus.Invalid, "%s:%d: %s is this machine, and only n1 can stay here", g.target.Path, h.Line, h.SSH).
 				WithHint("swap the machines of n1 and %s", h.Name)
 		}
-		if g.hasMoved(h) {
-			continue
-		}
 		output, err := h.Run(ctx, "stored")
 		if err != nil {
 			return err
 		}
-		if store := output.Get("store"); store != "" {
+		store := output.Get("store")
+		if store != "" && !g.hasMoved(h) {
 			return bus.E(bus.Conflict, "%s already has data of a node in %s, which would mix with those of this cluster", h.SSH, store).
 				WithHint("choose another machine, or remove unibus from it: unibusctl help uninstall")
 		}
-		if earlier, _ := g.inventory.Node(h.Name); !isLocal(earlier) && acceptsConnections(ctx, earlier.NATSAddress()) {
-			return bus.E(bus.Conflict, "%s has moved to %s, and still runs there", h.Name, earlier.SSH).
-				WithHint("ssh %s systemctl disable --now unibus.target", earlier.SSH)
+		earlier, _ := g.inventory.Node(h.Name)
+		if isLocal(earlier) {
+			continue
+		}
+		if store == "" {
+			empty = append(empty, h.Name)
+		}
+		if !g.hasMoved(h) {
+			if err := checkStopped(earlier, tryConnect(ctx, earlier.NATSAddress()), g.Dead == h.Name); err != nil {
+				return err
+			}
 		}
 	}
-	return nil
+	return checkOneEmpty(empty)
 }
 
-func acceptsConnections(ctx context.Context, address string) bool {
+// checkOneEmpty returns an error if several nodes would start without data. A repeated run starts all moved nodes before the
+// first gate, and two empty replicas are a majority that can overrule the one with the data.
+func checkOneEmpty(empty []string) error {
+	if len(empty) < 2 {
+		return nil
+	}
+	return bus.E(bus.Conflict, "%s would start without data at the same time, which can lose all data", strings.Join(empty, " and ")).
+		WithHint("put the earlier rows back, start those machines, and change one row for each run")
+}
+
+// checkStopped returns an error unless a moved node is known to be stopped on its earlier machine. connectErr is the result of
+// connecting to it. A timeout proves nothing: the node may still be reachable for the others.
+func checkStopped(earlier nodes.Node, connectErr error, isDeclaredDead bool) error {
+	switch {
+	case connectErr == nil:
+		return bus.E(bus.Conflict, "%s has moved to %s, and still runs there", earlier.Name, earlier.SSH).
+			WithHint("ssh %s systemctl disable --now unibus.target", earlier.SSH)
+	case errors.Is(connectErr, syscall.ECONNREFUSED), isDeclaredDead:
+		return nil
+	}
+	return bus.E(bus.Conflict, "%s has moved to %s, and may still run there: %w", earlier.Name, earlier.SSH, connectErr).
+		WithHint("make sure that it never starts there again, then repeat the command with --dead %s", earlier.Name)
+}
+
+func tryConnect(ctx context.Context, address string) error {
 	conn, err := (&net.Dialer{Timeout: probeTimeout}).DialContext(ctx, "tcp", address)
-	return err == nil && conn.Close() == nil
+	if err == nil {
+		_ = conn.Close() // nothing was written
+	}
+	return err
 }
 
 // warnAboutLeftovers names what the local cluster has and the grown one will lack.
@@ -322,7 +361,7 @@ func (c *Cluster) Retire(ctx context.Context, node, row string) error {
 		if err := c.stop(ctx, nodeKeys(node)); err != nil {
 			return err
 		}
-		if isLocal(old) && acceptsConnections(ctx, net.JoinHostPort(loopback, strconv.Itoa(old.Ports.Monitor))) {
+		if isLocal(old) && tryConnect(ctx, net.JoinHostPort(loopback, strconv.Itoa(old.Ports.Monitor))) == nil {
 			return errors.Join(bus.E(bus.Conflict, "a server still listens on port %d of %s, and %s does not list it",
 				old.Ports.Monitor, node, c.path(stateFile)), c.writeRows(before))
 		}

@@ -87,14 +87,17 @@ func (c *Cluster) withStateLock(ctx context.Context, work func() error) error {
 	return work()
 }
 
-// checkOwner keeps root from changing another user's cluster. That user could neither read the new files nor stop the new
-// processes, and could have prepared the directory so that root overwrites something else.
+// isTrustedOwner reports whether the caller may change a cluster in a directory of owner. Another user could have prepared it so
+// that the caller runs their settings or overwrites something else. Root owns the volumes of containers.
+func isTrustedOwner(owner, caller int) bool { return owner == caller || owner == 0 }
+
+// checkOwner keeps the caller from changing another user's cluster.
 func (c *Cluster) checkOwner() error {
 	info, err := os.Stat(c.Dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return c.noClusterError()
 	}
-	if err != nil || os.Geteuid() != 0 || ownerOf(info) == 0 {
+	if err != nil || isTrustedOwner(ownerOf(info), os.Geteuid()) {
 		return err
 	}
 	owner := "#" + strconv.Itoa(ownerOf(info))

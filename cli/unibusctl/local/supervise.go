@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"maps"
 	"os"
 	"syscall"
 	"time"
@@ -25,13 +26,16 @@ const (
 
 // Supervise is like Up, but stays: it calls ready when the cluster is healthy, and then restarts services that end, rotates
 // their logs and renews the certificates. It stops the cluster and returns nil when ctx is done or the last node has moved away.
+// If the start fails, it stops only what it has started, because a cluster may already run in the background.
 func (c *Cluster) Supervise(ctx context.Context, o UpOptions, ready func(Started) error) (err error) {
 	if err := c.prepareDir(); err != nil {
 		return err
 	}
 	var lock *os.File
 	var started Started
+	var found map[string]process // what ran before, until this call has taken it over
 	err = c.withLock(ctx, func() error {
+		found = maps.Clone(c.state.Processes)
 		if lock, err = c.lockSupervisor(); err != nil {
 			return err
 		}
@@ -52,6 +56,7 @@ func (c *Cluster) Supervise(ctx context.Context, o UpOptions, ready func(Started
 		err = ready(started)
 	}
 	if err == nil {
+		found = nil
 		notifyReady()
 		c.keepRunning(ctx)
 	}
@@ -60,13 +65,24 @@ func (c *Cluster) Supervise(ctx context.Context, o UpOptions, ready func(Started
 	}
 	ctx = context.WithoutCancel(ctx)
 	stopErr := c.withStateLock(ctx, func() error {
-		if len(c.state.Processes) == 0 {
+		keys := c.state.startedSince(found)
+		if len(keys) == 0 {
 			return nil
 		}
 		c.Infof("Stopping the cluster; its data stay in %s.", c.ShortDir())
-		return c.stopAll(ctx)
+		return errors.Join(c.stop(ctx, keys), c.writeDescription())
 	})
 	return errors.Join(err, stopErr)
+}
+
+// startedSince returns the keys of the processes that are not among the earlier ones.
+func (s *state) startedSince(earlier map[string]process) (keys []string) {
+	for key, p := range s.Processes {
+		if old, known := earlier[key]; !known || old.PID != p.PID {
+			keys = append(keys, key)
+		}
+	}
+	return keys
 }
 
 // restart is the history of one service, for its next delay.
