@@ -27,6 +27,14 @@ if [[ -e .git ]]; then
 	[[ -z $(git status --porcelain) ]] || fail "there are changes without a commit: git status"
 	tagged=$(git rev-parse HEAD)
 fi
+# These directories are copied whole, with the files that git ignores.
+shipped=(deploy docs bus cli/unibusctl)
+stray=$(
+	find "${shipped[@]}" ! -type d \( -name '*.nk' -o -name '*.nk.trust' -o -name '*.key' -o -name '*.pem' -o -name '*.creds' \)
+	grep -rlE '^(-----BEGIN [A-Z ]*PRIVATE KEY|S[UAO][A-Z2-7]{56}$)' "${shipped[@]}" || true
+	[[ ! -e .git ]] || git ls-files --others --directory --no-empty-directory -- "${shipped[@]}"
+)
+[[ -z $stray ]] || fail "keys or ignored files would be published. Move them away:"$'\n'"$(sort -u <<<"$stray")"
 
 SOURCE_DATE_EPOCH=$(date -u -d "$day" +%s)
 export SOURCE_DATE_EPOCH TZ=UTC LC_ALL=C GOWORK=off CGO_ENABLED=0 GOAMD64=v1 GOARM64=v8.0 GOEXPERIMENT=''
