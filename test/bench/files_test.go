@@ -33,7 +33,7 @@ func BenchmarkFiles(b *testing.B) {
 	rounds, size, t := sized(3, 2), sized[int64](1<<30, 32<<20), table{os.Stdout}
 	content, err := os.Create(filepath.Join(b.TempDir(), "content"))
 	must(b, err)
-	defer content.Close()
+	defer func() { _ = content.Close() }()
 	_, err = io.CopyN(content, rand.NewChaCha8([32]byte{}), size)
 	must(b, err)
 	var sides []func() [2]float64
