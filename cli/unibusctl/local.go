@@ -205,7 +205,7 @@ func localGrowCommand(a *app) *cli.Command {
 			&cli.StringFlag{Name: "ssh-config", TakesFile: true, Usage: "`FILE` for ssh -F", Destination: &o.SSHConfig},
 			&cli.StringFlag{Name: "bin", Usage: "`DIR` of the programs for the nodes, as for deploy stage", Destination: &o.Bin},
 			&cli.StringFlag{Name: "units", Usage: "`DIR` of the units, as for deploy stage", Destination: &o.Units},
-			&cli.StringFlag{Name: "dead", Usage: "a moved `NODE` whose earlier machine is switched off for good", Destination: &o.Dead},
+			&cli.StringFlag{Name: "dead", Usage: "a moved `NODE` whose earlier machine is permanently switched off", Destination: &o.Dead},
 		},
 	}, func(c *cli.Context, cluster *local.Cluster) error {
 		grown, err := cluster.Grow(c.Context, o)

@@ -30,7 +30,7 @@ type GrowOptions struct {
 	Inventory  string // path of its inventory; secrets/, pki/ and the admin's key are copied beside it
 	SSHConfig  string // file for ssh -F; may be empty
 	Bin, Units string // as in deploy.Sources
-	Dead       string // a moved node whose earlier machine is switched off for good; may be empty
+	Dead       string // a moved node whose earlier machine is permanently switched off; may be empty
 }
 
 // Move is the move of one node to a machine of its own.
