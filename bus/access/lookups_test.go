@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"reflect"
 	"runtime"
+	"runtime/debug"
 	"slices"
 	"testing"
 	"time"
@@ -130,8 +131,12 @@ func TestLargeTable(t *testing.T) {
 	}
 	with := heap()
 	records := table.Len() // its last use
-	if each := (with - heap()) / records; each > 400 || each < 100 {
-		t.Errorf("a record takes %d bytes, want at most 400", each)
+	limit := 400
+	if info, ok := debug.ReadBuildInfo(); ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
+		limit += 23 // the race detector gives each small string a block of its own
+	}
+	if each := (with - heap()) / records; each > limit || each < 100 {
+		t.Errorf("a record takes %d bytes, want at most %d", each, limit)
 	} else {
 		t.Logf("a record takes %d bytes", each)
 	}
