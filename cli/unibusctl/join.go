@@ -224,6 +224,15 @@ func runJoin(parent context.Context, a *app, j *join.Session, isLast bool) error
 	return printJoinResult(a, r, j.Profile.Dir)
 }
 
+// describeJoin returns the first line of join's output into a pipe.
+func describeJoin(r join.Result) string {
+	what := strings.TrimPrefix(r.Change.What, "already_")
+	if registered, oldKey, ok := strings.Cut(what, ", in place of the key "); ok && r.User.Invite != "" {
+		return fmt.Sprintf("%s, who is now connected to %s; the host's old key %s is revoked", registered, r.Server, oldKey)
+	}
+	return fmt.Sprintf("%s, who is now connected to %s", what, r.Server)
+}
+
 func printJoinResult(a *app, r join.Result, profileDir string) error {
 	if a.JSON {
 		if err := a.Print(r, nil); err != nil {
@@ -234,7 +243,7 @@ func printJoinResult(a *app, r join.Result, profileDir string) error {
 			return err
 		}
 	} else {
-		a.Printf("%s, who is now connected to %s", strings.TrimPrefix(r.Change.What, "already_"), r.Server)
+		a.Printf("%s", describeJoin(r))
 		err := a.Print(nil, func(t table.Writer) {
 			t.AppendRows([]table.Row{
 				{"handle", r.User.Handle},

@@ -197,7 +197,7 @@ func backupDrillCommand(a *app) *cli.Command {
 			}
 			ctx, cancel := a.WithTimeout(c.Context, restoreTimeout)
 			defer cancel()
-			v, err := r.Drill(ctx, program, want, a.Infof)
+			v, err := r.Drill(ctx, program, want, a.Verbose, a.Infof)
 			if err != nil {
 				return err
 			}

@@ -355,11 +355,7 @@ func runRoomMembers(ctx context.Context, a *app, id bus.RoomID, o roomMembersOpt
 		a.Infof("room %s has no machines; unibusctl user set USER --machine marks one", id)
 	}
 	given := slices.DeleteFunc(slices.Clone(members), func(m bus.MemberInfo) bool { return m.KeyGiven == nil })
-	defer func() {
-		for _, m := range given {
-			a.Infof("whoever makes another person's key can read and write in their place: ask %s whether theirs is their own", m.DisplayName())
-		}
-	}()
+	defer explainReplacedKeys(a, given)
 	if a.IsBrief() {
 		return showMembers(a, id, members, presence)
 	}

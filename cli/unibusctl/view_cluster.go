@@ -13,6 +13,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/local"
 	"unibus.internal/cli/unibusctl/nodes"
 	"unibus.internal/cli/unibusctl/term"
 )
@@ -124,7 +125,7 @@ func noQuorumMessage(health []nodes.Health) string {
 
 // nextStep returns the command to suggest when some nodes are not ready. waited is true if `cluster wait` has already timed
 // out.
-func nextStep(health []nodes.Health, waited bool) string {
+func nextStep(a *app, health []nodes.Health, waited bool) string {
 	const wait = "unibusctl cluster wait"
 	next := nodes.NextCommand(health)
 	silent := slices.DeleteFunc(slices.Clone(health), func(h nodes.Health) bool { return h.Reached })
@@ -132,21 +133,34 @@ func nextStep(health []nodes.Health, waited bool) string {
 	case next != wait:
 		return next
 	case len(silent) == len(health):
-		return "unibusctl env, to check the addresses; if they are right, start the nodes"
+		return cmp.Or(localRestartCommand(a), "unibusctl env, to check the addresses; if they are right, start the nodes")
 	case len(silent) > 0:
-		return startNodesHint(joinEach(silent, nodeName))
+		return startNodesHint(a, joinEach(silent, nodeName))
 	case waited:
 		return troubleshootingCommand
 	}
 	return wait
 }
 
-func startNodesHint(names string) string {
+// localRestartCommand returns the command that starts stopped nodes if the addresses in use are those of a local cluster, and
+// otherwise "".
+func localRestartCommand(a *app) string {
+	p := a.settings.profile
+	if !slices.Equal(nodes.SplitURLs(a.settings.apiURL), p.APIURLs) {
+		return ""
+	}
+	return local.RestartCommand(&a.Console, p.Dir)
+}
+
+func startNodesHint(a *app, names string) string {
+	if command := localRestartCommand(a); command != "" {
+		return command
+	}
 	return "start " + names + ". On a machine that is up, see why it has stopped: systemctl status 'unibus-*'"
 }
 
 // checkAllServing returns nil if all nodes are ready, and otherwise the error that `cluster status` reports.
-func checkAllServing(health []nodes.Health) error {
+func checkAllServing(a *app, health []nodes.Health) error {
 	ready := nodes.CountReady(health)
 	if ready == len(health) {
 		return nil
@@ -156,7 +170,7 @@ func checkAllServing(health []nodes.Health) error {
 		why = "; " + noQuorumMessage(health)
 	}
 	return bus.E(bus.Unavailable, "%d of %d nodes may serve%s", ready, len(health), why).
-		WithHint("%s", bus.ShellLiteral(nextStep(health, false)))
+		WithHint("%s", bus.ShellLiteral(nextStep(a, health, false)))
 }
 
 // clusterSummary says in a sentence or two what the state of the nodes means for users.
@@ -194,7 +208,7 @@ func showClusterStatus(a *app, health []nodes.Health, clusterReport *bus.Cluster
 	} else if len(streams) > 0 && !slices.ContainsFunc(streams, func(s nodes.StreamHealth) bool { return streamProblem(s) != "" }) {
 		err = errors.Join(err, a.PrintWrapped("All %d streams have a leader, and followers_current=2/2.", len(streams)))
 	}
-	steps := nextSteps(views, health, problems)
+	steps := nextSteps(a, views, health, problems)
 	if len(problems) > 0 {
 		err = errors.Join(err, a.PrintText("\n"))
 	}
@@ -241,13 +255,13 @@ func streamProblem(s nodes.StreamHealth) string {
 }
 
 // nextSteps returns the suggested commands without duplicates. Starting stopped nodes comes first.
-func nextSteps(views []nodeView, health []nodes.Health, problems []bus.NodeFault) (steps []string) {
+func nextSteps(a *app, views []nodeView, health []nodes.Health, problems []bus.NodeFault) (steps []string) {
 	down := slices.DeleteFunc(slices.Clone(views), func(n nodeView) bool { return !n.isDown() })
 	switch {
 	case len(down) == len(views):
-		steps = append(steps, nextStep(health, false))
+		steps = append(steps, nextStep(a, health, false))
 	case len(down) > 0:
-		steps = append(steps, startNodesHint(joinEach(down, func(n nodeView) string { return n.name })))
+		steps = append(steps, startNodesHint(a, joinEach(down, func(n nodeView) string { return n.name })))
 	}
 	for _, p := range problems {
 		// A node proposes this command in its log and on /healthz. Here it would lead in a circle.

@@ -37,7 +37,7 @@ func showDoctor(a *app, r doctor.Report, took time.Duration, names map[string]st
 	})
 	err = errors.Join(err, showFailedChecks(a, failed, len(down) == 0))
 	if len(down) > 0 { // the remedies of the other checks assume that all nodes run
-		err = errors.Join(err, a.PrintWrapped("Next: %s", startNodesHint(strings.Join(down, ", "))))
+		err = errors.Join(err, a.PrintWrapped("Next: %s", startNodesHint(a, strings.Join(down, ", "))))
 	}
 	printDoctorAdvice(a, r)
 	return cmp.Or(err, error(&term.CheckResult{Code: int(r.Worst())}))

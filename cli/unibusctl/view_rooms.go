@@ -10,6 +10,7 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/messaging"
 	"unibus.internal/cli/unibusctl/term"
 )
 
@@ -103,6 +104,9 @@ func showMembers(a *app, id bus.RoomID, members []bus.MemberInfo, p memberPresen
 		}
 		if m.KeyGiven != nil {
 			key = "replaced by " + m.KeyGiven.RotatedByName()
+			if m.KeyGiven.By == bus.InviteActor {
+				key = "rebuilt"
+			}
 		}
 		status := cmp.Or(statusUnlessDefault(m.Status, bus.Present), memberStatus(m))
 		return table.Row{markMachine(m.DisplayName(), m.Machine), describeRole(m), status, p.describe(a, m), ageOf(a, m.AddedAt), expires, key}
@@ -113,6 +117,24 @@ func showMembers(a *app, id bus.RoomID, members []bus.MemberInfo, p memberPresen
 	return showFolded(a, folded, func(m bus.MemberInfo) string {
 		return cmp.Or(string(p.byNKey[m.NKey].State), statusUnlessDefault(m.Status, bus.Present), memberStatus(m))
 	}, bus.Command("unibusctl room members %s --machines", id))
+}
+
+// explainReplacedKeys says what it means that these members have a key that they did not rotate themselves. Rebuilt hosts share
+// one line, because a fleet may have hundreds.
+func explainReplacedKeys(a *app, members []bus.MemberInfo) {
+	var rebuilt []bus.MemberInfo
+	for _, m := range members {
+		if m.KeyGiven.By == bus.InviteActor {
+			rebuilt = append(rebuilt, m)
+			continue
+		}
+		a.Infof("whoever makes another person's key can read and write in their place: ask %s whether theirs is their own", m.DisplayName())
+	}
+	if len(rebuilt) == 1 {
+		a.Infof("%s", messaging.RebuiltHostNotice(rebuilt[0]))
+	} else if len(rebuilt) > 1 {
+		a.Infof("%d hosts were rebuilt: they joined again through their invite, with new keys", len(rebuilt))
+	}
 }
 
 func showFiles(a *app, files []bus.BlobInfo, members []bus.MemberInfo) error {

@@ -340,11 +340,11 @@ func TestNextStepIsNotCircular(t *testing.T) {
 		{starting, false, "unibusctl cluster wait"},
 		{starting, true, troubleshootingCommand},
 	} {
-		if got := nextStep(c.health, c.waited); !strings.HasPrefix(got, c.want) {
+		if got := nextStep(&app{}, c.health, c.waited); !strings.HasPrefix(got, c.want) {
 			t.Errorf("got %q, want %q", got, c.want)
 		}
 	}
-	steps := nextSteps([]nodeView{{}}, oneDown, []bus.NodeFault{{Next: "unibusctl cluster status"}})
+	steps := nextSteps(&app{}, []nodeView{{}}, oneDown, []bus.NodeFault{{Next: "unibusctl cluster status"}})
 	if slices.Contains(steps, "unibusctl cluster status") {
 		t.Errorf("cluster status proposes itself: %q", steps)
 	}

@@ -305,6 +305,23 @@ func (e *exampleTeam) wantEverything(t *testing.T, when string) {
 	})
 }
 
+// wantPublished runs the client's publisher, if it has one, and waits until the listener has printed the message.
+func (e *exampleTeam) wantPublished(t *testing.T) {
+	t.Helper()
+	if e.commands["Publisher"] == nil {
+		return
+	}
+	if out, err := e.helper.command(t.Context(), e.commands["Publisher"]).CombinedOutput(); err != nil {
+		t.Fatalf("%s: the publisher has failed: %v: %s", e.name, err, out)
+	}
+	cluster.WaitFor(t, time.Minute, e.name+" to get what its publisher has sent", func() error {
+		if missing, _ := e.events.lacks([]string{"deploy begins"}); missing > 0 {
+			return errors.New("the listener has not printed it")
+		}
+		return nil
+	})
+}
+
 // TestStockExamples runs the examples of the manual through failures and changes of rights. No program may end, and
 // each stored event and job must arrive.
 func TestStockExamples(t *testing.T) {
@@ -315,9 +332,11 @@ func TestStockExamples(t *testing.T) {
 	var teams []*exampleTeam
 	for _, c := range installedClients(t, tools) {
 		e := &exampleTeam{exampleClient: c, commands: map[string][]string{}, stop: map[string]func(){}}
-		for _, heading := range []string{"Listener", "Worker", "Requester", "Responder"} {
+		for _, heading := range []string{"Publisher", "Listener", "Worker", "Requester", "Responder"} {
 			code := strings.NewReplacer(".ops.", "."+c.room+".", "ROOM_ops", "ROOM_"+c.room).Replace(c.snippet(t, heading))
-			e.commands[heading] = c.command(t, tools, code)
+			if code != "" { // only Go and JavaScript have a publisher
+				e.commands[heading] = c.command(t, tools, code)
+			}
 		}
 		e.main, e.helper = w.addStockUser(t, c.room+"-main"), w.addStockUser(t, c.room+"-helper")
 		w.mustRun(t, "room", "create", c.room, "--durable")
@@ -350,6 +369,9 @@ func TestStockExamples(t *testing.T) {
 		}
 	}
 	check("at first")
+	for _, e := range teams {
+		e.wantPublished(t)
+	}
 
 	w.Kill(1)
 	check("while a node is dead")

@@ -27,22 +27,32 @@ const drillStartTimeout = 2 * time.Minute
 // Drill restores the backup into three temporary servers on this machine, and
 // removes them. A drill runs the same code as a real restore, with the same
 // replicas and checks. One server would not do, because the checks demand three
-// replicas of every stream. program is the path of a nats-server.
-func (r *Restorable) Drill(ctx context.Context, program string, want Contents, logf func(format string, args ...any)) (Report, error) {
+// replicas of every stream. program is the path of a nats-server. Only if verbose
+// is set does logf get the reasons for waiting, which are normal while servers start.
+func (r *Restorable) Drill(
+	ctx context.Context, program string, want Contents, verbose bool, logf func(format string, args ...any),
+) (Report, error) {
 	c, err := startCluster(ctx, program)
 	if err != nil {
 		return Report{}, err
 	}
-	report, err := r.drillInto(ctx, c, want, logf)
+	report, err := r.drillInto(ctx, c, want, verbose, logf)
 	return report, cmp.Or(err, c.stop())
 }
 
-func (r *Restorable) drillInto(ctx context.Context, c *drillCluster, want Contents, logf func(format string, args ...any)) (Report, error) {
+func (r *Restorable) drillInto(
+	ctx context.Context, c *drillCluster, want Contents, verbose bool, logf func(format string, args ...any),
+) (Report, error) {
 	nc, err := c.connect(ctx, "drill")
 	if err != nil {
 		return Report{}, err
 	}
-	if err := stream.Bootstrap(ctx, nc, drillStartTimeout, func(why string) { logf("%s", why) }); err != nil {
+	progress := func(why string) {
+		if verbose {
+			logf("%s", why)
+		}
+	}
+	if err := stream.Bootstrap(ctx, nc, drillStartTimeout, progress); err != nil {
 		nc.Close()
 		return Report{}, fmt.Errorf("%w; the servers say:\n%s", err, c.logTails())
 	}

@@ -21,8 +21,9 @@ import (
 const (
 	healthyTimeout = 3 * time.Minute // the services themselves wait up to 120 s for their streams
 	probeTimeout   = 2 * time.Second // a paused process never responds
-	// quietWait is how long a terminal is spared the reasons why a starting cluster is not healthy yet.
-	quietWait = 20 * time.Second
+	// quietWait is how long the reasons why a starting cluster is not healthy yet are left to --verbose. They read like faults, but
+	// are normal during a first start.
+	quietWait = 60 * time.Second
 
 	stateHealthy    = "healthy"
 	stateNotRunning = "not running"
@@ -97,7 +98,7 @@ func (c *Cluster) waitHealthy(ctx context.Context) error {
 			return nil
 		}
 		err := c.probeAll(ctx)
-		if err != nil && err.Error() != reported && ctx.Err() == nil && (!c.IsStderrBrief() || c.Now().Sub(began) > quietWait) {
+		if err != nil && err.Error() != reported && ctx.Err() == nil && (c.Verbose || c.Now().Sub(began) > quietWait) {
 			reported = err.Error()
 			c.Infof("waiting for %s", reported)
 		}

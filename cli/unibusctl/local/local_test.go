@@ -36,6 +36,19 @@ func configuredCluster(t *testing.T) *Cluster {
 	return c
 }
 
+func TestRestartCommandIsOnlyForLocalClusters(t *testing.T) {
+	c := configuredCluster(t)
+	must(t, c.saveState())
+	link := filepath.Join(t.TempDir(), "local")
+	must(t, os.Symlink(c.Dir, link))
+	if got := RestartCommand(c.Console, link); !strings.HasPrefix(got, "unibusctl local up --dir ") || strings.Contains(got, link) {
+		t.Errorf("for the profile of a local cluster: %q", got)
+	}
+	if got := RestartCommand(c.Console, t.TempDir()); got != "" {
+		t.Errorf("for another profile: %q", got)
+	}
+}
+
 // After a reboot, or when a pid is reused, a listed process is somebody else's and gets no signal.
 func TestStaleProcessesAreLeftAlone(t *testing.T) {
 	sleep, err := exec.LookPath("sleep")

@@ -41,7 +41,8 @@ func (t *Session) Request(ctx context.Context, o RequestOptions) error {
 		var failure error
 		for m, err := range r.RequestMany(waiting, o.Topic, o.Data, o.RequestOptions) {
 			if errors.Is(err, client.ErrNoResponders) {
-				return bus.E(bus.Unavailable, "%w", err).WithHint("unibusctl reply %s %s TEXT", o.Room, o.Topic)
+				return bus.E(bus.Unavailable, "%w", err).
+					WithHint("check the topic, and that its responder runs. To see who is connected, as an owner: unibusctl room members %s --presence", o.Room)
 			}
 			if err == nil {
 				err = t.printResponse(ctx, m, names, o.Max == 1)

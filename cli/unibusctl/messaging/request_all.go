@@ -133,7 +133,7 @@ func (t *Session) reportSummary(room bus.RoomID, s requestSummary) error {
 	switch {
 	case len(s.Missing) > 0:
 		return bus.E(bus.Unavailable, "%d of %s did not respond", len(s.Missing), machines).
-			WithHint("unibusctl room members %s --machines", room)
+			WithHint("as an owner: unibusctl room members %s --machines --presence", room)
 	case len(s.Failed) > 0:
 		return bus.E(bus.Invalid, "%d of %s reported a failure", len(s.Failed), machines)
 	}

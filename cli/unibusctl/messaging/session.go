@@ -123,7 +123,8 @@ func (o *outageReporter) handleStatus(s client.Status) {
 
 // RevokedError returns the error that a command reports when the user's key has been revoked.
 func RevokedError() error {
-	return bus.E(bus.Unauthenticated, "your key is revoked permanently").WithHint("use the new key, if you have replaced it. Otherwise make one for an admin, who gives it your name and rooms: unibusctl user rotate --help")
+	return bus.E(bus.Unauthenticated, "your key is revoked permanently").
+		WithHint("ask an admin to let you in again; after a key rotation, use the new key")
 }
 
 func (o *outageReporter) stopWarning() {

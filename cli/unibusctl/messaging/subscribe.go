@@ -428,8 +428,18 @@ func (m *memberCache) warnKeyReplaced(member bus.MemberInfo) {
 		m.warned = map[bus.UserKey]bool{}
 	}
 	m.warned[member.SignPub] = true
+	if g.By == bus.InviteActor {
+		m.Infof("%s", RebuiltHostNotice(member))
+		return
+	}
 	m.Infof("WARNING: %s has given %s another key at %s, and whoever has it reads this room as %s. Ask %s", g.RotatedByName(),
 		member.Handle, term.FormatTime(&g.At), member.Handle, member.Handle)
+}
+
+// RebuiltHostNotice describes a member whose handle a new key has reclaimed with a reusable invite.
+func RebuiltHostNotice(member bus.MemberInfo) string {
+	return fmt.Sprintf("%s was rebuilt: it joined again through its invite, with a new key, at %s", member.Handle,
+		term.FormatTime(&member.KeyGiven.At))
 }
 
 // printMessage prints one received message.
