@@ -230,11 +230,11 @@ type archiveRoomRequest struct {
 
 type listMessagesQuery struct {
 	roomPath
-	After  uint64    `query:"after" doc:"only messages with a higher sequence"`
-	Since  time.Time `query:"since" doc:"only messages stored since this time; after is ignored"`
-	Newest bool      `query:"newest" doc:"the newest messages; after and since are ignored"`
-	Limit  int       `query:"limit" minimum:"1" maximum:"1000" default:"100"`
-	Topic topicFilter `query:"topic"`
+	After  uint64      `query:"after" doc:"only messages with a higher sequence"`
+	Since  time.Time   `query:"since" doc:"only messages stored since this time; after is ignored"`
+	Newest bool        `query:"newest" doc:"the newest messages; after and since are ignored"`
+	Limit  int         `query:"limit" minimum:"1" maximum:"1000" default:"100"`
+	Topic  topicFilter `query:"topic"`
 
 	reads []string // the topic filters that the page covers; none until it is read
 }

@@ -116,7 +116,7 @@ var scalarSchemas = map[reflect.Type]schema{
 	reflect.TypeFor[bus.RoomID]():           stringSchema(`^[a-z0-9][a-z0-9-]{0,31}$`, ""),
 	reflect.TypeFor[bus.HookName]():         stringSchema(`^[a-z0-9][a-z0-9_-]{0,31}$`, "name of a hook, unique in its room"),
 	reflect.TypeFor[userName]():             stringSchema(`^([a-z][a-z0-9_-]{0,31}|[0-9a-f]{64}|U[A-Z2-7]{55})$`, "a user: handle, key in hex, or nkey"),
-	reflect.TypeFor[topicFilter](): stringSchema(`^(([A-Za-z0-9_-]{1,64}|\*)\.){0,15}([A-Za-z0-9_-]{1,64}|\*|>)$`, "only this topic; * and > are wildcards"),
+	reflect.TypeFor[topicFilter]():          stringSchema(`^(([A-Za-z0-9_-]{1,64}|\*)\.){0,15}([A-Za-z0-9_-]{1,64}|\*|>)$`, "only this topic; * and > are wildcards"),
 	reflect.TypeFor[publicKeyParam]():       stringSchema(`^([0-9a-f]{64}|U[A-Z2-7]{55})$`, "ed25519 public key, in hex or as nkey"),
 	reflect.TypeFor[bus.Role]():             enumSchema("", bus.Member, bus.Admin),
 	reflect.TypeFor[bus.Status]():           enumSchema("", bus.Active, bus.Suspended, bus.Revoked),
