@@ -158,7 +158,7 @@ var profileOverrideVars = []string{"UNIBUS_PROFILE", "UNIBUS_API_URL", "UNIBUS_N
 // that fixes this.
 func printProfileStatus(a *app, name string) {
 	if set := filterSetEnvVars(a, profileOverrideVars); len(set) > 0 {
-		a.Infof("WARNING: %s have priority over profile %s: unset %s", strings.Join(set, ", "), name, strings.Join(set, " "))
+		a.Infof("WARNING: profile %s is overridden by %s. To use it whole: unset %s", name, strings.Join(set, ", "), strings.Join(set, " "))
 		return
 	}
 	if selected := client.SelectedProfile(a.Getenv); selected != name {

@@ -10,6 +10,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"slices"
 	"time"
 
 	"unibus.internal/bus"
@@ -77,6 +78,8 @@ func (c *Cluster) Status(ctx context.Context) (Status, error) {
 	switch {
 	case !status.Healthy && c.state.Supervisor.isAlive():
 		return status, bus.E(bus.Unavailable, "the cluster is not healthy").WithHint("read the logs in %s", c.path("*", "log"))
+	case !slices.ContainsFunc(status.Processes, func(p ProcessStatus) bool { return p.PID != 0 }) && !status.Healthy:
+		return status, bus.E(bus.Unavailable, "the cluster is stopped").WithHint("%s", c.withDir("unibusctl local up"))
 	case !status.Healthy:
 		return status, bus.E(bus.Unavailable, "the cluster is not healthy").WithHint("%s", c.withDir("unibusctl local up"))
 	case !term.Exists(c.path("profile.json")): // scripts wait for this command, and then act as the admin
