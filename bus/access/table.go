@@ -33,10 +33,10 @@ type Table struct {
 	rotations      index[*entry]      // users who replace a key by that key, handle and own key
 	enrolled       index[*entry]      // users of reusable invites by invite and key
 	inviteUses     index[int]         // the number of handles that each reusable invite has created
-	terms          termsCache
-	newestUserSeq  uint64 // sequence of the newest record of a user
-	last           *entry // the most recently written record
-	revisionSum    uint64 // sum of the revisions of all keys; it never decreases
+	terms          *termsCache        // a pointer, so that a Table stays comparable
+	newestUserSeq  uint64             // sequence of the newest record of a user
+	last           *entry             // the most recently written record
+	revisionSum    uint64             // sum of the revisions of all keys; it never decreases
 }
 
 // Keep selects optional data that a Table retains, beyond what decisions need.
@@ -90,7 +90,7 @@ func NewTable(keep Keep) *Table {
 		hooks: newIndex[*entry](), secrets: newIndex[bus.UserKey](), expiring: newIndex[*entry](), broken: newIndex[*entry](),
 		temporary: newIndex[*entry](), owners: newIndex[*entry](), invited: newIndex[*entry](),
 		permanentCount: newIndex[int](), accounts: newIndex[*entry](),
-		rotations: newIndex[*entry](), terms: termsCache{}, enrolled: newIndex[*entry](), inviteUses: newIndex[int](),
+		rotations: newIndex[*entry](), terms: &termsCache{}, enrolled: newIndex[*entry](), inviteUses: newIndex[int](),
 	}
 }
 
