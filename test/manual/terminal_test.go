@@ -31,7 +31,7 @@ func startInTerminal(t *testing.T, cmd *exec.Cmd) *terminal {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer slave.Close()
+	defer func() { _ = slave.Close() }()
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = slave, slave, slave
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Setctty: true}
 	if err := cmd.Start(); err != nil {
@@ -40,7 +40,7 @@ func startInTerminal(t *testing.T, cmd *exec.Cmd) *terminal {
 	term := &terminal{cmd: cmd, done: make(chan struct{})}
 	go func() {
 		defer close(term.done)
-		defer master.Close()
+		defer func() { _ = master.Close() }()
 		_, _ = io.Copy(&term.screen, master) // ends with EIO
 		term.err = cmd.Wait()
 	}()

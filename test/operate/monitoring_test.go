@@ -218,6 +218,9 @@ func alertRules(t testing.TB) (rules []alertRule) {
 func isHeading(t *testing.T, link string) bool {
 	page, anchor, _ := strings.Cut(link, "#")
 	for line := range strings.Lines(cluster.ReadRepositoryFile(t, page)) {
+		if line == `<a id="`+anchor+"\"></a>\n" { // the released anchor of a renamed heading
+			return true
+		}
 		if h, ok := strings.CutPrefix(line, "#"); ok {
 			h = strings.ToLower(strings.TrimSpace(strings.TrimLeft(h, "#")))
 			if strings.ReplaceAll(regexp.MustCompile("[^a-z0-9 _-]").ReplaceAllString(h, ""), " ", "-") == anchor {
