@@ -35,6 +35,7 @@ func TestAPI(t *testing.T) {
 		{"user actions take effect", a.testUserActionsTakeEffect},
 		{"invite creates one user", a.testInviteCreatesOneUser},
 		{"reusable invite creates several", a.testReusableInvite},
+		{"presence is for owners", a.testPresenceIsForOwners},
 		{"room lifecycle", a.testRoomLifecycle},
 		{"single sign on provider", a.testSingleSignOnProvider},
 		{"hook lifecycle", a.testHookLifecycle},
@@ -209,6 +210,20 @@ func (a *apiWorld) testReusableInvite(t *testing.T) {
 	}
 	host.Want(t, http.StatusUnauthorized, "GET", "/v1/me", nil)
 	a.As(team.NewPerson(t, "later")).Want(t, http.StatusUnauthorized, "POST", "/v1/enroll", token)
+}
+
+func (a *apiWorld) testPresenceIsForOwners(t *testing.T) {
+	alice, bob := a.As(a.Alice), a.As(a.Bob)
+	alice.Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "hosts"})
+	a.AdminClient.MustChange(t, "PUT", "/v1/rooms/hosts/members/bob", jsonObject{"role": "writer"})
+	alice.Want(t, http.StatusOK, "GET", "/v1/rooms/hosts/presence", nil)
+	bob.Want(t, http.StatusForbidden, "GET", "/v1/rooms/hosts/presence", nil)
+	var responders struct{ Machines []jsonObject }
+	bob.Want(t, http.StatusOK, "GET", "/v1/rooms/hosts/responders?topic=ping", nil).Decode(t, &responders)
+	if len(responders.Machines) != 0 {
+		t.Errorf("people are listed as machines: %v", responders.Machines)
+	}
+	bob.Want(t, http.StatusBadRequest, "GET", "/v1/rooms/hosts/responders", nil)
 }
 
 // An invite creates one user, with the key that redeems it.

@@ -63,7 +63,7 @@ func TestTerminalOutput(t *testing.T) {
 		{admin, "history vault", 1, `cannot become durable.*unibusctl room move --help\n$`},
 		{admin, "room add log bob", 0, `^bob is now writer in room log `},
 		{admin, "room add log bob --expires 8h", 0, `^WARNING: --expires has no effect.*\nNo change: bob is already writer in room log\.\n$`},
-		{admin, "room members log", 0, `^HANDLE +ROLE +STATUS +AGE\n`},
+		{admin, "room members log", 0, `^HANDLE +ROLE +STATUS +PRESENCE +AGE\n`},
 		{admin, "room forwarders", 0, `^No forwarders\.`},
 		{admin, "user add dan " + team.NewPerson(t, "dan").Key().NKey(), 0, `^Added user dan as member `},
 		{bob, "room create own", 0, `^Created plain room own`},
