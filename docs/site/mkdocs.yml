@@ -80,7 +80,7 @@ nav:
       - operate/load-balancer.md
       - operate/moving-in.md
   - Operate:
-      - operate/when-something-is-wrong.md
+      - Troubleshooting: operate/when-something-is-wrong.md
       - operate/monitoring.md
       - operate/backups.md
       - operate/certificates-and-keys.md
