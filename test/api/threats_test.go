@@ -373,6 +373,8 @@ func (th *threatWorld) testRoutePermissionsByRole(t *testing.T) {
 		{"POST", "/v1/users/m-victim/revoke", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
 		{"POST", "/v1/invites", func(*team.Person) any { return jsonObject{"role": "admin"} }, [8]int{401, 401, 403, 403, 403, 403, 403, 201}},
 		{"GET", "/v1/invites", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
+		{"POST", "/v1/invites/0123456789abcdef/take-over", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 404}},
+		{"POST", "/v1/invites/0123456789abcdef/revoke-users", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 404}},
 		{"DELETE", "/v1/invites/" + made.Invite.ID, nil, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
 		{"POST", "/v1/enroll", func(*team.Person) any { return jsonObject{"token": made.Invite.Token, "handle": "m-again"} }, [8]int{401, 401, 401, 401, 401, 401, 401, 401}},
 		{"POST", "/v1/rooms", func(p *team.Person) any { return jsonObject{"room": p.Name + "-own"} }, [8]int{401, 401, 201, 201, 201, 201, 201, 201}},
@@ -381,6 +383,8 @@ func (th *threatWorld) testRoutePermissionsByRole(t *testing.T) {
 		{"GET", "/v1/rooms?all=true", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
 		{"GET", "/v1/rooms/matrix", nil, [8]int{401, 401, 404, 404, 200, 200, 200, 200}},
 		{"GET", "/v1/rooms/matrix/members", nil, [8]int{401, 401, 404, 404, 200, 200, 200, 200}},
+		{"GET", "/v1/rooms/matrix/responders?topic=ping", nil, [8]int{401, 401, 404, 404, 200, 200, 200, 200}},
+		{"GET", "/v1/rooms/matrix/presence", nil, [8]int{401, 401, 404, 404, 403, 403, 200, 403}},
 		// Only members can read the messages of a room. An admin who is not a member
 		// sees only who has keys.
 		{"GET", "/v1/rooms/matrix/messages", nil, [8]int{401, 401, 404, 404, 200, 200, 200, 404}},
@@ -426,6 +430,7 @@ func (th *threatWorld) testRoutePermissionsByRole(t *testing.T) {
 		{"GET", "/v1/audit/blocks", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
 		{"GET", "/v1/cluster", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
 		{"GET", "/v1/sso", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
+		{"POST", "/v1/sso/test", example("POST", "/v1/sso/test"), [8]int{401, 401, 403, 403, 403, 403, 403, 0}}, // TestAPI has a provider
 		{"PUT", "/v1/sso", func(*team.Person) any {
 			return jsonObject{"sso": jsonObject{
 				"issuer": "", "client": "", "lasts_seconds": 0, "sign_in_seconds": 0,
