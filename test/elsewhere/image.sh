@@ -6,6 +6,7 @@
 # on_host COMMAND: runs a command line of the machine that has podman, in the release's directory.
 on_host() {
 	nsenter --net="/run/netns/ue$$" env -i -C "$release" PATH="$work/unibusctl-$plain-linux-$arch:/usr/sbin:/usr/bin" HOME="$work/host" \
+		XDG_CONFIG_HOME="$work/host/.config" \
 		CONTAINERS_CONF="$work/containers.conf" CONTAINERS_STORAGE_CONF="$work/storage.conf" bash -ec "$1" </dev/null
 }
 in_trial() { on_host "podman exec unibus $1"; }

@@ -6,7 +6,7 @@
 # there COMMAND: runs it in the empty directory. Modules of others come from this machine if it
 # has them, and so does what is compiled.
 there() {
-	(cd "$work/empty" && env -i PATH="$work/home/go/bin:$PATH" HOME="$work/home" GOCACHE="$cache" CGO_ENABLED=0 \
+	(cd "$work/empty" && env -i PATH="$work/home/go/bin:$PATH" HOME="$work/home" XDG_CONFIG_HOME="$work/home/.config" GOCACHE="$cache" CGO_ENABLED=0 \
 		GOFLAGS='-trimpath -modcacherw' GOPROXY="$proxy" UNIBUS_PROFILE="${profile:-}" bash -euc "$sources; $1") || fail "$1"
 }
 

@@ -10,7 +10,8 @@ guide=docs/operate/one-machine.md
 as() {
 	mkdir -p "$work/home/$1"
 	# shellcheck disable=SC2016 # the inner shell expands them; ip netns exec has given it mounts of its own
-	operator env -i PATH="$bin:/usr/bin:/bin" HOME="$work/home/$1" sh -c 'mount --bind "$0" /etc/hosts && exec "$@"' "$work/hosts" "${@:2}"
+	operator env -i PATH="$bin:/usr/bin:/bin" HOME="$work/home/$1" XDG_CONFIG_HOME="$work/home/$1/.config" \
+		sh -c 'mount --bind "$0" /etc/hosts && exec "$@"' "$work/hosts" "${@:2}"
 }
 
 # follow HEADING WORDS: runs these lines of the guide as root on the first machine.

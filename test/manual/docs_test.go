@@ -32,6 +32,8 @@ func (r rule) matches(line string) bool { return regexp.MustCompile(r.pattern).M
 // test takes the line from the page.
 var notRun = []rule{
 	{`^unibusctl (pki|apply|room|room (call|pager|put|appoint|verify)|user verify|hook renew)$|^unibus-backup 1`, "only names a command, or shows a file"},
+	{`^unibusctl (local|request --all|user add --machine)$`, "only names a command"},
+	{`^unibusctl local (up|down|status)`, "starts a cluster of its own; TestPages and TestLocalClusterForeground do the same"},
 	{`^make |^export PATH=|^cp deploy/`, "needs this repository; TestLocalCluster runs what make up does"},
 	{`hello|^go (mod tidy|run)|^export GOWORK`, "builds a program; TestLocalCluster runs it as it stands"},
 	{`^go (install|get|mod edit)|^export GO(PROXY|PRIVATE)|^ssh-keygen`, "needs a signed release; make elsewhere installs one"},
@@ -72,7 +74,7 @@ var setups = []rule{
 	{`audit export`, `follow user.add audit.jsonl %`},
 	{`--sign-pub U`, "mkdir -p ~/.config/unibus/alice\n[ -e *-new.nk ] || unibusctl identity new --out a-new.nk\n%"},
 	{`profile save alice`, "[ -e alice.nk ]\n%"},
-	{`identity new --out alice\.nk`, "rm alice.nk\n%"},
+	{`identity new --out alice\.nk`, "rm -f alice.nk\n%"},
 	{`room inherit`, "unibusctl room pub vault before\nunibusctl identity new --out a-new.nk\nunibusctl --direct user rotate admin --sign-pub U... --yes\nUNIBUS_IDENTITY=a-new.nk %"},
 	{`room accept`, "UNIBUS_IDENTITY=bob.nk unibusctl room create ops\nUNIBUS_IDENTITY=bob.nk unibusctl room add ops admin\n%"},
 	{`room add vault`, "UNIBUS_IDENTITY=bob.nk unibusctl room check\n%"},

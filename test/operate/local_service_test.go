@@ -23,7 +23,7 @@ import (
 // ctlCommand returns unibusctl for the user with this home directory.
 func (r *localRunner) ctlCommand(home string, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(context.WithoutCancel(r.t.Context()), filepath.Join(r.bin, "unibusctl"), args...)
-	cmd.Env = append(slices.Clone(r.env), "HOME="+home)
+	cmd.Env = append(slices.Clone(r.env), "HOME="+home, "XDG_CONFIG_HOME="+filepath.Join(home, ".config")) // without it, join writes to the real home
 	return cmd
 }
 
