@@ -334,8 +334,10 @@ func TestStockExamples(t *testing.T) {
 		e := &exampleTeam{exampleClient: c, commands: map[string][]string{}, stop: map[string]func(){}}
 		for _, heading := range []string{"Publisher", "Listener", "Worker", "Requester", "Responder"} {
 			code := strings.NewReplacer(".ops.", "."+c.room+".", "ROOM_ops", "ROOM_"+c.room).Replace(c.snippet(t, heading))
-			if code != "" { // only Go and JavaScript have a publisher
+			if code != "" {
 				e.commands[heading] = c.command(t, tools, code)
+			} else if heading != "Publisher" || c.lang == "go" || c.lang == "js" { // only these two have a publisher
+				t.Fatalf("%s has no %s", c.name, heading)
 			}
 		}
 		e.main, e.helper = w.addStockUser(t, c.room+"-main"), w.addStockUser(t, c.room+"-helper")
