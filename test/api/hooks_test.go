@@ -543,6 +543,8 @@ func (h *hookWorld) testReadTokenOnlyReads(t *testing.T) {
 	}
 
 	h.readAll(t, dir, writes.Secret)
+	// This change waits out the lease of the service that readAll has killed, so that the removal below can wait only for readers.
+	h.AdminClient.MustChange(t, "PATCH", "/v1/rooms/alerts", jsonObject{"description": "read by a job"})
 
 	_, answer := h.read(t.Context(), t, 1, secret, "?from=new")
 	place := strings.Trim(answer, "{\"next:}\n")
