@@ -90,7 +90,7 @@ func checkApplyAndExport(t *testing.T, y *adminMode) {
 	if u, _, _ := y.View.State().User(people[0].Key()); u.Status != bus.Active {
 		t.Error("a file whose tests fail has changed something")
 	}
-	run(1, "would lose all their access", "apply", write("few.yaml", "users: {admin: {role: admin}}\n"), "--yes", "--prune")
+	run(1, "would lose all their access", "apply", write("few.yaml", "users: {"+y.Admin.Name+": {role: admin}}\n"), "--yes", "--prune")
 	run(1, `"file-1: cannot publish file-0" fails`, "apply", write("tested.yaml", "tests: {file-1: cannot publish file-0}\n"))
 	output := run(0, "", "apply",
 		write("less.yaml", "users: {file-0: {status: revoked}, file-new: {}}\nrooms: {file-0: {members: {file-1: reader}}}\n"), "--yes")
