@@ -56,7 +56,7 @@ func (p *TopicPermissions) Validate(role RoomRole) error {
 		}
 	}
 	for _, pattern := range p.Subscribe {
-		// nats-server matches the > of a subscription against a * of a permission as if it were one token.
+		// nats-server does not reliably hold a subscription to the length of such a pattern.
 		if rest, ok := strings.CutSuffix(pattern, "*"); ok {
 			return E(Invalid, "a pattern for subscribing cannot end in *, because NATS then also allows longer topics: write %s",
 				quoteInput(rest+">"))
