@@ -128,3 +128,28 @@ func TestSpaceOfStreams(t *testing.T) {
 		t.Errorf("one message: %+v, %v", info, err)
 	}
 }
+
+// A stream that refuses new messages when it is full keeps all of them when its limit is lowered below their size.
+// Otherwise a node that gives back reserved space during another node's upload would delete the oldest files.
+func TestALowerLimitDeletesNothing(t *testing.T) {
+	t.Parallel()
+	js := stream.JetStream(start(t, 3, "").connect(t, 0, "small"))
+	files := createReplicatedStream(t, js, jetstream.StreamConfig{Name: "files", MaxBytes: 1 << 20, Discard: jetstream.DiscardNew})
+	const stored = 4
+	for range stored {
+		if _, err := js.Publish(t.Context(), "files", make([]byte, 1000)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	lower := files.CachedInfo().Config
+	lower.MaxBytes = 2000
+	if _, err := js.UpdateStream(t.Context(), lower); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := js.Publish(t.Context(), "files", make([]byte, 1000)); !stream.IsFull(err) {
+		t.Errorf("a message beyond the lower limit: %v", err)
+	}
+	if info, err := files.Info(t.Context()); err != nil || info.State.Msgs != stored || info.State.FirstSeq != 1 {
+		t.Errorf("want all %d messages: %+v, %v", stored, info, err)
+	}
+}
