@@ -23,6 +23,8 @@ type pendingAck struct {
 	release func()
 	err     error
 
+	queuedAt time.Time // when the message was given to its stream
+
 	// These are set only if the message was sent over NATS.
 	server  *serverConn // the connection that carried the message
 	subject string
@@ -52,9 +54,9 @@ func (q *pendingAck) await(ctx context.Context, c *Conn, repeats *repeater) (ack
 	}
 	interval, started := overdueInterval, time.Now()
 	if q.stream != nil {
-		interval = streamSilenceTimeout
+		interval, started = streamSilenceTimeout, q.queuedAt
 	}
-	overdue := time.NewTimer(interval)
+	overdue := time.NewTimer(interval - time.Since(started))
 	defer overdue.Stop()
 	for {
 		var denialsChanged <-chan struct{}
@@ -69,6 +71,7 @@ func (q *pendingAck) await(ctx context.Context, c *Conn, repeats *repeater) (ack
 			return r.ack, r.err
 		case <-overdue.C:
 			switch now := time.Now(); {
+			case len(q.result) > 0: // both were ready
 			case q.stream == nil && now.Sub(started) >= attemptTimeout:
 				return ack, errAckTimeout
 			case q.stream == nil:

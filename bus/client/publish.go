@@ -374,23 +374,51 @@ func (r *Room) startSend(ctx context.Context, m *nats.Msg, s *PublishFuture) {
 		r.finishUnsent(s, err)
 		return
 	}
-	r.mu.Unlock()
-	end := func(seq uint64, err error) {
-		r.mu.Lock()
-		delete(r.unacked, n)
-		base := r.lowestUnacked()
-		decided := int(base - r.releasedBase) //nolint:gosec // at most maxInFlight
-		r.releasedBase = base
-		if s.hasCallerID && (s.exclusive || s.duplicate || err != nil) { // after an error, the caller may repeat it
-			r.expectsFreshIDs.Store(!s.duplicate && err == nil)
-		}
+	sent := firstAttempt{ctx, m, first, s}
+	if first.stream != nil {
+		r.streamed = append(r.streamed, sent)
+		busy := r.collecting
+		r.collecting = true
 		r.mu.Unlock()
-		r.releaseWindow(decided * s.windowSlots()) // if s is alone, decided is 1
-		s.complete(seq, err)
+		if !busy && !r.conn.startWorker(r.collectAcks) {
+			r.collectAcks()
+		}
+		return
 	}
-	if !r.conn.startWorker(func() { end(r.retryUntilStored(ctx, m, first, s)) }) {
+	r.mu.Unlock()
+	if !r.conn.startWorker(func() { r.confirm(sent) }) {
 		first.release()
-		end(0, bus.E(bus.Unavailable, "the connection is closed"))
+		r.finishSent(s, 0, bus.E(bus.Unavailable, "the connection is closed"))
+	}
+}
+
+// confirm waits until a message is stored or given up, and completes it.
+func (r *Room) confirm(f firstAttempt) {
+	seq, err := r.retryUntilStored(f.ctx, f.message, f.ack, f.future)
+	r.finishSent(f.future, seq, err)
+}
+
+// finishSent completes a message that has a number in the sender's order, and moves the send window.
+func (r *Room) finishSent(s *PublishFuture, seq uint64, err error) {
+	r.mu.Lock()
+	delete(r.unacked, s.number)
+	base := r.lowestUnacked()
+	decided := int(base - r.releasedBase) //nolint:gosec // at most maxInFlight
+	r.releasedBase = base
+	if s.hasCallerID && (s.exclusive || s.duplicate || err != nil) { // after an error, the caller may repeat it
+		r.expectsFreshIDs.Store(!s.duplicate && err == nil)
+	}
+	r.mu.Unlock()
+	r.releaseWindow(decided * s.windowSlots()) // if s is alone, decided is 1
+	s.complete(seq, err)
+}
+
+// noteStored records what the ack of a stored message says about the message and the room.
+func (r *Room) noteStored(s *PublishFuture, attempt *pendingAck, ack bus.Recorded) {
+	s.duplicate = ack.Duplicate
+	r.lastAckedSend.advance(attempt.sentAt)
+	if ack.Leader != "" && ack.Leader != r.leader.Load() {
+		r.leader.Store(ack.Leader)
 	}
 }
 
@@ -459,11 +487,7 @@ func (r *Room) retryUntilStored(ctx context.Context, m *nats.Msg, attempt *pendi
 		why := err
 		switch {
 		case err == nil && ack.Seq > 0:
-			s.duplicate = ack.Duplicate
-			r.lastAckedSend.advance(attempt.sentAt)
-			if ack.Leader != "" && ack.Leader != r.leader.Load() {
-				r.leader.Store(ack.Leader)
-			}
+			r.noteStored(s, attempt, ack)
 			return ack.Seq, nil
 		case err == nil && ack.Code == bus.Forbidden && time.Since(started) > permissionGracePeriod, err == nil &&
 			ack.Code == bus.Invalid:

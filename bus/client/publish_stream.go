@@ -315,7 +315,7 @@ func (w *publishStream) send(id bus.RoomID, m *nats.Msg) *pendingAck {
 		delete(w.waiting, n)
 		return nil
 	}
-	return &pendingAck{result: answer, stream: w, release: func() {
+	return &pendingAck{result: answer, stream: w, queuedAt: time.Now(), release: func() {
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		if w.waiting[n] != nil {

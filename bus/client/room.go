@@ -72,6 +72,9 @@ type Room struct {
 	base         uint64              // see lowestUnacked; never decreases
 	releasedBase uint64              // the window slots of all lower message numbers are released
 
+	streamed   []firstAttempt // messages on a publish stream, which wait for collectAcks
+	collecting bool           // collectAcks is running
+
 	receipts *receiptBatch // the batch that the next message may join; can be nil
 
 	unsealed []unsealedMessage // messages that wait for their encryption

@@ -1,0 +1,70 @@
+package client
+
+import (
+	"context"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+)
+
+// This file waits for the acks of messages that went over a publish stream. They arrive in order, and nearly all say
+// "stored". So one goroutine for each Room waits for them, and a message gets its own only if it needs another attempt or
+// is overdue.
+
+// firstAttempt is a message to a durable room that has been sent once.
+type firstAttempt struct {
+	ctx     context.Context
+	message *nats.Msg
+	ack     *pendingAck
+	future  *PublishFuture
+}
+
+// collectAcks completes the messages in Room.streamed, in order. Only one call may run at a time.
+func (r *Room) collectAcks() {
+	for {
+		r.mu.Lock()
+		sent := r.streamed
+		r.streamed, r.collecting = nil, len(sent) > 0
+		r.mu.Unlock()
+		if len(sent) == 0 {
+			return
+		}
+		for i, f := range sent {
+			sent[i] = firstAttempt{} // frees the payload
+			if ack, stored := f.ack.awaitStored(f.ctx, r.conn); stored {
+				r.noteStored(f.future, f.ack, ack)
+				r.finishSent(f.future, ack.Seq, nil)
+			} else if !r.conn.startWorker(func() { r.confirm(f) }) {
+				r.confirm(f) // returns at once, because the connection is closed
+			}
+		}
+	}
+}
+
+// awaitStored returns the ack of a message on a publish stream, if it arrives within streamSilenceTimeout of the message and says
+// that it is stored. It leaves any other result to await.
+func (q *pendingAck) awaitStored(ctx context.Context, c *Conn) (ack bus.Recorded, stored bool) {
+	var result ackResult
+	select { // much cheaper than a select that can block
+	case result = <-q.result:
+	default:
+		overdue := time.NewTimer(streamSilenceTimeout - time.Since(q.queuedAt))
+		defer overdue.Stop()
+		select {
+		case result = <-q.result:
+		case <-overdue.C:
+			return ack, false
+		case <-c.activeCtx.Done():
+			return ack, false
+		case <-ctx.Done():
+			return ack, false
+		}
+	}
+	if result.err != nil || result.ack.Seq == 0 {
+		q.result <- result // never blocks: a stream delivers one result for each message
+		return ack, false
+	}
+	return result.ack, true
+}
