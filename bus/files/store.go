@@ -44,9 +44,6 @@ const (
 	// ChunkSize is the size of a chunk in bytes. A chunk is one message. Only the
 	// last one of a file may be shorter. The size is part of the format.
 	ChunkSize = 128 << 10
-	// maxInflightChunks is the number of chunks of one file that are sent at once and kept in
-	// memory.
-	maxInflightChunks = 8
 	// StreamBytes is the space that Stream reserves on each node before level 8, in bytes. From then on it reserves what the
 	// files use, and StreamBytes is the default of the limit.
 	StreamBytes = 4 << 30
@@ -102,6 +99,7 @@ type Store struct {
 	cfg     Config
 	js      jetstream.JetStream
 	buffers sync.Pool // pool of *[ChunkSize]byte
+	shared  slots     // see window
 
 	growMu sync.Mutex // held while the full stream is enlarged
 
@@ -115,7 +113,10 @@ func Open(cfg Config) *Store {
 	if cfg.Now == nil {
 		cfg.Now = time.Now
 	}
-	b := &Store{cfg: cfg, js: stream.JetStream(cfg.Conn), pendingBytes: map[bus.RoomID]int64{}, purged: map[bus.RoomID]bool{}}
+	b := &Store{
+		cfg: cfg, js: stream.JetStream(cfg.Conn), shared: make(slots, sharedSlots),
+		pendingBytes: map[bus.RoomID]int64{}, purged: map[bus.RoomID]bool{},
+	}
 	b.buffers.New = func() any { return new([ChunkSize]byte) }
 	return b
 }
@@ -443,86 +444,4 @@ func encodeDirectory(d bus.BlobDirectory) ([]byte, error) {
 			len(d.Blobs), d.Room).WithHint("unibusctl room rm %s FILE", d.Room)
 	}
 	return bytes.TrimSpace(b.Bytes()), nil
-}
-
-// Read reads n bytes of file s, starting at offset, and passes them to emit in order, one piece at a time. emit must not
-// retain a piece. Read prefetches the following pieces. It returns a bus.NotFound error if the file is removed during the
-// read.
-func (b *Store) Read(ctx context.Context, id bus.RoomID, s bus.StoredBlob, offset, n int64, emit func([]byte) error) error {
-	if n == 0 {
-		return nil
-	}
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	type piece struct {
-		data []byte
-		err  error
-	}
-	var ahead []chan piece
-	next, first, last := offset/ChunkSize, offset/ChunkSize, (offset+n-1)/ChunkSize
-	for k := first; k <= last; k++ {
-		for ; next <= last && len(ahead) < maxInflightChunks/2; next++ {
-			p, k := make(chan piece, 1), next
-			ahead = append(ahead, p)
-			go func() {
-				data, err := b.readChunk(ctx, id, s, k)
-				p <- piece{data, err}
-			}()
-		}
-		got := <-ahead[0]
-		ahead = ahead[1:]
-		if got.err != nil {
-			return got.err
-		}
-		data := got.data
-		if end := offset + n - k*ChunkSize; end < int64(len(data)) {
-			data = data[:end]
-		}
-		if k == first {
-			data = data[offset-k*ChunkSize:]
-		}
-		if err := emit(data); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// readChunk reads one chunk from any replica. If that replica has lost the chunk, it
-// reads from another.
-func (b *Store) readChunk(ctx context.Context, id bus.RoomID, s bus.StoredBlob, k int64) ([]byte, error) {
-	ctx, cancel := context.WithTimeout(ctx, chunkTotalTimeout)
-	defer cancel()
-	subject := chunkSubject(id, s.ID, k)
-	checkSize := func(data []byte) ([]byte, error) {
-		if want := min(s.Size-k*ChunkSize, ChunkSize); int64(len(data)) != want {
-			return nil, bus.E(bus.Internal, "chunk %d of %s has %d bytes, not %d", k, s.ID, len(data), want)
-		}
-		return data, nil
-	}
-	for {
-		try, stop := context.WithTimeout(ctx, chunkTimeout)
-		m, err := b.cfg.Conn.RequestWithContext(try, "$JS.API.DIRECT.GET."+Stream+"."+subject, nil)
-		stop()
-		switch {
-		case err == nil && m.Header.Get("Status") == "":
-			return checkSize(m.Data)
-		case err == nil && m.Header.Get("Status") == "404":
-			// Either this replica lags or is damaged, or somebody has removed the
-			// file since its lookup.
-			current, err := b.Find(ctx, id, s.Name)
-			if err == nil && current.ID != s.ID {
-				err = bus.E(bus.NotFound, "somebody replaced the file meanwhile")
-			}
-			if err != nil {
-				return nil, err
-			}
-			if m, err := replica.Last(ctx, b.cfg.Conn, Stream, subject); err == nil && m != nil {
-				return checkSize(m.Data)
-			}
-		}
-		if stream.Pause(ctx, retryInterval) != nil {
-			return nil, bus.E(bus.Unavailable, "chunk %d of a file cannot be read now: %w", k, errors.Join(err, context.Cause(ctx)))
-		}
-	}
 }

@@ -41,7 +41,7 @@ type Upload struct {
 	chunks          int64
 	keepCreatedAt   bool // info has its time already, from a backup
 	markerRenewedAt time.Time
-	chunkSlots      chan struct{}
+	window          window
 	writing         sync.WaitGroup
 
 	mu  sync.Mutex
@@ -72,7 +72,7 @@ func (b *Store) begin(ctx context.Context, id bus.RoomID, info bus.BlobInfo) (*U
 	_, _ = rand.Read(raw) // never fails
 	u := &Upload{
 		store: b, room: id, info: bus.StoredBlob{BlobInfo: info, ID: hex.EncodeToString(raw)},
-		chunkSlots: make(chan struct{}, maxInflightChunks),
+		window: window{make(slots, uploadSlots), b.shared},
 	}
 	b.mu.Lock()
 	if _, err = b.withFile(d, u.info, b.pendingBytes[id]); err == nil {
@@ -191,7 +191,7 @@ func (b *Store) publishWithRetry(ctx context.Context, subject string, data []byt
 func (b *Store) Buffer() *[ChunkSize]byte { return b.buffers.Get().(*[ChunkSize]byte) } //nolint:forcetypeassert // New makes no other
 
 // Write stores the first n bytes of buf as the file's next chunk. Every chunk but the last must be full. Write returns
-// before the chunk is stored, so an error refers to an earlier chunk. It blocks while maxInflightChunks chunks are in
+// before the chunk is stored, so an error refers to an earlier chunk. It blocks while too many chunks are in
 // flight. The caller must not use buf afterwards.
 func (u *Upload) Write(buf *[ChunkSize]byte, n int) error {
 	if err := u.chunkErr(); err != nil {
@@ -202,15 +202,14 @@ func (u *Upload) Write(buf *[ChunkSize]byte, n int) error {
 			return err
 		}
 	}
-	select {
-	case u.chunkSlots <- struct{}{}:
-	case <-u.ctx.Done():
+	slot := u.window.acquire(u.ctx.Done())
+	if slot == nil {
 		return cmp.Or(u.chunkErr(), error(bus.E(bus.Unavailable, "the upload was interrupted: %w", context.Cause(u.ctx))))
 	}
 	subject := chunkSubject(u.room, u.info.ID, u.chunks)
 	u.chunks++
 	u.writing.Go(func() {
-		defer func() { <-u.chunkSlots }()
+		defer slot.release()
 		ctx, cancel := context.WithTimeout(u.ctx, chunkTotalTimeout)
 		defer cancel()
 		if err := u.store.publishWithRetry(ctx, subject, buf[:n]); err != nil {

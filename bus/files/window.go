@@ -1,0 +1,43 @@
+package files
+
+// A transfer needs many chunks in flight to keep the servers busy, but all transfers of a node share its memory and one
+// connection. So each transfer has a few slots of its own, and borrows more from its Store.
+const (
+	uploadSlots, downloadSlots = 8, 4
+	sharedSlots                = 32
+)
+
+// slots is a semaphore for chunks that are in flight or in memory.
+type slots chan struct{}
+
+func (s slots) release() { <-s }
+
+// window limits the chunks of one transfer.
+type window struct{ own, shared slots }
+
+// tryAcquire takes a slot, and returns where to release it. It returns nil if none is free.
+func (w window) tryAcquire() slots {
+	for _, s := range [...]slots{w.own, w.shared} {
+		select {
+		case s <- struct{}{}:
+			return s
+		default:
+		}
+	}
+	return nil
+}
+
+// acquire is like tryAcquire, but waits for a slot until done is closed.
+func (w window) acquire(done <-chan struct{}) slots {
+	if s := w.tryAcquire(); s != nil {
+		return s
+	}
+	select {
+	case w.own <- struct{}{}:
+		return w.own
+	case w.shared <- struct{}{}:
+		return w.shared
+	case <-done:
+		return nil
+	}
+}
