@@ -98,8 +98,10 @@ func (c *Console) PrintText(s string) error { return c.Out.print(s) }
 
 // OneLine makes text printable, and replaces its line breaks and tabs by spaces.
 func OneLine(s string) string {
-	return strings.NewReplacer("\n", " ", "\t", " ").Replace(Printable(strings.TrimSpace(s)))
+	return lineJoiner.Replace(Printable(strings.TrimSpace(s)))
 }
+
+var lineJoiner = strings.NewReplacer("\n", " ", "\t", " ")
 
 // Quote puts a word that the user has typed into quotes, and shortens a long one.
 func Quote(s string) string {
