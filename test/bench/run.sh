@@ -7,8 +7,8 @@
 set -euo pipefail
 
 out=$(realpath "$1") older=$2 rounds=$3
-read -ra paired <<<"${PAIRED-Unibus Rooms Lines API}"
-read -ra others <<<"${OTHERS-Gateway Files RabbitMQ Growth WebSocket Idle FirstHour Rekey}"
+read -ra paired <<<"${PAIRED-Unibus Rooms Lines}"
+read -ra others <<<"${OTHERS-Gateway Files RabbitMQ Growth}"
 cd "$(dirname "$0")/../.."
 tmp=$(mktemp -d)
 trap 'rm -rf "$tmp"' EXIT

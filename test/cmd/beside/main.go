@@ -8,7 +8,6 @@
 package main
 
 import (
-	"cmp"
 	"fmt"
 	"log"
 	"os"
@@ -154,19 +153,17 @@ func parseResults(text string) (rows map[string]string, names []string) {
 // medianResult returns the first result, with each figure replaced by the median of that figure in all results.
 func medianResult(results []string) string {
 	index := -1
-	return numberPattern.ReplaceAllStringFunc(results[0], func(string) string {
+	return numberPattern.ReplaceAllStringFunc(results[0], func(first string) string {
 		index++
-		var figures []string
+		var figures []float64
 		for _, r := range results {
 			if all := numberPattern.FindAllString(r, -1); index < len(all) {
-				figures = append(figures, all[index])
+				f, _ := strconv.ParseFloat(all[index], 64) // the pattern has matched
+				figures = append(figures, f)
 			}
 		}
-		slices.SortFunc(figures, func(a, b string) int {
-			x, _ := strconv.ParseFloat(a, 64) // the pattern has matched
-			y, _ := strconv.ParseFloat(b, 64)
-			return cmp.Compare(x, y)
-		})
-		return figures[len(figures)/2]
+		slices.Sort(figures)
+		_, decimals, _ := strings.Cut(first, ".")
+		return strconv.FormatFloat((figures[(len(figures)-1)/2]+figures[len(figures)/2])/2, 'f', len(decimals), 64)
 	})
 }

@@ -30,4 +30,7 @@ func TestRoundsGiveTheirMedian(t *testing.T) {
 	if len(names) != 1 || rows["heard"] != "2000, 0.70x" {
 		t.Errorf("got %q with the names %q", rows, names)
 	}
+	if rows, _ = parseResults("| heard | 900, 0.70x | |\n| heard | 1100, 0.50x | |\n"); rows["heard"] != "1000, 0.60x" {
+		t.Errorf("two rounds give %q", rows)
+	}
 }
