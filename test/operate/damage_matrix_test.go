@@ -96,8 +96,9 @@ func TestDamageMatrix(t *testing.T) {
 	all := slices.Concat(damageRounds(damageCases(uint64(seed)))...)
 	all = all[min(len(all), numberFromEnv(t, "UNIBUS_DAMAGE_SKIP", 0)):]
 	rounds := damageRounds(all[:min(len(all), numberFromEnv(t, "UNIBUS_DAMAGE_CASES", 50))])
-	for part := range slices.Chunk(rounds, roundsPerCluster) {
-		t.Run("cluster", func(t *testing.T) {
+	for i, part := range slices.Collect(slices.Chunk(rounds, roundsPerCluster)) {
+		// A repeated name would get a #, which no path in a server's configuration may have.
+		t.Run(fmt.Sprint("cluster", i+1), func(t *testing.T) {
 			w := newDamageWorld(t, matrixStreams())
 			for n, round := range part {
 				w.runRound(1+(n+2)%3, round)

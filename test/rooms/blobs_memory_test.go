@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"sync"
 	"testing"
@@ -142,8 +141,7 @@ func (l *largeFile) runWithMemoryLimit(t *testing.T, meanwhile func(), args ...s
 // until the command ends.
 func (l *largeFile) run(t *testing.T, meanwhile func(), args ...string) (peak int64) {
 	t.Helper()
-	cmd := exec.CommandContext(t.Context(), filepath.Join(l.Bin, "unibusctl"), args...)
-	cmd.Env = append(os.Environ(), "UNIBUS_API_URL="+l.URLs(l.APIURL), "UNIBUS_CA="+l.CA(), "UNIBUS_IDENTITY="+l.identity)
+	cmd := l.CLICommand(map[string]string{"UNIBUS_IDENTITY": l.identity}, args...)
 	var text bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &text, &text
 	if err := cmd.Start(); err != nil {
