@@ -9,9 +9,9 @@ import (
 	"unibus.internal/bus"
 )
 
-// This file waits for the acks of messages that went over a publish stream. They arrive in order, and nearly all say
-// "stored". So one goroutine for each Room waits for them, and a message gets its own only if it needs another attempt or
-// is overdue.
+// This file waits for the acks of messages that went over a publish stream. Nearly all arrive in order and say "stored".
+// So one goroutine for each Room waits for them, and a message gets its own only if it needs another attempt or is overdue.
+// A result that overtakes an earlier message's waits for at most streamSilenceTimeout.
 
 // firstAttempt is a message to a durable room that has been sent once.
 type firstAttempt struct {

@@ -91,6 +91,9 @@ type Config struct {
 
 	// TotalBytes limits the size of all files together, from level 8 on. If it is 0, only the storage of the nodes does.
 	TotalBytes int64
+	// ExtraChunks is how many more chunks all transfers together may have in flight, which makes a single one faster. Leave it 0
+	// unless the link to the servers is fast: all chunks in flight must cross it within a few seconds.
+	ExtraChunks int
 }
 
 // Store stores the files of rooms. Writes check permissions by calling Check on their change.Caller. Reads do not check
@@ -114,7 +117,7 @@ func Open(cfg Config) *Store {
 		cfg.Now = time.Now
 	}
 	b := &Store{
-		cfg: cfg, js: stream.JetStream(cfg.Conn), shared: make(slots, sharedSlots),
+		cfg: cfg, js: stream.JetStream(cfg.Conn), shared: make(slots, cfg.ExtraChunks),
 		pendingBytes: map[bus.RoomID]int64{}, purged: map[bus.RoomID]bool{},
 	}
 	b.buffers.New = func() any { return new([ChunkSize]byte) }

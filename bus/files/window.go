@@ -1,11 +1,8 @@
 package files
 
 // A transfer needs many chunks in flight to keep the servers busy, but all transfers of a node share its memory and one
-// connection. So each transfer has a few slots of its own, and borrows more from its Store.
-const (
-	uploadSlots, downloadSlots = 8, 4
-	sharedSlots                = 32
-)
+// connection. So each transfer has a few slots of its own, and borrows more from its Store: see Config.ExtraChunks.
+const uploadSlots, downloadSlots = 8, 4
 
 // slots is a semaphore for chunks that are in flight or in memory.
 type slots chan struct{}

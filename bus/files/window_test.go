@@ -4,6 +4,7 @@ import "testing"
 
 // A transfer that stalls with all shared slots leaves each other transfer its own.
 func TestStalledTransferBlocksNoOther(t *testing.T) {
+	const sharedSlots = 32
 	shared := make(slots, sharedSlots)
 	stalled, other := window{make(slots, downloadSlots), shared}, window{make(slots, downloadSlots), shared}
 	takeAll := func(w window) (taken []slots) {

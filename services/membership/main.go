@@ -164,7 +164,10 @@ func run(ctx context.Context, args []string, getenv func(string) string, stderr 
 		return startupFailure(log, exitConfig, err)
 	}
 	defer busLink.Close()
-	blobs := files.Open(files.Config{Conn: busLink, View: view, Limits: c.blobLimits, TotalBytes: c.fileStorage, Log: log})
+	blobs := files.Open(files.Config{
+		Conn: busLink, View: view, Limits: c.blobLimits, TotalBytes: c.fileStorage, Log: log,
+		ExtraChunks: 32, // its server is on the same machine
+	})
 	roots := func() (*x509.CertPool, error) { return bus.LoadRootCAs(c.caFile) }
 	var health *api.Health
 	self := node.New(node.Config{

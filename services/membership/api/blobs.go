@@ -21,8 +21,8 @@ import (
 )
 
 // This file serves the files of rooms. Only their bodies are neither JSON nor small, so they are streamed
-// in chunks, and a few chunks of each transfer are in memory at once. A transfer is aborted soon after the
-// caller loses access.
+// in chunks, and at most a few MiB of each transfer are in memory at once. A transfer is aborted soon after
+// the caller loses access.
 
 const (
 	// maxTransfers limits the concurrent file uploads and downloads on a node, and maxTransfersPerUser those of one
