@@ -61,14 +61,24 @@ type entry struct {
 	revision uint64
 	storedAt time.Time // when the record was stored, by the stream's clock
 	user     *bus.User
-	room     *bus.Room
 	member   *memberTerms // see membership
 	addedAt  int64        // of a membership: see termsCache.pack
-	sso      *bus.SSO
-	invite   *ReusableInvite
-	err      error          // why the record is unreadable
-	raw      *stream.Record // only with Keep.Raw
+	*rareFields
 }
+
+// rareFields is the part of an entry that users and memberships do not need. It is immutable, because they share noRareFields.
+type rareFields struct {
+	room   *bus.Room
+	sso    *bus.SSO
+	invite *ReusableInvite
+	err    error          // why the record is unreadable
+	raw    *stream.Record // only with Keep.Raw
+}
+
+var (
+	noRareFields = &rareFields{}
+	noEntry      = &entry{rareFields: noRareFields}
+)
 
 // UnreadableRecord identifies a record that cannot be decoded, which denies access for its own key. Bucket and Key are as the
 // nats kv commands show them.
@@ -86,7 +96,7 @@ type Broken struct {
 // NewTable returns an empty Table.
 func NewTable(keep Keep) *Table {
 	return &Table{
-		retain: keep, last: &entry{}, records: newIndex[*entry](), memberships: newIndex[*entry](), usersByHandle: newIndex[*entry](),
+		retain: keep, last: noEntry, records: newIndex[*entry](), memberships: newIndex[*entry](), usersByHandle: newIndex[*entry](),
 		hooks: newIndex[*entry](), secrets: newIndex[bus.UserKey](), expiring: newIndex[*entry](), broken: newIndex[*entry](),
 		temporary: newIndex[*entry](), owners: newIndex[*entry](), invited: newIndex[*entry](),
 		permanentCount: newIndex[int](), accounts: newIndex[*entry](),
@@ -128,7 +138,7 @@ func (t *Table) RevisionSum() uint64 { return t.revisionSum }
 
 // Put adds a record. A record that is unreadable, or is stored under the wrong key, denies access for that key.
 func (t *Table) Put(r stream.Record) {
-	e := &entry{key: r.Key, revision: r.Revision, storedAt: r.At}
+	e := &entry{key: r.Key, revision: r.Revision, storedAt: r.At, rareFields: &rareFields{}}
 	if t.retain.Raw {
 		e.raw = &r
 	}
@@ -158,12 +168,17 @@ func (t *Table) Put(r stream.Record) {
 	if errors.Is(e.err, errDeleted) && bucket != stream.Users { // a user's key that was ever registered is never free again
 		e.err = nil
 	}
+	if *e.rareFields == *noRareFields {
+		e.rareFields = noRareFields
+	}
 	t.put(e)
 }
 
 // Deny marks key as unreadable because of err, which denies access for that key. It is for a record whose content is
 // unavailable.
-func (t *Table) Deny(key string, err error) { t.put(&entry{key: key, err: err}) }
+func (t *Table) Deny(key string, err error) {
+	t.put(&entry{key: key, rareFields: &rareFields{err: err}})
+}
 
 func (t *Table) put(e *entry) {
 	// The key of a record overlaps with its key in the second index, so one string holds both.
@@ -248,7 +263,7 @@ func (t *Table) find(key string) *entry {
 	if e, ok := t.records.Get(key); ok {
 		return e
 	}
-	return &entry{}
+	return noEntry
 }
 
 // withPrefix yields the entries whose key begins with prefix, in order.
