@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
@@ -101,7 +102,8 @@ func startObjectStore(b *testing.B, size int64) fileStore {
 	})})
 	trust, err := wire.LoadTLSConfig(c.CA())
 	must(b, err)
-	js, err := jetstream.New((&team.World{Cluster: c, T: b, TLSConfig: trust}).ConnectNATS(b, 1, p), jetstream.WithDefaultTimeout(time.Hour))
+	nc := (&team.World{Cluster: c, T: b, TLSConfig: trust}).ConnectNATS(b, 1, p)
+	js, err := jetstream.New(nc, jetstream.WithDefaultTimeout(time.Hour))
 	must(b, err)
 	var store jetstream.ObjectStore
 	cluster.WaitFor(b, time.Minute, "the object store", func() (err error) {
@@ -109,7 +111,10 @@ func startObjectStore(b *testing.B, size int64) fileStore {
 		return err
 	})
 	return fileStore{
-		put: func(r io.ReadSeeker) error { _, err := store.Put(ctx, jetstream.ObjectMeta{Name: "f"}, r); return err },
+		put: func(r io.ReadSeeker) error {
+			_, err := store.Put(ctx, jetstream.ObjectMeta{Name: "f"}, pacedReader{r, b, nc, nc.Stats()})
+			return err
+		},
 		get: func(w io.Writer) error {
 			r, err := store.Get(ctx, "f")
 			if err != nil {
@@ -119,5 +124,26 @@ func startObjectStore(b *testing.B, size int64) fileStore {
 			return errors.Join(err, r.Close())
 		},
 		remove: func() error { return store.Delete(ctx, "f") },
+	}
+}
+
+// maxUnackedChunks is 32 MiB. Without a limit nats.go sends 500 MiB ahead, and fails if the next ack then takes 200 ms.
+const maxUnackedChunks = 256
+
+// pacedReader waits while too many of the messages that nc has sent since start have no response.
+type pacedReader struct {
+	io.Reader
+	b     *testing.B
+	nc    *nats.Conn
+	start nats.Statistics
+}
+
+func (p pacedReader) Read(buf []byte) (int, error) {
+	for {
+		now := p.nc.Stats()
+		if now.OutMsgs-p.start.OutMsgs <= now.InMsgs-p.start.InMsgs+maxUnackedChunks {
+			return p.Reader.Read(buf)
+		}
+		cluster.Wait(p.b.Context(), 5*time.Millisecond)
 	}
 }

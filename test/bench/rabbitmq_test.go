@@ -74,31 +74,38 @@ func startRoomQueue(b *testing.B, senders int) broker {
 		r.publishers = append(r.publishers, r.member("sender-"+strconv.Itoa(c), c%3+1))
 	}
 	r.room(gatewayRoom, bus.RoomOptions{Durable: true, Retention: bus.Retention{MaxBytes: 256 << 20, MinAgeSeconds: 1}})
-	jobs := w.memberSide(b, r.subscriber.Person).jobs
+	js, err := jetstream.NewWithAPIPrefix(w.ConnectNATS(b, 1, r.subscriber.Person), bus.JetStreamPrefix(r.subscriber.Key()))
+	must(b, err)
 	return broker{
 		publish: func(c int, payload []byte) error {
 			_, err := r.publishers[c].rooms[gatewayRoom].Publish(b.Context(), "jobs", payload)
 			return err
 		},
 		work: func(n, atOnce int) error {
-			for n > 0 {
-				batch, err := jobs.Fetch(min(n, atOnce), jetstream.FetchMaxWait(receiveTimeout))
-				if err != nil {
-					return err
-				}
-				before := n
-				for m := range batch.Messages() {
-					if n--; n == 0 || atOnce == 1 { // RabbitMQ too delivers the next job only when it has stored the ack
-						err = errors.Join(err, m.DoubleAck(b.Context()))
-					} else {
-						err = errors.Join(err, m.Ack())
-					}
-				}
-				if err = errors.Join(err, batch.Error()); err != nil || n == before {
-					return errors.Join(err, fmt.Errorf("%d jobs are left", n))
+			// MaxAckPending is RabbitMQ's prefetch: the next job follows an ack, and both are stored before it is delivered.
+			jobs, err := js.CreateOrUpdateConsumer(b.Context(), gatewayStream, jetstream.ConsumerConfig{
+				Durable: bus.SharedConsumerPrefix + "jobs", AckPolicy: jetstream.AckExplicitPolicy, MaxAckPending: atOnce,
+				FilterSubject: bus.StoreTopic(gatewayRoom, "jobs"),
+			})
+			if err != nil {
+				return err
+			}
+			messages, err := jobs.Messages(jetstream.PullMaxMessages(prefetch))
+			if err != nil {
+				return err
+			}
+			defer messages.Stop()
+			for ; n > 0 && err == nil; n-- {
+				var job jetstream.Msg
+				switch job, err = messages.Next(jetstream.NextMaxWait(receiveTimeout)); {
+				case err != nil:
+				case n == 1:
+					err = job.DoubleAck(b.Context())
+				default:
+					err = job.Ack()
 				}
 			}
-			return nil
+			return err
 		},
 	}
 }
