@@ -24,6 +24,7 @@ import (
 // fileStore is one way to store a file.
 type fileStore struct {
 	put    func(io.ReadSeeker) error
+	find   func() error
 	get    func(io.Writer) error
 	remove func() error
 }
@@ -68,9 +69,16 @@ func (s fileStore) measure(b *testing.B, content *io.SectionReader) [2]float64 {
 		must(b, transfer())
 		return float64(content.Size()) / (1 << 20) / time.Since(began).Seconds()
 	}
-	rates := [2]float64{rate(func() error { return s.put(content) }), rate(func() error { return s.get(io.Discard) })}
+	upload := rate(func() error { return s.put(content) })
+	cluster.WaitFor(b, time.Minute, "the file on all replicas", func() (err error) {
+		for n := 0; n < 30 && err == nil; n++ { // any replica of the object store responds, even one that lags
+			err = s.find()
+		}
+		return err
+	})
+	download := rate(func() error { return s.get(io.Discard) })
 	must(b, s.remove())
-	return rates
+	return [2]float64{upload, download}
 }
 
 func startRoomFiles(b *testing.B, o cluster.Options) fileStore {
@@ -83,6 +91,7 @@ func startRoomFiles(b *testing.B, o cluster.Options) fileStore {
 			_, err := api.PutBlob(ctx, "files", "f", r, sdk.BlobOptions{})
 			return err
 		},
+		find:   func() error { _, err := api.Blobs(ctx, "files"); return err },
 		get:    func(w io.Writer) error { _, err := api.GetBlob(ctx, "files", "f", w, sdk.BlobOptions{}); return err },
 		remove: func() error { _, err := api.DeleteBlob(ctx, "files", "f"); return err },
 	}
@@ -115,6 +124,7 @@ func startObjectStore(b *testing.B, size int64) fileStore {
 			_, err := store.Put(ctx, jetstream.ObjectMeta{Name: "f"}, pacedReader{r, b, nc, nc.Stats()})
 			return err
 		},
+		find: func() error { _, err := store.GetInfo(ctx, "f"); return err },
 		get: func(w io.Writer) error {
 			r, err := store.Get(ctx, "f")
 			if err != nil {

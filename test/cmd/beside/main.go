@@ -8,6 +8,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"log"
 	"os"
@@ -85,7 +86,7 @@ func main() {
 
 // formatRow returns the line of the table for the goal.
 func (g goal) formatRow(older, newer map[string]string) string {
-	olderValue, olderErr := g.parseFigure(older[g.row])
+	olderValue, olderErr := g.parseFigure(cmp.Or(older[g.row], newer[g.row+", older release"])) // see BenchmarkFiles
 	newerValue, err := g.parseFigure(newer[g.row])
 	if err != nil || olderErr != nil && g.relativeToOlder {
 		return fmt.Sprintf("| %-80s | not measured |", g.measure)
