@@ -78,14 +78,16 @@ demo: up ## Walk through the system on the local cluster
 	@test/demo.sh
 
 # make test leaves out exactly the tests on clusters that make test-slow runs.
-SLOW_RELEASES   := Former.* Upgrade.* PipedOutput Output DelegationAcrossAnUpgrade
+SLOW_RELEASES   := Former.* Upgrade.* PipedOutput Output DelegationAcrossAnUpgrade LookupsOnOlderNodes
 SLOW_FAULTS     := LeaseFencing.* Enforce(Faults|SilentServer|AcrossRestarts) Partition FrozenNode.* RevokeConfirmation Interrupted \
 	DurableRoomsSurviveNodeFaults NoClientIsLost Quorum Start Callout Connections Audit DamageStaysOnItsNode \
 	Queue(Faults|MissedAdvisory|Backup)
 SLOW_OPERATIONS := Backup StateBackup FieldsSurvive ClusterReload Authorities Doctor Direct LocalCluster.+ DeployPlanted Context Import
 SLOW_SCENARIOS  := TopicPermissions WebSocket BehindProxy MovedNodes AlertsOfHooks LiveRequests.+ Gateway GatewayFence Growth LastValue Presence FleetExample ReusableInvites Rooms Cursors Threats
 empty :=
-SLOW := ^Test($(subst $(empty) $(empty),|,$(SLOW_RELEASES) $(SLOW_FAULTS) $(SLOW_OPERATIONS) $(SLOW_SCENARIOS)))$$
+# $(call tests,NAME...): the pattern for go test that selects exactly these tests.
+tests = ^Test($(subst $(empty) $(empty),|,$(1)))$$
+SLOW := $(call tests,$(SLOW_RELEASES) $(SLOW_FAULTS) $(SLOW_OPERATIONS) $(SLOW_SCENARIOS))
 # Behind go test -json: prints failures, and one line for each reason to skip.
 REPORT := $(BIN)/testreport
 
@@ -133,13 +135,32 @@ upgrade: tools ## All tests of the releases, with the programs of today (TESTS=T
 convert: build tools ## The data and the backup of the build before the first release, opened by today's programs
 	@test/convert.sh $(BIN)
 
-chaos: tools ## Long tests with killed and paused processes, at full numbers
+# Most tests of CHAOS wait, and share the machine. Those of CHAOS_ALONE need its processors or its disk.
+CHAOS := WebSocket Edges Rooms CLI Enforce(Many|Faults|RaceMany)? LeaseFencing.* NoClientIsLost Quorum Start Linearizable EnrollMany .*ReusableInvites \
+	Threats .*Interrupted .*Proofs RevokeConfirmation Connections SDK ClusterReload DoctorServers Partition Storm .*SurviveNodeFaults \
+	CalloutKeyRotation Authorities Gate Blobs .*Backup.* .*Sick.* Damage.* Churn Cursors StockClients FrozenNode[AD].* \
+	DirectWithManyUsers Queue.* RecordersOfTwoReleases.* GatewayNodeFaults
+CHAOS_ALONE := Quorum Edges EnrollMany Backup SickDisk SickClock DamageMatrix DamageIsNotSeenInNormalUse SDK Blobs Storm \
+	EnforceMany EnforceFaults EnforceRaceMany FrozenNode[AD].* DirectWithManyUsers
+# These measure times, so their clients run without the race detector.
+CHAOS_TIMED := HeavyMember Figures ConfirmationsWithAFrozenNode
+
+.PHONY: chaos-shared chaos-alone chaos-timed
+chaos: ## Long tests with killed and paused processes, at full numbers: chaos-shared, chaos-alone and chaos-timed
+	@$(MAKE) --no-print-directory -k -j1 chaos-shared chaos-alone chaos-timed
+
+chaos-shared: tools test-programs
 	@test/tools.sh conda $(TOOLS) rclone $(RCLONE_VERSION)
 	@test/tools.sh conda $(TOOLS) weed $(SEAWEEDFS_VERSION) seaweedfs
-	$(IN_TEST) $(RACE) -count=1 -v -p 1 -parallel 1 -timeout 150m -run 'TestWebSocket$$|Edges|TestRooms$$|TestCLI$$|TestEnforce$$|LeaseFencing|NoClientIsLost|Quorum|TestStart$$|Linearizable|EnforceMany|EnrollMany|ReusableInvites|Threats|Interrupted|Proof|RevokeConfirmation|Connections|SDK|ClusterReload|DoctorServers|EnforceFaults|EnforceRaceMany|Partition|Storm|Durable$$|SurviveNodeFaults|CalloutKeyRotation|Authorities|Gate$$|Blobs|Backup|Sick|Damage|Churn|Cursors|StockClients|FrozenNode[AD]|DirectWithManyUsers|TestQueue|RecordersOfTwoReleases|GatewayNodeFaults' ./...
+	$(IN_TEST) $(RACE) -json -count=1 -p 8 -parallel 32 -timeout 150m -run '$(call tests,$(CHAOS))' -skip '$(call tests,$(CHAOS_ALONE))' ./... 2>&1 | \
+		tee $(BIN)/$@.json | $(REPORT)
+
+chaos-alone: tools
+	$(IN_TEST) $(RACE) -count=1 -v -p 1 -parallel 1 -timeout 150m -run '$(call tests,$(CHAOS_ALONE))' ./...
 	cd bus && UNIBUS_FULL=1 go test -count=1 -v -timeout 30m -run 'AccessModel' ./change
-	@# These measure times, and their clients share the processors.
-	$(IN_TEST) go test -count=1 -v -p 1 -parallel 1 -timeout 90m -run 'HeavyMember|Figures|ConfirmationsWithAFrozenNode' ./access ./rooms
+
+chaos-timed: tools
+	$(IN_TEST) go test -count=1 -v -p 1 -parallel 1 -timeout 90m -run '$(call tests,$(CHAOS_TIMED))' ./access ./rooms
 
 .PHONY: upstream
 upstream: tools ## What unibus relies on in nats-server, on bare servers; run it for each new version
@@ -150,7 +171,7 @@ controls: ## Prove that the tests notice: take one protection away at a time
 
 # The build that make bench measures beside this one, by its own benchmarks.
 OLDER ?= 3126b621
-ROUNDS ?= 3
+ROUNDS ?= 2
 SMALL ?=
 bench: ## Measure a real cluster beside bare servers, RabbitMQ and an older build (SMALL=1 ROUNDS=1: only try it)
 	@mkdir -p $(BIN)
