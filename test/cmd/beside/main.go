@@ -39,6 +39,7 @@ var goals = []goal{
 	{measure: "stored one after the other, p50 beside a bare publish", row: "stored, one after the other, durable room", figureIndex: 2, unit: "x", atMost: 1.6},
 	{measure: "the same 31 beside one who repeats ids, beside one who does not", row: "stored a second by the others, beside one who repeats ids", figureIndex: 1, unit: "x", atLeast: 0.9},
 	{measure: "gateway: fetch and ack, beside direct access", row: "fetch and ack, gateway / service key", unit: "x", atLeast: 0.85},
+	{measure: "gateway: one job at a time, the same", row: "one job at a time, gateway / service key", unit: "x", atLeast: 0.8},
 	{measure: "gateway: median request, beside direct subjects", row: "median request, gateway / service key", unit: "x", atMost: 1.6},
 	{measure: "logins a second, beside static users", row: "callout / static, same round", unit: "x", atLeast: 0.62},
 	{measure: "CPU of the auth services for a login, in its four signatures", row: "4 ed25519 operations of it: the floor, and how far above", figureIndex: 1, unit: "x", atMost: 2.1},
@@ -55,6 +56,7 @@ var goals = []goal{
 	{measure: "join, the same", row: "join without a handle in the invite, many users / few", unit: "x", atMost: 1.5},
 	{measure: "room add, the same", row: "room add, many users / few", unit: "x", atMost: 1.5},
 	{measure: "user suspend, the same", row: "user suspend, many users / few", unit: "x", atMost: 1.5},
+	{measure: "first page of users, the same", row: "first page of users, many users / few", unit: "x", atMost: 1.5},
 	{measure: "change of a member's role, p50 in raw writes", row: "PUT .../members/{user}, 1 client: p50 / p99 > p50 in raw puts", unit: "x", atMost: 4},
 	{measure: "changes of a role a second, 32 clients", row: "PUT .../members/{user}, 32 clients, three nodes: a second", atLeast: 0.9, relativeToOlder: true},
 }
