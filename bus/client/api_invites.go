@@ -77,7 +77,7 @@ func (c *Client) Enroll(ctx context.Context, token string, handle bus.Handle) (b
 	in := nonZeroParams("handle", handle)
 	in["token"] = token
 	body, _ := json.Marshal(in) // two strings
-	r := request{method: http.MethodPost, apiPath: pathOf("/v1/enroll"), body: body, idempotent: true}
+	r := request{method: http.MethodPost, apiPath: pathOf("/v1/enroll"), body: body, idempotent: true, wantsJSON: true}
 	for round := 0; ; round++ {
 		a, err := c.send(ctx, r)
 		if err != nil {

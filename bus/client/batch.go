@@ -156,7 +156,7 @@ func (b *batch) send(ctx context.Context) ([]*response, error) {
 	}
 	a, err := c.send(ctx, request{
 		method: http.MethodPost, apiPath: pathOf("/v1/batch"), body: body,
-		idempotent: b.idempotent, anyInstance: true,
+		idempotent: b.idempotent, anyInstance: true, wantsJSON: true,
 	})
 	if err != nil {
 		return nil, err

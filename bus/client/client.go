@@ -151,6 +151,7 @@ func requestJSON[T any](ctx context.Context, c *Client, r request, in any) (out 
 			return out, bus.E(bus.Invalid, "this cannot be sent: %w", err)
 		}
 	}
+	r.wantsJSON = true
 	a, err := c.send(ctx, r)
 	if err != nil {
 		return out, err

@@ -183,6 +183,31 @@ func newClient(t *testing.T, urls ...string) *Client {
 	return c
 }
 
+// A success without a body is a lost response: the call is repeated if that is safe, and has an unknown outcome otherwise.
+func TestEmptyResponseCountsAsLost(t *testing.T) {
+	start := func() (*Client, *fakeNode) {
+		var emptied atomic.Bool
+		node := newFakeNode(t, func(w http.ResponseWriter, _ *http.Request) {
+			if emptied.Swap(true) {
+				_, _ = io.WriteString(w, "{}")
+			}
+		})
+		return newClient(t, node.URL), node
+	}
+	c, node := start()
+	if _, err := c.Me(t.Context()); err != nil || node.requests.Load() != 2 {
+		t.Errorf("a read: %v after %d requests", err, node.requests.Load())
+	}
+	c, node = start()
+	if _, err := c.CreateRoom(t.Context(), bus.NewRoom{Room: "r"}); bus.CodeOf(err) != bus.Unavailable || node.requests.Load() != 1 {
+		t.Errorf("a creation: %v after %d requests", err, node.requests.Load())
+	}
+	c, _ = start()
+	if _, _, _, err := c.Do(t.Context(), http.MethodGet, "/v1/rooms/r/blobs/empty", nil); err != nil {
+		t.Errorf("an empty file: %v", err)
+	}
+}
+
 // A call that may be retried goes to the next node after every kind of failure. Any
 // other call does so only if the first attempt certainly had no effect.
 func TestRetryOnlyIdempotentRequests(t *testing.T) {

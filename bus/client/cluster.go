@@ -117,6 +117,7 @@ type request struct {
 	idempotent  bool          // safe to retry even if a node may have applied it
 	anyInstance bool          // do not bind the signature to an instance
 	newRoute    bool          // nodes of an older build do not know the route, and return 404
+	wantsJSON   bool          // a success has a body: see checkHasBody
 	timeout     time.Duration // timeout per node; 0: the default of sendOnce
 }
 
@@ -396,6 +397,9 @@ func (c *cluster) sendOnce(ctx context.Context, i int, r request) (_ *response, 
 	}
 	defer func() { _ = resp.Body.Close() }()
 	a, err := readResponse(resp, maxResponseSize)
+	if err == nil && r.wantsJSON {
+		err = a.checkHasBody()
+	}
 	if err != nil {
 		return nil, opened.Load(), err
 	}
@@ -452,6 +456,15 @@ func readResponse(resp *http.Response, maxSize int64) (*response, error) {
 		a.signedAt = time.Unix(s, 0)
 	}
 	return a, nil
+}
+
+// checkHasBody returns an error for a success without a body, which a load balancer can make of a node's response. It counts as
+// a lost response, like a broken connection.
+func (a *response) checkHasBody() error {
+	if a.status >= 200 && a.status <= 299 && len(a.body) == 0 {
+		return errors.New("the response is empty")
+	}
+	return nil
 }
 
 // newHTTPRequest builds and signs a request for node i. run is the ID of the only service process for which the

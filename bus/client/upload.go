@@ -69,7 +69,14 @@ func (u *upload) attempt(ctx context.Context, f *failover) (*response, error) {
 		return nil, err
 	}
 	defer func() { _ = resp.Body.Close() }()
-	return readResponse(resp, maxResponseSize)
+	a, err := readResponse(resp, maxResponseSize)
+	if err == nil {
+		err = a.checkHasBody()
+	}
+	if err != nil {
+		return nil, err
+	}
+	return a, nil
 }
 
 // uploadBody is the body of an upload. net/http reads it in a goroutine that may still
