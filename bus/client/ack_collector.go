@@ -36,8 +36,8 @@ func (r *Room) collectAcks() {
 			if ack, stored := f.ack.awaitStored(f.ctx, r.conn); stored {
 				r.noteStored(f.future, f.ack, ack)
 				r.finishSent(f.future, ack.Seq, nil)
-			} else if !r.conn.startWorker(func() { r.confirm(f) }) {
-				r.confirm(f) // returns at once, because the connection is closed
+			} else {
+				r.conn.startOrRun(func() { r.confirm(f) })
 			}
 		}
 	}

@@ -414,3 +414,11 @@ func (c *Conn) startWorker(f func()) bool {
 	c.workers.Go(f)
 	return true
 }
+
+// startOrRun runs f as a worker, or in the caller's goroutine if the connection is closed. It is for work that completes
+// messages, which must happen even then.
+func (c *Conn) startOrRun(f func()) {
+	if !c.startWorker(f) {
+		f()
+	}
+}

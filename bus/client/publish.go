@@ -178,8 +178,8 @@ func (r *Room) PublishAsync(ctx context.Context, o OutgoingMessage) *PublishFutu
 	busy := r.sealing
 	r.sealing = true
 	r.mu.Unlock()
-	if !busy && !r.conn.startWorker(r.sealPending) {
-		r.sealPending()
+	if !busy {
+		r.conn.startOrRun(r.sealPending)
 	}
 	return s
 }
@@ -380,8 +380,8 @@ func (r *Room) startSend(ctx context.Context, m *nats.Msg, s *PublishFuture) {
 		busy := r.collecting
 		r.collecting = true
 		r.mu.Unlock()
-		if !busy && !r.conn.startWorker(r.collectAcks) {
-			r.collectAcks()
+		if !busy {
+			r.conn.startOrRun(r.collectAcks)
 		}
 		return
 	}

@@ -37,9 +37,7 @@ func (r *Room) sendPlain(ctx context.Context, m *nats.Msg, s *PublishFuture) {
 	b := &receiptBatch{sent, ctx.Done(), []sentMessage{{m, s}}}
 	r.receipts = b
 	r.mu.Unlock()
-	if !r.conn.startWorker(func() { r.confirmBatch(ctx, b) }) {
-		r.confirmBatch(ctx, b)
-	}
+	r.conn.startOrRun(func() { r.confirmBatch(ctx, b) })
 }
 
 // confirmBatch waits for the receipt of b and completes its messages.
@@ -64,9 +62,6 @@ func (r *Room) confirmBatch(ctx context.Context, b *receiptBatch) {
 		m.future.complete(0, confirmed.err)
 	}
 	for _, m := range denied {
-		retry := func() { r.finishUnsent(m.future, r.conn.retryDenied(ctx, r.id, m.message)) }
-		if !r.conn.startWorker(retry) {
-			retry()
-		}
+		r.conn.startOrRun(func() { r.finishUnsent(m.future, r.conn.retryDenied(ctx, r.id, m.message)) })
 	}
 }
