@@ -86,6 +86,30 @@ func (c command) launch() (process, error) {
 	return p, cmd.Process.Release()
 }
 
+// findLaunched returns the newest process that launch has started from this program with this log. The log, as its stdout, tells
+// it from the processes of other nodes and clusters.
+func findLaunched(program, log string) (newest process, found bool) {
+	logInfo, err := os.Stat(log)
+	if err != nil {
+		return process{}, false
+	}
+	entries, _ := os.ReadDir("/proc") // launch starts nothing without it
+	for _, entry := range entries {
+		pid, err := strconv.Atoi(entry.Name())
+		if err != nil {
+			continue
+		}
+		p, _, err := inspectProcess(pid)
+		if err != nil || p.Start < newest.Start || !strings.HasPrefix(filepath.Base(program), p.Exe) || !isDetached(pid) {
+			continue
+		}
+		if stdout, err := os.Stat(filepath.Join("/proc", entry.Name(), "fd", "1")); err == nil && os.SameFile(stdout, logInfo) {
+			newest, found = p, true
+		}
+	}
+	return newest, found
+}
+
 // run runs the command to its end.
 func (c command) run() error {
 	cmd, err := c.start()

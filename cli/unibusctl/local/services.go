@@ -29,22 +29,36 @@ func (c *Cluster) start(node string, s service) error {
 	if s == natsServer {
 		c.checkStore(node)
 	}
-	p, err := cmd.launch()
+	p, err := c.launchRecorded(node, s, cmd, digest)
 	if err != nil {
 		return err
 	}
-	key := processKey(node, s)
-	c.detailf("start %-14s pid %d", key, p.PID)
-	p.Digest = digest
-	c.state.Processes[key] = p
-	c.state.Halted = slices.DeleteFunc(c.state.Halted, func(k string) bool { return k == key })
+	c.detailf("start %-14s pid %d", processKey(node, s), p.PID) // not earlier: a closed pipe ends the command here
 	if s != authcallout {
 		c.watchStore(node)
 	}
-	if err := c.saveState(); err != nil { // no later command could stop a process that is not in the list
-		return errors.Join(err, p.signal(syscall.SIGKILL), c.state.Watchers[watcherKey(node)].signal(syscall.SIGKILL))
-	}
 	return nil
+}
+
+// launchRecorded starts a process that later commands know, whenever this one dies. Its pid cannot be saved before it runs, so
+// the intent is saved first.
+func (c *Cluster) launchRecorded(node string, s service, cmd command, digest string) (process, error) {
+	pending := pendingStart{Node: node, Service: s, Exe: cmd.path, Digest: digest}
+	c.state.Pending = pending
+	err := c.saveState()
+	c.state.Pending = pendingStart{}
+	if err != nil {
+		return process{}, err
+	}
+	p, err := cmd.launch()
+	if err != nil {
+		return process{}, errors.Join(err, c.saveState())
+	}
+	c.state.recordStart(pending, p)
+	if err := c.saveState(); err != nil {
+		return process{}, errors.Join(err, p.signal(syscall.SIGKILL))
+	}
+	return p, nil
 }
 
 // startNode starts the services of a stopped node. A supervisor does that itself, so that they are its children and inherit its
@@ -86,6 +100,9 @@ func (c *Cluster) Down(ctx context.Context) (wasRunning bool, err error) {
 }
 
 func (c *Cluster) stopAll(ctx context.Context) error {
+	for _, watcher := range c.state.Watchers { // stop ends only those whose server is listed
+		_ = watcher.signal(syscall.SIGKILL) // as in stopWatch
+	}
 	return errors.Join(c.stop(ctx, slices.Sorted(maps.Keys(c.state.Processes))), c.writeDescription())
 }
 

@@ -34,6 +34,26 @@ type state struct {
 	Halted     []string           `json:"halted,omitempty"`   // servers that were stopped by their own node
 	Watchers   map[string]process `json:"watchers,omitempty"` // the background checks of the stores; "1" is that of n1
 	Supervisor process            `json:"supervisor,omitzero"`
+	Pending    pendingStart       `json:"pending,omitzero"`
+}
+
+// pendingStart describes a process that may already run, although its pid is not saved yet.
+type pendingStart struct {
+	Node    string  `json:"node"`
+	Service service `json:"service"`
+	Exe     string  `json:"exe"`
+	Digest  string  `json:"digest,omitempty"`
+}
+
+func (s *state) recordStart(start pendingStart, p process) {
+	p.Exe, p.Digest = start.Exe, start.Digest
+	if start.Service == storeCheck {
+		s.Watchers[watcherKey(start.Node)] = p
+		return
+	}
+	key := processKey(start.Node, start.Service)
+	s.Processes[key] = p
+	s.Halted = slices.DeleteFunc(s.Halted, func(k string) bool { return k == key })
 }
 
 func processKey(node string, s service) string { return node + "/" + string(s) }
@@ -118,7 +138,20 @@ func (c *Cluster) loadState() error {
 			WithHint("stop what still runs in %s, then remove %s", c.Dir, c.path(stateFile))
 	}
 	c.state.forgetForeignProcesses()
+	c.reconcilePendingStart()
 	return nil
+}
+
+// reconcilePendingStart lists the process of a command that has died between starting it and saving its pid.
+func (c *Cluster) reconcilePendingStart() {
+	pending := c.state.Pending
+	if pending == (pendingStart{}) {
+		return
+	}
+	c.state.Pending = pendingStart{}
+	if p, found := findLaunched(pending.Exe, c.logFile(pending.Node, pending.Service)); found {
+		c.state.recordStart(pending, p)
+	}
 }
 
 // forgetForeignProcesses removes the entries whose pid belongs to another program now. After a reboot, even the start time can be

@@ -47,7 +47,7 @@ func (c *Cluster) watchStore(node string) {
 	c.stopWatch(node) // its program may be an older one
 	cmd, err := c.storeCommand(node, "watch")
 	if err == nil {
-		c.state.Watchers[watcherKey(node)], err = cmd.launch()
+		_, err = c.launchRecorded(node, storeCheck, cmd, "")
 	}
 	if err != nil {
 		c.Infof("WARNING: the store of %s is not watched: %v", node, err)

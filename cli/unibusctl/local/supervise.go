@@ -150,7 +150,6 @@ func (c *Cluster) restartEnded(restarts map[string]*restart) (err error) {
 		err = errors.Join(err, rotateLog(c.logFile(n.Name, storeCheck)))
 		if c.isRunning(n.Name, natsServer) && !c.state.Watchers[watcherKey(n.Name)].isAlive() && isDue(processKey(n.Name, storeCheck)) {
 			c.watchStore(n.Name)
-			err = errors.Join(err, c.saveState())
 		}
 	}
 	return err

@@ -15,6 +15,12 @@ const sigContinue = syscall.SIGCONT
 // detach gives cmd a session of its own, so that signals of the terminal do not reach it.
 func detach(cmd *exec.Cmd) { cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} }
 
+// isDetached reports whether a process leads its group, as after detach. Its children do not.
+func isDetached(pid int) bool {
+	group, err := syscall.Getpgid(pid)
+	return err == nil && group == pid
+}
+
 // detachAsOwner is like detach. If the caller is root, cmd runs as the owner of a file.
 func detachAsOwner(cmd *exec.Cmd, file fs.FileInfo) {
 	detach(cmd)

@@ -16,6 +16,8 @@ const sigContinue = syscall.Signal(0)
 
 func detach(*exec.Cmd) {}
 
+func isDetached(int) bool { return false }
+
 func detachAsOwner(*exec.Cmd, fs.FileInfo) {}
 
 func ownerOf(fs.FileInfo) int { return -1 }
