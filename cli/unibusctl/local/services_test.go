@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
 
@@ -77,5 +78,21 @@ func TestDownFindsAPendingStart(t *testing.T) {
 		if !other.isAlive() {
 			t.Errorf("%s: the process of another cluster was stopped", s)
 		}
+	}
+}
+
+// A running service is stopped for new settings only if its program accepts them.
+func TestBadSettingsStopNothing(t *testing.T) {
+	c := configuredCluster(t)
+	useScript(t, c, `[ "$1 $SETTING" != "-check bad" ] || { echo SETTING is wrong; exit 78; }`)
+	p := launchIdle(t, c.logFile("n1", membership))
+	c.state.Processes["n1/membership"] = p
+	must(t, c.writeFile("membership.env", []byte("SETTING=bad\n")))
+	if err := c.stopOutdated(t.Context()); err == nil || !strings.Contains(err.Error(), "SETTING is wrong") || !p.isAlive() {
+		t.Errorf("with a bad value: %v; the service runs: %t", err, p.isAlive())
+	}
+	must(t, c.writeFile("membership.env", []byte("SETTING=good\n")))
+	if err := c.stopOutdated(t.Context()); err != nil || p.isAlive() {
+		t.Errorf("with a good value: %v; the service runs: %t", err, p.isAlive())
 	}
 }
