@@ -81,7 +81,7 @@ demo: up ## Walk through the system on the local cluster
 SLOW_RELEASES   := Former.* Upgrade.* PipedOutput Output DelegationAcrossAnUpgrade LookupsOnOlderNodes
 SLOW_FAULTS     := LeaseFencing.* Enforce(Faults|SilentServer|AcrossRestarts) Partition FrozenNode.* RevokeConfirmation Interrupted \
 	DurableRoomsSurviveNodeFaults NoClientIsLost Quorum Start Callout Connections Audit DamageStaysOnItsNode \
-	Queue(Faults|MissedAdvisory|Backup)
+	Queue(Faults|MissedAdvisory|PrimaryRestarts|Backup)
 SLOW_OPERATIONS := Backup StateBackup FieldsSurvive ClusterReload Authorities Doctor Direct LocalCluster.+ DeployPlanted Context Import
 SLOW_SCENARIOS  := TopicPermissions WebSocket BehindProxy MovedNodes AlertsOfHooks LiveRequests.+ Gateway GatewayFence Growth LastValue Presence FleetExample ReusableInvites Rooms Cursors Threats
 empty :=

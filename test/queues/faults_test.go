@@ -186,6 +186,33 @@ func TestQueueFaults(t *testing.T) {
 	})
 }
 
+// A job that reaches its delivery limit while the primary node restarts gets its dead letter from another node. The search
+// cannot be what finds it, because a worker has a job throughout.
+func TestQueuePrimaryRestarts(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, cluster.Options{Long: true})
+	room := w.addRoom("jobs", bus.Retention{})
+	queue := must(room.CreateQueue(timeout(t), sdk.QueueConfig{Name: "work", AckWait: time.Hour, MaxDeliver: 2}))(t)
+	publish(t, room, "work", "slow", "bad")
+	must(queue.Next(timeout(t)))(t)
+	for range 2 {
+		check(t, must(queue.Next(timeout(t)))(t).Nak(timeout(t)))
+	}
+	consumer := must(w.roomsAccount().Consumer(timeout(t), "ROOM_jobs", "jobs~shared-work"))(t)
+
+	w.Kill(1, cluster.Membership)                                   // its lease, and so its role, outlasts the restart
+	must(consumer.Fetch(1, jetstream.FetchMaxWait(time.Minute)))(t) // the server gives a job up only when a worker waits
+	cluster.WaitFor(t, time.Minute, "the server to give the job up", func() error {
+		info, err := consumer.Info(timeout(t))
+		if err == nil && info.NumAckPending != 1 {
+			err = fmt.Errorf("%d are pending", info.NumAckPending)
+		}
+		return err
+	})
+	w.StartNode(1, cluster.Membership)
+	waitForDeadLetters(t, room, "work", "bad")
+}
+
 // A job that reaches its delivery limit while no node receives the advisory gets its dead letter later, and the finished jobs
 // around it get none.
 func TestQueueMissedAdvisory(t *testing.T) {

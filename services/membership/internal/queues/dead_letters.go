@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
@@ -26,6 +27,8 @@ const (
 	// terminated. A leader election takes up to 9 s.
 	terminationTimeout = 15 * time.Second
 	retryInterval      = 250 * time.Millisecond
+	// overdueAfter is how long the primary node has to store a dead letter before the other nodes do it.
+	overdueAfter = time.Second
 	// maxTerminationsPerRoom limits one room's terminated jobs that are waiting for a dead letter, so that a single
 	// room cannot fill the shared backlog.
 	maxTerminationsPerRoom = 1024
@@ -144,9 +147,7 @@ func (s *Service) finishExhausted(ctx context.Context, api serverAPI, q *queue) 
 			break
 		}
 		var isRemoved bool
-		f := jobFailure{seq, uint64(max(info.Config.MaxDeliver, 0)), reasonMaxDeliveries}
-		// The server has named this job, so it counts even if an owner has changed the filters since its first delivery.
-		if isRemoved, err = s.storeDeadLetter(ctx, api, q.queueID, []string{">"}, f); err == nil {
+		if isRemoved, err = s.storeExhausted(ctx, api, q.queueID, info, seq); err == nil {
 			err = api.forget(ctx, q.queueID, seq)
 		}
 		if err == nil {
@@ -159,6 +160,61 @@ func (s *Service) finishExhausted(ctx context.Context, api serverAPI, q *queue) 
 	if err != nil && ctx.Err() == nil {
 		s.cfg.Log.Warn("dead letters are not stored yet", "room", q.room, "queue", q.name, "jobs", len(q.exhausted), "err", err)
 	}
+}
+
+// storeOverdue stores the dead letters that are still missing overdueAfter after their advisory, and reports whether it has
+// to run again. A primary that restarts misses advisories without losing its role, and the search needs an idle queue.
+//
+// It does not acknowledge the jobs, because the primary's search would attribute the falling count to another job.
+func (s *Service) storeOverdue(ctx context.Context, api serverAPI) (again bool) {
+	_, held := s.cfg.View.Lease()
+	now := s.cfg.Now()
+	hasTime := func() bool { return s.cfg.Now().Sub(now) < overdueAfter } // advisories and the sweep wait meanwhile
+	for _, q := range s.queues {
+		due, expired := q.overdueJobs(now)
+		if expired > 0 {
+			s.cfg.Log.Warn("dead letters are left to the primary node", "room", q.room, "queue", q.name, "jobs", expired)
+		}
+		if len(due) > 0 && held && hasTime() {
+			info, err := api.consumerInfo(ctx, q.queueID)
+			for ; err == nil && len(due) > 0 && hasTime(); due = due[1:] {
+				if info.NumRedelivered > 0 { // otherwise the primary has finished the job, or a worker has
+					_, err = s.storeExhausted(ctx, api, q.queueID, info, due[0])
+				}
+				if err == nil {
+					delete(q.unchecked, due[0])
+				}
+			}
+		}
+		again = again || len(q.unchecked) > 0
+	}
+	return again
+}
+
+// overdueJobs returns the unchecked jobs whose advisory is at least overdueAfter old, oldest job first. It forgets those
+// that are finished, and those that have been tried for standbyRetention, which it counts.
+func (q *queue) overdueJobs(now time.Time) (due []uint64, expired int) {
+	for seq := range q.unchecked {
+		switch at, ok := q.exhausted[seq]; {
+		case !ok:
+			delete(q.unchecked, seq)
+		case now.Sub(at) > standbyRetention:
+			delete(q.unchecked, seq)
+			expired++
+		case now.Sub(at) >= overdueAfter:
+			due = append(due, seq)
+		}
+	}
+	slices.Sort(due)
+	return due, expired
+}
+
+// storeExhausted is storeDeadLetter for a job that has reached the delivery limit.
+func (s *Service) storeExhausted(
+	ctx context.Context, api serverAPI, id queueID, info *jetstream.ConsumerInfo, seq uint64,
+) (isRemoved bool, err error) {
+	// The server has named this job, so it counts even if an owner has changed the filters since its first delivery.
+	return s.storeDeadLetter(ctx, api, id, []string{">"}, jobFailure{seq, uint64(max(info.Config.MaxDeliver, 0)), reasonMaxDeliveries})
 }
 
 func deadLetterTopic(queue string, seq uint64) string {
@@ -176,7 +232,7 @@ func (s *Service) storeDeadLetter(ctx context.Context, api serverAPI, id queueID
 	if stored, err := hasDeadLetter(ctx, api, id, f.seq); err != nil || stored {
 		return false, err
 	}
-	job, err := api.message(ctx, id.room, messageQuery{Seq: f.seq})
+	job, err := api.job(ctx, id.room, messageQuery{Seq: f.seq})
 	if err != nil {
 		return false, err
 	}

@@ -2,6 +2,7 @@ package queues
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"time"
 
@@ -19,6 +20,8 @@ const (
 	// searchPause is the longest that a queue is paused at a time while searching for failed jobs whose advisory was
 	// missed.
 	searchPause = 5 * time.Second
+	// pausePollInterval is how often the search asks whether its pause has taken effect.
+	pausePollInterval = 20 * time.Millisecond
 	// searchWindow is the number of stream sequences that the search for failed jobs examines per batch.
 	searchWindow = 32
 )
@@ -27,7 +30,8 @@ const (
 // advisory. Sequences up to floor, and those in (next, top], have been searched.
 type missedJobSearch struct {
 	floor, next, top uint64
-	isSuspected      bool // the previous sweep has seen unexplained jobs too
+	nextFloor        uint64 // becomes the floor when a second sample has no redelivered job either
+	isSuspected      bool   // the previous sweep has seen unexplained jobs too
 }
 
 // searchMissed looks for jobs in q that reached the delivery limit without this node receiving the advisory, and stores
@@ -35,7 +39,8 @@ type missedJobSearch struct {
 // previous call stopped.
 func (s *Service) searchMissed(ctx context.Context, api serverAPI, q *queue) {
 	if q.sample.redelivered == 0 {
-		q.search = missedJobSearch{floor: q.sample.finished}
+		// One such sample proves nothing: a new leader reports zero until it has loaded the consumer's state.
+		q.search = missedJobSearch{floor: q.search.nextFloor, nextFloor: q.sample.finished}
 		return
 	}
 	if q.sample.inProgress > 0 || len(q.exhausted) > 0 {
@@ -69,7 +74,7 @@ func (s *Service) searchMissed(ctx context.Context, api serverAPI, q *queue) {
 // stops when it has found them all, when the pause is about to end, or when a worker has a job.
 func (s *Service) probeJobs(ctx context.Context, api serverAPI, q *queue) error {
 	deadline := s.cfg.Now().Add(searchPause - time.Second)
-	info, err := api.consumerInfo(ctx, q.queueID)
+	info, err := s.awaitPause(ctx, api, q.queueID, deadline)
 	if err != nil {
 		return err
 	}
@@ -101,6 +106,20 @@ func (s *Service) probeJobs(ctx context.Context, api serverAPI, q *queue) error 
 	return nil
 }
 
+// awaitPause returns the info of a queue as soon as it is paused. The server confirms a pause when it has proposed it, and
+// the queue's leader applies it later.
+func (s *Service) awaitPause(ctx context.Context, api serverAPI, id queueID, deadline time.Time) (*jetstream.ConsumerInfo, error) {
+	for {
+		info, err := api.consumerInfo(ctx, id)
+		if err != nil || info.Paused {
+			return info, err
+		}
+		if !s.cfg.Now().Before(deadline) || stream.Pause(ctx, pausePollInterval) != nil {
+			return nil, errors.New("the queue has not paused")
+		}
+	}
+}
+
 // probeJob tests whether the job at seq has reached the delivery limit, and stores its dead letter if so. It
 // acknowledges the job and checks whether the consumer's count of redelivered messages falls. It returns the updated
 // consumer info.
@@ -110,7 +129,11 @@ func (s *Service) probeJob(
 	// The acknowledgement may take effect although its response is lost, so only the count decides.
 	ackErr := api.forget(ctx, q.queueID, seq)
 	for range 5 { // an election takes up to 9 s
-		if after, err = api.consumerInfo(ctx, q.queueID); err == nil || isGone(err) || stream.Pause(ctx, requestTimeout) != nil {
+		after, err = api.consumerInfo(ctx, q.queueID)
+		if err == nil && after.Cluster.Leader != before.Cluster.Leader && stream.Pause(ctx, retryInterval) == nil {
+			after, err = api.consumerInfo(ctx, q.queueID) // the first count of a new leader may be zero
+		}
+		if err == nil || isGone(err) || stream.Pause(ctx, requestTimeout) != nil {
 			break
 		}
 	}
@@ -130,7 +153,7 @@ func (s *Service) probeJob(
 func listJobs(ctx context.Context, api serverAPI, id queueID, info *jetstream.ConsumerInfo, first, last uint64) (seqs []uint64, err error) {
 	for _, filter := range filtersOf(info.Config) {
 		for next := first; next <= last; {
-			job, err := api.message(ctx, id.room, messageQuery{Seq: next, Next: filter})
+			job, err := api.job(ctx, id.room, messageQuery{Seq: next, Next: filter})
 			if err != nil {
 				return nil, err
 			}

@@ -126,6 +126,15 @@ func (a serverAPI) message(ctx context.Context, room bus.RoomID, q messageQuery)
 	return response.Message, err
 }
 
+// job is like message, but asks again before it returns nil, because the caller then gives a job up. A server that is
+// stopping answers "no message found" to a read that its closing store has interrupted.
+func (a serverAPI) job(ctx context.Context, room bus.RoomID, q messageQuery) (*storedMessage, error) {
+	if m, err := a.message(ctx, room, q); m != nil || err != nil {
+		return m, err
+	}
+	return a.message(ctx, room, q)
+}
+
 // nextJob returns the first message from seq on that matches one of the filters, or nil.
 func (a serverAPI) nextJob(ctx context.Context, room bus.RoomID, filters []string, seq uint64) (first *storedMessage, err error) {
 	for _, filter := range filters {

@@ -46,8 +46,8 @@ type Config struct {
 }
 
 // Service stores dead letters, detects lost jobs and exports metrics for the work queues of all rooms. It works while
-// Run is running. Only the primary node acts on advisories, but every node runs a Service, so that it already has the
-// advisories and earlier samples if it becomes the primary.
+// Run is running. The primary node acts on advisories at once. Every node runs a Service, so that it can store the dead
+// letters that the primary has missed, and already has earlier samples if it becomes the primary.
 type Service struct {
 	cfg          Config
 	metrics      metrics
@@ -87,6 +87,7 @@ type queue struct {
 	queueID
 	sample    queueSample          // the newest one; zero before the first
 	exhausted map[uint64]time.Time // jobs at the delivery limit that may lack a dead letter, with the time of the advisory
+	unchecked map[uint64]bool      // those exhausted jobs that storeOverdue has not dealt with yet
 	removed   map[uint64]bool      // jobs that the server has removed while a worker had them
 	lost      uint64               // lost jobs that are not recorded in the consumer yet
 	search    missedJobSearch
@@ -129,12 +130,19 @@ func (s *Service) Run(ctx context.Context, nc *nats.Conn) {
 	for range terminationWorkers {
 		workers.Go(func() { s.runTerminations(ctx, api) })
 	}
+	var overdue <-chan time.Time // nil while no job is unchecked
 	for nextSweep := time.After(0); ; {
 		select {
 		case <-ctx.Done():
 			return
 		case m := <-advisories:
-			s.handleAdvisory(ctx, api, m)
+			if s.handleAdvisory(ctx, api, m); overdue == nil {
+				overdue = time.After(overdueAfter)
+			}
+		case <-overdue:
+			if overdue = nil; s.storeOverdue(ctx, api) {
+				overdue = time.After(overdueAfter)
+			}
 		case m := <-terminations:
 			s.handleAdvisory(ctx, api, m)
 		case <-nextSweep:
@@ -167,8 +175,8 @@ func (s *Service) handleAdvisory(ctx context.Context, api serverAPI, m *nats.Msg
 			q.removed[a.Seq] = true
 		}
 	case len(q.exhausted) < maxBacklog: // the search finds the others
-		q.exhausted[a.Seq] = s.cfg.Now()
-		if len(q.exhausted) == 1 && s.cfg.IsPrimary() { // earlier ones have failed, and wait for the next sweep
+		q.exhausted[a.Seq], q.unchecked[a.Seq] = s.cfg.Now(), true
+		if len(q.exhausted) == 1 && s.cfg.IsPrimary() { // earlier ones have failed, and wait for a retry
 			s.finishExhausted(ctx, api, q)
 		}
 	}
@@ -177,7 +185,7 @@ func (s *Service) handleAdvisory(ctx context.Context, api serverAPI, m *nats.Msg
 // track returns the queue with this id, and adds it if it is new.
 func (s *Service) track(id queueID) *queue {
 	if s.queues[id] == nil {
-		s.queues[id] = &queue{queueID: id, exhausted: map[uint64]time.Time{}, removed: map[uint64]bool{}}
+		s.queues[id] = &queue{queueID: id, exhausted: map[uint64]time.Time{}, unchecked: map[uint64]bool{}, removed: map[uint64]bool{}}
 	}
 	return s.queues[id]
 }
@@ -199,7 +207,9 @@ func (s *Service) sweep(ctx context.Context, api serverAPI) {
 			err = s.refresh(ctx, api, q)
 		}
 		if isGone(err) {
-			delete(s.queues, id)
+			if len(q.unchecked) == 0 { // a server that is starting may wrongly deny that the queue exists
+				delete(s.queues, id)
+			}
 			continue
 		}
 		if !s.cfg.IsPrimary() {
