@@ -26,7 +26,8 @@ const (
 // broker is a work queue whose messages are synced on a majority of three nodes before they are confirmed.
 type broker struct {
 	publish func(sender int, payload []byte) error // waits for the confirmation
-	work    func(jobs, atOnce int) error           // one worker takes and acknowledges this many jobs
+	limit   func(atOnce int) error                 // sets how many unacknowledged jobs the worker may have
+	work    func(jobs int) error                   // one worker takes and acknowledges this many jobs
 }
 
 // BenchmarkRabbitMQ compares a durable room and its work queue with a RabbitMQ quorum queue on three nodes, in alternating
@@ -42,10 +43,11 @@ func BenchmarkRabbitMQ(b *testing.B) {
 	}{{"waiting", 1, 1}, {"pipelined", pipelineDepth, prefetch}} {
 		var sides []func() [2]float64
 		for _, q := range brokers {
+			must(b, q.limit(mode.atOnce))
 			side := func() [2]float64 {
 				sent := runLoad(b, senders*mode.inFlight, messages, func(_, c int) error { return q.publish(c%senders, payload) })
 				began := time.Now()
-				must(b, q.work(messages, mode.atOnce))
+				must(b, q.work(messages))
 				return [2]float64{sent.rate, float64(messages) / time.Since(began).Seconds()}
 			}
 			side() // warms up
@@ -76,20 +78,21 @@ func startRoomQueue(b *testing.B, senders int) broker {
 	r.room(gatewayRoom, bus.RoomOptions{Durable: true, Retention: bus.Retention{MaxBytes: 256 << 20, MinAgeSeconds: 1}})
 	js, err := jetstream.NewWithAPIPrefix(w.ConnectNATS(b, 1, r.subscriber.Person), bus.JetStreamPrefix(r.subscriber.Key()))
 	must(b, err)
+	var jobs jetstream.Consumer
 	return broker{
 		publish: func(c int, payload []byte) error {
 			_, err := r.publishers[c].rooms[gatewayRoom].Publish(b.Context(), "jobs", payload)
 			return err
 		},
-		work: func(n, atOnce int) error {
+		limit: func(atOnce int) (err error) {
 			// MaxAckPending is RabbitMQ's prefetch: the next job follows an ack, and both are stored before it is delivered.
-			jobs, err := js.CreateOrUpdateConsumer(b.Context(), gatewayStream, jetstream.ConsumerConfig{
+			jobs, err = js.CreateOrUpdateConsumer(b.Context(), gatewayStream, jetstream.ConsumerConfig{
 				Durable: bus.SharedConsumerPrefix + "jobs", AckPolicy: jetstream.AckExplicitPolicy, MaxAckPending: atOnce,
 				FilterSubject: bus.StoreTopic(gatewayRoom, "jobs"),
 			})
-			if err != nil {
-				return err
-			}
+			return err
+		},
+		work: func(n int) error {
 			messages, err := jobs.Messages(jetstream.PullMaxMessages(prefetch))
 			if err != nil {
 				return err
@@ -147,10 +150,8 @@ func startRabbitMQ(b *testing.B, senders int) broker {
 			}
 			return err
 		},
-		work: func(n, atOnce int) error {
-			if err := worker.Qos(atOnce, 0, false); err != nil {
-				return err
-			}
+		limit: func(atOnce int) error { return worker.Qos(atOnce, 0, false) },
+		work: func(n int) error {
 			jobs, err := worker.Consume(rabbitQueue, "worker", false, false, false, false, nil)
 			for ; n > 0 && err == nil; n-- {
 				select {
