@@ -195,9 +195,18 @@ func (w Filter) Matches(m client.Message, sender bus.MemberInfo) bool {
 		func(word string) bool { return !strings.Contains(low, word) })
 }
 
+// checkTopic returns an error if the filter's topic is not a valid pattern.
+func (w Filter) checkTopic() error {
+	if w.Topic == "" || w.Topic == ">" {
+		return nil
+	}
+	_, err := bus.ParseTopic(strings.ReplaceAll(strings.TrimSuffix(w.Topic, ".>"), "*", "x"))
+	return err
+}
+
 // topicHint returns the client.MessageQuery.Topic for the filter. It leaves out a topic that selects everything or nothing.
 func (w Filter) topicHint() string {
-	if _, err := bus.ParseTopic(strings.ReplaceAll(strings.TrimSuffix(w.Topic, ".>"), "*", "x")); err != nil {
+	if w.Topic == ">" || w.checkTopic() != nil {
 		return ""
 	}
 	return w.Topic
@@ -222,6 +231,9 @@ func (t *Session) History(ctx context.Context, id bus.RoomID, from *From, filter
 func (t *Session) printHistory(
 	ctx context.Context, names *memberCache, from From, filter Filter, limit int) (printed int, err error,
 ) {
+	if err := filter.checkTopic(); err != nil {
+		return 0, err
+	}
 	q, err := t.historyQuery(ctx, names.room.ID(), from)
 	if err != nil {
 		return 0, err
@@ -240,7 +252,7 @@ func (t *Session) printHistory(
 		}
 		return len(found), nil
 	}
-	q.Topic = filter.topicHint()
+	q.Topic, q.Limit = filter.topicHint(), limit
 	for m, err := range client.InOrder(t.readStored(ctx, names.room, q, math.MaxUint64, from.isCursor)) {
 		if err != nil {
 			return printed, err
@@ -307,13 +319,13 @@ const (
 
 // readStored iterates in order over a room's stored messages, from q up to but excluding sequence number end. It warns about
 // each gap that it passes. It warns about expired messages at the start only if resumes is set, meaning that q comes from a
-// cursor.
+// cursor. q.Limit, if set, is the size of the first page; the pages grow if the caller needs more.
 func (t *Session) readStored(
 	ctx context.Context, r *client.Room, q client.MessageQuery, end uint64, resumes bool,
 ) iter.Seq2[client.Message, error] {
 	return func(yield func(client.Message, error) bool) {
-		for q.After+1 < end {
-			q.Limit = int(min(maxHistoryPage, end-1-q.After)) //nolint:gosec // at most 1000
+		for size := min(cmp.Or(q.Limit, maxHistoryPage), maxHistoryPage); q.After+1 < end; size = min(4*size, maxHistoryPage) {
+			q.Limit = int(min(uint64(size), end-1-q.After)) //nolint:gosec // from 1 to 1000
 			reqCtx, cancel := t.WithTimeout(ctx, term.ReadTimeout)
 			page, gaps, err := r.HistoryPage(reqCtx, q)
 			cancel()
