@@ -91,7 +91,7 @@ type NodeStream struct {
 
 // NodeSpace is the storage of a node, in bytes.
 type NodeSpace struct {
-	Used     uint64 `json:"used"`     // bytes that the streams use
+	Used     uint64 `json:"used"`     // bytes in the node's replicas of the streams
 	Reserved uint64 `json:"reserved"` // sum of the size limits of its streams
 	Limit    uint64 `json:"limit"`    // JetStream's limit
 	Free     uint64 `json:"free"`     // free bytes on the file system

@@ -86,7 +86,7 @@ type (
 	// request asks for streams.
 	JszAccount struct {
 		Name    string `json:"name"`
-		Storage uint64 `json:"storage"`
+		Storage uint64 `json:"storage"` // of the replicas on all servers
 		Streams []struct {
 			Name  string `json:"name"`
 			State struct {
@@ -162,6 +162,14 @@ func (m *Monitor) Jsz(ctx context.Context) (j Jsz, err error) {
 // JszStreams reads /jsz with accounts and their streams.
 func (m *Monitor) JszStreams(ctx context.Context) (j Jsz, err error) {
 	return j, m.get(ctx, "/jsz?accounts=true&streams=true&config=true", &j)
+}
+
+// LocalStorage returns the bytes in the server's own replicas of the account's streams. It needs [Monitor.JszStreams].
+func (a JszAccount) LocalStorage() (bytes uint64) {
+	for _, s := range a.Streams {
+		bytes += s.State.Bytes
+	}
+	return bytes
 }
 
 // Streams returns the server's own replica of each stream in account, as raw JSON in the format of JetStream's stream info.

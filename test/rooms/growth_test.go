@@ -94,11 +94,12 @@ func checkTopicHistory(t *testing.T, w *world) {
 		}
 	}
 	for args, want := range map[string]string{
-		"--topic disk.n0 --limit 3":          "24 26 28",
-		"--topic disk.* --limit 3 --grep 1":  "18 19 21",
-		"--topic disk.n1 --from 2 --limit 2": "1 3",
-		"--topic disk.n1 --limit 0 --grep 5": "5 15 25",
-		"--topic nothing":                    "",
+		"--topic disk.n0 --limit 3":                      "24 26 28",
+		"--topic disk.* --limit 3 --grep 1":              "18 19 21",
+		"--topic disk.n1 --from 2 --limit 2":             "1 3",
+		"--topic disk.n1 --limit 0 --grep 5":             "5 15 25",
+		"--topic disk.* --from start --limit 2 --grep 7": "7 17",
+		"--topic nothing":                                "",
 	} {
 		r := w.CLI(append([]string{"room", "history", "ops"}, strings.Fields(args)...)...)
 		var got []string
@@ -107,6 +108,11 @@ func checkTopicHistory(t *testing.T, w *world) {
 		}
 		if r.Code != 0 || strings.Join(got, " ") != want || strings.Contains(r.Stderr, "WARNING") {
 			t.Errorf("room history %s: %+v; want the messages %s", args, r, want)
+		}
+	}
+	for _, pattern := range []string{">.n0", "disk..n0", "disk.n*"} {
+		if r := w.CLI("room", "history", "ops", "--topic", pattern); r.Code == 0 || r.Stdout != "" || !strings.Contains(r.Stderr, "topic") {
+			t.Errorf("room history --topic %s: %+v; want a refusal", pattern, r)
 		}
 	}
 }
@@ -168,6 +174,15 @@ func checkFileReservation(t *testing.T, w *world) {
 		t.Fatal(err)
 	}
 	wantReserved(128)
+	cluster.WaitFor(t, time.Minute, "each node to report its own replica of the file", func() error {
+		c, err := api.Cluster(ctx)
+		for _, n := range c.Nodes {
+			if mib := n.Space.Used >> 20; mib < 66 || mib >= 2*66 {
+				return fmt.Errorf("%s stores %d MiB", n.Node, mib)
+			}
+		}
+		return err
+	})
 
 	// A late update from another node lowers the limit below the size of the files. That deletes nothing, and the next write
 	// raises it again, even without the third node.

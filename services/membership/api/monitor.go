@@ -30,7 +30,7 @@ func collectMonitor(m *sys.Monitor, to metricSink) {
 	var vErr, jErr, rErr, hErr error
 	var asking sync.WaitGroup
 	asking.Go(func() { v, vErr = m.Varz(ctx) })
-	asking.Go(func() { j, jErr = m.Jsz(ctx) })
+	asking.Go(func() { j, jErr = m.JszStreams(ctx) })
 	asking.Go(func() { r, rErr = m.Routez(ctx) })
 	asking.Go(func() { hErr = m.Healthz(ctx) })
 	asking.Wait()
@@ -96,6 +96,7 @@ func collectJsz(j *sys.Jsz, to metricSink, own string) {
 	to.counter(float64(j.API.Errors), "unibus_nats_jetstream_api_errors_total",
 		"JetStream requests that the node's nats-server answered with an error.")
 	for _, a := range j.Accounts { // the configuration names the accounts, and there are only four
-		to.gauge(float64(a.Storage), "unibus_nats_storage_bytes", "Data that an account stores on this node.", "account", a.Name)
+		to.gauge(float64(a.LocalStorage()), "unibus_nats_storage_bytes", "Data that an account stores on this node.",
+			"account", a.Name)
 	}
 }

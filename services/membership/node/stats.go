@@ -100,7 +100,7 @@ func (m *statsCollector) collect(ctx context.Context, now time.Time) (out nodeSt
 		}
 	}
 	for _, a := range j.Accounts {
-		out.Space.Used += a.Storage
+		out.Space.Used += a.LocalStorage()
 		for _, s := range a.Streams {
 			if s.Cluster.Leader != v.Name {
 				continue
