@@ -416,6 +416,7 @@ func (w fleetWorld) checkBackup(t *testing.T) {
 		t.Errorf("a new host joins: %v", err)
 	}
 	restored.want(t, 0, "restored from a backup", "invite", "show", invite.ID)
+	restored.AddUser("witness") // waits until the new cluster can confirm changes
 	restored.want(t, 0, "with 1 user", "invite", "withdraw", invite.ID, "--revoke-users", "--yes")
 	restored.WantLoginResult(team.LoginDenied, host)
 }

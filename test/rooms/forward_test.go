@@ -1,6 +1,7 @@
 package rooms
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"net/http"
@@ -40,6 +41,7 @@ func (r *roomsWorld) testForwarderDeliversEveryMessage(t *testing.T) {
 		if err := cmd.Start(); err != nil {
 			t.Fatal(err)
 		}
+		t.Cleanup(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() })
 		return cmd
 	}
 	const injected = "; $(id)" // no shell may run this
@@ -72,12 +74,7 @@ func (r *roomsWorld) testForwarderDeliversEveryMessage(t *testing.T) {
 		return err
 	})
 	for k := range kills {
-		cluster.WaitFor(t, time.Minute, "progress", func() error {
-			if n := len(handled()); n < (k+1)*messages/(kills+2) {
-				return fmt.Errorf("%d", n)
-			}
-			return nil
-		})
+		waitForLineCount(t, out, (k+1)*messages/(kills+2))
 		if k == 1 {
 			r.Kill(2)
 		}
@@ -162,4 +159,27 @@ func runInBackground(t *testing.T, do func() error) {
 			t.Errorf("in the background: %v", err)
 		}
 	})
+}
+
+// waitForLineCount waits until a file has want lines. It fails if the file does not grow for a minute.
+func waitForLineCount(t *testing.T, path string, want int) {
+	t.Helper()
+	for have := 0; have < want; {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		err := cluster.Poll(ctx, func(context.Context) error {
+			raw, _ := os.ReadFile(path) // it does not exist at first
+			n := bytes.Count(raw, []byte("\n"))
+			if n <= have {
+				return fmt.Errorf("%d of %d lines", n, want)
+			}
+			if n < want {
+				cluster.Wait(ctx, 100*time.Millisecond)
+			}
+			have = n
+			return nil
+		})
+		if cancel(); err != nil {
+			t.Fatalf("no progress for a minute: %v", err)
+		}
+	}
 }
