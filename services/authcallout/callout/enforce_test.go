@@ -672,6 +672,28 @@ func TestConnListBeforeConnectEvent(t *testing.T) {
 	})
 }
 
+// A kick that its server has missed is repeated when the server is back, also while there is no lease. Nothing else is
+// closed then.
+func TestMissedKickIsRepeatedWithoutLease(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newEnforcerFixture(t)
+		before := w.access[w.user]
+		w.connect(1)
+		w.applyChange(w.userChange("ops"), w.newAccess(t))
+		w.wantSent(t, kickRequest(1))
+		w.finishKickByID(1, sys.Silent)
+
+		w.hasLease, w.incomplete = false, true
+		w.connectWithAccess(2, before)
+		w.sendListWithAccess(before, 1, 2)
+		w.wantSent(t)
+		w.incomplete = false
+		w.sendListWithAccess(before, 1, 2)
+		w.wantSent(t, kickRequest(1))
+		w.finishKickByID(2, sys.Closed)
+	})
+}
+
 // A list that began before a connection was closed does not bring it back.
 func TestStaleListDoesNotRestoreClosedConn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -220,11 +220,19 @@ func (e *Enforcer) applyServerList(l *sys.Listing, began time.Time, only string)
 // the server was unreachable, the client may have missed a request to reconnect. checkUser repeats such a request if it
 // was about new permissions; the renewal timer repeats any other.
 func (e *Enforcer) recheckConn(c *connection) {
-	if _, held := e.view.Lease(); !held || c.kick != nil {
+	if c.kick != nil {
 		return
 	}
 	a, _ := e.view.Access(c.owner.key)
-	if c.closeUnconfirmed && !e.view.State().Exceeds(c.Session, a) {
+	exceeds := func() bool { return e.view.State().Exceeds(c.Session, a) }
+	if _, held := e.view.Lease(); !held {
+		// A server that returns from a partition forces an election, which can end all leases. Repeating a kick needs none.
+		if c.closeUnconfirmed && e.view.Complete() && exceeds() {
+			e.kick(c, "narrowed")
+		}
+		return
+	}
+	if c.closeUnconfirmed && !exceeds() {
 		c.closeUnconfirmed, c.hintedAccess = false, nil
 		if c.renewTimer != nil {
 			c.renewTimer.Stop()
