@@ -70,14 +70,40 @@ func (h Health) UsedFraction() (part float64) {
 // HealthOfAll asks every stream of account CTRL for its state, all at the same time.
 // If a stream does not answer, its Health has the error.
 func HealthOfAll(ctx context.Context, nc *nats.Conn) []Health {
+	return forEachStream(func(name string) Health { return HealthOf(ctx, nc, name) })
+}
+
+// SettledHealthOfAll is like [HealthOfAll], with [SettledHealthOf] for each stream.
+func SettledHealthOfAll(ctx context.Context, nc *nats.Conn) []Health {
+	return forEachStream(func(name string) Health { return SettledHealthOf(ctx, nc, name) })
+}
+
+func forEachStream(health func(name string) Health) []Health {
 	names := Names()
 	out := make([]Health, len(names))
 	var wg sync.WaitGroup
 	for i, name := range names {
-		wg.Go(func() { out[i] = HealthOf(ctx, nc, name) })
+		wg.Go(func() { out[i] = health(name) })
 	}
 	wg.Wait()
 	return out
+}
+
+// settleTimeout is how long SettledHealthOf gives a follower to catch up.
+const settleTimeout = 1500 * time.Millisecond
+
+// SettledHealthOf is like [HealthOf], but asks again briefly while a follower lags. A healthy follower of a busy stream is
+// often one record behind, but not on every try.
+func SettledHealthOf(ctx context.Context, nc *nats.Conn, name string) Health {
+	h := HealthOf(ctx, nc, name)
+	ctx, cancel := context.WithTimeout(ctx, settleTimeout)
+	defer cancel()
+	for h.IsCatchingUp() && Pause(ctx, 50*time.Millisecond) == nil {
+		if latest := HealthOf(ctx, nc, name); latest.Err == nil {
+			h = latest
+		}
+	}
+	return h
 }
 
 // HealthFromMonitor returns the health of every control-plane stream, like HealthOfAll, but uses monitoring data and costs

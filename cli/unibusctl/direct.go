@@ -226,12 +226,7 @@ func (r *roomStorage) Oldest(ctx context.Context, id bus.RoomID) uint64 {
 func (d *directBackend) replicaStatus(ctx context.Context) string {
 	bctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	h := stream.HealthOf(bctx, d.Conn, stream.Name(stream.Users))
-	for h.IsCatchingUp() && stream.Pause(bctx, 50*time.Millisecond) == nil {
-		if now := stream.HealthOf(bctx, d.Conn, stream.Name(stream.Users)); now.Err == nil {
-			h = now
-		}
-	}
+	h := stream.SettledHealthOf(bctx, d.Conn, stream.Name(stream.Users))
 	leader := h.Leader
 	if h.Err != nil || leader == "" {
 		leader = "unknown"

@@ -240,7 +240,7 @@ func (v *checker) checkStreams(ctx context.Context) {
 			return write{v.Now().Sub(began), err}, nil
 		})
 	})
-	reports := v.streamHealth(ctx, nc)
+	reports := stream.SettledHealthOfAll(ctx, nc)
 	work.Wait()
 	for i, h := range reports {
 		v.checkStreamHealth(h)
@@ -253,30 +253,6 @@ func (v *checker) checkStreams(ctx context.Context) {
 		ok := fmt.Sprintf("a record was stored by a quorum in %d ms, led by %s", writes[i].took.Milliseconds(), h.Leader)
 		v.addPassOrFail("cluster", "write "+h.Stream, next, ok, why)
 	}
-}
-
-// streamHealth returns the health of all streams. It retries briefly while a follower lags, because a healthy follower of a
-// busy stream is often one record behind, but not on every try.
-func (v *checker) streamHealth(ctx context.Context, nc *nats.Conn) []stream.Health {
-	reports := stream.HealthOfAll(ctx, nc)
-	again := time.NewTicker(250 * time.Millisecond)
-	defer again.Stop()
-	for tries := 0; tries < 6 && slices.ContainsFunc(reports, func(h stream.Health) bool {
-		return h.Err == nil &&
-			h.FollowersCurrent < stream.Replicas-1
-	}); tries++ {
-		select {
-		case <-ctx.Done():
-			return reports
-		case <-again.C:
-		}
-		for i, latest := range stream.HealthOfAll(ctx, nc) {
-			if reports[i].FollowersCurrent < stream.Replicas-1 && latest.Err == nil {
-				reports[i] = latest
-			}
-		}
-	}
-	return reports
 }
 
 func (v *checker) checkStreamHealth(h stream.Health) {

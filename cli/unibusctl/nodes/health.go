@@ -207,7 +207,7 @@ func (r Reach) Streams(ctx context.Context) ([]StreamHealth, error) {
 	}
 	defer nc.Close()
 	out := []StreamHealth{}
-	for _, h := range stream.HealthOfAll(ctx, nc) {
+	for _, h := range stream.SettledHealthOfAll(ctx, nc) {
 		s := StreamHealth{Health: h}
 		if h.Err != nil {
 			s.Error = h.Err.Error()
