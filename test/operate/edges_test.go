@@ -337,7 +337,8 @@ func (e *edgeSuite) checkNames(t *testing.T) {
 	if err := os.WriteFile(file, []byte("x"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	e.run(t, 1, "Bericht Maerz -2-.pdf would do", nil, "room", "put", "keep", file)
+	e.run(t, 0, "Bericht März (2).pdf in room keep: stored", nil, "room", "put", "keep", file)
+	e.run(t, 1, "would do", nil, "room", "put", "keep", file, "--name", "march/report.pdf")
 	e.run(t, 0, "", nil, "room", "put", "keep", file, "--name", "report.pdf")
 	e.run(t, 0, "alice", nil, "room", "files", "keep")
 	line := strings.Fields(made.Stdout)
