@@ -184,7 +184,7 @@ func WaitReplicas(ctx context.Context, nc *nats.Conn) error {
 // checkReplicasCurrent returns an error unless every stream has its definition and three
 // current replicas.
 func checkReplicasCurrent(ctx context.Context, nc *nats.Conn) error {
-	for _, h := range stream.SettledHealthOfAll(ctx, nc) {
+	for _, h := range stream.HealthOfAll(ctx, nc) {
 		switch {
 		case h.Err != nil:
 			return h.Err
