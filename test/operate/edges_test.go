@@ -338,7 +338,7 @@ func (e *edgeSuite) checkNames(t *testing.T) {
 		t.Fatal(err)
 	}
 	e.run(t, 0, "Bericht März (2).pdf in room keep: stored", nil, "room", "put", "keep", file)
-	e.run(t, 1, "would do", nil, "room", "put", "keep", file, "--name", "march/report.pdf")
+	e.run(t, 1, "march-report.pdf would do", nil, "room", "put", "keep", file, "--name", "march/report.pdf")
 	e.run(t, 0, "", nil, "room", "put", "keep", file, "--name", "report.pdf")
 	e.run(t, 0, "alice", nil, "room", "files", "keep")
 	line := strings.Fields(made.Stdout)
