@@ -26,7 +26,7 @@ export CGO_ENABLED := 0
 GO_BUILD := go build -ldflags "-w -X main.version=$(VERSION)"
 # Tests neither need nor see a local cluster or an operator's settings.
 CLEAN_ENV = env $$(env | sed -n 's/^\(UNIBUS_[A-Z0-9_]*\)=.*/-u \1/p')
-IN_TEST   = cd test && $(CLEAN_ENV) UNIBUS_FULL=1
+IN_TEST   = cd test && $(CLEAN_ENV) UNIBUS_FULL=1 UNIBUS_TIER=long
 # To be used behind env. The race detector watches everything but the arithmetic
 # of cryptography, which shares nothing and takes twenty times as long under its
 # eyes. make check vets. Test binaries have no debug information, so none is compiled.
@@ -77,17 +77,9 @@ status: ## Show the processes of the local cluster; fails unless all are healthy
 demo: up ## Walk through the system on the local cluster
 	@test/demo.sh
 
-# make test leaves out exactly the tests on clusters that make test-slow runs.
-SLOW_RELEASES   := Former.* Upgrade.* PipedOutput Output DelegationAcrossAnUpgrade LookupsOnOlderNodes
-SLOW_FAULTS     := LeaseFencing.* Enforce(Faults|SilentServer|AcrossRestarts) Partition FrozenNode.* RevokeConfirmation Interrupted \
-	DurableRoomsSurviveNodeFaults NoClientIsLost Quorum Start Callout Connections Audit DamageStaysOnItsNode \
-	Queue(Faults|MissedAdvisory|PrimaryRestarts|Backup)
-SLOW_OPERATIONS := Backup StateBackup FieldsSurvive ClusterReload Authorities Doctor Direct LocalCluster.+ DeployPlanted Context Import
-SLOW_SCENARIOS  := TopicPermissions WebSocket BehindProxy MovedNodes AlertsOfHooks LiveRequests.+ Gateway GatewayFence Growth LastValue Presence FleetExample ReusableInvites Rooms Cursors Threats
-empty :=
-# $(call tests,NAME...): the pattern for go test that selects exactly these tests.
-tests = ^Test($(subst $(empty) $(empty),|,$(1)))$$
-SLOW := $(call tests,$(SLOW_RELEASES) $(SLOW_FAULTS) $(SLOW_OPERATIONS) $(SLOW_SCENARIOS))
+# Each test declares its tier and its area in its source: see test/tier.
+# $(call select,FLAGS): the flag of go test that runs these tests, for a command in test/.
+select = -run "$$(go run ./cmd/verify $(1))"
 # Behind go test -json: prints failures, and one line for each reason to skip.
 REPORT := $(BIN)/testreport
 
@@ -111,15 +103,15 @@ test-programs: test-needs
 # for elections, leases and expiries. So all folders are tested at the same time.
 # How many tests have a cluster at once follows from the use of the processors,
 # test/cluster/scheduler.go. A test that hangs is named last, below the goroutines.
-# $(call clusters,FLAGS): the .json beside the log has the time of each test.
-clusters = @cd test && $(CLEAN_ENV) $(RACE) -json -count=1 -p 8 -parallel 32 -timeout 20m $(1) ./... 2>&1 | \
+# $(call clusters,TIER,FLAGS): the .json beside the log has the time of each test.
+clusters = @cd test && $(CLEAN_ENV) UNIBUS_TIER=$(1) $(RACE) -json -count=1 -p 8 -parallel 32 -timeout 20m $(2) ./... 2>&1 | \
 	tee $(BIN)/$@.json | $(REPORT) | tee $(BIN)/$@.log || { sed -n '/^	running tests:/,/^$$/p' $(BIN)/$@.log; exit 1; }
 
 test-clusters: test-needs
-	$(call clusters,-skip '$(SLOW)')
+	$(call clusters,quick)
 
 test-slow: tools test-programs ## What make test leaves to .ci/run: earlier releases, failing nodes, backups and long scenarios
-	$(call clusters,-run '$(SLOW)')
+	$(call clusters,slow,$(call select,-pattern slow))
 
 test-units: test-needs tools
 	@{ bad=0; for m in $(UNITS); do (cd $$m && $(CLEAN_ENV) $(RACE) -json -count=1 ./...) || bad=1; done; exit $$bad; } 2>&1 | \
@@ -135,32 +127,11 @@ upgrade: tools ## All tests of the releases, with the programs of today (TESTS=T
 convert: build tools ## The data and the backup of the build before the first release, opened by today's programs
 	@test/convert.sh $(BIN)
 
-# Most tests of CHAOS wait, and share the machine. Those of CHAOS_ALONE need its processors or its disk.
-CHAOS := WebSocket Edges Rooms CLI Enforce(Many|Faults|RaceMany)? LeaseFencing.* NoClientIsLost Quorum Start Linearizable EnrollMany .*ReusableInvites \
-	Threats .*Interrupted .*Proofs RevokeConfirmation Connections SDK ClusterReload DoctorServers Partition Storm .*SurviveNodeFaults \
-	CalloutKeyRotation Authorities Gate Blobs .*Backup.* .*Sick.* Damage.* Churn Cursors StockClients FrozenNode[AD].* \
-	DirectWithManyUsers Queue.* RecordersOfTwoReleases.* GatewayNodeFaults
-CHAOS_ALONE := Quorum Edges EnrollMany Backup SickDisk SickClock DamageMatrix DamageIsNotSeenInNormalUse SDK Blobs Storm \
-	EnforceMany EnforceFaults EnforceRaceMany FrozenNode[AD].* DirectWithManyUsers
-# These measure times, so their clients run without the race detector.
-CHAOS_TIMED := HeavyMember Figures ConfirmationsWithAFrozenNode
-
-.PHONY: chaos-shared chaos-alone chaos-timed
-chaos: ## Long tests with killed and paused processes, at full numbers: chaos-shared, chaos-alone and chaos-timed
-	@$(MAKE) --no-print-directory -k -j1 chaos-shared chaos-alone chaos-timed
-
-chaos-shared: tools test-programs
+chaos: tools ## All tests on clusters at full size, one after the other
 	@test/tools.sh conda $(TOOLS) rclone $(RCLONE_VERSION)
 	@test/tools.sh conda $(TOOLS) weed $(SEAWEEDFS_VERSION) seaweedfs
-	$(IN_TEST) $(RACE) -json -count=1 -p 8 -parallel 32 -timeout 150m -run '$(call tests,$(CHAOS))' -skip '$(call tests,$(CHAOS_ALONE))' ./... 2>&1 | \
-		tee $(BIN)/$@.json | $(REPORT)
-
-chaos-alone: tools
-	$(IN_TEST) $(RACE) -count=1 -v -p 1 -parallel 1 -timeout 150m -run '$(call tests,$(CHAOS_ALONE))' ./...
+	$(IN_TEST) $(RACE) -count=1 -v -p 1 -parallel 1 -timeout 0 ./...
 	cd bus && UNIBUS_FULL=1 go test -count=1 -v -timeout 30m -run 'AccessModel' ./change
-
-chaos-timed: tools
-	$(IN_TEST) go test -count=1 -v -p 1 -parallel 1 -timeout 90m -run '$(call tests,$(CHAOS_TIMED))' ./access ./rooms
 
 .PHONY: upstream
 upstream: tools ## What unibus relies on in nats-server, on bare servers; run it for each new version
@@ -183,7 +154,7 @@ DAYS ?= 250
 OF ?=
 .PHONY: year
 year: ## A year of a team of 50 in half an hour, and what follows for five years (DAYS=20, OF=COMMIT)
-	$(IN_TEST) UNIBUS_YEAR_DAYS=$(DAYS) UNIBUS_YEAR_OF=$(OF) go test -count=1 -v -timeout 90m -run 'TestYear$$' ./bench
+	$(IN_TEST) UNIBUS_TIER=soak UNIBUS_YEAR_DAYS=$(DAYS) UNIBUS_YEAR_OF=$(OF) go test -count=1 -v -timeout 90m -run 'TestYear$$' ./bench
 
 .PHONY: package
 package: build ## The packages for nodes and for clients, as .deb and .rpm, in bin/package/

@@ -14,14 +14,13 @@ import (
 
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/controls"
+	"unibus.internal/test/tier"
 )
 
 // TestControls checks that each protection has a test that fails without it, for this
 // reason, and passes with it.
 func TestControls(t *testing.T) {
-	if os.Getenv("UNIBUS_FULL") == "" {
-		t.Skip("builds many programs: make controls")
-	}
+	tier.Long(t, tier.Area("controls"), tier.NoRace)
 	t.Parallel()
 	var runs controlRuns
 	for _, c := range controls.Table {

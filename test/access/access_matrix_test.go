@@ -11,6 +11,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 	"unibus.internal/test/wire"
 )
 
@@ -90,6 +91,7 @@ func matrixSubjects(all []userRights) []string {
 // TestAccessMatrix subscribes and publishes as each user to every subject of the
 // matrix. The server must allow exactly the rights of that user.
 func TestAccessMatrix(t *testing.T) {
+	tier.Quick(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{})
 	all := createMatrixUsers(w)

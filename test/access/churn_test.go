@@ -16,6 +16,7 @@ import (
 	sdk "unibus.internal/bus/client"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // churnWorld is a cluster on which users, members, rooms, connections and files come and go.
@@ -37,10 +38,8 @@ type resourceUsage struct {
 // For an hour users, members, rooms, connections and files come and go. No process may
 // need more and more memory or open files. UNIBUS_CHURN_FOR=12m shortens the hour.
 func TestChurn(t *testing.T) {
+	tier.Soak(t)
 	t.Parallel()
-	if !cluster.Full {
-		t.Skip("an hour on a cluster of its own: make chaos")
-	}
 	length := durationFromEnv(t, "UNIBUS_CHURN_FOR", time.Hour)
 	if length < 3*time.Minute {
 		t.Fatalf("UNIBUS_CHURN_FOR is %s: want at least 3m", length)

@@ -20,6 +20,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 	"unibus.internal/test/wire"
 )
 
@@ -30,6 +31,7 @@ const denialText = "'Authorization Violation'"
 // TestConnect tries to connect to each node without a valid signature of a known, active key. Every attempt
 // must fail.
 func TestConnect(t *testing.T) {
+	tier.Quick(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{})
 	d := &loginWorld{world: w, alice: w.AddUser("alice"), bob: w.AddUser("bob")}

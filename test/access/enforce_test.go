@@ -19,12 +19,14 @@ import (
 	sdk "unibus.internal/bus/client"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 	"unibus.internal/test/wire"
 )
 
 // TestEnforce changes the access of connected users in every way. The connections that
 // have lost a right must close, and no others.
 func TestEnforce(t *testing.T) {
+	tier.Quick(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Long: true})
 	e := &enforceWorld{world: w, sys: w.Sys(), owner: w.AddUser("speaker")}
@@ -565,9 +567,7 @@ func (e *enforceWorld) testJoinKeepsConnection(t *testing.T) {
 // services are killed and started again. All connections of these users must close
 // within 5 s, and no others.
 func TestEnforceMany(t *testing.T) {
-	if !cluster.Full {
-		t.Skip("UNIBUS_FULL is not set: make chaos")
-	}
+	tier.Long(t, tier.Alone)
 	t.Parallel()
 	const users, revokes, removals, kills = 1000, 300, 300, 20
 	w := newWorld(t, cluster.Options{Lease: 2 * time.Second})
@@ -645,6 +645,7 @@ func (w *world) killCallouts(stop <-chan struct{}, maxFaults int) int {
 // services answer slowly. One second after the revoke has returned, no connection may
 // be open, and a sweep must not have been necessary for that.
 func TestEnforceRace(t *testing.T) {
+	tier.Quick(t)
 	t.Parallel()
 	const racers = 300
 	w := newWorld(t, cluster.Options{Points: true, Env: map[cluster.Service]map[string]string{
@@ -709,6 +710,7 @@ func TestEnforceRace(t *testing.T) {
 // They must also enforce an expiry from before the restart. Suspended users must wait
 // until a resume or a revoke closes their connections.
 func TestEnforceAcrossRestarts(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Lease: time.Second})
 	expired, expiring := w.AddUser("expired"), w.AddUser("expiring")
@@ -774,6 +776,7 @@ func TestEnforceAcrossRestarts(t *testing.T) {
 // The connections to the other servers must close at once, the rest when the server is
 // back. Nobody else may lose a connection.
 func TestEnforceSilentServer(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Lease: 2 * time.Second})
 	first, second, third, other := w.AddUser("first"), w.AddUser("second"), w.AddUser("third"), w.AddUser("other")

@@ -12,6 +12,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // timingBound is a time that the README or the manual promises, and what was measured in each round.
@@ -44,9 +45,7 @@ func (f *timingBound) report(t *testing.T) {
 // (UNIBUS_ROUNDS) of about 35 s. Each round kills or, alternately, freezes the leader of the users stream, and
 // then a second node. It needs a machine without other work.
 func TestFigures(t *testing.T) {
-	if !cluster.Full {
-		t.Skip("UNIBUS_FULL is not set: make chaos")
-	}
+	tier.Long(t, tier.Alone, tier.NoRace)
 	rounds, err := strconv.Atoi(os.Getenv("UNIBUS_ROUNDS"))
 	if err != nil {
 		rounds = 20

@@ -19,6 +19,7 @@ import (
 	"unibus.internal/bus/change"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 	"unibus.internal/test/wire"
 )
 
@@ -54,6 +55,7 @@ var partitionFault = fault{
 // fault. Every connection that a change ends must close within 5 s, or within 5 s
 // after the return of its server. No other connection may close.
 func TestEnforceFaults(t *testing.T) {
+	tier.Slow(t, tier.Alone)
 	t.Parallel()
 	users, each, writers := 36, 6, 3 // each: changes during one fault, half of them revokes and half removals
 	if cluster.Full {
@@ -266,9 +268,7 @@ func retryUntilCommitted(ctx context.Context, do func(context.Context) (change.R
 // three nodes. One second after the revoke has returned, none may be open. A connect
 // that began later must fail.
 func TestEnforceRaceMany(t *testing.T) {
-	if !cluster.Full {
-		t.Skip("10,000 connections: make chaos; 300 of them: TestEnforceRace")
-	}
+	tier.Long(t, tier.Alone)
 	const racers, wide = 10_000, 64
 	w := newWorld(t, cluster.Options{Env: map[cluster.Service]map[string]string{
 		cluster.Authcallout: {"UNIBUS_USER_CONNECTIONS": "20000", "UNIBUS_USER_CONNECTS": "20000:20000"},

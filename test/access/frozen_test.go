@@ -11,6 +11,7 @@ import (
 
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // loginStats is the outcome of attempts to connect.
@@ -85,6 +86,7 @@ func frozenFor() time.Duration {
 // TestFrozenNodeAndLostRecords covers faults that produce no error. Logins must go on while one auth service
 // is frozen, and on the other two nodes while its whole node is. They must stop when records are lost.
 func TestFrozenNodeAndLostRecords(t *testing.T) {
+	tier.Slow(t, tier.Alone)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{})
 	t.Run("frozen auth service", func(t *testing.T) {
@@ -101,9 +103,7 @@ func TestFrozenNodeAndLostRecords(t *testing.T) {
 // TestFrozenNodeDuringUpgrade freezes services after each step of a rolling upgrade, on the configuration of
 // the older release. No login may be answered twice while nothing is frozen.
 func TestFrozenNodeDuringUpgrade(t *testing.T) {
-	if !cluster.Full {
-		t.Skip("UNIBUS_FULL is not set: make chaos")
-	}
+	tier.Long(t, tier.Area("upgrades"), tier.Alone)
 	t.Parallel()
 	current := cluster.Binaries(t)
 	w := newWorld(t, cluster.Options{Bin: cluster.Released(t, cluster.Release7)})

@@ -18,6 +18,7 @@ import (
 	sdk "unibus.internal/bus/client"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // heavyWorld is a member who uses every right of a member as fast as the nodes allow, while
@@ -35,10 +36,8 @@ type heavyWorld struct {
 // a connection, a message or a lease. Revokes must stay fast, and the audit log must be
 // complete. UNIBUS_HEAVY_FOR=3m shortens the test.
 func TestHeavyMember(t *testing.T) {
+	tier.Long(t, tier.Alone, tier.NoRace)
 	t.Parallel()
-	if !cluster.Full {
-		t.Skip("half an hour on a cluster of its own: make chaos; TestInsiders does each thing by itself")
-	}
 	length := durationFromEnv(t, "UNIBUS_HEAVY_FOR", 30*time.Minute)
 	h := &heavyWorld{world: newWorld(t, cluster.Options{})}
 	h.RaisePriority()

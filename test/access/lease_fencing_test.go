@@ -17,6 +17,7 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 	"unibus.internal/test/wire"
 )
 
@@ -60,6 +61,7 @@ func (w *world) addAndRevokeUser(n int) error {
 // TestLeaseFencingUnderFaults checks that no node decides logins on stale state. It adds and revokes users,
 // first without faults and then while processes are paused and killed.
 func TestLeaseFencingUnderFaults(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	calm, faults := 30, 6
 	if cluster.Full {
@@ -137,6 +139,7 @@ func (w *world) mustBeReady(node int) {
 // TestLeaseFencingWithFaultyAuthService pauses and kills the auth service of one node, and gives it a
 // wrong clock.
 func TestLeaseFencingWithFaultyAuthService(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Points: true, Lease: 3 * time.Second})
 	for _, s := range []struct {
@@ -227,6 +230,7 @@ func (w *world) testSkewedClockGetsNoLease(t *testing.T) {
 // the auth services run. They must not admit a user whose record was in the old
 // stream.
 func TestLeaseFencingAfterStreamRecreation(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{})
 	p := w.AddUser("ghost")
@@ -259,6 +263,7 @@ func TestLeaseFencingAfterStreamRecreation(t *testing.T) {
 // must admit nobody, and every command must fail within 3 s. When a second node is
 // back, everything must work again without help.
 func TestLeaseFencingWithoutQuorum(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{})
 	p := w.AddUser("alice")
@@ -303,6 +308,7 @@ func TestLeaseFencingWithoutQuorum(t *testing.T) {
 // expiry. The server must refuse such a response, although its own timeout has not
 // passed yet.
 func TestLeaseFencingRejectsLateResponse(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Points: true})
 	p := w.AddUser("alice")
@@ -343,6 +349,7 @@ func (w *world) restartCallouts(key, value string) {
 // must return only after all of them have applied it, so that no connect gets an
 // outdated response.
 func TestLeaseFencingWaitsForSlowView(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Points: true, Env: map[cluster.Service]map[string]string{
 		cluster.Authcallout: {"UNIBUS_DELAY_APPLY": "100ms"},

@@ -15,11 +15,13 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // TestLifecycle makes every kind of change to users, rooms and invites on a live
 // cluster.
 func TestLifecycle(t *testing.T) {
+	tier.Quick(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Lease: cluster.ShortLease})
 	for _, s := range []struct {

@@ -15,6 +15,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // modelUserCount is the number of users in the model of the admins' changes.
@@ -181,9 +182,7 @@ func adminModel() porcupine.Model {
 // all responses. An active admin must remain, and nobody may be admitted after their
 // revoke has returned.
 func TestLinearizable(t *testing.T) {
-	if !cluster.Full {
-		t.Skip("UNIBUS_FULL is not set: make chaos")
-	}
+	tier.Long(t)
 	t.Parallel()
 	const rounds, faults = 60, 3
 	w := newWorld(t, cluster.Options{})

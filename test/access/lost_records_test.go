@@ -15,6 +15,7 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // wantCLI fails the test unless a command ends with this code and says these words. It repeats one
@@ -99,9 +100,7 @@ func lostRevokeStopsAllNodes(t *testing.T, w *world) {
 // TestDirectWithManyUsers: --direct and doctor load 20,000 users and their memberships, however
 // long that takes. With too short a --timeout they do not blame the quorum.
 func TestDirectWithManyUsers(t *testing.T) {
-	if !cluster.Full {
-		t.Skip("UNIBUS_FULL is not set: make chaos")
-	}
+	tier.Long(t, tier.Alone)
 	w := newWorld(t, cluster.Options{Long: true})
 	w.AddRoom("all", w.Admin, bus.RoomOptions{})
 	w.AddUsers(20_000, "p", "all")

@@ -8,12 +8,14 @@ import (
 
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // TestFourthNodeCountsInProofs: n4 has no replica, and no barrier of it is in the stream, as five
 // minutes after it was cut off. While n4 does not respond, a revoke stays unconfirmed until the node is
 // removed.
 func TestFourthNodeCountsInProofs(t *testing.T) {
+	tier.Quick(t)
 	t.Parallel()
 	w := &world{team.Open(t, cluster.Start(t, cluster.Options{Nodes: 4, Start: []int{1, 2, 3}, Authcallout: true, Membership: true}))}
 	w.Admin = team.NewPerson(t, "admin")

@@ -20,6 +20,7 @@ import (
 	"unibus.internal/bus/sys"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 	"unibus.internal/test/wire"
 )
 
@@ -32,6 +33,7 @@ const sweepTimeout = 3 * time.Second
 // network is back, the node must close the connections of users without access before
 // it admits anybody.
 func TestPartition(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	cuts, apart := []cluster.Cut{cluster.CutBoth}, 6*time.Second
 	if cluster.Full {

@@ -16,6 +16,7 @@ import (
 	"unibus.internal/bus/change"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 	"unibus.internal/test/wire"
 )
 
@@ -23,6 +24,7 @@ import (
 // connections were closed and how many servers confirmed that none is left, and must name the servers that did
 // not.
 func TestRevokeConfirmation(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Long: true, Lease: confirmationLease})
 	w.WriteAdminSeed(w.Admin)

@@ -15,10 +15,12 @@ import (
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
 	"unibus.internal/test/cluster"
+	"unibus.internal/test/tier"
 )
 
 // TestAlertsOfHooks follows alerts from a webhook's body to the commands that respond to them.
 func TestAlertsOfHooks(t *testing.T) {
+	tier.Slow(t, tier.Area("monitoring"))
 	t.Parallel()
 	w := &alertWorld{hookWorld{apiWorld: newAPIWorld(t, cluster.Options{})}}
 	w.As(w.Alice).Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "alerts", "durable": true})
@@ -248,9 +250,7 @@ func (w *alertWorld) testSilence(t *testing.T) {
 
 // A real Alertmanager with the guide's route for Watchdog keeps the hook quiet, until the alert stops.
 func (w *alertWorld) testWatchdog(t *testing.T) {
-	if !cluster.Full {
-		t.Skip("UNIBUS_FULL is not set: make monitoring")
-	}
+	cluster.RequireFull(t)
 	made := w.createExpecting(t, "watchdog")
 	config := strings.NewReplacer("watchdog.token", "hook.token", "repeat_interval: 5m", "repeat_interval: 1s",
 		"route:\n", "route:\n  receiver: watchdog\n  group_wait: 0s\n  group_interval: 1s\n").Replace(guideYAML(t, 2))

@@ -21,11 +21,13 @@ import (
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/openapi"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // TestAPI calls every route of the API on a live cluster. Each response must match the OpenAPI document that
 // the node serves. The check that every route was called cannot run alone.
 func TestAPI(t *testing.T) {
+	tier.Quick(t)
 	t.Parallel()
 	a := newAPIWorld(t, cluster.Options{})
 	for _, s := range []struct {

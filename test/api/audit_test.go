@@ -29,10 +29,12 @@ import (
 	"unibus.internal/bus/sys"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // TestAudit checks the promises of docs/reference/audit.md on a live cluster.
 func TestAudit(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{})
 	a := &auditWorld{world: w, signer: team.NewPerson(t, "signer")}

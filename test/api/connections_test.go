@@ -14,6 +14,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 	"unibus.internal/test/wire"
 )
 
@@ -91,6 +92,7 @@ func (a *apiWorld) testListAndKickConnections(t *testing.T) {
 // others come and go, over the API and with --direct. A server that does not answer is
 // reported as missing, and not as one without connections.
 func TestConnections(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	total := 180
 	if cluster.Full {

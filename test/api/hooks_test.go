@@ -30,11 +30,13 @@ import (
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/external"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // TestHooks checks on a live cluster that programs that cannot sign can send to a
 // durable room, and that the secret of a hook gives no other access.
 func TestHooks(t *testing.T) {
+	tier.Quick(t, tier.Area("monitoring"))
 	t.Parallel()
 	h := &hookWorld{apiWorld: newAPIWorld(t, cluster.Options{Env: map[cluster.Service]map[string]string{
 		cluster.Membership: {"UNIBUS_RATE_SENDER": "256:2048"}, // KiB a second and at once: storm exceeds it
@@ -599,7 +601,7 @@ func (h *hookWorld) readAll(t *testing.T, dir, source string) {
 		return
 	}
 	messages, deaths, dies := 300, 1, []cluster.Service{cluster.Membership}
-	if cluster.Full { // make monitoring
+	if cluster.Full {
 		messages, deaths, dies = 20_000, 9, nil // all of a node
 	}
 	_, job, _ := strings.Cut(cluster.ReadRepositoryFile(t, "docs/use/hooks.md"), "```sh\n")
@@ -774,9 +776,7 @@ func (h *hookWorld) testShutdownDrainsPosts(t *testing.T) {
 // Many programs send an event only once, and hang up after 5 s. Every event is stored by a
 // node whose own server lives, while the server that leads the room is killed ten times.
 func (h *hookWorld) testPostsSurviveLeaderElection(t *testing.T) {
-	if !cluster.Full {
-		t.Skip("UNIBUS_FULL is not set: make monitoring")
-	}
+	cluster.RequireFull(t)
 	const kills = 10
 	made := h.create(t, "event", 0)
 	after := h.postUntilStored(t, 1, made.Secret, "", "before")
@@ -981,9 +981,7 @@ func (h *hookWorld) runAlertmanager(t *testing.T, secret, config string) (alert 
 // resolved alert once each through a load balancer, although the node that it uses is
 // killed.
 func (h *hookWorld) testAlertmanagerDeliversOnce(t *testing.T) {
-	if !cluster.Full {
-		t.Skip("UNIBUS_FULL is not set: make monitoring")
-	}
+	cluster.RequireFull(t)
 	made := h.create(t, "alertmanager", 0)
 	alert, log := h.startAlertmanager(t, made.Secret, "  group_wait: 1s\n  group_interval: 1s\n")
 	room := h.OpenRoom(t, h.Bob, "alerts")

@@ -16,10 +16,12 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // TestInterrupted pauses, stops and kills services during changes.
 func TestInterrupted(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Long: true, Points: true, Lease: cluster.ShortLease})
 	w.AddRoom("ops", w.Admin, bus.RoomOptions{})

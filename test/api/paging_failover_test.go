@@ -41,9 +41,7 @@ func checkNoPageAfterEnd(t *testing.T, phone *external.Phone) {
 // are killed in turn and come back. Each alert pages, none pages after it is acknowledged or resolved, and
 // escalation happens on time.
 func (h *hookWorld) testPagingSurvivesFailovers(t *testing.T) {
-	if !cluster.Full {
-		t.Skip("UNIBUS_FULL is not set: make monitoring. TestRooms/pager_escalates_until_acknowledged is shorter")
-	}
+	cluster.RequireFull(t)
 	server, caller := external.StartNtfy(t), h.Add(t, "caller")
 	h.Add(t, "ann")
 	for _, who := range []string{"caller", "ann"} {

@@ -27,6 +27,7 @@ import (
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/openapi"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 const (
@@ -47,9 +48,7 @@ var fuzzedRates = map[cluster.Service]map[string]string{
 // in a refusal. UNIBUS_FUZZ_SEED repeats a run: request i of a seed always has the
 // same content, but another signature.
 func TestSchemaFuzz(t *testing.T) {
-	if !cluster.Full {
-		t.Skip("UNIBUS_FULL is not set: make fuzz")
-	}
+	tier.Long(t)
 	t.Parallel()
 	seed := uint64(time.Now().UnixNano())
 	if s := os.Getenv("UNIBUS_FUZZ_SEED"); s != "" {

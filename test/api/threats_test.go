@@ -27,11 +27,13 @@ import (
 	"unibus.internal/test/external"
 	"unibus.internal/test/openapi"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // TestThreats attacks the API of a live cluster. Each subtest is a threat of
 // docs/security/threat-model.md, and independent of the others.
 func TestThreats(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{
 		Long: true,

@@ -14,15 +14,14 @@ import (
 
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // TestStorm kills a node to which all clients are connected, first in a cluster with
 // static users, then in a unibus cluster. All clients must return to the other two
 // nodes. Its figures are in docs/reference/performance.md.
 func TestStorm(t *testing.T) {
-	if !cluster.Full {
-		t.Skip("UNIBUS_FULL is not set: make chaos")
-	}
+	tier.Long(t, tier.Alone)
 	t.Parallel()
 	const clients, each = 3000, 10 // each: connections of one user
 	b := &bench{world: newWorld(t, cluster.Options{}), table: table{io.Discard}}

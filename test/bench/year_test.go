@@ -22,6 +22,7 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // A year of a team, in working days. Each day has a room for an incident.
@@ -78,9 +79,7 @@ type colleague struct {
 // as much as at the start. It extrapolates the growth to five years and to 500 users.
 // UNIBUS_YEAR_DAYS shortens the year, and UNIBUS_YEAR_OF names the commit to test.
 func TestYear(t *testing.T) {
-	if !cluster.Full {
-		t.Skip("UNIBUS_FULL is not set: make year")
-	}
+	tier.Soak(t, tier.Alone, tier.NoRace)
 	days := yearDays
 	if text := os.Getenv("UNIBUS_YEAR_DAYS"); text != "" {
 		var err error

@@ -16,9 +16,6 @@ const (
 	tmpfsMagic        = 0x01021994
 )
 
-// Full is true in long runs, such as make chaos and make bench.
-var Full = os.Getenv("UNIBUS_FULL") != ""
-
 // tempDirPattern matches the names of our directories. They contain the process id,
 // so that a later run can remove those of killed processes.
 var tempDirPattern = regexp.MustCompile(`^unibus-test-(\d+)-`)

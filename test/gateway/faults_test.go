@@ -16,10 +16,12 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // A removal holds while membership services die, and is not confirmed while its fence fails.
 func TestGatewayFence(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	w := startWorld(t, cluster.Options{Long: true, Lease: 4 * time.Second})
 	w.run(t, "one dead", testOneGatewayDead)
@@ -172,9 +174,7 @@ func testMissingKey(t *testing.T, w *world) {
 
 // While a node is frozen or cut off, a removal is not confirmed. When it is, nothing reaches the user through that node.
 func TestGatewayNodeFaults(t *testing.T) {
-	if !cluster.Full {
-		t.Skip("UNIBUS_FULL is not set: make chaos")
-	}
+	tier.Long(t)
 	t.Parallel()
 	w := startWorld(t, cluster.Options{Long: true, Networks: true})
 	for _, fault := range []struct {

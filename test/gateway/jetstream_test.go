@@ -16,10 +16,12 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // Unmodified clients use JetStream in their rooms, and nothing else. The subtests share a cluster, and no room or user.
 func TestGateway(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	w := startWorld(t, cluster.Options{Long: true, Env: map[cluster.Service]map[string]string{
 		cluster.Membership: {"UNIBUS_CONSUMER_LIMITS": "6:200:9:2000"},

@@ -26,6 +26,7 @@ import (
 	"unibus.internal/bus/line"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // secret is in the name and the content of everything that the limited member web-1 must not learn.
@@ -38,6 +39,7 @@ var hostTopics = &bus.TopicPermissions{Subscribe: []string{"cmd.{handle}.>", "cm
 
 // A limited member reads and writes their own topics in every way, and no other topic in any way.
 func TestTopicPermissions(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	w := startWorld(t, cluster.Options{Long: true})
 	f := &fleet{host: w.AddUser("web-1"), other: w.AddUser("web-2")}

@@ -21,6 +21,7 @@ import (
 
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // A rule attaches a text to the command lines that match its pattern.
@@ -351,9 +352,7 @@ func (r *scriptRunner) run(t *testing.T, script string) string {
 
 // The command lines of the manual exit with 0, and the program's hints and completions are correct.
 func TestDocs(t *testing.T) {
-	if !cluster.Full {
-		t.Skip("UNIBUS_FULL is not set: make docs")
-	}
+	tier.Long(t, tier.NoRace)
 	t.Parallel()
 	r := &scriptRunner{World: team.Start(t, cluster.Options{Long: true})}
 	r.WriteAdminSeed(r.Admin)

@@ -19,6 +19,7 @@ import (
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/external"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 const (
@@ -33,9 +34,7 @@ var isUpdate = os.Getenv("UNIBUS_UPDATE") != ""
 // The console blocks of each page run in order on a new cluster, and print what the page shows. UNIBUS_UPDATE=1 writes the
 // real output into the pages instead.
 func TestPages(t *testing.T) {
-	if !cluster.Full {
-		t.Skip("UNIBUS_FULL is not set: make docs")
-	}
+	tier.Long(t, tier.NoRace)
 	t.Parallel()
 	for _, name := range pageNames() {
 		p := parsePage(name, cluster.ReadRepositoryFile(t, name))

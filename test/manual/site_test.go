@@ -9,15 +9,16 @@ import (
 	"time"
 
 	"unibus.internal/test/browser"
-	"unibus.internal/test/cluster"
+	"unibus.internal/test/tier"
 )
 
 // The site works from files alone: its search puts the right page first, no page is wider than a phone, and nothing is loaded
 // from a server.
 func TestSite(t *testing.T) {
+	tier.Long(t, tier.NoRace)
 	site := os.Getenv("UNIBUS_SITE")
-	if !cluster.Full || site == "" {
-		t.Skip("UNIBUS_FULL is not set: make docs")
+	if site == "" {
+		t.Skip("UNIBUS_SITE is not set: make docs")
 	}
 	site = filepath.Clean(site)
 	b, root := browser.Start(t), "file://"+site+"/"

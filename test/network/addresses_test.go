@@ -11,11 +11,13 @@ import (
 	"testing"
 
 	"unibus.internal/test/cluster"
+	"unibus.internal/test/tier"
 )
 
 // Users who have joined earlier still reach the cluster after two nodes have moved and the third has died: one who has
 // run a command meanwhile, and one whose subscriber has only been waiting.
 func TestMovedNodes(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Long: true})
 	hasAllAddresses := func(m machine, name string) error {
@@ -59,6 +61,7 @@ func TestMovedNodes(t *testing.T) {
 
 // Today's client works with a cluster of level 7, which announces no addresses and has no WebSocket, and says so.
 func TestUpgradeClientFirst(t *testing.T) {
+	tier.Slow(t, tier.Area("upgrades"))
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Bin: cluster.Released(t, cluster.Release7)})
 	m := w.newMachine()

@@ -14,11 +14,13 @@ import (
 
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/external"
+	"unibus.internal/test/tier"
 )
 
 // A colleague whose machine reaches only an HTTP proxy, which reaches only a load balancer with a public certificate,
 // joins and works with no other setting than HTTPS_PROXY.
 func TestBehindProxy(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	outsider := cluster.StartOutsider(t)
 	programs := []string{"haproxy", "nginx", "caddy", "traefik"}

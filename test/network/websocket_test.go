@@ -24,6 +24,7 @@ import (
 	sdk "unibus.internal/bus/client"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 	"unibus.internal/test/wire"
 )
 
@@ -31,6 +32,7 @@ const allowedOrigin = "https://app.example"
 
 // The API port carries NATS over WebSocket, for users only, with the rights of the NATS port and the limits of the API.
 func TestWebSocket(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Long: true, Env: map[cluster.Service]map[string]string{cluster.Membership: {
 		"UNIBUS_BROWSER_ORIGINS": "https://App.example:443/", "UNIBUS_TRUSTED_PROXIES": "127.0.0.1", "UNIBUS_DRAIN_DELAY": "2s",

@@ -21,6 +21,7 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // alertFault is a fault on a live cluster, with the alerts that it must raise.
@@ -80,10 +81,8 @@ func (f alertFault) allAlerts() []string { return slices.Concat(f.alerts, f.coun
 // deploy/monitoring must raise its alerts, and end them after the repair. Only the
 // time that a fault must last is shorter than in production.
 func TestAlerts(t *testing.T) {
+	tier.Long(t, tier.Area("monitoring"))
 	t.Parallel()
-	if !cluster.Full {
-		t.Skip("UNIBUS_FULL is not set: make monitoring")
-	}
 	m := newMonitored(t, cluster.Options{})
 	p := m.prometheus(t, shortForDuration)
 	cluster.WaitFor(t, time.Minute, "all targets to be scraped", func() error { return p.targetsUp(6) })

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"unibus.internal/test/cluster"
+	"unibus.internal/test/tier"
 )
 
 // cutPower makes a disk forget everything that was not synced, and refuse all access
@@ -32,9 +33,7 @@ func (d *disk) cutPower() error {
 // recovers by itself after somebody has freed space. If all nodes lose power at once,
 // no acknowledged message is lost.
 func TestAllDisksSick(t *testing.T) {
-	if !cluster.Full {
-		t.Skip("a cluster of its own, for two minutes: make chaos")
-	}
+	tier.Long(t)
 	t.Parallel()
 	d := &damagedCluster{newLocalRunner(t)}
 	nodes, disks := []string{"n1", "n2", "n3"}, []*disk{}

@@ -21,6 +21,7 @@ import (
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/external"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 const uncopiedMetric = "unibus_backup_uncopied_change_age_seconds"
@@ -28,6 +29,7 @@ const uncopiedMetric = "unibus_backup_uncopied_change_age_seconds"
 // TestStateBackup loses a whole site, and restores last night's backup with the newest state backup,
 // which a plain command has stored. The subtests depend on each other.
 func TestStateBackup(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	s := newBackupSite(t, cluster.Options{Long: true, Lease: cluster.ShortLease})
 	s.populate(t)
@@ -393,10 +395,8 @@ func (s *backupSite) checkMergeWarns(t *testing.T) {
 // TestStateBackupThroughS3 keeps both files in a real S3 server. The nodes run the unit at the longest
 // interval of its timer, one of them dies, and the site is lost six minutes after the changes.
 func TestStateBackupThroughS3(t *testing.T) {
+	tier.Long(t)
 	t.Parallel()
-	if !cluster.Full {
-		t.Skip("UNIBUS_FULL is not set: make chaos")
-	}
 	rclonePath, env := external.Find(t, "rclone", "rclone"), external.S3(t, "offsite")
 	rclone := func(args ...string) (string, error) {
 		cmd := exec.CommandContext(t.Context(), rclonePath, args...)
@@ -454,10 +454,8 @@ func TestStateBackupThroughS3(t *testing.T) {
 // TestStateBackupAtLevel7 runs the unit beside the services of the previous release. It must store
 // nothing in their cluster, and still copy only what has changed.
 func TestStateBackupAtLevel7(t *testing.T) {
+	tier.Long(t, tier.Area("upgrades"))
 	t.Parallel()
-	if !cluster.Full {
-		t.Skip("UNIBUS_FULL is not set: make chaos")
-	}
 	c := cluster.Start(t,
 		cluster.Options{Authcallout: true, Membership: true, Lease: cluster.ShortLease, Bin: cluster.Released(t, "3126b621")})
 	s := &backupSite{world: &world{team.Open(t, c)}, dir: t.TempDir(), offsite: t.TempDir(), program: filepath.Join(cluster.Binaries(t), "unibusctl")}

@@ -32,12 +32,14 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // TestBackup makes a backup of a live cluster, repairs what can be repaired without
 // it, deletes the data of all three nodes, and restores everybody's access and
 // messages exactly. The subtests depend on each other.
 func TestBackup(t *testing.T) {
+	tier.Slow(t, tier.Alone)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Long: true, Lease: cluster.ShortLease})
 	w.WriteAdminSeed(w.Admin)

@@ -22,6 +22,7 @@ import (
 	"unibus.internal/bus/sys"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // exitConfig is EX_CONFIG of sysexits(3), after which systemd does not restart the
@@ -32,6 +33,7 @@ const exitConfig = 78
 // that the service ends with a one-line reason if its own configuration, or that of its
 // server, could admit strangers.
 func TestCallout(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Long: true})
 	t.Run("stops without harm", func(t *testing.T) { checkGracefulStop(t, &world{w.In(t)}) })
@@ -349,9 +351,7 @@ func checkGracefulStop(t *testing.T, w *world) {
 // new keys. This is also the drill for a stolen issuer seed (T40): the thief can admit
 // anybody before the rotation, and nobody after it.
 func TestCalloutKeyRotation(t *testing.T) {
-	if !cluster.Full {
-		t.Skip("UNIBUS_FULL is not set: make chaos")
-	}
+	tier.Long(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{})
 	p := w.AddUser("alice")

@@ -28,10 +28,12 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // TestCLI runs the same commands over the API and with --direct.
 func TestCLI(t *testing.T) {
+	tier.Quick(t)
 	t.Parallel()
 	w := newWorld(t,
 		cluster.Options{Long: true, Lease: cluster.ShortLease, Env: map[cluster.Service]map[string]string{cluster.NATS: {"GOMEMLIMIT": "1GiB"}}})

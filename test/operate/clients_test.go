@@ -20,6 +20,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // library is a stock NATS library, with the program in docs/reference/core-clients.md that uses it.
@@ -202,6 +203,7 @@ const recoveryTimeout = 45 * time.Second
 // cluster causes for its clients. Each program must keep running, and receive messages
 // again afterwards.
 func TestClients(t *testing.T) {
+	tier.Long(t, tier.Area("clients"), tier.NoRace)
 	tools := os.Getenv("UNIBUS_CLIENTS")
 	if tools == "" {
 		t.Skip("ten minutes with the libraries of other languages: make clients")

@@ -19,6 +19,7 @@ import (
 	"unibus.internal/bus/sys"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // How long the cluster may take for each step.
@@ -32,6 +33,7 @@ const (
 // TestStart checks that the first start of a cluster waits for all three nodes, that
 // later starts work in every order, and that nodes do not serve with wrong streams.
 func TestStart(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	c := cluster.Start(t, cluster.Options{Long: true, Membership: true, Start: []int{1, 2}, NoWait: true})
 	runInOrder(t, c,
@@ -42,6 +44,7 @@ func TestStart(t *testing.T) {
 // lease lasts only a second longer than the longest election (9 s), and two more
 // clusters on the same machine would use up that second.
 func TestQuorum(t *testing.T) {
+	tier.Slow(t, tier.Alone)
 	t.Parallel()
 	// keepAdmitting logs one user in 80 times a second, which the usual pace would stop.
 	w := newWorld(t,

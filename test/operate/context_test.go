@@ -16,6 +16,7 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // natsCLI is the stock nats CLI with its own configuration directory, into which
@@ -85,6 +86,7 @@ const (
 // TestContext checks that the stock nats CLI works with only the files that `unibusctl
 // user context` or `unibusctl join` wrote.
 func TestContext(t *testing.T) {
+	tier.Slow(t, tier.Area("sso"))
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Lease: cluster.ShortLease})
 	alice, bob := w.AddUser("alice"), w.AddUser("bob")

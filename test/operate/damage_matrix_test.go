@@ -17,6 +17,7 @@ import (
 	"unibus.internal/bus/files"
 	"unibus.internal/bus/stream"
 	"unibus.internal/test/cluster"
+	"unibus.internal/test/tier"
 )
 
 // damageCase is one cell of the damage matrix.
@@ -87,9 +88,7 @@ func numberFromEnv(t *testing.T, name string, fallback int) int {
 // UNIBUS_DAMAGE_SEED orders the 200 cases, and packs them into 40 rounds. UNIBUS_DAMAGE_CASES is how many of them
 // run, after the first UNIBUS_DAMAGE_SKIP. A round takes about a minute.
 func TestDamageMatrix(t *testing.T) {
-	if !cluster.Full {
-		t.Skip("UNIBUS_FULL is not set: make chaos")
-	}
+	tier.Long(t, tier.Alone)
 	t.Parallel()
 	seed := numberFromEnv(t, "UNIBUS_DAMAGE_SEED", mathrand.IntN(1_000_000))
 	t.Logf("UNIBUS_DAMAGE_SEED=%d", seed)
@@ -110,6 +109,7 @@ func TestDamageMatrix(t *testing.T) {
 // TestDamageStaysOnItsNode is one case of the matrix: without the check of the store, the two healthy nodes lose half
 // of the room when they reboot. If all nodes have lost a message nevertheless, check --deep must say so.
 func TestDamageStaysOnItsNode(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	w := newDamageWorld(t, []string{"ROOM_matrix"})
 	w.runRound(3, []damageCase{{kind: "truncate", file: olderBlock, stream: "ROOM_matrix"}})
@@ -128,9 +128,7 @@ func TestDamageStaysOnItsNode(t *testing.T) {
 // TestDamageOnTwoNodes damages one room on each of two running nodes, and then the servers' list of streams on one.
 // The two must restart one after the other, so that the bus keeps its quorum, and both must warn.
 func TestDamageOnTwoNodes(t *testing.T) {
-	if !cluster.Full {
-		t.Skip("UNIBUS_FULL is not set: make chaos")
-	}
+	tier.Long(t)
 	t.Parallel()
 	w := newDamageWorld(t, []string{"ROOM_matrix", "ROOM_second"})
 	w.confirmMore()

@@ -16,14 +16,13 @@ import (
 	"unibus.internal/bus/files"
 	"unibus.internal/bus/stream"
 	"unibus.internal/test/cluster"
+	"unibus.internal/test/tier"
 )
 
 // TestDamageIsNotSeenInNormalUse removes messages in every way that unibus has, so that the servers rewrite and
 // delete block files all the time. Meanwhile nodes stop and crash, also all at once. No check may find damage.
 func TestDamageIsNotSeenInNormalUse(t *testing.T) {
-	if !cluster.Full {
-		t.Skip("UNIBUS_FULL is not set: make chaos")
-	}
+	tier.Long(t, tier.Alone)
 	t.Parallel()
 	seed := numberFromEnv(t, "UNIBUS_DAMAGE_SEED", rand.IntN(1_000_000))
 	t.Logf("UNIBUS_DAMAGE_SEED=%d", seed)

@@ -14,12 +14,14 @@ import (
 	"unibus.internal/bus/change"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // The release of level 7 stores grants that break the rules of delegation and continuity. After the
 // upgrade, grants that it revived are invalid, doctor lists exactly the bad grants, and doctor's
 // commands remove them. The same steps then grant nothing.
 func TestDelegationAcrossAnUpgrade(t *testing.T) {
+	tier.Slow(t, tier.Area("upgrades"))
 	t.Parallel()
 	old, now := cluster.Released(t, cluster.Release7), cluster.Binaries(t)
 	w := newWorld(t, cluster.Options{Bin: old, Long: true})

@@ -12,12 +12,14 @@ import (
 	"time"
 
 	"unibus.internal/test/cluster"
+	"unibus.internal/test/tier"
 )
 
 // TestDeployPlanted checks that `deploy` reports errors in its input before it
 // contacts a node. With correct input it gets as far as ssh, and names the host that
 // does not answer. It starts nothing and leaves no files behind.
 func TestDeployPlanted(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	if _, err := exec.LookPath("ssh"); err != nil {
 		t.Skip("needs ssh")

@@ -27,11 +27,13 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // TestDirect runs unibusctl --direct on one cluster, starting before its first admin
 // exists. The subtests depend on each other and share their users.
 func TestDirect(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	d := &directSuite{&world{team.Open(t,
 		cluster.Start(t, cluster.Options{Long: true, Authcallout: true, Membership: true, Lease: cluster.ShortLease}))}}

@@ -20,6 +20,7 @@ import (
 
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // doctorReport is the output of doctor --json.
@@ -68,6 +69,7 @@ func (d doctorReport) failures() (out []string) {
 // TestDoctor checks that the doctor reports nothing on a healthy cluster, uses the
 // same probe users each time, and then reports each fault that the test causes.
 func TestDoctor(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	c := cluster.Start(t, cluster.Options{Long: true, Authcallout: true, Membership: true})
 	usual := []string{"--inventory", c.Inventory(), "--sys-seed", c.Seed("sys"), "--node", "n1", "--etc", c.Etc(1)}
@@ -215,9 +217,7 @@ func TestDoctor(t *testing.T) {
 // TestDoctorServers makes mistakes in the configuration and certificates of n3, one
 // after the other. The doctor must report each one.
 func TestDoctorServers(t *testing.T) {
-	if !cluster.Full {
-		t.Skip("restarts a server for each fault: make chaos")
-	}
+	tier.Long(t)
 	w := newWorld(t, cluster.Options{Points: true})
 	usual := []string{"--inventory", w.Inventory(), "--sys-seed", w.Seed("sys")}
 	if d := runDoctor(t, w.Cluster.In(t), usual...); d.Code != 0 {

@@ -28,6 +28,7 @@ import (
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/external"
 	"unibus.internal/test/openapi"
+	"unibus.internal/test/tier"
 )
 
 // edgeSuite is a cluster with typical obstacles for its users: a proxy, a wrong clock, a
@@ -41,9 +42,7 @@ type edgeSuite struct {
 // TestEdges runs commands in awkward situations. A command that fails must do so
 // within 3 s, with one line that names the cause and one that says how to repair it.
 func TestEdges(t *testing.T) {
-	if !cluster.Full {
-		t.Skip("builds unibusctl with another package time: make chaos")
-	}
+	tier.Long(t, tier.Alone)
 	t.Parallel()
 	e := &edgeSuite{proxies: map[string]int{"default": cluster.FreePort(t), "unknown": cluster.FreePort(t), "small": cluster.FreePort(t), "right": cluster.FreePort(t)}}
 	e.World = openapi.Start(t,

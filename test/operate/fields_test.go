@@ -22,11 +22,13 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // TestFieldsSurvive sends records with a value in every field through each operation that copies records, and
 // compares the fields that accesstest.Fields says it keeps.
 func TestFieldsSurvive(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{})
 	w.WriteAdminSeed(w.Admin)

@@ -19,11 +19,13 @@ import (
 	sdk "unibus.internal/bus/client"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 	"unibus.internal/test/wire"
 )
 
 // Hosts enrol themselves with a reusable invite, and an admin stays in control of them.
 func TestReusableInvites(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	w := newFleetWorld(t, cluster.Options{Lease: 4 * time.Second, Long: true})
 	absent := w.startAbsence(t) // it needs time, in which the others run
@@ -39,9 +41,7 @@ func TestReusableInvites(t *testing.T) {
 // Of 500 hosts that join at once from one address with an invite for 400, exactly 400 get in, also while a node dies.
 // Withdrawing the invite with its users closes their 400 connections.
 func TestEnrollMany(t *testing.T) {
-	if !cluster.Full {
-		t.Skip("UNIBUS_FULL is not set: make chaos")
-	}
+	tier.Long(t, tier.Alone)
 	w := newFleetWorld(t, cluster.Options{Long: true, Quiet: true})
 	t.Run("all nodes serve", func(t *testing.T) { w.checkBurst(t, "web-", 500, 400, false) })
 	t.Run("a node dies", func(t *testing.T) { w.checkBurst(t, "db-", 500, 400, true) })
@@ -96,9 +96,7 @@ func (w fleetWorld) checkJoinRetries(t *testing.T) {
 
 // A restored cluster keeps its hosts, but no reusable invite admits new ones.
 func TestRestoreEndsReusableInvites(t *testing.T) {
-	if !cluster.Full {
-		t.Skip("UNIBUS_FULL is not set: make chaos")
-	}
+	tier.Long(t)
 	newFleetWorld(t, cluster.Options{Lease: 4 * time.Second}).checkBackup(t)
 }
 

@@ -16,6 +16,7 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
 	"unibus.internal/test/cluster"
+	"unibus.internal/test/tier"
 )
 
 // TestGate checks `cluster gate`, which a rollout runs before each node. It succeeds
@@ -23,6 +24,7 @@ import (
 // until the fault is repaired, so that a rollout stops before it touches the next
 // node.
 func TestGate(t *testing.T) {
+	tier.Quick(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Lease: cluster.ShortLease})
 	w.WaitHealthy(30 * time.Second)

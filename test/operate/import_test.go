@@ -31,6 +31,7 @@ import (
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/external"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // TestImport moves users from an old system to a new cluster on the same machine. The
@@ -39,6 +40,7 @@ import (
 // their keys and rooms, and ended access stays ended. The old system must not change,
 // so that its clients can go back.
 func TestImport(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	path := []string{filepath.Dir(cluster.NatsCLI(t)), filepath.Dir(external.Find(t, "sqlite3", "sqlite3")), filepath.Dir(external.Find(t, "jq", "jq"))}
 	w := &world{team.Open(t, cluster.Start(t, cluster.Options{Authcallout: true, Membership: true, Lease: cluster.ShortLease}))}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"unibus.internal/test/cluster"
+	"unibus.internal/test/tier"
 )
 
 // configEditor edits the rendered configuration of node 1.
@@ -58,6 +59,7 @@ func (n configEditor) check(args ...string) cluster.Result {
 // `config check` reports each fault in one line with the file and the fix. This
 // includes faults that nats-server -t accepts, or describes less clearly.
 func TestConfigCheckBesideTheStockServer(t *testing.T) {
+	tier.Quick(t)
 	t.Parallel()
 	c := cluster.Start(t, cluster.Options{NoWait: true, Start: []int{}})
 	if r := c.CLI("config", "check", "--dir", c.Etc(1), "--inventory", c.Inventory()); r.Code != 0 ||
@@ -104,6 +106,7 @@ func TestConfigCheckBesideTheStockServer(t *testing.T) {
 // A configuration that was rendered for another path is checked with the certificates
 // beside it.
 func TestConfigCheckOfAStagedNode(t *testing.T) {
+	tier.Quick(t)
 	t.Parallel()
 	c := cluster.Start(t, cluster.Options{NoWait: true, Start: []int{}})
 	staged := filepath.Join(t.TempDir(), "n1")
@@ -130,6 +133,7 @@ func TestConfigCheckOfAStagedNode(t *testing.T) {
 // `config check --against` predicts correctly whether the stock server accepts a
 // reload.
 func TestConfigCheckPredictsReload(t *testing.T) {
+	tier.Quick(t)
 	t.Parallel()
 	c := cluster.Start(t, cluster.Options{NoWait: true})
 	cluster.WaitFor(t, 30*time.Second, "the server of node 1", func() error { return c.NATSHealthy(t.Context(), 1) })

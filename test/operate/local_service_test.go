@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"unibus.internal/test/cluster"
+	"unibus.internal/test/tier"
 )
 
 // ctlCommand returns unibusctl for the user with this home directory.
@@ -63,6 +64,7 @@ func (r *localRunner) waitHealthy(what string) {
 // In the foreground the cluster serves as soon as status says so, replaces processes that end, refuses a second up, and ends
 // with down. Under a new name it keeps its data, its users and the operator's settings.
 func TestLocalClusterForeground(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	r := newLocalRunner(t)
 	var log cluster.Buffer
@@ -150,6 +152,7 @@ func appendTo(t *testing.T, file, text string) {
 
 // up takes over the running cluster that make up of a release has started, with its users and messages.
 func TestLocalClusterOfARelease(t *testing.T) {
+	tier.Slow(t, tier.Area("upgrades"))
 	t.Parallel()
 	r := newLocalRunner(t)
 	today := r.bin
@@ -177,6 +180,7 @@ func TestLocalClusterOfARelease(t *testing.T) {
 
 // The certificates follow the public name, and keep an earlier one for those who have joined under it.
 func TestLocalCertificatesFollowTheHost(t *testing.T) {
+	tier.Quick(t)
 	t.Parallel()
 	r := newLocalRunner(t)
 	for _, host := range []string{"old.corp.net", "new.corp.net"} {

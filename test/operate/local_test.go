@@ -20,6 +20,7 @@ import (
 
 	sdk "unibus.internal/bus/client"
 	"unibus.internal/test/cluster"
+	"unibus.internal/test/tier"
 )
 
 // localRunner runs unibus-local (make up, down, status) with its own directory and ports.
@@ -129,6 +130,7 @@ func (r *localRunner) describe() (d clusterJSON) {
 // Two clusters run side by side. For each, `up` can be repeated, replaces killed
 // processes, and describes the cluster correctly. `down` stops only its own processes.
 func TestLocalCluster(t *testing.T) {
+	tier.Quick(t)
 	t.Parallel()
 	a, b := newLocalRunner(t), newLocalRunner(t)
 	own := sdk.Profile{Name: "local", Dir: filepath.Join(b.home, ".config", "unibus", "local"), CA: "ca.crt", Identity: "me.nk"}
@@ -362,6 +364,7 @@ func checkSDKProgram(t *testing.T, r *localRunner) {
 // TestLocalClusterInterrupted checks that down stops every process that an interrupted
 // up has started.
 func TestLocalClusterInterrupted(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	r := newLocalRunner(t)
 	up := r.command(t.Context(), "up")
@@ -393,6 +396,7 @@ func TestLocalClusterInterrupted(t *testing.T) {
 // TestLocalClusterRefuses checks that up starts nothing if a port is taken or a
 // setting is wrong, and names that port or setting.
 func TestLocalClusterRefuses(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	r := newLocalRunner(t)
 	base := r.env[len(r.env)-1]

@@ -27,6 +27,7 @@ import (
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/external"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 var (
@@ -300,9 +301,7 @@ func exposedMetrics(exposition string) (names []string) {
 // TestMonitoring checks what a Prometheus and a load balancer see of a running
 // cluster.
 func TestMonitoring(t *testing.T) {
-	if !cluster.Full {
-		t.Skip("UNIBUS_FULL is not set: make monitoring")
-	}
+	tier.Long(t, tier.Area("monitoring"))
 	t.Parallel()
 	m := newMonitored(t, cluster.Options{Edit: external.BehindBalancer, Env: map[cluster.Service]map[string]string{
 		// Rate limits have their own tests. The drain delay is the one of a rendered

@@ -19,6 +19,7 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // sickNodeTimeout is how long the other nodes may take to serve again after a node becomes
@@ -121,9 +122,7 @@ var diskFaults = []struct {
 // TestSickDisk causes disk faults on one node under load, while it leads all streams
 // and while it leads none. The other nodes must continue to serve.
 func TestSickDisk(t *testing.T) {
-	if !cluster.Full {
-		t.Skip("a cluster of its own, for a minute: make chaos")
-	}
+	tier.Long(t, tier.Alone)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{})
 	alice := w.AddUser("alice")
@@ -370,10 +369,8 @@ func (l *workload) checkRecovered(t *testing.T, fault time.Time) {
 // TestSickServerIsStopped checks that a node whose disk accepts no writes stops its
 // nats-server, and starts it again after the repair. Both must be in the audit log.
 func TestSickServerIsStopped(t *testing.T) {
+	tier.Long(t)
 	t.Parallel()
-	if !cluster.Full {
-		t.Skip("a cluster of its own, for a minute: make chaos")
-	}
 	r := newLocalRunner(t)
 	d := newDisk(t, filepath.Join(r.dir, "n3"))
 	r.must(0, "up")
@@ -409,9 +406,7 @@ func TestSickServerIsStopped(t *testing.T) {
 // TestSickClock sets the clock of one node five minutes ahead and five minutes back,
 // while the node leads all streams. The other nodes must continue to serve.
 func TestSickClock(t *testing.T) {
-	if !cluster.Full {
-		t.Skip("builds nats-server and the services with another package time: make chaos")
-	}
+	tier.Long(t, tier.Alone)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{})
 	alice := w.AddUser("alice")

@@ -21,6 +21,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/external"
+	"unibus.internal/test/tier"
 )
 
 const (
@@ -49,9 +50,7 @@ type night struct {
 
 // One night with everything that has kept a pager silent. The script only acts and waits; the model judges at the end.
 func TestPagerNight(t *testing.T) {
-	if !cluster.Full {
-		t.Skip("UNIBUS_FULL is not set: make monitoring. TestRooms/pager_escalates_until_acknowledged is shorter")
-	}
+	tier.Long(t, tier.Area("monitoring"))
 	n := &night{world: newWorld(t, cluster.Options{Long: true}), phones: map[string]*external.Phone{}}
 	n.model = pagingModel{wait: nightWait, slack: 8 * time.Second}
 	n.setUp(t)

@@ -23,11 +23,13 @@ import (
 
 	sdk "unibus.internal/bus/client"
 	"unibus.internal/test/cluster"
+	"unibus.internal/test/tier"
 )
 
 // A certificate that clients see, of the API or of a server, gives no access to a
 // route port. A client that trusts the client CA does not accept a route certificate.
 func TestCAsDoNotTrustEachOther(t *testing.T) {
+	tier.Quick(t)
 	t.Parallel()
 	c := cluster.Start(t, cluster.Options{})
 	route, client := cluster.Loopback(c.Ports[0].Route), cluster.Loopback(c.Ports[0].NATS)
@@ -120,6 +122,7 @@ func certPool(t *testing.T, c *cluster.Cluster, authority string) *x509.CertPool
 // route may break, and no user may be refused. A command must refuse to run a stage
 // out of order, or while one node is not ready for it.
 func TestAuthorities(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Long: true})
 	w.WriteAdminSeed(w.Admin)

@@ -17,6 +17,7 @@ import (
 	sdk "unibus.internal/bus/client"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // TestClusterReload changes the configuration of every node, and reloads the servers
@@ -24,6 +25,7 @@ import (
 // all of them: all must come back, and the command must say how long that took. If a
 // server refuses its configuration, the command must stop there.
 func TestClusterReload(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Long: true})
 	w.WriteAdminSeed(w.Admin)

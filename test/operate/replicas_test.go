@@ -21,6 +21,7 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
 	"unibus.internal/test/cluster"
+	"unibus.internal/test/tier"
 )
 
 // TestDamage damages three streams on one node: it flips a bit in the record of a user
@@ -31,9 +32,7 @@ import (
 // All that holds even if the node's own check of its store fails: the node must start
 // nevertheless, and say so. At last `cluster refill --stream` must repair one replica.
 func TestDamage(t *testing.T) {
-	if !cluster.Full {
-		t.Skip("UNIBUS_FULL is not set: make chaos")
-	}
+	tier.Long(t)
 	t.Parallel()
 	d := &damagedCluster{newLocalRunner(t)}
 	d.must(0, "up")

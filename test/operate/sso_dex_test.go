@@ -12,6 +12,7 @@ import (
 	sdk "unibus.internal/bus/client"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/external"
+	"unibus.internal/test/tier"
 )
 
 // Dex has no directory of its own that can change while it runs. It gets users and groups from oidc-provider, at each sign-in
@@ -40,8 +41,9 @@ connectors:
 
 // TestSSODex signs a user in at a real Dex, and off-boards her step by step.
 func TestSSODex(t *testing.T) {
+	tier.Long(t, tier.Area("sso"))
 	program := os.Getenv("UNIBUS_DEX")
-	if !cluster.Full || program == "" {
+	if program == "" {
 		t.Skip("it needs a Dex binary: make sso DEX=FILE")
 	}
 	t.Parallel()

@@ -24,15 +24,14 @@ import (
 	"unibus.internal/test/browser"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // TestSSO signs users in through a real Gitea. It checks which tokens are accepted, and that a
 // removed user stays removed during many concurrent sign-ins. TestContext has a short version with
 // another provider.
 func TestSSO(t *testing.T) {
-	if !cluster.Full {
-		t.Skip("it needs Gitea, and takes minutes: make sso")
-	}
+	tier.Long(t, tier.Area("sso"))
 	t.Parallel()
 	f := newGitea(t)
 	w := newWorld(t, cluster.Options{Long: true, Lease: cluster.ShortLease})

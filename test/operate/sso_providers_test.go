@@ -15,13 +15,12 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/test/cluster"
+	"unibus.internal/test/tier"
 )
 
 // TestSSOProviders configures oidc-provider in the ways in which other providers differ, and puts faults in front of it.
 func TestSSOProviders(t *testing.T) {
-	if !cluster.Full {
-		t.Skip("it takes minutes: make sso")
-	}
+	tier.Long(t, tier.Area("sso"))
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Long: true, Lease: cluster.ShortLease})
 	w.WriteAdminSeed(w.Admin)

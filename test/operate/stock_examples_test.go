@@ -20,6 +20,7 @@ import (
 	sdk "unibus.internal/bus/client"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // The pages of the manual are the only copy of the example programs. This file takes them from there, and runs them.
@@ -325,6 +326,7 @@ func (e *exampleTeam) wantPublished(t *testing.T) {
 // TestStockExamples runs the examples of the manual through failures and changes of rights. No program may end, and
 // each stored event and job must arrive.
 func TestStockExamples(t *testing.T) {
+	tier.Long(t, tier.Area("clients"), tier.NoRace)
 	tools := stockTools(t)
 	w := newWorld(t, cluster.Options{})
 	w.WriteAdminSeed(w.Admin)

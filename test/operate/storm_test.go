@@ -10,6 +10,7 @@ import (
 
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // stockConn is a nats.go client with default options except for endless reconnects, as
@@ -76,6 +77,7 @@ func (w *world) waitReconnected(cs []*stockConn, d time.Duration) {
 // stopped, and while the cluster has no quorum. All of them must connect again
 // afterwards.
 func TestNoClientIsLost(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	outage, crowd := 10*time.Second, 40
 	if cluster.Full {

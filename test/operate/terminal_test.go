@@ -13,11 +13,13 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // At a real terminal of 80 columns the commands print the screens that the golden files of
 // cli/unibusctl pin, and errors name their cause: healthy, and with one and two nodes down.
 func TestTerminalOutput(t *testing.T) {
+	tier.Quick(t)
 	t.Parallel()
 	script, err := exec.LookPath("script")
 	if err != nil {

@@ -13,10 +13,12 @@ import (
 	"unibus.internal/test/browser"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // TestUIAlerts responds to alerts on a small laptop, and then loses the quorum.
 func TestUIAlerts(t *testing.T) {
+	tier.Long(t, tier.Area("ui"))
 	f := newUISuite(t, cluster.Options{})
 	f.AddRoom("alerts", f.alice, bus.RoomOptions{Durable: true})
 	f.AddRoom("ops", f.alice, bus.RoomOptions{Durable: true})

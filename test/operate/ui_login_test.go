@@ -17,11 +17,13 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/test/browser"
 	"unibus.internal/test/cluster"
+	"unibus.internal/test/tier"
 )
 
 // TestUILogin checks in Chromium and Firefox that only its own user can log in to the web UI.
 // Package ui tests what needs no browser, such as the expiry of idle sessions.
 func TestUILogin(t *testing.T) {
+	tier.Long(t, tier.Area("ui"))
 	f := newUISuite(t, cluster.Options{})
 	for _, room := range []bus.RoomID{"one", "two"} {
 		f.AddRoom(room, f.alice, bus.RoomOptions{Durable: true})

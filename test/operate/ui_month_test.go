@@ -20,6 +20,7 @@ import (
 	"unibus.internal/test/browser"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // monthFixture describes a team of twelve, a month of their messages, and one night's alerts. The
@@ -68,6 +69,7 @@ type monthSuite struct {
 // TestUIMonth performs the tasks of an incident in the web UI, on a month of a team's data. Each
 // row logs the effort, beside the effort in the earlier chat-only UI.
 func TestUIMonth(t *testing.T) {
+	tier.Long(t, tier.Area("ui"))
 	f := newUISuite(t, cluster.Options{})
 	n := &monthSuite{uiSuite: f, t: t, people: map[string]*team.Person{"alice": f.alice, "bob": f.bob}, secrets: map[string]string{}, seed: f.alice.SeedFile(t)}
 	data, err := os.ReadFile("testdata/month.json")
@@ -109,6 +111,7 @@ func TestUIMonth(t *testing.T) {
 
 // TestUIOffline checks that somebody who loses their own network is not told to wake the team.
 func TestUIOffline(t *testing.T) {
+	tier.Long(t, tier.Area("ui"))
 	f := newUISuite(t, cluster.Options{Networks: true})
 	page, _ := f.page(t, f.alice)
 	navigate(page, "cluster")

@@ -8,10 +8,12 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/test/cluster"
+	"unibus.internal/test/tier"
 )
 
 // The web UI shows an owner who is connected, lists people before machines, and says so when a node is silent.
 func TestUIPresence(t *testing.T) {
+	tier.Long(t, tier.Area("ui"))
 	f := newUISuite(t, cluster.Options{})
 	f.AddRoom("fleet", f.alice, bus.RoomOptions{})
 	f.Join("fleet", f.bob, bus.Writer)

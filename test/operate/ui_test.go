@@ -24,11 +24,13 @@ import (
 	"unibus.internal/test/browser"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // TestUI uses the page of unibusctl ui in a real Chromium, as an admin and as a
 // member, while a node dies and a user is revoked.
 func TestUI(t *testing.T) {
+	tier.Long(t, tier.Area("ui"))
 	f := newUISuite(t, cluster.Options{})
 	for _, name := range []string{"carol", "dave", "backup", "db1", "db2", "web1", "grafana"} {
 		f.users[name] = f.RegisterViaAPI(t, name, bus.Member)
@@ -72,9 +74,6 @@ func TestUI(t *testing.T) {
 // must have failed, or asked anybody but its unibusctl.
 func newUISuite(t *testing.T, o cluster.Options) *uiSuite {
 	t.Helper()
-	if !cluster.Full {
-		t.Skip("UNIBUS_FULL is not set: make ui")
-	}
 	w := newWorld(t, o)
 	w.WriteAdminSeed(w.Admin)
 	w.WaitHealthy(30 * time.Second)

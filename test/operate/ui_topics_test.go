@@ -7,10 +7,12 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/test/cluster"
+	"unibus.internal/test/tier"
 )
 
 // An owner limits a member in the web UI, and lifts the limit. Meanwhile the member's page shows only their topics.
 func TestUITopics(t *testing.T) {
+	tier.Long(t, tier.Area("ui"))
 	f := newUISuite(t, cluster.Options{})
 	f.AddRoom("fleet", f.alice, bus.RoomOptions{Durable: true})
 	f.Join("fleet", f.bob, bus.Writer)

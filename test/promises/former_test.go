@@ -15,12 +15,16 @@ import (
 
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/controls"
+	"unibus.internal/test/tier"
 )
 
 // The tests of each release pass with today's programs, in a cluster of that release's
 // level: programs that were written and compiled with its SDK keep working.
 // UNIBUS_FORMER selects others than TestSDK, as go test -run does.
-func TestFormerTests(t *testing.T) { eachRelease(t, runFormerTests) }
+func TestFormerTests(t *testing.T) {
+	tier.Slow(t, tier.Area("upgrades"), tier.NoRace)
+	eachRelease(t, runFormerTests)
+}
 
 func runFormerTests(t *testing.T, r release) {
 	tree := r.tree(t)
@@ -29,6 +33,7 @@ func runFormerTests(t *testing.T, r release) {
 	env := append(os.Environ(), "GOWORK=off", "CGO_ENABLED=0", "UNIBUS_TODAY="+cluster.Binaries(t, atItsLevel),
 		"GIT_DIR="+cluster.RepositoryFile(".git"),                                                    // they build still older releases
 		"PATH="+cluster.RepositoryFile("bin/tools")+string(filepath.ListSeparator)+os.Getenv("PATH")) // of make tools
+	env = append(env, "UNIBUS_FULL=", tier.Env+"=slow") // at full size a release would start its long tests
 	if tests == "" {
 		tests = "^TestSDK$"
 	} else {
@@ -79,7 +84,10 @@ func (r release) amended(suffix string) []controls.Edit {
 
 // The scripts of each release end with the same exit codes, and print the same for
 // programs. What stderr says to people may change.
-func TestFormerScripts(t *testing.T) { eachRelease(t, runFormerScripts) }
+func TestFormerScripts(t *testing.T) {
+	tier.Slow(t, tier.Area("upgrades"))
+	eachRelease(t, runFormerScripts)
+}
 
 func runFormerScripts(t *testing.T, r release) {
 	tree := r.tree(t)

@@ -11,6 +11,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // The unibusctl of each release works with today's cluster, and today's prints the same JSON
@@ -77,6 +78,7 @@ profile list
 `
 
 func TestOutput(t *testing.T) {
+	tier.Slow(t, tier.Area("upgrades"))
 	t.Parallel()
 	releases[0].bin(t) // skips before a cluster starts
 	w := team.Start(t, cluster.Options{})

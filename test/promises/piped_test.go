@@ -13,12 +13,14 @@ import (
 
 	"unibus.internal/bus/stream"
 	"unibus.internal/test/cluster"
+	"unibus.internal/test/tier"
 )
 
 // Scripts read what commands print into a pipe, with or without --json. So the same command
 // lines print the same text on a cluster of a release and on one of today. What a terminal
 // shows, and stderr, may change. Releases promise this from level 7 on.
 func TestPipedOutput(t *testing.T) {
+	tier.Slow(t, tier.Area("upgrades"))
 	t.Parallel()
 	steps, _ := readPipedScript(t)
 	for _, r := range releases {

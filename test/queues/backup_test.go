@@ -17,6 +17,7 @@ import (
 	sdk "unibus.internal/bus/client"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // backupWorld has a room with the messages job1 to job10, of which a queue has finished 6, a consumer of the reader 3, and a
@@ -33,6 +34,7 @@ var listenerConfig = jetstream.ConsumerConfig{Durable: "listener", AckPolicy: je
 // Queues, the durable consumers of members and the cursors of forwarders keep their positions through a refilled node, a lost
 // stream and the loss of all nodes.
 func TestQueueBackup(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	dir := t.TempDir()
 	b := &backupWorld{

@@ -17,6 +17,7 @@ import (
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
 	"unibus.internal/test/cluster"
+	"unibus.internal/test/tier"
 )
 
 // workload is one queue with a worker of each kind. Jobs that begin with "bad" fail.
@@ -136,6 +137,7 @@ func (l *workload) waitForAllWorkers(t *testing.T, when string) {
 // No job is lost, and each bad one gets one dead letter, while workers of the SDK, unibusctl and nats.go share a queue through
 // a crashed worker, a change of rights, a killed node and a rolling restart.
 func TestQueueFaults(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Long: true, Lease: cluster.ShortLease})
 	l := &workload{world: w, room: w.addRoom("jobs", bus.Retention{}), dir: t.TempDir(), done: map[string][]string{}}
@@ -189,6 +191,7 @@ func TestQueueFaults(t *testing.T) {
 // A job that reaches its delivery limit while the primary node restarts gets its dead letter from another node. The search
 // cannot be what finds it, because a worker has a job throughout.
 func TestQueuePrimaryRestarts(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Long: true})
 	room := w.addRoom("jobs", bus.Retention{})
@@ -216,6 +219,7 @@ func TestQueuePrimaryRestarts(t *testing.T) {
 // A job that reaches its delivery limit while no node receives the advisory gets its dead letter later, and the finished jobs
 // around it get none.
 func TestQueueMissedAdvisory(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Long: true, Lease: cluster.ShortLease})
 	room := w.addRoom("jobs", bus.Retention{})

@@ -20,10 +20,12 @@ import (
 	sdk "unibus.internal/bus/client"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // TestQueues checks work queues on a healthy cluster. Each subtest has a room of its own.
 func TestQueues(t *testing.T) {
+	tier.Quick(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{})
 	waitForLoss := w.overflowRoom(t) // first, because the nodes look for lost jobs only every 10 s
@@ -334,10 +336,8 @@ func (w *world) checkEndOfAccess(t *testing.T) {
 
 // A cluster of the previous release has no queues, and the error says what to do. Its backups stay restorable.
 func TestQueuesAtLevel7(t *testing.T) {
+	tier.Long(t, tier.Area("upgrades"))
 	t.Parallel()
-	if !cluster.Full {
-		t.Skip("UNIBUS_FULL is not set: make chaos")
-	}
 	w := newWorld(t, cluster.Options{Bin: cluster.Released(t, cluster.Release7)})
 	publish(t, w.addRoom("old", bus.Retention{}), "jobs", "a")
 	file, key := filepath.Join(t.TempDir(), "old.backup"), filepath.Join(t.TempDir(), "backup.key")

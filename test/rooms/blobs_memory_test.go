@@ -22,9 +22,7 @@ const maxMemoryGrowthKiB = 64 << 10 // KiB
 // Neither membership nor unibusctl may keep a whole large file in memory, encrypted or
 // not, even if a node dies during the download.
 func (b *blobWorld) testLargeFileUsesBoundedMemory(t *testing.T) {
-	if !cluster.Full {
-		t.Skip("needs a file that is much larger than transferLimit: make chaos")
-	}
+	cluster.RequireFull(t)
 	b.deleteAllFiles(t)
 	l := &largeFile{blobWorld: b, size: 1 << 30, dir: t.TempDir(), identity: b.writer.SeedFile(t)}
 	f, err := os.Create(l.file())

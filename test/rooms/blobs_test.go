@@ -33,6 +33,7 @@ import (
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/external"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // blobWorld is a cluster with members of the room ops, and a non-member.
@@ -47,6 +48,7 @@ type blobWorld struct {
 // and in several forbidden ones. The subtest on permissions cannot run alone: it reads the file that the one
 // on range requests stores.
 func TestBlobs(t *testing.T) {
+	tier.Quick(t, tier.Alone)
 	t.Parallel()
 	limits := "24MiB:12"
 	if cluster.Full {
@@ -561,9 +563,7 @@ func (b *blobWorld) testFullStoreAllowsDeletes(t *testing.T) {
 
 // An upload over HTTP/2, which curl uses, may take as long as any other.
 func (b *blobWorld) testSlowHTTP2UploadSucceeds(t *testing.T) {
-	if !cluster.Full {
-		t.Skip("longer than the services wait for an answer to be written: make chaos")
-	}
+	cluster.RequireFull(t)
 	transport := &http.Transport{TLSClientConfig: b.TLSConfig.Clone(), ForceAttemptHTTP2: true}
 	defer transport.CloseIdleConnections()
 	by := b.API(1, b.writer)

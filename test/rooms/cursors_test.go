@@ -24,11 +24,13 @@ import (
 	"unibus.internal/bus/sys"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // TestCursors checks that no kind of reader skips a message of a durable room without delivering it or
 // reporting the gap. Each subtest has rooms and users of its own.
 func TestCursors(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Long: true})
 	w.WriteAdminSeed(w.Admin)

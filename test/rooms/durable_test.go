@@ -18,6 +18,7 @@ import (
 	sdk "unibus.internal/bus/client"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // durableWorld is a cluster with programs that send and receive in durable rooms while
@@ -53,6 +54,7 @@ type roomSubscriber struct {
 // paused and stopped, on one node at a time. Each subscriber must receive each message
 // once, and the messages of one sender in order.
 func TestDurableRoomsSurviveNodeFaults(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	rooms, people, length, every := 2, 3, 30*time.Second, 6*time.Millisecond // every: interval between messages, over all publishers
 	if cluster.Full {

@@ -15,6 +15,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // fleetGuide returns the first group of a pattern in the guide to fleets.
@@ -45,6 +46,7 @@ func (w *world) addHost(name string, subscribe ...string) *team.Person {
 // The agent and the request of the guide work as they are printed. The command expects exactly the machines that may read
 // the topic, and no host can respond for another, twice, or to a topic that it may not read.
 func TestFleetExample(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{})
 	operator := w.AddUser("operator")

@@ -20,6 +20,7 @@ import (
 	"unibus.internal/bus/sys"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // pauseMeter runs senders, and keeps the longest time that each has waited for a confirmation.
@@ -57,9 +58,7 @@ func (m *pauseMeter) run(name string, interval time.Duration, send func(text str
 // membership service. Every kind of sender must go on within 3 s, and nothing is stored twice or
 // lost. It prints the longest pause of each, and needs a quiet machine.
 func TestConfirmationsWithAFrozenNode(t *testing.T) {
-	if !cluster.Full {
-		t.Skip("measures time: make chaos")
-	}
+	tier.Long(t, tier.Alone, tier.NoRace)
 	w := newWorld(t, cluster.Options{Quiet: true})
 	w.WriteAdminSeed(w.Admin)
 	for _, frozen := range []struct {

@@ -19,11 +19,13 @@ import (
 	"unibus.internal/bus/files"
 	"unibus.internal/bus/sys"
 	"unibus.internal/test/cluster"
+	"unibus.internal/test/tier"
 )
 
 // TestGrowth checks what lets a cluster grow: files reserve the space that they use, and reads return only the part of a room
 // that they need.
 func TestGrowth(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Env: map[cluster.Service]map[string]string{cluster.Membership: {"UNIBUS_FILE_STORAGE": "128MiB"}}})
 	w.WriteAdminSeed(w.Admin)

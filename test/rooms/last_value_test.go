@@ -27,10 +27,12 @@ import (
 	"unibus.internal/bus/sys"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // TestLastValue checks stock publishing, last values and state rooms on one cluster.
 func TestLastValue(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{})
 	w.WriteAdminSeed(w.Admin)

@@ -28,8 +28,9 @@ const leakedPassword = "correct-horse-battery-staple"
 // The servers also keep deleted messages in their replication logs. These bytes must be gone by the time that
 // the API promised.
 func (r *roomsWorld) testDeletedMessageIsErasedFromDisk(t *testing.T) {
-	if !cluster.Full || r.eraseDeadline.IsZero() {
-		t.Skip("UNIBUS_FULL is not set: make chaos")
+	cluster.RequireFull(t)
+	if r.eraseDeadline.IsZero() {
+		t.Skip("the subtest that deletes the message has not run")
 	}
 	cluster.WaitFor(t, time.Until(r.eraseDeadline), "the bytes to be gone from all files", func() error {
 		return errors.Join(checkFilesLackText(r.NodeDir(1), "", leakedPassword),

@@ -18,6 +18,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // presenceRoom is a room whose members have been present in different ways.
@@ -61,6 +62,7 @@ func (r presenceRoom) waitFor(t *testing.T, node int, want string) map[bus.Handl
 // Owners, and nobody else, see who is connected and when the others were last seen. A silent node makes that unknown, and
 // the times survive a lost disk and a restart of all nodes. The time of an outage does not count as absence.
 func TestPresence(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Lease: cluster.ShortLease, Long: true})
 	r := presenceRoom{w, w.AddUser("ann")}

@@ -10,15 +10,14 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // TestRecordersOfTwoReleasesShareOneQueue upgrades a cluster of level 7 node by node. At each step,
 // a room that was once plain stores every message once, also without a message id, which is all
 // that would hide a second queue group.
 func TestRecordersOfTwoReleasesShareOneQueue(t *testing.T) {
-	if !cluster.Full {
-		t.Skip("restarts every service: make chaos")
-	}
+	tier.Long(t, tier.Area("upgrades"))
 	const room, perStep = "grown", 30
 	current := cluster.Binaries(t)
 	w := newWorld(t, cluster.Options{Bin: cluster.Released(t, cluster.Release7)})

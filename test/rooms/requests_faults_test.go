@@ -14,11 +14,13 @@ import (
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
 	"unibus.internal/test/cluster"
+	"unibus.internal/test/tier"
 )
 
 // Requests continue while a gateway is frozen or dead, and while a whole node is dead. None is delivered twice, and a
 // gateway that wakes up passes no response to a requester who was removed meanwhile.
 func TestLiveRequestsSurviveNodeFaults(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Lease: cluster.ShortLease})
 	r := w.newRequestRoom(t, "faults", bus.RoomOptions{})
@@ -100,6 +102,7 @@ func TestLiveRequestsSurviveNodeFaults(t *testing.T) {
 // In a cluster of the last release, live requests fail with the reason, and harm nothing else on the connection.
 // Room.Request works there, also with a responder of that release.
 func TestLiveRequestsBeforeLevel8(t *testing.T) {
+	tier.Slow(t, tier.Area("upgrades"))
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Bin: cluster.Released(t, cluster.Release7)})
 	w.WriteAdminSeed(w.Admin)

@@ -17,6 +17,7 @@ import (
 	sdk "unibus.internal/bus/client"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // responseTimeout is how long a test waits for a message that must arrive.
@@ -24,6 +25,7 @@ const responseTimeout = 30 * time.Second
 
 // TestLiveRequests checks request/reply on one cluster, with nats.go, the SDK and unibusctl.
 func TestLiveRequests(t *testing.T) {
+	tier.Quick(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{})
 	w.WriteAdminSeed(w.Admin)

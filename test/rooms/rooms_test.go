@@ -19,12 +19,14 @@ import (
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/openapi"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // TestRooms uses and attacks durable rooms on one live cluster. Three subtests cannot run alone: the one on
 // retention needs the messages of the one on history paging, erasure needs the deleted message, and draining
 // needs the recorder delay of the subtest before it.
 func TestRooms(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	r := &roomsWorld{World: openapi.Start(t, cluster.Options{Long: true, Points: true})}
 	r.mallory = r.AddUser("mallory")

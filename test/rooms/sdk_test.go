@@ -17,10 +17,12 @@ import (
 	sdk "unibus.internal/bus/client"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // TestSDK changes the access of users whose programs are connected with bus/client.
 func TestSDK(t *testing.T) {
+	tier.Quick(t, tier.Alone)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Long: true})
 	t.Run("joining rooms keeps connection", w.testJoiningRoomsKeepsConnection)

@@ -19,11 +19,13 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // TestStockClients checks on one cluster that clients which follow none of our conventions cannot harm other
 // users, and get an error that explains each rejection.
 func TestStockClients(t *testing.T) {
+	tier.Quick(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{})
 	w.WriteAdminSeed(w.Admin)

@@ -18,6 +18,7 @@ import (
 
 	"unibus.internal/bus/sys"
 	"unibus.internal/test/cluster"
+	"unibus.internal/test/tier"
 )
 
 // damagedRoom is a stream on three bare servers, of which the test stops and damages some.
@@ -29,9 +30,6 @@ type damagedRoom struct {
 
 // newDamagedRoom returns a stream with two blocks and a snapshot.
 func newDamagedRoom(t *testing.T) *damagedRoom {
-	if !cluster.Full {
-		t.Skip("UNIBUS_FULL is not set: make chaos")
-	}
 	t.Parallel()
 	r := &damagedRoom{servers: start(t, 3, "jetstream { store_dir: '$STORE', sync_interval: always }\n"), t: t}
 	createReplicatedStream(t, r.js(0), jetstream.StreamConfig{Name: "ROOM", Subjects: []string{"room"}})
@@ -137,6 +135,7 @@ func (r *damagedRoom) waitMessages() (counts []uint64) {
 // them too. That is why membership checks the store (internal/storecheck). If this fails, the server may have learnt
 // to protect itself.
 func TestDamageSpreadsFromALeader(t *testing.T) {
+	tier.Long(t)
 	r := newDamagedRoom(t)
 	r.stop(2)
 	r.remove(2, "BUS/streams/ROOM/msgs/1.blk")
@@ -160,6 +159,7 @@ func TestDamageSpreadsFromALeader(t *testing.T) {
 // The check of the store sets a replica aside in two ways, and relies on this for both: beside a replica that lacks
 // confirmed messages, it elects nobody until the third one is back. Then it is filled completely.
 func TestDamageSetAsideLosesNothing(t *testing.T) {
+	tier.Long(t)
 	for name, removed := range map[string][]string{
 		"messages": {"BUS/streams/ROOM"},
 		"log":      {"BUS/streams/ROOM", "SYS/_js_/S-*/msgs", "SYS/_js_/S-*/snapshots"},

@@ -17,6 +17,7 @@ import (
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/stream"
 	"unibus.internal/test/cluster"
+	"unibus.internal/test/tier"
 )
 
 // The servers paginate large responses, and abort a restore that is idle for 5 s. So unibus
@@ -82,9 +83,7 @@ func TestLargeResponsesAndSlowRestores(t *testing.T) {
 // A restore that is given up leaves an empty stream on two servers, and none on the third. The
 // next restore, and every backup, must be able to read the two, whichever they are.
 func TestBackupAfterAbandonedRestores(t *testing.T) {
-	if !cluster.Full {
-		t.Skip("UNIBUS_FULL is not set: make upstream")
-	}
+	tier.Long(t)
 	t.Parallel()
 	nc := start(t, 3, "").connect(t, 0, "bus")
 	createReplicatedStream(t, stream.JetStream(nc), jetstream.StreamConfig{Name: "ready"})

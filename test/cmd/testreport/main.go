@@ -14,6 +14,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"unibus.internal/test/tier"
 )
 
 func main() {
@@ -77,7 +79,7 @@ func (r *reporter) handle(e event) {
 		}
 		delete(r.pending, id)
 	case "skip":
-		if reason := skipReason(r.pending[id]); e.Test != "" && !otherTarget.MatchString(reason) {
+		if reason := skipReason(r.pending[id]); e.Test != "" && !strings.HasPrefix(reason, tier.SkipPrefix) {
 			r.skipped[reason] = append(r.skipped[reason], e.Test)
 		}
 		delete(r.pending, id)
@@ -122,11 +124,7 @@ func lastMessages(output []string) []string {
 var (
 	clusterLog = regexp.MustCompile(`^\s+cluster\.go:\d+: --- `)
 	waitTime   = regexp.MustCompile(`: ([\d.]+(h|m|s|ms|µs))+\n$`) // what cluster.WaitFor logs on success
-
-	// otherTarget matches the reason of a test that is too long for make test, and names the
-	// target that runs it. Any other skip is reported, so that none goes unnoticed.
-	otherTarget = regexp.MustCompile(`\bmake (chaos|clients|controls|docs|fuzz|monitoring|sso|ui|upstream|year|bench)\b`)
-	logLine     = regexp.MustCompile(`^\s+[\w.-]+\.go:\d+: (.*)`)
+	logLine    = regexp.MustCompile(`^\s+[\w.-]+\.go:\d+: (.*)`)
 )
 
 // skipReason returns the first line of what a test logged last.

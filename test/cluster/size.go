@@ -1,0 +1,20 @@
+package cluster
+
+import (
+	"os"
+	"testing"
+
+	"unibus.internal/test/tier"
+)
+
+// Full is true if tests run at full size, as in make verify and make bench. It does not decide which tests
+// run: see package tier.
+var Full = os.Getenv("UNIBUS_FULL") != ""
+
+// RequireFull skips a subtest that belongs only to the full size of its test.
+func RequireFull(t testing.TB) {
+	t.Helper()
+	if !Full {
+		t.Skip(tier.SkipPrefix + "verify; UNIBUS_FULL=1 runs it too")
+	}
+}

@@ -1,0 +1,108 @@
+// Package tier lets a test declare which target runs it. The declaration is the first statement of the test:
+//
+//	func TestSickDisk(t *testing.T) {
+//		tier.Long(t, tier.Alone)
+//
+// A test without one is quick, and may not start a cluster. The runner in cmd/verify reads the declarations
+// from the source, so their arguments are only those of this package, and literals.
+//
+// The tier says when a test runs, and cluster.Full how large it is. make verify runs the quick and the slow
+// tests again at full size, so an assertion that needs that size is evaluated in every tier.
+package tier
+
+import (
+	"flag"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+)
+
+// Env is the environment variable that names the highest tier that runs. Without it the quick and the slow
+// tests run, and any other whose whole name is in the pattern of go test -run.
+const Env = "UNIBUS_TIER"
+
+// SkipPrefix begins the message of each skip that another target makes up for.
+const SkipPrefix = "left to make "
+
+// Names lists the tiers, the lowest first.
+var Names = []string{"quick", "slow", "long", "soak"}
+
+// Option tells make verify how to run a test.
+type Option string
+
+const (
+	// Alone is for a test that needs the processors or the disk for itself.
+	Alone Option = "Alone"
+	// NoRace is for a test that measures times, or whose work other programs do. It runs without the race detector.
+	NoRace Option = "NoRace"
+)
+
+// Area puts a test into an area of make verify other than that of its directory.
+func Area(name string) Option { return Option(name) }
+
+// Quick declares a test of make test.
+func Quick(t *testing.T, _ ...Option) {
+	t.Helper()
+	declare(t, "quick", "test")
+}
+
+// Slow declares a test of make test-slow, which is part of .ci/run.
+func Slow(t *testing.T, _ ...Option) {
+	t.Helper()
+	declare(t, "slow", "test-slow")
+}
+
+// Long declares a test that only make verify runs. It must end within 45 minutes.
+func Long(t *testing.T, _ ...Option) {
+	t.Helper()
+	declare(t, "long", "verify")
+}
+
+// Soak declares a test of make soak, which no release waits for.
+func Soak(t *testing.T, _ ...Option) {
+	t.Helper()
+	declare(t, "soak", "soak")
+}
+
+var declared sync.Map // the names of the tests that have a tier
+
+func declare(t *testing.T, tier, target string) {
+	t.Helper()
+	if strings.Contains(t.Name(), "/") {
+		t.Fatal("a subtest has the tier of its test: use cluster.RequireFull to leave it to make verify")
+	}
+	highest := os.Getenv(Env)
+	if highest != "" && !slices.Contains(Names, highest) {
+		t.Fatalf("%s is %q: want one of %s", Env, highest, strings.Join(Names, ", "))
+	}
+	declared.Store(t.Name(), true)
+	if !isSelected(t.Name(), tier, highest, flag.Lookup("test.run").Value.String()) {
+		t.Skipf("%s%s; go test -run %s runs it too", SkipPrefix, target, t.Name())
+	}
+}
+
+var word = regexp.MustCompile(`\w+`)
+
+func isSelected(test, tier, highest, pattern string) bool {
+	if highest == "" {
+		if slices.Contains(word.FindAllString(pattern, -1), test) {
+			return true
+		}
+		highest = "slow"
+	}
+	return slices.Index(Names, tier) <= slices.Index(Names, highest)
+}
+
+// RequireDeclared fails a test that has declared no tier, so that nothing expensive gets into make test by
+// oversight. Benchmarks have no tier.
+func RequireDeclared(t testing.TB) {
+	t.Helper()
+	name, _, _ := strings.Cut(t.Name(), "/")
+	if _, ok := declared.Load(name); !ok && strings.HasPrefix(name, "Test") {
+		t.Fatalf("%s starts a cluster, so its first statement must be tier.Quick(t), tier.Slow(t) or tier.Long(t): "+
+			"see Tiers in CONTRIBUTING.md", name)
+	}
+}

@@ -1,0 +1,47 @@
+package tier
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+)
+
+func TestSelection(t *testing.T) {
+	for _, c := range []struct {
+		tier, highest, pattern string
+		want                   bool
+	}{
+		{"quick", "quick", "", true},
+		{"slow", "quick", "", false},
+		{"slow", "", "", true},
+		{"long", "", "", false},
+		{"long", "", "TestDisk", false},
+		{"long", "", "^TestDiskFull$/part", true},
+		{"soak", "", "TestOther|TestDiskFull", true},
+		{"long", "slow", "TestDiskFull", false},
+		{"quick", "long", "", true},
+		{"soak", "long", "", false},
+	} {
+		if got := isSelected("TestDiskFull", c.tier, c.highest, c.pattern); got != c.want {
+			t.Errorf("%+v: selected: %t", c, got)
+		}
+	}
+}
+
+// recorder keeps the message of a fatal error.
+type recorder struct {
+	testing.TB
+	fatal string
+}
+
+func (r *recorder) Fatalf(format string, args ...any) { r.fatal = fmt.Sprintf(format, args...) }
+
+func TestUndeclaredTestIsRefused(t *testing.T) {
+	r := &recorder{TB: t}
+	RequireDeclared(r)
+	if !strings.Contains(r.fatal, "its first statement must be tier.Quick(t)") {
+		t.Errorf("without a tier: %q", r.fatal)
+	}
+	Quick(t)
+	t.Run("part", func(t *testing.T) { RequireDeclared(t) })
+}
