@@ -182,9 +182,12 @@ func TestInvalidMessagesDoNotStallASubscription(t *testing.T) {
 	d.send(alice, "fire")
 	before := v.keyRequests.Load()
 	d.subscribe(SubscribeOptions{From: FromStart(), OnGap: d.onGap})
-	d.expect(append(want, "fire")...)
-	if n := v.keyRequests.Load() - before; n > 100 {
-		t.Errorf("%d key requests for 500 invalid messages", n)
+	for i, event := range append(want, "fire") {
+		d.expect(event)
+		// Beyond the burst each request takes a second, so a check at the end would wait for minutes.
+		if n := v.keyRequests.Load() - before; n > 5*keyRequestBurst {
+			t.Fatalf("%d key requests for %d invalid messages", n, i+1)
+		}
 	}
 }
 
