@@ -1,6 +1,8 @@
 // Package audit writes the audit log of changes, denials and logins, and makes later tampering detectable.
 // docs/reference/audit.md specifies the format.
 //
+// This package is server code, and no part of the SDK: programs use [unibus.internal/bus/client].
+//
 // Each running service writes its own chain of blocks with a [Writer]. Membership
 // also signs checkpoints over all chains. Changes of access are stored a second time,
 // in a stream of their own that keeps them for longer. [Read] and [Tail] return

@@ -1,5 +1,7 @@
 // Package fence carries the requests of operators and writers to the gateway of a node, in account CTRL.
 //
+// This package is server code, and no part of the SDK: programs use [unibus.internal/bus/client].
+//
 // To fence a room is to end every delivery of its consumers to users who have lost the right to it: see
 // docs/security/leases.md. A request succeeds only if the gateway has done that after it received the request.
 package fence

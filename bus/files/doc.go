@@ -1,6 +1,8 @@
 // Package files stores the files of rooms. It cuts them into chunks and keeps these
 // in one stream of account BUS.
 //
+// This package is server code, and no part of the SDK: programs use [unibus.internal/bus/client].
+//
 // One record per room, the directory, lists the room's files. It changes by
 // compare-and-set, so an upload appears completely or not at all, and a replaced file
 // never mixes with its successor. During a change the View holds its caller (see

@@ -1,5 +1,7 @@
 // Package hook turns the documents that webhooks send into messages for people.
 //
+// This package is server code, and no part of the SDK: programs use [unibus.internal/bus/client].
+//
 // A message consists of a readable text and, for programs, the original document. The
 // package understands Alertmanager's documents and {"text": "..."}. It uses any other
 // body as the text, unless a [Template] makes the text.

@@ -1,6 +1,8 @@
 // Package lease keeps a copy of the users, rooms and members in memory, and proves that it
 // is current. Whoever decides about access asks [View.Decide].
 //
+// This package is server code, and no part of the SDK: programs use [unibus.internal/bus/client].
+//
 // # Why reads go through a View
 //
 // A plain KV read proves nothing. Any replica may answer it. In a healthy cluster

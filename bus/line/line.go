@@ -2,6 +2,8 @@
 // recorder of one node, over which programs store many messages in durable rooms. Messages and acknowledgements then
 // bypass nats-server between the two.
 //
+// This package is server code, and no part of the SDK: programs use [unibus.internal/bus/client].
+//
 // A publish stream starts with a signed GET /v1/line, which the node answers with status 101. Then both sides send
 // frames: messages one way, acknowledgements the other. One signature authenticates the sender of all messages, so it
 // is bound to the TLS connection (see ChannelBinding). Frames do not name their sender.

@@ -1,6 +1,8 @@
 // Package replica compares the three replicas of a stream, and reads from one the
 // messages that another has lost.
 //
+// This package is server code, and no part of the SDK: programs use [unibus.internal/bus/client].
+//
 // A consumer reads one replica and trusts it, and any replica may answer a direct
 // read. A server silently skips a damaged record on its disk. So one flipped bit
 // hides a message from everybody who reads that replica, and only the other replicas

@@ -1,6 +1,8 @@
 // Package sys talks to nats-server itself. It alone knows the wire formats of the
 // server and the oldest allowed version.
 //
+// This package is server code, and no part of the SDK: programs use [unibus.internal/bus/client].
+//
 // Over a connection in account CTRL, which imports a part of SYS (deploy/nats,
 // accounts.conf), it lists connections, closes one, and suggests to one client that
 // it reconnect. With the key sys it reads VARZ and JSZ, reloads a server, and removes

@@ -1,4 +1,6 @@
 // Package accesstest writes records of users, rooms and members for tests.
+//
+// This package is server code, and no part of the SDK: programs use [unibus.internal/bus/client].
 package accesstest
 
 import (
