@@ -609,10 +609,15 @@ func (y *year) checkIdleCost(o cluster.Options) {
 	for _, of := range []struct {
 		what, unit string
 		is, was    []float64
-	}{{"CPU at rest", "ms/s", cpu, cpuFresh}, {"memory of a node", "MiB", memory, memoryFresh}} {
+		maxRatio   float64
+	}{
+		{"CPU at rest", "ms/s", cpu, cpuFresh, 1.5},
+		// nats-server keeps what its busiest minutes have left in the heap, which unibus cannot change.
+		{"memory of a node", "MiB", memory, memoryFresh, 2},
+	} {
 		ratio := median(of.is) / median(of.was)
-		y.row(of.what+", and that of a new cluster", "1.5x", "%.0f, %.0f %s: %.1fx", median(of.is), median(of.was), of.unit, ratio)
-		if ratio > 1.5 {
+		y.row(of.what+", and that of a new cluster", fmt.Sprintf("%gx", of.maxRatio), "%.0f, %.0f %s: %.1fx", median(of.is), median(of.was), of.unit, ratio)
+		if ratio > of.maxRatio {
 			y.T.Errorf("%s is %.1f times that of a new cluster: %.0f, %.0f", of.what, ratio, of.is, of.was)
 		}
 	}

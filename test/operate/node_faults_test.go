@@ -23,8 +23,9 @@ import (
 )
 
 // sickNodeTimeout is how long the other nodes may take to serve again after a node becomes
-// sick, and how long a change may take then.
-const sickNodeTimeout = 15 * time.Second
+// sick, and how long a change may take then. It is what the manual states for a disk that hangs: the node
+// needs up to 10 s to be sure of the fault, and an election follows.
+const sickNodeTimeout = 20 * time.Second
 
 // disk is a separate file system for the data of one node. It is in an image file on a
 // small file system. When that one is full, writes to the disk return I/O errors.
