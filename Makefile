@@ -77,13 +77,10 @@ status: ## Show the processes of the local cluster; fails unless all are healthy
 demo: up ## Walk through the system on the local cluster
 	@test/demo.sh
 
-# Each test declares its tier and its area in its source: see test/tier.
-# $(call select,FLAGS): the flag of go test that runs these tests, for a command in test/.
-select = -run "$$(go run ./cmd/verify $(1))"
 # Behind go test -json: prints failures, and one line for each reason to skip.
 REPORT := $(BIN)/testreport
 
-.PHONY: test test-slow test-clusters test-units test-needs test-programs fresh upgrade convert chaos controls bench fuzz
+.PHONY: test test-slow test-clusters test-units test-needs test-programs fresh upgrade convert bench fuzz
 # Compilers and unit tests use up the processors, and clusters would miss their deadlines beside them.
 test: test-needs ## Unit tests of every module, then the tests on real clusters
 	@rm -f $(BIN)/test-*.log; bad=; \
@@ -99,6 +96,7 @@ test-programs: test-needs
 	@cd test && $(CLEAN_ENV) go test -count=1 -vet=off -run '^TestProgramsBuild$$' ./cluster >$(BIN)/$@.log || { cat $(BIN)/$@.log; exit 1; }
 	@cd test && CGO_ENABLED=1 go list $(RACE_FLAGS) -export -test ./... >/dev/null
 
+# Each test declares its tier in its source: see test/tier.
 # These tests mostly wait: for a new cluster that is too young to prove a change,
 # for elections, leases and expiries. So all folders are tested at the same time.
 # How many tests have a cluster at once follows from the use of the processors,
@@ -111,7 +109,7 @@ test-clusters: test-needs
 	$(call clusters,quick)
 
 test-slow: tools test-programs ## What make test leaves to .ci/run: earlier releases, failing nodes, backups and long scenarios
-	$(call clusters,slow,$(call select,-pattern slow))
+	$(call clusters,slow,-run "$$(go run ./cmd/verify -pattern slow)")
 
 test-units: test-needs tools
 	@{ bad=0; for m in $(UNITS); do (cd $$m && $(CLEAN_ENV) $(RACE) -json -count=1 ./...) || bad=1; done; exit $$bad; } 2>&1 | \
@@ -127,18 +125,62 @@ upgrade: tools ## All tests of the releases, with the programs of today (TESTS=T
 convert: build tools ## The data and the backup of the build before the first release, opened by today's programs
 	@test/convert.sh $(BIN)
 
-chaos: tools ## All tests on clusters at full size, one after the other
+# Debian and conda-forge have no Dex and no nats.py. DEX is the path of a dex binary. NATS_PY lists
+# directories with the packages nats and nkeys, as PYTHONPATH does.
+DEX ?=
+NATS_PY ?=
+# Where tests find what the targets needs-AREA install.
+TOOLS_ENV = UNIBUS_CLIENTS=$(TOOLS)/clients UNIBUS_BROWSER_MODULES=$(TOOLS)/browser/node_modules UNIBUS_SITE=$(BIN)/site \
+	UNIBUS_PICTURES=$(BIN)/pictures UNIBUS_DEX='$(abspath $(DEX))' UNIBUS_NATS_PY='$(NATS_PY)' UNIBUS_UPDATE=$(UPDATE)
+
+RESULTS ?= $(BIN)/verify
+VERIFY = cd test && go build -o $(BIN)/verify-runner ./cmd/verify && exec $(CLEAN_ENV) $(TOOLS_ENV) $(BIN)/verify-runner \
+	-results '$(abspath $(RESULTS))' -units '$(UNITS)' -race-flags '$(RACE_FLAGS)' -area '$(AREA)' -only '$(value ONLY)' \
+	$(if $(JOBS),-jobs $(JOBS)) $(if $(FAILED),-failed) $(if $(AGAIN),-again) $(if $(LIST),-list)
+AREAS_WITH_NEEDS := clients manual operate sso ui
+
+.PHONY: verify soak clients controls monitoring sso ui upstream $(addprefix needs-,$(AREAS_WITH_NEEDS))
+verify: ## All that a release needs beyond .ci/run, at full size; it resumes (AREA=NAME, ONLY=REGEXP, FAILED=1, AGAIN=1, LIST=1)
+	@$(if $(LIST),,$(MAKE) --no-print-directory tools $(addprefix needs-,$(filter $(or $(AREA),%),$(AREAS_WITH_NEEDS))))
+	@$(VERIFY) $(if $(SEED),-seed $(SEED))
+
+soak: tools ## Hours of load, and the random tests with a new seed (SEED=N resumes or repeats a run)
+	@$(VERIFY) -soak -seed $(or $(SEED),$$(date +%s))
+
+clients: ## The manual's examples and every JetStream call of stock clients, through failures (NATS_PY=DIR:DIR adds nats.py)
+controls: ## Prove that the tests notice: take one protection away at a time
+monitoring: ## Each fault of deploy/monitoring on a live cluster, the alert that a real Prometheus raises, and a night of paging
+sso: ## Single sign-on at two real providers, in a real Chromium (DEX=FILE adds Dex)
+upstream: ## What unibus relies on in nats-server, on bare servers; run it for each new version
+clients controls monitoring sso upstream:
+	@$(MAKE) --no-print-directory verify AREA=$@ AGAIN=1
+
+ui: ## The page of unibusctl ui in a real Chromium and Firefox on live clusters; pictures in bin/pictures/ and docs/
+	@$(MAKE) --no-print-directory verify AREA=$@ AGAIN=1
+	cp $(BIN)/pictures/ui-{rooms,cluster}{,-dark}.png docs/use/
+
+needs-clients:
+	$(call want,node npm libnats script $(if $(NATS_PY),pynacl))
+	@test/tools.sh modules $(TOOLS)/clients $(NATS_JS)
+
+needs-manual: site
+	$(call need,node npm chromium)
+	@test/tools.sh modules $(TOOLS)/clients $(NATS_JS)
+	@mkdir -p $(BIN)/pictures
+
+needs-operate:
 	@test/tools.sh conda $(TOOLS) rclone $(RCLONE_VERSION)
 	@test/tools.sh conda $(TOOLS) weed $(SEAWEEDFS_VERSION) seaweedfs
-	$(IN_TEST) $(RACE) -count=1 -v -p 1 -parallel 1 -timeout 0 ./...
-	cd bus && UNIBUS_FULL=1 go test -count=1 -v -timeout 30m -run 'AccessModel' ./change
 
-.PHONY: upstream
-upstream: tools ## What unibus relies on in nats-server, on bare servers; run it for each new version
-	$(IN_TEST) $(RACE) -count=1 -v -timeout 10m ./upstream
+needs-sso:
+	$(call want,chromium node npm)
+	@test/tools.sh conda $(TOOLS) gitea $(GITEA_VERSION)
 
-controls: ## Prove that the tests notice: take one protection away at a time
-	$(IN_TEST) go test -count=1 -v -parallel 8 -timeout 90m -run 'TestControls' .
+needs-ui:
+	$(call need,chromium firefox-esr node npm)
+	@test/tools.sh modules $(TOOLS)/axe $(AXE)
+	@test/tools.sh modules $(TOOLS)/browser $(NATS_BROWSER)
+	@mkdir -p $(BIN)/pictures
 
 # The build that make bench measures beside this one, by its own benchmarks.
 OLDER ?= 3126b621
@@ -178,57 +220,21 @@ elsewhere: build fleet-base ## Install bin/release as its users do, with no chec
 	$(call install,$(TOOLS),nfpm,github.com/goreleaser/nfpm/v2/cmd/nfpm,github.com/goreleaser/nfpm/v2,$(NFPM_VERSION))
 	@test/elsewhere.sh $(BIN)/release $(BIN) $(PARTS)
 
-.PHONY: monitoring tools
-monitoring: tools ## Each fault of deploy/monitoring on a live cluster, the alert that a real Prometheus raises, and a night of paging
-	$(IN_TEST) $(RACE) -count=1 -v -p 1 -timeout 30m -run 'TestAlerts|TestMonitoring|TestHooks|TestPagerNight' ./api ./operate
-
+.PHONY: tools
 tools: ## Install what tests need, and put prometheus, the proxies and ntfy into bin/tools/
 	$(call need,gcc)
 	$(call want,git certificates ip ssh rsync sqlite3 jq curl tinyproxy aiosmtpd)
 	@test/tools.sh unpack $(TOOLS)
 	@test/tools.sh forge $(TOOLS) $(FORGE)
 
-.PHONY: ui
-ui: ## The page of unibusctl ui in a real Chromium and Firefox on live clusters; pictures in bin/pictures/ and docs/
-	$(call need,gcc chromium firefox-esr node npm)
-	$(call want,certificates ip curl)
-	@test/tools.sh modules $(TOOLS)/axe $(AXE)
-	@mkdir -p $(BIN)/pictures
-	$(IN_TEST) UNIBUS_PICTURES=$(BIN)/pictures $(RACE) -count=1 -v -timeout 20m -run '^TestUI' ./operate
-	@test/tools.sh modules $(TOOLS)/browser $(NATS_BROWSER)
-	$(IN_TEST) UNIBUS_BROWSER_MODULES=$(TOOLS)/browser/node_modules $(RACE) -count=1 -v -timeout 10m -run '^TestBrowser$$' ./network
-	cp $(BIN)/pictures/ui-{rooms,cluster}{,-dark}.png docs/use/
-
 .PHONY: docs site
-docs: tools site ## Run the manual's commands on live clusters, and compare their output (UPDATE=1 rewrites it); try the site
-	$(call need,node npm chromium)
-	@test/tools.sh modules $(TOOLS)/clients $(NATS_JS)
-	@mkdir -p $(BIN)/pictures
-	$(IN_TEST) UNIBUS_UPDATE=$(UPDATE) UNIBUS_CLIENTS=$(TOOLS)/clients UNIBUS_SITE=$(BIN)/site UNIBUS_PICTURES=$(BIN)/pictures \
-		go test -count=1 -v -parallel 4 -timeout 30m ./manual
+docs: tools needs-manual ## Run the manual's commands on live clusters, and compare their output (UPDATE=1 rewrites it); try the site
+	$(IN_TEST) $(TOOLS_ENV) go test -count=1 -v -parallel 4 -timeout 30m ./manual
 
 site: ## The manual with navigation and search in bin/site/; it needs no web server and no network
 	$(call need,mkdocs-material)
 	@mkdir -p $(BIN)/site-source
 	PYTHONDONTWRITEBYTECODE=1 mkdocs build --quiet --config-file docs/site/mkdocs.yml
-
-# Debian and conda-forge have no Dex. DEX is the path of a dex binary.
-DEX ?=
-.PHONY: sso
-sso: tools ## Single sign-on at two real providers, in a real Chromium (DEX=FILE adds Dex)
-	$(call want,chromium curl node npm)
-	@test/tools.sh conda $(TOOLS) gitea $(GITEA_VERSION)
-	$(IN_TEST) UNIBUS_DEX='$(abspath $(DEX))' $(RACE) -count=1 -v -timeout 15m -run 'TestSSO|TestContext$$/accounts' ./operate
-
-# Debian and conda-forge have no nats.py. NATS_PY lists directories with the packages nats and nkeys, as PYTHONPATH does.
-NATS_PY ?=
-.PHONY: clients
-clients: ## The manual's examples and every JetStream call of stock clients, through failures (NATS_PY=DIR:DIR adds nats.py)
-	$(call need,gcc)
-	$(call want,node npm libnats script $(if $(NATS_PY),pynacl))
-	@test/tools.sh modules $(TOOLS)/clients $(NATS_JS)
-	$(IN_TEST) UNIBUS_CLIENTS=$(TOOLS)/clients UNIBUS_NATS_PY='$(NATS_PY)' \
-		go test -count=1 -v -timeout 40m -run 'TestStockExamples|TestStockCalls|TestClients$$' ./operate
 
 FLEET_FULL ?= 1
 .PHONY: fleet fleet-base
@@ -248,7 +254,7 @@ fuzz: ## Fuzz every fuzz target for FUZZTIME, then a cluster by its own OpenAPI 
 	@for m in $(UNITS); do (cd $$m && for p in $$(go list ./...); do \
 		for f in $$(go test -list '^Fuzz' $$p | grep '^Fuzz' || true); do \
 			go test -run '^$$' -fuzz "^$$f\$$" -fuzztime $(FUZZTIME) -fuzzminimizetime 10x $$p; done; done) || exit; done
-	$(IN_TEST) $(RACE) -count=1 -v -timeout 30m -run 'SchemaFuzz' ./api
+	$(IN_TEST) UNIBUS_SEED=$(or $(SEED),$$(date +%s)) $(RACE) -count=1 -v -timeout 30m -run 'SchemaFuzz' ./api
 
 .PHONY: check check-needs check-tools check-format check-lint check-modules check-config check-shell check-units check-monitoring check-package check-tree check-docs check-javascript
 check: check-tree check-docs check-format check-lint check-modules check-shell check-javascript check-units check-monitoring check-package check-config ## Everything that must be clean before a commit, except the tests

@@ -55,7 +55,7 @@ var partitionFault = fault{
 // fault. Every connection that a change ends must close within 5 s, or within 5 s
 // after the return of its server. No other connection may close.
 func TestEnforceFaults(t *testing.T) {
-	tier.Slow(t, tier.Alone)
+	tier.Slow(t, tier.Alone, tier.Random)
 	t.Parallel()
 	users, each, writers := 36, 6, 3 // each: changes during one fault, half of them revokes and half removals
 	if cluster.Full {
@@ -132,8 +132,9 @@ func (e *revocationWorld) revokeDuringFault(t *testing.T, f fault, node int, vic
 			}
 		})
 	}
+	random := rand.New(rand.NewPCG(tier.Seed(t), uint64(node)))
 	for k := range victims {
-		cluster.Wait(t.Context(), time.Duration(rand.IntN(50))*time.Millisecond)
+		cluster.Wait(t.Context(), time.Duration(random.IntN(50))*time.Millisecond)
 		next <- k
 	}
 	close(next)

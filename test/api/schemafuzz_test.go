@@ -12,7 +12,6 @@ import (
 	"regexp"
 	"regexp/syntax"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -45,21 +44,12 @@ var fuzzedRates = map[cluster.Service]map[string]string{
 // TestSchemaFuzz sends requests to a live cluster that its own /openapi.json allows or
 // forbids, as an admin, an owner, a member and a stranger. The service must not fail.
 // It must refuse what the document forbids, answer as documented, and repeat no secret
-// in a refusal. UNIBUS_FUZZ_SEED repeats a run: request i of a seed always has the
+// in a refusal. UNIBUS_SEED repeats a run: request i of a seed always has the
 // same content, but another signature.
 func TestSchemaFuzz(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Random)
 	t.Parallel()
-	seed := uint64(time.Now().UnixNano())
-	if s := os.Getenv("UNIBUS_FUZZ_SEED"); s != "" {
-		n, err := strconv.ParseUint(s, 10, 64)
-		if err != nil {
-			t.Fatal(err)
-		}
-		seed = n
-	}
-	t.Logf("UNIBUS_FUZZ_SEED=%d", seed)
-	f := newSchemaFuzz(t, seed)
+	f := newSchemaFuzz(t, tier.Seed(t))
 	f.run(t, schemaFuzzLength)
 	f.checkClusterHealthy(t)
 	if f.failureCount.Load() == 0 { // otherwise the run has ended early

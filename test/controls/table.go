@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 )
 
 // Control is a protection, and the tests that fail without it.
@@ -20,7 +21,7 @@ type Test struct {
 	Name string // as in the output of go test, so with _ for a space
 
 	// WantMessage is a part of the test's message without the protection. It proves that the
-	// test fails for this reason. Only tests with a cluster need it.
+	// test fails for this reason. A test with a cluster must have it: a busy machine can fail it too.
 	WantMessage string
 
 	// AlsoWithout names a second protection that would hide the loss of the first one. It is
@@ -43,6 +44,19 @@ func Without(names ...string) []Edit {
 
 // NeedsCluster reports whether a test starts a cluster.
 func (t Test) NeedsCluster() bool { return strings.HasPrefix(t.Dir, "test/") }
+
+// Timeout limits one run of a test. A test that is still running then proves nothing, and fails its control.
+func (t Test) Timeout() time.Duration {
+	if t.NeedsCluster() {
+		return 10 * time.Minute // with its wait for the processors
+	}
+	return 2 * time.Minute
+}
+
+// SubtestName returns the name of the subtest of TestControls for one of the control's tests.
+func (c Control) SubtestName(test Test) string {
+	return c.Name + "_" + strings.ReplaceAll(test.Name, "/", "_")
+}
 
 // GroupSubtests returns a pattern for the test of a control, and the protections to take
 // away. Subtests of one test share its cluster, so their controls run together. Each

@@ -44,7 +44,7 @@ func TestSSODex(t *testing.T) {
 	tier.Long(t, tier.Area("sso"))
 	program := os.Getenv("UNIBUS_DEX")
 	if program == "" {
-		t.Skip("it needs a Dex binary: make sso DEX=FILE")
+		t.Skip("this machine has no Dex, which no package provides: make sso DEX=FILE")
 	}
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Long: true, Lease: cluster.ShortLease})

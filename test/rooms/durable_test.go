@@ -54,7 +54,7 @@ type roomSubscriber struct {
 // paused and stopped, on one node at a time. Each subscriber must receive each message
 // once, and the messages of one sender in order.
 func TestDurableRoomsSurviveNodeFaults(t *testing.T) {
-	tier.Slow(t)
+	tier.Slow(t, tier.Random)
 	t.Parallel()
 	rooms, people, length, every := 2, 3, 30*time.Second, 6*time.Millisecond // every: interval between messages, over all publishers
 	if cluster.Full {
@@ -208,9 +208,10 @@ func (d *durableWorld) injectFaults(t *testing.T, length time.Duration) {
 			fail func(i int)
 		}{"lame duck", lameDuck})
 	}
+	random := rand.New(rand.NewPCG(tier.Seed(t), 0))
 	begun := time.Now()
 	for n := 0; n < len(ways) || time.Since(begun) < length; n++ {
-		way, node := ways[n%len(ways)], 1+rand.IntN(3)
+		way, node := ways[n%len(ways)], 1+random.IntN(3)
 		t.Logf("%s: %s, n%d by lot", time.Since(begun).Round(time.Second), way.name, node)
 		way.fail(node)
 		d.WaitHealthy(90*time.Second, d.Nodes()...)

@@ -38,6 +38,8 @@ const (
 	Alone Option = "Alone"
 	// NoRace is for a test that measures times, or whose work other programs do. It runs without the race detector.
 	NoRace Option = "NoRace"
+	// Random is for a test that explores by Seed. make soak runs it too, with a new seed.
+	Random Option = "Random"
 )
 
 // Area puts a test into an area of make verify other than that of its directory.

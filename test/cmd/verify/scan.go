@@ -7,7 +7,6 @@ import (
 	"go/parser"
 	"go/token"
 	"io/fs"
-	"path"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -66,7 +65,7 @@ func scanFile(file, dir string) ([]declaration, error) {
 		if !ok || !isTest(fn) {
 			continue
 		}
-		d := declaration{dir: dir, name: fn.Name.Name, area: path.Base(dir)}
+		d := declaration{dir: dir, name: fn.Name.Name, area: areaOf(dir)}
 		if call := firstCall(fn); tierOf(call) != "" {
 			read[call] = true
 			d.tier = tierOf(call)
@@ -84,6 +83,15 @@ func scanFile(file, dir string) ([]declaration, error) {
 		return true
 	})
 	return found, errors.Join(faults...)
+}
+
+// areaOf returns the area of the tests in a directory that name no other.
+func areaOf(dir string) string {
+	area, _, _ := strings.Cut(dir, "/")
+	if area == "." {
+		return "units"
+	}
+	return area
 }
 
 func isTest(fn *ast.FuncDecl) bool {

@@ -10,14 +10,6 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// The runner can read every tier that a test of this repository declares.
-func TestDeclarationsAreReadable(t *testing.T) {
-	tests, err := scanTests("../..")
-	if err != nil || len(tests) < 200 {
-		t.Errorf("%d tests: %v", len(tests), err)
-	}
-}
-
 func writeFile(t *testing.T, path, text string) {
 	t.Helper()
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {

@@ -1,0 +1,159 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"sync"
+	"time"
+)
+
+type status string
+
+const (
+	passed      status = "passed"
+	failed      status = "failed"
+	flaky       status = "flaky"       // it has failed and passed with the same source and seed
+	skipped     status = "skipped"     // a tool or privilege is missing
+	unavailable status = "unavailable" // this machine cannot run some of it, and the rest has passed
+	pending     status = "pending"     // it has not run, or is to run again
+)
+
+// result is a line of results.jsonl.
+type result struct {
+	Job     string    `json:"job"`
+	Status  status    `json:"status"`
+	Commit  string    `json:"commit"`
+	Seed    uint64    `json:"seed"`
+	Started time.Time `json:"started"`
+	Seconds float64   `json:"seconds"`
+	Log     string    `json:"log,omitempty"`     // from the directory of the results
+	Details []string  `json:"details,omitempty"` // the tests that failed, or the reasons for skips
+}
+
+func (r result) duration() time.Duration { return time.Duration(r.Seconds * float64(time.Second)) }
+
+// history is every result that a directory has. It only grows, and the last result of a job counts.
+type history struct {
+	mu   sync.Mutex
+	file *os.File
+	all  []result
+}
+
+func openHistory(dir string) (*history, error) {
+	if err := os.MkdirAll(dir, 0o750); err != nil {
+		return nil, err
+	}
+	file, err := os.OpenFile(filepath.Join(dir, "results.jsonl"), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	h := &history{file: file}
+	if err := h.read(); err != nil {
+		return nil, errors.Join(err, file.Close())
+	}
+	return h, nil
+}
+
+func (h *history) read() error {
+	text, err := os.ReadFile(h.file.Name())
+	if err != nil {
+		return err
+	}
+	// A machine that has crashed can leave half a line. Its job runs again.
+	complete := text[:bytes.LastIndexByte(text, '\n')+1]
+	for line := range bytes.Lines(complete) {
+		var r result
+		if err := json.Unmarshal(line, &r); err != nil {
+			return fmt.Errorf("%s:%d: %w", h.file.Name(), len(h.all)+1, err)
+		}
+		h.all = append(h.all, r)
+	}
+	if len(complete) < len(text) {
+		return h.file.Truncate(int64(len(complete)))
+	}
+	return nil
+}
+
+// add stores a result and returns it. A pass becomes flaky if the same job has failed with this source and seed,
+// in whichever run: only a change can make it green.
+func (h *history) add(r result) (result, error) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if r.Status == passed || r.Status == unavailable {
+		for _, old := range h.all {
+			sameInput := old.Job == r.Job && old.Commit == r.Commit && old.Seed == r.Seed
+			if sameInput && old.Status == failed {
+				r.Status = flaky
+				r.Log = old.Log // the failure is what there is to read
+				r.Details = old.Details
+			}
+		}
+	}
+	line, err := json.Marshal(r)
+	if err != nil {
+		return r, err
+	}
+	if _, err := h.file.Write(append(line, '\n')); err != nil {
+		return r, err
+	}
+	h.all = append(h.all, r)
+	return r, h.file.Sync()
+}
+
+// last returns the result of a job that counts.
+func (h *history) last(job string, seed uint64) result {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for _, r := range slices.Backward(h.all) {
+		if r.Job == job && r.Seed == seed {
+			return r
+		}
+	}
+	return result{Job: job, Status: pending}
+}
+
+// estimate returns how long a job will take: as long as the last time, or else as the average job.
+func (h *history) estimate(job string) time.Duration {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	const firstGuess = 2 * time.Minute
+	sum := firstGuess
+	count := time.Duration(1)
+	for _, r := range slices.Backward(h.all) {
+		if r.Status == pending || r.Status == skipped {
+			continue
+		}
+		if r.Job == job {
+			return r.duration()
+		}
+		sum += r.duration()
+		count++
+	}
+	return sum / count
+}
+
+// currentCommit names the source: the commit, and a digest of the uncommitted changes if there are any.
+func currentCommit(ctx context.Context) (string, error) {
+	head, err := exec.CommandContext(ctx, "git", "rev-parse", "--short=8", "HEAD").Output()
+	if err != nil {
+		return "", fmt.Errorf("each result names its commit, so this must be a git clone: %w", err)
+	}
+	const printChanges = "git diff HEAD && git ls-files -z --others --exclude-standard :/ | xargs -0 -r git hash-object --"
+	changes, err := exec.CommandContext(ctx, "sh", "-c", printChanges).Output()
+	if err != nil {
+		return "", fmt.Errorf("read the uncommitted changes: %w", err)
+	}
+	commit := string(bytes.TrimSpace(head))
+	if len(changes) > 0 {
+		commit += fmt.Sprintf("+%.3x", sha256.Sum256(changes))
+	}
+	return commit, nil
+}
