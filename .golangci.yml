@@ -257,7 +257,7 @@ linters:
             - pkg: crypto/x509
               desc: package main reads no certificate; pki and join do
             - pkg: os/exec
-              desc: package main runs no program; forward, lint and nodes do
+              desc: package main runs no program; supervisor, lint and nodes do
         messaging:
           files: ["**/cli/unibusctl/messaging/*.go"]
           list-mode: lax
@@ -265,6 +265,7 @@ linters:
             - unibus.internal/cli/unibusctl/term
             - unibus.internal/cli/unibusctl/alerts
             - unibus.internal/cli/unibusctl/forward
+            - unibus.internal/cli/unibusctl/supervisor
             - unibus.internal/bus/client$
           deny:
             - pkg: unibus.internal/cli

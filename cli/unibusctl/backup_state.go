@@ -14,6 +14,7 @@ import (
 	"unibus.internal/bus/rescue"
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/backup"
+	"unibus.internal/cli/unibusctl/supervisor"
 	"unibus.internal/cli/unibusctl/term"
 )
 
@@ -87,6 +88,7 @@ func backupStateCommand(a *app) *cli.Command {
 
 func runBackupState(ctx context.Context, a *app, o backupStateOptions, recipients []string) (err error) {
 	o.command.Environ = os.Environ()
+	o.command.Supervisor = new(supervisor.Supervisor)
 	copier := backup.StateCopier{Upload: o.command.Upload, Always: o.always, Now: a.Now, Warn: a.WarnAlways}
 	if !o.disable {
 		if copier.Recipients, err = readRecipients(recipients, o.recipientsFile); err != nil {

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -18,7 +17,7 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// jobTimeout limits one run of a worker's command, unless --timeout is set.
+// jobTimeout limits one run of a worker's command, unless --exec-timeout is set.
 const jobTimeout = time.Hour
 
 func queueCommand(a *app) *cli.Command {
@@ -225,11 +224,12 @@ func queueWorkCommand(a *app) *cli.Command {
 		Name: "work", ArgsUsage: "ROOM NAME", Usage: "run a worker: pipe each job to a command",
 		Description: "The command gets the job on stdin, and UNIBUS_ROOM, _QUEUE, _TOPIC, _SENDER, _SEQ, _TIME and _DELIVERIES in the\n" +
 			"environment. Exit code 0 finishes the job, and 65 makes it a dead letter at once. After any other code, or\n" +
-			"after --timeout (1h), it is retried. On Ctrl-C or SIGTERM a command has 5 s to finish; then its job is handed\n" +
+			"after --exec-timeout, it is retried. On Ctrl-C or SIGTERM a command has 5 s to finish; then its job is handed\n" +
 			"back. A job may run twice, as after a crash.\n\n" +
 			"   unibusctl queue work builds resize --exec ./resize.sh --concurrency 4",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "exec", Required: true, Usage: "shell `COMMAND` that does one job", Destination: &o.Command.Command},
+			execTimeoutFlag(&o.Command.Timeout, jobTimeout),
 			&cli.StringFlag{
 				Name: "concurrency", Value: "1", Usage: "run up to `N` commands at once",
 				Action: parseInto(&o.Concurrency, numberParser("--concurrency", 1, 1000)),
@@ -244,7 +244,9 @@ func queueWorkCommand(a *app) *cli.Command {
 			if strings.TrimSpace(o.Command.Command) == "" { // an unset variable in a script would finish every job
 				return term.Usagef("--exec needs a command")
 			}
-			o.Command.Timeout = cmp.Or(a.Timeout, jobTimeout)
+			if err := resolveExecTimeout(a, &o.Command.Timeout, jobTimeout); err != nil {
+				return err
+			}
 			return withMessagingSession(a, func(t *messaging.Session) error { return t.Work(c.Context, o) })
 		},
 	}

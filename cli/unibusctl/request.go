@@ -112,11 +112,13 @@ func replyCommand(a *app) *cli.Command {
 		Name: "reply", ArgsUsage: "ROOM TOPIC [TEXT]", Usage: "respond to requests with a text, or with the output of a command",
 		Description: "In TOPIC, * and > are wildcards. --exec runs a command for each request, with the request on stdin,\n" +
 			"and UNIBUS_ROOM, _TOPIC, _SENDER and _SENDER_KEY in the environment. Its stdout is the response, which\n" +
-			"reports a failure unless the command exits with 0. Every writer of the room can send requests.\n\n" +
+			"reports a failure unless the command exits with 0. Every writer of the room can send requests.\n" +
+			"A command is stopped after a minute. With a longer --exec-timeout it goes on, but its response is lost.\n\n" +
 			"   unibusctl reply ops ping pong\n   unibusctl reply ops uptime --exec uptime\n" +
 			"   unibusctl reply ops upper --queue workers --exec 'tr a-z A-Z'",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "exec", Usage: "respond with the output of this shell `COMMAND`", Destination: &f.Command},
+			execTimeoutFlag(&f.Timeout, messaging.MaxRequestTimeout),
 			&cli.StringFlag{Name: "queue", Usage: "share the requests with the other responders of this `GROUP`", Destination: &o.Queue},
 			&cli.IntFlag{Name: "concurrency", Value: 1, Usage: "run up to `N` commands at a time", Destination: &o.Concurrency},
 			&cli.IntFlag{Name: "count", Usage: "end after `N` requests", Destination: &o.Count},
@@ -131,7 +133,10 @@ func replyCommand(a *app) *cli.Command {
 			case o.Count < 0 || o.Concurrency < 1:
 				return term.Usagef("--count is 0 or more, and --concurrency 1 or more")
 			case f.Command != "":
-				o.Command, f.Timeout = &f, cmp.Or(a.Timeout, messaging.MaxRequestTimeout)
+				o.Command = &f
+				if err := resolveExecTimeout(a, &f.Timeout, messaging.MaxRequestTimeout); err != nil {
+					return err
+				}
 			default:
 				o.Text = words[0]
 			}

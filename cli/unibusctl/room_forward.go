@@ -37,8 +37,7 @@ func initWorker(a *app, s *messaging.ForwarderOptions, defaultTimeout time.Durat
 	}
 	machine, _ := os.Hostname()
 	s.WorkerID = bus.Truncate(cmp.Or(machine, "unknown"), 80) + "/" + hex.EncodeToString(random[:])
-	s.Forwarder.Timeout = cmp.Or(a.Timeout, defaultTimeout)
-	return nil
+	return resolveExecTimeout(a, &s.Forwarder.Timeout, defaultTimeout)
 }
 
 func roomForwardCommand(a *app) *cli.Command {
@@ -54,6 +53,7 @@ func roomForwardCommand(a *app) *cli.Command {
 				Name: "exec", Required: true,
 				Usage: "shell `COMMAND` that gets each message, retried until it succeeds", Destination: &s.Forwarder.Command,
 			},
+			execTimeoutFlag(&s.Forwarder.Timeout, execTimeout),
 			&cli.StringFlag{
 				Name: "state", TakesFile: true,
 				Usage:       "`FILE` of room sub --state: a new forwarder continues from its cursor",

@@ -119,6 +119,7 @@ func roomSubCommand(a *app) *cli.Command {
 				Name:  "exec",
 				Usage: "pipe each message to this shell `COMMAND`, and retry until it succeeds", Destination: &f.Command,
 			},
+			execTimeoutFlag(&f.Timeout, execTimeout),
 			&cli.StringFlag{
 				Name: "state", TakesFile: true,
 				Usage: "`FILE` that stores the cursor in a durable room, for --exec", Destination: &f.CursorFile,
@@ -130,7 +131,10 @@ func roomSubCommand(a *app) *cli.Command {
 			case h.Count < 0:
 				return term.Usagef("--count is 0 or more")
 			case f.Command != "":
-				h.Forwarder, f.Timeout = &f, cmp.Or(a.Timeout, execTimeout)
+				h.Forwarder = &f
+				if err := resolveExecTimeout(a, &f.Timeout, execTimeout); err != nil {
+					return err
+				}
 			case f.CursorFile != "":
 				return term.Usagef("--state stores the cursor of --exec COMMAND")
 			}

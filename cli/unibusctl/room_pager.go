@@ -28,6 +28,9 @@ import (
 // maxEnvFileBytes limits the file of --env-file, which may be a pipe.
 const maxEnvFileBytes = 1 << 20
 
+// pageTimeout limits one run of the pager's command, for which the next page waits.
+const pageTimeout = 20 * time.Second
+
 // pagerCommand holds the settings of room pager.
 type pagerCommand struct {
 	pager.Options
@@ -46,6 +49,7 @@ func (p *pagerCommand) settings() []pagerSetting {
 	return []pagerSetting{
 		{"ntfy", "NTFY", "", "page through the ntfy server at this `URL`", parseInto(&p.server, ntfy.ParseURL)},
 		{"exec", "COMMAND", "", "page through this shell `COMMAND`, which runs for each person", stringArg(&p.Forwarder.Command)},
+		{"exec-timeout", "EXEC_TIMEOUT", "", execTimeoutUsage(pageTimeout), parseInto(&p.Forwarder.Timeout, bus.ParseDuration)},
 		{
 			"exec-from", "EXEC_FROM", "1", "beside --ntfy, run --exec from this escalation `STEP` on",
 			parseInto(&p.ExecFrom, minimumParser("--exec-from", 1)),
@@ -76,7 +80,7 @@ func (p *pagerCommand) settings() []pagerSetting {
 
 func roomPagerCommand(a *app) *cli.Command {
 	p := &pagerCommand{}
-	p.Forwarder = &forward.Forwarder{Console: &a.Console, Environ: os.Environ()}
+	p.Forwarder = &forward.Forwarder{Console: &a.Console, Environ: os.Environ(), MayOverlap: true} // a page must not wait
 	flags := append(forwarderFlags(a, &p.ForwarderOptions, "call"),
 		&cli.StringFlag{
 			Name: "link", Usage: "only print the link that subscribes the phone of `USER`, and ask that phone to confirm",
@@ -238,7 +242,7 @@ func parseRooms(s string) (rooms []bus.RoomID, err error) {
 }
 
 func (p *pagerCommand) run(ctx context.Context, a *app) error {
-	if err := initWorker(a, &p.ForwarderOptions, 20*time.Second); err != nil {
+	if err := initWorker(a, &p.ForwarderOptions, pageTimeout); err != nil {
 		return err
 	}
 	return withMemberClient(a, "the pager runs as a member", func(m memberClient) error {

@@ -455,8 +455,13 @@ var core = []Control{
 
 	// Rooms and files
 	{
+		"exec-guard", "the command of a killed worker runs beside the next delivery of its job",
+		[]Edit{{"cli/unibusctl/supervisor/guard_unix.go", "read -r dismissal && exit", "read -r dismissal; exit"}},
+		[]Test{{Dir: "cli/unibusctl/supervisor", Name: "TestKilledWorkerLeavesNoProcess", WantMessage: "dead worker's command"}},
+	},
+	{
 		"message-on-stdin", "a member's message runs as a command of whoever forwards the room",
-		[]Edit{{"cli/unibusctl/forward/forward.go", `"-c", f.Command`, `"-c", f.Command+" "+string(m.Data)`}},
+		[]Edit{{"cli/unibusctl/forward/command.go", `Line: f.Command,`, `Line: f.Command + " " + string(m.Data),`}},
 		[]Test{
 			{Dir: "cli/unibusctl/forward", Name: "TestShellDoesNotInterpretMessage"},
 			{Dir: "test/rooms", Name: "TestRooms/forwarder_delivers_every_message", WantMessage: "handed on"},

@@ -9,18 +9,15 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"os"
-	"os/exec"
-	"slices"
 	"strconv"
 	"strings"
-	"syscall"
 	"time"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/supervisor"
 	"unibus.internal/cli/unibusctl/term"
 )
 
@@ -29,10 +26,6 @@ const (
 	maxBackoff = time.Minute
 	// warnBackoff is the shortest retry delay that prints a warning.
 	warnBackoff = time.Second
-	// shutdownGrace is how long a running command may continue after ctx has ended. If it succeeds in that time,
-	// the message is not redelivered.
-	shutdownGrace  = 5 * time.Second
-	maxOutputBytes = 64 << 10
 	// deletedCheckTimeout limits the request that checks whether a message was deleted.
 	deletedCheckTimeout = 10 * time.Second
 	// truncateAfter is how long the command may keep rejecting a message before the forwarder tries a version truncated to
@@ -44,17 +37,19 @@ const (
 	truncateWindow = 10 * time.Second
 )
 
-// Forwarder runs a command for each message. Only RunOnce is safe for concurrent use.
+// Forwarder runs a command for each message. Deliver and the methods for the cursor are not safe for concurrent use.
 type Forwarder struct {
 	*term.Console
 	Command    string        // shell command, run with /bin/sh
 	Environ    []string      // the command's environment, without the per-message variables
 	Timeout    time.Duration // limit for one run, after which the command is killed and counts as failed
+	MayOverlap bool          // go on beside processes of an earlier run that cannot be killed
 	CursorFile string        // path of the cursor file; empty: the cursor is not stored
 	Lease      *Lease        // stores the cursor on the bus instead; may be nil
 	// IsDeleted reports whether a stored message has been deleted. It may be nil.
 	IsDeleted func(ctx context.Context, seq uint64) (bool, error)
 
+	processes     supervisor.Supervisor
 	lastTruncated time.Time // when the command last rejected a message but accepted its truncated version
 }
 
@@ -159,12 +154,8 @@ func (f *Forwarder) attemptDelivery(ctx context.Context, m client.Message, sende
 	}
 	f.lastTruncated = time.Now()
 	f.Infof("WARNING: only the beginning of message %d of room %s is forwarded: %v", m.Seq, m.Room, err)
+	f.PrintFailureOutput(fmt.Sprint("message ", m.Seq), err)
 	return nil
-}
-
-// RunOnce runs the command for m without retries, with extra environment variables.
-func (f *Forwarder) RunOnce(ctx context.Context, m client.Message, sender string, environ ...string) error {
-	return f.runCommand(ctx, m, sender, m.Data, environ...)
 }
 
 // truncate returns the start of a message as valid UTF-8, followed by the command that shows the rest. It
@@ -217,111 +208,11 @@ func (f *Forwarder) retry(ctx context.Context, m client.Message, done string, do
 			warned = true
 			f.Infof("WARNING: message %d of room %s is not %s yet: %v; again in %s", m.Seq, m.Room, done, err,
 				wait.Round(time.Second))
+			f.PrintFailureOutput(fmt.Sprint("message ", m.Seq), err)
 		}
 		select {
 		case <-ctx.Done():
 		case <-time.After(wait):
 		}
 	}
-}
-
-// ErrOutputTooLarge is returned by Forwarder.Output when the command's output exceeds the limit.
-var ErrOutputTooLarge = errors.New("the output of the command is too large")
-
-// Output runs the command for m without retries, and returns its stdout, also if it fails. It is safe for concurrent use.
-func (f *Forwarder) Output(ctx context.Context, m client.Message, sender string, limit int) ([]byte, error) {
-	out := limitedBuffer{limit: limit + 1}
-	err := f.execute(ctx, m, sender, m.Data, &out, nil)
-	if len(out.data) > limit {
-		return nil, ErrOutputTooLarge
-	}
-	return out.data, err
-}
-
-// runCommand runs the command once, and prints its stdout if it succeeds.
-func (f *Forwarder) runCommand(ctx context.Context, m client.Message, sender string, text []byte, environ ...string) error {
-	out := limitedBuffer{limit: maxOutputBytes}
-	if err := f.execute(ctx, m, sender, text, &out, environ); err != nil || len(out.data) == 0 {
-		return err
-	}
-	if err := f.PrintText(string(out.data)); err != nil { // the command has succeeded, so this is only a warning
-		f.Infof("WARNING: what the command says cannot be printed: %v", err)
-	}
-	return nil
-}
-
-// execute runs the command once. The message text goes to stdin and never on the command line, so the shell
-// cannot interpret it.
-func (f *Forwarder) execute(ctx context.Context, m client.Message, sender string, text []byte, stdout io.Writer, environ []string) error {
-	runCtx, cancel := context.WithTimeoutCause(context.WithoutCancel(ctx), f.Timeout,
-		bus.E(bus.Unavailable, "the command was stopped after %s; --timeout changes this limit", f.Timeout))
-	defer cancel()
-	defer context.AfterFunc(ctx, func() { time.AfterFunc(shutdownGrace, cancel) })()
-	cmd := exec.CommandContext(runCtx, "/bin/sh", "-c", f.Command)
-	term.SetProcessGroup(cmd) // Cancel then also stops what the shell has started
-	cmd.Cancel = func() error { return term.TerminateGroup(cmd) }
-	cmd.WaitDelay = time.Second
-	at := m.Time
-	if at.IsZero() {
-		at = f.Now()
-	}
-	cmd.Env = slices.Concat(f.Environ, environ, []string{ // a new slice, because RunOnce runs concurrently
-		"UNIBUS_ROOM=" + string(m.Room), "UNIBUS_TOPIC=" + m.Topic, "UNIBUS_SENDER=" + sender, "UNIBUS_SENDER_KEY=" + m.Sender.NKey(),
-		"UNIBUS_SEQ=" + strconv.FormatUint(m.Seq, 10), "UNIBUS_TIME=" + at.UTC().Format(time.RFC3339Nano),
-	})
-	stdin, err := tempFileWith(text)
-	if err != nil {
-		return err
-	}
-	defer stdin.Close() //nolint:errcheck // read only, and removed already
-	cmd.Stdin = stdin
-	stderr := limitedBuffer{limit: maxOutputBytes}
-	cmd.Stdout, cmd.Stderr = stdout, &stderr
-	err = cmd.Run()
-	// it succeeded without reading everything, or left a process running
-	if errors.Is(err, syscall.EPIPE) || errors.Is(err, exec.ErrWaitDelay) {
-		err = nil
-	}
-	if err != nil {
-		if runCtx.Err() != nil {
-			err = context.Cause(runCtx)
-		}
-		if last := strings.TrimSpace(string(stderr.data)); last != "" {
-			return bus.E(bus.Unavailable, "%w: %s", err, last[strings.LastIndexByte(last, '\n')+1:])
-		}
-		return err
-	}
-	if len(stderr.data) > 0 {
-		f.Infof("%s", stderr.data)
-	}
-	return nil
-}
-
-// tempFileWith returns an unlinked temporary file that contains data. With a pipe as stdin, the command would
-// mistake a partial message for a complete one if this process were killed.
-func tempFileWith(data []byte) (*os.File, error) {
-	f, err := os.CreateTemp("", "unibus-forward-")
-	if err != nil {
-		return nil, err
-	}
-	_, err = f.Write(data)
-	if err = errors.Join(err, os.Remove(f.Name())); err == nil {
-		_, err = f.Seek(0, io.SeekStart)
-	}
-	if err != nil {
-		return nil, errors.Join(err, f.Close())
-	}
-	return f, nil
-}
-
-// limitedBuffer keeps the beginning of a command's output, and discards the rest. It must not embed a bytes.Buffer:
-// io.Copy would call its ReadFrom, and never Write.
-type limitedBuffer struct {
-	data  []byte
-	limit int
-}
-
-func (b *limitedBuffer) Write(p []byte) (int, error) {
-	b.data = append(b.data, p[:min(len(p), b.limit-len(b.data))]...)
-	return len(p), nil
 }

@@ -143,6 +143,7 @@ func (w *worker) handle(ctx context.Context, job *client.Job) {
 	if failure == nil {
 		err = job.Ack(ackCtx)
 	} else {
+		w.Command.PrintFailureOutput(fmt.Sprint("job ", job.Seq), failure)
 		err = w.reportFailure(ackCtx, job, failure, ctx.Err() != nil)
 	}
 	if err != nil {

@@ -115,6 +115,7 @@ func (r *responder) handleRequest(ctx context.Context, request waitingRequest) {
 		return
 	}
 	r.Infof("WARNING: the request %s of %s has failed: %v", request.Topic, sender, err)
+	r.opts.Command.PrintFailureOutput(request.Topic, err)
 	r.sendResponse(ctx, request.Message, output, &responseFailure{http.StatusInternalServerError, describeCommandFailure(err)})
 }
 

@@ -86,6 +86,7 @@ func (c *channels) sendAll(ctx context.Context, all []delivery) []route {
 	}
 	if err := cmp.Or(execErrs...); err != nil {
 		c.status.set(checkCommand, fmt.Errorf("the command has failed: %w", err))
+		c.command.PrintFailureOutput("command", err)
 	} else if len(filter(accepted, func(r route) bool { return r.exec })) > 0 {
 		c.status.set(checkCommand, nil)
 	}

@@ -13,9 +13,6 @@ import (
 // SetProcessGroup runs cmd in its own process group, so that Ctrl-C reaches neither it nor its children.
 func SetProcessGroup(cmd *exec.Cmd) { cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} }
 
-// TerminateGroup sends SIGTERM to the process group of a command that was started with SetProcessGroup.
-func TerminateGroup(cmd *exec.Cmd) error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGTERM) }
-
 // LockFile blocks until it has an exclusive lock on a file or directory. Closing f releases the lock.
 func LockFile(f *os.File) error { return syscall.Flock(int(f.Fd()), syscall.LOCK_EX) }
 

@@ -11,8 +11,6 @@ import (
 
 func SetProcessGroup(*exec.Cmd) {}
 
-func TerminateGroup(cmd *exec.Cmd) error { return cmd.Process.Kill() }
-
 func LockFile(*os.File) error { return nil }
 
 func DiskSpace(string) (free, size uint64, err error) { return math.MaxInt64, math.MaxInt64, nil }

@@ -1,0 +1,39 @@
+package main
+
+import (
+	"cmp"
+	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+// execTimeoutVariable sets the limit of --exec for a service whose command line is fixed.
+const execTimeoutVariable = "UNIBUS_EXEC_TIMEOUT"
+
+// execTimeoutUsage is the help of --exec-timeout.
+func execTimeoutUsage(byDefault time.Duration) string {
+	return "stop a run of --exec after `DURATION`; default: " + bus.BriefDuration(byDefault) + " ($" + execTimeoutVariable + ")"
+}
+
+// execTimeoutFlag returns --exec-timeout. Call resolveExecTimeout afterwards.
+func execTimeoutFlag(to *time.Duration, byDefault time.Duration) cli.Flag {
+	return &cli.StringFlag{Name: "exec-timeout", Usage: execTimeoutUsage(byDefault), Action: parseInto(to, bus.ParseDuration)}
+}
+
+// resolveExecTimeout sets the limit of --exec, unless --exec-timeout has set it. The flag --timeout counts, as it did before that
+// flag existed. Its variables do not: they are set for network calls, often for another program.
+func resolveExecTimeout(a *app, limit *time.Duration, byDefault time.Duration) (err error) {
+	if a.settingSource("timeout") == "flag --timeout" {
+		*limit = cmp.Or(*limit, a.Timeout)
+	}
+	if text := a.Getenv(execTimeoutVariable); *limit == 0 && text != "" {
+		if *limit, err = bus.ParseDuration(text); err != nil {
+			return term.Usagef("env %s: %v", execTimeoutVariable, err)
+		}
+	}
+	*limit = cmp.Or(*limit, byDefault)
+	return nil
+}

@@ -1,0 +1,74 @@
+//go:build unix
+
+package supervisor
+
+import (
+	"os"
+	"os/exec"
+	"syscall"
+)
+
+// guardScript reads the pid of an attempt's shell, and kills the attempt's processes if no second line follows. It finds
+// them by the rule of processSet.refresh, with builtins alone, since it may run when memory has run out. It gives them no time
+// to clean up, because another worker may get their job within a second.
+const guardScript = `
+trap '' HUP INT TERM
+read -r root || exit
+read -r dismissal && exit
+members=" $root "
+read -r self rest </proc/self/stat
+[ "$self" = $$ ] && grown=1
+while [ "$grown" ]; do
+	grown=
+	for file in /proc/[0-9]*/stat; do
+		read -r stat <"$file" || continue
+		set -- ${stat%% *} ${stat##*) }
+		case $members in
+		*" $1 "*) ;;
+		*" $3 "* | *" $4 "* | *" $5 "*) members="$members$1 " grown=1 ;;
+		esac
+	done
+done
+for pid in $members; do
+	kill -s KILL -- "-$pid"
+	kill -s KILL "$pid"
+done
+`
+
+// guard is a process that kills an attempt if this process ends first, in whatever way: the kernel then closes its stdin. It is
+// a shell and no copy of this program, so that it is cheap, and is not hit by a kill of all processes with our name.
+type guard struct {
+	lifeline *os.File // the write end of its stdin
+}
+
+func (s *Supervisor) startGuard() (*guard, error) {
+	stdin, lifeline, err := os.Pipe()
+	if err != nil {
+		return nil, &StartError{err}
+	}
+	defer stdin.Close() //nolint:errcheck // the guard has its own copy
+
+	cmd := exec.Command(shell, "-c", `eval "$GUARD"`, "exec-guard")
+	cmd.Env = []string{"GUARD=" + guardScript} // as an argument it would fill the output of ps
+	cmd.Stdin = stdin
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	if _, err := s.start(cmd); err != nil {
+		_ = lifeline.Close() // nothing was written
+		return nil, err
+	}
+	return &guard{lifeline: lifeline}, nil
+}
+
+// command returns the shell that runs line. It tells the guard its pid itself and before line begins, so that there is no moment
+// at which the death of this process would leave it unguarded.
+func (g *guard) command(line string) *exec.Cmd {
+	cmd := exec.Command(shell, "-c", `echo $$ >&3 && exec "$0" -c "$1" 3>&-`, shell, line)
+	cmd.ExtraFiles = []*os.File{g.lifeline}
+	return cmd
+}
+
+// dismiss ends the guard, and leaves the processes of the attempt as they are.
+func (g *guard) dismiss() {
+	_, _ = g.lifeline.WriteString("\n\n") // two lines, in case the shell has not written the first; it fails if the guard is gone
+	_ = g.lifeline.Close()
+}

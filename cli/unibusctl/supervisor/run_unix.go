@@ -1,0 +1,101 @@
+//go:build unix
+
+package supervisor
+
+import (
+	"context"
+	"os"
+	"os/exec"
+	"syscall"
+	"time"
+)
+
+// exitDelay is how long an attempt that is to be given up waits for the news that its shell has exited. A process that wakes
+// from a pause learns of both at once.
+const exitDelay = 20 * time.Millisecond
+
+func (s *Supervisor) run(ctx context.Context, c Command) (hasLeftovers bool, err error) {
+	guard, err := s.startGuard()
+	if err != nil {
+		return false, err
+	}
+	defer guard.dismiss()
+	stdout, err := newOutputPipe(c.Stdout)
+	if err != nil {
+		return false, err
+	}
+	defer stdout.close()
+	stderr, err := newOutputPipe(c.Stderr)
+	if err != nil {
+		return false, err
+	}
+	defer stderr.close()
+
+	cmd := guard.command(c.Line)
+	cmd.Env = c.Environ
+	cmd.Stdout = stdout.writeEnd
+	cmd.Stderr = stderr.writeEnd
+	if c.Stdin != nil {
+		cmd.Stdin = c.Stdin
+	}
+	cmd.SysProcAttr = isolation()
+	exited, err := s.start(cmd)
+	if err != nil {
+		return false, err
+	}
+	stdout.startCopy()
+	stderr.startCopy()
+
+	processes := newProcessSet(cmd.Process.Pid)
+	hasExited, err := waitForExit(ctx, exited)
+	if !hasExited {
+		processes.end(c.KillDelay, c.OnSurvivors)
+	}
+	deadline := time.Now().Add(outputDelay)
+	for _, pipe := range []*outputPipe{stdout, stderr} {
+		if isOpen := pipe.finishCopy(deadline); isOpen {
+			hasLeftovers = true
+			s.discard(pipe)
+		}
+	}
+	if hasExited && (err != nil || c.EndsLeftovers) {
+		processes.end(c.KillDelay, c.OnSurvivors)
+	}
+	return hasLeftovers && err == nil, err
+}
+
+// waitForExit returns the result of the shell, or the cause of ctx if that ends first.
+func waitForExit(ctx context.Context, exited <-chan error) (hasExited bool, err error) {
+	select {
+	case err := <-exited:
+		return true, err
+	case <-ctx.Done():
+	}
+	select {
+	case err := <-exited:
+		return true, err
+	case <-time.After(exitDelay):
+		return false, context.Cause(ctx)
+	}
+}
+
+// isolation keeps Ctrl-C from a command, and marks its processes. A session also holds orphans that have a group of their own,
+// as under timeout(1), but it would take /dev/tty from a command that somebody runs at a terminal.
+func isolation() *syscall.SysProcAttr {
+	terminal, err := os.OpenFile("/dev/tty", os.O_WRONLY|syscall.O_NONBLOCK, 0)
+	if err != nil {
+		return &syscall.SysProcAttr{Setsid: true}
+	}
+	_ = terminal.Close() // nothing was written
+	return &syscall.SysProcAttr{Setpgid: true}
+}
+
+// discard gives a pipe to a process that reads it to its end. Without a reader, a service that a command has started would die
+// of SIGPIPE at its next line, at the latest when this process ends.
+func (s *Supervisor) discard(pipe *outputPipe) {
+	cmd := exec.Command(shell, "-c", "PATH=$PATH:/usr/bin:/bin; exec cat")
+	cmd.Stdin = pipe.readEnd
+	cmd.Dir = "/"
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	_, _ = s.start(cmd) // the caller warns of the leftover in any case
+}

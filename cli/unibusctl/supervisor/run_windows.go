@@ -1,0 +1,32 @@
+package supervisor
+
+import (
+	"context"
+	"errors"
+	"os/exec"
+)
+
+// run is untested on Windows, where it ends only the shell.
+func (s *Supervisor) run(ctx context.Context, c Command) (hasLeftovers bool, err error) {
+	cmd := exec.CommandContext(ctx, shell, "-c", c.Line)
+	cmd.Env = c.Environ
+	cmd.Stdout = c.Stdout
+	cmd.Stderr = c.Stderr
+	if c.Stdin != nil {
+		cmd.Stdin = c.Stdin
+	}
+	cmd.WaitDelay = outputDelay
+	exited, err := s.start(cmd)
+	if err != nil {
+		return false, err
+	}
+	switch err = <-exited; {
+	case errors.Is(err, exec.ErrWaitDelay):
+		return true, nil
+	case err != nil && ctx.Err() != nil:
+		return false, context.Cause(ctx)
+	}
+	return false, err
+}
+
+func (*Supervisor) startReaper() {}

@@ -1,0 +1,93 @@
+// Package supervisor runs the shell command of an --exec flag, and sees to it that an attempt that is given up leaves no
+// process behind: not after a failure, a timeout or a stop, and not if this process is killed.
+//
+// The processes of an attempt are its shell, and every process whose parent, group leader or session leader is one of them.
+// So only a daemon, which leaves all three, is not ended. Without the /proc of Linux they are the shell's process group, and
+// on Windows the shell alone. What a successful command leaves running is not touched.
+package supervisor
+
+import (
+	"context"
+	"io"
+	"os"
+	"os/exec"
+	"sync"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+const (
+	shell = "/bin/sh"
+	// outputDelay is how long the output of a command is still read after its shell has exited.
+	outputDelay = time.Second
+)
+
+// Supervisor runs commands. The zero value is ready, and safe for concurrent use. As process 1 of a container it collects all
+// children that it has not started, so such a process must start every child through one Supervisor.
+type Supervisor struct {
+	mu       sync.Mutex
+	children map[int]bool // started, and not yet waited for; nil before the first
+}
+
+// Command is one attempt to run a shell command.
+type Command struct {
+	Line           string
+	Environ        []string
+	Stdin          *os.File
+	Stdout, Stderr io.Writer     // if they are the same, it must be safe for concurrent use
+	Timeout        time.Duration // after which the attempt is given up
+	// KillDelay is the time between SIGTERM and SIGKILL. With 0 there is no SIGTERM, and so no chance to finish partial work.
+	KillDelay time.Duration
+	// EndsLeftovers ends the processes that a successful command has left running, too.
+	EndsLeftovers bool
+	// OnSurvivors is called every few seconds while processes survive SIGKILL: those of another user, or on a hanging disk. Run
+	// goes on waiting for them while it returns true. If it is nil, Run does not wait.
+	OnSurvivors func(pids []int) (keepsWaiting bool)
+}
+
+// StartError reports that a command has not begun to run, because this process or its machine lacks something.
+type StartError struct{ Err error }
+
+func (e *StartError) Error() string { return "the command cannot be started: " + e.Err.Error() }
+
+func (e *StartError) Unwrap() error { return e.Err }
+
+// Run runs c until its shell exits, c.Timeout has passed or ctx ends. Unless the command succeeds, Run returns only when its
+// processes are gone. hasLeftovers reports that a successful command has left a process that still had its stdout or stderr.
+// What that process prints later is discarded.
+//
+// The error is an *exec.ExitError, a *StartError, or the reason for which the attempt was given up.
+func (s *Supervisor) Run(ctx context.Context, c Command) (hasLeftovers bool, err error) {
+	timeout := bus.E(bus.Unavailable, "the command was stopped after %s; --exec-timeout changes this limit", c.Timeout)
+	ctx, cancel := context.WithTimeoutCause(ctx, c.Timeout, timeout)
+	defer cancel()
+	if ctx.Err() != nil {
+		return false, context.Cause(ctx)
+	}
+	return s.run(ctx, c)
+}
+
+// start starts a child, and returns the channel that gets the result of its Wait.
+func (s *Supervisor) start(cmd *exec.Cmd) (<-chan error, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.children == nil {
+		s.children = map[int]bool{}
+		s.startReaper()
+	}
+	if err := cmd.Start(); err != nil {
+		return nil, &StartError{err}
+	}
+	pid := cmd.Process.Pid
+	s.children[pid] = true
+	exited := make(chan error, 1)
+	go func() {
+		err := cmd.Wait()
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		delete(s.children, pid)
+		exited <- err
+	}()
+	return exited, nil
+}
