@@ -15,6 +15,7 @@ func TestProgramsBuild(t *testing.T) {
 		"points": func(t *testing.T) string { return Binaries(t, controls.Points...) },
 		Release6: func(t *testing.T) string { return Released(t, Release6) },
 		Release7: func(t *testing.T) string { return Released(t, Release7) },
+		Release8: func(t *testing.T) string { return Released(t, Release8) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := build(t)

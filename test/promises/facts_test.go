@@ -28,6 +28,7 @@ var (
 	releases = []release{
 		{cluster.Release6, stream.FirstLevel, "openapi.json", "metrics.md", "cli-json.md"},
 		{cluster.Release7, stream.Level7, today.openAPI, today.metrics, today.commands},
+		{cluster.Release8, stream.Level8, today.openAPI, today.metrics, today.commands},
 	}
 	today = release{"", stream.NewestLevel, "reference/openapi.json", "reference/metrics.md", "reference/commands.md"}
 )

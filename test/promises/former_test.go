@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -13,6 +14,7 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 	"golang.org/x/tools/txtar"
 
+	"unibus.internal/bus/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/controls"
 	"unibus.internal/test/tier"
@@ -29,8 +31,13 @@ func TestFormerTests(t *testing.T) {
 func runFormerTests(t *testing.T, r release) {
 	tree := r.tree(t)
 	folders, tests := []string{"./rooms"}, os.Getenv("UNIBUS_FORMER")
-	atItsLevel := controls.Edit{File: "bus/stream/level.go", Old: "newClusterLevel = NewestLevel", New: fmt.Sprintf("newClusterLevel = Level(%d)", r.level)} // they write its records
-	env := append(os.Environ(), "GOWORK=off", "CGO_ENABLED=0", "UNIBUS_TODAY="+cluster.Binaries(t, atItsLevel),
+	var atItsLevel []controls.Edit // they write its records
+	if r.level < stream.NewestLevel {
+		atItsLevel = append(atItsLevel, controls.Edit{
+			File: "bus/stream/level.go", Old: "newClusterLevel = NewestLevel", New: fmt.Sprintf("newClusterLevel = Level(%d)", r.level),
+		})
+	}
+	env := append(os.Environ(), "GOWORK=off", "CGO_ENABLED=0", "UNIBUS_TODAY="+cluster.Binaries(t, atItsLevel...),
 		"GIT_DIR="+cluster.RepositoryFile(".git"),                                                    // they build still older releases
 		"PATH="+cluster.RepositoryFile("bin/tools")+string(filepath.ListSeparator)+os.Getenv("PATH")) // of make tools
 	env = append(env, "UNIBUS_FULL=", tier.Env+"=slow") // at full size a release would start its long tests
@@ -38,7 +45,7 @@ func runFormerTests(t *testing.T, r release) {
 		tests = "^TestSDK$"
 	} else {
 		folders = []string{"./access", "./api", "./rooms", "./operate"}
-		env = append(env, "UNIBUS_TODAYcontrols="+cluster.Binaries(t, append(controls.Points, atItsLevel)...))
+		env = append(env, "UNIBUS_TODAYcontrols="+cluster.Binaries(t, slices.Concat(controls.Points, atItsLevel)...))
 	}
 	overlay, err := controls.Overlay(tree, t.TempDir(), append(r.amended(".go"), useTodaysPrograms[r.commit]))
 	if err != nil {
@@ -65,10 +72,13 @@ var useTodaysPrograms = map[string]controls.Edit{
 		New: "\nfunc buildPrograms(tags, plain string) (string, error) {\n" +
 			`if dir := os.Getenv("UNIBUS_TODAY" + tags); dir != "" { return dir, nil }` + "\n",
 	},
-	cluster.Release7: {
-		File: "test/cluster/binaries.go", Old: `if dir := os.Getenv(ProgramsEnv); dir != "" {`,
-		New: `if len(edits) > 0 { return os.Getenv("UNIBUS_TODAYcontrols") }; if dir := os.Getenv("UNIBUS_TODAY"); dir != "" {`,
-	},
+	cluster.Release7: replaceProgramsEnv,
+	cluster.Release8: replaceProgramsEnv,
+}
+
+var replaceProgramsEnv = controls.Edit{
+	File: "test/cluster/binaries.go", Old: `if dir := os.Getenv(ProgramsEnv); dir != "" {`,
+	New: `if len(edits) > 0 { return os.Getenv("UNIBUS_TODAYcontrols") }; if dir := os.Getenv("UNIBUS_TODAY"); dir != "" {`,
 }
 
 // amended returns the amendments of files whose names end so.

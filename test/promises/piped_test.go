@@ -23,16 +23,19 @@ func TestPipedOutput(t *testing.T) {
 	tier.Slow(t, tier.Area("upgrades"))
 	t.Parallel()
 	steps, _ := readPipedScript(t)
+	releases[0].tree(t) // skips before a cluster starts
+	now := runPiped(t, today, steps)
 	for _, r := range releases {
 		if r.level < stream.Level7 {
 			continue
 		}
-		old, now := runPiped(t, r, steps), runPiped(t, today, steps)
-		for i, s := range steps {
-			if !s.json {
-				r.compare(t, fmt.Sprintf("stdout of unibusctl %s", s.line), missingLines(old[i], now[i], s.unordered))
+		t.Run(r.commit, func(t *testing.T) {
+			for i, old := range runPiped(t, r, steps) {
+				if s := steps[i]; !s.json {
+					r.compare(t, fmt.Sprintf("stdout of unibusctl %s", s.line), missingLines(old, now[i], s.unordered))
+				}
 			}
-		}
+		})
 	}
 }
 
@@ -51,12 +54,14 @@ func TestPipedScriptHasEveryCommand(t *testing.T) {
 // step is a command line of testdata/piped.txt.
 type step struct {
 	line            string
+	since           stream.Level // of the first release that runs it
 	code, head      int
 	json, unordered bool
 }
 
 func readPipedScript(t *testing.T) (steps []step, skipped []string) {
 	t.Helper()
+	since := stream.Level7
 	for line := range strings.Lines(today.readFile(t, "test/promises/testdata/piped.txt")) {
 		line, note, _ := strings.Cut(strings.TrimSpace(line), " # ")
 		if line == "" || line[0] == '#' {
@@ -67,7 +72,10 @@ func readPipedScript(t *testing.T) (steps []step, skipped []string) {
 			skipped = append(skipped, command)
 			continue
 		}
-		s := step{unordered: note == "unordered"}
+		if _, err := fmt.Sscanf(line, "level %d", &since); err == nil {
+			continue
+		}
+		s := step{since: since, unordered: note == "unordered"}
 		s.line, s.json = strings.CutPrefix(line, "json ")
 		if head, ok := strings.CutPrefix(note, "head "); ok {
 			s.head, _ = strconv.Atoi(head)
@@ -86,7 +94,7 @@ var pipedFiles = map[string]string{
 	"users.json":  `{"kind":"user","handle":"imported","sign_pub":"3b6a27bcceb6a42d62a3a8d02a6f0d73653215771de243a63ac048a18b59da29","role":"member","status":"active","expires_at":null}` + "\n",
 }
 
-// runPiped runs the steps with the programs of a release on a new cluster, and returns the masked
+// runPiped runs the steps that a release knows with its programs on a new cluster, and returns the masked
 // lines that each has printed.
 func runPiped(t *testing.T, r release, steps []step) (printed [][]string) {
 	t.Helper()
@@ -107,6 +115,9 @@ func runPiped(t *testing.T, r release, steps []step) (printed [][]string) {
 	values := []string{"{dir}", c.Dir, "{api}", c.APIURL(1), "{apis}", apis, "{nats}", c.NATSURL(1)}
 	paths := strings.NewReplacer(c.Dir, "DIR", dir, "DIR")
 	for _, s := range steps {
+		if s.since > r.level {
+			break
+		}
 		args := append(strings.Fields(strings.NewReplacer(values...).Replace(s.line)), "--yes")
 		if s.json {
 			args = append(args, "--json")
