@@ -45,6 +45,15 @@ func eachRelease(t *testing.T, test func(*testing.T, release)) {
 	}
 }
 
+// requireFullUnlessNewest leaves a costly comparison with an older release to make verify. The newest release has passed
+// it, and every commit is compared with that one.
+func (r release) requireFullUnlessNewest(t *testing.T) {
+	t.Helper()
+	if r != releases[len(releases)-1] && os.Getenv("UNIBUS_FORMER") == "" {
+		cluster.RequireFull(t)
+	}
+}
+
 // tree returns the directory with the files of the release.
 func (r release) tree(t *testing.T) string {
 	t.Helper()

@@ -29,6 +29,7 @@ func TestFormerTests(t *testing.T) {
 }
 
 func runFormerTests(t *testing.T, r release) {
+	r.requireFullUnlessNewest(t)
 	tree := r.tree(t)
 	folders, tests := []string{"./rooms"}, os.Getenv("UNIBUS_FORMER")
 	var atItsLevel []controls.Edit // they write its records

@@ -30,6 +30,7 @@ func TestPipedOutput(t *testing.T) {
 			continue
 		}
 		t.Run(r.commit, func(t *testing.T) {
+			r.requireFullUnlessNewest(t)
 			for i, old := range runPiped(t, r, steps) {
 				if s := steps[i]; !s.json {
 					r.compare(t, fmt.Sprintf("stdout of unibusctl %s", s.line), missingLines(old, now[i], s.unordered))
