@@ -23,6 +23,7 @@ type (
 		ConfigLoadTime time.Time         `json:"config_load_time"`
 		ConfigDigest   string            `json:"config_digest"` // sha256:HEX
 		Metadata       map[string]string `json:"metadata"`
+		FeatureFlags   map[string]bool   `json:"feature_flags"` // all that the server knows, including those at their default
 
 		MaxPayload int    `json:"max_payload"` // bytes
 		HTTPHost   string `json:"http_host"`

@@ -31,6 +31,11 @@ var clients = []Control{
 		[]Test{{Dir: "test/rooms", Name: "TestStockClients/clear_text", WantMessage: "clear text over the subjects"}},
 	},
 	{
+		"ack-format", "a node serves although no job can be acknowledged on it",
+		[]Edit{{"services/membership/api/health.go", `{"features", h.featureFault},`, `{"features", ""},`}},
+		[]Test{{Dir: "test/operate", Name: "TestIncompatibleFeatureFlag", WantMessage: "to name the flag"}},
+	},
+	{
 		"foreign-listener", "a node with a leaf node listener says that it enforces access",
 		[]Edit{{"services/membership/api/health.go", `&& bypass == ""`, `|| bypass != ""`}},
 		[]Test{{Dir: "test/rooms", Name: "TestStockClients/foreign_listener", WantMessage: "/healthz to name the listener"}},

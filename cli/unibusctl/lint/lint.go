@@ -92,6 +92,7 @@ func (l *linter) check(against string) {
 		return
 	}
 	l.checkSettings()
+	l.checkFeatures()
 	l.checkValues()
 	l.checkAccounts()
 	l.checkNetwork()

@@ -480,6 +480,9 @@ var (
 // checkValues checks every configuration value for mistakes involving units, variables, passwords, seeds and placeholders.
 func (l *linter) checkValues() {
 	for _, r := range l.conf.replaced {
+		if r.isFeatures(l.path(mainConf)) {
+			continue
+		}
 		l.addFinding(term.Warning, r.newPos, fmt.Sprintf("this %s block replaces the whole one at %s:%d", r.name,
 			r.oldPos.file, r.oldPos.line), "make one block of both")
 	}

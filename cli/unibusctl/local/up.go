@@ -5,14 +5,17 @@ import (
 	"errors"
 	"net"
 	"os"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"syscall"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/lint"
 	"unibus.internal/cli/unibusctl/nodeconf"
 	"unibus.internal/cli/unibusctl/nodes"
+	"unibus.internal/cli/unibusctl/term"
 )
 
 // UpOptions are remembered in the cluster's directory. An empty value keeps the earlier one.
@@ -80,6 +83,9 @@ func (c *Cluster) up(ctx context.Context, o UpOptions) (started Started, err err
 	if err := c.applyOptions(o); err != nil {
 		return started, err
 	}
+	if err := c.checkFeatures(); err != nil {
+		return started, err
+	}
 	if err := c.stopOutdated(ctx); err != nil {
 		return started, err
 	}
@@ -140,6 +146,24 @@ func (c *Cluster) checkPortsFree(planned []nodes.Node) error {
 				}
 				_ = l.Close() // nothing was accepted
 			}
+		}
+	}
+	return nil
+}
+
+// checkFeatures refuses a feature flag of nats-server with which no node would become healthy.
+func (c *Cluster) checkFeatures() error {
+	for _, n := range c.localNodes() {
+		for _, f := range lint.CheckFeatures(c.path(n.Name, "etc")) {
+			if f.Severity != term.Critical {
+				continue
+			}
+			file := f.File
+			if filepath.Base(file) == "common.conf" { // a copy
+				file = c.path(nodeconf.CommonFile)
+			}
+			return bus.E(bus.Invalid, "nothing was started or stopped, because %s", f.Problem).
+				WithHint("write %s in %s, and repeat the command", bus.ShellLiteral(f.Fix), file)
 		}
 	}
 	return nil

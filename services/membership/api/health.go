@@ -72,6 +72,7 @@ type Health struct {
 	// listenerFault describes a nats-server listener through which clients may bypass the auth callout. It is empty if
 	// there is none.
 	listenerFault string
+	featureFault  string // describes an incompatible feature flag of that server; "" if none is on
 	connected     bool // whether it is connected to the node's own nats-server
 	draining      bool
 	startupStep   string // what startup is waiting for; "" once started
@@ -227,6 +228,7 @@ func (h *Health) probePosture(ctx context.Context) {
 	p.cluster = h.cfg.Conn.ConnectedClusterName() != "" && h.peersSeen()
 	p.acl = h.hasPermissionLimits(ctx)
 	bypass := h.probeListeners(ctx)
+	h.probeFeatures(ctx)
 	p.authEnforced = h.rejectsAnonymous() && bypass == ""
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -337,6 +339,7 @@ func (h *Health) checks() []readinessCheck {
 		{"certificate", h.cfg.Certs.validityProblem(now)},
 		{"probe", failureReasonIf(now.Sub(h.probedAt) > maxProbeAge, "the last measurement is too old")},
 		{"enforce", failureReasonIf(!h.posture.authEnforced, cmp.Or(h.listenerFault, "not proven that strangers are refused"))},
+		{"features", h.featureFault},
 		{"acl", failureReasonIf(!h.posture.acl, "not proven that permissions are enforced")},
 		{"tls", failureReasonIf(!h.posture.tls, "the connection to the own nats-server is not TLS")},
 		{"cluster", failureReasonIf(!h.posture.cluster, "no other server seen in the cluster")},

@@ -1,0 +1,45 @@
+package lint
+
+import (
+	"path/filepath"
+	"strings"
+
+	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+const (
+	featuresBlock = "feature_flags"
+	ackFormatPin  = sys.AckFormatFlag + ": false"
+)
+
+// CheckFeatures returns only the findings about the feature flags in a node's directory. It returns none if the configuration
+// cannot be read, which the server reports itself.
+func CheckFeatures(dir string) term.Findings {
+	l := &linter{dir: filepath.Clean(dir)}
+	if !l.loadConfig() {
+		return nil
+	}
+	l.checkFeatures()
+	return l.findings
+}
+
+// checkFeatures checks the format of ack subjects. A configuration without the block is that of an earlier release, and works
+// as long as the server's default does.
+func (l *linter) checkFeatures() {
+	block := l.setting(featuresBlock)
+	switch flag := block.lookup(sys.AckFormatFlag); {
+	case flag.isTrue():
+		l.addCritical(flag.pos, sys.AckFormatFlag+" is on: no job could be acknowledged, and the node would not serve", ackFormatPin)
+	case block != nil && flag == nil:
+		l.addFinding(term.Warning, block.pos,
+			"this "+featuresBlock+" block leaves the format of ack subjects to the server, and a later one may change it",
+			"add "+ackFormatPin)
+	}
+}
+
+// isFeatures reports whether the replaced block has the feature flags. An operator can add a flag only by replacing the
+// generated block, and checkFeatures checks the result.
+func (r replacedBlock) isFeatures(mainFile string) bool {
+	return strings.EqualFold(r.name, featuresBlock) && r.oldPos.file == mainFile
+}

@@ -1,0 +1,30 @@
+package api
+
+import (
+	"context"
+
+	"unibus.internal/bus/sys"
+)
+
+const ackFormatFault = "its nats-server has the feature flag " + sys.AckFormatFlag + " on, so no job can be acknowledged; " +
+	"set it to false and restart the server. To find it, on the node: unibusctl config check --dir /etc/unibus"
+
+// probeFeatures checks whether the local nats-server reports an incompatible feature flag as on. Only that report counts: a
+// server is not refused for its version, for flags that this build does not know, or because its configuration does not
+// name the flag. If the monitoring endpoint does not respond, the previous result is kept.
+func (h *Health) probeFeatures(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	varz, err := h.cfg.Monitor.Varz(ctx)
+	if err != nil {
+		return
+	}
+	fault := failureReasonIf(varz.FeatureFlags[sys.AckFormatFlag], ackFormatFault)
+	h.mu.Lock()
+	was := h.featureFault
+	h.featureFault = fault
+	h.mu.Unlock()
+	if fault != "" && was == "" {
+		h.cfg.Log.Error("nats-server has an incompatible feature on; this node leaves service", "flag", sys.AckFormatFlag)
+	}
+}
