@@ -60,7 +60,7 @@ func TestLocalUpRefusesIncompatibleFlag(t *testing.T) {
 	r.must(0, "render")
 	file := filepath.Join(r.dir, "nats.conf")
 	appendTo(t, file, "feature_flags { js_ack_fc_v2: true }\n")
-	r.ctl(r.home, 2, "write js_ack_fc_v2: false in "+file, "local", "up")
+	r.ctl(r.home, 1, "write js_ack_fc_v2: false in "+file, "local", "up")
 	if started := r.processes(); len(started) > 0 {
 		t.Errorf("it has started %v", started)
 	}
