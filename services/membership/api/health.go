@@ -73,7 +73,7 @@ type Health struct {
 	// there is none.
 	listenerFault string
 	featureFault  string // describes an incompatible feature flag of that server; "" if none is on
-	connected     bool // whether it is connected to the node's own nats-server
+	connected     bool   // whether it is connected to the node's own nats-server
 	draining      bool
 	startupStep   string // what startup is waiting for; "" once started
 }
