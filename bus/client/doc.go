@@ -70,7 +70,7 @@
 //
 //	queue, err := room.CreateQueue(ctx, client.QueueConfig{Name: "resize"}) // an owner; workers call room.Queue
 //	err = queue.Consume(ctx, client.ConsumeOptions{}, func(job *client.Job) {
-//		err := job.Ack(ctx) // or Nak, NakWithDelay, Term
+//		err := job.Ack(job.Context()) // or Nak, NakWithDelay, Term
 //	})
 //
 // # Requests

@@ -36,6 +36,7 @@ type QueueConfig struct {
 	// is 5.
 	MaxDeliver int
 	// AckWait is how long a worker may be silent before its job goes to another one: at least 1 s. The default is 30 s.
+	// It has no effect on a queue that another NATS client has given a backoff.
 	AckWait time.Duration
 	// MaxAckPending limits the jobs that are in progress or wait for a retry: 1 to 10,000. The default is 1,000. With 1, jobs
 	// are done strictly in order.
@@ -69,9 +70,36 @@ type QueueInfo struct {
 //
 // Other NATS clients know the queue as the JetStream consumer "shared-<name>". A Queue is safe for concurrent use.
 type Queue struct {
-	room    *Room
-	name    string
-	ackWait atomic.Int64 // as last seen; 0: unknown
+	room     *Room
+	name     string
+	settings atomic.Pointer[queueSettings] // as last seen; nil: unknown
+}
+
+// queueSettings are the settings of a queue's consumer that a worker has to follow.
+type queueSettings struct {
+	ackWait    time.Duration // the shortest, if the consumer has a backoff
+	maxDeliver int           // below 1: no limit
+	maxBatch   int           // of a pull request; 0: no limit
+	maxExpiry  time.Duration // of a pull request; 0: no limit
+}
+
+func (s queueSettings) isLastDelivery(count int) bool {
+	return s.maxDeliver > 0 && count >= s.maxDeliver
+}
+
+func (q *Queue) lastSettings() queueSettings { return *cmp.Or(q.settings.Load(), &queueSettings{}) }
+
+func (q *Queue) learnSettings(c jetstream.ConsumerConfig) {
+	q.settings.Store(&queueSettings{
+		ackWait: slices.Min(append(slices.Clip(c.BackOff), c.AckWait)), maxDeliver: c.MaxDeliver,
+		maxBatch: c.MaxRequestBatch, maxExpiry: c.MaxRequestExpires,
+	})
+}
+
+// isAwaited reports whether a queue may be waiting for the result of a job. The servers do not say which jobs above the
+// oldest unfinished one are done.
+func isAwaited(info *jetstream.ConsumerInfo, seq uint64) bool {
+	return info.NumAckPending > 0 && seq > info.AckFloor.Stream && seq <= info.Delivered.Stream
 }
 
 // Name returns the name of the queue.
@@ -169,7 +197,7 @@ func (q *Queue) configure(ctx context.Context, action string, consumer jetstream
 	if _, err := q.room.conn.callJetStream(ctx, "CONSUMER.CREATE."+q.subject(), request, new(struct{})); err != nil {
 		return nil, q.explain(err)
 	}
-	q.ackWait.Store(int64(consumer.AckWait))
+	q.learnSettings(consumer)
 	return q, nil
 }
 
@@ -209,18 +237,9 @@ func (r *Room) Queues(ctx context.Context) ([]QueueInfo, error) {
 	if err := r.checkHasQueues(ctx); err != nil {
 		return nil, err
 	}
-	var names []string
-	for more := true; more; {
-		var page struct {
-			Total     int      `json:"total"`
-			Consumers []string `json:"consumers"`
-		}
-		request := map[string]int{"offset": len(names)}
-		if _, err := r.conn.callJetStream(ctx, "CONSUMER.NAMES."+bus.RoomStream(r.id), request, &page); err != nil {
-			return nil, (&Queue{room: r}).explain(err)
-		}
-		names = append(names, page.Consumers...)
-		more = len(page.Consumers) > 0 && len(names) < page.Total
+	names, err := r.consumerNames(ctx)
+	if err != nil {
+		return nil, (&Queue{room: r}).explain(err)
 	}
 	slices.Sort(names)
 	all := []QueueInfo{}
@@ -239,6 +258,23 @@ func (r *Room) Queues(ctx context.Context) ([]QueueInfo, error) {
 	return all, nil
 }
 
+// consumerNames returns the names of the room's queues and of the user's own consumers.
+func (r *Room) consumerNames(ctx context.Context) (names []string, err error) {
+	for more := true; more; {
+		var page struct {
+			Total     int      `json:"total"`
+			Consumers []string `json:"consumers"`
+		}
+		request := map[string]int{"offset": len(names)}
+		if _, err := r.conn.callJetStream(ctx, "CONSUMER.NAMES."+bus.RoomStream(r.id), request, &page); err != nil {
+			return nil, err
+		}
+		names = append(names, page.Consumers...)
+		more = len(page.Consumers) > 0 && len(names) < page.Total
+	}
+	return names, nil
+}
+
 // consumerInfo returns the JetStream info of the queue's consumer. During a leader election the servers report no
 // position, so it waits until the consumer has a leader.
 func (q *Queue) consumerInfo(ctx context.Context) (*jetstream.ConsumerInfo, error) {
@@ -246,11 +282,17 @@ func (q *Queue) consumerInfo(ctx context.Context) (*jetstream.ConsumerInfo, erro
 	defer cancel()
 	for {
 		info := new(jetstream.ConsumerInfo)
-		if _, err := q.room.conn.callJetStream(ctx, "CONSUMER.INFO."+q.subject(), nil, info); err != nil {
-			return nil, q.explain(err)
-		}
-		if info.Cluster == nil || info.Cluster.Leader != "" {
-			q.ackWait.Store(int64(info.Config.AckWait))
+		_, err := q.room.conn.callJetStream(ctx, "CONSUMER.INFO."+q.subject(), nil, info)
+		switch err = q.explain(err); {
+		case bus.CodeOf(err) == bus.NotFound:
+			// A server that is starting denies a consumer that it has not loaded yet. The names come from the cluster's leader.
+			if names, namesErr := q.room.consumerNames(ctx); !slices.Contains(names, bus.SharedConsumerPrefix+q.name) {
+				return nil, cmp.Or(q.explain(namesErr), err)
+			}
+		case err != nil:
+			return nil, err
+		case info.Cluster == nil || info.Cluster.Leader != "":
+			q.learnSettings(info.Config)
 			return info, nil
 		}
 		if !sleep(ctx, maxRetryDelay/4) {

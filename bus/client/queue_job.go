@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"sync/atomic"
@@ -19,49 +20,94 @@ const maxTermReason = 200
 // redelivered after QueueConfig.AckWait.
 //
 // These methods wait for the servers' confirmation, and retry for up to 30 s to survive a failover. If one returns a
-// bus.Unavailable error, the job may be redelivered. The other errors are those of Queue.Consume. A Job is safe for
-// concurrent use.
+// bus.Unavailable error, the job may be redelivered; Queue.Consume then keeps the result, and reports it later.
+//
+// In Queue.Consume, Nak, NakWithDelay and Term return a bus.Conflict error if the worker has been paused or cut off for
+// longer than the ack wait. They then leave the job alone, because another worker may be running it or may have finished it.
+//
+// The other errors are those of Queue.Consume. A Job is safe for concurrent use.
 type Job struct {
 	Message
 	// Deliveries is 1 for the first delivery of the job, 2 for the second, and so on.
 	Deliveries int
 
 	queue      *Queue
-	ackSubject string
+	delivery   delivery
+	ctx        context.Context
+	claim      *claim // nil outside Queue.Consume
 	isFinished atomic.Bool
 }
 
+// delivery is one transfer of a job to a worker.
+type delivery struct {
+	ackSubject string
+	count      int       // of the job's deliveries, with this one
+	number     uint64    // among all deliveries of the queue
+	notBefore  time.Time // when the server has sent it, at the earliest
+}
+
 // newJob converts a JetStream delivery to a Job. It returns nil if m is not a message of the queue's room.
-func (q *Queue) newJob(m *nats.Msg) *Job {
+func (q *Queue) newJob(m *nats.Msg, notBefore time.Time) *Job {
 	meta, err := m.Metadata()
 	room, sender, topic, subjectErr := q.room.conn.responses.senders.ParseRoomSubject(m.Subject)
 	if err != nil || subjectErr != nil || room != q.room.id {
 		return nil
 	}
+	count := int(meta.NumDelivered) //nolint:gosec // it fits
 	return &Job{
 		Message: Message{
 			Room: room, Sender: sender, Topic: topic, Data: m.Data, Header: m.Header, Seq: meta.Sequence.Stream, Time: meta.Timestamp.UTC(),
 		},
-		Deliveries: int(meta.NumDelivered), //nolint:gosec // it fits
-		queue:      q, ackSubject: m.Reply,
+		Deliveries: count, queue: q,
+		delivery: delivery{ackSubject: m.Reply, count: count, number: meta.Sequence.Consumer, notBefore: notBefore},
 	}
 }
 
+// Context returns the context for the work on the job. In Queue.Consume it ends when the handler returns, or
+// ConsumeOptions.Grace after the worker was stopped; the handler should then call Nak. A stop does not end it in the job's last
+// delivery, because Nak would make a dead letter. For a job of Queue.Next it never ends.
+func (j *Job) Context() context.Context { return j.ctx }
+
+// IsLastDelivery reports whether the job has reached QueueConfig.MaxDeliver, so that it becomes a dead letter unless it succeeds
+// now. It asks for the limit, which an owner may have changed. With an error it answers from the last known one.
+func (j *Job) IsLastDelivery(ctx context.Context) (isLast bool, err error) {
+	d := j.delivery
+	if j.claim != nil {
+		d = j.claim.newestDelivery()
+	}
+	if d.count == 1 { // the limit is at least 2
+		return false, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, jetStreamAttemptTimeout)
+	defer cancel()
+	_, err = j.queue.consumerInfo(ctx)
+	return j.queue.lastSettings().isLastDelivery(d.count), err
+}
+
+func (j *Job) mayBeLastDelivery(ctx context.Context) bool {
+	isLast, _ := j.IsLastDelivery(ctx) // the last known limit is the best guess
+	return isLast
+}
+
 // Ack reports that the job is done.
-func (j *Job) Ack(ctx context.Context) error { return j.finish(ctx, "+ACK") }
+func (j *Job) Ack(ctx context.Context) error {
+	return j.finish(ctx, result{kind: resultAck, body: "+ACK"})
+}
 
 // Nak returns the job to the queue for immediate redelivery. This delivery still counts towards QueueConfig.MaxDeliver.
-func (j *Job) Nak(ctx context.Context) error { return j.finish(ctx, "-NAK") }
+func (j *Job) Nak(ctx context.Context) error {
+	return j.finish(ctx, result{kind: resultNak, body: "-NAK"})
+}
 
 // NakWithDelay hands the job back, to be delivered again after delay.
 func (j *Job) NakWithDelay(ctx context.Context, delay time.Duration) error {
-	return j.finish(ctx, fmt.Sprintf(`-NAK {"delay":%d}`, max(delay, 0)))
+	return j.finish(ctx, result{kind: resultNak, body: fmt.Sprintf(`-NAK {"delay":%d}`, max(delay, 0)), delay: delay})
 }
 
 // Term reports that the job can never succeed. It returns once the job's dead letter, a copy of the failed job, is
 // stored in the room. The dead letter includes the first 200 bytes of reason, which all members of the room can read.
 func (j *Job) Term(ctx context.Context, reason string) error {
-	return j.finish(ctx, strings.TrimSpace("+TERM "+reason[:min(len(reason), maxTermReason)]))
+	return j.finish(ctx, result{kind: resultTerm, body: strings.TrimSpace("+TERM " + reason[:min(len(reason), maxTermReason)])})
 }
 
 // InProgress restarts the job's AckWait timer, to postpone redelivery. It does not wait for a confirmation.
@@ -70,14 +116,33 @@ func (j *Job) InProgress() error {
 	if j.isFinished.Load() { // it would replace the delay of a NakWithDelay
 		return nil
 	}
-	if err := j.queue.room.conn.liveConn().nc.Publish(j.ackSubject, []byte("+WPI")); err != nil {
+	if err := j.queue.room.conn.liveConn().nc.Publish(j.delivery.ackSubject, []byte("+WPI")); err != nil {
 		return bus.E(bus.Unavailable, "the progress of job %d is not reported: %w", j.Seq, err)
 	}
 	return nil
 }
 
-func (j *Job) finish(ctx context.Context, body string) error {
+func (j *Job) finish(ctx context.Context, r result) error {
 	j.isFinished.Store(true)
-	_, _, err := j.queue.room.conn.requestUntilAnswered(ctx, j.ackSubject, []byte(body), func(*nats.Msg) error { return nil }, j.queue.diagnose)
+	if j.claim != nil && j.claim.setResult(r) {
+		return j.claim.report(ctx)
+	}
+	if j.claim != nil && r.kind == resultNak && j.claim.hasNak() { // a repetition would disturb the next delivery
+		return nil
+	}
+	accept := func(*nats.Msg) error { return nil }
+	_, _, err := j.queue.room.conn.requestUntilAnswered(ctx, j.delivery.ackSubject, []byte(r.body), accept, j.queue.diagnose)
+	return err
+}
+
+// sendAck makes one attempt to send an ack of any kind, and waits for its confirmation.
+func (q *Queue) sendAck(ctx context.Context, subject, body string) error {
+	c := q.room.conn
+	if status := c.Status(); status != Connected { // a buffered one could arrive when the job is another worker's
+		return errors.New("the connection is " + string(status))
+	}
+	ctx, cancel := context.WithTimeout(ctx, jetStreamAttemptTimeout)
+	defer cancel()
+	_, err := c.liveConn().nc.RequestWithContext(ctx, subject, []byte(body))
 	return err
 }

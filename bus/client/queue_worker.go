@@ -3,211 +3,208 @@ package client
 import (
 	"cmp"
 	"context"
-	"fmt"
-	"slices"
 	"sync"
 	"time"
-
-	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
 )
 
 const (
-	// pullExpiry is how long one pull request for jobs stays open. If the server has not reported the expiry pullGrace
-	// later, the request is considered lost. There is no other way to notice a request that was lost in a failover.
-	pullExpiry, pullGrace = 4 * time.Second, time.Second
-	// handBackTimeout limits the wait for the Nak of a job that has arrived after the worker was stopped.
-	handBackTimeout = 2 * time.Second
-	maxConcurrency  = 1000
+	maxConcurrency = 1000
+	// finalReportTimeout is how long a worker that is stopping still tries to report results after its last handler has
+	// returned, even if its grace period is over.
+	finalReportTimeout = 5 * time.Second
 )
 
 // ConsumeOptions configures Queue.Consume.
 type ConsumeOptions struct {
 	// Concurrency is the number of jobs that are handled at once, up to 1,000. 0 means 1.
 	Concurrency int
+	// Grace is the time that running jobs have to finish after the context of Consume has ended: see Job.Context.
+	Grace time.Duration
+	// Callbacks may be nil.
+	Callbacks *ConsumeCallbacks
+}
+
+// ConsumeCallbacks connects Queue.Consume with the program around it. Each field may be nil.
+type ConsumeCallbacks struct {
+	// CheckReady is called before each request for jobs. While it returns an error, the worker takes no jobs, and so does not use
+	// up their deliveries. Use it for what every job needs, such as a database.
+	CheckReady func(context.Context) error
+	// OnStall is called with the reason when the worker cannot get jobs, again when the reason changes, and with nil when it
+	// continues. A lost connection is reported to DialConfig.OnStatus instead.
+	OnStall func(why error)
+	// OnUnreported is called when Consume gives up a result that it has kept. The job may then run again. Calls can be concurrent.
+	OnUnreported func(job *Job, why error)
 }
 
 // Next waits for one job and returns it. If the work can take longer than QueueConfig.AckWait, call Job.InProgress
 // periodically. Next returns a bus.Unavailable error if ctx ends before a job arrives. Its other errors are those of
 // Consume.
 func (q *Queue) Next(ctx context.Context) (job *Job, err error) {
+	f := &fetcher{queue: q}
 	for job == nil && err == nil {
-		if ctx.Err() != nil {
+		switch {
+		case ctx.Err() != nil && f.stall != nil:
+			return nil, bus.E(bus.Unavailable, "%s: %w", f.stall.Error(), ctx.Err())
+		case ctx.Err() != nil:
 			return nil, bus.E(bus.Unavailable, "queue %s has delivered no job in time: %w", q.name, ctx.Err())
 		}
-		err = q.fetch(ctx, 1, func(j *Job) { job = j })
+		err = f.fetch(ctx, 1, func(j *Job) { job = j })
 	}
-	if job != nil {
-		return job, nil
+	if job == nil {
+		return nil, err
 	}
-	return nil, err
+	job.ctx = context.WithoutCancel(ctx)
+	return job, nil
 }
 
 // Consume calls handler for each job until ctx ends, and then returns nil once all handlers have returned. It takes a
 // job only when a handler is free, and reports it as in progress while the handler runs. The handler must finish the
-// job, for example with Job.Ack, and should use a context that outlives ctx for that.
+// job, for example with Job.Ack. It should use Job.Context for its work, so that a deploy causes no dead letter.
+//
+// One call of Consume never runs a job twice at once. A result that cannot be reported is kept after its method has
+// returned bus.Unavailable, and is reported later; if the job is redelivered meanwhile, the handler does not get it again.
 //
 // Consume keeps running through failovers and while the user is suspended. It returns a bus.NotFound error if the queue
 // is deleted, bus.Forbidden if the user may not write in the room, and bus.Unauthenticated if the user is revoked.
 func (q *Queue) Consume(ctx context.Context, opts ConsumeOptions, handler func(*Job)) error {
-	if opts.Concurrency < 0 || opts.Concurrency > maxConcurrency {
+	switch {
+	case opts.Concurrency < 0 || opts.Concurrency > maxConcurrency:
 		return bus.E(bus.Invalid, "the concurrency of a worker is 1 to %d", maxConcurrency)
+	case opts.Grace < 0:
+		return bus.E(bus.Invalid, "the grace period of a worker is 0 or more")
 	}
-	busy := make(chan struct{}, max(opts.Concurrency, 1))
-	var handlers sync.WaitGroup
-	defer handlers.Wait()
+	reporting, stopReporting := context.WithCancel(context.WithoutCancel(ctx))
+	defer stopReporting()
+	grace, endGrace := context.WithCancel(reporting)
+	defer endGrace()
+	defer context.AfterFunc(ctx, func() {
+		sleep(grace, opts.Grace)
+		endGrace()
+	})()
+	w := &worker{
+		queue: q, callbacks: cmp.Or(opts.Callbacks, &ConsumeCallbacks{}), handler: handler, running: ctx, grace: grace, reporting: reporting,
+		busy: make(chan struct{}, max(opts.Concurrency, 1)), fetchEnded: make(chan struct{}), claims: map[jobID]*claim{},
+	}
+	err := w.fetchJobs(ctx)
+	close(w.fetchEnded)
+	w.handlers.Wait()
+	if err != nil {
+		endGrace()
+	}
+	go func() {
+		sleep(reporting, finalReportTimeout)
+		<-grace.Done()
+		stopReporting()
+	}()
+	w.reporters.Wait()
+	return err
+}
+
+// worker is one call of Queue.Consume.
+type worker struct {
+	queue     *Queue
+	callbacks *ConsumeCallbacks
+	handler   func(*Job)
+	// A worker stops in this order: it takes no more jobs, its grace period ends, and it gives up its kept results.
+	running, grace, reporting context.Context
+
+	busy       chan struct{} // has an element for each handler that runs
+	fetchEnded chan struct{} // closed when no request for jobs is open any more
+	handlers   sync.WaitGroup
+	reporters  sync.WaitGroup // each job, until its result is reported or given up
+
+	mu     sync.Mutex
+	claims map[jobID]*claim
+}
+
+// jobID identifies a job. A room whose stream was lost uses its sequence numbers again.
+type jobID struct {
+	seq      uint64
+	storedAt int64
+}
+
+func idOf(job *Job) jobID { return jobID{job.Seq, job.Time.UnixNano()} }
+
+func (w *worker) fetchJobs(ctx context.Context) error {
+	f := &fetcher{queue: w.queue, checkReady: w.callbacks.CheckReady, onStall: w.callbacks.OnStall}
 	for ctx.Err() == nil {
 		select {
-		case busy <- struct{}{}: // waits for a free handler
-			<-busy
+		case w.busy <- struct{}{}: // waits for a free handler
+			<-w.busy
 		case <-ctx.Done():
 			return nil
 		}
-		err := q.fetch(ctx, cap(busy)-len(busy), func(job *Job) {
-			busy <- struct{}{}
-			handlers.Go(func() {
-				defer func() { <-busy }()
-				q.handle(ctx, job, handler)
-			})
-		})
-		if err != nil {
+		if err := f.fetch(ctx, cap(w.busy)-len(w.busy), w.accept); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// handle calls handler for job, and reports the job as in progress while handler runs. If ctx has already ended, it
-// returns the job to the queue instead.
-func (q *Queue) handle(ctx context.Context, job *Job, handler func(*Job)) {
-	lasting, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	defer cancel()
-	if ctx.Err() != nil {
-		lasting, cancel := context.WithTimeout(lasting, handBackTimeout)
-		defer cancel()
-		_ = job.Nak(lasting) // otherwise the ack wait hands it back
+// accept starts a handler for job, unless this worker has the job already.
+func (w *worker) accept(job *Job) {
+	w.mu.Lock()
+	previous := w.claims[idOf(job)]
+	if previous != nil && previous.absorb(job.delivery) {
+		w.mu.Unlock()
 		return
 	}
-	go func() {
-		for sleep(lasting, progressInterval(time.Duration(q.ackWait.Load()))) {
-			_ = job.InProgress() // the next one may arrive
+	c := newClaim(w, job)
+	w.claims[idOf(job)] = c
+	w.mu.Unlock()
+
+	w.busy <- struct{}{}
+	w.handlers.Add(1)
+	w.reporters.Go(func() {
+		defer w.forget(c)
+		w.handle(c, previous)
+		if err := c.reportKept(w.reporting); err != nil && w.callbacks.OnUnreported != nil {
+			w.callbacks.OnUnreported(job, err)
 		}
-	}()
-	handler(job)
+	})
 }
 
-// progressInterval returns how often a worker reports a running job as in progress. The interval is short enough that
-// two reports can be lost without a redelivery. It is at most 1 s, because an owner may shorten ackWait while the
-// worker runs.
-func progressInterval(ackWait time.Duration) time.Duration {
-	return min(max(ackWait, time.Second)/4, time.Second)
-}
-
-// fetch makes one pull request for up to batch jobs, and calls deliver for each. It returns an error only for a
-// permanent failure.
-func (q *Queue) fetch(ctx context.Context, batch int, deliver func(*Job)) error {
-	c := q.room.conn
-	if err := q.checkMayWork(ctx); err != nil {
-		return err
+// handle runs the handler for the job of c. previous is the claim of an earlier delivery that was handed back, or nil.
+func (w *worker) handle(c, previous *claim) {
+	defer w.handlers.Done()
+	defer func() { <-w.busy }()
+	defer c.endHandling()
+	if previous != nil {
+		<-previous.handled // its handler may go on after Nak
 	}
-	switch state := c.state(); {
-	case state.status == Closed:
-		return bus.E(bus.Unavailable, "the connection is closed")
-	case state.status == Revoked:
-		return errRevoked(c.key)
-	case state.status != Connected:
-		select {
-		case <-state.changed:
-		case <-ctx.Done():
-		}
-		return nil
-	case q.pull(ctx, state.changed, batch, deliver) || !sleep(ctx, minRetryDelay):
-		return nil
+	job := c.job
+	if s, _ := c.checkStanding(w.reporting); s == standingLate || s == standingFinished { // this process was paused as it arrived
+		return
 	}
-	return q.diagnose(ctx)
-}
-
-// diagnose checks whether a pull or an ack went unanswered for a permanent reason: the queue is gone, or the user may
-// not write in the room. It returns that error, or nil. The JetStream protocol itself does not report these causes.
-func (q *Queue) diagnose(ctx context.Context) error {
-	if err := q.checkMayWork(ctx); err != nil {
-		return err
+	if w.running.Err() != nil && !job.mayBeLastDelivery(w.reporting) {
+		c.setResult(result{kind: resultNak, body: "-NAK"})
+		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	ctx, cancel := context.WithCancel(context.WithoutCancel(w.running))
 	defer cancel()
-	notify(q.room.conn.refreshSignal)
-	if _, err := q.consumerInfo(ctx); bus.CodeOf(err) == bus.NotFound {
-		return cmp.Or(q.checkRole(ctx), err)
-	}
-	return nil
+	defer context.AfterFunc(w.grace, func() {
+		if !job.mayBeLastDelivery(ctx) {
+			cancel()
+		}
+	})()
+	job.ctx = ctx
+	w.handler(job)
 }
 
-// pull sends one JetStream pull request for up to batch jobs, and calls deliver for each. It reports whether the
-// request ended normally, by filling the batch or expiring. Each request has its own subscription, so that the server
-// drops an abandoned request instead of wasting a delivery on it.
-func (q *Queue) pull(ctx context.Context, disconnected <-chan struct{}, batch int, deliver func(*Job)) bool {
-	nc := q.room.conn.liveConn().nc
-	arrived := make(chan *nats.Msg, batch+1)
-	sub, err := nc.ChanSubscribe(nc.NewInbox(), arrived)
-	if err != nil {
-		return false
-	}
-	isExpired := false
-	receive := func(m *nats.Msg) (more bool) {
-		job := q.newJob(m)
-		if job == nil {
-			isExpired = m.Header.Get("Status") == "408"
-			return false
-		}
-		deliver(job)
-		batch--
-		return batch > 0
-	}
-	request := fmt.Appendf(nil, `{"batch":%d,"expires":%d}`, batch, pullExpiry)
-	isOpen := nc.PublishRequest(bus.JetStreamPrefix(q.room.conn.key)+".CONSUMER.MSG.NEXT."+q.subject(), sub.Subject, request) == nil
-	ctx, cancel := context.WithTimeout(ctx, pullExpiry+pullGrace)
-	defer cancel()
-	for isOpen {
-		select {
-		case m := <-arrived:
-			isOpen = receive(m)
-		case <-disconnected:
-			isOpen = false
-		case <-ctx.Done():
-			isOpen = false
+// forget removes a claim whose result is reported or given up.
+func (w *worker) forget(c *claim) {
+	remove := func() {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		if w.claims[idOf(c.job)] == c {
+			delete(w.claims, idOf(c.job))
 		}
 	}
-	_ = sub.Unsubscribe() // the connection may be closed
-	for batch > 0 && len(arrived) > 0 {
-		receive(<-arrived)
+	if c.mayBeRedelivered() { // the redelivery can have crossed the result
+		time.AfterFunc(pullExpiry+pullGrace, remove)
+		return
 	}
-	return batch == 0 || isExpired
+	remove()
 }
-
-// checkMayWork returns a bus.Forbidden error if the user may not write in the room, and so may not take jobs. It asks
-// the API only if the cached room list does not show write permission.
-func (q *Queue) checkMayWork(ctx context.Context) error {
-	c := q.room.conn
-	c.mu.Lock()
-	isWriter := slices.ContainsFunc(c.rooms, q.allowsWork)
-	c.mu.Unlock()
-	if isWriter || c.Status() != Connected {
-		return nil
-	}
-	return q.checkRole(ctx)
-}
-
-// checkRole asks the API whether the user may write in the queue's room, and returns a bus.Forbidden error if not. It
-// returns nil if the API request fails, because the nodes enforce the permission anyway.
-func (q *Queue) checkRole(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, jetStreamAttemptTimeout)
-	defer cancel()
-	if me, err := q.room.conn.cfg.API.Me(ctx); err == nil && !slices.ContainsFunc(me.Rooms, q.allowsWork) {
-		return bus.E(bus.Forbidden, "only writers of room %s take the jobs of its queues", q.room.id).
-			WithHint("unibusctl room show %s", q.room.id)
-	}
-	return nil
-}
-
-func (q *Queue) allowsWork(g bus.RoomGrant) bool { return g.Room == q.room.id && g.Role.MayPublish() }

@@ -76,6 +76,13 @@ func parseMaxDeliver(s string) (int, error) {
 	return numberParser("--max-deliver", 2, 1_000_000)(s)
 }
 
+func parseGrace(s string) (time.Duration, error) {
+	if d, err := time.ParseDuration(s); err == nil && d == 0 {
+		return 0, nil
+	}
+	return bus.ParseDuration(s)
+}
+
 // numberParser returns a parser for a whole number from low to high.
 func numberParser(flag string, low, high int) func(string) (int, error) {
 	return func(s string) (int, error) {
@@ -149,7 +156,12 @@ func queueSetCommand(a *app) *cli.Command {
 			}
 			return withQueue(c.Context, a, room,
 				func(ctx context.Context, r *client.Room) (*client.Queue, error) { return r.UpdateQueue(ctx, cfg) },
-				func(_ *client.Room, info client.QueueInfo) error { return printQueue(a, info) })
+				func(_ *client.Room, info client.QueueInfo) error {
+					if cfg.AckWait != 0 && info.AckWaitSeconds != cfg.AckWait.Seconds() {
+						a.WarnAlways("--ack-wait has no effect, because another NATS client has given the queue a backoff; change that there")
+					}
+					return printQueue(a, info)
+				})
 		},
 	}
 }
@@ -224,15 +236,20 @@ func queueWorkCommand(a *app) *cli.Command {
 		Name: "work", ArgsUsage: "ROOM NAME", Usage: "run a worker: pipe each job to a command",
 		Description: "The command gets the job on stdin, and UNIBUS_ROOM, _QUEUE, _TOPIC, _SENDER, _SEQ, _TIME and _DELIVERIES in the\n" +
 			"environment. Exit code 0 finishes the job, and 65 makes it a dead letter at once. After any other code, or\n" +
-			"after --exec-timeout, it is retried. On Ctrl-C or SIGTERM a command has 5 s to finish; then its job is handed\n" +
-			"back. A job may run twice, as after a crash.\n\n" +
-			"   unibusctl queue work builds resize --exec ./resize.sh --concurrency 4",
+			"after --exec-timeout, it is retried. A job may run twice, as after a crash.\n\n" +
+			"On Ctrl-C or SIGTERM the worker takes no more jobs, and running ones have --grace to finish; then they are\n" +
+			"handed back. A job in its last delivery may always finish. A second signal ends everything at once.\n\n" +
+			"   unibusctl queue work builds resize --exec ./resize.sh --concurrency 4 --grace 10m",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "exec", Required: true, Usage: "shell `COMMAND` that does one job", Destination: &o.Command.Command},
 			execTimeoutFlag(&o.Command.Timeout, jobTimeout),
 			&cli.StringFlag{
 				Name: "concurrency", Value: "1", Usage: "run up to `N` commands at once",
 				Action: parseInto(&o.Concurrency, numberParser("--concurrency", 1, 1000)),
+			},
+			&cli.StringFlag{
+				Name: "grace", Value: forward.DefaultGrace.String(), Usage: "`DURATION` that running jobs have to finish after SIGTERM",
+				Action: parseInto(&o.Grace, parseGrace),
 			},
 			&cli.StringFlag{
 				Name: "retry-delay", Value: "5s", Usage: "`DURATION` before the first retry of a job; it doubles up to 10m",

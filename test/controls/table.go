@@ -460,6 +460,11 @@ var core = []Control{
 		[]Test{{Dir: "cli/unibusctl/supervisor", Name: "TestKilledWorkerLeavesNoProcess", WantMessage: "dead worker's command"}},
 	},
 	{
+		"late-result", "a worker that was paused makes a dead letter of a job that another one has finished",
+		[]Edit{{"bus/client/queue_claim.go", "return standingLate, nil", "return standingOwn, nil"}},
+		[]Test{{Dir: "test/queues", Name: "TestWorkers/late-results", WantMessage: "lost contact for too long"}},
+	},
+	{
 		"message-on-stdin", "a member's message runs as a command of whoever forwards the room",
 		[]Edit{{"cli/unibusctl/forward/command.go", `Line: f.Command,`, `Line: f.Command + " " + string(m.Data),`}},
 		[]Test{

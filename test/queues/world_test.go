@@ -119,7 +119,12 @@ type cliWorker struct {
 // startCLIWorker starts a worker that may outlive the time limit of other commands. Its commands run in dir.
 func (w *world) startCLIWorker(p *team.Person, dir string, args ...string) *cliWorker {
 	w.T.Helper()
-	limited := w.CLICommand(w.environment(p), append([]string{"queue", "work"}, args...)...)
+	return w.startCLIWorkerWith(w.environment(p), dir, args...)
+}
+
+func (w *world) startCLIWorkerWith(environment map[string]string, dir string, args ...string) *cliWorker {
+	w.T.Helper()
+	limited := w.CLICommand(environment, append([]string{"queue", "work"}, args...)...)
 	worker := &cliWorker{Cmd: exec.CommandContext(w.T.Context(), limited.Path, limited.Args[1:]...), ended: make(chan struct{})}
 	worker.Env, worker.Dir, worker.Stdout, worker.Stderr = limited.Env, dir, &worker.output, &worker.output
 	check(w.T, worker.Start())

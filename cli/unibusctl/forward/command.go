@@ -86,6 +86,11 @@ func (f *Forwarder) RunUntil(ctx context.Context, m client.Message, sender strin
 	return nil
 }
 
+// Check finds out whether the command can start at all: see supervisor.Supervisor.Check.
+func (f *Forwarder) Check(ctx context.Context) error {
+	return f.processes.Check(ctx, f.Command, f.Environ)
+}
+
 // withGrace returns a context that ends DefaultGrace after ctx.
 func withGrace(ctx context.Context) (context.Context, context.CancelFunc) {
 	lasting, cancel := context.WithCancel(context.WithoutCancel(ctx))

@@ -1,0 +1,40 @@
+package client
+
+import (
+	"strings"
+	"testing"
+
+	"unibus.internal/bus"
+)
+
+// A server that is starting may deny that a queue exists. That ends a worker only if the cluster's list of names agrees. The server
+// is scripted, because a real one does so only for a moment.
+func TestMissingQueueNeedsProof(t *testing.T) {
+	t.Parallel()
+	var inboxes inboxes
+	url, trust := scriptedServer(t, "Zm9vYmFyLTEyMw", func(say func(string), line string) bool {
+		switch {
+		case line == "PING":
+			say("PONG")
+		case strings.HasPrefix(line, "SUB "):
+			inboxes.add(line)
+		case strings.Contains(line, ".CONSUMER.INFO."):
+			inboxes.answer(say, line, `{"error":{"code":404,"err_code":10014,"description":"consumer not found"}}`)
+		case strings.Contains(line, ".CONSUMER.NAMES."):
+			inboxes.answer(say, line, `{"total":1,"consumers":["shared-starting"]}`)
+		}
+		return true
+	})
+	c, err := Dial(t.Context(), DialConfig{URLs: []string{url}, TLS: trust, Identity: newIdentity(t)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	room := &Room{conn: c, id: "builds"}
+	if err := (&Queue{room: room, name: "starting"}).checkExists(t.Context()); err != nil {
+		t.Errorf("a queue that the cluster lists: %v", err)
+	}
+	if _, err := (&Queue{room: room, name: "deleted"}).consumerInfo(t.Context()); bus.CodeOf(err) != bus.NotFound {
+		t.Errorf("a deleted queue: %v", err)
+	}
+}

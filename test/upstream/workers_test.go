@@ -1,0 +1,45 @@
+package upstream
+
+import (
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+)
+
+// A worker decides by these whether a job is still its own: the server confirms a report of progress, each redelivery counts in
+// the consumer's sequence, and the ack of an earlier delivery finishes the job. If this fails, workers withhold results or
+// repeat jobs.
+func TestResultsOfEarlierDeliveries(t *testing.T) {
+	nc := start(t, 1, "").connect(t, 0, "bus")
+	js, _ := jetstream.New(nc)
+	_, streamErr := js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "S", Subjects: []string{"s"}})
+	_, publishErr := js.Publish(t.Context(), "s", nil)
+	consumer, consumerErr := js.CreateConsumer(t.Context(), "S", jetstream.ConsumerConfig{Durable: "jobs", AckWait: time.Hour})
+	first, pullErr := nc.Request("$JS.API.CONSUMER.MSG.NEXT.S.jobs", nil, 10*time.Second)
+	if err := errors.Join(streamErr, publishErr, consumerErr, pullErr); err != nil {
+		t.Fatal(err)
+	}
+	report := func(body string) {
+		t.Helper()
+		if _, err := nc.Request(first.Reply, []byte(body), 10*time.Second); err != nil {
+			t.Fatalf("%s is not confirmed: %v", body, err)
+		}
+	}
+	want := func(when string, deliveries uint64, pending int) {
+		t.Helper()
+		if info, err := consumer.Info(t.Context()); err != nil || info.Delivered.Consumer != deliveries || info.NumAckPending != pending {
+			t.Fatalf("%s: %+v, %v", when, info, err)
+		}
+	}
+	report("+WPI")
+	want("after a report of progress", 1, 1)
+	report("-NAK")
+	if _, err := nc.Request("$JS.API.CONSUMER.MSG.NEXT.S.jobs", nil, 10*time.Second); err != nil {
+		t.Fatal(err)
+	}
+	want("after a redelivery", 2, 1)
+	report("+ACK")
+	want("after the ack of the first delivery", 2, 0)
+}
