@@ -25,12 +25,13 @@ func TestControls(t *testing.T) {
 	for _, c := range controls.Table {
 		for _, test := range c.Tests {
 			t.Run(c.SubtestName(test), func(t *testing.T) {
-				tests, without := controls.GroupSubtests(c, test)
-				with := runs.run(t, test, tests, nil)
+				with := runs.run(t, test, test.SharedPattern())
 				if with.err != nil {
-					t.Fatalf("%s fails with the protection in place: %v\n%s", tests, with.err, reportTail(with.out))
+					t.Fatalf("%s fails with the protection in place: %v\n%s", test.SharedPattern(), with.err, reportTail(with.out))
 				}
-				if err := judgeControl(test, with, runs.run(t, test, tests, without), t.Output()); err != nil {
+				// One protection at a time: the loss of another could hide this failure, or cause it.
+				without := runs.run(t, test, test.Pattern(), c.Name)
+				if err := judgeControl(test, with, without, t.Output()); err != nil {
 					t.Errorf("without %s, %s %v", c.Name, test.Name, err)
 				}
 			})
@@ -54,7 +55,12 @@ func judgeControl(test controls.Test, with, without runResult, log io.Writer) er
 	case test.WantMessage != "" && strings.Contains(withoutWaitTimes(with.out), test.WantMessage):
 		return fmt.Errorf("says %q, but it does so with the protection too:\n%s", test.WantMessage, reportTail(message))
 	}
-	fmt.Fprintf(log, "%.3000s\n", message)
+	for line := range strings.Lines(strings.TrimSpace(message)) {
+		if strings.Contains(line, test.WantMessage) {
+			fmt.Fprintf(log, "%.300s\n", strings.TrimSpace(line))
+			break
+		}
+	}
 	return nil
 }
 
@@ -62,8 +68,9 @@ func judgeControl(test controls.Test, with, without runResult, log io.Writer) er
 // conditions that were met are left out, so that only the failure can have the expected words.
 func findFailure(out, test string) (message string, failed bool) {
 	_, rest, failed := strings.Cut(out, "--- FAIL: "+test+" (")
+	_, rest, _ = strings.Cut(rest, "\n") // the time that it took
 	indent := strings.Repeat("    ", strings.Count(test, "/"))
-	message, _, _ = strings.Cut(rest, "\n"+indent+"--- ")
+	message, _, _ = strings.Cut("\n"+rest, "\n"+indent+"--- ")
 	return withoutWaitTimes(withoutNodeLogs(message)), failed
 }
 
@@ -90,7 +97,7 @@ type runResult struct {
 }
 
 // run runs tests without some protections.
-func (r *controlRuns) run(t *testing.T, test controls.Test, tests string, without []string) runResult {
+func (r *controlRuns) run(t *testing.T, test controls.Test, tests string, without ...string) runResult {
 	mustPass := len(without) == 0
 	if test.AlsoWithout != "" {
 		without = append([]string{test.AlsoWithout}, without...)
@@ -109,11 +116,8 @@ func (r *controlRuns) run(t *testing.T, test controls.Test, tests string, withou
 		return r.results[key]
 	}
 	cmd.Args = append(cmd.Args, "-test.timeout="+test.Timeout().String(), "-test.run="+tests)
-	switch {
-	case mustPass:
+	if mustPass {
 		cmd.Args = append(cmd.Args, "-test.v") // to see what it says when nothing is wrong
-	case !strings.Contains(test.Name, "/"):
-		cmd.Args = append(cmd.Args, "-test.failfast")
 	}
 	out, err := cmd.CombinedOutput()
 	r.results[key] = runResult{string(out), err}

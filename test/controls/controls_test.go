@@ -30,11 +30,14 @@ func TestTable(t *testing.T) {
 			}
 		}
 		for _, test := range c.Tests {
+			if test.NeedsCluster() && test.WantMessage == "" {
+				t.Errorf("test/controls/table.go: %s: %s needs a WantMessage, or any timeout would count as proof", c.Name, test.Name)
+			}
 			name, part, _ := strings.Cut(test.Name, "/")
 			if !testSourceContains(t, test.Dir, "\nfunc "+name+"(") || part != "" && !testSourceContains(t, test.Dir, `"`+strings.ReplaceAll(part, "_", " ")+`"`) {
 				t.Errorf("test/controls/table.go: %s: %s has no test %s", c.Name, test.Dir, test.Name)
 			}
-			_, without := GroupSubtests(c, test)
+			without := []string{c.Name}
 			if test.AlsoWithout != "" {
 				without = append(without, test.AlsoWithout)
 			}

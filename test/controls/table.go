@@ -58,23 +58,26 @@ func (c Control) SubtestName(test Test) string {
 	return c.Name + "_" + strings.ReplaceAll(test.Name, "/", "_")
 }
 
-// GroupSubtests returns a pattern for the test of a control, and the protections to take
-// away. Subtests of one test share its cluster, so their controls run together. Each
-// subtest must still fail with its own message.
-func GroupSubtests(c Control, test Test) (tests string, without []string) {
-	top, _, isPart := strings.Cut(test.Name, "/")
+// Pattern returns the pattern for go test -run that selects this test alone.
+func (t Test) Pattern() string { return "^" + strings.ReplaceAll(t.Name, "/", "$/^") + "$" }
+
+// SharedPattern also selects the other subtests of this test that a control names. They share a cluster, so
+// one run shows that all of them pass with their protections.
+func (t Test) SharedPattern() string {
+	top, _, isPart := strings.Cut(t.Name, "/")
 	if !isPart {
-		return "^" + top + "$", []string{c.Name}
+		return t.Pattern()
 	}
 	var parts []string
-	for _, other := range Table {
-		for _, o := range other.Tests {
-			if its, part, _ := strings.Cut(o.Name, "/"); its == top && part != "" && o.Dir == test.Dir && o.AlsoWithout == test.AlsoWithout {
-				parts, without = append(parts, part), append(without, other.Name)
+	for _, c := range Table {
+		for _, other := range c.Tests {
+			part, isSibling := strings.CutPrefix(other.Name, top+"/")
+			if isSibling && other.Dir == t.Dir && other.AlsoWithout == t.AlsoWithout {
+				parts = append(parts, part)
 			}
 		}
 	}
-	return "^" + top + "$/^(" + strings.Join(parts, "|") + ")$", without
+	return "^" + top + "$/^(" + strings.Join(parts, "|") + ")$"
 }
 
 // Table has all controls. docs/security/leases.md explains the terms of the first ones, and
@@ -103,17 +106,17 @@ var core = []Control{
 }
 `),
 		},
-		[]Test{{Dir: "test/access", Name: "TestLeaseFencingWithoutQuorum"}},
+		[]Test{{Dir: "test/access", Name: "TestLeaseFencingWithoutQuorum", WantMessage: "after the quorum was lost"}},
 	},
 	{
 		"response-expiry", "a server accepts an answer that is older than the lease",
 		[]Edit{{"services/authcallout/callout/mint.go", `"exp":%d,"jti":%q,"iat":%d,"iss":%q,"sub"`, `"unused":%d,"jti":%q,"iat":%d,"iss":%q,"sub"`}},
-		[]Test{{Dir: "test/access", Name: "TestLeaseFencingRejectsLateResponse"}},
+		[]Test{{Dir: "test/access", Name: "TestLeaseFencingRejectsLateResponse", WantMessage: "an answer that came late opened a connection"}},
 	},
 	{
 		"ack-wait", "a revoke returns while a service still admits the user",
 		[]Edit{before("bus/lease/holders.go", "out := hs.filter(func(h *holderState) bool {\n\t\t// A boot", "return nil")},
-		[]Test{{Dir: "test/access", Name: "TestLeaseFencingWaitsForSlowView"}},
+		[]Test{{Dir: "test/access", Name: "TestLeaseFencingWaitsForSlowView", WantMessage: "after the revoke had returned"}},
 	},
 	{
 		"own-barrier", "a service trusts old data after somebody deleted and recreated a stream",
@@ -156,15 +159,15 @@ var core = []Control{
 			{"bus/lease/validity.go", "return !givenUp &&", "return true || !givenUp &&"},
 			{"bus/lease/validity.go", "return start.Add(v.cfg.Lease), held", "return now.Add(v.cfg.Lease), held || true"},
 		},
-		[]Test{{Dir: "test/access", Name: "TestLeaseFencingWithoutQuorum"}, {Dir: "test/access", Name: "TestPartition"}},
+		[]Test{{Dir: "test/access", Name: "TestLeaseFencingWithoutQuorum", WantMessage: "after the quorum was lost"}, {Dir: "test/access", Name: "TestPartition", WantMessage: "after it was cut off, with a lease of"}},
 	},
 	{
 		"caller-recheck", "a revoked user's waiting request still takes effect",
 		[]Edit{{"bus/change/store.go", "if c.Check == nil {", "if true {"}},
 		[]Test{
-			{Dir: "test/access", Name: "TestLifecycle"},
-			{Dir: "test/api", Name: "TestInterrupted/revoke_stops_delayed_requests"},
-			{Dir: "test/api", Name: "TestInterrupted/resumed_service_changes_nothing"},
+			{Dir: "test/access", Name: "TestLifecycle/revoked_caller_writes_nothing", WantMessage: "written without asking about the caller again"},
+			{Dir: "test/api", Name: "TestInterrupted/revoke_stops_delayed_requests", WantMessage: "by a revoked admin: 201"},
+			{Dir: "test/api", Name: "TestInterrupted/resumed_service_changes_nothing", WantMessage: "by a revoked admin: 201"},
 			{Dir: "test/rooms", Name: "TestBlobs/revoke_aborts_upload", WantMessage: "stored all the same"},
 		},
 	},
@@ -190,7 +193,7 @@ var core = []Control{
 	{
 		"kick", "a revoked user stays connected",
 		[]Edit{before("services/authcallout/callout/enforce.go", "e.notifyOtherUsers(c)", "e.afterUnlock = append(e.afterUnlock, func() { done(lease.Enforced{}) })\nreturn")},
-		[]Test{{Dir: "test/access", Name: "TestEnforce"}},
+		[]Test{{Dir: "test/access", Name: "TestEnforce/suspend_closes_connections", WantMessage: "is alive 1s after the change returned"}},
 	},
 	{
 		"wait-in-silence", "suspended users can send messages to each other",
@@ -201,7 +204,7 @@ var core = []Control{
 	{
 		"connect-recheck", "a user stays connected who logged in during the revoke",
 		[]Edit{{"services/authcallout/callout/enforce.go", `e.checkUser(c.owner, reason)`, ""}},
-		[]Test{{Dir: "test/access", Name: "TestEnforceRace", AlsoWithout: "writer-sweep"}}, // which would close the connection too
+		[]Test{{Dir: "test/access", Name: "TestEnforceRace", WantMessage: "connections live 1s after the revoke returned", AlsoWithout: "writer-sweep"}}, // which would close the connection too
 	},
 	{
 		"untagged-session", "a session whose rights nobody can read keeps what its user has lost",
@@ -230,12 +233,12 @@ var core = []Control{
 	{
 		"writer-sweep", "a revoke counts as proven although a silent server may keep connections open",
 		[]Edit{before("bus/change/disconnect.go", "a.releaseCaller()\n\tdefer a.holdCaller()\n\tonly", "return res, err")},
-		[]Test{{Dir: "test/access", Name: "TestRevokeConfirmation/paused_server_is_named"}},
+		[]Test{{Dir: "test/access", Name: "TestRevokeConfirmation/paused_server_is_named", WantMessage: "exit 0: already_revoked paused"}},
 	},
 	{
 		"cap", "one member takes all connections",
 		[]Edit{{"services/authcallout/callout/enforce.go", "if u.limitCheckQueued ||", "if true || u.limitCheckQueued ||"}},
-		[]Test{{Dir: "test/access", Name: "TestEnforce/connection_limit_closes_oldest"}},
+		[]Test{{Dir: "test/access", Name: "TestEnforce/connection_limit_closes_oldest", WantMessage: "60 are open"}},
 	},
 
 	// Login and permissions
@@ -265,7 +268,7 @@ var core = []Control{
 			{"services/authcallout/callout/mint.go", "p.Pub.Deny = []string{\">\"}\n\t}", "}\n\tif len(a.Rooms) == 0 {\n\t\tp = jwt.Permissions{}\n\t}"},
 			{"services/authcallout/callout/mint.go", "if r.Empty() {", "if false && r.Empty() {"},
 		},
-		[]Test{{Dir: "test/access", Name: "TestAccessMatrix"}},
+		[]Test{{Dir: "test/access", Name: "TestAccessMatrix", WantMessage: `nobody subscribes to ">": denied=false`}},
 	},
 	{
 		"no-reply-permissions", "members may publish outside their rooms",
@@ -273,7 +276,7 @@ var core = []Control{
 			before("services/authcallout/callout/mint.go", "if len(p.Pub.Allow) == 0 {\n\t\tp.Pub.Deny", "p.Resp = &jwt.ResponsePermission{MaxMsgs: 1, Expires: 2 * time.Minute}"),
 			{"services/authcallout/callout/mint.go", "if p.Resp != nil {", "if false {"},
 		},
-		[]Test{{Dir: "test/access", Name: "TestAccessMatrix"}},
+		[]Test{{Dir: "test/access", Name: "TestAccessMatrix", WantMessage: `answering "room.secret.x.y": <nil>, want a denial`}},
 	},
 	{
 		"connection-caps", "one member fills the servers with subscriptions",
@@ -344,7 +347,7 @@ var core = []Control{
 			before("services/membership/api/nonces.go", "sum := sha256.Sum256(", "return nil"),
 		},
 		[]Test{
-			{Dir: "test/access", Name: "TestLifecycle"},
+			{Dir: "test/access", Name: "TestLifecycle/nonce_is_single_use", WantMessage: `q: <nil>, want "unauthenticated"`},
 			{Dir: "test/api", Name: "TestThreats/T29_replay_takes_effect_once", WantMessage: "times, with"},
 			{Dir: "services/membership/api", Name: "TestNonceCacheRejectsReplays"},
 		},
@@ -478,7 +481,7 @@ var core = []Control{
 			{"bus/client/sequencer.go", "if (fetchAll || a.hasMissing() || a.restoreChecksLeft > 0) && retry == nil {", "if false {"},
 			{"bus/client/sequencer.go", "case m.Seq == a.nextSeq:", "case true:"},
 		},
-		[]Test{{Dir: "test/rooms", Name: "TestDurableRoomsSurviveNodeFaults"}},
+		[]Test{{Dir: "test/rooms", Name: "TestDurableRoomsSurviveNodeFaults", WantMessage: "to hear all of"}},
 	},
 	{
 		"blob-barrier", "a stale replica decides which files exist",
@@ -588,7 +591,7 @@ var core = []Control{
 	{
 		"ca-overlap", "a certificate rotation locks out clients or routes",
 		[]Edit{before("cli/unibusctl/pki/rotate.go", "for _, s := range states {\n\t\tif why := s.distrustReason(", "return nil")},
-		[]Test{{Dir: "cli/unibusctl/pki", Name: "TestOverlap"}, {Dir: "test/operate", Name: "TestAuthorities"}},
+		[]Test{{Dir: "cli/unibusctl/pki", Name: "TestOverlap"}, {Dir: "test/operate", Name: "TestAuthorities", WantMessage: `exit 0, want 1 and "n2 does not trust`}},
 	},
 	{
 		"pinned-ca", "join also trusts a CA that nobody compared",
@@ -598,7 +601,7 @@ var core = []Control{
 	{
 		"deploy-check", "the nodes get a configuration that fails at the next restart",
 		[]Edit{{"cli/unibusctl/deploy/deploy.go", "case term.Critical:", "case -1:"}},
-		[]Test{{Dir: "test/operate", Name: "TestDeployPlanted"}},
+		[]Test{{Dir: "test/operate", Name: "TestDeployPlanted", WantMessage: "an expired certificate: exit 3, want 1"}},
 	},
 	{
 		"deploy-look", "a deployment starts although a node has no space or is the wrong machine",
@@ -618,7 +621,7 @@ var core = []Control{
 	{
 		"rollout-gate", "a rollout stops a node while another one is down",
 		[]Edit{before("cli/unibusctl/rollout/gate.go", "ctx, cancel := context.WithTimeout(ctx, cmp.Or(", "return nil")},
-		[]Test{{Dir: "test/operate", Name: "TestGate"}},
+		[]Test{{Dir: "test/operate", Name: "TestGate/a_node_that_does_not_come_back", WantMessage: `exit 0, want 3 and "n3 is not ready"`}},
 	},
 	{
 		"page-origin", "another website reads or controls unibusctl ui through the operator's browser",

@@ -170,9 +170,13 @@ func testDemote(t *testing.T, w *world) {
 		}
 		return nil
 	})
-	if slices.Contains(l.messages("after"), "shared-jobs after") {
-		t.Fatal("a former writer still takes jobs")
-	}
+	// The shared consumer can have another leader, and deliver later than the reader's own.
+	cluster.Hold(t, quietPeriod, "silence of the shared consumer", func() error {
+		if slices.Contains(l.messages("after"), "shared-jobs after") {
+			return errors.New("a former writer still takes jobs")
+		}
+		return nil
+	})
 	wantEqual(t, "the next job", texts(fetch(t, admin.create(t, "demote", queueConfig("demote")), 1)), "after")
 }
 

@@ -120,7 +120,10 @@ func (b *backupWorld) checkLostStream(t *testing.T) {
 	check(t, servers.DeleteStream(timeout(t), "ROOM_jobs"))
 	b.run(b.Admin, 0, "has an empty stream", "--direct", "cluster", "repair", "ROOM_jobs", "--empty", "--yes")
 	b.run(b.owner, 0, "", "queue", "create", "jobs", "meanwhile", "--topic", "work")
-	r := b.restore("room jobs: 4 consumers written", "--merge")
+	r := b.restore("consumers written", "--merge")
+	if !strings.Contains(r.Stdout, "room jobs: 4 consumers written") {
+		t.Errorf("the restore says:\n%s", r.Stdout)
+	}
 	_, err := servers.PushConsumer(timeout(t), "ROOM_jobs", b.leaver.Key().NKey()+"~pushed")
 	if !errors.Is(err, jetstream.ErrConsumerNotFound) || !strings.Contains(r.Stdout, "1 consumers skipped: their user is no longer a member") {
 		t.Errorf("the consumer of a former member is restored: %v\n%s", err, r.Stdout)

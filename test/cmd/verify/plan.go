@@ -81,7 +81,7 @@ func planJobs(tests []declaration, table []controls.Control, units []string) []j
 	return jobs
 }
 
-// splitControls makes one job of the controls that share their builds and runs: those of one test on a cluster,
+// splitControls makes one job of the controls that share their run with all protections: those of one test on a cluster,
 // or those of the unit tests of one package.
 func splitControls(all job, table []controls.Control) []job {
 	subtests := map[string][]string{}
