@@ -31,7 +31,8 @@ IN_TEST   = cd test && $(CLEAN_ENV) UNIBUS_FULL=1 UNIBUS_TIER=long
 # of cryptography, which shares nothing and takes twenty times as long under its
 # eyes. make check vets. Test binaries have no debug information, so none is compiled.
 RACE_FLAGS := -race -gcflags=all=-dwarf=false -gcflags=crypto/internal/...=-race=false
-RACE     := CGO_ENABLED=1 go test $(RACE_FLAGS) -vet=off
+# Nor does each of them wait a second before it exits.
+RACE     := CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 go test $(RACE_FLAGS) -vet=off
 # $(call pinned,BINARY,MODULE,VERSION): true if it is there at that version.
 pinned  = go version -m $(1) 2>/dev/null | grep -qE '^[[:space:]]+mod[[:space:]]+$(2)[[:space:]]+$(3)[[:space:]]'
 # $(call install,DIR,BINARY,PACKAGE,MODULE,VERSION)
@@ -80,7 +81,7 @@ demo: up ## Walk through the system on the local cluster
 # Behind go test -json: prints failures, and one line for each reason to skip.
 REPORT := $(BIN)/testreport
 
-.PHONY: test test-slow test-clusters test-units test-needs test-programs fresh upgrade convert bench fuzz
+.PHONY: test test-slow test-clusters test-units test-needs test-programs slow-programs fresh upgrade convert bench fuzz
 # Compilers and unit tests use up the processors, and clusters would miss their deadlines beside them.
 test: test-needs ## Unit tests of every module, then the tests on real clusters
 	@rm -f $(BIN)/test-*.log; bad=; \
@@ -96,6 +97,10 @@ test-programs: test-needs
 	@cd test && $(CLEAN_ENV) go test -count=1 -vet=off -run '^TestProgramsBuild$$' ./cluster >$(BIN)/$@.log || { cat $(BIN)/$@.log; exit 1; }
 	@cd test && CGO_ENABLED=1 go list $(RACE_FLAGS) -export -test ./... >/dev/null
 
+# Three releases, and the programs with controls.Points. No quick test needs them.
+slow-programs:
+	@cd test && $(CLEAN_ENV) go test -count=1 -vet=off -timeout 30m -run '^TestProgramsOfSlowTestsBuild$$' ./cluster
+
 # Each test declares its tier in its source: see test/tier.
 # These tests mostly wait: for a new cluster that is too young to prove a change,
 # for elections, leases and expiries. So all folders are tested at the same time.
@@ -108,11 +113,12 @@ clusters = @cd test && $(CLEAN_ENV) UNIBUS_TIER=$(1) $(RACE) -json -count=1 -p 8
 test-clusters: test-needs
 	$(call clusters,quick)
 
-test-slow: tools test-programs ## What make test leaves to .ci/run: earlier releases, failing nodes, backups and long scenarios
+test-slow: tools test-programs slow-programs ## What make test leaves to .ci/run: earlier releases, failing nodes, backups and long scenarios
 	$(call clusters,slow,-run "$$(go run ./cmd/verify -pattern slow)")
 
+# Many unit tests wait too, so more packages run than there are processors.
 test-units: test-needs tools
-	@{ bad=0; for m in $(UNITS); do (cd $$m && $(CLEAN_ENV) $(RACE) -json -count=1 ./...) || bad=1; done; exit $$bad; } 2>&1 | \
+	@{ bad=0; for m in $(UNITS); do (cd $$m && $(CLEAN_ENV) $(RACE) -json -count=1 -p 4 ./...) || bad=1; done; exit $$bad; } 2>&1 | \
 		tee $(BIN)/$@.json | $(REPORT) | tee $(BIN)/$@.log
 
 fresh: ## make up, the README's example and make test in a new clone with an empty home (AS=nobody, FROM=archive)

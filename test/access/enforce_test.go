@@ -645,7 +645,7 @@ func (w *world) killCallouts(stop <-chan struct{}, maxFaults int) int {
 // services answer slowly. One second after the revoke has returned, no connection may
 // be open, and a sweep must not have been necessary for that.
 func TestEnforceRace(t *testing.T) {
-	tier.Quick(t)
+	tier.Slow(t)
 	t.Parallel()
 	const racers = 300
 	w := newWorld(t, cluster.Options{Points: true, Env: map[cluster.Service]map[string]string{

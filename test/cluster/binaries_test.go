@@ -6,24 +6,26 @@ import (
 	"testing"
 
 	"unibus.internal/test/controls"
+	"unibus.internal/test/tier"
 )
 
-// make test runs this test first and alone, so that the programs which most tests need are ready.
-func TestProgramsBuild(t *testing.T) {
-	for name, build := range map[string]func(*testing.T) string{
-		"plain":  func(t *testing.T) string { return Binaries(t) },
-		"points": func(t *testing.T) string { return Binaries(t, controls.Points...) },
-		Release6: func(t *testing.T) string { return Released(t, Release6) },
-		Release7: func(t *testing.T) string { return Released(t, Release7) },
-		Release8: func(t *testing.T) string { return Released(t, Release8) },
-	} {
-		t.Run(name, func(t *testing.T) {
-			dir := build(t)
-			for _, p := range programs {
-				if _, err := os.Stat(filepath.Join(dir, p.name)); err != nil {
-					t.Error(err)
-				}
-			}
-		})
+// make test runs this test first and alone, so that the programs are ready. Quick tests need no others.
+func TestProgramsBuild(t *testing.T) { wantPrograms(t, Binaries(t)) }
+
+// make test-slow runs this test first, for the same reason.
+func TestProgramsOfSlowTestsBuild(t *testing.T) {
+	tier.Slow(t)
+	t.Run("points", func(t *testing.T) { wantPrograms(t, Binaries(t, controls.Points...)) })
+	for _, commit := range []string{Release6, Release7, Release8} {
+		t.Run(commit, func(t *testing.T) { wantPrograms(t, Released(t, commit)) })
+	}
+}
+
+func wantPrograms(t *testing.T, dir string) {
+	t.Helper()
+	for _, p := range programs {
+		if _, err := os.Stat(filepath.Join(dir, p.name)); err != nil {
+			t.Error(err)
+		}
 	}
 }

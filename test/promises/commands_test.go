@@ -6,11 +6,14 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"unibus.internal/test/tier"
 )
 
 // Scripts find every command, flag, alias and exit code of unibusctl, and need not say
 // more than before.
 func TestCommands(t *testing.T) {
+	tier.Slow(t)
 	eachRelease(t, func(t *testing.T, r release) {
 		r.check(t, "unibusctl",
 			commandFacts(run(t, r.bin(t), "unibusctl", "manual")), commandFacts(run(t, today.bin(t), "unibusctl", "manual")))

@@ -15,11 +15,13 @@ import (
 	"golang.org/x/tools/go/packages"
 
 	"unibus.internal/test/cluster"
+	"unibus.internal/test/tier"
 )
 
 // Programs that import any package of the module bus compile against today's, and find
 // the same fields in JSON.
 func TestPackages(t *testing.T) {
+	tier.Slow(t)
 	eachRelease(t, func(t *testing.T, r release) {
 		patterns := []string{"./..."}
 		if r.commit == cluster.Release6 { // NEWS.md says where the contents of its other packages went

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"unibus.internal/test/cluster"
+	"unibus.internal/test/tier"
 )
 
 // newServerNames has each name that a server package of the module bus exports since level 8, and why it cannot
@@ -24,6 +25,7 @@ const modulePrefix = "unibus.internal/"
 
 // The promised API does not grow by accident.
 func TestServerPackagesExportNothingNew(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	old := serverNames(release{commit: cluster.Release8}.importablePackages(t, "./..."))
 	now := serverNames(today.importablePackages(t, "./..."))

@@ -8,11 +8,14 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"unibus.internal/test/tier"
 )
 
 // The flags, variables and defaults of the services stay, and every variable that any
 // program reads.
 func TestSettings(t *testing.T) {
+	tier.Slow(t)
 	read := func(t *testing.T, r release) facts {
 		f := newFacts()
 		for _, s := range []string{"unibus-membership", "unibus-authcallout"} {
@@ -68,6 +71,7 @@ func source(t *testing.T, dir string, except ...string) string {
 // An inventory with every released key still makes the same settings for
 // people, programs and services on the nodes.
 func TestInventory(t *testing.T) {
+	tier.Slow(t)
 	eachRelease(t, func(t *testing.T, r release) {
 		r.check(t, "config render", renderedFacts(t, r.bin(t)), renderedFacts(t, today.bin(t)))
 	})

@@ -16,6 +16,7 @@ import (
 	sdk "unibus.internal/bus/client"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // firstRelease is the oldest released commit whose clients must keep working.
@@ -69,10 +70,13 @@ func (s *sentLog) all() []string {
 	return s.texts[:len(s.texts):len(s.texts)]
 }
 
-// testPlainRoomBecomesDurableUnderLoad makes a plain room durable while 20 clients publish a hundred messages
+// TestPlainRoomBecomesDurableUnderLoad makes a plain room durable while 20 clients publish a hundred messages
 // a second to it. Two clients are from the first release. Each client must receive each message once and stay
 // connected. Messages of clients that start afterwards must be stored or rejected.
-func (w *world) testPlainRoomBecomesDurableUnderLoad(t *testing.T) {
+func TestPlainRoomBecomesDurableUnderLoad(t *testing.T) {
+	tier.Slow(t, tier.Alone)
+	t.Parallel()
+	w := newWorld(t, cluster.Options{})
 	const people, room = 18, bus.RoomID("grown")
 	w.WriteAdminSeed(w.Admin)
 	w.AddRoom(room, w.Admin, bus.RoomOptions{Description: "plain"})

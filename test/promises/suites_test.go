@@ -1,0 +1,43 @@
+package promises
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"unibus.internal/bus/stream"
+	"unibus.internal/test/tier"
+)
+
+// The whole suite of each release passes with today's programs, as in make upgrade. Each is a test of its own,
+// because together they would exceed the time of a job.
+
+func TestSuiteOfLevel6(t *testing.T) {
+	tier.Long(t, tier.Area("upgrades"), tier.Alone, tier.NoRace)
+	runSuite(t, stream.FirstLevel)
+}
+
+func TestSuiteOfLevel7(t *testing.T) {
+	tier.Long(t, tier.Area("upgrades"), tier.Alone, tier.NoRace)
+	runSuite(t, stream.Level7)
+}
+
+func TestSuiteOfLevel8(t *testing.T) {
+	tier.Long(t, tier.Area("upgrades"), tier.Alone, tier.NoRace)
+	runSuite(t, stream.Level8)
+}
+
+func runSuite(t *testing.T, level stream.Level) {
+	t.Setenv("UNIBUS_FORMER", ".")
+	runFormerTests(t, releases[slices.IndexFunc(releases, func(r release) bool { return r.level == level })])
+}
+
+func TestEachReleaseHasItsSuite(t *testing.T) {
+	const file = "test/promises/suites_test.go"
+	for _, r := range releases {
+		if name := fmt.Sprintf("TestSuiteOfLevel%d", r.level); !strings.Contains(today.readFile(t, file), "func "+name+"(") {
+			t.Errorf("add %s to %s", name, file)
+		}
+	}
+}
