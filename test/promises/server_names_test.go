@@ -16,7 +16,10 @@ import (
 
 // newServerNames has each name that a server package of the module bus exports since level 8, and why it cannot
 // be under internal/. Each is promised for ever once it is released.
-var newServerNames = map[string]string{}
+var newServerNames = map[string]string{
+	"bus/sys.AckFormatFlag":     "unibusctl and the membership service, which are two modules, refuse the same flag",
+	"bus/sys.Varz.FeatureFlags": "a field of /varz, which only package sys decodes",
+}
 
 // sdkPackages are meant for programs, and may grow. All other packages of the module bus are server packages.
 var sdkPackages = []string{"bus", "bus/client", "bus/seal", "bus/sig"}
