@@ -170,6 +170,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, stderr 
 	})
 	roots := func() (*x509.CertPool, error) { return bus.LoadRootCAs(c.caFile) }
 	var health *api.Health
+	var workQueues *queues.Service
 	self := node.New(node.Config{
 		Node: c.node, Conn: nc, Rooms: rooms, StoreReport: c.storeReport, Monitor: c.monitor,
 		ServerCommand: c.stopServer, APIAddress: c.authorities[0], Roots: roots, CertExpiry: certs.NotAfter,
@@ -180,17 +181,18 @@ func run(ctx context.Context, args []string, getenv func(string) string, stderr 
 			return known && room.Status == bus.RoomArchived
 		},
 		Audit: auditWriter.RecordAsync, OnServiceChange: view.SetOutOfService, Log: log, Now: time.Now,
+		CheckSkips:   func(ctx context.Context, d *queues.Damage) bool { return workQueues.CheckSkips(ctx, d) },
 		WaitReleased: func(ctx context.Context) error { return view.WaitReleased(ctx, c.node) },
 	})
 	health = api.NewHealth(api.HealthConfig{
 		Node: c.node, Version: version, View: view, Conn: nc, Monitor: c.monitor, Roots: roots, Certs: certs,
 		OutOfServiceReason: func() string { return cmp.Or(self.OutOfServiceReason(), gate.Fault()) }, DegradedReason: self.DegradedReason,
-		DamagedReplicas: self.DamagedReplicas, MessageLoss: func() string { return rec.MessageLoss() },
+		DamagedReplicas: self.DamagedReplicas, Blocker: self.Blocker, MessageLoss: func() string { return rec.MessageLoss() },
 		OnMeasured: store.SetStreamHealth, Log: log, Now: time.Now,
 	})
 	registry := newRegistry(health, c.monitor)
 	registry.MustRegister(self.Collector())
-	workQueues := queues.New(queues.Config{
+	workQueues = queues.New(queues.Config{
 		View: view, Log: log, Now: time.Now, Metrics: registry, IsPrimary: func() bool { return isPrimary(view) },
 		Publish: func(ctx context.Context, id bus.RoomID, m recorder.Message) bus.Recorded {
 			return rec.PublishSystem(ctx, id, m)

@@ -24,6 +24,7 @@ These commands run as the user of nats-server.
   watch            check it beside the running server, and write a report for the service
   mark STREAM      have this replica set aside at the next start of the server
   clear STREAM     delete the notice of a repaired replica, and its files that were set aside
+  recover STREAM   let the nodes recover a stream without one that does not respond
   put-back STREAM  return these files to a stopped server, if no node has a better replica
 
 `
@@ -43,7 +44,7 @@ func runStore(ctx context.Context, args []string, stderr io.Writer) int {
 	fs.SetOutput(stderr)
 	fs.Usage = func() { fmt.Fprint(stderr, storeUsage); fs.PrintDefaults() }
 	dir := fs.String("dir", "/var/lib/unibus/jetstream", "store_dir of nats-server")
-	report := fs.String("report", "/run/unibus-store/report.json", "watch: file for the report")
+	report := fs.String("report", storecheck.DefaultReportPath, "file for the report, beside which the service writes its orders")
 	thorough := fs.Duration("thorough", 10*time.Second, "check: how long to read files that have not changed")
 	command := ""
 	if len(args) > 0 && args[0] != "-h" && args[0] != "--help" {
@@ -55,10 +56,10 @@ func runStore(ctx context.Context, args []string, stderr io.Writer) int {
 		return exitUsage
 	}
 	log := slog.New(slog.NewTextHandler(stderr, nil))
-	store := storecheck.Open(*dir, log, time.Now)
+	store := storecheck.Open(*dir, *report, log, time.Now)
 	change := map[string]func(context.Context, string) error{
 		"mark": store.MarkForQuarantine, "clear": store.Clear,
-		"put-back": store.RestoreQuarantined,
+		"put-back": store.RestoreQuarantined, "recover": store.Override,
 	}[command]
 	if change == nil && (command != "check" && command != "watch" || fs.NArg() != 0) || change != nil && fs.NArg() != 1 {
 		fs.Usage()
@@ -70,7 +71,7 @@ func runStore(ctx context.Context, args []string, stderr io.Writer) int {
 	}
 	if command == "watch" {
 		runtime.GOMAXPROCS(1)
-		store.Watch(ctx, *report, watchOwnBinary())
+		store.Watch(ctx, watchOwnBinary())
 		return 0
 	}
 	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
@@ -82,7 +83,11 @@ func runStore(ctx context.Context, args []string, stderr io.Writer) int {
 		var notices []storecheck.DamageNotice
 		notices, err = store.Check(ctx, *thorough)
 		for _, n := range notices {
-			log.Error("a replica is damaged", "stream", n.Stream, "what", n.What, "state", n.State)
+			if n.Chosen {
+				log.Warn("the stream is recovered from this replica", "stream", n.Stream, "what", n.What)
+			} else {
+				log.Error("a replica is damaged", "stream", n.Stream, "what", n.What, "state", n.State)
+			}
 		}
 	}
 	if err != nil {

@@ -1,22 +1,50 @@
 package controls
 
-const storeCheck = "services/membership/internal/storecheck"
+const (
+	storeCheck = "services/membership/internal/storecheck"
+	nodeHealth = "services/membership/node"
+)
 
-// damageControls keep the damage of one disk from reaching the other nodes.
+// damageControls keep the damage of one disk from reaching the other nodes, and a wrong verdict from doing harm.
 var damageControls = []Control{
 	{
 		"set-aside", "a replica that has lost messages leads, and the healthy nodes delete them too",
-		[]Edit{{storeCheck + "/store.go", "if log || n.State == StateInUse && n.Part == Messages {", "if false {"}},
+		[]Edit{{storeCheck + "/check.go", "case !isLogDamaged && !areMessagesDamaged:", "case true || isLogDamaged || areMessagesDamaged:"}},
 		[]Test{{Dir: storeCheck, Name: "TestCheckSetsDamagedReplicasAside"}},
 	},
 	{
 		"witnesses", "a deleted block passes for retention, and with it a revoke",
-		[]Edit{{storeCheck + "/inspect.go", "if !in.describeMissing(w, m.config, log, highest).isExplained() {", "if false {"}},
+		[]Edit{{storeCheck + "/messages.go", "if !isExplained {", "if false && !isExplained {"}},
 		[]Test{{Dir: storeCheck, Name: "TestWatchFindsDamageThatTheServerForgets"}},
 	},
 	{
 		"restart-in-turn", "two damaged nodes wait for each other for ever, and keep their damaged files",
-		[]Edit{{"services/membership/node/damage.go", "waits := p.Node > f.node && ", "waits := "}},
-		[]Test{{Dir: "services/membership/node", Name: "TestRestartForDamageWaitsForTheOthers"}},
+		[]Edit{{nodeHealth + "/restart.go", "waits := p.Node > f.node && ", "waits := "}},
+		[]Test{{Dir: nodeHealth, Name: "TestRestartForDamageWaitsForTheOthers"}},
+	},
+	{
+		"end-mark", "after a power cut no replica of an emptied stream can be elected",
+		[]Edit{{storeCheck + "/crash.go", "return true, in.markEnd()", "return false, nil"}},
+		[]Test{{Dir: storeCheck, Name: "TestCheckMarksTheEndOfAnEmptiedStream"}},
+	},
+	{
+		"log-by-order", "nodes with the same wrong verdict discard their logs, and elect an empty replica",
+		[]Edit{{storeCheck + "/check.go", "case c.order.Action == Replace && c.order.Found.Equal(n.Found):", "case true:"}},
+		[]Test{{Dir: storeCheck, Name: "TestLogIsDiscardedOnlyByOrder"}},
+	},
+	{
+		"stale-copy", "files that were replaced long ago are put back after a power cut",
+		[]Edit{{storeCheck + "/notice.go", "if n.HasCopy() && !n.Held && (", "if false && ("}},
+		[]Test{{Dir: storeCheck, Name: "TestReplacedFilesAreNeverPutBack"}},
+	},
+	{
+		"current-source", "a stream is recovered from a copy that lacks confirmed messages",
+		[]Edit{{nodeHealth + "/plan.go", "all[node].Position.Compare(confirmed) < 0", "confirmed.Index == 0"}},
+		[]Test{{Dir: nodeHealth, Name: "TestPlanNeverGivesUpTheNewestLog"}},
+	},
+	{
+		"consumer-state", "one flipped bit in the state of a queue skips its jobs",
+		[]Edit{{storeCheck + "/consumers.go", "return writeFile(path, baseData, 0o600, true)", "return nil"}},
+		[]Test{{Dir: storeCheck, Name: "TestStateOfAConsumerComesFromItsLog"}},
 	},
 }

@@ -47,10 +47,11 @@ type HealthConfig struct {
 	Monitor            *sys.Monitor                   // monitor of the node's own nats-server
 	Roots              func() (*x509.CertPool, error) // CAs that the anonymous probe trusts; called for each probe
 	Certs              *Certificates
-	OutOfServiceReason func() string // the reason why the node has left service; "": it has not
-	DegradedReason     func() string // a fault with which the node still serves; "": none
-	MessageLoss        func() string // describes lost room messages; "": none
-	DamagedReplicas    func() int    // the number of this node's replicas that are damaged and not repaired; may be nil
+	OutOfServiceReason func() string        // the reason why the node has left service; "": it has not
+	DegradedReason     func() string        // a fault with which the node still serves; "": none
+	MessageLoss        func() string        // describes lost room messages; "": none
+	Blocker            func() bus.NodeFault // why no node can serve until an operator steps in, or the zero value; may be nil
+	DamagedReplicas    func() int           // the number of this node's replicas that are damaged and not repaired; may be nil
 	// OnMeasured is called with the health of all streams after each probe.
 	OnMeasured func(at time.Time, reports []stream.Health)
 	Log        *slog.Logger
@@ -436,6 +437,11 @@ func (h *Health) report() (Report, bool) {
 	next := ""
 	if lost, _ := h.cfg.View.DetectedRollback(); lost != "" {
 		next = lease.AcceptCommand
+	}
+	if h.cfg.Blocker != nil && !ok {
+		if blocker := h.cfg.Blocker(); blocker.What != "" {
+			why, next = blocker.What, blocker.Next
+		}
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()

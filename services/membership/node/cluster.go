@@ -47,8 +47,10 @@ func (n *Node) publishStats(ctx context.Context) {
 		began := time.Now()
 		n.refreshMembers(ctx)
 		if out, err := m.collect(ctx, n.cfg.Now()); err == nil { // runChecks reports an unresponsive server
+			n.noteStalled(sys.UserAccount, m.faults)
 			n.mu.Lock()
-			out.RecordCounts, out.Damage = n.recordCounts, n.storeReport.Notices[:min(len(n.storeReport.Notices), maxNotices)]
+			out.RecordCounts, out.Damage = n.recordCounts, sharedNotices(n.storeReport)
+			out.Warnings = append(out.Warnings, n.recovery.warnings...)
 			out.Warnings = append(out.Warnings, storeWarnings(n.cfg.Node, n.storeReport)...)
 			n.mu.Unlock()
 			if data, err := json.Marshal(out); err == nil {

@@ -20,9 +20,6 @@ const (
 	reportTimeout = 2 * time.Minute
 	// maxNotices is the maximum number of damaged replicas that a node reports to its peers.
 	maxNotices = 100
-	// restartForDamageText is the fault text with which a node requests a restart of its server. The
-	// other nodes recognize the request by this text.
-	restartForDamageText = "its nats-server must restart to set damaged files aside"
 )
 
 // readStoreReport reads the report of the background store check. started is when this process began to watch for it.
@@ -42,14 +39,13 @@ func (n *Node) readStoreReport(started time.Time) {
 // storeWarnings returns the warnings for the report of a node's store check.
 func storeWarnings(node string, r storecheck.Report) (out []bus.NodeFault) {
 	for _, d := range r.Notices[:min(len(r.Notices), maxNotices)] {
-		what := map[storecheck.State]string{
-			storecheck.StateInUse: "is damaged", storecheck.StateQuarantined: "was damaged, and is replaced",
-			storecheck.StateRestored: "is damaged, and was put back",
-		}[d.State]
-		out = append(out, bus.NodeFault{
-			What: fmt.Sprintf("its replica of %s %s: %s", d.Stream, what, d.What),
-			Next: refillCommand(node, d.Stream),
-		})
+		out = append(out, bus.NodeFault{What: describeNotice(d), Next: refillCommand(node, d.Stream)})
+		if d.Skipped != "" {
+			out = append(out, bus.NodeFault{
+				What: fmt.Sprintf("in %s, %s", d.Stream, d.Skipped),
+				Next: bus.Command("unibusctl history %s", strings.TrimPrefix(d.Stream, bus.RoomStream(""))),
+			})
+		}
 	}
 	if more := len(r.Notices) - maxNotices; more > 0 {
 		out = append(out, bus.NodeFault{
@@ -64,6 +60,33 @@ func storeWarnings(node string, r storecheck.Report) (out []bus.NodeFault) {
 		})
 	}
 	return out
+}
+
+func describeNotice(d storecheck.DamageNotice) string {
+	state := "was damaged, and is replaced"
+	switch {
+	case d.State == storecheck.StateInUse:
+		state = "is damaged"
+	case d.Chosen:
+		state = "was suspected of damage, but was the best one, and the nodes have recovered the stream from it"
+	case d.State == storecheck.StateRestored:
+		state = "is damaged, and was put back"
+	case d.Preserved:
+		state = "follows a suspected one, and its former files are kept"
+	}
+	return fmt.Sprintf("its replica of %s %s: %s", d.Stream, state, d.What)
+}
+
+// sharedNotices returns the notices that a node tells its peers.
+func sharedNotices(r storecheck.Report) []storecheck.DamageNotice {
+	notices := slices.Clone(r.Notices[:min(len(r.Notices), maxNotices)])
+	for i := range notices {
+		notices[i].Exposure = nil // it grows with the consumers
+		if notices[i].Chosen {
+			notices[i].State = storecheck.StateQuarantined // so that a node of an earlier release trusts it too
+		}
+	}
+	return notices
 }
 
 func refillCommand(node, stream string) string {
@@ -135,7 +158,7 @@ func differenceWarning(d replica.Difference) bus.NodeFault {
 // of a catch-up.
 func (n *Node) damagedStreamsLocked(node string) (streams []string) {
 	for _, d := range n.noticesLocked(node) {
-		if d.State != storecheck.StateQuarantined {
+		if d.IsSuspected() {
 			streams = append(streams, d.Stream)
 		}
 	}
@@ -152,25 +175,32 @@ func (n *Node) damagedStreamsLocked(node string) (streams []string) {
 func (n *Node) healthyPeerLocked(name string) string {
 	now := n.cfg.Now()
 	for _, p := range n.allNodes {
-		if p.Node != n.cfg.Node && now.Sub(p.lastSeen) < reportTTL && !slices.Contains(n.damagedStreamsLocked(p.Node), name) {
+		described, isDescribed := n.recovery.peers[p.Node].Copies[name]
+		isLive := p.Node != n.cfg.Node && now.Sub(p.lastSeen) < reportTTL
+		canLead := !isDescribed || described.State == copyGood
+		if isLive && canLead && !slices.Contains(n.damagedStreamsLocked(p.Node), name) {
 			return p.Node
 		}
 	}
 	return ""
 }
 
+// successors returns for each stream whose local replica is damaged the node that should lead instead, if there is one.
+func (n *Node) successors() map[string]string {
+	out := map[string]string{}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for _, name := range n.damagedStreamsLocked(n.cfg.Node) {
+		out[name] = n.healthyPeerLocked(name)
+	}
+	return out
+}
+
 // stepDownDamaged makes this node give up the leadership of each stream whose local replica is damaged. This keeps the
 // damage from spreading, because followers catch up only from the leader. The server cannot decline the next election,
 // so the call must be repeated until the replica is replaced.
 func (n *Node) stepDownDamaged(ctx context.Context) {
-	successors := map[string]string{}
-	n.mu.Lock()
-	for _, name := range n.damagedStreamsLocked(n.cfg.Node) {
-		if to := n.healthyPeerLocked(name); to != "" {
-			successors[name] = to
-		}
-	}
-	n.mu.Unlock()
+	successors := n.successors()
 	if len(successors) == 0 {
 		return
 	}
@@ -213,64 +243,20 @@ func parseAPIError(answer []byte) error {
 	return errors.New(a.Error.Description)
 }
 
-// watchStore periodically reads the report of the background check for damaged JetStream files, and gives up the
-// leadership of damaged replicas. It runs until ctx ends.
+// watchStore periodically reads the report of the background check for damaged JetStream files, gives up the leadership
+// of damaged replicas, and gives the check its orders. It runs until ctx ends.
 func (n *Node) watchStore(ctx context.Context) {
 	for started := n.cfg.Now(); ; {
-		began := time.Now()
+		began, interval := time.Now(), checkInterval
 		n.readStoreReport(started)
 		n.stepDownDamaged(ctx)
+		if n.recoverStreams(ctx) {
+			interval = recoveryInterval
+		}
 		select {
 		case <-ctx.Done():
 			return
-		case <-bus.NextTick(began, checkInterval):
+		case <-bus.NextTick(began, interval):
 		}
 	}
-}
-
-// restartFault returns a fault that requests a restart of the local nats-server, so that damaged files can be
-// quarantined. It returns nil if no restart is needed or none is safe now. The server is restarted only once per damage
-// notice: if that does not help, a second restart would not either.
-func (n *Node) restartFault(f healthInput) []fault {
-	requested := slices.ContainsFunc(n.decision.faults, func(f fault) bool { return f.What == restartForDamageText })
-	stopped := !n.health.unreachableSince.IsZero() && strings.HasSuffix(n.supervisor.stopReason, restartForDamageText)
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	needed, complete := false, true
-	for _, d := range n.storeReport.Notices {
-		if stopped {
-			n.restartedFor[d.Stream] = d.Since
-		}
-		if d.State == storecheck.StateInUse && !n.restartedFor[d.Stream].Equal(d.Since) {
-			needed = needed || requested && n.decision.outOfService || n.healthyPeerLocked(d.Stream) != ""
-		}
-	}
-	for node, m := range n.stats {
-		complete = complete && (node == n.cfg.Node || !m.CatchingUp || f.now.Sub(m.lastSeen) > peerExpiry)
-	}
-	if !needed || len(n.cfg.ServerCommand) == 0 {
-		return nil
-	}
-	if safe := requested && n.decision.outOfService || complete && f.mayRequestRestart(); !safe {
-		return nil
-	}
-	return []fault{{bus.NodeFault{What: restartForDamageText, Next: "unibusctl cluster status"}, true}}
-}
-
-// mayRequestRestart reports whether this node may now request a restart of its server to quarantine damaged files. The
-// request marks the node as faulty, which prevents any other node from leaving service. It is therefore allowed only
-// while all other nodes are serving. If two nodes request a restart at once, the one whose name sorts last waits.
-func (f healthInput) mayRequestRestart() bool {
-	serve := 0
-	for _, p := range f.peers {
-		waits := p.Node > f.node && !p.Away && len(p.Faults) == 1 && p.Faults[0].What == restartForDamageText
-		switch {
-		case f.now.Sub(p.lastSeen) > peerExpiry:
-		case f.isFresh(p) && p.Why == "" && (p.Able || waits):
-			serve++
-		default:
-			return false
-		}
-	}
-	return serve >= minServingPeers
 }

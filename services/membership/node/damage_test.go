@@ -54,6 +54,11 @@ func TestLeadershipGoesToAnUndamagedNode(t *testing.T) {
 	if got := n.healthyPeerLocked("ROOM_ops"); got != "n3" {
 		t.Errorf("n2 is damaged too, and %q gets the leadership", got)
 	}
+	n.recovery.peers = map[string]peerCopies{"n3": {copyReport: copyReport{Copies: copies{"ROOM_ops": {State: copyHeld}}}}}
+	if got := n.healthyPeerLocked("ROOM_ops"); got != "" {
+		t.Errorf("n3 cannot be elected, and %q gets the leadership", got)
+	}
+	n.recovery.peers = nil
 	n.differences = []replica.Difference{{Stream: "ROOM_ops", Node: "n3"}}
 	if got := n.healthyPeerLocked("ROOM_ops"); got != "" {
 		t.Errorf("all are damaged, and %q gets the leadership", got)

@@ -38,6 +38,8 @@ type healthInput struct {
 	faults      []fault // current faults of its server
 	peers       []peer  // all other nodes that have ever reported, sorted by name
 
+	restartsToRecover bool // its server must stop now, without a permit: see isTurnToRecover
+
 	// permit and skewSince are carried over from the previous decision.
 	permit    drainPermit
 	skewSince time.Time
@@ -102,7 +104,9 @@ func evaluate(f healthInput) decision {
 	if len(v.faults) == 0 {
 		return v
 	}
-	v.stayReason = f.drainBlocker()
+	if !f.restartsToRecover {
+		v.stayReason = f.drainBlocker()
+	}
 	v.outOfService = v.stayReason == ""
 	return v
 }
@@ -139,7 +143,7 @@ func (f healthInput) clockFault() (bool, fault) {
 // nextPermit decides which faulty peer, if any, this node now permits to leave service. It renews or keeps the current
 // permit until permitCooldown has passed. It grants a new one only if this node is healthy and operational.
 func (f healthInput) nextPermit(healthy bool) drainPermit {
-	needs := func(p peer) bool { return f.isFresh(p) && len(p.Faults) > 0 }
+	needs := func(p peer) bool { return f.isFresh(p) && len(p.Faults) > 0 && !hasFault(p, restartToRecoverText) }
 	g, free := f.permit, healthy && f.operational
 	for _, p := range f.peers {
 		// A node that fails again need not wait, because nobody else has got a grant since.

@@ -22,6 +22,10 @@
 // repaired it. It gives up the leadership of that stream at once. To set the files
 // aside it must restart its server, for which it needs the same agreement.
 //
+// If fewer than two nodes have a good copy of a stream, all three compare their copies
+// and choose one: see planRecovery. No node may be serving then, so these restarts
+// need no agreement. They happen one at a time, and only while the others report.
+//
 // Silence proves nothing: a silent node has not agreed, and counts as neither healthy
 // nor faulty.
 package node

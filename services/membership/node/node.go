@@ -19,6 +19,7 @@ import (
 	"unibus.internal/bus/replica"
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
+	"unibus.internal/services/membership/internal/queues"
 	"unibus.internal/services/membership/internal/storecheck"
 )
 
@@ -51,6 +52,9 @@ type Config struct {
 	// empty if no such check runs.
 	StoreReport string
 
+	// CheckSkips protects the consumers of a room from a damaged replica: see queues.Service.CheckSkips.
+	CheckSkips func(context.Context, *queues.Damage) (done bool)
+
 	// WaitReleased waits until no service of this node has a lease. Only then is the server
 	// stopped, because the services could not release their leases without it.
 	WaitReleased func(context.Context) error
@@ -61,7 +65,8 @@ type Config struct {
 
 // Node evaluates the health of this node while Run runs. It is safe for concurrent use.
 type Node struct {
-	cfg Config
+	cfg       Config
+	reportDue chan struct{} // makes Run evaluate and report at once
 
 	// Only Run uses the following fields.
 	health        serverHealth
@@ -71,8 +76,10 @@ type Node struct {
 	lastReportAt  time.Time
 	auditedStatus map[string]bus.NodeStatus // the status of each peer that was last written to the audit log
 	supervisor    *supervisor
-	blockedSince  time.Time            // since when this node is faulty and may not leave
-	restartedFor  map[string]time.Time // by stream: the time of the damage notice for which the server was restarted
+	blockedSince  time.Time // since when this node is faulty and may not leave
+	restartedFor  map[restartReason]time.Time
+
+	recoveryRequestedAt time.Time // since when this node wants to restart without a permit
 
 	mu           sync.Mutex
 	outOfService string // why the node has left service; "" while it serves
@@ -85,6 +92,7 @@ type Node struct {
 	differences  []replica.Difference // differences between the replicas of all nodes, at the last measurement
 	storeReport  storecheck.Report
 	recordCounts []replica.Report // the newest counts of the users' records
+	recovery     recovery
 }
 
 // peerStats holds the newest measurements of a node.
@@ -99,7 +107,8 @@ func New(cfg Config) *Node {
 	return &Node{
 		cfg: cfg, health: serverHealth{node: cfg.Node}, peers: map[string]*peer{},
 		auditedStatus: map[string]bus.NodeStatus{}, stats: map[string]*peerStats{},
-		supervisor: newSupervisor(cfg), restartedFor: map[string]time.Time{},
+		supervisor: newSupervisor(cfg), restartedFor: map[restartReason]time.Time{},
+		recovery: newRecovery(cfg), reportDue: make(chan struct{}, 1),
 	}
 }
 
@@ -148,6 +157,7 @@ func (n *Node) Run(ctx context.Context) {
 	wg.Go(func() { n.publishStats(ctx) })
 	wg.Go(func() { n.supervisor.run(ctx) })
 	wg.Go(func() { n.watchStore(ctx) })
+	wg.Go(func() { n.protectConsumers(ctx) })
 	wg.Go(func() { n.countRecords(ctx) })
 	for {
 		if open := n.cfg.Now().Sub(n.decision.skewSince); open < clockSkewGrace {
@@ -159,11 +169,14 @@ func (n *Node) Run(ctx context.Context) {
 		case s := <-checks:
 			n.health.observe(s.at, s.faults, s.err)
 			n.health.peersServing = s.peersServing
+			n.noteStalled(monitoredAccount, s.faults)
 			n.evaluateAndReport(true)
 		case m := <-reports:
 			if news, differ := n.handleReport(m.Data); news || differ {
 				n.evaluateAndReport(differ)
 			}
+		case <-n.reportDue:
+			n.evaluateAndReport(true)
 		case <-dispute.C:
 			n.evaluateAndReport(false)
 		case m := <-statsMsgs:
@@ -201,16 +214,18 @@ func wallClock(now func() time.Time) time.Time { return now().Round(0) }
 // report differs from the previous one or the two clocks appear to differ. reportNow means that this node must also
 // publish its own report at once, because detecting a wrong clock needs fresh reports from both sides.
 func (n *Node) handleReport(data []byte) (changed, reportNow bool) {
-	var r bus.NodeReport
-	if json.Unmarshal(data, &r) != nil || r.V != 1 || r.Node == "" || r.Node == n.cfg.Node {
+	var wire wireReport
+	if json.Unmarshal(data, &wire) != nil || wire.V != 1 || wire.Node == "" || wire.Node == n.cfg.Node {
 		return false, false
 	}
+	r := wire.NodeReport
 	p := n.peers[r.Node]
 	if p == nil {
 		p = &peer{}
 		n.peers[r.Node] = p
 	}
 	changed = r.Away != p.Away || r.Able != p.Able || r.Grant != p.Grant || len(r.Faults) != len(p.Faults)
+	n.setPeerCopies(r.Node, wire.copyReport)
 	before := p.rawClockOffset
 	p.NodeReport, p.lastSeen, p.rawClockOffset = r, n.cfg.Now(), r.Time.Sub(wallClock(n.cfg.Now))
 	seen := max(p.rawClockOffset.Abs(), (time.Duration(r.Ahead[n.cfg.Node]) * time.Millisecond).Abs())
@@ -252,7 +267,8 @@ func (n *Node) evaluateAndReport(due bool) {
 	for _, name := range slices.Sorted(maps.Keys(n.peers)) {
 		f.peers = append(f.peers, *n.peers[name])
 	}
-	f.faults = append(f.faults, n.restartFault(f)...)
+	restart := n.restartFaults(&f)
+	f.faults = append(f.faults, restart...)
 	v := evaluate(f)
 	n.applyDecision(now, v)
 	ready, why := n.cfg.Ready()
@@ -275,7 +291,7 @@ func (n *Node) evaluateAndReport(due bool) {
 			r.Ahead[name] = p.rawClockOffset.Milliseconds()
 		}
 	}
-	if data, err := json.Marshal(r); err == nil {
+	if data, err := json.Marshal(wireReport{r, n.ownCopies()}); err == nil {
 		_ = n.cfg.Conn.Publish(bus.NodeSubject(n.cfg.Node), data) // without a connection the report is lost
 	}
 	n.updateClusterView(f, r)

@@ -61,6 +61,7 @@ type statsCollector struct {
 	sampledAt    time.Time
 	perMinute    []int64 // messages of each minute, oldest first
 
+	faults      []sys.StoreFault     // of account BUS, at the last measurement
 	faultySince map[string]time.Time // since when the server has reported each stream of account BUS as unhealthy
 }
 
@@ -119,6 +120,7 @@ func (m *statsCollector) collect(ctx context.Context, now time.Time) (out nodeSt
 	out.Space.Free, size = diskSpace(j.Config.Directory)
 	out.Warnings = resourceWarnings(m.node, out, size, now)
 	if faults, err := m.monitor.StoreFaults(ctx, sys.UserAccount); err == nil { // runChecks reports an unresponsive server
+		m.faults = faults
 		out.CatchingUp = slices.ContainsFunc(faults, func(f sys.StoreFault) bool { return f.Kind == sys.FaultCopying })
 		out.Warnings = append(out.Warnings, m.persistentFaults(faults, now)...)
 	}

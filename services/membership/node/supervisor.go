@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"os/exec"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -79,7 +80,9 @@ func (k *supervisor) decide(v decision, e *serverHealth) string {
 	switch {
 	case len(k.cfg.ServerCommand) == 0:
 	case !e.unreachableSince.IsZero():
-		if now.Sub(e.unreachableSince) >= startDelay {
+		if strings.HasSuffix(k.stopReason, restartToRecoverText) { // a stream waits for it
+			request("start", checkInterval/2)
+		} else if now.Sub(e.unreachableSince) >= startDelay {
 			request("start", startRetryInterval)
 		}
 	case v.outOfService && v.stopReason() != "":

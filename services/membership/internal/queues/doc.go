@@ -13,4 +13,6 @@
 //
 // One case remains: the search can identify a job only by making the consumer forget it. If an advisory was missed by all
 // nodes, and the primary then dies between finding the job and storing its dead letter, there is none.
+//
+// skips.go makes up for what the queues and durable consumers of a room may have skipped in a damaged replica.
 package queues

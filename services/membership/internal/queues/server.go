@@ -81,8 +81,13 @@ func (a serverAPI) consumerNames(ctx context.Context, room bus.RoomID) (names []
 var errNoLeader = errors.New("the queue has no leader")
 
 func (a serverAPI) consumerInfo(ctx context.Context, id queueID) (*jetstream.ConsumerInfo, error) {
+	return a.infoOf(ctx, id.stream()+"."+id.consumer())
+}
+
+// infoOf returns the info of any consumer. target is STREAM.CONSUMER.
+func (a serverAPI) infoOf(ctx context.Context, target string) (*jetstream.ConsumerInfo, error) {
 	info := new(jetstream.ConsumerInfo)
-	if err := a.call(ctx, "CONSUMER.INFO."+id.stream()+"."+id.consumer(), nil, info); err != nil {
+	if err := a.call(ctx, "CONSUMER.INFO."+target, nil, info); err != nil {
 		return nil, err
 	}
 	if info.Cluster == nil || info.Cluster.Leader == "" {

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -52,6 +53,7 @@ type Service struct {
 	cfg          Config
 	metrics      metrics
 	terminations chan termination
+	api          atomic.Pointer[serverAPI] // nil before Run
 
 	mu          sync.Mutex
 	terminating map[bus.RoomID]int // terminations that are not finished
@@ -113,6 +115,7 @@ const (
 // Run monitors the work queues and stores their dead letters until ctx ends. nc must be the gateway's NATS connection.
 func (s *Service) Run(ctx context.Context, nc *nats.Conn) {
 	api := newServerAPI(nc)
+	s.api.Store(&api)
 	// Any reader can cause terminations in bulk. They must not push out the advisories that lead to dead letters.
 	advisories, terminations := make(chan *nats.Msg, maxBacklog), make(chan *nats.Msg, maxBacklog)
 	for prefix, ch := range map[string]chan *nats.Msg{

@@ -59,6 +59,13 @@ type block struct {
 
 func (b *block) isTorn() bool { return b.Fault == errTorn.Error() }
 
+// hasMessagesIn reports whether the block may have messages after one sequence number, and up to another.
+func (b *block) hasMessagesIn(after, upTo uint64) bool {
+	return after < upTo && b.Last > after && b.First <= upTo
+}
+
+func rereadAll(*block) bool { return true }
+
 func (b *block) name() string { return strconv.Itoa(b.Index) + ".blk" }
 
 // blockReader reads the block files in one directory, and updates what is known about them.
@@ -154,12 +161,20 @@ func (r blockReader) updateBlock(b *block) (continued bool, err error) {
 		}
 	})
 	switch {
+	case err != nil && b.Valid == 0 && isCompressed(f):
+		err = errCompressed
 	case errors.Is(err, errTorn), errors.Is(err, errBadRecord):
 		b.Fault, err = err.Error(), nil
 	case errors.Is(err, syscall.EIO):
 		b.Fault, err = "the disk cannot read it", nil
 	}
 	return continued, err
+}
+
+func isCompressed(f *os.File) bool {
+	magic := make([]byte, len(compressedMagic))
+	_, err := f.ReadAt(magic, 0)
+	return err == nil && string(magic) == compressedMagic
 }
 
 // maxFileLen is an upper bound on the length of a block. A block is read to its end, even if it has

@@ -7,21 +7,23 @@
 // each block file, and the position of the Raft log. A sample may disappear only if the Raft
 // snapshot, the Raft log or a limit of the stream explains it.
 //
-// [Store.Check] runs while the server is stopped, and moves the files of a damaged replica away. If
-// only messages are damaged, the Raft log stays: the replica keeps its vote, and cannot be elected
-// until it has copied the stream from the leader. If the log is damaged it is moved too, and the
-// servers then count that replica's vote only if all of them vote. The term and the vote always
-// stay. test/upstream verifies this behavior.
+// [Store.Check] runs while the server is stopped, and moves the files of a damaged replica away. The
+// other nodes may have the same verdict, and it may be wrong, so by itself it does only what can be
+// undone. If only messages are damaged, the Raft log stays: the replica keeps its vote, and cannot be
+// elected until it has copied the stream from the leader. If the log is damaged it is moved too, and
+// the replica is held: the server does not run it. The term and the vote always stay. Only [Orders]
+// of the membership service, which hears all nodes, discard a log or put files back. test/upstream
+// verifies what the server does in each case.
 //
 // [Store.Watch] runs beside the server. It moves no replica, and writes a [Report] for the
-// membership service, which gives up the leadership and restarts the server when the other nodes
-// can do without it.
+// membership service, which gives up the leadership, restarts the server for an order, and rewinds
+// the consumers that may have skipped a lost message.
 //
 // Each finding leaves a [DamageNotice], with the quarantined files, until an operator has compared
 // the replicas and calls [Store.Clear]. All state is in one directory inside the store, so it is
 // copied or removed together with the store.
 //
-// A crash may tear only the newest records, which is not damage: the server replays them from its
-// log. Files in an unknown format, such as encrypted ones, are reported as unchecked and left
-// alone.
+// A crash may tear or lose what the server had not synced, which is not damage: the server replays
+// it from its log, and crash.go mends what it cannot. Files in an unknown format, such as encrypted
+// or compressed ones or those of a newer server, are reported as unchecked and left alone.
 package storecheck

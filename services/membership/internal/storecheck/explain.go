@@ -23,6 +23,7 @@ type streamConfig struct {
 	Discard       string        `json:"discard"`
 	Retention     string        `json:"retention"`
 	AllowRollup   bool          `json:"allow_rollup_hdrs"`
+	AllowTTL      bool          `json:"allow_msg_ttl"`
 	Compression   string        `json:"compression"`
 }
 
@@ -42,19 +43,9 @@ type logChanges struct {
 
 // add parses one Raft log record and adds its stream operations to the summary.
 func (c *logChanges) add(r *record) {
-	const normalEntry, oldSnapshotEntry, snapshotEntry = 0, 1, 6
-	d := decoder{data: r.payload}
-	d.take(40) // leader, term, commit, previous term and index
-	for n := d.u16(); n > 0 && !d.failed; n-- {
-		entry := decoder{data: d.take(d.u32())}
-		switch entry.u8() {
-		case normalEntry:
-			c.addOperation(entry.u8(), entry.data)
-		case oldSnapshotEntry, snapshotEntry:
-			c.hasUnknownEntry = true
-		}
+	if !eachOperation(r, c.addOperation) {
+		c.hasUnknownEntry = true
 	}
-	c.hasUnknownEntry = c.hasUnknownEntry || d.failed
 }
 
 func (c *logChanges) addOperation(op byte, data []byte) {
@@ -121,6 +112,14 @@ func (r missingSample) isExplained() bool {
 	}
 	return c.Discard == "old" &&
 		(c.MaxBytes > 0 && r.Size+r.newerBytes+log.bytes > c.MaxBytes || c.MaxMsgs > 0 && r.newerSeqs+log.messages >= c.MaxMsgs)
+}
+
+// mayBeExplained is isExplained for a message that is no sample. Its subject and its TTL are unknown, its time is a
+// lower bound, and its size an upper one.
+func (r missingSample) mayBeExplained(now time.Time) bool {
+	mayBeReplaced := r.config.MaxPerSubject > 0 && r.log.messages > 0
+	mayBeExpired := r.config.AllowTTL || (r.isOldest && r.config.mayHaveExpired(r.sampleMessage, now))
+	return mayBeReplaced || mayBeExpired || len(r.log.purgeFilters) > 0 || r.isExplained()
 }
 
 // matchesFilter reports whether a subject matches the filter of a purge. An empty filter matches all.

@@ -29,7 +29,7 @@ type fixture struct {
 func newFixture(t *testing.T, config string) *fixture {
 	f := &fixture{t: t, dir: t.TempDir(), now: time.Unix(1_000_000, 0)}
 	f.write(f.stream("meta.inf"), []byte(`{"num_replicas":3,"retention":"limits","discard":"old"`+config+`}`))
-	f.write(f.raft("meta.inf"), []byte(`{"metadata":{"type":"stream","account":"BUS","stream":"ROOM_ops"}}`))
+	f.write(f.raft("meta.inf"), []byte(`{"Created":"2026-01-01T00:00:00Z","metadata":{"type":"stream","account":"BUS","stream":"ROOM_ops"}}`))
 	f.write(f.raft("tav.idx"), littleEndian.AppendUint64(nil, 7))
 	f.write(f.raft("peers.idx"), append([]byte{3, 0, 0, 0, 3, 0, 0, 0}, make([]byte, 26)...))
 	for i := range uint64(3) {
@@ -104,13 +104,13 @@ func (f *fixture) block(index int, first, last uint64) {
 	f.write(f.stream(fmt.Sprintf("msgs/%d.blk", index)), data)
 }
 
-func (f *fixture) snapshot(index, firstSeq, lastSeq uint64, deleted ...seqRange) {
+func (f *fixture) snapshot(index, firstSeq, lastSeq uint64, deleted ...SeqRange) {
 	data := append(littleEndian.AppendUint32(littleEndian.AppendUint64(littleEndian.AppendUint64(nil, 7), index), 0), 42, 1)
 	for _, n := range []uint64{0, 0, firstSeq, lastSeq, 0, uint64(len(deleted))} {
 		data = binary.AppendUvarint(data, n)
 	}
 	for _, r := range deleted {
-		data = binary.AppendUvarint(binary.AppendUvarint(append(data, 33), r.first), r.last-r.first+1)
+		data = binary.AppendUvarint(binary.AppendUvarint(append(data, 33), r.First), r.Last-r.First+1)
 	}
 	f.must(os.RemoveAll(f.raft("snapshots")))
 	f.write(f.raft(fmt.Sprint("snapshots/snap.7.", index)), withChecksum(testGroup, data))
@@ -130,18 +130,23 @@ func (f *fixture) log(more ...[]byte) {
 	for seq := uint64(26); seq <= 30; seq++ {
 		operations = append(operations, messageOperation(subjectOf(seq), f.now.UnixNano()))
 	}
-	var data []byte
-	for i, op := range append(operations, more...) {
-		index := uint64(26 + i)
-		entry := append(littleEndian.AppendUint64(make([]byte, 16), index-1), make([]byte, 16)...)
+	f.write(f.raft("msgs/1.blk"), encodeLog(testGroup, 26, append(operations, more...)))
+}
+
+// encodeLog returns the first block of a Raft log, with one entry of term 7 for each operation.
+func encodeLog(group string, first uint64, operations [][]byte) (data []byte) {
+	for i, op := range operations {
+		index := first + uint64(i)
+		entry := littleEndian.AppendUint64(make([]byte, 8), 7)
+		entry = append(littleEndian.AppendUint64(entry, index-1), make([]byte, 16)...)
 		entry = append(append(littleEndian.AppendUint32(littleEndian.AppendUint16(entry, 1), uint32(1+len(op))), 0), op...)
-		data = append(data, encodeRecord(blockKey(testGroup, 1), index, 0, "", entry)...)
+		data = append(data, encodeRecord(blockKey(group, 1), index, 0, "", entry)...)
 	}
-	f.write(f.raft("msgs/1.blk"), data)
+	return data
 }
 
 func (f *fixture) open() *Store {
-	return Open(f.dir, slog.New(slog.DiscardHandler), func() time.Time { return f.now })
+	return Open(f.dir, filepath.Join(f.dir, "report.json"), slog.New(slog.DiscardHandler), func() time.Time { return f.now })
 }
 
 // check runs a check as a new process does, and returns the notice of the stream.
@@ -153,4 +158,42 @@ func (f *fixture) check() DamageNotice {
 	notices, err := s.notices()
 	f.must(err)
 	return notices[testStream]
+}
+
+// order writes an order that answers the stream's present notice.
+func (f *fixture) order(action Action) { f.orderWith(Order{Action: action}) }
+
+func (f *fixture) orderWith(o Order) {
+	s := f.open()
+	notices, err := s.notices()
+	f.must(err)
+	o.Found = notices[testStream].Found
+	f.must(WriteOrders(OrdersPath(s.report), Orders{Streams: map[string]Order{testStream: o}}))
+}
+
+func (f *fixture) isHeld() bool { return exists((&replica{raftDir: f.raft("")}).holdFile()) }
+
+func (f *fixture) read(path string) []byte {
+	f.t.Helper()
+	data, err := os.ReadFile(path)
+	f.must(err)
+	return data
+}
+
+// blocks returns what the block files of the stream hold.
+func (f *fixture) blocks() (messages []uint64, highest uint64) {
+	f.t.Helper()
+	blocks, _, err := blockReader{
+		dir: f.stream("msgs"), name: testStream, shouldReread: rereadAll,
+		visit: func(_ *block, r *record) { messages = append(messages, r.seq) },
+	}.update(nil)
+	f.must(err)
+	return messages, highestSeq(blocks)
+}
+
+// kept returns the files of the stream's notice that match a pattern.
+func (f *fixture) kept(pattern string) []string {
+	found, err := filepath.Glob(filepath.Join(f.open().noticeDir(testStream), pattern))
+	f.must(err)
+	return found
 }

@@ -87,7 +87,7 @@ func readRecords(from io.Reader, key string, each func(*record)) error {
 		case err != nil:
 			return err
 		}
-		size := int(littleEndian.Uint32(head) &^ hasHeadersBit)
+		size := recordLen(head)
 		if size < recordHeaderLen+checksumLen || size > maxRecordLen {
 			return errBadRecord
 		}
@@ -102,6 +102,57 @@ func readRecords(from io.Reader, key string, each func(*record)) error {
 		}
 		each(&r)
 	}
+}
+
+// recordLen returns the length that the record at the start of data claims to have.
+func recordLen(data []byte) int { return int(littleEndian.Uint32(data) &^ hasHeadersBit) }
+
+// compressedMagic begins a compressed block. Compression belongs to each block, whatever the stream's settings say now.
+const compressedMagic = "cmp\x01"
+
+// salvage is what is left of a damaged block.
+type salvage struct {
+	data  []byte   // its valid records
+	seqs  []uint64 // of the messages among them
+	isCut bool     // the records no longer follow each other, so the server gives up the rest of the block
+}
+
+// salvageRecords returns the valid records in data, also those after invalid ones.
+func salvageRecords(data []byte, key string) (s salvage) {
+	const maxPlausibleSeq = 1 << 40 // spares most places the checksum
+	h := newHash(key)
+	var r record
+	next := 0 // where the lengths of the records so far put the next one
+	for at := 0; at+recordHeaderLen+checksumLen <= len(data); {
+		size := recordLen(data[at:])
+		fits := size >= recordHeaderLen+checksumLen && size <= len(data)-at
+		isPlausible := littleEndian.Uint64(data[at+4:])&^(erasedBit|tombstoneBit) < maxPlausibleSeq
+		if at == next && fits && isPlausible {
+			next += size
+		}
+		if !fits || !isPlausible || !r.parse(data[at:at+size], h) {
+			at++
+			continue
+		}
+		s.data = append(s.data, data[at:at+size]...)
+		if r.isMessage {
+			s.seqs = append(s.seqs, r.seq)
+		}
+		at += size
+	}
+	s.isCut = next != len(data)
+	return s
+}
+
+// encodeTombstone returns the record with which the server marks a message as removed.
+func encodeTombstone(key string, seq uint64, at int64) []byte {
+	out := littleEndian.AppendUint32(nil, recordHeaderLen+checksumLen)
+	out = littleEndian.AppendUint64(out, seq|tombstoneBit)
+	out = littleEndian.AppendUint64(out, uint64(at))
+	h := newHash(key)
+	_, _ = h.Write(out[4:])
+	out = littleEndian.AppendUint16(out, 0) // no subject
+	return littleEndian.AppendUint64(out, h.Sum64())
 }
 
 func (r *record) parse(buf []byte, h hash.Hash64) bool {
@@ -161,28 +212,42 @@ func (d *decoder) uvarint() uint64 {
 	return v
 }
 
+func (d *decoder) varint() int64 {
+	v, n := binary.Varint(d.data)
+	if d.failed = d.failed || n <= 0; d.failed {
+		return 0
+	}
+	d.data = d.data[n:]
+	return v
+}
+
 // snapshot is a Raft snapshot. For a stream it lists the messages that the replica had at that log
 // entry; the server syncs them before it writes the snapshot. The zero value means that there is no
 // snapshot.
 type snapshot struct {
 	path  string
 	file  fileInfo
-	index uint64 // index of the last log entry that the snapshot replaces
+	term  uint64 // of the last log entry that the snapshot replaces
+	index uint64 // of that entry
+	state []byte // of a group that is no stream
 
 	firstSeq, lastSeq uint64
-	deleted           []seqRange // ranges of removed messages, sorted
+	deleted           []SeqRange // ranges of removed messages, sorted
 }
 
-// seqRange is an inclusive range of sequence numbers.
-type seqRange struct{ first, last uint64 }
+// SeqRange is an inclusive range of sequence numbers.
+type SeqRange struct {
+	First uint64 `json:"first"`
+	Last  uint64 `json:"last"`
+}
 
 // isRemoved reports whether the snapshot says that a message was removed.
 func (s *snapshot) isRemoved(seq uint64) bool {
-	_, found := slices.BinarySearchFunc(s.deleted, seq, func(r seqRange, seq uint64) int {
+	_, found := slices.BinarySearchFunc(s.deleted, seq, func(r SeqRange, seq uint64) int {
 		switch {
-		case r.last < seq:
+		case r.Last < seq:
 			return -1
-		case r.first > seq:
+		case r.First > seq:
 			return 1
 		}
 		return 0
@@ -190,19 +255,32 @@ func (s *snapshot) isRemoved(seq uint64) bool {
 	return found || seq < s.firstSeq
 }
 
+// newestLive returns the highest sequence number that the snapshot does not call removed, or 0.
+func (s *snapshot) newestLive() uint64 {
+	seq := s.lastSeq
+	if n := len(s.deleted) - 1; n >= 0 && s.deleted[n].First <= seq && seq <= s.deleted[n].Last {
+		seq = max(s.deleted[n].First, 1) - 1
+	}
+	if seq < s.firstSeq {
+		return 0
+	}
+	return seq
+}
+
 // parseSnapshot parses the contents of a Raft group's snapshot file. It returns errBadChecksum if the file is corrupt,
 // or errUnknownFormat if it cannot be decoded.
-func parseSnapshot(group string, data []byte) (snapshot, error) {
+func parseSnapshot(group string, data []byte, isStream bool) (snapshot, error) {
 	body, ok := verifyChecksum(group, data)
 	if !ok {
 		return snapshot{}, errBadChecksum
 	}
 	d := decoder{data: body}
-	d.u64() // term
-	s := snapshot{index: d.u64()}
+	s := snapshot{term: d.u64(), index: d.u64()}
 	d.take(d.u32()) // peers
-	if group != MetaGroup {
+	if isStream {
 		s.parseStreamState(&d)
+	} else if group != MetaGroup {
+		s.state = d.data
 	}
 	if d.failed {
 		return snapshot{}, errUnknownFormat
@@ -211,8 +289,8 @@ func parseSnapshot(group string, data []byte) (snapshot, error) {
 }
 
 func (s *snapshot) parseStreamState(d *decoder) {
-	const stateMagic, rangeMagic, setMagic, setVersion, setWords = 42, 33, 22, 2, 32
-	if d.u8() != stateMagic || d.u8() != 1 {
+	const streamMagic, rangeMagic, setMagic, setVersion, setWords = 42, 33, 22, 2, 32
+	if d.u8() != streamMagic || d.u8() != 1 {
 		d.failed = true
 	}
 	d.uvarint() // messages
@@ -246,19 +324,19 @@ func (s *snapshot) parseStreamState(d *decoder) {
 	}
 	// The nodes of a set come in the order of their tree, and ranges may overlap them.
 	unsorted := s.deleted
-	slices.SortFunc(unsorted, func(a, b seqRange) int { return cmp.Compare(a.first, b.first) })
+	slices.SortFunc(unsorted, func(a, b SeqRange) int { return cmp.Compare(a.First, b.First) })
 	s.deleted = nil
 	for _, r := range unsorted {
-		s.addDeleted(r.first, r.last)
+		s.addDeleted(r.First, r.Last)
 	}
 }
 
 func (s *snapshot) addDeleted(first, last uint64) {
-	if n := len(s.deleted) - 1; n >= 0 && s.deleted[n].first <= first && first <= s.deleted[n].last+1 {
-		s.deleted[n].last = max(s.deleted[n].last, last)
+	if n := len(s.deleted) - 1; n >= 0 && s.deleted[n].First <= first && first <= s.deleted[n].Last+1 {
+		s.deleted[n].Last = max(s.deleted[n].Last, last)
 		return
 	}
-	s.deleted = append(s.deleted, seqRange{first, last})
+	s.deleted = append(s.deleted, SeqRange{first, last})
 }
 
 // parseIndex returns the last sequence number in an index.db, or 0 if it has none. The server
@@ -288,6 +366,32 @@ func commitIndex(r *record) uint64 {
 	d := decoder{data: r.payload}
 	d.take(16) // leader, term
 	return min(d.u64(), r.seq-1)
+}
+
+// entryTerm returns the Raft term of a log entry.
+func entryTerm(r *record) uint64 {
+	d := decoder{data: r.payload}
+	d.take(8) // leader
+	return d.u64()
+}
+
+// eachOperation calls do with each operation in a log entry. It reports whether that was all that the entry changes.
+func eachOperation(r *record, do func(op byte, data []byte)) (isAll bool) {
+	const normalEntry, oldSnapshotEntry, snapshotEntry = 0, 1, 6
+	d := decoder{data: r.payload}
+	d.take(40) // leader, term, commit, previous term and index
+	isAll = true
+	for n := d.u16(); n > 0 && !d.failed; n-- {
+		entry := decoder{data: d.take(d.u32())}
+		switch entry.u8() {
+		case normalEntry:
+			op := entry.u8()
+			do(op, entry.data)
+		case oldSnapshotEntry, snapshotEntry:
+			isAll = false
+		}
+	}
+	return isAll && !d.failed
 }
 
 // isValidPeersFile reports whether data has the format of a peers.idx file, which has no checksum.

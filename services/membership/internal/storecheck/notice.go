@@ -1,15 +1,10 @@
 package storecheck
 
 import (
-	"context"
-	"encoding/json"
 	"errors"
-	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"time"
 )
 
@@ -20,7 +15,7 @@ type State string
 const (
 	StateInUse       State = "in_use"    // the server still uses the damaged files; its next start quarantines them
 	StateQuarantined State = "set_aside" // the damaged files were moved away, and the server gets new ones
-	StateRestored    State = "put_back"  // an operator has restored the damaged files for the server to use
+	StateRestored    State = "put_back"  // the server uses the damaged files, because an operator or the nodes want that
 )
 
 // DamageNotice records that a replica was found damaged. It stays until Clear is called.
@@ -31,6 +26,36 @@ type DamageNotice struct {
 	Since  time.Time `json:"since"` // time of the first finding
 	State  State     `json:"state"`
 	Forced bool      `json:"forced,omitempty"` // quarantine the replica even if the next check finds nothing
+
+	Found     time.Time `json:"found,omitzero"`       // time of the newest finding; an Order names it
+	LostBytes int64     `json:"lost_bytes,omitempty"` // an estimate, by which the nodes compare suspected copies
+
+	Copy  Copy   `json:"copy,omitzero"`   // the files that were set aside, for as long as nothing has replaced them
+	Held  bool   `json:"held,omitempty"`  // the replica does not run until an Order says what becomes of its log
+	Begun Action `json:"begun,omitempty"` // the order that a check was carrying out when it was interrupted
+
+	Overridden time.Time `json:"overridden,omitzero"` // when an operator has asked for a decision without the third node
+
+	Chosen    bool `json:"chosen,omitempty"`    // the nodes have recovered the stream from these files
+	Preserved bool `json:"preserved,omitempty"` // this replica was not suspected, but another one was chosen
+
+	Exposure *Exposure `json:"exposure,omitempty"` // until the consumers have been checked
+	Skipped  string    `json:"skipped,omitempty"`  // what consumers may have skipped for good
+}
+
+// Copy describes the files of a replica that were set aside, and from which the stream could still be recovered.
+type Copy struct {
+	Dir      string   `json:"dir"`
+	Snapshot uint64   `json:"snapshot,omitempty"` // index of the Raft snapshot that the messages go with
+	Position Position `json:"position,omitzero"`  // of the log, if the replica is held; zero if that is unusable
+}
+
+// HasCopy reports whether the files that were set aside still wait for a replacement.
+func (n DamageNotice) HasCopy() bool { return n.Copy.Dir != "" }
+
+// IsSuspected reports whether the server runs on files that must not be the source of a catch-up.
+func (n DamageNotice) IsSuspected() bool {
+	return n.State == StateInUse || (n.State == StateRestored && !n.Chosen)
 }
 
 // Report is the result of the background check, which the membership service reads.
@@ -72,233 +97,71 @@ func (s *Store) saveNotice(n DamageNotice) error {
 	if err := s.mkdir(s.noticeDir(n.Stream)); err != nil {
 		return err
 	}
-	return writeJSON(filepath.Join(s.noticeDir(n.Stream), "notice.json"), n, 0o600, true)
+	if err := writeJSON(filepath.Join(s.noticeDir(n.Stream), "notice.json"), n, 0o600, true); err != nil {
+		return err
+	}
+	now := s.now()
+	return errors.Join(syncDir(s.noticeDir(n.Stream)), os.Chtimes(s.noticeDir(""), now, now)) // Watch wakes up
+}
+
+// severity orders the parts. The check repairs the first two at once; the others wait for a restart of the server.
+func severity(p Part) int {
+	return slices.Index([]Part{PartIndex, Consumer, PartPeers, Term, Log, Messages}, p)
 }
 
 // addFindings returns a replica's damage notice updated with newly found damage. old is the existing notice, or the
 // zero value if there is none.
 func addFindings(old DamageNotice, stream string, found []damage, now time.Time) DamageNotice {
 	n := old
+	now = now.UTC().Truncate(time.Millisecond)
 	if n.Since.IsZero() {
-		n.Stream, n.Since = stream, now.UTC().Truncate(time.Millisecond)
+		n.Stream, n.Since, n.Found = stream, now, now
 	}
-	severity := func(p Part) int { return slices.Index([]Part{PartIndex, PartPeers, Term, Log, Messages}, p) }
 	worst := slices.MaxFunc(found, func(a, b damage) int { return severity(a.part) - severity(b.part) })
-	switch {
-	case n.State == StateRestored, n.State == StateInUse && severity(n.Part) >= severity(worst.part):
-	case worst.part != PartIndex:
-		n.Part, n.What, n.State = worst.part, worst.description, StateInUse
-	case n.State == "":
+	switch isRepaired := severity(worst.part) <= severity(Consumer); {
+	case n.State == StateRestored && !n.Chosen, n.State == StateInUse && severity(n.Part) >= severity(worst.part):
+	case isRepaired && n.State == "":
 		n.Part, n.What, n.State = worst.part, worst.description, StateQuarantined
+	case !isRepaired:
+		n.Part, n.What, n.State = worst.part, worst.description, StateInUse
+		n.Found, n.Chosen, n.Preserved = now, false, false
+		if !n.HasCopy() {
+			n.LostBytes = 0
+			for _, d := range found {
+				n.LostBytes += d.lostBytes
+			}
+		}
 	}
 	return n
 }
 
-// backupDirNames names the two subdirectories in which a replica's quarantined files are kept: one for the first time
-// it was damaged, and one for the most recent.
-var backupDirNames = [2]string{"first", "latest"}
-
-// movedPaths returns the files and directories to move when quarantining the replica, as pairs of quarantine name and
-// store path. It includes the Raft log if log is true. The stream directory comes first, so that an interrupted move
-// never leaves an empty log next to old messages.
-func (r *replica) movedPaths(log bool) (paths [][2]string) {
-	if r.streamDir != "" {
-		paths = append(paths, [2]string{"stream", r.streamDir})
+// withFindings is addFindings for an inspection, whose ledger says which consumers are exposed.
+func (n DamageNotice) withFindings(in *inspection) DamageNotice {
+	updated := addFindings(n, in.Stream, in.findings, in.now)
+	if updated.Exposure == nil && !updated.Found.Equal(n.Found) {
+		updated.Exposure = in.exposure()
 	}
-	if log {
-		for _, name := range []string{"snapshots", "msgs", "commit.idx"} {
-			paths = append(paths, [2]string{"raft-" + name, filepath.Join(r.raftDir, name)})
-		}
-	}
-	return paths
+	return updated
 }
 
-// quarantine moves the messages of a replica out of the store, and also its Raft log if log is set.
-// The server must be stopped.
-func (s *Store) quarantine(r *replica, log bool) error {
-	paths := r.movedPaths(log)
-	to := filepath.Join(s.noticeDir(r.Stream), backupDirNames[0])
-	if slices.ContainsFunc(paths, func(p [2]string) bool { return exists(p[1]) && exists(filepath.Join(to, p[0])) }) {
-		to = filepath.Join(s.noticeDir(r.Stream), backupDirNames[1])
-		if err := os.RemoveAll(to); err != nil {
-			return err
-		}
-	}
-	if err := s.mkdir(to); err != nil {
-		return err
-	}
-	for _, p := range paths {
-		if err := moveDurably(p[1], filepath.Join(to, p[0])); err != nil {
-			return err
-		}
-	}
-	r.Blocks, r.Synced, r.Replayed, r.ConfigTime = nil, 0, 0, 0
-	if log {
-		r.Log, r.Snapshot, r.Committed = nil, 0, 0
-	}
-	r.dropCaches()
-	return nil
+// isOverruled reports whether an inspection has only repeated a finding in spite of which the replica was chosen.
+func (n DamageNotice) isOverruled(in *inspection) bool {
+	return n.Chosen && in.firstFinding() == n.What
 }
 
-// replaceFile repairs a damaged index, peers or term file. It deletes an index or peers file, which the server
-// rebuilds. It overwrites a term file with the term after the last one in the ledger, since the replica is not known to
-// have voted in that term.
-func (r *replica) replaceFile(d damage) error {
-	switch d.part {
-	case PartIndex, PartPeers:
-		return ignoreMissing(os.Remove(d.file))
-	case Term:
-		if err := os.MkdirAll(r.raftDir, 0o700); err != nil {
-			return err
-		}
-		return writeFile(d.file, littleEndian.AppendUint64(nil, r.Term+1), 0o600, true)
+// withRefill returns the notice without its Copy if a replica that is running has got its messages from a leader, or
+// has begun to follow a newer snapshot. Those files must then never be put back.
+func (n DamageNotice) withRefill(in *inspection) DamageNotice {
+	if n.HasCopy() && !n.Held && (in.isComplete || in.snapshot.index != n.Copy.Snapshot) {
+		n.Copy = Copy{}
 	}
-	return nil
+	return n
 }
 
-// IsValidStreamName reports whether a name is valid for a stream, and therefore safe as a directory name.
-func IsValidStreamName(stream string) bool {
-	return stream != "" && !strings.ContainsAny(stream, "./\\*> \t\r\n\x00")
-}
-
-// MarkForQuarantine makes the next Check quarantine a replica and its Raft log, regardless of its findings. The
-// caller must know that two other replicas are complete.
-func (s *Store) MarkForQuarantine(ctx context.Context, stream string) error {
-	return s.updateNotice(ctx, stream, func(n DamageNotice, r *replica) error {
-		if r == nil {
-			return nil // the server makes a missing replica when it starts
-		}
-		if n.State == "" {
-			n = DamageNotice{Stream: stream, Part: Messages, What: "an operator has asked for a new copy", Since: s.now().UTC()}
-		}
-		n.State, n.Forced = StateInUse, true
-		return s.saveNotice(n)
-	})
-}
-
-// Clear removes the notice of a replica and its quarantined files. It fails while the server uses
-// damaged files, and does nothing if there is no notice.
-func (s *Store) Clear(ctx context.Context, stream string) error {
-	return s.updateNotice(ctx, stream, func(n DamageNotice, r *replica) error {
-		if n.State == StateInUse && r != nil {
-			return fmt.Errorf("the server still uses the damaged files of %s: systemctl restart unibus-nats", stream)
-		}
-		return os.RemoveAll(s.noticeDir(stream))
-	})
-}
-
-// RestoreQuarantined moves the first quarantined files back into the store. The server must be stopped. The
-// files stay in use until MarkForQuarantine or Clear. This is the last resort when no node has an
-// undamaged replica.
-func (s *Store) RestoreQuarantined(ctx context.Context, stream string) error {
-	return s.updateNotice(ctx, stream, func(n DamageNotice, r *replica) error {
-		from := filepath.Join(s.noticeDir(stream), backupDirNames[0])
-		if r == nil || !exists(from) {
-			return fmt.Errorf("no files of %s are set aside here", stream)
-		}
-		n.State, n.Forced = StateRestored, false
-		if err := s.saveNotice(n); err != nil {
-			return err
-		}
-		log := exists(filepath.Join(from, "raft-msgs")) || exists(filepath.Join(from, "raft-snapshots"))
-		if err := s.quarantine(r, log); err != nil {
-			return err
-		}
-		for _, p := range r.movedPaths(log) {
-			if err := errors.Join(os.MkdirAll(filepath.Dir(p[1]), 0o700), moveDurably(filepath.Join(from, p[0]), p[1])); err != nil {
-				return err
-			}
-		}
-		return errors.Join(s.saveLedger(r), os.Remove(from))
-	})
-}
-
-// updateNotice locks the store and calls do with a stream's damage notice and replica. The notice is the zero value if
-// there is none, and the replica is nil if the store has none.
-func (s *Store) updateNotice(ctx context.Context, stream string, do func(DamageNotice, *replica) error) error {
-	if !IsValidStreamName(stream) {
-		return fmt.Errorf("%q is not the name of a stream", stream)
+// withConsumersChecked returns the notice after the membership service has dealt with its Exposure, if the order says so.
+func (n DamageNotice) withConsumersChecked(order Order) DamageNotice {
+	if order.ConsumersChecked && n.Exposure != nil {
+		n.Exposure, n.Skipped = nil, order.Skipped
 	}
-	unlock, err := s.lock(ctx)
-	if err != nil {
-		return err
-	}
-	defer unlock()
-	if err := s.findReplicas(); err != nil {
-		return err
-	}
-	notices, err := s.notices()
-	if err != nil {
-		return err
-	}
-	return do(notices[stream], s.replicas[stream])
-}
-
-// moveDurably renames a file or directory, if it exists, and makes that durable.
-func moveDurably(from, to string) error {
-	if !exists(from) {
-		return nil
-	}
-	if err := os.Rename(from, to); err != nil {
-		return err
-	}
-	return errors.Join(syncDir(filepath.Dir(to)), syncDir(filepath.Dir(from)))
-}
-
-func syncDir(dir string) error {
-	f, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(f.Sync(), f.Close())
-}
-
-// mkdir creates a directory inside the store. It never creates the store's own directory.
-func (s *Store) mkdir(dir string) error {
-	if dir == s.root || exists(dir) {
-		return nil
-	}
-	if err := s.mkdir(filepath.Dir(dir)); err != nil {
-		return err
-	}
-	if err := os.Mkdir(dir, 0o700); err != nil {
-		return err
-	}
-	return syncDir(filepath.Dir(dir))
-}
-
-func readJSON(path string, into any) error {
-	data, err := os.ReadFile(path)
-	if err != nil {
-		return err
-	}
-	return json.Unmarshal(data, into)
-}
-
-func writeJSON(path string, v any, mode fs.FileMode, sync bool) error {
-	data, err := json.Marshal(v)
-	if err != nil {
-		return err
-	}
-	return writeFile(path, data, mode, sync)
-}
-
-// writeFile replaces a file in one step. With sync, a power cut leaves the old content or the new one.
-func writeFile(path string, data []byte, mode fs.FileMode, sync bool) error {
-	f, err := os.OpenFile(path+".tmp", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, mode)
-	if err != nil {
-		return err
-	}
-	_, err = f.Write(data)
-	if err == nil && mode != 0o600 {
-		err = f.Chmod(mode) // in spite of the umask
-	}
-	if err == nil && sync {
-		err = f.Sync()
-	}
-	if err := errors.Join(err, f.Close()); err != nil {
-		_ = os.Remove(f.Name())
-		return err
-	}
-	return os.Rename(f.Name(), path)
+	return n
 }

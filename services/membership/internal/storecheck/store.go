@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
 	"maps"
 	"os"
@@ -25,6 +24,7 @@ import (
 type Store struct {
 	root     string // the directory "jetstream" in the server's store_dir
 	stateDir string // ledgers and notices
+	report   string // the file for the Report
 	log      *slog.Logger
 	now      func() time.Time
 
@@ -37,15 +37,23 @@ type Store struct {
 type raftGroupMeta struct {
 	Created  time.Time `json:"Created"`
 	Metadata struct {
-		Type, Account, Stream string
+		Type, Account, Stream, Consumer string
 	} `json:"metadata"`
 }
 
-// Open returns a Store for the nats-server whose store_dir is dir. It does no I/O.
-func Open(dir string, log *slog.Logger, now func() time.Time) *Store {
+// isValid reports whether the group belongs to a stream or consumer whose names are safe in a path.
+func (g raftGroupMeta) isValid() bool {
+	m := g.Metadata
+	isKnown := m.Type == "stream" || (m.Type == "consumer" && IsValidStreamName(m.Consumer))
+	return isKnown && IsValidStreamName(m.Stream) && IsValidStreamName(m.Account)
+}
+
+// Open returns a Store for the nats-server whose store_dir is dir. reportPath is the file for the Report, by which it
+// also finds the Orders. Open does no I/O.
+func Open(dir, reportPath string, log *slog.Logger, now func() time.Time) *Store {
 	root := filepath.Join(dir, "jetstream")
 	return &Store{
-		root: root, stateDir: filepath.Join(root, "_unibus"), log: log, now: now,
+		root: root, stateDir: filepath.Join(root, "_unibus"), report: reportPath, log: log, now: now,
 		replicas: map[string]*replica{}, ledgers: map[string]fileInfo{}, groups: map[string]raftGroupMeta{},
 	}
 }
@@ -71,6 +79,10 @@ func (s *Store) lock(ctx context.Context) (unlock func(), err error) {
 		}
 	}
 }
+
+func (s *Store) raftRoot() string { return filepath.Join(s.root, "SYS", "_js_") }
+
+func (s *Store) readOrders() Orders { return ReadOrders(OrdersPath(s.report)) }
 
 func (s *Store) ledgerPath(stream string) string {
 	return filepath.Join(s.stateDir, "ledger", stream+".json")
@@ -144,7 +156,7 @@ func (s *Store) findReplicas() error {
 	if err := s.loadLedgers(); err != nil {
 		return err
 	}
-	raftRoot := filepath.Join(s.root, "SYS", "_js_")
+	raftRoot := s.raftRoot()
 	names, err := listDir(raftRoot)
 	if err != nil {
 		return err
@@ -155,11 +167,12 @@ func (s *Store) findReplicas() error {
 		g, known := s.groups[name]
 		if name == MetaGroup {
 			g.Metadata.Stream = MetaGroup
-		} else if !known && (readJSON(filepath.Join(raftRoot, name, "meta.inf"), &g) != nil || g.Metadata.Type != "stream" ||
-			!IsValidStreamName(g.Metadata.Stream) || !IsValidStreamName(g.Metadata.Account)) {
+		} else if !known && (readJSON(filepath.Join(raftRoot, name, "meta.inf"), &g) != nil || !g.isValid()) {
 			continue
 		}
-		s.groups[name] = g
+		if s.groups[name] = g; g.Metadata.Type == "consumer" {
+			continue
+		}
 		if other, ok := newest[g.Metadata.Stream]; !ok || g.Created.After(s.groups[other].Created) {
 			newest[g.Metadata.Stream] = name
 		}
@@ -213,7 +226,7 @@ func (s *Store) commitInspection(in *inspection) error {
 	sameWitnesses := func(a, b block) bool { return slices.Equal(a.Witnesses, b.Witnesses) }
 	urgent := !stored || in.serverStopped || in.streamDir == "" || in.Term != in.nextLedger.Term || in.Snapshot != in.nextLedger.Snapshot ||
 		!slices.EqualFunc(in.Blocks, in.nextLedger.Blocks, sameWitnesses)
-	in.ledger = in.nextLedger
+	in.ledger, in.verifiedAt = in.nextLedger, in.now
 	if !in.unsaved || !urgent && in.now.Sub(in.savedAt).Abs() < saveInterval {
 		return nil
 	}
@@ -235,85 +248,9 @@ func (s *Store) replicasByPriority() []*replica {
 
 func (s *Store) failurePath() string { return filepath.Join(s.stateDir, "failure") }
 
-// Check looks for damage while the server is stopped, and quarantines damaged replicas. It reads everything that has
-// changed since the last check, and spends up to the duration thorough re-reading unchanged files. It returns the
-// damage notices that it created or changed. The server may be started even if Check fails; Watch then reports the
-// error until a later Check succeeds.
-func (s *Store) Check(ctx context.Context, thorough time.Duration) (changed []DamageNotice, err error) {
-	unlock, err := s.lock(ctx)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil
-	}
-	if err == nil {
-		defer unlock()
-		changed, err = s.checkAll(ctx, time.Now().Add(thorough))
-	}
-	if err == nil {
-		return changed, ignoreMissing(os.Remove(s.failurePath()))
-	}
-	if s.mkdir(s.stateDir) == nil {
-		_ = writeFile(s.failurePath(), []byte(firstLine(err)), 0o600, false) // the caller logs it too
-	}
-	return changed, err
-}
-
-func (s *Store) checkAll(ctx context.Context, thoroughUntil time.Time) (changed []DamageNotice, err error) {
-	if err := s.findReplicas(); err != nil {
-		return nil, err
-	}
-	notices, err := s.notices()
-	if err != nil {
-		return nil, err
-	}
-	var errs []error
-	for _, r := range s.replicasByPriority() {
-		if ctx.Err() != nil {
-			return changed, errors.Join(append(errs, context.Cause(ctx))...)
-		}
-		n, err := s.checkReplica(r, notices[r.Stream], func(*block) bool { return time.Now().Before(thoroughUntil) })
-		if n != notices[r.Stream] {
-			changed = append(changed, n)
-		}
-		if err != nil {
-			errs = append(errs, fmt.Errorf("%s: %w", r.Stream, err))
-		}
-	}
-	return changed, errors.Join(errs...)
-}
-
-func (s *Store) checkReplica(r *replica, n DamageNotice, reread func(*block) bool) (DamageNotice, error) {
-	in, err := s.inspect(r, true, func(b *block) bool { return n.State == StateInUse || reread(b) })
-	if err != nil && n.State != StateInUse || n.State == StateRestored {
-		return n, err
-	}
-	if len(in.findings) > 0 {
-		n = addFindings(n, r.Stream, in.findings, in.now)
-	} else if n.State != StateInUse {
-		return n, s.commitInspection(in)
-	}
-	if err := s.saveNotice(n); err != nil {
-		return n, err
-	}
-	for _, d := range in.findings {
-		if err := r.replaceFile(d); err != nil {
-			return n, err
-		}
-	}
-	// A log that was damaged but is intact now is kept: the server has replaced that part with a snapshot.
-	// But messages that look intact may still have gaps, which the server has recorded as deletions.
-	log := in.hasDamage(Log) || n.Forced || err != nil && n.Part == Log
-	if log || n.State == StateInUse && n.Part == Messages {
-		if err := s.quarantine(r, log); err != nil {
-			return n, err
-		}
-	} else {
-		r.ledger = in.nextLedger
-	}
-	if err := s.saveLedger(r); err != nil {
-		return n, err
-	}
-	n.State, n.Forced = StateQuarantined, false
-	return n, s.saveNotice(n)
+// IsValidStreamName reports whether a name is valid for a stream, and therefore safe as a directory name.
+func IsValidStreamName(stream string) bool {
+	return stream != "" && !strings.ContainsAny(stream, "./\\*> \t\r\n\x00")
 }
 
 func firstLine(err error) string {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"os"
 	"path/filepath"
+	"reflect"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -27,7 +28,7 @@ func TestCheckSetsDamagedReplicasAside(t *testing.T) {
 		"the settings gone":         {Messages, func(f *fixture) { f.remove(f.stream("meta.inf")) }},
 		"a cut that the server forgot": {Messages, func(f *fixture) {
 			f.edit(f.stream("msgs/2.blk"), keepRecords(5, 10))
-			f.snapshot(30, 1, 30, seqRange{16, 20})
+			f.snapshot(30, 1, 30, SeqRange{16, 20})
 		}},
 		"a bit in the snapshot": {Log, func(f *fixture) { f.edit(f.raft("snapshots/snap.7.25"), flipBit) }},
 		"the snapshot gone":     {Log, func(f *fixture) { f.remove(f.raft("snapshots")) }},
@@ -57,10 +58,13 @@ func TestCheckSetsDamagedReplicasAside(t *testing.T) {
 			if stays := c.part != Log; exists(f.raft("msgs")) != stays {
 				t.Errorf("the log stays: %v, want %v", !stays, stays)
 			}
+			if n.Held != (c.part == Log) || f.isHeld() != n.Held {
+				t.Errorf("held: %v, with its file: %v", n.Held, f.isHeld())
+			}
 			if term, err := os.ReadFile(f.raft("tav.idx")); err != nil || littleEndian.Uint64(term) < 7 {
 				t.Errorf("the replica has forgotten its term: %v, %v", term, err)
 			}
-			if again := f.check(); again != n {
+			if again := f.check(); !reflect.DeepEqual(again, n) {
 				t.Errorf("the next check has changed the notice to %+v", again)
 			}
 			f.must(f.open().Clear(t.Context(), testStream))
@@ -91,7 +95,7 @@ func TestCheckIgnoresNormalChanges(t *testing.T) {
 		"deletions":                 {"", dropBlock("2", deletions...)},
 		"a purge":                   {"", dropBlock("2", []byte("\x05"+`{"request":{"filter":"store.*.>"}}`))},
 		"newer records of the keys": {`,"max_msgs_per_subject":1`, dropBlock("2", replacements...)},
-		"a compaction":              {"", func(f *fixture) { f.block(2, 11, 12); f.snapshot(30, 1, 30, seqRange{13, 20}) }},
+		"a compaction":              {"", func(f *fixture) { f.block(2, 11, 12); f.snapshot(30, 1, 30, SeqRange{13, 20}) }},
 		"a power cut: a torn block": {"", func(f *fixture) { f.edit(f.stream("msgs/3.blk"), func(b []byte) []byte { return b[:142*6+9] }) }},
 		"a power cut: a hole": {"", func(f *fixture) {
 			f.edit(f.stream("msgs/3.blk"), func(b []byte) []byte { clear(b[142*5 : 142*7]); return b })
@@ -103,9 +107,13 @@ func TestCheckIgnoresNormalChanges(t *testing.T) {
 		"a power cut: an empty index": {"", func(f *fixture) { f.write(f.stream("msgs/index.db"), nil) }},
 		"a power cut: an index of 0":  {"", func(f *fixture) { f.write(f.stream("msgs/index.db"), make([]byte, 700)) }},
 		"an interrupted catch-up":     {"", func(f *fixture) { f.snapshot(90, 1, 90); f.remove(f.raft("msgs")) }},
-		"a deleted stream":            {"", func(f *fixture) { f.remove(f.stream("")); f.remove(f.raft("")) }},
-		"an emptied store":            {"", func(f *fixture) { f.remove(filepath.Join(f.dir, "jetstream")) }},
-		"a stream with one replica":   {"", func(f *fixture) { f.write(f.stream("meta.inf"), []byte(`{"num_replicas":1}`)); f.remove(f.raft("")) }},
+		"a group that the server has reset": {"", func(f *fixture) {
+			f.remove(f.raft(""))
+			f.write(f.raft("meta.inf"), []byte(`{"Created":"2026-01-02T00:00:00Z","metadata":{"type":"stream","account":"BUS","stream":"ROOM_ops"}}`))
+		}},
+		"a deleted stream":          {"", func(f *fixture) { f.remove(f.stream("")); f.remove(f.raft("")) }},
+		"an emptied store":          {"", func(f *fixture) { f.remove(filepath.Join(f.dir, "jetstream")) }},
+		"a stream with one replica": {"", func(f *fixture) { f.write(f.stream("meta.inf"), []byte(`{"num_replicas":1}`)); f.remove(f.raft("")) }},
 		"a damaged ledger": {"", func(f *fixture) {
 			f.edit(f.open().ledgerPath(testStream), func(b []byte) []byte { return bytes.Replace(b, []byte(`"term":7`), []byte(`"term":9`), 1) })
 		}},
@@ -164,7 +172,7 @@ func TestWatchFindsDamageThatTheServerForgets(t *testing.T) {
 		if err := f.open().Clear(t.Context(), testStream); err == nil {
 			t.Error("the notice of a replica in use was cleared")
 		}
-		f.snapshot(30, 1, 30, seqRange{11, 20})
+		f.snapshot(30, 1, 30, SeqRange{11, 20})
 		if n := f.check(); n.State != StateQuarantined || exists(f.stream("")) {
 			t.Errorf("%+v", n)
 		}
@@ -217,6 +225,7 @@ func TestPutBackReturnsTheFirstFiles(t *testing.T) {
 		t.Errorf("%+v, with %d bytes", n, len(now))
 	}
 	f.must(f.open().MarkForQuarantine(t.Context(), testStream))
+	f.order(Replace)
 	if n := f.check(); n.State != StateQuarantined || exists(f.stream("")) || exists(f.raft("msgs")) {
 		t.Errorf("after Mark: %+v", n)
 	}
@@ -231,9 +240,12 @@ func FuzzFormats(f *testing.F) {
 	f.Add(append(make([]byte, 20), 42, 1, 1, 1, 1, 9, 0, 2, 33, 2, 2, 22, 2, 1, 0, 0, 0))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		_ = readRecords(bytes.NewReader(data), "k", func(*record) {})
-		_, _ = parseSnapshot("k", withChecksum("k", bytes.Clone(data)))
+		_, _ = parseSnapshot("k", withChecksum("k", bytes.Clone(data)), true)
 		_, _ = parseIndex("k", withChecksum("k", bytes.Clone(data)))
 		isValidPeersFile(data)
+		salvageRecords(data, "k")
+		_, _ = parseConsumerState(data)
+		new(consumerHistory).add(&record{payload: data})
 		(&logChanges{lastWriteBySubject: map[string]int64{}, deleted: map[uint64]bool{}}).add(&record{payload: data})
 	})
 }

@@ -7,7 +7,6 @@ import (
 	"io/fs"
 	"maps"
 	"os"
-	"path/filepath"
 	"reflect"
 	"slices"
 	"strings"
@@ -34,6 +33,12 @@ const (
 	activeScrubInterval, activeScrubRate = 30 * time.Second, 512 << 10
 	scrubInterval, scrubRate             = time.Hour, 256 << 10
 	burstTime                            = time.Minute
+
+	// A block from which a consumer has read is scrubbed sooner, because the consumer may have skipped a damaged message.
+	passedScrubInterval, passedScrubRate = 10 * time.Second, 4 << 20
+
+	// wakeInterval is how often a pausing Watch looks for new orders and notices.
+	wakeInterval = time.Second
 )
 
 // readBudget is a token bucket that limits how many bytes per second are re-read to check for damage. The last block
@@ -61,31 +66,34 @@ func (b *readBudget) selectBlocks(due []*block, chosen map[uint64]bool) {
 // watcher is the state of Watch.
 type watcher struct {
 	*Store
-	activeBudget, scrubBudget readBudget
-	lastCheckAt               time.Time
-	unsaved                   map[string]DamageNotice // notices that could not be written to disk
+	activeBudget, scrubBudget, passedBudget readBudget
+
+	lastCheckAt time.Time
+	unsaved     map[string]DamageNotice // notices that could not be written to disk
+	ownNotices  map[string]bool         // streams whose first notice this process has made
 }
 
 func newWatcher(s *Store) *watcher {
 	return &watcher{
-		Store: s, activeBudget: readBudget{rate: activeScrubRate}, scrubBudget: readBudget{rate: scrubRate}, lastCheckAt: s.now(),
-		unsaved: map[string]DamageNotice{},
+		Store: s, activeBudget: readBudget{rate: activeScrubRate}, scrubBudget: readBudget{rate: scrubRate},
+		passedBudget: readBudget{rate: passedScrubRate},
+		lastCheckAt:  s.now(), unsaved: map[string]DamageNotice{}, ownNotices: map[string]bool{},
 	}
 }
 
 // Watch checks the store while the server is running, until ctx ends or stop returns true. After
 // each check it writes a Report to a file, or updates that file's modification time.
-func (s *Store) Watch(ctx context.Context, reportPath string, stop func() bool) {
+func (s *Store) Watch(ctx context.Context, stop func() bool) {
 	w := newWatcher(s)
 	var written *Report
 	publish := func(r Report) {
-		if now := s.now(); written != nil && reflect.DeepEqual(r, *written) && os.Chtimes(reportPath, now, now) == nil {
+		if now := s.now(); written != nil && reflect.DeepEqual(r, *written) && os.Chtimes(s.report, now, now) == nil {
 			return
 		}
 		if r.Problem != "" && (written == nil || written.Problem != r.Problem) {
 			s.log.Error("some files of the store are not checked", "why", r.Problem)
 		}
-		if err := writeJSON(reportPath, r, 0o644, false); err != nil {
+		if err := writeJSON(s.report, r, 0o644, false); err != nil {
 			s.log.Error("the report cannot be written", "err", err)
 			return
 		}
@@ -94,16 +102,26 @@ func (s *Store) Watch(ctx context.Context, reportPath string, stop func() bool) 
 	notices, _ := s.notices() // at once, because the first check may take long; it reports an error too
 	publish(newReport(notices, nil))
 	for !stop() {
-		began := cpuTime()
+		began, inputs := cpuTime(), s.statInputs()
 		r := w.checkAll(ctx)
 		if ctx.Err() != nil {
 			return
 		}
 		publish(r)
-		if stream.Pause(ctx, min(max(WatchInterval, cpuShareDivisor*(cpuTime()-began)), maxInterval)) != nil {
-			return
+		pause := min(max(WatchInterval, cpuShareDivisor*(cpuTime()-began)), maxInterval)
+		for waited := time.Duration(0); waited < pause && (waited == 0 || s.statInputs() == inputs); waited += wakeInterval {
+			if stream.Pause(ctx, wakeInterval) != nil {
+				return
+			}
 		}
 	}
+}
+
+// statInputs returns a value that changes when another process writes orders or a notice.
+func (s *Store) statInputs() (inputs [2]fileInfo) {
+	inputs[0], _ = stat(OrdersPath(s.report))
+	inputs[1], _ = stat(s.noticeDir(""))
+	return inputs
 }
 
 // cpuTime returns the processor time that this process has used.
@@ -136,7 +154,11 @@ func (w *watcher) checkAll(ctx context.Context) Report {
 	if err = errors.Join(err, unread); err != nil {
 		return newReport(notices, err)
 	}
-	var errs []error
+	orders := w.readOrders()
+	if err := w.checkServerVersion(orders); err != nil {
+		return newReport(w.withdrawFindings(notices), err)
+	}
+	errs := w.followOrders(orders, notices)
 	suspects := w.checkReplicas(w.replicasByPriority(), notices, w.chooseRereads(), &errs)
 	if len(suspects) > 0 && stream.Pause(ctx, confirmDelay) == nil && w.findReplicas() == nil {
 		var again []*replica
@@ -147,11 +169,11 @@ func (w *watcher) checkAll(ctx context.Context) Report {
 			}
 		}
 		for _, in := range w.checkReplicas(again, notices, suspectBlocks(suspects), &errs) {
-			notices[in.Stream] = w.recordFinding(in, notices[in.Stream])
+			w.recordFinding(in, notices)
 		}
 	}
 	for name, n := range notices {
-		if w.replicas[name] == nil && n.State == StateInUse && !exists(filepath.Join(w.noticeDir(name), backupDirNames[0])) {
+		if w.replicas[name] == nil && n.State == StateInUse && !exists(w.asideDir(name, firstDir)) {
 			// the stream was deleted
 			delete(notices, name)
 			errs = append(errs, os.RemoveAll(w.noticeDir(name)))
@@ -175,16 +197,20 @@ func (w *watcher) checkReplicas(
 	all []*replica, notices map[string]DamageNotice, reread func(*block) bool, errs *[]error,
 ) (suspects []*inspection) {
 	for _, r := range all {
-		if n := notices[r.Stream]; n.State == StateRestored || n.State == StateInUse && n.Part == Messages {
+		n := notices[r.Stream]
+		if n.Held || (n.IsSuspected() && (n.Part == Messages || n.State == StateRestored)) {
 			continue
 		}
 		in, err := w.inspect(r, false, reread)
 		switch {
-		case errors.Is(err, errSnapshotChanged):
+		case errors.Is(err, errSnapshotChanged), n.isOverruled(in):
 			continue
 		case err == nil && len(in.findings) == 0:
-			err = w.commitInspection(in)
-		case err == nil && (notices[r.Stream].State != StateInUse || in.hasDamage(Messages)):
+			if n, err = w.adoptOlderNotice(n, in); err == nil {
+				w.setNotice(notices, n.withRefill(in))
+				err = w.commitInspection(in)
+			}
+		case err == nil && (n.State != StateInUse || in.hasDamage(Messages)):
 			suspects = append(suspects, in)
 		}
 		if err != nil && !errors.Is(err, fs.ErrNotExist) { // somebody has just moved the store away
@@ -208,20 +234,58 @@ func suspectBlocks(suspects []*inspection) func(*block) bool {
 	return func(b *block) bool { return chosen[b.File.Inode] }
 }
 
-// recordFinding logs the confirmed damage from an inspection and returns the replica's updated damage notice, which it
-// queues for saving. It deletes a damaged index right away.
-func (w *watcher) recordFinding(in *inspection, old DamageNotice) DamageNotice {
-	n := addFindings(old, in.Stream, in.findings, in.now)
+// recordFinding logs the confirmed damage from an inspection and updates the replica's notice. It deletes a damaged
+// index right away.
+func (w *watcher) recordFinding(in *inspection, notices map[string]DamageNotice) {
 	for _, d := range in.findings {
 		w.log.Error("a replica is damaged", "stream", in.Stream, "what", d.description)
 		if d.part == PartIndex { // the server reads it only when it starts
 			_ = in.replaceFile(d) // or the next check finds it again
 		}
 	}
-	if n != old {
-		w.unsaved[n.Stream] = n
+	if _, known := notices[in.Stream]; !known {
+		w.ownNotices[in.Stream] = true
 	}
-	return n
+	w.setNotice(notices, notices[in.Stream].withFindings(in))
+}
+
+// setNotice replaces one of the notices, and queues it for saving if it has changed.
+func (w *watcher) setNotice(notices map[string]DamageNotice, n DamageNotice) {
+	if n != notices[n.Stream] {
+		notices[n.Stream], w.unsaved[n.Stream] = n, n
+	}
+}
+
+// withdrawFindings removes the notices that this process has made before it learned that it cannot read the files of
+// the server. It returns the others.
+func (w *watcher) withdrawFindings(notices map[string]DamageNotice) map[string]DamageNotice {
+	for name := range w.ownNotices {
+		if !exists(w.asideDir(name, firstDir)) && os.RemoveAll(w.noticeDir(name)) == nil {
+			delete(notices, name)
+			delete(w.unsaved, name)
+		}
+	}
+	clear(w.ownNotices)
+	return notices
+}
+
+// followOrders carries out the orders that need no restart of the server.
+func (w *watcher) followOrders(orders Orders, notices map[string]DamageNotice) (errs []error) {
+	for name := range orders.Streams {
+		n, r := notices[name], w.replicas[name]
+		order := orders.orderFor(name, n)
+		n = n.withConsumersChecked(order)
+		if order.Action == Preserve && r != nil && !n.IsSuspected() {
+			preserved, err := w.preserve(r, n)
+			if err != nil {
+				errs = append(errs, fmt.Errorf("%s: %w", name, err))
+				continue
+			}
+			n = preserved
+		}
+		w.setNotice(notices, n)
+	}
+	return errs
 }
 
 // chooseRereads returns a predicate that matches the blocks to re-read in full during this check, to find silent
@@ -230,11 +294,15 @@ func (w *watcher) chooseRereads() func(*block) bool {
 	now := w.now()
 	elapsed := max(0, now.Sub(w.lastCheckAt))
 	w.lastCheckAt = now
-	var grown, old []*block
+	var passed, grown, old []*block
 	for _, r := range w.replicas {
-		for _, blocks := range [][]block{r.Blocks, r.Log} {
+		for kind, blocks := range map[Part][]block{Messages: r.Blocks, Log: r.Log} {
 			for i := range blocks {
-				switch age := now.Sub(blocks[i].Read).Abs(); {
+				age := now.Sub(blocks[i].Read).Abs()
+				isResting := age >= passedScrubInterval && (!blocks[i].Grown || age >= activeScrubInterval)
+				switch {
+				case kind == Messages && isResting && r.isPassed(&blocks[i]):
+					passed = append(passed, &blocks[i])
 				case blocks[i].Grown && age >= activeScrubInterval:
 					grown = append(grown, &blocks[i])
 				case age >= scrubInterval:
@@ -248,6 +316,8 @@ func (w *watcher) chooseRereads() func(*block) bool {
 		}
 	}
 	chosen := map[uint64]bool{}
+	w.passedBudget.refill(elapsed)
+	w.passedBudget.selectBlocks(passed, chosen)
 	w.activeBudget.refill(elapsed)
 	w.activeBudget.selectBlocks(grown, chosen)
 	w.scrubBudget.refill(elapsed)

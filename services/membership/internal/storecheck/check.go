@@ -1,0 +1,252 @@
+package storecheck
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"time"
+)
+
+// Check looks for damage while the server is stopped, quarantines damaged replicas, and carries out the Orders. It
+// reads everything that has changed since the last check, and spends up to the duration thorough re-reading unchanged
+// files. It returns the damage notices that it created or changed. The server may be started even if Check fails; Watch
+// then reports the error until a later Check succeeds.
+func (s *Store) Check(ctx context.Context, thorough time.Duration) (changed []DamageNotice, err error) {
+	unlock, err := s.lock(ctx)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	if err == nil {
+		defer unlock()
+		changed, err = s.checkAll(ctx, time.Now().Add(thorough))
+	}
+	if err == nil {
+		return changed, ignoreMissing(os.Remove(s.failurePath()))
+	}
+	if s.mkdir(s.stateDir) == nil {
+		_ = writeFile(s.failurePath(), []byte(firstLine(err)), 0o600, false) // the caller logs it too
+	}
+	return changed, err
+}
+
+func (s *Store) checkAll(ctx context.Context, thoroughUntil time.Time) (changed []DamageNotice, err error) {
+	orders := s.readOrders()
+	if s.checkServerVersion(orders) != nil {
+		return nil, nil //nolint:nilerr // Watch reports it, for as long as that server runs
+	}
+	if err := s.findReplicas(); err != nil {
+		return nil, err
+	}
+	notices, err := s.notices()
+	if err != nil {
+		return nil, err
+	}
+	var errs []error
+	for _, r := range s.replicasByPriority() {
+		if ctx.Err() != nil {
+			return changed, errors.Join(append(errs, context.Cause(ctx))...)
+		}
+		before := notices[r.Stream]
+		c := &replicaCheck{
+			Store: s, replica: r, notice: before, order: orders.orderFor(r.Stream, before),
+			reread: func(*block) bool { return time.Now().Before(thoroughUntil) },
+		}
+		if err := c.run(); err != nil {
+			errs = append(errs, fmt.Errorf("%s: %w", r.Stream, err))
+		}
+		if n := c.notice; n.State != before.State || n.What != before.What || n.Held != before.Held {
+			changed = append(changed, n)
+		}
+	}
+	return changed, errors.Join(errs...)
+}
+
+// replicaCheck is the work of Check on one replica.
+type replicaCheck struct {
+	*Store
+	replica *replica
+	notice  DamageNotice // the zero value if there is none
+	order   Order
+	reread  func(*block) bool
+}
+
+// update saves the notice if it has changed.
+func (c *replicaCheck) update(n DamageNotice) error {
+	if n == c.notice {
+		return nil
+	}
+	c.notice = n
+	return c.saveNotice(n)
+}
+
+func (c *replicaCheck) run() error {
+	// The consumers come first, because their states are moved together with the messages.
+	found, consumersErr := c.checkConsumers(c.replica)
+	if len(found) > 0 {
+		consumersErr = errors.Join(consumersErr, c.update(addFindings(c.notice, c.replica.Stream, found, c.now())))
+	}
+	return errors.Join(c.checkStream(), consumersErr)
+}
+
+func (c *replicaCheck) checkStream() error {
+	if err := c.update(c.notice.withConsumersChecked(c.order)); err != nil {
+		return err
+	}
+	if c.notice.Begun != "" {
+		c.order = Order{Action: c.notice.Begun}
+	}
+	switch n, action := c.notice, c.order.Action; {
+	case action == PutBack && (n.HasCopy() || n.IsSuspected() || n.Begun != ""):
+		return c.choose()
+	case n.Held && action == Replace:
+		return c.releaseEmpty()
+	case n.Held && action == PutLogBack:
+		return c.putLogBack()
+	case n.Held:
+		return c.setAside(true) // it may have been interrupted
+	case n.State == StateRestored && !n.Chosen:
+		return nil
+	}
+	in, err := c.inspect(c.replica, true, func(b *block) bool { return c.notice.State == StateInUse || c.reread(b) })
+	switch {
+	case err != nil && c.notice.State != StateInUse:
+		return err
+	case c.notice.isOverruled(in):
+		return nil
+	case len(in.findings) == 0 && c.notice.State != StateInUse:
+		return c.accept(in)
+	case len(in.findings) > 0:
+		if err := c.update(c.notice.withFindings(in)); err != nil {
+			return err
+		}
+	}
+	return c.repair(in, err == nil)
+}
+
+// accept ends the check of a replica without damage.
+func (c *replicaCheck) accept(in *inspection) error {
+	changed, err := in.mendCrash()
+	if changed && err == nil {
+		in, err = c.inspect(c.replica, true, func(*block) bool { return false })
+	}
+	if err != nil {
+		return err
+	}
+	if c.order.Action == PutBack && !in.isComplete {
+		return c.chooseIncomplete(in)
+	}
+	n, err := c.adoptOlderNotice(c.notice, in)
+	if err != nil {
+		return err
+	}
+	if len(in.findings) > 0 { // the next check finds it again
+		return nil
+	}
+	return errors.Join(c.update(n.withRefill(in)), c.commitInspection(in))
+}
+
+// repair replaces the damaged files of a replica. isInspected is false if the inspection has failed.
+func (c *replicaCheck) repair(in *inspection, isInspected bool) error {
+	r, n := c.replica, c.notice
+	for _, d := range in.findings {
+		if err := r.replaceFile(d); err != nil {
+			return err
+		}
+	}
+	// A log that was damaged but is intact now is kept: the server has replaced that part with a snapshot.
+	// But messages that look intact may still have gaps, which the server has recorded as deletions.
+	isLogDamaged := in.hasDamage(Log) || (!isInspected && n.Part == Log)
+	areMessagesDamaged := n.Forced || (n.State == StateInUse && n.Part == Messages)
+	switch {
+	case !isLogDamaged && !areMessagesDamaged:
+		return c.keep(in)
+	case c.order.Action == Replace && c.order.Found.Equal(n.Found): // not after a new finding
+		return c.discard()
+	case r.streamDir == "" && errors.Is(in.loadSnapshot(), errBadChecksum):
+		return c.discard() // the server would not start, so no order could ever come
+	case r.streamDir == "":
+		return nil // three empty lists of streams would agree to delete them all, so this one waits for an order
+	}
+	if !n.HasCopy() || isLogDamaged {
+		if err := c.planCopy(in, isLogDamaged); err != nil {
+			return err
+		}
+	}
+	return c.setAside(isLogDamaged)
+}
+
+// keep ends the repair of a replica whose messages and log stay.
+func (c *replicaCheck) keep(in *inspection) error {
+	c.replica.ledger = in.nextLedger
+	if err := c.saveLedger(c.replica); err != nil {
+		return err
+	}
+	n := c.notice
+	if n.State == StateInUse {
+		n.State = StateQuarantined
+	}
+	if err := c.update(n); err != nil {
+		return err
+	}
+	_, err := in.mendCrash()
+	return err
+}
+
+// planCopy notes where the files will be set aside and what they are worth, before any is moved.
+func (c *replicaCheck) planCopy(in *inspection, withLog bool) (err error) {
+	n := c.notice
+	if !n.HasCopy() {
+		n.Copy.Snapshot = in.snapshot.index
+		if n.Copy.Dir, err = c.freeDir(n.Stream, c.replica.movedPaths(withLog)); err != nil {
+			return err
+		}
+	}
+	if n.Held = withLog; withLog {
+		n.Copy.Position, _ = in.position() // a log that cannot be read has none
+	}
+	return c.update(n)
+}
+
+// setAside moves files out of the store without the other nodes' word, and so in a way that can be undone. They may
+// have the same verdict. A replica without messages votes by its log, and cannot be elected. One without a log would
+// vote for anybody, and is held instead.
+func (c *replicaCheck) setAside(withLog bool) error {
+	if !withLog || !exists(c.replica.holdFile()) {
+		if err := c.quarantine(c.replica, withLog, c.notice.Copy.Dir); err != nil {
+			return err
+		}
+	}
+	if withLog {
+		if err := c.replica.hold(); err != nil {
+			return err
+		}
+	}
+	n := c.notice
+	n.State, n.Forced = StateQuarantined, false
+	return c.update(n)
+}
+
+// discard sets a replica aside with its log, whose snapshot may call the lost messages deleted. The server then runs an
+// empty one, whose vote counts only if all three vote.
+func (c *replicaCheck) discard() error {
+	dir, err := c.freeDir(c.notice.Stream, c.replica.movedPaths(true))
+	if err != nil {
+		return err
+	}
+	if err := c.quarantine(c.replica, true, dir); err != nil {
+		return err
+	}
+	return c.releaseEmpty()
+}
+
+func (c *replicaCheck) releaseEmpty() error {
+	n := c.notice
+	n.State, n.Forced = StateQuarantined, false
+	n.Copy, n.Held = Copy{}, false
+	if err := c.replica.release(); err != nil {
+		return err
+	}
+	return c.update(n)
+}

@@ -1,0 +1,133 @@
+package storecheck
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"time"
+
+	"unibus.internal/bus/stream"
+)
+
+// This file has what an operator can do to one replica.
+
+// orderTimeout is how long MarkForQuarantine waits for the word of the other nodes.
+const orderTimeout = 12 * time.Second
+
+// MarkForQuarantine makes the next Check quarantine a replica, regardless of its findings. While the server runs, it
+// waits for the order with which that check also replaces the Raft log. The nodes give it only if they can do without
+// this replica.
+func (s *Store) MarkForQuarantine(ctx context.Context, name string) error {
+	var marked DamageNotice
+	err := s.updateNotice(ctx, name, func(n DamageNotice, r *replica) error {
+		if r == nil {
+			return nil // the server makes a missing replica when it starts
+		}
+		now := s.now().UTC()
+		if n.State == "" {
+			n = DamageNotice{Stream: name, Part: Messages, What: "an operator has asked for a new copy", Since: now}
+		}
+		if !n.Held {
+			n.State, n.Forced, n.Found = StateInUse, true, now
+			n.Chosen, n.Preserved = false, false
+		}
+		marked = n
+		return s.saveNotice(n)
+	})
+	if err != nil || marked.State == "" {
+		return err
+	}
+	if _, checked, _ := ReadReport(s.report); s.now().Sub(checked) > 2*maxInterval { // nothing runs
+		return nil
+	}
+	const pollInterval = 100 * time.Millisecond
+	for waited := time.Duration(0); waited < orderTimeout; waited += pollInterval {
+		if s.readOrders().orderFor(name, marked).Action == Replace {
+			break
+		}
+		if err := stream.Pause(ctx, pollInterval); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Override lets the nodes that respond recover a stream without the one that does not.
+func (s *Store) Override(ctx context.Context, name string) error {
+	return s.updateNotice(ctx, name, func(n DamageNotice, _ *replica) error {
+		if !n.HasCopy() {
+			return fmt.Errorf("this node's replica of %s does not wait for another node", name)
+		}
+		n.Overridden = s.now().UTC()
+		return s.saveNotice(n)
+	})
+}
+
+// Clear removes the notice of a replica and its quarantined files. It fails while the server uses
+// damaged files, and does nothing if there is no notice.
+func (s *Store) Clear(ctx context.Context, name string) error {
+	return s.updateNotice(ctx, name, func(n DamageNotice, r *replica) error {
+		if n.State == StateInUse && r != nil {
+			return fmt.Errorf("the server still uses the damaged files of %s: systemctl restart unibus-nats", name)
+		}
+		if r != nil {
+			if err := r.release(); err != nil {
+				return err
+			}
+		}
+		return os.RemoveAll(s.noticeDir(name))
+	})
+}
+
+// RestoreQuarantined moves quarantined files back into the store: those that still wait for a replacement, and otherwise
+// the first ones. The server must be stopped. The files stay in use until MarkForQuarantine or Clear.
+func (s *Store) RestoreQuarantined(ctx context.Context, name string) error {
+	return s.updateNotice(ctx, name, func(n DamageNotice, r *replica) error {
+		dir := firstDir
+		if n.HasCopy() {
+			dir = n.Copy.Dir
+		}
+		files, err := listDir(s.asideDir(name, dir))
+		if r == nil || len(files) == 0 {
+			return errors.Join(fmt.Errorf("no files of %s are set aside here", name), err)
+		}
+		n.State, n.Forced, n.Chosen = StateRestored, false, false
+		n.Copy, n.Held = Copy{}, false
+		if err := s.saveNotice(n); err != nil {
+			return err
+		}
+		withLog := len(files) > 1 || files[0] != "stream"
+		if err := r.release(); err != nil {
+			return err
+		}
+		// The log and the messages belong together, so nothing of the present replica may stay beside a part of the old one.
+		present := r.movedPaths(withLog)
+		if err := errors.Join(s.moveAside(name, present, partialDir), s.moveBack(name, present, dir)); err != nil {
+			return err
+		}
+		r.forgetFiles(withLog)
+		return errors.Join(s.saveLedger(r), os.Remove(s.asideDir(name, dir)))
+	})
+}
+
+// updateNotice locks the store and calls do with a stream's damage notice and replica. The notice is the zero value if
+// there is none, and the replica is nil if the store has none.
+func (s *Store) updateNotice(ctx context.Context, name string, do func(DamageNotice, *replica) error) error {
+	if !IsValidStreamName(name) {
+		return fmt.Errorf("%q is not the name of a stream", name)
+	}
+	unlock, err := s.lock(ctx)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	if err := s.findReplicas(); err != nil {
+		return err
+	}
+	notices, err := s.notices()
+	if err != nil {
+		return err
+	}
+	return do(notices[name], s.replicas[name])
+}

@@ -1,0 +1,143 @@
+package storecheck
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+)
+
+// This file checks the consumers of a stream before the server starts. A running server keeps their state in memory,
+// and verifies what it reads from their logs.
+//
+// Consumers need no ledger. A replica that has lost the end of its log can only make a consumer repeat messages. What
+// makes it skip some is a state that is ahead of the truth.
+
+// consumerCheck is the check of one consumer's replica.
+type consumerCheck struct {
+	*inspection
+	name     string
+	stateDir string // its directory within the stream's
+	asideDir string // for its damaged files
+}
+
+// checkConsumers checks and repairs the consumers of a stream, and returns the damage that it has found.
+func (s *Store) checkConsumers(r *replica) (found []damage, err error) {
+	var errs []error
+	for name, groups := range s.consumerGroups(r) {
+		stateDir := filepath.Join(r.streamDir, "obs", name)
+		config, _ := readConsumerConfig(stateDir) // the server does without this file
+		if len(groups) > 1 || config.Replicas == 1 {
+			continue // a group is left over from another consumer of this name
+		}
+		group := &replica{ledger: ledger{Group: groups[0]}, raftDir: filepath.Join(s.raftRoot(), groups[0])}
+		c := consumerCheck{
+			inspection: &inspection{replica: group, now: s.now(), serverStopped: true, shouldReread: rereadAll},
+			name:       name, stateDir: stateDir, asideDir: filepath.Join(s.noticeDir(r.Stream), "consumers", name),
+		}
+		if err := errors.Join(c.check(), s.repairConsumer(c)); err != nil {
+			errs = append(errs, fmt.Errorf("consumer %s: %w", name, err))
+		}
+		for _, d := range c.findings {
+			found = append(found, damage{part: Consumer, description: fmt.Sprintf("consumer %s: %s", name, d.description)})
+		}
+	}
+	return found, errors.Join(errs...)
+}
+
+// consumerGroups returns the Raft groups of a stream's consumers, by name of the consumer.
+func (s *Store) consumerGroups(r *replica) map[string][]string {
+	out := map[string][]string{}
+	for group, g := range s.groups {
+		if m := g.Metadata; m.Type == "consumer" && m.Stream == r.Stream && m.Account == r.Account {
+			out[m.Consumer] = append(out[m.Consumer], group)
+		}
+	}
+	return out
+}
+
+func (c consumerCheck) check() error {
+	if exists(filepath.Join(c.raftDir, "meta.key")) {
+		return errEncrypted
+	}
+	if err := c.checkRaft(); err != nil {
+		return err
+	}
+	var history consumerHistory
+	end, err := c.visitLog(history.add)
+	if c.Term = end.Term; err != nil {
+		return err
+	}
+	return c.resetState(history)
+}
+
+// resetState returns the state file to where the Raft log begins. The server then applies the log to it, and so
+// depends only on files with checksums. It does so without a finding, because most wrong states look right.
+func (c consumerCheck) resetState(history consumerHistory) error {
+	path := filepath.Join(c.stateDir, stateFile)
+	data, err := os.ReadFile(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil // the server begins where the log does
+	}
+	state, parseErr := parseConsumerState(data) // what the disk cannot read is no state either
+	isReadable := err == nil && parseErr == nil
+	if !isReadable {
+		c.addDamage(Consumer, path, "its state cannot be read")
+	}
+	baseData := c.baseState(history, state)
+	base, err := parseConsumerState(baseData)
+	switch {
+	case err != nil && isReadable: // nothing better is known
+		return nil
+	case err != nil:
+		return os.Remove(path)
+	case isReadable && state.equal(base):
+		return nil
+	}
+	if reached := max(base.delivered.stream, history.reached); isReadable && state.isImpossible(reached) {
+		c.addDamage(Consumer, path, "its state has reached message %d, and its Raft log only %d",
+			max(state.delivered.stream, state.ackFloor.stream), reached)
+	}
+	return writeFile(path, baseData, 0o600, true)
+}
+
+// baseState returns the encoded state from which the Raft log leads to the present one, or nil if there is none.
+func (c consumerCheck) baseState(history consumerHistory, present consumerState) []byte {
+	// A consumer that was restored, or whose logs were all set aside, has delivered more than its log says.
+	isWhole := history.firstDelivery == 1 || (history.firstDelivery == 0 && present.delivered.consumer == 0)
+	switch {
+	case c.hasDamage(Log), history.isUnknown:
+		return nil
+	case c.snapshot.path != "":
+		return c.snapshot.state
+	case history.start > 0 && isWhole:
+		return encodeStartState(history.start - 1)
+	}
+	return nil
+}
+
+// isImpossible reports whether no server can have written this state, if its log has reached that message. A leader
+// may write its state before its log, but then each later message is pending, or the ack floor has followed.
+func (s consumerState) isImpossible(reached uint64) bool {
+	isFloorAhead := s.ackFloor.stream > max(s.delivered.stream, reached)
+	hasLeapt := s.delivered.stream > max(s.ackFloor.stream, reached) && len(s.pending) == 0
+	return isFloorAhead || hasLeapt
+}
+
+// repairConsumer replaces the damaged Raft files of a consumer. Its state stays when its log is set aside: if all three
+// nodes do that, the consumer goes on from there.
+func (s *Store) repairConsumer(c consumerCheck) error {
+	for _, d := range c.findings {
+		if err := c.replaceFile(d); err != nil {
+			return err
+		}
+	}
+	if !c.hasDamage(Log) {
+		return nil
+	}
+	if err := errors.Join(os.RemoveAll(c.asideDir), s.mkdir(c.asideDir)); err != nil {
+		return err
+	}
+	return moveAll(c.logPaths(), c.asideDir)
+}

@@ -1,0 +1,60 @@
+package storecheck
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+)
+
+// This file mends what a power cut leaves in healthy files, where the server could not start from it. All replicas
+// write the same records at the same time, so no other node would have anything better.
+
+// mendCrash prepares an undamaged replica for the start of the server. It reports whether it has changed a block.
+func (in *inspection) mendCrash() (changed bool, err error) {
+	err = dropMisleadingIndex(in.raftDir, in.nextLedger.Log)
+	if in.streamDir != "" && err == nil {
+		err = dropMisleadingIndex(in.streamDir, in.nextLedger.Blocks)
+	}
+	if err != nil || !in.lacksMarker {
+		return false, err
+	}
+	return true, in.markEnd()
+}
+
+// dropMisleadingIndex makes the server read the blocks in dir again if one has an invalid end. It would otherwise take
+// zeros there for the checksum of the empty block that its index may describe, and append to records that it does not
+// know.
+func dropMisleadingIndex(dir string, blocks []block) error {
+	if len(blocks) == 0 || blocks[len(blocks)-1].Fault == "" {
+		return nil
+	}
+	return dropIndex(dir)
+}
+
+func dropIndex(dir string) error {
+	return ignoreMissing(os.Remove(filepath.Join(dir, "msgs", "index.db")))
+}
+
+// markEnd writes the block that marks the snapshot's last sequence number. Without it the server waits for a leader
+// from which to copy the missing messages, and cannot become that leader.
+func (in *inspection) markEnd() error {
+	dir := filepath.Join(in.streamDir, "msgs")
+	marker := block{Index: 1}
+	if n := len(in.nextLedger.Blocks); n > 0 {
+		newest := in.nextLedger.Blocks[n-1]
+		marker.Index = newest.Index + 1
+		if newest.Fault != "" { // only the newest block may have a torn end
+			if err := os.Truncate(filepath.Join(dir, newest.name()), newest.Valid); err != nil {
+				return err
+			}
+		}
+	}
+	if err := errors.Join(os.MkdirAll(dir, 0o700), dropIndex(in.streamDir)); err != nil {
+		return err
+	}
+	tombstone := encodeTombstone(blockKey(in.Stream, marker.Index), in.snapshot.lastSeq, in.snapshot.file.ModTime)
+	if err := writeFile(filepath.Join(dir, marker.name()), tombstone, 0o600, true); err != nil {
+		return err
+	}
+	return syncDir(dir)
+}

@@ -1,0 +1,316 @@
+package storecheck
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+)
+
+// messageFiles is the result of reading the directory of a stream.
+type messageFiles struct {
+	config       streamConfig
+	indexLastSeq uint64          // last sequence number according to the index
+	stale        []block         // known blocks that were deleted or read again from the beginning
+	seen         map[uint64]bool // whether each known sample was found again
+	highest      uint64          // sequence number in any block
+}
+
+// errNotReplicated is returned for a stream that has only one replica. Such a stream is not checked, because there is
+// no other copy from which to repair it.
+var errNotReplicated = errors.New("the stream has no other replica")
+
+// readMessages reads the stream's settings, index and blocks. It returns nil if there are no messages to check.
+func (in *inspection) readMessages() (*messageFiles, error) {
+	if in.streamDir == "" {
+		return nil, nil
+	}
+	config, err := in.config.load(filepath.Join(in.streamDir, "meta.inf"), func(data []byte) (c streamConfig, err error) {
+		if json.Unmarshal(data, &c) != nil {
+			err = errBadChecksum
+		}
+		return c, err
+	})
+	switch missing := errors.Is(err, fs.ErrNotExist); {
+	case missing && len(in.Blocks) == 0: // the server has not made the stream yet
+		return nil, nil
+	case missing, errors.Is(err, errBadChecksum):
+		in.addLostSettings()
+		return nil, nil
+	case err != nil:
+		return nil, err
+	case config.Replicas < 2:
+		return nil, errNotReplicated
+	case config.Compression != "" && config.Compression != "none":
+		return nil, errCompressed
+	}
+	if err := in.readConsumers(); err != nil {
+		return nil, err
+	}
+	m := &messageFiles{config: config, seen: map[uint64]bool{}}
+	if m.indexLastSeq, err = in.readIndex(&in.indexes[0], in.streamDir, in.Stream, "messages"); err != nil {
+		return nil, err
+	}
+	for _, b := range in.Blocks {
+		for _, w := range b.Witnesses {
+			m.seen[w.Seq] = false
+		}
+	}
+	in.nextLedger.Blocks, m.stale, err = blockReader{
+		dir: filepath.Join(in.streamDir, "msgs"), name: in.Stream, now: in.now,
+		shouldReread: func(b *block) bool { return in.shouldReread(b) || (in.serverStopped && in.nextLedger.isPassed(b)) },
+		visit: func(b *block, r *record) {
+			if _, known := m.seen[r.seq]; known {
+				m.seen[r.seq] = true
+			}
+			if !r.hasTTL() && !in.snapshot.isRemoved(r.seq) {
+				b.addSample(r)
+			}
+		},
+	}.update(in.Blocks)
+	m.highest = highestSeq(in.nextLedger.Blocks)
+	return m, err
+}
+
+func highestSeq(blocks []block) (highest uint64) {
+	for _, b := range blocks {
+		highest = max(highest, b.Highest)
+	}
+	return highest
+}
+
+func (in *inspection) addLostSettings() {
+	d := damage{part: Messages, description: "the file with its settings is gone or cannot be read"}
+	for _, b := range in.Blocks {
+		d.lostBytes += b.Valid
+	}
+	in.findings = append(in.findings, d)
+}
+
+// willReplay reports whether the server will store this message again from its log, regardless of
+// the blocks. A starting server does so for all messages after its snapshot.
+func (in *inspection) willReplay(seq uint64) bool {
+	return seq > in.snapshot.lastSeq && (in.serverStopped || seq <= in.Replayed)
+}
+
+func (in *inspection) checkMessages(m *messageFiles) error {
+	if in.nextLedger.ConfigTime = in.config.file.ModTime; in.ConfigTime != 0 && in.ConfigTime != in.nextLedger.ConfigTime {
+		in.nextLedger.Reconfigured = in.snapshot.index + 1
+	}
+	in.checkBlocks()
+	if err := in.checkEnd(m); err != nil {
+		return err
+	}
+	// Otherwise the snapshot is the leader's, and the replica still catches up.
+	if in.isComplete = m.highest >= in.snapshot.lastSeq; in.isComplete {
+		in.nextLedger.Synced = in.snapshot.lastSeq
+	}
+	if in.serverStopped {
+		in.nextLedger.ReplayedFrom, in.nextLedger.Replayed = in.snapshot.lastSeq, m.highest
+	}
+	in.advanceReaders()
+	return in.checkSamples(m)
+}
+
+// checkBlocks looks for invalid records that no crash explains.
+func (in *inspection) checkBlocks() {
+	highest := uint64(0)
+	for i, b := range in.nextLedger.Blocks {
+		// The server cuts a torn end off, and gets those messages again. If it had synced them, a witness is missing.
+		tornEnd := b.isTorn() && i == len(in.nextLedger.Blocks)-1
+		unsynced := in.serverStopped && b.Valid == 0 && b.File.ModTime > in.snapshot.file.ModTime
+		highest = max(highest, b.Highest)
+		if b.Fault != "" && !tornEnd && !unsynced && !in.willReplay(highest+1) && !in.isKnownTornTail(in.Blocks, b) {
+			in.findings = append(in.findings, in.describeFault(b, highest))
+		}
+	}
+}
+
+// describeFault returns the damage of a block with an invalid record. before is the sequence number before that record.
+func (in *inspection) describeFault(b block, before uint64) damage {
+	d := damage{part: Messages, description: fmt.Sprintf("%s: %s, at byte %d", b.name(), b.Fault, b.Valid)}
+	data, _ := os.ReadFile(filepath.Join(in.streamDir, "msgs", b.name())) // what cannot be read is lost
+	rest := salvageRecords(data[min(b.Valid, int64(len(data))):], blockKey(in.Stream, b.Index))
+	d.lostBytes = b.File.Size - b.Valid - int64(len(rest.data))
+	last := max(before+1, blockAt(in.Blocks, b.Index).Last)
+	for _, seq := range rest.seqs {
+		last = max(last, seq)
+		if !rest.isCut && seq > before+1 {
+			d.lost = append(d.lost, SeqRange{before + 1, seq - 1})
+		}
+		if !rest.isCut {
+			before = seq
+		}
+	}
+	if before < last {
+		d.lost = append(d.lost, SeqRange{before + 1, last})
+	}
+	return d
+}
+
+// blockAt returns the block with this index, or the zero value.
+func blockAt(blocks []block, index int) block {
+	if i := slices.IndexFunc(blocks, func(b block) bool { return b.Index == index }); i >= 0 {
+		return blocks[i]
+	}
+	return block{}
+}
+
+// checkEnd looks for synced messages that are missing at the end. The server would believe its index, and mark them as
+// deleted.
+func (in *inspection) checkEnd(m *messageFiles) (err error) {
+	end := min(max(m.indexLastSeq, in.Synced, highestSeq(in.Blocks)), in.snapshot.lastSeq)
+	if end <= m.highest {
+		return nil
+	}
+	if end == in.snapshot.lastSeq {
+		if in.lacksMarker, err = in.explainsEnd(m); in.lacksMarker || err != nil {
+			return err
+		}
+	}
+	// A replica that catches up has messages before its snapshot's last that it has not synced yet.
+	if end = min(end, max(m.indexLastSeq, in.Synced)); end > m.highest {
+		in.findings = append(in.findings, damage{
+			part: Messages, description: fmt.Sprintf("its messages end at %d, and had reached %d", m.highest, end),
+			lost: []SeqRange{{m.highest + 1, end}}, lostBytes: int64(end-m.highest) * recordHeaderLen,
+		})
+	}
+	return nil
+}
+
+// explainsEnd reports whether the server may have removed the snapshot's last messages on purpose. It then deletes
+// their block, and marks the last sequence number in a new one, which it does not sync. A power cut leaves that one
+// without records.
+func (in *inspection) explainsEnd(m *messageFiles) (bool, error) {
+	if n := len(in.nextLedger.Blocks); n > 0 {
+		newest := in.nextLedger.Blocks[n-1]
+		was := blockAt(in.Blocks, newest.Index)
+		heldSynced := was.hasMessagesIn(0, in.snapshot.lastSeq) && in.wasTruncated(was)
+		if newest.Last != 0 || heldSynced {
+			return false, nil
+		}
+	}
+	const maxMessageLen = 1 << 20
+	newest := sampleMessage{Seq: in.snapshot.newestLive(), Size: maxMessageLen}
+	if newest.Seq <= m.highest {
+		return true, nil
+	}
+	for _, b := range in.Blocks {
+		for _, w := range b.Witnesses {
+			if w.Seq == newest.Seq {
+				return in.isRemovedOnPurpose(w, m)
+			}
+			if w.Seq < newest.Seq {
+				newest.Time = w.Time
+			}
+		}
+	}
+	missing, err := in.describeMissing(newest, m)
+	return err == nil && missing.mayBeExplained(in.now), err
+}
+
+// isKnownTornTail reports whether the pre-start check has already accepted the invalid tail of a
+// block, which the starting server has not truncated yet.
+func (in *inspection) isKnownTornTail(known []block, b block) bool {
+	return !in.serverStopped && slices.ContainsFunc(known,
+		func(k block) bool { return k.Index == b.Index && k.Fault != "" && k.File == b.File })
+}
+
+func (in *inspection) checkSamples(m *messageFiles) error {
+	for _, was := range m.stale {
+		description, err := in.findMissingSample(was, m)
+		if err != nil {
+			return err
+		}
+		now := blockAt(in.nextLedger.Blocks, was.Index)
+		isReported := now.Fault != "" && !now.isTorn() && in.hasDamage(Messages)
+		if description != "" && !isReported {
+			in.findings = append(in.findings, damage{
+				part: Messages, description: description,
+				lost: []SeqRange{{max(was.First, now.Last+1), was.Last}}, lostBytes: max(was.Valid-now.Valid, 0),
+			})
+		}
+	}
+	return nil
+}
+
+// findMissingSample describes the first sample of a block that is gone without an explanation. It returns "" if there
+// is none.
+func (in *inspection) findMissingSample(was block, m *messageFiles) (string, error) {
+	for _, w := range was.Witnesses {
+		isReplayed := in.willReplay(w.Seq) && !in.lostSyncedPart(was)
+		wasUnsynced := in.serverStopped && w.Seq > max(m.highest, in.Synced) && (!in.lacksMarker || w.Seq > in.snapshot.lastSeq)
+		if m.seen[w.Seq] || isReplayed || wasUnsynced {
+			continue
+		}
+		// To remove messages the server writes a new file. Apart from a replay it cuts a file only where it finds
+		// damage, and its next snapshot then calls the lost messages deleted.
+		if w.Seq <= in.Synced && in.wasTruncated(was) && !in.mayBeCutForReplay(was) {
+			return fmt.Sprintf("%s was cut, and message %d is gone", was.name(), w.Seq), nil
+		}
+		isExplained, err := in.isRemovedOnPurpose(w, m)
+		if err != nil {
+			return "", err
+		}
+		if !isExplained {
+			return fmt.Sprintf("message %d of %s is gone, and nothing has removed it", w.Seq, was.name()), nil
+		}
+	}
+	return "", nil
+}
+
+// isRemovedOnPurpose reports whether the snapshot, the log or a limit of the stream explains that a sample is gone.
+func (in *inspection) isRemovedOnPurpose(w sampleMessage, m *messageFiles) (bool, error) {
+	if in.snapshot.isRemoved(w.Seq) || m.config.mayHaveExpired(w, in.now) {
+		return true, nil
+	}
+	missing, err := in.describeMissing(w, m)
+	return err == nil && missing.isExplained(), err
+}
+
+// lostSyncedPart reports whether a block has lost messages that the server had synced. was is the block's previous
+// state. It is true if the server is stopped, and the block began at or before the snapshot's last message but now ends
+// before it. The block's missing sample messages then indicate damage, because the Raft log cannot replay messages from
+// before the snapshot.
+func (in *inspection) lostSyncedPart(was block) bool {
+	lastSeq := in.snapshot.lastSeq
+	return in.serverStopped && was.First <= lastSeq && !slices.ContainsFunc(in.nextLedger.Blocks, func(b block) bool {
+		return b.Index == was.Index && b.Highest >= lastSeq
+	})
+}
+
+func (in *inspection) wasTruncated(was block) bool {
+	now := blockAt(in.nextLedger.Blocks, was.Index)
+	return was.File.Born != 0 && now.File.sameFile(was.File) && now.Valid < was.Valid
+}
+
+// mayBeCutForReplay reports whether the server's last start may have cut a block. It cuts the block of the snapshot's
+// last message after the newest one that is still alive, so that removed records go too.
+func (in *inspection) mayBeCutForReplay(was block) bool {
+	return was.First <= in.ReplayedFrom && in.ReplayedFrom <= was.Highest && was.Last <= in.Replayed
+}
+
+func (in *inspection) describeMissing(w sampleMessage, m *messageFiles) (r missingSample, err error) {
+	if in.log == nil {
+		if in.log, err = in.readLog(); err != nil {
+			return r, err
+		}
+	}
+	r = missingSample{
+		sampleMessage: w, config: m.config, log: in.log, isOldest: true, reconfigured: in.nextLedger.Reconfigured > in.snapshot.index,
+		newerSeqs: int64(max(m.highest, in.snapshot.lastSeq)) - int64(w.Seq),
+	}
+	for _, b := range in.nextLedger.Blocks {
+		if b.Last > w.Seq {
+			r.newerBytes += b.File.Size
+		}
+		// A block with tombstones may outlive its messages, so it proves nothing.
+		if b.Last != 0 && b.Last < w.Seq && !b.Tombstones {
+			r.isOldest = false
+		}
+	}
+	return r, nil
+}

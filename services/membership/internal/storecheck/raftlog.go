@@ -1,0 +1,194 @@
+package storecheck
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+)
+
+// Position is the newest entry of a Raft log. Of two replicas, the one with the higher position has all that the
+// other has confirmed.
+type Position struct {
+	Term  uint64 `json:"term"`
+	Index uint64 `json:"index"`
+}
+
+// Compare orders positions as a Raft election does.
+func (p Position) Compare(other Position) int {
+	return cmp.Or(cmp.Compare(p.Term, other.Term), cmp.Compare(p.Index, other.Index))
+}
+
+// checkRaft checks the replica's Raft log, snapshot, term file and peers file for damage.
+func (in *inspection) checkRaft() (err error) {
+	if _, err := in.readIndex(&in.indexes[1], in.raftDir, in.Group, "Raft log"); err != nil {
+		return err
+	}
+	in.nextLedger.Log, _, err = blockReader{
+		dir: filepath.Join(in.raftDir, "msgs"), name: in.Group, now: in.now, shouldReread: in.shouldReread,
+		visit: func(b *block, r *record) { b.Commit = max(b.Commit, commitIndex(r)) },
+	}.update(in.Log)
+	if err != nil {
+		return err
+	}
+	switch err := in.loadSnapshot(); {
+	case errors.Is(err, errBadChecksum):
+		in.addDamage(Log, "", "its Raft snapshot has a wrong checksum")
+	case err != nil:
+		return err
+	case in.snapshot.index < in.Snapshot:
+		in.addDamage(Log, "", "its Raft snapshot is gone")
+	default:
+		in.checkLog()
+	}
+	return in.checkTermAndPeers()
+}
+
+func (in *inspection) checkLog() {
+	end, committed := in.snapshot.index, in.Committed
+	for i, b := range in.nextLedger.Log {
+		// The server syncs each entry, so a crash can spoil only the last one, which the node has not acknowledged.
+		last := i == len(in.nextLedger.Log)-1
+		switch {
+		case b.Fault != "" && (!last || !in.mayBeUnsynced(b)):
+			in.addDamage(Log, "", "%s of its Raft log: %s, at byte %d", b.name(), b.Fault, b.Valid)
+			return
+		case b.First > end+1:
+			in.addDamage(Log, "", "its Raft log lacks the entries %d to %d", end+1, b.First-1)
+			return
+		}
+		end, committed = max(end, b.Last), max(committed, b.Commit)
+	}
+	if end < committed {
+		in.addDamage(Log, "", "its Raft log ends at entry %d, and had reached %d", end, committed)
+	}
+	in.nextLedger.Snapshot, in.nextLedger.Committed = in.snapshot.index, committed
+}
+
+// mayBeUnsynced reports whether the invalid tail of the log's last block may be a single entry that
+// is being written, or was torn by a power cut.
+func (in *inspection) mayBeUnsynced(b block) bool {
+	if !in.serverStopped {
+		return b.isTorn() || in.isKnownTornTail(in.Log, b)
+	}
+	data, err := os.ReadFile(filepath.Join(in.raftDir, "msgs", b.name()))
+	if err != nil || int64(len(data)) <= b.Valid {
+		return false
+	}
+	// A valid record after the bad one proves that the bad one was synced.
+	return len(salvageRecords(data[b.Valid:], blockKey(in.Group, b.Index)).data) == 0
+}
+
+// newestSnapshot returns the path of the snapshot that the server would load, or "".
+func (in *inspection) newestSnapshot() (path string, err error) {
+	dir := filepath.Join(in.raftDir, "snapshots")
+	names, err := listDir(dir)
+	var newest [2]uint64
+	for _, name := range names {
+		var at [2]uint64 // term and index
+		_, _ = fmt.Sscanf(name, "snap.%d.%d", &at[0], &at[1])
+		if name == fmt.Sprintf("snap.%d.%d", at[0], at[1]) && slices.Compare(at[:], newest[:]) > 0 {
+			newest, path = at, filepath.Join(dir, name)
+		}
+	}
+	return path, err
+}
+
+func (in *inspection) loadSnapshot() error {
+	path, err := in.newestSnapshot()
+	if path == "" || err != nil {
+		in.snapshot = snapshot{}
+		return err
+	}
+	info, err := stat(path)
+	if err == nil && path == in.snapshot.path && info == in.snapshot.file {
+		return nil
+	}
+	data, err := os.ReadFile(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return errSnapshotChanged
+	} else if err != nil {
+		return err
+	}
+	if in.snapshot, err = parseSnapshot(in.Group, data, in.streamDir != ""); err != nil {
+		return fmt.Errorf("its Raft snapshot: %w", err)
+	}
+	in.snapshot.path, in.snapshot.file = path, info
+	return nil
+}
+
+// checkTermAndPeers checks the Raft term file (tav.idx) and peers file (peers.idx) for damage. Neither has a checksum,
+// but the server replaces them atomically, so a malformed one is not the result of a crash.
+func (in *inspection) checkTermAndPeers() error {
+	path := filepath.Join(in.raftDir, "tav.idx")
+	term, err := in.term.load(path, func(data []byte) (uint64, error) {
+		if len(data) != 8 && len(data) != 16 { // without and with a vote
+			return 0, errUnknownFormat
+		}
+		return littleEndian.Uint64(data), nil
+	})
+	switch unreadable := errors.Is(err, errUnknownFormat); {
+	case !unreadable && ignoreMissing(err) != nil:
+		return err
+	case unreadable, term < in.Term:
+		in.addDamage(Term, path, "its Raft term is lost; it was %d", in.Term)
+	default:
+		in.nextLedger.Term = term
+	}
+	path = filepath.Join(in.raftDir, "peers.idx")
+	valid, err := in.peers.load(path, func(data []byte) (bool, error) { return isValidPeersFile(data), nil })
+	if err == nil && !valid {
+		in.addDamage(PartPeers, path, "the list of its Raft peers cannot be read")
+	}
+	return ignoreMissing(err)
+}
+
+// readLog reads the entries after the snapshot.
+func (in *inspection) readLog() (*logChanges, error) {
+	log := &logChanges{lastWriteBySubject: map[string]int64{}, deleted: map[uint64]bool{}}
+	_, _, err := blockReader{
+		dir: filepath.Join(in.raftDir, "msgs"), name: in.Group, shouldReread: rereadAll,
+		visit: func(_ *block, r *record) {
+			if r.seq > in.snapshot.index {
+				log.add(r)
+			}
+		},
+	}.update(nil)
+	if err != nil {
+		return nil, err
+	}
+	path, err := in.newestSnapshot()
+	if err == nil && path != in.snapshot.path {
+		err = errSnapshotChanged
+	}
+	return log, err
+}
+
+// visitLog calls visit with each entry after the snapshot that a starting server would read, and returns the position
+// of the last one. The server gives the log up at the first entry that is missing or invalid.
+func (in *inspection) visitLog(visit func(*record)) (Position, error) {
+	end := Position{Term: in.snapshot.term, Index: in.snapshot.index}
+	_, _, err := blockReader{
+		dir: filepath.Join(in.raftDir, "msgs"), name: in.Group, shouldReread: rereadAll,
+		visit: func(_ *block, r *record) {
+			if r.seq == end.Index+1 {
+				end = Position{Term: entryTerm(r), Index: r.seq}
+				visit(r)
+			}
+		},
+	}.update(nil)
+	return end, err
+}
+
+// position returns the position at which a starting server would find the log. It is zero if the server cannot use it.
+func (in *inspection) position() (Position, error) {
+	if err := in.loadSnapshot(); errors.Is(err, errBadChecksum) {
+		return Position{}, nil
+	} else if err != nil {
+		return Position{}, err
+	}
+	return in.visitLog(func(*record) {})
+}

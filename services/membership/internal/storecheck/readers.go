@@ -1,0 +1,146 @@
+package storecheck
+
+import (
+	"errors"
+	"io/fs"
+	"maps"
+	"path/filepath"
+	"time"
+
+	"unibus.internal/bus/sys"
+)
+
+// The leader of a consumer reads its own node's replica, and silently passes over what it cannot read. This file
+// follows how far each consumer has come through blocks that were found intact afterwards. When damage is found, the
+// membership service can then tell which consumers may have skipped it.
+
+// newConsumerAge is the age up to which a consumer that the check sees for the first time is followed from its start.
+const newConsumerAge = 2 * time.Minute
+
+// reader is what the ledger knows about one consumer.
+type reader struct {
+	Delivered  uint64    `json:"delivered"`            // its newest message
+	Unfinished uint64    `json:"unfinished,omitempty"` // its oldest message without an ack, which it may read again
+	Verified   uint64    `json:"verified"`             // all up to here were intact after it had read them
+	Since      time.Time `json:"since,omitzero"`       // it has read the later ones after this time; zero if unknown
+}
+
+// Exposure says which consumers may have read the messages that a replica has lost.
+type Exposure struct {
+	Lost      []SeqRange        `json:"lost"`
+	Consumers map[string]Cursor `json:"consumers"`
+	Since     time.Time         `json:"since,omitzero"` // other consumers were created after this time; zero if unknown
+}
+
+// Cursor says that a consumer had skipped nothing up to a sequence number, and reads the later messages after a time.
+type Cursor struct {
+	After uint64    `json:"after"`
+	Since time.Time `json:"since,omitzero"` // zero if unknown
+}
+
+// readConsumers notes in nextLedger how far the consumers of the stream have come.
+func (in *inspection) readConsumers() error {
+	dir := filepath.Join(in.streamDir, "obs")
+	names, err := listDir(dir)
+	if in.nextLedger.Readers = nil; err != nil || len(names) == 0 {
+		in.states = nil
+		return err
+	}
+	readers, states := map[string]reader{}, map[string]*cachedFile[consumerState]{}
+	for _, name := range names {
+		if states[name] = in.states[name]; states[name] == nil {
+			states[name] = &cachedFile[consumerState]{}
+		}
+		r, known := in.Readers[name]
+		state, err := states[name].load(filepath.Join(dir, name, stateFile), parseConsumerState)
+		switch {
+		case errors.Is(err, fs.ErrNotExist), errors.Is(err, errBadState): // a running server does not read the file
+			if known {
+				readers[name] = r
+			}
+			continue
+		case err != nil:
+			return err
+		case !known:
+			r.Verified = in.firstVerified(filepath.Join(dir, name), state)
+			r.Delivered = r.Verified
+		}
+		if r.Verified == r.Delivered {
+			r.Since = in.verifiedAt
+		}
+		r.Delivered, r.Unfinished = state.delivered.stream, state.oldestPending()
+		r.Verified = min(r.Verified, r.Delivered) // a consumer can be rewound, or created anew
+		readers[name] = r
+	}
+	in.nextLedger.Readers, in.states = readers, states
+	return nil
+}
+
+// firstVerified returns the sequence number after which a consumer is followed.
+func (in *inspection) firstVerified(dir string, state consumerState) uint64 {
+	config, err := readConsumerConfig(dir)
+	isNew := err == nil && in.now.Sub(config.Created) < newConsumerAge
+	if !isNew || config.DeliverPolicy == "new" || config.DeliverPolicy == "last" {
+		return state.delivered.stream
+	}
+	return max(config.StartSeq, 1) - 1
+}
+
+// advanceReaders moves each reader past the messages that this inspection has read from the disk.
+func (in *inspection) advanceReaders() {
+	if len(in.nextLedger.Readers) == 0 {
+		return
+	}
+	lastKnown := highestSeq(in.Blocks) // later messages are new, and were read just now
+	for name, r := range in.nextLedger.Readers {
+		verified := r.Delivered
+		for _, b := range in.nextLedger.Blocks {
+			if b.hasMessagesIn(r.Verified, min(r.Delivered, lastKnown)) && !b.Read.Equal(in.now) {
+				verified = max(r.Verified, b.First-1)
+				break
+			}
+		}
+		if r.Verified = verified; verified == r.Delivered {
+			r.Since = time.Time{}
+		}
+		in.nextLedger.Readers[name] = r
+	}
+}
+
+// isPassed reports whether a consumer has read messages of a block since they were last found intact.
+func (l *ledger) isPassed(b *block) bool {
+	for r := range maps.Values(l.Readers) {
+		if b.hasMessagesIn(r.Verified, r.Delivered) {
+			return true
+		}
+	}
+	return false
+}
+
+// exposure returns what the findings mean for consumers, or nil if no message of a room is lost.
+func (in *inspection) exposure() *Exposure {
+	const maxRanges = 64
+	e := &Exposure{Consumers: map[string]Cursor{}, Since: in.verifiedAt}
+	for _, d := range in.findings {
+		e.Lost = append(e.Lost, d.lost...)
+	}
+	if len(e.Lost) == 0 || in.Account != sys.UserAccount {
+		return nil
+	}
+	for len(e.Lost) > maxRanges {
+		last, merged := e.Lost[len(e.Lost)-1], &e.Lost[len(e.Lost)-2]
+		merged.First, merged.Last = min(merged.First, last.First), max(merged.Last, last.Last)
+		e.Lost = e.Lost[:len(e.Lost)-1]
+	}
+	for name, r := range in.Readers {
+		c := Cursor{After: r.Verified, Since: r.Since}
+		if r.Unfinished > 0 {
+			c.After = min(c.After, r.Unfinished-1)
+		}
+		if r.Verified == r.Delivered {
+			c.Since = in.verifiedAt
+		}
+		e.Consumers[name] = c
+	}
+	return e
+}

@@ -1,0 +1,193 @@
+package storecheck
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"time"
+)
+
+// This file carries out the orders with which the nodes recover a stream that has fewer than two unsuspected copies.
+
+// begin records an order in the notice, so that a later check finishes it if this one is interrupted.
+func (c *replicaCheck) begin(action Action) error {
+	n := c.notice
+	n.Begun = action
+	return c.update(n)
+}
+
+// choose makes a suspected replica the source of its stream.
+func (c *replicaCheck) choose() error {
+	r := c.replica
+	if err := c.begin(PutBack); err != nil {
+		return err
+	}
+	if c.notice.HasCopy() {
+		if err := errors.Join(r.release(), c.moveBack(r.Stream, r.movedPaths(c.notice.Held), c.notice.Copy.Dir)); err != nil {
+			return err
+		}
+	}
+	r.forgetFiles(true)
+	if err := c.makeUsable(); err != nil && !errors.Is(err, errCompressed) && !errors.Is(err, errEncrypted) {
+		return err
+	}
+	if in, err := c.inspect(r, true, rereadAll); err == nil { // Watch must know what the server will replay
+		r.ledger = in.nextLedger
+	}
+	if err := c.saveLedger(r); err != nil {
+		return err
+	}
+	n := c.notice
+	n.State, n.Chosen, n.Forced = StateRestored, true, false
+	n.Copy, n.Held, n.Begun = Copy{}, false, ""
+	return c.update(n)
+}
+
+// makeUsable changes the files of a chosen replica so that the server can lead with them, and keeps the originals. The
+// server would give up the rest of a block after an invalid record, and cannot copy such a block to a follower.
+func (c *replicaCheck) makeUsable() error {
+	r := c.replica
+	in, err := c.inspect(r, true, rereadAll)
+	if err != nil {
+		return err
+	}
+	for _, d := range in.findings {
+		if err := r.replaceFile(d); err != nil {
+			return err
+		}
+	}
+	isLogDamaged := in.hasDamage(Log) || c.notice.Held
+	if isLogDamaged {
+		for _, b := range in.nextLedger.Log {
+			if _, err := c.keepOriginal(filepath.Join(r.raftDir, "msgs", b.name()), "raft-"+b.name()); err != nil {
+				return err
+			}
+		}
+	}
+	if r.streamDir == "" {
+		return nil
+	}
+	for _, b := range in.nextLedger.Blocks {
+		// The server drops the messages after its snapshot, and a damaged log may not bring them all back.
+		if b.Fault != "" || (isLogDamaged && b.Last > in.snapshot.lastSeq) {
+			if err := c.salvageBlock(b); err != nil {
+				return err
+			}
+		}
+	}
+	if err := errors.Join(dropIndex(r.streamDir), dropIndex(r.raftDir)); err != nil {
+		return err
+	}
+	if in, err = c.inspect(r, true, rereadAll); err != nil || highestSeq(in.nextLedger.Blocks) >= in.snapshot.lastSeq {
+		return err
+	}
+	return in.markEnd()
+}
+
+// keepOriginal copies a file into the notice's directory, unless it is there already, and returns its content.
+func (c *replicaCheck) keepOriginal(path, name string) ([]byte, error) {
+	data, err := os.ReadFile(path)
+	if err != nil {
+		return nil, err
+	}
+	dir := c.originalsDir(c.replica.Stream, c.notice.Found)
+	if err := c.mkdir(dir); err != nil || exists(filepath.Join(dir, name)) {
+		return data, err
+	}
+	return data, errors.Join(writeFile(filepath.Join(dir, name), data, 0o600, true), syncDir(dir))
+}
+
+// salvageBlock writes a block again without its invalid records.
+func (c *replicaCheck) salvageBlock(b block) error {
+	path := filepath.Join(c.replica.streamDir, "msgs", b.name())
+	data, err := c.keepOriginal(path, b.name())
+	if err != nil || b.Fault == "" {
+		return err
+	}
+	return writeFile(path, salvageRecords(data, blockKey(c.replica.Stream, b.Index)).data, 0o600, true)
+}
+
+// chooseIncomplete makes a replica the source although it lacks the end of its snapshot. The nodes order that if all
+// three lack it, and no check had seen those messages before they were gone.
+func (c *replicaCheck) chooseIncomplete(in *inspection) error {
+	end, err := in.position()
+	if err != nil || end.Index != c.order.Index || c.replica.streamDir == "" {
+		return err
+	}
+	in.addDamage(Messages, "", "its messages end at %d, and its Raft snapshot at %d", highestSeq(in.nextLedger.Blocks), in.snapshot.lastSeq)
+	n := addFindings(c.notice, in.Stream, in.findings, in.now)
+	n.Begun = PutBack
+	if err := c.update(n); err != nil {
+		return err
+	}
+	return c.choose()
+}
+
+func (c *replicaCheck) putLogBack() error {
+	r := c.replica
+	if err := c.begin(PutLogBack); err != nil {
+		return err
+	}
+	if err := errors.Join(r.release(), c.moveBack(r.Stream, r.logPaths(), c.notice.Copy.Dir)); err != nil {
+		return err
+	}
+	n := c.notice
+	n.Held, n.Begun = false, ""
+	return c.update(n)
+}
+
+// preserve links the blocks of a running replica into the directory of its notice, and returns that notice. The server
+// deletes and replaces blocks when it follows a leader that lacks their messages, and these links outlast that.
+func (s *Store) preserve(r *replica, n DamageNotice) (DamageNotice, error) {
+	now := s.now().UTC().Truncate(time.Millisecond)
+	to := s.originalsDir(r.Stream, now)
+	if n.Since.IsZero() {
+		n.Stream, n.Since = r.Stream, now
+	}
+	n.Part, n.State, n.Found = Messages, StateQuarantined, now
+	n.What, n.Preserved, n.Chosen = "it lacked confirmed messages", true, false
+	if err := s.mkdir(to); err != nil {
+		return n, err
+	}
+	for _, b := range r.Blocks {
+		err := os.Link(filepath.Join(r.streamDir, "msgs", b.name()), filepath.Join(to, b.name()))
+		if ignoreMissing(err) != nil && !errors.Is(err, fs.ErrExist) {
+			return n, err
+		}
+	}
+	return n, syncDir(to)
+}
+
+// adoptOlderNotice completes a notice of a release that did not describe the files that it set aside.
+func (s *Store) adoptOlderNotice(n DamageNotice, in *inspection) (DamageNotice, error) {
+	if n.State == "" || !n.Found.IsZero() || n.Since.IsZero() {
+		return n, nil
+	}
+	if n.Found = n.Since; n.State != StateQuarantined || in.isComplete || in.streamDir == "" {
+		return n, nil
+	}
+	highest := uint64(0)
+	for _, name := range []string{firstDir, latestDir} {
+		dir := filepath.Join(s.asideDir(n.Stream, name), "stream")
+		if !exists(dir) {
+			continue
+		}
+		blocks, _, err := blockReader{
+			dir: filepath.Join(dir, "msgs"), name: n.Stream, shouldReread: rereadAll, visit: func(*block, *record) {},
+		}.update(nil)
+		if err != nil && !errors.Is(err, errCompressed) {
+			return n, err
+		}
+		if n.HasCopy() && highestSeq(blocks) <= highest {
+			continue
+		}
+		highest = highestSeq(blocks)
+		n.Copy = Copy{Dir: name, Snapshot: in.snapshot.index}
+		n.LostBytes = int64(in.snapshot.lastSeq-min(highest, in.snapshot.lastSeq)) * recordHeaderLen
+		for _, b := range blocks {
+			n.LostBytes += b.File.Size - b.Valid
+		}
+	}
+	return n, nil
+}

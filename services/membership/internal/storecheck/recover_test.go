@@ -1,0 +1,219 @@
+package storecheck
+
+import (
+	"bytes"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// startEmpty makes the files with which a server replaces a stream that was set aside.
+func (f *fixture) startEmpty() {
+	f.write(f.stream("meta.inf"), []byte(`{"num_replicas":3,"retention":"limits"}`))
+}
+
+func (f *fixture) mark() { f.must(f.open().MarkForQuarantine(f.t.Context(), testStream)) }
+
+// All nodes may have been marked, or have the same wrong verdict.
+func TestLogIsDiscardedOnlyByOrder(t *testing.T) {
+	f := newFixture(t, "")
+	f.mark()
+	if n := f.check(); !n.HasCopy() || n.Held || exists(f.stream("")) || !exists(f.raft("msgs/1.blk")) {
+		t.Errorf("without an order: %+v", n)
+	}
+
+	f = newFixture(t, "")
+	f.edit(f.raft("msgs/1.blk"), flipBit)
+	if n := f.check(); !f.isHeld() || n.Copy.Position != (Position{Term: 7, Index: 27}) {
+		t.Fatalf("a damaged log: %+v", n)
+	}
+	f.order(Replace)
+	if n := f.check(); f.isHeld() || n.Held || n.HasCopy() || len(f.kept("first/raft-msgs/1.blk")) != 1 {
+		t.Errorf("after the order: %+v", n)
+	}
+}
+
+func TestOrderLapsesWithANewFinding(t *testing.T) {
+	f := newFixture(t, "")
+	f.mark()
+	f.order(Replace)
+	f.check()
+	f.must(os.RemoveAll(f.raft("snapshots")))
+	f.startEmpty()
+	f.block(1, 1, 25)
+	f.snapshot(25, 1, 25)
+	f.log()
+	f.check()
+	f.now = f.now.Add(time.Hour)
+	f.edit(f.stream("msgs/1.blk"), flipBit)
+	if n := f.check(); !n.HasCopy() || !exists(f.raft("msgs/1.blk")) {
+		t.Errorf("the old order has discarded the log: %+v", n)
+	}
+}
+
+// Three empty meta groups would agree that there are no streams, and delete them all.
+func TestMetaGroupWaitsForAnOrder(t *testing.T) {
+	f := newFixture(t, "")
+	log := filepath.Join(f.open().raftRoot(), MetaGroup, "msgs", "1.blk")
+	f.write(log, flipBit(encodeLog(MetaGroup, 1, [][]byte{{0}, {0}, {0}, {0}, {0}})))
+	changed, err := f.open().Check(t.Context(), 0)
+	if err != nil || len(changed) != 1 || changed[0].State != StateInUse || !exists(log) {
+		t.Fatalf("%+v, %v", changed, err)
+	}
+	f.must(WriteOrders(OrdersPath(f.open().report), Orders{Streams: map[string]Order{MetaGroup: {Found: changed[0].Found, Action: Replace}}}))
+	if f.check(); exists(log) {
+		t.Error("the order is not carried out")
+	}
+}
+
+// The chosen replica loses only the damaged message, and nothing is destroyed.
+func TestPutBackSalvagesAndKeepsTheOriginal(t *testing.T) {
+	f := newFixture(t, "")
+	f.check()
+	f.edit(f.stream("msgs/1.blk"), func(b []byte) []byte { b[142*3+60] ^= 1; return b })
+	damaged := f.read(f.stream("msgs/1.blk"))
+	if n := f.check(); n.LostBytes != 142 {
+		t.Errorf("%d bytes are lost, want one record of 142", n.LostBytes)
+	}
+	f.startEmpty()
+	f.order(PutBack)
+	for range 2 {
+		if n := f.check(); !n.Chosen || n.IsSuspected() || n.HasCopy() {
+			t.Fatalf("%+v", n)
+		}
+	}
+	if messages, _ := f.blocks(); len(messages) != 29 || slices.Contains(messages, 4) {
+		t.Errorf("the replica has %v", messages)
+	}
+	if kept := f.kept("originals/*/1.blk"); len(kept) != 1 || !bytes.Equal(f.read(kept[0]), damaged) {
+		t.Errorf("the original is not kept: %v", kept)
+	}
+	f.edit(f.stream("msgs/2.blk"), flipBit)
+	if n := f.check(); n.Chosen || !n.HasCopy() {
+		t.Errorf("later damage: %+v", n)
+	}
+}
+
+// Until there is a leader, the server has dropped the messages after its snapshot, and has not stored them again.
+func TestChosenReplicaMayBeReplayed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, "")
+		f.mark()
+		f.check()
+		f.order(PutBack)
+		f.check()
+		w := newWatcher(f.open())
+		w.checkAll(t.Context())
+		f.edit(f.stream("msgs/3.blk"), keepRecords(5, 10))
+		if n := w.checkAll(t.Context()).Notices[0]; !n.Chosen {
+			t.Errorf("%+v", n)
+		}
+	})
+}
+
+func TestPutBackOfAHeldReplicaSurvivesAnInterruption(t *testing.T) {
+	f := newFixture(t, "")
+	f.check()
+	f.edit(f.raft("msgs/1.blk"), keepRecords(2, 5))
+	n := f.check()
+	n.Begun = PutBack // and the power has failed after the first move
+	f.must(f.open().saveNotice(n))
+	f.must(os.Rename(f.kept("first/raft-msgs")[0], f.raft("msgs")))
+	n = f.check()
+	if messages, _ := f.blocks(); !n.Chosen || f.isHeld() || len(messages) != 30 || !exists(f.raft("snapshots/snap.7.25")) {
+		t.Errorf("%+v, with %v", n, messages)
+	}
+	if len(f.kept("originals/*/3.blk")) != 1 {
+		t.Error("the messages that the short log cannot replay are not kept")
+	}
+}
+
+// A notice stays for as long as the operator likes. Its files must not come back after a later power cut.
+func TestReplacedFilesAreNeverPutBack(t *testing.T) {
+	for name, change := range map[string]func(*fixture){
+		"it is complete":          func(f *fixture) { f.block(1, 1, 31) },
+		"it has a newer snapshot": func(f *fixture) { f.snapshot(90, 1, 90) },
+	} {
+		f := newFixture(t, "")
+		f.mark()
+		f.check()
+		f.startEmpty()
+		w := newWatcher(f.open())
+		if r := w.checkAll(t.Context()); !r.Notices[0].HasCopy() {
+			t.Fatalf("while it is empty: %+v", r)
+		}
+		change(f)
+		w.checkAll(t.Context())
+		f.order(PutBack)
+		if n := f.check(); n.HasCopy() || n.Chosen || exists(f.stream("msgs/3.blk")) {
+			t.Errorf("%s: %+v", name, n)
+		}
+	}
+}
+
+func TestSecondFindingKeepsTheOnlyCopy(t *testing.T) {
+	f := newFixture(t, "")
+	f.mark()
+	f.check()
+	for range 3 {
+		f.startEmpty()
+		f.block(1, 1, 3)
+		f.mark()
+		f.check()
+	}
+	f.order(PutBack)
+	f.check()
+	if messages, _ := f.blocks(); len(messages) != 30 {
+		t.Errorf("the replica has %v", messages)
+	}
+}
+
+// An earlier release has set an emptied stream aside, and has said nothing about those files.
+func TestNoticeOfAnEarlierReleaseCanBeRecovered(t *testing.T) {
+	f := newFixture(t, `,"max_age":1`)
+	f.dropAllBlocks(nil)
+	s := f.open()
+	f.must(s.saveNotice(DamageNotice{Stream: testStream, Part: Messages, Since: f.now, State: StateQuarantined}))
+	f.must(s.mkdir(s.asideDir(testStream, firstDir)))
+	f.must(os.Rename(f.stream(""), filepath.Join(s.asideDir(testStream, firstDir), "stream")))
+	f.startEmpty()
+	if n := f.check(); !n.HasCopy() {
+		t.Fatalf("%+v", n)
+	}
+	f.order(PutBack)
+	n := f.check()
+	if _, highest := f.blocks(); !n.Chosen || highest != 25 {
+		t.Errorf("%+v, ending at %d", n, highest)
+	}
+}
+
+func TestStalledReplicaIsChosenOnlyAtTheOrderedPosition(t *testing.T) {
+	for index, want := range map[uint64]uint64{30: 25, 29: 0} {
+		f := newFixture(t, "")
+		f.dropAllBlocks(nil)
+		f.orderWith(Order{Action: PutBack, Index: index})
+		n := f.check()
+		if _, highest := f.blocks(); highest != want || n.Chosen != (want > 0) {
+			t.Errorf("ordered at entry %d: %+v, ending at %d", index, n, highest)
+		}
+	}
+}
+
+func TestPreserveOutlastsTheDeletionOfBlocks(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, "")
+		w := newWatcher(f.open())
+		w.checkAll(t.Context())
+		f.order(Preserve)
+		if r := w.checkAll(t.Context()); len(r.Notices) != 1 || !r.Notices[0].Preserved || r.Notices[0].IsSuspected() {
+			t.Fatalf("%+v", r)
+		}
+		f.remove(f.stream("msgs"))
+		if kept := f.kept("originals/*/*.blk"); len(kept) != 3 {
+			t.Errorf("kept: %v", kept)
+		}
+	})
+}

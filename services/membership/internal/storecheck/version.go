@@ -1,0 +1,42 @@
+package storecheck
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+)
+
+// knownServer begins the versions of nats-server whose files the check can read. Their formats are internal to the
+// server, so a new minor version is added after test/upstream and the tests of damage have passed with it.
+const knownServer = "2.15."
+
+var versionPattern = regexp.MustCompile(`^\d+\.\d+\.\d+[\w.+-]*$`)
+
+// IsKnownServer reports whether the check can read the files of a version of nats-server.
+func IsKnownServer(version string) bool { return strings.HasPrefix(version, knownServer) }
+
+// checkServerVersion returns an error if the server that last ran on this store has a version that the check does not
+// know. The store keeps the version from the orders, because a reboot removes those.
+func (s *Store) checkServerVersion(orders Orders) error {
+	path := filepath.Join(s.stateDir, "server-version")
+	stored, _ := os.ReadFile(path) // missing before the first orders
+	version := string(stored)
+	if orders.ServerVersion != "" && orders.ServerVersion != version {
+		version = orders.ServerVersion
+		if s.mkdir(s.stateDir) == nil {
+			_ = writeFile(path, []byte(version), 0o600, true) // the next check tries again
+		}
+	}
+	if !versionPattern.MatchString(version) || IsKnownServer(version) { // a damaged file must not end the checks
+		return nil
+	}
+	return unknownServerError(version)
+}
+
+type unknownServerError string
+
+func (version unknownServerError) Error() string {
+	return fmt.Sprintf("this unibus knows the files of nats-server %sx, and not those of %s", knownServer, string(version))
+}

@@ -1,0 +1,66 @@
+package node
+
+import (
+	"context"
+	"maps"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/services/membership/internal/queues"
+	"unibus.internal/services/membership/internal/storecheck"
+)
+
+// damagedRoom is a room whose consumers are being protected from this node's replica.
+type damagedRoom struct {
+	queues.Damage
+	found time.Time // of its notice
+}
+
+// protectConsumers keeps the consumers of rooms off this node's damaged replicas, and has those rewound that may have
+// skipped a lost message. It has its own goroutine, because a consumer without a leader delays it. It runs until ctx ends.
+func (n *Node) protectConsumers(ctx context.Context) {
+	rooms := map[string]*damagedRoom{}
+	for n.cfg.CheckSkips != nil {
+		began := time.Now()
+		rooms = n.damagedRooms(rooms)
+		for name, room := range rooms {
+			if n.cfg.CheckSkips(ctx, &room.Damage) && room.Exposure != nil {
+				n.mu.Lock()
+				n.recovery.checked[name] = storecheck.Order{Found: room.found, ConsumersChecked: true, Skipped: room.Skipped()}
+				n.mu.Unlock()
+			}
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-bus.NextTick(began, checkInterval):
+		}
+	}
+}
+
+// damagedRooms returns the rooms whose replica is damaged, or whose consumers have not been checked since it was. It
+// keeps the progress of the known ones.
+func (n *Node) damagedRooms(known map[string]*damagedRoom) map[string]*damagedRoom {
+	successors, rooms := n.successors(), map[string]*damagedRoom{}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for name := range successors {
+		rooms[name] = &damagedRoom{}
+	}
+	for _, d := range n.storeReport.Notices {
+		checked := n.recovery.checked[d.Stream]
+		if d.Exposure == nil || (checked.ConsumersChecked && checked.Found.Equal(d.Found)) {
+			continue
+		}
+		if rooms[d.Stream] = known[d.Stream]; rooms[d.Stream] == nil || !rooms[d.Stream].found.Equal(d.Found) {
+			rooms[d.Stream] = &damagedRoom{Damage: queues.Damage{Exposure: d.Exposure}, found: d.Found}
+		}
+	}
+	maps.DeleteFunc(rooms, func(name string, _ *damagedRoom) bool { return !strings.HasPrefix(name, bus.RoomStream("")) })
+	for name, room := range rooms {
+		room.Room, room.Node = bus.RoomID(strings.TrimPrefix(name, bus.RoomStream(""))), n.cfg.Node
+		room.Successor, room.IsInUse = successors[name]
+	}
+	return rooms
+}

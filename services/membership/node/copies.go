@@ -1,0 +1,161 @@
+package node
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"net/url"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/sys"
+	"unibus.internal/services/membership/internal/storecheck"
+)
+
+// This file describes this node's replica of a stream to the other nodes, while one of them has trouble with it.
+
+// overrideTTL is how long an operator's override counts.
+const overrideTTL = 10 * time.Minute
+
+// copyState says what a node's replica of a stream is good for.
+type copyState string
+
+const (
+	copyGood      copyState = "good"      // complete, and unsuspected or chosen
+	copySuspected copyState = "suspected" // the server runs on suspected files
+	copyDoubted   copyState = "doubted"   // likewise, but replacing them is the operator's decision
+	copySetAside  copyState = "set_aside" // its messages are set aside; it votes, and cannot be elected
+	copyHeld      copyState = "held"      // its log is set aside too, and it does not run
+	copyStalled   copyState = "stalled"   // unsuspected, but it waits for messages from a leader
+	copyEmpty     copyState = "empty"     // it has no log
+	copyFailed    copyState = "failed"    // the server has stopped it after an error
+)
+
+// replicaCopy is one node's replica of a stream.
+type replicaCopy struct {
+	State    copyState           `json:"state"`
+	Position storecheck.Position `json:"position"`
+	LastSeq  uint64              `json:"last_seq,omitempty"`
+	Leads    bool                `json:"leads,omitempty"`
+
+	LostBytes  int64 `json:"lost_bytes,omitempty"`
+	Preserved  bool  `json:"preserved,omitempty"`
+	Overridden bool  `json:"overridden,omitempty"`
+}
+
+// copyReport is the part of a health report that is about the recovery of streams.
+type copyReport struct {
+	Recovers bool                   `json:"recovers,omitempty"` // false in the reports of earlier releases
+	Troubled []string               `json:"troubled,omitempty"` // the streams that this node wants described
+	Copies   map[string]replicaCopy `json:"copies,omitempty"`
+}
+
+// wireReport is a health report as it is published. Earlier releases read only its first part.
+type wireReport struct {
+	bus.NodeReport
+	copyReport
+}
+
+// liveReplica is what the local server says about a replica.
+type liveReplica struct {
+	State    string `json:"state"` // of its Raft group
+	Paused   bool   `json:"paused"`
+	Term     uint64 `json:"pterm"`
+	Index    uint64 `json:"pindex"`
+	lastSeq  uint64
+	leader   string // name of the node
+	isFailed bool
+}
+
+// describeCopy combines what the check and the server know. It returns false if the server does not run the replica, and
+// nothing says why: it may be starting, and have the best copy.
+func describeCopy(notice storecheck.DamageNotice, live *liveReplica, now time.Time) (replicaCopy, bool) {
+	isRecent := func(at time.Time) bool { return now.Sub(at) < overrideTTL }
+	c := replicaCopy{
+		LostBytes: notice.LostBytes, Preserved: notice.Preserved && isRecent(notice.Found), Overridden: isRecent(notice.Overridden),
+	}
+	switch {
+	case notice.Held:
+		c.State, c.Position = copyHeld, notice.Copy.Position
+		return c, true
+	case live == nil:
+		return c, false
+	}
+	c.Position, c.LastSeq = storecheck.Position{Term: live.Term, Index: live.Index}, live.lastSeq
+	switch {
+	case live.isFailed:
+		c.State = copyFailed
+	case notice.HasCopy():
+		c.State = copySetAside
+	case notice.State == storecheck.StateInUse:
+		c.State = copySuspected
+	case notice.IsSuspected():
+		c.State = copyDoubted
+	case live.Index == 0:
+		c.State = copyEmpty
+	case live.Paused:
+		c.State = copyStalled
+	default:
+		c.State = copyGood
+	}
+	c.Leads = live.State == "LEADER" && !live.isFailed
+	return c, true
+}
+
+// readLiveReplicas returns the replicas that the local server runs, by name of the stream.
+func readLiveReplicas(ctx context.Context, monitor *sys.Monitor) (map[string]*liveReplica, error) {
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	defer cancel()
+	groups, err := readRaftGroups(ctx, monitor, "SYS")
+	if err != nil {
+		return nil, err
+	}
+	out := map[string]*liveReplica{storecheck.MetaGroup: groups[storecheck.MetaGroup]}
+	for _, account := range []string{monitoredAccount, sys.UserAccount} {
+		if groups, err = readRaftGroups(ctx, monitor, account); err != nil {
+			return nil, err
+		}
+		streams, err := monitor.Streams(ctx, account)
+		if err != nil {
+			return nil, err
+		}
+		for _, data := range streams {
+			var s struct {
+				Name    string
+				State   sys.ReplicaState
+				Cluster struct {
+					Group  string `json:"raft_group"`
+					Leader string
+				}
+			}
+			if json.Unmarshal(data, &s) != nil {
+				continue
+			}
+			if live := groups[s.Cluster.Group]; live != nil {
+				live.lastSeq, live.leader = s.State.LastSeq, s.Cluster.Leader
+				out[s.Name] = live
+			}
+		}
+	}
+	return out, nil
+}
+
+// readRaftGroups reads the Raft groups of an account from /raftz.
+func readRaftGroups(ctx context.Context, monitor *sys.Monitor, account string) (map[string]*liveReplica, error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+monitor.Address()+"/raftz?acc="+url.QueryEscape(account), nil)
+	if err != nil {
+		return nil, err
+	}
+	resp, err := (&http.Transport{DisableKeepAlives: true}).RoundTrip(req) // no proxy, and no redirect
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = resp.Body.Close() }()
+	if resp.StatusCode != http.StatusOK {
+		return nil, fmt.Errorf("/raftz answered %d", resp.StatusCode)
+	}
+	var accounts map[string]map[string]*liveReplica
+	err = json.NewDecoder(resp.Body).Decode(&accounts)
+	return accounts[account], err
+}

@@ -1,0 +1,134 @@
+package node
+
+import (
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/services/membership/internal/storecheck"
+)
+
+func at(state copyState, index uint64, lostBytes int64) replicaCopy {
+	return replicaCopy{State: state, Position: storecheck.Position{Term: 1, Index: index}, LostBytes: lostBytes}
+}
+
+func leading(c replicaCopy) replicaCopy    { c.Leads = true; return c }
+func preserved(c replicaCopy) replicaCopy  { c.Preserved = true; return c }
+func overridden(c replicaCopy) replicaCopy { c.Overridden = true; return c }
+
+func stalledAt(lastSeq uint64) replicaCopy {
+	c := at(copyStalled, 9, 0)
+	c.LastSeq = lastSeq
+	return c
+}
+
+func (p recoveryPlan) String() string {
+	var parts []string
+	for _, node := range slices.Sorted(maps.Keys(p.actions)) {
+		parts = append(parts, fmt.Sprint(node, " ", p.actions[node]))
+	}
+	if p.waits {
+		parts = append(parts, "waits")
+	}
+	if p.isLost {
+		parts = append(parts, "lost")
+	}
+	return strings.Join(parts, ", ")
+}
+
+func TestPlanRecovery(t *testing.T) {
+	good, aside, held, suspected := at(copyGood, 9, 0), at(copySetAside, 9, 0), at(copyHeld, 9, 0), at(copySuspected, 9, 0)
+	for name, c := range map[string]struct {
+		copies []replicaCopy
+		want   string
+	}{
+		"one is set aside":              {[]replicaCopy{aside, good, good}, ""},
+		"one is held":                   {[]replicaCopy{good, held, good}, "n2 replace"},
+		"one is suspected":              {[]replicaCopy{good, good, suspected}, "n3 replace"},
+		"two are suspected":             {[]replicaCopy{leading(good), suspected, suspected}, "n2 replace"},
+		"the first is still filled":     {[]replicaCopy{leading(good), at(copyEmpty, 0, 0), suspected}, ""},
+		"a suspected one still leads":   {[]replicaCopy{good, leading(suspected), suspected}, ""},
+		"three are suspected":           {[]replicaCopy{leading(at(copySuspected, 9, 5)), at(copySuspected, 8, 1), at(copySuspected, 9, 7)}, "n2 put_back"},
+		"three were put back by hand":   {[]replicaCopy{leading(at(copyDoubted, 9, 0)), at(copyDoubted, 9, 0), at(copyDoubted, 9, 0)}, ""},
+		"the good one is current":       {[]replicaCopy{aside, at(copySetAside, 10, 0), good}, ""},
+		"the good one lags":             {[]replicaCopy{aside, aside, at(copyGood, 8, 0)}, "n3 preserve"},
+		"it lags, and is preserved":     {[]replicaCopy{aside, aside, preserved(at(copyGood, 8, 0))}, "n1 put_back"},
+		"three are set aside":           {[]replicaCopy{at(copySetAside, 10, 5), at(copySetAside, 9, 1), at(copySetAside, 8, 0)}, "n2 put_back"},
+		"equal losses":                  {[]replicaCopy{aside, at(copySetAside, 10, 0), aside}, "n2 put_back"},
+		"two are held":                  {[]replicaCopy{held, held, good}, "n1 replace, n2 replace"},
+		"two are held, and one lags":    {[]replicaCopy{at(copyHeld, 8, 0), at(copyHeld, 10, 9), preserved(good)}, "n2 put_back"},
+		"no log can be read":            {[]replicaCopy{{State: copyHeld}, {State: copyHeld}, {State: copyHeld}}, "lost"},
+		"three are stalled":             {[]replicaCopy{stalledAt(3), stalledAt(4), stalledAt(3)}, "n2 put_back"},
+		"only a stalled one is current": {[]replicaCopy{stalledAt(3), at(copyEmpty, 0, 0), at(copyGood, 8, 0)}, "lost"},
+		"two have failed":               {[]replicaCopy{good, {State: copyFailed}, {State: copyFailed}}, "n2 restart, n3 restart"},
+		"the third is silent":           {[]replicaCopy{aside, aside}, "waits"},
+		"a held one beside a good one":  {[]replicaCopy{held, good}, "waits"},
+		"an override":                   {[]replicaCopy{overridden(aside), at(copySetAside, 10, 9)}, "n2 put_back"},
+		"an override for a held one":    {[]replicaCopy{overridden(held), good}, "n1 put_log_back"},
+		"an override on the only node":  {[]replicaCopy{overridden(aside)}, "waits"},
+	} {
+		all := copies{}
+		for i, replica := range c.copies {
+			all[fmt.Sprint("n", i+1)] = replica
+		}
+		if got := planRecovery("ROOM_ops", all).String(); got != c.want {
+			t.Errorf("%s: %q, want %q", name, got, c.want)
+		}
+	}
+}
+
+// Whatever the nodes report without a leader: at most one copy is put back, it is not behind two others, and no log is
+// given up unless a good copy has all of it or two are good.
+func TestPlanNeverGivesUpTheNewestLog(t *testing.T) {
+	random := rand.New(rand.NewPCG(1, 0))
+	states := []copyState{copyGood, copySuspected, copyDoubted, copySetAside, copyHeld, copyStalled, copyEmpty}
+	for range 20_000 {
+		all := copies{}
+		for _, node := range []string{"n1", "n2", "n3"}[:2+random.IntN(2)] {
+			all[node] = preserved(at(states[random.IntN(len(states))], 1+random.Uint64N(3), random.Int64N(3)))
+		}
+		plan, sources := planRecovery("ROOM_ops", all), 0
+		for node, action := range plan.actions {
+			ahead := slices.DeleteFunc(all.in(states...), func(o string) bool { return all[o].Position.Index <= all[node].Position.Index })
+			isCovered := all.any(func(c replicaCopy) bool { return c.State == copyGood && c.Position.Index >= all[node].Position.Index })
+			if action == storecheck.PutBack {
+				sources++
+			}
+			isBadSource := action == storecheck.PutBack && (len(all) < 3 || len(ahead) > 1 || sources > 1)
+			isBadDiscard := action == storecheck.Replace && !isCovered && len(all.in(copyGood)) < 2
+			if isBadSource || isBadDiscard {
+				t.Fatalf("%+v: %s", all, plan)
+			}
+		}
+	}
+}
+
+func TestNodesRestartToRecoverInTurn(t *testing.T) {
+	now := time.Now()
+	requests := []bus.NodeFault{{What: restartToRecoverText}}
+	for name, c := range map[string]struct {
+		other      bus.NodeReport
+		heard      time.Duration
+		overridden bool
+		want       bool
+	}{
+		"it cannot serve either":        {other: bus.NodeReport{Node: "n1", Why: "no lease"}, want: true},
+		"it is silent":                  {other: bus.NodeReport{Node: "n1"}, heard: 10 * time.Second},
+		"it is silent, and overridden":  {other: bus.NodeReport{Node: "n1"}, heard: 10 * time.Second, overridden: true, want: true},
+		"it requests, and comes first":  {other: bus.NodeReport{Node: "n1", Faults: requests}},
+		"it requests, and comes second": {other: bus.NodeReport{Node: "n3", Faults: requests}, want: true},
+		"it restarts already":           {other: bus.NodeReport{Node: "n3", Faults: requests, Away: true}},
+	} {
+		f := healthInput{now: now, node: "n2", peers: []peer{
+			{NodeReport: c.other, lastSeen: now.Add(-c.heard)}, {NodeReport: bus.NodeReport{Node: "n4"}, lastSeen: now},
+		}}
+		if got := f.isTurnToRecover(c.overridden); got != c.want {
+			t.Errorf("%s: n2 stops: %v", name, got)
+		}
+	}
+}

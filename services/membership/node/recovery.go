@@ -1,0 +1,370 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"reflect"
+	"slices"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+	"unibus.internal/bus/sys"
+	"unibus.internal/services/membership/internal/storecheck"
+)
+
+// This file collects the copies of each troubled stream from all nodes, and turns this node's part of their plan into
+// orders for the check of its store.
+
+const (
+	// recoveryInterval replaces checkInterval while a node has trouble with a stream.
+	recoveryInterval = time.Second
+	// settleTime is how long a plan must stay the same before it is carried out, so that all nodes have the same facts.
+	settleTime = time.Second
+	// electionTime replaces settleTime where an election may end the trouble without any order.
+	electionTime = 12 * time.Second
+)
+
+// recovery is the state of this work. Node.mu guards the fields up to the blank line.
+type recovery struct {
+	own      copyReport
+	peers    map[string]peerCopies
+	stalled  map[string][]sys.StoreFault // by account: streams that wait for messages or have failed
+	needs    []restartNeed
+	warnings []bus.NodeFault
+	blocker  bus.NodeFault               // the warning about a stream without which no node serves
+	checked  map[string]storecheck.Order // by stream: the result of protectConsumers
+
+	orders storecheck.Orders // as they were last written
+	steps  map[string]step   // by stream
+}
+
+type peerCopies struct {
+	copyReport
+	at time.Time
+}
+
+// step is this node's part of the plan for a stream.
+type step struct {
+	action storecheck.Action
+	waits  bool
+	isLost bool
+	since  time.Time
+}
+
+func newRecovery(cfg Config) recovery {
+	r := recovery{peers: map[string]peerCopies{}, stalled: map[string][]sys.StoreFault{}, checked: map[string]storecheck.Order{}}
+	if r.own.Recovers = cfg.StoreReport != ""; r.own.Recovers {
+		r.orders = storecheck.ReadOrders(storecheck.OrdersPath(cfg.StoreReport))
+		maps.Copy(r.checked, r.orders.Streams)
+	}
+	return r
+}
+
+func (n *Node) ownCopies() copyReport {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.recovery.own
+}
+
+func (n *Node) setPeerCopies(node string, r copyReport) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.recovery.peers[node] = peerCopies{r, n.cfg.Now()}
+}
+
+// noteStalled remembers the streams of an account that the local server cannot bring up by itself. A failed write in
+// monitoredAccount is a fault of the whole node.
+func (n *Node) noteStalled(account string, faults []sys.StoreFault) {
+	faults = slices.DeleteFunc(slices.Clone(faults), func(f sys.StoreFault) bool {
+		hasFailed := f.Kind == sys.FaultWriteFailed && account != monitoredAccount
+		return f.Stream == "" || (f.Kind != sys.FaultCopying && !hasFailed)
+	})
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.recovery.stalled[account] = faults
+}
+
+// Blocker returns the reason why no node can serve until another one returns or an operator steps in, with the command
+// for that. It is the zero value if there is none. It names no room.
+func (n *Node) Blocker() bus.NodeFault {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.recovery.blocker
+}
+
+// recoverStreams takes one step of the recovery, and reports whether any node has trouble with a stream.
+func (n *Node) recoverStreams(ctx context.Context) (isTroubled bool) {
+	if n.cfg.StoreReport == "" {
+		return false
+	}
+	if !n.cfg.Conn.IsConnected() { // the orders must outlast the stop of the server for which they wait
+		n.setOwnCopies(copyReport{Recovers: true})
+		return false
+	}
+	version := n.cfg.Conn.ConnectedServerVersion()
+	troubled, asked := n.troubledStreams(storecheck.IsKnownServer(version))
+	var live map[string]*liveReplica
+	if len(asked) > 0 {
+		var err error
+		if live, err = readLiveReplicas(ctx, n.cfg.Monitor); err != nil { // runChecks reports an unresponsive server
+			n.setOwnCopies(copyReport{Recovers: true, Troubled: troubled})
+			return true
+		}
+	}
+	n.setOwnCopies(copyReport{Recovers: true, Troubled: troubled, Copies: n.describeCopies(asked, live)})
+	orders := n.planOrders(asked, live)
+	orders.ServerVersion = version
+	if !reflect.DeepEqual(orders, n.recovery.orders) {
+		if err := storecheck.WriteOrders(storecheck.OrdersPath(n.cfg.StoreReport), orders); err != nil {
+			n.cancelRestarts(err)
+			return len(asked) > 0
+		}
+		n.recovery.orders = orders
+	}
+	return len(asked) > 0
+}
+
+// cancelRestarts drops the restarts for orders that could not be written.
+func (n *Node) cancelRestarts(err error) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if len(n.recovery.needs) > 0 {
+		n.recovery.needs = nil
+		n.recovery.warnings = append(n.recovery.warnings, bus.NodeFault{
+			What: "it cannot repair its store: " + shortCause(err.Error()), Next: "df -h /run, on " + n.cfg.Node,
+		})
+	}
+}
+
+func (n *Node) setOwnCopies(r copyReport) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.recovery.own = r
+	if len(r.Copies) > 0 {
+		select {
+		case n.reportDue <- struct{}{}:
+		default:
+		}
+	}
+}
+
+// troubledStreams returns the streams with which this node has trouble, and those with which any node has.
+func (n *Node) troubledStreams(isChecked bool) (own, all []string) {
+	now := n.cfg.Now()
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for _, d := range n.storeReport.Notices {
+		if d.HasCopy() || d.IsSuspected() {
+			own = append(own, d.Stream)
+		}
+	}
+	for _, account := range []string{monitoredAccount, sys.UserAccount} {
+		for _, f := range n.recovery.stalled[account] {
+			own = append(own, f.Stream)
+		}
+	}
+	if !isChecked { // no order would be carried out
+		return nil, nil
+	}
+	slices.Sort(own)
+	own = slices.Compact(own)
+	own = own[:min(len(own), maxNotices)] // those of monitoredAccount sort first, apart from the audit log
+	all = slices.Clone(own)
+	for _, p := range n.recovery.peers {
+		if now.Sub(p.at) < reportTTL {
+			all = append(all, p.Troubled...)
+		}
+	}
+	slices.Sort(all)
+	return own, slices.Compact(all)
+}
+
+func (n *Node) noticeLocked(name string) storecheck.DamageNotice {
+	if i := slices.IndexFunc(n.storeReport.Notices, func(d storecheck.DamageNotice) bool { return d.Stream == name }); i >= 0 {
+		return n.storeReport.Notices[i]
+	}
+	return storecheck.DamageNotice{}
+}
+
+func (n *Node) describeCopies(streams []string, live map[string]*liveReplica) map[string]replicaCopy {
+	out := map[string]replicaCopy{}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for _, name := range streams {
+		replica := live[name]
+		isFailure := func(f sys.StoreFault) bool { return f.Stream == name && f.Kind == sys.FaultWriteFailed }
+		if slices.ContainsFunc(n.recovery.stalled[sys.UserAccount], isFailure) {
+			replica = &liveReplica{isFailed: true}
+		}
+		c, known := describeCopy(n.noticeLocked(name), replica, n.cfg.Now())
+		if c.State == copyGood && slices.Contains(n.damagedStreamsLocked(n.cfg.Node), name) { // it has fewer messages
+			c.State = copyDoubted
+		}
+		if known {
+			out[name] = c
+		}
+	}
+	return out
+}
+
+// copiesLocked returns the copies of a stream that the nodes have described. leader is its leader, as the local server
+// knows it.
+func (n *Node) copiesLocked(name, leader string) copies {
+	now, all := n.cfg.Now(), copies{}
+	if c, known := n.recovery.own.Copies[name]; known {
+		all[n.cfg.Node] = c
+	}
+	for node, p := range n.recovery.peers {
+		if now.Sub(p.at) >= reportTTL {
+			continue
+		}
+		if c, known := p.Copies[name]; known {
+			all[node] = c
+		} else if !p.Recovers && n.isGoodByStatsLocked(node, name) {
+			all[node] = replicaCopy{State: copyGood, Leads: node == leader}
+		}
+	}
+	return all
+}
+
+// isGoodByStatsLocked judges the replica of a node that does not describe its copies. Such a node counts only if all is
+// well with it, and its position is unknown.
+func (n *Node) isGoodByStatsLocked(node, name string) bool {
+	m := n.stats[node]
+	if m == nil || n.cfg.Now().Sub(m.lastSeen) >= 2*statsInterval || m.CatchingUp {
+		return false
+	}
+	_, hasStream := m.Replicas[name]
+	return (hasStream || name == storecheck.MetaGroup) && !slices.Contains(n.damagedStreamsLocked(node), name)
+}
+
+// planOrders returns the orders for this node's store, and updates what follows from them.
+func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storecheck.Orders {
+	now, r := n.cfg.Now(), &n.recovery
+	orders, steps := storecheck.Orders{}, map[string]step{}
+	setOrder := func(name string, o storecheck.Order) {
+		if orders.Streams == nil {
+			orders.Streams = map[string]storecheck.Order{}
+		}
+		orders.Streams[name] = o
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	r.needs, r.warnings, r.blocker = nil, nil, bus.NodeFault{}
+	for _, d := range n.storeReport.Notices {
+		if o := r.checked[d.Stream]; d.Exposure != nil && o.ConsumersChecked && o.Found.Equal(d.Found) {
+			setOrder(d.Stream, storecheck.Order{Found: d.Found, ConsumersChecked: true, Skipped: o.Skipped})
+		}
+	}
+	for _, name := range streams {
+		leader := ""
+		if live[name] != nil {
+			leader = live[name].leader
+		}
+		all, notice := n.copiesLocked(name, leader), n.noticeLocked(name)
+		own, plan := all[n.cfg.Node], planRecovery(name, all)
+		if !plan.isRoutine && n.hasOlderPeerLocked() { // its position is unknown, and it would not do its part
+			plan = recoveryPlan{waits: !all.any(func(c replicaCopy) bool { return c.Leads })}
+		}
+		s := step{action: plan.actions[n.cfg.Node], waits: plan.waits, isLost: plan.isLost, since: r.steps[name].since}
+		if s != r.steps[name] || s.since.IsZero() {
+			s.since = now
+		}
+		steps[name] = s
+		if now.Sub(s.since) < s.delay(own, plan) {
+			continue
+		}
+		n.warnOfStepLocked(name, s, all)
+		if s.action == "" {
+			continue
+		}
+		order := orders.Streams[name]
+		if order.Found, order.Action = notice.Found, s.action; own.State == copyStalled {
+			order.Index = own.Position.Index
+		}
+		if setOrder(name, order); r.orders.Streams[name].Action != s.action && !plan.isRoutine {
+			n.cfg.Log.Warn("the nodes recover a stream that has fewer than two good copies", "stream", name, "step", s.action, "copies", all)
+		}
+		if need, isDue := restartFor(name, notice, s.action, plan, all, now); isDue {
+			r.needs = append(r.needs, need)
+		}
+	}
+	r.steps = steps
+	return orders
+}
+
+func (n *Node) hasOlderPeerLocked() bool {
+	now := n.cfg.Now()
+	return slices.ContainsFunc(slices.Collect(maps.Values(n.recovery.peers)), func(p peerCopies) bool {
+		return !p.Recovers && now.Sub(p.at) < reportTTL
+	})
+}
+
+// delay returns how long a step must have been planned before it is taken.
+func (s step) delay(own replicaCopy, plan recoveryPlan) time.Duration {
+	switch {
+	case plan.isRoutine:
+		return 0
+	case s.action == "", own.State == copyStalled, own.State == copyFailed, own.State == copySuspected, own.State == copyDoubted:
+		return electionTime
+	}
+	return settleTime
+}
+
+// restartFor returns the restart that an order needs, and whether it is due.
+func restartFor(
+	name string, notice storecheck.DamageNotice, action storecheck.Action, plan recoveryPlan, all copies, now time.Time,
+) (restartNeed, bool) {
+	need := restartNeed{
+		restartReason: restartReason{name, action, notice.Found.UnixNano()},
+		needsPermit:   plan.isRoutine && !notice.Held,
+		overridden:    len(all) < stream.Replicas && all.any(func(c replicaCopy) bool { return c.Overridden }),
+	}
+	if need.needsPermit { // a disk that fails again needs an operator
+		need.found = notice.Since.UnixNano()
+	}
+	isLeftToOperator := notice.Forced && plan.isRoutine && now.Sub(notice.Found) < markGrace
+	return need, action != storecheck.Preserve && !isLeftToOperator
+}
+
+// warnOfStepLocked adds the warning for a stream that this node has set aside, and that nothing recovers.
+func (n *Node) warnOfStepLocked(name string, s step, all copies) {
+	state := all[n.cfg.Node].State
+	if state != copySetAside && state != copyHeld {
+		return
+	}
+	var w bus.NodeFault
+	switch {
+	case s.isLost:
+		w = bus.NodeFault{What: "no node has a copy from which " + name + " can be recovered", Next: "unibusctl help when-something-is-wrong"}
+	case s.waits && n.hasOlderPeerLocked():
+		w = bus.NodeFault{What: name + " waits until all nodes run this release", Next: "unibusctl help upgrade"}
+	case s.waits:
+		w = bus.NodeFault{
+			What: fmt.Sprintf("%s waits for %s, which may have the only good copy; start it, or go on without it", name, n.silentNodesLocked(all)),
+			Next: bus.Command("unibusctl cluster recover %s --stream %s", n.cfg.Node, name),
+		}
+	default:
+		return
+	}
+	if n.recovery.warnings = append(n.recovery.warnings, w); slices.Contains(stream.Names(), name) {
+		n.recovery.blocker = w
+	}
+}
+
+// silentNodesLocked names the nodes that have not described their copy.
+func (n *Node) silentNodesLocked(all copies) string {
+	var silent []string
+	for _, p := range n.allNodes {
+		if _, known := all[p.Node]; !known {
+			silent = append(silent, p.Node)
+		}
+	}
+	if len(silent) == 0 { // it has not reported since this service started
+		return "the third node"
+	}
+	return strings.Join(silent, " and ")
+}
