@@ -231,8 +231,8 @@ func localNodeCommand(a *app) *cli.Command {
 	var words []string
 	return withLocalCluster(a, cli.Command{
 		Name: "node", Hidden: true, ArgsUsage: "ACTION [ARGUMENT...]", Usage: "act on one node, for other programs",
-		Description: "The actions are render, kill NODE, empty NODE, replace NODE STREAM, clear NODE STREAM, retire NODE ROW,\n" +
-			"and server NODE stop or start. They may change in any release.\n\n   unibusctl local node kill n3",
+		Description: "The actions are render, kill NODE, empty NODE, replace NODE STREAM, clear NODE STREAM, recover NODE STREAM,\n" +
+			"retire NODE ROW, and server NODE stop or start. They may change in any release.\n\n   unibusctl local node kill n3",
 		Before: func(c *cli.Context) error { words = c.Args().Slice(); return nil },
 	}, func(c *cli.Context, cluster *local.Cluster) error {
 		if len(words) == 1 && words[0] == "render" {
@@ -257,6 +257,8 @@ func runLocalNode(ctx context.Context, cluster *local.Cluster, words []string) e
 		return cluster.ReplaceReplica(ctx, words[1], words[2])
 	case is("clear", 2):
 		return cluster.ClearDamage(ctx, words[1], words[2])
+	case is("recover", 2):
+		return cluster.OverrideWait(ctx, words[1], words[2])
 	case is("retire", 2):
 		return cluster.Retire(ctx, words[1], words[2])
 	case is("server", 2) && words[2] == "stop":

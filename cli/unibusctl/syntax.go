@@ -78,7 +78,7 @@ func commandGroups() map[string][]term.Group {
 		"cluster": {
 			group("Health", "status", "check", "wait", "gate"),
 			group("Maintenance", "rollout", "reload", "replicas", "convert"),
-			group("Recovery", "refill", "forget", "repair", "accept"),
+			group("Recovery", "refill", "recover", "forget", "repair", "accept"),
 		},
 	}
 }

@@ -97,3 +97,8 @@ func (c *Cluster) ReplaceReplica(ctx context.Context, node, stream string) error
 func (c *Cluster) ClearDamage(ctx context.Context, node, stream string) error {
 	return c.withNode(ctx, node, func() error { return c.runStoreCommand(node, "clear", stream) })
 }
+
+// OverrideWait lets a node recover a stream without the node for which it waits.
+func (c *Cluster) OverrideWait(ctx context.Context, node, stream string) error {
+	return c.withNode(ctx, node, func() error { return c.runStoreCommand(node, "recover", stream) })
+}

@@ -334,6 +334,15 @@ func (h *Host) ClearDamage(ctx context.Context, stream string) (inUse bool, err 
 	return false, err
 }
 
+// OverrideWait lets the node recover the stream without the node for which it waits.
+func (h *Host) OverrideWait(ctx context.Context, stream string) error {
+	if h.IsLocal() {
+		return h.runLocal(ctx, "recover", stream)
+	}
+	_, err := h.Run(ctx, "store", "recover", stream)
+	return err
+}
+
 // runLocal runs `unibusctl local node VERB` for a node that lives in a local directory, and so has no systemd units.
 func (h *Host) runLocal(ctx context.Context, verb string, args ...string) error {
 	self, err := os.Executable()
