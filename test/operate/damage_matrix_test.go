@@ -299,14 +299,6 @@ func damageFile(t *testing.T, kind, path string) {
 		t.Fatalf("no file to %s: %v", kind, err)
 	}
 	at := len(data) / 2
-	overwrite := func(with []byte) error {
-		f, err := os.OpenFile(path, os.O_WRONLY, 0)
-		if err != nil {
-			return err
-		}
-		_, err = f.WriteAt(with, int64(at))
-		return cmp.Or(err, f.Close())
-	}
 	switch kind {
 	case "truncate":
 		err = os.Truncate(path, int64(at))
@@ -314,11 +306,24 @@ func damageFile(t *testing.T, kind, path string) {
 		for at < len(data)-1 && data[at] == 0 { // much of a snapshot is zeros already
 			at++
 		}
-		err = overwrite(make([]byte, min(4096, len(data)/4, len(data)-at)))
+		overwrite(t, path, at, make([]byte, min(4096, len(data)/4, len(data)-at)))
 	case "flip":
-		err = overwrite([]byte{data[at] ^ 1})
+		overwrite(t, path, at, []byte{data[at] ^ 1})
 	case "delete":
 		err = os.Remove(path)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// overwrite changes bytes of a file in place.
+func overwrite(t *testing.T, path string, at int, with []byte) {
+	t.Helper()
+	f, err := os.OpenFile(path, os.O_WRONLY, 0)
+	if err == nil {
+		_, err = f.WriteAt(with, int64(at))
+		err = cmp.Or(err, f.Close())
 	}
 	if err != nil {
 		t.Fatal(err)

@@ -37,6 +37,7 @@ type damageWorld struct {
 	streams    []string
 	ops, rooms *nats.Conn
 	started    map[int]func() // see allowServerStop
+	down       int            // a node that stays down, or 0
 
 	confirmed map[string][]uint64 // sequences, by stream
 	revoked   []*team.Person
@@ -45,8 +46,17 @@ type damageWorld struct {
 
 // newDamageWorld starts a cluster in which each of these streams has several blocks, a snapshot and an index.
 func newDamageWorld(t *testing.T, streams []string) *damageWorld {
+	w := startDamageWorld(t, cluster.Options{}, streams)
+	if cluster.Full {
+		w.allowServerStops()
+	}
+	return w
+}
+
+func startDamageWorld(t *testing.T, o cluster.Options, streams []string) *damageWorld {
+	o.Long, o.Lease = true, cluster.ShortLease
 	w := &damageWorld{
-		world: newWorld(t, cluster.Options{Long: true, Lease: cluster.ShortLease}), t: t, streams: streams,
+		world: newWorld(t, o), t: t, streams: streams,
 		started: map[int]func(){}, confirmed: map[string][]uint64{}, files: map[string]string{},
 	}
 	w.ops, w.rooms = w.Ops(), connectRoomsAccount(t, w.Cluster)
@@ -60,14 +70,16 @@ func newDamageWorld(t *testing.T, streams []string) *damageWorld {
 	for _, name := range streams {
 		w.forceSnapshot(name)
 	}
-	if cluster.Full {
-		for _, i := range w.Nodes() {
-			w.started[i] = w.allowServerStop(t, i, "TERM")
-			w.Term(i)
-			w.waitHealthy()
-		}
-	}
 	return w
+}
+
+// allowServerStops restarts the nodes with the command that stops their servers.
+func (w *damageWorld) allowServerStops() {
+	for _, i := range w.Nodes() {
+		w.started[i] = w.allowServerStop(w.t, i, "TERM")
+		w.Term(i)
+		w.waitHealthy()
+	}
 }
 
 func (w *damageWorld) conn(name string) *nats.Conn {
@@ -205,7 +217,7 @@ func (w *damageWorld) verify() {
 // startServers starts what does not run, as the units do.
 func (w *damageWorld) startServers() {
 	for _, i := range w.Nodes() {
-		if !w.Alive(i) {
+		if !w.Alive(i) && i != w.down {
 			w.StartNode(i)
 			if started := w.started[i]; started != nil {
 				started()
