@@ -229,7 +229,7 @@ elsewhere: build fleet-base ## Install bin/release as its users do, with no chec
 .PHONY: tools
 tools: ## Install what tests need, and put prometheus, the proxies and ntfy into bin/tools/
 	$(call need,gcc)
-	$(call want,git certificates ip ssh rsync sqlite3 jq curl tinyproxy aiosmtpd)
+	$(call want,git certificates ip mkfs.ext4 ssh rsync sqlite3 jq curl tinyproxy aiosmtpd)
 	@test/tools.sh unpack $(TOOLS)
 	@test/tools.sh forge $(TOOLS) $(FORGE)
 
