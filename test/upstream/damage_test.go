@@ -30,10 +30,15 @@ type damagedRoom struct {
 
 // newDamagedRoom returns a stream with two blocks and a snapshot.
 func newDamagedRoom(t *testing.T) *damagedRoom {
+	r := newEmptyRoom(t)
+	r.fill(0, 40)
+	return r
+}
+
+func newEmptyRoom(t *testing.T) *damagedRoom {
 	t.Parallel()
 	r := &damagedRoom{servers: start(t, 3, "jetstream { store_dir: '$STORE', sync_interval: always }\n"), t: t}
 	createReplicatedStream(t, r.js(0), jetstream.StreamConfig{Name: "ROOM", Subjects: []string{"room"}})
-	r.fill(0, 40)
 	return r
 }
 
