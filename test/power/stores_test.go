@@ -1,0 +1,155 @@
+package power
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"unibus.internal/test/cluster"
+)
+
+// replicaState is what one server says of its own copy of a stream.
+type replicaState struct {
+	Messages uint64 `json:"messages"`
+	Bytes    uint64 `json:"bytes"`
+	LastSeq  uint64 `json:"last_seq"`
+}
+
+// replicas returns the replicas of a node, by stream.
+func (m *machines) replicas(ctx context.Context, node int) (map[string]replicaState, error) {
+	body, err := m.Monitor(ctx, node, "/jsz?accounts=1&streams=1")
+	if err != nil {
+		return nil, err
+	}
+	var jsz struct {
+		Accounts []struct {
+			Streams []struct {
+				Name  string       `json:"name"`
+				State replicaState `json:"state"`
+			} `json:"stream_detail"`
+		} `json:"account_details"`
+	}
+	err = json.Unmarshal(body, &jsz)
+	states := map[string]replicaState{}
+	for _, account := range jsz.Accounts {
+		for _, s := range account.Streams {
+			states[s.Name] = s.State
+		}
+	}
+	return states, err
+}
+
+// compareReplicas returns an error unless all nodes have the same rooms and files. A reader asks only one of them.
+func (m *machines) compareReplicas(ctx context.Context) error {
+	var all []map[string]replicaState
+	for _, i := range m.Nodes() {
+		states, err := m.replicas(ctx, i)
+		if err != nil {
+			return err
+		}
+		all = append(all, states)
+	}
+	for _, states := range all {
+		for name := range states {
+			isOfUsers := strings.HasPrefix(name, "ROOM_") || strings.HasPrefix(name, "OBJ_")
+			if isOfUsers && (all[0][name] != all[1][name] || all[0][name] != all[2][name]) {
+				return fmt.Errorf("the replicas of %s are %+v, %+v and %+v", name, all[0][name], all[1][name], all[2][name])
+			}
+		}
+	}
+	return nil
+}
+
+// waitEmpty waits until no server has a message in these streams.
+func (m *machines) waitEmpty(streams ...string) {
+	m.t.Helper()
+	m.waitFor(2*time.Minute, fmt.Sprint(streams, " to be empty"), func() error {
+		for _, i := range m.Nodes() {
+			states, err := m.replicas(m.t.Context(), i)
+			if err != nil {
+				return err
+			}
+			for _, name := range streams {
+				if s, ok := states[name]; !ok || s.Messages > 0 {
+					return fmt.Errorf("%s on %s is %+v", name, m.Node(i), s)
+				}
+			}
+		}
+		return nil
+	})
+}
+
+// raftDir returns the directory of a stream's Raft group on a node.
+func (m *machines) raftDir(node int, stream string) string {
+	root := filepath.Join(m.StoreDir(node), "jetstream", "SYS", "_js_")
+	groups, _ := filepath.Glob(filepath.Join(root, "S-*", "meta.inf"))
+	for _, path := range groups {
+		if meta, _ := os.ReadFile(path); bytes.Contains(meta, []byte(`"stream":"`+stream+`"`)) {
+			return filepath.Dir(path)
+		}
+	}
+	return filepath.Join(root, stream)
+}
+
+// waitRaftSnapshot waits until every server has replaced the log of a stream by a snapshot.
+func (m *machines) waitRaftSnapshot(stream string, since time.Time) {
+	m.t.Helper()
+	m.waitFor(4*time.Minute, "Raft snapshots of "+stream, func() error {
+		for _, i := range m.Nodes() {
+			if err := requireChanged(filepath.Join(m.raftDir(i, stream), "snapshots"), since); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// waitChecked waits until the background check of every node has looked at its store again.
+func (m *machines) waitChecked() {
+	m.t.Helper()
+	since := time.Now()
+	m.waitFor(time.Minute, "the stores to be checked", func() error {
+		return errors.Join(requireChanged(m.StoreReport(1), since), requireChanged(m.StoreReport(2), since), requireChanged(m.StoreReport(3), since))
+	})
+}
+
+func requireChanged(path string, since time.Time) error {
+	info, err := os.Stat(path)
+	if err == nil && info.ModTime().Before(since) {
+		return fmt.Errorf("%s has not changed", path)
+	}
+	return err
+}
+
+// findVerdict returns an error if a node reports damage, or has ever logged any.
+func (m *machines) findVerdict() error {
+	for _, i := range m.Nodes() {
+		var report struct{ Notices []json.RawMessage }
+		text, _ := os.ReadFile(m.StoreReport(i))
+		if json.Unmarshal(text, &report) == nil && len(report.Notices) > 0 {
+			return fmt.Errorf("%s reports %s", m.Node(i), text)
+		}
+		for _, service := range []cluster.Service{cluster.StoreCheck, cluster.Membership} {
+			log, _ := os.ReadFile(m.LogFile(i, service))
+			lines := strings.Split(string(log), "\n")
+			if at := slices.IndexFunc(lines, func(line string) bool { return strings.Contains(line, "damage") }); at >= 0 {
+				return fmt.Errorf("%s has logged %s", m.Node(i), lines[at])
+			}
+		}
+	}
+	return nil
+}
+
+func (m *machines) wantNoVerdict() {
+	m.t.Helper()
+	if err := m.findVerdict(); err != nil {
+		m.t.Fatalf("a false verdict: %v", err)
+	}
+}
