@@ -1,0 +1,139 @@
+package upstream
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+
+	"unibus.internal/test/cluster"
+	"unibus.internal/test/tier"
+)
+
+// A power cut can leave zeros at the end of a block. If the stream's index was written while that block was empty, the
+// server takes the zeros for the block's checksum, believes the index, and stores the messages of its log a second time.
+// The check of the store has to prevent that. If the first case fails, the server no longer needs the help.
+func TestZerosAtTheEndOfABlock(t *testing.T) {
+	tier.Long(t)
+	for _, c := range []struct {
+		name       string
+		keepsIndex bool
+		want       uint64
+	}{
+		{"with the old index, messages are counted twice", true, 8},
+		{"without an index, the server cuts the zeros off", false, 5},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			r := newEmptyRoom(t)
+			r.restartCleanly() // writes the index
+			r.fill(0, 3)
+			r.waitMessages()
+			r.crash()
+			for i := range 3 {
+				appendZeros(t, r.path(i, "BUS/streams/ROOM/msgs/1.blk"))
+				if !c.keepsIndex {
+					r.remove(i, "BUS/streams/ROOM/msgs/index.db")
+				}
+			}
+			for i := range 3 {
+				r.restart(i)
+			}
+			r.fill(0, 2)
+			for _, count := range r.waitMessages() {
+				if count != c.want {
+					t.Errorf("a server counts %d of 5 messages, want %d", count, c.want)
+				}
+			}
+		})
+	}
+}
+
+func appendZeros(t *testing.T, path string) {
+	t.Helper()
+	f, err := os.OpenFile(path, os.O_APPEND|os.O_WRONLY, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, err = f.Write(make([]byte, 3000))
+	if err := errors.Join(err, f.Close()); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// When a stream becomes empty, the server deletes its last block, and notes the last sequence in a tombstone that it does not
+// sync. If a power cut takes that from all servers, each waits for a leader from which to copy the messages of its snapshot,
+// and none is ever elected. The check of the store therefore writes the tombstone again.
+func TestStreamWithoutItsLastTombstoneHasNoLeader(t *testing.T) {
+	tier.Long(t)
+	r := newEmptyRoom(t)
+	r.fill(0, 1)
+	r.waitMessages()
+	r.restartCleanly() // writes a snapshot that has the message
+	js := r.js(0)
+	cluster.WaitFor(t, time.Minute, "the message to be deleted", func() error {
+		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+		defer cancel()
+		s, err := js.Stream(ctx, "ROOM")
+		if err == nil && s.CachedInfo().State.Msgs > 0 {
+			err = s.DeleteMsg(ctx, 1)
+		}
+		return err
+	})
+	const block = "BUS/streams/ROOM/msgs/2.blk"
+	var tombstone []byte
+	cluster.WaitFor(t, time.Minute, "the tombstones", func() error {
+		for i := range 3 {
+			if tombstone, _ = os.ReadFile(filepath.Join(r.dir, fmt.Sprint("store", i), "jetstream", block)); len(tombstone) != 30 {
+				return fmt.Errorf("server %d has %d bytes", i, len(tombstone))
+			}
+		}
+		return nil
+	})
+	restartWith := func(content []byte) {
+		r.crash()
+		for i := range 3 {
+			dir := r.path(i, "BUS/streams/ROOM/msgs")
+			err := errors.Join(os.RemoveAll(dir), os.Mkdir(dir, 0o700), os.WriteFile(filepath.Join(dir, filepath.Base(block)), content, 0o600))
+			if err != nil {
+				t.Fatal(err)
+			}
+			r.restart(i)
+		}
+	}
+
+	restartWith(nil)
+	js = r.js(0)
+	cluster.Hold(t, 25*time.Second, "no leader", func() error {
+		if leader := r.leader(js); leader != "" {
+			return fmt.Errorf("%s leads: the server no longer needs the tombstone", leader)
+		}
+		return nil
+	})
+	restartWith(tombstone)
+	r.fill(0, 1)
+	if counts := r.waitMessages(); r.stored != 2 || slices.Max(counts) != 1 {
+		t.Errorf("the next message is number %d, and the servers have %v", r.stored, counts)
+	}
+}
+
+func (r *damagedRoom) restartCleanly() {
+	for i := range 3 {
+		r.stop(i)
+	}
+	for i := range 3 {
+		r.restart(i)
+	}
+}
+
+func (r *damagedRoom) crash() {
+	for i := range 3 {
+		_ = r.cmds[i].Process.Kill()
+	}
+	for i := range 3 {
+		_ = r.cmds[i].Wait()
+	}
+}
