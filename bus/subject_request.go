@@ -49,6 +49,9 @@ const (
 	// OneEachHeader, with the value true, asks the gateway to pass on only the first response of each responder, and one
 	// response without a name. No responder can then crowd out the others by sending many.
 	OneEachHeader = HeaderPrefix + "One-Each"
+	// ExpiresHeader says when the requester stops waiting, in RFC 3339 and by the cluster's clock. A responder must not begin to
+	// run the request later. The gateway passes it on like any other header.
+	ExpiresHeader = HeaderPrefix + "Expires"
 	// RefusedHeader marks the error response that the gateway sends for a live request that it cannot deliver. Its value
 	// is a Code; NotFound means that there are no responders. Only the gateway can set it.
 	RefusedHeader = HeaderPrefix + "Refused"

@@ -54,6 +54,8 @@ const (
 // cluster sends signed requests of one identity to the nodes of a cluster. It is safe for
 // concurrent use.
 type cluster struct {
+	clock clusterClock
+
 	identity       sig.Signer
 	http           *http.Client
 	transferClient *http.Client // for files, with a new connection for each
@@ -391,6 +393,7 @@ func (c *cluster) sendOnce(ctx context.Context, i int, r request) (_ *response, 
 	if err != nil {
 		return nil, 0, err
 	}
+	sent := c.now()
 	resp, err := c.http.Do(req)
 	if err != nil {
 		return nil, opened.Load(), err
@@ -403,6 +406,7 @@ func (c *cluster) sendOnce(ctx context.Context, i int, r request) (_ *response, 
 	if err != nil {
 		return nil, opened.Load(), err
 	}
+	c.clock.record(a.date, sent, c.now())
 	a.instanceID = run
 	if id := a.header.Get(bus.ProcessIDHeader); sig.IsProcessID(id) {
 		c.recordInstance(i, id, run)

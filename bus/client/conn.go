@@ -90,7 +90,8 @@ type DialConfig struct {
 	//   - Forbidden: the user is no longer a member. Messages arrive again after the user
 	//     has been let in again.
 	//   - Unavailable: messages were dropped, because they arrived faster than the
-	//     handler took them, or they wait for a key that no node has returned yet.
+	//     handler took them, or they wait for a key that no node has returned yet. Or a live
+	//     request has expired before it was handled.
 	//   - Conflict: an older state of the room was restored.
 	//   - NotFound: a durable room no longer stores messages: see SubscribeOptions.OnGap.
 	//   - Invalid: messages of an encrypted room cannot be decrypted.
@@ -132,7 +133,9 @@ type Message struct {
 	// processed, and pass them to FromCursor. No message is then missed, but a few may be delivered twice.
 	Next uint64
 
-	replySubject string // only of a live request
+	// These are set only for a live request.
+	replySubject string
+	expiry       requestExpiry
 }
 
 // messageIDHeader is the header that carries a message's ID. While a Conn moves to a new NATS connection, a message can
@@ -174,6 +177,8 @@ type Conn struct {
 	openRooms      sync.Map    // *Room by its id
 	plaintextRooms sync.Map    // ids of rooms that are not remembered as encrypted
 	revokeNoticed  atomic.Bool // a revocation notice has arrived
+
+	pauses pauseDetector // runs from the first responder on
 
 	publishMu sync.RWMutex // read-locked to publish; locked while a handover flushes
 	streams   *streamPool

@@ -74,7 +74,8 @@ func (r *Room) RequestOne(ctx context.Context, topic string, data []byte) (respo
 //
 // A live request goes to the room's writers who subscribe to its topic at that moment, with SubscribeRequests or any
 // NATS client. It is delivered at most once, and never stored. Only the requester receives the responses. A response's
-// Sender is authentic, or zero if the responder did not identify itself, as is usual for other NATS clients.
+// Sender is authentic, or zero if the responder did not identify itself, as is usual for other NATS clients. The
+// request expires at the deadline of ctx, but not within a second: see CheckRequest.
 //
 // The iterator yields a bus.Unavailable error if no response arrives in time, or at once if there are no responders
 // (see ErrNoResponders). It yields bus.Forbidden if the user may not write in the room, bus.Invalid in an encrypted
@@ -89,6 +90,8 @@ func (r *Room) RequestMany(ctx context.Context, topic string, data []byte, opts 
 			return
 		}
 		defer request.responses.close()
+		deadline, _ := ctx.Deadline()
+		request.message.Header.Set(bus.ExpiresHeader, r.conn.formatExpiry(deadline))
 		response, err := request.sendUntilDelivered(ctx)
 		for count := 1; yield(response, err) && err == nil && count != opts.Max; count++ {
 			if response, err = request.nextResponse(ctx, opts.Idle); errors.Is(err, context.DeadlineExceeded) {

@@ -38,7 +38,8 @@ type ResponderOptions struct {
 
 // SubscribeRequests subscribes to the room's live requests, those sent with RequestOne or RequestMany, until
 // Unsubscribe. It calls handler with one request at a time. Respond with Reply or ReplyError within a minute, from any
-// goroutine. ctx limits only the call of SubscribeRequests.
+// goroutine. ctx limits only the call of SubscribeRequests. A request that has expired is reported to
+// DialConfig.OnMissed instead: see CheckRequest.
 //
 // Only writers receive live requests, and only while they are connected. The errors are those of RequestMany.
 func (r *Room) SubscribeRequests(ctx context.Context, opts ResponderOptions, handler func(Message)) (*Subscription, error) {
@@ -55,9 +56,17 @@ func (r *Room) SubscribeRequests(ctx context.Context, opts ResponderOptions, han
 	if err := r.awaitResponderRights(ctx, topic); err != nil {
 		return nil, err
 	}
+	r.conn.pauses.start(r.conn.openCtx)
+	handleUnlessExpired := func(m Message) {
+		if err := r.CheckRequest(r.conn.openCtx, m); err != nil {
+			r.conn.reportMissed(r.id, err)
+			return
+		}
+		handler(m)
+	}
 	sub, err := r.conn.subscribe(&Subscription{
 		conn: r.conn, subject: bus.RequestTopicSubscribe(r.id, topic), requestTopic: topic, queue: opts.Queue, room: r.id,
-		isResponder: true, wasMember: true, handler: handler,
+		isResponder: true, wasMember: true, handler: handleUnlessExpired,
 	})
 	if err != nil {
 		return nil, err

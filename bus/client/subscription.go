@@ -341,8 +341,10 @@ func (s *Subscription) enqueue(m *nats.Msg, generation int) {
 		return
 	}
 	id, replySubject := m.Header.Get(messageIDHeader), ""
+	var expiry requestExpiry
 	if s.isResponder { // the end of the reply subject is random, so it identifies the request
 		id, replySubject = m.Reply[max(0, len(m.Reply)-maxDedupIDLength):], m.Reply
+		expiry = s.conn.takeExpiry(m)
 	}
 	sender, err := s.senders.Key(token)
 	if err != nil || s.dedup.isDuplicate(messageKey{sender, id}, generation, time.Now(), moving || s.flushingHeld) {
@@ -361,7 +363,7 @@ func (s *Subscription) enqueue(m *nats.Msg, generation int) {
 	}
 	s.pending.push(pendingMessage{Message{
 		Room: s.room, Sender: sender,
-		Topic: bus.ReceivedTopic(topic), Data: m.Data, Header: m.Header, replySubject: replySubject,
+		Topic: bus.ReceivedTopic(topic), Data: m.Data, Header: m.Header, replySubject: replySubject, expiry: expiry,
 	}, size})
 	s.pendingBytes += size
 	if s.workerDone == nil {

@@ -28,18 +28,30 @@ func requestCommand(a *app) *cli.Command {
 	o.Header = nats.Header{}
 	var words []string
 	var all bool
+	var batch messaging.BatchOptions
 	return &cli.Command{
 		Name: "request", ArgsUsage: "ROOM TOPIC [TEXT|-]", Usage: "send a request in a room, and print the responses",
 		Description: "The request reaches the writers who respond to its topic now, and is never stored. Only you get the\n" +
 			"responses. With -, stdin is the request. It waits 10 seconds, or as --timeout says, up to a minute.\n" +
-			"Exit code 3 if there are no responders or too few responses, 1 if a response reports a failure.\n\n" +
+			"Exit code 3 if there are no responders or too few responses, 1 if a response reports a failure.\n" +
+			"A responder does not begin a request that has timed out.\n\n" +
+			"With --all, {handle} in TOPIC gives each machine a request of its own, which --batch needs.\n\n" +
 			"   unibusctl request ops status.web-1\n   unibusctl request ops upper 'some text' --timeout 30s\n" +
-			"   unibusctl request ops uptime --count 0\n   unibusctl request fleet cmd.all.uptime --all",
+			"   unibusctl request ops uptime --count 0\n   unibusctl request fleet cmd.all.uptime --all\n" +
+			"   unibusctl request fleet 'cmd.{handle}.restart' --all --batch 2 --stop-on-failure",
 		Flags: []cli.Flag{
 			&cli.IntFlag{Name: "count", Value: 1, Usage: "wait for `N` responses; 0: all, until --idle", Destination: &o.Max},
 			&cli.BoolFlag{
 				Name: "all", Usage: "wait for all machines that may read the topic, and name those that do not respond",
 				Destination: &all,
+			},
+			&cli.StringFlag{
+				Name: "batch", Usage: "with --all, let only `N` machines have the request at a time; --timeout counts for each",
+				Action: parseInto(&batch.Size, numberParser("--batch", 1, 500)),
+			},
+			&cli.BoolFlag{
+				Name: "stop-on-failure", Usage: "with --batch, skip the remaining machines once one fails or does not respond",
+				Destination: &batch.StopOnFailure,
 			},
 			&cli.DurationFlag{
 				Name: "idle", Usage: "end if no further response arrives for this `DURATION`; with --count 0, the default is 1s",
@@ -49,14 +61,40 @@ func requestCommand(a *app) *cli.Command {
 				Name: "header", Aliases: []string{"H"}, Usage: "add a header, as `NAME:VALUE` (repeat)", Value: headerValue(o.Header),
 			}},
 		},
-		Before: parseArgs(parseInto(&o.Room, bus.ParseRoomID), parseInto(&o.Topic, bus.ParseTopic), appendArg(&words, parseString)),
+		Before: parseArgs(parseInto(&o.Room, bus.ParseRoomID), parseInto(&o.Topic, parseRequestTopic), appendArg(&words, parseString)),
 		Action: func(c *cli.Context) error {
 			if all && c.IsSet("count") {
 				return term.Usagef("--all waits for all machines, so it takes no --count")
 			}
-			return runRequest(c.Context, a, o, cmp.Or(words...), all)
+			if err := checkBatch(o, all, batch); err != nil {
+				return err
+			}
+			return runRequest(c.Context, a, o, cmp.Or(words...), all, batch)
 		},
 	}
+}
+
+// parseRequestTopic accepts a topic in which bus.HandlePlaceholder may stand for a handle.
+func parseRequestTopic(s string) (string, error) {
+	if _, err := bus.ParseTopic(strings.ReplaceAll(s, bus.HandlePlaceholder, "x")); err == nil {
+		return s, nil
+	}
+	return bus.ParseTopic(s)
+}
+
+func checkBatch(o messaging.RequestOptions, all bool, batch messaging.BatchOptions) error {
+	switch {
+	case batch.StopOnFailure && batch.Size == 0:
+		return term.Usagef("--stop-on-failure needs --batch N, because otherwise all machines get the request at once")
+	case batch.Size > 0 && !all:
+		return term.Usagef("--batch goes through the machines of --all")
+	case batch.Size > 0 && !strings.Contains(o.Topic, bus.HandlePlaceholder):
+		return term.Usagef("%s reaches all machines at once; --batch needs a topic for each, such as 'cmd.{handle}.restart'", o.Topic)
+	case !all:
+		_, err := bus.ParseTopic(o.Topic)
+		return err
+	}
+	return nil
 }
 
 // repeatableFlag is a flag that may be given more than once. A StringSliceFlag would split its values at commas.
@@ -78,7 +116,7 @@ func (h headerValue) Set(line string) error {
 	return nil
 }
 
-func runRequest(ctx context.Context, a *app, o messaging.RequestOptions, text string, all bool) (err error) {
+func runRequest(ctx context.Context, a *app, o messaging.RequestOptions, text string, all bool, batch messaging.BatchOptions) (err error) {
 	switch {
 	case o.Max < 0 || o.Idle < 0:
 		return term.Usagef("--count and --idle are 0 or more")
@@ -96,6 +134,9 @@ func runRequest(ctx context.Context, a *app, o messaging.RequestOptions, text st
 		}
 	}
 	return withMessagingSession(a, func(t *messaging.Session) error {
+		if all && strings.Contains(o.Topic, bus.HandlePlaceholder) {
+			return t.RequestEach(ctx, o, batch)
+		}
 		if all {
 			debug.SetGCPercent(400) // the command is too short for collections to be worth their time
 			return t.RequestAll(ctx, o)

@@ -468,6 +468,11 @@ var core = []Control{
 		[]Test{{Dir: "test/queues", Name: "TestWorkers/late-results", WantMessage: "lost contact for too long"}},
 	},
 	{
+		"expired-request", "a host that was paused runs a request that has timed out",
+		[]Edit{{"bus/client/live_expiry.go", "isPastDeadline := !m.expiry.at.IsZero() &&", "isPastDeadline := false &&"}},
+		[]Test{{Dir: "test/rooms", Name: "TestFleetSafety/expired_requests", WantMessage: "has expired"}},
+	},
+	{
 		"message-on-stdin", "a member's message runs as a command of whoever forwards the room",
 		[]Edit{{"cli/unibusctl/forward/command.go", `Line: f.Command,`, `Line: f.Command + " " + string(m.Data),`}},
 		[]Test{

@@ -7,7 +7,6 @@ import (
 	"net/http"
 	"os/exec"
 	"sync"
-	"time"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
@@ -41,12 +40,6 @@ type responder struct {
 	names *syncMemberCache
 }
 
-// waitingRequest is a request that no worker has taken yet.
-type waitingRequest struct {
-	client.Message
-	arrived time.Time
-}
-
 // Reply responds to live requests until it is interrupted. It retries while no server answers, so that a service can
 // start during a node failure.
 func (t *Session) Reply(ctx context.Context, o ReplyOptions) error {
@@ -61,12 +54,12 @@ func (t *Session) Reply(ctx context.Context, o ReplyOptions) error {
 }
 
 func (r *responder) run(ctx context.Context, onSubscribed func()) error {
-	waiting := make(chan waitingRequest, maxWaitingRequests)
+	waiting := make(chan client.Message, maxWaitingRequests)
 	subscribeCtx, cancel := r.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
 	sub, err := r.room.SubscribeRequests(subscribeCtx, r.opts.ResponderOptions, func(m client.Message) {
 		select {
-		case waiting <- waitingRequest{m, r.Now()}:
+		case waiting <- m:
 		default:
 			r.sendResponse(ctx, m, nil, &responseFailure{http.StatusServiceUnavailable, "the responder is busy"})
 		}
@@ -99,24 +92,24 @@ func (r *responder) run(ctx context.Context, onSubscribed func()) error {
 	return nil
 }
 
-func (r *responder) handleRequest(ctx context.Context, request waitingRequest) {
+func (r *responder) handleRequest(ctx context.Context, request client.Message) {
 	if r.opts.Command == nil {
-		r.sendResponse(ctx, request.Message, []byte(r.opts.Text), nil)
+		r.sendResponse(ctx, request, []byte(r.opts.Text), nil)
 		return
 	}
 	sender := cmp.Or(r.names.lookup(ctx, request.Sender).DisplayName(), request.Sender.NKey())
-	if r.Now().Sub(request.arrived) > MaxRequestTimeout {
-		r.Infof("WARNING: a request of %s has waited for over a minute, and is skipped; --concurrency runs more commands", sender)
+	if err := r.room.CheckRequest(ctx, request); err != nil {
+		r.WarnAlways("%v; %s has stopped waiting for it, and --concurrency runs more commands", err, sender)
 		return
 	}
-	output, err := r.opts.Command.Output(ctx, request.Message, sender, maxResponseSize)
+	output, err := r.opts.Command.Output(ctx, request, sender, maxResponseSize)
 	if err == nil {
-		r.sendResponse(ctx, request.Message, output, nil)
+		r.sendResponse(ctx, request, output, nil)
 		return
 	}
 	r.Infof("WARNING: the request %s of %s has failed: %v", request.Topic, sender, err)
 	r.opts.Command.PrintFailureOutput(request.Topic, err)
-	r.sendResponse(ctx, request.Message, output, &responseFailure{http.StatusInternalServerError, describeCommandFailure(err)})
+	r.sendResponse(ctx, request, output, &responseFailure{http.StatusInternalServerError, describeCommandFailure(err)})
 }
 
 // describeCommandFailure returns the text that is sent to the requester when the reply command fails. It never includes the

@@ -3,6 +3,7 @@ package messaging
 import (
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -18,8 +19,9 @@ import (
 type requestSummary struct {
 	Expected  int          `json:"expected"`
 	Responded int          `json:"responded"`
-	Failed    []bus.Handle `json:"failed"`  // machines whose response reports a failure
-	Missing   []bus.Handle `json:"missing"` // machines that have not responded in time
+	Failed    []bus.Handle `json:"failed"`            // machines whose response reports a failure
+	Missing   []bus.Handle `json:"missing"`           // machines that have not responded in time
+	Skipped   []bus.Handle `json:"skipped,omitempty"` // machines to which nothing was sent
 }
 
 // RequestAll sends a live request, prints the responses until every machine that may read its topic has responded, and then
@@ -64,10 +66,14 @@ func (t *Session) loadExpected(ctx context.Context, o RequestOptions) (map[strin
 		expected[m.NKey] = m.Handle
 	}
 	if delete(expected, t.API.Key().NKey()); len(expected) == 0 {
-		return nil, bus.E(bus.NotFound, "no machine in room %s may respond to topic %s, so nothing was sent", o.Room, o.Topic).
-			WithHint("unibusctl room members %s --machines", o.Room)
+		return nil, errNoMachines(o)
 	}
 	return expected, nil
+}
+
+func errNoMachines(o RequestOptions) error {
+	return bus.E(bus.NotFound, "no machine in room %s may respond to topic %s, so nothing was sent", o.Room, o.Topic).
+		WithHint("unibusctl room members %s --machines", o.Room)
 }
 
 // collectResponses sends the request, and removes each machine that responds from pending. Other responses are printed, but
@@ -120,23 +126,30 @@ func (t *Session) reportSummary(room bus.RoomID, s requestSummary) error {
 		if err := t.PrintJSONLine(s); err != nil {
 			return err
 		}
-	} else if len(s.Missing) > 0 {
+	} else if len(s.Missing)+len(s.Skipped) > 0 {
 		var lines strings.Builder
 		for _, handle := range s.Missing {
 			lines.WriteString(string(handle) + " did not respond\n")
+		}
+		for _, handle := range s.Skipped {
+			lines.WriteString(string(handle) + " was skipped\n")
 		}
 		if err := t.PrintText(lines.String()); err != nil {
 			return err
 		}
 	}
 	machines := term.Pluralize(s.Expected, "machine")
+	skipped := ""
+	if len(s.Skipped) > 0 {
+		skipped = fmt.Sprintf("; %d skipped", len(s.Skipped))
+	}
 	switch {
 	case len(s.Missing) > 0:
-		return bus.E(bus.Unavailable, "%d of %s did not respond", len(s.Missing), machines).
+		return bus.E(bus.Unavailable, "%d of %s did not respond%s", len(s.Missing), machines, skipped).
 			WithHint("as an owner: unibusctl room members %s --machines --presence", room)
 	case len(s.Failed) > 0:
-		return bus.E(bus.Invalid, "%d of %s reported a failure", len(s.Failed), machines)
+		return bus.E(bus.Invalid, "%d of %s reported a failure%s", len(s.Failed), machines, skipped)
 	}
-	t.Infof("%d of %s responded", s.Responded, machines)
+	t.Infof("%d of %s responded%s", s.Responded, machines, skipped)
 	return nil
 }

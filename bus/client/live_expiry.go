@@ -1,0 +1,122 @@
+package client
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+)
+
+const (
+	// requesterClockAge and responderClockAge are how old a reading of the cluster's clock may be before it is repeated.
+	requesterClockAge = time.Minute
+	responderClockAge = 10 * time.Second
+	// clockReadTimeout limits the wait for such a reading.
+	clockReadTimeout = 2 * time.Second
+	// awakeInterval is how often a responder notes that its process runs.
+	awakeInterval = 5 * time.Second
+)
+
+// requestExpiry says until when a live request may be run.
+type requestExpiry struct {
+	at        time.Time // on the cluster's clock; zero if the requester has not said it
+	notBefore time.Time // when the request was sent at the earliest, as far as this process can tell
+}
+
+// formatExpiry returns the bus.ExpiresHeader of a request that is awaited until deadline. The request is valid for at least
+// the time by which two corrected clocks can still differ.
+func (c *Conn) formatExpiry(deadline time.Time) string {
+	nodes := c.cfg.API.cluster
+	now, isFresh := nodes.clock.convert(nodes.now(), requesterClockAge)
+	if !isFresh {
+		notify(c.refreshSignal) // its request reads the clock for the next time
+	}
+	return now.Add(max(time.Until(deadline), clockResolution)).UTC().Format(time.RFC3339Nano)
+}
+
+// takeExpiry removes bus.ExpiresHeader from a live request that has just arrived, and returns its expiry.
+func (c *Conn) takeExpiry(m *nats.Msg) requestExpiry {
+	at, err := time.Parse(time.RFC3339Nano, m.Header.Get(bus.ExpiresHeader))
+	if m.Header.Del(bus.ExpiresHeader); len(m.Header) == 0 {
+		m.Header = nil
+	}
+	if err != nil {
+		return requestExpiry{notBefore: c.pauses.earliestArrival(time.Now())}
+	}
+	return requestExpiry{at: at, notBefore: time.Now()}
+}
+
+// CheckRequest returns a bus.Unavailable error if the live request m has expired, because its requester has stopped waiting. Such
+// a request must not be run. SubscribeRequests checks each request before it calls the handler, so call CheckRequest only for one
+// that has waited since.
+//
+// A request of another NATS client expires at its bus.ExpiresHeader, or after a minute. A request that seems expired is checked
+// against the cluster's clock, which can take 2 s.
+func (r *Room) CheckRequest(ctx context.Context, m Message) error {
+	if m.replySubject == "" {
+		return bus.E(bus.Invalid, "the message is no live request of room %s", r.id)
+	}
+	isPastDeadline := !m.expiry.at.IsZero() && r.conn.cfg.API.hasPassed(ctx, m.expiry.at)
+	if isPastDeadline || elapsedSince(m.expiry.notBefore) > maxRequestTimeout {
+		return bus.E(bus.Unavailable, "the request %s in room %s has expired, and is not run", m.Topic, r.id)
+	}
+	return nil
+}
+
+// hasPassed reports whether the cluster's clock is beyond t. It fails closed: if the local clock or an old reading says so, only
+// a fresh reading can overrule it.
+func (c *Client) hasPassed(ctx context.Context, t time.Time) bool {
+	nodes := c.cluster
+	local := nodes.now()
+	now, isFresh := nodes.clock.convert(local, responderClockAge)
+	if !isFresh && (local.After(t) || now.After(t)) {
+		ctx, cancel := context.WithTimeout(ctx, clockReadTimeout)
+		defer cancel()
+		_, _ = c.Me(ctx) // only the Date of the response counts
+		now, isFresh = nodes.clock.convert(nodes.now(), responderClockAge)
+		return !isFresh || now.After(t)
+	}
+	return now.After(t)
+}
+
+// pauseDetector notices that this process has not run for a while, as in a suspended virtual machine. What it reads right
+// afterwards may have waited in its socket for all that time. It is safe for concurrent use.
+type pauseDetector struct {
+	once sync.Once
+
+	mu       sync.Mutex
+	awakeAt  time.Time // these are wall-clock times, which go on during a suspension
+	pausedAt time.Time // when the last pause began
+	wokeAt   time.Time // when it ended
+}
+
+// start makes p watch until ctx ends.
+func (p *pauseDetector) start(ctx context.Context) {
+	p.once.Do(func() {
+		p.earliestArrival(time.Now())
+		go func() {
+			for sleep(ctx, awakeInterval) {
+				p.earliestArrival(time.Now())
+			}
+		}()
+	})
+}
+
+// earliestArrival notes that the process runs, and returns since when a message that it reads now may have been waiting.
+func (p *pauseDetector) earliestArrival(now time.Time) time.Time {
+	now = now.Round(0)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if !p.awakeAt.IsZero() && now.Sub(p.awakeAt) > 2*awakeInterval {
+		p.pausedAt = p.awakeAt
+		p.wokeAt = now
+	}
+	p.awakeAt = now
+	if now.Sub(p.wokeAt).Abs() < awakeInterval {
+		return p.pausedAt
+	}
+	return now
+}
