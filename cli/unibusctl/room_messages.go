@@ -30,9 +30,10 @@ func (a *app) parseFrom(s string) (messaging.From, error) {
 }
 
 type roomPubOptions struct {
-	room  bus.RoomID
-	words []string // the message text, or - for stdin
-	lines string
+	room     bus.RoomID
+	words    []string // the message text, or - for stdin
+	lines    string
+	hasTopic bool // --topic is set
 	client.OutgoingMessage
 }
 
@@ -43,9 +44,9 @@ func roomPubCommand(a *app) *cli.Command {
 		Description: "Without TEXT, or with -, each line of stdin is a message; blank lines are left out. Returns when a\n" +
 			"server has received everything, or in a durable room when a quorum has stored it; it then prints the\n" +
 			"sequence numbers. --lines all makes one message of all that stdin holds, --lines json reads objects with\n" +
-			"data (base64) or text, and topic.\n\n" +
+			"data (base64) or text, and topic. It also reads what history --json prints, and turns a dead letter into its job.\n\n" +
 			"   unibusctl room pub ops 'deploy begins' --topic deploy\n   journalctl -f | unibusctl room pub ops --topic log.n1\n" +
-			"   df -h | unibusctl room pub ops - --lines all",
+			"   df -h | unibusctl room pub ops - --lines all\n   unibusctl room history ops --limit 0 --json | unibusctl room pub archive --lines json",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "topic", Value: "text", Usage: "`TOPIC` of the messages", Action: parseInto(&o.Topic, bus.ParseTopic)},
 			&cli.StringFlag{
@@ -59,7 +60,10 @@ func roomPubCommand(a *app) *cli.Command {
 			},
 		},
 		Before: parseArgs(parseInto(&o.room, bus.ParseRoomID), appendArg(&o.words, parseString)),
-		Action: func(c *cli.Context) error { return runRoomPub(c.Context, a, o) },
+		Action: func(c *cli.Context) error {
+			o.hasTopic = c.IsSet("topic")
+			return runRoomPub(c.Context, a, o)
+		},
 	}
 }
 
@@ -73,7 +77,8 @@ func runRoomPub(ctx context.Context, a *app, o roomPubOptions) (err error) {
 		if o.ID != "" {
 			return term.Usagef("--id names one message: give its TEXT, or --lines all")
 		}
-		return withMessagingSession(a, func(t *messaging.Session) error { return t.PublishLines(ctx, o.room, o.Topic, o.lines == "json") })
+		lines := messaging.LineOptions{Topic: o.Topic, AsJSON: o.lines == "json", ReplacesExportedTopic: o.hasTopic}
+		return withMessagingSession(a, func(t *messaging.Session) error { return t.PublishLines(ctx, o.room, lines) })
 	case piped:
 		if o.Data, err = io.ReadAll(io.LimitReader(a.Stdin(), messaging.MaxMessageSize+1)); err != nil {
 			return bus.E(bus.Invalid, "stdin: %w", err)

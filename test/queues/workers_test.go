@@ -137,6 +137,7 @@ func TestWorkers(t *testing.T) {
 		{"poison", twice, (*pool).checkMissingTool},
 		{"missing", twice, (*pool).checkMissingCommand},
 		{"broken", twice, (*pool).checkBrokenMachine},
+		{"republished", twice, (*pool).checkRepublishedDeadLetter},
 		{"limits", twice, (*pool).checkPullLimits},
 	} {
 		t.Run(s.name, func(t *testing.T) {
@@ -399,6 +400,37 @@ func (p *pool) checkBrokenMachine(t *testing.T) {
 	p.wantDrained(t)
 	p.wantLines(t, "done", "a 1,b 2,c 1")
 	worker.waitForOutput(t, "taking jobs again")
+}
+
+// What history --json prints, pub --lines json reads: a dead letter runs again as its job, and a room can be copied.
+func (p *pool) checkRepublishedDeadLetter(t *testing.T) {
+	p.start(`[ -e go ] || exit 65; echo $UNIBUS_TOPIC $(cat) >>done`)
+	publish(t, p.room, "jobs.large", "cat.jpg")
+	p.wantDrained(t, "cat.jpg")
+	p.touch(t, "go")
+	republish := func(topic string, args ...string) {
+		t.Helper()
+		exported := p.run(p.owner, 0, "", "history", p.id, "--topic", topic, "--json").Stdout
+		pub := p.CLICommand(p.environment(p.owner), append([]string{"pub", "--lines", "json"}, args...)...)
+		pub.Stdin = strings.NewReader(exported)
+		if output, err := pub.CombinedOutput(); err != nil {
+			t.Fatalf("%v: %s", err, output)
+		}
+	}
+	republish("unibus.dead.jobs.*", p.id)
+	republish("unibus.dead.jobs.*", p.id, "--topic", "jobs.other")
+	waitForLines(t, p.dir, "done", 2)
+	p.wantLines(t, "done", "jobs.large cat.jpg,jobs.other cat.jpg")
+
+	other := p.addRoom("copy", bus.Retention{})
+	republish("jobs.*", "copy")
+	var got []string
+	for _, m := range must(other.History(timeout(t), sdk.MessageQuery{Limit: 10}))(t) {
+		got = append(got, m.Topic+" "+string(m.Data))
+	}
+	if want := "jobs.large cat.jpg,jobs.large cat.jpg,jobs.other cat.jpg"; strings.Join(got, ",") != want {
+		t.Errorf("the copy has %q, want %s", got, want)
+	}
 }
 
 // A worker keeps its requests within the limits that a stock client has given the queue, and says so if there are too many.

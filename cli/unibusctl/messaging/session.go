@@ -221,12 +221,20 @@ func (t *Session) PublishQuietly(ctx context.Context, id bus.RoomID, o client.Ou
 	})
 }
 
+// LineOptions says how the lines of stdin become messages.
+type LineOptions struct {
+	Topic  string // of a line that names none
+	AsJSON bool
+	// ReplacesExportedTopic gives Topic to the lines of history --json too, all of which name one.
+	ReplacesExportedTopic bool
+}
+
 // PublishLines publishes each line of stdin as a message. In a durable room it waits for each line to be stored before sending
 // the next, so that all members and the history see the same order. In other rooms the connection preserves the order, and it
 // waits only for the first line, whose result shows whether the user may publish.
-func (t *Session) PublishLines(ctx context.Context, id bus.RoomID, topic string, asJSON bool) error {
+func (t *Session) PublishLines(ctx context.Context, id bus.RoomID, o LineOptions) error {
 	return t.withRoom(ctx, id, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
-		p := &linePublisher{Session: t, room: r, topic: topic, asJSON: asJSON}
+		p := &linePublisher{Session: t, LineOptions: o, room: r}
 		return p.run(ctx)
 	})
 }
@@ -234,15 +242,14 @@ func (t *Session) PublishLines(ctx context.Context, id bus.RoomID, topic string,
 // linePublisher holds the state of one call to Session.PublishLines, which publishes the lines of stdin.
 type linePublisher struct {
 	*Session
+	LineOptions
 	room     *client.Room
-	topic    string
-	asJSON   bool
 	inFlight []*client.PublishFuture
 	sent     int
 }
 
 func (p *linePublisher) run(ctx context.Context) error {
-	lines, readErr := p.readStdinLines(ctx, maxJSONLine)
+	lines, readErr := p.readStdinLines(ctx, maxExportedLine)
 	for {
 		var line stdinLine
 		var more bool
@@ -284,18 +291,12 @@ func (p *linePublisher) run(ctx context.Context) error {
 
 // send publishes one line of stdin as a message. It skips blank lines.
 func (p *linePublisher) send(ctx context.Context, line stdinLine) error {
-	o, err := client.OutgoingMessage{Topic: p.topic, Data: []byte(line.text)}, line.err
+	o, err := client.OutgoingMessage{Topic: p.Topic, Data: []byte(line.text)}, line.err
 	if err == nil && strings.TrimSpace(line.text) == "" {
 		return nil
 	}
-	if err == nil && p.asJSON {
-		var room bus.RoomID
-		if room, err = parseOutgoing(line.text, &o); err == nil && room != "" && room != p.room.ID() {
-			err = bus.E(bus.Invalid, "a line of stdin is for room %s, not for %s", room,
-				p.room.ID()).WithHint("unibusctl room pipe --json speaks in any room")
-		} else if err == nil && o.Data == nil {
-			err = errNoText
-		}
+	if err == nil && p.AsJSON {
+		o, err = p.parseJSON(line.text)
 	}
 	if err != nil {
 		err = errors.Join(p.drain(ctx, 0), err)
@@ -320,6 +321,25 @@ func (p *linePublisher) send(ctx context.Context, line stdinLine) error {
 		case <-time.After(fullRoomRetryInterval):
 		}
 	}
+}
+
+// parseJSON parses a message to send. One that was exported may come from any room.
+func (p *linePublisher) parseJSON(line string) (client.OutgoingMessage, error) {
+	o := client.OutgoingMessage{Topic: p.Topic}
+	room, err := parseOutgoing(line, &o)
+	switch {
+	case err != nil && isExported(line):
+		if o, err = parseExported(line); p.ReplacesExportedTopic || o.Topic == "" {
+			o.Topic = p.Topic
+		}
+	case err != nil:
+	case room != "" && room != p.room.ID():
+		err = bus.E(bus.Invalid, "a line of stdin is for room %s, not for %s", room, p.room.ID()).
+			WithHint("unibusctl room pipe --json speaks in any room")
+	case o.Data == nil:
+		err = errNoText
+	}
+	return o, err
 }
 
 // fullRoomRetryInterval is the time between two attempts to send a line to a full room.

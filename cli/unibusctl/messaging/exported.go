@@ -1,0 +1,91 @@
+package messaging
+
+import (
+	"encoding/json"
+	"errors"
+	"strings"
+	"unicode/utf8"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+)
+
+// maxExportedLine fits the largest message as history --json prints it: as base64, and as text with every character escaped.
+const maxExportedLine = maxJSONLine + 2*MaxMessageSize
+
+// exportedLine is what matters for publishing of a bus.ReceivedMessage. Its other fields, also those of later releases, describe
+// the message's first publication.
+type exportedLine struct {
+	Seq     uint64              `json:"seq"`
+	NKey    string              `json:"nkey"`
+	Topic   string              `json:"topic"`
+	Data    nonNull[[]byte]     `json:"data"`
+	Text    nonNull[string]     `json:"text"`
+	ID      string              `json:"id"` // a filter may have added it
+	Headers []bus.MessageHeader `json:"headers"`
+}
+
+// isExported reports whether line is a message as history --json and sub --json print it.
+func isExported(line string) bool {
+	var marks struct {
+		Seq  *uint64 `json:"seq"`
+		NKey *string `json:"nkey"`
+	}
+	return json.Unmarshal([]byte(line), &marks) == nil && marks.Seq != nil && marks.NKey != nil
+}
+
+// parseExported returns a new message with the topic, payload and headers of an exported one. For a dead letter it returns
+// the job.
+func parseExported(line string) (o client.OutgoingMessage, err error) {
+	var in exportedLine
+	if err = json.Unmarshal([]byte(line), &in); err == nil {
+		o, err = in.toOutgoing()
+	}
+	if err == nil && !utf8.ValidString(line) {
+		err = errors.New("it is not in UTF-8")
+	}
+	if err != nil {
+		return o, bus.E(bus.Invalid, "message %d on stdin cannot be published again: %w", in.Seq, err)
+	}
+	return o, nil
+}
+
+func (in *exportedLine) toOutgoing() (client.OutgoingMessage, error) {
+	header := nats.Header{}
+	for _, h := range in.Headers {
+		header.Set(h.Name, h.Value)
+	}
+	o := client.OutgoingMessage{Topic: in.Topic, Data: in.Data.value, ID: in.ID, Header: header}
+	text, _ := bus.SplitOriginal(header.Get(bus.OriginalHeader), in.Data.value)
+	switch {
+	case !in.Data.present && !in.Text.present:
+		return o, errors.New("it has neither text nor data")
+	case !in.Data.present:
+		o.Data = []byte(in.Text.value)
+		header.Del(bus.OriginalHeader) // the document is a part of data
+	case in.Text.present && in.Text.value != string(text):
+		return o, errors.New("text and data differ; remove the one that you have not changed")
+	}
+	// With its id the room could take the copy for a repetition, and nobody waits for replies to it.
+	for _, name := range []string{bus.MessageIDHeader, bus.OrderHeader, requestHeader} {
+		header.Del(name)
+	}
+	isDeadLetter := in.NKey == bus.SystemKey().NKey() && header.Get(bus.DeadLetterTopicHeader) != ""
+	if !isDeadLetter {
+		return o, nil
+	}
+	if header.Get(bus.DeadLetterOmittedHeader) == "payload" {
+		return o, errors.New("it is a dead letter without the payload of its job")
+	}
+	if client.TopicMatches(bus.DeadLetterTopics("*"), o.Topic) { // otherwise a filter has chosen one
+		o.Topic = header.Get(bus.DeadLetterTopicHeader)
+	}
+	for name := range header {
+		if strings.HasPrefix(name, bus.HeaderPrefix+"Dead-") {
+			delete(header, name)
+		}
+	}
+	return o, nil
+}
