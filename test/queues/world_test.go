@@ -206,6 +206,9 @@ func waitForDeadLetters(t testing.TB, room *sdk.Room, queue string, texts ...str
 		for _, m := range letters {
 			got, byText[string(m.Data)] = append(got, string(m.Data)), m
 		}
+		if len(got) > len(texts) && len(got) > len(byText) { // no wait would cure that
+			t.Fatalf("a job has got a second dead letter: %.40q", got)
+		}
 		if slices.Sort(got); err == nil && !slices.Equal(got, slices.Sorted(slices.Values(texts))) {
 			err = fmt.Errorf("the dead letters are %.40q, want %.40q", got, texts)
 		}
