@@ -91,6 +91,7 @@ life() {
 	load_ends
 	[[ -z ${FLEET_FULL:-} ]] || crowd
 	stops
+	[[ -z ${FLEET_FULL:-} ]] || wrong_verdict
 	partition
 	replacement
 	planted_after
@@ -417,6 +418,28 @@ stops() {
 	{ units_active 1 && [[ $(started 1 unibus-nats) == "$before" ]]; } >/dev/null || fail "a restart of membership stopped nats-server"
 	step "a faulty server was stopped at once, and started again"
 }
+
+# All nodes call their replica of the users damaged, and lose power. The check and
+# membership run as two users, and must recover the stream through their files in /run.
+wrong_verdict() {
+	local n cut users=KV_UNIBUS_users
+	for n in 1 2 3; do
+		on "$n" "systemctl stop unibus-store && runuser -u unibus-nats -- /usr/sbin/unibus-membership store mark --report /nowhere $users"
+	done
+	for n in 1 2 3; do power_off "$n"; done
+	cut=$SECONDS
+	for n in 1 2 3; do boot "$n"; done
+	for n in 1 2 3; do within 120 healthy "$n"; done
+	step "a wrong verdict on all nodes, and a power cut: they serve after $((SECONDS - cut)) s"
+	within 30 status_says 'the nodes have recovered the stream from it'
+	for n in 1 2 3; do
+		within 60 ctl cluster refill "n$n" --stream "$users" --yes --inventory "$work/nodes.env" --ssh-config "$work/ssh_config" \
+			--sys-seed "$work/secrets/sys.nk"
+	done
+	within 60 ctl cluster gate --inventory "$work/nodes.env" --sys-seed "$work/secrets/sys.nk"
+	within 30 alice_talks 3
+}
+status_says() { ctl cluster status 2>&1 | grep -F -- "$1"; }
 started_again() { units_active "$1" && [[ $(started "$1" unibus-nats) != "$2" ]]; }
 
 inside() { ip netns exec "$id-n$1" env -i HOME="$work" PATH="$bin:/usr/bin:/bin" "${@:2}"; }
