@@ -52,7 +52,7 @@ type consumerWorld struct {
 
 // newConsumerWorld makes the rooms of the cases. Each consumer has a snapshot, a log, and finished and waiting messages.
 func newConsumerWorld(t *testing.T, cases []*consumerCase) *consumerWorld {
-	w := &consumerWorld{damageWorld: newVerdictWorld(t, cluster.Options{}), cases: cases}
+	w := &consumerWorld{damageWorld: newDamageWorld(t, cluster.Options{}), cases: cases}
 	user, err := nats.Connect(w.URLs(w.NATSURL), append(w.Admin.Options(w.CA()), nats.MaxReconnects(-1), nats.IgnoreAuthErrorAbort(),
 		nats.ReconnectWait(100*time.Millisecond), nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}))...)
 	if err != nil {

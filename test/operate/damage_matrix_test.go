@@ -98,7 +98,7 @@ func TestDamageMatrix(t *testing.T) {
 	for i, part := range slices.Collect(slices.Chunk(rounds, roundsPerCluster)) {
 		// A repeated name would get a #, which no path in a server's configuration may have.
 		t.Run(fmt.Sprint("cluster", i+1), func(t *testing.T) {
-			w := newDamageWorld(t, matrixStreams())
+			w := newDamageWorld(t, cluster.Options{}, matrixStreams()...)
 			for n, round := range part {
 				w.runRound(1+(n+2)%3, round)
 			}
@@ -111,7 +111,10 @@ func TestDamageMatrix(t *testing.T) {
 func TestDamageStaysOnItsNode(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()
-	w := newDamageWorld(t, []string{"ROOM_matrix"})
+	w := startDamageWorld(t, cluster.Options{}, []string{"ROOM_matrix"})
+	if cluster.Full {
+		w.allowServerStops()
+	}
 	w.runRound(3, []damageCase{{kind: "truncate", file: olderBlock, stream: "ROOM_matrix"}})
 
 	w.cli(0, "", "room", "hide", "matrix", "3", "--yes")
@@ -130,7 +133,7 @@ func TestDamageStaysOnItsNode(t *testing.T) {
 func TestDamageOnTwoNodes(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	w := newDamageWorld(t, []string{"ROOM_matrix", "ROOM_second"})
+	w := newDamageWorld(t, cluster.Options{}, "ROOM_matrix", "ROOM_second")
 	w.confirmMore()
 	w.waitChecked(2)
 	w.waitChecked(3)

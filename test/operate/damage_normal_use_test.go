@@ -27,7 +27,7 @@ func TestDamageIsNotSeenInNormalUse(t *testing.T) {
 	seed := numberFromEnv(t, "UNIBUS_DAMAGE_SEED", rand.IntN(1_000_000))
 	t.Logf("UNIBUS_DAMAGE_SEED=%d", seed)
 	random := rand.New(rand.NewPCG(uint64(seed), 0))
-	w := newDamageWorld(t, nil)
+	w := newDamageWorld(t, cluster.Options{})
 	ctx, stop := context.WithCancel(t.Context())
 	var work sync.WaitGroup
 	defer work.Wait()

@@ -26,13 +26,6 @@ const selfRepairTimeout = time.Minute
 
 const matrixRoom = "ROOM_matrix"
 
-// newVerdictWorld returns a cluster whose nodes restart their own servers, as under the units.
-func newVerdictWorld(t *testing.T, o cluster.Options, streams ...string) *damageWorld {
-	w := startDamageWorld(t, o, streams)
-	w.allowServerStops()
-	return w
-}
-
 // ownFile returns a file of the check of a node's store.
 func (w *damageWorld) ownFile(node int, path ...string) string {
 	return filepath.Join(w.StoreDir(node), "jetstream", "_unibus", filepath.Join(path...))
@@ -207,7 +200,7 @@ func TestWrongVerdictsAreHarmless(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			w := newVerdictWorld(t, cluster.Options{}, users, matrixRoom)
+			w := newDamageWorld(t, cluster.Options{}, users, matrixRoom)
 			w.confirmMore()
 			for _, i := range w.Nodes() {
 				w.waitChecked(i)
@@ -227,7 +220,7 @@ func TestWrongVerdictsAreHarmless(t *testing.T) {
 func TestStreamWaitsForAnUnreachableNode(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	w := newVerdictWorld(t, cluster.Options{}, matrixRoom, "ROOM_second")
+	w := newDamageWorld(t, cluster.Options{}, matrixRoom, "ROOM_second")
 	w.killAll()
 	w.suspectMessages(1, matrixRoom)
 	w.suspectMessages(2, matrixRoom)
@@ -260,7 +253,7 @@ func TestStreamWaitsForAnUnreachableNode(t *testing.T) {
 func TestUpgradeRecoversFromWrongVerdicts(t *testing.T) {
 	tier.Long(t, tier.Area("upgrades"))
 	t.Parallel()
-	w := newVerdictWorld(t, cluster.Options{Bin: cluster.Released(t, cluster.Release8)}, stream.Name(stream.Users), matrixRoom)
+	w := newDamageWorld(t, cluster.Options{Bin: cluster.Released(t, cluster.Release8)}, stream.Name(stream.Users), matrixRoom)
 	w.killAll()
 	for _, i := range w.Nodes() {
 		for _, name := range w.streams {
@@ -290,7 +283,7 @@ func TestRecoveryWithLostAccessRecordsFailsClosed(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
 	users := stream.Name(stream.Users)
-	w := newVerdictWorld(t, cluster.Options{}, users)
+	w := newDamageWorld(t, cluster.Options{}, users)
 	mallory := w.revoked[0]
 	w.AddUser("later") // so the revoke is not the newest record
 	for _, i := range w.Nodes() {

@@ -45,14 +45,14 @@ type damageWorld struct {
 }
 
 // newDamageWorld starts a cluster in which each of these streams has several blocks, a snapshot and an index.
-func newDamageWorld(t *testing.T, streams []string) *damageWorld {
-	w := startDamageWorld(t, cluster.Options{}, streams)
-	if cluster.Full {
-		w.allowServerStops()
-	}
+// Its nodes restart their own servers, as under the units.
+func newDamageWorld(t *testing.T, o cluster.Options, streams ...string) *damageWorld {
+	w := startDamageWorld(t, o, streams)
+	w.allowServerStops()
 	return w
 }
 
+// startDamageWorld is newDamageWorld without the restarts that it takes to let the nodes stop their servers.
 func startDamageWorld(t *testing.T, o cluster.Options, streams []string) *damageWorld {
 	o.Long, o.Lease = true, cluster.ShortLease
 	w := &damageWorld{
