@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"maps"
+	"slices"
 	"strings"
 	"time"
 
@@ -53,9 +54,11 @@ func (n *Node) damagedRooms(known map[string]*damagedRoom) map[string]*damagedRo
 		if d.Exposure == nil || (checked.ConsumersChecked && checked.Found.Equal(d.Found)) {
 			continue
 		}
-		if rooms[d.Stream] = known[d.Stream]; rooms[d.Stream] == nil || !rooms[d.Stream].found.Equal(d.Found) {
-			rooms[d.Stream] = &damagedRoom{Damage: queues.Damage{Exposure: d.Exposure}, found: d.Found}
+		room := known[d.Stream]
+		if room == nil || room.Exposure == nil || !room.found.Equal(d.Found) || !slices.Equal(room.Exposure.Lost, d.Exposure.Lost) {
+			room = &damagedRoom{found: d.Found}
 		}
+		room.Exposure, rooms[d.Stream] = d.Exposure, room
 	}
 	maps.DeleteFunc(rooms, func(name string, _ *damagedRoom) bool { return !strings.HasPrefix(name, bus.RoomStream("")) })
 	for name, room := range rooms {

@@ -40,6 +40,7 @@ type replicaCopy struct {
 	Leads    bool                `json:"leads,omitempty"`
 
 	LostBytes  int64 `json:"lost_bytes,omitempty"`
+	Marked     bool  `json:"marked,omitempty"` // an operator wants it replaced, whatever its state
 	Preserved  bool  `json:"preserved,omitempty"`
 	Overridden bool  `json:"overridden,omitempty"`
 }
@@ -73,11 +74,15 @@ type liveReplica struct {
 func describeCopy(notice storecheck.DamageNotice, live *liveReplica, now time.Time) (replicaCopy, bool) {
 	isRecent := func(at time.Time) bool { return now.Sub(at) < overrideTTL }
 	c := replicaCopy{
-		LostBytes: notice.LostBytes, Preserved: notice.Preserved && isRecent(notice.Found), Overridden: isRecent(notice.Overridden),
+		LostBytes: notice.LostBytes, Marked: notice.Forced,
+		Preserved: notice.Preserved && isRecent(notice.Found), Overridden: isRecent(notice.Overridden),
 	}
 	switch {
 	case notice.Held:
 		c.State, c.Position = copyHeld, notice.Copy.Position
+		return c, true
+	case live == nil && notice.Forced:
+		c.State = copyFailed
 		return c, true
 	case live == nil:
 		return c, false

@@ -55,6 +55,7 @@ type fault struct {
 type peer struct {
 	bus.NodeReport
 	lastSeen       time.Time     // time of its last report, by our clock
+	returnedAt     time.Time     // when it last reported after a silence, or after it was out of service
 	rawClockOffset time.Duration // its clock minus ours, too low by the delay of the report
 	clockOffset    time.Duration // rawClockOffset, corrected for that delay
 	hasClockOffset bool          // clockOffset is known

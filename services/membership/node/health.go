@@ -114,13 +114,15 @@ func (e *serverHealth) faults(now time.Time) (out []fault) {
 			now.Sub(e.hangingSince).Round(time.Second))
 	}
 	if !e.missingSince.IsZero() && now.Sub(e.missingSince) >= missingStreamTimeout {
-		add(false, bus.Command("unibusctl cluster refill %s", e.node), "its store lacks %s", e.missingStreams)
+		add(false, bus.Command("unibusctl cluster refill %s", e.node), lacksStreamsText+"%s", e.missingStreams)
 	}
 	if len(e.unknownStreams) > 0 && e.missingSince.IsZero() {
-		add(false, bus.Command("unibusctl cluster refill %s", e.node), "its store lacks %s", strings.Join(e.unknownStreams, ", "))
+		add(false, bus.Command("unibusctl cluster refill %s", e.node), lacksStreamsText+"%s", strings.Join(e.unknownStreams, ", "))
 	}
 	return out
 }
+
+const lacksStreamsText = "its store lacks "
 
 const jetStreamDisabledText = "JetStream is disabled, as happens after a full disk"
 

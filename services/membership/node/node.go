@@ -226,6 +226,9 @@ func (n *Node) handleReport(data []byte) (changed, reportNow bool) {
 	}
 	changed = r.Away != p.Away || r.Able != p.Able || r.Grant != p.Grant || len(r.Faults) != len(p.Faults)
 	n.setPeerCopies(r.Node, wire.copyReport)
+	if now := n.cfg.Now(); now.Sub(p.lastSeen) >= reportTTL || (p.Away && !r.Away) {
+		p.returnedAt = now
+	}
 	before := p.rawClockOffset
 	p.NodeReport, p.lastSeen, p.rawClockOffset = r, n.cfg.Now(), r.Time.Sub(wallClock(n.cfg.Now))
 	seen := max(p.rawClockOffset.Abs(), (time.Duration(r.Ahead[n.cfg.Node]) * time.Millisecond).Abs())

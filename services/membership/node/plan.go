@@ -21,6 +21,10 @@ func (all copies) any(is func(replicaCopy) bool) bool {
 	return slices.ContainsFunc(slices.Collect(maps.Values(all)), is)
 }
 
+func (all copies) isOverridden() bool {
+	return all.any(func(c replicaCopy) bool { return c.Overridden })
+}
+
 // recoveryPlan is the next step for a stream with which a node has trouble.
 type recoveryPlan struct {
 	actions   map[string]storecheck.Action // by node
@@ -52,6 +56,11 @@ func planRecovery(name string, all copies) recoveryPlan {
 	case len(good) >= minServingPeers, isLeaderTrusted:
 		p.isRoutine = true
 		p.order(storecheck.Replace, all.in(copyHeld)...)
+		for node, c := range all {
+			if c.Marked && len(good) >= minServingPeers {
+				p.order(storecheck.Replace, node)
+			}
+		}
 		// One at a time, because two empty replicas would elect the third even if it lagged.
 		if haveAllAnswered && len(suspected) > 0 && len(all.in(copyGood, copySuspected, copyDoubted)) == len(all) {
 			p.order(storecheck.Replace, suspected[0])
@@ -62,7 +71,7 @@ func planRecovery(name string, all copies) recoveryPlan {
 		}
 	case haveAllAnswered && len(all.in(copyFailed)) > 0: // nobody knows how far they had come
 		p.order(storecheck.Restart, all.in(copyFailed)...)
-	case haveAllAnswered, len(all) >= minServingPeers && all.any(func(c replicaCopy) bool { return c.Overridden }):
+	case haveAllAnswered, len(all) >= minServingPeers && all.isOverridden():
 		p.planElection(all)
 	default:
 		p.waits = true
@@ -77,8 +86,9 @@ func (p *recoveryPlan) planElection(all copies) {
 	switch {
 	case source == "":
 		p.isLost = len(all.in(copyEmpty)) < len(all) // a new stream elects an empty replica
-	case all[source].State != copyGood && len(unpreserved) > 0: // it would delete what the source has lost
+	case all[source].State != copyGood && len(unpreserved) > 0 && !all.isOverridden(): // it would delete what the source has lost
 		p.order(storecheck.Preserve, unpreserved...)
+		p.waits = true
 	case all[source].State != copyGood:
 		p.order(storecheck.PutBack, source)
 	case len(all) >= stream.Replicas:

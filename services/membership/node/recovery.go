@@ -237,8 +237,10 @@ func (n *Node) isGoodByStatsLocked(node, name string) bool {
 	if m == nil || n.cfg.Now().Sub(m.lastSeen) >= 2*statsInterval || m.CatchingUp {
 		return false
 	}
-	_, hasStream := m.Replicas[name]
-	return (hasStream || name == storecheck.MetaGroup) && !slices.Contains(n.damagedStreamsLocked(node), name)
+	state, hasStream := m.Replicas[name]
+	// Such a node discards a suspected log without asking, and may not have been filled since.
+	wasEmptied := state.LastSeq == 0 && slices.ContainsFunc(m.Damage, func(d storecheck.DamageNotice) bool { return d.Stream == name })
+	return (hasStream || name == storecheck.MetaGroup) && !wasEmptied && !slices.Contains(n.damagedStreamsLocked(node), name)
 }
 
 // planOrders returns the orders for this node's store, and updates what follows from them.
@@ -319,12 +321,9 @@ func restartFor(
 	name string, notice storecheck.DamageNotice, action storecheck.Action, plan recoveryPlan, all copies, now time.Time,
 ) (restartNeed, bool) {
 	need := restartNeed{
-		restartReason: restartReason{name, action, notice.Found.UnixNano()},
+		restartReason: restartReason{name, action, notice.Since.UnixNano()},
 		needsPermit:   plan.isRoutine && !notice.Held,
-		overridden:    len(all) < stream.Replicas && all.any(func(c replicaCopy) bool { return c.Overridden }),
-	}
-	if need.needsPermit { // a disk that fails again needs an operator
-		need.found = notice.Since.UnixNano()
+		overridden:    len(all) < stream.Replicas && all.isOverridden(),
 	}
 	isLeftToOperator := notice.Forced && plan.isRoutine && now.Sub(notice.Found) < markGrace
 	return need, action != storecheck.Preserve && !isLeftToOperator
@@ -342,6 +341,12 @@ func (n *Node) warnOfStepLocked(name string, s step, all copies) {
 		w = bus.NodeFault{What: "no node has a copy from which " + name + " can be recovered", Next: "unibusctl help when-something-is-wrong"}
 	case s.waits && n.hasOlderPeerLocked():
 		w = bus.NodeFault{What: name + " waits until all nodes run this release", Next: "unibusctl help upgrade"}
+	case s.waits && len(all) >= stream.Replicas:
+		w = bus.NodeFault{
+			What: fmt.Sprintf("%s waits until the store check of %s has kept its files; repair that, or go on without them", name,
+				strings.Join(all.in(copyGood), " and ")),
+			Next: bus.Command("unibusctl cluster recover %s --stream %s", n.cfg.Node, name),
+		}
 	case s.waits:
 		w = bus.NodeFault{
 			What: fmt.Sprintf("%s waits for %s, which may have the only good copy; start it, or go on without it", name, n.silentNodesLocked(all)),

@@ -22,9 +22,12 @@ const (
 const (
 	// announceTime is how long the other nodes have to see a request for a restart without their permit.
 	announceTime = 2 * time.Second
+	// startTime is how long a server that has returned gets to load its streams before the next one stops.
+	startTime = 3 * time.Second
 	// markGrace is how long a restart is left to the operator who has marked a replica.
 	markGrace = time.Minute
-	// repeatRestartAfter is how long a restart for a stream counts as tried.
+	// repeatRestartAfter is how long a restart without a permit counts as tried. One with a permit is not repeated,
+	// because a disk that fails again needs an operator.
 	repeatRestartAfter = 10 * time.Minute
 )
 
@@ -32,7 +35,7 @@ const (
 type restartReason struct {
 	stream string
 	action storecheck.Action
-	found  int64 // time of the finding, in Unix nanoseconds
+	since  int64 // time of the notice, in Unix nanoseconds; later findings add to the same one
 }
 
 // restartNeed is an order that waits for a restart.
@@ -113,7 +116,9 @@ func (f healthInput) isTurnToRecover(overridden bool) bool {
 	running := 0
 	for _, p := range f.peers {
 		requests := hasFault(p, restartToRecoverText)
-		restarts := p.Away && (requests || hasFault(p, restartForDamageText))
+		// Of the faults for which a node leaves, only missing streams let its server run on.
+		keepsServer := len(p.Faults) > 0 && !slices.ContainsFunc(p.Faults, func(f bus.NodeFault) bool { return !strings.HasPrefix(f.What, lacksStreamsText) })
+		restarts := (p.Away && !keepsServer) || f.now.Sub(p.returnedAt) < startTime
 		switch {
 		case f.now.Sub(p.lastSeen) > peerExpiry:
 		case restarts, requests && p.Node < f.node && f.isFresh(p):

@@ -117,6 +117,8 @@ type messageQuery struct {
 	Next  string `json:"next_by_subj,omitempty"` // the first one from Seq on that matches this filter
 	Last  string `json:"last_by_subj,omitempty"`
 	Batch int    `json:"batch,omitempty"`
+
+	StartTime *time.Time `json:"start_time,omitempty"` // the first one from then on
 }
 
 // message reads a message from the leader of a room's stream. It returns nil if there is none.

@@ -124,8 +124,12 @@ func (d *Damage) passedRanges(info *jetstream.ConsumerInfo) (passed []storecheck
 	if hasKeptLeader && !since.IsZero() && info.Cluster.Leader != d.Node {
 		return nil
 	}
+	until := info.Delivered.Stream
+	if reached, known := d.Exposure.Reached[info.Name]; known {
+		until = min(until, reached)
+	}
 	for _, lost := range d.Exposure.Lost {
-		r := storecheck.SeqRange{First: max(lost.First, cursor.After+1), Last: min(lost.Last, info.Delivered.Stream)}
+		r := storecheck.SeqRange{First: max(lost.First, cursor.After+1), Last: min(lost.Last, until)}
 		if r.First <= r.Last {
 			passed = append(passed, r)
 		}
@@ -164,7 +168,7 @@ func (s *Service) recoverSkipped(
 	switch {
 	case canRewind(info):
 		after = min(after, first-1) // a reset forgets the unfinished messages
-		if err = api.call(ctx, "CONSUMER.RESET."+info.Stream+"."+info.Name, map[string]uint64{"seq": after + 1}, new(struct{})); err == nil {
+		if err = rewind(ctx, api, d.Room, info, after+1); err == nil {
 			log.Warn("a consumer goes back to a message that a damaged replica may have skipped", "repeats", info.Delivered.Stream-after)
 		}
 	case isQueue:
@@ -174,6 +178,20 @@ func (s *Service) recoverSkipped(
 		log.Error("a damaged replica may have skipped messages of a consumer that cannot go back")
 	}
 	return after, err
+}
+
+// rewind makes a consumer go on with a message. The server refuses one before the consumer's start, where the ack floor
+// of a new consumer can be.
+func rewind(ctx context.Context, api serverAPI, room bus.RoomID, info *jetstream.ConsumerInfo, seq uint64) error {
+	if at := info.Config.OptStartTime; at != nil {
+		start, err := api.message(ctx, room, messageQuery{StartTime: at})
+		if err != nil || start == nil {
+			return err
+		}
+		seq = max(seq, start.Seq)
+	}
+	request := map[string]uint64{"seq": max(seq, info.Config.OptStartSeq)}
+	return api.call(ctx, "CONSUMER.RESET."+info.Stream+"."+info.Name, request, new(struct{}))
 }
 
 // canRewind reports whether the server lets a consumer go back. That depends on where it was to begin.

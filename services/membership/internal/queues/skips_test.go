@@ -43,3 +43,14 @@ func TestPassedRanges(t *testing.T) {
 		}
 	}
 }
+
+// A node that was off for a day must not make a queue repeat that day.
+func TestPassedRangesEndWhereTheNodeStopped(t *testing.T) {
+	d := &Damage{Node: "n3", Exposure: &storecheck.Exposure{
+		Lost: []storecheck.SeqRange{{First: 20, Last: 29}}, Reached: map[string]uint64{"c": 19},
+	}}
+	info := &jetstream.ConsumerInfo{Name: "c", Cluster: &jetstream.ClusterInfo{Leader: "n1"}}
+	if info.Delivered.Stream = 5000; len(d.passedRanges(info)) > 0 {
+		t.Errorf("%v", d.passedRanges(info))
+	}
+}

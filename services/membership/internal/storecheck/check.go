@@ -74,7 +74,7 @@ type replicaCheck struct {
 
 // update saves the notice if it has changed.
 func (c *replicaCheck) update(n DamageNotice) error {
-	if n == c.notice {
+	if n = c.followGroup(n, c.replica); n == c.notice {
 		return nil
 	}
 	c.notice = n
@@ -82,6 +82,9 @@ func (c *replicaCheck) update(n DamageNotice) error {
 }
 
 func (c *replicaCheck) run() error {
+	if err := c.update(c.notice); err != nil { // see followGroup
+		return err
+	}
 	// The consumers come first, because their states are moved together with the messages.
 	found, consumersErr := c.checkConsumers(c.replica)
 	if len(found) > 0 {

@@ -129,5 +129,5 @@ func (s *Store) updateNotice(ctx context.Context, name string, do func(DamageNot
 	if err != nil {
 		return err
 	}
-	return do(notices[name], s.replicas[name])
+	return do(s.followGroup(notices[name], s.replicas[name]), s.replicas[name])
 }

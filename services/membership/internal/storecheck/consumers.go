@@ -20,11 +20,13 @@ type consumerCheck struct {
 	name     string
 	stateDir string // its directory within the stream's
 	asideDir string // for its damaged files
+	reached  uint64 // the newest message that its log knows; 0 if it does not tell
 }
 
 // checkConsumers checks and repairs the consumers of a stream, and returns the damage that it has found.
 func (s *Store) checkConsumers(r *replica) (found []damage, err error) {
 	var errs []error
+	r.reached = map[string]uint64{}
 	for name, groups := range s.consumerGroups(r) {
 		stateDir := filepath.Join(r.streamDir, "obs", name)
 		config, _ := readConsumerConfig(stateDir) // the server does without this file
@@ -32,12 +34,15 @@ func (s *Store) checkConsumers(r *replica) (found []damage, err error) {
 			continue // a group is left over from another consumer of this name
 		}
 		group := &replica{ledger: ledger{Group: groups[0]}, raftDir: filepath.Join(s.raftRoot(), groups[0])}
-		c := consumerCheck{
+		c := &consumerCheck{
 			inspection: &inspection{replica: group, now: s.now(), serverStopped: true, shouldReread: rereadAll},
 			name:       name, stateDir: stateDir, asideDir: filepath.Join(s.noticeDir(r.Stream), "consumers", name),
 		}
 		if err := errors.Join(c.check(), s.repairConsumer(c)); err != nil {
 			errs = append(errs, fmt.Errorf("consumer %s: %w", name, err))
+		}
+		if c.reached > 0 && !c.hasDamage(Log) {
+			r.reached[name] = c.reached
 		}
 		for _, d := range c.findings {
 			found = append(found, damage{part: Consumer, description: fmt.Sprintf("consumer %s: %s", name, d.description)})
@@ -57,7 +62,7 @@ func (s *Store) consumerGroups(r *replica) map[string][]string {
 	return out
 }
 
-func (c consumerCheck) check() error {
+func (c *consumerCheck) check() error {
 	if exists(filepath.Join(c.raftDir, "meta.key")) {
 		return errEncrypted
 	}
@@ -69,12 +74,15 @@ func (c consumerCheck) check() error {
 	if c.Term = end.Term; err != nil {
 		return err
 	}
+	if snapshot, _ := parseConsumerState(c.snapshot.state); !history.isUnknown {
+		c.reached = max(snapshot.delivered.stream, history.reached)
+	}
 	return c.resetState(history)
 }
 
 // resetState returns the state file to where the Raft log begins. The server then applies the log to it, and so
 // depends only on files with checksums. It does so without a finding, because most wrong states look right.
-func (c consumerCheck) resetState(history consumerHistory) error {
+func (c *consumerCheck) resetState(history consumerHistory) error {
 	path := filepath.Join(c.stateDir, stateFile)
 	data, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -103,7 +111,7 @@ func (c consumerCheck) resetState(history consumerHistory) error {
 }
 
 // baseState returns the encoded state from which the Raft log leads to the present one, or nil if there is none.
-func (c consumerCheck) baseState(history consumerHistory, present consumerState) []byte {
+func (c *consumerCheck) baseState(history consumerHistory, present consumerState) []byte {
 	// A consumer that was restored, or whose logs were all set aside, has delivered more than its log says.
 	isWhole := history.firstDelivery == 1 || (history.firstDelivery == 0 && present.delivered.consumer == 0)
 	switch {
@@ -127,7 +135,7 @@ func (s consumerState) isImpossible(reached uint64) bool {
 
 // repairConsumer replaces the damaged Raft files of a consumer. Its state stays when its log is set aside: if all three
 // nodes do that, the consumer goes on from there.
-func (s *Store) repairConsumer(c consumerCheck) error {
+func (s *Store) repairConsumer(c *consumerCheck) error {
 	for _, d := range c.findings {
 		if err := c.replaceFile(d); err != nil {
 			return err

@@ -173,8 +173,10 @@ func TestExposureNamesWhatTheServerCannotRead(t *testing.T) {
 		"zeros": {func(f *fixture) {
 			f.edit(f.stream("msgs/1.blk"), func(b []byte) []byte { clear(b[284:300]); return b })
 		}, []SeqRange{{3, 10}}},
-		"a cut":        {func(f *fixture) { f.edit(f.stream("msgs/2.blk"), keepRecords(5, 10)) }, []SeqRange{{16, 20}}},
-		"a lost block": {func(f *fixture) { f.remove(f.stream("msgs/2.blk")) }, []SeqRange{{11, 20}}},
+		"a cut":                   {func(f *fixture) { f.edit(f.stream("msgs/2.blk"), keepRecords(5, 10)) }, []SeqRange{{16, 20}}},
+		"no stream":               {func(f *fixture) { f.remove(f.stream("")) }, []SeqRange{{1, 10}, {11, 20}, {21, 30}}},
+		"a lost block and no log": {func(f *fixture) { f.remove(f.stream("msgs/2.blk")); f.remove(f.raft("msgs")) }, []SeqRange{{11, 20}}},
+		"a lost block":            {func(f *fixture) { f.remove(f.stream("msgs/2.blk")) }, []SeqRange{{11, 20}}},
 	} {
 		f := newFixture(t, "")
 		f.check()
@@ -183,4 +185,21 @@ func TestExposureNamesWhatTheServerCannotRead(t *testing.T) {
 			t.Errorf("%s: %+v, want %v", name, e, c.want)
 		}
 	}
+}
+
+// Watch reports the first damage that it finds. The check after the stop finds the rest, and says how far the consumer had come.
+func TestExposureGrowsWithLaterFindings(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, "")
+		f.consumer(true)
+		w := newWatcher(f.open())
+		w.checkAll(t.Context())
+		f.remove(f.stream("msgs/2.blk"))
+		w.checkAll(t.Context())
+		f.edit(f.stream("msgs/1.blk"), func(b []byte) []byte { b[60] ^= 1; return b })
+		e := f.check().Exposure
+		if e == nil || !slices.Equal(e.Lost, []SeqRange{{11, 20}, {1, 1}}) || e.Reached[testConsumer] != 10 {
+			t.Errorf("%+v", e)
+		}
+	})
 }

@@ -40,13 +40,13 @@ func dropIndex(dir string) error {
 func (in *inspection) markEnd() error {
 	dir := filepath.Join(in.streamDir, "msgs")
 	marker := block{Index: 1}
-	if n := len(in.nextLedger.Blocks); n > 0 {
-		newest := in.nextLedger.Blocks[n-1]
-		marker.Index = newest.Index + 1
-		if newest.Fault != "" { // only the newest block may have a torn end
-			if err := os.Truncate(filepath.Join(dir, newest.name()), newest.Valid); err != nil {
-				return err
-			}
+	for _, b := range in.nextLedger.Blocks {
+		if marker.Index = b.Index + 1; b.Fault == "" {
+			continue
+		}
+		// Before the marker, an invalid end would no longer look like the work of a crash.
+		if err := os.Truncate(filepath.Join(dir, b.name()), b.Valid); err != nil {
+			return err
 		}
 	}
 	if err := errors.Join(os.MkdirAll(dir, 0o700), dropIndex(in.streamDir)); err != nil {

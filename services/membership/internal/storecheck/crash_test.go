@@ -33,7 +33,10 @@ func TestCheckMarksTheEndOfAnEmptiedStream(t *testing.T) {
 		"replaced":   {`,"max_msgs_per_subject":1`, 0, replacements},
 		"pushed out": {`,"max_msgs":3`, 0, replacements},
 	} {
-		for tail, newest := range map[string][]byte{"no bytes": nil, "zeros": make([]byte, 4096)} {
+		for tail, newest := range map[string][]byte{
+			"no bytes": nil, "zeros": make([]byte, 4096),
+			"an older tombstone and zeros": append(encodeTombstone(blockKey(testStream, 4), 3, 1), make([]byte, 4066)...),
+		} {
 			t.Run(name+", "+tail, func(t *testing.T) {
 				f := newFixture(t, c.config)
 				f.index(30)

@@ -77,6 +77,8 @@ type replica struct {
 	term     cachedFile[uint64]
 	peers    cachedFile[bool]
 	states   map[string]*cachedFile[consumerState] // by name of the consumer
+
+	reached map[string]uint64 // by name of the consumer: the newest message in its Raft log; only Check knows that
 }
 
 // cachedFile is the parsed content of a small file.
@@ -118,7 +120,8 @@ type inspection struct {
 
 	nextLedger ledger
 	findings   []damage
-	log        *logChanges // nil until it is needed
+	log        *logChanges       // nil until it is needed
+	newReaders map[string]uint64 // consumers that the ledger lacks, with the message after which they are followed
 
 	isComplete  bool // the replica has every message up to its snapshot's last
 	lacksMarker bool // see explainsEnd
@@ -159,6 +162,11 @@ func (in *inspection) run() error {
 	}
 	if in.hasDamage(Log) { // without it, nothing explains a missing message
 		in.checkBlocks()
+		for _, was := range messages.stale {
+			if now := blockAt(in.nextLedger.Blocks, was.Index); now.Last < was.Last {
+				in.findings[0].lost = append(in.findings[0].lost, SeqRange{max(was.First, now.Last+1), was.Last})
+			}
+		}
 		return nil
 	}
 	return in.checkMessages(messages)

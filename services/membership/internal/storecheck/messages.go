@@ -85,7 +85,9 @@ func highestSeq(blocks []block) (highest uint64) {
 func (in *inspection) addLostSettings() {
 	d := damage{part: Messages, description: "the file with its settings is gone or cannot be read"}
 	for _, b := range in.Blocks {
-		d.lostBytes += b.Valid
+		if d.lostBytes += b.Valid; b.Last > 0 {
+			d.lost = append(d.lost, SeqRange{b.First, b.Last})
+		}
 	}
 	in.findings = append(in.findings, d)
 }
@@ -121,7 +123,8 @@ func (in *inspection) checkBlocks() {
 	for i, b := range in.nextLedger.Blocks {
 		// The server cuts a torn end off, and gets those messages again. If it had synced them, a witness is missing.
 		tornEnd := b.isTorn() && i == len(in.nextLedger.Blocks)-1
-		unsynced := in.serverStopped && b.Valid == 0 && b.File.ModTime > in.snapshot.file.ModTime
+		// A new block may have reached the disk with no more than the tombstone that it begins with.
+		unsynced := in.serverStopped && b.Last == 0 && b.File.ModTime > in.snapshot.file.ModTime
 		highest = max(highest, b.Highest)
 		if b.Fault != "" && !tornEnd && !unsynced && !in.willReplay(highest+1) && !in.isKnownTornTail(in.Blocks, b) {
 			in.findings = append(in.findings, in.describeFault(b, highest))

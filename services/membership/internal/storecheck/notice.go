@@ -27,6 +27,7 @@ type DamageNotice struct {
 	State  State     `json:"state"`
 	Forced bool      `json:"forced,omitempty"` // quarantine the replica even if the next check finds nothing
 
+	Group     string    `json:"group,omitempty"`      // Raft group of the replica, which a new stream of the same name does not share
 	Found     time.Time `json:"found,omitzero"`       // time of the newest finding; an Order names it
 	LostBytes int64     `json:"lost_bytes,omitempty"` // an estimate, by which the nodes compare suspected copies
 
@@ -138,8 +139,8 @@ func addFindings(old DamageNotice, stream string, found []damage, now time.Time)
 // withFindings is addFindings for an inspection, whose ledger says which consumers are exposed.
 func (n DamageNotice) withFindings(in *inspection) DamageNotice {
 	updated := addFindings(n, in.Stream, in.findings, in.now)
-	if updated.Exposure == nil && !updated.Found.Equal(n.Found) {
-		updated.Exposure = in.exposure()
+	if updated.State == StateInUse {
+		updated.Exposure = in.exposure(n.Exposure)
 	}
 	return updated
 }
@@ -154,6 +155,20 @@ func (n DamageNotice) isOverruled(in *inspection) bool {
 func (n DamageNotice) withRefill(in *inspection) DamageNotice {
 	if n.HasCopy() && !n.Held && (in.isComplete || in.snapshot.index != n.Copy.Snapshot) {
 		n.Copy = Copy{}
+	}
+	return n
+}
+
+// followGroup returns the notice of a stream whose replica is r, which may be nil. If the stream was deleted, only the
+// warning and the files stay: the rest must not apply to a stream that is restored or created under its name.
+func (s *Store) followGroup(n DamageNotice, r *replica) DamageNotice {
+	switch {
+	case n.State == "":
+	case n.Group == "" && r != nil:
+		n.Group = r.Group
+	case n.Group == "", r != nil && r.Group == n.Group:
+	case r != nil, n.HasCopy() && !exists(filepath.Join(s.raftRoot(), n.Group)):
+		return DamageNotice{Stream: n.Stream, Part: n.Part, What: n.What, Since: n.Since, Found: n.Found, State: StateQuarantined}
 	}
 	return n
 }

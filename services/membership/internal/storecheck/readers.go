@@ -5,6 +5,7 @@ import (
 	"io/fs"
 	"maps"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"unibus.internal/bus/sys"
@@ -30,6 +31,10 @@ type Exposure struct {
 	Lost      []SeqRange        `json:"lost"`
 	Consumers map[string]Cursor `json:"consumers"`
 	Since     time.Time         `json:"since,omitzero"` // other consumers were created after this time; zero if unknown
+
+	// Reached has the newest message of each consumer when the server stopped with the damaged files. A consumer has not
+	// read later ones there. It is nil while the server runs, and lacks a consumer whose own files do not tell.
+	Reached map[string]uint64 `json:"reached,omitempty"`
 }
 
 // Cursor says that a consumer had skipped nothing up to a sequence number, and reads the later messages after a time.
@@ -47,6 +52,7 @@ func (in *inspection) readConsumers() error {
 		return err
 	}
 	readers, states := map[string]reader{}, map[string]*cachedFile[consumerState]{}
+	in.newReaders = map[string]uint64{}
 	for _, name := range names {
 		if states[name] = in.states[name]; states[name] == nil {
 			states[name] = &cachedFile[consumerState]{}
@@ -63,12 +69,12 @@ func (in *inspection) readConsumers() error {
 			return err
 		case !known:
 			r.Verified = in.firstVerified(filepath.Join(dir, name), state)
-			r.Delivered = r.Verified
+			r.Delivered, in.newReaders[name] = r.Verified, r.Verified
 		}
 		if r.Verified == r.Delivered {
 			r.Since = in.verifiedAt
 		}
-		r.Delivered, r.Unfinished = state.delivered.stream, state.oldestPending()
+		r.Delivered, r.Unfinished = max(state.delivered.stream, in.reached[name]), state.oldestPending()
 		r.Verified = min(r.Verified, r.Delivered) // a consumer can be rewound, or created anew
 		readers[name] = r
 	}
@@ -117,12 +123,21 @@ func (l *ledger) isPassed(b *block) bool {
 	return false
 }
 
-// exposure returns what the findings mean for consumers, or nil if no message of a room is lost.
-func (in *inspection) exposure() *Exposure {
+// exposure returns what the findings mean for consumers, added to what earlier findings have meant. It is nil if no
+// message of a room is lost.
+func (in *inspection) exposure(earlier *Exposure) *Exposure {
 	const maxRanges = 64
-	e := &Exposure{Consumers: map[string]Cursor{}, Since: in.verifiedAt}
+	e := Exposure{Consumers: in.cursors(), Since: in.verifiedAt}
+	if earlier != nil {
+		e = *earlier
+		e.Lost = slices.Clone(e.Lost)
+	}
 	for _, d := range in.findings {
-		e.Lost = append(e.Lost, d.lost...)
+		for _, lost := range d.lost {
+			if !slices.ContainsFunc(e.Lost, func(r SeqRange) bool { return r.First <= lost.First && lost.Last <= r.Last }) {
+				e.Lost = append(e.Lost, lost)
+			}
+		}
 	}
 	if len(e.Lost) == 0 || in.Account != sys.UserAccount {
 		return nil
@@ -132,6 +147,18 @@ func (in *inspection) exposure() *Exposure {
 		merged.First, merged.Last = min(merged.First, last.First), max(merged.Last, last.Last)
 		e.Lost = e.Lost[:len(e.Lost)-1]
 	}
+	if in.serverStopped {
+		e.Reached = in.reached
+	}
+	return &e
+}
+
+// cursors returns the last verified position of each consumer.
+func (in *inspection) cursors() map[string]Cursor {
+	out := map[string]Cursor{}
+	for name, after := range in.newReaders {
+		out[name] = Cursor{After: after, Since: in.verifiedAt}
+	}
 	for name, r := range in.Readers {
 		c := Cursor{After: r.Verified, Since: r.Since}
 		if r.Unfinished > 0 {
@@ -140,7 +167,7 @@ func (in *inspection) exposure() *Exposure {
 		if r.Verified == r.Delivered {
 			c.Since = in.verifiedAt
 		}
-		e.Consumers[name] = c
+		out[name] = c
 	}
-	return e
+	return out
 }

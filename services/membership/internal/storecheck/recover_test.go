@@ -217,3 +217,19 @@ func TestPreserveOutlastsTheDeletionOfBlocks(t *testing.T) {
 		}
 	})
 }
+
+// An operator deletes a stream that could not be recovered, and restores it from a backup.
+func TestNoticeDoesNotApplyToANewStreamOfItsName(t *testing.T) {
+	f := newFixture(t, "")
+	f.edit(f.raft("msgs/1.blk"), flipBit)
+	f.check()
+	f.remove(f.raft(""))
+	f.write(f.raft("../S-R3F-new/meta.inf"), []byte(`{"metadata":{"type":"stream","account":"BUS","stream":"ROOM_ops"}}`))
+	f.startEmpty()
+	f.block(1, 1, 3)
+	f.order(PutBack)
+	n := f.check()
+	if messages, _ := f.blocks(); n.Held || n.HasCopy() || len(messages) != 3 || len(f.kept("first/stream/msgs/*.blk")) != 3 {
+		t.Errorf("%+v, with %v", n, messages)
+	}
+}

@@ -158,6 +158,9 @@ func (w *watcher) checkAll(ctx context.Context) Report {
 	if err := w.checkServerVersion(orders); err != nil {
 		return newReport(w.withdrawFindings(notices), err)
 	}
+	for name, n := range notices {
+		w.setNotice(notices, w.followGroup(n, w.replicas[name]))
+	}
 	errs := w.followOrders(orders, notices)
 	suspects := w.checkReplicas(w.replicasByPriority(), notices, w.chooseRereads(), &errs)
 	if len(suspects) > 0 && stream.Pause(ctx, confirmDelay) == nil && w.findReplicas() == nil {
@@ -246,7 +249,7 @@ func (w *watcher) recordFinding(in *inspection, notices map[string]DamageNotice)
 	if _, known := notices[in.Stream]; !known {
 		w.ownNotices[in.Stream] = true
 	}
-	w.setNotice(notices, notices[in.Stream].withFindings(in))
+	w.setNotice(notices, w.followGroup(notices[in.Stream].withFindings(in), in.replica))
 }
 
 // setNotice replaces one of the notices, and queues it for saving if it has changed.
