@@ -477,7 +477,7 @@ var core = []Control{
 		[]Edit{{"cli/unibusctl/forward/command.go", `Line: f.Command,`, `Line: f.Command + " " + string(m.Data),`}},
 		[]Test{
 			{Dir: "cli/unibusctl/forward", Name: "TestShellDoesNotInterpretMessage"},
-			{Dir: "test/rooms", Name: "TestRooms/forwarder_delivers_every_message", WantMessage: "handed on"},
+			{Dir: "test/rooms", Name: "TestRooms/forwarder_delivers_every_message", WantMessage: `handed on: "0; $(id) forward alice`},
 		},
 	},
 	{

@@ -3,6 +3,7 @@ package rooms
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"os"
@@ -72,6 +73,13 @@ func (r *roomsWorld) testForwarderDeliversEveryMessage(t *testing.T) {
 		}
 		_, err := last.Wait(ctx)
 		return err
+	})
+	// A message that a shell has run also makes the command fail, so no later wait would end.
+	cluster.WaitFor(t, time.Minute, "the first message, as it was sent", func() error {
+		if len(handled()) == 0 {
+			return errors.New("none is handled")
+		}
+		return nil
 	})
 	for k := range kills {
 		waitForLineCount(t, out, (k+1)*messages/(kills+2))
