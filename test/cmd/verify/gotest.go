@@ -27,7 +27,7 @@ func (r *runner) attempt(ctx context.Context, j job) (result, error) {
 	if err != nil {
 		return result{}, err
 	}
-	res := result{Job: j.name, Commit: commit, Seed: r.seed, Started: time.Now().UTC()}
+	res := result{Job: j.name, Pattern: j.pattern, Commit: commit, Seed: r.seed, Started: time.Now().UTC()}
 	res.Log = filepath.Join("logs", j.name+res.Started.Format("-20060102-150405.000.log"))
 	path := filepath.Join(r.resultsDir, res.Log)
 	if err := os.MkdirAll(filepath.Dir(path), 0o750); err != nil {

@@ -35,6 +35,7 @@ type result struct {
 	Started time.Time `json:"started"`
 	Seconds float64   `json:"seconds"`
 	Log     string    `json:"log,omitempty"`     // from the directory of the results
+	Pattern string    `json:"pattern,omitempty"` // of go test -run
 	Details []string  `json:"details,omitempty"` // the tests that failed, or the reasons for skips
 }
 
@@ -108,16 +109,17 @@ func (h *history) add(r result) (result, error) {
 	return r, h.file.Sync()
 }
 
-// last returns the result of a job that counts.
-func (h *history) last(job string, seed uint64) result {
+// last returns the result of a job that counts. One for other tests does not, or a control that is added to
+// a group that has passed would never run.
+func (h *history) last(j job, seed uint64) result {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, r := range slices.Backward(h.all) {
-		if r.Job == job && r.Seed == seed {
+		if r.Job == j.name && r.Seed == seed && r.Pattern == j.pattern {
 			return r
 		}
 	}
-	return result{Job: job, Status: pending}
+	return result{Job: j.name, Status: pending}
 }
 
 // estimate returns how long a job will take: as long as the last time, or else as the average job.

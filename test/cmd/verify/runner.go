@@ -59,10 +59,12 @@ func (r *runner) runDue(ctx context.Context, jobs []job) error {
 	}
 	var shared, alone []job
 	for _, j := range jobs {
-		last := r.history.last(j.name, r.seed)
+		last := r.history.last(j, r.seed)
 		if r.again && last.Status != pending {
 			// On record, so that this run too can be resumed.
-			last, err = r.history.add(result{Job: j.name, Status: pending, Commit: commit, Seed: r.seed, Started: time.Now().UTC()})
+			last, err = r.history.add(result{
+				Job: j.name, Pattern: j.pattern, Status: pending, Commit: commit, Seed: r.seed, Started: time.Now().UTC(),
+			})
 			if err != nil {
 				return err
 			}
@@ -128,7 +130,7 @@ func (r *runner) runAll(ctx context.Context, queue []job) error {
 		j := <-endings
 		delete(running, j)
 		if ctx.Err() == nil {
-			last := r.history.last(j.name, r.seed)
+			last := r.history.last(j, r.seed)
 			fmt.Fprintf(r.out, "%-11s %s in %s [%d/%d, about %s left]\n", last.Status, j.name, last.duration().Round(time.Second),
 				total-len(queue)-len(running), total, r.timeLeft(queue, running))
 		}
@@ -173,7 +175,7 @@ func (r *runner) summarize(jobs []job) bool {
 	commits := map[string]int{}
 	fmt.Fprintln(r.out)
 	for _, j := range jobs {
-		last := r.history.last(j.name, r.seed)
+		last := r.history.last(j, r.seed)
 		statuses[string(last.Status)]++
 		if last.Status == pending {
 			if r.listOnly {

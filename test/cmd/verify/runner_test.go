@@ -155,6 +155,14 @@ func TestRandom(t *testing.T) {
 	s.expect(runner{seed: 7, listOnly: true}, nil, "TestRandom TestRandom", `passed +test/sample/TestRandom`)
 }
 
+func TestJobWithANewTestRunsAgain(t *testing.T) {
+	const first = "func TestFirst(t *testing.T) { ran(t); tier.Seed(t) }\n"
+	s := newSample(t, first)
+	s.expect(runner{}, nil, "TestFirst")
+	s.write(first + "func TestSecond(t *testing.T) { ran(t) }")
+	s.expect(runner{}, nil, "TestFirst TestFirst TestSecond")
+}
+
 func TestSkipIsNoPass(t *testing.T) {
 	s := newSample(t, `func TestPart(t *testing.T) { tier.Long(t); ran(t); t.Run("ui", func(t *testing.T) { t.Skip("there is no chromium") }) }`)
 	s.expect(runner{}, errNotVerified, "TestPart", "TestPart/ui: there is no chromium", ": 1 skipped\n")
@@ -180,15 +188,15 @@ func TestShared(t *testing.T) { tier.Long(t); ran(t) }`)
 func TestHalfALineIsDropped(t *testing.T) {
 	dir := t.TempDir()
 	writeFile(t, filepath.Join(dir, "results.jsonl"), `{"job":"a","status":"passed","seconds":30}`+"\n"+`{"job":"b","sta`)
-	for _, job := range []string{"c", "d"} {
+	for _, name := range []string{"c", "d"} {
 		h, err := openHistory(dir)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := h.add(result{Job: job, Status: failed}); err != nil {
+		if _, err := h.add(result{Job: name, Status: failed}); err != nil {
 			t.Fatal(err)
 		}
-		got := []status{h.last("a", 0).Status, h.last("b", 0).Status, h.last("c", 0).Status}
+		got := []status{h.last(job{name: "a"}, 0).Status, h.last(job{name: "b"}, 0).Status, h.last(job{name: "c"}, 0).Status}
 		if !slices.Equal(got, []status{passed, pending, failed}) || h.estimate("a") != 30*time.Second {
 			t.Errorf("%s; a takes %s", got, h.estimate("a"))
 		}
