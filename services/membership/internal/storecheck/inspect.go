@@ -56,6 +56,9 @@ type ledger struct {
 	ReplayedFrom uint64            `json:"replayed_from,omitempty"` // the sequence number to which it cuts the stream for that
 	Readers      map[string]reader `json:"readers,omitempty"`       // by name of the consumer
 
+	Config    streamConfig `json:"config,omitzero"`
+	StoppedAt time.Time    `json:"stopped_at,omitzero"` // of the last check of a stopped server, which precedes each start
+
 	ConfigTime   int64  `json:"config_time"`  // modification time of the file with the stream's settings
 	Reconfigured uint64 `json:"reconfigured"` // snapshots before this index predate the last change of the settings, which may have removed messages
 }

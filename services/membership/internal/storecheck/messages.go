@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"time"
 )
 
 // messageFiles is the result of reading the directory of a stream.
@@ -99,9 +100,7 @@ func (in *inspection) willReplay(seq uint64) bool {
 }
 
 func (in *inspection) checkMessages(m *messageFiles) error {
-	if in.nextLedger.ConfigTime = in.config.file.ModTime; in.ConfigTime != 0 && in.ConfigTime != in.nextLedger.ConfigTime {
-		in.nextLedger.Reconfigured = in.snapshot.index + 1
-	}
+	in.followConfig(m.config)
 	in.checkBlocks()
 	if err := in.checkEnd(m); err != nil {
 		return err
@@ -115,6 +114,21 @@ func (in *inspection) checkMessages(m *messageFiles) error {
 	}
 	in.advanceReaders()
 	return in.checkSamples(m)
+}
+
+// followConfig notes whether the stream's limits may have been lower at some time. Even the same ones may have been
+// lowered and raised again, unless it is a starting server that has written them, as it does at times.
+func (in *inspection) followConfig(config streamConfig) {
+	const startTime = 2 * time.Minute
+	written := in.config.file.ModTime
+	isFromStart := config == in.Config && time.Unix(0, written).Sub(in.StoppedAt).Abs() < startTime
+	if in.ConfigTime != 0 && in.ConfigTime != written && !isFromStart {
+		in.nextLedger.Reconfigured = in.snapshot.index + 1
+	}
+	in.nextLedger.Config, in.nextLedger.ConfigTime = config, written
+	if in.serverStopped {
+		in.nextLedger.StoppedAt = in.now
+	}
 }
 
 // checkBlocks looks for invalid records that no crash explains.

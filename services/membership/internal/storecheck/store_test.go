@@ -13,6 +13,12 @@ import (
 
 func (f *fixture) remove(path string) { f.must(os.RemoveAll(path)) }
 
+// rewriteConfig gives the file with the stream's settings the time at which a server writes it again.
+func (f *fixture) rewriteConfig(after time.Duration) {
+	f.now = f.now.Add(after)
+	f.must(os.Chtimes(f.stream("meta.inf"), f.now, f.now))
+}
+
 func TestCheckSetsDamagedReplicasAside(t *testing.T) {
 	for name, c := range map[string]struct {
 		part   Part
@@ -23,6 +29,7 @@ func TestCheckSetsDamagedReplicasAside(t *testing.T) {
 		"a cut between records":     {Messages, func(f *fixture) { f.edit(f.stream("msgs/2.blk"), keepRecords(5, 10)) }},
 		"a cut in the newest block": {Messages, func(f *fixture) { f.edit(f.stream("msgs/3.blk"), keepRecords(2, 10)) }},
 		"the oldest block gone":     {Messages, func(f *fixture) { f.remove(f.stream("msgs/1.blk")) }},
+		"the same after a start":    {Messages, func(f *fixture) { f.rewriteConfig(time.Second); f.remove(f.stream("msgs/1.blk")) }},
 		"a middle block gone":       {Messages, func(f *fixture) { f.remove(f.stream("msgs/2.blk")) }},
 		"the snapshot's block gone": {Messages, func(f *fixture) { f.block(4, 31, 32); f.remove(f.stream("msgs/3.blk")) }},
 		"the settings gone":         {Messages, func(f *fixture) { f.remove(f.stream("meta.inf")) }},
@@ -88,10 +95,15 @@ func TestCheckIgnoresNormalChanges(t *testing.T) {
 		config string
 		change func(*fixture)
 	}{
-		"the limit of bytes":        {`,"max_bytes":2900`, dropBlock("1")},
-		"the limit of messages":     {`,"max_msgs":20`, dropBlock("1")},
-		"the limit of age":          {`,"max_age":3600000000000`, func(f *fixture) { f.now = f.now.Add(time.Hour); dropBlock("1")(f) }},
-		"a limit that was lowered":  {"", func(f *fixture) { f.must(os.Chtimes(f.stream("meta.inf"), f.now, f.now)); dropBlock("1")(f) }},
+		"the limit of bytes":       {`,"max_bytes":2900`, dropBlock("1")},
+		"the limit of messages":    {`,"max_msgs":20`, dropBlock("1")},
+		"the limit of age":         {`,"max_age":3600000000000`, func(f *fixture) { f.now = f.now.Add(time.Hour); dropBlock("1")(f) }},
+		"a limit that was lowered": {"", func(f *fixture) { f.rewriteConfig(time.Hour); dropBlock("1")(f) }},
+		"one lowered after a start": {"", func(f *fixture) {
+			f.write(f.stream("meta.inf"), []byte(`{"num_replicas":3,"retention":"limits","max_msgs":1000}`))
+			f.rewriteConfig(time.Second)
+			dropBlock("1")(f)
+		}},
 		"deletions":                 {"", dropBlock("2", deletions...)},
 		"a purge":                   {"", dropBlock("2", []byte("\x05"+`{"request":{"filter":"store.*.>"}}`))},
 		"newer records of the keys": {`,"max_msgs_per_subject":1`, dropBlock("2", replacements...)},
