@@ -27,7 +27,7 @@ type machines struct {
 	isOff    map[int]bool // the test has stopped the node
 	isHalted map[int]bool // the node has stopped its server
 	halts    int          // how often a node has done so
-	atCut    string       // has copies of the disks as the last power cut has left them
+	atCut    string       // has copies of the disks as power cuts have left them
 }
 
 func startMachines(t *testing.T, o cluster.Options) *machines {
@@ -84,9 +84,17 @@ func (m *machines) cutPower(nodes ...int) {
 	for _, i := range nodes {
 		m.kill(i)
 		m.disks[i].Remount(m.t)
-		kept := filepath.Join(m.atCut, m.Node(i))
-		check(m.t, errors.Join(os.RemoveAll(kept), run("cp", "-a", m.NodeDir(i), kept)))
+		m.keepDisk(i)
 	}
+}
+
+// keepDisk copies a disk before any check has seen it. A round can have two power cuts, so the previous copy stays too.
+func (m *machines) keepDisk(node int) {
+	m.t.Helper()
+	kept := filepath.Join(m.atCut, m.Node(node))
+	check(m.t, os.RemoveAll(kept+"-before"))
+	_ = os.Rename(kept, kept+"-before") // there may be none
+	check(m.t, run("cp", "-a", m.NodeDir(node), kept))
 }
 
 // processes returns what runs on a node.

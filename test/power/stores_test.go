@@ -19,6 +19,7 @@ import (
 type replicaState struct {
 	Messages uint64 `json:"messages"`
 	Bytes    uint64 `json:"bytes"`
+	FirstSeq uint64 `json:"first_seq"`
 	LastSeq  uint64 `json:"last_seq"`
 }
 
@@ -57,7 +58,10 @@ func (m *machines) compareReplicas(ctx context.Context) error {
 		all = append(all, states)
 	}
 	for _, states := range all {
-		for name := range states {
+		for name, s := range states {
+			if s.FirstSeq+s.Messages > s.LastSeq+1 {
+				return fmt.Errorf("a replica of %s has messages twice: %+v", name, s)
+			}
 			isOfUsers := strings.HasPrefix(name, "ROOM_") || strings.HasPrefix(name, "OBJ_")
 			if isOfUsers && (all[0][name] != all[1][name] || all[0][name] != all[2][name]) {
 				return fmt.Errorf("the replicas of %s are %+v, %+v and %+v", name, all[0][name], all[1][name], all[2][name])
