@@ -28,6 +28,11 @@ var damageControls = []Control{
 		[]Test{{Dir: storeCheck, Name: "TestCheckMarksTheEndOfAnEmptiedStream"}},
 	},
 	{
+		"zero-end", "after a power cut the servers cannot read the next files and messages",
+		[]Edit{{storeCheck + "/crash.go", `len(blocks) == 0 || blocks[len(blocks)-1].Fault == ""`, "len(blocks) >= 0"}},
+		[]Test{{Dir: "test/power", Name: "TestBlocksThatEndInZeros", WantMessage: "has messages twice"}},
+	},
+	{
 		"log-by-order", "nodes with the same wrong verdict discard their logs, and elect an empty replica",
 		[]Edit{{storeCheck + "/check.go", "case c.order.Action == Replace && c.order.Found.Equal(n.Found):", "case true:"}},
 		[]Test{{Dir: storeCheck, Name: "TestLogIsDiscardedOnlyByOrder"}},
