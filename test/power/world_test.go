@@ -302,7 +302,7 @@ func (w *world) mustConfirm(call func(context.Context) error) {
 }
 
 func (w *world) timeout() context.Context {
-	ctx, cancel := context.WithTimeout(w.t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(w.t.Context(), stepTimeout)
 	w.t.Cleanup(cancel)
 	return ctx
 }
