@@ -120,5 +120,8 @@ func completeHint(a *app, err error) error {
 	if rest, ok := strings.CutPrefix(hint, term.Program+" "); ok && a.settings.direct && !strings.HasPrefix(rest, "--direct") {
 		hint = term.Program + " --direct " + rest
 	}
+	if hint != "" && isAboutClusterInUse(a.Command) {
+		hint = newHintRewriter(a)("", hint)
+	}
 	return bus.E(e.Code, "%w", err).WithHint("%s", bus.ShellLiteral(hint))
 }

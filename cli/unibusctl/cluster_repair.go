@@ -286,7 +286,8 @@ func printRepair(a *app, v backup.Repair) error {
 	}
 	if v.Restored == nil {
 		if v.Restart != "" {
-			return a.Printf("%s: frozen: first restart the server that leads it, on %s: systemctl restart unibus-nats", v.Stream, v.Restart)
+			restart := newHintRewriter(a)(v.Restart, "systemctl restart unibus-nats")
+			return a.Printf("%s: frozen: first restart the server that leads it, on %s: %s", v.Stream, v.Restart, restart)
 		}
 		missing := "missing: --from FILE makes it from a copy; without one, --empty, and then: unibusctl --direct restore FILE --merge"
 		if strings.HasPrefix(v.Stream, bus.RoomStream("")) {

@@ -79,6 +79,10 @@ func runDoctor(ctx context.Context, a *app, o doctor.Options, inventory string) 
 	ctx, cancel := limit(ctx)
 	defer cancel()
 	r := doctor.Run(ctx, o)
+	rewrite := newHintRewriter(a)
+	for i, c := range r.Checks {
+		r.Checks[i].Detail, r.Checks[i].Hint = rewrite(c.Node, c.Detail), rewrite(c.Node, c.Hint)
+	}
 	if note := nodes.ExtraNodesNote(r.Nodes); note != "" && !a.JSON {
 		a.Infof("%s", note)
 	}

@@ -24,7 +24,7 @@ func localCommand(a *app) *cli.Command {
 			"One machine is not highly available, but the cluster can grow to three without losing anything.\n" +
 			"This needs Linux.\n\n" +
 			"   unibusctl local up\n   unibusctl local status\n   unibusctl local down",
-		Subcommands: []*cli.Command{localUpCommand(a), localDownCommand(a), localStatusCommand(a), localGrowCommand(a), localNodeCommand(a)},
+		Subcommands: []*cli.Command{localUpCommand(a), localDownCommand(a), localStatusCommand(a), localRestartCommand(a), localGrowCommand(a), localNodeCommand(a)},
 	}
 }
 
@@ -189,6 +189,25 @@ func localStatusCommand(a *app) *cli.Command {
 				return table.Row{p.Node, p.Service, p.PID, p.Port, p.State}
 			})
 		return cmp.Or(err, unhealthy)
+	})
+}
+
+func localRestartCommand(a *app) *cli.Command {
+	var node string
+	return withLocalCluster(a, cli.Command{
+		Name: "restart", ArgsUsage: "NODE", Usage: "restart the processes of one node",
+		Description: "The other two nodes serve meanwhile. It does not wait until the node is ready again.\n\n" +
+			"   unibusctl local restart n2",
+		Before: parseArgs(parseInto(&node, parseNode)),
+	}, func(c *cli.Context, cluster *local.Cluster) error {
+		if err := cluster.Restart(c.Context, node); err != nil {
+			return err
+		}
+		a.Infof("Restarted %s. Before you restart another node: unibusctl cluster wait", node)
+		if a.JSON {
+			return a.Print(map[string]any{"dir": cluster.Dir, "node": node}, nil)
+		}
+		return nil
 	})
 }
 

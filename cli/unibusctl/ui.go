@@ -59,6 +59,7 @@ func runUI(ctx context.Context, a *app, listen string, open bool) error {
 			HookExample: func(made bus.HookCreated) (url, curl string) {
 				return hookURLAndCurl(a, made, bearerHeaderPrefix+made.Secret)
 			},
+			RewriteHints:   newHintRewriter(a).applyToReport,
 			RotateCommands: func(of bus.Handle) []string { return keyRotationCommands(a, of) },
 		})
 	})

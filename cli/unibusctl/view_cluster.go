@@ -13,7 +13,6 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
-	"unibus.internal/cli/unibusctl/local"
 	"unibus.internal/cli/unibusctl/nodes"
 	"unibus.internal/cli/unibusctl/term"
 )
@@ -133,7 +132,7 @@ func nextStep(a *app, health []nodes.Health, waited bool) string {
 	case next != wait:
 		return next
 	case len(silent) == len(health):
-		return cmp.Or(localRestartCommand(a), "unibusctl env, to check the addresses; if they are right, start the nodes")
+		return cmp.Or(localStartCommand(a), "unibusctl env, to check the addresses; if they are right, start the nodes")
 	case len(silent) > 0:
 		return startNodesHint(a, joinEach(silent, nodeName))
 	case waited:
@@ -142,18 +141,8 @@ func nextStep(a *app, health []nodes.Health, waited bool) string {
 	return wait
 }
 
-// localRestartCommand returns the command that starts stopped nodes if the addresses in use are those of a local cluster, and
-// otherwise "".
-func localRestartCommand(a *app) string {
-	p := a.settings.profile
-	if !slices.Equal(nodes.SplitURLs(a.settings.apiURL), p.APIURLs) {
-		return ""
-	}
-	return local.RestartCommand(&a.Console, p.Dir)
-}
-
 func startNodesHint(a *app, names string) string {
-	if command := localRestartCommand(a); command != "" {
+	if command := localStartCommand(a); command != "" {
 		return command
 	}
 	return "start " + names + ". On a machine that is up, see why it has stopped: systemctl status 'unibus-*'"
@@ -263,7 +252,9 @@ func nextSteps(a *app, views []nodeView, health []nodes.Health, problems []bus.N
 	case len(down) > 0:
 		steps = append(steps, startNodesHint(a, joinEach(down, func(n nodeView) string { return n.name })))
 	}
+	rewrite := newHintRewriter(a)
 	for _, p := range problems {
+		p.Next = rewrite("", p.Next) // that of a certificate is not from a node
 		// A node proposes this command in its log and on /healthz. Here it would lead in a circle.
 		if p.Next != "" && p.Next != "unibusctl cluster status" && !slices.Contains(steps, p.Next) {
 			steps = append(steps, p.Next)

@@ -327,6 +327,7 @@ func TestChangesReadAsSentences(t *testing.T) {
 
 // The hints of cluster status and cluster wait never lead back to each other.
 func TestNextStepIsNotCircular(t *testing.T) {
+	a, _, _ := testApp()
 	starting, _ := fixtureCluster(0)
 	starting[2].Ready = false
 	oneDown, _ := fixtureCluster(1)
@@ -340,7 +341,7 @@ func TestNextStepIsNotCircular(t *testing.T) {
 		{starting, false, "unibusctl cluster wait"},
 		{starting, true, troubleshootingCommand},
 	} {
-		if got := nextStep(&app{}, c.health, c.waited); !strings.HasPrefix(got, c.want) {
+		if got := nextStep(a, c.health, c.waited); !strings.HasPrefix(got, c.want) {
 			t.Errorf("got %q, want %q", got, c.want)
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"os"
 	"slices"
 	"time"
 
@@ -89,7 +90,8 @@ func (c *Cluster) Status(ctx context.Context) (Status, error) {
 	return status, nil
 }
 
-// waitHealthy waits until every service is healthy. It gives up at once if a process ends.
+// waitHealthy waits until every service is healthy. It gives up at once if a process ends, unless that is a server which
+// its own node has stopped. It holds the lock only while it looks at the processes.
 func (c *Cluster) waitHealthy(ctx context.Context) error {
 	timeout := cmp.Or(c.Timeout, healthyTimeout)
 	ctx, cancel := context.WithTimeoutCause(ctx, timeout, fmt.Errorf("not healthy after %s", timeout))
@@ -97,10 +99,16 @@ func (c *Cluster) waitHealthy(ctx context.Context) error {
 	began, reported := c.Now(), ""
 	var exited error
 	err := poll(ctx, func() error {
-		if exited = c.checkNoneExited(); exited != nil {
+		err := c.withStateLock(ctx, func() error {
+			exited = cmp.Or(c.startReleased(), c.checkNoneExited())
+			return nil
+		})
+		if exited != nil {
 			return nil
 		}
-		err := c.probeAll(ctx)
+		if err == nil {
+			err = c.probeAll(ctx)
+		}
 		if err != nil && err.Error() != reported && ctx.Err() == nil && (c.Verbose || c.Now().Sub(began) > quietWait) {
 			reported = err.Error()
 			c.Infof("waiting for %s", reported)
@@ -113,10 +121,28 @@ func (c *Cluster) waitHealthy(ctx context.Context) error {
 	return exited
 }
 
+// startReleased starts, if this process is the supervisor, the services that another command has stopped and left to it.
+func (c *Cluster) startReleased() error {
+	if c.state.Supervisor.PID != os.Getpid() || !c.state.Supervisor.isAlive() {
+		return nil
+	}
+	for _, s := range services() {
+		for _, n := range c.localNodes() {
+			if _, listed := c.state.Processes[processKey(n.Name, s)]; listed || c.isHaltedServer(n.Name, s) {
+				continue
+			}
+			if err := errors.Join(c.start(n.Name, s), c.writeDescription()); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
 func (c *Cluster) checkNoneExited() error {
 	for _, s := range services() {
 		for _, n := range c.localNodes() {
-			if log := c.logFile(n.Name, s); !c.isRunning(n.Name, s) {
+			if log := c.logFile(n.Name, s); !c.isRunning(n.Name, s) && !c.isHaltedServer(n.Name, s) {
 				return bus.E(bus.Internal, "%s (%s) has ended: %s", processKey(n.Name, s), c.programs[s], lastLines(log, 2)).
 					WithHint("read %s; to stop the other processes: %s", log, c.withDir("unibusctl local down"))
 			}
@@ -144,7 +170,10 @@ func (c *Cluster) probe(ctx context.Context, n nodes.Node, s service) error {
 	case authcallout:
 		return c.getHealth(ctx, loopbackURL("http", n.Ports.AuthcalloutAdmin)+"/readyz")
 	}
-	return c.getHealth(ctx, loopbackURL("https", n.Ports.API)+"/healthz")
+	if err := c.getHealth(ctx, loopbackURL("https", n.Ports.API)+"/healthz"); err != nil {
+		return errors.New(c.RewriteHint(n.Name, err.Error()))
+	}
+	return nil
 }
 
 func (c *Cluster) getHealth(ctx context.Context, url string) error {

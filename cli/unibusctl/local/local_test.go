@@ -36,16 +36,16 @@ func configuredCluster(t *testing.T) *Cluster {
 	return c
 }
 
-func TestRestartCommandIsOnlyForLocalClusters(t *testing.T) {
+func TestStartCommandIsOnlyForLocalClusters(t *testing.T) {
 	c := configuredCluster(t)
 	must(t, c.saveState())
 	link := filepath.Join(t.TempDir(), "local")
 	must(t, os.Symlink(c.Dir, link))
-	if got := RestartCommand(c.Console, link); !strings.HasPrefix(got, "unibusctl local up --dir ") || strings.Contains(got, link) {
+	if got := Find(c.Console, link).StartCommand(); !strings.HasPrefix(got, "unibusctl local up --dir ") || strings.Contains(got, link) {
 		t.Errorf("for the profile of a local cluster: %q", got)
 	}
-	if got := RestartCommand(c.Console, t.TempDir()); got != "" {
-		t.Errorf("for another profile: %q", got)
+	if got := Find(c.Console, t.TempDir()); got != nil {
+		t.Errorf("for another profile: %s", got.Dir)
 	}
 }
 

@@ -175,6 +175,19 @@ func (c *Cluster) withNode(ctx context.Context, node string, work func() error) 
 	})
 }
 
+// Restart stops the processes of one node, and starts them again. It does not wait until they are healthy.
+func (c *Cluster) Restart(ctx context.Context, node string) error {
+	return c.withNode(ctx, node, func() error {
+		if err := c.findPrograms(); err != nil { // before anything stops
+			return err
+		}
+		if err := c.stop(ctx, nodeKeys(node)); err != nil {
+			return err
+		}
+		return c.startNode(node)
+	})
+}
+
 // Kill ends all processes of a node as a power cut would.
 func (c *Cluster) Kill(ctx context.Context, node string) error {
 	return c.withNode(ctx, node, func() error {

@@ -66,6 +66,10 @@ func (c *Cluster) isHalted(node string) bool {
 	return slices.Contains(c.state.Halted, processKey(node, natsServer))
 }
 
+func (c *Cluster) isHaltedServer(node string, s service) bool {
+	return s == natsServer && c.isHalted(node)
+}
+
 // withLock reads the state and the inventory, and runs work while no other command changes the cluster.
 func (c *Cluster) withLock(ctx context.Context, work func() error) error {
 	return c.withStateLock(ctx, func() error {

@@ -32,7 +32,7 @@ func (c *Cluster) Supervise(ctx context.Context, o UpOptions, ready func(Started
 		return err
 	}
 	var lock *os.File
-	var started Started
+	var keys []string
 	var found map[string]process // what ran before, until this call has taken it over
 	err = c.withLock(ctx, func() error {
 		found = maps.Clone(c.state.Processes)
@@ -45,15 +45,18 @@ func (c *Cluster) Supervise(ctx context.Context, o UpOptions, ready func(Started
 		if c.state.Supervisor, _, err = inspectProcess(os.Getpid()); err != nil {
 			return err
 		}
-		started, err = c.up(ctx, o)
+		keys, err = c.startAll(ctx, o)
 		return err
 	})
 	if lock == nil {
 		return err
 	}
 	defer lock.Close() //nolint:errcheck // nothing was written
-	if err == nil && len(c.localNodes()) > 0 {
-		err = ready(started)
+	if len(c.localNodes()) > 0 {
+		var started Started
+		if started, err = c.completeUp(ctx, keys, err); err == nil {
+			err = ready(started)
+		}
 	}
 	if err == nil {
 		found = nil
@@ -141,7 +144,7 @@ func (c *Cluster) restartEnded(restarts map[string]*restart) (err error) {
 		for _, s := range services() {
 			key, log := processKey(n.Name, s), c.logFile(n.Name, s)
 			err = errors.Join(err, rotateLog(log))
-			if c.isRunning(n.Name, s) || s == natsServer && c.isHalted(n.Name) || !isDue(key) {
+			if c.isRunning(n.Name, s) || c.isHaltedServer(n.Name, s) || !isDue(key) {
 				continue
 			}
 			c.Infof("%s has ended, and is started again. The end of %s: %s", key, log, lastLines(log, 1))

@@ -41,14 +41,15 @@ func (c *Cluster) Up(ctx context.Context, o UpOptions) (started Started, err err
 	if err := c.prepareDir(); err != nil {
 		return started, err
 	}
+	var keys []string
 	err = c.withLock(ctx, func() error {
 		if err := c.checkNotSupervised(); err != nil {
 			return err
 		}
-		started, err = c.up(ctx, o)
+		keys, err = c.startAll(ctx, o)
 		return err
 	})
-	return started, err
+	return c.completeUp(ctx, keys, err)
 }
 
 // prepareDir creates the cluster's directory, unless the cluster could not run there.
@@ -73,28 +74,44 @@ func (c *Cluster) prepareDir() error {
 	return nil
 }
 
-func (c *Cluster) up(ctx context.Context, o UpOptions) (started Started, err error) {
+// startAll configures and starts the services, and returns the keys of those that it has started. The caller holds the lock.
+func (c *Cluster) startAll(ctx context.Context, o UpOptions) (keys []string, err error) {
 	if c.inventory != nil && len(c.localNodes()) == 0 {
-		return started, c.allMovedError()
+		return nil, c.allMovedError()
 	}
 	if err := c.checkPortsFree(plannedNodes(c.inventory, o.Host, o.Ports)); err != nil {
-		return started, err
+		return nil, err
 	}
 	if err := c.applyOptions(o); err != nil {
-		return started, err
+		return nil, err
 	}
 	if err := c.checkFeatures(); err != nil {
-		return started, err
+		return nil, err
 	}
 	if err := c.stopOutdated(ctx); err != nil {
-		return started, err
+		return nil, err
 	}
-	keys, err := c.startMissing(ctx)
-	if err = errors.Join(err, c.writeDescription()); err == nil {
-		started, err = c.finishStart(ctx)
+	keys, err = c.startMissing(ctx)
+	return keys, errors.Join(err, c.writeDescription())
+}
+
+// completeUp continues from the results of startAll. The caller must not hold the lock: a node that finds damage needs it to
+// restart its server, and does not become healthy before.
+func (c *Cluster) completeUp(ctx context.Context, keys []string, startErr error) (started Started, err error) {
+	if err = startErr; err == nil {
+		err = c.waitHealthy(ctx)
 	}
-	if ctx.Err() != nil {
-		return started, errors.Join(ctx.Err(), c.stop(ctx, keys), c.writeDescription())
+	if err == nil {
+		err = c.withLock(ctx, func() error {
+			started, err = c.finishStart(ctx)
+			return err
+		})
+	}
+	if ctx.Err() != nil && len(keys) > 0 {
+		stopErr := c.withStateLock(context.WithoutCancel(ctx), func() error {
+			return errors.Join(c.stop(ctx, keys), c.writeDescription())
+		})
+		return started, errors.Join(ctx.Err(), stopErr)
 	}
 	started.IsUnchanged = len(keys) == 0 && !started.IsNew
 	return started, err
@@ -238,10 +255,10 @@ func (c *Cluster) startMissing(ctx context.Context) (keys []string, err error) {
 	return keys, c.saveState()
 }
 
-// finishStart waits for the started services, and makes the caller the admin.
+// finishStart makes the caller the admin of a healthy cluster.
 func (c *Cluster) finishStart(ctx context.Context) (started Started, err error) {
-	if err := c.waitHealthy(ctx); err != nil {
-		return started, err
+	if len(c.localNodes()) == 0 { // they have moved since the start
+		return started, c.allMovedError()
 	}
 	isNew, level, err := c.bootstrap(ctx)
 	if err != nil {

@@ -95,6 +95,9 @@ func (w *clusterMonitor) pollHealth(ctx context.Context) {
 			ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 			defer cancel()
 			if c, err := w.server.API.Cluster(ctx); err == nil {
+				if w.server.RewriteHints != nil {
+					w.server.RewriteHints(&c)
+				}
 				cluster = &c
 			}
 		})

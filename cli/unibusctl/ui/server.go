@@ -61,6 +61,7 @@ type Options struct {
 	Reach          nodes.Reach                                   // for the health of the nodes
 	PrefsFile      string                                        // file with the read positions
 	HookExample    func(made bus.HookCreated) (url, curl string) // returns the URL of a hook, and a curl command that uses it
+	RewriteHints   func(*bus.Cluster)                            // adapts the suggested commands to a local cluster; may be nil
 	RotateCommands func(of bus.Handle) []string                  // returns the commands that replace the user's key
 	Rand           io.Reader
 	// JoinCommand returns the command that redeems an invite.

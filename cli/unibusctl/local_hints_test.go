@@ -1,0 +1,51 @@
+package main
+
+import (
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"unibus.internal/cli/unibusctl/local"
+)
+
+// No command that the nodes, status, check, refill or doctor suggest needs systemd or the directories of a deployed node
+// when the cluster is a local one. If this fails for a new hint, add it to RewriteHint in package local.
+func TestHintsFitALocalCluster(t *testing.T) {
+	a, _, _ := testApp()
+	cluster := emptyLocalCluster(t, a)
+	sources := regexp.MustCompile(`^(\.\./\.\./services/membership/(node|recorder|api)/|doctor/|rollout/refill|nodes/(health|replicas)|cluster_repair)`)
+	deployed := regexp.MustCompile(`systemctl|journalctl|runuser|/var/lib/unibus|/etc/unibus|--inventory nodes\.env|--context unibus-`)
+	checked := 0
+	forEachMessage(t, func(where, text string) {
+		if !sources.MatchString(where) || !deployed.MatchString(text) || strings.Contains(text, "unibus-backup-state") { // it has no local form
+			return
+		}
+		checked++
+		if got := cluster.RewriteHint("n1", placeholderPattern.ReplaceAllString(text, "n1")); deployed.MatchString(got) {
+			t.Errorf("%s: %s", where, got)
+		}
+	})
+	if checked < 25 {
+		t.Errorf("only %d hints were checked", checked)
+	}
+}
+
+// emptyLocalCluster returns a local cluster that has only an inventory.
+func emptyLocalCluster(t *testing.T, a *app) *local.Cluster {
+	t.Helper()
+	dir := t.TempDir()
+	inventory := "# Local cluster\nUNIBUS_CLUSTER=unibus\nROUTE_NETWORK=public\n" +
+		"NODE_1=\"n1 public=10.0.0.1\"\nNODE_2=\"n2 public=10.0.0.2\"\nNODE_3=\"n3 public=10.0.0.3\"\n"
+	for name, text := range map[string]string{"nodes.env": inventory, "processes.json": "{}"} {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	cluster := local.Find(&a.Console, dir)
+	if cluster == nil {
+		t.Fatal("the directory is not taken for a local cluster")
+	}
+	return cluster
+}
