@@ -21,7 +21,7 @@ type Difference struct {
 	Stream string `json:"stream"`
 	Node   string `json:"node"`           // the node that lacks something, if two others agree; else ""
 	Found  string `json:"found"`          // one line for people
-	Lags   bool   `json:"lags,omitempty"` // Node has not received the newest messages, which is no proof of damage
+	Lags   bool   `json:"lags,omitempty"` // a replica has not received the newest messages or removals, which is no proof of damage
 }
 
 // Compare finds stream replicas that differ from the others, using the counts that the servers report. reports contains
@@ -31,7 +31,8 @@ type Difference struct {
 // Single counts differ even between healthy replicas, because servers report and expire messages at different times. A
 // damaged replica differs permanently: over several reports, the range of its counts does not overlap those of the others.
 // The counts of the users bucket are ignored, because a killed server keeps old barrier (synchronization) messages
-// forever: see CompareRecords.
+// forever: see CompareRecords. A replica may also hold more than the others while its retention has not run yet, or while
+// it is behind.
 //
 // The caller must pass reports from the same period, at least a second apart, and omit unresponsive nodes. Compare ignores
 // a node with fewer than ReportsPerNode reports. A replica lags if its newest report is behind the oldest reports of two
@@ -116,9 +117,11 @@ func (s countRange) overlaps(o countRange) bool { return s.low <= o.high && o.lo
 
 // replicaSummary summarizes a node's newest reports about one stream.
 type replicaSummary struct {
-	reports                   int        // number of reports that contain the stream
-	ignoreCounts              bool       // only the existence of the stream counts
-	lastSeq, messages, absent countRange // absent: sequences without a message between the first and the last message
+	reports                                   int        // number of reports that contain the stream
+	ignoreCounts                              bool       // only the existence of the stream counts
+	lastSeq, messages, absent                 countRange // absent: sequences without a message between the first and the last message
+	firstSeq                                  countRange
+	isStateRoom, expires, isOverdue, isBehind bool // in any report
 }
 
 func summarize(reports []Report, name string) (s replicaSummary) {
@@ -134,6 +137,11 @@ func summarize(reports []Report, name string) (s replicaSummary) {
 		}
 		first := s.reports == 0
 		s.lastSeq.include(state.LastSeq, first)
+		s.firstSeq.include(state.FirstSeq, first)
+		s.isStateRoom = s.isStateRoom || state.IsStateRoom
+		s.expires = s.expires || state.Expires
+		s.isOverdue = s.isOverdue || state.IsOverdue
+		s.isBehind = s.isBehind || state.IsBehind
 		s.messages.include(state.Messages, first)
 		s.absent.include(absent, first)
 		s.reports++
@@ -160,8 +168,31 @@ func compareSummaries(a, b replicaSummary) relation {
 		return relationUnknown // somebody creates or removes the stream, or one replica lags
 	case a.ignoreCounts, a.messages.overlaps(b.messages) && a.absent.overlaps(b.absent):
 		return relationSame
+	case a.expiresInStepWith(b):
+		return relationSame
+	case a.hasYetToRemove(b), b.hasYetToRemove(a):
+		return relationUnknown
 	}
 	return relationDifferent
+}
+
+// expiresInStepWith reports whether both replicas keep dropping their oldest messages, have reached the same place, and have the
+// same gaps. Their counts then differ only by the moments at which their timers run.
+func (s replicaSummary) expiresInStepWith(o replicaSummary) bool {
+	bothDrop := s.firstSeq.low < s.firstSeq.high && o.firstSeq.low < o.firstSeq.high
+	return bothDrop && s.expires && !s.isStateRoom && s.firstSeq.overlaps(o.firstSeq) && s.absent.overlaps(o.absent)
+}
+
+// hasYetToRemove reports whether the difference from o can consist of messages that o has rightly removed, and s has not yet.
+func (s replicaSummary) hasYetToRemove(o replicaSummary) bool {
+	switch {
+	case s.messages.high < o.messages.low: // s lacks something
+		return false
+	case s.isBehind && !o.isBehind:
+		return true
+	}
+	// Expiry removes only the oldest messages, and so explains no gap that o alone has.
+	return s.isOverdue && s.firstSeq.low < o.firstSeq.low && o.absent.low <= s.absent.high
 }
 
 func findDifference(nodes []string, seen []replicaSummary) (d Difference, found bool) {

@@ -45,6 +45,20 @@ func TestCompare(t *testing.T) {
 			states{{63, 7, 101}, {63, 7, 111}, {63, 7, 121}},
 			"n3",
 		},
+		{
+			"timers of retention that run at other moments",
+			states{{100, 1, 100}, {100, 51, 150}, {100, 101, 200}},
+			states{{102, 1, 102}, {102, 51, 152}, {102, 101, 202}},
+			states{{100, 2, 101}, {100, 52, 151}, {100, 102, 201}},
+			"none",
+		},
+		{
+			"one lost while retention runs",
+			states{{100, 1, 100}, {100, 11, 110}, {100, 21, 120}},
+			states{{99, 1, 100}, {99, 11, 110}, {99, 21, 120}},
+			states{{100, 2, 101}, {100, 12, 111}, {100, 22, 121}},
+			"n2",
+		},
 		{"one lags", idle, idle, states{{3, 1, 3}, {4, 1, 4}, {5, 1, 5}}, "n3"},
 		{"one is a moment behind", idle, idle, states{{3, 1, 3}, {4, 1, 4}, {9, 1, 10}}, "none"},
 		{"a new node says little yet", idle, idle, states{{8, 1, 10}}, "none"},
@@ -56,7 +70,8 @@ func TestCompare(t *testing.T) {
 		reports := map[string][]Report{}
 		for node, all := range map[string]states{"n1": c.n1, "n2": c.n2, "n3": c.n3} {
 			for _, s := range all {
-				reports[node] = append(reports[node], Report{"ROOM_ops": sys.ReplicaState{Messages: s[0], FirstSeq: s[1], LastSeq: s[2]}})
+				state := sys.ReplicaState{Messages: s[0], FirstSeq: s[1], LastSeq: s[2], Expires: strings.Contains(c.name, "retention")}
+				reports[node] = append(reports[node], Report{"ROOM_ops": state})
 			}
 			if all == nil {
 				reports[node] = []Report{{}, {}, {}}

@@ -62,7 +62,8 @@ type Comparison struct {
 // other differences.
 //
 // Read reports only differences that last for five seconds, because writes, limits and expiry reach the replicas at
-// different moments. It returns a bus.Unavailable error if fewer than two replicas respond, and a bus.NotFound error if
+// different moments. It does not compare expired messages, and marks a difference with Lags if a replica that is not current
+// explains it. It returns a bus.Unavailable error if fewer than two replicas respond, and a bus.NotFound error if
 // the stream is confirmed not to exist. If each returns an error, Read stops and returns it unchanged.
 func Read(ctx context.Context, nc *nats.Conn, name string, each func(stream.Message) error) (Comparison, error) {
 	out := Comparison{Stream: name, Nodes: []string{}, Missing: []string{}, Differences: []Difference{}}
@@ -72,6 +73,7 @@ func Read(ctx context.Context, nc *nats.Conn, name string, each func(stream.Mess
 	}
 	out.LastSeq = r.lastSeq
 	found, err := r.readAll(ctx, 1, 0)
+	unexplained := r.unexplained
 	out.Messages, out.FirstSeq = r.messages, r.firstSeq
 	if out.LastSeq = max(out.LastSeq, r.newestSeq); out.Messages == 0 {
 		out.FirstSeq = out.LastSeq + 1
@@ -93,6 +95,8 @@ func Read(ctx context.Context, nc *nats.Conn, name string, each func(stream.Mess
 	r.callback = nil
 	for begun := time.Now(); len(found) > 0 && time.Since(begun) < confirmPeriod; {
 		from, to := findingRange(found)
+		r.refreshLagging(ctx)
+		r.unexplained = nil
 		again, err := r.readPass(ctx, from, to)
 		compared := len(r.sources)
 		r.close()
@@ -101,6 +105,7 @@ func Read(ctx context.Context, nc *nats.Conn, name string, each func(stream.Mess
 		}
 		if compared >= len(out.Nodes) { // fewer replicas cannot show which one is wrong
 			found = commonFindings(found, again)
+			unexplained = r.unexplained
 		}
 		if len(found) == 0 {
 			break
@@ -109,7 +114,7 @@ func Read(ctx context.Context, nc *nats.Conn, name string, each func(stream.Mess
 			return out, r.unavailable(err)
 		}
 	}
-	out.Differences = toDifferences(name, found)
+	out.Differences = toDifferences(name, found, unexplained)
 	return out, nil
 }
 
@@ -182,10 +187,16 @@ type replicaReader struct {
 
 	compareAll bool // all replicas are compared, so a failed one is reopened
 	leaderless bool
-	nodes      []string  // running nodes with a replica: the leader first, or without a leader the one with the newest message
-	offline    []string  // nodes with a replica that are offline
-	lastSeq    uint64    // the leader's newest sequence at the start
-	startedAt  time.Time // time of the start, by the leader's clock
+	nodes      []string      // running nodes with a replica: the leader first, or without a leader the one with the newest message
+	offline    []string      // nodes with a replica that are offline
+	lastSeq    uint64        // the leader's newest sequence at the start
+	startedAt  time.Time     // time of the start, by the leader's clock
+	askedAt    time.Time     // the same, by the local clock
+	maxAge     time.Duration // of the stream's messages; 0: they do not expire
+	lagging    []string      // nodes that the leader has called not current each time it was asked
+
+	unexplained map[finding]bool // the findings that lag does not explain
+	hasSeenLive bool             // a message that has not expired was read
 
 	sources                       map[string]*replicaSource // open replicas by node
 	reopened                      int                       // number of times that failed replicas were reopened
@@ -224,7 +235,9 @@ func (r *replicaReader) loadStreamInfo(ctx context.Context) error {
 		if err == nil {
 			info := s.CachedInfo()
 			r.nodes, r.offline, r.lastSeq, r.startedAt = nil, nil, info.State.LastSeq, info.TimeStamp
+			r.askedAt, r.maxAge = time.Now(), info.Config.MaxAge
 			if c := info.Cluster; c != nil && c.Leader != "" {
+				r.lagging = laggingNodes(c)
 				r.nodes = []string{c.Leader}
 				follows := len(c.Replicas) == 0
 				for _, p := range c.Replicas {
@@ -431,13 +444,14 @@ func (r *replicaReader) nextSeq(ctx context.Context, from, to uint64) (uint64, e
 
 // addGapBefore records a gap if sequence numbers are missing between the newest message read so far and seq.
 func (r *replicaReader) addGapBefore(seq uint64) {
-	if r.compareAll && r.messages > 0 && seq > r.newestSeq+1 && len(r.gaps) < maxGaps {
+	if r.compareAll && r.hasSeenLive && seq > r.newestSeq+1 && len(r.gaps) < maxGaps {
 		r.gaps = append(r.gaps, [2]uint64{r.newestSeq + 1, seq - 1})
 	}
 }
 
 func (r *replicaReader) countMessage(m stream.Message) {
 	r.addGapBefore(m.Sequence)
+	r.hasSeenLive = r.hasSeenLive || !r.isPastRetention(m)
 	if r.messages++; r.messages == 1 {
 		r.firstSeq = m.Sequence
 	}
@@ -461,21 +475,24 @@ func (r *replicaReader) mergeAt(seq uint64, found map[finding][]uint64) stream.M
 			lacks = append(lacks, l)
 		}
 	}
-	note := func(node, what string) {
+	note := func(node, what string, isLag bool) {
 		f := finding{node, what}
 		if len(found[f]) < maxSequences {
 			found[f] = append(found[f], seq)
 		}
+		if !isLag {
+			r.markUnexplained(f)
+		}
 	}
 	switch {
-	case len(lacks) == 0 || isExpired(has[0].head):
+	case len(lacks) == 0 || isExpired(has[0].head) || r.isPastRetention(has[0].head):
 	case len(has) <= len(lacks) && strings.HasPrefix(has[0].head.Subject, barrierSubjectPrefix):
 	case len(has) > len(lacks):
-		note(lacks[0].node, lacks[0].node+" lacks messages that the others hold")
+		note(lacks[0].node, lacks[0].node+" lacks messages that the others hold", r.isExplainedByLag(seq, has, lacks))
 	case len(has) < len(lacks): // this may be the last copy, so its node must not be refilled
-		note("", lacks[0].node+" and "+lacks[1].node+" lack messages that "+has[0].node+" holds")
+		note("", lacks[0].node+" and "+lacks[1].node+" lack messages that "+has[0].node+" holds", r.isExplainedByLag(seq, has, lacks))
 	default:
-		note("", lacks[0].node+" lacks messages that "+has[0].node+" holds")
+		note("", lacks[0].node+" lacks messages that "+has[0].node+" holds", r.isExplainedByLag(seq, has, lacks))
 	}
 	best, most := has[0], 0
 	for _, l := range has {
@@ -493,9 +510,9 @@ func (r *replicaReader) mergeAt(seq uint64, found map[finding][]uint64) stream.M
 		for _, l := range has {
 			switch {
 			case most == 1:
-				note("", "no two nodes hold the same message")
+				note("", "no two nodes hold the same message", false)
 			case !sameMessage(l.head, best.head):
-				note(l.node, l.node+" holds other messages than the others")
+				note(l.node, l.node+" holds other messages than the others", false)
 			}
 		}
 	}
@@ -539,7 +556,7 @@ func commonFindings(a, b map[finding][]uint64) map[finding][]uint64 {
 	return out
 }
 
-func toDifferences(name string, found map[finding][]uint64) []Difference {
+func toDifferences(name string, found map[finding][]uint64, unexplained map[finding]bool) []Difference {
 	out := []Difference{}
 	for f, seqs := range found {
 		number, first := fmt.Sprint(len(seqs)), fmt.Sprint(seqs[:min(len(seqs), 5)])
@@ -547,7 +564,7 @@ func toDifferences(name string, found map[finding][]uint64) []Difference {
 			number += " or more"
 		}
 		out = append(out, Difference{
-			Stream: name, Node: f.node,
+			Stream: name, Node: f.node, Lags: !unexplained[f],
 			Found: fmt.Sprintf("%s: %s in all, the first at %s", f.description, number, strings.Trim(first, "[]")),
 		})
 	}

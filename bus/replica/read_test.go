@@ -67,11 +67,11 @@ func TestMergeFindsDamagedReplica(t *testing.T) {
 		if got := r.mergeAt(7, found); string(got.Data) != c.data || got.Sequence != 7 {
 			t.Errorf("%s: handed out %+v", c.name, got)
 		}
-		got := toDifferences("s", found)
+		got := toDifferences("s", found, r.unexplained)
 		if c.node == "none" && len(got) == 0 {
 			continue
 		}
-		if len(got) != 1 || got[0].Node != c.node || !strings.HasPrefix(got[0].Found, c.says) {
+		if len(got) != 1 || got[0].Node != c.node || got[0].Lags || !strings.HasPrefix(got[0].Found, c.says) {
 			t.Errorf("%s: %+v", c.name, got)
 		}
 	}

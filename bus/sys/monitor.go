@@ -68,7 +68,8 @@ type (
 	}
 
 	Jsz struct {
-		ReservedStorage uint64 `json:"reserved_storage"`
+		Now             time.Time `json:"now"` // by the server's clock
+		ReservedStorage uint64    `json:"reserved_storage"`
 		Config          struct {
 			MaxStorage int64  `json:"max_storage"`
 			Directory  string `json:"store_dir"`
@@ -101,6 +102,8 @@ type (
 				Leader string `json:"leader"`
 			} `json:"cluster"`
 		} `json:"stream_detail"`
+
+		expiries map[string]time.Time // by stream: when its oldest message expires
 	}
 
 	// ReplicaState describes the content of one server's replica of a stream.
@@ -111,6 +114,14 @@ type (
 		// IsStateRoom is true if the stream belongs to a state room, which keeps only the newest message of each subject. Its
 		// FirstSeq can therefore jump.
 		IsStateRoom bool `json:"state_room,omitempty"`
+		// Expires is true if the replica has messages, and removes them at a maximum age.
+		Expires bool `json:"expires,omitempty"`
+		// IsOverdue is true if the replica still holds a message that has expired. After a server has copied or replayed
+		// old messages into an empty replica, it may first look for expired ones a whole retention period later.
+		IsOverdue bool `json:"overdue,omitempty"`
+		// IsBehind is true if the server says that the replica is not current, so it may hold messages that were removed
+		// since. [Jsz.Replicas] cannot know that; a caller who has asked [Monitor.StoreFaults] sets it.
+		IsBehind bool `json:"behind,omitempty"`
 	}
 
 	Routez struct {
@@ -196,18 +207,29 @@ func (a *JszAccount) UnmarshalJSON(data []byte) error {
 	var limits struct {
 		Streams []struct {
 			Config struct {
-				MaxPerSubject int64 `json:"max_msgs_per_subject"`
+				MaxPerSubject int64         `json:"max_msgs_per_subject"`
+				MaxAge        time.Duration `json:"max_age"`
 			} `json:"config"`
+			State struct {
+				Oldest time.Time `json:"first_ts"`
+			} `json:"state"`
 		} `json:"stream_detail"`
 	}
 	if err := json.Unmarshal(data, &limits); err != nil {
 		return err
 	}
+	a.expiries = map[string]time.Time{}
 	for i, s := range limits.Streams {
+		if s.Config.MaxAge > 0 && a.Streams[i].State.Messages > 0 {
+			a.expiries[a.Streams[i].Name] = s.State.Oldest.Add(s.Config.MaxAge)
+		}
 		a.Streams[i].State.IsStateRoom = s.Config.MaxPerSubject == 1 && strings.HasPrefix(a.Streams[i].Name, bus.RoomStream(""))
 	}
 	return nil
 }
+
+// maxExpiryDelay is how late a server that expires messages normally may remove one. It looks every 250 ms at most.
+const maxExpiryDelay = time.Second
 
 // Replicas returns the state of the server's own replicas, by stream name. It is empty unless j was requested with streams.
 // unibus stream names are unique across accounts.
@@ -215,7 +237,12 @@ func (j *Jsz) Replicas() map[string]ReplicaState {
 	out := map[string]ReplicaState{}
 	for _, a := range j.Accounts {
 		for _, s := range a.Streams {
-			out[s.Name] = s.State.ReplicaState
+			state := s.State.ReplicaState
+			if expiry, expires := a.expiries[s.Name]; expires {
+				state.Expires = true
+				state.IsOverdue = j.Now.Sub(expiry) > maxExpiryDelay
+			}
+			out[s.Name] = state
 		}
 	}
 	return out

@@ -345,7 +345,7 @@ func TestNextStepIsNotCircular(t *testing.T) {
 			t.Errorf("got %q, want %q", got, c.want)
 		}
 	}
-	steps := nextSteps(&app{}, []nodeView{{}}, oneDown, []bus.NodeFault{{Next: "unibusctl cluster status"}})
+	steps := nextSteps(a, []nodeView{{}}, oneDown, []bus.NodeFault{{Next: "unibusctl cluster status"}})
 	if slices.Contains(steps, "unibusctl cluster status") {
 		t.Errorf("cluster status proposes itself: %q", steps)
 	}

@@ -635,6 +635,23 @@ tests:
               summary: "2 replicas on n3 are damaged: unibusctl cluster status names the command that repairs them"
               runbook_url: docs/operate/when-something-is-wrong.md#a-node-is-damaged
       - {eval_time: 10m, alertname: UnibusReplicaDamaged, exp_alerts: [*damaged]}
+  # A stream that works on no node, for five minutes.
+  - interval: 15s
+    input_series:
+      - series: 'unibus_unavailable_streams{cluster="c1",node="n1"}'
+        values: '0x7 1x20 0x40'
+      - series: 'unibus_unavailable_streams{cluster="c1",node="n2"}'
+        values: '0x8 1x20 0x39'
+    alert_rule_test:
+      - {eval_time: 1m, alertname: UnibusStreamUnavailable, exp_alerts: []}
+      - eval_time: 4m
+        alertname: UnibusStreamUnavailable
+        exp_alerts:
+          - exp_labels: {cluster: c1, severity: critical}
+            exp_annotations:
+              summary: "1 streams of rooms or files in c1 do not work: unibusctl cluster status names them"
+              runbook_url: docs/operate/when-something-is-wrong.md#a-stream-does-not-work
+      - {eval_time: 10m, alertname: UnibusStreamUnavailable, exp_alerts: []}
   # Forwards without a machine, and with a target that refuses.
   - interval: 15s
     input_series:

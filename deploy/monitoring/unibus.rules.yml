@@ -85,6 +85,16 @@ groups:
           summary: "{{ $value }} replicas on {{ $labels.peer }} are damaged: unibusctl cluster status names the command that repairs them"
           runbook_url: docs/operate/when-something-is-wrong.md#a-node-is-damaged
 
+      # The nodes stay ready, because they serve all other rooms.
+      - alert: UnibusStreamUnavailable
+        expr: max by (cluster) (unibus_unavailable_streams) > 0
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $value }} streams of rooms or files in {{ $labels.cluster }} do not work: unibusctl cluster status names them"
+          runbook_url: docs/operate/when-something-is-wrong.md#a-stream-does-not-work
+
       - alert: UnibusNodeAtRisk
         expr: max by (cluster, peer) (unibus_node_warnings) > 0
         for: 5m

@@ -188,7 +188,8 @@ func run(ctx context.Context, args []string, getenv func(string) string, stderr 
 		Node: c.node, Version: version, View: view, Conn: nc, Monitor: c.monitor, Roots: roots, Certs: certs,
 		OutOfServiceReason: func() string { return cmp.Or(self.OutOfServiceReason(), gate.Fault()) }, DegradedReason: self.DegradedReason,
 		DamagedReplicas: self.DamagedReplicas, Blocker: self.Blocker, MessageLoss: func() string { return rec.MessageLoss() },
-		OnMeasured: store.SetStreamHealth, Log: log, Now: time.Now,
+		UnavailableStreams: self.UnavailableStreams,
+		OnMeasured:         store.SetStreamHealth, Log: log, Now: time.Now,
 	})
 	registry := newRegistry(health, c.monitor)
 	registry.MustRegister(self.Collector())

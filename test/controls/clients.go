@@ -31,6 +31,11 @@ var clients = []Control{
 		[]Test{{Dir: "test/rooms", Name: "TestStockClients/clear_text", WantMessage: "clear text over the subjects"}},
 	},
 	{
+		"unavailable-stream", "a room that works on no node is OK",
+		[]Edit{{"services/membership/node/unavailable.go", `return len(n.unavailableStreamsLocked())`, `return 0`}},
+		[]Test{{Dir: "services/membership/node", Name: "TestUnavailableStreams"}},
+	},
+	{
 		"ack-format", "a node serves although no job can be acknowledged on it",
 		[]Edit{{"services/membership/api/health.go", `{"features", h.featureFault},`, `{"features", ""},`}},
 		[]Test{{Dir: "test/operate", Name: "TestIncompatibleFeatureFlag", WantMessage: "to name the flag"}},

@@ -67,6 +67,7 @@ func alertFaults() []alertFault {
 		{"more jobs than a room keeps", nil, []string{"UnibusQueueJobsLost"}, queueOverflows},
 		{"a state backup whose command fails", []string{"UnibusStateBackupLate"}, nil, stateBackupFails},
 		{"a damaged replica", []string{"UnibusReplicaDamaged"}, nil, replicaDamaged},
+		{"a room without a leader", []string{"UnibusStreamUnavailable"}, nil, roomWithoutLeader},
 		{"a leaf node listener", []string{"UnibusForeignListener"}, nil, leafListener},
 		{"a store that is too small", []string{"UnibusStorageNearLimit"}, nil, smallStore},
 		{"a node is no longer scraped", []string{"UnibusTargetMissing"}, nil, targetsRemoved(1)},

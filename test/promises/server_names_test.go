@@ -17,8 +17,12 @@ import (
 // newServerNames has each name that a server package of the module bus exports since level 8, and why it cannot
 // be under internal/. Each is promised for ever once it is released.
 var newServerNames = map[string]string{
-	"bus/sys.AckFormatFlag":     "unibusctl and the membership service, which are two modules, refuse the same flag",
-	"bus/sys.Varz.FeatureFlags": "a field of /varz, which only package sys decodes",
+	"bus/sys.AckFormatFlag":          "unibusctl and the membership service, which are two modules, refuse the same flag",
+	"bus/sys.Varz.FeatureFlags":      "a field of /varz, which only package sys decodes",
+	"bus/sys.Jsz.Now":                "a field of /jsz, which only package sys decodes",
+	"bus/sys.ReplicaState.Expires":   "package replica compares these states, which the nodes exchange as JSON",
+	"bus/sys.ReplicaState.IsOverdue": "the same",
+	"bus/sys.ReplicaState.IsBehind":  "the same",
 }
 
 // sdkPackages are meant for programs, and may grow. All other packages of the module bus are server packages.

@@ -161,6 +161,8 @@ func (v *checker) checkMembership(ctx context.Context, p *targetNode) {
 		why = "may not serve: " + h.Error
 	case h.Status != "ok": // Critical, so that a rollout does not take another node down now
 		why = "serves in spite of a fault: " + h.Error
+	case h.UnavailableStreams > 0:
+		why = "serves, but " + h.Error
 	case h.Error != "":
 		severity, why = term.Warning, "serves, but "+h.Error
 	default:

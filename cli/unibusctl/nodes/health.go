@@ -43,6 +43,8 @@ type Health struct {
 	Hint string `json:"next,omitempty"` // a suggested command, if there is exactly one fix
 	// DamagedReplicas is the number of stream replicas on the node that were found damaged and have not been repaired.
 	DamagedReplicas int `json:"damaged,omitempty"`
+	// UnavailableStreams is the number of streams of rooms and files that work on too few nodes, as far as the node knows.
+	UnavailableStreams int `json:"unavailable_streams,omitempty"`
 }
 
 // renewThreshold is the remaining lifetime at which a certificate is due for
@@ -293,4 +295,19 @@ func EvaluateServing(nodes []Health) term.CheckResult {
 		return term.CheckResult{}
 	}
 	return term.CheckResult{Code: 1, Line: "WARNING: " + strings.Join(troubled, "; ")}
+}
+
+// UnavailableStreams describes the streams that do not work although nodes may serve, or returns "" if no node knows of any.
+func UnavailableStreams(nodes []Health) string {
+	most := 0
+	for _, n := range nodes {
+		most = max(most, n.UnavailableStreams)
+	}
+	switch most {
+	case 0:
+		return ""
+	case 1:
+		return "1 stream of rooms or files does not work"
+	}
+	return fmt.Sprintf("%d streams of rooms or files do not work", most)
 }

@@ -1,6 +1,7 @@
 package nodes
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -155,11 +156,16 @@ func lostStreamHint(name string) string {
 func EvaluateReplicas(all []replica.Comparison, err error) term.CheckResult {
 	damaged, missing, unclear := map[string]int{}, map[string]int{}, ""
 	var lost []string
+	var lags []replica.Difference
 	for _, c := range all {
 		if c.Lost != "" {
 			lost = append(lost, c.Lost)
 		}
 		for _, d := range c.Differences {
+			if d.Lags {
+				lags = append(lags, d)
+				continue
+			}
 			if d.Node == "" {
 				unclear = c.Stream + ": " + d.Found
 			}
@@ -192,6 +198,13 @@ func EvaluateReplicas(all []replica.Comparison, err error) term.CheckResult {
 		return term.CheckResult{Code: 2, Line: line}
 	case err != nil:
 		return term.CheckResult{Code: 3, Line: "UNKNOWN: " + err.Error()}
+	case len(lags) > 0:
+		named := slices.MaxFunc(lags, func(a, b replica.Difference) int { return cmp.Compare(a.Node, b.Node) }) // "" is last
+		return term.CheckResult{
+			Code: 1,
+			Line: fmt.Sprintf("WARNING: %s lags behind in %s, which proves no damage; ask again: unibusctl cluster check --deep",
+				cmp.Or(named.Node, "a replica"), named.Stream),
+		}
 	case len(missing) > 0:
 		// A slow replica cannot be told from a missing one here; refill checks that with the servers.
 		return term.CheckResult{

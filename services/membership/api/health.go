@@ -52,6 +52,7 @@ type HealthConfig struct {
 	MessageLoss        func() string        // describes lost room messages; "": none
 	Blocker            func() bus.NodeFault // why no node can serve until an operator steps in, or the zero value; may be nil
 	DamagedReplicas    func() int           // the number of this node's replicas that are damaged and not repaired; may be nil
+	UnavailableStreams func() int           // the number of streams of rooms and files that work on too few nodes; may be nil
 	// OnMeasured is called with the health of all streams after each probe.
 	OnMeasured func(at time.Time, reports []stream.Health)
 	Log        *slog.Logger
@@ -297,6 +298,8 @@ type Report struct {
 	Error    string `json:"error"`
 	Next     string `json:"next,omitempty"`    // a command, if only one helps
 	Damaged  int    `json:"damaged,omitempty"` // replicas of this node that were found damaged, until they are repaired
+
+	UnavailableStreams int `json:"unavailable_streams,omitempty"` // of rooms and files: they work on too few nodes
 }
 
 // readinessCheck is one condition for serving. failure is empty if it holds.
@@ -392,6 +395,9 @@ func (h *Health) bucketProblem(now time.Time) string {
 
 // warning returns a problem that does not keep the node from serving, or "".
 func (h *Health) warning() string {
+	if n := h.unavailableStreams(); n > 0 {
+		return fmt.Sprintf("too few replicas work in %d of the streams of rooms and files: unibusctl cluster status", n)
+	}
 	if n := h.damagedReplicas(); n > 0 { // without their names, because /healthz is public
 		return fmt.Sprintf("damage was found in %d of its replicas: unibusctl cluster status", n)
 	}
@@ -422,7 +428,15 @@ func (h *Health) damagedReplicas() int {
 	return h.cfg.DamagedReplicas()
 }
 
+func (h *Health) unavailableStreams() int {
+	if h.cfg.UnavailableStreams == nil {
+		return 0
+	}
+	return h.cfg.UnavailableStreams()
+}
+
 func (h *Health) report() (Report, bool) {
+	unavailable := h.unavailableStreams()
 	damaged := h.damagedReplicas()
 	ok, why := h.Ready()
 	status := "ok"
@@ -448,6 +462,7 @@ func (h *Health) report() (Report, bool) {
 	r := Report{
 		Status: status, Node: h.cfg.Node, Enforce: h.posture.authEnforced, ACL: h.posture.acl, TLS: h.posture.tls,
 		Cluster: h.posture.cluster, Store: "kv", Version: h.cfg.Version, Error: why, Next: next, Damaged: damaged,
+		UnavailableStreams: unavailable,
 	}
 	for i, s := range h.reports {
 		if i == 0 || s.Replicas < r.Replicas {

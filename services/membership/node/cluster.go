@@ -136,6 +136,7 @@ func (n *Node) Cluster() bus.Cluster {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	out := bus.Cluster{Node: n.cfg.Node, Nodes: []bus.ClusterNode{}}
+	unavailable := n.unavailableStreamsLocked()
 	for _, p := range n.allNodes {
 		status := peerStatus(p, now)
 		c := bus.ClusterNode{
@@ -153,6 +154,7 @@ func (n *Node) Cluster() bus.Cluster {
 			c.Warnings, c.Certificates, c.Messages = append(c.Warnings, m.Warnings...), append(c.Certificates,
 				m.Certificates...), append(c.Messages, m.Messages...)
 		}
+		n.warnOfUnavailableLocked(&c, unavailable)
 		if p.clockOffset.Abs() > stream.ClockTolerance/2 {
 			c.Warnings = append(c.Warnings, bus.NodeFault{
 				What: fmt.Sprintf("its clock and that of %s are %s apart", n.cfg.Node,
@@ -193,6 +195,7 @@ type collector struct{ node *Node }
 func (collector) Describe(chan<- *prometheus.Desc) {}
 
 func (c collector) Collect(ch chan<- prometheus.Metric) {
+	ch <- prometheus.MustNewConstMetric(unavailableStreamsDesc, prometheus.GaugeValue, float64(c.node.UnavailableStreams()))
 	for _, p := range c.node.Cluster().Nodes {
 		serves := 0.0
 		if p.Status == bus.NodeServing {

@@ -47,6 +47,7 @@ type nodeStats struct {
 	RecordCounts []replica.Report          `json:"records,omitempty"` // the newest counts of the records in its users bucket
 	Damage       []storecheck.DamageNotice `json:"damage,omitempty"`
 	CatchingUp   bool                      `json:"catches_up,omitempty"` // its server copies a stream from another one
+	Idle         []string                  `json:"idle,omitempty"`       // see statsCollector.idleReplicas
 }
 
 // statsCollector collects the stats of the local nats-server.
@@ -63,6 +64,8 @@ type statsCollector struct {
 
 	faults      []sys.StoreFault     // of account BUS, at the last measurement
 	faultySince map[string]time.Time // since when the server has reported each stream of account BUS as unhealthy
+	lastFaults  []sys.StoreFault     // of account BUS, from the last response
+	idleSince   map[string]time.Time // since when each of their replicas has failed, or known no leader
 }
 
 // collect reads the measurements from the local server.
@@ -123,7 +126,10 @@ func (m *statsCollector) collect(ctx context.Context, now time.Time) (out nodeSt
 		m.faults = faults
 		out.CatchingUp = slices.ContainsFunc(faults, func(f sys.StoreFault) bool { return f.Kind == sys.FaultCopying })
 		out.Warnings = append(out.Warnings, m.persistentFaults(faults, now)...)
+		markBehind(out.Replicas, faults)
+		m.lastFaults = faults
 	}
+	out.Idle = m.idleReplicas(&j, m.lastFaults, now)
 	return out, nil
 }
 

@@ -1,0 +1,60 @@
+package replica
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"unibus.internal/bus/stream"
+)
+
+// laggingNodes returns the followers that have not applied all of the leader's log.
+func laggingNodes(cluster *jetstream.ClusterInfo) (nodes []string) {
+	for _, p := range cluster.Replicas {
+		if !p.Current {
+			nodes = append(nodes, p.Name)
+		}
+	}
+	return nodes
+}
+
+// refreshLagging forgets the nodes that have caught up. What they lack from now on, they have lost.
+func (r *replicaReader) refreshLagging(ctx context.Context) {
+	if len(r.lagging) == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, stream.APITimeout)
+	defer cancel()
+	s, err := stream.JetStream(r.nc).Stream(ctx, r.name)
+	if err != nil { // the next pass asks again
+		return
+	}
+	if c := s.CachedInfo().Cluster; c != nil && c.Leader != "" {
+		still := laggingNodes(c)
+		r.lagging = slices.DeleteFunc(r.lagging, func(node string) bool { return !slices.Contains(still, node) })
+	}
+}
+
+// isExplainedByLag reports whether lag explains that only some replicas have the message seq: those that lack it have not come
+// that far, or those that have it have not yet removed it. A gap before a replica's end is a loss, even if it lags.
+func (r *replicaReader) isExplainedByLag(seq uint64, has, lacks []*replicaSource) bool {
+	isCurrent := func(l *replicaSource) bool { return !slices.Contains(r.lagging, l.node) }
+	hasLost := func(l *replicaSource) bool { return isCurrent(l) || l.head.Sequence > seq }
+	return !slices.ContainsFunc(lacks, hasLost) || !slices.ContainsFunc(has, isCurrent)
+}
+
+func (r *replicaReader) markUnexplained(f finding) {
+	if r.unexplained == nil {
+		r.unexplained = map[finding]bool{}
+	}
+	r.unexplained[f] = true
+}
+
+// isPastRetention reports whether a message is older than the stream keeps them, by the leader's clock. Each replica removes
+// such messages by a timer of its own, which can be a whole retention period late.
+func (r *replicaReader) isPastRetention(m stream.Message) bool {
+	now := r.startedAt.Add(time.Since(r.askedAt))
+	return r.maxAge > 0 && now.Sub(m.At) > r.maxAge
+}

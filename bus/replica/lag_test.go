@@ -1,0 +1,82 @@
+package replica
+
+import (
+	"testing"
+	"time"
+
+	"unibus.internal/bus/stream"
+	"unibus.internal/bus/sys"
+)
+
+// Lag explains a missing end and a removal that has not arrived, and nothing else. An expired message is not compared.
+func TestMergeTellsLagFromLoss(t *testing.T) {
+	now := time.Now()
+	const seq, ended, later = 7, 6, 8
+	for name, c := range map[string]struct {
+		n3, others uint64 // the message at which each replica stands
+		lagging    []string
+		age        time.Duration
+		want       string
+	}{
+		"lags, and ends early":       {ended, seq, []string{"n3"}, 0, "lag"},
+		"is current, and ends early": {ended, seq, nil, 0, "loss"},
+		"another one lags":           {ended, seq, []string{"n2"}, 0, "loss"},
+		"lags, and has a gap":        {later, seq, []string{"n3"}, 0, "loss"},
+		"lags, and has more":         {seq, later, []string{"n3"}, 0, "lag"},
+		"is current, and has more":   {seq, later, nil, 0, "loss"},
+		"has an expired one":         {seq, later, nil, 2 * time.Hour, ""},
+		"alone has expired one":      {later, seq, nil, 2 * time.Hour, ""},
+	} {
+		r := replicaReader{sources: map[string]*replicaSource{}, lagging: c.lagging, startedAt: now, askedAt: now, maxAge: time.Hour}
+		for node, at := range map[string]uint64{"n1": c.others, "n2": c.others, "n3": c.n3} {
+			r.sources[node] = &replicaSource{node: node, head: stream.Message{Sequence: at, At: now.Add(-c.age)}, hasHead: at != ended}
+		}
+		found := map[finding][]uint64{}
+		r.mergeAt(seq, found)
+		got := ""
+		for _, d := range toDifferences("s", found, r.unexplained) {
+			got += map[bool]string{true: "lag", false: "loss"}[d.Lags]
+		}
+		if got != c.want {
+			t.Errorf("%s: %q, want %q", name, got, c.want)
+		}
+	}
+}
+
+// A replica may hold more than the others until it has removed what they have. It may not hold less.
+func TestCompareAllowsForLateRemovals(t *testing.T) {
+	state := func(messages, first uint64) sys.ReplicaState {
+		return sys.ReplicaState{Messages: messages, FirstSeq: first, LastSeq: 300}
+	}
+	overdue := func(s sys.ReplicaState) sys.ReplicaState { s.IsOverdue = true; return s }
+	behind := func(s sys.ReplicaState) sys.ReplicaState { s.IsBehind = true; return s }
+	timely, late := state(128, 173), overdue(state(218, 83))
+	for name, c := range map[string]struct {
+		n1, n2, n3 sys.ReplicaState
+		want       string // the damaged node; "none": no difference
+	}{
+		"one is overdue":                    {timely, late, timely, "none"},
+		"two are overdue":                   {late, timely, late, "none"},
+		"one has more, and is not overdue":  {timely, state(218, 83), timely, ""},
+		"one has lost its oldest":           {state(218, 83), timely, state(218, 83), "n2"},
+		"one has a gap beside overdue ones": {late, state(127, 173), late, "n2"},
+		"an overdue one has less":           {timely, overdue(state(100, 83)), timely, "n2"},
+		"one of three overdue has a gap":    {late, overdue(state(217, 83)), late, "n2"},
+		"one has missed a deletion":         {state(127, 173), behind(timely), state(127, 173), "none"},
+		"one is behind, and has a gap":      {timely, behind(state(127, 173)), timely, "n2"},
+		"all are behind, and one has a gap": {behind(timely), behind(state(127, 173)), behind(timely), "n2"},
+	} {
+		reports := map[string][]Report{}
+		for node, s := range map[string]sys.ReplicaState{"n1": c.n1, "n2": c.n2, "n3": c.n3} {
+			r := Report{"ROOM_ops": s}
+			reports[node] = []Report{r, r, r}
+		}
+		got := Compare(reports, 3)
+		if c.want == "none" && len(got) == 0 {
+			continue
+		}
+		if len(got) != 1 || got[0].Node != c.want || got[0].Lags {
+			t.Errorf("%s: %+v, want %q", name, got, c.want)
+		}
+	}
+}

@@ -1,0 +1,106 @@
+package node
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/replica"
+	"unibus.internal/bus/stream"
+	"unibus.internal/bus/sys"
+	"unibus.internal/services/membership/internal/storecheck"
+)
+
+// minIdleReplicas is the number of idle replicas with which a stream has no quorum.
+const minIdleReplicas = stream.Replicas/2 + 1
+
+var unavailableStreamsDesc = prometheus.NewDesc("unibus_unavailable_streams",
+	"Streams of rooms and files that work on too few nodes to store a message.", nil, nil)
+
+// idleReplicas returns the streams of rooms and files whose local replica has taken no part in its stream for
+// missingStreamTimeout: it has failed, or knows no leader. One that merely follows slowly is not idle.
+func (m *statsCollector) idleReplicas(j *sys.Jsz, faults []sys.StoreFault, now time.Time) (streams []string) {
+	since := map[string]time.Time{}
+	for _, f := range faults {
+		if f.Stream != "" && (f.Kind == sys.FaultWriteFailed || f.Kind == sys.FaultMissingStream) {
+			since[f.Stream] = cmp.Or(m.idleSince[f.Stream], now)
+		}
+	}
+	for _, a := range j.Accounts {
+		for _, s := range a.Streams {
+			if a.Name == sys.UserAccount && s.Cluster.Leader == "" {
+				since[s.Name] = cmp.Or(m.idleSince[s.Name], now)
+			}
+		}
+	}
+	m.idleSince = since
+	for _, name := range slices.Sorted(maps.Keys(since)) {
+		if now.Sub(since[name]) >= missingStreamTimeout && len(streams) < maxNotices {
+			streams = append(streams, name)
+		}
+	}
+	return streams
+}
+
+// markBehind marks the replicas that their server does not call current.
+func markBehind(replicas replica.Report, faults []sys.StoreFault) {
+	for _, f := range faults {
+		state, exists := replicas[f.Stream]
+		if exists && (f.Kind == sys.FaultBehind || f.Kind == sys.FaultCopying) {
+			state.IsBehind = true
+			replicas[f.Stream] = state
+		}
+	}
+}
+
+// UnavailableStreams returns the number of streams of rooms and files that work on too few nodes. The nodes go on serving
+// the other rooms.
+func (n *Node) UnavailableStreams() int {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return len(n.unavailableStreamsLocked())
+}
+
+// unavailableStreamsLocked returns the streams whose replicas most nodes have recently reported as idle.
+func (n *Node) unavailableStreamsLocked() (streams []string) {
+	now := n.cfg.Now()
+	idle := map[string]int{}
+	for _, m := range n.stats {
+		if now.Sub(m.lastSeen) >= 2*statsInterval {
+			continue
+		}
+		for _, name := range m.Idle {
+			if idle[name]++; idle[name] == minIdleReplicas {
+				streams = append(streams, name)
+			}
+		}
+	}
+	slices.Sort(streams)
+	return streams
+}
+
+// warnOfUnavailableLocked makes a node warn of its idle replicas of unavailable streams. A refill needs a working stream, so
+// it suggests a restart instead. If the node has found damage, that warning already says what to do.
+func (n *Node) warnOfUnavailableLocked(c *bus.ClusterNode, unavailable []string) {
+	m := n.stats[c.Node]
+	for _, name := range unavailable {
+		if m == nil || !slices.Contains(m.Idle, name) {
+			continue
+		}
+		prefix := "its replica of " + name + " does not work: "
+		i := slices.IndexFunc(c.Warnings, func(w bus.NodeFault) bool { return strings.HasPrefix(w.What, prefix) })
+		if i < 0 {
+			i = len(c.Warnings)
+			c.Warnings = append(c.Warnings, bus.NodeFault{What: prefix + "it has no leader"})
+		}
+		c.Warnings[i].Next = "systemctl restart unibus-nats, on " + c.Node
+		if slices.ContainsFunc(m.Damage, func(d storecheck.DamageNotice) bool { return d.Stream == name }) {
+			c.Warnings[i].Next = "unibusctl cluster status"
+		}
+	}
+}
