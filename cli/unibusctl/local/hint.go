@@ -51,6 +51,7 @@ var (
 		`; unibusctl\sdeploy plan$`,
 		`nats --context unibus-(?:ops|sys)`,
 		`--dir pki --inventory nodes\.env(?: --nodes)?`,
+		`df -h /run(?:$|[ ,;])`,
 		` /(?:var/lib|etc)/unibus(?:/[\w./]+|$|[ ,;:])`,
 	}, "|"))
 )
@@ -102,6 +103,8 @@ func (c *Cluster) rewriteCommand(node, command string) string {
 		return bus.Command("--dir %s --inventory %s", string(c.pki()), c.InventoryFile())
 	case is(" " + c.Dir), strings.HasSuffix(command, " --dir"): // the text has been rewritten before
 		return command
+	case is("df"): // the directory of the store's report
+		return bus.Command("df -h %s", c.Dir) + strings.TrimPrefix(command, "df -h /run")
 	case is(" /"):
 		path := strings.TrimRight(command, " ,;:")
 		inNode := strings.NewReplacer(" /var/lib/unibus", "state", " /etc/unibus", "etc").Replace(path)

@@ -13,6 +13,7 @@ func TestRewriteHint(t *testing.T) {
 		{"n1", "unibusctl cluster refill n1 --stream ROOM_ops", "unibusctl cluster refill n1 --stream ROOM_ops"},
 		{"n1", "df -h /var/lib/unibus; dmesg | tail, on n2", "df -h DIR/n2/state; dmesg | tail"},
 		{"", "df -h /var/lib/unibus; systemctl restart unibus-nats, on n3", "df -h DIR/n3/state; unibusctl local restart n3 --dir DIR"},
+		{"n2", "df -h /run, on n2", "df -h DIR"},
 		{"n2", "systemctl status unibus-store unibus-nats, on n2", "unibusctl local status --dir DIR"},
 		{"", "on n2: systemctl start unibus.target; then the same command", "unibusctl local up --dir DIR; then the same command"},
 		{"n2", "journalctl -u unibus-membership, on the node; unibusctl deploy plan", "tail -n 50 DIR/n2/log/membership.log"},

@@ -64,7 +64,6 @@ type statsCollector struct {
 
 	faults      []sys.StoreFault     // of account BUS, at the last measurement
 	faultySince map[string]time.Time // since when the server has reported each stream of account BUS as unhealthy
-	lastFaults  []sys.StoreFault     // of account BUS, from the last response
 	idleSince   map[string]time.Time // since when each of their replicas has failed, or known no leader
 }
 
@@ -127,9 +126,8 @@ func (m *statsCollector) collect(ctx context.Context, now time.Time) (out nodeSt
 		out.CatchingUp = slices.ContainsFunc(faults, func(f sys.StoreFault) bool { return f.Kind == sys.FaultCopying })
 		out.Warnings = append(out.Warnings, m.persistentFaults(faults, now)...)
 		markBehind(out.Replicas, faults)
-		m.lastFaults = faults
 	}
-	out.Idle = m.idleReplicas(&j, m.lastFaults, now)
+	out.Idle = m.idleReplicas(&j, m.faults, now)
 	return out, nil
 }
 
