@@ -31,8 +31,8 @@ type Difference struct {
 // Single counts differ even between healthy replicas, because servers report and expire messages at different times. A
 // damaged replica differs permanently: over several reports, the range of its counts does not overlap those of the others.
 // The counts of the users bucket are ignored, because a killed server keeps old barrier (synchronization) messages
-// forever: see CompareRecords. A replica may also hold more than the others while its retention has not run yet, or while
-// it is behind.
+// forever: see CompareRecords. A replica may also hold more than the others while its retention has not run yet. The counts
+// of one that is behind prove nothing.
 //
 // The caller must pass reports from the same period, at least a second apart, and omit unresponsive nodes. Compare ignores
 // a node with fewer than ReportsPerNode reports. A replica lags if its newest report is behind the oldest reports of two
@@ -170,7 +170,9 @@ func compareSummaries(a, b replicaSummary) relation {
 		return relationSame
 	case a.expiresInStepWith(b):
 		return relationSame
-	case a.hasYetToRemove(b), b.hasYetToRemove(a):
+	case a.isBehind, b.isBehind: // it may have missed a removal, or have dropped messages that it will replay
+		return relationUnknown
+	case a.hasYetToExpire(b), b.hasYetToExpire(a):
 		return relationUnknown
 	}
 	return relationDifferent
@@ -183,13 +185,10 @@ func (s replicaSummary) expiresInStepWith(o replicaSummary) bool {
 	return bothDrop && s.expires && !s.isStateRoom && s.firstSeq.overlaps(o.firstSeq) && s.absent.overlaps(o.absent)
 }
 
-// hasYetToRemove reports whether the difference from o can consist of messages that o has rightly removed, and s has not yet.
-func (s replicaSummary) hasYetToRemove(o replicaSummary) bool {
-	switch {
-	case s.messages.high < o.messages.low: // s lacks something
+// hasYetToExpire reports whether the difference from o can consist of messages that have expired, and that only o has removed.
+func (s replicaSummary) hasYetToExpire(o replicaSummary) bool {
+	if s.messages.high < o.messages.low { // s lacks something
 		return false
-	case s.isBehind && !o.isBehind:
-		return true
 	}
 	// Expiry removes only the oldest messages, and so explains no gap that o alone has.
 	return s.isOverdue && s.firstSeq.low < o.firstSeq.low && o.absent.low <= s.absent.high

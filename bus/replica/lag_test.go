@@ -43,7 +43,7 @@ func TestMergeTellsLagFromLoss(t *testing.T) {
 	}
 }
 
-// A replica may hold more than the others until it has removed what they have. It may not hold less.
+// A replica may hold more than the others until it has removed what they have. It may hold less only while it is behind.
 func TestCompareAllowsForLateRemovals(t *testing.T) {
 	state := func(messages, first uint64) sys.ReplicaState {
 		return sys.ReplicaState{Messages: messages, FirstSeq: first, LastSeq: 300}
@@ -63,8 +63,9 @@ func TestCompareAllowsForLateRemovals(t *testing.T) {
 		"an overdue one has less":           {timely, overdue(state(100, 83)), timely, "n2"},
 		"one of three overdue has a gap":    {late, overdue(state(217, 83)), late, "n2"},
 		"one has missed a deletion":         {state(127, 173), behind(timely), state(127, 173), "none"},
-		"one is behind, and has a gap":      {timely, behind(state(127, 173)), timely, "n2"},
-		"all are behind, and one has a gap": {behind(timely), behind(state(127, 173)), behind(timely), "n2"},
+		"two replay up to a deletion":       {behind(timely), state(127, 173), behind(timely), "none"},
+		"all replay, and one is further":    {behind(timely), behind(state(127, 173)), behind(timely), "none"},
+		"one has caught up, and has a gap":  {timely, state(127, 173), timely, "n2"},
 	} {
 		reports := map[string][]Report{}
 		for node, s := range map[string]sys.ReplicaState{"n1": c.n1, "n2": c.n2, "n3": c.n3} {

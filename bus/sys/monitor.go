@@ -119,8 +119,8 @@ type (
 		// IsOverdue is true if the replica still holds a message that has expired. After a server has copied or replayed
 		// old messages into an empty replica, it may first look for expired ones a whole retention period later.
 		IsOverdue bool `json:"overdue,omitempty"`
-		// IsBehind is true if the server says that the replica is not current, so it may hold messages that were removed
-		// since. [Jsz.Replicas] cannot know that; a caller who has asked [Monitor.StoreFaults] sets it.
+		// IsBehind is true if the server says that the replica is not current, so its counts may be those of any
+		// earlier moment. [Jsz.Replicas] cannot know that; a caller who has asked [Monitor.StoreFaults] sets it.
 		IsBehind bool `json:"behind,omitempty"`
 	}
 
