@@ -239,6 +239,11 @@ func (pr *confirmationWorld) testDirectClosesWithoutAuthServices(t *testing.T) {
 func (pr *confirmationWorld) testPausedServerIsNamed(t *testing.T) {
 	p := pr.AddUser("paused")
 	cs := pr.ConnectRawToAllNodes(p)
+	// A server that is paused before it has sent its connect event loses it, and then only a sweep can find the connection.
+	// Its list follows that event on the same route.
+	for _, i := range []int{1, 2} {
+		pr.API(i, pr.Admin).Want(t, http.StatusOK, "GET", "/v1/users/paused/connections", nil)
+	}
 	pr.Pause(3, cluster.NATS)
 	cluster.WaitFor(t, 30*time.Second, "a revoke beside a paused server", func() error { // the paused server may be the stream leader
 		r := pr.In(t).CLI("user", "revoke", "paused", "--yes")

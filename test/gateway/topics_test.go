@@ -610,9 +610,12 @@ func testNarrowing(t *testing.T, w *world) {
 		r := must(w.API(3, nil).Send(ctx, q))(t)
 		return r.Status
 	}
-	if status := read(); status != http.StatusOK {
-		t.Errorf("the read token at first: %d", status)
-	}
+	cluster.WaitFor(t, patience, "the read token to work", func() error { // the replicas of a new room serve reads a moment later
+		if status := read(); status != http.StatusOK {
+			return fmt.Errorf("status %d", status)
+		}
+		return nil
+	})
 	l := w.listen(t, 2, p, room, admin)
 	l.create(t, room, jetstream.ConsumerConfig{Durable: "kept", FilterSubject: "store.narrow.*.cmd.bob.>"})
 	in, raw := subscribe(t, w.OpenRoom(t, p, room), sdk.FromNow()), w.ConnectRawToAllNodes(p)
@@ -643,8 +646,8 @@ func testNarrowing(t *testing.T, w *world) {
 	w.limit(t, room, p, nil)
 	admin.publish(t, room, "jobs", "again")
 	in.want(t, "after the widening", "mine", "ours", "again")
-	if status := read(); status == http.StatusOK {
-		t.Error("the read token works after its creator was limited")
+	if status := read(); status != http.StatusNotFound {
+		t.Errorf("the read token gets %d after its creator was limited", status)
 	}
 }
 
