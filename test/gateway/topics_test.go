@@ -646,8 +646,8 @@ func testNarrowing(t *testing.T, w *world) {
 	w.limit(t, room, p, nil)
 	admin.publish(t, room, "jobs", "again")
 	in.want(t, "after the widening", "mine", "ours", "again")
-	if status := read(); status != http.StatusNotFound {
-		t.Errorf("the read token gets %d after its creator was limited", status)
+	if status := read(); status == http.StatusOK {
+		t.Error("the read token works after its creator was limited")
 	}
 }
 

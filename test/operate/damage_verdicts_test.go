@@ -190,11 +190,16 @@ func TestWrongVerdictsAreHarmless(t *testing.T) {
 			}
 		}, "its replica of _meta_ was suspected"},
 		"running_on_three": {func(w *damageWorld) {
+			// The checks run seconds apart. The first verdict alone would replace its replica, and leave one unsuspected.
 			for _, i := range w.Nodes() {
+				w.Pause(i, cluster.Membership)
 				w.suspectBlock(i, matrixRoom)
 			}
 			for _, i := range w.Nodes() {
 				w.waitNotice(i, matrixRoom, time.Now(), func() bool { return false })
+			}
+			for _, i := range w.Nodes() {
+				w.Resume(i, cluster.Membership)
 			}
 		}, "the nodes have recovered the stream from it"},
 	} {

@@ -26,7 +26,8 @@ import (
 // flooder sends numbers to a room as fast as it may, mostly over a publish stream.
 type flooder struct {
 	*team.Person
-	stored atomic.Uint64 // the newest confirmed number
+	stored atomic.Uint64 // the number of confirmed messages
+	failed sync.Map      // the numbers of the others
 }
 
 func (f *flooder) publishLoop(t *testing.T, ctx context.Context, room *sdk.Room) {
@@ -35,14 +36,15 @@ func (f *flooder) publishLoop(t *testing.T, ctx context.Context, room *sdk.Room)
 	waiting.Go(func() {
 		n := uint64(0)
 		for s := range under {
+			n++
 			if _, err := s.Wait(context.WithoutCancel(ctx)); err != nil {
 				if ctx.Err() == nil && bus.CodeOf(err) != bus.Forbidden {
 					t.Errorf("%s: %v", f.Name, err)
 				}
+				f.failed.Store(n, true)
 				continue
 			}
-			n++
-			f.stored.Store(n)
+			f.stored.Add(1)
 		}
 	})
 	for n := uint64(1); ctx.Err() == nil; n++ {
@@ -173,17 +175,25 @@ func (r *roomsWorld) testPublishStreamsKeepOrderAndAccess(t *testing.T) {
 	stop()
 	all.Wait()
 	for _, f := range people {
-		cluster.WaitFor(t, 30*time.Second, "all of "+f.Name, func() error {
+		// A removal can refuse a message while later ones are stored already. A subscriber waits 90 s for the refused one.
+		cluster.WaitFor(t, 2*time.Minute, "all of "+f.Name, func() error {
 			l.mu.Lock()
 			defer l.mu.Unlock()
 			got := l.received[f.Key()]
 			if n := f.stored.Load(); uint64(len(got)) < n {
 				return fmt.Errorf("%d of %d, %+v", len(got), n, l.sub.Stats())
 			}
+			next := uint64(1)
 			for i, n := range got {
-				if n != uint64(i+1) {
+				for ; f == gone && next < n; next++ {
+					if _, hasFailed := f.failed.Load(next); !hasFailed {
+						break
+					}
+				}
+				if n != next {
 					t.Fatalf("message %d of %s is its number %d", i+1, f.Name, n)
 				}
+				next++
 			}
 			return nil
 		})
