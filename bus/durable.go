@@ -163,6 +163,11 @@ type Retention struct {
 	// deletes no other messages, and rejects writes when it is full. State is set when the room is created, and never
 	// changes. It requires storage level 8.
 	State bool `json:"state,omitempty"`
+
+	// Jobs makes the room a job room, which never drops an unfinished job. It removes a job when every queue that takes
+	// it has finished it, and rejects new messages when it is full. A durable room can become one, for good. It requires
+	// storage level 9.
+	Jobs bool `json:"jobs,omitempty"`
 }
 
 // The bounds of a Retention.
@@ -193,7 +198,7 @@ func (r Retention) Validate() error {
 	case r.MaxMessages < 0 || r.MaxMessages > maxRoomMessages:
 		return E(Invalid, "the maximum number of messages must be at most %d, or 0 for no limit", int64(maxRoomMessages))
 	}
-	return r.checkState()
+	return cmp.Or(r.checkJobs(), r.checkState())
 }
 
 // WithDefaults returns the retention with the defaults filled in.

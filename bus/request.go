@@ -85,6 +85,9 @@ func (o RoomOptions) Validate() error {
 	if o.Encrypted && o.Retention.State {
 		return E(Invalid, "a state room cannot be encrypted: its members could not tell a replaced message from a suppressed one")
 	}
+	if o.Encrypted && o.Retention.Jobs {
+		return errEncryptedJobRoom
+	}
 	return nil
 }
 
@@ -114,6 +117,9 @@ func (p RoomPatch) Apply(r Room) (Room, error) {
 	if p.Durable && r.Encrypted && !r.Durable {
 		return r, E(Conflict, "room %s is encrypted, and stays as it is", r.ID).
 			WithHint("make another one, which takes over its members: unibusctl room move %s NEW", r.ID)
+	}
+	if !r.Durable && p.Retention != nil { // it has stored nothing, so no size is a shrinking
+		r.Retention.MaxBytes = p.Retention.MaxBytes
 	}
 	r.Durable = r.Durable || p.Durable
 	if p.Retention != nil {

@@ -16,13 +16,29 @@ func ParseQueueName(s string) (string, error) {
 	return s, nil
 }
 
+// ParseConsumerName accepts the name of a JetStream consumer: 1 to 64 of a-z A-Z 0-9 _ -, beginning with a letter or digit.
+func ParseConsumerName(s string) (string, error) {
+	if s == "" || len(s) > 64 || !isAlphanumericOr(s, "_-") || !isAlphanumericOr(s[:1], "") {
+		return "", E(Invalid, "consumer name %s is refused: it is 1 to 64 of a-z A-Z 0-9 _ - and starts with a letter or digit", quoteInput(s))
+	}
+	return s, nil
+}
+
 // DeadLetterTopics returns the topic filter for a work queue's dead letters, the copies of jobs that failed permanently.
 // The last token of their topic is the sequence number of the job. Members can publish under the same topics, so only a
 // message whose sender is SystemKey is a dead letter.
 func DeadLetterTopics(queue string) string { return "unibus.dead." + queue + ".*" }
 
+// RetryTopics returns the topic filter for the messages with which the nodes run a queue's dead letters again. Such a retry
+// has the payload and the headers of its job, and DeadLetterTopicHeader, DeadLetterSenderHeader and DeadLetterSeqHeader.
+// Only a message whose sender is SystemKey is one.
+func RetryTopics(queue string) string { return "unibus.retry." + queue + ".*" }
+
 // A dead letter has the payload of the job that has failed, and these headers.
 const (
+	// DeadLetterSeqHeader is the sequence number that a retried job had at first. The dead letter of a job that was never
+	// retried lacks it.
+	DeadLetterSeqHeader        = HeaderPrefix + "Dead-Seq"
 	DeadLetterTopicHeader      = HeaderPrefix + "Dead-Topic"      // the topic of the job
 	DeadLetterSenderHeader     = HeaderPrefix + "Dead-Sender"     // the nkey of the job's sender
 	DeadLetterDeliveriesHeader = HeaderPrefix + "Dead-Deliveries" // how often the job was delivered

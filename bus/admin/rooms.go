@@ -138,7 +138,7 @@ func (l *Live) CreateRoom(ctx context.Context, r bus.NewRoom) (bus.Change, error
 		if err := r.Validate(); err != nil {
 			return change.Result{}, err
 		}
-		if r.Retention.State && l.View.Level() < stream.Level8 { // the Store refuses it, and no stream may be left behind
+		if !l.mayStore(r.Retention) { // the Store refuses it, and no stream may be left behind
 			return l.Store.CreateRoom(ctx, r.Room, owner, r.RoomOptions)
 		}
 		if err := l.createStream(ctx, r.Room, &r.RoomOptions, func() error { return l.Store.MayOwnRoom(owner) }); err != nil {
@@ -146,6 +146,17 @@ func (l *Live) CreateRoom(ctx context.Context, r bus.NewRoom) (bus.Change, error
 		}
 		return l.Store.CreateRoom(ctx, r.Room, owner, r.RoomOptions)
 	})
+}
+
+// mayStore reports whether the cluster's level has the kind of stream that a retention needs.
+func (l *Live) mayStore(keep bus.Retention) bool {
+	switch {
+	case keep.Jobs:
+		return l.View.Level() >= stream.Level9
+	case keep.State:
+		return l.View.Level() >= stream.Level8
+	}
+	return true
 }
 
 // ImportRoom creates a room imported from another system, without members.
@@ -169,13 +180,14 @@ func (l *Live) PatchRoom(ctx context.Context, id bus.RoomID, p bus.RoomPatch) (b
 		room, _, _ := l.View.State().Room(id)
 		next, err := p.Apply(room)
 		becomesDurable := next.Durable && !room.Durable
-		if err = cmp.Or(err, change.CheckMakeDurable(l.View.State(), room, p)); err != nil ||
+		if err = cmp.Or(err, change.CheckMakeDurable(l.View.State(), room, p)); err != nil || !l.mayStore(next.Retention) ||
 			p.Retention == nil && !becomesDurable || room.Status != bus.RoomActive || l.Contents == nil {
 			return l.toChange(l.Store.PatchRoom(ctx, id, p))
 		}
 		if next.ReservedBytes() > room.ReservedBytes() {
 			if becomesDurable {
 				room.Retention = next.Retention
+				room.Retention.Jobs = false // the stream cannot go back if the record is not written
 			}
 			room.Retention.MaxBytes = next.Retention.MaxBytes
 			if _, err := l.ensureStream(ctx, id, room.Retention, room.Hidden); err != nil {

@@ -42,6 +42,9 @@ func PurgeDue(ctx context.Context, s *Store, id bus.RoomID) (Result, error) {
 
 // checkRetentionLevel rejects a retention setting that the cluster's storage level does not support yet.
 func checkRetentionLevel(state access.State, keep bus.Retention) error {
+	if keep.Jobs {
+		return requireLevel(state, stream.Level9, "job rooms need")
+	}
 	if keep.State {
 		return requireLevel(state, stream.Level8, "state rooms need")
 	}

@@ -12,7 +12,7 @@ import (
 type GapReason string
 
 // The possible values of Gap.Reason. A deleted message is not reported as a gap. Neither is a message that a newer one
-// has replaced in a state room.
+// has replaced in a state room, or a finished job that a job room has removed.
 const (
 	// GapExpired means that the room no longer stores the messages, usually because of its retention.
 	GapExpired GapReason = "expired"

@@ -28,8 +28,8 @@ const (
 // keeps the current setting.
 type QueueConfig struct {
 	Name string // see bus.ParseQueueName
-	// Topics lists the topic filters that select the queue's jobs, with wildcards as in SubscribeOptions.Topic. The
-	// filters must not overlap. They must not match the queue's own dead letters (copies of failed jobs), as ">" would.
+	// Topics lists the topic filters that select the queue's jobs, with wildcards as in SubscribeOptions.Topic. One
+	// filter must not include another. They must not match the queue's own dead letters (copies of failed jobs), as ">" would.
 	// The default is Name and all topics below it.
 	Topics []string
 	// MaxDeliver is how often a job is delivered before it becomes a dead letter: at least 2, or -1 for no limit. The default
@@ -55,13 +55,17 @@ type QueueInfo struct {
 	MaxAckPending  int        `json:"max_ack_pending"`
 	CreatedAt      time.Time  `json:"created_at"`
 
-	Waiting     uint64     `json:"waiting"`      // jobs that no worker has received yet
+	Waiting     uint64     `json:"waiting"`      // jobs that a worker could take now
 	OldestAt    *time.Time `json:"oldest_at"`    // when the oldest of them was stored; nil if there is none
-	InProgress  int        `json:"in_progress"`  // jobs that a worker has, or that wait for a retry
+	InProgress  int        `json:"in_progress"`  // jobs that a worker has, or whose retry is not due yet
 	IdleWorkers int        `json:"idle_workers"` // open requests for jobs
-	DeadLetters int        `json:"dead_letters"` // those that the room still stores
+	DeadLetters int        `json:"dead_letters"` // those that nobody has retried or discarded
 	LostJobs    uint64     `json:"lost_jobs"`    // unfinished jobs that the room's retention has removed
 	LostAt      *time.Time `json:"lost_at"`      // when that last happened; nil: never
+
+	Running  int  `json:"running"`  // of InProgress: jobs that a worker has
+	Returned int  `json:"returned"` // of Waiting: jobs that a worker has handed back or abandoned
+	Paused   bool `json:"paused"`
 }
 
 // Queue is a work queue: the writers of a durable room share its jobs, and each job goes to one worker at a time. A job is an
@@ -310,7 +314,7 @@ func (q *Queue) Info(ctx context.Context) (QueueInfo, error) {
 	info := QueueInfo{
 		Room: q.room.id, Name: q.name, MaxDeliver: c.Config.MaxDeliver, AckWaitSeconds: c.Config.AckWait.Seconds(),
 		MaxAckPending: c.Config.MaxAckPending, CreatedAt: c.Created.UTC(),
-		Waiting: c.NumPending, InProgress: c.NumAckPending, IdleWorkers: c.NumWaiting,
+		Waiting: c.NumPending, InProgress: c.NumAckPending, Running: c.NumAckPending, IdleWorkers: c.NumWaiting,
 	}
 	info.LostJobs, _ = strconv.ParseUint(c.Config.Metadata[bus.QueueLostJobsKey], 10, 64) // absent if there are none
 	if at, err := time.Parse(time.RFC3339, c.Config.Metadata[bus.QueueLostAtKey]); err == nil {
@@ -337,7 +341,27 @@ func (q *Queue) Info(ctx context.Context) (QueueInfo, error) {
 	}
 	_, err = q.room.conn.callJetStream(ctx, "STREAM.INFO."+bus.RoomStream(q.room.id), request, &subjects)
 	info.DeadLetters = subjects.Total
+	if needsNodes := info.InProgress > 0 || info.DeadLetters > 0 || c.Paused; err == nil && needsNodes {
+		return q.withStatus(ctx, info)
+	}
 	return info, q.explain(err)
+}
+
+// withStatus adds what the nodes know, and nats-server does not.
+func (q *Queue) withStatus(ctx context.Context, info QueueInfo) (QueueInfo, error) {
+	status, err := q.room.conn.cfg.API.QueueStatus(ctx, q.room.id, q.name)
+	if bus.CodeOf(err) == bus.NotFound { // a node of an earlier release has no such route
+		return info, nil
+	}
+	info.Waiting = status.Waiting
+	info.Returned = status.Returned
+	info.OldestAt = status.OldestAt
+	info.InProgress = status.Running + status.Delayed
+	info.Running = status.Running
+	info.IdleWorkers = status.IdleWorkers
+	info.DeadLetters = status.DeadLetters
+	info.Paused = status.Paused
+	return info, err
 }
 
 // firstJobTime returns when the first job from seq on was stored, or nil if there is none.

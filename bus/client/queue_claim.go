@@ -204,7 +204,7 @@ func (c *claim) checkStanding(ctx context.Context) (standing, error) {
 	info, err := q.consumerInfo(ctx) // an owner may have changed the settings
 	d := c.newestDelivery()
 	settings := q.lastSettings()
-	if err == nil && !isAwaited(info, c.job.Seq) {
+	if err == nil && !isAwaited(info, c.job.storedSeq) {
 		return standingFinished, nil
 	}
 	switch {

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -30,7 +32,11 @@ type Job struct {
 	Message
 	// Deliveries is 1 for the first delivery of the job, 2 for the second, and so on.
 	Deliveries int
+	// IsRetry is true if an owner has retried the job's dead letter. The Message is then the original one, except for its Time,
+	// and Deliveries begins anew.
+	IsRetry bool
 
+	storedSeq  uint64 // of the message that the queue has delivered
 	queue      *Queue
 	delivery   delivery
 	ctx        context.Context
@@ -54,13 +60,37 @@ func (q *Queue) newJob(m *nats.Msg, notBefore time.Time) *Job {
 		return nil
 	}
 	count := int(meta.NumDelivered) //nolint:gosec // it fits
-	return &Job{
+	job := &Job{
 		Message: Message{
 			Room: room, Sender: sender, Topic: topic, Data: m.Data, Header: m.Header, Seq: meta.Sequence.Stream, Time: meta.Timestamp.UTC(),
 		},
-		Deliveries: count, queue: q,
+		Deliveries: count, queue: q, storedSeq: meta.Sequence.Stream,
 		delivery: delivery{ackSubject: m.Reply, count: count, number: meta.Sequence.Consumer, notBefore: notBefore},
 	}
+	job.Message, job.IsRetry = unwrapRetry(job.Message, q.name)
+	return job
+}
+
+// unwrapRetry returns the job that a retry of a queue stands for, or else m. Anybody can set these headers, so only the nodes are
+// believed.
+func unwrapRetry(m Message, queue string) (job Message, isRetry bool) {
+	if m.Sender != bus.SystemKey() || !TopicMatches(bus.RetryTopics(queue), m.Topic) {
+		return m, false
+	}
+	sender, senderErr := bus.ParseUserKey(m.Header.Get(bus.DeadLetterSenderHeader))
+	topic, topicErr := bus.ParseTopic(m.Header.Get(bus.DeadLetterTopicHeader))
+	seq, seqErr := strconv.ParseUint(m.Header.Get(bus.DeadLetterSeqHeader), 10, 64)
+	if errors.Join(senderErr, topicErr, seqErr) != nil {
+		return m, false
+	}
+	m.Sender = sender
+	m.Topic = topic
+	m.Seq = seq
+	m.Header = maps.Clone(m.Header)
+	for _, name := range []string{bus.DeadLetterSenderHeader, bus.DeadLetterTopicHeader, bus.DeadLetterSeqHeader} {
+		delete(m.Header, name)
+	}
+	return m, true
 }
 
 // Context returns the context for the work on the job. In Queue.Consume it ends when the handler returns, or

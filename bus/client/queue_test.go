@@ -1,8 +1,11 @@
 package client
 
 import (
+	"crypto/ed25519"
 	"strings"
 	"testing"
+
+	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
 )
@@ -36,5 +39,26 @@ func TestMissingQueueNeedsProof(t *testing.T) {
 	}
 	if _, err := (&Queue{room: room, name: "deleted"}).consumerInfo(t.Context()); bus.CodeOf(err) != bus.NotFound {
 		t.Errorf("a deleted queue: %v", err)
+	}
+}
+
+// Only the nodes can make a message stand for the job of somebody else.
+func TestUnwrapRetry(t *testing.T) {
+	ann := bus.UserKey(ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize)).Public().(ed25519.PublicKey))
+	bob := bus.UserKey{2}
+	header := nats.Header{
+		bus.DeadLetterSeqHeader: {"3"}, bus.DeadLetterTopicHeader: {"mail"}, bus.DeadLetterSenderHeader: {ann.NKey()}, "Unibus-Tenant": {"7"},
+	}
+	job, isRetry := unwrapRetry(Message{Sender: bus.SystemKey(), Topic: "unibus.retry.jobs.3", Seq: 9, Header: header}, "jobs")
+	if !isRetry || job.Sender != ann || job.Topic != "mail" || job.Seq != 3 || len(job.Header) != 1 {
+		t.Errorf("a retry becomes %+v", job)
+	}
+	for _, m := range []Message{
+		{Sender: bob, Topic: "unibus.retry.jobs.3", Header: header},
+		{Sender: bus.SystemKey(), Topic: "unibus.dead.other.3", Header: header},
+	} {
+		if job, isRetry := unwrapRetry(m, "jobs"); isRetry || job.Sender != m.Sender {
+			t.Errorf("%s of %s becomes %+v", m.Topic, m.Sender.NKey(), job)
+		}
 	}
 }

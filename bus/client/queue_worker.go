@@ -125,7 +125,7 @@ type jobID struct {
 	storedAt int64
 }
 
-func idOf(job *Job) jobID { return jobID{job.Seq, job.Time.UnixNano()} }
+func idOf(job *Job) jobID { return jobID{job.storedSeq, job.Time.UnixNano()} }
 
 func (w *worker) fetchJobs(ctx context.Context) error {
 	f := &fetcher{queue: w.queue, checkReady: w.callbacks.CheckReady, onStall: w.callbacks.OnStall}

@@ -43,6 +43,7 @@ type Room struct {
 	durable   bool
 	encrypted bool
 	isState   bool
+	isForJobs bool
 	keys      *roomKeys // nil unless the room is encrypted
 
 	subjectPrefix string // the subject of a message without its topic
@@ -109,6 +110,7 @@ func (c *Conn) Room(ctx context.Context, id bus.RoomID) (*Room, error) {
 	}
 	r := c.newRoom(id, info.Durable, encrypted)
 	r.isState = info.Retention != nil && info.Retention.State
+	r.isForJobs = info.Retention != nil && info.Retention.Jobs
 	r.alwaysDurable = info.Durable && info.DurableSince == nil
 	if encrypted {
 		if c.cfg.Keys == nil {
@@ -143,6 +145,9 @@ func (r *Room) Encrypted() bool { return r.encrypted }
 // IsState reports whether the room is a state room, which keeps only the newest message per sender and topic. See
 // bus.Retention.
 func (r *Room) IsState() bool { return r.isState }
+
+// IsJobRoom reports whether the room was a job room when it was opened. See bus.Retention.Jobs.
+func (r *Room) IsJobRoom() bool { return r.isForJobs }
 
 // Members returns the members of the room.
 func (r *Room) Members(ctx context.Context) ([]bus.MemberInfo, error) {

@@ -26,7 +26,7 @@ import (
 
 // Stream returns the JetStream configuration of a durable room's stream, for the given retention and storage format
 // level. It disables rollups, per-message TTLs and purges, because these could delete other messages. Only Erase
-// deletes single messages. It allows direct reads, which may return stale data. That is acceptable for messages, but
+// and the cleanup of a job room delete single messages. It allows direct reads, which may return stale data. That is acceptable for messages, but
 // would not be for access decisions.
 func Stream(room bus.RoomID, keep bus.Retention, level stream.Level) jetstream.StreamConfig {
 	keep = keep.WithDefaults()
@@ -48,6 +48,9 @@ func Stream(room bus.RoomID, keep bus.Retention, level stream.Level) jetstream.S
 	if keep.State {
 		config.MaxMsgsPerSubject, config.Discard = 1, jetstream.DiscardNew
 	}
+	if keep.Jobs {
+		config = forJobs(config)
+	}
 	return config
 }
 
@@ -56,6 +59,12 @@ func Stream(room bus.RoomID, keep bus.Retention, level stream.Level) jetstream.S
 func Verify(got, want jetstream.StreamConfig) error {
 	if _, err := stream.LevelOf(got); err != nil {
 		return err
+	}
+	switch { // a room can become a job room, and either side may know that first
+	case isForJobs(got):
+		want.Discard = jetstream.DiscardNew
+	case isForJobs(want):
+		want.Discard = jetstream.DiscardOld
 	}
 	want.Metadata = got.Metadata
 	want.MaxBytes, want.MaxMsgs, want.MaxAge, want.AllowDirect = got.MaxBytes, got.MaxMsgs, got.MaxAge, got.AllowDirect
@@ -167,11 +176,9 @@ func ensureStream(
 	if has > level {              // this process has not seen the new level yet
 		want = Stream(room, keep, has)
 	}
-	if keep.State { // a lower limit, even from a service that lags, would delete the values of quiet topics
-		want.MaxBytes = max(want.MaxBytes, got.MaxBytes)
-	}
-	if has >= level && got.MaxBytes == want.MaxBytes && got.MaxMsgs == want.MaxMsgs && got.MaxAge == want.MaxAge &&
-		got.AllowDirect == want.AllowDirect {
+	want = keepSparse(want, got)
+	hasLimits := got.MaxBytes == want.MaxBytes && got.MaxMsgs == want.MaxMsgs && got.MaxAge == want.MaxAge && got.Discard == want.Discard
+	if has >= level && hasLimits && got.AllowDirect == want.AllowDirect {
 		return nil
 	}
 	want.FirstSeq = got.FirstSeq // an update must not move the beginning of the stream
@@ -182,6 +189,18 @@ func ensureStream(
 		return wrapStreamError(room, err)
 	}
 	return nil
+}
+
+// keepSparse returns want without the limits that would make the stream of a state room or a job room drop messages. A service
+// that lags may still want the former ones.
+func keepSparse(want, got jetstream.StreamConfig) jetstream.StreamConfig {
+	if isForJobs(got) {
+		want = forJobs(want)
+	}
+	if want.Discard == jetstream.DiscardNew {
+		want.MaxBytes = max(want.MaxBytes, got.MaxBytes)
+	}
+	return want
 }
 
 func findStream(ctx context.Context, nc *nats.Conn, room bus.RoomID) (jetstream.Stream, error) {

@@ -2,6 +2,7 @@ package history
 
 import (
 	"errors"
+	"reflect"
 	"testing"
 	"time"
 
@@ -94,5 +95,17 @@ func TestWrapStreamError(t *testing.T) {
 		if err := wrapStreamError("ops", err); bus.CodeOf(err) != bus.Unavailable {
 			t.Errorf("%v", err)
 		}
+	}
+}
+
+// A service that has not seen a room become a job room must not let its stream drop messages again.
+func TestJobRoomStreamKeepsItsLimits(t *testing.T) {
+	jobs := Stream("ops", bus.Retention{Jobs: true, MaxBytes: 8 << 20}, stream.NewestLevel)
+	former := Stream("ops", bus.Retention{MaxBytes: 1 << 20, MaxMessages: 5, MaxAgeSeconds: 3600}, stream.NewestLevel)
+	if got := keepSparse(former, jobs); !reflect.DeepEqual(got, jobs) || Verify(jobs, former) != nil {
+		t.Errorf("the stream becomes %+v", got)
+	}
+	if got := keepSparse(former, former); !reflect.DeepEqual(got, former) {
+		t.Errorf("an ordinary stream becomes %+v", got)
 	}
 }

@@ -11,12 +11,15 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// ReadRoom is like Read, but also handles state rooms, which keep only the newest message of each topic.
+// ReadRoom is like Read, but also handles job rooms, and state rooms, which keep only the newest message of each topic.
 //
 // Read would miss a topic whose message is replaced during the call: the old message is gone, and the new one is past
 // the end of the range being read. ReadRoom adds the newest message of each such topic, so it returns every topic that
 // had a value at the time of the call. If a topic occurs twice, the later message is the current one.
 func ReadRoom(ctx context.Context, nc *nats.Conn, room bus.Room, each func(stream.Record) error) (replica.Comparison, error) {
+	if room.Retention.Jobs {
+		return readJobRoom(ctx, nc, room.ID, each)
+	}
 	if !room.Retention.State {
 		return Read(ctx, nc, room.ID, each)
 	}

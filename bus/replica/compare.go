@@ -131,7 +131,7 @@ func summarize(reports []Report, name string) (s replicaSummary) {
 			continue
 		}
 		absent := uint64(0)
-		// In a state room this number rises and falls with each write, so those of healthy replicas need not overlap.
+		// In a state room or a job room this number rises and falls with each write, so those of healthy replicas need not overlap.
 		if held := state.LastSeq + 1 - state.FirstSeq; !state.IsStateRoom && state.Messages > 0 && held > state.Messages {
 			absent = held - state.Messages
 		}

@@ -111,7 +111,7 @@ type (
 		Messages uint64 `json:"messages"`
 		FirstSeq uint64 `json:"first_seq"`
 		LastSeq  uint64 `json:"last_seq"`
-		// IsStateRoom is true if the stream belongs to a state room, which keeps only the newest message of each subject. Its
+		// IsStateRoom is true if the stream belongs to a state room or a job room, which remove messages between others. Its
 		// FirstSeq can therefore jump.
 		IsStateRoom bool `json:"state_room,omitempty"`
 		// Expires is true if the replica has messages, and removes them at a maximum age.
@@ -209,6 +209,7 @@ func (a *JszAccount) UnmarshalJSON(data []byte) error {
 			Config struct {
 				MaxPerSubject int64         `json:"max_msgs_per_subject"`
 				MaxAge        time.Duration `json:"max_age"`
+				Discard       string        `json:"discard"`
 			} `json:"config"`
 			State struct {
 				Oldest time.Time `json:"first_ts"`
@@ -223,7 +224,8 @@ func (a *JszAccount) UnmarshalJSON(data []byte) error {
 		if s.Config.MaxAge > 0 && a.Streams[i].State.Messages > 0 {
 			a.expiries[a.Streams[i].Name] = s.State.Oldest.Add(s.Config.MaxAge)
 		}
-		a.Streams[i].State.IsStateRoom = s.Config.MaxPerSubject == 1 && strings.HasPrefix(a.Streams[i].Name, bus.RoomStream(""))
+		isSparse := s.Config.MaxPerSubject == 1 || s.Config.Discard == "new"
+		a.Streams[i].State.IsStateRoom = isSparse && strings.HasPrefix(a.Streams[i].Name, bus.RoomStream(""))
 	}
 	return nil
 }

@@ -198,9 +198,13 @@ func run(ctx context.Context, args []string, getenv func(string) string, stderr 
 		Publish: func(ctx context.Context, id bus.RoomID, m recorder.Message) bus.Recorded {
 			return rec.PublishSystem(ctx, id, m)
 		},
+		Remove: func(ctx context.Context, id bus.RoomID, seqs []uint64) error {
+			return rec.RemoveMessages(ctx, id, seqs)
+		},
 	})
 	gate = gateway.New(gateway.Config{
-		View: view, Node: c.node, Limits: c.consumerLimits, OnFenced: notifyRecorder, OnTerminate: workQueues.Terminate,
+		View: view, Node: c.node, Limits: c.consumerLimits, OnFenced: notifyRecorder,
+		OnTerminate: workQueues.Terminate, OnAck: workQueues.HandleAck,
 		Audit: auditWriter.RecordAsync, Log: log, Now: time.Now, Metrics: registry,
 		Connect: func(once bool) (*nats.Conn, error) {
 			l := link("membership-gateway.nk", " gateway", 0)
@@ -211,8 +215,8 @@ func run(ctx context.Context, args []string, getenv func(string) string, stderr 
 		},
 	})
 	rec = recorder.New(recorder.Config{
-		IsFenced: gate.IsFenced,
-		Conn:     rooms, View: view, Log: log, Now: time.Now, Metrics: registry,
+		IsFenced: gate.IsFenced, RequestCleanup: workQueues.RequestCleanup,
+		Conn: rooms, View: view, Log: log, Now: time.Now, Metrics: registry,
 		Rate: rate.Limit(c.roomRate.PerSecond), Burst: c.roomRate.Burst, Changed: roomsChanged,
 		SenderRate: rate.Limit(c.senderRate.PerSecond * 1024), SenderBurst: c.senderRate.Burst * 1024,
 	})
@@ -223,7 +227,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, stderr 
 		NodeAddresses: self.Addresses, Bridge: newBridge(c, roots, log, registry), BrowserOrigins: c.browserOrigins,
 		Authorities: c.authorities, Proxies: c.proxies, KeyRate: c.keyRate, AddressRate: c.addressRate,
 		MaxRequests: c.maxRequests, MaxConnections: c.maxConnections, MemberLimits: c.memberLimits,
-		Signer: audit.SeedSigner(control.SeedFile), Metrics: registry, Presence: tracker,
+		Signer: audit.SeedSigner(control.SeedFile), Metrics: registry, Presence: tracker, Queues: workQueues,
 	})
 	ln, err := net.Listen("tcp", c.listen)
 	if err != nil {

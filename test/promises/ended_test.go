@@ -13,6 +13,9 @@ var ended = map[string]map[string]string{
 	cluster.Release7: {
 		"unibus.internal/bus/stream: NewestLevel: another value": "it names the level of the build that it is part of",
 	},
+	cluster.Release8: {
+		"unibus.internal/bus/stream: NewestLevel: another value": "the same",
+	},
 }
 
 // amendments change assertions in the tests and scripts of a release that demanded a

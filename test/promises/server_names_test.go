@@ -17,6 +17,7 @@ import (
 // newServerNames has each name that a server package of the module bus exports since level 8, and why it cannot
 // be under internal/. Each is promised for ever once it is released.
 var newServerNames = map[string]string{
+	"bus/stream.Level9":              "each service and unibusctl ask for the level of what they store",
 	"bus/sys.AckFormatFlag":          "unibusctl and the membership service, which are two modules, refuse the same flag",
 	"bus/sys.Varz.FeatureFlags":      "a field of /varz, which only package sys decodes",
 	"bus/sys.Jsz.Now":                "a field of /jsz, which only package sys decodes",

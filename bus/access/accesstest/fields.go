@@ -67,6 +67,7 @@ var Fields = []Field{
 	{"Room.Retention.MaxMessages", Kept, notImportable, Kept, setByNewRoom, Kept},
 	{"Room.Retention.ArchivedSeconds", Kept, notImportable, Kept, setByNewRoom, Kept},
 	{"Room.Retention.State", Kept, "import documents do not have it, and refuse unknown fields", Kept, setByNewRoom, Kept},
+	{"Room.Retention.Jobs", Kept, "import documents do not have it, and refuse unknown fields", Kept, setByNewRoom, Kept},
 	{"Room.Purged", droppedEnded, droppedInternal, Kept, droppedInternal, Kept},
 	{"Room.Returns", droppedEnded, droppedInternal, Kept, droppedInternal, Kept},
 	{"Room.Hidden", droppedInternal, droppedInternal, Kept, droppedInternal, Kept},

@@ -90,6 +90,9 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	vault.Encrypted = true
 	fleet := room("fleet")
 	fleet.Durable, fleet.Retention = true, bus.Retention{MinAgeSeconds: bus.DefaultMinAge, MaxBytes: 1 << 20, State: true}
+	builds := room("builds")
+	builds.Durable = true
+	builds.Retention = bus.Retention{MinAgeSeconds: bus.DefaultMinAge, MaxBytes: 1 << 20, Jobs: true}
 	purged.Status, purged.ArchivedAt, purged.Durable, purged.Begun = bus.RoomArchived, &past, true, true
 	purged.Purged, purged.Returns, purged.Holds, purged.Hidden, purged.Unerased = true, true, 1<<20, "7", &bus.UnerasedMessages{"n9": "7"}
 
@@ -118,11 +121,11 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 
 	return Samples{
 		Users: []bus.User{owner, paused, guest, invited, staff, visitor, oldKey, newKey, nextKey, sender, reader, agent},
-		Rooms: []bus.Room{ops, oncall, vault, purged, fleet},
+		Rooms: []bus.Room{ops, oncall, vault, purged, fleet, builds},
 		Members: []bus.Membership{
 			member(ops, owner, bus.Owner), member(oncall, owner, bus.Owner), member(vault, owner, bus.Owner),
 			member(oncall, guest, bus.Reader), temporary, visit, through, open, byGroup, removed,
-			member(fleet, owner, bus.Owner), limited,
+			member(fleet, owner, bus.Owner), member(builds, owner, bus.Owner), limited,
 		},
 		SSO: bus.SSO{V: bus.SSOVersion, ChangedAt: past, ChangedBy: "direct", SSOSettings: bus.SSOSettings{
 			Issuer: "https://id.example.org", Client: "unibus", Lasts: 10 * 86400, SignIn: 30 * 86400,

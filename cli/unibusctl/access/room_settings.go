@@ -24,6 +24,7 @@ type Retention struct {
 	MinAge      string `yaml:"min_age,omitempty" json:"min_age,omitempty"`           // a duration
 	PurgeAfter  string `yaml:"purge_after,omitempty" json:"purge_after,omitempty"`   // a duration, or never
 	State       *bool  `yaml:"state,omitempty" json:"state,omitempty"`               // a state room; fixed at its creation
+	Jobs        *bool  `yaml:"jobs,omitempty" json:"jobs,omitempty"`                 // a job room; cannot be undone
 }
 
 // retentionLimit links one retention setting in a file to its field in the record.
@@ -58,6 +59,9 @@ func exportRetention(record bus.Retention) *Retention {
 	if record.State {
 		file.State = new(true)
 	}
+	if record.Jobs {
+		file.Jobs = new(true)
+	}
 	return file
 }
 
@@ -80,6 +84,9 @@ func (r *Retention) applyTo(record bus.Retention) (_ bus.Retention, err error) {
 	if r.State != nil {
 		record.State = *r.State
 	}
+	if r.Jobs != nil {
+		record.Jobs = *r.Jobs
+	}
 	return record, record.Validate()
 }
 
@@ -89,6 +96,9 @@ func RetentionChanges(from, to bus.Retention) (changes []string, deletes bool) {
 	from, to = from.WithDefaults(), to.WithDefaults()
 	if from.State != to.State {
 		changes = append(changes, fmt.Sprintf("state %t instead of %t", to.State, from.State))
+	}
+	if from.Jobs != to.Jobs {
+		changes = append(changes, fmt.Sprintf("jobs %t instead of %t", to.Jobs, from.Jobs))
 	}
 	before, after := retentionLimits(exportRetention(from), &from), retentionLimits(exportRetention(to), &to)
 	for i, l := range after {
@@ -178,11 +188,18 @@ func (p *planner) desiredRetention(have bus.RoomInfo, want Room) bus.Retention {
 		return current
 	}
 	_, exists := p.rooms[have.Room]
+	shrinks := exists && next.WithDefaults().MaxBytes < current.WithDefaults().MaxBytes
 	switch {
 	case exists && next.State != current.State:
 		p.addProblem("room %s has state: %t in its retention, which cannot be changed", have.Room, current.State)
-	case exists && next.State && next.WithDefaults().MaxBytes < current.WithDefaults().MaxBytes:
+	case shrinks && next.State:
 		p.addProblem("room %s is a state room, and cannot shrink", have.Room)
+	case current.Jobs && !next.Jobs:
+		p.addProblem("room %s has jobs: true in its retention, which cannot be undone", have.Room)
+	case shrinks && next.Jobs:
+		p.addProblem("room %s is a job room, and cannot shrink", have.Room)
+	case next.Jobs && have.Encrypted:
+		p.addProblem("room %s is encrypted, and cannot be a job room", have.Room)
 	default:
 		return next
 	}

@@ -368,17 +368,33 @@ type existingStream struct {
 	*RoomReport
 	clusterExtent stream.Extent
 	current       map[string]uint64 // in a state room, the sequence of each subject's message
+	remaining     map[uint64]bool   // in a job room, the messages of the backup's range that it still has; otherwise nil
 	hasRoomRecord bool              // the cluster has the record of the room
 	recreated     bool              // the stream was lost after the backup, and recreated at a later sequence
 	clusterDigest string            // digest of the stream's messages up to the backup's last sequence
 	backupDigest  history.Digest    // digest of the same range in the backup
 }
 
+// shouldHave reports whether the stream must have a message of the backup, if it is the stream that was backed up.
+func (e *existingStream) shouldHave(m stream.Record) bool {
+	isInRange := m.Revision >= e.clusterExtent.FirstSeq && m.Revision <= e.clusterExtent.LastSeq
+	isReplaced := e.current[m.Key] > m.Revision
+	isFinished := e.remaining != nil && !e.remaining[m.Revision]
+	return isInRange && !isReplaced && !isFinished
+}
+
 // readExistingStream reads the cluster's current stream of room p, for comparison with the backup. It returns a bus.NotFound
 // error if the stream does not exist.
 func (r *contentRestorer) readExistingStream(ctx context.Context, p *RoomReport) (*existingStream, error) {
 	digest, current := history.NewDigest(), map[string]uint64{}
+	var remaining map[uint64]bool
+	if p.room.Retention.Jobs {
+		remaining = map[uint64]bool{}
+	}
 	read, err := history.ReadRoom(ctx, r.rooms.nc, p.room, func(m stream.Record) error {
+		if remaining != nil && m.Revision <= p.LastSeq {
+			remaining[m.Revision] = true
+		}
 		if p.room.Retention.State {
 			current[m.Key] = m.Revision
 		}
@@ -391,7 +407,7 @@ func (r *contentRestorer) readExistingStream(ctx context.Context, p *RoomReport)
 		return nil, err
 	}
 	began, err := history.InitialSequence(ctx, r.rooms.nc, p.Room)
-	return &existingStream{RoomReport: p, clusterExtent: read.Extent, current: current, recreated: p.Count > 0 &&
+	return &existingStream{RoomReport: p, clusterExtent: read.Extent, current: current, remaining: remaining, recreated: p.Count > 0 &&
 		began > p.extent.FirstSeq, clusterDigest: digest.Sum(), backupDigest: history.NewDigest()}, err
 }
 
@@ -414,8 +430,7 @@ func (r *contentRestorer) compareExistingStreams(streams map[string]*existingStr
 				p.extent.Messages--
 				return nil
 			}
-			if e := streams[part]; e != nil && m.Revision >= e.clusterExtent.FirstSeq && m.Revision <= e.clusterExtent.LastSeq &&
-				e.current[m.Key] <= m.Revision { // otherwise a newer value has replaced it
+			if e := streams[part]; e != nil && e.shouldHave(m) {
 				e.backupDigest.Add(m)
 			}
 			return nil

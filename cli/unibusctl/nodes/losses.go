@@ -49,7 +49,7 @@ func findLosses(ctx context.Context, ops, membership *nats.Conn, all []replica.C
 // describeLoss describes in one line the gaps of a room that neither retention nor a deletion
 // explains, or returns "". oldest is the first sequence number of its stream.
 func describeLoss(room bus.Room, gaps [][2]uint64, oldest uint64) string {
-	if room.Retention.State { // its gaps are messages that newer ones have replaced
+	if room.Retention.IsSparse() { // its gaps are replaced values or finished jobs
 		return ""
 	}
 	const maxNamed = 3

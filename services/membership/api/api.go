@@ -43,6 +43,7 @@ import (
 	"unibus.internal/bus/sig"
 	"unibus.internal/services/membership/internal/bridge"
 	"unibus.internal/services/membership/internal/presence"
+	"unibus.internal/services/membership/internal/queues"
 	"unibus.internal/services/membership/recorder"
 	"unibus.internal/services/membership/sso"
 )
@@ -64,6 +65,7 @@ type Config struct {
 	Cluster func() bus.Cluster // state of all nodes, as this node knows it
 
 	Presence *presence.Tracker // who is connected, and who has been absent
+	Queues   *queues.Service
 
 	NodeAddresses  func() string  // the value of bus.NodesHeader; may be nil
 	Bridge         *bridge.Bridge // serves WebSocket; nil: it is turned off
@@ -121,7 +123,7 @@ func NewServer(cfg Config) *Server {
 	g.runID, _ = sig.NewNonce(rand.Reader)
 	f := &capacityForecaster{cfg: cfg, metrics: m}
 	a := &api{
-		forecaster: f, presence: cfg.Presence,
+		forecaster: f, presence: cfg.Presence, queues: cfg.Queues,
 		admin: admin.New(admin.Config{
 			Conn: cfg.Conn, View: cfg.View, Store: cfg.Store, Audit: cfg.Audit, Now: cfg.Now,
 			Contents: roomContents{cfg.Rooms, cfg.View, cfg.Blobs, cfg.Store}, Unrecorded: t.onAuditFailure,

@@ -23,6 +23,14 @@ const (
 	roomShow          action = "room.show"
 	roomMessages      action = "room.messages"
 	roomPresence      action = "room.presence"
+	queueShow         action = "queue.show"
+	queuePause        action = "queue.pause"
+	queueResume       action = "queue.resume"
+	queuePurge        action = "queue.purge"
+	queueRetry        action = "queue.retry"
+	queueDiscard      action = "queue.discard"
+	consumerList      action = "consumer.list"
+	consumerDelete    action = "consumer.delete"
 	memberList        action = "room.member.list"
 	meConsent         action = "user.consent"
 	publishStreamOpen action = "line.open"
@@ -113,6 +121,13 @@ func may(s subject, act action, t target) error {
 		return authorizeRoomContent(s, t, true)
 	case roomMessages: // messages are for members only; an admin has to join first, which the members see
 		return authorizeRoomContent(s, t, true)
+	case queueShow:
+		return authorizeRoomContent(s, t, true)
+	case queuePause, queueResume, queuePurge, queueRetry, queueDiscard, consumerList, consumerDelete:
+		if err := authorizeRoomContent(s, t, true); err != nil {
+			return err
+		}
+		return forbidUnless(t.role == bus.Owner, "only an owner of the room may do this")
 	case roomPresence: // an admin who is no owner has the list of connections, but not the past
 		if t.role.Rank() == 0 && s.role != bus.Admin {
 			return roomNotFound(t.room)

@@ -20,6 +20,7 @@ import (
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/sig"
 	"unibus.internal/services/membership/internal/presence"
+	"unibus.internal/services/membership/internal/queues"
 	"unibus.internal/services/membership/recorder"
 )
 
@@ -65,6 +66,7 @@ type api struct {
 
 	forecaster *capacityForecaster
 	presence   *presence.Tracker
+	queues     *queues.Service
 
 	changeTimeout time.Duration // time limit of a change: a lease and ProofMargin
 

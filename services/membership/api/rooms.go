@@ -113,7 +113,7 @@ type createRoomRequest struct {
 	Durable     bool           `json:"durable,omitempty" doc:"the room stores its messages; a plain room can be made durable later, but not the reverse"`
 	Encrypted   bool           `json:"encrypted,omitempty" doc:"end-to-end encryption; cannot be changed later"`
 	Description string         `json:"description,omitempty" maxLength:"200"`
-	Retention   *bus.Retention `json:"retention,omitempty" doc:"how much a durable room stores; all but state can be changed later"`
+	Retention   *bus.Retention `json:"retention,omitempty" doc:"how much a durable room stores; all but state can be changed later, and jobs cannot be undone"`
 	Owner       userName       `json:"owner,omitempty" doc:"the first owner, if not the caller; admins only"`
 
 	RestrictQueues bool `json:"restrict_queues,omitempty" doc:"readers may join only queue groups that begin with their own nkey"`
@@ -247,7 +247,7 @@ type messagesAnswer struct {
 	Hidden    []uint64            `json:"hidden"`
 	Last      uint64              `json:"last"`
 	Lost      []history.Gap       `json:"lost"`
-	State     bool                `json:"state,omitempty" doc:"a state room: missing sequences were replaced by newer messages"`
+	State     bool                `json:"state,omitempty" doc:"a state room or a job room: missing sequences are replaced values or finished jobs"`
 	ExpiredTo uint64              `json:"expired_to,omitempty" doc:"the room is empty, or filtered is set: the messages up to this sequence have expired, or were deleted"`
 	Filtered  bool                `json:"filtered,omitempty" doc:"topic was given, or the caller is limited to some topics: missing sequences belong to others"`
 	Through   uint64              `json:"through,omitempty" doc:"with filtered: the page has all of the caller's messages up to this sequence"`
@@ -281,7 +281,7 @@ func (a *api) listMessages(ctx context.Context, c *caller, in *listMessagesQuery
 		page, err = a.recorder.Messages(ctx, in.Room, in.After, in.Since, in.Limit)
 	}
 	return messagesAnswer{
-		Room: in.Room, Messages: page.Messages, Hidden: page.Hidden, Last: page.Last, Lost: page.Lost, State: r.Retention.State,
+		Room: in.Room, Messages: page.Messages, Hidden: page.Hidden, Last: page.Last, Lost: page.Lost, State: r.Retention.IsSparse(),
 		ExpiredTo: page.ExpiredTo, Filtered: filtered, Through: page.Through,
 	}, err
 }

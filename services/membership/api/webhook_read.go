@@ -274,7 +274,7 @@ func encodeReadResponse(state access.State, room bus.RoomID, q readQuery, found 
 		}
 	}
 	// A reader without a cursor does not miss expired messages, and nobody misses replaced ones.
-	if gone.Missing = gone.Lost; q.hasCursor && !r.Retention.State {
+	if gone.Missing = gone.Lost; q.hasCursor && !r.Retention.IsSparse() {
 		gone.Missing = next - 1 - found.after - uint64(len(page)+len(r.Hidden.Between(found.after+1, next-1, math.MaxInt)))
 	}
 	if gone.Missing > 0 {

@@ -179,7 +179,7 @@ func hasGap(page []bus.StoredMessage, first, last uint64, hidden bus.Sequences) 
 // Messages that no replica has are reported as lost.
 func (r *Recorder) fillGaps(ctx context.Context, room bus.RoomID, first uint64, limit int, read Page) (Page, error) {
 	rec, _, _ := r.cfg.View.State().Room(room)
-	if rec.Retention.State { // nearly every gap is a message that a newer one has replaced
+	if rec.Retention.IsSparse() { // nearly every gap is a replaced value or a finished job
 		return read, nil
 	}
 	page, full, hidden := read.Messages, read.full, rec.Hidden

@@ -111,12 +111,12 @@ func (r *Recorder) rejectFullState(id bus.RoomID) *bus.Recorded {
 }
 
 // startOfNewest returns the sequence after which to read in order to get a room's newest limit messages, ending at
-// last. In a state room, which keeps only each topic's latest value, most sequences no longer have a message, so it
+// last. In a state room or a job room, most sequences no longer have a message, so it
 // uses a binary search.
 func (r *Recorder) startOfNewest(ctx context.Context, room bus.RoomID, last uint64, limit int) (uint64, error) {
 	want := uint64(limit) //nolint:gosec // a limit is positive
 	low, high := uint64(0), last-min(last, want)
-	if rec, _, _ := r.cfg.View.State().Room(room); !rec.Retention.State {
+	if rec, _, _ := r.cfg.View.State().Room(room); !rec.Retention.IsSparse() {
 		return high, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, streamTimeout)

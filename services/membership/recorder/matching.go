@@ -47,7 +47,7 @@ func (r *Recorder) Matching(
 
 // hasUnexplainedGaps reports whether the leader lacks messages that nobody has deleted. Other replicas may have them.
 func hasUnexplainedGaps(room bus.Room, state jetstream.StreamState) bool {
-	return !room.Retention.State && state.NumDeleted > 0 &&
+	return !room.Retention.IsSparse() && state.NumDeleted > 0 &&
 		state.NumDeleted > len(room.Hidden.Between(state.FirstSeq, state.LastSeq, math.MaxInt))
 }
 

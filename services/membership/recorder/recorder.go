@@ -61,6 +61,9 @@ type Config struct {
 	// IsFenced reports whether it is certain that no consumer of a room can still deliver to a user who was removed
 	// from it. The recorder stores nothing in the room while this is false.
 	IsFenced func(bus.RoomID) bool
+	// RequestCleanup asks for the removal of a job room's finished jobs, and reports whether it may have some. It must
+	// not block.
+	RequestCleanup func(bus.RoomID) bool
 }
 
 // Recorder stores the messages published to durable rooms in their JetStream streams, and reads them back. It stores
@@ -103,7 +106,8 @@ type room struct {
 	// encrypted is set for an end-to-end encrypted room. The recorder then rejects messages that are not in the
 	// encrypted format.
 	encrypted bool
-	isState   bool // see bus.Retention.State
+	isState   bool        // see bus.Retention.State
+	isForJobs atomic.Bool // retention.Jobs, for readers without mu
 	loss      messageLoss
 	sub       *nats.Subscription
 	limiter   *rate.Limiter
@@ -316,6 +320,7 @@ func (r *Recorder) recordRoom(ctx context.Context, rec bus.Room) bool {
 		empty := !lost && r.wasRecreatedEmpty(ctx, known)
 		r.mu.Lock()
 		known.retention, known.level = retention, level
+		known.isForJobs.Store(retention.Jobs)
 		r.setStreamLostLocked(known, lost)
 		if empty {
 			r.recordSequenceReset(known, 0)
@@ -329,6 +334,7 @@ func (r *Recorder) recordRoom(ctx context.Context, rec bus.Room) bool {
 	n := &room{id: id, retention: retention, level: level, wasPlain: !rec.Durable ||
 		rec.DurableSince != nil, limiter: rate.NewLimiter(clusterSize*r.cfg.Rate, clusterSize*r.cfg.Burst)}
 	n.encrypted, n.isState = rec.Encrypted, retention.State
+	n.isForJobs.Store(retention.Jobs)
 	if !rec.Durable {
 		n.durableDeadline = r.cfg.Now().Add(durableRecordTimeout)
 		rec.ReservedQueue = level >= stream.Level8 // as its record will say

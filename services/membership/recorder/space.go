@@ -68,7 +68,7 @@ func evictsRetained(retention bus.Retention, s roomUsage, size int64, now time.T
 	if s.measuredAt.IsZero() {
 		return false
 	}
-	if retention.State { // its stream never evicts: see checkStateSpace
+	if retention.IsSparse() { // its stream never evicts: see checkStateSpace and checkJobSpace
 		return false
 	}
 	retention = retention.WithDefaults()
@@ -98,6 +98,11 @@ func (r *Recorder) checkLimits(n *room, m Message, size int64) *bus.Recorded {
 	if evictsRetained(n.retention, *s, size, now) {
 		return r.reject("full", bus.Conflict,
 			"the room is full of messages that it promises to keep; an owner gives it more space: unibusctl room set "+string(n.id)+" --max-bytes SIZE")
+	}
+	if n.retention.Jobs {
+		if rejection := r.checkJobSpace(n, m, size); rejection != nil {
+			return rejection
+		}
 	}
 	idle := m.viaStream && now.Sub(r.contention.otherSenderAt) > uncontendedAfter
 	if !idle && !r.limiterFor(m.RateKey).allows(int(size), m.rateTokens(), now) {

@@ -40,8 +40,9 @@ type Message struct {
 	Topic      string
 	Header     nats.Header // as set by the sender
 	Data       []byte
-	fromSystem bool // a system notice; only Announce sets this
-	viaStream  bool // received on a publish stream
+	Priority   Priority // in a job room
+	fromSystem bool     // a system notice; only Announce sets this
+	viaStream  bool     // received on a publish stream
 	// wireSize is the size in which the message arrived, with its topic and all headers; 0: unknown.
 	wireSize int
 }
@@ -94,10 +95,14 @@ func (r *Recorder) publishToStream(n *room, m Message, onResult func(bus.Recorde
 			"the room is encrypted, and the message is not: send it with unibusctl room pub or the Go SDK")
 	}
 	header, err := storedHeaders(n.id, m.Sender, m.Header, r.cfg.View.Level())
+	isForJobs := n.isForJobs.Load()
+	if isForJobs && m.fromSystem {
+		header, err = systemHeaders(m.Header), nil
+	}
 	if err != nil {
 		return r.reject("malformed", bus.Invalid, err.Error())
 	}
-	if n.isState { // subscribers would wait for the replaced messages of a sender
+	if n.isState || isForJobs { // subscribers would wait for the removed messages of a sender
 		delete(header, bus.OrderHeader)
 	}
 	out := &nats.Msg{Subject: bus.StoreSubject(n.id, m.Sender, m.Topic), Header: header, Data: m.Data}
@@ -234,8 +239,8 @@ func (r *Recorder) addPending(p *pendingMessage, m Message) (token string, rejec
 		return "", r.reject("quota", bus.Unavailable, roomOverloadText)
 	}
 	p.share = n.shareFor(m.RateKey)
-	// An update of a state room frees the space that it takes.
-	if !n.isState && !p.share.reserve(p.storedSize, n.retention.WithDefaults(), p.sentAt) {
+	// An update of a state room frees the space that it takes, and so does a finished job.
+	if !n.retention.IsSparse() && !p.share.reserve(p.storedSize, n.retention.WithDefaults(), p.sentAt) {
 		return "", r.reject("share", bus.Conflict,
 			"you have filled your part of this room, which keeps messages for a while; an owner gives it more space: unibusctl room set "+string(n.id)+" --max-bytes SIZE")
 	}
@@ -320,6 +325,8 @@ func (r *Recorder) handlePubAck(m *nats.Msg) {
 		p.onResult(*r.reject("condition", bus.Unavailable, subjectInFlightText))
 	case err == nil && ack.Error != nil && p.room.isState && stream.IsFull(ack.Error):
 		p.onResult(*r.rejectFullState(p.room.id))
+	case err == nil && ack.Error != nil && p.room.isForJobs.Load() && stream.IsFull(ack.Error):
+		p.onResult(*r.rejectFullJobRoom(p.room.id))
 	case err != nil || ack.Error != nil || ack.Stream != bus.RoomStream(p.room.id) || ack.Seq == 0:
 		r.refundShare(p)
 		if ack.Error == nil || !stream.IsDuplicateInFlight(ack.Error) { // a slow stream gets each message again while it stores it

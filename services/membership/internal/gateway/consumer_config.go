@@ -219,7 +219,8 @@ func (info *consumerInfo) forClient() *consumerInfo {
 		_, *name, _ = strings.Cut(*name, "~")
 	}
 	out.Config.startPosition = info.Config.originalStart()
-	out.Config.Metadata = maps.Clone(info.Config.Metadata)
+	out.Config.setFilters(info.Config.ownFilters(info.Name))
+	out.Config.Metadata = maps.Clone(out.Config.Metadata)
 	delete(out.Config.Metadata, startMetadata)
 	return &out
 }

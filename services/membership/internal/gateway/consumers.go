@@ -12,6 +12,16 @@ import (
 
 // createConsumer creates or updates a consumer.
 func (g *Gateway) createConsumer(ctx context.Context, user bus.UserKey, c *apiCall) (*consumerInfo, error) {
+	info, err := g.attemptCreation(ctx, user, c)
+	// Another node may have created the same queue at the same moment, and have given it another start.
+	hasOwnStart := isSharedName(c.consumer) && c.create.Config.DeliverPolicy == "new"
+	if hasOwnStart && (hasErrCode(err, codeConsumerExists) || hasErrCode(err, codeConsumerCreate)) {
+		return g.attemptCreation(ctx, user, c)
+	}
+	return info, err
+}
+
+func (g *Gateway) attemptCreation(ctx context.Context, user bus.UserKey, c *apiCall) (*consumerInfo, error) {
 	name := resolveConsumer(user.NKey(), c.room, cmp.Or(c.consumer, rand.Text()[:12]))
 	config, err := checkConsumerConfig(c.create.Config, c.room, name)
 	if err != nil {
@@ -43,6 +53,11 @@ func (g *Gateway) createConsumer(ctx context.Context, user bus.UserKey, c *apiCa
 	}
 	if existing != nil {
 		config = config.asUpdateOf(&existing.Config)
+	}
+	if name.isShared() {
+		if config, err = g.completeQueueConfig(ctx, c.room, name, config, existing); err != nil {
+			return nil, err
+		}
 	}
 	if config.Durable != "" && !g.limits.changes.hasToken(user, g.cfg.Now()) {
 		return nil, errRateLimit

@@ -19,6 +19,7 @@ func (e *apiError) Error() string { return e.Description }
 const (
 	codeBadRequest       = 10003
 	codeUnavailable      = 10008
+	codeConsumerCreate   = 10012
 	codeConsumerNotFound = 10014
 	codeMaxConsumers     = 10026
 	codeMessageNotFound  = 10037

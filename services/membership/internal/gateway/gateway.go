@@ -31,6 +31,8 @@ type Config struct {
 	// OnTerminate is called for each +TERM ack of a job on a shared consumer, and must not block. It must call forward,
 	// which passes the ack on to the server, once the job's dead letter has been stored.
 	OnTerminate func(room bus.RoomID, consumer string, seq, deliveries uint64, reason string, forward func())
+	// OnAck is called for every other ack of a job, before it is passed on. It must not block.
+	OnAck func(room bus.RoomID, consumer string, seq uint64, body []byte)
 
 	Audit   func(bus.AuditEntry)
 	Log     *slog.Logger

@@ -2,7 +2,8 @@ package gateway
 
 import (
 	"bytes"
-	"fmt"
+	"strconv"
+	"strings"
 
 	"github.com/nats-io/nats.go"
 
@@ -42,14 +43,31 @@ func (g *Gateway) handleAck(m *nats.Msg) {
 		g.metrics.count(opAck, errConsumerName)
 		return
 	}
-	if reason, isTerm := bytes.CutPrefix(m.Data, []byte("+TERM")); isTerm && a.consumer.isShared() {
-		var deliveries, seq uint64
-		if _, err := fmt.Sscanf(a.numbers, "%d.%d.", &deliveries, &seq); err == nil {
-			g.cfg.OnTerminate(a.room, a.consumer.name, seq, deliveries, string(reason), func() { g.forwardAck(a, m) })
-		}
+	if !a.consumer.isShared() {
+		g.forwardAck(a, m)
 		return
 	}
+	deliveries, seq, err := a.parseNumbers()
+	if err != nil {
+		return
+	}
+	if reason, isTerm := bytes.CutPrefix(m.Data, []byte("+TERM")); isTerm {
+		g.cfg.OnTerminate(a.room, a.consumer.name, seq, deliveries, string(reason), func() { g.forwardAck(a, m) })
+		return
+	}
+	g.cfg.OnAck(a.room, a.consumer.name, seq, m.Data)
 	g.forwardAck(a, m)
+}
+
+// parseNumbers returns how often the message was delivered, and its sequence number.
+func (a ack) parseNumbers() (deliveries, seq uint64, err error) {
+	first, rest, _ := strings.Cut(a.numbers, ".")
+	second, _, _ := strings.Cut(rest, ".")
+	if deliveries, err = strconv.ParseUint(first, 10, 64); err != nil {
+		return 0, 0, err
+	}
+	seq, err = strconv.ParseUint(second, 10, 63)
+	return deliveries, seq, err
 }
 
 func (g *Gateway) forwardAck(a ack, m *nats.Msg) {

@@ -1,7 +1,9 @@
 package queues
 
 import (
+	"maps"
 	"slices"
+	"strconv"
 	"strings"
 
 	"unibus.internal/bus"
@@ -25,22 +27,72 @@ func CheckConfig(room bus.RoomID, consumer string, filters []string, maxDeliver 
 		return bus.E(bus.Invalid, "a queue needs a topic that does not select its own dead letters (%s), such as %s; "+
 			"as a filter subject that is store.%s.*.%s", bus.DeadLetterTopics(name), name, room, name)
 	}
+	if _, ok := countTerms(filters); !ok {
+		return bus.E(bus.Invalid, "the topics of this queue overlap in so many ways that its lost jobs could not be counted")
+	}
 	return nil
 }
 
-// subjectsOverlap reports whether some subject matches both a and b. Each may contain wildcards.
-func subjectsOverlap(a, b string) bool {
-	for {
-		tokenA, restA, moreA := strings.Cut(a, ".")
-		tokenB, restB, moreB := strings.Cut(b, ".")
-		switch {
-		case tokenA == ">" || tokenB == ">":
-			return true
-		case tokenA != tokenB && tokenA != "*" && tokenB != "*":
-			return false
-		case !moreA || !moreB:
-			return moreA == moreB
-		}
-		a, b = restA, restB
+// Filters are the fields of a queue's consumer that select its jobs.
+type Filters struct {
+	Subject  string
+	Subjects []string
+	Metadata map[string]string
+}
+
+// singleFilterKey is the consumer metadata key that says that the queue's own filter was given as filter_subject.
+const singleFilterKey = "unibus.single_filter"
+
+// WithRetries adds the filter with which a queue takes its retries, unless its own filters select some of them. The server would
+// refuse that.
+func (f Filters) WithRetries(room bus.RoomID, queue string) Filters {
+	own := f.Subjects
+	metadata := maps.Clone(f.Metadata)
+	delete(metadata, singleFilterKey)
+	if f.Subject != "" {
+		own = []string{f.Subject}
+		metadata = withEntry(metadata, singleFilterKey, "true")
 	}
+	if matchesAny(own, retryFilter(room, queue)) {
+		return f
+	}
+	return Filters{Subjects: append(slices.Clip(own), retryFilter(room, queue)), Metadata: metadata}
+}
+
+// WithoutRetries undoes WithRetries. Clients see the result, because they compare it with the configuration that they would create.
+func (f Filters) WithoutRetries(room bus.RoomID, queue string) Filters {
+	last := len(f.Subjects) - 1
+	if last < 1 || f.Subjects[last] != retryFilter(room, queue) {
+		return f
+	}
+	out := Filters{Subjects: f.Subjects[:last:last], Metadata: maps.Clone(f.Metadata)}
+	delete(out.Metadata, singleFilterKey)
+	if f.Metadata[singleFilterKey] != "" && last == 1 {
+		out.Subject = f.Subjects[0]
+		out.Subjects = nil
+	}
+	return out
+}
+
+// SelectsSame reports whether both have the same filters, in any order.
+func (f Filters) SelectsSame(other Filters) bool {
+	sorted := func(f Filters) []string {
+		return slices.DeleteFunc(slices.Sorted(slices.Values(append(slices.Clip(f.Subjects), f.Subject))), func(s string) bool { return s == "" })
+	}
+	return slices.Equal(sorted(f), sorted(other))
+}
+
+// ChangedAfter records that a queue gets these filters when its room ends at the sequence number last.
+func (f Filters) ChangedAfter(last uint64) Filters {
+	f.Metadata = withEntry(maps.Clone(f.Metadata), topicsSinceKey, strconv.FormatUint(last, 10))
+	return f
+}
+
+// withEntry adds an entry to a map, which may be nil.
+func withEntry(m map[string]string, key, value string) map[string]string {
+	if m == nil {
+		m = map[string]string{}
+	}
+	m[key] = value
+	return m
 }

@@ -120,6 +120,10 @@ func (s *Service) terminate(ctx context.Context, api serverAPI, t termination) e
 	if err != nil {
 		return err
 	}
+	if s.progress.isReportedFinished(t.queueID, info, t.seq) { // by another worker, or this is a repetition
+		t.forward()
+		return nil
+	}
 	if t.seq <= finishedThrough(info) || t.seq > info.Delivered.Stream {
 		// The server would forget a job at the delivery limit, so only a repeated termination is forwarded.
 		stored, err := hasDeadLetter(ctx, api, t.queueID, t.seq)
@@ -128,8 +132,12 @@ func (s *Service) terminate(ctx context.Context, api serverAPI, t termination) e
 		}
 		return err
 	}
-	if _, err := s.storeDeadLetter(ctx, api, t.queueID, filtersOf(info.Config), t.jobFailure); err != nil {
+	isRemoved, err := s.storeDeadLetter(ctx, api, t.queueID, filtersOf(info.Config), t.jobFailure)
+	if err != nil {
 		return err
+	}
+	if !isRemoved { // otherwise it counts as lost
+		s.report(t.queueID, jobReport{Seq: t.seq, Kind: reportFinished})
 	}
 	t.forward()
 	return nil
@@ -213,16 +221,19 @@ func (q *queue) overdueJobs(now time.Time) (due []uint64, expired int) {
 func (s *Service) storeExhausted(
 	ctx context.Context, api serverAPI, id queueID, info *jetstream.ConsumerInfo, seq uint64,
 ) (isRemoved bool, err error) {
+	if s.progress.isReportedFinished(id, info, seq) { // a leader that is cut off gives up jobs whose acks it misses
+		return false, nil
+	}
 	// The server has named this job, so it counts even if an owner has changed the filters since its first delivery.
-	return s.storeDeadLetter(ctx, api, id, []string{">"}, jobFailure{seq, uint64(max(info.Config.MaxDeliver, 0)), reasonMaxDeliveries})
-}
-
-func deadLetterTopic(queue string, seq uint64) string {
-	return strings.TrimSuffix(bus.DeadLetterTopics(queue), "*") + strconv.FormatUint(seq, 10)
+	isRemoved, err = s.storeDeadLetter(ctx, api, id, []string{">"}, jobFailure{seq, uint64(max(info.Config.MaxDeliver, 0)), reasonMaxDeliveries})
+	if err == nil && !isRemoved {
+		s.report(id, jobReport{Seq: seq, Kind: reportFinished})
+	}
+	return isRemoved, err
 }
 
 func hasDeadLetter(ctx context.Context, api serverAPI, id queueID, seq uint64) (bool, error) {
-	m, err := api.message(ctx, id.room, messageQuery{Last: bus.StoreSubject(id.room, bus.SystemKey(), deadLetterTopic(id.name, seq))})
+	m, err := api.message(ctx, id.room, messageQuery{Last: systemSubject(id.room, deadLetterTopic(id.name, seq))})
 	return m != nil, err
 }
 
@@ -261,29 +272,37 @@ func (s *Service) storeDeadLetter(ctx context.Context, api serverAPI, id queueID
 // deleted message gets none, because it must not reappear as a copy. A dead letter gets none either, or two queues
 // could pass a job back and forth forever.
 func needsDeadLetter(room bus.Room, filters []string, job *storedMessage) bool {
-	isJob := slices.ContainsFunc(filters, func(f string) bool { return subjectsOverlap(f, job.Subject) })
-	isDeadLetter := subjectsOverlap(bus.StoreSubject(room.ID, bus.SystemKey(), bus.DeadLetterTopics("*")), job.Subject)
+	isJob := matchesAny(filters, job.Subject)
+	isDeadLetter := subjectsOverlap(systemSubject(room.ID, bus.DeadLetterTopics("*")), job.Subject)
 	return isJob && !isDeadLetter && !room.Hidden.Has(job.Seq)
 }
 
 // deadLetterVersions returns the candidate dead letters for a job, to be tried in order. The first is a full copy. The
 // others omit the headers, and then also the payload, in case the copy exceeds the limits for a message.
 func deadLetterVersions(queue string, job *storedMessage, f jobFailure) []recorder.Message {
-	_, sender, topic, _ := bus.ParseRoomSubject(job.Subject) // the recorder has stored it
+	room, _, _, _ := bus.ParseRoomSubject(job.Subject) // the recorder has stored it
+	m := job.decode()
+	first := originOf(room, m)
 	own := nats.Header{
 		bus.MessageIDHeader:            {messageID(queue, f.seq)},
-		bus.DeadLetterTopicHeader:      {topic},
-		bus.DeadLetterSenderHeader:     {sender.NKey()},
+		bus.DeadLetterTopicHeader:      {first.topic},
+		bus.DeadLetterSenderHeader:     {first.sender.NKey()},
 		bus.DeadLetterDeliveriesHeader: {strconv.FormatUint(f.deliveries, 10)},
 		bus.DeadLetterReasonHeader:     {f.reason},
+	}
+	if first.seq != job.Seq {
+		own.Set(bus.DeadLetterSeqHeader, strconv.FormatUint(first.seq, 10))
 	}
 	version := func(data []byte, more nats.Header) recorder.Message {
 		maps.Copy(more, own)
 		// The rate key is no user's, so dead letters have a share of the room for themselves.
-		return recorder.Message{RateKey: bus.UserKey{'d', 'e', 'a', 'd'}, Topic: deadLetterTopic(queue, f.seq), Header: more, Data: data}
+		return recorder.Message{
+			RateKey: bus.UserKey{'d', 'e', 'a', 'd'}, Priority: recorder.PriorityDeadLetter,
+			Topic: deadLetterTopic(queue, f.seq), Header: more, Data: data,
+		}
 	}
 	return []recorder.Message{
-		version(job.Data, copiedHeaders(job.Header)),
+		version(job.Data, jobHeaders(m.Header)),
 		version(job.Data, nats.Header{bus.DeadLetterOmittedHeader: {"headers"}}),
 		version(nil, nats.Header{bus.DeadLetterOmittedHeader: {"payload"}}),
 	}
@@ -295,15 +314,13 @@ func messageID(queue string, seq uint64) string {
 	return fmt.Sprintf("%x", sha256.Sum256([]byte(deadLetterTopic(queue, seq))))
 }
 
-// copiedHeaders decodes a job's headers and returns those to copy to its dead letter. It drops headers that describe
-// the job's original publication, and any that could be mistaken for the dead letter's own.
-func copiedHeaders(raw []byte) nats.Header {
-	header, err := nats.DecodeHeadersMsg(raw)
-	if err != nil {
-		return nats.Header{}
-	}
+// jobHeaders returns the headers that go from a job to its dead letter, and from there to its retry. It drops those that
+// describe one publication, and any that could be mistaken for the dead letter's own.
+func jobHeaders(stored nats.Header) nats.Header {
+	header := nats.Header{}
+	maps.Copy(header, stored)
 	maps.DeleteFunc(header, func(name string, _ []string) bool {
-		return !bus.IsKeptHeader(name) || name == bus.OrderHeader || name == bus.HeaderPrefix+"Request" ||
+		return !bus.IsKeptHeader(name) || name == bus.OrderHeader || name == bus.MessageIDHeader || name == bus.HeaderPrefix+"Request" ||
 			strings.HasPrefix(strings.ToLower(name), "unibus-dead-")
 	})
 	return header

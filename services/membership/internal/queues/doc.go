@@ -1,6 +1,7 @@
 // Package queues looks after work queues: the JetStream consumers that the writers of a room share. The servers deliver
 // and redeliver jobs, and the gateway decides who may take them. This package stores a dead letter for each job that
-// fails permanently, reports jobs that retention has removed, and exports the backlog.
+// fails permanently, reports jobs that retention has removed, and exports the backlog. It removes the finished jobs of
+// job rooms (cleanup.go), and does what owners ask of the API (control.go, retries.go).
 //
 // A dead letter is stored once, because its topic names the queue and the job: it is looked up first, and has a message
 // id against a race of two nodes. It is not lost, because the consumer forgets the job only afterwards:

@@ -6,7 +6,10 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/nats-io/nats.go/jetstream"
+
 	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
 )
 
 // This file finds jobs that the retention of a room has removed. The server skips them silently, so two samples of the queue
@@ -19,14 +22,17 @@ type queueSample struct {
 	firstSeq, lastSeq, messages uint64 // of the room's stream
 
 	deliveries  uint64 // all deliveries so far, including repeated ones
+	delivered   uint64 // the newest job that a worker has received
 	finished    uint64 // see finishedThrough
 	waiting     uint64 // jobs that no worker has received yet
 	inProgress  int
 	redelivered int
 	hasWorkers  bool // a worker waits for a job
 
-	oldestSeq uint64 // of the oldest waiting job; 0: there is none
-	oldestAt  time.Time
+	oldestSeq uint64 // of the oldest job that no worker has received; 0: there is none
+
+	status     bus.QueueStatus
+	isUnserved bool // jobs wait, and no worker asks for them
 }
 
 // retainedJobs counts the stored messages that match a queue's filters, finished or not.
@@ -65,14 +71,14 @@ func (s *Service) refresh(ctx context.Context, api serverAPI, q *queue) error {
 	if err != nil {
 		return err
 	}
-	info, err := api.consumerInfo(ctx, q.queueID)
+	info, err := s.observe(ctx, api, q.queueID)
 	if err != nil {
 		return err
 	}
 	filters := filtersOf(info.Config)
 	now := queueSample{
 		created: info.Created, firstSeq: state.FirstSeq, lastSeq: max(state.LastSeq, info.Delivered.Stream), messages: state.Msgs,
-		deliveries: info.Delivered.Consumer, finished: finishedThrough(info), waiting: info.NumPending,
+		deliveries: info.Delivered.Consumer, delivered: info.Delivered.Stream, finished: finishedThrough(info), waiting: info.NumPending,
 		inProgress: info.NumAckPending, redelivered: info.NumRedelivered, hasWorkers: info.NumWaiting > 0,
 	}
 	if now.waiting > 0 {
@@ -85,15 +91,26 @@ func (s *Service) refresh(ctx context.Context, api serverAPI, q *queue) error {
 			return err
 		}
 		if oldest != nil {
-			now.oldestSeq, now.oldestAt = oldest.Seq, oldest.Time
+			now.oldestSeq = oldest.Seq
 		}
 	}
+	if now.status, err = s.statusOf(ctx, api, q.queueID, info); err != nil {
+		return err
+	}
+	now.isUnserved = isUnserved(now.status, now.deliveries != q.sample.deliveries)
 	room, _, _ := s.cfg.View.State().Room(q.room)
-	switch before := q.sample; {
+	finished := s.progress.finishedJobs(q.queueID, info)
+	before := q.sample
+	switch {
 	case before.created.IsZero():
 	case !before.created.Equal(now.created): // another queue with the same name
 		q.search, q.lost = missedJobSearch{}, 0
+		q.counted = nil
 		clear(q.exhausted)
+		before = queueSample{}
+	case room.Retention.Jobs: // it removes only what is finished
+	case now.deliveries < before.deliveries, finished.has(before.oldestSeq) && now.deliveries == before.deliveries: // purged or rewound
+		before = queueSample{}
 	case hasRetentionPassed(before, now):
 		var retained retainedJobs
 		if retained.new, err = api.countJobs(ctx, q.room, filters, before.lastSeq+1); err == nil {
@@ -105,14 +122,55 @@ func (s *Service) refresh(ctx context.Context, api serverAPI, q *queue) error {
 		deleted := room.Hidden.Between(before.finished+1, now.firstSeq-1, math.MaxInt) // somebody wanted these to go
 		q.lost += subtract(countLost(before, now, retained), uint64(len(deleted)))
 	}
-	for seq := range q.removed {
-		if seq < now.firstSeq && !room.Hidden.Has(seq) {
-			q.lost++
+	if s.cfg.View.Level() < stream.Level9 { // older nodes do not tell which jobs their workers finish
+		before = queueSample{}
+	}
+	if !room.Retention.Jobs {
+		for seq := range s.progress.attemptsOf(q.queueID, info) {
+			q.removed[seq] = true
 		}
+		q.lost += q.countLostInProgress(before, now, finished, room.Hidden)
 	}
 	clear(q.removed)
 	q.sample = now
 	return nil
+}
+
+// observe returns the info of a queue, and checks the workers' reports against it.
+func (s *Service) observe(ctx context.Context, api serverAPI, id queueID) (*jetstream.ConsumerInfo, error) {
+	claims := s.progress.claims(id)
+	info, err := api.consumerInfo(ctx, id)
+	if err == nil {
+		s.progress.observe(id, claims, info, s.cfg.Now())
+	}
+	return info, err
+}
+
+// isUnserved reports whether jobs wait in a queue on which nobody works.
+func isUnserved(q bus.QueueStatus, hasDelivered bool) bool {
+	hasWorkers := hasDelivered || q.Running > 0 || q.IdleWorkers > 0
+	return q.Waiting > 0 && !hasWorkers && !q.Paused
+}
+
+// countLostInProgress returns how many delivered and unfinished jobs retention has removed between two samples. The server sends
+// no advisory if it removes a whole block. But q.removed also has the jobs on which a worker has reported, and the others are
+// known by their number once all of them are gone.
+func (q *queue) countLostInProgress(before, now queueSample, finished seqSet, deleted bus.Sequences) (lost uint64) {
+	explained := finished.union(q.counted)
+	for seq := range q.removed {
+		if seq < now.firstSeq && seq <= now.delivered && !deleted.Has(seq) && !explained.has(seq) {
+			q.counted.add(seq, seq)
+			lost++
+		}
+	}
+	if before.inProgress > 0 && now.firstSeq > before.delivered {
+		ended := explained.within(before.finished+1, before.delivered).count()
+		ended += uint64(len(deleted.Between(before.finished+1, before.delivered, math.MaxInt)))
+		lost = max(lost, subtract(uint64(before.inProgress), ended))
+		q.counted.add(1, before.delivered)
+	}
+	q.counted = q.counted.newest(maxBacklog)
+	return lost
 }
 
 // recordLoss adds the lost jobs to the metadata of the queue, where its members see them, and reports them to the operator.

@@ -3,6 +3,7 @@ package queues
 import (
 	"strings"
 	"testing"
+	"time"
 
 	"unibus.internal/bus"
 )
@@ -108,7 +109,7 @@ func TestCountLost(t *testing.T) {
 
 // A flood of terminations in one room leaves space for those of another.
 func TestTerminationsAreLimitedPerRoom(t *testing.T) {
-	s := New(Config{})
+	s := New(Config{Now: time.Now})
 	for range maxBacklog {
 		s.Terminate("flood", "shared-jobs", 1, 1, "", nil)
 	}

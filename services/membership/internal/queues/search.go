@@ -2,7 +2,6 @@ package queues
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"time"
 
@@ -20,7 +19,7 @@ const (
 	// searchPause is the longest that a queue is paused at a time while searching for failed jobs whose advisory was
 	// missed.
 	searchPause = 5 * time.Second
-	// pausePollInterval is how often the search asks whether its pause has taken effect.
+	// pausePollInterval is how often awaitInfo asks.
 	pausePollInterval = 20 * time.Millisecond
 	// searchWindow is the number of stream sequences that the search for failed jobs examines per batch.
 	searchWindow = 32
@@ -59,7 +58,7 @@ func (s *Service) searchMissed(ctx context.Context, api serverAPI, q *queue) {
 	}
 	if !info.Paused {
 		if err = api.pause(ctx, q.queueID, s.cfg.Now().Add(searchPause)); err == nil {
-			defer api.pause(ctx, q.queueID, time.Time{}) //nolint:errcheck // the pause ends by itself
+			defer endSearchPause(ctx, api, q.queueID)
 		}
 	}
 	if err == nil {
@@ -70,11 +69,18 @@ func (s *Service) searchMissed(ctx context.Context, api serverAPI, q *queue) {
 	}
 }
 
+// endSearchPause resumes a queue, unless an owner has paused it meanwhile. After an error the pause ends by itself.
+func endSearchPause(ctx context.Context, api serverAPI, id queueID) {
+	if info, err := api.consumerInfo(ctx, id); err == nil && !isPausedByOwner(info) {
+		_ = api.pause(ctx, id, time.Time{})
+	}
+}
+
 // probeJobs tests the jobs of a paused queue, newest first, to find those that have reached the delivery limit. It
 // stops when it has found them all, when the pause is about to end, or when a worker has a job.
 func (s *Service) probeJobs(ctx context.Context, api serverAPI, q *queue) error {
 	deadline := s.cfg.Now().Add(searchPause - time.Second)
-	info, err := s.awaitPause(ctx, api, q.queueID, deadline)
+	info, err := awaitInfo(ctx, api, q.queueID, func(info *jetstream.ConsumerInfo) bool { return info.Paused })
 	if err != nil {
 		return err
 	}
@@ -104,20 +110,6 @@ func (s *Service) probeJobs(ctx context.Context, api serverAPI, q *queue) error 
 		p.next = low
 	}
 	return nil
-}
-
-// awaitPause returns the info of a queue as soon as it is paused. The server confirms a pause when it has proposed it, and
-// the queue's leader applies it later.
-func (s *Service) awaitPause(ctx context.Context, api serverAPI, id queueID, deadline time.Time) (*jetstream.ConsumerInfo, error) {
-	for {
-		info, err := api.consumerInfo(ctx, id)
-		if err != nil || info.Paused {
-			return info, err
-		}
-		if !s.cfg.Now().Before(deadline) || stream.Pause(ctx, pausePollInterval) != nil {
-			return nil, errors.New("the queue has not paused")
-		}
-	}
 }
 
 // probeJob tests whether the job at seq has reached the delivery limit, and stores its dead letter if so. It

@@ -5,6 +5,9 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
+	"math"
+	"slices"
 	"strconv"
 	"time"
 
@@ -76,6 +79,18 @@ func (a serverAPI) consumerNames(ctx context.Context, room bus.RoomID) (names []
 	}
 }
 
+// queueIDs returns the queues of a room, sorted by name.
+func (a serverAPI) queueIDs(ctx context.Context, room bus.RoomID) (ids []queueID, err error) {
+	names, err := a.consumerNames(ctx, room)
+	slices.Sort(names)
+	for _, name := range names {
+		if id, ok := parseQueueID(bus.RoomStream(room), name); ok {
+			ids = append(ids, id)
+		}
+	}
+	return ids, err
+}
+
 // errNoLeader is returned for a consumer that is electing a leader. Its info is unusable then, because all counts are
 // zero.
 var errNoLeader = errors.New("the queue has no leader")
@@ -102,6 +117,35 @@ func (a serverAPI) streamState(ctx context.Context, room bus.RoomID) (jetstream.
 	return info.State, err
 }
 
+// subjectPage is a part of the subjects that a stream stores.
+type subjectPage struct {
+	Total int `json:"total"`
+	State struct {
+		Subjects map[string]uint64 `json:"subjects"`
+	} `json:"state"`
+}
+
+func (a serverAPI) subjectPage(ctx context.Context, room bus.RoomID, filter string, offset int) (page subjectPage, err error) {
+	err = a.call(ctx, "STREAM.INFO."+bus.RoomStream(room), map[string]any{"subjects_filter": filter, "offset": offset}, &page)
+	return page, err
+}
+
+func (a serverAPI) countSubjects(ctx context.Context, room bus.RoomID, filter string) (int, error) {
+	page, err := a.subjectPage(ctx, room, filter, math.MaxInt32) // the offset leaves out their list
+	return page.Total, err
+}
+
+// subjects returns the subjects that match a filter and have a message.
+func (a serverAPI) subjects(ctx context.Context, room bus.RoomID, filter string) (all []string, err error) {
+	for {
+		page, err := a.subjectPage(ctx, room, filter, len(all))
+		all = slices.AppendSeq(all, maps.Keys(page.State.Subjects))
+		if err != nil || len(page.State.Subjects) == 0 || len(all) >= page.Total {
+			return all, err
+		}
+	}
+}
+
 // storedMessage is a message of a room's stream.
 type storedMessage struct {
 	Subject string    `json:"subject"`
@@ -109,6 +153,11 @@ type storedMessage struct {
 	Header  []byte    `json:"hdrs"`
 	Data    []byte    `json:"data"`
 	Time    time.Time `json:"time"`
+}
+
+func (m *storedMessage) decode() stream.Message {
+	header, _ := nats.DecodeHeadersMsg(m.Header) // nil if it has none
+	return stream.Message{Subject: m.Subject, Sequence: m.Seq, At: m.Time, Header: header, Data: m.Data}
 }
 
 // messageQuery selects one message of a stream.
@@ -142,6 +191,41 @@ func (a serverAPI) job(ctx context.Context, room bus.RoomID, q messageQuery) (*s
 	return a.message(ctx, room, q)
 }
 
+// The limits of one batch of read.
+const maxReadMessages, maxReadBytes = 256, 1 << 20
+
+// read returns the next messages from seq on that match a filter, up to limit. It returns none only if the leader has none,
+// and may return one that the leader has deleted a moment ago.
+func (a serverAPI) read(ctx context.Context, room bus.RoomID, filter string, seq, limit uint64) ([]stream.Message, error) {
+	limited, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	request := map[string]any{"seq": seq, "next_by_subj": filter, "batch": min(limit, maxReadMessages), "max_bytes": maxReadBytes}
+	if messages, _, err := stream.DirectGet(limited, a.nc, bus.RoomStream(room), request); err == nil && len(messages) > 0 {
+		return messages, nil
+	}
+	m, err := a.message(ctx, room, messageQuery{Seq: seq, Next: filter}) // that replica may lag or be down
+	if m == nil {
+		return nil, err
+	}
+	return []stream.Message{m.decode()}, err
+}
+
+// scan calls do with each message from seq on that matches a filter, until do wants no more.
+func (a serverAPI) scan(ctx context.Context, room bus.RoomID, filter string, seq uint64, do func(stream.Message) (more bool, err error)) error {
+	for {
+		messages, err := a.read(ctx, room, filter, seq, maxReadMessages)
+		if err != nil || len(messages) == 0 {
+			return err
+		}
+		for _, m := range messages {
+			if more, err := do(m); err != nil || !more {
+				return err
+			}
+			seq = m.Sequence + 1
+		}
+	}
+}
+
 // nextJob returns the first message from seq on that matches one of the filters, or nil.
 func (a serverAPI) nextJob(ctx context.Context, room bus.RoomID, filters []string, seq uint64) (first *storedMessage, err error) {
 	for _, filter := range filters {
@@ -156,9 +240,14 @@ func (a serverAPI) nextJob(ctx context.Context, room bus.RoomID, filters []strin
 	return first, nil
 }
 
-// countJobs returns how many stored messages from seq on match the filters, which never overlap.
-func (a serverAPI) countJobs(ctx context.Context, room bus.RoomID, filters []string, seq uint64) (count uint64, err error) {
-	for _, filter := range filters {
+// countJobs returns how many stored messages from seq on match any of the filters.
+func (a serverAPI) countJobs(ctx context.Context, room bus.RoomID, filters []string, seq uint64) (uint64, error) {
+	terms, ok := countTerms(filters)
+	if !ok { // a queue of an earlier release; too high a count reports no false loss
+		terms = map[string]int64{">": 1}
+	}
+	var count int64
+	for filter, factor := range terms {
 		m, err := a.request(ctx, "DIRECT.GET."+bus.RoomStream(room), messageQuery{Seq: seq, Next: filter, Batch: 1})
 		if err != nil {
 			return 0, err
@@ -166,13 +255,13 @@ func (a serverAPI) countJobs(ctx context.Context, room bus.RoomID, filters []str
 		if m.Header.Get("Status") == "404" {
 			continue
 		}
-		following, err := strconv.ParseUint(m.Header.Get("Nats-Num-Pending"), 10, 64)
+		following, err := strconv.ParseInt(m.Header.Get("Nats-Num-Pending"), 10, 64)
 		if err != nil {
 			return 0, fmt.Errorf("count the jobs of room %s: %w", room, err)
 		}
-		count += 1 + following
+		count += factor * (1 + following)
 	}
-	return count, nil
+	return uint64(max(count, 0)), nil
 }
 
 // forget acknowledges a job that no worker has, which removes it from the consumer's count of redelivered messages.

@@ -2,6 +2,7 @@ package queues
 
 import (
 	"context"
+	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"log/slog"
@@ -44,6 +45,8 @@ type Config struct {
 	IsPrimary func() bool
 	// Publish stores a message in a room under the system's identity; see recorder.PublishSystem.
 	Publish func(context.Context, bus.RoomID, recorder.Message) bus.Recorded
+	// Remove deletes messages of a job room; see recorder.RemoveMessages.
+	Remove func(context.Context, bus.RoomID, []uint64) error
 }
 
 // Service stores dead letters, detects lost jobs and exports metrics for the work queues of all rooms. It works while
@@ -54,6 +57,10 @@ type Service struct {
 	metrics      metrics
 	terminations chan termination
 	api          atomic.Pointer[serverAPI] // nil before Run
+	instance     string                    // tells this process's bulletins from those of others
+	progress     progress
+	outbox       outbox
+	cleanups     cleanups
 
 	mu          sync.Mutex
 	terminating map[bus.RoomID]int // terminations that are not finished
@@ -92,15 +99,18 @@ type queue struct {
 	unchecked map[uint64]bool      // those exhausted jobs that storeOverdue has not dealt with yet
 	removed   map[uint64]bool      // jobs that the server has removed while a worker had them
 	lost      uint64               // lost jobs that are not recorded in the consumer yet
+	counted   seqSet               // delivered jobs that are counted as lost already
 	search    missedJobSearch
 	isStalled bool // the log has reported the backlog
+
+	wasUnserved, hadDeadLetters bool // when logChanges last looked
 }
 
 // New returns a Service.
 func New(cfg Config) *Service {
 	return &Service{
 		cfg: cfg, metrics: newMetrics(cfg.Metrics), terminations: make(chan termination, maxBacklog), queues: map[queueID]*queue{},
-		terminating: map[bus.RoomID]int{},
+		terminating: map[bus.RoomID]int{}, instance: rand.Text(), outbox: outbox{filled: make(chan struct{}, 1)},
 	}
 }
 
@@ -108,8 +118,9 @@ const (
 	advisoryCreated       = "$JS.EVENT.ADVISORY.CONSUMER.CREATED."
 	advisoryMaxDeliveries = "$JS.EVENT.ADVISORY.CONSUMER.MAX_DELIVERIES."
 	advisoryTerminated    = "$JS.EVENT.ADVISORY.CONSUMER.MSG_TERMINATED."
-	// reasonRemoved is the reason with which the server terminates a job that is no longer in the stream.
+	// With these reasons the server terminates a job that is no longer in the stream.
 	reasonRemoved = "Unacknowledged message was deleted"
+	reasonExpired = "Message deleted by stream limits"
 )
 
 // Run monitors the work queues and stores their dead letters until ctx ends. nc must be the gateway's NATS connection.
@@ -128,8 +139,16 @@ func (s *Service) Run(ctx context.Context, nc *nats.Conn) {
 		}
 		defer sub.Unsubscribe() //nolint:errcheck // fails only if the connection is closed
 	}
+	bulletins, err := nc.Subscribe(bulletinSubject, s.handleBulletin)
+	if err != nil {
+		s.cfg.Log.Error("queues get no dead letters from this node", "err", err)
+		return
+	}
+	defer bulletins.Unsubscribe() //nolint:errcheck // fails only if the connection is closed
 	var workers sync.WaitGroup
 	defer workers.Wait()
+	workers.Go(func() { s.sendBulletins(ctx, api) })
+	workers.Go(func() { s.runCleanups(ctx, api) })
 	for range terminationWorkers {
 		workers.Go(func() { s.runTerminations(ctx, api) })
 	}
@@ -174,7 +193,7 @@ func (s *Service) handleAdvisory(ctx context.Context, api serverAPI, m *nats.Msg
 	case strings.HasPrefix(m.Subject, advisoryCreated):
 		_ = s.refresh(ctx, api, q) // a first sample, against which losses are measured; the next sweep repeats it
 	case strings.HasPrefix(m.Subject, advisoryTerminated):
-		if a.Reason == reasonRemoved && len(q.removed) < maxBacklog {
+		if isRemoved := a.Reason == reasonRemoved || a.Reason == reasonExpired; isRemoved && len(q.removed) < maxBacklog {
 			q.removed[a.Seq] = true
 		}
 	case len(q.exhausted) < maxBacklog: // the search finds the others
@@ -202,7 +221,9 @@ func (s *Service) sweep(ctx context.Context, api serverAPI) {
 	if s.cfg.Now().Sub(s.discoveredAt) >= discoveryInterval && s.discover(ctx, api) == nil {
 		s.discoveredAt = s.cfg.Now()
 	}
+	s.progress.forgetUntracked(s.queues, s.cfg.Now())
 	var waiting, delayed uint64
+	var deadLetters, unserved int
 	var oldest time.Duration
 	for id, q := range s.queues {
 		var err error = jetstream.ErrStreamNotFound
@@ -221,10 +242,17 @@ func (s *Service) sweep(ctx context.Context, api serverAPI) {
 			s.finishExhausted(ctx, api, q)
 			s.searchMissed(ctx, api, q)
 			s.recordLoss(ctx, api, q)
+			s.scheduleCleanup(id.room)
 			delayed += uint64(len(q.exhausted))
 		}
-		waiting, oldest = waiting+q.sample.waiting, max(oldest, s.checkBacklog(q))
+		waiting, oldest = waiting+q.sample.status.Waiting, max(oldest, s.checkBacklog(q))
+		deadLetters += q.sample.status.DeadLetters
+		if s.logChanges(q); q.sample.isUnserved {
+			unserved++
+		}
 	}
+	s.metrics.open.Set(float64(deadLetters))
+	s.metrics.unserved.Set(float64(unserved))
 	s.metrics.queues.Set(float64(len(s.queues)))
 	s.metrics.waiting.Set(float64(waiting))
 	s.metrics.oldest.Set(oldest.Seconds())
@@ -248,14 +276,27 @@ func (q *queue) leaveToPrimary(now time.Time) {
 // checkBacklog returns the age of q's oldest waiting job. It logs a warning when that age first exceeds
 // backlogWarningAge.
 func (s *Service) checkBacklog(q *queue) (age time.Duration) {
-	if q.sample.oldestSeq > 0 {
-		age = s.cfg.Now().Sub(q.sample.oldestAt)
+	if at := q.sample.status.OldestAt; at != nil {
+		age = s.cfg.Now().Sub(*at)
 	}
 	wasStalled := q.isStalled
 	if q.isStalled = age > backlogWarningAge; q.isStalled && !wasStalled {
-		s.cfg.Log.Warn("a queue has a backlog", "room", q.room, "queue", q.name, "waiting", q.sample.waiting, "oldest", age.Round(time.Second))
+		s.cfg.Log.Warn("a queue has a backlog", "room", q.room, "queue", q.name, "waiting", q.sample.status.Waiting, "oldest", age.Round(time.Second))
 	}
 	return age
+}
+
+// logChanges names the queue behind an alert, for admins who are not in its room.
+func (s *Service) logChanges(q *queue) {
+	if q.sample.isUnserved && !q.wasUnserved {
+		s.cfg.Log.Info("a queue has no workers", "room", q.room, "queue", q.name, "waiting", q.sample.status.Waiting)
+	}
+	hasDeadLetters := q.sample.status.DeadLetters > 0
+	if hasDeadLetters && !q.hadDeadLetters {
+		s.cfg.Log.Info("a queue has dead letters", "room", q.room, "queue", q.name)
+	}
+	q.wasUnserved = q.sample.isUnserved
+	q.hadDeadLetters = hasDeadLetters
 }
 
 // discover tracks the queues of all active rooms. In a cluster without consumers it costs one request.
@@ -267,14 +308,12 @@ func (s *Service) discover(ctx context.Context, api serverAPI) error {
 		if room.Status != bus.RoomActive || room.Encrypted {
 			continue
 		}
-		names, err := api.consumerNames(ctx, room.ID)
+		ids, err := api.queueIDs(ctx, room.ID)
 		if err != nil && !isGone(err) {
 			return err
 		}
-		for _, name := range names {
-			if id, ok := parseQueueID(bus.RoomStream(room.ID), name); ok {
-				s.track(id)
-			}
+		for _, id := range ids {
+			s.track(id)
 		}
 	}
 	return nil

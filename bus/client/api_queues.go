@@ -1,0 +1,110 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"net/http"
+	"slices"
+
+	"unibus.internal/bus"
+)
+
+// Every member who has the whole room may read its queues. Only owners change them; others get a bus.Forbidden error. A queue
+// that does not exist is a bus.NotFound error.
+
+func queuePath(room bus.RoomID, queue string) apiPath {
+	base := roomPath(room)
+	queue, err := bus.ParseQueueName(queue)
+	return apiPath{base.path + "/queues/" + queue, cmp.Or(base.err, err)}
+}
+
+// QueueStatus returns the backlog of a work queue. Queue.Info also returns its settings.
+func (c *Client) QueueStatus(ctx context.Context, room bus.RoomID, queue string) (bus.QueueStatus, error) {
+	return getJSON[bus.QueueStatus](ctx, c, queuePath(room, queue))
+}
+
+// Jobs returns the oldest unfinished jobs of a queue: up to limit, which is at most 1,000. 0 means 100.
+func (c *Client) Jobs(ctx context.Context, room bus.RoomID, queue string, limit int) (bus.JobList, error) {
+	return getJSON[bus.JobList](ctx, c, queuePath(room, queue).join("/jobs").withQuery("limit", limit))
+}
+
+// DeadLetters returns a page of the dead letters that nobody has retried or discarded. after is 0, or Next of the previous page.
+// limit is as for Jobs.
+func (c *Client) DeadLetters(ctx context.Context, room bus.RoomID, queue string, after uint64, limit int) (bus.DeadLetterList, error) {
+	return getJSON[bus.DeadLetterList](ctx, c, queuePath(room, queue).join("/dead-letters").withQuery("after", after, "limit", limit))
+}
+
+// PauseQueue makes a queue give out no more jobs until ResumeQueue. Running jobs go on, and new ones are stored. already
+// reports that it was paused.
+func (c *Client) PauseQueue(ctx context.Context, room bus.RoomID, queue string) (already bool, err error) {
+	out, err := sendIdempotent[struct{ Already bool }](ctx, c, http.MethodPost, queuePath(room, queue).join("/pause"), nil)
+	return out.Already, err
+}
+
+// ResumeQueue undoes PauseQueue. already reports that the queue was not paused.
+func (c *Client) ResumeQueue(ctx context.Context, room bus.RoomID, queue string) (already bool, err error) {
+	out, err := sendIdempotent[struct{ Already bool }](ctx, c, http.MethodPost, queuePath(room, queue).join("/resume"), nil)
+	return out.Already, err
+}
+
+// PurgeQueue drops all unfinished jobs of a queue, and returns their number. Other queues still get them, and dead letters stay.
+// Running jobs go on, but are not retried. The request is not repeated if its response is lost, because new jobs may have come.
+func (c *Client) PurgeQueue(ctx context.Context, room bus.RoomID, queue string) (purged uint64, err error) {
+	out, err := postOnce[struct{ Purged uint64 }](ctx, c, queuePath(room, queue).join("/purge"), nil)
+	return out.Purged, err
+}
+
+// RetryDeadLetters gives dead letters to their queue again, and to no other. Queue.Consume and Queue.Next return each with its
+// original topic, headers, sender and sequence number. It makes as many requests as it takes, and is safe to repeat. With an error
+// it returns what it has done so far. It needs a cluster of level 9.
+func (c *Client) RetryDeadLetters(ctx context.Context, room bus.RoomID, queue string, which bus.DeadLetterSelection) (bus.DeadLetterResult, error) {
+	return c.closeDeadLetters(ctx, queuePath(room, queue).join("/dead-letters/retry"), which)
+}
+
+// DiscardDeadLetters is like RetryDeadLetters, but gives the jobs up.
+func (c *Client) DiscardDeadLetters(ctx context.Context, room bus.RoomID, queue string, which bus.DeadLetterSelection) (bus.DeadLetterResult, error) {
+	return c.closeDeadLetters(ctx, queuePath(room, queue).join("/dead-letters/discard"), which)
+}
+
+func (c *Client) closeDeadLetters(ctx context.Context, to apiPath, which bus.DeadLetterSelection) (bus.DeadLetterResult, error) {
+	all := bus.DeadLetterResult{Done: []uint64{}, Unconfirmed: []bus.SkippedJob{}, Refused: []bus.SkippedJob{}, Through: which.Through}
+	parts := slices.Collect(slices.Chunk(which.Jobs, bus.MaxSelectedJobs))
+	if len(parts) == 0 {
+		parts = [][]uint64{nil}
+	}
+	for _, jobs := range parts {
+		request := which
+		request.Jobs = jobs
+		for more := true; more; more = request.After != 0 {
+			request.Through = all.Through
+			out, err := sendIdempotent[bus.DeadLetterResult](ctx, c, http.MethodPost, to, request)
+			if err != nil {
+				return all, err
+			}
+			all.Done = append(all.Done, out.Done...)
+			all.Unconfirmed = append(all.Unconfirmed, out.Unconfirmed...)
+			all.Refused = append(all.Refused, out.Refused...)
+			all.Through = out.Through
+			request.After = out.After
+		}
+	}
+	return all, nil
+}
+
+// Consumers returns the queues of a room and the JetStream consumers of its members. Only owners may call it.
+func (c *Client) Consumers(ctx context.Context, room bus.RoomID) ([]bus.ConsumerInfo, error) {
+	out, err := getJSON[struct{ Consumers []bus.ConsumerInfo }](ctx, c, roomPath(room).join("/consumers"))
+	return out.Consumers, err
+}
+
+// DeleteConsumer deletes the consumer of a member, who is named by handle or key, with its position. For a queue, user is empty
+// and name begins with bus.SharedConsumerPrefix. Only owners may call it.
+func (c *Client) DeleteConsumer(ctx context.Context, room bus.RoomID, user, name string) error {
+	name, err := bus.ParseConsumerName(name)
+	if err != nil {
+		return err
+	}
+	to := roomPath(room).join("/consumers/"+name).withQuery("user", user)
+	_, err = requestJSON[struct{}](ctx, c, request{method: http.MethodDelete, apiPath: to}, nil)
+	return err
+}

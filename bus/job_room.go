@@ -1,0 +1,25 @@
+package bus
+
+// checkJobs returns an Invalid error if r has a setting that would let a job room drop an unfinished job.
+func (r Retention) checkJobs() error {
+	switch {
+	case !r.Jobs:
+		return nil
+	case r.State:
+		return E(Invalid, "a room is a state room or a job room, and not both")
+	case r.hasAgeOrCountLimit():
+		return E(Invalid, "a job room keeps every unfinished job, however old: it has no limits of age or count").
+			WithHint("leave them out; to lift those of a room: unibusctl room set ROOM --jobs --max-age 0 --max-messages 0 --min-age 0")
+	}
+	return nil
+}
+
+func (r Retention) hasAgeOrCountLimit() bool {
+	return r.MaxAgeSeconds != 0 || r.MaxMessages != 0 || r.WithDefaults().MinAgeSeconds != DefaultMinAge
+}
+
+// IsSparse reports whether the room removes messages between others that it keeps, as state rooms and job rooms do. A missing
+// sequence number is then no loss. Such a room never drops its oldest message for a new one.
+func (r Retention) IsSparse() bool { return r.State || r.Jobs }
+
+var errEncryptedJobRoom = E(Invalid, "a job room cannot be encrypted: the nodes could not write its dead letters")

@@ -1,0 +1,82 @@
+package api
+
+import (
+	"context"
+	"net/http"
+	"strings"
+
+	"unibus.internal/bus"
+)
+
+type consumersResponse struct {
+	Room      bus.RoomID         `json:"room"`
+	Consumers []bus.ConsumerInfo `json:"consumers"`
+}
+
+func (a *api) listConsumers(ctx context.Context, _ *caller, in *roomPath) (consumersResponse, error) {
+	all, err := a.queues.Consumers(ctx, in.Room)
+	return consumersResponse{in.Room, all}, err
+}
+
+type deleteConsumerRequest struct {
+	roomPath
+	Consumer string   `path:"consumer" json:"-"`
+	User     userName `query:"user" json:"-" doc:"whose consumer it is; absent for a queue"`
+
+	owner bus.UserKey
+}
+
+func (in *deleteConsumerRequest) check(*caller) error {
+	if _, err := bus.ParseConsumerName(in.Consumer); err != nil {
+		return err
+	}
+	if isQueue := strings.HasPrefix(in.Consumer, bus.SharedConsumerPrefix); isQueue != (in.User == "") {
+		return invalidf("name the user whose consumer it is; a queue, whose name begins with %s, has none", bus.SharedConsumerPrefix)
+	}
+	return nil
+}
+
+func (in *deleteConsumerRequest) resolve(c *caller) error {
+	if in.User == "" {
+		return nil
+	}
+	user, err := c.findUser(in.User, in.Room)
+	in.owner = user.Key
+	return err
+}
+
+type deleteConsumerResponse struct {
+	Deleted bool `json:"deleted"`
+}
+
+func (a *api) deleteConsumer(ctx context.Context, c *caller, in *deleteConsumerRequest) (deleteConsumerResponse, error) {
+	entry := bus.AuditEntry{Room: in.Room, Detail: in.Consumer}
+	if in.User != "" {
+		entry.User = in.owner.NKey()
+	}
+	err := audited(ctx, c, consumerDelete, entry, func() (already bool, err error) {
+		return false, a.queues.DeleteConsumer(ctx, in.Room, in.owner, in.Consumer, a.guard(c))
+	})
+	return deleteConsumerResponse{true}, err
+}
+
+// consumerOperations returns the routes with which owners look after the JetStream consumers of their room.
+func consumerOperations() []operation {
+	example := bus.ConsumerInfo{
+		Name: "billing", Kind: bus.ConsumerDurable, NKey: exampleMember.NKey, Handle: exampleMember.Handle, Lag: 12, LastAt: &exampleMember.AddedAt,
+	}
+	return []operation{
+		queryOperation(operationSpec{
+			id: "listConsumers", method: http.MethodGet, path: "/v1/rooms/{room}/consumers", tag: "queues",
+			summary:  "List the queues of a room and the consumers of its members, with their lag",
+			detail:   "Owners only. A kind is queue, durable or ephemeral. lag counts the messages that are not delivered yet.",
+			response: consumersResponse{"ops", []bus.ConsumerInfo{example}}, errors: queueErrors, timeout: queueTimeout,
+		}, consumerList, onDurableRoom((*api).listConsumers)),
+		writeOperation(operationSpec{
+			id: "deleteConsumer", method: http.MethodDelete, path: "/v1/rooms/{room}/consumers/{consumer}", tag: "queues",
+			summary:  "Delete a queue or a member's consumer",
+			detail:   "Owners only. Its position is lost, and the messages stay. The member can create it again.",
+			response: deleteConsumerResponse{true},
+		}, http.StatusOK, consumerDelete, onDurableRoom((*api).deleteConsumer)),
+	}
+}

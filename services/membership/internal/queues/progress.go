@@ -1,0 +1,204 @@
+package queues
+
+import (
+	"maps"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+)
+
+// nats-server does not say which jobs above a queue's oldest unfinished one are done, or which of them a worker has. So every node
+// remembers what the workers report. It may forget or miss a report: a job then merely stays in its room for longer.
+
+const (
+	// maxRanges limits each set of finished jobs, and maxAttempts the unfinished jobs of a queue.
+	maxRanges, maxAttempts = 1 << 17, 20_000
+	// maxUnknownQueues limits the queues of a room about which there are only reports. A writer can report on any name.
+	maxUnknownQueues = 64
+	// settleTime is how long a queue must be past a job, whose end nobody has reported, until the job counts as finished. A
+	// damaged replica may have skipped it, and the store check needs time to find that.
+	settleTime = 10 * time.Minute
+)
+
+// topicsSinceKey is the consumer metadata key with the room's last sequence number when the queue got other topics. The queue
+// may have passed earlier jobs of those topics without taking them.
+const topicsSinceKey = "unibus.topics_since"
+
+// attempt is the last report on an unfinished job.
+type attempt struct {
+	at           time.Time
+	isHandedBack bool
+	delay        time.Duration // until its retry
+}
+
+// queueProgress is what a node knows about the jobs of one queue.
+type queueProgress struct {
+	created   time.Time // of the consumer; zero until it is observed
+	touchedAt time.Time
+
+	// A worker chooses the sequence number in its report. It counts only if the queue has delivered that job, or a writer
+	// could have later jobs removed even after losing the room.
+	claimed, finished seqSet
+	attempts          map[uint64]attempt
+
+	floor uint64 // at the last observation: see finishedThrough
+
+	settled       uint64 // no job up to this one is unfinished or lacks its dead letter
+	settling      uint64 // becomes settled after settleTime
+	settlingSince time.Time
+}
+
+// progress has the queueProgress of all queues. It is safe for concurrent use.
+type progress struct {
+	mu     sync.Mutex
+	queues map[queueID]*queueProgress
+}
+
+// of returns the entry of a queue, and adds it if it is new. The caller must hold mu.
+func (p *progress) of(id queueID) *queueProgress {
+	if p.queues == nil {
+		p.queues = map[queueID]*queueProgress{}
+	}
+	if p.queues[id] == nil {
+		p.queues[id] = &queueProgress{attempts: map[uint64]attempt{}}
+	}
+	return p.queues[id]
+}
+
+// hasSpaceFor reports whether a queue has an entry, or may get one from a report. The caller must hold mu.
+func (p *progress) hasSpaceFor(id queueID) bool {
+	if p.queues[id] != nil {
+		return true
+	}
+	unknown := 0
+	for other, q := range p.queues {
+		if other.room == id.room && q.created.IsZero() {
+			unknown++
+		}
+	}
+	return unknown < maxUnknownQueues
+}
+
+func (p *progress) apply(id queueID, reports []jobReport, now time.Time) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if !p.hasSpaceFor(id) {
+		return
+	}
+	q := p.of(id)
+	q.touchedAt = now
+	for _, r := range reports {
+		q.apply(r, now)
+	}
+}
+
+func (q *queueProgress) apply(r jobReport, now time.Time) {
+	_, isKnown := q.attempts[r.Seq]
+	switch {
+	case r.Kind == reportPurged:
+		q.claimed.add(1, r.Seq)
+		maps.DeleteFunc(q.attempts, func(seq uint64, _ attempt) bool { return seq <= r.Seq })
+	case r.Kind == reportFinished:
+		q.claimed.add(r.Seq, r.Seq)
+		q.claimed = q.claimed.newest(maxRanges)
+		delete(q.attempts, r.Seq)
+	case q.isFinished(r.Seq): // a late report
+	case isKnown, len(q.attempts) < maxAttempts:
+		q.attempts[r.Seq] = attempt{at: now, isHandedBack: r.Kind == reportHandedBack, delay: r.Delay}
+	}
+}
+
+func (q *queueProgress) isFinished(seq uint64) bool { return q.claimed.has(seq) || q.finished.has(seq) }
+
+// claims returns the jobs that are reported as finished so far. Pass them to observe, with an info that was requested afterwards.
+func (p *progress) claims(id queueID) seqSet {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if q := p.queues[id]; q != nil {
+		return slices.Clone(q.claimed)
+	}
+	return nil
+}
+
+// observe brings a queue's entry in line with its info.
+func (p *progress) observe(id queueID, claims seqSet, info *jetstream.ConsumerInfo, now time.Time) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	q := p.of(id)
+	if q.isAbout(info) {
+		q.claimed = q.claimed.without(claims)
+		q.finished = q.finished.union(claims.within(1, info.Delivered.Stream))
+	} else {
+		*q = queueProgress{attempts: map[uint64]attempt{}}
+	}
+	q.created = info.Created
+	q.touchedAt = now
+	// An attempt outlasts its job by one observation, which can then count the job as lost.
+	maps.DeleteFunc(q.attempts, func(seq uint64, _ attempt) bool { return seq <= min(q.floor, finishedThrough(info)) })
+	q.floor = finishedThrough(info)
+	q.settle(info, now)
+	q.finished = q.finished.without(q.passed(info)).newest(maxRanges)
+}
+
+// isAbout reports false if info belongs to a later queue with the same name.
+func (q *queueProgress) isAbout(info *jetstream.ConsumerInfo) bool {
+	return q.created.IsZero() || q.created.Equal(info.Created)
+}
+
+// settle advances settled. The server counts a job that has reached the delivery limit as redelivered until it has its dead
+// letter. A new leader counts none for a moment, so one observation proves nothing.
+func (q *queueProgress) settle(info *jetstream.ConsumerInfo, now time.Time) {
+	q.settled = min(q.settled, q.floor) // the queue may have been rewound
+	q.settling = min(q.settling, q.floor)
+	if info.NumRedelivered == 0 && now.Sub(q.settlingSince) >= settleTime {
+		q.settled = max(q.settled, q.settling)
+		q.settling = q.floor
+		q.settlingSince = now
+	}
+}
+
+// passed returns the jobs that are finished whatever the workers have reported.
+func (q *queueProgress) passed(info *jetstream.ConsumerInfo) seqSet {
+	topicsSince, _ := strconv.ParseUint(info.Config.Metadata[topicsSinceKey], 10, 63) // absent if they have never changed
+	return rangeOf(topicsSince+1, max(q.settled, subtract(info.Config.OptStartSeq, 1)))
+}
+
+// view calls read with a queue's entry, which is empty if nothing is known about the queue that info describes.
+func (p *progress) view(id queueID, info *jetstream.ConsumerInfo, read func(*queueProgress)) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	q := p.queues[id]
+	if q == nil || !q.isAbout(info) {
+		q = new(queueProgress)
+	}
+	read(q)
+}
+
+// isReportedFinished reports whether a job is done or has got its dead letter, as far as this node has heard.
+func (p *progress) isReportedFinished(id queueID, info *jetstream.ConsumerInfo, seq uint64) (is bool) {
+	p.view(id, info, func(q *queueProgress) { is = q.isFinished(seq) })
+	return is
+}
+
+// finishedJobs returns the jobs that a queue has certainly finished. It may include messages that are none of its jobs.
+func (p *progress) finishedJobs(id queueID, info *jetstream.ConsumerInfo) (jobs seqSet) {
+	p.view(id, info, func(q *queueProgress) { jobs = q.finished.union(q.passed(info)) })
+	return jobs
+}
+
+func (p *progress) attemptsOf(id queueID, info *jetstream.ConsumerInfo) (attempts map[uint64]attempt) {
+	p.view(id, info, func(q *queueProgress) { attempts = maps.Clone(q.attempts) })
+	return attempts
+}
+
+// forgetUntracked drops the entries of queues that the sweep does not know, and has had the time to discover.
+func (p *progress) forgetUntracked(tracked map[queueID]*queue, now time.Time) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	maps.DeleteFunc(p.queues, func(id queueID, q *queueProgress) bool {
+		return tracked[id] == nil && now.Sub(q.touchedAt) > 2*discoveryInterval
+	})
+}

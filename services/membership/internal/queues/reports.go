@@ -1,0 +1,170 @@
+package queues
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+)
+
+// This file tells the other nodes what the workers of this one report. Nothing is stored or repeated.
+
+const (
+	bulletinSubject = "gateway.queues.bulletin"
+	// bulletinInterval is the shortest time between two bulletins about the same queue.
+	bulletinInterval = 20 * time.Millisecond
+	// maxBulletinReports keeps a bulletin below the servers' limit for a message.
+	maxBulletinReports = 4096
+)
+
+type reportKind uint8
+
+const (
+	reportFinished reportKind = iota + 1 // done, or it has its dead letter
+	reportRunning
+	reportHandedBack
+	reportPurged // every job up to this one
+)
+
+// jobReport is news about one job.
+type jobReport struct {
+	Seq   uint64        `json:"s"`
+	Kind  reportKind    `json:"k"`
+	Delay time.Duration `json:"d,omitempty"` // until the retry of a job that is handed back
+}
+
+// bulletin is what a node tells the others about one queue, or about one room if Queue is empty.
+type bulletin struct {
+	From    string      `json:"from"`
+	Room    bus.RoomID  `json:"room"`
+	Queue   string      `json:"queue,omitempty"`
+	Reports []jobReport `json:"reports,omitempty"`
+	// IsClean says that a job room has no finished job left. Any other bulletin asks for its cleanup.
+	IsClean bool `json:"clean,omitempty"`
+}
+
+// outbox has the reports that are not sent yet.
+type outbox struct {
+	mu      sync.Mutex
+	reports map[queueID][]jobReport
+	size    int
+	filled  chan struct{}
+}
+
+func (o *outbox) add(id queueID, reports ...jobReport) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.size >= maxBacklog {
+		return
+	}
+	if o.reports == nil {
+		o.reports = map[queueID][]jobReport{}
+	}
+	o.reports[id] = append(o.reports[id], reports...)
+	o.size += len(reports)
+	signal(o.filled)
+}
+
+func (o *outbox) take() map[queueID][]jobReport {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	all := o.reports
+	o.reports = nil
+	o.size = 0
+	return all
+}
+
+func signal(c chan struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}
+
+// HandleAck takes note of an ack other than +TERM that a writer sends to a queue. It does not block. consumer is the name that
+// clients use.
+func (s *Service) HandleAck(room bus.RoomID, consumer string, seq uint64, body []byte) {
+	s.report(queueID{room, strings.TrimPrefix(consumer, bus.SharedConsumerPrefix)}, parseAck(seq, body))
+}
+
+// parseAck returns the report that an ack of the JetStream protocol makes.
+func parseAck(seq uint64, body []byte) jobReport {
+	options, isNak := bytes.CutPrefix(body, []byte("-NAK"))
+	switch {
+	case isNak:
+		return jobReport{Seq: seq, Kind: reportHandedBack, Delay: parseNakDelay(bytes.TrimSpace(options))}
+	case slices.Contains([]string{"", "+ACK", "+OK"}, string(body)):
+		return jobReport{Seq: seq, Kind: reportFinished}
+	}
+	return jobReport{Seq: seq, Kind: reportRunning}
+}
+
+// parseNakDelay returns 0 for what the server cannot read either.
+func parseNakDelay(text []byte) time.Duration {
+	var options struct {
+		Delay time.Duration `json:"delay"`
+	}
+	if json.Unmarshal(text, &options) != nil {
+		options.Delay, _ = time.ParseDuration(string(text))
+	}
+	return max(options.Delay, 0)
+}
+
+func (s *Service) report(id queueID, r jobReport) {
+	s.progress.apply(id, []jobReport{r}, s.cfg.Now())
+	s.outbox.add(id, r)
+}
+
+// sendBulletins empties the outbox until ctx ends.
+func (s *Service) sendBulletins(ctx context.Context, api serverAPI) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-s.outbox.filled:
+		}
+		for id, reports := range s.outbox.take() {
+			b := bulletin{Room: id.room, Queue: id.name}
+			if len(reports) == 0 {
+				s.broadcast(api, b)
+			}
+			for b.Reports = range slices.Chunk(reports, maxBulletinReports) {
+				s.broadcast(api, b)
+			}
+		}
+		_ = stream.Pause(ctx, bulletinInterval) // the loop notices the end
+	}
+}
+
+// broadcast sends a bulletin to all nodes, including this one.
+func (s *Service) broadcast(api serverAPI, b bulletin) {
+	b.From = s.instance
+	if data, err := json.Marshal(b); err == nil {
+		_ = api.nc.Publish(bulletinSubject, data) // see progress.go for the effect of a loss
+	}
+}
+
+func (s *Service) handleBulletin(m *nats.Msg) {
+	var b bulletin
+	if json.Unmarshal(m.Data, &b) != nil {
+		return
+	}
+	if b.From != s.instance && len(b.Reports) > 0 {
+		s.progress.apply(queueID{b.Room, b.Queue}, b.Reports, s.cfg.Now())
+	}
+	hasFinished := slices.ContainsFunc(b.Reports, func(r jobReport) bool { return r.Kind == reportFinished || r.Kind == reportPurged })
+	switch {
+	case b.IsClean:
+		s.cleanups.markClean(b.Room, s.cfg.Now())
+	case hasFinished, b.Queue == "":
+		s.scheduleCleanup(b.Room)
+	}
+}

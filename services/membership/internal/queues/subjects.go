@@ -1,0 +1,111 @@
+package queues
+
+import (
+	"slices"
+	"strconv"
+	"strings"
+
+	"unibus.internal/bus"
+)
+
+// The nodes store three kinds of messages about a failed job, under the topic unibus.<kind>.<queue>.<sequence number>.
+const (
+	kindDead      = "dead"
+	kindRetry     = "retry"
+	kindDiscarded = "discarded"
+)
+
+func systemTopic(kind, queue, job string) string { return "unibus." + kind + "." + queue + "." + job }
+
+func deadLetterTopic(queue string, seq uint64) string {
+	return systemTopic(kindDead, queue, strconv.FormatUint(seq, 10))
+}
+
+// systemSubject returns the subject under which a room stores the nodes' messages with a topic.
+func systemSubject(room bus.RoomID, topic string) string {
+	return bus.StoreSubject(room, bus.SystemKey(), topic)
+}
+
+// parseSystemSubject returns the parts of a systemTopic. kind is "" for any other subject, and if a member is the sender.
+func parseSystemSubject(room bus.RoomID, subject string) (kind, queue string, seq uint64) {
+	rest, isSystem := strings.CutPrefix(subject, systemSubject(room, "unibus")+".")
+	tokens := strings.Split(rest, ".")
+	if !isSystem || len(tokens) != 3 {
+		return "", "", 0
+	}
+	seq, err := strconv.ParseUint(tokens[2], 10, 64)
+	if err != nil {
+		return "", "", 0
+	}
+	return tokens[0], tokens[1], seq
+}
+
+// retryFilter returns the filter subject with which a queue takes its retries.
+func retryFilter(room bus.RoomID, queue string) string {
+	return systemSubject(room, bus.RetryTopics(queue))
+}
+
+func matchesAny(filters []string, subject string) bool {
+	return slices.ContainsFunc(filters, func(f string) bool { return subjectsOverlap(f, subject) })
+}
+
+// subjectsOverlap reports whether some subject matches both a and b. Each may contain wildcards.
+func subjectsOverlap(a, b string) bool {
+	for {
+		tokenA, restA, moreA := strings.Cut(a, ".")
+		tokenB, restB, moreB := strings.Cut(b, ".")
+		switch {
+		case tokenA == ">" || tokenB == ">":
+			return true
+		case tokenA != tokenB && tokenA != "*" && tokenB != "*":
+			return false
+		case !moreA || !moreB:
+			return moreA == moreB
+		}
+		a, b = restA, restB
+	}
+}
+
+// intersection returns the filter for the subjects that match both a and b, which must overlap.
+func intersection(a, b string) string {
+	tokensA, tokensB := strings.Split(a, "."), strings.Split(b, ".")
+	var out []string
+	for i, token := range tokensA {
+		switch {
+		case token == ">":
+			return strings.Join(append(out, tokensB[i:]...), ".")
+		case tokensB[i] == ">":
+			return strings.Join(append(out, tokensA[i:]...), ".")
+		case token == "*":
+			token = tokensB[i]
+		}
+		out = append(out, token)
+	}
+	return strings.Join(out, ".")
+}
+
+// maxCountTerms limits the requests with which the jobs of a queue are counted.
+const maxCountTerms = 64
+
+// countTerms returns filters, each with a factor. The sum of their messages times their factors is the number of messages that
+// match any of filters. ok is false if that takes more than maxCountTerms.
+func countTerms(filters []string) (terms map[string]int64, ok bool) {
+	terms = map[string]int64{}
+	for _, filter := range filters {
+		changes := map[string]int64{filter: 1}
+		for earlier, factor := range terms {
+			if subjectsOverlap(earlier, filter) {
+				changes[intersection(earlier, filter)] -= factor
+			}
+		}
+		for term, factor := range changes {
+			if terms[term] += factor; terms[term] == 0 {
+				delete(terms, term)
+			}
+		}
+		if len(terms) > maxCountTerms {
+			return nil, false
+		}
+	}
+	return terms, true
+}

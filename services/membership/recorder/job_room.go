@@ -1,0 +1,156 @@
+package recorder
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"unibus.internal/bus"
+)
+
+// This file has the limits of job rooms, whose streams drop nothing. Package queues removes their finished jobs.
+
+// Priority says how much of a job room a message may fill. The rest is reserved for the messages that empty a full room: a
+// failed job needs space for its dead letter, and a dead letter for its retry.
+type Priority int
+
+// The priorities, lowest first.
+const (
+	PriorityJob Priority = iota
+	PriorityDeadLetter
+	PriorityRetry
+)
+
+// limit returns up to which size a room with these bytes takes a message of this priority.
+func (p Priority) limit(roomBytes int64) int64 {
+	switch p {
+	case PriorityJob:
+		return roomBytes / 4 * 3
+	case PriorityDeadLetter:
+		return roomBytes / 8 * 7
+	}
+	return roomBytes
+}
+
+// FinishedJobsLimit returns the size above which a job room with these bytes removes its finished jobs.
+func FinishedJobsLimit(roomBytes int64) int64 { return roomBytes / 4 }
+
+const (
+	// jobSizeDivisor keeps a job so small that its dead letter and its retry fit into the space that is reserved for them.
+	jobSizeDivisor = 10
+	// deadLetterOverhead is what the subject and the headers of a dead letter add to its job, at most.
+	deadLetterOverhead = 4 << 10
+)
+
+// jobSpace says whether a message fits into a job room.
+type jobSpace int
+
+const (
+	spaceFree    jobSpace = iota
+	spaceUnknown          // it depends on messages that are on their way
+	spaceFull
+)
+
+// judgeJobSpace decides whether a room takes a message. inFlight are the bytes that this node has sent, and that the measurement may
+// lack. The other nodes are assumed to have sent as many.
+func judgeJobSpace(measured, inFlight, size, limit int64) jobSpace {
+	switch {
+	case measured+size > limit:
+		return spaceFull
+	case measured+clusterSize*inFlight+size > limit:
+		return spaceUnknown
+	}
+	return spaceFree
+}
+
+// checkJobSpace returns the rejection of a message for which a job room has no space, or nil. The caller must hold mu.
+func (r *Recorder) checkJobSpace(n *room, m Message, size int64) *bus.Recorded {
+	roomBytes := n.retention.WithDefaults().MaxBytes
+	largest := min(roomBytes/jobSizeDivisor, r.cfg.Conn.MaxPayload()-deadLetterOverhead)
+	if size > largest && !m.fromSystem {
+		return r.reject("malformed", bus.Invalid,
+			fmt.Sprintf("a message of this job room has at most %d bytes with its topic and headers, so that its dead letter fits", largest))
+	}
+	inFlight := max(n.usage.bytesSince, int64(n.pendingBytes))
+	mayShrink := n.usage.bytes+inFlight+size > FinishedJobsLimit(roomBytes) && r.cfg.RequestCleanup(n.id)
+	switch space := judgeJobSpace(n.usage.bytes, inFlight, size, m.Priority.limit(roomBytes)); {
+	case space == spaceFree:
+		return nil
+	case space == spaceUnknown, mayShrink:
+		return r.reject("unavailable", bus.Unavailable, "the job room is nearly full, and may get space soon; try again")
+	}
+	return r.rejectFullJobRoom(n.id)
+}
+
+func (r *Recorder) rejectFullJobRoom(id bus.RoomID) *bus.Recorded {
+	return r.reject("full", bus.Conflict, "the job room is full of unfinished jobs, dead letters or messages that no queue takes; "+
+		"an owner looks at its queues or gives it more space: unibusctl room set "+string(id)+" --max-bytes SIZE")
+}
+
+// systemHeaders is storedHeaders for a dead letter or a retry in a job room. They have no limit, because the job has used it up,
+// and the copy is all that remains of it.
+func systemHeaders(in nats.Header) nats.Header {
+	out := nats.Header{}
+	maps.Copy(out, in)
+	maps.DeleteFunc(out, func(name string, _ []string) bool { return !bus.IsKeptHeader(name) })
+	if id := in.Get(bus.MessageIDHeader); id != "" {
+		out.Set(nats.MsgIdHdr, bus.SystemKey().NKey()+":"+id)
+	}
+	return out
+}
+
+// removeTimeout limits one request of RemoveMessages.
+const removeTimeout = 2 * time.Second
+
+// maxRemovals is how many deletions RemoveMessages has in flight. Each waits for the disks of a quorum.
+const maxRemovals = 64
+
+// RemoveMessages deletes messages of a job room, without overwriting their bytes. A message that is gone already is no error.
+func (r *Recorder) RemoveMessages(ctx context.Context, room bus.RoomID, seqs []uint64) error {
+	if rec, _, _ := r.cfg.View.State().Room(room); !rec.Retention.Jobs { // readers would take the gaps for lost messages
+		return bus.E(bus.Conflict, "room %s is not a job room", room)
+	}
+	for batch := range slices.Chunk(seqs, maxRemovals) {
+		errs := make([]error, len(batch))
+		var removals sync.WaitGroup
+		for i, seq := range batch {
+			removals.Go(func() { errs[i] = r.removeMessage(ctx, room, seq) })
+		}
+		removals.Wait()
+		if err := cmp.Or(errs...); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (r *Recorder) removeMessage(ctx context.Context, room bus.RoomID, seq uint64) error {
+	ctx, cancel := context.WithTimeout(ctx, removeTimeout)
+	defer cancel()
+	request := fmt.Appendf(nil, `{"seq":%d,"no_erase":true}`, seq)
+	reply, err := r.cfg.Conn.RequestWithContext(ctx, "$JS.API.STREAM.MSG.DELETE."+bus.RoomStream(room), request)
+	if err != nil {
+		return fmt.Errorf("remove message %d: %w", seq, err)
+	}
+	var response struct {
+		Error *jetstream.APIError `json:"error"`
+	}
+	if err := json.Unmarshal(reply.Data, &response); err != nil || response.Error == nil {
+		return err
+	}
+	// The server has several codes for a message that is gone.
+	left, err := r.getFromLeader(ctx, room, map[string]any{"seq": seq})
+	if left != nil || err != nil {
+		return fmt.Errorf("remove message %d: %w", seq, errors.Join(response.Error, err))
+	}
+	return nil
+}
