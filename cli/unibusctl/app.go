@@ -40,6 +40,7 @@ func allCommands(a *app) []*cli.Command {
 		ssoCommand(a),
 		hookCommand(a),
 		queueCommand(a),
+		consumerCommand(a),
 		alertCommand(a),
 		connCommand(a),
 		aclCommand(a),

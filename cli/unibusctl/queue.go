@@ -25,10 +25,12 @@ func queueCommand(a *app) *cli.Command {
 		Name: "queue", Usage: "share the jobs of a durable room among workers",
 		Description: "A job is a message of a durable room. A queue gives each job to one worker, and retries it until it\n" +
 			"succeeds or becomes a dead letter. Owners create queues, and writers work on them. The guide is unibusctl help queues.\n\n" +
-			"   unibusctl queue create builds resize\n   unibusctl queue work builds resize --exec ./resize.sh\n" +
+			"   unibusctl room create builds --jobs\n   unibusctl queue create builds resize\n   unibusctl queue work builds resize --exec ./resize.sh\n" +
 			"   unibusctl pub builds cat.jpg --topic resize",
 		Subcommands: []*cli.Command{
 			queueCreateCommand(a), queueListCommand(a), queueInfoCommand(a), queueSetCommand(a), queueDeleteCommand(a), queueWorkCommand(a),
+			queueJobsCommand(a), queuePauseCommand(a), queueResumeCommand(a), queuePurgeCommand(a),
+			queueDeadCommand(a), queueRetryCommand(a), queueDiscardCommand(a),
 		},
 	}
 }
@@ -98,24 +100,27 @@ func queueArgs(room *bus.RoomID, name *string) cli.BeforeFunc {
 	return parseArgs(parseInto(room, bus.ParseRoomID), parseInto(name, bus.ParseQueueName))
 }
 
-// withQueue opens a room, calls open to get one of its queues, and calls do with the room and the queue's info.
+// withQueue opens a room, calls open to get one of its queues, and calls do with the room and the queue's info. It repeats
+// the last two with --watch.
 func withQueue(
 	ctx context.Context, a *app, room bus.RoomID, open func(context.Context, *client.Room) (*client.Queue, error),
 	do func(*client.Room, client.QueueInfo) error,
 ) error {
 	return withMessagingSession(a, func(t *messaging.Session) error {
 		return t.InRoom(ctx, room, func(ctx context.Context, r *client.Room) error {
-			ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
-			defer cancel()
-			queue, err := open(ctx, r)
-			if err != nil {
-				return err
-			}
-			info, err := queue.Info(ctx)
-			if err != nil {
-				return err
-			}
-			return do(r, info)
+			return a.Watch(ctx, func() error {
+				ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
+				defer cancel()
+				queue, err := open(ctx, r)
+				if err != nil {
+					return err
+				}
+				info, err := queue.Info(ctx)
+				if err != nil {
+					return err
+				}
+				return do(r, info)
+			})
 		})
 	})
 }
@@ -137,7 +142,7 @@ func queueCreateCommand(a *app) *cli.Command {
 			cfg.DeliverNew = from == "now"
 			return withQueue(c.Context, a, room,
 				func(ctx context.Context, r *client.Room) (*client.Queue, error) { return r.CreateQueue(ctx, cfg) },
-				func(_ *client.Room, info client.QueueInfo) error { return printCreatedQueue(a, info) })
+				func(r *client.Room, info client.QueueInfo) error { return printCreatedQueue(a, info, r.IsJobRoom()) })
 		},
 	}
 }
@@ -170,17 +175,14 @@ func queueListCommand(a *app) *cli.Command {
 	var room bus.RoomID
 	return &cli.Command{
 		Name: "list", ArgsUsage: "[ROOM]", Usage: "list queues with their backlog",
-		Description: "Without ROOM, those of all your rooms. WAITING jobs have not been delivered yet, and OLDEST is the age of the\n" +
-			"first of them. ACTIVE jobs are with a worker, or wait for a retry. DEAD counts the dead letters.\n\n" +
+		Description: "Without ROOM, those of all your rooms. WAITING jobs need a worker, and OLDEST is the age of the first of\n" +
+			"them. ACTIVE jobs are running, or delayed until their next attempt. DEAD counts the dead letters.\n\n" +
 			"   unibusctl queue list builds",
+		Flags:  []cli.Flag{a.WatchFlag()},
 		Before: parseArgs(parseInto(&room, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
 			return withMessagingSession(a, func(t *messaging.Session) error {
-				all, err := t.Queues(c.Context, room)
-				if err != nil {
-					return err
-				}
-				return printQueues(a, all)
+				return t.WatchQueues(c.Context, room, func(all []client.QueueInfo) error { return printQueues(a, all) })
 			})
 		},
 	}
@@ -192,6 +194,7 @@ func queueInfoCommand(a *app) *cli.Command {
 	return &cli.Command{
 		Name: "info", ArgsUsage: "ROOM NAME", Usage: "show the settings and the backlog of a queue",
 		Description: "Every member of the room may see them.\n\n   unibusctl queue info builds resize",
+		Flags:       []cli.Flag{a.WatchFlag()},
 		Before:      queueArgs(&room, &name),
 		Action: func(c *cli.Context) error {
 			return withQueue(c.Context, a, room,

@@ -39,10 +39,11 @@ func roomCommand(a *app) *cli.Command {
 func roomCreateCommand(a *app) *cli.Command {
 	var r bus.NewRoom
 	return &cli.Command{
-		Name: "create", ArgsUsage: "ROOM", Usage: "create a room: plain, durable, state or encrypted",
+		Name: "create", ArgsUsage: "ROOM", Usage: "create a room: plain, durable, state, for jobs or encrypted",
 		Description: "A plain room delivers messages to those who are connected, and stores nothing. A durable room stores\n" +
 			"them; the retention flags limit how much. A state room stores only the newest message of each sender's\n" +
-			"topic. You own the room, unless --owner is set. Its name is never reused.\n\n" +
+			"topic. A job room stores a job until its queues have finished it.\n" +
+			"You own the room, unless --owner is set. Its name is never reused.\n\n" +
 			"   unibusctl room create ops --description 'what happens on the machines'\n   unibusctl room create alerts --durable --retention 30d",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "owner", Usage: "`USER` who owns the room; default: you", Action: parseInto(&r.Owner, parseOwner)},
@@ -51,6 +52,7 @@ func roomCreateCommand(a *app) *cli.Command {
 				Name: "state", Usage: "store only the newest message of each sender's topic; cannot be changed later",
 				Destination: &r.Retention.State,
 			},
+			jobsFlag(),
 			&cli.BoolFlag{Name: "encrypted", Usage: "encrypt end-to-end; cannot be changed later", Destination: &r.Encrypted},
 			&cli.StringFlag{
 				Name: "description", Usage: "one line `TEXT`, up to 200 characters",
@@ -74,7 +76,7 @@ func roomCreateCommand(a *app) *cli.Command {
 			if err := readRetention(c, &r.Retention); err != nil {
 				return err
 			}
-			r.Durable = r.Durable || r.Retention.State
+			r.Durable = r.Durable || r.Retention.IsSparse()
 			if r.Owner == "" && a.settings.identity == "" {
 				return &term.UsageError{Problem: "a room needs an owner: set --owner USER, or --identity FILE"}
 			}
@@ -106,6 +108,10 @@ func restrictQueuesFlag(to *bool) cli.Flag {
 	}
 }
 
+func jobsFlag() cli.Flag {
+	return &cli.BoolFlag{Name: "jobs", Usage: "never drop an unfinished job, and refuse new ones when full; cannot be undone"}
+}
+
 // minAgeFlag returns --min-age, the age below which a full room does not delete messages.
 func minAgeFlag() cli.Flag {
 	return &cli.StringFlag{
@@ -133,6 +139,12 @@ func readRetention(c *cli.Context, keep *bus.Retention) (err error) {
 				return term.Usagef("--%s: %v", flag, err)
 			}
 		}
+	}
+	if c.IsSet("jobs") {
+		if keep.Jobs && !c.Bool("jobs") {
+			return bus.E(bus.Conflict, "a job room stays one: its readers would take the removed jobs for lost messages")
+		}
+		keep.Jobs = c.Bool("jobs")
 	}
 	if c.IsSet("max-messages") {
 		keep.MaxMessages = c.Int64("max-messages")
@@ -305,6 +317,9 @@ func formatRetention(k bus.Retention, r bus.RoomInfo) string {
 	if k.State {
 		s += ", the newest message of each sender's topic"
 	}
+	if k.Jobs {
+		s += ", every unfinished job"
+	}
 	if k.MaxMessages > 0 {
 		s += fmt.Sprintf(", %d messages", k.MaxMessages)
 	}
@@ -420,6 +435,7 @@ func roomSetCommand(a *app) *cli.Command {
 		Description: "A shorter retention deletes the oldest messages at once. With --grant-to oncall, members of the\n" +
 			"room oncall who request access are approved at once, as writers at most, until they leave oncall.\n\n" +
 			"--durable makes a plain room store its messages from now on, without downtime. It cannot be undone.\n\n" +
+			"--jobs makes a durable room a job room. From then on it removes only jobs that its queues have finished.\n\n" +
 			"--restrict-queues lets readers join only queue groups named after their own key, and makes them\n" +
 			"reconnect. --restrict-queues=false undoes it.\n\n" +
 			"   unibusctl room set ops --description 'on call: alice'\n   unibusctl room set ops --max-age 720h --max-bytes 64MiB\n   unibusctl room set ops --grant-to oncall\n   unibusctl room set ops --durable",
@@ -434,6 +450,7 @@ func roomSetCommand(a *app) *cli.Command {
 				Action: skipIfEmpty(parseInto(&trusted, bus.ParseRoomID)),
 			},
 			&cli.BoolFlag{Name: "durable", Usage: "store the messages of a plain room from now on", Destination: &durable},
+			jobsFlag(),
 			&cli.StringFlag{
 				Name: "max-age", Aliases: []string{"retention"},
 				Usage: "retention (also --retention): keep messages for this `TIME`, such as 7d; 0: no limit",
@@ -449,7 +466,7 @@ func roomSetCommand(a *app) *cli.Command {
 		},
 		Before: parseArgs(parseInto(&id, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
-			retains := c.IsSet("max-age") || c.IsSet("min-age") || c.IsSet("max-bytes") || c.IsSet("max-messages") || c.IsSet("purge-after")
+			retains := slices.ContainsFunc([]string{"max-age", "min-age", "max-bytes", "max-messages", "purge-after", "jobs"}, c.IsSet)
 			kinds := 0
 			for _, given := range []bool{retains || durable, c.IsSet("description"), c.IsSet("grant-to"), c.IsSet("restrict-queues")} {
 				if given {
@@ -457,7 +474,7 @@ func roomSetCommand(a *app) *cli.Command {
 				}
 			}
 			if kinds != 1 {
-				return &term.UsageError{Problem: "set --description, or --grant-to, or what the room keeps by --durable, --max-age, --min-age, --max-bytes, --max-messages and --purge-after, or --restrict-queues", Next: bus.Command("unibusctl room show %s", id)}
+				return &term.UsageError{Problem: "set --description, or --grant-to, or what the room keeps by --durable, --jobs, --max-age, --min-age, --max-bytes, --max-messages and --purge-after, or --restrict-queues", Next: bus.Command("unibusctl room show %s", id)}
 			}
 			if err := readRetention(c, new(bus.Retention)); err != nil { // validate the flags before connecting
 				return err

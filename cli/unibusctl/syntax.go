@@ -23,6 +23,8 @@ func commandSyntax() term.Syntax {
 			"alerts": "alert list", "alert acknowledge": "alert ack", "alert close": "alert resolve", "alert silence": "alert snooze",
 			"webhook": "hook", "webhooks": "hook list", "connection": "conn", "connections": "conn list",
 			"queue show": "queue info", "queue rm": "queue delete", "worker": "queue work",
+			"queue dead-letters": "queue dead", "queue failed": "queue dead", "queue dlq": "queue dead",
+			"queue replay": "queue retry", "queue requeue": "queue retry", "consumers": "consumer list",
 			"backup restore": "restore", "cluster doctor": "doctor",
 			"room add-member": "room add", "room remove-member": "room remove", "room delete-file": "room rm",
 			"room rmm": "room delete-message", "room page": "room pager", "forwarders": "room forwarders",
@@ -55,7 +57,7 @@ func commandGroups() map[string][]term.Group {
 	return map[string][]term.Group{
 		"": {
 			group("Get started", "local", "join", "whoami", "ui"),
-			group("Rooms and messages", "room", "pub", "sub", "history", "queue", "request", "reply", "hook", "alert"),
+			group("Rooms and messages", "room", "pub", "sub", "history", "queue", "consumer", "request", "reply", "hook", "alert"),
 			group("Users and access", "user", "invite", "conn", "acl", "audit", "apply", "access", "sso"),
 			group("Operate the cluster", "status", "doctor", "check", "cluster", "backup", "restore"),
 			group("Install and migrate", "pki", "config", "deploy", "bootstrap", "import"),
@@ -69,6 +71,11 @@ func commandGroups() map[string][]term.Group {
 			group("Files", "put", "get", "files", "rm"),
 			group("Forwarding and paging", "forward", "forwarders", "pager", "ack"),
 			group("Encrypted rooms", "check", "rekey", "verify", "grant", "appoint", "inherit"),
+		},
+		"queue": {
+			group("Queues", "create", "list", "info", "set", "delete", "work"),
+			group("Jobs", "jobs", "pause", "resume", "purge"),
+			group("Failed jobs", "dead", "retry", "discard"),
 		},
 		"user": {
 			group("Users", "list", "show", "invite", "add", "set"),
@@ -100,7 +107,7 @@ func guessHints() map[string]term.UsageError {
 	add("room pager pages whoever is on call, and alert responds to alerts", "unibusctl help pager", "page", "oncall")
 	add("a durable room stores messages, as a stream does", "unibusctl room --help", "stream", "streams", "str", "channel", "channels")
 	add("topics need no setup: a message names its topic within a room", "unibusctl pub --help", "topic", "topics")
-	add("a subscriber that must miss nothing keeps a cursor in a durable room", "unibusctl help programs", "consumer", "consumers")
+	add("a NATS program creates its own consumer, and a subscriber keeps a cursor", "unibusctl help programs", "consumer add", "consumer create")
 	add("a job is a message with the topic of its queue", "unibusctl pub --help", "queue pub", "queue push", "queue send", "enqueue")
 	add("a queue shares the jobs of a room among workers", "unibusctl queue --help", "job", "jobs")
 	add("members belong to a room", "unibusctl room --help", "member", "room member")

@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -14,11 +15,14 @@ import (
 
 func countOf(n uint64, noun string) string { return term.Pluralize(int(n), noun) } //nolint:gosec // it fits
 
-func printCreatedQueue(a *app, q client.QueueInfo) error {
+func printCreatedQueue(a *app, q client.QueueInfo, isJobRoom bool) error {
 	err := a.PrintResult(q, "Queue %s of room %s is ready, with %s", q.Name, q.Room, countOf(q.Waiting, "waiting job"))
 	if err == nil && a.IsPretty() {
 		a.Infof("Its jobs have the topic %s.", strings.Join(q.Topics, " or "))
 		a.Infof("Next: %s", bus.Command("unibusctl queue work %s %s --exec COMMAND", q.Room, q.Name))
+	}
+	if err == nil && !isJobRoom {
+		a.Infof("The retention of room %s can drop unfinished jobs. To keep them: %s", q.Room, bus.Command("unibusctl room set %s --jobs", q.Room))
 	}
 	return err
 }
@@ -30,20 +34,21 @@ func printQueues(a *app, all []client.QueueInfo) error {
 	}
 	err := term.PrintRows(&a.Console, map[string]any{"queues": all}, all,
 		table.Row{"room", "name", "waiting", "oldest", "active", "dead", "lost"}, func(q client.QueueInfo) table.Row {
-			oldest := "-"
-			if q.OldestAt != nil {
-				oldest = ageOf(a, *q.OldestAt)
-			}
-			return table.Row{q.Room, q.Name, q.Waiting, oldest, q.InProgress, q.DeadLetters, q.LostJobs}
+			return table.Row{q.Room, q.Name, q.Waiting, ageOrDash(a, q.OldestAt), q.InProgress, q.DeadLetters, q.LostJobs}
 		})
 	for _, q := range all {
+		notePause(a, q.Paused, q.Room, q.Name)
 		warnOfLostJobs(a, q)
+	}
+	if i := slices.IndexFunc(all, func(q client.QueueInfo) bool { return q.DeadLetters > 0 }); i >= 0 && a.IsPretty() {
+		a.Infof("To see why jobs have failed: %s", bus.Command("unibusctl queue dead %s %s", all[i].Room, all[i].Name))
 	}
 	return err
 }
 
 func printQueue(a *app, q client.QueueInfo) error {
 	defer warnOfLostJobs(a, q)
+	defer notePause(a, q.Paused, q.Room, q.Name)
 	if a.JSON {
 		return a.Print(q, nil)
 	}
@@ -59,6 +64,9 @@ func printQueue(a *app, q client.QueueInfo) error {
 	f.add("Topics", strings.Join(q.Topics, ", "))
 	f.add("Waiting", waiting)
 	f.add("Active", fmt.Sprintf("%d of at most %d", q.InProgress, q.MaxAckPending))
+	if a.IsPretty() { // the lines for a pipe are released
+		f.add("Running", q.Running)
+	}
 	f.add("Idle workers", q.IdleWorkers)
 	f.add("Dead letters", fmt.Sprintf("%d, under the topic %s", q.DeadLetters, bus.DeadLetterTopics(q.Name)))
 	f.add("Lost jobs", q.LostJobs)
@@ -74,7 +82,7 @@ const lostJobsWarningPeriod = 7 * 24 * time.Hour
 
 func warnOfLostJobs(a *app, q client.QueueInfo) {
 	if q.LostAt != nil && clusterNow(a).Sub(*q.LostAt) < lostJobsWarningPeriod {
-		a.Warn(bus.E(bus.Conflict, "the retention of room %s has removed %s of queue %s, last %s ago; add workers, or keep more",
+		a.Warn(bus.E(bus.Conflict, "the retention of room %s has removed %s of queue %s, last %s ago; a job room keeps them",
 			q.Room, countOf(q.LostJobs, "unfinished job"), q.Name, ageOf(a, *q.LostAt)).WithHint("unibusctl room set %s --help", q.Room))
 	}
 }

@@ -18,6 +18,8 @@ func roomKind(durable, encrypted bool, retention *bus.Retention) string {
 	switch {
 	case retention != nil && retention.State:
 		return "state"
+	case retention != nil && retention.Jobs:
+		return "job"
 	case durable && encrypted:
 		return "durable, encrypted"
 	case durable:
@@ -82,6 +84,8 @@ func describeRetention(r bus.RoomInfo) string {
 		return "keeps " + formatRetention(*k, r)
 	case k.State:
 		return fmt.Sprintf("the newest message of each sender's topic, at most %d MiB", k.MaxBytes>>20)
+	case k.Jobs:
+		return fmt.Sprintf("every unfinished job, at most %d MiB", k.MaxBytes>>20)
 	}
 	limits := []string{fmt.Sprintf("%d MiB", k.MaxBytes>>20)}
 	if k.MaxAgeSeconds > 0 {

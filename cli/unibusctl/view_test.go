@@ -206,9 +206,25 @@ func terminalScreens() map[string]func(a *app) error {
 				{Forward: bus.Forward{Room: "alerts", Name: "mail", Next: 17}, Handle: "ann", Is: bus.ForwarderNoWorker, Seen: *fixtureTime(-time.Hour)},
 			})
 		},
-		"queue create": func(a *app) error { return printCreatedQueue(a, fixtureQueues()[0]) },
+		"queue create": func(a *app) error { return printCreatedQueue(a, fixtureQueues()[0], false) },
 		"queue list":   func(a *app) error { return printQueues(a, fixtureQueues()) },
 		"queue info":   func(a *app) error { return printQueue(a, fixtureQueues()[1]) },
+		"queue jobs": func(a *app) error {
+			status := bus.QueueStatus{Room: "builds", Name: "resize", Paused: true, Waiting: 1, Running: 1}
+			job := bus.JobInfo{Job: 17, Topic: "resize.large", Handle: "ann", Size: 1500, Time: *fixtureTime(-time.Hour)}
+			return printJobs(a, bus.JobList{QueueStatus: status, Jobs: []bus.UnfinishedJob{{JobInfo: job, State: bus.JobRunning}}})
+		},
+		"queue dead": func(a *app) error {
+			job := bus.JobInfo{Job: 17, Topic: "resize.large", Handle: "ann", Time: *fixtureTime(-time.Hour)}
+			letter := bus.DeadLetter{JobInfo: job, Deliveries: 5, Reason: "terminated: exit status 1 in delivery 5, the last one"}
+			return printDeadLetters(a, bus.DeadLetterList{Room: "builds", Queue: "resize", Total: 3, Next: 20, DeadLetters: []bus.DeadLetter{letter}})
+		},
+		"consumer list": func(a *app) error {
+			return printConsumers(a, "orders", []bus.ConsumerInfo{
+				{Name: "shared-ship", Kind: bus.ConsumerQueue, Unacked: 4, LastAt: fixtureTime(-time.Minute)},
+				{Name: "billing", Kind: bus.ConsumerDurable, Handle: "ann", Lag: 1200},
+			})
+		},
 		"invite list": func(a *app) error {
 			return showInvites(a, []bus.InviteInfo{
 				{ID: "9f86d081884c7d65", Status: bus.InviteOpen, Role: bus.Member, Handle: "cat", ExpiresAt: *fixtureTime(fixtureDay), Rooms: []bus.InvitedRoom{{Room: "ops", Role: bus.Writer}}},

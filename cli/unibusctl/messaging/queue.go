@@ -13,13 +13,23 @@ func (t *Session) InRoom(ctx context.Context, id bus.RoomID, do func(context.Con
 	return t.withRoom(ctx, id, func(ctx context.Context, r *client.Room, _ *outageReporter) error { return do(ctx, r) })
 }
 
-// Queues returns the queues of a room, or of all rooms of the user if id is empty.
-func (t *Session) Queues(ctx context.Context, id bus.RoomID) ([]client.QueueInfo, error) {
+// WatchQueues calls show with the queues of a room, or of all rooms of the user if id is empty: see term.Console.Watch.
+func (t *Session) WatchQueues(ctx context.Context, id bus.RoomID, show func([]client.QueueInfo) error) error {
 	conn, err := t.Dial(ctx, func(*client.DialConfig) {})
 	if err != nil {
-		return nil, err
+		return err
 	}
 	defer conn.Close()
+	return t.Watch(ctx, func() error {
+		all, err := t.readQueues(ctx, conn, id)
+		if err != nil {
+			return err
+		}
+		return show(all)
+	})
+}
+
+func (t *Session) readQueues(ctx context.Context, conn *client.Conn, id bus.RoomID) (_ []client.QueueInfo, err error) {
 	rooms := []bus.RoomID{id}
 	if id == "" {
 		if rooms, err = t.roomsWithStreams(ctx); err != nil {

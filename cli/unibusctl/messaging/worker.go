@@ -11,6 +11,8 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/nats-io/nats.go"
+
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/forward"
@@ -105,7 +107,7 @@ func (w *worker) checkCommandAtStart(ctx context.Context) error {
 	if fault == nil {
 		return nil
 	}
-	if info, err := w.queue.Info(ctx); err != nil || info.InProgress > 0 {
+	if info, err := w.queue.Info(ctx); err != nil || info.InProgress+info.Returned > 0 {
 		return bus.E(bus.Invalid, "the command cannot be run: %w", fault)
 	}
 	w.Infof("WARNING: the first job will end this worker, unless this is corrected: %v", fault)
@@ -170,7 +172,7 @@ func (w *worker) runJob(ctx, jobCtx context.Context, job *client.Job) error {
 	sender := cmp.Or(w.names.lookup(jobCtx, m.Sender).DisplayName(), m.Sender.NKey())
 	for {
 		wasStopping := ctx.Err() != nil
-		failure := w.Command.RunUntil(jobCtx, m, sender, text, "UNIBUS_QUEUE="+w.Queue, "UNIBUS_DELIVERIES="+strconv.Itoa(job.Deliveries))
+		failure := w.Command.RunUntil(jobCtx, m, sender, text, w.environment(job)...)
 		w.health.record(job.Seq, failure)
 		code := exitCodeOf(failure)
 		if code == exitTerminated {
@@ -188,6 +190,20 @@ func (w *worker) runJob(ctx, jobCtx context.Context, job *client.Job) error {
 		if isUnstarted {
 			pause(ctx, unstartedDelay)
 		}
+	}
+}
+
+// environment returns the variables that only a job has. Those of a dead letter are empty otherwise, whatever the worker's own are.
+func (w *worker) environment(job *client.Job) []string {
+	var dead nats.Header
+	if job.Sender == bus.SystemKey() && client.TopicMatches(bus.DeadLetterTopics("*"), job.Topic) {
+		dead = job.Header
+	}
+	return []string{
+		"UNIBUS_QUEUE=" + w.Queue,
+		"UNIBUS_DELIVERIES=" + strconv.Itoa(job.Deliveries),
+		"UNIBUS_DEAD_TOPIC=" + dead.Get(bus.DeadLetterTopicHeader),
+		"UNIBUS_DEAD_REASON=" + dead.Get(bus.DeadLetterReasonHeader),
 	}
 }
 

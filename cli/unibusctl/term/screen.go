@@ -5,6 +5,7 @@ import (
 	"io"
 	"os"
 	"strings"
+	"sync/atomic"
 	"unicode"
 	"unicode/utf16"
 
@@ -20,6 +21,7 @@ type Screen struct {
 	w           io.Writer
 	width       int             // fixed width from NewTerminalScreen; 0 means query the terminal
 	interrupted <-chan struct{} // Console.Interrupted; nil if writes cannot be interrupted
+	isStale     *atomic.Bool    // the next print clears the window; nil without --watch
 }
 
 // NewScreen returns a Screen that prints to w.
@@ -27,7 +29,11 @@ func NewScreen(w io.Writer) Screen { return Screen{w: w} }
 
 // print sanitizes text and writes it.
 func (s Screen) print(text string) error {
-	_, err := io.WriteString(interruptibleWriter(s), Printable(text))
+	text = Printable(text)
+	if s.isStale != nil && isTerminal(s.w) && s.isStale.Swap(false) {
+		text = clearScreen + text
+	}
+	_, err := io.WriteString(interruptibleWriter(s), text)
 	return err
 }
 

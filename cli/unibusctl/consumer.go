@@ -1,0 +1,120 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"strings"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+func consumerCommand(a *app) *cli.Command {
+	return &cli.Command{
+		Name: "consumer", Usage: "list and delete the JetStream consumers of your room",
+		Description: "A consumer is the position of a queue, or of a member's NATS program, in a durable room. Programs create\n" +
+			"their own: see unibusctl help clients.\n\n   unibusctl consumer list orders",
+		Subcommands: []*cli.Command{consumerListCommand(a), consumerDeleteCommand(a)},
+	}
+}
+
+func consumerListCommand(a *app) *cli.Command {
+	var room bus.RoomID
+	return &cli.Command{
+		Name: "list", ArgsUsage: "ROOM", Usage: "list the consumers of a room that you own, with their lag",
+		Description: "LAG counts the messages that a consumer has not delivered yet, and UNACKED those that are not acknowledged.\n" +
+			"IDLE is the time since its last delivery.\n\n   unibusctl consumer list orders --watch",
+		Flags:  []cli.Flag{a.WatchFlag()},
+		Before: parseArgs(parseInto(&room, bus.ParseRoomID)),
+		Action: func(c *cli.Context) error {
+			return watchAPI(c.Context, a, func(ctx context.Context, api *client.Client) error {
+				all, err := api.Consumers(ctx, room)
+				if err != nil {
+					return err
+				}
+				return printConsumers(a, room, all)
+			})
+		},
+	}
+}
+
+func printConsumers(a *app, room bus.RoomID, all []bus.ConsumerInfo) error {
+	if len(all) == 0 && !a.JSON {
+		a.Infof("Room %s has no consumers.", room)
+		return nil
+	}
+	header := table.Row{"name", "kind", "user", "lag", "unacked", "idle"}
+	return term.PrintRows(&a.Console, map[string]any{"room": room, "consumers": all}, all, header, func(c bus.ConsumerInfo) table.Row {
+		user := cmp.Or(string(c.Handle), c.NKey, "-")
+		if c.Silent {
+			return table.Row{c.Name, "no response", user, "?", "?", "?"}
+		}
+		return table.Row{c.Name, c.Kind, user, c.Lag, c.Unacked, ageOrDash(a, c.LastAt)}
+	})
+}
+
+func consumerDeleteCommand(a *app) *cli.Command {
+	var room bus.RoomID
+	var name, user string
+	return &cli.Command{
+		Name: "delete", ArgsUsage: "ROOM NAME", Usage: "delete a consumer of a room that you own",
+		Description: "Its position is lost, and the messages stay. Its member can create it again.\n\n" +
+			"   unibusctl consumer delete orders billing --user alice",
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "user", Usage: "`USER` whose consumer it is, if several have one with this name", Action: parseInto(&user, parseUserName)},
+		},
+		Before: parseArgs(parseInto(&room, bus.ParseRoomID), parseInto(&name, bus.ParseConsumerName)),
+		Action: func(c *cli.Context) error {
+			return withQueueAPI(a, func(api *client.Client) error { return runConsumerDelete(c.Context, a, api, room, name, user) })
+		},
+	}
+}
+
+func runConsumerDelete(ctx context.Context, a *app, api *client.Client, room bus.RoomID, name, user string) (err error) {
+	if user == "" && !strings.HasPrefix(name, bus.SharedConsumerPrefix) {
+		if user, err = findConsumerUser(ctx, a, api, room, name); err != nil {
+			return err
+		}
+	}
+	which := name
+	if user != "" {
+		which += " of " + user
+	}
+	if err := a.Confirm(fmt.Sprintf("delete consumer %s in room %s, with its position?", which, room)); err != nil {
+		return err
+	}
+	ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
+	defer cancel()
+	if err := api.DeleteConsumer(ctx, room, user, name); err != nil {
+		return err
+	}
+	return a.PrintResult(map[string]any{"room": room, "name": name, "user": user, "deleted": true}, "Deleted consumer %s in room %s", which, room)
+}
+
+// findConsumerUser returns the only user who has a consumer with this name.
+func findConsumerUser(ctx context.Context, a *app, api *client.Client, room bus.RoomID, name string) (string, error) {
+	ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
+	defer cancel()
+	all, err := api.Consumers(ctx, room)
+	if err != nil {
+		return "", err
+	}
+	var users []string
+	for _, c := range all {
+		if c.Name == name {
+			users = append(users, cmp.Or(string(c.Handle), c.NKey))
+		}
+	}
+	switch len(users) {
+	case 0:
+		return "", bus.E(bus.NotFound, "room %s has no consumer %s", room, name).WithHint("unibusctl consumer list %s", room)
+	case 1:
+		return users[0], nil
+	}
+	return "", term.Usagef("%d users have a consumer %s: name one with --user", len(users), name)
+}

@@ -1,0 +1,54 @@
+package term
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"time"
+
+	"github.com/urfave/cli/v2"
+)
+
+// watchInterval is the time between two outputs of --watch.
+const watchInterval = 2 * time.Second
+
+// clearScreen moves the cursor home, and erases the window.
+const clearScreen = "\x1b[H\x1b[2J"
+
+// WatchFlag returns --watch, which makes Watch repeat.
+func (c *Console) WatchFlag() cli.Flag {
+	return &cli.BoolFlag{
+		Name: "watch", Aliases: []string{"w"}, Usage: "show it again every 2 seconds, until Ctrl-C",
+		Action: func(_ *cli.Context, isOn bool) error {
+			if isOn {
+				c.Out.isStale = new(atomic.Bool)
+				c.Err.isStale = c.Out.isStale
+			}
+			return nil
+		},
+	}
+}
+
+// Watch calls show once, or with --watch until ctx ends. A terminal then has only the newest output, and a pipe gets one after the
+// other. An outage is reported and does not end it, because that is when people watch.
+func (c *Console) Watch(ctx context.Context, show func() error) error {
+	if c.Out.isStale == nil {
+		return show()
+	}
+	for {
+		c.Out.isStale.Store(c.IsPretty() && c.Getenv("TERM") != "dumb")
+		err := show()
+		switch isOutage := ExitCode(err) == ExitUnavailable || errors.As(err, new(*CheckResult)); {
+		case ctx.Err() != nil:
+			return context.Cause(ctx)
+		case err != nil && !isOutage:
+			return err
+		}
+		c.ReportError(err)
+		select {
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		case <-time.After(watchInterval):
+		}
+	}
+}

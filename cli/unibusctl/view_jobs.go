@@ -1,0 +1,110 @@
+package main
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+// maxNamedJobs limits the jobs that a message names one by one.
+const maxNamedJobs = 10
+
+func ageOrDash(a *app, t *time.Time) string {
+	if t == nil {
+		return "-"
+	}
+	return ageOf(a, *t)
+}
+
+func senderOf(job bus.JobInfo) string { return cmp.Or(string(job.Handle), job.NKey) }
+
+func unfinishedJobs(q bus.QueueStatus) uint64 {
+	return q.Waiting + uint64(q.Running+q.Delayed) //nolint:gosec // not negative
+}
+
+func printJobs(a *app, list bus.JobList) error {
+	if a.JSON {
+		return a.Print(list, nil)
+	}
+	defer notePause(a, list.Paused, list.Room, list.Name)
+	if unfinishedJobs(list.QueueStatus) == 0 {
+		a.Infof("Queue %s has no unfinished jobs.", list.Name)
+		return nil
+	}
+	defer a.Infof("%d waiting, %d running, %d delayed.", list.Waiting, list.Running, list.Delayed)
+	return showList(a, list.Jobs, table.Row{"job", "state", "age", "topic", "sender", "size"}, func(j bus.UnfinishedJob) table.Row {
+		return table.Row{j.Job, j.State, ageOf(a, j.Time), j.Topic, senderOf(j.JobInfo), term.FormatSize(int64(j.Size))}
+	})
+}
+
+func notePause(a *app, isPaused bool, room bus.RoomID, name string) {
+	if isPaused {
+		a.Infof("Queue %s is paused. To go on: %s", name, bus.Command("unibusctl queue resume %s %s", room, name))
+	}
+}
+
+func printDeadLetters(a *app, list bus.DeadLetterList) error {
+	switch {
+	case a.JSON:
+		return a.Print(list, nil)
+	case len(list.DeadLetters) == 0:
+		a.Infof("Queue %s has no dead letters.", list.Queue)
+		return nil
+	}
+	header := table.Row{"job", "age", "attempts", "topic", "sender", "reason"}
+	err := showList(a, list.DeadLetters, header, func(l bus.DeadLetter) table.Row {
+		return table.Row{l.Job, ageOf(a, l.Time), l.Deliveries, l.Topic, senderOf(l.JobInfo), strings.TrimPrefix(l.Reason, "terminated: ")}
+	})
+	if list.Next != 0 {
+		a.Infof("These are the oldest %d of %d; --limit 0 lists all.", len(list.DeadLetters), list.Total)
+	}
+	if a.IsPretty() {
+		a.Infof("To run one again: %s", bus.Command("unibusctl queue retry %s %s %d", list.Room, list.Queue, list.DeadLetters[0].Job))
+	}
+	return err
+}
+
+// printClosedLetters prints what a retry or a discard has done, and returns its failure.
+func printClosedLetters(a *app, o deadLetterOptions, verb string, result bus.DeadLetterResult, failure error) error {
+	if failure != nil {
+		if len(result.Done) > 0 {
+			a.Infof("%s %s; the same command goes on.", verb, term.Pluralize(len(result.Done), "dead letter"))
+		}
+		return failure
+	}
+	for _, job := range result.Refused[:min(len(result.Refused), maxNamedJobs)] {
+		a.WarnAlways("job %d: %s", job.Job, job.Why)
+	}
+	absent := absentJobs(o.which.Jobs, result)
+	for _, job := range absent[:min(len(absent), maxNamedJobs)] {
+		a.WarnAlways("job %d has no dead letter, or was retried or discarded before; see %s", job, o.listCommand())
+	}
+	doc := map[string]any{"room": o.room, "name": o.name, "done": result.Done, "unconfirmed": result.Unconfirmed, "refused": result.Refused}
+	return a.PrintResult(doc, "%s %s of queue %s", verb, term.Pluralize(len(result.Done), "dead letter"), o.name)
+}
+
+func countWere(jobs int) string {
+	if jobs == 1 {
+		return "1 job was"
+	}
+	return fmt.Sprint(jobs, " jobs were")
+}
+
+func printPaused(a *app, room bus.RoomID, name string, isPaused, already bool) error {
+	doc := map[string]any{"room": room, "name": name, "paused": isPaused, "already": already}
+	switch {
+	case isPaused && already:
+		return a.PrintResult(doc, "Queue %s of room %s is paused already", name, room)
+	case isPaused:
+		return a.PrintResult(doc, "Paused queue %s of room %s; running jobs go on", name, room)
+	case already:
+		return a.PrintResult(doc, "Queue %s of room %s is not paused", name, room)
+	}
+	return a.PrintResult(doc, "Resumed queue %s of room %s", name, room)
+}
