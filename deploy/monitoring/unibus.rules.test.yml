@@ -706,6 +706,32 @@ tests:
               summary: "the retention of a room in c1 has removed unfinished jobs: unibusctl queue list"
               runbook_url: docs/use/queues.md#when-a-queue-falls-behind
       - {eval_time: 90m, alertname: UnibusQueueJobsLost, exp_alerts: []}
+  # A deploy leaves a queue without workers for 3 minutes, and later they stay away. Two jobs fail, and are retried.
+  - interval: 1m
+    input_series:
+      - series: 'unibus_queue_unserved_queues{cluster="c1",node="n1"}'
+        values: '0 1x2 0 1x10'
+      - series: 'unibus_queue_open_dead_letters{cluster="c1",node="n1"}'
+        values: '0 2x5 0x8'
+      - series: 'unibus_queue_open_dead_letters{cluster="c1",node="n2"}'
+        values: '0 2x5 0x8'
+    alert_rule_test:
+      - {eval_time: 8m, alertname: UnibusQueueWithoutWorkers, exp_alerts: []}
+      - eval_time: 11m
+        alertname: UnibusQueueWithoutWorkers
+        exp_alerts:
+          - exp_labels: {cluster: c1, severity: warning}
+            exp_annotations:
+              summary: "jobs wait in 1 queues of c1, and no worker takes them: unibusctl queue list"
+              runbook_url: docs/use/queues.md#when-a-queue-falls-behind
+      - eval_time: 2m
+        alertname: UnibusQueueDeadLetters
+        exp_alerts:
+          - exp_labels: {cluster: c1, severity: warning}
+            exp_annotations:
+              summary: "2 jobs in c1 have failed permanently, and wait for a retry or a discard: unibusctl queue list"
+              runbook_url: docs/use/queues.md#dead-letters
+      - {eval_time: 8m, alertname: UnibusQueueDeadLetters, exp_alerts: []}
   # c1 copies one change in time, and the next one late, while n2 is down. c2 has no state backups.
   - interval: 1m
     input_series:

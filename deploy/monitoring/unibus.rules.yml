@@ -388,6 +388,23 @@ groups:
           summary: "a job in {{ $labels.cluster }} has waited for a worker for more than 15 minutes: unibusctl queue list"
           runbook_url: docs/use/queues.md#when-a-queue-falls-behind
 
+      - alert: UnibusQueueWithoutWorkers
+        expr: max by (cluster) (unibus_queue_unserved_queues) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "jobs wait in {{ $value }} queues of {{ $labels.cluster }}, and no worker takes them: unibusctl queue list"
+          runbook_url: docs/use/queues.md#when-a-queue-falls-behind
+
+      - alert: UnibusQueueDeadLetters
+        expr: max by (cluster) (unibus_queue_open_dead_letters) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value }} jobs in {{ $labels.cluster }} have failed permanently, and wait for a retry or a discard: unibusctl queue list"
+          runbook_url: docs/use/queues.md#dead-letters
+
       - alert: UnibusQueueJobsLost
         expr: sum by (cluster) (increase(unibus_queue_lost_jobs_total[1h])) > 0
         labels:
