@@ -55,6 +55,7 @@ func TestAPI(t *testing.T) {
 		{"member gets forbidden or not found", a.testMemberGetsForbiddenOrNotFound},
 		{"ambiguous requests are rejected", a.testAmbiguousRequestsAreRejected},
 		{"presence is for owners", a.testPresenceIsForOwners},
+		{"queue routes are documented", a.testQueueRoutesAreDocumented},
 		{"one 401", a.checkUniform401},
 		{"HTTP/2", a.http2},
 		{"rate limit is per user", a.testRateLimitIsPerUser},

@@ -346,6 +346,7 @@ func (th *threatWorld) testRoutePermissionsByRole(t *testing.T) {
 		_, op := doc.Operation(method, path)
 		return func(p *team.Person) any { return json.RawMessage(exampleBody(t, op, p)) }
 	}
+	allLetters := func(*team.Person) any { return jsonObject{"all": true} }
 	file := func(*team.Person) any { // it has the form of an encrypted one: version 1, epoch 1
 		return append(team.File{0: 1, 8: 1}, make([]byte, 200)...)
 	}
@@ -402,6 +403,18 @@ func (th *threatWorld) testRoutePermissionsByRole(t *testing.T) {
 		{"DELETE", "/v1/rooms/matrix/blobs/notes", nil, [8]int{401, 401, 404, 404, 403, 200, 200, 404}},
 		{"DELETE", "/v1/rooms/matrix/messages/1", nil, [8]int{401, 401, 404, 404, 404, 404, 404, 404}}, // the room has no messages: TestMay tests who may hide one
 		{"POST", "/v1/rooms/matrix/accept", nil, [8]int{401, 401, 404, 404, 200, 200, 200, 404}},
+		// This room is encrypted, so it has no queues. TestQueueRepair has the same requests for a queue.
+		{"GET", "/v1/rooms/matrix/queues", nil, [8]int{401, 401, 404, 404, 200, 200, 200, 404}},
+		{"GET", "/v1/rooms/matrix/queues/work", nil, [8]int{401, 401, 404, 404, 404, 404, 404, 404}},
+		{"GET", "/v1/rooms/matrix/queues/work/jobs", nil, [8]int{401, 401, 404, 404, 404, 404, 404, 404}},
+		{"GET", "/v1/rooms/matrix/queues/work/dead-letters", nil, [8]int{401, 401, 404, 404, 404, 404, 404, 404}},
+		{"POST", "/v1/rooms/matrix/queues/work/pause", nil, [8]int{401, 401, 404, 404, 403, 403, 404, 404}},
+		{"POST", "/v1/rooms/matrix/queues/work/resume", nil, [8]int{401, 401, 404, 404, 403, 403, 404, 404}},
+		{"POST", "/v1/rooms/matrix/queues/work/purge", nil, [8]int{401, 401, 404, 404, 403, 403, 404, 404}},
+		{"POST", "/v1/rooms/matrix/queues/work/dead-letters/retry", allLetters, [8]int{401, 401, 404, 404, 403, 403, 404, 404}},
+		{"POST", "/v1/rooms/matrix/queues/work/dead-letters/discard", allLetters, [8]int{401, 401, 404, 404, 403, 403, 404, 404}},
+		{"GET", "/v1/rooms/matrix/consumers", nil, [8]int{401, 401, 404, 404, 403, 403, 200, 404}},
+		{"DELETE", "/v1/rooms/matrix/consumers/shared-work", nil, [8]int{401, 401, 404, 404, 403, 403, 404, 404}},
 		// This room is encrypted, so it cannot have hooks.
 		{"GET", "/v1/hooks", nil, [8]int{401, 401, 200, 200, 200, 200, 200, 200}},
 		{"GET", "/v1/hooks?room=matrix", nil, [8]int{401, 401, 404, 404, 200, 200, 200, 200}},

@@ -34,7 +34,8 @@ type broker struct {
 // rounds. Only unibus uses TLS. It runs once, regardless of b.N.
 func BenchmarkRabbitMQ(b *testing.B) {
 	rounds, senders, messages, t := sized(5, 2), sized(32, 4), sized(6400, 400), table{os.Stdout}
-	brokers := []broker{startRabbitMQ(b, senders), startRoomQueue(b, senders)}
+	keep := bus.Retention{MaxBytes: 256 << 20, MinAgeSeconds: 1}
+	brokers := []broker{startRabbitMQ(b, senders), newWorld(b, cluster.Options{}).startQueue(b, senders, keep)}
 	t.head("%d alternating rounds of %d messages of 256 bytes, from %d senders to one worker.", rounds, messages, senders)
 	payload := make([]byte, 256)
 	for _, mode := range []struct {
@@ -67,15 +68,14 @@ func BenchmarkRabbitMQ(b *testing.B) {
 	}
 }
 
-// startRoomQueue publishes with the SDK, and works with a stock client through the gateway.
-func startRoomQueue(b *testing.B, senders int) broker {
-	w := newWorld(b, cluster.Options{})
+// startQueue publishes with the SDK, and works with a stock client through the gateway.
+func (w *world) startQueue(b *testing.B, senders int, keep bus.Retention) broker {
 	r := &roomBench{t: b, w: w}
 	r.subscriber = r.member("worker", 2)
 	for c := range senders {
 		r.publishers = append(r.publishers, r.member("sender-"+strconv.Itoa(c), c%3+1))
 	}
-	r.room(gatewayRoom, bus.RoomOptions{Durable: true, Retention: bus.Retention{MaxBytes: 256 << 20, MinAgeSeconds: 1}})
+	r.room(gatewayRoom, bus.RoomOptions{Durable: true, Retention: keep})
 	js, err := jetstream.NewWithAPIPrefix(w.ConnectNATS(b, 1, r.subscriber.Person), bus.JetStreamPrefix(r.subscriber.Key()))
 	must(b, err)
 	var jobs jetstream.Consumer

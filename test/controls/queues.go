@@ -54,6 +54,41 @@ var queueControls = []Control{
 		[]Test{{Dir: "test/queues", Name: "TestQueues/dead_letters", WantMessage: "a second dead letter"}},
 	},
 	{
+		"cleanup-of-one-queue", "a job room removes a job that another queue has not finished",
+		[]Edit{{queuesDir + "/cleanup.go", "if !q.finished.has(seq) {", "if !q.finished.has(seq) && !isTaken {"}},
+		[]Test{{Dir: "test/queues", Name: "TestJobRooms/finished_in_every_queue", WantMessage: "although a queue has finished none"}},
+	},
+	{
+		"cleanup-of-untaken", "a job room removes a job whose queue does not exist yet",
+		[]Edit{{queuesDir + "/cleanup.go", "return isTaken || isNotice", "return isTaken || isNotice || true"}},
+		[]Test{{Dir: queuesDir, Name: "TestIsRemovable"}},
+	},
+	{
+		"ack-in-advance", "a writer has later jobs removed, even after losing the room",
+		[]Edit{{queuesDir + "/progress.go", "claims.within(1, info.Delivered.Stream)", "claims"}},
+		[]Test{{Dir: queuesDir, Name: "TestOnlyAcksOfDeliveredJobsCount"}},
+	},
+	{
+		"cleanup-before-dead-letter", "a job room removes a failed job that has no dead letter yet",
+		[]Edit{{queuesDir + "/progress.go", "info.NumRedelivered == 0 && ", "info != nil && "}},
+		[]Test{{Dir: queuesDir, Name: "TestUnreportedJobsSettle"}},
+	},
+	{
+		"late-termination", "a job that has succeeded gets a dead letter",
+		[]Edit{{queuesDir + "/dead_letters.go", "if s.progress.isReportedFinished(t.queueID, info, t.seq) {", "if false {"}},
+		[]Test{{Dir: "test/queues", Name: "TestQueueRepair/late_termination", WantMessage: "a finished job has got a dead letter"}},
+	},
+	{
+		"retry-of-revoked", "the job of a revoked sender runs again, and nobody has confirmed that",
+		[]Edit{{queuesDir + "/retries.go", "case sender.Status == bus.Revoked:", "case false:"}},
+		[]Test{{Dir: queuesDir, Name: "TestJudgeRetry"}},
+	},
+	{
+		"forged-retry", "a writer makes a worker take their job for that of another sender",
+		[]Edit{{"bus/client/queue_job.go", "m.Sender != bus.SystemKey() || ", ""}},
+		[]Test{{Dir: "bus/client", Name: "TestUnwrapRetry"}},
+	},
+	{
 		"missed-advisory", "a job that fails while the services are down gets no dead letter",
 		[]Edit{{queuesDir + "/service.go", "s.searchMissed(ctx, api, q)", ""}},
 		[]Test{{Dir: "test/queues", Name: "TestQueueMissedAdvisory", WantMessage: "the dead letters are []"}},

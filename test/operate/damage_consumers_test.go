@@ -265,7 +265,7 @@ func TestDamageMatrixOfConsumers(t *testing.T) {
 func TestSkipThatCannotBeUndoneIsReported(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	c := &consumerCase{kind: "flip", file: waitingJob, policy: jetstream.DeliverNewPolicy}
+	c := &consumerCase{kind: "flip", file: waitingJob, policy: jetstream.DeliverLastPolicy}
 	w := newConsumerWorld(t, []*consumerCase{c})
 	w.leadFrom(victim)
 	w.coolDown()

@@ -48,3 +48,24 @@ func queueOverflows(t *testing.T, m *monitored, _ *prometheus) func() {
 	}
 	return nil
 }
+
+func queueWithDeadLetter(t *testing.T, m *monitored, _ *prometheus) func() {
+	check := func(_ any, err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	ctx := t.Context()
+	m.AddRoom("failing", m.Admin, bus.RoomOptions{Durable: true})
+	room := m.OpenRoom(t, m.Admin, "failing")
+	queue, err := room.CreateQueue(ctx, sdk.QueueConfig{Name: "jobs"})
+	check(queue, err)
+	check(room.Publish(ctx, "jobs", []byte("bad")))
+	job, err := queue.Next(ctx)
+	check(job, err)
+	check(job, job.Term(ctx, "no image"))
+	return func() {
+		check(m.SDK(t, m.Admin).DiscardDeadLetters(ctx, "failing", "jobs", bus.DeadLetterSelection{All: true}))
+	}
+}

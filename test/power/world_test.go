@@ -77,6 +77,7 @@ func newWorld(t *testing.T, o cluster.Options, seed uint64, maxAge time.Duration
 		"emptied":    w.newEmptiedRoom(),
 		"files":      w.newFiles(),
 		"jobs":       w.newJobs(),
+		"job room":   w.newJobRoom(),
 		"short-term": &shortTermRooms{w: w},
 	}
 	for name := range w.activities {

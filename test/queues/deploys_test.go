@@ -6,10 +6,12 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
 
+	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/tier"
@@ -31,10 +33,11 @@ slow1) (trap '' TERM; sleep 15) ;;
 esac
 echo $kind $number >>done`
 
-// Six workers go through rolling deploys, kills, pauses and a dead node. Every job is then done or has one dead letter, no healthy
-// job has one, and no job has overlapped with itself within a worker or after its worker had ended.
+// Six workers go through rolling deploys, kills, pauses and a dead node, in a job room that keeps filling up. Every confirmed job is
+// then done or has one dead letter, no healthy job has one, and no job has overlapped with itself within a worker or after its worker
+// had ended. The commands keep the accounts, in files.
 func TestWorkersThroughDeploys(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Random)
 	t.Parallel()
 	const rounds = 4
 	jobsPerRound := 100
@@ -43,16 +46,18 @@ func TestWorkersThroughDeploys(t *testing.T) {
 	}
 	w := newWorld(t, cluster.Options{Long: true, Lease: cluster.ShortLease})
 	// Each kill, pause and failover can use up a delivery.
-	p := w.newPool(t, "deploys", sdk.QueueConfig{AckWait: 5 * time.Second, MaxDeliver: 8})
+	p := w.newPoolIn(t, "deploys", smallJobRoom, sdk.QueueConfig{AckWait: 5 * time.Second, MaxDeliver: 8})
 	start := func() *cliWorker {
 		return p.start(deployedCommand, "--concurrency", "3", "--grace", "1s", "--retry-delay", "10ms")
 	}
 	workers := []*cliWorker{start(), start(), start(), start(), start(), start()}
-	random := rand.New(rand.NewPCG(1, 2))
+	random := rand.New(rand.NewPCG(tier.Seed(t), 2))
+	owner := w.SDK(t, w.owner)
+	padding := "\n" + strings.Repeat("x", 900_000/jobsPerRound)
 	var healthy, failing []string
 	for round := range rounds {
 		doneBefore := len(readLines(p.dir, "done"))
-		var last *sdk.PublishFuture
+		var jobs []string
 		for n := range jobsPerRound {
 			kind, list := "quick", &healthy
 			switch {
@@ -63,9 +68,22 @@ func TestWorkersThroughDeploys(t *testing.T) {
 			}
 			text := fmt.Sprint(kind, " ", round*jobsPerRound+n)
 			*list = append(*list, text)
-			last = p.room.PublishAsync(t.Context(), sdk.OutgoingMessage{Topic: "jobs", Data: []byte(text)})
+			jobs = append(jobs, text)
 		}
-		must(last.Wait(t.Context()))(t)
+		// The room is full when the fault comes, and the other jobs are published during it.
+		must(owner.PauseQueue(timeout(t), "deploys", "jobs"))(t)
+		jobs = p.publishUntilFull(t, jobs, padding)
+		if len(jobs) == 0 {
+			t.Fatal("the room has not filled up")
+		}
+		must(owner.ResumeQueue(timeout(t), "deploys", "jobs"))(t)
+		var publisher sync.WaitGroup
+		publisher.Go(func() {
+			for len(jobs) > 0 && !t.Failed() {
+				jobs = p.publishUntilFull(t, jobs, padding)
+				cluster.Wait(t.Context(), 100*time.Millisecond)
+			}
+		})
 		waitForLines(t, p.dir, "done", doneBefore+1)
 		order := random.Perm(len(workers))
 		switch round {
@@ -93,11 +111,32 @@ func TestWorkersThroughDeploys(t *testing.T) {
 				workers[i] = start()
 			}
 		}
+		publisher.Wait()
 		p.waitUntilDone(t, healthy)
+	}
+	for i := range failing {
+		failing[i] += padding
 	}
 	p.wantDrained(t, failing...)
 	p.wantLines(t, "overlaps", "")
 	t.Logf("%d healthy jobs were done in %d runs, and %d have a dead letter", len(healthy), len(readLines(p.dir, "done")), len(failing))
+}
+
+// publishUntilFull publishes jobs until the room refuses one, and returns those that are not confirmed. The ID of a job makes
+// it safe to repeat.
+func (p *pool) publishUntilFull(t *testing.T, jobs []string, padding string) (left []string) {
+	for i, job := range jobs {
+		m := sdk.OutgoingMessage{Topic: "jobs", Data: []byte(job + padding), ID: strings.ReplaceAll(job, " ", "-")}
+		switch _, err := p.room.PublishAsync(t.Context(), m).Wait(t.Context()); bus.CodeOf(err) {
+		case "":
+		case bus.Conflict, bus.Unavailable:
+			return jobs[i:]
+		default:
+			t.Errorf("%s: %v", job, err)
+			return nil
+		}
+	}
+	return nil
 }
 
 func (p *pool) waitUntilDone(t *testing.T, jobs []string) {

@@ -34,9 +34,13 @@ type pool struct {
 }
 
 func (w *world) newPool(t *testing.T, id string, cfg sdk.QueueConfig) *pool {
+	return w.newPoolIn(t, id, bus.Retention{}, cfg)
+}
+
+func (w *world) newPoolIn(t *testing.T, id string, keep bus.Retention, cfg sdk.QueueConfig) *pool {
 	p := &pool{world: w.in(t), id: id, dir: t.TempDir()}
 	p.user = p.AddUser(id)
-	p.room = p.addRoom(bus.RoomID(id), bus.Retention{})
+	p.room = p.addRoom(bus.RoomID(id), keep)
 	p.Join(bus.RoomID(id), p.user, bus.Writer)
 	cfg.Name = "jobs"
 	p.queue = must(p.room.CreateQueue(timeout(t), cfg))(t)
@@ -391,8 +395,8 @@ func (p *pool) checkBrokenMachine(t *testing.T) {
 	publish(t, p.room, "jobs", "b", "c")
 	worker.waitForOutput(t, "this worker takes no jobs, because the command cannot be started")
 	cluster.Hold(t, 7*time.Second, "the second job to wait", func() error {
-		if info := must(p.queue.Info(timeout(t)))(t); info.Waiting != 1 || info.InProgress != 1 {
-			return fmt.Errorf("%d jobs wait, and %d are active", info.Waiting, info.InProgress)
+		if info := must(p.queue.Info(timeout(t)))(t); info.Waiting != uint64(1+info.Returned) || info.InProgress+info.Returned != 1 {
+			return fmt.Errorf("%d jobs wait, of which %d were handed back, and %d are active", info.Waiting, info.Returned, info.InProgress)
 		}
 		return nil
 	})

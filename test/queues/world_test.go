@@ -124,7 +124,12 @@ func (w *world) startCLIWorker(p *team.Person, dir string, args ...string) *cliW
 
 func (w *world) startCLIWorkerWith(environment map[string]string, dir string, args ...string) *cliWorker {
 	w.T.Helper()
-	limited := w.CLICommand(environment, append([]string{"queue", "work"}, args...)...)
+	return w.startCLI(environment, dir, append([]string{"queue", "work"}, args...)...)
+}
+
+func (w *world) startCLI(environment map[string]string, dir string, args ...string) *cliWorker {
+	w.T.Helper()
+	limited := w.CLICommand(environment, args...)
 	worker := &cliWorker{Cmd: exec.CommandContext(w.T.Context(), limited.Path, limited.Args[1:]...), ended: make(chan struct{})}
 	worker.Env, worker.Dir, worker.Stdout, worker.Stderr = limited.Env, dir, &worker.output, &worker.output
 	check(w.T, worker.Start())

@@ -1,0 +1,202 @@
+package queues
+
+import (
+	"bytes"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+	sdk "unibus.internal/bus/client"
+	"unibus.internal/test/cluster"
+	"unibus.internal/test/tier"
+)
+
+// smallJobRoom takes 26 jobs of bigJob, and keeps 8 finished ones.
+var smallJobRoom = bus.Retention{Jobs: true, MaxBytes: 1 << 20}
+
+// bigJob returns a payload of 30 kB whose first word is name.
+func bigJob(name string) string { return name + " " + strings.Repeat("x", 30_000-len(name)-1) }
+
+func nameOf(payload []byte) string {
+	name, _, _ := bytes.Cut(payload, []byte(" "))
+	return string(name)
+}
+
+// fill publishes big jobs until the room refuses one, and returns the names of those that it has confirmed.
+func fill(t *testing.T, room *sdk.Room, topic, prefix string) (names []string) {
+	t.Helper()
+	for _, name := range numbered(prefix, 100) {
+		if _, err := room.Publish(timeout(t), topic, []byte(bigJob(name))); err != nil {
+			wantCode(t, "a job for a full room", err, bus.Conflict, "the job room is full")
+			return names
+		}
+		names = append(names, name)
+	}
+	t.Fatal("the room has taken three times its size")
+	return nil
+}
+
+// take finishes the next jobs of a queue, and wants these names.
+func take(t *testing.T, queue *sdk.Queue, names ...string) {
+	t.Helper()
+	for _, name := range names {
+		job := must(queue.Next(timeout(t)))(t)
+		if check(t, job.Ack(timeout(t))); nameOf(job.Data) != name {
+			t.Fatalf("queue %s gives out %.20q, want %s", queue.Name(), job.Data, name)
+		}
+	}
+}
+
+// waitForSpace publishes one big job as soon as the room takes it.
+func waitForSpace(t *testing.T, room *sdk.Room, topic, name string) {
+	t.Helper()
+	cluster.WaitFor(t, time.Minute, "space for a job", func() error {
+		_, err := room.Publish(timeout(t), topic, []byte(bigJob(name)))
+		return err
+	})
+}
+
+func (w *world) addQueue(room *sdk.Room, name string, topics ...string) *sdk.Queue {
+	w.T.Helper()
+	return must(room.CreateQueue(timeout(w.T), sdk.QueueConfig{Name: name, Topics: topics, AckWait: time.Hour}))(w.T)
+}
+
+// A job room never drops an unfinished job, and never refuses one because of finished ones.
+func TestJobRooms(t *testing.T) {
+	tier.Quick(t)
+	t.Parallel()
+	w := newWorld(t, cluster.Options{})
+	for _, s := range []struct {
+		name string
+		test func(*world, *testing.T)
+	}{
+		{"settings", (*world).checkJobRoomSettings},
+		{"finished in every queue", (*world).checkFinishedInEveryQueue},
+		{"stuck job", (*world).checkStuckJob},
+		{"dead letters in a full room", (*world).checkReservedSpace},
+		{"conversion", (*world).checkConversion},
+	} {
+		t.Run(s.name, func(t *testing.T) { s.test(w.in(t), t) })
+	}
+}
+
+func (w *world) checkJobRoomSettings(t *testing.T) {
+	for _, flags := range []string{"--max-age 1h", "--max-messages 5", "--min-age 1h"} {
+		r := w.CLIEnvironment(w.environment(w.owner), nil, strings.Fields("room create limits --jobs "+flags)...)
+		if r.Code == 0 || !strings.Contains(r.Stderr, "no limits of age or count") {
+			t.Errorf("%s: %+v", flags, r)
+		}
+	}
+	w.run(w.owner, 1, "cannot be encrypted", "room", "create", "limits", "--jobs", "--encrypted")
+	w.run(w.owner, 0, "", "room", "create", "limits", "--jobs", "--max-bytes", "2MiB")
+	w.run(w.owner, 1, "no limits of age or count", "room", "set", "limits", "--max-messages", "5", "--yes")
+	w.run(w.owner, 1, "cannot shrink", "room", "set", "limits", "--max-bytes", "1MiB", "--yes")
+	w.run(w.owner, 1, "stays one", "room", "set", "limits", "--jobs=false")
+	// A client of an earlier release does not know the setting, and leaves it out.
+	must(w.SDK(t, w.owner).PatchRoom(timeout(t), "limits", bus.RoomPatch{Retention: &bus.Retention{MaxBytes: 3 << 20}}))(t)
+	w.run(w.owner, 0, `"jobs": true`, "room", "show", "limits", "--json")
+	_, err := w.OpenRoom(t, w.owner, "limits").Publish(timeout(t), "jobs", make([]byte, 400_000))
+	wantCode(t, "a job of an eighth of the room", err, bus.Invalid, "so that its dead letter fits")
+	if r := w.run(w.owner, 0, "", "queue", "create", "limits", "jobs"); r.Stderr != "" {
+		t.Errorf("queue create in a job room says %s", r.Stderr)
+	}
+}
+
+// Jobs stay while no queue takes them, and while one of their queues has not finished them.
+func (w *world) checkFinishedInEveryQueue(t *testing.T) {
+	room := w.addRoom("both", smallJobRoom)
+	names := fill(t, room, "work", "job")
+	if len(names) < 20 {
+		t.Fatalf("the room has taken only %d jobs", len(names))
+	}
+	fast, slow := w.addQueue(room, "fast", "work"), w.addQueue(room, "slow", "work")
+	take(t, fast, names...)
+	if more := fill(t, room, "work", "more"); len(more) > 0 {
+		t.Fatalf("the room has made space for %d jobs, although a queue has finished none", len(more))
+	}
+	take(t, slow, names...)
+	waitForSpace(t, room, "work", "last")
+	take(t, slow, "last")
+	_, gaps, err := room.HistoryPage(timeout(t), sdk.MessageQuery{})
+	if err != nil || len(gaps) > 0 {
+		t.Errorf("the history has the gaps %v: %v", gaps, err)
+	}
+}
+
+// Three times the room passes behind a job that is never finished, and behind a message that no queue takes. Both stay, although
+// a writer has acknowledged the latter.
+func (w *world) checkStuckJob(t *testing.T) {
+	room := w.addRoom("stuck", smallJobRoom)
+	queue := w.addQueue(room, "work")
+	publish(t, room, "other", "untaken")
+	publish(t, room, "work", "stuck")
+	stuck := must(queue.Next(timeout(t)))(t)
+	check(t, w.stock(w.writer).Conn().Publish("$JS.ACK.ROOM_stuck.stuck~shared-work.1.1.1.1.0", nil))
+	for _, name := range numbered("job", 100) {
+		publish(t, room, "work", bigJob(name))
+		take(t, queue, name)
+	}
+	check(t, stuck.Nak(timeout(t)))
+	take(t, queue, "stuck")
+	take(t, w.addQueue(room, "other"), "untaken")
+	w.run(w.reader, 0, `"lost_jobs": 0`, "queue", "info", "stuck", "work", "--json")
+	cluster.WaitFor(t, time.Minute, "the replicas to agree", func() error {
+		if r := w.CLI("--direct", "cluster", "check", "--deep"); r.Code != 0 {
+			return fmt.Errorf("%+v", r)
+		}
+		return nil
+	})
+}
+
+// Every job of a full room fails. Each gets a whole dead letter, which stays until it is retried or discarded.
+func (w *world) checkReservedSpace(t *testing.T) {
+	room, api := w.addRoom("failing", smallJobRoom), w.SDK(t, w.owner)
+	queue := w.addQueue(room, "work")
+	header := nats.Header{}
+	for n := range bus.MaxHeaders - 2 { // the SDK adds two
+		header.Set(fmt.Sprint("Unibus-H", n), "v")
+	}
+	must(room.PublishAsync(timeout(t), sdk.OutgoingMessage{Topic: "work", Data: []byte("headers"), Header: header}).Wait(timeout(t)))(t)
+	names := slices.Insert(fill(t, room, "work", "job"), 0, "headers")
+	for range names {
+		check(t, must(queue.Next(timeout(t)))(t).Term(timeout(t), "broken"))
+	}
+	if more := fill(t, room, "work", "more"); len(more) > 0 {
+		t.Fatalf("the room has made space for %d jobs, although it is full of dead letters", len(more))
+	}
+	first := must(api.RetryDeadLetters(timeout(t), "failing", "work", bus.DeadLetterSelection{Jobs: []uint64{1}}))(t)
+	job := must(queue.Next(timeout(t)))(t)
+	if check(t, job.Ack(timeout(t))); len(first.Done) != 1 || job.Header.Get("Unibus-H13") != "v" {
+		t.Errorf("the retry has done %+v, and the job has %v", first, job.Header)
+	}
+	must(api.DiscardDeadLetters(timeout(t), "failing", "work", bus.DeadLetterSelection{Jobs: []uint64{2}}))(t)
+	must(api.RetryDeadLetters(timeout(t), "failing", "work", bus.DeadLetterSelection{All: true}))(t)
+	take(t, queue, names[2:]...)
+	waitForSpace(t, room, "work", "last")
+	if info := must(queue.Info(timeout(t)))(t); info.DeadLetters != 0 || info.Waiting != 1 {
+		t.Errorf("the queue is %+v", info)
+	}
+}
+
+// The command that queue create recommends makes a job room of one that is in use.
+func (w *world) checkConversion(t *testing.T) {
+	room := w.addRoom("converted", bus.Retention{MaxBytes: 1 << 20, MaxMessages: 10})
+	w.run(w.owner, 0, "unibusctl room set converted --jobs", "queue", "create", "converted", "work")
+	queue := must(room.Queue(timeout(t), "work"))(t)
+	publish(t, room, "work", "before")
+	w.run(w.owner, 1, "--max-messages 0", "room", "set", "converted", "--jobs")
+	w.run(w.owner, 0, "", "room", "set", "converted", "--jobs", "--max-messages", "0")
+	cluster.WaitFor(t, time.Minute, "the recorders to know a job room", func() error {
+		if _, err := room.Publish(timeout(t), "other", make([]byte, 300_000)); bus.CodeOf(err) != bus.Invalid {
+			return fmt.Errorf("a large message: %w", err)
+		}
+		return nil
+	})
+	take(t, queue, slices.Insert(fill(t, room, "work", "job"), 0, "before")...)
+	waitForSpace(t, room, "work", "last")
+}
