@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/access"
 	"unibus.internal/bus/stream"
 )
 
@@ -31,10 +32,46 @@ func SaveForwarder(ctx context.Context, s *Store, f bus.Forward, revision uint64
 			return bus.ForwardInfo{}, err
 		}
 	}
+	former, err := inheritedForwarder(ctx, s, f, revision)
+	if err != nil {
+		return bus.ForwardInfo{}, err
+	}
 	a := s.newAttempt()
 	defer a.End()
+	if former != nil {
+		revision = 0
+	}
 	revision, err = a.Write(ctx, stream.Forwards, forwardKey(f), f, revision)
+	if former != nil && err == nil { // if this fails, the lists leave the old record out while the new one is in use
+		former.Ended = true
+		_, _ = a.Write(ctx, stream.Forwards, forwardKey(former.Forward), former.Forward, former.Revision)
+	}
 	return forwardInfo(s, f, stream.Message{Sequence: revision, At: a.now()}), err
+}
+
+// inheritedForwarder returns the record of a former key of f's user, if that is the one that LoadForwarder has returned with
+// this revision. Otherwise it returns nil.
+func inheritedForwarder(ctx context.Context, s *Store, f bus.Forward, revision uint64) (*bus.ForwardInfo, error) {
+	if revision == 0 || len(ownKeys(s.State(), f.User)) == 1 {
+		return nil, nil
+	}
+	stored, err := findForwarder(ctx, s, f)
+	if err != nil || stored.User == f.User || stored.Revision != revision {
+		return nil, err
+	}
+	return &stored, nil
+}
+
+// ownKeys returns a user's key and the earlier ones, newest first. It ends at a reclaim, after which a host inherits nothing.
+func ownKeys(state access.State, k bus.UserKey) []bus.UserKey {
+	keys := []bus.UserKey{k}
+	for u, _, _ := state.User(k); u.Rotates != nil; u, _, _ = state.User(*u.Rotates) {
+		if state.NewestKey(*u.Rotates) != k || slices.Contains(keys, *u.Rotates) {
+			break
+		}
+		keys = append(keys, *u.Rotates)
+	}
+	return keys
 }
 
 // checkForwarderLimits enforces the limits on the number of forwarders. Two concurrent creations may exceed them by one.
@@ -58,20 +95,31 @@ func checkForwarderLimits(ctx context.Context, s *Store, k bus.UserKey) error {
 }
 
 // LoadForwarder reads the state of a forwarder from the stream leader. Revision is 0 if there is none. The result may be
-// stale, which the next SaveForwarder detects.
+// stale, which the next SaveForwarder detects. After a key rotation it is the state that the former key has left.
 func LoadForwarder(ctx context.Context, s *Store, room bus.RoomID, user bus.UserKey, name bus.HookName) (bus.ForwardInfo, error) {
-	f := bus.Forward{V: 1, Room: room, User: user, Name: name}
-	m, err := s.Last(ctx, stream.Forwards, forwardKey(f))
-	if err != nil {
-		return bus.ForwardInfo{}, bus.E(bus.Unavailable, "no quorum: read of forward %s: %w", name, err)
+	info, err := findForwarder(ctx, s, bus.Forward{V: 1, Room: room, User: user, Name: name})
+	if err == nil {
+		info.User = user
 	}
-	if m == nil {
-		return forwardInfo(s, f, stream.Message{}), nil
+	return info, err
+}
+
+// findForwarder returns the record of f under the newest key of its user that has one, or f itself with revision 0.
+func findForwarder(ctx context.Context, s *Store, f bus.Forward) (bus.ForwardInfo, error) {
+	for _, key := range ownKeys(s.State(), f.User) {
+		stored := bus.Forward{Room: f.Room, User: key, Name: f.Name}
+		m, err := s.Last(ctx, stream.Forwards, forwardKey(stored))
+		switch {
+		case err != nil:
+			return bus.ForwardInfo{}, bus.E(bus.Unavailable, "no quorum: read of forward %s: %w", f.Name, err)
+		case m == nil:
+		case json.Unmarshal(m.Data, &stored) != nil || stored.Validate() != nil:
+			return bus.ForwardInfo{}, bus.E(bus.Internal, "the state of forward %s cannot be read", f.Name)
+		default:
+			return forwardInfo(s, stored, *m), nil
+		}
 	}
-	if err := json.Unmarshal(m.Data, &f); err != nil || f.Validate() != nil {
-		return bus.ForwardInfo{}, bus.E(bus.Internal, "the state of forward %s cannot be read", name)
-	}
-	return forwardInfo(s, f, *m), nil
+	return forwardInfo(s, f, stream.Message{}), nil
 }
 
 func forwardInfo(s *Store, f bus.Forward, m stream.Message) bus.ForwardInfo {
