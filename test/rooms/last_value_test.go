@@ -47,6 +47,7 @@ func TestLastValue(t *testing.T) {
 		{"state room readers", (*world).stateReadersSeeNoLoss},
 		{"state room settings", (*world).stateRoomRefusesSettings},
 		{"full state room", (*world).fullStateRoomKeepsValues},
+		{"state room with a greedy sender", (*world).greedySenderLeavesAShare},
 		{"state room backup", (*world).busyStateRoomIsRestored},
 		{"state room restore with a topic twice", (*world).laterValueIsRestored},
 		{"state room store check", (*world).replacedValuesAreNoDamage}, // last, because it restarts a server
@@ -342,6 +343,35 @@ func (w *world) fullStateRoomKeepsValues(t *testing.T) {
 	}
 	w.mustRun(t, "room", "set", "tiny", "--max-bytes", "2MiB")
 	w.mustRun(t, "room", "pub", "tiny", strings.Repeat("x", len(value)), "--topic", "new")
+}
+
+// One sender fills the room by enlarging small values. Another can still change, enlarge and add theirs.
+func (w *world) greedySenderLeavesAShare(t *testing.T) {
+	w.mustRun(t, "room", "create", "shared", "--state", "--max-bytes", "1MiB")
+	host := w.AddUser("greedy")
+	w.Join("shared", host, bus.Writer)
+	greedy, modest, ctx := w.OpenRoom(t, host, "shared"), w.OpenRoom(t, w.Admin, "shared"), timeoutContext(t)
+	publishValues(t, modest, 1, 1, "disk")
+	const topics = 40
+	for i := range topics {
+		publishValues(t, greedy, 1, 1, fmt.Sprint("t", i))
+	}
+	for i, size := 0, 512<<10; size >= 16 && i < topics; {
+		if _, err := greedy.Publish(ctx, fmt.Sprint("t", i), make([]byte, size)); errors.Is(err, sdk.ErrRoomFull) {
+			size /= 2
+		} else {
+			noError(t, err)
+			i++
+		}
+	}
+	for _, topic := range []string{"disk", "new"} {
+		if _, err := modest.Publish(ctx, topic, make([]byte, 2<<10)); err != nil {
+			t.Errorf("the other sender's topic %s: %v", topic, err)
+		}
+	}
+	if _, err := greedy.Publish(ctx, "t0", nil); err != nil {
+		t.Errorf("a value cannot shrink: %v", err)
+	}
 }
 
 // While topics change all the time, no check reports damage, and a backup has each of them. A restore brings them back,

@@ -14,12 +14,7 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// This file reads the newest message of a topic, and has the rules of state rooms.
-
-// stateReserveDivisor reserves an eighth of the space in a state room, which keeps only each topic's latest value, for
-// updates to existing topics. The server accounts for a new message before removing the one it replaces, so no value
-// could be updated in a completely full room.
-const stateReserveDivisor = 8
+// This file reads the newest messages of a topic or a room.
 
 // Last returns the newest message on a topic from any sender, or nil if there is none. It reads from the stream's
 // leader, so it sees every acknowledged message. Errors have the code bus.Unavailable.
@@ -81,33 +76,6 @@ func (r *Recorder) getFromLeader(ctx context.Context, room bus.RoomID, query map
 		out.Header, err = nats.DecodeHeadersMsg(m.Header)
 	}
 	return out, err
-}
-
-// checkStateSpace rejects a message on a new topic if the state room, which keeps each topic's latest value, is nearly
-// full. It returns nil to accept the message. The check need not be exact, because the server enforces the limit
-// itself. checkLimits must already have added the message to the room's usage.
-func (r *Recorder) checkStateSpace(n *room, subject string) *bus.Recorded {
-	r.mu.Lock()
-	limit := n.retention.WithDefaults().MaxBytes
-	nearlyFull := n.usage.bytes+n.usage.bytesSince > limit-limit/stateReserveDivisor
-	r.mu.Unlock()
-	if !nearlyFull {
-		return nil
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), usageTimeout) //nolint:forbidigo // a message has no context
-	defer cancel()
-	switch old, err := r.lastBySubject(ctx, n.id, subject); {
-	case err != nil:
-		return r.reject("unavailable", bus.Unavailable, "how full the room is cannot be known now; try again")
-	case old == nil:
-		return r.rejectFullState(n.id)
-	}
-	return nil
-}
-
-func (r *Recorder) rejectFullState(id bus.RoomID) *bus.Recorded {
-	return r.reject("full", bus.Conflict,
-		"the state room is full; an owner deletes messages or gives it more space: unibusctl room set "+string(id)+" --max-bytes SIZE")
 }
 
 // startOfNewest returns the sequence after which to read in order to get a room's newest limit messages, ending at

@@ -111,7 +111,7 @@ func (r *Recorder) publishToStream(n *room, m Message, onResult func(bus.Recorde
 		return rejection
 	}
 	if n.isState {
-		if rejection := r.checkStateSpace(n, out.Subject); rejection != nil {
+		if rejection := r.checkStateSpace(n, m.Sender, out); rejection != nil {
 			return rejection
 		}
 	}

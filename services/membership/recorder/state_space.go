@@ -1,0 +1,102 @@
+package recorder
+
+import (
+	"context"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+)
+
+// This file shares out the last eighth of a state room. Nothing expires there, and the server accounts for a new value before it
+// removes the old one. So no value could change in a room that is completely full.
+
+// The size of a state room is counted in parts. Its last two are left for values that do not grow.
+const (
+	stateParts = 32
+	// partsForAll may be filled by anybody.
+	partsForAll = 28
+	// partsForGrowth lets the existing values of any sender vary in length.
+	partsForGrowth = 29
+	// partsForSmallSenders is what the others have left when one sender has filled the room.
+	partsForSmallSenders = 30
+)
+
+// A small sender has at most a 64th of the room. maxSmallSenderBytes also bounds the read that finds this out.
+const (
+	smallSenderDivisor  = 64
+	maxSmallSenderBytes = 64 << 10
+	maxSmallSenderCount = 1000
+)
+
+// valueChange is what a message does to a state room.
+type valueChange struct {
+	isNewTopic, grows, bySmallSender bool
+}
+
+// fitsStateRoom reports whether a change is stored in a room of which used bytes are taken, with the new value. It is a pure function.
+func fitsStateRoom(c valueChange, used, limit int64) bool {
+	part := limit / stateParts
+	switch {
+	case !c.grows:
+		return true
+	case c.bySmallSender:
+		return used <= partsForSmallSenders*part
+	case c.isNewTopic:
+		return used <= partsForAll*part
+	}
+	return used <= partsForGrowth*part
+}
+
+// checkStateSpace returns nil to accept a value for a state room. The check need not be exact, because the server enforces the limit
+// itself. checkLimits must already have added the message to the room's usage.
+func (r *Recorder) checkStateSpace(n *room, sender bus.UserKey, value *nats.Msg) *bus.Recorded {
+	r.mu.Lock()
+	limit, used := n.retention.WithDefaults().MaxBytes, n.usage.bytes+n.usage.bytesSince
+	r.mu.Unlock()
+	change := valueChange{isNewTopic: true, grows: true}
+	if fitsStateRoom(change, used, limit) {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), usageTimeout) //nolint:forbidigo // a message has no context
+	defer cancel()
+	growth := storedSizeOf(value)
+	old, err := r.lastBySubject(ctx, n.id, value.Subject)
+	if old != nil {
+		growth -= sizeInStream(*old)
+		change = valueChange{grows: growth > 0}
+	}
+	if err == nil && !fitsStateRoom(change, used, limit) {
+		change.bySmallSender, err = r.holdsAtMost(ctx, n.id, sender, min(limit/smallSenderDivisor, maxSmallSenderBytes)-growth)
+	}
+	switch {
+	case err != nil:
+		return r.reject("unavailable", bus.Unavailable, "how full the room is cannot be known now; try again")
+	case !fitsStateRoom(change, used, limit):
+		return r.rejectFullState(n.id)
+	}
+	return nil
+}
+
+// holdsAtMost reports whether all values of a sender together take at most size bytes, with the headers that a direct get adds.
+func (r *Recorder) holdsAtMost(ctx context.Context, room bus.RoomID, sender bus.UserKey, size int64) (bool, error) {
+	if size < 0 {
+		return false, nil
+	}
+	request := map[string]any{"seq": 1, "batch": maxSmallSenderCount, "max_bytes": size + 1, "next_by_subj": bus.StoreSubject(room, sender, ">")}
+	values, hasMore, err := stream.DirectGet(ctx, r.cfg.Conn, bus.RoomStream(room), request)
+	for _, m := range values {
+		size -= sizeInStream(m)
+	}
+	return !hasMore && size >= 0, err
+}
+
+func sizeInStream(m stream.Message) int64 {
+	return storedSizeOf(&nats.Msg{Subject: m.Subject, Header: m.Header, Data: m.Data})
+}
+
+func (r *Recorder) rejectFullState(id bus.RoomID) *bus.Recorded {
+	return r.reject("full", bus.Conflict,
+		"the state room is full; an owner deletes messages or gives it more space: unibusctl room set "+string(id)+" --max-bytes SIZE")
+}
