@@ -264,10 +264,12 @@ func (q *Queue) checkRole(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, jetStreamAttemptTimeout)
 	defer cancel()
 	if me, err := q.room.conn.cfg.API.Me(ctx); err == nil && !slices.ContainsFunc(me.Rooms, q.allowsWork) {
-		return bus.E(bus.Forbidden, "only writers of room %s take the jobs of its queues", q.room.id).
+		return bus.E(bus.Forbidden, "only writers of room %s take the jobs of its queues, and only if they have all its topics", q.room.id).
 			WithHint("unibusctl room show %s", q.room.id)
 	}
 	return nil
 }
 
-func (q *Queue) allowsWork(g bus.RoomGrant) bool { return g.Room == q.room.id && g.Role.MayPublish() }
+func (q *Queue) allowsWork(g bus.RoomGrant) bool {
+	return g.Room == q.room.id && g.Role.MayPublish() && g.Topics == nil
+}

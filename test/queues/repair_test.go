@@ -40,6 +40,8 @@ func TestQueueRepair(t *testing.T) {
 		{"retry in a durable room", func(w *world, t *testing.T) { w.checkRetries(t, "durable", bus.Retention{}) }},
 		{"retry in a job room", func(w *world, t *testing.T) { w.checkRetries(t, "jobs", smallJobRoom) }},
 		{"refused retries", (*world).checkRefusedRetries},
+		{"deleted jobs", (*world).checkDeletedJobs},
+		{"limited worker", (*world).checkLimitedWorker},
 		{"stock clients", (*world).checkStockRetries},
 		{"late termination", (*world).checkLateTermination},
 		{"states of jobs", (*world).checkJobStates},
@@ -115,13 +117,13 @@ func (w *world) checkRefusedRetries(t *testing.T) {
 	w.run(w.owner, 0, "", "room", "delete-message", "refused", "3", "--yes")
 
 	r := w.run(w.owner, 1, "Retried 0 dead letters", "queue", "retry", "refused", "work", "--all")
-	for _, words := range []string{"job 1: its sender leaver is revoked", "job 2: its payload was too large", "job 3: somebody has deleted it", "--yes"} {
+	for _, words := range []string{"job 1: its sender leaver is revoked", "job 2: its payload was too large", "--yes"} {
 		if !strings.Contains(r.Stderr, words) {
 			t.Errorf("the retry does not say %q:\n%s", words, r.Stderr)
 		}
 	}
 	w.run(w.owner, 0, "job 99 has no dead letter", "queue", "retry", "refused", "work", "99")
-	if info := must(queue.Info(timeout(t)))(t); !isDrained(info) || info.DeadLetters != 3 {
+	if info := must(queue.Info(timeout(t)))(t); !isDrained(info) || info.DeadLetters != 2 {
 		t.Errorf("after refused retries the queue is %+v", info)
 	}
 	w.addQueue(room, "greedy", "*.retry.>")
@@ -129,6 +131,41 @@ func (w *world) checkRefusedRetries(t *testing.T) {
 	check(t, room.DeleteQueue(timeout(t), "greedy"))
 	w.run(w.owner, 0, "Retried 1 dead letter", "queue", "retry", "refused", "work", "1", "--yes")
 	take(t, queue, "of")
+}
+
+// The sender of a job deletes it with all its copies, by its own number or that of a copy, even if the room has removed it.
+func (w *world) checkDeletedJobs(t *testing.T) {
+	room, other := w.addRoom("secrets", smallJobRoom), w.AddUser("other")
+	w.Join("secrets", other, bus.Writer)
+	queue, second := w.addQueue(room, "work"), w.addQueue(room, "second", "work")
+	publish(t, w.OpenRoom(t, w.writer, "secrets"), "work", "password 1", "password 2", "kept")
+	for range 3 {
+		fail(t, queue, "")
+		fail(t, second, "")
+	}
+	w.run(w.owner, 0, "Retried 1", "queue", "retry", "secrets", "work", "1")
+	busy := w.addQueue(room, "busy")
+	for _, name := range numbered("job", 30) { // until the three jobs are removed
+		publish(t, room, "busy", bigJob(name))
+		take(t, busy, name)
+	}
+	letter := fmt.Sprint(must(w.SDK(t, w.writer).DeadLetters(timeout(t), "secrets", "work", 0, 0))(t).DeadLetters[0].Seq)
+	for _, seq := range []string{"1", letter} {
+		w.run(other, 1, "only an owner", "room", "delete-message", "secrets", seq, "--yes")
+		w.run(w.writer, 0, "", "room", "delete-message", "secrets", seq, "--yes")
+	}
+	if history := w.run(w.reader, 0, "", "history", "secrets", "--limit", "0").Stdout; strings.Contains(history, "password") || !strings.Contains(history, "kept") {
+		t.Errorf("the history has:\n%.2000s", history)
+	}
+	waitForQueue(t, queue, "the retry to be gone", func(q sdk.QueueInfo) bool { return isDrained(q) && q.DeadLetters == 1 && q.LostJobs == 0 })
+}
+
+func (w *world) checkLimitedWorker(t *testing.T) {
+	p := w.newPool(t, "narrowed", sdk.QueueConfig{})
+	worker := p.start("true")
+	waitForQueue(t, p.queue, "the worker", func(q sdk.QueueInfo) bool { return q.IdleWorkers > 0 })
+	w.run(w.Admin, 0, "", "room", "add", "narrowed", "narrowed", "--subscribe", "jobs", "--yes")
+	worker.wantExit(t, 1, "only if they have all its topics")
 }
 
 // A stock program finds the configuration that it has sent, can send it again, and gets a retry under the key of the nodes.

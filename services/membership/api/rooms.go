@@ -16,6 +16,7 @@ import (
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/roomkeys"
 	"unibus.internal/bus/seal"
+	"unibus.internal/services/membership/internal/queues"
 	"unibus.internal/services/membership/recorder"
 )
 
@@ -295,7 +296,7 @@ type messagePath struct {
 
 func (p *messagePath) target(c *caller) target { return c.roomTarget(p.Room, p.sender) }
 
-// hideMessage deletes one message from a durable room. The caller is authorized twice. The first check, before this
+// hideMessage deletes one message from a durable room, and the dead letters and retries that copy it. The caller is authorized twice. The first check, before this
 // handler runs, gives a non-member the same response as for an unknown room. Only then does hideMessage look up the
 // message's sender and check the permission to delete, which depends on the sender.
 func (a *api) hideMessage(x *exchange, in *messagePath) error {
@@ -307,7 +308,7 @@ func (a *api) hideMessage(x *exchange, in *messagePath) error {
 	case !r.Durable || r.Purged:
 		return bus.E(bus.Conflict, "room %s has stored nothing", in.Room)
 	}
-	sender, err := a.recorder.Sender(x.r.Context(), in.Room, in.Seq)
+	sender, job, err := a.findSender(x.r.Context(), r, in.Seq)
 	if bus.CodeOf(err) == bus.NotFound && r.Hidden.Has(in.Seq) {
 		sender, err = c.key, nil // every member sees that the message is hidden, and may repeat the command to confirm the change
 	}
@@ -319,12 +320,56 @@ func (a *api) hideMessage(x *exchange, in *messagePath) error {
 		return err
 	}
 	return a.applyChange(x, http.StatusOK, admin.RoomHide, func(ctx context.Context) (any, error) {
-		change, err := c.admin.HideMessage(ctx, in.Room, in.Seq)
-		if err == nil {
-			a.recorder.NotifyHidden(in.Room, in.Seq)
+		change, err := a.hideOne(ctx, c, in.Room, in.Seq)
+		if err != nil {
+			return change, err
 		}
-		return change, err
+		copies, err := a.copiesOf(ctx, r, job) // afterwards, because a deleted job gets no more dead letters
+		if err != nil {
+			return change, bus.E(bus.Unavailable, "message %d is deleted, but a dead letter may still copy it: %w", in.Seq, err).WithHint("repeat it")
+		}
+		for _, seq := range copies.Seqs {
+			more, err := a.hideOne(ctx, c, in.Room, seq)
+			if err != nil {
+				return change, err
+			}
+			change.Verified = change.Verified && more.Verified
+		}
+		return change, nil
 	})
+}
+
+// findSender returns who may delete a message. A dead letter or a retry belongs to the sender of its job, and can outlast that.
+// job is the sequence number of that job, and otherwise seq.
+func (a *api) findSender(ctx context.Context, room bus.Room, seq uint64) (sender bus.UserKey, job uint64, err error) {
+	ctx, cancel := context.WithTimeout(ctx, a.changeTimeout)
+	defer cancel()
+	sender, err = a.recorder.Sender(ctx, room.ID, seq)
+	isRemoved := bus.CodeOf(err) == bus.NotFound && !room.Hidden.Has(seq)
+	if !isRemoved && sender != bus.SystemKey() {
+		return sender, seq, err
+	}
+	copies, lookupErr := a.copiesOf(ctx, room, seq)
+	if len(copies.Seqs) == 0 {
+		return sender, seq, cmp.Or(lookupErr, err)
+	}
+	return copies.Sender, copies.Job, lookupErr
+}
+
+func (a *api) hideOne(ctx context.Context, c *caller, room bus.RoomID, seq uint64) (bus.Change, error) {
+	change, err := c.admin.HideMessage(ctx, room, seq)
+	if err == nil {
+		a.recorder.NotifyHidden(room, seq)
+	}
+	return change, err
+}
+
+// copiesOf returns the dead letters and retries that have the content of a message.
+func (a *api) copiesOf(ctx context.Context, room bus.Room, seq uint64) (queues.Copies, error) {
+	if room.Encrypted || room.Retention.State { // it has no queues
+		return queues.Copies{}, nil
+	}
+	return a.queues.CopiesOf(ctx, room.ID, seq)
 }
 
 type listMembersQuery struct {
@@ -417,7 +462,7 @@ func roomOperations() []operation {
 		newOperation[messagePath, bus.Change](operationSpec{
 			id: "hideMessage", method: http.MethodDelete, path: "/v1/rooms/{room}/messages/{seq}", tag: "rooms",
 			summary:  "Hide a stored message of a durable room",
-			detail:   "The sender, an owner of the room, or an admin. Use it if somebody has pasted a password into the room. From then on no answer, subscription or backup contains the message, and by gone_by the servers have deleted its bytes. Clients that have received it keep it, and so do older backups. Works even if the audit cannot be written. " + notFoundNote,
+			detail:   "The sender, an owner of the room, or an admin. Use it if somebody has pasted a password into the room. The dead letters and retries of a job go with it. From then on no answer, subscription or backup contains the message, and by gone_by the servers have deleted its bytes. Clients that have received it keep it, and so do older backups. Works even if the audit cannot be written. " + notFoundNote,
 			response: exampleChange, errors: changes,
 		}, roomShow, []int{http.StatusOK, http.StatusAccepted}, (*api).hideMessage),
 		readOperation(operationSpec{
