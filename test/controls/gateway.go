@@ -130,4 +130,14 @@ var gateway = []Control{
 		[]Edit{inGateway("standby.go", "serve[node] = hasLease && isSilent", "serve[node] = hasLease")},
 		gatewayUnitTest("TestNodesToServe"),
 	},
+	{
+		"gateway-repeated-leave", "a former member interrupts the workers of a room at will",
+		[]Edit{inGateway("changes.go", "endPulls: !isRepeat,", "endPulls: !isRepeat || true,")},
+		gatewayLiveTest("TestNeighbours", "a former member has ended the pulls"),
+	},
+	{
+		"state-room-share", "one sender keeps the others from changing their values",
+		[]Edit{{"services/membership/recorder/state_space.go", "case !c.grows:", "case !c.isNewTopic:"}},
+		[]Test{{Dir: "test/rooms", Name: "TestLastValue/state_room_with_a_greedy_sender", WantMessage: "the other sender's topic"}},
+	},
 }

@@ -48,6 +48,7 @@ func (g *Gateway) HandleChange(c access.Change, done func(lease.EnforcementResul
 	state, before := g.cfg.View.State(), g.fences.previous
 	g.fences.previous = &state
 	user, _, _ := state.User(c.User)
+	isRepeat := g.fences.repeats.isRepeat(state, c)
 	switch rooms := roomsToFence(before, state, c); {
 	case len(rooms) > 0:
 		// The writer waits for this node at most until the present lease is over. If the fence takes longer, or if the
@@ -58,7 +59,7 @@ func (g *Gateway) HandleChange(c access.Change, done func(lease.EnforcementResul
 		}
 		var results []<-chan error
 		for _, room := range rooms {
-			results = append(results, g.fences.add(room, fenceRequest{endPulls: true, blockAt: deadline, isLate: !held}))
+			results = append(results, g.fences.add(room, fenceRequest{endPulls: !isRepeat, blockAt: deadline, isLate: !held}))
 		}
 		go func() {
 			err := g.waitForFences(deadline, results...)

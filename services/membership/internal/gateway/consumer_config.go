@@ -170,10 +170,23 @@ func checkTimes(c *consumerConfig) error {
 		return badRequest("backoff has at most %d steps", maxBackoffSteps)
 	case c.IdleHeartbeat != 0 && c.IdleHeartbeat < minIdleHeartbeat:
 		return badRequest("idle_heartbeat is at least %s", minIdleHeartbeat)
+	case !isPortableTime(c.OptStartTime), !isPortableTime(c.PauseUntil):
+		return errUnencodable
 	case c.InactiveThreshold < 0:
 		return badRequest("inactive_threshold must not be negative")
 	}
 	return nil
+}
+
+// isPortableTime reports whether a time, which may be nil, can be encoded in its own zone and in UTC. Go decodes more than that,
+// and a server that cannot encode a consumer's info sends no response.
+func isPortableTime(t *time.Time) bool {
+	if t == nil {
+		return true
+	}
+	_, ownErr := t.MarshalJSON()
+	_, utcErr := t.UTC().MarshalJSON()
+	return ownErr == nil && utcErr == nil
 }
 
 // originalStart returns the start with which a user has created the consumer.

@@ -41,8 +41,8 @@ func (g *Gateway) attemptCreation(ctx context.Context, user bus.UserKey, c *apiC
 	// From here on a fence waits for this creation, and so finds the consumer. One that has begun earlier is for a
 	// change that the decision below sees.
 	others, finish := g.creations.begin(c.room, name)
-	outcome := notSent
-	defer func() { finish(g.cfg.Now(), outcome) }()
+	var sent sentCreation
+	defer func() { finish(g.cfg.Now(), sent) }()
 	defer g.cfg.View.Hold(user)()
 	if err := g.checkCall(user, c); err != nil {
 		return nil, err
@@ -65,7 +65,7 @@ func (g *Gateway) attemptCreation(ctx context.Context, user bus.UserKey, c *apiC
 	info := new(consumerInfo)
 	request := createRequest{Stream: bus.RoomStream(c.room), Config: config, Action: c.create.Action}
 	err = g.callConsumer(ctx, "CREATE", c.room, name, request, info)
-	if outcome = outcomeOf(err); err != nil {
+	if sent = (sentCreation{outcome: outcomeOf(err), config: &config}); err != nil {
 		return nil, err
 	}
 	switch {

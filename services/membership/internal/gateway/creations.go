@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -41,8 +42,24 @@ type pendingCreation struct {
 }
 
 type unlistedConsumer struct {
-	until       time.Time
-	isUncertain bool // its creation got no response, so it may still appear
+	until      time.Time
+	unanswered []sentCreation // it may still appear with the filters of each
+}
+
+// sentCreation is a request to create a consumer.
+type sentCreation struct {
+	outcome creationOutcome
+	config  *consumerConfig // nil unless it was sent
+	until   time.Time       // it can take effect; the tracker sets this
+}
+
+// mayAppear reports whether the consumer may still be created.
+func (c unlistedConsumer) mayAppear() bool { return len(c.unanswered) > 0 }
+
+// at returns c without the creations that can no longer take effect. A later request must not prolong them.
+func (c unlistedConsumer) at(now time.Time) unlistedConsumer {
+	c.unanswered = slices.DeleteFunc(slices.Clone(c.unanswered), func(s sentCreation) bool { return now.After(s.until) })
+	return c
 }
 
 // lockOwner serializes the creations of one owner in a room. Otherwise parallel requests would all pass the quota.
@@ -82,7 +99,10 @@ const (
 
 // outcomeOf returns the outcome of a CREATE request that ended with err.
 func outcomeOf(err error) creationOutcome {
-	if _, isRefused := errors.AsType[*apiError](err); err != nil && !isRefused {
+	switch _, isRefused := errors.AsType[*apiError](err); {
+	case errors.Is(err, errUnencodable):
+		return notSent
+	case err != nil && !isRefused:
 		return unanswered
 	}
 	return answered
@@ -91,7 +111,7 @@ func outcomeOf(err error) creationOutcome {
 // begin registers that this node is creating a consumer, and returns the other consumers that it is creating in the
 // room. The caller must call finish afterwards. A name that was never sent is not remembered, or a member could slow down
 // their own removal with thousands of refused requests.
-func (t *creationTracker) begin(room bus.RoomID, name consumerName) (others []consumerName, finish func(time.Time, creationOutcome)) {
+func (t *creationTracker) begin(room bus.RoomID, name consumerName) (others []consumerName, finish func(time.Time, sentCreation)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for other := range t.inFlight {
@@ -101,9 +121,14 @@ func (t *creationTracker) begin(room bus.RoomID, name consumerName) (others []co
 	}
 	c := &pendingCreation{room, name, make(chan struct{})}
 	setEntry(&t.inFlight, c, struct{}{})
-	return others, func(now time.Time, outcome creationOutcome) {
-		if outcome != notSent {
-			t.remember(room, name, unlistedConsumer{now.Add(listingDelay), outcome == unanswered})
+	return others, func(now time.Time, sent sentCreation) {
+		sent.until = now.Add(listingDelay)
+		switch sent.outcome {
+		case answered:
+			t.remember(room, name, now, unlistedConsumer{until: sent.until})
+		case unanswered:
+			t.remember(room, name, now, unlistedConsumer{sent.until, []sentCreation{sent}})
+		case notSent:
 		}
 		t.mu.Lock()
 		defer t.mu.Unlock()
@@ -114,13 +139,11 @@ func (t *creationTracker) begin(room bus.RoomID, name consumerName) (others []co
 
 // remember records that a consumer may exist until c.until even if the server does not list it, so that it is still
 // checked when a user is removed from the room.
-func (t *creationTracker) remember(room bus.RoomID, name consumerName, c unlistedConsumer) {
+func (t *creationTracker) remember(room bus.RoomID, name consumerName, now time.Time, c unlistedConsumer) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	names := t.unlisted[room]
-	if known, ok := names[name]; ok && known.isUncertain {
-		c.isUncertain = true
-	}
+	c.unanswered = append(names[name].at(now).unanswered, c.unanswered...)
 	setEntry(&names, name, c)
 	setEntry(&t.unlisted, room, names)
 }
@@ -162,8 +185,12 @@ func (t *creationTracker) await(ctx context.Context, room bus.RoomID, now time.T
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	unlisted := maps.Clone(t.unlisted[room])
-	maps.DeleteFunc(unlisted, func(_ consumerName, c unlistedConsumer) bool { return now.After(c.until) })
+	unlisted := map[consumerName]unlistedConsumer{}
+	for name, c := range t.unlisted[room] {
+		if !now.After(c.until) {
+			unlisted[name] = c.at(now)
+		}
+	}
 	return unlisted, nil
 }
 

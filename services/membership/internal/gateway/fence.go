@@ -102,7 +102,7 @@ func (g *Gateway) fenceRoom(ctx context.Context, room bus.RoomID, endPulls bool)
 	}
 	var isLeaderSilent atomic.Bool
 	err = forEach(len(names), func(i int) error {
-		err := g.fenceConsumer(ctx, state, room, names[i], endPulls, unlisted[names[i]].isUncertain)
+		err := g.fenceConsumer(ctx, state, room, names[i], endPulls, unlisted[names[i]])
 		if errors.Is(err, errLeaderSilent) { // the other consumers must still be fenced
 			isLeaderSilent.Store(true)
 			return nil
@@ -136,11 +136,11 @@ func (g *Gateway) stateToJudge(ctx context.Context, room bus.RoomID, names []con
 }
 
 func (g *Gateway) fenceConsumer(
-	ctx context.Context, state access.State, room bus.RoomID, name consumerName, endPulls, mayAppear bool,
+	ctx context.Context, state access.State, room bus.RoomID, name consumerName, endPulls bool, unlisted unlistedConsumer,
 ) error {
 	switch v, heir := judgeConsumer(state, room, name); {
 	case v == dropConsumer:
-		return g.dropConsumer(ctx, room, name, mayAppear)
+		return g.dropConsumer(ctx, room, name, unlisted.mayAppear())
 	case v == moveConsumer:
 		// The old key cannot connect, so a failure here does not fail the fence. The next sweep tries again.
 		if err := g.moveConsumer(ctx, room, name, heir); err != nil {
@@ -149,7 +149,7 @@ func (g *Gateway) fenceConsumer(
 	case endPulls && name.isShared():
 		return g.endPulls(ctx, room, name)
 	case !name.isShared():
-		return g.fenceTopics(ctx, state, room, name, mayAppear)
+		return g.fenceTopics(ctx, state, room, name, mayAppearTooWide(state, room, name, unlisted))
 	}
 	return nil
 }
@@ -158,7 +158,7 @@ func (g *Gateway) fenceConsumer(
 // that, because all nodes delete it at the same time and only one gets the leader's response.
 func (g *Gateway) dropConsumer(ctx context.Context, room bus.RoomID, name consumerName, mayAppear bool) error {
 	if !mayAppear {
-		g.creations.remember(room, name, unlistedConsumer{until: g.cfg.Now().Add(lingerTimeout)})
+		g.creations.remember(room, name, g.cfg.Now(), unlistedConsumer{until: g.cfg.Now().Add(lingerTimeout)})
 	}
 	_, err := withStepTimeout(ctx, func(ctx context.Context) (any, error) {
 		return nil, g.callConsumer(ctx, "DELETE", room, name, nil, nil)
@@ -272,8 +272,8 @@ func (g *Gateway) moveConsumer(ctx context.Context, room bus.RoomID, old, heir c
 
 func (g *Gateway) createSuccessor(ctx context.Context, room bus.RoomID, info *consumerInfo, heir consumerName) error {
 	_, finish := g.creations.begin(room, heir) // as in createConsumer
-	outcome := notSent
-	defer func() { finish(g.cfg.Now(), outcome) }()
+	var sent sentCreation
+	defer func() { finish(g.cfg.Now(), sent) }()
 	until, _ := g.cfg.View.Lease()
 	if v, _ := judgeConsumer(g.stateAfterMargin(), room, heir); v != keepConsumer || !g.cfg.View.IsLeaseValid(until) {
 		return errNoLease
@@ -283,7 +283,7 @@ func (g *Gateway) createSuccessor(ctx context.Context, room bus.RoomID, info *co
 	}
 	request := createRequest{Stream: bus.RoomStream(room), Config: info.configForSuccessor(heir), Action: "create"}
 	err := g.callConsumer(ctx, "CREATE", room, heir, request, nil)
-	outcome = outcomeOf(err)
+	sent = sentCreation{outcome: outcomeOf(err), config: &request.Config}
 	if hasErrCode(err, codeConsumerExists) {
 		return nil
 	}

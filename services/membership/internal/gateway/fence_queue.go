@@ -41,7 +41,8 @@ type fenceQueue struct {
 	running map[bus.RoomID]bool
 	// isCurrent is set once every room has been queued for fencing since the View last acquired its lease.
 	isCurrent bool
-	previous  *access.State // the state at the last change; only HandleChange uses it
+	previous  *access.State  // the state at the last change; only HandleChange uses it
+	repeats   repeatDetector // likewise
 }
 
 func newFenceQueue() fenceQueue {

@@ -70,6 +70,12 @@ func (g *Gateway) checkQuotas(ctx context.Context, user bus.UserKey, room bus.Ro
 func (g *Gateway) checkUserQuota(ctx context.Context, user bus.UserKey) error {
 	limits, nkey := g.cfg.Limits, user.NKey()
 	rooms := roomsWithStreams(g.accessOf(user, g.cfg.Now()))
+	paysFor := g.roomsChargedTo(user)
+	for _, room := range paysFor {
+		if !slices.Contains(rooms, room) {
+			rooms = append(rooms, room)
+		}
+	}
 	if 2*limits.PerOwner*len(rooms) <= limits.PerUser {
 		return nil
 	}
@@ -80,15 +86,27 @@ func (g *Gateway) checkUserQuota(ctx context.Context, user bus.UserKey) error {
 			return nil
 		}
 		total.Add(int64(countOwnedBy(names, nkey)))
-		if g.grantOf(user, rooms[i]).Role == bus.Owner {
+		if g.grantOf(user, rooms[i]).Role == bus.Owner || slices.Contains(paysFor, rooms[i]) {
 			total.Add(int64(countOwnedBy(names, string(rooms[i]))))
 		}
 		return err
 	})
 	if err == nil && total.Load() >= int64(limits.PerUser) {
-		return quotaError("you may have %d consumers in all rooms together, with the shared ones of rooms that you own", limits.PerUser)
+		return quotaError("you may have %d consumers in all rooms together, with the shared ones of rooms that you own or have left without an owner", limits.PerUser)
 	}
 	return err
+}
+
+// roomsChargedTo returns the rooms with a stream whose space is charged to a user. Their queues are too, or a member could pass
+// the quota by leaving their own rooms.
+func (g *Gateway) roomsChargedTo(user bus.UserKey) (rooms []bus.RoomID) {
+	state := g.cfg.View.State()
+	for _, room := range state.RoomsChargedTo(state.Person(user)) {
+		if room.Status == bus.RoomActive && hasConsumers(state, room.ID) {
+			rooms = append(rooms, room.ID)
+		}
+	}
+	return rooms
 }
 
 func countOwnedBy(names []consumerName, owner string) int {

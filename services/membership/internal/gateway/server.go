@@ -32,7 +32,7 @@ func (g *Gateway) request(ctx context.Context, subject string, body any) (*nats.
 	if body != nil {
 		var err error
 		if data, err = json.Marshal(body); err != nil {
-			return nil, err
+			return nil, errUnencodable
 		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, apiTimeout)

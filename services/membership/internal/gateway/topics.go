@@ -3,6 +3,7 @@ package gateway
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 
 	"unibus.internal/bus"
@@ -57,6 +58,12 @@ func (g *Gateway) mayRead(user bus.UserKey, room bus.RoomID, subject string) boo
 func mayKeepFilters(state access.State, room bus.RoomID, name consumerName, config *consumerConfig) bool {
 	owner, err := bus.ParseUserKey(name.owner)
 	return err == nil && access.MayConsume(access.TopicsOf(state, room, owner), room, config.FilterSubject, config.FilterSubjects)
+}
+
+// mayAppearTooWide reports whether a consumer may still be created with filters that its owner has lost since the request. One
+// within the owner's topics must hold up no fence, because the owner can repeat that request. It is a pure function.
+func mayAppearTooWide(state access.State, room bus.RoomID, name consumerName, c unlistedConsumer) bool {
+	return slices.ContainsFunc(c.unanswered, func(s sentCreation) bool { return !mayKeepFilters(state, room, name, s.config) })
 }
 
 // fenceTopics deletes a member's consumer if it selects topics that the member has lost.

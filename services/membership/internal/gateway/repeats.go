@@ -1,0 +1,34 @@
+package gateway
+
+import (
+	"reflect"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+)
+
+// maxRemembered limits the memberships in a repeatDetector. One that is forgotten costs an election.
+const maxRemembered = 10_000
+
+// repeatDetector recognizes a membership that is written again with the same rights. Its fence need not end any pulls: that of the
+// first write has done so, or is still queued. Otherwise a former member could make the queues elect a leader with each
+// "room leave". The zero value is ready to use.
+type repeatDetector struct {
+	last map[access.Change]bus.Membership // by room and user, as of the last change
+}
+
+// isRepeat must be called with every change, in order. state may have later changes already.
+func (d *repeatDetector) isRepeat(state access.State, c access.Change) bool {
+	key := access.Change{Room: c.Room, User: c.User}
+	before, wasKnown := d.last[key]
+	delete(d.last, key)
+	m, revision, ok := state.Membership(c.Room, c.User)
+	if !ok || revision != c.Revision { // what this change wrote is unknown
+		return false
+	}
+	if len(d.last) >= maxRemembered {
+		clear(d.last)
+	}
+	setEntry(&d.last, key, m)
+	return wasKnown && before.Status == m.Status && before.Role == m.Role && reflect.DeepEqual(before.Topics, m.Topics)
+}
