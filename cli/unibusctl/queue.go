@@ -82,7 +82,11 @@ func parseGrace(s string) (time.Duration, error) {
 	if d, err := time.ParseDuration(s); err == nil && d == 0 {
 		return 0, nil
 	}
-	return bus.ParseDuration(s)
+	d, err := bus.ParseDuration(s)
+	if err != nil {
+		return 0, term.Usagef("--grace is a duration such as 30s or 10m, not %s", term.Quote(s))
+	}
+	return d, nil
 }
 
 // numberParser returns a parser for a whole number from low to high.

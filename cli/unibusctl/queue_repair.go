@@ -53,7 +53,7 @@ func queueJobsCommand(a *app) *cli.Command {
 				if err != nil {
 					return err
 				}
-				return printJobs(a, list)
+				return printJobs(a, list, limit)
 			})
 		},
 	}
@@ -66,7 +66,8 @@ func queueDeadCommand(a *app) *cli.Command {
 	return &cli.Command{
 		Name: "dead", ArgsUsage: "ROOM NAME", Usage: "list the jobs that have failed permanently, and why",
 		Description: "These are the queue's dead letters, oldest first. They count until an owner retries or discards them.\n" +
-			"The output of a failed command is in the log of its worker.\n\n   unibusctl queue dead builds resize",
+			"The output of a failed command is in the log of its worker. The history has the payloads.\n\n" +
+			"   unibusctl queue dead builds resize\n   unibusctl history builds --topic 'unibus.dead.resize.*'",
 		Flags: []cli.Flag{
 			&cli.StringFlag{
 				Name: "limit", Value: "100", Usage: "at most `N` dead letters; 0: all", Action: parseInto(&limit, numberParser("--limit", 0, 1_000_000)),

@@ -28,14 +28,20 @@ func unfinishedJobs(q bus.QueueStatus) uint64 {
 	return q.Waiting + uint64(q.Running+q.Delayed) //nolint:gosec // not negative
 }
 
-func printJobs(a *app, list bus.JobList) error {
+func printJobs(a *app, list bus.JobList, limit int) error {
 	if a.JSON {
 		return a.Print(list, nil)
 	}
 	defer notePause(a, list.Paused, list.Room, list.Name)
+	if list.DeadLetters > 0 {
+		defer a.Infof("To see the %s: %s", term.Pluralize(list.DeadLetters, "failed job"), bus.Command("unibusctl queue dead %s %s", list.Room, list.Name))
+	}
 	if unfinishedJobs(list.QueueStatus) == 0 {
 		a.Infof("Queue %s has no unfinished jobs.", list.Name)
 		return nil
+	}
+	if len(list.Jobs) < limit && uint64(len(list.Jobs)) < unfinishedJobs(list.QueueStatus) {
+		defer a.Infof("Not listed: jobs that a worker has taken, and not reported on yet.")
 	}
 	defer a.Infof("%d waiting, %d running, %d delayed.", list.Waiting, list.Running, list.Delayed)
 	return showList(a, list.Jobs, table.Row{"job", "state", "age", "topic", "sender", "size"}, func(j bus.UnfinishedJob) table.Row {

@@ -212,7 +212,7 @@ func terminalScreens() map[string]func(a *app) error {
 		"queue jobs": func(a *app) error {
 			status := bus.QueueStatus{Room: "builds", Name: "resize", Paused: true, Waiting: 1, Running: 1}
 			job := bus.JobInfo{Job: 17, Topic: "resize.large", Handle: "ann", Size: 1500, Time: *fixtureTime(-time.Hour)}
-			return printJobs(a, bus.JobList{QueueStatus: status, Jobs: []bus.UnfinishedJob{{JobInfo: job, State: bus.JobRunning}}})
+			return printJobs(a, bus.JobList{QueueStatus: status, Jobs: []bus.UnfinishedJob{{JobInfo: job, State: bus.JobRunning}}}, 1)
 		},
 		"queue dead": func(a *app) error {
 			job := bus.JobInfo{Job: 17, Topic: "resize.large", Handle: "ann", Time: *fixtureTime(-time.Hour)}

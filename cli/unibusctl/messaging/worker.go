@@ -87,6 +87,7 @@ func (w *worker) run(ctx context.Context) error {
 	if w.IsStderrBrief() {
 		w.Infof("Working on queue %s of room %s. Ctrl-C stops.", w.Queue, w.Room)
 	}
+	go w.notePause(ctx) // beside the work, which a slow answer must not delay
 	defer context.AfterFunc(ctx, func() {
 		isSignal := !errors.As(context.Cause(ctx), new(*bus.Error))
 		if n := w.running.Load(); n > 0 && isSignal {
@@ -98,6 +99,12 @@ func (w *worker) run(ctx context.Context) error {
 		Callbacks: &client.ConsumeCallbacks{CheckReady: w.health.checkReady, OnStall: w.reportStall, OnUnreported: w.warnUnreported},
 	}, func(job *client.Job) { w.handle(ctx, job) })
 	return cmp.Or(err, context.Cause(ctx))
+}
+
+func (w *worker) notePause(ctx context.Context) {
+	if info, err := w.queue.Info(ctx); err == nil && info.Paused {
+		w.Infof("The queue is paused. To go on: %s", bus.Command("unibusctl queue resume %s %s", w.Room, w.Queue))
+	}
 }
 
 // checkCommandAtStart warns of a command that cannot be run; it may be installed before the first job comes. But the worker

@@ -92,8 +92,8 @@ func (r *Recorder) checkJobSpace(n *room, m Message, size int64) *bus.Recorded {
 }
 
 func (r *Recorder) rejectFullJobRoom(id bus.RoomID) *bus.Recorded {
-	return r.reject("full", bus.Conflict, "the job room is full of unfinished jobs, dead letters or messages that no queue takes; "+
-		"an owner looks at its queues or gives it more space: unibusctl room set "+string(id)+" --max-bytes SIZE")
+	return r.reject("full", bus.Conflict, "the job room is full of unfinished jobs, dead letters or messages that no queue takes, "+
+		"which unibusctl history "+string(id)+" shows; an owner clears them or gives it more space: unibusctl room set "+string(id)+" --max-bytes SIZE")
 }
 
 // systemHeaders is storedHeaders for a dead letter or a retry in a job room. They have no limit, because the job has used it up,
