@@ -138,7 +138,7 @@ func (m membership) String() string {
 		s += " then " + string(m.afterwards)
 	}
 	if m.namesTopics() {
-		s += ", " + m.topics.String()
+		s += ", " + formatTopics(m.topics)
 	}
 	return s
 }
@@ -238,7 +238,7 @@ func Parse(r io.Reader) (f File, err error) {
 	d := yaml.NewDecoder(bytes.NewReader(text))
 	d.KnownFields(true)
 	if err := d.Decode(&f); err != nil && !errors.Is(err, io.EOF) {
-		return f, bus.E(bus.Invalid, "nothing was changed: %w", term.ExplainSyntax(string(text), fixErrorLine(err)))
+		return f, bus.E(bus.Invalid, "nothing was changed: %w", term.ExplainSyntax(string(text), explainTypeError(fixErrorLine(err))))
 	}
 	var next yaml.Node
 	switch err := d.Decode(&next); {
@@ -251,7 +251,7 @@ func Parse(r io.Reader) (f File, err error) {
 	if err := yaml.Unmarshal(text, &whole); err != nil {
 		return f, bus.E(bus.Invalid, "nothing was changed: %w", err)
 	}
-	if err := checkNoEmptyValues(&whole, nil); err != nil {
+	if err := checkValues(&whole, nil); err != nil {
 		return f, bus.E(bus.Invalid, "nothing was changed: %w", err)
 	}
 	switch {
@@ -277,12 +277,13 @@ func fixErrorLine(err error) error {
 	return fmt.Errorf("yaml: line %d: %s", n+1, m[2])
 }
 
-// checkNoEmptyValues returns an error if the YAML tree contains an empty name or value, as an unset template variable
-// produces. The YAML parser skips an entry without a name, and treats an empty value as absent.
-func checkNoEmptyValues(n *yaml.Node, path []string) error {
+// checkValues returns an error if the YAML tree contains an empty name or value, as an unset template variable
+// produces. The YAML parser skips an entry without a name, and treats an empty value as absent. It also refuses numbers that
+// the parser would change.
+func checkValues(n *yaml.Node, path []string) error {
 	if n.Kind != yaml.MappingNode {
 		for _, c := range n.Content {
-			if err := checkNoEmptyValues(c, path); err != nil {
+			if err := checkValues(c, path); err != nil {
 				return err
 			}
 		}
@@ -305,9 +306,12 @@ func checkNoEmptyValues(n *yaml.Node, path []string) error {
 		}
 		blank := value.Kind == yaml.ScalarNode && value.Value == "" && !slices.Contains(blankableSettings, name.Value)
 		if (value.ShortTag() == "!!null" || blank) && isScalarSetting(at) {
-			return fmt.Errorf("line %d: %s has no value", name.Line, name.Value)
+			return fmt.Errorf("line %d: %s has no value%s", name.Line, name.Value, explainSplitValue(n, name))
 		}
-		if err := checkNoEmptyValues(value, at); err != nil {
+		if err := checkWholeNumber(at, value); err != nil {
+			return err
+		}
+		if err := checkValues(value, at); err != nil {
 			return err
 		}
 	}

@@ -209,7 +209,7 @@ func (p *planner) planMember(r bus.RoomDetail, h bus.Handle, want membership) {
 		}
 		what, topics := membership{role: role, until: until}, ""
 		if topicsDiffer {
-			topics = " (" + want.topics.String() + ")"
+			topics = " (" + formatTopics(want.topics) + ")"
 		}
 		proof := bus.Command("unibusctl room add %s %s --role %s", r.Room, h, role)
 		if want.until != nil { // repeating the permanent role would undo the temporary one that follows

@@ -10,6 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/admin"
+	"unibus.internal/cli/unibusctl/term"
 )
 
 // planEndAccess adds a step that removes all of a user's access by calling do. verb names the action, such as "suspend".
@@ -64,6 +65,9 @@ func (p *planner) planUser(h bus.Handle, want User) {
 	}
 	if err := (bus.UserPatch{Budget: want.Budget}).Validate(p.Now); err != nil {
 		p.addProblem("%s: %v", h, err)
+	}
+	if !known {
+		p.noteUnknownUser(h, want)
 	}
 	if want.Status == bus.Revoked {
 		if known && have.Status != bus.Revoked {
@@ -131,6 +135,24 @@ func (p *planner) planUser(h bus.Handle, want User) {
 	case want.Status == "" && have.Status == bus.Suspended:
 		p.addNote("%s is suspended, and stays so unless the file says status: active", h)
 	}
+}
+
+// noteUnknownUser notes an entry that would end the access of h if h were a user. With a misspelt handle, the user who is
+// meant keeps their access. It is no error, because the file may be meant for a new cluster too.
+func (p *planner) noteUnknownUser(h bus.Handle, want User) {
+	_, isInvited := p.invited[h]
+	endsAccess := want.Status == bus.Revoked || (want.Status == bus.Suspended && want.Key == "")
+	if isInvited || !endsAccess {
+		return
+	}
+	var unnamed []string
+	for other := range p.existingUsers {
+		if _, named := p.file.Users[other]; !named {
+			unnamed = append(unnamed, string(other))
+		}
+	}
+	slices.Sort(unnamed)
+	p.addNote("nobody is %s by the entry of %s: there is no such user%s", want.Status, h, term.DidYouMean(string(h), unnamed))
 }
 
 // planQuota plans a user's quota multiplier.

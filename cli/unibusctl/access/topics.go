@@ -1,6 +1,7 @@
 package access
 
 import (
+	"slices"
 	"strings"
 
 	"unibus.internal/bus"
@@ -10,7 +11,7 @@ import (
 
 // parseTopics parses what follows the roles of a membership: "subscribe PATTERN..., publish PATTERN...", either of the two,
 // "no topics", or "all topics".
-func (m *membership) parseTopics(s string) error {
+func (m *membership) parseTopics(s string) (err error) {
 	topics := new(bus.TopicPermissions)
 	switch strings.Join(strings.Fields(s), " ") {
 	case "all topics":
@@ -21,12 +22,15 @@ func (m *membership) parseTopics(s string) error {
 		for clause := range strings.SplitSeq(s, ",") {
 			switch w := strings.Fields(clause); {
 			case len(w) > 1 && w[0] == "subscribe" && topics.Subscribe == nil:
-				topics.Subscribe = w[1:]
+				topics.Subscribe, err = parsePatterns(w[1:])
 			case len(w) > 1 && w[0] == "publish" && topics.Publish == nil:
-				topics.Publish = w[1:]
+				topics.Publish, err = parsePatterns(w[1:])
 			default:
-				return bus.E(bus.Invalid, "%.80q names no topics: write ROLE, subscribe PATTERN..., publish PATTERN... or ROLE, all topics",
+				err = bus.E(bus.Invalid, "%.80q names no topics: write ROLE, subscribe PATTERN..., publish PATTERN... or ROLE, all topics",
 					strings.TrimSpace(clause))
+			}
+			if err != nil {
+				return err
 			}
 		}
 	}
@@ -35,6 +39,62 @@ func (m *membership) parseTopics(s string) error {
 		return err
 	}
 	return topics.Validate(m.afterwards)
+}
+
+// parsePatterns parses the words of one clause. Almost any word is a valid pattern, so one that is probably a mistake must be
+// in quotes.
+func parsePatterns(words []string) ([]string, error) {
+	patterns := make([]string, len(words))
+	for i, word := range words {
+		if mistake := likelyMistake(word, len(words)); mistake != "" {
+			return nil, bus.E(bus.Invalid, "%s; if it is meant as a pattern, write %q", mistake, word)
+		}
+		patterns[i] = unquotePattern(word)
+	}
+	return patterns, nil
+}
+
+// likelyMistake describes the mistake that makes word one of a clause's count patterns, or returns "".
+func likelyMistake(word string, count int) string {
+	switch strings.ToLower(word) {
+	case "subscribe", "publish":
+		return "a comma is missing before " + word
+	case "until", "then", "through":
+		return word + " belongs to the role, before the first comma"
+	case "topics":
+		return "all topics and no topics stand alone after the role, and the pattern for every topic is >"
+	case ">":
+		if count > 1 {
+			return "> alone matches every topic, so a dot may be missing before it"
+		}
+	}
+	return ""
+}
+
+func unquotePattern(word string) string {
+	if len(word) > 2 && word[0] == '"' && word[len(word)-1] == '"' {
+		return word[1 : len(word)-1]
+	}
+	return word
+}
+
+// formatTopics returns topic permissions as parseTopics reads them.
+func formatTopics(topics *bus.TopicPermissions) string {
+	if topics == nil {
+		return topics.String()
+	}
+	quoted := bus.TopicPermissions{Subscribe: quotePatterns(topics.Subscribe), Publish: quotePatterns(topics.Publish)}
+	return quoted.String()
+}
+
+func quotePatterns(patterns []string) []string {
+	words := slices.Clone(patterns)
+	for i, pattern := range patterns {
+		if likelyMistake(pattern, len(patterns)) != "" {
+			words[i] = `"` + pattern + `"`
+		}
+	}
+	return words
 }
 
 func (m membership) namesTopics() bool { return m.topics != nil || m.allTopics }
@@ -50,7 +110,8 @@ func (p *planner) planTopics(r bus.RoomInfo, h bus.Handle, have, want membership
 	case have.topics != nil && want.role == bus.Owner:
 		p.addProblem("%s in %s is limited to some topics, and an owner cannot be: write owner, all topics", h, r.Room)
 	case have.topics != nil:
-		p.addDifference("%s is limited in room %s (%s), and stays so until the file says: %s, all topics", h, r.Room, have.topics, want)
+		p.addDifference("%s is limited in room %s (%s), and stays so until the file says: %s, all topics", h, r.Room,
+			formatTopics(have.topics), want)
 	}
 	return false
 }
