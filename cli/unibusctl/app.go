@@ -18,6 +18,7 @@ import (
 type app struct {
 	term.Console
 	rand         io.Reader
+	environ      []string // for the names of all variables; their values come from Getenv
 	settings     settings
 	clockWarning sync.Once    // limits the clock warning to one per run
 	clockOffset  atomic.Int64 // cluster time minus local time, in nanoseconds; 0 if negligible or unknown

@@ -41,6 +41,6 @@ func main() {
 	a := &app{Console: term.Console{
 		In: os.Stdin, Out: term.NewScreen(os.Stdout), Err: term.NewScreen(os.Stderr),
 		Getenv: os.Getenv, Now: time.Now, Version: version,
-	}, rand: rand.Reader}
+	}, rand: rand.Reader, environ: os.Environ()}
 	os.Exit(a.run(ctx, os.Args[1:]))
 }

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"net/url"
 	"os"
@@ -24,9 +23,6 @@ import (
 	"unibus.internal/cli/unibusctl/pager"
 	"unibus.internal/cli/unibusctl/term"
 )
-
-// maxEnvFileBytes limits the file of --env-file, which may be a pipe.
-const maxEnvFileBytes = 1 << 20
 
 // pageTimeout limits one run of the pager's command, for which the next page waits.
 const pageTimeout = 20 * time.Second
@@ -117,13 +113,13 @@ func roomPagerCommand(a *app) *cli.Command {
 // configure reads each pager setting from its flag, or else from the --env-file. If --env-file is given, the environment is a
 // last fallback, because a systemd unit keeps its defaults there.
 func (p *pagerCommand) configure(a *app, c *cli.Context) error {
-	file, err := readEnvFile(a, p.envFile)
+	file, err := readPagerFile(a, p.envFile)
 	if err != nil {
 		return err
 	}
 	lookup := func(name string) string {
-		if value, ok := file[name]; ok || p.envFile == "" {
-			return value
+		if line, ok := file[name]; ok || p.envFile == "" {
+			return line.Value
 		}
 		return a.Getenv(name)
 	}
@@ -133,16 +129,17 @@ func (p *pagerCommand) configure(a *app, c *cli.Context) error {
 			value, source = lookup(s.variable), s.variable
 		}
 		if err := skipIfEmpty(s.parse)(c, cmp.Or(value, s.defaultValue)); err != nil && source != "" {
-			return term.Usagef("%s of --env-file: %v", source, err)
+			return file.invalidValueError(source, err)
 		} else if err != nil {
 			return err
 		}
 	}
 	if p.Room == "" && lookup("ROOM") != "" {
 		if p.Room, err = bus.ParseRoomID(lookup("ROOM")); err != nil {
-			return term.Usagef("ROOM of --env-file: %v", err)
+			return file.invalidValueError("ROOM", err)
 		}
 	}
+	p.warnAboutNames(a, file) // first, because a misspelt name may cause one of the errors below
 	user, password, token := lookup("NTFY_USER"), lookup("NTFY_PASSWORD"), lookup("NTFY_TOKEN")
 	switch {
 	case p.Room == "":
@@ -162,53 +159,9 @@ func (p *pagerCommand) configure(a *app, c *cli.Context) error {
 		a.Infof("WARNING: all users of this machine can read the password in --ntfy: move it to the file of --env-file")
 	}
 	for _, name := range slices.Sorted(maps.Keys(file)) { // the command may need secrets of its own
-		p.Forwarder.Environ = append(p.Forwarder.Environ, name+"="+file[name])
-		if !p.usesVariable(name) { // a misspelled FIRST would page the wrong people
-			a.WarnAlways("%s in --env-file is not a setting of the pager, and COMMAND does not mention it", name)
-		}
+		p.Forwarder.Environ = append(p.Forwarder.Environ, name+"="+file[name].Value)
 	}
 	return nil
-}
-
-// usesVariable reports whether a variable of --env-file has a visible use. Under systemd the file is also the environment.
-func (p *pagerCommand) usesVariable(name string) bool {
-	return slices.Contains([]string{"ROOM", "NTFY_USER", "NTFY_PASSWORD", "NTFY_TOKEN"}, name) ||
-		slices.ContainsFunc(p.settings(), func(s pagerSetting) bool { return s.variable == name }) ||
-		strings.HasPrefix(name, "UNIBUS_") || strings.HasPrefix(name, "SSL_CERT_") || strings.HasSuffix(strings.ToUpper(name), "_PROXY") ||
-		strings.Contains(p.Forwarder.Command, name)
-}
-
-// readEnvFile returns the assignments in a file, or none if path is empty.
-func readEnvFile(a *app, path string) (map[string]string, error) {
-	if path == "" {
-		return nil, nil
-	}
-	var in io.Reader
-	if path == "-" {
-		in = a.Stdin()
-	} else {
-		f, err := os.Open(path)
-		if err != nil {
-			return nil, bus.E(bus.Invalid, "--env-file: %w", err)
-		}
-		defer f.Close() //nolint:errcheck // it is read only
-		in = f
-	}
-	data, err := io.ReadAll(io.LimitReader(in, maxEnvFileBytes+1))
-	if err != nil {
-		return nil, bus.E(bus.Invalid, "--env-file: %w", err)
-	}
-	if len(data) > maxEnvFileBytes {
-		return nil, term.Usagef("--env-file is larger than %s", term.FormatSize(maxEnvFileBytes))
-	}
-	values, ignored, err := pager.ParseEnvFile(data)
-	if err != nil {
-		return nil, term.Usagef("--env-file: %v", err)
-	}
-	for _, line := range ignored { // systemd ignores them too, and a pager that does not start is worse
-		a.WarnAlways("line %d of --env-file is ignored, because it is not NAME=VALUE", line)
-	}
-	return values, nil
 }
 
 func parseWait(s string) (time.Duration, error) {

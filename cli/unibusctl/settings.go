@@ -13,6 +13,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/bus/setting"
 	"unibus.internal/cli/unibusctl/nodes"
 	"unibus.internal/cli/unibusctl/term"
 )
@@ -141,6 +142,8 @@ func globalFlags(a *app) []cli.Flag {
 
 // configure resolves each global setting from its highest-priority source. An error about an invalid value names that source.
 func (a *app) configure(c *cli.Context) error {
+	a.Quiet = c.Bool("quiet")
+	warnAboutUnknownVariables(a)
 	if err := openProfile(a, c.String("profile")); err != nil {
 		return err
 	}
@@ -165,6 +168,16 @@ func (a *app) configure(c *cli.Context) error {
 		warnIfSSOExpiresSoon(a, p)
 	}
 	return nil
+}
+
+// warnAboutUnknownVariables names each UNIBUS_ variable that resembles a setting and is none. A script may have variables of its
+// own with that prefix, so only unibusctl env names the others too.
+func warnAboutUnknownVariables(a *app) {
+	for _, m := range setting.CheckEnviron(term.Program, a.environ) {
+		if m.IsTypo || a.Command == term.Program+" env" {
+			a.Infof("WARNING: %s", m.Problem)
+		}
+	}
 }
 
 // warnIfSSOExpiresSoon warns a single sign-on user that their session expires soon. Otherwise the first sign would be a denied

@@ -29,6 +29,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/lease"
+	"unibus.internal/bus/setting"
 	"unibus.internal/bus/sys"
 	"unibus.internal/services/authcallout/callout"
 )
@@ -52,7 +53,7 @@ func main() {
 	context.AfterFunc(ctx, stop)  // a second signal ends the process at once
 	signal.Ignore(syscall.SIGHUP) // there is nothing to reload, and a reload of all units must not end this process
 	bus.LimitMaxProcs(os.Getenv)
-	os.Exit(run(ctx, os.Args[1:], os.Getenv, os.Stderr))
+	os.Exit(run(ctx, os.Args[1:], os.Getenv, os.Environ(), os.Stderr))
 }
 
 // config holds the operator's settings. Each has a flag and an environment
@@ -140,17 +141,20 @@ func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (c
 	return c, nil
 }
 
-func run(ctx context.Context, args []string, getenv func(string) string, stderr io.Writer) int {
+func run(ctx context.Context, args []string, getenv func(string) string, environ []string, stderr io.Writer) int {
 	log := slog.New(slog.NewTextHandler(stderr, nil))
 	c, err := parseConfig(args, getenv, stderr)
 	if errors.Is(err, flag.ErrHelp) {
 		return 0
 	}
-	if err != nil {
-		return logStartupError(log, exitConfig, err)
-	}
 	if c.logFormat == "json" {
 		log = slog.New(slog.NewJSONHandler(stderr, nil))
+	}
+	for _, m := range setting.CheckEnviron("unibus-authcallout", environ) {
+		log.Warn("a variable has no effect", "problem", m.Problem)
+	}
+	if err != nil {
+		return logStartupError(log, exitConfig, err)
 	}
 	p, err := loadProcess(c, log)
 	if err != nil {

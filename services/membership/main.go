@@ -42,6 +42,7 @@ import (
 	"unibus.internal/bus/change"
 	"unibus.internal/bus/files"
 	"unibus.internal/bus/lease"
+	"unibus.internal/bus/setting"
 	"unibus.internal/bus/sys"
 	"unibus.internal/services/membership/api"
 	"unibus.internal/services/membership/internal/gateway"
@@ -67,10 +68,10 @@ func main() {
 		os.Exit(runStore(ctx, os.Args[2:], os.Stderr))
 	}
 	bus.LimitMaxProcs(os.Getenv)
-	os.Exit(run(ctx, os.Args[1:], os.Getenv, os.Stderr))
+	os.Exit(run(ctx, os.Args[1:], os.Getenv, os.Environ(), os.Stderr))
 }
 
-func run(ctx context.Context, args []string, getenv func(string) string, stderr io.Writer) int {
+func run(ctx context.Context, args []string, getenv func(string) string, environ []string, stderr io.Writer) int {
 	c, err := parseConfig(args, getenv, stderr)
 	if errors.Is(err, flag.ErrHelp) {
 		return 0
@@ -82,6 +83,9 @@ func run(ctx context.Context, args []string, getenv func(string) string, stderr 
 	case "text", "":
 	default: // earlier releases have started with any value
 		log.Warn("the log format is neither text nor json, so it is text", "format", c.logFormat)
+	}
+	for _, m := range setting.CheckEnviron("unibus-membership", environ) {
+		log.Warn("a variable has no effect", "problem", m.Problem)
 	}
 	if err != nil {
 		return startupFailure(log, exitConfig, err)

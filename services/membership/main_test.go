@@ -115,9 +115,17 @@ func TestLogFormat(t *testing.T) {
 	for value, want := range map[string]string{"json": `"level":"ERROR"`, "JSON": `"level":"ERROR"`, "text": "level=ERROR", "": "level=ERROR", "xml": "level=WARN"} {
 		var logs strings.Builder
 		getenv := func(k string) string { return map[string]string{"UNIBUS_LOG_FORMAT": value}[k] }
-		if code := run(t.Context(), nil, getenv, &logs); code != exitConfig || !strings.Contains(logs.String(), want) ||
+		if code := run(t.Context(), nil, getenv, nil, &logs); code != exitConfig || !strings.Contains(logs.String(), want) ||
 			!strings.Contains(logs.String(), "no name") {
 			t.Errorf("%q: exit %d, %s", value, code, logs.String())
 		}
+	}
+}
+
+func TestMisspeltVariableIsLogged(t *testing.T) {
+	var logs strings.Builder
+	run(t.Context(), nil, func(string) string { return "" }, []string{"UNIBUS_MAX_WEBSOCKET=0", "UNIBUS_LEASE=5s"}, &logs)
+	if got := logs.String(); strings.Count(got, "level=WARN") != 1 || !strings.Contains(got, "did you mean UNIBUS_MAX_WEBSOCKETS?") {
+		t.Error(got)
 	}
 }

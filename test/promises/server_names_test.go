@@ -24,6 +24,14 @@ var newServerNames = map[string]string{
 	"bus/sys.ReplicaState.Expires":   "package replica compares these states, which the nodes exchange as JSON",
 	"bus/sys.ReplicaState.IsOverdue": "the same",
 	"bus/sys.ReplicaState.IsBehind":  "the same",
+
+	"bus/setting.Names":           "the three programs, which are three modules, must know each other's variables",
+	"bus/setting.Check":           "the same",
+	"bus/setting.CheckEnviron":    "the same",
+	"bus/setting.Mistake":         "the same",
+	"bus/setting.Mistake.Name":    "the same",
+	"bus/setting.Mistake.Problem": "the same",
+	"bus/setting.Mistake.IsTypo":  "the same",
 }
 
 // sdkPackages are meant for programs, and may grow. All other packages of the module bus are server packages.

@@ -3,7 +3,6 @@ package local
 import (
 	"crypto/sha256"
 	"encoding/hex"
-	"errors"
 	"fmt"
 	"io"
 	"io/fs"
@@ -105,8 +104,19 @@ func (c command) environ() (lines []string) {
 	return lines
 }
 
-// serviceCommand returns the command of a service. It has the arguments and settings of the service's unit.
+// serviceCommand returns the command of a service, with the operator's settings.
 func (c *Cluster) serviceCommand(node string, s service) (command, error) {
+	cmd, err := c.defaultCommand(node, s)
+	if err != nil || s == natsServer {
+		return cmd, err
+	}
+	settings, err := c.readSettings(s)
+	assign(cmd.env, settings)
+	return cmd, err
+}
+
+// defaultCommand returns a command with the arguments and settings of the service's unit.
+func (c *Cluster) defaultCommand(node string, s service) (command, error) {
 	if err := c.findPrograms(); err != nil {
 		return command{}, err
 	}
@@ -116,9 +126,11 @@ func (c *Cluster) serviceCommand(node string, s service) (command, error) {
 		cmd.args, cmd.env["GOMEMLIMIT"] = []string{"-c", filepath.Join(etc, "nats", "nats-server.conf")}, "512MiB"
 		return cmd, nil
 	}
-	if err := readEnvFile(filepath.Join(etc, string(s)+".env"), cmd.env); err != nil {
+	rendered, err := readEnvFile(filepath.Join(etc, string(s)+".env"))
+	if err != nil {
 		return command{}, err
 	}
+	assign(cmd.env, rendered)
 	cmd.env["UNIBUS_CREDS_DIR"] = filepath.Join(etc, "creds")
 	cmd.env["UNIBUS_STATE_DIR"] = c.path(node)
 	cmd.env["UNIBUS_DRAIN_DELAY"] = "0s" // all nodes stop together, so a load balancer has no other to turn to
@@ -132,14 +144,8 @@ func (c *Cluster) serviceCommand(node string, s service) (command, error) {
 		cmd.env["UNIBUS_STORE_REPORT"] = c.storeReportFile(node)
 		cmd.env["UNIBUS_STOP_SERVER"] = strings.Join([]string{self, "local", "node", "--dir", c.Dir, "server", node}, " ")
 	}
-	if err := readEnvFile(c.settingsFile(s), cmd.env); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return command{}, err
-	}
 	return cmd, nil
 }
-
-// settingsFile returns the optional file with the operator's settings of a service, for all nodes.
-func (c *Cluster) settingsFile(s service) string { return c.path(string(s) + ".env") }
 
 // ownPathWithoutSpaces returns a path of this program for UNIBUS_STOP_SERVER, which has no quoting. If necessary it makes a link
 // in the cluster's directory, whose path has no spaces.
@@ -154,28 +160,6 @@ func (c *Cluster) ownPathWithoutSpaces() (string, error) {
 	}
 	_ = os.Remove(link) // Symlink fails if it is still there
 	return link, os.Symlink(self, link)
-}
-
-// readEnvFile adds the KEY=VALUE lines of a file to env. Like systemd it skips comments, and removes quotes around a value.
-func readEnvFile(path string, env map[string]string) error {
-	text, err := bus.ReadText(path)
-	if err != nil {
-		return err
-	}
-	for i, line := range strings.Split(string(text), "\n") {
-		if line = strings.TrimSpace(line); line == "" || line[0] == '#' {
-			continue
-		}
-		key, value, ok := strings.Cut(line, "=")
-		if !ok || key == "" || strings.ContainsFunc(key, unicode.IsSpace) {
-			return bus.E(bus.Invalid, "%s:%d: expected KEY=VALUE", path, i+1) // the line may hold a secret
-		}
-		if n := len(value); n >= 2 && (value[0] == '"' || value[0] == '\'') && value[n-1] == value[0] {
-			value = value[1 : n-1]
-		}
-		env[key] = value
-	}
-	return nil
 }
 
 // digest returns a hash of everything that determines how a service runs: its command, program and configuration files.

@@ -88,6 +88,12 @@ func (c *Cluster) startAll(ctx context.Context, o UpOptions) (keys []string, err
 	if err := c.checkFeatures(); err != nil {
 		return nil, err
 	}
+	if err := c.warnAboutSettings(); err != nil {
+		return nil, err
+	}
+	if err := c.checkSettingsOfStopped(); err != nil {
+		return nil, err
+	}
 	if err := c.stopOutdated(ctx); err != nil {
 		return nil, err
 	}
@@ -206,27 +212,6 @@ func (c *Cluster) stopOutdated(ctx context.Context) error {
 	}
 	c.Infof("Restarting %d of the processes, because their program or configuration has changed.", len(outdated))
 	return c.stop(ctx, outdated)
-}
-
-// checkSettings lets the programs of these processes check their new settings, so that a typo stops nothing that still serves.
-func (c *Cluster) checkSettings(keys []string) error {
-	for _, n := range c.localNodes() {
-		for _, s := range []service{authcallout, membership} {
-			if !slices.Contains(keys, processKey(n.Name, s)) {
-				continue
-			}
-			cmd, err := c.serviceCommand(n.Name, s)
-			if err != nil {
-				return err
-			}
-			cmd.args, cmd.log = append(cmd.args, "-check"), c.path(n.Name, "log", "check.log") // the service still writes to its own
-			if err := cmd.run(); err != nil {
-				return bus.E(bus.Invalid, "nothing was restarted, because %s would not start: %w", processKey(n.Name, s), err).
-					WithHint("check %s, and repeat the command", c.settingsFile(s))
-			}
-		}
-	}
-	return nil
 }
 
 // startMissing starts every service that does not run, and returns the keys of those that it has started.

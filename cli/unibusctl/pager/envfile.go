@@ -9,34 +9,72 @@ import (
 
 var assignmentPattern = regexp.MustCompile(`^(?:export[ \t]+)?([A-Za-z_][A-Za-z0-9_]*)[ \t]*=[ \t]*`)
 
+// Assignment is one NAME=VALUE of an EnvFile.
+type Assignment struct {
+	Name, Value string
+	Line        int
+	// BeforeComment is the value as a shell reads it, if that takes the end of the line for a comment. systemd does not.
+	BeforeComment *string
+}
+
+// EnvFile is a parsed file of settings.
+type EnvFile struct {
+	Assignments []Assignment
+	Ignored     []int // numbers of the lines that are neither assignments nor comments
+}
+
+// Values returns the last value of each name.
+func (f EnvFile) Values() map[string]string {
+	values := map[string]string{}
+	for _, a := range f.Assignments {
+		values[a.Name] = a.Value
+	}
+	return values
+}
+
 // ParseEnvFile parses NAME=VALUE lines using the quoting rules of systemd's EnvironmentFile, without expanding variables.
-// Unlike systemd, it accepts a byte order mark, UTF-16 and an "export" prefix. ignored lists the numbers of lines that are
-// neither assignments nor comments. Errors never quote the file, because it contains secrets.
-func ParseEnvFile(data []byte) (values map[string]string, ignored []int, err error) {
+// Unlike systemd, it accepts a byte order mark, UTF-16 and an "export" prefix. Errors never quote the file, because it contains
+// secrets.
+func ParseEnvFile(data []byte) (f EnvFile, err error) {
 	text := string(bus.NormalizeText(data))
-	values = map[string]string{}
 	for rest := text; ; {
 		// A byte order mark also comes in the middle of files that were joined.
 		if rest = strings.TrimLeft(rest, " \t\r\n\uFEFF"); rest == "" {
-			return values, ignored, nil
+			return f, nil
 		}
 		line := 1 + strings.Count(text[:len(text)-len(rest)], "\n")
 		match := assignmentPattern.FindStringSubmatch(rest)
 		if match == nil {
 			if rest[0] != '#' && rest[0] != ';' {
-				ignored = append(ignored, line)
+				f.Ignored = append(f.Ignored, line)
 			}
 			_, rest, _ = strings.Cut(rest, "\n")
 			continue
 		}
+		a := Assignment{Name: match[1], Line: line}
+		a.BeforeComment = valueBeforeComment(rest[strings.IndexByte(rest, '=')+1:])
 		var isClosed bool
-		if values[match[1]], rest, isClosed = cutValue(rest[len(match[0]):]); !isClosed {
-			return nil, nil, bus.E(bus.Invalid, "line %d: the quote of %s is not closed", line, match[1])
+		if a.Value, rest, isClosed = cutValue(rest[len(match[0]):]); !isClosed {
+			return EnvFile{}, bus.E(bus.Invalid, "line %d: the quote of %s is not closed", line, a.Name)
 		}
-		if strings.ContainsRune(values[match[1]], 0) {
-			return nil, nil, bus.E(bus.Invalid, "line %d: %s has a zero byte", line, match[1])
+		if strings.ContainsRune(a.Value, 0) {
+			return EnvFile{}, bus.E(bus.Invalid, "line %d: %s has a zero byte", line, a.Name)
 		}
+		f.Assignments = append(f.Assignments, a)
 	}
+}
+
+// commentedValuePattern matches a value that is quoted or has no quotes, and the beginning of a comment after it.
+var commentedValuePattern = regexp.MustCompile(`^(?:[ \t]*('[^']*'|"(?:[^"\\]|\\.)*"|[^'"\n\\]*?))[ \t]+#`)
+
+// valueBeforeComment returns the value at the start of s if a comment follows it, and otherwise nil.
+func valueBeforeComment(s string) *string {
+	match := commentedValuePattern.FindStringSubmatch(s)
+	if match == nil {
+		return nil
+	}
+	value, _, _ := cutValue(match[1])
+	return &value
 }
 
 // cutValue parses the value at the start of s and returns the remaining text. A value consists of quoted parts, which may span

@@ -21,14 +21,42 @@ func TestParseEnvFile(t *testing.T) {
 		wide = append(wide, b, 0)
 	}
 	for name, data := range map[string]string{"plain": text, "Notepad": "\uFEFF" + windows, "PowerShell": string(wide)} {
-		got, ignored, err := ParseEnvFile([]byte(data))
+		file, err := ParseEnvFile([]byte(data))
+		got, ignored := file.Values(), file.Ignored
 		if err != nil || !maps.Equal(got, want) || !slices.Equal(ignored, []int{12}) {
 			t.Errorf("%s: %q, ignored %d, %v", name, got, ignored, err)
 		}
 	}
-	if _, _, err := ParseEnvFile([]byte("A=1\nNTFY_TOKEN='secret\n")); err == nil || !strings.Contains(err.Error(), "line 2") ||
+	if _, err := ParseEnvFile([]byte("A=1\nNTFY_TOKEN='secret\n")); err == nil || !strings.Contains(err.Error(), "line 2") ||
 		strings.Contains(err.Error(), "secret") {
 		t.Errorf("an open quote: %v", err)
+	}
+}
+
+// The parser keeps a comment in the value, as systemd does, and also says how a shell reads the line.
+func TestCommentsAfterValues(t *testing.T) {
+	const none = "no comment"
+	for line, want := range map[string][2]string{
+		"A=alerts  # it's checked": {"alerts  # it's checked", "alerts"},
+		"A=a b\t#c #d":             {"a b\t#c #d", "a b"},
+		"A= # nothing":             {"# nothing", ""},
+		`A="a # b" # c`:            {"a # b# c", "a # b"},
+		"A='a # b'":                {"a # b", none},
+		"A=a#b\n # c":              {"a#b", none},
+		"A=#b":                     {"#b", none},
+		"A=echo 'a # b'":           {"echo 'a # b'", none},
+	} {
+		file, err := ParseEnvFile([]byte(line))
+		if err != nil || len(file.Assignments) != 1 {
+			t.Fatalf("%q: %v, %v", line, file, err)
+		}
+		got := [2]string{file.Assignments[0].Value, none}
+		if before := file.Assignments[0].BeforeComment; before != nil {
+			got[1] = *before
+		}
+		if got != want {
+			t.Errorf("%q: %q, want %q", line, got, want)
+		}
 	}
 }
 
@@ -38,8 +66,8 @@ func FuzzParseEnvFile(f *testing.F) {
 		f.Add([]byte(seed))
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {
-		values, _, _ := ParseEnvFile(data)
-		for name, value := range values {
+		file, _ := ParseEnvFile(data)
+		for name, value := range file.Values() {
 			if name == "" || strings.ContainsAny(name, "=\x00") || strings.Contains(value, "\x00") {
 				t.Errorf("%q=%q", name, value)
 			}

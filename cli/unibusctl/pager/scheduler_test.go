@@ -437,7 +437,8 @@ func TestRecipeForPagingService(t *testing.T) {
 		t.Fatal(err)
 	}
 	block := regexp.MustCompile("(?s)ROUTING_KEY=.*?\n```").FindString(string(page))
-	file, _, err := ParseEnvFile([]byte(strings.Replace(block, "https://events.pagerduty.com", service.URL, 1)))
+	parsed, err := ParseEnvFile([]byte(strings.Replace(block, "https://events.pagerduty.com", service.URL, 1)))
+	file := parsed.Values()
 	if err != nil || !strings.Contains(file["COMMAND"], service.URL) {
 		t.Fatalf("%q, %v", file, err)
 	}
