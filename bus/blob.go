@@ -63,7 +63,7 @@ func isPathSegment(s string) bool {
 
 // suggestBlobName returns the most similar name that is accepted, or "".
 func suggestBlobName(refused string) string {
-	if secretPattern.MatchString(refused) {
+	if resemblesSecret(refused) {
 		return ""
 	}
 	var b strings.Builder

@@ -33,10 +33,10 @@ type Error struct {
 }
 
 // E returns an Error with the given code and a formatted message. A cause formatted with %w is visible to errors.Is and
-// errors.As.
+// errors.As. The message passes through [RedactSecrets].
 func E(code Code, format string, args ...any) *Error {
 	err := fmt.Errorf(format, args...)
-	return &Error{Code: code, Msg: err.Error(), Err: errors.Unwrap(err)}
+	return &Error{Code: code, Msg: RedactSecrets(err.Error()), Err: errors.Unwrap(err)}
 }
 
 // WithHint returns a copy of e with a hint: the next command to run. The arguments are

@@ -348,7 +348,7 @@ var secretPattern = regexp.MustCompile(`S[A-Z2-7]{20,}|ub[a-z]_[0-9a-z_]{20,}`)
 // error messages end up in logs and tickets.
 func quoteInput(s string) string {
 	const limit = 64
-	s = secretPattern.ReplaceAllString(s, "[a secret]")
+	s = secretPattern.ReplaceAllString(RedactSecrets(s), secretMark)
 	if len(s) > limit {
 		return fmt.Sprintf("%q...", strings.ToValidUTF8(s[:limit], "?"))
 	}

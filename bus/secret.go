@@ -2,6 +2,7 @@ package bus
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"io"
 	"io/fs"
@@ -25,6 +26,9 @@ const maxSecretFileSize = 64 << 10
 // The caller must clear the bytes after use. If the file does not exist, the error is fs.ErrNotExist.
 func ReadSecret(path string) ([]byte, error) {
 	f, err := os.Open(path)
+	if failed, ok := errors.AsType[*fs.PathError](err); ok {
+		failed.Path = RedactSecrets(path) // it may be the secret itself
+	}
 	if err != nil {
 		return nil, fmt.Errorf("read a secret: %w", err)
 	}

@@ -193,7 +193,7 @@ var transliterations = strings.NewReplacer(
 // suggestName turns a rejected name into a valid one, with a dash for characters that have no substitute. It returns ""
 // if no sensible name is left.
 func suggestName(refused string, limit int, isValid func(string) bool) string {
-	if len(refused) > 4*limit || secretPattern.MatchString(refused) {
+	if len(refused) > 4*limit || resemblesSecret(refused) {
 		return ""
 	}
 	var b strings.Builder

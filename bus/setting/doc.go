@@ -1,4 +1,5 @@
-// Package setting knows the UNIBUS_ variables of all programs, and finds mistakes in their names.
+// Package setting knows the UNIBUS_ variables of all programs, finds mistakes in their names, and keeps secrets in their
+// values out of logs.
 //
 // This package is server code, and no part of the SDK: programs use [unibus.internal/bus/client].
 //

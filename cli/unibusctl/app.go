@@ -68,11 +68,15 @@ func allCommands(a *app) []*cli.Command {
 
 // run executes one command line and returns the exit code, as listed in main.go.
 func (a *app) run(ctx context.Context, argv []string) int {
+	return a.runTree(ctx, a.rootCommand(), argv)
+}
+
+func (a *app) runTree(ctx context.Context, root *cli.Command, argv []string) int {
 	a.QuickStart, a.Guide, a.Syntax = quickStartText, showGuide, commandSyntax()
 	a.Interrupted, a.CompleteArg = ctx.Done(), func(ctx context.Context, command, noun string, before []string) []string {
 		return completeNames(ctx, a, command, noun, before)
 	}
-	err := a.Run(ctx, a.rootCommand(), argv, func(c *cli.Context) error {
+	err := a.Run(ctx, root, argv, func(c *cli.Context) error {
 		if err := a.configure(c); err != nil {
 			return err
 		}
@@ -91,8 +95,9 @@ func (a *app) run(ctx context.Context, argv []string) int {
 
 // rootCommand returns the whole command tree as one command, for the parser, help and
 // completion.
-func (a *app) rootCommand() *cli.Command {
-	commands := allCommands(a)
+func (a *app) rootCommand() *cli.Command { return a.newRootCommand(allCommands(a)) }
+
+func (a *app) newRootCommand(commands []*cli.Command) *cli.Command {
 	installParsers(commands)
 	return &cli.Command{
 		Name:        term.Program,

@@ -292,11 +292,11 @@ func printSecret(a *app, made bus.HookCreated, header string) (err error) {
 		a.Infof("hook %s of room %s, %s. For the form of GitHub, Gitea or Forgejo, the URL and the secret, shown this once:", h.Name,
 			h.Room, describeHookExpiry(h.ExpiresAt))
 		err = errors.Join(a.Printf("%s", signedURL(url, made)), a.Printf("%s", bus.HookSigningKey(made.Secret)))
-		a.Infof("Programs that do not sign: %s", curl)
+		a.RevealSecretf("Programs that do not sign: %s", curl)
 	default:
 		a.Infof("hook %s of room %s, %s. Its secret is shown this once:", h.Name, h.Room, describeHookExpiry(h.ExpiresAt))
 		err = a.Printf("%s", url)
-		a.Infof("%s", curl)
+		a.RevealSecretf("%s", curl)
 		a.Infof("The URL is for programs that send no header: proxies write it into their logs, and so does Alertmanager before 0.26 when it fails.")
 	}
 	return err

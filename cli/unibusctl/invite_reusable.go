@@ -43,7 +43,7 @@ func (r *reuseFlags) flags() []cli.Flag {
 func parseUses(s string) (int, error) {
 	n, err := strconv.Atoi(s)
 	if err != nil || n < 1 || n > bus.MaxInviteUses {
-		return 0, bus.E(bus.Invalid, "a reusable invite has 1 to %d uses, not %.20q", bus.MaxInviteUses, s)
+		return 0, bus.E(bus.Invalid, "a reusable invite has 1 to %d uses, not %s", bus.MaxInviteUses, term.Quote(s))
 	}
 	return n, nil
 }

@@ -40,6 +40,9 @@ func installParsers(commands []*cli.Command) {
 					}
 				}
 			}
+			if err := refuseSecrets(c); err != nil { // last, because a parser can say better what it expects
+				return err
+			}
 			return run(c)
 		}
 	}

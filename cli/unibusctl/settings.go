@@ -144,6 +144,10 @@ func globalFlags(a *app) []cli.Flag {
 func (a *app) configure(c *cli.Context) error {
 	a.Quiet = c.Bool("quiet")
 	warnAboutUnknownVariables(a)
+	hideSecretVariables(a)
+	if err := refuseSecrets(c); err != nil {
+		return err
+	}
 	if err := openProfile(a, c.String("profile")); err != nil {
 		return err
 	}

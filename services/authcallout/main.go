@@ -72,7 +72,6 @@ type config struct {
 func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (config, error) {
 	var c config
 	fs := flag.NewFlagSet("unibus-authcallout", flag.ContinueOnError)
-	fs.SetOutput(stderr)
 	env := func(name, fallback string) string {
 		if v := getenv(name); v != "" {
 			return v
@@ -99,7 +98,7 @@ func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (c
 		"how often one user may connect, for this service alone, PER_SECOND:BURST ($UNIBUS_USER_CONNECTS)")
 	fs.StringVar(&c.logFormat, "log-format", env("UNIBUS_LOG_FORMAT", "text"), "text or json ($UNIBUS_LOG_FORMAT)")
 	fs.BoolVar(&c.checkOnly, "check", false, "check the configuration and exit")
-	if err := fs.Parse(args); err != nil {
+	if err := setting.ParseFlags(fs, args, stderr); err != nil {
 		return c, err
 	}
 	if fs.NArg() > 0 {
@@ -142,13 +141,13 @@ func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (c
 }
 
 func run(ctx context.Context, args []string, getenv func(string) string, environ []string, stderr io.Writer) int {
-	log := slog.New(slog.NewTextHandler(stderr, nil))
+	log := slog.New(slog.NewTextHandler(stderr, setting.LogOptions()))
 	c, err := parseConfig(args, getenv, stderr)
 	if errors.Is(err, flag.ErrHelp) {
 		return 0
 	}
 	if c.logFormat == "json" {
-		log = slog.New(slog.NewJSONHandler(stderr, nil))
+		log = slog.New(slog.NewJSONHandler(stderr, setting.LogOptions()))
 	}
 	for _, m := range setting.CheckEnviron("unibus-authcallout", environ) {
 		log.Warn("a variable has no effect", "problem", m.Problem)

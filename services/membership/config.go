@@ -16,6 +16,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/lease"
+	"unibus.internal/bus/setting"
 	"unibus.internal/bus/sys"
 	"unibus.internal/services/membership/api"
 	"unibus.internal/services/membership/internal/gateway"
@@ -50,7 +51,6 @@ type config struct {
 func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (config, error) {
 	var c config
 	fs := flag.NewFlagSet("unibus-membership", flag.ContinueOnError)
-	fs.SetOutput(stderr)
 	env := func(name, fallback string) string { return cmp.Or(getenv(name), fallback) }
 	text := func(into *string, name, variable, fallback, help string) {
 		fs.StringVar(into, name, env(variable, fallback), help+" ($"+variable+")")
@@ -119,7 +119,7 @@ func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (c
 	text(&c.storeReport, "store-report", "UNIBUS_STORE_REPORT", "",
 		"file in which \"unibus-membership store watch\" reports damaged replicas; default: nobody checks the store")
 	text(&c.adminListen, "admin-listen", "UNIBUS_ADMIN_LISTEN", "127.0.0.1:9470", "metrics and profiles, loopback only")
-	if err := fs.Parse(args); err != nil {
+	if err := setting.ParseFlags(fs, args, stderr); err != nil {
 		return c, err
 	}
 	switch {

@@ -76,10 +76,10 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 	if errors.Is(err, flag.ErrHelp) {
 		return 0
 	}
-	log := slog.New(slog.NewTextHandler(stderr, nil))
+	log := slog.New(slog.NewTextHandler(stderr, setting.LogOptions()))
 	switch strings.ToLower(c.logFormat) {
 	case "json":
-		log = slog.New(slog.NewJSONHandler(stderr, nil))
+		log = slog.New(slog.NewJSONHandler(stderr, setting.LogOptions()))
 	case "text", "":
 	default: // earlier releases have started with any value
 		log.Warn("the log format is neither text nor json, so it is text", "format", c.logFormat)

@@ -7,11 +7,13 @@ import (
 	"log/slog"
 	"net/netip"
 	"slices"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/setting"
 	"unibus.internal/bus/access"
 	"unibus.internal/services/membership/api"
 )
@@ -127,5 +129,57 @@ func TestMisspeltVariableIsLogged(t *testing.T) {
 	run(t.Context(), nil, func(string) string { return "" }, []string{"UNIBUS_MAX_WEBSOCKET=0", "UNIBUS_LEASE=5s"}, &logs)
 	if got := logs.String(); strings.Count(got, "level=WARN") != 1 || !strings.Contains(got, "did you mean UNIBUS_MAX_WEBSOCKETS?") {
 		t.Error(got)
+	}
+}
+
+// No flag or variable brings a secret into the log or the help, and a secret stops the service before it is used.
+func TestSecretsAreNotPrinted(t *testing.T) {
+	var help strings.Builder
+	run(t.Context(), []string{"-help"}, func(string) string { return "" }, nil, &help)
+	settings := regexp.MustCompile(`(?m)^  -(\S+).*\n.*\(\$(UNIBUS_\w+)`).FindAllStringSubmatch(help.String(), -1)
+	if len(settings) != len(setting.Names("unibus-membership")) {
+		t.Fatalf("the help has %d settings", len(settings))
+	}
+	const login = "tls://ann:canary@n1:x"
+	dir := t.TempDir() // without keys and certificates, so that nothing starts
+	for _, secret := range []string{
+		"SUA" + strings.Repeat("CANARY", 9), "ubh_" + strings.Repeat("canary", 5), login,
+		"-----BEGIN PRIVATE KEY-----\n" + strings.Repeat("Canary", 9) + "\n-----END PRIVATE KEY-----",
+	} {
+		try := func(variable string, args ...string) string {
+			var out strings.Builder
+			env := map[string]string{"UNIBUS_NODE": "n1", "UNIBUS_CREDS_DIR": dir, "UNIBUS_API_CERT": dir, "UNIBUS_LOG_FORMAT": "json"}
+			env[variable] = secret
+			run(t.Context(), args, func(name string) string { return env[name] }, nil, &out)
+			if strings.Contains(strings.ToLower(out.String()), "canary") {
+				t.Errorf("%s %q: %s", variable, args, &out)
+			}
+			return out.String()
+		}
+		for _, s := range settings {
+			name, variable := s[1], s[2]
+			try(variable, "-help")
+			for _, out := range []string{try(variable, "-check"), try("", "-check", "-"+name+"="+secret)} {
+				if secret != login && name != "stop-server" && !strings.Contains(out, "-"+name+" has a secret") {
+					t.Errorf("-%s takes a secret: %s", name, out)
+				}
+			}
+		}
+		try("", "-check="+secret)
+		try("", "-check", secret)
+	}
+}
+
+func TestStoreCommandsPrintNoSecret(t *testing.T) {
+	seed := "SUA" + strings.Repeat("CANARY", 9)
+	dir := t.TempDir()
+	for _, args := range [][]string{
+		{seed}, {"check", "-dir", seed}, {"check", "-report", seed}, {"check", "-thorough", seed},
+		{"mark", "-dir", dir, "-report", dir + "/report.json", seed},
+	} {
+		var out strings.Builder
+		if code := runStore(t.Context(), args, &out); code == 0 || strings.Contains(out.String(), "CANARY") {
+			t.Errorf("%q: exit %d, %s", args, code, &out)
+		}
 	}
 }

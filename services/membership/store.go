@@ -13,6 +13,7 @@ import (
 	"syscall"
 	"time"
 
+	"unibus.internal/bus/setting"
 	"unibus.internal/services/membership/internal/storecheck"
 )
 
@@ -41,21 +42,20 @@ const (
 // runStore runs the commands that work on the files of nats-server. They need no key and no network.
 func runStore(ctx context.Context, args []string, stderr io.Writer) int {
 	fs := flag.NewFlagSet("unibus-membership store", flag.ContinueOnError)
-	fs.SetOutput(stderr)
 	fs.Usage = func() { fmt.Fprint(stderr, storeUsage); fs.PrintDefaults() }
 	dir := fs.String("dir", "/var/lib/unibus/jetstream", "store_dir of nats-server")
 	report := fs.String("report", storecheck.DefaultReportPath, "file for the report, beside which the service writes its orders")
 	thorough := fs.Duration("thorough", 10*time.Second, "check: how long to read files that have not changed")
+	log := slog.New(slog.NewTextHandler(stderr, setting.LogOptions()))
 	command := ""
 	if len(args) > 0 && args[0] != "-h" && args[0] != "--help" {
 		command, args = args[0], args[1:]
 	}
-	if err := fs.Parse(args); errors.Is(err, flag.ErrHelp) {
+	if err := setting.ParseFlags(fs, args, stderr); errors.Is(err, flag.ErrHelp) {
 		return 0
 	} else if err != nil {
-		return exitUsage
+		return startupFailure(log, exitUsage, err)
 	}
-	log := slog.New(slog.NewTextHandler(stderr, nil))
 	store := storecheck.Open(*dir, *report, log, time.Now)
 	change := map[string]func(context.Context, string) error{
 		"mark": store.MarkForQuarantine, "clear": store.Clear,

@@ -7,4 +7,14 @@ var inputs = []Control{
 		[]Edit{{"cli/unibusctl/access/topics.go", `likelyMistake(word, len(words)); mistake != "" {`, "likelyMistake(word, len(words)); false {"}},
 		[]Test{{Dir: "cli/unibusctl/access", Name: "TestTyposAreRefused"}},
 	},
+	{
+		"secret-in-message", "an error prints the key that was passed in place of a path",
+		[]Edit{{"cli/unibusctl/term/output.go", "bus.RedactSecrets(fmt.Sprintf(format, args...))", "fmt.Sprintf(format, args...)"}},
+		[]Test{{Dir: "cli/unibusctl", Name: "TestNoFlagPrintsASecret"}},
+	},
+	{
+		"secret-as-name", "a file or a room is named after a key",
+		[]Edit{{"cli/unibusctl/parsers.go", "err := refuseSecrets(c); err != nil {", "err := refuseSecrets(c); false {"}},
+		[]Test{{Dir: "cli/unibusctl", Name: "TestNoFlagPrintsASecret"}},
+	},
 }

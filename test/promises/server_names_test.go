@@ -32,6 +32,8 @@ var newServerNames = map[string]string{
 	"bus/setting.Mistake.Name":    "the same",
 	"bus/setting.Mistake.Problem": "the same",
 	"bus/setting.Mistake.IsTypo":  "the same",
+	"bus/setting.ParseFlags":      "the two services, which are two modules, refuse and hide the same secrets",
+	"bus/setting.LogOptions":      "the same",
 }
 
 // sdkPackages are meant for programs, and may grow. All other packages of the module bus are server packages.

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/nodes"
 	"unibus.internal/cli/unibusctl/term"
 )
@@ -49,7 +50,7 @@ type linter struct {
 }
 
 func (l *linter) addFinding(s term.Severity, at confPos, problem, fix string) {
-	f := term.Finding{File: at.file, Line: at.line, Severity: s, Problem: problem, Fix: fix}
+	f := term.Finding{File: at.file, Line: at.line, Severity: s, Problem: bus.RedactSecrets(problem), Fix: fix}
 	if !slices.Contains(l.findings, f) {
 		l.findings = append(l.findings, f)
 	}

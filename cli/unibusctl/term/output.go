@@ -103,10 +103,10 @@ func OneLine(s string) string {
 
 var lineJoiner = strings.NewReplacer("\n", " ", "\t", " ")
 
-// Quote puts a word that the user has typed into quotes, and shortens a long one.
+// Quote puts a word that the user has typed into quotes, shortens a long one, and leaves out a secret.
 func Quote(s string) string {
 	const maxLen = 64
-	if len(s) > maxLen {
+	if s = bus.RedactSecrets(s); len(s) > maxLen {
 		s = strings.ToValidUTF8(s[:maxLen], "") + "..."
 	}
 	return strconv.Quote(s)
@@ -127,10 +127,20 @@ func (c *Console) Warn(err error) {
 	}
 }
 
-// printStderr prints a line on stderr. It ignores errors, because the command can continue
-// without the line.
+// RevealSecretf is Infof for a line that is meant to show a new secret.
+func (c *Console) RevealSecretf(format string, args ...any) {
+	if !c.Quiet {
+		c.writeStderr(fmt.Sprintf(format, args...))
+	}
+}
+
+// printStderr prints a line on stderr, without secrets: many messages repeat what the user has typed, and end up in logs.
 func (c *Console) printStderr(format string, args ...any) {
-	text := fmt.Sprintf(format, args...)
+	c.writeStderr(bus.RedactSecrets(fmt.Sprintf(format, args...)))
+}
+
+// writeStderr ignores errors, because the command can continue without the line.
+func (c *Console) writeStderr(text string) {
 	if c.stdinSpool != nil {
 		text = strings.ReplaceAll(text, c.stdinSpoolPath, "stdin")
 	}
@@ -204,7 +214,7 @@ func (c *Console) ReportError(err error) int {
 	var check *CheckResult
 	if errors.As(err, &check) {
 		if !c.JSON && check.Line != "" {
-			_ = c.Printf("%s", check.Line) // the exit code carries the result even if this write fails
+			_ = c.Printf("%s", bus.RedactSecrets(check.Line)) // the exit code carries the result even if this write fails
 		}
 		return code
 	}

@@ -1,0 +1,53 @@
+package setting
+
+import (
+	"flag"
+	"fmt"
+	"io"
+	"log/slog"
+
+	"unibus.internal/bus"
+)
+
+// commandFlag is the only flag of a service that may hold a secret, as an argument of its command.
+const commandFlag = "stop-server"
+
+// ParseFlags parses the flags of a service, whose defaults may come from variables. It returns an error if one has a secret,
+// which the service might publish as its name or look up as an address. Errors and help go to output without secrets.
+func ParseFlags(fs *flag.FlagSet, args []string, output io.Writer) error {
+	fs.SetOutput(redactingWriter{output})
+	err := fs.Parse(args)
+	fs.VisitAll(func(f *flag.Flag) {
+		if err == nil && f.Name != commandFlag && bus.ContainsSecret(f.Value.String()) {
+			err = fmt.Errorf("the value of -%s has a secret, and keys belong in files. It must be: %s", f.Name, f.Usage)
+		}
+	})
+	return err
+}
+
+// redactingWriter relies on package flag, which writes each message whole.
+type redactingWriter struct{ to io.Writer }
+
+func (w redactingWriter) Write(text []byte) (int, error) {
+	_, err := io.WriteString(w.to, bus.RedactSecrets(string(text)))
+	return len(text), err
+}
+
+// LogOptions returns the options for the log of a service. They remove secrets from its texts and errors.
+func LogOptions() *slog.HandlerOptions {
+	return &slog.HandlerOptions{ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
+		var text string
+		switch a.Value.Kind() {
+		case slog.KindString:
+			text = a.Value.String()
+		case slog.KindAny:
+			if err, ok := a.Value.Any().(error); ok {
+				text = fmt.Sprint(err) // it survives a nil pointer
+			}
+		}
+		if redacted := bus.RedactSecrets(text); redacted != text {
+			a.Value = slog.StringValue(redacted)
+		}
+		return a
+	}}
+}

@@ -1,0 +1,76 @@
+package main
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/setting"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+// This file keeps a secret that stands in place of a path, name or address away from the commands. They would print it, name a
+// file or a room after it, or send it to a name server. The console also removes secrets from all that goes to stderr.
+
+// The flags and arguments that may have a secret: content, commands, and addresses of hooks.
+var (
+	flagsForSecrets     = []string{"data", "description", "exec", "grep", "header", "ping", "why"}
+	argumentsForSecrets = []string{"TEXT", "INVITE", "PATH", "ALERT"}
+)
+
+const secretAdvice = "give the name of a file with the key, or - for stdin"
+
+// refuseSecrets returns an error if a flag or argument of the command c has a secret and is not meant for one.
+func refuseSecrets(c *cli.Context) error {
+	for _, f := range c.Command.Flags {
+		name := f.Names()[0]
+		values := append(c.StringSlice(name), c.String(name))
+		if slices.Contains(flagsForSecrets, name) || !slices.ContainsFunc(values, bus.ContainsSecret) {
+			continue
+		}
+		place := "--" + name
+		if d, ok := f.(cli.DocGenerationFlag); ok && len(d.GetEnvVars()) > 0 {
+			place += " or " + d.GetEnvVars()[0]
+		}
+		s, ok := f.(*cli.StringFlag)
+		return misplacedSecretError(place, ok && s.TakesFile && name != "out")
+	}
+	usage := strings.Fields(c.Command.ArgsUsage)
+	for i, value := range c.Args().Slice() {
+		if len(usage) == 0 || !bus.ContainsSecret(value) {
+			continue
+		}
+		name := strings.Trim(usage[min(i, len(usage)-1)], "[].|-")
+		if !slices.Contains(argumentsForSecrets, name) {
+			return misplacedSecretError(name, name == "FILE")
+		}
+	}
+	return nil
+}
+
+func misplacedSecretError(place string, takesFile bool) error {
+	if takesFile {
+		return term.Usagef("%s has a secret in place of a path: %s", place, secretAdvice)
+	}
+	return term.Usagef("%s has a secret, and is no place for one", place)
+}
+
+// hideSecretVariables makes a.Getenv return each setting without its secret, and warns about those that have one.
+// It is no error, because a script may set a variable that its commands do not use.
+func hideSecretVariables(a *app) {
+	getenv, hidden := a.Getenv, map[string]string{}
+	for _, name := range append(setting.Names(term.Program), "NATS_URL", "NATS_CA", "NATS_TIMEOUT") {
+		if name != inviteVariable && bus.ContainsSecret(getenv(name)) {
+			hidden[name] = bus.RedactSecrets(getenv(name))
+			a.Infof("WARNING: %s has a secret, and is no place for one: %s", name, secretAdvice)
+		}
+	}
+	a.Getenv = func(name string) string {
+		if value, ok := hidden[name]; ok {
+			return value
+		}
+		return getenv(name)
+	}
+}
