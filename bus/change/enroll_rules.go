@@ -25,6 +25,11 @@ type enrollment struct {
 func decideEnrollment(state access.State, i access.ReusableInvite, key bus.UserKey, handle bus.Handle) (enrollment, error) {
 	u, _, known := state.User(key)
 	isOurs := known && isEnrolledBy(u, i.ID)
+	if isOurs && handle != "" && handle != u.Handle && handle != u.Enrollment.Handle {
+		return enrollment{}, bus.E(bus.Conflict, "this key has joined as %s, and cannot be %s too", u.Handle, handle).
+			WithHint("if this machine is a clone, delete its copy of the profile and repeat the command; if it is renamed, keep --handle %s",
+				u.Handle)
+	}
 	if isOurs && !isAwaitingHandle(state, u) {
 		return enrollment{handle: u.Handle, enrolled: true}, checkEnrolledHost(state, u)
 	}

@@ -159,7 +159,7 @@ func TestRepeatedJoinChangesNothing(t *testing.T) {
 	f.cluster.SetTime(startTime.Add(time.Minute))
 	for range 2 {
 		f.cluster.FailIn = 1
-		if res, err := f.join(k, "web-other"); err != nil || !res.Already {
+		if res, err := f.join(k, ""); err != nil || !res.Already {
 			t.Errorf("repeated: %+v, %v", res, err)
 		}
 		f.cluster.FailIn = 0
@@ -381,4 +381,17 @@ func TestInviteWithArchivedRoomsIsDead(t *testing.T) {
 	if err != nil || !strings.Contains(info.Dead, "archived") || info.Uses != 1 {
 		t.Errorf("%+v, %v", info, err)
 	}
+}
+
+// A clone has the key of its original. It cannot join under its own name, but a host that an admin has renamed can repeat its join.
+func TestCloneDoesNotJoinAsTheOriginal(t *testing.T) {
+	f := newFleet(t, 9)
+	k := f.addHost("web-1")
+	wantRefusal(t, errorOf(f.join(k, "web-2")), bus.Conflict, "has joined as web-1, and cannot be web-2")
+	f.must(errorOf(f.store.RemoveMember(f.ctx, "ops", k)))
+	f.must(errorOf(f.store.PatchUser(f.ctx, k, bus.UserPatch{Handle: new(bus.Handle("web-5"))})))
+	for _, handle := range []bus.Handle{"", "web-1", "web-5"} {
+		f.must(errorOf(f.join(k, handle)))
+	}
+	wantRefusal(t, errorOf(f.join(k, "web-2")), bus.Conflict, "has joined as web-5")
 }

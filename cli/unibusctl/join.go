@@ -42,8 +42,13 @@ func joinCommand(a *app) *cli.Command {
 			"   unibusctl join https://n1:8470,https://n2:8470 --ca-pin 5f2c...",
 		Flags: []cli.Flag{
 			&cli.StringFlag{
-				Name: "handle", Usage: "your `NAME`, if the invite leaves it to you",
-				Action: skipIfEmpty(parseInto(&j.Handle, bus.ParseHandle)),
+				Name: "handle", Usage: "your `NAME`, if the invite leaves it to you; with --retry or --invite-file, also a host name",
+				Action: skipIfEmpty(func(c *cli.Context, name string) error {
+					if isUnattended(a, c) {
+						return parseInto(&j.Handle, join.HandleOfHost)(c, name)
+					}
+					return parseInto(&j.Handle, bus.ParseHandle)(c, name)
+				}),
 			},
 			&cli.StringFlag{
 				Name: "out", TakesFile: true,
@@ -206,6 +211,9 @@ func runJoin(parent context.Context, a *app, j *join.Session, isLast bool) error
 	}
 	if !r.Change.Verified && !isLast {
 		return checkConfirmed(r.Change, "")
+	}
+	if j.Handle != "" && j.Handle != r.User.Handle {
+		a.WarnAlways("you are %s, and not %s: --handle does not rename a user", r.User.Handle, j.Handle)
 	}
 	k, err := newRoomKeys(a, api, id, j.Profile.Identity+trustSuffix)
 	if err == nil && j.Admin != (bus.UserKey{}) { // pin the admin now; later only the untrusted servers could name one

@@ -5,6 +5,8 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"github.com/urfave/cli/v2"
+
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/join"
@@ -18,6 +20,12 @@ const inviteVariable = "UNIBUS_INVITE"
 
 // maxJoinRetryDelay bounds the growing delay between two tries of join --retry.
 const maxJoinRetryDelay = 15 * time.Second
+
+// isUnattended reports whether join runs from a script. A person is asked to correct a handle, which they keep for good, but
+// nobody reads an error at boot.
+func isUnattended(a *app, c *cli.Context) bool {
+	return c.IsSet("retry") || c.IsSet("invite-file") || a.Getenv(inviteVariable) != ""
+}
 
 // findInviteToken returns the token from the first of these that is set: the argument given, file, and the environment. It
 // returns "" if there is none, which means single sign-on.

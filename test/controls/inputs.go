@@ -17,4 +17,9 @@ var inputs = []Control{
 		[]Edit{{"cli/unibusctl/parsers.go", "err := refuseSecrets(c); err != nil {", "err := refuseSecrets(c); false {"}},
 		[]Test{{Dir: "cli/unibusctl", Name: "TestNoFlagPrintsASecret"}},
 	},
+	{
+		"clone", "a clone joins as its original, and runs the commands that are meant for it",
+		[]Edit{{"bus/change/enroll_rules.go", `if isOurs && handle != "" &&`, `if false && handle != "" &&`}},
+		[]Test{{Dir: "bus/change", Name: "TestCloneDoesNotJoinAsTheOriginal"}},
+	},
 }

@@ -44,6 +44,8 @@ type Session struct {
 	Profile           client.Profile // the profile as it will be saved: see FindProfile
 	NewKey            bool           // this run has made the key in the profile
 	Replace           bool           // replace the key that the account has on another machine
+
+	refused *client.Profile // the saved profile, if it is from an earlier join with another invite
 }
 
 var invitePattern = regexp.MustCompile(`^ubi_[0-9a-f]{16}_[a-z2-7]{32}$`)
@@ -101,6 +103,10 @@ func (j *Session) FindProfile(name, file string) error {
 		p.Identity = file
 	}
 	switch existing, err := client.OpenProfile(j.Getenv, dir); {
+	case err == nil && existing.Invite != invite && j.hasNeverConnected(existing) && (file == "" || file == existing.Identity):
+		j.refused = &existing
+		p = existing // with its key, which may be registered after all
+		p.Invite = invite
 	case err == nil && existing.Invite != invite:
 		return bus.E(bus.Conflict, "profile %s is there already",
 			p.Name).WithHint("%s ... --profile NAME, with another name", bus.ShellLiteral(j.Command))
@@ -115,6 +121,12 @@ func (j *Session) FindProfile(name, file string) error {
 	p.CA, p.APIURLs, p.NATSURLs = filepath.Join(dir, "ca.crt"), nodes.SplitURLs(j.URLs), nodes.SplitURLs(j.NATSURL)
 	j.Profile = p
 	return nil
+}
+
+// hasNeverConnected reports whether join has made p for this cluster, and seems not to have got in, as with an invite that had
+// ended. A profile learns the nodes with its first request as a user.
+func (j *Session) hasNeverConnected(p client.Profile) bool {
+	return p.Invite != "" && len(p.Nodes) == 0 && sharesURL(p.APIURLs, nodes.SplitURLs(j.URLs))
 }
 
 // CheckCA validates the CA file or CA fingerprint that the user gave. Afterwards j.CAFingerprint is set only if the CA must
@@ -306,6 +318,11 @@ func (j *Session) Redeem(ctx context.Context, api *client.Client) (r Result, err
 		return r, err
 	}
 	r.Change, err = api.Enroll(ctx, j.Token, j.Handle)
+	if j.refused != nil && err != nil && bus.CodeOf(err) != bus.Unavailable { // the nodes may know the key by the earlier invite
+		if saveErr := j.refused.Save(); saveErr != nil {
+			return r, errors.Join(err, saveErr)
+		}
+	}
 	if e := new(bus.Error); errors.As(err, &e) && e.Code == bus.Unauthenticated && e.Hint == "" { // with a hint the invite is not the cause
 		if j.NewKey && j.hasTemporaryProfile() {
 			_ = os.RemoveAll(j.Profile.Dir) // the key was never registered
