@@ -5,8 +5,8 @@ import "time"
 // InviteStatus is the state of an invite.
 type InviteStatus string
 
-// The states of an invite. Used and withdrawn are final. An open invite ends when it
-// expires.
+// The states of an invite. Used and withdrawn are final for its token; only a reusable invite can
+// get a new one. An open invite ends when it expires.
 const (
 	InviteOpen      InviteStatus = "open"
 	InviteUsed      InviteStatus = "used"

@@ -77,6 +77,12 @@ func (i NewInvite) validateReusable() error {
 	return i.Reusable.Validate()
 }
 
+// InviteRenewal says what changes when a reusable invite gets a new token.
+type InviteRenewal struct {
+	TTL     time.Duration // how long the new token is valid; 0 means DefaultInviteTTL
+	MaxUses int           // the new InviteReuse.MaxUses, which includes the uses so far; 0 keeps it
+}
+
 // Enrollment is the part of a user's record that says which reusable invite enrolled them. It stays through key rotations.
 type Enrollment struct {
 	Invite string `json:"invite"` // ID of the invite

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -28,6 +29,7 @@ const (
 	InviteRedeem   = "invite.redeem" // also of an invite that works once
 	InviteReclaim  = "invite.reclaim"
 	InviteTakeOver = "invite.take_over"
+	InviteRenew    = "invite.renew"
 	UserExpire     = "user.expire" // automatic, after the absence that an invite sets
 )
 
@@ -52,6 +54,20 @@ func (l *Live) TakeOverInvite(ctx context.Context, id string) (info bus.InviteIn
 		return bus.Change{Revision: info.Revision, Already: already, Verified: true}, err
 	})
 	return info, already, err
+}
+
+// RenewInvite gives a reusable invite a new token: see change.Store.RenewInvite.
+func (l *Live) RenewInvite(ctx context.Context, id string, r bus.InviteRenewal) (made bus.InviteCreated, err error) {
+	detail := fmt.Sprintf("invite %s for %s", id, bus.BriefDuration(cmp.Or(r.TTL, bus.DefaultInviteTTL)))
+	if r.MaxUses != 0 {
+		detail += fmt.Sprintf(" uses %d", r.MaxUses)
+	}
+	_, err = l.Record(ctx, InviteRenew, bus.AuditEntry{Detail: detail}, func() (bus.Change, error) {
+		var err error
+		made, err = l.Store.RenewInvite(ctx, id, r)
+		return bus.Change{Revision: made.Revision, Verified: true}, err
+	})
+	return made, err
 }
 
 // RevokeInviteUsers withdraws a reusable invite and revokes its users. The audit log gets an outcome for each of them, so that

@@ -54,8 +54,10 @@ func (s *Store) PlanEnrollment(
 	state := s.State()
 	i, _, found := access.InviteByID(state, t.id)
 	u, _, _ := state.User(key)
-	// A host has proven itself with its key, and may repeat its enrollment after a restore has dropped the secret.
-	if !found || subtle.ConstantTimeCompare([]byte(i.Secret), []byte(t.hash())) != 1 && !isEnrolledBy(u, i.ID) {
+	hasToken := subtle.ConstantTimeCompare([]byte(i.Secret), []byte(t.hash())) == 1
+	// A host has proven itself with its key, and may repeat its enrollment after a restore or a renewal has ended its token.
+	isHost := isEnrolledBy(u, i.ID) && !isAwaitingHandle(state, u)
+	if !found || (!hasToken && !isHost) {
 		return nil, nil
 	}
 	e, err := decideEnrollment(state, i, key, handle)
@@ -130,6 +132,9 @@ func inviteAsCaller(i access.ReusableInvite) Caller {
 		current, _, _ := access.InviteByID(state, i.ID)
 		if reason := invalidatedReason(state, current); reason != "" {
 			return invalidInviteError(reason)
+		}
+		if current.Secret != i.Secret {
+			return invalidInviteError("it has a new token")
 		}
 		if current.CreatedBy != i.CreatedBy {
 			return changedMeanwhileError("the invite")

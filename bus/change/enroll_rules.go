@@ -71,7 +71,11 @@ func decideEnrollment(state access.State, i access.ReusableInvite, key bus.UserK
 		reason = "another host has reclaimed it"
 	}
 	if reason != "" {
-		return enrollment{}, bus.E(bus.Conflict, "handle %s is taken: %s", handle, reason).WithHint("the same command with another --handle")
+		hint := "the same command with another --handle"
+		if holder.Enrollment != nil && !isEnrolledBy(holder, i.ID) {
+			hint += "; to rebuild that host, an admin gives its own invite a new token: unibusctl invite renew --help"
+		}
+		return enrollment{}, bus.E(bus.Conflict, "handle %s is taken: %s", handle, reason).WithHint("%s", bus.ShellLiteral(hint))
 	}
 	e := enrollment{handle: handle, replaces: access.UserRevision{User: holder, Revision: revision}}
 	if !isExpiredByAbsence(holder) { // such a host was absent for longer: see bus.InviteReuse.Validate

@@ -180,6 +180,27 @@ func takeOverInvite(r *run, s step) *plan {
 	}
 }
 
+func renewFleetInvite(r *run, s step) *plan {
+	number, i := r.pickFleet(s)
+	if i == nil || !r.isAdmin(s.by) {
+		return nil
+	}
+	var token string
+	return &plan{
+		fmt.Sprintf("%s renews reusable invite %d", names[s.by], number), !r.rooms[i.room].archived,
+		func() error {
+			made, err := r.storeFor(s.by).RenewInvite(r.ctx, i.id, bus.InviteRenewal{TTL: 48 * time.Hour})
+			token = made.Token
+			return err
+		},
+		func() {
+			i.token = token
+			i.until = r.now + 2*day
+			i.history = grantHistory{creator: s.by}
+		},
+	}
+}
+
 func withdrawFleetInvite(r *run, s step) *plan {
 	number, i := r.pickFleet(s)
 	if i == nil || !r.isAdmin(s.by) {

@@ -60,6 +60,7 @@ var operations = []operation{
 	{"enrol host", 5, enrolHost},
 	{"rebuild host", 5, rebuildHost},
 	{"take over invite", 2, takeOverInvite},
+	{"renew invite", 1, renewFleetInvite},
 	{"withdraw reusable invite", 1, withdrawFleetInvite},
 	{"expire absent hosts", 2, expireAbsentHosts},
 	{"suspend", 4, suspend},

@@ -49,6 +49,15 @@ func (c *Client) TakeOverInvite(ctx context.Context, id string) (info bus.Invite
 	return out.Invite, out.Already, err
 }
 
+// RenewInvite gives a reusable invite a new token and a new end, also if it has ended, and makes the caller its admin. The old
+// token stops working. The invite keeps its hosts, so they can be rebuilt with the new token. The request is not retried; if the
+// response is lost, call it again.
+func (c *Client) RenewInvite(ctx context.Context, id string, r bus.InviteRenewal) (bus.InviteCreated, error) {
+	in := nonZeroParams("expires_in_seconds", r.TTL, "max_uses", r.MaxUses)
+	out, err := postOnce[struct{ Invite bus.InviteCreated }](ctx, c, pathOf("/v1/invites/"+url.PathEscape(id)+"/renew"), in)
+	return out.Invite, err
+}
+
 // RevokeInviteUsers withdraws a reusable invite, revokes every user whom it has enrolled, and closes their connections. It
 // spares users who have been made admins. If the result is not Verified, repeat the call.
 func (c *Client) RevokeInviteUsers(ctx context.Context, id string) (bus.Change, error) {

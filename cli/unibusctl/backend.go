@@ -16,6 +16,8 @@ import (
 type backend interface {
 	admin.Admin
 	admin.ReusableInvites
+	// RenewInvite gives a reusable invite a new token.
+	RenewInvite(ctx context.Context, id string, r bus.InviteRenewal) (bus.InviteCreated, error)
 	// Me returns the user of --identity.
 	Me(ctx context.Context) (bus.UserDetail, error)
 	// FormerNames returns the previous handles of renamed users, for --dry-run.

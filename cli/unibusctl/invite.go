@@ -28,6 +28,7 @@ func inviteCommand(a *app) *cli.Command {
 			inviteCreateCommand(a, "create", "create an invite, and print the command to send"),
 			inviteListCommand(a),
 			inviteShowCommand(a),
+			inviteRenewCommand(a),
 			inviteTakeOverCommand(a),
 			inviteWithdrawCommand(a),
 		},
@@ -106,10 +107,6 @@ func runInviteCreate(ctx context.Context, a *app, i bus.NewInvite) error {
 		if err != nil {
 			return err
 		}
-		join := formatJoinCommand(a, made.Token, pin)
-		if made.Reusable != nil {
-			join += " --retry " + bus.BriefDuration(fleetRetry)
-		}
 		if a.IsBrief() && made.Reusable != nil {
 			a.Infof("Created invite %s for %s, valid for %s. Each host runs:", made.ID, describeHosts(*made.Reusable),
 				term.FormatDuration(i.TTL))
@@ -120,12 +117,20 @@ func runInviteCreate(ctx context.Context, a *app, i bus.NewInvite) error {
 			a.Infof("invite %s for %s, until %s; the newcomer runs:", made.ID, describeInvite(made.InviteInfo),
 				term.FormatTime(&made.ExpiresAt))
 		}
-		err = a.PrintResult(map[string]any{"invite": made, "join": join}, "%s", join)
-		if line := replicaStatusLine(ctx, b); line != "" { // stdout carries only the join command
-			a.Infof("%s", line)
-		}
-		return err
+		return printJoinCommand(ctx, a, b, made, pin)
 	})
+}
+
+func printJoinCommand(ctx context.Context, a *app, b backend, made bus.InviteCreated, pin string) error {
+	join := formatJoinCommand(a, made.Token, pin)
+	if made.Reusable != nil {
+		join += " --retry " + bus.BriefDuration(fleetRetry)
+	}
+	err := a.PrintResult(map[string]any{"invite": made, "join": join}, "%s", join)
+	if line := replicaStatusLine(ctx, b); line != "" { // stdout carries only the join command
+		a.Infof("%s", line)
+	}
+	return err
 }
 
 // parseInvitedRoom parses ROOM:ROLE. The default role is writer, as in room add.

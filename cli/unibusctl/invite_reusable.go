@@ -185,12 +185,59 @@ func inviteFields(a *app, i bus.InviteInfo, names map[string]string) (f fieldLis
 	return f
 }
 
+func inviteRenewCommand(a *app) *cli.Command {
+	var id string
+	var r bus.InviteRenewal
+	return &cli.Command{
+		Name: "renew", ArgsUsage: "ID", Usage: "give a reusable invite a new token, also after it has ended",
+		Description: "The old token stops working, and you become the invite's admin. The invite keeps its rooms and its\n" +
+			"hosts, so a rebuilt host gets its handle back, which a new invite would not allow.\n\n" +
+			"   unibusctl invite renew 9f86d081884c7d65 --expires 90d --yes",
+		Flags: []cli.Flag{
+			&cli.StringFlag{
+				Name: "expires", Value: "24h", Usage: "`DURATION` for which the new token is valid, 1m to 365d",
+				Action: parseInto(&r.TTL, bus.ParseSeconds),
+			},
+			&cli.StringFlag{Name: "uses", Usage: "up to `N` hosts, with those so far; default: as before", Action: parseInto(&r.MaxUses, parseUses)},
+		},
+		Before: parseArgs(parseInto(&id, parseInviteID)),
+		Action: func(c *cli.Context) error { return runInviteRenew(c.Context, a, id, r) },
+	}
+}
+
+func runInviteRenew(ctx context.Context, a *app, id string, r bus.InviteRenewal) error {
+	if r.TTL < bus.MinInviteTTL || r.TTL > bus.MaxReusableInviteTTL {
+		return term.Usagef("a reusable invite is valid for 1m to 365d")
+	}
+	pin, err := caPin(ctx, a)
+	if err != nil {
+		return err
+	}
+	if err := a.Confirm(fmt.Sprintf("replace the token of invite %s?", id)); err != nil {
+		return err
+	}
+	return a.runWithInterruptGrace(ctx, "repeat the command: the old token may have ended", func(ctx context.Context, b backend) error {
+		made, err := b.RenewInvite(ctx, id, r)
+		if err != nil {
+			return err
+		}
+		if isUsedUp(made.InviteInfo) {
+			a.Infof("WARNING: the invite is used up (%s), so it can only rebuild hosts; --uses raises the limit", formatUses(made.InviteInfo))
+		}
+		if !a.JSON {
+			a.Infof("Renewed invite %s for %s, valid until %s. Each host runs:", id, describeHosts(*made.Reusable),
+				term.FormatTime(&made.ExpiresAt))
+		}
+		return printJoinCommand(ctx, a, b, made, pin)
+	})
+}
+
 func inviteTakeOverCommand(a *app) *cli.Command {
 	var id string
 	return &cli.Command{
 		Name: "take-over", ArgsUsage: "ID", Usage: "keep a reusable invite valid when its creator leaves",
 		Description: "An invite ends when its admin is revoked, suspended or demoted, or gets a new key. Take it over\n" +
-			"before that. Its token stays the same, so whoever knew it still does.\n\n" +
+			"before that. Its token stays the same, so whoever knew it still does. invite renew replaces it.\n\n" +
 			"   unibusctl invite take-over 9f86d081884c7d65",
 		Before: parseArgs(parseInto(&id, parseInviteID)),
 		Action: func(c *cli.Context) error { return runInviteTakeOver(c.Context, a, id) },

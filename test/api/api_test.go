@@ -206,6 +206,9 @@ func (a *apiWorld) testReusableInvite(t *testing.T) {
 	host.Want(t, http.StatusCreated, "POST", "/v1/enroll", token)
 	host.Want(t, http.StatusOK, "POST", "/v1/enroll", token)
 	a.As(team.NewPerson(t, "late")).Want(t, http.StatusConflict, "POST", "/v1/enroll", token)
+	host.Want(t, http.StatusForbidden, "POST", path+"/renew", jsonObject{})
+	a.AdminClient.Want(t, http.StatusOK, "POST", path+"/renew", jsonObject{"max_uses": 2})
+	a.As(team.NewPerson(t, "old")).Want(t, http.StatusUnauthorized, "POST", "/v1/enroll", token)
 	for _, action := range []string{"/take-over", "/revoke-users"} {
 		host.Want(t, http.StatusForbidden, "POST", path+action, nil)
 		a.AdminClient.Want(t, http.StatusNotFound, "POST", "/v1/invites/0123456789abcdef"+action, nil)

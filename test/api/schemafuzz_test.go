@@ -72,7 +72,7 @@ type schemaFuzz struct {
 	victims      []*team.Person
 	tokens       []string     // of open invites
 	invites      []string     // ids of other open invites
-	reusable     []string     // ids of a reusable invite to take over, and of one to withdraw
+	reusable     []string     // ids of a reusable invite to take over, of one to withdraw, and of one to renew
 	sealer       *team.Person // owns the room vault, which is encrypted
 	epoch        jsonObject   // the body that creates the next epoch of vault
 	requestCount atomic.Int64
@@ -161,7 +161,7 @@ func newSchemaFuzz(t *testing.T, seed uint64) *schemaFuzz {
 			f.invites = append(f.invites, made.Invite.ID)
 		}
 	}
-	for range 2 {
+	for range 3 {
 		var made struct{ Invite bus.InviteCreated }
 		f.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/invites",
 			jsonObject{"role": "member", "reusable": jsonObject{"max_uses": 5, "handles": "h*"}}).Decode(t, &made)
@@ -673,7 +673,7 @@ func (f *schemaFuzz) existingValue(rng *rand.Rand, c *fuzzCase, name string) any
 	case "max_uses":
 		return int64(1 + rng.IntN(9))
 	case "id":
-		if n := slices.Index([]string{"takeOverInvite", "revokeInviteUsers"}, c.op.id); n >= 0 && (first || rng.IntN(2) == 0) {
+		if n := slices.Index([]string{"takeOverInvite", "revokeInviteUsers", "renewInvite"}, c.op.id); n >= 0 && (first || rng.IntN(2) == 0) {
 			return f.reusable[n]
 		}
 		if first {

@@ -377,6 +377,7 @@ func (th *threatWorld) testRoutePermissionsByRole(t *testing.T) {
 		{"POST", "/v1/invites", func(*team.Person) any { return jsonObject{"role": "admin"} }, [8]int{401, 401, 403, 403, 403, 403, 403, 201}},
 		{"GET", "/v1/invites", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
 		{"POST", "/v1/invites/0123456789abcdef/take-over", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 404}},
+		{"POST", "/v1/invites/0123456789abcdef/renew", func(*team.Person) any { return jsonObject{} }, [8]int{401, 401, 403, 403, 403, 403, 403, 404}},
 		{"POST", "/v1/invites/0123456789abcdef/revoke-users", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 404}},
 		{"DELETE", "/v1/invites/" + made.Invite.ID, nil, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
 		{"POST", "/v1/enroll", func(*team.Person) any { return jsonObject{"token": made.Invite.Token, "handle": "m-again"} }, [8]int{401, 401, 401, 401, 401, 401, 401, 401}},

@@ -22,4 +22,9 @@ var inputs = []Control{
 		[]Edit{{"bus/change/enroll_rules.go", `if isOurs && handle != "" &&`, `if false && handle != "" &&`}},
 		[]Test{{Dir: "bus/change", Name: "TestCloneDoesNotJoinAsTheOriginal"}},
 	},
+	{
+		"renewed-token", "a reclaim that was begun with a leaked token takes the handle after the renewal",
+		[]Edit{{"bus/change/enroll.go", "isEnrolledBy(u, i.ID) && !isAwaitingHandle(state, u)", "isEnrolledBy(u, i.ID)"}},
+		[]Test{{Dir: "bus/change", Name: "TestRenewalStopsJoinsWithTheOldToken"}},
+	},
 }

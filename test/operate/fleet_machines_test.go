@@ -1,6 +1,7 @@
 package operate
 
 import (
+	"encoding/json"
 	"os"
 	"path/filepath"
 	"slices"
@@ -8,7 +9,9 @@ import (
 	"testing"
 	"time"
 
+	"unibus.internal/bus"
 	"unibus.internal/test/cluster"
+	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
 )
 
@@ -19,6 +22,7 @@ func TestFleetsOfRealMachines(t *testing.T) {
 	w := newFleetWorld(t, cluster.Options{Lease: 4 * time.Second, Long: true})
 	t.Run("clone", w.checkClone)
 	t.Run("ended invite", w.checkEndedInvite)
+	t.Run("renewed invite", w.checkRenewedInvite)
 }
 
 // join runs the printed command of an invite on a host that has only the directory profile.
@@ -63,4 +67,34 @@ func (w fleetWorld) checkEndedInvite(t *testing.T) {
 	w.join(t, 0, "as late-1,", command, profile, "--handle", "late-1")
 	w.join(t, 1, "is there already", endedCommand, profile, "--handle", "late-1")
 	w.join(t, 0, "as late-1,", command, profile, "--handle", "late-1")
+}
+
+// renew gives an invite a new token. flags are global ones.
+func (w fleetWorld) renew(t *testing.T, id string, flags ...string) bus.InviteCreated {
+	t.Helper()
+	var made struct{ Invite bus.InviteCreated }
+	if err := json.Unmarshal([]byte(w.want(t, 0, "", append(flags, "invite", "renew", id, "--json", "--yes")...).Stdout), &made); err != nil {
+		t.Fatal(err)
+	}
+	return made.Invite
+}
+
+// Only its own invite rebuilds a host, and does so with a new token after it has ended.
+func (w fleetWorld) checkRenewedInvite(t *testing.T) {
+	invite, _ := w.createInvite(t, "db-", 1, "--reclaim-after", "10s")
+	old := w.enrol(t, invite, "db-1")
+	w.want(t, 0, "", "invite", "withdraw", invite.ID, "--yes")
+	_, other := w.createInvite(t, "db-", 1, "--reclaim-after", "10s")
+	w.join(t, 1, "unibusctl invite renew", other, t.TempDir(), "--handle", "db-1")
+
+	replaced := w.renew(t, invite.ID, "--direct")
+	rebuilt := w.enrol(t, w.renew(t, invite.ID), "db-1")
+	w.In(t).WantLoginResult(team.LoginAccepted, rebuilt)
+	w.In(t).WantLoginResult(team.LoginDenied, old)
+	for _, token := range []string{invite.Token, replaced.Token} {
+		if _, err := w.SDK(t, team.NewPerson(t, "thief")).Enroll(t.Context(), token, "db-1"); bus.CodeOf(err) != bus.Unauthenticated {
+			t.Errorf("an old token: %v", err)
+		}
+	}
+	w.waitForAudit(t, "invite "+invite.ID+" for 24h", "--action", "invite.renew", "--result", "ok")
 }

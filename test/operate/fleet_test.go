@@ -393,7 +393,7 @@ func (w fleetWorld) startAbsence(t *testing.T) (check func(*testing.T)) {
 }
 
 // After a restore into a new cluster, the hosts work and can repeat their join. The invite admits nobody, since it may have been
-// withdrawn after the backup, but still revokes its users.
+// withdrawn after the backup, until it is renewed. It still revokes its users.
 func (w fleetWorld) checkBackup(t *testing.T) {
 	invite, _ := w.createInvite(t, "saved-", 2)
 	host := w.enrol(t, invite, "saved-1")
@@ -415,6 +415,7 @@ func (w fleetWorld) checkBackup(t *testing.T) {
 	}
 	restored.want(t, 0, "restored from a backup", "invite", "show", invite.ID)
 	restored.AddUser("witness") // waits until the new cluster can confirm changes
-	restored.want(t, 0, "with 1 user", "invite", "withdraw", invite.ID, "--revoke-users", "--yes")
+	restored.enrol(t, restored.renew(t, invite.ID), "saved-3")
+	restored.want(t, 0, "with 2 users", "invite", "withdraw", invite.ID, "--revoke-users", "--yes")
 	restored.WantLoginResult(team.LoginDenied, host)
 }

@@ -23,6 +23,15 @@ var ended = map[string]map[string]string{
 // when it is no longer true.
 var amendments = map[string][]amendment{
 	cluster.Release6: append(amendments6, stepDownRight...), cluster.Release7: append(amendments7, stepDownRight...),
+	cluster.Release8: amendments8,
+}
+
+var amendments8 = []amendment{
+	{
+		"test/api/api_test.go", `!a.Doc.Succeeded[id]`, `!a.Doc.Succeeded[id] && id != "renewInvite"`,
+		"routes that came later have tests of their own",
+	},
+	{"test/api/threats_test.go", `!asked[id]`, `!asked[id] && id != "renewInvite"`, "the same"},
 }
 
 const damagedLeader = "a node with a damaged replica went on leading it: now its membership service may step down"

@@ -34,6 +34,10 @@ var newServerNames = map[string]string{
 	"bus/setting.Mistake.IsTypo":  "the same",
 	"bus/setting.ParseFlags":      "the two services, which are two modules, refuse and hide the same secrets",
 	"bus/setting.LogOptions":      "the same",
+
+	"bus/change.Store.RenewInvite": "only package change writes records",
+	"bus/admin.Live.RenewInvite":   "the API and unibusctl --direct make the same change",
+	"bus/admin.InviteRenew":        "its action in the audit, which the API and the web UI name",
 }
 
 // sdkPackages are meant for programs, and may grow. All other packages of the module bus are server packages.

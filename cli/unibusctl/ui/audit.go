@@ -50,6 +50,7 @@ var auditPhrases = map[string][2]string{
 	admin.ConnectionKick: {"%a closed connections of %u", "close connections of %u"},
 	admin.InviteCreate:   {"%a created an invite", "create an invite"},
 	admin.InviteWithdraw: {"%a withdrew an invite", "withdraw an invite"},
+	admin.InviteRenew:    {"%a gave an invite a new token", "renew an invite"},
 	admin.InviteTakeOver: {"%a took over an invite", "take over an invite"},
 	admin.InviteReclaim:  {"A rebuilt host has reclaimed the handle of %u", "reclaim the handle of %u"},
 	admin.UserExpire:     {"%u expired after a long absence", "expire %u"},

@@ -104,6 +104,7 @@ func may(s subject, act action, t target) error {
 		return nil // these concern the caller, or show only what the caller may see
 	case userList, admin.UserAdd, admin.UserSet, admin.UserRevoke, admin.UserSuspend, admin.UserResume,
 		connectionList, admin.ConnectionKick, admin.InviteCreate, inviteList, admin.InviteWithdraw, admin.InviteTakeOver,
+		admin.InviteRenew,
 		roomListAll, auditList, auditVerify, clusterShow, ssoShow, admin.SSOSet:
 		return forbidUnless(s.role == bus.Admin, "only an admin may do this")
 	case admin.UserRotate, userAccess:

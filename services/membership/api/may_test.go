@@ -29,6 +29,7 @@ var mayTable = map[action]string{
 	admin.InviteCreate:   "y     f     f      f      f      f        f",
 	inviteList:           "y     f     f      f      f      f        f",
 	admin.InviteTakeOver: "y     f     f      f      f      f        f",
+	admin.InviteRenew:    "y     f     f      f      f      f        f",
 	admin.InviteWithdraw: "y     f     f      f      f      f        f",
 	roomListAll:          "y     f     f      f      f      f        f",
 	auditList:            "y     f     f      f      f      f        f",

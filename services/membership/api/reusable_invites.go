@@ -25,6 +25,18 @@ func (a *api) takeOverInvite(ctx context.Context, c *caller, in *invitePath) (in
 	return inviteTakenOverAnswer{i, already}, err
 }
 
+type renewInviteRequest struct {
+	invitePath
+	ExpiresInSeconds int `json:"expires_in_seconds,omitempty" minimum:"60" maximum:"31536000" doc:"validity of the new token; if absent, one day"`
+	MaxUses          int `json:"max_uses,omitempty" minimum:"1" maximum:"100000" doc:"the new limit, which includes the uses so far; if absent, unchanged"`
+}
+
+func (a *api) renewInvite(ctx context.Context, c *caller, in *renewInviteRequest) (inviteCreatedAnswer, error) {
+	renewal := bus.InviteRenewal{TTL: time.Duration(in.ExpiresInSeconds) * time.Second, MaxUses: in.MaxUses}
+	i, err := c.admin.RenewInvite(ctx, string(in.ID), renewal)
+	return inviteCreatedAnswer{i}, err
+}
+
 func (a *api) revokeInviteUsers(ctx context.Context, c *caller, in *invitePath) (bus.Change, error) {
 	return c.admin.RevokeInviteUsers(ctx, string(in.ID))
 }
@@ -63,6 +75,14 @@ func reusableInviteOperations() []operation {
 				"An invite that is no longer valid cannot be taken over.",
 			response: inviteTakenOverAnswer{reusable, false},
 		}, http.StatusOK, admin.InviteTakeOver, (*api).takeOverInvite),
+		writeOperation(operationSpec{
+			id: "renewInvite", method: http.MethodPost, path: "/v1/invites/{id}/renew", tag: "invites",
+			summary: "Give a reusable invite a new token",
+			detail: "Admins only. The old token stops working, and the invite rests on the caller's rights. It keeps its hosts, " +
+				"which the new token can rebuild. Works also for an invite that has ended.",
+			body:     map[string]any{"expires_in_seconds": 7776000},
+			response: inviteCreatedAnswer{bus.InviteCreated{InviteInfo: reusable, Token: string(exampleToken)}},
+		}, http.StatusOK, admin.InviteRenew, (*api).renewInvite),
 		writeOperation(operationSpec{
 			id: "revokeInviteUsers", method: http.MethodPost, path: "/v1/invites/{id}/revoke-users", tag: "invites",
 			summary: "Withdraw a reusable invite, and revoke its users",
