@@ -2,7 +2,10 @@ package operate
 
 import (
 	"encoding/json"
+	"errors"
+	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -23,6 +26,7 @@ func TestFleetsOfRealMachines(t *testing.T) {
 	t.Run("clone", w.checkClone)
 	t.Run("ended invite", w.checkEndedInvite)
 	t.Run("renewed invite", w.checkRenewedInvite)
+	t.Run("senders", w.checkSendersHaveHandles)
 }
 
 // join runs the printed command of an invite on a host that has only the directory profile.
@@ -97,4 +101,42 @@ func (w fleetWorld) checkRenewedInvite(t *testing.T) {
 		}
 	}
 	w.waitForAudit(t, "invite "+invite.ID+" for 24h", "--action", "invite.renew", "--result", "ok")
+}
+
+// Programs get the handle of each of many new hosts, and a command also that of a host that has left since.
+func (w fleetWorld) checkSendersHaveHandles(t *testing.T) {
+	const hosts = 12
+	in, file := w.In(t), filepath.Join(t.TempDir(), "senders")
+	w.want(t, 0, "", "room", "create", "reports", "--durable", "--max-bytes", "2MiB")
+	invite, _ := w.createInvite(t, "node-", hosts+1, "--room", "reports")
+	report := func(handle string) {
+		w.want(t, 0, "", "pub", "reports", "up", "--identity", w.enrol(t, invite, handle).SeedFile(t))
+	}
+	report("node-0")
+	w.want(t, 0, "", "room", "remove", "reports", "node-0", "--yes")
+
+	var printed cluster.Buffer
+	follow := []string{"sub", "reports", "--from", "start", "--follow", "--count", fmt.Sprint(hosts + 1)}
+	printer := in.CLICommand(nil, append(slices.Clip(follow), "--json")...)
+	printer.Stdout = &printed
+	runner := in.CLICommand(map[string]string{"OUT": file}, append(slices.Clip(follow), "--exec", `echo "$UNIBUS_SENDER" >>"$OUT"`)...)
+	for _, program := range []*exec.Cmd{printer, runner} {
+		if err := program.Start(); err != nil {
+			t.Fatal(err)
+		}
+	}
+	want := []string{"node-0"}
+	for n := 1; n <= hosts; n++ {
+		want = append(want, fmt.Sprint("node-", n))
+		report(want[n])
+	}
+	if err := errors.Join(printer.Wait(), runner.Wait()); err != nil {
+		t.Fatal(err)
+	}
+	if got, err := os.ReadFile(file); err != nil || !slices.Equal(strings.Fields(string(got)), want) {
+		t.Errorf("UNIBUS_SENDER was %q: %v", got, err)
+	}
+	if got := strings.Count(printed.String(), `"handle":"node-`); got != hosts {
+		t.Errorf("%d of %d members have their handle:\n%s", got, hosts, printed.String())
+	}
 }

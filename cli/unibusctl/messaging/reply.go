@@ -1,7 +1,6 @@
 package messaging
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"net/http"
@@ -97,7 +96,7 @@ func (r *responder) handleRequest(ctx context.Context, request client.Message) {
 		r.sendResponse(ctx, request, []byte(r.opts.Text), nil)
 		return
 	}
-	sender := cmp.Or(r.names.lookup(ctx, request.Sender).DisplayName(), request.Sender.NKey())
+	sender := r.senderName(ctx, request.Sender, r.names.findName)
 	if err := r.room.CheckRequest(ctx, request); err != nil {
 		r.WarnAlways("%v; %s has stopped waiting for it, and --concurrency runs more commands", err, sender)
 		return

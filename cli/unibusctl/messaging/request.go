@@ -158,3 +158,9 @@ func (n *syncMemberCache) lookup(ctx context.Context, k bus.UserKey) bus.MemberI
 	defer n.mu.Unlock()
 	return n.cache.lookupSender(ctx, k)
 }
+
+func (n *syncMemberCache) findName(ctx context.Context, k bus.UserKey) (string, error) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.cache.findName(ctx, k)
+}

@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"iter"
-	"maps"
 	"math"
 	"slices"
 	"strings"
@@ -102,7 +101,7 @@ func forwardHandler(ctx context.Context, r *client.Room, f *forward.Forwarder, n
 		f.IsDeleted = r.IsDeleted
 	}
 	return func(m client.Message) error {
-		return f.Deliver(ctx, m, cmp.Or(names.lookupSender(ctx, m.Sender).DisplayName(), m.Sender.NKey()))
+		return f.Deliver(ctx, m, names.senderName(ctx, m.Sender, names.findName))
 	}
 }
 
@@ -357,72 +356,6 @@ func (t *Session) readStored(
 			q, resumes = client.MessageQuery{After: last, Topic: q.Topic}, true
 		}
 	}
-}
-
-// memberCache resolves sender keys to room members. It is not safe for concurrent use.
-type memberCache struct {
-	*Session
-	room    *client.Room
-	byKey   map[bus.UserKey]bus.MemberInfo
-	lookups lookupLimiter
-	// expectsFewSenders looks up the first senders one by one. Otherwise one request to a fleet would make each host load
-	// the list of all hosts.
-	expectsFewSenders bool
-	warned            map[bus.UserKey]bool // members that warnKeyReplaced has already reported
-}
-
-// memberRefreshInterval is the minimum time between reloads of the member list for the same unknown sender.
-const memberRefreshInterval = time.Minute
-
-// lookupLimiter rate-limits reloads of the member list. It maps each unknown sender to the time of its last
-// lookup, so that one unknown sender does not delay the lookup of another.
-type lookupLimiter map[bus.UserKey]time.Time
-
-// maxLookups is the maximum number of member list reloads per interval. It is needed because a room's history can be full of
-// former members.
-const maxLookups = 8
-
-// allow reports whether the members may be reloaded for the unknown sender k, and records the lookup.
-func (s *lookupLimiter) allow(k bus.UserKey, now time.Time, pause time.Duration) bool {
-	maps.DeleteFunc(*s, func(_ bus.UserKey, at time.Time) bool { return now.Sub(at) >= pause })
-	if _, asked := (*s)[k]; asked || len(*s) == maxLookups {
-		return false
-	}
-	if *s == nil {
-		*s = lookupLimiter{}
-	}
-	(*s)[k] = now
-	return true
-}
-
-// lookupSender returns the member with that key. The result is empty if the key belongs to no
-// member.
-func (m *memberCache) lookupSender(ctx context.Context, k bus.UserKey) bus.MemberInfo {
-	if k == bus.SystemKey() {
-		return bus.MemberInfo{Handle: bus.SystemHandle}
-	}
-	who, known := m.byKey[k]
-	if known || !m.lookups.allow(k, m.Now(), memberRefreshInterval) {
-		return who
-	}
-	ctx, cancel := m.WithTimeout(ctx, term.ReadTimeout)
-	defer cancel()
-	var query client.MemberQuery
-	if m.expectsFewSenders && len(m.byKey) < maxLookups/2 {
-		query.User = k.NKey()
-	}
-	current, err := m.API.FindMembers(ctx, m.room.ID(), query)
-	if err != nil {
-		return bus.MemberInfo{}
-	}
-	if m.byKey == nil || query.User == "" {
-		m.byKey = map[bus.UserKey]bus.MemberInfo{}
-	}
-	for _, member := range current {
-		m.byKey[member.SignPub] = member
-		m.warnKeyReplaced(member)
-	}
-	return m.byKey[k]
 }
 
 // keyWarningPeriod is how long readers are warned after a member's key was replaced by somebody else.

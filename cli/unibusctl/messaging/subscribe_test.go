@@ -1,10 +1,14 @@
 package messaging
 
 import (
+	"context"
+	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/term"
 )
 
 // Two new members in a row are both looked up, while many unknown senders cause only a few requests.
@@ -28,5 +32,35 @@ func TestLookupLimiter(t *testing.T) {
 	}
 	if !due(1, time.Minute) || due(2, time.Minute) {
 		t.Error("the pause is not that of each sender")
+	}
+}
+
+// A command gets the handle after a failover, and otherwise the key with a warning.
+func TestSenderNameOutlastsAnOutage(t *testing.T) {
+	key, down := bus.RandomPublicKey(), bus.E(bus.Unavailable, "no node answers")
+	for _, c := range []struct {
+		outage, limit        time.Duration
+		known, want, warning string
+	}{
+		{20 * time.Second, 25 * time.Second, "web-1", "web-1", ""},
+		{time.Hour, 30 * time.Second, "web-1", key.NKey(), "no node answers"},
+		{0, 0, "", key.NKey(), "no such member"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			var stderr strings.Builder
+			s, began := &Session{Console: &term.Console{Err: term.NewScreen(&stderr)}}, time.Now()
+			got := s.senderName(t.Context(), key, func(context.Context, bus.UserKey) (string, error) {
+				if time.Since(began) < c.outage {
+					return "", down
+				}
+				return c.known, nil
+			})
+			if got != c.want || time.Since(began) > c.limit {
+				t.Errorf("%s after %s, want %s", got, time.Since(began), c.want)
+			}
+			if !strings.Contains(stderr.String(), c.warning) || (stderr.Len() == 0) != (c.warning == "") {
+				t.Errorf("the warning is %q, want %q", &stderr, c.warning)
+			}
+		})
 	}
 }

@@ -176,7 +176,7 @@ func (w *worker) handle(ctx context.Context, job *client.Job) {
 func (w *worker) runJob(ctx, jobCtx context.Context, job *client.Job) error {
 	m := job.Message
 	text, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
-	sender := cmp.Or(w.names.lookup(jobCtx, m.Sender).DisplayName(), m.Sender.NKey())
+	sender := w.senderName(jobCtx, m.Sender, w.names.findName)
 	for {
 		wasStopping := ctx.Err() != nil
 		failure := w.Command.RunUntil(jobCtx, m, sender, text, w.environment(job)...)
