@@ -83,6 +83,7 @@ type Recorder struct {
 	pending        map[string]*pendingMessage // messages that wait for their stream, by number
 	purged         map[bus.RoomID]bool
 	erased         map[bus.RoomID]map[uint64]bool
+	former         formerValues
 	wakeTimers     chan struct{} // wakes runTimers
 	lastToken      uint64
 	senderLimiters map[bus.UserKey]senderLimiter // rate limiter of each sender
@@ -144,6 +145,7 @@ func New(cfg Config) *Recorder {
 		pending: map[string]*pendingMessage{}, purged: map[bus.RoomID]bool{},
 		erased: map[bus.RoomID]map[uint64]bool{}, senderLimiters: map[bus.UserKey]senderLimiter{},
 		wakeTimers: make(chan struct{}, 1),
+		former:     formerValues{queue: make(chan stateValue, maxQueuedValues), known: map[stateValue]bool{}},
 	}
 	r.PublishStreams = newPublishStreams(r)
 	return r
@@ -170,6 +172,7 @@ func (r *Recorder) Run(ctx context.Context) {
 	defer stop()
 	wg.Go(func() { r.runTimers(timerCtx) })
 	wg.Go(func() { r.watchLostRooms(ctx) })
+	wg.Go(func() { r.replaceFormerValues(ctx) })
 	for {
 		began := time.Now()
 		r.syncRooms(ctx)

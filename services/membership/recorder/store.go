@@ -82,6 +82,9 @@ func (m Message) rateTokens() int {
 // storeMessage checks whether a message may be stored, and sends it to the room's stream. It calls onResult once
 // with the result, or never if the result stays unknown.
 func (r *Recorder) storeMessage(n *room, m Message, onResult func(bus.Recorded)) {
+	if n.isState {
+		onResult = r.notingStoredValue(stateValue{n.id, m.Sender, m.Topic}, onResult)
+	}
 	if rejection := r.publishToStream(n, m, onResult); rejection != nil {
 		onResult(*rejection)
 	}
