@@ -22,7 +22,7 @@ func roomCommand(a *app) *cli.Command {
 		Description: "A room is a channel with its own members. Every user may create one. Owners and admins change it,\nmembers see it, and to everybody else it does not exist.",
 		Subcommands: []*cli.Command{
 			roomCreateCommand(a), roomListCommand(a), roomShowCommand(a), roomSetCommand(a), roomMoveCommand(a),
-			roomArchiveCommand(a), roomDeleteMessageCommand(a),
+			roomArchiveCommand(a), roomDeleteMessageCommand(a), roomDeleteValueCommand(a),
 			roomAddCommand(a), roomRemoveCommand(a), roomAcceptCommand(a), roomDeclineCommand(a), roomLeaveCommand(a),
 			roomMembersCommand(a),
 			roomRequestCommand(a), roomRequestsCommand(a), roomApproveCommand(a), roomDenyCommand(a),
@@ -580,10 +580,7 @@ func roomDeleteMessageCommand(a *app) *cli.Command {
 			return a.promptAndMakeChange(c.Context, fmt.Sprintf("delete message %d of room %s permanently?", seq, id),
 				func(ctx context.Context, b backend) (bus.Change, error) {
 					change, err := b.HideMessage(ctx, id, seq)
-					for _, node := range change.UnerasedOn {
-						a.Infof("%s was down, and may keep the data on its disk; when it is back: %s", node,
-							bus.Command("unibusctl cluster refill %s --anyway", node))
-					}
+					warnUnerased(a, change.UnerasedOn)
 					return change, err
 				})
 		},

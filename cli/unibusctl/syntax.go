@@ -65,7 +65,7 @@ func commandGroups() map[string][]term.Group {
 		},
 		"room": {
 			group("Rooms", "create", "list", "show", "set", "move", "archive"),
-			group("Messages", "pub", "sub", "history", "last", "pipe", "delete-message"),
+			group("Messages", "pub", "sub", "history", "last", "pipe", "delete-message", "delete-value"),
 			group("Members", "members", "add", "remove", "accept", "decline", "leave"),
 			group("Access requests", "request", "requests", "approve", "deny"),
 			group("Files", "put", "get", "files", "rm"),

@@ -1,0 +1,72 @@
+package client
+
+import (
+	"context"
+
+	"unibus.internal/bus"
+)
+
+// DeleteValue deletes the value of a topic in a state room. Each sender has a value of their own, so it deletes all of them, the
+// oldest first: no older value becomes the current one, also if the call fails halfway. A value that is published meanwhile stays.
+//
+// Only owners and admins may delete the values of others, as with DeleteMessage. For another caller, a topic that has such a
+// value keeps its current one, and the error is bus.Forbidden. The caller must be a member who may read the topic.
+//
+// deleted has the result for each message that was deleted, also after an error. It is empty if the topic has no value.
+func (c *Client) DeleteValue(ctx context.Context, id bus.RoomID, topic string) (deleted []bus.Change, err error) {
+	values, err := c.listValues(ctx, id, topic)
+	if err != nil {
+		return nil, err
+	}
+	for _, m := range values {
+		change, err := c.DeleteMessage(ctx, id, m)
+		switch bus.CodeOf(err) {
+		case "":
+			deleted = append(deleted, change)
+		case bus.NotFound: // its sender has replaced it, unless the caller has lost the room
+			if _, err := c.LastMessage(ctx, id, topic); bus.CodeOf(err) == bus.NotFound {
+				return deleted, err
+			}
+		case bus.Forbidden:
+			return deleted, bus.E(bus.Forbidden, "topic %s keeps its value, because message %d must go too: %w", topic, m, err).
+				WithHint("ask an owner of room %s", id)
+		default:
+			return deleted, err
+		}
+	}
+	return deleted, nil
+}
+
+// listValues returns the sequence numbers of a topic's values in ascending order. The stream's leader selects them, so none
+// that was acknowledged is missing.
+func (c *Client) listValues(ctx context.Context, id bus.RoomID, topic string) (sequences []uint64, err error) {
+	if topic, err = bus.ParseTopic(topic); err != nil {
+		return nil, err
+	}
+	newest, err := c.LastMessage(ctx, id, topic)
+	if err != nil {
+		return nil, err
+	}
+	for query := (MessageQuery{Topic: topic, Limit: 1000}); ; {
+		page, err := c.fetchMessages(ctx, id, query)
+		switch {
+		case err != nil:
+			return nil, err
+		case !page.State:
+			return nil, bus.E(bus.Conflict, "room %s is no state room, so its topics have a history and no value", id).
+				WithHint("unibusctl room delete-message --help")
+		case newest == nil:
+			return nil, nil
+		}
+		before := query.After
+		for _, m := range page.Messages {
+			if m.Topic == topic && m.Seq <= newest.Seq {
+				sequences = append(sequences, m.Seq)
+			}
+			query.After = m.Seq
+		}
+		if query.After = max(query.After, page.Through); query.After >= newest.Seq || query.After == before {
+			return sequences, nil
+		}
+	}
+}
