@@ -115,6 +115,8 @@ func Admit(s State, t Token, k bus.UserKey, replace bool) (Admission, error) {
 		return Admission{}, bus.E(bus.Forbidden, "an admin has ended the access of %s at %s", u.Handle,
 			a.Until.UTC().Format(time.RFC3339)).
 			WithHint("an admin runs: unibusctl user set %s --expires never", u.Handle)
+	case !s.Now.Before(end) && !t.SignedIn.IsZero():
+		return Admission{}, backdatedTokenError(s.Now.Sub(t.At), sso.SSOSettings)
 	case !s.Now.Before(end):
 		return Admission{}, signInAgainError()
 	}
@@ -124,6 +126,13 @@ func Admit(s State, t Token, k bus.UserKey, replace bool) (Admission, error) {
 	}
 	out.User.Account, out.User.ExpiresAt = &a, &end
 	return out, nil
+}
+
+// backdatedTokenError explains why a sign-in that has just happened gives no access. Entra ID dates its tokens five minutes back.
+func backdatedTokenError(age time.Duration, settings bus.SSOSettings) error {
+	return bus.E(bus.Forbidden, "sign in again, unless the provider dates its tokens back: this one is %s old, and access lasts %s from then",
+		bus.BriefDuration(age.Round(time.Second)), bus.BriefDuration(time.Duration(settings.Lasts)*time.Second)).
+		WithHint("unibusctl join; if that fails too, an admin raises lasts in the section sso, or corrects the provider's clock")
 }
 
 func signInAgainError() error {

@@ -120,6 +120,14 @@ func TestAdmitEvaluatesIDTokens(t *testing.T) {
 			edit:  func(s *ssoFixture) { s.editUser(func(u *bus.User) { u.Account.SignedInAt = s.T.Add(-31 * day) }) },
 			token: func(s *ssoFixture) access.Token { return s.token(false, "oncall") }, want: "forbidden: sign in again",
 		},
+		"a sign-in whose token is dated back beyond lasts": {
+			edit: func(s *ssoFixture) { s.editUser(func(u *bus.User) { u.Account.SeenAt = s.T.Add(-6 * day) }) },
+			token: func(s *ssoFixture) access.Token {
+				t := s.token(true, "oncall")
+				t.At = s.T.Add(-5 * day)
+				return t
+			}, want: "forbidden: sign in again, unless the provider dates its tokens back: this one is 120h old, and access lasts 72h",
+		},
 		"a token that was sent before changes nothing": {
 			token: func(s *ssoFixture) access.Token {
 				t := s.token(true, "oncall", "dev")

@@ -68,6 +68,7 @@ func (j *Session) CheckSSO(ctx context.Context, settings bus.SSOSettings, nodes 
 	if err := j.authorize(ctx, &p, nonce); err != nil {
 		return r, err
 	}
+	arrived := j.Now()
 	r = SSOReport{Issuer: settings.Issuer, Scopes: p.provider.Scopes, Claims: map[string]any{}, Findings: []SSOFinding{}}
 	seen, node, err := j.inspectOnAllNodes(ctx, &r, nodes, settings, p.tokens, nonce)
 	if err != nil {
@@ -81,6 +82,7 @@ func (j *Session) CheckSSO(ctx context.Context, settings bus.SSOSettings, nodes 
 		withUserinfo, _ = j.inspect(ctx, node, other, p.tokens, nonce) // it only improves the advice
 	}
 	r.diagnose(settings, seen, withUserinfo)
+	r.checkTokenAge(settings, arrived)
 	if seen.Rejected == "" && settings.NeedsRefresh() {
 		j.checkRefresh(ctx, &r, node, settings, p, seen)
 	}

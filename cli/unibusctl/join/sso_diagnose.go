@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/term"
@@ -55,6 +56,26 @@ func (r *SSOReport) diagnose(settings bus.SSOSettings, seen, withUserinfo inspec
 	default:
 		r.addFinding(term.Warning, "add profile or email to scopes, or let users run join with --handle NAME",
 			"the provider sends no name from which a handle can be made")
+	}
+}
+
+// checkTokenAge adds a finding if the provider dates its tokens so far back that users lose much of the setting lasts, which
+// counts from that date. now is when the token has arrived.
+func (r *SSOReport) checkTokenAge(settings bus.SSOSettings, now time.Time) {
+	number, _ := r.Claims["iat"].(json.Number)
+	seconds, err := number.Float64()
+	if err != nil {
+		return
+	}
+	age := now.Sub(time.Unix(int64(seconds), 0)).Truncate(time.Second)
+	lasts := time.Duration(settings.Lasts) * time.Second
+	const problem = "the provider dates its tokens %s back, and lasts counts from then: "
+	fix := fmt.Sprintf("add %s to lasts, or correct the clock of the provider or of this machine", bus.BriefDuration(age))
+	switch {
+	case age >= lasts:
+		r.addFinding(term.Critical, fix, problem+"nobody could sign in", bus.BriefDuration(age))
+	case age > max(time.Minute, lasts/4):
+		r.addFinding(term.Warning, fix, problem+"access would last %s", bus.BriefDuration(age), bus.BriefDuration(lasts-age))
 	}
 }
 

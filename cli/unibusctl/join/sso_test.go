@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
@@ -112,6 +113,32 @@ func TestScopes(t *testing.T) {
 		_ = paste.Close()
 		if bus.CodeOf(err) != x.code || !slices.Equal(browser.scopes, x.want) {
 			t.Errorf("asked for %q: %v; want %q", browser.scopes, err, x.want)
+		}
+	}
+}
+
+// Entra ID dates its tokens five minutes back.
+func TestBackdatedTokensAreFound(t *testing.T) {
+	now := time.Unix(1_800_000_000, 0)
+	for _, c := range []struct {
+		age, lasts int64
+		want       string
+	}{
+		{300, 300, "critical: the provider dates its tokens 5m back, and lasts counts from then: nobody could sign in"},
+		{300, 600, "warning: the provider dates its tokens 5m back, and lasts counts from then: access would last 5m"},
+		{300, 8 * 3600, ""},
+		{4, 10, ""},
+		{-30, 10, ""},
+	} {
+		var r SSOReport
+		decodeClaims(fmt.Sprintf(`{"iat":%d}`, now.Unix()-c.age), &r.Claims)
+		r.checkTokenAge(bus.SSOSettings{Lasts: c.lasts}, now)
+		got := ""
+		for _, f := range r.Findings {
+			got += fmt.Sprintf("%s: %s", f.Severity, f.Problem)
+		}
+		if got != c.want {
+			t.Errorf("%d s old, lasts %d s: %q", c.age, c.lasts, got)
 		}
 	}
 }
