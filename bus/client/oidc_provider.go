@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net"
 	"net/http"
 	"net/url"
@@ -144,6 +145,11 @@ func (p Provider) exchange(ctx context.Context, form url.Values, proxy func(*htt
 		basicAuth = !basicAuth
 		token, err = p.requestToken(ctx, form, basicAuth)
 	}
+	if form.Has("refresh_token") && !form.Has("scope") && needsScopes(err) {
+		form = maps.Clone(form)
+		form.Set("scope", p.Scopes)
+		token, err = p.requestToken(ctx, form, basicAuth)
+	}
 	if err != nil {
 		return Tokens{}, p.explainTokenError(err)
 	}
@@ -175,6 +181,13 @@ func oauthErrorCode(err error) string {
 		return ""
 	}
 	return e.ErrorCode
+}
+
+// needsScopes reports whether Entra ID has refused a refresh that names no scopes, as it does if the sign-in had a scope of the
+// client's own API. Other providers get none, as RFC 6749 allows, because they may refuse a scope that they have not granted.
+func needsScopes(err error) bool {
+	e, ok := errors.AsType[*oauth2.RetrieveError](err)
+	return ok && strings.HasPrefix(e.ErrorDescription, "AADSTS90009:")
 }
 
 func (p Provider) explainTokenError(err error) error {

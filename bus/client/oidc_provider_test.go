@@ -214,3 +214,27 @@ func TestRefreshUsesTheProxy(t *testing.T) {
 		t.Errorf("%+v", s)
 	}
 }
+
+// Only a provider that asks for them gets the scopes with a refresh. After any other refusal the token is not presented again.
+func TestRefreshSendsScopesOnDemand(t *testing.T) {
+	const scopes = "openid offline_access api://unibus/sign-in"
+	for description, want := range map[string]string{
+		"AADSTS90009: Application is requesting a token for itself.": "|" + scopes,
+		"AADSTS900091: something else":                               "",
+	} {
+		var sent []string
+		s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if sent = append(sent, r.FormValue("scope")); r.FormValue("scope") == "" {
+				respondJSON(http.StatusBadRequest, `{"error":"invalid_request","error_description":"`+description+`"}`)(w, r)
+				return
+			}
+			respondJSON(http.StatusOK, `{"access_token":"a","id_token":"i","refresh_token":"new"}`)(w, r)
+		}))
+		p := Provider{TokenURL: s.URL, ClientID: "unibus", Scopes: scopes}
+		tokens, err := p.Exchange(t.Context(), url.Values{"grant_type": {"refresh_token"}, "refresh_token": {"old"}})
+		s.Close()
+		if got := strings.Join(sent, "|"); got != want || (tokens.Refresh == "new") != (want != "") {
+			t.Errorf("%s: the scopes were %q: %v", description, got, err)
+		}
+	}
+}
