@@ -92,7 +92,7 @@ func findProgram(candidates []string) (path string, err error) {
 type command struct {
 	path string
 	args []string
-	env  map[string]string // besides PATH and HOME nothing is inherited, so the caller's UNIBUS_ variables have no effect
+	env  map[string]string // with PATH and HOME it is the whole environment, so the caller's UNIBUS_ variables have no effect
 	home string
 	log  string // stdout and stderr are appended to this file
 }
@@ -140,11 +140,22 @@ func (c *Cluster) defaultCommand(node string, s service) (command, error) {
 		if err != nil {
 			return command{}, err
 		}
+		for _, name := range networkVariables() {
+			if value := c.Getenv(name); value != "" {
+				cmd.env[name] = value
+			}
+		}
 		cmd.env["GOMEMLIMIT"] = "256MiB"
 		cmd.env["UNIBUS_STORE_REPORT"] = c.storeReportFile(node)
 		cmd.env["UNIBUS_STOP_SERVER"] = strings.Join([]string{self, "local", "node", "--dir", c.Dir, "server", node}, " ")
 	}
 	return cmd, nil
+}
+
+// networkVariables returns the variables with which the membership service reaches an identity provider. A container or a unit
+// sets them for the command that starts the cluster.
+func networkVariables() []string {
+	return []string{"HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy", "NO_PROXY", "no_proxy", "SSL_CERT_FILE", "SSL_CERT_DIR"}
 }
 
 // ownPathWithoutSpaces returns a path of this program for UNIBUS_STOP_SERVER, which has no quoting. If necessary it makes a link

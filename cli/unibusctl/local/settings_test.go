@@ -75,3 +75,19 @@ func TestLineOfABadSettingIsNamed(t *testing.T) {
 		t.Errorf("a fault of one node keeps all from starting: %v", err)
 	}
 }
+
+// The membership service gets the caller's proxy and CAs, unless its file has others, and none of the caller's UNIBUS_ variables.
+func TestProxyIsPassedOn(t *testing.T) {
+	c := configuredCluster(t)
+	useScript(t, c, "exit 0")
+	caller := map[string]string{"HTTPS_PROXY": "http://proxy:3128", "no_proxy": "n1", "SSL_CERT_FILE": "/ca", "UNIBUS_RATE_KEY": "1:1"}
+	c.Getenv = func(name string) string { return caller[name] }
+	must(t, c.writeFile("membership.env", []byte("SSL_CERT_FILE=/own\n")))
+	cmd, err := c.serviceCommand("n1", membership)
+	must(t, err)
+	for name, want := range map[string]string{"HTTPS_PROXY": "http://proxy:3128", "no_proxy": "n1", "SSL_CERT_FILE": "/own", "UNIBUS_RATE_KEY": ""} {
+		if cmd.env[name] != want {
+			t.Errorf("%s=%q, want %q", name, cmd.env[name], want)
+		}
+	}
+}
