@@ -3,18 +3,20 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"log/slog"
 	"net/netip"
-	"slices"
+	"os"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/setting"
 	"unibus.internal/bus/access"
+	"unibus.internal/bus/setting"
 	"unibus.internal/services/membership/api"
 )
 
@@ -174,12 +176,32 @@ func TestStoreCommandsPrintNoSecret(t *testing.T) {
 	seed := "SUA" + strings.Repeat("CANARY", 9)
 	dir := t.TempDir()
 	for _, args := range [][]string{
-		{seed}, {"check", "-dir", seed}, {"check", "-report", seed}, {"check", "-thorough", seed},
+		{seed},
+		{"check", "-dir", seed},
+		{"check", "-report", seed},
+		{"check", "-thorough", seed},
 		{"mark", "-dir", dir, "-report", dir + "/report.json", seed},
 	} {
 		var out strings.Builder
 		if code := runStore(t.Context(), args, &out); code == 0 || strings.Contains(out.String(), "CANARY") {
 			t.Errorf("%q: exit %d, %s", args, code, &out)
 		}
+	}
+}
+
+// With every WebSocket taken on three nodes, the shipped proxy still has room for API calls and webhooks.
+func TestProxyHasRoomBesideWebSockets(t *testing.T) {
+	c, err := parseConfig([]string{"-node", "n1"}, func(string) string { return "" }, io.Discard)
+	if err != nil {
+		t.Fatal(err)
+	}
+	text, err := os.ReadFile("../../deploy/haproxy/haproxy.cfg")
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, setting, _ := strings.Cut(string(text), "\n  maxconn ")
+	var limit int
+	if _, err := fmt.Sscan(setting, &limit); err != nil || limit < 3*(c.maxWebSockets+c.maxRequests) {
+		t.Errorf("maxconn is %d: %v", limit, err)
 	}
 }
