@@ -110,6 +110,7 @@ type fuzzCase struct {
 	mutations    []string // how it was spoiled
 	wantRejected bool     // the document forbids it
 	unknown      bool     // no known user has signed it: 401
+	hasLongList  bool     // a second one could be nested in it, and three take all memory
 }
 
 func (c *fuzzCase) String() string {
@@ -576,7 +577,12 @@ func (f *schemaFuzz) value(rng *rand.Rand, c *fuzzCase, name string, schema map[
 		return pick(rng, []int64{low, high, low + rng.Int64N(high-low+1)})
 	case "array":
 		list := []any{}
-		for range pick(rng, []int{0, 1, 3, int(schemaBound(schema["maxItems"], 8))}) {
+		length := pick(rng, []int{0, 1, 3, int(schemaBound(schema["maxItems"], 8))})
+		if c.hasLongList {
+			length = min(length, 3)
+		}
+		c.hasLongList = c.hasLongList || length > 8
+		for range length {
 			list = append(list, f.value(rng, c, "", schema["items"].(map[string]any)))
 		}
 		return list
