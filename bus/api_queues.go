@@ -33,11 +33,11 @@ const (
 type JobInfo struct {
 	Job    uint64    `json:"job"` // its sequence number, which a retry keeps
 	Topic  string    `json:"topic"`
-	NKey   string    `json:"nkey"`   // of its sender
-	Handle Handle    `json:"handle"` // of its sender; empty if that is no user
-	Size   int       `json:"size"`   // of the payload, in bytes
-	Time   time.Time `json:"time"`   // when the job, its retry or its dead letter was stored
-	Seq    uint64    `json:"seq"`    // of that message
+	NKey   string    `json:"nkey"`             // of its sender
+	Handle Handle    `json:"handle,omitempty"` // of its sender; absent if that is no user
+	Size   int       `json:"size"`             // of the payload, in bytes
+	Time   time.Time `json:"time"`             // when the job, its retry or its dead letter was stored
+	Seq    uint64    `json:"seq"`              // of that message
 }
 
 // UnfinishedJob is a job that a queue has not finished.
@@ -129,7 +129,7 @@ type ConsumerInfo struct {
 	Name   string       `json:"name"` // as its clients know it
 	Kind   ConsumerKind `json:"kind"`
 	NKey   string       `json:"nkey"` // of its user; empty for a queue
-	Handle Handle       `json:"handle"`
+	Handle Handle       `json:"handle,omitempty"`
 
 	Lag     uint64     `json:"lag"`     // messages that it has not delivered yet
 	Unacked int        `json:"unacked"` // messages that it has delivered, and that are not acknowledged

@@ -22,6 +22,7 @@ import (
 	"github.com/santhosh-tekuri/jsonschema/v6"
 
 	"unibus.internal/bus"
+	sdk "unibus.internal/bus/client"
 	"unibus.internal/bus/sig"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/openapi"
@@ -147,6 +148,11 @@ func newSchemaFuzz(t *testing.T, seed uint64) *schemaFuzz {
 	}
 	for _, name := range []string{"renewed", "revoked"} {
 		f.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms/lab/hooks", jsonObject{"name": name})
+	}
+	for _, name := range []string{"work", "deleted"} {
+		if _, err := f.OpenRoom(t, f.Admin, "lab").CreateQueue(t.Context(), sdk.QueueConfig{Name: name}); err != nil {
+			t.Fatal(err)
+		}
 	}
 	for range 3 {
 		if _, err := team.PublishDurable(f.ConnectNATS(t, 1, f.Admin), "lab", f.Admin, "x", "", "hidden soon", nil); err != nil {
@@ -644,6 +650,8 @@ func (f *schemaFuzz) existingValue(rng *rand.Rand, c *fuzzCase, name string) any
 		return pick(rng, []string{"file", "stored-0", "stored-3", "nothing"})
 	case "room":
 		switch {
+		case (first || rng.IntN(2) == 0) && (strings.Contains(c.op.path, "/queues") || strings.Contains(c.op.path, "/consumers")):
+			return "lab"
 		case first && (strings.Contains(c.op.path, "/blobs") || strings.HasSuffix(c.op.id, "Hook") || c.op.id == "hideMessage"): // the admin is not a member of the others
 			return "lab"
 		case c.op.id == "createRoom":
@@ -658,6 +666,10 @@ func (f *schemaFuzz) existingValue(rng *rand.Rand, c *fuzzCase, name string) any
 			return "ops"
 		}
 		return pick(rng, []string{"ops", "lab", "vault", "gone-0", "nowhere"})
+	case "queue":
+		return "work"
+	case "consumer":
+		return "shared-deleted"
 	case "hook":
 		return map[string]string{"renewHook": "renewed", "revokeHook": "revoked"}[c.op.id]
 	case "seq":
@@ -853,7 +865,8 @@ func (f *schemaFuzz) unreached() (missing []string) {
 	defer f.mu.Unlock()
 	for _, o := range f.ops {
 		statuses := f.statuses[o.id]
-		if !f.Doc.Succeeded[o.id] {
+		needsProvider := o.id == "offerSignIn" || o.id == "testSSO" // TestSSO has one
+		if !f.Doc.Succeeded[o.id] && !needsProvider {
 			missing = append(missing, fmt.Sprintf("%s never succeeded: %v", o.id, statuses))
 		}
 		if strings.HasPrefix(o.path, "/v1/") &&

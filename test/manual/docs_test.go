@@ -112,6 +112,7 @@ var placeholders = []rule{
 	{`=ca\.crt`, "=client-ca.crt"},
 	{`export FILE`, "export audit.jsonl"},
 	{`\b(OLD-KEY-)?FILE\b`, "admin.nk"},
+	{`ROOM --jobs`, "builds --jobs"},
 	{`\bROOM\b`, "vault"},
 	{`\b(USER|HANDLE)\b`, "admin"},
 	{` KEY$`, " $$(key admin.nk sign_pub)"},

@@ -23,15 +23,6 @@ var ended = map[string]map[string]string{
 // when it is no longer true.
 var amendments = map[string][]amendment{
 	cluster.Release6: append(amendments6, stepDownRight...), cluster.Release7: append(amendments7, stepDownRight...),
-	cluster.Release8: amendments8,
-}
-
-var amendments8 = []amendment{
-	{
-		"test/api/api_test.go", `!a.Doc.Succeeded[id]`, `!a.Doc.Succeeded[id] && id != "renewInvite"`,
-		"routes that came later have tests of their own",
-	},
-	{"test/api/threats_test.go", `!asked[id]`, `!asked[id] && id != "renewInvite"`, "the same"},
 }
 
 const damagedLeader = "a node with a damaged replica went on leading it: now its membership service may step down"
@@ -60,11 +51,6 @@ var amendments7 = []amendment{
 	},
 	oversizedBody, clearFileRefused, clearFileMissing, listAlias, oversizedEpoch, oversizedRoom,
 	unknownHeader, keptHeaders,
-	{
-		"test/api/api_test.go", `!a.Doc.Seen[id]`, `!a.Doc.Seen[id] && path != "/v1/rooms/{room}/last"`,
-		"routes that came later have tests of their own",
-	},
-	{"test/api/threats_test.go", `!asked[id]`, `!asked[id] && path != "/v1/rooms/{room}/last"`, "the same"},
 }
 
 var unknownHeader = amendment{
@@ -122,20 +108,6 @@ var amendments6 = []amendment{
 		`strings.Count(r.Stdout, " storm: ") != 7`,
 		`strings.Count(r.Stdout, " storm:") != 7 || !strings.Contains(r.Stdout, " storm:\n")`,
 		"the lines of a message became one long line, which could look like a message of somebody else",
-	},
-	{
-		"test/api/api_test.go",
-		`strings.HasPrefix(path, "/v1/") && !a.Doc.Seen[id]`,
-		`strings.HasPrefix(path, "/v1/") && !a.Doc.Seen[id] && path != "/v1/names" && path != "/v1/batch" &&
-			path != "/v1/rooms/{room}/last"`,
-		"routes that came later have tests of their own",
-	},
-	{
-		"test/api/threats_test.go",
-		`strings.HasPrefix(path, "/v1/") && !asked[id]`,
-		`strings.HasPrefix(path, "/v1/") && !asked[id] && path != "/v1/names" && path != "/v1/batch" &&
-			path != "/v1/rooms/{room}/last"`,
-		"the same",
 	},
 	{
 		"test/rooms/blobs_test.go",

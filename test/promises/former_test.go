@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -48,7 +49,7 @@ func runFormerTests(t *testing.T, r release) {
 		folders = []string{"./access", "./api", "./rooms", "./operate"}
 		env = append(env, "UNIBUS_TODAYcontrols="+cluster.Binaries(t, slices.Concat(controls.Points, atItsLevel)...))
 	}
-	overlay, err := controls.Overlay(tree, t.TempDir(), append(r.amended(".go"), useTodaysPrograms[r.commit]))
+	overlay, err := controls.Overlay(tree, t.TempDir(), slices.Concat(r.amended(".go"), r.ownRoutesOnly(t), []controls.Edit{useTodaysPrograms[r.commit]}))
 	if err != nil {
 		t.Fatalf("ended_test.go: commit %s: %v", r.commit, err)
 	}
@@ -80,6 +81,26 @@ var useTodaysPrograms = map[string]controls.Edit{
 var replaceProgramsEnv = controls.Edit{
 	File: "test/cluster/binaries.go", Old: `if dir := os.Getenv(ProgramsEnv); dir != "" {`,
 	New: `if len(edits) > 0 { return os.Getenv("UNIBUS_TODAYcontrols") }; if dir := os.Getenv("UNIBUS_TODAY"); dir != "" {`,
+}
+
+// ownRoutesOnly limits the checks that the tests of a release call every route to the routes of that release.
+func (r release) ownRoutesOnly(t *testing.T) []controls.Edit {
+	document, wasCalled := "docs/reference/openapi.json", "a.Doc.Succeeded[id]"
+	if r.level == stream.FirstLevel {
+		document = "docs/openapi.json"
+	}
+	if r.level < stream.Level8 {
+		wasCalled = "a.Doc.Seen[id]"
+	}
+	ids := regexp.MustCompile(`"operationId": "\w+"`).FindAllString(r.readFile(t, document), -1)
+	if len(ids) == 0 {
+		t.Fatalf("%s of commit %s has no routes", document, r.commit)
+	}
+	isOwn := fmt.Sprintf(` && strings.Contains(%q, "\""+id+"\"")`, strings.Join(ids, ""))
+	return []controls.Edit{
+		{File: "test/api/api_test.go", Old: "!" + wasCalled, New: "!" + wasCalled + isOwn},
+		{File: "test/api/threats_test.go", Old: "!asked[id]", New: "!asked[id]" + isOwn},
+	}
 }
 
 // amended returns the amendments of files whose names end so.
