@@ -279,7 +279,7 @@ func (f *schemaFuzz) build(i int) *fuzzCase {
 
 	values := map[string]any{}
 	for _, p := range c.op.params {
-		if p.in == "path" || rng.IntN(3) == 0 && round > 0 {
+		if p.in == "path" || p.name == "topic" && round == 0 || rng.IntN(3) == 0 && round > 0 {
 			values[p.name] = f.value(rng, c, p.name, p.schema)
 		}
 	}
@@ -660,12 +660,16 @@ func (f *schemaFuzz) existingValue(rng *rand.Rand, c *fuzzCase, name string) any
 			return fmt.Sprintf("gone-%d", rng.IntN(2))
 		case first && slices.Contains([]string{"roomKeys", "newEpoch", "grantKeys"}, c.op.id):
 			return "vault"
-		case first && (c.op.id == "listMessages" || c.op.id == "acceptRoom"): // the admin is a member of lab
+		case first && slices.Contains([]string{"listMessages", "acceptRoom", "lastMessage", "listResponders"}, c.op.id): // the admin is a member of lab
 			return "lab"
 		case first:
 			return "ops"
 		}
 		return pick(rng, []string{"ops", "lab", "vault", "gone-0", "nowhere"})
+	case "topic":
+		if c.op.id == "lastMessage" || c.op.id == "listResponders" {
+			return "x"
+		}
 	case "queue":
 		return "work"
 	case "consumer":
