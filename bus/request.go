@@ -157,8 +157,9 @@ type MemberGrant struct {
 	// more than they requested. If no request is pending, the grant fails with a NotFound error.
 	Asked bool
 
-	// Topics limits the member to some topics. If it is nil, a member keeps the limits that they have, unless AllTopics
-	// is set, and a new member gets the whole room.
+	// Topics limits the member to some topics. If it is nil, a present or former member keeps the limits that they last
+	// had, unless AllTopics is set, and anybody else gets the whole room. To change only the topics, repeat the member's
+	// Role and ExpiresAt: a membership that ends with a single sign-on group or with another room then still does.
 	Topics    *TopicPermissions
 	AllTopics bool
 }

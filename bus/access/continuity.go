@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/transition"
 )
 
 // This file has the continuity rule: a read token, invitation or other lasting grant is valid only while its creator
@@ -133,16 +134,8 @@ func GrantTimestamp(s State, by bus.UserKey, id bus.RoomID) time.Time {
 // RemovedBy returns who manually removed user k, or one of their former keys, from room id. It returns "" if nobody did. A
 // manual removal overrides SSO groups, and a temporary membership or an invitation does not undo it.
 func RemovedBy(s State, id bus.RoomID, k bus.UserKey) string {
-	for seen := map[bus.UserKey]bool{}; !seen[k]; {
-		seen[k] = true // damaged records may form a cycle
-		if m, _, ok := s.Membership(id, k); ok {
-			return m.RemovedBy
-		}
-		if u, _, _ := s.User(k); u.Rotates != nil {
-			k = *u.Rotates
-		}
-	}
-	return ""
+	last, _ := transition.Last(s, id, k)
+	return last.RemovedBy
 }
 
 // GrantTo returns the trusted room of r: members of that room get their access requests for r approved automatically. until is

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/transition"
 	"unibus.internal/bus/stream"
 )
 
@@ -287,7 +288,7 @@ func WithAdminExpiry(s State, u bus.User, until *time.Time) bus.User {
 // is true, it returns only the changes that remove a right; otherwise it returns all the others.
 //
 // Groups affect only the memberships that groups created. A manually granted role is kept, and a manually removed user is not
-// added again.
+// added again. A present or former member keeps their topic permissions.
 func GroupMembershipChanges(s State, u bus.User, reduce bool) (out []bus.Membership) {
 	if u.Account == nil {
 		return nil
@@ -317,39 +318,12 @@ func GroupMembershipChanges(s State, u bus.User, reduce bool) (out []bus.Members
 		if room.Status != bus.RoomActive || room.Encrypted || s.Unreadable(MemberKey(id, u.Key)) != nil {
 			continue
 		}
-		old, _, known := s.Membership(id, u.Key)
-		if !known && RemovedBy(s, id, u.Key) != "" {
-			continue
-		}
-		if updated, reduced := membershipForGroups(old, roles[id], s.Now); updated != nil && reduced == reduce {
-			updated.V, updated.Room, updated.User = bus.MembershipVersion, id, u.Key
-			out = append(out, *updated)
+		old := transition.Current(s, id, u.Key)
+		next, isChanged := transition.New(bus.SSOActor, s.Now, s.Level).FollowGroups(old, roles[id])
+		isReduced := old.Status == bus.Present && roles[id].Rank() < old.PermanentRole().Rank()
+		if isChanged && isReduced == reduce {
+			out = append(out, next)
 		}
 	}
 	return out
-}
-
-// membershipForGroups returns m updated to role, the role that the user's SSO groups grant, or nil if m needs no change. role
-// is empty if no group grants the room. reduced reports whether the update removes a right.
-func membershipForGroups(m bus.Membership, role bus.RoomRole, at time.Time) (updated *bus.Membership, reduced bool) {
-	now := at.UTC().Truncate(time.Millisecond)
-	switch {
-	case m.Status != bus.Present:
-		if role == "" || m.RemovedBy != "" {
-			return nil, false
-		}
-		return &bus.Membership{Role: role, Status: bus.Present, AddedAt: now, AddedBy: bus.SSOActor, Adds: m.Adds}, false
-	case m.AddedBy != bus.SSOActor || m.PermanentRole() == role:
-		return nil, false
-	case m.ExpiresAt != nil && m.Role.Rank() > role.Rank(): // a temporary role that was granted by hand stays
-		reduced = role.Rank() < m.Afterwards.Rank()
-		m.Afterwards = role
-		return &m, reduced
-	case role == "":
-		m.Status, m.RemovedAt, m.ExpiresAt, m.Afterwards = bus.Removed, &now, nil, ""
-		return &m, true
-	}
-	reduced = role.Rank() < m.Role.Rank()
-	m.Role, m.ExpiresAt, m.Afterwards = role, nil, ""
-	return &m, reduced
 }

@@ -123,25 +123,19 @@ func checkGrantTo(state access.State, c Caller, id, trusted bus.RoomID) error {
 	return requireActiveRoom(state, trusted)
 }
 
-// limitGrantToRequest checks g against the user's pending access request. It shortens g to the requested duration, and returns
-// an error if g's role is higher than requested. It records the request in the new membership m.
-func limitGrantToRequest(state access.State, by bus.UserKey, g *bus.MemberGrant, m *bus.Membership) error {
-	requested, through, at, err := access.GrantForRequest(state, m.Room, m.User, by)
+// limitGrantToRequest checks g against the user's pending access request. It returns g with that request, and shortened to the
+// requested duration. It returns an error if g's role is higher than requested.
+func limitGrantToRequest(state access.State, g grantCommand) (grantCommand, error) {
+	by, _ := bus.ParseUserKey(g.caller.Name) // the zero key for an operator
+	requested, through, at, err := access.GrantForRequest(state, g.room, g.user, by)
 	if err != nil {
-		return err
+		return g, err
 	}
 	if g.Role.Rank() > requested.Role.Rank() {
-		return bus.E(bus.Conflict, "%s has asked to be %s only", state.NameOf(m.User), requested.Role).
-			WithHint("unibusctl room requests %s", m.Room)
+		return g, bus.E(bus.Conflict, "%s has asked to be %s only", state.NameOf(g.user), requested.Role).
+			WithHint("unibusctl room requests %s", g.room)
 	}
-	if g.ExpiresAt.After(*requested.ExpiresAt) {
-		g.ExpiresAt = requested.ExpiresAt
-	}
-	m.Answers, m.Through = &at, through
-	return nil
-}
-
-// outlastsGrant reports whether a membership has at least the role of a grant, and expires later.
-func outlastsGrant(m bus.Membership, g bus.MemberGrant) bool {
-	return m.Through == "" && m.Role.Rank() >= g.Role.Rank() && m.ExpiresAt != nil && m.ExpiresAt.After(*g.ExpiresAt)
+	g.ExpiresAt = earlier(g.ExpiresAt, requested.ExpiresAt)
+	g.request = approvedRequest{at: at, through: through}
+	return g, nil
 }

@@ -80,10 +80,7 @@ func (s *Store) AcceptRoom(ctx context.Context, id bus.RoomID, k bus.UserKey) (R
 			if err := checkRoomLimit(state, k); err != nil {
 				return Result{}, err
 			}
-			m.Status, m.AddedAt, m.RemovedAt = bus.Present, a.timestamp(), nil
-			if m.ExpiresAt == nil {
-				m.RemovedBy = ""
-			}
+			m = changeBy(a.caller, state).Accept(m)
 		}
 		res, err := a.putMembership(ctx, m, cond, release)
 		res.Already, res.What = already, fmt.Sprintf("%s is %s of room %s", state.NameOf(k), m.Role, id)

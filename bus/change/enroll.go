@@ -9,6 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
+	"unibus.internal/bus/internal/transition"
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/stream"
 )
@@ -233,8 +234,8 @@ func (b *batch) finishEnrollment(ctx context.Context, p *EnrollmentPlan) error {
 				return plannedWrite{}, checkEnrolledHost(state, u)
 			}
 			role, topics := hostGrant(state, u, r)
-			m := b.newMembership(r.Room, p.key, role)
-			m.Topics = topics
+			c := changeBy(b.caller, state)
+			m := c.Add(c.SetTopics(transition.Current(state, r.Room, p.key), topics), role, nil)
 			return plannedWrite{access.MemberKey(r.Room, p.key), m, cond}, checkRoomLimit(state, p.key)
 		})
 		if err != nil {
@@ -251,7 +252,7 @@ func (b *batch) finishEnrollment(ctx context.Context, p *EnrollmentPlan) error {
 			if m.Status != bus.Present {
 				return plannedWrite{}, nil
 			}
-			return plannedWrite{access.MemberKey(m.Room, m.User), markRemoved(m, state), cond}, nil
+			return plannedWrite{access.MemberKey(m.Room, m.User), changeBy(b.caller, state).Retire(m), cond}, nil
 		})
 		if err != nil {
 			return err

@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
+	"unibus.internal/bus/internal/transition"
 )
 
 // This file has the decisions about reusable invites, as pure functions. Every host holds the token, so they must keep one
@@ -184,16 +185,13 @@ func needsInvitedRoom(state access.State, u bus.User, id bus.RoomID) bool {
 // hostGrant returns the role and topics that host u gets in the room r of its invite. A rebuilt host gets no more than its former
 // key had there, so that a reclaim does not undo what an owner has narrowed.
 func hostGrant(state access.State, u bus.User, r bus.InvitedRoom) (bus.RoomRole, *bus.TopicPermissions) {
-	old, ok := lastMembership(state, r.Room, u.Key)
+	old, ok := transition.Last(state, r.Room, u.Key)
 	if !ok {
 		return r.Role, r.Topics
 	}
 	role, topics := r.Role, narrowerTopics(old.Topics, r.Topics, u.Handle)
 	if had := cmp.Or(old.Afterwards, old.Role); !had.MayPublish() {
 		role = bus.Reader
-	}
-	if topics != nil && !role.MayPublish() {
-		topics = &bus.TopicPermissions{Subscribe: topics.Subscribe}
 	}
 	return role, topics
 }

@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
+	"unibus.internal/bus/internal/transition"
 	"unibus.internal/bus/stream"
 )
 
@@ -130,13 +131,14 @@ func (s *Store) ImportMember(ctx context.Context, id bus.RoomID, k bus.UserKey, 
 				m.Role, m.Status).
 				WithHint("unibusctl room members %s --all", id)
 		}
-		to, _, _ := state.User(k)
-		gain, _ := access.MemberDelegation(bus.Membership{}, id, to, bus.MemberGrant{Role: role})
-		if err := cmp.Or(access.MayDelegate(state, a.caller.Name, gain), checkRoomLimit(state, k)); err != nil {
+		g := grantCommand{MemberGrant: bus.MemberGrant{Role: role}, caller: a.caller, room: id, user: k}
+		former := transition.Current(state, id, k) // has the limits of a former key
+		m := changeBy(a.caller, state).Add(former, role, nil)
+		if err := cmp.Or(checkGrantedTopics(state, g, former, m), checkWidening(state, g, former, m), checkRoomLimit(state, k)); err != nil {
 			return Result{}, err
 		}
-		res, err := a.putMembership(ctx, a.newMembership(id, k, role), cond)
-		res.What = fmt.Sprintf("%s is %s of room %s", state.NameOf(k), role, id)
+		res, err := a.putMembership(ctx, m, cond)
+		res.What = fmt.Sprintf("%s is %s of room %s%s", state.NameOf(k), role, id, formatTopics(m))
 		return res, err
 	})
 }

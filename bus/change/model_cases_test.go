@@ -9,7 +9,7 @@ import (
 // Fixed sequences agree with the model: regressions that once granted too much, and cases that random runs rarely
 // reach.
 func TestAccessCases(t *testing.T) {
-	const ann, bob, cat, dan, ops, lab = 1, 2, 3, 4, 0, 1
+	const dan, ops, lab = 4, 0, 1
 	const staff, devs, leads, newKey = 0, 1, 2, 5 // values of step.n for "sign in"; a new key is in devs
 	do := func(name string, s step) step {
 		s.op = &operations[slices.IndexFunc(operations, func(op operation) bool { return op.name == name })]
@@ -37,6 +37,10 @@ func TestAccessCases(t *testing.T) {
 	fleet, enrol := do("create reusable invite", step{by: bob, role: writer, n: 1}), do("enrol host", step{})
 	rebuild, absent := do("rebuild host", step{role: writer}), do("expire absent hosts", step{})
 	takeOver, bobAdmin := do("take over invite", step{}), change("set admin", bob)
+	limit := func(who, room int) step { return do("limit", step{who: who, room: room, n: int(ownOnly)}) }
+	lift := func(who, room int) step { return do("limit", step{who: who, room: room, n: int(allTopics)}) }
+	leave := func(who, room int) step { return do("remove member", step{by: who, who: who, room: room}) }
+	limitedCat := []step{add(root, cat, ops, writer, never), limit(cat, ops)}
 	fleetOfOne := []step{bobAdmin, fleet, enrol}
 
 	for name, steps := range map[string][]step{
@@ -51,6 +55,15 @@ func TestAccessCases(t *testing.T) {
 			add(root, dan, ops, owner, never), secret(dan, ops, readToken, never), rebuild),
 		"fleet: restored": append(slices.Clone(fleetOfOne),
 			do("back up", step{}), do("restore", step{}), rebuild, do("withdraw reusable invite", step{n: 2})),
+
+		"limits: leave and return":   append(slices.Clone(limitedCat), leave(cat, ops), add(root, cat, ops, writer, never)),
+		"limits: return as an owner": append(slices.Clone(limitedCat), leave(cat, ops), add(root, cat, ops, owner, never)),
+		"limits: return with a new key": append(slices.Clone(limitedCat),
+			leave(cat, ops), change("rotate", cat), add(ann, cat, ops, writer, never), do("accept", step{who: cat, room: ops})),
+		"limits: grant_to still ends": {grantTo(root, ops, den), ask(bob, ops), limit(bob, ops), leave(bob, den)},
+		"limits: group still ends":    {signIn(cat, devs), limit(cat, ops), signIn(cat, staff)},
+		"limits: group returns":       {signIn(cat, devs), limit(cat, ops), signIn(cat, staff), signIn(cat, leads)},
+		"limits: request is no shift": {ask(cat, ops), approve(cat, ops), limit(cat, ops), lift(cat, ops)},
 
 		"temporary owner sets grant_to": {add(root, bob, ops, owner, hour), grantTo(bob, ops, den), wait2h, ask(bob, ops)},
 		"temporary owner adds a member": {add(root, bob, ops, owner, hour), add(bob, cat, ops, reader, 6*hour)},

@@ -152,11 +152,10 @@ func rebuildHost(r *run, s step) *plan {
 			p := &r.people[who]
 			*p = person{exists: true, expiry: min(old.ownExpiry(), r.expiryOf(i.history.creator)), host: host{fleet: number}}
 			for room := range p.rooms {
-				p.rooms[room].removedByHand, p.rooms[room].lastTopics = old.rooms[room].removedByHand, old.rooms[room].lastTopics
+				p.rooms[room] = roomAccess{removedByHand: old.rooms[room].removedByHand, topics: old.rooms[room].topics}
 			}
 			if had := old.rooms[i.room]; !had.removedByHand {
 				r.grantRole(who, i.room, min(i.role, had.permanent), never, noRoom)
-				p.rooms[i.room].topics = had.topics
 			}
 			for _, h := range r.grantHistories() {
 				h.lostAccess = h.lostAccess || h.creator == who

@@ -14,7 +14,8 @@ import (
 )
 
 // An operation is an event that can affect access. To add one, write a plan function and list it in operations. If it
-// creates a grant that is used later, give the grant a grantHistory and check it in run.compare.
+// creates a grant that is used later, give the grant a grantHistory and check it in run.compare. If it changes a
+// membership, list it in run.statementOf.
 type operation struct {
 	name   string
 	weight int
@@ -43,6 +44,7 @@ var operations = []operation{
 	{"wait", 6, wait},
 	{"add member", 14, addMember},
 	{"set topics", 8, setTopics},
+	{"limit", 8, limit},
 	{"accept", 5, accept},
 	{"remove member", 4, removeMember},
 	{"consent", 1, consent},
@@ -97,17 +99,23 @@ func wait(r *run, s step) *plan {
 	return &plan{"time passes " + minutes.describe(), true, func() error { return nil }, func() { r.now += minutes }}
 }
 
-func addMember(r *run, s step) *plan {
+// addedPerson returns whom the step "add member" adds. That is often the caller.
+func addedPerson(s step) int {
 	if s.n == 0 && s.by != operator && s.by != root {
-		s.who = s.by
+		return s.by
 	}
+	return s.who
+}
+
+func addMember(r *run, s step) *plan {
+	s.who = addedPerson(s)
 	if !r.mayManage(s) || !r.exists(s.who) {
 		return nil
 	}
 	p, until := &r.people[s.who], r.until(s)
 	seat := &p.rooms[s.room]
 	makesPermanent := seat.byGroup && until == never
-	has := s.role <= seat.permanent || seat.through == noRoom && s.role <= seat.temporary && until <= seat.until
+	has := seat.has(s.role, until)
 	return &plan{
 		fmt.Sprintf("%s adds %s to %s as %s %s", names[s.by], names[s.who], rooms[s.room], s.role, s.minutes.describe()),
 		(s.role != owner || seat.topics == allTopics) &&
@@ -121,9 +129,8 @@ func addMember(r *run, s step) *plan {
 			sameInvitation := r.invited(s.who, s.room) && i.role == s.role && i.until == until
 			switch {
 			case r.isAdmin(s.by) || p.consents && !sameInvitation || seat.role() != none:
-				r.grantRole(s.who, s.room, s.role, until, noRoom)
+				r.grantRole(s.who, s.room, s.role, until, seat.throughAfter(s.role, until))
 			case !sameInvitation:
-				seat.lastTopics = allTopics
 				seat.invitation = pendingGrant{role: s.role, until: until, history: grantHistory{creator: s.by, room: s.room}}
 			}
 		},
@@ -151,7 +158,7 @@ func removeMember(r *run, s step) *plan {
 		fmt.Sprintf("%s removes %s from %s", names[s.by], names[s.who], rooms[s.room]), true,
 		func() error { return errorOf(r.storeFor(s.by).RemoveMember(r.ctx, rooms[s.room], r.keys[s.who])) },
 		func() {
-			*was = roomAccess{removedByHand: was.removedByHand || was.role() != none, request: was.request, lastTopics: was.lastTopics}
+			*was = roomAccess{removedByHand: was.removedByHand || was.role() != none, request: was.request, topics: was.topics}
 		},
 	}
 }
@@ -196,9 +203,6 @@ func setGrantTo(r *run, s step) *plan {
 // approveRequest grants a person the role that they requested, unless they have more.
 func (r *run) approveRequest(who, room int, until modelTime, through int) {
 	s := &r.people[who].rooms[room]
-	if s.role() == none {
-		s.topics = s.lastTopics
-	}
 	if asked := s.request.role; s.temporary < asked || s.through != noRoom || s.until <= until {
 		r.grantRole(who, room, asked, until, through)
 	}

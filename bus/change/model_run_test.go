@@ -19,8 +19,9 @@ import (
 const stepsPerSeed = 40
 
 // Random sequences of operations give everybody exactly the access that the model gives them, now
-// and later, and unibus refuses exactly what the model forbids. Each kind of failure is printed once,
-// as the shortest sequence found. UNIBUS_MODEL_SEED repeats one seed, and UNIBUS_FULL=1 runs many more.
+// and later, unibus refuses exactly what the model forbids, and every step obeys the rules of
+// model_rules_test.go. Each kind of failure is printed once, as the shortest sequence found.
+// UNIBUS_MODEL_SEED repeats one seed, and UNIBUS_FULL=1 runs many more.
 func TestAccessModel(t *testing.T) {
 	first, seeds := uint64(1), uint64(400)
 	if os.Getenv("UNIBUS_FULL") != "" {
@@ -138,6 +139,7 @@ func (r *run) runStep(s step) bool {
 	}
 	r.log = append(r.log, p.text)
 	before := r.cluster.State()
+	findBreach := r.watchRules(s)
 	switch err := p.do(); {
 	case err == nil && !p.allowed:
 		r.failure = "unibus did that, and the model forbids it"
@@ -150,7 +152,7 @@ func (r *run) runStep(s step) bool {
 		r.log[len(r.log)-1] += " (refused)"
 	}
 	if after := r.cluster.State(); after.Now.Equal(before.Now) && s.op.name != "restore" { // after a restore every room is fenced
-		r.failure = cmp.Or(r.failure, r.findUnfencedLoss(before, after))
+		r.failure = cmp.Or(findBreach(), r.failure, r.findUnfencedLoss(before, after))
 	}
 	r.expireGrants()
 	r.now++

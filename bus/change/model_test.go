@@ -55,6 +55,9 @@ var (
 
 const (
 	root         = 0
+	ann          = 1
+	bob          = 2
+	cat          = 3
 	initialUsers = 4
 	operator     = len(names) - 1 // has the ops seed, and is no user
 	noRoom       = -1
@@ -93,8 +96,8 @@ type roomAccess struct {
 	until         modelTime
 	through       int  // the room whose membership the temporary role depends on
 	removedByHand bool // removed by hand, so no SSO group adds the person again
-	topics        topicSet
-	lastTopics    topicSet // those of the latest membership, which an access request keeps
+
+	topics topicSet // they outlast the membership
 
 	invitation pendingGrant
 	request    pendingGrant
@@ -154,6 +157,21 @@ func (m *model) clone() model {
 }
 
 func (s roomAccess) role() role { return max(s.permanent, s.temporary) }
+
+// throughAfter returns the room that the temporary role depends on once r is granted by hand. A grant that only repeats the
+// expiry leaves that as it is.
+func (s roomAccess) throughAfter(r role, until modelTime) int {
+	if r <= s.temporary && until == s.until {
+		return s.through
+	}
+	return noRoom
+}
+
+// has reports whether granting r by hand gives no higher or longer role.
+func (s roomAccess) has(r role, until modelTime) bool {
+	hasTemporarily := r <= s.temporary && until <= s.until && s.through == s.throughAfter(r, until)
+	return r <= s.permanent || hasTemporarily
+}
 
 // countsForGrantTo reports whether a membership counts for the grant_to of another room.
 func (s roomAccess) countsForGrantTo() bool {
@@ -264,6 +282,9 @@ func (m *model) applyGroups(who int) {
 	p := &m.people[who]
 	for room := range p.rooms {
 		s, r := &p.rooms[room], max(m.groups[0][room], m.groups[p.group][room])
+		if s.topics != allTopics {
+			r = min(r, writer)
+		}
 		switch {
 		case p.revoked && r >= s.permanent:
 		case s.role() == none && r != none && !s.removedByHand:
@@ -292,9 +313,7 @@ func (m *model) expireGrants() {
 				s.temporary = none
 			}
 			if s.role() == none {
-				s.byGroup, s.topics = false, allTopics
-			} else {
-				s.lastTopics = s.topics
+				s.byGroup = false
 			}
 		}
 	}

@@ -35,26 +35,55 @@ func allowsSubject(rules []bus.SubjectRule, subject string) bool {
 	})
 }
 
-// setTopics limits a member or lifts their limits, or lets an admin add a limited member.
+// setTopics names a role, an expiry and topics: for a member, or for somebody whom an admin adds.
 func setTopics(r *run, s step) *plan {
-	p, until, to, role := &r.people[s.who], r.until(s), topicSet(s.n%3), min(s.role, writer)
-	seat := &p.rooms[s.room]
-	if !r.mayManage(s) || !r.exists(s.who) || seat.role() == none && !r.isAdmin(s.by) {
+	isMember := r.people[s.who].rooms[s.room].role() != none
+	if !r.mayManage(s) || !r.exists(s.who) || !isMember && !r.isAdmin(s.by) {
 		return nil
 	}
-	makesPermanent := seat.byGroup && until == never
-	has := (role <= seat.permanent || seat.through == noRoom && role <= seat.temporary && until <= seat.until) && to >= seat.topics
+	role := min(s.role, writer)
+	p := r.grantTopics(s, role, r.until(s))
+	p.text = fmt.Sprintf("%s makes %s %s of %s %s with %s", names[s.by], names[s.who], role, rooms[s.room], s.minutes.describe(),
+		topicsOf(s).permissions())
+	return p
+}
+
+// limit names only the topics of a member. Like room add, it repeats their role and expiry.
+func limit(r *run, s step) *plan {
+	seat := r.people[s.who].rooms[s.room]
+	if !r.mayManage(s) || !r.exists(s.who) || seat.role() == none || seat.role() == owner {
+		return nil
+	}
+	until := never
+	if seat.temporary != none {
+		until = seat.until
+	}
+	p := r.grantTopics(s, seat.role(), until)
+	p.text = fmt.Sprintf("%s gives %s in %s %s", names[s.by], names[s.who], rooms[s.room], topicsOf(s).permissions())
+	return p
+}
+
+func topicsOf(s step) topicSet { return topicSet(s.n % 3) }
+
+// grantTopics plans a grant that names the topics of step s.
+func (r *run) grantTopics(s step, role role, until modelTime) *plan {
+	p, to := &r.people[s.who], topicsOf(s)
+	seat := &p.rooms[s.room]
+	staysInGroup := seat.byGroup && until == never && role == seat.permanent
+	makesPermanent := seat.byGroup && until == never && !staysInGroup
+	gains := !seat.has(role, until) || to < seat.topics || makesPermanent
 	outlasted := until != never && (seat.permanent != none || seat.byGroup) && to != seat.topics
+	limitsItself := s.by == s.who && !p.admin && to != seat.topics && to != allTopics
 	return &plan{
-		fmt.Sprintf("%s makes %s %s of %s %s with %s", names[s.by], names[s.who], role, rooms[s.room], s.minutes.describe(), to.permissions()),
-		!outlasted && (has && !makesPermanent || r.mayGrant(s.by, s.room, until, p.expiry, makesPermanent)),
-		func() error {
+		allowed: !outlasted && !limitsItself && (!gains || r.mayGrant(s.by, s.room, until, p.expiry, makesPermanent)),
+		do: func() error {
 			return errorOf(r.storeFor(s.by).AdmitMember(r.ctx, rooms[s.room], r.keys[s.who],
 				bus.MemberGrant{Role: role.roomRole(), ExpiresAt: until.time(), Topics: to.permissions(), AllTopics: to == allTopics}))
 		},
-		func() {
-			r.grantRole(s.who, s.room, role, until, noRoom)
+		apply: func() {
+			r.grantRole(s.who, s.room, role, until, seat.throughAfter(role, until))
 			seat.topics = to
+			seat.byGroup = seat.byGroup || staysInGroup
 		},
 	}
 }

@@ -97,13 +97,17 @@ func newTestStore(t *testing.T) (s *Store, r *fakeStream, alice bus.UserKey) {
 	alice = newKey(t)
 	r.put(alice.Hex(), goodUser(alice, "alice"))
 	r.put(access.RoomKey("ops"), bus.Room{V: bus.RoomVersion, ID: "ops", Status: bus.RoomActive, Creator: alice})
-	r.put(access.MemberKey("ops", alice), s.newAttempt().newMembership("ops", alice, bus.Owner))
+	r.put(access.MemberKey("ops", alice), newMembership(s, "ops", alice, bus.Owner))
 	return s, r, alice
 }
 
 // removedMembership returns the record of a former member of the room ops.
 func removedMembership(s *Store, k bus.UserKey) bus.Membership {
-	return markRemoved(s.newAttempt().newMembership("ops", k, bus.Owner), s.State())
+	return changeBy(s.caller, s.State()).Retire(newMembership(s, "ops", k, bus.Owner))
+}
+
+func newMembership(s *Store, id bus.RoomID, k bus.UserKey, role bus.RoomRole) bus.Membership {
+	return changeBy(s.caller, s.State()).Add(bus.Membership{Room: id, User: k}, role, nil)
 }
 
 // An owner who is removed while being granted a temporary role ends up with only the temporary role.
@@ -166,7 +170,7 @@ func TestRotationKeepsArchivedRooms(t *testing.T) {
 	for _, room := range []bus.Room{{ID: "kept"}, {ID: "purged", Purged: true}} {
 		room.V, room.Status, room.Creator = bus.RoomVersion, bus.RoomArchived, alice
 		r.put(access.RoomKey(room.ID), room)
-		r.put(access.MemberKey(room.ID, alice), s.newAttempt().newMembership(room.ID, alice, bus.Reader))
+		r.put(access.MemberKey(room.ID, alice), newMembership(s, room.ID, alice, bus.Reader))
 	}
 	if _, err := s.RotateUser(t.Context(), alice, next); !errors.Is(err, errInterrupted) {
 		t.Fatal(err)
@@ -182,7 +186,7 @@ func TestRotationKeepsArchivedRooms(t *testing.T) {
 // the previous level.
 func TestMembershipWritesShareACondition(t *testing.T) {
 	s, r, alice := newTestStore(t)
-	newest := r.put(access.MemberKey("den", alice), s.newAttempt().newMembership("den", alice, bus.Writer))
+	newest := r.put(access.MemberKey("den", alice), newMembership(s, "den", alice, bus.Writer))
 	_, own, _ := s.State().Membership("ops", alice)
 	all, follows := "$KV.UNIBUS_users.member.*."+alice.Hex(), fmt.Sprintf("%s %d", alice.Hex()[:32], newest)
 	for _, step := range []struct {
@@ -264,8 +268,8 @@ func TestMemberLimitOnDeletedMessages(t *testing.T) {
 		room.Hidden += bus.Sequences(fmt.Sprintf(" %d", seq))
 	}
 	r.put(access.RoomKey("log"), room)
-	r.put(access.MemberKey("log", alice), s.newAttempt().newMembership("log", alice, bus.Owner))
-	r.put(access.MemberKey("log", bob), s.newAttempt().newMembership("log", bob, bus.Writer))
+	r.put(access.MemberKey("log", alice), newMembership(s, "log", alice, bus.Owner))
+	r.put(access.MemberKey("log", bob), newMembership(s, "log", bob, bus.Writer))
 	for _, step := range []struct {
 		who    bus.UserKey
 		oldest uint64

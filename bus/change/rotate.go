@@ -187,7 +187,7 @@ func (a *Attempt) copyMemberships(
 		if keepCopy(state, m.Revision, copied) || ok && reflect.DeepEqual(target, updated) {
 			continue
 		}
-		if _, err := a.putMembership(ctx, updated, cond); err != nil {
+		if _, err := a.writeMembership(ctx, updated, cond); err != nil { // a copy adds nothing to the limits of the person
 			return moved, err
 		}
 		moved++
@@ -256,10 +256,7 @@ func (a *Attempt) endMembership(
 	ctx context.Context, state access.State, id bus.RoomID, k bus.UserKey, cond writeCondition,
 ) error {
 	m, _, _ := state.Membership(id, k)
-	if m.Afterwards != "" { // hostGrant must not take a temporary role for the permanent one
-		m.Role = m.Afterwards
-	}
-	_, err := a.writeAndConfirm(ctx, access.MemberKey(id, k), markRemoved(m, state), cond)
+	_, err := a.writeAndConfirm(ctx, access.MemberKey(id, k), changeBy(a.caller, state).Retire(m), cond)
 	return retryOnConflict(err)
 }
 

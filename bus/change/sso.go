@@ -170,7 +170,7 @@ func (c ssoWriter) reconcileRoom(ctx context.Context, k bus.UserKey, pending *bu
 			return Result{}, nil
 		}
 		if m, _, _ := state.Membership(id, k); m.Status != bus.Present {
-			if err := checkRoomLimit(state, k); err != nil {
+			if err := cmp.Or(checkRoomLimit(state, k), checkPatternLimit(state, due[i])); err != nil {
 				a.log.Warn("the groups of an account open too many rooms", "user", u.Handle, "room", id, "err", err)
 				return Result{}, nil
 			}

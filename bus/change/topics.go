@@ -7,49 +7,45 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
+	"unibus.internal/bus/internal/transition"
 )
 
-// topicsAfterGrant returns the topic permissions that a user with the membership old has after the grant g.
-//
-// A grant that names none keeps the limits, so neither an older client nor an approved access request widens them. An access
-// request also keeps those of a membership that has ended. A membership has one set of topics, so a temporary grant cannot
-// change those of a role that outlasts it.
-func topicsAfterGrant(old bus.Membership, g bus.MemberGrant, isTemporary bool, name string) (*bus.TopicPermissions, error) {
-	if old.Status != bus.Present && old.Status != bus.Invited && !g.Asked {
-		return g.Topics, nil
-	}
-	if g.Topics == nil && !g.AllTopics {
-		switch {
-		case old.Topics == nil:
-			return nil, nil
-		case g.Role == bus.Owner:
-			return nil, bus.E(bus.Conflict, "%s is limited to some topics of room %s, and an owner cannot be", name, old.Room).
-				WithHint("unibusctl room add %s %s --role owner --all-topics", old.Room, name)
-		case !g.Role.MayPublish():
-			return &bus.TopicPermissions{Subscribe: old.Topics.Subscribe}, nil
-		}
-		return old.Topics, nil
-	}
-	hasLastingRole := old.Status == bus.Present && (old.PermanentRole() != "" || old.AddedBy == bus.SSOActor)
-	if isTemporary && hasLastingRole && !g.Topics.Equal(old.Topics) {
-		return nil, bus.E(bus.Conflict, "%s has a permanent role in room %s, so a temporary membership cannot have other topics", name, old.Room).
+// checkGrantedTopics returns an error if the grant g cannot turn the membership old into next, because of their topics.
+func checkGrantedTopics(state access.State, g grantCommand, old, next bus.Membership) error {
+	name := state.NameOf(g.user)
+	changesTopics := g.namesTopics() && !g.Topics.Equal(old.Topics)
+	// A membership has one set of topics, so a temporary grant would change those of the role that outlasts it.
+	hasLastingRole := old.Status == bus.Present && (old.PermanentRole() != "" || transition.IsByGroup(old))
+	limitsItself := g.caller.Name == g.user.NKey() && changesTopics && countPatterns(next) > 0
+	user, _, _ := state.User(g.user)
+	switch {
+	case changesTopics && g.ExpiresAt != nil && hasLastingRole:
+		return bus.E(bus.Conflict, "%s has a permanent role in room %s, so a temporary membership cannot have other topics", name, g.room).
 			WithHint("change the permanent role first: give --role and the topics, without --expires")
+	case !g.namesTopics() && next.Topics != nil && next.Role == bus.Owner:
+		return limitedOwnerError(name, old)
+	case limitsItself && user.Role != bus.Admin: // they could use up their patterns, and then nobody else could limit them
+		return bus.E(bus.Forbidden, "you cannot limit yourself to some topics").WithHint("ask another owner of room %s, or an admin", g.room)
 	}
-	return g.Topics, nil
+	if err := access.CheckTopics(state, g.room, next.Role, next.Topics); err != nil {
+		return err
+	}
+	if next.Topics != nil && transition.IsByGroup(next) && state.Level < transition.LimitedGroupLevel {
+		return bus.E(bus.Conflict, "%s has room %s through a single sign-on group, and limiting such a member needs a cluster of level %d",
+			name, g.room, transition.LimitedGroupLevel).
+			WithHint("unibusctl cluster rollout finish; or first make the membership permanent: unibusctl room add %s %s", g.room, name)
+	}
+	return nil
 }
 
-// lastMembership returns the membership in room id of user k or else of their newest former key that has one, in any status.
-func lastMembership(state access.State, id bus.RoomID, k bus.UserKey) (bus.Membership, bool) {
-	for seen := map[bus.UserKey]bool{}; !seen[k]; {
-		seen[k] = true // damaged records may form a cycle
-		if m, _, ok := state.Membership(id, k); ok {
-			return m, true
-		}
-		if u, _, _ := state.User(k); u.Rotates != nil {
-			k = *u.Rotates
-		}
+// limitedOwnerError returns the error for making an owner of a user who has, or last had, the limited membership m.
+func limitedOwnerError(name string, m bus.Membership) error {
+	verb := "was"
+	if m.Status == bus.Present || m.Status == bus.Invited {
+		verb = "is"
 	}
-	return bus.Membership{}, false
+	return bus.E(bus.Conflict, "%s %s limited to some topics of room %s, and an owner cannot be", name, verb, m.Room).
+		WithHint("unibusctl room add %s %s --role owner --all-topics", m.Room, name)
 }
 
 // narrowerTopics returns permissions that allow the member h only what both old and offered allow. In each direction it returns
@@ -73,29 +69,6 @@ func narrowerTopics(old, offered *bus.TopicPermissions, h bus.Handle) *bus.Topic
 	return &bus.TopicPermissions{Subscribe: narrower(old.Subscribe, offered.Subscribe), Publish: narrower(old.Publish, offered.Publish)}
 }
 
-// setTopics sets the topic permissions of m, the membership that replaces old because of the grant g. isTemporary
-// says whether the caller asked for an expiry, which g lacks if the user has the role permanently.
-func setTopics(state access.State, m *bus.Membership, old bus.Membership, g bus.MemberGrant, isTemporary bool) error {
-	last := old
-	if g.Asked && old.Status == "" {
-		last, _ = lastMembership(state, m.Room, m.User)
-		last.Status = bus.Removed // it belongs to a former key
-	}
-	topics, err := topicsAfterGrant(last, g, isTemporary, state.NameOf(m.User))
-	if err != nil {
-		return err
-	}
-	if err := access.CheckTopics(state, m.Room, g.Role, topics); err != nil {
-		return err
-	}
-	// A former member counts too: their removal may not be confirmed, so their consumers may still exist.
-	m.Topics, m.TopicsChangedAt = topics, old.TopicsChangedAt
-	if existed := old.Status != ""; existed && (!old.Topics.Equal(topics) || topics != nil && old.Status != bus.Present) {
-		m.TopicsChangedAt = timestampOf(state)
-	}
-	return nil
-}
-
 // formatTopics returns the end of Result.What for a limited membership, and "" for any other.
 func formatTopics(m bus.Membership) string {
 	if m.Topics == nil {
@@ -112,8 +85,9 @@ func countPatterns(m bus.Membership) int {
 	return len(m.Topics.Subscribe) + len(m.Topics.Publish)
 }
 
-// checkPatternLimit returns an error if replacing was with m would take the user beyond bus.MaxTopicPatternsPerUser.
-func checkPatternLimit(state access.State, was, m bus.Membership) error {
+// checkPatternLimit returns an error if writing m would take its user beyond bus.MaxTopicPatternsPerUser.
+func checkPatternLimit(state access.State, m bus.Membership) error {
+	was, _, _ := state.Membership(m.Room, m.User)
 	total := countPatterns(m)
 	if total <= countPatterns(was) {
 		return nil
@@ -125,7 +99,8 @@ func checkPatternLimit(state access.State, was, m bus.Membership) error {
 	}
 	if total > bus.MaxTopicPatternsPerUser {
 		return bus.E(bus.Conflict, "%s would have %d topic patterns in all rooms, and a user may have %d",
-			state.NameOf(m.User), total, bus.MaxTopicPatternsPerUser)
+			state.NameOf(m.User), total, bus.MaxTopicPatternsPerUser).
+			WithHint("use fewer patterns, or take the room away: unibusctl room remove %s %s", m.Room, state.NameOf(m.User))
 	}
 	return nil
 }

@@ -30,12 +30,12 @@ var delegation = []Control{
 	},
 	{
 		"no-accidental-pin", "a temporary role or a request makes a membership by a group permanent",
-		[]Edit{{"bus/change/members.go", "case keepsRole:\n\t\t\tcase addedByGroup", "case addedByGroup"}},
+		[]Edit{{"bus/change/member_grants.go", "case g.ExpiresAt == nil && transition.IsByGroup(old):", "case transition.IsByGroup(old):"}},
 		accessCase("temporary_role_pins_a_member"),
 	},
 	{
 		"removal-stays", "a temporary role lets a group bring back whom an owner has removed",
-		[]Edit{{"bus/change/members.go", "if g.ExpiresAt != nil && state.Level >= stream.Level8 {", "if false {"}},
+		[]Edit{{"bus/internal/transition/status.go", "if until != nil {", "if false {"}},
 		accessCase("temporary_role_undoes_a_removal"),
 	},
 	{

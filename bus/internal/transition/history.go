@@ -1,0 +1,33 @@
+package transition
+
+import "unibus.internal/bus"
+
+// Records is the part of an access.State that this package reads.
+type Records interface {
+	User(bus.UserKey) (bus.User, uint64, bool)
+	Membership(bus.RoomID, bus.UserKey) (bus.Membership, uint64, bool)
+}
+
+// Last returns the membership in room id of user k or else of their newest former key that has one, in any status.
+func Last(records Records, id bus.RoomID, k bus.UserKey) (bus.Membership, bool) {
+	for seen := map[bus.UserKey]bool{}; !seen[k]; {
+		seen[k] = true // damaged records may form a cycle
+		if m, _, ok := records.Membership(id, k); ok {
+			return m, true
+		}
+		if u, _, _ := records.User(k); u.Rotates != nil {
+			k = *u.Rotates
+		}
+	}
+	return bus.Membership{}, false
+}
+
+// Current returns the record from which a transition for user k in room id starts. If k has none, its Status is empty, and it
+// has the removal and the limits of k's former keys, which a new key must not shed.
+func Current(records Records, id bus.RoomID, k bus.UserKey) bus.Membership {
+	last, _ := Last(records, id, k)
+	if last.User == k {
+		return last
+	}
+	return bus.Membership{Room: id, User: k, RemovedBy: last.RemovedBy, Topics: last.Topics}
+}

@@ -1,0 +1,66 @@
+package transition
+
+import (
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+)
+
+// This file has the transitions that change the role or the term of a present member.
+
+// SetRole changes the current role and leaves the term, so a role that ends with a group or another room still does.
+func (c Change) SetRole(m bus.Membership, role bus.RoomRole) bus.Membership {
+	isPromoted := m.Role != bus.Owner && role == bus.Owner
+	if isPromoted && c.Level >= stream.Level8 {
+		m.OwnerSince = &c.At
+	}
+	m.Role = role
+	return c.fitTopics(m, role)
+}
+
+// SetPermanentRole replaces both the permanent role and a temporary one. If a group gave the former, it still ends with the
+// group: see Adopt.
+func (c Change) SetPermanentRole(m bus.Membership, role bus.RoomRole) bus.Membership {
+	m.ExpiresAt = nil
+	m.Afterwards = ""
+	m.Through = ""
+	m.Assigned = false
+	m.RemovedBy = ""
+	return c.SetRole(m, role)
+}
+
+// SetTemporaryRole puts a role above the permanent one, in place of any other temporary role. It is an on-call shift, unless
+// Approve follows.
+func (c Change) SetTemporaryRole(m bus.Membership, role bus.RoomRole, until time.Time) bus.Membership {
+	m.Afterwards = m.PermanentRole()
+	m.ExpiresAt = &until
+	m.Through = ""
+	return c.markAssigned(c.SetRole(m, role), true)
+}
+
+// Adopt makes the author of the change responsible for a membership. No group takes its role away afterwards.
+func (c Change) Adopt(m bus.Membership) bus.Membership {
+	m.AddedBy = c.By
+	return m
+}
+
+// Approve records that m, which was old before, answers the access request made at requestedAt. A user on call who requests
+// more access stays on call.
+func (c Change) Approve(old, m bus.Membership, requestedAt time.Time) bus.Membership {
+	wasOnCall := old.Status == bus.Present && old.ExpiresAt != nil && !old.IsByRequest()
+	m.Answers = &requestedAt
+	return c.markAssigned(m, wasOnCall)
+}
+
+// DependOn makes a temporary role end when its user leaves the room trusted. If that is empty, it depends on no room.
+func (Change) DependOn(m bus.Membership, trusted bus.RoomID) bus.Membership {
+	m.Through = trusted
+	return m
+}
+
+// markAssigned stores whether a temporary role is an on-call shift. Without Answers it is one anyway.
+func (c Change) markAssigned(m bus.Membership, isShift bool) bus.Membership {
+	m.Assigned = isShift && m.ExpiresAt != nil && m.Answers != nil && c.Level >= stream.Level8
+	return m
+}

@@ -1,0 +1,107 @@
+package transition
+
+import (
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+)
+
+// This file has the transitions with which a membership begins and ends.
+
+// Change says who makes a transition, and when. Its methods are the transitions.
+type Change struct {
+	By    string // a user's nkey, or the name of an operator or service
+	At    time.Time
+	Level stream.Level
+}
+
+// New returns a Change whose time is now, as records store it.
+func New(by string, now time.Time, level stream.Level) Change {
+	return Change{By: by, At: now.UTC().Truncate(time.Millisecond), Level: level}
+}
+
+// Add begins a membership, which is permanent if until is nil. Of former, the record that it replaces, it keeps what must
+// outlast a membership.
+func (c Change) Add(former bus.Membership, role bus.RoomRole, until *time.Time) bus.Membership {
+	former = c.fitTopics(former, role)
+	m := bus.Membership{
+		V: bus.MembershipVersion, Room: former.Room, User: former.User,
+		Role: role, Status: bus.Present, ExpiresAt: until,
+		AddedAt: c.At, AddedBy: c.By,
+		Answers: former.Answers, // otherwise the access request would be pending again
+		Adds:    former.Adds,
+		Topics:  former.Topics, TopicsChangedAt: former.TopicsChangedAt,
+	}
+	if m.Topics != nil && former.Status != "" { // the removal may not be confirmed, so wider consumers may still exist
+		m.TopicsChangedAt = &c.At
+	}
+	if until != nil {
+		m.RemovedBy = c.lastingRemoval(former)
+	}
+	return c.markAssigned(m, true)
+}
+
+// Invite is like Add, but the membership begins only with Accept. at is the time from which the inviter must keep their right.
+func (c Change) Invite(former bus.Membership, role bus.RoomRole, until *time.Time, at time.Time) bus.Membership {
+	m := c.Add(former, role, until)
+	m.Status = bus.Invited
+	m.AddedAt = at
+	m.RemovedAt = former.RemovedAt
+	m.RemovedBy = c.lastingRemoval(former)
+	return m
+}
+
+// lastingRemoval returns the RemovedBy of a record that may end by itself. Without it, a group would then add the user again.
+func (c Change) lastingRemoval(former bus.Membership) string {
+	if c.Level < stream.Level8 {
+		return ""
+	}
+	return former.RemovedBy
+}
+
+// Accept turns an invitation into a membership.
+func (c Change) Accept(m bus.Membership) bus.Membership {
+	m.Status = bus.Present
+	m.AddedAt = c.At
+	m.RemovedAt = nil
+	if m.ExpiresAt == nil {
+		m.RemovedBy = ""
+	}
+	return m
+}
+
+// Decline ends an invitation, whether its user declines it or an owner withdraws it.
+func (Change) Decline(m bus.Membership) bus.Membership {
+	m.Status = bus.Declined
+	return m
+}
+
+// Remove ends a membership by hand, so that no group and no reusable invite adds the user again. It also applies to a
+// membership that has ended in another way.
+func (c Change) Remove(m bus.Membership) bus.Membership {
+	if m.Status != bus.Removed {
+		m = c.end(m)
+	}
+	if c.Level >= stream.Level7 {
+		m.RemovedBy = c.By
+	}
+	return m
+}
+
+// Retire ends the membership of a key that is replaced. The record shows the permanent role, if there was one, because a
+// rebuilt host gets no more than that.
+func (c Change) Retire(m bus.Membership) bus.Membership {
+	if m.Afterwards != "" {
+		m.Role = m.Afterwards
+	}
+	return c.end(m)
+}
+
+func (c Change) end(m bus.Membership) bus.Membership {
+	m.Status = bus.Removed
+	m.RemovedAt = &c.At
+	m.ExpiresAt = nil
+	m.Afterwards = ""
+	return m
+}

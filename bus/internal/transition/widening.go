@@ -1,0 +1,47 @@
+package transition
+
+import (
+	"time"
+
+	"unibus.internal/bus"
+)
+
+// Widening says in which ways one membership gives more than another. The zero value means in none.
+type Widening struct {
+	PermanentRole bool // it is higher, or there was none
+	TemporaryRole bool // it is higher, lasts longer, or no longer ends with another room
+	LeavesGroup   bool // the permanent role no longer ends with a single sign-on group
+	Topics        bool // some topic is no longer excluded
+}
+
+// Compare returns what next gives beyond old. An invitation counts as nothing in old, and as accepted in next.
+func Compare(old, next bus.Membership) Widening {
+	if old.Status != bus.Present {
+		old = bus.Membership{Topics: old.Topics}
+	}
+	return Widening{
+		PermanentRole: next.PermanentRole().Rank() > old.PermanentRole().Rank(),
+		TemporaryRole: next.ExpiresAt != nil && !coversTemporaryRole(old, next),
+		LeavesGroup:   IsByGroup(old) && !IsByGroup(next),
+		Topics:        !old.Topics.Includes(next.Topics),
+	}
+}
+
+// coversTemporaryRole reports whether old has the temporary role of next for at least as long, whatever happens.
+func coversTemporaryRole(old, next bus.Membership) bool {
+	if old.PermanentRole().Rank() >= next.Role.Rank() {
+		return true
+	}
+	endsNoEarlier := old.ExpiresAt != nil && !old.ExpiresAt.Before(*next.ExpiresAt)
+	dependsOnNoMore := old.Through == "" || old.Through == next.Through
+	return old.Role.Rank() >= next.Role.Rank() && endsNoEarlier && dependsOnNoMore
+}
+
+// Until returns how long the access lasts that next has gained, or nil if it does not expire.
+func (w Widening) Until(next bus.Membership) *time.Time {
+	topicsStay := w.Topics && next.PermanentRole() != ""
+	if w.PermanentRole || w.LeavesGroup || topicsStay {
+		return nil
+	}
+	return next.ExpiresAt
+}
