@@ -538,10 +538,11 @@ func TestDescribePatchListsChanges(t *testing.T) {
 }
 
 // Repeating `room add` keeps the expiry of a temporary membership, also for a user who is only invited.
-func TestCurrentGrantKeepsExpiry(t *testing.T) {
+func TestFindMemberHasRoleAndExpiry(t *testing.T) {
 	at := time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)
 	members := []bus.MemberInfo{
 		{Handle: "bob", SignPub: bus.UserKey{1}, Role: bus.Owner, Status: bus.Removed},
+		{Handle: "bob", SignPub: bus.UserKey{4}, Role: bus.Owner, Status: bus.Invited, UserStatus: bus.Revoked},
 		{Handle: "bob", SignPub: bus.UserKey{2}, Role: bus.Writer, Status: bus.Present, ExpiresAt: &at},
 		{Handle: "eve", SignPub: bus.UserKey{3}, Role: bus.Reader, Status: bus.Invited, ExpiresAt: &at},
 	}
@@ -549,11 +550,11 @@ func TestCurrentGrantKeepsExpiry(t *testing.T) {
 		"bob": bus.Writer, (bus.UserKey{2}).NKey(): bus.Writer,
 		(bus.UserKey{2}).Hex(): bus.Writer, "eve": bus.Reader,
 	} {
-		if g := currentGrant(members, user); g.Role != role || g.ExpiresAt != &at {
+		if g := findMember(members, user); g.Role != role || g.ExpiresAt != &at {
 			t.Errorf("%s: %+v", user, g)
 		}
 	}
-	if g := currentGrant(members, "zoe"); g.Role != "" {
+	if g := findMember(members, "zoe"); g.Role != "" {
 		t.Errorf("a stranger: %+v", g)
 	}
 }

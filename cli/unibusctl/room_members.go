@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/urfave/cli/v2"
 
@@ -32,9 +33,10 @@ func roomAddCommand(a *app) *cli.Command {
 			"member with room accept; of an encrypted room they then get the key from the first owner who is\n" +
 			"online. An owner adds the same user three times within ten minutes at most.\n\n" +
 			"--expires makes a temporary membership. When it expires, the user has their permanent role again, or leaves the room. It\n" +
-			"never lowers a permanent role. Without it the role is permanent.\n\n" +
+			"never lowers a permanent role. Without --role, a temporary member keeps their role, and anybody else becomes a\n" +
+			"writer. A --role without --expires is permanent.\n\n" +
 			"--subscribe and --publish limit a member to some topics, and replace their earlier limits. A direction without a\n" +
-			"pattern allows no topic. Without these flags a member keeps their limits.\n\n" +
+			"pattern allows no topic. Without these flags a present or former member keeps their limits.\n\n" +
 			"   unibusctl room add ops alice --role writer\n   unibusctl room add oncall bob --role writer --expires 8h\n" +
 			"   unibusctl room add fleet web-1 --subscribe 'cmd.{handle}.>'",
 		Flags: slices.Concat([]cli.Flag{
@@ -58,7 +60,7 @@ func roomAddCommand(a *app) *cli.Command {
 				return term.Usagef("--all-topics excludes --subscribe and --publish")
 			}
 			return changeMembers(c.Context, a, o.room, o.users, func(ctx context.Context, b backend, user string) (bus.Change, error) {
-				grant, err := buildMemberGrant(ctx, a, b, user, o)
+				grant, before, err := buildMemberGrant(ctx, a, b, user, o)
 				if err != nil {
 					return bus.Change{}, err
 				}
@@ -70,6 +72,9 @@ func roomAddCommand(a *app) *cli.Command {
 				if err == nil && o.expires != nil && change.Already {
 					warnIfPermanent(ctx, a, b, o.room, user)
 				}
+				if end := lostEnd(before, grant); err == nil && end != "" {
+					a.WarnAlways("%s is now a permanent member: the membership no longer ends %s", user, end)
+				}
 				return change, err
 			})
 		},
@@ -80,30 +85,66 @@ func roomAddCommand(a *app) *cli.Command {
 // shortens a permanent role.
 func warnIfPermanent(ctx context.Context, a *app, b backend, id bus.RoomID, user string) {
 	members, _ := ownersAndUser(ctx, b, id, user, false) // the change has succeeded
-	if has := currentGrant(members, user); has.Role != "" && has.ExpiresAt == nil {
+	if has := findMember(members, user); has.Role != "" && has.ExpiresAt == nil {
 		a.WarnAlways("--expires has no effect: %s is a permanent %s, and stays one. For a temporary membership, first run: %s",
 			user, has.Role, bus.Command("unibusctl room remove %s %s", id, user))
 	}
 }
 
-// buildMemberGrant returns the grant that `room add` requests for a user. If the command line names no role, an existing
-// member or invited user keeps their current role.
-func buildMemberGrant(ctx context.Context, a *app, b backend, user string, o roomAddOptions) (grant bus.MemberGrant, err error) {
-	if grant.Role = o.role; o.expires != nil {
-		grant.ExpiresAt, err = o.expires.resolveTime(ctx, a, b)
-		return grant, err
+// lostEnd returns how the membership m would have ended, if grant makes it permanent. Otherwise it returns "". Whoever lowers a
+// role does not expect that it then lasts longer.
+func lostEnd(m bus.MemberInfo, grant bus.MemberGrant) string {
+	namesTopics := grant.Topics != nil || grant.AllTopics
+	permanentRole := m.Role
+	if m.ExpiresAt != nil {
+		permanentRole = m.Afterwards
+	}
+	switch {
+	case m.Status != bus.Present, grant.ExpiresAt != nil:
+		return ""
+	case m.ByGroup && namesTopics && grant.Role == permanentRole:
+		return ""
+	case m.ByGroup:
+		return "with their single sign-on group"
+	case permanentRole != "":
+		return ""
+	case m.Through != "":
+		return fmt.Sprintf("when they leave room %s", m.Through)
+	}
+	return "at " + m.ExpiresAt.UTC().Format(time.RFC3339)
+}
+
+// buildMemberGrant returns the grant that `room add` requests for a user, without its topics, and the user's present membership
+// or invitation, which may be zero.
+func buildMemberGrant(
+	ctx context.Context, a *app, b backend, user string, o roomAddOptions,
+) (grant bus.MemberGrant, current bus.MemberInfo, err error) {
+	grant.Role = o.role
+	if o.expires != nil {
+		if grant.ExpiresAt, err = o.expires.resolveTime(ctx, a, b); err != nil || o.roleIsSet {
+			return grant, current, err
+		}
 	}
 	members, err := ownersAndUser(ctx, b, o.room, user, true)
 	if err != nil {
-		return grant, nil //nolint:nilerr // the change itself returns a better error
+		isRefused := slices.Contains([]bus.Code{bus.NotFound, bus.Forbidden, bus.Invalid}, bus.CodeOf(err))
+		if o.roleIsSet || isRefused {
+			return grant, current, nil // the change itself returns a better error
+		}
+		return grant, current, err // the default role could make a permanent writer of a reader
 	}
-	if has := currentGrant(members, user); has.Role != "" && !o.roleIsSet {
-		return has, nil
+	current = findMember(members, user)
+	switch {
+	case o.expires != nil:
+		if current.ExpiresAt != nil { // only the expiry changes; for anybody else, the default role is the temporary one
+			grant.Role = current.Role
+		}
+	case current.Role != "" && !o.roleIsSet:
+		grant = bus.MemberGrant{Role: current.Role, ExpiresAt: current.ExpiresAt}
+	case o.role != bus.Owner:
+		err = confirmIfLastOwner(a, members, o.room, user)
 	}
-	if o.role != bus.Owner {
-		return grant, confirmIfLastOwner(a, members, o.room, user)
-	}
-	return grant, nil
+	return grant, current, err
 }
 
 // addMember adds a user to a room. In an encrypted room it also shares the room key, or prints who must do so.
@@ -194,14 +235,16 @@ func changeMembers(
 	return failed
 }
 
-// currentGrant returns the role and expiry of a current or invited member, and the zero grant for anyone else.
-func currentGrant(members []bus.MemberInfo, user string) bus.MemberGrant {
+// findMember returns the entry of a current or invited member, and the zero value for anyone else. The entries of the user's
+// revoked keys say nothing about the user.
+func findMember(members []bus.MemberInfo, user string) bus.MemberInfo {
 	for _, m := range members {
-		if (m.Status == bus.Present || m.Status == bus.Invited) && memberMatches(m, user) {
-			return bus.MemberGrant{Role: m.Role, ExpiresAt: m.ExpiresAt}
+		isLive := m.Status == bus.Present || m.Status == bus.Invited
+		if isLive && m.UserStatus != bus.Revoked && memberMatches(m, user) {
+			return m
 		}
 	}
-	return bus.MemberGrant{}
+	return bus.MemberInfo{}
 }
 
 func memberMatches(m bus.MemberInfo, user string) bool {

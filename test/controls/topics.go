@@ -33,6 +33,26 @@ var topics = []Control{
 		topicTest("requests", "a host responds to a request that it may not read"),
 	},
 	{
+		"topics-outlast", "a limited member gets the whole room by leaving it",
+		[]Edit{{"bus/internal/transition/status.go", "former = c.fitTopics(former, role)", "former.Topics = nil"}},
+		accessCase("limits:_leave_and_return"),
+	},
+	{
+		"topics-keep-grant-to", "limiting a member lets them keep a room after leaving the one that let them in",
+		[]Edit{{"bus/change/member_grants.go", "case g.restatesTerm(old):", "case false:"}},
+		accessCase("limits:_grant_to_still_ends"),
+	},
+	{
+		"topics-keep-group", "limiting a member of a single sign-on group makes them permanent",
+		[]Edit{{"bus/change/member_grants.go", "case g.limitsGroupMember(old):", "case false:"}},
+		accessCase("limits:_group_still_ends"),
+	},
+	{
+		"apply-host-key", "apply gives the rooms of a host to whoever reclaims its handle",
+		[]Edit{{"cli/unibusctl/access/plan_users.go", `needsKey := have.Invite != "" ||`, "needsKey := false ||"}},
+		[]Test{{Dir: "cli/unibusctl/access", Name: "TestPlanOfReturningMembers"}},
+	},
+	{
 		"topics-older-client", "an older unibusctl exports a limited membership as a whole one",
 		[]Edit{{"services/membership/api/topics.go", "return bus.LimitedRole", "return role"}},
 		topicTest("HTTP", "for an older client"),

@@ -435,15 +435,32 @@ func ReadState(ctx context.Context, b Cluster, now time.Time, direct bool, rooms
 				return detail, nil
 			}
 			members, err := b.Members(ctx, detail.Room, true)
-			detail.Members = slices.DeleteFunc(append([]bus.MemberInfo{}, members...), func(m bus.MemberInfo) bool {
-				return m.Hook != "" || m.Status != bus.Present && m.Status != bus.Invited
-			})
+			detail.Members = append([]bus.MemberInfo{}, members...)
 			return detail, err
 		}, func(_ int, r bus.RoomDetail) error {
-			s.Rooms = append(s.Rooms, r)
+			s.addRoom(r)
 			return nil
 		})
 	return s, err
+}
+
+// addRoom adds r, whose Members are nil or include hooks and former members.
+func (s *State) addRoom(r bus.RoomDetail) {
+	if s.FormerMembers == nil {
+		s.FormerMembers = map[bus.RoomID][]bus.MemberInfo{}
+	}
+	all := r.Members
+	r.Members = all[:0:0] // stays nil if the members were not read
+	for _, m := range all {
+		switch {
+		case m.Hook != "":
+		case m.Status == bus.Present, m.Status == bus.Invited:
+			r.Members = append(r.Members, m)
+		default:
+			s.FormerMembers[r.Room] = append(s.FormerMembers[r.Room], m)
+		}
+	}
+	s.Rooms = append(s.Rooms, r)
 }
 
 // withoutPendingKeys returns users without the new keys that interrupted key rotations have left behind. Such a key is

@@ -31,6 +31,9 @@ type State struct {
 	FormerNames []bus.FormerName
 	SSO         bus.SSOSettings // the single sign-on settings; read only if the file has an sso section
 
+	// FormerMembers has the ended memberships of the rooms in Rooms. Their limits apply again when the user returns.
+	FormerMembers map[bus.RoomID][]bus.MemberInfo
+
 	OtherRoomCounts map[bus.Handle]int // number of each user's rooms whose members were not loaded into Rooms
 	FreeBytes       int64              // bytes that new durable rooms may reserve on each node; 0: unknown
 }
@@ -128,6 +131,9 @@ type planner struct {
 
 	memberIndex map[bus.RoomID]map[bus.Handle]int // see findMember
 	topics      map[string]*bus.TopicPermissions  // by membershipKey, as they are after the plan
+
+	lastMembers  map[bus.RoomID]map[bus.Handle]bus.MemberInfo // see formerTopics
+	keyCreatedAt map[bus.UserKey]time.Time
 }
 
 type phasedStep struct {
@@ -157,13 +163,12 @@ func MakePlan(f File, s State, o Options) (Plan, error) {
 		roles: map[bus.RoomID]map[bus.Handle]bus.RoomRole{}, noAccess: map[bus.Handle]bool{}, isAdmin: map[bus.Handle]bool{},
 		invited: map[bus.Handle]bool{}, existingUsers: map[bus.Handle]bus.UserInfo{}, handlesByKey: map[bus.UserKey]bus.Handle{}, choseOwnHandle: map[bus.UserKey]bool{},
 		hasExpiry: map[bus.Handle]bool{}, ownershipReported: map[bus.Handle]bool{}, invitedRooms: s.hostInvites(), memberIndex: map[bus.RoomID]map[bus.Handle]int{},
-		topics: map[string]*bus.TopicPermissions{},
+		topics: map[string]*bus.TopicPermissions{}, lastMembers: map[bus.RoomID]map[bus.Handle]bus.MemberInfo{},
+		keyCreatedAt: map[bus.UserKey]time.Time{},
 	}
 	for _, u := range s.Users {
 		p.handlesByKey[u.SignPub] = u.Handle
-		if u.Invite != "" {
-			p.choseOwnHandle[u.SignPub] = true
-		}
+		p.keyCreatedAt[u.SignPub] = u.CreatedAt
 		if current, known := p.users[u.Handle]; !known || current.Status == bus.Revoked {
 			p.users[u.Handle] = u
 			if u.Status != bus.Revoked {

@@ -191,16 +191,21 @@ func membershipKey(id bus.RoomID, h bus.Handle) string { return fmt.Sprintf("%s/
 func (p *planner) planMember(r bus.RoomDetail, h bus.Handle, want membership) {
 	var have membership
 	who := p.users[h].SignPub.NKey()
-	if m, ok := p.findMember(r, h); ok {
+	m, isMember := p.findMember(r, h)
+	if isMember {
 		have = membershipOf(m)
 		if m.Status == bus.Invited && have.String() == want.String() {
 			p.addNote("%s is invited to room %s, and has not accepted yet", h, r.Room)
 		}
+	} else {
+		have.topics = p.formerTopics(r.Room, h)
+		p.topics[membershipKey(r.Room, h)] = have.topics
 	}
 	topicsDiffer := p.planTopics(r.RoomInfo, h, have, want)
 	admit := func(role bus.RoomRole, until *time.Time) {
 		stepPhase := phaseMembers
-		grant := bus.MemberGrant{Role: role, ExpiresAt: until, Topics: want.topics, AllTopics: want.allTopics && topicsDiffer}
+		mayLiftLimits := topicsDiffer || !isMember // the list of members may show a former key under another handle
+		grant := bus.MemberGrant{Role: role, ExpiresAt: until, Topics: want.topics, AllTopics: want.allTopics && mayLiftLimits}
 		widens := topicsDiffer && !have.topics.Includes(want.topics)
 		if lost := have.permanentRole().Rank() - role.Rank(); until == nil && !widens && (lost > 0 || lost == 0 && topicsDiffer) {
 			stepPhase = phaseRevoke
@@ -214,6 +219,11 @@ func (p *planner) planMember(r bus.RoomDetail, h bus.Handle, want membership) {
 		proof := bus.Command("unibusctl room add %s %s --role %s", r.Room, h, role)
 		if want.until != nil { // repeating the permanent role would undo the temporary one that follows
 			proof = bus.Command("unibusctl room add %s %s --role %s --expires %s", r.Room, h, want.role, want.until.Format(time.RFC3339))
+		}
+		if m.ByGroup && until == nil && role == have.permanentRole() {
+			proof = limitCommand(r.Room, h, want.topics) // without the topics, it would make the membership permanent
+		} else if m.ByGroup && until == nil {
+			p.addNote("%s has room %s through a single sign-on group; the role in the file is permanent, and outlasts the group", h, r.Room)
 		}
 		p.addStep(stepPhase, membershipKey(r.Room, h), fmt.Sprintf("make %s %s of room %s%s", h, what, r.Room, topics), proof,
 			func(ctx context.Context, a admin.Admin) (bus.Change, error) {
@@ -245,13 +255,15 @@ func (p *planner) planMember(r bus.RoomDetail, h bus.Handle, want membership) {
 	}
 }
 
-// findMember returns the first member of r with the handle h.
+// findMember returns the first member of r with the handle h. It skips revoked keys, whose invitations remain.
 func (p *planner) findMember(r bus.RoomDetail, h bus.Handle) (bus.MemberInfo, bool) {
 	index := p.memberIndex[r.Room]
 	if index == nil {
 		index = make(map[bus.Handle]int, len(r.Members))
 		for i := range slices.Backward(r.Members) {
-			index[r.Members[i].Handle] = i
+			if r.Members[i].UserStatus != bus.Revoked {
+				index[r.Members[i].Handle] = i
+			}
 		}
 		p.memberIndex[r.Room] = index
 	}
@@ -273,4 +285,22 @@ func formatOwners(r bus.RoomDetail) string {
 		return ""
 	}
 	return " (" + strings.Join(names, ", ") + ")"
+}
+
+// limitCommand returns the command that gives a member these topics and changes nothing else, or "" if there is none.
+func limitCommand(id bus.RoomID, h bus.Handle, topics *bus.TopicPermissions) string {
+	if topics == nil {
+		return ""
+	}
+	var flags []string
+	for _, pattern := range topics.Subscribe {
+		flags = append(flags, "--subscribe", pattern)
+	}
+	for _, pattern := range topics.Publish {
+		flags = append(flags, "--publish", pattern)
+	}
+	if len(flags) == 0 {
+		return ""
+	}
+	return bus.Command("unibusctl room add %s %s %s", id, h, flags)
 }

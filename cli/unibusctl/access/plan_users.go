@@ -23,16 +23,22 @@ func (p *planner) planEndAccess(h bus.Handle, verb string, do func(a admin.Admin
 
 // checkHandleOwner reports whether the file may grant rights to the user who currently has handle h. If the file gives no key
 // for h, the user must have got the handle from an invite made for it. Otherwise anyone could join first under the name of an
-// expected user.
+// expected user. A host needs its key even if only a room names it, because each holder of its invite's token may get that name.
 func (p *planner) checkHandleOwner(h bus.Handle) bool {
 	want, named := p.file.Users[h]
 	have, exists := p.existingUsers[h]
-	if !named || want.Key != "" || !exists || !p.choseOwnHandle[have.SignPub] {
+	needsKey := have.Invite != "" || (named && p.choseOwnHandle[have.SignPub])
+	if !exists || !needsKey || want.Key != "" {
 		return true
 	}
 	if !p.ownershipReported[h] {
 		p.ownershipReported[h] = true
-		p.addProblem("%s has chosen this name without an invite for it, and the file does not say whose it is: add their key to the entry (%s)", h, bus.Command("unibusctl user show %s", h))
+		remedy := "add their key to the entry"
+		if !named {
+			remedy = fmt.Sprintf("write %s: {key: KEY, machine: true} under users", h)
+		}
+		p.addProblem("%s has chosen this name without an invite for it, and the file does not say whose it is: %s (%s)",
+			h, remedy, bus.Command("unibusctl user show %s", h))
 	}
 	return false
 }

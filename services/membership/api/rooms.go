@@ -396,7 +396,7 @@ type setMemberRequest struct {
 	Admission []byte       `json:"admission,omitempty" doc:"only for an encrypted room: the caller's signed statement that the user may get its key, see docs/reference/encryption.md"`
 	Asked     bool         `json:"asked,omitempty" doc:"answers the user's request for access: they are a member at once, and get no more than they have asked for"`
 
-	Topics    *bus.TopicPermissions `json:"topics,omitempty" doc:"limits the member to these topics; if absent, a member keeps their limits"`
+	Topics    *bus.TopicPermissions `json:"topics,omitempty" doc:"limits the member to these topics; if absent, a present or former member keeps their limits"`
 	AllTopics bool                  `json:"all_topics,omitempty" doc:"lifts the member's limits"`
 }
 

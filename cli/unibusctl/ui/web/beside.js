@@ -66,7 +66,8 @@ function add() {
   const { room, top } = here;
   const user = suggest(el("input", { name: "user", required: true, autocomplete: "off" }), act("people").catch(() => []));
   ask({
-    title: "Add a member to " + room, yes: "Add", text: !top.admin && "They get an invitation first.",
+    title: "Add a member to " + room, yes: "Add",
+    text: `${top.admin ? "" : "They get an invitation first. "}A former member keeps the limits on their topics, unless you set others.`,
     fields: [field("Name", user), field("Role", choice("role", { reader: "reader", writer: "writer", owner: "owner" }, "writer")), ends(), ...(here.about.encrypted ? [] : topicFields())],
     act: async (form, out) => {
       const change = await act("add", { room, user: form.elements.user.value.trim(), role: form.elements.role.value, for: +form.elements.for.value, ...readTopics(form) });
@@ -81,7 +82,9 @@ function member(m, may) {
   if (self) return ask({ title: `Leave ${room}?`, text: "Only an owner or an admin can bring you back.", yes: "Leave", keep: "Stay", bad: true, act: async () => { await act("remove", { room, user: m.nkey }); location.hash = "#/rooms"; } });
   const how = choice("role", { reader: "reader", writer: "writer", owner: "owner", "": "none: remove from the room" }, m.role);
   ask({
-    title: `${m.handle} in ${room}`, yes: "Change", fields: [field("Role", how), ends(m.expires_at), ...(here.about.encrypted ? [] : topicFields(m.topics))],
+    title: `${m.handle} in ${room}`, yes: "Change",
+    text: m.by_group && "They have this room through a single sign-on group. A change that does not expire makes the membership permanent, unless it changes only the topics.",
+    fields: [field("Role", how), ends(m.expires_at), ...(here.about.encrypted ? [] : topicFields(m.topics))],
     act: async (form, out) => {
       const hours = form.elements.for.value, ranks = Object.keys(does);
       // only a role above the permanent one can have an end

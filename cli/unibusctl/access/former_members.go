@@ -1,0 +1,27 @@
+package access
+
+import (
+	"slices"
+
+	"unibus.internal/bus"
+)
+
+// formerTopics returns the limits that user h last had in room id, or nil. They apply again when h is added.
+func (p *planner) formerTopics(id bus.RoomID, h bus.Handle) *bus.TopicPermissions {
+	if p.lastMembers[id] == nil {
+		p.lastMembers[id] = p.indexLastMembers(id)
+	}
+	return p.lastMembers[id][h].Topics
+}
+
+// indexLastMembers returns, for each handle, the membership of room id that its newest key with one has.
+func (p *planner) indexLastMembers(id bus.RoomID) map[bus.Handle]bus.MemberInfo {
+	last := map[bus.Handle]bus.MemberInfo{}
+	for _, m := range slices.Concat(p.FormerMembers[id], p.rooms[id].Members) {
+		other, isKnown := last[m.Handle]
+		if !isKnown || p.keyCreatedAt[m.SignPub].After(p.keyCreatedAt[other.SignPub]) {
+			last[m.Handle] = m
+		}
+	}
+	return last
+}
