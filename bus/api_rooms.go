@@ -60,7 +60,7 @@ type MemberInfo struct {
 
 // DisplayName returns the display name of a member.
 func (m MemberInfo) DisplayName() string {
-	if m.Hook != "" {
+	if m.Kind().IsHook() {
 		return string(m.Hook) + " (hook)"
 	}
 	return string(m.Handle)

@@ -37,7 +37,7 @@ func MayDelegate(s State, by string, d Delegation) error {
 	u, _, _ := s.User(k)
 	own, _, _ := s.Membership(d.Room, k)
 	asOwner := u.Role != bus.Admin
-	renewed := u.Account != nil && d.Control && expiresAfter(d.Until, u.ExpiresAt)
+	renewed := u.Kind().UsesSSO() && d.Control && expiresAfter(d.Until, u.ExpiresAt)
 	switch {
 	case asOwner && d.Room == "":
 		return bus.E(bus.Forbidden, "only an admin may do this")
@@ -52,7 +52,7 @@ func MayDelegate(s State, by string, d Delegation) error {
 	case renewed && asOwner && own.PermanentRole() == bus.Owner && own.AddedBy == bus.SSOActor:
 		return grantTooLongError(d, u.ExpiresAt,
 			"you own room %s through a single sign-on group, and this would outlast the group", d.Room)
-	case renewed && d.Room == "" && d.To.Account == nil:
+	case renewed && d.Room == "" && !d.To.Kind().UsesSSO():
 		return grantTooLongError(d, u.ExpiresAt,
 			"your own access ends at %s unless you sign in again, and this would outlast it", formatRFC3339(u.ExpiresAt))
 	}
@@ -86,7 +86,7 @@ func UserDelegation(oldUser, newUser bus.User, by bus.UserKey) (d Delegation, ok
 	ok = oldUser.Key != newUser.Key ||
 		newUser.Status == bus.Active && oldUser.Status != bus.Active ||
 		newUser.Role == bus.Admin && oldUser.Role != bus.Admin ||
-		newUser.Account == nil && oldUser.Account != nil ||
+		!newUser.Kind().UsesSSO() && oldUser.Kind().UsesSSO() ||
 		expiresAfter(FixedExpiry(newUser), FixedExpiry(oldUser))
 	return Delegation{To: newUser, Until: FixedExpiry(newUser), Control: newUser.Role == bus.Admin || newUser.Key == by}, ok
 }

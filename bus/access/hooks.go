@@ -13,7 +13,7 @@ import (
 
 // MayPostWithSecret reports whether the secret with this hash may post to the hook's room at the time now. a may be nil.
 func (a *Access) MayPostWithSecret(hash string, now time.Time) bool {
-	if a == nil || a.User.Hook == nil {
+	if a == nil || !a.User.Kind().IsHook() {
 		return false
 	}
 	valid := slices.ContainsFunc(a.User.Hook.ValidSecrets(now), func(s bus.HookSecret) bool { return s.SHA256 == hash })
@@ -62,7 +62,7 @@ func (s State) HookBySecret(hash string) *Access {
 // requests.
 func (s State) SignedHook(h bus.Handle) *Access {
 	u, _, ok := s.UserByHandle(h)
-	if !ok || u.Hook == nil || !u.Hook.Signed {
+	if !ok || !u.Kind().IsHook() || !u.Hook.Signed {
 		return nil
 	}
 	a, _ := s.Access(u.Key)

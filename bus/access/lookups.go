@@ -106,7 +106,7 @@ func SelectMembers(s State, id bus.RoomID, all bool, user string, owners bool) [
 		}
 	}
 	return slices.DeleteFunc(memberInfos(s, id, members, all), func(m bus.MemberInfo) bool {
-		return m.Hook != "" && !slices.Contains(keys, m.SignPub)
+		return m.Kind().IsHook() && !slices.Contains(keys, m.SignPub)
 	})
 }
 

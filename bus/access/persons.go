@@ -27,7 +27,7 @@ func (s State) Person(k bus.UserKey) Person {
 	}
 	clear(p.keys)
 	for next := &p.First; next != nil && !p.HasKey(*next); next = p.RotatedTo {
-		if p.User, _, _ = s.User(*next); isReclaimed(p.User) {
+		if p.User, _, _ = s.User(*next); p.IsReclaimed() {
 			for former := range p.keys {
 				p.keys[former] = false
 			}
@@ -35,12 +35,6 @@ func (s State) Person(k bus.UserKey) Person {
 		p.keys[*next] = true
 	}
 	return p
-}
-
-// isReclaimed reports whether u got its handle from a reusable invite, in place of an absent host. Anybody with the invite's token
-// can do that, so u has the former key's obligations, such as its quota, but none of its rights.
-func isReclaimed(u bus.User) bool {
-	return u.Enrollment != nil && u.Rotates != nil && u.CreatedBy == bus.InviteActor
 }
 
 // HasKey reports whether k is p's current key or one of p's former keys.

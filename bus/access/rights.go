@@ -91,7 +91,7 @@ func (a *Access) IsCurrent(now time.Time) bool { return a.ShiftEnd.IsZero() || n
 // and in no more rooms than one connection can carry. reason is a short label for logs, metrics and the audit log.
 func (a *Access) Admitted(now time.Time) (ok bool, reason string) {
 	switch {
-	case a.User.Hook != nil:
+	case !a.User.Kind().MayConnect():
 		return false, "hook"
 	case a.User.Status == bus.Revoked:
 		return false, "revoked"
@@ -110,7 +110,7 @@ func (a *Access) Admitted(now time.Time) (ok bool, reason string) {
 // IsSuspended reports whether the user is suspended but not expired. Their clients are then
 // admitted to the account WAIT, where nobody can publish.
 func (a *Access) IsSuspended(now time.Time) bool {
-	return a.User.Hook == nil && a.User.Status == bus.Suspended && !a.User.ExpiredAt(now)
+	return a.User.Kind().MayConnect() && a.User.Status == bus.Suspended && !a.User.ExpiredAt(now)
 }
 
 // Permissions returns the NATS subjects to which the user may publish and subscribe, each with the room and role that grant
@@ -174,7 +174,7 @@ func (a *Access) MayPublish(room bus.RoomID, now time.Time) bool {
 // activeGrant returns the grant of the user or webhook for room, or the zero Grant if they have no access there at time now.
 func (a *Access) activeGrant(room bus.RoomID, now time.Time) Grant {
 	active, _ := a.Admitted(now)
-	if a.User.Hook != nil {
+	if a.User.Kind().IsHook() {
 		active = a.User.ActiveAt(now)
 	}
 	i, found := slices.BinarySearchFunc(a.Rooms, room, func(g Grant, id bus.RoomID) int { return cmp.Compare(g.Room, id) })

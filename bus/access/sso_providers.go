@@ -26,7 +26,9 @@ func accountHolders(s State) (users []bus.User) {
 	return users
 }
 
-func holdsAccount(u *bus.User) bool { return u.Account != nil && u.RotatedTo == nil && u.Becomes == "" }
+func holdsAccount(u *bus.User) bool {
+	return u.Kind().UsesSSO() && u.RotatedTo == nil && u.Becomes == ""
+}
 
 // describeRestriction describes the restriction that a user would escape by signing in as a new user, or returns "".
 func describeRestriction(s State, sso bus.SSOSettings, u bus.User) string {

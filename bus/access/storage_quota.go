@@ -46,7 +46,7 @@ func (s State) Payer(id bus.RoomID) bus.UserKey {
 func (s State) NewestKey(k bus.UserKey) bus.UserKey {
 	u, _, _ := s.User(k)
 	for next := range s.successors(u) {
-		if isReclaimed(next) {
+		if next.IsReclaimed() {
 			break
 		}
 		k = next.Key

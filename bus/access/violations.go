@@ -44,7 +44,7 @@ func Violations(s State, changes []bus.AuditEntry) []Violation {
 	for _, u := range s.Users() {
 		switch {
 		case u.Status == bus.Revoked || u.Becomes != "" || FixedExpiry(u.User) != nil && u.ExpiredAt(s.Now):
-		case u.Hook != nil:
+		case u.Kind().IsHook():
 			r.checkReadToken(u.User)
 		default:
 			r.checkUser(u.User)
@@ -173,7 +173,7 @@ func (r *violationFinder) checkMembership(room bus.Room, m bus.Membership, suspe
 			to.Handle, m.Status, room.ID, by.Handle)
 	case m.Status == bus.Invited: // State.Invitation already enforces the rules
 	case by.First == to.First:
-		if m.PermanentRole() != "" && to.Account != nil && to.Role != bus.Admin && r.isGrantedByGroup(room.ID) {
+		if m.PermanentRole() != "" && to.Kind().UsesSSO() && to.Role != bus.Admin && r.isGrantedByGroup(room.ID) {
 			r.report(remove, "%s has made themselves a permanent %s of room %s, which single sign-on groups open",
 				to.Handle, m.PermanentRole(), room.ID)
 		}

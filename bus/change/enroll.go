@@ -242,7 +242,7 @@ func (b *batch) finishEnrollment(ctx context.Context, p *EnrollmentPlan) error {
 			return err
 		}
 	}
-	if !isReclaimed(u) {
+	if !u.IsReclaimed() {
 		return nil
 	}
 	for _, listed := range b.State().MembershipsOf(*u.Rotates) {

@@ -103,7 +103,7 @@ func reclaimRefusal(i access.ReusableInvite, holder bus.User, now time.Time) str
 		return "this invite did not create it"
 	case holder.Status != bus.Active:
 		return "its user is " + string(holder.Status)
-	case holder.Role != bus.Member || holder.Account != nil:
+	case !holder.Kind().MayBeReclaimed():
 		return "its user is no longer a plain host"
 	case holder.ExpiredAt(now) && !isExpiredByAbsence(holder), isExpiredByAbsence(holder) && hasPassed(holder.Enrollment.Until, now):
 		return "the access of its user has ended"
@@ -117,14 +117,9 @@ func isEnrolledBy(u bus.User, id string) bool {
 	return u.Enrollment != nil && u.Enrollment.Invite == id
 }
 
-// isReclaimed reports whether u is the key of a rebuilt host, which got its handle from a reusable invite.
-func isReclaimed(u bus.User) bool {
-	return u.Enrollment != nil && u.Rotates != nil && u.CreatedBy == bus.InviteActor
-}
-
 // isAwaitingHandle reports whether u has begun to reclaim a handle, and the previous key has not been replaced by u yet.
 func isAwaitingHandle(state access.State, u bus.User) bool {
-	if !isReclaimed(u) || u.Becomes == "" {
+	if !u.IsReclaimed() || u.Becomes == "" {
 		return false
 	}
 	old, _, _ := state.User(*u.Rotates)
@@ -141,7 +136,7 @@ func checkEnrolledHost(state access.State, u bus.User) error {
 	switch {
 	case u.Status == bus.Revoked:
 		return bus.E(bus.Forbidden, "the key with which this host joined as %s is revoked", u.Handle).WithHint("ask an admin")
-	case isReclaimed(u) && u.Becomes != "":
+	case u.IsReclaimed() && u.Becomes != "":
 		return nil
 	case u.Status != bus.Active:
 		return bus.E(bus.Forbidden, "%s is suspended", u.Handle).WithHint("an admin runs: unibusctl user resume %s", u.Handle)
@@ -198,7 +193,7 @@ func hostGrant(state access.State, u bus.User, r bus.InvitedRoom) (bus.RoomRole,
 
 // absenceLimit returns the time of absence after which u expires, or 0 if u does not expire that way.
 func absenceLimit(state access.State, u bus.User) time.Duration {
-	if u.Enrollment == nil || !u.ActiveAt(state.Now) || u.Role != bus.Member || u.Account != nil {
+	if !u.Kind().MayBeReclaimed() || !u.ActiveAt(state.Now) {
 		return 0
 	}
 	i, _, _ := access.InviteByID(state, u.Enrollment.Invite)

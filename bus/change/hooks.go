@@ -216,7 +216,7 @@ func (s *Store) updateHook(
 	return s.withRetry(ctx, key.Hex(), func(a *Attempt) (Result, error) {
 		state, cond := a.beginUserWrite(ctx)
 		u, _, ok := state.User(key)
-		if !ok || u.Hook == nil {
+		if !ok || !u.Kind().IsHook() {
 			return Result{}, state.UserNotFoundError(key)
 		}
 		verb, err := edit(state, &u)
@@ -238,7 +238,7 @@ func hookCreatedResponse(state access.State, secret string, key bus.UserKey, res
 	}
 	u, rev, _ := state.User(key)
 	out := bus.HookCreated{Secret: secret, Change: change}
-	if u.Hook != nil {
+	if u.Kind().IsHook() {
 		out.Hook = access.HookInfo(state, access.UserRevision{User: u, Revision: rev})
 	}
 	return out, nil

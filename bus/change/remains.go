@@ -14,7 +14,7 @@ import (
 func (s *Store) AccessLossImpact(ctx context.Context, oldUser bus.User, room bus.RoomID) *bus.AccessLossImpact {
 	state := s.core.State()
 	user, _, ok := state.User(oldUser.Key)
-	if !ok || user.Hook != nil {
+	if !ok || !user.Kind().MayJoinRooms() {
 		return nil
 	}
 	var out bus.AccessLossImpact

@@ -280,7 +280,7 @@ func requireActiveUser(state access.State, k bus.UserKey) error {
 	if !ok {
 		return state.UserNotFoundError(k)
 	}
-	if u.Hook != nil {
+	if !u.Kind().MayJoinRooms() {
 		return hookNotAllowedError(u)
 	}
 	if u.Status == bus.Revoked {

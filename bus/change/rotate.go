@@ -102,7 +102,7 @@ func (a *Attempt) registerNewKey(ctx context.Context, from, to bus.UserKey) (alr
 	} else if err := requireUnregistered(state, to); err != nil {
 		return false, err
 	}
-	if old.Becomes != "" || old.Hook != nil {
+	if old.Becomes != "" || !old.Kind().MayBeChanged() {
 		return false, checkUserMutable(old)
 	}
 	u := successorRecord(old, to, a.caller.Name, a.timestamp())
@@ -148,7 +148,7 @@ func movedMembership(m bus.Membership, to bus.UserKey, admission []byte) bus.Mem
 func (a *Attempt) copyMemberships(
 	ctx context.Context, from, to bus.UserKey, admissions map[bus.RoomID][]byte,
 ) (moved int, err error) {
-	if u, _, _ := a.State().User(to); isReclaimed(u) { // a rebuilt host gets only the rooms of its invite
+	if u, _, _ := a.State().User(to); u.IsReclaimed() { // a rebuilt host gets only the rooms of its invite
 		return 0, nil
 	}
 	// Another call may be faster, and step 5 ends the memberships of the old key.

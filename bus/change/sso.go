@@ -308,7 +308,7 @@ func (c ssoWriter) reconcileUsers(ctx context.Context) error {
 		})
 	}
 	for _, u := range c.store.core.State().Users() {
-		if u.Account != nil && u.RotatedTo == nil {
+		if u.Kind().UsesSSO() && u.RotatedTo == nil {
 			users <- u.User
 		}
 	}

@@ -194,7 +194,7 @@ func timestampOf(state access.State) *time.Time {
 // key of an unfinished rotation.
 func checkUserMutable(u bus.User) error {
 	switch {
-	case u.Hook != nil:
+	case !u.Kind().MayBeChanged():
 		return hookNotAllowedError(u)
 	case u.RotatedTo != nil:
 		return bus.E(bus.Conflict, "%s has moved to the key %s", u.Handle, *u.RotatedTo).

@@ -61,7 +61,7 @@ func (c *Client) roomInfoAndTopics(ctx context.Context, id bus.RoomID) (bus.Room
 	out, err := getJSON[response](ctx, c, path.withQuery("brief", true))
 	if bus.CodeOf(err) == bus.Invalid { // nodes of earlier releases do not know the parameter
 		out, err = getJSON[response](ctx, c, path)
-		out.MemberCount = len(slices.DeleteFunc(out.Room.Members, func(m bus.MemberInfo) bool { return m.Hook != "" }))
+		out.MemberCount = len(slices.DeleteFunc(out.Room.Members, func(m bus.MemberInfo) bool { return m.Kind().IsHook() }))
 	}
 	out.Room.RoomInfo.Members = out.MemberCount
 	return out.Room.RoomInfo, out.Topics, err

@@ -140,7 +140,7 @@ func runAccessExport(ctx context.Context, a *app) error {
 		return err
 	}
 	f := access.Export(s)
-	if slices.ContainsFunc(s.Users, func(u bus.UserInfo) bool { return u.Account != nil && u.Status != bus.Revoked }) {
+	if slices.ContainsFunc(s.Users, func(u bus.UserInfo) bool { return u.Kind().UsesSSO() && u.Status != bus.Revoked }) {
 		a.Infof("users who sign in by SSO are not in the file, nor are roles that somebody gave them; a backup has them")
 	}
 	if a.JSON {

@@ -34,7 +34,7 @@ func roomMoveCommand(a *app) *cli.Command {
 // Roles that depend on a group or another room are not copied, because the copy would outlive its source.
 func grantAfterMove(m bus.MemberInfo) (grant bus.MemberGrant, skipReason string) {
 	switch {
-	case m.Hook != "":
+	case !m.Kind().MayJoinRooms():
 		return grant, "a hook belongs to its room"
 	case m.Status == bus.Invited:
 		return grant, "they are invited, and have not accepted"

@@ -225,7 +225,7 @@ func printNtfyLink(ctx context.Context, a *app, m memberClient, c pager.Options,
 		return bus.E(bus.NotFound, "%s may not write in room %s, and is not paged", who, c.Room).
 			WithHint("unibusctl room add %s %s --role writer", c.Room, who)
 	}
-	if slices.ContainsFunc(members, func(m bus.MemberInfo) bool { return m.Handle == who && m.Machine }) {
+	if slices.ContainsFunc(members, func(m bus.MemberInfo) bool { return m.Handle == who && m.Kind().IsMachine() }) {
 		return bus.E(bus.Conflict, "%s is a machine, and is not paged", who).WithHint("unibusctl user set %s --machine=false", who)
 	}
 	if err := pager.RequestConfirmation(ctx, c.Ntfy, c.Room, who, a.Now()); err != nil {

@@ -148,7 +148,7 @@ func runUserList(ctx context.Context, a *app, o userListOptions) error {
 	}
 	none := len(users) == 0
 	users = slices.DeleteFunc(users, func(u bus.UserInfo) bool {
-		return o.status != "" && effectiveStatus(a, u) != o.status || o.role != "" && u.Role != o.role || o.machines && !u.Machine
+		return o.status != "" && effectiveStatus(a, u) != o.status || o.role != "" && u.Role != o.role || o.machines && !u.Kind().IsMachine()
 	})
 	// A revoked key and its replacement have the same handle.
 	slices.SortFunc(users, func(x, y bus.UserInfo) int {
@@ -164,7 +164,7 @@ func runUserList(ctx context.Context, a *app, o userListOptions) error {
 		return showUsers(a, users)
 	}
 	head, accounts := table.Row{"handle", "role", "status", "nkey", "created"},
-		slices.ContainsFunc(users, func(u bus.UserInfo) bool { return u.Account != nil })
+		slices.ContainsFunc(users, func(u bus.UserInfo) bool { return u.Kind().UsesSSO() })
 	if accounts {
 		head = append(head, "access ends", "groups of the account")
 	}
@@ -212,7 +212,7 @@ func effectiveStatus(a *app, u bus.UserInfo) string {
 
 // formatRole returns a user's role for display, or "hook NAME" if the user represents a webhook.
 func formatRole(u bus.UserInfo) string {
-	if u.Hook != "" {
+	if u.Kind().IsHook() {
 		return "hook " + u.Hook
 	}
 	return string(u.Role)

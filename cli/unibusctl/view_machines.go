@@ -28,9 +28,9 @@ func foldMachines[T any](all []T, isMachine func(T) bool) (listed, folded []T) {
 	return listed, folded
 }
 
-func isMachineUser(u bus.UserInfo) bool { return u.Machine }
+func isMachineUser(u bus.UserInfo) bool { return u.Kind().IsMachine() }
 
-func isMachineMember(m bus.MemberInfo) bool { return m.Machine }
+func isMachineMember(m bus.MemberInfo) bool { return m.Kind().IsMachine() }
 
 // markMachine returns a name, with a mark if it is that of a machine.
 func markMachine[S ~string](name S, isMachine bool) string {

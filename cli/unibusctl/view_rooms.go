@@ -64,7 +64,7 @@ func showRoom(a *app, r bus.RoomDetail) error {
 	}
 	listed, folded := foldMachines(r.Members, isMachineMember)
 	f.add("Members", joinEach(listed, func(m bus.MemberInfo) string {
-		if m.Hook != "" {
+		if m.Kind().IsHook() {
 			return m.DisplayName()
 		}
 		return fmt.Sprintf("%s (%s)", m.Handle, describeRole(m))

@@ -14,7 +14,7 @@ var inviteControls = []Control{
 	},
 	{
 		"reclaim-rooms", "the reconciler gives a rebuilt host the rooms of the old key",
-		[]Edit{{"bus/change/rotate.go", "isReclaimed(u) {", "isReclaimed(u) && false {"}},
+		[]Edit{{"bus/change/rotate.go", "u.IsReclaimed() {", "u.IsReclaimed() && false {"}},
 		[]Test{{Dir: "bus/change", Name: "TestRebuiltHostGetsOnlyTheInvite"}},
 	},
 	{

@@ -560,9 +560,9 @@ var core = []Control{
 	{
 		"hook-speaks-only", "a hook connects, signs requests and joins rooms like a user",
 		[]Edit{
-			{"bus/access/rights.go", "case a.User.Hook != nil:", "case false:"},
-			{"bus/change/rooms.go", "if u.Hook != nil {", "if false {"},
-			{"bus/change/users.go", "case u.Hook != nil:", "case false:"},
+			{"bus/access/rights.go", "case !a.User.Kind().MayConnect():", "case false:"},
+			{"bus/change/rooms.go", "if !u.Kind().MayJoinRooms() {", "if false {"},
+			{"bus/change/users.go", "case !u.Kind().MayBeChanged():", "case false:"},
 			{"bus/access/rights.go", "h := e.user.Hook; h != nil", "h := e.user.Hook; false"},
 		},
 		[]Test{

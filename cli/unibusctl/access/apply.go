@@ -411,7 +411,7 @@ func ReadState(ctx context.Context, b Cluster, now time.Time, direct bool, rooms
 	if s.Users, err = b.AllUsers(ctx, bus.UserQuery{}); err != nil {
 		return s, err
 	}
-	s.Users = slices.DeleteFunc(s.Users, func(u bus.UserInfo) bool { return u.Hook != "" }) // hooks are managed with their room
+	s.Users = slices.DeleteFunc(s.Users, func(u bus.UserInfo) bool { return u.Kind().IsHook() }) // hooks are managed with their room
 	s.Users = withoutPendingKeys(s.Users)
 	if s.Invites, err = b.Invites(ctx); err != nil {
 		return s, err
@@ -453,7 +453,7 @@ func (s *State) addRoom(r bus.RoomDetail) {
 	r.Members = all[:0:0] // stays nil if the members were not read
 	for _, m := range all {
 		switch {
-		case m.Hook != "":
+		case m.Kind().IsHook():
 		case m.Status == bus.Present, m.Status == bus.Invited:
 			r.Members = append(r.Members, m)
 		default:

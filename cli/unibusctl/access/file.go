@@ -370,7 +370,7 @@ func Export(s State) File {
 	f := File{Version: fileVersion, SSO: exportSSO(s), Users: map[bus.Handle]User{}, Rooms: map[bus.RoomID]Room{}}
 	omitted := s.hostsToOmit()
 	for _, u := range s.Users {
-		if u.Status == bus.Revoked || isServiceHandle(u.Handle) || u.Account != nil || omitted[u.SignPub] {
+		if u.Status == bus.Revoked || isServiceHandle(u.Handle) || u.Kind().UsesSSO() || omitted[u.SignPub] {
 			continue
 		}
 		entry := User{

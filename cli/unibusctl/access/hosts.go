@@ -22,9 +22,6 @@ func (s State) hostInvites() hostInvites {
 	return out
 }
 
-// isPlainHost reports whether a reusable invite has enrolled u, and nobody has made u an admin since.
-func isPlainHost(u bus.UserInfo) bool { return u.Invite != "" && u.Role == bus.Member }
-
 // gives reports whether m, a membership of u in room, is no more than u's invite gives.
 func (h hostInvites) gives(u bus.UserInfo, room bus.RoomID, m bus.MemberInfo) bool {
 	return slices.ContainsFunc(h[u.Invite], func(r bus.InvitedRoom) bool {
@@ -36,7 +33,7 @@ func (h hostInvites) gives(u bus.UserInfo, room bus.RoomID, m bus.MemberInfo) bo
 func (s State) hostsToOmit() map[bus.UserKey]bool {
 	invites, hosts, omit := s.hostInvites(), map[bus.UserKey]bus.UserInfo{}, map[bus.UserKey]bool{}
 	for _, u := range s.Users {
-		if isPlainHost(u) && u.Budget <= 1 {
+		if u.Kind().IsHost() && u.Budget <= 1 {
 			hosts[u.SignPub], omit[u.SignPub] = u, true
 		}
 	}

@@ -180,7 +180,7 @@ func MakePlan(f File, s State, o Options) (Plan, error) {
 	for h, u := range p.users {
 		p.noAccess[h] = !s.hasAccess(u)
 		p.isAdmin[h], p.hasExpiry[h] = u.Role == bus.Admin, u.ExpiresAt != nil
-		if _, named := f.Users[h]; !p.noAccess[h] && !isServiceHandle(h) && (named || !isPlainHost(u)) {
+		if _, named := f.Users[h]; !p.noAccess[h] && !isServiceHandle(h) && (named || !u.Kind().IsHost()) {
 			people++
 		}
 	}
@@ -208,8 +208,7 @@ func MakePlan(f File, s State, o Options) (Plan, error) {
 	}
 	if o.Prune {
 		for _, h := range slices.Sorted(maps.Keys(p.users)) {
-			if _, named := f.Users[h]; !named && p.users[h].Status == bus.Active && !isServiceHandle(h) && p.users[h].Account == nil &&
-				!isPlainHost(p.users[h]) {
+			if _, named := f.Users[h]; !named && p.users[h].Status == bus.Active && !isServiceHandle(h) && p.users[h].Kind().MayBePruned() {
 				p.planEndAccess(h, "suspend", admin.Admin.SuspendUser)
 			}
 		}

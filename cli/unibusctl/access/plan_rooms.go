@@ -60,7 +60,7 @@ func (p *planner) planRoom(id bus.RoomID, want Room) {
 	p.planHooks(id, want)
 	for _, m := range have.Members {
 		if _, named := want.Members[m.Handle]; p.opts.Prune && !named && m.UserStatus != bus.Revoked &&
-			!isServiceHandle(m.Handle) && p.users[m.Handle].Account == nil && !p.invitedRooms.gives(p.users[m.Handle], id, m) {
+			!isServiceHandle(m.Handle) && !p.users[m.Handle].Kind().UsesSSO() && !p.invitedRooms.gives(p.users[m.Handle], id, m) {
 			delete(p.roles[id], m.Handle)
 			p.addStep(phaseRevoke, membershipKey(id, m.Handle), fmt.Sprintf("remove %s from room %s", m.Handle, id),
 				bus.Command("unibusctl room remove %s %s", id, m.Handle), func(ctx context.Context, a admin.Admin) (bus.Change, error) {

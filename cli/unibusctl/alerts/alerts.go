@@ -89,7 +89,7 @@ func (s *State) Apply(m client.Message, from bus.MemberInfo) []Event {
 	changes, isControl := s.applyControl(m, from)
 	if !isControl {
 		// treat an unknown sender as a hook: better a spurious page than none
-		changes = s.applyReport(m, ReadReport(m, from.Hook != "" || from.Handle == ""))
+		changes = s.applyReport(m, ReadReport(m, from.Kind().IsHook() || from.Handle == ""))
 		changes = append(changes, s.Expire(m.Time)...) // a reminder can end an acknowledgement
 	}
 	if len(s.open) == 0 {
@@ -103,7 +103,7 @@ func (s *State) Apply(m client.Message, from bus.MemberInfo) []Event {
 // webhook's secret can choose its topics.
 func (s *State) applyControl(m client.Message, from bus.MemberInfo) (events []Event, isControl bool) {
 	topic, fromPager := strings.Split(m.Topic, "."), m.Sender == s.Pager
-	if from.Hook != "" || from.Handle == "" && !fromPager {
+	if from.Kind().IsHook() || from.Handle == "" && !fromPager {
 		return nil, false
 	}
 	switch {
@@ -237,7 +237,7 @@ func (s *State) keepSpan(a *Alert, last uint64) {
 // IsRelevant reports whether a message must be passed to Apply. from is empty if the sender is unknown.
 func IsRelevant(topic string, from bus.MemberInfo) bool {
 	first, _, _ := strings.Cut(topic, ".")
-	return from.Hook != "" || from.Handle == "" || slices.Contains([]string{topicAlert, topicAck, topicPage, topicRequest}, first)
+	return from.Kind().IsHook() || from.Handle == "" || slices.Contains([]string{topicAlert, topicAck, topicPage, topicRequest}, first)
 }
 
 // Remove updates the state after the message with sequence number seq was deleted. The alerts that it reported end, unless a

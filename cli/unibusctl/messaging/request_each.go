@@ -68,7 +68,7 @@ func (t *Session) loadTargets(ctx context.Context, o RequestOptions) (targets []
 		}
 		to := target{m, strings.ReplaceAll(o.Topic, bus.HandlePlaceholder, string(m.Handle)), m.Topics.Expand(m.Handle)}
 		isActive := m.UserStatus == bus.Active && !m.Expired && m.Status == bus.Present
-		if !m.Machine || !isActive || !m.Role.MayPublish() || !to.topics.MaySubscribe(to.topic) {
+		if !m.Kind().MustRespond() || !isActive || !m.Role.MayPublish() || !to.topics.MaySubscribe(to.topic) {
 			continue
 		}
 		if _, err := bus.ParseTopic(to.topic); err != nil {

@@ -82,10 +82,10 @@ func (r roster) member(k bus.UserKey) (m bus.MemberInfo, ok bool) {
 // itself.
 func (r roster) people(members []bus.MemberInfo, now time.Time) (out []bus.MemberInfo) {
 	for _, m := range members {
-		if m.Machine {
+		if !m.Kind().MayBePaged() {
 			continue
 		}
-		if m = memberAt(m, now); m.Status == bus.Present && m.UserStatus != bus.Revoked && m.Hook == "" && m.SignPub != r.Pager {
+		if m = memberAt(m, now); m.Status == bus.Present && m.UserStatus != bus.Revoked && m.SignPub != r.Pager {
 			out = append(out, m)
 		}
 	}

@@ -373,7 +373,7 @@ func (t *roomManager) replayRoom(ctx context.Context, r *room) (err error) {
 		}
 		// Only a room that is both large and without any sign of alerts is left unread.
 		isLikely = detail.Retention == nil || detail.Retention.WithDefaults().MaxBytes <= bus.DefaultRoomBytes ||
-			slices.ContainsFunc(detail.Members, func(m bus.MemberInfo) bool { return m.Hook != "" })
+			slices.ContainsFunc(detail.Members, func(m bus.MemberInfo) bool { return m.Kind().IsHook() })
 	}
 	var state *alerts.State
 	if isLikely {

@@ -149,7 +149,7 @@ func (s *server) loadAuditPage(ctx context.Context, when timeRange, user string,
 	for _, u := range users {
 		if u.Status != bus.Revoked || names[u.NKey] == "" {
 			names[u.NKey] = string(u.Handle)
-			if u.Hook != "" {
+			if u.Kind().IsHook() {
 				names[u.NKey] = u.Hook + " (hook)"
 			}
 		}

@@ -105,7 +105,7 @@ func (s *server) loadRoomPage(ctx context.Context, id bus.RoomID) (any, error) {
 		s.manager.cacheMembers(r, detail.Members)
 	}
 	detail.Members = slices.DeleteFunc(detail.Members, func(m bus.MemberInfo) bool {
-		return m.UserStatus == bus.Revoked || m.Hook != "" // revoked users are still in the list; hooks are shown separately
+		return m.UserStatus == bus.Revoked || m.Kind().IsHook() // revoked users are still in the list; hooks are shown separately
 	})
 	slices.SortFunc(detail.Members, func(a, b bus.MemberInfo) int { return cmp.Compare(a.Handle, b.Handle) })
 	out := roomPage{RoomDetail: detail, Files: []bus.BlobInfo{}, HasKey: true}

@@ -63,7 +63,7 @@ func (s *server) loadUsersPage(ctx context.Context) (any, error) {
 		}
 		p := userRow{UserInfo: u, Connections: on[u.SignPub]}
 		out.Users = append(out.Users, p)
-		if u.Hook == "" && u.Status == bus.Active && (u.ExpiresAt == nil || s.now().Before(*u.ExpiresAt)) {
+		if u.Kind().MayConnect() && u.Status == bus.Active && (u.ExpiresAt == nil || s.now().Before(*u.ExpiresAt)) {
 			if active[u.Machine]++; len(p.Connections) > 0 {
 				connected[u.Machine]++
 			}
@@ -92,7 +92,7 @@ func (s *server) knownHandles(ctx context.Context) []string {
 	if s.manager.isAdmin() {
 		all, _ := s.API.AllUsers(ctx, bus.UserQuery{}) // on error there are just fewer suggestions
 		for _, u := range all {
-			if u.Hook == "" && u.Status == bus.Active && !u.Expired {
+			if u.Kind().MayConnect() && u.Status == bus.Active && !u.Expired {
 				isMachine[string(u.Handle)] = u.Machine
 			}
 		}
@@ -101,7 +101,7 @@ func (s *server) knownHandles(ctx context.Context) []string {
 	defer s.manager.mu.Unlock()
 	for _, r := range s.manager.rooms {
 		for _, m := range r.members {
-			if m.Hook == "" && m.UserStatus == bus.Active && !m.Expired {
+			if m.Kind().MayJoinRooms() && m.UserStatus == bus.Active && !m.Expired {
 				isMachine[string(m.Handle)] = m.Machine
 			}
 		}

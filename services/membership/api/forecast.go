@@ -195,7 +195,7 @@ func (f *capacityForecaster) roomAndUserLimits() (out []bus.Limit) {
 		}
 	}
 	for _, u := range state.Users() {
-		if u.Hook != nil || !u.ActiveAt(state.Now) {
+		if !u.Kind().MayJoinRooms() || !u.ActiveAt(state.Now) {
 			continue
 		}
 		if a, err := state.Access(u.Key); err == nil && a != nil {

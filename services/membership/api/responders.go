@@ -36,7 +36,7 @@ func (*api) listResponders(_ context.Context, c *caller, in *respondersQuery) (r
 	}
 	for _, m := range c.state.Members(in.Room) {
 		u, _, _ := c.state.User(m.User)
-		if u.Machine && u.ActiveAt(c.state.Now) && m.Status == bus.Present && m.Role.MayPublish() &&
+		if u.Kind().MustRespond() && u.ActiveAt(c.state.Now) && m.Status == bus.Present && m.Role.MayPublish() &&
 			m.Topics.Expand(u.Handle).MaySubscribe(in.Topic) {
 			out.Machines = append(out.Machines, responder{m.User.NKey(), u.Handle})
 		}

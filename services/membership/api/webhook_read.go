@@ -286,7 +286,7 @@ func encodeReadResponse(state access.State, room bus.RoomID, q readQuery, found 
 		u, _, _ := state.User(m.Sender)
 		if _, _, member := state.Membership(room, m.Sender); member {
 			by = u.Handle
-		} else if u.Hook != nil && u.Hook.Room == room {
+		} else if u.Kind().IsHook() && u.Hook.Room == room {
 			by, hook = u.Handle, u.Hook.Name
 		}
 		_ = lines.Encode(m.ToReceived(room, by, hook, m.Seq+1)) // only valid documents

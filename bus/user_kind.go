@@ -1,0 +1,122 @@
+package bus
+
+// UserKind says what a user is, and so what they may do whatever their roles are. It is derived from the user's record, and
+// never stored. The zero value is a person with a key of their own.
+type UserKind struct {
+	origin    userOrigin
+	isMachine bool
+}
+
+// userOrigin is what a user's access rests on.
+type userOrigin int
+
+const (
+	originKey  userOrigin = iota // a key that an admin or an invite has registered
+	originSSO                    // a key whose access an identity provider renews
+	originHost                   // a key that a reusable invite has enrolled
+	originHook                   // a secret that posts to one room, or reads it
+)
+
+// userAbilities is what the users of one origin may do.
+type userAbilities struct {
+	connect     bool
+	joinRooms   bool
+	beChanged   bool
+	beReclaimed bool
+	bePruned    bool
+}
+
+// abilities has a case for each origin. One without a case may do nothing.
+func (k UserKind) abilities() userAbilities {
+	switch k.origin {
+	case originKey:
+		return userAbilities{connect: true, joinRooms: true, beChanged: true, bePruned: true}
+	case originSSO:
+		return userAbilities{connect: true, joinRooms: true, beChanged: true}
+	case originHost:
+		return userAbilities{connect: true, joinRooms: true, beChanged: true, beReclaimed: true}
+	}
+	return userAbilities{}
+}
+
+// userTraits is the part of a user's record on which their kind depends.
+type userTraits struct {
+	isHook, hasAccount, isEnrolled, isMachine bool
+
+	role Role
+}
+
+// kind is the one place that decides a user's kind. A host stops being one when it becomes an admin or signs in, because every
+// holder of its invite's token could otherwise take that over.
+func (t userTraits) kind() UserKind {
+	k := UserKind{isMachine: t.isMachine}
+	switch {
+	case t.isHook:
+		return UserKind{origin: originHook}
+	case t.hasAccount:
+		k.origin = originSSO
+	case t.isEnrolled && t.role == Member:
+		k.origin = originHost
+	}
+	return k
+}
+
+// Kind returns the user's kind.
+func (u User) Kind() UserKind {
+	return userTraits{
+		isHook: u.Hook != nil, hasAccount: u.Account != nil, isEnrolled: u.Enrollment != nil, isMachine: u.Machine, role: u.Role,
+	}.kind()
+}
+
+// Kind returns the user's kind. Only admins and the user see whether they use single sign-on.
+func (u UserInfo) Kind() UserKind {
+	return userTraits{
+		isHook: u.Hook != "", hasAccount: u.Account != nil, isEnrolled: u.Invite != "", isMachine: u.Machine, role: u.Role,
+	}.kind()
+}
+
+// Kind returns the member's kind as far as a room shows it: a person, a machine or a hook. It does not show hosts and users of
+// single sign-on as such.
+func (m MemberInfo) Kind() UserKind {
+	return userTraits{isHook: m.Hook != "", isMachine: m.Machine}.kind()
+}
+
+// IsHook reports whether the user is a webhook or a read token.
+func (k UserKind) IsHook() bool { return k.origin == originHook }
+
+// IsHost reports whether a reusable invite has enrolled the user, who has since neither become an admin nor signed in.
+func (k UserKind) IsHost() bool { return k.origin == originHost }
+
+// UsesSSO reports whether an identity provider renews the user's access.
+func (k UserKind) UsesSSO() bool { return k.origin == originSSO }
+
+// IsMachine reports whether the user is marked as a host or program. A hook is none.
+func (k UserKind) IsMachine() bool { return k.isMachine }
+
+// MayConnect reports whether the user's key may connect to NATS and sign API requests.
+func (k UserKind) MayConnect() bool { return k.abilities().connect }
+
+// MayJoinRooms reports whether the user can have memberships.
+func (k UserKind) MayJoinRooms() bool { return k.abilities().joinRooms }
+
+// MayBeChanged reports whether the commands for users apply, such as to rename, suspend or rotate.
+func (k UserKind) MayBeChanged() bool { return k.abilities().beChanged }
+
+// MayBeReclaimed reports whether the user's invite, if it says so, lets them expire or lose their handle when they are absent.
+func (k UserKind) MayBeReclaimed() bool { return k.abilities().beReclaimed }
+
+// MayBePruned reports whether an access file that omits the user may suspend them. An identity provider, a reusable invite or
+// a room manages all other users.
+func (k UserKind) MayBePruned() bool { return k.abilities().bePruned }
+
+// MayBePaged reports whether the user is a person, whom a pager can reach.
+func (k UserKind) MayBePaged() bool { return k.MayConnect() && !k.isMachine }
+
+// MustRespond reports whether a request to all machines of a room expects a response from the user.
+func (k UserKind) MustRespond() bool { return k.MayConnect() && k.isMachine }
+
+// IsReclaimed reports whether u got its handle from a reusable invite, in place of an absent host. Anybody with the invite's
+// token can do that, so u has the former key's obligations, such as its quota, but none of its rights.
+func (u User) IsReclaimed() bool {
+	return u.Enrollment != nil && u.Rotates != nil && u.CreatedBy == InviteActor
+}
