@@ -230,6 +230,8 @@ func (a *apiWorld) testPresenceIsForOwners(t *testing.T) {
 		t.Errorf("people are listed as machines: %v", responders.Machines)
 	}
 	bob.Want(t, http.StatusBadRequest, "GET", "/v1/rooms/hosts/responders", nil)
+	alice.MustChange(t, "DELETE", "/v1/rooms/hosts", nil)
+	alice.Want(t, http.StatusConflict, "GET", "/v1/rooms/hosts/presence", nil)
 }
 
 // An invite creates one user, with the key that redeems it.

@@ -224,6 +224,8 @@ func (f *fleet) testHTTP(t *testing.T, w *world) {
 	admin := w.SDK(t, w.Admin)
 	must(admin.PutBlob(t.Context(), "fleet", secret, strings.NewReader(secret), sdk.BlobOptions{}))(t)
 	must(admin.CreateHook(t.Context(), "fleet", bus.NewHook{Name: "ci", Topic: secretTopic}))(t)
+	must(admin.CreateHook(t.Context(), "fleet", bus.NewHook{Name: "deploys", Topic: "cmd.all.deploy"}))(t)
+	hidden := string(must(admin.CreateHook(t.Context(), "fleet", bus.NewHook{Name: secret}))(t).Hook.Handle)
 	w.MustAdminRequest(t, "PUT", "/v1/rooms/fleet/forwards/mail", map[string]any{"next": 1, "since": time.Now(), "why": secret})
 	get := func(method, path, body string, knowsTopics bool) (r *team.Response) {
 		q := team.Request{Method: method, Path: path, Body: []byte(body), Header: http.Header{}, Stream: strings.Contains(path, "/blobs/")}
@@ -248,6 +250,9 @@ func (f *fleet) testHTTP(t *testing.T, w *world) {
 		{"GET", "/v1/rooms/fleet", "", 200, `cmd.{handle}.`},
 		{"GET", "/v1/rooms/fleet/members?all=true", "", 200, `"topics":{}`},
 		{"GET", "/v1/rooms/fleet/members?user=web-2", "", 200, `"topics":{}`},
+		{"GET", "/v1/rooms/fleet/members", "", 200, `"hook":"deploys"`},
+		{"GET", "/v1/rooms/fleet/members", "", 200, `"hook":"` + hidden},
+		{"GET", "/v1/users/" + hidden, "", 200, `"hook":"fleet/` + hidden},
 		{"GET", "/v1/users/web-2", "", 200, `"rooms":[]`},
 		{"GET", "/v1/users/web-2/access", "", 403, ""},
 		{"GET", "/v1/rooms/fleet/messages", "", 200, `"topic":"cmd.all.run"`},

@@ -73,11 +73,17 @@ type target struct {
 	reads       []string
 }
 
-// checkRoomStatus returns an error if act is a file action that the room no longer allows because it is missing,
-// archived or purged. Users who were members when a room was archived can still read its files and messages.
+// checkRoomStatus returns an error if act is an action that the room no longer allows because it is missing,
+// archived or purged. Users who were members when a room was archived can still read its files and messages. Presence ends
+// with the room, because it shows what the members do in other rooms.
 func (t target) checkRoomStatus(act action) error {
 	switch act {
 	default:
+		return nil
+	case roomPresence:
+		if t.roomRecord.Status != bus.RoomActive {
+			return bus.E(bus.Conflict, "room %s is archived, and no longer shows who is connected", t.room)
+		}
 		return nil
 	case blobList, blobGet, blobPut, blobDelete:
 	}

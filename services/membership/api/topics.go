@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"net/http"
 	"slices"
 	"strings"
@@ -47,7 +48,8 @@ func (c *caller) visibleRole(role bus.RoomRole, topics *bus.TopicPermissions) bu
 	return bus.LimitedRole
 }
 
-// visibleMembers adapts members to the caller. A limited caller does not see the patterns of others, which name topics.
+// visibleMembers adapts members to the caller. A limited caller does not see the patterns of others, or the names of
+// hooks, because both name topics.
 func (c *caller) visibleMembers(id bus.RoomID, members []bus.MemberInfo) []bus.MemberInfo {
 	isLimited := !c.isAdmin() && access.TopicsOf(c.state, id, c.key) != nil
 	for i := range members {
@@ -56,8 +58,21 @@ func (c *caller) visibleMembers(id bus.RoomID, members []bus.MemberInfo) []bus.M
 		if isLimited && m.Topics != nil && m.SignPub != c.key {
 			m.Topics = &bus.TopicPermissions{}
 		}
+		if m.Kind().IsHook() && c.hidesHookName(m.SignPub) {
+			m.Hook = bus.HookName(m.Handle)
+		}
 	}
 	return members
+}
+
+// hidesHookName reports whether the caller must see the handle of the hook with key k in place of its name, which is the hook's
+// topic by default. A limited member sees the names only of hooks whose topic they may read.
+func (c *caller) hidesHookName(k bus.UserKey) bool {
+	u, _, _ := c.state.User(k)
+	if !u.Kind().IsHook() || c.isAdmin() {
+		return false
+	}
+	return !access.TopicsOf(c.state, u.Hook.Room, c.key).MaySubscribe(cmp.Or(u.Hook.Topic, string(u.Hook.Name)))
 }
 
 // visibleGrants adapts the rooms of a user to the caller.

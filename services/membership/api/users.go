@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"net/http"
+	"strings"
 	"time"
 
 	"unibus.internal/bus"
@@ -145,6 +146,10 @@ func (a *api) getUser(ctx context.Context, c *caller, in *userPath) (userAnswer,
 	if !c.isAdmin() && d.SignPub != c.key {
 		d.Rooms, d.Account = []bus.RoomGrant{}, nil // only admins see the rooms of other users, and their groups
 		d.Invitations, d.Consent = []bus.RoomInvitation{}, (*bus.Consent)(nil).WithNonNilLists()
+	}
+	if c.hidesHookName(d.SignPub) {
+		room, _, _ := strings.Cut(d.Hook, "/")
+		d.Hook = room + "/" + string(d.Handle)
 	}
 	return userAnswer{d}, err
 }
