@@ -45,7 +45,11 @@ func (a *app) openDirect(ctx context.Context) (*directBackend, error) {
 // requireDirect returns a usage error unless both --direct and the ops seed are set.
 func requireDirect(a *app) error {
 	if !a.settings.direct {
-		return &term.UsageError{Problem: "this command needs --direct", Next: a.Command + " --direct ..., on a node, with --ops-seed FILE"}
+		next := a.Command + " --direct ..."
+		if a.settings.opsSeed == "" {
+			next += ", with --ops-seed FILE"
+		}
+		return &term.UsageError{Problem: "this command needs --direct", Next: next}
 	}
 	if a.settings.opsSeed == "" {
 		return &term.UsageError{Problem: "--direct needs the ops seed: set --ops-seed FILE or UNIBUS_OPS_SEED", Next: "unibusctl env"}

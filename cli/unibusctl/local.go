@@ -63,6 +63,7 @@ func localUpCommand(a *app) *cli.Command {
 				Usage: "`127.0.0.1|0.0.0.0`: where clients can connect ($UNIBUS_LOCAL_LISTEN); default: everywhere if there is a --host",
 			},
 			&cli.StringFlag{Name: "port-offset", Usage: "add `N` to every port: 0, 100, ... 900 ($UNIBUS_PORT_OFFSET)"},
+			&cli.BoolFlag{Name: "no-admin", Usage: "leave a new cluster without users, to restore a backup into it"},
 			&cli.BoolFlag{Name: "foreground", Usage: "stay, restart processes that end, and stop the cluster on Ctrl-C or SIGTERM"},
 		},
 	}, func(c *cli.Context, cluster *local.Cluster) error {
@@ -113,6 +114,7 @@ func parseLocalUpOptions(a *app, c *cli.Context) (o local.UpOptions, err error) 
 	if base, err := strconv.Atoi(a.Getenv("UNIBUS_PORT_BASE")); err == nil {
 		o.Ports = local.ConsecutivePorts(base)
 	}
+	o.NoAdmin = c.Bool("no-admin")
 	return o, nil
 }
 
@@ -134,6 +136,8 @@ func printLocalStart(a *app, s local.Started) error {
 	}
 	inUse := cmp.Or(a.Getenv("UNIBUS_PROFILE"), client.SelectedProfile(a.Getenv))
 	switch {
+	case s.IsEmpty:
+		a.Infof("It has no users. Next: %s", bus.Command("unibusctl --profile %s --direct restore FILE --age-identity backup.key", s.Profile))
 	case inUse == s.Profile || inUse == s.Dir:
 		a.Infof("You are its admin, with the profile %s.", s.Profile)
 	case strings.Contains(s.Profile, "/") || a.Getenv("UNIBUS_PROFILE") != "":

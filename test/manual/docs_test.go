@@ -55,6 +55,7 @@ var notRun = []rule{
 	{`^(sqlite3|jq|for file|old\(\))|--direct import`, "needs another system; TestImport runs it as it stands"},
 	{`unibusctl join( \S+ --ca-pin \S+)?$|--no-sso|unibusctl sso test`, "needs a provider of company accounts; make sso does the same"},
 	{`--direct bootstrap|restore .*(backup\.key --dry-run|--revoked)`, "needs an empty cluster; make fleet and TestBackup do the same"},
+	{`restore local\.backup|local/admin\.nk$|--profile local --direct`, "needs an empty local cluster; TestLocalClusterRestore does the same"},
 	{`restore .*--state-backup`, "needs an empty cluster; TestStateBackup does the same"},
 	{`cluster (accept|recover|repair|forget)|kv revert`, "needs a damaged cluster; test/operate and test/access damage one for each"},
 	{`cluster convert`, "needs data from before the first release; make convert does the same"},

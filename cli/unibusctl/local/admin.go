@@ -21,8 +21,8 @@ import (
 
 const bootstrapTimeout = time.Minute
 
-// bootstrap registers the first admin if the cluster has never had a user, and reports the cluster's level.
-func (c *Cluster) bootstrap(ctx context.Context) (isNew bool, level stream.Level, err error) {
+// bootstrap registers the first admin if the cluster has never had a user, unless noAdmin is set. It reports the cluster's level.
+func (c *Cluster) bootstrap(ctx context.Context, noAdmin bool) (wasEmpty bool, level stream.Level, err error) {
 	ctx, cancel := context.WithTimeout(ctx, bootstrapTimeout)
 	defer cancel()
 	reach := nodes.Reach{CA: c.caFile(), OpsSeed: c.seedFile("ops")}
@@ -38,7 +38,10 @@ func (c *Cluster) bootstrap(ctx context.Context) (isNew bool, level stream.Level
 		if level = live.View.Level(); live.View.State().LastUserSequence() != 0 {
 			return nil
 		}
-		isNew = true
+		wasEmpty = true
+		if noAdmin {
+			return nil
+		}
 		key, err := c.loadOrCreateAdminKey()
 		if err != nil {
 			return err
@@ -55,7 +58,7 @@ func (c *Cluster) bootstrap(ctx context.Context) (isNew bool, level stream.Level
 	if err != nil {
 		return false, 0, fmt.Errorf("register the first admin: %w", err)
 	}
-	return isNew, level, nil
+	return wasEmpty, level, nil
 }
 
 // loadOrCreateAdminKey saves a new key before it is registered, because an admin whose seed is lost is useless.

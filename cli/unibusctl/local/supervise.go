@@ -54,7 +54,7 @@ func (c *Cluster) Supervise(ctx context.Context, o UpOptions, ready func(Started
 	defer lock.Close() //nolint:errcheck // nothing was written
 	if len(c.localNodes()) > 0 {
 		var started Started
-		if started, err = c.completeUp(ctx, keys, err); err == nil {
+		if started, err = c.completeUp(ctx, o, keys, err); err == nil {
 			err = ready(started)
 		}
 	}

@@ -18,11 +18,13 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// UpOptions are remembered in the cluster's directory. An empty value keeps the earlier one.
+// UpOptions are remembered in the cluster's directory, except NoAdmin. An empty value keeps the earlier one.
 type UpOptions struct {
 	Host   string // name or IP address by which clients reach this machine
 	Listen string // address of the client ports; by default loopback for a Host on loopback, and else all addresses
 	Ports  []nodes.Ports
+
+	NoAdmin bool // leave a new cluster without users, so that a backup can be restored into it
 }
 
 // Started describes a healthy cluster.
@@ -31,6 +33,7 @@ type Started struct {
 	Dir                string
 	IsNew, IsUnchanged bool   // it got its first admin; nothing had to be started
 	Profile            string // name of the admin's profile, or its directory if it could not be given a name
+	IsEmpty            bool   // it has no users, because of UpOptions.NoAdmin
 	IsOldLevel         bool   // its data have the format of an earlier release
 	HostErr            error  // why this machine cannot reach the cluster under its public name
 }
@@ -49,7 +52,7 @@ func (c *Cluster) Up(ctx context.Context, o UpOptions) (started Started, err err
 		keys, err = c.startAll(ctx, o)
 		return err
 	})
-	return c.completeUp(ctx, keys, err)
+	return c.completeUp(ctx, o, keys, err)
 }
 
 // prepareDir creates the cluster's directory, unless the cluster could not run there.
@@ -103,13 +106,13 @@ func (c *Cluster) startAll(ctx context.Context, o UpOptions) (keys []string, err
 
 // completeUp continues from the results of startAll. The caller must not hold the lock: a node that finds damage needs it to
 // restart its server, and does not become healthy before.
-func (c *Cluster) completeUp(ctx context.Context, keys []string, startErr error) (started Started, err error) {
+func (c *Cluster) completeUp(ctx context.Context, o UpOptions, keys []string, startErr error) (started Started, err error) {
 	if err = startErr; err == nil {
 		err = c.waitHealthy(ctx)
 	}
 	if err == nil {
 		err = c.withLock(ctx, func() error {
-			started, err = c.finishStart(ctx)
+			started, err = c.finishStart(ctx, o)
 			return err
 		})
 	}
@@ -241,18 +244,20 @@ func (c *Cluster) startMissing(ctx context.Context) (keys []string, err error) {
 }
 
 // finishStart makes the caller the admin of a healthy cluster.
-func (c *Cluster) finishStart(ctx context.Context) (started Started, err error) {
+func (c *Cluster) finishStart(ctx context.Context, o UpOptions) (started Started, err error) {
 	if len(c.localNodes()) == 0 { // they have moved since the start
 		return started, c.allMovedError()
 	}
-	isNew, level, err := c.bootstrap(ctx)
+	wasEmpty, level, err := c.bootstrap(ctx, o.NoAdmin)
 	if err != nil {
 		return started, err
 	}
 	if err := c.saveProfile(); err != nil {
 		return started, err
 	}
-	started = Started{Description: c.describe(), Dir: c.Dir, IsNew: isNew, IsOldLevel: level < stream.NewestLevel}
+	started = Started{Description: c.describe(), Dir: c.Dir, IsOldLevel: level < stream.NewestLevel}
+	started.IsNew = wasEmpty && !o.NoAdmin
+	started.IsEmpty = wasEmpty && o.NoAdmin
 	if started.Profile, err = c.linkProfile(); err != nil {
 		c.detailf("the profile has no name: %v", err)
 		started.Profile = c.Dir
