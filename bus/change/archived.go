@@ -78,13 +78,12 @@ func applyRoomPatch(state access.State, oldRoom bus.Room, p bus.RoomPatch) (bus.
 	if err != nil || oldRoom.Status == bus.RoomActive {
 		return r, err
 	}
-	later, same := r.Retention, oldRoom.Retention.WithDefaults()
-	same.ArchivedSeconds = later.ArchivedSeconds
-	if oldRoom.Purged || later.WithDefaults() != same || r.Description != oldRoom.Description || r.GrantTo != oldRoom.GrantTo ||
-		r.RestrictQueues != oldRoom.RestrictQueues {
+	allowed := oldRoom
+	allowed.Retention.ArchivedSeconds = r.Retention.ArchivedSeconds
+	if oldRoom.Purged || r.Settings() != allowed.Settings() {
 		return oldRoom, requireActiveRoom(state, oldRoom.ID)
 	}
-	oldRoom.Retention.ArchivedSeconds = later.ArchivedSeconds
+	oldRoom = allowed
 	if at := oldRoom.PurgeAt(); at != nil && at.Before(state.Now) {
 		return oldRoom, bus.E(bus.Conflict, "room %s was archived on %s, so that would delete its messages and files at once",
 			oldRoom.ID, oldRoom.ArchivedAt.Format(time.DateOnly)).

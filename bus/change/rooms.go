@@ -28,9 +28,7 @@ func (s *Store) CreateRoom(ctx context.Context, id bus.RoomID, owner bus.UserKey
 			return Result{}, err
 		}
 		if r, _, ok := state.Room(id); ok {
-			same := r.Durable == o.Durable && r.Encrypted == o.Encrypted && r.Description == o.Description &&
-				r.Retention == o.Retention &&
-				r.RestrictQueues == o.RestrictQueues
+			same := r.Settings() == o.Settings()
 			if !same || r.Creator != owner || len(state.Members(id)) > 0 || r.Status != bus.RoomActive {
 				return Result{}, roomExistsError(r)
 			}

@@ -107,12 +107,17 @@ func TestMergeReportsWiderAccess(t *testing.T) {
 		"extended":  {nil, func(u *bus.User) { u.ExpiresAt = &future }},
 		"revoked":   {markRevoked, nil}, // the merge revokes this one itself
 		"removed":   {},
+		"pinned":    {},
+		"guest":     {},
 	} {
 		keys[handle] = accesstest.Key(t)
 		backup.putUser(keys[handle], handle, edit[0])
 		standby.putUser(keys[handle], handle, edit[1])
 	}
-	backup.putRoom("ops", keys["demoted"], func(r *bus.Room) { r.Hidden = "3 7" })
+	backup.putRoom("ops", keys["demoted"], func(r *bus.Room) {
+		r.Hidden = "3 7"
+		r.RestrictQueues = true
+	})
 	standby.putRoom("ops", keys["demoted"], func(r *bus.Room) { r.Hidden = "3" })
 	for handle, roles := range map[bus.Handle][2]bus.RoomRole{
 		"demoted":  {bus.Reader, bus.Owner},
@@ -124,13 +129,23 @@ func TestMergeReportsWiderAccess(t *testing.T) {
 	left := bus.Membership{V: 1, Room: "ops", User: keys["removed"], Role: bus.Writer, Status: bus.Removed, AddedAt: past}
 	backup.put(PartMembers, "ops."+keys["removed"].Hex(), accesstest.Encode(t, left))
 
+	for handle, m := range map[bus.Handle]bus.Membership{
+		"pinned": {Role: bus.Writer, AddedBy: bus.SSOActor},
+		"guest":  {Role: bus.Reader, ExpiresAt: &future},
+	} {
+		m.V, m.Room, m.User, m.Status, m.AddedAt = 1, "ops", keys[handle], bus.Present, past
+		backup.put(PartMembers, "ops."+m.User.Hex(), accesstest.Encode(t, m))
+		standby.putMember("ops", m.User, bus.Writer)
+	}
+
 	var got []string
 	for _, w := range mustPlan(t, backup, standby, RestoreOptions{Merge: true}).report().Wider {
 		got = append(got, strings.TrimPrefix(w.Next, "unibusctl "))
 	}
 	slices.Sort(got)
 	want := []string{
-		"room add ops demoted --role reader", "room delete-message ops 7", "room remove ops removed", "user set demoted --role member",
+		"room add ops demoted --role reader", "room delete-message ops 7", "room remove ops guest", "room remove ops pinned",
+		"room remove ops removed", "room set ops --restrict-queues", "user set demoted --role member",
 		"user set expiring --expires 2027-01-15T08:00:00Z", "user suspend expired", "user suspend suspended",
 	}
 	if !slices.Equal(got, want) {

@@ -9,6 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
+	"unibus.internal/bus/internal/transition"
 	"unibus.internal/bus/stream"
 )
 
@@ -95,9 +96,18 @@ func reportWiderRoom(savedRecord, liveRecord stream.Record, add reportFunc) {
 	if err1 != nil || err2 != nil || isDifferentRoom(*live, *saved) || live.Purged {
 		return
 	}
-	if live.GrantTo != "" && live.GrantTo != saved.GrantTo && live.Status == bus.RoomActive {
-		add(bus.Command("unibusctl room show %s", live.ID),
-			"members of room %s can let themselves into room %s here, and not in the backup", live.GrantTo, live.ID)
+	for _, d := range live.Settings().Compare(saved.Settings()) {
+		show := bus.Command("unibusctl room show %s", live.ID)
+		switch {
+		case !d.IsWider, live.Status != bus.RoomActive:
+		case d.Setting == bus.SettingGrantTo:
+			add(show, "members of room %s can let themselves into room %s here, and not in the backup", live.GrantTo, live.ID)
+		case d.Setting == bus.SettingRestrictQueues:
+			add(bus.Command("unibusctl room set %s --restrict-queues", live.ID),
+				"readers of room %s can join any queue group here, and not in the backup", live.ID)
+		default:
+			add(show, "the setting %s of room %s allows more here than in the backup", d.Setting, live.ID)
+		}
 	}
 	if saved.Purged {
 		add(bus.Command("unibusctl room archive %s --messages purge", live.ID),
@@ -121,16 +131,20 @@ func reportWiderMember(savedRecord, liveRecord stream.Record, users access.State
 		return
 	}
 	name := users.NameOf(live.User)
-	switch {
+	remove := bus.Command("unibusctl room remove %s %s", live.Room, name)
+	switch gain := transition.Compare(saved, live); {
 	case saved.Status != bus.Present:
-		add(bus.Command("unibusctl room remove %s %s", live.Room, name),
-			"%s is a member of room %s here, and not in the backup", name, live.Room)
+		add(remove, "%s is a member of room %s here, and not in the backup", name, live.Room)
 	case saved.Role.Rank() < live.Role.Rank():
-		add(bus.Command("unibusctl room add %s %s --role %s", live.Room, name, saved.Role),
-			"%s is %s of room %s here, and %s in the backup", name, live.Role, live.Room, saved.Role)
+		next := bus.Command("unibusctl room add %s %s --role %s", live.Room, name, saved.Role)
+		if saved.ExpiresAt != nil || transition.IsByGroup(saved) { // that would make the lower role permanent
+			next = remove
+		}
+		add(next, "%s is %s of room %s here, and %s in the backup", name, live.Role, live.Room, saved.Role)
 	case saved.Role == live.Role && endsEarlier(saved.ExpiresAt, live.ExpiresAt):
-		add(bus.Command("unibusctl room remove %s %s", live.Room, name),
-			"%s is %s of room %s until %s in the backup, and longer here", name, live.Role, live.Room, formatTime(saved.ExpiresAt))
+		add(remove, "%s is %s of room %s until %s in the backup, and longer here", name, live.Role, live.Room, formatTime(saved.ExpiresAt))
+	case gain.PermanentRole, gain.TemporaryRole, gain.LeavesGroup:
+		add(remove, "%s keeps a role in room %s here that ends earlier in the backup, or with a group or another room", name, live.Room)
 	}
 	if saved.Status == bus.Present && !saved.Topics.Includes(live.Topics) {
 		add(bus.Command("unibusctl room add %s %s --subscribe PATTERN --publish PATTERN", live.Room, name),

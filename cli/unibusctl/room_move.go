@@ -150,18 +150,37 @@ func coversGrant(m bus.MemberInfo, grant bus.MemberGrant) bool {
 
 // uncopiedSettings describes the old room's settings that the new room does not share, since a move does not copy them.
 func (v roomMove) uncopiedSettings() (out []string) {
-	switch {
-	case v.from.Retention == nil:
-	case v.to.Retention == nil:
-		out = append(out, "it is not durable")
-	default:
-		out, _ = access.RetentionChanges(*v.from.Retention, *v.to.Retention)
-	}
-	if v.from.RestrictQueues && !v.to.RestrictQueues {
-		out = append(out, "its readers can join any queue group (--restrict-queues)")
-	}
-	if v.from.GrantTo != "" && v.from.GrantTo != v.to.GrantTo {
-		out = append(out, fmt.Sprintf("it does not let the members of room %s in (--grant-to)", v.from.GrantTo))
+	from, to := v.from.Settings(), v.to.Settings()
+	for _, d := range to.Compare(from) {
+		switch d.Setting {
+		case bus.SettingDescription: // announce copies it
+		case bus.SettingDurable:
+			if from.Durable {
+				out = append(out, "it is not durable")
+			}
+		case bus.SettingEncrypted:
+			if from.Encrypted {
+				out = append(out, "it is not encrypted")
+			}
+		case bus.SettingRetention:
+			if from.Durable && to.Durable {
+				changes, _ := access.RetentionChanges(from.Retention, to.Retention)
+				out = append(out, changes...)
+			}
+		case bus.SettingRestrictQueues:
+			if from.RestrictQueues {
+				out = append(out, "its readers can join any queue group (--restrict-queues)")
+			}
+		case bus.SettingGrantTo:
+			if from.GrantTo != "" {
+				out = append(out, fmt.Sprintf("it does not let the members of room %s in (--grant-to)", from.GrantTo))
+			}
+			if to.GrantTo != "" {
+				out = append(out, fmt.Sprintf("it lets the members of room %s in (--grant-to)", to.GrantTo))
+			}
+		default:
+			out = append(out, fmt.Sprintf("its %s differs", d.Setting))
+		}
 	}
 	return out
 }

@@ -62,3 +62,15 @@ func TestMoveNamesWhoStaysBehind(t *testing.T) {
 		}
 	}
 }
+
+// A move names each way in which the new room is more open than the old one.
+func TestMoveNamesWiderSettings(t *testing.T) {
+	move := roomMove{
+		from: bus.RoomDetail{RoomInfo: bus.RoomInfo{Encrypted: true, RestrictQueues: true, Description: "old"}},
+		to:   bus.RoomDetail{RoomInfo: bus.RoomInfo{GrantTo: "all"}},
+	}
+	const want = "it is not encrypted; its readers can join any queue group (--restrict-queues); it lets the members of room all in (--grant-to)"
+	if got := strings.Join(move.uncopiedSettings(), "; "); got != want {
+		t.Errorf("%s\nwant %s", got, want)
+	}
+}

@@ -265,10 +265,17 @@ func planExistingRoom(r roomDocument, current bus.Room) Item {
 			current.Durable, current.Encrypted, r.Durable, r.Encrypted)
 	case r.Durable && !current.Durable:
 		return newItem(Conflict, "durable there, and not here: unibusctl room set %s --durable", r.ID)
-	case r.RestrictQueues && !current.RestrictQueues:
-		return newItem(Conflict, "its queue groups are restricted there, and not here: unibusctl room set %s --restrict-queues", r.ID)
-	case current.Description != r.Description:
-		return newItem(KeptExisting, "has another description here")
+	}
+	for _, d := range current.Settings().Compare(r.Settings()) {
+		switch {
+		case d.Setting == bus.SettingGrantTo: // no document has it
+		case d.IsWider && d.Setting == bus.SettingRestrictQueues:
+			return newItem(Conflict, "its queue groups are restricted there, and not here: unibusctl room set %s --restrict-queues", r.ID)
+		case d.IsWider:
+			return newItem(Conflict, "its %s allows more here than there: unibusctl room show %s", d.Setting, r.ID)
+		case d.Setting == bus.SettingDescription:
+			return newItem(KeptExisting, "has another description here")
+		}
 	}
 	return newItem(Unchanged, "active")
 }
