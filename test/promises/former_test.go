@@ -87,7 +87,7 @@ var replaceProgramsEnv = controls.Edit{
 func (r release) ownRoutesOnly(t *testing.T) []controls.Edit {
 	document, wasCalled := "docs/reference/openapi.json", "a.Doc.Succeeded[id]"
 	if r.level == stream.FirstLevel {
-		document = "docs/openapi.json"
+		document = strings.Replace(document, "reference/", "", 1)
 	}
 	if r.level < stream.Level8 {
 		wasCalled = "a.Doc.Seen[id]"
