@@ -166,7 +166,9 @@ func (q *queue) countLostInProgress(before, now queueSample, finished seqSet, de
 	if before.inProgress > 0 && now.firstSeq > before.delivered {
 		ended := explained.within(before.finished+1, before.delivered).count()
 		ended += uint64(len(deleted.Between(before.finished+1, before.delivered, math.MaxInt)))
-		lost = max(lost, subtract(uint64(before.inProgress), ended))
+		// The server counts a job as in progress before its delivery is replicated, and so before it is in before.delivered.
+		inProgress := min(uint64(before.inProgress), subtract(before.delivered, before.finished))
+		lost = max(lost, subtract(inProgress, ended))
 		q.counted.add(1, before.delivered)
 	}
 	q.counted = q.counted.newest(maxBacklog)

@@ -122,6 +122,13 @@ func TestClassifyJobs(t *testing.T) {
 }
 
 // Jobs in progress that retention removes count once, with or without an advisory, and finished ones never.
+func TestUnreplicatedDeliveryIsNoLoss(t *testing.T) {
+	before, now := queueSample{firstSeq: 1, inProgress: 1}, queueSample{firstSeq: 1, delivered: 1}
+	if lost := new(queue).countLostInProgress(before, now, nil, ""); lost != 0 {
+		t.Errorf("%d jobs are lost in a room that has removed nothing", lost)
+	}
+}
+
 func TestCountLostInProgress(t *testing.T) {
 	before := queueSample{finished: 10, delivered: 15, inProgress: 5}
 	now := queueSample{firstSeq: 40, delivered: 15}
