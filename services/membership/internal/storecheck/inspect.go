@@ -34,6 +34,8 @@ type damage struct {
 
 	lost      []SeqRange // messages that the server may not find
 	lostBytes int64
+	// lostKnownThrough is the last message of a block with an invalid record. Up to there, lost is complete.
+	lostKnownThrough uint64
 }
 
 // ledger records the last verified state of one replica. It is stored as JSON.

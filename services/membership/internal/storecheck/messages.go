@@ -165,6 +165,7 @@ func (in *inspection) describeFault(b block, before uint64) damage {
 	if before < last {
 		d.lost = append(d.lost, SeqRange{before + 1, last})
 	}
+	d.lostKnownThrough = last
 	return d
 }
 
@@ -192,10 +193,22 @@ func (in *inspection) checkEnd(m *messageFiles) (err error) {
 	if end = min(end, max(m.indexLastSeq, in.Synced)); end > m.highest {
 		in.findings = append(in.findings, damage{
 			part: Messages, description: fmt.Sprintf("its messages end at %d, and had reached %d", m.highest, end),
-			lost: []SeqRange{{m.highest + 1, end}}, lostBytes: int64(end-m.highest) * recordHeaderLen,
+			lost: in.unexplainedRange(m.highest, end), lostBytes: int64(end-m.highest) * recordHeaderLen,
 		})
 	}
 	return nil
+}
+
+// unexplainedRange returns the messages from after+1 to last, without those behind an invalid record, of which describeFault has
+// already told the lost ones from those that the server still reads.
+func (in *inspection) unexplainedRange(after, last uint64) []SeqRange {
+	for _, d := range in.findings {
+		after = max(after, d.lostKnownThrough)
+	}
+	if after >= last {
+		return nil
+	}
+	return []SeqRange{{after + 1, last}}
 }
 
 // explainsEnd reports whether the server may have removed the snapshot's last messages on purpose. It then deletes
