@@ -63,7 +63,7 @@ func decideEnrollment(state access.State, i access.ReusableInvite, key bus.UserK
 	if !taken {
 		if access.InviteUses(state, i.ID) >= i.Reuse.MaxUses {
 			return enrollment{}, bus.E(bus.Conflict, "this invite is used up: its limit is %d", i.Reuse.MaxUses).
-				WithHint("ask an admin for a new one")
+				WithHint("an admin raises it: unibusctl invite renew %s --uses N", i.ID)
 		}
 		return enrollment{handle: handle}, nil
 	}

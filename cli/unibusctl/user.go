@@ -414,8 +414,11 @@ func printAccessLossImpact(a *app, c bus.Change) {
 		return
 	}
 	for _, i := range c.Remains.Invites {
-		_ = a.PrintWrapped("their invite %s for %s is %s: unibusctl invite create makes another one", i.ID,
-			describeInvite(i), labelForOutput(a, "dead", "invalidated"))
+		next := "unibusctl invite create makes another one"
+		if i.Reusable != nil { // another one could not rebuild its hosts
+			next = bus.Command("unibusctl invite renew %s", i.ID)
+		}
+		_ = a.PrintWrapped("their invite %s for %s is %s: %s", i.ID, describeInvite(i), labelForOutput(a, "dead", "invalidated"), next)
 	}
 	for _, i := range c.Remains.Invitations {
 		_ = a.PrintWrapped("their invitation of %s to room %s is void: %s", i.Handle, i.Room,

@@ -151,7 +151,7 @@ func (v *checker) checkForwarders(ctx context.Context, d *admin.Live) {
 func (v *checker) registerProbeUsers(ctx context.Context, d *admin.Live, p *probeSet) error {
 	// otherwise a probe user would be the first user, and bootstrap could not register the first admin
 	if d.View.State().UserRecordCount() == 0 {
-		return bus.E(bus.Conflict, "there are no users yet; run unibusctl --direct bootstrap first")
+		return bus.E(bus.Conflict, "there are no users yet; restore a backup, or for a new cluster run unibusctl --direct bootstrap")
 	}
 	tag := p.member.key.Hex()[:8]
 	p.room = bus.RoomID("doctor-" + tag)

@@ -328,7 +328,7 @@ func (j *Session) Redeem(ctx context.Context, api *client.Client) (r Result, err
 			_ = os.RemoveAll(j.Profile.Dir) // the key was never registered
 		}
 		return r, bus.E(bus.Unauthenticated, "the invite is not accepted: it is mistyped, used, expired or withdrawn").
-			WithHint("ask who invited you for a new one")
+			WithHint("ask who invited you for a new one; for a fleet, an admin runs invite renew")
 	}
 	if err == nil {
 		r.User, err = api.Me(ctx)
