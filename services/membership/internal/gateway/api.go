@@ -133,11 +133,6 @@ func (g *Gateway) accountInfo(ctx context.Context) (any, error) {
 	}, err
 }
 
-func (g *Gateway) streamInfo(ctx context.Context, room bus.RoomID, request streamInfoRequest) (info json.RawMessage, err error) {
-	err = g.callAPI(ctx, "STREAM.INFO."+bus.RoomStream(room), request, &info)
-	return info, err
-}
-
 // getMessage reads one message.
 func (g *Gateway) getMessage(ctx context.Context, user bus.UserKey, c *apiCall, reply string) error {
 	if c.op == opMessageGet {

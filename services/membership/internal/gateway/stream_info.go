@@ -1,0 +1,56 @@
+package gateway
+
+import (
+	"context"
+	"encoding/json"
+	"maps"
+	"slices"
+
+	"unibus.internal/bus"
+)
+
+// maxSubjectBytes limits the subjects in one response, and leaves half of a message for the rest. The server's own pages have
+// 100,000 subjects, which no message holds.
+const maxSubjectBytes = 512 << 10
+
+func (g *Gateway) streamInfo(ctx context.Context, room bus.RoomID, request streamInfoRequest) (info json.RawMessage, err error) {
+	err = g.callAPI(ctx, "STREAM.INFO."+bus.RoomStream(room), request, &info)
+	if err != nil || request.SubjectsFilter == "" || len(info) <= maxSubjectBytes {
+		return info, err
+	}
+	return shortenSubjectPage(info)
+}
+
+// shortenSubjectPage keeps the first subjects of a stream info, in the server's order, and lowers the page's limit to their number.
+// Clients then ask for the next page.
+func shortenSubjectPage(info json.RawMessage) (json.RawMessage, error) {
+	var response, state map[string]json.RawMessage
+	var subjects map[string]uint64
+	if err := json.Unmarshal(info, &response); err != nil {
+		return nil, err
+	}
+	if err := json.Unmarshal(response["state"], &state); err != nil || state["subjects"] == nil {
+		return info, err
+	}
+	if err := json.Unmarshal(state["subjects"], &subjects); err != nil {
+		return nil, err
+	}
+	const bytesAroundSubject = 24 // quotes, separators and the count
+	size := 0
+	for _, subject := range slices.Sorted(maps.Keys(subjects)) {
+		if size += len(subject) + bytesAroundSubject; size > maxSubjectBytes {
+			delete(subjects, subject)
+		}
+	}
+	var err error
+	if state["subjects"], err = json.Marshal(subjects); err != nil {
+		return nil, err
+	}
+	if response["state"], err = json.Marshal(state); err != nil {
+		return nil, err
+	}
+	if response["limit"], err = json.Marshal(len(subjects)); err != nil {
+		return nil, err
+	}
+	return json.Marshal(response)
+}
