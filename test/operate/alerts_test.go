@@ -324,6 +324,17 @@ func auditTooSmall(t *testing.T, m *monitored, _ *prometheus) func() {
 func replicaDamaged(t *testing.T, m *monitored, _ *prometheus) func() {
 	m.Term(3)
 	damageFile(t, "flip", (&damageWorld{world: m.world}).fileOf(3, damageCase{file: raftSnapshot, stream: "KV_UNIBUS_users"}))
+	started := m.allowServerStop(t, 3, "TERM")
+	m.StartNode(3)
+	started()
+	cluster.WaitFor(t, time.Minute, "n3 to stop its server, so that it gives up the Raft log", func() error {
+		if m.Alive(3, cluster.NATS) {
+			return errors.New("it runs")
+		}
+		return nil
+	})
+	m.Term(3)
+	m.SetEnv(3, cluster.Membership, "UNIBUS_STOP_SERVER", "")
 	m.StartNode(3)
 	m.WaitHealthy(time.Minute)
 	return func() {
@@ -558,7 +569,8 @@ func eventsLost(t *testing.T, m *monitored, _ *prometheus) func() {
 			t.Fatal(err)
 		}
 		m.putRawUser(t, stays.Key(), value)
-		cluster.WaitFor(t, 10*time.Second, "a sweep to close the connection", func() error {
+		const sweepInterval = 30 * time.Second
+		cluster.WaitFor(t, sweepInterval+10*time.Second, "a sweep to close the connection", func() error {
 			if c.Flush() == nil {
 				return errors.New("it is open")
 			}
