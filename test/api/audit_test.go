@@ -186,6 +186,13 @@ func (a *auditWorld) testExportResumesAndVerifies(t *testing.T) {
 	recordWithRetry(t, w, "export.first", "r1")
 	running := start()
 	cluster.WaitFor(t, time.Minute, "the first entries in the file", written("export.first"))
+	cluster.WaitFor(t, time.Minute, "the cursor, without which a rotated file is left as it is", func() error {
+		cursor, err := os.ReadFile(file + ".place") //nolint:gosec // of this test
+		if err == nil && len(cursor) == 0 {
+			err = errors.New("it is empty")
+		}
+		return err
+	})
 	_ = running.Process.Kill()
 	_ = running.Wait()
 	f, err := os.OpenFile(file, os.O_APPEND|os.O_WRONLY, 0) //nolint:gosec // of this test
