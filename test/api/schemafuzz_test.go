@@ -348,10 +348,11 @@ func allowed(p fuzzParam, text string) bool {
 	var v any = text
 	switch p.schema["type"] {
 	case "integer":
-		if !regexp.MustCompile(`^-?[0-9]{1,18}$`).MatchString(text) {
+		number := regexp.MustCompile(`^(-?)0*([0-9]{1,18})$`).FindStringSubmatch(text) // a query may have leading zeros
+		if number == nil {
 			return false
 		}
-		v = json.Number(text)
+		v = json.Number(number[1] + number[2])
 	case "boolean":
 		if text != "true" && text != "false" {
 			return false

@@ -127,7 +127,7 @@ func keyOperations() []operation {
 				Waiting: []bus.WaitingMember{{User: exampleAlice, Handle: "alice", Role: bus.Writer, Key: true}},
 				Epochs:  []bus.RoomEpoch{{Epoch: 1, Roster: []byte{}, Envelope: []byte{}, CreatedAt: exampleTime}},
 			}},
-			errors: []int{http.StatusNotFound, http.StatusConflict},
+			errors: []int{http.StatusForbidden, http.StatusNotFound, http.StatusConflict},
 		}, roomKeys, (*api).getRoomKeys),
 		readOperation(operationSpec{
 			id: "memberKeys", method: http.MethodGet, path: "/v1/rooms/{room}/encryption-keys", tag: "keys",
