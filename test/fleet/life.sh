@@ -422,9 +422,10 @@ stops() {
 # All nodes call their replica of the users damaged, and lose power. The check and
 # membership run as two users, and must recover the stream through their files in /run.
 wrong_verdict() {
-	local n cut users=KV_UNIBUS_users
+	local n cut sudo users=KV_UNIBUS_users
 	for n in 1 2 3; do
-		on "$n" "systemctl stop unibus-store && runuser -u unibus-nats -- /usr/sbin/unibus-membership store mark --report /nowhere $users"
+		sudo=$([[ $n != 3 ]] || echo sudo)
+		on "$n" "$sudo systemctl stop unibus-store && $sudo runuser -u unibus-nats -- /usr/sbin/unibus-membership store mark --report /nowhere $users"
 	done
 	for n in 1 2 3; do power_off "$n"; done
 	cut=$SECONDS
