@@ -179,7 +179,7 @@ func checkTimes(c *consumerConfig) error {
 }
 
 // isPortableTime reports whether a time, which may be nil, can be encoded in its own zone and in UTC. Go decodes more than that,
-// and a server that cannot encode a consumer's info sends no response.
+// and the server keeps some times in UTC, and must be able to encode a consumer's info.
 func isPortableTime(t *time.Time) bool {
 	if t == nil {
 		return true
