@@ -220,10 +220,17 @@ func (w world) testBadLogins(t *testing.T) {
 	} {
 		before, s, began := w.refused(c.reason), w.mustOpenSocket(2), time.Now()
 		_, _ = io.WriteString(s, c.text)
-		if _, err := io.ReadAll(s); errors.Is(err, context.Canceled) || w.refused(c.reason) == before {
+		if _, err := io.ReadAll(s); errors.Is(err, context.Canceled) {
 			t.Errorf("a connection is not closed for the reason %s: %v", c.reason, err)
 		}
 		t.Logf("%s: closed after %s", c.reason, time.Since(began).Round(time.Millisecond))
+		// The bridge may close the connection before it counts the refusal.
+		cluster.WaitFor(t, patience, "a refusal for the reason "+c.reason, func() error {
+			if w.refused(c.reason) == before {
+				return errors.New("none is counted")
+			}
+			return nil
+		})
 	}
 }
 
