@@ -24,8 +24,9 @@ const responseTimeout = 2 * time.Second
 // serverResponse is the envelope of a server's responses in the system account.
 type serverResponse[T any] struct {
 	Server struct {
-		Name string `json:"name"`
-		ID   string `json:"id"`
+		Name     string            `json:"name"`
+		ID       string            `json:"id"`
+		Metadata map[string]string `json:"metadata"`
 	} `json:"server"`
 	Data  *T `json:"data"`
 	Error *struct {

@@ -80,7 +80,7 @@ func staticUsers() []staticUser {
 		publish: append([]string{
 			"$JS.FC.KV_UNIBUS_users.c.x", "unibus.audit.authcallout-n1", "unibus.audit.authcallout-n2", "unibus.audit.authcallout-n3", "$JS.API.STREAM.MSG.GET.UNIBUS_AUDIT",
 		}, enforcement...),
-		subscribe: []string{"_INBOX_authcallout.>", "unibus.ask.*.*", "$SYS.ACCOUNT.BUS.*", "$SYS.ACCOUNT.BUS.CONNECT"},
+		subscribe: []string{"_INBOX_authcallout.>", "unibus.ask.*.*", "$SYS.ACCOUNT.BUS.*", "$SYS.ACCOUNT.BUS.CONNECT", "sys.app.*.*"},
 		cannotPub: append([]string{
 			"_INBOX_authcallout.x", "_INBOX_membership.x", "unibus.ack.a", "unibus.ask.a.b.c", "$JS.API.INFO", "$SYS.REQ.USER.INFO",
 			"unibus.audit.membership-n1", "unibus.audit.authcallout-n4", "unibus.audit.unibusctl-direct", "unibus.audit.x", "unibus.access.authcallout-n1",
@@ -95,7 +95,7 @@ func staticUsers() []staticUser {
 			"$JS.FC.KV_UNIBUS_users.c.x", "$JS.API.INFO", "$SYS.REQ.USER.INFO",
 			"unibus.audit.membership-n3", "unibus.access.membership-n3", "unibus.audit.unibusctl-backup",
 		}, enforcement...),
-		subscribe: []string{"_INBOX_membership.>", "unibus.ack.*.*", "unibus.ask.*.*", "$SYS.ACCOUNT.BUS.*"},
+		subscribe: []string{"_INBOX_membership.>", "unibus.ack.*.*", "unibus.ask.*.*", "$SYS.ACCOUNT.BUS.*", "sys.app.*.*"},
 		cannotPub: append([]string{
 			"_INBOX_authcallout.x", "unibus.ack.a", "unibus.x", "unibus.audit.authcallout-n1",
 			"unibus.audit.membership-n1.x", "unibus.audit.x", "unibus.audit.unibusctl-direct", "unibus.access.authcallout-n1",

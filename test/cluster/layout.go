@@ -48,6 +48,9 @@ type Layout struct {
 	Ports []Ports
 	Env   map[Service]map[string]string // added to the rendered environment files
 
+	// Accounts are the inventory's rows of application accounts, such as "shop" or "shop disk=8MB streams=3". Prepare renders them.
+	Accounts []string
+
 	network *network // nil: all nodes use the network of this machine
 }
 
@@ -178,6 +181,12 @@ func (l *Layout) inventory() []byte {
 		host := l.Host(i + 1)
 		fmt.Fprintf(&b, "NODE_%d=\"%s public=%s private=%s nats=%d route=%d monitor=%d api=%d membership_admin=%d authcallout_admin=%d\"\n",
 			i+1, l.Node(i+1), host, host, p.NATS, p.Route, p.Monitor, p.API, p.MembershipAdmin, p.AuthcalloutAdmin)
+	}
+	for i, row := range l.Accounts {
+		fmt.Fprintf(&b, "ACCOUNT_%d=\"%s\"\n", i+1, row)
+	}
+	if l.Accounts != nil { // also after the last account is removed, because a reload cannot lower these
+		b.WriteString("ACCOUNTS_DISK_GB=8\nACCOUNTS_MEMORY_MB=512\n")
 	}
 	return b.Bytes()
 }

@@ -25,6 +25,12 @@ var newServerNames = map[string]string{
 	"bus/sys.ReplicaState.IsOverdue": "the same",
 	"bus/sys.ReplicaState.IsBehind":  "the same",
 
+	"bus/sys.AppAccountsKey":     "unibusctl writes and checks this list of accounts, and the membership service reads it",
+	"bus/sys.AppAccounts":        "the same",
+	"bus/sys.AppAccounts.String": "the same",
+	"bus/sys.RequestAppAccounts": "the same",
+	"bus/sys.AppAccountsIn":      "the same",
+
 	"bus/setting.Names":           "the three programs, which are three modules, must know each other's variables",
 	"bus/setting.Check":           "the same",
 	"bus/setting.CheckEnviron":    "the same",

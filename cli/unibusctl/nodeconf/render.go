@@ -19,6 +19,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
+	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/nodes"
 	"unibus.internal/cli/unibusctl/pki"
 	"unibus.internal/cli/unibusctl/term"
@@ -142,6 +143,10 @@ type nodeConfig struct {
 	Audit            string // name of the stream
 	Caps             storageLimits
 
+	Accounts     []nodes.Account // application accounts
+	AccountsList string          // the same for the server's metadata
+	Server       serverLimits
+
 	Common string // the content of CommonFile
 	Digest string // SHA-256 of nats-server's rendered files, except local.conf
 }
@@ -163,6 +168,31 @@ func splitStorage(store int) storageLimits {
 	return storageLimits{Store: store, Ctrl: stream.Replicas * ctrl, Bus: stream.Replicas * bus, CtrlNode: ctrl, BusNode: bus}
 }
 
+// serverLimits are the limits of a node's nats-server for all accounts together.
+type serverLimits struct {
+	DiskGB, MemoryMB int
+}
+
+// ownMemoryMB is the memory for streams that the accounts CTRL and BUS may use together.
+const ownMemoryMB = 128
+
+// newServerLimits adds the application accounts to a node's storage. They too get at most 70% of their part: the servers
+// exchange an account's usage with a delay, and so can let it store more than its limit.
+func newServerLimits(inv *nodes.Inventory) serverLimits {
+	return serverLimits{
+		DiskGB:   inv.StorageGB + (10*inv.AccountsDiskGB+6)/7,
+		MemoryMB: ownMemoryMB + inv.AccountsMemoryMB,
+	}
+}
+
+func listAccounts(accounts []nodes.Account) string {
+	all := sys.AppAccounts{}
+	for _, a := range accounts {
+		all[a.Name] = a.Limits
+	}
+	return all.String()
+}
+
 func newNodeConfig(inv *nodes.Inventory, n nodes.Node, s *secrets, etc, state string) nodeConfig {
 	c := nodeConfig{
 		Node: n.Name, Cluster: inv.Cluster, Etc: etc, State: state,
@@ -175,7 +205,8 @@ func newNodeConfig(inv *nodes.Inventory, n nodes.Node, s *secrets, etc, state st
 			s.acceptedPublicKeys["authcallout-bus"], s.acceptedPublicKeys["membership-bus"], s.acceptedPublicKeys[GatewayKey]), ","),
 		Mappings: Mappings(n.Name),
 		Users:    stream.Users, Audit: stream.Audit,
-		Caps: splitStorage(inv.StorageGB),
+		Caps: splitStorage(inv.StorageGB), Server: newServerLimits(inv),
+		Accounts: inv.Accounts, AccountsList: listAccounts(inv.Accounts),
 	}
 	natsURLs := []string{n.NATSURL()}
 	apiURLs := []string{n.APIURL()}
@@ -266,7 +297,8 @@ func TemplateNames() (names []string) {
 }
 
 func renderTemplate(name string, c nodeConfig) []byte {
-	t := template.Must(template.New(path.Base(name)).Option("missingkey=error").ParseFS(templates, "templates/"+name))
+	funcs := template.FuncMap{"size": nodes.FormatAccountSize}
+	t := template.Must(template.New(path.Base(name)).Funcs(funcs).Option("missingkey=error").ParseFS(templates, "templates/"+name))
 	var b bytes.Buffer
 	if err := t.Execute(&b, c); err != nil {
 		panic(err) // a mistake in a built-in template

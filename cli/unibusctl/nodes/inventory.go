@@ -26,6 +26,8 @@ import (
 //	API_AUTHORITIES=bus.corp.net   # optional; HOST or HOST:PORT of load balancers, a comma list
 //	NODE_1="n1 ssh=root@host1 public=198.18.0.1 private=10.0.0.1"
 //	NODE_2="n2 ssh=root@host2 public=198.18.0.2 private=10.0.0.2 also=bus2.lan nats=4251"
+//	ACCOUNTS_DISK_GB=4             # optional; disk of each node for all application accounts
+//	ACCOUNT_1="shop disk=3GB"      # optional; an application account
 type Inventory struct {
 	Path         string
 	Cluster      string // the NATS cluster's name
@@ -34,6 +36,10 @@ type Inventory struct {
 
 	APIAuthorities []string // names of load balancers: HOST, or HOST:PORT if the port is not 443
 	StorageGB      int      // what JetStream may store on each node, in GiB
+
+	Accounts         []Account // application accounts, sorted by name
+	AccountsDiskGB   int       // disk of each node for all of them, in GiB, in addition to StorageGB
+	AccountsMemoryMB int       // memory of each node for their memory streams, in MiB
 }
 
 // minStorageGB is the default and minimum value of Inventory.StorageGB. The control-plane account CTRL gets an eighth of the
@@ -142,8 +148,8 @@ func ReadInventory(path string) (*Inventory, error) {
 		return nil, bus.E(bus.Invalid, "cannot read the inventory of nodes: %w", err).WithHint("name it: --inventory FILE")
 	}
 	p := &inventoryParser{
-		inv:  &Inventory{Path: path, StorageGB: minStorageGB},
-		rows: map[int]assignment{}, seen: map[string]int{},
+		inv:  &Inventory{Path: path, StorageGB: minStorageGB, AccountsMemoryMB: defaultAccountsMemoryMB},
+		rows: map[int]assignment{}, accountRows: map[int]assignment{}, seen: map[string]int{},
 		defaults: Ports{NATS: 4250, Route: 6250, Monitor: 8222, API: 8470, MembershipAdmin: 9470, AuthcalloutAdmin: 9480},
 	}
 	for i, text := range strings.Split(string(data), "\n") {
@@ -230,6 +236,8 @@ type inventoryParser struct {
 	defaults Ports
 	rows     map[int]assignment // node rows by their number
 	seen     map[string]int     // line on which each key was assigned
+
+	accountRows map[int]assignment // rows of application accounts by their number
 }
 
 func (p *inventoryParser) errorf(line int, format string, args ...any) error {
@@ -246,6 +254,11 @@ func (p *inventoryParser) assign(a assignment) error {
 		p.rows[number] = a
 		return nil
 	}
+	if m := accountKeyPattern.FindStringSubmatch(a.key); m != nil {
+		number, _ := strconv.Atoi(m[1])
+		p.accountRows[number] = a
+		return nil
+	}
 	if a.value == "" || IsPlaceholder(a.value) {
 		return p.errorf(a.line, "%s=%q is a placeholder: write the real value", a.key, a.value)
 	}
@@ -255,6 +268,8 @@ func (p *inventoryParser) assign(a assignment) error {
 		"STORAGE_GB": intSetter(&p.inv.StorageGB, minStorageGB, math.MaxInt,
 			fmt.Sprintf("STORAGE_GB is a number from %d, not %%q", minStorageGB)),
 		"API_AUTHORITIES": p.setAuthorities,
+		AccountsDiskKey:   intSetter(&p.inv.AccountsDiskGB, 0, maxAccountNumber, AccountsDiskKey+" is a number of GB, not %q"),
+		AccountsMemoryKey: intSetter(&p.inv.AccountsMemoryMB, 0, maxAccountNumber, AccountsMemoryKey+" is a number of MB, not %q"),
 	}
 	for name, port := range p.defaults.byName() {
 		key := strings.ToUpper(name) + "_PORT"
@@ -262,7 +277,7 @@ func (p *inventoryParser) assign(a assignment) error {
 	}
 	set := settings[a.key]
 	if set == nil {
-		keys := append(slices.Collect(maps.Keys(settings)), "NODE_1")
+		keys := append(slices.Collect(maps.Keys(settings)), "NODE_1", "ACCOUNT_1")
 		slices.Sort(keys)
 		if near := term.DidYouMean(a.key, keys); near != "" {
 			return p.errorf(a.line, "unknown key %s%s", a.key, near)
@@ -340,6 +355,9 @@ func (p *inventoryParser) finish() (*Inventory, error) {
 			return nil, err
 		}
 		p.inv.Nodes = append(p.inv.Nodes, n)
+	}
+	if err := p.finishAccounts(); err != nil {
+		return nil, err
 	}
 	p.inv.setSharedNames()
 	return p.inv, p.checkCollisions()

@@ -1,0 +1,69 @@
+package sys
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+)
+
+// AppAccountsKey is the key of a server's metadata that lists its application accounts. A server tells an account's limits only
+// to the clients of that account, so its configuration repeats them here. A configuration from before level 9 lacks the key.
+const AppAccountsKey = "unibus_accounts"
+
+// AppAccounts are the application accounts of one server's configuration.
+type AppAccounts map[bus.AppAccount]bus.AppAccountLimits
+
+// String returns the value of [AppAccountsKey]: NAME:DISK:MEMORY:STREAMS:CONSUMERS:CONNECTIONS for each account, with sizes in
+// MiB. It is short because the server repeats its metadata in every event.
+func (all AppAccounts) String() string {
+	var words []string
+	for _, name := range slices.Sorted(maps.Keys(all)) {
+		l := all[name]
+		words = append(words, fmt.Sprintf("%s:%d:%d:%d:%d:%d", name, l.Disk>>20, l.Memory>>20, l.Streams, l.Consumers, l.Connections))
+	}
+	return strings.Join(words, " ")
+}
+
+// AppAccountsIn returns the accounts that a server's metadata lists, without those that it cannot read. It returns nil only if
+// the configuration is from before level 9.
+func AppAccountsIn(metadata map[string]string) AppAccounts {
+	list, ok := metadata[AppAccountsKey]
+	if !ok {
+		return nil
+	}
+	all := AppAccounts{}
+	for word := range strings.FieldsSeq(list) {
+		text, numbers, _ := strings.Cut(word, ":")
+		name, err := bus.ParseAppAccount(text)
+		if err != nil {
+			continue
+		}
+		var l bus.AppAccountLimits
+		if _, err := fmt.Sscanf(numbers, "%d:%d:%d:%d:%d", &l.Disk, &l.Memory, &l.Streams, &l.Consumers, &l.Connections); err != nil {
+			continue
+		}
+		l.Disk <<= 20
+		l.Memory <<= 20
+		all[name] = l
+	}
+	return all
+}
+
+// RequestAppAccounts asks the servers of the named nodes for their application accounts. nc must be in account CTRL. The result
+// lacks a node that has not answered within 2 s, and has nil for one whose configuration is from before level 9.
+func RequestAppAccounts(ctx context.Context, nc *nats.Conn, nodes []string) (map[string]AppAccounts, error) {
+	out := map[string]AppAccounts{}
+	err := requestAll(ctx, nc, map[string]string{membersSubject: ""}, func(a serverResponse[struct{}]) (enough bool) {
+		if slices.Contains(nodes, a.Server.Name) {
+			out[a.Server.Name] = AppAccountsIn(a.Server.Metadata)
+		}
+		return len(out) == len(nodes)
+	})
+	return out, err
+}
