@@ -16,6 +16,8 @@ type page struct {
 	lines      []string
 	steps      []*step
 	hasCluster bool // false if the page starts a cluster of its own
+
+	accounts []string // the application accounts of its cluster
 }
 
 type stepKind int
@@ -43,7 +45,7 @@ type step struct {
 
 var (
 	promptPattern    = regexp.MustCompile(`^(?:\[([a-z][\w-]*)\])?\$ (.*)`)
-	directivePattern = regexp.MustCompile(`^<!-- (setup|file|cluster): (.*) -->$`)
+	directivePattern = regexp.MustCompile(`^<!-- (setup|file|cluster|accounts): (.*) -->$`)
 	commentPattern   = regexp.MustCompile(`\s+# ([^'"]*)$`)
 )
 
@@ -71,6 +73,8 @@ func parsePage(name, text string) *page {
 				file = &step{kind: saveFile, line: i + 1, text: m[2]}
 			case "cluster":
 				p.hasCluster = m[2] != "none"
+			case "accounts":
+				p.accounts = strings.Split(m[2], ", ")
 			}
 		}
 		language, isFence := strings.CutPrefix(p.lines[i], "```")

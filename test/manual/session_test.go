@@ -109,7 +109,7 @@ func startSession(t *testing.T, p *page) *session {
 		s.reserveLocalPorts()
 		return s
 	}
-	s.world = team.Start(t, cluster.Options{})
+	s.world = team.Start(t, cluster.Options{Accounts: p.accounts})
 	s.world.WriteAdminSeed(s.world.Admin)
 	s.env = append(s.env, "CLUSTER="+s.world.Dir)
 	for i, ports := range s.world.Ports {
@@ -153,6 +153,7 @@ var shortened = []struct {
 	{"ubi_...", regexp.MustCompile(`ubi_[\w-]{16,}`)},
 	{"ubh_...", regexp.MustCompile(`ubh_[\w-]{16,}`)},
 	{"uba_...", regexp.MustCompile(`uba_[\w-]{16,}`)},
+	{"ubt_...", regexp.MustCompile(`ubt_[\w-]{16,}`)},
 	{"--ca-pin 5f2c...", regexp.MustCompile(`--ca-pin [0-9a-f]{64}`)},
 	{"--admin U...", regexp.MustCompile(`--admin U[A-Z2-7]{55}`)},
 	{" U...", regexp.MustCompile(` U[A-Z2-7]{55}`)},
@@ -204,6 +205,8 @@ func (s *session) perform(st *step) {
 	case st.kind == runSetup && st.text == "kill-node n3":
 		s.world.Kill(3)
 		s.world.WaitHealthy(time.Minute, 1, 2)
+	case st.kind == runSetup && st.text == "start-old-nats":
+		s.startOldNATS()
 	case st.kind == runSetup:
 		s.run(st)
 	case st.inBackground || st.inOwnTerminal:
@@ -221,6 +224,21 @@ func (s *session) perform(st *step) {
 		}
 		s.compare(st, sameTerminal, output)
 	}
+}
+
+// startOldNATS starts the plain nats-server from which a page moves an application. It is older than ours, because snapshots have
+// had another format before 2.15.
+func (s *session) startOldNATS() {
+	server := cluster.OldServer(s.t, "v2.14.10")
+	port := cluster.ReservePorts(s.t)
+	log := external.Start(s.t, server, "--addr", "127.0.0.1", "--port", strconv.Itoa(port), "--jetstream", "--store_dir", s.t.TempDir())
+	cluster.WaitFor(s.t, time.Minute, "the old nats-server", func() error {
+		if lines := cluster.Tail(log, 40); !strings.Contains(lines, "Server is ready") {
+			return errors.New(lines)
+		}
+		return nil
+	})
+	s.toReal = append(s.toReal, "old.example.org:4222", cluster.Loopback(port))
 }
 
 func (s *session) saveFile(st *step) {
