@@ -28,6 +28,10 @@ type Change struct {
 	// room, but can still post through these hooks.
 	Hooks []HookInfo `json:"hooks,omitempty"`
 
+	// Tokens lists the valid login tokens of machines that the user has created. The user has just lost access, but has seen their
+	// secrets.
+	Tokens []LoginTokenInfo `json:"tokens,omitempty"`
+
 	Remains *AccessLossImpact `json:"remains,omitempty"`
 
 	// UnerasedOn lists the nodes that may keep a deleted message on disk until they are wiped and resynced.

@@ -25,6 +25,9 @@ type ConnectionInfo struct {
 	OutBytes      int64     `json:"out_bytes"`
 	PendingBytes  int64     `json:"pending_bytes"` // buffered by the server until the client reads them
 	Line          bool      `json:"line"`          // the connection is a publish stream to the node's recorder, for durable rooms
+
+	Account AppAccount `json:"app_account,omitempty"` // absent for a connection to the rooms
+	Token   string     `json:"token_id,omitempty"`    // the login token that the client has used in place of a key
 }
 
 // ConnectionList lists open connections, sorted by server and cid. The connections to

@@ -36,6 +36,9 @@ type InviteInfo struct {
 	Reusable      *InviteReuse `json:"reusable,omitempty"`
 	Uses          int          `json:"uses,omitempty"`
 	TakenOverFrom string       `json:"taken_over_from,omitempty"`
+
+	Accounts       []AccountAccess `json:"app_accounts,omitempty"`        // what each host of a reusable invite is granted
+	DefaultAccount AppAccount      `json:"default_app_account,omitempty"` // see User.DefaultAccount
 }
 
 // InvitedRoom names a room that a new user joins by redeeming an invite, and the user's role in that room.

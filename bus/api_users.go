@@ -22,6 +22,8 @@ type UserInfo struct {
 	Machine   bool       `json:"machine,omitempty"` // the user is a host or program
 	Invite    string     `json:"invite,omitempty"`  // ID of the reusable invite that enrolled the user
 	Revision  uint64     `json:"revision"`
+
+	DefaultAccount AppAccount `json:"default_app_account,omitempty"` // see User.DefaultAccount; visible only to admins and the user
 }
 
 // UserDetail is one user with their rooms and keys.
@@ -33,6 +35,8 @@ type UserDetail struct {
 
 	Invitations []RoomInvitation `json:"invitations"` // pending invitations to rooms
 	Consent     Consent          `json:"consent"`     // invitations that the user accepts automatically
+
+	Grants []GrantInfo `json:"grants,omitempty"` // application accounts; visible only to admins and the user
 }
 
 // RoomInvitation is a room into which somebody has invited a user.
@@ -64,6 +68,9 @@ type AccessInfo struct {
 	Publish   []SubjectRule `json:"publish"`
 	Subscribe []SubjectRule `json:"subscribe"`
 	Rooms     []RoomGrant   `json:"rooms"`
+
+	// Grants lists the user's application accounts. Publish and Subscribe do not apply there.
+	Grants []GrantInfo `json:"grants,omitempty"`
 }
 
 // SubjectRule is one NATS subject that a user may publish or subscribe to. Room and Role name the membership that allows

@@ -29,6 +29,10 @@ var secretForms = []secretForm{
 		[]string{"ubi_", "UBI_"},
 		regexp.MustCompile(`(?i)ubi_[0-9a-f]{8,}_[a-z0-9]{8,}`),
 	},
+	{ // a login token
+		[]string{"ubt_"},
+		regexp.MustCompile(`ubt_[0-9a-f]{8,}_[a-z0-9]{8,}`),
+	},
 	{ // the secret of a hook, and its signing key
 		[]string{"ubh_", "ubs_"},
 		regexp.MustCompile(`(^|[^a-z]|\\[nt])ub[hs]_[a-z2-7]{16,}`),
@@ -52,8 +56,8 @@ func (f secretForm) isIn(text string) bool {
 // A URL that was taken for a path has lost one slash.
 var userinfoPattern = regexp.MustCompile(`:/(?:/|[^/,\s":]*:)[^/,\s"]*@`)
 
-// ContainsSecret reports whether text contains an nkey seed, an invite, a secret of a hook, a private key in the format of
-// PEM or age, or a JSON Web Token. People paste those where the name of a file belongs.
+// ContainsSecret reports whether text contains an nkey seed, an invite, a login token, a secret of a hook, a private key in
+// the format of PEM or age, or a JSON Web Token. People paste those where the name of a file belongs.
 func ContainsSecret(text string) bool {
 	return slices.ContainsFunc(secretForms, func(f secretForm) bool { return f.isIn(text) })
 }

@@ -24,6 +24,8 @@ type UserPatch struct {
 	Machine   *bool      // see User.Machine
 	NoAccount bool       // unlink the single sign-on account, so that it no longer controls access
 	Revision  uint64     // revision of the record that the caller has read: Conflict if it has changed since; 0 accepts any
+
+	NoDefaultAccount bool // the user's bare nkey leads to the rooms again: see User.DefaultAccount
 }
 
 // Validate checks the patch's quota and expiry. A new expiry must be after now, and no later than the year 9999.
@@ -191,6 +193,10 @@ type NewInvite struct {
 	Until  *time.Time    // alternative to Access: the end of that access; the invite expires then, if not earlier
 
 	Reusable *InviteReuse // nil for an invite that works once
+
+	// Accounts are granted to each host of a reusable invite. DefaultAccount is empty or one of them: see User.DefaultAccount.
+	Accounts       []AccountAccess
+	DefaultAccount AppAccount
 }
 
 // The limits of invites. DefaultInviteTTL, MinInviteTTL and MaxInviteTTL are times after which
@@ -214,6 +220,9 @@ func (i NewInvite) Validate() error {
 		}
 	} else if i.TTL != 0 && (i.TTL < MinInviteTTL || i.TTL > MaxInviteTTL) {
 		return E(Invalid, "an invite is good for 1m to 720h, not %s", i.TTL)
+	}
+	if err := i.validateAccounts(); err != nil {
+		return err
 	}
 	if i.Access < 0 || i.Access > maxInviteAccess || i.Access != 0 && i.Access < MinInviteTTL {
 		return E(Invalid, "a newcomer's access lasts 1m to 36500d, or for good")

@@ -1,6 +1,7 @@
 package bus
 
 import (
+	"slices"
 	"strings"
 	"time"
 )
@@ -75,6 +76,20 @@ func (i NewInvite) validateReusable() error {
 		}
 	}
 	return i.Reusable.Validate()
+}
+
+func (i NewInvite) validateAccounts() error {
+	isDefault := func(a AccountAccess) bool { return a.Account == i.DefaultAccount }
+	switch {
+	case i.Reusable == nil && len(i.Accounts) > 0:
+		return E(Invalid, "only a reusable invite grants application accounts").
+			WithHint("when the user has joined: unibusctl account grant ACCOUNT USER")
+	case i.DefaultAccount != "" && !slices.ContainsFunc(i.Accounts, isDefault):
+		return E(Invalid, "the default account of an invite is one that it grants")
+	case i.DefaultAccount != "" && len(i.Rooms) > 0:
+		return E(Invalid, "a user has either rooms or a default account")
+	}
+	return ValidateAccountAccess(i.Accounts)
 }
 
 // InviteRenewal says what changes when a reusable invite gets a new token.

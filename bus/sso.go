@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"crypto/x509"
 	"encoding/base64"
+	"maps"
 	"net"
 	"net/url"
 	"slices"
@@ -87,10 +88,49 @@ func (s SSOSettings) PreviousOf(a Account) (p SSOProvider, listed bool) {
 	return p, false
 }
 
-// SSOGroup maps a group of the identity provider to the rooms that it grants.
+// SSOGroup maps a group of the identity provider to the rooms and application accounts that it grants.
 type SSOGroup struct {
 	Group string        `json:"group"`
 	Rooms []InvitedRoom `json:"rooms"`
+
+	// Accounts is stored from storage level 9 on. In a request, nil keeps the group's stored list unless Issuer or Client changes.
+	Accounts []AccountAccess `json:"app_accounts,omitzero" doc:"if absent, the group's list stays unless issuer or client changes"`
+}
+
+// AccountsOf returns the application accounts that these groups grant. If several grant one account, the rights that include the
+// others' count, and otherwise those of the group that the settings list first.
+func (s SSOSettings) AccountsOf(groups []string) (accounts []AccountAccess) {
+	for _, g := range s.Groups {
+		if !slices.Contains(groups, g.Group) {
+			continue
+		}
+		for _, given := range g.Accounts {
+			i := slices.IndexFunc(accounts, func(a AccountAccess) bool { return a.Account == given.Account })
+			switch {
+			case i < 0:
+				accounts = append(accounts, given)
+			case given.Includes(accounts[i].AccountRights):
+				accounts[i] = given
+			}
+		}
+	}
+	return accounts
+}
+
+// validateAccounts checks the accounts of each group, and that those of any combination of groups fit into a user's record.
+func (s SSOSettings) validateAccounts() error {
+	longest := map[AppAccount]AccountAccess{}
+	for _, g := range s.Groups {
+		if err := ValidateAccountAccess(g.Accounts); err != nil {
+			return err
+		}
+		for _, a := range g.Accounts {
+			if len(a.String()) >= len(longest[a.Account].String()) {
+				longest[a.Account] = a
+			}
+		}
+	}
+	return ValidateAccountAccess(slices.Collect(maps.Values(longest)))
 }
 
 // The defaults and limits of SSOSettings.
@@ -168,7 +208,7 @@ func (s SSOSettings) Validate() error {
 	if rooms > maxSSORooms {
 		return E(Invalid, "groups open at most %d rooms in all", maxSSORooms)
 	}
-	return nil
+	return s.validateAccounts()
 }
 
 // Validate checks the record's version and its single sign-on settings.

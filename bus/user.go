@@ -134,6 +134,15 @@ type User struct {
 
 	Account *Account `json:"account,omitempty"` // single sign-on account; from level 7 on
 
+	// Grants and Tokens are the user's access to application accounts, and their login tokens. They require storage level 9.
+	// Read them with AccountGrants and LoginTokens. The fields are pointers so that User stays comparable.
+	Grants *[]AccountGrant `json:"grants,omitempty"`
+	Tokens *[]LoginToken   `json:"tokens,omitempty"`
+
+	// DefaultAccount is the application account to which the user's bare nkey leads, instead of the rooms. It stays when the
+	// grant ends, so that the login is then refused. A user who has one cannot join a room.
+	DefaultAccount AppAccount `json:"default_app_account,omitempty"`
+
 	// RotatedTo, Rotates and Becomes track a key rotation, which moves a user's handle, role and rooms to a new key. In
 	// the old key's record, RotatedTo is the new key. In the new key's record, Rotates is the old key. Until the rotation
 	// is complete, that record also has Becomes, the status that the new key will get.
@@ -162,7 +171,7 @@ func (u User) Validate() error {
 	}
 	_, handle := ParseHandle(string(u.Handle))
 	_, role := ParseRole(string(u.Role))
-	if err := cmp.Or(CheckUserKey(u.Key), handle, role); err != nil {
+	if err := cmp.Or(CheckUserKey(u.Key), handle, role, u.validateLogins()); err != nil {
 		return err
 	}
 	if u.Hook != nil {

@@ -21,7 +21,7 @@ func UserInfoOf(u UserRevision, now time.Time) bus.UserInfo {
 	return bus.UserInfo{
 		Invite: invite, Hook: hook, SignPub: u.Key, NKey: u.Key.NKey(), Handle: u.Handle, Role: u.Role, Status: u.Status,
 		ExpiresAt: u.ExpiresAt, CreatedAt: u.CreatedAt, RevokedAt: u.RevokedAt, Budget: u.Budget, Revision: u.Revision,
-		Expired: u.ExpiredAt(now), Account: u.Account, Machine: u.Machine,
+		Expired: u.ExpiredAt(now), Account: u.Account, Machine: u.Machine, DefaultAccount: u.DefaultAccount,
 	}
 }
 
@@ -35,7 +35,7 @@ func UserDetail(s State, k bus.UserKey) (bus.UserDetail, error) {
 	return bus.UserDetail{
 		UserInfo: UserInfoOf(UserRevision{a.User, a.Revision}, s.Now), Rooms: a.roomGrants(),
 		EncryptionKey: a.User.EncryptionKey, RotatedTo: a.User.RotatedTo,
-		Invitations: s.Invitations(k), Consent: a.User.Consent.WithNonNilLists(),
+		Invitations: s.Invitations(k), Consent: a.User.Consent.WithNonNilLists(), Grants: GrantInfos(a.User, s.Now, false),
 	}, nil
 }
 
@@ -136,11 +136,15 @@ func Explain(s State, k bus.UserKey) (bus.AccessInfo, error) {
 		return bus.AccessInfo{}, err
 	}
 	admitted, reason := a.Admitted(s.Now)
+	bareKey, refusal := a.ForKey("", s.Now)
+	if admitted && refusal != "" {
+		admitted, reason = false, refusal
+	}
 	out := bus.AccessInfo{
 		User: UserInfoOf(UserRevision{a.User, a.Revision}, s.Now), Admitted: admitted, Reason: reason, Rooms: a.roomGrants(),
-		Publish: []bus.SubjectRule{}, Subscribe: []bus.SubjectRule{},
+		Publish: []bus.SubjectRule{}, Subscribe: []bus.SubjectRule{}, Grants: GrantInfos(a.User, s.Now, false),
 	}
-	if admitted {
+	if admitted && bareKey.login.Account == "" {
 		out.Publish, out.Subscribe = a.Permissions()
 	}
 	return out, nil

@@ -42,6 +42,7 @@ func (t *Table) indexUser(e *entry, add bool) {
 	if u.Rotates != nil {
 		setIf(t.rotations, u.Rotates.Hex()+" "+string(u.Handle)+" "+e.key, e, add)
 	}
+	t.indexLogins(e, add)
 }
 
 func setIf[V any](in index[V], key string, v V, set bool) {

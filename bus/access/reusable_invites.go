@@ -28,6 +28,10 @@ type ReusableInvite struct {
 	Until     *time.Time        `json:"access_until,omitempty"`   // expiry of that access, as an alternative to Access
 	CreatedAt time.Time         `json:"created_at"`
 
+	// From level 9 on: see bus.NewInvite.
+	Accounts       []bus.AccountAccess `json:"app_accounts,omitempty"`
+	DefaultAccount bus.AppAccount      `json:"default_app_account,omitempty"`
+
 	// CreatedBy is the admin on whose rights the invite rests: its creator, or whoever took it over last. They must have been
 	// an admin ever since HeldSince. TakenOverFrom is the previous value.
 	CreatedBy     string    `json:"created_by"`
@@ -43,7 +47,7 @@ func (i ReusableInvite) Validate() error {
 	if i.V != 1 || i.Status != bus.InviteOpen && i.Status != bus.InviteWithdrawn {
 		return bus.E(bus.Invalid, "an invite of version %d with the status %.20q is unknown", i.V, i.Status)
 	}
-	err := bus.NewInvite{Role: bus.Member, Rooms: i.Rooms, Reusable: &i.Reuse}.Validate()
+	err := bus.NewInvite{Role: bus.Member, Rooms: i.Rooms, Reusable: &i.Reuse, Accounts: i.Accounts, DefaultAccount: i.DefaultAccount}.Validate()
 	for _, r := range i.Rooms {
 		_, roomErr := bus.ParseRoomID(string(r.Room))
 		_, roleErr := bus.ParseRoomRole(string(r.Role))

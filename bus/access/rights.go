@@ -21,6 +21,10 @@ type Access struct {
 	ShiftEnd time.Time
 
 	Gateway bool // the user may use the gateway, which begins at level 8
+
+	// ForLogin sets these. ShiftEnd then also covers the grant and the login token.
+	login  Login
+	rights *bus.AccountRights // nil for the rooms
 }
 
 // Grant describes a user's rights in one room.

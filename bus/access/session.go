@@ -23,6 +23,9 @@ type Session struct {
 	Ends     int64     // Unix time at which the credential ends; 0: at the end of the longest session
 	Rooms    []Grant   // sorted by room
 	Gateway  bool      // it has the rights to use the gateway
+	Login    Login
+
+	rightsDigest string // of the rights in Login.Account
 }
 
 // expiryGracePeriod is how long a credential stays valid after a temporary membership expires. By then an auth service
@@ -55,7 +58,8 @@ func (a *Access) CredentialExpiry() (end int64) {
 // or w (write). The right has the prefix d in a durable room, or g in one that was made durable after its creation. From
 // storage format level 8 on, the right q marks a reader who may join only their own queue groups, and a final tag "+gateway"
 // marks the right to use the gateway. The right v is to a writer what q is to a reader, and the right of a limited membership
-// is followed by its patterns: see encodeTopics.
+// is followed by its patterns: see encodeTopics. From level 9 on, "+account:<name>:<digest of the rights>" and "+token:<ID>" may
+// stand before "+gateway".
 func (a *Access) Tags() []string {
 	tags := []string{fmt.Sprintf("@%d:%d", a.Newest, a.CredentialExpiry())}
 	for _, g := range a.Rooms {
@@ -79,13 +83,23 @@ func (a *Access) Tags() []string {
 		}
 		tags = append(tags, string(g.Room)+"="+right+encodeTopics(g.Topics))
 	}
+	if a.login.Account != "" {
+		tags = append(tags, accountTagPrefix+string(a.login.Account)+":"+a.rightsDigest())
+	}
+	if a.login.Token != "" {
+		tags = append(tags, tokenTagPrefix+a.login.Token)
+	}
 	if a.Gateway {
 		tags = append(tags, gatewayTag)
 	}
 	return tags
 }
 
-const gatewayTag = "+gateway"
+const (
+	gatewayTag       = "+gateway"
+	accountTagPrefix = "+account:"
+	tokenTagPrefix   = "+token:"
+)
 
 // ReadSession decodes a connection's credential tags, as created by [Access.Tags], into a Session. tags is a JSON list as
 // nats-server writes it. If any tag is malformed, the Session has no rights and Revision 0.
@@ -95,6 +109,10 @@ func ReadSession(tags []byte, start time.Time, waits bool) Session {
 	text, begins := strings.CutPrefix(string(tags), `["@`)
 	text, ends := strings.CutSuffix(text, `"]`)
 	text, s.Gateway = strings.CutSuffix(text, `","`+gatewayTag)
+	text, s.Login.Token, _ = strings.Cut(text, `","`+tokenTagPrefix)
+	text, accountTag, _ := strings.Cut(text, `","`+accountTagPrefix)
+	account, digest, _ := strings.Cut(accountTag, ":")
+	s.Login.Account, s.rightsDigest = bus.AppAccount(account), digest
 	all := strings.Split(text, `","`)
 	revision, end, _ := strings.Cut(all[0], ":")
 	var err error
@@ -136,18 +154,22 @@ func (s State) Exceeds(session Session, a *Access) bool {
 		return true
 	}
 	allowed, _ := a.Admitted(s.Now)
+	part, _ := a.ForLogin(session.Login, s.Now)
 	switch {
 	case session.isAheadOfView(a, s.Now):
 		return false
+	case part == nil:
+		return true
 	case session.Waits: // after a resume, it is closed only to make the client reconnect
 		return !allowed && !a.IsSuspended(s.Now)
 	case session.Revision == 0:
 		return !allowed || s.untaggedExceeds(session, a)
 	}
-	return !allowed || HasExtraRights(a.Rooms, session.Rooms)
+	// In an account any change of the rights closes the connection, because stock clients ignore the hint to reconnect.
+	return !allowed || HasExtraRights(part.Rooms, session.Rooms) || part.rightsDigest() != session.rightsDigest
 }
 
-// Lacks reports whether a, the user's current access, includes a right that the session does not have.
+// Lacks reports whether a, the user's current access for the session's login, includes a right that the session does not have.
 func (s Session) Lacks(a *Access, now time.Time) bool {
 	return !s.Waits && !s.isAheadOfView(a, now) && (a.Gateway && !s.Gateway || HasExtraRights(s.Rooms, a.Rooms))
 }

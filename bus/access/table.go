@@ -33,6 +33,8 @@ type Table struct {
 	rotations      index[*entry]      // users who replace a key by that key, handle and own key
 	enrolled       index[*entry]      // users of reusable invites by invite and key
 	inviteUses     index[int]         // the number of handles that each reusable invite has created
+	withLogins     index[*entry]      // users with grants or login tokens, by key
+	tokens         index[*entry]      // users by the ID of each of their login tokens
 	terms          *termsCache        // a pointer, so that a Table stays comparable
 	newestUserSeq  uint64             // sequence of the newest record of a user
 	last           *entry             // the most recently written record
@@ -101,6 +103,7 @@ func NewTable(keep Keep) *Table {
 		temporary: newIndex[*entry](), owners: newIndex[*entry](), invited: newIndex[*entry](),
 		permanentCount: newIndex[int](), accounts: newIndex[*entry](),
 		rotations: newIndex[*entry](), terms: &termsCache{}, enrolled: newIndex[*entry](), inviteUses: newIndex[int](),
+		withLogins: newIndex[*entry](), tokens: newIndex[*entry](),
 	}
 }
 
@@ -113,6 +116,7 @@ func (t *Table) Clone() *Table {
 	c.temporary, c.owners, c.permanentCount = t.temporary.Copy(), t.owners.Copy(), t.permanentCount.Copy()
 	c.accounts, c.rotations, c.invited = t.accounts.Copy(), t.rotations.Copy(), t.invited.Copy()
 	c.enrolled, c.inviteUses = t.enrolled.Copy(), t.inviteUses.Copy()
+	c.withLogins, c.tokens = t.withLogins.Copy(), t.tokens.Copy()
 	return &c
 }
 

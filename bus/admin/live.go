@@ -169,7 +169,7 @@ func (l *Live) Close() { l.close() }
 // entries. Otherwise an attacker who stops the audit log could prevent every revoke.
 var accessRemovingActions = []string{
 	UserRevoke, UserSuspend, RoomArchive, RoomHide, MemberRemove, MemberExpire,
-	InviteWithdraw, HookRevoke,
+	InviteWithdraw, HookRevoke, AccountRevoke, AccountExpire, TokenRevoke,
 }
 
 // ErrUnrecorded is wrapped by the bus.Unavailable error that is returned when a change was not made because the audit log
@@ -247,7 +247,7 @@ func auditResult(c bus.Change, err error) string {
 //
 // If the change concerns a user other than the caller, or removes access, the result's Hooks lists the webhooks through which
 // that user can still post. The result's Remains lists the invites, invitations and rooms that the loss of access or ownership
-// affects.
+// affects, and its Tokens the login tokens that a former admin has created.
 func (l *Live) Change(
 	ctx context.Context, action string, entry bus.AuditEntry, do func() (change.Result, error),
 ) (bus.Change, error) {
@@ -262,6 +262,10 @@ func (l *Live) Change(
 	}
 	if known {
 		c.Remains = l.Store.AccessLossImpact(ctx, was, entry.Room)
+	}
+	state := l.View.State()
+	if is, _, _ := state.User(k); entry.Room == "" && (is.Role != bus.Admin || !is.ActiveAt(state.Now)) {
+		c.Tokens = tokensSeenBy(state, k)
 	}
 	return c, nil
 }

@@ -131,6 +131,9 @@ func (l *Live) PatchUser(ctx context.Context, user string, p bus.UserPatch) (bus
 	if p.NoAccount {
 		words = append(words, "no account")
 	}
+	if p.NoDefaultAccount {
+		words = append(words, "no default account")
+	}
 	return l.changeUser(ctx, UserSet, user, strings.Join(words, " "), func(k bus.UserKey) (change.Result, error) {
 		return l.Store.PatchUser(ctx, k, p)
 	})
@@ -195,6 +198,9 @@ func (l *Live) CreateInvite(ctx context.Context, i bus.NewInvite) (created bus.I
 	}
 	if i.Reusable != nil {
 		detail += " " + describeReuse(i)
+	}
+	for _, a := range i.Accounts {
+		detail += fmt.Sprintf(" account %.32s:%.16s", a.Account, a.Mode)
 	}
 	_, err = l.Record(ctx, InviteCreate, bus.AuditEntry{Detail: detail}, func() (bus.Change, error) {
 		var err error

@@ -16,6 +16,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/access"
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/line"
 	"unibus.internal/bus/sys"
@@ -153,6 +154,7 @@ func (s *Store) Connections(ctx context.Context, q bus.ConnectionQuery) (bus.Con
 				continue // a service, or an unknown user, whose connections the auth services close
 			}
 			t := c.Traffic()
+			login := access.ReadSession(c.Tags, c.Start, c.IsSuspended()).Login
 			out.Connections = append(out.Connections, bus.ConnectionInfo{
 				Server: l.Node, CID: c.CID, SignPub: k, NKey: k.NKey(), Handle: u.Handle, Machine: u.Machine, Suspended: c.IsSuspended(),
 				Address: net.JoinHostPort(string(c.Host),
@@ -160,6 +162,7 @@ func (s *Store) Connections(ctx context.Context, q bus.ConnectionQuery) (bus.Con
 				Name: truncateClientText(string(c.Name)), Lang: truncateClientText(t.Lang),
 				Version: truncateClientText(t.Version), Subscriptions: t.Subs,
 				InMsgs: t.InMsgs, OutMsgs: t.OutMsgs, InBytes: t.InBytes, OutBytes: t.OutBytes, PendingBytes: t.Pending,
+				Account: login.Account, Token: login.Token,
 			})
 		}
 	}

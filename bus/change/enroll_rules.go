@@ -87,10 +87,10 @@ func decideEnrollment(state access.State, i access.ReusableInvite, key bus.UserK
 
 const roomsArchivedReason = "all of its rooms are archived"
 
-// hasOnlyArchivedRooms reports whether invite i has rooms, and a host could join none of them.
+// hasOnlyArchivedRooms reports whether invite i gives nothing but rooms, and a host could join none of them.
 func hasOnlyArchivedRooms(state access.State, i access.ReusableInvite) bool {
 	isActive := func(r bus.InvitedRoom) bool { return requireActiveRoom(state, r.Room) == nil }
-	return len(i.Rooms) > 0 && !slices.ContainsFunc(i.Rooms, isActive)
+	return len(i.Accounts) == 0 && len(i.Rooms) > 0 && !slices.ContainsFunc(i.Rooms, isActive)
 }
 
 // reclaimRefusal returns why invite i cannot give the handle of holder to a new key, however long holder has been absent. It
@@ -148,13 +148,14 @@ func checkEnrolledHost(state access.State, u bus.User) error {
 }
 
 // enrolledUser returns the first record of a key that invite i enrols. It takes nothing from the user whom it replaces except
-// an expiry, which no host can shed by being rebuilt.
+// an expiry and the limits of its grants, which no host can shed by being rebuilt.
 func enrolledUser(state access.State, i access.ReusableInvite, key bus.UserKey, e enrollment) bus.User {
 	now := timestampOf(state)
 	u := bus.User{
 		V: bus.UserVersion, Key: key, Handle: e.handle, Role: bus.Member, Status: bus.Active, CreatedAt: *now, CreatedBy: bus.InviteActor,
-		Machine: true, Enrollment: &bus.Enrollment{Invite: i.ID, Handle: e.handle}, ExpiresAt: i.Until,
+		Machine: true, Enrollment: &bus.Enrollment{Invite: i.ID, Handle: e.handle}, ExpiresAt: i.Until, DefaultAccount: i.DefaultAccount,
 	}
+	u = withSortedGrants(u, hostGrants(i.Accounts, e.replaces.User, *now))
 	if i.Access != 0 {
 		u.ExpiresAt = new(now.Add(time.Duration(i.Access) * time.Second))
 	}

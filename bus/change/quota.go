@@ -50,7 +50,9 @@ func isQuotaExempt(was, is any) bool {
 	switch is := is.(type) {
 	case bus.User:
 		oldUser, known := was.(bus.User)
-		return known && (oldUser.Status == bus.Active && is.Status != bus.Active || oldUser.Becomes != "" && is.Becomes == "")
+		endsAccess := oldUser.Status == bus.Active && is.Status != bus.Active
+		endsRotation := oldUser.Becomes != "" && is.Becomes == ""
+		return known && (endsAccess || endsRotation || revokesLoginToken(oldUser, is))
 	case bus.Room:
 		oldRoom, known := was.(bus.Room)
 		return known && (oldRoom.Status == bus.RoomActive && is.Status == bus.RoomArchived ||

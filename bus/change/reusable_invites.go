@@ -25,6 +25,7 @@ func reusableInviteInfo(state access.State, i access.ReusableInvite, revision ui
 		ID: i.ID, Status: i.Status, Role: bus.Member, Rooms: append([]bus.InvitedRoom{}, i.Rooms...), ExpiresAt: i.ExpiresAt,
 		Access: i.Access, Until: i.Until, CreatedAt: i.CreatedAt, CreatedBy: i.CreatedBy, Revision: revision,
 		Reusable: &i.Reuse, Uses: access.InviteUses(state, i.ID), TakenOverFrom: i.TakenOverFrom,
+		Accounts: i.Accounts, DefaultAccount: i.DefaultAccount,
 	}
 	if i.Status == bus.InviteOpen {
 		if info.Dead = invalidatedReason(state, i); info.Dead == "" && hasOnlyArchivedRooms(state, i) {
@@ -67,7 +68,7 @@ func (s *Store) createReusableInvite(ctx context.Context, r bus.NewInvite) (bus.
 		*i = access.ReusableInvite{
 			V: 1, ID: token.id, Secret: token.hash(), Status: bus.InviteOpen, Reuse: *r.Reusable, Rooms: r.Rooms,
 			ExpiresAt: timestampOf(state).Add(cmp.Or(r.TTL, bus.DefaultInviteTTL)), Access: int64(r.Access / time.Second),
-			CreatedAt: now, CreatedBy: s.caller.Name, HeldSince: now,
+			CreatedAt: now, CreatedBy: s.caller.Name, HeldSince: now, Accounts: r.Accounts, DefaultAccount: r.DefaultAccount,
 		}
 		if r.Until != nil {
 			i.Until = new(r.Until.UTC().Truncate(time.Millisecond))
@@ -84,6 +85,11 @@ func (s *Store) createReusableInvite(ctx context.Context, r bus.NewInvite) (bus.
 func (s *Store) checkNewReusableInvite(state access.State, r bus.NewInvite) error {
 	if err := requireLevel(state, stream.Level8, "reusable invites need"); err != nil {
 		return err
+	}
+	if len(r.Accounts) > 0 {
+		if err := requireLevel(state, stream.Level9, "application accounts need"); err != nil {
+			return err
+		}
 	}
 	if state.LastUserSequence() == 0 { // Bootstrap requires that no record exists yet
 		return bus.E(bus.Conflict, "this cluster has no admin yet").WithHint("unibusctl --direct bootstrap --handle NAME --sign-pub KEY")

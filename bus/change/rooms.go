@@ -293,11 +293,15 @@ func requireActiveUser(state access.State, k bus.UserKey) error {
 }
 
 // checkRoomLimit returns an error if user k is already in bus.MaxRoomsPerUser rooms. The permissions for more rooms would not
-// fit into one connection.
+// fit into one connection. The limit of a user with a default account is zero.
 func checkRoomLimit(state access.State, k bus.UserKey) error {
 	a, err := state.Access(k)
 	if err != nil {
 		return err
+	}
+	if a != nil && a.User.DefaultAccount != "" {
+		return bus.E(bus.Conflict, "%s has a default account, and a user has either that or rooms", a.User.Handle).
+			WithHint("an admin runs: unibusctl user set %s --no-default-account", a.User.Handle)
 	}
 	if a != nil && len(a.Rooms) >= bus.MaxRoomsPerUser {
 		return bus.E(bus.Conflict, "%s is in %d rooms, the most a user may be in", a.User.Handle, len(a.Rooms))

@@ -124,6 +124,7 @@ func successorRecord(old bus.User, to bus.UserKey, by string, at time.Time) bus.
 	u := old
 	u.Key, u.CreatedAt, u.CreatedBy = to, at, by
 	u.EncryptionKey, u.RevokedAt, u.RotatedTo = nil, nil, nil
+	u.Tokens = nil // a thief of the old key may have created them
 	u.Status, u.Rotates, u.Becomes = bus.Suspended, &old.Key, bus.Active
 	if old.Status == bus.Suspended {
 		u.Becomes = bus.Suspended // a suspended user stays suspended with the new key

@@ -78,6 +78,7 @@ func SignIn(ctx context.Context, s *Store, t access.Token, k bus.UserKey, handle
 		if err != nil {
 			return false, err
 		}
+		latest.User = followGroups(state, latest.User, bus.SSOActor)
 		changed := !reflect.DeepEqual(*u, latest.User)
 		groupsChanged = groupsChanged || u.Account == nil || !slices.Equal(u.Account.Groups, latest.User.Account.Groups)
 		*u, missingGroupErr = latest.User, latest.Lacks
@@ -118,7 +119,7 @@ func (c ssoWriter) registerUser(ctx context.Context, t access.Token, k bus.UserK
 		in, err := access.Admit(a.State(), t, k, false)
 		u := a.newUser(k, handle, bus.Member)
 		u.Account, u.ExpiresAt = in.User.Account, in.User.ExpiresAt
-		return u, err
+		return followGroups(a.State(), u, bus.SSOActor), err
 	}, k, handle, false)
 	if err != nil {
 		return res, err
@@ -216,6 +217,9 @@ func SetSSO(ctx context.Context, s *Store, to bus.SSOSettings) (Result, error) {
 		}
 		current, _ := access.SSO(state)
 		to := withOmittedSettings(to, current.SSOSettings)
+		if err := to.Validate(); err != nil { // again, with what was omitted
+			return Result{}, err
+		}
 		if err := checkSSOLevel(state, to, current.SSOSettings); err != nil {
 			return Result{}, err
 		}
@@ -248,7 +252,7 @@ func SetSSO(ctx context.Context, s *Store, to bus.SSOSettings) (Result, error) {
 	return res, wrapPartialSSOError(newSSOWriter(s).reconcileUsers(ctx))
 }
 
-// withOmittedSettings returns the new settings to, with the settings of level 8 copied from was if to omits them and the
+// withOmittedSettings returns the new settings to, with the settings of levels 8 and 9 copied from was if to omits them and the
 // provider is unchanged. A client that does not know these settings therefore cannot erase them.
 func withOmittedSettings(to, was bus.SSOSettings) bus.SSOSettings {
 	sameProvider := to.Issuer == was.Issuer && to.Client == was.Client
@@ -257,6 +261,16 @@ func withOmittedSettings(to, was bus.SSOSettings) bus.SSOSettings {
 	}
 	if to.Userinfo == nil && sameProvider {
 		to.Userinfo = was.Userinfo
+	}
+	to.Groups = slices.Clone(to.Groups)
+	for i, g := range to.Groups {
+		stored := slices.IndexFunc(was.Groups, func(old bus.SSOGroup) bool { return old.Group == g.Group })
+		switch {
+		case g.Accounts == nil && sameProvider && stored >= 0:
+			to.Groups[i].Accounts = was.Groups[stored].Accounts
+		case len(g.Accounts) == 0:
+			to.Groups[i].Accounts = nil
+		}
 	}
 	if len(to.Previous) == 0 || to.Issuer == "" {
 		to.Previous = nil
@@ -267,9 +281,11 @@ func withOmittedSettings(to, was bus.SSOSettings) bus.SSOSettings {
 	return to
 }
 
-// checkSSOLevel returns an error if a service of level 7 may run, and would misread the new settings to.
+// checkSSOLevel returns an error if an older service may run, and would misread the new settings to.
 func checkSSOLevel(state access.State, to, was bus.SSOSettings) error {
 	switch {
+	case slices.ContainsFunc(to.Groups, func(g bus.SSOGroup) bool { return len(g.Accounts) > 0 }):
+		return requireLevel(state, stream.Level9, "application accounts need")
 	case to.Previous != nil:
 		return requireLevel(state, stream.Level8, "a list of previous providers needs")
 	case to.UsesUserinfo():
@@ -318,20 +334,28 @@ func (c ssoWriter) reconcileUsers(ctx context.Context) error {
 }
 
 func (c ssoWriter) reconcileUser(ctx context.Context, u bus.User) error {
-	// A revoked user loses rooms too, because an admin can give them a new key.
-	if err := c.reconcileRooms(ctx, u.Key, nil, true); err != nil || u.Status == bus.Revoked {
+	// A revoked user loses rooms and grants too, because an admin can give them a new key.
+	if err := c.reconcileRooms(ctx, u.Key, nil, true); err != nil {
 		return err
 	}
-	if newUser := access.WithSSOExpiry(c.store.core.State(), u); !sameTime(newUser.ExpiresAt, u.ExpiresAt) {
-		_, err := c.store.updateUser(ctx, u.Key, "settled", func(state access.State, u *bus.User) (bool, error) {
-			newUser := access.WithSSOExpiry(state, *u)
-			changed := !sameTime(newUser.ExpiresAt, u.ExpiresAt)
-			*u = newUser
+	settle := func(state access.State, u bus.User) (_ bus.User, changed bool) {
+		if !u.Kind().UsesSSO() { // an admin has just unlinked them
+			return u, false
+		}
+		next := followGroups(state, access.WithSSOExpiry(state, u), bus.SSOActor)
+		return next, !sameTime(next.ExpiresAt, u.ExpiresAt) || !reflect.DeepEqual(next.Grants, u.Grants)
+	}
+	if _, changed := settle(c.store.core.State(), u); changed {
+		_, err := c.store.updateUser(ctx, u.Key, "settled", func(state access.State, u *bus.User) (changed bool, _ error) {
+			*u, changed = settle(state, *u)
 			return changed, nil
 		})
 		if err != nil {
 			return err
 		}
+	}
+	if u.Status == bus.Revoked {
+		return nil
 	}
 	return c.reconcileRooms(ctx, u.Key, nil, false)
 }

@@ -225,6 +225,10 @@ func (s *Store) PatchUser(ctx context.Context, key bus.UserKey, p bus.UserPatch)
 			return Result{}, err
 		}
 		u := applyUserPatch(oldUser, p, state)
+		if p.NoAccount {
+			u = followGroups(state, u, a.caller.Name)
+		}
+		u = withEndedTokens(oldUser, u, state.Now)
 		if u.Machine {
 			if err := requireLevel(state, stream.Level8, "machines need"); err != nil {
 				return Result{}, err
@@ -244,7 +248,8 @@ func (s *Store) PatchUser(ctx context.Context, key bus.UserKey, p bus.UserPatch)
 		}
 		res, err := a.writeAndConfirm(ctx, key.Hex(), u, cond)
 		res.Already = u.Handle == oldUser.Handle && u.Role == oldUser.Role && sameTime(u.ExpiresAt, oldUser.ExpiresAt) &&
-			u.Budget == oldUser.Budget && u.Machine == oldUser.Machine && (!p.NoAccount || oldUser.Account == nil)
+			u.Budget == oldUser.Budget && u.Machine == oldUser.Machine && (!p.NoAccount || oldUser.Account == nil) &&
+			u.DefaultAccount == oldUser.DefaultAccount
 		res.What = fmt.Sprintf("changed %s: %s, %s, expires %s", oldUser.Handle, u.Handle, u.Role, formatExpiry(u.ExpiresAt))
 		if res.Already {
 			res.What = fmt.Sprintf("already_so %s: %s, expires %s", u.Handle, u.Role, formatExpiry(u.ExpiresAt))
@@ -252,7 +257,10 @@ func (s *Store) PatchUser(ctx context.Context, key bus.UserKey, p bus.UserPatch)
 		if p.Machine != nil {
 			res.What += map[bool]string{true: ", a machine", false: ", a person"}[u.Machine]
 		}
-		return a.disconnectIfDenied(ctx, res, retryOnConflict(err), u)
+		if p.NoDefaultAccount {
+			res.What += ", no default account"
+		}
+		return a.disconnectIfDenied(ctx, res, retryOnConflict(err), oldUser, u)
 	})
 }
 
@@ -288,6 +296,9 @@ func applyUserPatch(u bus.User, p bus.UserPatch, state access.State) bus.User {
 	}
 	if p.Machine != nil {
 		u.Machine = *p.Machine
+	}
+	if p.NoDefaultAccount {
+		u.DefaultAccount = ""
 	}
 	if p.Handle != nil {
 		u.Handle = *p.Handle
@@ -344,6 +355,7 @@ func (s *Store) updateUser(
 		if err != nil {
 			return Result{}, err
 		}
+		u = withEndedTokens(oldUser, u, state.Now)
 		if changed {
 			if err := a.checkUserChange(ctx, state, oldUser, u); err != nil {
 				return Result{}, err
@@ -354,13 +366,14 @@ func (s *Store) updateUser(
 		if !changed {
 			res.What = "already_" + res.What
 		}
-		return a.disconnectIfDenied(ctx, res, retryOnConflict(err), u)
+		return a.disconnectIfDenied(ctx, res, retryOnConflict(err), oldUser, u)
 	})
 }
 
-// disconnectIfDenied closes the user's connections if the user may no longer connect.
-func (a *Attempt) disconnectIfDenied(ctx context.Context, res Result, err error, u bus.User) (Result, error) {
-	if in, _ := (&access.Access{User: u}).Admitted(a.now()); in {
+// disconnectIfDenied closes the user's connections if the user may no longer connect, or has lost a grant or login token since
+// the record was.
+func (a *Attempt) disconnectIfDenied(ctx context.Context, res Result, err error, was, u bus.User) (Result, error) {
+	if in, _ := (&access.Access{User: u}).Admitted(a.now()); in && !hasLostLogin(was, u, a.now()) {
 		return res, err
 	}
 	return a.closeStaleConnections(ctx, res, err, u.Key)

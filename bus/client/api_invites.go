@@ -14,7 +14,7 @@ import (
 // unused invite exists until it expires.
 func (c *Client) CreateInvite(ctx context.Context, i bus.NewInvite) (bus.InviteCreated, error) {
 	in := nonZeroParams("handle", i.Handle, "rooms", i.Rooms, "expires_in_seconds", i.TTL, "access_seconds", i.Access,
-		"access_until", i.Until)
+		"access_until", i.Until, "app_accounts", i.Accounts, "default_app_account", i.DefaultAccount)
 	in["role"] = i.Role
 	if i.Reusable != nil {
 		in["reusable"] = i.Reusable

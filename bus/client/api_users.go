@@ -61,7 +61,8 @@ func (c *Client) AddUser(ctx context.Context, key bus.UserKey, handle bus.Handle
 // error can then mean that the first attempt succeeded. Without a revision it is not retried, because a retry could
 // undo a change that somebody else made in between.
 func (c *Client) PatchUser(ctx context.Context, user string, p bus.UserPatch) (bus.Change, error) {
-	in := nonZeroParams("handle", p.Handle, "role", p.Role, "budget", p.Budget, "machine", p.Machine, "no_account", p.NoAccount)
+	in := nonZeroParams("handle", p.Handle, "role", p.Role, "budget", p.Budget, "machine", p.Machine, "no_account", p.NoAccount,
+		"no_default_app_account", p.NoDefaultAccount)
 	if p.Expires {
 		in["expires_at"] = p.ExpiresAt
 	}

@@ -129,6 +129,7 @@ func (v *View) recordHolders(r stream.Record, loading bool) (b barrierRecord, er
 		was := v.levels.confirmedLevel
 		if v.levels.observe(b.V); v.levels.confirmedLevel != was {
 			clear(v.accessCache) // a level can add rights
+			v.wake()
 		}
 	}
 	writer, shared := strings.CutPrefix(r.Key, sharedPrefix)

@@ -134,3 +134,8 @@ func (v *View) RaiseLevel(ctx context.Context, raised func(stream string)) error
 	}
 	return nil
 }
+
+// WaitLevel blocks until the cluster has at least this storage level, or ctx ends.
+func (v *View) WaitLevel(ctx context.Context, level stream.Level) error {
+	return v.waitUntil(ctx, func() bool { return v.levels.confirmedLevel >= level })
+}

@@ -4,6 +4,8 @@ import (
 	"encoding/json"
 	"strconv"
 	"time"
+
+	"unibus.internal/bus"
 )
 
 // Connection is one client connection as a server describes it: in an event
@@ -14,7 +16,7 @@ type Connection struct {
 	Start      time.Time // by the server's clock
 	User       []byte    // the nkey that the client has proven
 	Host, Name []byte
-	Account    []byte // UserAccount or SuspendedAccount
+	Account    []byte // UserAccount, SuspendedAccount or an application account
 	Tags       []byte // raw JSON: what the auth service has written into the credential
 	rawJSON    []byte // the raw JSON of a listed connection
 }
@@ -67,6 +69,12 @@ func (c *Connection) setField(key, value []byte) {
 
 // IsSuspended reports whether the connection belongs to a suspended user.
 func (c *Connection) IsSuspended() bool { return string(c.Account) == SuspendedAccount }
+
+// isOfUser reports whether the connection is in an account to which the auth service admits users.
+func (c *Connection) isOfUser() bool {
+	_, isApp := bus.AppAccountOf(string(c.Account))
+	return isApp || string(c.Account) == UserAccount || c.IsSuspended()
+}
 
 // Traffic holds the statistics and client details that a server's connection list (CONNZ) reports for one connection. Only
 // Lang and Version are supplied by the client.

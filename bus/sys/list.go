@@ -19,6 +19,9 @@ const (
 	// SuspendedAccount is the account in which the clients of suspended users wait until a
 	// resume. Nobody can publish there.
 	SuspendedAccount = "WAIT"
+	// AppEventsSubject has the connect and disconnect events of the application accounts, as sys.app.<name>.<event> in account
+	// CTRL. Only the configurations from storage level 9 on let the services subscribe to it.
+	AppEventsSubject = "sys.app.*.*"
 )
 
 // listRequest holds the fields of nats-server's ConnzEventOptions that we need.
@@ -94,7 +97,7 @@ func List(ctx context.Context, nc *nats.Conn, nodes []string, user string, now f
 			}
 			continue
 		}
-		l.Rows = slices.DeleteFunc(l.Rows, func(c Connection) bool { return string(c.Account) != UserAccount && !c.IsSuspended() })
+		l.Rows = slices.DeleteFunc(l.Rows, func(c Connection) bool { return !c.isOfUser() })
 		delete(open, p.server)
 		out.Whole[p.server] = l
 		waiting = slices.DeleteFunc(waiting, func(n string) bool { return n == l.Node })

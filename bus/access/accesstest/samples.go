@@ -115,12 +115,21 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	limited := member(ops, agent, bus.Writer)
 	limited.Topics = &bus.TopicPermissions{Subscribe: []string{"cmd.{handle}.>", "cmd.all.>"}, Publish: []string{"status.{handle}.>"}}
 	limited.TopicsChangedAt = &past
+	program := user("program")
+	program.Machine, program.DefaultAccount = true, "shop"
+	rights := bus.AccountRights{Mode: bus.AccountPatterns, Publish: bus.SubjectPatterns{Allow: []string{"orders.>"}, Deny: []string{"orders.old"}}}
+	program.Grants = &[]bus.AccountGrant{{
+		AccountAccess: bus.AccountAccess{Account: "shop", AccountRights: rights}, ExpiresAt: &future, GrantedAt: past, GrantedBy: "direct",
+	}}
+	_, token := bus.GenerateLoginToken()
+	token.Account, token.CreatedAt, token.CreatedBy, token.Ended = "shop", past, "direct", bus.TokenRevoked
+	program.Tokens = &[]bus.LoginToken{token}
 	byGroup, removed := member(ops, staff, bus.Reader), member(vault, guest, bus.Reader)
 	byGroup.AddedBy = bus.SSOActor
 	removed.Status, removed.RemovedAt, removed.RemovedBy, removed.Admission = bus.Removed, &past, "direct", []byte("admission")
 
 	return Samples{
-		Users: []bus.User{owner, paused, guest, invited, staff, visitor, oldKey, newKey, nextKey, sender, reader, agent},
+		Users: []bus.User{owner, paused, guest, invited, staff, visitor, oldKey, newKey, nextKey, sender, reader, agent, program},
 		Rooms: []bus.Room{ops, oncall, vault, purged, fleet, builds},
 		Members: []bus.Membership{
 			member(ops, owner, bus.Owner), member(oncall, owner, bus.Owner), member(vault, owner, bus.Owner),

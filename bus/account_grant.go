@@ -1,0 +1,306 @@
+package bus
+
+import (
+	"cmp"
+	"encoding/json"
+	"slices"
+	"strings"
+	"time"
+)
+
+// AccountMode says how much a user may do in an application account.
+type AccountMode string
+
+// The modes. A record with any other is unreadable.
+const (
+	AccountFull          AccountMode = "full"           // every subject, with JetStream
+	AccountSubscribeOnly AccountMode = "subscribe-only" // no publishing, and so no requests and no JetStream
+	AccountPatterns      AccountMode = "patterns"       // what the patterns allow
+)
+
+// The limits of grants. They keep a user's record small enough to be written, and so to be revoked.
+const (
+	MaxAccountsPerUser = 32
+
+	maxAccountPatternLength = 128
+	maxAccountAccessBytes   = 12 << 10
+)
+
+// SubjectPatterns are NATS's own permissions for one direction. Without an Allow pattern every subject is allowed, and Deny
+// overrules Allow.
+type SubjectPatterns struct {
+	Allow []string `json:"allow,omitempty"`
+	Deny  []string `json:"deny,omitempty"`
+}
+
+// IsZero reports whether p has no pattern, and so allows everything.
+func (p SubjectPatterns) IsZero() bool { return len(p.Allow)+len(p.Deny) == 0 }
+
+func (p SubjectPatterns) equal(other SubjectPatterns) bool {
+	return slices.Equal(p.Allow, other.Allow) && slices.Equal(p.Deny, other.Deny)
+}
+
+// includes reports whether p certainly allows every subject that other allows.
+func (p SubjectPatterns) includes(other SubjectPatterns) bool {
+	coversAll := func(patterns, filters []string) bool {
+		return !slices.ContainsFunc(filters, func(f string) bool { return !anyPatternCovers(patterns, f) })
+	}
+	otherAllows := other.Allow
+	if len(otherAllows) == 0 {
+		otherAllows = []string{">"}
+	}
+	allowsAsMuch := len(p.Allow) == 0 || coversAll(p.Allow, otherAllows)
+	return allowsAsMuch && coversAll(other.Deny, p.Deny)
+}
+
+// AccountRights is what a user may do in an application account. Patterns protect against mistakes, and do not isolate the
+// users of one account: whoever may use JetStream can have it read and write for them.
+type AccountRights struct {
+	Mode      AccountMode     `json:"mode"`
+	Publish   SubjectPatterns `json:"publish,omitzero" doc:"only with the mode patterns"`
+	Subscribe SubjectPatterns `json:"subscribe,omitzero" doc:"only with the mode patterns"`
+}
+
+// Validate checks the mode and the patterns.
+func (r AccountRights) Validate() error {
+	patterns := slices.Concat(r.Publish.Allow, r.Publish.Deny, r.Subscribe.Allow, r.Subscribe.Deny)
+	switch {
+	case r.Mode != AccountFull && r.Mode != AccountSubscribeOnly && r.Mode != AccountPatterns:
+		return E(Invalid, "mode %s is refused: access to an account is full, subscribe-only or patterns", quoteInput(string(r.Mode)))
+	case r.Mode == AccountPatterns && len(patterns) == 0:
+		return E(Invalid, "the mode patterns needs at least one pattern")
+	case r.Mode != AccountPatterns && len(patterns) > 0:
+		return E(Invalid, "access that is %s has no patterns", r.Mode)
+	}
+	for _, p := range patterns {
+		if !isSubjectPattern(p) {
+			return E(Invalid, "pattern %s is refused: it is one subject of up to %d characters, in which a token may be * and the last >",
+				quoteInput(p), maxAccountPatternLength)
+		}
+	}
+	return nil
+}
+
+// isSubjectPattern is stricter than nats-server. It refuses what is more likely a mistake: a list in one value, a placeholder,
+// and a wildcard inside a token, which the server would take literally.
+func isSubjectPattern(pattern string) bool {
+	isOdd := func(r rune) bool { return r <= ' ' || r > '~' || strings.ContainsRune(`,;"'\{}`, r) }
+	if len(pattern) > maxAccountPatternLength || strings.ContainsFunc(pattern, isOdd) {
+		return false
+	}
+	tokens := strings.Split(pattern, ".")
+	for i, token := range tokens {
+		isWildcard := token == "*" || (token == ">" && i == len(tokens)-1)
+		if !isWildcard && (token == "" || strings.ContainsAny(token, "*>")) {
+			return false
+		}
+	}
+	return true
+}
+
+// Permissions returns the patterns that a credential with these rights has. An unknown mode allows nothing.
+func (r AccountRights) Permissions() (publish, subscribe SubjectPatterns) {
+	nothing := SubjectPatterns{Deny: []string{">"}}
+	switch r.Mode {
+	case AccountFull:
+		return SubjectPatterns{}, SubjectPatterns{}
+	case AccountSubscribeOnly: // JetStream's traffic, and the responses to others
+		return nothing, SubjectPatterns{Deny: []string{"$JS.>", "$KV.>", "$O.>", "_INBOX.>"}}
+	case AccountPatterns:
+		return r.Publish, r.Subscribe
+	}
+	return nothing, nothing
+}
+
+// Equal reports whether r and other have the same mode, and the same patterns in the same order.
+func (r AccountRights) Equal(other AccountRights) bool {
+	return r.Mode == other.Mode && r.Publish.equal(other.Publish) && r.Subscribe.equal(other.Subscribe)
+}
+
+// Includes reports whether r allows everything that other allows. If in doubt, it returns false.
+func (r AccountRights) Includes(other AccountRights) bool {
+	publish, subscribe := r.Permissions()
+	otherPublish, otherSubscribe := other.Permissions()
+	publishesNothing := slices.Contains(otherPublish.Deny, ">")
+	return (publishesNothing || publish.includes(otherPublish)) && subscribe.includes(otherSubscribe)
+}
+
+// String returns the mode, or the patterns, as in "allow publish orders.> _INBOX.>, deny subscribe audit.>".
+func (r AccountRights) String() string {
+	if r.Mode != AccountPatterns {
+		return string(r.Mode)
+	}
+	var parts []string
+	add := func(words string, patterns []string) {
+		if len(patterns) > 0 {
+			parts = append(parts, words+" "+strings.Join(patterns, " "))
+		}
+	}
+	add("allow publish", r.Publish.Allow)
+	add("deny publish", r.Publish.Deny)
+	add("allow subscribe", r.Subscribe.Allow)
+	add("deny subscribe", r.Subscribe.Deny)
+	return strings.Join(parts, ", ")
+}
+
+// AccountAccess is an application account with the rights in it, as a single sign-on group or a reusable invite gives them.
+type AccountAccess struct {
+	Account AppAccount `json:"app_account"`
+	AccountRights
+}
+
+// Validate checks the name and the rights.
+func (a AccountAccess) Validate() error {
+	_, err := ParseAppAccount(string(a.Account))
+	return cmp.Or(err, a.AccountRights.Validate())
+}
+
+// ValidateAccountAccess checks each entry of a list, that no account is in it twice, and that it fits into a user's record.
+func ValidateAccountAccess(list []AccountAccess) error {
+	seen := map[AppAccount]bool{}
+	for _, a := range list {
+		if err := a.Validate(); err != nil {
+			return err
+		}
+		if seen[a.Account] {
+			return E(Invalid, "account %s is listed twice", a.Account)
+		}
+		seen[a.Account] = true
+	}
+	if len(list) > MaxAccountsPerUser {
+		return E(Invalid, "a user has at most %d application accounts", MaxAccountsPerUser)
+	}
+	if encoded, _ := json.Marshal(list); len(encoded) > maxAccountAccessBytes {
+		return E(Invalid, "the patterns of all accounts of a user take at most %d KiB", maxAccountAccessBytes>>10)
+	}
+	return nil
+}
+
+// AccountGrant is the part of a user's record that lets them connect to one application account. For each account a user has
+// at most two: the one of their single sign-on groups, and one from an admin or an invite, which overrules it.
+type AccountGrant struct {
+	AccountAccess
+	ExpiresAt *time.Time `json:"expires_at,omitempty"`
+	GrantedAt time.Time  `json:"granted_at"`
+	GrantedBy string     `json:"granted_by"` // nkey of the admin, "direct", SSOActor or InviteActor
+
+	// EndedAt is when the grant was revoked, or when its expiry was recorded. An ended grant stays in the record, so that a later
+	// one keeps its limits. If RevokedBy is set, no group and no invite gives the account again.
+	EndedAt   *time.Time `json:"ended_at,omitempty"`
+	RevokedBy string     `json:"revoked_by,omitempty"`
+}
+
+// IsByGroup reports whether the grant comes from single sign-on groups.
+func (g AccountGrant) IsByGroup() bool { return g.GrantedBy == SSOActor }
+
+// IsValidAt reports whether the grant is neither revoked nor expired at now.
+func (g AccountGrant) IsValidAt(now time.Time) bool {
+	return g.EndedAt == nil && (g.ExpiresAt == nil || now.Before(*g.ExpiresAt))
+}
+
+// AccountGrants returns the grants in the user's record, also those that have ended. The caller must not modify the list.
+func (u User) AccountGrants() []AccountGrant {
+	if u.Grants == nil {
+		return nil
+	}
+	return *u.Grants
+}
+
+// WithAccountGrants returns u with these grants in place of the former ones.
+func (u User) WithAccountGrants(grants []AccountGrant) User {
+	u.Grants = nil
+	if len(grants) > 0 {
+		u.Grants = &grants
+	}
+	return u
+}
+
+// GrantFor returns the grant by which u may use an account at now. It does not consider the user's own status and expiry.
+func (u User) GrantFor(account AppAccount, now time.Time) (grant AccountGrant, ok bool) {
+	for _, g := range u.AccountGrants() {
+		switch {
+		case g.Account != account:
+		case g.RevokedBy != "":
+			return AccountGrant{}, false
+		case g.IsValidAt(now) && (!ok || !g.IsByGroup()):
+			grant, ok = g, true
+		}
+	}
+	return grant, ok
+}
+
+// ValidGrants returns what GrantFor returns for each account, sorted by account.
+func (u User) ValidGrants(now time.Time) (grants []AccountGrant) {
+	for _, g := range u.AccountGrants() {
+		if valid, ok := u.GrantFor(g.Account, now); ok && valid.IsByGroup() == g.IsByGroup() {
+			grants = append(grants, valid)
+		}
+	}
+	slices.SortFunc(grants, func(a, b AccountGrant) int { return cmp.Compare(a.Account, b.Account) })
+	return grants
+}
+
+// validateLogins checks the user's grants, default account and login tokens.
+func (u User) validateLogins() error {
+	for _, g := range u.AccountGrants() {
+		if err := g.Validate(); err != nil {
+			return err
+		}
+	}
+	if u.DefaultAccount != "" {
+		if _, err := ParseAppAccount(string(u.DefaultAccount)); err != nil {
+			return err
+		}
+	}
+	for _, t := range u.LoginTokens() {
+		if err := t.validate(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// GrantChange is the request to give a user an application account, or to change their grant. What it does not name stays as it
+// is. For a user without a grant that means: permanently, and with the rights that they had last, or else in full.
+type GrantChange struct {
+	Rights    *AccountRights
+	Expires   bool       // set the expiry to ExpiresAt
+	ExpiresAt *time.Time // nil: permanently
+	Default   bool       // make it the user's default account: see User.DefaultAccount
+}
+
+// Validate checks the rights, and that a new expiry is after now.
+func (c GrantChange) Validate(now time.Time) error {
+	if c.Rights != nil {
+		if err := c.Rights.Validate(); err != nil {
+			return err
+		}
+	}
+	if c.ExpiresAt != nil && !c.ExpiresAt.After(now) {
+		return E(Invalid, "the expiry %s is in the past", c.ExpiresAt.UTC().Format(time.RFC3339)).
+			WithHint("unibusctl account revoke takes access away now")
+	}
+	return UserPatch{Expires: c.Expires, ExpiresAt: c.ExpiresAt}.Validate(now)
+}
+
+// GrantInfo is a user's access to an application account, as the API describes it.
+type GrantInfo struct {
+	AccountAccess
+	NKey      string     `json:"nkey"`
+	Handle    Handle     `json:"handle"`
+	Status    Status     `json:"user_status"`
+	ExpiresAt *time.Time `json:"expires_at"`
+	Default   bool       `json:"default"` // the user's bare nkey leads here
+	GrantedAt time.Time  `json:"granted_at"`
+	GrantedBy string     `json:"granted_by"` // nkey of the admin, "direct", "sso" or "invite"
+
+	// Ended is set for a grant that is revoked or has expired: see GrantQuery.All.
+	Ended bool `json:"ended,omitempty"`
+}
+
+// GrantQuery selects grants for application accounts. Anybody but an admin gets only their own.
+type GrantQuery struct {
+	Account AppAccount
+	User    string
+	All     bool // also the last grant of those who no longer have the account
+}

@@ -1,0 +1,180 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+	"unibus.internal/bus/change"
+)
+
+// The actions that concern application accounts and login tokens.
+const (
+	AccountGrant  = "account.grant"
+	AccountRevoke = "account.revoke"
+	AccountExpire = "account.expire" // automatic
+	TokenCreate   = "token.create"
+	TokenRevoke   = "token.revoke"
+)
+
+// GrantAccount lets a user connect to an application account, or changes their grant.
+func (l *Live) GrantAccount(ctx context.Context, account bus.AppAccount, user string, c bus.GrantChange) (bus.Change, error) {
+	words := []string{fmt.Sprintf("account %.32s", account)}
+	if c.Rights != nil {
+		words = append(words, fmt.Sprintf("%.400s", c.Rights))
+	}
+	if c.Expires {
+		words = append(words, describeExpiry(c.ExpiresAt))
+	}
+	if c.Default {
+		words = append(words, "default")
+	}
+	return l.changeLogins(ctx, AccountGrant, user, strings.Join(words, ", "), func(k bus.UserKey) (change.Result, error) {
+		return l.Store.GrantAccount(ctx, account, k, c)
+	})
+}
+
+func describeExpiry(t *time.Time) string {
+	if t == nil {
+		return "no expiry"
+	}
+	return "until " + t.UTC().Format(time.RFC3339)
+}
+
+// RevokeAccount ends a user's access to an application account. The result lists the login tokens of machines in that account
+// whose secret the user has seen.
+func (l *Live) RevokeAccount(ctx context.Context, account bus.AppAccount, user string) (bus.Change, error) {
+	var key bus.UserKey
+	c, err := l.changeLogins(ctx, AccountRevoke, user, fmt.Sprintf("account %.32s", account), func(k bus.UserKey) (change.Result, error) {
+		key = k
+		return l.Store.RevokeAccount(ctx, account, k)
+	})
+	if err != nil {
+		return c, err
+	}
+	for _, t := range tokensSeenBy(l.View.State(), key) {
+		if t.Account == account {
+			c.Tokens = append(c.Tokens, t)
+		}
+	}
+	return c, nil
+}
+
+// ExpireGrants records the expiry of a user's grants for these accounts: see change.Store.ExpiredGrants.
+func (l *Live) ExpireGrants(ctx context.Context, k bus.UserKey, accounts []bus.AppAccount) (bus.Change, error) {
+	detail := "account " + strings.Trim(fmt.Sprint(accounts), "[]")
+	return l.changeLogins(ctx, AccountExpire, k.NKey(), detail, func(k bus.UserKey) (change.Result, error) {
+		return l.Store.ExpireGrants(ctx, k)
+	})
+}
+
+// changeLogins is like changeUser, for a change that touches no room.
+func (l *Live) changeLogins(
+	ctx context.Context, action, user, detail string, do func(bus.UserKey) (change.Result, error),
+) (bus.Change, error) {
+	u, _, err := l.View.State().Find(user)
+	if err != nil {
+		return bus.Change{}, err
+	}
+	return l.Record(ctx, action, bus.AuditEntry{User: u.Key.NKey(), Detail: detail}, func() (bus.Change, error) { return l.toChange(do(u.Key)) })
+}
+
+// Grants returns the grants for application accounts that q selects, sorted by the user's key and the account.
+func (l *Live) Grants(_ context.Context, q bus.GrantQuery) ([]bus.GrantInfo, error) {
+	state := l.View.State()
+	users, err := usersWithLogins(state, q.User)
+	grants := []bus.GrantInfo{}
+	for _, u := range users {
+		if u.Status == bus.Revoked && !q.All {
+			continue
+		}
+		for _, g := range access.GrantInfos(u, state.Now, q.All) {
+			if q.Account == "" || g.Account == q.Account {
+				grants = append(grants, g)
+			}
+		}
+	}
+	return grants, err
+}
+
+// usersWithLogins returns the named user, or without a name all who may have grants or login tokens.
+func usersWithLogins(state access.State, user string) ([]bus.User, error) {
+	if user == "" {
+		return state.UsersWithLogins(), nil
+	}
+	u, _, err := state.Find(user)
+	if err != nil {
+		return nil, err
+	}
+	return []bus.User{u}, nil
+}
+
+// CreateLoginToken creates a login token for a user. Its secret is returned only once.
+func (l *Live) CreateLoginToken(ctx context.Context, user string, n bus.NewLoginToken) (created bus.LoginTokenCreated, err error) {
+	detail := "for the rooms"
+	if n.Account != "" {
+		detail = fmt.Sprintf("for account %.32s", n.Account)
+	}
+	if n.Permanent {
+		detail += ", no expiry"
+	}
+	if err := n.Validate(); err != nil {
+		return created, err
+	}
+	secret, token := bus.GenerateLoginToken()
+	_, err = l.changeLogins(ctx, TokenCreate, user, "token "+token.ID+" "+detail, func(k bus.UserKey) (res change.Result, err error) {
+		created.LoginTokenInfo, res, err = l.Store.AddLoginToken(ctx, k, token, n)
+		return res, err
+	})
+	if err != nil {
+		return bus.LoginTokenCreated{}, err
+	}
+	created.Token = secret // also if the change is not confirmed: the token works on every node a moment later
+	return created, nil
+}
+
+// RevokeLoginToken ends a login token permanently, and closes its connections.
+func (l *Live) RevokeLoginToken(ctx context.Context, id string) (bus.Change, error) {
+	u, ok := l.View.State().TokenHolder(id)
+	if !ok {
+		return bus.Change{}, change.TokenNotFoundError(id)
+	}
+	return l.changeLogins(ctx, TokenRevoke, u.Key.NKey(), "token "+id, func(k bus.UserKey) (change.Result, error) {
+		return l.Store.RevokeLoginToken(ctx, k, id)
+	})
+}
+
+// LoginTokens returns the login tokens of a user, or of all users if user is empty, also those that have ended. They are sorted
+// by the user's key, and then by age. Only the membership services know when a token was last used.
+func (l *Live) LoginTokens(_ context.Context, user string) ([]bus.LoginTokenInfo, error) {
+	state := l.View.State()
+	users, err := usersWithLogins(state, user)
+	tokens := []bus.LoginTokenInfo{}
+	for _, u := range users {
+		for _, t := range u.LoginTokens() {
+			tokens = append(tokens, access.TokenInfo(u, t, state.Now))
+		}
+	}
+	return tokens, err
+}
+
+// tokensSeenBy returns the valid login tokens of machines that the person with key k has created. They stay when that person
+// leaves, as hooks do, because programs depend on them.
+func tokensSeenBy(state access.State, k bus.UserKey) (seen []bus.LoginTokenInfo) {
+	keys, _ := state.KeysOf(state.NameOf(k))
+	isTheirs := map[string]bool{k.NKey(): true}
+	for _, key := range keys {
+		isTheirs[key.NKey()] = true
+	}
+	for _, u := range state.UsersWithLogins() {
+		for _, t := range u.LoginTokens() {
+			if isTheirs[t.CreatedBy] && !isTheirs[u.Key.NKey()] && u.TokenEnd(t, state.Now) == "" {
+				seen = append(seen, access.TokenInfo(u, t, state.Now))
+			}
+		}
+	}
+	return seen
+}

@@ -1,0 +1,127 @@
+package change
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+	"unibus.internal/bus/stream"
+)
+
+// AddLoginToken stores a new login token of user k. t is the result of bus.GenerateLoginToken.
+func (s *Store) AddLoginToken(
+	ctx context.Context, k bus.UserKey, t bus.LoginToken, n bus.NewLoginToken,
+) (info bus.LoginTokenInfo, res Result, err error) {
+	if err := n.Validate(); err != nil {
+		return info, res, err
+	}
+	res, err = s.updateLogins(ctx, k, func(state access.State, u bus.User) (loginChange, error) {
+		next, err := addLoginToken(state, s.caller.Name, u, t, n)
+		stored, _ := next.LoginToken(t.ID)
+		info = access.TokenInfo(next, stored, state.Now)
+		return loginChange{user: next, what: fmt.Sprintf("created token %s of %s", t.ID, u.Handle)}, err
+	})
+	return info, res, err
+}
+
+// addLoginToken returns u with a new token, of which t has the ID and the hash. by is who will see its secret.
+func addLoginToken(state access.State, by string, u bus.User, t bus.LoginToken, n bus.NewLoginToken) (bus.User, error) {
+	if err := checkNewLoginToken(state, by, u, n.Account); err != nil {
+		return u, err
+	}
+	t.Name, t.Account, t.CreatedBy = n.Name, n.Account, by
+	t.CreatedAt = access.GrantTimestamp(state, u.Key, "")
+	if !n.Permanent {
+		t.ExpiresAt = new(timestampOf(state).Add(cmp.Or(n.TTL, bus.DefaultLoginTokenTTL)))
+	}
+	if by != u.Key.NKey() {
+		if usesDefault := !n.Permanent && n.TTL == 0; usesDefault {
+			t.ExpiresAt = newUserExpiry(state, Caller{Name: by}, bus.Member, t.ExpiresAt)
+		}
+		if err := access.MayDelegate(state, by, access.Delegation{To: u, Until: t.ExpiresAt}); err != nil {
+			return u, err
+		}
+	}
+	tokens := slices.Clone(u.LoginTokens())
+	if len(tokens) >= bus.MaxLoginTokens { // the oldest one that has ended makes room
+		i := slices.IndexFunc(tokens, func(t bus.LoginToken) bool { return u.TokenEnd(t, state.Now) != "" })
+		if i < 0 {
+			return u, bus.E(bus.Conflict, "%s has %d login tokens, the most a user may have", u.Handle, len(tokens)).
+				WithHint("unibusctl token list --user %s", u.Handle)
+		}
+		tokens = slices.Delete(tokens, i, i+1)
+	}
+	return u.WithLoginTokens(append(tokens, t)), nil
+}
+
+func checkNewLoginToken(state access.State, by string, u bus.User, account bus.AppAccount) error {
+	if err := cmp.Or(requireLevel(state, stream.Level9, "login tokens need"), checkUserMutable(u)); err != nil {
+		return err
+	}
+	_, hasGrant := u.GrantFor(account, state.Now)
+	switch {
+	case by != u.Key.NKey() && !u.Kind().IsMachine():
+		return bus.E(bus.Forbidden, "%s is a person, and creates their own login tokens", u.Handle).
+			WithHint("if it is a program: unibusctl user set %s --machine", u.Handle)
+	case !u.ActiveAt(state.Now):
+		return bus.E(bus.Conflict, "%s is suspended or has expired", u.Handle).WithHint("unibusctl user show %s", u.Handle)
+	case account != "" && !hasGrant:
+		return bus.E(bus.Conflict, "%s has no grant for account %s", u.Handle, account).
+			WithHint("an admin runs: unibusctl account grant %s %s", account, u.Handle)
+	case account == "" && u.DefaultAccount != "":
+		return bus.E(bus.Conflict, "%s has the default account %s, and so no rooms", u.Handle, u.DefaultAccount).
+			WithHint("unibusctl token create --account %s", u.DefaultAccount)
+	}
+	return nil
+}
+
+// RevokeLoginToken ends user k's login token permanently, and closes the connections that have used it.
+func (s *Store) RevokeLoginToken(ctx context.Context, k bus.UserKey, id string) (Result, error) {
+	return s.updateLogins(ctx, k, func(_ access.State, u bus.User) (loginChange, error) {
+		tokens := slices.Clone(u.LoginTokens())
+		i := slices.IndexFunc(tokens, func(t bus.LoginToken) bool { return t.ID == id })
+		if i < 0 {
+			return loginChange{}, TokenNotFoundError(id)
+		}
+		tokens[i].Ended = bus.TokenRevoked
+		return loginChange{u.WithLoginTokens(tokens), fmt.Sprintf("revoked token %s of %s", id, u.Handle), true}, nil
+	})
+}
+
+// TokenNotFoundError returns the error for a login token that does not exist, or that the caller may not see.
+func TokenNotFoundError(id string) error {
+	return bus.E(bus.NotFound, "no login token %.16s", id).WithHint("unibusctl token list")
+}
+
+// withEndedTokens returns is, the next record of the user was, with the end of each token recorded that does not work for one of
+// the two. An expiry needs no write, so the old record counts too. No later change then makes such a token work again.
+func withEndedTokens(was, is bus.User, now time.Time) bus.User {
+	tokens := slices.Clone(is.LoginTokens())
+	for i, t := range tokens {
+		if _, existed := was.LoginToken(t.ID); existed {
+			tokens[i].Ended = cmp.Or(was.TokenEnd(t, now), is.TokenEnd(t, now))
+		}
+	}
+	return is.WithLoginTokens(tokens)
+}
+
+func countValidTokens(u bus.User, now time.Time) (n int) {
+	for _, t := range u.LoginTokens() {
+		if u.TokenEnd(t, now) == "" {
+			n++
+		}
+	}
+	return n
+}
+
+// revokesLoginToken reports whether a token is revoked in the record is, and had not ended in the record was.
+func revokesLoginToken(was, is bus.User) bool {
+	return slices.ContainsFunc(is.LoginTokens(), func(t bus.LoginToken) bool {
+		old, existed := was.LoginToken(t.ID)
+		return existed && old.Ended == "" && t.Ended == bus.TokenRevoked
+	})
+}

@@ -1,0 +1,74 @@
+package client
+
+import (
+	"context"
+	"net/http"
+
+	"unibus.internal/bus"
+)
+
+// GrantAccount lets a user connect to an application account, or changes their grant. Only admins may call it. The request is
+// retried if its response is lost.
+func (c *Client) GrantAccount(ctx context.Context, account bus.AppAccount, user string, change bus.GrantChange) (bus.Change, error) {
+	in := nonZeroParams("rights", change.Rights, "default", change.Default)
+	if change.Expires {
+		in["expires_at"] = change.ExpiresAt
+	}
+	return sendIdempotent[bus.Change](ctx, c, http.MethodPut, grantPath(account, user), in)
+}
+
+// RevokeAccount ends a user's access to an application account, and closes their connections there. Only admins may call it. The
+// request is retried if its response is lost.
+func (c *Client) RevokeAccount(ctx context.Context, account bus.AppAccount, user string) (bus.Change, error) {
+	return sendIdempotent[bus.Change](ctx, c, http.MethodDelete, grantPath(account, user), nil)
+}
+
+func grantPath(account bus.AppAccount, user string) apiPath {
+	if _, err := bus.ParseAppAccount(string(account)); err != nil {
+		return apiPath{err: err}
+	}
+	return userPath(user).join("/grants/" + string(account))
+}
+
+// Grants returns the grants for application accounts that q selects.
+func (c *Client) Grants(ctx context.Context, q bus.GrantQuery) ([]bus.GrantInfo, error) {
+	after := ""
+	return readAllPages(&after, func() ([]bus.GrantInfo, string, error) {
+		out, err := getJSON[struct {
+			Grants []bus.GrantInfo
+			Next   string
+		}](ctx, c, pathOf("/v1/grants").withQuery("app_account", q.Account, "user", q.User, "all", q.All, "after", after))
+		return out.Grants, out.Next, err
+	})
+}
+
+// CreateLoginToken creates a login token, whose secret is returned only once. Users create their own, and admins those of
+// machines. The request is not retried if its response is lost, because that would create a second token.
+func (c *Client) CreateLoginToken(ctx context.Context, user string, n bus.NewLoginToken) (bus.LoginTokenCreated, error) {
+	in := nonZeroParams("app_account", n.Account, "rooms", n.Account == "", "name", n.Name, "expires_in_seconds", n.TTL,
+		"permanent", n.Permanent)
+	out, err := postOnce[struct{ Token bus.LoginTokenCreated }](ctx, c, userPath(user).join("/tokens"), in)
+	return out.Token, err
+}
+
+// LoginTokens returns the login tokens of a user, also those that have ended. If user is empty, an admin gets those of all users,
+// and anybody else their own.
+func (c *Client) LoginTokens(ctx context.Context, user string) ([]bus.LoginTokenInfo, error) {
+	after := ""
+	return readAllPages(&after, func() ([]bus.LoginTokenInfo, string, error) {
+		out, err := getJSON[struct {
+			Tokens []bus.LoginTokenInfo
+			Next   string
+		}](ctx, c, pathOf("/v1/tokens").withQuery("user", user, "after", after))
+		return out.Tokens, out.Next, err
+	})
+}
+
+// RevokeLoginToken ends a login token permanently, and closes its connections. Its user and admins may call it. The request is
+// retried if its response is lost.
+func (c *Client) RevokeLoginToken(ctx context.Context, id string) (bus.Change, error) {
+	if _, err := bus.ParseLoginTokenID(id); err != nil {
+		return bus.Change{}, err
+	}
+	return sendIdempotent[bus.Change](ctx, c, http.MethodDelete, pathOf("/v1/tokens/"+id), nil)
+}

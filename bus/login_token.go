@@ -1,0 +1,200 @@
+package bus
+
+import (
+	"crypto/rand"
+	"crypto/sha256"
+	"crypto/subtle"
+	"encoding/base32"
+	"encoding/hex"
+	"regexp"
+	"strings"
+	"time"
+)
+
+// The limits of login tokens.
+const (
+	DefaultLoginTokenTTL = 90 * 24 * time.Hour
+	MaxLoginTokenTTL     = 3660 * 24 * time.Hour
+	// MaxLoginTokens is the number of valid tokens that a user may have.
+	MaxLoginTokens = 20
+)
+
+// A login token is ubt_<id>_<secret>, and needs no escaping in a URL. The ID is public.
+const (
+	loginTokenPrefix      = "ubt_"
+	loginTokenIDBytes     = 8
+	loginTokenSecretBytes = 20
+)
+
+var (
+	loginTokenPattern   = regexp.MustCompile(`^ubt_([0-9a-f]{16})_[a-z2-7]{32}$`)
+	loginTokenIDPattern = regexp.MustCompile(`^[0-9a-f]{16}$`)
+)
+
+// TokenEnd says why a login token no longer works. A reader must accept values that it does not know.
+type TokenEnd string
+
+// The ways in which a login token ends.
+const (
+	TokenRevoked     TokenEnd = "revoked"
+	TokenExpired     TokenEnd = "expired"
+	TokenInterrupted TokenEnd = "access interrupted" // its user was suspended, revoked or expired, or has a new key
+	TokenGrantEnded  TokenEnd = "grant ended"        // its user lost the account
+	TokenNoMachine   TokenEnd = "no machine"         // an admin created it, and its user is no machine any more
+)
+
+// LoginToken is the part of a user's record that describes one login token: a secret with which a program connects to one
+// application account, or to the user's rooms. The secret itself is not stored.
+type LoginToken struct {
+	ID        string     `json:"id"`
+	Name      string     `json:"name,omitempty"`
+	Account   AppAccount `json:"app_account,omitempty"` // empty: the rooms
+	SHA256    string     `json:"sha256"`
+	CreatedAt time.Time  `json:"created_at"`
+	CreatedBy string     `json:"created_by"` // nkey of the user or of an admin, or "direct"
+	ExpiresAt *time.Time `json:"expires_at"`
+	Ended     TokenEnd   `json:"ended,omitempty"`
+}
+
+func (t LoginToken) validate() error {
+	if t.Account != "" {
+		if _, err := ParseAppAccount(string(t.Account)); err != nil {
+			return err
+		}
+	}
+	_, err := ParseLoginTokenID(t.ID)
+	return err
+}
+
+// Matches reports whether secret is this token, in constant time.
+func (t LoginToken) Matches(secret string) bool {
+	return subtle.ConstantTimeCompare([]byte(t.SHA256), []byte(hashLoginToken(secret))) == 1
+}
+
+// GenerateLoginToken returns a new secret with 160 random bits, and a record with its ID and hash.
+func GenerateLoginToken() (secret string, t LoginToken) {
+	var random [loginTokenIDBytes + loginTokenSecretBytes]byte
+	_, _ = rand.Read(random[:]) // never fails
+	id := hex.EncodeToString(random[:loginTokenIDBytes])
+	secret = loginTokenPrefix + id + "_" + strings.ToLower(base32.StdEncoding.EncodeToString(random[loginTokenIDBytes:]))
+	return secret, LoginToken{ID: id, SHA256: hashLoginToken(secret)}
+}
+
+// hashLoginToken needs no salt or stretching, because the secret is random.
+func hashLoginToken(secret string) string {
+	sum := sha256.Sum256([]byte(secret))
+	return hex.EncodeToString(sum[:])
+}
+
+// LoginTokenID returns the ID in a text that has the form of a login token. That proves nothing.
+func LoginTokenID(secret string) (id string, ok bool) {
+	if !strings.HasPrefix(secret, loginTokenPrefix) { // most logins have none
+		return "", false
+	}
+	match := loginTokenPattern.FindStringSubmatch(secret)
+	if match == nil {
+		return "", false
+	}
+	return match[1], true
+}
+
+// ParseLoginTokenID accepts the ID of a login token.
+func ParseLoginTokenID(s string) (string, error) {
+	if !loginTokenIDPattern.MatchString(s) {
+		return "", E(Invalid, "%s is not the ID of a login token, which has 16 hex digits", quoteInput(s)).WithHint("unibusctl token list")
+	}
+	return s, nil
+}
+
+// LoginTokens returns the tokens in the user's record, oldest first, also those that have ended. The caller must not modify the
+// list.
+func (u User) LoginTokens() []LoginToken {
+	if u.Tokens == nil {
+		return nil
+	}
+	return *u.Tokens
+}
+
+// WithLoginTokens returns u with these tokens in place of the former ones.
+func (u User) WithLoginTokens(tokens []LoginToken) User {
+	u.Tokens = nil
+	if len(tokens) > 0 {
+		u.Tokens = &tokens
+	}
+	return u
+}
+
+// LoginToken returns the user's token with this ID, which may have ended.
+func (u User) LoginToken(id string) (LoginToken, bool) {
+	for _, t := range u.LoginTokens() {
+		if t.ID == id {
+			return t, true
+		}
+	}
+	return LoginToken{}, false
+}
+
+// TokenEnd returns why t, a token of u, does not work at now, or "" if it does.
+func (u User) TokenEnd(t LoginToken, now time.Time) TokenEnd {
+	wasInterrupted := u.InterruptedAt != nil && u.InterruptedAt.After(t.CreatedAt)
+	_, hasGrant := u.GrantFor(t.Account, now)
+	switch {
+	case t.Ended != "":
+		return t.Ended
+	case t.ExpiresAt != nil && !now.Before(*t.ExpiresAt):
+		return TokenExpired
+	case !u.ActiveAt(now) || wasInterrupted:
+		return TokenInterrupted
+	case t.Account != "" && !hasGrant:
+		return TokenGrantEnded
+	case !u.Kind().IsMachine() && t.CreatedBy != u.Key.NKey():
+		return TokenNoMachine
+	}
+	return ""
+}
+
+// NewLoginToken is the request to create a login token.
+type NewLoginToken struct {
+	Account   AppAccount    // empty: the user's rooms
+	Name      string        // optional: what the token is for
+	TTL       time.Duration // in whole seconds; 0 means DefaultLoginTokenTTL
+	Permanent bool          // the token never expires
+}
+
+// Validate checks every field.
+func (n NewLoginToken) Validate() error {
+	switch {
+	case n.Name != "" && (!isHandle(n.Name) || resemblesSecret(n.Name)):
+		return E(Invalid, "token name %s is refused: a name is 1 to 32 of a-z 0-9 _ - and starts with a letter", quoteInput(n.Name))
+	case n.TTL < 0 || n.TTL > MaxLoginTokenTTL || n.TTL%time.Second != 0:
+		return E(Invalid, "a login token expires after 1s to 3660d, in whole seconds, not after %s", n.TTL)
+	case n.Permanent && n.TTL != 0:
+		return E(Invalid, "a login token has either a lifetime or no expiry")
+	case n.Account == "":
+		return nil
+	}
+	_, err := ParseAppAccount(string(n.Account))
+	return err
+}
+
+// LoginTokenInfo is one login token, without its secret.
+type LoginTokenInfo struct {
+	ID        string     `json:"id"`
+	Name      string     `json:"name,omitempty"`
+	NKey      string     `json:"nkey"` // of its user
+	Handle    Handle     `json:"handle"`
+	Account   AppAccount `json:"app_account,omitempty"` // absent for a token for the rooms
+	CreatedAt time.Time  `json:"created_at"`
+	CreatedBy string     `json:"created_by"` // nkey of the user or of an admin, or "direct"
+	ExpiresAt *time.Time `json:"expires_at"`
+	Ended     TokenEnd   `json:"ended,omitempty"` // absent while the token works
+
+	// LastUsed is roughly when a connection last had the token. It is null if the nodes know of none, and with --direct.
+	LastUsed *time.Time `json:"last_used"`
+}
+
+// LoginTokenCreated is a new login token with its secret, which is returned only once.
+type LoginTokenCreated struct {
+	LoginTokenInfo
+	Token string `json:"token"`
+}
