@@ -254,12 +254,12 @@ var core = []Control{
 	},
 	{
 		"client-signature", "anyone can log in with somebody's public key",
-		[]Edit{{"services/authcallout/callout/decode.go", "if !verifyNonceSignature(key, c.nonce, c.sig) {", "if false {"}},
+		[]Edit{{"services/authcallout/callout/login.go", "if !verifyNonceSignature(key, c.nonce, c.sig) {", "if false {"}},
 		[]Test{{Dir: "services/authcallout/callout", Name: "TestVerifyClientRejectsInvalidProof"}},
 	},
 	{
 		"nonce", "an attacker can replay one signature forever",
-		[]Edit{{"services/authcallout/callout/decode.go", "if !bus.IsServerNonce([]byte(c.nonce)) {", "if false {"}},
+		[]Edit{{"services/authcallout/callout/login.go", "if !bus.IsServerNonce([]byte(c.nonce)) {", "if false {"}},
 		[]Test{{Dir: "services/authcallout/callout", Name: "TestVerifyClientRejectsInvalidProof"}},
 	},
 	{

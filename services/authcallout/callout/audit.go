@@ -12,16 +12,16 @@ type Auditor interface {
 	Note(e bus.AuditEntry)
 }
 
-// auditDecision writes an audit log entry for the decision to admit or deny a client whose signature was verified. It
+// auditDecision writes an audit log entry for the decision to admit or deny a client who has proven who they are. It
 // skips unanswered requests, which are not decisions, and forged ones. It also skips denials of clients without a valid
-// signature. Anybody can cause any number of those under any name, so they are only counted in a metric.
+// signature or login token. Anybody can cause any number of those under any name, so they are only counted in a metric.
 func (s *Service) auditDecision(c *authRequest, out outcome, now time.Time) {
-	if s.cfg.Audit == nil || c == nil || !c.keyVerified || out.noResponse {
+	if s.cfg.Audit == nil || c == nil || !c.isVerified || out.noResponse {
 		return
 	}
 	e := bus.AuditEntry{
 		At: now, Kind: bus.AuditConnect, Action: "connect", Actor: c.nkey, User: c.nkey, From: c.host,
-		Result: out.result(), Detail: out.reason,
+		Result: out.result(), Detail: out.reason + c.login,
 	}
 	switch {
 	case out.allow:

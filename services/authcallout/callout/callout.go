@@ -5,7 +5,7 @@
 // [Service] answers in five steps, within 1.5 seconds:
 //
 //	open    check that a genuine, current nats-server made the request (decode.go)
-//	verify  check that the client has the private key of the user (decode.go)
+//	verify  check that the client has the user's private key, or a login token (login.go)
 //	lookup  read the user's access from a View with a lease
 //	decide  a pure function of that access (decide.go)
 //	mint    write the decision into a signed JWT (mint.go)
@@ -42,6 +42,7 @@ import (
 	"errors"
 	"log/slog"
 	"runtime"
+	"strings"
 	"sync"
 	"time"
 
@@ -95,6 +96,7 @@ type Config struct {
 // lease.View; tests substitute a fake whose results change between two calls.
 type accessView interface {
 	Lease() (until time.Time, held bool)
+	State() access.State
 	Access(k bus.UserKey) (*access.Access, error)
 	Barrier(ctx context.Context) error
 	Hold(k bus.UserKey) func()
@@ -301,11 +303,16 @@ func (s *Service) handleJob(ctx context.Context, j authJob) {
 		}
 		s.cfg.Metrics.takeovers.Inc()
 	}
-	req, reason := c.verifyClient()
-	if reason != "" {
-		s.deny(j, c, denyOutcome(reason), nil)
+	req, refusal, ok := s.identify(c)
+	switch {
+	case !ok && refusal.noResponse:
+		s.recordOutcome(j, c, refusal, nil)
+		return
+	case !ok:
+		s.deny(j, c, refusal, nil)
 		return
 	}
+	c.login = req.describeLogin()
 	s.signalProbe(req.User)
 	if s.cfg.IsSwept != nil && !s.cfg.IsSwept(c.serverName) {
 		s.recordOutcome(j, c, noResponseOutcome("unswept", nil), nil)
@@ -313,7 +320,7 @@ func (s *Service) handleJob(ctx context.Context, j authJob) {
 	}
 	// A user who connects too often gets no answer. The client then waits for its
 	// own timeout, which slows it down.
-	if s.limiter != nil && !s.limiter.allow(req.User, s.cfg.Now()) {
+	if s.limiter != nil && !s.limiter.allow(req.rateLimitKey(), s.cfg.Now()) {
 		s.recordOutcome(j, c, noResponseOutcome("pace", nil), nil)
 		return
 	}
@@ -370,7 +377,8 @@ func (s *Service) evaluate(req Request) decision {
 		return decision{leaseExpiry: until, outcome: noResponseOutcome("no_lease", nil)}
 	}
 	access, err := s.view.Access(req.User)
-	return decision{access, until, decide(access, err, s.cfg.Now())}
+	access, out := decideLogin(req, access, err, s.cfg.Now())
+	return decision{access, until, out}
 }
 
 // reply sends the authorization response for decision v, unless the outcome is to send none. It calls release, which
@@ -397,7 +405,14 @@ func (s *Service) reply(j authJob, c *authRequest, req Request, release func(), 
 		expires = v.leaseExpiry // an answer must not outlive the lease on which it is based
 	}
 	mint := s.minter.admit
-	if out.suspended {
+	switch granted, isApp := access.Account(); {
+	case isApp && out.suspended:
+		mint = s.minter.admitSuspendedFromApp
+	case isApp:
+		mint = s.minter.admitToApp
+		req.account = granted.Account // it may be the default
+		c.login = req.describeLogin()
+	case out.suspended:
 		mint = s.minter.admitSuspended
 	}
 	reply, err := mint(c, req, access, expires)
@@ -450,6 +465,9 @@ func (s *Service) recordOutcome(j authJob, c *authRequest, out outcome, access *
 	args := []any{"result", out.result(), "reason", out.reason, "ms", float64(took.Microseconds()) / 1000}
 	if c != nil {
 		args = append(args, "key", truncateForLog(c.nkey), "server", c.serverName, "client", c.clientID, "host", c.host)
+	}
+	if c != nil && c.login != "" {
+		args = append(args, "login", strings.TrimPrefix(c.login, ", "))
 	}
 	if access != nil {
 		args = append(args, "handle", access.User.Handle, "rooms", len(access.Rooms))

@@ -30,8 +30,8 @@ const (
 	maxRequestSize  = 256 << 10
 )
 
-// authRequest is a verified authorization request from a nats-server. Only open returns one. Passwords and certificates are
-// not copied into it, because nothing needs them.
+// authRequest is a verified authorization request from a nats-server. Only open returns one. Certificates are not copied
+// into it, because nothing needs them.
 type authRequest struct {
 	keys                   *Keys
 	sharedKey              *[32]byte // for the encryption between the server and us
@@ -44,13 +44,9 @@ type authRequest struct {
 	nonce                  string
 	nkey, sig              string
 	jwt                    string
-	keyVerified            bool // the client has proven that it has the private key of nkey
-}
-
-// Request identifies a user whose signature has been verified. Only verifyClient returns one, so a Request is proof
-// that the client has the private key.
-type Request struct {
-	User bus.UserKey
+	user, password, token  string // any of them may be a login token: never log them
+	isVerified             bool   // the client has proven that it is the user of nkey
+	login                  string // see Request.describeLogin
 }
 
 // requestDecoder decrypts requests. It computes the shared key once per server, because
@@ -116,7 +112,7 @@ func (o *requestDecoder) open(m *nats.Msg) (*authRequest, error) {
 	return &authRequest{
 		keys: keys, sharedKey: shared, serverID: r.Server.ID, serverName: r.Server.Name, clientID: client.ID, userNKey: r.UserNkey,
 		host: client.Host, clientKind: client.Kind, clientType: client.Type, nonce: client.Nonce, nkey: connect.Nkey,
-		sig: connect.SignedNonce, jwt: connect.JWT,
+		sig: connect.SignedNonce, jwt: connect.JWT, user: connect.Username, password: connect.Password, token: connect.Token,
 	}, nil
 }
 
@@ -214,6 +210,7 @@ func readClaims(raw []byte) (*jwt.AuthorizationRequestClaims, bool) {
 		"client_info host": &client.Host, "client_info kind": &client.Kind, "client_info type": &client.Type,
 		"client_info nonce": &client.Nonce,
 		"connect_opts jwt":  &connect.JWT, "connect_opts nkey": &connect.Nkey, "connect_opts sig": &connect.SignedNonce,
+		"connect_opts user": &connect.Username, "connect_opts pass": &connect.Password, "connect_opts auth_token": &connect.Token,
 	}
 	numbers := map[string]*int64{"exp": &c.Expires, "iat": &c.IssuedAt, "nats version": &version, "client_info id": &id}
 	var read func(inside string, raw []byte) bool
@@ -243,34 +240,6 @@ func decodePart(part []byte, into any) error {
 		return err
 	}
 	return json.Unmarshal(raw, into)
-}
-
-// verifyClient checks that the client signed the connection's nonce with the nkey that it presented. The server cannot
-// be relied on for this, because it knows only the keys in its own configuration. reason is empty if the signature is
-// valid; otherwise it says why the client is denied.
-func (c *authRequest) verifyClient() (req Request, reason string) {
-	switch {
-	case c.clientKind != "Client" || c.clientType != "nats":
-		return Request{}, "kind"
-	case c.nkey == "" && c.sig == "":
-		return Request{}, "anonymous"
-	case c.jwt != "":
-		return Request{}, "jwt"
-	case len(c.nkey) != 56:
-		return Request{}, "key"
-	}
-	key, err := bus.ParseUserKey(c.nkey)
-	if err != nil {
-		return Request{}, "key"
-	}
-	if !bus.IsServerNonce([]byte(c.nonce)) {
-		return Request{}, "nonce"
-	}
-	if !verifyNonceSignature(key, c.nonce, c.sig) {
-		return Request{}, "signature"
-	}
-	c.keyVerified = true
-	return Request{User: key}, ""
 }
 
 // verifyNonceSignature reports whether sig is key's signature of nonce. It accepts both raw URL and standard base64,

@@ -124,13 +124,20 @@ func (e *Enforcer) Watch() error {
 		return bus.E(bus.Unavailable, "cannot hear the answers of servers: %w", err)
 	}
 	for _, account := range []string{sys.UserAccount, sys.SuspendedAccount} {
-		sub, err := e.cfg.Control.Subscribe(fmt.Sprintf(connEventsSubject, account), e.handleConnEvent)
-		if err == nil {
-			err = sub.SetPendingLimits(1<<20, 512<<20)
+		if err := e.subscribeToEvents(fmt.Sprintf(connEventsSubject, account)); err != nil {
+			return err
 		}
-		if err != nil {
-			return bus.E(bus.Unavailable, "cannot hear of connections: %w", err)
-		}
+	}
+	return nil
+}
+
+func (e *Enforcer) subscribeToEvents(subject string) error {
+	sub, err := e.cfg.Control.Subscribe(subject, e.handleConnEvent)
+	if err == nil {
+		err = sub.SetPendingLimits(1<<20, 512<<20)
+	}
+	if err != nil {
+		return bus.E(bus.Unavailable, "cannot hear of connections: %w", err)
 	}
 	return nil
 }
@@ -367,7 +374,7 @@ func (e *Enforcer) checkUser(u *userConns, reason string) {
 			}
 		case state.Exceeds(s, a):
 			e.kick(c, reason)
-		case held && expiresTooEarly(s, a, e.cfg.TTL) && (c.Waits || time.Unix(s.Ends, 0).Sub(now) < 2*reconnectTimeout):
+		case held && expiresTooEarly(s, a, e.cfg.TTL, now) && (c.Waits || time.Unix(s.Ends, 0).Sub(now) < 2*reconnectTimeout):
 			e.kick(c, "session") // a hint would come too late, or be of no use
 		}
 	}
@@ -393,7 +400,7 @@ func (e *Enforcer) delayKicksUntilFlush() (end func()) {
 	}
 }
 
-// scheduleExpiry sets a timer that rechecks the user when the user or one of their temporary memberships expires.
+// scheduleExpiry sets a timer that rechecks the user when the user or any of their rights expires.
 func (e *Enforcer) scheduleExpiry(u *userConns, a *access.Access, now time.Time) {
 	if u.expiryTimer != nil {
 		u.expiryTimer.Stop()
@@ -402,11 +409,7 @@ func (e *Enforcer) scheduleExpiry(u *userConns, a *access.Access, now time.Time)
 	if a == nil || len(u.conns) == 0 {
 		return
 	}
-	next := a.ShiftEnd
-	if e := a.User.ExpiresAt; e != nil && e.After(now) && (next.IsZero() || e.Before(next)) {
-		next = *e
-	}
-	left := next.Sub(now)
+	left := a.NextExpiry(now).Sub(now)
 	if left <= 0 {
 		return
 	}

@@ -40,7 +40,7 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 			Help: "Authorization requests taken after a wait, because the auth service before this one did not claim them.",
 		}),
 	}
-	for result, reasons := range map[string][]string{"deny": {reasonUnknown}, "error": {"no_lease", "no_barrier", "lease_lost"}} {
+	for result, reasons := range map[string][]string{"deny": {reasonUnknown, "token", "token_ended", "no_grant"}, "error": {"no_lease", "no_barrier", "lease_lost"}} {
 		for _, reason := range reasons { // start at zero, so that a monitor sees the first one as an increase
 			m.requests.WithLabelValues(result, reason)
 		}

@@ -20,7 +20,12 @@ func (e *Enforcer) notifyGainedAccess(u *userConns, before, a *access.Access) {
 	notified := false
 	for _, c := range u.conns {
 		s := c.WithAssumedRights(cmp.Or(before, a))
-		if c.kick != nil || c.hintedAccess == a || !s.Lacks(a, now) && !expiresTooEarly(s, a, e.cfg.TTL) {
+		part, _ := a.ForLogin(s.Login, now)
+		if c.kick != nil || c.hintedAccess == a || part == nil {
+			continue
+		}
+		endsTooEarly := expiresTooEarly(s, a, e.cfg.TTL, now)
+		if !s.Lacks(part, now) && !endsTooEarly {
 			continue
 		}
 		if !e.isNotifierFor(c.id.server.node) {
@@ -30,7 +35,7 @@ func (e *Enforcer) notifyGainedAccess(u *userConns, before, a *access.Access) {
 			continue
 		}
 		c.hintedAccess = a
-		if !notified {
+		if !notified && s.Login.Account == "" { // no notice reaches an application account
 			notified = true
 			var what []notice
 			if before != nil && before != a {
@@ -38,7 +43,7 @@ func (e *Enforcer) notifyGainedAccess(u *userConns, before, a *access.Access) {
 			}
 			e.notify(u.key, append(what, notice{bus.NoticeReauthenticate, bus.Notice{V: 1}}))
 		}
-		if s.Suffices(a) && !expiresTooEarly(s, a, e.cfg.TTL) { // only the Go SDK acts on the notice; other clients lose nothing
+		if s.Suffices(part) && !endsTooEarly { // only the Go SDK acts on the notice; other clients lose nothing
 			continue
 		}
 		e.requestReconnect(c, "widened", func() bool { return c.hintedAccess == a })

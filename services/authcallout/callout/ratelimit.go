@@ -1,6 +1,7 @@
 package callout
 
 import (
+	"crypto/sha256"
 	"fmt"
 	"maps"
 	"sync"
@@ -58,4 +59,13 @@ func (c *connectLimiter) allow(k bus.UserKey, now time.Time) bool {
 	}
 	c.refilledAt[k] = free
 	return true
+}
+
+// rateLimitKey returns whose rate a request uses up. Each login token has a rate of its own, so that a program which keeps trying a
+// revoked one cannot delay its user's other programs.
+func (r Request) rateLimitKey() bus.UserKey {
+	if r.tokenID == "" {
+		return r.User
+	}
+	return sha256.Sum256([]byte(r.tokenID))
 }

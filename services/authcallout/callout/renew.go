@@ -88,9 +88,13 @@ func (e *Enforcer) scheduleRenewal(c *connection) {
 }
 
 // expiresTooEarly reports whether a session's credential expires earlier than the user's access now requires. That happens
-// when the expiry of the user or of a temporary membership was extended, or when a temporary membership ended without
+// when the expiry of the user, a grant or a temporary membership was extended, or when a temporary membership ended without
 // removing permissions.
-func expiresTooEarly(s access.Session, a *access.Access, ttl time.Duration) bool {
-	may := a.CredentialExpiry()
+func expiresTooEarly(s access.Session, a *access.Access, ttl time.Duration, now time.Time) bool {
+	part, _ := a.ForLogin(s.Login, now)
+	if part == nil {
+		return false
+	}
+	may := part.CredentialExpiry()
 	return s.Ends != 0 && s.Ends < s.Start.Add(ttl).Unix() && (may == 0 || may > s.Ends)
 }

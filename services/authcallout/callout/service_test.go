@@ -533,3 +533,5 @@ func BenchmarkHandleJob(b *testing.B) {
 		g.service.handleJob(b.Context(), j)
 	}
 }
+
+func (s *scriptedView) State() access.State { return access.NewTable(access.Keep{}).At(testTime, 0) }

@@ -44,6 +44,7 @@ func (e *Enforcer) Run(ctx context.Context) {
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	watching.Go(func() { e.renewAtNewLevel(ctx) })
+	watching.Go(func() { e.watchApps(ctx) })
 	for {
 		e.mu.Lock()
 		wait, silent := e.nextSweep.Sub(e.cfg.Now()), slices.Sorted(maps.Keys(e.unresponsiveNodes))

@@ -1,0 +1,68 @@
+package callout
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"time"
+
+	"github.com/nats-io/jwt/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+	"unibus.internal/bus/stream"
+	"unibus.internal/bus/sys"
+)
+
+// admitToApp builds the encrypted response that admits a client to an application account. a is the result of
+// access.Access.ForLogin for that account.
+func (m *minter) admitToApp(c *authRequest, req Request, a *access.Access, expires time.Time) ([]byte, error) {
+	granted, _ := a.Account()
+	if err := granted.Validate(); err != nil { // the name goes into the JWT as it is, and chooses the account
+		return nil, err
+	}
+	perms, err := encodeAppPermissions(a, granted.AccountRights)
+	if err != nil {
+		return nil, err
+	}
+	return m.admitToAccount(c, req, a, granted.Account.NATSAccount(), perms, expires)
+}
+
+// admitSuspendedFromApp is admitSuspended for a client that wants an application account. It may subscribe to any subject but the
+// notices of other users, which are all that WAIT carries.
+func (m *minter) admitSuspendedFromApp(c *authRequest, req Request, a *access.Access, expires time.Time) ([]byte, error) {
+	perms, err := encodeAppPermissions(a, bus.AccountRights{
+		Mode: bus.AccountPatterns, Publish: bus.SubjectPatterns{Deny: []string{">"}}, Subscribe: bus.SubjectPatterns{Deny: []string{"notice.>"}},
+	})
+	if err != nil {
+		return nil, err
+	}
+	return m.admitToAccount(c, req, a, sys.SuspendedAccount, perms, expires)
+}
+
+// encodeAppPermissions is like minter.encodePermissions. Only the limits of the account and of the server apply.
+func encodeAppPermissions(a *access.Access, rights bus.AccountRights) ([]byte, error) {
+	publish, subscribe := rights.Permissions()
+	raw, err := json.Marshal(jwt.Permissions{
+		Pub: jwt.Permission{Allow: publish.Allow, Deny: publish.Deny},
+		Sub: jwt.Permission{Allow: subscribe.Allow, Deny: subscribe.Deny},
+	})
+	if err != nil {
+		return nil, err
+	}
+	members := raw[1 : len(raw)-1]
+	return fmt.Appendf(members, `,"subs":-1,"data":-1,"payload":-1,%s`, encodeTags(a)), nil
+}
+
+// watchApps subscribes to the connection events of the application accounts, once the cluster has the level at which users can
+// connect to them. Until then a server may have a configuration that forbids the subscription.
+func (e *Enforcer) watchApps(ctx context.Context) {
+	if e.cfg.View == nil || e.cfg.View.WaitLevel(ctx, stream.Level9) != nil {
+		return
+	}
+	if err := e.subscribeToEvents(sys.AppEventsSubject); err != nil {
+		e.cfg.Log.Error("only sweeps find the connections to application accounts", "err", err)
+	}
+	_ = e.cfg.Control.FlushTimeout(kickTimeout)
+	e.Resync() // for those that have opened before
+}

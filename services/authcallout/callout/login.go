@@ -1,0 +1,123 @@
+package callout
+
+import (
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+)
+
+// This file finds out who a client is, and where its credential leads. A client logs in with one of these:
+//
+//	nkey                                  to the user's default account, or else to the rooms
+//	nkey, and APP_<name> as token         to that application account; the user or password field serves too
+//	creds file, and the key in the URL    like an nkey: tls://KEY@host, or tls://KEY:APP_<name>@host
+//	login token, as token or password     to the account or the rooms of that token
+
+// Request identifies a user who has proven themselves, by a signature in verifyClient or by a login token in verifyLoginToken.
+type Request struct {
+	User    bus.UserKey
+	account bus.AppAccount // the one that the client has named, or that of its token
+	tokenID string         // empty if the client has proven its key
+}
+
+// credential returns what the client claims. reason is empty unless the client must be denied whatever it can prove.
+func (c *authRequest) credential() (_ access.Credential, reason string) {
+	if c.clientKind != "Client" || c.clientType != "nats" {
+		return access.Credential{}, "kind"
+	}
+	claimed, reason := access.ReadCredential(access.ConnectFields{
+		NKey: c.nkey, Signature: c.sig, User: c.user, Password: c.password, Token: c.token,
+	})
+	if reason != "anonymous" && c.jwt != "" {
+		return access.Credential{}, "jwt"
+	}
+	return claimed, reason
+}
+
+// verifyClient checks that the client signed the connection's nonce with the nkey that it presented. The server cannot
+// be relied on for this, because it knows only the keys in its own configuration. reason is empty if the signature is
+// valid; otherwise it says why the client is denied.
+func (c *authRequest) verifyClient() (req Request, reason string) {
+	claimed, reason := c.credential()
+	if reason != "" {
+		return Request{}, reason
+	}
+	key, err := bus.ParseUserKey(claimed.NKey)
+	if err != nil {
+		return Request{}, "key"
+	}
+	if !bus.IsServerNonce([]byte(c.nonce)) {
+		return Request{}, "nonce"
+	}
+	if !verifyNonceSignature(key, c.nonce, c.sig) {
+		return Request{}, "signature"
+	}
+	c.nkey, c.isVerified = claimed.NKey, true
+	return Request{User: key, account: claimed.Account}, ""
+}
+
+// verifyLoginToken checks that the client has a login token that the records know. Whether the token still works is decided
+// later, under a hold on its user. reason is empty if the secret is right.
+func (c *authRequest) verifyLoginToken(claimed access.Credential, state access.State) (req Request, reason string) {
+	id, _ := bus.LoginTokenID(claimed.Token)
+	u, _ := state.TokenHolder(id)
+	token, isKnown := u.LoginToken(id)
+	if !isKnown || !token.Matches(claimed.Token) {
+		return Request{}, "token"
+	}
+	c.nkey, c.isVerified = u.Key.NKey(), true
+	if claimed.Account != "" && claimed.Account != token.Account {
+		return Request{}, "ambiguous"
+	}
+	return Request{User: u.Key, account: token.Account, tokenID: id}, ""
+}
+
+// identify returns who the client is. If it has not proven that, ok is false, and refusal is the outcome of the request.
+//
+// A wrong token is denied from memory, before the rate limit of any user and without a barrier, so that no number of them delays a
+// valid one. That needs a lease: the creation of a token waits for every service that has one.
+func (s *Service) identify(c *authRequest) (req Request, refusal outcome, ok bool) {
+	claimed, reason := c.credential()
+	switch {
+	case reason != "":
+	case claimed.Token == "":
+		req, reason = c.verifyClient()
+	default:
+		if _, held := s.view.Lease(); !held {
+			return req, noResponseOutcome("no_lease", nil), false
+		}
+		req, reason = c.verifyLoginToken(claimed, s.view.State())
+	}
+	return req, denyOutcome(reason), reason == ""
+}
+
+// decideLogin is like decide, and also returns the part of a that the request's credential gives. It is a pure function.
+func decideLogin(req Request, a *access.Access, err error, now time.Time) (*access.Access, outcome) {
+	out := decide(a, err, now)
+	if !out.allow && !out.suspended {
+		return a, out
+	}
+	var part *access.Access
+	var reason string
+	if req.tokenID == "" {
+		part, reason = a.ForKey(req.account, now)
+	} else {
+		part, reason = a.ForLogin(access.Login{Account: req.account, Token: req.tokenID}, now)
+	}
+	if part == nil {
+		return a, outcome{reason: reason, permanent: req.tokenID != ""}
+	}
+	return part, out
+}
+
+// describeLogin names the account and the login token of a client for the audit log. It is empty for the rooms and a key.
+func (r Request) describeLogin() (words string) {
+	if r.account != "" {
+		words += ", account " + string(r.account)
+	}
+	if r.tokenID != "" {
+		words += ", token " + r.tokenID
+	}
+	return words
+}
