@@ -114,6 +114,27 @@ func (s *membershipExpirer) expireAndConfirm(ctx context.Context, ended []access
 	}
 }
 
+// grantExpiryInterval is the time between two searches for expired grants.
+const grantExpiryInterval = 5 * time.Second
+
+// expireGrants is like expireMemberships, for the grants of application accounts. Only the primary node does it.
+func expireGrants(ctx context.Context, log *slog.Logger, p components) {
+	live := admin.New(admin.Config{Conn: p.ctrlConn, View: p.view, Store: p.store, Audit: p.audit, Now: time.Now})
+	runEvery(ctx, grantExpiryInterval, func() {
+		if _, held := p.view.Lease(); !held || !isPrimary(p.view) {
+			return
+		}
+		for user, accounts := range p.store.ExpiredGrants() {
+			opCtx, cancel := context.WithTimeout(ctx, 30*time.Second)
+			change, err := live.ExpireGrants(opCtx, user, accounts)
+			cancel()
+			if err != nil || !change.Verified {
+				log.Warn("a grant has expired, and that is not confirmed", "key", user, "unproven", change.Unproven, "err", err)
+			}
+		}
+	})
+}
+
 // publishNotices publishes alerts about silent hooks, hook expiry warnings and announcements on the primary node.
 // Every node updates the forwarder metrics.
 func publishNotices(ctx context.Context, p components) {

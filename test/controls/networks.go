@@ -6,7 +6,7 @@ const bridgeDir = "services/membership/internal/bridge"
 var networks = []Control{
 	{
 		"websocket-users-only", "a stolen key of an operator or service works wherever the API can be reached",
-		[]Edit{{bridgeDir + "/session.go", "if !s.peer.Admit(key) {", "if !s.peer.Admit(key) && false {"}},
+		[]Edit{{bridgeDir + "/session.go", "if !isUser {", "if !isUser && false {"}},
 		[]Test{{Dir: "test/network", Name: "TestWebSocket/only_users", WantMessage: "the ops key logs in over WebSocket"}},
 	},
 	{

@@ -33,12 +33,16 @@ type createInviteRequest struct {
 	AccessUntil      *time.Time        `json:"access_until,omitempty" doc:"instead of access_seconds: the time at which the new user's access ends; the invite ends then too, or earlier"`
 
 	Reusable *bus.InviteReuse `json:"reusable,omitempty" doc:"lets max_uses hosts join, with handles that match a pattern such as web-*"`
+
+	Accounts       []bus.AccountAccess `json:"app_accounts,omitempty" doc:"only with reusable: each host is granted these application accounts"`
+	DefaultAccount bus.AppAccount      `json:"default_app_account,omitempty" doc:"one of them, to which a host's bare nkey leads; not with rooms"`
 }
 
 func (a *api) createInvite(ctx context.Context, c *caller, in *createInviteRequest) (inviteCreatedAnswer, error) {
 	i, err := c.admin.CreateInvite(ctx, bus.NewInvite{
 		Role: in.Role, Handle: in.Handle, Rooms: in.Rooms, TTL: time.Duration(in.ExpiresInSeconds) * time.Second,
 		Access: time.Duration(in.AccessSeconds) * time.Second, Until: in.AccessUntil, Reusable: in.Reusable,
+		Accounts: in.Accounts, DefaultAccount: in.DefaultAccount,
 	})
 	return inviteCreatedAnswer{i}, err
 }

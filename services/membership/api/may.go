@@ -15,6 +15,7 @@ const (
 	userList          action = "user.list"
 	userShow          action = "user.show"
 	userAccess        action = "user.access"
+	loginList         action = "login.list" // grants and login tokens
 	connectionList    action = "connection.list"
 	inviteList        action = "invite.list"
 	inviteRedeem      action = admin.InviteRedeem
@@ -110,10 +111,10 @@ func may(s subject, act action, t target) error {
 		return nil // these concern the caller, or show only what the caller may see
 	case userList, admin.UserAdd, admin.UserSet, admin.UserRevoke, admin.UserSuspend, admin.UserResume,
 		connectionList, admin.ConnectionKick, admin.InviteCreate, inviteList, admin.InviteWithdraw, admin.InviteTakeOver,
-		admin.InviteRenew,
+		admin.InviteRenew, admin.AccountGrant, admin.AccountRevoke,
 		roomListAll, auditList, auditVerify, clusterShow, ssoShow, admin.SSOSet:
 		return forbidUnless(s.role == bus.Admin, "only an admin may do this")
-	case admin.UserRotate, userAccess:
+	case admin.UserRotate, userAccess, loginList, admin.TokenCreate, admin.TokenRevoke: // the Store checks that it is a machine
 		return forbidUnless(s.role == bus.Admin || s.key == t.user, "only an admin may do this to somebody else")
 	case admin.RoomCreate:
 		return forbidUnless(s.role == bus.Admin || s.key == t.user, "only an admin may make a room for somebody else")

@@ -14,7 +14,7 @@ import (
 
 // operations returns all routes below /v1, in the order of the documentation.
 func operations() []operation {
-	return slices.Concat(userOperations(), connectionOperations(), inviteOperations(), roomOperations(), presenceOperations(),
+	return slices.Concat(userOperations(), loginOperations(), connectionOperations(), inviteOperations(), roomOperations(), presenceOperations(),
 		responderOperations(), queueOperations(), consumerOperations(),
 		accessRequestOperations(), hookOperations(), forwarderOperations(), keyOperations(), blobOperations(), ssoOperations(), auditOperations(), clusterOperations(), batchOperations())
 }

@@ -97,7 +97,7 @@ func reservedBytes(rooms []bus.Room) (bytes int64) {
 // space, and must always be possible.
 var quotaExemptActions = map[action]bool{
 	admin.MemberRemove: true, admin.RoomArchive: true, blobDelete: true,
-	admin.RoomHide: true, admin.HookRevoke: true,
+	admin.RoomHide: true, admin.HookRevoke: true, admin.TokenRevoke: true,
 }
 
 // bodyBytesPerChange is the number of request body bytes that count as one additional change.

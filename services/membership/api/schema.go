@@ -90,6 +90,9 @@ type inviteToken string
 // inviteID is the public id of an invite.
 type inviteID string
 
+// loginTokenID is the public id of a login token.
+type loginTokenID string
+
 // rfc3339Pattern checks rules of RFC 3339 (section 5.6) that package time does not: the
 // hours of an offset end at 23, and a full stop separates the fraction.
 var rfc3339Pattern = regexp.MustCompile(`^[0-9]{4}-[0-9]{2}-[0-9]{2}T([01][0-9]|2[0-3]):[0-5][0-9]:[0-5][0-9](\.[0-9]+)?(Z|[+-]([01][0-9]|2[0-3]):[0-5][0-9])$`)
@@ -136,6 +139,9 @@ var scalarSchemas = map[reflect.Type]schema{
 	reflect.TypeFor[blobTag]():            stringSchema(`^"[0-9a-f]{64}"$`, ""),
 	reflect.TypeFor[revisionTag]():        stringSchema(`^("[1-9][0-9]{0,17}"|\*)$`, "the ETag of the record to change"),
 	reflect.TypeFor[inviteID]():           stringSchema(`^[0-9a-f]{16}$`, ""),
+	reflect.TypeFor[loginTokenID]():       stringSchema(`^[0-9a-f]{16}$`, ""),
+	reflect.TypeFor[bus.AppAccount]():     stringSchema(`^[a-z][a-z0-9_-]{0,31}$`, "name of an application account"),
+	reflect.TypeFor[bus.AccountMode]():    enumSchema("", bus.AccountFull, bus.AccountSubscribeOnly, bus.AccountPatterns),
 	reflect.TypeFor[nodeName]():           stringSchema(`^[a-z][a-z0-9-]{0,31}$`, "such as n1"),
 	reflect.TypeFor[auditActionPattern](): stringSchema(`^[a-z][a-z._-]{0,62}\*?$`, "such as user.add"),
 	reflect.TypeFor[auditActor]():         stringSchema(`^([a-z][a-z0-9_-]{0,31}|[0-9a-f]{64}|U[A-Z2-7]{55})$`, ""),

@@ -145,6 +145,7 @@ func (a *api) getUser(ctx context.Context, c *caller, in *userPath) (userAnswer,
 	d.Rooms = c.visibleGrants(d.Rooms)
 	if !c.isAdmin() && d.SignPub != c.key {
 		d.Rooms, d.Account = []bus.RoomGrant{}, nil // only admins see the rooms of other users, and their groups
+		d.Grants, d.DefaultAccount = nil, ""
 		d.Invitations, d.Consent = []bus.RoomInvitation{}, (*bus.Consent)(nil).WithNonNilLists()
 	}
 	if c.hidesHookName(d.SignPub) {
@@ -188,10 +189,12 @@ type patchUserRequest struct {
 	Budget    *int        `json:"budget" minimum:"1" maximum:"1000" doc:"factor by which the usual limits of a member are multiplied"`
 	Machine   *bool       `json:"machine" doc:"whether the user is a host or program: machines are listed apart, and never paged"`
 	NoAccount bool        `json:"no_account,omitempty" doc:"the user is an ordinary one from now on: no company account ends or prolongs their access"`
+
+	NoDefaultAccount bool `json:"no_default_app_account,omitempty" doc:"the user's bare nkey leads to the rooms again"`
 }
 
 func (in *patchUserRequest) check(*caller) error {
-	if in.Handle == nil && in.Role == nil && !in.ExpiresAt.set && in.Budget == nil && in.Machine == nil && !in.NoAccount {
+	if in.Handle == nil && in.Role == nil && !in.ExpiresAt.set && in.Budget == nil && in.Machine == nil && !in.NoAccount && !in.NoDefaultAccount {
 		return invalidf("nothing to change: give handle, role, expires_at, budget, machine or no_account")
 	}
 	return nil
@@ -200,7 +203,7 @@ func (in *patchUserRequest) check(*caller) error {
 func (a *api) patchUser(ctx context.Context, c *caller, in *patchUserRequest) (bus.Change, error) {
 	return c.admin.PatchUser(ctx, string(in.User), bus.UserPatch{
 		Handle: in.Handle, Role: in.Role, Expires: in.ExpiresAt.set, ExpiresAt: in.ExpiresAt.value, Budget: in.Budget,
-		Machine: in.Machine, NoAccount: in.NoAccount, Revision: in.IfMatch.revision(),
+		Machine: in.Machine, NoAccount: in.NoAccount, NoDefaultAccount: in.NoDefaultAccount, Revision: in.IfMatch.revision(),
 	})
 }
 

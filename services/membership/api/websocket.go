@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/access"
 	"unibus.internal/services/membership/internal/bridge"
 )
 
@@ -29,7 +30,10 @@ func (g *authMiddleware) handleWebSocket(w http.ResponseWriter, r *http.Request)
 	ctx := context.WithoutCancel(r.Context())
 	upgraded, err := g.cfg.Bridge.Open(w, r, bridge.Peer{
 		Address: x.remoteAddr, Network: rateLimitPrefix(x.remoteAddr),
-		Admit:   func(key bus.UserKey) bool { return g.isUser(ctx, key) && g.conns.markAuthenticated(ctx, key) },
+		Admit: func(c access.Credential) (bus.UserKey, bool) {
+			key, isUser := g.findUser(ctx, c)
+			return key, isUser && g.conns.markAuthenticated(ctx, key)
+		},
 		OnClose: func() { g.conns.onConnState(conn, http.StateClosed) },
 	})
 	switch {
@@ -64,19 +68,28 @@ func (g *authMiddleware) checkUpgrade(x *exchange) error {
 	return nil
 }
 
-// isUser reports whether a key that the NATS server has accepted belongs to a user, and not to a service or
-// an operator. The auth service may know a new user sooner than this View does.
-func (g *authMiddleware) isUser(ctx context.Context, key bus.UserKey) bool {
-	isKnown := func() bool {
-		_, _, known := g.cfg.View.State().User(key)
-		return known
+// findUser returns the user of a credential that the NATS server has accepted. ok is false for a service or an
+// operator. The auth service may know a new user or login token sooner than this View does.
+func (g *authMiddleware) findUser(ctx context.Context, c access.Credential) (key bus.UserKey, ok bool) {
+	find := func() (bus.UserKey, bool) {
+		state := g.cfg.View.State()
+		if id, isToken := bus.LoginTokenID(c.Token); isToken {
+			u, known := state.TokenHolder(id)
+			return u.Key, known
+		}
+		key, _ := bus.ParseUserKey(c.NKey) // no user has the zero key
+		_, _, known := state.User(key)
+		return key, known
 	}
-	if isKnown() {
-		return true
+	if key, ok = find(); ok {
+		return key, true
 	}
 	ctx, cancel := context.WithTimeout(ctx, authTimeout)
 	defer cancel()
-	return g.cfg.View.Barrier(ctx) == nil && isKnown()
+	if g.cfg.View.Barrier(ctx) != nil {
+		return key, false
+	}
+	return find()
 }
 
 var errOrigin = bus.E(bus.Forbidden, "pages of this origin may not use unibus").

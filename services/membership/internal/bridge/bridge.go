@@ -26,6 +26,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/access"
 )
 
 const (
@@ -60,9 +61,9 @@ type Config struct {
 type Peer struct {
 	Address netip.Addr
 	Network netip.Prefix // the addresses that count as one sender
-	// Admit is called after nats-server has accepted the client's key. It reports whether the key belongs to a user, as
+	// Admit is called after nats-server has accepted the client's credential. It reports whether that belongs to a user, as
 	// opposed to a service or an operator. If not, the connection is refused.
-	Admit func(bus.UserKey) bool
+	Admit func(access.Credential) (user bus.UserKey, ok bool)
 	// OnClose is called when an upgraded connection has ended.
 	OnClose func()
 }

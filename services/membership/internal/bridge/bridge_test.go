@@ -12,7 +12,9 @@ import (
 	"time"
 
 	"github.com/nats-io/nkeys"
+
 	"github.com/prometheus/client_golang/prometheus"
+	"unibus.internal/bus"
 )
 
 func newTestBridge(maxConnections int) *Bridge {
@@ -87,14 +89,18 @@ func TestCheckClientLine(t *testing.T) {
 	}
 }
 
-// Whatever a client sends, the server gets one line with the key that the bridge will check, and no other credential.
+// Whatever a client sends, the server gets one line with the key or login token that the bridge will check, and no other
+// credential.
 func FuzzClientLine(f *testing.F) {
 	pair, _ := nkeys.FromRawSeed(nkeys.PrefixByteUser, make([]byte, 32))
 	key, _ := pair.PublicKey()
 	f.Add([]byte(`CONNECT {"nkey":"x","NKEY":"` + key + `","sig":"s","pass":"p","name":"a\r\nb"}` + "\r\n"))
+	f.Add([]byte(`CONNECT {"nkey":"` + key + `","sig":"s","auth_token":"secret"}` + "\r\n"))
+	f.Add([]byte(`CONNECT {"sig":"s","user":"` + key + `","pass":"APP_shop"}` + "\r\n"))
+	f.Add([]byte(`CONNECT {"user":"web","pass":"ubt_0123456789abcdef_` + strings.Repeat("a", 32) + `"}` + "\r\n"))
 	f.Add([]byte("HPUB a 1 2\r\n"))
 	f.Fuzz(func(t *testing.T, line []byte) {
-		options, key, err := parseConnect(line, netip.MustParseAddr("192.0.2.1"))
+		options, claimed, err := parseConnect(line, netip.MustParseAddr("192.0.2.1"))
 		if _, refused := checkClientLine(line); err == nil && refused == nil {
 			t.Fatalf("%q passes as a login, and after one", line)
 		}
@@ -105,8 +111,16 @@ func FuzzClientLine(f *testing.F) {
 		out := bufio.NewWriter(&sent)
 		writeJSONLine(out, "CONNECT", options)
 		_ = out.Flush()
-		if s := sent.String(); strings.Count(s, "\n") != 1 || !strings.HasPrefix(s, `CONNECT {"nkey":"`+key.NKey()+`"`) ||
-			strings.Contains(s, `"pass":`) || !strings.HasPrefix(options.Name, "[wss 192.0.2.1]") {
+		begins := `CONNECT {"nkey":"` + claimed.NKey + `"`
+		_, isLoginToken := bus.LoginTokenID(options.Token)
+		_, isAccount := bus.AppAccountOf(options.Token)
+		if isLoginToken {
+			begins = `CONNECT {"auth_token":"` + claimed.Token + `"`
+		} else if options.Token != "" && !isAccount {
+			t.Fatalf("%q passes the token %q on", line, options.Token)
+		}
+		if s := sent.String(); strings.Count(s, "\n") != 1 || !strings.HasPrefix(s, begins) ||
+			strings.Contains(s, `"pass":`) || strings.Contains(s, `"user":`) || !strings.HasPrefix(options.Name, "[wss 192.0.2.1]") {
 			t.Fatalf("%q becomes %q", line, s)
 		}
 	})

@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/access"
 )
 
 // bufferSize is the size of each buffer, and so the longest line. nats-server accepts lines of 4 KiB.
@@ -90,11 +91,12 @@ func copyPayload(out *bufio.Writer, in *bufio.Reader, n int) error {
 	return nil
 }
 
-// connectOptions holds the fields of a client's CONNECT that the bridge forwards to nats-server. Passwords and tokens
-// are deliberately omitted.
+// connectOptions holds the fields of a client's CONNECT that the bridge forwards to nats-server. It has no user and no
+// password, and its token is a login token or the name of an application account: see parseConnect.
 type connectOptions struct {
-	NKey         string `json:"nkey"`
-	Signature    string `json:"sig"`
+	NKey         string `json:"nkey,omitempty"`
+	Signature    string `json:"sig,omitempty"`
+	Token        string `json:"auth_token,omitempty"`
 	Name         string `json:"name"`
 	Lang         string `json:"lang"`
 	Version      string `json:"version"`
@@ -107,20 +109,37 @@ type connectOptions struct {
 	TLSRequired  bool   `json:"tls_required"`
 }
 
-// parseConnect parses a client's CONNECT line, and returns the options to forward and the client's key. It prefixes the
-// connection name with the client's address, because the server sees only the address of the bridge.
-func parseConnect(line []byte, from netip.Addr) (connectOptions, bus.UserKey, error) {
-	o := connectOptions{Verbose: true, Pedantic: true, Echo: true} // the defaults of the server
-	if !hasVerb(line, "CONNECT") || json.Unmarshal(line[len("CONNECT"):], &o) != nil {
-		return o, bus.UserKey{}, refusal(refusedProtocol)
+// parseConnect parses a client's CONNECT line, and returns the options to forward and the client's credential. Of the fields for a
+// login it forwards only what the auth service can verify, so no password or token of nats-server's own configuration works here.
+// It prefixes the connection name with the client's address, because the server sees only the address of the bridge.
+func parseConnect(line []byte, from netip.Addr) (connectOptions, access.Credential, error) {
+	sent := struct {
+		connectOptions
+		User     string `json:"user"`
+		Password string `json:"pass"`
+	}{connectOptions: connectOptions{Verbose: true, Pedantic: true, Echo: true}} // the defaults of the server
+	if !hasVerb(line, "CONNECT") || json.Unmarshal(line[len("CONNECT"):], &sent) != nil {
+		return connectOptions{}, access.Credential{}, refusal(refusedProtocol)
 	}
-	key, err := bus.ParseUserKey(o.NKey)
-	if err != nil || key.NKey() != o.NKey || o.Signature == "" {
-		return o, bus.UserKey{}, refusal(refusedLogin)
+	o := sent.connectOptions
+	claimed, reason := access.ReadCredential(access.ConnectFields{
+		NKey: o.NKey, Signature: o.Signature, User: sent.User, Password: sent.Password, Token: o.Token,
+	})
+	key, err := bus.ParseUserKey(claimed.NKey)
+	hasKey := err == nil && key.NKey() == claimed.NKey && o.Signature != ""
+	switch {
+	case reason != "" || (claimed.Token == "" && !hasKey):
+		return connectOptions{}, access.Credential{}, refusal(refusedLogin)
+	case claimed.Token != "":
+		o.Signature, o.Token = "", claimed.Token
+	case claimed.Account != "":
+		o.NKey, o.Token = claimed.NKey, claimed.Account.NATSAccount()
+	default:
+		o.NKey, o.Token = claimed.NKey, ""
 	}
 	name := strings.ToValidUTF8(o.Name[:min(len(o.Name), maxNameLength)], "")
 	o.Name, o.TLSRequired = strings.TrimSpace(fmt.Sprintf("[wss %s] %s", from, name)), true
-	return o, key, nil
+	return o, claimed, nil
 }
 
 // serverInfo holds the fields of an INFO line.

@@ -140,7 +140,7 @@ func (s *session) report(err error) {
 	}
 }
 
-// login relays CONNECT and PING. The server answers the PING only after it has accepted the key.
+// login relays CONNECT and PING. The server answers the PING only after it has accepted the credential.
 func (s *session) login() (key bus.UserKey, err error) {
 	writeJSONLine(s.toClient, "INFO", s.info)
 	if err := s.toClient.Flush(); err != nil {
@@ -150,7 +150,7 @@ func (s *session) login() (key bus.UserKey, err error) {
 	if err != nil {
 		return key, err
 	}
-	options, key, err := parseConnect(line, s.peer.Address)
+	options, claimed, err := parseConnect(line, s.peer.Address)
 	if err != nil {
 		return key, err
 	}
@@ -172,8 +172,9 @@ func (s *session) login() (key bus.UserKey, err error) {
 	if err := s.awaitServer("PONG"); err != nil {
 		return key, err
 	}
-	// Only now, when the client has proven that it holds the key, may the answer depend on whose key it is.
-	if !s.peer.Admit(key) {
+	// Only now, when the client has proven its credential, may the answer depend on whose it is.
+	key, isUser := s.peer.Admit(claimed)
+	if !isUser {
 		return key, refusal(refusedNoUser)
 	}
 	_, err = s.toClient.WriteString("PONG\r\n")

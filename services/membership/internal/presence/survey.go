@@ -25,7 +25,7 @@ const (
 // survey is what all nodes have reported at one time. It is immutable.
 type survey struct {
 	began, ended time.Time
-	connected    map[string]bool // by nkey
+	connected    map[string]bool // by nkey, and by login token: see tokenPrefix
 	silent       []string        // nodes whose server or membership service has not responded
 	// epoch changes whenever a user may have been missed or was unable to connect. It is empty if that is the case now.
 	epoch string
@@ -139,6 +139,9 @@ func (t *Tracker) queryNodes(ctx context.Context, user *bus.UserKey) *survey {
 		servers = append(servers, id)
 		for _, c := range list.Rows {
 			s.connected[string(c.User)] = true
+			if token, ok := tokenOf(c); ok {
+				s.connected[token] = true
+			}
 		}
 	}
 	for _, c := range streams {
@@ -163,6 +166,11 @@ func (t *Tracker) currentEpoch(servers []string) string {
 		}
 	}
 	dropped, err := t.events.Dropped()
+	if appEvents := t.appEvents.Load(); appEvents != nil && err == nil {
+		var more int
+		more, err = appEvents.Dropped()
+		dropped += more
+	}
 	if !held || !hasAuth || err != nil {
 		return ""
 	}

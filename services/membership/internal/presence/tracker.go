@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"log/slog"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -40,6 +41,7 @@ type Tracker struct {
 	boot        string // see cursor
 	ledger      ledger
 	events      *nats.Subscription
+	appEvents   atomic.Pointer[nats.Subscription] // nil before level 9
 	leaseLosses atomic.Uint64
 
 	surveying chan struct{} // the survey lock, which guards the following fields
@@ -67,9 +69,28 @@ func New(cfg Config) (*Tracker, error) {
 }
 
 func (t *Tracker) handleEvent(m *nats.Msg) {
-	if e, ok := sys.ParseEvent(m.Data); ok && len(e.User) > 0 {
-		t.ledger.see(string(e.User), t.cfg.Now())
+	e, ok := sys.ParseEvent(m.Data)
+	if !ok || len(e.User) == 0 {
+		return
 	}
+	t.ledger.see(string(e.User), t.cfg.Now())
+	if token, ok := tokenOf(e.Connection); ok {
+		t.ledger.see(token, t.cfg.Now())
+	}
+}
+
+// watchApps subscribes to the events of the application accounts, once the cluster has the level at which users can connect to
+// them. Until then a server may have a configuration that forbids the subscription.
+func (t *Tracker) watchApps(ctx context.Context) {
+	if t.cfg.View.WaitLevel(ctx, stream.Level9) != nil {
+		return
+	}
+	sub, err := t.cfg.Conn.Subscribe(sys.AppEventsSubject, t.handleEvent)
+	if err != nil {
+		t.cfg.Log.Warn("this node does not see who connects to application accounts", "err", err)
+		return
+	}
+	t.appEvents.Store(sub)
 }
 
 // HandleRequest records an authenticated API request of a user. t may be nil.
@@ -89,6 +110,9 @@ func (t *Tracker) HandleLease(held bool) {
 // Run makes the periodic surveys and saves the ledger, until ctx ends.
 func (t *Tracker) Run(ctx context.Context) {
 	defer t.save()
+	var watching sync.WaitGroup
+	defer watching.Wait()
+	watching.Go(func() { t.watchApps(ctx) })
 	retry, epoch := minRetryInterval, ""
 	for t.cfg.View.WaitLease(ctx) == nil {
 		s, err := t.currentSurvey(ctx)

@@ -1,0 +1,35 @@
+package presence
+
+import (
+	"bytes"
+	"context"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+	"unibus.internal/bus/sys"
+)
+
+// tokenPrefix begins the name of a login token in the ledger and in a survey, where tokens stand beside the keys of users. So
+// the last use of a token costs no write to the cluster.
+const tokenPrefix = "token:"
+
+// tokenOf returns the ledger's name for the login token of a connection.
+func tokenOf(c sys.Connection) (name string, ok bool) {
+	if !bytes.Contains(c.Tags, []byte(tokenPrefix)) { // most connections have none, and their tags are long
+		return "", false
+	}
+	id := access.ReadSession(c.Tags, c.Start, c.IsSuspended()).Login.Token
+	return tokenPrefix + id, id != ""
+}
+
+// FillLastUse sets LastUsed of each token that the nodes have seen in use. While a node is silent, it may be too early. t may be
+// nil.
+func (t *Tracker) FillLastUse(ctx context.Context, tokens []bus.LoginTokenInfo) {
+	if t == nil || len(tokens) == 0 {
+		return
+	}
+	_, _ = t.currentSurvey(ctx) // without it, this node's own knowledge has to do
+	for i, token := range tokens {
+		tokens[i].LastUsed = optionalTime(t.ledger.lastSeen(tokenPrefix + token.ID))
+	}
+}
