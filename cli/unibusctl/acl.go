@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -47,9 +48,39 @@ func aclExplainCommand(a *app) *cli.Command {
 				for _, r := range x.Subscribe {
 					t.AppendRow(table.Row{"subscribe", r.Subject, ruleReason(r)})
 				}
+				t.AppendRows(grantRules(x.Grants))
 			})
 		},
 	}
+}
+
+// grantRules returns the rows of acl explain for a user's application accounts.
+func grantRules(grants []bus.GrantInfo) (rows []table.Row) {
+	for _, g := range grants {
+		add := func(verb string, p bus.SubjectPatterns) {
+			if len(p.Allow) == 0 && !slices.Contains(p.Deny, ">") {
+				p.Allow = []string{">"}
+			}
+			for _, subject := range p.Allow {
+				rows = append(rows, table.Row{verb, subject, grantReason(g)})
+			}
+			for _, subject := range p.Deny {
+				rows = append(rows, table.Row{"not " + verb, subject, grantReason(g)})
+			}
+		}
+		publish, subscribe := g.Permissions()
+		add("publish", publish)
+		add("subscribe", subscribe)
+	}
+	return rows
+}
+
+// grantReason is ruleReason for an application account.
+func grantReason(g bus.GrantInfo) string {
+	if g.Mode == bus.AccountPatterns { // the rows show them
+		g.AccountRights = bus.AccountRights{Mode: "limited"}
+	}
+	return fmt.Sprintf("account %s: %s", g.Account, describeGrant(g))
 }
 
 func readAccess(ctx context.Context, a *app, user string) (bus.AccessInfo, error) {
@@ -66,7 +97,17 @@ func ruleReason(r bus.SubjectRule) string {
 	return fmt.Sprintf("%s of room %s", r.Role, r.Room)
 }
 
-type aclCanIOptions struct{ user, verb, subject string }
+type aclCanIOptions struct {
+	user, verb, subject string
+	account             bus.AppAccount
+}
+
+// canIAnswer is the result of acl can-i.
+type canIAnswer struct {
+	Allowed bool             `json:"allowed"`
+	Reason  string           `json:"reason"`
+	Rule    *bus.SubjectRule `json:"rule"`
+}
 
 func aclCanICommand(a *app) *cli.Command {
 	var o aclCanIOptions
@@ -75,6 +116,10 @@ func aclCanICommand(a *app) *cli.Command {
 		Description: "A subject for subscribe may contain wildcards. The answer is yes only if every matching subject is\n" +
 			"allowed.\n\n" +
 			"   unibusctl acl can-i alice subscribe 'room.ops.>'",
+		Flags: []cli.Flag{&cli.StringFlag{
+			Name: "account", Usage: "in the application `ACCOUNT`; default: where the user's bare nkey leads",
+			Action: parseInto(&o.account, bus.ParseAppAccount),
+		}},
 		Before: parseArgs(parseInto(&o.user, parseUserName), stringArg(&o.verb), stringArg(&o.subject)),
 		Action: func(c *cli.Context) error { return runACLCanI(c.Context, a, o) },
 	}
@@ -91,15 +136,14 @@ func runACLCanI(ctx context.Context, a *app, o aclCanIOptions) error {
 	if err != nil {
 		return err
 	}
+	if o.account = cmp.Or(o.account, x.User.DefaultAccount); o.account != "" {
+		return reportCanI(a, decideInAccount(x, o))
+	}
 	rules, subject := x.Publish, mapPublishSubject(o.subject)
 	if o.verb == "subscribe" {
 		rules, subject = x.Subscribe, o.subject
 	}
-	answer := struct {
-		Allowed bool             `json:"allowed"`
-		Reason  string           `json:"reason"`
-		Rule    *bus.SubjectRule `json:"rule"`
-	}{Reason: fmt.Sprintf("%s has no right to %s this", x.User.Handle, o.verb)}
+	answer := canIAnswer{Reason: fmt.Sprintf("%s has no right to %s this", x.User.Handle, o.verb)}
 	if !x.Admitted {
 		answer.Reason = fmt.Sprintf("%s is not admitted: %s", x.User.Handle, x.Reason)
 	}
@@ -115,6 +159,43 @@ func runACLCanI(ctx context.Context, a *app, o aclCanIOptions) error {
 			answer.Reason = fmt.Sprintf("%s is limited in room %s: %s", x.User.Handle, room, x.Rooms[i].Topics)
 		}
 	}
+	return reportCanI(a, answer)
+}
+
+// decideInAccount answers acl can-i for an application account.
+func decideInAccount(x bus.AccessInfo, o aclCanIOptions) canIAnswer {
+	g, hasGrant := findGrant(x.Grants, o.account)
+	switch {
+	case x.User.Status != bus.Active || x.User.Expired:
+		return canIAnswer{Reason: fmt.Sprintf("%s is not admitted: %s", x.User.Handle, x.Reason)}
+	case !hasGrant:
+		return canIAnswer{Reason: fmt.Sprintf("%s has no grant for account %s", x.User.Handle, o.account)}
+	}
+	patterns, subscribe := g.Permissions()
+	if o.verb == "subscribe" {
+		patterns = subscribe
+	}
+	covers := func(pattern string) bool { return ruleCoversSubject(pattern, o.subject) }
+	overlaps := func(pattern string) bool { return subjectsOverlap(pattern, o.subject) }
+	isAllowed := (len(patterns.Allow) == 0 || slices.ContainsFunc(patterns.Allow, covers)) && !slices.ContainsFunc(patterns.Deny, overlaps)
+	return canIAnswer{Allowed: isAllowed, Reason: fmt.Sprintf("account %s: %s", g.Account, describeGrant(g))}
+}
+
+// subjectsOverlap reports whether some subject matches both patterns.
+func subjectsOverlap(a, b string) bool {
+	x, y := strings.Split(a, "."), strings.Split(b, ".")
+	for i := range min(len(x), len(y)) {
+		switch {
+		case x[i] == ">" || y[i] == ">":
+			return true
+		case x[i] != y[i] && x[i] != "*" && y[i] != "*":
+			return false
+		}
+	}
+	return len(x) == len(y)
+}
+
+func reportCanI(a *app, answer canIAnswer) error {
 	if answer.Allowed {
 		return a.ReportCheck(answer, term.ExitDone, "yes: "+answer.Reason)
 	}

@@ -33,6 +33,8 @@ func allCommands(a *app) []*cli.Command {
 		whoamiCommand(a),
 		userCommand(a),
 		inviteCommand(a),
+		accountCommand(a),
+		tokenCommand(a),
 		roomCommand(a),
 		requestCommand(a),
 		replyCommand(a),

@@ -18,11 +18,22 @@ type backend interface {
 	admin.ReusableInvites
 	// RenewInvite gives a reusable invite a new token.
 	RenewInvite(ctx context.Context, id string, r bus.InviteRenewal) (bus.InviteCreated, error)
+	loginBackend
 	// Me returns the user of --identity.
 	Me(ctx context.Context) (bus.UserDetail, error)
 	// FormerNames returns the previous handles of renamed users, for --dry-run.
 	FormerNames(ctx context.Context) ([]bus.FormerName, error)
 	Close()
+}
+
+// loginBackend executes the commands for the grants of application accounts, and for login tokens.
+type loginBackend interface {
+	GrantAccount(ctx context.Context, account bus.AppAccount, user string, c bus.GrantChange) (bus.Change, error)
+	RevokeAccount(ctx context.Context, account bus.AppAccount, user string) (bus.Change, error)
+	Grants(ctx context.Context, q bus.GrantQuery) ([]bus.GrantInfo, error)
+	CreateLoginToken(ctx context.Context, user string, n bus.NewLoginToken) (bus.LoginTokenCreated, error)
+	LoginTokens(ctx context.Context, user string) ([]bus.LoginTokenInfo, error)
+	RevokeLoginToken(ctx context.Context, id string) (bus.Change, error)
 }
 
 // interruptGracePeriod is how long a change may continue after an interrupt.

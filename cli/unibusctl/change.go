@@ -49,6 +49,7 @@ func (a *app) applyChange(
 			_ = printChange(a, change) // the change has succeeded even if this write fails
 		}
 		printExposedHooks(a, change)
+		printExposedTokens(a, change)
 		printAccessLossImpact(a, change)
 		then(ctx, b)
 		next := bus.Command("repeat %s to prove it", bus.ShellLiteral(a.Command))
@@ -129,9 +130,9 @@ func statusCommandFor(a *app) string {
 		about = a.Args[0]
 	}
 	switch noun := words[1]; {
-	case (noun == "user" || noun == "room") && about != "":
+	case (noun == "user" || noun == "room" || noun == "account") && about != "":
 		return bus.Command("unibusctl %s show %s", noun, about)
-	case noun == "user", noun == "room", noun == "invite", noun == "conn":
+	case noun == "user", noun == "room", noun == "invite", noun == "conn", noun == "token":
 		return "unibusctl " + noun + " list"
 	case noun == "bootstrap":
 		return "unibusctl user list"

@@ -95,8 +95,11 @@ func printConnections(a *app, list bus.ConnectionList) error {
 
 func connectionUserLabel(c bus.ConnectionInfo) string {
 	name := cmp.Or(string(c.Handle), c.NKey)
-	if c.Suspended {
+	switch {
+	case c.Suspended:
 		return name + " (suspended)"
+	case c.Account != "":
+		return name + " in " + string(c.Account)
 	}
 	return name
 }

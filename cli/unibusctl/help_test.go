@@ -160,7 +160,7 @@ func TestWrongGuessesGetAHint(t *testing.T) {
 		"oncall":                   "Try: unibusctl help pager",
 		"stream ls":                "Try: unibusctl room --help",
 		"members ops":              "did you mean room members?",
-		"revoke bob":               "did you mean user revoke or hook revoke?",
+		"revoke bob":               "did you mean user revoke or account revoke or token revoke?",
 		"staus":                    "did you mean status?",
 		"top":                      "unknown command \"top\"\n",
 		"delete room ops":          "did you mean archive?",

@@ -39,6 +39,7 @@ func inviteCreateCommand(a *app, name, usage string) *cli.Command {
 	var i bus.NewInvite
 	var reuse reuseFlags
 	var topics topicFlags
+	var accounts invitedAccountFlags
 	return &cli.Command{
 		Name: name, Usage: usage,
 		Description: "The line on stdout is the whole command: API, invite, and the fingerprint of the CA, so that\n" +
@@ -70,7 +71,7 @@ func inviteCreateCommand(a *app, name, usage string) *cli.Command {
 				Usage:  "`DURATION` of the user's access after joining, such as 30d; default: unlimited",
 				Action: parseInto(&i.Access, bus.ParseSeconds),
 			},
-		}, topics.flags(), reuse.flags()),
+		}, topics.flags(), reuse.flags(), accounts.flags()),
 		Action: func(c *cli.Context) (err error) {
 			if i.Reusable, err = reuse.reuse(); err != nil {
 				return err
@@ -79,6 +80,9 @@ func inviteCreateCommand(a *app, name, usage string) *cli.Command {
 				return term.Usagef("a reusable invite is valid for 1m to 365d")
 			}
 			if err := limitInvitedRooms(i.Rooms, topics.permissions()); err != nil {
+				return err
+			}
+			if err := accounts.addTo(&i); err != nil {
 				return err
 			}
 			return runInviteCreate(c.Context, a, i)

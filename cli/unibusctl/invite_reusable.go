@@ -64,6 +64,45 @@ func (r *reuseFlags) reuse() (*bus.InviteReuse, error) {
 	}, nil
 }
 
+// invitedAccountFlags holds the flags of invite create that grant application accounts.
+type invitedAccountFlags struct {
+	accounts  []bus.AppAccount
+	isDefault bool
+	rights    rightsFlags
+}
+
+func (f *invitedAccountFlags) flags() []cli.Flag {
+	return append([]cli.Flag{
+		&cli.StringSliceFlag{
+			Name: "account", Usage: "with --uses: grant each host the application `ACCOUNT` (repeat)",
+			Action: parseIntoList(&f.accounts, bus.ParseAppAccount),
+		},
+		&cli.BoolFlag{Name: "default", Usage: "with one --account and no rooms: a host's bare nkey leads there", Destination: &f.isDefault},
+	}, f.rights.flags()...)
+}
+
+// addTo gives i the accounts. The rights apply to each of them.
+func (f *invitedAccountFlags) addTo(i *bus.NewInvite) error {
+	rights, err := f.rights.rights()
+	switch {
+	case err != nil:
+		return err
+	case len(f.accounts) == 0 && rights != nil:
+		return term.Usagef("these flags limit the application accounts of the invite: add --account ACCOUNT")
+	case f.isDefault && len(f.accounts) != 1:
+		return term.Usagef("--default needs exactly one --account")
+	case f.isDefault:
+		i.DefaultAccount = f.accounts[0]
+	}
+	if rights == nil {
+		rights = &bus.AccountRights{Mode: bus.AccountFull}
+	}
+	for _, account := range f.accounts {
+		i.Accounts = append(i.Accounts, bus.AccountAccess{Account: account, AccountRights: *rights})
+	}
+	return nil
+}
+
 // limitInvitedRooms applies topics, which may be nil, to every room of an invite. Its patterns for publishing apply only to
 // writers, if there are any.
 func limitInvitedRooms(rooms []bus.InvitedRoom, topics *bus.TopicPermissions) error {
@@ -175,6 +214,9 @@ func inviteFields(a *app, i bus.InviteInfo, names map[string]string) (f fieldLis
 			room += ": " + r.Topics.String()
 		}
 		f.add("Room", room)
+	}
+	for _, granted := range i.Accounts {
+		f.add("Account", string(granted.Account)+": "+describeGrant(bus.GrantInfo{AccountAccess: granted, Default: granted.Account == i.DefaultAccount}))
 	}
 	admin := cmp.Or(names[i.CreatedBy], i.CreatedBy)
 	if i.TakenOverFrom != "" {

@@ -356,14 +356,19 @@ func runUserContext(ctx context.Context, a *app, o userContextOptions) error {
 	if n.NKey == "" {
 		return &term.UsageError{Problem: "no seed file for " + label + ": set --ops-seed FILE"}
 	}
+	return writeNATSContext(a, n, label, o.name, o.makeDefault)
+}
+
+// writeNATSContext saves a context of the nats CLI, and says how to use it.
+func writeNATSContext(a *app, n join.NATSContext, label, name string, makeDefault bool) error {
 	if _, err := bus.ReadSecret(n.NKey); err != nil {
 		return err
 	}
-	name, path, err := n.Write(&a.Console, label, o.name, o.makeDefault)
+	name, path, err := n.Write(&a.Console, label, name, makeDefault)
 	if err != nil {
 		return err
 	}
-	if err := a.PrintResult(map[string]any{"context": name, "file": path, "selected": o.makeDefault}, "context %s: %s",
+	if err := a.PrintResult(map[string]any{"context": name, "file": path, "selected": makeDefault}, "context %s: %s",
 		name, path); err != nil || a.JSON {
 		return err
 	}

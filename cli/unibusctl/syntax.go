@@ -25,6 +25,7 @@ func commandSyntax() term.Syntax {
 			"queue show": "queue info", "queue rm": "queue delete", "worker": "queue work",
 			"queue dead-letters": "queue dead", "queue failed": "queue dead", "queue dlq": "queue dead",
 			"queue replay": "queue retry", "queue requeue": "queue retry", "consumers": "consumer list",
+			"tokens":         "token list",
 			"backup restore": "restore", "cluster doctor": "doctor",
 			"room add-member": "room add", "room remove-member": "room remove", "room delete-file": "room rm",
 			"room rmm": "room delete-message", "room page": "room pager", "forwarders": "room forwarders",
@@ -58,7 +59,7 @@ func commandGroups() map[string][]term.Group {
 		"": {
 			group("Get started", "local", "join", "whoami", "ui"),
 			group("Rooms and messages", "room", "pub", "sub", "history", "queue", "consumer", "request", "reply", "hook", "alert"),
-			group("Users and access", "user", "invite", "conn", "acl", "audit", "apply", "access", "sso"),
+			group("Users and access", "user", "invite", "account", "token", "conn", "acl", "audit", "apply", "access", "sso"),
 			group("Operate the cluster", "status", "doctor", "check", "cluster", "backup", "restore"),
 			group("Install and migrate", "pki", "config", "deploy", "bootstrap", "import"),
 			group("Settings and tools", "profile", "identity", "env", "api", "completion", "version"),
@@ -117,7 +118,6 @@ func guessHints() map[string]term.UsageError {
 	add("a guide lists the steps", "unibusctl help install", "install", "init", "setup")
 	add("local runs a cluster on this machine", "unibusctl local --help", "up", "down", "start", "stop", "local start", "local stop")
 	add("status asks every node", "unibusctl status", "ping", "rtt", "info")
-	add("a hook has a token for HTTP; users have keys", "unibusctl hook create --help", "token", "tokens")
 	add("single sign-on is a setting of the nodes", "unibusctl help sso", "oidc")
 	add("the audit log records who did what", "unibusctl audit list", "events")
 	add("pki manages certificates", "unibusctl pki --help", "cert", "certs", "tls")
@@ -148,7 +148,8 @@ func guessHints() map[string]term.UsageError {
 	add("a durable room always has three replicas", "", "room create --replicas")
 	add("the list is complete without it", "", "user list --all", "user list -A", "room list --all", "room list -A")
 	add("--durable stores messages", "", "room create --persistent", "room create --storage")
-	add("--expires sets the lifetime", "", "invite create --ttl", "hook create --ttl", "room add --ttl", "room add --for")
+	add("--expires sets the lifetime", "", "invite create --ttl", "hook create --ttl", "room add --ttl", "room add --for",
+		"account grant --for", "account grant --ttl", "token create --ttl")
 	add("the role is --role admin", "", "user add --admin", "user set --admin", "invite create --admin")
 	add("the name is an argument, or --handle", "", "user add --name", "invite create --name", "invite create --user")
 	return hints

@@ -277,6 +277,12 @@ func printUser(a *app, u bus.UserDetail, b *bus.Quota) error {
 		for _, g := range u.Rooms {
 			t.AppendRow(table.Row{"room " + string(g.Room), g.Role})
 		}
+		for _, g := range u.Grants {
+			t.AppendRow(table.Row{"application account " + string(g.Account), describeGrant(g)})
+		}
+		if u.DefaultAccount != "" {
+			t.AppendRow(table.Row{"default account", u.DefaultAccount})
+		}
 		for _, i := range u.Invitations {
 			t.AppendRow(table.Row{
 				"invited to " + string(i.Room),
@@ -440,6 +446,9 @@ func describeMemberships(u bus.UserDetail) []string {
 	for _, g := range u.Rooms {
 		out = append(out, fmt.Sprintf("%s of room %s", g.Role, g.Room))
 	}
+	for _, g := range u.Grants {
+		out = append(out, fmt.Sprintf("account %s: %s", g.Account, describeGrant(g)))
+	}
 	return out
 }
 
@@ -527,6 +536,9 @@ func userSetCommand(a *app) *cli.Command {
 				Usage:       "unlink from single sign-on, which then neither refreshes nor ends their access",
 				Destination: &o.patch.NoAccount,
 			},
+			&cli.BoolFlag{
+				Name: "no-default-account", Usage: "their bare nkey leads to the rooms again", Destination: &o.patch.NoDefaultAccount,
+			},
 			term.DryRunFlag(&o.dryRun),
 		},
 		Before: parseArgs(parseInto(&o.user, parseUserName)),
@@ -539,7 +551,7 @@ func userSetCommand(a *app) *cli.Command {
 			if c.IsSet("machine") {
 				p.Machine = &isMachine
 			}
-			if p.Handle == nil && p.Role == nil && !p.Expires && p.Budget == nil && p.Machine == nil && !p.NoAccount {
+			if p.Handle == nil && p.Role == nil && !p.Expires && p.Budget == nil && p.Machine == nil && !p.NoAccount && !p.NoDefaultAccount {
 				return term.Usagef("nothing to change: --handle, --role, --expires or --quota, or --machine or --no-sso")
 			}
 			return runUserSet(c.Context, a, o)
@@ -602,6 +614,9 @@ func describePatch(u bus.UserInfo, p bus.UserPatch) []string {
 	}
 	if p.NoAccount && u.Account != nil {
 		differ("account", u.Account.Subject, "none")
+	}
+	if p.NoDefaultAccount && u.DefaultAccount != "" {
+		differ("default account", string(u.DefaultAccount), "none")
 	}
 	return out
 }

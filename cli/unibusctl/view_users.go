@@ -108,6 +108,12 @@ func showUser(a *app, u bus.UserDetail, quota *bus.Quota) error {
 		f.add("Groups", formatSSOGroups(u.Account))
 	}
 	f.add("Rooms", joinEach(u.Rooms, func(g bus.RoomGrant) string { return fmt.Sprintf("%s (%s)", g.Room, g.Role) }))
+	for _, g := range u.Grants {
+		f.add("Account", string(g.Account)+": "+describeGrant(g))
+	}
+	if _, ok := findGrant(u.Grants, u.DefaultAccount); !ok && u.DefaultAccount != "" {
+		f.add("Account", string(u.DefaultAccount)+": default, but not granted, so their key is refused")
+	}
 	for _, i := range u.Invitations {
 		f.add("Invited", fmt.Sprintf("to %s as %s, by %s: unibusctl room accept %s", i.Room, i.Role, i.Handle, i.Room))
 	}
@@ -134,6 +140,9 @@ func showInvites(a *app, invites []bus.InviteInfo, handles map[bus.UserKey]bus.H
 	return showList(a, invites, table.Row{"id", "status", "user", "role", "expires", "rooms"}, func(i bus.InviteInfo) table.Row {
 		status, user, expires := string(i.Status), string(i.Handle), ""
 		rooms := joinEach(i.Rooms, func(r bus.InvitedRoom) string { return fmt.Sprintf("%s:%s", r.Room, r.Role) })
+		for _, granted := range i.Accounts {
+			rooms = strings.TrimPrefix(rooms+", account "+string(granted.Account), ", ")
+		}
 		if i.Reusable != nil {
 			user = fmt.Sprintf("%s (%s)", i.Reusable.Handles, formatUses(i))
 		}
@@ -169,6 +178,7 @@ func showAccess(a *app, x bus.AccessInfo) error {
 		}
 		rows = append(rows, table.Row{verb, strings.ReplaceAll(r.Subject, x.User.NKey, "KEY"), ruleReason(r)})
 	}
+	rows = append(rows, grantRules(x.Grants)...)
 	if err := showList(a, rows, table.Row{"may", "subject", "granted to"},
 		func(r table.Row) table.Row { return r }); err != nil || len(rows) == 0 {
 		return err
@@ -179,6 +189,9 @@ func showAccess(a *app, x bus.AccessInfo) error {
 				return err
 			}
 		}
+	}
+	if len(x.Subscribe) == 0 { // only application accounts
+		return nil
 	}
 	return a.PrintWrapped("KEY is %s", x.User.NKey)
 }

@@ -20,6 +20,7 @@ type NATSContext struct {
 	Description string `json:"description"`
 	URL         string `json:"url"`
 	NKey        string `json:"nkey"`
+	Token       string `json:"token,omitempty"` // beside NKey, the name of an application account
 	CA          string `json:"ca"`
 	InboxPrefix string `json:"inbox_prefix"`
 	APIPrefix   string `json:"jetstream_api_prefix,omitempty"` // empty for the keys of operators, which need no gateway

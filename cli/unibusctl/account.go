@@ -1,0 +1,203 @@
+package main
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/join"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+func accountCommand(a *app) *cli.Command {
+	return &cli.Command{
+		Name: "account", Usage: "application accounts, for existing NATS programs",
+		Description: "An application account is an ordinary NATS account, with subjects and streams of its own. The\n" +
+			"operator declares it, and admins grant it to users: unibusctl help accounts.",
+		Subcommands: []*cli.Command{
+			accountGrantCommand(a),
+			accountRevokeCommand(a),
+			accountContextCommand(a),
+		},
+	}
+}
+
+// rightsFlags holds the flags that say what a user may do in an application account.
+type rightsFlags struct {
+	full, subscribeOnly bool
+	publish, subscribe  bus.SubjectPatterns
+}
+
+func (r *rightsFlags) flags() []cli.Flag {
+	patterns := func(name, usage string, to *[]string) cli.Flag {
+		return &cli.StringSliceFlag{Name: name, Usage: usage + " (repeat)", Action: parseIntoList(to, parseString)}
+	}
+	return []cli.Flag{
+		&cli.BoolFlag{Name: "full", Usage: "every subject, with JetStream", Destination: &r.full},
+		&cli.BoolFlag{Name: "subscribe-only", Usage: "no publishing, and so no requests and no JetStream", Destination: &r.subscribeOnly},
+		patterns("allow-publish", "publish only to `PATTERN`", &r.publish.Allow),
+		patterns("deny-publish", "never publish to `PATTERN`", &r.publish.Deny),
+		patterns("allow-subscribe", "subscribe only to `PATTERN`", &r.subscribe.Allow),
+		patterns("deny-subscribe", "never subscribe to `PATTERN`", &r.subscribe.Deny),
+	}
+}
+
+// rights returns nil if no flag was given.
+func (r *rightsFlags) rights() (*bus.AccountRights, error) {
+	var named []bus.AccountRights
+	if r.full {
+		named = append(named, bus.AccountRights{Mode: bus.AccountFull})
+	}
+	if r.subscribeOnly {
+		named = append(named, bus.AccountRights{Mode: bus.AccountSubscribeOnly})
+	}
+	if !r.publish.IsZero() || !r.subscribe.IsZero() {
+		named = append(named, bus.AccountRights{Mode: bus.AccountPatterns, Publish: r.publish, Subscribe: r.subscribe})
+	}
+	switch len(named) {
+	case 0:
+		return nil, nil
+	case 1:
+		return &named[0], named[0].Validate()
+	}
+	return nil, term.Usagef("--full, --subscribe-only and patterns exclude each other")
+}
+
+type accountGrantOptions struct {
+	account bus.AppAccount
+	user    string
+	change  bus.GrantChange
+	rights  rightsFlags
+	expires *deadline
+}
+
+func accountGrantCommand(a *app) *cli.Command {
+	var o accountGrantOptions
+	return &cli.Command{
+		Name: "grant", ArgsUsage: "ACCOUNT USER", Usage: "let a user connect to an account, or change their grant",
+		Description: "What you do not name stays as it is. A first grant is full and permanent. Patterns are those of\n" +
+			"NATS, and replace all earlier ones. They prevent mistakes, and do not isolate users.\n\n" +
+			"   unibusctl account grant shop alice\n" +
+			"   unibusctl account grant shop bob --subscribe-only --expires 8h\n" +
+			"   unibusctl account grant shop web --default --deny-publish '$JS.API.STREAM.DELETE.>'",
+		Flags: append(o.rights.flags(),
+			&cli.StringFlag{
+				Name: "expires", Usage: "when the grant ends: a `TIME`, a duration (8h, 30d) or never",
+				Action: parseIntoNew(&o.expires, a.parseDeadlineOrNever),
+			},
+			&cli.BoolFlag{Name: "default", Usage: "the user's bare nkey leads here; for users without rooms", Destination: &o.change.Default},
+		),
+		Before: parseArgs(parseInto(&o.account, bus.ParseAppAccount), parseInto(&o.user, parseUserName)),
+		Action: func(c *cli.Context) (err error) {
+			if c.IsSet("default") && !o.change.Default {
+				return &term.UsageError{
+					Problem: "the default account is a setting of the user",
+					Next:    bus.Command("unibusctl user set %s --no-default-account", o.user),
+				}
+			}
+			if o.change.Rights, err = o.rights.rights(); err != nil {
+				return err
+			}
+			return runAccountGrant(c.Context, a, o)
+		},
+	}
+}
+
+func runAccountGrant(ctx context.Context, a *app, o accountGrantOptions) error {
+	return a.makeChange(ctx, func(ctx context.Context, b backend) (_ bus.Change, err error) {
+		if o.change.Expires = o.expires != nil; o.change.Expires {
+			if o.change.ExpiresAt, err = o.expires.resolveTime(ctx, a, b); err != nil {
+				return bus.Change{}, err
+			}
+		}
+		return b.GrantAccount(ctx, o.account, o.user, o.change)
+	})
+}
+
+func accountRevokeCommand(a *app) *cli.Command {
+	var account bus.AppAccount
+	var user string
+	return &cli.Command{
+		Name: "revoke", ArgsUsage: "ACCOUNT USER", Usage: "end a user's access to an account",
+		Description: "Ends their login tokens for the account, and overrules their single sign-on groups. Returns when\n" +
+			"their connections to it are closed on every node; repeat it to confirm that again.\n\n" +
+			"   unibusctl account revoke shop bob --yes",
+		Before: parseArgs(parseInto(&account, bus.ParseAppAccount), parseInto(&user, parseUserName)),
+		Action: func(c *cli.Context) error {
+			err := a.promptAndMakeChange(c.Context, fmt.Sprintf("end the access of %s to account %s?", user, account),
+				func(ctx context.Context, b backend) (bus.Change, error) { return b.RevokeAccount(ctx, account, user) })
+			if err == nil && !a.JSON {
+				a.Infof("The streams and consumers that %s created belong to the account, and stay.", user)
+			}
+			return err
+		},
+	}
+}
+
+type accountContextOptions struct {
+	account     bus.AppAccount
+	name        string
+	makeDefault bool
+}
+
+func accountContextCommand(a *app) *cli.Command {
+	var o accountContextOptions
+	return &cli.Command{
+		Name: "context", ArgsUsage: "ACCOUNT", Usage: "write a context with which the nats CLI uses an account",
+		Description: "The context names your key file and the account, and holds no secret.\n\n" +
+			"   unibusctl account context shop\n" +
+			"   nats --context unibus-shop kv ls",
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "name", Usage: "`NAME` of the context; default unibus-<account>", Destination: &o.name},
+			&cli.BoolFlag{Name: "select", Usage: "make it the context that nats uses by default", Destination: &o.makeDefault},
+		},
+		Before: parseArgs(parseInto(&o.account, bus.ParseAppAccount)),
+		Action: func(c *cli.Context) error { return runAccountContext(c.Context, a, o) },
+	}
+}
+
+func runAccountContext(ctx context.Context, a *app, o accountContextOptions) error {
+	if a.settings.ca == "" {
+		return missingCAError()
+	}
+	me, err := queryBackend(ctx, a, func(ctx context.Context, b backend) (bus.UserDetail, error) { return b.Me(ctx) })
+	if err != nil {
+		return err
+	}
+	if _, ok := findGrant(me.Grants, o.account); !ok {
+		return bus.E(bus.Forbidden, "%s has no grant for account %s", me.Handle, o.account).
+			WithHint("an admin runs: unibusctl account grant %s %s", o.account, me.Handle)
+	}
+	label := string(o.account)
+	if label == string(me.Handle) || label == "ops" || label == "sys" { // the names of user context
+		label += "-account"
+	}
+	n := join.NATSContext{URL: a.settings.natsURL, CA: a.settings.ca, NKey: a.settings.identity, Token: o.account.NATSAccount()}
+	return writeNATSContext(a, n, label, o.name, o.makeDefault)
+}
+
+func findGrant(grants []bus.GrantInfo, account bus.AppAccount) (bus.GrantInfo, bool) {
+	for _, g := range grants {
+		if g.Account == account {
+			return g, true
+		}
+	}
+	return bus.GrantInfo{}, false
+}
+
+// describeGrant returns a grant's rights with its expiry and origin, on one line.
+func describeGrant(g bus.GrantInfo) string {
+	text := g.String()
+	if g.ExpiresAt != nil {
+		text += ", until " + term.FormatTime(g.ExpiresAt)
+	}
+	if g.GrantedBy == bus.SSOActor {
+		text += ", through a group"
+	}
+	if g.Default {
+		text += ", default"
+	}
+	return text
+}

@@ -1,0 +1,233 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+func tokenCommand(a *app) *cli.Command {
+	return &cli.Command{
+		Name: "token", Usage: "login tokens, for NATS programs without nkeys",
+		Description: "A login token connects as one user to one application account, or to that user's rooms. It works as\n" +
+			"token, as password and in the URL. For programs that speak HTTP, see unibusctl hook.",
+		Subcommands: []*cli.Command{tokenCreateCommand(a), tokenListCommand(a), tokenRevokeCommand(a)},
+	}
+}
+
+type tokenCreateOptions struct {
+	token    bus.NewLoginToken
+	forRooms bool
+	user     string
+	expires  *deadline
+	out      string
+}
+
+func tokenCreateCommand(a *app) *cli.Command {
+	var o tokenCreateOptions
+	return &cli.Command{
+		Name: "create", Usage: "create a login token, and print it once",
+		Description: "Users create their own, and admins those of machines. To replace a token, create another one, give\n" +
+			"it to the program, and then revoke the first.\n\n" +
+			"   unibusctl token create --account shop --name laptop\n" +
+			"   unibusctl token create --account shop --user minio --expires 365d --out minio.token",
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "account", Usage: "for the application `ACCOUNT`", Action: parseInto(&o.token.Account, bus.ParseAppAccount)},
+			&cli.BoolFlag{Name: "rooms", Usage: "for the user's rooms, apart from encrypted ones", Destination: &o.forRooms},
+			&cli.StringFlag{Name: "user", Usage: "for the machine `USER`; default: you", Action: parseInto(&o.user, parseUserName)},
+			&cli.StringFlag{Name: "name", Usage: "`NAME` that says what it is for", Destination: &o.token.Name},
+			&cli.StringFlag{
+				Name: "expires", Usage: "`TIME` or duration after which it expires, or never; default: 90d",
+				Action: parseIntoNew(&o.expires, a.parseDeadlineOrNever),
+			},
+			&cli.StringFlag{Name: "out", TakesFile: true, Usage: "write it to a new `FILE` instead of printing it", Destination: &o.out},
+		},
+		Action: func(c *cli.Context) error {
+			switch {
+			case o.forRooms == (o.token.Account != ""):
+				return term.Usagef("a login token is for either --account ACCOUNT or --rooms")
+			case o.user == "" && a.settings.direct:
+				return term.Usagef("with --direct, name the machine: --user USER")
+			case c.IsSet("out") && o.out == "":
+				return term.Usagef("--out needs the name of a file")
+			}
+			return runTokenCreate(c.Context, a, o)
+		},
+	}
+}
+
+func runTokenCreate(ctx context.Context, a *app, o tokenCreateOptions) error {
+	if err := o.token.Validate(); err != nil {
+		return err
+	}
+	toFile := o.out != "" && o.out != "-"
+	if toFile && term.Exists(o.out) {
+		return bus.E(bus.Conflict, "%s exists already, and may hold another token", o.out).WithHint("choose another --out, or move it away")
+	}
+	return a.runWithInterruptGrace(ctx, "unibusctl token list shows it", func(ctx context.Context, b backend) error {
+		created, err := createToken(ctx, a, b, o)
+		if err != nil {
+			return err
+		}
+		if err := deliverToken(a, created, o.out, toFile); err != nil {
+			return withdrawLostToken(ctx, b, created.ID, err)
+		}
+		return nil
+	})
+}
+
+func createToken(ctx context.Context, a *app, b backend, o tokenCreateOptions) (created bus.LoginTokenCreated, err error) {
+	if o.user == "" {
+		me, err := b.Me(ctx)
+		if err != nil {
+			return created, err
+		}
+		o.user = me.NKey
+	}
+	if o.expires != nil {
+		if o.token.TTL, err = o.expires.remaining(ctx, a, b); err != nil {
+			return created, err
+		}
+		o.token.Permanent = o.token.TTL == 0
+	}
+	return b.CreateLoginToken(ctx, o.user, o.token)
+}
+
+// deliverToken writes the secret to the file or to stdout, which gets nothing else.
+func deliverToken(a *app, created bus.LoginTokenCreated, file string, toFile bool) error {
+	summary := fmt.Sprintf("Created token %s of %s for %s, %s", created.ID, created.Handle, tokenTarget(created.LoginTokenInfo),
+		describeTokenExpiry(created.LoginTokenInfo))
+	if toFile {
+		if err := term.WriteFile(file, []byte(created.Token+"\n"), 0o600, false); err != nil {
+			return err
+		}
+		if a.JSON {
+			return a.Print(map[string]any{"token": created.LoginTokenInfo, "file": file}, nil)
+		}
+		a.Infof("%s, in %s.", summary, file)
+		return nil
+	}
+	if !a.JSON {
+		a.Infof("%s. It is shown only now:", summary)
+	}
+	return a.PrintResult(map[string]any{"token": created}, "%s", created.Token)
+}
+
+// withdrawLostToken revokes a token whose secret could not be delivered, and returns the error for that.
+func withdrawLostToken(ctx context.Context, b backend, id string, cause error) error {
+	if _, err := b.RevokeLoginToken(ctx, id); err != nil {
+		return bus.E(bus.Invalid, "the token is created, and its secret is lost: %w", cause).WithHint("unibusctl token revoke %s", id)
+	}
+	return bus.E(bus.Invalid, "the token cannot be written, and is revoked again: %w", cause)
+}
+
+func tokenTarget(t bus.LoginTokenInfo) string {
+	if t.Account == "" {
+		return "the rooms"
+	}
+	return "account " + string(t.Account)
+}
+
+func describeTokenExpiry(t bus.LoginTokenInfo) string {
+	if t.ExpiresAt == nil {
+		return "without an expiry"
+	}
+	return "until " + term.FormatTime(t.ExpiresAt)
+}
+
+type tokenListOptions struct {
+	user    string
+	account bus.AppAccount
+}
+
+func tokenListCommand(a *app) *cli.Command {
+	var o tokenListOptions
+	return &cli.Command{
+		Name: "list", Usage: "list login tokens, and when they were last used",
+		Description: "Admins see those of all users. A token that has ended stays listed, with the reason, until newer\n" +
+			"ones need its place. With --direct the last use is unknown.\n\n   unibusctl token list --account shop",
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "user", Usage: "only those of `USER`", Action: skipIfEmpty(parseInto(&o.user, parseUserName))},
+			&cli.StringFlag{Name: "account", Usage: "only those for `ACCOUNT`", Action: skipIfEmpty(parseInto(&o.account, bus.ParseAppAccount))},
+		},
+		Action: func(c *cli.Context) error { return runTokenList(c.Context, a, o) },
+	}
+}
+
+func runTokenList(ctx context.Context, a *app, o tokenListOptions) error {
+	tokens, err := queryBackend(ctx, a, func(ctx context.Context, b backend) ([]bus.LoginTokenInfo, error) { return b.LoginTokens(ctx, o.user) })
+	if err != nil {
+		return err
+	}
+	tokens = slices.DeleteFunc(tokens, func(t bus.LoginTokenInfo) bool { return o.account != "" && t.Account != o.account })
+	slices.SortStableFunc(tokens, func(x, y bus.LoginTokenInfo) int { return cmp.Compare(x.Handle, y.Handle) })
+	if len(tokens) == 0 && !a.JSON {
+		a.Infof("no login tokens; unibusctl token create makes one")
+	}
+	if a.IsBrief() {
+		return showTokens(a, tokens)
+	}
+	header := table.Row{"id", "user", "account", "name", "status", "expires", "last used"}
+	return term.PrintRows(&a.Console, map[string]any{"tokens": tokens}, tokens, header, func(t bus.LoginTokenInfo) table.Row {
+		return table.Row{
+			t.ID, t.Handle, cmp.Or(string(t.Account), roomsLabel), t.Name, cmp.Or(string(t.Ended), "valid"),
+			term.FormatTime(t.ExpiresAt), term.FormatTime(t.LastUsed),
+		}
+	})
+}
+
+// roomsLabel stands for the rooms in a column of accounts. No account has such a name.
+const roomsLabel = "(rooms)"
+
+func showTokens(a *app, tokens []bus.LoginTokenInfo) error {
+	return showList(a, tokens, table.Row{"id", "user", "account", "name", "expires", "last used"}, func(t bus.LoginTokenInfo) table.Row {
+		expires, used := cmp.Or(string(t.Ended), expiresIn(a, t.ExpiresAt)), "never"
+		switch {
+		case t.LastUsed != nil:
+			used = ageOf(a, *t.LastUsed) + " ago"
+		case a.settings.direct:
+			used = "unknown"
+		}
+		return table.Row{t.ID, t.Handle, cmp.Or(string(t.Account), roomsLabel), t.Name, expires, used}
+	})
+}
+
+func tokenRevokeCommand(a *app) *cli.Command {
+	var id string
+	return &cli.Command{
+		Name: "revoke", ArgsUsage: "ID", Usage: "end a login token, and close its connections",
+		Description: "The ID is in token list, and in the token after ubt_. Returns when its connections are closed on\n" +
+			"every node; repeat it to confirm that again.\n\n   unibusctl token revoke 9f86d081884c7d65 --yes",
+		Before: parseArgs(parseInto(&id, parseTokenID)),
+		Action: func(c *cli.Context) error {
+			return a.promptAndMakeChange(c.Context, fmt.Sprintf("revoke token %s permanently?", id),
+				func(ctx context.Context, b backend) (bus.Change, error) { return b.RevokeLoginToken(ctx, id) })
+		},
+	}
+}
+
+// parseTokenID tells somebody who has pasted a whole token what to type, without repeating its secret.
+func parseTokenID(s string) (string, error) {
+	if id, isToken := bus.LoginTokenID(s); isToken {
+		return "", bus.E(bus.Invalid, "give the token's ID, not its secret").WithHint("unibusctl token revoke %s", id)
+	}
+	return bus.ParseLoginTokenID(s)
+}
+
+// printExposedTokens warns of the login tokens whose secret somebody has seen who has just lost access.
+func printExposedTokens(a *app, c bus.Change) {
+	if a.JSON {
+		return
+	}
+	for _, t := range c.Tokens {
+		a.Infof("WARNING: they have seen the token of %s for %s, which stays valid. Replace it, and then: %s", t.Handle, tokenTarget(t),
+			bus.Command("unibusctl token revoke %s", t.ID))
+	}
+}
