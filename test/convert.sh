@@ -79,7 +79,7 @@ same "the conversion"
 ctl invite list --json | jq -e '.invites[] | select(.handle == "zoe" and .status == "open")' >/dev/null || fail "the invite is lost"
 ctl room pub log new >/dev/null
 ctl room pub secret new >/dev/null
-ctl audit verify | grep -q '^verdict  *whole' || fail "the audit is not whole"
+ctl audit verify | grep '^verdict  *whole' >/dev/null || fail "the audit is not whole"
 echo "OK: its data"
 
 unibus-local down >/dev/null

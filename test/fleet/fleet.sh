@@ -16,6 +16,9 @@
 #              instead of everything else
 # FLEET_CACHE  directory for the base system (default: unibus-fleet in the user's
 #              cache directory)
+#
+# No command is piped into grep -q, which stops reading at a match: SIGPIPE
+# would end the command, and fail the pipe.
 set -euo pipefail
 
 repo=$(cd "$(dirname "$0")/../.." && pwd)
@@ -190,7 +193,7 @@ power_off() {
 
 healthy() { on "$1" "curl -sf --cacert /etc/unibus/tls/client-ca.crt https://10.77.0.$1:8470/healthz"; }
 unhealthy() { ! healthy "$1"; }
-unit_says() { on "$1" "systemctl show -P StatusText unibus-membership" | grep -qF -- "$2"; }
+unit_says() { on "$1" "systemctl show -P StatusText unibus-membership" | grep -F -- "$2" >/dev/null; }
 units_active() { on "$1" "systemctl is-active unibus-nats unibus-authcallout unibus-membership"; }
 # started N UNIT: prints the start time of the unit's process, which changes at a
 # restart.

@@ -63,7 +63,7 @@ grow() {
 	as ada unibusctl invite create bob --room ops >"$work/said" 2>&1
 	joins bob
 	as bob unibusctl pub ops hello >/dev/null
-	as ada unibusctl history ops | grep -q hello || fail "the first message did not arrive"
+	as ada unibusctl history ops | grep hello >/dev/null || fail "the first message did not arrive"
 	step "one machine, from the package to a message between two users: $((SECONDS - began_at)) s"
 	for n in carol dave; do
 		as ada unibusctl invite create $n --room ops >"$work/said" 2>&1
@@ -142,7 +142,7 @@ grow() {
 	grep -o 'ada-[0-9]\+' "$work/history" | diff "$work/sent" - || fail "the room does not have each message once and in order"
 	! grep -o 'carol-[0-9]\+' "$work/history" | grep -vxFf - "$work/repeated" || fail "confirmed messages are lost"
 	as bob unibusctl room get ops file - | cmp - "$work/file" || fail "the file is lost"
-	as ada unibusctl history vault | grep -q secret || fail "the encrypted room is lost"
+	as ada unibusctl history vault | grep secret >/dev/null || fail "the encrypted room is lost"
 	! as dave unibusctl whoami >/dev/null 2>&1 || fail "a revoked user is back"
 	step "one connection sent $(wc -l <"$work/sent") messages: none lost, doubled or out of order"
 	step "single commands: $(wc -l <"$work/repeated") succeeded, $(grep -c '^unibusctl: ' "$work/repeater.err" || true) failed"

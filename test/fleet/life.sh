@@ -38,7 +38,7 @@ life() {
 	((SECONDS - before < 20)) || fail "the start of one node alone took $((SECONDS - before)) s"
 	within 30 unit_says 2 'waiting for'
 	unhealthy 2 || fail "one node alone is healthy"
-	deploy status --node n2 | grep -q 'unibus-membership .*waiting for' || fail "status does not say what it waits for"
+	deploy status --node n2 | grep 'unibus-membership .*waiting for' >/dev/null || fail "status does not say what it waits for"
 	step "one node alone: started at once, and says $(on 2 'systemctl show -P StatusText unibus-membership')"
 	timed deploy start --node n3 --yes >/dev/null
 	unhealthy 3 || fail "two of three serve on the first start"
@@ -70,7 +70,7 @@ life() {
 		done
 	done
 	# Each user can read only the seeds of its own service.
-	on 1 'su -s /bin/sh unibus-membership -c "cat /run/credentials/unibus-membership.service/membership-ctrl.nk"' | grep -qE "$seed" || fail "cannot try as membership's user"
+	on 1 'su -s /bin/sh unibus-membership -c "cat /run/credentials/unibus-membership.service/membership-ctrl.nk"' | grep -E "$seed" >/dev/null || fail "cannot try as membership's user"
 	! on 1 'su -s /bin/sh unibus-membership -c "cat /run/credentials/unibus-authcallout.service/issuer.nk"' 2>/dev/null | grep . || fail "membership's user reads the issuer's seed"
 
 	timed ctl --direct bootstrap --handle admin --out "$work/admin.nk" >/dev/null
@@ -217,15 +217,15 @@ staging_leaves_alone() {
 	grep -q 'unibus-membership runs with the new files after its next restart' "$work/said" || fail "the plan does not name the unit: $(<"$work/said")"
 	deploy stage --node n1 --yes >/dev/null 2>&1
 	on 1 'grep -q bus.fleet.test /etc/unibus/membership.env' || fail "not staged"
-	deploy status --node n1 | grep -q 'unibus-membership .*environment' || fail "status does not see the new environment"
+	deploy status --node n1 | grep 'unibus-membership .*environment' >/dev/null || fail "status does not see the new environment"
 	deploy start --node n1 --yes >/dev/null
 	[[ $(started 1 unibus-nats) == "$n1" ]] || fail "a stage or a start restarted nats-server"
-	deploy rollback --node n1 2>/dev/null | grep -qx 'n1: restore /etc/unibus/membership.env' || fail "the rollback does not say what it does"
+	deploy rollback --node n1 2>/dev/null | grep -x 'n1: restore /etc/unibus/membership.env' >/dev/null || fail "the rollback does not say what it does"
 	deploy rollback --node n1 --yes >/dev/null 2>&1
 	[[ $(on 1 'cat /etc/unibus/membership.env') == "$conf" ]] || fail "the rollback did not bring the old file back"
 	cp "$work/nodes.old" "$work/nodes.env"
-	! deploy status --node n1 | grep -q environment || fail "after the rollback status sees another environment"
-	deploy plan --node n1 2>/dev/null | grep -qx 'n1: nothing differs' || fail "after the rollback something differs"
+	! deploy status --node n1 | grep environment >/dev/null || fail "after the rollback status sees another environment"
+	deploy plan --node n1 2>/dev/null | grep -x 'n1: nothing differs' >/dev/null || fail "after the rollback something differs"
 	step "a stage on a running node restarted nothing, and was rolled back"
 }
 
@@ -348,7 +348,7 @@ certificates() {
 		ctl config rotate issuer --stage "$stage" --secrets "$work/secrets" --pki "$work/pki" --inventory "$work/nodes.env" \
 			--sys-seed "$work/secrets/sys.nk" --ssh-config "$work/ssh_config" --yes >"$work/seen" 2>&1 || fail "issuer, $stage: $(<"$work/seen")"
 		deploy stage --yes >/dev/null 2>&1
-		deploy status | grep -qE 'unibus-authcallout .*(credentials|environment)' || fail "status does not see the new seeds"
+		deploy status | grep -E 'unibus-authcallout .*(credentials|environment)' >/dev/null || fail "status does not see the new seeds"
 		rollout upgrade --yes >"$work/seen" 2>&1 || fail "issuer, $stage: $(<"$work/seen")"
 	done
 	within 30 alice_talks 1

@@ -66,7 +66,7 @@ forward() {
 	cp "$work/said" "$work/staged"
 	says Upgrade 'unibusctl cluster rollout'
 	desk "${line/cluster rollout upgrade/$verb}"
-	ctl cluster status 2>&1 | grep -q 'cluster rollout finish' || fail "the status does not remind of the end"
+	ctl cluster status 2>&1 | grep 'cluster rollout finish' >/dev/null || fail "the status does not remind of the end"
 	step "every node runs this release: $verb"
 }
 
