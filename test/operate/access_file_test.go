@@ -87,7 +87,7 @@ func checkApplyAndExport(t *testing.T, y *adminMode) {
 	run(1, "room file-lab names no owner", "apply", write("lab.yaml", "rooms: {file-lab: {}}\n"), "--check")
 	run(1, `"file-1: can publish file-0" fails`, "apply", write("wrong.yaml",
 		"users: {file-0: {status: revoked}}\nrooms: {file-0: {members: {file-1: reader}}}\ntests: {file-1: can publish file-0}\n"), "--yes")
-	if u, _, _ := y.View.State().User(people[0].Key()); u.Status != bus.Active {
+	if u, _, _ := y.In(t).CurrentView().State().User(people[0].Key()); u.Status != bus.Active {
 		t.Error("a file whose tests fail has changed something")
 	}
 	run(1, "would lose all their access", "apply", write("few.yaml", "users: {"+y.Admin.Name+": {role: admin}}\n"), "--yes", "--prune")

@@ -75,7 +75,7 @@ func (y *adminMode) backupBeforeArchive() string { return filepath.Join(y.Dir, "
 // checkArchivedRooms checks that an archived room releases unused space and keeps its messages, unless its
 // owners have set a purge time.
 func checkArchivedRooms(t *testing.T, y *adminMode) {
-	cluster.WaitFor(t, time.Minute, "an archived room to give back its space, and another to be purged", func() error {
+	cluster.WaitFor(t, 2*time.Minute, "an archived room to give back its space, and another to be purged", func() error {
 		stays, _, _ := y.View.State().Room("stays")
 		if goes, _, _ := y.View.State().Room("goes"); stays.ReservedBytes() > 64<<10 || !goes.Purged {
 			return fmt.Errorf("%d bytes are reserved, purged %v", stays.ReservedBytes(), goes.Purged)

@@ -228,7 +228,7 @@ func (r *roundTrips) exportAndApply(t *testing.T) {
 	compareFields(t, r.world, want.All(), func(f accesstest.Field) bool { return f.Export == accesstest.Kept })
 	for _, m := range want.Members {
 		ordinary := m.Status == bus.Present && m.Through == "" && m.AddedBy != bus.SSOActor
-		if _, made := copyOf(r.View.State(), m); made != ordinary {
+		if _, made := copyOf(r.In(t).CurrentView().State(), m); made != ordinary {
 			t.Errorf("made: %t, want %t: %+v", made, ordinary, m)
 		}
 	}

@@ -486,7 +486,7 @@ func (m *migration) checkKilledImport(t *testing.T) {
 // checkRepeatedImport checks that a repeated import writes nothing.
 func (m *migration) checkRepeatedImport(t *testing.T) {
 	revision := func() (n uint64) {
-		for _, u := range m.View.State().Users() {
+		for _, u := range m.In(t).CurrentView().State().Users() {
 			n = max(n, u.Revision)
 		}
 		return n
@@ -503,7 +503,7 @@ func (m *migration) checkRepeatedImport(t *testing.T) {
 // keys.
 func (m *migration) checkImportedUsersConnect(t *testing.T) {
 	roles := map[string]string{}
-	for _, u := range m.View.State().Users() {
+	for _, u := range m.In(t).CurrentView().State().Users() {
 		roles[string(u.Handle)] = fmt.Sprintf("%s %s", u.Role, u.Status)
 	}
 	for name, want := range map[string]string{"boss": "admin active", "alice": "member active", "bob": "member active", "carol": "member revoked", "dan": "admin active", "eve": "member suspended"} {
@@ -584,14 +584,14 @@ func (m *migration) checkRevokedStayRevoked(t *testing.T) {
 			}
 		}
 	}
-	if u, _, _ := m.View.State().UserByHandle("bob"); u.Status != bus.Revoked {
+	if u, _, _ := m.In(t).CurrentView().State().UserByHandle("bob"); u.Status != bus.Revoked {
 		t.Errorf("bob is %s", u.Status)
 	}
 	m.old.user(t, "bob", "member", "active")
 	m.copyBuckets(t)
 	m.must(t, m.doc.translate)
 	m.report(t, 0, m.importArgs("--yes")...)
-	if u, _, _ := m.View.State().UserByHandle("bob"); u.Status != bus.Revoked {
+	if u, _, _ := m.In(t).CurrentView().State().UserByHandle("bob"); u.Status != bus.Revoked {
 		t.Errorf("bob came back: %s", u.Status)
 	}
 }

@@ -75,7 +75,13 @@ func TestLocalClusterForeground(t *testing.T) {
 	}
 	wait := sync.OnceValue(supervisor.Wait)
 	t.Cleanup(func() { _ = supervisor.Process.Signal(syscall.SIGTERM); _ = wait(); t.Log(&log) })
-	r.waitHealthy("the first start")
+	cluster.WaitFor(t, 2*time.Minute, "the first start", func() error { // the nodes are healthy before there is an admin
+		if !strings.Contains(log.String(), "The cluster is up") {
+			return errors.New(log.String())
+		}
+		return nil
+	})
+	r.must(0, "status")
 	r.ctl(r.home, 0, "", "room", "create", "ops", "--durable")
 	bob := r.join("bob")
 	r.ctl(bob, 0, "", "pub", "ops", "first-message")

@@ -194,6 +194,12 @@ func TestLocalCluster(t *testing.T) {
 	if err := victim.Signal(syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
+	cluster.WaitFor(t, time.Minute, "the killed process to end", func() error {
+		if victim.Alive() {
+			return errors.New("it runs")
+		}
+		return nil
+	})
 	if s := a.must(3, "status"); !strings.Contains(s.Stdout, "not running") {
 		t.Errorf("status does not show the killed process:\n%s", s.Stdout)
 	}

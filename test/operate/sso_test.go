@@ -222,6 +222,7 @@ func checkSSO(t *testing.T, w *world) {
 		if err = cmp.Or(err, live.Start()); err != nil {
 			t.Fatal(err)
 		}
+		w.waitForSubscriber(t, "sso-ops")
 		laptop.join(t, 0, "who is now connected", "--replace")
 		w.waitInRooms(t, "boris", "sso-alerts:reader sso-ops:writer")
 		bob.run(t, 1, "", "whoami")
@@ -241,7 +242,7 @@ func checkSSO(t *testing.T, w *world) {
 			if r := w.CLI(append([]string{"user", "set", "boris"}, args...)...); r.Code != 0 {
 				t.Fatalf("%v: %s", args, r.Stderr)
 			}
-			u, _, _ := w.View.State().Find("boris")
+			u, _, _ := w.In(t).CurrentView().State().Find("boris")
 			if ordinary := args[0] == "--no-account"; ordinary != (u.Account == nil) ||
 				ordinary != (u.ExpiresAt == nil) || !ordinary && u.ExpiresAt.After(end) {
 				t.Errorf("%v: %+v until %v", args, u.Account, u.ExpiresAt)

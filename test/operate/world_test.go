@@ -3,11 +3,14 @@
 package operate
 
 import (
+	"errors"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/nats-io/nats.go"
 
+	"unibus.internal/bus"
 	"unibus.internal/bus/sys"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
@@ -36,3 +39,17 @@ func connectRoomsAccount(t testing.TB, c *cluster.Cluster) *nats.Conn {
 
 // dict is a JSON object.
 type dict = map[string]any
+
+// waitForSubscriber waits until a client has subscribed to a plain room, which keeps no message for those who come late.
+func (w *world) waitForSubscriber(t *testing.T, room bus.RoomID) {
+	t.Helper()
+	cluster.WaitFor(t, time.Minute, "a subscriber of room "+string(room), func() error {
+		for _, i := range w.Nodes() {
+			body, err := w.Monitor(t.Context(), i, "/connz?subs=1")
+			if err != nil || strings.Contains(string(body), `"room.`+string(room)+".") {
+				return err
+			}
+		}
+		return errors.New("there is none")
+	})
+}
