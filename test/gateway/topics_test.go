@@ -667,9 +667,11 @@ func (f *fleet) testRealGaps(t *testing.T, w *world) {
 	}
 	stream := must(w.service.Stream(t.Context(), bus.RoomStream(room)))(t)
 	must(0, stream.DeleteMsg(t.Context(), 1))(t) // as retention does
+	w.WaitForReplicas(t, room, 7)
 	const expired = "message 1 of room gaps is no longer stored"
 	subscribe(t, host, sdk.FromSequence(1)).want(t, "after an expiry", expired, "2", "4", "6", "8")
 	must(0, stream.DeleteMsg(t.Context(), 4))(t)
+	w.WaitForReplicas(t, room, 6)
 	subscribe(t, host, sdk.FromSequence(1)).want(t, "after a loss",
 		expired, "2", "message 4 of room gaps is lost: neither retention nor a deletion explains the gap", "6", "8")
 }

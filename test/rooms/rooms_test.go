@@ -193,6 +193,13 @@ func (r *roomsWorld) testRecorderRepliesOnlyToOwnInbox(t *testing.T) {
 		// Refused messages get an answer too. This topic is too long.
 		noError(t, mallory.PublishRequest("room.log."+r.mallory.Key().NKey()+"."+strings.Repeat("z", 65), reply, []byte("refused")))
 	}
+	// Three recorders share these messages, so only one that is sent after they are stored follows them all.
+	cluster.WaitFor(t, 30*time.Second, "the messages to be stored", func() error {
+		if n := len(r.storedMessages(t, "log")) - before; n < 2*len(elsewhere) {
+			return fmt.Errorf("%d are", n)
+		}
+		return nil
+	})
 	last := r.mustPublish(t, mallory, "log", r.mallory, "sent", "the end", nil)
 	cluster.WaitFor(t, 10*time.Second, "the feed to have brought all", func() error {
 		mu.Lock()
@@ -334,6 +341,7 @@ func (r *roomsWorld) testRetentionAppliesAtOnce(t *testing.T) {
 	if k := show(); k == nil || *k != (bus.Retention{MinAgeSeconds: 600, MaxMessages: 3, MaxAgeSeconds: 3600, MaxBytes: 2 << 20}) {
 		t.Errorf("kept then: %+v", k)
 	}
+	r.WaitForReplicas(t, "other", 3)
 	if kept := r.storedMessages(t, "other"); len(kept) != 3 || kept[0].Seq != 5 {
 		t.Errorf("%d messages are left, from %d", len(kept), kept[0].Seq)
 	}
@@ -447,6 +455,7 @@ func (r *roomsWorld) testSubscribeFromAnyCursor(t *testing.T) {
 		t.Errorf("history %v %v, members %v %v", history, err, members, err2)
 	}
 	r.AdminClient.MustChange(t, "PATCH", "/v1/rooms/sdk", jsonObject{"retention": bus.Retention{MaxMessages: 2}})
+	r.WaitForReplicas(t, "sdk", 2)
 	lost, first := make(chan [2]uint64, 1), make(chan uint64, 100)
 	subscription, err := bob.Subscribe(ctx, sdk.SubscribeOptions{
 		From: sdk.FromSequence(3), Topic: ">",

@@ -17,6 +17,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
+	"unibus.internal/bus/sys"
 	"unibus.internal/test/cluster"
 )
 
@@ -121,6 +122,25 @@ func (w *World) CountRevisions(t testing.TB, bucket, keys string) map[string]uin
 		out[strings.TrimPrefix(subject, "$KV."+bucket+".")] = n
 	}
 	return out
+}
+
+// WaitForReplicas waits until each replica of a durable room has this number of messages. Any replica may answer a read,
+// and a follower removes messages a moment after its leader.
+func (w *World) WaitForReplicas(t testing.TB, room bus.RoomID, messages uint64) {
+	t.Helper()
+	nc := w.In(t).Sys()
+	cluster.WaitFor(t, 30*time.Second, fmt.Sprintf("%d messages in each replica of room %s", messages, room), func() error {
+		held, err := sys.ReplicasByServer(t.Context(), nc, len(w.Nodes()))
+		if err != nil {
+			return err
+		}
+		for _, i := range w.Nodes() {
+			if n := held[w.Node(i)][bus.RoomStream(room)].Messages; n != messages {
+				return fmt.Errorf("%s has %d", w.Node(i), n)
+			}
+		}
+		return nil
+	})
 }
 
 // DeleteStream deletes a stream of account CTRL.
