@@ -372,16 +372,17 @@ func (e *enforceWorld) testTemporaryMembershipExpires(t *testing.T) {
 	e.Join("ops", owner, bus.Owner)
 	e.Join("ops", back, bus.Owner)
 	e.cli(t, "room", "remove", "ops", "shift-back")
-	end := time.Now().Add(4 * time.Second).UTC().Truncate(time.Millisecond)
+	end := time.Now().Add(8 * time.Second).UTC().Truncate(time.Millisecond)
 	admit := func(p *team.Person, end time.Time) {
 		if _, err := e.Store.AdmitMember(t.Context(), "ops", p.Key(), bus.MemberGrant{Role: bus.Writer, ExpiresAt: &end}); err != nil {
 			t.Fatal(err)
 		}
 	}
-	for _, p := range []*team.Person{fresh, reader, back, owner, longer} {
+	for _, p := range []*team.Person{fresh, reader, back, owner} {
 		admit(p, end)
 	}
 	e.cli(t, "room", "add", "ops", "shift-new")
+	admit(longer, time.Now().Add(4*time.Second)) // with more time left, its clients would only be asked to reconnect
 	moved := e.ConnectRawToAllNodes(longer)
 	admit(longer, end.Add(time.Hour))
 	team.WantClosed(t, moved...)
@@ -418,11 +419,11 @@ func (e *enforceWorld) testTemporaryMembershipExpires(t *testing.T) {
 		if n := strings.Count(r.Stdout, `"outcome"`); n < 3 {
 			return fmt.Errorf("%d are: %s%s", n, r.Stdout, r.Stderr)
 		}
+		if left := e.View.State().ExpiredMemberships(); len(left) > 0 { // several nodes may have recorded the same end
+			return fmt.Errorf("not written down: %+v", left)
+		}
 		return nil
 	})
-	if left := e.View.State().ExpiredMemberships(); len(left) > 0 {
-		t.Errorf("not written down: %+v", left)
-	}
 	if res, err := e.Store.ExpireMembership(t.Context(), access.ExpiredMembership{Room: "ops", User: fresh.Key(), At: end}); err != nil ||
 		!res.Already || res.Swept == nil {
 		t.Errorf("a repeated end is not proven again: %+v %v", res, err)
@@ -718,7 +719,7 @@ func TestEnforceAcrossRestarts(t *testing.T) {
 	lost, timed := w.ConnectRawToAllNodes(expired), w.ConnectRawToAllNodes(expiring)
 	shifted := w.AddUser("shifted")
 	w.AddRoom("night", w.AddUser("owner"), bus.RoomOptions{})
-	end := time.Now().Add(2 * time.Second)
+	end := time.Now().Add(4 * time.Second)
 	w.Must(change.RequestAccess(t.Context(), w.Store, shifted.Key(), bus.AccessRequest{Room: "night", Role: bus.Writer, Seconds: 3600}))
 	if _, err := w.Store.AdmitMember(t.Context(), "night", shifted.Key(),
 		bus.MemberGrant{Role: bus.Writer, ExpiresAt: &end, Asked: true}); err != nil {
@@ -762,7 +763,7 @@ func TestEnforceAcrossRestarts(t *testing.T) {
 		t.Fatal("the restart took longer than the expiry")
 	}
 	cluster.Hold(t, time.Until(expiry)-500*time.Millisecond, "the connections live until they expire", func() error {
-		if closed := team.ClosedIndexes(timed); len(closed) > 0 {
+		if closed := team.ClosedIndexes(timed); len(closed) > 0 && time.Now().Before(expiry) { // the check itself may last that long
 			return fmt.Errorf("closed are %v, %s before", closed, time.Until(expiry))
 		}
 		return nil

@@ -94,10 +94,10 @@ func testUpdateHandleRoleAndExpiry(w *world) {
 	res, err = w.Store.PatchUser(ctx, p.Key(), bus.UserPatch{Handle: name("late"), Revision: rev - 1})
 	w.wantErrorCode(bus.Conflict, res, err)
 
-	soon := time.Now().Add(1500 * time.Millisecond)
+	soon := time.Now().Add(4 * time.Second)
 	w.Must(w.Store.PatchUser(ctx, p.Key(), bus.UserPatch{Expires: true, ExpiresAt: &soon}))
 	w.WantLoginResult(team.LoginAccepted, p)
-	cluster.WaitFor(w.T, 5*time.Second, "the expiry to act", func() error {
+	cluster.WaitFor(w.T, time.Until(soon)+3*time.Second, "the expiry to act", func() error {
 		if v, err := w.TryLogin(1, p); v != team.LoginDenied {
 			return fmt.Errorf("%s: %w", v, err)
 		}

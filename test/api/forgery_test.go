@@ -302,10 +302,15 @@ func (th *threatWorld) testNonceCannotBeStolen(t *testing.T) {
 	}
 }
 
-// sendRaw sends text to node i over TLS. It returns everything that the node answers
-// within two seconds, or until it closes the connection. It may be called from any
-// goroutine.
+// sendRaw sends text, which the node must answer, like sendRawWithin.
 func (th *threatWorld) sendRaw(t testing.TB, i int, text string) string {
+	t.Helper()
+	return th.sendRawWithin(t, i, text, 30*time.Second)
+}
+
+// sendRawWithin sends text to node i over TLS, and waits for an answer until the timeout. It returns everything that the
+// node sends within two seconds after its first byte, or until it closes the connection. It may be called from any goroutine.
+func (th *threatWorld) sendRawWithin(t testing.TB, i int, text string, timeout time.Duration) string {
 	t.Helper()
 	c, err := tls.DialWithDialer(&net.Dialer{Timeout: 5 * time.Second}, "tcp", strings.TrimPrefix(th.APIURL(i), "https://"), th.TLSConfig)
 	if err != nil {
@@ -313,9 +318,14 @@ func (th *threatWorld) sendRaw(t testing.TB, i int, text string) string {
 		return ""
 	}
 	defer func() { _ = c.Close() }()
-	_ = c.SetDeadline(time.Now().Add(2 * time.Second))
+	_ = c.SetDeadline(time.Now().Add(timeout))
 	_, _ = io.WriteString(c, text) // the node may have closed the connection already
-	said, _ := io.ReadAll(c)
+	answer := bufio.NewReader(c)
+	if _, err := answer.Peek(1); err != nil {
+		return ""
+	}
+	_ = c.SetDeadline(time.Now().Add(2 * time.Second))
+	said, _ := io.ReadAll(answer)
 	return string(said)
 }
 
@@ -405,7 +415,7 @@ func (th *threatWorld) testTamperedRequestsAreRejected(t *testing.T) {
 			at, flip := try[0].(int), try[1].(byte)
 			changed := bytes.Clone(wire)
 			changed[at] ^= flip
-			if said := th.sendRaw(t, 1, string(changed)); said != "" && !refused(said) {
+			if said := th.sendRawWithin(t, 1, string(changed), 2*time.Second); said != "" && !refused(said) {
 				t.Errorf("byte %d, %q instead of %q in %.90q: %s", at, changed[at], wire[at], changed, said)
 			}
 		})

@@ -141,9 +141,12 @@ func (n *insiderWorld) testSlowConsumerIsDisconnected(t *testing.T) {
 		t.Fatal(err)
 	}
 	sys := n.Sys()
-	if got := len(n.OpenConnections(sys, n.Bob)); got != 1 {
-		t.Fatalf("bob has %d connections", got)
-	}
+	cluster.WaitFor(t, 10*time.Second, "the servers to notice that bob's earlier connections are closed", func() error {
+		if got := len(n.OpenConnections(sys, n.Bob)); got != 1 {
+			return fmt.Errorf("bob has %d connections", got)
+		}
+		return nil
+	})
 	client := func(p *team.Person, node int) *nats.Conn {
 		nc, err := nats.Connect(n.NATSURL(node), p.Options(n.CA())...)
 		if err != nil {
@@ -444,7 +447,7 @@ func (n *insiderWorld) testSecondBootstrapIsRejected(t *testing.T) {
 // admins returns the handles of all active admins.
 func (n *insiderWorld) admins(t *testing.T) (handles []string) {
 	t.Helper()
-	for _, u := range n.View.State().Users() {
+	for _, u := range n.In(t).CurrentView().State().Users() {
 		if u.Role == bus.Admin && u.ActiveAt(time.Now()) {
 			handles = append(handles, string(u.Handle))
 		}

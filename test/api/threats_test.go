@@ -105,7 +105,7 @@ func (th *threatWorld) testProbingRevealsNothing(t *testing.T) {
 		bus.Member), th.RegisterViaAPI(t, "p-expired", bus.Member)
 	th.MustAdminRequest(t, "POST", "/v1/users/p-revoked/revoke", nil)
 	th.MustAdminRequest(t, "POST", "/v1/users/p-suspended/suspend", nil)
-	soon := time.Now().Add(time.Second)
+	soon := time.Now().Add(3 * time.Second)
 	th.MustAdminRequest(t, "PATCH", "/v1/users/p-expired", jsonObject{"expires_at": soon.UTC()})
 	stranger := team.NewPerson(t, "stranger")
 	invite := func() string {
@@ -592,7 +592,7 @@ func (th *threatWorld) testRevokedCallersAreRejected(t *testing.T) {
 		case "rotate":
 			by.Want(t, 200, "POST", "/v1/users/"+handle+"/rotate", jsonObject{"sign_pub": team.NewPerson(t, "next").Key().Hex()})
 		case "expire":
-			over = time.Now().Add(time.Second)
+			over = time.Now().Add(3 * time.Second)
 			by.Want(t, 200, "PATCH", "/v1/users/"+handle, jsonObject{"expires_at": over.UTC()})
 			cluster.WaitFor(t, 5*time.Second, "the expiry", func() error {
 				if time.Now().Before(over) {

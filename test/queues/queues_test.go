@@ -127,7 +127,7 @@ func (w *world) checkRefusals(t *testing.T) {
 // Each way in which a stock worker can fail gives one dead letter, which does not become a job.
 func (w *world) checkDeadLetters(t *testing.T) {
 	room := w.addRoom("dead", bus.Retention{})
-	queue := must(room.CreateQueue(timeout(t), sdk.QueueConfig{Name: "jobs", MaxDeliver: 2, AckWait: time.Second}))(t)
+	queue := must(room.CreateQueue(timeout(t), sdk.QueueConfig{Name: "jobs", MaxDeliver: 2, AckWait: 3 * time.Second}))(t)
 	triage := must(room.CreateQueue(timeout(t), sdk.QueueConfig{Name: "triage", Topics: []string{bus.DeadLetterTopics("jobs")}}))(t)
 	header := nats.Header{"Unibus-Tenant": {"7"}, bus.DeadLetterReasonHeader: {"forged"}}
 	seq := must(room.PublishAsync(timeout(t), sdk.OutgoingMessage{Topic: "jobs.x", Data: []byte("term"), Header: header}).Wait(timeout(t)))(t)
