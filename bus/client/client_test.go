@@ -672,7 +672,14 @@ func selfSigned(t *testing.T) *x509.Certificate {
 func TestContextCancelsRequest(t *testing.T) {
 	before := runtime.NumGoroutine()
 	release := make(chan struct{})
-	f := newFakeNode(t, func(http.ResponseWriter, *http.Request) { <-release })
+	changeCtx, cutOff := context.WithCancel(t.Context())
+	defer cutOff()
+	f := newFakeNode(t, func(_ http.ResponseWriter, r *http.Request) {
+		if r.Method != http.MethodGet { // a read may arrive after its caller has given up
+			cutOff()
+		}
+		<-release
+	})
 	c := newClient(t, f.URL, f.URL, f.URL)
 	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancel()
@@ -694,16 +701,7 @@ func TestContextCancelsRequest(t *testing.T) {
 	if took := time.Since(started); took > 2*time.Second {
 		t.Errorf("it took %s", took)
 	}
-	ctx, cancel = context.WithCancel(t.Context())
-	defer cancel()
-	asked := f.requests.Load()
-	go func() { // cancel when the request has arrived
-		for f.requests.Load() == asked && ctx.Err() == nil {
-			runtime.Gosched()
-		}
-		cancel()
-	}()
-	if _, err := c.SetMember(ctx, "r", "a", bus.Writer); !strings.Contains(err.Error(), "may or may not have been carried out") {
+	if _, err := c.SetMember(changeCtx, "r", "a", bus.Writer); !strings.Contains(err.Error(), "may or may not have been carried out") {
 		t.Errorf("a change that was cut off: %v", err)
 	}
 	close(release)

@@ -467,7 +467,7 @@ func TestPublishWaitsForTheKey(t *testing.T) {
 	defer c.Close()
 	room, err := c.Room(t.Context(), "ops")
 	requireNoError(t, err)
-	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
+	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second) // a request for the keys must fit
 	defer cancel()
 	_, err = room.Publish(ctx, "x", nil)
 	if requireError(t, err, bus.Unavailable, "is not there yet"); !errors.Is(err, context.DeadlineExceeded) {

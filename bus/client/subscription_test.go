@@ -101,8 +101,10 @@ func TestBlockedHandlersDelayOnlyTheirRooms(t *testing.T) {
 	}
 	<-blocked
 	<-blocked
-	notify(c.handoverSignal)
-	for _, want := range []string{"1", "1", "2", "2"} {
+	for i, want := range []string{"1", "1", "2", "2"} {
+		if i == 2 { // not earlier, because the two rooms deliver independently
+			notify(c.handoverSignal)
+		}
 		select {
 		case got := <-heard:
 			if got != want {

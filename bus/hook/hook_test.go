@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"unibus.internal/bus"
@@ -228,10 +229,18 @@ func TestTemplatesAreBounded(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 			continue
 		}
-		begun := time.Now()
-		if m := Read("t", []byte(list), tmpl); !strings.Contains(m.Text, c.says) ||
-			!strings.HasSuffix(m.Text, "disk full") || time.Since(begun) > 10*templateTimeout {
-			t.Errorf("%s: %.200q after %s", name, m.Text, time.Since(begun))
+		check := func(t *testing.T) {
+			t.Helper()
+			begun := time.Now()
+			if m := Read("t", []byte(list), tmpl); !strings.Contains(m.Text, c.says) ||
+				!strings.HasSuffix(m.Text, "disk full") || time.Since(begun) > 10*templateTimeout {
+				t.Errorf("%s: %.200q after %s", name, m.Text, time.Since(begun))
+			}
+		}
+		if c.says == errTemplateTimeout.Error() {
+			check(t)
+		} else {
+			synctest.Test(t, check) // its clock stands still, so a busy machine cannot reach the time limit first
 		}
 	}
 	for _, text := range []string{

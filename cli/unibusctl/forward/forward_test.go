@@ -182,7 +182,7 @@ func TestRejectedMessageIsTruncated(t *testing.T) {
 		}
 	}
 	m.Data = []byte("disk full")
-	if err := f.Deliver(t.Context(), m, "alice"); err != nil || time.Since(start) > 10*time.Second {
+	if err := f.Deliver(t.Context(), m, "alice"); err != nil || time.Since(start) > 6*truncateAfter { // not 30 times
 		t.Errorf("%v after %s", err, time.Since(start))
 	}
 	text, err := os.ReadFile(got)
