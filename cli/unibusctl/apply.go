@@ -38,7 +38,10 @@ func applyCommand(a *app) *cli.Command {
 		Before: parseArgs(stringArg(&file)),
 		Action: func(c *cli.Context) error {
 			o.Prune, o.MaxLosingAccess, o.Direct = p.enabled, p.maxUsers, a.settings.direct
-			o.PrintExposedHooks = func(c bus.Change) { printExposedHooks(a, c) }
+			o.PrintExposedHooks = func(c bus.Change) {
+				printExposedHooks(a, c)
+				printExposedTokens(a, c)
+			}
 			o.Join = func(ctx context.Context) (func(string) string, error) {
 				pin, err := caPin(ctx, a)
 				return func(token string) string { return formatJoinCommand(a, token, pin) }, err
@@ -53,6 +56,7 @@ func applyCommand(a *app) *cli.Command {
 			}
 			defer b.Close()
 			o.Accounts = ssoAdminOf(b)
+			o.Grants = b
 			o.AfterWrite = func(ctx context.Context) string { return replicaStatusLine(ctx, b) }
 			return access.Apply(c.Context, &a.Console, b, f, o)
 		},
@@ -137,6 +141,9 @@ func runAccessExport(ctx context.Context, a *app) error {
 		return err
 	}
 	if err := s.ReadSSO(ctx, ssoAdminOf(b)); err != nil {
+		return err
+	}
+	if err := s.ReadGrants(ctx, b); err != nil {
 		return err
 	}
 	f := access.Export(s)

@@ -149,6 +149,9 @@ func (r *applier) makePlan(ctx context.Context) (Plan, error) {
 	if err == nil && r.file.SSO != nil {
 		err = s.ReadSSO(ctx, r.Accounts)
 	}
+	if err == nil && r.file.Version >= accountsVersion {
+		err = s.ReadGrants(ctx, r.Grants)
+	}
 	if err == nil {
 		err = r.checkIssuer(ctx, s.SSO)
 	}

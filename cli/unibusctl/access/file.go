@@ -28,10 +28,13 @@ type File struct {
 	SSO   *SSO                       `yaml:"sso,omitempty" json:"sso,omitempty"`
 	Users largeMap[bus.Handle, User] `yaml:"users,omitempty" json:"users,omitempty"`
 	Rooms map[bus.RoomID]Room        `yaml:"rooms,omitempty" json:"rooms,omitempty"`
-	Tests Tests                      `yaml:"tests,omitempty" json:"-"`
+
+	Accounts map[bus.AppAccount]Account `yaml:"accounts,omitempty" json:"accounts,omitempty"` // from accountsVersion on
+
+	Tests Tests `yaml:"tests,omitempty" json:"-"`
 }
 
-// fileVersion is the version that Export writes.
+// fileVersion is the version that Export writes, unless the cluster needs accountsVersion.
 const fileVersion = 2
 
 // settingOrDefault resolves an optional setting that version 1 of the file format did not export. stated is false if the
@@ -52,6 +55,9 @@ type User struct {
 	Expires string     `yaml:"expires,omitempty" json:"expires,omitempty"` // a time, or never; empty: unchanged
 	Budget  *int       `yaml:"budget,omitempty" json:"budget,omitempty"`   // quota multiplier; if nil, see settingOrDefault
 	Machine *bool      `yaml:"machine,omitempty" json:"machine,omitempty"` // a host or program; if nil, see settingOrDefault
+
+	// DefaultAccount is where the user's bare nkey leads. Empty means the rooms, or unchanged before accountsVersion.
+	DefaultAccount bus.AppAccount `yaml:"default_account,omitempty" json:"default_account,omitempty"`
 
 	// ExpiresAfter is how long an invited user's access lasts after the user has joined.
 	ExpiresAfter string `yaml:"expires_after,omitempty" json:"expires_after,omitempty"`
@@ -255,9 +261,11 @@ func Parse(r io.Reader) (f File, err error) {
 		return f, bus.E(bus.Invalid, "nothing was changed: %w", err)
 	}
 	switch {
-	case f.Version < 0 || f.Version > fileVersion:
-		return f, bus.E(bus.Invalid, "nothing was changed: the file has version %d, and this release reads 1 to %d", f.Version, fileVersion)
-	case f.SSO == nil && len(f.Users)+len(f.Rooms)+len(f.Tests) == 0: // it would match every cluster
+	case f.Version < 0 || f.Version > accountsVersion:
+		return f, bus.E(bus.Invalid, "nothing was changed: the file has version %d, and this release reads 1 to %d", f.Version, accountsVersion)
+	case f.Version < accountsVersion && f.namesAccounts():
+		return f, bus.E(bus.Invalid, "nothing was changed: accounts and default_account need version: %d", accountsVersion)
+	case f.SSO == nil && len(f.Users)+len(f.Rooms)+len(f.Accounts)+len(f.Tests) == 0: // it would match every cluster
 		return f, bus.E(bus.Invalid, "nothing was changed: the file is empty: it names no user, room, test or sso").
 			WithHint("check the command that wrote it, such as: unibusctl access export")
 	}
@@ -331,6 +339,9 @@ func isScalarSetting(path []string) bool {
 	if len(path) > 1 && path[0] == "sso" { // sso issuer, sso groups NAME ROOM
 		return len(path) == 2 && path[1] != "groups" && path[1] != "previous" || len(path) == 4
 	}
+	if len(path) > 1 && path[0] == "accounts" { // accounts NAME users NAME, and all below it
+		return len(path) >= 4
+	}
 	switch len(path) {
 	case 1:
 		return path[0] == "version"
@@ -375,7 +386,7 @@ func Export(s State) File {
 		}
 		entry := User{
 			Key: u.SignPub.NKey(), Role: omitDefault(u.Role, bus.Member),
-			Status: omitDefault(u.Status, bus.Active), Expires: formatOptionalTime(u.ExpiresAt),
+			Status: omitDefault(u.Status, bus.Active), Expires: formatOptionalTime(u.ExpiresAt), DefaultAccount: u.DefaultAccount,
 		}
 		if u.Budget > 1 {
 			entry.Budget = &u.Budget
@@ -434,6 +445,7 @@ func Export(s State) File {
 			}
 		}
 	}
+	exportAccounts(&f, s)
 	return f
 }
 

@@ -44,5 +44,24 @@ func (s State) hostsToOmit() map[bus.UserKey]bool {
 			}
 		}
 	}
+	byNKey := map[string]bus.UserInfo{}
+	for _, u := range hosts {
+		byNKey[u.SignPub.NKey()] = u
+	}
+	for _, g := range s.Grants {
+		if u, isHost := byNKey[g.NKey]; isHost && !s.inviteGives(u, g) {
+			delete(omit, u.SignPub)
+		}
+	}
 	return omit
+}
+
+// inviteGives reports whether g, a grant of u, is no more than u's reusable invite gives.
+func (s State) inviteGives(u bus.UserInfo, g bus.GrantInfo) bool {
+	gives := func(given bus.AccountAccess) bool {
+		return given.Account == g.Account && given.Includes(g.AccountRights)
+	}
+	return u.Invite != "" && slices.ContainsFunc(s.Invites, func(i bus.InviteInfo) bool {
+		return i.ID == u.Invite && slices.ContainsFunc(i.Accounts, gives)
+	})
 }

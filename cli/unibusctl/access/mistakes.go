@@ -48,7 +48,7 @@ func explainTypeError(err error) error {
 func suggestField(field, goType string) string {
 	entries := map[string]any{
 		"a file": File{}, "a user": User{}, "a room": Room{}, "a hook": Hook{}, "retention": Retention{},
-		"sso": SSO{}, "a previous provider": PreviousProvider{},
+		"sso": SSO{}, "a previous provider": PreviousProvider{}, "an account": Account{}, "a grant": grantFields{}, "a direction": Patterns{},
 	}
 	for noun, entry := range entries {
 		t := reflect.TypeOf(entry)

@@ -30,6 +30,7 @@ type State struct {
 	Hooks       []bus.HookInfo
 	FormerNames []bus.FormerName
 	SSO         bus.SSOSettings // the single sign-on settings; read only if the file has an sso section
+	Grants      []bus.GrantInfo // read only if the file has accountsVersion
 
 	// FormerMembers has the ended memberships of the rooms in Rooms. Their limits apply again when the user returns.
 	FormerMembers map[bus.RoomID][]bus.MemberInfo
@@ -65,6 +66,7 @@ type Options struct {
 	LostSecrets []string
 
 	Accounts admin.Accounts // reads and changes the single sign-on settings
+	Grants   Grants
 }
 
 // Step is one change. Steps of the same Stage may run concurrently, up to the step's concurrency limit. Steps with the
@@ -134,6 +136,7 @@ type planner struct {
 
 	lastMembers  map[bus.RoomID]map[bus.Handle]bus.MemberInfo // see formerTopics
 	keyCreatedAt map[bus.UserKey]time.Time
+	newDefaults  map[bus.Handle]bool // users whom the plan gives a default account
 }
 
 type phasedStep struct {
@@ -164,7 +167,7 @@ func MakePlan(f File, s State, o Options) (Plan, error) {
 		invited: map[bus.Handle]bool{}, existingUsers: map[bus.Handle]bus.UserInfo{}, handlesByKey: map[bus.UserKey]bus.Handle{}, choseOwnHandle: map[bus.UserKey]bool{},
 		hasExpiry: map[bus.Handle]bool{}, ownershipReported: map[bus.Handle]bool{}, invitedRooms: s.hostInvites(), memberIndex: map[bus.RoomID]map[bus.Handle]int{},
 		topics: map[string]*bus.TopicPermissions{}, lastMembers: map[bus.RoomID]map[bus.Handle]bus.MemberInfo{},
-		keyCreatedAt: map[bus.UserKey]time.Time{},
+		keyCreatedAt: map[bus.UserKey]time.Time{}, newDefaults: map[bus.Handle]bool{},
 	}
 	for _, u := range s.Users {
 		p.handlesByKey[u.SignPub] = u.Handle
@@ -218,6 +221,8 @@ func MakePlan(f File, s State, o Options) (Plan, error) {
 	}
 	p.planGrantTo()
 	p.planSSO()
+	p.planAccounts()
+	p.checkDefaultAccounts()
 	for _, h := range slices.Sorted(maps.Keys(f.Users)) {
 		p.planInvite(h, f.Users[h])
 	}

@@ -102,7 +102,16 @@ func (f File) SSOSettings(have bus.SSOSettings) (bus.SSOSettings, error) {
 	if _, stated := settingOrDefault(f, f.SSO.Userinfo, false); !stated && sameProvider {
 		want.Userinfo = have.Userinfo
 	}
-	return want, nil
+	for i, g := range want.Groups {
+		var stored []bus.AccountAccess
+		if n := slices.IndexFunc(have.Groups, func(old bus.SSOGroup) bool { return old.Group == g.Group }); n >= 0 && sameProvider {
+			stored = have.Groups[n].Accounts
+		}
+		if want.Groups[i].Accounts, err = f.groupAccounts(g.Group, stored); err != nil {
+			return want, err
+		}
+	}
+	return want, want.Validate()
 }
 
 // exportSSO returns the sso section for a state, or nil if single sign-on is off.
@@ -195,6 +204,12 @@ func (p *planner) planSSO() {
 	if want.Userinfo == nil && have.Userinfo != nil {
 		want.Userinfo = new(false) // nil would keep the setting
 	}
+	hasAccounts := func(g bus.SSOGroup) bool { return g.Accounts != nil }
+	for i, g := range want.Groups {
+		if g.Accounts == nil && slices.ContainsFunc(have.Groups, hasAccounts) {
+			want.Groups[i].Accounts = []bus.AccountAccess{} // nil would keep the list
+		}
+	}
 	p.checkProviderChange(have, want)
 	if want.Previous == nil && have.Previous != nil {
 		want.Previous = []bus.SSOProvider{} // nil would keep the list
@@ -226,7 +241,7 @@ func (s State) normalizedSSO() bus.SSOSettings {
 			return slices.ContainsFunc(s.Rooms, func(is bus.RoomDetail) bool { return is.Room == r.Room && is.Status != bus.RoomActive })
 		})
 		slices.SortFunc(rooms, func(a, b bus.InvitedRoom) int { return cmp.Compare(a.Room, b.Room) })
-		out.Groups = append(out.Groups, bus.SSOGroup{Group: g.Group, Rooms: rooms})
+		out.Groups = append(out.Groups, bus.SSOGroup{Group: g.Group, Rooms: rooms, Accounts: sortedAccounts(g.Accounts)})
 	}
 	slices.SortFunc(out.Groups, func(a, b bus.SSOGroup) int { return strings.Compare(a.Group, b.Group) })
 	return out

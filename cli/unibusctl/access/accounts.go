@@ -1,0 +1,179 @@
+package access
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+
+	"go.yaml.in/yaml/v3"
+
+	"unibus.internal/bus"
+)
+
+// accountsVersion is the first version of the file that describes application accounts. Older files never touch them.
+const accountsVersion = 3
+
+// Account is one application account's entry in an access file: who may use it. The operator declares the account itself in the
+// inventory.
+type Account struct {
+	Users  largeMap[bus.Handle, Grant] `yaml:"users,omitempty" json:"users,omitempty"`
+	Groups map[string]Grant            `yaml:"groups,omitempty" json:"groups,omitempty"` // of the section sso
+}
+
+// Grant is what a user or group may do in an account. The file has it as a mapping, or as the value of access alone.
+type Grant struct {
+	Access    bus.AccountMode `yaml:"access,omitempty" json:"access,omitempty"` // empty if there are patterns
+	Publish   *Patterns       `yaml:"publish,omitempty" json:"publish,omitempty"`
+	Subscribe *Patterns       `yaml:"subscribe,omitempty" json:"subscribe,omitempty"`
+	Expires   string          `yaml:"expires,omitempty" json:"expires,omitempty"` // empty: never
+}
+
+// Patterns are the NATS permissions of one direction.
+type Patterns struct {
+	Allow []string `yaml:"allow,omitempty" json:"allow,omitempty"`
+	Deny  []string `yaml:"deny,omitempty" json:"deny,omitempty"`
+}
+
+// grantFields is Grant without its methods.
+type grantFields Grant
+
+// UnmarshalYAML has the older of the library's two signatures, because only that one keeps refusing unknown fields.
+func (g *Grant) UnmarshalYAML(decode func(any) error) error {
+	var found nodeFinder
+	if err := decode(&found); err != nil {
+		return err
+	}
+	if found.node != nil && found.node.Kind == yaml.ScalarNode {
+		return decode(&g.Access)
+	}
+	return decode((*grantFields)(g))
+}
+
+// MarshalYAML writes a grant on one line.
+func (g Grant) MarshalYAML() (any, error) {
+	if g == (Grant{Access: g.Access}) {
+		return g.Access, nil
+	}
+	var n yaml.Node
+	err := n.Encode(grantFields(g))
+	n.Style = yaml.FlowStyle
+	return &n, err
+}
+
+// rights returns what the entry grants. Nothing that is missing or empty stands for full access.
+func (g Grant) rights() (r bus.AccountRights, err error) {
+	hasPatterns := g.Publish != nil || g.Subscribe != nil
+	switch {
+	case g.Access == "" && !hasPatterns:
+		return r, errors.New("the entry needs access: full, access: subscribe-only, or patterns under publish or subscribe")
+	case g.Access == "":
+		r.Mode = bus.AccountPatterns
+	default:
+		r.Mode = g.Access
+	}
+	if r.Publish, err = g.Publish.patterns(); err != nil {
+		return r, err
+	}
+	if r.Subscribe, err = g.Subscribe.patterns(); err != nil {
+		return r, err
+	}
+	return r, r.Validate()
+}
+
+func (p *Patterns) patterns() (bus.SubjectPatterns, error) {
+	if p == nil {
+		return bus.SubjectPatterns{}, nil
+	}
+	out := bus.SubjectPatterns(*p)
+	if isEmptyAllow := p.Allow != nil && len(p.Allow) == 0; isEmptyAllow || out.IsZero() {
+		return out, errors.New(`an empty list would allow everything: to allow nothing, write deny: [">"]`)
+	}
+	return out, nil
+}
+
+func exportGrant(r bus.AccountRights, expires string) Grant {
+	g := Grant{Access: omitDefault(r.Mode, bus.AccountPatterns), Expires: expires}
+	if !r.Publish.IsZero() {
+		g.Publish = new(Patterns(r.Publish))
+	}
+	if !r.Subscribe.IsZero() {
+		g.Subscribe = new(Patterns(r.Subscribe))
+	}
+	return g
+}
+
+// exportAccounts adds the grants of f's users and of the groups to f. A cluster without any keeps the version that earlier
+// releases read.
+func exportAccounts(f *File, s State) {
+	accounts := map[bus.AppAccount]Account{}
+	entry := func(name bus.AppAccount) Account {
+		if _, exists := accounts[name]; !exists {
+			accounts[name] = Account{Users: map[bus.Handle]Grant{}, Groups: map[string]Grant{}}
+		}
+		return accounts[name]
+	}
+	for _, g := range s.Grants {
+		if _, named := f.Users[g.Handle]; named {
+			entry(g.Account).Users[g.Handle] = exportGrant(g.AccountRights, formatOptionalTime(g.ExpiresAt))
+		}
+	}
+	for _, group := range s.SSO.Groups {
+		for _, given := range group.Accounts {
+			entry(given.Account).Groups[group.Group] = exportGrant(given.AccountRights, "")
+		}
+	}
+	if len(accounts) > 0 {
+		f.Accounts = accounts
+	}
+	if f.namesAccounts() {
+		f.Version = accountsVersion
+	}
+}
+
+// namesAccounts reports whether f has anything that needs accountsVersion.
+func (f File) namesAccounts() bool {
+	hasDefault := func(u User) bool { return u.DefaultAccount != "" }
+	return f.Accounts != nil || slices.ContainsFunc(slices.Collect(maps.Values(f.Users)), hasDefault)
+}
+
+// Grants reads and changes the grants for application accounts.
+type Grants interface {
+	Grants(ctx context.Context, q bus.GrantQuery) ([]bus.GrantInfo, error)
+	GrantAccount(ctx context.Context, account bus.AppAccount, user string, c bus.GrantChange) (bus.Change, error)
+	RevokeAccount(ctx context.Context, account bus.AppAccount, user string) (bus.Change, error)
+}
+
+// ReadGrants reads the cluster's grants into s. It leaves s unchanged on clusters of older releases, which have none.
+func (s *State) ReadGrants(ctx context.Context, from Grants) (err error) {
+	if s.Grants, err = from.Grants(ctx, bus.GrantQuery{}); bus.CodeOf(err) == bus.NotFound {
+		return nil
+	}
+	return err
+}
+
+// groupAccounts returns the accounts that a group has after the file is applied. have are its present ones, of which those stay
+// that the file does not name.
+func (f File) groupAccounts(group string, have []bus.AccountAccess) ([]bus.AccountAccess, error) {
+	var out []bus.AccountAccess
+	for _, given := range have {
+		if _, named := f.Accounts[given.Account]; !named {
+			out = append(out, given)
+		}
+	}
+	for name, account := range f.Accounts {
+		entry, named := account.Groups[group]
+		if !named {
+			continue
+		}
+		rights, err := entry.rights()
+		if err == nil && entry.Expires != "" {
+			err = errors.New("the grant of a group has no expiry")
+		}
+		if err != nil {
+			return nil, bus.E(bus.Invalid, "account %s, group %s: %w", name, group, err)
+		}
+		out = append(out, bus.AccountAccess{Account: name, AccountRights: rights})
+	}
+	return sortedAccounts(out), nil
+}

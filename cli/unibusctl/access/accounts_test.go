@@ -1,0 +1,136 @@
+package access
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+// stateWithGrants is testState in which bob has shop in full, carl subscribes there by default, eve has it through a group, and ann
+// has billing for eight hours.
+func stateWithGrants(t *testing.T) (State, map[string]string) {
+	t.Helper()
+	s, keys := testState(t)
+	s.Invites = s.Invites[2:]
+	grant := func(h bus.Handle, account bus.AppAccount, mode bus.AccountMode, by string) bus.GrantInfo {
+		g := bus.GrantInfo{Handle: h, NKey: keys[string(h)], GrantedBy: by}
+		g.Account, g.Mode = account, mode
+		return g
+	}
+	s.Grants = []bus.GrantInfo{
+		grant("bob", "shop", bus.AccountFull, "direct"), grant("carl", "shop", bus.AccountSubscribeOnly, "direct"),
+		grant("eve", "shop", bus.AccountFull, bus.SSOActor), grant("ann", "billing", bus.AccountFull, "direct"),
+	}
+	s.Grants[3].ExpiresAt = new(testNow.Add(8 * time.Hour))
+	s.Users[2].DefaultAccount = "shop"
+	return s, keys
+}
+
+func planSteps(text string, s State, o Options) (steps []string, err error) {
+	f, err := Parse(strings.NewReader(text))
+	if err != nil {
+		return nil, err
+	}
+	plan, err := MakePlan(f, s, o)
+	for _, step := range plan.Steps {
+		if !strings.HasPrefix(step.Description, "suspend ") {
+			steps = append(steps, map[bool]string{true: "-", false: "+"}[step.Revokes]+step.Description)
+		}
+	}
+	return steps, err
+}
+
+// A file changes the grants that it names, and no mistake in it stands for more access.
+func TestPlanAccounts(t *testing.T) {
+	s, keys := stateWithGrants(t)
+	prune := Options{Prune: true, MaxLosingAccess: 100}
+	const v3, admins = "version: 3\n", "users: {root: {role: admin}}\n"
+	for name, c := range map[string]struct {
+		file  string
+		o     Options
+		steps []string
+		wrong string
+	}{
+		"as it is":         {file: v3 + "accounts: {shop: {users: {bob: full, carl: {access: subscribe-only}}}}"},
+		"older file":       {file: "version: 2\nusers: {root: {role: admin}, carl: {}}", o: prune},
+		"account in older": {file: "version: 2\naccounts: {shop: {}}", wrong: "need version: 3"},
+		"narrowing first": {
+			file:  v3 + "accounts: {shop: {users: {ann: full, bob: {publish: {allow: [orders.>]}}}}}",
+			steps: []string{"-grant account shop to bob: allow publish orders.>", "+grant account shop to ann: full"},
+		},
+		"expiry": {
+			file:  v3 + "accounts: {shop: {users: {bob: {access: full, expires: 2027-01-01T00:00Z}}}, billing: {users: {ann: full}}}",
+			steps: []string{"-grant account shop to bob: full, until 2027-01-01T00:00:00Z", "+grant account billing to ann: full"},
+		},
+		"past expiry": {
+			file:  v3 + "accounts: {shop: {users: {bob: {access: full, expires: 2020-01-01}, ann: {access: full, expires: 2020-01-01}}}}",
+			steps: []string{"-revoke account shop of bob"},
+		},
+		"prune spares groups and other accounts": {
+			file: v3 + admins + "accounts: {shop: {users: {carl: subscribe-only}}}", o: prune, steps: []string{"-revoke account shop of bob"},
+		},
+		"new user with a default": {
+			file:  v3 + "users: {new: {key: " + keys["new"] + ", default_account: shop}}\naccounts: {shop: {users: {new: full}}}",
+			steps: []string{"+add new, member", "+grant account shop to new: full, as their default"},
+		},
+		"default removed":       {file: v3 + "users: {carl: {}}", steps: []string{"+remove the default account shop of carl"}},
+		"default without grant": {file: v3 + "users: {root: {role: admin, default_account: shop}}", wrong: "not among the users"},
+		"default and rooms": {
+			file: v3 + "users: {bob: {default_account: shop}}\naccounts: {shop: {users: {bob: full}}}", wrong: "only one of the two",
+		},
+		"rooms and default": {file: "rooms: {plain: {members: {ann: owner, carl: reader}}}", wrong: "only one of the two"},
+		"no rights":         {file: v3 + "accounts: {shop: {users: {ann: {}}}}", wrong: "needs access"},
+		"only an expiry":    {file: v3 + "accounts: {shop: {users: {ann: {expires: 2027-01-01}}}}", wrong: "needs access"},
+		"no value":          {file: v3 + "accounts: {shop: {users: {ann: }}}", wrong: "ann has no value"},
+		"empty allow":       {file: v3 + "accounts: {shop: {users: {ann: {publish: {allow: [], deny: [a]}}}}}", wrong: "would allow everything"},
+		"missing allow":     {file: v3 + "accounts: {shop: {users: {ann: {publish: {allow: , deny: [a]}}}}}", wrong: "allow has no value"},
+		"missing comma":     {file: v3 + "accounts: {shop: {users: {ann: {publish: {deny: [a b]}}}}}", wrong: "is one subject"},
+		"misspelt field":    {file: v3 + "accounts: {shop: {users: {ann: {access: full, expire: 2027-01-01}}}}", wrong: "did you mean expires"},
+		"misspelt mode":     {file: v3 + "accounts: {shop: {users: {ann: read-only}}}", wrong: "full, subscribe-only or patterns"},
+		"full and patterns": {file: v3 + "accounts: {shop: {users: {ann: {access: full, publish: {deny: [a]}}}}}", wrong: "has no patterns"},
+		"unknown user":      {file: v3 + "accounts: {shop: {users: {nobody: full}}}", wrong: "who is no user"},
+		"unlisted group":    {file: v3 + "accounts: {shop: {groups: {dev: full}}}", wrong: "section sso does not list"},
+		"chosen handle":     {file: v3 + "users: {eve: {}}\naccounts: {billing: {users: {eve: full}}}", wrong: "has chosen this name"},
+	} {
+		steps, err := planSteps(c.file, s, c.o)
+		if (err != nil) != (c.wrong != "") || (err != nil && !strings.Contains(err.Error(), c.wrong)) || !slices.Equal(steps, c.steps) {
+			t.Errorf("%s: steps %q, error %v; want %q, %q", name, steps, err, c.steps, c.wrong)
+		}
+	}
+}
+
+// An export has version 3 only if there are grants, and applying it changes nothing.
+func TestExportAccounts(t *testing.T) {
+	without, _ := testState(t)
+	if got := Export(without).Version; got != 2 {
+		t.Errorf("a cluster without grants is exported as version %d", got)
+	}
+	s, _ := stateWithGrants(t)
+	s.Grants = slices.Delete(s.Grants, 2, 3)
+	s.Grants[0].AccountRights = bus.AccountRights{Mode: bus.AccountPatterns, Publish: bus.SubjectPatterns{Allow: []string{"*.new", ">"}}}
+	s.SSO = bus.SSOSettings{Issuer: "https://id.example.org", Client: "unibus", Lasts: 60, SignIn: 60, Groups: []bus.SSOGroup{{
+		Group: "dev", Accounts: []bus.AccountAccess{{Account: "shop", AccountRights: bus.AccountRights{Mode: bus.AccountFull}}},
+	}}}
+	text, err := Export(s).Bytes()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, line := range []string{"version: 3", "carl: subscribe-only", "default_account: shop", "bob: {publish: {allow: ['*.new', '>']}}", "dev: full"} {
+		if !strings.Contains(string(text), line) {
+			t.Errorf("no %q in:\n%s", line, text)
+		}
+	}
+	if steps, err := planSteps(string(text), s, Options{Prune: true}); err != nil || len(steps) > 0 {
+		t.Errorf("applying the export: %q, %v", steps, err)
+	}
+	// The accounts of a group stay unless the file names the account.
+	const sso = "sso: {issuer: 'https://id.example.org', client: unibus, sign_in: 1m, groups: {dev: {}}}\n"
+	for file, want := range map[string]int{"version: 2\n" + sso: 0, "version: 3\n" + sso: 0, "version: 3\n" + sso + "accounts: {shop: {}}": 1} {
+		if steps, err := planSteps(file, s, Options{}); err != nil || len(steps) != want {
+			t.Errorf("%s: %q, %v", file, steps, err)
+		}
+	}
+}
