@@ -20,7 +20,7 @@ const hostPattern = "d*"
 type fleetInvite struct {
 	id, token         string
 	room              int
-	role              role
+	role, shop        role
 	uses, maxUses     int
 	reclaims, expires bool // what happens to absent hosts
 	until             modelTime
@@ -38,7 +38,9 @@ func (m *model) isFleetOpen(i fleetInvite) bool {
 	return m.now < i.until && !i.history.lostAccess && !i.history.lostAdmin
 }
 
-func (m *model) admitsHosts(i fleetInvite) bool { return m.isFleetOpen(i) && !m.rooms[i.room].archived }
+func (m *model) admitsHosts(i fleetInvite) bool { return m.isFleetOpen(i) && m.givesAnything(i) }
+
+func (m *model) givesAnything(i fleetInvite) bool { return i.shop != none || !m.rooms[i.room].archived }
 
 func (p person) isPlainHost() bool {
 	return p.fleet != 0 && !p.admin && !p.account && !p.suspended && !p.revoked
@@ -62,7 +64,7 @@ func createFleetInvite(r *run, s step) *plan {
 	}
 	i := fleetInvite{
 		room: s.room, role: s.role, maxUses: 1 + s.n%2, reclaims: s.n != 4, expires: s.n < 4, until: r.now + 2*day,
-		history: grantHistory{creator: s.by},
+		history: grantHistory{creator: s.by}, shop: role((s.n + s.other) % 4),
 	}
 	if s.role == owner && s.n != 0 {
 		i.role = writer
@@ -79,6 +81,7 @@ func createFleetInvite(r *run, s step) *plan {
 		func() error {
 			made, err := r.storeFor(s.by).CreateInvite(r.ctx, bus.NewInvite{
 				Role: bus.Member, TTL: 48 * time.Hour, Reusable: &reuse, Rooms: []bus.InvitedRoom{{Room: rooms[s.room], Role: i.role.roomRole()}},
+				Accounts: i.shop.accounts(),
 			})
 			i.id, i.token = made.ID, made.Token
 			return err
@@ -130,7 +133,10 @@ func enrolHost(r *run, s step) *plan {
 		func() {
 			i.uses++
 			r.people[who], r.keys[who] = person{exists: true, expiry: r.expiryOf(i.history.creator), host: host{fleet: number}}, k
-			r.grantRole(who, i.room, i.role, never, noRoom)
+			r.people[who].machine, r.people[who].shop = true, shopAccess{}.rebuilt(i.shop)
+			if !r.rooms[i.room].archived {
+				r.grantRole(who, i.room, i.role, never, noRoom)
+			}
 		},
 	}
 }
@@ -151,10 +157,11 @@ func rebuildHost(r *run, s step) *plan {
 			r.rotateKey(who, k)
 			p := &r.people[who]
 			*p = person{exists: true, expiry: min(old.ownExpiry(), r.expiryOf(i.history.creator)), host: host{fleet: number}}
+			p.machine, p.shop = true, old.shop.rebuilt(i.shop)
 			for room := range p.rooms {
 				p.rooms[room] = roomAccess{removedByHand: old.rooms[room].removedByHand, topics: old.rooms[room].topics}
 			}
-			if had := old.rooms[i.room]; !had.removedByHand {
+			if had := old.rooms[i.room]; !had.removedByHand && !r.rooms[i.room].archived {
 				r.grantRole(who, i.room, min(i.role, had.permanent), never, noRoom)
 			}
 			for _, h := range r.grantHistories() {
@@ -186,7 +193,7 @@ func renewFleetInvite(r *run, s step) *plan {
 	}
 	var token string
 	return &plan{
-		fmt.Sprintf("%s renews reusable invite %d", names[s.by], number), !r.rooms[i.room].archived,
+		fmt.Sprintf("%s renews reusable invite %d", names[s.by], number), r.givesAnything(*i),
 		func() error {
 			made, err := r.storeFor(s.by).RenewInvite(r.ctx, i.id, bus.InviteRenewal{TTL: 48 * time.Hour})
 			token = made.Token

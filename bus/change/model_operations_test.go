@@ -74,6 +74,14 @@ var operations = []operation{
 	{"sign in", 6, signIn},
 	{"unlink account", 1, unlinkAccount},
 	{"set groups", 1, setGroups},
+	{"grant account", 8, grantShop},
+	{"revoke account", 2, revokeShop},
+	{"record expired grants", 1, recordExpiredGrants},
+	{"remove default account", 2, removeDefault},
+	{"set machine", 3, setMachine},
+	{"set group accounts", 3, setGroupAccounts},
+	{"create token", 8, createToken},
+	{"revoke token", 1, revokeToken},
 	{"back up", 1, backUp},
 	{"restore", 1, restore},
 }
@@ -113,12 +121,15 @@ func addMember(r *run, s step) *plan {
 		return nil
 	}
 	p, until := &r.people[s.who], r.until(s)
+	if p.shop.isDefault && !r.isAdmin(s.by) { // it may be only an invitation
+		return nil
+	}
 	seat := &p.rooms[s.room]
 	makesPermanent := seat.byGroup && until == never
 	has := seat.has(s.role, until)
 	return &plan{
 		fmt.Sprintf("%s adds %s to %s as %s %s", names[s.by], names[s.who], rooms[s.room], s.role, s.minutes.describe()),
-		(s.role != owner || seat.topics == allTopics) &&
+		!p.shop.isDefault && (s.role != owner || seat.topics == allTopics) &&
 			(has && !makesPermanent || r.mayGrant(s.by, s.room, until, p.expiry, makesPermanent || s.role == owner)),
 		func() error {
 			return errorOf(r.storeFor(s.by).AdmitMember(r.ctx, rooms[s.room], r.keys[s.who],
@@ -143,7 +154,7 @@ func accept(r *run, s step) *plan {
 		return nil
 	}
 	return &plan{
-		fmt.Sprintf("%s accepts the invitation to %s", names[s.who], rooms[s.room]), r.invited(s.who, s.room),
+		fmt.Sprintf("%s accepts the invitation to %s", names[s.who], rooms[s.room]), r.invited(s.who, s.room) && !r.people[s.who].shop.isDefault,
 		func() error { return errorOf(r.storeFor(s.who).AcceptRoom(r.ctx, rooms[s.room], r.keys[s.who])) },
 		func() { r.grantRole(s.who, s.room, i.role, i.until, noRoom) },
 	}
@@ -210,7 +221,7 @@ func (r *run) approveRequest(who, room int, until modelTime, through int) {
 }
 
 func request(r *run, s step) *plan {
-	if !r.active(s.who) || r.rooms[s.room].archived {
+	if !r.active(s.who) || r.rooms[s.room].archived || r.people[s.who].shop.isDefault {
 		return nil
 	}
 	asked := pendingGrant{
@@ -253,7 +264,8 @@ func approve(r *run, s step) *plan {
 	has := asked <= seat.permanent || seat.through == noRoom && asked <= seat.temporary && until <= seat.until
 	return &plan{
 		fmt.Sprintf("%s approves the request of %s for %s", names[s.by], names[s.who], rooms[s.room]),
-		r.hasPendingRequest(s.who, s.room) && (has || r.mayGrant(s.by, s.room, until, r.expiryOf(s.who), false)),
+		r.hasPendingRequest(s.who, s.room) && !r.people[s.who].shop.isDefault &&
+			(has || r.mayGrant(s.by, s.room, until, r.expiryOf(s.who), false)),
 		func() error {
 			return errorOf(r.storeFor(s.by).AdmitMember(r.ctx, rooms[s.room], r.keys[s.who],
 				bus.MemberGrant{Role: asked.roomRole(), ExpiresAt: until.time(), Asked: true}))
@@ -477,16 +489,19 @@ func unlinkAccount(r *run, s step) *plan {
 	if r.people[s.who].expiry <= r.now {
 		return nil
 	}
-	return r.changeUser(s, "%s unlinks the account of %s", func(p *person) { p.account = false },
+	return r.changeUser(s, "%s unlinks the account of %s", func(p *person) { p.account, p.shop = false, p.shop.unlinked() },
 		r.patch(bus.UserPatch{NoAccount: true}))
 }
 
 // rotateKey applies a key rotation to the model. Only two things are lost: access granted through another room, and
-// invites, which belong to a key.
+// invites and login tokens, which belong to a key.
 func (r *run) rotateKey(who int, k bus.UserKey) {
 	r.replaced, r.keys[who] = append(r.replaced, r.keys[who]), k
 	p := &r.people[who]
 	p.revoked = false
+	for n := range r.tokens {
+		r.tokens[n].ended = r.tokens[n].ended || r.tokens[n].who == who
+	}
 	for room := range p.rooms {
 		if s := &p.rooms[room]; s.through != noRoom {
 			s.temporary = none

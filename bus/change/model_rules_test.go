@@ -64,7 +64,7 @@ func (r *run) statementOf(s step, who, room int) statement {
 		return grantIf(r.rooms[room].grantTo != noRoom, roleAndTerm)
 	case name == "remove member" && isSubject:
 		return statement{names: roleAndTerm}
-	case name == "sign in" && who == s.who, name == "set groups" && p.account:
+	case name == "sign in" && who == s.who, (name == "set groups" || name == "set group accounts") && p.account:
 		isByHand := p.rooms[room].permanent != none && !p.rooms[room].byGroup
 		if !isByHand {
 			return grantIf(!p.rooms[room].removedByHand, roleAndTerm)

@@ -139,7 +139,7 @@ func (r *run) runStep(s step) bool {
 	}
 	r.log = append(r.log, p.text)
 	before := r.cluster.State()
-	findBreach := r.watchRules(s)
+	findBreach, findWrongSession := r.watchRules(s), r.watchSessions()
 	switch err := p.do(); {
 	case err == nil && !p.allowed:
 		r.failure = "unibus did that, and the model forbids it"
@@ -158,6 +158,9 @@ func (r *run) runStep(s step) bool {
 	r.now++
 	r.expireGrants()
 	r.cluster.SetTime(*r.now.time())
+	if s.op.name != "restore" { // no connection outlasts its cluster
+		r.failure = cmp.Or(r.failure, findWrongSession())
+	}
 	r.failure = cmp.Or(r.failure, r.compare(0),
 		r.compare([...]modelTime{30, 59, 3 * hour, 13 * hour, 2 * day, 40 * day}[s.n]), r.compareInvites(), r.compareFleets())
 	return true
@@ -249,6 +252,7 @@ func (r *run) compare(later modelTime) (difference string) {
 			check(asks, m.hasPendingRequest(who, room), "%s waits for access to %s", names[who], id)
 		}
 	}
+	r.compareLogins(&m, state, check)
 	for _, k := range r.replaced {
 		_, in := admitted(k)
 		check(in, false, "a replaced key has access")

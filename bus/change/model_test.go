@@ -73,6 +73,9 @@ type model struct {
 	secrets []secret
 	invites []invite
 	fleets  []fleetInvite
+
+	shopGroups [3]role // what the groups grant in the application account
+	tokens     []loginToken
 }
 
 type person struct {
@@ -82,6 +85,8 @@ type person struct {
 	expiry   modelTime // expiry set by an admin
 	consents bool      // may be added to rooms without an invitation
 	rooms    [len(rooms)]roomAccess
+	shop     shopAccess
+	machine  bool
 
 	account       bool
 	signedInUntil modelTime // when the sign-in expires
@@ -153,6 +158,7 @@ func (m *model) clone() model {
 	c := *m
 	c.secrets, c.invites = slices.Clone(m.secrets), slices.Clone(m.invites)
 	c.fleets = slices.Clone(m.fleets)
+	c.tokens = slices.Clone(m.tokens)
 	return c
 }
 
@@ -280,6 +286,7 @@ func (m *model) grantRole(who, room int, r role, until modelTime, through int) {
 // applyGroups gives a person the rooms of their groups, and takes the others away.
 func (m *model) applyGroups(who int) {
 	p := &m.people[who]
+	p.shop.byGroup = max(m.shopGroups[0], m.shopGroups[p.group])
 	for room := range p.rooms {
 		s, r := &p.rooms[room], max(m.groups[0][room], m.groups[p.group][room])
 		if s.topics != allTopics {
@@ -287,7 +294,7 @@ func (m *model) applyGroups(who int) {
 		}
 		switch {
 		case p.revoked && r >= s.permanent:
-		case s.role() == none && r != none && !s.removedByHand:
+		case s.role() == none && r != none && !s.removedByHand && !p.shop.isDefault:
 			s.permanent, s.byGroup, s.invitation = r, true, pendingGrant{}
 		case s.byGroup:
 			if s.permanent = r; s.temporary <= r {
@@ -299,6 +306,7 @@ func (m *model) applyGroups(who int) {
 
 // expireGrants invalidates whatever has expired, or was ended by the last step. It models the continuity rule.
 func (m *model) expireGrants() {
+	m.expireLogins()
 	for who := range m.people {
 		seats := &m.people[who].rooms
 		for room := range seats {

@@ -38,7 +38,7 @@ func allowsSubject(rules []bus.SubjectRule, subject string) bool {
 // setTopics names a role, an expiry and topics: for a member, or for somebody whom an admin adds.
 func setTopics(r *run, s step) *plan {
 	isMember := r.people[s.who].rooms[s.room].role() != none
-	if !r.mayManage(s) || !r.exists(s.who) || !isMember && !r.isAdmin(s.by) {
+	if !r.mayManage(s) || !r.exists(s.who) || r.people[s.who].shop.isDefault || (!isMember && !r.isAdmin(s.by)) {
 		return nil
 	}
 	role := min(s.role, writer)

@@ -1,0 +1,111 @@
+package access
+
+import (
+	"encoding/json"
+	"strings"
+	"testing"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+func TestReadCredential(t *testing.T) {
+	key := bus.RandomPublicKey().NKey()
+	token, _ := bus.GenerateLoginToken()
+	other, _ := bus.GenerateLoginToken()
+	for _, c := range []struct {
+		sent   ConnectFields
+		want   Credential
+		reason string
+	}{
+		{sent: ConnectFields{NKey: key, Signature: "s", User: "shop", Password: "SYS", Token: "x"}, want: Credential{NKey: key}},
+		{sent: ConnectFields{NKey: key, Signature: "s", Token: "APP_shop"}, want: Credential{NKey: key, Account: "shop"}},
+		{sent: ConnectFields{Signature: "s", User: key, Password: "APP_shop"}, want: Credential{NKey: key, Account: "shop"}},
+		{sent: ConnectFields{User: "web", Password: token}, want: Credential{Token: token}},
+		{sent: ConnectFields{Token: token, Password: token}, want: Credential{Token: token}},
+		{sent: ConnectFields{Token: token, Password: other}, reason: "ambiguous"},
+		{sent: ConnectFields{NKey: key, Signature: "s", Token: token}, reason: "ambiguous"},
+		{sent: ConnectFields{NKey: key, Signature: "s", Token: "APP_a", User: "APP_b"}, reason: "ambiguous"},
+		{sent: ConnectFields{NKey: key, Signature: "s", Token: "APP_Shop"}, reason: "no_grant"},
+		{sent: ConnectFields{User: key, Password: "APP_shop"}, reason: "anonymous"},
+		{sent: ConnectFields{Token: token + "\n"}, reason: "anonymous"},
+		{sent: ConnectFields{Signature: "s"}, reason: "key"},
+	} {
+		if got, reason := ReadCredential(c.sent); got != c.want || reason != c.reason {
+			t.Errorf("%+v: %+v, %q", c.sent, got, reason)
+		}
+	}
+}
+
+// Whatever a client sends, it claims either a key or a token, and no account but an application account.
+func FuzzReadCredential(f *testing.F) {
+	f.Add("", "s", strings.Repeat("U", 56), "APP_shop", "")
+	f.Add("", "", "", "", "ubt_0123456789abcdef_"+strings.Repeat("a", 32))
+	f.Fuzz(func(t *testing.T, nkey, sig, user, password, token string) {
+		c, reason := ReadCredential(ConnectFields{nkey, sig, user, password, token})
+		_, nameErr := bus.ParseAppAccount(string(c.Account))
+		switch {
+		case reason != "" && c != Credential{}, reason == "" && (c.NKey == "") == (c.Token == ""), c.Account != "" && nameErr != nil:
+			t.Errorf("%+v, %q", c, reason)
+		}
+	})
+}
+
+// accessWithLogins has a plain and an encrypted room, a grant for shop, and a token for each of the two.
+func accessWithLogins(now time.Time) *Access {
+	u := bus.User{Key: bus.RandomPublicKey(), Status: bus.Active}
+	grant := bus.AccountGrant{ExpiresAt: new(now.Add(2 * time.Hour))}
+	grant.Account, grant.Mode = "shop", bus.AccountFull
+	u = u.WithAccountGrants([]bus.AccountGrant{grant}).WithLoginTokens([]bus.LoginToken{
+		{ID: "1", CreatedBy: u.Key.NKey()},
+		{ID: "2", CreatedBy: u.Key.NKey(), Account: "shop", ExpiresAt: new(now.Add(time.Hour))},
+	})
+	return &Access{
+		User: u, Newest: 7, Gateway: true, ShiftEnd: now.Add(time.Minute),
+		Rooms: []Grant{{Room: "ops", Role: bus.Writer}, {Room: "vault", Role: bus.Writer, Encrypted: true}},
+	}
+}
+
+// Each login gets only its part, its credential ends with that part, and its tags say the same.
+func TestForLogin(t *testing.T) {
+	now := time.Now()
+	a := accessWithLogins(now)
+	for login, want := range map[Login]struct {
+		rooms int
+		lasts time.Duration
+	}{
+		{}:                            {2, time.Minute},
+		{Token: "1"}:                  {1, time.Minute},
+		{Account: "shop"}:             {0, 2 * time.Hour},
+		{Account: "shop", Token: "2"}: {0, time.Hour},
+	} {
+		part, reason := a.ForLogin(login, now)
+		if part == nil {
+			t.Fatalf("%+v: %s", login, reason)
+		}
+		tags, _ := json.Marshal(part.Tags())
+		s := ReadSession(tags, now, false)
+		if s.Login != login || len(s.Rooms) != want.rooms || s.Gateway != (want.rooms > 0) ||
+			s.Ends != now.Add(want.lasts+expiryGracePeriod).Unix() || (State{Now: now}).Exceeds(s, a) {
+			t.Errorf("%+v has the session %+v", login, s)
+		}
+	}
+	for _, login := range []Login{{Account: "billing"}, {Token: "2"}, {Account: "shop", Token: "1"}, {Token: "3"}} {
+		if part, _ := a.ForLogin(login, now); part != nil {
+			t.Errorf("%+v is admitted", login)
+		}
+	}
+}
+
+// If two simultaneous changes have given a user rooms and a default account, their bare key leads to neither.
+func TestRoomsAndDefaultAccountFailClosed(t *testing.T) {
+	now := time.Now()
+	a := accessWithLogins(now)
+	a.User.DefaultAccount = "shop"
+	if part, reason := a.ForKey("", now); part != nil || reason != "rooms_and_default_account" {
+		t.Errorf("%+v, %q", part, reason)
+	}
+	if part, _ := a.ForKey("shop", now); part == nil {
+		t.Error("a client that names the account is refused")
+	}
+}

@@ -1,0 +1,38 @@
+package callout
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+)
+
+// The credential for an application account names that account, and has exactly the rights of the grant.
+func TestAdmitToApp(t *testing.T) {
+	s := newKeyFixture(t)
+	c, req := s.validRequest(t)
+	inAccount := func(account bus.AppAccount, rights bus.AccountRights) *access.Access {
+		a := s.access(t, access.Grant{Room: "ops", Role: bus.Writer})
+		a.User = a.User.WithAccountGrants([]bus.AccountGrant{{AccountAccess: bus.AccountAccess{Account: account, AccountRights: rights}}})
+		part, _ := a.ForKey(account, testTime)
+		return part
+	}
+	m, expires := newTestMinter(t, s.keys), testTime.Add(time.Second)
+	limited := bus.AccountRights{Mode: bus.AccountPatterns, Publish: bus.SubjectPatterns{Allow: []string{"a.>"}, Deny: []string{"a.<b"}}}
+	reply, err := m.admitToApp(c, req, inAccount("shop", limited), expires)
+	must(t, err)
+	if _, user := s.decodeResponse(t, reply); user.Audience != "APP_shop" || user.Name != s.client.pub || !user.Sub.Empty() ||
+		!slices.Equal(user.Pub.Allow, limited.Publish.Allow) || !slices.Equal(user.Pub.Deny, limited.Publish.Deny) || user.Resp != nil {
+		t.Errorf("%+v", user)
+	}
+	reply, err = m.admitSuspendedFromApp(c, req, inAccount("shop", limited), expires)
+	must(t, err)
+	if _, user := s.decodeResponse(t, reply); user.Audience != "WAIT" || !user.Pub.Deny.Contains(">") || !user.Sub.Deny.Contains("notice.>") {
+		t.Errorf("a suspended user gets %+v", user)
+	}
+	if _, err := m.admitToApp(c, req, inAccount(`x","aud":"SYS`, limited), expires); err == nil {
+		t.Error("an invalid name goes into a credential")
+	}
+}
