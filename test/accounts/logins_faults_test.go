@@ -32,9 +32,10 @@ func TestLoginsEndWithDirect(t *testing.T) {
 		w.Kill(i, cluster.Authcallout, cluster.Membership)
 	}
 	for _, v := range victims {
-		out := w.admin(append([]string{"--direct"}, v.command()...)...)
-		if want := fmt.Sprintf("closed %d, servers 3/3", len(v.doomed())); !strings.Contains(out, want) {
-			t.Errorf("%s: %s, want %s", v.Name, out, want)
+		var done bus.Change
+		decode(t, w.admin(append([]string{"--direct", "--json"}, v.command()...)...), &done)
+		if !done.Verified || done.Servers != "3/3" || done.Closed != len(v.doomed()) {
+			t.Errorf("%s: %+v", v.Name, done)
 		}
 		w.wantNothingReaches(v, publisher)
 	}

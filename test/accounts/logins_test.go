@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
@@ -25,6 +26,7 @@ func TestLogins(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()
 	w := startLoginWorld(t, cluster.Options{})
+	t.Run("connections are known at once", func(t *testing.T) { w.in(t).testConnectionsAreKnown() })
 	t.Run("credential chooses the account", func(t *testing.T) { w.in(t).testCredentialChoosesAccount() })
 	t.Run("default account", func(t *testing.T) { w.in(t).testDefaultAccount() })
 	t.Run("rights", func(t *testing.T) { w.in(t).testRights() })
@@ -33,6 +35,20 @@ func TestLogins(t *testing.T) {
 	t.Run("who creates tokens", func(t *testing.T) { w.in(t).testWhoCreatesTokens() })
 	t.Run("no token in a log", func(t *testing.T) { w.in(t).testNoTokenInLogs() })
 	w.WantNoSweepFindings()
+}
+
+// The auth services learn of each connection from its event. Their sweeps are 30 s apart, so they could explain only one round.
+func (w loginWorld) testConnectionsAreKnown() {
+	p := w.granted("known")
+	for round := 1; round <= 3; round++ {
+		w.login(round, keyInShop(p))
+		cluster.WaitFor(w.t, 20*time.Second, "the auth services to know the connection", func() error {
+			if known := w.Metric(cluster.Authcallout, "unibus_enforce_connections"); int(known) != round*len(w.Nodes()) {
+				return fmt.Errorf("together they know %g", known)
+			}
+			return nil
+		})
+	}
 }
 
 func (w loginWorld) testCredentialChoosesAccount() {

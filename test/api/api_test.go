@@ -29,7 +29,7 @@ import (
 func TestAPI(t *testing.T) {
 	tier.Quick(t)
 	t.Parallel()
-	a := newAPIWorld(t, cluster.Options{})
+	a := newAPIWorld(t, cluster.Options{Accounts: []string{"shop"}})
 	for _, s := range []struct {
 		name string
 		test func(*testing.T)
@@ -37,6 +37,7 @@ func TestAPI(t *testing.T) {
 		{"user actions take effect", a.testUserActionsTakeEffect},
 		{"invite creates one user", a.testInviteCreatesOneUser},
 		{"reusable invite creates several", a.testReusableInvite},
+		{"grants and login tokens", a.testGrantsAndTokens},
 		{"room lifecycle", a.testRoomLifecycle},
 		{"single sign on provider", a.testSingleSignOnProvider},
 		{"hook lifecycle", a.testHookLifecycle},
@@ -216,6 +217,34 @@ func (a *apiWorld) testReusableInvite(t *testing.T) {
 	}
 	host.Want(t, http.StatusUnauthorized, "GET", "/v1/me", nil)
 	a.As(team.NewPerson(t, "later")).Want(t, http.StatusUnauthorized, "POST", "/v1/enroll", token)
+}
+
+// An admin grants an account, and its user creates a token for it. Others see neither.
+func (a *apiWorld) testGrantsAndTokens(t *testing.T) {
+	user := a.As(a.Add(t, "shopper"))
+	const grant, tokens = "/v1/users/shopper/grants/shop", "/v1/users/shopper/tokens"
+	user.Want(t, http.StatusConflict, "POST", tokens, jsonObject{"app_account": "shop"})
+	a.AdminClient.Want(t, http.StatusBadRequest, "PUT", grant, jsonObject{"rights": jsonObject{"mode": "patterns"}})
+	a.AdminClient.MustChange(t, "PUT", grant, jsonObject{"rights": jsonObject{"mode": "subscribe-only"}})
+	user.Want(t, http.StatusBadRequest, "POST", tokens, jsonObject{})
+	var made struct{ Token bus.LoginTokenCreated }
+	user.Want(t, http.StatusCreated, "POST", tokens, jsonObject{"app_account": "shop"}).Decode(t, &made)
+	if end := made.Token.ExpiresAt; end == nil || end.Sub(made.Token.CreatedAt) != bus.DefaultLoginTokenTTL {
+		t.Errorf("a token without a lifetime expires at %v", end)
+	}
+	for _, path := range []string{"/v1/grants", "/v1/tokens", "/v1/users/shopper"} {
+		const account = `"app_account":"shop"`
+		own, foreign := user.Want(t, http.StatusOK, "GET", path, nil), a.As(a.Bob).Want(t, http.StatusOK, "GET", path, nil)
+		if text := string(own.Body); !strings.Contains(text, account) || strings.Contains(text, "sha256") || strings.Contains(text, "ubt_") {
+			t.Errorf("%s for its user: %s", path, own)
+		}
+		if strings.Contains(string(foreign.Body), account) {
+			t.Errorf("%s for somebody else: %s", path, foreign)
+		}
+	}
+	a.As(a.Bob).Want(t, http.StatusNotFound, "DELETE", "/v1/tokens/"+made.Token.ID, nil)
+	user.MustChange(t, "DELETE", "/v1/tokens/"+made.Token.ID, nil)
+	a.AdminClient.MustChange(t, "DELETE", grant, nil)
 }
 
 func (a *apiWorld) testPresenceIsForOwners(t *testing.T) {

@@ -74,6 +74,7 @@ type schemaFuzz struct {
 	tokens       []string     // of open invites
 	invites      []string     // ids of other open invites
 	reusable     []string     // ids of a reusable invite to take over, of one to withdraw, and of one to renew
+	loginToken   string       // id of a token of alice
 	sealer       *team.Person // owns the room vault, which is encrypted
 	epoch        jsonObject   // the body that creates the next epoch of vault
 	requestCount atomic.Int64
@@ -121,7 +122,7 @@ func (c *fuzzCase) String() string {
 
 func newSchemaFuzz(t *testing.T, seed uint64) *schemaFuzz {
 	f := &schemaFuzz{
-		apiWorld: newAPIWorld(t, cluster.Options{Env: fuzzedRates}), seed: seed,
+		apiWorld: newAPIWorld(t, cluster.Options{Env: fuzzedRates, Accounts: []string{"shop"}}), seed: seed,
 		statuses: map[string]map[int]int{},
 	}
 	f.people = map[string]*team.Person{"admin": f.Admin, "owner": f.Alice, "member": f.Bob, "stranger": team.NewPerson(t, "stranger")}
@@ -174,6 +175,10 @@ func newSchemaFuzz(t *testing.T, seed uint64) *schemaFuzz {
 			jsonObject{"role": "member", "reusable": jsonObject{"max_uses": 5, "handles": "h*"}}).Decode(t, &made)
 		f.reusable = append(f.reusable, made.Invite.ID)
 	}
+	var token struct{ Token bus.LoginTokenCreated }
+	alice.Want(t, http.StatusCreated, "POST", "/v1/users/alice/tokens", jsonObject{"rooms": true}).Decode(t, &token)
+	f.loginToken = token.Token.ID
+	f.AdminClient.MustChange(t, "PUT", "/v1/users/alice/grants/shop", jsonObject{})
 	f.Doc.Succeeded = map[string]bool{} // only what the fuzzer reaches counts
 	paths := f.Doc.Raw["paths"].(map[string]any)
 	for _, path := range slices.Sorted(maps.Keys(paths)) {
@@ -553,6 +558,19 @@ func (f *schemaFuzz) object(rng *rand.Rand, c *fuzzCase, schema map[string]any) 
 		if c.i < len(f.ops) {
 			out = map[string]any{"users": []string{"alice"}, "rooms": []string{"ops"}}
 		}
+	case "grantAccount": // patterns and mode must agree
+		if c.i < len(f.ops) {
+			out = map[string]any{}
+		}
+	case "createLoginToken":
+		if c.i < len(f.ops) {
+			out = map[string]any{"rooms": true}
+		}
+	case "createInvite": // only a reusable one has accounts
+		if c.i < len(f.ops) {
+			delete(out, "app_accounts")
+			delete(out, "default_app_account")
+		}
 	case "changeUser":
 		if len(out) == 0 {
 			out["role"] = "member"
@@ -630,6 +648,8 @@ func (f *schemaFuzz) existingValue(rng *rand.Rand, c *fuzzCase, name string) any
 			list = []string{f.victims[5].Key().NKey(), f.victims[2].Key().Hex(), f.victims[0].Key().NKey()}
 		case "removeMember":
 			list = []string{"bob", "victim-5", "nobody"}
+		case "createLoginToken":
+			list = []string{"admin", "alice", "bob", "nobody"}
 		case "grantKeys":
 			list = []string{"sealer", "bob", "nobody"}
 		}
@@ -671,6 +691,10 @@ func (f *schemaFuzz) existingValue(rng *rand.Rand, c *fuzzCase, name string) any
 		if c.op.id == "lastMessage" || c.op.id == "listResponders" {
 			return "x"
 		}
+	case "account", "app_account":
+		if first || rng.IntN(2) == 0 {
+			return "shop"
+		}
 	case "queue":
 		return "work"
 	case "consumer":
@@ -696,6 +720,9 @@ func (f *schemaFuzz) existingValue(rng *rand.Rand, c *fuzzCase, name string) any
 	case "max_uses":
 		return int64(1 + rng.IntN(9))
 	case "id":
+		if c.op.id == "revokeLoginToken" {
+			return f.loginToken
+		}
 		if n := slices.Index([]string{"takeOverInvite", "revokeInviteUsers", "renewInvite"}, c.op.id); n >= 0 && (first || rng.IntN(2) == 0) {
 			return f.reusable[n]
 		}
@@ -706,6 +733,9 @@ func (f *schemaFuzz) existingValue(rng *rand.Rand, c *fuzzCase, name string) any
 	case "If-Match":
 		return pick(rng, []string{"*", `"1"`, `"999999999999999999"`})
 	case "after":
+		if c.op.id == "listGrants" || c.op.id == "listLoginTokens" {
+			return f.Bob.Key().Hex()
+		}
 		return pick(rng, []string{f.Bob.Key().Hex(), "ops", "1.0", "9223372036854775807.0"})
 	case "only_this_key": // true is refused if the path has a handle
 		if first {

@@ -36,7 +36,8 @@ func TestThreats(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{
-		Long: true,
+		Accounts: []string{"shop"},
+		Long:     true,
 		// testRateLimitAffectsOnlySender tests these limits. They must not stop the other subtests.
 		Env: map[cluster.Service]map[string]string{
 			cluster.Membership:  {"UNIBUS_RATE_KEY": "100000:100000", "UNIBUS_RATE_ADDRESS": "100000:100000"},
@@ -366,6 +367,13 @@ func (th *threatWorld) testRoutePermissionsByRole(t *testing.T) {
 		{"GET", "/v1/users/m-reader", nil, [8]int{401, 401, 200, 200, 200, 200, 200, 200}},
 		{"GET", "/v1/users/m-suspended", nil, [8]int{401, 401, 404, 404, 404, 404, 404, 200}},
 		{"GET", "/v1/users/m-guest/access", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
+		{"PUT", "/v1/users/m-guest/grants/shop", func(*team.Person) any { return jsonObject{} }, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
+		{"GET", "/v1/grants", nil, [8]int{401, 401, 200, 200, 200, 200, 200, 200}},
+		{"GET", "/v1/grants?user=m-guest", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
+		{"POST", "/v1/users/m-guest/tokens", func(*team.Person) any { return jsonObject{"rooms": true} }, [8]int{401, 401, 403, 403, 403, 403, 403, 403}},
+		{"GET", "/v1/tokens?user=m-guest", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
+		{"DELETE", "/v1/tokens/0123456789abcdef", nil, [8]int{401, 401, 404, 404, 404, 404, 404, 404}},
+		{"DELETE", "/v1/users/m-guest/grants/shop", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
 		{"GET", "/v1/connections", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
 		{"GET", "/v1/users/m-guest/connections", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
 		{"DELETE", "/v1/users/m-guest/connections", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},

@@ -19,6 +19,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
 	"unibus.internal/bus/access/accesstest"
+	"unibus.internal/bus/admin"
 	"unibus.internal/bus/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
@@ -30,9 +31,10 @@ import (
 func TestFieldsSurvive(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()
-	w := newWorld(t, cluster.Options{})
+	accounts := []string{"shop"}
+	w := newWorld(t, cluster.Options{Accounts: accounts})
 	w.WriteAdminSeed(w.Admin)
-	standby := &world{team.Open(t, cluster.Start(t, cluster.Options{Authcallout: true, Membership: true}))}
+	standby := &world{team.Open(t, cluster.Start(t, cluster.Options{Authcallout: true, Membership: true, Accounts: accounts}))}
 	ca, err := os.ReadFile(w.CA())
 	if err != nil {
 		t.Fatal(err)
@@ -112,8 +114,13 @@ func copyOf(state access.State, sample any) (record any, ok bool) {
 		sso, _ := access.SSO(state)
 		return sso, sso.Issuer != ""
 	case bus.User:
-		if record, _, ok = state.User(s.Key); ok || s.Hook == nil {
-			return record, ok
+		if u, _, ok := state.User(s.Key); ok || s.Hook == nil {
+			if grants := slices.Clone(u.AccountGrants()); len(grants) == 1 && grants[0].GrantedBy != admin.Direct {
+				sample := s.AccountGrants()[0] // apply grants it anew
+				grants[0].GrantedAt, grants[0].GrantedBy = sample.GrantedAt, sample.GrantedBy
+				u = u.WithAccountGrants(grants)
+			}
+			return u, ok
 		}
 		for _, u := range state.HooksOf(s.Hook.Room) { // apply gives a hook a new key, and a lifetime in seconds
 			if u.Hook.Name == s.Hook.Name {

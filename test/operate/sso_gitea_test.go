@@ -25,6 +25,7 @@ import (
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
+	"unibus.internal/test/wire"
 )
 
 // TestSSO signs users in through a real Gitea. It checks which tokens are accepted, and that a
@@ -34,7 +35,7 @@ func TestSSO(t *testing.T) {
 	tier.Long(t, tier.Area("sso"))
 	t.Parallel()
 	f := newGitea(t)
-	w := newWorld(t, cluster.Options{Long: true, Lease: cluster.ShortLease})
+	w := newWorld(t, cluster.Options{Long: true, Lease: cluster.ShortLease, Accounts: []string{"shop"}})
 	w.WriteAdminSeed(w.Admin)
 	c := &giteaSuite{world: w, gitea: f}
 	c.applyProvider(t, "")
@@ -44,6 +45,7 @@ func TestSSO(t *testing.T) {
 	}{
 		{"in Chromium", c.checkChromiumLogin},
 		{"out of a group", c.checkGroupChange},
+		{"an application account", c.checkGroupAccount},
 		{"what proves nothing", c.checkBadTokens},
 		{"a disabled account", c.checkDisabledAccount},
 		{"amid sign-ins", c.checkRaces},
@@ -201,6 +203,41 @@ func (c *giteaSuite) checkGroupChange(t *testing.T) {
 		return nil
 	})
 	c.waitInRooms(t, "rosa", "sso-ops:reader sso-own:reader")
+}
+
+// checkGroupAccount checks that a group gives an application account, that an older access file leaves it alone, and that its
+// people's connections and tokens end when the group loses it.
+func (c *giteaSuite) checkGroupAccount(t *testing.T) {
+	setGroups := func(groups string) {
+		t.Helper()
+		file := c.mustRun(t, "access", "export").Stdout
+		file, _, _ = strings.Cut(strings.Replace(file, "version: 2", "version: 3", 1), "\naccounts:")
+		file += "\naccounts: {shop: {groups: {" + groups + "}}}\n"
+		must(t, c.CLIEnvironment(nil, strings.NewReader(file), "apply", "-", "--yes"))
+	}
+	setGroups(`"company:oncall": full`)
+	c.applyProvider(t, "")
+	c.gitea.createUser(t, "olga", "oncall")
+	secret := regexp.MustCompile(`ubt_\w+`).FindString(c.join(t, "olga").run(t, 0, "", "token", "create", "--account", "shop"))
+	login := func() (*wire.Conn, error) {
+		conn, err := c.DialRaw(1, 10*time.Second)
+		if err != nil {
+			return nil, err
+		}
+		t.Cleanup(conn.Close)
+		return conn, conn.Connect(map[string]any{"auth_token": secret})
+	}
+	conn, err := login()
+	if err != nil {
+		t.Fatal(err)
+	}
+	setGroups("")
+	team.WantClosed(t, conn)
+	setGroups(`"company:oncall": full`)
+	if _, err := login(); !errors.Is(err, wire.ErrDenied) {
+		t.Errorf("the token works again when the group has the account back: %v", err)
+	}
+	setGroups("")
 }
 
 // capturedLogin is a sign-in of which the test has the token.

@@ -1,0 +1,117 @@
+package controls
+
+// loginControls has the controls for the grants of application accounts, and for login tokens.
+var loginControls = []Control{
+	{
+		"account-prefix", "a grant for the name SYS or CTRL leads into that account",
+		[]Edit{{"bus/app_account.go", `appAccountPrefix = "APP_"`, `appAccountPrefix = ""`}},
+		[]Test{{Dir: "bus", Name: "TestAppAccountNames"}},
+	},
+	{
+		"account-grant", "every user gets into every account that they name",
+		[]Edit{{"bus/access/logins.go", "if !ok {\n\t\t\treturn nil, \"no_grant\"", "if grant.Mode = bus.AccountFull; !ok && false {\n\t\t\treturn nil, \"no_grant\""}},
+		[]Test{accessModel, {Dir: "bus/access", Name: "TestForLogin"}},
+	},
+	{
+		"account-rights-change", "a connection keeps its rights when its grant is narrowed",
+		[]Edit{{"bus/access/session.go", " || part.rightsDigest() != session.rightsDigest", ""}},
+		[]Test{accessModel},
+	},
+	{
+		"account-session-ends", "a connection stays when its grant or token has ended",
+		[]Edit{{"bus/access/session.go", "case part == nil:\n\t\treturn true", "case part == nil:\n\t\treturn !allowed"}},
+		[]Test{accessModel},
+	},
+	{
+		"account-lists", "a revoke with --direct counts as confirmed, and connections to accounts stay",
+		[]Edit{{"bus/sys/connection.go", "return isApp || ", "return isApp && false || "}},
+		[]Test{{Dir: "test/accounts", Name: "TestLoginsEndWithDirect", WantMessage: "gets a message after the change is confirmed"}},
+	},
+	{
+		"account-events", "the auth services learn of connections to accounts only at their next sweep",
+		[]Edit{before("services/authcallout/callout/account.go", "if e.cfg.View == nil ||", "return")},
+		[]Test{{Dir: "test/accounts", Name: "TestLogins/connections_are_known_at_once", WantMessage: "the auth services to know"}},
+	},
+	{
+		"account-delegation", "an admin with an expiry grants an account for longer",
+		[]Edit{{"bus/change/grant_rules.go", "; widens {", "; widens && false {"}},
+		[]Test{accessModel},
+	},
+	{
+		"account-keeps-limits", "a grant that names no rights lifts the former limits",
+		[]Edit{{"bus/change/grant_rules.go", "next.AccountRights = last.AccountRights", "_ = last"}},
+		[]Test{accessModel},
+	},
+	{
+		"account-revoke-overrules-groups", "a group keeps giving an account that an admin has revoked",
+		[]Edit{{"bus/account_grant.go", "case g.RevokedBy != \"\":", "case false:"}},
+		[]Test{accessModel},
+	},
+	{
+		"account-rebuilt-host", "a rebuilt host gets back the account that an admin has narrowed or revoked",
+		[]Edit{{"bus/change/grant_rules.go", "case !had:", "case !had || true:"}},
+		[]Test{{Dir: "bus/change", Name: "TestRebuiltHostKeepsLimitsOfGrants"}},
+	},
+	{
+		"account-default-or-rooms", "a program for rooms lands in an account with its messages",
+		[]Edit{{"bus/change/rooms.go", "a.User.DefaultAccount != \"\" {", "false {"}},
+		[]Test{accessModel},
+	},
+	{
+		"account-default-and-rooms", "the same, after two simultaneous changes",
+		[]Edit{{"bus/access/logins.go", " && len(a.Rooms) > 0 {", " && false {"}},
+		[]Test{{Dir: "bus/access", Name: "TestRoomsAndDefaultAccountFailClosed"}},
+	},
+	{
+		"account-level", "a service of level 8 drops a grant when it rewrites the user",
+		[]Edit{{"bus/change/grant_rules.go", "stream.Level9", "stream.Level8"}},
+		[]Test{{Dir: "bus/change", Name: "TestLoginsNeedLevel9"}},
+	},
+	{
+		"token-secret", "the public ID of a token is enough to log in",
+		[]Edit{{"services/authcallout/callout/login.go", " || !token.Matches(claimed.Token)", ""}},
+		[]Test{{Dir: "test/accounts", Name: "TestLogins/credential_chooses_the_account", WantMessage: "a wrong secret is admitted"}},
+	},
+	{
+		"token-one-target", "a token for the rooms opens an account, and the other way round",
+		[]Edit{{"bus/access/logins.go", " || token.Account != login.Account", ""}},
+		[]Test{accessModel},
+	},
+	{
+		"token-encrypted", "a token opens encrypted rooms",
+		[]Edit{{"bus/access/logins.go", "{ return g.Encrypted }", "{ return false }"}},
+		[]Test{{Dir: "bus/access", Name: "TestForLogin"}},
+	},
+	{
+		"token-stays-ended", "a token works again when its user gets the account back",
+		[]Edit{{"bus/change/login_tokens.go", "; existed {\n\t\t\ttokens[i].Ended", "; existed && false {\n\t\t\ttokens[i].Ended"}},
+		[]Test{accessModel},
+	},
+	{
+		"token-rotation", "the tokens of a machine outlast the rotation of its stolen key",
+		[]Edit{{"bus/change/rotate.go", "u.Tokens = nil //", "//"}},
+		[]Test{{Dir: "bus/change", Name: "TestRotationKeepsFields"}},
+	},
+	{
+		"token-for-machines", "an admin gets a secret with which they act as another person",
+		[]Edit{{"bus/change/login_tokens.go", "case by != u.Key.NKey() && !u.Kind().IsMachine():", "case false:"}},
+		[]Test{accessModel},
+	},
+	{
+		"token-delegation", "an admin with an expiry keeps access through a machine's token",
+		[]Edit{{"bus/change/login_tokens.go", "Until: t.ExpiresAt}); err != nil {", "Until: t.ExpiresAt}); err != nil && false {"}},
+		[]Test{accessModel},
+	},
+	{
+		"token-own-rate", "a program with a revoked token locks its user's other programs out",
+		[]Edit{{"services/authcallout/callout/ratelimit.go", "if r.tokenID == \"\" {", "if true {"}},
+		[]Test{{Dir: "test/accounts", Name: "TestWrongTokensThrottleNobody", WantMessage: "have used up the rate of a valid one"}},
+	},
+	{
+		"token-bridge", "any token or password of the server's configuration works wherever the API can be reached",
+		[]Edit{{bridgeDir + "/protocol.go", "o.NKey, o.Token = claimed.NKey, \"\"", "o.NKey = claimed.NKey"}},
+		[]Test{{Dir: bridgeDir, Name: "FuzzClientLine"}},
+	},
+}
+
+var accessModel = Test{Dir: "bus/change", Name: "TestAccessModel"}
