@@ -36,3 +36,19 @@ func TestAdmitToApp(t *testing.T) {
 		t.Error("an invalid name goes into a credential")
 	}
 }
+
+// The limit of a user's connections spares those in application accounts, but not those that wait for one.
+func TestUserLimitSparesAccounts(t *testing.T) {
+	inShop := access.Session{Login: access.Login{Account: "shop"}}
+	waiting := inShop
+	waiting.Waits = true
+	for want, s := range map[int]access.Session{0: inShop, 3: waiting} {
+		u := &userConns{}
+		for range 5 {
+			u.conns = append(u.conns, &connection{Session: s, id: connID{server: &server{}}})
+		}
+		if got := len(u.excessConns(2, func(*server) bool { return true })); got != want {
+			t.Errorf("%+v: %d of 5 connections exceed a limit of 2", s, got)
+		}
+	}
+}

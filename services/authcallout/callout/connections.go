@@ -142,7 +142,7 @@ func (t *connTable) connsOnServer(s *server, only string) (out []*connection) {
 
 // excessConns returns the user's connections that exceed limit, oldest first, so that the user keeps the newest ones.
 // It ignores connections that are being closed. It also ignores those on unresponsive servers, which may no longer
-// exist.
+// exist. An application account has a limit of its own, because the replicas of one program share a user there.
 //
 // Each auth service instance may know only some of the connections. Together the instances still never close too many,
 // because an instance closes a connection only if it knows of at least limit newer ones.
@@ -152,7 +152,8 @@ func (u *userConns) excessConns(limit int, isResponsive func(*server) bool) []*c
 	}
 	live := make([]*connection, 0, len(u.conns))
 	for _, c := range u.conns {
-		if c.kick == nil && isResponsive(c.id.server) {
+		isInApp := c.Login.Account != "" && !c.Waits
+		if c.kick == nil && !isInApp && isResponsive(c.id.server) {
 			live = append(live, c)
 		}
 	}
