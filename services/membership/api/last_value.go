@@ -54,6 +54,6 @@ func lastMessageOperation() operation {
 		detail: "Members only. messages has the newest stored message of the topic from any sender, or is empty. It includes every " +
 			"message that was confirmed before the request. From level 8 on. A non-member gets 404, as for an unknown room.",
 		response: lastMessageResponse{"ops", []bus.StoredMessage{exampleMessage}},
-		errors:   []int{http.StatusNotFound, http.StatusConflict},
+		errors:   []int{http.StatusForbidden, http.StatusNotFound, http.StatusConflict},
 	}, roomMessages, (*api).lastMessage)
 }

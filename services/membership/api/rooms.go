@@ -434,7 +434,8 @@ func roomOperations() []operation {
 		}, roomList, (*api).listRooms),
 		readOperation(operationSpec{
 			id: "showRoom", method: http.MethodGet, path: "/v1/rooms/{room}", tag: "rooms", summary: "Show a room and its members",
-			detail: "Members and admins. " + notFoundNote, response: roomAnswer{exampleRoomDetail, 1, nil}, errors: notFound,
+			detail: "Members and admins. " + notFoundNote, response: roomAnswer{exampleRoomDetail, 1, nil},
+			errors: []int{http.StatusForbidden, http.StatusNotFound},
 		}, roomShow, (*api).getRoom),
 		writeOperation(operationSpec{
 			id: "changeRoom", method: http.MethodPatch, path: "/v1/rooms/{room}", tag: "rooms",
@@ -456,7 +457,7 @@ func roomOperations() []operation {
 			response: messagesAnswer{
 				Room: "ops", Messages: []bus.StoredMessage{exampleMessage}, Hidden: []uint64{}, Lost: []history.Gap{{First: 7, Last: 9}},
 			},
-			errors: []int{http.StatusNotFound, http.StatusConflict},
+			errors: []int{http.StatusForbidden, http.StatusNotFound, http.StatusConflict},
 		}, roomMessages, (*api).listMessages),
 		lastMessageOperation(),
 		newOperation[messagePath, bus.Change](operationSpec{
