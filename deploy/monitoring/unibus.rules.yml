@@ -313,6 +313,14 @@ groups:
           summary: "users of {{ $labels.cluster }} have replaced their own keys, and so does a thief: ask them"
           runbook_url: docs/operate/when-something-is-wrong.md#alerts
 
+      - alert: UnibusLoginTokenExpiring
+        expr: max by (cluster) (unibus_login_tokens_expiring) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "login tokens of machines in {{ $labels.cluster }} expire within a week: unibusctl token list shows them"
+          runbook_url: docs/operate/when-something-is-wrong.md#alerts
+
       # Clients prolong access after a third of its time. At three thirds people are out.
       - alert: UnibusAccountsNotProlonged
         expr: time() - max by (cluster) (unibus_account_newest_timestamp_seconds) > 2 * max by (cluster) (unibus_account_renewal_seconds)

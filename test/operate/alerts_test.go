@@ -53,6 +53,7 @@ func alertFaults() []alertFault {
 		{"a record that is no record", nil, []string{"UnibusBrokenRecords"}, brokenRecord},
 		{"eighty clients with one key", nil, []string{"UnibusUserCrowded"}, tooManyConnections},
 		{"a user replaces their key", nil, []string{"UnibusKeysReplaced"}, keyReplaced},
+		{"a login token in its last week", []string{"UnibusLoginTokenExpiring"}, nil, loginTokenExpiring},
 		{"a request sent nine times", nil, []string{"UnibusReplayedRequests"}, requestReplayed},
 		{"strangers without a quorum", nil, []string{"UnibusConnectsUnanswered"}, loginsWithoutQuorum},
 		{"an audit that cannot be written", nil, []string{"UnibusAuditIncomplete"}, auditRefused},
@@ -151,6 +152,25 @@ func keyReplaced(t *testing.T, m *monitored, _ *prometheus) func() {
 	p := m.addUser("robbed")
 	m.API(1, p).Want(t, http.StatusOK, "POST", "/v1/users/robbed/rotate", dict{"sign_pub": team.NewPerson(t, "thief").Key().NKey()})
 	return nil
+}
+
+func loginTokenExpiring(t *testing.T, m *monitored, _ *prometheus) func() {
+	const day = 24 * time.Hour
+	now := time.Now().UTC().Truncate(time.Millisecond)
+	expiry := now.Add(3 * day)
+	_, token := bus.GenerateLoginToken()
+	token.CreatedAt, token.CreatedBy, token.ExpiresAt = now.Add(-87*day), "direct", &expiry
+	machine := bus.User{
+		V: bus.UserVersion, Key: team.NewPerson(t, "billing").Key(), Handle: "billing",
+		Role: bus.Member, Status: bus.Active, Machine: true, CreatedAt: token.CreatedAt,
+	}.WithLoginTokens([]bus.LoginToken{token})
+	m.BulkLoad(func(put team.Put) {
+		put(stream.Handles, "billing", dict{"v": 1, "user": machine.Key.Hex(), "handle": "billing"})
+		put(stream.Users, machine.Key.Hex(), machine)
+	})
+	return func() {
+		m.API(1, m.Admin).Want(t, http.StatusOK, "DELETE", "/v1/tokens/"+token.ID, nil)
+	}
 }
 
 func providerDown(t *testing.T, m *monitored, _ *prometheus) func() {

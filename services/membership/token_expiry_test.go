@@ -1,0 +1,46 @@
+package main
+
+import (
+	"testing"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+func TestCountExpiringTokens(t *testing.T) {
+	const day = 24 * time.Hour
+	now := time.Date(2030, 6, 1, 0, 0, 0, 0, time.UTC)
+	token := func(age, left time.Duration) bus.LoginToken {
+		expiry := now.Add(left)
+		return bus.LoginToken{CreatedAt: now.Add(-age), ExpiresAt: &expiry}
+	}
+	revoked := token(85*day, 5*day)
+	revoked.Ended = bus.TokenRevoked
+	machine := bus.User{Role: bus.Member, Status: bus.Active, Machine: true}
+	suspended := machine
+	suspended.Status = bus.Suspended
+	person := bus.User{Role: bus.Member, Status: bus.Active}
+	personal := token(85*day, 5*day)
+	personal.CreatedBy = person.Key.NKey()
+
+	for _, c := range []struct {
+		name   string
+		user   bus.User
+		tokens []bus.LoginToken
+		want   int
+	}{
+		{"in its last week", machine, []bus.LoginToken{token(85*day, 5*day)}, 1},
+		{"with a successor", machine, []bus.LoginToken{token(85*day, 5*day), token(0, 90*day)}, 1},
+		{"eight days left", machine, []bus.LoginToken{token(82*day, 8*day)}, 0},
+		{"made for a day", machine, []bus.LoginToken{token(0, day)}, 0},
+		{"permanent", machine, []bus.LoginToken{{CreatedAt: now}}, 0},
+		{"expired", machine, []bus.LoginToken{token(90*day, 0)}, 0},
+		{"revoked", machine, []bus.LoginToken{revoked}, 0},
+		{"of a suspended machine", suspended, []bus.LoginToken{token(85*day, 5*day)}, 0},
+		{"of a person", person, []bus.LoginToken{personal}, 0},
+	} {
+		if got := countExpiringTokens([]bus.User{c.user.WithLoginTokens(c.tokens)}, now); got != c.want {
+			t.Errorf("%s: %d tokens expire, want %d", c.name, got, c.want)
+		}
+	}
+}
