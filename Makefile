@@ -143,9 +143,9 @@ RESULTS ?= $(BIN)/verify
 VERIFY = cd test && go build -o $(BIN)/verify-runner ./cmd/verify && exec $(CLEAN_ENV) $(TOOLS_ENV) $(BIN)/verify-runner \
 	-results '$(abspath $(RESULTS))' -units '$(UNITS)' -race-flags '$(RACE_FLAGS)' -area '$(AREA)' -only '$(value ONLY)' \
 	$(if $(JOBS),-jobs $(JOBS)) $(if $(FAILED),-failed) $(if $(AGAIN),-again) $(if $(LIST),-list)
-AREAS_WITH_NEEDS := clients manual operate sso ui
+AREAS_WITH_NEEDS := clients manual operate programs sso ui
 
-.PHONY: verify soak clients controls monitoring sso ui upstream $(addprefix needs-,$(AREAS_WITH_NEEDS))
+.PHONY: verify soak clients controls monitoring programs sso ui upstream $(addprefix needs-,$(AREAS_WITH_NEEDS))
 verify: ## All that a release needs beyond .ci/run, at full size; it resumes (AREA=NAME, ONLY=REGEXP, FAILED=1, AGAIN=1, LIST=1)
 	@$(if $(LIST),,$(MAKE) --no-print-directory tools $(addprefix needs-,$(filter $(or $(AREA),%),$(AREAS_WITH_NEEDS))))
 	@$(VERIFY) $(if $(SEED),-seed $(SEED))
@@ -156,9 +156,10 @@ soak: tools ## Hours of load, and the random tests with a new seed (SEED=N resum
 clients: ## The manual's examples and every JetStream call of stock clients, through failures (NATS_PY=DIR:DIR adds nats.py)
 controls: ## Prove that the tests notice: take one protection away at a time
 monitoring: ## Each fault of deploy/monitoring on a live cluster, the alert that a real Prometheus raises, and a night of paging
+programs: ## Programs that were written for plain NATS, unmodified, in an application account
 sso: ## Single sign-on at two real providers, in a real Chromium (DEX=FILE adds Dex)
 upstream: ## What unibus relies on in nats-server, on bare servers; run it for each new version
-clients controls monitoring sso upstream:
+clients controls monitoring programs sso upstream:
 	@$(MAKE) --no-print-directory verify AREA=$@ AGAIN=1
 
 ui: ## The page of unibusctl ui in a real Chromium and Firefox on live clusters; pictures in bin/pictures/ and docs/
@@ -177,6 +178,11 @@ needs-manual: site
 needs-operate:
 	@test/tools.sh conda $(TOOLS) rclone $(RCLONE_VERSION)
 	@test/tools.sh conda $(TOOLS) weed $(SEAWEEDFS_VERSION) seaweedfs
+
+# test/programs/testdata pins the libraries, which the tests install.
+needs-programs:
+	$(call want,node npm)
+	@test/tools.sh conda $(TOOLS) minio $(MINIO_VERSION) minio-server
 
 needs-sso:
 	$(call want,chromium node npm)
@@ -276,7 +282,7 @@ check-tools: check-needs
 	$(call install,$(TOOLS),golangci-lint,github.com/golangci/golangci-lint/v2/cmd/golangci-lint,github.com/golangci/golangci-lint/v2,$(GOLANGCI_LINT_VERSION))
 
 check-format: check-tools
-	@bad=$$($(TOOLS)/gofumpt -l $(MODULES) deploy/package/image); [[ -z $$bad ]] || { echo "not formatted (bin/tools/gofumpt -w .):"; echo "$$bad"; exit 1; }
+	@bad=$$($(TOOLS)/gofumpt -l $(MODULES) deploy/package/image test/programs/testdata/go); [[ -z $$bad ]] || { echo "not formatted (bin/tools/gofumpt -w .):"; echo "$$bad"; exit 1; }
 
 check-lint: check-tools
 	@bad=; for m in $(MODULES); do echo "lint $$m"; (cd $$m && $(TOOLS)/golangci-lint run --config $(CURDIR)/.golangci.yml ./...) || bad+=" $$m"; done; [[ -z $$bad ]] || { echo "not clean:$$bad"; exit 1; }

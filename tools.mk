@@ -10,6 +10,7 @@ NFPM_VERSION          := v2.48.0
 # Real proxies and a real ntfy, for tests.
 FORGE                 := caddy=2.11.2 ntfy=2.17.0 traefik=3.6.12
 GITEA_VERSION         := 1.25.4
+MINIO_VERSION         := 2025.01.20.14.49.07
 RABBITMQ_VERSION      := 4.2.5
 RCLONE_VERSION        := 1.73.3
 SEAWEEDFS_VERSION     := 4.18

@@ -34,7 +34,7 @@ type Script struct {
 // the modules, it skips the test.
 func NewScript(t testing.TB, program string) *Script {
 	t.Helper()
-	modules := installModules(t, program)
+	modules := InstallModules(t, program)
 	cmd := exec.CommandContext(context.WithoutCancel(t.Context()), "node", program, modules)
 	cmd.Stderr = os.Stderr
 	stdin, err := cmd.StdinPipe()
@@ -55,8 +55,9 @@ func NewScript(t testing.TB, program string) *Script {
 	return &Script{stdin: stdin, responses: bufio.NewReader(stdout), kill: cmd.Process.Kill}
 }
 
-// installModules returns the directory of the modules of a program.
-func installModules(t testing.TB, program string) string {
+// InstallModules installs the modules of the package-lock.json beside a program, and returns the directory that has
+// node_modules. It skips the test as NewScript does.
+func InstallModules(t testing.TB, program string) string {
 	t.Helper()
 	for _, needed := range []string{"node", "npm"} {
 		if _, err := exec.LookPath(needed); err != nil {
