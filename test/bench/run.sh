@@ -8,7 +8,7 @@ set -euo pipefail
 
 out=$(realpath "$1") older=$2 rounds=$3
 read -ra paired <<<"${PAIRED-Unibus Rooms Lines}"
-read -ra others <<<"${OTHERS-Gateway Files RabbitMQ JobRoom Growth}"
+read -ra others <<<"${OTHERS-Gateway Files RabbitMQ JobRoom Growth Account}"
 cd "$(dirname "$0")/../.."
 tmp=$(mktemp -d)
 trap 'rm -rf "$tmp"' EXIT
