@@ -67,6 +67,8 @@ nav:
       - use/queues.md
       - use/requests.md
       - use/networks.md
+      - use/account-logins.md
+      - use/moving-an-application.md
   - Handle alerts:
       - use/hooks.md
       - use/alerts.md
