@@ -41,6 +41,7 @@ const (
 	TokenInterrupted TokenEnd = "access interrupted" // its user was suspended, revoked or expired, or has a new key
 	TokenGrantEnded  TokenEnd = "grant ended"        // its user lost the account
 	TokenNoMachine   TokenEnd = "no machine"         // an admin created it, and its user is no machine any more
+	TokenRestored    TokenEnd = "restored"           // it comes from a backup, and the operator has not revived it
 )
 
 // LoginToken is the part of a user's record that describes one login token: a secret with which a program connects to one

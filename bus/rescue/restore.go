@@ -26,6 +26,8 @@ type RestoreOptions struct {
 	// Revoked lists keys that were revoked after the snapshot was taken; see
 	// KeysToRevoke. The restore writes them as revoked.
 	Revoked []bus.UserKey
+	// ReviveTokens names the login tokens that shall work again, also if an earlier restore of the snapshot has withheld them.
+	ReviveTokens TokenChoice
 	// DryRun reports what the restore would do, without writing anything.
 	DryRun bool
 }
@@ -41,6 +43,7 @@ type RestoreReport struct {
 	Verified int             `json:"verified"` // records that were compared successfully after the last write; 0 in a dry run
 	Hooks    []RestoredHook  `json:"hooks"`
 	Wider    []WiderAccess   `json:"wider,omitempty"` // access that the cluster grants beyond the snapshot; only with Merge
+	Tokens   []RestoredToken `json:"tokens,omitempty"`
 }
 
 // RestoredHook describes a webhook that a restore added to the cluster. If KnownTo is empty, the hook's secret works
@@ -79,7 +82,7 @@ var writeOrder = []string{PartHandles, PartRoomKeys, PartRooms, PartMembers, Par
 const restoreWriters = 32
 
 // Restore writes the records of a snapshot that the cluster has never had. It changes an existing record only to revoke a
-// user or to archive a room. The store's View must keep raw records, and the streams must have three replicas.
+// user, to archive a room or for o.ReviveTokens. The store's View must keep raw records, and the streams must have three replicas.
 //
 // Without o.Merge, every record in the cluster must also be in the snapshot with the same content; otherwise Restore
 // returns a bus.Conflict error. Restoring the same snapshot again finishes an interrupted restore. A user who is revoked
@@ -120,6 +123,9 @@ func Restore(ctx context.Context, v *lease.View, store *change.Store, snap *Snap
 			return plan.report(), fmt.Errorf("archive room %s, which is archived in the snapshot: %w", id, err)
 		}
 	}
+	if err := reviveTokens(ctx, store, plan.toRevive); err != nil {
+		return plan.report(), err
+	}
 	// This check comes before Reconcile, which finishes rotations that were
 	// incomplete in the snapshot.
 	if err := verifyRestore(ctx, v, plan); err != nil {
@@ -158,6 +164,8 @@ type restorePlan struct {
 	skipped      []SkippedRecord
 	skippedUsers map[string]bool // users who are not here and are not restored, by hex key
 	hooks        []RestoredHook
+	tokens       []RestoredToken
+	toRevive     []revival
 	widerAccess  []WiderAccess
 
 	mu       sync.Mutex // guards skipped and parts while parts are written
@@ -167,7 +175,7 @@ type restorePlan struct {
 func (p *restorePlan) report() RestoreReport {
 	r := RestoreReport{
 		Parts: []PartReport{}, Revoked: p.toRevoke, Archived: p.toArchive, Skipped: p.skipped,
-		Verified: p.verified, Wider: p.widerAccess,
+		Verified: p.verified, Wider: p.widerAccess, Tokens: p.tokens,
 	}
 	for _, name := range []string{PartUsers, PartRooms, PartMembers, PartHandles, PartRoomKeys} {
 		if c := p.parts[name]; c != nil {
@@ -227,6 +235,9 @@ func planRestore(snap *Snapshot, live recordSet, o RestoreOptions, now time.Time
 		}
 	}
 	p.planUsers(snap, live, revokedKeys, now)
+	if err := p.planTokens(snap, live, o); err != nil {
+		return p, err
+	}
 	foreign := p.planRooms(snap, live)
 	p.planMembers(snap, live, foreign)
 	p.planHandles(snap, live)

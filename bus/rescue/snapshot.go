@@ -294,13 +294,15 @@ func sameValue(a, b stream.Record) bool {
 }
 
 // isEquivalent reports whether two records of a snapshot part are equal, ignoring changes that the services make
-// automatically. These are the expiry of a temporary membership, and the space that an archived room releases. It allows
-// for service clocks that are ahead of now.
+// automatically. These are the expiry of a temporary membership, and the space that an archived room releases. It also
+// ignores that a restore has withheld login tokens. It allows for service clocks that are ahead of now.
 func isEquivalent(part string, a, b stream.Record, now time.Time) bool {
 	now = now.Add(stream.ClockTolerance)
 	switch {
 	case sameValue(a, b):
 		return true
+	case part == PartUsers:
+		return differsOnlyInWithheldTokens(a, b)
 	case part == PartMembers:
 		x, err1 := access.DecodeMember(a)
 		y, err2 := access.DecodeMember(b)

@@ -76,6 +76,7 @@ func reportWiderUser(savedRecord, liveRecord stream.Record, now time.Time, add r
 	if saved.Role != bus.Admin && live.Role == bus.Admin {
 		add(bus.Command("unibusctl user set %s --role %s", name, saved.Role), "%s is an admin here, and not in the backup", name)
 	}
+	reportWiderLogins(*saved, *live, now, add)
 	savedEnd, liveEnd := saved.ExpiresAt, live.ExpiresAt
 	if saved.Account != nil && live.Account != nil { // each refresh moves ExpiresAt
 		savedEnd, liveEnd = saved.Account.Until, live.Account.Until
