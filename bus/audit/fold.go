@@ -103,6 +103,8 @@ func (a *Writer) suppressLocked(e bus.AuditEntry, now time.Time) bool {
 		k.detail, repeats = e.Detail, true
 	case e.Kind == bus.AuditOutcome: // effective changes are written in full, except in the stream of access changes, which nobody may fill
 		repeats = e.Result == "already" || e.Result == "refused" || a.accessWriter == nil
+	case e.Kind == bus.AuditConnect && e.Result == "allow": // logins to one account must not hide those to another
+		k.detail, repeats = e.Detail, true
 	case e.Kind == bus.AuditConnect, e.Kind == bus.AuditDenial:
 		repeats = true
 	}

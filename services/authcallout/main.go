@@ -62,6 +62,7 @@ type config struct {
 	node, natsURL, caFile, credsDir string
 	adminListen, issuer             string
 	serviceKeys                     []string // nkeys of the other services in account BUS
+	backupKeys, restoreKeys         []string // nkeys of backups in application accounts
 	lease, ttl                      time.Duration
 	maxUserConns                    int // limit of connections
 	rateLimit                       callout.RateLimit
@@ -78,7 +79,7 @@ func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (c
 		}
 		return fallback
 	}
-	var length, ttl, perUser, services string
+	var length, ttl, perUser, services, backups, restores string
 	fs.StringVar(&c.node, "node", env("UNIBUS_NODE", ""), "name of this node ($UNIBUS_NODE)")
 	fs.StringVar(&c.natsURL, "nats-url", env("UNIBUS_NATS_URL", "tls://127.0.0.1:4250"), "this node's nats-server ($UNIBUS_NATS_URL)")
 	fs.StringVar(&c.caFile, "ca", env("UNIBUS_CA", "/etc/unibus/tls/client-ca.crt"), "client CA ($UNIBUS_CA)")
@@ -89,6 +90,10 @@ func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (c
 	fs.StringVar(&c.issuer, "issuer", env("UNIBUS_ISSUER", ""), "public key that issuer.nk must have ($UNIBUS_ISSUER)")
 	fs.StringVar(&services, "service-keys", env("UNIBUS_SERVICE_KEYS", ""),
 		"public keys of the services in account BUS, separated by commas; their connections are never closed ($UNIBUS_SERVICE_KEYS)")
+	fs.StringVar(&backups, "backup-keys", env("UNIBUS_BACKUP_KEYS", ""),
+		"public keys that may take snapshots of the streams of application accounts, separated by commas ($UNIBUS_BACKUP_KEYS)")
+	fs.StringVar(&restores, "restore-keys", env("UNIBUS_RESTORE_KEYS", ""),
+		"public keys that may also restore those streams, separated by commas ($UNIBUS_RESTORE_KEYS)")
 	fs.StringVar(&length, "lease", env("UNIBUS_LEASE", "10s"), "how long a service may decide after a barrier, 1s to 10s ($UNIBUS_LEASE)")
 	fs.StringVar(&ttl, "user-ttl", env("UNIBUS_USER_TTL", "12h"), "longest time of a session ($UNIBUS_USER_TTL)")
 	fs.StringVar(&perUser, "user-connections",
@@ -128,16 +133,28 @@ func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (c
 	case err3 != nil || ip == nil || !ip.IsLoopback():
 		return c, fmt.Errorf("admin address %q is not on loopback", c.adminListen)
 	}
-	for key := range strings.SplitSeq(services, ",") {
+	if c.serviceKeys, err = parsePublicKeys("service", services); err != nil {
+		return c, err
+	}
+	if c.backupKeys, err = parsePublicKeys("backup", backups); err != nil {
+		return c, err
+	}
+	c.restoreKeys, err = parsePublicKeys("restore", restores)
+	return c, err
+}
+
+// parsePublicKeys reads a list of users' nkeys, separated by commas. kind names them in an error.
+func parsePublicKeys(kind, list string) (keys []string, err error) {
+	for key := range strings.SplitSeq(list, ",") {
 		if key = strings.TrimSpace(key); key == "" {
 			continue
 		}
 		if !nkeys.IsValidPublicUserKey(key) {
-			return c, fmt.Errorf("service key %q is not a public key of a user (U...)", key)
+			return nil, fmt.Errorf("%s key %q is not a public key of a user (U...)", kind, key)
 		}
-		c.serviceKeys = append(c.serviceKeys, key)
+		keys = append(keys, key)
 	}
-	return c, nil
+	return keys, nil
 }
 
 func run(ctx context.Context, args []string, getenv func(string) string, environ []string, stderr io.Writer) int {

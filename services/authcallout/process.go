@@ -12,6 +12,7 @@ import (
 	"net/http/pprof"
 	"net/url"
 	"runtime"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -160,6 +161,7 @@ func (p *process) connect() (err error) {
 		View: p.view, Node: p.cfg.node, Keys: p.keys, TTL: p.cfg.ttl, Log: p.log, Metrics: callout.NewMetrics(p.reg),
 		Audit: p.audit, Now: time.Now,
 		IsSwept: func(node string) bool { return p.enforcer.IsSwept(node) }, RateLimit: p.cfg.rateLimit,
+		BackupKeys: callout.BackupKeys{Snapshot: p.cfg.backupKeys, Restore: p.cfg.restoreKeys},
 	})
 	if err != nil {
 		return err
@@ -172,7 +174,7 @@ func (p *process) connect() (err error) {
 	}
 	p.enforcer = callout.NewEnforcer(callout.EnforcerConfig{
 		View: p.view, Service: p.service, Control: p.ctrlConn, Notices: p.busConn,
-		Services: append([]string{p.busKey}, p.cfg.serviceKeys...),
+		Services: slices.Concat([]string{p.busKey}, p.cfg.serviceKeys, p.cfg.backupKeys, p.cfg.restoreKeys),
 		Peers:    p.view.Nodes,
 		Node:     p.cfg.node, Limit: p.cfg.maxUserConns, TTL: p.cfg.ttl, Log: p.log, Metrics: callout.NewEnforceMetrics(p.reg), Now: time.Now,
 	})

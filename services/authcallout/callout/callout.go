@@ -86,6 +86,8 @@ type Config struct {
 	Now       func() time.Time
 	RateLimit RateLimit // connect rate limit per user; zero: unlimited
 
+	BackupKeys BackupKeys
+
 	// IsSwept reports whether the open connections on a node's nats-server have been checked against current
 	// permissions. The Service does not respond to a server until they have. If IsSwept is nil, all servers are treated
 	// as checked.
@@ -322,6 +324,10 @@ func (s *Service) handleJob(ctx context.Context, j authJob) {
 	// own timeout, which slows it down.
 	if s.limiter != nil && !s.limiter.allow(req.rateLimitKey(), s.cfg.Now()) {
 		s.recordOutcome(j, c, noResponseOutcome("pace", nil), nil)
+		return
+	}
+	if req.tokenID == "" && s.cfg.BackupKeys.has(c.nkey) {
+		s.replyToBackup(j, c, req)
 		return
 	}
 	s.decideAndReply(ctx, j, c, req)

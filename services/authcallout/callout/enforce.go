@@ -45,7 +45,7 @@ type EnforcerConfig struct {
 	Control  *nats.Conn                              // connection to account CTRL, for events, connection lists and kicks
 	Notices  *nats.Conn                              // connection to account BUS, for hints to users
 	Peers    func(context.Context) ([]string, error) // names of all nodes: lease.View.Nodes
-	Services []string                                // nkeys of services in account BUS, whose connections are never closed
+	Services []string                                // nkeys of services in account BUS and of backups, whose connections are never closed
 	Node     string                                  // name of this node and of its nats-server
 	Limit    int                                     // connections per user
 	TTL      time.Duration                           // longest session; 0: sessions are not renewed

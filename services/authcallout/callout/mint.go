@@ -282,10 +282,15 @@ func (m *minter) admitToAccount(
 	if e := a.CredentialExpiry(); e != 0 {
 		until = min(until, e)
 	}
+	return m.signSession(c, req, account, perms, until, expires)
+}
+
+// signSession builds the encrypted authorization response for a session that lasts until the Unix time until.
+func (m *minter) signSession(c *authRequest, req Request, account string, perms []byte, until int64, expires time.Time) ([]byte, error) {
 	d := m.bufferPool.Get().(*responseBuffers)
 	defer m.bufferPool.Put(d)
 	d.claims = fmt.Appendf(d.claims[:0], userClaimsFormat,
-		account, until, m.tokenID(), now.Unix(), c.keys.Issuer.Public, req.User.NKey(), c.userNKey, perms)
+		account, until, m.tokenID(), m.now().Unix(), c.keys.Issuer.Public, req.User.NKey(), c.userNKey, perms)
 	d.user = signJWT(d.user[:0], c, d.claims)
 	return m.sealResponse(d, c, "jwt", d.user, expires)
 }

@@ -1,0 +1,85 @@
+package callout
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/nats-io/jwt/v2"
+
+	"unibus.internal/bus"
+)
+
+// This file admits backups and restores to application accounts. Their keys come from the configuration and belong to no user, so
+// that a restore can log in to a cluster that has no users yet. No record can end such a session, and so it needs no hold.
+
+// BackupKeys are the public nkeys with which unibusctl copies the streams of application accounts.
+type BackupKeys struct {
+	Snapshot []string // may read them; the nodes have such a key for their nightly backups
+	Restore  []string // may also restore them; only the operator has such a key
+}
+
+func (k BackupKeys) has(nkey string) bool {
+	return slices.Contains(k.Snapshot, nkey) || slices.Contains(k.Restore, nkey)
+}
+
+const (
+	// backupInbox lies under _INBOX, which a grant that is only for subscribing cannot read.
+	backupInbox = "_INBOX.unibus-backup.>"
+	// backupTTL is longer than unibusctl lets a backup or a restore run.
+	backupTTL = 5 * time.Hour
+)
+
+// backupLogin is where a backup is admitted, and with which rights.
+type backupLogin struct {
+	account     string // as nats-server knows it
+	permissions jwt.Permissions
+}
+
+// decideBackup decides about a client who has proven one of keys. It is a pure function.
+func decideBackup(keys BackupKeys, req Request) (backupLogin, outcome) {
+	account, err := bus.ParseAppAccount(string(req.account))
+	if err != nil {
+		return backupLogin{}, denyOutcome("backup_without_account")
+	}
+	publish := []string{
+		"$JS.API.INFO", "$JS.API.STREAM.LIST", "$JS.API.STREAM.INFO.*", "$JS.API.CONSUMER.LIST.*",
+		"$JS.API.STREAM.SNAPSHOT.*", "$JS.SNAPSHOT.ACK.>",
+		"$JS.API.STREAM.MSG.GET.*", // a snapshot lacks the keys of a bucket that are written meanwhile
+	}
+	reason := "backup"
+	if slices.Contains(keys.Restore, req.User.NKey()) {
+		reason = "restore"
+		// An interrupted restore leaves an empty stream, which must be deleted before the next attempt.
+		publish = append(publish, "$JS.API.STREAM.RESTORE.*", "$JS.SNAPSHOT.RESTORE.*.*", "$JS.API.STREAM.DELETE.*")
+	}
+	permissions := jwt.Permissions{Pub: jwt.Permission{Allow: publish}, Sub: jwt.Permission{Allow: []string{backupInbox}}}
+	return backupLogin{account.NATSAccount(), permissions}, outcome{allow: true, reason: reason}
+}
+
+// replyToBackup answers a client who has proven a backup key.
+func (s *Service) replyToBackup(j authJob, c *authRequest, req Request) {
+	login, out := decideBackup(s.cfg.BackupKeys, req)
+	if !out.allow {
+		s.deny(j, c, out, nil)
+		return
+	}
+	reply, err := s.minter.admitBackup(c, req, login)
+	if err != nil {
+		out = noResponseOutcome("mint", err)
+	} else if err := j.respond(reply); err != nil {
+		out = noResponseOutcome("reply", err)
+	}
+	s.recordOutcome(j, c, out, nil)
+}
+
+func (m *minter) admitBackup(c *authRequest, req Request, login backupLogin) ([]byte, error) {
+	raw, err := json.Marshal(login.permissions)
+	if err != nil {
+		return nil, err
+	}
+	perms := fmt.Appendf(nil, `%s,"subs":16,"data":-1,"payload":-1`, raw[1:len(raw)-1])
+	now := m.now()
+	return m.signSession(c, req, login.account, perms, now.Add(backupTTL).Unix(), now.Add(responseTTL))
+}
