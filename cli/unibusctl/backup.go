@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -36,8 +37,8 @@ func backupCommand(a *app) *cli.Command {
 	return &cli.Command{
 		Name: "backup", Usage: "make, check and test backups of users, rooms and their contents",
 		Description: "Users, handles, rooms, members, sealed room keys and the heads of the audit log, as they were at one\n" +
-			"moment, and after them the messages of durable rooms, and files. The backup is signed by the key\n" +
-			"that made it, and encrypted to the given recipients: docs/reference/backup.md.",
+			"moment, and after them the messages of durable rooms, files, and the streams of application accounts.\n" +
+			"The backup is signed by the key that made it, and encrypted to the given recipients: docs/reference/backup.md.",
 		Subcommands: []*cli.Command{
 			backupCreateCommand(a), backupStateCommand(a), backupVerifyCommand(a),
 			backupExtractCommand(a), backupDrillCommand(a), backupKeyCommand(a),
@@ -51,6 +52,7 @@ type backupCreateOptions struct {
 	membershipSeed string
 	busSeed        string
 	contents       backup.Contents
+	accounts       backup.AccountOptions
 	recipientsFile string
 }
 
@@ -70,7 +72,7 @@ func backupCreateCommand(a *app) *cli.Command {
 				Usage: "`FILE` with the seed of membership-ctrl, instead of ops", Destination: &o.membershipSeed,
 			},
 			busSeedFlag(&o.busSeed),
-		}, contentFlags(&o.contents), []cli.Flag{
+		}, contentFlags(&o.contents, &o.accounts), []cli.Flag{
 			&cli.StringSliceFlag{Name: "recipient", Usage: "age recipient `age1...` that can read the backup (repeat)"},
 			&cli.StringFlag{
 				Name: "recipients-file", TakesFile: true, EnvVars: []string{"UNIBUS_BACKUP_RECIPIENTS"},
@@ -139,8 +141,11 @@ func runBackupCreate(ctx context.Context, a *app, o backupCreateOptions, recipie
 		}
 	}
 	return withRawState(ctx, a, backupTimeout, dial, busSeedPath, func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error {
-		v, err := backup.Create(ctx, to, live.View, rooms, o.contents, recipients, audit.SeedSigner(seed))
-		if err == nil && o.keepCount > 0 {
+		o.accounts.Login = accountLogin(a, live, seed)
+		v, err := backup.Create(ctx, to, live.View, rooms, o.contents, o.accounts, recipients, audit.SeedSigner(seed))
+		incomplete := v.IncompleteError()
+		// An older backup may have the only copy of a stream that this one lacks.
+		if err == nil && incomplete == nil && o.keepCount > 0 {
 			v.Removed, err = backup.Prune(o.dir, o.keepCount, o.out, a.Now())
 		}
 		if err != nil {
@@ -149,7 +154,7 @@ func runBackupCreate(ctx context.Context, a *app, o backupCreateOptions, recipie
 		if live.View.Level() >= 7 { // the web UI shows the time of the last backup
 			recordBackup(ctx, a, live, v, o.membershipSeed != "")
 		}
-		return printBackup(a, v, "wrote")
+		return cmp.Or(printBackup(a, v, "wrote"), incomplete)
 	})
 }
 
@@ -194,17 +199,21 @@ func withRawState(
 }
 
 func printBackup(a *app, v backup.Summary, verb string) error {
+	defer warnOfOmissions(a, v.Accounts)
 	if a.JSON {
 		return a.Print(v, nil)
 	}
 	words := []string{}
 	for _, p := range v.Parts {
-		if !backup.IsRoomPart(p.Part) {
+		if !backup.IsRoomPart(p.Part) && !backup.IsAccountPart(p.Part) {
 			words = append(words, fmt.Sprintf("%s %d", p.Part, p.Records))
 		}
 	}
 	if verb := backup.SummarizeRooms(v.Contents); verb != "" {
 		words = append(words, verb)
+	}
+	if streams := backup.SummarizeAccounts(v.Accounts); streams != "" {
+		words = append(words, streams)
 	}
 	a.Printf("%s %s: %d bytes, taken %s, signed by %s", verb, v.File, v.Bytes, v.CreatedAt.UTC().Format(time.RFC3339), v.Signer)
 	if len(words) > 0 {
@@ -317,7 +326,11 @@ func backupVerifyCommand(a *app) *cli.Command {
 			if o.keys == nil {
 				a.Infof("checked only the signature; --age-identity FILE checks the contents too")
 			}
-			return printBackup(a, v, "verified")
+			if err := printBackup(a, v, "verified"); err != nil {
+				return err
+			}
+			listSavedStreams(a, v.Accounts)
+			return nil
 		},
 	}
 }

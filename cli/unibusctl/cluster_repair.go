@@ -139,10 +139,12 @@ type clusterRepairOptions struct {
 	stream, saveFile, sourceFile string
 	sysSeed, busSeed             string
 	empty, dryRun                bool
+	reviveTokens                 *rescue.TokenChoice // nil: the operator has not chosen
 }
 
 func clusterRepairCommand(a *app) *cli.Command {
 	var o clusterRepairOptions
+	var tokens rescue.TokenChoice
 	return &cli.Command{
 		Name: "repair", ArgsUsage: "STREAM", Usage: "recreate a frozen or lost stream",
 		Description: "A frozen stream can be read but accepts no writes. First the server that leads it must be restarted,\n" +
@@ -159,6 +161,7 @@ func clusterRepairCommand(a *app) *cli.Command {
 				Name: "from", TakesFile: true, Usage: "recreate a missing stream from the copy in `FILE`",
 				Destination: &o.sourceFile,
 			},
+			reviveTokensFlag(&tokens),
 			&cli.BoolFlag{Name: "empty", Usage: "recreate a lost stream without its records", Destination: &o.empty},
 			sysSeedFlag(&o.sysSeed),
 			busSeedFlag(&o.busSeed),
@@ -167,7 +170,12 @@ func clusterRepairCommand(a *app) *cli.Command {
 		Before: parseArgs(parseInto(&o.stream, parseRepairStream)),
 		Action: func(c *cli.Context) error {
 			room, ofRoom := strings.CutPrefix(o.stream, bus.RoomStream(""))
+			if c.IsSet("revive-tokens") {
+				o.reviveTokens = &tokens
+			}
 			switch {
+			case o.reviveTokens != nil && o.sourceFile == "":
+				return term.Usagef("--revive-tokens needs --from")
 			case o.empty && (o.saveFile != "" || o.sourceFile != ""):
 				return term.Usagef("--empty needs no copy")
 			case ofRoom && !o.dryRun && !o.empty:
@@ -252,7 +260,12 @@ func runClusterRepair(ctx context.Context, a *app, o clusterRepairOptions) error
 	case o.empty:
 		err = r.RecreateEmpty(ctx, &a.Console, nc)
 	case o.saveFile == "":
-		err = r.Recreate(ctx, &a.Console, nc, o.sourceFile)
+		err = r.Recreate(ctx, &a.Console, nc, o.sourceFile, o.reviveTokens)
+		if err != nil {
+			for _, t := range r.Tokens {
+				a.Infof("the copy has %s", describeRestoredToken(t))
+			}
+		}
 	default:
 		var reach nodes.Reach
 		if reach, err = endpointsWithSysSeed(a, o.sysSeed); err == nil {
@@ -284,6 +297,7 @@ func printRepair(a *app, v backup.Repair) error {
 	if a.JSON {
 		return a.Print(v, nil)
 	}
+	printRestoredTokens(a, v.Tokens)
 	if v.Restored == nil {
 		if v.Restart != "" {
 			restart := newHintRewriter(a)(v.Restart, "systemctl restart unibus-nats")

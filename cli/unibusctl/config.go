@@ -106,7 +106,7 @@ func configRecoverCommand(a *app) *cli.Command {
 					bus.Command("unibusctl config rotate %s --stage retire ...", open))
 			}
 			if slices.ContainsFunc(got, func(r nodeconf.Recovered) bool { return r.State == "new" }) {
-				a.Infof("The servers do not know the new keys yet. Next: unibusctl deploy stage ... --yes; then on one node after the other: systemctl restart unibus-nats, and unibusctl cluster wait")
+				a.Infof("The servers do not know the new keys yet. Next: unibusctl deploy stage ... --yes; then on one node after the other: systemctl restart unibus-nats unibus-authcallout, and unibusctl cluster wait")
 			}
 			return term.PrintRows(&a.Console, map[string]any{"dir": secrets, "node": node, "secrets": got}, got,
 				table.Row{"secret", "state"}, func(r nodeconf.Recovered) table.Row {

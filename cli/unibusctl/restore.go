@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -26,17 +27,20 @@ func restoreCommand(a *app) *cli.Command {
 	var from backupSource
 	var o backup.Options
 	var room bus.RoomID
-	var busSeed string
+	var account bus.AppAccount
+	var onlyStream, busSeed string
 	return &cli.Command{
 		Name: "restore", ArgsUsage: "FILE", Usage: "restore a backup into an empty cluster",
 		Description: "Overwrites nothing. A user who is revoked, here or in the backup, stays revoked, and a handle stays\n" +
 			"with its present owner. Changes after the backup are lost: name the users who were revoked since\n" +
-			"with --revoked. After an interruption, repeat the command to continue.\n\n" +
+			"with --revoked. Login tokens are listed, and work again only with --revive-tokens. After an\n" +
+			"interruption, repeat the command to continue.\n\n" +
 			"With --state-backup, users, rooms, members and room keys come from that newer file of backup state.\n" +
-			"With --room it brings back only what one room held, also if that was purged, into a cluster that runs.\n\n" +
+			"With --room it brings back only what one room held, also if that was purged, into a cluster that runs.\n" +
+			"With --account it brings back only the streams that one application account has lost.\n\n" +
 			"   unibusctl --direct restore unibus.backup --signer U... --age-identity backup.key --dry-run\n" +
 			"   unibusctl --direct restore unibus.backup --signer U... --age-identity backup.key --room ops",
-		Flags: slices.Concat(backupReadFlags(&from), stateBackupFlags(&from), contentFlags(&o.Contents), []cli.Flag{
+		Flags: slices.Concat(backupReadFlags(&from), stateBackupFlags(&from), contentFlags(&o.Contents, &o.Accounts), []cli.Flag{
 			busSeedFlag(&busSeed),
 			&cli.BoolFlag{Name: "merge", Usage: "the cluster need not be empty: write only what is missing", Destination: &o.Merge},
 			&cli.StringSliceFlag{
@@ -44,14 +48,32 @@ func restoreCommand(a *app) *cli.Command {
 				Usage:  "`USER` (handle or key) who was revoked after the backup was made (repeat)",
 				Action: parseIntoList(&o.Revoked, parseString),
 			},
+			reviveTokensFlag(&o.ReviveTokens),
 			&cli.StringFlag{Name: "room", Usage: "only the messages and files of `ROOM`", Action: parseInto(&room, bus.ParseRoomID)},
+			&cli.StringFlag{Name: "account", Usage: "only the streams of the application account `NAME`", Action: parseInto(&account, bus.ParseAppAccount)},
+			&cli.StringFlag{Name: "stream", Usage: "with --account: only the stream `NAME`", Destination: &onlyStream},
+			&cli.BoolFlag{
+				Name: "replace-empty", Usage: "replace an account's streams that have never had a message",
+				Destination: &o.Accounts.ReplaceEmpty,
+			},
 			&cli.BoolFlag{Name: "dry-run", Usage: "show what it would do", Destination: &o.DryRun},
 		}),
 		Before: parseArgs(stringArg(&from.path)),
 		Action: func(c *cli.Context) error {
 			switch {
+			case c.IsSet("stream") && (onlyStream == "" || !c.IsSet("account")):
+				return term.Usagef("--stream needs a name, and --account")
+			case c.IsSet("account"):
+				for _, other := range []string{"room", "merge", "revoked", "revive-tokens", "state-backup", "skip-account", "without-messages"} {
+					if c.IsSet(other) {
+						return term.Usagef("--account restores the streams of one account and nothing else: leave out --%s", other)
+					}
+				}
+				return runRestoreAccount(c.Context, a, from, account, onlyStream, o)
 			case c.IsSet("room") && (o.Merge || len(o.Revoked) > 0):
 				return term.Usagef("--room restores no users: leave out --merge and --revoked")
+			case c.IsSet("room") && c.IsSet("revive-tokens"):
+				return term.Usagef("--room restores no users: leave out --revive-tokens")
 			case c.IsSet("room") && from.statePath != "":
 				return term.Usagef("--room restores no users: leave out --state-backup")
 			case c.IsSet("room"):
@@ -94,11 +116,13 @@ func runRestore(ctx context.Context, a *app, from backupSource, o backup.Options
 			if err := backup.WaitReplicas(ctx, live.Conn); err != nil {
 				return err
 			}
+			o.Accounts.Login = accountLogin(a, live, a.settings.opsSeed)
 			v, err := r.Restore(ctx, live, rooms, o, a.Infof)
 			if err != nil {
 				return err
 			}
-			return printRestore(a, v)
+			defer explainWithheldTokens(a, v.Tokens)
+			return cmp.Or(printRestore(a, v), v.StreamsError())
 		})
 }
 
@@ -173,14 +197,14 @@ func backupExtractCommand(a *app) *cli.Command {
 
 func backupDrillCommand(a *app) *cli.Command {
 	var from backupSource
-	var want backup.Contents
+	var o backup.Options
 	var server string
 	return &cli.Command{
 		Name: "drill", ArgsUsage: "FILE", Usage: "test a backup by restoring it into a temporary cluster",
 		Description: "Starts three nats-servers on this machine's loopback, restores, reads everything back, and\n" +
 			"removes them. The live cluster is not touched, and not needed.\n\n" +
 			"   unibusctl backup drill unibus.backup --signer U... --age-identity backup.key",
-		Flags: slices.Concat(backupReadFlags(&from), stateBackupFlags(&from), contentFlags(&want), []cli.Flag{&cli.StringFlag{
+		Flags: slices.Concat(backupReadFlags(&from), stateBackupFlags(&from), contentFlags(&o.Contents, &o.Accounts), []cli.Flag{&cli.StringFlag{
 			Name: "nats-server", TakesFile: true,
 			Usage: "the server's `PROGRAM`; default: beside this one, /usr/lib/unibus, the PATH", Destination: &server,
 		}}),
@@ -197,9 +221,12 @@ func backupDrillCommand(a *app) *cli.Command {
 			}
 			ctx, cancel := a.WithTimeout(c.Context, restoreTimeout)
 			defer cancel()
-			v, err := r.Drill(ctx, program, want, a.Verbose, a.Infof)
+			v, err := r.Drill(ctx, program, o, a.Verbose, a.Infof)
 			if err != nil {
 				return err
+			}
+			if err := v.StreamsError(); err != nil {
+				return cmp.Or(printRestore(a, v), error(bus.E(bus.Internal, "the drill has failed: %s", err.Error())))
 			}
 			a.Infof("the restore worked; the three temporary servers are removed")
 			return printRestore(a, v)
@@ -207,14 +234,18 @@ func backupDrillCommand(a *app) *cli.Command {
 	}
 }
 
-// contentFlags returns the flags that exclude messages or files, for backup create, restore and drill.
-func contentFlags(want *backup.Contents) []cli.Flag {
+// contentFlags returns the flags that exclude messages, files or accounts, for backup create, restore and drill.
+func contentFlags(want *backup.Contents, accounts *backup.AccountOptions) []cli.Flag {
 	unless := func(to *bool) func(*cli.Context, bool) error {
 		return func(_ *cli.Context, without bool) error { *to = !without; return nil }
 	}
 	return []cli.Flag{
-		&cli.BoolFlag{Name: "without-messages", Usage: "leave out the messages of durable rooms", Action: unless(&want.Messages)},
+		&cli.BoolFlag{Name: "without-messages", Usage: "leave out the messages of durable rooms, and accounts' streams", Action: unless(&want.Messages)},
 		&cli.BoolFlag{Name: "without-files", Usage: "leave out the files of rooms", Action: unless(&want.Files)},
+		&cli.StringSliceFlag{
+			Name: "skip-account", Usage: "leave out the streams of the application account `NAME` (repeat)",
+			Action: parseIntoList(&accounts.Skip, bus.ParseAppAccount),
+		},
 	}
 }
 
@@ -267,6 +298,7 @@ func printRestore(a *app, v backup.Report) error {
 			return table.Row{p.Part, p.Snapshot, p.Same, p.Written, p.Skipped, p.Unreadable}
 		})
 	printContents(a, v)
+	printStreams(a, v)
 	for _, s := range v.Skipped {
 		a.Printf("skipped %s %s: %s", s.Part, s.Key, s.Why)
 	}
@@ -285,6 +317,7 @@ func printRestore(a *app, v backup.Report) error {
 				bus.Command("unibusctl hook revoke %s %s", h.Room, h.Name))
 		}
 	}
+	printRestoredTokens(a, v.Tokens)
 	for _, p := range v.Unknown {
 		a.Printf("not restored: part %s, %d records, of another version of unibus", p.Part, p.Records)
 	}

@@ -115,7 +115,7 @@ func renderedFacts(t *testing.T, bin string) facts {
 			if !ok || strings.HasPrefix(name, "#") {
 				continue
 			}
-			if name == "UNIBUS_ISSUER" || name == "UNIBUS_SERVICE_KEYS" {
+			if name == "UNIBUS_ISSUER" || strings.HasSuffix(name, "_KEYS") {
 				value = "a key"
 			}
 			f.promise("%s: %s=%s", path, name, value)

@@ -11,10 +11,12 @@ import (
 
 	"filippo.io/age"
 
+	"unibus.internal/bus"
 	"unibus.internal/bus/access"
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/replica"
 	"unibus.internal/bus/rescue"
+	"unibus.internal/bus/stream"
 )
 
 // snapshotTimeout limits the time to read a consistent snapshot of all records.
@@ -34,6 +36,19 @@ type Summary struct {
 	// Differences lists data that was missing from individual nodes' replicas. The backup read that data from other nodes.
 	Differences []replica.Difference `json:"differences"`
 	Decrypted   bool                 `json:"decrypted"` // false: only the signature was checked
+
+	Accounts []*AccountContents `json:"accounts,omitempty"` // one entry for each application account
+}
+
+// IncompleteError returns a bus.Unavailable error if the backup lacks something of an account that could not be read.
+func (s Summary) IncompleteError() error {
+	for _, a := range s.Accounts {
+		if slices.ContainsFunc(a.Omitted, func(o Omission) bool { return o.Failed }) {
+			return bus.E(bus.Unavailable, "the backup is written and can be restored, but lacks what could not be read of account %s", a.Account).
+				WithHint("unibusctl status, and then repeat the backup")
+		}
+	}
+	return nil
 }
 
 func summaryOf(path string, f *File) Summary {
@@ -59,9 +74,11 @@ type Target struct {
 // Create writes an encrypted, signed backup to the given target. It holds a consistent snapshot of the control-plane records,
 // followed by the room contents that want selects. view must have been opened in raw mode; rooms may be nil if want selects
 // nothing. Create reads all replicas, so data that one node has lost comes from another. If it cannot read something, it fails
-// and leaves no file.
+// and leaves no file. The exception is the streams of application accounts, which come with the messages: see
+// [Summary.IncompleteError].
 func Create(
-	ctx context.Context, to Target, view *lease.View, rooms *Rooms, want Contents, recipients []age.Recipient, signer Signer,
+	ctx context.Context, to Target, view *lease.View, rooms *Rooms, want Contents, accounts AccountOptions,
+	recipients []age.Recipient, signer Signer,
 ) (Summary, error) {
 	snapshotCtx, stop := context.WithTimeout(ctx, snapshotTimeout)
 	defer stop()
@@ -89,6 +106,14 @@ func Create(
 		defer done()
 		sources, roomContents = append(sources, more...), counted
 	}
+	var accountContents []*AccountContents
+	if want.Messages && snap.Level >= stream.Level9 { // before that nobody can use an account
+		var more []partSource
+		if more, accountContents, err = accountSources(ctx, accounts.Login, accounts.Skip, snap.At); err != nil {
+			return Summary{}, err
+		}
+		sources = append(sources, more...)
+	}
 	write := to.saveToFile
 	if to.Stdout != nil {
 		write = to.writeToStdout
@@ -99,6 +124,7 @@ func Create(
 	}
 	s := summaryOf(to.Path, written)
 	s.Parts, s.Contents, s.Decrypted = counts, roomContents(), true
+	s.Accounts = accountContents
 	s.Differences = append(s.Differences, snap.Differences...)
 	s.addUnreadable(broken)
 	return s, nil
@@ -120,6 +146,7 @@ func Verify(path string, f *File, keys []age.Identity) (Summary, error) {
 		return s, err
 	}
 	s.Parts, s.Contents, s.Decrypted = in.counts, in.rooms, true
+	s.Accounts = in.accounts
 	s.addUnreadable(broken)
 	return s, nil
 }

@@ -18,6 +18,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/stream"
+	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/term"
 )
 
@@ -30,18 +31,22 @@ const drillStartTimeout = 2 * time.Minute
 // replicas of every stream. program is the path of a nats-server. Only if verbose
 // is set does logf get the reasons for waiting, which are normal while servers start.
 func (r *Restorable) Drill(
-	ctx context.Context, program string, want Contents, verbose bool, logf func(format string, args ...any),
+	ctx context.Context, program string, o Options, verbose bool, logf func(format string, args ...any),
 ) (Report, error) {
-	c, err := startCluster(ctx, program)
+	accounts := sys.AppAccounts{}
+	for _, a := range r.accounts {
+		accounts[a.Account] = bus.AppAccountLimits{}
+	}
+	c, err := startCluster(ctx, program, accounts)
 	if err != nil {
 		return Report{}, err
 	}
-	report, err := r.drillInto(ctx, c, want, verbose, logf)
+	report, err := r.drillInto(ctx, c, o, verbose, logf)
 	return report, cmp.Or(err, c.stop())
 }
 
 func (r *Restorable) drillInto(
-	ctx context.Context, c *drillCluster, want Contents, verbose bool, logf func(format string, args ...any),
+	ctx context.Context, c *drillCluster, o Options, verbose bool, logf func(format string, args ...any),
 ) (Report, error) {
 	nc, err := c.connect(ctx, "drill")
 	if err != nil {
@@ -67,7 +72,21 @@ func (r *Restorable) drillInto(
 	}
 	rooms := OpenRooms(in, live.View)
 	defer rooms.Close()
-	return r.Restore(ctx, live, rooms, Options{Contents: want}, logf)
+	o.Accounts.Login = c.accountLogin()
+	o.Accounts.anyPlacement = true
+	return r.Restore(ctx, live, rooms, o, logf)
+}
+
+// accountLogin returns the way into the drill's application accounts. It has no auth service, so each has a user of its name.
+func (c *drillCluster) accountLogin() AccountLogin {
+	return AccountLogin{
+		Declared: func(context.Context) (map[string]sys.AppAccounts, error) {
+			return map[string]sys.AppAccounts{"the drill": c.accounts}, nil
+		},
+		Dial: func(ctx context.Context, account bus.AppAccount) (*nats.Conn, error) {
+			return c.connect(ctx, account.NATSAccount())
+		},
+	}
 }
 
 // drillCluster is three nats-servers on loopback, in a directory of their own.
@@ -76,16 +95,17 @@ type drillCluster struct {
 	password string
 	urls     []string
 	servers  []*exec.Cmd
+	accounts sys.AppAccounts // their limits are not applied
 }
 
-func startCluster(ctx context.Context, program string) (_ *drillCluster, err error) {
+func startCluster(ctx context.Context, program string, accounts sys.AppAccounts) (_ *drillCluster, err error) {
 	secret := make([]byte, 16)
 	_, _ = rand.Read(secret) // never fails
 	ports, err := freePorts(2 * stream.Replicas)
 	if err != nil {
 		return nil, err
 	}
-	c := &drillCluster{password: hex.EncodeToString(secret)}
+	c := &drillCluster{password: hex.EncodeToString(secret), accounts: accounts}
 	if c.dir, err = os.MkdirTemp("", "unibus-drill-"); err != nil {
 		return nil, err
 	}
@@ -121,6 +141,10 @@ func (c *drillCluster) config(i int, ports []int) string {
 			routes = append(routes, fmt.Sprintf("nats-route://drill:%s@127.0.0.1:%d", c.password, ports[stream.Replicas+j]))
 		}
 	}
+	var accounts strings.Builder
+	for account := range c.accounts {
+		fmt.Fprintf(&accounts, "  %[1]s { jetstream: enabled, users: [{user: %[1]q, password: %[2]q}] }\n", account.NATSAccount(), c.password)
+	}
 	return fmt.Sprintf(`server_name: d%d
 listen: 127.0.0.1:%d
 log_file: %q
@@ -136,9 +160,9 @@ accounts {
   SYS {}
   CTRL { jetstream: enabled, users: [{user: drill, password: %q}] }
   BUS { jetstream: enabled, users: [{user: rooms, password: %q}] }
-}
+%s}
 `, i+1, ports[i], filepath.Join(c.dir, fmt.Sprintf("d%d.log", i+1)), filepath.Join(c.dir, fmt.Sprintf("d%d", i+1)),
-		ports[stream.Replicas+i], c.password, strings.Join(routes, ", "), c.password, c.password)
+		ports[stream.Replicas+i], c.password, strings.Join(routes, ", "), c.password, c.password, accounts.String())
 }
 
 func (c *drillCluster) connect(ctx context.Context, user string) (*nats.Conn, error) {

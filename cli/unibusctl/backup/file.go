@@ -429,7 +429,8 @@ type decodedBackup struct {
 	counts []PartCount
 	rooms  []*RoomContents
 
-	cursors savedCursors
+	accounts []*AccountContents
+	cursors  savedCursors
 }
 
 // decode decrypts the backup and loads its control-plane records into memory. It validates room contents without keeping them.
@@ -453,8 +454,12 @@ func readLines(r io.Reader) (*decodedBackup, error) {
 	}
 	in, size := &decodedBackup{snap: &rescue.Snapshot{}}, int64(0)
 	contents := roomValidator{byRoom: map[bus.RoomID]*RoomContents{}}
+	var accounts accountValidator
 	from, counts, err := scanLines(r, lineHandler{
 		onPartBegin: func(p rescue.Part) error {
+			if IsAccountPart(p.Name) {
+				return accounts.beginPart(p.Name)
+			}
 			if known[p.Name] {
 				p.Records = []stream.Record{}
 				in.snap.Parts = append(in.snap.Parts, p)
@@ -463,6 +468,9 @@ func readLines(r io.Reader) (*decodedBackup, error) {
 			return contents.beginPart(p.Name)
 		},
 		onRecord: func(part string, r stream.Record) error {
+			if IsAccountPart(part) {
+				return accounts.addRecord(r)
+			}
 			if !known[part] && !isCursorPart(part) {
 				return contents.addRecord(r)
 			}
@@ -484,6 +492,7 @@ func readLines(r io.Reader) (*decodedBackup, error) {
 		},
 	})
 	in.snap.At, in.snap.Level, in.counts, in.rooms = from.at, from.level, counts, contents.rooms()
+	in.accounts = accounts.accounts
 	return in, err
 }
 

@@ -24,6 +24,8 @@ type Repair struct {
 	Saved     *stream.Extent     `json:"saved,omitempty"`
 	Restored  *stream.Extent     `json:"restored,omitempty"`
 	ElapsedMS int64              `json:"elapsed_ms"`
+
+	Tokens []rescue.RestoredToken `json:"tokens,omitempty"` // the login tokens of an earlier copy
 }
 
 // InspectStream returns the current state of a stream. It changes nothing.
@@ -78,16 +80,24 @@ func (r *Repair) SaveAndRecreate(
 	if err := rescue.DeleteStream(ctx, nc, r.Stream); err != nil {
 		return err
 	}
-	return r.recreateFromFile(ctx, con, nc, path, started)
+	r.Copy = path
+	return r.recreateFrom(ctx, con, nc, OpenCopy(path, r.Stream), started)
 }
 
-// Recreate recreates a missing stream from a copy.
-func (r *Repair) Recreate(ctx context.Context, con *term.Console, nc *nats.Conn, path string) error {
+// Recreate recreates a missing stream from an earlier copy. revive may be nil unless the copy has login tokens.
+func (r *Repair) Recreate(ctx context.Context, con *term.Console, nc *nats.Conn, path string, revive *rescue.TokenChoice) (err error) {
 	started := con.Now()
+	records := OpenCopy(path, r.Stream)
+	if r.Stream == stream.Name(stream.Users) {
+		if records, r.Tokens, err = withChosenTokens(records, revive, started); err != nil {
+			return err
+		}
+	}
 	if err := con.Confirm(fmt.Sprintf("make %s again from %s? What was written after it was made is lost", r.Stream, path)); err != nil {
 		return err
 	}
-	return r.recreateFromFile(ctx, con, nc, path, started)
+	r.Copy = path
+	return r.recreateFrom(ctx, con, nc, records, started)
 }
 
 // RecreateEmpty recreates a missing stream as an empty one. It is the last resort when no copy of the stream exists.
@@ -101,11 +111,6 @@ func (r *Repair) RecreateEmpty(ctx context.Context, con *term.Console, nc *nats.
 		return err
 	}
 	return r.recreateFrom(ctx, con, nc, rescue.EmptyCopy(r.Stream, started), started)
-}
-
-func (r *Repair) recreateFromFile(ctx context.Context, con *term.Console, nc *nats.Conn, path string, started time.Time) error {
-	r.Copy = path
-	return r.recreateFrom(ctx, con, nc, OpenCopy(path, r.Stream), started)
 }
 
 func (r *Repair) recreateFrom(ctx context.Context, con *term.Console, nc *nats.Conn, records rescue.Copy, started time.Time) error {

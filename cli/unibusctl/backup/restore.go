@@ -69,6 +69,9 @@ type Options struct {
 	DryRun   bool     // write nothing
 	Revoked  []string // handles or keys of users who were revoked after the backup was made
 	Contents Contents
+	Accounts AccountOptions // their streams are restored with the messages
+
+	ReviveTokens rescue.TokenChoice
 }
 
 // Report is the result of a restore, or of its plan.
@@ -83,6 +86,9 @@ type Report struct {
 	ElapsedMS int64         `json:"elapsed_ms"`
 
 	StateBackup *StateFile `json:"state_backup,omitempty"` // the state backup that supplied the records, if any
+
+	Streams []*StreamReport   `json:"streams,omitempty"` // of application accounts
+	Omitted []AccountOmission `json:"omitted,omitempty"`
 }
 
 // Written returns the number of written records.
@@ -96,7 +102,7 @@ func (r Report) Written() (n int) {
 // unknownParts lists the parts that this version does not know.
 func (r *Restorable) unknownParts() []PartCount {
 	return slices.DeleteFunc(slices.Clone(r.counts), func(p PartCount) bool {
-		return IsRoomPart(p.Part) || isCursorPart(p.Part) || r.snap.Part(p.Part) != nil
+		return IsRoomPart(p.Part) || IsAccountPart(p.Part) || isCursorPart(p.Part) || r.snap.Part(p.Part) != nil
 	})
 }
 
@@ -105,7 +111,8 @@ func (r *Restorable) unknownParts() []PartCount {
 //
 // Restore first checks that everything can be written. Then it writes the contents of rooms, and the records last,
 // because the records grant access to those contents. If rooms is nil, it restores only records. logf reports progress.
-// After an error, repeating the call resumes the restore.
+// After an error, repeating the call resumes the restore. A stream of an application account that fails does not end it: see
+// [Report.StreamsError].
 func (r *Restorable) Restore(
 	ctx context.Context, live *admin.Live, rooms *Rooms, o Options, logf func(format string, args ...any),
 ) (Report, error) {
@@ -114,7 +121,7 @@ func (r *Restorable) Restore(
 		File: r.path, CreatedAt: r.CreatedAt, SHA256: r.Digest, DryRun: o.DryRun, Contents: []*RoomReport{},
 		Unknown: r.unknownParts(),
 	}
-	records := rescue.RestoreOptions{Merge: o.Merge, DryRun: true}
+	records := rescue.RestoreOptions{Merge: o.Merge, ReviveTokens: o.ReviveTokens, DryRun: true}
 	var err error
 	if records.Revoked, err = resolveRevokedKeys(r.snap, o.Revoked); err != nil {
 		return out, err
@@ -132,10 +139,20 @@ func (r *Restorable) Restore(
 		}
 		out.Contents = append(out.Contents, contents.report...)
 	}
+	streams := &accountRestorer{backup: r, options: o.Accounts, merge: o.Merge, logf: logf}
+	defer streams.close()
+	if o.Contents.Messages {
+		if err := streams.plan(ctx, r.accounts, &out); err != nil {
+			return out, err
+		}
+	}
 	detail := fmt.Sprintf("backup of %s sha256 %s", r.CreatedAt.UTC().Format(time.RFC3339), r.Digest)
 	if r.state != nil {
 		out.StateBackup, out.Contents = &r.state.StateFile, append(out.Contents, r.state.skipped...)
 		detail += fmt.Sprintf(", state of %s sha256 %.32s", r.state.CreatedAt.UTC().Format(time.RFC3339), r.state.SHA256)
+	}
+	if revived := countRevived(out.Tokens); revived > 0 {
+		detail = fmt.Sprintf("%d tokens revived, %s", revived, detail) // first, because the audit cuts a long text
 	}
 	cursors, err := newCursorRestorer(ctx, contents, o)
 	if err != nil {
@@ -149,6 +166,9 @@ func (r *Restorable) Restore(
 		err := contents.write(ctx)
 		if err == nil {
 			err = contents.createMissingStreams(ctx)
+		}
+		if err == nil {
+			err = streams.write(ctx)
 		}
 		if err == nil {
 			out.RestoreReport, err = rescue.Restore(ctx, live.View, live.Store, r.snap, records)
@@ -166,6 +186,15 @@ func (r *Restorable) Restore(
 	}
 	out.ElapsedMS = time.Since(started).Milliseconds()
 	return out, WaitReplicas(ctx, live.Conn)
+}
+
+func countRevived(tokens []rescue.RestoredToken) (n int) {
+	for _, t := range tokens {
+		if t.Revived {
+			n++
+		}
+	}
+	return n
 }
 
 // WaitReplicas waits until every stream has three current replicas. A follower

@@ -42,13 +42,7 @@ func (r *Restorable) RestoreRoom(
 	ctx context.Context, live *admin.Live, rooms *Rooms, id bus.RoomID, o Options, logf func(format string, args ...any),
 ) (Report, error) {
 	started := time.Now()
-	out := Report{
-		File: r.path, CreatedAt: r.CreatedAt, SHA256: r.Digest, DryRun: o.DryRun, Contents: []*RoomReport{}, Unknown: []PartCount{},
-		RestoreReport: rescue.RestoreReport{
-			Parts: []rescue.PartReport{}, Revoked: []bus.UserKey{},
-			Archived: []bus.RoomID{}, Skipped: []rescue.SkippedRecord{}, Hooks: []rescue.RestoredHook{},
-		},
-	}
+	out := r.reportWithoutRecords(o)
 	if _, err := r.roomContents(id); err != nil {
 		return out, err
 	}
@@ -101,6 +95,17 @@ func (r *Restorable) RestoreRoom(
 	})
 	out.ElapsedMS = time.Since(started).Milliseconds()
 	return out, err
+}
+
+// reportWithoutRecords returns the empty report of a restore that writes only contents.
+func (r *Restorable) reportWithoutRecords(o Options) Report {
+	return Report{
+		File: r.path, CreatedAt: r.CreatedAt, SHA256: r.Digest, DryRun: o.DryRun, Contents: []*RoomReport{}, Unknown: []PartCount{},
+		RestoreReport: rescue.RestoreReport{
+			Parts: []rescue.PartReport{}, Revoked: []bus.UserKey{},
+			Archived: []bus.RoomID{}, Skipped: []rescue.SkippedRecord{}, Hooks: []rescue.RestoredHook{},
+		},
+	}
 }
 
 // restoreRoomKeys restores the keys of an encrypted room that were purged with its messages. Without them its members

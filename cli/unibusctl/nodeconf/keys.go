@@ -164,6 +164,8 @@ type secrets struct {
 	alternateSeeds        map[string][]byte
 	routePasswordOptional bool
 	acceptedPublicKeys    map[string][]string // both public keys of each user; sorted, so that the stages do not change their order
+
+	backupLogins map[string][]string // public keys, by the name of the key from which they are derived
 }
 
 // Check returns an error for the first secret in dir that is missing, damaged or
@@ -196,6 +198,9 @@ func readSecrets(dir string) (*secrets, error) {
 			}
 			s.alternateSeeds[k.Name], s.acceptedPublicKeys[k.Name] = other, slices.Compact(slices.Sorted(slices.Values([]string{s.publicKeys[k.Name], public})))
 		}
+	}
+	if err := s.deriveBackupLogins(); err != nil {
+		return nil, err
 	}
 	s.routePasswordOptional = Secret{file: routePasswordFile}.completedStage(dir) != ""
 	path := filepath.Join(dir, routePasswordFile)

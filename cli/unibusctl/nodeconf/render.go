@@ -133,6 +133,8 @@ type nodeConfig struct {
 	Key           map[string]string   // public keys by name
 	Both          map[string][]string // public keys of each user: two while a key is replaced, else one
 	BusServices   string              // keys of the services in account BUS, separated by commas
+	BackupKeys    string              // the backup logins that may take snapshots, separated by commas
+	RestoreKeys   string              // those that may also restore
 	Static        []string            // names of the users in the server's configuration
 	Mappings      []Mapping           // subject mappings of account BUS
 	RoutePassword string
@@ -203,8 +205,10 @@ func newNodeConfig(inv *nodes.Inventory, n nodes.Node, s *secrets, etc, state st
 		Key: s.publicKeys, Both: s.acceptedPublicKeys, RoutePassword: s.routePassword, RouteDemands: !s.routePasswordOptional,
 		BusServices: strings.Join(slices.Concat(
 			s.acceptedPublicKeys["authcallout-bus"], s.acceptedPublicKeys["membership-bus"], s.acceptedPublicKeys[GatewayKey]), ","),
-		Mappings: Mappings(n.Name),
-		Users:    stream.Users, Audit: stream.Audit,
+		BackupKeys:  strings.Join(s.backupLogins["membership-ctrl"], ","),
+		RestoreKeys: strings.Join(s.backupLogins["ops"], ","),
+		Mappings:    Mappings(n.Name),
+		Users:       stream.Users, Audit: stream.Audit,
 		Caps: splitStorage(inv.StorageGB), Server: newServerLimits(inv),
 		Accounts: inv.Accounts, AccountsList: listAccounts(inv.Accounts),
 	}

@@ -46,6 +46,9 @@ func TestDeployNATS(t *testing.T) {
 	c := newNodeConfig(inv, inv.Nodes[0], &secrets{
 		publicKeys: public, acceptedPublicKeys: both,
 		routePassword: "<" + routePasswordFile + ">",
+		backupLogins: map[string][]string{
+			"membership-ctrl": {"<backup login of membership-ctrl.nk>"}, "ops": {"<backup login of ops.nk>"},
+		},
 	}, "/etc/unibus", "/var/lib/unibus")
 	files := renderTemplates(c)
 	for _, f := range files {

@@ -120,6 +120,13 @@ func (r Reach) VarzOf(ctx context.Context, n Node) (sys.Varz, error) {
 // delay the caller. A server that is cut off from the others is used only as a last resort, because it has no quorum.
 // Dial does not check the seed file's mode.
 func (r Reach) Dial(ctx context.Context, seed, inbox string) (*nats.Conn, error) {
+	return r.dialFirst(ctx, func(url string, timeout time.Duration) (*nats.Conn, error) {
+		return r.dialOne(url, seed, inbox, timeout)
+	})
+}
+
+// dialFirst does the work of Dial. dial connects to one server.
+func (r Reach) dialFirst(ctx context.Context, dial func(url string, timeout time.Duration) (*nats.Conn, error)) (*nats.Conn, error) {
 	if err := r.requireCA(); err != nil {
 		return nil, err
 	}
@@ -135,7 +142,7 @@ func (r Reach) Dial(ctx context.Context, seed, inbox string) (*nats.Conn, error)
 	results := make(chan dialed, len(r.NATS))
 	for _, u := range r.NATS {
 		go func() {
-			nc, err := r.dialOne(u, seed, inbox, timeout)
+			nc, err := dial(u, timeout)
 			results <- dialed{nc, err == nil && len(r.NATS) > 1 && sys.IsLeaderless(nc, leaderCheckTimeout), err}
 		}()
 	}

@@ -1,0 +1,376 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"hash/maphash"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/klauspost/compress/s2"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+)
+
+// This file copies the streams of application accounts into a backup. Unlike a room, a stream that cannot be read does not fail
+// the backup: it may have one replica, and belongs to a program whose faults must not cost the cluster its backups.
+
+const (
+	// maxCopyAttempts bounds the incomplete copies of one stream that a backup can contain.
+	maxCopyAttempts = 3
+	// maxConcurrentLists is the number of streams whose consumers are listed at once. Each list waits if a node is frozen.
+	maxConcurrentLists = 32
+
+	whyMemory      = "it is stored in memory"
+	whyUnreachable = "it has no leader; its node may be down"
+)
+
+// accountSources returns a part for each application account that any server declares, except those in skip. The descriptions
+// are filled while the parts are written.
+func accountSources(ctx context.Context, login AccountLogin, skip []bus.AppAccount, at time.Time) ([]partSource, []*AccountContents, error) {
+	byNode, err := login.Declared(ctx)
+	if err != nil {
+		return nil, nil, withSkipFlagHint(err, "--without-messages")
+	}
+	declared := map[bus.AppAccount]bus.AppAccountLimits{}
+	for _, accounts := range byNode {
+		maps.Copy(declared, accounts)
+	}
+	var sources []partSource
+	var all []*AccountContents
+	for _, account := range slices.Sorted(maps.Keys(declared)) {
+		if slices.Contains(skip, account) {
+			continue
+		}
+		contents := newAccountContents(account)
+		all = append(all, contents)
+		sources = append(sources, partSource{
+			name: accountPartPrefix + string(account), created: at,
+			forEachRecord: func(emit func(stream.Record) error) (stream.Extent, error) {
+				s := &accountSaver{client: &accountClient{account: account, login: login}, contents: contents, at: at, emit: emit}
+				defer s.client.close()
+				return stream.Extent{}, s.save(ctx)
+			},
+		})
+	}
+	return sources, all, nil
+}
+
+// accountSaver writes the part of one account.
+type accountSaver struct {
+	client   *accountClient
+	contents *AccountContents
+	at       time.Time
+	emit     func(stream.Record) error
+
+	attempt  uint64
+	writeErr error // the backup cannot be written, which unlike an error of the cluster ends it
+}
+
+func (s *accountSaver) write(key string, value []byte) error {
+	if s.writeErr == nil {
+		s.writeErr = s.emit(stream.Record{Key: key, Revision: s.attempt, At: s.at, Value: value})
+	}
+	return s.writeErr
+}
+
+func (s *accountSaver) writeJSON(key string, value any) error {
+	data, err := json.Marshal(value)
+	if err != nil {
+		return err
+	}
+	return s.write(key, data)
+}
+
+func (s *accountSaver) omit(o Omission) {
+	s.contents.Omitted = append(s.contents.Omitted, o)
+	_ = s.writeJSON(keyOmitted, o) // save returns writeErr
+}
+
+func (s *accountSaver) save(ctx context.Context) error {
+	streams, err := s.listStreams(ctx)
+	if err != nil {
+		s.omit(Omission{Why: withHint(err), Failed: true})
+	}
+	// Consumers are read first, so that none is ahead of the copy of its stream.
+	consumers := s.listConsumers(ctx, streams)
+	for i, info := range streams {
+		if s.writeErr != nil || ctx.Err() != nil {
+			break
+		}
+		s.saveStream(ctx, info.Config.Name, consumers[i])
+	}
+	return cmp.Or(s.writeErr, ctx.Err())
+}
+
+// withHint returns the text of an error with its next command, for a report that has one line for both.
+func withHint(err error) string {
+	var known *bus.Error
+	if errors.As(err, &known) && known.Hint != "" {
+		return fmt.Sprintf("%v (%s)", err, known.Hint)
+	}
+	return err.Error()
+}
+
+// listStreams returns the streams to copy, in their order, and reports the others.
+func (s *accountSaver) listStreams(ctx context.Context) ([]streamInfo, error) {
+	list, err := s.client.list(ctx, "STREAM.LIST", time.Now().Add(leaderTimeout))
+	if err != nil {
+		return nil, err
+	}
+	missing := map[string]bool{}
+	for _, name := range list.Missing {
+		missing[name] = true
+	}
+	var streams []streamInfo
+	listed := map[string]bool{} // a new stream moves another onto the next page
+	for _, info := range list.Streams {
+		name := info.Config.Name
+		switch {
+		case listed[name]:
+		case info.Config.Storage == "memory":
+			delete(missing, name)
+			s.omit(Omission{Stream: name, Why: whyMemory})
+		case !missing[name]:
+			streams = append(streams, info)
+		}
+		listed[name] = true
+	}
+	for _, name := range slices.Sorted(maps.Keys(missing)) {
+		s.omit(Omission{Stream: name, Why: whyUnreachable, Failed: true})
+	}
+	slices.SortStableFunc(streams, func(a, b streamInfo) int { return copyRank(a.Config) - copyRank(b.Config) })
+	return streams, nil
+}
+
+// copyRank orders the streams so that no message gets lost between one and its mirror or a stream that sources it. The copy of
+// such a stream must not be ahead of its origin's, or it would skip new messages after a restore. But an origin that removes what
+// it has delivered comes first, or a message could be in neither copy.
+func copyRank(s streamSettings) int {
+	switch {
+	case s.removesConsumed():
+		return 0
+	case s.Mirror != nil || len(s.Sources) > 0:
+		return 1
+	}
+	return 2
+}
+
+// listedConsumers are the consumers of one stream.
+type listedConsumers struct {
+	listing
+	err error
+}
+
+func (s *accountSaver) listConsumers(ctx context.Context, streams []streamInfo) []listedConsumers {
+	out := make([]listedConsumers, len(streams))
+	slots := make(chan struct{}, maxConcurrentLists)
+	var all sync.WaitGroup
+	for i, info := range streams {
+		if info.State.Consumers == 0 {
+			continue
+		}
+		slots <- struct{}{}
+		all.Go(func() {
+			defer func() { <-slots }()
+			out[i].listing, out[i].err = s.client.list(ctx, "CONSUMER.LIST."+info.Config.Name, time.Now().Add(leaderTimeout))
+		})
+	}
+	all.Wait()
+	return out
+}
+
+// selectConsumers returns the consumers to restore with messages up to lastSeq, and the names of those whose position is unknown.
+func selectConsumers(list listing, lastSeq uint64) (kept []streamConsumer, unknown []string) {
+	unknown = slices.Clone(list.Missing)
+	namelessTransient := 0
+	for _, c := range list.Consumers {
+		settings := settingsOf(c.Config)
+		isDown := c.Name == ""
+		switch {
+		case settings.isTransient() && isDown && settings.Name == "":
+			namelessTransient++
+		case settings.isTransient():
+			unknown = slices.DeleteFunc(unknown, func(name string) bool { return name == settings.Name })
+		case isDown:
+		case slices.ContainsFunc(kept, func(other streamConsumer) bool { return other.Name == c.Name }):
+		default:
+			state := c.consumerState
+			if c.Unacknowledged > 0 { // the server does not say which ones
+				state.Delivered = state.AckFloor
+			}
+			state.Delivered.Stream = min(state.Delivered.Stream, lastSeq)
+			state.AckFloor.Stream = min(state.AckFloor.Stream, lastSeq)
+			kept = append(kept, streamConsumer{c.Name, c.Config, state})
+		}
+	}
+	if len(unknown) == namelessTransient {
+		return kept, nil
+	}
+	slices.Sort(unknown)
+	return kept, unknown
+}
+
+func (s *accountSaver) saveStream(ctx context.Context, name string, consumers listedConsumers) {
+	saved, err := s.copyWithRetries(ctx, name)
+	if hasCode(err, codeNoStream) { // deleted since it was listed
+		return
+	}
+	if err != nil {
+		s.omit(Omission{Stream: name, Why: withHint(err), Failed: true})
+		return
+	}
+	var unknown []string
+	saved.ConsumerStates, unknown = selectConsumers(consumers.listing, saved.LastSeq)
+	saved.Consumers = len(saved.ConsumerStates)
+	if err := s.writeJSON(keyStream, saved); err != nil {
+		s.writeErr = err
+		return
+	}
+	s.contents.addStream(saved)
+	if consumers.err != nil {
+		s.omit(Omission{Stream: name, Consumer: "*", Why: withHint(consumers.err), Failed: true})
+	}
+	for _, consumer := range unknown {
+		s.omit(Omission{Stream: name, Consumer: consumer, Why: whyUnreachable, Failed: true})
+	}
+}
+
+func (s *accountSaver) copyWithRetries(ctx context.Context, name string) (saved *savedStream, err error) {
+	for range maxCopyAttempts {
+		if saved, err = s.copyMessages(ctx, name); err == nil || s.writeErr != nil {
+			break
+		}
+		// Nobody answers a request for a snapshot of a stream that is gone or has no leader. This one tells them apart.
+		if err := s.client.waitForLeader(ctx, name); err != nil {
+			return nil, err
+		}
+	}
+	return saved, err
+}
+
+func (c *accountClient) waitForLeader(ctx context.Context, name string) error {
+	return retry(ctx, leaderTimeout, func() error {
+		var info streamInfo
+		err := c.call(ctx, "STREAM.INFO."+name, nil, &info)
+		if err == nil && info.Cluster.Leader == "" {
+			return errors.New(whyUnreachable)
+		}
+		return err
+	})
+}
+
+// copyMessages makes one attempt to write the messages of a stream, and returns their description.
+func (s *accountSaver) copyMessages(ctx context.Context, name string) (*savedStream, error) {
+	s.attempt++
+	c := &streamCopy{saver: s, name: name, tally: newTally(), seed: maphash.MakeSeed()}
+	var before streamInfo
+	if err := s.client.call(ctx, "STREAM.INFO."+name, nil, &before); err != nil {
+		return nil, err
+	}
+	if before.Config.replacesMessages() {
+		c.subjects = map[uint64]bool{}
+	}
+	start, err := s.client.snapshot(ctx, name, c.add)
+	if err == nil && c.subjects != nil && c.messages < start.State.Messages {
+		err = c.addReplacements(ctx, start.State.LastSeq)
+	}
+	if err == nil {
+		err = c.flush()
+	}
+	if err != nil {
+		return nil, err
+	}
+	saved := &savedStream{SHA256: c.digest(), Config: start.Config}
+	saved.Stream = name
+	saved.Bytes = c.bytes
+	saved.Replicas = before.Config.Replicas
+	saved.Extent = stream.Extent{Messages: c.messages, FirstSeq: c.first, LastSeq: max(c.last, start.State.LastSeq)}
+	if saved.Messages == 0 && saved.LastSeq > 0 {
+		saved.FirstSeq = saved.LastSeq + 1
+	}
+	return saved, nil
+}
+
+// streamCopy is one attempt to copy the messages of a stream.
+type streamCopy struct {
+	*tally
+	saver *accountSaver
+	name  string
+	batch []byte
+
+	subjects map[uint64]bool // hashes of the subjects that the copy has; nil unless the stream replaces messages
+	seed     maphash.Seed
+}
+
+func (c *streamCopy) add(e entry) error {
+	if err := c.tally.add(e); err != nil {
+		return err
+	}
+	if c.subjects != nil {
+		c.subjects[maphash.String(c.seed, e.name)] = true
+	}
+	if c.batch = e.appendTo(c.batch); len(c.batch) < batchBytes {
+		return nil
+	}
+	return c.flush()
+}
+
+func (c *streamCopy) flush() error {
+	if len(c.batch) == 0 {
+		return nil
+	}
+	block := s2.Encode(nil, c.batch)
+	c.batch = c.batch[:0]
+	return c.saver.write(keyMessages, block)
+}
+
+// addReplacements adds the messages that have replaced others during the snapshot, which ended at sequence end. Without them, a
+// key that was written before the snapshot reached it would have no value at all.
+func (c *streamCopy) addReplacements(ctx context.Context, end uint64) error {
+	client := c.saver.client
+	subjects, last, err := client.subjects(ctx, c.name)
+	if err != nil {
+		return err
+	}
+	for next := end + 1; next <= last; next = c.last + 1 {
+		e, found, err := client.message(ctx, c.name, fields{"seq": next, "next_by_subj": ">"})
+		if err != nil {
+			return err
+		}
+		if !found {
+			break
+		}
+		if err := c.add(e); err != nil {
+			return err
+		}
+	}
+	// A key that was written once more is still ahead, and reading on in order might never catch up with it.
+	var latest []entry
+	for _, subject := range subjects {
+		if c.subjects[maphash.String(c.seed, subject)] {
+			continue
+		}
+		e, found, err := client.message(ctx, c.name, fields{"last_by_subj": subject})
+		if err != nil {
+			return err
+		}
+		if found {
+			latest = append(latest, e)
+			c.subjects[maphash.String(c.seed, subject)] = true
+		}
+	}
+	slices.SortFunc(latest, func(a, b entry) int { return cmp.Compare(a.seq, b.seq) })
+	for _, e := range latest {
+		if err := c.add(e); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,42 @@
+package backup
+
+import (
+	"bytes"
+	"slices"
+	"strconv"
+)
+
+// This file keeps a stream with sources from getting all their messages twice after a restore.
+//
+// Such a stream continues after the position in the sourceHeader of its latest message. That header also identifies the origin by its
+// time of creation, which a restore cannot keep. nats-server takes an origin with another identity for a new stream, and reads it from
+// the start. Without an identity it trusts the position.
+
+// sourceHeader has the value <origin> <sequence> <filter> <transform> <subject> <identity>.
+const sourceHeader = "\r\nNats-Stream-Source: "
+
+// withoutSourceIdentity returns e without the identity of its origin, if isSameOrigin accepts the origin's name and sequence.
+func withoutSourceIdentity(e entry, isSameOrigin func(origin string, seq uint64) bool) entry {
+	before, rest, _ := bytes.Cut(e.header, []byte(sourceHeader))
+	value, _, _ := bytes.Cut(rest, []byte("\r\n"))
+	words := bytes.Split(value, []byte(" "))
+	if len(words) != 6 {
+		return e
+	}
+	seq, err := strconv.ParseUint(string(words[1]), 10, 64)
+	if err != nil || !isSameOrigin(string(words[0]), seq) {
+		return e
+	}
+	e.header = slices.Concat(before, []byte(sourceHeader), bytes.Join(words[:5], []byte(" ")), rest[len(value):])
+	return e
+}
+
+func anyOrigin(string, uint64) bool { return true }
+
+// isRestoredOrigin reports whether a stream of the writer's account has, or will have, the backup's messages up to seq.
+func (w *streamWriter) isRestoredOrigin(origin string, seq uint64) bool {
+	return slices.ContainsFunc(w.restorer.report, func(p *StreamReport) bool {
+		isOfBackup := p.Action == ActionWrite || p.Action == ActionSame
+		return p.Account == w.Account && p.Stream == origin && isOfBackup && seq <= p.LastSeq
+	})
+}

@@ -1,0 +1,189 @@
+package backup
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/klauspost/compress/s2"
+)
+
+// This file creates one stream of an application account from its copy.
+
+const (
+	// The server gives up if it needs more than 5 s for a chunk, and it syncs each message to its disk. So chunks are small, and
+	// not compressed.
+	maxChunkBytes    = 64 << 10
+	maxChunkMessages = 128
+	// uploadTimeout limits the wait for the server to take a chunk, and loadTimeout for it to have the whole stream.
+	uploadTimeout = 20 * time.Second
+	loadTimeout   = 2 * time.Minute
+	// minCatchUpRate is the bytes per second at which followers are expected to get a restored stream from its leader.
+	minCatchUpRate = 256 << 10
+)
+
+// upload sends a stream to the server that restores it.
+type upload struct {
+	client  *accountClient
+	subject string
+	archive *s2.Writer
+	unsent  bytes.Buffer
+	waiting int // messages since the last chunk
+	scratch []byte
+}
+
+// beginUpload asks the servers to restore a stream, which they refuse if it exists.
+func beginUpload(ctx context.Context, c *accountClient, s *savedStream, config json.RawMessage) (*upload, error) {
+	// The state has no size. The server would count one as a reservation, and refuse streams that did fit together.
+	state := streamState{Messages: s.Messages, FirstSeq: s.FirstSeq, LastSeq: s.LastSeq, Consumers: len(s.ConsumerStates)}
+	request, err := json.Marshal(fields{"config": config, "state": state})
+	if err != nil {
+		return nil, err
+	}
+	var response struct {
+		Subject string `json:"deliver_subject"`
+	}
+	if err := c.send(ctx, "$JS.API.STREAM.RESTORE."+s.Stream, request, &response, uploadTimeout); err != nil {
+		return nil, err
+	}
+	u := &upload{client: c, subject: response.Subject}
+	u.archive = s2.NewWriter(&u.unsent, s2.WriterUncompressed(), s2.WriterConcurrency(1), s2.WriterBlockSize(maxChunkBytes))
+	if _, err := u.archive.Write([]byte(archiveMagic)); err != nil {
+		return nil, err
+	}
+	if err := u.addFile(ctx, "state.json", state); err != nil {
+		return nil, err
+	}
+	for _, consumer := range s.ConsumerStates {
+		// The configuration lacks a name that the server has chosen.
+		config, err := withField(consumer.Config, "name", consumer.Name)
+		if err != nil {
+			return nil, err
+		}
+		if err := u.addFile(ctx, "consumers/"+consumer.Name, fields{"config": config, "state": consumer.State}); err != nil {
+			return nil, err
+		}
+	}
+	return u, nil
+}
+
+// withField returns a JSON object with one field replaced.
+func withField(object json.RawMessage, name string, value any) (json.RawMessage, error) {
+	var all map[string]json.RawMessage
+	err := json.Unmarshal(object, &all)
+	if err != nil || all == nil {
+		return nil, errors.New("a configuration is no JSON object")
+	}
+	if all[name], err = json.Marshal(value); err != nil {
+		return nil, err
+	}
+	return json.Marshal(all)
+}
+
+// addFile sends a file at once, because the server takes longer to create a consumer than to store a message.
+func (u *upload) addFile(ctx context.Context, name string, content any) error {
+	data, err := json.Marshal(content)
+	if err != nil {
+		return err
+	}
+	if err := u.add(ctx, entry{name: name, data: data}); err != nil {
+		return err
+	}
+	return u.flush(ctx)
+}
+
+func (u *upload) add(ctx context.Context, e entry) error {
+	u.scratch = e.appendTo(u.scratch[:0])
+	if _, err := u.archive.Write(u.scratch); err != nil {
+		return err
+	}
+	if u.waiting++; u.waiting < maxChunkMessages && u.unsent.Len() == 0 {
+		return nil
+	}
+	return u.flush(ctx)
+}
+
+func (u *upload) flush(ctx context.Context) error {
+	u.waiting = 0
+	if err := u.archive.Flush(); err != nil {
+		return err
+	}
+	for u.unsent.Len() > 0 {
+		if err := u.client.send(ctx, u.subject, u.unsent.Next(maxChunkBytes), nil, uploadTimeout); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// finish returns when the stream's leader has everything.
+func (u *upload) finish(ctx context.Context) error {
+	if err := u.add(ctx, entry{}); err != nil {
+		return err
+	}
+	if err := u.flush(ctx); err != nil {
+		return err
+	}
+	return u.client.send(ctx, u.subject, nil, nil, loadTimeout) // an empty chunk ends the archive
+}
+
+// waitUntilRestored waits until all replicas have a restored stream, and its lasting consumers answer.
+func (c *accountClient) waitUntilRestored(ctx context.Context, s *savedStream) error {
+	timeout := loadTimeout + time.Duration(s.Bytes/minCatchUpRate)*time.Second
+	return retry(ctx, timeout, func() error {
+		var info streamInfo
+		if err := c.call(ctx, "STREAM.INFO."+s.Stream, nil, &info); err != nil {
+			return errors.New(err.Error()) // no refusal is final yet
+		}
+		current := 1
+		for _, follower := range info.Cluster.Replicas {
+			if follower.Current && follower.Lag == 0 {
+				current++
+			}
+		}
+		if info.Cluster.Leader == "" || current < s.Replicas || info.State.LastSeq < s.LastSeq {
+			return fmt.Errorf("it is not on %d nodes in time", s.Replicas)
+		}
+		return c.checkConsumers(ctx, s)
+	})
+}
+
+func (c *accountClient) checkConsumers(ctx context.Context, s *savedStream) error {
+	if len(s.ConsumerStates) == 0 {
+		return nil
+	}
+	list, err := c.listOnce(ctx, "CONSUMER.LIST."+s.Stream)
+	if err != nil {
+		return err
+	}
+	for _, want := range s.ConsumerStates {
+		if settingsOf(want.Config).InactiveThreshold > 0 { // it may have expired already
+			continue
+		}
+		if !slices.ContainsFunc(list.Consumers, func(c consumerInfo) bool { return c.Name == want.Name }) {
+			return fmt.Errorf("its consumer %s does not answer", want.Name)
+		}
+	}
+	return nil
+}
+
+// readBack counts and hashes the messages that a stream has in the range of its copy.
+func (c *accountClient) readBack(ctx context.Context, s *savedStream) (read *tally, err error) {
+	for range maxCopyAttempts {
+		read = newTally()
+		_, err = c.snapshot(ctx, s.Stream, func(e entry) error {
+			if e.seq > s.LastSeq {
+				return nil
+			}
+			return read.add(e)
+		})
+		if err == nil || ctx.Err() != nil {
+			break
+		}
+	}
+	return read, err
+}

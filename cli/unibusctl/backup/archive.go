@@ -1,0 +1,168 @@
+package backup
+
+import (
+	"bufio"
+	"bytes"
+	"crypto/sha256"
+	"encoding/binary"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"hash"
+	"io"
+
+	"github.com/klauspost/compress/s2"
+)
+
+// This file reads and writes the archive in which nats-server sends a snapshot of a stream, and takes one back. It is an S2 stream
+// of archiveMagic, the entry state.json, an entry for each consumer and for each message, and an empty entry.
+
+const (
+	archiveMagic = "NATSARC1"
+	// maxEntryBytes is the largest max_payload of nats-server, with room for the subject.
+	maxEntryBytes = 65 << 20
+	// batchBytes is the size from which the collected messages are written as one record of a backup.
+	batchBytes = 256 << 10
+)
+
+var errEntryTooLarge = errors.New("a message is larger than nats-server allows")
+
+// entry is a message, or with sequence 0 a file of the archive.
+type entry struct {
+	name         string // the subject of a message
+	nanos        int64  // when it was stored
+	seq          uint64
+	header, data []byte
+}
+
+func (e entry) isEnd() bool { return e.name == "" && e.seq == 0 }
+
+func (e entry) appendTo(b []byte) []byte {
+	b = binary.AppendUvarint(b, uint64(len(e.name)))
+	b = binary.AppendVarint(b, e.nanos)
+	b = binary.AppendUvarint(b, e.seq)
+	b = binary.AppendUvarint(b, uint64(len(e.header)))
+	b = binary.AppendUvarint(b, uint64(len(e.data)))
+	b = append(b, e.name...)
+	b = append(b, e.header...)
+	return append(b, e.data...)
+}
+
+// storedBytes returns what one replica of the message counts towards the limits of its stream and account.
+func (e entry) storedBytes() int64 {
+	const framing, headerFraming = 30, 4
+	size := framing + len(e.name) + len(e.data)
+	if len(e.header) > 0 {
+		size += headerFraming + len(e.header)
+	}
+	return int64(size)
+}
+
+type entrySource interface {
+	io.Reader
+	io.ByteReader
+}
+
+func readEntry(r entrySource) (e entry, err error) {
+	nameSize, err := binary.ReadUvarint(r)
+	if err != nil {
+		return e, err
+	}
+	if e.nanos, err = binary.ReadVarint(r); err != nil {
+		return e, err
+	}
+	var headerSize, dataSize uint64
+	for _, field := range []*uint64{&e.seq, &headerSize, &dataSize} {
+		if *field, err = binary.ReadUvarint(r); err != nil {
+			return e, err
+		}
+	}
+	size := nameSize + headerSize + dataSize
+	if max(nameSize, headerSize, dataSize, size) > maxEntryBytes {
+		return e, errEntryTooLarge
+	}
+	body := make([]byte, size)
+	if _, err := io.ReadFull(r, body); err != nil {
+		return e, err
+	}
+	e.name = string(body[:nameSize])
+	e.header = body[nameSize : nameSize+headerSize]
+	e.data = body[nameSize+headerSize:]
+	return e, nil
+}
+
+// readArchive calls each for the messages of a snapshot. It returns nil only if the snapshot is whole.
+func readArchive(compressed io.Reader, each func(entry) error) error {
+	r := bufio.NewReader(s2.NewReader(compressed))
+	magic := make([]byte, len(archiveMagic))
+	if _, err := io.ReadFull(r, magic); err != nil {
+		return fmt.Errorf("the snapshot is incomplete: %w", err)
+	}
+	if string(magic) != archiveMagic {
+		return errors.New("the snapshot has an unknown format")
+	}
+	for {
+		e, err := readEntry(r)
+		switch {
+		case err != nil:
+			return fmt.Errorf("the snapshot is incomplete: %w", err)
+		case e.isEnd():
+			return nil
+		case e.seq == 0:
+			continue
+		}
+		if err := each(e); err != nil {
+			return err
+		}
+	}
+}
+
+// readBatch calls each for the messages in one record of a backup: entries, compressed as one S2 block.
+func readBatch(block []byte, each func(entry) error) error {
+	if size, err := s2.DecodedLen(block); err == nil && size > 2*batchBytes+maxEntryBytes {
+		return errEntryTooLarge
+	}
+	entries, err := s2.Decode(nil, block)
+	if err != nil {
+		return err
+	}
+	for r := bytes.NewReader(entries); r.Len() > 0; {
+		e, err := readEntry(r)
+		if err != nil {
+			return fmt.Errorf("a message cannot be read: %w", err)
+		}
+		if err := each(e); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// tally counts and hashes the messages of one stream.
+type tally struct {
+	messages    uint64
+	bytes       int64
+	first, last uint64
+	hash        hash.Hash
+	scratch     []byte
+}
+
+func newTally() *tally { return &tally{hash: sha256.New()} }
+
+// add returns an error if the message is out of order, because nats-server would refuse to restore it.
+func (t *tally) add(e entry) error {
+	if e.seq <= t.last {
+		return fmt.Errorf("message %d comes after message %d", e.seq, t.last)
+	}
+	if t.messages == 0 {
+		t.first = e.seq
+	}
+	t.messages++
+	t.bytes += e.storedBytes()
+	t.last = e.seq
+	t.scratch = withoutSourceIdentity(e, anyOrigin).appendTo(t.scratch[:0]) // a restore may remove it
+	t.hash.Write(t.scratch)
+	return nil
+}
+
+func (t *tally) digest() string { return hex.EncodeToString(t.hash.Sum(nil)) }

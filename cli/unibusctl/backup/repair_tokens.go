@@ -1,0 +1,59 @@
+package backup
+
+import (
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/rescue"
+	"unibus.internal/bus/stream"
+)
+
+// withChosenTokens returns a saved copy in which only the chosen login tokens work, and lists the tokens of the copy. The copy
+// may be seconds old, or months: only the operator knows. So if it has tokens, a nil choice is a bus.Conflict error.
+func withChosenTokens(from rescue.Copy, choice *rescue.TokenChoice, now time.Time) (rescue.Copy, []rescue.RestoredToken, error) {
+	var revive rescue.TokenChoice
+	if choice != nil {
+		revive = *choice
+	}
+	withhold := func(r stream.Record) (stream.Record, []rescue.RestoredToken) {
+		key, isOfUsers := strings.CutPrefix(r.Key, stream.Subject(stream.Users, ""))
+		if !isOfUsers {
+			return r, nil
+		}
+		user, tokens := rescue.WithholdTokens(stream.Record{Key: key, Revision: r.Revision, At: r.At, Value: r.Value}, revive, now)
+		r.Value = user.Value
+		return r, tokens
+	}
+	byUser := map[string][]rescue.RestoredToken{} // of the newest record
+	err := from(func(r stream.Record) error {
+		if _, byUser[r.Key] = withhold(r); byUser[r.Key] == nil {
+			delete(byUser, r.Key)
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, nil, err
+	}
+	var tokens []rescue.RestoredToken
+	for _, user := range slices.Sorted(maps.Keys(byUser)) {
+		tokens = append(tokens, byUser[user]...)
+	}
+	if choice == nil && len(tokens) > 0 {
+		return nil, tokens, bus.E(bus.Conflict, "the copy has %d login tokens, and cannot show whether one was revoked since", len(tokens)).
+			WithHint("add --revive-tokens all if it is from the repair that was just interrupted; otherwise none, or the ID of each")
+	}
+	for _, id := range revive.IDs {
+		if !slices.ContainsFunc(tokens, func(t rescue.RestoredToken) bool { return t.ID == id }) {
+			return nil, tokens, bus.E(bus.NotFound, "login token %s is not in the copy, or has ended there", id)
+		}
+	}
+	return func(each func(stream.Record) error) error {
+		return from(func(r stream.Record) error {
+			r, _ = withhold(r)
+			return each(r)
+		})
+	}, tokens, nil
+}
