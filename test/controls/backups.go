@@ -38,6 +38,36 @@ var backupControls = []Control{
 		[]Test{{Dir: "bus/rescue", Name: "TestMergeReportsWiderAccess"}},
 	},
 	{
+		"backup-account", "a backup key that names no application account is not refused",
+		[]Edit{{"services/authcallout/callout/backup.go", `return backupLogin{}, denyOutcome("backup_without_account")`, ""}},
+		[]Test{{Dir: "services/authcallout/callout", Name: "TestBackupKeyEntersOnlyApplicationAccounts"}},
+	},
+	{
+		"backup-reads", "the key of the nightly backup, which is on every node, can delete the streams of accounts",
+		[]Edit{{"services/authcallout/callout/backup.go", "if slices.Contains(keys.Restore, req.User.NKey()) {", "if true {"}},
+		[]Test{{Dir: "services/authcallout/callout", Name: "TestBackupKeyHasOnlyItsRights"}},
+	},
+	{
+		"backup-replaced", "a key that is written during a backup has no value after the restore",
+		[]Edit{{"cli/unibusctl/backup/account_save.go", "err = c.addReplacements(ctx, start.State.LastSeq)", ""}},
+		[]Test{{Dir: "test/accounts", Name: "TestBackupAmidWrites", WantMessage: "keys, want 180"}},
+	},
+	{
+		"restore-sources", "a stream with sources has all their messages twice after a restore",
+		[]Edit{{"cli/unibusctl/backup/account_restore.go", "e = withoutSourceIdentity(e, w.isRestoredOrigin)", ""}},
+		[]Test{{Dir: "test/accounts", Name: "TestRestoredStreamsGoOn", WantMessage: "SOURCED: context deadline exceeded: {Msgs:11"}},
+	},
+	{
+		"restore-tokens", "a restore lets a login token work again that has leaked and was revoked",
+		[]Edit{{"bus/rescue/tokens.go", `if t.Ended == "" && !back.Revived {`, "if false {"}},
+		[]Test{{Dir: "bus/rescue", Name: "TestRestoreRevivesTokensOnlyOnRequest"}},
+	},
+	{
+		"repair-tokens", "a repair from an old copy decides about login tokens without the operator",
+		[]Edit{{"cli/unibusctl/backup/repair_tokens.go", "if choice == nil && len(tokens) > 0 {", "if false {"}},
+		[]Test{{Dir: "cli/unibusctl/backup", Name: "TestRepairAsksAboutTokens"}},
+	},
+	{
 		"export-restore", "an export skips the start of the audit log of a restored cluster",
 		[]Edit{{"cli/unibusctl/journal/journal.go", "case j.wasLogReplaced(check):", "case false:"}},
 		[]Test{{Dir: "cli/unibusctl/journal", Name: "TestExportStartsAgainAfterARestore"}},
