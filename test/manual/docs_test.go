@@ -56,6 +56,7 @@ var notRun = []rule{
 	{`unibusctl join( \S+ --ca-pin \S+)?$|--no-sso|unibusctl sso test`, "needs a provider of company accounts; make sso does the same"},
 	{`--direct bootstrap|restore .*(backup\.key --dry-run|--revoked)`, "needs an empty cluster; make fleet and TestBackup do the same"},
 	{`restore local\.backup|local/admin\.nk$|--profile local --direct`, "needs an empty local cluster; TestLocalClusterRestore does the same"},
+	{`restore .*--account`, "needs an account that has lost a stream; TestAccountsSurviveALostSite does the same"},
 	{`restore .*--state-backup`, "needs an empty cluster; TestStateBackup does the same"},
 	{`cluster (accept|recover|repair|forget)|kv revert`, "needs a damaged cluster; test/operate and test/access damage one for each"},
 	{`cluster convert`, "needs data from before the first release; make convert does the same"},
