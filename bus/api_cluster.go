@@ -83,6 +83,10 @@ type ClusterNode struct {
 	Streams      []NodeStream      `json:"streams"` // the 20 fullest streams that it leads, fullest first
 	Certificates []NodeCertificate `json:"certificates"`
 	Messages     []int64           `json:"messages"` // from clients in account BUS, per minute, for the last 60 minutes, oldest first
+
+	// SingleReplicas names, as ACCOUNT/STREAM, the first 20 streams of application accounts whose only replica is on this node.
+	SingleReplicas     []string `json:"single_replicas"`
+	SingleReplicaCount int      `json:"single_replica_count"`
 }
 
 // NodeStream is the size of a stream and its limit, in bytes on each node.

@@ -20,7 +20,8 @@ const (
 	TokenRevoke   = "token.revoke"
 )
 
-// GrantAccount lets a user connect to an application account, or changes their grant.
+// GrantAccount lets a user connect to an application account, or changes their grant. It refuses an account that the
+// servers do not have.
 func (l *Live) GrantAccount(ctx context.Context, account bus.AppAccount, user string, c bus.GrantChange) (bus.Change, error) {
 	words := []string{fmt.Sprintf("account %.32s", account)}
 	if c.Rights != nil {
@@ -33,6 +34,9 @@ func (l *Live) GrantAccount(ctx context.Context, account bus.AppAccount, user st
 		words = append(words, "default")
 	}
 	return l.changeLogins(ctx, AccountGrant, user, strings.Join(words, ", "), func(k bus.UserKey) (change.Result, error) {
+		if err := l.checkAccountDeclared(ctx, account, k); err != nil {
+			return change.Result{}, err
+		}
 		return l.Store.GrantAccount(ctx, account, k, c)
 	})
 }

@@ -58,8 +58,12 @@ func AppAccountsIn(metadata map[string]string) AppAccounts {
 // RequestAppAccounts asks the servers of the named nodes for their application accounts. nc must be in account CTRL. The result
 // lacks a node that has not answered within 2 s, and has nil for one whose configuration is from before level 9.
 func RequestAppAccounts(ctx context.Context, nc *nats.Conn, nodes []string) (map[string]AppAccounts, error) {
+	return requestAppAccounts(ctx, nc, membersSubject, nodes)
+}
+
+func requestAppAccounts(ctx context.Context, nc *nats.Conn, subject string, nodes []string) (map[string]AppAccounts, error) {
 	out := map[string]AppAccounts{}
-	err := requestAll(ctx, nc, map[string]string{membersSubject: ""}, func(a serverResponse[struct{}]) (enough bool) {
+	err := requestAll(ctx, nc, map[string]string{subject: ""}, func(a serverResponse[struct{}]) (enough bool) {
 		if slices.Contains(nodes, a.Server.Name) {
 			out[a.Server.Name] = AppAccountsIn(a.Server.Metadata)
 		}

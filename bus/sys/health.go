@@ -3,9 +3,11 @@ package sys
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
+	"slices"
 	"strings"
 
 	"unibus.internal/bus"
@@ -23,10 +25,11 @@ type FaultKind int
 
 // The kinds of StoreFault.
 const (
-	FaultBehind        FaultKind = iota // the server starts, catches up or is cut off, and may recover by itself
-	FaultCopying                        // the server copies the messages of a stream from another one
-	FaultWriteFailed                    // a write has failed, or the server has disabled JetStream after one
-	FaultMissingStream                  // the server lacks a stream that it should hold
+	FaultBehind         FaultKind = iota // the server starts, catches up or is cut off, and may recover by itself
+	FaultCopying                         // the server copies the messages of a stream from another one
+	FaultWriteFailed                     // a write has failed, or the server has disabled JetStream after one
+	FaultMissingStream                   // the server lacks a stream that it should hold
+	FaultUnknownAccount                  // the server's configuration lacks an application account of which it should hold streams
 )
 
 // healthResponse is a server's detailed /healthz response.
@@ -35,9 +38,10 @@ type healthResponse struct {
 }
 
 type healthError struct {
-	Type   string `json:"type"`
-	Stream string `json:"stream"`
-	Error  string `json:"error"`
+	Type    string `json:"type"`
+	Account string `json:"account"`
+	Stream  string `json:"stream"`
+	Error   string `json:"error"`
 }
 
 // isOfRoomConsumer reports whether e is about a consumer of a room's stream. Users create and delete those all the time, so
@@ -46,9 +50,31 @@ func (e healthError) isOfRoomConsumer() bool {
 	return e.Type == "CONSUMER" && strings.HasPrefix(e.Stream, bus.RoomStream(""))
 }
 
+// isOfApp reports whether e is about an application account. What programs do there says nothing about the server.
+func (e healthError) isOfApp() bool {
+	_, isApp := bus.AppAccountOf(e.Account)
+	return isApp
+}
+
+// appFaults returns the faults of application accounts, apart from those of consumers, which come and go. The Stream of each is
+// ACCOUNT/STREAM, or only the account for FaultUnknownAccount.
+func (h healthResponse) appFaults() (out []StoreFault) {
+	for _, e := range h.Errors {
+		switch account, isApp := bus.AppAccountOf(e.Account); {
+		case isApp && e.Type == "ACCOUNT":
+			out = append(out, StoreFault{Kind: FaultUnknownAccount, Stream: string(account), Detail: e.Error})
+		case isApp && e.Type == "STREAM":
+			name := bus.AppStream{Account: account, Name: e.Stream}.FullName()
+			out = append(out, StoreFault{Kind: classifyFault(e.Error), Stream: name, Detail: e.Error})
+		}
+	}
+	slices.SortFunc(out, func(a, b StoreFault) int { return strings.Compare(a.Stream, b.Stream) })
+	return out
+}
+
 func (h healthResponse) faults() (out []StoreFault) {
 	for _, e := range h.Errors {
-		if e.isOfRoomConsumer() {
+		if e.isOfRoomConsumer() || e.isOfApp() {
 			continue
 		}
 		out = append(out, StoreFault{Kind: classifyFault(e.Error), Stream: e.Stream, Detail: e.Error})
@@ -60,20 +86,40 @@ func (h healthResponse) faults() (out []StoreFault) {
 // account. The server checks only its own state, and a healthy one reports none. An error means that the request itself
 // failed.
 func (m *Monitor) StoreFaults(ctx context.Context, account string) ([]StoreFault, error) {
+	h, err := m.readHealth(ctx, account)
+	return h.faults(), err
+}
+
+// AppFaults is like [AppFaults], for this server.
+func (m *Monitor) AppFaults(ctx context.Context) ([]StoreFault, error) {
+	h, err := m.readHealth(ctx, "")
+	return h.appFaults(), err
+}
+
+// Healthz returns nil if the server reports that it has caught up with the cluster. Application accounts do not count.
+func (m *Monitor) Healthz(ctx context.Context) error {
+	h, err := m.readHealth(ctx, "")
+	if i := slices.IndexFunc(h.Errors, func(e healthError) bool { return !e.isOfApp() }); i >= 0 {
+		return errors.New(h.Errors[i].Error)
+	}
+	return err
+}
+
+// readHealth reads the details of /healthz for one account, or for all if account is empty.
+func (m *Monitor) readHealth(ctx context.Context, account string) (h healthResponse, err error) {
 	const path = "/healthz"
 	resp, err := m.doRequest(ctx, path+"?details=true&account="+url.QueryEscape(account))
 	if err != nil {
-		return nil, err
+		return h, err
 	}
 	defer func() { _ = resp.Body.Close() }()
-	var h healthResponse
 	if err := json.NewDecoder(http.MaxBytesReader(nil, resp.Body, maxMonitorBody)).Decode(&h); err != nil {
-		return nil, fmt.Errorf("%s: %w", path, err)
+		return healthResponse{}, fmt.Errorf("%s: %w", path, err)
 	}
 	if len(h.Errors) == 0 && resp.StatusCode != http.StatusOK {
-		return nil, fmt.Errorf("%s answered %d", path, resp.StatusCode)
+		return h, fmt.Errorf("%s answered %d", path, resp.StatusCode)
 	}
-	return h.faults(), nil
+	return h, nil
 }
 
 // classifyFault returns the FaultKind for an error text from nats-server's health check. The texts come from healthz in

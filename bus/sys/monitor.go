@@ -171,9 +171,19 @@ func (m *Monitor) Jsz(ctx context.Context) (j Jsz, err error) {
 	return j, m.get(ctx, "/jsz?accounts=true", &j)
 }
 
-// JszStreams reads /jsz with accounts and their streams.
+// JszStreams reads /jsz with the accounts BUS and CTRL and their streams. It leaves application accounts out: their streams may
+// have the names of ours, any number of replicas, and configurations larger than a response may be.
 func (m *Monitor) JszStreams(ctx context.Context) (j Jsz, err error) {
-	return j, m.get(ctx, "/jsz?accounts=true&streams=true&config=true", &j)
+	const path = "/jsz?streams=true&config=true&acc="
+	var control Jsz
+	if err := m.get(ctx, path+UserAccount, &j); err != nil {
+		return j, err
+	}
+	if err := m.get(ctx, path+"CTRL", &control); err != nil {
+		return j, err
+	}
+	j.Accounts = append(j.Accounts, control.Accounts...)
+	return j, nil
 }
 
 // LocalStorage returns the bytes in the server's own replicas of the account's streams. It needs [Monitor.JszStreams].
@@ -234,10 +244,13 @@ func (a *JszAccount) UnmarshalJSON(data []byte) error {
 const maxExpiryDelay = time.Second
 
 // Replicas returns the state of the server's own replicas, by stream name. It is empty unless j was requested with streams.
-// unibus stream names are unique across accounts.
+// It leaves application accounts out. The names of all other streams are unique across accounts.
 func (j *Jsz) Replicas() map[string]ReplicaState {
 	out := map[string]ReplicaState{}
 	for _, a := range j.Accounts {
+		if _, isApp := bus.AppAccountOf(a.Name); isApp {
+			continue
+		}
 		for _, s := range a.Streams {
 			state := s.State.ReplicaState
 			if expiry, expires := a.expiries[s.Name]; expires {
@@ -277,11 +290,7 @@ func (m *Monitor) ReceivedMessages(ctx context.Context, account string) (int64, 
 	return 0, fmt.Errorf("/accstatz does not list account %s", account)
 }
 
-// Healthz returns nil if the server reports that it has caught up with the cluster.
-func (m *Monitor) Healthz(ctx context.Context) error { return m.get(ctx, "/healthz", &struct{}{}) }
-
-// get requests path and decodes the JSON response into into. Any status other than 200 is an error, which is how /healthz
-// reports a failure.
+// get requests path and decodes the JSON response into into. Any status other than 200 is an error.
 func (m *Monitor) get(ctx context.Context, path string, into any) error {
 	resp, err := m.doRequest(ctx, path)
 	if err != nil {

@@ -85,10 +85,10 @@ type Server struct {
 	ConfigLoadTime time.Time // by the server's clock
 	Cluster        string    // name of the cluster
 	MaxPayload     int       // largest message that it accepts from a client, in bytes
-	Connections    int       // connections of users, in account BUS
+	Connections    int       // connections in account BUS and in application accounts
 }
 
-// Servers describes all servers, sorted by name, from their VARZ and CONNZ responses. It waits until number servers have
+// Servers describes all servers, sorted by name, from their VARZ and STATZ responses. It waits until number servers have
 // responded; if number is 0, it waits 2 s. It returns a bus.Unavailable error if fewer respond, or if a server sends only one
 // of the two responses.
 func Servers(ctx context.Context, nc *nats.Conn, number int) ([]Server, error) {
@@ -98,12 +98,15 @@ func Servers(ctx context.Context, nc *nats.Conn, number int) ([]Server, error) {
 		Cluster        struct {
 			Name string `json:"name"`
 		} `json:"cluster"`
-		Total *int `json:"total"` // CONNZ
+		Accounts []struct { // STATZ
+			Name        string `json:"acc"`
+			Connections int    `json:"conns"`
+		} `json:"account_statz"`
 	}
 	found, whole := map[string]*Server{}, 0
 	err := requestAll(ctx, nc, map[string]string{
-		"$SYS.REQ.SERVER.PING.VARZ":  "",
-		"$SYS.REQ.SERVER.PING.CONNZ": `{"auth":true,"acc":"` + UserAccount + `","limit":1}`,
+		"$SYS.REQ.SERVER.PING.VARZ":   "",
+		"$SYS.REQ.ACCOUNT.PING.STATZ": `{"include_unused":true}`,
 	}, func(a serverResponse[data]) (enough bool) {
 		if a.Server.ID == "" || a.Data == nil {
 			return false
@@ -115,8 +118,13 @@ func Servers(ctx context.Context, nc *nats.Conn, number int) ([]Server, error) {
 		}
 		if a.Data.ConfigLoadTime != nil {
 			s.ConfigLoadTime, s.Cluster, s.MaxPayload = *a.Data.ConfigLoadTime, a.Data.Cluster.Name, a.Data.MaxPayload
-		} else if a.Data.Total != nil {
-			s.Connections = *a.Data.Total
+		} else if a.Data.Accounts != nil {
+			s.Connections = 0
+			for _, account := range a.Data.Accounts {
+				if _, isApp := bus.AppAccountOf(account.Name); isApp || account.Name == UserAccount {
+					s.Connections += account.Connections
+				}
+			}
 		}
 		if !s.ConfigLoadTime.IsZero() && s.Connections >= 0 {
 			whole++
@@ -188,7 +196,7 @@ func Replicas(ctx context.Context, nc *nats.Conn, account, stream string, number
 	return out, err
 }
 
-// ReplicasByServer returns the state of every stream replica in all accounts, keyed by server name and then by stream name. It
+// ReplicasByServer returns the state of every stream replica of unibus, keyed by server name and then by stream name. It
 // waits until number servers have responded, or for at most 2 s, so the result may have fewer entries.
 func ReplicasByServer(ctx context.Context, nc *nats.Conn, number int) (map[string]map[string]ReplicaState, error) {
 	out := map[string]map[string]ReplicaState{}
@@ -203,10 +211,20 @@ func ReplicasByServer(ctx context.Context, nc *nats.Conn, number int) (map[strin
 	return out, err
 }
 
-// StoreFaults returns the storage faults that each server's health check reports for all accounts, keyed by server name. A
+// StoreFaults returns the storage faults that each server's health check reports, keyed by server name. A
 // replica that is still being copied is reported as a fault, although JSZ can show it as current. StoreFaults waits until
-// number servers have responded, or for at most 2 s, so the result may have fewer entries.
+// number servers have responded, or for at most 2 s, so the result may have fewer entries. It leaves application accounts out.
 func StoreFaults(ctx context.Context, nc *nats.Conn, number int) (map[string][]StoreFault, error) {
+	return requestFaults(ctx, nc, number, healthResponse.faults)
+}
+
+// AppFaults is like [StoreFaults], for application accounts only. The Stream of a fault is ACCOUNT/STREAM, or the name of the
+// account for [FaultUnknownAccount].
+func AppFaults(ctx context.Context, nc *nats.Conn, number int) (map[string][]StoreFault, error) {
+	return requestFaults(ctx, nc, number, healthResponse.appFaults)
+}
+
+func requestFaults(ctx context.Context, nc *nats.Conn, number int, pick func(healthResponse) []StoreFault) (map[string][]StoreFault, error) {
 	out := map[string][]StoreFault{}
 	err := requestAll(ctx, nc, map[string]string{"$SYS.REQ.SERVER.PING.HEALTHZ": `{"details":true}`},
 		func(a serverResponse[healthResponse]) (enough bool) {
@@ -215,7 +233,7 @@ func StoreFaults(ctx context.Context, nc *nats.Conn, number int) (map[string][]S
 			}
 			// Readers create and delete consumers all the time, so one may just be missing.
 			a.Data.Errors = slices.DeleteFunc(a.Data.Errors, func(e healthError) bool { return e.Type == "CONSUMER" })
-			out[a.Server.Name] = a.Data.faults()
+			out[a.Server.Name] = pick(*a.Data)
 			return len(out) == number
 		})
 	return out, err

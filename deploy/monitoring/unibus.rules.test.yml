@@ -214,6 +214,26 @@ tests:
             exp_annotations:
               summary: "KV_UNIBUS_room_keys is filled to more than 60 %; at 80 % members can change nothing in it"
               runbook_url: docs/operate/when-something-is-wrong.md#alerts
+  # An application account that fills its disk, and has connections to spare.
+  - interval: 15s
+    input_series:
+      - series: 'unibus_app_account_usage{cluster="c1",node="n1",app_account="shop",resource="disk"}'
+        values: '79+0.1x60'
+      - series: 'unibus_app_account_limit{cluster="c1",node="n1",app_account="shop",resource="disk"}'
+        values: '100x60'
+      - series: 'unibus_app_account_usage{cluster="c1",node="n1",app_account="shop",resource="connections"}'
+        values: '400x60'
+      - series: 'unibus_app_account_limit{cluster="c1",node="n1",app_account="shop",resource="connections"}'
+        values: '500x60'
+    alert_rule_test:
+      - {eval_time: 3m, alertname: UnibusAppAccountNearLimit, exp_alerts: []}
+      - eval_time: 9m
+        alertname: UnibusAppAccountNearLimit
+        exp_alerts:
+          - exp_labels: {cluster: c1, app_account: shop, resource: disk, severity: warning}
+            exp_annotations:
+              summary: "Account shop uses more than 80 % of its limit of disk"
+              runbook_url: docs/operate/when-something-is-wrong.md#alerts
   # Durable rooms that reserve the space of others.
   - interval: 15s
     input_series:

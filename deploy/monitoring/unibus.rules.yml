@@ -159,6 +159,16 @@ groups:
           summary: "{{ $labels.stream }} is filled to more than 60 %; at 80 % members can change nothing in it"
           runbook_url: docs/operate/when-something-is-wrong.md#alerts
 
+      # At a limit, the account's programs get errors. The rooms and other accounts go on.
+      - alert: UnibusAppAccountNearLimit
+        expr: max by (cluster, app_account, resource) (unibus_app_account_usage / unibus_app_account_limit) > 0.8
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Account {{ $labels.app_account }} uses more than 80 % of its limit of {{ $labels.resource }}"
+          runbook_url: docs/operate/when-something-is-wrong.md#alerts
+
       # What is reserved counts, not what is used: empty rooms leave no space for others.
       - alert: UnibusRoomsNearLimit
         expr: max by (cluster) (unibus_recorder_reserved_bytes) > 0.7 * max by (cluster) (unibus_recorder_reserved_limit_bytes)

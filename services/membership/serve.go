@@ -120,6 +120,7 @@ func serve(ctx context.Context, c config, log *slog.Logger, p components) int {
 	background.Go(func() { maintainBlobStore(workCtx, log, p) })
 	background.Go(func() { pruneRoomKeys(workCtx, log, p) })
 	background.Go(func() { watchStateBackups(workCtx, p) })
+	background.Go(func() { measureAppAccounts(workCtx, p) })
 	auditWG.Go(func() { p.audit.Run(auditCtx) })
 	log.Info("serving", "node", c.node, "api", p.apiListener.Addr(), "admin", p.adminListener.Addr(), "version", version)
 

@@ -242,6 +242,12 @@ func (a *apiWorld) testGrantsAndTokens(t *testing.T) {
 			t.Errorf("%s for somebody else: %s", path, foreign)
 		}
 	}
+	var own, foreign bus.AppAccountList
+	user.Want(t, http.StatusOK, "GET", "/v1/app-accounts", nil).Decode(t, &own)
+	a.As(a.Bob).Want(t, http.StatusOK, "GET", "/v1/app-accounts", nil).Decode(t, &foreign)
+	if len(own.Accounts) != 1 || len(foreign.Accounts) != 0 {
+		t.Errorf("the user of an account sees %+v, and somebody else %+v", own, foreign)
+	}
 	a.As(a.Bob).Want(t, http.StatusNotFound, "DELETE", "/v1/tokens/"+made.Token.ID, nil)
 	user.MustChange(t, "DELETE", "/v1/tokens/"+made.Token.ID, nil)
 	a.AdminClient.MustChange(t, "DELETE", grant, nil)

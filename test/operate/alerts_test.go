@@ -49,6 +49,7 @@ func alertFaults() []alertFault {
 		{"rooms that reserve much", []string{"UnibusRoomsNearLimit"}, nil, roomsNearLimit},
 		{"rooms whose space ends in weeks", nil, []string{"UnibusFullSoon"}, storageFullInWeeks},
 		{"a bucket that is nearly full", []string{"UnibusBucketNearLimit"}, nil, bucketNearLimit},
+		{"an application account at its limit", []string{"UnibusAppAccountNearLimit"}, nil, appAccountAtLimit},
 		{"a certificate with five days left", []string{"UnibusCertificateExpiring", "UnibusCertificateExpiresSoon", "UnibusNodeAtRisk"}, nil, certificateExpiring},
 		{"a record that is no record", nil, []string{"UnibusBrokenRecords"}, brokenRecord},
 		{"eighty clients with one key", nil, []string{"UnibusUserCrowded"}, tooManyConnections},
@@ -146,6 +147,15 @@ func serviceDead(_ *testing.T, m *monitored, _ *prometheus) func() {
 		m.StartNode(3, cluster.Membership)
 		m.WaitHealthy(time.Minute)
 	}
+}
+
+func appAccountAtLimit(t *testing.T, m *monitored, _ *prometheus) func() {
+	m.WriteAdminSeed(m.Admin)
+	m.SetAccounts("shop connections=1")
+	p := m.addUser("shopper")
+	must(t, team.RetryCommand(func() cluster.Result { return m.CLI("account", "grant", "shop", "shopper", "--default") }))
+	m.ConnectRaw(1, p).KeepAlive()
+	return func() { m.SetAccounts("shop connections=2") }
 }
 
 func keyReplaced(t *testing.T, m *monitored, _ *prometheus) func() {

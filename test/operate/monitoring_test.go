@@ -362,7 +362,9 @@ func (m *monitored) checkMetricsExposed(t *testing.T) {
 			slices.Sort(want)
 			slices.Sort(got)
 			for _, name := range want {
-				if !slices.Contains(got, name) && !strings.HasPrefix(name, "unibus_account") && name != uncopiedMetric+"{}" { // this cluster has no company accounts, and no state backups
+				// This cluster has no company accounts, no application accounts, and no state backups.
+				isOptional := strings.HasPrefix(name, "unibus_account") || strings.HasPrefix(name, "unibus_app_account") || name == uncopiedMetric+"{}"
+				if !slices.Contains(got, name) && !isOptional {
 					t.Errorf("%s of n%d does not show %s", s, i, name)
 				}
 			}

@@ -47,6 +47,18 @@ var newServerNames = map[string]string{
 	"bus/rescue.RestoredToken.Revived":       "the same",
 	"bus/rescue.RestoredToken.KnownTo":       "the same",
 
+	"bus/sys.AppSurvey":           "unibusctl and the membership service ask the servers about application accounts",
+	"bus/sys.AppSurvey.Conn":      "the same",
+	"bus/sys.AppSurvey.IsSystem":  "the same",
+	"bus/sys.AppSurvey.Nodes":     "the same",
+	"bus/sys.AppSurvey.Includes":  "the same",
+	"bus/sys.AppSurvey.Run":       "the same",
+	"bus/sys.AppFaults":           "the same",
+	"bus/sys.FaultUnknownAccount": "the same",
+	"bus/admin.Live.AppAccounts":  "the API and unibusctl --direct show the same list",
+	"bus/sys.Monitor.AppFaults":   "the same",
+	"bus/sys.Monitor.AppStreams":  "the same",
+
 	"bus/setting.Names":           "the three programs, which are three modules, must know each other's variables",
 	"bus/setting.Check":           "the same",
 	"bus/setting.CheckEnviron":    "the same",

@@ -7,6 +7,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"unibus.internal/bus"
 	"unibus.internal/bus/sys"
 )
 
@@ -27,12 +28,14 @@ func collectMonitor(m *sys.Monitor, to metricSink) {
 	var v sys.Varz
 	var j sys.Jsz
 	var r sys.Routez
-	var vErr, jErr, rErr, hErr error
+	var apps []bus.AppStream
+	var vErr, jErr, rErr, hErr, appsErr error
 	var asking sync.WaitGroup
 	asking.Go(func() { v, vErr = m.Varz(ctx) })
 	asking.Go(func() { j, jErr = m.JszStreams(ctx) })
 	asking.Go(func() { r, rErr = m.Routez(ctx) })
 	asking.Go(func() { hErr = m.Healthz(ctx) })
+	asking.Go(func() { apps, appsErr = m.AppStreams(ctx) })
 	asking.Wait()
 	to.gauge(boolToFloat(vErr == nil), "unibus_nats_up", "1 if the node's nats-server answers.")
 	to.gauge(boolToFloat(hErr == nil), "unibus_nats_healthy", "1 if the node's nats-server is up to date with the cluster.")
@@ -48,6 +51,9 @@ func collectMonitor(m *sys.Monitor, to metricSink) {
 	}
 	if jErr == nil {
 		collectJsz(&j, to, v.Name)
+	}
+	if appsErr == nil {
+		collectAppStorage(sys.AppAccountsIn(v.Metadata), apps, to)
 	}
 }
 
@@ -95,8 +101,23 @@ func collectJsz(j *sys.Jsz, to metricSink, own string) {
 	to.gauge(float64(j.Config.MaxStorage), "unibus_nats_storage_limit_bytes", "Limit for the data of JetStream on this node.")
 	to.counter(float64(j.API.Errors), "unibus_nats_jetstream_api_errors_total",
 		"JetStream requests that the node's nats-server answered with an error.")
-	for _, a := range j.Accounts { // the configuration names the accounts, and there are only four
-		to.gauge(float64(a.LocalStorage()), "unibus_nats_storage_bytes", "Data that an account stores on this node.",
-			"account", a.Name)
+	for _, a := range j.Accounts {
+		collectStorage(a.Name, a.LocalStorage(), to)
 	}
+}
+
+func collectAppStorage(accounts sys.AppAccounts, streams []bus.AppStream, to metricSink) {
+	stored := map[bus.AppAccount]uint64{}
+	for _, s := range streams {
+		if !s.Memory {
+			stored[s.Account] += s.Bytes
+		}
+	}
+	for name := range accounts {
+		collectStorage(name.NATSAccount(), stored[name], to)
+	}
+}
+
+func collectStorage(account string, bytes uint64, to metricSink) {
+	to.gauge(float64(bytes), "unibus_nats_storage_bytes", "Data that an account stores on this node.", "account", account)
 }

@@ -15,6 +15,7 @@ import (
 // operations returns all routes below /v1, in the order of the documentation.
 func operations() []operation {
 	return slices.Concat(userOperations(), loginOperations(), connectionOperations(), inviteOperations(), roomOperations(), presenceOperations(),
+		appAccountOperations(),
 		responderOperations(), queueOperations(), consumerOperations(),
 		accessRequestOperations(), hookOperations(), forwarderOperations(), keyOperations(), blobOperations(), ssoOperations(), auditOperations(), clusterOperations(), batchOperations())
 }

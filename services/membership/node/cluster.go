@@ -43,11 +43,13 @@ func (n *Node) refreshMembers(ctx context.Context) {
 // publishStats collects the local server's stats every ten seconds and publishes them.
 func (n *Node) publishStats(ctx context.Context) {
 	m := statsCollector{node: n.cfg.Node, monitor: n.cfg.Monitor, apiCertExpiry: n.cfg.CertExpiry, isArchived: n.cfg.IsArchived}
+	apps := appCollector{monitor: n.cfg.Monitor}
 	for {
 		began := time.Now()
 		n.refreshMembers(ctx)
 		if out, err := m.collect(ctx, n.cfg.Now()); err == nil { // runChecks reports an unresponsive server
 			n.noteStalled(sys.UserAccount, m.faults)
+			apps.addTo(ctx, &out, n.cfg.Now())
 			n.mu.Lock()
 			out.RecordCounts, out.Damage = n.recordCounts, sharedNotices(n.storeReport)
 			out.Warnings = append(out.Warnings, n.recovery.warnings...)
@@ -142,7 +144,7 @@ func (n *Node) Cluster() bus.Cluster {
 		c := bus.ClusterNode{
 			Node: p.Node, Status: status, Faults: append([]bus.NodeFault{}, p.Faults...), Warnings: []bus.NodeFault{},
 			HeardMS: now.Sub(p.lastSeen).Milliseconds(), AheadMS: p.clockOffset.Milliseconds(),
-			Streams: []bus.NodeStream{}, Certificates: []bus.NodeCertificate{}, Messages: []int64{},
+			Streams: []bus.NodeStream{}, Certificates: []bus.NodeCertificate{}, Messages: []int64{}, SingleReplicas: []string{},
 		}
 		if status != bus.NodeServing {
 			c.Why = statusReason(p, status)
@@ -150,6 +152,8 @@ func (n *Node) Cluster() bus.Cluster {
 		if m := n.stats[p.Node]; m != nil {
 			c.Server, c.MetaLeader, c.Replicas, c.Leads, c.Space = m.Server, m.MetaLeader, len(m.Replicas), m.LeaderCount, m.Space
 			c.Memory = m.Memory
+			c.SingleReplicas = append(c.SingleReplicas, m.SingleReplicas...)
+			c.SingleReplicaCount = m.SingleReplicaCount
 			c.Streams = append(c.Streams, m.Streams...)
 			c.Warnings, c.Certificates, c.Messages = append(c.Warnings, m.Warnings...), append(c.Certificates,
 				m.Certificates...), append(c.Messages, m.Messages...)

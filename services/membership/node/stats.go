@@ -48,6 +48,9 @@ type nodeStats struct {
 	Damage       []storecheck.DamageNotice `json:"damage,omitempty"`
 	CatchingUp   bool                      `json:"catches_up,omitempty"` // its server copies a stream from another one
 	Idle         []string                  `json:"idle,omitempty"`       // see statsCollector.idleReplicas
+
+	SingleReplicas     []string `json:"single_replicas,omitempty"` // see bus.ClusterNode
+	SingleReplicaCount int      `json:"single_replica_count,omitempty"`
 }
 
 // statsCollector collects the stats of the local nats-server.

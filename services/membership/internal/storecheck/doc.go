@@ -25,5 +25,6 @@
 //
 // A crash may tear or lose what the server had not synced, which is not damage: the server replays
 // it from its log, and crash.go mends what it cannot. Files in an unknown format, such as encrypted
-// or compressed ones or those of a newer server, are reported as unchecked and left alone.
+// or compressed ones or those of a newer server, are reported as unchecked and left alone. The
+// streams of application accounts are neither checked nor touched.
 package storecheck

@@ -16,6 +16,7 @@ import (
 	"syscall"
 	"time"
 
+	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
 )
 
@@ -46,6 +47,13 @@ func (g raftGroupMeta) isValid() bool {
 	m := g.Metadata
 	isKnown := m.Type == "stream" || (m.Type == "consumer" && IsValidStreamName(m.Consumer))
 	return isKnown && IsValidStreamName(m.Stream) && IsValidStreamName(m.Account)
+}
+
+// isOfApp reports whether the group is in an application account. The check leaves those alone: their streams may have the names
+// of ours, no second copy, and settings whose effect on the files it cannot tell from damage.
+func (g raftGroupMeta) isOfApp() bool {
+	_, isApp := bus.AppAccountOf(g.Metadata.Account)
+	return isApp
 }
 
 // Open returns a Store for the nats-server whose store_dir is dir. reportPath is the file for the Report, by which it
@@ -170,7 +178,7 @@ func (s *Store) findReplicas() error {
 		} else if !known && (readJSON(filepath.Join(raftRoot, name, "meta.inf"), &g) != nil || !g.isValid()) {
 			continue
 		}
-		if s.groups[name] = g; g.Metadata.Type == "consumer" {
+		if s.groups[name] = g; g.Metadata.Type == "consumer" || g.isOfApp() {
 			continue
 		}
 		if other, ok := newest[g.Metadata.Stream]; !ok || g.Created.After(s.groups[other].Created) {

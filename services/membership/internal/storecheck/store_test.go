@@ -261,3 +261,22 @@ func FuzzFormats(f *testing.F) {
 		(&logChanges{lastWriteBySubject: map[string]int64{}, deleted: map[uint64]bool{}}).add(&record{payload: data})
 	})
 }
+
+// A newer stream of an application account with the name of ours does not take its place, and its own files are left alone.
+func TestCheckIgnoresApplicationAccounts(t *testing.T) {
+	f := newFixture(t, `,"max_bytes":1000000`)
+	f.check()
+	root := filepath.Join(f.dir, "jetstream")
+	f.write(filepath.Join(root, "SYS", "_js_", "S-R3F-foreign", "meta.inf"),
+		[]byte(`{"Created":"2026-06-01T00:00:00Z","metadata":{"type":"stream","account":"APP_shop","stream":"ROOM_ops"}}`))
+	foreign := filepath.Join(root, "APP_shop", "streams", "ROOM_ops")
+	f.write(filepath.Join(foreign, "meta.inf"), []byte(`{"num_replicas":3}`))
+	f.write(filepath.Join(foreign, "msgs", "1.blk"), []byte("no record"))
+	if n := f.check(); n != (DamageNotice{}) {
+		t.Fatalf("a notice about the account's stream: %+v", n)
+	}
+	f.edit(f.stream("msgs/1.blk"), flipBit)
+	if n := f.check(); n.State != StateQuarantined || exists(f.stream("msgs/1.blk")) || !exists(filepath.Join(foreign, "msgs", "1.blk")) {
+		t.Errorf("our damaged replica is not the one that is set aside: %+v", n)
+	}
+}

@@ -1,0 +1,98 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+	"unibus.internal/bus/sys"
+)
+
+// AppAccounts returns the application accounts that q selects: those that a server has, and those of which only grants are left.
+func (l *Live) AppAccounts(ctx context.Context, q bus.AppAccountQuery) (bus.AppAccountList, error) {
+	grants, err := l.Grants(ctx, bus.GrantQuery{Account: q.Account, User: q.User})
+	if err != nil {
+		return bus.AppAccountList{}, err
+	}
+	users := map[bus.AppAccount]int{}
+	for _, g := range grants {
+		users[g.Account]++
+	}
+	nodes, err := l.View.Nodes(ctx)
+	if err != nil {
+		return bus.AppAccountList{}, err
+	}
+	list, err := sys.AppSurvey{Conn: l.Conn, Nodes: nodes, Includes: func(name bus.AppAccount) bool {
+		return (q.Account == "" || name == q.Account) && (q.User == "" || users[name] > 0)
+	}}.Run(ctx)
+	if err != nil || len(list.Missing) == len(nodes) {
+		return bus.AppAccountList{}, errNoAccountsListed()
+	}
+	for i := range list.Accounts {
+		a := &list.Accounts[i]
+		a.Users = users[a.Name]
+		delete(users, a.Name)
+	}
+	for name, count := range users {
+		list.Accounts = append(list.Accounts, bus.AppAccountInfo{Name: name, Users: count, MissingOn: []string{}, Streams: []bus.AppStream{}})
+	}
+	slices.SortFunc(list.Accounts, func(a, b bus.AppAccountInfo) int { return cmp.Compare(a.Name, b.Name) })
+	return list, nil
+}
+
+func errNoAccountsListed() error {
+	return bus.E(bus.Unavailable, "no server lists its application accounts in time").WithHint("unibusctl cluster status")
+}
+
+// serversTimeout is how long a grant waits for the last server. A node that is down must not slow every grant.
+const serversTimeout = 500 * time.Millisecond
+
+// checkAccountDeclared returns an error if a user is to get an account that a running server lacks. That catches a misspelt name.
+// It also keeps programs out of a new account until the last server has it, which would not learn of earlier subscriptions.
+// A grant that the user has already may always change.
+func (l *Live) checkAccountDeclared(ctx context.Context, account bus.AppAccount, k bus.UserKey) error {
+	state := l.View.State()
+	u, _, err := state.Find(k.NKey())
+	if _, holds := u.GrantFor(account, state.Now); err != nil || holds || l.View.Level() < stream.Level9 {
+		return err // the Store explains the level
+	}
+	if _, err := bus.ParseAppAccount(string(account)); err != nil {
+		return err
+	}
+	nodes, err := l.View.Nodes(ctx)
+	if err != nil {
+		return err
+	}
+	soon, cancel := context.WithTimeout(ctx, serversTimeout)
+	defer cancel()
+	servers, _ := sys.RequestAppAccounts(soon, l.Conn, nodes) // the answers before the timeout count
+	if len(servers) <= len(nodes)/2 {
+		servers, _ = sys.RequestAppAccounts(ctx, l.Conn, nodes)
+	}
+	return checkServersHave(account, servers)
+}
+
+func checkServersHave(account bus.AppAccount, servers map[string]sys.AppAccounts) error {
+	var lacking []string
+	for _, node := range slices.Sorted(maps.Keys(servers)) {
+		if _, has := servers[node][account]; !has {
+			lacking = append(lacking, node)
+		}
+	}
+	switch {
+	case len(servers) == 0:
+		return errNoAccountsListed()
+	case len(lacking) == len(servers):
+		return bus.E(bus.NotFound, "there is no account %s: an operator must declare it first", account).
+			WithHint("unibusctl account list; to declare one: unibusctl help declare-accounts")
+	case len(lacking) > 0:
+		return bus.E(bus.Conflict, "account %s has not reached %s yet", account, strings.Join(lacking, " and ")).
+			WithHint("unibusctl cluster rollout reload --yes")
+	}
+	return nil
+}

@@ -1,0 +1,42 @@
+package bus
+
+// AppAccountList lists application accounts, sorted by name.
+type AppAccountList struct {
+	Accounts []AppAccountInfo `json:"accounts"`
+	// Missing names the nodes that have not answered. Their connections are not counted, and streams that only they have are not
+	// listed.
+	Missing []string `json:"missing"`
+}
+
+// AppAccountQuery selects application accounts. Anybody but an admin gets only those that they may use.
+type AppAccountQuery struct {
+	Account AppAccount
+	User    string // only the accounts for which this user has a grant
+}
+
+// AppAccountInfo is the state of an application account.
+type AppAccountInfo struct {
+	Name      AppAccount       `json:"name"`
+	Declared  bool             `json:"declared"`   // a server has it; otherwise only grants are left of it
+	MissingOn []string         `json:"missing_on"` // nodes whose server lacks it, although another has it
+	Limits    AppAccountLimits `json:"limits"`
+	Usage     AppAccountLimits `json:"usage"` // of each limit; its consumers are those of the stream that has the most
+	Users     int              `json:"users"` // number of those with a grant, among the users that the query selects
+	Streams   []AppStream      `json:"streams"`
+}
+
+// AppStream is a stream of an application account. Key-value buckets and object stores are streams too.
+type AppStream struct {
+	Account       AppAccount `json:"account"`
+	Name          string     `json:"name"`
+	Memory        bool       `json:"memory"`         // it is not stored on disk
+	SingleReplica bool       `json:"single_replica"` // it is unavailable while its node is down, and lost with that node's disk
+	Nodes         []string   `json:"nodes"`          // those that have reported a replica
+	Leader        string     `json:"leader"`         // empty during an election, and without a quorum
+	Messages      uint64     `json:"messages"`
+	Bytes         uint64     `json:"bytes"` // of one replica
+	Consumers     int        `json:"consumers"`
+}
+
+// FullName returns ACCOUNT/STREAM.
+func (s AppStream) FullName() string { return string(s.Account) + "/" + s.Name }

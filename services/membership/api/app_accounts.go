@@ -1,0 +1,51 @@
+package api
+
+import (
+	"context"
+	"net/http"
+
+	"unibus.internal/bus"
+)
+
+type appAccountsQuery struct {
+	Account bus.AppAccount `query:"app_account"`
+	User    userName       `query:"user" doc:"only the accounts that this user may use; for anybody but an admin always the caller"`
+}
+
+func (q *appAccountsQuery) target(c *caller) target { return (&loginsQuery{User: q.User}).target(c) }
+
+func (a *api) listAppAccounts(ctx context.Context, c *caller, in *appAccountsQuery) (bus.AppAccountList, error) {
+	list, err := c.admin.AppAccounts(ctx, bus.AppAccountQuery{Account: in.Account, User: (&loginsQuery{User: in.User}).user(c)})
+	if err != nil || c.isAdmin() {
+		return list, err
+	}
+	u, _, err := c.state.Find(c.key.NKey())
+	for i := range list.Accounts {
+		// Only with full rights could the caller ask the servers for the names of the streams.
+		if g, _ := u.GrantFor(list.Accounts[i].Name, c.state.Now); g.Mode != bus.AccountFull {
+			list.Accounts[i].Streams = []bus.AppStream{}
+		}
+	}
+	return list, err
+}
+
+// appAccountOperations returns the route for the state of application accounts.
+func appAccountOperations() []operation {
+	shop := bus.AppAccountInfo{
+		Name: "shop", Declared: true, MissingOn: []string{}, Users: 2,
+		Limits: bus.AppAccountLimits{Disk: 1 << 30, Memory: 32 << 20, Streams: 20, Consumers: 50, Connections: 500},
+		Usage:  bus.AppAccountLimits{Disk: 3 << 20, Streams: 1, Consumers: 2, Connections: 4},
+		Streams: []bus.AppStream{
+			{Account: "shop", Name: "ORDERS", Nodes: []string{"n1", "n2", "n3"}, Leader: "n2", Messages: 4096, Bytes: 1 << 20, Consumers: 2},
+		},
+	}
+	return []operation{
+		queryOperation(operationSpec{
+			id: "listAppAccounts", method: http.MethodGet, path: "/v1/app-accounts", tag: "cluster", summary: "List the application accounts",
+			detail: "Admins see all. Others see those that they may use, and the streams only with full rights. " +
+				"The nodes in missing did not answer, so their connections and the streams that only they have are not counted.",
+			response: bus.AppAccountList{Accounts: []bus.AppAccountInfo{shop}, Missing: []string{}},
+			errors:   []int{http.StatusForbidden, http.StatusNotFound},
+		}, loginList, (*api).listAppAccounts),
+	}
+}

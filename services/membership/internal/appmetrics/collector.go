@@ -1,0 +1,104 @@
+// Package appmetrics exports the usage and the limits of application accounts. The limits hold for the whole cluster, so every
+// node asks all servers, and exports the same values.
+package appmetrics
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/lease"
+	"unibus.internal/bus/stream"
+	"unibus.internal/bus/sys"
+)
+
+// Collector is a prometheus.Collector. A scrape gets the result of the last Refresh, because asking the servers takes seconds
+// while one is down.
+type Collector struct {
+	view                  *lease.View
+	usage, limit, singles *prometheus.Desc
+
+	mu         sync.Mutex
+	accounts   []bus.AppAccountInfo
+	measuredAt time.Time
+	isUnread   bool // no scrape has read accounts yet
+}
+
+// New returns a Collector that asks the servers over the connection of view.
+func New(view *lease.View) *Collector {
+	return &Collector{
+		view: view,
+		usage: prometheus.NewDesc("unibus_app_account_usage",
+			"What an application account uses of a limit: bytes of disk or memory, streams, consumers of its busiest stream, or connections.",
+			[]string{"app_account", "resource"}, nil),
+		limit: prometheus.NewDesc("unibus_app_account_limit", "A limit of an application account, in the unit of unibus_app_account_usage.",
+			[]string{"app_account", "resource"}, nil),
+		singles: prometheus.NewDesc("unibus_app_account_single_replica_streams",
+			"Streams of an application account that have only one replica.", []string{"app_account"}, nil),
+	}
+}
+
+// maxUnreadAge is how old a result may get while nobody scrapes.
+const maxUnreadAge = 2 * time.Minute
+
+// Refresh asks the servers, unless nobody has read the last result and it is recent. After a failure nothing is exported.
+func (c *Collector) Refresh(ctx context.Context) {
+	c.mu.Lock()
+	canWait := c.isUnread && c.view.Config().Now().Sub(c.measuredAt).Abs() < maxUnreadAge
+	c.mu.Unlock()
+	if canWait || c.view.Level() < stream.Level9 {
+		return
+	}
+	var list bus.AppAccountList
+	nodes, err := c.view.Nodes(ctx)
+	if err == nil {
+		list, err = sys.AppSurvey{Conn: c.view.Config().Conn, Nodes: nodes}.Run(ctx)
+	}
+	if err != nil {
+		list.Accounts = nil
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.accounts = list.Accounts
+	c.measuredAt = c.view.Config().Now()
+	c.isUnread = true
+}
+
+// Describe implements prometheus.Collector.
+func (c *Collector) Describe(to chan<- *prometheus.Desc) {
+	to <- c.usage
+	to <- c.limit
+	to <- c.singles
+}
+
+// Collect implements prometheus.Collector. It makes no requests.
+func (c *Collector) Collect(to chan<- prometheus.Metric) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.isUnread = false
+	for _, a := range c.accounts {
+		name := string(a.Name)
+		for desc, values := range map[*prometheus.Desc]bus.AppAccountLimits{c.usage: a.Usage, c.limit: a.Limits} {
+			for resource, value := range byResource(values) {
+				to <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, float64(value), name, resource)
+			}
+		}
+		singles := 0
+		for _, s := range a.Streams {
+			if s.SingleReplica {
+				singles++
+			}
+		}
+		to <- prometheus.MustNewConstMetric(c.singles, prometheus.GaugeValue, float64(singles), name)
+	}
+}
+
+// byResource names the limits as the inventory does.
+func byResource(l bus.AppAccountLimits) map[string]int64 {
+	return map[string]int64{
+		"disk": l.Disk, "memory": l.Memory, "streams": int64(l.Streams), "consumers": int64(l.Consumers), "connections": int64(l.Connections),
+	}
+}
