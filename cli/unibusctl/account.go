@@ -17,6 +17,8 @@ func accountCommand(a *app) *cli.Command {
 		Description: "An application account is an ordinary NATS account, with subjects and streams of its own. The\n" +
 			"operator declares it, and admins grant it to users: unibusctl help accounts.",
 		Subcommands: []*cli.Command{
+			accountListCommand(a),
+			accountShowCommand(a),
 			accountGrantCommand(a),
 			accountRevokeCommand(a),
 			accountContextCommand(a),

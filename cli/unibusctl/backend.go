@@ -28,6 +28,7 @@ type backend interface {
 
 // loginBackend executes the commands for the grants of application accounts, and for login tokens.
 type loginBackend interface {
+	AppAccounts(ctx context.Context, q bus.AppAccountQuery) (bus.AppAccountList, error)
 	GrantAccount(ctx context.Context, account bus.AppAccount, user string, c bus.GrantChange) (bus.Change, error)
 	RevokeAccount(ctx context.Context, account bus.AppAccount, user string) (bus.Change, error)
 	Grants(ctx context.Context, q bus.GrantQuery) ([]bus.GrantInfo, error)

@@ -24,7 +24,10 @@ func localCommand(a *app) *cli.Command {
 			"One machine is not highly available, but the cluster can grow to three without losing anything.\n" +
 			"This needs Linux.\n\n" +
 			"   unibusctl local up\n   unibusctl local status\n   unibusctl local down",
-		Subcommands: []*cli.Command{localUpCommand(a), localDownCommand(a), localStatusCommand(a), localRestartCommand(a), localGrowCommand(a), localNodeCommand(a)},
+		Subcommands: []*cli.Command{
+			localUpCommand(a), localDownCommand(a), localStatusCommand(a), localRestartCommand(a), localAccountCommand(a), localGrowCommand(a),
+			localNodeCommand(a),
+		},
 	}
 }
 

@@ -79,6 +79,7 @@ nav:
       - operate/one-machine.md
       - operate/containers.md
       - operate/company-accounts.md
+      - operate/accounts.md
       - operate/load-balancer.md
       - operate/moving-in.md
   - Operate:

@@ -1,7 +1,9 @@
 package deploy
 
 import (
+	"cmp"
 	"context"
+	"encoding/base64"
 	"fmt"
 	"os"
 	"os/exec"
@@ -165,6 +167,9 @@ func (d *deployment) preflight() error {
 		if err := h.CheckDeployable(h.probe); err != nil {
 			return err
 		}
+		if err := nodes.CheckAccountsKept(d.inventory.AccountNames(), h.probe.AppStreams); err != nil {
+			return err
+		}
 		if other := machines[h.probe.MachineID]; other != "" && h.probe.MachineID != "unknown" {
 			return bus.E(bus.Conflict, "%s and %s are one machine (machine-id %s)", other, h.Name, h.probe.MachineID).
 				WithHint("correct the inventory; a cloned system needs a machine-id of its own")
@@ -289,7 +294,7 @@ func Rollback(ctx context.Context, c *term.Console, o Options, to string, uninst
 	}
 	actions := map[string]string{"kept": "restore", "absent": "remove"}
 	all, last, differ := []nodeReport{}, []string{}, false
-	var configLossErr error     // error for the first running node that would lose its configuration
+	var configLossErr error     // error for the first running node that would lose its configuration, or an account
 	for _, h := range d.hosts { // query all nodes before changing any
 		response, err := h.Run(ctx, "entries", to)
 		if err != nil {
@@ -305,7 +310,7 @@ func Rollback(ctx context.Context, c *term.Console, o Options, to string, uninst
 		}
 		all = append(all, h.newReport(changes, true))
 		if configLossErr == nil && !uninstall {
-			configLossErr = h.checkKeepsConfig(response.Get("runs"), changes)
+			configLossErr = cmp.Or(h.checkKeepsConfig(response.Get("runs"), changes), checkKeepsAccounts(response))
 		}
 	}
 	// A stage may have reached only some nodes. The last backup of the others is then
@@ -354,6 +359,20 @@ func (h *host) checkKeepsConfig(unit string, changes []fileChange) error {
 	}
 	return bus.E(bus.Conflict, "%s runs, and this would undo its first stage: %s could not start again", h.Name, unit).
 		WithHint("--to ID names a later backup; to take unibus off this node: ssh %s systemctl disable --now unibus.target unibus-nats, then the same command; or at once with --uninstall", h.SSH)
+}
+
+// checkKeepsAccounts returns an error if a rollback would restore a configuration without an account that has streams. entries is
+// the node's description of that rollback.
+func checkKeepsAccounts(entries nodes.ScriptOutput) error {
+	encoded := entries.Get("accounts")
+	if encoded == "" { // the file stays as it is
+		return nil
+	}
+	text, err := base64.StdEncoding.DecodeString(encoded)
+	if err != nil {
+		return bus.E(bus.Internal, "the earlier accounts.conf came back damaged")
+	}
+	return nodes.CheckAccountsKept(nodeconf.DeclaredAccounts(text), entries.AppStreams())
 }
 
 // withResumeHint adds to err the commands that resume the rollback on the remaining nodes. A node that did not respond

@@ -24,11 +24,19 @@ func Pages(in fs.FS) (pages []Page, err error) {
 		}
 		text, err := fs.ReadFile(in, file)
 		title, rest, _ := strings.Cut(string(text), "\n")
-		pages = append(pages, Page{strings.TrimSuffix(path.Base(file), ".md"), strings.TrimPrefix(title, "# "), rest})
+		pages = append(pages, Page{pageName(file), strings.TrimPrefix(title, "# "), rest})
 		return err //nolint:wrapcheck // as above
 	})
 	slices.SortFunc(pages, func(a, b Page) int { return strings.Compare(a.Name, b.Name) })
 	return pages, err
+}
+
+// pageName returns the name of a file, unless a page of another directory has that too.
+func pageName(file string) string {
+	if file == "operate/accounts.md" {
+		return "declare-accounts"
+	}
+	return strings.TrimSuffix(path.Base(file), ".md")
 }
 
 // Find returns the page with a name, or the only one whose name contains it.

@@ -104,6 +104,7 @@ func (l *linter) check(against string) {
 	if against != "" {
 		l.checkReloadFrom(filepath.Clean(against))
 	}
+	l.checkRemovedAccounts()
 }
 
 // loadConfig parses the configuration, and reports whether that worked.

@@ -140,6 +140,7 @@ func (l *linter) checkAccounts() {
 	for _, u := range static {
 		l.checkStaticUser(u)
 	}
+	l.checkAppAccounts()
 	l.checkStorageLimits()
 	l.checkMappings()
 }
@@ -297,7 +298,8 @@ func isRestrictive(rule *confValue) bool {
 const maxStorageFraction = 0.7
 
 // checkStorageLimits checks that the accounts' combined storage limits fit within a node's JetStream storage. The server
-// counts all three replicas against an account's limit, so each node stores only a third of it.
+// counts all three replicas against an account's limit, so each node stores only a third of it. An application account can put
+// all of it on one node, in streams with one replica.
 func (l *linter) checkStorageLimits() {
 	const path = "jetstream.max_file_store|max_file"
 	store, ok := l.setting(path).number()
@@ -311,8 +313,14 @@ func (l *linter) checkStorageLimits() {
 		if js == nil || isOff(js) || strings.EqualFold(js.text, "disabled") {
 			continue
 		}
-		limit := js.lookup("max_store|max_file|max_disk|store|disk")
+		limit := js.lookup(diskLimitNames)
 		n, ok := limit.number()
+		if _, isApp := bus.AppAccountOf(account.key); isApp {
+			if ok && n > 0 { // checkAppLimits reports the others
+				sum, last = sum+n, limit.pos
+			}
+			continue
+		}
 		if !ok || n < 0 {
 			l.addCritical(js.pos, fmt.Sprintf("account %s may fill the whole store: then nothing can be written, not even a revoke", account.key), "jetstream: { max_file: 6GB }")
 			continue

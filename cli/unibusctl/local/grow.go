@@ -66,6 +66,9 @@ func (c *Cluster) Grow(ctx context.Context, o GrowOptions) (grown Grown, err err
 	if err != nil {
 		return grown, err
 	}
+	if err := g.checkNoSingleReplicas(ctx); err != nil {
+		return grown, err
+	}
 	if err := g.checkMachines(ctx); err != nil {
 		return grown, err
 	}
@@ -138,7 +141,7 @@ func checkTarget(current, target *nodes.Inventory) error {
 			return bus.E(bus.Invalid, "%s:%d: %s has a loopback address, which other machines cannot reach", target.Path, n.Line, n.Name)
 		}
 	}
-	return nil
+	return checkAccountsMove(current, target)
 }
 
 // hasMoved reports whether the local node has already made way for the one on h.
@@ -260,6 +263,9 @@ func (g *growth) moveAll(ctx context.Context) error {
 		if g.hasMoved(h) {
 			continue
 		}
+		if err := g.checkNoSingleReplicas(ctx); err != nil { // programs go on creating streams
+			return err
+		}
 		began := g.Now()
 		g.Infof("%s: moving to %s", h.Name, h.SSH)
 		err := g.switchOver(ctx, h)
@@ -335,7 +341,7 @@ func (g *growth) retireAsOwner(successor nodes.Node) error {
 // waitForGate waits until all three nodes, wherever they are now, have all data.
 func (g *growth) waitForGate(ctx context.Context, timeout time.Duration) error {
 	_, err := rollout.WaitHealthy(ctx, g.Console, rollout.Options{
-		Inventory: g.inventory.Path, GateTimeout: timeout, Live: g.Live,
+		Inventory: g.inventory.Path, GateTimeout: timeout, Live: g.Live, WaitsForAccounts: true,
 		Endpoints: nodes.Reach{CA: g.homeCAFile(), OpsSeed: g.inHome("secrets", "ops.nk"), SysSeed: g.inHome("secrets", "sys.nk")},
 	})
 	return err
@@ -382,14 +388,19 @@ func (c *Cluster) reloadRoutes() error {
 	if err := c.configure(); err != nil {
 		return err
 	}
-	after, err := c.digests()
-	if err != nil {
-		return err
-	}
 	for _, n := range c.localNodes() {
 		if err := c.reloadServer(n.Name); err != nil {
 			return err
 		}
+	}
+	return c.keepCurrent(before)
+}
+
+// keepCurrent notes that the services which were current, by the digests before, have loaded all that has changed since.
+func (c *Cluster) keepCurrent(before map[string]string) error {
+	after, err := c.digests()
+	if err != nil {
+		return err
 	}
 	for key, p := range c.state.Processes {
 		if p.Digest == before[key] {

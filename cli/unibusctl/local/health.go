@@ -166,7 +166,7 @@ func (c *Cluster) probeAll(ctx context.Context) error {
 func (c *Cluster) probe(ctx context.Context, n nodes.Node, s service) error {
 	switch s {
 	case natsServer:
-		return c.getHealth(ctx, loopbackURL("http", n.Ports.Monitor)+"/healthz")
+		return probeServer(ctx, n)
 	case authcallout:
 		return c.getHealth(ctx, loopbackURL("http", n.Ports.AuthcalloutAdmin)+"/readyz")
 	}
@@ -174,6 +174,21 @@ func (c *Cluster) probe(ctx context.Context, n nodes.Node, s service) error {
 		return errors.New(c.RewriteHint(n.Name, err.Error()))
 	}
 	return nil
+}
+
+// probeServer returns nil if a nats-server is healthy, whatever the streams of application accounts do.
+func probeServer(ctx context.Context, n nodes.Node) error {
+	monitor, err := monitorOf(n)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	err = monitor.Healthz(ctx)
+	if dial, ok := errors.AsType[*net.OpError](err); ok {
+		return dial
+	}
+	return err
 }
 
 func (c *Cluster) getHealth(ctx context.Context, url string) error {

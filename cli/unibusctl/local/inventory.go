@@ -182,9 +182,14 @@ func (c *Cluster) writeRows(rows []string) error {
 	for i, row := range rows {
 		fmt.Fprintf(&next, "NODE_%d=\"%s\"\n", i+1, row)
 	}
+	return c.replaceInventory(next.Bytes())
+}
+
+// replaceInventory writes and loads the inventory. An invalid text changes nothing.
+func (c *Cluster) replaceInventory(text []byte) error {
 	draft := c.path(inventoryFile + ".new")
 	defer os.Remove(draft) //nolint:errcheck // it is gone after the rename
-	if err := term.WriteFile(draft, next.Bytes(), 0o600, true); err != nil {
+	if err := term.WriteFile(draft, text, 0o600, true); err != nil {
 		return err
 	}
 	if _, err := nodes.ReadInventory(draft); err != nil {

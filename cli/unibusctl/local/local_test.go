@@ -32,7 +32,7 @@ func configuredCluster(t *testing.T) *Cluster {
 	console := &term.Console{Err: term.NewScreen(io.Discard), Now: time.Now, Getenv: func(string) string { return "" }}
 	c, err := Open(console, Options{Dir: t.TempDir(), Rand: rand.Reader})
 	must(t, err)
-	must(t, c.applyOptions(UpOptions{}))
+	must(t, c.applyOptions(t.Context(), UpOptions{}))
 	return c
 }
 
@@ -169,7 +169,7 @@ func TestProfileKeepsAReplacedIdentity(t *testing.T) {
 	text, err := os.ReadFile(c.path("profile.json"))
 	must(t, err)
 	must(t, c.writeFile("profile.json", bytes.Replace(text, []byte("admin.nk"), []byte("rotated.nk"), 1)))
-	must(t, c.applyOptions(UpOptions{Host: "bus.lan"}))
+	must(t, c.applyOptions(t.Context(), UpOptions{Host: "bus.lan"}))
 	must(t, c.saveProfile())
 	if text, _ = os.ReadFile(c.path("profile.json")); !bytes.Contains(text, []byte("rotated.nk")) || !bytes.Contains(text, []byte("bus.lan")) {
 		t.Errorf("the profile: %s", text)

@@ -1,6 +1,7 @@
 package local
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net"
@@ -85,10 +86,10 @@ func (c *Cluster) startAll(ctx context.Context, o UpOptions) (keys []string, err
 	if err := c.checkPortsFree(plannedNodes(c.inventory, o.Host, o.Ports)); err != nil {
 		return nil, err
 	}
-	if err := c.applyOptions(o); err != nil {
+	if err := c.applyOptions(ctx, o); err != nil {
 		return nil, err
 	}
-	if err := c.checkFeatures(); err != nil {
+	if err := cmp.Or(c.checkFeatures(), c.checkAccountRules()); err != nil {
 		return nil, err
 	}
 	if err := c.warnAboutSettings(); err != nil {
@@ -131,10 +132,15 @@ func (c *Cluster) Render(ctx context.Context, o UpOptions) error {
 	if err := c.prepareDir(); err != nil {
 		return err
 	}
-	return c.withLock(ctx, func() error { return c.applyOptions(o) })
+	return c.withLock(ctx, func() error { return c.applyOptions(ctx, o) })
 }
 
-func (c *Cluster) applyOptions(o UpOptions) error {
+func (c *Cluster) applyOptions(ctx context.Context, o UpOptions) error {
+	if c.inventory != nil {
+		if err := c.checkAccountsKept(ctx, c.inventory.AccountNames()); err != nil {
+			return err
+		}
+	}
 	if err := c.writeRows(formatRows(plannedNodes(c.inventory, o.Host, o.Ports))); err != nil {
 		return err
 	}

@@ -197,6 +197,7 @@ type Probe struct {
 	StageInterrupted bool             // a stage was interrupted there
 	FreeBytes        map[string]int64 // free bytes by directory
 	Changes          []Change         // the files that differ, in the order in which they were given
+	AppStreams       []bus.AppStream  // the streams of application accounts in its store
 }
 
 // Probe inspects the node before a deployment and compares its files with the given ones. It changes nothing.
@@ -211,7 +212,7 @@ func (h *Host) Probe(ctx context.Context, files []File) (*Probe, error) {
 	}
 	p := &Probe{
 		Name: output.Get("node"), Arch: output.Get("arch"), MachineID: output.Get("machine"),
-		StageInterrupted: output.Get("unfinished") != "", FreeBytes: map[string]int64{},
+		StageInterrupted: output.Get("unfinished") != "", FreeBytes: map[string]int64{}, AppStreams: output.AppStreams(),
 	}
 	existing := map[string]remoteFile{}
 	for _, l := range output {

@@ -8,6 +8,7 @@ set -eu
 base=/var/lib/unibus-deploy
 incoming=$base/incoming
 self=/etc/unibus/node.env
+etc=${self%/*}
 
 fault() {
 	echo "fault $*"
@@ -15,6 +16,8 @@ fault() {
 }
 
 sum() { sha256sum <"$1" | cut -d' ' -f1; }
+
+storedir() { sed -n 's/^JETSTREAM_DIR: *"\(.*\)"$/\1/p' "$etc/nats/node.conf"; }
 
 # probe PATH...: prints the state of the node and of these files. It changes
 # nothing.
@@ -34,9 +37,21 @@ probe() {
 		fi
 		[ ! -e "$path" ] || fault "$path is there and is no file"
 	done
+	streams
 	# These directories may be on different file systems.
 	for dir in /usr /etc /var/lib; do
 		echo "free $(df --output=avail -k "$dir" | tail -n 1 | tr -d ' ') $dir"
+	done
+}
+
+# streams: prints the account and the name of each stream of an application account that
+# has files in the store.
+streams() {
+	[ -f "$etc/nats/node.conf" ] || return 0
+	store=$(storedir)
+	for dir in "$store"/jetstream/APP_*/streams/*; do
+		account=${dir%/streams/*}
+		[ ! -d "$dir" ] || printf 'stream %s %s\n' "${account##*/}" "${dir##*/}"
 	done
 }
 
@@ -213,12 +228,17 @@ since() {
 	done | LC_ALL=C sort -u -k 3
 }
 
-# entries ID: prints what a rollback to that backup would do, and which units run. It
-# changes nothing.
+# entries ID: prints what a rollback to that backup would do, which units run, and
+# the streams and the accounts.conf that would meet. It changes nothing.
 entries() {
 	choose "$1"
 	echo "backup $to"
 	since | cut -d' ' -f1,3
+	streams
+	since | while read -r was from path; do
+		[ "$was $path" != "kept $etc/nats/conf.d/accounts.conf" ] ||
+			echo "accounts $(base64 -w0 <"$base/backups/$from/tree$path")"
+	done
 	for unit in nats authcallout membership; do
 		! systemctl --quiet is-active "unibus-$unit.service" || echo "runs unibus-$unit"
 	done
@@ -324,7 +344,7 @@ restart() {
 empty() {
 	mkdir -p "$base"
 	lock
-	store=$(sed -n 's/^JETSTREAM_DIR: *"\(.*\)"$/\1/p' /etc/unibus/nats/node.conf)
+	store=$(storedir)
 	[ -n "$store" ] || fault "nats/node.conf names no JETSTREAM_DIR"
 	for unit in unibus-membership unibus-authcallout unibus-nats; do
 		systemctl stop "$unit.service" || fault "$unit did not stop"

@@ -39,6 +39,9 @@ func RemoveNode(ctx context.Context, c *term.Console, reach nodes.Reach, node st
 		return bus.E(bus.Unavailable, "only %s answers: without a second node there is no quorum to decide this",
 			strings.Join(running, ", ")).WithHint("unibusctl cluster status")
 	}
+	if accounts, _ := (sys.AppSurvey{Conn: nc, IsSystem: true, Nodes: running}).Run(ctx); len(accounts.Accounts) > 0 {
+		c.Infof("WARNING: streams of application accounts whose only replica is on %s are lost with it; unibusctl cluster status names them", node)
+	}
 	if err := c.Confirm(fmt.Sprintf("forget %s permanently? It may come back only with an empty store", node)); err != nil {
 		return err
 	}

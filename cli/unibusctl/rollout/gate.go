@@ -101,13 +101,21 @@ func (g *healthGate) waitUntilHealthy(ctx context.Context, except string) error 
 	ctx, cancel := context.WithTimeout(ctx, cmp.Or(g.GateTimeout, gateTimeout))
 	defer cancel()
 	reported := ""
+	accounts := accountsWait{isStrict: g.WaitsForAccounts}
 	for {
 		why, err := g.checkOnce(ctx, except)
 		if err != nil {
 			return err
 		}
+		warning := ""
+		if why == "" {
+			why, warning = g.checkAccounts(ctx, &accounts, except)
+		}
 		if why == "" {
 			err = g.runDoctor(ctx, except)
+			if err == nil && warning != "" {
+				g.Infof("WARNING: %s", warning)
+			}
 			if err == nil {
 				return nil
 			}
@@ -122,6 +130,20 @@ func (g *healthGate) waitUntilHealthy(ctx context.Context, except string) error 
 				reported).WithHint("unibusctl doctor --inventory %s", g.inventory.Path)
 		}
 	}
+}
+
+// checkAccounts returns why the gate waits for the replicas of application accounts, or a warning if it does so no longer.
+func (g *healthGate) checkAccounts(ctx context.Context, wait *accountsWait, except string) (why, warning string) {
+	faults, err := appFaults(ctx, g.endpoints, len(g.inventory.Nodes))
+	if err != nil {
+		return "the servers do not answer: " + err.Error(), ""
+	}
+	for _, n := range g.inventory.Nodes {
+		if _, answered := faults[n.Name]; !answered && n.Name != except {
+			return fmt.Sprintf("the server of %s does not answer", n.Name), ""
+		}
+	}
+	return wait.judge(faults, except, g.Now())
 }
 
 // runDoctor runs the checks of `unibusctl doctor`, and returns an error for any failure that is not caused by the node named

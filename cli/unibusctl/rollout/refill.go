@@ -34,7 +34,7 @@ type refillResult struct {
 //
 // A new replica copies the stream's leader, including any data loss there. Refill therefore first checks that the other nodes
 // are ready and hold the same messages in every stream. When the node's server stops, another node becomes the leader of its
-// streams.
+// streams. It refuses to destroy the last copy of a stream of an application account, unless o.DiscardsLastCopies is set.
 //
 // Refill leaves the node unchanged if it is not running or has merely timed out. It also does so if the node has all data,
 // unless anyway is set. Repeating the command resumes after an interruption: Refill waits while the node is still catching up,
@@ -62,6 +62,9 @@ func Refill(ctx context.Context, c *term.Console, node, busSeed string, anyway b
 		}
 		for _, name := range v.Missing {
 			c.Infof("%s: %s has no replica that can be read", name, node)
+		}
+		if err := g.checkLastCopies(ctx, h); err != nil {
+			return false, err
 		}
 		if err := c.Confirm(fmt.Sprintf("empty the store of %s, and fill it from the other nodes?", node)); err != nil {
 			return false, err

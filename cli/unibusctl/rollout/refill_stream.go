@@ -54,6 +54,8 @@ func RefillStream(ctx context.Context, c *term.Console, node, name, busSeed stri
 		for _, d := range v.Differences {
 			c.Infof("%s: %s", d.Stream, d.Found)
 		}
+		accounts, _ := g.surveyAccounts(ctx) // only for a warning
+		warnOfRestart(c, accounts, node)
 		if err := c.Confirm(fmt.Sprintf("restart %s, and fill its replica of %s from the other nodes?", node, name)); err != nil {
 			return err
 		}

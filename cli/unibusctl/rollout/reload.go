@@ -61,7 +61,7 @@ func Reload(ctx context.Context, c *term.Console, reach nodes.Reach, only []stri
 	}
 	done := []reloadResult{}
 	for i, node := range want {
-		r, err := reloadServer(ctx, reach, node, c.Now)
+		r, err := reloadWithAccounts(ctx, c, reach, node, serverNames(running))
 		if err != nil {
 			if left := want[i+1:]; len(left) > 0 {
 				c.Infof("not reloaded: %s", strings.Join(left, ", "))
@@ -82,6 +82,25 @@ func Reload(ctx context.Context, c *term.Console, reach nodes.Reach, only []stri
 		return c.Print(map[string]any{"reloaded": done}, nil)
 	}
 	return nil
+}
+
+// reloadWithAccounts reloads one server, and checks what that has done to its application accounts. This command cannot read
+// the node's files, so it notices a removed account only afterwards, and keeps it from the other nodes.
+func reloadWithAccounts(ctx context.Context, c *term.Console, reach nodes.Reach, node string, all []string) (reloadResult, error) {
+	before, err := surveyAccounts(ctx, reach, all)
+	if err != nil {
+		return reloadResult{}, err
+	}
+	r, err := reloadServer(ctx, reach, node, c.Now)
+	if err != nil || len(before.Accounts) == 0 {
+		return r, err
+	}
+	after, err := surveyAccounts(ctx, reach, all)
+	if err != nil {
+		return r, err
+	}
+	warnOfLateAccounts(c, node, before, after)
+	return r, checkNoAccountLost(node, before, after)
 }
 
 func formatReloadResult(r reloadResult) string {

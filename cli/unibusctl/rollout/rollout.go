@@ -34,6 +34,9 @@ type Options struct {
 	Endpoints   nodes.Reach   // only CA and seeds are used; the URLs come from the inventory
 	GateTimeout time.Duration // timeout of each wait for a healthy cluster; 0 means 120 s
 	Live        doctor.OpenLiveFunc
+
+	WaitsForAccounts   bool // the gate stays closed for as long as a replica of an application account is not current
+	DiscardsLastCopies bool // a refill may destroy streams of application accounts that no other node has
 }
 
 func newHealthGate(c *term.Console, o Options) (*healthGate, error) {
@@ -80,6 +83,9 @@ func Run(ctx context.Context, c *term.Console, verb string, o Options) error {
 			return err
 		}
 	}
+	if err := g.checkPlan(ctx, hosts, rolled, verb); err != nil {
+		return err
+	}
 	if c.Yes {
 		err := rollSequentially(rolled, func(i int) error {
 			started := c.Now()
@@ -106,6 +112,30 @@ func Run(ctx context.Context, c *term.Console, verb string, o Options) error {
 			t.AppendRow(table.Row{r.Node, units, r.Done, r.ElapsedMS / 1000})
 		}
 	})
+}
+
+// checkPlan refuses a rollout that would remove an application account with streams, before it changes any node. It also names
+// the streams that the restarts affect.
+func (g *healthGate) checkPlan(ctx context.Context, hosts []*nodes.Host, rolled []nodeRolloutResult, verb string) error {
+	if !slices.ContainsFunc(rolled, func(r nodeRolloutResult) bool { return slices.Contains(r.Units, natsUnit) }) {
+		return nil
+	}
+	running, err := g.surveyAccounts(ctx)
+	if err != nil {
+		return nil //nolint:nilerr // the gate says what is wrong, and rollNode checks again
+	}
+	for i, h := range hosts {
+		if !slices.Contains(rolled[i].Units, natsUnit) {
+			continue
+		}
+		if err := checkAccountsKept(ctx, h, running); err != nil {
+			return err
+		}
+		if verb != "reload" {
+			warnOfRestart(g.Console, running, h.Name)
+		}
+	}
+	return nil
 }
 
 // rollSequentially calls do, in order, for each node in rolled that has systemd units to restart or reload. It stops at the
@@ -196,6 +226,16 @@ func (g *healthGate) rollNode(ctx context.Context, h *nodes.Host, verb string, u
 	if err := g.waitUntilHealthy(ctx, h.Name); err != nil {
 		return err
 	}
+	var accounts bus.AppAccountList
+	if slices.Contains(units, natsUnit) { // programs may have created streams since checkPlan
+		var err error
+		if accounts, err = g.surveyAccounts(ctx); err == nil {
+			err = checkAccountsKept(ctx, h, accounts)
+		}
+		if err != nil {
+			return err
+		}
+	}
 	g.Infof("%s: %s %s", h.Name, verb, strings.Join(units, " "))
 	words := append([]string{"restart"}, units...)
 	var before []sys.Server
@@ -237,6 +277,10 @@ func (g *healthGate) rollNode(ctx context.Context, h *nodes.Host, verb string, u
 	}
 	if err := checkHarmfulReload(before, h.Name, runs); err != nil {
 		return err
+	}
+	if verb == "reload" && len(accounts.Accounts) > 0 {
+		after, _ := g.surveyAccounts(ctx) // only for a warning
+		warnOfLateAccounts(g.Console, h.Name, accounts, after)
 	}
 	why, err := g.describeStaleCerts(ctx, h)
 	if err == nil && why != "" {

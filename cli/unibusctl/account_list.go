@@ -1,0 +1,187 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/nodes"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+// accountsTimeout is the default limit for listing accounts. It covers the wait for a server that does not answer.
+const accountsTimeout = 15 * time.Second
+
+const declareAccountsHint = "unibusctl help declare-accounts"
+
+func accountListCommand(a *app) *cli.Command {
+	return &cli.Command{
+		Name: "list", Usage: "list the accounts, with their usage and limits",
+		Description: "Admins see all accounts, and others those that they may use. Exit code 3 if a node does not answer.\n\n" +
+			"   unibusctl account list",
+		Action: func(c *cli.Context) error {
+			return a.withBackend(c.Context, accountsTimeout, func(ctx context.Context, b backend) error {
+				list, err := b.AppAccounts(ctx, bus.AppAccountQuery{})
+				if err != nil {
+					return err
+				}
+				return cmp.Or(printAccounts(a, list), checkAccountsComplete(list))
+			})
+		},
+	}
+}
+
+func printAccounts(a *app, list bus.AppAccountList) error {
+	if len(list.Accounts) == 0 && !a.JSON {
+		a.Infof("There is no account that you may see. To declare one: %s", declareAccountsHint)
+		return nil
+	}
+	defer func() {
+		for _, account := range list.Accounts {
+			warnAboutAccount(a, account)
+		}
+	}()
+	header := table.Row{"account", "users", "connections", "streams", "disk"}
+	return term.PrintRows(&a.Console, list, list.Accounts, header, func(i bus.AppAccountInfo) table.Row {
+		if !i.Declared {
+			return table.Row{i.Name, i.Users, "-", "-", "not declared"}
+		}
+		return table.Row{
+			i.Name, i.Users, fmt.Sprintf("%d/%d", i.Usage.Connections, i.Limits.Connections),
+			fmt.Sprintf("%d/%d", i.Usage.Streams, i.Limits.Streams), formatFraction(i.Usage.Disk, i.Limits.Disk),
+		}
+	})
+}
+
+// formatFraction returns the part of a limit that is in use, such as "12% of 1GB".
+func formatFraction(used, limit int64) string {
+	return fmt.Sprintf("%d%% of %s", used*100/max(limit, 1), nodes.FormatAccountSize(limit))
+}
+
+func warnAboutAccount(a *app, i bus.AppAccountInfo) {
+	switch {
+	case !i.Declared:
+		a.Infof("WARNING: no server has the account %s. Its grants count again if it is declared; to list them: %s",
+			i.Name, bus.Command("unibusctl account show %s", i.Name))
+	case len(i.MissingOn) > 0:
+		a.Infof("WARNING: account %s is missing on %s: unibusctl cluster rollout reload --yes", i.Name, strings.Join(i.MissingOn, " and "))
+	}
+}
+
+func checkAccountsComplete(list bus.AppAccountList) error {
+	if len(list.Missing) == 0 {
+		return nil
+	}
+	return bus.E(bus.Unavailable, "%s did not answer: connections there, and streams with no other replica, are not counted",
+		strings.Join(list.Missing, ", ")).WithHint("unibusctl cluster status")
+}
+
+// accountDetail is the result of account show.
+type accountDetail struct {
+	bus.AppAccountInfo
+	Grants  []bus.GrantInfo `json:"grants"`
+	Missing []string        `json:"missing"`
+}
+
+func accountShowCommand(a *app) *cli.Command {
+	var name bus.AppAccount
+	return &cli.Command{
+		Name: "show", ArgsUsage: "ACCOUNT", Usage: "show an account's limits, usage, users and streams",
+		Description: "Sizes count every replica. Anybody but an admin sees only their own grant. Exit code 3 if a node does\n" +
+			"not answer.\n\n" +
+			"   unibusctl account show shop",
+		Before: parseArgs(parseInto(&name, bus.ParseAppAccount)),
+		Action: func(c *cli.Context) error {
+			return a.withBackend(c.Context, accountsTimeout, func(ctx context.Context, b backend) error { return runAccountShow(ctx, a, b, name) })
+		},
+	}
+}
+
+func runAccountShow(ctx context.Context, a *app, b backend, name bus.AppAccount) error {
+	list, err := b.AppAccounts(ctx, bus.AppAccountQuery{Account: name})
+	if err != nil {
+		return err
+	}
+	if len(list.Accounts) == 0 {
+		return bus.E(bus.NotFound, "there is no account %s that you may see", name).WithHint("unibusctl account list")
+	}
+	detail := accountDetail{AppAccountInfo: list.Accounts[0], Missing: list.Missing}
+	if detail.Grants, err = b.Grants(ctx, bus.GrantQuery{Account: name}); err != nil {
+		return err
+	}
+	if a.JSON {
+		detail.Grants = append([]bus.GrantInfo{}, detail.Grants...)
+		err = a.Print(detail, nil)
+	} else {
+		err = showAccount(a, detail)
+	}
+	return cmp.Or(err, checkAccountsComplete(list))
+}
+
+func showAccount(a *app, d accountDetail) (err error) {
+	if d.Declared {
+		err = showAccountLimits(a, d.AppAccountInfo)
+	}
+	if d.Declared && len(d.Grants) > 0 {
+		err = errors.Join(err, a.PrintText("\n"))
+	}
+	err = errors.Join(err, showAccountUsers(a, d.Grants))
+	if len(d.Streams) > 0 {
+		err = errors.Join(err, a.PrintText("\n"), showAccountStreams(a, d.Streams))
+	}
+	warnAboutAccount(a, d.AppAccountInfo)
+	if len(d.Grants) == 0 {
+		a.Infof("Nobody may use it yet: %s", bus.Command("unibusctl account grant %s USER", d.Name))
+	}
+	return err
+}
+
+func showAccountLimits(a *app, i bus.AppAccountInfo) error {
+	rows := []table.Row{
+		{"disk", term.FormatSize(i.Usage.Disk), nodes.FormatAccountSize(i.Limits.Disk)},
+		{"memory", term.FormatSize(i.Usage.Memory), nodes.FormatAccountSize(i.Limits.Memory)},
+		{"streams", fmt.Sprint(i.Usage.Streams), fmt.Sprint(i.Limits.Streams)},
+		{"consumers of one stream", fmt.Sprint(i.Usage.Consumers), fmt.Sprint(i.Limits.Consumers)},
+		{"connections", fmt.Sprint(i.Usage.Connections), fmt.Sprint(i.Limits.Connections)},
+	}
+	return showList(a, rows, table.Row{"resource", "used", "limit"}, func(r table.Row) table.Row { return r })
+}
+
+func showAccountUsers(a *app, grants []bus.GrantInfo) error {
+	grants = slices.SortedFunc(slices.Values(grants), func(x, y bus.GrantInfo) int { return cmp.Compare(x.Handle, y.Handle) })
+	return showList(a, grants, table.Row{"user", "rights", "expires", "note"}, func(g bus.GrantInfo) table.Row {
+		var notes []string
+		if g.Status != bus.Active {
+			notes = append(notes, string(g.Status))
+		}
+		if g.Default {
+			notes = append(notes, "default")
+		}
+		return table.Row{g.Handle, g.Mode, expiresIn(a, g.ExpiresAt), strings.Join(notes, ", ")}
+	})
+}
+
+func showAccountStreams(a *app, streams []bus.AppStream) error {
+	header := table.Row{"stream", "storage", "replicas", "messages", "size", "consumers"}
+	return showList(a, streams, header, func(s bus.AppStream) table.Row {
+		storage, replicas := "file", fmt.Sprint(len(s.Nodes))
+		if s.Memory {
+			storage = "memory"
+		}
+		switch {
+		case s.SingleReplica:
+			replicas = "only " + strings.Join(s.Nodes, " ")
+		case s.Leader == "":
+			replicas += ", no leader"
+		}
+		return table.Row{s.Name, storage, replicas, s.Messages, term.FormatSize(int64(s.Bytes)), s.Consumers} //nolint:gosec // no disk is that large
+	})
+}

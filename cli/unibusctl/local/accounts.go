@@ -1,0 +1,274 @@
+package local
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/lint"
+	"unibus.internal/cli/unibusctl/nodeconf"
+	"unibus.internal/cli/unibusctl/nodes"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+// reloadTimeout limits the wait until the servers have loaded a change of the accounts.
+const reloadTimeout = 20 * time.Second
+
+// AddAccount declares an application account. limits maps keys of an inventory's row, such as disk, to their values. For an
+// account that exists, it changes only these limits. It closes no connection, unless the account has more than it may now.
+func (c *Cluster) AddAccount(ctx context.Context, name bus.AppAccount, limits map[string]string) (account nodes.Account, isNew bool, err error) {
+	err = c.changeAccounts(ctx, func(accounts []nodes.Account) ([]nodes.Account, error) {
+		var exists bool
+		if account, exists = c.inventory.Account(name); !exists {
+			account = nodes.Account{Name: name, Limits: nodes.DefaultAccountLimits()}
+		}
+		isNew = !exists
+		for _, key := range slices.Sorted(maps.Keys(limits)) {
+			if err := account.SetLimit(key, limits[key]); err != nil {
+				return nil, term.Usagef("--%v", err)
+			}
+		}
+		return append(withoutAccount(accounts, name), account), nil
+	})
+	return account, isNew, err
+}
+
+// RemoveAccount removes an application account that has no streams, which closes its connections.
+func (c *Cluster) RemoveAccount(ctx context.Context, name bus.AppAccount) error {
+	return c.changeAccounts(ctx, func(accounts []nodes.Account) ([]nodes.Account, error) {
+		if _, exists := c.inventory.Account(name); !exists {
+			return nil, bus.E(bus.NotFound, "there is no account %s in %s", name, c.inventory.Path).WithHint("unibusctl account list")
+		}
+		for _, n := range c.localNodes() {
+			if !c.isRunning(n.Name, natsServer) { // only a running server knows its memory streams
+				return nil, bus.E(bus.Unavailable, "account %s cannot be removed while %s is stopped: it may have streams there", name, n.Name).
+					WithHint("%s", c.withDir("unibusctl local up"))
+			}
+		}
+		kept := slices.DeleteFunc(c.inventory.AccountNames(), func(a bus.AppAccount) bool { return a == name })
+		if err := c.checkAccountsKept(ctx, kept); err != nil {
+			return nil, err
+		}
+		return withoutAccount(accounts, name), c.Confirm(fmt.Sprintf("remove account %s, and close its connections?", name))
+	})
+}
+
+func withoutAccount(accounts []nodes.Account, name bus.AppAccount) []nodes.Account {
+	return slices.DeleteFunc(accounts, func(a nodes.Account) bool { return a.Name == name })
+}
+
+// changeAccounts gives the inventory the accounts that change returns, and makes the running servers load them.
+func (c *Cluster) changeAccounts(ctx context.Context, change func([]nodes.Account) ([]nodes.Account, error)) error {
+	return c.withLock(ctx, func() error {
+		if c.inventory == nil {
+			return c.noClusterError()
+		}
+		if len(c.localNodes()) < len(c.inventory.Nodes) {
+			return bus.E(bus.Conflict, "nodes of %s have moved to machines of their own, which this command cannot configure", c.Dir).
+				WithHint("change the inventory of the three machines: unibusctl help declare-accounts")
+		}
+		accounts, err := change(slices.Clone(c.inventory.Accounts))
+		if err != nil {
+			return err
+		}
+		if len(c.state.Processes) == 0 { // the next start loads them
+			return c.writeAccounts(ctx, accounts)
+		}
+		before, err := c.digests()
+		if err != nil {
+			return err
+		}
+		if err := c.writeAccounts(ctx, accounts); err != nil {
+			return err
+		}
+		if err := c.loadAccounts(ctx); err != nil {
+			return err
+		}
+		return c.keepCurrent(before)
+	})
+}
+
+// writeAccounts writes the accounts into the inventory and the configuration. If they are refused, both stay as they were.
+func (c *Cluster) writeAccounts(ctx context.Context, accounts []nodes.Account) error {
+	earlier, err := bus.ReadText(c.inventory.Path)
+	if err != nil {
+		return err
+	}
+	if err := c.replaceInventory(withAccounts(earlier, c.inventory, accounts)); err != nil {
+		return err
+	}
+	if err := c.checkAccountsKept(ctx, c.inventory.AccountNames()); err != nil { // somebody may have deleted a row
+		return errors.Join(err, c.replaceInventory(earlier))
+	}
+	if err = c.configure(); err == nil {
+		err = c.checkAccountRules()
+	}
+	if err != nil {
+		return errors.Join(err, c.replaceInventory(earlier), c.configure())
+	}
+	return nil
+}
+
+// accountSettingPattern matches what withAccounts writes anew.
+var accountSettingPattern = regexp.MustCompile(
+	`(^|\s)(export\s+)?(ACCOUNT_[0-9]+|` + nodes.AccountsDiskKey + `|` + nodes.AccountsMemoryKey + `)=("[^"]*"|'[^']*'|\S*)`)
+
+// withAccounts returns the text of an inventory with other accounts, and with enough space for them. It never lowers that space,
+// which would take a restart.
+func withAccounts(text []byte, current *nodes.Inventory, accounts []nodes.Account) []byte {
+	var next bytes.Buffer
+	for line := range strings.SplitSeq(strings.TrimRight(string(text), "\r\n"), "\n") {
+		settings, comment, hasComment := strings.Cut(line, "#") // no value may contain this character
+		rest := accountSettingPattern.ReplaceAllString(settings, "")
+		switch {
+		case hasComment && strings.TrimSpace(rest) == "" && rest != settings:
+			next.WriteString("#" + comment + "\n")
+		case hasComment:
+			next.WriteString(rest + "#" + comment + "\n")
+		case rest == settings || strings.TrimSpace(rest) != "":
+			next.WriteString(rest + "\n")
+		}
+	}
+	diskGB, memoryMB := nodes.AccountsSpace(accounts)
+	fmt.Fprintf(&next, "%s=%d\n", nodes.AccountsDiskKey, max(diskGB, current.AccountsDiskGB))
+	fmt.Fprintf(&next, "%s=%d\n", nodes.AccountsMemoryKey, max(memoryMB, current.AccountsMemoryMB))
+	for i, a := range accounts {
+		fmt.Fprintf(&next, "ACCOUNT_%d=%q\n", i+1, a.Row())
+	}
+	return next.Bytes()
+}
+
+// checkAccountRules refuses accounts that would endanger the rest of the cluster.
+func (c *Cluster) checkAccountRules() error {
+	for _, n := range c.localNodes() {
+		for _, f := range lint.CheckAppAccounts(c.path(n.Name, "etc")) {
+			if f.Severity == term.Critical && len(c.inventory.Accounts) > 0 {
+				return bus.E(bus.Invalid, "%s", f.Problem).WithHint("in %s: %s", c.Dir, bus.ShellLiteral(f.Fix))
+			}
+		}
+	}
+	return nil
+}
+
+// checkAccountsKept returns an error if a node has streams, in its store or in its running server, of an account that is not kept.
+func (c *Cluster) checkAccountsKept(ctx context.Context, kept []bus.AppAccount) error {
+	for _, n := range c.localNodes() {
+		streams, err := nodes.StoredAppStreams(c.storeDir(n.Name))
+		if err != nil {
+			return err
+		}
+		if c.isRunning(n.Name, natsServer) && c.losesAccount(n, kept) {
+			running, err := c.runningAppStreams(ctx, n)
+			if err != nil {
+				return err
+			}
+			streams = append(streams, running...)
+		}
+		if err := nodes.CheckAccountsKept(kept, streams); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// losesAccount reports whether the rendered configuration of a node has an account that is not kept.
+func (c *Cluster) losesAccount(n nodes.Node, kept []bus.AppAccount) bool {
+	text, _ := os.ReadFile(c.path(n.Name, "etc", nodeconf.AccountsConf)) // missing before the first start
+	return slices.ContainsFunc(nodeconf.DeclaredAccounts(text), func(a bus.AppAccount) bool { return !slices.Contains(kept, a) })
+}
+
+func monitorOf(n nodes.Node) (*sys.Monitor, error) {
+	return sys.NewMonitor(loopbackURL("http", n.Ports.Monitor))
+}
+
+func (c *Cluster) runningAppStreams(ctx context.Context, n nodes.Node) ([]bus.AppStream, error) {
+	monitor, err := monitorOf(n)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, reloadTimeout)
+	defer cancel()
+	streams, err := monitor.AppStreams(ctx)
+	if err != nil {
+		return nil, bus.E(bus.Unavailable, "the server of %s does not list the streams of its accounts: %w", n.Name, err).
+			WithHint("%s", c.withDir("unibusctl local status"))
+	}
+	return streams, nil
+}
+
+// loadAccounts makes the running servers load the inventory's accounts, all at once: a server discards the subscriptions that the
+// others announce for an account that it does not have yet.
+func (c *Cluster) loadAccounts(ctx context.Context) error {
+	want := sys.AppAccounts{}
+	for _, a := range c.inventory.Accounts {
+		want[a.Name] = a.Limits
+	}
+	running := slices.DeleteFunc(c.localNodes(), func(n nodes.Node) bool { return !c.isRunning(n.Name, natsServer) })
+	for _, n := range running {
+		if err := c.reloadServer(n.Name); err != nil {
+			return err
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, cmp.Or(c.Timeout, reloadTimeout))
+	defer cancel()
+	for _, n := range running {
+		monitor, err := monitorOf(n)
+		if err != nil {
+			return err
+		}
+		err = poll(ctx, func() error {
+			varz, err := monitor.Varz(ctx)
+			if err == nil && !maps.Equal(sys.AppAccountsIn(varz.Metadata), want) {
+				err = errors.New(lastLines(c.logFile(n.Name, natsServer), 1))
+			}
+			return err
+		})
+		if err != nil {
+			return &term.OutcomeError{Err: bus.E(bus.Unavailable, "the inventory is changed, but the server of %s has not loaded it: %w", n.Name, err).
+				WithHint("%s, which restarts what has changed", c.withDir("unibusctl local up"))}
+		}
+	}
+	return nil
+}
+
+// checkAccountsMove returns an error unless the machines have every account of the local cluster.
+func checkAccountsMove(current, target *nodes.Inventory) error {
+	for _, a := range current.Accounts {
+		if _, ok := target.Account(a.Name); !ok {
+			return bus.E(bus.Invalid, "%s lacks the account %s", target.Path, a.Name).
+				WithHint("copy the lines that begin with ACCOUNT from %s", current.Path)
+		}
+	}
+	return nil
+}
+
+// checkNoSingleReplicas returns an error if a node that is still here has the only replica of a stream. Its successor starts
+// empty, and can copy only what the other nodes have.
+func (g *growth) checkNoSingleReplicas(ctx context.Context) error {
+	if len(g.inventory.Accounts) == 0 {
+		return nil
+	}
+	var single []bus.AppStream
+	for _, n := range g.localNodes() {
+		streams, err := g.runningAppStreams(ctx, n)
+		if err != nil {
+			return err
+		}
+		single = append(single, slices.DeleteFunc(streams, func(s bus.AppStream) bool { return !s.SingleReplica })...)
+	}
+	if len(single) == 0 {
+		return nil
+	}
+	return bus.E(bus.Conflict, "a stream with one replica would not move with its node: %s", nodes.NameStreams(single)).
+		WithHint("in its account, for each of them: nats stream edit STREAM --replicas 3")
+}

@@ -1,0 +1,47 @@
+package local
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+// Changing the accounts keeps the operator's other lines, and never lowers the space, which a reload could not apply.
+func TestAccountsInTheInventory(t *testing.T) {
+	c := configuredCluster(t)
+	path := c.path(inventoryFile)
+	text, err := os.ReadFile(path)
+	must(t, err)
+	mine := "STORAGE_GB=20 ACCOUNTS_DISK_GB=9 # the large disk\r\nexport ACCOUNT_4='ci streams=3' # for builds\n#ACCOUNT_9=later\n"
+	must(t, os.WriteFile(path, append(text, mine...), 0o600))
+	_, isNew, err := c.AddAccount(t.Context(), "shop", map[string]string{"memory": "200MB"})
+	if must(t, err); !isNew {
+		t.Error("shop is not new")
+	}
+	got, err := os.ReadFile(path)
+	must(t, err)
+	want := string(text) + `STORAGE_GB=20 # the large disk
+# for builds
+#ACCOUNT_9=later
+ACCOUNTS_DISK_GB=9
+ACCOUNTS_MEMORY_MB=232
+ACCOUNT_1="ci disk=1GB memory=32MB streams=3 consumers=50 connections=500"
+ACCOUNT_2="shop disk=1GB memory=200MB streams=20 consumers=50 connections=500"
+`
+	if string(got) != want {
+		t.Errorf("got\n%s\nwant\n%s", got, want)
+	}
+}
+
+// A stopped cluster does not start without an account whose streams are in a store.
+func TestUpKeepsAccountsWithStreams(t *testing.T) {
+	c := configuredCluster(t)
+	must(t, os.MkdirAll(filepath.Join(c.storeDir("n2"), "jetstream", "APP_shop", "streams", "ORDERS"), 0o700))
+	if err := c.applyOptions(t.Context(), UpOptions{}); err == nil || !strings.Contains(err.Error(), "shop/ORDERS") {
+		t.Errorf("without the account: %v", err)
+	}
+	_, _, err := c.AddAccount(t.Context(), "shop", nil)
+	must(t, err)
+	must(t, c.applyOptions(t.Context(), UpOptions{}))
+}
