@@ -1,0 +1,63 @@
+package controls
+
+const (
+	ctlDir      = "cli/unibusctl"
+	accountsDir = "test/accounts"
+)
+
+// appServerControls has the controls for application accounts in the servers' configuration and in operations.
+var appServerControls = []Control{
+	{
+		"app-store-check", "a stream of an account takes the place of ours in the store check",
+		[]Edit{{"services/membership/internal/storecheck/store.go", ` || g.isOfApp() {`, " {"}},
+		[]Test{{Dir: "services/membership/internal/storecheck", Name: "TestCheckIgnoresApplicationAccounts"}},
+	},
+	{
+		"app-replicas", "a stream with one replica marks all nodes as damaged",
+		[]Edit{
+			{"bus/sys/monitor.go", "isApp := bus.AppAccountOf(a.Name); isApp {", "isApp := bus.AppAccountOf(a.Name); isApp && false {"},
+			{"bus/sys/monitor.go", `m.get(ctx, path+UserAccount, &j)`, `m.get(ctx, path, &j)`},
+			{"bus/sys/monitor.go", "j.Accounts = append(j.Accounts, control.Accounts...)", ""},
+		},
+		[]Test{
+			{Dir: "bus/sys", Name: "TestAppAccountsAreKeptApart"},
+			{Dir: accountsDir, Name: "TestForeignStreamsDisturbNothing/healthy", WantMessage: "is disturbed"},
+		},
+	},
+	{
+		"app-faults", "a broken stream of an account stops every rollout",
+		[]Edit{{"bus/sys/health.go", " || e.isOfApp() {", " {"}},
+		[]Test{{Dir: "bus/sys", Name: "TestAppAccountsAreKeptApart"}},
+	},
+	{
+		"app-removal", "an account is removed with its streams, which nobody can then read or delete",
+		[]Edit{{ctlDir + "/nodes/stored_streams.go", "if len(lost) == 0 {", "if len(lost) >= 0 {"}},
+		[]Test{
+			{Dir: ctlDir + "/deploy", Name: "TestStageKeepsAccountsWithStreams"},
+			{Dir: ctlDir + "/deploy", Name: "TestRollbackKeepsAccountsWithStreams"},
+			{Dir: ctlDir + "/lint", Name: "TestRemovedAccounts"},
+			{Dir: ctlDir + "/local", Name: "TestUpKeepsAccountsWithStreams"},
+			{Dir: accountsDir, Name: "TestRolloutOfAccounts", WantMessage: "cannot be removed"},
+		},
+	},
+	{
+		"app-last-copy", "a refill destroys the only copy of a stream",
+		[]Edit{{ctlDir + "/rollout/accounts.go", "case g.DiscardsLastCopies:", "case true:"}},
+		[]Test{{Dir: accountsDir, Name: "TestRefillKeepsLastCopies", WantMessage: "which a refill would destroy"}},
+	},
+	{
+		"app-whole-limit", "streams with one replica fill a node, which then cannot store a revoke",
+		[]Edit{{ctlDir + "/lint/rules.go", "sum, last = sum+n, limit.pos", "sum, last = sum+n/stream.Replicas, limit.pos"}},
+		[]Test{{Dir: ctlDir + "/lint", Name: "TestAppAccountRules"}},
+	},
+	{
+		"app-grant-declared", "a grant names an account that a server lacks",
+		[]Edit{{"bus/admin/app_accounts.go", "return checkServersHave(account, servers)", "_ = servers\n\treturn nil"}},
+		[]Test{{Dir: accountsDir, Name: "TestAddingAnAccountDisconnectsNobody", WantMessage: "there is no account shop"}},
+	},
+	{
+		"app-finish", "the level rises while a server hides the connections of accounts from the auth service",
+		[]Edit{{ctlDir + "/rollout/accounts.go", "case accounts == nil:", "case accounts == nil && false:"}},
+		[]Test{{Dir: accountsDir, Name: "TestAccountsAfterAnUpgrade", WantMessage: "the level rises with the configuration of the release"}},
+	},
+}
