@@ -166,6 +166,9 @@ func recordBackup(ctx context.Context, a *app, live *admin.Live, v backup.Summar
 		At: a.Now().UTC(), Kind: bus.AuditOutcome, Action: admin.BackupCreate, Actor: admin.Direct, Result: "ok",
 		Detail: fmt.Sprintf("%d MB on %s", (v.Bytes+999_999)/1_000_000, host),
 	}
+	if v.IncompleteError() != nil {
+		entry.Detail += ", without some streams of accounts"
+	}
 	if !isMembershipKey {
 		live.Config.Audit.RecordAsync(entry)
 	} else if err := backup.RecordInChain(ctx, live.Conn, "unibusctl-backup", entry, 5*time.Second); err != nil {
