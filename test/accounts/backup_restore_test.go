@@ -192,6 +192,8 @@ func (s *lostSite) drill(t *testing.T) {
 // refuseMissingAccounts checks that a restore writes nothing until each account has room for its streams.
 func (s *lostSite) refuseMissingAccounts(t *testing.T) {
 	mustRun(t, s.World, "token", "revoke", idOfToken(s.leaked), "--yes")
+	state := filepath.Join(s.dir, "newest.state")
+	s.want(t, 0, []string{"--direct", "backup", "state", "--recipients-file", s.key + ".pub", "--exec", "cat >" + state})
 	s.In(t).RenderAccounts("ci")
 	s.loseAllDisks(t)
 	s.want(t, 1, s.restoreSite(t), "streams of account shop, which n1 does not declare", "disk=4MB streams=9", "--skip-account shop")
@@ -200,6 +202,11 @@ func (s *lostSite) refuseMissingAccounts(t *testing.T) {
 	s.want(t, 1, s.restoreSite(t), "account shop is too small", "disk=4MB streams=9")
 	s.In(t).WantLoginResult(team.LoginDenied, s.Admin)
 	s.In(t).SetAccounts("ci", "shop disk=4MB streams=9")
+
+	// The state backup knows that one token was revoked.
+	withState := s.restoreSite(t, "--state-backup", state, "--state-signer", team.PublicKey(t, s.Seed("ops")), "--dry-run")
+	s.want(t, 0, withState, idOfToken(s.kept)+" of bot for account shop is not revived", "JOBS: 6 messages, 1 consumers would be written")
+	s.want(t, 1, append(withState, "--revive-tokens", idOfToken(s.leaked)), "has ended there or here")
 }
 
 func (s *lostSite) wantRestored(t *testing.T, account, name string) {

@@ -55,6 +55,35 @@ func TestLocalClusterRestore(t *testing.T) {
 	r.sh("secret", asHost("two", "history fleet"))
 }
 
+// A local cluster gets an account's bucket back, and on request the token of its program. The restore names a missing account.
+func TestLocalClusterRestoresAnAccount(t *testing.T) {
+	tier.Long(t)
+	r := restoredFleet{newLocalRunner(t)}
+	r.must(0, "up")
+	r.sh("", `cp `+filepath.Join(r.dir, "nodes.env")+` nodes.before
+		unibusctl local account add shop
+		unibusctl account grant shop admin
+		unibusctl token create --account shop >token`)
+	d := r.describe()
+	kv := fmt.Sprintf(`%s --server %s --tlsca %s --token "$(cat token)" kv `, cluster.NatsCLI(t), d.NATSURLs[0], d.CA)
+	r.sh("", kv+"add prices --replicas 3 && "+kv+"put prices tea 250")
+	r.sh("1 streams of 1 accounts", `unibusctl backup key --out backup.key
+		unibusctl --direct backup create --out full.backup --recipients-file backup.key.pub`)
+
+	r.loseAllBut("secrets", "pki", "admin.nk")
+	r.sh("", "cp nodes.before "+filepath.Join(r.dir, "nodes.env"))
+	r.ctl(r.home, 0, "has no users", "local", "up", "--no-admin")
+	const restore = "unibusctl --direct restore full.backup --age-identity backup.key --yes --revive-tokens all"
+	r.shFails("local account add", restore)
+	r.sh("for account shop is revived", "unibusctl local account add shop && "+restore)
+	cluster.WaitFor(t, time.Minute, "the value", func() error {
+		if out, err := r.shell(kv + "get prices tea --raw"); out != "250" {
+			return fmt.Errorf("%q: %w", out, err)
+		}
+		return nil
+	})
+}
+
 // restoredFleet is a local cluster with hosts, whose homes are directories in the admin's.
 type restoredFleet struct{ *localRunner }
 
