@@ -60,6 +60,7 @@ nav:
       - use/page.md
   - Write programs:
       - use/programs.md
+      - use/accounts.md
       - use/clients.md
       - use/clients-javascript.md
       - use/clients-go.md
