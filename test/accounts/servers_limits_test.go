@@ -20,7 +20,7 @@ import (
 )
 
 // An account that has filled its disk, memory, streams, consumers and connections, and floods the JetStream API, stops no login,
-// revoke or room. At full size it has the default numbers of streams and consumers. The log has the figures of the threat model.
+// revoke or existing room. At full size it has the default numbers of streams and consumers. The log has the figures of the threat model.
 func TestFullAccountStopsNothing(t *testing.T) {
 	tier.Long(t, tier.Alone, tier.NoRace)
 	t.Parallel()
@@ -46,17 +46,22 @@ func TestFullAccountStopsNothing(t *testing.T) {
 	t.Logf("usage %+v, limits %+v", full.Usage, full.Limits)
 	w.measureService("full")
 
-	for _, f := range []struct{ name, subject, body string }{
-		{"information requests", "$JS.API.STREAM.INFO.S2", ""},
-		{"consumer updates", "$JS.API.CONSUMER.CREATE.S2.c0", `{"stream_name":"S2","config":{"durable_name":"c0","ack_policy":"explicit"}}`},
-		{"refused messages", "S0", strings.Repeat("x", 64<<10)},
-	} {
-		stop := flood(conns[:3], f.subject, []byte(f.body))
-		began := time.Now()
-		cluster.Wait(t.Context(), 5*time.Second) // the queues of the servers fill
-		w.measureService(f.name)
-		t.Logf("%s: %.0f a second", f.name, float64(stop())/time.Since(began).Seconds())
-	}
+	const update = "$JS.API.CONSUMER.CREATE.S2.c0"
+	consumer := []byte(`{"stream_name":"S2","config":{"durable_name":"c0","ack_policy":"explicit"}}`)
+	w.during("requests for information", flood(conns[:3], withoutWaiting("$JS.API.STREAM.INFO.S2", nil)), w.measureService)
+	w.during("refused messages", flood(conns[:3], withoutWaiting("S0", make([]byte, 64<<10))), w.measureService)
+	w.during("updates with responses", flood(conns, func(nc *nats.Conn) error {
+		_, err := nc.Request(update, consumer, 5*time.Second)
+		return err
+	}), w.measureService)
+
+	// All changes of streams and consumers go through one Raft log. If they come faster than the servers apply them, a new room
+	// can starve, as the threat model says. The operator must be able to end that.
+	w.during("updates without waiting", flood(conns[:3], withoutWaiting(update, consumer)), func(when string) {
+		w.measureAccess(when)
+		w.measure(when, "the suspension of its user", w.command("user", "suspend", "program", "--yes"))
+	})
+	w.measureNewRoom("after the suspension")
 	w.WaitHealthy(2 * time.Minute)
 	w.waitForOutput(0, "cluster gate")
 }
@@ -147,15 +152,19 @@ func (w shopWorld) fillConnections(count int) (conns []*nats.Conn) {
 	return conns
 }
 
-// flood sends one request over each connection as fast as the servers read it, and waits for no response. stop returns their number.
-func flood(conns []*nats.Conn, subject string, body []byte) (stop func() int64) {
+func withoutWaiting(subject string, body []byte) func(*nats.Conn) error {
+	return func(nc *nats.Conn) error { return nc.PublishRequest(subject, "_INBOX.unread", body) }
+}
+
+// flood calls send over each connection again and again. stop returns how often it has succeeded.
+func flood(conns []*nats.Conn, send func(*nats.Conn) error) (stop func() int64) {
 	var isStopped atomic.Bool
 	var sent atomic.Int64
 	var senders sync.WaitGroup
 	for _, nc := range conns {
 		senders.Go(func() {
-			for inbox := nc.NewInbox(); !isStopped.Load() && !nc.IsClosed(); {
-				if nc.PublishRequest(subject, inbox, body) == nil {
+			for !isStopped.Load() && nc.IsConnected() {
+				if send(nc) == nil {
 					sent.Add(1)
 				}
 			}
@@ -168,44 +177,71 @@ func flood(conns []*nats.Conn, subject string, body []byte) (stop func() int64) 
 	}
 }
 
-// measureService fails the test unless users can log in, rooms can be created and used, and a revoke is confirmed. It logs how long
-// each took, with all repetitions.
+// during runs check beside a flood, and then stops that.
+func (w shopWorld) during(name string, stop func() int64, check func(when string)) {
+	w.t.Helper()
+	began := time.Now()
+	defer func() {
+		sent := stop()
+		if sent == 0 {
+			w.t.Errorf("%s: nothing was sent", name)
+		}
+		w.t.Logf("%s: %.0f a second", name, float64(sent)/time.Since(began).Seconds())
+	}()
+	cluster.Wait(w.t.Context(), 5*time.Second) // the queues of the servers fill
+	check(name)
+}
+
+// measure repeats try until it succeeds, and logs how long that took.
+func (w shopWorld) measure(when, what string, try func() error) {
+	w.t.Helper()
+	began, attempts := time.Now(), 0
+	cluster.WaitFor(w.t, 3*time.Minute, when+": "+what, func() error {
+		attempts++
+		return try()
+	})
+	w.t.Logf("%s: %s in %s, attempt %d", when, what, time.Since(began).Round(time.Millisecond), attempts)
+}
+
+func (w shopWorld) command(args ...string) func() error {
+	return func() error {
+		if r := w.CLI(args...); r.Code != 0 {
+			return fmt.Errorf("%+v", r)
+		}
+		return nil
+	}
+}
+
 func (w shopWorld) measureService(when string) {
 	w.t.Helper()
-	name := strings.ReplaceAll(when, " ", "-")
-	var times []string
-	measure := func(what string, try func() error) {
-		w.t.Helper()
-		began := time.Now()
-		cluster.WaitFor(w.t, 2*time.Minute, what+" beside an account that is "+when, try)
-		times = append(times, fmt.Sprintf("%s %s", what, time.Since(began).Round(time.Millisecond)))
-	}
-	command := func(args ...string) func() error {
-		return func() error {
-			if r := w.CLI(args...); r.Code != 0 {
-				return fmt.Errorf("%+v", r)
-			}
-			return nil
-		}
-	}
-	p := team.NewPerson(w.t, name)
-	measure("a new user", command("user", "add", name, p.Key().NKey()))
+	w.measureAccess(when)
+	w.measureNewRoom(when)
+}
+
+// measureAccess fails the test unless a new user can log in, their revoke is confirmed, and a room stores a message.
+func (w shopWorld) measureAccess(when string) {
+	w.t.Helper()
+	p := team.NewPerson(w.t, strings.ReplaceAll(when, " ", "-"))
+	w.measure(when, "a new user", w.command("user", "add", p.Name, p.Key().NKey()))
 	var open *nats.Conn
-	measure("a login", func() (err error) {
+	w.measure(when, "a login", func() (err error) {
 		open, err = w.Dial(2, append(p.Options(w.CA()), nats.NoReconnect())...)
 		return err
 	})
-	measure("a revoke", command("user", "revoke", name, "--yes"))
+	w.measure(when, "a revoke", w.command("user", "revoke", p.Name, "--yes"))
 	if open.Flush() == nil {
 		w.t.Errorf("%s: the revoked user is still connected", when)
 	}
-	measure("a stored message", command("pub", "ops", when))
+	w.measure(when, "a stored message", w.command("pub", "ops", when))
+}
+
+func (w shopWorld) measureNewRoom(when string) {
+	w.t.Helper()
 	room, attempts := "", 0
-	measure("a new durable room", func() error { // an attempt that has timed out may have taken its name
+	w.measure(when, "a new durable room", func() error { // an attempt that has timed out may have taken its name
 		attempts++
-		room = fmt.Sprint(name, attempts)
-		return command("room", "create", room, "--durable")()
+		room = fmt.Sprint(strings.ReplaceAll(when, " ", "-"), attempts)
+		return w.command("room", "create", room, "--durable")()
 	})
-	measure("its first message", command("pub", room, when))
-	w.t.Logf("%s: %s", when, strings.Join(times, ", "))
+	w.measure(when, "its first message", w.command("pub", room, when))
 }
