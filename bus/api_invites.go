@@ -39,6 +39,8 @@ type InviteInfo struct {
 
 	Accounts       []AccountAccess `json:"app_accounts,omitempty"`        // what each host of a reusable invite is granted
 	DefaultAccount AppAccount      `json:"default_app_account,omitempty"` // see User.DefaultAccount
+
+	IsAuditor bool `json:"auditor,omitempty"` // see AuditorFeature
 }
 
 // InvitedRoom names a room that a new user joins by redeeming an invite, and the user's role in that room.

@@ -24,6 +24,9 @@ type UserInfo struct {
 	Revision  uint64     `json:"revision"`
 
 	DefaultAccount AppAccount `json:"default_app_account,omitempty"` // see User.DefaultAccount; visible only to admins and the user
+
+	RoleGroup string `json:"role_group,omitempty"` // the single sign-on group that gives Role; the user's own role is then Member
+	IsAuditor bool   `json:"auditor,omitempty"`    // see AuditorFeature
 }
 
 // UserDetail is one user with their rooms and keys.

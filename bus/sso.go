@@ -95,6 +95,10 @@ type SSOGroup struct {
 
 	// Accounts is stored from storage level 9 on. In a request, nil keeps the group's stored list unless Issuer or Client changes.
 	Accounts []AccountAccess `json:"app_accounts,omitzero" doc:"if absent, the group's list stays unless issuer or client changes"`
+
+	// Role is Auditor if the group gives that role, from storage level 9 on. In a request, Member removes it, and "" keeps the
+	// group's stored role unless Issuer or Client changes.
+	Role Role `json:"role,omitempty" doc:"auditor, or member for none; if absent, it stays unless issuer or client changes"`
 }
 
 // AccountsOf returns the application accounts that these groups grant. If several grant one account, the rights that include the
@@ -193,6 +197,9 @@ func (s SSOSettings) Validate() error {
 			return E(Invalid, "group %s is refused: a group has a name, and is listed once", quoteInput(g.Group))
 		}
 		seen[g.Group] = true
+		if g.Role != "" && g.Role != Member && g.Role != Auditor {
+			return E(Invalid, "group %s is refused: the only role that a group gives is auditor", quoteInput(g.Group))
+		}
 		for _, r := range g.Rooms {
 			_, room := ParseRoomID(string(r.Room))
 			_, role := ParseRoomRole(string(r.Role))

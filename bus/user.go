@@ -70,15 +70,29 @@ type Role string
 const (
 	Member Role = "member"
 	Admin  Role = "admin"
+
+	// Auditor is a member who also sees what an admin sees, and gains no right to change anything. It requires storage level 9.
+	Auditor Role = "auditor"
 )
+
+// AuditorFeature is the entry of FeaturesHeader with which a client says that it knows the role Auditor. Other clients see an
+// auditor as a Member, with IsAuditor set.
+const AuditorFeature = "auditor"
+
+// MayInspect reports whether the role sees all users, rooms and grants, the cluster's state and the audit log. No role gives the
+// messages or files of a room.
+func (r Role) MayInspect() bool { return r == Admin || r == Auditor }
+
+// Includes reports whether r gives every right that other gives.
+func (r Role) Includes(other Role) bool { return r == other || r == Admin || other == Member }
 
 // ParseRole accepts the known roles only.
 func ParseRole(s string) (Role, error) {
 	switch r := Role(s); r {
-	case Member, Admin:
+	case Member, Auditor, Admin:
 		return r, nil
 	}
-	return "", E(Invalid, "role %s is refused: a role is member or admin", quoteInput(s))
+	return "", E(Invalid, "role %s is refused: a role is member or admin, or auditor", quoteInput(s))
 }
 
 // Status is the state of a user. Revoked is final.

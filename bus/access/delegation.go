@@ -85,7 +85,7 @@ func UserDelegation(oldUser, newUser bus.User, by bus.UserKey) (d Delegation, ok
 	}
 	ok = oldUser.Key != newUser.Key ||
 		newUser.Status == bus.Active && oldUser.Status != bus.Active ||
-		newUser.Role == bus.Admin && oldUser.Role != bus.Admin ||
+		!oldUser.Role.Includes(newUser.Role) ||
 		!newUser.Kind().UsesSSO() && oldUser.Kind().UsesSSO() ||
 		expiresAfter(FixedExpiry(newUser), FixedExpiry(oldUser))
 	return Delegation{To: newUser, Until: FixedExpiry(newUser), Control: newUser.Role == bus.Admin || newUser.Key == by}, ok

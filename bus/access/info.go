@@ -33,7 +33,7 @@ func UserDetail(s State, k bus.UserKey) (bus.UserDetail, error) {
 		return bus.UserDetail{}, err
 	}
 	return bus.UserDetail{
-		UserInfo: UserInfoOf(UserRevision{a.User, a.Revision}, s.Now), Rooms: a.roomGrants(),
+		UserInfo: s.UserInfo(UserRevision{a.User, a.Revision}), Rooms: a.roomGrants(),
 		EncryptionKey: a.User.EncryptionKey, RotatedTo: a.User.RotatedTo,
 		Invitations: s.Invitations(k), Consent: a.User.Consent.WithNonNilLists(), Grants: GrantInfos(a.User, s.Now, false),
 	}, nil
@@ -141,7 +141,7 @@ func Explain(s State, k bus.UserKey) (bus.AccessInfo, error) {
 		admitted, reason = false, refusal
 	}
 	out := bus.AccessInfo{
-		User: UserInfoOf(UserRevision{a.User, a.Revision}, s.Now), Admitted: admitted, Reason: reason, Rooms: a.roomGrants(),
+		User: s.UserInfo(UserRevision{a.User, a.Revision}), Admitted: admitted, Reason: reason, Rooms: a.roomGrants(),
 		Publish: []bus.SubjectRule{}, Subscribe: []bus.SubjectRule{}, Grants: GrantInfos(a.User, s.Now, false),
 	}
 	if admitted && bareKey.login.Account == "" {

@@ -46,14 +46,16 @@ func (l *Live) Users(_ context.Context, q bus.UserQuery) (users []bus.UserInfo, 
 		}
 	}
 	users, limit := []bus.UserInfo{}, cmp.Or(q.Limit, defaultPageSize)
-	for u := range access.UsersAfter(l.View.State(), q.After) {
-		if q.Status != "" && u.Status != q.Status || q.Role != "" && u.Role != q.Role {
+	state := l.View.State()
+	for u := range access.UsersAfter(state, q.After) {
+		info := state.UserInfo(u)
+		if q.Status != "" && info.Status != q.Status || q.Role != "" && info.Role != q.Role {
 			continue
 		}
 		if len(users) == limit {
 			return users, users[limit-1].SignPub.Hex(), nil
 		}
-		users = append(users, access.UserInfoOf(u, l.Now()))
+		users = append(users, info)
 	}
 	return users, "", nil
 }

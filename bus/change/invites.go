@@ -111,6 +111,9 @@ func (s *Store) CreateInvite(ctx context.Context, r bus.NewInvite) (bus.InviteCr
 	if err := i.validate(); err != nil {
 		return bus.InviteCreated{}, bus.E(bus.Invalid, "this invite is refused: %w", err)
 	}
+	if err := checkRoleLevel(state, i.Role); err != nil {
+		return bus.InviteCreated{}, err
+	}
 	invitee := bus.User{Role: i.Role, ExpiresAt: i.Until}
 	if i.Access != 0 {
 		end := i.ExpiresAt.Add(time.Duration(i.Access) * time.Second)

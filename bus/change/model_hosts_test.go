@@ -43,7 +43,7 @@ func (m *model) admitsHosts(i fleetInvite) bool { return m.isFleetOpen(i) && m.g
 func (m *model) givesAnything(i fleetInvite) bool { return i.shop != none || !m.rooms[i.room].archived }
 
 func (p person) isPlainHost() bool {
-	return p.fleet != 0 && !p.admin && !p.account && !p.suspended && !p.revoked
+	return p.fleet != 0 && !p.admin && !p.auditor && !p.account && !p.suspended && !p.revoked
 }
 
 // ownExpiry returns the expiry of a host, disregarding one by absence.

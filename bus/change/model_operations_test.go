@@ -71,6 +71,8 @@ var operations = []operation{
 	{"rotate", 6, rotate},
 	{"set expiry", 4, setExpiry},
 	{"set admin", 4, setAdmin},
+	{"set auditor", 3, setAuditor},
+	{"set auditor group", 1, setAuditorGroup},
 	{"sign in", 6, signIn},
 	{"unlink account", 1, unlinkAccount},
 	{"set groups", 1, setGroups},
@@ -441,7 +443,8 @@ func (r *run) changeUser(
 	if edit(&is); !r.isAdmin(s.by) || !r.exists(s.who) || is == was {
 		return nil
 	}
-	gains := is.expiry > was.expiry || is.admin && !was.admin || was.suspended && !is.suspended || was.account && !is.account
+	gainsRole := !was.admin && (is.admin || (is.auditor && !was.auditor))
+	gains := is.expiry > was.expiry || gainsRole || was.suspended && !is.suspended || was.account && !is.account
 	return &plan{
 		fmt.Sprintf(text, names[s.by], names[s.who]), is.revoked || !gains || r.mayAdmit(s.by, is, s.by == s.who),
 		func() error { return errorOf(do(r.storeFor(s.by), r.keys[s.who])) },
@@ -481,7 +484,7 @@ func setExpiry(r *run, s step) *plan {
 
 func setAdmin(r *run, s step) *plan {
 	to := busRole(!r.people[s.who].admin)
-	return r.changeUser(s, "%s makes %s "+string(to), func(p *person) { p.admin = !p.admin },
+	return r.changeUser(s, "%s makes %s "+string(to), func(p *person) { p.admin, p.auditor = !p.admin, false },
 		r.patch(bus.UserPatch{Role: &to}))
 }
 

@@ -224,7 +224,8 @@ func (r *run) compare(later modelTime) (difference string) {
 		if check(in, m.active(who), "%s has access", names[who]); !in {
 			continue
 		}
-		check(a.User.Role == bus.Admin, m.people[who].admin, "%s is an admin", names[who])
+		busRole, _ := state.RoleOf(a.User)
+		check(busRole, m.busRoleOf(who), "the role of %s", names[who])
 		invitations := state.Invitations(k)
 		publish, subscribe := a.Permissions()
 		check(hasRule(publish, bus.JetStreamPrefix(k)+".>"), true, "%s may use the gateway", names[who])

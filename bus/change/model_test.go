@@ -76,6 +76,8 @@ type model struct {
 
 	shopGroups [3]role // what the groups grant in the application account
 	tokens     []loginToken
+
+	auditorGroups [3]bool
 }
 
 type person struct {
@@ -87,6 +89,7 @@ type person struct {
 	rooms    [len(rooms)]roomAccess
 	shop     shopAccess
 	machine  bool
+	auditor  bool // by an admin; never together with admin
 
 	account       bool
 	signedInUntil modelTime // when the sign-in expires

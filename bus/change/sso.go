@@ -271,6 +271,12 @@ func withOmittedSettings(to, was bus.SSOSettings) bus.SSOSettings {
 		case len(g.Accounts) == 0:
 			to.Groups[i].Accounts = nil
 		}
+		switch {
+		case g.Role == "" && sameProvider && stored >= 0:
+			to.Groups[i].Role = was.Groups[stored].Role
+		case g.Role == bus.Member:
+			to.Groups[i].Role = ""
+		}
 	}
 	if len(to.Previous) == 0 || to.Issuer == "" {
 		to.Previous = nil
@@ -286,6 +292,8 @@ func checkSSOLevel(state access.State, to, was bus.SSOSettings) error {
 	switch {
 	case slices.ContainsFunc(to.Groups, func(g bus.SSOGroup) bool { return len(g.Accounts) > 0 }):
 		return requireLevel(state, stream.Level9, "application accounts need")
+	case slices.ContainsFunc(to.Groups, func(g bus.SSOGroup) bool { return g.Role != "" }):
+		return checkRoleLevel(state, bus.Auditor)
 	case to.Previous != nil:
 		return requireLevel(state, stream.Level8, "a list of previous providers needs")
 	case to.UsesUserinfo():

@@ -224,6 +224,9 @@ func (s *Store) PatchUser(ctx context.Context, key bus.UserKey, p bus.UserPatch)
 		if err := cmp.Or(checkRevision(p.Revision, rev, string(oldUser.Handle)), checkUserMutable(oldUser)); err != nil {
 			return Result{}, err
 		}
+		if err := checkRoleTakesEffect(state, oldUser, p); err != nil {
+			return Result{}, err
+		}
 		u := applyUserPatch(oldUser, p, state)
 		if p.NoAccount {
 			u = followGroups(state, u, a.caller.Name)
@@ -250,9 +253,10 @@ func (s *Store) PatchUser(ctx context.Context, key bus.UserKey, p bus.UserPatch)
 		res.Already = u.Handle == oldUser.Handle && u.Role == oldUser.Role && sameTime(u.ExpiresAt, oldUser.ExpiresAt) &&
 			u.Budget == oldUser.Budget && u.Machine == oldUser.Machine && (!p.NoAccount || oldUser.Account == nil) &&
 			u.DefaultAccount == oldUser.DefaultAccount
-		res.What = fmt.Sprintf("changed %s: %s, %s, expires %s", oldUser.Handle, u.Handle, u.Role, formatExpiry(u.ExpiresAt))
+		role, _ := state.RoleOf(u)
+		res.What = fmt.Sprintf("changed %s: %s, %s, expires %s", oldUser.Handle, u.Handle, role, formatExpiry(u.ExpiresAt))
 		if res.Already {
-			res.What = fmt.Sprintf("already_so %s: %s, expires %s", u.Handle, u.Role, formatExpiry(u.ExpiresAt))
+			res.What = fmt.Sprintf("already_so %s: %s, expires %s", u.Handle, role, formatExpiry(u.ExpiresAt))
 		}
 		if p.Machine != nil {
 			res.What += map[bool]string{true: ", a machine", false: ", a person"}[u.Machine]
@@ -394,6 +398,9 @@ func (a *Attempt) checkUserChange(ctx context.Context, state access.State, oldUs
 // mayChangeUser returns an error if changing oldUser to newUser would grant more access than the caller c has. oldUser is zero
 // for a new user or key.
 func mayChangeUser(state access.State, c Caller, oldUser, newUser bus.User) error {
+	if err := checkRoleLevel(state, newUser.Role); err != nil {
+		return err
+	}
 	if d, gains := access.UserDelegation(oldUser, newUser, c.Key); gains {
 		return access.MayDelegate(state, c.Name, d)
 	}
@@ -436,6 +443,8 @@ func describeAdminLoss(newUser bus.User) string {
 	switch {
 	case newUser.Status != bus.Active:
 		return string(newUser.Status)
+	case newUser.Role == bus.Auditor:
+		return "made an auditor"
 	case newUser.Role != bus.Admin:
 		return "made a " + string(newUser.Role)
 	}

@@ -73,8 +73,8 @@ func reportWiderUser(savedRecord, liveRecord stream.Record, now time.Time, add r
 	if saved.Status == bus.Suspended && live.Status == bus.Active {
 		add(bus.Command("unibusctl user suspend %s", name), "%s is active here, and suspended in the backup", name)
 	}
-	if saved.Role != bus.Admin && live.Role == bus.Admin {
-		add(bus.Command("unibusctl user set %s --role %s", name, saved.Role), "%s is an admin here, and not in the backup", name)
+	if !saved.Role.Includes(live.Role) {
+		add(bus.Command("unibusctl user set %s --role %s", name, saved.Role), "%s is an %s here, and not in the backup", name, live.Role)
 	}
 	reportWiderLogins(*saved, *live, now, add)
 	savedEnd, liveEnd := saved.ExpiresAt, live.ExpiresAt

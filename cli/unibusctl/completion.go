@@ -47,7 +47,7 @@ func completeNames(ctx context.Context, a *app, command, noun string, before []s
 // userNames returns user handles for shell completion: all unrevoked users for an admin, and the members of room for anyone
 // else. If a non-admin listed all users, the audit log would record a denial.
 func userNames(ctx context.Context, a *app, b backend, room bus.RoomID) ([]string, error) {
-	if me, _ := b.Me(ctx); a.settings.direct || me.Role == bus.Admin {
+	if me, _ := b.Me(ctx); a.settings.direct || me.Role.MayInspect() {
 		users, err := b.AllUsers(ctx, bus.UserQuery{})
 		return collectNames(users, func(u bus.UserInfo) (bus.Handle, bool) { return u.Handle, u.Status != bus.Revoked }), err
 	}
@@ -69,7 +69,7 @@ func nodeNames(ctx context.Context, a *app) []string {
 		return nil
 	}
 	defer api.Close()
-	if me, _ := api.Me(ctx); me.Role != bus.Admin {
+	if me, _ := api.Me(ctx); !me.Role.MayInspect() {
 		return nil
 	}
 	clusterReport, _ := api.Cluster(ctx)

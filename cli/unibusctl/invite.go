@@ -47,7 +47,7 @@ func inviteCreateCommand(a *app, name, usage string) *cli.Command {
 			"   unibusctl invite create bob --room ops:writer --room dev:reader --expires 24h\n" +
 			"   unibusctl invite create --uses 400 --handles 'web-*' --room fleet --expires 90d",
 		Flags: slices.Concat([]cli.Flag{
-			&cli.StringFlag{Name: "role", Value: string(bus.Member), Usage: "`member|admin`", Action: parseInto(&i.Role, bus.ParseRole)},
+			&cli.StringFlag{Name: "role", Value: string(bus.Member), Usage: "`member|auditor|admin`", Action: parseInto(&i.Role, bus.ParseRole)},
 			&cli.StringFlag{
 				Name: "handle", Usage: "`NAME` of the new user; default: they choose",
 				Action: skipIfEmpty(parseInto(&i.Handle, bus.ParseHandle)),

@@ -253,7 +253,7 @@ func visibleRooms(ctx context.Context, a *app, b backend) (rooms []bus.RoomInfo,
 		if err != nil {
 			return nil, nil, err
 		}
-		all, invited = me.Role == bus.Admin, me.Invitations
+		all, invited = me.Role.MayInspect(), me.Invitations
 	}
 	rooms, err = b.AllRooms(ctx, bus.RoomQuery{All: all})
 	return rooms, invited, err

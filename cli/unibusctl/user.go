@@ -87,7 +87,7 @@ func userAddCommand(a *app) *cli.Command {
 				Name: "sign-pub", Required: true, Usage: "public `KEY`, 64 hex digits or U...",
 				Action: parseInto(&key, parsePastedKey),
 			},
-			&cli.StringFlag{Name: "role", Value: string(bus.Member), Usage: "`member|admin`", Action: parseInto(&role, bus.ParseRole)},
+			&cli.StringFlag{Name: "role", Value: string(bus.Member), Usage: "`member|auditor|admin`", Action: parseInto(&role, bus.ParseRole)},
 			&cli.BoolFlag{Name: "machine", Usage: "a host or program: listed apart from people, and never paged", Destination: &isMachine},
 		},
 		Action: func(c *cli.Context) error {
@@ -134,7 +134,7 @@ func userListCommand(a *app) *cli.Command {
 				Action: skipIfEmpty(parseInto(&o.status,
 					choiceParser("status", string(bus.Active), string(bus.Suspended), string(bus.Revoked), statusExpired))),
 			},
-			&cli.StringFlag{Name: "role", Usage: "only `member|admin`", Action: skipIfEmpty(parseInto(&o.role, bus.ParseRole))},
+			&cli.StringFlag{Name: "role", Usage: "only `member|auditor|admin`", Action: skipIfEmpty(parseInto(&o.role, bus.ParseRole))},
 		},
 		Action: func(c *cli.Context) error { return runUserList(c.Context, a, o) },
 	}
@@ -518,7 +518,7 @@ func userSetCommand(a *app) *cli.Command {
 				Name: "handle", Usage: "new `NAME`; nobody else gets the old one",
 				Action: parseIntoNew(&o.patch.Handle, bus.ParseHandle),
 			},
-			&cli.StringFlag{Name: "role", Usage: "`member|admin`", Action: parseIntoNew(&o.patch.Role, bus.ParseRole)},
+			&cli.StringFlag{Name: "role", Usage: "`member|auditor|admin`", Action: parseIntoNew(&o.patch.Role, bus.ParseRole)},
 			&cli.StringFlag{
 				Name: "expires", Usage: "when access expires: a `TIME`, a duration (24h, 30d) or never",
 				Action: parseIntoNew(&o.expires, a.parseDeadlineOrNever),

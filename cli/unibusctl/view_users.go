@@ -89,7 +89,11 @@ func showUsers(a *app, users []bus.UserInfo) error {
 func showUser(a *app, u bus.UserDetail, quota *bus.Quota) error {
 	var f fieldList
 	f.add("Handle", markMachine(u.Handle, u.Machine))
-	f.add("Role", formatRole(u.UserInfo))
+	role := formatRole(u.UserInfo)
+	if u.RoleGroup != "" {
+		role += fmt.Sprintf(", through the group %q", u.RoleGroup)
+	}
+	f.add("Role", role)
 	f.add("Status", effectiveStatus(a, u.UserInfo))
 	f.add("Key", u.NKey)
 	f.add("Created", term.FormatTime(&u.CreatedAt))
@@ -200,8 +204,8 @@ func describeInvitee(i bus.InviteInfo) string {
 	switch {
 	case i.Handle == "":
 		return "a new " + string(i.Role)
-	case i.Role == bus.Admin:
-		return string(i.Handle) + " (admin)"
+	case i.Role != bus.Member:
+		return fmt.Sprintf("%s (%s)", i.Handle, i.Role)
 	}
 	return string(i.Handle)
 }

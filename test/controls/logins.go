@@ -35,7 +35,7 @@ var loginControls = []Control{
 	{
 		"account-delegation", "an admin with an expiry grants an account for longer",
 		[]Edit{{"bus/change/grant_rules.go", "; widens {", "; widens && false {"}},
-		[]Test{accessModel},
+		[]Test{{Dir: "bus/change", Name: "TestAccessCases"}},
 	},
 	{
 		"account-keeps-limits", "a grant that names no rights lifts the former limits",
@@ -100,7 +100,7 @@ var loginControls = []Control{
 	{
 		"token-delegation", "an admin with an expiry keeps access through a machine's token",
 		[]Edit{{"bus/change/login_tokens.go", "Until: t.ExpiresAt}); err != nil {", "Until: t.ExpiresAt}); err != nil && false {"}},
-		[]Test{accessModel},
+		[]Test{{Dir: "bus/change", Name: "TestAccessCases"}},
 	},
 	{
 		"token-own-rate", "a program with a revoked token locks its user's other programs out",

@@ -92,6 +92,8 @@ var newServerNames = map[string]string{
 
 	"bus/access.State.TokenHolder":             "only package access reads records",
 	"bus/access.State.UsersWithLogins":         "the same",
+	"bus/access.State.RoleOf":                  "the same",
+	"bus/access.State.UserInfo":                "the same",
 	"bus/access.GrantInfos":                    "the same",
 	"bus/access.TokenInfo":                     "the same",
 	"bus/access.ReusableInvite.Accounts":       "the same",

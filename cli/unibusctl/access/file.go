@@ -263,6 +263,8 @@ func Parse(r io.Reader) (f File, err error) {
 	switch {
 	case f.Version < 0 || f.Version > accountsVersion:
 		return f, bus.E(bus.Invalid, "nothing was changed: the file has version %d, and this release reads 1 to %d", f.Version, accountsVersion)
+	case f.Version < accountsVersion && f.namesAuditors():
+		return f, bus.E(bus.Invalid, "nothing was changed: auditors need version: %d", accountsVersion)
 	case f.Version < accountsVersion && f.namesAccounts():
 		return f, bus.E(bus.Invalid, "nothing was changed: accounts and default_account need version: %d", accountsVersion)
 	case f.SSO == nil && len(f.Users)+len(f.Rooms)+len(f.Accounts)+len(f.Tests) == 0: // it would match every cluster
@@ -446,6 +448,9 @@ func Export(s State) File {
 		}
 	}
 	exportAccounts(&f, s)
+	if f.namesAuditors() {
+		f.Version = accountsVersion
+	}
 	return f
 }
 

@@ -59,7 +59,7 @@ func (p *planner) inviteContradictsFile(i bus.InviteInfo) bool {
 		return p.opts.Prune && !isServiceHandle(i.Handle)
 	case want.Key != "": // the invite would block the handle for that key
 		return true
-	case want.Status == bus.Suspended || i.Role != cmp.Or(want.Role, bus.Member) || p.isInviteInvalidated(i) ||
+	case want.Status == bus.Suspended || i.Role != p.file.roleOf(want, i.Role) || p.isInviteInvalidated(i) ||
 		slices.Contains(p.opts.LostSecrets, inviteLabel(i.Handle)):
 		return true
 	}

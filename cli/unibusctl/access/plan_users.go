@@ -49,7 +49,7 @@ func (p *planner) planUser(h bus.Handle, want User) {
 		p.addProblem("%v", err)
 		return
 	}
-	want.Role = cmp.Or(want.Role, bus.Member)
+	want.Role = p.wantedRole(h, want, ownRole(p.users[h]))
 	if _, err := bus.ParseRole(string(want.Role)); err != nil {
 		p.addProblem("%s: %v", h, err)
 	}
@@ -104,18 +104,18 @@ func (p *planner) planUser(h bus.Handle, want User) {
 		have = p.users[h]
 	}
 	who := have.SignPub.NKey() // the services find a key faster than a handle, and it stays with its user
-	if want.Role != have.Role {
+	if want.Role != ownRole(have) {
 		r := phaseUsers
 		switch {
-		case want.Role == bus.Member:
+		case ownRole(have).Includes(want.Role):
 			r = p.revokePhaseFor(h)
 		case want.Key == "":
-			p.addProblem("%s exists already, and a name makes nobody an admin: add their key to the entry (%s)", h,
+			p.addProblem("%s exists already, and a name makes nobody an %s: add their key to the entry (%s)", h, want.Role,
 				bus.Command("unibusctl user show %s", h))
 			return
 		}
 		p.isAdmin[h] = want.Role == bus.Admin
-		p.addStep(r, h, fmt.Sprintf("make %s a %s", h, want.Role), bus.Command("unibusctl user set %s --role %s", h,
+		p.addStep(r, h, describeRoleChange(h, want.Role), bus.Command("unibusctl user set %s --role %s", h,
 			want.Role), func(ctx context.Context, a admin.Admin) (bus.Change, error) {
 			return a.PatchUser(ctx, who, bus.UserPatch{Role: &want.Role})
 		})

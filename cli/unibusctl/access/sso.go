@@ -23,6 +23,9 @@ type SSO struct {
 	Lasts  string                                 `yaml:"lasts,omitempty" json:"lasts,omitempty"`     // how long access lasts after a token refresh; empty means SignIn
 	Groups map[string]map[bus.RoomID]bus.RoomRole `yaml:"groups,omitempty" json:"groups,omitempty"`
 
+	// Auditors lists those of Groups that give the role auditor. Files before accountsVersion never change them.
+	Auditors []string `yaml:"auditors,omitempty" json:"auditors,omitempty"`
+
 	Claim        string `yaml:"claim,omitempty" json:"claim,omitempty"`
 	Scopes       string `yaml:"scopes,omitempty" json:"scopes,omitempty"`
 	Params       string `yaml:"params,omitempty" json:"params,omitempty"`
@@ -69,7 +72,15 @@ func (s SSO) settings() (out bus.SSOSettings, err error) {
 		for _, id := range slices.Sorted(maps.Keys(s.Groups[name])) {
 			g.Rooms = append(g.Rooms, bus.InvitedRoom{Room: id, Role: s.Groups[name][id]})
 		}
+		if slices.Contains(s.Auditors, name) {
+			g.Role = bus.Auditor
+		}
 		out.Groups = append(out.Groups, g)
+	}
+	for _, name := range s.Auditors {
+		if _, listed := s.Groups[name]; !listed {
+			return out, bus.E(bus.Invalid, "auditors names the group %.100q, which groups must list too", name)
+		}
 	}
 	if s.Previous != nil {
 		for _, p := range *s.Previous {
@@ -106,6 +117,9 @@ func (f File) SSOSettings(have bus.SSOSettings) (bus.SSOSettings, error) {
 		var stored []bus.AccountAccess
 		if n := slices.IndexFunc(have.Groups, func(old bus.SSOGroup) bool { return old.Group == g.Group }); n >= 0 && sameProvider {
 			stored = have.Groups[n].Accounts
+			if f.Version < accountsVersion {
+				want.Groups[i].Role = have.Groups[n].Role
+			}
 		}
 		if want.Groups[i].Accounts, err = f.groupAccounts(g.Group, stored); err != nil {
 			return want, err
@@ -139,6 +153,9 @@ func exportSSO(s State) *SSO {
 		out.Replace = new(false)
 	}
 	for _, g := range is.Groups {
+		if g.Role == bus.Auditor {
+			out.Auditors = append(out.Auditors, g.Group)
+		}
 		out.Groups[g.Group] = map[bus.RoomID]bus.RoomRole{}
 		for _, r := range g.Rooms {
 			out.Groups[g.Group][r.Room] = r.Role
@@ -205,7 +222,11 @@ func (p *planner) planSSO() {
 		want.Userinfo = new(false) // nil would keep the setting
 	}
 	hasAccounts := func(g bus.SSOGroup) bool { return g.Accounts != nil }
+	hasRole := func(g bus.SSOGroup) bool { return g.Role != "" }
 	for i, g := range want.Groups {
+		if g.Role == "" && slices.ContainsFunc(have.Groups, hasRole) {
+			want.Groups[i].Role = bus.Member // "" would keep the role
+		}
 		if g.Accounts == nil && slices.ContainsFunc(have.Groups, hasAccounts) {
 			want.Groups[i].Accounts = []bus.AccountAccess{} // nil would keep the list
 		}
@@ -241,7 +262,7 @@ func (s State) normalizedSSO() bus.SSOSettings {
 			return slices.ContainsFunc(s.Rooms, func(is bus.RoomDetail) bool { return is.Room == r.Room && is.Status != bus.RoomActive })
 		})
 		slices.SortFunc(rooms, func(a, b bus.InvitedRoom) int { return cmp.Compare(a.Room, b.Room) })
-		out.Groups = append(out.Groups, bus.SSOGroup{Group: g.Group, Rooms: rooms, Accounts: sortedAccounts(g.Accounts)})
+		out.Groups = append(out.Groups, bus.SSOGroup{Group: g.Group, Rooms: rooms, Accounts: sortedAccounts(g.Accounts), Role: g.Role})
 	}
 	slices.SortFunc(out.Groups, func(a, b bus.SSOGroup) int { return strings.Compare(a.Group, b.Group) })
 	return out

@@ -332,7 +332,7 @@ func TestDocuments(t *testing.T) {
 		strings.Replace(whole, `"role"`, `"Role"`, 1):                                       `"role": missing; "Role": unknown field`,
 		strings.Replace(whole, `"role":"member"`, `"role":"member","r\u006fle":"admin"`, 1): `"role" is in it twice`,
 		strings.Replace(whole, `"role":"member",`, "", 1):                                   `"role": missing`,
-		mergeJSON(whole, `"role":"operator"`):                                               `"role": role "operator" is refused: a role is member or admin`,
+		mergeJSON(whole, `"role":"operator"`):                                               `"role": role "operator" is refused: a role is member or admin, or auditor`,
 		mergeJSON(whole, `"role":null`):                                                     `"role": not a string`,
 		mergeJSON(whole, `"role":["admin"]`):                                                `"role" is a list or an object`,
 		mergeJSON(whole, `"status":"on"`):                                                   `"status": "on" is not one of active suspended revoked`,

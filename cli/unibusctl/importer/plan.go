@@ -176,6 +176,10 @@ func (p *planner) planUser(u userDocument) Item {
 		made.Role = bus.Member
 		i.Detail = fmt.Sprintf("%s, %s; an admin there, and a member here without --admins %s", u.Key, u.Status, u.Handle)
 	}
+	if u.Role == bus.Auditor {
+		made.Role = bus.Member
+		i.Detail = fmt.Sprintf("%s, %s; an auditor there, and a member here", u.Key, u.Status)
+	}
 	i.user = &made
 	p.statusAfter[u.Key] = u.Status
 	return i

@@ -94,7 +94,7 @@ func accessRequestOperations() []operation {
 		}, http.StatusOK, admin.AccessRequestCreate, (*api).requestAccess),
 		readOperation(operationSpec{
 			id: "listRequests", method: http.MethodGet, path: "/v1/requests", tag: "rooms", summary: "List who asks for access",
-			detail:   "Requests for the caller's rooms; for admins, for all rooms. Those with through needed no answer, and still give access. A non-member gets 404, as for an unknown room.",
+			detail:   "Requests for the caller's rooms; for admins and auditors, for all rooms. Those with through needed no answer, and still give access. A non-member gets 404, as for an unknown room.",
 			response: askedAnswer{[]bus.AccessRequestInfo{example, through}}, errors: []int{http.StatusNotFound},
 		}, meShow, (*api).listAccessRequests),
 		writeOperation(operationSpec{

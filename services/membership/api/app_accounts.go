@@ -16,7 +16,7 @@ func (q *appAccountsQuery) target(c *caller) target { return (&loginsQuery{User:
 
 func (a *api) listAppAccounts(ctx context.Context, c *caller, in *appAccountsQuery) (bus.AppAccountList, error) {
 	list, err := c.admin.AppAccounts(ctx, bus.AppAccountQuery{Account: in.Account, User: (&loginsQuery{User: in.User}).user(c)})
-	if err != nil || c.isAdmin() {
+	if err != nil || c.mayInspect() {
 		return list, err
 	}
 	u, _, err := c.state.Find(c.key.NKey())
@@ -42,7 +42,7 @@ func appAccountOperations() []operation {
 	return []operation{
 		queryOperation(operationSpec{
 			id: "listAppAccounts", method: http.MethodGet, path: "/v1/app-accounts", tag: "cluster", summary: "List the application accounts",
-			detail: "Admins see all. Others see those that they may use, and the streams only with full rights. " +
+			detail: "Admins and auditors see all. Others see those that they may use, and the streams only with full rights. " +
 				"The nodes in missing did not answer, so their connections and the streams that only they have are not counted.",
 			response: bus.AppAccountList{Accounts: []bus.AppAccountInfo{shop}, Missing: []string{}},
 			errors:   []int{http.StatusForbidden, http.StatusNotFound},

@@ -86,13 +86,13 @@ func auditOperations() []operation {
 	return []operation{
 		queryOperation(operationSpec{
 			id: "listAudit", method: http.MethodGet, path: "/v1/audit", tag: "audit", summary: "Read the audit",
-			detail:   "Admins only. The oldest entry of a page comes first. For the next page, send next as after. On the last page next is empty. A cursor from a list with access=true is valid only for such a list.",
+			detail:   "Admins and auditors only. The oldest entry of a page comes first. For the next page, send next as after. On the last page next is empty. A cursor from a list with access=true is valid only for such a list.",
 			response: auditAnswer{[]bus.AuditRecord{exampleRecord}, ""}, errors: []int{http.StatusForbidden, http.StatusNotFound},
 		}, auditList, (*api).listAudit),
 		queryOperation(operationSpec{
 			id: "exportAudit", method: http.MethodGet, path: "/v1/audit/blocks", tag: "audit",
 			summary:  "Read the audit as it is stored",
-			detail:   "Admins only. The messages after a sequence, the oldest first, in about 1 MiB; an empty list marks the end. docs/reference/audit.md describes data.",
+			detail:   "Admins and auditors only. The messages after a sequence, the oldest first, in about 1 MiB; an empty list marks the end. docs/reference/audit.md describes data.",
 			response: bus.AuditBlocks{Blocks: []bus.AuditBlock{{Seq: 4711, Subject: "unibus.audit.membership-n1", Data: []byte(`{"v":1,"instance":"membership-n1","n":1,"prev":"","at":"2026-11-25T12:00:01Z"}`)}}, First: 1, Last: 4711},
 			errors:   []int{http.StatusForbidden},
 		}, auditList, func(_ *api, ctx context.Context, c *caller, in *auditBlocksQuery) (bus.AuditBlocks, error) {
@@ -101,12 +101,12 @@ func auditOperations() []operation {
 		queryOperation(operationSpec{
 			id: "listRoomAudit", method: http.MethodGet, path: "/v1/rooms/{room}/audit", tag: "audit",
 			summary:  "Read what was changed in a room",
-			detail:   "Owners of the room and admins. It has the changes that were made, without the addresses of those who made them. Pages are those of /v1/audit. A non-member gets 404, as for an unknown room.",
+			detail:   "Owners of the room, admins and auditors. It has the changes that were made, without the addresses of those who made them. Pages are those of /v1/audit. A non-member gets 404, as for an unknown room.",
 			response: auditAnswer{[]bus.AuditRecord{exampleRecord}, ""}, errors: []int{http.StatusForbidden, http.StatusNotFound},
 		}, roomAudit, (*api).listRoomAudit),
 		queryOperation(operationSpec{
 			id: "verifyAudit", method: http.MethodGet, path: "/v1/audit/verify", tag: "audit", summary: "Verify the whole audit",
-			detail:   "Admins only. If you do not trust the service, run unibusctl audit verify --direct.",
+			detail:   "Admins and auditors only. If you do not trust the service, run unibusctl audit verify --direct.",
 			response: auditReportAnswer{exampleReport}, errors: []int{http.StatusForbidden}, timeout: bus.AuditVerifyTimeout,
 		}, auditVerify, (*api).verifyAudit),
 	}

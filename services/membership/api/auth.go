@@ -46,11 +46,18 @@ type caller struct {
 	remoteAddr string      // address, for the audit log
 	admin      *admin.Live // acts on behalf of the caller
 
-	knowsTopics bool                           // the client has sent bus.TopicsFeature
-	reauthorize func(state access.State) error // authorizes the caller again for the same request
+	knowsTopics   bool                           // the client has sent bus.TopicsFeature
+	knowsAuditors bool                           // the client has sent bus.AuditorFeature
+	reauthorize   func(state access.State) error // authorizes the caller again for the same request
 }
 
-func (c *caller) subject() subject { return subject{c.key, c.access.User.Role} }
+func (c *caller) subject() subject {
+	role, _ := c.state.RoleOf(c.access.User)
+	return subject{c.key, role}
+}
+
+// mayInspect reports whether the caller sees what an admin sees.
+func (c *caller) mayInspect() bool { return c.subject().role.MayInspect() }
 
 func (c *caller) isAdmin() bool { return c.access.User.Role == bus.Admin }
 
@@ -88,7 +95,10 @@ type exchange struct {
 
 // newCaller returns a caller for the key that signed the request. The key is not necessarily that of a registered user.
 func (x *exchange) newCaller() *caller {
-	return &caller{key: x.key, requestID: x.id, remoteAddr: x.remoteAddr.String(), knowsTopics: hasFeature(x.r.Header, bus.TopicsFeature)}
+	return &caller{
+		key: x.key, requestID: x.id, remoteAddr: x.remoteAddr.String(),
+		knowsTopics: hasFeature(x.r.Header, bus.TopicsFeature), knowsAuditors: hasFeature(x.r.Header, bus.AuditorFeature),
+	}
 }
 
 // authMiddleware authenticates every request except health probes and documentation, including requests that match no
@@ -111,7 +121,7 @@ type authMiddleware struct {
 	ssoVerifier *sso.Verifier
 
 	addressLimiter *rateLimiter[netip.Prefix]
-	adminLimiter   *rateLimiter[bus.UserKey] // admins
+	adminLimiter   *rateLimiter[bus.UserKey] // admins and auditors
 	memberLimiter  *rateLimiter[bus.UserKey] // non-admins and enrolling users
 	bodyReaders    *semaphore                // held while a body is read
 	inFlight       *semaphore                // the requests in flight
@@ -256,7 +266,7 @@ func (g *authMiddleware) authenticate(x *exchange) error {
 		return x.rejectAuth(reason, nil)
 	}
 	rates := g.memberLimiter
-	if c.isAdmin() {
+	if c.mayInspect() { // a check of the access file reads every room
 		rates = g.adminLimiter
 	}
 	if wait, ok := rates.allow(v.Key, g.cfg.Now()); !ok {

@@ -69,13 +69,13 @@ func connectionOperations() []operation {
 		queryOperation(operationSpec{
 			id: "listConnections", method: http.MethodGet, path: "/v1/connections", tag: "connections",
 			summary:  "List the open connections",
-			detail:   "Admins only. Sorted by server and cid. For the next page, send next as after. On the last page next is empty. The servers in missing did not answer, and their connections are not in the list.",
+			detail:   "Admins and auditors only. Sorted by server and cid. For the next page, send next as after. On the last page next is empty. The servers in missing did not answer, and their connections are not in the list.",
 			response: example, errors: errors,
 		}, connectionList, (*api).listConnections),
 		queryOperation(operationSpec{
 			id: "listUserConnections", method: http.MethodGet, path: "/v1/users/{user}/connections", tag: "connections",
 			summary:  "List a user's connections",
-			detail:   "Admins only. Otherwise like listConnections.",
+			detail:   "Admins and auditors only. Otherwise like listConnections.",
 			response: example, errors: errors,
 		}, connectionList, func(a *api, ctx context.Context, c *caller, in *userConnectionsQuery) (bus.ConnectionList, error) {
 			return a.listConnections(ctx, c, &connectionQuery{User: in.User, After: in.After, Limit: in.Limit})

@@ -37,13 +37,25 @@ func (a *api) listForwarders(ctx context.Context, c *caller, in *listForwardersQ
 		}
 		all = slices.DeleteFunc(all, func(f bus.ForwardInfo) bool {
 			t := c.roomTarget(f.Room, bus.UserKey{})
-			isHidden := t.topics != nil && !c.isAdmin() && f.User != c.key // its last error may quote a message
+			isHidden := !c.mayInspect() && !c.seesLastError(f) && t.topics != nil
 			return in.Room != "" && f.Room != in.Room || isHidden || may(c.subject(), forwardList, t) != nil
 		})
+		for i, f := range all {
+			if !c.seesLastError(f) {
+				all[i].Why = ""
+			}
+		}
 		return nil
 	})
 	release()
 	return forwardsAnswer{all}, err
+}
+
+// seesLastError reports whether the caller may see the last error of a forwarder, which may quote a message.
+func (c *caller) seesLastError(f bus.ForwardInfo) bool {
+	t := c.roomTarget(f.Room, bus.UserKey{})
+	readsWholeRoom := t.role.Rank() > 0 && t.topics == nil
+	return readsWholeRoom || f.User == c.key || c.isAdmin()
 }
 
 type forwarderPath struct {
@@ -134,7 +146,7 @@ func forwarderOperations() []operation {
 	return []operation{
 		queryOperation(operationSpec{
 			id: "listForwards", method: http.MethodGet, path: "/v1/forwards", tag: "forwards", summary: "List forwards",
-			detail:   "Those of the caller's rooms; for admins, of all rooms. " + notFoundNote,
+			detail:   "Those of the caller's rooms; for admins and auditors, of all rooms. " + notFoundNote,
 			response: forwardsAnswer{[]bus.ForwardInfo{example}}, errors: errors,
 		}, meShow, (*api).listForwarders),
 		queryOperation(operationSpec{

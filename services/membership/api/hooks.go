@@ -87,7 +87,7 @@ func hookOperations() []operation {
 	return []operation{
 		readOperation(operationSpec{
 			id: "listHooks", method: http.MethodGet, path: "/v1/hooks", tag: "hooks", summary: "List hooks",
-			detail:   "The hooks of the caller's rooms; for admins, of all rooms. The answer contains no secrets. " + notFoundNote,
+			detail:   "The hooks of the caller's rooms; for admins and auditors, of all rooms. The answer contains no secrets. " + notFoundNote,
 			response: hooksAnswer{[]bus.HookInfo{exampleHook}}, errors: []int{http.StatusForbidden, http.StatusNotFound},
 		}, meShow, (*api).listHooks),
 		writeOperation(operationSpec{

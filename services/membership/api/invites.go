@@ -128,7 +128,7 @@ func inviteOperations() []operation {
 		}, http.StatusCreated, admin.InviteCreate, (*api).createInvite),
 		queryOperation(operationSpec{
 			id: "listInvites", method: http.MethodGet, path: "/v1/invites", tag: "invites", summary: "List invites, newest first",
-			detail:   "Admins only. The answer contains no tokens.",
+			detail:   "Admins and auditors only. The answer contains no tokens.",
 			response: invitesAnswer{[]bus.InviteInfo{exampleInvite}}, errors: []int{http.StatusForbidden},
 		}, inviteList, (*api).listInvites),
 		writeOperation(operationSpec{

@@ -137,7 +137,7 @@ func keyOperations() []operation {
 				"ops",
 				[]bus.MemberKey{{SignPub: exampleAlice, Handle: "alice", Role: bus.Owner}},
 			},
-			errors: []int{http.StatusNotFound},
+			errors: []int{http.StatusForbidden, http.StatusNotFound},
 		}, roomKeys, (*api).listMemberKeys),
 		epoch,
 		writeOperation(operationSpec{

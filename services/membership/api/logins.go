@@ -51,7 +51,7 @@ func (q *loginsQuery) target(c *caller) target {
 
 // user returns whose logins the caller gets, or "" for all.
 func (q *loginsQuery) user(c *caller) string {
-	if !c.isAdmin() {
+	if !c.mayInspect() {
 		return c.key.NKey()
 	}
 	return string(q.User)
@@ -189,7 +189,7 @@ func loginOperations() []operation {
 		}, http.StatusOK, admin.AccountRevoke, (*api).revokeAccount),
 		readOperation(operationSpec{
 			id: "listGrants", method: http.MethodGet, path: "/v1/grants", tag: "users", summary: "List the grants for application accounts",
-			detail:   "Admins see all, and others their own. Sorted by the user's key. For the next page, send next as after.",
+			detail:   "Admins and auditors see all, and others their own. Sorted by the user's key. For the next page, send next as after.",
 			response: grantsAnswer{[]bus.GrantInfo{grant}, ""}, errors: notFound,
 		}, loginList, (*api).listGrants),
 		writeOperation(operationSpec{
@@ -201,7 +201,7 @@ func loginOperations() []operation {
 		}, http.StatusCreated, admin.TokenCreate, (*api).createToken),
 		queryOperation(operationSpec{
 			id: "listLoginTokens", method: http.MethodGet, path: "/v1/tokens", tag: "users", summary: "List login tokens",
-			detail:   "Admins see all, and others their own, also those that have ended. For the next page, send next as after.",
+			detail:   "Admins and auditors see all, and others their own, also those that have ended. For the next page, send next as after.",
 			response: tokensAnswer{[]bus.LoginTokenInfo{token}, ""}, errors: notFound,
 		}, loginList, (*api).listTokens),
 		writeOperation(operationSpec{

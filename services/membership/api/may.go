@@ -50,6 +50,7 @@ const (
 	roomAudit         action = "room.audit"
 	clusterShow       action = "cluster.show"
 	ssoShow           action = "sso.show"
+	ssoTest           action = "sso.test"
 )
 
 // subject is the user who attempts an action, reduced to the data needed for authorization.
@@ -106,13 +107,16 @@ func (t target) checkRoomStatus(act action) error {
 // For any action on a room, a non-member gets bus.NotFound, with the same text as for a room that does not exist. A
 // member who lacks the permission gets bus.Forbidden. An unknown action is forbidden to everybody.
 func may(s subject, act action, t target) error {
+	if s.role == bus.Auditor && isInspection(act) {
+		return nil
+	}
 	switch act {
 	case meShow, meEncryptionKey, meConsent, userShow, roomList, publishStreamOpen, admin.AccessRequestCreate:
 		return nil // these concern the caller, or show only what the caller may see
 	case userList, admin.UserAdd, admin.UserSet, admin.UserRevoke, admin.UserSuspend, admin.UserResume,
 		connectionList, admin.ConnectionKick, admin.InviteCreate, inviteList, admin.InviteWithdraw, admin.InviteTakeOver,
 		admin.InviteRenew, admin.AccountGrant, admin.AccountRevoke,
-		roomListAll, auditList, auditVerify, clusterShow, ssoShow, admin.SSOSet:
+		roomListAll, auditList, auditVerify, clusterShow, ssoShow, ssoTest, admin.SSOSet:
 		return forbidUnless(s.role == bus.Admin, "only an admin may do this")
 	case admin.UserRotate, userAccess, loginList, admin.TokenCreate, admin.TokenRevoke: // the Store checks that it is a machine
 		return forbidUnless(s.role == bus.Admin || s.key == t.user, "only an admin may do this to somebody else")
@@ -176,6 +180,17 @@ func may(s subject, act action, t target) error {
 	return bus.E(bus.Forbidden, "nobody may do this")
 }
 
+// isInspection reports whether act changes nothing, and returns no message, file, key or secret. An auditor may do all of these,
+// and is a member in everything else.
+func isInspection(act action) bool {
+	switch act {
+	case userList, userAccess, loginList, connectionList, inviteList, ssoShow, clusterShow, auditList, auditVerify,
+		roomListAll, roomShow, memberList, hookList, forwardList, roomAudit:
+		return true
+	}
+	return false
+}
+
 func forbidUnless(allowed bool, otherwise string) error {
 	if allowed {
 		return nil
@@ -189,6 +204,8 @@ func authorizeRoomManagement(s subject, t target, allowed bool) error {
 	switch {
 	case s.role == bus.Admin:
 		return nil
+	case t.role.Rank() == 0 && s.role == bus.Auditor && t.roomExists: // they can list it, so "no room" would mislead
+		return bus.E(bus.Forbidden, "you are not a member of room %s, and an auditor only sees its settings and members", t.room)
 	case t.role.Rank() == 0:
 		return roomNotFound(t.room)
 	}
@@ -199,7 +216,7 @@ func authorizeRoomManagement(s subject, t target, allowed bool) error {
 // non-member gets a bus.NotFound error, even if they are an admin.
 func authorizeRoomContent(s subject, t target, allowed bool) error {
 	switch {
-	case t.role.Rank() == 0 && s.role == bus.Admin && t.roomExists: // admins can list all rooms, so this response reveals nothing
+	case t.role.Rank() == 0 && s.role.MayInspect() && t.roomExists: // they can list all rooms, so this response reveals nothing
 		return bus.E(bus.NotFound, "you are not a member of room %s, and what is in it is for its members", t.room).
 			WithHint("unibusctl room members %s", t.room)
 	case t.role.Rank() == 0:

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
@@ -41,6 +42,7 @@ var mayTable = map[action]string{
 	auditVerify:          "y     f     f      f      f      f        f",
 	clusterShow:          "y     f     f      f      f      f        f",
 	ssoShow:              "y     f     f      f      f      f        f",
+	ssoTest:              "y     f     f      f      f      f        f",
 	admin.SSOSet:         "y     f     f      f      f      f        f",
 	admin.UserSignIn:     "f     f     f      f      f      f        f", // as for inviteRedeem
 	admin.UserRotate:     "y     f     f      f      f      f        y",
@@ -143,5 +145,28 @@ func TestMay(t *testing.T) {
 	// The zero key means an unknown user, so it never equals a caller.
 	if err := may(subject{me, bus.Member}, admin.UserRotate, target{}); bus.CodeOf(err) != bus.Forbidden {
 		t.Errorf("rotate nobody: %v", err)
+	}
+}
+
+// An auditor may do what a member may, and of what only an admin may do, exactly these reads.
+func TestMayAuditor(t *testing.T) {
+	reads := []action{
+		userList, userAccess, loginList, connectionList, inviteList, roomListAll, roomShow, memberList, hookList, forwardList,
+		roomAudit, auditList, auditVerify, clusterShow, ssoShow,
+	}
+	me, other := bus.UserKey{1}, bus.UserKey{2}
+	for act := range mayTable {
+		for _, to := range []target{
+			{user: other, room: "ops", roomExists: true},
+			{user: other, room: "ops", roomExists: true, everMember: true},
+			{user: me, room: "ops", roomExists: true, everMember: true, role: bus.Reader},
+			{user: other, room: "ops", roomExists: true, everMember: true, role: bus.Owner},
+			{user: other, room: "ops", roomExists: true, everMember: true, role: bus.Writer, topics: &bus.TopicPermissions{}},
+		} {
+			want := slices.Contains(reads, act) || may(subject{me, bus.Member}, act, to) == nil
+			if err := may(subject{me, bus.Auditor}, act, to); (err == nil) != want {
+				t.Errorf("%s of an auditor who is %q in the room: %v", act, to.role, err)
+			}
+		}
 	}
 }

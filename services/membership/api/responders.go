@@ -50,7 +50,7 @@ func responderOperations() []operation {
 		readOperation(operationSpec{
 			id: "listResponders", method: http.MethodGet, path: "/v1/rooms/{room}/responders", tag: "rooms",
 			summary: "List the machines that may respond to a live request",
-			detail: "Admins, and members who are not limited to some topics. It lists the active machines that write in the room " +
+			detail: "Admins, auditors, and members who are not limited to some topics. It lists the active machines that write in the room " +
 				"and may read the topic, whether they are connected or not.",
 			response: respondersAnswer{[]responder{{exampleMember.NKey, "web-1"}}},
 			errors:   []int{http.StatusForbidden, http.StatusNotFound},

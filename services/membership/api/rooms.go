@@ -429,12 +429,12 @@ func roomOperations() []operation {
 		}, http.StatusCreated, admin.RoomCreate, (*api).createRoom),
 		readOperation(operationSpec{
 			id: "listRooms", method: http.MethodGet, path: "/v1/rooms", tag: "rooms", summary: "List rooms",
-			detail:   "The rooms of the caller, including archived ones. Admins get all rooms with all=true. Sorted by id. For the next page, send next as after. On the last page next is empty.",
+			detail:   "The rooms of the caller, including archived ones. Admins and auditors get all rooms with all=true. Sorted by id. For the next page, send next as after. On the last page next is empty.",
 			response: roomsAnswer{[]bus.RoomInfo{exampleRoom}, ""}, errors: []int{http.StatusForbidden},
 		}, roomList, (*api).listRooms),
 		readOperation(operationSpec{
 			id: "showRoom", method: http.MethodGet, path: "/v1/rooms/{room}", tag: "rooms", summary: "Show a room and its members",
-			detail: "Members and admins. " + notFoundNote, response: roomAnswer{exampleRoomDetail, 1, nil},
+			detail: "Members, admins and auditors. " + notFoundNote, response: roomAnswer{exampleRoomDetail, 1, nil},
 			errors: []int{http.StatusForbidden, http.StatusNotFound},
 		}, roomShow, (*api).getRoom),
 		writeOperation(operationSpec{
@@ -469,7 +469,7 @@ func roomOperations() []operation {
 		readOperation(operationSpec{
 			id: "listMembers", method: http.MethodGet, path: "/v1/rooms/{room}/members", tag: "rooms",
 			summary:  "List the members of a room",
-			detail:   "Members and admins. " + notFoundNote,
+			detail:   "Members, admins and auditors. " + notFoundNote,
 			response: membersAnswer{"ops", []bus.MemberInfo{exampleMember}}, errors: notFound,
 		}, memberList, (*api).listMembers),
 		writeOperation(operationSpec{

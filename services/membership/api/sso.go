@@ -153,7 +153,7 @@ func ssoOperations() []operation {
 	return []operation{
 		readOperation(operationSpec{
 			id: "showSSO", method: http.MethodGet, path: "/v1/sso", tag: "sso", summary: "Show the provider of company accounts",
-			detail: "Admins only. An empty issuer means that nobody signs in.",
+			detail: "Admins and auditors only. An empty issuer means that nobody signs in.",
 			response: ssoAnswer{bus.SSO{
 				V: bus.SSOVersion, SSOSettings: example, ChangedAt: exampleTime,
 				ChangedBy: exampleAlice.NKey(),
@@ -179,6 +179,6 @@ func ssoOperations() []operation {
 				Claims: `{"groups":["oncall"],"preferred_username":"ann","sub":"8f3a"}`, Handle: "ann", Groups: []string{"oncall"}, HasGroups: true,
 			}},
 			errors: []int{http.StatusForbidden},
-		}, ssoShow, (*api).testSSO),
+		}, ssoTest, (*api).testSSO), // not for auditors: the node contacts the address in the request
 	}
 }

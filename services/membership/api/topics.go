@@ -51,7 +51,7 @@ func (c *caller) visibleRole(role bus.RoomRole, topics *bus.TopicPermissions) bu
 // visibleMembers adapts members to the caller. A limited caller does not see the patterns of others, or the names of
 // hooks, because both name topics.
 func (c *caller) visibleMembers(id bus.RoomID, members []bus.MemberInfo) []bus.MemberInfo {
-	isLimited := !c.isAdmin() && access.TopicsOf(c.state, id, c.key) != nil
+	isLimited := !c.mayInspect() && access.TopicsOf(c.state, id, c.key) != nil
 	for i := range members {
 		m := &members[i]
 		m.Role, m.Afterwards = c.visibleRole(m.Role, m.Topics), c.visibleRole(m.Afterwards, m.Topics)
@@ -69,7 +69,7 @@ func (c *caller) visibleMembers(id bus.RoomID, members []bus.MemberInfo) []bus.M
 // topic by default. A limited member sees the names only of hooks whose topic they may read.
 func (c *caller) hidesHookName(k bus.UserKey) bool {
 	u, _, _ := c.state.User(k)
-	if !u.Kind().IsHook() || c.isAdmin() {
+	if !u.Kind().IsHook() || c.mayInspect() {
 		return false
 	}
 	return !access.TopicsOf(c.state, u.Hook.Room, c.key).MaySubscribe(cmp.Or(u.Hook.Topic, string(u.Hook.Name)))
@@ -91,6 +91,7 @@ func (c *caller) visibleInvites(invites []bus.InviteInfo) []bus.InviteInfo {
 			rooms[j].Role = c.visibleRole(r.Role, r.Topics)
 		}
 		invites[i].Rooms = rooms
+		invites[i] = c.visibleInviteRole(invites[i])
 	}
 	return invites
 }

@@ -47,16 +47,16 @@ func userNotFound(name userName) error {
 	return bus.E(bus.NotFound, "no user %s", name).WithHint("unibusctl user list")
 }
 
-// findUser looks up a user by handle or key, subject to what the caller may see. An admin can find every user. Other
-// callers can find themselves, active users, and current or former members of room. Any other user is reported as not
+// findUser looks up a user by handle or key, subject to what the caller may see. Admins and auditors find every user.
+// Other callers can find themselves, active users, and current or former members of room. Any other user is reported as not
 // found, exactly like an unknown one.
 func (c *caller) findUser(name userName, room bus.RoomID) (bus.User, error) {
 	u, _, err := c.state.Find(string(name))
 	code := bus.CodeOf(err)
 	switch _, _, shared := c.state.Membership(room, u.Key); {
-	case code == bus.Internal && c.isAdmin(): // an unreadable record; only an admin gets this error
+	case code == bus.Internal && c.mayInspect(): // an unreadable record
 		return bus.User{}, err
-	case err == nil && (c.isAdmin() || u.Key == c.key || u.ActiveAt(c.state.Now) || shared):
+	case err == nil && (c.mayInspect() || u.Key == c.key || u.ActiveAt(c.state.Now) || shared):
 		return u, nil
 	}
 	return bus.User{}, userNotFound(name)
@@ -71,6 +71,7 @@ func (c *caller) lookupUserKey(name userName, room bus.RoomID) bus.UserKey {
 
 func (a *api) getMe(_ context.Context, c *caller, _ *emptyRequest) (userAnswer, error) {
 	d, err := access.UserDetail(c.state, c.key)
+	d.UserInfo = c.visibleUser(d.UserInfo)
 	d.Rooms = c.visibleGrants(d.Rooms)
 	return userAnswer{d}, err
 }
@@ -137,14 +138,19 @@ type listUsersQuery struct {
 
 func (a *api) listUsers(ctx context.Context, c *caller, in *listUsersQuery) (usersAnswer, error) {
 	users, next, err := c.admin.Users(ctx, bus.UserQuery{Status: in.Status, Role: in.Role, After: in.After, Limit: in.Limit})
+	for i, u := range users {
+		users[i] = c.visibleUser(u)
+	}
 	return usersAnswer{users, next}, err
 }
 
 func (a *api) getUser(ctx context.Context, c *caller, in *userPath) (userAnswer, error) {
 	d, err := c.admin.User(ctx, string(in.User))
 	d.Rooms = c.visibleGrants(d.Rooms)
-	if !c.isAdmin() && d.SignPub != c.key {
-		d.Rooms, d.Account = []bus.RoomGrant{}, nil // only admins see the rooms of other users, and their groups
+	d.UserInfo = c.visibleUser(d.UserInfo)
+	if !c.mayInspect() && d.SignPub != c.key {
+		d.Rooms = []bus.RoomGrant{} // only admins and auditors see the rooms of other users, and their groups
+		d.Account, d.RoleGroup = nil, ""
 		d.Grants, d.DefaultAccount = nil, ""
 		d.Invitations, d.Consent = []bus.RoomInvitation{}, (*bus.Consent)(nil).WithNonNilLists()
 	}
@@ -280,6 +286,7 @@ func (a *api) rotateUser(ctx context.Context, c *caller, in *rotateRequest) (bus
 
 func (a *api) explainAccess(ctx context.Context, c *caller, in *userPath) (accessAnswer, error) {
 	x, err := c.admin.Access(ctx, string(in.User))
+	x.User = c.visibleUser(x.User)
 	x.Rooms = c.visibleGrants(x.Rooms)
 	return accessAnswer{x}, err
 }
@@ -319,19 +326,19 @@ func userOperations() []operation {
 		}),
 		readOperation(operationSpec{
 			id: "listUsers", method: http.MethodGet, path: "/v1/users", tag: "users", summary: "List users",
-			detail:   "Admins only. Sorted by key. For the next page, send next as after. On the last page next is empty.",
+			detail:   "Admins and auditors only. Sorted by key. For the next page, send next as after. On the last page next is empty.",
 			response: usersAnswer{[]bus.UserInfo{exampleUser}, ""}, errors: []int{http.StatusForbidden},
 		}, userList, (*api).listUsers),
 		queryOperation(operationSpec{
 			id: "listFormerNames", method: http.MethodGet, path: "/v1/names", tag: "users",
 			summary:  "List the handles that users had before",
-			detail:   "Admins only. Only the person who had such a handle can get it.",
+			detail:   "Admins and auditors only. Only the person who had such a handle can get it.",
 			response: formerNamesAnswer{[]bus.FormerName{{Handle: "alicia", User: exampleAlice, Now: "alice"}}},
 			errors:   []int{http.StatusForbidden},
 		}, userList, (*api).listFormerNames),
 		readOperation(operationSpec{
 			id: "showUser", method: http.MethodGet, path: "/v1/users/{user}", tag: "users", summary: "Show a user",
-			detail:   "Admins see all users. Others see themselves, and active users without their rooms. For all other users they get 404.",
+			detail:   "Admins and auditors see all users. Others see themselves, and active users without their rooms. For all other users they get 404.",
 			response: userAnswer{exampleDetail}, errors: []int{http.StatusNotFound},
 		}, userShow, (*api).getUser),
 		writeOperation(operationSpec{
@@ -368,7 +375,7 @@ func userOperations() []operation {
 		readOperation(operationSpec{
 			id: "explainAccess", method: http.MethodGet, path: "/v1/users/{user}/access", tag: "users",
 			summary:  "Explain what a user may do on NATS",
-			detail:   "Admins, and users for themselves. The subjects are exactly those that a new credential would contain now.",
+			detail:   "Admins, auditors, and users for themselves. The subjects are exactly those that a new credential would contain now.",
 			response: accessAnswer{exampleAccess}, errors: notFound,
 		}, userAccess, (*api).explainAccess),
 	}

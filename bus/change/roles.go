@@ -1,0 +1,25 @@
+package change
+
+import (
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+	"unibus.internal/bus/stream"
+)
+
+// checkRoleLevel returns an error if an older service may run, which would deny all access to a user with this role.
+func checkRoleLevel(state access.State, role bus.Role) error {
+	if role != bus.Auditor {
+		return nil
+	}
+	return requireLevel(state, stream.Level9, "auditors need")
+}
+
+// checkRoleTakesEffect refuses to make u a member if a group would keep them an auditor.
+func checkRoleTakesEffect(state access.State, u bus.User, p bus.UserPatch) error {
+	staysMember := p.Role != nil && *p.Role == bus.Member && !p.NoAccount
+	if _, group := state.RoleOf(u); group != "" && staysMember {
+		return bus.E(bus.Conflict, "%s is an auditor through the single sign-on group %q", u.Handle, group).
+			WithHint("take them out of the group at the provider, or the group out of sso.auditors in the access file")
+	}
+	return nil
+}

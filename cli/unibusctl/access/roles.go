@@ -1,0 +1,51 @@
+package access
+
+import (
+	"cmp"
+	"fmt"
+
+	"unibus.internal/bus"
+)
+
+// namesAuditors reports whether f gives the role auditor to anybody.
+func (f File) namesAuditors() bool {
+	for _, u := range f.Users {
+		if u.Role == bus.Auditor {
+			return true
+		}
+	}
+	return f.SSO != nil && len(f.SSO.Auditors) > 0
+}
+
+// roleOf returns the role that an entry asks for, for somebody who has the role have. A file that cannot name auditors leaves
+// them alone unless it states a role, because an older release exports an auditor without one.
+func (f File) roleOf(entry User, have bus.Role) bus.Role {
+	if entry.Role == "" && have == bus.Auditor && f.Version < accountsVersion {
+		return have
+	}
+	return cmp.Or(entry.Role, bus.Member)
+}
+
+// wantedRole is like File.roleOf, and notes an auditor whom the file does not name as one.
+func (p *planner) wantedRole(h bus.Handle, entry User, have bus.Role) bus.Role {
+	role := p.file.roleOf(entry, have)
+	if role == bus.Auditor && entry.Role == "" {
+		p.addNote("%s is an auditor, and stays so unless the file says role: member, or version: %d", h, accountsVersion)
+	}
+	return role
+}
+
+// ownRole returns the role in the user's record, without what a group gives them.
+func ownRole(u bus.UserInfo) bus.Role {
+	if u.RoleGroup != "" {
+		return bus.Member
+	}
+	return u.Role
+}
+
+func describeRoleChange(h bus.Handle, role bus.Role) string {
+	if role == bus.Auditor {
+		return fmt.Sprintf("make %s an auditor", h)
+	}
+	return fmt.Sprintf("make %s a %s", h, role) // scripts match these words
+}

@@ -1,0 +1,22 @@
+package api
+
+import "unibus.internal/bus"
+
+// This file adapts responses to clients that do not know the role auditor. They get the role member, which makes their access
+// files and plans leave an auditor alone, and the field auditor for those who look.
+
+// visibleUser adapts a user's role to the caller's client.
+func (c *caller) visibleUser(u bus.UserInfo) bus.UserInfo {
+	if u.Role == bus.Auditor && !c.knowsAuditors {
+		u.Role, u.IsAuditor = bus.Member, true
+	}
+	return u
+}
+
+// visibleInviteRole adapts the role of an invite to the caller's client.
+func (c *caller) visibleInviteRole(i bus.InviteInfo) bus.InviteInfo {
+	if i.Role == bus.Auditor && !c.knowsAuditors {
+		i.Role, i.IsAuditor = bus.Member, true
+	}
+	return i
+}

@@ -1,0 +1,30 @@
+package controls
+
+// auditorControls has the controls for the role auditor.
+var auditorControls = []Control{
+	{
+		"auditor-only-reads", "an auditor may do everything",
+		[]Edit{{"services/membership/api/may.go", " && isInspection(act) {", " {"}},
+		[]Test{{Dir: "services/membership/api", Name: "TestMayAuditor"}},
+	},
+	{
+		"auditor-forwarder-error", "an auditor reads the messages that a forwarder's error quotes",
+		[]Edit{{"services/membership/api/forwarders.go", `all[i].Why = ""`, "_ = i"}},
+		[]Test{{Dir: "test/api", Name: "TestAuditor/routes", WantMessage: "reveals"}},
+	},
+	{
+		"auditor-older-client", "a released unibusctl exports a file that it cannot apply",
+		[]Edit{{"services/membership/api/auditors.go", "u.Role == bus.Auditor && !c.knowsAuditors", "false"}},
+		[]Test{{Dir: "test/api", Name: "TestAuditor/released_client", WantMessage: "the released unibusctl"}},
+	},
+	{
+		"auditor-delegation", "an admin with an expiry makes a permanent auditor",
+		[]Edit{{"bus/access/delegation.go", "!oldUser.Role.Includes(newUser.Role) ||", "newUser.Role == bus.Admin && oldUser.Role != bus.Admin ||"}},
+		[]Test{{Dir: "bus/change", Name: "TestAccessCases"}},
+	},
+	{
+		"auditor-level", "a service of level 8 denies an auditor all access",
+		[]Edit{{"bus/change/roles.go", "stream.Level9", "stream.Level8"}},
+		[]Test{{Dir: "bus/change", Name: "TestAuditorsNeedLevel9"}},
+	},
+}
