@@ -46,6 +46,7 @@ func TestSSO(t *testing.T) {
 		{"in Chromium", c.checkChromiumLogin},
 		{"out of a group", c.checkGroupChange},
 		{"an application account", c.checkGroupAccount},
+		{"a group of auditors", c.checkGroupAuditors},
 		{"what proves nothing", c.checkBadTokens},
 		{"a disabled account", c.checkDisabledAccount},
 		{"amid sign-ins", c.checkRaces},
@@ -238,6 +239,29 @@ func (c *giteaSuite) checkGroupAccount(t *testing.T) {
 		t.Errorf("the token works again when the group has the account back: %v", err)
 	}
 	setGroups("")
+}
+
+// checkGroupAuditors gives a group the role auditor, and takes it back. Nobody has to sign in again for either.
+func (c *giteaSuite) checkGroupAuditors(t *testing.T) {
+	setAuditors := func(groups string) {
+		t.Helper()
+		file := strings.Replace(c.mustRun(t, "access", "export").Stdout, "version: 2", "version: 3", 1)
+		file = regexp.MustCompile(`(?m)^  auditors:\n( +- .*\n)+`).ReplaceAllString(file, "")
+		file = strings.Replace(file, "\nsso:\n", "\nsso:\n  auditors: ["+groups+"]\n", 1)
+		must(t, c.CLIEnvironment(nil, strings.NewReader(file), "apply", "-", "--yes"))
+	}
+	c.gitea.createUser(t, "audrey", "dev")
+	audrey := c.join(t, "audrey")
+	audrey.run(t, 1, "only an admin", "user", "list")
+	setAuditors(`"company:dev"`)
+	c.applyProvider(t, "") // a file of version 1 keeps them
+	audrey.run(t, 0, "auditor", "user", "list")
+	audrey.run(t, 1, "only an admin", "user", "suspend", "audrey", "--yes")
+	if r := c.CLI("user", "set", "audrey", "--role", "member", "--yes"); r.Code == 0 || !strings.Contains(r.Stderr, "company:dev") {
+		t.Errorf("a role that would change nothing: %+v", r)
+	}
+	setAuditors("")
+	audrey.run(t, 1, "only an admin", "user", "list")
 }
 
 // capturedLogin is a sign-in of which the test has the token.
