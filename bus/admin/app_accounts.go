@@ -46,7 +46,7 @@ func (l *Live) AppAccounts(ctx context.Context, q bus.AppAccountQuery) (bus.AppA
 }
 
 func errNoAccountsListed() error {
-	return bus.E(bus.Unavailable, "no server lists its application accounts in time").WithHint("unibusctl cluster status")
+	return bus.E(bus.Unavailable, "too few servers list their application accounts in time").WithHint("unibusctl cluster status")
 }
 
 // serversTimeout is how long a grant waits for the last server. A node that is down must not slow every grant.
@@ -74,6 +74,9 @@ func (l *Live) checkAccountDeclared(ctx context.Context, account bus.AppAccount,
 	if len(servers) <= len(nodes)/2 {
 		servers, _ = sys.RequestAppAccounts(ctx, l.Conn, nodes)
 	}
+	if len(servers) <= len(nodes)/2 {
+		return errNoAccountsListed()
+	}
 	return checkServersHave(account, servers)
 }
 
@@ -85,8 +88,6 @@ func checkServersHave(account bus.AppAccount, servers map[string]sys.AppAccounts
 		}
 	}
 	switch {
-	case len(servers) == 0:
-		return errNoAccountsListed()
 	case len(lacking) == len(servers):
 		return bus.E(bus.NotFound, "there is no account %s: an operator must declare it first", account).
 			WithHint("unibusctl account list; to declare one: unibusctl help declare-accounts")
