@@ -267,6 +267,10 @@ type GrantChange struct {
 	Expires   bool       // set the expiry to ExpiresAt
 	ExpiresAt *time.Time // nil: permanently
 	Default   bool       // make it the user's default account: see User.DefaultAccount
+
+	// Amend applies the patterns of Rights to the user's present rights instead of replacing them: an allow list takes the place
+	// of that direction's, and a deny list is added.
+	Amend bool
 }
 
 // Validate checks the rights, and that a new expiry is after now.

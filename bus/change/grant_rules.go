@@ -26,7 +26,14 @@ func grantAccount(state access.State, by string, u bus.User, account bus.AppAcco
 	} else if last, ok := ownGrant(u, account); ok {
 		next.AccountRights = last.AccountRights
 	}
-	if c.Rights != nil {
+	switch {
+	case c.Rights == nil:
+	case c.Amend && c.Rights.Mode == bus.AccountPatterns:
+		next.AccountRights = amendRights(next.AccountRights, *c.Rights)
+		if err := next.AccountRights.Validate(); err != nil {
+			return u, err
+		}
+	default:
 		next.AccountRights = *c.Rights
 	}
 	if c.Expires {
@@ -52,6 +59,28 @@ func grantAccount(state access.State, by string, u bus.User, account bus.AppAcco
 	}
 	u = withOwnGrant(u, next)
 	return u, checkGrantsFit(u)
+}
+
+// amendRights returns have with the patterns that named has, so that a limit that nobody names stays.
+func amendRights(have, named bus.AccountRights) bus.AccountRights {
+	publish, subscribe := have.Permissions()
+	return bus.AccountRights{
+		Mode: bus.AccountPatterns, Publish: amendPatterns(publish, named.Publish), Subscribe: amendPatterns(subscribe, named.Subscribe),
+	}
+}
+
+func amendPatterns(have, named bus.SubjectPatterns) bus.SubjectPatterns {
+	out := bus.SubjectPatterns{Allow: have.Allow, Deny: slices.Clone(have.Deny)}
+	if len(named.Allow) > 0 {
+		out.Allow = named.Allow
+		out.Deny = slices.DeleteFunc(out.Deny, func(pattern string) bool { return pattern == ">" }) // it would void the list
+	}
+	for _, pattern := range named.Deny {
+		if !slices.Contains(out.Deny, pattern) {
+			out.Deny = append(out.Deny, pattern)
+		}
+	}
+	return out
 }
 
 // revokeAccount returns u without access to an account. It also overrules their groups. The user may be revoked, because a new

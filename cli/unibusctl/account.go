@@ -49,13 +49,14 @@ func (r *rightsFlags) flags() []cli.Flag {
 // rights returns nil if no flag was given.
 func (r *rightsFlags) rights() (*bus.AccountRights, error) {
 	var named []bus.AccountRights
-	if r.full {
+	hasPatterns := !r.publish.IsZero() || !r.subscribe.IsZero()
+	if r.full && !hasPatterns { // with patterns it only drops the earlier ones
 		named = append(named, bus.AccountRights{Mode: bus.AccountFull})
 	}
 	if r.subscribeOnly {
 		named = append(named, bus.AccountRights{Mode: bus.AccountSubscribeOnly})
 	}
-	if !r.publish.IsZero() || !r.subscribe.IsZero() {
+	if hasPatterns {
 		named = append(named, bus.AccountRights{Mode: bus.AccountPatterns, Publish: r.publish, Subscribe: r.subscribe})
 	}
 	switch len(named) {
@@ -64,7 +65,7 @@ func (r *rightsFlags) rights() (*bus.AccountRights, error) {
 	case 1:
 		return &named[0], named[0].Validate()
 	}
-	return nil, term.Usagef("--full, --subscribe-only and patterns exclude each other")
+	return nil, term.Usagef("--subscribe-only excludes --full and patterns")
 }
 
 type accountGrantOptions struct {
@@ -80,7 +81,8 @@ func accountGrantCommand(a *app) *cli.Command {
 	return &cli.Command{
 		Name: "grant", ArgsUsage: "ACCOUNT USER", Usage: "let a user connect to an account, or change their grant",
 		Description: "What you do not name stays as it is. A first grant is full and permanent. Patterns are those of\n" +
-			"NATS, and replace all earlier ones. They prevent mistakes, and do not isolate users.\n\n" +
+			"NATS: an --allow flag replaces that list, a --deny flag adds to it, and --full drops all earlier\n" +
+			"ones. They prevent mistakes, and do not isolate users.\n\n" +
 			"   unibusctl account grant shop alice\n" +
 			"   unibusctl account grant shop bob --subscribe-only --expires 8h\n" +
 			"   unibusctl account grant shop web --default --deny-publish '$JS.API.STREAM.DELETE.>'",
@@ -102,6 +104,7 @@ func accountGrantCommand(a *app) *cli.Command {
 			if o.change.Rights, err = o.rights.rights(); err != nil {
 				return err
 			}
+			o.change.Amend = o.change.Rights != nil && !o.rights.full
 			return runAccountGrant(c.Context, a, o)
 		},
 	}
@@ -170,13 +173,16 @@ func runAccountContext(ctx context.Context, a *app, o accountContextOptions) err
 	}
 	if _, ok := findGrant(me.Grants, o.account); !ok {
 		return bus.E(bus.Forbidden, "%s has no grant for account %s", me.Handle, o.account).
-			WithHint("an admin runs: unibusctl account grant %s %s", o.account, me.Handle)
+			WithHint("unibusctl account list shows yours; an admin runs: unibusctl account grant %s %s", o.account, me.Handle)
 	}
 	label := string(o.account)
 	if label == string(me.Handle) || label == "ops" || label == "sys" { // the names of user context
 		label += "-account"
 	}
 	n := join.NATSContext{URL: a.settings.natsURL, CA: a.settings.ca, NKey: a.settings.identity, Token: o.account.NATSAccount()}
+	if o.name == "" && n.WouldChangeUser(&a.Console, label) {
+		label += "-" + string(me.Handle)
+	}
 	return writeNATSContext(a, n, label, o.name, o.makeDefault)
 }
 

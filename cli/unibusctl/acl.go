@@ -144,6 +144,9 @@ func runACLCanI(ctx context.Context, a *app, o aclCanIOptions) error {
 		rules, subject = x.Subscribe, o.subject
 	}
 	answer := canIAnswer{Reason: fmt.Sprintf("%s has no right to %s this", x.User.Handle, o.verb)}
+	if len(x.Grants) > 0 {
+		answer.Reason += " in rooms; --account asks about an account"
+	}
 	if !x.Admitted {
 		answer.Reason = fmt.Sprintf("%s is not admitted: %s", x.User.Handle, x.Reason)
 	}
@@ -177,8 +180,12 @@ func decideInAccount(x bus.AccessInfo, o aclCanIOptions) canIAnswer {
 	}
 	covers := func(pattern string) bool { return ruleCoversSubject(pattern, o.subject) }
 	overlaps := func(pattern string) bool { return subjectsOverlap(pattern, o.subject) }
-	isAllowed := (len(patterns.Allow) == 0 || slices.ContainsFunc(patterns.Allow, covers)) && !slices.ContainsFunc(patterns.Deny, overlaps)
-	return canIAnswer{Allowed: isAllowed, Reason: fmt.Sprintf("account %s: %s", g.Account, describeGrant(g))}
+	isAccepted := (len(patterns.Allow) == 0 || slices.ContainsFunc(patterns.Allow, covers)) && !slices.ContainsFunc(patterns.Deny, covers)
+	answer := canIAnswer{Allowed: isAccepted, Reason: fmt.Sprintf("account %s: %s", g.Account, describeGrant(g))}
+	if isAccepted && slices.ContainsFunc(patterns.Deny, overlaps) { // a server accepts such a subscription, and filters it
+		answer.Reason += "; messages on the denied subjects are left out"
+	}
+	return answer
 }
 
 // subjectsOverlap reports whether some subject matches both patterns.

@@ -149,6 +149,7 @@ func (w loginWorld) testRights() {
 		allowed       bool
 	}{
 		{watcher, "subscribe", "orders.*", true},
+		{watcher, "subscribe", ">", true},
 		{watcher, "subscribe", "$KV.carts.>", false},
 		{watcher, "publish", "orders.new", false},
 		{watcher, "publish", "$JS.API.INFO", false},
@@ -170,6 +171,12 @@ func (w loginWorld) testRights() {
 			w.t.Errorf("%s may %s %s: the server says %v, and can-i %+v", c.p.Name, c.verb, c.subject, err, explained)
 		}
 	}
+	// A further limit keeps the others.
+	w.admin("account", "grant", "shop", "watcher", "--deny-subscribe", "hr.>")
+	if err := w.login(1, keyInShop(watcher)).Pub("orders.new", "", "x"); err == nil {
+		w.t.Error("a deny pattern lets a subscriber publish")
+	}
+	w.admin("account", "grant", "shop", "watcher", "--subscribe-only")
 	// A command that names only the expiry keeps the limits, and so does a new grant after a revoke.
 	w.admin("account", "grant", "shop", "watcher", "--expires", "1h")
 	w.admin("account", "revoke", "shop", "watcher", "--yes")

@@ -109,6 +109,22 @@ func (n NATSContext) Write(con *term.Console, label, name string, selected bool)
 	return name, path, nil
 }
 
+// WouldChangeUser reports whether Write would replace a context of this cluster that names another key file.
+func (n NATSContext) WouldChangeUser(con *term.Console, label string) bool {
+	dir, err := natsConfigDir(con.Getenv)
+	if err != nil {
+		return false
+	}
+	path := filepath.Join(dir, "context", "unibus-"+label+".json")
+	data, err := bus.ReadText(path)
+	var existing NATSContext
+	if err != nil || json.Unmarshal(data, &existing) != nil || isOtherClusterContext(path, n) {
+		return false
+	}
+	ours, err := filepath.Abs(n.NKey)
+	return err == nil && existing.NKey != ours
+}
+
 // isOtherClusterContext reports whether a file is the context of another cluster, which means that
 // it has no server in common with n.
 func isOtherClusterContext(path string, n NATSContext) bool {

@@ -24,11 +24,12 @@ type grantRequest struct {
 	Rights    *bus.AccountRights `json:"rights" doc:"if absent, those that the user has or had last, or else full"`
 	ExpiresAt patchTime          `json:"expires_at" doc:"null: no expiry; if absent, unchanged, and none for a new grant"`
 	Default   bool               `json:"default,omitempty" doc:"the user's bare nkey leads to this account; refused for a user with rooms"`
+	Amend     bool               `json:"amend,omitempty" doc:"the patterns in rights amend the present rights: allow replaces that list, and deny is added"`
 }
 
 func (a *api) grantAccount(ctx context.Context, c *caller, in *grantRequest) (bus.Change, error) {
 	return c.admin.GrantAccount(ctx, in.Account, string(in.User), bus.GrantChange{
-		Rights: in.Rights, Expires: in.ExpiresAt.set, ExpiresAt: in.ExpiresAt.value, Default: in.Default,
+		Rights: in.Rights, Expires: in.ExpiresAt.set, ExpiresAt: in.ExpiresAt.value, Default: in.Default, Amend: in.Amend,
 	})
 }
 
@@ -148,7 +149,7 @@ type tokenPath struct {
 
 // target is the caller for a token that is not theirs to see, so that it is not found, like one that does not exist.
 func (in *tokenPath) target(c *caller) target {
-	if holder, ok := c.state.TokenHolder(string(in.ID)); ok && c.isAdmin() {
+	if holder, ok := c.state.TokenHolder(string(in.ID)); ok && c.mayInspect() {
 		return target{user: holder.Key}
 	}
 	return target{user: c.key}
