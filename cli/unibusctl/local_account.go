@@ -1,13 +1,16 @@
 package main
 
 import (
+	"context"
 	"fmt"
+	"strings"
 
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/local"
 	"unibus.internal/cli/unibusctl/nodes"
+	"unibus.internal/cli/unibusctl/term"
 )
 
 func localAccountCommand(a *app) *cli.Command {
@@ -54,6 +57,7 @@ func localAccountAddCommand(a *app) *cli.Command {
 		if !isNew {
 			return a.PrintResult(result, "account %s", account.Row())
 		}
+		warnAboutGrants(c.Context, a, cluster, name, "from an earlier account with this name, which work again")
 		defer a.Infof("Next: %s", bus.Command("unibusctl account grant %s USER", name))
 		return a.PrintResult(result, "added %s", account.Row())
 	})
@@ -63,13 +67,37 @@ func localAccountRemoveCommand(a *app) *cli.Command {
 	var name bus.AppAccount
 	return withLocalCluster(a, cli.Command{
 		Name: "remove", ArgsUsage: "ACCOUNT", Usage: "remove an account that has no streams",
-		Description: "Its connections are closed. Its grants stay, and count again if you add an account with this name.\n\n" +
+		Description: "Its connections are closed. Its grants and tokens stay, and work again for a new account\nwith this name.\n\n" +
 			"   unibusctl local account remove shop --yes",
 		Before: parseArgs(parseInto(&name, bus.ParseAppAccount)),
 	}, func(c *cli.Context, cluster *local.Cluster) error {
 		if err := cluster.RemoveAccount(c.Context, name); err != nil {
 			return err
 		}
+		warnAboutGrants(c.Context, a, cluster, name, "that stay, and would work again for a new account with this name")
 		return a.PrintResult(map[string]any{"name": name, "removed": true}, "removed account %s", name)
 	})
+}
+
+// maxNamedGrantees is how many users a warning names.
+const maxNamedGrantees = 5
+
+// warnAboutGrants names the users whose grants for an account outlast its declaration.
+func warnAboutGrants(ctx context.Context, a *app, cluster *local.Cluster, name bus.AppAccount, which string) {
+	ctx, cancel := a.WithTimeout(ctx, term.ReadTimeout)
+	defer cancel()
+	users, err := cluster.Grantees(ctx, name)
+	if err != nil {
+		a.Infof("WARNING: cannot read the grants for account %s: %v", name, err)
+		return
+	}
+	if len(users) == 0 {
+		return
+	}
+	named := strings.Join(users[:min(len(users), maxNamedGrantees)], ", ")
+	if len(users) > maxNamedGrantees {
+		named += fmt.Sprintf(" and %d more", len(users)-maxNamedGrantees)
+	}
+	a.Infof("WARNING: there are grants and their tokens %s: %s. To end one: %s", which, named,
+		bus.Command("unibusctl account revoke %s %s", name, users[0]))
 }

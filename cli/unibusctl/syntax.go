@@ -150,6 +150,8 @@ func guessHints() map[string]term.UsageError {
 	add("--durable stores messages", "", "room create --persistent", "room create --storage")
 	add("--expires sets the lifetime", "", "invite create --ttl", "hook create --ttl", "room add --ttl", "room add --for",
 		"account grant --for", "account grant --ttl", "token create --ttl")
+	add("the operator declares accounts: on one machine with local account, and else in the inventory", "unibusctl help declare-accounts",
+		"account add", "account create", "account remove", "account delete", "account rm")
 	add("the role is --role admin", "", "user add --admin", "user set --admin", "invite create --admin")
 	add("the name is an argument, or --handle", "", "user add --name", "invite create --name", "invite create --user")
 	return hints

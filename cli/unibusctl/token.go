@@ -188,7 +188,7 @@ const roomsLabel = "(rooms)"
 
 func showTokens(a *app, tokens []bus.LoginTokenInfo) error {
 	return showList(a, tokens, table.Row{"id", "user", "account", "name", "expires", "last used"}, func(t bus.LoginTokenInfo) table.Row {
-		expires, used := cmp.Or(string(t.Ended), expiresIn(a, t.ExpiresAt)), "never"
+		expires, used := cmp.Or(describeTokenEnd(t.Ended), expiresIn(a, t.ExpiresAt)), "never"
 		switch {
 		case t.LastUsed != nil:
 			used = ageOf(a, *t.LastUsed) + " ago"
@@ -197,6 +197,27 @@ func showTokens(a *app, tokens []bus.LoginTokenInfo) error {
 		}
 		return table.Row{t.ID, t.Handle, cmp.Or(string(t.Account), roomsLabel), t.Name, expires, used}
 	})
+}
+
+// describeTokenEnd words the reasons that could be read as a token that still works, or will again.
+func describeTokenEnd(end bus.TokenEnd) string {
+	switch end {
+	case bus.TokenRestored:
+		return "ended by restore"
+	case bus.TokenInterrupted:
+		return "ended with access"
+	}
+	return string(end)
+}
+
+// noteEndedTokens tells an admin who has resumed a user that their programs are still locked out.
+func noteEndedTokens(ctx context.Context, a *app, b backend, user string) {
+	tokens, _ := b.LoginTokens(ctx, user) // only for a note, and an older cluster has none
+	hasEnded := slices.ContainsFunc(tokens, func(t bus.LoginTokenInfo) bool { return t.Ended == bus.TokenInterrupted })
+	hasValid := slices.ContainsFunc(tokens, func(t bus.LoginTokenInfo) bool { return t.Ended == "" })
+	if hasEnded && !hasValid && !a.JSON {
+		a.Infof("The login tokens of %s have ended for good; unibusctl token create makes a new one.", user)
+	}
 }
 
 func tokenRevokeCommand(a *app) *cli.Command {

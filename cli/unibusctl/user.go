@@ -17,6 +17,13 @@ import (
 )
 
 func userCommand(a *app) *cli.Command {
+	resume := func(b backend, ctx context.Context, user string) (bus.Change, error) {
+		done, err := b.ResumeUser(ctx, user)
+		if err == nil {
+			noteEndedTokens(ctx, a, b, user)
+		}
+		return done, err
+	}
 	return &cli.Command{
 		Name: "user", Usage: "list, add, suspend and revoke users",
 		Description: "USER is a handle (a user name) or a public key. Admins manage all users, and others only themselves.",
@@ -31,7 +38,7 @@ func userCommand(a *app) *cli.Command {
 					"program after resume.\n\n" +
 					"   unibusctl user suspend alice",
 			}),
-			userChangeCommand(a, backend.ResumeUser, cli.Command{
+			userChangeCommand(a, resume, cli.Command{
 				Name: "resume", Usage: "give a suspended user their access back",
 				Description: "   unibusctl user resume alice",
 			}),

@@ -226,7 +226,8 @@ func TestLocalAccounts(t *testing.T) {
 	ctl(1, "local grow --inventory "+machines, "one replica would not move with its node: shop/CACHE")
 
 	noError(t, js.DeleteStream(t.Context(), "CACHE"))
-	ctl(0, "local account remove shop --yes", "removed account shop")
+	ctl(0, "local account remove shop --yes", "removed account shop", "grants and their tokens that stay")
+	ctl(0, "local account add shop", "from an earlier account with this name")
 	if now := ctl(0, "local status"); now != processes {
 		t.Errorf("the processes were\n%s\nand are\n%s", processes, now)
 	}

@@ -40,7 +40,7 @@ func TestPlanAuditors(t *testing.T) {
 		"by key":                {file: v3 + "users: {eve: {key: " + keys["eve"] + ", role: auditor}}", steps: []string{"+make eve an auditor"}},
 		"by name":               {file: v3 + "users: {carl: {role: auditor}}", wrong: "a name makes nobody an auditor"},
 		"a group loses it":      {file: v3 + sso + "}", steps: []string{changesGroups}},
-		"an unlisted group":     {file: v3 + sso + ", auditors: [secruity]}", wrong: `"secruity"`},
+		"an unlisted group":     {file: v3 + sso + ", auditors: [audit]}", wrong: `"audit"`},
 	} {
 		steps, err := planSteps(c.file, s, Options{})
 		switch {

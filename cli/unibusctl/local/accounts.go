@@ -63,6 +63,24 @@ func (c *Cluster) RemoveAccount(ctx context.Context, name bus.AppAccount) error 
 	})
 }
 
+// Grantees returns the users who have a grant for an account, whether or not the servers have the account.
+func (c *Cluster) Grantees(ctx context.Context, name bus.AppAccount) ([]string, error) {
+	if len(c.state.Processes) == 0 {
+		return nil, nil
+	}
+	live, err := c.Live(ctx, c.opsReach())
+	if err != nil {
+		return nil, err
+	}
+	defer live.Close()
+	grants, err := live.Grants(ctx, bus.GrantQuery{Account: name})
+	var handles []string
+	for _, g := range grants {
+		handles = append(handles, string(g.Handle))
+	}
+	return handles, err
+}
+
 func withoutAccount(accounts []nodes.Account, name bus.AppAccount) []nodes.Account {
 	return slices.DeleteFunc(accounts, func(a nodes.Account) bool { return a.Name == name })
 }

@@ -25,12 +25,8 @@ const bootstrapTimeout = time.Minute
 func (c *Cluster) bootstrap(ctx context.Context, noAdmin bool) (wasEmpty bool, level stream.Level, err error) {
 	ctx, cancel := context.WithTimeout(ctx, bootstrapTimeout)
 	defer cancel()
-	reach := nodes.Reach{CA: c.caFile(), OpsSeed: c.seedFile("ops")}
-	for _, n := range c.localNodes() {
-		reach.NATS = append(reach.NATS, loopbackURL("tls", n.Ports.NATS))
-	}
 	attempt := func() error {
-		live, err := c.Live(ctx, reach)
+		live, err := c.Live(ctx, c.opsReach())
 		if err != nil {
 			return err
 		}
@@ -142,4 +138,13 @@ func isSameFile(a, b string) bool {
 	x, errX := os.Stat(a)
 	y, errY := os.Stat(b)
 	return errX == nil && errY == nil && os.SameFile(x, y)
+}
+
+// opsReach returns how the operator connects to the nodes on this machine.
+func (c *Cluster) opsReach() nodes.Reach {
+	reach := nodes.Reach{CA: c.caFile(), OpsSeed: c.seedFile("ops")}
+	for _, n := range c.localNodes() {
+		reach.NATS = append(reach.NATS, loopbackURL("tls", n.Ports.NATS))
+	}
+	return reach
 }

@@ -84,7 +84,7 @@ func CheckAccountsKept(kept []bus.AppAccount, streams []bus.AppStream) error {
 	account := lost[0].Account
 	lost = slices.DeleteFunc(lost, func(s bus.AppStream) bool { return s.Account != account })
 	return bus.E(bus.Conflict, "account %s cannot be removed while it has streams: %s", account, NameStreams(lost)).
-		WithHint("keep its row in the inventory until they are deleted; to list them: unibusctl account show %s", account)
+		WithHint("keep the account until nats stream rm has deleted them; to list them: unibusctl account show %s", account)
 }
 
 // maxNamedStreams is how many streams a message names.
