@@ -40,7 +40,7 @@ var (
 var nonAccessActions = []string{
 	"room.set", "room.rekey", "room.grant", "room.blob.put", "room.blob.delete",
 	"user.encryption_key", "connection.kick", "user.renew",
-	"consumer.create", "consumer.update", "consumer.delete", "consumer.move",
+	"consumer.create", "consumer.update", "consumer.delete", "consumer.move", "queue.set", "queue.delete",
 }
 
 // changesAccess reports whether e records a change of access, and so must be copied to the access stream. That applies to

@@ -38,4 +38,13 @@ func (a *apiWorld) testQueueRoutesAreDocumented(t *testing.T) {
 	}
 	owner.Want(t, http.StatusOK, "DELETE", "/v1/rooms/builds/consumers/shared-resize", nil)
 	owner.Want(t, http.StatusNotFound, "GET", path, nil)
+
+	const settings = "/v1/rooms/builds/queue-settings"
+	body := jsonObject{"topics": []string{"resize"}, "max_deliver": 3, "ack_wait_ms": 1500, "max_ack_pending": 1}
+	owner.Want(t, http.StatusOK, "PUT", settings+"/again", body)
+	owner.Want(t, http.StatusOK, "GET", settings, nil)
+	owner.Want(t, http.StatusConflict, "DELETE", settings+"/again", nil) // it has the two jobs
+	owner.Want(t, http.StatusOK, "DELETE", settings+"/again?force=true", nil)
+	body["topics"] = []string{">"}
+	owner.Want(t, http.StatusBadRequest, "PUT", settings+"/again", body)
 }

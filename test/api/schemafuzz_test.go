@@ -671,7 +671,7 @@ func (f *schemaFuzz) existingValue(rng *rand.Rand, c *fuzzCase, name string) any
 		return pick(rng, []string{"file", "stored-0", "stored-3", "nothing"})
 	case "room":
 		switch {
-		case (first || rng.IntN(2) == 0) && (strings.Contains(c.op.path, "/queues") || strings.Contains(c.op.path, "/consumers")):
+		case (first || rng.IntN(2) == 0) && (strings.Contains(c.op.path, "/queue") || strings.Contains(c.op.path, "/consumers")):
 			return "lab"
 		case first && (strings.Contains(c.op.path, "/blobs") || strings.HasSuffix(c.op.id, "Hook") || c.op.id == "hideMessage"): // the admin is not a member of the others
 			return "lab"
@@ -696,7 +696,16 @@ func (f *schemaFuzz) existingValue(rng *rand.Rand, c *fuzzCase, name string) any
 			return "shop"
 		}
 	case "queue":
+		if c.op.id == "setQueue" || c.op.id == "deleteQueue" {
+			return "configured"
+		}
 		return "work"
+	case "topics", "max_deliver", "ack_wait_ms", "max_ack_pending":
+		if c.op.id == "setQueue" && (first || rng.IntN(4) > 0) {
+			return map[string]any{
+				"topics": []any{"configured"}, "max_deliver": int64(5), "ack_wait_ms": int64(1000), "max_ack_pending": int64(1 + rng.IntN(9)),
+			}[name]
+		}
 	case "consumer":
 		return "shared-deleted"
 	case "hook":

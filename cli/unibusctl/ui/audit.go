@@ -80,6 +80,8 @@ var auditPhrases = map[string][2]string{
 	"room.blob.delete":  {"%a deleted a file of %r", "delete a file of %r"},
 	"room.rekey":        {"%a rotated the key of %r", "rotate the key of %r"},
 	"room.grant":        {"%a let %u read the history of %r", "let %u read the history of %r"},
+	"queue.set":         {"%a configured a queue of %r", "configure a queue of %r"},
+	"queue.delete":      {"%a deleted a queue of %r", "delete a queue of %r"},
 	"queue.pause":       {"%a paused a queue of %r", "pause a queue of %r"},
 	"queue.resume":      {"%a resumed a queue of %r", "resume a queue of %r"},
 	"queue.purge":       {"%a purged a queue of %r", "purge a queue of %r"},

@@ -42,6 +42,7 @@ import (
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/sig"
 	"unibus.internal/services/membership/internal/bridge"
+	"unibus.internal/services/membership/internal/gateway"
 	"unibus.internal/services/membership/internal/presence"
 	"unibus.internal/services/membership/internal/queues"
 	"unibus.internal/services/membership/recorder"
@@ -66,6 +67,7 @@ type Config struct {
 
 	Presence *presence.Tracker // who is connected, and who has been absent
 	Queues   *queues.Service
+	Gateway  *gateway.Gateway // creates queues
 
 	NodeAddresses  func() string  // the value of bus.NodesHeader; may be nil
 	Bridge         *bridge.Bridge // serves WebSocket; nil: it is turned off
@@ -123,7 +125,7 @@ func NewServer(cfg Config) *Server {
 	g.runID, _ = sig.NewNonce(rand.Reader)
 	f := &capacityForecaster{cfg: cfg, metrics: m}
 	a := &api{
-		forecaster: f, presence: cfg.Presence, queues: cfg.Queues,
+		forecaster: f, presence: cfg.Presence, queues: cfg.Queues, gateway: cfg.Gateway,
 		admin: admin.New(admin.Config{
 			Conn: cfg.Conn, View: cfg.View, Store: cfg.Store, Audit: cfg.Audit, Now: cfg.Now,
 			Contents: roomContents{cfg.Rooms, cfg.View, cfg.Blobs, cfg.Store}, Unrecorded: t.onAuditFailure,

@@ -30,6 +30,9 @@ const (
 	queuePurge        action = "queue.purge"
 	queueRetry        action = "queue.retry"
 	queueDiscard      action = "queue.discard"
+	queueSettings     action = "queue.settings"
+	queueSet          action = "queue.set"
+	queueDelete       action = "queue.delete"
 	consumerList      action = "consumer.list"
 	consumerDelete    action = "consumer.delete"
 	memberList        action = "room.member.list"
@@ -133,6 +136,8 @@ func may(s subject, act action, t target) error {
 		return authorizeRoomContent(s, t, true)
 	case roomMessages: // messages are for members only; an admin has to join first, which the members see
 		return authorizeRoomContent(s, t, true)
+	case queueSettings, queueSet, queueDelete: // they show no job, so they are the management of a room
+		return forbidUnless(s.role == bus.Admin, "only an admin may do this")
 	case queueShow:
 		return authorizeRoomContent(s, t, true)
 	case queuePause, queueResume, queuePurge, queueRetry, queueDiscard, consumerList, consumerDelete:
@@ -185,7 +190,7 @@ func may(s subject, act action, t target) error {
 func isInspection(act action) bool {
 	switch act {
 	case userList, userAccess, loginList, connectionList, inviteList, ssoShow, clusterShow, auditList, auditVerify,
-		roomListAll, roomShow, memberList, hookList, forwardList, roomAudit:
+		roomListAll, roomShow, memberList, hookList, forwardList, roomAudit, queueSettings:
 		return true
 	}
 	return false

@@ -57,6 +57,9 @@ var mayTable = map[action]string{
 	queuePurge:                "n     y     f      f      n      n        f",
 	queueRetry:                "n     y     f      f      n      n        f",
 	queueDiscard:              "n     y     f      f      n      n        f",
+	queueSettings:             "y     f     f      f      f      f        f",
+	queueSet:                  "y     f     f      f      f      f        f",
+	queueDelete:               "y     f     f      f      f      f        f",
 	consumerList:              "n     y     f      f      n      n        f",
 	consumerDelete:            "n     y     f      f      n      n        f",
 	roomPresence:              "f     y     f      f      n      n        f",
@@ -152,7 +155,7 @@ func TestMay(t *testing.T) {
 func TestMayAuditor(t *testing.T) {
 	reads := []action{
 		userList, userAccess, loginList, connectionList, inviteList, roomListAll, roomShow, memberList, hookList, forwardList,
-		roomAudit, auditList, auditVerify, clusterShow, ssoShow,
+		roomAudit, auditList, auditVerify, clusterShow, ssoShow, queueSettings,
 	}
 	me, other := bus.UserKey{1}, bus.UserKey{2}
 	for act := range mayTable {

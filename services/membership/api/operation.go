@@ -19,6 +19,7 @@ import (
 	"unibus.internal/bus/files"
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/sig"
+	"unibus.internal/services/membership/internal/gateway"
 	"unibus.internal/services/membership/internal/presence"
 	"unibus.internal/services/membership/internal/queues"
 	"unibus.internal/services/membership/recorder"
@@ -67,6 +68,7 @@ type api struct {
 	forecaster *capacityForecaster
 	presence   *presence.Tracker
 	queues     *queues.Service
+	gateway    *gateway.Gateway
 
 	changeTimeout time.Duration // time limit of a change: a lease and ProofMargin
 

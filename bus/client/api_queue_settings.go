@@ -1,0 +1,42 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"net/http"
+
+	"unibus.internal/bus"
+)
+
+// With these methods an admin configures the queues of any room, without being in it. Owners use Room.CreateQueue.
+
+func queueSettingsPath(room bus.RoomID, queue string) apiPath {
+	base := roomPath(room)
+	queue, err := bus.ParseQueueName(queue)
+	return apiPath{base.path + "/queue-settings/" + queue, cmp.Or(base.err, err)}
+}
+
+// QueueSettings returns the queues of a durable room, sorted by name. Admins and auditors may call it.
+func (c *Client) QueueSettings(ctx context.Context, room bus.RoomID) ([]bus.ConfiguredQueue, error) {
+	out, err := getJSON[struct{ Queues []bus.ConfiguredQueue }](ctx, c, roomPath(room).join("/queue-settings"))
+	return out.Queues, err
+}
+
+// SetQueue creates a queue, or changes its settings and keeps its position. With fromNow, a new queue skips the jobs that the room
+// has already stored. already reports that the queue had these settings.
+func (c *Client) SetQueue(ctx context.Context, room bus.RoomID, queue string, s bus.QueueSettings, fromNow bool) (already bool, err error) {
+	body := struct {
+		bus.QueueSettings
+		FromNow bool `json:"from_now"`
+	}{s, fromNow}
+	out, err := sendIdempotent[struct{ Already bool }](ctx, c, http.MethodPut, queueSettingsPath(room, queue), body)
+	return out.Already, err
+}
+
+// RemoveQueue deletes a queue and its position. Without force it returns a bus.Conflict error if the queue has unfinished jobs.
+// already reports that there was no such queue.
+func (c *Client) RemoveQueue(ctx context.Context, room bus.RoomID, queue string, force bool) (already bool, err error) {
+	to := queueSettingsPath(room, queue).withQuery("force", force)
+	out, err := sendIdempotent[struct{ Already bool }](ctx, c, http.MethodDelete, to, nil)
+	return out.Already, err
+}

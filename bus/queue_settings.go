@@ -1,0 +1,87 @@
+package bus
+
+import (
+	"slices"
+	"strings"
+	"time"
+)
+
+// QueueSettings is what an admin configures of a work queue.
+type QueueSettings struct {
+	Topics        []string `json:"topics" maxItems:"16" doc:"the topics of its jobs; * and > are wildcards"`
+	MaxDeliver    int      `json:"max_deliver" doc:"deliveries after which a job becomes a dead letter; -1: no limit"`
+	AckWaitMillis int64    `json:"ack_wait_ms" doc:"how long a worker may be silent before its job goes to another one"`
+	MaxAckPending int      `json:"max_ack_pending" doc:"how many jobs may be in progress at once"`
+}
+
+// The limits of QueueSettings.
+const (
+	maxQueueTopics     = 16
+	maxQueueAckPending = 10_000
+	maxQueueAckWait    = 36500 * 24 * time.Hour
+)
+
+// DefaultQueueSettings returns the settings that a new queue with this name has unless it gets others.
+func DefaultQueueSettings(name string) QueueSettings {
+	return QueueSettings{Topics: []string{name, name + ".>"}, MaxDeliver: 5, AckWaitMillis: 30_000, MaxAckPending: 1000}
+}
+
+// AckWait returns AckWaitMillis as a duration.
+func (s QueueSettings) AckWait() time.Duration {
+	return time.Duration(s.AckWaitMillis) * time.Millisecond
+}
+
+// Validate checks the settings for the queue with this name.
+func (s QueueSettings) Validate(name string) error {
+	switch _, err := ParseQueueName(name); {
+	case err != nil:
+		return err
+	case s.MaxDeliver < 2 && s.MaxDeliver != -1:
+		return E(Invalid, "the delivery limit of a queue is at least 2, because a delivery can be lost in a failover")
+	case s.AckWaitMillis < time.Second.Milliseconds() || s.AckWaitMillis > maxQueueAckWait.Milliseconds():
+		return E(Invalid, "the ack wait of a queue is 1s to 36500d")
+	case s.MaxAckPending < 1 || s.MaxAckPending > maxQueueAckPending:
+		return E(Invalid, "a queue has 1 to %d jobs in progress", maxQueueAckPending)
+	case len(s.Topics) == 0 || len(s.Topics) > maxQueueTopics:
+		return E(Invalid, "a queue has 1 to %d topics", maxQueueTopics)
+	}
+	for i, topic := range s.Topics {
+		if !isQueueTopic(topic) {
+			return E(Invalid, "%s is no topic of a queue, such as mail or mail.>", quoteInput(topic))
+		}
+		if _, overlaps := intersectPatterns(topic, DeadLetterTopics(name)); overlaps {
+			return E(Invalid, "the topic %s selects the queue's own dead letters (%s)", topic, DeadLetterTopics(name))
+		}
+		for _, other := range s.Topics[:i] {
+			if patternCovers(topic, other) || patternCovers(other, topic) {
+				return E(Invalid, "of the topics %s and %s, one includes the other", other, topic)
+			}
+		}
+	}
+	return nil
+}
+
+func isQueueTopic(topic string) bool {
+	tokens := strings.Split(topic, ".")
+	for i, token := range tokens {
+		if isRest := token == ">" && i == len(tokens)-1; isRest || token == "*" {
+			tokens[i] = "x"
+		}
+	}
+	_, err := ParseTopic(strings.Join(tokens, "."))
+	return err == nil && topic != ""
+}
+
+// Equal reports whether both are the same, apart from the order of their topics.
+func (s QueueSettings) Equal(other QueueSettings) bool {
+	return s.MaxDeliver == other.MaxDeliver && s.AckWaitMillis == other.AckWaitMillis && s.MaxAckPending == other.MaxAckPending &&
+		slices.Equal(slices.Sorted(slices.Values(s.Topics)), slices.Sorted(slices.Values(other.Topics)))
+}
+
+// ConfiguredQueue is a work queue as admins and auditors see it from outside its room.
+type ConfiguredQueue struct {
+	Name string `json:"name"`
+	QueueSettings
+	Custom     bool   `json:"custom" doc:"a NATS client has given it what these settings cannot say, such as a backoff or a filter by sender"`
+	Unfinished uint64 `json:"unfinished" doc:"jobs that wait or are in progress"`
+}

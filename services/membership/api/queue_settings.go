@@ -1,0 +1,86 @@
+package api
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"strings"
+
+	"unibus.internal/bus"
+	"unibus.internal/services/membership/internal/gateway"
+)
+
+type queueSettingsResponse struct {
+	Room   bus.RoomID            `json:"room"`
+	Queues []bus.ConfiguredQueue `json:"queues"`
+}
+
+func (a *api) listQueueSettings(ctx context.Context, _ *caller, in *roomPath) (queueSettingsResponse, error) {
+	all, err := a.queues.Settings(ctx, in.Room)
+	return queueSettingsResponse{in.Room, all}, err
+}
+
+type setQueueRequest struct {
+	queuePath
+	bus.QueueSettings
+	FromNow bool `json:"from_now,omitempty" doc:"a new queue skips the jobs that the room has already stored"`
+}
+
+func (in *setQueueRequest) check(*caller) error { return in.Validate(in.Queue) }
+
+type queueChangeResponse struct {
+	Already bool `json:"already" doc:"nothing had to change"`
+}
+
+func (a *api) setQueue(ctx context.Context, c *caller, in *setQueueRequest) (out queueChangeResponse, err error) {
+	entry := in.auditEntry()
+	entry.Detail += fmt.Sprintf(", max deliver %d, ack wait %s, max pending %d, topics %.200s", in.MaxDeliver,
+		bus.BriefDuration(in.AckWait()), in.MaxAckPending, strings.Join(in.Topics, " "))
+	err = audited(ctx, c, queueSet, entry, func() (_ bool, err error) {
+		out.Already, err = a.gateway.SetQueue(ctx, gateway.QueueChange{
+			Admin: c.key, Room: in.Room, Name: in.Queue, Settings: in.QueueSettings, FromNow: in.FromNow, Guard: a.guard(c),
+		})
+		return out.Already, err
+	})
+	return out, err
+}
+
+type deleteQueueRequest struct {
+	queuePath
+	Force bool `query:"force" json:"-" doc:"also if it has unfinished jobs"`
+}
+
+func (a *api) deleteQueue(ctx context.Context, c *caller, in *deleteQueueRequest) (out queueChangeResponse, err error) {
+	entry := in.auditEntry()
+	if in.Force {
+		entry.Detail += ", forced"
+	}
+	err = audited(ctx, c, queueDelete, entry, func() (_ bool, err error) {
+		out.Already, err = a.queues.Delete(ctx, in.Room, in.Queue, in.Force, a.guard(c))
+		return out.Already, err
+	})
+	return out, err
+}
+
+// queueSettingsOperations returns the routes with which admins configure the queues of rooms that they need not be in. They show
+// no job.
+func queueSettingsOperations() []operation {
+	const path = "/v1/rooms/{room}/queue-settings"
+	example := bus.DefaultQueueSettings("resize")
+	return []operation{
+		queryOperation(operationSpec{
+			id: "listQueueSettings", method: http.MethodGet, path: path, tag: "queues", summary: "List the queues of a room with their settings",
+			detail:   "Admins and auditors. Sorted by name.",
+			response: queueSettingsResponse{"builds", []bus.ConfiguredQueue{{Name: "resize", QueueSettings: example, Unfinished: 5}}},
+			errors:   queueErrors, timeout: queueTimeout,
+		}, queueSettings, onDurableRoom((*api).listQueueSettings)),
+		writeOperation(operationSpec{
+			id: "setQueue", method: http.MethodPut, path: path + "/{queue}", tag: "queues", summary: "Create a queue, or change its settings",
+			detail: "Admins only. An existing queue keeps its position.", body: example, response: queueChangeResponse{},
+		}, http.StatusOK, queueSet, onDurableRoom((*api).setQueue)),
+		writeOperation(operationSpec{
+			id: "deleteQueue", method: http.MethodDelete, path: path + "/{queue}", tag: "queues", summary: "Delete a queue",
+			detail: "Admins only. Its position is lost, and the messages stay.", response: queueChangeResponse{},
+		}, http.StatusOK, queueDelete, onDurableRoom((*api).deleteQueue)),
+	}
+}
