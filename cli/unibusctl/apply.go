@@ -13,17 +13,18 @@ import (
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/access"
+	"unibus.internal/cli/unibusctl/term"
 )
 
 func applyCommand(a *app) *cli.Command {
-	var file string
+	var file, secretsOut string
 	var o access.ApplyOptions
 	var p pruneFlag
 	return &cli.Command{
 		Name: "apply", ArgsUsage: "FILE", Usage: "make users and rooms match a file",
 		Description: "Shows the changes, and makes them with --yes. Those that take access away come first. After an\n" +
-			"interruption, repeat the command to continue. Users and rooms that are not in the file stay as they\n" +
-			"are. access export writes such a file.\n\n" +
+			"interruption, repeat the command to continue. What the file does not name is listed, and stays\n" +
+			"unless you add --prune. access export writes such a file.\n\n" +
 			"   unibusctl apply access.yaml\n   unibusctl apply access.yaml --yes\n   unibusctl apply access.yaml --check",
 		Flags: []cli.Flag{
 			&cli.BoolFlag{Name: "check", Usage: "change nothing; exit code 1 if the state differs from the file", Destination: &o.Check},
@@ -32,12 +33,29 @@ func applyCommand(a *app) *cli.Command {
 			},
 			&cli.GenericFlag{
 				Name: "prune", Value: &p,
-				Usage: "suspend users and remove members that the file does not name; if more than a tenth of the people would lose all access, allow it with =`N`, their number",
+				Usage: "suspend users, and remove members, hooks, queues and invites that the file does not name; if more than a tenth of the people would lose all access, allow it with =`N`, their number",
+			},
+			&cli.BoolFlag{Name: "prune-queues", Usage: "with --prune: also delete queues that have unfinished jobs", Destination: &o.PruneQueues},
+			&cli.BoolFlag{
+				Name: "prune-invites", Destination: &o.PruneInvites,
+				Usage: "also withdraw reusable invites that have hosts, if --prune or a changed entry calls for it",
+			},
+			&cli.StringFlag{
+				Name: "secrets-out", Destination: &secretsOut,
+				Usage: "append new secrets to `FILE` instead of printing them; - prints them, also the tokens of reusable invites",
 			},
 		},
 		Before: parseArgs(stringArg(&file)),
 		Action: func(c *cli.Context) error {
 			o.Prune, o.MaxLosingAccess, o.Direct = p.enabled, p.maxUsers, a.settings.direct
+			if o.PruneQueues && !o.Prune {
+				return term.Usagef("--prune-queues needs --prune")
+			}
+			if c.IsSet("secrets-out") && secretsOut == "" { // an unset variable would put the secrets into the log
+				return term.Usagef("--secrets-out needs a file, or -")
+			}
+			o.ShowTokens = secretsOut == "-"
+			o.HostRetry = fleetRetry
 			o.PrintExposedHooks = func(c bus.Change) {
 				printExposedHooks(a, c)
 				printExposedTokens(a, c)
@@ -50,6 +68,15 @@ func applyCommand(a *app) *cli.Command {
 			if err != nil {
 				return err
 			}
+			if makesChanges := a.Yes && !o.Check; makesChanges && secretsOut != "" && !o.ShowTokens {
+				out, err := openSecretsFile(secretsOut)
+				if err != nil {
+					return err
+				}
+				defer out.Close() //nolint:errcheck // each write is synchronous
+				o.Secrets = out
+				o.SecretsName = secretsOut
+			}
 			b, err := openBatchingBackend(c.Context, a)
 			if err != nil {
 				return err
@@ -57,6 +84,8 @@ func applyCommand(a *app) *cli.Command {
 			defer b.Close()
 			o.Accounts = ssoAdminOf(b)
 			o.Grants = b
+			o.Invites = b
+			o.Queues = queuesOf(b)
 			o.AfterWrite = func(ctx context.Context) string { return replicaStatusLine(ctx, b) }
 			return access.Apply(c.Context, &a.Console, b, f, o)
 		},
@@ -89,14 +118,33 @@ func (p *pruneFlag) IsBoolFlag() bool { return true }
 // readAccessFile reads and parses a file. The name - means stdin.
 func readAccessFile(a *app, name string) (access.File, error) {
 	if name == "-" {
-		return access.Parse(a.Stdin())
+		return access.ParseNamed("stdin", a.Stdin())
 	}
 	file, err := os.Open(name)
 	if err != nil {
 		return access.File{}, bus.E(bus.Invalid, "%w", err)
 	}
 	defer file.Close() //nolint:errcheck // read only
-	return access.Parse(file)
+	return access.ParseNamed(name, file)
+}
+
+// openSecretsFile opens the file of --secrets-out. It appends, because a run that continues an interrupted one must keep its secrets.
+func openSecretsFile(name string) (*os.File, error) {
+	file, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_APPEND|os.O_SYNC, 0o600)
+	if err != nil {
+		return nil, bus.E(bus.Invalid, "nothing was changed: %w", err)
+	}
+	if info, err := file.Stat(); err != nil || (info.Mode().IsRegular() && info.Mode().Perm()&0o077 != 0) {
+		_ = file.Close() // nothing is written
+		return nil, bus.E(bus.Invalid, "nothing was changed: other users may read %s", name).WithHint("chmod 600 %s", name)
+	}
+	return file, nil
+}
+
+// queuesOf returns nil for --direct: the ops seed does not reach the consumers of rooms.
+func queuesOf(b backend) access.Queues {
+	queues, _ := b.(access.Queues)
+	return queues
 }
 
 // ssoAdminOf returns the interface through which b reads and changes the single sign-on settings.
@@ -124,6 +172,11 @@ func accessCommand(a *app) *cli.Command {
 			Name: "export", Usage: "print the current state as a file for apply",
 			Description: "   unibusctl access export > access.yaml",
 			Action:      func(c *cli.Context) error { return runAccessExport(c.Context, a) },
+		}, {
+			Name: "schema", Usage: "print the JSON Schema of that file, for editors",
+			Description: "Editors with the YAML language server use it if the file begins with the line\n" +
+				"# yaml-language-server: $schema=access.schema.json\n\n   unibusctl access schema > access.schema.json",
+			Action: func(*cli.Context) error { return a.Out.WriteDocument(access.Schema()) },
 		}},
 	}
 }
@@ -146,6 +199,31 @@ func runAccessExport(ctx context.Context, a *app) error {
 	if err := s.ReadGrants(ctx, b); err != nil {
 		return err
 	}
+	if err := s.ReadQueues(ctx, queuesOf(b)); err != nil {
+		return err
+	}
+	warnOfOmittedQueues(a, s)
+	if err := printExport(a, s); err != nil {
+		return err
+	}
+	_, failure := s.DescribeUnreadQueues()
+	return failure
+}
+
+func warnOfOmittedQueues(a *app, s access.State) {
+	if note, failure := s.DescribeUnreadQueues(); note != "" && failure == nil {
+		a.Infof("WARNING: the file lacks queues, because %s", note)
+	}
+	for _, r := range s.Rooms {
+		for _, q := range s.Queues[r.Room] {
+			if q.Custom {
+				a.Infof("queue %s of room %s is not in the file: it has settings of another NATS client, such as a backoff", q.Name, r.Room)
+			}
+		}
+	}
+}
+
+func printExport(a *app, s access.State) error {
 	f := access.Export(s)
 	if slices.ContainsFunc(s.Users, func(u bus.UserInfo) bool { return u.Kind().UsesSSO() && u.Status != bus.Revoked }) {
 		a.Infof("users who sign in by SSO are not in the file, nor are roles that somebody gave them; a backup has them")

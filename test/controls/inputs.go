@@ -8,6 +8,21 @@ var inputs = []Control{
 		[]Test{{Dir: "cli/unibusctl/access", Name: "TestTyposAreRefused"}},
 	},
 	{
+		"prune-unfinished-jobs", "a line that is missing from an access file deletes a queue with unfinished jobs",
+		[]Edit{{"cli/unibusctl/access/queues.go", "if !p.opts.PruneQueues {", "if false {"}},
+		[]Test{{Dir: "cli/unibusctl/access", Name: "TestPlanQueues"}},
+	},
+	{
+		"prune-invite-with-hosts", "an edit of an access file ends the only invite that can rebuild a fleet's hosts",
+		[]Edit{{"cli/unibusctl/access/plan_reusable_invites.go", "if !p.opts.PruneInvites {", "if false {"}},
+		[]Test{{Dir: "cli/unibusctl/access", Name: "TestPlanReusableInvites"}},
+	},
+	{
+		"fleet-token-in-log", "apply prints the token of a reusable invite into the log of a CI job",
+		[]Edit{{"cli/unibusctl/access/secrets.go", "if r.ShowTokens {", "if true {"}},
+		[]Test{{Dir: "cli/unibusctl", Name: "TestApplyPrintsFleetTokenOnlyOnRequest"}},
+	},
+	{
 		"secret-in-message", "an error prints the key that was passed in place of a path",
 		[]Edit{{"cli/unibusctl/term/output.go", "bus.RedactSecrets(fmt.Sprintf(format, args...))", "fmt.Sprintf(format, args...)"}},
 		[]Test{{Dir: "cli/unibusctl", Name: "TestNoFlagPrintsASecret"}},

@@ -111,6 +111,7 @@ func TestFieldsAreDocumented(t *testing.T) {
 	t.Parallel()
 	others := []string{ // the browser, and formats of files
 		"ui/", "ntfy/", "forward/", "access/file.go", "access/room_settings.go", "access/sso", "backup/file.go", "join/context.go", "journal/",
+		"access/accounts.go", "access/member.go", "access/queues.go", "access/reusable_invites.go",
 		"backup/account_client.go", "backup/account_part.go", "backup/account_upload.go",
 		"backup/cursors.go", "backup/restore_cursors.go", "join/sso_inspect.go", "local/configure.go", "local/describe.go", "local/process.go", "local/state.go",
 	}

@@ -11,9 +11,6 @@ import (
 	"unibus.internal/bus"
 )
 
-// accountsVersion is the first version of the file that describes application accounts. Older files never touch them.
-const accountsVersion = 3
-
 // Account is one application account's entry in an access file: who may use it. The operator declares the account itself in the
 // inventory.
 type Account struct {
@@ -127,11 +124,11 @@ func exportAccounts(f *File, s State) {
 		f.Accounts = accounts
 	}
 	if f.namesAccounts() {
-		f.Version = accountsVersion
+		f.Version = fullVersion
 	}
 }
 
-// namesAccounts reports whether f has anything that needs accountsVersion.
+// namesAccounts reports whether f has anything that needs fullVersion.
 func (f File) namesAccounts() bool {
 	hasDefault := func(u User) bool { return u.DefaultAccount != "" }
 	return f.Accounts != nil || slices.ContainsFunc(slices.Collect(maps.Values(f.Users)), hasDefault)
@@ -140,6 +137,7 @@ func (f File) namesAccounts() bool {
 // Grants reads and changes the grants for application accounts.
 type Grants interface {
 	Grants(ctx context.Context, q bus.GrantQuery) ([]bus.GrantInfo, error)
+	AppAccounts(ctx context.Context, q bus.AppAccountQuery) (bus.AppAccountList, error)
 	GrantAccount(ctx context.Context, account bus.AppAccount, user string, c bus.GrantChange) (bus.Change, error)
 	RevokeAccount(ctx context.Context, account bus.AppAccount, user string) (bus.Change, error)
 }
@@ -150,6 +148,24 @@ func (s *State) ReadGrants(ctx context.Context, from Grants) (err error) {
 		return nil
 	}
 	return err
+}
+
+// readDeclaredAccounts reads the accounts that the servers have, if f may grant one. They stay unknown after an error: the cluster
+// checks each grant again, and silent servers must not keep a file from taking access away.
+func (s *State) readDeclaredAccounts(ctx context.Context, from Grants, f File) {
+	if len(f.Accounts) == 0 && !slices.ContainsFunc(f.Invites, func(i Invite) bool { return len(i.Accounts) > 0 }) {
+		return
+	}
+	list, err := from.AppAccounts(ctx, bus.AppAccountQuery{})
+	if err != nil {
+		return
+	}
+	s.DeclaredAccounts = map[bus.AppAccount]bus.AppAccountInfo{}
+	for _, a := range list.Accounts {
+		if a.Declared {
+			s.DeclaredAccounts[a.Name] = a
+		}
+	}
 }
 
 // groupAccounts returns the accounts that a group has after the file is applied. have are its present ones, of which those stay

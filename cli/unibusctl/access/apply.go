@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"slices"
 	"strings"
@@ -45,6 +46,12 @@ type ApplyOptions struct {
 	Join func(ctx context.Context) (func(token string) string, error)
 	// PrintExposedHooks prints the hooks whose secret is known to someone who has lost access.
 	PrintExposedHooks func(bus.Change)
+
+	// Secrets, if set, gets each new secret as a line of JSON, and the output gets none. SecretsName is its name.
+	Secrets     io.Writer
+	SecretsName string
+	ShowTokens  bool          // the output also has the tokens of reusable invites
+	HostRetry   time.Duration // the --retry of their join command
 }
 
 // ApplyResult is the JSON output of Apply.
@@ -55,11 +62,17 @@ type ApplyResult struct {
 	LosingAccess []string      `json:"lose"`  // people who lose all their access
 	Joins        []appliedJoin `json:"joins"` // the join command of each invited user, shown once
 	Hooks        []appliedHook `json:"hooks"` // new hooks with their secrets, shown once
+
+	Invites   []appliedInvite `json:"invites"`    // reusable invites that have got a token
+	LeftAlone []string        `json:"left_alone"` // see Plan
+	Unnamed   []string        `json:"unnamed"`
 }
 
 type appliedStep struct {
-	What          string `json:"what"`
-	RevokesAccess bool   `json:"takes"` // the step takes access away
+	What          string   `json:"what"`
+	RevokesAccess bool     `json:"takes"` // the step takes access away
+	Widens        bool     `json:"widens"`
+	Details       []string `json:"details,omitempty"`
 
 	Hooks []bus.HookInfo `json:"hooks,omitempty"` // hooks whose secret the affected user knows: see bus.Change
 }
@@ -92,6 +105,7 @@ type applier struct {
 	unconfirmed          []Step    // other unconfirmed steps, and revocations whose retry was not confirmed either
 	awaitsInvitee        bool      // see Plan
 	manualFixes          int       // see Plan
+	incomplete           error     // see Plan
 	totalSteps           int       // number of steps in this run, including finished ones
 	lastProgressAt       time.Time // when progress was last printed
 }
@@ -101,7 +115,7 @@ type applier struct {
 func Apply(ctx context.Context, con *term.Console, b Cluster, f File, o ApplyOptions) error {
 	r := &applier{
 		Console: con, ApplyOptions: o, cluster: b, file: f, rooms: append([]bus.RoomID{}, slices.Sorted(maps.Keys(f.Rooms))...),
-		result: ApplyResult{Steps: []appliedStep{}, Joins: []appliedJoin{}, Hooks: []appliedHook{}},
+		result: ApplyResult{Steps: []appliedStep{}, Joins: []appliedJoin{}, Hooks: []appliedHook{}, Invites: []appliedInvite{}},
 	}
 	for try := 1; ; try++ {
 		plan, err := r.makePlan(ctx)
@@ -149,11 +163,15 @@ func (r *applier) makePlan(ctx context.Context) (Plan, error) {
 	if err == nil && r.file.SSO != nil {
 		err = s.ReadSSO(ctx, r.Accounts)
 	}
-	if err == nil && r.file.Version >= accountsVersion {
+	if err == nil && r.file.Version >= fullVersion {
+		s.readDeclaredAccounts(ctx, r.Grants, r.file)
 		err = s.ReadGrants(ctx, r.Grants)
 	}
 	if err == nil {
 		err = r.checkIssuer(ctx, s.SSO)
+	}
+	if err == nil && r.file.Version >= fullVersion { // last, because a broken stream may use up the time
+		err = s.ReadQueues(ctx, r.Queues)
 	}
 	if err != nil {
 		return Plan{}, err
@@ -164,11 +182,71 @@ func (r *applier) makePlan(ctx context.Context) (Plan, error) {
 // recordStep adds a step to the result and, in text mode, prints it. The line starts with "-" if the step removes access, and
 // with "+" otherwise.
 func (r *applier) recordStep(s Step) error {
-	r.result.Steps = append(r.result.Steps, appliedStep{What: s.Description, RevokesAccess: s.Revokes})
-	return r.printLine("%s %s", map[bool]string{true: "-", false: "+"}[s.Revokes], r.forOutput(s.Description))
+	r.result.Steps = append(r.result.Steps, appliedStep{What: s.Description, RevokesAccess: s.Revokes, Widens: s.Widens, Details: s.Details})
+	line := map[bool]string{true: "- ", false: "+ "}[s.Revokes] + r.forOutput(s.Description)
+	if r.isOutputFrozen() {
+		return r.printLine("%s", line)
+	}
+	if s.Widens {
+		line += "  " + wideningMark
+	}
+	if r.JSON {
+		return nil
+	}
+	lines := []string{term.OneLine(line)}
+	for _, detail := range s.Details {
+		lines = append(lines, "    "+term.OneLine(detail))
+	}
+	return r.PrintText(strings.Join(lines, "\n") + "\n")
+}
+
+const wideningMark = "[widens access]"
+
+// isOutputFrozen reports whether stdout must stay as earlier releases have printed it: into a pipe, for a file that they could read.
+func (r *applier) isOutputFrozen() bool { return !r.IsPretty() && r.file.Version < fullVersion }
+
+// annotateFrozenStep prints on stderr what a frozen stdout lacks.
+func (r *applier) annotateFrozenStep(s Step) {
+	if r.JSON || !r.isOutputFrozen() {
+		return
+	}
+	if s.Widens {
+		r.Infof("%s %s", wideningMark, s.Description)
+	}
+	for _, detail := range s.Details {
+		r.Infof("(%s)", detail)
+	}
+}
+
+// maxListedLeftAlone keeps a small file for a large cluster from printing all of its users.
+const maxListedLeftAlone = 20
+
+// printLeftAlone says what the cluster has beyond the file.
+func (r *applier) printLeftAlone() {
+	if r.JSON {
+		return
+	}
+	if steps := r.result.LeftAlone; len(steps) > 0 {
+		r.Infof("left alone, because the file does not name it; --prune would:")
+		if !r.Verbose {
+			steps = steps[:min(len(steps), maxListedLeftAlone)]
+		}
+		for _, step := range steps {
+			r.Infof("* %s", r.forOutput(step))
+		}
+		if more := len(r.result.LeftAlone) - len(steps); more > 0 {
+			r.Infof("and %d more, which --verbose lists", more)
+		}
+	}
+	if len(r.result.Unnamed) > 0 {
+		r.Infof("not in the file, and left alone even by --prune: %s", formatNameList(r.result.Unnamed))
+	}
 }
 
 func (r *applier) recordNotes(p Plan) {
+	r.incomplete = p.Incomplete
+	r.result.LeftAlone = append([]string{}, p.LeftAlone...)
+	r.result.Unnamed = append([]string{}, p.Unnamed...)
 	r.awaitsInvitee, r.manualFixes = p.AwaitsInvitee, p.ManualFixes
 	r.result.Notes, r.result.LosingAccess = append([]string{}, p.Notes...), append([]string{}, p.LosingAccess...)
 	for _, n := range p.Notes {
@@ -185,19 +263,25 @@ func (r *applier) printPlan(p Plan) error {
 		if err := r.recordStep(s); err != nil {
 			return err
 		}
+		r.annotateFrozenStep(s)
 	}
 	r.recordNotes(p)
+	r.printLeftAlone()
 	if err := r.printJSON(); err != nil {
 		return err
 	}
 	switch {
 	case p.Refusal != nil:
 		return p.Refusal
+	case p.Incomplete != nil:
+		return p.Incomplete
 	case len(p.Steps) == 0 && r.Check && p.ManualFixes > 0:
 		return bus.E(bus.Conflict, "the state differs from the file in %d places that apply cannot change", p.ManualFixes).
 			WithHint("run the commands above, or correct the file")
 	case len(p.Steps) == 0:
 		return r.printNoChanges()
+	case r.Check && r.Prune:
+		return bus.E(bus.Conflict, "%d changes are needed", len(p.Steps)).WithHint("unibusctl apply %s --prune --yes", r.Args)
 	case r.Check:
 		return bus.E(bus.Conflict, "%d changes are needed", len(p.Steps)).WithHint("unibusctl apply %s --yes", r.Args)
 	}
@@ -212,6 +296,9 @@ func (r *applier) printNoChanges() error {
 	}
 	if r.awaitsInvitee {
 		return r.printLine("nothing to change now: a part of the file waits until somebody has joined")
+	}
+	if hasMore := len(r.result.LeftAlone)+len(r.result.Unnamed) > 0; hasMore && !r.isOutputFrozen() {
+		return r.printLine("nothing to change, but the cluster has more than the file names")
 	}
 	return r.printLine("nothing to change: the state matches the file")
 }
@@ -283,23 +370,15 @@ func (r *applier) reportStep(s Step, done StepResult) error {
 		}
 		r.lastProgressAt = now
 	}
-	if h := done.Hook; h != nil {
-		made := appliedHook{Room: h.Hook.Room, Name: h.Hook.Name, Secret: h.Secret}
-		err := r.printLine("  its secret, which is not shown again: %s", h.Secret)
-		if h.Hook.Signed {
-			made.SignedPath, made.SigningSecret = "/hooks/"+string(h.Hook.Handle), bus.HookSigningKey(h.Secret)
-			err = errors.Join(err, r.printLine("  senders that sign post to %s, with the secret %s", made.SignedPath, made.SigningSecret))
-		}
-		if r.result.Hooks = append(r.result.Hooks, made); err != nil {
+	if done.Hook != nil {
+		if err := r.reportHook(done.Hook); err != nil {
 			return err
 		}
 	}
 	r.result.Steps[len(r.result.Steps)-1].Hooks = done.Change.Hooks
 	r.PrintExposedHooks(done.Change)
-	if i := done.Invite; i != nil {
-		join := r.joinCommand(i.Token)
-		r.result.Joins = append(r.result.Joins, appliedJoin{i.Handle, join})
-		return r.printLine("  %s runs: %s", i.Handle, join)
+	if done.Invite != nil {
+		return r.reportInvite(done.Invite)
 	}
 	return nil
 }
@@ -389,7 +468,8 @@ func (r *applier) reportSuccess(ctx context.Context) error {
 	if err := r.printJSON(); err != nil {
 		return err
 	}
-	doubt := r.unconfirmedError()
+	r.printLeftAlone()
+	doubt := cmp.Or(r.unconfirmedError(), r.incomplete)
 	if len(r.result.Steps) == 0 && doubt == nil {
 		return r.printNoChanges()
 	}
@@ -480,7 +560,7 @@ func withoutPendingKeys(users []bus.UserInfo) []bus.UserInfo {
 	return slices.DeleteFunc(users, func(u bus.UserInfo) bool { return u.Status != bus.Revoked && u.SignPub != current[u.Handle].SignPub })
 }
 
-// readLimits adds to s the per-user room counts and the free storage, which the planner checks against the cluster's limits.
+// readLimits adds to s the per-user room counts, the level and the free storage, which the planner checks against the cluster's limits.
 // It queries only what the file could exceed.
 func (s *State) readLimits(ctx context.Context, b Cluster, f File) error {
 	in, others, durable := map[bus.Handle]int{}, 0, false
@@ -516,11 +596,15 @@ func (s *State) readLimits(ctx context.Context, b Cluster, f File) error {
 	over, ok := b.(interface {
 		Cluster(ctx context.Context) (bus.Cluster, error)
 	})
-	if !durable || !ok {
+	if needsCluster := durable || f.Version >= fullVersion; !needsCluster || !ok {
 		return nil
 	}
 	current, err := over.Cluster(ctx)
 	s.FreeBytes = freeRoomBytes(current)
+	s.Level = stream.Level(current.Level)
+	if !durable { // the level only lets the plan refuse early, and must not keep it from taking access away
+		return nil
+	}
 	return err
 }
 

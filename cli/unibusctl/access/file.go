@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"regexp"
 	"slices"
 	"strconv"
@@ -29,13 +30,21 @@ type File struct {
 	Users largeMap[bus.Handle, User] `yaml:"users,omitempty" json:"users,omitempty"`
 	Rooms map[bus.RoomID]Room        `yaml:"rooms,omitempty" json:"rooms,omitempty"`
 
-	Accounts map[bus.AppAccount]Account `yaml:"accounts,omitempty" json:"accounts,omitempty"` // from accountsVersion on
+	Accounts map[bus.AppAccount]Account `yaml:"accounts,omitempty" json:"accounts,omitempty"` // from fullVersion on
+	Invites  []Invite                   `yaml:"invites,omitempty" json:"invites,omitempty"`   // likewise
 
 	Tests Tests `yaml:"tests,omitempty" json:"-"`
+
+	source *source // nil unless it is from ParseNamed
 }
 
-// fileVersion is the version that Export writes, unless the cluster needs accountsVersion.
-const fileVersion = 2
+const (
+	// fileVersion is the version that Export writes, unless the cluster needs fullVersion.
+	fileVersion = 2
+	// fullVersion is the first that describes application accounts, auditors, queues and reusable invites. Older files never
+	// touch them.
+	fullVersion = 3
+)
 
 // settingOrDefault resolves an optional setting that version 1 of the file format did not export. stated is false if the
 // setting should be left unchanged, which is what a nil value means in version 1. From version 2 on, nil means the default
@@ -56,7 +65,7 @@ type User struct {
 	Budget  *int       `yaml:"budget,omitempty" json:"budget,omitempty"`   // quota multiplier; if nil, see settingOrDefault
 	Machine *bool      `yaml:"machine,omitempty" json:"machine,omitempty"` // a host or program; if nil, see settingOrDefault
 
-	// DefaultAccount is where the user's bare nkey leads. Empty means the rooms, or unchanged before accountsVersion.
+	// DefaultAccount is where the user's bare nkey leads. Empty means the rooms, or unchanged before fullVersion.
 	DefaultAccount bus.AppAccount `yaml:"default_account,omitempty" json:"default_account,omitempty"`
 
 	// ExpiresAfter is how long an invited user's access lasts after the user has joined.
@@ -72,8 +81,9 @@ type Room struct {
 	// GrantTo is the room whose members' access requests are approved automatically. An empty ID means no room; for nil, see
 	// settingOrDefault.
 	GrantTo *bus.RoomID                  `yaml:"grant_to,omitempty" json:"grant_to,omitempty"`
-	Members largeMap[bus.Handle, string] `yaml:"members,omitempty" json:"members,omitempty"` // role of each member, in the format described at membership
+	Members largeMap[bus.Handle, Member] `yaml:"members,omitempty" json:"members,omitempty"` // role of each member, in the format described at membership
 	Hooks   map[bus.HookName]Hook        `yaml:"hooks,omitempty" json:"hooks,omitempty"`
+	Queues  map[string]Queue             `yaml:"queues,omitempty" json:"queues,omitempty"` // from fullVersion on
 
 	// RestrictQueues sets whether the room restricts its queue groups. In every file version, nil leaves the setting
 	// unchanged, because turning it off grants access.
@@ -168,6 +178,7 @@ type Test struct {
 	Room    bus.RoomID
 	Topic   string // empty: any topic
 	text    string
+	line    int
 }
 
 // Tests is the tests section of an access file. In YAML it is a list of "USER: can|cannot publish|subscribe ROOM" entries, or
@@ -203,6 +214,7 @@ func (t *Tests) UnmarshalYAML(n *yaml.Node) error {
 				if err != nil {
 					return fmt.Errorf("line %d: %w", s.Line, err)
 				}
+				one.line = s.Line
 				*t = append(*t, one)
 			}
 		}
@@ -231,7 +243,12 @@ const maxFileBytes = 16 << 20
 
 // Parse parses an access file. It rejects the whole file on any error, because a skipped line could be the one that removes
 // access, or could name a member whom Options.Prune would then remove.
-func Parse(r io.Reader) (f File, err error) {
+func Parse(r io.Reader) (File, error) {
+	return parse(r, new(yaml.Node))
+}
+
+// parse implements Parse, and leaves the document in whole.
+func parse(r io.Reader, whole *yaml.Node) (f File, err error) {
 	text, err := io.ReadAll(io.LimitReader(r, maxFileBytes+1))
 	switch {
 	case err != nil:
@@ -253,25 +270,31 @@ func Parse(r io.Reader) (f File, err error) {
 	case !errors.Is(err, io.EOF):
 		return f, bus.E(bus.Invalid, "nothing was changed: %w", term.ExplainSyntax(string(text), fixErrorLine(err)))
 	}
-	var whole yaml.Node
-	if err := yaml.Unmarshal(text, &whole); err != nil {
+	if err := yaml.Unmarshal(text, whole); err != nil {
 		return f, bus.E(bus.Invalid, "nothing was changed: %w", err)
 	}
-	if err := checkValues(&whole, nil); err != nil {
+	if err := checkValues(whole, nil); err != nil {
 		return f, bus.E(bus.Invalid, "nothing was changed: %w", err)
 	}
 	switch {
-	case f.Version < 0 || f.Version > accountsVersion:
-		return f, bus.E(bus.Invalid, "nothing was changed: the file has version %d, and this release reads 1 to %d", f.Version, accountsVersion)
-	case f.Version < accountsVersion && f.namesAuditors():
-		return f, bus.E(bus.Invalid, "nothing was changed: auditors need version: %d", accountsVersion)
-	case f.Version < accountsVersion && f.namesAccounts():
-		return f, bus.E(bus.Invalid, "nothing was changed: accounts and default_account need version: %d", accountsVersion)
-	case f.SSO == nil && len(f.Users)+len(f.Rooms)+len(f.Accounts)+len(f.Tests) == 0: // it would match every cluster
+	case f.Version < 0 || f.Version > fullVersion:
+		return f, bus.E(bus.Invalid, "nothing was changed: the file has version %d, and this release reads 1 to %d", f.Version, fullVersion)
+	case f.Version < fullVersion && f.namesAuditors():
+		return f, bus.E(bus.Invalid, "nothing was changed: auditors need version: %d", fullVersion)
+	case f.Version < fullVersion && f.namesAccounts():
+		return f, bus.E(bus.Invalid, "nothing was changed: accounts and default_account need version: %d", fullVersion)
+	case f.Version < fullVersion && f.namesQueuesOrInvites():
+		return f, bus.E(bus.Invalid, "nothing was changed: queues and invites need version: %d", fullVersion)
+	case f.SSO == nil && len(f.Users)+len(f.Rooms)+len(f.Accounts)+len(f.Invites)+len(f.Tests) == 0: // it would match every cluster
 		return f, bus.E(bus.Invalid, "nothing was changed: the file is empty: it names no user, room, test or sso").
 			WithHint("check the command that wrote it, such as: unibusctl access export")
 	}
 	return f, nil
+}
+
+func (f File) namesQueuesOrInvites() bool {
+	hasQueues := func(r Room) bool { return r.Queues != nil }
+	return f.Invites != nil || slices.ContainsFunc(slices.Collect(maps.Values(f.Rooms)), hasQueues)
 }
 
 // zeroBasedErrorPattern matches the YAML errors whose line numbers start at 0. For line 0 the parser omits the number.
@@ -293,6 +316,9 @@ func fixErrorLine(err error) error {
 func checkValues(n *yaml.Node, path []string) error {
 	if n.Kind != yaml.MappingNode {
 		for _, c := range n.Content {
+			if n.Kind == yaml.SequenceNode && len(path) > 0 && path[0] != "sso" && c.ShortTag() == "!!null" { // the parser drops it
+				return fmt.Errorf("line %d: an item of %s has no value", c.Line, path[len(path)-1])
+			}
 			if err := checkValues(c, path); err != nil {
 				return err
 			}
@@ -344,6 +370,12 @@ func isScalarSetting(path []string) bool {
 	if len(path) > 1 && path[0] == "accounts" { // accounts NAME users NAME, and all below it
 		return len(path) >= 4
 	}
+	if len(path) > 1 && path[0] == "invites" { // the positions in a list are no part of a path
+		return true
+	}
+	if len(path) > 2 && path[0] == "rooms" && path[2] == "queues" { // rooms NAME queues NAME topics
+		return len(path) == 5
+	}
 	switch len(path) {
 	case 1:
 		return path[0] == "version"
@@ -381,6 +413,7 @@ func (t Text) MarshalYAML() (any, error) {
 // changes nothing.
 func Export(s State) File {
 	f := File{Version: fileVersion, SSO: exportSSO(s), Users: map[bus.Handle]User{}, Rooms: map[bus.RoomID]Room{}}
+	f.Invites = s.exportInvites()
 	omitted := s.hostsToOmit()
 	for _, u := range s.Users {
 		if u.Status == bus.Revoked || isServiceHandle(u.Handle) || u.Kind().UsesSSO() || omitted[u.SignPub] {
@@ -405,10 +438,13 @@ func Export(s State) File {
 		out := s.exportRoom(r.RoomInfo)
 		for _, m := range r.Members {
 			if _, named := f.Users[m.Handle]; named && m.UserStatus != bus.Revoked {
-				out.Members[m.Handle] = exportMembership(m)
+				out.Members[m.Handle] = Member(exportMembership(m))
 			}
 		}
 		f.Rooms[r.Room] = out
+	}
+	if f.namesQueuesOrInvites() {
+		f.Version = fullVersion
 	}
 	for _, h := range s.Hooks {
 		room, exists := f.Rooms[h.Room]
@@ -443,13 +479,13 @@ func Export(s State) File {
 		f.Users[i.Handle] = entry
 		for _, r := range i.Rooms {
 			if room, exists := f.Rooms[r.Room]; exists {
-				room.Members[i.Handle] = membership{role: r.Role, topics: r.Topics}.String()
+				room.Members[i.Handle] = Member(membership{role: r.Role, topics: r.Topics}.String())
 			}
 		}
 	}
 	exportAccounts(&f, s)
 	if f.namesAuditors() {
-		f.Version = accountsVersion
+		f.Version = fullVersion
 	}
 	return f
 }
@@ -470,8 +506,8 @@ func formatOptionalTime(t *time.Time) string {
 	return t.UTC().Format(time.RFC3339Nano)
 }
 
-func parseMembership(s string) (m membership, err error) {
-	roles, topics, hasTopics := strings.Cut(s, ",")
+func parseMembership(s Member) (m membership, err error) {
+	roles, topics, hasTopics := strings.Cut(string(s), ",")
 	if m, err = parseRoles(roles); err == nil && hasTopics {
 		err = m.parseTopics(topics)
 	}

@@ -3,12 +3,15 @@ package access
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"reflect"
 	"regexp"
+	"slices"
 	"strings"
 
 	"go.yaml.in/yaml/v3"
 
+	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/term"
 )
 
@@ -49,6 +52,7 @@ func suggestField(field, goType string) string {
 	entries := map[string]any{
 		"a file": File{}, "a user": User{}, "a room": Room{}, "a hook": Hook{}, "retention": Retention{},
 		"sso": SSO{}, "a previous provider": PreviousProvider{}, "an account": Account{}, "a grant": grantFields{}, "a direction": Patterns{},
+		"a member": memberFields{}, "a queue": Queue{}, "an invite": Invite{},
 	}
 	for noun, entry := range entries {
 		t := reflect.TypeOf(entry)
@@ -57,8 +61,9 @@ func suggestField(field, goType string) string {
 		}
 		var names []string
 		for f := range t.Fields() {
-			name, _, _ := strings.Cut(f.Tag.Get("yaml"), ",")
-			names = append(names, name)
+			if name, _, _ := strings.Cut(f.Tag.Get("yaml"), ","); name != "" {
+				names = append(names, name)
+			}
 		}
 		if near := term.DidYouMean(strings.ToLower(field), names); near != "" {
 			return near
@@ -66,6 +71,28 @@ func suggestField(field, goType string) string {
 		return fmt.Sprintf(": %s has %s", noun, strings.Join(names, ", "))
 	}
 	return ""
+}
+
+// suggestName returns ", did you mean ...?" if a key of known is close to a name that it lacks.
+func suggestName[K ~string, V any](name K, known map[K]V) string {
+	if _, isKnown := known[name]; isKnown {
+		return ""
+	}
+	var names []string
+	for _, k := range slices.Sorted(maps.Keys(known)) {
+		names = append(names, string(k))
+	}
+	return term.DidYouMean(string(name), names)
+}
+
+func (p *planner) suggestRoom(id bus.RoomID) string { return suggestName(id, p.rooms) }
+
+// suggestUser stops suggesting after some problems, because it compares h with every user.
+func (p *planner) suggestUser(h bus.Handle) string {
+	if len(p.problems) >= maxExplainedProblems {
+		return ""
+	}
+	return suggestName(h, p.users)
 }
 
 func describeValue(tag, value string) string {
@@ -106,7 +133,9 @@ func explainSplitValue(mapping, name *yaml.Node) string {
 func checkWholeNumber(path []string, value *yaml.Node) error {
 	isVersion := len(path) == 1 && path[0] == "version"
 	isBudget := len(path) == 3 && path[0] == "users" && path[2] == "budget"
-	if !isVersion && !isBudget {
+	isUses := slices.Equal(path, []string{"invites", "uses"})
+	isMaxPending := len(path) == 5 && path[2] == "queues" && path[4] == "max_pending"
+	if !isVersion && !isBudget && !isUses && !isMaxPending {
 		return nil
 	}
 	if digits := strings.TrimSuffix(value.Value, ".0"); !wholeNumberPattern.MatchString(digits) {

@@ -42,7 +42,7 @@ func TestTyposAreRefused(t *testing.T) {
 		{member + "writer, publish status >", "a dot may be missing"},
 		{member + "writer publish status.>", "is no membership"},
 		{"rooms: {fleet: {members: {web-1: writer, publish status.>}}}", "put the whole value into quotes"},
-		{"rooms:\n  fleet:\n    queues: {}", "line 3: field queues not found: a room has description, durable,"},
+		{"rooms:\n  fleet:\n    consumers: {}", "line 3: field consumers not found: a room has description, durable,"},
 		{"rooms:\n  fleet:\n    Member: {}", "line 3: field Member not found, did you mean members?"},
 		{"rooms: {fleet: {retention: {max-age: 1d}}}", "did you mean max_age?"},
 		{"rooms: {fleet: {durable: ja}}", `the text "ja" stands where true or false belongs`},

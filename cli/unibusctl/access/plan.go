@@ -11,6 +11,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/admin"
+	"unibus.internal/bus/stream"
 )
 
 const (
@@ -18,6 +19,8 @@ const (
 	inviteTTL = 7 * 24 * time.Hour
 	// imminentExpiry is the window within which an upcoming expiry is treated as a loss of access.
 	imminentExpiry = 24 * time.Hour
+	// maxExplainedProblems limits the problems for which the planner searches the line, or a name that may be meant.
+	maxExplainedProblems = 100
 )
 
 // State is the current state of a cluster.
@@ -30,7 +33,14 @@ type State struct {
 	Hooks       []bus.HookInfo
 	FormerNames []bus.FormerName
 	SSO         bus.SSOSettings // the single sign-on settings; read only if the file has an sso section
-	Grants      []bus.GrantInfo // read only if the file has accountsVersion
+	Grants      []bus.GrantInfo // read only if the file has fullVersion
+
+	// Queues and UnreadQueues are read only if the file has fullVersion: see ReadQueues.
+	Queues       map[bus.RoomID][]bus.ConfiguredQueue
+	UnreadQueues map[bus.RoomID]error
+
+	Level            stream.Level                          // 0: unknown
+	DeclaredAccounts map[bus.AppAccount]bus.AppAccountInfo // nil: unknown
 
 	// FormerMembers has the ended memberships of the rooms in Rooms. Their limits apply again when the user returns.
 	FormerMembers map[bus.RoomID][]bus.MemberInfo
@@ -61,18 +71,29 @@ func (s State) isInviteInvalidated(i bus.InviteInfo) bool {
 type Options struct {
 	Prune           bool // suspend users and remove members that the file does not name
 	MaxLosingAccess int  // people who may lose all access; 0: at most a tenth, and not the caller
+	PruneQueues     bool // Prune may delete queues that have unfinished jobs
+	PruneInvites    bool // the plan may withdraw reusable invites that have hosts
 	// LostSecrets lists the Step.Secret values of earlier steps whose responses were lost. Those steps may have created an
 	// invite or webhook whose secret nobody knows, so the plan creates a new secret.
 	LostSecrets []string
 
 	Accounts admin.Accounts // reads and changes the single sign-on settings
 	Grants   Grants
+	Queues   Queues // nil with --direct
+	Invites  InviteRenewer
+}
+
+// InviteRenewer gives a reusable invite a new token.
+type InviteRenewer interface {
+	RenewInvite(ctx context.Context, id string, r bus.InviteRenewal) (bus.InviteCreated, error)
 }
 
 // Step is one change. Steps of the same Stage may run concurrently, up to the step's concurrency limit. Steps with the
 // same conflict key run sequentially.
 type Step struct {
 	Description    string
+	Details        []string // further lines, such as the rooms of an invite
+	Widens         bool     // somebody gets access, more of it, or has it for longer
 	Stage          int
 	Concurrency    int
 	ConflictKey    string
@@ -99,6 +120,11 @@ type Plan struct {
 	ManualFixes int
 	// Refusal, if set, says why the Steps may be shown but not applied. The Notes have the details.
 	Refusal error
+	// Incomplete, if set, says what could not be compared. The Steps may be applied.
+	Incomplete error
+
+	LeftAlone []string // the descriptions of the steps that Options.Prune would add
+	Unnamed   []string // rooms and accounts that the file does not name, and so never changes
 }
 
 // planner builds a Plan. Its maps hold the state that the cluster will have after the steps planned so far.
@@ -117,15 +143,18 @@ type planner struct {
 	isAdmin        map[bus.Handle]bool // admins
 	hasExpiry      map[bus.Handle]bool // users whose access expires
 	// invited maps the handle of each open invite to whether the invite is kept (true) or withdrawn by the plan (false).
-	invited       map[bus.Handle]bool
-	steps         []phasedStep
-	losingAccess  []string
-	notes         []string
-	problems      []string
-	awaitsInvitee bool
-	newStreams    int // number of streams that the plan creates
-	manualFixes   int
-	refusal       error
+	invited         map[bus.Handle]bool
+	steps           []phasedStep
+	losingAccess    []string
+	notes           []string
+	problems        []string
+	awaitsInvitee   bool
+	newStreams      int // number of streams that the plan creates
+	manualFixes     int
+	refusal         error
+	entry           []any // see enter
+	isLosingAccess  map[bus.Handle]bool
+	checkedAccounts map[bus.AppAccount]bool
 
 	reservedBytes       int64               // bytes that the new streams reserve on each node
 	ownershipReported   map[bus.Handle]bool // handles that checkHandleOwner has reported
@@ -161,13 +190,39 @@ const (
 // MakePlan returns the steps that bring the cluster from state s to the state that f describes. The error lists every problem
 // with the file, including tests in it that would fail. If there is an error, the caller must not apply any step.
 func MakePlan(f File, s State, o Options) (Plan, error) {
+	p := runPlanner(f, s, o)
+	if len(p.problems) > 0 {
+		return Plan{}, bus.E(bus.Invalid, "%s%s", nothingChanged, strings.Join(p.problems, "; "))
+	}
+	slices.SortStableFunc(p.steps, func(a, b phasedStep) int { return cmp.Compare(a.phase, b.phase) })
+	out := Plan{
+		Notes: p.notes, LosingAccess: p.losingAccess, AwaitsInvitee: p.awaitsInvitee, ManualFixes: p.manualFixes, Refusal: p.refusal,
+		LeftAlone: p.leftAlone(), Unnamed: p.unnamed(),
+	}
+	if note, failure := s.DescribeUnreadQueues(); note != "" {
+		out.Notes = append(out.Notes, note)
+		out.Incomplete = failure
+	}
+	for _, s := range p.steps {
+		s.Stage, s.Concurrency = int(s.phase), admin.MaxConcurrentUserChanges
+		if s.phase == phaseRooms || s.phase == phaseMembers {
+			s.Concurrency = admin.MaxConcurrentChanges
+		}
+		out.Steps = append(out.Steps, s.Step)
+	}
+	return out, nil
+}
+
+// runPlanner returns a planner that has planned the whole file.
+func runPlanner(f File, s State, o Options) *planner {
 	p := &planner{
 		State: s, file: f, opts: o, users: map[bus.Handle]bus.UserInfo{}, rooms: map[bus.RoomID]bus.RoomDetail{},
 		roles: map[bus.RoomID]map[bus.Handle]bus.RoomRole{}, noAccess: map[bus.Handle]bool{}, isAdmin: map[bus.Handle]bool{},
 		invited: map[bus.Handle]bool{}, existingUsers: map[bus.Handle]bus.UserInfo{}, handlesByKey: map[bus.UserKey]bus.Handle{}, choseOwnHandle: map[bus.UserKey]bool{},
 		hasExpiry: map[bus.Handle]bool{}, ownershipReported: map[bus.Handle]bool{}, invitedRooms: s.hostInvites(), memberIndex: map[bus.RoomID]map[bus.Handle]int{},
 		topics: map[string]*bus.TopicPermissions{}, lastMembers: map[bus.RoomID]map[bus.Handle]bus.MemberInfo{},
-		keyCreatedAt: map[bus.UserKey]time.Time{}, newDefaults: map[bus.Handle]bool{},
+		keyCreatedAt: map[bus.UserKey]time.Time{}, newDefaults: map[bus.Handle]bool{}, isLosingAccess: map[bus.Handle]bool{},
+		checkedAccounts: map[bus.AppAccount]bool{},
 	}
 	for _, u := range s.Users {
 		p.handlesByKey[u.SignPub] = u.Handle
@@ -207,6 +262,7 @@ func MakePlan(f File, s State, o Options) (Plan, error) {
 	}
 	before := p.countAdmins()
 	for _, h := range slices.Sorted(maps.Keys(f.Users)) {
+		p.enter("users", h)
 		p.planUser(h, f.Users[h])
 	}
 	if o.Prune {
@@ -217,6 +273,7 @@ func MakePlan(f File, s State, o Options) (Plan, error) {
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(f.Rooms)) {
+		p.enter("rooms", id)
 		p.planRoom(id, f.Rooms[id])
 	}
 	p.planGrantTo()
@@ -224,27 +281,18 @@ func MakePlan(f File, s State, o Options) (Plan, error) {
 	p.planAccounts()
 	p.checkDefaultAccounts()
 	for _, h := range slices.Sorted(maps.Keys(f.Users)) {
+		p.enter("users", h)
 		p.planInvite(h, f.Users[h])
 	}
+	p.planReusableInvites()
+	p.enter()
 	p.checkLimits()
 	p.runFileTests()
 	p.checkLockout(people, before)
 	if p.firstDateOnlyExpiry != "" {
 		p.addNote("a date ends access as that day begins, in UTC: for access through %s, write the next day", p.firstDateOnlyExpiry)
 	}
-	if len(p.problems) > 0 {
-		return Plan{}, bus.E(bus.Invalid, "nothing was changed: %s", strings.Join(p.problems, "; "))
-	}
-	slices.SortStableFunc(p.steps, func(a, b phasedStep) int { return cmp.Compare(a.phase, b.phase) })
-	out := Plan{Notes: p.notes, LosingAccess: p.losingAccess, AwaitsInvitee: p.awaitsInvitee, ManualFixes: p.manualFixes, Refusal: p.refusal}
-	for _, s := range p.steps {
-		s.Stage, s.Concurrency = int(s.phase), admin.MaxConcurrentUserChanges
-		if s.phase == phaseRooms || s.phase == phaseMembers {
-			s.Concurrency = admin.MaxConcurrentChanges
-		}
-		out.Steps = append(out.Steps, s.Step)
-	}
-	return out, nil
+	return p
 }
 
 // isServiceHandle reports whether a handle is reserved for a service account. Files do not name such users, because
@@ -252,7 +300,27 @@ func MakePlan(f File, s State, o Options) (Plan, error) {
 func isServiceHandle(h bus.Handle) bool { return bus.CheckReservedHandle(h, false) != nil }
 
 func (p *planner) addProblem(format string, args ...any) {
-	p.problems = append(p.problems, fmt.Sprintf(format, args...))
+	var where string
+	if len(p.problems) < maxExplainedProblems {
+		where = p.file.source.locate(p.entry)
+	}
+	p.problems = append(p.problems, where+fmt.Sprintf(format, args...))
+}
+
+// refuse keeps the plan from being applied. Unlike a problem, it lets the steps be shown.
+func (p *planner) refuse(why, hint string) {
+	if p.refusal == nil {
+		p.refusal = bus.E(bus.Invalid, "%s%s", nothingChanged, why).WithHint("%s", bus.ShellLiteral(hint))
+	}
+}
+
+// checkLevel reports whether the cluster may be new enough for what. If not, it records a problem.
+func (p *planner) checkLevel(need stream.Level, what string) bool {
+	if p.Level == 0 || p.Level >= need {
+		return true
+	}
+	p.addProblem("%s needs level %d, and the cluster has level %d until you run: unibusctl cluster rollout finish", what, need, p.Level)
+	return false
 }
 
 func (p *planner) addNote(format string, args ...any) {
@@ -281,6 +349,15 @@ func (p *planner) addStep(r phase, about any, what, proof string, do func(ctx co
 	p.steps = append(p.steps, phasedStep{r, step})
 }
 
+// markWidening records whether the last step widens access.
+func (p *planner) markWidening(widens bool) { p.steps[len(p.steps)-1].Widens = widens }
+
+// addDetails adds lines to the last step.
+func (p *planner) addDetails(lines ...string) {
+	last := &p.steps[len(p.steps)-1]
+	last.Details = append(last.Details, lines...)
+}
+
 // revokePhaseFor returns the phase of a step that removes a right from a user.
 func (p *planner) revokePhaseFor(h bus.Handle) phase {
 	_, exists := p.existingUsers[h]
@@ -295,7 +372,8 @@ func (p *planner) revokePhaseFor(h bus.Handle) phase {
 
 // markLosesAccess adds user h to the list of users who lose all access, unless h has no access to lose.
 func (p *planner) markLosesAccess(h bus.Handle) {
-	if _, exists := p.existingUsers[h]; exists && !p.noAccess[h] && !slices.Contains(p.losingAccess, string(h)) {
+	if _, exists := p.existingUsers[h]; exists && !p.noAccess[h] && !p.isLosingAccess[h] {
+		p.isLosingAccess[h] = true
 		p.losingAccess = append(p.losingAccess, string(h))
 	}
 }

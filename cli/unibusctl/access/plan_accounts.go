@@ -10,6 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/admin"
+	"unibus.internal/bus/stream"
 )
 
 // grantKey identifies the grant of one user for one account.
@@ -20,7 +21,7 @@ type grantKey struct {
 
 // planAccounts plans the grants and default accounts. It must follow the rooms, which exclude a default account.
 func (p *planner) planAccounts() {
-	if p.file.Version < accountsVersion {
+	if p.file.Version < fullVersion {
 		return
 	}
 	have := map[grantKey]bus.GrantInfo{}
@@ -28,6 +29,7 @@ func (p *planner) planAccounts() {
 		have[grantKey{g.Account, g.Handle}] = g
 	}
 	for _, name := range slices.Sorted(maps.Keys(p.file.Accounts)) {
+		p.enter("accounts", name)
 		if _, err := bus.ParseAppAccount(string(name)); err != nil {
 			p.addProblem("%v", err)
 			continue
@@ -35,6 +37,7 @@ func (p *planner) planAccounts() {
 		account := p.file.Accounts[name]
 		p.checkAccountGroups(name, account)
 		for _, h := range slices.Sorted(maps.Keys(account.Users)) {
+			p.enter("accounts", name, "users", h)
 			key := grantKey{name, h}
 			p.planGrant(key, account.Users[h], have[key])
 		}
@@ -43,6 +46,7 @@ func (p *planner) planAccounts() {
 		p.pruneGrants()
 	}
 	for _, h := range slices.Sorted(maps.Keys(p.file.Users)) {
+		p.enter("users", h, "default_account")
 		p.planDefaultAccount(h, p.file.Users[h].DefaultAccount)
 	}
 }
@@ -50,13 +54,21 @@ func (p *planner) planAccounts() {
 // checkAccountGroups refuses a group that the section sso lacks. Adding it there would also let its people sign in.
 func (p *planner) checkAccountGroups(name bus.AppAccount, account Account) {
 	for _, group := range slices.Sorted(maps.Keys(account.Groups)) {
+		p.enter("accounts", name, "groups", group)
 		if p.file.SSO != nil {
 			if _, listed := p.file.SSO.Groups[group]; listed {
+				if !p.groupHasAccount(group, name) {
+					p.checkAccountUsable(name)
+				}
 				continue
 			}
 		}
 		p.addProblem("account %s names the group %.80q, which the section sso does not list", name, group)
 	}
+}
+
+func (s State) groupHasAccount(group string, name bus.AppAccount) bool {
+	return slices.ContainsFunc(s.SSO.AccountsOf([]string{group}), func(a bus.AccountAccess) bool { return a.Account == name })
 }
 
 // planGrant plans one entry. have is zero if the user lacks the account.
@@ -90,6 +102,9 @@ func (p *planner) planGrant(key grantKey, want Grant, have bus.GrantInfo) {
 	if !gainsNothing && !p.checkHandleOwner(h) {
 		return
 	}
+	if !hasOwn {
+		p.checkAccountUsable(key.account)
+	}
 	phase, what := phaseMembers, fmt.Sprintf("grant account %s to %s: %s", key.account, h, rights)
 	if end != nil {
 		what += ", until " + end.Format(time.RFC3339)
@@ -107,6 +122,23 @@ func (p *planner) planGrant(key grantKey, want Grant, have bus.GrantInfo) {
 		func(ctx context.Context, _ admin.Admin) (bus.Change, error) {
 			return p.opts.Grants.GrantAccount(ctx, key.account, who, change)
 		})
+	p.markWidening(!gainsNothing)
+}
+
+// checkAccountUsable records a problem if the cluster would refuse a new grant for an account.
+func (p *planner) checkAccountUsable(name bus.AppAccount) {
+	if p.checkedAccounts[name] {
+		return
+	}
+	p.checkedAccounts[name] = true
+	switch account, isDeclared := p.DeclaredAccounts[name]; {
+	case !p.checkLevel(stream.Level9, "account "+string(name)), p.DeclaredAccounts == nil:
+	case !isDeclared:
+		p.addProblem("the cluster has no account %s%s", name,
+			cmp.Or(suggestName(name, p.DeclaredAccounts), ": an operator declares it first (unibusctl help declare-accounts)"))
+	case len(account.MissingOn) > 0:
+		p.addProblem("account %s has not reached %s yet: unibusctl cluster rollout reload --yes", name, formatNameList(account.MissingOn))
+	}
 }
 
 // endsBefore reports whether the expiry a is earlier than b. nil means never.
@@ -119,14 +151,14 @@ func (p *planner) canHaveGrant(key grantKey) bool {
 	switch {
 	case entry.Status == bus.Revoked, !exists && p.noAccess[key.user]:
 	case u.Status == bus.Revoked:
-		p.addProblem("account %s names %s, who is revoked", key.account, key.user)
+		p.addProblem("account %s names %s, who is revoked; to record that, write %s: {status: revoked} under users", key.account, key.user, key.user)
 	case exists:
 		return true
 	case named || p.invited[key.user]:
 		p.awaitsInvitee = true
 		p.addNote("%s gets account %s when you apply the file after they have joined", key.user, key.account)
 	default:
-		p.addProblem("account %s names %.40s, who is no user", key.account, key.user)
+		p.addProblem("account %s names %.40s, who is no user%s", key.account, key.user, p.suggestUser(key.user))
 	}
 	return false
 }
@@ -145,11 +177,14 @@ func (p *planner) pruneGrants() {
 	for _, g := range p.Grants {
 		account, isNamed := p.file.Accounts[g.Account]
 		_, isListed := account.Users[g.Handle]
-		isGiven := g.GrantedBy == bus.SSOActor || p.inviteGives(p.users[g.Handle], g)
-		if isNamed && !isListed && !isGiven && !isServiceHandle(g.Handle) {
+		if isNamed && !isListed && p.isPrunable(g) {
 			p.planRevokeGrant(grantKey{g.Account, g.Handle})
 		}
 	}
+}
+
+func (p *planner) isPrunable(g bus.GrantInfo) bool {
+	return g.GrantedBy != bus.SSOActor && !p.inviteGives(p.users[g.Handle], g) && !isServiceHandle(g.Handle)
 }
 
 // planDefaultAccount removes a default account that the file does not have, and checks one that it has. planGrant sets it.
@@ -177,11 +212,12 @@ func (p *planner) checkDefaultAccounts() {
 	for _, id := range slices.Sorted(maps.Keys(p.roles)) {
 		for _, h := range slices.Sorted(maps.Keys(p.roles[id])) {
 			account := p.users[h].DefaultAccount
-			if entry, named := p.file.Users[h]; named && p.file.Version >= accountsVersion {
+			if entry, named := p.file.Users[h]; named && p.file.Version >= fullVersion {
 				account = entry.DefaultAccount
 			}
 			_, isListed := p.file.Rooms[id].Members[h]
 			if account != "" && (isListed || p.newDefaults[h]) && p.rooms[id].Status == bus.RoomActive {
+				p.enter("rooms", id, "members", h)
 				p.addProblem("%s would be in room %s and have the default account %s, and a user has only one of the two", h, id, account)
 			}
 		}

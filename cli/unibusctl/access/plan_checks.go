@@ -1,6 +1,7 @@
 package access
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 
@@ -44,7 +45,8 @@ func (p *planner) runFileTests() {
 		_, invited := p.invited[t.User]
 		_, exists := p.rooms[t.Room]
 		if _, planned := p.file.Rooms[t.Room]; !exists && !planned || !named && !invited && p.users[t.User].Handle == "" {
-			p.addProblem("the test %q names a user or a room that does not exist", t.text)
+			p.addProblem("%sthe test %q names a user or a room that does not exist%s", p.file.source.atLine(t.line), t.text,
+				cmp.Or(p.suggestRoom(t.Room), p.suggestUser(t.User)))
 			continue
 		}
 		role := p.roles[t.Room][t.User]
@@ -52,7 +54,7 @@ func (p *planner) runFileTests() {
 			role = ""
 		}
 		if may := role.Rank() > 0 && (!t.Publish || role.MayPublish()) && p.allowsTopic(t); may != t.Allowed {
-			p.addProblem("the test %q fails", t.text)
+			p.addProblem("%sthe test %q fails", p.file.source.atLine(t.line), t.text)
 		}
 	}
 }

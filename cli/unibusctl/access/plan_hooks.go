@@ -17,6 +17,7 @@ import (
 // planHooks plans the changes to a room's webhooks. It leaves expiry changes to the operator, because changing a webhook's
 // expiry also replaces its secret, which every sender must then be given.
 func (p *planner) planHooks(id bus.RoomID, want Room) {
+	p.enter("rooms", id, "hooks")
 	if len(want.Hooks) > 0 && (!want.Durable || want.Encrypted) {
 		p.addProblem("room %s can have no hooks: it has to be durable and not encrypted", id)
 		return
@@ -28,6 +29,7 @@ func (p *planner) planHooks(id bus.RoomID, want Room) {
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(want.Hooks)) {
+		p.enter("rooms", id, "hooks", name)
 		w := want.Hooks[name]
 		h := bus.NewHook{Name: name, Topic: cmp.Or(w.Topic, string(name)), Template: string(w.Template), Reads: w.Reads}
 		var signedStated bool
@@ -89,7 +91,7 @@ func (p *planner) planHooks(id bus.RoomID, want Room) {
 		}
 		planned := time.Now()
 		p.steps = append(p.steps, phasedStep{phaseHooks, Step{
-			Description: what, ConflictKey: secret, Secret: secret,
+			Description: what, ConflictKey: secret, Secret: secret, Widens: true,
 			Do: func(ctx context.Context, a admin.Admin) (StepResult, error) {
 				if end != nil { // the steps before this one may have taken minutes
 					h.TTL = hookTTL(*end, p.Now.Add(time.Since(planned)))

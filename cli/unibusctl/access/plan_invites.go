@@ -29,11 +29,7 @@ func (p *planner) planOpenInvite(i bus.InviteInfo) {
 	h, stays := i.Handle, !p.inviteContradictsFile(i)
 	p.invited[h] = p.invited[h] || stays
 	if !stays {
-		p.addStep(phaseRevoke, i.ID, "withdraw "+inviteLabel(h), bus.Command("unibusctl invite withdraw %s", i.ID),
-			func(ctx context.Context, a admin.Admin) (bus.Change, error) {
-				_, already, err := a.WithdrawInvite(ctx, i.ID)
-				return bus.Change{Already: already, Verified: true}, err
-			})
+		p.planWithdrawal(i.ID, inviteLabel(h))
 		return
 	}
 	for _, r := range i.Rooms {
@@ -41,6 +37,14 @@ func (p *planner) planOpenInvite(i bus.InviteInfo) {
 			p.roles[r.Room][h], p.topics[membershipKey(r.Room, h)] = r.Role, r.Topics
 		}
 	}
+}
+
+func (p *planner) planWithdrawal(id, label string) {
+	p.addStep(phaseRevoke, id, "withdraw "+label, bus.Command("unibusctl invite withdraw %s", id),
+		func(ctx context.Context, a admin.Admin) (bus.Change, error) {
+			_, already, err := a.WithdrawInvite(ctx, id)
+			return bus.Change{Already: already, Verified: true}, err
+		})
 }
 
 func inviteLabel(h bus.Handle) string { return "the invite of " + string(h) }
@@ -112,7 +116,7 @@ func (p *planner) planInvite(h bus.Handle, want User) {
 		p.addProblem("%s: %v", h, err)
 	}
 	p.steps = append(p.steps, phasedStep{phaseInvites, Step{
-		Description: what, ConflictKey: string(h), Secret: inviteLabel(h),
+		Description: what, ConflictKey: string(h), Secret: inviteLabel(h), Widens: true, Details: describeInvite(i),
 		Do: func(ctx context.Context, a admin.Admin) (StepResult, error) {
 			made, err := a.CreateInvite(ctx, i)
 			return StepResult{Change: bus.Change{Revision: made.Revision, Verified: true}, Invite: &made}, err

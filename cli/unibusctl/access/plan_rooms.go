@@ -19,10 +19,11 @@ func (p *planner) planRoom(id bus.RoomID, want Room) {
 		return
 	}
 	members, owner, owned := p.parseMembers(id, want)
+	p.enter("rooms", id)
 	have, known := p.rooms[id]
 	switch {
 	case known && have.Status == bus.RoomArchived:
-		p.addProblem("room %s is archived, and an id is never used again", id)
+		p.addProblem("room %s is archived, and an id is never used again: remove its entry", id)
 		return
 	case known && have.Durable && !want.Durable:
 		p.addProblem("room %s is durable, which cannot be undone: write durable: true", id)
@@ -50,6 +51,7 @@ func (p *planner) planRoom(id bus.RoomID, want Room) {
 	}
 	p.planRoomSettings(have.RoomInfo, want)
 	for _, h := range slices.Sorted(maps.Keys(members)) {
+		p.enter("rooms", id, "members", h)
 		if u := p.users[h]; u.Handle != "" && u.Status != bus.Revoked && p.file.Users[h].Status != bus.Revoked {
 			p.planMember(have, h, members[h])
 		} else if u.Handle == "" {
@@ -58,6 +60,7 @@ func (p *planner) planRoom(id bus.RoomID, want Room) {
 		}
 	}
 	p.planHooks(id, want)
+	p.planQueues(have.RoomInfo, want)
 	for _, m := range have.Members {
 		if _, named := want.Members[m.Handle]; p.opts.Prune && !named && m.UserStatus != bus.Revoked &&
 			!isServiceHandle(m.Handle) && !p.users[m.Handle].Kind().UsesSSO() && !p.invitedRooms.gives(p.users[m.Handle], id, m) {
@@ -75,6 +78,7 @@ func (p *planner) planRoom(id bus.RoomID, want Room) {
 func (p *planner) parseMembers(id bus.RoomID, want Room) (members map[bus.Handle]membership, owner bus.Handle, owned bool) {
 	members = map[bus.Handle]membership{}
 	for _, h := range slices.Sorted(maps.Keys(want.Members)) {
+		p.enter("rooms", id, "members", h)
 		m, err := parseMembership(want.Members[h])
 		if err != nil {
 			p.addProblem("%s in %s: %v", h, id, err)
@@ -86,7 +90,7 @@ func (p *planner) parseMembers(id bus.RoomID, want Room) (members map[bus.Handle
 			}
 		}
 		if _, named := p.file.Users[h]; !named && p.users[h].Handle == "" {
-			p.addProblem("%s in %s: there is no such user, here or in the file", h, id)
+			p.addProblem("%s in %s: there is no such user, here or in the file%s", h, id, p.suggestUser(h))
 			continue
 		}
 		if m.invited || m.through != "" {
@@ -201,6 +205,10 @@ func (p *planner) planMember(r bus.RoomDetail, h bus.Handle, want membership) {
 		have.topics = p.formerTopics(r.Room, h)
 		p.topics[membershipKey(r.Room, h)] = have.topics
 	}
+	before := have
+	if m.Status == bus.Invited {
+		before = membership{}
+	}
 	topicsDiffer := p.planTopics(r.RoomInfo, h, have, want)
 	admit := func(role bus.RoomRole, until *time.Time) {
 		stepPhase := phaseMembers
@@ -229,6 +237,7 @@ func (p *planner) planMember(r bus.RoomDetail, h bus.Handle, want membership) {
 			func(ctx context.Context, a admin.Admin) (bus.Change, error) {
 				return a.AdmitMember(ctx, r.Room, who, grant)
 			})
+		p.markWidening(widens || !before.covers(role, until))
 		if r.Encrypted && role.Rank() > have.role.Rank() {
 			p.addNote("an owner of room %s%s gives %s its key: %s", r.Room, formatOwners(r), h,
 				bus.Command("unibusctl room rekey %s --admit %s", r.Room, h))
@@ -241,6 +250,8 @@ func (p *planner) planMember(r bus.RoomDetail, h bus.Handle, want membership) {
 		p.roles[r.Room][h] = lasting
 	}
 	switch {
+	case want.until == nil && have.until != nil && m.Through == "":
+		p.addNote("%s is %s of room %s until %s, which the file does not say", h, have.role, r.Room, have.until.Format(time.RFC3339))
 	case want.until == nil:
 	case have.permanentRole().Rank() >= want.role.Rank():
 		p.addDifference("%s is %s of room %s for good, which an end in the file does not change: %s", h,
@@ -253,6 +264,12 @@ func (p *planner) planMember(r bus.RoomDetail, h bus.Handle, want membership) {
 		admit(want.role, want.until)
 		p.roles[r.Room][h] = want.role
 	}
+}
+
+// covers reports whether m has at least this role, at least until then. nil means for good.
+func (m membership) covers(role bus.RoomRole, until *time.Time) bool {
+	hasForLongEnough := m.role.Rank() >= role.Rank() && !endsBefore(m.until, until)
+	return hasForLongEnough || m.permanentRole().Rank() >= role.Rank()
 }
 
 // findMember returns the first member of r with the handle h. It skips revoked keys, whose invitations remain.

@@ -308,7 +308,7 @@ func TestFileIsReadStrictly(t *testing.T) {
 		"rooms: {ops: {members: {bob: }}}":          "bob has no value",
 		"#" + strings.Repeat("x", 16<<20):           "larger than 16 MiB",
 		"tests: {bob: can publish ../etc}":          "room id",
-		"rooms: {ops: {members: {bob: {role: x}}}}": "line 1: a mapping stands where a single value belongs",
+		"rooms: {ops: {members: {bob: {role: x}}}}": "line 1: room role \"x\"",
 	} {
 		if _, err := Parse(strings.NewReader(text)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, want %q", text, err, want)

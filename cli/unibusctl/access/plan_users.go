@@ -10,6 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/admin"
+	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/term"
 )
 
@@ -53,6 +54,9 @@ func (p *planner) planUser(h bus.Handle, want User) {
 	if _, err := bus.ParseRole(string(want.Role)); err != nil {
 		p.addProblem("%s: %v", h, err)
 	}
+	if want.Role == bus.Auditor {
+		p.checkLevel(stream.Level9, "the auditor "+string(h))
+	}
 	switch want.Status {
 	case "", bus.Active, bus.Suspended, bus.Revoked:
 	default:
@@ -92,7 +96,11 @@ func (p *planner) planUser(h bus.Handle, want User) {
 	}
 	switch {
 	case known && have.Status == bus.Revoked:
-		p.addProblem("%s is revoked permanently; to give the name a new key, run: %s", h, bus.Command("unibusctl user rotate %s --sign-pub KEY", h))
+		p.addProblem("%s is revoked permanently; to record that, write %s: {status: revoked}", h, h)
+		return
+	case known && want.Key != "" && key != have.SignPub && p.handlesByKey[key] == h:
+		p.addProblem("the key of %s has been replaced; if %s shows that this was meant, write key: %s", h,
+			bus.Command("unibusctl audit list --user %s", h), have.SignPub.NKey())
 		return
 	case known && want.Key != "" && key != have.SignPub:
 		p.addProblem("%s has another key; to change it, run: %s", h, bus.Command("unibusctl user rotate %s --sign-pub %s", h, key.NKey()))
@@ -119,6 +127,7 @@ func (p *planner) planUser(h bus.Handle, want User) {
 			want.Role), func(ctx context.Context, a admin.Admin) (bus.Change, error) {
 			return a.PatchUser(ctx, who, bus.UserPatch{Role: &want.Role})
 		})
+		p.markWidening(!ownRole(have).Includes(want.Role))
 	}
 	p.planQuota(have, want)
 	p.planMachine(have, want)
@@ -138,6 +147,7 @@ func (p *planner) planUser(h bus.Handle, want User) {
 		) {
 			return a.ResumeUser(ctx, who)
 		})
+		p.markWidening(true)
 	case want.Status == "" && have.Status == bus.Suspended:
 		p.addNote("%s is suspended, and stays so unless the file says status: active", h)
 	}
@@ -215,6 +225,7 @@ func (p *planner) planNewUser(h bus.Handle, key bus.UserKey, want User, end *tim
 	default:
 		p.addStep(phaseUsers, h, fmt.Sprintf("add %s, %s", h, want.Role), "",
 			func(ctx context.Context, a admin.Admin) (bus.Change, error) { return a.AddUser(ctx, key, h, want.Role) })
+		p.markWidening(true)
 		p.users[h] = bus.UserInfo{SignPub: key, Handle: h, Role: want.Role, Status: bus.Active}
 		p.handlesByKey[key], p.isAdmin[h], p.noAccess[h] = h, want.Role == bus.Admin, false
 		return true
@@ -256,6 +267,7 @@ func (p *planner) planExpiry(h bus.Handle, have bus.UserInfo, want User, end *ti
 	p.addStep(r, h, fmt.Sprintf("end the access of %s: %s", h, what), proof, func(ctx context.Context, a admin.Admin) (bus.Change, error) {
 		return a.PatchUser(ctx, who, bus.UserPatch{Expires: true, ExpiresAt: end})
 	})
+	p.markWidening(endsBefore(have.ExpiresAt, end))
 	return true
 }
 

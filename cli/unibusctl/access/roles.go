@@ -20,7 +20,7 @@ func (f File) namesAuditors() bool {
 // roleOf returns the role that an entry asks for, for somebody who has the role have. A file that cannot name auditors leaves
 // them alone unless it states a role, because an older release exports an auditor without one.
 func (f File) roleOf(entry User, have bus.Role) bus.Role {
-	if entry.Role == "" && have == bus.Auditor && f.Version < accountsVersion {
+	if entry.Role == "" && have == bus.Auditor && f.Version < fullVersion {
 		return have
 	}
 	return cmp.Or(entry.Role, bus.Member)
@@ -30,7 +30,7 @@ func (f File) roleOf(entry User, have bus.Role) bus.Role {
 func (p *planner) wantedRole(h bus.Handle, entry User, have bus.Role) bus.Role {
 	role := p.file.roleOf(entry, have)
 	if role == bus.Auditor && entry.Role == "" {
-		p.addNote("%s is an auditor, and stays so unless the file says role: member, or version: %d", h, accountsVersion)
+		p.addNote("%s is an auditor, and stays so unless the file says role: member, or version: %d", h, fullVersion)
 	}
 	return role
 }

@@ -11,6 +11,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/admin"
+	"unibus.internal/bus/stream"
 )
 
 // This file exports and plans the settings of a room. accesstest.Fields lists those that a file must keep.
@@ -150,7 +151,7 @@ func formatSize(n int64) string {
 
 // exportRoom returns the entry of a room, without its members and hooks.
 func (s State) exportRoom(r bus.RoomInfo) Room {
-	out := Room{Durable: r.Durable, Encrypted: r.Encrypted, Members: map[bus.Handle]string{}}
+	out := Room{Durable: r.Durable, Encrypted: r.Encrypted, Members: map[bus.Handle]Member{}, Queues: s.exportQueues(r.Room)}
 	if r.Description != "" {
 		out.Description = new(Text(r.Description))
 	}
@@ -178,6 +179,8 @@ func (s State) grantTo(r bus.RoomInfo) bus.RoomID {
 
 // desiredRetention returns the room's current retention with the limits from the access file applied.
 func (p *planner) desiredRetention(have bus.RoomInfo, want Room) bus.Retention {
+	p.enter("rooms", have.Room, "retention")
+	defer p.enter("rooms", have.Room)
 	var current bus.Retention
 	if have.Retention != nil {
 		current = *have.Retention
@@ -200,6 +203,7 @@ func (p *planner) desiredRetention(have bus.RoomInfo, want Room) bus.Retention {
 		p.addProblem("room %s is a job room, and cannot shrink", have.Room)
 	case next.Jobs && have.Encrypted:
 		p.addProblem("room %s is encrypted, and cannot be a job room", have.Room)
+	case next.Jobs && !current.Jobs && !p.checkLevel(stream.Level9, "job room "+string(have.Room)):
 	default:
 		return next
 	}
@@ -247,6 +251,7 @@ func (p *planner) planRestrictQueues(have bus.RoomInfo, want *bool) {
 			bus.Command("unibusctl room set %s --restrict-queues", id), patch)
 	default:
 		p.patchRoom(phaseMembers, id, fmt.Sprintf("let the readers of room %s join any queue group", id), "", patch)
+		p.markWidening(true)
 	}
 }
 
@@ -264,6 +269,7 @@ func (p *planner) planGrantTo() {
 		if !exists {
 			continue // the room is not created until it has an owner
 		}
+		p.enter("rooms", id, "grant_to")
 		have := p.grantTo(room.RoomInfo)
 		want, stated := settingOrDefault(p.file, p.file.Rooms[id].GrantTo, "")
 		if !stated && have != "" {
@@ -280,6 +286,7 @@ func (p *planner) planGrantTo() {
 		if want != "" && p.mayGrantTo(room, want) {
 			p.patchRoom(phaseMembers, id, fmt.Sprintf("let the members of room %s into room %s when they ask", want, id),
 				"", bus.RoomPatch{GrantTo: &want})
+			p.markWidening(true)
 		}
 	}
 }
@@ -298,7 +305,7 @@ func (p *planner) mayGrantTo(room bus.RoomDetail, to bus.RoomID) bool {
 		p.awaitsInvitee = true
 		p.addNote("grant_to of room %s waits until room %s is there", room.Room, to)
 	case other.Status != bus.RoomActive:
-		p.addProblem("room %s: grant_to names room %.40q, which is archived or does not exist", room.Room, to)
+		p.addProblem("room %s: grant_to names room %.40q, which is archived or does not exist%s", room.Room, to, p.suggestRoom(to))
 	default:
 		return true
 	}

@@ -12,6 +12,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/admin"
+	"unibus.internal/bus/stream"
 )
 
 // SSO is the single sign-on (OIDC) section. SSO users are not listed in the file; their groups determine their access.
@@ -23,7 +24,7 @@ type SSO struct {
 	Lasts  string                                 `yaml:"lasts,omitempty" json:"lasts,omitempty"`     // how long access lasts after a token refresh; empty means SignIn
 	Groups map[string]map[bus.RoomID]bus.RoomRole `yaml:"groups,omitempty" json:"groups,omitempty"`
 
-	// Auditors lists those of Groups that give the role auditor. Files before accountsVersion never change them.
+	// Auditors lists those of Groups that give the role auditor. Files before fullVersion never change them.
 	Auditors []string `yaml:"auditors,omitempty" json:"auditors,omitempty"`
 
 	Claim        string `yaml:"claim,omitempty" json:"claim,omitempty"`
@@ -117,7 +118,7 @@ func (f File) SSOSettings(have bus.SSOSettings) (bus.SSOSettings, error) {
 		var stored []bus.AccountAccess
 		if n := slices.IndexFunc(have.Groups, func(old bus.SSOGroup) bool { return old.Group == g.Group }); n >= 0 && sameProvider {
 			stored = have.Groups[n].Accounts
-			if f.Version < accountsVersion {
+			if f.Version < fullVersion {
 				want.Groups[i].Role = have.Groups[n].Role
 			}
 		}
@@ -188,14 +189,19 @@ func (p *planner) planSSO() {
 	if p.file.SSO == nil {
 		return
 	}
+	p.enter("sso")
 	want, err := p.file.SSOSettings(p.SSO)
 	if err != nil {
 		p.addProblem("sso: %v", err)
 		return
 	}
+	if len(p.file.SSO.Auditors) > 0 {
+		p.checkLevel(stream.Level9, "a group of auditors")
+	}
 	fresh := false
 	for _, g := range want.Groups {
 		for _, r := range g.Rooms {
+			p.enter("sso", "groups", g.Group, r.Room)
 			room, exists := p.rooms[r.Room]
 			_, planned := p.file.Rooms[r.Room]
 			switch {
@@ -204,7 +210,7 @@ func (p *planner) planSSO() {
 				p.addNote("the provider of accounts stays as it is until room %s is there", r.Room)
 				return
 			case !exists:
-				p.addProblem("sso: group %s opens room %s, which does not exist", g.Group, r.Room)
+				p.addProblem("sso: group %s opens room %s, which does not exist%s", g.Group, r.Room, p.suggestRoom(r.Room))
 			case room.Status != bus.RoomActive:
 				p.addProblem("sso: group %s opens room %s, which is archived", g.Group, r.Room)
 			case room.Encrypted:
@@ -250,6 +256,9 @@ func (p *planner) planSSO() {
 		r = phaseMembers
 	}
 	p.addStep(r, "sso", what, "", func(ctx context.Context, _ admin.Admin) (bus.Change, error) { return p.opts.Accounts.SetSSO(ctx, want) })
+	gains := describeSSOGains(have, want)
+	p.markWidening(len(gains) > 0)
+	p.addDetails(gains...)
 }
 
 // normalizedSSO returns the single sign-on settings sorted as in an access file. It omits archived rooms, because no access

@@ -1,0 +1,72 @@
+package access
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+
+	"go.yaml.in/yaml/v3"
+
+	"unibus.internal/bus"
+)
+
+// Member is a membership as one line: see membership. A file may also have it as a mapping.
+type Member string
+
+// memberFields is a Member as a mapping.
+type memberFields struct {
+	Role      string   `yaml:"role" json:"role"`
+	Until     string   `yaml:"until,omitempty" json:"until,omitempty"`
+	Then      string   `yaml:"then,omitempty" json:"then,omitempty"`
+	Subscribe []string `yaml:"subscribe,omitempty" json:"subscribe,omitempty"`
+	Publish   []string `yaml:"publish,omitempty" json:"publish,omitempty"`
+	Topics    string   `yaml:"topics,omitempty" json:"topics,omitempty"` // all or none
+}
+
+// UnmarshalYAML has the older of the library's two signatures, because only that one keeps refusing unknown fields.
+func (m *Member) UnmarshalYAML(decode func(any) error) error {
+	var found nodeFinder
+	if err := decode(&found); err != nil {
+		return err
+	}
+	if found.node == nil || found.node.Kind != yaml.MappingNode {
+		return decode((*string)(m))
+	}
+	var fields memberFields
+	if err := decode(&fields); err != nil {
+		return err
+	}
+	parsed, err := fields.membership()
+	if err != nil {
+		return &yaml.TypeError{Errors: []string{fmt.Sprintf("line %d: %v", found.node.Line, err)}}
+	}
+	*m = Member(parsed.String())
+	return nil
+}
+
+// membership checks every value, so that none can add a word to the line.
+func (f memberFields) membership() (m membership, err error) {
+	hasPatterns := f.Subscribe != nil || f.Publish != nil
+	switch {
+	case f.Role == "":
+		return m, errors.New("a member needs role: reader, writer or owner")
+	case f.Then != "" && f.Until == "":
+		return m, errors.New("then is the role after a time: add until")
+	case f.Topics != "" && f.Topics != "all" && f.Topics != "none":
+		return m, fmt.Errorf("topics is all or none, not %.40q: patterns stand under subscribe and publish", f.Topics)
+	case f.Topics != "" && hasPatterns:
+		return m, errors.New("write either topics, or subscribe and publish")
+	case hasPatterns, f.Topics == "none":
+		m.topics = &bus.TopicPermissions{Subscribe: f.Subscribe, Publish: f.Publish}
+	}
+	m.allTopics = f.Topics == "all"
+	var roleErr, untilErr, thenErr error
+	m.role, roleErr = bus.ParseRoomRole(f.Role)
+	if f.Until != "" {
+		m.until, untilErr = parseTime(f.Until)
+	}
+	if f.Then != "" {
+		m.afterwards, thenErr = bus.ParseRoomRole(f.Then)
+	}
+	return m, cmp.Or(roleErr, untilErr, thenErr, m.topics.Validate(m.role))
+}

@@ -1,0 +1,181 @@
+package access
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+// Invite is one reusable invite's entry in an access file. It has no name: it stands for the invite that gives the same. Its token,
+// and how long that is valid, are no part of the configuration.
+type Invite struct {
+	Handles      string `yaml:"handles" json:"handles"`
+	Uses         int    `yaml:"uses" json:"uses"`
+	ReclaimAfter string `yaml:"reclaim_after,omitempty" json:"reclaim_after,omitempty"`
+	ExpireAbsent string `yaml:"expire_absent,omitempty" json:"expire_absent,omitempty"`
+
+	// Expires and ExpiresAfter limit the access of its hosts, as for a User.
+	Expires      string `yaml:"expires,omitempty" json:"expires,omitempty"`
+	ExpiresAfter string `yaml:"expires_after,omitempty" json:"expires_after,omitempty"`
+
+	Rooms          map[bus.RoomID]Member    `yaml:"rooms,omitempty" json:"rooms,omitempty"`
+	Accounts       map[bus.AppAccount]Grant `yaml:"accounts,omitempty" json:"accounts,omitempty"`
+	DefaultAccount bus.AppAccount           `yaml:"default_account,omitempty" json:"default_account,omitempty"`
+
+	// TokenLasts is how long a token that apply makes is valid.
+	TokenLasts string `yaml:"token_lasts,omitempty" json:"token_lasts,omitempty"`
+}
+
+// request returns the invite that the entry describes.
+func (e Invite) request() (i bus.NewInvite, err error) {
+	if e.Handles == "" || e.Uses == 0 {
+		return i, errors.New("the entry needs handles, such as web-*, and uses, the number of hosts")
+	}
+	i = bus.NewInvite{Role: bus.Member, Reusable: &bus.InviteReuse{MaxUses: e.Uses, Handles: e.Handles}, DefaultAccount: e.DefaultAccount}
+	if i.Reusable.ReclaimAfter, err = parseAbsence(e.ReclaimAfter); err != nil {
+		return i, fmt.Errorf("reclaim_after: %w", err)
+	}
+	if i.Reusable.ExpireAbsent, err = parseAbsence(e.ExpireAbsent); err != nil {
+		return i, fmt.Errorf("expire_absent: %w", err)
+	}
+	if i.Until, err = parseExpiry(e.Expires); err != nil {
+		return i, fmt.Errorf("expires ends the access of its hosts, and token_lasts their time to join: %w", err)
+	}
+	if i.Access, err = accessAfterJoin(User{Expires: e.Expires, ExpiresAfter: e.ExpiresAfter}); err != nil {
+		return i, err
+	}
+	if e.TokenLasts != "" {
+		if i.TTL, err = bus.ParseSeconds(e.TokenLasts); err != nil {
+			return i, fmt.Errorf("token_lasts: %w", err)
+		}
+	}
+	if i.Rooms, err = e.rooms(); err != nil {
+		return i, err
+	}
+	if i.Accounts, err = e.accounts(); err != nil {
+		return i, err
+	}
+	return i, i.Validate()
+}
+
+func parseAbsence(s string) (seconds int64, err error) {
+	if s == "" || s == "never" {
+		return 0, nil
+	}
+	return parseSeconds(s)
+}
+
+func (e Invite) rooms() (rooms []bus.InvitedRoom, err error) {
+	for _, id := range slices.Sorted(maps.Keys(e.Rooms)) {
+		m, err := parseMembership(e.Rooms[id])
+		if err == nil && (m.until != nil || m.permanentRole() == "") {
+			err = errors.New("an invite gives a role and topics; expires or expires_after ends the access of its hosts")
+		}
+		if err != nil {
+			return nil, fmt.Errorf("room %.64s: %w", id, err)
+		}
+		rooms = append(rooms, bus.InvitedRoom{Room: id, Role: m.role, Topics: m.topics})
+	}
+	return rooms, nil
+}
+
+func (e Invite) accounts() (accounts []bus.AccountAccess, err error) {
+	for _, name := range slices.Sorted(maps.Keys(e.Accounts)) {
+		rights, err := e.Accounts[name].rights()
+		if err == nil && e.Accounts[name].Expires != "" {
+			err = errors.New("the grant of an invite has no expiry of its own")
+		}
+		if err != nil {
+			return nil, fmt.Errorf("account %.64s: %w", name, err)
+		}
+		accounts = append(accounts, bus.AccountAccess{Account: name, AccountRights: rights})
+	}
+	return accounts, nil
+}
+
+// reusableInvites returns the reusable invites that could still admit a host, at least after a renewal, oldest first. They lack
+// archived rooms, which no file may name.
+func (s State) reusableInvites() (all []bus.InviteInfo) {
+	isArchived := func(given bus.InvitedRoom) bool {
+		return slices.ContainsFunc(s.Rooms, func(r bus.RoomDetail) bool { return r.Room == given.Room && r.Status != bus.RoomActive })
+	}
+	for _, i := range s.Invites {
+		if hasEnded := i.Until != nil && !i.Until.After(s.Now); i.Reusable == nil || hasEnded {
+			continue
+		}
+		hadRooms := len(i.Rooms) > 0
+		i.Rooms = slices.DeleteFunc(slices.Clone(i.Rooms), isArchived)
+		if hadRooms && len(i.Rooms)+len(i.Accounts) == 0 {
+			continue
+		}
+		slices.SortFunc(i.Rooms, func(a, b bus.InvitedRoom) int { return cmp.Compare(a.Room, b.Room) })
+		i.Accounts = sortedAccounts(i.Accounts)
+		all = append(all, i)
+	}
+	slices.SortStableFunc(all, func(a, b bus.InviteInfo) int { return a.CreatedAt.Compare(b.CreatedAt) })
+	return all
+}
+
+// givesSame reports whether have, one of reusableInvites, gives its hosts what want would. The number of uses may differ.
+func givesSame(have bus.InviteInfo, want bus.NewInvite) bool {
+	reuse := *want.Reusable
+	reuse.MaxUses = have.Reusable.MaxUses
+	isSameRoom := func(a, b bus.InvitedRoom) bool {
+		return a.Room == b.Room && a.Role == b.Role && a.Topics.Includes(b.Topics) && b.Topics.Includes(a.Topics)
+	}
+	isSameAccount := func(a, b bus.AccountAccess) bool {
+		return a.Account == b.Account && a.Includes(b.AccountRights) && b.Includes(a.AccountRights)
+	}
+	hasSameEnd := have.Access == int64(want.Access/time.Second) && !endsBefore(have.Until, want.Until) && !endsBefore(want.Until, have.Until)
+	return *have.Reusable == reuse && hasSameEnd && have.DefaultAccount == want.DefaultAccount &&
+		slices.EqualFunc(have.Rooms, want.Rooms, isSameRoom) && slices.EqualFunc(have.Accounts, want.Accounts, isSameAccount)
+}
+
+// exportInvites returns the entries of the reusable invites that are not withdrawn. Their order depends on nothing but their
+// content, so that the exports of two clusters can be compared.
+func (s State) exportInvites() (entries []Invite) {
+	for _, i := range s.reusableInvites() {
+		if i.Status == bus.InviteOpen {
+			entries = append(entries, exportInvite(i))
+		}
+	}
+	text := func(e Invite) string {
+		b, _ := File{Invites: []Invite{e}}.Bytes() // the export as a whole reports an error
+		return string(b)
+	}
+	slices.SortFunc(entries, func(a, b Invite) int {
+		if a.Handles != b.Handles {
+			return strings.Compare(a.Handles, b.Handles)
+		}
+		return strings.Compare(text(a), text(b))
+	})
+	return entries
+}
+
+func exportInvite(i bus.InviteInfo) Invite {
+	optional := func(seconds int64) string {
+		if seconds == 0 {
+			return ""
+		}
+		return formatSeconds(seconds)
+	}
+	e := Invite{
+		Handles: i.Reusable.Handles, Uses: i.Reusable.MaxUses, DefaultAccount: i.DefaultAccount,
+		ReclaimAfter: optional(i.Reusable.ReclaimAfter), ExpireAbsent: optional(i.Reusable.ExpireAbsent),
+		Expires: formatOptionalTime(i.Until), ExpiresAfter: optional(i.Access),
+		Rooms: map[bus.RoomID]Member{}, Accounts: map[bus.AppAccount]Grant{},
+	}
+	for _, r := range i.Rooms {
+		e.Rooms[r.Room] = Member(membership{role: r.Role, topics: r.Topics}.String())
+	}
+	for _, a := range i.Accounts {
+		e.Accounts[a.Account] = exportGrant(a.AccountRights, "")
+	}
+	return e
+}
