@@ -414,6 +414,8 @@ func (w fleetWorld) checkBackup(t *testing.T) {
 		t.Errorf("a new host joins: %v", err)
 	}
 	restored.want(t, 0, "restored from a backup", "invite", "show", invite.ID)
+	exported := writeAccessFile(t, w.want(t, 0, "handles: saved-*", "access", "export").Stdout)
+	restored.want(t, 0, "for a new token: unibusctl invite renew "+invite.ID, "apply", exported, "--check")
 	restored.AddUser("witness") // waits until the new cluster can confirm changes
 	restored.enrol(t, restored.renew(t, invite.ID), "saved-3")
 	restored.want(t, 0, "with 2 users", "invite", "withdraw", invite.ID, "--revoke-users", "--yes")
