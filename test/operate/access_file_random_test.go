@@ -199,6 +199,9 @@ func compareExports(t *testing.T, want, got map[string]string, notes []string) {
 			if isOfGroups := parts[0] == "accounts" && (len(parts) < 3 || parts[2] == "groups"); isOfGroups || parts[0] == "sso" {
 				return strings.Contains(note, "the provider of accounts stays as it is until")
 			}
+			if parts[0] == "users" {
+				return len(parts) == 3 && words[0] == parts[1] && slices.Contains(words, parts[2])
+			}
 			if parts[0] == "invites" {
 				return strings.Contains(note, "waits until room") && strings.Contains(path, "handles:"+words[4]+" ")
 			}

@@ -77,7 +77,7 @@ func TestPlanAccounts(t *testing.T) {
 			steps: []string{"+add new, member", "+grant account shop to new: full, as their default"},
 		},
 		"default removed":       {file: v3 + "users: {carl: {}}", steps: []string{"+remove the default account shop of carl"}},
-		"default without grant": {file: v3 + "users: {root: {role: admin, default_account: shop}}", wrong: "not among the users"},
+		"default without grant": {file: v3 + "users: {root: {role: admin, default_account: shop}}"},
 		"default and rooms": {
 			file: v3 + "users: {bob: {default_account: shop}}\naccounts: {shop: {users: {bob: full}}}", wrong: "only one of the two",
 		},

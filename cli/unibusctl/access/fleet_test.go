@@ -252,8 +252,13 @@ func TestPlanTellsTheTruth(t *testing.T) {
 		"a shorter shift": {
 			old: "bob: reader", new: "bob: writer until 2026-12-23 then reader", state: raised, want: "+make bob writer until 2026-12-23T00:00:00Z of room jobs",
 		},
-		"a hook":        {old: "    queues:", new: "    hooks: {ci: {}}\n    queues:", want: "+make hook ci of room jobs!"},
-		"a grant":       {old: "invites:", new: "accounts: {shop: {users: {bob: full}}}\ninvites:", want: "+grant account shop to bob: full!"},
+		"a hook":  {old: "    queues:", new: "    hooks: {ci: {}}\n    queues:", want: "+make hook ci of room jobs!"},
+		"a grant": {old: "invites:", new: "accounts: {shop: {users: {bob: full}}}\ninvites:", want: "+grant account shop to bob: full!"},
+		"a default without a grant": {
+			old: "bob: {}}\nrooms:\n  jobs:\n    durable: true\n    members: {ann: owner, bob: reader}", state: func(s *State) { s.Rooms[0].Members = s.Rooms[0].Members[:1] },
+			new:  "bob: {default_account: shop}}\nrooms:\n  jobs:\n    durable: true\n    members: {ann: owner}",
+			want: "bob does not get their default_account shop until they are among the users of that account\ndiffers",
+		},
 		"a lower group": {old: "invites:", new: sso + "{dev: {jobs: reader}}}\ninvites:", state: withSSO, want: ssoStep},
 		"a group of auditors": {
 			old: "invites:", new: sso + "{dev: {jobs: writer}}, auditors: [dev]}\ninvites:", state: withSSO,

@@ -200,8 +200,8 @@ func (p *planner) planDefaultAccount(h bus.Handle, want bus.AppAccount) {
 			func(ctx context.Context, a admin.Admin) (bus.Change, error) {
 				return a.PatchUser(ctx, u.SignPub.NKey(), bus.UserPatch{NoDefaultAccount: true})
 			})
-	case want != u.DefaultAccount && !isGranted:
-		p.addProblem("%s has default_account %.40s, and is not among the users of that account", h, want)
+	case want != u.DefaultAccount && !isGranted: // no refusal: a default outlasts its grant, so an export can have this
+		p.addDifference("%s does not get their default_account %.40s until they are among the users of that account", h, want)
 	case want != u.DefaultAccount && !p.newDefaults[h]:
 		p.addNote("%s does not get the default account %s: their grant has ended", h, want)
 	}
