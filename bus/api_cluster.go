@@ -82,11 +82,29 @@ type ClusterNode struct {
 	Memory       NodeMemory        `json:"memory"`
 	Streams      []NodeStream      `json:"streams"` // the 20 fullest streams that it leads, fullest first
 	Certificates []NodeCertificate `json:"certificates"`
-	Messages     []int64           `json:"messages"` // from clients in account BUS, per minute, for the last 60 minutes, oldest first
+	Messages     []int64           `json:"messages"` // that users have published, per minute, for the last 60 minutes, oldest first
 
 	// SingleReplicas names, as ACCOUNT/STREAM, the first 20 streams of application accounts whose only replica is on this node.
 	SingleReplicas     []string `json:"single_replicas"`
 	SingleReplicaCount int      `json:"single_replica_count"`
+
+	Rates *NodeRates `json:"rates,omitempty"` // absent until the node has measured twice
+}
+
+// NodeRates are the messages per second of users in the ten seconds before At, without the traffic of unibus itself. Those of all
+// nodes add up to the rates of the cluster.
+type NodeRates struct {
+	At       time.Time     `json:"at"`
+	Plain    float64       `json:"plain"`    // published on this node, in all plain rooms
+	Durable  float64       `json:"durable"`  // stored by the durable rooms that it leads
+	Rooms    []MessageRate `json:"rooms"`    // the 20 busiest of those
+	Accounts []MessageRate `json:"accounts"` // sent to this node in each application account, with JetStream calls and acks
+}
+
+// MessageRate is the rate of a room or an application account.
+type MessageRate struct {
+	Name      string  `json:"name"`
+	PerSecond float64 `json:"per_second"`
 }
 
 // NodeStream is the size of a stream and its limit, in bytes on each node.

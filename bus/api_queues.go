@@ -17,6 +17,10 @@ type QueueStatus struct {
 
 	IdleWorkers int `json:"idle_workers"` // open requests for jobs
 	DeadLetters int `json:"dead_letters"` // those that nobody has retried or discarded
+
+	Deliveries uint64     `json:"deliveries"` // of all its jobs so far, with every attempt; 0 from a node of an earlier release
+	LostJobs   uint64     `json:"lost_jobs"`  // unfinished jobs that the room's retention has removed
+	LostAt     *time.Time `json:"lost_at"`    // when that last happened; null if it never has
 }
 
 // JobState says where an unfinished job is.

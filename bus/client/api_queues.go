@@ -23,6 +23,12 @@ func (c *Client) QueueStatus(ctx context.Context, room bus.RoomID, queue string)
 	return getJSON[bus.QueueStatus](ctx, c, queuePath(room, queue))
 }
 
+// QueueStatuses returns the backlog of each work queue of a room, sorted by name, with one request.
+func (c *Client) QueueStatuses(ctx context.Context, room bus.RoomID) ([]bus.QueueStatus, error) {
+	out, err := getJSON[struct{ Queues []bus.QueueStatus }](ctx, c, roomPath(room).join("/queues"))
+	return out.Queues, err
+}
+
 // Jobs returns the oldest unfinished jobs of a queue: up to limit, which is at most 1,000. 0 means 100.
 func (c *Client) Jobs(ctx context.Context, room bus.RoomID, queue string, limit int) (bus.JobList, error) {
 	return getJSON[bus.JobList](ctx, c, queuePath(room, queue).join("/jobs").withQuery("limit", limit))

@@ -290,6 +290,11 @@ func (m *Monitor) ReceivedMessages(ctx context.Context, account string) (int64, 
 	return 0, fmt.Errorf("/accstatz does not list account %s", account)
 }
 
+// Read decodes the JSON response for a path of the monitoring port, such as /connz?limit=1.
+func (m *Monitor) Read(ctx context.Context, path string, into any) error {
+	return m.get(ctx, path, into)
+}
+
 // get requests path and decodes the JSON response into into. Any status other than 200 is an error.
 func (m *Monitor) get(ctx context.Context, path string, into any) error {
 	resp, err := m.doRequest(ctx, path)

@@ -121,6 +121,7 @@ var newServerNames = map[string]string{
 	"bus/admin.TokenCreate":   "the same",
 	"bus/admin.TokenRevoke":   "the same",
 
+	"bus/sys.Monitor.Read":     "the membership service counts the messages of users under its internal/, with the client of the monitor",
 	"bus/sys.AppEventsSubject": "both services subscribe to the events of application accounts from level 9 on",
 	"bus/lease.View.WaitLevel": "the same",
 

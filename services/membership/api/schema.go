@@ -166,6 +166,8 @@ func scalarSchema(t reflect.Type) (schema, bool) {
 		return schema{Type: "integer"}, true
 	case reflect.Uint64:
 		return schema{Type: "integer", Minimum: new(int64(0))}, true
+	case reflect.Float64: // only in responses
+		return schema{Type: "number"}, true
 	}
 	return schema{}, false
 }

@@ -42,7 +42,7 @@ func (n *Node) refreshMembers(ctx context.Context) {
 
 // publishStats collects the local server's stats every ten seconds and publishes them.
 func (n *Node) publishStats(ctx context.Context) {
-	m := statsCollector{node: n.cfg.Node, monitor: n.cfg.Monitor, apiCertExpiry: n.cfg.CertExpiry, isArchived: n.cfg.IsArchived}
+	m := statsCollector{node: n.cfg.Node, monitor: n.cfg.Monitor, apiCertExpiry: n.cfg.CertExpiry, isArchived: n.cfg.IsArchived, meter: n.meter}
 	apps := appCollector{monitor: n.cfg.Monitor}
 	for {
 		began := time.Now()
@@ -152,6 +152,7 @@ func (n *Node) Cluster() bus.Cluster {
 		if m := n.stats[p.Node]; m != nil {
 			c.Server, c.MetaLeader, c.Replicas, c.Leads, c.Space = m.Server, m.MetaLeader, len(m.Replicas), m.LeaderCount, m.Space
 			c.Memory = m.Memory
+			c.Rates = m.Rates
 			c.SingleReplicas = append(c.SingleReplicas, m.SingleReplicas...)
 			c.SingleReplicaCount = m.SingleReplicaCount
 			c.Streams = append(c.Streams, m.Streams...)
@@ -199,6 +200,7 @@ type collector struct{ node *Node }
 func (collector) Describe(chan<- *prometheus.Desc) {}
 
 func (c collector) Collect(ch chan<- prometheus.Metric) {
+	c.node.meter.Collect(ch)
 	ch <- prometheus.MustNewConstMetric(unavailableStreamsDesc, prometheus.GaugeValue, float64(c.node.UnavailableStreams()))
 	for _, p := range c.node.Cluster().Nodes {
 		serves := 0.0

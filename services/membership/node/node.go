@@ -21,6 +21,7 @@ import (
 	"unibus.internal/bus/sys"
 	"unibus.internal/services/membership/internal/queues"
 	"unibus.internal/services/membership/internal/storecheck"
+	"unibus.internal/services/membership/internal/traffic"
 )
 
 // silenceTimeout is the time without a report after which a node is called silent. A
@@ -66,6 +67,7 @@ type Config struct {
 // Node evaluates the health of this node while Run runs. It is safe for concurrent use.
 type Node struct {
 	cfg       Config
+	meter     *traffic.Meter
 	reportDue chan struct{} // makes Run evaluate and report at once
 
 	// Only Run uses the following fields.
@@ -105,7 +107,8 @@ type peerStats struct {
 // New prepares a Node.
 func New(cfg Config) *Node {
 	return &Node{
-		cfg: cfg, health: serverHealth{node: cfg.Node}, peers: map[string]*peer{},
+		meter: traffic.NewMeter(cfg.Monitor),
+		cfg:   cfg, health: serverHealth{node: cfg.Node}, peers: map[string]*peer{},
 		auditedStatus: map[string]bus.NodeStatus{}, stats: map[string]*peerStats{},
 		supervisor: newSupervisor(cfg), restartedFor: map[restartReason]time.Time{},
 		recovery: newRecovery(cfg), reportDue: make(chan struct{}, 1),

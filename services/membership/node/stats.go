@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"syscall"
 	"time"
 
@@ -14,6 +15,7 @@ import (
 	"unibus.internal/bus/replica"
 	"unibus.internal/bus/sys"
 	"unibus.internal/services/membership/internal/storecheck"
+	"unibus.internal/services/membership/internal/traffic"
 )
 
 const (
@@ -43,6 +45,7 @@ type nodeStats struct {
 	Streams      []bus.NodeStream      `json:"streams"`
 	Certificates []bus.NodeCertificate `json:"certificates"`
 	Messages     []int64               `json:"messages"`
+	Rates        *bus.NodeRates        `json:"rates,omitempty"`
 
 	RecordCounts []replica.Report          `json:"records,omitempty"` // the newest counts of the records in its users bucket
 	Damage       []storecheck.DamageNotice `json:"damage,omitempty"`
@@ -57,6 +60,7 @@ type nodeStats struct {
 type statsCollector struct {
 	node          string
 	monitor       *sys.Monitor
+	meter         *traffic.Meter
 	apiCertExpiry func() time.Time // when the certificate of the API expires
 	isArchived    func(stream string) bool
 
@@ -78,11 +82,7 @@ func (m *statsCollector) collect(ctx context.Context, now time.Time) (out nodeSt
 		if m.varz, err = m.monitor.Varz(ctx); err != nil {
 			return out, err
 		}
-		received, err := m.monitor.ReceivedMessages(ctx, sys.UserAccount)
-		if err != nil {
-			return out, err
-		}
-		m.recordMessageRate(now, received)
+		m.recordMessageRate(now, m.meter.Total())
 	}
 	j, err := m.monitor.JszStreams(ctx)
 	if err != nil {
@@ -131,7 +131,21 @@ func (m *statsCollector) collect(ctx context.Context, now time.Time) (out nodeSt
 		markBehind(out.Replicas, faults)
 	}
 	out.Idle = m.idleReplicas(&j, m.faults, now)
+	out.Rates, _ = m.meter.Measure(ctx, roomStreams(&j, v.Name), now) // the other stats matter more, and do without rates
 	return out, nil
+}
+
+// roomStreams returns the server's replicas of durable rooms.
+func roomStreams(j *sys.Jsz, server string) map[bus.RoomID]traffic.RoomStream {
+	rooms := map[bus.RoomID]traffic.RoomStream{}
+	for _, a := range j.Accounts {
+		for _, s := range a.Streams {
+			if id, isRoom := strings.CutPrefix(s.Name, bus.RoomStream("")); isRoom {
+				rooms[bus.RoomID(id)] = traffic.RoomStream{LastSeq: s.State.LastSeq, IsLeader: s.Cluster.Leader == server}
+			}
+		}
+	}
+	return rooms
 }
 
 // persistentFaults returns warnings for the streams of rooms and files that have been unhealthy for
@@ -156,7 +170,7 @@ func (m *statsCollector) persistentFaults(faults []sys.StoreFault, now time.Time
 
 // recordMessageRate keeps the number of messages of each minute, for an hour.
 func (m *statsCollector) recordMessageRate(now time.Time, received int64) {
-	if !m.sampledAt.IsZero() && received >= m.lastReceived { // after a restart the server counts from 0
+	if !m.sampledAt.IsZero() && received >= m.lastReceived { // the messages of a removed account leave the total
 		m.perMinute = append(m.perMinute, int64(float64(received-m.lastReceived)/now.Sub(m.sampledAt).Minutes()+0.5))
 		m.perMinute = m.perMinute[max(0, len(m.perMinute)-minutesPerHour):]
 	}

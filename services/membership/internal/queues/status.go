@@ -98,6 +98,11 @@ func (s *Service) statusOf(ctx context.Context, api serverAPI, id queueID, info 
 		Room: id.room, Name: id.name, Paused: isPausedByOwner(info), IdleWorkers: info.NumWaiting,
 		Waiting: info.NumPending + uint64(returned), Returned: returned, //nolint:gosec // not negative
 		Running: delivered.counts[bus.JobRunning], Delayed: delivered.counts[bus.JobDelayed],
+		Deliveries: info.Delivered.Consumer,
+	}
+	status.LostJobs, _ = strconv.ParseUint(info.Config.Metadata[bus.QueueLostJobsKey], 10, 64) // absent if there are none
+	if at, err := time.Parse(time.RFC3339, info.Config.Metadata[bus.QueueLostAtKey]); err == nil {
+		status.LostAt = &at
 	}
 	if status.Waiting > 0 {
 		oldest, err := api.nextJob(ctx, id.room, filtersOf(info.Config), cmp.Or(delivered.firstReturned(info), info.Delivered.Stream+1))

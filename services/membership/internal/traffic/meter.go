@@ -1,0 +1,182 @@
+// Package traffic counts the messages that users publish on one node, and leaves out those of unibus itself. It only compares
+// counters that nats-server keeps anyway, so a message costs nothing more.
+package traffic
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"unibus.internal/bus"
+)
+
+// Monitor reads a path of the local server's monitoring port.
+type Monitor interface {
+	Read(ctx context.Context, path string, into any) error
+}
+
+// RoomStream is the local replica of a durable room.
+type RoomStream struct {
+	LastSeq  uint64
+	IsLeader bool // only the leader counts, so that the nodes' figures add up
+}
+
+// maxReportedRooms limits the rooms in bus.NodeRates.
+const maxReportedRooms = 20
+
+// Meter measures the rates of a node. One goroutine calls Measure; the other methods are safe for concurrent use.
+type Meter struct {
+	monitor Monitor
+
+	measuredAt time.Time
+	rooms      map[bus.RoomID]RoomStream
+	accounts   map[bus.AppAccount]int64
+	plain      plainCounter
+
+	mu     sync.Mutex
+	totals counts
+}
+
+// counts are numbers of messages.
+type counts struct {
+	plain, durable int64
+	accounts       map[bus.AppAccount]int64
+}
+
+// NewMeter returns a Meter that has measured nothing yet.
+func NewMeter(monitor Monitor) *Meter {
+	return &Meter{monitor: monitor, totals: counts{accounts: map[bus.AppAccount]int64{}}}
+}
+
+// Measure returns the rates since the last call, or nil after the first one. After an error the next call covers both periods.
+func (m *Meter) Measure(ctx context.Context, rooms map[bus.RoomID]RoomStream, now time.Time) (*bus.NodeRates, error) {
+	accounts, err := readAccounts(ctx, m.monitor)
+	if err != nil {
+		return nil, err
+	}
+	plain, err := m.plain.count(ctx, m.monitor)
+	if err != nil {
+		return nil, err
+	}
+	added := counts{plain: plain, accounts: map[bus.AppAccount]int64{}}
+	for name, received := range accounts {
+		before, isKnown := m.accounts[name]
+		if added.accounts[name] = 0; isKnown {
+			added.accounts[name] = max(0, received-before)
+		}
+	}
+	byRoom := storedSince(m.rooms, rooms)
+	for _, n := range byRoom {
+		added.durable += n
+	}
+	elapsed := now.Sub(m.measuredAt).Seconds()
+	isFirst := m.measuredAt.IsZero()
+	m.measuredAt = now
+	m.rooms = rooms
+	m.accounts = accounts
+	m.add(added)
+	if isFirst || elapsed <= 0 {
+		return nil, nil //nolint:nilnil // there is no period yet
+	}
+	busiest := perSecond(byRoom, elapsed)
+	return &bus.NodeRates{
+		At: now.UTC(), Plain: float64(added.plain) / elapsed, Durable: float64(added.durable) / elapsed,
+		Rooms: busiest[:min(len(busiest), maxReportedRooms)], Accounts: perSecond(added.accounts, elapsed),
+	}, nil
+}
+
+// storedSince returns how many messages the rooms that this node leads have stored. A new stream counts from its second
+// measurement, because a restore fills one with old messages.
+func storedSince(before, now map[bus.RoomID]RoomStream) map[bus.RoomID]int64 {
+	stored := map[bus.RoomID]int64{}
+	for id, r := range now {
+		if was, isKnown := before[id]; isKnown && r.IsLeader && r.LastSeq > was.LastSeq {
+			stored[id] = int64(r.LastSeq - was.LastSeq) //nolint:gosec // it fits
+		}
+	}
+	return stored
+}
+
+// perSecond returns the rates, the highest first.
+func perSecond[Name ~string](messages map[Name]int64, seconds float64) []bus.MessageRate {
+	rates := []bus.MessageRate{}
+	for name, n := range messages {
+		rates = append(rates, bus.MessageRate{Name: string(name), PerSecond: float64(n) / seconds})
+	}
+	slices.SortFunc(rates, func(a, b bus.MessageRate) int {
+		return cmp.Or(cmp.Compare(b.PerSecond, a.PerSecond), cmp.Compare(a.Name, b.Name))
+	})
+	return rates
+}
+
+// readAccounts returns how many messages the server has received from its own clients in each application account.
+func readAccounts(ctx context.Context, monitor Monitor) (map[bus.AppAccount]int64, error) {
+	var z struct {
+		Accounts []struct {
+			Name     string `json:"acc"`
+			Received struct {
+				Messages int64 `json:"msgs"` // includes those from other servers
+				Routes   struct {
+					Messages int64 `json:"msgs"`
+				} `json:"routes"`
+			} `json:"received"`
+		} `json:"account_statz"`
+	}
+	err := monitor.Read(ctx, "/accstatz?unused=true", &z)
+	received := map[bus.AppAccount]int64{}
+	for _, a := range z.Accounts {
+		if name, isApp := bus.AppAccountOf(a.Name); isApp {
+			received[name] = a.Received.Messages - a.Received.Routes.Messages
+		}
+	}
+	return received, err
+}
+
+func (m *Meter) add(added counts) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.totals.plain += added.plain
+	m.totals.durable += added.durable
+	maps.DeleteFunc(m.totals.accounts, func(name bus.AppAccount, _ int64) bool {
+		_, exists := added.accounts[name]
+		return !exists
+	})
+	for name, n := range added.accounts {
+		m.totals.accounts[name] += n
+	}
+}
+
+// Total returns the number of messages so far, in rooms and application accounts.
+func (m *Meter) Total() int64 {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	total := m.totals.plain + m.totals.durable
+	for _, n := range m.totals.accounts {
+		total += n
+	}
+	return total
+}
+
+var (
+	roomsDesc = prometheus.NewDesc("unibus_room_messages_total",
+		"Messages that users have published in plain rooms on this node, and that the durable rooms led by it have stored.",
+		[]string{"kind"}, nil)
+	accountsDesc = prometheus.NewDesc("unibus_app_account_messages_total",
+		"Messages that the programs of an application account have sent to this node.", []string{"app_account"}, nil)
+)
+
+// Collect sends the totals. No label names a room.
+func (m *Meter) Collect(to chan<- prometheus.Metric) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	to <- prometheus.MustNewConstMetric(roomsDesc, prometheus.CounterValue, float64(m.totals.plain), "plain")
+	to <- prometheus.MustNewConstMetric(roomsDesc, prometheus.CounterValue, float64(m.totals.durable), "durable")
+	for name, n := range m.totals.accounts {
+		to <- prometheus.MustNewConstMetric(accountsDesc, prometheus.CounterValue, float64(n), string(name))
+	}
+}
