@@ -12,6 +12,10 @@ type Auditor interface {
 	Note(e bus.AuditEntry)
 }
 
+// doctorName is the name of the connections with which unibusctl checks that an unknown key is refused. Anybody may use it, so it
+// only explains an entry, and never leaves one out.
+const doctorName = "unibus doctor"
+
 // auditDecision writes an audit log entry for the decision to admit or deny a client who has proven who they are. It
 // skips unanswered requests, which are not decisions, and forged ones. It also skips denials of clients without a valid
 // signature or login token. Anybody can cause any number of those under any name, so they are only counted in a metric.
@@ -27,6 +31,9 @@ func (s *Service) auditDecision(c *authRequest, out outcome, now time.Time) {
 	case out.allow:
 	case out.reason == reasonUnknown:
 		e.Code = bus.Unauthenticated
+		if c.clientName == doctorName {
+			e.Detail += ", calls itself " + doctorName
+		}
 	case out.logAsError: // a corrupt record or oversized permissions, not a deliberate denial
 		e.Code = bus.Internal
 	default:
