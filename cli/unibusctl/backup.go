@@ -164,7 +164,7 @@ func recordBackup(ctx context.Context, a *app, live *admin.Live, v backup.Summar
 	host, _ := os.Hostname()
 	entry := bus.AuditEntry{
 		At: a.Now().UTC(), Kind: bus.AuditOutcome, Action: admin.BackupCreate, Actor: admin.Direct, Result: "ok",
-		Detail: fmt.Sprintf("%d MB on %s", (v.Bytes+999_999)/1_000_000, host),
+		Detail: term.FormatSize(v.Bytes) + " on " + host,
 	}
 	if v.IncompleteError() != nil {
 		entry.Detail += ", without some streams of accounts"
