@@ -20,7 +20,7 @@ func uiCommand(a *app) *cli.Command {
 	var noOpen bool
 	return &cli.Command{
 		Name: "ui", Usage: "open the web UI in your browser",
-		Description: "Rooms, the cluster, users and the audit log, served to this machine only. The web UI uses your identity, which stays in this\n" +
+		Description: "Rooms, queues, accounts, the cluster and its users, served to this machine only. It uses your identity, which stays in this\n" +
 			"process; it shows and does what you may. The first line on stdout is its address, good once and for a\n" +
 			"minute. It ends with this command.\n\n" +
 			"   unibusctl ui\n   unibusctl ui --no-open --listen 127.0.0.1:8499      # behind ssh -L 8499:127.0.0.1:8499",

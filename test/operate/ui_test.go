@@ -599,7 +599,7 @@ func (f *uiSuite) checkSSOUser(t *testing.T) {
 func (f *uiSuite) checkMemberView(t *testing.T) {
 	navigate(f.bobPage, "people")
 	f.bobPage.Wait(10*time.Second, `[...document.querySelectorAll("#users tbody tr")].some(r => /^vault\s+writer\s+alice/.test(r.innerText))`)
-	if places := f.bobPage.Eval("[...document.querySelectorAll('#nav a')].map(a => a.getAttribute('href')).join(' ')"); places != "#/rooms #/cluster #/people" {
+	if places := f.bobPage.Eval("[...document.querySelectorAll('#nav a')].map(a => a.getAttribute('href')).join(' ')"); places != "#/rooms #/queues #/cluster #/people" {
 		t.Errorf("a member can go to %v", places)
 	}
 	if last := fmt.Sprint(f.bobPage.Eval("[...document.querySelectorAll('#person .cmd code')].at(-1).textContent")); !strings.Contains(last, " && mv bob-new.nk /") {

@@ -41,6 +41,19 @@ type actionRequest struct {
 
 	Topics    *bus.TopicPermissions `json:"topics"` // nil: unchanged, unless AllTopics is set
 	AllTopics bool                  `json:"all_topics"`
+
+	Queue    string          `json:"queue"`
+	Change   string          `json:"change"` // see repairQueue
+	Jobs     []uint64        `json:"jobs"`
+	All      bool            `json:"all"`
+	Confirm  bool            `json:"confirm"`
+	Topic    string          `json:"topic"`
+	CID      uint64          `json:"cid"`
+	Reusable bus.InviteReuse `json:"reusable"`
+
+	Account   bus.AppAccount     `json:"account"`
+	Rights    *bus.AccountRights `json:"rights"` // nil: unchanged
+	Permanent bool               `json:"permanent"`
 }
 
 // actionFunc handles one kind of POST request from the browser. ctx is canceled when the browser closes the request, unless
@@ -218,6 +231,15 @@ var actionHandlers = map[string]actionFunc{
 	"verify": func(ctx context.Context, s *server, _ actionRequest) (any, error) {
 		return s.API.VerifyAudit(ctx)
 	},
+	"publish":  publishOnTopic,
+	"payloads": readPayloads,
+	"repair":   repairQueue,
+	"fleet":    createFleetInvite,
+	"close":    accessChange(closeConnection),
+	"grant":    accessChange(grantAccount),
+	"ungrant":  accessChange(revokeAccount),
+	"token":    accessChange(createToken),
+	"untoken":  accessChange(revokeToken),
 }
 
 // accessChange wraps an action that changes access. The action runs until the change is confirmed, even if the

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -33,7 +34,7 @@ type auditEvent struct {
 	Hint   string    `json:"next"` // the command that helps
 
 	mergeKey string // equal for events that can be merged; empty: never merge
-	user     string
+	user     string // who was denied; empty for an unknown key
 }
 
 // auditPhrases has two phrases for each change in the audit log: one for a change that was
@@ -141,7 +142,7 @@ func (s *server) loadAuditPage(ctx context.Context, when timeRange, user string,
 		end = time.Time{}
 	}
 	q := bus.AuditQuery{Since: begin, Until: end, User: user, Room: room, Limit: 500}
-	if !s.manager.isAdmin() {
+	if !s.manager.mayInspect() {
 		records, names, truncated, err := s.auditOfOwnedRooms(ctx, q)
 		return auditPage{
 			Headline: "Changes in your rooms", Since: begin, Until: now,
@@ -317,7 +318,7 @@ func newAuditEvent(r bus.AuditRecord, names map[string]string) (auditEvent, bool
 	who := nameOf(cmp.Or(r.User, r.Actor))
 	e := auditEvent{
 		At: r.At, First: r.At, Count: 1, Kind: "change", Detail: term.Printable(r.Detail), From: sourceAddresses(r),
-		user: who,
+		user: names[cmp.Or(r.User, r.Actor)],
 	}
 	setPhrase := func(phrase string) {
 		e.Words = fillPhrase(phrase, map[byte]string{'a': nameOf(r.Actor), 'u': who, 'r': string(r.Room)})
@@ -348,6 +349,11 @@ func newAuditEvent(r bus.AuditRecord, names map[string]string) (auditEvent, bool
 	case r.Kind == bus.AuditConnect && r.Result == "allow":
 		e.Kind, e.Detail, e.mergeKey = "connect", "", "connect "+r.User
 		setPhrase("%u connected")
+	case r.Kind == bus.AuditConnect && strings.HasSuffix(r.Detail, "calls itself unibus doctor"):
+		e.Kind = "connect"
+		e.mergeKey = "doctor"
+		e.Words = []string{"A health check tried an unknown key, which was refused"}
+		e.Detail = "the client calls itself unibus doctor"
 	case r.Kind == bus.AuditConnect && names[r.User] == "": // merged, because a client can use any number of keys
 		e.Kind, e.mergeKey, e.Words, e.Detail = "no", "strangers", []string{"Somebody with an unknown key was denied access"}, ""
 	case r.Kind == bus.AuditConnect:
@@ -363,6 +369,10 @@ func newAuditEvent(r bus.AuditRecord, names map[string]string) (auditEvent, bool
 		setPhrase("%u was refused by the API")
 	case r.Kind == bus.AuditDenial || r.Result == "refused" || r.Result == "failed":
 		e.Kind, e.mergeKey = "no", strings.Join([]string{r.Action, r.Actor, r.User, string(r.Room)}, " ")
+		e.user = names[r.Actor]
+		if r.Actor == admin.Direct {
+			e.user = "an operator"
+		}
 		setPhrase("%a could not " + words[1])
 		e.Detail = cmp.Or(strings.ReplaceAll(string(r.Code), "_", " "), e.Detail)
 	default:
@@ -383,21 +393,23 @@ func newAuditEvent(r bus.AuditRecord, names map[string]string) (auditEvent, bool
 	return e, true
 }
 
-// auditHeadline returns the sentence at the top of the audit log page: which users could not
-// connect.
+// auditHeadline returns the sentence at the top of the audit log page. It covers every event that the page lists as denied.
 func auditHeadline(events []auditEvent) string {
-	var out []auditEvent
+	denied := map[string]bool{}
 	for _, e := range events {
-		if e.Kind == "no" && strings.HasPrefix(e.mergeKey, "deny ") &&
-			!slices.ContainsFunc(out, func(x auditEvent) bool { return x.user == e.user }) {
-			out = append(out, e)
+		if e.Kind == "no" {
+			denied[e.user] = true
 		}
 	}
-	switch len(out) {
-	case 0:
-		return "No user was denied access."
-	case 1:
-		return out[0].user + " was denied access."
+	hasUnknownKeys := denied[""]
+	delete(denied, "")
+	switch users := slices.Collect(maps.Keys(denied)); {
+	case len(users) > 1:
+		return strconv.Itoa(len(users)) + " users were denied access."
+	case len(users) == 1:
+		return users[0] + " was denied access."
+	case hasUnknownKeys:
+		return "Only unknown keys were denied access."
 	}
-	return strconv.Itoa(len(out)) + " users were denied access."
+	return "No user was denied access."
 }

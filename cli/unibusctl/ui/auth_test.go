@@ -2,6 +2,7 @@ package ui
 
 import (
 	"bytes"
+	"compress/gzip"
 	"context"
 	"crypto/rand"
 	"encoding/json"
@@ -377,7 +378,7 @@ func TestContentSecurityPolicy(t *testing.T) {
 			return err
 		}
 		data, err := webFiles.ReadFile(path)
-		size += len(data)
+		size += p.sentSize(t, strings.TrimPrefix(path, "web/"), data)
 		for _, bad := range []string{
 			"innerHTML", "insertAdjacentHTML", "document.write", "eval(", "<script>", " style=",
 			" onclick=", "https://",
@@ -391,4 +392,31 @@ func TestContentSecurityPolicy(t *testing.T) {
 	if err != nil || size > 200_000 {
 		t.Errorf("the page has %d bytes: %v", size, err)
 	}
+}
+
+// sentSize returns how many bytes a browser receives for a file, and checks that they mean the file.
+func (p *testServer) sentSize(t *testing.T, name string, want []byte) int {
+	t.Helper()
+	if !strings.HasSuffix(name, ".js") {
+		return len(want)
+	}
+	request, err := http.NewRequestWithContext(t.Context(), http.MethodGet, strings.TrimSuffix(p.url, "/")+"/"+name, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	request.Header.Set("Accept-Encoding", "gzip")
+	r, err := http.DefaultClient.Do(request)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer r.Body.Close() //nolint:errcheck // it is only read
+	var sent bytes.Buffer
+	script, err := gzip.NewReader(io.TeeReader(r.Body, &sent))
+	if err != nil {
+		t.Fatalf("%s: %v", name, err)
+	}
+	if got, err := io.ReadAll(script); err != nil || !bytes.Equal(got, want) {
+		t.Errorf("%s arrives as another script: %v", name, err)
+	}
+	return sent.Len()
 }

@@ -32,7 +32,7 @@ type clusterView struct {
 	HealthyNote    string              `json:"calm"`    // shown if there is no problem: the next task
 	Upgrade        string              `json:"upgrade"` // an upgrade that is not finished; empty: there is none
 	UpgradeCommand string              `json:"finish"`  // the next command for it
-	Rate           []float64           `json:"rate"`    // messages per second, for each of the last minutes; empty: not known
+	Rates          ratesView           `json:"rates"`
 	Certificates   []certificateExpiry `json:"ends"`
 	Disks          []diskUsage         `json:"disks"`
 	Streams        []streamUsage       `json:"streams"` // the fullest first
@@ -129,7 +129,7 @@ func buildClusterView(health []nodes.Health, cluster *bus.Cluster, now time.Time
 		slices.SortFunc(all, func(a, b nodeReports) int { return cmp.Compare(a.name, b.name) })
 	}
 	p := clusterView{
-		Nodes: []nodeStatus{}, Problems: []problem{}, Rate: []float64{}, Certificates: []certificateExpiry{},
+		Nodes: []nodeStatus{}, Problems: []problem{}, Certificates: []certificateExpiry{},
 		Disks: []diskUsage{}, Streams: []streamUsage{},
 	}
 	serving, reachable := 0, 0
@@ -350,7 +350,7 @@ var streamDescriptions = map[string][2]string{
 
 var certificatePurposes = map[string]string{"server": "users", "api": "API clients", "route": "other nodes"}
 
-// setMetrics sets the certificates, disks, streams and message rates. It skips nodes that
+// setMetrics sets the certificates, disks and streams. It skips nodes that
 // are down, because nothing is known about them.
 func (p *clusterView) setMetrics(all []nodeReports, now time.Time) {
 	days := map[string]map[string]int{}
@@ -382,12 +382,6 @@ func (p *clusterView) setMetrics(all []nodeReports, now time.Time) {
 				f.Contents, f.WhenFull = known[0], cmp.Or(known[1], f.WhenFull)
 			}
 			p.Streams = append(p.Streams, f)
-		}
-		for len(p.Rate) < len(n.peerReport.Messages) {
-			p.Rate = append([]float64{0}, p.Rate...)
-		}
-		for j, m := range n.peerReport.Messages { // the last element is the newest minute
-			p.Rate[len(p.Rate)-len(n.peerReport.Messages)+j] += float64(m) / 60
 		}
 	}
 	slices.SortFunc(p.Streams, func(a, b streamUsage) int {

@@ -104,6 +104,7 @@ func (st *eventStream) startView(at string) {
 		position, _ := strconv.ParseUint(from, 10, 64)
 		if id, err := bus.ParseRoomID(rest); err == nil {
 			st.workers.Go(func() { st.streamMessages(id, position) })
+			st.startInspector(id, from)
 			st.poll("room", st.accessChanged, 10*time.Second,
 				func(ctx context.Context) (any, error) { return st.loadRoomPage(ctx, id) })
 			st.poll("presence", st.accessChanged, 10*time.Second,
@@ -112,11 +113,14 @@ func (st *eventStream) startView(at string) {
 	case "cluster":
 		st.poll("cluster", st.dataChanged, heartbeatInterval,
 			func(context.Context) (any, error) { return st.monitor.currentView(), nil })
-		if st.manager.isAdmin() {
+		st.poll("queue-attention", &st.queues.changed, queuePollInterval, st.loadQueueAttention)
+		st.poll("account-attention", st.accessChanged, 2*accountPollInterval, st.loadAccountAttention)
+		if st.manager.mayInspect() {
 			st.poll("on", st.accessChanged, 3*time.Second, st.loadConnectedUsers)
+			st.poll("foreign-rooms", st.accessChanged, 30*time.Second, st.countForeignRooms)
 		}
 	case "people":
-		if !st.manager.isAdmin() {
+		if !st.manager.mayInspect() {
 			st.poll("mine", st.accessChanged, 15*time.Second, st.loadOwnAccess)
 			break
 		}
@@ -128,7 +132,7 @@ func (st *eventStream) startView(at string) {
 	case "happened":
 		if when, user, room, err := st.parseAuditFilter(rest); err == nil {
 			every := 5 * time.Second
-			if !st.manager.isAdmin() { // needs one request per room
+			if !st.manager.mayInspect() { // needs one request per room
 				every = 30 * time.Second
 			}
 			st.poll("happened", st.accessChanged, every,
@@ -136,6 +140,30 @@ func (st *eventStream) startView(at string) {
 		} else {
 			st.workers.Go(func() { st.send(event{Kind: "happened", Error: newErrorResponse(err)}) })
 		}
+	default:
+		st.startConsoleView(page, rest)
+	}
+}
+
+// startConsoleView starts the pages about queues, accounts, fleets, connections and all rooms.
+func (st *eventStream) startConsoleView(page, rest string) {
+	switch {
+	case page == "queues" && rest != "":
+		st.poll("queue", &st.queues.changed, queuePollInterval, func(ctx context.Context) (any, error) { return st.loadQueuePage(ctx, rest) })
+	case page == "queues":
+		st.poll(page, &st.queues.changed, queuePollInterval, func(ctx context.Context) (any, error) { return st.loadQueuesPage(ctx) })
+	case page == "accounts" && rest != "":
+		st.poll("account", st.accessChanged, accountPollInterval,
+			func(ctx context.Context) (any, error) { return st.loadAccountPage(ctx, bus.AppAccount(rest)) })
+	case page == "accounts":
+		st.poll(page, st.accessChanged, accountPollInterval, func(ctx context.Context) (any, error) { return st.loadAccountsPage(ctx) })
+	case !st.manager.mayInspect(): // each refusal would be in the audit log
+	case page == "fleets":
+		st.poll(page, st.accessChanged, 5*time.Second, st.loadFleetsPage)
+	case page == "connections":
+		st.poll(page, st.accessChanged, 3*time.Second, func(ctx context.Context) (any, error) { return st.loadConnections(ctx) })
+	case page == "directory":
+		st.poll(page, st.accessChanged, 10*time.Second, func(ctx context.Context) (any, error) { return st.loadDirectory(ctx, rest) })
 	}
 }
 

@@ -16,8 +16,10 @@ type headerData struct {
 	Me         string               `json:"me"`
 	NKey       string               `json:"nkey"`
 	Admin      bool                 `json:"admin"`
-	ConnStatus string               `json:"link"` // status of the connection to the bus
-	APIError   string               `json:"why"`  // why the API does not answer
+	Inspects   bool                 `json:"inspects"` // the user may read what an admin reads
+	Accounts   bool                 `json:"accounts"` // the user may see application accounts
+	ConnStatus string               `json:"link"`     // status of the connection to the bus
+	APIError   string               `json:"why"`      // why the API does not answer
 	Shortcuts  string               `json:"keys"`
 	Rooms      []roomSummary        `json:"rooms"`
 	Invited    []bus.RoomInvitation `json:"invited"`
@@ -31,6 +33,7 @@ type headerData struct {
 
 type roomSummary struct {
 	bus.RoomGrant
+	IsState      bool          `json:"state,omitempty"`
 	Unread       int           `json:"unread"`
 	Notify       bool          `json:"calls,omitempty"`  // notifications are enabled
 	Notification *notification `json:"called,omitempty"` // the latest notification
@@ -40,6 +43,20 @@ func (t *roomManager) isAdmin() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.me != nil && t.me.Role == bus.Admin
+}
+
+// mayInspect reports whether the user may read what an admin reads.
+func (t *roomManager) mayInspect() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.me != nil && t.me.Role.MayInspect()
+}
+
+// hasAccounts reports whether there may be application accounts that the user can see.
+func (t *roomManager) hasAccounts() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.me != nil && (t.me.Role.MayInspect() || len(t.me.Grants) > 0)
 }
 
 // loadHeader returns the header data from cached state, without any request.
@@ -64,10 +81,13 @@ func (s *server) loadHeader(context.Context) (any, error) {
 		return h, nil
 	}
 	h.Me, h.Admin, h.Invited = string(t.me.Handle), t.me.Role == bus.Admin, append(h.Invited, t.me.Invitations...)
+	h.Inspects = t.me.Role.MayInspect()
+	h.Accounts = h.Inspects || len(t.me.Grants) > 0
 	for _, g := range t.me.Rooms {
 		r := roomSummary{RoomGrant: g, Notify: s.prefs.notifyEnabled(g.Room)}
 		if subscribed := t.rooms[g.Room]; subscribed != nil {
 			r.Unread, r.Notification = subscribed.unread(), subscribed.notification
+			r.IsState = subscribed.IsState()
 		}
 		h.Rooms = append(h.Rooms, r)
 	}

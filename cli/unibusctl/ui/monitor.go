@@ -90,7 +90,7 @@ func (w *clusterMonitor) run(ctx context.Context) {
 func (w *clusterMonitor) pollHealth(ctx context.Context) {
 	var cluster *bus.Cluster
 	var both sync.WaitGroup
-	if w.server.manager.isAdmin() {
+	if w.server.manager.mayInspect() {
 		both.Go(func() {
 			ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 			defer cancel()
@@ -141,6 +141,9 @@ func (w *clusterMonitor) pollHealth(ctx context.Context) {
 	}
 	if cluster != nil {
 		view.Backup = w.backup
+	}
+	if view.Rates = w.view.Rates; cluster != nil && w.server.now().Sub(w.clusterAt) < rateInterval {
+		view.Rates = view.Rates.withReport(cluster, w.server.now())
 	}
 	w.view = view
 	w.server.dataChanged.notify()

@@ -54,7 +54,8 @@ type message struct {
 	Alerts []alertGroup `json:"alerts,omitempty"` // alerts that the message reports
 	Order  string       `json:"order,omitempty"`  // see bus.OrderHeader
 
-	sender bus.UserKey
+	sender  bus.UserKey
+	headers [][2]string
 }
 
 // position returns the read position of a message: its sequence in a durable room, and
@@ -315,6 +316,7 @@ func (t *roomManager) handleDeleted(r *room, seq uint64) {
 		if m.Seq == seq {
 			r.recentBytes -= len(m.Text)
 			r.recent[i].Text, r.recent[i].Alerts = "", nil
+			r.recent[i].headers = nil
 		}
 	}
 }
@@ -333,7 +335,7 @@ func (t *roomManager) convertMessage(m client.Message) message {
 	s := message{
 		Seq: m.Seq, At: m.Time, sender: m.Sender, SenderKey: m.Sender.NKey(), Mine: m.Sender == t.server.API.Key(),
 		Topic: m.Topic, Size: len(body), Complete: len(body) <= maxTextBytes, Alerts: alertsInMessage(m),
-		FromNodes: m.Sender == bus.SystemKey(), Order: m.Header.Get(bus.OrderHeader),
+		FromNodes: m.Sender == bus.SystemKey(), Order: m.Header.Get(bus.OrderHeader), headers: listHeaders(m.Header),
 	}
 	if s.At.IsZero() {
 		s.At = t.server.now()

@@ -77,6 +77,7 @@ type server struct {
 	accessChanged *notifier // notified when a user's access changes
 	manager       *roomManager
 	monitor       *clusterMonitor
+	queues        *queueMonitor
 	prefs         *prefsStore
 	runCtx        context.Context //nolint:containedctx // the context of Run: it ends the open streams
 
@@ -107,6 +108,7 @@ func Run(ctx context.Context, c *term.Console, o Options) error {
 	}
 	s.manager = newRoomManager(s)
 	s.monitor = newClusterMonitor(s)
+	s.queues = &queueMonitor{server: s, rooms: map[bus.RoomID]roomQueues{}}
 	link := s.newLoginLink(s.address)
 	if err := c.Printf("%s", link); err != nil {
 		return errors.Join(err, closeListeners(listeners))
@@ -199,7 +201,7 @@ func (s *server) handler() http.Handler {
 		w.Header().Set("Content-Type", "text/html; charset=utf-8")
 		_, _ = w.Write(page)
 	})
-	all.Handle("/", http.FileServerFS(files))
+	all.Handle("/", scriptHandler(files))
 	all.HandleFunc("POST /enter", s.handleLogin)
 	for _, path := range []string{"/events", "/do/", "/rooms/"} {
 		all.HandleFunc(path, func(w http.ResponseWriter, r *http.Request) {

@@ -15,10 +15,10 @@ import (
 // usersPage is what an admin sees on the users page: all users, who is connected, and
 // open invites.
 type usersPage struct {
-	Headline string           `json:"say"`
-	Users    []userRow        `json:"users"`
-	Missing  []string         `json:"missing"` // servers that did not answer, so that their connections are unknown
-	Invites  []bus.InviteInfo `json:"invites"` // open invites
+	Headline string      `json:"say"`
+	Users    []userRow   `json:"users"`
+	Missing  []string    `json:"missing"` // servers that did not answer, so that their connections are unknown
+	Invites  []inviteRow `json:"invites"` // open invites
 }
 
 type userRow struct {
@@ -55,7 +55,7 @@ func (s *server) loadUsersPage(ctx context.Context) (any, error) {
 			Client: term.Printable(c.Name),
 		})
 	}
-	out := usersPage{Users: []userRow{}, Missing: append([]string{}, list.Missing...), Invites: []bus.InviteInfo{}}
+	out := usersPage{Users: []userRow{}, Missing: append([]string{}, list.Missing...), Invites: []inviteRow{}}
 	active, connected := map[bool]int{}, map[bool]int{} // by whether they are machines
 	for _, u := range users {
 		if u.Status == bus.Revoked {
@@ -75,7 +75,7 @@ func (s *server) loadUsersPage(ctx context.Context) (any, error) {
 	})
 	for _, i := range invites {
 		if i.Status == bus.InviteOpen && s.now().Before(i.ExpiresAt) {
-			out.Invites = append(out.Invites, i)
+			out.Invites = append(out.Invites, describeInvite(i, s.now()))
 		}
 	}
 	out.Headline = fmt.Sprintf("%s, %d connected", plural(active[false], "active user"), connected[false])
@@ -89,7 +89,7 @@ func (s *server) loadUsersPage(ctx context.Context) (any, error) {
 // room with the user. People come first.
 func (s *server) knownHandles(ctx context.Context) []string {
 	isMachine := map[string]bool{}
-	if s.manager.isAdmin() {
+	if s.manager.mayInspect() {
 		all, _ := s.API.AllUsers(ctx, bus.UserQuery{}) // on error there are just fewer suggestions
 		for _, u := range all {
 			if u.Kind().MayConnect() && u.Status == bus.Active && !u.Expired {

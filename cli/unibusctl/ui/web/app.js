@@ -7,11 +7,17 @@ import * as cluster from "./cluster.js";
 import * as people from "./people.js";
 import * as happened from "./happened.js";
 import * as search from "./search.js";
+import * as queues from "./queues.js";
+import * as accounts from "./accounts.js";
+import * as fleets from "./fleets.js";
+import * as connections from "./connections.js";
+import * as directory from "./directory.js";
 import * as notes from "./notes.js";
 import { watched } from "./said.js";
 
-const pages = { rooms, cluster, people, happened, search };
-const names = { rooms: "Rooms", cluster: "Cluster", people: "Users", happened: "Audit log", search: "Search" };
+const pages = { rooms, queues, accounts, cluster, people, happened, search, fleets, connections, directory };
+const names = { rooms: "Rooms", cluster: "Cluster", people: "Users", happened: "Audit log", search: "Search", queues: "Queues", accounts: "Accounts", fleets: "Fleets", connections: "Connections", directory: "All rooms" };
+const numbered = ["rooms", "cluster", "people", "happened", "queues", "accounts"]; // by their keys
 const may = () => Object.keys(pages).filter(p => !pages[p].forbidden?.(top) && !pages[p].hidden);
 let top = { rooms: [], invited: [], dots: [], names: [] };
 
@@ -119,8 +125,8 @@ function heard(e) {
     for (const r of top.rooms) if (r.room === room) r.unread = 0; // or its number would flicker
     const [page] = place();
     frame();
-    if (admin !== undefined && admin !== top.admin) return listen(); // the role was unknown or different when the stream began
-    admin = top.admin;
+    if (admin !== undefined && admin !== top.inspects) return listen(); // the role was unknown or different when the stream began
+    admin = top.inspects;
     if (top.me && pages[page].forbidden?.(top)) return location.replace("#/rooms");
   }
   fires.heard(e);
@@ -151,12 +157,12 @@ setInterval(() => {
 const links = { disconnected: "Offline", refused: "Access denied", suspended: "Suspended" };
 function frame() {
   const at = place()[0], unread = top.rooms.reduce((n, r) => n + r.unread, 0);
-  put(el("nav", { id: "nav", "aria-label": "Pages" }, may().map(p => el("a", { href: "#/" + p, "aria-current": p === at && "page" },
+  put(el("nav", { id: "nav", "aria-label": "Pages" }, may().filter(p => !pages[p].under).map(p => el("a", { href: "#/" + p, "aria-current": p === (pages[at].under ?? at) && "page" },
     names[p], p === "rooms" && unread > 0 && el("span", { class: "count", "aria-label": unread + " unread" }, unread > 99999 ? "99,999+" : unread)))));
   const bad = top.dots.some(d => d === "down") || top.off;
   put(el("a", { id: "glance", class: "glance", href: "#/cluster", data: top.short ? { is: bad ? "down" : "sick" } : {} },
     dots(top.dots, top.off), top.short ? el("b", {}, top.short) : el("span", { class: "sr" }, "All nodes are healthy")));
-  put(el("span", { id: "me", class: "me" }, el("bdi", {}, top.me), top.admin && top.me !== "admin" && el("small", {}, " (admin)"),
+  put(el("span", { id: "me", class: "me" }, el("bdi", {}, top.me), top.inspects && top.me !== "admin" && el("small", {}, top.admin ? " (admin)" : " (auditor)"),
     links[top.link] && [" ", el("span", { class: "plate warn" }, links[top.link])]));
   // the title and icon of the tab show the state too, for a person who looks at
   // another tab
@@ -179,7 +185,7 @@ function go() {
   if (over) return;
   for (const box of $$("dialog[open]")) box.close(); // the dialog belongs to the previous view
   const [page, about] = place();
-  if (open !== page) $("#main").replaceChildren();
+  if (open !== page) { $("#main").replaceChildren(); $("#main").className = ""; }
   open = page;
   pages[page].show($("#main"), about, top);
   if (top.me) frame();
@@ -216,7 +222,7 @@ find.oninput = list;
 
 // -- Keys, which people who use speech input can switch off --
 
-const keys = { "1 2 3 4": "the pages", "/": "jump to a room, user or page, or search", "j k": "next, previous row", "w": "write", "c": "copy the suggested command", "Esc": "leave a field or box", "?": "this list" };
+const keys = { "1 2 3 4": "rooms, cluster, users, audit log", "5 6": "queues, accounts", "/": "jump to a room, user or page, or search", "j k": "next, previous row", "w": "write", "c": "copy the suggested command", "Esc": "leave a field or box", "?": "this list" };
 const off = el("input", { type: "checkbox", onchange: () => act("keys", { keys: off.checked ? "off" : "on" }) });
 const help = el("dialog", {}, el("h2", {}, "Keyboard shortcuts"), el("dl", {}, Object.entries(keys).map(([k, what]) => el("div", {}, el("dt", {}, what), el("dd", {}, el("kbd", {}, k))))), el("label", {}, off, " Disable single-key shortcuts"));
 
@@ -238,7 +244,7 @@ document.addEventListener("keydown", e => {
   }
   if (e.target === find && e.key === "Enter") { e.preventDefault(); return $("a", found)?.click(); }
   if (typing || off.checked || $("dialog[open]")) return;
-  if (may()[e.key - 1]) return location.assign("#/" + may()[e.key - 1]);
+  if (may().includes(numbered[e.key - 1])) return location.assign("#/" + numbered[e.key - 1]);
   if (acts[e.key]) { e.preventDefault(); acts[e.key](); }
 });
 

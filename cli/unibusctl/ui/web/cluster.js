@@ -1,21 +1,27 @@
 // The cluster page: the nodes as stations on a line, their problems, and figures.
-import { dots, el, svg, put, cmd, ago, past, when, size } from "./dom.js";
+import { dots, el, svg, put, cmd, past, when, size } from "./dom.js";
+import * as attention from "./attention.js";
+import { rateParts } from "./rates.js";
 
 let seen, clients = {}; // the last picture of the cluster, and who is connected to each node
 
 export function show(main) {
   if (main.className === "page") return;
   main.className = "page";
-  main.replaceChildren(el("div", { id: "verdict", role: "status" }), el("section", { id: "bus", class: "bus" }), el("div", { id: "figures", class: "figures" }));
+  attention.reset();
+  main.replaceChildren(el("div", { id: "verdict", role: "status" }), el("section", { id: "bus", class: "bus" }), el("div", { id: "attention", hidden: true }), el("div", { id: "figures", class: "figures" }));
 }
 
 export function heard(e, top) {
-  if (!e.data || e.is !== "cluster" && e.is !== "on") return;
-  e.is === "on" ? clients = e.data : seen = e.data;
+  if (!attention.heard(e)) {
+    if (!e.data || e.is !== "cluster" && e.is !== "on") return;
+    e.is === "on" ? clients = e.data : seen = e.data;
+  }
   if (!seen) return;
   const p = seen;
-  put(el("div", { id: "verdict", role: "status" }, el("header", { class: "verdict" }, el("h1", {}, p.say), el("p", { class: "soft" }, "Updated ", el("time", { data: { heard: "" } }, "just now")))));
+  put(el("div", { id: "verdict", role: "status" }, el("header", { class: "verdict" }, el("h1", {}, p.say, !p.short && attention.summary()), el("p", { class: "soft" }, "Updated ", el("time", { data: { heard: "" } }, "just now")))));
   bus(p, top);
+  put(attention.section(p.off));
   figures(p, top);
 }
 
@@ -31,19 +37,18 @@ function bus(p, top) {
     return el("section", { class: (w.at.length > 2 ? "wrong all" : "wrong " + w.at.map(n => "n" + (p.stations.findIndex(s => s.name === n) + 1)).join(" ")) + (w.warn ? " warn" : "") }, el("div", {}, el("h2", {}, w.what), w.then && el("p", {}, w.then)),
       el("div", {}, w.on && el("p", { class: "soft" }, "On ", w.on, ":"), w.next.map(cmd)));
   });
-  const line = el("section", { id: "bus", class: "bus" + (p.off || 2 * p.stations.filter(s => s.is !== "down").length < p.stations.length ? " off" : ""), "aria-label": "Nodes" }, stations, wrong.length ? wrong : el("div", { class: "calm" }, p.upgrade ? [el("p", {}, p.upgrade), cmd(p.finish)] : top.admin ? p.calm : "Nothing to do."));
+  const line = el("section", { id: "bus", class: "bus" + (p.off || 2 * p.stations.filter(s => s.is !== "down").length < p.stations.length ? " off" : ""), "aria-label": "Nodes" }, stations, wrong.length ? wrong : el("div", { class: "calm" }, p.upgrade ? [el("p", {}, p.upgrade), cmd(p.finish)] : attention.calm(top.inspects ? p.calm : "Nothing to do.", p.saved?.old)));
   line.style.setProperty("--stations", Math.max(1, p.stations.length)); // before put, which compares it too
   put(line);
 }
 
 function figures(p, top) {
   const names = p.stations.map(s => s.name), parts = [];
-  if (p.saved && top.admin && !p.off) parts.push(el("section", { class: "part wide-part" }, el("h2", {}, "Backups"), p.saved.say ?
+  if (p.saved && top.inspects && !p.off) parts.push(el("section", { class: "part wide-part" }, el("h2", {}, "Backups"), p.saved.say ?
     el("p", {}, p.saved.old && el("span", { class: "plate warn" }, "old"), ` The newest was made ${when(p.saved.at)}: ${p.saved.say}.`) :
     [el("p", {}, el("span", { class: "plate warn" }, "none"), " No backup is on record. On a node:"), cmd("systemctl list-timers unibus-backup")]));
-  if (p.rate.length > 1) parts.push(rate(p.rate));
-  else if (top.admin && !p.off) parts.push(el("section", { class: "part" }, el("h2", {}, "Messages per second"), el("p", { class: "soft" }, "The servers have just begun to count.")));
-  if (p.ends.length && top.admin) parts.push(el("section", { class: "part" }, el("h2", {}, "Certificates ", el("small", {}, "days left")),
+  if (top.inspects && !p.off) parts.push(...rateParts(p.rates));
+  if (p.ends.length && top.inspects) parts.push(el("section", { class: "part wide-part" }, el("h2", {}, "Certificates ", el("small", {}, "days left")),
     el("table", { class: "num" }, el("thead", {}, el("tr", {}, el("th", {}, "Presented to"), names.map(n => el("th", {}, n)))),
       el("tbody", {}, p.ends.map(c => el("tr", {}, el("th", {}, c.for), names.map(n => el("td", {}, c.days[n] === undefined ? "?" : c.days[n] < 30 ? el("span", { class: "plate warn" }, c.days[n]) : c.days[n]))))))));
   const place = led => { const e = dots(names.map(n => n === led ? "leads" : "ok"), true); e.setAttribute("aria-label", led); e.setAttribute("role", "img"); return e; };
@@ -59,16 +64,4 @@ function figures(p, top) {
 function gauge(used, limit) {
   const share = limit ? Math.round(100 * used / limit) : 0;
   return svg("svg", { class: "gauge" + (share > 80 ? " high" : ""), role: "img", "aria-label": share + " %" }, svg("rect", { width: Math.max(share, used ? 1 : 0) + "%", height: 8 }));
-}
-
-const digits = n => n < 10 ? Math.round(n * 10) / 10 : Math.round(n);
-
-function rate(all) {
-  const most = Math.max(...all, 0.1), x = i => Math.round(600 * i / (all.length - 1)), y = v => Math.round(96 - 88 * v / most);
-  const line = all.map((v, i) => `${i ? "L" : "M"}${x(i)} ${y(v)}`).join("");
-  const text = `now ${digits(all[all.length - 1])}, at most ${digits(most)}`, begin = Date.now() - all.length * 6e4;
-  return el("section", { class: "part" }, el("h2", {}, "Messages per second ", el("small", {}, text)),
-    svg("svg", { class: "rate", viewBox: "0 0 600 100", preserveAspectRatio: "none", role: "img", "aria-label": "Messages per second: " + text },
-      svg("path", { class: "area", d: line + "V100H0Z" }), svg("path", { d: line })),
-    el("p", { class: "axis soft" }, el("span", {}, ago(begin) + " ago"), el("span", {}, "now")));
 }

@@ -3,7 +3,7 @@ import { $, el, svg, put, cmd, ask, field, trouble, sentence, time, day, dayOf, 
 import { act } from "./call.js";
 
 // Owners see what was changed in their rooms.
-export const forbidden = top => !top.admin && !top.rooms.some(r => r.role === "owner");
+export const forbidden = top => !top.inspects && !top.rooms.some(r => r.role === "owner");
 
 const kinds = { all: "All", no: "Denied", change: "Changes", connect: "Connections" };
 let kind = "all", data, at = ["24", "", ""];
@@ -25,7 +25,7 @@ export function heard(e, top) {
     return put(el("section", { id: "story", class: "story" }, trouble(e.fault)));
   }
   data = e.data;
-  put(el("header", { id: "verdict", class: "verdict" }, el("h1", {}, data.say), el("p", { class: "soft" }, "Since " + when(data.since) + (Date.now() - new Date(data.until) > 6e4 ? " until " + when(data.until) : "") + " ", top.admin && el("button", { id: "verify", class: "btn add", onclick: verify }, "Verify the audit log"))));
+  put(el("header", { id: "verdict", class: "verdict" }, el("h1", {}, data.say), el("p", { class: "soft" }, "Since " + when(data.since) + (Date.now() - new Date(data.until) > 6e4 ? " until " + when(data.until) : "") + " ", top.inspects && el("button", { id: "verify", class: "btn add", onclick: verify }, "Verify the audit log"))));
   story();
 }
 

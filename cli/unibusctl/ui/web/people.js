@@ -2,6 +2,8 @@
 // access.
 import { $, el, put, cmd, lock, ask, field, choice, trouble, hooks, when, size } from "./dom.js";
 import { act } from "./call.js";
+import { userTabs } from "./parts.js";
+import { describeTopics } from "./topics.js";
 
 let top, all, one = "", detail;
 let proof; // the last change: what was done to whom, and its result
@@ -12,7 +14,7 @@ export function show(main, who, head) {
   top = head;
   if (!main.classList.contains("people")) {
     main.className = "page people";
-    main.replaceChildren(el("header", { id: "verdict", class: "verdict" }), el("section", { id: "users", class: "part" }, el("p", { class: "soft" }, "Loading…")), el("aside", { id: "person", class: "person", hidden: true }));
+    main.replaceChildren(el("div", { id: "tabs", hidden: true }), el("header", { id: "verdict", class: "verdict" }), el("section", { id: "users", class: "part" }, el("p", { class: "soft" }, "Loading…")), el("aside", { id: "person", class: "person", hidden: true }));
   }
   if (who !== one) { one = who; detail = undefined; if (proof?.who !== who) proof = undefined; }
   if (all) users();
@@ -51,9 +53,10 @@ let sought = ""; // a part of the names that are listed
 const manyUsers = 12, maxMachines = 10;
 
 function users() {
+  put(userTabs("people"));
   const found = all.users.filter(u => (u.handle + " " + (u.hook ?? "")).toLowerCase().includes(sought.trim().toLowerCase()));
   const machines = found.filter(u => u.machine), listed = [...found.filter(u => !u.machine), ...machines.slice(0, maxMachines)];
-  put(el("header", { id: "verdict", class: "verdict" }, el("h1", {}, all.say), el("button", { id: "invite", class: "btn main", onclick: invite }, "Invite a user")));
+  put(el("header", { id: "verdict", class: "verdict" }, el("h1", {}, all.say), top.admin && el("button", { id: "invite", class: "btn main", onclick: invite }, "Invite a user")));
   put(el("section", { id: "users", class: "part" },
     (all.users.length > manyUsers || sought || machines.length > maxMachines) && el("input", { id: "seek", type: "search", placeholder: "Find a user", "aria-label": "Find a user", autocomplete: "off", value: sought, oninput: e => { sought = e.target.value; users(); } }),
     el("table", {}, el("thead", {}, el("tr", {}, el("th", {}, "Name"), el("th", { class: "wide" }, "Role"), el("th", {}, "Connected"), el("th", {}, "Expires"))),
@@ -63,7 +66,7 @@ function users() {
     all.missing.length > 0 && el("p", { class: "soft" }, `${all.missing.join(" and ")} did not answer: who is connected there is not known.`),
     el("h2", {}, "Invites"),
     all.invites.length ? el("table", {}, el("tbody", {}, all.invites.map(i => el("tr", {}, el("td", {}, el("bdi", {}, i.reusable ? `${i.reusable.handles} (${i.uses || 0} of ${i.reusable.max_uses} uses)` : i.handle || "any name"), el("small", {}, i.rooms.length ? " into " + i.rooms.map(r => r.room).join(", ") : "")),
-      el("td", { class: "soft" }, "not used yet, valid until " + when(i.expires_at)), el("td", {}, el("button", { id: "withdraw-" + i.id, class: "btn add", onclick: e => withdraw(e.target, i.id) }, "Withdraw")))))) :
+      el("td", { class: "soft" }, i.state !== "open" ? el("bdi", {}, i.state) : (i.uses ? "" : "not used yet, ") + "valid until " + when(i.expires_at)), el("td", {}, top.admin && el("button", { id: "withdraw-" + i.id, class: "btn add", onclick: e => withdraw(e.target, i.id) }, "Withdraw")))))) :
       el("p", { class: "soft" }, "None is open.")));
 }
 
@@ -78,7 +81,7 @@ function invite() {
   const seek = rooms.length > 12 && el("input", { type: "search", placeholder: "Find a room", "aria-label": "Find a room", oninput: () => { for (const b of boxes) b.hidden = !b.textContent.includes(seek.value.trim().toLowerCase()) && !$("input", b).checked; } });
   ask({
     title: "Invite a user", yes: "Create invite", text: "You get a command to send them. It works once, within a day.",
-    fields: [field("Name, if you choose it", el("input", { name: "handle", autocomplete: "off" })), field("Role", choice("role", { member: "a member", admin: "an admin" }, "member")),
+    fields: [field("Name, if you choose it", el("input", { name: "handle", autocomplete: "off" })), field("Role", choice("role", { member: "a member", auditor: "an auditor", admin: "an admin" }, "member")),
       boxes.length > 0 && el("fieldset", {}, el("legend", {}, "They can write in"), seek, boxes)],
     act: async (form, out) => {
       const into = [...form.querySelectorAll("[name=rooms]:checked")].map(b => ({ room: b.value, role: "writer" }));
@@ -94,17 +97,17 @@ function person(fault) {
   const u = all?.users.find(u => u.handle === one), d = detail, here = u?.on ?? [];
   const box = el("aside", { id: "person", class: "person", "aria-label": one, hidden: !one, data: one ? { open: "" } : {} });
   if (one) box.append(el("a", { class: "back", href: "#/people" }, "‹ Users"), el("header", {}, el("h2", {}, u ? called(u) : el("bdi", {}, one)),
-    d && el("p", { class: "soft" }, `${d.role === "admin" ? "Admin" : "Member"} since ${when(d.created_at)}.` + (d.expires_at ? ` Access ${over(d) ? "expired" : "expires"} ${when(d.expires_at)}.` : ""))));
+    d && el("p", { class: "soft" }, `${{ admin: "Admin", auditor: "Auditor" }[d.role] ?? "Member"} since ${when(d.created_at)}.` + (d.expires_at ? ` Access ${over(d) ? "expired" : "expires"} ${when(d.expires_at)}.` : ""))));
   if (fault && !proof) box.append(trouble(fault));
   if (d && !proof) {
     const row = (title, ...what) => el("div", {}, el("dt", {}, title), el("dd", {}, what));
     box.append(el("dl", {}, row("Connected", here.length ? here.map(c => el("div", {}, `${c.server} from ${c.address}`, el("small", {}, " ", el("bdi", {}, c.client)))) : "no"),
-      row("Rooms", d.rooms.length ? d.rooms.map(r => el("div", {}, r.room, el("small", {}, " " + { reader: "reader", writer: "writer", owner: "owner" }[r.role]), r.encrypted && [" ", lock()])) : "none"),
+      row("Rooms", d.rooms.length ? d.rooms.map(r => el("div", {}, r.room, el("small", {}, " " + { reader: "reader", writer: "writer", owner: "owner" }[r.role], r.topics && ", " + describeTopics(r.topics)), r.encrypted && [" ", lock()])) : "none"),
       d.account && row("Single sign-on", "signed in " + when(d.account.signed_in_at), el("small", {}, " ", el("bdi", {}, vouched(d.account)))),
       row("Key", el("code", {}, d.nkey.slice(0, 4) + " " + d.nkey.slice(4, 8) + " … " + d.nkey.slice(-4)))));
   }
   if (proof) box.append(proven());
-  else if (d && d.nkey !== top.nkey && d.status !== "revoked") box.append(el("div", { id: "acts", class: "row" },
+  else if (top.admin && d && d.nkey !== top.nkey && d.status !== "revoked") box.append(el("div", { id: "acts", class: "row" },
     d.status === "suspended" ? el("button", { id: "resume", class: "btn", onclick: () => run("resume", one, d.nkey) }, "Resume") : el("button", { id: "suspend", class: "btn", onclick: () => run("suspend", one, d.nkey) }, "Suspend"),
     el("button", { id: "revoke", class: "btn bad", onclick: revoke }, "Revoke")));
   put(box);
@@ -179,7 +182,7 @@ function mine(d, fault) {
   if (!d) return unknown(fault);
   put(el("header", { id: "verdict", class: "verdict" }, el("h1", {}, d.say)));
   put(el("section", { id: "users", class: "part" }, !d.rooms.length ? el("p", {}, "An owner of a room can add you, by the name ", el("b", {}, d.handle), ".") : el("table", {}, el("thead", {}, el("tr", {}, el("th", {}, "Room"), el("th", {}, "Role"), el("th", {}, "Other members"))),
-    el("tbody", {}, d.rooms.map(r => el("tr", {}, el("td", {}, el("a", { href: "#/rooms/" + r.room, data: { row: "" } }, r.room), r.encrypted && [" ", lock()]), el("td", {}, may[r.role], d.until[r.room] && ` until ${when(d.until[r.room])}`),
+    el("tbody", {}, d.rooms.map(r => el("tr", {}, el("td", {}, el("a", { href: "#/rooms/" + r.room, data: { row: "" } }, r.room), r.encrypted && [" ", lock()]), el("td", {}, may[r.role], r.topics && ", " + describeTopics(r.topics), d.until[r.room] && ` until ${when(d.until[r.room])}`),
       el("td", {}, el("bdi", {}, (w => !w ? "not loaded" : w.slice(0, 12).join(", ") + (w.length > 12 ? `, ${w.length - 12} more` : "") || "nobody")(d.with[r.room])))))))));
   const row = (title, ...what) => el("div", {}, el("dt", {}, title), el("dd", {}, what));
   const share = (s, of) => `${of(s.used)}` + (s.limit ? ` of ${of(s.limit)}` : "");

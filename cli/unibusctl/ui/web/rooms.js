@@ -5,17 +5,26 @@ import { here } from "./here.js";
 import * as said from "./said.js";
 import { beside, silent } from "./beside.js";
 import { bell } from "./notes.js";
+import * as inspector from "./inspector.js";
 import { writing, pending, begun } from "./write.js";
 
+let topics; // the filter, if the address asks for the messages by topic
+let drawn;  // which table the page has, if any
+const table = () => {
+  const grant = here.top.rooms.find(r => r.room === here.room);
+  return grant && (topics !== undefined || grant.state) ? JSON.stringify([grant.room, grant.role, grant.state, topics]) : undefined;
+};
+
 export function show(main, at, head) {
-  const [id] = at.split("/");
+  const [id, view, ...filter] = at.split("/");
+  topics = view === "topics" ? filter.join("/") : undefined;
   here.top = head;
   if (main.className !== "rooms") {
     main.className = "rooms";
     main.replaceChildren(el("nav", { id: "list", class: "side" }), el("section", { id: "talk", class: "talk" }), el("aside", { id: "about", class: "side" }));
   }
   delete main.dataset.about;
-  if (id !== here.room || !$("#said") && id) {
+  if (id !== here.room || !$("#said, #inspector") && id) {
     here.room = id; here.about = here.presence = here.grant = undefined;
     talk();
     put(el("aside", { id: "about", class: "side" }));
@@ -28,6 +37,7 @@ export function heard(e, head) {
   if (!here.room) return;
   if (e.is === "room" && e.data) { here.about = e.data; beside(); title(); said.filesChanged(); put(el("div", { id: "silent" }, silent(e.data.hooks))); }
   if (e.is === "presence") { here.presence = e.data ?? { members: {}, silent: [], failed: true }; if (here.about) beside(); }
+  if (e.is === "inspection") inspector.heard(e);
   if (e.is === "said") e.data ? (said.heard(e.data), begun(e.data.draft)) : said.note(trouble(e.fault));
 }
 
@@ -44,11 +54,12 @@ function list() {
   }
   const rooms = top.rooms.filter(r => r.room.includes(sought.trim().toLowerCase()));
   // Beside a busy room only a number changes, ten times a second, and there may be 500 rooms.
-  const shape = JSON.stringify([room, sought, top.me, top.invited, top.rooms.length, rooms.map(r => [r.room, r.encrypted, news(r)])]);
+  const shape = JSON.stringify([room, sought, top.me, top.inspects, top.invited, top.rooms.length, rooms.map(r => [r.room, r.encrypted, news(r)])]);
   if ($("#list").shape !== shape) put(all(rooms)).shape = shape;
   for (const r of rooms) if (document.getElementById("room-" + r.room)?.dataset.unread != r.unread) put(entry(r));
   const now = top.rooms.find(r => r.room === room), { grant } = here;
   here.grant = now;
+  if (table() !== drawn) talk();
   if (now?.role !== grant?.role || !!now !== !!grant) writing();
   if (now?.calls !== grant?.calls || !!now !== !!grant) title();
   if (!room) talk();
@@ -68,7 +79,8 @@ function all(rooms) {
     asked.length ? [el("h2", {}, "Invitations"), el("ul", {}, asked)] : [],
     group("Unread", rooms.filter(news)), group(rooms.some(news) ? "Read" : "Rooms", rooms.filter(r => !news(r))),
     !rooms.length && sought && el("p", { class: "soft" }, "No room has that name."),
-    top.me && top.rooms.length > 0 && el("button", { id: "make", class: "btn add", onclick: make }, "Create a room"));
+    top.me && top.rooms.length > 0 && el("button", { id: "make", class: "btn add", onclick: make }, "Create a room"),
+    top.inspects && el("button", { id: "all-rooms", class: "btn add", onclick: () => location.assign("#/directory") }, "All rooms"));
 }
 
 async function answer(e, how, i) {
@@ -97,6 +109,12 @@ function make() {
 
 function talk() {
   const { room, top } = here;
+  if (drawn = table()) {
+    const typing = document.activeElement?.id === "topic-filter";
+    $("#talk").replaceWith(el("section", { id: "talk", class: "talk", "aria-label": "Room " + room }, el("header", { id: "title" }), inspector.begin(top.rooms.find(r => r.room === room), topics ?? "")));
+    if (typing) $("#topic-filter").focus();
+    return title();
+  }
   if (!room) {
     put(el("section", { id: "talk", class: "talk" }, el("div", { class: "empty" },
       !top.me ? [el("h1", {}, top.why ? "Your rooms are not known now." : "Loading your rooms…"), top.why && el("p", {}, sentence(top.why))] : top.rooms.length ? el("p", { class: "soft" }, "Choose a room.") :
@@ -118,6 +136,7 @@ function title() {
   const shifts = about?.members.filter(m => m.expires_at && !m.machine).map(m => `${m.handle} is a member until ${when(m.expires_at)}`) ?? [];
   put(el("header", { id: "title" }, el("a", { class: "back", href: "#/rooms", "aria-label": "All rooms", onclick: back }, "‹ Rooms"),
     el("h1", {}, room, about?.encrypted && [" ", lock()]), el("span", { class: "soft about" }, el("bdi", {}, about?.description || (about?.encrypted ? "Only its members can read this. The servers cannot." : about && !about.durable ? "Stores nothing: you get the messages that are sent while you are here." : shifts.join(", ")))),
+    here.grant && !here.grant.state && el("a", { id: "view", href: `#/rooms/${room}${drawn ? "" : "/topics"}` }, drawn ? "Chat" : "Topics"),
     here.grant && bell(here.grant), el("button", { id: "who", class: "btn add more", onclick: () => $("#main").toggleAttribute("data-about") }, about ? about.members.length + (about.members.length === 1 ? " member" : " members") : "")));
 }
 // On a narrow screen the list of rooms is a view of its own.

@@ -1,0 +1,177 @@
+package ui
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+const (
+	accountPollInterval = 5 * time.Second
+	nearLimitPercent    = 80 // as in the alert UnibusAppAccountNearLimit
+)
+
+// accountRow is an application account. Its streams are only on its own page.
+type accountRow struct {
+	bus.AppAccountInfo
+	Finding finding `json:"finding"`
+}
+
+// judgeAccount returns the worst problem of an account.
+func judgeAccount(a bus.AppAccountInfo) finding {
+	if !a.Declared {
+		return finding{"not declared", "is not on the servers, although users have access to it", false, 1}
+	}
+	if i := slices.IndexFunc(a.Streams, func(s bus.AppStream) bool { return s.Leader == "" && !s.SingleReplica }); i >= 0 {
+		return finding{"no leader", "has no leader for its stream " + term.Printable(a.Streams[i].Name), true, 5}
+	}
+	switch resource, percent := fullestLimit(a); {
+	case percent >= 100:
+		return finding{"at its limit", "has reached its limit of " + resource, true, 4}
+	case len(a.MissingOn) > 0:
+		return finding{"incomplete", "has not reached " + strings.Join(a.MissingOn, " and "), false, 3}
+	case percent > nearLimitPercent:
+		return finding{"nearly full", fmt.Sprintf("uses %d %% of its limit of %s", percent, resource), false, 2}
+	}
+	return finding{}
+}
+
+func fullestLimit(a bus.AppAccountInfo) (resource string, percent int64) {
+	consider := func(name string, used, limit int64) {
+		if limit > 0 && 100*used/limit > percent {
+			resource = name
+			percent = 100 * used / limit
+		}
+	}
+	consider("disk", a.Usage.Disk, a.Limits.Disk)
+	consider("memory", a.Usage.Memory, a.Limits.Memory)
+	consider("streams", int64(a.Usage.Streams), int64(a.Limits.Streams))
+	consider("consumers", int64(a.Usage.Consumers), int64(a.Limits.Consumers))
+	consider("connections", int64(a.Usage.Connections), int64(a.Limits.Connections))
+	return resource, percent
+}
+
+// accountsPage lists the accounts that the user may see, the worst first.
+type accountsPage struct {
+	Accounts []accountRow `json:"accounts"`
+	Missing  []string     `json:"missing"` // nodes that have not answered
+}
+
+func (s *server) loadAccountsPage(ctx context.Context) (accountsPage, error) {
+	page := accountsPage{Accounts: []accountRow{}, Missing: []string{}}
+	if !s.manager.hasAccounts() {
+		return page, nil
+	}
+	list, err := s.API.AppAccounts(ctx, bus.AppAccountQuery{})
+	if bus.CodeOf(err) == bus.NotFound { // a node of an earlier release has no accounts
+		return page, nil
+	}
+	page.Missing = append(page.Missing, list.Missing...)
+	for _, a := range list.Accounts {
+		row := accountRow{a, judgeAccount(a)}
+		row.Streams = nil
+		page.Accounts = append(page.Accounts, row)
+	}
+	slices.SortStableFunc(page.Accounts, func(a, b accountRow) int { return cmp.Compare(b.Finding.weight, a.Finding.weight) })
+	return page, err
+}
+
+func (s *server) loadAccountAttention(ctx context.Context) (any, error) {
+	page, err := s.loadAccountsPage(ctx)
+	out := attention{Items: []attentionItem{}, IsComplete: true, Unknown: []string{}}
+	for _, a := range page.Accounts {
+		out.add(a.Finding, "Account "+string(a.Name), "accounts/"+string(a.Name))
+	}
+	return out, err
+}
+
+type grantRow struct {
+	bus.GrantInfo
+	Rights string `json:"rights"`
+}
+
+// accountPage is one account. Members see only their own grant and tokens, and no connections.
+type accountPage struct {
+	accountRow
+	Missing     []string             `json:"missing"`
+	Grants      []grantRow           `json:"grants"`
+	Tokens      []bus.LoginTokenInfo `json:"tokens"` // the valid ones first
+	Connections *bus.ConnectionList  `json:"connections"`
+}
+
+func (s *server) loadAccountPage(ctx context.Context, name bus.AppAccount) (any, error) {
+	list, err := s.API.AppAccounts(ctx, bus.AppAccountQuery{Account: name})
+	if err != nil {
+		return nil, err
+	}
+	if len(list.Accounts) == 0 {
+		return nil, bus.E(bus.NotFound, "there is no account %s that you may see", name)
+	}
+	account := list.Accounts[0]
+	page := accountPage{accountRow: accountRow{account, judgeAccount(account)}, Missing: append([]string{}, list.Missing...)}
+	for i := range page.Streams {
+		page.Streams[i].Name = term.Printable(page.Streams[i].Name)
+	}
+	if page.Grants, err = s.loadGrants(ctx, name); err != nil {
+		return nil, err
+	}
+	if page.Tokens, err = s.loadTokens(ctx, name); err != nil || !s.manager.mayInspect() {
+		return page, err
+	}
+	connections, err := s.loadConnections(ctx)
+	connections.Connections = slices.DeleteFunc(connections.Connections, func(c bus.ConnectionInfo) bool { return c.Account != name })
+	page.Connections = &connections
+	return page, err
+}
+
+func (s *server) loadGrants(ctx context.Context, name bus.AppAccount) ([]grantRow, error) {
+	grants, err := s.API.Grants(ctx, bus.GrantQuery{Account: name})
+	rows := []grantRow{}
+	for _, g := range grants {
+		rows = append(rows, grantRow{g, g.String()})
+	}
+	slices.SortFunc(rows, func(a, b grantRow) int { return cmp.Compare(a.Handle, b.Handle) })
+	return rows, err
+}
+
+func (s *server) loadTokens(ctx context.Context, name bus.AppAccount) ([]bus.LoginTokenInfo, error) {
+	all, err := s.API.LoginTokens(ctx, "")
+	tokens := slices.DeleteFunc(append([]bus.LoginTokenInfo{}, all...), func(t bus.LoginTokenInfo) bool { return t.Account != name })
+	slices.SortStableFunc(tokens, func(a, b bus.LoginTokenInfo) int {
+		return cmp.Or(cmp.Compare(a.Ended, b.Ended), cmp.Compare(a.Handle, b.Handle))
+	})
+	return tokens, err
+}
+
+// grantAccount changes only what the form names, as unibusctl account grant does.
+func grantAccount(ctx context.Context, s *server, in actionRequest) (bus.Change, error) {
+	change := bus.GrantChange{Rights: in.Rights, Expires: in.Hours != 0 || in.Permanent}
+	if in.Hours != 0 {
+		change.ExpiresAt = new(s.now().Add(time.Duration(in.Hours) * time.Hour))
+	}
+	return s.API.GrantAccount(ctx, in.Account, in.User, change)
+}
+
+func revokeAccount(ctx context.Context, s *server, in actionRequest) (bus.Change, error) {
+	return s.API.RevokeAccount(ctx, in.Account, in.User)
+}
+
+// createToken returns a new login token. The browser receives its secret only in this response.
+func createToken(ctx context.Context, s *server, in actionRequest) (bus.LoginTokenCreated, error) {
+	if _, err := bus.ParseAppAccount(string(in.Account)); err != nil { // without one it would be a token for the rooms
+		return bus.LoginTokenCreated{}, err
+	}
+	return s.API.CreateLoginToken(ctx, in.User, bus.NewLoginToken{
+		Account: in.Account, Name: in.Text, TTL: time.Duration(in.Hours) * time.Hour, Permanent: in.Permanent,
+	})
+}
+
+func revokeToken(ctx context.Context, s *server, in actionRequest) (bus.Change, error) {
+	return s.API.RevokeLoginToken(ctx, in.ID)
+}

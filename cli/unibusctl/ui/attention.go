@@ -1,0 +1,68 @@
+package ui
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+
+	"unibus.internal/bus"
+)
+
+// attentionItem is a problem outside the nodes, with the page that shows more.
+type attentionItem struct {
+	finding
+	Subject string `json:"subject"`
+	Page    string `json:"page"` // the part of its address after #/
+}
+
+// attention is what the overview says about queues, consumers and accounts.
+type attention struct {
+	Items      []attentionItem `json:"items"` // the worst first
+	IsComplete bool            `json:"complete"`
+	Unknown    []string        `json:"unknown"` // what could not be checked
+}
+
+// loadQueueAttention returns the problems of queues and consumers.
+func (s *server) loadQueueAttention(ctx context.Context) (any, error) {
+	page, err := s.loadQueuesPage(ctx)
+	return queueAttention(page), err
+}
+
+func queueAttention(page queuesPage) attention {
+	out := attention{Items: []attentionItem{}, IsComplete: page.Unread == 0, Unknown: []string{}}
+	for _, q := range page.Queues {
+		out.add(q.Finding, fmt.Sprintf("Queue %s of %s", q.Name, q.Room), fmt.Sprintf("queues/%s/%s", q.Room, q.Name))
+	}
+	for _, c := range page.Consumers {
+		out.add(c.Finding, fmt.Sprintf("Consumer %s of %s in %s", c.Name, cmp.Or(string(c.Handle), c.NKey), c.Room), "queues")
+	}
+	if len(page.Failed) > 0 {
+		out.Unknown = append(out.Unknown, "The queues of "+plural(len(page.Failed), "room")+" cannot be read.")
+	}
+	return out
+}
+
+func (a *attention) add(f finding, subject, page string) {
+	if f != (finding{}) {
+		a.Items = append(a.Items, attentionItem{f, subject, page})
+	}
+}
+
+// countForeignRooms returns the number of rooms that may have queues, and that the user is not in. Only members see queues, so
+// the overview of an admin must say what it leaves out.
+func (s *server) countForeignRooms(ctx context.Context) (any, error) {
+	all, err := s.API.AllRooms(ctx, bus.RoomQuery{All: true})
+	if err != nil {
+		return nil, err
+	}
+	own, err := s.manager.queueRooms()
+	count := 0
+	for _, r := range all {
+		mayHaveQueues := r.Status == bus.RoomActive && r.Retention != nil && !r.Retention.State && !r.Encrypted
+		if mayHaveQueues && !slices.ContainsFunc(own, func(g bus.RoomGrant) bool { return g.Room == r.Room }) {
+			count++
+		}
+	}
+	return map[string]int{"rooms": count}, err
+}

@@ -1,0 +1,45 @@
+// The accounts page: application accounts with their usage.
+import { cmd } from "./dom.js";
+import { count, el, headline, layOut, plate, plural, rowLink, showList, silentNodes, unavailable } from "./parts.js";
+import * as account from "./account.js";
+
+/** @import {Top, Update} from "./parts.js" */
+/** @import {Account} from "./account.js" */
+
+/** @param {Top} top */
+export const forbidden = top => !top.accounts;
+
+/** @param {HTMLElement} main @param {string} name of one account, or nothing */
+export function show(main, name) {
+  if (name) account.show(main);
+  else layOut(main, "accounts");
+}
+
+/** @param {Update<never>} update @param {Top} top */
+export function heard(update, top) {
+  if (update.is === "account") account.heard(update, top);
+  if (update.is !== "accounts") return;
+  if (update.data) draw(update.data);
+  else unavailable("The accounts are not available.", update.fault, "accounts");
+}
+
+/** @param {{accounts: Account[], missing: string[]}} page */
+function draw({ accounts, missing }) {
+  const troubled = accounts.filter(a => a.finding.label).length;
+  const all = plural(accounts.length, "account");
+  if (troubled) headline(`${count(troubled)} of ${all} ${troubled === 1 ? "needs" : "need"} attention.`);
+  else headline(accounts.length ? `${all}, with ${plural(accounts.reduce((sum, a) => sum + a.usage.streams, 0), "stream")}.` : "There is no application account.");
+  showList({
+    id: "accounts", title: "Accounts", rows: accounts, words: a => a.name, below: silentNodes(missing, "its connections and streams are not counted"),
+    empty: [el("p", {}, "An application account is an ordinary NATS account, for programs that know nothing of rooms. An operator declares it:"),
+      cmd("unibusctl help declare-accounts")],
+    columns: [
+      { title: "Account", cell: a => [rowLink("accounts/" + a.name, a.name), " ", plate(a.finding)] },
+      { title: "Disk", cell: a => account.usage(a, "disk") },
+      { title: "Memory", class: "wide", cell: a => account.usage(a, "memory") },
+      { title: "Streams", class: "wide", cell: a => account.usage(a, "streams") },
+      { title: "Connections", class: "wide", cell: a => account.usage(a, "connections") },
+      { title: "Users", class: "n", cell: a => count(a.users) },
+    ],
+  });
+}

@@ -1,0 +1,69 @@
+// The connections page: who is connected where, with their traffic.
+import { doubt } from "./dom.js";
+import { act } from "./call.js";
+import { age, ask, button, count, el, foreign, headline, layOut, plural, rowLink, showList, silentNodes, sizeOf, soft, unavailable, userTabs } from "./parts.js";
+
+/** @import {Column, Top, Update} from "./parts.js" */
+/**
+ * @typedef {{server: string, cid: number, nkey: string, handle: string, address: string, since: string, name: string, lang: string,
+ *   version: string, subscriptions: number, in_msgs: number, out_msgs: number, in_bytes: number, out_bytes: number, line: boolean,
+ *   suspended: boolean, app_account?: string}} Connection
+ * @typedef {{connections: Connection[], missing: string[]}} Connections
+ */
+
+export const under = "people";
+/** @param {Top} top */
+export const forbidden = top => !top.inspects;
+
+/** @param {HTMLElement} main */
+export function show(main) {
+  layOut(main, "connections");
+  main.prepend(userTabs("connections"));
+}
+
+/** @param {Update<Connections>} update @param {Top} top */
+export function heard(update, top) {
+  if (update.is !== "connections") return;
+  if (!update.data) return unavailable("The connections are not available.", update.fault, "connections");
+  const all = update.data.connections;
+  headline(`${plural(all.length, "connection")} of ${plural(new Set(all.map(c => c.nkey)).size, "user")}.`);
+  showConnections(update.data, top);
+}
+
+/** @param {Connection} c */
+const userOf = c => c.handle || c.nkey.slice(0, 8);
+/** @param {number} messages @param {number} bytes */
+const traffic = (messages, bytes) => [count(messages), " ", soft(`(${sizeOf(bytes)})`)];
+
+/** Fills the section with the id connections. @param {Connections} list @param {Top} top */
+export function showConnections({ connections, missing }, top) {
+  /** @type {Column<Connection>[]} */
+  const columns = [
+    { title: "User", cell: c => [rowLink("people/" + (c.handle || c.nkey), userOf(c)), c.app_account && soft(" in " + c.app_account), c.suspended && soft(" suspended")] },
+    { title: "Client", class: "text", cell: c => [foreign(c.name), " ", el("small", {}, foreign(c.line ? "publish stream" : `${c.lang} ${c.version}`))] },
+    { title: "Node", cell: c => c.server },
+    { title: "Address", class: "wide", cell: c => c.address },
+    { title: "Messages in", class: "n wide", cell: c => traffic(c.in_msgs, c.in_bytes) },
+    { title: "Messages out", class: "n wide", cell: c => traffic(c.out_msgs, c.out_bytes) },
+    { title: "Subscriptions", class: "n wide", cell: c => count(c.subscriptions) },
+    { title: "Open for", class: "n wide", cell: c => age(c.since) },
+  ];
+  if (top.admin) columns.push({ title: "", class: "acts", cell: c => button(`close-${c.server}-${c.cid}`, "Close", () => close(c), "add") });
+  showList({
+    id: "connections", title: "Connections", rows: connections, columns, empty: "Nobody is connected.",
+    words: c => `${c.handle} ${c.name} ${c.server} ${c.address} ${c.app_account ?? ""}`, below: silentNodes(missing, "its connections are not listed"),
+  });
+}
+
+/** @param {Connection} c */
+function close(c) {
+  ask({
+    title: `Close the connection of ${userOf(c)} to ${c.server}?`, yes: "Close it", keep: "Keep", bad: true,
+    text: "The user keeps their access, so the client may connect again.",
+    act: async (_, out) => {
+      const warning = doubt(await act("close", { user: c.nkey, node: c.server, cid: c.cid }));
+      if (warning) out.replaceChildren(warning);
+      return Boolean(warning);
+    },
+  });
+}

@@ -1,0 +1,98 @@
+// The fleets page: reusable invites with their hosts, and who is absent.
+import { choice, cmd, field, when } from "./dom.js";
+import { act } from "./call.js";
+import { age, ask, button, count, el, foreign, headline, layOut, plural, reveal, rowLink, showList, silentNodes, soft, unavailable, userTabs, valueOf } from "./parts.js";
+import { describeTopics, readTopics, topicFields } from "./topics.js";
+
+/** @import {Column, Top, Update} from "./parts.js" */
+/** @import {Topics} from "./topics.js" */
+/**
+ * @typedef {{id: string, status: string, state: string, uses?: number, expires_at: string, reusable: {handles: string, max_uses: number},
+ *   rooms: {room: string, role: string, topics?: Topics}[], app_accounts?: {app_account: string, mode: string}[]}} Invite
+ * @typedef {{handle: string, invite: string, state: string, node: string, last_seen: string | null}} Host
+ * @typedef {{invites: Invite[], hosts: Host[], missing: string[]}} Page
+ */
+
+const sections = ["invites", "hosts"];
+export const under = "people";
+/** @param {Top} top */
+export const forbidden = top => !top.inspects;
+
+/** @param {HTMLElement} main */
+export function show(main) {
+  layOut(main, ...sections);
+  main.prepend(userTabs("fleets"));
+}
+
+/** @param {Update<Page>} update @param {Top} top */
+export function heard(update, top) {
+  if (update.is !== "fleets") return;
+  if (!update.data) return unavailable("The fleets are not available.", update.fault, ...sections);
+  const { invites, hosts, missing } = update.data;
+  const absent = hosts.filter(h => h.state === "absent").length;
+  const connected = hosts.filter(h => h.state === "connected").length;
+  const summary = [plural(hosts.length, "host"), ", ", el("span", { class: "also" }, `${count(connected)} connected`, absent ? `, ${count(absent)} absent.` : ".")];
+  headline(hosts.length ? summary : "No host has joined yet.", top.admin && button("new-fleet", "Create a reusable invite", create, "main"));
+  showInvites(invites, hosts, top);
+  const patterns = new Map(invites.map(i => [i.id, i.reusable.handles]));
+  showList({
+    id: "hosts", title: "Hosts", rows: hosts, words: h => `${h.handle} ${h.state} ${h.node}`,
+    empty: "Machines are listed here, the absent ones first.", below: silentNodes(missing, "who is connected there is not known"),
+    columns: [
+      { title: "Host", cell: h => rowLink("people/" + h.handle, h.handle) },
+      { title: "State", cell: h => h.state === "connected" ? "connected to " + h.node : el("span", { class: "plate" + (h.state === "absent" ? " warn" : "") }, h.state) },
+      { title: "Invite", class: "wide", cell: h => patterns.get(h.invite) ?? soft("–") },
+      { title: "Absent for", class: "n", cell: h => age(h.last_seen) },
+    ],
+  });
+}
+
+/** @param {Invite[]} invites @param {Host[]} hosts @param {Top} top */
+function showInvites(invites, hosts, top) {
+  /** @param {Invite} invite */
+  const hostsOf = invite => hosts.filter(h => h.invite === invite.id);
+  /** @type {Column<Invite>[]} */
+  const columns = [
+    { title: "Handles", cell: i => [el("code", {}, i.reusable.handles), " ", i.state !== "open" && el("span", { class: "plate" }, foreign(i.state))] },
+    { title: "Access", class: "wide", cell: i => [
+      i.rooms.map(r => el("div", {}, r.room, " ", soft(r.role + (r.topics ? ", " + describeTopics(r.topics) : "")))),
+      i.app_accounts?.map(a => el("div", {}, "account " + a.app_account, " ", soft(a.mode)))] },
+    { title: "Uses", class: "n", cell: i => `${count(i.uses ?? 0)} of ${count(i.reusable.max_uses)}` },
+    { title: "Hosts", class: "n wide", cell: i => count(hostsOf(i).length) },
+    { title: "Absent", class: "n", cell: i => count(hostsOf(i).filter(h => h.state === "absent").length) },
+    { title: "Valid until", class: "n wide", cell: i => i.status === "open" ? when(i.expires_at) : soft("–") },
+  ];
+  if (top.admin) columns.push({ title: "", class: "acts", cell: i => i.status === "open" && button("withdraw-" + i.id, "Withdraw", () => withdraw(i), "add") });
+  showList({
+    id: "invites", title: "Reusable invites", rows: invites, columns, words: i => `${i.reusable.handles} ${i.id} ${i.state}`,
+    empty: "With a reusable invite, many hosts enrol themselves, each with a key of its own.",
+  });
+}
+
+/** @param {Invite} invite */
+function withdraw(invite) {
+  ask({
+    title: `Withdraw the invite for ${invite.reusable.handles}?`, text: "No more hosts can join with it. Those that have joined stay.",
+    yes: "Withdraw", keep: "Keep", bad: true, act: async () => { await act("withdraw", { id: invite.id }); },
+  });
+}
+
+function create() {
+  ask({
+    title: "Create a reusable invite", yes: "Create invite",
+    fields: [
+      field("Handles of the hosts", el("input", { name: "handles", required: true, placeholder: "web-*", autocomplete: "off" })),
+      field("Uses", el("input", { name: "uses", type: "number", required: true, min: 1, value: 10 })),
+      field("Valid for", choice("hours", { 24: "a day", 720: "30 days", 8760: "a year" }, "24")),
+      field("Room", el("input", { name: "room", required: true, autocomplete: "off" })),
+      field("Role there", choice("role", { writer: "writer", reader: "reader" }, "writer")), topicFields(),
+    ],
+    act: async (form, out) => {
+      const made = await act("fleet", {
+        reusable: { handles: valueOf(form, "handles"), max_uses: Number(valueOf(form, "uses")) }, for: Number(valueOf(form, "hours")),
+        rooms: [{ room: valueOf(form, "room"), role: valueOf(form, "role"), ...readTopics(form) }],
+      });
+      return reveal(form, out, el("p", {}, `Each host runs this line. It is shown only now, and valid until ${when(made.until)}.`), cmd(made.line));
+    },
+  });
+}

@@ -1,0 +1,206 @@
+// What the pages of the console share: tables that are searched and paged, figures, and graphs.
+import * as dom from "./dom.js";
+
+/** @typedef {{code: string, say: string, next?: string}} Fault */
+/** @typedef {{label: string, text: string, bad: boolean}} Finding */
+/** @typedef {{room: string, role: string, durable: boolean, encrypted: boolean, state?: boolean}} Grant */
+/** @typedef {{me: string, nkey: string, admin: boolean, inspects: boolean, accounts: boolean, rooms: Grant[]}} Top */
+/** @template T @typedef {{is: string, data?: T, fault?: Fault}} Update */
+/** @template T @typedef {{title: string, cell: (row: T) => unknown, class?: string}} Column */
+
+/** @type {(tag: string, props?: object, ...children: unknown[]) => HTMLElement} */
+export const el = dom.el;
+/** @type {(tag: string, attributes?: object, ...children: Node[]) => SVGElement} */
+const svg = dom.svg;
+/**
+ * Opens a dialog. It stays open if act returns true, to show what act has put into out.
+ * @type {(dialog: {title: string, text?: string, fields?: unknown[], yes: string, bad?: boolean, keep?: string,
+ *   act: (form: HTMLFormElement, out: HTMLElement) => Promise<boolean | void>}) => void}
+ */
+export const ask = /** @type {never} */ (dom.ask);
+
+/** Foreign text, which cannot change the direction of what is around it. @param {string} text */
+export const foreign = text => el("bdi", {}, text);
+/** @param {string} text */
+export const soft = text => el("span", { class: "soft" }, text);
+/** @param {number} n */
+export const count = n => n.toLocaleString("en-GB");
+/** @param {number} n @param {string} noun */
+export const plural = (n, noun) => `${count(n)} ${noun}${n === 1 ? "" : "s"}`;
+/** @param {number} rate */
+export const perSecond = rate => count(rate < 10 ? Math.ceil(rate * 10) / 10 : Math.round(rate));
+/** @param {string | null | undefined} at */
+export const age = at => at ? dom.past(at) : soft("–");
+/** @param {HTMLFormElement} form @param {string} name */
+export const valueOf = (form, name) => String(new FormData(form).get(name) ?? "").trim();
+
+/** Returns a size as the command line prints it. @param {number} bytes */
+export function sizeOf(bytes) {
+  const units = ["B", "KiB", "MiB", "GiB", "TiB"];
+  let unit = 0;
+  for (; bytes >= 1024 && unit < units.length - 1; unit++) bytes /= 1024;
+  return `${unit ? bytes.toFixed(1) : bytes} ${units[unit]}`;
+}
+
+/** @param {Finding} finding */
+export const plate = finding => finding.label !== "" && el("span", { class: "plate " + (finding.bad ? "bad" : "warn") }, finding.label);
+
+/** @param {string} id @param {string} label @param {() => void} onclick @param {string} [kind] */
+export const button = (id, label, onclick, kind = "") => el("button", { id, type: "button", class: "btn " + kind, onclick }, label);
+
+/** @param {string} page the part of the address after #/ @param {unknown} label */
+export const rowLink = (page, label) => el("a", { href: "#/" + page, data: { row: "" } }, label);
+
+/**
+ * Empties the page, and gives it a headline and a place for each section.
+ * @param {HTMLElement} main
+ * @param {string[]} ids
+ */
+export function layOut(main, ...ids) {
+  main.className = "page console";
+  main.replaceChildren(el("header", { id: "verdict", class: "verdict" }, el("h1", {}, "Loading…")), ...ids.map(hiddenSection));
+}
+
+/** @param {string} id */
+export const hiddenSection = id => el("div", { id, hidden: true });
+
+/** @param {unknown} text @param {unknown[]} beside */
+export const headline = (text, ...beside) => dom.put(el("header", { id: "verdict", class: "verdict" }, el("h1", {}, text), beside));
+
+/**
+ * Replaces the sections of a page by the reason why they are not known: old figures would look current.
+ * @param {string} text
+ * @param {Fault | undefined} fault
+ * @param {string[]} ids
+ */
+export function unavailable(text, fault, ...ids) {
+  headline(text);
+  for (const id of ids.slice(1)) dom.put(hiddenSection(id));
+  dom.put(el("div", { id: ids[0] }, dom.trouble(fault)));
+}
+
+/** @param {string[]} nodes @param {string} what is not known */
+export const silentNodes = (nodes, what) => nodes.length > 0 && el("p", { class: "soft", role: "status" }, `${nodes.join(" and ")} did not answer: ${what}.`);
+
+/** Returns the links between the pages about users. @param {string} current */
+export function userTabs(current) {
+  const pages = { people: "Users", fleets: "Fleets", connections: "Connections", directory: "All rooms" };
+  return el("nav", { id: "tabs", class: "tabs", "aria-label": "Users, fleets, connections and rooms" },
+    Object.entries(pages).map(([page, name]) => el("a", { href: "#/" + page, "aria-current": page === current && "page" }, name)));
+}
+
+/**
+ * Returns a table whose first column names the row.
+ * @template T
+ * @param {Column<T>[]} columns
+ * @param {T[]} rows
+ */
+export function table(columns, rows) {
+  return el("table", { class: "grid" },
+    el("thead", {}, el("tr", {}, columns.map(c => el("th", { class: c.class, scope: "col" }, c.title || el("span", { class: "sr" }, "Actions"))))),
+    el("tbody", {}, rows.map(row => el("tr", {}, columns.map((c, i) => el(i ? "td" : "th", { class: c.class, scope: i ? null : "row" }, c.cell(row)))))));
+}
+
+const rowsPerPage = 25;
+/** What the person has searched for in each list, and their page. @type {Map<string, {search: string, page: number}>} */
+const places = new Map();
+
+/** Starts lists at their beginning, when they are about something else. @param {string[]} ids */
+export function forgetPlaces(...ids) {
+  for (const id of ids) places.delete(id);
+}
+
+/**
+ * Shows a section with one page of a list. A longer list gets a search field, and buttons for the other pages.
+ * @template T
+ * @param {{id: string, title: string, rows: T[], columns: Column<T>[], words: (row: T) => string, empty: unknown, beside?: unknown,
+ *   below?: unknown}} list words are what a search looks at
+ */
+export function showList(list) {
+  const { id, title, rows } = list;
+  const place = places.get(id) ?? { search: "", page: 0 };
+  places.set(id, place);
+  lists.set(id, () => showList(list));
+  const sought = place.search.trim().toLowerCase();
+  const found = sought ? rows.filter(row => list.words(row).toLowerCase().includes(sought)) : rows;
+  place.page = Math.max(0, Math.min(place.page, Math.ceil(found.length / rowsPerPage) - 1));
+  const first = place.page * rowsPerPage;
+  const shown = found.slice(first, first + rowsPerPage);
+  const label = "Search " + title.toLowerCase();
+  /** @param {{target: HTMLInputElement}} e */
+  const oninput = e => move(id, { search: e.target.value, page: 0 });
+  /** @param {string} name @param {number} by @param {boolean} disabled */
+  const turn = (name, by, disabled) =>
+    el("button", { id: `${id}-${name.toLowerCase()}`, class: "btn", disabled, onclick: () => move(id, { page: (places.get(id)?.page ?? 0) + by }) }, name);
+  const isSearchable = rows.length > 10 || place.search !== "";
+  dom.put(el("section", { id, class: "part", "aria-label": title },
+    el("header", {}, el("h2", {}, title), list.beside,
+      isSearchable && el("input", { id: id + "-search", type: "search", placeholder: label, "aria-label": label, autocomplete: "off", value: place.search, oninput })),
+    shown.length ? table(list.columns, shown) : el("div", { class: "nothing" }, rows.length ? "Nothing matches." : list.empty),
+    found.length > rowsPerPage && el("div", { class: "pager" }, soft(`${count(first + 1)} to ${count(first + shown.length)} of ${count(found.length)}`),
+      turn("Previous", -1, first === 0), turn("Next", 1, first + rowsPerPage >= found.length)),
+    list.below));
+}
+
+/** Draws each list with its newest rows: a control that put has kept was made with older ones. @type {Map<string, () => void>} */
+const lists = new Map();
+
+/** @param {string} id @param {{search?: string, page: number}} to */
+function move(id, to) {
+  Object.assign(places.get(id) ?? {}, to);
+  lists.get(id)?.();
+}
+
+/** Returns large figures with their names. @param {string} id @param {[string, unknown][]} figures */
+export const tiles = (id, figures) => el("dl", { id, class: "tiles" }, figures.map(([name, value]) => el("div", {}, el("dt", {}, name), el("dd", {}, value))));
+
+/** Returns a bar that shows how much of a limit is used. @param {number} used @param {number} limit */
+export function gauge(used, limit) {
+  const percent = limit ? Math.round(100 * used / limit) : 0;
+  return svg("svg", { class: "gauge" + (percent > 80 ? " high" : ""), role: "img", "aria-label": percent + " %" },
+    svg("rect", { width: Math.max(percent, used ? 1 : 0) + "%", height: 8 }));
+}
+
+/** @typedef {[at: number, value: number]} Point */
+
+/** @param {Point[]} points at least two @param {string} kind @param {string} label */
+function curve(points, kind, label) {
+  const begin = points[0][0];
+  const span = points[points.length - 1][0] - begin || 1;
+  const most = Math.max(...points.map(p => p[1])) || 1;
+  const line = points.map(([at, value], i) => `${i ? "L" : "M"}${Math.round(600 * (at - begin) / span)} ${Math.round(97 - 90 * value / most)}`).join("");
+  return svg("svg", { class: kind, viewBox: "0 0 600 100", preserveAspectRatio: "none", role: "img", "aria-label": label },
+    svg("path", { class: "area", d: line + "V100H0Z" }), svg("path", { d: line }));
+}
+
+/** @param {Point[]} points */
+export const periodOf = points => dom.lasts(points[points.length - 1][0] - points[0][0]);
+
+/** Returns a graph that fits into a row. @param {string} title @param {Point[]} points */
+export const smallGraph = (title, points) => points.length > 1 &&
+  el("span", { class: "trend" }, curve(points, "rate", `${title} in the last ${periodOf(points)}`), soft(periodOf(points)));
+
+/**
+ * Returns a graph with its present value, its peak and its period.
+ * @param {string} title
+ * @param {Point[]} points
+ * @param {(value: number) => string} format
+ */
+export function graph(title, points, format) {
+  if (points.length < 2) return el("section", { class: "part" }, el("h2", {}, title), el("p", { class: "soft measuring" }, "Measuring. The graph begins when this page is opened."));
+  const summary = `now ${format(points[points.length - 1][1])}, at most ${format(Math.max(...points.map(p => p[1])))}`;
+  return el("section", { class: "part" }, el("h2", {}, title, " ", el("small", {}, summary)), curve(points, "rate", `${title}: ${summary}`),
+    el("p", { class: "axis soft" }, el("span", {}, dom.time(points[0][0])), el("span", {}, "the last " + periodOf(points)), el("span", {}, dom.time(points[points.length - 1][0]))));
+}
+
+/**
+ * Shows a secret in place of the form that has made it.
+ * @param {HTMLFormElement} form
+ * @param {HTMLElement} out
+ * @param {unknown[]} what
+ */
+export function reveal(form, out, ...what) {
+  for (const part of form.querySelectorAll(":scope > .field, :scope > p")) part.remove();
+  out.replaceChildren(el("div", {}, what));
+  return true;
+}

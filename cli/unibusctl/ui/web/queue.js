@@ -1,0 +1,171 @@
+// One queue: its figures and graphs, its dead letters, and what an owner can do about them.
+import { cmd, put, trouble } from "./dom.js";
+import { act } from "./call.js";
+import { age, ask, button, count, el, foreign, graph, headline, layOut, perSecond, plural, soft, table, tiles, unavailable } from "./parts.js";
+import { payload } from "./payload.js";
+
+/** @import {Column, Finding, Update} from "./parts.js" */
+/** @import {Message} from "./payload.js" */
+/**
+ * @typedef {{room: string, name: string, paused: boolean, waiting: number, oldest_at: string | null, running: number, delayed: number,
+ *   idle_workers: number, dead_letters: number, lost_jobs: number, finding: Finding,
+ *   history: {at: number, waiting: number, rate: number}[]}} Queue
+ * @typedef {{job: number, seq: number, topic: string, nkey: string, handle?: string, time: string, deliveries: number, reason: string,
+ *   omitted?: string}} Letter
+ * @typedef {Queue & {owner: boolean, letters: Letter[], next: number}} Page
+ * @typedef {{job: number, why: string}} Skipped
+ * @typedef {{done: number[], unconfirmed: Skipped[], refused: Skipped[]}} Result
+ * @typedef {{jobs?: number[], all?: boolean, confirm?: boolean}} Selection
+ */
+
+const sections = ["figures", "graphs", "letters"];
+const maxNamedJobs = 5;
+
+/** @type {Page | undefined} */
+let page;
+let cursor = "";
+/** The payloads of the letters on this page, by sequence number; null if the room has none. @type {Map<number, Message | null>} */
+let payloads = new Map();
+let isReading = false;
+
+/** @param {HTMLElement} main @param {string} at ROOM/NAME, and the cursor of a later page */
+export function show(main, at) {
+  cursor = at.split("/")[2] ?? "";
+  page = undefined;
+  payloads = new Map();
+  layOut(main, ...sections);
+  main.lastElementChild?.before(el("div", { id: "outcome", class: "outcome", role: "status" }));
+}
+
+/** @param {Update<Page>} update */
+export function heard(update) {
+  page = update.data;
+  if (!page) return unavailable("This queue is not available.", update.fault, ...sections);
+  draw(page);
+  readPayloads(page);
+}
+
+/** @param {Queue} q */
+const unfinished = q => q.waiting + q.running + q.delayed;
+
+/** @param {Page} q */
+function draw(q) {
+  const state = q.finding.text || (unfinished(q) ? "has " + plural(unfinished(q), "unfinished job") : "has finished all its jobs");
+  headline([el("a", { href: "#/rooms/" + q.room }, q.room), `/${q.name} ${state}.`], q.owner && el("div", { class: "row" },
+    q.paused ? button("resume", "Resume", () => setPaused("resume"), "main") : button("pause", "Pause", () => setPaused("pause")),
+    unfinished(q) > 0 && button("purge", "Purge", purge, "bad")));
+  put(tiles("figures", [["Waiting", count(q.waiting)], ["Oldest", age(q.oldest_at)], ["Running", count(q.running)], ["Idle workers", count(q.idle_workers)],
+    ["Retrying", count(q.delayed)], ["Dead letters", count(q.dead_letters)], ["Lost jobs", count(q.lost_jobs)]]));
+  put(el("div", { id: "graphs", class: "figures" },
+    graph("Waiting jobs", q.history.map(s => [s.at, s.waiting]), count),
+    graph("Deliveries per second", q.history.slice(1).map(s => [s.at, s.rate]), perSecond)));
+  drawLetters(q);
+}
+
+/** @param {Page} q */
+function drawLetters(q) {
+  /** @type {Column<Letter>[]} */
+  const columns = [
+    { title: "Job", class: "narrow", cell: l => String(l.job) },
+    { title: "Reason and payload", class: "rest", cell: l => [el("b", { class: "reason" }, foreign(l.reason)), payloadOf(q, l)] },
+    { title: "Topic", class: "wide", cell: l => el("code", {}, foreign(l.topic)) },
+    { title: "Sender", class: "wide", cell: l => l.handle ?? l.nkey.slice(0, 8) },
+    { title: "Attempts", class: "n wide", cell: l => count(l.deliveries) },
+    { title: "Age", class: "n wide", cell: l => age(l.time) },
+  ];
+  if (q.owner) {
+    columns.push({ title: "", class: "acts", cell: l => [button("retry-" + l.job, "Retry", () => retry({ jobs: [l.job] }), "add"),
+      button("discard-" + l.job, "Discard", () => discard({ jobs: [l.job] }), "add")] });
+  }
+  const address = `#/queues/${q.room}/${q.name}`;
+  const isPaged = cursor !== "" || q.next > 0;
+  put(el("section", { id: "letters", class: "part", "aria-label": "Dead letters" },
+    el("header", {}, el("h2", {}, "Dead letters"), q.owner && q.dead_letters > 1 && el("div", { class: "row" },
+      button("retry-all", "Retry all", retryAll), button("discard-all", "Discard all", () => discard({ all: true }), "bad"))),
+    q.letters.length ? table(columns, q.letters) : el("div", { class: "nothing" }, q.dead_letters ? "None is left on this page." : "No failed job waits for a decision."),
+    isPaged && el("div", { class: "pager" }, soft(`${count(q.letters.length)} of ${count(q.dead_letters)}, the oldest first`),
+      cursor !== "" && el("a", { id: "first-letters", class: "btn", href: address }, "First"),
+      q.next > 0 && el("a", { id: "next-letters", class: "btn", href: `${address}/${q.next}` }, "Next")),
+    q.finding.label === "no worker" && cmd(`unibusctl queue work ${q.room} ${q.name} --exec COMMAND`)));
+}
+
+/** @param {Page} q @param {Letter} letter */
+function payloadOf(q, letter) {
+  if (letter.omitted === "payload") return soft("The payload was too large to keep.");
+  const message = payloads.get(letter.seq);
+  if (message) return payload(`payload-${q.room}-${letter.seq}`, message);
+  return soft(message === null ? "The room no longer has the payload." : "Loading the payload…");
+}
+
+/** Reads each payload once: the figures change every few seconds, and payloads may be large. @param {Page} q */
+async function readPayloads(q) {
+  const into = payloads;
+  const missing = q.letters.map(l => l.seq).filter(seq => !into.has(seq));
+  if (!missing.length || isReading) return;
+  isReading = true;
+  try {
+    /** @type {Message[]} */
+    const found = await act("payloads", { room: q.room, queue: q.name, jobs: missing });
+    for (const seq of missing) into.set(seq, found.find(m => m.seq === seq) ?? null);
+  } catch (fault) {
+    return report(el("div", { id: "unread-payloads" }, trouble(fault))); // the next update tries again
+  } finally {
+    isReading = false;
+  }
+  document.getElementById("unread-payloads")?.parentElement?.remove();
+  if (!page) return;
+  drawLetters(page);
+  readPayloads(page);
+}
+
+/** @param {unknown[]} what */
+const report = (...what) => document.getElementById("outcome")?.replaceChildren(el("div", {}, what));
+
+/** @param {string} change @param {Selection} [which] */
+const repair = (change, which = {}) => act("repair", { room: page?.room, queue: page?.name, change, ...which });
+
+/** @param {"pause" | "resume"} change */
+function setPaused(change) {
+  const outcome = change === "pause" ? "Paused. Running jobs go on, and new ones are stored." : "Resumed.";
+  repair(change).then(() => report(outcome), fault => report(trouble(fault)));
+}
+
+/** @param {Skipped[]} jobs */
+const reasons = jobs => jobs.slice(0, maxNamedJobs).map(j => el("p", {}, `Job ${j.job} stays: `, foreign(j.why)));
+
+/** @param {Selection} which */
+async function retry(which) {
+  report("Retrying…");
+  try {
+    /** @type {Result} */
+    const { done, unconfirmed, refused } = await repair("retry", which);
+    report(el("p", {}, `Retried ${plural(done.length, "dead letter")}.`), reasons(refused), reasons(unconfirmed), unconfirmed.length > 0 &&
+      button("retry-anyway", `Retry ${plural(unconfirmed.length, "such job")} anyway`, () => retry({ jobs: unconfirmed.map(j => j.job), confirm: true })));
+  } catch (fault) {
+    report(trouble(fault));
+  }
+}
+
+function retryAll() {
+  ask({
+    title: `Retry ${plural(page?.dead_letters ?? 0, "dead letter")}?`, text: "The workers of this queue get each job again.", yes: "Retry all",
+    act: async () => { retry({ all: true }); },
+  });
+}
+
+/** @param {Selection} which */
+function discard(which) {
+  ask({
+    title: `Discard ${which.all ? plural(page?.dead_letters ?? 0, "dead letter") : "job " + which.jobs} permanently?`,
+    text: "A discarded job cannot be retried.", yes: "Discard", keep: "Keep", bad: true,
+    act: async () => report(`Discarded ${plural((await repair("discard", which)).done.length, "dead letter")}.`),
+  });
+}
+
+function purge() {
+  ask({
+    title: `Drop ${plural(page ? unfinished(page) : 0, "unfinished job")} permanently?`, yes: "Purge", keep: "Keep", bad: true,
+    text: "Other queues still get them, and dead letters stay. A running job goes on, but is not retried.",
+    act: async () => report(`Purged ${plural(await repair("purge"), "job")}.`),
+  });
+}

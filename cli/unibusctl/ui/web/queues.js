@@ -1,0 +1,76 @@
+// The queues page: all queues and consumers that the user may see, the worst first.
+import { cmd, past } from "./dom.js";
+import { age, count, el, foreign, headline, layOut, perSecond, plate, plural, rowLink, showList, smallGraph, soft, unavailable } from "./parts.js";
+import * as queue from "./queue.js";
+
+/** @import {Finding, Update} from "./parts.js" */
+/** @import {Queue} from "./queue.js" */
+/**
+ * @typedef {{room: string, name: string, kind: string, nkey: string, handle?: string, lag: number, unacked: number,
+ *   last_at: string | null, silent?: boolean, finding: Finding}} Consumer
+ * @typedef {{queues: Queue[], consumers: Consumer[], unread: number, failed: string[]}} Page
+ */
+
+const sections = ["queues", "consumers"];
+/** @type {Queue[]} */
+let known = [];
+
+export const places = () => known.map(q => [`${q.room}/${q.name}`, "queue", `#/queues/${q.room}/${q.name}`]);
+
+/** @param {HTMLElement} main @param {string} at ROOM/NAME of one queue, or nothing */
+export function show(main, at) {
+  if (at) queue.show(main, at);
+  else layOut(main, ...sections);
+}
+
+/** @param {Update<never>} update */
+export function heard(update) {
+  if (update.is === "queue") queue.heard(update);
+  if (update.is !== "queues") return;
+  if (update.data) draw(update.data);
+  else unavailable("The queues are not available.", update.fault, ...sections);
+}
+
+/** @param {Page} page */
+function summary({ queues, unread, failed }) {
+  const troubled = queues.filter(q => q.finding.label).length;
+  if (troubled) return `${count(troubled)} of ${plural(queues.length, "queue")} ${troubled === 1 ? "needs" : "need"} attention.`;
+  if (failed.length) return `The queues of ${plural(failed.length, "room")} cannot be read.`;
+  if (unread) return "Reading your rooms…";
+  if (!queues.length) return "Your rooms have no queues.";
+  return `${plural(queues.length, "queue")}, with ${plural(queues.reduce((sum, q) => sum + q.waiting, 0), "waiting job")}.`;
+}
+
+/** @param {Page} page */
+function draw(page) {
+  known = page.queues;
+  headline(summary(page), page.unread > 0 && soft(`${plural(page.unread, "room")} still to read`));
+  showList({
+    id: "queues", title: "Queues", rows: page.queues, words: q => `${q.room}/${q.name} ${q.finding.label}`,
+    empty: [el("p", {}, "A queue shares the jobs of a durable room among workers. An owner of the room creates one:"), cmd("unibusctl queue create ROOM NAME")],
+    below: page.failed.slice(0, 5).map(why => el("p", { class: "soft" }, "Not listed: ", foreign(why))),
+    columns: [
+      { title: "Queue", cell: q => [rowLink(`queues/${q.room}/${q.name}`, [soft(q.room + "/"), q.name]), " ", plate(q.finding)] },
+      { title: "Waiting", class: "n", cell: q => count(q.waiting) },
+      { title: "Oldest", class: "n", cell: q => age(q.oldest_at) },
+      { title: "Running", class: "n wide", cell: q => count(q.running) },
+      { title: "Idle workers", class: "n wide", cell: q => count(q.idle_workers) },
+      { title: "Deliveries/s", class: "n wide", cell: q => q.history.length > 1 ? perSecond(q.history[q.history.length - 1].rate) : soft("–") },
+      { title: "Retrying", class: "n wide", cell: q => count(q.delayed) },
+      { title: "Dead", class: "n", cell: q => q.dead_letters ? el("b", { class: "failed" }, count(q.dead_letters)) : "0" },
+      { title: "Backlog", class: "wide", cell: q => smallGraph("Waiting jobs", q.history.map(s => [s.at, s.waiting])) },
+    ],
+  });
+  showList({
+    id: "consumers", title: "Consumers", rows: page.consumers, words: c => `${c.room}/${c.name} ${c.handle ?? c.nkey}`,
+    empty: "No program has a JetStream consumer of its own in the rooms that you own.",
+    columns: [
+      { title: "Consumer", cell: c => [soft(c.room + "/"), foreign(c.name), " ", plate(c.finding)] },
+      { title: "User", cell: c => c.handle ?? c.nkey.slice(0, 8) },
+      { title: "Kind", class: "wide", cell: c => c.silent ? "no response" : c.kind },
+      { title: "Lag", class: "n", cell: c => c.silent ? "?" : count(c.lag) },
+      { title: "Unacknowledged", class: "n wide", cell: c => c.silent ? "?" : count(c.unacked) },
+      { title: "Idle for", class: "n wide", cell: c => c.last_at ? past(c.last_at) : soft("–") },
+    ],
+  });
+}

@@ -1,0 +1,184 @@
+package operate
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"unibus.internal/test/browser"
+	"unibus.internal/test/cluster"
+	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
+)
+
+// This file has what the tests of the console share, and the test of its statements.
+
+// consoleTimeout is long, because a page asks for its figures only every few seconds.
+const consoleTimeout = time.Minute
+
+// markup would end the title of the page, if it ever became an element.
+const markup = `<img src=x onerror="document.title='gone'">`
+
+// console is a page in either browser.
+type console struct {
+	browser.Tab
+	t *testing.T
+}
+
+// inBothBrowsers runs a test with alice's page in Chromium, and then in Firefox.
+func (f *uiSuite) inBothBrowsers(t *testing.T, test func(t *testing.T, c console, name string)) {
+	t.Run("Chromium", func(t *testing.T) {
+		f.T = t
+		page, _ := f.page(t, f.alice)
+		test(t, console{page.Tab, t}, "chromium")
+	})
+	t.Run("Firefox", func(t *testing.T) {
+		f.T = t
+		first := browser.Firefox(t)
+		c := console{first.OpenTab(f.serve(t, f.alice.SeedFile(t)).link), t}
+		c.WaitForText(consoleTimeout, "alice")
+		test(t, c, "firefox")
+	})
+	f.T = t
+}
+
+func quoteJS(s string) string {
+	quoted, _ := json.Marshal(s) // a string always has an encoding
+	return string(quoted)
+}
+
+// visit goes to a page, and waits until it shows a text.
+func (c console) visit(place, text string) {
+	c.t.Helper()
+	c.Eval("location.hash = " + quoteJS("#/"+place))
+	c.see(text)
+}
+
+func (c console) see(text string) {
+	c.t.Helper()
+	c.WaitForText(consoleTimeout, text)
+}
+
+func (c console) click(css string) {
+	c.t.Helper()
+	c.Wait(consoleTimeout, fmt.Sprintf("(e => !!e && (e.click(), true))(document.querySelector(%s))", quoteJS(css)))
+}
+
+func (c console) fill(css, value string) {
+	c.t.Helper()
+	c.Wait(consoleTimeout, fmt.Sprintf(`(e => !!e && (e.value = %s, e.dispatchEvent(new Event("input")), e.dispatchEvent(new Event("change")), true))(document.querySelector(%s))`,
+		quoteJS(value), quoteJS(css)))
+}
+
+// confirm submits the open dialog, and waits until it has closed.
+func (c console) confirm() {
+	c.t.Helper()
+	c.click("dialog[open] .main")
+	c.Wait(consoleTimeout, `!document.querySelector("dialog[open]")`)
+}
+
+// wantTexts waits until the elements that match css have exactly these texts, apart from white space.
+func (c console) wantTexts(css string, want ...string) {
+	c.t.Helper()
+	cluster.WaitFor(c.t, consoleTimeout, css, func() error {
+		got := c.Eval(fmt.Sprintf(`[...document.querySelectorAll(%s)].map(e => e.textContent.replace(/\s+/g, " ").trim()).join("|")`, quoteJS(css)))
+		if got != strings.Join(want, "|") {
+			return fmt.Errorf("got %q, want %q", got, strings.Join(want, "|"))
+		}
+		return nil
+	})
+}
+
+func (c console) wantCount(css string, want int) {
+	c.t.Helper()
+	c.Wait(consoleTimeout, fmt.Sprintf("document.querySelectorAll(%s).length === %d", quoteJS(css), want))
+}
+
+// wantMarkupAsText checks that an element shows the text markup, and that the page has made no element of it.
+func (c console) wantMarkupAsText(css string) {
+	c.t.Helper()
+	c.Wait(consoleTimeout, fmt.Sprintf("[...document.querySelectorAll(%s)].some(e => e.textContent.includes(%s))", quoteJS(css), quoteJS(markup)))
+	if c.Eval(`!!document.querySelector("img") || document.title === "gone"`) != false {
+		c.t.Errorf("a text in %s has become a part of the page", css)
+	}
+}
+
+// checkLook takes the pictures of a view, and checks that axe-core finds nothing in it and that it fits the screen.
+func (f *uiSuite) checkLook(t *testing.T, p *browser.Page, name string, height int) {
+	t.Helper()
+	if p.Eval("!!window.axe") != true {
+		p.Eval(cluster.ReadRepositoryFile(t, "bin/tools/axe/node_modules/axe-core/axe.min.js") + ";1")
+	}
+	for _, look := range []browser.Viewport{desk, {Width: 800, Height: 700, Dark: true}, {Width: 320, Height: 700}} {
+		p.SetViewport(look)
+		const violations = `axe.run(document, {resultTypes: ["violations"]}).then(r => r.violations.map(v => v.id + ": " + v.nodes[0].html.slice(0, 200)).join("\n"))`
+		if found := p.Eval(violations); found != "" {
+			t.Errorf("%s at %d pixels: %v", name, look.Width, found)
+		}
+		if wide := p.Eval("document.documentElement.scrollWidth"); wide != float64(look.Width) {
+			t.Errorf("%s is %v pixels wide on a screen of %d", name, wide, look.Width)
+		}
+	}
+	p.SetViewport(desk)
+	f.screenshot(p, name, height)
+}
+
+// runAs runs unibusctl for a user, and returns its stdout.
+func (f *uiSuite) runAs(t *testing.T, p *team.Person, args ...string) string {
+	t.Helper()
+	env := map[string]string{"UNIBUS_IDENTITY": p.SeedFile(t)}
+	r := team.RetryCommand(func() cluster.Result { return f.CLIEnvironment(env, nil, args...) })
+	if r.Code != 0 {
+		t.Fatalf("unibusctl %q: %+v", args, r)
+	}
+	return r.Stdout
+}
+
+// readAs decodes what a command prints with --json.
+func (f *uiSuite) readAs(t *testing.T, p *team.Person, into any, args ...string) {
+	t.Helper()
+	noFailure(t, json.Unmarshal([]byte(f.runAs(t, p, append(args, "--json")...)), into))
+}
+
+func noFailure(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// createBackup makes a backup, without which the overview has something to do, and returns its size.
+func (f *uiSuite) createBackup(t *testing.T) int64 {
+	t.Helper()
+	key := filepath.Join(t.TempDir(), "key")
+	f.runAs(t, f.alice, "backup", "key", "--out", key)
+	f.runAs(t, f.alice, "--direct", "backup", "create", "--out", key+".backup", "--recipients-file", key+".pub")
+	file, err := os.Stat(key + ".backup")
+	noFailure(t, err)
+	return file.Size()
+}
+
+// The headlines agree with what stands below them, a health check is no intruder, and a backup has its real size.
+func TestUIStatements(t *testing.T) {
+	tier.Long(t, tier.Area("ui"))
+	f := newUISuite(t, cluster.Options{})
+	f.CLI("doctor") // whatever it finds, it tries an unknown key, and a user whom it has revoked
+	page, _ := f.page(t, f.alice)
+	c := console{page.Tab, t}
+	c.visit("happened", "A health check tried an unknown key")
+	c.Wait(consoleTimeout, `/^doctor-\w+-gone was denied access\.$/.test(document.querySelector("h1").textContent)`)
+	c.Wait(time.Second, `!document.body.innerText.includes("Somebody with an unknown key")`)
+	f.API(1, f.bob).Want(t, http.StatusForbidden, "GET", "/v1/users", nil)
+	c.see("bob could not do user.list")
+	c.wantTexts("h1", "2 users were denied access.")
+
+	c.visit("cluster", "No backup is on record.")
+	c.see("The nodes need nothing.")
+	size := f.createBackup(t)
+	c.visit("happened", fmt.Sprintf("%.1f KiB on ", float64(size)/1024))
+}
