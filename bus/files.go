@@ -17,6 +17,8 @@ import (
 
 // LoadRootCAs reads a pool of CA certificates from a PEM file. While a CA is being replaced, the file contains both the
 // old and the new one, so a long-running program must reload it for each connection. All errors have the code Invalid.
+//
+// caFile may also be [SystemCA], or the certificates themselves: see [IsInlineCA].
 func LoadRootCAs(caFile string) (*x509.CertPool, error) {
 	if caFile == SystemCA {
 		pool, err := x509.SystemCertPool()
@@ -25,15 +27,30 @@ func LoadRootCAs(caFile string) (*x509.CertPool, error) {
 		}
 		return pool, nil
 	}
-	pem, err := ReadText(caFile)
+	pem, err := ReadCA(caFile)
 	if err != nil {
-		return nil, E(Invalid, "cannot read the CA: %w", err)
+		return nil, err
 	}
 	pool := x509.NewCertPool()
 	if !pool.AppendCertsFromPEM(pem) {
 		return nil, E(Invalid, "%s holds no certificate", caFile)
 	}
 	return pool, nil
+}
+
+// IsInlineCA reports whether the name of a CA file is the PEM text itself. The CA of a credential has this form.
+func IsInlineCA(caFile string) bool { return strings.HasPrefix(caFile, "-----BEGIN CERTIFICATE-----") }
+
+// ReadCA returns the PEM text of a CA file, or of an inline CA. All errors have the code Invalid.
+func ReadCA(caFile string) ([]byte, error) {
+	if IsInlineCA(caFile) {
+		return []byte(caFile), nil
+	}
+	text, err := ReadText(caFile)
+	if err != nil {
+		return nil, E(Invalid, "cannot read the CA: %w", err)
+	}
+	return text, nil
 }
 
 // CertificateError turns a TLS certificate verification failure for the server at address into an error that explains the

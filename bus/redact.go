@@ -16,7 +16,16 @@ type secretForm struct {
 	pattern *regexp.Regexp
 }
 
+// CredentialPrefix begins a credential: a user's key, with the addresses and the CA of their cluster, as one line.
+const CredentialPrefix = "ubc_"
+
+var credentialForm = secretForm{[]string{CredentialPrefix}, regexp.MustCompile(CredentialPrefix + `[a-z2-7]{16,}`)}
+
+// ContainsCredential reports whether text contains a credential, or the beginning of one.
+func ContainsCredential(text string) bool { return credentialForm.isIn(text) }
+
 var secretForms = []secretForm{
+	credentialForm,
 	{ // PEM, whose line breaks may be escaped
 		[]string{"PRIVATE KEY-----"},
 		regexp.MustCompile(`-----BEGIN [A-Z ]*PRIVATE KEY-----(?:[A-Za-z0-9+/=\s]|\\+(?:[nr]|x0[ad]))*(?:-----END [A-Z ]*PRIVATE KEY-----)?`),
@@ -56,8 +65,8 @@ func (f secretForm) isIn(text string) bool {
 // A URL that was taken for a path has lost one slash.
 var userinfoPattern = regexp.MustCompile(`:/(?:/|[^/,\s":]*:)[^/,\s"]*@`)
 
-// ContainsSecret reports whether text contains an nkey seed, an invite, a login token, a secret of a hook, a private key in
-// the format of PEM or age, or a JSON Web Token. People paste those where the name of a file belongs.
+// ContainsSecret reports whether text contains an nkey seed, a credential, an invite, a login token, a secret of a hook, a
+// private key in the format of PEM or age, or a JSON Web Token. People paste those where the name of a file belongs.
 func ContainsSecret(text string) bool {
 	return slices.ContainsFunc(secretForms, func(f secretForm) bool { return f.isIn(text) })
 }

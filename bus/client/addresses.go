@@ -49,10 +49,11 @@ type addressBook struct {
 }
 
 // newAddressBook returns an addressBook for p, or nil if the Client must not change its addresses. That is the case if
-// p is not stored, has FixedAddresses set, or has no CA of its own. With the system's CAs anybody can get a trusted
+// p is neither stored nor of a Credential, has FixedAddresses set, or has no CA of its own. With the system's CAs anybody can get a trusted
 // certificate, so a load balancer could redirect the client permanently.
 func newAddressBook(p Profile, log *slog.Logger) *addressBook {
-	if p.Dir == "" || p.FixedAddresses || p.CA == "" || p.CA == bus.SystemCA {
+	isProfile := p.Dir != "" || bus.IsInlineCA(p.CA)
+	if !isProfile || p.FixedAddresses || p.CA == "" || p.CA == bus.SystemCA {
 		return nil
 	}
 	return &addressBook{initialNATS: p.NATSURLs, log: log, profile: p}
@@ -91,6 +92,9 @@ func (b *addressBook) learn(header string, setAPI func([]string)) {
 		setAPI(next.APIURLs)
 	}
 	b.profile = next
+	if next.Dir == "" { // a Credential
+		return
+	}
 	if err := storeNodes(next.Dir, announced); err != nil {
 		b.log.Debug("the profile keeps its addresses", "err", err)
 	}

@@ -227,7 +227,7 @@ func (c *Conn) natsOptions(l *serverConn) []nats.Option {
 	opts := []nats.Option{
 		nats.Nkey(c.key.NKey(), func(nonce []byte) ([]byte, error) {
 			if !bus.IsServerNonce(nonce) {
-				return nil, bus.E(bus.Forbidden, "what the server wants signed is no nonce: it is not a server to trust")
+				return nil, errNoNonce
 			}
 			c.transport.failures.Store(0)
 			return c.cfg.Identity.Sign(nonce)

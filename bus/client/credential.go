@@ -1,0 +1,171 @@
+package client
+
+import (
+	"bytes"
+	"crypto/ed25519"
+	"crypto/x509"
+	"encoding/base32"
+	"encoding/binary"
+	"encoding/json"
+	"encoding/pem"
+	"hash/crc32"
+	"strings"
+
+	"github.com/nats-io/nkeys"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/sig"
+)
+
+// A credential is bus.CredentialPrefix, followed by these parts in lower-case base32:
+//
+//	1 byte    credentialVersion
+//	32 bytes  the seed
+//	JSON      credentialAddresses; later releases may add keys
+//	DER       the certificates of the CA; none stands for bus.SystemCA
+//	4 bytes   CRC-32 of the above, which every version must keep in this place
+//
+// The seed comes first, so that bus.RedactSecrets still finds it if a line break has split the text.
+const credentialVersion = 1
+
+// maxCredentialSize is the longest value of an environment variable on Windows.
+const maxCredentialSize = 32767
+
+// credentialEncoding has only characters that need no quotes, and that CI systems can mask.
+var credentialEncoding = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPadding(base32.NoPadding)
+
+type credentialAddresses struct {
+	APIURLs        []string `json:"api_urls"`
+	NATSURLs       []string `json:"nats_urls"`
+	FixedAddresses bool     `json:"fixed_addresses,omitempty"`
+}
+
+// Credential is a whole profile that needs no file. Its text is one line, which unibusctl credential create prints.
+// Printing a Credential with package fmt does not reveal the key.
+type Credential struct {
+	// Profile has the addresses, and as its CA the certificates themselves: see [bus.IsInlineCA]. It has no directory and
+	// names no file.
+	Profile  Profile
+	Identity *sig.Identity
+}
+
+// FormatCredential returns the text of a credential, which is as secret as seed (SU...). It takes the addresses from p, and
+// reads its CA. All errors have the code bus.Invalid.
+func FormatCredential(p Profile, seed []byte) (string, error) {
+	kind, key, err := nkeys.DecodeSeed(bytes.TrimSpace(seed))
+	defer clear(key)
+	if err != nil || kind != nkeys.PrefixByteUser || len(key) != ed25519.SeedSize {
+		return "", bus.E(bus.Invalid, "a credential needs the seed of a user (SU...)")
+	}
+	if len(p.APIURLs) == 0 || len(p.NATSURLs) == 0 {
+		return "", bus.E(bus.Invalid, "a credential needs the addresses of the API and of the NATS servers")
+	}
+	certificates, err := readCertificates(p.CA)
+	if err != nil {
+		return "", err
+	}
+	addresses, err := json.Marshal(credentialAddresses{p.APIURLs, p.NATSURLs, p.FixedAddresses})
+	if err != nil {
+		return "", bus.E(bus.Invalid, "the addresses do not fit into a credential: %w", err)
+	}
+	data := bytes.Join([][]byte{{credentialVersion}, key, addresses, certificates}, nil)
+	data = binary.BigEndian.AppendUint32(data, crc32.ChecksumIEEE(data))
+	defer clear(data)
+	text := bus.CredentialPrefix + credentialEncoding.EncodeToString(data)
+	if len(text) > maxCredentialSize {
+		return "", bus.E(bus.Invalid, "the CA has too many certificates for a credential").
+			WithHint("--ca FILE with only the cluster's CA, or --ca system")
+	}
+	return text, nil
+}
+
+// readCertificates returns the certificates of a CA as DER, one after the other.
+func readCertificates(ca string) (der []byte, err error) {
+	if ca == bus.SystemCA {
+		return nil, nil
+	}
+	rest, err := bus.ReadCA(ca)
+	if err != nil {
+		return nil, err
+	}
+	for block, rest := pem.Decode(rest); block != nil; block, rest = pem.Decode(rest) {
+		if _, err := x509.ParseCertificate(block.Bytes); err == nil && block.Type == "CERTIFICATE" {
+			der = append(der, block.Bytes...)
+		}
+	}
+	if der == nil { // it would mean the system's CAs
+		return nil, bus.E(bus.Invalid, "%.200s holds no certificate", ca)
+	}
+	return der, nil
+}
+
+// ParseCredential reads the text of a credential. It ignores white space, also within the text, and quotes around it. All
+// errors have the code bus.Invalid, and none repeats a part of the text.
+func ParseCredential(text []byte) (*Credential, error) {
+	joined := strings.Join(strings.Fields(string(bus.NormalizeText(text))), "")
+	encoded, hasPrefix := strings.CutPrefix(strings.Trim(joined, `"'`), bus.CredentialPrefix)
+	if !hasPrefix {
+		return nil, notACredentialError(joined)
+	}
+	data, err := credentialEncoding.DecodeString(encoded)
+	defer clear(data)
+	end := len(data) - crc32.Size
+	isWhole := err == nil && end > ed25519.SeedSize && binary.BigEndian.Uint32(data[end:]) == crc32.ChecksumIEEE(data[:end])
+	if !isWhole {
+		return nil, bus.E(bus.Invalid, "the credential is cut off or altered: it has %d characters, and its checksum is wrong",
+			len(bus.CredentialPrefix)+len(encoded)).WithHint("store the whole line again, or replace it: unibusctl credential create --help")
+	}
+	if data[0] != credentialVersion {
+		return nil, bus.E(bus.Invalid, "the credential is from a later release (format %d)", data[0]).WithHint("upgrade this program")
+	}
+	return decodeCredential(data[1:1+ed25519.SeedSize], data[1+ed25519.SeedSize:end])
+}
+
+func notACredentialError(text string) error {
+	what := "this is no credential"
+	switch {
+	case strings.Trim(text, `"'`) == "":
+		what = "the credential is empty"
+	case bus.ContainsCredential(text):
+		what = "other text stands before the credential"
+	case strings.HasPrefix(text, "$"):
+		what = "this is the name of a variable, and not its value"
+	}
+	return bus.E(bus.Invalid, "%s: one line %s... is expected", what, bus.CredentialPrefix).WithHint("unibusctl help ci")
+}
+
+func decodeCredential(key, rest []byte) (*Credential, error) {
+	malformed := bus.E(bus.Invalid, "the credential is malformed").WithHint("unibusctl credential create --help")
+	var addresses credentialAddresses
+	decoder := json.NewDecoder(bytes.NewReader(rest))
+	if err := decoder.Decode(&addresses); err != nil || len(addresses.APIURLs) == 0 || len(addresses.NATSURLs) == 0 {
+		return nil, malformed
+	}
+	certificates, err := x509.ParseCertificates(rest[decoder.InputOffset():])
+	if err != nil {
+		return nil, malformed
+	}
+	p := Profile{APIURLs: addresses.APIURLs, NATSURLs: addresses.NATSURLs, FixedAddresses: addresses.FixedAddresses}
+	for _, c := range certificates {
+		p.CA += string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c.Raw}))
+	}
+	if p.CA == "" {
+		p.CA = bus.SystemCA
+	}
+	seed, err := nkeys.EncodeSeed(nkeys.PrefixByteUser, key)
+	if err != nil {
+		return nil, malformed
+	}
+	defer clear(seed)
+	id, err := sig.ParseIdentity(seed)
+	if err != nil {
+		return nil, malformed
+	}
+	return &Credential{Profile: p, Identity: id}, nil
+}
+
+// DialConfig returns what Dial needs to connect with the credential, apart from DialConfig.Keys. It is for a program that
+// fetches its credential from a secret manager; others call Environment.
+func (c *Credential) DialConfig() (DialConfig, error) {
+	return dialConfigOf(c.Profile, c.Identity, func(string) string { return "" })
+}

@@ -1,0 +1,104 @@
+package client
+
+import (
+	"cmp"
+	"errors"
+	"io"
+	"io/fs"
+	"os"
+	"strings"
+
+	"unibus.internal/bus"
+)
+
+// CredentialVariable is the environment variable that holds a Credential.
+const CredentialVariable = "UNIBUS_CREDENTIAL"
+
+// OpenCredential returns the Credential that stands in for a profile, or nil if there is none, and OpenProfile applies.
+//
+// name, which defaults to $UNIBUS_PROFILE, may be the path of a pipe or file with a credential, or - for stdin. Without name,
+// $UNIBUS_CREDENTIAL holds the credential itself, or such a path. It is an error to set both variables, because each might be
+// another user. A file must pass [bus.ReadSecret], and a pipe can be read only once. The Profile's Name says where the
+// credential came from. All errors have the code bus.Invalid.
+func OpenCredential(getenv func(string) string, name string, stdin io.Reader) (*Credential, error) {
+	value, profile := getenv(CredentialVariable), getenv("UNIBUS_PROFILE")
+	switch {
+	case name != "" || value == "":
+		name = cmp.Or(name, profile)
+		if !isCredentialFile(name) {
+			return nil, nil
+		}
+	case profile != "":
+		return nil, bus.E(bus.Invalid, "both %s and UNIBUS_PROFILE are set, and may be different users", CredentialVariable).
+			WithHint("unset one of them")
+	case isPath(value):
+		name = value
+	default:
+		return parseCredentialFrom(CredentialVariable, []byte(value))
+	}
+	text, err := readCredentialFile(name, stdin)
+	defer clear(text)
+	if name == "-" {
+		name = "stdin"
+	}
+	if err != nil {
+		return nil, withSource(name, err)
+	}
+	return parseCredentialFrom(name, text)
+}
+
+// isPath reports whether the value of CredentialVariable names a file. Errors repeat a path, so it must not be some other
+// secret with a slash in it.
+func isPath(value string) bool {
+	if !strings.ContainsAny(value, `/\`) {
+		return value == "-"
+	}
+	_, err := os.Stat(value)
+	return err == nil
+}
+
+// isCredentialFile reports whether the name of a profile is stdin, or the path of something other than a directory.
+func isCredentialFile(name string) bool {
+	if !strings.ContainsRune(name, '/') {
+		return name == "-"
+	}
+	info, err := os.Stat(name)
+	return err == nil && !info.IsDir()
+}
+
+func readCredentialFile(path string, stdin io.Reader) ([]byte, error) {
+	const limit = 4 * maxCredentialSize // as UTF-16, with line breaks
+	if path == "-" || path == "/dev/stdin" {
+		return io.ReadAll(io.LimitReader(stdin, limit))
+	}
+	if info, err := os.Stat(path); err != nil || info.Mode()&fs.ModeNamedPipe == 0 {
+		return bus.ReadSecret(path)
+	}
+	pipe, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer pipe.Close() //nolint:errcheck // nothing was written
+	return io.ReadAll(io.LimitReader(pipe, limit))
+}
+
+func parseCredentialFrom(source string, text []byte) (*Credential, error) {
+	c, err := ParseCredential(text)
+	if err != nil {
+		return nil, withSource(source, err)
+	}
+	c.Profile.Name = source
+	return c, nil
+}
+
+// withSource makes an error name the source of a credential, and keeps its hint.
+func withSource(source string, err error) error {
+	e := bus.E(bus.Invalid, "%s: %w", source, err)
+	if cause, ok := errors.AsType[*bus.Error](err); ok {
+		e.Hint = cause.Hint
+		if strings.HasPrefix(cause.Msg, source+" ") {
+			e.Msg = cause.Msg
+		}
+	}
+	return e
+}
