@@ -167,6 +167,9 @@ func runAccountContext(ctx context.Context, a *app, o accountContextOptions) err
 	if a.settings.ca == "" {
 		return missingCAError()
 	}
+	if err := requireProfileFiles(a, "a context of the nats CLI"); err != nil {
+		return err
+	}
 	me, err := queryBackend(ctx, a, func(ctx context.Context, b backend) (bus.UserDetail, error) { return b.Me(ctx) })
 	if err != nil {
 		return err

@@ -99,6 +99,7 @@ func ruleReason(r bus.SubjectRule) string {
 
 type aclCanIOptions struct {
 	user, verb, subject string
+	topic               string // if it is set, subject is a room
 	account             bus.AppAccount
 }
 
@@ -112,25 +113,27 @@ type canIAnswer struct {
 func aclCanICommand(a *app) *cli.Command {
 	var o aclCanIOptions
 	return &cli.Command{
-		Name: "can-i", ArgsUsage: "USER publish|subscribe SUBJECT", Usage: "check if a user may use a subject; exit code 0 yes, 1 no",
+		Name: "can-i", ArgsUsage: "USER publish|subscribe SUBJECT [TOPIC]", Usage: "check if a user may use a subject; exit code 0 yes, 1 no",
 		Description: "A subject for subscribe may contain wildcards. The answer is yes only if every matching subject is\n" +
-			"allowed.\n\n" +
-			"   unibusctl acl can-i alice subscribe 'room.ops.>'",
+			"allowed. With TOPIC, SUBJECT is a room, as in the tests of an access file.\n\n" +
+			"   unibusctl acl can-i alice subscribe 'room.ops.>'\n   unibusctl acl can-i web-1 publish fleet status.web-1.load",
 		Flags: []cli.Flag{&cli.StringFlag{
 			Name: "account", Usage: "in the application `ACCOUNT`; default: where the user's bare nkey leads",
 			Action: parseInto(&o.account, bus.ParseAppAccount),
 		}},
-		Before: parseArgs(parseInto(&o.user, parseUserName), stringArg(&o.verb), stringArg(&o.subject)),
-		Action: func(c *cli.Context) error { return runACLCanI(c.Context, a, o) },
+		Before: parseArgs(parseInto(&o.user, parseUserName), stringArg(&o.verb), stringArg(&o.subject), stringArg(&o.topic)),
+		Action: func(c *cli.Context) error {
+			if c.NArg() > 3 {
+				return runACLCanIInRoom(c.Context, a, o)
+			}
+			return runACLCanI(c.Context, a, o)
+		},
 	}
 }
 
 func runACLCanI(ctx context.Context, a *app, o aclCanIOptions) error {
-	if o.verb != "publish" && o.verb != "subscribe" {
-		return term.Usagef("%s is neither publish nor subscribe", term.Quote(o.verb))
-	}
-	if !isValidSubject(o.subject, o.verb == "subscribe") {
-		return bus.E(bus.Invalid, "%s is not a valid subject to %s", term.Quote(o.subject), o.verb)
+	if err := checkCanI(o.verb, o.subject); err != nil {
+		return err
 	}
 	x, err := readAccess(ctx, a, o.user)
 	if err != nil {
@@ -162,7 +165,70 @@ func runACLCanI(ctx context.Context, a *app, o aclCanIOptions) error {
 			answer.Reason = fmt.Sprintf("%s is limited in room %s: %s", x.User.Handle, room, x.Rooms[i].Topics)
 		}
 	}
+	if !answer.Allowed && x.Admitted {
+		suggestOtherSubject(a, x, o)
+	}
 	return reportCanI(a, answer)
+}
+
+func checkCanI(verb, subject string) error {
+	if verb != "publish" && verb != "subscribe" {
+		return term.Usagef("%s is neither publish nor subscribe", term.Quote(verb))
+	}
+	if !isValidSubject(subject, verb == "subscribe") {
+		return bus.E(bus.Invalid, "%s is not a valid subject to %s", term.Quote(subject), verb)
+	}
+	return nil
+}
+
+// suggestOtherSubject explains a no that comes from the form of the subject, and not from the user's rights.
+func suggestOtherSubject(a *app, x bus.AccessInfo, o aclCanIOptions) {
+	rest, isRoomSubject := strings.CutPrefix(o.subject, "room.")
+	coversFeed := func(r bus.SubjectRule) bool { return ruleCoversSubject(r.Subject, "feed."+rest) }
+	switch {
+	case o.verb == "subscribe" && isRoomSubject && slices.ContainsFunc(x.Subscribe, coversFeed):
+		a.Infof("The stored messages of a durable room arrive under feed., and %s may subscribe to feed.%s", x.User.Handle, rest)
+	case slices.ContainsFunc(x.Rooms, func(g bus.RoomGrant) bool { return string(g.Room) == o.subject }):
+		a.Infof("%s is a room, and not a subject: add a topic", o.subject)
+	}
+}
+
+// runACLCanIInRoom answers acl can-i for a topic of a room.
+func runACLCanIInRoom(ctx context.Context, a *app, o aclCanIOptions) error {
+	if o.account != "" {
+		return term.Usagef("an application account has subjects, and no topics: leave TOPIC out")
+	}
+	if err := checkCanI(o.verb, o.topic); err != nil {
+		return err
+	}
+	room, err := bus.ParseRoomID(o.subject)
+	if err != nil {
+		return err
+	}
+	x, err := readAccess(ctx, a, o.user)
+	if err != nil {
+		return err
+	}
+	return reportCanI(a, decideInRoom(x, o.verb, room, o.topic))
+}
+
+func decideInRoom(x bus.AccessInfo, verb string, room bus.RoomID, topic string) canIAnswer {
+	i := slices.IndexFunc(x.Rooms, func(g bus.RoomGrant) bool { return g.Room == room })
+	switch {
+	case !x.Admitted:
+		return canIAnswer{Reason: fmt.Sprintf("%s is not admitted: %s", x.User.Handle, x.Reason)}
+	case i < 0:
+		return canIAnswer{Reason: fmt.Sprintf("%s is not a member of room %s", x.User.Handle, room)}
+	}
+	g := x.Rooms[i]
+	answer := canIAnswer{Allowed: g.Topics.MaySubscribe(topic), Reason: fmt.Sprintf("%s of room %s", g.Role, room)}
+	if verb == "publish" {
+		answer.Allowed = g.Role.MayPublish() && g.Topics.MayPublish(topic)
+	}
+	if g.Topics != nil {
+		answer.Reason += ": " + g.Topics.String()
+	}
+	return answer
 }
 
 // decideInAccount answers acl can-i for an application account.

@@ -2,8 +2,10 @@ package main
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/urfave/cli/v2"
@@ -15,7 +17,7 @@ import (
 )
 
 const alertOperandHelp = "ALERT is an ID from alert list, the name of alerts, or the sequence number of their message.\n" +
-	"It can be left out if only one alert is in question.\n\n"
+	"It can be left out if only one alert is in question, and ROOM if only one room has the alert.\n\n"
 
 func alertCommand(a *app) *cli.Command {
 	return &cli.Command{
@@ -57,17 +59,22 @@ func runAlertList(ctx context.Context, a *app, t *messaging.Session, rooms []bus
 		if err != nil {
 			return err
 		}
-		for _, g := range me.Rooms {
-			if g.Durable {
-				rooms = append(rooms, g.Room)
-			}
-		}
+		rooms = durableRooms(me)
 	}
 	open, err := t.ListAlerts(ctx, rooms, func() time.Time { return clusterNow(a) })
 	if err != nil {
 		return err
 	}
 	return printAlerts(a, describeAlerts(open, clusterNow(a)))
+}
+
+func durableRooms(u bus.UserDetail) (rooms []bus.RoomID) {
+	for _, g := range u.Rooms {
+		if g.Durable {
+			rooms = append(rooms, g.Room)
+		}
+	}
+	return rooms
 }
 
 func loadSelf(ctx context.Context, a *app, t *messaging.Session) (bus.UserDetail, error) {
@@ -86,6 +93,7 @@ type alertActionOptions struct {
 
 func alertActionCommand(a *app, verb alerts.Verb, usage, description string) *cli.Command {
 	o := alertActionOptions{Action: alerts.Action{Verb: verb}}
+	var first string // a room, or an alert
 	flags := []cli.Flag{&cli.BoolFlag{Name: "all", Usage: "all alerts of the room that are in question", Destination: &o.all}}
 	if verb == alerts.Ack || verb == alerts.Snooze {
 		flags = append(flags, &cli.StringFlag{
@@ -95,7 +103,7 @@ func alertActionCommand(a *app, verb alerts.Verb, usage, description string) *cl
 	}
 	return &cli.Command{
 		Name: string(verb), ArgsUsage: "ROOM [ALERT...]", Usage: usage, Description: description, Flags: flags,
-		Before: parseArgs(parseInto(&o.room, bus.ParseRoomID), appendArg(&o.words, parseString)),
+		Before: parseArgs(stringArg(&first), appendArg(&o.words, parseString)),
 		Action: func(c *cli.Context) error {
 			if o.all && len(o.words) > 0 {
 				return term.Usagef("it takes either ALERT or --all")
@@ -103,6 +111,9 @@ func alertActionCommand(a *app, verb alerts.Verb, usage, description string) *cl
 			return withMessagingSession(a, func(t *messaging.Session) error {
 				me, err := loadSelf(c.Context, a, t)
 				if err != nil {
+					return err
+				}
+				if err := o.findRoom(c.Context, a, t, me, first); err != nil {
 					return err
 				}
 				change, err := t.ChangeAlerts(c.Context, o.room, o.Action, func() time.Time { return clusterNow(a) }, o.choose)
@@ -114,6 +125,35 @@ func alertActionCommand(a *app, verb alerts.Verb, usage, description string) *cl
 			})
 		},
 	}
+}
+
+// findRoom sets the room to first. If that is none of the user's rooms but names an open alert, it is the first ALERT instead.
+func (o *alertActionOptions) findRoom(ctx context.Context, a *app, t *messaging.Session, me bus.UserDetail, first string) error {
+	room, notARoom := bus.ParseRoomID(first)
+	o.room = room
+	if o.all || slices.ContainsFunc(me.Rooms, func(g bus.RoomGrant) bool { return g.Room == room }) {
+		return notARoom
+	}
+	open, err := t.ListAlerts(ctx, durableRooms(me), func() time.Time { return clusterNow(a) })
+	if err != nil {
+		return err
+	}
+	var found []string
+	for _, id := range slices.Sorted(maps.Keys(open)) {
+		if _, err := alerts.Find(open[id], first); bus.CodeOf(err) != bus.NotFound {
+			found = append(found, string(id))
+		}
+	}
+	switch {
+	case len(found) > 1:
+		return bus.E(bus.Invalid, "%s is open in the rooms %s: name one", term.Quote(first), strings.Join(found, ", ")).
+			WithHint("%s %s %s", bus.ShellLiteral(a.Command), found[0], first)
+	case len(found) == 1:
+		o.room, o.words = bus.RoomID(found[0]), slices.Insert(o.words, 0, first)
+	case notARoom != nil:
+		return bus.E(bus.NotFound, "%s is neither a room nor an open alert", term.Quote(first)).WithHint("unibusctl alert list")
+	}
+	return nil
 }
 
 func parseActionTime(s string) (time.Duration, error) {

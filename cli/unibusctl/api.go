@@ -23,13 +23,13 @@ import (
 // openAPI returns an API client that acts as the --identity user. It does not connect, so a missing setting is reported before
 // any request is sent.
 func (a *app) openAPI() (*client.Client, error) {
-	if a.settings.identity == "" {
+	if !a.hasIdentity() {
 		return nil, &term.UsageError{
 			Problem: "there is no identity: join a cluster, or set --identity FILE",
 			Next:    "the line of your invite: unibusctl join ...",
 		}
 	}
-	identity, err := readSigner(a.settings.identity)
+	identity, err := a.signer()
 	if err != nil {
 		return nil, err
 	}
@@ -85,10 +85,16 @@ func readSigner(path string) (*sig.Identity, error) {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, bus.E(bus.Invalid, "there is no key in %s", path).WithHint("unibusctl env shows which setting names this file")
 	}
+	if err != nil && isReadOnce(path) {
+		return nil, bus.E(bus.Invalid, "%w", err).WithHint("--identity - reads a key from stdin, and --profile a credential from any pipe: unibusctl help ci")
+	}
 	if err != nil {
 		return nil, err
 	}
 	defer clear(data)
+	if bus.ContainsCredential(string(data)) {
+		return nil, bus.E(bus.Invalid, "%s holds a credential, which is a whole profile", path).WithHint("--profile FILE in place of --identity FILE")
+	}
 	id, err := sig.ParseIdentity(data)
 	if err != nil {
 		return nil, bus.E(bus.Invalid, "%s: %w", path, err).WithHint("unibusctl identity new --out FILE")

@@ -35,6 +35,7 @@ func allCommands(a *app) []*cli.Command {
 		inviteCommand(a),
 		accountCommand(a),
 		tokenCommand(a),
+		credentialCommand(a),
 		roomCommand(a),
 		requestCommand(a),
 		replyCommand(a),
@@ -122,6 +123,9 @@ func completeHint(a *app, err error) error {
 	hint := e.Hint
 	if e.Code == bus.Unauthenticated && hint == "" && !a.settings.direct { // the API never gives the reason
 		hint = bus.Command("unibusctl identity show %s: is this the key of an active user?", a.settings.identity)
+		if a.usesCredentialKey() {
+			hint = bus.Command("an admin runs unibusctl user show %s: has the credential expired, or been replaced?", a.settings.credentialKey.Key().NKey())
+		}
 		if term.Exists(a.settings.profile.SignIn()) && a.settingSource("identity") == "profile "+a.settings.profile.Name {
 			hint = "unibusctl join: your single sign-on session has expired"
 		}

@@ -3,7 +3,6 @@ package main
 import (
 	"cmp"
 	"context"
-	"os"
 	"strings"
 	"time"
 
@@ -87,7 +86,7 @@ func backupStateCommand(a *app) *cli.Command {
 }
 
 func runBackupState(ctx context.Context, a *app, o backupStateOptions, recipients []string) (err error) {
-	o.command.Environ = os.Environ()
+	o.command.Environ = commandEnviron()
 	o.command.Supervisor = new(supervisor.Supervisor)
 	copier := backup.StateCopier{Upload: o.command.Upload, Always: o.always, Now: a.Now, Warn: a.WarnAlways}
 	if !o.disable {

@@ -3,28 +3,59 @@ package main
 import (
 	"cmp"
 	"context"
+	"regexp"
+	"slices"
 	"strings"
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/alerts"
+	"unibus.internal/cli/unibusctl/messaging"
 	"unibus.internal/cli/unibusctl/nodes"
 	"unibus.internal/cli/unibusctl/term"
 )
 
 // completionTimeout is how long completion in a shell waits for names, even if the cluster
-// does not answer.
+// does not answer. Only --timeout on the line changes that.
 const completionTimeout = time.Second
 
-// completeNames returns shell completions for the names of users, rooms, webhooks and nodes that the caller may see. On error
-// it returns none, because a shell cannot display the error.
+// completeNames returns shell completions for the names of what the caller may see. On error it returns none, because a shell
+// cannot display the error.
 func completeNames(ctx context.Context, a *app, command, noun string, before []string) []string {
-	ctx, cancel := context.WithTimeout(ctx, completionTimeout)
+	timeout := completionTimeout
+	if a.settingSource("timeout") == "flag --timeout" {
+		timeout = a.Timeout
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	room, _ := bus.ParseRoomID(strings.Join(before, " "))
 	var query func(ctx context.Context, b backend) ([]string, error)
+	group, verb, _ := strings.Cut(strings.TrimPrefix(command, term.Program+" "), " ")
 	switch {
 	case noun == "NODE":
 		return nodeNames(ctx, a)
+	case noun == "PROFILE", noun == "NAME" && group == "profile":
+		profiles, _ := client.Profiles(a.Getenv)
+		return collectNames(profiles, func(p client.Profile) (string, bool) { return p.Name, true })
+	case noun == "ALERT" && len(before) > 0:
+		return alertNames(ctx, a, before[0])
+	case noun == "NAME" && room != "" && group == "queue" && verb != "create":
+		return queueNames(ctx, a, room)
+	case noun == "NAME" && room != "" && group == "consumer":
+		return consumerNames(ctx, a, room)
+	case noun == "ACCOUNT":
+		query = func(ctx context.Context, b backend) ([]string, error) {
+			list, err := b.AppAccounts(ctx, bus.AppAccountQuery{})
+			return collectNames(list.Accounts, func(x bus.AppAccountInfo) (bus.AppAccount, bool) { return x.Name, true }), err
+		}
+	case noun == "ID" && group == "invite":
+		query = func(ctx context.Context, b backend) ([]string, error) { return inviteIDs(ctx, a, b, verb) }
+	case noun == "ID" && group == "token":
+		query = func(ctx context.Context, b backend) ([]string, error) {
+			tokens, err := b.LoginTokens(ctx, "")
+			return collectNames(tokens, func(t bus.LoginTokenInfo) (string, bool) { return t.ID, t.Ended == "" }), err
+		}
 	case noun == "ROOM":
 		query = func(ctx context.Context, b backend) ([]string, error) {
 			rooms, _, err := visibleRooms(ctx, a, b)
@@ -32,7 +63,7 @@ func completeNames(ctx context.Context, a *app, command, noun string, before []s
 		}
 	case noun == "USER":
 		query = func(ctx context.Context, b backend) ([]string, error) { return userNames(ctx, a, b, room) }
-	case noun == "NAME" && room != "" && (command == term.Program+" hook renew" || command == term.Program+" hook revoke"):
+	case noun == "NAME" && room != "" && group == "hook" && verb != "create":
 		query = func(ctx context.Context, b backend) ([]string, error) {
 			hooks, err := b.Hooks(ctx, bus.HookQuery{Room: room})
 			return collectNames(hooks, func(h bus.HookInfo) (bus.HookName, bool) { return h.Name, true }), err
@@ -56,6 +87,70 @@ func userNames(ctx context.Context, a *app, b backend, room bus.RoomID) ([]strin
 	}
 	members, err := b.Members(ctx, room, false)
 	return collectNames(members, func(m bus.MemberInfo) (bus.Handle, bool) { return m.Handle, true }), err
+}
+
+// inviteIDs returns the invites that the command verb can take.
+func inviteIDs(ctx context.Context, a *app, b backend, verb string) ([]string, error) {
+	if me, _ := b.Me(ctx); !a.settings.direct && !me.Role.MayInspect() { // the audit log would record a denial
+		return nil, nil
+	}
+	invites, err := b.Invites(ctx)
+	return collectNames(invites, func(i bus.InviteInfo) (string, bool) {
+		isOpen := i.Status == bus.InviteOpen
+		return i.ID, verb == "show" || i.Reusable != nil || (verb == "withdraw" && isOpen)
+	}), err
+}
+
+// withOwnRoom calls do if the caller is a member of the room, so that a mistyped name leaves no denial in the audit log.
+func withOwnRoom(ctx context.Context, a *app, room bus.RoomID, do func(*messaging.Session, bus.RoomGrant) error) {
+	_ = withMessagingSession(a, func(t *messaging.Session) error {
+		me, err := t.API.Me(ctx)
+		if i := slices.IndexFunc(me.Rooms, func(g bus.RoomGrant) bool { return g.Room == room && g.Durable }); i >= 0 {
+			return do(t, me.Rooms[i])
+		}
+		return err
+	})
+}
+
+func queueNames(ctx context.Context, a *app, room bus.RoomID) (names []string) {
+	withOwnRoom(ctx, a, room, func(t *messaging.Session, _ bus.RoomGrant) error {
+		return t.WatchQueues(ctx, room, func(all []client.QueueInfo) error {
+			names = collectNames(all, func(q client.QueueInfo) (string, bool) { return q.Name, true })
+			return nil
+		})
+	})
+	return names
+}
+
+func consumerNames(ctx context.Context, a *app, room bus.RoomID) (names []string) {
+	withOwnRoom(ctx, a, room, func(t *messaging.Session, g bus.RoomGrant) error {
+		if g.Role != bus.Owner {
+			return nil
+		}
+		all, err := t.API.Consumers(ctx, room)
+		names = collectNames(all, func(c bus.ConsumerInfo) (string, bool) { return c.Name, c.NKey != "" })
+		return err
+	})
+	return names
+}
+
+// plainNamePattern matches the names that a shell can insert unquoted. Any writer of a room chooses those of its alerts.
+var plainNamePattern = regexp.MustCompile(`^\w[\w.-]*$`)
+
+// alertNames returns the names of a room's open alerts, or their IDs where a name needs quotes.
+func alertNames(ctx context.Context, a *app, room string) (names []string) {
+	withOwnRoom(ctx, a, bus.RoomID(room), func(t *messaging.Session, g bus.RoomGrant) error {
+		open, err := t.ListAlerts(ctx, []bus.RoomID{g.Room}, func() time.Time { return clusterNow(a) })
+		names = collectNames(open[g.Room], func(one alerts.Alert) (string, bool) {
+			if plainNamePattern.MatchString(one.Name) {
+				return one.Name, true
+			}
+			return one.ID(), true
+		})
+		return err
+	})
+	slices.Sort(names)
+	return slices.Compact(names)
 }
 
 // nodeNames returns node names for completion. It prefers the inventory, because nodes are mostly named when they are

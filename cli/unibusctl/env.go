@@ -14,7 +14,7 @@ func envCommand(a *app) *cli.Command {
 	var shell bool
 	return &cli.Command{
 		Name: "env", Usage: "show each setting and where its value comes from",
-		Description: "The first source that has a value wins: flag, UNIBUS_ variable, profile, NATS_ variable, default.\n" +
+		Description: "The first source that has a value wins: flag, UNIBUS_ variable, profile or credential, NATS_ variable, default.\n" +
 			"With --profile NAME, variables for addresses and keys are ignored.\n" +
 			"Secrets are shown as the files that hold them, never as values.\n\n" +
 			"--shell prints what a stock NATS client needs: the addresses, the CA, your key file and your two\n" +
@@ -64,6 +64,9 @@ type clientSettings struct {
 func loadClientSettings(a *app) (c clientSettings, err error) {
 	if a.settings.ca == "" {
 		return c, missingCAError()
+	}
+	if err := requireProfileFiles(a, "a stock NATS client"); err != nil {
+		return c, err
 	}
 	c = clientSettings{URL: a.settings.natsURL, CA: a.settings.ca, Identity: a.settings.identity}
 	key, err := ownKey(a)

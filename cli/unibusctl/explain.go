@@ -52,6 +52,8 @@ func explainError(ctx context.Context, a *app, err error) error {
 		room := roomSubjectPattern.FindStringSubmatch(a.Args[0])[1]
 		return bus.E(e.Code, "%s is a NATS subject: name the room, and its topic with --topic", term.Quote(a.Args[0])).
 			WithHint("%s --help; the room is %s", bus.ShellLiteral(a.Command), room)
+	case e.Code == bus.Conflict && e.Hint == "" && strings.HasSuffix(e.Msg, "was archived; an id is never used again"):
+		return bus.E(e.Code, "%w", err).WithHint("choose another name: old subjects, cursors and audit entries keep meaning the archived room")
 	case durableHintPattern.MatchString(e.Hint):
 		if hint := durableHint(ctx, a, durableHintPattern.FindStringSubmatch(e.Hint)[1]); hint != "" {
 			return bus.E(e.Code, "%w", err).WithHint("%s", bus.ShellLiteral(hint))
@@ -72,7 +74,17 @@ func explainUsage(a *app, usage *term.UsageError, err error) error {
 	with := func(why, next string) error {
 		return &term.UsageError{Problem: usage.Problem + ": " + why, Next: next}
 	}
+	lacksSetting := strings.HasPrefix(usage.Problem, "the CA is not known") || strings.HasPrefix(usage.Problem, "there is no identity")
 	switch command := strings.TrimPrefix(a.Command, term.Program+" "); {
+	case lacksSetting && a.settings.profile.Name == "" && !a.hasIdentity() && a.settings.opsSeed == "":
+		return explainMissingProfile(a, usage)
+	case command == "room pub" && len(a.Args) == 3 && isTopic(a.Args[1]) && strings.HasSuffix(usage.Problem, "put TEXT in quotes"):
+		return &term.UsageError{
+			Problem: usage.Problem + ", or name a topic with --topic",
+			Next:    bus.Command("unibusctl pub %s --topic %s %s", a.Args[0], a.Args[1], a.Args[2]),
+		}
+	case command == "room delete-message" && len(a.Args) > 2:
+		return with("it deletes one message at a time, and queue discard gives up several dead letters", "unibusctl queue discard --help")
 	case command == "room add" && usage.Problem == "USER is missing":
 		return with("room add adds a member, and room create makes a room", bus.Command("unibusctl room create %s", a.Args[0]))
 	case command == "room get" && usage.Problem == "NAME is missing":
@@ -89,11 +101,16 @@ func explainUsage(a *app, usage *term.UsageError, err error) error {
 	return err
 }
 
+func isTopic(s string) bool {
+	_, err := bus.ParseTopic(s)
+	return err == nil
+}
+
 // explainRefusedKey returns a more specific error for a key that the cluster has rejected, if possible. The API never says why
 // it rejects a key, but connecting to the NATS servers reveals whether the user is suspended.
 func explainRefusedKey(ctx context.Context, a *app) *bus.Error {
 	refused := bus.E(bus.Unauthenticated, "the cluster does not accept your key: it is suspended, revoked, expired or not registered")
-	id, err := readSigner(a.settings.identity)
+	id, err := a.signer()
 	if err != nil || !a.IsStderrBrief() { // a script that retries should not fill the audit log with connections
 		return refused
 	}

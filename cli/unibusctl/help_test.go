@@ -162,7 +162,7 @@ func TestWrongGuessesGetAHint(t *testing.T) {
 		"members ops":              "did you mean room members?",
 		"revoke bob":               "did you mean user revoke or account revoke or token revoke?",
 		"staus":                    "did you mean status?",
-		"top":                      "unknown command \"top\"\n",
+		"tap":                      "unknown command \"tap\"\n",
 		"delete room ops":          "did you mean archive?",
 		"room rm ops":              "unibusctl room archive ops",
 		"room members add ops bob": "room add and room remove change them",

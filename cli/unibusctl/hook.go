@@ -323,8 +323,11 @@ func hookURLAndCurl(a *app, made bus.HookCreated, header string) (url, curl stri
 	for _, node := range a.endpoints().API {
 		urls = append(urls, node+path)
 	}
-	if a.settings.ca != "" && a.settings.ca != bus.SystemCA {
-		request = bus.Command(" --cacert %s", a.settings.ca) + request
+	switch ca := a.settings.ca; {
+	case bus.IsInlineCA(ca):
+		request = " --cacert CA-FILE" + request
+	case ca != "" && ca != bus.SystemCA:
+		request = bus.Command(" --cacert %s", ca) + request
 	}
 	if len(urls) == 1 {
 		curl = "curl -fsS --retry 5 --retry-connrefused" + request + bus.Command("%s", urls[0])

@@ -157,7 +157,7 @@ func formatJoinCommand(a *app, token, pin string) string {
 	if a.settings.ca == bus.SystemCA {
 		line = bus.Command("unibusctl join %s %s --ca %s", a.settings.apiURL, token, bus.SystemCA)
 	}
-	if id, err := readSigner(a.settings.identity); err == nil && !a.settings.direct { // the invite reaches the user out of band, so no server can forge the admin's key
+	if id, err := a.signer(); err == nil && !a.settings.direct { // the invite reaches the user out of band, so no server can forge the admin's key
 		line += " --admin " + id.Key().NKey()
 	}
 	if a.settings.natsURL != nodes.DeriveNATSURLs(a.settings.apiURL) && a.settingSource("nats-url") != "default" {

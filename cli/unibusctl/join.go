@@ -335,6 +335,9 @@ func runUserContext(ctx context.Context, a *app, o userContextOptions) error {
 	if a.settings.ca == "" {
 		return missingCAError()
 	}
+	if err := requireProfileFiles(a, "a context of the nats CLI"); err != nil {
+		return err
+	}
 	label, n := o.user, join.NATSContext{URL: a.settings.natsURL, CA: a.settings.ca}
 	switch o.user {
 	case "ops":

@@ -141,6 +141,8 @@ func printLocalStart(a *app, s local.Started) error {
 	switch {
 	case s.IsEmpty:
 		a.Infof("It has no users. Next: %s", bus.Command("unibusctl --profile %s --direct restore FILE --age-identity backup.key", s.Profile))
+	case a.Getenv(client.CredentialVariable) != "":
+		a.Infof("You still use the credential in %s. To act as the admin, add: %s", client.CredentialVariable, bus.Command("--profile %s", s.Profile))
 	case inUse == s.Profile || inUse == s.Dir:
 		a.Infof("You are its admin, with the profile %s.", s.Profile)
 	case strings.Contains(s.Profile, "/") || a.Getenv("UNIBUS_PROFILE") != "":

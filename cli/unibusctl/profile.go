@@ -92,6 +92,9 @@ func runProfileSave(a *app, name string) error {
 	if a.settings.ca == "" {
 		return missingCAError()
 	}
+	if err := requireProfileFiles(a, "a profile"); err != nil {
+		return err
+	}
 	if err := checkAPIURLs(a.settings.apiURL); err != nil {
 		return err
 	}
@@ -100,14 +103,8 @@ func runProfileSave(a *app, name string) error {
 		return err
 	}
 	p := client.Profile{
-		Name: filepath.Base(dir), Dir: dir, APIURLs: nodes.SplitURLs(a.settings.apiURL), NATSURLs: nodes.SplitURLs(a.settings.natsURL),
+		Name: filepath.Base(dir), Dir: dir, APIURLs: nodes.SplitURLs(a.settings.apiURL), NATSURLs: natsURLsToKeep(a),
 		CA: a.settings.ca, Identity: a.settings.identity, Trust: a.settings.trust, OpsSeed: a.settings.opsSeed,
-	}
-	// If only the API was chosen, the NATS servers in the settings belong to another
-	// cluster.
-	if from := a.settingSource("nats-url"); from != a.settingSource("api-url") && (from == "default" || strings.HasPrefix(from,
-		"profile ")) {
-		p.NATSURLs = nodes.SplitURLs(nodes.DeriveNATSURLs(a.settings.apiURL))
 	}
 	for _, file := range []*string{&p.CA, &p.Identity, &p.Trust, &p.OpsSeed} {
 		if a.IsStdin(*file) {
@@ -141,6 +138,17 @@ func runProfileSave(a *app, name string) error {
 	return nil
 }
 
+// natsURLsToKeep returns the NATS servers for a new profile or credential. If only the API was chosen, those of the settings
+// belong to another cluster.
+func natsURLsToKeep(a *app) []string {
+	from := a.settingSource("nats-url")
+	isChosen := from != "default" && !strings.HasPrefix(from, "profile ")
+	if isChosen || from == a.settingSource("api-url") {
+		return nodes.SplitURLs(a.settings.natsURL)
+	}
+	return nodes.SplitURLs(nodes.DeriveNATSURLs(a.settings.apiURL))
+}
+
 // checkAPIURLs returns an error if any of the comma-separated API URLs is unusable, so that it is not saved in a profile.
 func checkAPIURLs(urls string) error {
 	for _, raw := range nodes.SplitURLs(urls) {
@@ -152,7 +160,7 @@ func checkAPIURLs(urls string) error {
 }
 
 // profileOverrideVars lists the environment variables that take precedence over a profile's settings.
-var profileOverrideVars = []string{"UNIBUS_PROFILE", "UNIBUS_API_URL", "UNIBUS_NATS_URL", "UNIBUS_CA", "UNIBUS_IDENTITY"}
+var profileOverrideVars = []string{"UNIBUS_CREDENTIAL", "UNIBUS_PROFILE", "UNIBUS_API_URL", "UNIBUS_NATS_URL", "UNIBUS_CA", "UNIBUS_IDENTITY"}
 
 // printProfileStatus tells the user whether later commands will use the named profile. If they will not, it prints the command
 // that fixes this.

@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"os"
 	"strconv"
 	"strings"
 	"time"
@@ -238,7 +237,7 @@ func runQueueDelete(ctx context.Context, a *app, r *client.Room, q client.QueueI
 }
 
 func queueWorkCommand(a *app) *cli.Command {
-	o := messaging.WorkerOptions{Command: &forward.Forwarder{Console: &a.Console, Environ: os.Environ()}}
+	o := messaging.WorkerOptions{Command: &forward.Forwarder{Console: &a.Console, Environ: commandEnviron()}}
 	return &cli.Command{
 		Name: "work", ArgsUsage: "ROOM NAME", Usage: "run a worker: pipe each job to a command",
 		Description: "The command gets the job on stdin, and UNIBUS_ROOM, _QUEUE, _TOPIC, _SENDER, _SEQ, _TIME and _DELIVERIES in the\n" +

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"io"
-	"os"
 	"runtime/debug"
 	"strings"
 	"time"
@@ -148,7 +147,7 @@ func runRequest(ctx context.Context, a *app, o messaging.RequestOptions, text st
 func replyCommand(a *app) *cli.Command {
 	var o messaging.ReplyOptions
 	var words []string
-	f := forward.Forwarder{Console: &a.Console, Environ: os.Environ()}
+	f := forward.Forwarder{Console: &a.Console, Environ: commandEnviron()}
 	return &cli.Command{
 		Name: "reply", ArgsUsage: "ROOM TOPIC [TEXT]", Usage: "respond to requests with a text, or with the output of a command",
 		Description: "In TOPIC, * and > are wildcards. --exec runs a command for each request, with the request on stdin,\n" +

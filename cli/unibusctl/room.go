@@ -77,7 +77,7 @@ func roomCreateCommand(a *app) *cli.Command {
 				return err
 			}
 			r.Durable = r.Durable || r.Retention.IsSparse()
-			if r.Owner == "" && a.settings.identity == "" {
+			if r.Owner == "" && !a.hasIdentity() {
 				return &term.UsageError{Problem: "a room needs an owner: set --owner USER, or --identity FILE"}
 			}
 			return a.makeChange(c.Context, func(ctx context.Context, b backend) (bus.Change, error) {
@@ -186,13 +186,13 @@ func parseByteSize(s string) (int64, error) {
 
 // ownKey returns the public key of --identity.
 func ownKey(a *app) (bus.UserKey, error) {
-	if a.settings.identity == "" {
+	if !a.hasIdentity() {
 		return bus.UserKey{}, &term.UsageError{
 			Problem: "this command needs your identity: set --identity FILE or UNIBUS_IDENTITY",
 			Next:    "unibusctl identity new --out FILE",
 		}
 	}
-	id, err := readSigner(a.settings.identity)
+	id, err := a.signer()
 	if err != nil {
 		return bus.UserKey{}, err
 	}

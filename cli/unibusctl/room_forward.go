@@ -41,7 +41,7 @@ func initWorker(a *app, s *messaging.ForwarderOptions, defaultTimeout time.Durat
 }
 
 func roomForwardCommand(a *app) *cli.Command {
-	s := messaging.ForwarderOptions{Forwarder: &forward.Forwarder{Console: &a.Console, Environ: os.Environ()}}
+	s := messaging.ForwarderOptions{Forwarder: &forward.Forwarder{Console: &a.Console, Environ: commandEnviron()}}
 	return &cli.Command{
 		Name: "forward", ArgsUsage: "ROOM", Usage: "run a forwarder: pipe each message to a command",
 		Description: "For failover, run the same line with the same identity on two machines: one works, and the other takes over when it\n" +

@@ -88,6 +88,9 @@ func rekeyAdmitCommand(id bus.RoomID, user string) string {
 // inheritRooms gives the user's current key access to the encrypted rooms of their previous keys, whose seeds `user rotate`
 // has saved. It only warns on failure, because a later command tries again.
 func inheritRooms(ctx context.Context, a *app, m memberClient) {
+	if a.usesCredentialKey() {
+		return
+	}
 	path := a.settings.identity + previousSeedsSuffix
 	data, err := bus.ReadSecret(path)
 	if err != nil {
@@ -136,7 +139,7 @@ func rotateKey(ctx context.Context, a *app, b backend, user string, to bus.UserK
 		}
 	}()
 	api, viaAPI := b.(*client.Client)
-	if own, err := readSigner(a.settings.identity); viaAPI && err == nil && own.Key() == u.SignPub {
+	if own, err := a.signer(); viaAPI && err == nil && own.Key() == u.SignPub {
 		return rotateOwnKey(ctx, a, api, own, to)
 	}
 	change, err := b.RotateUser(ctx, user, to)
@@ -220,6 +223,9 @@ func admitSuccessor(ctx context.Context, a *app, api *client.Client, own seal.Id
 func savePreviousSeed(a *app) (forget func(), err error) {
 	path := a.settings.identity + previousSeedsSuffix
 	nothing := func() {}
+	if err := requireProfileFiles(a, "taking over encrypted rooms"); a.usesCredentialKey() {
+		return nothing, err
+	}
 	seed, err := bus.ReadSecret(a.settings.identity)
 	if err != nil {
 		return nothing, err

@@ -22,8 +22,12 @@ import (
 const trustSuffix = ".trust"
 
 // trustFile returns the path of the file with the identity's pinned keys: the value of --trust, or else a file next to the
-// identity. A profile's trust file is used only together with that profile's identity.
+// identity. A profile's trust file is used only together with that profile's identity. It is empty for a credential without
+// --trust.
 func trustFile(a *app) string {
+	if a.usesCredentialKey() {
+		return a.settings.trust
+	}
 	if from := a.settingSource("trust"); from != a.settingSource("identity") && strings.HasPrefix(from, "profile ") {
 		return a.settings.identity + trustSuffix
 	}
@@ -32,8 +36,12 @@ func trustFile(a *app) string {
 
 // newRoomKeys returns the manager of an identity's keys for encrypted rooms. It prints security warnings to stderr.
 func newRoomKeys(a *app, api *client.Client, id seal.Identity, trust string) (*client.Keys, error) {
+	store := client.FileTrust(trust)
+	if trust == "" {
+		store = noTrustFile{}
+	}
 	return client.NewKeys(client.KeysConfig{
-		API: api, Identity: id, Trust: client.FileTrust(trust), Now: a.Now,
+		API: api, Identity: id, Trust: store, Now: a.Now,
 		OnAlert: newAlertPrinter(a),
 	})
 }
@@ -47,7 +55,7 @@ type memberClient struct {
 
 func newMemberClient(a *app, api *client.Client) (m memberClient, err error) {
 	m.api = api
-	if m.id, err = readSigner(a.settings.identity); err == nil {
+	if m.id, err = a.signer(); err == nil {
 		m.keys, err = newRoomKeys(a, api, m.id, trustFile(a))
 	}
 	return m, err

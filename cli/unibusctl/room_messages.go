@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"io"
-	"os"
 	"strings"
 	"time"
 
@@ -104,7 +103,7 @@ const execTimeout = 5 * time.Minute
 
 func roomSubCommand(a *app) *cli.Command {
 	var h messaging.SubscribeOptions
-	f := forward.Forwarder{Console: &a.Console, Environ: os.Environ()}
+	f := forward.Forwarder{Console: &a.Console, Environ: commandEnviron()}
 	return &cli.Command{
 		Name: "sub", ArgsUsage: "ROOM", Usage: "subscribe to a room, and print its messages",
 		Description: "A durable room reports any message that is missed. With --from and without --follow it prints the stored\n" +

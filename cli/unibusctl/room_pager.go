@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"maps"
 	"net/url"
-	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -76,7 +75,7 @@ func (p *pagerCommand) settings() []pagerSetting {
 
 func roomPagerCommand(a *app) *cli.Command {
 	p := &pagerCommand{}
-	p.Forwarder = &forward.Forwarder{Console: &a.Console, Environ: os.Environ(), MayOverlap: true} // a page must not wait
+	p.Forwarder = &forward.Forwarder{Console: &a.Console, Environ: commandEnviron(), MayOverlap: true} // a page must not wait
 	flags := append(forwarderFlags(a, &p.ForwarderOptions, "call"),
 		&cli.StringFlag{
 			Name: "link", Usage: "only print the link that subscribes the phone of `USER`, and ask that phone to confirm",
@@ -208,6 +207,9 @@ func (p *pagerCommand) run(ctx context.Context, a *app) error {
 		}
 		if p.link != "" {
 			return printNtfyLink(ctx, a, m, p.Options, p.link)
+		}
+		if p.MemoryFile == "" && a.usesCredentialKey() {
+			return term.Usagef("the pager remembers the confirmed phones in a file, and a credential has no place for it: set --state FILE")
 		}
 		p.MemoryFile = cmp.Or(p.MemoryFile, fmt.Sprintf("%s.pager.%s.%s", a.settings.identity, p.Room, p.Name))
 		return pager.Run(ctx, newMessagingSession(a, m, term.Program), p.Options)

@@ -7,6 +7,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/client"
 	"unibus.internal/bus/setting"
 	"unibus.internal/cli/unibusctl/term"
 )
@@ -34,6 +35,9 @@ func refuseSecrets(c *cli.Context) error {
 		if d, ok := f.(cli.DocGenerationFlag); ok && len(d.GetEnvVars()) > 0 {
 			place += " or " + d.GetEnvVars()[0]
 		}
+		if slices.ContainsFunc(values, bus.ContainsCredential) {
+			return misplacedCredentialError(place)
+		}
 		s, ok := f.(*cli.StringFlag)
 		return misplacedSecretError(place, ok && s.TakesFile && name != "out")
 	}
@@ -57,14 +61,25 @@ func misplacedSecretError(place string, takesFile bool) error {
 	return term.Usagef("%s has a secret, and is no place for one", place)
 }
 
+func misplacedCredentialError(place string) error {
+	return &term.UsageError{Problem: place + " has a secret: a credential, which belongs in " + client.CredentialVariable, Next: "unibusctl help ci"}
+}
+
 // hideSecretVariables makes a.Getenv return each setting without its secret, and warns about those that have one.
-// It is no error, because a script may set a variable that its commands do not use.
-func hideSecretVariables(a *app) {
+// It is no error, because a script may set a variable that its commands do not use. Only a misplaced credential is one.
+func hideSecretVariables(a *app) (err error) {
 	getenv, hidden := a.Getenv, map[string]string{}
 	for _, name := range append(setting.Names(term.Program), "NATS_URL", "NATS_CA", "NATS_TIMEOUT") {
-		if name != inviteVariable && bus.ContainsSecret(getenv(name)) {
-			hidden[name] = bus.RedactSecrets(getenv(name))
-			a.Infof("WARNING: %s has a secret, and is no place for one: %s", name, secretAdvice)
+		switch value := getenv(name); {
+		case bus.ContainsCredential(value) && name != client.CredentialVariable:
+			hidden[name], err = "", misplacedCredentialError(name)
+		case bus.ContainsCredential(value), name == inviteVariable, !bus.ContainsSecret(value):
+		case name == client.CredentialVariable:
+			hidden[name] = bus.RedactSecrets(value)
+			a.Infof("WARNING: %s has a secret of another kind, such as a key, an invite or a token", name)
+		default:
+			hidden[name] = bus.RedactSecrets(value)
+			a.Infof("WARNING: %s has a secret, and is no place for one: %s. For a key in a variable, see: unibusctl help ci", name, secretAdvice)
 		}
 	}
 	a.Getenv = func(name string) string {
@@ -73,4 +88,5 @@ func hideSecretVariables(a *app) {
 		}
 		return getenv(name)
 	}
+	return err
 }

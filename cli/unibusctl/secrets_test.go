@@ -21,6 +21,7 @@ var (
 	canarySeed    = "SUA" + strings.Repeat("CANARY", 9) + "C"
 	canarySecrets = []string{
 		canarySeed,
+		"ubc_" + strings.Repeat(canary, 150),
 		"ubi_0123456789abcdef_" + strings.Repeat(canary, 5) + "ca",
 		"https://n1:8470/hooks/ubh_" + strings.Repeat(canary, 5) + "ca",
 		"# created: today\nAGE-SECRET-KEY-1" + strings.Repeat("CANARY", 9),
@@ -157,6 +158,9 @@ func TestNoVariablePrintsASecret(t *testing.T) {
 	names := append(setting.Names(term.Program), "NATS_URL", "NATS_CA", "NATS_TIMEOUT")
 	for _, name := range slices.DeleteFunc(names, func(name string) bool { return name == "UNIBUS_INVITE" }) {
 		for _, secret := range canarySecrets {
+			if name == "UNIBUS_CREDENTIAL" && strings.HasPrefix(secret, "ubc_") {
+				continue // its place; credential.txtar has its errors
+			}
 			a, out, errw := testApp()
 			a.Getenv = func(n string) string { return map[string]string{name: secret}[n] }
 			a.run(t.Context(), []string{"env", "--json"})

@@ -14,6 +14,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/bus/setting"
+	"unibus.internal/bus/sig"
 	"unibus.internal/cli/unibusctl/nodes"
 	"unibus.internal/cli/unibusctl/term"
 )
@@ -31,7 +32,9 @@ type settings struct {
 	opsSeed  string // file with the seed of the ops nkey, for direct
 
 	profile client.Profile // the selected profile; zero if there is none
-	origins []settingOrigin
+	// credentialKey is the key of the profile if that is a credential. Otherwise it is nil.
+	credentialKey *sig.Identity
+	origins       []settingOrigin
 }
 
 // settingOrigin says where the value of one setting came from.
@@ -58,7 +61,11 @@ func globalSettings(a *app) []globalSetting {
 	p := a.settings.profile
 	natsURLs, apiURLs := strings.Join(p.NATSURLs, ","), strings.Join(p.APIURLs, ",")
 	return []globalSetting{
-		{name: "profile", env: []string{"UNIBUS_PROFILE"}, usage: "`NAME` or directory of a profile, with your key and the addresses of a cluster", profileValue: &p.Name},
+		{
+			name: "profile", env: []string{"UNIBUS_PROFILE"}, profileValue: &p.Name,
+			usage: "`PROFILE` with your key and the addresses of a cluster: a name, a directory, " +
+				"or a file with a credential ($UNIBUS_CREDENTIAL holds one itself)",
+		},
 		{name: "json", alias: "j", usage: "print data as JSON (also -o json)", boolDest: &a.JSON},
 		{name: "quiet", usage: "print only errors on stderr", boolDest: &a.Quiet},
 		{name: "yes", alias: "y", usage: "do not ask for confirmation", boolDest: &a.Yes},
@@ -144,7 +151,9 @@ func globalFlags(a *app) []cli.Flag {
 func (a *app) configure(c *cli.Context) error {
 	a.Quiet = c.Bool("quiet")
 	warnAboutUnknownVariables(a)
-	hideSecretVariables(a)
+	if err := hideSecretVariables(a); err != nil {
+		return err
+	}
 	if err := refuseSecrets(c); err != nil {
 		return err
 	}
@@ -164,7 +173,12 @@ func (a *app) configure(c *cli.Context) error {
 				return term.Usagef("%s: %v", o.From, err)
 			}
 		}
-		o.Value = nodes.WithoutUserinfo(o.Value)
+		switch o.Value = nodes.WithoutUserinfo(o.Value); {
+		case bus.IsInlineCA(o.Value):
+			o.Value = inCredential
+		case g.name == "identity" && a.usesCredentialKey():
+			o.Value, o.From = inCredential, "profile "+a.settings.profile.Name
+		}
 		a.settings.origins = append(a.settings.origins, o)
 	}
 	if p := a.settings.profile; p.Dir != "" {
@@ -198,11 +212,18 @@ func warnIfSSOExpiresSoon(a *app, p client.Profile) {
 	a.Infof("WARNING: your access ends at %s%s: run unibusctl join", term.FormatTime(&s.Ends), why)
 }
 
-// openProfile loads the named profile, or the selected one, into a.settings. It ignores errors for the commands join, local,
-// profile and version, which work without a profile.
+// openProfile loads a credential, the named profile or the selected one into a.settings. The commands join, local, profile
+// and version work without a profile: they ignore its errors, and all but profile save ignore a credential.
 func openProfile(a *app, name string) (err error) {
+	words := strings.Fields(a.Command)
+	isOptional := len(words) > 1 && slices.Contains([]string{"join", "local", "profile", "version"}, words[1])
+	if !isOptional || a.Command == term.Program+" profile save" {
+		if isFound, err := openCredential(a, name); isFound {
+			return err
+		}
+	}
 	a.settings.profile, err = client.OpenProfile(a.Getenv, name)
-	if words := strings.Fields(a.Command); len(words) > 1 && slices.Contains([]string{"join", "local", "profile", "version"}, words[1]) {
+	if isOptional {
 		return nil
 	}
 	return err
@@ -228,6 +249,8 @@ func findOrigin(a *app, c *cli.Context, g globalSetting) settingOrigin {
 		}
 	}
 	switch {
+	case g.name == "profile" && a.settings.credentialKey != nil:
+		return settingOrigin{g.name, "(a credential)", "env " + client.CredentialVariable}
 	case kept != "" && g.name == "profile":
 		return settingOrigin{g.name, kept, "unibusctl profile use"}
 	case kept != "":

@@ -40,7 +40,7 @@ func runSSOTest(ctx context.Context, a *app, file string) error {
 	if err != nil {
 		return err
 	}
-	identity, err := readSigner(a.settings.identity)
+	identity, err := a.signer()
 	if err != nil {
 		return err
 	}

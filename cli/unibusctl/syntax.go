@@ -23,10 +23,13 @@ func commandSyntax() term.Syntax {
 			"alerts": "alert list", "alert acknowledge": "alert ack", "alert close": "alert resolve", "alert silence": "alert snooze",
 			"webhook": "hook", "webhooks": "hook list", "connection": "conn", "connections": "conn list",
 			"queue show": "queue info", "queue rm": "queue delete", "worker": "queue work",
-			"queue dead-letters": "queue dead", "queue failed": "queue dead", "queue dlq": "queue dead",
+			"queue dead-letters": "queue dead", "queue failed": "queue dead", "queue dlq": "queue dead", "queue peek": "queue jobs",
 			"queue replay": "queue retry", "queue requeue": "queue retry", "consumers": "consumer list",
-			"tokens":         "token list",
-			"backup restore": "restore", "cluster doctor": "doctor",
+			"credentials": "credential", "creds": "credential", "machine create": "credential create", "machine add": "credential create",
+			"serviceaccount create": "credential create", "service-account create": "credential create",
+			"create serviceaccount": "credential create",
+			"tokens":                "token list",
+			"backup restore":        "restore", "cluster doctor": "doctor",
 			"room add-member": "room add", "room remove-member": "room remove", "room delete-file": "room rm",
 			"room rmm": "room delete-message", "room page": "room pager", "forwarders": "room forwarders",
 		},
@@ -59,7 +62,7 @@ func commandGroups() map[string][]term.Group {
 		"": {
 			group("Get started", "local", "join", "whoami", "ui"),
 			group("Rooms and messages", "room", "pub", "sub", "history", "queue", "consumer", "request", "reply", "hook", "alert"),
-			group("Users and access", "user", "invite", "account", "token", "conn", "acl", "audit", "apply", "access", "sso"),
+			group("Users and access", "user", "invite", "account", "token", "credential", "conn", "acl", "audit", "apply", "access", "sso"),
 			group("Operate the cluster", "status", "doctor", "check", "cluster", "backup", "restore"),
 			group("Install and migrate", "pki", "config", "deploy", "bootstrap", "import"),
 			group("Settings and tools", "profile", "identity", "env", "api", "completion", "version"),
@@ -126,6 +129,20 @@ func guessHints() map[string]term.UsageError {
 	add("an owner adds you, or you request access", "unibusctl room request --help", "room join")
 	add("a room keeps its name, but its members can move to a new room", "unibusctl room move --help", "room rename")
 	add("retention limits what a room keeps, and archive --messages purge deletes all of it", "unibusctl room set --help", "room purge")
+	add("a machine has one credential, and --replace gives it a new one", "unibusctl credential create --help",
+		"credential renew", "credential rotate", "credential replace")
+	add("a credential is shown only once, and belongs to a machine user", "unibusctl user list --machines", "credential list", "credential show")
+	add("a credential ends with its machine user", "unibusctl user revoke --help", "credential revoke", "credential rm", "credential delete")
+	add("a service account is a machine user, which credential create makes", "unibusctl user list --machines",
+		"serviceaccount", "serviceaccounts", "service-account", "sa", "machine", "machines")
+	add("a fleet is the machines that have joined with a reusable invite, which user list --machines shows", "unibusctl help fleets",
+		"fleet", "fleets", "host", "hosts")
+	add("a state room keeps values by topic, which pub --topic sets and room last reads; buckets need an application account",
+		"unibusctl room last --help", "kv", "bucket", "buckets")
+	add("apply shows the changes, and makes them only with --yes", "unibusctl apply --help", "diff", "plan", "access diff", "access plan")
+	add("status, queue list and consumer list have --watch, and conn list -v shows the traffic of each connection",
+		"unibusctl status --watch", "top", "stats")
+	add("the logs are files in the cluster's directory, by default ~/.local/share/unibus/local/n1/log/", "unibusctl help one-machine", "local logs", "local log")
 	add("retention is a setting of a room", "unibusctl room set --help", "room retention")
 
 	add("profiles select the cluster and the user: --profile NAME", "unibusctl profile list", "--context")
@@ -152,6 +169,12 @@ func guessHints() map[string]term.UsageError {
 		"account grant --for", "account grant --ttl", "token create --ttl")
 	add("the operator declares accounts: on one machine with local account, and else in the inventory", "unibusctl help declare-accounts",
 		"account add", "account create", "account remove", "account delete", "account rm")
+	add("credential create makes one machine, and --uses N an invite for many", "unibusctl credential create --help",
+		"invite create --machine", "user invite --machine")
+	add("a credential is in UNIBUS_CREDENTIAL, or --profile reads it from a pipe or file", "unibusctl help ci", "--credential", "--credentials")
+	add("an acknowledgement has no text, but the room takes a message", "unibusctl pub --help",
+		"alert ack --comment", "alert ack --message", "alert ack -m", "alert ack --note", "alert resolve --comment", "alert snooze --comment")
+	add("responses are printed as they arrive, each after its sender's name: pipe them through sort", "", "request --sort", "request --sorted")
 	add("the role is --role admin", "", "user add --admin", "user set --admin", "invite create --admin")
 	add("the name is an argument, or --handle", "", "user add --name", "invite create --name", "invite create --user")
 	return hints

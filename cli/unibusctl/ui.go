@@ -36,6 +36,9 @@ func uiCommand(a *app) *cli.Command {
 }
 
 func runUI(ctx context.Context, a *app, listen string, open bool) error {
+	if a.usesCredentialKey() {
+		return &term.UsageError{Problem: "the web UI keeps what you have read beside your key file, and a credential has none", Next: "unibusctl help ci"}
+	}
 	return withMemberClient(a, "the page needs a user's identity", func(m memberClient) error {
 		starting, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
 		inheritRooms(starting, a, m)

@@ -141,6 +141,8 @@ func joinEach[T any](list []T, describe func(T) string) string {
 
 // showInvites prints invites. handles has the names of the users who have used one.
 func showInvites(a *app, invites []bus.InviteInfo, handles map[bus.UserKey]bus.Handle) error {
+	// Without the column, a list with a reusable invite still has space for the rooms.
+	hasRoles := slices.ContainsFunc(invites, func(i bus.InviteInfo) bool { return i.Role != bus.Member })
 	return showList(a, invites, table.Row{"id", "status", "user", "role", "expires", "rooms"}, func(i bus.InviteInfo) table.Row {
 		status, user, expires := string(i.Status), string(i.Handle), ""
 		rooms := joinEach(i.Rooms, func(r bus.InvitedRoom) string { return fmt.Sprintf("%s:%s", r.Room, r.Role) })
@@ -160,6 +162,9 @@ func showInvites(a *app, invites []bus.InviteInfo, handles map[bus.UserKey]bus.H
 			status, rooms = "invalidated", strings.TrimSpace(rooms+" ("+i.Dead+")")
 		default:
 			status, expires = inviteStatus(a, i), expiresIn(a, &i.ExpiresAt)
+		}
+		if !hasRoles {
+			i.Role = ""
 		}
 		return table.Row{i.ID, status, user, i.Role, expires, rooms}
 	})

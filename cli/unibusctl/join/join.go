@@ -180,7 +180,7 @@ func (j *Session) SaveCA(ctx context.Context) error {
 		return j.makeProfileDir()
 	}
 	if j.CA != "" {
-		data, err := bus.ReadText(j.CA)
+		data, err := bus.ReadCA(j.CA)
 		if err != nil {
 			return bus.E(bus.Invalid, "the CA cannot be read: %w", err)
 		}

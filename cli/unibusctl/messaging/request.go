@@ -44,6 +44,10 @@ func (t *Session) Request(ctx context.Context, o RequestOptions) error {
 				return bus.E(bus.Unavailable, "%w", err).
 					WithHint("check the topic, and that its responder runs. To see who is connected, as an owner: unibusctl room members %s --presence", o.Room)
 			}
+			if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
+				return bus.E(bus.Unavailable, "no response within %s: %w", bus.BriefDuration(cmp.Or(t.Timeout, defaultRequestTimeout)), err).
+					WithHint("if the responder is slow, wait longer with --timeout, up to 1m")
+			}
 			if err == nil {
 				err = t.printResponse(ctx, m, names, o.Max == 1)
 			}
@@ -63,7 +67,8 @@ func (t *Session) Request(ctx context.Context, o RequestOptions) error {
 func summarizeResponses(count, wanted, failed int, failure error) error {
 	switch {
 	case count < wanted:
-		return bus.E(bus.Unavailable, "only %d of %d responses have arrived in time", count, wanted)
+		return bus.E(bus.Unavailable, "only %d of %d responses have arrived in time", count, wanted).
+			WithHint("if a responder is slow, wait longer with --timeout, up to 1m")
 	case failed > 0 && wanted == 1:
 		return bus.E(bus.Invalid, "%w", failure)
 	case failed > 0:

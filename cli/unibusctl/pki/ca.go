@@ -303,6 +303,8 @@ func readKey(path string) (crypto.Signer, error) {
 func readPEM(path, kind string) ([][]byte, error) {
 	data, err := bus.ReadText(path)
 	switch {
+	case bus.IsInlineCA(path):
+		data = []byte(path)
 	case errors.Is(err, fs.ErrNotExist):
 		return nil, errMissing
 	case err != nil:

@@ -13,9 +13,15 @@ import (
 //
 //	unibusctl WORD... PARTIAL --generate-bash-completion
 //
-// The answer has one "candidate<TAB>description" per line. It is empty where a file
-// name belongs, so that the shell completes files itself.
+// The answer has one "candidate<TAB>description" per line. If it is empty, the shell completes files itself.
 const completionFlag = "--generate-bash-completion"
+
+// noFilesLine begins the answer where no file name belongs. Only a script that sets noFilesVariable gets it, because the
+// installed scripts of earlier releases would offer it as a candidate.
+const (
+	noFilesLine     = ":nofiles"
+	noFilesVariable = "_UNIBUSCTL_NOFILES"
+)
 
 // completionRequest reports whether argv is a shell completion request, and returns its words. The last word is the
 // one being completed.
@@ -42,6 +48,11 @@ func printCompletions(ctx context.Context, c *Console, root *cli.Command, words 
 		done = done[:len(done)-1]
 	}
 	line, _ := c.Syntax.parse(root, done) // the line is unfinished, so errors are normal
+	if c.Getenv(noFilesVariable) != "" && !line.mayBeFile(flag, words) {
+		if err := c.Out.print(noFilesLine + "\n"); err != nil {
+			return err
+		}
+	}
 	var out []candidate
 	if flag == nil {
 		out = line.candidates(partial)
@@ -59,6 +70,24 @@ func printCompletions(ctx context.Context, c *Console, root *cli.Command, words 
 		}
 	}
 	return nil
+}
+
+// filePlaceholders stand for paths, or for commands, which begin with one.
+var filePlaceholders = []string{"FILE", "DIR", "BINARY", "PROGRAM", "COMMAND", "nodes.env"}
+
+// mayBeFile reports whether the last of words, which is the value of flag or else an argument, may name a file.
+func (l *commandLine) mayBeFile(flag cli.Flag, words []string) bool {
+	// Bash makes words of a redirection, and of the equals sign in --out=FILE.
+	isOperator := func(word string) bool { return word != "" && strings.Trim(word, "<>=") == "" }
+	if strings.ContainsAny(words[len(words)-1], "/~=") || slices.ContainsFunc(words[max(len(words)-2, 0):], isOperator) {
+		return true
+	}
+	if s, ok := flag.(*cli.StringFlag); ok && (s.TakesFile || isDirectoryFlag(s)) {
+		return true
+	}
+	name := l.nextPlaceholder(flag)
+	isUnknown := flag != nil && name == ""
+	return isUnknown || slices.ContainsFunc(strings.Split(name, "|"), func(s string) bool { return slices.Contains(filePlaceholders, s) })
 }
 
 // flagAwaitingValue returns the last flag on the line if its value is still missing, or nil.
@@ -103,6 +132,7 @@ func completeValues(ctx context.Context, c *Console, line *commandLine, name str
 	choices := strings.Split(name, "|")
 	for _, choice := range choices {
 		noun, _, _ := strings.Cut(strings.TrimRight(choice, "]"), "[") // USER[:ROLE]
+		noun, _, _ = strings.Cut(noun, ":")
 		switch {
 		case noun == "":
 		case noun != strings.ToUpper(noun):
@@ -182,8 +212,12 @@ _unibusctl() {
 	local line
 	COMPREPLY=()
 	while IFS= read -r line; do
-		COMPREPLY+=("${line%%$'\t'*}")
-	done < <("${COMP_WORDS[0]}" "${COMP_WORDS[@]:1:COMP_CWORD-1}" "$cur" --generate-bash-completion 2>/dev/null)
+		if [[ $line == :nofiles ]]; then
+			compopt +o bashdefault +o default 2>/dev/null
+		else
+			COMPREPLY+=("${line%%$'\t'*}")
+		fi
+	done < <(_UNIBUSCTL_NOFILES=1 "${COMP_WORDS[0]}" "${COMP_WORDS[@]:1:COMP_CWORD-1}" "$cur" --generate-bash-completion 2>/dev/null)
 }
 complete -o bashdefault -o default -F _unibusctl unibusctl
 `
@@ -191,13 +225,17 @@ complete -o bashdefault -o default -F _unibusctl unibusctl
 const zshCompletion = `#compdef unibusctl
 _unibusctl() {
 	local -a candidates
-	local line
+	local line nofiles
 	while IFS= read -r line; do
-		candidates+=("${${line%%$'\t'*}//:/\\:}:${line#*$'\t'}")
-	done < <("${words[1]}" "${(@)words[2,CURRENT-1]}" "${words[CURRENT]}" --generate-bash-completion 2>/dev/null)
+		if [[ $line == :nofiles ]]; then
+			nofiles=1
+		else
+			candidates+=("${${line%%$'\t'*}//:/\\:}:${line#*$'\t'}")
+		fi
+	done < <(_UNIBUSCTL_NOFILES=1 "${words[1]}" "${(@)words[2,CURRENT-1]}" "${words[CURRENT]}" --generate-bash-completion 2>/dev/null)
 	if (( ${#candidates} )); then
 		_describe 'unibusctl' candidates
-	else
+	elif [[ -z $nofiles ]]; then
 		_files
 	fi
 }
@@ -211,8 +249,8 @@ fi
 const fishCompletion = `# fish completion for unibusctl
 function __unibusctl_candidates
 	set -l words (commandline -opc) (commandline -ct)
-	$words[1] $words[2..-1] --generate-bash-completion 2>/dev/null
+	env _UNIBUSCTL_NOFILES=1 $words[1] $words[2..-1] --generate-bash-completion 2>/dev/null
 end
-complete -c unibusctl -f -a '(__unibusctl_candidates)'
+complete -c unibusctl -f -a '(__unibusctl_candidates | string match -v :nofiles)'
 complete -c unibusctl -n 'test -z "$(__unibusctl_candidates)"' -F
 `

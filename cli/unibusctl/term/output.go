@@ -160,6 +160,9 @@ func (c *Console) Stdin() io.Reader {
 	return interruptibleReader{c}
 }
 
+// IsStdinTerminal reports whether a person types the input.
+func (c *Console) IsStdinTerminal() bool { return isTerminal(c.In) }
+
 // WatchEnterKey returns a channel that receives a value each time the user presses Enter, until ctx is done. It returns nil
 // if stdin is not a terminal.
 func (c *Console) WatchEnterKey(ctx context.Context) <-chan struct{} {

@@ -1,0 +1,84 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+
+	"unibus.internal/bus"
+)
+
+// The command of --exec inherits a credential or a profile, but not the name of a pipe that has been read.
+func TestCommandsInheritNoSpentCredential(t *testing.T) {
+	for line, want := range map[string]string{
+		"UNIBUS_CREDENTIAL=ubc_abc":  "UNIBUS_CREDENTIAL=ubc_abc",
+		"UNIBUS_PROFILE=./bot":       "UNIBUS_PROFILE=./bot",
+		"UNIBUS_PROFILE=/dev/stdin":  "UNIBUS_CREDENTIAL=",
+		"UNIBUS_PROFILE=/dev/fd/63":  "UNIBUS_CREDENTIAL=",
+		"UNIBUS_CREDENTIAL=-":        "UNIBUS_CREDENTIAL=",
+		"UNIBUS_IDENTITY=/dev/fd/63": "UNIBUS_IDENTITY=/dev/fd/63",
+	} {
+		t.Run(line, func(t *testing.T) {
+			name, value, _ := strings.Cut(line, "=")
+			t.Setenv(name, value)
+			if got := commandEnviron(); !slices.Contains(got, want) || (line != want && slices.Contains(got, line)) {
+				t.Errorf("the command does not get only %s", want)
+			}
+		})
+	}
+}
+
+// stepRecorder fails at one change, which a cluster cannot be made to do.
+type stepRecorder struct {
+	backend
+	steps  []string
+	failAt int
+}
+
+func (r *stepRecorder) step(name string) (bus.Change, error) {
+	if len(r.steps) == r.failAt {
+		return bus.Change{}, bus.E(bus.Unavailable, "no quorum")
+	}
+	r.steps = append(r.steps, name)
+	return bus.Change{Verified: true}, nil
+}
+
+func (r *stepRecorder) AddUser(_ context.Context, _ bus.UserKey, _ bus.Handle, role bus.Role) (bus.Change, error) {
+	return r.step("add " + string(role))
+}
+
+func (r *stepRecorder) PatchUser(_ context.Context, _ string, p bus.UserPatch) (bus.Change, error) {
+	if p.Role != nil {
+		return r.step("make " + string(*p.Role))
+	}
+	return r.step("mark")
+}
+
+func (r *stepRecorder) AdmitMember(context.Context, bus.RoomID, string, bus.MemberGrant) (bus.Change, error) {
+	return r.step("admit")
+}
+
+// A machine becomes an admin last, and each failure before that says how to go on.
+func TestUnfinishedMachineIsNoAdmin(t *testing.T) {
+	steps := []string{"add member", "mark", "admit", "make admin"}
+	for failAt, hint := range []string{
+		"repeat the command; if ci exists then, first: unibusctl user set ci --machine",
+		"unibusctl user set ci --machine; then repeat the command with --replace",
+		"repeat the command with --replace",
+		"repeat the command with --replace",
+		"",
+	} {
+		a, _, _ := testApp()
+		r := &stepRecorder{failAt: failAt}
+		s := machineSetup{backend: r, machineAccess: machineAccess{handle: "ci", role: bus.Admin, rooms: []bus.InvitedRoom{{Room: "ops"}}}}
+		got := ""
+		if e, ok := errors.AsType[*bus.Error](s.run(t.Context(), a, nil)); ok {
+			got = e.Hint
+		}
+		if got != hint || !slices.Equal(r.steps, steps[:failAt]) {
+			t.Errorf("after %q the hint is %q", r.steps, got)
+		}
+	}
+}
