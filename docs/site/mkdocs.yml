@@ -57,6 +57,7 @@ nav:
       - use/sign-in.md
       - use/fleets.md
       - use/access-as-a-file.md
+      - use/ci.md
       - use/page.md
   - Write programs:
       - use/programs.md

@@ -153,6 +153,7 @@ var shortened = []struct {
 	{"ubi_...", regexp.MustCompile(`ubi_[\w-]{16,}`)},
 	{"ubh_...", regexp.MustCompile(`ubh_[\w-]{16,}`)},
 	{"uba_...", regexp.MustCompile(`uba_[\w-]{16,}`)},
+	{"ubc_...", regexp.MustCompile(`ubc_\w{16,}`)},
 	{"ubt_...", regexp.MustCompile(`ubt_[\w-]{16,}`)},
 	{"--ca-pin 5f2c...", regexp.MustCompile(`--ca-pin [0-9a-f]{64}`)},
 	{"--admin U...", regexp.MustCompile(`--admin U[A-Z2-7]{55}`)},
