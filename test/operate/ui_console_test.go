@@ -172,7 +172,8 @@ func TestUIStatements(t *testing.T) {
 	c := console{page.Tab, t}
 	c.visit("happened", "A health check tried an unknown key")
 	c.Wait(consoleTimeout, `/^doctor-\w+-gone was denied access\.$/.test(document.querySelector("h1").textContent)`)
-	c.Wait(time.Second, `!document.body.innerText.includes("Somebody with an unknown key")`)
+	// The test's cluster has tried unknown keys of its own, before alice was registered. The newest event is at the top.
+	c.Wait(time.Second, `!document.body.innerText.split("admin registered alice")[0].includes("Somebody with an unknown key")`)
 	f.API(1, f.bob).Want(t, http.StatusForbidden, "GET", "/v1/users", nil)
 	c.see("bob could not do user.list")
 	c.wantTexts("h1", "2 users were denied access.")
