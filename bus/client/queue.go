@@ -341,7 +341,8 @@ func (q *Queue) Info(ctx context.Context) (QueueInfo, error) {
 	}
 	_, err = q.room.conn.callJetStream(ctx, "STREAM.INFO."+bus.RoomStream(q.room.id), request, &subjects)
 	info.DeadLetters = subjects.Total
-	if needsNodes := info.InProgress > 0 || info.DeadLetters > 0 || c.Paused; err == nil && needsNodes {
+	onlyRetriesWait := info.Waiting > 0 && info.OldestAt == nil // a client does not see their filter
+	if needsNodes := info.InProgress > 0 || info.DeadLetters > 0 || c.Paused || onlyRetriesWait; err == nil && needsNodes {
 		return q.withStatus(ctx, info)
 	}
 	return info, q.explain(err)

@@ -176,6 +176,9 @@ func (w *world) checkReservedSpace(t *testing.T) {
 	}
 	must(api.DiscardDeadLetters(timeout(t), "failing", "work", bus.DeadLetterSelection{Jobs: []uint64{2}}))(t)
 	must(api.RetryDeadLetters(timeout(t), "failing", "work", bus.DeadLetterSelection{All: true}))(t)
+	if info := must(queue.Info(timeout(t)))(t); info.Waiting > 0 && info.OldestAt == nil {
+		t.Errorf("retried jobs have no age: %+v", info)
+	}
 	take(t, queue, names[2:]...)
 	waitForSpace(t, room, "work", "last")
 	if info := must(queue.Info(timeout(t)))(t); info.DeadLetters != 0 || info.Waiting != 1 {
