@@ -143,6 +143,7 @@ func joinEach[T any](list []T, describe func(T) string) string {
 func showInvites(a *app, invites []bus.InviteInfo, handles map[bus.UserKey]bus.Handle) error {
 	// Without the column, a list with a reusable invite still has space for the rooms.
 	hasRoles := slices.ContainsFunc(invites, func(i bus.InviteInfo) bool { return i.Role != bus.Member })
+	hasReusable := slices.ContainsFunc(invites, func(i bus.InviteInfo) bool { return i.Reusable != nil })
 	return showList(a, invites, table.Row{"id", "status", "user", "role", "expires", "rooms"}, func(i bus.InviteInfo) table.Row {
 		status, user, expires := string(i.Status), string(i.Handle), ""
 		rooms := joinEach(i.Rooms, func(r bus.InvitedRoom) string { return fmt.Sprintf("%s:%s", r.Room, r.Role) })
@@ -163,7 +164,7 @@ func showInvites(a *app, invites []bus.InviteInfo, handles map[bus.UserKey]bus.H
 		default:
 			status, expires = inviteStatus(a, i), expiresIn(a, &i.ExpiresAt)
 		}
-		if !hasRoles {
+		if hasReusable && !hasRoles {
 			i.Role = ""
 		}
 		return table.Row{i.ID, status, user, i.Role, expires, rooms}

@@ -126,6 +126,10 @@ func TestPlanQueues(t *testing.T) {
 			want: "+create queue pdf of room jobs\ntopics pdf pdf.>, max_deliver 5, ack_wait 30s, max_pending 1000",
 		},
 		"a missing setting": {old: "max_deliver: unlimited, ", want: "+change queue mail of room jobs\nmax_deliver 5 instead of unlimited"},
+		"other topics": {
+			old: "      resize:\n", new: "      resize: {topics: [scale]}\n",
+			want: "+change queue resize of room jobs\ntopics scale instead of resize resize.>\nunfinished jobs: 3; no worker gets those that the new topics do not match",
+		},
 		"left alone":        {old: mailEntry, want: "alone: delete queue mail of room jobs"},
 		"idle":              {old: mailEntry, o: prune, want: "-delete queue mail of room jobs"},
 		"unfinished":        {old: "      resize:\n", o: prune, want: deletion + "\nnothing was changed: queue resize of room jobs has unfinished jobs"},

@@ -227,6 +227,10 @@ func (p *planner) planQueue(id bus.RoomID, name string, entry Queue, have bus.Co
 		return bus.Change{Already: already, Verified: true}, err
 	})
 	p.addDetails(describeQueueChange(have, want))
+	losesTopic := slices.ContainsFunc(have.Topics, func(topic string) bool { return !slices.Contains(want.Topics, topic) })
+	if losesTopic && have.Unfinished > 0 {
+		p.addDetails(fmt.Sprintf("unfinished jobs: %d; no worker gets those that the new topics do not match", have.Unfinished))
+	}
 	if _, storesMessages := p.Queues[id]; storesMessages && have.Name == "" && !fromNow {
 		p.addDetails("it also takes the jobs that the room has stored, unless it has from: now")
 	}

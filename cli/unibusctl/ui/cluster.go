@@ -377,7 +377,7 @@ func (p *clusterView) setMetrics(all []nodeReports, now time.Time) {
 		for _, s := range n.peerReport.Streams {
 			f := streamUsage{Contents: s.Stream, Leader: n.name, WhenFull: "changes are refused", NodeStream: s}
 			if room, is := strings.CutPrefix(s.Stream, bus.RoomStream("")); is {
-				f.Contents, f.WhenFull = "room "+room, "oldest messages are dropped"
+				f.Contents, f.WhenFull = "room "+room, "oldest messages are dropped; job and state rooms refuse new ones"
 			} else if known, is := streamDescriptions[s.Stream]; is {
 				f.Contents, f.WhenFull = known[0], cmp.Or(known[1], f.WhenFull)
 			}
