@@ -101,6 +101,10 @@ func TestCIWorkflow(t *testing.T) {
 
 	s.want(s.runLine("admin", "unibusctl room add ops zoe --role writer"), 0, "")
 	s.want(run("drift"), 1, "zoe")
+
+	propose(exported) // one of very few users leaves
+	s.want(run("plan"), 0, "suspend zoe")
+	s.want(run("apply"), 0, "")
 	if left, err := os.ReadDir(filepath.Join(s.homes, "runner")); err != nil || len(left) > 0 {
 		t.Errorf("the jobs have written %v: %v", left, err)
 	}
