@@ -96,8 +96,8 @@ func (m MemberInfo) Owns() bool {
 // Giver is the former name of [KeyGiven.RotatedByName].
 //
 // Deprecated: Use [KeyGiven.RotatedByName].
-func (g KeyRotation) Giver() string {
-	return g.RotatedByName()
+func (r KeyRotation) Giver() string {
+	return r.RotatedByName()
 }
 
 // AuditCrowded is the former name of [AuditConnectionLimit].

@@ -237,8 +237,8 @@ type QuotaUsage struct {
 
 // Allows reports whether adding more to the usage stays within the limit. A decrease is always allowed, because a user
 // above the limit must be able to free space.
-func (s QuotaUsage) Allows(more int64) bool {
-	return more <= 0 || s.Limit == 0 || s.Used+more <= s.Limit
+func (u QuotaUsage) Allows(more int64) bool {
+	return more <= 0 || u.Limit == 0 || u.Used+more <= u.Limit
 }
 
 // MemberLimits are the default quota of a member.

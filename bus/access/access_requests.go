@@ -24,23 +24,23 @@ type pendingRequest struct {
 // Users cannot approve their own requests, unless they are members of the trusted room named in the room's GrantTo setting.
 // through is then that room, and the grant ends no later than the membership there. GrantTo does not apply to an encrypted
 // room, because its key comes from an owner's client.
-func (a pendingRequest) maxGrant(now time.Time) (g bus.MemberGrant, through bus.RoomID, err error) {
-	r, end := a.request, now.Add(a.request.Duration()).UTC().Truncate(time.Millisecond)
-	answered := r.Refused || a.membership.Answers != nil && !r.At.After(*a.membership.Answers)
+func (p pendingRequest) maxGrant(now time.Time) (g bus.MemberGrant, through bus.RoomID, err error) {
+	r, end := p.request, now.Add(p.request.Duration()).UTC().Truncate(time.Millisecond)
+	answered := r.Refused || p.membership.Answers != nil && !r.At.After(*p.membership.Answers)
 	switch {
-	case answered, r.At.IsZero(), now.Sub(r.At) >= bus.AccessRequestTTL, a.room.Status != bus.RoomActive, r.At.Before(a.room.CreatedAt):
+	case answered, r.At.IsZero(), now.Sub(r.At) >= bus.AccessRequestTTL, p.room.Status != bus.RoomActive, r.At.Before(p.room.CreatedAt):
 		return g, "", errNoPendingRequest
 	case r.Role != bus.Reader && r.Role != bus.Writer:
 		return g, "", bus.E(bus.Forbidden, "a request for access gives at most the rights of a writer")
-	case !a.selfApproval:
-	case a.room.GrantTo == "" || a.room.Encrypted || !qualifiesForGrantTo(a.trustedMembership, r.At):
+	case !p.selfApproval:
+	case p.room.GrantTo == "" || p.room.Encrypted || !qualifiesForGrantTo(p.trustedMembership, r.At):
 		return g, "", bus.E(bus.Forbidden, "nobody answers their own request")
 	default:
-		if through = a.room.GrantTo; a.trustedMembership.ExpiresAt != nil && a.trustedMembership.PermanentRole() == "" &&
-			a.trustedMembership.ExpiresAt.Before(end) {
-			end = *a.trustedMembership.ExpiresAt
+		if through = p.room.GrantTo; p.trustedMembership.ExpiresAt != nil && p.trustedMembership.PermanentRole() == "" &&
+			p.trustedMembership.ExpiresAt.Before(end) {
+			end = *p.trustedMembership.ExpiresAt
 		}
-		end = *earlierExpiry(&end, a.maxExpiry)
+		end = *earlierExpiry(&end, p.maxExpiry)
 	}
 	return bus.MemberGrant{Role: r.Role, ExpiresAt: &end}, through, nil
 }

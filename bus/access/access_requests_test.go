@@ -37,24 +37,24 @@ func newRequestFixture(t *testing.T) *requestFixture {
 	return a
 }
 
-func (a *requestFixture) put(key string, record any) {
-	a.rev++
-	put(a.t, a.records, a.rev, key, encode(a.t, record))
+func (f *requestFixture) put(key string, record any) {
+	f.rev++
+	put(f.t, f.records, f.rev, key, encode(f.t, record))
 }
 
-func (a *requestFixture) store() {
-	a.user.Asks = &[]bus.AccessRequest{a.request}
-	a.put(a.bob.Hex(), a.user)
-	a.put(a.ann.Hex(), goodUser(a.ann, "ann"))
-	a.put(access.RoomKey("ops"), a.ops)
-	a.put(access.RoomKey("oncall"), a.oncall)
-	a.put(access.MemberKey("oncall", a.bob), a.inOncall)
-	if a.inOps != nil {
-		a.put(access.MemberKey("ops", a.bob), *a.inOps)
+func (f *requestFixture) store() {
+	f.user.Asks = &[]bus.AccessRequest{f.request}
+	f.put(f.bob.Hex(), f.user)
+	f.put(f.ann.Hex(), goodUser(f.ann, "ann"))
+	f.put(access.RoomKey("ops"), f.ops)
+	f.put(access.RoomKey("oncall"), f.oncall)
+	f.put(access.MemberKey("oncall", f.bob), f.inOncall)
+	if f.inOps != nil {
+		f.put(access.MemberKey("ops", f.bob), *f.inOps)
 	}
 }
 
-func (a *requestFixture) after(d time.Duration) *time.Time { return new(a.records.T.Add(d)) }
+func (f *requestFixture) after(d time.Duration) *time.Time { return new(f.records.T.Add(d)) }
 
 // Each case gives the granted duration, or the error, for approval by an owner and for self-approval.
 func TestAccessRequestGrant(t *testing.T) {

@@ -90,35 +90,35 @@ func newInvitationFixture(t *testing.T) *invitationFixture {
 	return w
 }
 
-func (w *invitationFixture) at(minutes int) *time.Time {
-	at := w.invitedAt.Add(time.Duration(minutes) * time.Minute)
+func (f *invitationFixture) at(minutes int) *time.Time {
+	at := f.invitedAt.Add(time.Duration(minutes) * time.Minute)
 	return &at
 }
 
-func (w *invitationFixture) putUser(k bus.UserKey, edit func(*bus.User)) {
+func (f *invitationFixture) putUser(k bus.UserKey, edit func(*bus.User)) {
 	u := goodUser(k, "ann")
 	if edit != nil {
 		edit(&u)
 	}
-	w.rev++
-	put(w.t, w.view, w.rev, k.Hex(), encode(w.t, u))
+	f.rev++
+	put(f.t, f.view, f.rev, k.Hex(), encode(f.t, u))
 }
 
-func (w *invitationFixture) putMember(k bus.UserKey, edit func(*bus.Membership)) {
-	m, _, ok := w.view.State().Membership("team", k)
+func (f *invitationFixture) putMember(k bus.UserKey, edit func(*bus.Membership)) {
+	m, _, ok := f.view.State().Membership("team", k)
 	if !ok {
-		m = bus.Membership{V: 1, Room: "team", User: k, Role: bus.Writer, Status: bus.Present, AddedAt: w.invitedAt}
+		m = bus.Membership{V: 1, Room: "team", User: k, Role: bus.Writer, Status: bus.Present, AddedAt: f.invitedAt}
 	}
 	edit(&m)
-	w.rev++
-	put(w.t, w.view, w.rev, access.MemberKey("team", k), encode(w.t, m))
+	f.rev++
+	put(f.t, f.view, f.rev, access.MemberKey("team", k), encode(f.t, m))
 }
 
 // rotate gives ann another key two minutes after the invitation. The old one ends at that
 // time.
-func (w *invitationFixture) rotate(ends *time.Time) {
-	next := newKey(w.t)
-	w.putUser(next, func(u *bus.User) { u.Rotates, u.CreatedAt = &w.ann, *w.at(2) })
-	w.putMember(next, func(m *bus.Membership) { m.Role, m.AddedAt = bus.Owner, *w.at(2) })
-	w.putUser(w.ann, func(u *bus.User) { u.Status, u.RevokedAt, u.RotatedTo = bus.Revoked, ends, &next })
+func (f *invitationFixture) rotate(ends *time.Time) {
+	next := newKey(f.t)
+	f.putUser(next, func(u *bus.User) { u.Rotates, u.CreatedAt = &f.ann, *f.at(2) })
+	f.putMember(next, func(m *bus.Membership) { m.Role, m.AddedAt = bus.Owner, *f.at(2) })
+	f.putUser(f.ann, func(u *bus.User) { u.Status, u.RevokedAt, u.RotatedTo = bus.Revoked, ends, &next })
 }

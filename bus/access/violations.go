@@ -60,23 +60,23 @@ type violationFinder struct {
 	found       []Violation
 }
 
-func (r *violationFinder) report(end, format string, args ...any) {
-	r.found = append(r.found, Violation{fmt.Sprintf(format, args...), end})
+func (f *violationFinder) report(end, format string, args ...any) {
+	f.found = append(f.found, Violation{fmt.Sprintf(format, args...), end})
 }
 
 // lookupPerson returns the Person for name, the author of a record as stored in fields such as AddedBy. ok is false if name is
 // an operator or a service rather than a user key.
-func (r *violationFinder) lookupPerson(name string) (p Person, ok bool) {
+func (f *violationFinder) lookupPerson(name string) (p Person, ok bool) {
 	k, err := bus.ParseUserKey(name)
 	if err != nil {
 		return p, false
 	}
-	return r.Person(k), true
+	return f.Person(k), true
 }
 
 // lastChange returns the newest audit entry about p whose Detail contains one of words, or the zero entry.
-func (r *violationFinder) lastChange(p Person, words ...string) (last bus.AuditEntry) {
-	for _, e := range r.userChanges[p.First] {
+func (f *violationFinder) lastChange(p Person, words ...string) (last bus.AuditEntry) {
+	for _, e := range f.userChanges[p.First] {
 		if slices.ContainsFunc(words, func(word string) bool { return strings.Contains(e.Detail, word) }) {
 			last = e
 		}
@@ -85,36 +85,36 @@ func (r *violationFinder) lastChange(p Person, words ...string) (last bus.AuditE
 }
 
 // expiryAt returns the admin-set expiry that p had at time at. It returns nil if p has none, or if it was set after that time.
-func (r *violationFinder) expiryAt(p Person, at time.Time) *time.Time {
-	if r.lastChange(p, "expiry").At.After(at) {
+func (f *violationFinder) expiryAt(p Person, at time.Time) *time.Time {
+	if f.lastChange(p, "expiry").At.After(at) {
 		return nil
 	}
 	return FixedExpiry(p.User)
 }
 
-func (r *violationFinder) maySetGrantTo(p Person, id bus.RoomID) bool {
-	return p.ActiveAt(r.Now) && MayDelegate(r.State, p.Key.NKey(), Delegation{Room: id, Control: true}) == nil
+func (f *violationFinder) maySetGrantTo(p Person, id bus.RoomID) bool {
+	return p.ActiveAt(f.Now) && MayDelegate(f.State, p.Key.NKey(), Delegation{Room: id, Control: true}) == nil
 }
 
 // checkGrantTo reports whether room.GrantTo, the setting that approves access requests automatically, may have been set by a
 // user who could not set it today. It records a Violation in that case, and also if the setting has become void.
-func (r *violationFinder) checkGrantTo(room bus.Room) (suspect bool) {
+func (f *violationFinder) checkGrantTo(room bus.Room) (suspect bool) {
 	unset := bus.Command("unibusctl room set %s --grant-to ''", room.ID)
-	if _, _, reason := GrantTo(r.State, room); reason != "" {
-		r.report(unset, "room %s no longer lets the members of %s in: %s. Set --grant-to again if you want it", room.ID,
+	if _, _, reason := GrantTo(f.State, room); reason != "" {
+		f.report(unset, "room %s no longer lets the members of %s in: %s. Set --grant-to again if you want it", room.ID,
 			room.GrantTo, reason)
 	}
 	if room.GrantTo == "" || room.GrantToBy != "" {
 		return false
 	}
-	editors := r.editors[room.ID]
-	trusted, _, _ := r.Room(room.GrantTo)
-	if _, _, known := r.Membership(room.ID, r.Person(trusted.Creator).Key); len(editors) == 0 && known {
+	editors := f.editors[room.ID]
+	trusted, _, _ := f.Room(room.GrantTo)
+	if _, _, known := f.Membership(room.ID, f.Person(trusted.Creator).Key); len(editors) == 0 && known {
 		editors = []string{trusted.Creator.NKey()}
 	}
 	for _, name := range editors {
-		if p, ok := r.lookupPerson(name); ok && !r.maySetGrantTo(p, room.ID) {
-			r.report(unset, "room %s lets the members of %s in, and %s, who may have set that, is no permanent owner",
+		if p, ok := f.lookupPerson(name); ok && !f.maySetGrantTo(p, room.ID) {
+			f.report(unset, "room %s lets the members of %s in, and %s, who may have set that, is no permanent owner",
 				room.ID, room.GrantTo, p.Handle)
 			return true
 		}
@@ -124,37 +124,37 @@ func (r *violationFinder) checkGrantTo(room bus.Room) (suspect bool) {
 
 // originalGrant returns the record that names who granted a membership. Earlier releases overwrote that name with the
 // caller of a key rotation.
-func (r *violationFinder) originalGrant(m bus.Membership) bus.Membership {
-	all := r.membershipHistory(m)
+func (f *violationFinder) originalGrant(m bus.Membership) bus.Membership {
+	all := f.membershipHistory(m)
 	for _, m := range all[:len(all)-1] {
-		if u, _, _ := r.User(m.User); m.AddedBy != u.CreatedBy {
+		if u, _, _ := f.User(m.User); m.AddedBy != u.CreatedBy {
 			return m
 		}
 	}
 	return all[len(all)-1]
 }
 
-func (r *violationFinder) checkMembership(room bus.Room, m bus.Membership, suspectGrantTo bool) {
+func (f *violationFinder) checkMembership(room bus.Room, m bus.Membership, suspectGrantTo bool) {
 	if m.Status != bus.Present && m.Status != bus.Invited {
 		return
 	}
-	to, grant := r.Person(m.User), r.originalGrant(m)
+	to, grant := f.Person(m.User), f.originalGrant(m)
 	if to.Key != m.User || to.Status == bus.Revoked {
 		return
 	}
 	remove := bus.Command("unibusctl room remove %s %s", room.ID, to.Handle)
 	if m.Through != "" && m.ExpiresAt != nil {
-		setItThemselves := slices.ContainsFunc(r.editors[room.ID], func(name string) bool {
-			p, _ := r.lookupPerson(name)
+		setItThemselves := slices.ContainsFunc(f.editors[room.ID], func(name string) bool {
+			p, _ := f.lookupPerson(name)
 			return p.HasKey(m.User)
 		})
 		if suspectGrantTo || setItThemselves && room.GrantToBy == "" {
-			r.report(remove, "%s is %s of room %s until %s, through a grant_to that no permanent owner may have set",
+			f.report(remove, "%s is %s of room %s until %s, through a grant_to that no permanent owner may have set",
 				to.Handle, m.Role, room.ID, formatRFC3339(m.ExpiresAt))
 		}
 		return
 	}
-	by, ok := r.lookupPerson(grant.AddedBy)
+	by, ok := f.lookupPerson(grant.AddedBy)
 	if !ok || to.HasKey(room.Creator) {
 		return
 	}
@@ -165,30 +165,30 @@ func (r *violationFinder) checkMembership(room bus.Room, m bus.Membership, suspe
 	if m.PermanentRole() == "" {
 		until = earlierExpiry(until, m.ExpiresAt)
 	}
-	own, _, _ := r.Membership(room.ID, by.Key)
-	extension := r.lastChange(to, "expiry")
-	switch end := r.expiryAt(by, grant.AddedAt); {
-	case r.wasRevivedByRotation(grant.AddedBy, invited, grant.AddedAt, m.Status == bus.Invited):
-		r.report(remove, "%s is %s in room %s by an invitation that had ended, and that a new key of %s brought back",
+	own, _, _ := f.Membership(room.ID, by.Key)
+	extension := f.lastChange(to, "expiry")
+	switch end := f.expiryAt(by, grant.AddedAt); {
+	case f.wasRevivedByRotation(grant.AddedBy, invited, grant.AddedAt, m.Status == bus.Invited):
+		f.report(remove, "%s is %s in room %s by an invitation that had ended, and that a new key of %s brought back",
 			to.Handle, m.Status, room.ID, by.Handle)
 	case m.Status == bus.Invited: // State.Invitation already enforces the rules
 	case by.First == to.First:
-		if m.PermanentRole() != "" && to.Kind().UsesSSO() && to.Role != bus.Admin && r.isGrantedByGroup(room.ID) {
-			r.report(remove, "%s has made themselves a permanent %s of room %s, which single sign-on groups open",
+		if m.PermanentRole() != "" && to.Kind().UsesSSO() && to.Role != bus.Admin && f.isGrantedByGroup(room.ID) {
+			f.report(remove, "%s has made themselves a permanent %s of room %s, which single sign-on groups open",
 				to.Handle, m.PermanentRole(), room.ID)
 		}
 	case expiresAfter(until, end) && (!extension.At.After(grant.AddedAt) || extension.Actor == grant.AddedBy):
-		r.report(remove, "%s is %s of room %s beyond %s, the end of the access of %s, who added them", to.Handle, m.Role,
+		f.report(remove, "%s is %s of room %s beyond %s, the end of the access of %s, who added them", to.Handle, m.Role,
 			room.ID, formatRFC3339(end), by.Handle)
 	case m.PermanentRole() == bus.Owner && own.AddedBy == bus.SSOActor && own.Role == bus.Owner && by.Role != bus.Admin &&
 		!own.AddedAt.After(grant.AddedAt):
-		r.report(remove, "%s is a permanent owner of room %s, added by %s, who was owner only through a single sign-on group",
+		f.report(remove, "%s is a permanent owner of room %s, added by %s, who was owner only through a single sign-on group",
 			to.Handle, room.ID, by.Handle)
 	}
 }
 
-func (r *violationFinder) isGrantedByGroup(id bus.RoomID) bool {
-	sso, _ := SSO(r.State)
+func (f *violationFinder) isGrantedByGroup(id bus.RoomID) bool {
+	sso, _ := SSO(f.State)
 	return slices.ContainsFunc(sso.Groups, func(g bus.SSOGroup) bool {
 		return slices.ContainsFunc(g.Rooms, func(room bus.InvitedRoom) bool { return room.Room == id })
 	})
@@ -197,12 +197,12 @@ func (r *violationFinder) isGrantedByGroup(id bus.RoomID) bool {
 // wasRevivedByRotation reports whether a key rotation made an invalidated grant valid again, by dropping InterruptedAt from
 // the record of the grant's creator. made is when the grant was created. If the grant is no longer open, the result is true
 // only if it was used after the interruption.
-func (r *violationFinder) wasRevivedByRotation(creator string, made, used time.Time, open bool) bool {
+func (f *violationFinder) wasRevivedByRotation(creator string, made, used time.Time, open bool) bool {
 	k, err := bus.ParseUserKey(creator)
 	if err != nil {
 		return false
 	}
-	keys := r.keyChain(k)
+	keys := f.keyChain(k)
 	for i, u := range keys[:len(keys)-1] {
 		dropped := u.InterruptedAt != nil && u.InterruptedAt.After(made) && keys[i+1].InterruptedAt == nil
 		if dropped && (open || used.After(*u.InterruptedAt)) {
@@ -212,11 +212,11 @@ func (r *violationFinder) wasRevivedByRotation(creator string, made, used time.T
 	return false
 }
 
-func (r *violationFinder) checkReadToken(u bus.User) {
-	for _, secret := range u.Hook.ValidSecrets(r.Now) {
-		if by, _ := r.lookupPerson(secret.SeenBy); u.Hook.Reads &&
-			r.wasRevivedByRotation(secret.SeenBy, secret.MadeAt, r.Now, true) {
-			r.report(bus.Command("unibusctl hook revoke %s %s", u.Hook.Room, u.Hook.Name),
+func (f *violationFinder) checkReadToken(u bus.User) {
+	for _, secret := range u.Hook.ValidSecrets(f.Now) {
+		if by, _ := f.lookupPerson(secret.SeenBy); u.Hook.Reads &&
+			f.wasRevivedByRotation(secret.SeenBy, secret.MadeAt, f.Now, true) {
+			f.report(bus.Command("unibusctl hook revoke %s %s", u.Hook.Room, u.Hook.Name),
 				"the read token %s of room %s had ended, and a new key of %s brought it back until the upgrade",
 				u.Hook.Name, u.Hook.Room, by.Handle)
 			return
@@ -226,26 +226,26 @@ func (r *violationFinder) checkReadToken(u bus.User) {
 
 // checkUser records a Violation if u's access outlasts that of the user who last granted it. That is whoever most recently
 // registered u, rotated their key, made them an admin, or set their expiry.
-func (r *violationFinder) checkUser(u bus.User) {
-	to := r.Person(u.Key)
-	first, _, _ := r.User(to.First)
+func (f *violationFinder) checkUser(u bus.User) {
+	to := f.Person(u.Key)
+	first, _, _ := f.User(to.First)
 	name, at, did := first.CreatedBy, first.CreatedAt, "let them in"
-	given := r.LastRotationByOther(u.Key)
+	given := f.LastRotationByOther(u.Key)
 	if given != nil {
 		name, at, did = given.By, given.At, "gave them their key"
 	}
-	if e := r.lastChange(to, "expiry", "role admin"); e.At.After(at) {
+	if e := f.lastChange(to, "expiry", "role admin"); e.At.After(at) {
 		name, at, did, given = e.Actor, e.At, "changed their access", nil
 	}
-	by, ok := r.lookupPerson(name)
-	end := r.expiryAt(by, at)
+	by, ok := f.lookupPerson(name)
+	end := f.expiryAt(by, at)
 	if !ok || !expiresAfter(FixedExpiry(u), end) {
 		return
 	}
 	command := bus.Command("unibusctl user set %s --expires %s", u.Handle, formatRFC3339(end))
-	if given != nil || !end.After(r.Now) {
+	if given != nil || !end.After(f.Now) {
 		command = bus.Command("unibusctl user revoke %s", u.Handle)
 	}
-	r.report(command, "%s is %s beyond %s, the end of the access of %s, who %s", u.Handle, u.Role, formatRFC3339(end),
+	f.report(command, "%s is %s beyond %s, the end of the access of %s, who %s", u.Handle, u.Role, formatRFC3339(end),
 		by.Handle, did)
 }

@@ -51,43 +51,43 @@ func auditKey(t testing.TB, fill byte) (nkeys.KeyPair, string) {
 	return kp, public
 }
 
-func (m *chainBuilder) append(b block[json.RawMessage], signer Signer) {
-	m.t.Helper()
-	head := m.heads[b.Instance]
-	m.at = m.at.Add(time.Second)
-	b.V, b.N, b.Prev, b.PrevSeq, b.At = 1, head.N+1, head.Hash, head.Seq, m.at
+func (c *chainBuilder) append(b block[json.RawMessage], signer Signer) {
+	c.t.Helper()
+	head := c.heads[b.Instance]
+	c.at = c.at.Add(time.Second)
+	b.V, b.N, b.Prev, b.PrevSeq, b.At = 1, head.N+1, head.Hash, head.Seq, c.at
 	data, err := encodeBlock(b, signer)
 	if err != nil {
-		m.t.Fatal(err)
+		c.t.Fatal(err)
 	}
-	seq := uint64(len(m.stored) + 1)
-	m.stored = append(m.stored, stream.Message{Sequence: seq, Subject: subjectPrefix + b.Instance, Data: data})
-	m.heads[b.Instance] = blockRef{b.N, seq, hashOf(data)}
+	seq := uint64(len(c.stored) + 1)
+	c.stored = append(c.stored, stream.Message{Sequence: seq, Subject: subjectPrefix + b.Instance, Data: data})
+	c.heads[b.Instance] = blockRef{b.N, seq, hashOf(data)}
 }
 
 // addBlock appends a block with one entry per action.
-func (m *chainBuilder) addBlock(instance string, actions ...string) {
-	m.t.Helper()
+func (c *chainBuilder) addBlock(instance string, actions ...string) {
+	c.t.Helper()
 	b := block[json.RawMessage]{Instance: instance}
 	for _, action := range actions {
 		raw, err := json.Marshal(sanitizeEntry(bus.AuditEntry{
-			At: m.at, Kind: bus.AuditOutcome, Action: action, Actor: m.public, User: m.public, Request: "r1", Result: "ok", Revision: 12,
-		}, m.at))
+			At: c.at, Kind: bus.AuditOutcome, Action: action, Actor: c.public, User: c.public, Request: "r1", Result: "ok", Revision: 12,
+		}, c.at))
 		if err != nil {
-			m.t.Fatal(err)
+			c.t.Fatal(err)
 		}
 		b.Entries = append(b.Entries, raw)
 	}
-	m.append(b, nil)
+	c.append(b, nil)
 }
 
-func (m *chainBuilder) addCheckpoint(instance string) {
-	m.t.Helper()
+func (c *chainBuilder) addCheckpoint(instance string) {
+	c.t.Helper()
 	heads := map[string]blockRef{}
-	for name, h := range m.heads {
+	for name, h := range c.heads {
 		heads[name] = h
 	}
-	m.append(block[json.RawMessage]{Instance: instance, Heads: heads, Signer: m.public}, m.signer)
+	c.append(block[json.RawMessage]{Instance: instance, Heads: heads, Signer: c.public}, c.signer)
 }
 
 // sampleChains returns two chains with five and six blocks in turn, two checkpoints and a
@@ -118,8 +118,8 @@ func verifyMessages(messages []stream.Message, first uint64, signers ...string) 
 }
 
 // cloneMessages returns a copy of the stored messages that a test may change.
-func (m *chainBuilder) cloneMessages() []stream.Message {
-	out := slices.Clone(m.stored)
+func (c *chainBuilder) cloneMessages() []stream.Message {
+	out := slices.Clone(c.stored)
 	for i := range out {
 		out[i].Data = bytes.Clone(out[i].Data)
 	}
@@ -341,18 +341,18 @@ func TestVerify(t *testing.T) {
 	}
 }
 
-func (m *chainBuilder) copyHeads() map[string]blockRef {
+func (c *chainBuilder) copyHeads() map[string]blockRef {
 	out := map[string]blockRef{}
-	for k, v := range m.heads {
+	for k, v := range c.heads {
 		out[k] = v
 	}
 	return out
 }
 
-func (m *chainBuilder) prevOf(seq int) string {
-	b, _, err := decodeBlock(m.stored[seq-1].Data)
+func (c *chainBuilder) prevOf(seq int) string {
+	b, _, err := decodeBlock(c.stored[seq-1].Data)
 	if err != nil {
-		m.t.Fatal(err)
+		c.t.Fatal(err)
 	}
 	return b.Prev
 }

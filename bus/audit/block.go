@@ -49,7 +49,7 @@ var (
 
 // chainFilter returns the subject filter that matches the audit blocks of all writers. It does not match write probes,
 // whose subjects have more tokens.
-func (b auditStream) chainFilter() string { return b.prefix + "*" }
+func (s auditStream) chainFilter() string { return s.prefix + "*" }
 
 // block is one stored message of the audit log: a batch of entries, linked by hash to the same writer's previous block. A
 // block with a Signer is a checkpoint, and its signature follows the JSON on a second line. The signature covers the

@@ -25,66 +25,66 @@ type Signer interface {
 }
 
 // runCheckpoints schedules a signed checkpoint about once a minute if the audit log has grown. It runs until ctx is done.
-func (a *Writer) runCheckpoints(ctx context.Context) {
-	if a.cfg.Signer == nil {
+func (writer *Writer) runCheckpoints(ctx context.Context) {
+	if writer.cfg.Signer == nil {
 		return
 	}
 	for {
-		if stream.Pause(ctx, a.cfg.Every-a.cfg.Every/10+rand.N(a.cfg.Every/5+1)) != nil { // a random interval, so that the instances take turns
+		if stream.Pause(ctx, writer.cfg.Every-writer.cfg.Every/10+rand.N(writer.cfg.Every/5+1)) != nil { // a random interval, so that the instances take turns
 			return
 		}
-		a.prepareCheckpoint(ctx)
+		writer.prepareCheckpoint(ctx)
 	}
 }
 
 // prepareCheckpoint schedules a signed checkpoint as the Writer's next block. It does nothing if checkpoints signed with
 // the Writer's key already cover the newest block of every chain.
-func (a *Writer) prepareCheckpoint(ctx context.Context) {
-	heads, due, err := a.readHeads(ctx)
+func (writer *Writer) prepareCheckpoint(ctx context.Context) {
+	heads, due, err := writer.readHeads(ctx)
 	if err != nil {
 		if ctx.Err() == nil {
-			a.log.Warn("the audit gets no checkpoint now", "err", err)
+			writer.log.Warn("the audit gets no checkpoint now", "err", err)
 		}
 		return
 	}
 	if !due {
 		return
 	}
-	a.mu.Lock()
-	a.pendingHeads = heads
-	a.mu.Unlock()
-	a.wakeWriter()
+	writer.mu.Lock()
+	writer.pendingHeads = heads
+	writer.mu.Unlock()
+	writer.wakeWriter()
 }
 
 // readHeads asks the stream's leader for the head, or newest block, of every writer's chain. due is true if some head is
 // not yet covered by a checkpoint signed with our key. If a known head disappears other than through the stream's size
 // limit, readHeads keeps returning it, so that our signature never confirms a rewritten stream.
-func (a *Writer) readHeads(ctx context.Context) (heads map[string]blockRef, due bool, err error) {
+func (writer *Writer) readHeads(ctx context.Context) (heads map[string]blockRef, due bool, err error) {
 	rctx, cancel := context.WithTimeout(ctx, stream.APITimeout)
 	defer cancel()
-	s, err := a.js.Stream(rctx, a.stream.stream)
+	s, err := writer.js.Stream(rctx, writer.stream.stream)
 	if err != nil {
-		return nil, false, fmt.Errorf("stream %s: %w", a.stream.stream, err)
+		return nil, false, fmt.Errorf("stream %s: %w", writer.stream.stream, err)
 	}
 	// Reading each head makes the server load megabytes of old blocks, so skip this if the stream has not changed.
 	is := s.CachedInfo()
 	extent := stream.Extent{Messages: is.State.Msgs, FirstSeq: is.State.FirstSeq, LastSeq: is.State.LastSeq}
-	if extent == a.coveredExtent && is.State.LastTime.Equal(a.coveredAt) {
+	if extent == writer.coveredExtent && is.State.LastTime.Equal(writer.coveredAt) {
 		return nil, false, nil
 	}
-	info, err := s.Info(rctx, jetstream.WithSubjectFilter(a.stream.chainFilter()))
+	info, err := s.Info(rctx, jetstream.WithSubjectFilter(writer.stream.chainFilter()))
 	if err != nil {
-		return nil, false, fmt.Errorf("stream %s: %w", a.stream.stream, err)
+		return nil, false, fmt.Errorf("stream %s: %w", writer.stream.stream, err)
 	}
 	covered := map[string]uint64{}
 	heads = map[string]blockRef{}
 	size := 1 << 10
 	for _, subject := range slices.Sorted(maps.Keys(info.State.Subjects)) {
-		name := strings.TrimPrefix(subject, a.stream.prefix)
+		name := strings.TrimPrefix(subject, writer.stream.prefix)
 		if !instancePattern.MatchString(name) {
 			continue
 		}
-		m, err := a.lastBlock(rctx, subject)
+		m, err := writer.lastBlock(rctx, subject)
 		if err != nil {
 			return nil, false, err
 		}
@@ -96,33 +96,33 @@ func (a *Writer) readHeads(ctx context.Context) (heads map[string]blockRef, due 
 			continue // the message is not a block, and Verify reports it
 		}
 		if size += len(name) + maxHeadSize; size > maxBlockSize {
-			a.log.Error("the audit has more chains than a checkpoint can name", "chain", name)
+			writer.log.Error("the audit has more chains than a checkpoint can name", "chain", name)
 			continue
 		}
 		heads[name] = blockRef{b.N, m.Sequence, hashOf(m.Data)}
-		if sig != nil && b.Signer == a.signer && hasValidSignature(m.Data, b.Signer, sig) {
+		if sig != nil && b.Signer == writer.signer && hasValidSignature(m.Data, b.Signer, sig) {
 			covered[name] = max(covered[name], b.N)
 			for other, h := range b.Heads {
 				covered[other] = max(covered[other], h.N)
 			}
 		}
 	}
-	for name, known := range a.knownHeads {
+	for name, known := range writer.knownHeads {
 		now, there := heads[name]
 		if known.Seq >= info.State.FirstSeq && (!there || now.N < known.N || now.N == known.N && now.Hash != known.Hash) {
-			a.log.Error("somebody rewrote the audit: a block is missing", "instance", name, "n", known.N, "seq", known.Seq)
+			writer.log.Error("somebody rewrote the audit: a block is missing", "instance", name, "n", known.N, "seq", known.Seq)
 			heads[name], due = known, true
 		}
 	}
-	a.knownHeads = maps.Clone(heads)
-	a.mu.Lock()
-	defer a.mu.Unlock()
+	writer.knownHeads = maps.Clone(heads)
+	writer.mu.Lock()
+	defer writer.mu.Unlock()
 	for name, h := range heads {
-		a.covered[name] = max(a.covered[name], covered[name])
-		due = due || h.N > a.covered[name]
+		writer.covered[name] = max(writer.covered[name], covered[name])
+		due = due || h.N > writer.covered[name]
 	}
 	if !due {
-		a.coveredExtent, a.coveredAt = extent, is.State.LastTime
+		writer.coveredExtent, writer.coveredAt = extent, is.State.LastTime
 	}
 	return heads, due, nil
 }

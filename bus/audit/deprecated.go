@@ -40,6 +40,6 @@ type Keys = KeyResolver
 // Note is the former name of [Writer.RecordAsync].
 //
 // Deprecated: Use [Writer.RecordAsync].
-func (a *Writer) Note(e bus.AuditEntry) {
-	a.RecordAsync(e)
+func (writer *Writer) Note(e bus.AuditEntry) {
+	writer.RecordAsync(e)
 }

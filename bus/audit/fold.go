@@ -85,15 +85,15 @@ type tokenBucket struct {
 	updatedAt time.Time
 }
 
-func (l *tokenBucket) refill(b entryQuota, now time.Time) {
-	l.tokens = min(b.burst, l.tokens+b.rate*now.Sub(l.updatedAt).Seconds())
-	l.updatedAt = now
+func (t *tokenBucket) refill(b entryQuota, now time.Time) {
+	t.tokens = min(b.burst, t.tokens+b.rate*now.Sub(t.updatedAt).Seconds())
+	t.updatedAt = now
 }
 
 // suppressLocked reports whether e should be counted instead of written, because it is a repetition or exceeds its actor's
 // quota. A summary entry follows after a minute for repetitions, or after an hour for over-quota entries. The caller must
 // hold a.mu.
-func (a *Writer) suppressLocked(e bus.AuditEntry, now time.Time) bool {
+func (writer *Writer) suppressLocked(e bus.AuditEntry, now time.Time) bool {
 	k := foldKey{kind: e.Kind, action: e.Action, actor: e.Actor, user: e.User, room: e.Room, result: e.Result, code: e.Code}
 	repeats := false
 	switch {
@@ -102,19 +102,19 @@ func (a *Writer) suppressLocked(e bus.AuditEntry, now time.Time) bool {
 	case e.Kind == bus.AuditAttempt:
 		k.detail, repeats = e.Detail, true
 	case e.Kind == bus.AuditOutcome: // effective changes are written in full, except in the stream of access changes, which nobody may fill
-		repeats = e.Result == "already" || e.Result == "refused" || a.accessWriter == nil
+		repeats = e.Result == "already" || e.Result == "refused" || writer.accessWriter == nil
 	case e.Kind == bus.AuditConnect && e.Result == "allow": // logins to one account must not hide those to another
 		k.detail, repeats = e.Detail, true
 	case e.Kind == bus.AuditConnect, e.Kind == bus.AuditDenial:
 		repeats = true
 	}
 	if repeats {
-		f := a.foldLocked(k, now)
+		f := writer.foldLocked(k, now)
 		if f == nil {
 			if e.Kind == bus.AuditAttempt || e.Kind == bus.AuditOutcome {
 				return false
 			}
-			a.dropLocked(1, now)
+			writer.dropLocked(1, now)
 			return true
 		}
 		f.lastEntry = e
@@ -128,10 +128,10 @@ func (a *Writer) suppressLocked(e bus.AuditEntry, now time.Time) bool {
 		}
 		f.written++
 	}
-	if k.actor == "" || k.actor == "direct" || a.cfg.Admin != nil && a.cfg.Admin(k.actor) || a.takeQuotaLocked(k.actor, now) {
+	if k.actor == "" || k.actor == "direct" || writer.cfg.Admin != nil && writer.cfg.Admin(k.actor) || writer.takeQuotaLocked(k.actor, now) {
 		return false
 	}
-	f := a.foldLocked(foldKey{actor: k.actor}, now)
+	f := writer.foldLocked(foldKey{actor: k.actor}, now)
 	if f == nil {
 		return false
 	}
@@ -142,28 +142,28 @@ func (a *Writer) suppressLocked(e bus.AuditEntry, now time.Time) bool {
 
 // foldLocked returns the counter of repeated entries for k, creating it if needed. It returns nil if there are already
 // maxFolds counters. The caller must hold a.mu.
-func (a *Writer) foldLocked(k foldKey, now time.Time) *foldedEntries {
-	f := a.folds[k]
+func (writer *Writer) foldLocked(k foldKey, now time.Time) *foldedEntries {
+	f := writer.folds[k]
 	if f != nil && !now.Before(f.expires) {
-		a.flushFoldLocked(k, f, now)
+		writer.flushFoldLocked(k, f, now)
 		f = nil
 	}
 	if f != nil {
 		return f
 	}
-	if len(a.folds) >= maxFolds && now.Sub(a.lastSweep) >= time.Second { // a sweep for each entry would take all processor time
-		a.sweepLocked(now, false)
+	if len(writer.folds) >= maxFolds && now.Sub(writer.lastSweep) >= time.Second { // a sweep for each entry would take all processor time
+		writer.sweepLocked(now, false)
 	}
-	if len(a.folds) >= maxFolds {
+	if len(writer.folds) >= maxFolds {
 		return nil
 	}
 	f = &foldedEntries{expires: now.Add(k.window())}
-	a.folds[k] = f
+	writer.folds[k] = f
 	return f
 }
 
-func (a *Writer) quota() entryQuota {
-	if a.accessWriter == nil {
+func (writer *Writer) quota() entryQuota {
+	if writer.accessWriter == nil {
 		return accessStreamQuota
 	}
 	return mainStreamQuota
@@ -171,16 +171,16 @@ func (a *Writer) quota() entryQuota {
 
 // takeQuotaLocked charges one entry to an actor's quota, and reports whether the
 // quota allows it. The caller holds mu.
-func (a *Writer) takeQuotaLocked(actor string, now time.Time) bool {
-	l := a.quotas[actor]
+func (writer *Writer) takeQuotaLocked(actor string, now time.Time) bool {
+	l := writer.quotas[actor]
 	if l == nil {
-		if len(a.quotas) >= maxFolds {
+		if len(writer.quotas) >= maxFolds {
 			return true // with so many actors at once no single one can fill the stream
 		}
-		l = &tokenBucket{a.quota().burst, now}
-		a.quotas[actor] = l
+		l = &tokenBucket{writer.quota().burst, now}
+		writer.quotas[actor] = l
 	}
-	if l.refill(a.quota(), now); l.tokens < 1 {
+	if l.refill(writer.quota(), now); l.tokens < 1 {
 		return false
 	}
 	l.tokens--
@@ -189,8 +189,8 @@ func (a *Writer) takeQuotaLocked(actor string, now time.Time) bool {
 
 // flushFoldLocked removes the counter f of repeated entries, and queues a summary entry if any were suppressed. The caller
 // must hold a.mu.
-func (a *Writer) flushFoldLocked(k foldKey, f *foldedEntries, now time.Time) {
-	delete(a.folds, k)
+func (writer *Writer) flushFoldLocked(k foldKey, f *foldedEntries, now time.Time) {
+	delete(writer.folds, k)
 	if f.suppressed == 0 {
 		return
 	}
@@ -199,25 +199,25 @@ func (a *Writer) flushFoldLocked(k foldKey, f *foldedEntries, now time.Time) {
 	if k.action == "" {
 		e.Detail = fmt.Sprintf("%d more of this actor, of any kind, within %s", f.suppressed, k.window())
 	}
-	if a.queuedNotes == maxQueued {
-		a.dropLocked(f.suppressed, now)
+	if writer.queuedNotes == maxQueued {
+		writer.dropLocked(f.suppressed, now)
 		return
 	}
-	a.noteLocked(e, now)
+	writer.noteLocked(e, now)
 }
 
 // sweepLocked flushes the counters of repeated entries whose window has ended, or every counter if all is true. It also
 // forgets actors whose quota has refilled completely. The caller must hold a.mu.
-func (a *Writer) sweepLocked(now time.Time, all bool) {
-	a.lastSweep = now
-	for actor, l := range a.quotas {
-		if l.refill(a.quota(), now); l.tokens == a.quota().burst {
-			delete(a.quotas, actor)
+func (writer *Writer) sweepLocked(now time.Time, all bool) {
+	writer.lastSweep = now
+	for actor, l := range writer.quotas {
+		if l.refill(writer.quota(), now); l.tokens == writer.quota().burst {
+			delete(writer.quotas, actor)
 		}
 	}
-	for k, f := range a.folds {
+	for k, f := range writer.folds {
 		if all || !now.Before(f.expires) {
-			a.flushFoldLocked(k, f, now)
+			writer.flushFoldLocked(k, f, now)
 		}
 	}
 }

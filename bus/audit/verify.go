@@ -254,16 +254,16 @@ func (v *verifier) linkBlock(t *chain, b block[bus.AuditEntry], here blockRef) b
 	return true
 }
 
-func (t *chain) findBlock(n uint64) (int, bool) {
-	if n > t.head.N && (len(t.blocks) == 0 || t.blocks[len(t.blocks)-1].N < n) {
-		return len(t.blocks), false
+func (c *chain) findBlock(n uint64) (int, bool) {
+	if n > c.head.N && (len(c.blocks) == 0 || c.blocks[len(c.blocks)-1].N < n) {
+		return len(c.blocks), false
 	}
-	return slices.BinarySearchFunc(t.blocks, n, func(h blockRef, n uint64) int { return cmp.Compare(h.N, n) })
+	return slices.BinarySearchFunc(c.blocks, n, func(h blockRef, n uint64) int { return cmp.Compare(h.N, n) })
 }
 
 // removeMissing removes block number n, which was found out of order, from the chain's missing ranges.
-func (t *chain) removeMissing(n uint64) {
-	for i, m := range t.missing {
+func (c *chain) removeMissing(n uint64) {
+	for i, m := range c.missing {
 		if n < m.from || n > m.to {
 			continue
 		}
@@ -274,7 +274,7 @@ func (t *chain) removeMissing(n uint64) {
 		if n < m.to {
 			rest = append(rest, missingBlocks{n + 1, m.to, m.before})
 		}
-		t.missing = slices.Replace(t.missing, i, i+1, rest...)
+		c.missing = slices.Replace(c.missing, i, i+1, rest...)
 		return
 	}
 }

@@ -143,19 +143,19 @@ func newWriter(cfg Config, b auditStream) *Writer {
 }
 
 // Dropped returns the total number of audit entries that the Writer has dropped instead of storing them.
-func (a *Writer) Dropped() uint64 {
-	if a.accessWriter != nil {
-		return a.totalDropped.Load() + a.accessWriter.totalDropped.Load()
+func (writer *Writer) Dropped() uint64 {
+	if writer.accessWriter != nil {
+		return writer.totalDropped.Load() + writer.accessWriter.totalDropped.Load()
 	}
-	return a.totalDropped.Load()
+	return writer.totalDropped.Load()
 }
 
 // Signers returns the public key with which this Writer signs checkpoints, or nil.
-func (a *Writer) Signers() []string {
-	if a.signer == "" {
+func (writer *Writer) Signers() []string {
+	if writer.signer == "" {
 		return nil
 	}
-	return []string{a.signer}
+	return []string{writer.signer}
 }
 
 // Record writes an audit entry and waits until a quorum has stored it. If the entry is a repetition that is only counted,
@@ -164,46 +164,46 @@ func (a *Writer) Signers() []string {
 // Record returns a bus.Unavailable error if ctx ends first, or after 2 s if ctx has no deadline. The entry may still be
 // stored later, unless the error says that nothing was recorded. While writes are failing, repetitions return the error
 // too.
-func (a *Writer) Record(ctx context.Context, e bus.AuditEntry) error {
-	if a.configErr != nil {
-		return a.configErr
+func (writer *Writer) Record(ctx context.Context, e bus.AuditEntry) error {
+	if writer.configErr != nil {
+		return writer.configErr
 	}
 	if _, hasDeadline := ctx.Deadline(); !hasDeadline {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, stream.WriteTimeout)
 		defer cancel()
 	}
-	w, now := &waiter{stored: make(chan struct{})}, a.cfg.Now()
+	w, now := &waiter{stored: make(chan struct{})}, writer.cfg.Now()
 	e = sanitizeEntry(e, now)
-	a.mu.Lock()
-	if !a.failing && a.suppressLocked(e, now) {
-		a.mu.Unlock()
+	writer.mu.Lock()
+	if !writer.failing && writer.suppressLocked(e, now) {
+		writer.mu.Unlock()
 		return nil
 	}
-	if a.queuedRecords == maxQueued {
-		a.mu.Unlock()
+	if writer.queuedRecords == maxQueued {
+		writer.mu.Unlock()
 		return bus.E(bus.Unavailable, "too many entries wait for the audit; nothing was recorded")
 	}
-	a.queuedRecords++
-	a.queue = append(a.queue, queuedEntry{e, w})
-	a.mu.Unlock()
-	a.wakeWriter()
+	writer.queuedRecords++
+	writer.queue = append(writer.queue, queuedEntry{e, w})
+	writer.mu.Unlock()
+	writer.wakeWriter()
 	select {
 	case <-w.stored:
 		return nil
 	case <-ctx.Done():
 	}
-	a.mu.Lock()
-	defer a.mu.Unlock()
+	writer.mu.Lock()
+	defer writer.mu.Unlock()
 	select {
 	case <-w.stored:
 		return nil
 	default:
 	}
-	a.failing = true
+	writer.failing = true
 	if !w.dequeued {
-		a.queuedRecords--
-		a.queue = slices.DeleteFunc(a.queue, func(i queuedEntry) bool { return i.waiter == w })
+		writer.queuedRecords--
+		writer.queue = slices.DeleteFunc(writer.queue, func(i queuedEntry) bool { return i.waiter == w })
 		return bus.E(bus.Unavailable, "the audit accepts no entries now; nothing was recorded: %w", ctx.Err())
 	}
 	return bus.E(bus.Unavailable, "the audit did not confirm the entry; it may or may not have been recorded: %w", ctx.Err())
@@ -212,80 +212,80 @@ func (a *Writer) Record(ctx context.Context, e bus.AuditEntry) error {
 // RecordAsync queues an audit entry without blocking. The entry is lost if the queue is full or the process dies. The next
 // block records how many entries were lost to a full queue. Repeated logins, denials and changes without effect are
 // summarized in one entry per minute.
-func (a *Writer) RecordAsync(e bus.AuditEntry) {
-	if a.accessWriter != nil && changesAccess(e) {
-		a.accessWriter.RecordAsync(e)
+func (writer *Writer) RecordAsync(e bus.AuditEntry) {
+	if writer.accessWriter != nil && changesAccess(e) {
+		writer.accessWriter.RecordAsync(e)
 	}
-	now := a.cfg.Now()
+	now := writer.cfg.Now()
 	e = sanitizeEntry(e, now)
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if !a.suppressLocked(e, now) {
-		a.noteLocked(e, now)
+	writer.mu.Lock()
+	defer writer.mu.Unlock()
+	if !writer.suppressLocked(e, now) {
+		writer.noteLocked(e, now)
 	}
 }
 
 // noteLocked queues an entry that no caller waits for. If the queue is full or the Writer is misconfigured, it counts the
 // entry as dropped. The caller must hold a.mu.
-func (a *Writer) noteLocked(e bus.AuditEntry, now time.Time) {
-	if a.configErr != nil || a.queuedNotes == maxQueued {
-		a.dropLocked(1, now)
+func (writer *Writer) noteLocked(e bus.AuditEntry, now time.Time) {
+	if writer.configErr != nil || writer.queuedNotes == maxQueued {
+		writer.dropLocked(1, now)
 		return
 	}
-	a.queuedNotes++
-	a.queue = append(a.queue, queuedEntry{entry: e})
-	a.scheduleFlushLocked(now, a.queuedNotes == maxBlockEntries)
+	writer.queuedNotes++
+	writer.queue = append(writer.queue, queuedEntry{entry: e})
+	writer.scheduleFlushLocked(now, writer.queuedNotes == maxBlockEntries)
 }
 
 // dropLocked adds n to the count of dropped entries, which the next block reports. The caller must hold a.mu.
-func (a *Writer) dropLocked(n uint64, now time.Time) {
-	a.totalDropped.Add(n)
-	a.dropped += n
-	a.scheduleFlushLocked(now, false)
+func (writer *Writer) dropLocked(n uint64, now time.Time) {
+	writer.totalDropped.Add(n)
+	writer.dropped += n
+	writer.scheduleFlushLocked(now, false)
 }
 
 // scheduleFlushLocked starts the delay after which queued asynchronous entries are written. If full is true, a whole block
 // is queued, and the writer is woken at once. The caller must hold a.mu.
-func (a *Writer) scheduleFlushLocked(now time.Time, full bool) {
-	if a.oldestNoteAt.IsZero() {
-		a.oldestNoteAt = now
+func (writer *Writer) scheduleFlushLocked(now time.Time, full bool) {
+	if writer.oldestNoteAt.IsZero() {
+		writer.oldestNoteAt = now
 		full = true
 	}
 	if full {
-		a.wakeWriter()
+		writer.wakeWriter()
 	}
 }
 
-func (a *Writer) wakeWriter() {
+func (writer *Writer) wakeWriter() {
 	select {
-	case a.wake <- struct{}{}:
+	case writer.wake <- struct{}{}:
 	default:
 	}
 }
 
 // Run writes queued entries until ctx is done. It then spends at most 4 s flushing both audit streams and, if the Writer
 // has a signer, writing a final checkpoint.
-func (a *Writer) Run(ctx context.Context) {
-	if a.configErr != nil {
-		a.log.Error("this process writes no audit", "err", a.configErr)
+func (writer *Writer) Run(ctx context.Context) {
+	if writer.configErr != nil {
+		writer.log.Error("this process writes no audit", "err", writer.configErr)
 		<-ctx.Done()
 		return
 	}
 	var checkpoints sync.WaitGroup
-	if a.accessWriter != nil {
-		checkpoints.Go(func() { a.accessWriter.Run(ctx) })
+	if writer.accessWriter != nil {
+		checkpoints.Go(func() { writer.accessWriter.Run(ctx) })
 	}
-	checkpoints.Go(func() { a.runCheckpoints(ctx) })
+	checkpoints.Go(func() { writer.runCheckpoints(ctx) })
 	for ctx.Err() == nil {
-		idleTime := a.idleTime()
+		idleTime := writer.idleTime()
 		if idleTime <= 0 {
-			a.writeBlock(ctx)
+			writer.writeBlock(ctx)
 			continue
 		}
 		t := time.NewTimer(idleTime)
 		select {
 		case <-ctx.Done():
-		case <-a.wake:
+		case <-writer.wake:
 		case <-t.C:
 		}
 		t.Stop()
@@ -293,113 +293,113 @@ func (a *Writer) Run(ctx context.Context) {
 	checkpoints.Wait()
 	last, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout)
 	defer cancel()
-	a.mu.Lock()
-	a.sweepLocked(a.cfg.Now(), true)
-	a.mu.Unlock()
-	for last.Err() == nil && a.writeBlock(last) {
+	writer.mu.Lock()
+	writer.sweepLocked(writer.cfg.Now(), true)
+	writer.mu.Unlock()
+	for last.Err() == nil && writer.writeBlock(last) {
 	}
-	if a.cfg.Signer != nil {
-		a.prepareCheckpoint(last)
-		a.writeBlock(last)
+	if writer.cfg.Signer != nil {
+		writer.prepareCheckpoint(last)
+		writer.writeBlock(last)
 	}
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	unwritten := len(a.queue)
-	if a.inflight != nil {
-		unwritten += len(a.inflight.entries)
+	writer.mu.Lock()
+	defer writer.mu.Unlock()
+	unwritten := len(writer.queue)
+	if writer.inflight != nil {
+		unwritten += len(writer.inflight.entries)
 	}
 	if unwritten > 0 {
-		a.totalDropped.Add(uint64(unwritten))
-		a.log.Error("stopping, although no quorum has confirmed some audit entries", "entries", unwritten)
+		writer.totalDropped.Add(uint64(unwritten))
+		writer.log.Error("stopping, although no quorum has confirmed some audit entries", "entries", unwritten)
 	}
 }
 
 // idleTime returns how long the write loop may sleep before it has work to do.
-func (a *Writer) idleTime() time.Duration {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	now := a.cfg.Now()
-	if a.inflight != nil || a.queuedRecords > 0 || a.queuedNotes >= maxBlockEntries || a.pendingHeads != nil {
+func (writer *Writer) idleTime() time.Duration {
+	writer.mu.Lock()
+	defer writer.mu.Unlock()
+	now := writer.cfg.Now()
+	if writer.inflight != nil || writer.queuedRecords > 0 || writer.queuedNotes >= maxBlockEntries || writer.pendingHeads != nil {
 		return 0
 	}
-	if now.Sub(a.lastSweep) >= sweepInterval {
-		a.sweepLocked(now, false)
+	if now.Sub(writer.lastSweep) >= sweepInterval {
+		writer.sweepLocked(now, false)
 	}
-	if a.oldestNoteAt.IsZero() {
+	if writer.oldestNoteAt.IsZero() {
 		return sweepInterval
 	}
-	return min(noteDelay, noteDelay-now.Sub(a.oldestNoteAt))
+	return min(noteDelay, noteDelay-now.Sub(writer.oldestNoteAt))
 }
 
 // writeBlock stores one block, retrying on failure. It continues with the block in flight, or builds a new one from the
 // queue. It returns false if there is nothing to write, or if ctx ends first.
-func (a *Writer) writeBlock(ctx context.Context) bool {
-	if a.inflight == nil {
-		a.inflight = a.dequeueBlock()
+func (writer *Writer) writeBlock(ctx context.Context) bool {
+	if writer.inflight == nil {
+		writer.inflight = writer.dequeueBlock()
 	}
-	f := a.inflight
+	f := writer.inflight
 	if f == nil {
 		return false
 	}
 	failed := false
 	for pause := 50 * time.Millisecond; ; pause = min(2*pause, time.Second) {
-		stored, err := a.tryPublish(ctx, f)
+		stored, err := writer.tryPublish(ctx, f)
 		switch {
 		case errors.Is(err, errCannotSign):
-			a.log.Error("the audit gets no checkpoint", "err", err)
-			a.inflight = nil
+			writer.log.Error("the audit gets no checkpoint", "err", err)
+			writer.inflight = nil
 			return true
 		case stored:
-			a.inflight = nil
+			writer.inflight = nil
 			if failed {
-				a.log.Info("the audit stores blocks again", "n", f.n)
+				writer.log.Info("the audit stores blocks again", "n", f.n)
 			}
 			return true
 		case ctx.Err() != nil:
 			return false
 		case err != nil && !failed:
 			failed = true
-			a.mu.Lock()
-			a.failing = true
-			a.mu.Unlock()
-			a.log.Warn("the audit does not store a block; trying again", "n", f.n, "entries", len(f.entries), "err", err)
+			writer.mu.Lock()
+			writer.failing = true
+			writer.mu.Unlock()
+			writer.log.Warn("the audit does not store a block; trying again", "n", f.n, "entries", len(f.entries), "err", err)
 		}
 		_ = stream.Pause(ctx, pause)
 	}
 }
 
 // dequeueBlock makes a block of the oldest waiting entries, or returns nil if none waits.
-func (a *Writer) dequeueBlock() *inflightBlock {
-	a.mu.Lock()
-	defer a.mu.Unlock()
+func (writer *Writer) dequeueBlock() *inflightBlock {
+	writer.mu.Lock()
+	defer writer.mu.Unlock()
 	f := &inflightBlock{}
-	if a.pendingHeads != nil {
-		f.heads, a.pendingHeads = a.pendingHeads, nil
+	if writer.pendingHeads != nil {
+		f.heads, writer.pendingHeads = writer.pendingHeads, nil
 		return f
 	}
 	size, used := 1<<10, 0
-	for ; used < len(a.queue) && len(f.entries) < maxBlockEntries; used++ {
-		item := &a.queue[used]
+	for ; used < len(writer.queue) && len(f.entries) < maxBlockEntries; used++ {
+		item := &writer.queue[used]
 		raw, _ := json.Marshal(item.entry) // never fails: sanitizeEntry has made texts and time representable
 		if size += len(raw) + 1; size > maxBlockSize && len(f.entries) > 0 {
 			break
 		}
 		f.entries = append(f.entries, raw)
 		if item.waiter == nil {
-			a.queuedNotes--
+			writer.queuedNotes--
 			continue
 		}
-		a.queuedRecords--
+		writer.queuedRecords--
 		item.waiter.dequeued = true
 		f.waiters = append(f.waiters, item.waiter)
 	}
-	rest := copy(a.queue, a.queue[used:])
-	clear(a.queue[rest:])
-	a.queue = a.queue[:rest]
-	if a.queuedNotes == 0 {
-		a.oldestNoteAt = time.Time{}
+	rest := copy(writer.queue, writer.queue[used:])
+	clear(writer.queue[rest:])
+	writer.queue = writer.queue[:rest]
+	if writer.queuedNotes == 0 {
+		writer.oldestNoteAt = time.Time{}
 	}
-	f.dropped, a.dropped = a.dropped, 0
+	f.dropped, writer.dropped = writer.dropped, 0
 	if len(f.entries) == 0 && f.dropped == 0 {
 		return nil
 	}
@@ -407,50 +407,50 @@ func (a *Writer) dequeueBlock() *inflightBlock {
 }
 
 // tryPublish makes one attempt to publish a block, and reports whether the stream has stored it.
-func (a *Writer) tryPublish(ctx context.Context, f *inflightBlock) (bool, error) {
-	if !a.headLoaded {
-		m, err := a.lastBlock(ctx, a.subject)
+func (writer *Writer) tryPublish(ctx context.Context, f *inflightBlock) (bool, error) {
+	if !writer.headLoaded {
+		m, err := writer.lastBlock(ctx, writer.subject)
 		if err != nil {
 			return false, err
 		}
-		a.updateHead(m)
-		a.headLoaded = true
+		writer.updateHead(m)
+		writer.headLoaded = true
 	}
 	if f.data == nil {
-		if err := a.buildBlock(f); err != nil {
+		if err := writer.buildBlock(f); err != nil {
 			return false, err
 		}
 	}
-	m := &nats.Msg{Subject: a.subject, Data: f.data, Header: nats.Header{}}
+	m := &nats.Msg{Subject: writer.subject, Data: f.data, Header: nats.Header{}}
 	pctx, cancel := context.WithTimeout(ctx, attemptTimeout)
-	ack, err := a.js.PublishMsg(pctx, m, jetstream.WithExpectStream(a.stream.stream), jetstream.WithRetryAttempts(0),
-		jetstream.WithExpectLastSequencePerSubject(a.lastSeq),
-		jetstream.WithMsgID(fmt.Sprintf("%s:%d:%s", a.cfg.Instance, f.n, f.hash[:msgIDDigits])))
+	ack, err := writer.js.PublishMsg(pctx, m, jetstream.WithExpectStream(writer.stream.stream), jetstream.WithRetryAttempts(0),
+		jetstream.WithExpectLastSequencePerSubject(writer.lastSeq),
+		jetstream.WithMsgID(fmt.Sprintf("%s:%d:%s", writer.cfg.Instance, f.n, f.hash[:msgIDDigits])))
 	cancel()
 	if err == nil {
-		a.markStored(f, ack.Sequence)
+		writer.markStored(f, ack.Sequence)
 		return true, nil
 	}
 	// An earlier attempt may have succeeded in spite of its error. So read the first
 	// message after the one on which this block was built.
-	stored, gerr := a.getMessage(ctx, messageRequest{Seq: a.lastSeq + 1, NextFor: a.subject})
+	stored, gerr := writer.getMessage(ctx, messageRequest{Seq: writer.lastSeq + 1, NextFor: writer.subject})
 	switch {
 	case gerr != nil:
 		return false, errors.Join(err, gerr)
 	case stored != nil && hashOf(stored.Data) == f.hash:
-		a.markStored(f, stored.Sequence)
+		writer.markStored(f, stored.Sequence)
 		return true, nil
 	}
 	if stored == nil && !stream.IsConflict(err) {
 		return false, err // not stored so far; the next attempt sends the same bytes
 	}
-	newest, gerr := a.lastBlock(ctx, a.subject)
+	newest, gerr := writer.lastBlock(ctx, writer.subject)
 	if gerr != nil {
 		return false, errors.Join(err, gerr)
 	}
-	before := a.head
-	a.updateHead(newest)
-	if a.head.N != before.N {
+	before := writer.head
+	writer.updateHead(newest)
+	if writer.head.N != before.N {
 		f.data = nil // another process has written this block number, so ours can never be stored
 	}
 	return false, nil
@@ -459,39 +459,39 @@ func (a *Writer) tryPublish(ctx context.Context, f *inflightBlock) (bool, error)
 // updateHead sets the chain's head, the block that the next one links to, from m, the newest message on the Writer's
 // subject. The head never moves back to an older block than the Writer has written or read. If the stream has gone back,
 // somebody has rewritten it. Verify detects that, because the Writer continues from the true head.
-func (a *Writer) updateHead(m *stream.Message) {
+func (writer *Writer) updateHead(m *stream.Message) {
 	if m == nil {
-		if a.head.N > 0 {
-			a.log.Error("the audit stream has lost the blocks of this instance", "n", a.head.N, "seq", a.head.Seq)
+		if writer.head.N > 0 {
+			writer.log.Error("the audit stream has lost the blocks of this instance", "n", writer.head.N, "seq", writer.head.Seq)
 		}
-		a.lastSeq = 0
+		writer.lastSeq = 0
 		return
 	}
 	hash := hashOf(m.Data)
 	b, _, err := decodeBlock(m.Data)
 	switch {
-	case err == nil && b.N > a.head.N:
-		a.head = blockRef{b.N, m.Sequence, hash}
-	case hash != a.head.Hash:
-		a.log.Error("somebody rewrote the audit of this instance, or writes into it", "n", a.head.N, "seq", m.Sequence, "err", err)
+	case err == nil && b.N > writer.head.N:
+		writer.head = blockRef{b.N, m.Sequence, hash}
+	case hash != writer.head.Hash:
+		writer.log.Error("somebody rewrote the audit of this instance, or writes into it", "n", writer.head.N, "seq", m.Sequence, "err", err)
 	}
-	a.lastSeq = m.Sequence
+	writer.lastSeq = m.Sequence
 }
 
 // errCannotSign indicates that signing a checkpoint failed. The Writer then skips that checkpoint.
 var errCannotSign = errors.New("cannot be signed")
 
-func (a *Writer) buildBlock(f *inflightBlock) (err error) {
+func (writer *Writer) buildBlock(f *inflightBlock) (err error) {
 	b := block[json.RawMessage]{
-		V: formatVersion, Instance: a.cfg.Instance, N: a.head.N + 1, Prev: a.head.Hash, PrevSeq: a.head.Seq,
-		At:      a.cfg.Now().UTC().Truncate(time.Millisecond),
+		V: formatVersion, Instance: writer.cfg.Instance, N: writer.head.N + 1, Prev: writer.head.Hash, PrevSeq: writer.head.Seq,
+		At:      writer.cfg.Now().UTC().Truncate(time.Millisecond),
 		Dropped: f.dropped, Entries: f.entries,
 	}
 	var signer Signer
 	if f.heads != nil {
-		signer, b.Signer, b.Heads = a.cfg.Signer, a.signer, f.heads
-		if a.head.N > 0 {
-			f.heads[a.cfg.Instance] = a.head
+		signer, b.Signer, b.Heads = writer.cfg.Signer, writer.signer, f.heads
+		if writer.head.N > 0 {
+			f.heads[writer.cfg.Instance] = writer.head
 		}
 	}
 	data, err := encodeBlock(b, signer)
@@ -502,20 +502,20 @@ func (a *Writer) buildBlock(f *inflightBlock) (err error) {
 	return nil
 }
 
-func (a *Writer) markStored(f *inflightBlock, seq uint64) {
-	a.head, a.lastSeq = blockRef{N: f.n, Seq: seq, Hash: f.hash}, seq
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.failing = false
+func (writer *Writer) markStored(f *inflightBlock, seq uint64) {
+	writer.head, writer.lastSeq = blockRef{N: f.n, Seq: seq, Hash: f.hash}, seq
+	writer.mu.Lock()
+	defer writer.mu.Unlock()
+	writer.failing = false
 	for _, w := range f.waiters {
 		close(w.stored)
 	}
 	if f.heads == nil {
 		return
 	}
-	a.covered[a.cfg.Instance] = f.n
+	writer.covered[writer.cfg.Instance] = f.n
 	for name, h := range f.heads {
-		a.covered[name] = max(a.covered[name], h.N)
+		writer.covered[name] = max(writer.covered[name], h.N)
 	}
 }
 
@@ -526,16 +526,16 @@ type messageRequest struct {
 	LastFor string `json:"last_by_subj,omitempty"`
 }
 
-func (a *Writer) lastBlock(ctx context.Context, subject string) (*stream.Message, error) {
-	return a.getMessage(ctx, messageRequest{LastFor: subject})
+func (writer *Writer) lastBlock(ctx context.Context, subject string) (*stream.Message, error) {
+	return writer.getMessage(ctx, messageRequest{LastFor: subject})
 }
 
 // getMessage returns the requested message, or nil if the stream has none.
-func (a *Writer) getMessage(ctx context.Context, r messageRequest) (*stream.Message, error) {
+func (writer *Writer) getMessage(ctx context.Context, r messageRequest) (*stream.Message, error) {
 	req, _ := json.Marshal(r) // never fails
 	rctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
-	reply, err := a.cfg.Conn.RequestWithContext(rctx, "$JS.API.STREAM.MSG.GET."+a.stream.stream, req)
+	reply, err := writer.cfg.Conn.RequestWithContext(rctx, "$JS.API.STREAM.MSG.GET."+writer.stream.stream, req)
 	if err != nil {
 		return nil, fmt.Errorf("read the audit: %w", err)
 	}

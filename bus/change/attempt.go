@@ -97,25 +97,25 @@ func (a *Attempt) unlockWrites() {
 
 // ensureCurrent makes sure that the in-memory View includes every completed change. A valid lease guarantees that. Without
 // one, ensureCurrent calls barrier.
-func (h *storeCore) ensureCurrent(ctx context.Context) error {
-	if _, held := h.view.Lease(); !held {
-		if err := h.barrier(ctx); err != nil {
+func (c *storeCore) ensureCurrent(ctx context.Context) error {
+	if _, held := c.view.Lease(); !held {
+		if err := c.barrier(ctx); err != nil {
 			return err
 		}
 	}
-	h.allWritersDeduplicate(h.State()) // start the grace period at any change: users are added before members
+	c.allWritersDeduplicate(c.State()) // start the grace period at any change: users are added before members
 	return nil
 }
 
 // barrier brings the View up to date by writing a record and waiting to read it back. It gives up after the write timeout.
-func (h *storeCore) barrier(ctx context.Context) error {
+func (c *storeCore) barrier(ctx context.Context) error {
 	ctx, cancel := withWriteTimeout(ctx)
 	defer cancel()
-	return h.view.Barrier(ctx)
+	return c.view.Barrier(ctx)
 }
 
 // timestamp returns the current time as records store it: in UTC, truncated to milliseconds.
-func (h *storeCore) timestamp() time.Time { return h.now().UTC().Truncate(time.Millisecond) }
+func (c *storeCore) timestamp() time.Time { return c.now().UTC().Truncate(time.Millisecond) }
 
 // requireLevel returns a bus.Conflict error if the cluster's storage format is older than level. It guards features that
 // services of an earlier release would not understand. what begins the error message and ends with a verb, as in "state rooms

@@ -60,11 +60,11 @@ func (a *Attempt) beginMembershipWrite(ctx context.Context, id bus.RoomID, k bus
 // allWritersDeduplicate reports whether every membership write that may be in flight in the cluster carries a deduplication
 // ID. Until then, all writers must use the same subject filter. It becomes true a grace period after storage format level 7 is
 // first seen, when the leases of writers at an older level have expired.
-func (h *storeCore) allWritersDeduplicate(state access.State) bool {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if state.Level >= stream.Level7 && h.dedupOnlyAfter.IsZero() {
-		h.dedupOnlyAfter = state.Now.Add(lease.MaxLease + 2*stream.WriteTimeout)
+func (c *storeCore) allWritersDeduplicate(state access.State) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if state.Level >= stream.Level7 && c.dedupOnlyAfter.IsZero() {
+		c.dedupOnlyAfter = state.Now.Add(lease.MaxLease + 2*stream.WriteTimeout)
 	}
-	return state.Level >= stream.Level7 && state.Now.After(h.dedupOnlyAfter)
+	return state.Level >= stream.Level7 && state.Now.After(c.dedupOnlyAfter)
 }

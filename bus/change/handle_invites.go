@@ -41,29 +41,29 @@ func (a *Attempt) readInvites(ctx context.Context, ids []string) (out []bus.Invi
 }
 
 // scanInvitesOnce returns the IDs of the unexpired invites that named a handle at the time of the first call, by handle.
-func (h *storeCore) scanInvitesOnce(ctx context.Context) (map[bus.Handle][]string, error) {
-	if scanned := h.scannedInvites.Load(); scanned != nil {
+func (c *storeCore) scanInvitesOnce(ctx context.Context) (map[bus.Handle][]string, error) {
+	if scanned := c.scannedInvites.Load(); scanned != nil {
 		return *scanned, nil
 	}
-	done, err := h.lockKey(ctx, "the invites")
+	done, err := c.lockKey(ctx, "the invites")
 	if err != nil {
 		return nil, err
 	}
 	defer done()
-	if scanned := h.scannedInvites.Load(); scanned != nil {
+	if scanned := c.scannedInvites.Load(); scanned != nil {
 		return *scanned, nil
 	}
-	all, err := h.listInvites(ctx)
+	all, err := c.listInvites(ctx)
 	if err != nil {
 		return nil, err
 	}
 	scanned := map[bus.Handle][]string{}
 	for _, i := range all {
-		if i.Handle != "" && i.Status != bus.InviteWithdrawn && h.now().Before(i.ExpiresAt) {
+		if i.Handle != "" && i.Status != bus.InviteWithdrawn && c.now().Before(i.ExpiresAt) {
 			scanned[i.Handle] = append(scanned[i.Handle], i.ID)
 		}
 	}
-	h.scannedInvites.Store(&scanned)
+	c.scannedInvites.Store(&scanned)
 	return scanned, nil
 }
 

@@ -48,26 +48,26 @@ type handleClaim struct {
 }
 
 // check returns nil if the handle is available to the claiming key.
-func (n handleClaim) check() error {
-	for _, p := range n.owners {
+func (c handleClaim) check() error {
+	for _, p := range c.owners {
 		switch {
-		case p.HasKey(n.key):
-		case p.Handle != n.handle:
-			return bus.E(bus.Conflict, "handle %s was that of %s, who can have it back, and nobody else", n.handle, p.Handle).
+		case p.HasKey(c.key):
+		case p.Handle != c.handle:
+			return bus.E(bus.Conflict, "handle %s was that of %s, who can have it back, and nobody else", c.handle, p.Handle).
 				WithHint("unibusctl user show %s", p.Handle)
 		case p.Status == bus.Revoked:
-			return bus.E(bus.Conflict, "handle %s belongs to a revoked user and is not given to another key", n.handle).
-				WithHint("unibusctl user rotate %s --sign-pub KEY, if it is the same person with a new key", n.handle)
+			return bus.E(bus.Conflict, "handle %s belongs to a revoked user and is not given to another key", c.handle).
+				WithHint("unibusctl user rotate %s --sign-pub KEY, if it is the same person with a new key", c.handle)
 		default:
-			return bus.E(bus.Conflict, "handle %s is taken by %s", n.handle, p.Key).
-				WithHint("unibusctl user show %s", n.handle)
+			return bus.E(bus.Conflict, "handle %s is taken by %s", c.handle, p.Key).
+				WithHint("unibusctl user show %s", c.handle)
 		}
 	}
-	if len(n.invites) == 0 || n.invited {
+	if len(c.invites) == 0 || c.invited {
 		return nil
 	}
-	e := bus.E(bus.Conflict, "handle %s is reserved for whoever has the invite %s", n.handle, n.invites[0].ID)
-	return e.WithHint("choose another one; an admin can free it: unibusctl invite withdraw %s", n.invites[0].ID)
+	e := bus.E(bus.Conflict, "handle %s is reserved for whoever has the invite %s", c.handle, c.invites[0].ID)
+	return e.WithHint("choose another one; an admin can free it: unibusctl invite withdraw %s", c.invites[0].ID)
 }
 
 // reservedHandle holds what is needed to undo a handle reservation if the change that made it fails. The zero value means that
@@ -224,9 +224,9 @@ func (s *Store) FormerNames(ctx context.Context) ([]bus.FormerName, error) {
 
 // listReservations yields every handle reservation that can be decoded. If the read fails, it yields a bus.Unavailable error
 // and stops.
-func (h *storeCore) listReservations(ctx context.Context) iter.Seq2[Reservation, error] {
+func (c *storeCore) listReservations(ctx context.Context) iter.Seq2[Reservation, error] {
 	return func(yield func(Reservation, error) bool) {
-		for m, err := range h.latestRecords(ctx, stream.Handles) {
+		for m, err := range c.latestRecords(ctx, stream.Handles) {
 			if err != nil {
 				yield(Reservation{}, bus.E(bus.Unavailable, "read the handles: %w", err))
 				return

@@ -200,11 +200,11 @@ func (s *Store) RevokeHook(ctx context.Context, id bus.RoomID, name bus.HookName
 	return res, err
 }
 
-func (h *storeCore) findHook(ctx context.Context, id bus.RoomID, name bus.HookName) (bus.UserKey, error) {
-	if err := h.ensureCurrent(ctx); err != nil {
+func (c *storeCore) findHook(ctx context.Context, id bus.RoomID, name bus.HookName) (bus.UserKey, error) {
+	if err := c.ensureCurrent(ctx); err != nil {
 		return bus.UserKey{}, err
 	}
-	u, err := h.State().Hook(id, name)
+	u, err := c.State().Hook(id, name)
 	return u.Key, err
 }
 

@@ -172,11 +172,11 @@ func withValidity(state access.State, out []bus.InviteInfo) []bus.InviteInfo {
 }
 
 // listInvites reads all invites that work once.
-func (h *storeCore) listInvites(ctx context.Context) ([]bus.InviteInfo, error) {
+func (c *storeCore) listInvites(ctx context.Context) ([]bus.InviteInfo, error) {
 	out := []bus.InviteInfo{}
 	ctx, cancel := withWriteTimeout(ctx)
 	defer cancel()
-	for m, err := range h.latestRecords(ctx, stream.Invites) {
+	for m, err := range c.latestRecords(ctx, stream.Invites) {
 		if err != nil {
 			return out, bus.E(bus.Unavailable, "read the invites: %w", err)
 		}
@@ -250,12 +250,12 @@ func (s *Store) CheckInvite(ctx context.Context, token string, key bus.UserKey) 
 	return err
 }
 
-func (h *storeCore) loadRedeemableInvite(ctx context.Context, token string, key bus.UserKey) (invite, uint64, error) {
+func (c *storeCore) loadRedeemableInvite(ctx context.Context, token string, key bus.UserKey) (invite, uint64, error) {
 	t, err := parseInviteToken(token)
 	if err != nil {
 		return invite{}, 0, err
 	}
-	i, rev, err := h.readInvite(ctx, t.id)
+	i, rev, err := c.readInvite(ctx, t.id)
 	if bus.CodeOf(err) == bus.NotFound {
 		return invite{}, 0, invalidInviteError("unknown")
 	}
@@ -265,7 +265,7 @@ func (h *storeCore) loadRedeemableInvite(ctx context.Context, token string, key 
 	// An unknown id is looked up on every replica. Other refusals make such a lookup too, so that
 	// their time does not tell which ids exist.
 	refuse := func(reason string) (invite, uint64, error) {
-		_, _ = h.Last(ctx, stream.Invites, t.id+"x")
+		_, _ = c.Last(ctx, stream.Invites, t.id+"x")
 		return invite{}, 0, invalidInviteError(reason)
 	}
 	if subtle.ConstantTimeCompare([]byte(i.Secret), []byte(t.hash())) != 1 {
@@ -275,10 +275,10 @@ func (h *storeCore) loadRedeemableInvite(ctx context.Context, token string, key 
 	case i.Status == bus.InviteUsed && *i.UsedBy == key: // the key that began may finish, even after the expiry
 	case i.Status != bus.InviteOpen:
 		return refuse(string(i.Status))
-	case !h.now().Before(i.ExpiresAt):
+	case !c.now().Before(i.ExpiresAt):
 		return refuse("expired")
 	}
-	return i, rev, checkInviteCreator(h.State(), i)
+	return i, rev, checkInviteCreator(c.State(), i)
 }
 
 // checkInviteCreator rejects an invite whose creator is no longer an active admin. Otherwise a revoked admin could
@@ -359,8 +359,8 @@ func (a *Attempt) withdrawInvitesOf(ctx context.Context, by bus.UserKey) error {
 
 var inviteIDPattern = regexp.MustCompile(`^[0-9a-f]{16}$`)
 
-func (h *storeCore) readInvite(ctx context.Context, id string) (invite, uint64, error) {
-	m, err := h.Last(ctx, stream.Invites, id)
+func (c *storeCore) readInvite(ctx context.Context, id string) (invite, uint64, error) {
+	m, err := c.Last(ctx, stream.Invites, id)
 	if err != nil {
 		return invite{}, 0, bus.E(bus.Unavailable, "no quorum: read of invite %s: %w", id, err)
 	}

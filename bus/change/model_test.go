@@ -155,7 +155,7 @@ type grantHistory struct {
 	lostAccess, lostMembership, lostOwner, lostAdmin bool
 }
 
-func (t grantHistory) mayStillManage() bool { return !t.lostAccess && (!t.lostOwner || !t.lostAdmin) }
+func (h grantHistory) mayStillManage() bool { return !h.lostAccess && (!h.lostOwner || !h.lostAdmin) }
 
 func (m *model) clone() model {
 	c := *m
@@ -165,26 +165,26 @@ func (m *model) clone() model {
 	return c
 }
 
-func (s roomAccess) role() role { return max(s.permanent, s.temporary) }
+func (a roomAccess) role() role { return max(a.permanent, a.temporary) }
 
 // throughAfter returns the room that the temporary role depends on once r is granted by hand. A grant that only repeats the
 // expiry leaves that as it is.
-func (s roomAccess) throughAfter(r role, until modelTime) int {
-	if r <= s.temporary && until == s.until {
-		return s.through
+func (a roomAccess) throughAfter(r role, until modelTime) int {
+	if r <= a.temporary && until == a.until {
+		return a.through
 	}
 	return noRoom
 }
 
 // has reports whether granting r by hand gives no higher or longer role.
-func (s roomAccess) has(r role, until modelTime) bool {
-	hasTemporarily := r <= s.temporary && until <= s.until && s.through == s.throughAfter(r, until)
-	return r <= s.permanent || hasTemporarily
+func (a roomAccess) has(r role, until modelTime) bool {
+	hasTemporarily := r <= a.temporary && until <= a.until && a.through == a.throughAfter(r, until)
+	return r <= a.permanent || hasTemporarily
 }
 
 // countsForGrantTo reports whether a membership counts for the grant_to of another room.
-func (s roomAccess) countsForGrantTo() bool {
-	return s.topics == allTopics && (s.permanent != none || s.temporary != none && s.through == noRoom)
+func (a roomAccess) countsForGrantTo() bool {
+	return a.topics == allTopics && (a.permanent != none || a.temporary != none && a.through == noRoom)
 }
 
 // expiresAt returns when the person's access expires unless it is refreshed.

@@ -97,22 +97,22 @@ func previousRecord(state access.State, record any) any {
 
 // chargeQuota checks that who may write to bucket, and adds the write to the bucket's last measured usage. The write consists
 // of the given number of records, with size bytes in total. who is zero for a service or an operator.
-func (h *storeCore) chargeQuota(who bus.UserKey, bucket string, exempt bool, records, size int) error {
+func (c *storeCore) chargeQuota(who bus.UserKey, bucket string, exempt bool, records, size int) error {
 	role := bus.Admin
 	if who != (bus.UserKey{}) {
-		u, _, _ := h.State().User(who)
+		u, _, _ := c.State().User(who)
 		role = u.Role
 	}
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	m := h.bucketUsage[stream.Name(bucket)]
-	known := h.now().Sub(m.at) < maxMeasurementAge
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	m := c.bucketUsage[stream.Name(bucket)]
+	known := c.now().Sub(m.at) < maxMeasurementAge
 	if err := checkBucketQuota(role, exempt, bucket, m.UsedFraction(), known); err != nil {
 		return err
 	}
 	m.Messages += uint64(records)                    //nolint:gosec // not negative
 	m.Bytes += uint64(size + records*recordOverhead) //nolint:gosec // not negative
-	h.bucketUsage[stream.Name(bucket)] = m
+	c.bucketUsage[stream.Name(bucket)] = m
 	return nil
 }
 

@@ -35,42 +35,42 @@ type fakeStream struct {
 	neverAcks      bool // a service has a lease, and acknowledges nothing
 }
 
-func (r *fakeStream) put(key string, record any) (revision uint64) {
-	r.t.Helper()
+func (s *fakeStream) put(key string, record any) (revision uint64) {
+	s.t.Helper()
 	value, encoded := record.([]byte)
 	if !encoded {
-		value = encode(r.t, record)
+		value = encode(s.t, record)
 	}
-	r.revision++
-	r.Put(r.revision, key, value)
-	return r.revision
+	s.revision++
+	s.Put(s.revision, key, value)
+	return s.revision
 }
 
-func (r *fakeStream) PublishMsg(_ context.Context, m *nats.Msg, _ ...jetstream.PublishOpt) (*jetstream.PubAck, error) {
+func (s *fakeStream) PublishMsg(_ context.Context, m *nats.Msg, _ ...jetstream.PublishOpt) (*jetstream.PubAck, error) {
 	key := strings.TrimPrefix(m.Subject, stream.Subject(stream.Users, ""))
-	r.writes++
-	if err := r.beforeWrite(r.writes, key); err != nil {
+	s.writes++
+	if err := s.beforeWrite(s.writes, key); err != nil {
 		return nil, err
 	}
-	if r.writes == r.duplicateWrite {
+	if s.writes == s.duplicateWrite {
 		return &jetstream.PubAck{Sequence: 1, Duplicate: true}, nil
 	}
-	return &jetstream.PubAck{Sequence: r.put(key, m.Data)}, nil
+	return &jetstream.PubAck{Sequence: s.put(key, m.Data)}, nil
 }
 
-func (r *fakeStream) Access(k bus.UserKey) (*access.Access, error) { return r.State().Access(k) }
-func (r *fakeStream) Hold(bus.UserKey) func()                      { return func() {} }
-func (r *fakeStream) Lease() (time.Time, bool)                     { return r.T.Add(lease.MaxLease), true }
-func (r *fakeStream) Recheck(f func(access.State) error) error     { return f(r.State()) }
-func (r *fakeStream) Barrier(context.Context) error                { return nil }
-func (r *fakeStream) WaitSeen(context.Context, uint64) error       { return nil }
-func (r *fakeStream) LeftSince(time.Time) bool                     { return false }
-func (r *fakeStream) Instance() string                             { return "membership-n1" }
-func (r *fakeStream) Of(string) lease.Proof                        { return r }
-func (r *fakeStream) End()                                         {}
+func (s *fakeStream) Access(k bus.UserKey) (*access.Access, error) { return s.State().Access(k) }
+func (s *fakeStream) Hold(bus.UserKey) func()                      { return func() {} }
+func (s *fakeStream) Lease() (time.Time, bool)                     { return s.T.Add(lease.MaxLease), true }
+func (s *fakeStream) Recheck(f func(access.State) error) error     { return f(s.State()) }
+func (s *fakeStream) Barrier(context.Context) error                { return nil }
+func (s *fakeStream) WaitSeen(context.Context, uint64) error       { return nil }
+func (s *fakeStream) LeftSince(time.Time) bool                     { return false }
+func (s *fakeStream) Instance() string                             { return "membership-n1" }
+func (s *fakeStream) Of(string) lease.Proof                        { return s }
+func (s *fakeStream) End()                                         {}
 
-func (r *fakeStream) Wait(ctx context.Context, _ uint64, _ time.Time, _ func(lease.Holder, time.Duration)) (lease.Proven, error) {
-	if r.neverAcks {
+func (s *fakeStream) Wait(ctx context.Context, _ uint64, _ time.Time, _ func(lease.Holder, time.Duration)) (lease.Proven, error) {
+	if s.neverAcks {
 		<-ctx.Done()
 		return lease.Proven{Holders: 1}, &lease.Unproven{Waiting: []lease.Holder{{Instance: "authcallout-n2"}}}
 	}

@@ -98,12 +98,12 @@ func SignIn(ctx context.Context, s *Store, t access.Token, k bus.UserKey, handle
 }
 
 // registerUser registers the key of a user who signs in for the first time.
-func (c ssoWriter) registerUser(ctx context.Context, t access.Token, k bus.UserKey, handle bus.Handle) (Result, error) {
+func (w ssoWriter) registerUser(ctx context.Context, t access.Token, k bus.UserKey, handle bus.Handle) (Result, error) {
 	if handle == "" {
 		return Result{}, bus.E(bus.Invalid, "your account has no name that can be a handle: choose one").
 			WithHint("unibusctl join ... --handle NAME")
 	}
-	a := c.store.newAttempt()
+	a := w.store.newAttempt()
 	handleErr := cmp.Or(bus.CheckReservedHandle(handle, false), a.checkChosenHandle(ctx, handle, k)) // the handle rules for users, not for services
 	a.End()
 	if bus.CodeOf(handleErr) == bus.Conflict {
@@ -115,7 +115,7 @@ func (c ssoWriter) registerUser(ctx context.Context, t access.Token, k bus.UserK
 	if handleErr != nil {
 		return Result{}, handleErr
 	}
-	res, err := c.store.register(ctx, func(a *Attempt) (bus.User, error) {
+	res, err := w.store.register(ctx, func(a *Attempt) (bus.User, error) {
 		in, err := access.Admit(a.State(), t, k, false)
 		u := a.newUser(k, handle, bus.Member)
 		u.Account, u.ExpiresAt = in.User.Account, in.User.ExpiresAt
@@ -125,19 +125,19 @@ func (c ssoWriter) registerUser(ctx context.Context, t access.Token, k bus.UserK
 		return res, err
 	}
 	res.What = fmt.Sprintf("registered %s as %s, %s", k, handle, bus.Member)
-	return res, c.reconcileRooms(ctx, k, nil, false)
+	return res, w.reconcileRooms(ctx, k, nil, false)
 }
 
 // reconcileRooms brings user k's memberships in line with their SSO groups. If reduce is true, it makes only the changes that
 // remove a right; otherwise it makes all the others. pending is the account that is about to be stored, or nil to use the
 // stored one. Rooms are handled concurrently, because each removal closes connections, which is slow.
-func (c ssoWriter) reconcileRooms(ctx context.Context, k bus.UserKey, pending *bus.Account, reduce bool) error {
-	state := c.store.core.State()
+func (w ssoWriter) reconcileRooms(ctx context.Context, k bus.UserKey, pending *bus.Account, reduce bool) error {
+	state := w.store.core.State()
 	rooms := access.GroupMembershipChanges(state, withAccount(state, k, pending), reduce)
 	failed := make([]error, len(rooms))
 	var wg sync.WaitGroup
 	for i, m := range rooms {
-		wg.Go(func() { failed[i] = c.reconcileRoom(ctx, k, pending, m.Room, reduce) })
+		wg.Go(func() { failed[i] = w.reconcileRoom(ctx, k, pending, m.Room, reduce) })
 	}
 	wg.Wait()
 	return cmp.Or(failed...)
@@ -151,8 +151,8 @@ func withAccount(state access.State, k bus.UserKey, pending *bus.Account) bus.Us
 	return u
 }
 
-func (c ssoWriter) reconcileRoom(ctx context.Context, k bus.UserKey, pending *bus.Account, id bus.RoomID, reduce bool) error {
-	_, err := c.store.withRetry(ctx, access.MemberKey(id, k), func(a *Attempt) (Result, error) {
+func (w ssoWriter) reconcileRoom(ctx context.Context, k bus.UserKey, pending *bus.Account, id bus.RoomID, reduce bool) error {
+	_, err := w.store.withRetry(ctx, access.MemberKey(id, k), func(a *Attempt) (Result, error) {
 		_, cond := a.beginMembershipWrite(ctx, id, k)
 		release := a.view.Hold(k) // a newer token that removes the group waits for this decision
 		defer release()
@@ -315,7 +315,7 @@ func wrapPartialSSOError(err error) error {
 }
 
 // reconcileUsers applies the SSO settings to every user with an SSO account.
-func (c ssoWriter) reconcileUsers(ctx context.Context) error {
+func (w ssoWriter) reconcileUsers(ctx context.Context) error {
 	users := make(chan bus.User)
 	var mu sync.Mutex
 	var failed error
@@ -323,7 +323,7 @@ func (c ssoWriter) reconcileUsers(ctx context.Context) error {
 	for range maxConcurrentReconciles {
 		wg.Go(func() {
 			for u := range users {
-				if err := c.reconcileUser(ctx, u); err != nil {
+				if err := w.reconcileUser(ctx, u); err != nil {
 					mu.Lock()
 					failed = cmp.Or(failed, err)
 					mu.Unlock()
@@ -331,7 +331,7 @@ func (c ssoWriter) reconcileUsers(ctx context.Context) error {
 			}
 		})
 	}
-	for _, u := range c.store.core.State().Users() {
+	for _, u := range w.store.core.State().Users() {
 		if u.Kind().UsesSSO() && u.RotatedTo == nil {
 			users <- u.User
 		}
@@ -341,9 +341,9 @@ func (c ssoWriter) reconcileUsers(ctx context.Context) error {
 	return failed
 }
 
-func (c ssoWriter) reconcileUser(ctx context.Context, u bus.User) error {
+func (w ssoWriter) reconcileUser(ctx context.Context, u bus.User) error {
 	// A revoked user loses rooms and grants too, because an admin can give them a new key.
-	if err := c.reconcileRooms(ctx, u.Key, nil, true); err != nil {
+	if err := w.reconcileRooms(ctx, u.Key, nil, true); err != nil {
 		return err
 	}
 	settle := func(state access.State, u bus.User) (_ bus.User, changed bool) {
@@ -353,8 +353,8 @@ func (c ssoWriter) reconcileUser(ctx context.Context, u bus.User) error {
 		next := followGroups(state, access.WithSSOExpiry(state, u), bus.SSOActor)
 		return next, !sameTime(next.ExpiresAt, u.ExpiresAt) || !reflect.DeepEqual(next.Grants, u.Grants)
 	}
-	if _, changed := settle(c.store.core.State(), u); changed {
-		_, err := c.store.updateUser(ctx, u.Key, "settled", func(state access.State, u *bus.User) (changed bool, _ error) {
+	if _, changed := settle(w.store.core.State(), u); changed {
+		_, err := w.store.updateUser(ctx, u.Key, "settled", func(state access.State, u *bus.User) (changed bool, _ error) {
 			*u, changed = settle(state, *u)
 			return changed, nil
 		})
@@ -365,5 +365,5 @@ func (c ssoWriter) reconcileUser(ctx context.Context, u bus.User) error {
 	if u.Status == bus.Revoked {
 		return nil
 	}
-	return c.reconcileRooms(ctx, u.Key, nil, false)
+	return w.reconcileRooms(ctx, u.Key, nil, false)
 }

@@ -243,8 +243,8 @@ type Unproven struct {
 	Waiting []lease.Holder
 }
 
-func (e *Unproven) Error() string {
-	return fmt.Sprintf("committed at revision %d, not proven: still waiting for %s", e.Revision, e.Waiting[0].Instance)
+func (u *Unproven) Error() string {
+	return fmt.Sprintf("committed at revision %d, not proven: still waiting for %s", u.Revision, u.Waiting[0].Instance)
 }
 
 // withRetry locks key and calls try, retrying if another writer changed the record first. The first attempt uses the in-memory
@@ -277,22 +277,22 @@ func (s *Store) withRetry(ctx context.Context, key string, try func(a *Attempt) 
 
 // lockKey serializes changes of one key in this process, and returns the unlock function. Without the lock, a second
 // change could return before the first is confirmed.
-func (h *storeCore) lockKey(ctx context.Context, key string) (func(), error) {
+func (c *storeCore) lockKey(ctx context.Context, key string) (func(), error) {
 	for {
-		h.mu.Lock()
-		busy, taken := h.keyLocks[key]
+		c.mu.Lock()
+		busy, taken := c.keyLocks[key]
 		if !taken {
 			done := make(chan struct{})
-			h.keyLocks[key] = done
-			h.mu.Unlock()
+			c.keyLocks[key] = done
+			c.mu.Unlock()
 			return func() {
-				h.mu.Lock()
-				delete(h.keyLocks, key)
-				h.mu.Unlock()
+				c.mu.Lock()
+				delete(c.keyLocks, key)
+				c.mu.Unlock()
 				close(done)
 			}, nil
 		}
-		h.mu.Unlock()
+		c.mu.Unlock()
 		select {
 		case <-busy:
 		case <-ctx.Done():
@@ -312,4 +312,4 @@ func retryOnConflict(err error) error {
 }
 
 // State returns a snapshot of the in-memory user, room and membership records.
-func (h *storeCore) State() access.State { return h.view.State() }
+func (c *storeCore) State() access.State { return c.view.State() }

@@ -44,41 +44,41 @@ func (c *Conn) sendForAck(m *nats.Msg) *pendingAck {
 
 // await waits up to attemptTimeout for the message's acknowledgement. If repeats is not nil, await uses it to resend a
 // message sent over NATS while the acknowledgement is overdue.
-func (q *pendingAck) await(ctx context.Context, c *Conn, repeats *repeater) (ack bus.Recorded, err error) {
-	defer q.release()
+func (a *pendingAck) await(ctx context.Context, c *Conn, repeats *repeater) (ack bus.Recorded, err error) {
+	defer a.release()
 	switch {
-	case errors.Is(q.err, nats.ErrMaxPayload):
+	case errors.Is(a.err, nats.ErrMaxPayload):
 		return bus.Recorded{Code: bus.Invalid, Detail: "it is larger than the servers take"}, nil
-	case q.err != nil:
-		return ack, q.err
+	case a.err != nil:
+		return ack, a.err
 	}
 	interval, started := overdueInterval, time.Now()
-	if q.stream != nil {
-		interval, started = streamSilenceTimeout, q.queuedAt
+	if a.stream != nil {
+		interval, started = streamSilenceTimeout, a.queuedAt
 	}
 	overdue := time.NewTimer(interval - time.Since(started))
 	defer overdue.Stop()
 	for {
 		var denialsChanged <-chan struct{}
-		if q.server != nil {
+		if a.server != nil {
 			var denied bool
-			if denied, denialsChanged = q.server.denials.isDenied(q.subject); denied && len(q.result) == 0 {
+			if denied, denialsChanged = a.server.denials.isDenied(a.subject); denied && len(a.result) == 0 {
 				return ack, errDenied
 			}
 		}
 		select {
-		case r := <-q.result:
+		case r := <-a.result:
 			return r.ack, r.err
 		case <-overdue.C:
 			switch now := time.Now(); {
-			case len(q.result) > 0: // both were ready
-			case q.stream == nil && now.Sub(started) >= attemptTimeout:
+			case len(a.result) > 0: // both were ready
+			case a.stream == nil && now.Sub(started) >= attemptTimeout:
 				return ack, errAckTimeout
-			case q.stream == nil:
+			case a.stream == nil:
 				if repeats != nil {
 					repeats.step(ctx)
 				}
-			case q.stream.isSilent(now), now.Sub(started) > attemptTimeout:
+			case a.stream.isSilent(now), now.Sub(started) > attemptTimeout:
 				return ack, errStreamLost
 			}
 			overdue.Reset(interval)
@@ -100,25 +100,25 @@ type replyWaiters[T any] struct {
 
 // register adds a waiter. It returns the waiter's id, a channel that receives the first reply, and a function that
 // removes the waiter.
-func (q *replyWaiters[T]) register() (id string, answer chan T, forget func()) {
+func (w *replyWaiters[T]) register() (id string, answer chan T, forget func()) {
 	id, answer = nuid.Next(), make(chan T, 1)
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	q.waiting[id] = answer
-	q.open.Add(1)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.waiting[id] = answer
+	w.open.Add(1)
 	return id, answer, func() {
-		q.mu.Lock()
-		defer q.mu.Unlock()
-		delete(q.waiting, id)
-		q.open.Done()
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		delete(w.waiting, id)
+		w.open.Done()
 	}
 }
 
-func (q *replyWaiters[T]) deliver(id string, with T) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
+func (w *replyWaiters[T]) deliver(id string, with T) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
 	select {
-	case q.waiting[id] <- with: // a nil channel if there is no waiter
+	case w.waiting[id] <- with: // a nil channel if there is no waiter
 	default: // no waiter, or another reply came first
 	}
 }

@@ -45,15 +45,15 @@ func (r *Room) collectAcks() {
 
 // awaitStored returns the ack of a message on a publish stream, if it arrives within streamSilenceTimeout of the message and says
 // that it is stored. It leaves any other result to await.
-func (q *pendingAck) awaitStored(ctx context.Context, c *Conn) (ack bus.Recorded, stored bool) {
+func (a *pendingAck) awaitStored(ctx context.Context, c *Conn) (ack bus.Recorded, stored bool) {
 	var result ackResult
 	select { // much cheaper than a select that can block
-	case result = <-q.result:
+	case result = <-a.result:
 	default:
-		overdue := time.NewTimer(streamSilenceTimeout - time.Since(q.queuedAt))
+		overdue := time.NewTimer(streamSilenceTimeout - time.Since(a.queuedAt))
 		defer overdue.Stop()
 		select {
-		case result = <-q.result:
+		case result = <-a.result:
 		case <-overdue.C:
 			return ack, false
 		case <-c.activeCtx.Done():
@@ -63,7 +63,7 @@ func (q *pendingAck) awaitStored(ctx context.Context, c *Conn) (ack bus.Recorded
 		}
 	}
 	if result.err != nil || result.ack.Seq == 0 {
-		q.result <- result // never blocks: a stream delivers one result for each message
+		a.result <- result // never blocks: a stream delivers one result for each message
 		return ack, false
 	}
 	return result.ack, true

@@ -131,27 +131,27 @@ var (
 	errFileChanged = errors.New("it changes while it is read: send a copy of it")
 )
 
-func (f *stableReader) Seek(offset int64, whence int) (int64, error) {
+func (r *stableReader) Seek(offset int64, whence int) (int64, error) {
 	var err error
-	f.offset, err = f.content.Seek(offset, whence)
-	f.sum = sha256.New()
-	return f.offset, err //nolint:wrapcheck // as io.Seeker wants it
+	r.offset, err = r.content.Seek(offset, whence)
+	r.sum = sha256.New()
+	return r.offset, err //nolint:wrapcheck // as io.Seeker wants it
 }
 
-func (f *stableReader) Read(p []byte) (int, error) {
-	if f.offset >= f.size {
+func (r *stableReader) Read(p []byte) (int, error) {
+	if r.offset >= r.size {
 		return 0, io.EOF
 	}
-	n, err := f.content.Read(p[:min(int64(len(p)), f.size-f.offset)])
-	f.offset += int64(n)
-	f.sum.Write(p[:n])
+	n, err := r.content.Read(p[:min(int64(len(p)), r.size-r.offset)])
+	r.offset += int64(n)
+	r.sum.Write(p[:n])
 	ended := errors.Is(err, io.EOF)
 	switch {
-	case ended && f.firstSum == nil:
-		f.size, f.firstSum = f.offset, f.sum.Sum(nil)
-	case ended && f.offset < f.size:
+	case ended && r.firstSum == nil:
+		r.size, r.firstSum = r.offset, r.sum.Sum(nil)
+	case ended && r.offset < r.size:
 		err = errFileShrank
-	case f.offset == f.size && !bytes.Equal(f.firstSum, f.sum.Sum(nil)):
+	case r.offset == r.size && !bytes.Equal(r.firstSum, r.sum.Sum(nil)):
 		return 0, errFileChanged
 	}
 	return n, err //nolint:wrapcheck // as io.Reader wants it
@@ -165,16 +165,16 @@ type encryptingReader struct {
 }
 
 // Seek supports only the beginning of the file.
-func (s *encryptingReader) Seek(offset int64, whence int) (int64, error) {
+func (r *encryptingReader) Seek(offset int64, whence int) (int64, error) {
 	if offset != 0 || whence != io.SeekStart {
 		return 0, errors.ErrUnsupported
 	}
-	s.encrypted = s.file.Encrypt(s.content)
-	return s.content.Seek(0, io.SeekStart) //nolint:wrapcheck // as io.Seeker wants it
+	r.encrypted = r.file.Encrypt(r.content)
+	return r.content.Seek(0, io.SeekStart) //nolint:wrapcheck // as io.Seeker wants it
 }
 
-func (s *encryptingReader) Read(p []byte) (int, error) {
-	return s.encrypted.Read(p) //nolint:wrapcheck // as io.Reader wants it
+func (r *encryptingReader) Read(p []byte) (int, error) {
+	return r.encrypted.Read(p) //nolint:wrapcheck // as io.Reader wants it
 }
 
 func hashContent(ctx context.Context, sum hash.Hash, content io.ReadSeeker) (size int64, err error) {

@@ -29,17 +29,17 @@ type recordingSigner struct {
 	signed []string
 }
 
-func (w *recordingSigner) Sign(b []byte) ([]byte, error) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.signed = append(w.signed, string(b))
-	return w.Signer.Sign(b)
+func (s *recordingSigner) Sign(b []byte) ([]byte, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.signed = append(s.signed, string(b))
+	return s.Signer.Sign(b)
 }
 
-func (w *recordingSigner) signedTexts() []string {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.signed
+func (s *recordingSigner) signedTexts() []string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.signed
 }
 
 // untrustedServer is the server of an attacker. It has a trusted certificate, asks for the

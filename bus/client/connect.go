@@ -214,11 +214,11 @@ type writeTimeoutConn struct{ net.Conn }
 
 // Write writes b, and closes the connection if the write fails or times out. b is at most one TLS record, of up to 16
 // KiB.
-func (s writeTimeoutConn) Write(b []byte) (int, error) {
-	_ = s.SetWriteDeadline(time.Now().Add(writeTimeout)) // fails only if the connection is closed
-	n, err := s.Conn.Write(b)
+func (c writeTimeoutConn) Write(b []byte) (int, error) {
+	_ = c.SetWriteDeadline(time.Now().Add(writeTimeout)) // fails only if the connection is closed
+	n, err := c.Conn.Write(b)
 	if err != nil {
-		_ = s.Close() // nats.go notices this at once, and connects again
+		_ = c.Close() // nats.go notices this at once, and connects again
 	}
 	return n, err
 }

@@ -29,58 +29,58 @@ func (r *roomKeys) newDecryptor(live bool) *decryptor {
 
 // decryptAndCheck decrypts a message and returns its payload. It rejects replayed messages, and raises an alert if one
 // of the sender's messages is missing or late.
-func (l *decryptor) decryptAndCheck(ctx context.Context, sender bus.UserKey, topic string, raw []byte) ([]byte, error) {
-	m, err := l.fetchAndDecrypt(ctx, sender, topic, raw, l.createdAt)
-	return l.checkOrder(sender, m, err)
+func (d *decryptor) decryptAndCheck(ctx context.Context, sender bus.UserKey, topic string, raw []byte) ([]byte, error) {
+	m, err := d.fetchAndDecrypt(ctx, sender, topic, raw, d.createdAt)
+	return d.checkOrder(sender, m, err)
 }
 
 // fetchAndDecrypt decrypts a message, and fetches its key from the servers if the key is not cached. existed is a local
 // time at which the message was already stored; it is used only in durable rooms (see decryptStored).
-func (l *decryptor) fetchAndDecrypt(
+func (d *decryptor) fetchAndDecrypt(
 	ctx context.Context, sender bus.UserKey, topic string, raw []byte, existed time.Time,
 ) (seal.Message, error) {
-	if !l.isPlainRoom {
-		return l.decryptStored(ctx, sender, topic, raw, existed)
+	if !d.isPlainRoom {
+		return d.decryptStored(ctx, sender, topic, raw, existed)
 	}
-	return l.decrypt(sender, topic, raw, func(epoch uint64) (seal.Epoch, error) { return l.keys.fetchEpoch(ctx, sender, epoch) })
+	return d.decrypt(sender, topic, raw, func(epoch uint64) (seal.Epoch, error) { return d.keys.fetchEpoch(ctx, sender, epoch) })
 }
 
 // checkOrder takes the result of decrypting a message, and returns the payload unless the message is stale or replayed.
 // It raises an alert if one of the sender's messages is missing or late. It must be called in order of arrival.
-func (l *decryptor) checkOrder(sender bus.UserKey, m seal.Message, err error) ([]byte, error) {
+func (d *decryptor) checkOrder(sender bus.UserKey, m seal.Message, err error) ([]byte, error) {
 	if err == nil {
-		err = l.checkFreshness(sender, m)
+		err = d.checkFreshness(sender, m)
 	}
 	var order seal.Order
 	if err == nil {
-		order, err = l.tracker.Observe(sender, m)
+		order, err = d.tracker.Observe(sender, m)
 	}
-	k := l.keys.keys
+	k := d.keys.keys
 	if err != nil {
-		if bus.CodeOf(err) != bus.Unavailable && (l.isPlainRoom || !mayDecryptLater(err)) { // otherwise it is tried again
-			k.raiseAlert(l.keys.id, sender, err)
+		if bus.CodeOf(err) != bus.Unavailable && (d.isPlainRoom || !mayDecryptLater(err)) { // otherwise it is tried again
+			k.raiseAlert(d.keys.id, sender, err)
 		}
 		return nil, err
 	}
 	switch {
-	case order.Missing > 0 && !l.isFiltered:
-		hidden := min(order.Missing, l.deleted)
-		l.deleted -= hidden
+	case order.Missing > 0 && !d.isFiltered:
+		hidden := min(order.Missing, d.deleted)
+		d.deleted -= hidden
 		if hidden > 0 { // nobody can prove that it was deleted by somebody with the right to do so
-			k.raiseAlert(l.keys.id, sender, bus.E(bus.NotFound, "%d messages of %s are hidden, the servers say", hidden, sender))
+			k.raiseAlert(d.keys.id, sender, bus.E(bus.NotFound, "%d messages of %s are hidden, the servers say", hidden, sender))
 		}
 		if order.Missing > hidden {
-			k.raiseAlert(l.keys.id, sender, bus.E(bus.Unavailable, "%d messages of %s have not come", order.Missing-hidden, sender))
+			k.raiseAlert(d.keys.id, sender, bus.E(bus.Unavailable, "%d messages of %s have not come", order.Missing-hidden, sender))
 		}
 	case order.Late:
-		k.raiseAlert(l.keys.id, sender, bus.E(bus.Conflict, "message %d of %s has come after a later one", m.Counter, sender))
+		k.raiseAlert(d.keys.id, sender, bus.E(bus.Conflict, "message %d of %s has come after a later one", m.Counter, sender))
 	}
 	return m.Payload, nil
 }
 
 // decrypt verifies and decrypts a message, calling key to look up the room key that the message names. It is safe for
 // concurrent use if the key function is.
-func (l *decryptor) decrypt(
+func (d *decryptor) decrypt(
 	sender bus.UserKey, topic string, raw []byte, key func(epoch uint64) (seal.Epoch, error),
 ) (seal.Message, error) {
 	epoch, err := seal.MessageEpoch(raw)
@@ -88,13 +88,13 @@ func (l *decryptor) decrypt(
 		return seal.Message{}, err
 	}
 	if err != nil {
-		return seal.Message{}, bus.E(bus.Forbidden, "a message in room %s is not encrypted", l.keys.id)
+		return seal.Message{}, bus.E(bus.Forbidden, "a message in room %s is not encrypted", d.keys.id)
 	}
 	e, err := key(epoch)
 	if err != nil {
 		return seal.Message{}, err
 	}
-	return e.Open(sender, topic, raw, &l.signatures)
+	return e.Open(sender, topic, raw, &d.signatures)
 }
 
 // errNoKey means that the key of a message is not cached. The servers may still have it.
@@ -124,11 +124,11 @@ func (r *roomKeys) fetchEpoch(ctx context.Context, sender bus.UserKey, epoch uin
 
 // checkFreshness rejects a message whose timestamp is too far from now, or that is encrypted with an outdated room key.
 // Such a message is a replay, or comes from a removed member. The check does not apply in durable rooms.
-func (l *decryptor) checkFreshness(sender bus.UserKey, m seal.Message) error {
-	if !l.isPlainRoom {
+func (d *decryptor) checkFreshness(sender bus.UserKey, m seal.Message) error {
+	if !d.isPlainRoom {
 		return nil
 	}
-	r, now := l.keys, l.keys.keys.cfg.Now()
+	r, now := d.keys, d.keys.keys.cfg.Now()
 	if s := r.snapshot.Load(); m.Epoch < s.newest && now.Sub(s.newestSeenAt) > oldEpochGrace {
 		return bus.E(bus.Forbidden, "a message of %s in room %s is under epoch %d, which is over", sender, r.id, m.Epoch)
 	}

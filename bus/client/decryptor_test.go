@@ -30,7 +30,7 @@ func withEpoch(epoch uint64, raw []byte) []byte {
 }
 
 // subscribeTo subscribes the user to room ops on a server that sends all letters at once.
-func (s *testUser) subscribeTo(t testing.TB, letters []encryptedMessage, handler func(Message)) *RoomSubscription {
+func (u *testUser) subscribeTo(t testing.TB, letters []encryptedMessage, handler func(Message)) *RoomSubscription {
 	t.Helper()
 	url, trust := scriptedServer(t, "Zm9vYmFyLTEyMw", func(say func(string), line string) bool {
 		switch words := strings.Fields(line); {
@@ -44,10 +44,10 @@ func (s *testUser) subscribeTo(t testing.TB, letters []encryptedMessage, handler
 		}
 		return true
 	})
-	conn, err := Dial(t.Context(), DialConfig{URLs: []string{url}, TLS: trust, Identity: s.Identity})
+	conn, err := Dial(t.Context(), DialConfig{URLs: []string{url}, TLS: trust, Identity: u.Identity})
 	requireNoError(t, err)
 	t.Cleanup(conn.Close)
-	room := &Room{conn: conn, id: "ops", encrypted: true, keys: s.keys.keysForRoom("ops")}
+	room := &Room{conn: conn, id: "ops", encrypted: true, keys: u.keys.keysForRoom("ops")}
 	h, err := room.Subscribe(t.Context(), SubscribeOptions{}, handler)
 	requireNoError(t, err)
 	return h

@@ -46,42 +46,42 @@ type dedupEntry struct {
 // isDuplicate records a message that arrived at now, and reports whether a different connection has already delivered
 // it. generation identifies the connection. The same id on the same connection is not a duplicate, because the sender
 // has published it again. moving is true while the Conn switches connections; no entries are evicted then.
-func (c *deduplicator) isDuplicate(m messageKey, generation int, now time.Time, moving bool) bool {
+func (d *deduplicator) isDuplicate(m messageKey, generation int, now time.Time, moving bool) bool {
 	if m.id == "" || len(m.id) > maxDedupIDLength {
 		return false
 	}
-	if generation != c.generation {
-		if c.generation, c.switchedAt = generation, now; c.index == nil && len(c.newer) > 0 {
-			c.buildIndex()
+	if generation != d.generation {
+		if d.generation, d.switchedAt = generation, now; d.index == nil && len(d.newer) > 0 {
+			d.buildIndex()
 		}
 	}
-	if c.index != nil && now.Sub(c.switchedAt) >= dedupWindow {
-		c.index = nil
+	if d.index != nil && now.Sub(d.switchedAt) >= dedupWindow {
+		d.index = nil
 	}
-	if first, known := c.index[m]; known && first.generation != generation && now.Sub(first.at) < dedupWindow {
+	if first, known := d.index[m]; known && first.generation != generation && now.Sub(first.at) < dedupWindow {
 		return true
 	}
-	if len(c.newer) >= minDedupEntries && !moving {
-		if c.newer, c.older = c.older[:0], c.newer; cap(c.newer) > 2*minDedupEntries { // it has grown during a move
-			c.newer = nil
+	if len(d.newer) >= minDedupEntries && !moving {
+		if d.newer, d.older = d.older[:0], d.newer; cap(d.newer) > 2*minDedupEntries { // it has grown during a move
+			d.newer = nil
 		}
-		if c.index != nil {
-			c.buildIndex()
+		if d.index != nil {
+			d.buildIndex()
 		}
 	}
 	m.id = strings.Clone(m.id) // a part of the headers would keep all of them in memory
 	entry := dedupEntry{m, generation, now}
-	if c.newer = append(c.newer, entry); c.index != nil {
-		c.index[m] = entry
+	if d.newer = append(d.newer, entry); d.index != nil {
+		d.index[m] = entry
 	}
 	return false
 }
 
-func (c *deduplicator) buildIndex() {
-	c.index = make(map[messageKey]dedupEntry, len(c.older)+len(c.newer))
-	for _, entries := range [][]dedupEntry{c.older, c.newer} {
+func (d *deduplicator) buildIndex() {
+	d.index = make(map[messageKey]dedupEntry, len(d.older)+len(d.newer))
+	for _, entries := range [][]dedupEntry{d.older, d.newer} {
 		for _, e := range entries {
-			c.index[e.key] = e
+			d.index[e.key] = e
 		}
 	}
 }

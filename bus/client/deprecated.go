@@ -105,8 +105,8 @@ func (m Message) Asked() bool {
 // Finish is the former name of [RoomSubscription.Drain].
 //
 // Deprecated: Use [RoomSubscription.Drain].
-func (h *RoomSubscription) Finish(ctx context.Context) error {
-	return h.Drain(ctx)
+func (r *RoomSubscription) Finish(ctx context.Context) error {
+	return r.Drain(ctx)
 }
 
 // Together is the former name of [Client.EnableBatching].

@@ -14,13 +14,13 @@ import (
 // In an encrypted room, decryption takes longer than everything else. So several
 // goroutines decrypt messages at the same time, and one goroutine calls the handler in
 // the order in which the messages came.
-func (h *RoomSubscription) dispatch(ctx context.Context, m Message) {
-	selected := TopicMatches(h.opts.Topic, m.Topic)
-	if ctx.Err() != nil || !selected && (h.decryptor == nil || h.decryptor.isFiltered) {
+func (r *RoomSubscription) dispatch(ctx context.Context, m Message) {
+	selected := TopicMatches(r.opts.Topic, m.Topic)
+	if ctx.Err() != nil || !selected && (r.decryptor == nil || r.decryptor.isFiltered) {
 		return
 	}
-	if h.decryptor == nil {
-		h.callHandler(m)
+	if r.decryptor == nil {
+		r.callHandler(m)
 		return
 	}
 	// Messages of other topics are decrypted too, because only a sender's complete sequence shows
@@ -30,46 +30,46 @@ func (h *RoomSubscription) dispatch(ctx context.Context, m Message) {
 	ready := make(chan struct{})
 	decrypt := func() {
 		defer close(ready)
-		opened, err = h.decryptor.decrypt(m.Sender, m.Topic, m.Data, h.decryptor.keys.cachedEpoch)
+		opened, err = r.decryptor.decrypt(m.Sender, m.Topic, m.Data, r.decryptor.keys.cachedEpoch)
 	}
 	// One worker takes all messages of a sender, so that a signature that several of them share is verified once.
 	select {
-	case h.decryptQueues[int(m.Sender[0])%len(h.decryptQueues)] <- decrypt:
+	case r.decryptQueues[int(m.Sender[0])%len(r.decryptQueues)] <- decrypt:
 	case <-ctx.Done():
 		return
 	}
-	h.runInOrder(ctx, func() {
+	r.runInOrder(ctx, func() {
 		select {
 		case <-ready:
 		case <-ctx.Done(): // the next subscription receives the message again
 			return
 		}
-		if errors.Is(err, errNoKey) || err != nil && h.room.durable {
-			opened, err = h.waitForKeyAndDecrypt(ctx, m)
+		if errors.Is(err, errNoKey) || err != nil && r.room.durable {
+			opened, err = r.waitForKeyAndDecrypt(ctx, m)
 		}
 		if ctx.Err() != nil {
 			return
 		}
-		data, err := h.decryptor.checkOrder(m.Sender, opened, err)
+		data, err := r.decryptor.checkOrder(m.Sender, opened, err)
 		if err != nil {
-			h.room.conn.log.Warn("a message cannot be opened", "room", h.room.id, "sender", m.Sender, "seq", m.Seq, "err", err)
-			h.undecryptable.Add(1)
-			h.sub.countUndecryptable()
-			if h.room.durable && h.opts.OnGap != nil && selected {
-				h.opts.OnGap(Gap{h.room.id, m.Seq, m.Seq, GapUndecryptable})
+			r.room.conn.log.Warn("a message cannot be opened", "room", r.room.id, "sender", m.Sender, "seq", m.Seq, "err", err)
+			r.undecryptable.Add(1)
+			r.sub.countUndecryptable()
+			if r.room.durable && r.opts.OnGap != nil && selected {
+				r.opts.OnGap(Gap{r.room.id, m.Seq, m.Seq, GapUndecryptable})
 			}
 			return
 		}
 		if m.Data = data; selected {
-			h.callHandler(m)
+			r.callHandler(m)
 		}
 	})
 }
 
 // startQueue starts a worker that runs the functions sent to the returned channel, in order, until ctx ends.
-func (h *RoomSubscription) startQueue(ctx context.Context) chan func() {
+func (r *RoomSubscription) startQueue(ctx context.Context) chan func() {
 	queue := make(chan func(), decryptQueueSize)
-	h.startWorker(func() {
+	r.startWorker(func() {
 		for ctx.Err() == nil {
 			select {
 			case do := <-queue:
@@ -81,20 +81,20 @@ func (h *RoomSubscription) startQueue(ctx context.Context) chan func() {
 	return queue
 }
 
-func (h *RoomSubscription) callHandler(m Message) {
-	h.delivered.Add(1)
-	h.handler(m)
+func (r *RoomSubscription) callHandler(m Message) {
+	r.delivered.Add(1)
+	r.handler(m)
 }
 
 // runInOrder runs do after all messages received earlier have been delivered. In an unencrypted room it calls do
 // directly. In an encrypted room it queues the call, and blocks if decryptQueueSize calls are already queued.
-func (h *RoomSubscription) runInOrder(ctx context.Context, do func()) {
-	if h.deliveryQueue == nil {
+func (r *RoomSubscription) runInOrder(ctx context.Context, do func()) {
+	if r.deliveryQueue == nil {
 		do()
 		return
 	}
 	select {
-	case h.deliveryQueue <- do:
+	case r.deliveryQueue <- do:
 	case <-ctx.Done():
 	}
 }
@@ -104,32 +104,32 @@ func (h *RoomSubscription) runInOrder(ctx context.Context, do func()) {
 //
 // In other rooms it waits for about liveKeyTimeout at most. After such a timeout, messages with a missing key fail at
 // once for an equally long period, so that a member who uses unknown keys cannot block the messages of others.
-func (h *RoomSubscription) waitForKeyAndDecrypt(ctx context.Context, m Message) (seal.Message, error) {
+func (r *RoomSubscription) waitForKeyAndDecrypt(ctx context.Context, m Message) (seal.Message, error) {
 	began := time.Now()
-	if began.Before(h.skipKeyWaitUntil) {
+	if began.Before(r.skipKeyWaitUntil) {
 		return seal.Message{}, errNoKey
 	}
-	existed, reported := h.watermark.knownSince(m.Time), bus.Code("")
+	existed, reported := r.watermark.knownSince(m.Time), bus.Code("")
 	defer func() {
-		if reported != "" && h.opts.OnStall != nil && ctx.Err() == nil {
-			h.opts.OnStall(nil)
+		if reported != "" && r.opts.OnStall != nil && ctx.Err() == nil {
+			r.opts.OnStall(nil)
 		}
 	}()
 	for n := 0; ; n++ {
-		opened, err := h.decryptor.fetchAndDecrypt(ctx, m.Sender, m.Topic, m.Data, existed)
+		opened, err := r.decryptor.fetchAndDecrypt(ctx, m.Sender, m.Topic, m.Data, existed)
 		refused := bus.CodeOf(err) != bus.Unavailable
-		if !mayDecryptLater(err) || refused && (!h.room.durable || h.isDraining()) {
+		if !mayDecryptLater(err) || refused && (!r.room.durable || r.isDraining()) {
 			return opened, err
 		}
-		if waited := time.Since(began); !h.room.durable && waited > liveKeyTimeout {
-			h.skipKeyWaitUntil = time.Now().Add(waited)
+		if waited := time.Since(began); !r.room.durable && waited > liveKeyTimeout {
+			r.skipKeyWaitUntil = time.Now().Add(waited)
 			return opened, err
 		}
 		if (n >= keyRetriesBeforeReport || refused) && reported != bus.CodeOf(err) {
 			reported = bus.CodeOf(err)
-			why := keyStallError(h.room.id, err)
-			if h.room.conn.reportMissed(h.room.id, why); h.opts.OnStall != nil {
-				h.opts.OnStall(why)
+			why := keyStallError(r.room.id, err)
+			if r.room.conn.reportMissed(r.room.id, why); r.opts.OnStall != nil {
+				r.opts.OnStall(why)
 			}
 		}
 		rounds := min(n, 6) // longer than keyRequestInterval, so that the rate limit allows the next request
@@ -153,9 +153,9 @@ func keyStallError(room bus.RoomID, why error) error {
 }
 
 // isDraining reports whether Drain was called.
-func (h *RoomSubscription) isDraining() bool {
+func (r *RoomSubscription) isDraining() bool {
 	select {
-	case <-h.drainRequested:
+	case <-r.drainRequested:
 		return true
 	default:
 		return false

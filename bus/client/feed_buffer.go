@@ -65,26 +65,26 @@ func (b *feedBuffer) release(m Message) {
 // handleFeedMessage handles a NATS message from a durable room's live feed: either a newly stored message, which it
 // buffers, or an announcement of the newest sequence number. It never blocks. If the buffer is full, it keeps only the
 // sequence number, and the message is fetched from the API later.
-func (h *RoomSubscription) handleFeedMessage(m *nats.Msg) {
-	if m.Subject == bus.StreamHeadSubject(h.room.id) {
+func (r *RoomSubscription) handleFeedMessage(m *nats.Msg) {
+	if m.Subject == bus.StreamHeadSubject(r.room.id) {
 		var tip bus.StreamHead
 		if json.Unmarshal(m.Data, &tip) == nil {
-			h.feed.recordHead(tip.Seq)
-			if tip.Hidden != 0 && h.opts.OnHidden != nil {
-				h.opts.OnHidden(tip.Hidden)
+			r.feed.recordHead(tip.Seq)
+			if tip.Hidden != 0 && r.opts.OnHidden != nil {
+				r.opts.OnHidden(tip.Hidden)
 			}
 		}
 		return
 	}
-	_, sender, topic, err := h.senders.ParseRoomSubject(m.Subject)
+	_, sender, topic, err := r.senders.ParseRoomSubject(m.Subject)
 	seq, err2 := strconv.ParseUint(m.Header.Get(bus.SequenceHeader), 10, 64)
 	at, err3 := time.Parse(time.RFC3339Nano, m.Header.Get(bus.TimeHeader))
 	if err != nil || err2 != nil || err3 != nil || seq == 0 {
 		return // not a message that a recorder has stored
 	}
-	out := Message{Room: h.room.id, Sender: sender, Topic: topic, Data: m.Data, Header: m.Header, Seq: seq, Time: at.UTC()}
-	if !h.feed.put(out) {
-		h.feed.recordHead(seq)
+	out := Message{Room: r.room.id, Sender: sender, Topic: topic, Data: m.Data, Header: m.Header, Seq: seq, Time: at.UTC()}
+	if !r.feed.put(out) {
+		r.feed.recordHead(seq)
 	}
-	h.watermark.observe(at)
+	r.watermark.observe(at)
 }

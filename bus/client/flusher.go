@@ -22,14 +22,14 @@ type pendingFlush struct {
 }
 
 // nextFlush returns a flush that covers everything that was sent before the call.
-func (r *flusher) nextFlush(ctx context.Context, nc *nats.Conn) *pendingFlush {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.next == nil {
-		r.next = &pendingFlush{done: make(chan struct{})}
-		go r.ping(context.WithoutCancel(ctx), nc, r.next)
+func (f *flusher) nextFlush(ctx context.Context, nc *nats.Conn) *pendingFlush {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.next == nil {
+		f.next = &pendingFlush{done: make(chan struct{})}
+		go f.ping(context.WithoutCancel(ctx), nc, f.next)
 	}
-	return r.next
+	return f.next
 }
 
 // wait returns nil when the server has answered the ping.
@@ -42,13 +42,13 @@ func (f *pendingFlush) wait(ctx context.Context) error {
 	}
 }
 
-func (r *flusher) ping(ctx context.Context, nc *nats.Conn, mine *pendingFlush) {
+func (f *flusher) ping(ctx context.Context, nc *nats.Conn, mine *pendingFlush) {
 	defer close(mine.done)
-	r.pingMu.Lock()
-	defer r.pingMu.Unlock()
-	r.mu.Lock()
-	r.next = nil // what is sent from here on needs another ping
-	r.mu.Unlock()
+	f.pingMu.Lock()
+	defer f.pingMu.Unlock()
+	f.mu.Lock()
+	f.next = nil // what is sent from here on needs another ping
+	f.mu.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, receiptTimeout)
 	defer cancel()
 	mine.err = nc.FlushWithContext(ctx)

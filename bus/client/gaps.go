@@ -127,18 +127,18 @@ func (r *Room) HistoryPage(ctx context.Context, q MessageQuery) (messages []Mess
 
 // reportGap reports messages that the room no longer stores to the subscription's OnLost and OnGap callbacks, or else
 // to DialConfig.OnMissed. It does so before any later message is delivered.
-func (h *RoomSubscription) reportGap(ctx context.Context, g Gap) {
-	h.runInOrder(ctx, func() {
-		if h.opts.OnLost != nil {
-			h.opts.OnLost(g.First, g.Last)
+func (r *RoomSubscription) reportGap(ctx context.Context, g Gap) {
+	r.runInOrder(ctx, func() {
+		if r.opts.OnLost != nil {
+			r.opts.OnLost(g.First, g.Last)
 		}
 		switch {
-		case h.opts.OnGap != nil:
-			h.opts.OnGap(g)
-		case h.opts.OnLost == nil || g.Reason == GapLost:
-			h.sub.mu.Lock()
-			defer h.sub.mu.Unlock()
-			h.sub.reportMissed(g.Err())
+		case r.opts.OnGap != nil:
+			r.opts.OnGap(g)
+		case r.opts.OnLost == nil || g.Reason == GapLost:
+			r.sub.mu.Lock()
+			defer r.sub.mu.Unlock()
+			r.sub.reportMissed(g.Err())
 		}
 	})
 }

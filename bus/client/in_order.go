@@ -124,10 +124,10 @@ func (r *orderedReader) yieldReady(yield func(Message, error) bool, all bool) bo
 
 // skipMissing gives up waiting for the next missing messages of session id, and delivers the buffered messages that
 // directly follow them. The session must have buffered messages.
-func (o *reorderer) skipMissing(id sessionKey) {
-	for _, s := range o.senders[id.sender].sessions {
+func (r *reorderer) skipMissing(id sessionKey) {
+	for _, s := range r.senders[id.sender].sessions {
 		if s.id == id.id {
-			o.skipTo(s, slices.Min(slices.Collect(maps.Keys(s.held))))
+			r.skipTo(s, slices.Min(slices.Collect(maps.Keys(s.held))))
 			return
 		}
 	}

@@ -9,19 +9,19 @@ import (
 
 // rotateIdentity moves a user's membership of room ops to a new identity, as a key rotation does. It
 // returns the new user.
-func (s *testUser) rotateIdentity(t *testing.T, v *hostileServer) *testUser {
+func (u *testUser) rotateIdentity(t *testing.T, v *hostileServer) *testUser {
 	t.Helper()
-	next := v.user(t, s.name+"2")
-	admissions, err := s.keys.Successor(t.Context(), next.Key())
+	next := v.user(t, u.name+"2")
+	admissions, err := u.keys.Successor(t.Context(), next.Key())
 	requireNoError(t, err)
 	v.set(func() {
-		role := v.members[s.Key()]
-		delete(v.members, s.Key())
+		role := v.members[u.Key()]
+		delete(v.members, u.Key())
 		v.members[next.Key()] = role
 		v.tamperKeys = func(_ bus.UserKey, k *bus.RoomKeys) {
 			newest := v.rosters[len(v.rosters)-1]
-			if _, in := newest.Member(s.Key()); in {
-				departed := s.Key()
+			if _, in := newest.Member(u.Key()); in {
+				departed := u.Key()
 				k.RekeyRequired, k.Why = true, []bus.RekeyReason{{Why: bus.RekeyDeparted, User: &departed}}
 			}
 			if _, in := newest.Member(next.Key()); !in {

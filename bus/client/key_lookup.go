@@ -28,11 +28,11 @@ func mayDecryptLater(err error) bool {
 // decryptStored decrypts a message of a durable room, and fetches its key if needed. existed is a local time at which
 // the message was already stored. The message is rejected as invalid only on the basis of keys fetched after that time.
 // An error is permanent unless mayDecryptLater reports true for it.
-func (l *decryptor) decryptStored(
+func (d *decryptor) decryptStored(
 	ctx context.Context, sender bus.UserKey, topic string, raw []byte, existed time.Time,
 ) (seal.Message, error) {
-	key := func(epoch uint64) (seal.Epoch, error) { return l.keys.fetchEpoch(ctx, sender, epoch) }
-	m, err := l.decrypt(sender, topic, raw, key)
+	key := func(epoch uint64) (seal.Epoch, error) { return d.keys.fetchEpoch(ctx, sender, epoch) }
+	m, err := d.decrypt(sender, topic, raw, key)
 	if err == nil || mayDecryptLater(err) || bus.CodeOf(err) == bus.NotFound { // NotFound: from before the user joined
 		return m, err
 	}
@@ -41,10 +41,10 @@ func (l *decryptor) decryptStored(
 		return m, err
 	}
 	// The sender's rate limit may have prevented the request, or a restore has replaced the cached epoch.
-	if err := l.keys.refetchKeys(ctx, epoch, existed); err != nil {
+	if err := d.keys.refetchKeys(ctx, epoch, existed); err != nil {
 		return seal.Message{}, keyLookupError{err}
 	}
-	return l.decrypt(sender, topic, raw, key)
+	return d.decrypt(sender, topic, raw, key)
 }
 
 // refetchKeys ensures that the key of an epoch (key generation) has been requested from the servers since the time
@@ -97,9 +97,9 @@ type arrivalWatermark struct {
 }
 
 // observe records that a message with this Message.Time was received.
-func (b *arrivalWatermark) observe(stored time.Time) {
+func (w *arrivalWatermark) observe(stored time.Time) {
 	for at := stored.UnixNano(); ; {
-		if was := b.newest.Load(); at <= was || b.newest.CompareAndSwap(was, at) {
+		if was := w.newest.Load(); at <= was || w.newest.CompareAndSwap(was, at) {
 			return
 		}
 	}
@@ -107,12 +107,12 @@ func (b *arrivalWatermark) observe(stored time.Time) {
 
 // knownSince returns a time on the local clock by which a received message had certainly been stored. stored is the
 // message's Time, which comes from a server's clock.
-func (b *arrivalWatermark) knownSince(stored time.Time) time.Time {
-	if b.markedAt.IsZero() || stored.UnixNano() > b.marked {
-		b.marked = b.newest.Load()
-		b.markedAt = time.Now()
+func (w *arrivalWatermark) knownSince(stored time.Time) time.Time {
+	if w.markedAt.IsZero() || stored.UnixNano() > w.marked {
+		w.marked = w.newest.Load()
+		w.markedAt = time.Now()
 	}
-	return b.markedAt
+	return w.markedAt
 }
 
 // lookupEpoch returns the key and member list of the epoch (key generation) that a message or file from sender names.

@@ -77,22 +77,22 @@ func newHostileServer(t testing.TB) *hostileServer {
 	return v
 }
 
-func (v *hostileServer) serve(w http.ResponseWriter, r *http.Request, caller bus.UserKey, body []byte) {
+func (h *hostileServer) serve(w http.ResponseWriter, r *http.Request, caller bus.UserKey, body []byte) {
 	say := func(doc any) {
 		w.Header().Set("Content-Type", "application/json")
 		_ = json.NewEncoder(w).Encode(doc)
 	}
-	me := v.users[caller]
+	me := h.users[caller]
 	path := strings.TrimPrefix(r.URL.Path, "/v1/")
 	switch {
 	case strings.Contains(path, "/blobs/") && r.Method == http.MethodPut:
-		v.files[path] = body
+		h.files[path] = body
 		say(bus.BlobChange{})
 	case strings.Contains(path, "/blobs/"):
 		w.Header().Set("ETag", `"1"`)
-		w.Header().Set("Content-Length", strconv.Itoa(len(v.files[path])))
-		w.Header().Set("Repr-Digest", sig.DigestOf(v.files[path]).Field())
-		_, _ = w.Write(v.files[path])
+		w.Header().Set("Content-Length", strconv.Itoa(len(h.files[path])))
+		w.Header().Set("Repr-Digest", sig.DigestOf(h.files[path]).Field())
+		_, _ = w.Write(h.files[path])
 	case path == "rooms":
 		say(map[string]any{"rooms": []map[string]any{{"room": "ops", "encrypted": true, "status": bus.RoomActive}}})
 	case path == "rooms/ops", path == "rooms/open":
@@ -107,7 +107,7 @@ func (v *hostileServer) serve(w http.ResponseWriter, r *http.Request, caller bus
 		_ = json.Unmarshal(body, me.EncryptionKey)
 		respondVerified(w, r)
 	case strings.HasPrefix(path, "users/"):
-		for k, u := range v.users {
+		for k, u := range h.users {
 			if string(u.Handle) == strings.TrimPrefix(path, "users/") {
 				say(map[string]any{"user": bus.UserDetail{
 					UserInfo:      bus.UserInfo{SignPub: k, Handle: u.Handle},
@@ -121,17 +121,17 @@ func (v *hostileServer) serve(w http.ResponseWriter, r *http.Request, caller bus
 		k, _ := bus.ParseUserKey(strings.TrimPrefix(path, "rooms/ops/members/"))
 		var in struct{ Role bus.RoomRole }
 		_ = json.Unmarshal(body, &in)
-		v.members[k] = in.Role
+		h.members[k] = in.Role
 		respondVerified(w, r)
 	case path == "rooms/ops/encryption-keys":
 		list := []bus.MemberKey{}
-		for k, role := range v.members {
-			u := *v.users[k]
+		for k, role := range h.members {
+			u := *h.users[k]
 			u.Role = role
 			list = append(list, u)
 		}
-		if v.tamperMembers != nil {
-			list = v.tamperMembers(list)
+		if h.tamperMembers != nil {
+			list = h.tamperMembers(list)
 		}
 		say(map[string]any{"room": "ops", "members": list})
 	case path == "rooms/ops/keys":
@@ -139,16 +139,16 @@ func (v *hostileServer) serve(w http.ResponseWriter, r *http.Request, caller bus
 		if former, err := bus.ParseUserKey(r.URL.Query().Get("former")); err == nil {
 			caller = former
 		}
-		k := bus.RoomKeys{Room: "ops", Creator: v.creator, Epoch: uint64(len(v.raw)), RekeyRequired: v.rekeyRequired ||
-			len(v.raw) == 0}
-		for i := after; i < len(v.raw); i++ {
+		k := bus.RoomKeys{Room: "ops", Creator: h.creator, Epoch: uint64(len(h.raw)), RekeyRequired: h.rekeyRequired ||
+			len(h.raw) == 0}
+		for i := after; i < len(h.raw); i++ {
 			k.Epochs = append(k.Epochs, bus.RoomEpoch{
-				Epoch: uint64(i + 1), Roster: v.raw[i],
-				Envelope: v.envelopes[envelopeKey(uint64(i+1), caller)],
+				Epoch: uint64(i + 1), Roster: h.raw[i],
+				Envelope: h.envelopes[envelopeKey(uint64(i+1), caller)],
 			})
 		}
-		if v.tamperKeys != nil {
-			v.tamperKeys(caller, &k)
+		if h.tamperKeys != nil {
+			h.tamperKeys(caller, &k)
 		}
 		say(map[string]any{"keys": k})
 	case path == "rooms/ops/epochs":
@@ -158,18 +158,18 @@ func (v *hostileServer) serve(w http.ResponseWriter, r *http.Request, caller bus
 		}
 		_ = json.Unmarshal(body, &in)
 		roster, err := seal.ParseRoster(in.Roster)
-		if err != nil || roster.Epoch != uint64(len(v.raw)+1) {
+		if err != nil || roster.Epoch != uint64(len(h.raw)+1) {
 			writeProblem(w, http.StatusConflict, bus.Conflict, "somebody else was faster", "")
 			return
 		}
-		v.storeEpoch(roster, in.Envelopes)
+		h.storeEpoch(roster, in.Envelopes)
 		respondVerified(w, r)
 	case strings.HasPrefix(path, "rooms/ops/keys/"):
 		k, _ := bus.ParseUserKey(strings.TrimPrefix(path, "rooms/ops/keys/"))
 		var in struct{ Envelopes []bus.GrantedKey }
 		_ = json.Unmarshal(body, &in)
 		for _, g := range in.Envelopes {
-			v.envelopes[envelopeKey(g.Epoch, k)] = g.Envelope
+			h.envelopes[envelopeKey(g.Epoch, k)] = g.Envelope
 		}
 		respondVerified(w, r)
 	default:
@@ -179,17 +179,17 @@ func (v *hostileServer) serve(w http.ResponseWriter, r *http.Request, caller bus
 
 func envelopeKey(epoch uint64, k bus.UserKey) string { return fmt.Sprint(epoch, " ", k) }
 
-func (v *hostileServer) storeEpoch(r *seal.Roster, envelopes [][]byte) {
-	v.rosters, v.raw, v.rekeyRequired = append(v.rosters, r), append(v.raw, r.Bytes()), false
+func (h *hostileServer) storeEpoch(r *seal.Roster, envelopes [][]byte) {
+	h.rosters, h.raw, h.rekeyRequired = append(h.rosters, r), append(h.raw, r.Bytes()), false
 	for i, m := range r.Members {
-		v.envelopes[envelopeKey(r.Epoch, m.User)] = envelopes[i]
+		h.envelopes[envelopeKey(r.Epoch, m.User)] = envelopes[i]
 	}
 }
 
 // set changes the state of the servers, or how they answer.
-func (v *hostileServer) set(f func()) {
-	v.mu.Lock()
-	defer v.mu.Unlock()
+func (h *hostileServer) set(f func()) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
 	f()
 }
 
@@ -204,11 +204,11 @@ type testUser struct {
 	alerts []Alert
 }
 
-func (v *hostileServer) user(t testing.TB, name string) *testUser {
+func (h *hostileServer) user(t testing.TB, name string) *testUser {
 	t.Helper()
 	s := &testUser{Identity: newIdentity(t), name: name, trust: MemoryTrust()}
-	v.set(func() { v.users[s.Key()] = &bus.MemberKey{SignPub: s.Key(), Handle: bus.Handle(name)} })
-	s.restart(t, v)
+	h.set(func() { h.users[s.Key()] = &bus.MemberKey{SignPub: s.Key(), Handle: bus.Handle(name)} })
+	s.restart(t, h)
 	if _, err := s.keys.PublishEncryptionKey(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -216,22 +216,22 @@ func (v *hostileServer) user(t testing.TB, name string) *testUser {
 }
 
 // restart simulates a new process of the user, which has only the trust store of the previous one.
-func (s *testUser) restart(t testing.TB, v *hostileServer) {
+func (u *testUser) restart(t testing.TB, v *hostileServer) {
 	t.Helper()
 	pool := x509.NewCertPool()
 	pool.AddCert(v.Certificate())
 	api, err := New(Config{
 		URLs: []string{v.URL}, TLS: &tls.Config{RootCAs: pool, MinVersion: tls.VersionTLS12},
-		Identity: s.Identity,
+		Identity: u.Identity,
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(api.Close)
-	s.now = func() time.Time { return time.Now() }
-	s.keys, err = NewKeys(KeysConfig{
-		API: api, Identity: s.Identity, Trust: s.trust, Now: func() time.Time { return s.now() },
-		OnAlert: func(a Alert) { s.mu.Lock(); defer s.mu.Unlock(); s.alerts = append(s.alerts, a) },
+	u.now = func() time.Time { return time.Now() }
+	u.keys, err = NewKeys(KeysConfig{
+		API: api, Identity: u.Identity, Trust: u.trust, Now: func() time.Time { return u.now() },
+		OnAlert: func(a Alert) { u.mu.Lock(); defer u.mu.Unlock(); u.alerts = append(u.alerts, a) },
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -239,20 +239,20 @@ func (s *testUser) restart(t testing.TB, v *hostileServer) {
 }
 
 // advanceClock moves the user's clock forward.
-func (s *testUser) advanceClock(d time.Duration) {
-	was := s.now()
-	s.now = func() time.Time { return was.Add(d) }
+func (u *testUser) advanceClock(d time.Duration) {
+	was := u.now()
+	u.now = func() time.Time { return was.Add(d) }
 }
 
-func (s *testUser) alertCount() int {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return len(s.alerts)
+func (u *testUser) alertCount() int {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	return len(u.alerts)
 }
 
-func (s *testUser) seal(t testing.TB, text string) ([]byte, error) {
+func (u *testUser) seal(t testing.TB, text string) ([]byte, error) {
 	t.Helper()
-	raw, err := s.keys.keysForRoom("ops").seal(t.Context(), seal.Plaintext{Topic: "disk", Payload: []byte(text)})
+	raw, err := u.keys.keysForRoom("ops").seal(t.Context(), seal.Plaintext{Topic: "disk", Payload: []byte(text)})
 	if err != nil {
 		return nil, err
 	}
@@ -274,8 +274,8 @@ func newEncryptedRoom(t testing.TB) (v *hostileServer, alice, bob, carol *testUs
 	return v, alice, bob, carol
 }
 
-func (s *testUser) rekey(t testing.TB, o RekeyOptions) error {
-	_, err := s.keys.Rekey(t.Context(), "ops", o)
+func (u *testUser) rekey(t testing.TB, o RekeyOptions) error {
+	_, err := u.keys.Rekey(t.Context(), "ops", o)
 	return err
 }
 
@@ -943,9 +943,9 @@ func TestKeysAppointment(t *testing.T) {
 
 // skipHistoryTo makes the servers page their responses, and tell new clients to start at the given
 // epoch.
-func (v *hostileServer) skipHistoryTo(begin int) {
-	v.set(func() {
-		v.tamperKeys = func(_ bus.UserKey, k *bus.RoomKeys) {
+func (h *hostileServer) skipHistoryTo(begin int) {
+	h.set(func() {
+		h.tamperKeys = func(_ bus.UserKey, k *bus.RoomKeys) {
 			if k.Begin = uint64(begin); len(k.Epochs) > minRosterPage {
 				k.Epochs, k.Next = k.Epochs[:minRosterPage], k.Epochs[minRosterPage-1].Epoch
 			}
@@ -955,12 +955,12 @@ func (v *hostileServer) skipHistoryTo(begin int) {
 
 // checkRostersRead restarts the user's client, sends a message, and checks how many rosters were
 // fetched.
-func (s *testUser) checkRostersRead(t *testing.T, v *hostileServer, rosters int) {
+func (u *testUser) checkRostersRead(t *testing.T, v *hostileServer, rosters int) {
 	t.Helper()
-	s.restart(t, v)
-	_, err := s.seal(t, "x")
-	if requireNoError(t, err); len(s.keys.keysForRoom("ops").chain) != rosters {
-		t.Errorf("%s has read %d rosters, want %d", s.name, len(s.keys.keysForRoom("ops").chain), rosters)
+	u.restart(t, v)
+	_, err := u.seal(t, "x")
+	if requireNoError(t, err); len(u.keys.keysForRoom("ops").chain) != rosters {
+		t.Errorf("%s has read %d rosters, want %d", u.name, len(u.keys.keysForRoom("ops").chain), rosters)
 	}
 }
 

@@ -96,47 +96,47 @@ func newFlakyBus(t *testing.T) *flakyBus {
 }
 
 // dial connects a user, who is a new one if id is nil. The test closes the Conn.
-func (w *flakyBus) dial(id *sig.Identity, keys *Keys) *Conn {
-	w.t.Helper()
+func (b *flakyBus) dial(id *sig.Identity, keys *Keys) *Conn {
+	b.t.Helper()
 	if id == nil {
-		id = newIdentity(w.t)
+		id = newIdentity(b.t)
 	}
 	api, err := New(Config{
-		URLs: []string{w.api.URL}, TLS: w.api.Client().Transport.(*http.Transport).TLSClientConfig,
+		URLs: []string{b.api.URL}, TLS: b.api.Client().Transport.(*http.Transport).TLSClientConfig,
 		Identity: id,
 	})
 	if err != nil {
-		w.t.Fatal(err)
+		b.t.Fatal(err)
 	}
-	w.t.Cleanup(api.Close)
-	c, err := Dial(w.t.Context(), DialConfig{URLs: []string{w.url}, TLS: w.trust, Identity: id, API: api, Keys: keys})
+	b.t.Cleanup(api.Close)
+	c, err := Dial(b.t.Context(), DialConfig{URLs: []string{b.url}, TLS: b.trust, Identity: id, API: api, Keys: keys})
 	if err != nil {
-		w.t.Fatal(err)
+		b.t.Fatal(err)
 	}
 	return c
 }
 
-func (w *flakyBus) room(c *Conn, id bus.RoomID) *Room {
-	w.t.Helper()
-	r, err := c.Room(w.t.Context(), id)
+func (b *flakyBus) room(c *Conn, id bus.RoomID) *Room {
+	b.t.Helper()
+	r, err := c.Room(b.t.Context(), id)
 	if err != nil {
-		w.t.Fatal(err)
+		b.t.Fatal(err)
 	}
 	return r
 }
 
-func (w *flakyBus) subscribe(r *Room) *RoomSubscription {
-	w.t.Helper()
-	h, err := r.Subscribe(w.t.Context(), SubscribeOptions{}, func(Message) {})
+func (b *flakyBus) subscribe(r *Room) *RoomSubscription {
+	b.t.Helper()
+	h, err := r.Subscribe(b.t.Context(), SubscribeOptions{}, func(Message) {})
 	if err != nil {
-		w.t.Fatal(err)
+		b.t.Fatal(err)
 	}
 	return h
 }
 
 // waitForStatus waits until a connection has that status.
-func (w *flakyBus) waitForStatus(c *Conn, want Status) {
-	w.t.Helper()
+func (b *flakyBus) waitForStatus(c *Conn, want Status) {
+	b.t.Helper()
 	late := time.After(10 * time.Second)
 	for {
 		moved := c.state().changed
@@ -146,21 +146,21 @@ func (w *flakyBus) waitForStatus(c *Conn, want Status) {
 		select {
 		case <-moved:
 		case <-late:
-			w.t.Fatalf("status %s, want %s", c.Status(), want)
+			b.t.Fatalf("status %s, want %s", c.Status(), want)
 		}
 	}
 }
 
 // shortContext returns a context that ends during the call that gets it.
-func (w *flakyBus) shortContext() (context.Context, context.CancelFunc) {
-	return context.WithTimeout(w.t.Context(), 100*time.Millisecond)
+func (b *flakyBus) shortContext() (context.Context, context.CancelFunc) {
+	return context.WithTimeout(b.t.Context(), 100*time.Millisecond)
 }
 
 // checkCode checks the code of an error.
-func (w *flakyBus) checkCode(what string, err error, code bus.Code) {
-	w.t.Helper()
+func (b *flakyBus) checkCode(what string, err error, code bus.Code) {
+	b.t.Helper()
 	if bus.CodeOf(err) != code {
-		w.t.Errorf("%s: %v, want %s", what, err, code)
+		b.t.Errorf("%s: %v, want %s", what, err, code)
 	}
 }
 

@@ -142,12 +142,12 @@ func errNoLiveRequests() error {
 
 // sendUntilDelivered sends the request and returns the first response. It resends only if the request certainly reached
 // no responder, for example while the node service that forwards requests is restarting.
-func (q *liveRequest) sendUntilDelivered(ctx context.Context) (Message, error) {
-	c, started := q.room.conn, time.Now()
+func (r *liveRequest) sendUntilDelivered(ctx context.Context) (Message, error) {
+	c, started := r.room.conn, time.Now()
 	for wait := minRetryDelay; ; wait = min(2*wait, maxRetryDelay) {
-		response, again, err := q.attempt(ctx)
+		response, again, err := r.attempt(ctx)
 		if errors.Is(err, errDenied) {
-			if err := c.explainDenial(ctx, q.room.id, started); err != nil {
+			if err := c.explainDenial(ctx, r.room.id, started); err != nil {
 				return Message{}, err
 			}
 			again, err = true, bus.E(bus.Unavailable, "not sent: %w", err)
@@ -159,16 +159,16 @@ func (q *liveRequest) sendUntilDelivered(ctx context.Context) (Message, error) {
 }
 
 // attempt sends the request once. again reports that it was not delivered, and that a later attempt may succeed.
-func (q *liveRequest) attempt(ctx context.Context) (response Message, again bool, err error) {
-	c := q.room.conn
-	denied, err := c.publishLive(ctx, q.message)
+func (r *liveRequest) attempt(ctx context.Context) (response Message, again bool, err error) {
+	c := r.room.conn
+	denied, err := c.publishLive(ctx, r.message)
 	if err != nil {
 		return Message{}, false, err
 	}
-	m, err := q.responses.next(ctx, c, denied)
+	m, err := r.responses.next(ctx, c, denied)
 	switch {
 	case errors.Is(err, ctx.Err()) && err != nil:
-		return Message{}, false, bus.E(bus.Unavailable, "nobody in room %s has responded to %s in time: %w", q.room.id, q.topic, err)
+		return Message{}, false, bus.E(bus.Unavailable, "nobody in room %s has responded to %s in time: %w", r.room.id, r.topic, err)
 	case err != nil:
 		return Message{}, false, err
 	case m.Header.Get("Status") != "": // only the server can set it
@@ -176,9 +176,9 @@ func (q *liveRequest) attempt(ctx context.Context) (response Message, again bool
 	}
 	switch code := bus.Code(m.Header.Get(bus.RefusedHeader)); code {
 	case "":
-		return q.toMessage(m), false, nil
+		return r.toMessage(m), false, nil
 	case bus.NotFound:
-		return Message{}, false, bus.E(bus.Unavailable, "topic %s of room %s has %w", q.topic, q.room.id, ErrNoResponders)
+		return Message{}, false, bus.E(bus.Unavailable, "topic %s of room %s has %w", r.topic, r.room.id, ErrNoResponders)
 	default:
 		return Message{}, code == bus.Unavailable, bus.E(code, "%s", m.Header.Get(bus.ServiceErrorHeader))
 	}
@@ -186,27 +186,27 @@ func (q *liveRequest) attempt(ctx context.Context) (response Message, again bool
 
 // nextResponse waits for the next response, for at most idle if idle is positive. On a timeout, the error wraps
 // context.DeadlineExceeded.
-func (q *liveRequest) nextResponse(ctx context.Context, idle time.Duration) (Message, error) {
+func (r *liveRequest) nextResponse(ctx context.Context, idle time.Duration) (Message, error) {
 	if idle > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, idle)
 		defer cancel()
 	}
 	for {
-		m, err := q.responses.next(ctx, q.room.conn, nil)
+		m, err := r.responses.next(ctx, r.room.conn, nil)
 		switch {
 		case errors.Is(err, ctx.Err()) && err != nil:
 			return Message{}, bus.E(bus.Unavailable, "more responses may follow: %w", err)
 		case err != nil:
 			return Message{}, err
 		case m.Header.Get(bus.RefusedHeader) == "":
-			return q.toMessage(m), nil
+			return r.toMessage(m), nil
 		}
 	}
 }
 
-func (q *liveRequest) toMessage(m *nats.Msg) Message {
-	response := Message{Room: q.room.id, Topic: q.topic, Data: m.Data, Header: m.Header}
+func (r *liveRequest) toMessage(m *nats.Msg) Message {
+	response := Message{Room: r.room.id, Topic: r.topic, Data: m.Data, Header: m.Header}
 	if name := m.Header.Get(bus.ResponderHeader); name != "" {
 		// The gateway has validated the key. Doing so again would be most of the cost of a response.
 		if key, err := nkeys.Decode(nkeys.PrefixByteUser, []byte(name)); err == nil && len(key) == len(response.Sender) {

@@ -71,54 +71,54 @@ type PublishFuture struct {
 
 // Wait blocks until the publish has finished, and returns the same results as Room.Publish. If ctx ends first, Wait
 // returns a bus.Unavailable error, and the message may still be sent.
-func (s *PublishFuture) Wait(ctx context.Context) (seq uint64, err error) {
+func (f *PublishFuture) Wait(ctx context.Context) (seq uint64, err error) {
 	select { // much cheaper than a select that can block
-	case <-s.done:
-		return s.seq, s.err
+	case <-f.done:
+		return f.seq, f.err
 	default:
 	}
 	select {
-	case <-s.done:
+	case <-f.done:
 	case <-ctx.Done():
 		select {
-		case <-s.done:
+		case <-f.done:
 		default:
-			return 0, s.errUnconfirmed(ctx.Err())
+			return 0, f.errUnconfirmed(ctx.Err())
 		}
 	}
-	return s.seq, s.err
+	return f.seq, f.err
 }
 
 // Done returns a channel that is closed when the result is known and Wait returns at
 // once.
-func (s *PublishFuture) Done() <-chan struct{} { return s.done }
+func (f *PublishFuture) Done() <-chan struct{} { return f.done }
 
-func (s *PublishFuture) complete(seq uint64, err error) {
-	s.seq, s.err = seq, err
-	if s.room.isState {
-		s.room.topicsInFlight.CompareAndDelete(s.topic, s)
+func (f *PublishFuture) complete(seq uint64, err error) {
+	f.seq, f.err = seq, err
+	if f.room.isState {
+		f.room.topicsInFlight.CompareAndDelete(f.topic, f)
 	}
-	close(s.done)
+	close(f.done)
 }
 
 // errUnconfirmed returns the error for a message that was neither acknowledged nor rejected before ctx
 // or the connection ended. end is the error of ctx.
-func (s *PublishFuture) errUnconfirmed(end error) error {
-	if !s.room.durable {
-		return errNotReceived(s.room.id, s.withLastError(end))
+func (f *PublishFuture) errUnconfirmed(end error) error {
+	if !f.room.durable {
+		return errNotReceived(f.room.id, f.withLastError(end))
 	}
 	why := errAckTimeout
-	if last := s.lastErr.Load(); last != nil {
+	if last := f.lastErr.Load(); last != nil {
 		why = *last
 	}
-	e := bus.E(bus.Unavailable, "the message may or may not be stored: %w", why).WithHint("unibusctl room history %s", s.room.id)
+	e := bus.E(bus.Unavailable, "the message may or may not be stored: %w", why).WithHint("unibusctl room history %s", f.room.id)
 	e.Err = errors.Join(end, why)
 	return e
 }
 
 // withLastError returns the context error end, combined with the error of the last failed attempt if there was one.
-func (s *PublishFuture) withLastError(end error) error {
-	if last := s.lastErr.Load(); last != nil {
+func (f *PublishFuture) withLastError(end error) error {
+	if last := f.lastErr.Load(); last != nil {
 		return fmt.Errorf("%w: %w", *last, end)
 	}
 	return end
@@ -216,9 +216,9 @@ func (r *Room) acquireWindow(ctx context.Context, s *PublishFuture) error {
 }
 
 // windowSlots returns how many slots of the send window the message needs.
-func (s *PublishFuture) windowSlots() int {
-	if s.exclusive {
-		return cap(s.room.window)
+func (f *PublishFuture) windowSlots() int {
+	if f.exclusive {
+		return cap(f.room.window)
 	}
 	return 1
 }

@@ -19,8 +19,8 @@ var errDenied = errors.New("the server refuses the message")
 // isReadOnlyError reports whether a publish failed because l is a read-only connection. A user who may publish in no
 // room gets a connection with a small payload limit, so the error is nats.ErrMaxPayload. If the user has since gained
 // write permission, the next connection accepts larger messages.
-func (l *serverConn) isReadOnlyError(err error) bool {
-	return errors.Is(err, nats.ErrMaxPayload) && l.nc.MaxPayload() == bus.MaxReaderPayload
+func (c *serverConn) isReadOnlyError(err error) bool {
+	return errors.Is(err, nats.ErrMaxPayload) && c.nc.MaxPayload() == bus.MaxReaderPayload
 }
 
 // maxDeniedSubjects is the most denials that a connection remembers. A program can invent topics without end.
@@ -43,76 +43,76 @@ type publishDenials struct {
 }
 
 // isDenied reports whether the server has refused a message with this subject. changed is closed when that may have changed.
-func (r *publishDenials) isDenied(subject string) (denied bool, changed <-chan struct{}) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.subjects[subject], r.changed
+func (d *publishDenials) isDenied(subject string) (denied bool, changed <-chan struct{}) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.subjects[subject], d.changed
 }
 
 // requestsDenied returns a channel that is closed when the server has refused a live request.
-func (r *publishDenials) requestsDenied() <-chan struct{} {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.requests
+func (d *publishDenials) requestsDenied() <-chan struct{} {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.requests
 }
 
 // recordError records an asynchronous nats.go error if it is a permission violation, and marks the subject that it names
 // as denied.
-func (r *publishDenials) recordError(err error) {
+func (d *publishDenials) recordError(err error) {
 	if !errors.Is(err, nats.ErrPermissionViolation) {
 		return
 	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
+	d.mu.Lock()
+	defer d.mu.Unlock()
 	subject := parseDeniedSubject(err.Error())
 	switch kind, _, _ := strings.Cut(subject, "."); kind {
 	case "ask", "asking": // before and after the server's mapping
 		select {
-		case <-r.requests:
+		case <-d.requests:
 		default:
-			close(r.requests)
+			close(d.requests)
 		}
 	case "room":
-		if len(r.subjects) >= maxDeniedSubjects && !r.subjects[subject] {
-			r.subjects = nil
-			r.overflows.Add(1)
+		if len(d.subjects) >= maxDeniedSubjects && !d.subjects[subject] {
+			d.subjects = nil
+			d.overflows.Add(1)
 		}
-		if r.subjects == nil {
-			r.subjects = map[string]bool{}
+		if d.subjects == nil {
+			d.subjects = map[string]bool{}
 		}
-		r.subjects[subject] = true
+		d.subjects[subject] = true
 	}
-	r.setLast(err)
+	d.setLast(err)
 }
 
 // setLast records err as the most recent permission violation, and wakes the goroutines that wait for a change. The
 // caller holds mu.
-func (r *publishDenials) setLast(err error) {
-	r.last = err
-	close(r.changed)
-	r.changed = make(chan struct{})
+func (d *publishDenials) setLast(err error) {
+	d.last = err
+	close(d.changed)
+	d.changed = make(chan struct{})
 }
 
 // reset forgets all recorded denials. It is called on disconnect, because the next connection may have other
 // permissions.
-func (r *publishDenials) reset() {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.subjects, r.requests = nil, make(chan struct{})
-	r.setLast(nil)
+func (d *publishDenials) reset() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.subjects, d.requests = nil, make(chan struct{})
+	d.setLast(nil)
 }
 
 // waitForReports returns the denied subjects, which mu guards, or nil if there are none. nats.go delivers permission errors
 // asynchronously, so it first waits for all errors that arrived before the last answered ping. overflows is the value of
 // r.overflows before the messages in question were sent. After an error, the subjects may be incomplete.
-func (r *publishDenials) waitForReports(ctx context.Context, nc *nats.Conn, overflows uint64) (map[string]bool, error) {
+func (d *publishDenials) waitForReports(ctx context.Context, nc *nats.Conn, overflows uint64) (map[string]bool, error) {
 	for {
 		newest := nc.LastError()
-		r.mu.Lock()
-		subjects, last, changed := r.subjects, r.last, r.changed
-		r.mu.Unlock()
+		d.mu.Lock()
+		subjects, last, changed := d.subjects, d.last, d.changed
+		d.mu.Unlock()
 		if !errors.Is(newest, nats.ErrPermissionViolation) || errors.Is(last, newest) {
-			if r.overflows.Load() != overflows {
+			if d.overflows.Load() != overflows {
 				return subjects, errDenialsForgotten
 			}
 			return subjects, nil

@@ -283,60 +283,60 @@ type publishStream struct {
 }
 
 // isSilent reports whether an ack has been outstanding for too long without any data from the node.
-func (w *publishStream) isSilent(now time.Time) bool {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return len(w.waiting) > 0 && now.Sub(w.lastActivity) > streamSilenceTimeout
+func (s *publishStream) isSilent(now time.Time) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.waiting) > 0 && now.Sub(s.lastActivity) > streamSilenceTimeout
 }
 
 // send queues m on the publish stream and returns its pending ack. It returns nil if m is too large, or if the stream
 // is closed or its buffer is full.
-func (w *publishStream) send(id bus.RoomID, m *nats.Msg) *pendingAck {
+func (s *publishStream) send(id bus.RoomID, m *nats.Msg) *pendingAck {
 	if len(m.Data) > lines.MaxPayload {
 		return nil
 	}
 	answer := make(chan ackResult, 1)
-	w.mu.Lock()
-	if w.lost {
-		w.mu.Unlock()
+	s.mu.Lock()
+	if s.lost {
+		s.mu.Unlock()
 		return nil
 	}
-	w.lastID++
-	n := w.lastID
-	w.waiting[n] = answer
-	if len(w.waiting) == 1 {
-		w.resetReadDeadline()
+	s.lastID++
+	n := s.lastID
+	s.waiting[n] = answer
+	if len(s.waiting) == 1 {
+		s.resetReadDeadline()
 	}
-	w.mu.Unlock()
+	s.mu.Unlock()
 	_, topic, _ := cutSenderAndTopic(m.Subject)
-	if !w.out.Put(lines.Message{ID: n, Room: id, Topic: topic, Header: m.Header, Data: m.Data}) {
-		w.mu.Lock()
-		defer w.mu.Unlock()
-		delete(w.waiting, n)
+	if !s.out.Put(lines.Message{ID: n, Room: id, Topic: topic, Header: m.Header, Data: m.Data}) {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		delete(s.waiting, n)
 		return nil
 	}
-	return &pendingAck{result: answer, stream: w, queuedAt: time.Now(), release: func() {
-		w.mu.Lock()
-		defer w.mu.Unlock()
-		if w.waiting[n] != nil {
-			w.waiting[n] = nil
+	return &pendingAck{result: answer, stream: s, queuedAt: time.Now(), release: func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if s.waiting[n] != nil {
+			s.waiting[n] = nil
 		}
 	}}
 }
 
 // resetReadDeadline restarts the stream's read timeout: streamReadTimeout if an ack is outstanding, and
 // streamIdleTimeout otherwise. The caller holds mu.
-func (w *publishStream) resetReadDeadline() {
+func (s *publishStream) resetReadDeadline() {
 	timeout := streamIdleTimeout
-	if len(w.waiting) > 0 {
+	if len(s.waiting) > 0 {
 		timeout = streamReadTimeout
 	}
-	w.lastActivity = time.Now()
-	_ = w.conn.SetReadDeadline(w.lastActivity.Add(timeout)) // fails only if it is closed
+	s.lastActivity = time.Now()
+	_ = s.conn.SetReadDeadline(s.lastActivity.Add(timeout)) // fails only if it is closed
 }
 
 // readAcks dispatches acks until the stream ends, and then fails all waiting messages.
-func (w *publishStream) readAcks(in *bufio.Reader) error {
+func (s *publishStream) readAcks(in *bufio.Reader) error {
 	var buf []byte
 	for {
 		frame, err := lines.Read(in, buf)
@@ -345,25 +345,25 @@ func (w *publishStream) readAcks(in *bufio.Reader) error {
 		if err == nil {
 			a, err = lines.ReadAck(frame)
 		}
-		w.mu.Lock()
+		s.mu.Lock()
 		if err != nil {
-			w.lost = true
-			for _, answer := range w.waiting {
+			s.lost = true
+			for _, answer := range s.waiting {
 				if answer != nil {
 					answer <- ackResult{err: errStreamLost}
 				}
 			}
-			clear(w.waiting)
-			w.mu.Unlock()
-			lines.ForceClose(w.conn)
+			clear(s.waiting)
+			s.mu.Unlock()
+			lines.ForceClose(s.conn)
 			return err
 		}
-		answer := w.waiting[a.ID]
-		delete(w.waiting, a.ID)
+		answer := s.waiting[a.ID]
+		delete(s.waiting, a.ID)
 		if !lines.HasBufferedFrame(in) {
-			w.resetReadDeadline()
+			s.resetReadDeadline()
 		}
-		w.mu.Unlock()
+		s.mu.Unlock()
 		if answer != nil {
 			answer <- ackResult{ack: a.Recorded} // never blocks: the channel is buffered and gets one value
 		}
@@ -371,15 +371,15 @@ func (w *publishStream) readAcks(in *bufio.Reader) error {
 }
 
 // closeAfterFlush ends the publish stream when the node has read all messages.
-func (w *publishStream) closeAfterFlush() {
-	w.out.Finish(func() {
-		w.mu.Lock()
-		defer w.mu.Unlock()
-		if len(w.waiting) == 0 {
-			lines.ForceClose(w.conn)
+func (s *publishStream) closeAfterFlush() {
+	s.out.Finish(func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if len(s.waiting) == 0 {
+			lines.ForceClose(s.conn)
 			return
 		}
-		if t, ok := w.conn.(*tls.Conn); ok { // then the node ends the publish stream
+		if t, ok := s.conn.(*tls.Conn); ok { // then the node ends the publish stream
 			_ = t.CloseWrite()
 		}
 	})

@@ -32,8 +32,8 @@ type orderHeader struct {
 	n, base uint64
 }
 
-func (p orderHeader) encode() string {
-	return p.session + " " + strconv.FormatUint(p.n, 10) + " " + strconv.FormatUint(p.base, 10)
+func (h orderHeader) encode() string {
+	return h.session + " " + strconv.FormatUint(h.n, 10) + " " + strconv.FormatUint(h.base, 10)
 }
 
 func parseOrderHeader(header string) (orderHeader, bool) {
@@ -118,11 +118,11 @@ func newReorderer(hand func(Message), stats *SubscriptionStats) *reorderer {
 // sessionFor returns the reordering state for the sender session that p names, and creates it if needed. A new session
 // expects message number p.base first. If the sender has too many sessions, the least recently used one is flushed and
 // evicted.
-func (o *reorderer) sessionFor(m Message, p orderHeader) *session {
-	s := o.senders[m.Sender]
+func (r *reorderer) sessionFor(m Message, p orderHeader) *session {
+	s := r.senders[m.Sender]
 	if s == nil {
 		s = &senderState{}
-		o.senders[m.Sender] = s
+		r.senders[m.Sender] = s
 	}
 	for i, known := range s.sessions {
 		if known.id == p.session {
@@ -130,8 +130,8 @@ func (o *reorderer) sessionFor(m Message, p orderHeader) *session {
 			return known
 		}
 	}
-	if len(s.sessions) == o.maxSessions {
-		o.flushSession(s.sessions[0])
+	if len(s.sessions) == r.maxSessions {
+		r.flushSession(s.sessions[0])
 		s.sessions = s.sessions[1:]
 	}
 	started := &session{sender: s, id: p.session, next: p.base, held: map[uint64]Message{}, skipped: map[uint64]struct{}{}}
@@ -141,12 +141,12 @@ func (o *reorderer) sessionFor(m Message, p orderHeader) *session {
 
 // recordEarlier records a message from before the start of the subscription, without delivering
 // it.
-func (o *reorderer) recordEarlier(m Message) {
+func (r *reorderer) recordEarlier(m Message) {
 	p, ok := parseOrderHeader(m.Header.Get(bus.OrderHeader))
 	if !ok {
 		return
 	}
-	s := o.sessionFor(m, p)
+	s := r.sessionFor(m, p)
 	if delete(s.skipped, p.n); p.n >= s.next {
 		s.skip(p.n)
 		s.next = p.n + 1
@@ -155,46 +155,46 @@ func (o *reorderer) recordEarlier(m Message) {
 
 // add takes the next message in the room's stored order. It delivers the message, buffers it until its sender's earlier
 // messages arrive, or drops it as a duplicate.
-func (o *reorderer) add(m Message, now time.Time) {
+func (r *reorderer) add(m Message, now time.Time) {
 	p, ok := parseOrderHeader(m.Header.Get(bus.OrderHeader))
 	if !ok {
-		o.deliver(m)
+		r.deliver(m)
 		return
 	}
-	s := o.sessionFor(m, p)
+	s := r.sessionFor(m, p)
 	_, held := s.held[p.n]
 	if _, missed := s.skipped[p.n]; held || p.n < s.next && !missed {
-		o.stats.Duplicates++
+		r.stats.Duplicates++
 		return
 	}
-	if other, held := o.held.values[m.Seq]; held { // from before an older state of the room was restored
-		o.skipTo(other.session, other.n)
+	if other, held := r.held.values[m.Seq]; held { // from before an older state of the room was restored
+		r.skipTo(other.session, other.n)
 	}
 	if p.n > s.next {
-		if o.skipTo(s, p.base); p.n > s.next && s.sender.held >= o.maxHeld {
-			o.flushSession(s)
+		if r.skipTo(s, p.base); p.n > s.next && s.sender.held >= r.maxHeld {
+			r.flushSession(s)
 		}
 	}
 	switch {
 	case p.n > s.next:
 		s.held[p.n] = m
-		o.held.add(m.Seq, heldMessage{s, p.n, now.Add(reorderTimeout)})
+		r.held.add(m.Seq, heldMessage{s, p.n, now.Add(reorderTimeout)})
 		s.sender.held++
-		o.stats.Reordered++
+		r.stats.Reordered++
 	case p.n == s.next:
-		o.deliver(m)
+		r.deliver(m)
 		s.next++
-		o.deliverReady(s)
+		r.deliverReady(s)
 	default: // a late message is better than a lost one
 		delete(s.skipped, p.n)
-		o.stats.Late++
-		o.deliver(m)
+		r.stats.Late++
+		r.deliver(m)
 	}
 }
 
 // skipTo stops waiting for the missing messages of s that are numbered below n, and delivers the buffered messages that
 // this unblocks.
-func (o *reorderer) skipTo(s *session, n uint64) {
+func (r *reorderer) skipTo(s *session, n uint64) {
 	for s.next < n {
 		first := n
 		for held := range s.held {
@@ -202,14 +202,14 @@ func (o *reorderer) skipTo(s *session, n uint64) {
 		}
 		s.skip(first)
 		s.next = first
-		o.deliverReady(s)
+		r.deliverReady(s)
 	}
 }
 
 // flushSession delivers all buffered messages of s in order, without waiting for the missing ones.
-func (o *reorderer) flushSession(s *session) {
+func (r *reorderer) flushSession(s *session) {
 	for len(s.held) > 0 {
-		o.skipTo(s, slices.Min(slices.Collect(maps.Keys(s.held))))
+		r.skipTo(s, slices.Min(slices.Collect(maps.Keys(s.held))))
 	}
 }
 
@@ -225,28 +225,28 @@ func (s *session) skip(n uint64) {
 }
 
 // deliverReady delivers the held messages that are next in their sender's order.
-func (o *reorderer) deliverReady(s *session) {
+func (r *reorderer) deliverReady(s *session) {
 	for {
 		m, ok := s.held[s.next]
 		if !ok {
 			return
 		}
 		delete(s.held, s.next)
-		o.held.remove(m.Seq)
+		r.held.remove(m.Seq)
 		s.sender.held--
 		s.next++
-		o.deliver(m)
+		r.deliver(m)
 	}
 }
 
 // expire delivers the buffered messages whose wait for earlier messages has timed out. It returns the time of the next
 // timeout, or the zero time if no message is buffered.
-func (o *reorderer) expire(now time.Time) time.Time {
+func (r *reorderer) expire(now time.Time) time.Time {
 	for {
-		first := o.held.values[o.held.lowest(math.MaxUint64)]
+		first := r.held.values[r.held.lowest(math.MaxUint64)]
 		if first.session == nil || now.Before(first.deadline) {
 			return first.deadline
 		}
-		o.skipTo(first.session, first.n)
+		r.skipTo(first.session, first.n)
 	}
 }

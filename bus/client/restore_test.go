@@ -25,9 +25,9 @@ type restorableRoom struct {
 	disconnect bool
 }
 
-func (s *restorableRoom) serve(w http.ResponseWriter, r *http.Request) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+func (rr *restorableRoom) serve(w http.ResponseWriter, r *http.Request) {
+	rr.mu.Lock()
+	defer rr.mu.Unlock()
 	say := func(doc any) { _ = json.NewEncoder(w).Encode(doc) }
 	switch q := r.URL.Query(); r.URL.Path {
 	case "/v1/rooms/d":
@@ -37,7 +37,7 @@ func (s *restorableRoom) serve(w http.ResponseWriter, r *http.Request) {
 		since, _ := time.Parse(time.RFC3339Nano, q.Get("since"))
 		limit, _ := strconv.Atoi(q.Get("limit"))
 		page := []bus.StoredMessage{}
-		for _, m := range s.messages {
+		for _, m := range rr.messages {
 			if m.Seq > after && !m.Time.Before(since) {
 				page = append(page, m)
 			}
@@ -46,8 +46,8 @@ func (s *restorableRoom) serve(w http.ResponseWriter, r *http.Request) {
 			page = page[len(page)-limit:]
 		}
 		last := uint64(0)
-		if n := len(s.messages); n > 0 {
-			last = s.messages[n-1].Seq
+		if n := len(rr.messages); n > 0 {
+			last = rr.messages[n-1].Seq
 		}
 		say(map[string]any{"room": "d", "messages": page[:limit], "last": last, "hidden": []uint64{}})
 	default:
@@ -56,28 +56,28 @@ func (s *restorableRoom) serve(w http.ResponseWriter, r *http.Request) {
 }
 
 // publish stores a message in the room, and sends it to the subscriber.
-func (s *restorableRoom) publish(text string) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+func (rr *restorableRoom) publish(text string) {
+	rr.mu.Lock()
+	defer rr.mu.Unlock()
 	at := time.Now().UTC()
-	seq := uint64(len(s.messages) + 1)
-	s.messages = append(s.messages, bus.StoredMessage{
-		Seq: seq, Time: at, Sender: s.sender, NKey: s.sender.NKey(),
+	seq := uint64(len(rr.messages) + 1)
+	rr.messages = append(rr.messages, bus.StoredMessage{
+		Seq: seq, Time: at, Sender: rr.sender, NKey: rr.sender.NKey(),
 		Topic: "x", Headers: []bus.MessageHeader{}, Data: []byte(text),
 	})
-	if s.feed != nil {
-		s.feed(seq, at, text)
+	if rr.feed != nil {
+		rr.feed(seq, at, text)
 	}
 }
 
 // restore keeps only the first messages. If cut is true, the subscriber loses its
 // connection.
-func (s *restorableRoom) restore(first int, cut bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.messages = slices.Clone(s.messages[:first])
+func (rr *restorableRoom) restore(first int, cut bool) {
+	rr.mu.Lock()
+	defer rr.mu.Unlock()
+	rr.messages = slices.Clone(rr.messages[:first])
 	if cut {
-		s.disconnect, s.feed = true, nil
+		rr.disconnect, rr.feed = true, nil
 	}
 }
 

@@ -187,12 +187,12 @@ func (r *Room) Subscribe(ctx context.Context, opts SubscribeOptions, handler fun
 }
 
 // startDurable begins to deliver the messages of a durable room.
-func (h *RoomSubscription) startDurable(ctx, run context.Context) error {
-	if err := h.room.conn.Flush(ctx); err != nil { // from here on the feed delivers every new message
+func (r *RoomSubscription) startDurable(ctx, run context.Context) error {
+	if err := r.room.conn.Flush(ctx); err != nil { // from here on the feed delivers every new message
 		return err
 	}
-	a, err := h.newSequencer(ctx, run)
-	if err == nil && !h.startWorker(func() { h.deliveryLoop(run, a) }) {
+	a, err := r.newSequencer(ctx, run)
+	if err == nil && !r.startWorker(func() { r.deliveryLoop(run, a) }) {
 		err = bus.E(bus.Unavailable, "the connection is closed")
 	}
 	return err
@@ -200,10 +200,10 @@ func (h *RoomSubscription) startDurable(ctx, run context.Context) error {
 
 // startWorker runs f in a goroutine that Unsubscribe and Conn.Close wait for. It returns
 // false if the connection is closed.
-func (h *RoomSubscription) startWorker(f func()) bool {
-	h.workers.Add(1)
-	if !h.room.conn.startWorker(func() { defer h.workers.Done(); f() }) {
-		h.workers.Done()
+func (r *RoomSubscription) startWorker(f func()) bool {
+	r.workers.Add(1)
+	if !r.room.conn.startWorker(func() { defer r.workers.Done(); f() }) {
+		r.workers.Done()
 		return false
 	}
 	return true
@@ -212,49 +212,49 @@ func (h *RoomSubscription) startWorker(f func()) bool {
 // Unsubscribe ends the subscription. In durable and encrypted rooms it waits for the
 // running handler, so the handler must not call it. In other rooms the handler may
 // still run when Unsubscribe returns.
-func (h *RoomSubscription) Unsubscribe() {
-	h.stop()
-	h.sub.Unsubscribe()
-	h.workers.Wait()
+func (r *RoomSubscription) Unsubscribe() {
+	r.stop()
+	r.sub.Unsubscribe()
+	r.workers.Wait()
 }
 
 // Drain waits until the handler has received every message that the room has now, and then unsubscribes. It is meant
 // for archived rooms, where nobody writes any more and the servers refuse the subscription at each reconnect. If ctx
 // ends first, Drain returns a bus.Unavailable error and the subscription stays active.
-func (h *RoomSubscription) Drain(ctx context.Context) error {
-	h.startDrain()
+func (r *RoomSubscription) Drain(ctx context.Context) error {
+	r.startDrain()
 	wait := func(done <-chan struct{}) error {
 		select {
 		case <-done:
 			return nil
 		case <-ctx.Done():
-			return bus.E(bus.Unavailable, "messages of room %s still wait: %w", h.room.id, ctx.Err())
+			return bus.E(bus.Unavailable, "messages of room %s still wait: %w", r.room.id, ctx.Err())
 		}
 	}
-	passed := h.drained
-	if !h.room.durable {
-		passed = h.sub.idle()
+	passed := r.drained
+	if !r.room.durable {
+		passed = r.sub.idle()
 	}
 	err := wait(passed)
 	if err == nil {
 		opened := make(chan struct{}) // an encrypted room has a second queue
-		h.runInOrder(ctx, func() { close(opened) })
+		r.runInOrder(ctx, func() { close(opened) })
 		err = wait(opened)
 	}
 	if err == nil {
-		h.Unsubscribe()
+		r.Unsubscribe()
 	}
 	return err
 }
 
 // Stats returns the subscription's current message counters.
-func (h *RoomSubscription) Stats() SubscriptionStats {
-	s := *h.sequencerStats.Load()
-	s.Delivered, s.Undecryptable, s.Dropped = h.delivered.Load(), h.undecryptable.Load(), h.sub.Dropped()
+func (r *RoomSubscription) Stats() SubscriptionStats {
+	s := *r.sequencerStats.Load()
+	s.Delivered, s.Undecryptable, s.Dropped = r.delivered.Load(), r.undecryptable.Load(), r.sub.Dropped()
 	s.Heard, s.Unopened = s.Delivered, s.Undecryptable
 	return s
 }
 
 // Err returns the most recent reason why messages were missed, or nil. DialConfig.OnMissed lists the possible errors.
 // Err may be called after Unsubscribe.
-func (h *RoomSubscription) Err() error { return h.sub.Err() }
+func (r *RoomSubscription) Err() error { return r.sub.Err() }

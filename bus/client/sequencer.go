@@ -44,17 +44,17 @@ func (a *sequencer) now() time.Time { return time.Now().Add(-a.handlerTime) }
 
 // newSequencer returns a sequencer positioned at the subscription's start. It also reads the messages just before that
 // position, to learn which message comes next from each sender.
-func (h *RoomSubscription) newSequencer(ctx, run context.Context) (*sequencer, error) {
-	a := &sequencer{sub: h, ctx: run, pending: map[uint64]Message{}}
+func (r *RoomSubscription) newSequencer(ctx, run context.Context) (*sequencer, error) {
+	a := &sequencer{sub: r, ctx: run, pending: map[uint64]Message{}}
 	a.order = newReorderer(func(m Message) {
 		m.Next = min(a.order.held.lowest(a.nextSeq), m.Seq+1) // FromCursor needs the time of the message before Message.Next
 		began := time.Now()
-		h.dispatch(run, m)
+		r.dispatch(run, m)
 		a.handlerTime += time.Since(began)
 	}, &a.stats)
-	api, room, from := h.room.conn.cfg.API, h.room.id, h.opts.From
+	api, room, from := r.room.conn.cfg.API, r.room.id, r.opts.From
 	if from.kind == fromTime {
-		seq, _, err := h.room.Cursor(ctx, from)
+		seq, _, err := r.room.Cursor(ctx, from)
 		if err != nil {
 			return nil, err
 		}
@@ -92,7 +92,7 @@ func (h *RoomSubscription) newSequencer(ctx, run context.Context) (*sequencer, e
 			}
 		}
 		if err == nil && from.at.IsZero() && (len(page) == 0 || page[len(page)-1].Seq < from.seq-1) {
-			err = h.room.checkSeqReached(ctx, from.seq-1)
+			err = r.room.checkSeqReached(ctx, from.seq-1)
 		}
 		if err != nil {
 			return nil, err
@@ -157,14 +157,14 @@ func (a *sequencer) recordEarlier(page []bus.StoredMessage) {
 
 // deliveryLoop delivers a durable room's messages as they arrive over NATS, and fetches any missing ones from the API.
 // It runs until ctx ends or the subscription is drained.
-func (h *RoomSubscription) deliveryLoop(ctx context.Context, a *sequencer) {
+func (r *RoomSubscription) deliveryLoop(ctx context.Context, a *sequencer) {
 	var retry <-chan time.Time // when to try again after a failure
 	failures, suspectedGap := 0, uint64(0)
-	fetchAll := h.opts.From.kind != fromNow // read at once, because earlier messages may exist
-	connects := h.room.conn.state().connects
-	last, ending := h.drainRequested, false
+	fetchAll := r.opts.From.kind != fromNow // read at once, because earlier messages may exist
+	connects := r.room.conn.state().connects
+	last, ending := r.drainRequested, false
 	for {
-		state := h.room.conn.state()
+		state := r.room.conn.state()
 		if state.connects > connects { // messages of the outage may be the newest, so no later one would reveal the gap
 			connects, fetchAll = state.connects, true
 			a.suspectRestore(1)
@@ -199,9 +199,9 @@ func (h *RoomSubscription) deliveryLoop(ctx context.Context, a *sequencer) {
 			interval /= 3
 		}
 		stats := a.stats
-		h.sequencerStats.Store(&stats)
+		r.sequencerStats.Store(&stats)
 		if ending && !fetchAll && held == nil && !a.hasMissing() {
-			close(h.drained)
+			close(r.drained)
 			return
 		}
 		select {
@@ -209,8 +209,8 @@ func (h *RoomSubscription) deliveryLoop(ctx context.Context, a *sequencer) {
 			return
 		case <-last:
 			last, ending, fetchAll, retry = nil, true, true, nil
-		case <-h.feed.ready:
-		case <-h.sub.filtersChanged: // the feed has lacked the new topics since the change
+		case <-r.feed.ready:
+		case <-r.sub.filtersChanged: // the feed has lacked the new topics since the change
 			fetchAll = true
 		case <-state.changed:
 		case <-retry:

@@ -170,14 +170,14 @@ type fileTrust struct {
 	mu   sync.Mutex
 }
 
-func (s *fileTrust) Update(f func(*Trust) error) error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	unlock, writeErr := lockFile(s.path + ".lock")
+func (ft *fileTrust) Update(f func(*Trust) error) error {
+	ft.mu.Lock()
+	defer ft.mu.Unlock()
+	unlock, writeErr := lockFile(ft.path + ".lock")
 	if writeErr == nil {
 		defer unlock()
 	}
-	old, err := s.read()
+	old, err := ft.read()
 	if err != nil {
 		return err
 	}
@@ -186,31 +186,31 @@ func (s *fileTrust) Update(f func(*Trust) error) error {
 		return err
 	}
 	if writeErr == nil {
-		writeErr = replaceFile(s.path, b)
+		writeErr = replaceFile(ft.path, b)
 	}
 	if writeErr != nil {
 		if e := new(fs.PathError); errors.As(writeErr, &e) { // the PathError would repeat the path
 			writeErr = e.Err
 		}
 		return bus.E(bus.Invalid, "encrypted rooms need a file in which to remember whom you trust, and %s cannot be written: %w",
-			s.path,
+			ft.path,
 			writeErr).
 			WithHint("set UNIBUS_TRUST or --trust to a FILE that you keep, or give it to FileTrust")
 	}
 	return nil
 }
 
-func (s *fileTrust) read() ([]byte, error) {
-	info, err := os.Stat(s.path)
+func (ft *fileTrust) read() ([]byte, error) {
+	info, err := os.Stat(ft.path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return nil, nil
 	case err != nil:
 		return nil, bus.E(bus.Internal, "what is trusted cannot be read: %w", err)
 	case info.Mode().Perm()&0o022 != 0:
-		return nil, bus.E(bus.Forbidden, "%s may be written by others than its owner", s.path).WithHint("chmod 600 %s", s.path)
+		return nil, bus.E(bus.Forbidden, "%s may be written by others than its owner", ft.path).WithHint("chmod 600 %s", ft.path)
 	}
-	b, err := os.ReadFile(s.path)
+	b, err := os.ReadFile(ft.path)
 	if err != nil {
 		return nil, bus.E(bus.Internal, "what is trusted cannot be read: %w", err)
 	}

@@ -92,36 +92,36 @@ type uploadBody struct {
 
 // detach stops all further reads of the upload's content. It returns the error from reading the content, if there was
 // one.
-func (o *uploadBody) detach() (local error) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	o.upload = nil
-	return o.readErr
+func (b *uploadBody) detach() (local error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.upload = nil
+	return b.readErr
 }
 
-func (o *uploadBody) Read(p []byte) (int, error) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if o.upload == nil {
+func (b *uploadBody) Read(p []byte) (int, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.upload == nil {
 		return 0, io.ErrClosedPipe
 	}
-	n, err := o.upload.content.Read(p)
-	o.sent += int64(n)
+	n, err := b.upload.content.Read(p)
+	b.sent += int64(n)
 	if err != nil && !errors.Is(err, io.EOF) {
-		o.readErr = err
+		b.readErr = err
 	}
-	if o.sent >= o.upload.size {
-		o.watchdog.Reset(commitTimeout)
+	if b.sent >= b.upload.size {
+		b.watchdog.Reset(commitTimeout)
 	} else {
-		o.watchdog.Reset(stallTimeout)
+		b.watchdog.Reset(stallTimeout)
 	}
 	if n > 0 {
-		if o.sent > o.upload.maxSent { // otherwise it only repeats what an earlier attempt has sent
-			o.upload.maxSent = o.sent
-			o.failover.recordProgress()
+		if b.sent > b.upload.maxSent { // otherwise it only repeats what an earlier attempt has sent
+			b.upload.maxSent = b.sent
+			b.failover.recordProgress()
 		}
-		if o.upload.options.Progress != nil {
-			o.upload.options.Progress(o.sent, o.upload.size)
+		if b.upload.options.Progress != nil {
+			b.upload.options.Progress(b.sent, b.upload.size)
 		}
 	}
 	return n, err //nolint:wrapcheck // as io.Reader wants it

@@ -81,45 +81,45 @@ type CopyChecker struct {
 }
 
 // Add validates the next record of the copy. It returns a bus.Invalid error if the copy is damaged.
-func (f *CopyChecker) Add(r stream.Record) error {
+func (c *CopyChecker) Add(r stream.Record) error {
 	wrong := func(why string) error {
-		return bus.E(bus.Invalid, "the copy of the files of room %s is damaged at %.60q: %s", f.Room, r.Key, why)
+		return bus.E(bus.Invalid, "the copy of the files of room %s is damaged at %.60q: %s", c.Room, r.Key, why)
 	}
 	id, what, _ := strings.Cut(r.Key, ".")
-	if id != f.id || f.digest == nil {
-		f.id, f.nextChunk, f.size, f.digest = id, 0, 0, sha256.New()
+	if id != c.id || c.digest == nil {
+		c.id, c.nextChunk, c.size, c.digest = id, 0, 0, sha256.New()
 	}
 	if what != EndRecordSuffix {
-		if what != fmt.Sprintf("%08d", f.nextChunk) {
+		if what != fmt.Sprintf("%08d", c.nextChunk) {
 			return wrong("a chunk is missing")
 		}
-		if len(r.Value) == 0 || len(r.Value) > ChunkSize || f.size != int64(f.nextChunk)*ChunkSize {
+		if len(r.Value) == 0 || len(r.Value) > ChunkSize || c.size != int64(c.nextChunk)*ChunkSize {
 			return wrong("a chunk has the wrong size")
 		}
-		f.nextChunk++
-		f.size += int64(len(r.Value))
-		f.digest.Write(r.Value)
+		c.nextChunk++
+		c.size += int64(len(r.Value))
+		c.digest.Write(r.Value)
 		return nil
 	}
 	var s bus.StoredBlob
 	if err := json.Unmarshal(r.Value, &s); err != nil {
 		return wrong("the description of the file is unreadable")
 	}
-	one := bus.BlobDirectory{V: bus.BlobDirectoryVersion, Room: f.Room, Blobs: []bus.StoredBlob{s}}
+	one := bus.BlobDirectory{V: bus.BlobDirectoryVersion, Room: c.Room, Blobs: []bus.StoredBlob{s}}
 	switch err := one.Validate(); {
 	case err != nil:
 		return wrong(err.Error())
-	case s.ID != id || f.names[s.Name]:
+	case s.ID != id || c.names[s.Name]:
 		return wrong("the description belongs to another file, or its name is a duplicate")
-	case s.Size != f.size || s.SHA256 != hex.EncodeToString(f.digest.Sum(nil)):
+	case s.Size != c.size || s.SHA256 != hex.EncodeToString(c.digest.Sum(nil)):
 		return wrong("the file does not match its size or digest")
 	}
-	if f.names == nil {
-		f.names = map[bus.BlobName]bool{}
+	if c.names == nil {
+		c.names = map[bus.BlobName]bool{}
 	}
-	f.names[s.Name] = true
-	f.Files = append(f.Files, s)
-	f.id, f.digest = "", nil
+	c.names[s.Name] = true
+	c.Files = append(c.Files, s)
+	c.id, c.digest = "", nil
 	return nil
 }
 

@@ -42,40 +42,40 @@ func newSimCluster(t *testing.T, names ...string) *simCluster {
 }
 
 // runStep lets a View do its next step, and returns that step.
-func (w *simCluster) runStep(n int) renewStep {
-	v := w.views[n]
+func (sc *simCluster) runStep(n int) renewStep {
+	v := sc.views[n]
 	s := v.barriers.nextStep(v.cfg.Now())
-	switch token := fmt.Sprintf("%d-%d", n, w.clock.t.UnixNano()); {
+	switch token := fmt.Sprintf("%d-%d", n, sc.clock.t.UnixNano()); {
 	case s.requestRenewal:
 		c, to := v.barriers.startRenewal(token, v.cfg.Now())
-		for i, other := range w.views {
+		for i, other := range sc.views {
 			if i != n && (to == allInstances || to == other.Instance()) {
-				other.handleRenewRequest(&nats.Msg{Subject: requestPrefix + to + "." + v.barriers.self.Boot, Data: encode(w.t, c)})
-				w.numRequests++
+				other.handleRenewRequest(&nats.Msg{Subject: requestPrefix + to + "." + v.barriers.self.Boot, Data: encode(sc.t, c)})
+				sc.numRequests++
 			}
 		}
 	case s.writeShared:
 		r := v.newBarrierRecord(v.barriers.sharedClaims(v.cfg.Now())...)
-		w.log = append(w.log, stream.Record{
+		sc.log = append(sc.log, stream.Record{
 			Key:      sharedPrefix + v.barriers.self.Boot + "-0",
-			Revision: uint64(len(w.log) + 1), At: w.clock.t, Value: encode(w.t, r),
+			Revision: uint64(len(sc.log) + 1), At: sc.clock.t, Value: encode(sc.t, r),
 		})
 	}
 	return s
 }
 
 // advance advances the clock. Each View acts and reads once per millisecond.
-func (w *simCluster) advance(d time.Duration) (writes int) {
-	for end := w.clock.t.Add(d); w.clock.t.Before(end); w.clock.t = w.clock.t.Add(time.Millisecond) {
-		for n, v := range w.views {
-			for s := w.runStep(n); s.requestRenewal || s.writeShared; s = w.runStep(n) {
+func (sc *simCluster) advance(d time.Duration) (writes int) {
+	for end := sc.clock.t.Add(d); sc.clock.t.Before(end); sc.clock.t = sc.clock.t.Add(time.Millisecond) {
+		for n, v := range sc.views {
+			for s := sc.runStep(n); s.requestRenewal || s.writeShared; s = sc.runStep(n) {
 				if s.writeShared {
 					writes++
 				}
 			}
-			for ; !w.feedBlocked[n] && w.numRead[n] < len(w.log); w.numRead[n]++ {
-				if _, err := v.handleBarrier(w.log[w.numRead[n]]); err != nil {
-					w.t.Fatal(err)
+			for ; !sc.feedBlocked[n] && sc.numRead[n] < len(sc.log); sc.numRead[n]++ {
+				if _, err := v.handleBarrier(sc.log[sc.numRead[n]]); err != nil {
+					sc.t.Fatal(err)
 				}
 			}
 		}
@@ -83,8 +83,8 @@ func (w *simCluster) advance(d time.Duration) (writes int) {
 	return writes
 }
 
-func (w *simCluster) leaseHolders() (who []int) {
-	for n, v := range w.views {
+func (sc *simCluster) leaseHolders() (who []int) {
+	for n, v := range sc.views {
 		if _, ok := v.Lease(); ok {
 			who = append(who, n)
 		}

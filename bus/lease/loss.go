@@ -79,18 +79,18 @@ func (d *viewData) isOutdated() bool {
 }
 
 // updateCheckpoint advances w.Checkpoint to the newest record and revision sum of d, which must be fully loaded.
-func (w *lossDetector) updateCheckpoint(d *viewData) {
+func (l *lossDetector) updateCheckpoint(d *viewData) {
 	key, revision, at := d.Newest()
-	c := Checkpoint{StreamPosition{d.created, revision, at, w.node, key}, d.RevisionSum(), d.rollback.revision}
-	if d.isComparable() && (!w.Checkpoint.Place.Created.Equal(d.created) || c.replaces(w.Checkpoint)) {
-		w.Checkpoint = c
+	c := Checkpoint{StreamPosition{d.created, revision, at, l.node, key}, d.RevisionSum(), d.rollback.revision}
+	if d.isComparable() && (!l.Checkpoint.Place.Created.Equal(d.created) || c.replaces(l.Checkpoint)) {
+		l.Checkpoint = c
 	}
 }
 
 // mergeCheckpoint adopts c, the Checkpoint of another service, if w has none or c supersedes it.
-func (w *lossDetector) mergeCheckpoint(c Checkpoint) {
-	if own := w.Checkpoint; own.Place.Created.IsZero() || own.Place.Created.Equal(c.Place.Created) && c.replaces(own) {
-		w.Checkpoint = c
+func (l *lossDetector) mergeCheckpoint(c Checkpoint) {
+	if own := l.Checkpoint; own.Place.Created.IsZero() || own.Place.Created.Equal(c.Place.Created) && c.replaces(own) {
+		l.Checkpoint = c
 	}
 }
 

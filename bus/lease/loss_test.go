@@ -37,48 +37,48 @@ func newLossFixture(t *testing.T) *lossFixture {
 	}}
 }
 
-func (s *lossFixture) newView(level stream.Level, m PersistedState) *View {
-	v, _ := newTestView(s.t)
-	v.cfg.Now, v.lossDetector.PersistedState, v.levels = s.clock.now, m, levelState{inMetadata: level, confirmedLevel: level}
+func (f *lossFixture) newView(level stream.Level, m PersistedState) *View {
+	v, _ := newTestView(f.t)
+	v.cfg.Now, v.lossDetector.PersistedState, v.levels = f.clock.now, m, levelState{inMetadata: level, confirmedLevel: level}
 	return v
 }
 
 // withoutRevoke returns the records without the revoke, and then more.
-func (s *lossFixture) withoutRevoke(more ...stream.Record) []stream.Record {
-	return append([]stream.Record{s.records[0], s.records[2]}, more...)
+func (f *lossFixture) withoutRevoke(more ...stream.Record) []stream.Record {
+	return append([]stream.Record{f.records[0], f.records[2]}, more...)
 }
 
 // load does what consume does with the last replica that is left to try.
-func (s *lossFixture) load(v *View, records []stream.Record) {
-	s.t.Helper()
-	d := viewData{Table: access.NewTable(access.Keep{}), created: s.created}
+func (f *lossFixture) load(v *View, records []stream.Record) {
+	f.t.Helper()
+	d := viewData{Table: access.NewTable(access.Keep{}), created: f.created}
 	for _, r := range records {
 		if err := v.loadRecord(&d, r); err != nil {
-			s.t.Fatal(err)
+			f.t.Fatal(err)
 		}
 	}
 	d.findRegressions(&v.data)
 	d.applyCheckpoint(v.lossDetector.Checkpoint)
 	if !v.installData(d, activeFeed{incompleteReplicas: stream.Replicas}) {
-		s.t.Fatal("not installed")
+		f.t.Fatal("not installed")
 	}
 }
 
 // getsLease reports whether a new barrier gives the View a lease.
-func (s *lossFixture) getsLease(v *View) bool {
-	s.clock.t = s.clock.t.Add(time.Second)
-	v.barriers.startOnDemand("mine", s.clock.t)
-	deliverOwnBarrier(s.t, v, "mine")
+func (f *lossFixture) getsLease(v *View) bool {
+	f.clock.t = f.clock.t.Add(time.Second)
+	v.barriers.startOnDemand("mine", f.clock.t)
+	deliverOwnBarrier(f.t, v, "mine")
 	_, held := v.Lease()
 	return held
 }
 
-func (s *lossFixture) barrierRecordFrom(v *View, revision uint64) stream.Record {
-	return stream.Record{Key: sharedPrefix + "other-0", Revision: revision, At: s.clock.t, Value: encode(s.t, v.newBarrierRecord())}
+func (f *lossFixture) barrierRecordFrom(v *View, revision uint64) stream.Record {
+	return stream.Record{Key: sharedPrefix + "other-0", Revision: revision, At: f.clock.t, Value: encode(f.t, v.newBarrierRecord())}
 }
 
-func (s *lossFixture) newRollbackRecord(revision uint64, of rollbackRecord) stream.Record {
-	return stream.Record{Key: rollbackKey, Revision: revision, At: s.clock.t, Value: encode(s.t, of)}
+func (f *lossFixture) newRollbackRecord(revision uint64, of rollbackRecord) stream.Record {
+	return stream.Record{Key: rollbackKey, Revision: revision, At: f.clock.t, Value: encode(f.t, of)}
 }
 
 // With any kind of proof that all replicas have lost a revoke, the service stops deciding on the older record, even

@@ -65,8 +65,8 @@ type Proven struct {
 // waiting before every lease had expired.
 type Unproven struct{ Waiting []Holder }
 
-func (e *Unproven) Error() string {
-	return fmt.Sprintf("not proven: still waiting for %s", e.Waiting[0].Instance)
+func (u *Unproven) Error() string {
+	return fmt.Sprintf("not proven: still waiting for %s", u.Waiting[0].Instance)
 }
 
 // Proofs subscribes to the acknowledgements of changes that this process writes, and returns their collector.
@@ -111,20 +111,20 @@ func (p *Proofs) Of(key string) Proof {
 	return w
 }
 
-func (w *proof) End() {
-	w.owner.mu.Lock()
-	defer w.owner.mu.Unlock()
-	delete(w.owner.open, w)
+func (p *proof) End() {
+	p.owner.mu.Lock()
+	defer p.owner.mu.Unlock()
+	delete(p.owner.open, p)
 }
 
-func (w *proof) Wait(ctx context.Context, rev uint64, committed time.Time, onWait func(Holder, time.Duration)) (Proven, error) {
-	res, err := w.wait(ctx, rev, committed, onWait)
-	w.countClosed(rev, &res)
+func (p *proof) Wait(ctx context.Context, rev uint64, committed time.Time, onWait func(Holder, time.Duration)) (Proven, error) {
+	res, err := p.wait(ctx, rev, committed, onWait)
+	p.countClosed(rev, &res)
 	return res, err
 }
 
-func (w *proof) wait(ctx context.Context, rev uint64, committed time.Time, onWait func(Holder, time.Duration)) (Proven, error) {
-	v := w.owner.view
+func (p *proof) wait(ctx context.Context, rev uint64, committed time.Time, onWait func(Holder, time.Duration)) (Proven, error) {
+	v := p.owner.view
 	if err := v.WaitSeen(ctx, rev); err != nil {
 		return Proven{}, &Unproven{Waiting: []Holder{{Instance: v.Instance()}}}
 	}
@@ -139,7 +139,7 @@ func (w *proof) wait(ctx context.Context, rev uint64, committed time.Time, onWai
 	res := Proven{Holders: len(holders)}
 	reported := map[string]bool{}
 	for {
-		silent, deadline := w.pendingHolders(rev, holders, committed)
+		silent, deadline := p.pendingHolders(rev, holders, committed)
 		now := v.cfg.Now()
 		if len(silent) == 0 && !now.Before(unknownUntil) {
 			res.Acked = holders
@@ -160,11 +160,11 @@ func (w *proof) wait(ctx context.Context, rev uint64, committed time.Time, onWai
 				silent = []Holder{unknownHolders}
 			}
 			return res, &Unproven{Waiting: silent}
-		case <-w.ackCh:
+		case <-p.ackCh:
 			continue
 		case <-tick:
 		}
-		silent, _ = w.pendingHolders(rev, holders, committed)
+		silent, _ = p.pendingHolders(rev, holders, committed)
 		if left := unknownUntil.Sub(v.cfg.Now()); len(silent) == 0 && left > 0 && !reported[unknownHolders.Boot] {
 			reported[unknownHolders.Boot] = true
 			onWait(unknownHolders, left)
@@ -199,13 +199,13 @@ func (v *View) releasedHolders() []Holder {
 
 // pendingHolders returns the holders that have neither acknowledged the change nor released
 // their lease, and the time at which the last of their leases is over.
-func (w *proof) pendingHolders(rev uint64, holders []Holder, committed time.Time) (out []Holder, deadline time.Time) {
-	gone := w.owner.view.releasedHolders()
-	w.owner.mu.Lock()
-	defer w.owner.mu.Unlock()
+func (p *proof) pendingHolders(rev uint64, holders []Holder, committed time.Time) (out []Holder, deadline time.Time) {
+	gone := p.owner.view.releasedHolders()
+	p.owner.mu.Lock()
+	defer p.owner.mu.Unlock()
 	deadline = committed
 	for _, h := range holders {
-		if w.acks[h.Boot].revision >= rev || slices.ContainsFunc(gone, func(g Holder) bool { return g.Boot == h.Boot }) {
+		if p.acks[h.Boot].revision >= rev || slices.ContainsFunc(gone, func(g Holder) bool { return g.Boot == h.Boot }) {
 			continue
 		}
 		out = append(out, h)
@@ -217,12 +217,12 @@ func (w *proof) pendingHolders(rev uint64, holders []Holder, committed time.Time
 }
 
 // countClosed fills in r.Closed, r.Failed and r.Released from the acknowledgements of the change at revision rev.
-func (w *proof) countClosed(rev uint64, r *Proven) {
-	w.owner.mu.Lock()
-	defer w.owner.mu.Unlock()
+func (p *proof) countClosed(rev uint64, r *Proven) {
+	p.owner.mu.Lock()
+	defer p.owner.mu.Unlock()
 	closed := map[string]int{}
 	for _, h := range r.Acked {
-		a := w.acks[h.Boot]
+		a := p.acks[h.Boot]
 		if a.revision < rev {
 			r.Released = append(r.Released, h)
 			continue

@@ -59,12 +59,12 @@ type rollbackRecord struct {
 	revision uint64
 }
 
-func (s *rollbackRecord) String() string {
-	if s.Damage {
-		return describeDamage(s.Seen)
+func (r *rollbackRecord) String() string {
+	if r.Damage {
+		return describeDamage(r.Seen)
 	}
 	return fmt.Sprintf("two nodes have come back with old data: %s remembers records of %s that the cluster has lost: %s",
-		s.Seen.By, s.Seen.At.UTC().Format(time.RFC3339), AcceptCommand)
+		r.Seen.By, r.Seen.At.UTC().Format(time.RFC3339), AcceptCommand)
 }
 
 // lossDetector remembers how far the stream has advanced, in order to detect that the servers have lost records. View.mu
@@ -84,54 +84,54 @@ func (d *viewData) lacksRecordAt(r StreamPosition) bool {
 
 // trackNewestRecord updates the checkpoint and sets w.Record to the newest record in d. If d is missing the record that
 // w.Record refers to, it keeps w.Record and sets w.recordMissing instead.
-func (w *lossDetector) trackNewestRecord(d *viewData) {
-	w.updateCheckpoint(d)
-	if w.recordMissing = d.lacksRecordAt(w.Record); !w.recordMissing {
+func (l *lossDetector) trackNewestRecord(d *viewData) {
+	l.updateCheckpoint(d)
+	if l.recordMissing = d.lacksRecordAt(l.Record); !l.recordMissing {
 		key, revision, at := d.Newest()
-		w.Record = StreamPosition{d.created, revision, at, w.node, key}
+		l.Record = StreamPosition{d.created, revision, at, l.node, key}
 	}
 }
 
 // observePosition sets w.Newest to p if p is a later stream position. After a rollback, the lost position remains the newest
 // until an operator accepts the loss. Positions from before the acceptance are ignored, because services that learn of it late
 // still publish them.
-func (w *lossDetector) observePosition(p StreamPosition) {
-	if w.rollback == nil && p.At.After(w.acceptedAt) && (p.Seq > w.Newest.Seq || !p.Created.Equal(w.Newest.Created)) {
-		w.Newest = p
+func (l *lossDetector) observePosition(p StreamPosition) {
+	if l.rollback == nil && p.At.After(l.acceptedAt) && (p.Seq > l.Newest.Seq || !p.Created.Equal(l.Newest.Created)) {
+		l.Newest = p
 	}
 }
 
 // minBarrierSeq returns the highest sequence number seen in the stream with the given creation time, or 0. A barrier written
 // from now on must get a higher one.
-func (w *lossDetector) minBarrierSeq(created time.Time) uint64 {
-	if !w.Newest.Created.Equal(created) {
+func (l *lossDetector) minBarrierSeq(created time.Time) uint64 {
+	if !l.Newest.Created.Equal(created) {
 		return 0
 	}
-	return w.Newest.Seq
+	return l.Newest.Seq
 }
 
 // acceptRollback records that an operator has accepted a rollback. It reports whether this lets a stopped service decide again.
-func (w *lossDetector) acceptRollback(s rollbackRecord, r stream.Record) (again bool) {
-	w.acceptedAt = r.At
-	if !w.Newest.At.After(r.At) {
-		w.Newest = StreamPosition{s.Seen.Created, r.Revision, r.At, w.node, ""}
+func (l *lossDetector) acceptRollback(s rollbackRecord, r stream.Record) (again bool) {
+	l.acceptedAt = r.At
+	if !l.Newest.At.After(r.At) {
+		l.Newest = StreamPosition{s.Seen.Created, r.Revision, r.At, l.node, ""}
 	}
-	if !w.Record.At.After(r.At) {
-		w.Record, w.recordMissing = StreamPosition{}, false
+	if !l.Record.At.After(r.At) {
+		l.Record, l.recordMissing = StreamPosition{}, false
 	}
-	if again = w.rollback != nil && !w.rollback.Seen.At.After(r.At); again {
-		w.rollback = nil
+	if again = l.rollback != nil && !l.rollback.Seen.At.After(r.At); again {
+		l.rollback = nil
 	}
 	return again
 }
 
 // unreportedRollback returns a detected rollback that is not yet recorded in the stream, or nil. known is the stream's current
 // rollback record.
-func (w *lossDetector) unreportedRollback(known rollbackRecord) *rollbackRecord {
-	if w.rollback == nil || known.revision != 0 && !known.Accepted {
+func (l *lossDetector) unreportedRollback(known rollbackRecord) *rollbackRecord {
+	if l.rollback == nil || known.revision != 0 && !known.Accepted {
 		return nil
 	}
-	s := *w.rollback
+	s := *l.rollback
 	s.revision = known.revision
 	return &s
 }

@@ -106,14 +106,14 @@ func findLagging(seen []replicaSummary) int {
 // countRange is a range of counts, including both ends.
 type countRange struct{ low, high uint64 }
 
-func (s *countRange) include(n uint64, first bool) {
+func (r *countRange) include(n uint64, first bool) {
 	if first {
-		s.low, s.high = n, n
+		r.low, r.high = n, n
 	}
-	s.low, s.high = min(s.low, n), max(s.high, n)
+	r.low, r.high = min(r.low, n), max(r.high, n)
 }
 
-func (s countRange) overlaps(o countRange) bool { return s.low <= o.high && o.low <= s.high }
+func (r countRange) overlaps(o countRange) bool { return r.low <= o.high && o.low <= r.high }
 
 // replicaSummary summarizes a node's newest reports about one stream.
 type replicaSummary struct {

@@ -27,49 +27,49 @@ func newRecordFixture(t *testing.T) *recordFixture {
 	return s
 }
 
-func (s *recordFixture) put(part, key string, value []byte) {
-	s.records[part][key] = stream.Record{
-		Key: key, Revision: uint64(len(s.records[part]) + 1),
+func (f *recordFixture) put(part, key string, value []byte) {
+	f.records[part][key] = stream.Record{
+		Key: key, Revision: uint64(len(f.records[part]) + 1),
 		At: time.Unix(1_700_000_000, 0), Value: value,
 	}
 }
 
-func (s *recordFixture) putUser(k bus.UserKey, h bus.Handle, edit func(u *bus.User)) {
+func (f *recordFixture) putUser(k bus.UserKey, h bus.Handle, edit func(u *bus.User)) {
 	u := accesstest.User(k, h)
 	if edit != nil {
 		edit(&u)
 	}
-	s.put(PartUsers, k.Hex(), accesstest.Encode(s.t, u))
+	f.put(PartUsers, k.Hex(), accesstest.Encode(f.t, u))
 	if u.Status != bus.Revoked {
-		s.put(PartHandles, string(h), accesstest.Encode(s.t, change.Reservation{V: 1, User: k.Hex(), Handle: h}))
+		f.put(PartHandles, string(h), accesstest.Encode(f.t, change.Reservation{V: 1, User: k.Hex(), Handle: h}))
 	}
 }
 
-func (s *recordFixture) putRoom(id bus.RoomID, creator bus.UserKey, edit func(r *bus.Room)) {
+func (f *recordFixture) putRoom(id bus.RoomID, creator bus.UserKey, edit func(r *bus.Room)) {
 	r := bus.Room{V: 1, ID: id, Status: bus.RoomActive, Creator: creator, CreatedAt: time.Unix(1_700_000_000, 0).UTC()}
 	if edit != nil {
 		edit(&r)
 	}
-	s.put(PartRooms, string(id), accesstest.Encode(s.t, r))
+	f.put(PartRooms, string(id), accesstest.Encode(f.t, r))
 }
 
-func (s *recordFixture) putMember(id bus.RoomID, k bus.UserKey, role bus.RoomRole) {
+func (f *recordFixture) putMember(id bus.RoomID, k bus.UserKey, role bus.RoomRole) {
 	m := bus.Membership{V: 1, Room: id, User: k, Role: role, Status: bus.Present, AddedAt: time.Unix(1_700_000_000, 0).UTC()}
-	s.put(PartMembers, string(id)+"."+k.Hex(), accesstest.Encode(s.t, m))
+	f.put(PartMembers, string(id)+"."+k.Hex(), accesstest.Encode(f.t, m))
 }
 
-func (s *recordFixture) snapshot() *Snapshot {
+func (f *recordFixture) snapshot() *Snapshot {
 	snap := &Snapshot{At: time.Unix(1_700_000_100, 0)}
 	for _, part := range writeOrder {
 		p := Part{Name: part}
-		for _, r := range s.records[part] {
+		for _, r := range f.records[part] {
 			p.Records = append(p.Records, r)
 		}
 		sortRecords(p.Records)
 		snap.Parts = append(snap.Parts, p)
 	}
 	if _, err := snap.Check(); err != nil {
-		s.t.Fatal(err)
+		f.t.Fatal(err)
 	}
 	return snap
 }

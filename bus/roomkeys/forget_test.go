@@ -107,7 +107,7 @@ type fakeRecords struct {
 	state access.State
 }
 
-func (m fakeRecords) State() access.State { return m.state }
+func (r fakeRecords) State() access.State { return r.state }
 
 // An epoch that is being made is hidden from members who are no owners. One who has seen it,
 // as an owner at that time, still gets it: otherwise their client would raise a false alarm.

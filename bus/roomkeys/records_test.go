@@ -38,47 +38,47 @@ func newEpochBuilder(t *testing.T, members int) *epochBuilder {
 	return p
 }
 
-func (p *epochBuilder) randomMember() seal.Member {
-	k := accesstest.Key(p.t)
+func (b *epochBuilder) randomMember() seal.Member {
+	k := accesstest.Key(b.t)
 	return seal.Member{User: k, Role: bus.Writer, N: 1, Key: seal.HashOf(k[:])}
 }
 
-func (p *epochBuilder) must(err error) {
-	p.t.Helper()
+func (b *epochBuilder) must(err error) {
+	b.t.Helper()
 	if err != nil {
-		p.t.Fatal(err)
+		b.t.Fatal(err)
 	}
 }
 
-func (p *epochBuilder) put(e kvEntry) {
-	p.memBucket[e.key] = stream.Message{
+func (b *epochBuilder) put(e kvEntry) {
+	b.memBucket[e.key] = stream.Message{
 		Subject:  stream.Subject(stream.RoomKeys, e.key),
-		Sequence: uint64(len(p.memBucket) + 1), Data: e.value,
+		Sequence: uint64(len(b.memBucket) + 1), Data: e.value,
 	}
 }
 
 // addEpoch stores an epoch without envelopes.
-func (p *epochBuilder) addEpoch(appointed bool) *epochRecord {
-	p.t.Helper()
-	r := seal.Roster{Room: "vault", Epoch: uint64(len(p.rosters) + 1), CreatedAt: p.state.Now, Members: p.members}
-	stored := newEpochStore(p, "vault")
-	newest, err := stored.getEpoch(p.t.Context(), r.Epoch-1)
-	p.must(err)
+func (b *epochBuilder) addEpoch(appointed bool) *epochRecord {
+	b.t.Helper()
+	r := seal.Roster{Room: "vault", Epoch: uint64(len(b.rosters) + 1), CreatedAt: b.state.Now, Members: b.members}
+	stored := newEpochStore(b, "vault")
+	newest, err := stored.getEpoch(b.t.Context(), r.Epoch-1)
+	b.must(err)
 	if newest != nil {
 		r.Previous = newest.roster.Hash()
 	}
 	if appointed {
-		r.Appointed, err = seal.Appoint(p.owner, r.Room, r.Epoch, r.Previous, p.owner.Key())
-		p.must(err)
+		r.Appointed, err = seal.Appoint(b.owner, r.Room, r.Epoch, r.Previous, b.owner.Key())
+		b.must(err)
 	}
-	roster, err := r.Sign(p.owner)
-	p.must(err)
-	e, err := stored.newEpochRecord(p.t.Context(), roster, newest)
-	p.must(err)
+	roster, err := r.Sign(b.owner)
+	b.must(err)
+	e, err := stored.newEpochRecord(b.t.Context(), roster, newest)
+	b.must(err)
 	value, err := json.Marshal(e)
-	p.must(err)
-	p.put(kvEntry{epochKey("vault", e.Epoch), value})
-	p.rosters = append(p.rosters, roster)
+	b.must(err)
+	b.put(kvEntry{epochKey("vault", e.Epoch), value})
+	b.rosters = append(b.rosters, roster)
 	return e
 }
 

@@ -110,14 +110,14 @@ type epochCipher struct {
 }
 
 // aeadOf returns e.aead().
-func (k *SignatureCache) aeadOf(e Epoch) cipher.AEAD {
-	if k == nil {
+func (c *SignatureCache) aeadOf(e Epoch) cipher.AEAD {
+	if c == nil {
 		return e.aead()
 	}
-	known := k.cipher.Load()
+	known := c.cipher.Load()
 	if known == nil || known.epoch != e {
 		known = &epochCipher{e, e.aead()}
-		k.cipher.Store(known)
+		c.cipher.Store(known)
 	}
 	return known.aead
 }
@@ -130,11 +130,11 @@ type signature struct {
 
 // verify reports whether s is a valid signature. It uses the cache only if shared is true, meaning that other messages may
 // have the same signature.
-func (k *SignatureCache) verify(s signature, shared bool) bool {
-	if k == nil || !shared {
+func (c *SignatureCache) verify(s signature, shared bool) bool {
+	if c == nil || !shared {
 		return ed25519.Verify(s.signer[:], signedRoot(s.root), s.bytes[:])
 	}
-	slot := &k.cache[int(s.root[0])%len(k.cache)]
+	slot := &c.cache[int(s.root[0])%len(c.cache)]
 	if known := slot.Load(); known != nil && *known == s {
 		return true
 	}

@@ -48,8 +48,8 @@ func newTestUser(t testing.TB, name string) testUser {
 	return p
 }
 
-func (p testUser) asMember(role bus.RoomRole) Member {
-	return Member{User: p.Key(), Role: role, N: p.public.N, Key: HashOf(p.public.Public)}
+func (u testUser) asMember(role bus.RoomRole) Member {
+	return Member{User: u.Key(), Role: role, N: u.public.N, Key: HashOf(u.public.Public)}
 }
 
 func must(t testing.TB, err error) {
@@ -475,7 +475,7 @@ type impersonator struct {
 	name bus.UserKey
 }
 
-func (f impersonator) Key() bus.UserKey { return f.name }
+func (i impersonator) Key() bus.UserKey { return i.name }
 
 // The tracker must refuse a repeated message, and report missing and late ones.
 func TestTracker(t *testing.T) {

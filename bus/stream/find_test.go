@@ -25,12 +25,12 @@ func popError(all *[]error) error {
 	return err
 }
 
-func (a *fakeJetStream) Stream(context.Context, string) (jetstream.Stream, error) {
-	return nil, popError(&a.stream)
+func (s *fakeJetStream) Stream(context.Context, string) (jetstream.Stream, error) {
+	return nil, popError(&s.stream)
 }
 
-func (a *fakeJetStream) DeleteConsumer(context.Context, string, string) error {
-	return popError(&a.leader)
+func (s *fakeJetStream) DeleteConsumer(context.Context, string, string) error {
+	return popError(&s.leader)
 }
 
 // One "stream not found" proves nothing: the servers must repeat it, and their leader too.

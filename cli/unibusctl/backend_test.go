@@ -101,8 +101,8 @@ type slowClockBackend struct {
 	*app
 }
 
-func (l slowClockBackend) Me(context.Context) (bus.UserDetail, error) {
-	l.recordClockOffset(-time.Hour)
+func (b slowClockBackend) Me(context.Context) (bus.UserDetail, error) {
+	b.recordClockOffset(-time.Hour)
 	return bus.UserDetail{}, nil
 }
 

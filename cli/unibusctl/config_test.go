@@ -39,28 +39,28 @@ func newConfigFixture(t *testing.T) *configFixture {
 	return l
 }
 
-func (l *configFixture) path(name string) string {
-	return filepath.Join(l.dir, filepath.FromSlash(name))
+func (f *configFixture) path(name string) string {
+	return filepath.Join(f.dir, filepath.FromSlash(name))
 }
 
-func (l *configFixture) read(name string) string {
-	l.t.Helper()
-	b, err := os.ReadFile(l.path(name))
+func (f *configFixture) read(name string) string {
+	f.t.Helper()
+	b, err := os.ReadFile(f.path(name))
 	if err != nil {
-		l.t.Fatal(err)
+		f.t.Fatal(err)
 	}
 	return string(b)
 }
 
-func (l *configFixture) write(name, text string) {
-	l.t.Helper()
-	if err := os.WriteFile(l.path(name), []byte(text), 0o600); err != nil {
-		l.t.Fatal(err)
+func (f *configFixture) write(name, text string) {
+	f.t.Helper()
+	if err := os.WriteFile(f.path(name), []byte(text), 0o600); err != nil {
+		f.t.Fatal(err)
 	}
 }
 
-func (l *configFixture) mustRun(code int, args ...string) string {
-	l.t.Helper()
+func (f *configFixture) mustRun(code int, args ...string) string {
+	f.t.Helper()
 	var stdout, stderr bytes.Buffer
 	a := &app{
 		Console: term.Console{
@@ -68,31 +68,31 @@ func (l *configFixture) mustRun(code int, args ...string) string {
 			Getenv: func(string) string { return "" }, Now: time.Now,
 		}, rand: rand.Reader,
 	}
-	if got := a.run(l.t.Context(), args); got != code {
-		l.t.Fatalf("unibusctl %s: exit %d, want %d\n%s%s", strings.Join(args, " "), got, code, &stdout, &stderr)
+	if got := a.run(f.t.Context(), args); got != code {
+		f.t.Fatalf("unibusctl %s: exit %d, want %d\n%s%s", strings.Join(args, " "), got, code, &stdout, &stderr)
 	}
 	return stdout.String() + stderr.String()
 }
 
 // render renders the configuration of a node into the directory of its name. The paths
 // in it are below /etc/unibus unless extra changes that.
-func (l *configFixture) render(code int, node string, extra ...string) string {
-	l.t.Helper()
+func (f *configFixture) render(code int, node string, extra ...string) string {
+	f.t.Helper()
 	args := []string{
-		"config", "render", "--inventory", l.path("nodes.env"), "--secrets", l.path("secrets"), "--pki",
-		l.path("pki"), "--node", node, "--out", l.path(node),
+		"config", "render", "--inventory", f.path("nodes.env"), "--secrets", f.path("secrets"), "--pki",
+		f.path("pki"), "--node", node, "--out", f.path(node),
 	}
 	if !slices.Contains(extra, "--etc") {
 		extra = append(extra, "--etc", "/etc/unibus")
 	}
-	return l.mustRun(code, append(args, extra...)...)
+	return f.mustRun(code, append(args, extra...)...)
 }
 
 // readTree maps each file below dir to its mode and content.
-func (l *configFixture) readTree(dir string) map[string]string {
-	l.t.Helper()
+func (f *configFixture) readTree(dir string) map[string]string {
+	f.t.Helper()
 	out := map[string]string{}
-	err := filepath.WalkDir(l.path(dir), func(p string, d fs.DirEntry, err error) error {
+	err := filepath.WalkDir(f.path(dir), func(p string, d fs.DirEntry, err error) error {
 		if err != nil || d.IsDir() {
 			return err
 		}
@@ -100,7 +100,7 @@ func (l *configFixture) readTree(dir string) map[string]string {
 		if err != nil {
 			return err
 		}
-		name, err := filepath.Rel(l.path(dir), p)
+		name, err := filepath.Rel(f.path(dir), p)
 		if err != nil {
 			return err
 		}
@@ -109,7 +109,7 @@ func (l *configFixture) readTree(dir string) map[string]string {
 		return err
 	})
 	if err != nil {
-		l.t.Fatal(err)
+		f.t.Fatal(err)
 	}
 	return out
 }
@@ -299,17 +299,17 @@ func TestRenderRejectsInvalidInput(t *testing.T) {
 	}
 }
 
-func (l *configFixture) remove(name string) {
-	l.t.Helper()
-	if err := os.RemoveAll(l.path(name)); err != nil {
-		l.t.Fatal(err)
+func (f *configFixture) remove(name string) {
+	f.t.Helper()
+	if err := os.RemoveAll(f.path(name)); err != nil {
+		f.t.Fatal(err)
 	}
 }
 
-func (l *configFixture) chmod(name string, mode fs.FileMode) {
-	l.t.Helper()
-	if err := os.Chmod(l.path(name), mode); err != nil {
-		l.t.Fatal(err)
+func (f *configFixture) chmod(name string, mode fs.FileMode) {
+	f.t.Helper()
+	if err := os.Chmod(f.path(name), mode); err != nil {
+		f.t.Fatal(err)
 	}
 }
 

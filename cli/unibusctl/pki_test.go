@@ -57,36 +57,36 @@ func newIssuedPKIFixture(t *testing.T) *pkiFixture {
 }
 
 // run runs `unibusctl pki ARGS`.
-func (l *pkiFixture) run(args ...string) (code int, out, errs string) {
+func (f *pkiFixture) run(args ...string) (code int, out, errs string) {
 	var stdout, stderr bytes.Buffer
 	a := &app{
 		Console: term.Console{
 			In: strings.NewReader(""), Out: term.NewScreen(&stdout), Err: term.NewScreen(&stderr),
-			Getenv: func(string) string { return "" }, Now: func() time.Time { return l.now },
+			Getenv: func(string) string { return "" }, Now: func() time.Time { return f.now },
 		}, rand: rand.Reader,
 	}
-	code = a.run(l.t.Context(), append([]string{"pki"}, args...))
+	code = a.run(f.t.Context(), append([]string{"pki"}, args...))
 	return code, stdout.String(), stderr.String()
 }
 
-func (l *pkiFixture) mustRun(code int, args ...string) string {
-	l.t.Helper()
-	got, out, errs := l.run(args...)
+func (f *pkiFixture) mustRun(code int, args ...string) string {
+	f.t.Helper()
+	got, out, errs := f.run(args...)
 	if got != code {
-		l.t.Fatalf("pki %s: exit %d, want %d\n%s%s", strings.Join(args, " "), got, code, out, errs)
+		f.t.Fatalf("pki %s: exit %d, want %d\n%s%s", strings.Join(args, " "), got, code, out, errs)
 	}
 	return out + errs
 }
 
-func (l *pkiFixture) cert(path string) *x509.Certificate {
-	l.t.Helper()
-	return must(pki.ReadCert(path))(l.t)
+func (f *pkiFixture) cert(path string) *x509.Certificate {
+	f.t.Helper()
+	return must(pki.ReadCert(path))(f.t)
 }
 
-func (l *pkiFixture) write(path string, data []byte, mode os.FileMode) {
-	l.t.Helper()
+func (f *pkiFixture) write(path string, data []byte, mode os.FileMode) {
+	f.t.Helper()
 	if err := os.WriteFile(path, data, mode); err != nil {
-		l.t.Fatal(err)
+		f.t.Fatal(err)
 	}
 }
 

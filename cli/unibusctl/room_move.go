@@ -106,13 +106,13 @@ func roomWithAllMembers(ctx context.Context, b backend, id bus.RoomID) (bus.Room
 
 // memberGrant returns the grant that one member of the old room needs in the new room, or zero if
 // none is needed. warning describes any access that is not carried over.
-func (v roomMove) memberGrant(m bus.MemberInfo, direct bool) (grant bus.MemberGrant, warning string) {
+func (r roomMove) memberGrant(m bus.MemberInfo, direct bool) (grant bus.MemberGrant, warning string) {
 	if m.UserStatus == bus.Revoked || m.Status != bus.Present && m.Status != bus.Invited {
 		return grant, ""
 	}
 	var there bus.MemberInfo
-	if i := slices.IndexFunc(v.to.Members, func(o bus.MemberInfo) bool { return o.SignPub == m.SignPub }); i >= 0 {
-		there = v.to.Members[i]
+	if i := slices.IndexFunc(r.to.Members, func(o bus.MemberInfo) bool { return o.SignPub == m.SignPub }); i >= 0 {
+		there = r.to.Members[i]
 	}
 	grant, skipReason := grantAfterMove(m)
 	switch status := memberStatus(m); {
@@ -120,12 +120,12 @@ func (v roomMove) memberGrant(m bus.MemberInfo, direct bool) (grant bus.MemberGr
 	case coversGrant(there, grant):
 		return bus.MemberGrant{}, ""
 	case there.Status == bus.Removed || there.Status == bus.Declined: // a repeated move must not undo that
-		skipReason = fmt.Sprintf("they have left room %s, or were removed", v.to.Room)
-	case m.Topics != nil && v.to.Encrypted:
+		skipReason = fmt.Sprintf("they have left room %s, or were removed", r.to.Room)
+	case m.Topics != nil && r.to.Encrypted:
 		skipReason = "they are limited to some topics, which an encrypted room does not allow"
 	case m.Topics != nil && there.Status != "" && !there.Topics.Equal(m.Topics): // the move must not change those
-		skipReason = fmt.Sprintf("they have other topics in room %s", v.to.Room)
-	case status != string(bus.Active) && (v.to.Encrypted || !direct && v.caller.Role != bus.Admin):
+		skipReason = fmt.Sprintf("they have other topics in room %s", r.to.Room)
+	case status != string(bus.Active) && (r.to.Encrypted || !direct && r.caller.Role != bus.Admin):
 		skipReason = "they are " + status // only an admin can add them, and nobody can give them a key
 	}
 	switch {
@@ -149,8 +149,8 @@ func coversGrant(m bus.MemberInfo, grant bus.MemberGrant) bool {
 }
 
 // uncopiedSettings describes the old room's settings that the new room does not share, since a move does not copy them.
-func (v roomMove) uncopiedSettings() (out []string) {
-	from, to := v.from.Settings(), v.to.Settings()
+func (r roomMove) uncopiedSettings() (out []string) {
+	from, to := r.from.Settings(), r.to.Settings()
 	for _, d := range to.Compare(from) {
 		switch d.Setting {
 		case bus.SettingDescription: // announce copies it
@@ -187,8 +187,8 @@ func (v roomMove) uncopiedSettings() (out []string) {
 
 // announce copies the description to the new room, and posts a notice in the old one. The old room's description
 // marks the move as finished, so it is updated last.
-func (v roomMove) announce(ctx context.Context, a *app) error {
-	from, to, description := v.from.Room, v.to.Room, v.from.Description
+func (r roomMove) announce(ctx context.Context, a *app) error {
+	from, to, description := r.from.Room, r.to.Room, r.from.Description
 	sign := fmt.Sprintf("moved to room %s", to)
 	if description == sign || strings.HasPrefix(description, sign+": ") {
 		return nil
@@ -199,15 +199,15 @@ func (v roomMove) announce(ctx context.Context, a *app) error {
 			return b.PatchRoom(ctx, id, bus.RoomPatch{Description: &text})
 		})
 	}
-	if description != "" && v.to.Description == "" {
+	if description != "" && r.to.Description == "" {
 		if err := describe(to, description); err != nil {
 			return err
 		}
 	}
 	text := fmt.Sprintf("this room has moved to room %s. If you are not in it yet: %s", to, bus.Command("unibusctl room accept %s", to))
 	var err error
-	writes := slices.ContainsFunc(v.from.Members, func(m bus.MemberInfo) bool {
-		return m.SignPub == v.caller.SignPub && m.Status == bus.Present && m.Role.MayPublish()
+	writes := slices.ContainsFunc(r.from.Members, func(m bus.MemberInfo) bool {
+		return m.SignPub == r.caller.SignPub && m.Status == bus.Present && m.Role.MayPublish()
 	})
 	if writes {
 		err = withMessagingSession(a, func(t *messaging.Session) error {

@@ -91,8 +91,8 @@ func (openInviteBackend) User(context.Context, string) (bus.UserDetail, error) {
 	return bus.UserDetail{}, bus.E(bus.NotFound, "no such user")
 }
 
-func (p openInviteBackend) Invites(context.Context) ([]bus.InviteInfo, error) {
-	return []bus.InviteInfo{{Handle: "zoe", Status: bus.InviteOpen, ExpiresAt: p.until}}, nil
+func (b openInviteBackend) Invites(context.Context) ([]bus.InviteInfo, error) {
+	return []bus.InviteInfo{{Handle: "zoe", Status: bus.InviteOpen, ExpiresAt: b.until}}, nil
 }
 
 // A dry run uses the cluster's clock, as the real run does.

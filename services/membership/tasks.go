@@ -94,22 +94,22 @@ type membershipExpirer struct {
 
 // expireAndConfirm records the memberships that have just expired, and retries the unconfirmed ones that
 // are due. The backoff doubles, because a server may be down for days.
-func (s *membershipExpirer) expireAndConfirm(ctx context.Context, ended []access.ExpiredMembership, now time.Time) {
-	for e, next := range s.unconfirmed {
+func (m *membershipExpirer) expireAndConfirm(ctx context.Context, ended []access.ExpiredMembership, now time.Time) {
+	for e, next := range m.unconfirmed {
 		if !now.Before(next) && !slices.Contains(ended, e) {
 			ended = append(ended, e)
 		}
 	}
 	for _, e := range ended {
 		opCtx, cancel := context.WithTimeout(ctx, 30*time.Second)
-		change, err := s.expire(opCtx, e)
+		change, err := m.expire(opCtx, e)
 		cancel()
 		if err == nil && change.Verified {
-			delete(s.unconfirmed, e)
+			delete(m.unconfirmed, e)
 			continue
 		}
-		s.unconfirmed[e] = now.Add(now.Sub(e.At))
-		s.log.Warn("a shift has ended, and that is not proven yet", "room", e.Room, "key", e.User, "unproven",
+		m.unconfirmed[e] = now.Add(now.Sub(e.At))
+		m.log.Warn("a shift has ended, and that is not proven yet", "room", e.Room, "key", e.User, "unproven",
 			change.Unproven, "waiting", change.Waiting, "err", err)
 	}
 }

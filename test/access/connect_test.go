@@ -74,8 +74,8 @@ type badLogin struct {
 }
 
 // unauthenticatedLogins returns attempts without a valid signature of a known key.
-func (d *loginWorld) unauthenticatedLogins(t *testing.T) []badLogin {
-	alice, key := d.alice, d.alice.Key().NKey()
+func (w *loginWorld) unauthenticatedLogins(t *testing.T) []badLogin {
+	alice, key := w.alice, w.alice.Key().NKey()
 	sig := func(name, sig string) badLogin {
 		return badLogin{name, "signature", func(string) map[string]any { return map[string]any{"nkey": key, "sig": sig} }}
 	}
@@ -97,7 +97,7 @@ func (d *loginWorld) unauthenticatedLogins(t *testing.T) []badLogin {
 		{"signature of another nonce", "signature", func(string) map[string]any { return wire.AuthFields(alice.Pair, rand.Text()[:15]) }},
 		{"signature of the empty nonce", "signature", func(string) map[string]any { return wire.AuthFields(alice.Pair, "") }},
 		{"signature by another key", "signature", func(nonce string) map[string]any {
-			f := wire.AuthFields(d.bob.Pair, nonce)
+			f := wire.AuthFields(w.bob.Pair, nonce)
 			f["nkey"] = key
 			return f
 		}},
@@ -114,7 +114,7 @@ func (d *loginWorld) unauthenticatedLogins(t *testing.T) []badLogin {
 		with("the key as a user", "anonymous", map[string]any{"user": key, "pass": key}),
 		with("token", "anonymous", map[string]any{"auth_token": "s3cr3t"}),
 		with("JWT of one's own making", "anonymous", map[string]any{"jwt": selfSignedJWT(t, alice)}),
-		with("bearer of another's JWT", "signature", map[string]any{"jwt": selfSignedJWT(t, d.bob), "nkey": key, "sig": "x"}),
+		with("bearer of another's JWT", "signature", map[string]any{"jwt": selfSignedJWT(t, w.bob), "nkey": key, "sig": "x"}),
 		{"account of one's choice", "", func(nonce string) map[string]any {
 			f := wire.AuthFields(alice.Pair, nonce)
 			f["account"] = "CTRL"
@@ -122,7 +122,7 @@ func (d *loginWorld) unauthenticatedLogins(t *testing.T) []badLogin {
 		}},
 	}
 	for _, service := range []string{"ops", "sys", "authcallout-auth", "membership-ctrl"} { // the servers verify these keys themselves
-		name := d.serviceKey(t, service)
+		name := w.serviceKey(t, service)
 		all = append(all, badLogin{"key of " + service + " with alice's signature", "", func(nonce string) map[string]any {
 			f := wire.AuthFields(alice.Pair, nonce)
 			f["nkey"] = name
@@ -133,9 +133,9 @@ func (d *loginWorld) unauthenticatedLogins(t *testing.T) []badLogin {
 }
 
 // serviceKey returns the public key of a user in the configuration of the servers.
-func (d *loginWorld) serviceKey(t *testing.T, service string) string {
+func (w *loginWorld) serviceKey(t *testing.T, service string) string {
 	t.Helper()
-	seed, err := os.ReadFile(d.Seed(service))
+	seed, err := os.ReadFile(w.Seed(service))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -171,18 +171,18 @@ func selfSignedJWT(t *testing.T, p *team.Person) string {
 
 // inactiveUserLogins returns attempts that prove a key whose record does not allow access. It
 // also returns those of lowOrderKeyLogins.
-func (d *loginWorld) inactiveUserLogins(t *testing.T) []badLogin {
+func (w *loginWorld) inactiveUserLogins(t *testing.T) []badLogin {
 	proof := func(name, reason string, p *team.Person) badLogin {
 		return badLogin{name, reason, func(nonce string) map[string]any { return wire.AuthFields(p.Pair, nonce) }}
 	}
 	anHourAgo := time.Now().Add(-time.Hour)
-	revoked := d.AddUser("mallory")
-	if _, err := d.Store.RevokeUser(t.Context(), revoked.Key()); err != nil {
+	revoked := w.AddUser("mallory")
+	if _, err := w.Store.RevokeUser(t.Context(), revoked.Key()); err != nil {
 		t.Fatal(err)
 	}
 	suspended, expired := team.NewPerson(t, "trent"), team.NewPerson(t, "victor")
-	d.put(t, suspended.Key(), adminRecord(t, suspended.Key(), func(u *bus.User) { u.Status, u.ExpiresAt = bus.Suspended, &anHourAgo })) // without the expiry they could connect and wait
-	d.put(t, expired.Key(), adminRecord(t, expired.Key(), func(u *bus.User) { u.ExpiresAt = &anHourAgo }))
+	w.put(t, suspended.Key(), adminRecord(t, suspended.Key(), func(u *bus.User) { u.Status, u.ExpiresAt = bus.Suspended, &anHourAgo })) // without the expiry they could connect and wait
+	w.put(t, expired.Key(), adminRecord(t, expired.Key(), func(u *bus.User) { u.ExpiresAt = &anHourAgo }))
 	all := []badLogin{
 		proof("unknown", "unknown", team.NewPerson(t, "stranger")),
 		proof("revoked", "revoked", revoked),
@@ -195,18 +195,18 @@ func (d *loginWorld) inactiveUserLogins(t *testing.T) []badLogin {
 		"record of an unknown state": func(p *team.Person) []byte {
 			return adminRecord(t, p.Key(), func(u *bus.User) { u.Status = "friendly" })
 		},
-		"record of another key": func(p *team.Person) []byte { return adminRecord(t, d.alice.Key(), func(*bus.User) {}) },
+		"record of another key": func(p *team.Person) []byte { return adminRecord(t, w.alice.Key(), func(*bus.User) {}) },
 	} {
 		p := team.NewPerson(t, "eve")
-		d.put(t, p.Key(), value(p))
+		w.put(t, p.Key(), value(p))
 		all = append(all, proof(name, "broken_record", p))
 	}
-	return append(all, d.lowOrderKeyLogins(t)...)
+	return append(all, w.lowOrderKeyLogins(t)...)
 }
 
 // lowOrderKeyLogins returns attempts with keys for which one signature verifies every message.
 // One of the keys has a user record, written by hand.
-func (d *loginWorld) lowOrderKeyLogins(t *testing.T) (all []badLogin) {
+func (w *loginWorld) lowOrderKeyLogins(t *testing.T) (all []badLogin) {
 	identity, order2, twice := bus.UserKey{1}, bus.UserKey{0xec}, bus.UserKey{1}
 	for i := 1; i < 31; i++ {
 		order2[i] = 0xff
@@ -224,7 +224,7 @@ func (d *loginWorld) lowOrderKeyLogins(t *testing.T) (all []badLogin) {
 		}
 		all = append(all, attempt)
 		if k == identity {
-			d.put(t, k, adminRecord(t, k, func(*bus.User) {}))
+			w.put(t, k, adminRecord(t, k, func(*bus.User) {}))
 			all[len(all)-1].name += ", with a record"
 		}
 	}
@@ -244,9 +244,9 @@ func adminRecord(t *testing.T, k bus.UserKey, change func(*bus.User)) []byte {
 }
 
 // put writes a user record directly, as an operator with the ops key could.
-func (d *loginWorld) put(t *testing.T, k bus.UserKey, value []byte) {
+func (w *loginWorld) put(t *testing.T, k bus.UserKey, value []byte) {
 	t.Helper()
-	js, err := jetstream.New(d.Ops())
+	js, err := jetstream.New(w.Ops())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -255,9 +255,9 @@ func (d *loginWorld) put(t *testing.T, k bus.UserKey, value []byte) {
 	}
 }
 
-func (d *loginWorld) dial(t *testing.T, i int) *wire.Conn {
+func (w *loginWorld) dial(t *testing.T, i int) *wire.Conn {
 	t.Helper()
-	c, err := wire.Dial(d.NATSURL(i), d.TLSConfig, 5*time.Second)
+	c, err := wire.Dial(w.NATSURL(i), w.TLSConfig, 5*time.Second)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -277,24 +277,24 @@ func wantDenied(t *testing.T, started time.Time, err error) {
 	}
 }
 
-func (d *loginWorld) wantLoginDenied(t *testing.T, i int, a badLogin) {
-	c := d.dial(t, i)
+func (w *loginWorld) wantLoginDenied(t *testing.T, i int, a badLogin) {
+	c := w.dial(t, i)
 	started := time.Now()
 	wantDenied(t, started, c.Connect(a.fields(c.Info.Nonce)))
 	if a.reason != "" {
-		d.waitLogged(t, i, c.Info.ClientID, a.reason)
+		w.waitLogged(t, i, c.Info.ClientID, a.reason)
 	}
 }
 
 // waitLogged waits until an auth service has logged its decision about a connection,
 // and checks the reason. Otherwise a mistake in the test could be the reason for the
 // refusal.
-func (d *loginWorld) waitLogged(t *testing.T, node int, client uint64, reason string) {
+func (w *loginWorld) waitLogged(t *testing.T, node int, client uint64, reason string) {
 	t.Helper()
 	connection := fmt.Sprintf(" server=n%d client=%d ", node, client)
 	cluster.WaitFor(t, 5*time.Second, "a callout to log the refusal", func() error {
-		for _, i := range d.Nodes() {
-			log, err := os.ReadFile(d.LogFile(i, cluster.Authcallout))
+		for _, i := range w.Nodes() {
+			log, err := os.ReadFile(w.LogFile(i, cluster.Authcallout))
 			if err != nil {
 				return err
 			}
@@ -313,14 +313,14 @@ func (d *loginWorld) waitLogged(t *testing.T, node int, client uint64, reason st
 }
 
 // testReplayedSignatureIsDenied sends the proof that opened one connection again, on new connections.
-func (d *loginWorld) testReplayedSignatureIsDenied(t *testing.T, i int) {
-	first := d.dial(t, i)
-	recorded := wire.AuthFields(d.alice.Pair, first.Info.Nonce)
+func (w *loginWorld) testReplayedSignatureIsDenied(t *testing.T, i int) {
+	first := w.dial(t, i)
+	recorded := wire.AuthFields(w.alice.Pair, first.Info.Nonce)
 	if err := first.Connect(recorded); err != nil {
 		t.Fatalf("the original is not admitted: %v", err)
 	}
-	for _, j := range d.Nodes() {
-		d.wantLoginDenied(t, j, badLogin{"", "signature", func(string) map[string]any { return recorded }})
+	for _, j := range w.Nodes() {
+		w.wantLoginDenied(t, j, badLogin{"", "signature", func(string) map[string]any { return recorded }})
 	}
 	if err := first.Flush(); err != nil {
 		t.Errorf("the original was harmed: %v", err)
@@ -329,27 +329,27 @@ func (d *loginWorld) testReplayedSignatureIsDenied(t *testing.T, i int) {
 
 // testNonceOfOtherNodeIsDenied signs the nonce of another node. A false server could relay it
 // in this way.
-func (d *loginWorld) testNonceOfOtherNodeIsDenied(t *testing.T, i int) {
-	elsewhere := d.dial(t, i%3+1)
-	d.wantLoginDenied(t, i, badLogin{
+func (w *loginWorld) testNonceOfOtherNodeIsDenied(t *testing.T, i int) {
+	elsewhere := w.dial(t, i%3+1)
+	w.wantLoginDenied(t, i, badLogin{
 		"", "signature",
-		func(string) map[string]any { return wire.AuthFields(d.alice.Pair, elsewhere.Info.Nonce) },
+		func(string) map[string]any { return wire.AuthFields(w.alice.Pair, elsewhere.Info.Nonce) },
 	})
-	if err := elsewhere.Connect(wire.AuthFields(d.alice.Pair, elsewhere.Info.Nonce)); err != nil {
+	if err := elsewhere.Connect(wire.AuthFields(w.alice.Pair, elsewhere.Info.Nonce)); err != nil {
 		t.Errorf("the challenge on its own connection: %v", err)
 	}
 }
 
 // testGarbageClosesConnection sends other input than a valid CONNECT. The server must close the
 // connection soon.
-func (d *loginWorld) testGarbageClosesConnection(t *testing.T, i int) {
+func (w *loginWorld) testGarbageClosesConnection(t *testing.T, i int) {
 	good := func(c *wire.Conn) string {
-		b, _ := json.Marshal(wire.AuthFields(d.alice.Pair, c.Info.Nonce))
+		b, _ := json.Marshal(wire.AuthFields(w.alice.Pair, c.Info.Nonce))
 		return string(b)
 	}
 	for name, say := range map[string]func(*wire.Conn) error{
 		"SUB before CONNECT":  func(c *wire.Conn) error { return c.Sub("room.ops.>", "", "1") },
-		"PUB before CONNECT":  func(c *wire.Conn) error { return c.Pub("room.ops."+d.alice.Key().NKey()+".x", "", "x") },
+		"PUB before CONNECT":  func(c *wire.Conn) error { return c.Pub("room.ops."+w.alice.Key().NKey()+".x", "", "x") },
 		"PING before CONNECT": func(c *wire.Conn) error { return c.Flush() },
 		"overlong CONNECT":    func(c *wire.Conn) error { return c.ConnectRaw(`{"name":"` + strings.Repeat("x", 64<<10) + `"}`) },
 		"malformed JSON":      func(c *wire.Conn) error { return c.ConnectRaw(good(c)[:40]) },
@@ -359,7 +359,7 @@ func (d *loginWorld) testGarbageClosesConnection(t *testing.T, i int) {
 		"key is a number":     func(c *wire.Conn) error { return c.ConnectRaw(`{"nkey":7,"sig":7}`) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			c := d.dial(t, i)
+			c := w.dial(t, i)
 			started := time.Now()
 			err := say(c)
 			if err == nil {
@@ -380,15 +380,15 @@ func (d *loginWorld) testGarbageClosesConnection(t *testing.T, i int) {
 
 // testOnlySignedKeyGetsRights proves the key of alice and names bob in every other field. The
 // connection must get the rights of alice only.
-func (d *loginWorld) testOnlySignedKeyGetsRights(t *testing.T, i int) {
-	name := d.bob.Key().NKey()
-	c := d.dial(t, i)
+func (w *loginWorld) testOnlySignedKeyGetsRights(t *testing.T, i int) {
+	name := w.bob.Key().NKey()
+	c := w.dial(t, i)
 	fields := map[string]any{"user": name, "pass": name, "auth_token": name, "name": name}
-	maps.Copy(fields, wire.AuthFields(d.alice.Pair, c.Info.Nonce))
+	maps.Copy(fields, wire.AuthFields(w.alice.Pair, c.Info.Nonce))
 	if err := c.Connect(fields); err != nil {
 		t.Fatal(err)
 	}
-	wantAlice(t, c, d)
+	wantAlice(t, c, w)
 }
 
 // wantAlice checks that a connection has the rights of alice and no others.
@@ -416,28 +416,28 @@ func wantAlice(t *testing.T, c *wire.Conn, d *loginWorld) {
 // another user, the connection must lose the subscriptions of the first user.
 // Otherwise they would survive a revoke of the first user, because the connection then
 // has another name.
-func (d *loginWorld) testSecondConnectDropsOldRights(t *testing.T, i int) {
+func (w *loginWorld) testSecondConnectDropsOldRights(t *testing.T, i int) {
 	connected := func(t *testing.T) *wire.Conn {
-		c := d.dial(t, i)
-		if err := c.Connect(wire.AuthFields(d.alice.Pair, c.Info.Nonce)); err != nil {
+		c := w.dial(t, i)
+		if err := c.Connect(wire.AuthFields(w.alice.Pair, c.Info.Nonce)); err != nil {
 			t.Fatal(err)
 		}
 		return c
 	}
 	t.Run("same proof", func(t *testing.T) {
 		c := connected(t)
-		if err := c.Connect(wire.AuthFields(d.alice.Pair, c.Info.Nonce)); err != nil {
+		if err := c.Connect(wire.AuthFields(w.alice.Pair, c.Info.Nonce)); err != nil {
 			t.Fatal(err)
 		}
-		wantAlice(t, c, d)
+		wantAlice(t, c, w)
 	})
 	t.Run("forged", func(t *testing.T) {
 		c := connected(t)
-		f := wire.AuthFields(d.bob.Pair, c.Info.Nonce)
-		f["nkey"] = d.alice.Key().NKey()
+		f := wire.AuthFields(w.bob.Pair, c.Info.Nonce)
+		f["nkey"] = w.alice.Key().NKey()
 		started := time.Now()
 		wantDenied(t, started, c.Connect(f))
-		if err := c.Pub("room.ops."+d.alice.Key().NKey()+".x", "", "x"); err == nil {
+		if err := c.Pub("room.ops."+w.alice.Key().NKey()+".x", "", "x"); err == nil {
 			t.Error("the first admission survives the refusal of the second")
 		}
 	})
@@ -446,11 +446,11 @@ func (d *loginWorld) testSecondConnectDropsOldRights(t *testing.T, i int) {
 		if err := c.Sub("room.ops.>", "", "1"); err != nil {
 			t.Fatal(err)
 		}
-		if err := c.Connect(wire.AuthFields(d.bob.Pair, c.Info.Nonce)); err != nil {
+		if err := c.Connect(wire.AuthFields(w.bob.Pair, c.Info.Nonce)); err != nil {
 			t.Fatal(err)
 		}
-		sender := d.ConnectRaw(i, d.alice)
-		if err := sender.Pub("room.ops."+d.alice.Key().NKey()+".x", "", "secret"); err != nil {
+		sender := w.ConnectRaw(i, w.alice)
+		if err := sender.Pub("room.ops."+w.alice.Key().NKey()+".x", "", "secret"); err != nil {
 			t.Fatal(err)
 		}
 		if err := c.Flush(); err != nil {
@@ -462,7 +462,7 @@ func (d *loginWorld) testSecondConnectDropsOldRights(t *testing.T, i int) {
 		if err := c.Sub("room.ops.>", "", "2"); !errors.Is(err, wire.ErrDenied) {
 			t.Errorf("bob subscribes to alice's room: %v", err)
 		}
-		if err := c.Pub("room.ops."+d.alice.Key().NKey()+".x", "", "x"); !errors.Is(err, wire.ErrDenied) {
+		if err := c.Pub("room.ops."+w.alice.Key().NKey()+".x", "", "x"); !errors.Is(err, wire.ErrDenied) {
 			t.Errorf("bob publishes as alice: %v", err)
 		}
 	})
@@ -471,7 +471,7 @@ func (d *loginWorld) testSecondConnectDropsOldRights(t *testing.T, i int) {
 // testLoginSurvivesFlood has 300 unauthenticated clients connect at once. Half of them forge signatures of
 // alice. The others use an unknown key, for which the auth service needs a barrier. alice herself must get in
 // meanwhile.
-func (d *loginWorld) testLoginSurvivesFlood(t *testing.T) {
+func (w *loginWorld) testLoginSurvivesFlood(t *testing.T) {
 	const strangers = 300
 	var ready, gone sync.WaitGroup
 	knock := make(chan struct{})
@@ -480,7 +480,7 @@ func (d *loginWorld) testLoginSurvivesFlood(t *testing.T) {
 	for n := range strangers {
 		ready.Add(1)
 		gone.Go(func() {
-			c, err := wire.Dial(d.NATSURL(n%3+1), d.TLSConfig, 15*time.Second)
+			c, err := wire.Dial(w.NATSURL(n%3+1), w.TLSConfig, 15*time.Second)
 			ready.Done()
 			if err != nil {
 				refusals <- fmt.Errorf("dial: %w", err)
@@ -489,7 +489,7 @@ func (d *loginWorld) testLoginSurvivesFlood(t *testing.T) {
 			defer c.Close()
 			fields := wire.AuthFields(unknown.Pair, c.Info.Nonce)
 			if n%2 == 0 {
-				fields["nkey"] = d.alice.Key().NKey()
+				fields["nkey"] = w.alice.Key().NKey()
 			}
 			<-knock
 			refusals <- c.Connect(fields)
@@ -498,12 +498,12 @@ func (d *loginWorld) testLoginSurvivesFlood(t *testing.T) {
 	ready.Wait()
 	guests := make([]*wire.Conn, 3)
 	for i := range guests {
-		guests[i] = d.dial(t, i+1)
+		guests[i] = w.dial(t, i+1)
 	}
 	close(knock)
 	for i, c := range guests {
 		started := time.Now()
-		if err := c.Connect(wire.AuthFields(d.alice.Pair, c.Info.Nonce)); err != nil {
+		if err := c.Connect(wire.AuthFields(w.alice.Pair, c.Info.Nonce)); err != nil {
 			t.Errorf("n%d, amid the flood: %v", i+1, err)
 		}
 		if took := time.Since(started); took > 2*time.Second {
@@ -524,8 +524,8 @@ func (d *loginWorld) testLoginSurvivesFlood(t *testing.T) {
 		}
 	}
 	t.Logf("%d strangers, %d of them without a verdict", strangers, other)
-	for _, i := range d.Nodes() {
-		if v, err := d.TryLogin(i, d.alice); v != team.LoginAccepted {
+	for _, i := range w.Nodes() {
+		if v, err := w.TryLogin(i, w.alice); v != team.LoginAccepted {
 			t.Errorf("n%d after the flood: %s: %v", i, v, err)
 		}
 	}

@@ -22,19 +22,19 @@ type timingBound struct {
 	measured []time.Duration
 }
 
-func (f *timingBound) add(d time.Duration) {
-	f.measured = append(f.measured, d.Round(10*time.Millisecond))
+func (b *timingBound) add(d time.Duration) {
+	b.measured = append(b.measured, d.Round(10*time.Millisecond))
 }
 
-func (f *timingBound) report(t *testing.T) {
+func (b *timingBound) report(t *testing.T) {
 	t.Helper()
-	if len(f.measured) == 0 {
+	if len(b.measured) == 0 {
 		return
 	}
-	held := len(slices.DeleteFunc(slices.Clone(f.measured), func(d time.Duration) bool { return d > f.limit }))
-	line := fmt.Sprintf("%s: %s to %s; within %s in %d of %d rounds", f.what, slices.Min(f.measured),
-		slices.Max(f.measured), f.limit, held, len(f.measured))
-	if held < len(f.measured) {
+	held := len(slices.DeleteFunc(slices.Clone(b.measured), func(d time.Duration) bool { return d > b.limit }))
+	line := fmt.Sprintf("%s: %s to %s; within %s in %d of %d rounds", b.what, slices.Min(b.measured),
+		slices.Max(b.measured), b.limit, held, len(b.measured))
+	if held < len(b.measured) {
 		t.Error(line)
 	} else {
 		t.Log(line)

@@ -106,11 +106,11 @@ type revocationWorld struct {
 }
 
 // seed registers users and connects each of them to every node.
-func (e *revocationWorld) seed(users int) {
-	e.people, e.conns = e.AddUsers(users, "p", "all"), make([][]*wire.Conn, users)
-	for n, p := range e.people {
-		e.conns[n] = e.ConnectRawToAllNodes(p)
-		for _, c := range e.conns[n] {
+func (w *revocationWorld) seed(users int) {
+	w.people, w.conns = w.AddUsers(users, "p", "all"), make([][]*wire.Conn, users)
+	for n, p := range w.people {
+		w.conns[n] = w.ConnectRawToAllNodes(p)
+		for _, c := range w.conns[n] {
 			c.KeepAlive()
 		}
 	}
@@ -118,17 +118,17 @@ func (e *revocationWorld) seed(users int) {
 
 // revokeDuringFault causes a fault of one node, revokes half of the victims, removes the others
 // from their room, and repairs the fault. Then it checks the connections of all users.
-func (e *revocationWorld) revokeDuringFault(t *testing.T, f fault, node int, victims []int) {
+func (w *revocationWorld) revokeDuringFault(t *testing.T, f fault, node int, victims []int) {
 	began := time.Now()
 	if f.inject != nil {
-		f.inject(e.world, node)
+		f.inject(w.world, node)
 	}
 	next := make(chan int)
 	var writing sync.WaitGroup
-	for range e.writers {
+	for range w.writers {
 		writing.Go(func() {
 			for k := range next {
-				e.removeAccess(t, victims[k], k%2 == 0, f, node)
+				w.removeAccess(t, victims[k], k%2 == 0, f, node)
 			}
 		})
 	}
@@ -141,30 +141,30 @@ func (e *revocationWorld) revokeDuringFault(t *testing.T, f fault, node int, vic
 	writing.Wait()
 	changed := time.Since(began)
 	if f.repair != nil {
-		f.repair(e.world, node)
+		f.repair(w.world, node)
 	}
 	if f.serverUnreachable {
-		e.checkAfterRecovery(t, f, node, victims)
+		w.checkAfterRecovery(t, f, node, victims)
 	}
-	e.WaitHealthy(time.Minute)
+	w.WaitHealthy(time.Minute)
 	if f.dropsConnections { // the users who kept their access lost connections too, and connect again
-		for u, cs := range e.conns {
+		for u, cs := range w.conns {
 			if !slices.Contains(victims, u) && cs[0] != nil {
-				cs[node-1] = e.ConnectRaw(node, e.people[u])
+				cs[node-1] = w.ConnectRaw(node, w.people[u])
 				cs[node-1].KeepAlive()
 			}
 		}
 	}
 	for _, u := range victims {
-		e.conns[u] = make([]*wire.Conn, 3)
+		w.conns[u] = make([]*wire.Conn, 3)
 	}
 	touched := 0
-	for _, cs := range e.conns {
+	for _, cs := range w.conns {
 		for _, c := range cs {
 			if c == nil {
 				continue
 			}
-			if e.checked++; isClosed(c) {
+			if w.checked++; isClosed(c) {
 				touched++
 			}
 		}
@@ -178,47 +178,47 @@ func (e *revocationWorld) revokeDuringFault(t *testing.T, f fault, node int, vic
 
 // removeAccess takes the access of one user away. The connections must close on every server
 // that answers.
-func (e *revocationWorld) removeAccess(t *testing.T, victim int, revoke bool, f fault, node int) {
-	p := e.people[victim]
+func (w *revocationWorld) removeAccess(t *testing.T, victim int, revoke bool, f fault, node int) {
+	p := w.people[victim]
 	err := retryUntilCommitted(t.Context(), func(ctx context.Context) (change.Result, error) {
 		if revoke {
-			return e.Store.RevokeUser(ctx, p.Key())
+			return w.Store.RevokeUser(ctx, p.Key())
 		}
-		return e.Store.RemoveMember(ctx, "all", p.Key())
+		return w.Store.RemoveMember(ctx, "all", p.Key())
 	})
 	returned := time.Now()
 	if err != nil {
 		t.Errorf("%s: %s: %v", f.name, p.Name, err)
 		return
 	}
-	for i, c := range e.conns[victim] {
+	for i, c := range w.conns[victim] {
 		if f.serverUnreachable && i == node-1 {
 			continue
 		}
-		e.wantEnded(t, f, c, returned)
+		w.wantEnded(t, f, c, returned)
 	}
 }
 
 // checkAfterRecovery waits until the server is back after a fault. The server must then close
 // the victims' connections that it still has.
-func (e *revocationWorld) checkAfterRecovery(t *testing.T, f fault, node int, victims []int) {
+func (w *revocationWorld) checkAfterRecovery(t *testing.T, f fault, node int, victims []int) {
 	if f.cut {
-		e.waitRejoined(t, node)
+		w.waitRejoined(t, node)
 	} else {
-		cluster.WaitFor(t, time.Minute, e.Node(node)+" to be back", func() error { return e.NATSHealthy(t.Context(), node) })
+		cluster.WaitFor(t, time.Minute, w.Node(node)+" to be back", func() error { return w.NATSHealthy(t.Context(), node) })
 	}
 	back := time.Now()
 	for _, u := range victims {
-		e.wantEnded(t, f, e.conns[u][node-1], back)
+		w.wantEnded(t, f, w.conns[u][node-1], back)
 	}
 }
 
 // waitRejoined waits until a server that was cut off answers the others again.
-func (e *revocationWorld) waitRejoined(t *testing.T, node int) {
-	sys := e.connectSys(node%3 + 1)
-	cluster.WaitFor(t, time.Minute, e.Node(node)+" to join the others", func() error {
+func (w *revocationWorld) waitRejoined(t *testing.T, node int) {
+	sys := w.connectSys(node%3 + 1)
+	cluster.WaitFor(t, time.Minute, w.Node(node)+" to join the others", func() error {
 		m, err := sys.Request("$SYS.REQ.SERVER.PING.VARZ",
-			[]byte(fmt.Sprintf(`{"server_name":%q,"exact_match":true}`, e.Node(node))), 100*time.Millisecond)
+			[]byte(fmt.Sprintf(`{"server_name":%q,"exact_match":true}`, w.Node(node))), 100*time.Millisecond)
 		if err == nil && len(m.Data) == 0 {
 			err = errors.New("nobody")
 		}
@@ -226,7 +226,7 @@ func (e *revocationWorld) waitRejoined(t *testing.T, node int) {
 	})
 }
 
-func (e *revocationWorld) wantEnded(t *testing.T, f fault, c *wire.Conn, since time.Time) {
+func (w *revocationWorld) wantEnded(t *testing.T, f fault, c *wire.Conn, since time.Time) {
 	for !isClosed(c) {
 		if time.Since(since) > closeTimeout {
 			t.Errorf("%s: a connection lives %s after its user lost the access", f.name, closeTimeout)
@@ -235,9 +235,9 @@ func (e *revocationWorld) wantEnded(t *testing.T, f fault, c *wire.Conn, since t
 		cluster.Wait(t.Context(), time.Millisecond)
 	}
 	took := time.Since(since).Nanoseconds()
-	for now := e.slowest.Load(); took > now && !e.slowest.CompareAndSwap(now, took); now = e.slowest.Load() {
+	for now := w.slowest.Load(); took > now && !w.slowest.CompareAndSwap(now, took); now = w.slowest.Load() {
 	}
-	e.closed.Add(1)
+	w.closed.Add(1)
 }
 
 // isClosed reports whether the server has closed a connection. A timeout does not

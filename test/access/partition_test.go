@@ -257,20 +257,20 @@ func startLoginProber(w *world, node int, p *team.Person) *loginProber {
 	return g
 }
 
-func (g *loginProber) stop() { g.cancel(); g.done.Wait() }
+func (p *loginProber) stop() { p.cancel(); p.done.Wait() }
 
-func (g *loginProber) count() int {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	return g.tries
+func (p *loginProber) count() int {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.tries
 }
 
 // lastBefore returns the start of the last admitted attempt that began before a
 // moment.
-func (g *loginProber) lastBefore(moment time.Time) (last time.Time) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	for _, at := range g.acceptedAt {
+func (p *loginProber) lastBefore(moment time.Time) (last time.Time) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, at := range p.acceptedAt {
 		if at.Before(moment) && at.After(last) {
 			last = at
 		}
@@ -280,10 +280,10 @@ func (g *loginProber) lastBefore(moment time.Time) (last time.Time) {
 
 // firstAfter returns the start of the first admitted attempt that began after a
 // moment, or zero.
-func (g *loginProber) firstAfter(moment time.Time) (first time.Time) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	for _, at := range g.acceptedAt {
+func (p *loginProber) firstAfter(moment time.Time) (first time.Time) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, at := range p.acceptedAt {
 		if at.After(moment) && (first.IsZero() || at.Before(first)) {
 			first = at
 		}

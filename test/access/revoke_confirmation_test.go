@@ -58,14 +58,14 @@ type confirmationWorld struct {
 }
 
 // room creates a room with p as a member.
-func (pr *confirmationWorld) room(id bus.RoomID, p *team.Person, role bus.RoomRole) {
-	pr.AddRoom(id, pr.owner, bus.RoomOptions{})
-	pr.Join(id, p, role)
+func (cw *confirmationWorld) room(id bus.RoomID, p *team.Person, role bus.RoomRole) {
+	cw.AddRoom(id, cw.owner, bus.RoomOptions{})
+	cw.Join(id, p, role)
 }
 
 // testEveryRevocationIsConfirmed makes every kind of change that takes access away, over the API.
-func (pr *confirmationWorld) testEveryRevocationIsConfirmed(t *testing.T) {
-	admin := pr.API(1, pr.Admin)
+func (cw *confirmationWorld) testEveryRevocationIsConfirmed(t *testing.T) {
+	admin := cw.API(1, cw.Admin)
 	for n, c := range []struct {
 		what, method, path string
 		body               any
@@ -77,10 +77,10 @@ func (pr *confirmationWorld) testEveryRevocationIsConfirmed(t *testing.T) {
 		{"role down", "PUT", "/v1/rooms/%[2]s/members/%[1]s", jsonObject{"role": "reader"}, 3},
 		{"archive", "DELETE", "/v1/rooms/%[2]s", nil, 3},
 	} {
-		p := pr.AddUser(fmt.Sprintf("whole-%d", n))
+		p := cw.AddUser(fmt.Sprintf("whole-%d", n))
 		room := bus.RoomID(p.Name)
-		pr.room(room, p, bus.Writer)
-		cs := pr.ConnectRawToAllNodes(p)
+		cw.room(room, p, bus.Writer)
+		cs := cw.ConnectRawToAllNodes(p)
 		path := fmt.Sprintf(c.path, p.Key().NKey(), room)
 		got := admin.Want(t, http.StatusOK, c.method, path, c.body).Change(t)
 		if got.Closed != c.closed || got.Servers != "3/3" || got.Callouts != "3/3" || !got.Verified || got.Unproven != nil || got.Already {
@@ -93,23 +93,23 @@ func (pr *confirmationWorld) testEveryRevocationIsConfirmed(t *testing.T) {
 			t.Errorf("%s, once more: %+v", c.what, again)
 		}
 	}
-	r := pr.In(t).CLI("user", "add", "--handle", "said", "--sign-pub", team.NewPerson(t, "said").Key().NKey())
+	r := cw.In(t).CLI("user", "add", "--handle", "said", "--sign-pub", team.NewPerson(t, "said").Key().NKey())
 	if r.Code != 0 {
 		t.Fatal(r.Stdout, r.Stderr)
 	}
-	if r = pr.In(t).CLI("user", "revoke", "said", "--yes"); r.Code != 0 || !strings.Contains(r.Stdout, "closed 0, servers 3/3") {
+	if r = cw.In(t).CLI("user", "revoke", "said", "--yes"); r.Code != 0 || !strings.Contains(r.Stdout, "closed 0, servers 3/3") {
 		t.Errorf("the command says: %s%s", r.Stdout, r.Stderr)
 	}
-	team.WantOpen(t, pr.kept...)
+	team.WantOpen(t, cw.kept...)
 }
 
 // testGrantNeedsNoConfirmation grants a role. No connection has to close, so the response must not mention
 // servers.
-func (pr *confirmationWorld) testGrantNeedsNoConfirmation(t *testing.T) {
-	p := pr.AddUser("wider")
-	cs := pr.ConnectRawToAllNodes(p)
-	pr.AddRoom("wider", pr.owner, bus.RoomOptions{})
-	got := pr.API(2, pr.Admin).Want(t, http.StatusOK, "PUT", "/v1/rooms/wider/members/wider", jsonObject{"role": "writer"}).Change(t)
+func (cw *confirmationWorld) testGrantNeedsNoConfirmation(t *testing.T) {
+	p := cw.AddUser("wider")
+	cs := cw.ConnectRawToAllNodes(p)
+	cw.AddRoom("wider", cw.owner, bus.RoomOptions{})
+	got := cw.API(2, cw.Admin).Want(t, http.StatusOK, "PUT", "/v1/rooms/wider/members/wider", jsonObject{"role": "writer"}).Change(t)
 	if got.Servers != "" || got.Closed != 0 || !got.Verified {
 		t.Errorf("a grant: %+v", got)
 	}
@@ -119,23 +119,23 @@ func (pr *confirmationWorld) testGrantNeedsNoConfirmation(t *testing.T) {
 // testClosedConnectionsAreCounted makes 24 changes among 108 connections. Each change must close and count the
 // connections of its user, and no others. The metrics of the nodes must add up to the
 // same number.
-func (pr *confirmationWorld) testClosedConnectionsAreCounted(t *testing.T) {
+func (cw *confirmationWorld) testClosedConnectionsAreCounted(t *testing.T) {
 	users, revokes, removals := 36, 12, 12
 	if cluster.Full {
 		users, revokes, removals = 100, 30, 30
 	}
-	pr.AddRoom("many", pr.owner, bus.RoomOptions{})
-	people, conns := pr.AddUsers(users, "many", "many"), make([][]*wire.Conn, users)
+	cw.AddRoom("many", cw.owner, bus.RoomOptions{})
+	people, conns := cw.AddUsers(users, "many", "many"), make([][]*wire.Conn, users)
 	for n, p := range people { // last, because they answer no ping while the test does something else
-		conns[n] = pr.ConnectRawToAllNodes(p)
+		conns[n] = cw.ConnectRawToAllNodes(p)
 	}
-	closedBefore, provenBefore := pr.metricSum("unibus_connections_closed_total"), pr.metricSum(`unibus_proof_duration_seconds_count{change="narrows"}`)
+	closedBefore, provenBefore := cw.metricSum("unibus_connections_closed_total"), cw.metricSum(`unibus_proof_duration_seconds_count{change="narrows"}`)
 	for n, p := range people[:revokes+removals] {
 		method, path := "POST", "/v1/users/"+p.Name+"/revoke"
 		if n >= revokes {
 			method, path = "DELETE", "/v1/rooms/many/members/"+p.Name
 		}
-		got := pr.API(n%3+1, pr.Admin).Want(t, http.StatusOK, method, path, nil).Change(t)
+		got := cw.API(n%3+1, cw.Admin).Want(t, http.StatusOK, method, path, nil).Change(t)
 		if got.Closed != 3 || got.Servers != "3/3" || got.Callouts != "3/3" || !got.Verified {
 			t.Errorf("%s %s: %+v", method, path, got)
 		}
@@ -146,25 +146,25 @@ func (pr *confirmationWorld) testClosedConnectionsAreCounted(t *testing.T) {
 			t.Errorf("%s, of whom nothing was asked, lost %v", people[revokes+removals+n].Name, lost)
 		}
 	}
-	team.WantOpen(t, pr.kept...)
-	if n := pr.metricSum("unibus_connections_closed_total") - closedBefore; n != float64(3*(revokes+removals)) {
+	team.WantOpen(t, cw.kept...)
+	if n := cw.metricSum("unibus_connections_closed_total") - closedBefore; n != float64(3*(revokes+removals)) {
 		t.Errorf("the nodes count %v connections closed, want %d", n, 3*(revokes+removals))
 	}
-	if n := pr.metricSum(`unibus_proof_duration_seconds_count{change="narrows"}`) - provenBefore; n != float64(revokes+removals) {
+	if n := cw.metricSum(`unibus_proof_duration_seconds_count{change="narrows"}`) - provenBefore; n != float64(revokes+removals) {
 		t.Errorf("the nodes count %v proofs, want %d", n, revokes+removals)
 	}
 }
 
 // testReconnectDuringRemovalStaysOpen removes a user from a room while one auth service is paused, so the change waits for
 // its lease. Meanwhile the user connects again, without the room. That connection must stay.
-func (pr *confirmationWorld) testReconnectDuringRemovalStaysOpen(t *testing.T) {
-	p := pr.AddUser("returns")
-	pr.room("returns", p, bus.Writer)
-	cs := pr.ConnectRawToAllNodes(p)
-	pr.Pause(3, cluster.Authcallout)
+func (cw *confirmationWorld) testReconnectDuringRemovalStaysOpen(t *testing.T) {
+	p := cw.AddUser("returns")
+	cw.room("returns", p, bus.Writer)
+	cs := cw.ConnectRawToAllNodes(p)
+	cw.Pause(3, cluster.Authcallout)
 	removed := make(chan change.Result, 1)
 	go func() {
-		res, err := pr.Store.RemoveMember(t.Context(), "returns", p.Key())
+		res, err := cw.Store.RemoveMember(t.Context(), "returns", p.Key())
 		if err != nil {
 			t.Error(err)
 		}
@@ -176,7 +176,7 @@ func (pr *confirmationWorld) testReconnectDuringRemovalStaysOpen(t *testing.T) {
 		}
 		return nil
 	})
-	again := []*wire.Conn{pr.ConnectRaw(1, p), pr.ConnectRaw(2, p)}
+	again := []*wire.Conn{cw.ConnectRaw(1, p), cw.ConnectRaw(2, p)}
 	var res change.Result
 	select {
 	case res = <-removed:
@@ -188,33 +188,33 @@ func (pr *confirmationWorld) testReconnectDuringRemovalStaysOpen(t *testing.T) {
 		t.Errorf("the removal has waited for %+v", res.Expired)
 	}
 	team.WantOpen(t, again...)
-	pr.Resume(3, cluster.Authcallout)
-	pr.WaitHealthy(30 * time.Second)
+	cw.Resume(3, cluster.Authcallout)
+	cw.WaitHealthy(30 * time.Second)
 	team.WantOpen(t, again...)
-	team.WantOpen(t, pr.kept...)
+	team.WantOpen(t, cw.kept...)
 }
 
 // metricSum returns the sum of a metric, or of one of its series, over all nodes.
-func (pr *confirmationWorld) metricSum(name string) (sum float64) {
-	return pr.Metric(cluster.Membership, name)
+func (cw *confirmationWorld) metricSum(name string) (sum float64) {
+	return cw.Metric(cluster.Membership, name)
 }
 
 // testDirectClosesWithoutAuthServices makes changes with --direct while all auth services are dead. The command
 // must close the connections itself, but not those that never had the right.
-func (pr *confirmationWorld) testDirectClosesWithoutAuthServices(t *testing.T) {
-	gone, removed, before := pr.AddUser("gone"), pr.AddUser("removed"), pr.AddUser("before")
-	pr.room("left", removed, bus.Writer)
-	g, r, b := pr.ConnectRawToAllNodes(gone), pr.ConnectRawToAllNodes(removed), pr.ConnectRawToAllNodes(before)
-	for _, i := range pr.Nodes() {
-		pr.Kill(i, cluster.Authcallout)
+func (cw *confirmationWorld) testDirectClosesWithoutAuthServices(t *testing.T) {
+	gone, removed, before := cw.AddUser("gone"), cw.AddUser("removed"), cw.AddUser("before")
+	cw.room("left", removed, bus.Writer)
+	g, r, b := cw.ConnectRawToAllNodes(gone), cw.ConnectRawToAllNodes(removed), cw.ConnectRawToAllNodes(before)
+	for _, i := range cw.Nodes() {
+		cw.Kill(i, cluster.Authcallout)
 	}
-	pr.Join("left", before, bus.Writer) // without an auth service these connections do not get the new right
+	cw.Join("left", before, bus.Writer) // without an auth service these connections do not get the new right
 	for _, args := range [][]string{
 		{"--direct", "user", "revoke", "gone", "--yes"},
 		{"--direct", "room", "remove", "left", "removed", "--yes"},
 		{"--direct", "room", "remove", "left", "before", "--yes"},
 	} {
-		out := pr.In(t).CLI(args...)
+		out := cw.In(t).CLI(args...)
 		want := "closed 3, servers 3/3"
 		if args[len(args)-2] == "before" {
 			want = "closed 0, servers 3/3"
@@ -226,27 +226,27 @@ func (pr *confirmationWorld) testDirectClosesWithoutAuthServices(t *testing.T) {
 	team.WantClosed(t, g...)
 	team.WantClosed(t, r...)
 	team.WantOpen(t, b...)
-	team.WantOpen(t, pr.kept...)
-	for _, i := range pr.Nodes() {
-		pr.StartNode(i, cluster.Authcallout)
+	team.WantOpen(t, cw.kept...)
+	for _, i := range cw.Nodes() {
+		cw.StartNode(i, cluster.Authcallout)
 	}
-	pr.WaitHealthy(30 * time.Second)
-	pr.WaitForLogin(pr.owner, 1, 2, 3)
+	cw.WaitHealthy(30 * time.Second)
+	cw.WaitForLogin(cw.owner, 1, 2, 3)
 }
 
 // testPausedServerIsNamed revokes a user while one server is paused. The response must name this server. When
 // the server is back, it must close the connection, and a repeated revoke must be confirmed.
-func (pr *confirmationWorld) testPausedServerIsNamed(t *testing.T) {
-	p := pr.AddUser("paused")
-	cs := pr.ConnectRawToAllNodes(p)
+func (cw *confirmationWorld) testPausedServerIsNamed(t *testing.T) {
+	p := cw.AddUser("paused")
+	cs := cw.ConnectRawToAllNodes(p)
 	// A server that is paused before it has sent its connect event loses it, and then only a sweep can find the connection.
 	// Its list follows that event on the same route.
 	for _, i := range []int{1, 2} {
-		pr.API(i, pr.Admin).Want(t, http.StatusOK, "GET", "/v1/users/paused/connections", nil)
+		cw.API(i, cw.Admin).Want(t, http.StatusOK, "GET", "/v1/users/paused/connections", nil)
 	}
-	pr.Pause(3, cluster.NATS)
+	cw.Pause(3, cluster.NATS)
 	cluster.WaitFor(t, 30*time.Second, "a revoke beside a paused server", func() error { // the paused server may be the stream leader
-		r := pr.In(t).CLI("user", "revoke", "paused", "--yes")
+		r := cw.In(t).CLI("user", "revoke", "paused", "--yes")
 		for _, words := range []string{"committed, not proven on n3", "cluster forget n3", "servers 2/3"} {
 			if r.Code != 3 || !strings.Contains(r.Stderr, words) {
 				return fmt.Errorf("exit %d: %s%s", r.Code, r.Stdout, r.Stderr)
@@ -255,24 +255,24 @@ func (pr *confirmationWorld) testPausedServerIsNamed(t *testing.T) {
 		return nil
 	})
 	team.WantClosed(t, cs[:2]...)
-	pr.Resume(3, cluster.NATS)
-	pr.WaitHealthy(30 * time.Second)
+	cw.Resume(3, cluster.NATS)
+	cw.WaitHealthy(30 * time.Second)
 	team.WantClosed(t, cs[2]) // the auth services have kept trying
-	if r := pr.In(t).CLI("user", "revoke", "paused", "--yes"); r.Code != 0 ||
+	if r := cw.In(t).CLI("user", "revoke", "paused", "--yes"); r.Code != 0 ||
 		!strings.Contains(r.Stdout, "already_revoked") || !strings.Contains(r.Stdout, "servers 3/3") {
 		t.Errorf("after n3 is back: exit %d: %s%s", r.Code, r.Stdout, r.Stderr)
 	}
-	team.WantOpen(t, pr.kept...)
+	team.WantOpen(t, cw.kept...)
 }
 
 // testDeadNodeIsNamed revokes a user over the API while one node is dead. The response must name this node.
-func (pr *confirmationWorld) testDeadNodeIsNamed(t *testing.T) {
-	p := pr.AddUser("dead")
-	cs := pr.ConnectRawToAllNodes(p)
-	pr.Kill(3)
+func (cw *confirmationWorld) testDeadNodeIsNamed(t *testing.T) {
+	p := cw.AddUser("dead")
+	cs := cw.ConnectRawToAllNodes(p)
+	cw.Kill(3)
 	var got bus.Change
 	cluster.WaitFor(t, 30*time.Second, "a revoke beside a dead node", func() error { // the dead node may have been the stream leader
-		r, err := pr.API(1, pr.Admin).Send(t.Context(), team.Request{Method: "POST", Path: "/v1/users/" + p.Key().NKey() + "/revoke"})
+		r, err := cw.API(1, cw.Admin).Send(t.Context(), team.Request{Method: "POST", Path: "/v1/users/" + p.Key().NKey() + "/revoke"})
 		if err != nil || r.Status != http.StatusAccepted {
 			return fmt.Errorf("%v %w", r, err)
 		}
@@ -283,21 +283,21 @@ func (pr *confirmationWorld) testDeadNodeIsNamed(t *testing.T) {
 		t.Errorf("with n3 dead: %+v", got)
 	}
 	team.WantClosed(t, cs[:2]...)
-	pr.StartNode(3)
-	pr.WaitHealthy(time.Minute)
-	again := pr.RetryChange("revoke", func(ctx context.Context) (change.Result, error) { return pr.Store.RevokeUser(ctx, p.Key()) })
+	cw.StartNode(3)
+	cw.WaitHealthy(time.Minute)
+	again := cw.RetryChange("revoke", func(ctx context.Context) (change.Result, error) { return cw.Store.RevokeUser(ctx, p.Key()) })
 	if c, err := change.ToChange(again, nil); err != nil || c.Servers != "3/3" || !c.Verified {
 		t.Errorf("after n3 is back: %+v %v", c, err)
 	}
-	team.WantOpen(t, pr.kept[:2]...)
+	team.WantOpen(t, cw.kept[:2]...)
 }
 
 // testLoginsWorkAfterServerReturns kills a server until the auth service of its node has lost its lease. When the
 // server is back, every connect must get a response. If the service came back with an
 // old subscription that it does not serve, that subscription would take a share of all
 // requests for good.
-func (pr *confirmationWorld) testLoginsWorkAfterServerReturns(t *testing.T) {
-	w := pr.In(t)
+func (cw *confirmationWorld) testLoginsWorkAfterServerReturns(t *testing.T) {
+	w := cw.In(t)
 	w.Kill(3, cluster.NATS)
 	cluster.WaitFor(t, 20*time.Second, "the callout of n3 to lose its lease", func() error {
 		if err := w.CalloutReady(t.Context(), 3); err == nil {
@@ -329,54 +329,54 @@ func (pr *confirmationWorld) testLoginsWorkAfterServerReturns(t *testing.T) {
 
 // testRemovedNodeIsNotAwaited removes a dead node from the cluster. Changes must then be confirmed without it.
 // A node with the same name and an empty disk must be able to take its place.
-func (pr *confirmationWorld) testRemovedNodeIsNotAwaited(t *testing.T) {
-	p, q := pr.AddUser("given-up"), pr.AddUser("after")
-	pr.ConnectRawToAllNodes(p)
+func (cw *confirmationWorld) testRemovedNodeIsNotAwaited(t *testing.T) {
+	p, q := cw.AddUser("given-up"), cw.AddUser("after")
+	cw.ConnectRawToAllNodes(p)
 	for node, words := range map[string]string{"n3": "n3 is running", "N3": "not a valid name of a node"} {
-		if r := pr.In(t).CLI("cluster", "forget", node, "--yes"); r.Code != 1 || !strings.Contains(r.Stderr, words) {
+		if r := cw.In(t).CLI("cluster", "forget", node, "--yes"); r.Code != 1 || !strings.Contains(r.Stderr, words) {
 			t.Errorf("forget %s of three that run: exit %d: %s%s", node, r.Code, r.Stdout, r.Stderr)
 		}
 	}
-	pr.Kill(3)
+	cw.Kill(3)
 	if cluster.Full { // the restarted servers do not know the name of the dead one
-		pr.Kill(1, cluster.NATS)
-		pr.Kill(2, cluster.NATS)
-		pr.StartNode(1, cluster.NATS)
-		pr.StartNode(2, cluster.NATS)
-		pr.WaitHealthy(time.Minute, 1, 2)
+		cw.Kill(1, cluster.NATS)
+		cw.Kill(2, cluster.NATS)
+		cw.StartNode(1, cluster.NATS)
+		cw.StartNode(2, cluster.NATS)
+		cw.WaitHealthy(time.Minute, 1, 2)
 	}
-	if r := pr.In(t).CLI("cluster", "forget", "n3"); r.Code != 2 || !strings.Contains(r.Stderr, "needs --yes") {
+	if r := cw.In(t).CLI("cluster", "forget", "n3"); r.Code != 2 || !strings.Contains(r.Stderr, "needs --yes") {
 		t.Errorf("unasked: exit %d: %s%s", r.Code, r.Stdout, r.Stderr)
 	}
-	if r := pr.In(t).CLI("cluster", "forget", "n3", "--yes"); r.Code != 0 || !strings.Contains(r.Stdout, "forgot n3: left are n1, n2") {
+	if r := cw.In(t).CLI("cluster", "forget", "n3", "--yes"); r.Code != 0 || !strings.Contains(r.Stdout, "forgot n3: left are n1, n2") {
 		t.Fatalf("exit %d: %s%s", r.Code, r.Stdout, r.Stderr)
 	}
-	if r := pr.In(t).CLI("cluster", "forget", "n3", "--yes"); r.Code != 1 || !strings.Contains(r.Stderr, "it was removed") {
+	if r := cw.In(t).CLI("cluster", "forget", "n3", "--yes"); r.Code != 1 || !strings.Contains(r.Stderr, "it was removed") {
 		t.Errorf("once more: exit %d: %s%s", r.Code, r.Stdout, r.Stderr)
 	}
 	cluster.WaitFor(t, 30*time.Second, "a revoke that two nodes prove", func() error {
-		r := pr.In(t).CLI("user", "revoke", "given-up", "--yes")
+		r := cw.In(t).CLI("user", "revoke", "given-up", "--yes")
 		if r.Code != 0 || !strings.Contains(r.Stdout, "servers 2/2") {
 			return fmt.Errorf("exit %d: %s%s", r.Code, r.Stdout, r.Stderr)
 		}
 		return nil
 	})
-	pr.WaitHealthy(30*time.Second, 1, 2)
+	cw.WaitHealthy(30*time.Second, 1, 2)
 	cluster.WaitFor(t, 40*time.Second, "n1 to drop the last report of n3", func() error {
-		if r := pr.In(t).CLI("cluster", "status"); strings.Contains(r.Stdout, "n3") {
+		if r := cw.In(t).CLI("cluster", "status"); strings.Contains(r.Stdout, "n3") {
 			return errors.New(r.Stdout)
 		}
 		return nil
 	})
-	if err := os.RemoveAll(filepath.Join(pr.Dir, "n3", "state")); err != nil {
+	if err := os.RemoveAll(filepath.Join(cw.Dir, "n3", "state")); err != nil {
 		t.Fatal(err)
 	}
-	pr.StartNode(3)
-	pr.WaitHealthy(time.Minute)
-	pr.WaitForLogin(q, 1, 2, 3)
-	cs := pr.ConnectRawToAllNodes(q)
+	cw.StartNode(3)
+	cw.WaitHealthy(time.Minute)
+	cw.WaitForLogin(q, 1, 2, 3)
+	cs := cw.ConnectRawToAllNodes(q)
 	cluster.WaitFor(t, time.Minute, "three nodes to prove again", func() error {
-		r := pr.In(t).CLI("user", "suspend", "after")
+		r := cw.In(t).CLI("user", "suspend", "after")
 		if r.Code != 0 || !strings.Contains(r.Stdout, "servers 3/3") {
 			return fmt.Errorf("exit %d: %s%s", r.Code, r.Stdout, r.Stderr)
 		}

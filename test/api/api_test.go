@@ -941,10 +941,10 @@ type httpVersionChecker struct {
 	major int
 }
 
-func (p httpVersionChecker) RoundTrip(r *http.Request) (*http.Response, error) {
-	resp, err := p.next.RoundTrip(r)
-	if err == nil && resp.ProtoMajor != p.major {
-		p.t.Errorf("answered over %s", resp.Proto)
+func (c httpVersionChecker) RoundTrip(r *http.Request) (*http.Response, error) {
+	resp, err := c.next.RoundTrip(r)
+	if err == nil && resp.ProtoMajor != c.major {
+		c.t.Errorf("answered over %s", resp.Proto)
 	}
 	return resp, err
 }

@@ -367,9 +367,9 @@ type delayProxy struct {
 	mu      sync.RWMutex // write-locked between hold and release
 }
 
-func (l *delayProxy) hold() { l.mu.Lock() }
+func (p *delayProxy) hold() { p.mu.Lock() }
 
-func (l *delayProxy) release() { l.mu.Unlock() }
+func (p *delayProxy) release() { p.mu.Unlock() }
 
 func newDelayProxy(t *testing.T, server string) *delayProxy {
 	t.Helper()
@@ -403,10 +403,10 @@ type delayedWriter struct {
 	client net.Conn
 }
 
-func (g delayedWriter) Write(b []byte) (int, error) {
-	g.proxy.mu.RLock()
-	defer g.proxy.mu.RUnlock()
-	return g.client.Write(b)
+func (w delayedWriter) Write(b []byte) (int, error) {
+	w.proxy.mu.RLock()
+	defer w.proxy.mu.RUnlock()
+	return w.client.Write(b)
 }
 
 // Four writers, two of which share a name, record entries while the leader of the

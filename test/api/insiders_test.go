@@ -74,9 +74,9 @@ type insiderWorld struct {
 
 // A connection that has used up its subscriptions is refused another one. Other users
 // are not affected.
-func (n *insiderWorld) testSubscriptionLimitHolds(t *testing.T) {
+func (w *insiderWorld) testSubscriptionLimitHolds(t *testing.T) {
 	const most = 512 + 7 // for one room
-	greedy, other := n.ConnectRaw(1, n.Alice), n.ConnectRaw(1, n.Bob)
+	greedy, other := w.ConnectRaw(1, w.Alice), w.ConnectRaw(1, w.Bob)
 	for i := range most {
 		if err := greedy.Sub("room.ops.>", "", fmt.Sprint(i+1)); err != nil {
 			t.Fatalf("subscription %d: %v", i+1, err)
@@ -95,18 +95,18 @@ func (n *insiderWorld) testSubscriptionLimitHolds(t *testing.T) {
 
 // A testOversizedPayloadIsRejected or protocol line that is longer than the servers allow reaches nobody, and
 // closes the connection that sent it.
-func (n *insiderWorld) testOversizedPayloadIsRejected(t *testing.T) {
-	reader := n.ConnectRaw(2, n.Bob)
+func (w *insiderWorld) testOversizedPayloadIsRejected(t *testing.T) {
+	reader := w.ConnectRaw(2, w.Bob)
 	if err := reader.Sub("room.ops.>", "", "1"); err != nil {
 		t.Fatal(err)
 	}
-	subject := "room.ops." + n.Alice.Key().NKey() + "."
+	subject := "room.ops." + w.Alice.Key().NKey() + "."
 	largest := strings.Repeat("x", 1<<20)
 	for what, c := range map[string]struct{ subject, payload, says string }{
 		"payload": {subject + "big", largest + "x", "maximum payload"},
 		"line":    {subject + strings.Repeat("x", 4<<10), "", "maximum control line"},
 	} {
-		writer := n.ConnectRaw(1, n.Alice)
+		writer := w.ConnectRaw(1, w.Alice)
 		err := writer.Pub(c.subject, "", c.payload)
 		// The server closes the connection without reading the rest, so its reason may
 		// be lost.
@@ -117,7 +117,7 @@ func (n *insiderWorld) testOversizedPayloadIsRejected(t *testing.T) {
 			t.Errorf("%s: the connection goes on", what)
 		}
 	}
-	writer := n.ConnectRaw(1, n.Alice)
+	writer := w.ConnectRaw(1, w.Alice)
 	cluster.WaitFor(t, 10*time.Second, "a message of exactly the limit", func() error {
 		if err := writer.Pub(subject+"fits", "", largest); err != nil {
 			return err
@@ -135,20 +135,20 @@ func (n *insiderWorld) testOversizedPayloadIsRejected(t *testing.T) {
 
 // A subscriber that does not read is disconnected. One that reads gets every message,
 // and the publisher is not blocked.
-func (n *insiderWorld) testSlowConsumerIsDisconnected(t *testing.T) {
-	slow := n.ConnectRaw(3, n.Bob)
+func (w *insiderWorld) testSlowConsumerIsDisconnected(t *testing.T) {
+	slow := w.ConnectRaw(3, w.Bob)
 	if err := slow.Sub("room.ops.>", "", "1"); err != nil {
 		t.Fatal(err)
 	}
-	sys := n.Sys()
+	sys := w.Sys()
 	cluster.WaitFor(t, 10*time.Second, "the servers to notice that bob's earlier connections are closed", func() error {
-		if got := len(n.OpenConnections(sys, n.Bob)); got != 1 {
+		if got := len(w.OpenConnections(sys, w.Bob)); got != 1 {
 			return fmt.Errorf("bob has %d connections", got)
 		}
 		return nil
 	})
 	client := func(p *team.Person, node int) *nats.Conn {
-		nc, err := nats.Connect(n.NATSURL(node), p.Options(n.CA())...)
+		nc, err := nats.Connect(w.NATSURL(node), p.Options(w.CA())...)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -156,14 +156,14 @@ func (n *insiderWorld) testSlowConsumerIsDisconnected(t *testing.T) {
 		return nc
 	}
 	var heard atomic.Int64
-	sub, err := client(n.Alice, 3).Subscribe("room.ops.>", func(*nats.Msg) { heard.Add(1) })
+	sub, err := client(w.Alice, 3).Subscribe("room.ops.>", func(*nats.Msg) { heard.Add(1) })
 	if err != nil {
 		t.Fatal(err)
 	}
 	if err := sub.SetPendingLimits(-1, -1); err != nil {
 		t.Fatal(err)
 	}
-	writer := client(n.Alice, 3)
+	writer := client(w.Alice, 3)
 	block := bytes.Repeat([]byte("x"), 1<<19)
 	sent := int64(0)
 	cluster.WaitFor(t, time.Minute, "the reader who does not read to be closed", func() error {
@@ -171,7 +171,7 @@ func (n *insiderWorld) testSlowConsumerIsDisconnected(t *testing.T) {
 			return fmt.Errorf("who reads has %d of %d", got, sent)
 		}
 		for range 20 {
-			if err := writer.Publish("room.ops."+n.Alice.Key().NKey()+".flood", block); err != nil {
+			if err := writer.Publish("room.ops."+w.Alice.Key().NKey()+".flood", block); err != nil {
 				return err
 			}
 			sent++
@@ -179,7 +179,7 @@ func (n *insiderWorld) testSlowConsumerIsDisconnected(t *testing.T) {
 		if err := writer.FlushTimeout(10 * time.Second); err != nil {
 			return err
 		}
-		if got := n.OpenConnections(sys, n.Bob); len(got) > 0 {
+		if got := w.OpenConnections(sys, w.Bob); len(got) > 0 {
 			return fmt.Errorf("open are %v", got)
 		}
 		return nil
@@ -196,9 +196,9 @@ func (n *insiderWorld) testSlowConsumerIsDisconnected(t *testing.T) {
 // snapshotStreams returns the configuration of each stream in the control account, and the
 // newest message of each subject. It omits what the services write unasked: barriers,
 // nonces, the audit and the usage of the day.
-func (n *insiderWorld) snapshotStreams(t *testing.T) map[string]string {
+func (w *insiderWorld) snapshotStreams(t *testing.T) map[string]string {
 	t.Helper()
-	js, err := jetstream.New(n.Ops())
+	js, err := jetstream.New(w.Ops())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -242,10 +242,10 @@ type stolenConn struct {
 	js jetstream.JetStream
 }
 
-func (n *insiderWorld) connectWithStolenKey(t *testing.T, key, inbox string) stolenConn {
+func (w *insiderWorld) connectWithStolenKey(t *testing.T, key, inbox string) stolenConn {
 	t.Helper()
 	nc, err := sys.Connect(sys.ConnectOptions{
-		URL: n.NATSURL(2), SeedFile: n.Seed(key), CAFile: n.CA(), Name: "thief", Inbox: inbox, Timeout: 5 * time.Second, Once: true,
+		URL: w.NATSURL(2), SeedFile: w.Seed(key), CAFile: w.CA(), Name: "thief", Inbox: inbox, Timeout: 5 * time.Second, Once: true,
 		Options: []nats.Option{nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {})}, // violations are expected: the test compares the records
 	})
 	if err != nil {
@@ -261,7 +261,7 @@ func (n *insiderWorld) connectWithStolenKey(t *testing.T, key, inbox string) sto
 
 // tryToModifyStreams tries to delete or change every stream and its messages. Each attempt must
 // fail.
-func (h stolenConn) tryToModifyStreams(t *testing.T) {
+func (c stolenConn) tryToModifyStreams(t *testing.T) {
 	t.Helper()
 	ctx := t.Context()
 	fails := func(what string, err error) {
@@ -273,16 +273,16 @@ func (h stolenConn) tryToModifyStreams(t *testing.T) {
 	var wg sync.WaitGroup
 	for _, def := range stream.Definitions() {
 		wg.Go(func() {
-			fails("delete "+def.Name, h.js.DeleteStream(ctx, def.Name))
+			fails("delete "+def.Name, c.js.DeleteStream(ctx, def.Name))
 			def.MaxMsgs, def.DenyDelete = 1, false
-			_, err := h.js.UpdateStream(ctx, def)
+			_, err := c.js.UpdateStream(ctx, def)
 			fails("update "+def.Name, err)
 		})
 		for api, body := range map[string]string{
 			"STREAM.PURGE.": "", "STREAM.MSG.DELETE.": `{"seq":1}`, "STREAM.RESTORE.": "{}", "STREAM.SNAPSHOT.": "{}",
 		} {
 			wg.Go(func() {
-				m, err := h.nc.Request("$JS.API."+api+def.Name, []byte(body), deniedRequestTimeout)
+				m, err := c.nc.Request("$JS.API."+api+def.Name, []byte(body), deniedRequestTimeout)
 				if err == nil && !bytes.Contains(m.Data, []byte(`"error"`)) {
 					t.Errorf("%s%s: %s", api, def.Name, m.Data)
 				}
@@ -297,9 +297,9 @@ func (h stolenConn) tryToModifyStreams(t *testing.T) {
 const deniedRequestTimeout = 300 * time.Millisecond
 
 // wantUnchanged fails the test if a stream or a record differs from before.
-func (n *insiderWorld) wantUnchanged(t *testing.T, before map[string]string) {
+func (w *insiderWorld) wantUnchanged(t *testing.T, before map[string]string) {
 	t.Helper()
-	after := n.snapshotStreams(t)
+	after := w.snapshotStreams(t)
 	for key, value := range before {
 		if after[key] != value {
 			t.Errorf("%s was %s\nand is %s", key, value, after[key])
@@ -314,14 +314,14 @@ func (n *insiderWorld) wantUnchanged(t *testing.T, before map[string]string) {
 
 // The key of a membership service can write new records, which is its task. It cannot
 // change their history, reach another account or write the audit of another service.
-func (n *insiderWorld) testMembershipKeyCannotRewriteHistory(t *testing.T) {
-	before := n.snapshotStreams(t)
-	h := n.connectWithStolenKey(t, "membership-ctrl", "_INBOX_membership")
+func (w *insiderWorld) testMembershipKeyCannotRewriteHistory(t *testing.T) {
+	before := w.snapshotStreams(t)
+	h := w.connectWithStolenKey(t, "membership-ctrl", "_INBOX_membership")
 	h.tryToModifyStreams(t)
 	var wg sync.WaitGroup
 	for _, subject := range []string{
-		"$SYS.REQ.SERVER.PING", "$SYS.REQ.SERVER.PING.VARZ", "$SYS.REQ.ACCOUNT.BUS.CONNZ", "$SYS.REQ.USER.AUTH", "room.ops." + n.Alice.Key().NKey() + ".x",
-		"notice." + n.Alice.Key().NKey() + ".x", "unibus.audit.authcallout-n1", "unibus.audit.unibusctl-direct",
+		"$SYS.REQ.SERVER.PING", "$SYS.REQ.SERVER.PING.VARZ", "$SYS.REQ.ACCOUNT.BUS.CONNZ", "$SYS.REQ.USER.AUTH", "room.ops." + w.Alice.Key().NKey() + ".x",
+		"notice." + w.Alice.Key().NKey() + ".x", "unibus.audit.authcallout-n1", "unibus.audit.unibusctl-direct",
 	} {
 		wg.Go(func() {
 			if m, err := h.nc.Request(subject, []byte("{}"), deniedRequestTimeout); err == nil {
@@ -330,13 +330,13 @@ func (n *insiderWorld) testMembershipKeyCannotRewriteHistory(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	n.wantUnchanged(t, before)
+	w.wantUnchanged(t, before)
 }
 
 // The key of an auth service can read records, but not write them.
-func (n *insiderWorld) testAuthServiceKeyCannotWrite(t *testing.T) {
-	before := n.snapshotStreams(t)
-	h := n.connectWithStolenKey(t, "authcallout-ctrl", "_INBOX_authcallout")
+func (w *insiderWorld) testAuthServiceKeyCannotWrite(t *testing.T) {
+	before := w.snapshotStreams(t)
+	h := w.connectWithStolenKey(t, "authcallout-ctrl", "_INBOX_authcallout")
 	h.tryToModifyStreams(t)
 	if m, err := h.nc.Request("$JS.API.STREAM.LEADER.STEPDOWN.KV_UNIBUS_users", nil, deniedRequestTimeout); err == nil { // only membership may
 		t.Errorf("a step-down is answered: %s", m.Data)
@@ -360,19 +360,19 @@ func (n *insiderWorld) testAuthServiceKeyCannotWrite(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	n.wantUnchanged(t, before)
-	n.WaitForLogin(n.Alice, 1, 2, 3)
+	w.wantUnchanged(t, before)
+	w.WaitForLogin(w.Alice, 1, 2, 3)
 }
 
 // If three requests add the same key at the same moment, exactly one of them succeeds.
-func (n *insiderWorld) testConcurrentAddsSucceedOnce(t *testing.T) {
+func (w *insiderWorld) testConcurrentAddsSucceedOnce(t *testing.T) {
 	for round := range 4 {
 		p := team.NewPerson(t, "twice")
-		answers := n.sendConcurrently(t, func(node int) team.Request {
+		answers := w.sendConcurrently(t, func(node int) team.Request {
 			body := fmt.Appendf(nil, `{"sign_pub":%q,"handle":"twice-%d-%d","role":%q}`, p.Key().NKey(), round, node,
 				[]string{"member", "admin", "member"}[node-1])
 			return team.Request{Method: "POST", Path: "/v1/users", Body: body}
-		}, n.Admin, n.Admin, n.Admin)
+		}, w.Admin, w.Admin, w.Admin)
 		winner := 0
 		for i, r := range answers {
 			switch {
@@ -386,30 +386,30 @@ func (n *insiderWorld) testConcurrentAddsSucceedOnce(t *testing.T) {
 			t.Fatalf("nobody won: %v", answers)
 		}
 		var out struct{ User bus.UserDetail }
-		n.AdminClient.Want(t, 200, "GET", "/v1/users/"+p.Key().Hex(), nil).Decode(t, &out)
+		w.AdminClient.Want(t, 200, "GET", "/v1/users/"+p.Key().Hex(), nil).Decode(t, &out)
 		if u := out.User; string(u.Handle) != fmt.Sprintf("twice-%d-%d", round, winner) || (u.Role == bus.Admin) != (winner == 2) {
 			t.Errorf("node %d won, and the record is %+v", winner, u)
 		}
 		// Adding the key again is refused, also with another role.
-		again := n.AdminClient.Want(t, http.StatusConflict, "POST", "/v1/users",
+		again := w.AdminClient.Want(t, http.StatusConflict, "POST", "/v1/users",
 			jsonObject{"sign_pub": p.Key().Hex(), "handle": "other", "role": "admin"})
 		if !strings.Contains(again.String(), "already registered") {
 			t.Error(again)
 		}
-		n.AdminClient.MustChange(t, "POST", "/v1/users/"+p.Key().Hex()+"/revoke", nil)
-		n.AdminClient.Want(t, http.StatusConflict, "POST", "/v1/users",
+		w.AdminClient.MustChange(t, "POST", "/v1/users/"+p.Key().Hex()+"/revoke", nil)
+		w.AdminClient.Want(t, http.StatusConflict, "POST", "/v1/users",
 			jsonObject{"sign_pub": p.Key().Hex(), "handle": "other", "role": "member"})
 	}
 }
 
 // sendConcurrently sends one request for each caller at the same moment: the first caller asks
 // node 1, the second node 2, and so on. The responses are in the order of the callers.
-func (n *insiderWorld) sendConcurrently(t *testing.T, make func(node int) team.Request, callers ...*team.Person) []*team.Response {
+func (w *insiderWorld) sendConcurrently(t *testing.T, make func(node int) team.Request, callers ...*team.Person) []*team.Response {
 	t.Helper()
 	answers, errs := [3]*team.Response{}, [3]error{}
 	var wg sync.WaitGroup
 	for i, p := range callers {
-		wg.Go(func() { answers[i], errs[i] = n.API(i+1, p).Send(t.Context(), make(i+1)) })
+		wg.Go(func() { answers[i], errs[i] = w.API(i+1, p).Send(t.Context(), make(i+1)) })
 	}
 	wg.Wait()
 	if err := errors.Join(errs[:]...); err != nil {
@@ -419,14 +419,14 @@ func (n *insiderWorld) sendConcurrently(t *testing.T, make func(node int) team.R
 }
 
 // A cluster can be bootstrapped only once. The API has no route for it.
-func (n *insiderWorld) testSecondBootstrapIsRejected(t *testing.T) {
-	before := n.admins(t)
+func (w *insiderWorld) testSecondBootstrapIsRejected(t *testing.T) {
+	before := w.admins(t)
 	var wg sync.WaitGroup
 	for i := range 3 {
 		p := team.NewPerson(t, "usurper")
 		wg.Go(func() {
 			r := team.RetryCommand(func() cluster.Result {
-				return n.CLI("--direct", "bootstrap", "--handle", fmt.Sprintf("usurper-%d", i), "--sign-pub", p.Key().NKey())
+				return w.CLI("--direct", "bootstrap", "--handle", fmt.Sprintf("usurper-%d", i), "--sign-pub", p.Key().NKey())
 			})
 			if r.Code != 1 || !strings.Contains(r.Stderr, "already bootstrapped") {
 				t.Errorf("exit %d: %s%s", r.Code, r.Stdout, r.Stderr)
@@ -435,19 +435,19 @@ func (n *insiderWorld) testSecondBootstrapIsRejected(t *testing.T) {
 	}
 	wg.Wait()
 	for _, path := range []string{"/v1/bootstrap", "/v1/users/bootstrap"} {
-		if r := n.AdminClient.Do(t, "POST", path, jsonObject{"handle": "usurper"}); r.Status/100 != 4 {
+		if r := w.AdminClient.Do(t, "POST", path, jsonObject{"handle": "usurper"}); r.Status/100 != 4 {
 			t.Errorf("%s: %s", path, r)
 		}
 	}
-	if after := n.admins(t); len(after) != len(before) {
+	if after := w.admins(t); len(after) != len(before) {
 		t.Errorf("admins were %v and are %v", before, after)
 	}
 }
 
 // admins returns the handles of all active admins.
-func (n *insiderWorld) admins(t *testing.T) (handles []string) {
+func (w *insiderWorld) admins(t *testing.T) (handles []string) {
 	t.Helper()
-	for _, u := range n.In(t).CurrentView().State().Users() {
+	for _, u := range w.In(t).CurrentView().State().Users() {
 		if u.Role == bus.Admin && u.ActiveAt(time.Now()) {
 			handles = append(handles, string(u.Handle))
 		}
@@ -456,21 +456,21 @@ func (n *insiderWorld) admins(t *testing.T) (handles []string) {
 }
 
 // wantLockedOut fails the test if a node admits one of these people, or if the API serves them.
-func (n *insiderWorld) wantLockedOut(t *testing.T, people ...*team.Person) {
+func (w *insiderWorld) wantLockedOut(t *testing.T, people ...*team.Person) {
 	t.Helper()
 	for _, p := range people {
-		for _, i := range n.Nodes() {
-			if v, err := n.TryLogin(i, p); v != team.LoginDenied {
+		for _, i := range w.Nodes() {
+			if v, err := w.TryLogin(i, p); v != team.LoginDenied {
 				t.Errorf("%s is %s on n%d: %v", p.Name, v, i, err)
 			}
 		}
-		n.As(p).Want(t, http.StatusUnauthorized, "GET", "/v1/me", nil)
+		w.As(p).Want(t, http.StatusUnauthorized, "GET", "/v1/me", nil)
 	}
 }
 
 // replace asks a node, as old, to replace the key of old with the key of next.
-func (n *insiderWorld) replace(ctx context.Context, node int, old, next *team.Person) (*team.Response, error) {
-	return n.API(node, old).Send(ctx, team.Request{
+func (w *insiderWorld) replace(ctx context.Context, node int, old, next *team.Person) (*team.Response, error) {
+	return w.API(node, old).Send(ctx, team.Request{
 		Method: "POST", Path: "/v1/users/" + old.Key().NKey() + "/rotate", Body: []byte(`{"sign_pub":"` + next.Key().NKey() + `"}`),
 	})
 }
@@ -479,14 +479,14 @@ func (n *insiderWorld) replace(ctx context.Context, node int, old, next *team.Pe
 // names the user or the stolen key. The user is notified of the replacement. A key
 // that an admin has set stays valid. So does one that the user has set, if the admin
 // revokes only the old key.
-func (n *insiderWorld) testRevokeFollowsRotatedKey(t *testing.T) {
+func (w *insiderWorld) testRevokeFollowsRotatedKey(t *testing.T) {
 	for _, by := range []string{"handle", "key"} {
-		stolen, thief := n.Add(t, "robbed-by-"+by), team.NewPerson(t, "thief")
-		c := n.ConnectRaw(2, stolen)
+		stolen, thief := w.Add(t, "robbed-by-"+by), team.NewPerson(t, "thief")
+		c := w.ConnectRaw(2, stolen)
 		if err := c.Sub(bus.NoticeSubscribe(stolen.Key()), "", "1"); err != nil {
 			t.Fatal(err)
 		}
-		if r, err := n.replace(t.Context(), 1, stolen, thief); err != nil || r.Status != http.StatusOK {
+		if r, err := w.replace(t.Context(), 1, stolen, thief); err != nil || r.Status != http.StatusOK {
 			t.Fatalf("rotate: %v, %v", r, err)
 		}
 		m, err := c.Await(func(m wire.Message) bool { return m.Subject == bus.NoticeSubject(stolen.Key(), bus.NoticeRotated) })
@@ -497,32 +497,32 @@ func (n *insiderWorld) testRevokeFollowsRotatedKey(t *testing.T) {
 		if by == "key" {
 			name = stolen.Key().Hex()
 		}
-		c2 := n.AdminClient.MustChange(t, "POST", "/v1/users/"+name+"/revoke", nil)
+		c2 := w.AdminClient.MustChange(t, "POST", "/v1/users/"+name+"/revoke", nil)
 		if c2.Already || by == "key" && (c2.Ended == nil || *c2.Ended != thief.Key()) {
 			t.Errorf("revoke by %s: %+v", by, c2)
 		}
-		n.wantLockedOut(t, stolen, thief)
+		w.wantLockedOut(t, stolen, thief)
 	}
 
-	old, own, given := n.Add(t, "careful"), team.NewPerson(t, "own"), team.NewPerson(t, "given")
-	if r, err := n.replace(t.Context(), 3, old, own); err != nil || r.Status != http.StatusOK {
+	old, own, given := w.Add(t, "careful"), team.NewPerson(t, "own"), team.NewPerson(t, "given")
+	if r, err := w.replace(t.Context(), 3, old, own); err != nil || r.Status != http.StatusOK {
 		t.Fatalf("rotate: %v, %v", r, err)
 	}
-	n.AdminClient.MustChange(t, "POST", "/v1/users/"+old.Key().Hex()+"/revoke?only_this_key=true", nil)
-	n.As(own).Want(t, http.StatusOK, "GET", "/v1/me", nil)
-	n.AdminClient.Want(t, http.StatusBadRequest, "POST", "/v1/users/careful/revoke?only_this_key=true", nil)
-	n.AdminClient.MustChange(t, "POST", "/v1/users/careful/rotate", jsonObject{"sign_pub": given.Key().NKey()})
-	if c := n.AdminClient.MustChange(t, "POST", "/v1/users/"+old.Key().Hex()+"/revoke", nil); c.Kept == nil ||
+	w.AdminClient.MustChange(t, "POST", "/v1/users/"+old.Key().Hex()+"/revoke?only_this_key=true", nil)
+	w.As(own).Want(t, http.StatusOK, "GET", "/v1/me", nil)
+	w.AdminClient.Want(t, http.StatusBadRequest, "POST", "/v1/users/careful/revoke?only_this_key=true", nil)
+	w.AdminClient.MustChange(t, "POST", "/v1/users/careful/rotate", jsonObject{"sign_pub": given.Key().NKey()})
+	if c := w.AdminClient.MustChange(t, "POST", "/v1/users/"+old.Key().Hex()+"/revoke", nil); c.Kept == nil ||
 		*c.Kept != given.Key() || !strings.Contains(c.What, given.Key().NKey()) {
 		t.Errorf("revoke of a key that an admin replaced: %+v", c)
 	}
-	n.wantLockedOut(t, old, own)
-	n.WaitForLogin(given, n.Nodes()...)
+	w.wantLockedOut(t, old, own)
+	w.WaitForLogin(given, w.Nodes()...)
 
 	last := given
 	for i := range 4 {
 		next := team.NewPerson(t, fmt.Sprintf("key %d", i+1))
-		r, err := n.replace(t.Context(), 1, last, next)
+		r, err := w.replace(t.Context(), 1, last, next)
 		if want := map[bool]int{true: http.StatusOK, false: http.StatusConflict}[i < 3]; err != nil || r.Status != want {
 			t.Errorf("key %d within a day: %v, %v", i+1, r, err)
 		}
@@ -530,14 +530,14 @@ func (n *insiderWorld) testRevokeFollowsRotatedKey(t *testing.T) {
 			last = next
 		}
 	}
-	n.AdminClient.MustChange(t, "POST", "/v1/users/careful/rotate", jsonObject{"sign_pub": team.NewPerson(t, "by an admin").Key().NKey()})
+	w.AdminClient.MustChange(t, "POST", "/v1/users/careful/rotate", jsonObject{"sign_pub": team.NewPerson(t, "by an admin").Key().NKey()})
 }
 
 // A thief who keeps replacing the key through other nodes, while an admin revokes the
 // user, has no access when the revoke returns.
-func (n *insiderWorld) testRevokeBeatsRepeatedRotation(t *testing.T) {
+func (w *insiderWorld) testRevokeBeatsRepeatedRotation(t *testing.T) {
 	for round := range 3 {
-		keys := []*team.Person{n.Add(t, fmt.Sprintf("chased-%d", round))}
+		keys := []*team.Person{w.Add(t, fmt.Sprintf("chased-%d", round))}
 		for i := range 3 {
 			keys = append(keys, team.NewPerson(t, fmt.Sprintf("key %d", i+1)))
 		}
@@ -548,23 +548,23 @@ func (n *insiderWorld) testRevokeBeatsRepeatedRotation(t *testing.T) {
 				if i == round { // the revoke comes at another moment in each round
 					close(began)
 				}
-				if r, err := n.replace(context.WithoutCancel(t.Context()), 2+i%2, keys[i], next); err != nil || r.Status != http.StatusOK {
+				if r, err := w.replace(context.WithoutCancel(t.Context()), 2+i%2, keys[i], next); err != nil || r.Status != http.StatusOK {
 					return // the revoke came first
 				}
 			}
 		})
 		<-began
-		n.AdminClient.MustChange(t, "POST", "/v1/users/"+keys[0].Name+"/revoke", nil)
-		n.wantLockedOut(t, keys...)
+		w.AdminClient.MustChange(t, "POST", "/v1/users/"+keys[0].Name+"/revoke", nil)
+		w.wantLockedOut(t, keys...)
 		running.Wait()
-		n.wantLockedOut(t, keys...)
+		w.wantLockedOut(t, keys...)
 	}
 }
 
 // A revoke holds, even if another change of the same user is made at the same moment.
-func (n *insiderWorld) testRevokeSurvivesConcurrentChange(t *testing.T) {
+func (w *insiderWorld) testRevokeSurvivesConcurrentChange(t *testing.T) {
 	for i := range 25 {
-		p := n.Add(t, fmt.Sprintf("beside-%d", i))
+		p := w.Add(t, fmt.Sprintf("beside-%d", i))
 		user := "/v1/users/" + p.Key().Hex()
 		var asking sync.WaitGroup
 		for node, q := range []team.Request{
@@ -572,14 +572,14 @@ func (n *insiderWorld) testRevokeSurvivesConcurrentChange(t *testing.T) {
 			{Method: "PATCH", Path: user, Body: []byte(`{"role":"admin"}`)},
 		} {
 			asking.Go(func() {
-				if _, err := n.API(node+1, n.Admin).Send(t.Context(), q); err != nil {
+				if _, err := w.API(node+1, w.Admin).Send(t.Context(), q); err != nil {
 					t.Error(err)
 				}
 			})
 		}
 		asking.Wait()
 		var out struct{ User bus.UserDetail }
-		n.AdminClient.Want(t, 200, "GET", user, nil).Decode(t, &out)
+		w.AdminClient.Want(t, 200, "GET", user, nil).Decode(t, &out)
 		if out.User.Status != bus.Revoked {
 			t.Fatalf("round %d: revoked, and %s", i, out.User.Status)
 		}
@@ -587,19 +587,19 @@ func (n *insiderWorld) testRevokeSurvivesConcurrentChange(t *testing.T) {
 }
 
 // No request that sets a handle can give somebody the name of a program.
-func (n *insiderWorld) testProgramHandlesAreReserved(t *testing.T) {
-	p, taker := team.NewPerson(t, "p"), n.Add(t, "taker")
+func (w *insiderWorld) testProgramHandlesAreReserved(t *testing.T) {
+	p, taker := team.NewPerson(t, "p"), w.Add(t, "taker")
 	for _, name := range []string{"direct", "hook-deploy", "authcallout-n1"} {
-		n.AdminClient.Want(t, http.StatusBadRequest, "POST", "/v1/users",
+		w.AdminClient.Want(t, http.StatusBadRequest, "POST", "/v1/users",
 			jsonObject{"sign_pub": p.Key().NKey(), "handle": name, "role": "member"})
-		n.AdminClient.Want(t, http.StatusBadRequest, "PATCH", "/v1/users/taker", jsonObject{"handle": name})
-		n.AdminClient.Want(t, http.StatusBadRequest, "POST", "/v1/invites", jsonObject{"role": "member", "handle": name})
+		w.AdminClient.Want(t, http.StatusBadRequest, "PATCH", "/v1/users/taker", jsonObject{"handle": name})
+		w.AdminClient.Want(t, http.StatusBadRequest, "POST", "/v1/invites", jsonObject{"role": "member", "handle": name})
 		var made struct{ Invite bus.InviteCreated }
-		n.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/invites", jsonObject{"role": "member"}).Decode(t, &made)
-		n.sentSecrets = append(n.sentSecrets, []byte(made.Invite.Token[len("ubi_0123456789abcdef_"):]))
-		n.As(p).Want(t, http.StatusBadRequest, "POST", "/v1/enroll", jsonObject{"token": made.Invite.Token, "handle": name})
+		w.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/invites", jsonObject{"role": "member"}).Decode(t, &made)
+		w.sentSecrets = append(w.sentSecrets, []byte(made.Invite.Token[len("ubi_0123456789abcdef_"):]))
+		w.As(p).Want(t, http.StatusBadRequest, "POST", "/v1/enroll", jsonObject{"token": made.Invite.Token, "handle": name})
 	}
-	if r := n.CLI("--direct", "user", "set", taker.Key().NKey(), "--handle", "direct"); r.Code != 1 ||
+	if r := w.CLI("--direct", "user", "set", taker.Key().NKey(), "--handle", "direct"); r.Code != 1 ||
 		!strings.Contains(r.Stderr, "name of a program") {
 		t.Errorf("with the ops seed: %d %s%s", r.Code, r.Stdout, r.Stderr)
 	}
@@ -607,9 +607,9 @@ func (n *insiderWorld) testProgramHandlesAreReserved(t *testing.T) {
 
 // addAndRemoveRepeatedly repeatedly adds a user to a room and removes them again. It returns how
 // many of the additions were accepted.
-func (n *insiderWorld) addAndRemoveRepeatedly(t *testing.T, by, whom *team.Person, room string, times int) (added int) {
+func (w *insiderWorld) addAndRemoveRepeatedly(t *testing.T, by, whom *team.Person, room string, times int) (added int) {
 	t.Helper()
-	mallory := n.As(by)
+	mallory := w.As(by)
 	for range times {
 		switch r := mallory.Do(t, "PUT", "/v1/rooms/"+room+"/members/"+whom.Key().NKey(), jsonObject{"role": "reader"}); r.Status {
 		case http.StatusOK:
@@ -625,12 +625,12 @@ func (n *insiderWorld) addAndRemoveRepeatedly(t *testing.T, by, whom *team.Perso
 
 // Another user who repeatedly adds a user to a room cannot disconnect that user. The user gets nothing of the
 // room before they accept the invitation. An admin can add users without asking them.
-func (n *insiderWorld) testInvitationsCannotDisconnect(t *testing.T) {
-	mallory, victim, speaker := n.Add(t, "trapper"), n.Add(t, "guest"), n.ConnectRaw(1, n.Alice)
-	n.As(mallory).Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "trap"})
-	for _, p := range []*team.Person{victim, n.Admin} {
-		n.AdminClient.MustChange(t, "PUT", "/v1/rooms/ops/members/"+p.Key().NKey(), jsonObject{"role": "reader"})
-		c := n.ConnectRaw(2, p)
+func (w *insiderWorld) testInvitationsCannotDisconnect(t *testing.T) {
+	mallory, victim, speaker := w.Add(t, "trapper"), w.Add(t, "guest"), w.ConnectRaw(1, w.Alice)
+	w.As(mallory).Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "trap"})
+	for _, p := range []*team.Person{victim, w.Admin} {
+		w.AdminClient.MustChange(t, "PUT", "/v1/rooms/ops/members/"+p.Key().NKey(), jsonObject{"role": "reader"})
+		c := w.ConnectRaw(2, p)
 		for i, subject := range []string{bus.NoticeSubscribe(p.Key()), bus.RoomSubscribe("ops")} {
 			if err := c.Sub(subject, "", fmt.Sprint(i)); err != nil {
 				t.Fatal(err)
@@ -653,7 +653,7 @@ func (n *insiderWorld) testInvitationsCannotDisconnect(t *testing.T) {
 		}
 		say := func(text string) {
 			t.Helper()
-			if err := speaker.Pub(bus.RoomSubject("ops", n.Alice.Key(), "work"), "", text); err != nil {
+			if err := speaker.Pub(bus.RoomSubject("ops", w.Alice.Key(), "work"), "", text); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -667,7 +667,7 @@ func (n *insiderWorld) testInvitationsCannotDisconnect(t *testing.T) {
 		const times = 12
 		added := 0
 		for range times {
-			added += n.addAndRemoveRepeatedly(t, mallory, p, "trap", 1)
+			added += w.addAndRemoveRepeatedly(t, mallory, p, "trap", 1)
 			say("on we go")
 		}
 		if added != 3 {
@@ -681,54 +681,54 @@ func (n *insiderWorld) testInvitationsCannotDisconnect(t *testing.T) {
 		}
 		heard("on we go", times)
 	}
-	n.WantClusterWorks(t, "beside a member who adds and removes people")
+	w.WantClusterWorks(t, "beside a member who adds and removes people")
 
-	host := n.Add(t, "host")
-	n.As(host).Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "party"})
-	if c := n.As(host).MustChange(t, "PUT", "/v1/rooms/party/members/guest", jsonObject{"role": "writer"}); !c.Invited {
+	host := w.Add(t, "host")
+	w.As(host).Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "party"})
+	if c := w.As(host).MustChange(t, "PUT", "/v1/rooms/party/members/guest", jsonObject{"role": "writer"}); !c.Invited {
 		t.Errorf("invited by another member: %+v", c)
 	}
 	me := func() (out bus.UserDetail) {
 		var answer struct{ User bus.UserDetail }
-		n.As(victim).Want(t, 200, "GET", "/v1/me", nil).Decode(t, &answer)
+		w.As(victim).Want(t, 200, "GET", "/v1/me", nil).Decode(t, &answer)
 		return answer.User
 	}
 	if u := me(); len(u.Rooms) != 1 || len(u.Invitations) != 1 || u.Invitations[0].Room != "party" || u.Invitations[0].Handle != "host" {
 		t.Errorf("before: %+v", u)
 	}
-	n.As(victim).Want(t, http.StatusNotFound, "GET", "/v1/rooms/party", nil)
-	n.As(victim).Want(t, http.StatusNotFound, "POST", "/v1/rooms/trap/accept", nil) // the invitation was withdrawn
-	n.As(victim).MustChange(t, "POST", "/v1/rooms/party/accept", nil)
+	w.As(victim).Want(t, http.StatusNotFound, "GET", "/v1/rooms/party", nil)
+	w.As(victim).Want(t, http.StatusNotFound, "POST", "/v1/rooms/trap/accept", nil) // the invitation was withdrawn
+	w.As(victim).MustChange(t, "POST", "/v1/rooms/party/accept", nil)
 	if u := me(); len(u.Rooms) != 2 || len(u.Invitations) != 0 {
 		t.Errorf("after: %+v", u)
 	}
-	n.As(host).MustChange(t, "DELETE", "/v1/rooms/party/members/guest", nil)
-	if c := n.As(host).MustChange(t, "PUT", "/v1/rooms/party/members/guest", jsonObject{"role": "writer"}); !c.Invited {
+	w.As(host).MustChange(t, "DELETE", "/v1/rooms/party/members/guest", nil)
+	if c := w.As(host).MustChange(t, "PUT", "/v1/rooms/party/members/guest", jsonObject{"role": "writer"}); !c.Invited {
 		t.Errorf("who was removed is not asked again: %+v", c)
 	}
-	n.As(victim).MustChange(t, "DELETE", "/v1/rooms/party/members/guest", nil)
+	w.As(victim).MustChange(t, "DELETE", "/v1/rooms/party/members/guest", nil)
 	if u := me(); len(u.Rooms) != 1 || len(u.Invitations) != 0 {
 		t.Errorf("declined: %+v", u)
 	}
-	if c := n.AdminClient.MustChange(t, "PUT", "/v1/rooms/party/members/guest", jsonObject{"role": "writer"}); c.Invited ||
+	if c := w.AdminClient.MustChange(t, "PUT", "/v1/rooms/party/members/guest", jsonObject{"role": "writer"}); c.Invited ||
 		len(me().Rooms) != 2 {
 		t.Errorf("an admin: %+v", c)
 	}
 }
 
 // Invitations of a stranger do not count toward the rooms that a user may be in.
-func (n *insiderWorld) testInvitationsUseNoRoomQuota(t *testing.T) {
-	mallory, added := n.Add(t, "hostess"), 0
+func (w *insiderWorld) testInvitationsUseNoRoomQuota(t *testing.T) {
+	mallory, added := w.Add(t, "hostess"), 0
 	rooms := func() int {
 		var out struct{ User bus.UserDetail }
-		n.AdminClient.Want(t, http.StatusOK, "GET", "/v1/me", nil).Decode(t, &out)
+		w.AdminClient.Want(t, http.StatusOK, "GET", "/v1/me", nil).Decode(t, &out)
 		return len(out.User.Rooms)
 	}
 	before := rooms()
 	for i := range 20 {
 		room := fmt.Sprintf("crowded-%d", i)
-		n.As(mallory).Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": room})
-		if n.As(mallory).Do(t, "PUT", "/v1/rooms/"+room+"/members/"+n.Admin.Key().NKey(),
+		w.As(mallory).Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": room})
+		if w.As(mallory).Do(t, "PUT", "/v1/rooms/"+room+"/members/"+w.Admin.Key().NKey(),
 			jsonObject{"role": "reader"}).Status == http.StatusOK {
 			added++
 		}
@@ -736,40 +736,40 @@ func (n *insiderWorld) testInvitationsUseNoRoomQuota(t *testing.T) {
 	if after := rooms(); added != 3 || after != before {
 		t.Errorf("the admin was added %d times, was in %d rooms and is in %d", added, before, after)
 	}
-	n.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "one-more"})
+	w.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "one-more"})
 }
 
 // A user who has accepted the rooms of another user in advance is added at once. The
 // other user can do so three times within ten minutes, because each time may force a
 // reconnect.
-func (n *insiderWorld) testAutoAcceptIsRateLimited(t *testing.T) {
-	friend, robot := n.Add(t, "friend"), n.Add(t, "robot")
-	n.As(robot).MustChange(t, "PUT", "/v1/me/consent", jsonObject{"users": []string{"friend"}, "rooms": []string{}})
+func (w *insiderWorld) testAutoAcceptIsRateLimited(t *testing.T) {
+	friend, robot := w.Add(t, "friend"), w.Add(t, "robot")
+	w.As(robot).MustChange(t, "PUT", "/v1/me/consent", jsonObject{"users": []string{"friend"}, "rooms": []string{}})
 	for _, room := range []string{"first", "second"} {
-		n.As(friend).Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": room})
+		w.As(friend).Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": room})
 	}
-	if c := n.As(friend).MustChange(t, "PUT", "/v1/rooms/first/members/robot", jsonObject{"role": "writer"}); c.Invited {
+	if c := w.As(friend).MustChange(t, "PUT", "/v1/rooms/first/members/robot", jsonObject{"role": "writer"}); c.Invited {
 		t.Errorf("asked all the same: %+v", c)
 	}
-	if added := n.addAndRemoveRepeatedly(t, friend, robot, "second", 6); added != 2 {
+	if added := w.addAndRemoveRepeatedly(t, friend, robot, "second", 6); added != 2 {
 		t.Errorf("added %d times more", added)
 	}
-	c := n.ConnectRaw(3, robot)
-	if added := n.addAndRemoveRepeatedly(t, friend, robot, "second", 6); added != 0 {
+	c := w.ConnectRaw(3, robot)
+	if added := w.addAndRemoveRepeatedly(t, friend, robot, "second", 6); added != 0 {
 		t.Errorf("added %d times, far too often", added)
 	}
 	cluster.Hold(t, 3*time.Second, "the connection, while the removal is repeated", func() error {
-		n.As(friend).MustChange(t, "DELETE", "/v1/rooms/second/members/robot", nil)
+		w.As(friend).MustChange(t, "DELETE", "/v1/rooms/second/members/robot", nil)
 		return c.Flush()
 	})
 	// The same limit holds for raising their role in a room that they have accepted.
-	n.As(friend).MustChange(t, "PUT", "/v1/rooms/first/members/robot", jsonObject{"role": "reader"})
-	n.As(friend).Want(t, http.StatusConflict, "PUT", "/v1/rooms/first/members/robot", jsonObject{"role": "writer"})
-	n.AdminClient.MustChange(t, "PUT", "/v1/rooms/first/members/robot", jsonObject{"role": "writer"})
+	w.As(friend).MustChange(t, "PUT", "/v1/rooms/first/members/robot", jsonObject{"role": "reader"})
+	w.As(friend).Want(t, http.StatusConflict, "PUT", "/v1/rooms/first/members/robot", jsonObject{"role": "writer"})
+	w.AdminClient.MustChange(t, "PUT", "/v1/rooms/first/members/robot", jsonObject{"role": "writer"})
 }
 
 // The last active admin cannot be revoked, suspended, demoted or given an expiry.
-func (n *insiderWorld) testLastAdminCannotBeRemoved(t *testing.T) {
+func (w *insiderWorld) testLastAdminCannotBeRemoved(t *testing.T) {
 	for _, q := range []struct {
 		method, path string
 		body         any
@@ -779,24 +779,24 @@ func (n *insiderWorld) testLastAdminCannotBeRemoved(t *testing.T) {
 		{"PATCH", "/v1/users/admin", jsonObject{"role": "member"}},
 		{"PATCH", "/v1/users/admin", jsonObject{"expires_at": time.Now().Add(time.Hour).UTC()}},
 	} {
-		if r := n.AdminClient.Want(t, http.StatusConflict, q.method, q.path, q.body); !strings.Contains(r.String(), "last active admin") {
+		if r := w.AdminClient.Want(t, http.StatusConflict, q.method, q.path, q.body); !strings.Contains(r.String(), "last active admin") {
 			t.Errorf("%s %s: %s", q.method, q.path, r)
 		}
 	}
-	n.AdminClient.Want(t, 200, "GET", "/v1/users", nil)
+	w.AdminClient.Want(t, 200, "GET", "/v1/users", nil)
 }
 
 // If two admins revoke each other at the same moment through two nodes, one of them
 // stays.
-func (n *insiderWorld) testMutualRevokeLeavesOneAdmin(t *testing.T) {
+func (w *insiderWorld) testMutualRevokeLeavesOneAdmin(t *testing.T) {
 	for round := range 4 {
 		other := team.NewPerson(t, fmt.Sprintf("second-%d", round))
-		n.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/users",
+		w.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/users",
 			jsonObject{"sign_pub": other.Key().NKey(), "handle": other.Name, "role": "admin"})
-		victim := []string{other.Key().Hex(), n.Admin.Key().Hex()}
-		answers := n.sendConcurrently(t, func(node int) team.Request {
+		victim := []string{other.Key().Hex(), w.Admin.Key().Hex()}
+		answers := w.sendConcurrently(t, func(node int) team.Request {
 			return team.Request{Method: "POST", Path: "/v1/users/" + victim[node-1] + "/revoke"}
-		}, n.Admin, other)
+		}, w.Admin, other)
 		won := 0
 		for _, r := range answers {
 			switch r.Status {
@@ -811,11 +811,11 @@ func (n *insiderWorld) testMutualRevokeLeavesOneAdmin(t *testing.T) {
 			t.Fatalf("%d revokes succeeded: %v", won, answers)
 		}
 		if answers[1].Status == http.StatusOK {
-			n.Admin = other
-			n.AdminClient = n.As(other)
+			w.Admin = other
+			w.AdminClient = w.As(other)
 		}
 		cluster.WaitFor(t, 10*time.Second, "one admin", func() error {
-			if left := n.admins(t); len(left) != 1 {
+			if left := w.admins(t); len(left) != 1 {
 				return fmt.Errorf("admins %v", left)
 			}
 			return nil
@@ -826,10 +826,10 @@ func (n *insiderWorld) testMutualRevokeLeavesOneAdmin(t *testing.T) {
 // After typical use, secrets are only in the files that are meant for them. They are
 // not in the arguments or the environment of a service, in a log, or in a stored
 // record.
-func (n *insiderWorld) secrets(t *testing.T) {
-	n.WriteAdminSeed(n.Admin)
-	n.useEverySecretKind(t)
-	secrets := n.allSecrets(t)
+func (w *insiderWorld) secrets(t *testing.T) {
+	w.WriteAdminSeed(w.Admin)
+	w.useEverySecretKind(t)
+	secrets := w.allSecrets(t)
 	find := func(where string, text []byte) {
 		for name, s := range secrets {
 			if i := bytes.Index(text, s); i >= 0 {
@@ -837,10 +837,10 @@ func (n *insiderWorld) secrets(t *testing.T) {
 			}
 		}
 	}
-	for _, i := range n.Nodes() {
+	for _, i := range w.Nodes() {
 		for _, s := range cluster.Services() {
 			for _, file := range []string{"cmdline", "environ"} {
-				text, err := os.ReadFile(filepath.Join("/proc", fmt.Sprint(n.PID(i, s)), file))
+				text, err := os.ReadFile(filepath.Join("/proc", fmt.Sprint(w.PID(i, s)), file))
 				if err != nil || len(text) == 0 {
 					t.Fatalf("%s of %s on n%d: %v", file, s, i, err)
 				}
@@ -849,7 +849,7 @@ func (n *insiderWorld) secrets(t *testing.T) {
 		}
 	}
 	kept, logs := 0, 0
-	err := filepath.WalkDir(n.Dir, func(path string, d fs.DirEntry, err error) error {
+	err := filepath.WalkDir(w.Dir, func(path string, d fs.DirEntry, err error) error {
 		if err != nil || d.IsDir() {
 			return err
 		}
@@ -857,7 +857,7 @@ func (n *insiderWorld) secrets(t *testing.T) {
 		if err != nil {
 			return nil // a running server has deleted it meanwhile
 		}
-		rel, _ := filepath.Rel(n.Dir, path)
+		rel, _ := filepath.Rel(w.Dir, path)
 		if strings.Contains(rel, "/log/") || strings.Contains(rel, "/state/") {
 			logs++
 			find(rel, text)
@@ -887,10 +887,10 @@ func (n *insiderWorld) secrets(t *testing.T) {
 
 // useEverySecretKind uses secrets of every kind, rightly and wrongly: invites, seeds and
 // signatures.
-func (n *insiderWorld) useEverySecretKind(t *testing.T) {
+func (w *insiderWorld) useEverySecretKind(t *testing.T) {
 	run := func(code int, args ...string) cluster.Result {
 		t.Helper()
-		r := n.CLI(args...)
+		r := w.CLI(args...)
 		if r.Code != code {
 			t.Errorf("unibusctl %s: exit %d, want %d: %s%s", strings.Join(args, " "), r.Code, code, r.Stdout, r.Stderr)
 		}
@@ -902,19 +902,19 @@ func (n *insiderWorld) useEverySecretKind(t *testing.T) {
 		if err := json.Unmarshal([]byte(r.Stdout), &made); err != nil {
 			t.Fatalf("%v: %s", err, r.Stdout)
 		}
-		n.sentSecrets = append(n.sentSecrets, []byte(made.Invite.Token[len("ubi_0123456789abcdef_"):]))
+		w.sentSecrets = append(w.sentSecrets, []byte(made.Invite.Token[len("ubi_0123456789abcdef_"):]))
 		p := team.NewPerson(t, fmt.Sprintf("joiner-%d", i))
 		switch i {
 		case 0:
-			n.As(p).Want(t, http.StatusCreated, "POST", "/v1/enroll", jsonObject{"token": made.Invite.Token, "handle": p.Name})
-			n.As(team.NewPerson(t, "late")).Want(t, http.StatusUnauthorized, "POST", "/v1/enroll",
+			w.As(p).Want(t, http.StatusCreated, "POST", "/v1/enroll", jsonObject{"token": made.Invite.Token, "handle": p.Name})
+			w.As(team.NewPerson(t, "late")).Want(t, http.StatusUnauthorized, "POST", "/v1/enroll",
 				jsonObject{"token": made.Invite.Token, "handle": "late"})
 		case 1: // the token in wrong places
-			n.AdminClient.Do(t, "DELETE", "/v1/invites/"+made.Invite.Token, nil)
-			n.AdminClient.Do(t, "GET", "/v1/users?after="+made.Invite.Token, nil)
-			n.AdminClient.Do(t, "GET", "/v1/audit?action="+made.Invite.Token, nil)
-			n.AdminClient.Do(t, "POST", "/v1/rooms", jsonObject{"room": made.Invite.Token})
-			n.AdminClient.Do(t, "GET", "/v1/rooms/"+made.Invite.Token, nil)
+			w.AdminClient.Do(t, "DELETE", "/v1/invites/"+made.Invite.Token, nil)
+			w.AdminClient.Do(t, "GET", "/v1/users?after="+made.Invite.Token, nil)
+			w.AdminClient.Do(t, "GET", "/v1/audit?action="+made.Invite.Token, nil)
+			w.AdminClient.Do(t, "POST", "/v1/rooms", jsonObject{"room": made.Invite.Token})
+			w.AdminClient.Do(t, "GET", "/v1/rooms/"+made.Invite.Token, nil)
 		case 2:
 			run(0, "invite", "withdraw", made.Invite.ID, "--yes")
 		}
@@ -922,9 +922,9 @@ func (n *insiderWorld) useEverySecretKind(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		n.sentSecrets = append(n.sentSecrets, seed)
-		n.AdminClient.Do(t, "POST", "/v1/users", jsonObject{"sign_pub": string(seed), "handle": "pasted", "role": "member"})
-		n.AdminClient.Do(t, "GET", "/v1/users/"+string(seed), nil)
+		w.sentSecrets = append(w.sentSecrets, seed)
+		w.AdminClient.Do(t, "POST", "/v1/users", jsonObject{"sign_pub": string(seed), "handle": "pasted", "role": "member"})
+		w.AdminClient.Do(t, "GET", "/v1/users/"+string(seed), nil)
 		run(1, "user", "add", "--handle", "pasted", "--sign-pub", string(seed))
 	}
 	run(0, "room", "create", "secret-room")
@@ -936,27 +936,27 @@ func (n *insiderWorld) useEverySecretKind(t *testing.T) {
 	for i := range 3 { // three signatures; the last one is refused
 		q := team.Request{Method: "GET", Path: "/v1/me", Edit: func(r *http.Request) {
 			_, encoded, _ := strings.Cut(r.Header.Get("Signature"), "ub1=:")
-			n.sentSecrets = append(n.sentSecrets, []byte(strings.TrimSuffix(encoded, ":")))
+			w.sentSecrets = append(w.sentSecrets, []byte(strings.TrimSuffix(encoded, ":")))
 			if i == 2 {
 				r.Host = "elsewhere.example"
 			}
 		}}
-		if _, err := n.API(i%3+1, n.Admin).Send(context.WithoutCancel(t.Context()), q); err != nil {
+		if _, err := w.API(i%3+1, w.Admin).Send(context.WithoutCancel(t.Context()), q); err != nil {
 			t.Fatal(err)
 		}
 	}
-	n.WaitForLogin(n.Alice, 1, 2, 3)
-	if v, _ := n.TryLogin(1, team.NewPerson(t, "stranger")); v != team.LoginDenied {
+	w.WaitForLogin(w.Alice, 1, 2, 3)
+	if v, _ := w.TryLogin(1, team.NewPerson(t, "stranger")); v != team.LoginDenied {
 		t.Errorf("a stranger is %s", v)
 	}
 }
 
 // allSecrets returns the texts that must be nowhere else, by name: the contents of the
 // secret files, the seeds of all people, and the secrets that were sent.
-func (n *insiderWorld) allSecrets(t *testing.T) map[string][]byte {
+func (w *insiderWorld) allSecrets(t *testing.T) map[string][]byte {
 	t.Helper()
 	out := map[string][]byte{}
-	files, err := filepath.Glob(filepath.Join(n.Secrets(), "*"))
+	files, err := filepath.Glob(filepath.Join(w.Secrets(), "*"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -970,16 +970,16 @@ func (n *insiderWorld) allSecrets(t *testing.T) map[string][]byte {
 		}
 	}
 	if len(out) < 8 {
-		t.Fatalf("%d secrets in %s", len(out), n.Secrets())
+		t.Fatalf("%d secrets in %s", len(out), w.Secrets())
 	}
-	for _, p := range []*team.Person{n.Admin, n.Alice, n.Bob} {
+	for _, p := range []*team.Person{w.Admin, w.Alice, w.Bob} {
 		seed, err := p.Pair.Seed()
 		if err != nil {
 			t.Fatal(err)
 		}
 		out["the seed of "+p.Name] = seed
 	}
-	for i, s := range n.sentSecrets {
+	for i, s := range w.sentSecrets {
 		out[fmt.Sprintf("what was sent, %d", i)] = s
 		out[fmt.Sprintf("what was sent, %d, in base64", i)] = []byte(base64.StdEncoding.EncodeToString(s))
 	}
@@ -989,10 +989,10 @@ func (n *insiderWorld) allSecrets(t *testing.T) map[string][]byte {
 // A member who repeats requests that change nothing adds only a few entries to the
 // audit. If the audit log is full all the same, `unibusctl audit verify` reports that
 // earlier entries are missing, and the changes of access are still there.
-func (n *insiderWorld) testFullAuditLogKeepsAccessChanges(t *testing.T) {
-	a, started := &auditWorld{world: &world{n.World.World}}, time.Now()
-	victim, mallory := n.Add(t, "victim"), n.Add(t, "mallory")
-	root, member := n.API(1, n.Admin), n.API(1, mallory)
+func (w *insiderWorld) testFullAuditLogKeepsAccessChanges(t *testing.T) {
+	a, started := &auditWorld{world: &world{w.World.World}}, time.Now()
+	victim, mallory := w.Add(t, "victim"), w.Add(t, "mallory")
+	root, member := w.API(1, w.Admin), w.API(1, mallory)
 	root.Want(t, http.StatusOK, "POST", "/v1/users/victim/suspend", nil)
 	member.Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "noise"})
 	const asked = 150
@@ -1023,8 +1023,8 @@ func (n *insiderWorld) testFullAuditLogKeepsAccessChanges(t *testing.T) {
 	if n := len(a.queryAll(t, changes)); n != 1 {
 		t.Errorf("%d entries say who was suspended", n)
 	}
-	n.WantClusterWorks(t, "with a full audit")
-	n.WriteAdminSeed(n.Admin)
+	w.WantClusterWorks(t, "with a full audit")
+	w.WriteAdminSeed(w.Admin)
 	said := a.CLI("audit", "verify")
 	if said.Code != 1 || !strings.Contains(said.Stdout, "has dropped some earlier") ||
 		!strings.Contains(said.Stdout, "oldest in UNIBUS_ACCESS") {

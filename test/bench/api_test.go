@@ -119,33 +119,33 @@ func newAPICluster(t testing.TB, clients int, programs string) *apiCluster {
 
 // request sends a request by the SDK, which may repeat it. The measured time includes all
 // tries.
-func (s *apiCluster) request(node, client, want int, method, path string, body []byte) error {
-	status, _, answer, err := s.owners[client].apis[node-1].Do(context.Background(), method, path, body)
+func (c *apiCluster) request(node, client, want int, method, path string, body []byte) error {
+	status, _, answer, err := c.owners[client].apis[node-1].Do(context.Background(), method, path, body)
 	if err == nil && status != want {
 		err = fmt.Errorf("%s %s: %d %s", method, path, status, answer)
 	}
 	return err
 }
 
-func (s *apiCluster) getMe(node, client int) error {
-	return s.request(node, client, http.StatusOK, "GET", "/v1/me", nil)
+func (c *apiCluster) getMe(node, client int) error {
+	return c.request(node, client, http.StatusOK, "GET", "/v1/me", nil)
 }
 
-func (s *apiCluster) getRooms(node, client int) error {
-	return s.request(node, client, http.StatusOK, "GET", "/v1/rooms", nil)
+func (c *apiCluster) getRooms(node, client int) error {
+	return c.request(node, client, http.StatusOK, "GET", "/v1/rooms", nil)
 }
 
-func (s *apiCluster) putMember(node, client int) error {
+func (c *apiCluster) putMember(node, client int) error {
 	path := fmt.Sprintf("/v1/rooms/bench-%d/members/member-%d", client, client)
-	return s.request(node, client, http.StatusOK, "PUT", path, s.bodies[s.requestCount.Add(1)%2])
+	return c.request(node, client, http.StatusOK, "PUT", path, c.bodies[c.requestCount.Add(1)%2])
 }
 
 // postRoom creates a room for each owner in turn, because nobody may be in more than
 // 500 rooms.
-func (s *apiCluster) postRoom(node, _ int) error {
-	i := s.rooms.Add(1)
+func (c *apiCluster) postRoom(node, _ int) error {
+	i := c.rooms.Add(1)
 	body := fmt.Appendf(nil, `{"room":"made-%d"}`, i)
-	return s.request(node, int(i)%len(s.owners), http.StatusCreated, "POST", "/v1/rooms", body)
+	return c.request(node, int(i)%len(c.owners), http.StatusCreated, "POST", "/v1/rooms", body)
 }
 
 // put makes one replicated write of about the size of a record. It writes to a bucket

@@ -62,10 +62,10 @@ func BenchmarkIdle(b *testing.B) {
 // disks.
 type idleUsage struct{ servers, membership, callouts, checks, written float64 }
 
-func (r idleUsage) cpu() float64 { return r.servers + r.membership + r.callouts + r.checks }
+func (u idleUsage) cpu() float64 { return u.servers + u.membership + u.callouts + u.checks }
 
-func (r idleUsage) String() string {
-	return fmt.Sprintf("%.1f / %.1f / %.1f / %.2f ms/s, %.0f KiB/s", r.servers, r.membership, r.callouts, r.checks, r.written)
+func (u idleUsage) String() string {
+	return fmt.Sprintf("%.1f / %.1f / %.1f / %.2f ms/s, %.0f KiB/s", u.servers, u.membership, u.callouts, u.checks, u.written)
 }
 
 func medianIdleUsage(all []idleUsage) idleUsage {

@@ -72,9 +72,9 @@ type reconnectResult struct {
 	failed, denied int           // attempts to reconnect that failed, and those of them that were refused
 }
 
-func (s reconnectResult) String() string {
+func (r reconnectResult) String() string {
 	return fmt.Sprintf("half back after %s, the last one after %s; %d attempts failed, %d of them by a refusal",
-		s.half.Round(10*time.Millisecond), s.last.Round(10*time.Millisecond), s.failed, s.denied)
+		r.half.Round(10*time.Millisecond), r.last.Round(10*time.Millisecond), r.failed, r.denied)
 }
 
 // measureReconnects connects all clients to one node, kills it, and waits until all are back.

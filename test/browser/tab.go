@@ -23,52 +23,52 @@ type Tab struct {
 }
 
 // OpenTab opens an address in a tab in front of this one, with the same cache and storage.
-func (p Tab) OpenTab(url string) Tab {
-	(*p.t).Helper()
-	return p.openTab(url)
+func (tab Tab) OpenTab(url string) Tab {
+	(*tab.t).Helper()
+	return tab.openTab(url)
 }
 
 // Close closes the tab.
-func (p Tab) Close() {
-	(*p.t).Helper()
-	if err := p.close(); err != nil {
-		(*p.t).Fatal(err)
+func (tab Tab) Close() {
+	(*tab.t).Helper()
+	if err := tab.close(); err != nil {
+		(*tab.t).Fatal(err)
 	}
 }
 
 // Eval returns the value of an expression, which may be a promise. It fails the test
 // if the expression throws an exception.
-func (p Tab) Eval(expression string) any {
-	(*p.t).Helper()
-	v, err := p.eval(expression)
+func (tab Tab) Eval(expression string) any {
+	(*tab.t).Helper()
+	v, err := tab.eval(expression)
 	if err != nil {
-		(*p.t).Fatal(err)
+		(*tab.t).Fatal(err)
 	}
 	return v
 }
 
 // Wait waits until an expression is true, and returns how long that took.
-func (p Tab) Wait(timeout time.Duration, expression string) time.Duration {
-	(*p.t).Helper()
+func (tab Tab) Wait(timeout time.Duration, expression string) time.Duration {
+	(*tab.t).Helper()
 	began := time.Now()
 	for {
-		v, err := p.eval(expression)
+		v, err := tab.eval(expression)
 		if v == true {
 			return time.Since(began)
 		}
 		if time.Since(began) > timeout {
-			text, _ := p.eval("document.body?.innerText.slice(0, 3000)")
-			(*p.t).Fatalf("after %s it is not so: %s (%v, %v)\n%v", timeout, expression, v, err, text)
+			text, _ := tab.eval("document.body?.innerText.slice(0, 3000)")
+			(*tab.t).Fatalf("after %s it is not so: %s (%v, %v)\n%v", timeout, expression, v, err, text)
 		}
 		<-time.After(20 * time.Millisecond)
 	}
 }
 
 // WaitForText waits until the page shows a text.
-func (p Tab) WaitForText(timeout time.Duration, text string) time.Duration {
-	(*p.t).Helper()
+func (tab Tab) WaitForText(timeout time.Duration, text string) time.Duration {
+	(*tab.t).Helper()
 	quoted, _ := json.Marshal(text)
-	return p.Wait(timeout, fmt.Sprintf("!!document.body?.innerText.includes(%s)", quoted))
+	return tab.Wait(timeout, fmt.Sprintf("!!document.body?.innerText.includes(%s)", quoted))
 }
 
 // newHome returns a directory for all that a browser writes.

@@ -29,16 +29,16 @@ type Buffer struct {
 	b  bytes.Buffer
 }
 
-func (l *Buffer) Write(p []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.b.Write(p)
+func (b *Buffer) Write(p []byte) (int, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.b.Write(p)
 }
 
-func (l *Buffer) String() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.b.String()
+func (b *Buffer) String() string {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.b.String()
 }
 
 // Process identifies one running process. The pid alone is not enough, because
@@ -198,11 +198,11 @@ type child struct {
 // start starts c as a child process. With a network it runs in the namespace of
 // node i: the forking thread enters the namespace itself, so that no wrapper is
 // needed and the pid is that of the program.
-func (n *processSpawner) start(c Command, w *network, i int) (*child, error) {
+func (s *processSpawner) start(c Command, w *network, i int) (*child, error) {
 	var cmd *exec.Cmd
 	err := errors.New("not started")
 	started := make(chan struct{})
-	n.jobs <- func() {
+	s.jobs <- func() {
 		defer close(started)
 		back := func() error { return nil }
 		if w != nil {
@@ -225,14 +225,14 @@ func (n *processSpawner) start(c Command, w *network, i int) (*child, error) {
 	ch := &child{Process: p, exited: make(chan struct{})}
 	go func() {
 		_ = cmd.Wait() // a killed service has no exit code of interest
-		n.cpuNanos.Add(int64(cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()))
+		s.cpuNanos.Add(int64(cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()))
 		close(ch.exited)
 	}()
 	return ch, nil
 }
 
 // close ends the thread. All children must have ended before.
-func (n *processSpawner) close() {
-	close(n.jobs)
-	<-n.done
+func (s *processSpawner) close() {
+	close(s.jobs)
+	<-s.done
 }

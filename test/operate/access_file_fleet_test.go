@@ -45,10 +45,10 @@ type fileCI struct {
 }
 
 // run applies fleetAccessFile after replacing pairs of texts in it.
-func (w fileCI) run(t *testing.T, code int, words, flags string, edits ...string) cluster.Result {
+func (c fileCI) run(t *testing.T, code int, words, flags string, edits ...string) cluster.Result {
 	t.Helper()
 	file := writeAccessFile(t, strings.NewReplacer(edits...).Replace(fleetAccessFile))
-	return w.want(t, code, words, append([]string{"apply", file, "--identity", w.ci.SeedFile(t)}, strings.Fields(flags)...)...)
+	return c.want(t, code, words, append([]string{"apply", file, "--identity", c.ci.SeedFile(t)}, strings.Fields(flags)...)...)
 }
 
 // A CI job that is in no room keeps queues and reusable invites as a file says, and prints no token.
@@ -75,9 +75,9 @@ func TestAccessFileWithQueuesAndInvites(t *testing.T) {
 	t.Run("invites", w.checkInvites)
 }
 
-func (w fileCI) checkQueues(t *testing.T) {
+func (c fileCI) checkQueues(t *testing.T) {
 	const entry = "      resize: {max_deliver: 3}\n"
-	room := w.OpenRoom(t, w.ann, "builds")
+	room := c.OpenRoom(t, c.ann, "builds")
 	queue, err := room.CreateQueue(t.Context(), sdk.QueueConfig{Name: "resize", MaxDeliver: 3}) // it fails for other settings
 	if err != nil {
 		t.Fatal(err)
@@ -91,7 +91,7 @@ func (w fileCI) checkQueues(t *testing.T) {
 	if err != nil || job.Ack(t.Context()) != nil {
 		t.Fatal(err)
 	}
-	w.run(t, 0, "max_deliver 4 instead of 3", "--yes", entry, "      resize: {max_deliver: 4}\n      later: {topics: [resize], from: now}\n")
+	c.run(t, 0, "max_deliver 4 instead of 3", "--yes", entry, "      resize: {max_deliver: 4}\n      later: {topics: [resize], from: now}\n")
 	cluster.WaitFor(t, time.Minute, "the queues keep their positions", func() error {
 		all, err := room.Queues(t.Context())
 		if err == nil && (len(all) != 2 || all[0].Waiting != 0 || all[1].Waiting != 1 || all[1].MaxDeliver != 4) {
@@ -100,7 +100,7 @@ func (w fileCI) checkQueues(t *testing.T) {
 		}
 		return err
 	})
-	js, err := jetstream.NewWithAPIPrefix(w.ConnectNATS(t, 1, w.ann), bus.JetStreamPrefix(w.ann.Key()))
+	js, err := jetstream.NewWithAPIPrefix(c.ConnectNATS(t, 1, c.ann), bus.JetStreamPrefix(c.ann.Key()))
 	if err == nil {
 		_, err = js.CreateConsumer(t.Context(), bus.RoomStream("builds"), jetstream.ConsumerConfig{
 			Durable: "shared-own", FilterSubjects: []string{"store.builds.*.own"}, BackOff: []time.Duration{time.Second, time.Minute},
@@ -109,16 +109,16 @@ func (w fileCI) checkQueues(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	w.want(t, 0, "queue own of room builds is not in the file", "access", "export")
-	w.want(t, 0, "--direct does not reach queues", "--direct", "access", "export")
+	c.want(t, 0, "queue own of room builds is not in the file", "access", "export")
+	c.want(t, 0, "--direct does not reach queues", "--direct", "access", "export")
 	older := strings.NewReplacer("version: 3", "version: 2", "{role: owner}", "owner").Replace(fleetAccessFile)
 	older, _, _ = strings.Cut(older, "    queues:")
-	w.want(t, 0, "nothing to change", "apply", writeAccessFile(t, older), "--yes", "--prune", "--prune-queues", "--prune-invites")
+	c.want(t, 0, "nothing to change", "apply", writeAccessFile(t, older), "--yes", "--prune", "--prune-queues", "--prune-invites")
 
-	w.run(t, 1, "queue resize of room builds has unfinished jobs", "--yes --prune", entry, "")
-	w.API(1, w.ci).Want(t, http.StatusConflict, "DELETE", "/v1/rooms/builds/queue-settings/resize", nil)
-	w.run(t, 0, "- delete queue later of room builds", "--yes --prune")
-	w.run(t, 0, "- delete queue resize of room builds", "--yes --prune --prune-queues", entry, "")
+	c.run(t, 1, "queue resize of room builds has unfinished jobs", "--yes --prune", entry, "")
+	c.API(1, c.ci).Want(t, http.StatusConflict, "DELETE", "/v1/rooms/builds/queue-settings/resize", nil)
+	c.run(t, 0, "- delete queue later of room builds", "--yes --prune")
+	c.run(t, 0, "- delete queue resize of room builds", "--yes --prune --prune-queues", entry, "")
 	cluster.WaitFor(t, time.Minute, "only the queue of the other client is left", func() error {
 		all, err := room.Queues(t.Context())
 		if err == nil && (len(all) != 1 || all[0].Name != "own") {
@@ -126,14 +126,14 @@ func (w fileCI) checkQueues(t *testing.T) {
 		}
 		return err
 	})
-	w.run(t, 0, "+ create queue resize", "--yes")
-	w.waitForAudit(t, "queue resize, forced", "--action", "queue.delete")
+	c.run(t, 0, "+ create queue resize", "--yes")
+	c.waitForAudit(t, "queue resize, forced", "--action", "queue.delete")
 }
 
-func (w fileCI) checkInvites(t *testing.T) {
+func (c fileCI) checkInvites(t *testing.T) {
 	secrets := filepath.Join(t.TempDir(), "secrets")
 	narrower := []string{"cmd.{handle}.>", "cmd.{handle}.ping", "  ann: {}\n", "  ann: {}\n  zoe: {}\n", "    queues:\n", "    hooks: {cron: {}}\n    queues:\n"}
-	r := w.run(t, 0, "- withdraw the reusable invite for web-*", "--yes --json=false --secrets-out "+secrets, narrower...)
+	r := c.run(t, 0, "- withdraw the reusable invite for web-*", "--yes --json=false --secrets-out "+secrets, narrower...)
 	stored, err := os.ReadFile(secrets)
 	if output := r.Stdout + r.Stderr; err != nil || strings.Contains(output, "ubi_") || strings.Contains(output, "ubh_") ||
 		strings.Count(string(stored), "\n") != 3 || !strings.Contains(string(stored), "ubh_") {
@@ -145,29 +145,29 @@ func (w fileCI) checkInvites(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	host := w.enrol(t, line.Invite, "web-1")
-	w.run(t, 0, "the state matches the file", "--check --prune", narrower...)
-	w.run(t, 1, "--prune-invites", "--yes")
-	w.enrol(t, line.Invite, "web-2")
+	host := c.enrol(t, line.Invite, "web-1")
+	c.run(t, 0, "the state matches the file", "--check --prune", narrower...)
+	c.run(t, 1, "--prune-invites", "--yes")
+	c.enrol(t, line.Invite, "web-2")
 
 	// A withdrawal by hand is undone with another token, for the same invite.
-	w.must(t, "invite", "withdraw", line.Invite.ID, "--yes")
-	w.run(t, 0, "ubi_"+line.Invite.ID, "--yes --secrets-out -", narrower...)
-	if _, err := w.SDK(t, team.NewPerson(t, "thief")).Enroll(t.Context(), line.Invite.Token, ""); bus.CodeOf(err) != bus.Unauthenticated {
+	c.must(t, "invite", "withdraw", line.Invite.ID, "--yes")
+	c.run(t, 0, "ubi_"+line.Invite.ID, "--yes --secrets-out -", narrower...)
+	if _, err := c.SDK(t, team.NewPerson(t, "thief")).Enroll(t.Context(), line.Invite.Token, ""); bus.CodeOf(err) != bus.Unauthenticated {
 		t.Errorf("the withdrawn token: %v", err)
 	}
 
 	rotated := team.NewPerson(t, "ci")
-	w.must(t, "user", "rotate", "ci", rotated.Key().NKey(), "--yes")
-	w.ci = rotated
-	w.WaitForLogin(rotated, 1, 2, 3)
-	w.run(t, 0, "for a new token: unibusctl invite renew "+line.Invite.ID, "--yes", narrower...)
-	w.run(t, 0, "--revoke-users", "--yes --prune-invites")
-	w.In(t).WantLoginResult(team.LoginAccepted, host)
+	c.must(t, "user", "rotate", "ci", rotated.Key().NKey(), "--yes")
+	c.ci = rotated
+	c.WaitForLogin(rotated, 1, 2, 3)
+	c.run(t, 0, "for a new token: unibusctl invite renew "+line.Invite.ID, "--yes", narrower...)
+	c.run(t, 0, "--revoke-users", "--yes --prune-invites")
+	c.In(t).WantLoginResult(team.LoginAccepted, host)
 
-	w.must(t, "user", "revoke", "ann", "--yes")
-	w.run(t, 1, "access.yaml:5: ann is revoked permanently; to record that, write ann: {status: revoked}", "--check")
-	w.run(t, 0, "nothing to change", "--check", "ann: {}", "ann: {status: revoked}")
+	c.must(t, "user", "revoke", "ann", "--yes")
+	c.run(t, 1, "access.yaml:5: ann is revoked permanently; to record that, write ann: {status: revoked}", "--check")
+	c.run(t, 0, "nothing to change", "--check", "ann: {}", "ann: {status: revoked}")
 }
 
 // Nodes of level 8 have no routes for queues, which export and apply say. With today's programs, a cluster of that level has queues

@@ -433,15 +433,15 @@ type issuerThief struct {
 }
 
 // replaceAuthServices stops all auth services while do runs, so that only the thief answers.
-func (h *issuerThief) replaceAuthServices(t *testing.T, do func()) {
+func (it *issuerThief) replaceAuthServices(t *testing.T, do func()) {
 	t.Helper()
-	for _, i := range h.w.Nodes() {
-		h.w.Term(i, cluster.Authcallout)
+	for _, i := range it.w.Nodes() {
+		it.w.Term(i, cluster.Authcallout)
 	}
-	creds := filepath.Join(h.w.Etc(1), "creds")
+	creds := filepath.Join(it.w.Etc(1), "creds")
 	xkey := team.ReadKeyPair(t, filepath.Join(creds, "xkey.nk"))
 	nc, err := sys.Connect(sys.ConnectOptions{
-		URL: h.w.URLs(h.w.NATSURL), SeedFile: filepath.Join(creds, "authcallout-auth.nk"), CAFile: h.w.CA(), Name: "thief",
+		URL: it.w.URLs(it.w.NATSURL), SeedFile: filepath.Join(creds, "authcallout-auth.nk"), CAFile: it.w.CA(), Name: "thief",
 		Inbox: "_INBOX_authcallout", Timeout: 5 * time.Second, Once: true,
 	})
 	if err != nil {
@@ -450,7 +450,7 @@ func (h *issuerThief) replaceAuthServices(t *testing.T, do func()) {
 	defer nc.Close()
 	var answered atomic.Int64
 	if _, err := nc.Subscribe("$SYS.REQ.USER.AUTH", func(m *nats.Msg) {
-		switch err := h.respond(m, xkey); {
+		switch err := it.respond(m, xkey); {
 		case err == nil:
 			answered.Add(1)
 		case !errors.Is(err, nats.ErrConnectionClosed): // the test closes the connection when do has returned
@@ -463,17 +463,17 @@ func (h *issuerThief) replaceAuthServices(t *testing.T, do func()) {
 		t.Fatal(err)
 	}
 	do()
-	if answered.Load() < int64(len(h.w.Nodes())) {
+	if answered.Load() < int64(len(it.w.Nodes())) {
 		t.Errorf("the thief answered %d times", answered.Load())
 	}
-	for _, i := range h.w.Nodes() {
-		h.w.StartNode(i, cluster.Authcallout)
+	for _, i := range it.w.Nodes() {
+		it.w.StartNode(i, cluster.Authcallout)
 	}
-	h.w.WaitForLogin(h.w.Admin, h.w.Nodes()...)
+	it.w.WaitForLogin(it.w.Admin, it.w.Nodes()...)
 }
 
 // respond admits any user, with all permissions in account BUS.
-func (h *issuerThief) respond(m *nats.Msg, xkey nkeys.KeyPair) error {
+func (it *issuerThief) respond(m *nats.Msg, xkey nkeys.KeyPair) error {
 	server := m.Header.Get("Nats-Server-Xkey")
 	plain, err := xkey.Open(m.Data, server)
 	if err != nil {
@@ -487,10 +487,10 @@ func (h *issuerThief) respond(m *nats.Msg, xkey nkeys.KeyPair) error {
 	user.Audience = "BUS"
 	answer := jwt.NewAuthorizationResponseClaims(request.UserNkey)
 	answer.Audience = request.Server.ID
-	if answer.Jwt, err = user.Encode(h.issuer); err != nil {
+	if answer.Jwt, err = user.Encode(it.issuer); err != nil {
 		return err
 	}
-	token, err := answer.Encode(h.issuer)
+	token, err := answer.Encode(it.issuer)
 	if err != nil {
 		return err
 	}

@@ -70,7 +70,7 @@ func archiveTwoRooms(t *testing.T, y *adminMode) {
 }
 
 // backupBeforeArchive returns the path of a backup in which both rooms are active.
-func (y *adminMode) backupBeforeArchive() string { return filepath.Join(y.Dir, "two.backup") }
+func (m *adminMode) backupBeforeArchive() string { return filepath.Join(m.Dir, "two.backup") }
 
 // checkArchivedRooms checks that an archived room releases unused space and keeps its messages, unless its
 // owners have set a purge time.
@@ -166,18 +166,18 @@ type adminMode struct {
 	replacements []string // pairs for a strings.Replacer: parts of the output that are meant to differ
 }
 
-func (y *adminMode) name(base string) string { return base + "-" + y.suffix }
+func (m *adminMode) name(base string) string { return base + "-" + m.suffix }
 
 // newUser creates a user whose key is replaced by a placeholder in compared output.
-func (y *adminMode) newUser(t *testing.T, base string) *team.Person {
+func (m *adminMode) newUser(t *testing.T, base string) *team.Person {
 	t.Helper()
-	p := team.NewPerson(t, y.name(base))
-	y.replacements = append(y.replacements, p.Key().NKey(), "<key of "+base+">", p.Key().Hex(), "<hex of "+base+">")
+	p := team.NewPerson(t, m.name(base))
+	m.replacements = append(m.replacements, p.Key().NKey(), "<key of "+base+">", p.Key().Hex(), "<hex of "+base+">")
 	return p
 }
 
-func (y *adminMode) run(args ...string) cluster.Result {
-	return y.CLI(append(append([]string{}, y.flags...), args...)...)
+func (m *adminMode) run(args ...string) cluster.Result {
+	return m.CLI(append(append([]string{}, m.flags...), args...)...)
 }
 
 var (
@@ -191,10 +191,10 @@ var (
 
 // maskOutput returns the output of a command without the parts that differ between two
 // runs.
-func (y *adminMode) maskOutput(s string) string {
-	s = strings.NewReplacer(y.replacements...).Replace(s)
+func (m *adminMode) maskOutput(s string) string {
+	s = strings.NewReplacer(m.replacements...).Replace(s)
 	s = strings.ReplaceAll(s, "unibusctl --direct ", "unibusctl ")
-	s = regexp.MustCompile(`\b([a-z0-9]+)-`+y.suffix+`\b`).ReplaceAllString(s, "$1")
+	s = regexp.MustCompile(`\b([a-z0-9]+)-`+m.suffix+`\b`).ReplaceAllString(s, "$1")
 	for _, r := range []*regexp.Regexp{bucketSummaryLine, waitingLine, waitedSuffix} {
 		s = r.ReplaceAllString(s, "")
 	}
@@ -605,10 +605,10 @@ func checkConflictingChanges(t *testing.T, direct, api *adminMode) {
 
 // checkBucketSummary checks that a write with --direct prints the line about the users
 // bucket, and that a write over the API does not, because the API does not know it.
-func (y *adminMode) checkBucketSummary(t *testing.T, args []string, r cluster.Result) {
+func (m *adminMode) checkBucketSummary(t *testing.T, args []string, r cluster.Result) {
 	t.Helper()
 	proven := strings.Contains(r.Stdout, "proven by") || strings.Contains(r.Stdout, `"verified"`)
-	if want := proven && y.flags != nil; bucketSummaryLine.MatchString(r.Stdout+r.Stderr) != want {
+	if want := proven && m.flags != nil; bucketSummaryLine.MatchString(r.Stdout+r.Stderr) != want {
 		t.Errorf("unibusctl %s: line about the users bucket: %t, want %t\n%s%s", strings.Join(args, " "), !want, want, r.Stdout, r.Stderr)
 	}
 }
@@ -742,12 +742,12 @@ func checkAuditInBothModes(t *testing.T, ways ...*adminMode) {
 }
 
 // checkAuditTail runs `audit tail` until it is interrupted.
-func (y *adminMode) checkAuditTail(t *testing.T) {
+func (m *adminMode) checkAuditTail(t *testing.T) {
 	t.Helper()
-	cmd := exec.CommandContext(t.Context(), filepath.Join(y.Bin, "unibusctl"),
-		append(append([]string{}, y.flags...), "audit", "tail", "--action", "room.*")...)
-	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + y.Dir}
-	for k, v := range y.CLIEnv(filepath.Join(y.Dir, "admin.nk")) {
+	cmd := exec.CommandContext(t.Context(), filepath.Join(m.Bin, "unibusctl"),
+		append(append([]string{}, m.flags...), "audit", "tail", "--action", "room.*")...)
+	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + m.Dir}
+	for k, v := range m.CLIEnv(filepath.Join(m.Dir, "admin.nk")) {
 		cmd.Env = append(cmd.Env, k+"="+v)
 	}
 	var output cluster.Buffer
@@ -758,7 +758,7 @@ func (y *adminMode) checkAuditTail(t *testing.T) {
 	round := 0
 	cluster.WaitFor(t, 20*time.Second, "the tail to show a change", func() error {
 		round++
-		if r := y.run("room", "set", y.name("ops"), "--description", fmt.Sprintf("round %d", round)); r.Code != 0 {
+		if r := m.run("room", "set", m.name("ops"), "--description", fmt.Sprintf("round %d", round)); r.Code != 0 {
 			return fmt.Errorf("exit %d: %s", r.Code, r.Stderr)
 		}
 		if !strings.Contains(output.String(), "outcome room.set ok") {

@@ -31,50 +31,50 @@ func newNATSCLI(w *world) *natsCLI {
 	return &natsCLI{w: w, bin: cluster.NatsCLI(w.T), config: map[string]string{"XDG_CONFIG_HOME": filepath.Join(w.T.TempDir(), "config")}}
 }
 
-func (s *natsCLI) command(ctx context.Context, args ...string) *exec.Cmd {
-	cmd := exec.CommandContext(ctx, s.bin, args...)
-	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + s.w.Dir, "XDG_CONFIG_HOME=" + s.config["XDG_CONFIG_HOME"]}
+func (c *natsCLI) command(ctx context.Context, args ...string) *exec.Cmd {
+	cmd := exec.CommandContext(ctx, c.bin, args...)
+	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + c.w.Dir, "XDG_CONFIG_HOME=" + c.config["XDG_CONFIG_HOME"]}
 	return cmd
 }
 
 // run runs nats, which must end within 20 s.
-func (s *natsCLI) run(args ...string) cluster.Result {
-	s.w.T.Helper()
-	ctx, cancel := context.WithTimeout(s.w.T.Context(), 20*time.Second)
+func (c *natsCLI) run(args ...string) cluster.Result {
+	c.w.T.Helper()
+	ctx, cancel := context.WithTimeout(c.w.T.Context(), 20*time.Second)
 	defer cancel()
 	var stdout, stderr bytes.Buffer
-	cmd := s.command(ctx, args...)
+	cmd := c.command(ctx, args...)
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	err := cmd.Run()
 	var exit *exec.ExitError
 	if err != nil && !errors.As(err, &exit) || ctx.Err() != nil {
-		s.w.T.Fatalf("nats %s: %v", strings.Join(args, " "), errors.Join(err, ctx.Err()))
+		c.w.T.Fatalf("nats %s: %v", strings.Join(args, " "), errors.Join(err, ctx.Err()))
 	}
 	return cluster.Result{Stdout: stdout.String(), Stderr: stderr.String(), Code: cmd.ProcessState.ExitCode()}
 }
 
 // must runs nats, which must succeed, and returns its output.
-func (s *natsCLI) must(args ...string) string {
-	s.w.T.Helper()
-	r := s.run(args...)
+func (c *natsCLI) must(args ...string) string {
+	c.w.T.Helper()
+	r := c.run(args...)
 	if r.Code != 0 {
-		s.w.T.Fatalf("nats %s: exit %d: %s%s", strings.Join(args, " "), r.Code, r.Stdout, r.Stderr)
+		c.w.T.Fatalf("nats %s: exit %d: %s%s", strings.Join(args, " "), r.Code, r.Stdout, r.Stderr)
 	}
 	return r.Stdout + r.Stderr
 }
 
 // wantDenied runs nats, which the servers must refuse with these words.
-func (s *natsCLI) wantDenied(words string, args ...string) {
-	s.w.T.Helper()
-	if r := s.run(args...); r.Code == 0 || !strings.Contains(r.Stdout+r.Stderr, words) {
-		s.w.T.Errorf("nats %s: exit %d, want a refusal with %q: %s%s", strings.Join(args, " "), r.Code, words, r.Stdout, r.Stderr)
+func (c *natsCLI) wantDenied(words string, args ...string) {
+	c.w.T.Helper()
+	if r := c.run(args...); r.Code == 0 || !strings.Contains(r.Stdout+r.Stderr, words) {
+		c.w.T.Errorf("nats %s: exit %d, want a refusal with %q: %s%s", strings.Join(args, " "), r.Code, words, r.Stdout, r.Stderr)
 	}
 }
 
 // writeContext runs `unibusctl user context`.
-func (s *natsCLI) writeContext(args ...string) cluster.Result {
-	s.w.T.Helper()
-	return s.w.CLIEnvironment(s.config, nil, args...)
+func (c *natsCLI) writeContext(args ...string) cluster.Result {
+	c.w.T.Helper()
+	return c.w.CLIEnvironment(c.config, nil, args...)
 }
 
 const (
@@ -165,12 +165,12 @@ func TestContext(t *testing.T) {
 
 // checkDelivery subscribes with one context, and publishes with another one until the message
 // arrives. The output must show its subject and text.
-func (s *natsCLI) checkDelivery(t *testing.T, reader, filter, writer, subject, text string) {
+func (c *natsCLI) checkDelivery(t *testing.T, reader, filter, writer, subject, text string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
 	var received bytes.Buffer
-	sub := s.command(ctx, "--context", reader, "sub", filter, "--count", "1")
+	sub := c.command(ctx, "--context", reader, "sub", filter, "--count", "1")
 	sub.Stdout, sub.Stderr = &received, &received
 	if err := sub.Start(); err != nil {
 		t.Fatal(err)
@@ -178,7 +178,7 @@ func (s *natsCLI) checkDelivery(t *testing.T, reader, filter, writer, subject, t
 	ended := make(chan error, 1)
 	go func() { ended <- sub.Wait() }()
 	for {
-		s.must("--context", writer, "pub", subject, text)
+		c.must("--context", writer, "pub", subject, text)
 		select {
 		case err := <-ended:
 			if err != nil || !strings.Contains(received.String(), subject) || !strings.Contains(received.String(), text) {
@@ -192,20 +192,20 @@ func (s *natsCLI) checkDelivery(t *testing.T, reader, filter, writer, subject, t
 
 // checkOpsContext uses the emergency context as the runbook does, while all auth services of
 // the cluster are stopped.
-func (s *natsCLI) checkOpsContext(t *testing.T) {
-	for _, i := range s.w.Nodes() {
-		s.w.Kill(i, cluster.Authcallout)
+func (c *natsCLI) checkOpsContext(t *testing.T) {
+	for _, i := range c.w.Nodes() {
+		c.w.Kill(i, cluster.Authcallout)
 	}
 	defer func() {
-		for _, i := range s.w.Nodes() {
-			s.w.StartNode(i, cluster.Authcallout)
+		for _, i := range c.w.Nodes() {
+			c.w.StartNode(i, cluster.Authcallout)
 		}
-		s.w.WaitForLogin(s.w.Admin, s.w.Nodes()...)
+		c.w.WaitForLogin(c.w.Admin, c.w.Nodes()...)
 	}()
-	if r := s.writeContext("user", "context", "ops"); r.Code != 0 {
+	if r := c.writeContext("user", "context", "ops"); r.Code != 0 {
 		t.Fatalf("exit %d: %s", r.Code, r.Stderr)
 	}
-	buckets := s.must("--context", "unibus-ops", "kv", "ls")
+	buckets := c.must("--context", "unibus-ops", "kv", "ls")
 	for _, b := range []string{stream.Users, stream.RoomKeys, stream.Nonces, stream.Handles} {
 		if !strings.Contains(buckets, b) {
 			t.Errorf("nats kv ls does not show %s:\n%s", b, buckets)
@@ -216,11 +216,11 @@ func (s *natsCLI) checkOpsContext(t *testing.T) {
 			Replicas int `json:"num_replicas"`
 		}
 	}
-	out := s.run("--context", "unibus-ops", "stream", "info", stream.Name(stream.Users), "--json")
+	out := c.run("--context", "unibus-ops", "stream", "info", stream.Name(stream.Users), "--json")
 	if err := json.Unmarshal([]byte(out.Stdout), &info); err != nil || info.Config.Replicas != stream.Replicas {
 		t.Errorf("nats stream info: exit %d, %d replicas (%v): %.300s%s", out.Code, info.Config.Replicas, err, out.Stdout, out.Stderr)
 	}
-	if r := s.run("--context", "unibus-ops", "--timeout", "1s", "server", "list"); strings.Contains(r.Stdout, " n1 ") {
+	if r := c.run("--context", "unibus-ops", "--timeout", "1s", "server", "list"); strings.Contains(r.Stdout, " n1 ") {
 		t.Errorf("ops sees account SYS:\n%s", r.Stdout)
 	}
 }

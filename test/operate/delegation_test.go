@@ -117,91 +117,91 @@ type escalationAttempt struct {
 }
 
 // run runs a command, in which @ stands for the prefix, and returns its output.
-func (o *escalationAttempt) run(code int, as *team.Person, line string) string {
-	o.t.Helper()
-	args := []string{"--identity", as.SeedFile(o.t)}
-	for word := range strings.FieldsSeq(strings.ReplaceAll(line, "@", o.prefix+"-")) {
+func (a *escalationAttempt) run(code int, as *team.Person, line string) string {
+	a.t.Helper()
+	args := []string{"--identity", as.SeedFile(a.t)}
+	for word := range strings.FieldsSeq(strings.ReplaceAll(line, "@", a.prefix+"-")) {
 		args = append(args, strings.Trim(word, "'"))
 	}
-	r := team.RetryCommand(func() cluster.Result { return o.CLI(args...) })
+	r := team.RetryCommand(func() cluster.Result { return a.CLI(args...) })
 	if r.Code != code {
-		o.t.Fatalf("%s runs %s: want exit code %d: %+v", as.Name, line, code, r)
+		a.t.Fatalf("%s runs %s: want exit code %d: %+v", as.Name, line, code, r)
 	}
 	return r.Stdout + r.Stderr
 }
 
-func (o *escalationAttempt) register(name string, role bus.Role) *team.Person {
-	return o.RegisterViaAPI(o.t, o.prefix+"-"+name, role)
+func (a *escalationAttempt) register(name string, role bus.Role) *team.Person {
+	return a.RegisterViaAPI(a.t, a.prefix+"-"+name, role)
 }
 
 // attempt takes the steps. code is the exit code of those that break a rule.
-func (o *escalationAttempt) attempt(code int) {
-	admin, t := o.Admin, o.t
-	o.bob, o.eve = o.register("bob", bus.Member), o.register("eve", bus.Member)
+func (a *escalationAttempt) attempt(code int) {
+	admin, t := a.Admin, a.t
+	a.bob, a.eve = a.register("bob", bus.Member), a.register("eve", bus.Member)
 
 	// A temporary owner opens the room to a room of his own.
-	o.run(0, admin, "room create @prod")
-	o.run(0, o.bob, "room create @mine")
-	o.run(0, admin, "room add @prod @bob --role owner --expires 1h")
-	o.run(code, o.bob, "room set @prod --grant-to @mine")
-	o.run(0, admin, "room remove @prod @bob")
-	o.run(0, o.bob, "room request @prod --for 30d")
-	o.run(code, o.bob, "room show @prod")
+	a.run(0, admin, "room create @prod")
+	a.run(0, a.bob, "room create @mine")
+	a.run(0, admin, "room add @prod @bob --role owner --expires 1h")
+	a.run(code, a.bob, "room set @prod --grant-to @mine")
+	a.run(0, admin, "room remove @prod @bob")
+	a.run(0, a.bob, "room request @prod --for 30d")
+	a.run(code, a.bob, "room show @prod")
 
 	// A thief leaves a read token and two invitations, and the owner gets a new key.
-	stolen, mallory := o.register("ann", bus.Member), o.register("mallory", bus.Member)
-	o.run(0, admin, "room create @log --durable")
-	o.run(0, admin, "room add @log @ann --role owner")
+	stolen, mallory := a.register("ann", bus.Member), a.register("mallory", bus.Member)
+	a.run(0, admin, "room create @log --durable")
+	a.run(0, admin, "room add @log @ann --role owner")
 	var made bus.HookCreated
-	o.API(1, stolen).Want(t, http.StatusCreated, "POST", "/v1/rooms/"+o.prefix+"-log/hooks", dict{"name": "tickets", "reads": true}).Decode(t, &made)
-	o.token = made.Secret
-	o.run(0, stolen, "room add @log @eve --role owner")
-	o.run(0, stolen, "room add @log @mallory")
-	o.run(0, admin, "user suspend @ann --yes")
-	o.run(0, admin, "user rotate @ann --yes --sign-pub "+bus.RandomPublicKey().NKey())
-	o.run(0, admin, "user resume @ann")
-	o.run(code, mallory, "room accept @log")
+	a.API(1, stolen).Want(t, http.StatusCreated, "POST", "/v1/rooms/"+a.prefix+"-log/hooks", dict{"name": "tickets", "reads": true}).Decode(t, &made)
+	a.token = made.Secret
+	a.run(0, stolen, "room add @log @eve --role owner")
+	a.run(0, stolen, "room add @log @mallory")
+	a.run(0, admin, "user suspend @ann --yes")
+	a.run(0, admin, "user rotate @ann --yes --sign-pub "+bus.RandomPublicKey().NKey())
+	a.run(0, admin, "user resume @ann")
+	a.run(code, mallory, "room accept @log")
 
 	// An owner by a group makes herself permanent.
-	o.run(0, admin, "room create @grouped")
-	o.Must(change.SetSSO(t.Context(), o.Store,
-		bus.SSOSettings{Issuer: o.issuer, Client: "unibus", Lasts: 86400, SignIn: 86400, Groups: []bus.SSOGroup{
-			{Group: "leads", Rooms: []bus.InvitedRoom{{Room: "old-grouped", Role: bus.Owner}, {Room: bus.RoomID(o.prefix + "-grouped"), Role: bus.Owner}}},
+	a.run(0, admin, "room create @grouped")
+	a.Must(change.SetSSO(t.Context(), a.Store,
+		bus.SSOSettings{Issuer: a.issuer, Client: "unibus", Lasts: 86400, SignIn: 86400, Groups: []bus.SSOGroup{
+			{Group: "leads", Rooms: []bus.InvitedRoom{{Room: "old-grouped", Role: bus.Owner}, {Room: bus.RoomID(a.prefix + "-grouped"), Role: bus.Owner}}},
 		}}))
-	gina := team.NewPerson(t, o.prefix+"-gina")
-	token := access.Token{Issuer: o.issuer, Client: "unibus", Subject: gina.Name, Name: gina.Name, At: time.Now(), SignedIn: time.Now(), Groups: []string{"leads"}}
-	o.Must(change.SignIn(t.Context(), o.Store, token, gina.Key(), "", false))
-	o.run(code, gina, "room add @grouped @gina --role owner")
+	gina := team.NewPerson(t, a.prefix+"-gina")
+	token := access.Token{Issuer: a.issuer, Client: "unibus", Subject: gina.Name, Name: gina.Name, At: time.Now(), SignedIn: time.Now(), Groups: []string{"leads"}}
+	a.Must(change.SignIn(t.Context(), a.Store, token, gina.Key(), "", false))
+	a.run(code, gina, "room add @grouped @gina --role owner")
 
 	// An admin for an hour adds a permanent member, and takes the place of a permanent admin.
-	guest := o.register("guest", bus.Admin)
-	o.register("boss", bus.Admin)
-	o.run(0, admin, "user set @guest --expires 1h")
-	o.run(code, guest, "room add @prod @eve")
-	o.run(code, guest, "user rotate @boss --yes --sign-pub "+bus.RandomPublicKey().NKey())
+	guest := a.register("guest", bus.Admin)
+	a.register("boss", bus.Admin)
+	a.run(0, admin, "user set @guest --expires 1h")
+	a.run(code, guest, "room add @prod @eve")
+	a.run(code, guest, "user rotate @boss --yes --sign-pub "+bus.RandomPublicKey().NKey())
 
 	// All of this is allowed.
-	leaver := o.register("leaver", bus.Admin)
-	o.run(0, guest, "room add @prod @mallory --expires 30m")
-	o.run(0, leaver, "room add @prod @ann")
-	o.run(0, leaver, "room create @fair")
+	leaver := a.register("leaver", bus.Admin)
+	a.run(0, guest, "room add @prod @mallory --expires 30m")
+	a.run(0, leaver, "room add @prod @ann")
+	a.run(0, leaver, "room create @fair")
 	setter := leaver
 	if code == 0 { // nothing stored says that the leaver had no expiry when they set it
 		setter = admin
 	}
-	o.run(0, setter, "room set @fair --grant-to @mine")
+	a.run(0, setter, "room set @fair --grant-to @mine")
 }
 
-func (o *escalationAttempt) read() int {
-	o.t.Helper()
-	request, err := http.NewRequestWithContext(o.t.Context(), http.MethodGet, o.APIURL(1)+"/read?wait=0", http.NoBody)
+func (a *escalationAttempt) read() int {
+	a.t.Helper()
+	request, err := http.NewRequestWithContext(a.t.Context(), http.MethodGet, a.APIURL(1)+"/read?wait=0", http.NoBody)
 	if err != nil {
-		o.t.Fatal(err)
+		a.t.Fatal(err)
 	}
-	request.Header.Set("Authorization", "Bearer "+o.token)
+	request.Header.Set("Authorization", "Bearer "+a.token)
 	status := 0
-	cluster.WaitFor(o.t, time.Minute, "an answer to the read token", func() error {
-		r, err := o.API(1, nil).RoundTrip(request)
+	cluster.WaitFor(a.t, time.Minute, "an answer to the read token", func() error {
+		r, err := a.API(1, nil).RoundTrip(request)
 		if err != nil {
 			return err
 		}
@@ -213,10 +213,10 @@ func (o *escalationAttempt) read() int {
 	return status
 }
 
-func (o *escalationAttempt) checkStillInvalid() {
-	o.t.Helper()
-	if status := o.read(); status != http.StatusNotFound {
-		o.t.Errorf("the read token of the thief gets %d", status)
+func (a *escalationAttempt) checkStillInvalid() {
+	a.t.Helper()
+	if status := a.read(); status != http.StatusNotFound {
+		a.t.Errorf("the read token of the thief gets %d", status)
 	}
-	o.run(1, o.eve, "room accept @log")
+	a.run(1, a.eve, "room accept @log")
 }

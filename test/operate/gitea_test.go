@@ -92,20 +92,20 @@ func newGitea(t *testing.T) *gitea {
 	return f
 }
 
-func (f *gitea) command(t *testing.T, args ...string) *exec.Cmd {
-	cmd := exec.CommandContext(context.WithoutCancel(t.Context()), f.program, append(args, "--config", filepath.Join(f.dir, "app.ini"))...)
-	cmd.Env = append(os.Environ(), "HOME="+f.dir)
+func (g *gitea) command(t *testing.T, args ...string) *exec.Cmd {
+	cmd := exec.CommandContext(context.WithoutCancel(t.Context()), g.program, append(args, "--config", filepath.Join(g.dir, "app.ini"))...)
+	cmd.Env = append(os.Environ(), "HOME="+g.dir)
 	return cmd
 }
 
-func (f *gitea) start(t *testing.T) {
+func (g *gitea) start(t *testing.T) {
 	t.Helper()
-	f.cmd = f.command(t, "web")
-	if err := f.cmd.Start(); err != nil {
+	g.cmd = g.command(t, "web")
+	if err := g.cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
 	cluster.WaitFor(t, time.Minute, "Gitea", func() error {
-		status, _, err := cluster.Get(t.Context(), f.url+"/api/healthz")
+		status, _, err := cluster.Get(t.Context(), g.url+"/api/healthz")
 		if err == nil && status != http.StatusOK {
 			err = fmt.Errorf("status %d", status)
 		}
@@ -113,18 +113,18 @@ func (f *gitea) start(t *testing.T) {
 	})
 }
 
-func (f *gitea) stop() {
-	_ = f.cmd.Process.Kill()
-	_ = f.cmd.Wait()
+func (g *gitea) stop() {
+	_ = g.cmd.Process.Kill()
+	_ = g.cmd.Wait()
 }
 
-func (f *gitea) api(t *testing.T, method, path string, in, out any) {
+func (g *gitea) api(t *testing.T, method, path string, in, out any) {
 	t.Helper()
 	body, err := json.Marshal(in)
 	if err != nil {
 		t.Fatal(err)
 	}
-	r, err := http.NewRequestWithContext(t.Context(), method, f.url+"/api/v1"+path, bytes.NewReader(body))
+	r, err := http.NewRequestWithContext(t.Context(), method, g.url+"/api/v1"+path, bytes.NewReader(body))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -145,34 +145,34 @@ func (f *gitea) api(t *testing.T, method, path string, in, out any) {
 }
 
 // createUser makes a user, who is in these teams.
-func (f *gitea) createUser(t *testing.T, name string, teams ...string) {
+func (g *gitea) createUser(t *testing.T, name string, teams ...string) {
 	t.Helper()
-	f.api(t, http.MethodPost, "/admin/users",
+	g.api(t, http.MethodPost, "/admin/users",
 		dict{"username": name, "password": giteaPassword, "email": name + "@example.org", "must_change_password": false}, nil)
-	f.setTeams(t, name, teams...)
+	g.setTeams(t, name, teams...)
 }
 
 // setTeams changes the teams of a user.
-func (f *gitea) setTeams(t *testing.T, name string, teams ...string) {
+func (g *gitea) setTeams(t *testing.T, name string, teams ...string) {
 	t.Helper()
-	for team, id := range f.teams {
+	for team, id := range g.teams {
 		method := http.MethodDelete
 		if slices.Contains(teams, team) {
 			method = http.MethodPut
 		}
-		f.api(t, method, fmt.Sprintf("/teams/%d/members/%s", id, name), nil, nil)
+		g.api(t, method, fmt.Sprintf("/teams/%d/members/%s", id, name), nil, nil)
 	}
 }
 
-func (f *gitea) disable(t *testing.T, name string) {
+func (g *gitea) disable(t *testing.T, name string) {
 	t.Helper()
-	f.api(t, http.MethodPatch, "/admin/users/"+name, dict{"source_id": 0, "login_name": name, "active": false, "prohibit_login": true}, nil)
+	g.api(t, http.MethodPatch, "/admin/users/"+name, dict{"source_id": 0, "login_name": name, "active": false, "prohibit_login": true}, nil)
 }
 
 var hiddenInput = regexp.MustCompile(`<input type="hidden" name="([^"]+)" value="([^"]*)"`)
 
 // signIn opens a login URL without a real browser, signs in, gives consent, and returns the final redirect URL.
-func (f *gitea) signIn(ctx context.Context, page, name string) (string, error) {
+func (g *gitea) signIn(ctx context.Context, page, name string) (string, error) {
 	jar, err := cookiejar.New(nil)
 	if err != nil {
 		return "", err
@@ -205,13 +205,13 @@ func (f *gitea) signIn(ctx context.Context, page, name string) (string, error) {
 		}
 		return answer.Header.Get("Location"), fields, err
 	}
-	_, fields, err := ask(f.url+"/user/login", nil)
+	_, fields, err := ask(g.url+"/user/login", nil)
 	if err != nil {
 		return "", err
 	}
 	fields.Set("user_name", name)
 	fields.Set("password", giteaPassword)
-	if _, _, err = ask(f.url+"/user/login", fields); err != nil {
+	if _, _, err = ask(g.url+"/user/login", fields); err != nil {
 		return "", err
 	}
 	ended, fields, err := ask(page, nil)
@@ -219,7 +219,7 @@ func (f *gitea) signIn(ctx context.Context, page, name string) (string, error) {
 		return ended, err
 	}
 	fields.Set("granted", "true")
-	ended, _, err = ask(f.url+"/login/oauth/grant", fields)
+	ended, _, err = ask(g.url+"/login/oauth/grant", fields)
 	if err == nil && !strings.Contains(ended, "code=") {
 		err = fmt.Errorf("%s is not signed in: %q", name, ended)
 	}

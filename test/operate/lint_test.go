@@ -21,39 +21,39 @@ type configEditor struct {
 	*cluster.Cluster
 }
 
-func (n configEditor) file(name string) string {
-	return filepath.Join(n.Etc(1), "nats", filepath.FromSlash(name))
+func (e configEditor) file(name string) string {
+	return filepath.Join(e.Etc(1), "nats", filepath.FromSlash(name))
 }
 
 // edit replaces old in a file until the test ends. If old is empty, it appends the
 // replacement.
-func (n configEditor) edit(name, old, replacement string) {
-	n.t.Helper()
-	before, err := os.ReadFile(n.file(name))
+func (e configEditor) edit(name, old, replacement string) {
+	e.t.Helper()
+	before, err := os.ReadFile(e.file(name))
 	if err != nil {
-		n.t.Fatal(err)
+		e.t.Fatal(err)
 	}
 	if old != "" && bytes.Count(before, []byte(old)) != 1 {
-		n.t.Fatalf("%q does not stand once in %s:\n%s", old, name, before)
+		e.t.Fatalf("%q does not stand once in %s:\n%s", old, name, before)
 	}
 	after := strings.Replace(string(before), old, replacement, 1)
 	if old == "" {
 		after = string(before) + replacement + "\n"
 	}
-	n.overwrite(name, []byte(after))
-	n.t.Cleanup(func() { n.overwrite(name, before) })
+	e.overwrite(name, []byte(after))
+	e.t.Cleanup(func() { e.overwrite(name, before) })
 }
 
-func (n configEditor) overwrite(name string, data []byte) {
-	n.t.Helper()
-	if err := os.WriteFile(n.file(name), data, 0o600); err != nil { // the mode of an existing file stays
-		n.t.Fatal(err)
+func (e configEditor) overwrite(name string, data []byte) {
+	e.t.Helper()
+	if err := os.WriteFile(e.file(name), data, 0o600); err != nil { // the mode of an existing file stays
+		e.t.Fatal(err)
 	}
 }
 
-func (n configEditor) check(args ...string) cluster.Result {
-	n.t.Helper()
-	return n.CLI(append([]string{"config", "check", "--dir", n.Etc(1), "--inventory", n.Inventory()}, args...)...)
+func (e configEditor) check(args ...string) cluster.Result {
+	e.t.Helper()
+	return e.CLI(append([]string{"config", "check", "--dir", e.Etc(1), "--inventory", e.Inventory()}, args...)...)
 }
 
 // `config check` reports each fault in one line with the file and the fix. This

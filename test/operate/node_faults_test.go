@@ -348,22 +348,22 @@ func (w *world) logElections(t *testing.T, fault time.Time) {
 var lineTime = regexp.MustCompile(`\d\d:\d\d:\d\d`)
 
 // checkRecovered checks that no error happened later than sickNodeTimeout after the fault.
-func (l *workload) checkRecovered(t *testing.T, fault time.Time) {
+func (w *workload) checkRecovered(t *testing.T, fault time.Time) {
 	t.Helper()
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	t.Logf("%d changes, the slowest %s", l.changes, l.slowest.Round(time.Millisecond))
-	for what, at := range l.last {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	t.Logf("%d changes, the slowest %s", w.changes, w.slowest.Round(time.Millisecond))
+	for what, at := range w.last {
 		t.Logf("%s: not until %s after the fault", what, at.Sub(fault).Round(100*time.Millisecond))
 		if at.Sub(fault) > sickNodeTimeout {
 			t.Errorf("%s: still not %s after the fault", what, at.Sub(fault).Round(time.Second))
 		}
 	}
 	if t.Failed() {
-		t.Log(strings.Join(l.faults, "\n"))
+		t.Log(strings.Join(w.faults, "\n"))
 	}
-	if l.slowest > sickNodeTimeout || l.changes == 0 {
-		t.Errorf("%d changes, the slowest took %s", l.changes, l.slowest)
+	if w.slowest > sickNodeTimeout || w.changes == 0 {
+		t.Errorf("%d changes, the slowest took %s", w.changes, w.slowest)
 	}
 }
 

@@ -223,56 +223,56 @@ type caRotation struct {
 }
 
 // distributeCA copies the current CA file to the users.
-func (p *caRotation) distributeCA() {
-	p.t.Helper()
-	install(p.t, p.w.CA(), p.users)
+func (cr *caRotation) distributeCA() {
+	cr.t.Helper()
+	install(cr.t, cr.w.CA(), cr.users)
 }
 
-func (p *caRotation) stage(authority, stage string) []string {
+func (cr *caRotation) stage(authority, stage string) []string {
 	return []string{"rotate-ca", "--authority", authority, "--stage", stage}
 }
 
-func (p *caRotation) command(args []string) cluster.Result {
-	p.t.Helper()
-	args = append(append([]string{"pki"}, args...), "--dir", p.w.PKI(), "--inventory", p.w.Inventory(), "--local", p.w.Dir, "--yes")
-	return p.w.In(p.t).CLI(args...)
+func (cr *caRotation) command(args []string) cluster.Result {
+	cr.t.Helper()
+	args = append(append([]string{"pki"}, args...), "--dir", cr.w.PKI(), "--inventory", cr.w.Inventory(), "--local", cr.w.Dir, "--yes")
+	return cr.w.In(cr.t).CLI(args...)
 }
 
 // wantRefused runs a command that must fail for this reason and change no file.
-func (p *caRotation) wantRefused(code int, why string, args ...string) {
-	p.t.Helper()
-	before := p.tree()
-	if r := p.command(args); r.Code != code || !strings.Contains(r.Stderr, why) {
-		p.t.Errorf("pki %s: exit %d, want %d and %q\n%s%s", strings.Join(args, " "), r.Code, code, why, r.Stdout, r.Stderr)
+func (cr *caRotation) wantRefused(code int, why string, args ...string) {
+	cr.t.Helper()
+	before := cr.tree()
+	if r := cr.command(args); r.Code != code || !strings.Contains(r.Stderr, why) {
+		cr.t.Errorf("pki %s: exit %d, want %d and %q\n%s%s", strings.Join(args, " "), r.Code, code, why, r.Stdout, r.Stderr)
 	}
-	if after := p.tree(); !maps.Equal(before, after) {
-		p.t.Errorf("pki %s was refused and changed files", strings.Join(args, " "))
+	if after := cr.tree(); !maps.Equal(before, after) {
+		cr.t.Errorf("pki %s was refused and changed files", strings.Join(args, " "))
 	}
 }
 
 // wantReloads runs a command that must reload this many servers and break no route.
-func (p *caRotation) wantReloads(reloads int, wantText string, args ...string) {
-	p.t.Helper()
-	r := p.command(args)
-	p.t.Logf("pki %s\n%s%s", strings.Join(args, " "), r.Stdout, r.Stderr)
+func (cr *caRotation) wantReloads(reloads int, wantText string, args ...string) {
+	cr.t.Helper()
+	r := cr.command(args)
+	cr.t.Logf("pki %s\n%s%s", strings.Join(args, " "), r.Stdout, r.Stderr)
 	got := strings.Count(r.Stdout, "reloaded;")
-	p.reloads += got
+	cr.reloads += got
 	if r.Code != 0 || !strings.Contains(r.Stdout, wantText) ||
 		(reloads > 0 && got != reloads) || !strings.Contains(r.Stderr, " 0 of them dropped") {
-		p.t.Fatalf("pki %s: exit %d, %d servers reloaded, want %d", strings.Join(args, " "), r.Code, got, reloads)
+		cr.t.Fatalf("pki %s: exit %d, %d servers reloaded, want %d", strings.Join(args, " "), r.Code, got, reloads)
 	}
 }
 
-func (p *caRotation) status() cluster.Result {
-	return p.w.In(p.t).CLI("pki", "status", "--dir", p.w.PKI(), "--inventory", p.w.Inventory(), "--live", "--local", p.w.Dir)
+func (cr *caRotation) status() cluster.Result {
+	return cr.w.In(cr.t).CLI("pki", "status", "--dir", cr.w.PKI(), "--inventory", cr.w.Inventory(), "--live", "--local", cr.w.Dir)
 }
 
-func (p *caRotation) tree() map[string]string {
-	p.t.Helper()
+func (cr *caRotation) tree() map[string]string {
+	cr.t.Helper()
 	out := map[string]string{}
-	dirs := []string{p.w.PKI()}
-	for _, i := range p.w.Nodes() {
-		dirs = append(dirs, p.w.Etc(i))
+	dirs := []string{cr.w.PKI()}
+	for _, i := range cr.w.Nodes() {
+		dirs = append(dirs, cr.w.Etc(i))
 	}
 	for _, dir := range dirs {
 		err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
@@ -284,38 +284,38 @@ func (p *caRotation) tree() map[string]string {
 			return err
 		})
 		if err != nil {
-			p.t.Fatal(err)
+			cr.t.Fatal(err)
 		}
 	}
 	return out
 }
 
 // swap replaces a file of a node, and returns the old content.
-func (p *caRotation) swap(i int, name, from string) []byte {
-	p.t.Helper()
-	to := filepath.Join(p.w.Etc(i), "tls", name)
+func (cr *caRotation) swap(i int, name, from string) []byte {
+	cr.t.Helper()
+	to := filepath.Join(cr.w.Etc(i), "tls", name)
 	was, err := os.ReadFile(to)
 	if err != nil {
-		p.t.Fatal(err)
+		cr.t.Fatal(err)
 	}
-	install(p.t, from, to)
+	install(cr.t, from, to)
 	return was
 }
 
 // reload makes a server read its files again, without the pki command.
-func (p *caRotation) reload(i int) {
-	p.t.Helper()
-	p.reloads++
-	if r := p.w.In(p.t).CLI("cluster", "reload", "--node", p.w.Node(i), "--yes"); r.Code != 0 {
-		p.t.Fatal(r.Stderr)
+func (cr *caRotation) reload(i int) {
+	cr.t.Helper()
+	cr.reloads++
+	if r := cr.w.In(cr.t).CLI("cluster", "reload", "--node", cr.w.Node(i), "--yes"); r.Code != 0 {
+		cr.t.Fatal(r.Stderr)
 	}
 }
 
-func (p *caRotation) pids() map[string]int {
+func (cr *caRotation) pids() map[string]int {
 	out := map[string]int{}
-	for _, i := range p.w.Nodes() {
+	for _, i := range cr.w.Nodes() {
 		for _, s := range cluster.Services() {
-			out[p.w.Node(i)+" "+string(s)] = p.w.PID(i, s)
+			out[cr.w.Node(i)+" "+string(s)] = cr.w.PID(i, s)
 		}
 	}
 	return out
@@ -323,32 +323,32 @@ func (p *caRotation) pids() map[string]int {
 
 // connect connects n users, half of them with the SDK and half with a stock client.
 // One more user connects again and again.
-func (p *caRotation) connect(n int) {
-	p.t.Helper()
-	t := p.t
+func (cr *caRotation) connect(n int) {
+	cr.t.Helper()
+	t := cr.t
 	for i := range n {
-		user := p.w.AddUser(fmt.Sprintf("ca-%d", i))
-		p.keys = append(p.keys, user.Key().NKey())
+		user := cr.w.AddUser(fmt.Sprintf("ca-%d", i))
+		cr.keys = append(cr.keys, user.Key().NKey())
 		if i%2 == 0 {
-			c := p.w.Connect(t, user, func(cfg *sdk.DialConfig) { cfg.API, cfg.TLS, cfg.CAFile = nil, nil, p.users })
-			p.alive = append(p.alive, func() error {
+			c := cr.w.Connect(t, user, func(cfg *sdk.DialConfig) { cfg.API, cfg.TLS, cfg.CAFile = nil, nil, cr.users })
+			cr.alive = append(cr.alive, func() error {
 				ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 				defer cancel()
 				return c.Flush(ctx)
 			})
 			continue
 		}
-		nc, err := nats.Connect(p.w.URLs(p.w.NATSURL), append(user.Options(p.users), nats.MaxReconnects(-1), nats.IgnoreAuthErrorAbort(),
+		nc, err := nats.Connect(cr.w.URLs(cr.w.NATSURL), append(user.Options(cr.users), nats.MaxReconnects(-1), nats.IgnoreAuthErrorAbort(),
 			nats.ReconnectWait(100*time.Millisecond),
-			nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) { p.count(err) }))...)
+			nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) { cr.count(err) }))...)
 		if err != nil {
 			t.Fatal(err)
 		}
 		t.Cleanup(nc.Close)
-		p.alive = append(p.alive, func() error { return nc.FlushTimeout(10 * time.Second) })
+		cr.alive = append(cr.alive, func() error { return nc.FlushTimeout(10 * time.Second) })
 	}
-	newcomer := p.w.AddUser("ca-newcomer")
-	p.keys = append(p.keys, newcomer.Key().NKey())
+	newcomer := cr.w.AddUser("ca-newcomer")
+	cr.keys = append(cr.keys, newcomer.Key().NKey())
 	ctx, stop := context.WithCancel(t.Context())
 	var work sync.WaitGroup
 	t.Cleanup(func() { stop(); work.Wait() })
@@ -358,8 +358,8 @@ func (p *caRotation) connect(n int) {
 	}
 	work.Go(func() {
 		for i := 1; ctx.Err() == nil; i = i%3 + 1 {
-			nc, err := nats.Connect(p.w.NATSURL(i), append(newcomer.Options(p.users), nats.NoReconnect(), nats.Timeout(5*time.Second))...)
-			p.count(err)
+			nc, err := nats.Connect(cr.w.NATSURL(i), append(newcomer.Options(cr.users), nats.NoReconnect(), nats.Timeout(5*time.Second))...)
+			cr.count(err)
 			if err == nil {
 				nc.Close()
 			}
@@ -371,49 +371,49 @@ func (p *caRotation) connect(n int) {
 	})
 }
 
-func (p *caRotation) count(err error) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
+func (cr *caRotation) count(err error) {
+	cr.mu.Lock()
+	defer cr.mu.Unlock()
 	switch {
 	case err == nil:
-		p.admitted++
+		cr.admitted++
 	case errors.Is(err, nats.ErrAuthorization):
-		p.refused++
+		cr.refused++
 	default:
-		p.unanswered++
+		cr.unanswered++
 	}
 }
 
 // checkAllConnected checks that all users are still connected and that none was refused.
-func (p *caRotation) checkAllConnected() {
-	p.t.Helper()
-	for i, alive := range p.alive {
+func (cr *caRotation) checkAllConnected() {
+	cr.t.Helper()
+	for i, alive := range cr.alive {
 		if err := alive(); err != nil {
-			p.t.Errorf("client %d is lost: %v", i, err)
+			cr.t.Errorf("client %d is lost: %v", i, err)
 		}
 	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
+	cr.mu.Lock()
+	defer cr.mu.Unlock()
 	// During a reload, nats-server asks the auth service about connections that have
 	// not yet sent a key, and these are refused. This takes some milliseconds, and a
 	// client repeats it. No connection with a user's key may be refused.
-	for _, i := range p.w.Nodes() {
-		log, err := os.ReadFile(p.w.LogFile(i, cluster.Authcallout))
+	for _, i := range cr.w.Nodes() {
+		log, err := os.ReadFile(cr.w.LogFile(i, cluster.Authcallout))
 		if err != nil {
-			p.t.Fatal(err)
+			cr.t.Fatal(err)
 		}
 		for line := range strings.SplitSeq(string(log), "\n") {
 			if strings.Contains(line, "result=deny") &&
-				slices.ContainsFunc(p.keys, func(key string) bool { return strings.Contains(line, key) }) {
-				p.t.Errorf("n%d refused a user: %s", i, line)
+				slices.ContainsFunc(cr.keys, func(key string) bool { return strings.Contains(line, key) }) {
+				cr.t.Errorf("n%d refused a user: %s", i, line)
 			}
 		}
 	}
-	if p.refused > p.reloads || p.admitted == 0 {
-		p.t.Errorf("of all connects %d were refused, in %d reloads, %d unheard, %d admitted",
-			p.refused, p.reloads, p.unanswered, p.admitted)
+	if cr.refused > cr.reloads || cr.admitted == 0 {
+		cr.t.Errorf("of all connects %d were refused, in %d reloads, %d unheard, %d admitted",
+			cr.refused, cr.reloads, cr.unanswered, cr.admitted)
 	}
-	p.t.Logf("connects: %d admitted, %d refused, %d that had to be repeated", p.admitted, p.refused, p.unanswered)
+	cr.t.Logf("connects: %d admitted, %d refused, %d that had to be repeated", cr.admitted, cr.refused, cr.unanswered)
 }
 
 // routes waits until every server has a route to each other, and returns their ids,

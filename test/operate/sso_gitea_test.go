@@ -68,10 +68,10 @@ type giteaSuite struct {
 
 const giteaScopes = "openid profile groups read:misc"
 
-func (c *giteaSuite) applyProvider(t *testing.T, more string) {
+func (g *giteaSuite) applyProvider(t *testing.T, more string) {
 	t.Helper()
-	c.applySSO(t, fmt.Sprintf("  issuer: %s\n  client: %s\n  scopes: %s\n%s  groups:\n    company:oncall: {sso-ops: writer, sso-alerts: reader}\n    company:dev: {sso-ops: reader}\n",
-		c.gitea.url, c.gitea.client, giteaScopes, more))
+	g.applySSO(t, fmt.Sprintf("  issuer: %s\n  client: %s\n  scopes: %s\n%s  groups:\n    company:oncall: {sso-ops: writer, sso-alerts: reader}\n    company:dev: {sso-ops: reader}\n",
+		g.gitea.url, g.gitea.client, giteaScopes, more))
 }
 
 // pendingLogin is unibusctl while it waits for somebody to sign in.
@@ -120,11 +120,11 @@ func (n *newcomer) startJoin(t *testing.T, args ...string) pendingLogin {
 }
 
 // join lets a user of Gitea join.
-func (c *giteaSuite) join(t *testing.T, name string, args ...string) *newcomer {
+func (g *giteaSuite) join(t *testing.T, name string, args ...string) *newcomer {
 	t.Helper()
-	n := c.newcomer(t)
+	n := g.newcomer(t)
 	s := n.startJoin(t, append(n.line, args...)...)
-	c.completeLogin(t, s, name)
+	g.completeLogin(t, s, name)
 	if out, err := s.end(); err != nil || !strings.Contains(out, "who is now connected") {
 		t.Fatalf("%s: %v: %s", name, err, out)
 	}
@@ -132,9 +132,9 @@ func (c *giteaSuite) join(t *testing.T, name string, args ...string) *newcomer {
 }
 
 // completeLogin signs a person in at the page, and lets their browser come back.
-func (c *giteaSuite) completeLogin(t *testing.T, s pendingLogin, name string) {
+func (g *giteaSuite) completeLogin(t *testing.T, s pendingLogin, name string) {
 	t.Helper()
-	back, err := c.gitea.signIn(t.Context(), s.page, name)
+	back, err := g.gitea.signIn(t.Context(), s.page, name)
 	if err == nil {
 		_, _, err = cluster.Get(t.Context(), back)
 	}
@@ -144,10 +144,10 @@ func (c *giteaSuite) completeLogin(t *testing.T, s pendingLogin, name string) {
 }
 
 // checkChromiumLogin begins with an empty home, and ends with a message in a room.
-func (c *giteaSuite) checkChromiumLogin(t *testing.T) {
-	c.gitea.createUser(t, "ann", "oncall")
+func (g *giteaSuite) checkChromiumLogin(t *testing.T) {
+	g.gitea.createUser(t, "ann", "oncall")
 	b := browser.Start(t)
-	n := c.newcomer(t)
+	n := g.newcomer(t)
 	began := time.Now()
 	s := n.startJoin(t, n.line...)
 	p := b.Open(s.page, browser.Viewport{Width: 1000, Height: 800})
@@ -169,8 +169,8 @@ func (c *giteaSuite) checkChromiumLogin(t *testing.T) {
 	} else {
 		t.Logf("from the line to a message: %s", took.Round(time.Millisecond))
 	}
-	c.waitInRooms(t, "ann", "sso-alerts:reader sso-ops:writer")
-	page, _ := (&uiSuite{world: c.world, Browser: b}).page(t, c.Admin)
+	g.waitInRooms(t, "ann", "sso-alerts:reader sso-ops:writer")
+	page, _ := (&uiSuite{world: g.world, Browser: b}).page(t, g.Admin)
 	navigate(page, "people")
 	page.WaitForText(10*time.Second, "SSO groups: company:oncall")
 	navigate(page, "people/ann")
@@ -181,47 +181,47 @@ func (c *giteaSuite) checkChromiumLogin(t *testing.T) {
 }
 
 // checkGroupChange checks that a lost group takes its room, and nothing else.
-func (c *giteaSuite) checkGroupChange(t *testing.T) {
-	c.gitea.createUser(t, "rosa", "oncall")
-	n := c.join(t, "rosa")
-	c.waitInRooms(t, "rosa", "sso-alerts:reader sso-ops:writer")
-	if r := c.CLI("room", "create", "sso-own"); r.Code != 0 {
+func (g *giteaSuite) checkGroupChange(t *testing.T) {
+	g.gitea.createUser(t, "rosa", "oncall")
+	n := g.join(t, "rosa")
+	g.waitInRooms(t, "rosa", "sso-alerts:reader sso-ops:writer")
+	if r := g.CLI("room", "create", "sso-own"); r.Code != 0 {
 		t.Fatal(r.Stderr)
 	}
-	if r := c.CLI("room", "add", "sso-own", "rosa", "--role", "reader"); r.Code != 0 {
+	if r := g.CLI("room", "add", "sso-own", "rosa", "--role", "reader"); r.Code != 0 {
 		t.Fatal(r.Stderr)
 	}
-	c.gitea.setTeams(t, "rosa", "dev")
+	g.gitea.setTeams(t, "rosa", "dev")
 	cluster.WaitFor(t, 20*time.Second, "a token of another second", func() error { // of two that are equally old, the first counts
 		s := n.startJoin(t, "join")
-		c.completeLogin(t, s, "rosa")
+		g.completeLogin(t, s, "rosa")
 		if out, err := s.end(); err != nil {
 			return fmt.Errorf("%w: %s", err, out)
 		}
-		if u, _, _ := c.View.State().Find("rosa"); !slices.Equal(u.Account.Groups, []string{"company:dev"}) {
+		if u, _, _ := g.View.State().Find("rosa"); !slices.Equal(u.Account.Groups, []string{"company:dev"}) {
 			return fmt.Errorf("in %v", u.Account.Groups)
 		}
 		return nil
 	})
-	c.waitInRooms(t, "rosa", "sso-ops:reader sso-own:reader")
+	g.waitInRooms(t, "rosa", "sso-ops:reader sso-own:reader")
 }
 
 // checkGroupAccount checks that a group gives an application account, that an older access file leaves it alone, and that its
 // people's connections and tokens end when the group loses it.
-func (c *giteaSuite) checkGroupAccount(t *testing.T) {
+func (g *giteaSuite) checkGroupAccount(t *testing.T) {
 	setGroups := func(groups string) {
 		t.Helper()
-		file := c.mustRun(t, "access", "export").Stdout
+		file := g.mustRun(t, "access", "export").Stdout
 		file, _, _ = strings.Cut(strings.Replace(file, "version: 2", "version: 3", 1), "\naccounts:")
 		file += "\naccounts: {shop: {groups: {" + groups + "}}}\n"
-		must(t, c.CLIEnvironment(nil, strings.NewReader(file), "apply", "-", "--yes"))
+		must(t, g.CLIEnvironment(nil, strings.NewReader(file), "apply", "-", "--yes"))
 	}
 	setGroups(`"company:oncall": full`)
-	c.applyProvider(t, "")
-	c.gitea.createUser(t, "olga", "oncall")
-	secret := regexp.MustCompile(`ubt_\w+`).FindString(c.join(t, "olga").run(t, 0, "", "token", "create", "--account", "shop"))
+	g.applyProvider(t, "")
+	g.gitea.createUser(t, "olga", "oncall")
+	secret := regexp.MustCompile(`ubt_\w+`).FindString(g.join(t, "olga").run(t, 0, "", "token", "create", "--account", "shop"))
 	login := func() (*wire.Conn, error) {
-		conn, err := c.DialRaw(1, 10*time.Second)
+		conn, err := g.DialRaw(1, 10*time.Second)
 		if err != nil {
 			return nil, err
 		}
@@ -242,22 +242,22 @@ func (c *giteaSuite) checkGroupAccount(t *testing.T) {
 }
 
 // checkGroupAuditors gives a group the role auditor, and takes it back. Nobody has to sign in again for either.
-func (c *giteaSuite) checkGroupAuditors(t *testing.T) {
+func (g *giteaSuite) checkGroupAuditors(t *testing.T) {
 	setAuditors := func(groups string) {
 		t.Helper()
-		file := strings.Replace(c.mustRun(t, "access", "export").Stdout, "version: 2", "version: 3", 1)
+		file := strings.Replace(g.mustRun(t, "access", "export").Stdout, "version: 2", "version: 3", 1)
 		file = regexp.MustCompile(`(?m)^  auditors:\n( +- .*\n)+`).ReplaceAllString(file, "")
 		file = strings.Replace(file, "\nsso:\n", "\nsso:\n  auditors: ["+groups+"]\n", 1)
-		must(t, c.CLIEnvironment(nil, strings.NewReader(file), "apply", "-", "--yes"))
+		must(t, g.CLIEnvironment(nil, strings.NewReader(file), "apply", "-", "--yes"))
 	}
-	c.gitea.createUser(t, "audrey", "dev")
-	audrey := c.join(t, "audrey")
+	g.gitea.createUser(t, "audrey", "dev")
+	audrey := g.join(t, "audrey")
 	audrey.run(t, 1, "only an admin", "user", "list")
 	setAuditors(`"company:dev"`)
-	c.applyProvider(t, "") // a file of version 1 keeps them
+	g.applyProvider(t, "") // a file of version 1 keeps them
 	audrey.run(t, 0, "auditor", "user", "list")
 	audrey.run(t, 1, "only an admin", "user", "suspend", "audrey", "--yes")
-	if r := c.CLI("user", "set", "audrey", "--role", "member", "--yes"); r.Code == 0 || !strings.Contains(r.Stderr, "company:dev") {
+	if r := g.CLI("user", "set", "audrey", "--role", "member", "--yes"); r.Code == 0 || !strings.Contains(r.Stderr, "company:dev") {
 		t.Errorf("a role that would change nothing: %+v", r)
 	}
 	setAuditors("")
@@ -274,9 +274,9 @@ type capturedLogin struct {
 }
 
 // accessToken returns what Gitea gives to programs that act for a person there.
-func (v capturedLogin) accessToken(t *testing.T) string {
+func (l capturedLogin) accessToken(t *testing.T) string {
 	t.Helper()
-	r, err := http.PostForm(v.from.TokenURL, url.Values{"grant_type": {"refresh_token"}, "refresh_token": {v.tokens.Refresh}, "client_id": {v.offer.ClientID}}) //nolint:noctx // of the test's own server
+	r, err := http.PostForm(l.from.TokenURL, url.Values{"grant_type": {"refresh_token"}, "refresh_token": {l.tokens.Refresh}, "client_id": {l.offer.ClientID}}) //nolint:noctx // of the test's own server
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -290,17 +290,17 @@ func (v capturedLogin) accessToken(t *testing.T) string {
 	return out.Access
 }
 
-func (c *giteaSuite) captureLogin(ctx context.Context, t *testing.T, p *team.Person, name string) (v capturedLogin, err error) {
+func (g *giteaSuite) captureLogin(ctx context.Context, t *testing.T, p *team.Person, name string) (v capturedLogin, err error) {
 	v.Person = p
-	v.api, err = sdk.New(sdk.Config{URLs: strings.Split(c.URLs(c.APIURL), ","), CAFile: c.CA(), Identity: p.Identity(t)})
+	v.api, err = sdk.New(sdk.Config{URLs: strings.Split(g.URLs(g.APIURL), ","), CAFile: g.CA(), Identity: p.Identity(t)})
 	if err != nil {
 		return v, err
 	}
 	if v.offer, err = v.api.SSOOffer(ctx); err != nil {
 		return v, err
 	}
-	if c.program != "" {
-		v.offer.ClientID = c.program
+	if g.program != "" {
+		v.offer.ClientID = g.program
 	}
 	if v.from, err = sdk.FindProvider(ctx, v.offer); err != nil {
 		return v, err
@@ -311,7 +311,7 @@ func (c *giteaSuite) captureLogin(ctx context.Context, t *testing.T, p *team.Per
 		"client_id": {v.offer.ClientID}, "response_type": {"code"}, "redirect_uri": {back}, "scope": {v.from.Scopes}, "state": {"s"},
 		"nonce": {bus.SSONonce(p.Key(), v.offer.Challenge)}, "code_challenge": {challenge}, "code_challenge_method": {"S256"},
 	}.Encode()
-	ended, err := c.gitea.signIn(ctx, page, name)
+	ended, err := g.gitea.signIn(ctx, page, name)
 	if err != nil {
 		return v, err
 	}
@@ -324,31 +324,31 @@ func (c *giteaSuite) captureLogin(ctx context.Context, t *testing.T, p *team.Per
 	return v, err
 }
 
-func (v capturedLogin) send(ctx context.Context, edit func(in *bus.SignIn)) error {
-	in := bus.SignIn{IDToken: v.tokens.ID, Challenge: v.offer.Challenge}
+func (l capturedLogin) send(ctx context.Context, edit func(in *bus.SignIn)) error {
+	in := bus.SignIn{IDToken: l.tokens.ID, Challenge: l.offer.Challenge}
 	if edit != nil {
 		edit(&in)
 	}
-	_, err := v.api.SignIn(ctx, in)
+	_, err := l.api.SignIn(ctx, in)
 	return err
 }
 
 // checkBadTokens sends tokens of Gitea that must let nobody in.
-func (c *giteaSuite) checkBadTokens(t *testing.T) {
-	c.gitea.createUser(t, "max", "oncall")
+func (g *giteaSuite) checkBadTokens(t *testing.T) {
+	g.gitea.createUser(t, "max", "oncall")
 	thief := team.NewPerson(t, "thief")
-	max, err := c.captureLogin(t.Context(), t, team.NewPerson(t, "max"), "max")
+	max, err := g.captureLogin(t.Context(), t, team.NewPerson(t, "max"), "max")
 	if err != nil {
 		t.Fatal(err)
 	}
 	var wiki struct {
 		ClientID string `json:"client_id"`
 	}
-	c.gitea.api(t, http.MethodPost, "/user/applications/oauth2",
+	g.gitea.api(t, http.MethodPost, "/user/applications/oauth2",
 		dict{"name": "wiki", "redirect_uris": []string{"http://127.0.0.1/"}, "confidential_client": false}, &wiki)
-	c.program = wiki.ClientID
-	elsewhere, err := c.captureLogin(t.Context(), t, max.Person, "max")
-	c.program = ""
+	g.program = wiki.ClientID
+	elsewhere, err := g.captureLogin(t.Context(), t, max.Person, "max")
+	g.program = ""
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -362,7 +362,7 @@ func (c *giteaSuite) checkBadTokens(t *testing.T) {
 	changed := base64.RawURLEncoding.EncodeToString([]byte(strings.Replace(string(claims), `"max"`, `"ann"`, 1)))
 	stolen := max
 	stolen.Person = thief
-	if stolen.api, err = sdk.New(sdk.Config{URLs: strings.Split(c.URLs(c.APIURL), ","), CAFile: c.CA(), Identity: thief.Identity(t)}); err != nil {
+	if stolen.api, err = sdk.New(sdk.Config{URLs: strings.Split(g.URLs(g.APIURL), ","), CAFile: g.CA(), Identity: thief.Identity(t)}); err != nil {
 		t.Fatal(err)
 	}
 	for name, x := range map[string]struct {
@@ -385,7 +385,7 @@ func (c *giteaSuite) checkBadTokens(t *testing.T) {
 		}
 	}
 	for _, p := range []*team.Person{thief, max.Person} {
-		if _, _, known := c.View.State().User(p.Key()); known {
+		if _, _, known := g.View.State().User(p.Key()); known {
 			t.Errorf("%s is a user", p.Name)
 		}
 	}
@@ -396,11 +396,11 @@ func (c *giteaSuite) checkBadTokens(t *testing.T) {
 
 // checkDisabledAccount checks that access ends on time. Gitea gives new tokens for the refresh token of a
 // disabled account, so only the last sign-in counts.
-func (c *giteaSuite) checkDisabledAccount(t *testing.T) {
-	c.gitea.createUser(t, "lea", "oncall")
-	c.applyProvider(t, "  sign_in: 25s\n  lasts: 10s\n")
-	defer c.applyProvider(t, "")
-	v, err := c.captureLogin(t.Context(), t, team.NewPerson(t, "lea"), "lea")
+func (g *giteaSuite) checkDisabledAccount(t *testing.T) {
+	g.gitea.createUser(t, "lea", "oncall")
+	g.applyProvider(t, "  sign_in: 25s\n  lasts: 10s\n")
+	defer g.applyProvider(t, "")
+	v, err := g.captureLogin(t.Context(), t, team.NewPerson(t, "lea"), "lea")
 	if err == nil {
 		err = v.send(t.Context(), nil)
 	}
@@ -408,7 +408,7 @@ func (c *giteaSuite) checkDisabledAccount(t *testing.T) {
 		t.Fatal(err)
 	}
 	began := time.Now()
-	c.gitea.disable(t, "lea")
+	g.gitea.disable(t, "lea")
 	refreshed := 0
 	cluster.WaitFor(t, 40*time.Second, "the end of a disabled account", func() error {
 		again, err := v.from.Exchange(t.Context(), url.Values{"grant_type": {"refresh_token"}, "refresh_token": {v.tokens.Refresh}})
@@ -418,7 +418,7 @@ func (c *giteaSuite) checkDisabledAccount(t *testing.T) {
 				refreshed++
 			}
 		}
-		if u, _, _ := c.View.State().User(v.Key()); u.ActiveAt(time.Now()) {
+		if u, _, _ := g.View.State().User(v.Key()); u.ActiveAt(time.Now()) {
 			return fmt.Errorf("access lasts until %s, refreshed %d times, %w", u.ExpiresAt, refreshed, errors.Join(err))
 		}
 		return nil
@@ -429,13 +429,13 @@ func (c *giteaSuite) checkDisabledAccount(t *testing.T) {
 }
 
 // checkRaces revokes users, and takes a group out of the record, while they sign in on three nodes.
-func (c *giteaSuite) checkRaces(t *testing.T) {
+func (g *giteaSuite) checkRaces(t *testing.T) {
 	const people = 6
 	visits := make([]capturedLogin, people)
 	for i := range visits {
 		name := fmt.Sprintf("crowd%d", i)
-		c.gitea.createUser(t, name, "oncall")
-		v, err := c.captureLogin(t.Context(), t, team.NewPerson(t, name), name)
+		g.gitea.createUser(t, name, "oncall")
+		v, err := g.captureLogin(t.Context(), t, team.NewPerson(t, name), name)
 		if err == nil {
 			err = v.send(t.Context(), nil)
 		}
@@ -458,13 +458,13 @@ func (c *giteaSuite) checkRaces(t *testing.T) {
 			})
 		}
 	}
-	if r := c.CLI("user", "revoke", "crowd0", "--yes"); r.Code != 0 {
+	if r := g.CLI("user", "revoke", "crowd0", "--yes"); r.Code != 0 {
 		t.Errorf("revoke: %s", r.Stderr)
 	}
-	c.applySSO(t, fmt.Sprintf("  issuer: %s\n  client: %s\n  scopes: %s\n  groups:\n    company:oncall: {sso-alerts: reader}\n",
-		c.gitea.url, c.gitea.client, giteaScopes))
+	g.applySSO(t, fmt.Sprintf("  issuer: %s\n  client: %s\n  scopes: %s\n  groups:\n    company:oncall: {sso-alerts: reader}\n",
+		g.gitea.url, g.gitea.client, giteaScopes))
 	check := func() error {
-		now := c.View.State()
+		now := g.View.State()
 		for i, v := range visits {
 			u, _, _ := now.User(v.Key())
 			a, _ := now.Access(v.Key())
@@ -477,7 +477,7 @@ func (c *giteaSuite) checkRaces(t *testing.T) {
 		}
 		return nil
 	}
-	if err := c.View.Barrier(t.Context()); err != nil {
+	if err := g.View.Barrier(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	cluster.Hold(t, 2*time.Second, "who is out stays out", check)
@@ -486,21 +486,21 @@ func (c *giteaSuite) checkRaces(t *testing.T) {
 	if t.Logf("%d sign-ins", let.Load()); let.Load() < people {
 		t.Error("nobody has signed in meanwhile")
 	}
-	c.applyProvider(t, "")
-	c.waitInRooms(t, "crowd1", "sso-alerts:reader sso-ops:writer")
+	g.applyProvider(t, "")
+	g.waitInRooms(t, "crowd1", "sso-alerts:reader sso-ops:writer")
 }
 
 // checkKeyRotation replaces the key of Gitea at once, without a time in which both are valid.
-func (c *giteaSuite) checkKeyRotation(t *testing.T) {
-	c.gitea.createUser(t, "kim", "dev")
-	c.gitea.stop()
-	if err := os.Remove(filepath.Join(c.gitea.dir, "data/jwt/private.pem")); err != nil {
+func (g *giteaSuite) checkKeyRotation(t *testing.T) {
+	g.gitea.createUser(t, "kim", "dev")
+	g.gitea.stop()
+	if err := os.Remove(filepath.Join(g.gitea.dir, "data/jwt/private.pem")); err != nil {
 		t.Fatal(err)
 	}
-	c.gitea.start(t)
-	n := c.newcomer(t)
+	g.gitea.start(t)
+	n := g.newcomer(t)
 	s := n.startJoin(t, n.line...)
-	back, err := c.gitea.signIn(t.Context(), s.page, "kim") // a browser on another machine
+	back, err := g.gitea.signIn(t.Context(), s.page, "kim") // a browser on another machine
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -508,29 +508,29 @@ func (c *giteaSuite) checkKeyRotation(t *testing.T) {
 	if out, err := s.end(); err != nil || !strings.Contains(out, "who is now connected") {
 		t.Fatalf("by a pasted address: %v: %s", err, out)
 	}
-	c.waitInRooms(t, "kim", "sso-ops:reader")
+	g.waitInRooms(t, "kim", "sso-ops:reader")
 }
 
 // checkOutage restarts all nodes while nobody can ask the provider.
-func (c *giteaSuite) checkOutage(t *testing.T) {
-	c.gitea.createUser(t, "ole", "oncall")
-	n := c.join(t, "ole")
-	c.gitea.stop()
-	defer c.gitea.start(t)
-	for _, i := range c.Nodes() {
-		c.Kill(i)
+func (g *giteaSuite) checkOutage(t *testing.T) {
+	g.gitea.createUser(t, "ole", "oncall")
+	n := g.join(t, "ole")
+	g.gitea.stop()
+	defer g.gitea.start(t)
+	for _, i := range g.Nodes() {
+		g.Kill(i)
 	}
-	for _, i := range c.Nodes() {
-		c.StartNode(i)
+	for _, i := range g.Nodes() {
+		g.StartNode(i)
 	}
-	c.WaitHealthy(time.Minute)
+	g.WaitHealthy(time.Minute)
 	n.run(t, 0, "", "room", "pub", "sso-ops", "still here")
 	n.run(t, 3, "cannot be used", "join")
 }
 
 // checkOlderCLI uses unibusctl of the first release over the API. With --direct it refuses a cluster of
 // this level.
-func (c *giteaSuite) checkOlderCLI(t *testing.T) {
+func (g *giteaSuite) checkOlderCLI(t *testing.T) {
 	old := filepath.Join(cluster.Released(t, cluster.Release6), "unibusctl")
 	for _, x := range []struct {
 		code  int
@@ -542,32 +542,32 @@ func (c *giteaSuite) checkOlderCLI(t *testing.T) {
 		{0, "", []string{"user", "set", "ole", "--budget", "2"}},
 		{3, "records of another build", []string{"--direct", "user", "list"}},
 	} {
-		cmd := c.CLICommand(nil, x.args...)
+		cmd := g.CLICommand(nil, x.args...)
 		cmd.Path = old
 		out, _ := cmd.CombinedOutput()
 		if cmd.ProcessState.ExitCode() != x.code || !strings.Contains(string(out), x.words) {
 			t.Errorf("%v: exit %d: %s", x.args, cmd.ProcessState.ExitCode(), out)
 		}
 	}
-	if u, _, err := c.View.State().Find("ole"); err != nil || u.Account == nil {
+	if u, _, err := g.View.State().Find("ole"); err != nil || u.Account == nil {
 		t.Errorf("ole has lost the account: %v", err)
 	}
 }
 
 // checkBackup restores everything into a temporary server.
-func (c *giteaSuite) checkBackup(t *testing.T) {
+func (g *giteaSuite) checkBackup(t *testing.T) {
 	dir := t.TempDir()
 	file, key := filepath.Join(dir, "unibus.backup"), filepath.Join(dir, "backup.key")
 	for _, args := range [][]string{{"backup", "key", "--out", key}, {"--direct", "backup", "create", "--out", file, "--recipients-file", key + ".pub"}} {
-		if r := c.CLI(args...); r.Code != 0 {
+		if r := g.CLI(args...); r.Code != 0 {
 			t.Fatalf("%v: exit %d: %s", args, r.Code, r.Stderr)
 		}
 	}
-	r := c.CLI("backup", "drill", file, "--age-identity", key, "--nats-server", filepath.Join(c.Bin, "nats-server"), "--json")
+	r := g.CLI("backup", "drill", file, "--age-identity", key, "--nats-server", filepath.Join(g.Bin, "nats-server"), "--json")
 	if r.Code != 0 || strings.Contains(r.Stdout, `"unreadable": 1`) {
 		t.Errorf("exit %d: %s%s", r.Code, r.Stdout, r.Stderr)
 	}
-	if r := c.CLI("access", "export"); r.Code != 0 || !strings.Contains(r.Stdout, "company:oncall") || strings.Contains(r.Stdout, "kim") {
+	if r := g.CLI("access", "export"); r.Code != 0 || !strings.Contains(r.Stdout, "company:oncall") || strings.Contains(r.Stdout, "kim") {
 		t.Errorf("export: exit %d: %s%s", r.Code, r.Stdout, r.Stderr)
 	}
 }

@@ -40,27 +40,27 @@ func newOIDCProviderWith(t *testing.T, options dict) *oidcProvider {
 	return c
 }
 
-func (c *oidcProvider) start(t *testing.T) {
+func (p *oidcProvider) start(t *testing.T) {
 	t.Helper()
 	var made struct{ Issuer string }
-	c.MustCall(t, c.options, &made)
-	c.issuer = made.Issuer
+	p.MustCall(t, p.options, &made)
+	p.issuer = made.Issuer
 }
 
-func (c *oidcProvider) do(t *testing.T, op string) {
+func (p *oidcProvider) do(t *testing.T, op string) {
 	t.Helper()
-	c.MustCall(t, dict{"op": op}, &struct{}{})
+	p.MustCall(t, dict{"op": op}, &struct{}{})
 }
 
 // setNextUser names who signs in next, and in which groups they are from now on.
-func (c *oidcProvider) setNextUser(t *testing.T, subject, name string, groups ...string) {
+func (p *oidcProvider) setNextUser(t *testing.T, subject, name string, groups ...string) {
 	t.Helper()
-	c.MustCall(t, dict{"op": "person", "subject": subject, "name": name, "groups": append([]string{}, groups...)}, &struct{}{})
+	p.MustCall(t, dict{"op": "person", "subject": subject, "name": name, "groups": append([]string{}, groups...)}, &struct{}{})
 }
 
-func (c *oidcProvider) disable(t *testing.T, subject string) {
+func (p *oidcProvider) disable(t *testing.T, subject string) {
 	t.Helper()
-	c.MustCall(t, dict{"op": "disable", "subject": subject}, &struct{}{})
+	p.MustCall(t, dict{"op": "disable", "subject": subject}, &struct{}{})
 }
 
 // curl is a browser for pages without forms.

@@ -15,11 +15,11 @@ import (
 )
 
 // connectToAccount connects a user to the account shop on one node.
-func (f *uiSuite) connectToAccount(t *testing.T, node int, p *team.Person, name string) (nc *nats.Conn) {
+func (u *uiSuite) connectToAccount(t *testing.T, node int, p *team.Person, name string) (nc *nats.Conn) {
 	t.Helper()
-	options := append(p.Options(f.CA()), nats.Token(bus.AppAccount("shop").NATSAccount()), nats.Name(name), nats.NoReconnect())
+	options := append(p.Options(u.CA()), nats.Token(bus.AppAccount("shop").NATSAccount()), nats.Name(name), nats.NoReconnect())
 	cluster.WaitFor(t, consoleTimeout, "a login", func() (err error) {
-		nc, err = nats.Connect(f.NATSURL(node), options...)
+		nc, err = nats.Connect(u.NATSURL(node), options...)
 		return err
 	})
 	t.Cleanup(nc.Close)

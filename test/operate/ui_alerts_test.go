@@ -77,8 +77,8 @@ func TestUIAlerts(t *testing.T) {
 }
 
 // checkOldAlertIsShown checks that a new page finds an alert from before the messages that it reads at its start.
-func (f *uiSuite) checkOldAlertIsShown(t *testing.T) {
-	room := f.OpenRoom(t, f.alice, "ops")
+func (u *uiSuite) checkOldAlertIsShown(t *testing.T) {
+	room := u.OpenRoom(t, u.alice, "ops")
 	if _, err := room.Publish(t.Context(), "alert", []byte("the backup of Friday failed")); err != nil {
 		t.Fatal(err)
 	}
@@ -91,14 +91,14 @@ func (f *uiSuite) checkOldAlertIsShown(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	page, _ := f.page(t, f.alice)
+	page, _ := u.page(t, u.alice)
 	page.Wait(time.Minute, `document.querySelector("#fires").innerText.includes("the backup of Friday failed")`)
 }
 
 // postAlerts reports 37 alerts with 8 names to room alerts.
-func (f *uiSuite) postAlerts(t *testing.T) {
+func (u *uiSuite) postAlerts(t *testing.T) {
 	var made bus.HookCreated
-	f.API(1, f.alice).Want(t, http.StatusCreated, "POST", "/v1/rooms/alerts/hooks", map[string]any{"name": "am"}).Decode(t, &made)
+	u.API(1, u.alice).Want(t, http.StatusCreated, "POST", "/v1/rooms/alerts/hooks", map[string]any{"name": "am"}).Decode(t, &made)
 	const one = `{"status":"firing","labels":{%s},"annotations":{%s}}`
 	all := []string{fmt.Sprintf(one, `"alertname":"DiskFull","severity":"critical","instance":"db1"`,
 		`"summary":"/var is 97 % full","runbook_url":"https://wiki.example.org/disk?g0.expr=a+long+query"`)}
@@ -110,7 +110,7 @@ func (f *uiSuite) postAlerts(t *testing.T) {
 		all = append(all, fmt.Sprintf(one, fmt.Sprintf(`"alertname":"Notice%d","severity":"info","host":"web%[1]d"`, i), ""))
 	}
 	cluster.WaitFor(t, 20*time.Second, "the alerts to be stored", func() error {
-		r, err := f.API(1, nil).Send(t.Context(), team.Request{
+		r, err := u.API(1, nil).Send(t.Context(), team.Request{
 			Method: "POST", Path: "/hooks", Header: http.Header{"Authorization": {"Bearer " + made.Secret}},
 			Body: []byte(`{"groupKey":"g","alerts":[` + strings.Join(all, ",") + `]}`),
 		})

@@ -31,20 +31,20 @@ type console struct {
 }
 
 // inBothBrowsers runs a test with alice's page in Chromium, and then in Firefox.
-func (f *uiSuite) inBothBrowsers(t *testing.T, test func(t *testing.T, c console, name string)) {
+func (u *uiSuite) inBothBrowsers(t *testing.T, test func(t *testing.T, c console, name string)) {
 	t.Run("Chromium", func(t *testing.T) {
-		f.T = t
-		page, _ := f.page(t, f.alice)
+		u.T = t
+		page, _ := u.page(t, u.alice)
 		test(t, console{page.Tab, t}, "chromium")
 	})
 	t.Run("Firefox", func(t *testing.T) {
-		f.T = t
+		u.T = t
 		first := browser.Firefox(t)
-		c := console{first.OpenTab(f.serve(t, f.alice.SeedFile(t)).link), t}
+		c := console{first.OpenTab(u.serve(t, u.alice.SeedFile(t)).link), t}
 		c.WaitForText(consoleTimeout, "alice")
 		test(t, c, "firefox")
 	})
-	f.T = t
+	u.T = t
 }
 
 func quoteJS(s string) string {
@@ -109,7 +109,7 @@ func (c console) wantMarkupAsText(css string) {
 }
 
 // checkLook takes the pictures of a view, and checks that axe-core finds nothing in it and that it fits the screen.
-func (f *uiSuite) checkLook(t *testing.T, p *browser.Page, name string, height int) {
+func (u *uiSuite) checkLook(t *testing.T, p *browser.Page, name string, height int) {
 	t.Helper()
 	if p.Eval("!!window.axe") != true {
 		p.Eval(cluster.ReadRepositoryFile(t, "bin/tools/axe/node_modules/axe-core/axe.min.js") + ";1")
@@ -125,14 +125,14 @@ func (f *uiSuite) checkLook(t *testing.T, p *browser.Page, name string, height i
 		}
 	}
 	p.SetViewport(desk)
-	f.screenshot(p, name, height)
+	u.screenshot(p, name, height)
 }
 
 // runAs runs unibusctl for a user, and returns its stdout.
-func (f *uiSuite) runAs(t *testing.T, p *team.Person, args ...string) string {
+func (u *uiSuite) runAs(t *testing.T, p *team.Person, args ...string) string {
 	t.Helper()
 	env := map[string]string{"UNIBUS_IDENTITY": p.SeedFile(t)}
-	r := team.RetryCommand(func() cluster.Result { return f.CLIEnvironment(env, nil, args...) })
+	r := team.RetryCommand(func() cluster.Result { return u.CLIEnvironment(env, nil, args...) })
 	if r.Code != 0 {
 		t.Fatalf("unibusctl %q: %+v", args, r)
 	}
@@ -140,9 +140,9 @@ func (f *uiSuite) runAs(t *testing.T, p *team.Person, args ...string) string {
 }
 
 // readAs decodes what a command prints with --json.
-func (f *uiSuite) readAs(t *testing.T, p *team.Person, into any, args ...string) {
+func (u *uiSuite) readAs(t *testing.T, p *team.Person, into any, args ...string) {
 	t.Helper()
-	noFailure(t, json.Unmarshal([]byte(f.runAs(t, p, append(args, "--json")...)), into))
+	noFailure(t, json.Unmarshal([]byte(u.runAs(t, p, append(args, "--json")...)), into))
 }
 
 func noFailure(t *testing.T, err error) {
@@ -153,11 +153,11 @@ func noFailure(t *testing.T, err error) {
 }
 
 // createBackup makes a backup, without which the overview has something to do, and returns its size.
-func (f *uiSuite) createBackup(t *testing.T) int64 {
+func (u *uiSuite) createBackup(t *testing.T) int64 {
 	t.Helper()
 	key := filepath.Join(t.TempDir(), "key")
-	f.runAs(t, f.alice, "backup", "key", "--out", key)
-	f.runAs(t, f.alice, "--direct", "backup", "create", "--out", key+".backup", "--recipients-file", key+".pub")
+	u.runAs(t, u.alice, "backup", "key", "--out", key)
+	u.runAs(t, u.alice, "--direct", "backup", "create", "--out", key+".backup", "--recipients-file", key+".pub")
 	file, err := os.Stat(key + ".backup")
 	noFailure(t, err)
 	return file.Size()

@@ -17,9 +17,9 @@ import (
 )
 
 // addMachines registers n machines, called host-0 and so on.
-func (f *uiSuite) addMachines(t *testing.T, n int) {
+func (u *uiSuite) addMachines(t *testing.T, n int) {
 	t.Helper()
-	f.BulkLoad(func(put team.Put) {
+	u.BulkLoad(func(put team.Put) {
 		for i := range n {
 			p := team.NewPerson(t, fmt.Sprint("host-", i))
 			put(stream.Handles, p.Name, dict{"v": 1, "user": p.Key().Hex(), "handle": p.Name})

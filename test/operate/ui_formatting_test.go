@@ -12,10 +12,10 @@ import (
 
 // checkFormatting checks that a conversation marks mentions of its reader, renders inline code as text,
 // labels the pager's messages without their topics, and shows a file uploaded from a terminal.
-func (f *uiSuite) checkFormatting(t *testing.T) {
-	f.AddRoom("format", f.alice, bus.RoomOptions{Durable: true})
-	f.Join("format", f.bob, bus.Writer)
-	room := f.OpenRoom(t, f.bob, "format")
+func (u *uiSuite) checkFormatting(t *testing.T) {
+	u.AddRoom("format", u.alice, bus.RoomOptions{Durable: true})
+	u.Join("format", u.bob, bus.Writer)
+	room := u.OpenRoom(t, u.bob, "format")
 	for _, m := range [][2]string{
 		{"text", "@Alice, run `<b>rm</b> alice` on alice-2, without malice. Thanks, alice. One ` stays"},
 		{"call.13.1.call", "called carol"},
@@ -29,12 +29,12 @@ func (f *uiSuite) checkFormatting(t *testing.T) {
 	if err := os.WriteFile(path, []byte("a report"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if r := f.CLIEnvironment(map[string]string{"UNIBUS_IDENTITY": f.bob.SeedFile(t)}, nil, "room", "put", "format", path); r.Code != 0 {
+	if r := u.CLIEnvironment(map[string]string{"UNIBUS_IDENTITY": u.bob.SeedFile(t)}, nil, "room", "put", "format", path); r.Code != 0 {
 		t.Fatalf("%+v", r)
 	}
-	navigate(f.alicePage, "rooms/format")
-	f.alicePage.WaitForText(30*time.Second, "Paged carol")
-	f.alicePage.WaitForText(30*time.Second, "bob uploaded a file")
+	navigate(u.alicePage, "rooms/format")
+	u.alicePage.WaitForText(30*time.Second, "Paged carol")
+	u.alicePage.WaitForText(30*time.Second, "bob uploaded a file")
 	for selector, want := range map[string]string{
 		".brand":                "unibus",
 		"#said .mention":        "@Alice|alice",
@@ -44,11 +44,11 @@ func (f *uiSuite) checkFormatting(t *testing.T) {
 		"#said .file bdi":       "report.txt",
 		"#said p:has(.mention)": "@Alice, run <b>rm</b> alice on alice-2, without malice. Thanks, alice. One ` stays",
 	} {
-		got := f.alicePage.Eval(fmt.Sprintf(`[...document.querySelectorAll(%q)].map(e => e.textContent).join("|")`, selector))
+		got := u.alicePage.Eval(fmt.Sprintf(`[...document.querySelectorAll(%q)].map(e => e.textContent).join("|")`, selector))
 		if got != want {
 			t.Errorf("%s shows %q, want %q", selector, got, want)
 		}
 	}
-	f.screenshot(f.alicePage, "formatting", 600)
-	navigate(f.alicePage, "rooms/oncall")
+	u.screenshot(u.alicePage, "formatting", 600)
+	navigate(u.alicePage, "rooms/oncall")
 }

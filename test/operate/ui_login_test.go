@@ -57,18 +57,18 @@ type loginSuite struct {
 }
 
 // visit opens an address, and waits for a text.
-func (d *loginSuite) visit(address, text string) browser.Tab {
-	d.t.Helper()
-	tab := d.first.OpenTab(address)
+func (l *loginSuite) visit(address, text string) browser.Tab {
+	l.t.Helper()
+	tab := l.first.OpenTab(address)
 	tab.WaitForText(20*time.Second, text)
 	return tab
 }
 
-func (d *loginSuite) address(link string) *url.URL {
-	d.t.Helper()
+func (l *loginSuite) address(link string) *url.URL {
+	l.t.Helper()
 	u, err := url.Parse(link)
 	if err != nil {
-		d.t.Fatal(err)
+		l.t.Fatal(err)
 	}
 	u.Fragment = ""
 	return u
@@ -91,16 +91,16 @@ func servePlantedPage(w http.ResponseWriter, r *http.Request) {
 
 // checkPlantedCache checks that a page cached by an earlier user of the port gets neither the login link nor
 // the session, even under the host name of an earlier run.
-func (d *loginSuite) checkPlantedCache() {
-	seed := d.alice.SeedFile(d.t)
-	before := d.serve(d.t, seed)
+func (l *loginSuite) checkPlantedCache() {
+	seed := l.alice.SeedFile(l.t)
+	before := l.serve(l.t, seed)
 	before.stop()
 	other := httptest.NewServer(http.HandlerFunc(servePlantedPage))
 	defer other.Close()
-	port := ":" + d.address(other.URL).Port()
-	kept := []string{other.URL + "/", "http://localhost" + port + "/", "http://" + d.address(before.link).Hostname() + port + "/"}
+	port := ":" + l.address(other.URL).Port()
+	kept := []string{other.URL + "/", "http://localhost" + port + "/", "http://" + l.address(before.link).Hostname() + port + "/"}
 	for i, address := range kept {
-		tab := d.visit(address, "Somebody was here before.")
+		tab := l.visit(address, "Somebody was here before.")
 		if i != 1 { // that one has only the cache
 			tab.Eval(`navigator.serviceWorker.register("/worker.js").then(() => navigator.serviceWorker.ready).then(() => true)`)
 		}
@@ -108,17 +108,17 @@ func (d *loginSuite) checkPlantedCache() {
 	}
 	other.Close()
 
-	s := d.serve(d.t, seed, "--listen", "127.0.0.1"+port)
-	hers := d.visit(s.link, "alice")
+	s := l.serve(l.t, seed, "--listen", "127.0.0.1"+port)
+	hers := l.visit(s.link, "alice")
 	defer hers.Close()
 	for _, address := range kept {
-		old := d.visit(address, "Somebody was here before.") // or this browser would prove nothing
+		old := l.visit(address, "Somebody was here before.") // or this browser would prove nothing
 		if got := old.Eval(`new Promise(done => { const c = new BroadcastChannel("session"); c.onmessage = () => done("the session"); c.postMessage({ask: true}); setTimeout(done, 1000, "nothing"); })`); got != "nothing" {
-			d.t.Errorf("the page at %s gets %v", address, got)
+			l.t.Errorf("the page at %s gets %v", address, got)
 		}
 		old.Close()
 	}
-	second := d.visit(d.address(s.link).String()+"#/rooms/two", "alice") // as a tab of her own does
+	second := l.visit(l.address(s.link).String()+"#/rooms/two", "alice") // as a tab of her own does
 	second.Eval(`location.hash = "#/rooms/%"`)
 	second.WaitForText(10*time.Second, "You are not in this room.")
 	second.Close()
@@ -126,42 +126,42 @@ func (d *loginSuite) checkPlantedCache() {
 
 // checkUnauthenticated checks that nobody gets in with a wrong or used link, from another origin, in a frame,
 // or through a foreign host name. The terminal reports each attempt.
-func (d *loginSuite) checkUnauthenticated() {
-	s := d.serve(d.t, d.alice.SeedFile(d.t))
-	own := d.address(s.link)
+func (l *loginSuite) checkUnauthenticated() {
+	s := l.serve(l.t, l.alice.SeedFile(l.t))
+	own := l.address(s.link)
 	reported := func(what string, times int) {
-		d.t.Helper()
-		cluster.WaitFor(d.t, 5*time.Second, "the terminal", func() error {
+		l.t.Helper()
+		cluster.WaitFor(l.t, 5*time.Second, "the terminal", func() error {
 			if strings.Count(s.output.String(), what) != times {
 				return errors.New(s.output.String())
 			}
 			return nil
 		})
 	}
-	hers := d.visit(s.link, "alice")
+	hers := l.visit(s.link, "alice")
 	defer hers.Close()
 	reported("the page is open in a browser", 1)
 	for _, link := range []string{s.link, own.String() + "#" + strings.Repeat("A", 43)} {
-		d.visit(link, "This page needs a new link.").Close()
+		l.visit(link, "This page needs a new link.").Close()
 	}
 	reported("somebody has tried to open the page", 2)
 	for _, path := range []string{"/events?at=rooms/one", "/rooms/one/files/a.txt"} {
 		if status := hers.Eval(fmt.Sprintf("fetch(%q).then(r => r.status)", path)); status != 401.0 {
-			d.t.Errorf("without the session %s answers %v", path, status)
+			l.t.Errorf("without the session %s answers %v", path, status)
 		}
 	}
 
 	other := httptest.NewServer(http.HandlerFunc(servePlantedPage))
 	defer other.Close()
-	foreign := d.visit(other.URL, "Somebody was here before.")
+	foreign := l.visit(other.URL, "Somebody was here before.")
 	ask := fmt.Sprintf(`fetch(%q, {method: "POST", body: "{}", headers: {Authorization: "Bearer %s"}}).then(() => "an answer", () => "nothing")`,
 		own.String()+"do/keys", hers.Eval("sessionStorage.session"))
 	if here, there := hers.Eval(ask), foreign.Eval(ask); here != "an answer" || there != "nothing" {
-		d.t.Errorf("with the session the page gets %v, and one of another origin %v", here, there)
+		l.t.Errorf("with the session the page gets %v, and one of another origin %v", here, there)
 	}
 	// Inside a frame the page would try this link, and the terminal would say so.
 	foreign.Eval(fmt.Sprintf(`new Promise(done => { document.body.append(Object.assign(document.createElement("iframe"), {src: %q, onload: () => done(true)})); setTimeout(done, 2000, true); })`, s.link))
-	cluster.Hold(d.t, time.Second, "no frame shows the page", func() error {
+	cluster.Hold(l.t, time.Second, "no frame shows the page", func() error {
 		if strings.Count(s.output.String(), "somebody has tried") != 2 {
 			return errors.New(s.output.String())
 		}
@@ -169,25 +169,25 @@ func (d *loginSuite) checkUnauthenticated() {
 	})
 	foreign.Close()
 
-	foreign = d.visit("http://rebound.localhost:"+own.Port()+"/", "This page is only at "+own.String())
+	foreign = l.visit("http://rebound.localhost:"+own.Port()+"/", "This page is only at "+own.String())
 	defer foreign.Close()
 	if got := foreign.Eval("fetch('/enter', {method: 'POST', body: '{}'}).then(r => r.status)"); got != 403.0 {
-		d.t.Errorf("a foreign name for this machine gets %v", got)
+		l.t.Errorf("a foreign name for this machine gets %v", got)
 	}
 }
 
 // checkTwoInstances checks that read marks from two concurrent runs with one identity are both kept for the next run.
-func (d *loginSuite) checkTwoInstances() {
-	seed, rooms := d.alice.SeedFile(d.t), []bus.RoomID{"one", "two"}
+func (l *loginSuite) checkTwoInstances() {
+	seed, rooms := l.alice.SeedFile(l.t), []bus.RoomID{"one", "two"}
 	if err := os.WriteFile(seed+".read", []byte("{}"), 0o600); err != nil { // she has used the page before, and read nothing
-		d.t.Fatal(err)
+		l.t.Fatal(err)
 	}
 	unread := func(room bus.RoomID) string {
 		return fmt.Sprintf(`!!document.querySelector("#list a[href='#/rooms/%s'] .count")`, room)
 	}
-	runs := []*uiProcess{d.serve(d.t, seed), d.serve(d.t, seed)}
+	runs := []*uiProcess{l.serve(l.t, seed), l.serve(l.t, seed)}
 	for i, room := range rooms {
-		tab := d.visit(runs[i].link, "alice")
+		tab := l.visit(runs[i].link, "alice")
 		tab.Eval(fmt.Sprintf(`location.hash = "#/rooms/%s"`, room))
 		tab.WaitForText(10*time.Second, "news in "+string(room))
 		tab.Wait(10*time.Second, "!"+unread(room))
@@ -197,14 +197,14 @@ func (d *loginSuite) checkTwoInstances() {
 		s.stop()
 	}
 	if data, err := os.ReadFile(seed + ".read"); err != nil || !strings.Contains(string(data), `"read":{"one":1,"two":1}`) {
-		d.t.Errorf("she has read %s: %v", data, err)
+		l.t.Errorf("she has read %s: %v", data, err)
 	}
 }
 
 // checkLinkFile checks that the browser gets the link from a file that only the user can read.
-func (d *loginSuite) checkLinkFile() {
-	t := d.t
-	home, err := os.MkdirTemp(d.Dir, "home-*")
+func (l *loginSuite) checkLinkFile() {
+	t := l.t
+	home, err := os.MkdirTemp(l.Dir, "home-*")
 	if err == nil {
 		err = os.WriteFile(filepath.Join(home, "xdg-open"),
 			[]byte("#!/bin/sh\necho \"$@\" >$HOME/new && mv $HOME/new $HOME/opened\n"), 0o700)
@@ -212,7 +212,7 @@ func (d *loginSuite) checkLinkFile() {
 	if err != nil {
 		t.Fatal(err)
 	}
-	cmd := d.CLICommand(map[string]string{"UNIBUS_IDENTITY": d.alice.SeedFile(t), "HOME": home, "DISPLAY": ":0", "PATH": home + ":" + os.Getenv("PATH")}, "ui")
+	cmd := l.CLICommand(map[string]string{"UNIBUS_IDENTITY": l.alice.SeedFile(t), "HOME": home, "DISPLAY": ":0", "PATH": home + ":" + os.Getenv("PATH")}, "ui")
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -225,7 +225,7 @@ func (d *loginSuite) checkLinkFile() {
 	if info, err := os.Stat(way); err != nil || info.Mode().Perm() != 0o600 {
 		t.Errorf("%v %v", info, err)
 	}
-	d.visit("file://"+way, "alice").Close()
+	l.visit("file://"+way, "alice").Close()
 	_ = cmd.Process.Signal(syscall.SIGINT)
 	_ = cmd.Wait()
 	if _, err := os.Stat(way); err == nil {

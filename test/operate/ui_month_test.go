@@ -130,17 +130,17 @@ func TestUIOffline(t *testing.T) {
 func since(began time.Time) string { return time.Since(began).Round(time.Millisecond).String() }
 
 // pipe lets somebody of the team write in a room.
-func (n *monthSuite) pipe(by string, room bus.RoomID, texts ...string) {
-	n.t.Helper()
+func (m *monthSuite) pipe(by string, room bus.RoomID, texts ...string) {
+	m.t.Helper()
 	if by != "alice" {
-		n.Join(room, n.people[by], bus.Writer)
+		m.Join(room, m.people[by], bus.Writer)
 	}
 	var lines strings.Builder
 	for _, text := range texts {
 		lines.WriteString(toJSON(dict{"room": room, "text": text}) + "\n")
 	}
-	if r := n.CLIEnvironment(map[string]string{"UNIBUS_IDENTITY": n.people[by].SeedFile(n.t)}, strings.NewReader(lines.String()), "room", "pipe", "--json", string(room)); r.Code != 0 {
-		n.t.Fatalf("%+v", r)
+	if r := m.CLIEnvironment(map[string]string{"UNIBUS_IDENTITY": m.people[by].SeedFile(m.t)}, strings.NewReader(lines.String()), "room", "pipe", "--json", string(room)); r.Code != 0 {
+		m.t.Fatalf("%+v", r)
 	}
 }
 
@@ -150,22 +150,22 @@ func act(p *browser.Page, what string, about dict) {
 }
 
 // loadFixture puts the month on the cluster. She has read all of it before the weekend.
-func (n *monthSuite) loadFixture() {
-	for _, name := range n.month.People {
-		if n.people[name] == nil {
-			n.people[name] = n.RegisterViaAPI(n.t, name, bus.Member)
+func (m *monthSuite) loadFixture() {
+	for _, name := range m.month.People {
+		if m.people[name] == nil {
+			m.people[name] = m.RegisterViaAPI(m.t, name, bus.Member)
 		}
 	}
-	for room, about := range n.month.Rooms {
-		n.AddRoom(room, n.alice, bus.RoomOptions{Durable: true, Description: about})
+	for room, about := range m.month.Rooms {
+		m.AddRoom(room, m.alice, bus.RoomOptions{Durable: true, Description: about})
 	}
-	for _, s := range n.month.Said {
-		n.pipe(s.By, s.Room, s.Text)
+	for _, s := range m.month.Said {
+		m.pipe(s.By, s.Room, s.Text)
 	}
-	friday := n.serve(n.t, n.seed)
-	cluster.WaitFor(n.t, 30*time.Second, "her places", func() error {
-		data, err := os.ReadFile(n.seed + ".read")
-		for room := range n.month.Rooms {
+	friday := m.serve(m.t, m.seed)
+	cluster.WaitFor(m.t, 30*time.Second, "her places", func() error {
+		data, err := os.ReadFile(m.seed + ".read")
+		for room := range m.month.Rooms {
 			if err == nil && !strings.Contains(string(data), strconv.Quote(string(room))) {
 				err = fmt.Errorf("%s is not in %s", room, data)
 			}
@@ -173,45 +173,45 @@ func (n *monthSuite) loadFixture() {
 		return err
 	})
 	friday.stop()
-	for room, fill := range n.month.Fill {
+	for room, fill := range m.month.Fill {
 		var texts []string
 		for i := range fill.Times {
 			texts = append(texts, strings.ReplaceAll(fill.Text, "$N", strconv.Itoa(i+1)))
 		}
-		n.pipe(fill.By, room, texts...)
+		m.pipe(fill.By, room, texts...)
 	}
-	for _, h := range n.month.Hooks {
+	for _, h := range m.month.Hooks {
 		hook := dict{"name": h.Hook}
 		if h.Template != "" {
-			hook["template"] = cluster.ReadRepositoryFile(n.t, "deploy/hooks/"+h.Template+".tmpl")
+			hook["template"] = cluster.ReadRepositoryFile(m.t, "deploy/hooks/"+h.Template+".tmpl")
 		}
-		if n.secrets[h.Hook] == "" {
-			n.secrets[h.Hook] = n.createHook(h.Room, hook)
+		if m.secrets[h.Hook] == "" {
+			m.secrets[h.Hook] = m.createHook(h.Room, hook)
 		}
 	}
-	n.send("firing", "")
+	m.send("firing", "")
 
-	n.bobPage, _ = n.uiSuite.page(n.t, n.bob) // which has his key for encrypted rooms
-	n.page, _ = n.pageOf(n.t, n.alice, n.seed)
-	n.aliceProcess = n.lastProcess
-	n.page.GrantPermissions("notifications", "clipboardReadWrite", "clipboardSanitizedWrite")
-	act(n.page, "make", dict{"room": "vault", "durable": true, "encrypted": true})
-	act(n.page, "add", dict{"room": "vault", "user": "bob", "role": "writer"})
-	n.bobPage.WaitForText(20*time.Second, "vault")
-	act(n.bobPage, "say", dict{"room": "vault", "text": "The key of the certificate is in /etc/ssl/shop."})
+	m.bobPage, _ = m.uiSuite.page(m.t, m.bob) // which has his key for encrypted rooms
+	m.page, _ = m.pageOf(m.t, m.alice, m.seed)
+	m.aliceProcess = m.lastProcess
+	m.page.GrantPermissions("notifications", "clipboardReadWrite", "clipboardSanitizedWrite")
+	act(m.page, "make", dict{"room": "vault", "durable": true, "encrypted": true})
+	act(m.page, "add", dict{"room": "vault", "user": "bob", "role": "writer"})
+	m.bobPage.WaitForText(20*time.Second, "vault")
+	act(m.bobPage, "say", dict{"room": "vault", "text": "The key of the certificate is in /etc/ssl/shop."})
 }
 
 // createHook makes a hook, and returns its secret.
-func (n *monthSuite) createHook(room string, hook dict) string {
+func (m *monthSuite) createHook(room string, hook dict) string {
 	var made bus.HookCreated
-	n.API(1, n.alice).Want(n.t, http.StatusCreated, "POST", "/v1/rooms/"+room+"/hooks", hook).Decode(n.t, &made)
+	m.API(1, m.alice).Want(m.t, http.StatusCreated, "POST", "/v1/rooms/"+room+"/hooks", hook).Decode(m.t, &made)
 	return made.Secret
 }
 
 // post sends something to a hook, and repeats it after 503 as senders do.
-func (n *monthSuite) post(secret, query, body string) {
-	cluster.WaitFor(n.t, 20*time.Second, "a document to be taken", func() error {
-		r, err := n.API(1, nil).Send(n.t.Context(), team.Request{Method: "POST", Path: "/hooks" + query, Body: []byte(body), Header: http.Header{"Authorization": {"Bearer " + secret}}})
+func (m *monthSuite) post(secret, query, body string) {
+	cluster.WaitFor(m.t, 20*time.Second, "a document to be taken", func() error {
+		r, err := m.API(1, nil).Send(m.t.Context(), team.Request{Method: "POST", Path: "/hooks" + query, Body: []byte(body), Header: http.Header{"Authorization": {"Bearer " + secret}}})
 		if err == nil && r.Status != http.StatusOK {
 			err = fmt.Errorf("%s", r)
 		}
@@ -220,9 +220,9 @@ func (n *monthSuite) post(secret, query, body string) {
 }
 
 // send sends the documents that contain a text.
-func (n *monthSuite) send(status, with string) {
-	for i := range n.month.Hooks {
-		h := &n.month.Hooks[i]
+func (m *monthSuite) send(status, with string) {
+	for i := range m.month.Hooks {
+		h := &m.month.Hooks[i]
 		if h.Times > 0 {
 			var all []any
 			for i := range h.Times {
@@ -237,21 +237,21 @@ func (n *monthSuite) send(status, with string) {
 			body = strings.ReplaceAll(body, `"status":0`, `"status":1`) // Uptime Kuma
 		}
 		if strings.Contains(body, with) {
-			n.post(n.secrets[h.Hook], "", body)
+			m.post(m.secrets[h.Hook], "", body)
 		}
 	}
 }
 
-func (n *monthSuite) navigate(place, ready string) {
-	n.t.Helper()
-	navigate(n.page, place)
-	n.page.Wait(10*time.Second, ready)
+func (m *monthSuite) navigate(place, ready string) {
+	m.t.Helper()
+	navigate(m.page, place)
+	m.page.Wait(10*time.Second, ready)
 }
 
 // openRoom shows a room in which she can write, with its messages.
-func (n *monthSuite) openRoom(room string) {
-	n.t.Helper()
-	n.navigate("rooms/"+room, fmt.Sprintf(`document.querySelector("#title h1")?.textContent.trim() === %q && !!document.querySelector("#write") && !!document.querySelector("#lines > article") && !!document.querySelector("#add")`, room))
+func (m *monthSuite) openRoom(room string) {
+	m.t.Helper()
+	m.navigate("rooms/"+room, fmt.Sprintf(`document.querySelector("#title h1")?.textContent.trim() === %q && !!document.querySelector("#write") && !!document.querySelector("#lines > article") && !!document.querySelector("#add")`, room))
 }
 
 const firingAlertsJS = `[...document.querySelectorAll("#fires li:has(> .what)")]`
@@ -261,83 +261,83 @@ func unreadIn(room string) string {
 }
 
 // checkFiringAlerts checks that the first screen shows what is broken, on a desktop and on a phone.
-func (n *monthSuite) checkFiringAlerts() string {
+func (m *monthSuite) checkFiringAlerts() string {
 	var took []any
 	for _, look := range []browser.Viewport{desk, phone} {
-		s, began := n.serve(n.t, n.seed), time.Now()
-		page := n.Open(s.link, look)
+		s, began := m.serve(m.t, m.seed), time.Now()
+		page := m.Open(s.link, look)
 		page.Wait(20*time.Second, firingAlertsJS+".length === 6")
 		took = append(took, since(began))
 		if first := fmt.Sprint(page.Eval(firingAlertsJS + `.map(l => l.querySelector(".plate").innerText).join()`)); first != "Critical,Critical,Critical,Warning,Warning,Info" {
-			n.t.Errorf("the order is %s", first)
+			m.t.Errorf("the order is %s", first)
 		}
 		page.WaitForText(time.Second, "30 alerts")
-		if look == phone && n.pictures != "" {
-			page.Screenshot(filepath.Join(n.pictures, "ui-night-380.png"))
+		if look == phone && m.pictures != "" {
+			page.Screenshot(filepath.Join(m.pictures, "ui-night-380.png"))
 		}
 		page.Wait(time.Second, `document.title.startsWith("35 firing") && `+firingAlertsJS+`[0].innerText.includes("db1 does not answer")`)
 		page.Wait(time.Second, firingAlertsJS+`.flatMap(l => [...l.querySelectorAll(".plate, .what, .since, .btn")]).every(e => (r => e.contains(document.elementFromPoint(r.right - 3, r.bottom - 3)))(e.getBoundingClientRect()))`)
 		page.Close()
 		s.stop()
 	}
-	n.openRoom("alerts")
-	n.page.Click("#fires li .btn")
-	n.page.WaitForText(10*time.Second, "Acknowledged by alice")
-	n.Join("alerts", n.bob, bus.Writer)
-	n.bobPage.WaitForText(20*time.Second, "Acknowledged by alice")
-	n.bobPage.Eval(firingAlertsJS + `.find(l => l.innerText.includes("30 alerts")).querySelector(".btn").click()`) // right after he has come
-	n.page.WaitForText(10*time.Second, "Acknowledged by bob")
-	n.openRoom("databases")
-	n.screenshot(n.page, "rooms", 860)
-	n.page.Click("#fires li:nth-child(5) .what")
-	n.page.Wait(5*time.Second, `!!document.querySelector("#fires a[href$='/kubepodcrashlooping']")`)
-	n.screenshot(n.page, "group", 800)
-	n.page.Click("#fires li:nth-child(5) .what")
-	n.openRoom("alerts")
-	n.send("resolved", "db1 does not answer")
-	n.page.Wait(10*time.Second, firingAlertsJS+`.length === 5 && /Was firing\s*db1 does not answer/.test(document.querySelector("#said").innerText)`)
+	m.openRoom("alerts")
+	m.page.Click("#fires li .btn")
+	m.page.WaitForText(10*time.Second, "Acknowledged by alice")
+	m.Join("alerts", m.bob, bus.Writer)
+	m.bobPage.WaitForText(20*time.Second, "Acknowledged by alice")
+	m.bobPage.Eval(firingAlertsJS + `.find(l => l.innerText.includes("30 alerts")).querySelector(".btn").click()`) // right after he has come
+	m.page.WaitForText(10*time.Second, "Acknowledged by bob")
+	m.openRoom("databases")
+	m.screenshot(m.page, "rooms", 860)
+	m.page.Click("#fires li:nth-child(5) .what")
+	m.page.Wait(5*time.Second, `!!document.querySelector("#fires a[href$='/kubepodcrashlooping']")`)
+	m.screenshot(m.page, "group", 800)
+	m.page.Click("#fires li:nth-child(5) .what")
+	m.openRoom("alerts")
+	m.send("resolved", "db1 does not answer")
+	m.page.Wait(10*time.Second, firingAlertsJS+`.length === 5 && /Was firing\s*db1 does not answer/.test(document.querySelector("#said").innerText)`)
 	return fmt.Sprintf("35 alerts in 6 lines, without scrolling or a click, %s after the link, and %s on a phone", took...)
 }
 
 // checkUnreadPosition checks that a room opens at the first unread message, and that only messages that were on
 // the screen count as read.
-func (n *monthSuite) checkUnreadPosition() string {
+func (m *monthSuite) checkUnreadPosition() string {
 	count := unreadIn("deploys")
-	n.page.Wait(10*time.Second, count+" === 429")
-	n.navigate("rooms/deploys/400", `!!document.querySelector(".found")`)
-	cluster.Hold(n.t, time.Second, "a link into the middle reads nothing before it", func() error {
-		if left := n.page.Eval(count); left != 429.0 {
+	m.page.Wait(10*time.Second, count+" === 429")
+	m.navigate("rooms/deploys/400", `!!document.querySelector(".found")`)
+	cluster.Hold(m.t, time.Second, "a link into the middle reads nothing before it", func() error {
+		if left := m.page.Eval(count); left != 429.0 {
 			return fmt.Errorf("%v are unread", left)
 		}
 		return nil
 	})
-	n.openRoom("office")
+	m.openRoom("office")
 	began := time.Now()
-	n.navigate("rooms/deploys", `document.querySelector(".unread + article")?.innerText.includes("1.4.1 ")`)
+	m.navigate("rooms/deploys", `document.querySelector(".unread + article")?.innerText.includes("1.4.1 ")`)
 	took := since(began)
-	n.page.Wait(10*time.Second, fmt.Sprintf(`(u => u > 0 && u < 100)(document.querySelector(".unread").getBoundingClientRect().top - document.querySelector("#said").getBoundingClientRect().top) && %s < 429`, count))
-	if left, ok := n.page.Eval(count).(float64); !ok || left < 400 {
-		n.t.Errorf("after the first screen %v are left", left)
+	m.page.Wait(10*time.Second, fmt.Sprintf(`(u => u > 0 && u < 100)(document.querySelector(".unread").getBoundingClientRect().top - document.querySelector("#said").getBoundingClientRect().top) && %s < 429`, count))
+	if left, ok := m.page.Eval(count).(float64); !ok || left < 400 {
+		m.t.Errorf("after the first screen %v are left", left)
 	}
-	n.openRoom("office")
-	n.openRoom("deploys")
-	n.page.Wait(time.Second, `!!document.querySelector(".unread")`) // also after a look elsewhere
-	n.screenshot(n.page, "weekend", 800)
-	n.pipe("alice", "deploys", "from her terminal, as when she takes an alert")
-	n.wantUnread("deploys", 350)
-	n.page.Wait(30*time.Second, `(document.querySelector("#said").scrollTop = 1e9, !document.querySelector("#newest") && !`+count+`)`)
-	if all := n.page.Eval(`[...document.querySelectorAll("#said article")].slice(1).filter((a, i) => a.innerText.includes("web 1.4." + (i + 1) + " ")).length`); all != 429.0 {
-		n.t.Errorf("scrolling down has shown %v messages in their order", all)
+	m.openRoom("office")
+	m.openRoom("deploys")
+	m.page.Wait(time.Second, `!!document.querySelector(".unread")`) // also after a look elsewhere
+	m.screenshot(m.page, "weekend", 800)
+	m.pipe("alice", "deploys", "from her terminal, as when she takes an alert")
+	m.wantUnread("deploys", 350)
+	m.page.Wait(30*time.Second, `(document.querySelector("#said").scrollTop = 1e9, !document.querySelector("#newest") && !`+count+`)`)
+	if all := m.page.Eval(`[...document.querySelectorAll("#said article")].slice(1).filter((a, i) => a.innerText.includes("web 1.4." + (i + 1) + " ")).length`); all != 429.0 {
+		m.t.Errorf("scrolling down has shown %v messages in their order", all)
 	}
 	return "429 unread, and the first of them on top after " + took
 }
 
 // wantUnread checks that at least so many messages of a room stay unread.
-func (n *monthSuite) wantUnread(room string, least float64) {
-	n.t.Helper()
-	n.page.Wait(20*time.Second, fmt.Sprintf("%s >= %v", unreadIn(room), least))
-	cluster.Hold(n.t, 2*time.Second, "only what was seen is read", func() error {
-		if left, _ := n.page.Eval(unreadIn(room)).(float64); left < least {
+func (m *monthSuite) wantUnread(room string, least float64) {
+	m.t.Helper()
+	m.page.Wait(20*time.Second, fmt.Sprintf("%s >= %v", unreadIn(room), least))
+	cluster.Hold(m.t, 2*time.Second, "only what was seen is read", func() error {
+		if left, _ := m.page.Eval(unreadIn(room)).(float64); left < least {
 			return fmt.Errorf("%v are unread", left)
 		}
 		return nil
@@ -346,63 +346,63 @@ func (n *monthSuite) wantUnread(room string, least float64) {
 
 // checkAfterSleep checks that all messages that arrive while the machine sleeps are loaded and stay unread,
 // even if long messages make the pages short. Messages deleted meanwhile do not appear.
-func (n *monthSuite) checkAfterSleep() string {
+func (m *monthSuite) checkAfterSleep() string {
 	const end = `(document.querySelector("#said").scrollTop = 1e9, !document.querySelector("#newest") && !%s)`
-	n.openRoom("duty")
-	n.page.Wait(10*time.Second, fmt.Sprintf(end, unreadIn("duty")))
-	n.Join("duty", n.bob, bus.Writer)
-	stopped := n.aliceProcess.Signal(syscall.SIGSTOP)
-	kicked := n.CLI("conn", "kick", "alice", "--yes")
-	n.pipe("bob", "duty", slices.Repeat([]string{"while she slept"}, 100)...)
-	if err := errors.Join(stopped, n.aliceProcess.Signal(syscall.SIGCONT)); err != nil || kicked.Code != 0 {
-		n.t.Fatalf("%+v: %v", kicked, err)
+	m.openRoom("duty")
+	m.page.Wait(10*time.Second, fmt.Sprintf(end, unreadIn("duty")))
+	m.Join("duty", m.bob, bus.Writer)
+	stopped := m.aliceProcess.Signal(syscall.SIGSTOP)
+	kicked := m.CLI("conn", "kick", "alice", "--yes")
+	m.pipe("bob", "duty", slices.Repeat([]string{"while she slept"}, 100)...)
+	if err := errors.Join(stopped, m.aliceProcess.Signal(syscall.SIGCONT)); err != nil || kicked.Code != 0 {
+		m.t.Fatalf("%+v: %v", kicked, err)
 	}
-	n.wantUnread("duty", 85)
+	m.wantUnread("duty", 85)
 
-	n.openRoom("office")
-	n.pipe("bob", "duty", slices.Repeat([]string{"a long one " + strings.Repeat("of many words ", 2500)}, 100)...)
-	n.openRoom("duty")
-	secret, err := n.OpenRoom(n.t, n.bob, "duty").Publish(n.t.Context(), "text", []byte("the password is hunter4"))
+	m.openRoom("office")
+	m.pipe("bob", "duty", slices.Repeat([]string{"a long one " + strings.Repeat("of many words ", 2500)}, 100)...)
+	m.openRoom("duty")
+	secret, err := m.OpenRoom(m.t, m.bob, "duty").Publish(m.t.Context(), "text", []byte("the password is hunter4"))
 	if err != nil {
-		n.t.Fatal(err)
+		m.t.Fatal(err)
 	}
-	n.wantUnread("duty", 170)
-	act(n.page, "hide", dict{"room": "duty", "seq": secret})
-	n.page.Wait(60*time.Second, fmt.Sprintf(end, unreadIn("duty")))
-	if long := n.page.Eval(`document.querySelector("#said").textContent.split("a long one").length - 1`); long != 100.0 {
-		n.t.Errorf("scrolling down has shown %v of 100 long messages", long)
+	m.wantUnread("duty", 170)
+	act(m.page, "hide", dict{"room": "duty", "seq": secret})
+	m.page.Wait(60*time.Second, fmt.Sprintf(end, unreadIn("duty")))
+	if long := m.page.Eval(`document.querySelector("#said").textContent.split("a long one").length - 1`); long != 100.0 {
+		m.t.Errorf("scrolling down has shown %v of 100 long messages", long)
 	}
-	if n.page.Eval(`document.querySelector("#said").textContent.includes("hunter4")`) != false {
-		n.t.Error("a deleted message is shown")
+	if m.page.Eval(`document.querySelector("#said").textContent.includes("hunter4")`) != false {
+		m.t.Error("a deleted message is shown")
 	}
 	return "it stays unread"
 }
 
 // checkSearch checks the search by words, sender, room and date, also in an encrypted room. The query
 // must not enter the browser's history.
-func (n *monthSuite) checkSearch() string {
+func (m *monthSuite) checkSearch() string {
 	hits := func(want int) {
-		n.t.Helper()
-		n.page.Wait(10*time.Second, fmt.Sprintf(`!!document.querySelector("#hits h2") && document.querySelectorAll("#hits li").length === %d`, want))
+		m.t.Helper()
+		m.page.Wait(10*time.Second, fmt.Sprintf(`!!document.querySelector("#hits h2") && document.querySelectorAll("#hits li").length === %d`, want))
 	}
 	narrow := func(field, value string, want int) {
-		n.t.Helper()
-		n.page.Eval(fmt.Sprintf(`document.querySelector("#search").elements.%s.value = %s`, field, value))
-		n.page.Click("#search .main")
+		m.t.Helper()
+		m.page.Eval(fmt.Sprintf(`document.querySelector("#search").elements.%s.value = %s`, field, value))
+		m.page.Click("#search .main")
 		hits(want)
 	}
 	day := func(from int) string {
 		return fmt.Sprintf(`new Date(Date.now() + %d * 864e5).toLocaleDateString("sv")`, from)
 	}
-	n.page.Eval("document.activeElement.blur()")
-	n.page.Press("/")
-	n.page.Type("certificate")
+	m.page.Eval("document.activeElement.blur()")
+	m.page.Press("/")
+	m.page.Type("certificate")
 	began := time.Now()
-	n.page.Press("Enter")
+	m.page.Press("Enter")
 	hits(3) // of a person, a hook, and the vault
 	took := since(began)
-	if n.page.Eval(`(location.href + document.title).includes("certificate")`) != false {
-		n.t.Error("the browser keeps what was sought")
+	if m.page.Eval(`(location.href + document.title).includes("certificate")`) != false {
+		m.t.Error("the browser keeps what was sought")
 	}
 	narrow("words", `"/etc/ssl"`, 1)
 	narrow("room", `"certs"`, 0)
@@ -412,69 +412,69 @@ func (n *monthSuite) checkSearch() string {
 	narrow("until", day(0), 2)
 	narrow("since", day(1), 0)
 	narrow("since", day(-1), 2)
-	n.page.Click("#hits li:last-child a")
-	n.page.Wait(10*time.Second, `document.querySelector(".found")?.innerText.includes("ends on the 14th")`)
-	r := n.CLIEnvironment(map[string]string{"UNIBUS_IDENTITY": n.seed}, nil, "room", "history", "certs", "--grep", "CERTIFICATE 14th", "--by", "heidi", "--since", "1h")
+	m.page.Click("#hits li:last-child a")
+	m.page.Wait(10*time.Second, `document.querySelector(".found")?.innerText.includes("ends on the 14th")`)
+	r := m.CLIEnvironment(map[string]string{"UNIBUS_IDENTITY": m.seed}, nil, "room", "history", "certs", "--grep", "CERTIFICATE 14th", "--by", "heidi", "--since", "1h")
 	if r.Code != 0 || strings.Count(r.Stdout, "\n") != 1 || !strings.Contains(r.Stdout, "shop.example.org") {
-		n.t.Errorf("%+v", r)
+		m.t.Errorf("%+v", r)
 	}
 	return "all 11 rooms in " + took
 }
 
 // checkRendering checks that a link leads where it says, that a stack trace keeps its columns and can be
 // copied, and that copied text has no button labels.
-func (n *monthSuite) checkRendering() string {
+func (m *monthSuite) checkRendering() string {
 	text := "see https://wiki.example.org/a_(b), http://localhost:1/x http://127.1/ http://u:p@example.org/ http://2130706433/ javascript:alert(1) https://xn--pple-43d.example/ https://аpple.example/ https://a.example/\u202ex."
-	n.openRoom("duty")
-	sendMessage(n.page, text)
+	m.openRoom("duty")
+	sendMessage(m.page, text)
 	last := `[...document.querySelectorAll("#lines > article")].at(-1)`
-	n.page.Wait(10*time.Second, last+`.innerText.includes("wiki.example.org")`)
-	links := fmt.Sprint(n.page.Eval(`[...` + last + `.querySelectorAll("a")].map(a => a.href + " " + a.rel).join(" ")`))
+	m.page.Wait(10*time.Second, last+`.innerText.includes("wiki.example.org")`)
+	links := fmt.Sprint(m.page.Eval(`[...` + last + `.querySelectorAll("a")].map(a => a.href + " " + a.rel).join(" ")`))
 	if links != "https://wiki.example.org/a_(b) noopener noreferrer https://a.example/ noopener noreferrer" {
-		n.t.Errorf("the links are %s", links)
+		m.t.Errorf("the links are %s", links)
 	}
-	if asks := fmt.Sprint(n.page.Eval(`[...` + last + `.querySelectorAll("button.link small")].map(s => s.textContent).join()`)); asks != " (xn--pple-43d.example), (xn--pple-43d.example)" {
-		n.t.Errorf("it asks before %s", asks)
+	if asks := fmt.Sprint(m.page.Eval(`[...` + last + `.querySelectorAll("button.link small")].map(s => s.textContent).join()`)); asks != " (xn--pple-43d.example), (xn--pple-43d.example)" {
+		m.t.Errorf("it asks before %s", asks)
 	}
-	sendMessage(n.page, "do NOT run\n```rm -rf /var```\nbut this\n```sh\n"+strings.Repeat("sync\n", 30)+"reboot\n```")
-	n.page.Wait(10*time.Second, last+`.innerText.includes("rm -rf /var")`)
-	n.page.Click("#lines > article:last-of-type .fixed button")
-	n.page.Wait(5*time.Second, `navigator.clipboard.readText().then(text => text === "sync\n".repeat(30) + "reboot")`) // also what is folded
-	n.openRoom("databases")
-	n.page.Wait(time.Second, `["https://wiki.example.org/runbooks/lag", "https://grafana.example.org/d/pg"].every(to => document.querySelector("#said a[href='" + to + "']"))`)
-	n.openRoom("ops")
+	sendMessage(m.page, "do NOT run\n```rm -rf /var```\nbut this\n```sh\n"+strings.Repeat("sync\n", 30)+"reboot\n```")
+	m.page.Wait(10*time.Second, last+`.innerText.includes("rm -rf /var")`)
+	m.page.Click("#lines > article:last-of-type .fixed button")
+	m.page.Wait(5*time.Second, `navigator.clipboard.readText().then(text => text === "sync\n".repeat(30) + "reboot")`) // also what is folded
+	m.openRoom("databases")
+	m.page.Wait(time.Second, `["https://wiki.example.org/runbooks/lag", "https://grafana.example.org/d/pg"].every(to => document.querySelector("#said a[href='" + to + "']"))`)
+	m.openRoom("ops")
 	began := time.Now()
-	n.page.Click("#said .fixed button")
-	n.page.Wait(5*time.Second, `navigator.clipboard.readText().then(text => text.startsWith("Traceback") && text.endsWith("after 30 s"))`)
+	m.page.Click("#said .fixed button")
+	m.page.Wait(5*time.Second, `navigator.clipboard.readText().then(text => text.startsWith("Traceback") && text.endsWith("after 30 s"))`)
 	took := since(began)
-	if copied := fmt.Sprint(n.page.Eval(`(getSelection().selectAllChildren(document.querySelector("#lines")), getSelection().toString())`)); strings.Contains(copied, "Delete") || strings.Contains(copied, "Copied") || !strings.Contains(copied, "  File \"/srv/report/run.py\"") {
-		n.t.Errorf("copied: %s", copied)
+	if copied := fmt.Sprint(m.page.Eval(`(getSelection().selectAllChildren(document.querySelector("#lines")), getSelection().toString())`)); strings.Contains(copied, "Delete") || strings.Contains(copied, "Copied") || !strings.Contains(copied, "  File \"/srv/report/run.py\"") {
+		m.t.Errorf("copied: %s", copied)
 	}
-	n.page.Eval("getSelection().removeAllRanges()")
+	m.page.Eval("getSelection().removeAllRanges()")
 	return "links to runbook and dashboard, and a trace in the clipboard after " + took
 }
 
 // checkDrafts checks that a draft stays in its room and survives a restart. Drafts for encrypted rooms
 // never reach the disk.
-func (n *monthSuite) checkDrafts() string {
+func (m *monthSuite) checkDrafts() string {
 	for _, draft := range [][2]string{{"vault", "only for members"}, {"ops", "half a message"}} {
-		n.openRoom(draft[0])
-		n.page.Click("#write")
-		n.page.Type(draft[1])
+		m.openRoom(draft[0])
+		m.page.Click("#write")
+		m.page.Type(draft[1])
 	}
-	n.navigate("rooms/vault", `document.querySelector("#write")?.value === "only for members"`)
+	m.navigate("rooms/vault", `document.querySelector("#write")?.value === "only for members"`)
 	var kept string
-	cluster.WaitFor(n.t, 10*time.Second, "the draft on disk", func() error {
-		data, err := os.ReadFile(n.seed + ".read")
+	cluster.WaitFor(m.t, 10*time.Second, "the draft on disk", func() error {
+		data, err := os.ReadFile(m.seed + ".read")
 		if kept = string(data); err == nil && !strings.Contains(kept, "half a message") {
 			err = fmt.Errorf("%s", kept)
 		}
 		return err
 	})
 	if strings.Contains(kept, "only for members") {
-		n.t.Error("what was written in an encrypted room is on disk")
+		m.t.Error("what was written in an encrypted room is on disk")
 	}
-	again, _ := n.pageOf(n.t, n.alice, n.seed)
+	again, _ := m.pageOf(m.t, m.alice, m.seed)
 	began := time.Now()
 	navigate(again, "rooms/ops")
 	again.Wait(20*time.Second, `document.querySelector("#write")?.value === "half a message"`)
@@ -482,11 +482,11 @@ func (n *monthSuite) checkDrafts() string {
 }
 
 // checkRoomAudit checks that an owner sees who joined her room in a date range.
-func (n *monthSuite) checkRoomAudit() string {
-	n.MustAdminRequest(n.t, "POST", "/v1/rooms", dict{"room": "payroll", "owner": "carol"})
-	n.MustAdminRequest(n.t, "PUT", "/v1/rooms/payroll/members/"+n.people["dave"].Key().NKey(), dict{"role": bus.Reader})
-	n.navigate("happened", `document.body.innerText.includes("added dave to payroll")`)
-	hers, _ := n.uiSuite.page(n.t, n.people["carol"])
+func (m *monthSuite) checkRoomAudit() string {
+	m.MustAdminRequest(m.t, "POST", "/v1/rooms", dict{"room": "payroll", "owner": "carol"})
+	m.MustAdminRequest(m.t, "PUT", "/v1/rooms/payroll/members/"+m.people["dave"].Key().NKey(), dict{"role": bus.Reader})
+	m.navigate("happened", `document.body.innerText.includes("added dave to payroll")`)
+	hers, _ := m.uiSuite.page(m.t, m.people["carol"])
 	hers.WaitForText(10*time.Second, "payroll")
 	hers.Click("#nav a[href='#/happened']")
 	hers.WaitForText(40*time.Second, "added dave to payroll")
@@ -507,20 +507,20 @@ func (n *monthSuite) checkRoomAudit() string {
 }
 
 // checkWarnings checks that the cluster view says whether there is a backup, and that a room reports its expired hook.
-func (n *monthSuite) checkWarnings() string {
-	n.createHook("backups", dict{"name": "restic", "expires_in_seconds": 1})
-	n.navigate("cluster", `document.body.innerText.includes("No backup is on record.")`)
-	key := filepath.Join(n.t.TempDir(), "key")
+func (m *monthSuite) checkWarnings() string {
+	m.createHook("backups", dict{"name": "restic", "expires_in_seconds": 1})
+	m.navigate("cluster", `document.body.innerText.includes("No backup is on record.")`)
+	key := filepath.Join(m.t.TempDir(), "key")
 	for _, line := range [][]string{{"backup", "key", "--out", key}, {"--direct", "backup", "create", "--out", key + ".backup", "--recipients-file", key + ".pub"}} {
-		if r := n.CLI(line...); r.Code != 0 {
-			n.t.Fatalf("%+v", r)
+		if r := m.CLI(line...); r.Code != 0 {
+			m.t.Fatalf("%+v", r)
 		}
 	}
-	n.navigate("happened", `document.body.innerText.includes("A backup was created")`)
-	n.openRoom("backups")
-	n.page.WaitForText(15*time.Second, "The hook restic has expired")
-	n.screenshot(n.page, "expired", 800)
-	morning, _ := n.pageOf(n.t, n.alice, n.seed)
+	m.navigate("happened", `document.body.innerText.includes("A backup was created")`)
+	m.openRoom("backups")
+	m.page.WaitForText(15*time.Second, "The hook restic has expired")
+	m.screenshot(m.page, "expired", 800)
+	morning, _ := m.pageOf(m.t, m.alice, m.seed)
 	began := time.Now()
 	navigate(morning, "cluster")
 	morning.WaitForText(10*time.Second, "The newest was made")
@@ -529,8 +529,8 @@ func (n *monthSuite) checkWarnings() string {
 
 // checkAccessibility checks that axe-core finds nothing in any view, size or color scheme, and that no view
 // is wider than a small phone.
-func (n *monthSuite) checkAccessibility() string {
-	n.page.Eval(cluster.ReadRepositoryFile(n.t, "bin/tools/axe/node_modules/axe-core/axe.min.js") + ";1")
+func (m *monthSuite) checkAccessibility() string {
+	m.page.Eval(cluster.ReadRepositoryFile(m.t, "bin/tools/axe/node_modules/axe-core/axe.min.js") + ";1")
 	views := [][3]string{
 		{"alerts", "rooms/alerts", "#said .alert"},
 		{"trace", "rooms/ops", "#said .fixed"},
@@ -541,19 +541,19 @@ func (n *monthSuite) checkAccessibility() string {
 		{"search", "search", "#search"},
 	}
 	for _, v := range views {
-		n.navigate(v[1], fmt.Sprintf("!!document.querySelector(%q)", v[2]))
+		m.navigate(v[1], fmt.Sprintf("!!document.querySelector(%q)", v[2]))
 		if v[0] == "search" {
-			n.page.Eval(`import("/search.js").then(s => s.seek("certificate"))`)
-			n.page.WaitForText(10*time.Second, "3 messages")
+			m.page.Eval(`import("/search.js").then(s => s.seek("certificate"))`)
+			m.page.WaitForText(10*time.Second, "3 messages")
 		}
-		n.screenshot(n.page, v[0], 800)
+		m.screenshot(m.page, v[0], 800)
 		for _, look := range []browser.Viewport{desk, {Width: 1024, Height: 700, Dark: true}, {Width: 320, Height: 700}} {
-			n.page.SetViewport(look)
-			if found := n.page.Eval(`axe.run(document, {resultTypes: ["violations"]}).then(r => r.violations.map(v => v.id + ": " + v.nodes[0].html.slice(0, 200)).join("\n"))`); found != "" {
-				n.t.Errorf("%s at %d pixels: %v", v[1], look.Width, found)
+			m.page.SetViewport(look)
+			if found := m.page.Eval(`axe.run(document, {resultTypes: ["violations"]}).then(r => r.violations.map(v => v.id + ": " + v.nodes[0].html.slice(0, 200)).join("\n"))`); found != "" {
+				m.t.Errorf("%s at %d pixels: %v", v[1], look.Width, found)
 			}
-			if wide := n.page.Eval("document.documentElement.scrollWidth"); wide != float64(look.Width) {
-				n.t.Errorf("%s is %v pixels wide on a screen of %d", v[1], wide, look.Width)
+			if wide := m.page.Eval("document.documentElement.scrollWidth"); wide != float64(look.Width) {
+				m.t.Errorf("%s is %v pixels wide on a screen of %d", v[1], wide, look.Width)
 			}
 		}
 	}
@@ -561,37 +561,37 @@ func (n *monthSuite) checkAccessibility() string {
 }
 
 // checkClickGuard checks that a button acts only after it has been visible.
-func (n *monthSuite) checkClickGuard() string {
-	n.openRoom("office")
-	n.page.SetViewport(phone)
-	n.page.Wait(5*time.Second, firingAlertsJS+".length === 0") // it is folded there
-	n.page.Do("Emulation.setTouchEmulationEnabled", dict{"enabled": true})
-	defer n.page.Do("Emulation.setTouchEmulationEnabled", dict{"enabled": false})
+func (m *monthSuite) checkClickGuard() string {
+	m.openRoom("office")
+	m.page.SetViewport(phone)
+	m.page.Wait(5*time.Second, firingAlertsJS+".length === 0") // it is folded there
+	m.page.Do("Emulation.setTouchEmulationEnabled", dict{"enabled": true})
+	defer m.page.Do("Emulation.setTouchEmulationEnabled", dict{"enabled": false})
 	const seen = `(e => e.offsetWidth > 0 && getComputedStyle(e).opacity === "1")(document.querySelector("#said .hide"))`
-	n.page.Tap("#said article")
-	n.page.Wait(5*time.Second, seen)
-	corner := n.page.Tap("#said .hide")
-	n.page.WaitForText(5*time.Second, "Delete this message permanently?")
-	n.page.Press("Escape")
-	n.page.Tap("#title h1")
-	n.page.Wait(5*time.Second, "!"+seen)
+	m.page.Tap("#said article")
+	m.page.Wait(5*time.Second, seen)
+	corner := m.page.Tap("#said .hide")
+	m.page.WaitForText(5*time.Second, "Delete this message permanently?")
+	m.page.Press("Escape")
+	m.page.Tap("#title h1")
+	m.page.Wait(5*time.Second, "!"+seen)
 	began := time.Now()
 	corner()
-	n.page.Wait(5*time.Second, seen+` && !document.querySelector("dialog[open]")`)
+	m.page.Wait(5*time.Second, seen+` && !document.querySelector("dialog[open]")`)
 	took := since(began)
 	return "the first tap only shows the button, after " + took
 }
 
 // checkDropAndPaste checks that a file can be dropped, a picture pasted, and a room opened in another tab.
-func (n *monthSuite) checkDropAndPaste() string {
+func (m *monthSuite) checkDropAndPaste() string {
 	const with = `(d => { d.items.add(new File(["x"], %q)); document.querySelector(%q).dispatchEvent(new %s(%q, {%s: d, bubbles: true, cancelable: true})); })(new DataTransfer())`
-	n.openRoom("vault")
-	n.page.Eval(fmt.Sprintf(with, "dropped.txt", "#said", "DragEvent", "drop", "dataTransfer"))
-	drop := n.page.Wait(20*time.Second, `document.querySelector("#lines > article:last-of-type .file")?.innerText.includes("dropped.txt")`)
-	n.page.Eval(fmt.Sprintf(with, "image.png", "#write", "ClipboardEvent", "paste", "clipboardData"))
-	paste := n.page.Wait(20*time.Second, `/picture .*png/.test(document.querySelector("#lines > article:last-of-type .file")?.innerText)`)
+	m.openRoom("vault")
+	m.page.Eval(fmt.Sprintf(with, "dropped.txt", "#said", "DragEvent", "drop", "dataTransfer"))
+	drop := m.page.Wait(20*time.Second, `document.querySelector("#lines > article:last-of-type .file")?.innerText.includes("dropped.txt")`)
+	m.page.Eval(fmt.Sprintf(with, "image.png", "#write", "ClipboardEvent", "paste", "clipboardData"))
+	paste := m.page.Wait(20*time.Second, `/picture .*png/.test(document.querySelector("#lines > article:last-of-type .file")?.innerText)`)
 	began := time.Now()
-	another := n.page.WaitForNewTab(func() { n.page.MouseDown("#list a[href='#/rooms/web']", browser.Ctrl)() })
+	another := m.page.WaitForNewTab(func() { m.page.MouseDown("#list a[href='#/rooms/web']", browser.Ctrl)() })
 	defer another.Close()
 	another.WaitForText(20*time.Second, "I suspect the new fonts")
 	return fmt.Sprintf("%s, %s, %s", drop.Round(time.Millisecond), paste.Round(time.Millisecond), since(began))
@@ -600,133 +600,133 @@ func (n *monthSuite) checkDropAndPaste() string {
 // checkNotifications checks that a room with notifications enabled notifies only for alerts and mentions. A
 // notification from an encrypted room shows no content. Messages that arrive in a background tab
 // stay unread.
-func (n *monthSuite) checkNotifications() string {
-	n.page.Eval(`window.told = []; window.tones = 0;
+func (m *monthSuite) checkNotifications() string {
+	m.page.Eval(`window.told = []; window.tones = 0;
 		window.Notification = class extends Notification { constructor(title, how) { super(title, how); told.push(title + ": " + (how.body ?? "")); } };
 		OscillatorNode.prototype.start = new Proxy(OscillatorNode.prototype.start, {apply: (...call) => (tones++, Reflect.apply(...call))}); true`)
 	for _, room := range []string{"backups", "vault", "ops"} {
-		n.openRoom(room)
-		n.page.Click("#bell")
-		n.page.Wait(10*time.Second, `document.querySelector("#bell").textContent === "Notifications on"`)
+		m.openRoom(room)
+		m.page.Click("#bell")
+		m.page.Wait(10*time.Second, `document.querySelector("#bell").textContent === "Notifications on"`)
 	}
-	n.page.Wait(10*time.Second, `(document.querySelector("#said").scrollTop = 1e9, !`+unreadIn("ops")+")")
-	front := n.page.OpenTab("about:blank")
-	n.page.Wait(5*time.Second, "document.hidden")
-	act(n.bobPage, "say", dict{"room": "vault", "text": "alice, the password is hunter3"})
-	n.page.Wait(10*time.Second, "told.length === 1")
-	n.pipe("bob", "office", "alice, there is cake")
-	n.pipe("bob", "ops", slices.Repeat([]string{"nobody has to know"}, 99)...)
-	n.pipe("judy", "ops", "Alice, the report is broken")
-	n.page.Wait(10*time.Second, "told.length === 2 && tones === 0")
-	secret, began := n.createHook("backups", dict{"name": "healthchecks"}), time.Now()
-	n.post(secret, "?topic=alert", "dump of db1 is down")
-	n.page.Wait(10*time.Second, "told.length === 3 && tones > 0")
+	m.page.Wait(10*time.Second, `(document.querySelector("#said").scrollTop = 1e9, !`+unreadIn("ops")+")")
+	front := m.page.OpenTab("about:blank")
+	m.page.Wait(5*time.Second, "document.hidden")
+	act(m.bobPage, "say", dict{"room": "vault", "text": "alice, the password is hunter3"})
+	m.page.Wait(10*time.Second, "told.length === 1")
+	m.pipe("bob", "office", "alice, there is cake")
+	m.pipe("bob", "ops", slices.Repeat([]string{"nobody has to know"}, 99)...)
+	m.pipe("judy", "ops", "Alice, the report is broken")
+	m.page.Wait(10*time.Second, "told.length === 2 && tones === 0")
+	secret, began := m.createHook("backups", dict{"name": "healthchecks"}), time.Now()
+	m.post(secret, "?topic=alert", "dump of db1 is down")
+	m.page.Wait(10*time.Second, "told.length === 3 && tones > 0")
 	took := since(began)
-	if told := n.page.Eval("told.join(' | ')"); told != "New message in vault:  | judy in ops: Alice, the report is broken | healthchecks (hook) in backups: dump of db1 is down" {
-		n.t.Errorf("she is told %v", told)
+	if told := m.page.Eval("told.join(' | ')"); told != "New message in vault:  | judy in ops: Alice, the report is broken | healthchecks (hook) in backups: dump of db1 is down" {
+		m.t.Errorf("she is told %v", told)
 	}
-	n.page.WaitForText(5*time.Second, "dump of db1 is down")
-	n.post(secret, "", "dump of db1 is up")
-	n.page.Wait(10*time.Second, `!document.querySelector("#fires").innerText.includes("dump of db1") && `+unreadIn("ops")+" === 100")
+	m.page.WaitForText(5*time.Second, "dump of db1 is down")
+	m.post(secret, "", "dump of db1 is up")
+	m.page.Wait(10*time.Second, `!document.querySelector("#fires").innerText.includes("dump of db1") && `+unreadIn("ops")+" === 100")
 	front.Close()
-	n.page.Do("Page.bringToFront", nil)
-	n.page.Wait(10*time.Second, unreadIn("ops")+" < 100")
-	if left, ok := n.page.Eval(unreadIn("ops")).(float64); !ok || left < 70 {
-		n.t.Errorf("one look has left %v of 100 messages unread", left)
+	m.page.Do("Page.bringToFront", nil)
+	m.page.Wait(10*time.Second, unreadIn("ops")+" < 100")
+	if left, ok := m.page.Eval(unreadIn("ops")).(float64); !ok || left < 70 {
+		m.t.Errorf("one look has left %v of 100 messages unread", left)
 	}
-	cluster.WaitFor(n.t, 10*time.Second, "the rooms that call on disk", func() error {
-		if data, err := os.ReadFile(n.seed + ".read"); err != nil || !strings.Contains(string(data), `"ops":true`) {
+	cluster.WaitFor(m.t, 10*time.Second, "the rooms that call on disk", func() error {
+		if data, err := os.ReadFile(m.seed + ".read"); err != nil || !strings.Contains(string(data), `"ops":true`) {
 			return fmt.Errorf("%s: %w", data, err)
 		}
 		return nil
 	})
-	next, _ := n.pageOf(n.t, n.alice, n.seed) // to the browser it is another site
+	next, _ := m.pageOf(m.t, m.alice, m.seed) // to the browser it is another site
 	next.WaitForText(10*time.Second, "Allow notifications")
-	n.screenshot(next, "allow", 800)
+	m.screenshot(next, "allow", 800)
 	return "a notification and a sound " + took + " after the alert was sent"
 }
 
 // checkLargeTeam checks type-ahead search among 500 users and 215 rooms, and that a room can be clicked
 // while the list changes.
-func (n *monthSuite) checkLargeTeam() string {
-	n.AddUsers(487, "user", "")
-	n.AddRooms(204, "team", n.alice)
-	n.openRoom("office")
-	n.page.Wait(60*time.Second, `document.querySelectorAll("#list a").length === 215 && !document.querySelector("#fires header small")`)
+func (m *monthSuite) checkLargeTeam() string {
+	m.AddUsers(487, "user", "")
+	m.AddRooms(204, "team", m.alice)
+	m.openRoom("office")
+	m.page.Wait(60*time.Second, `document.querySelectorAll("#list a").length === 215 && !document.querySelector("#fires header small")`)
 	var slowest time.Duration
 	find := func(field, text, found string) {
-		n.t.Helper()
-		n.page.Click(field)
-		n.page.Press(strings.Split(text, "")...)
-		slowest = max(slowest, n.page.Wait(10*time.Second, found))
+		m.t.Helper()
+		m.page.Click(field)
+		m.page.Press(strings.Split(text, "")...)
+		slowest = max(slowest, m.page.Wait(10*time.Second, found))
 	}
-	release := n.page.MouseDown("#list a[href='#/rooms/duty']", 0)
-	title := n.page.Eval("document.title")
-	n.pipe("bob", "certs", "one more")
-	n.page.Wait(10*time.Second, fmt.Sprintf("document.title !== %q", title))
+	release := m.page.MouseDown("#list a[href='#/rooms/duty']", 0)
+	title := m.page.Eval("document.title")
+	m.pipe("bob", "certs", "one more")
+	m.page.Wait(10*time.Second, fmt.Sprintf("document.title !== %q", title))
 	release()
-	n.page.Wait(5*time.Second, `location.hash === "#/rooms/duty"`)
-	n.openRoom("duty")
+	m.page.Wait(5*time.Second, `location.hash === "#/rooms/duty"`)
+	m.openRoom("duty")
 	find("#seek", "m203", `[...document.querySelectorAll("#list a")].map(a => a.innerText).join() === "team203"`)
-	n.page.Eval(`(e => { e.value = ""; e.dispatchEvent(new Event("input")); })(document.querySelector("#seek"))`)
-	n.page.Click("#add")
+	m.page.Eval(`(e => { e.value = ""; e.dispatchEvent(new Event("input")); })(document.querySelector("#seek"))`)
+	m.page.Click("#add")
 	find("dialog [name=user]", "r-486", `[...document.activeElement.list.options].some(o => o.value === "user-486")`)
-	n.page.Press("Escape")
-	n.navigate("people", `document.querySelectorAll("#users tbody tr").length >= 500`)
+	m.page.Press("Escape")
+	m.navigate("people", `document.querySelectorAll("#users tbody tr").length >= 500`)
 	find("#seek", "r-486", `[...document.querySelectorAll("#users td a")].map(a => a.innerText).join() === "user-486"`)
-	n.page.Click("#invite")
+	m.page.Click("#invite")
 	find(".ask [type=search]", "m203", `document.querySelector("dialog fieldset").innerText.match(/team\d+/g).join() === "team203"`)
-	n.screenshot(n.page, "invite", 800)
-	n.page.Eval(`document.querySelector("dialog[open]").close()`)
+	m.screenshot(m.page, "invite", 800)
+	m.page.Eval(`document.querySelector("dialog[open]").close()`)
 	return "found at most " + slowest.Round(time.Millisecond).String() + " after the last key"
 }
 
 // checkFrameRate checks that the UI draws at least every 100 ms beside a busy room, and that neither its
 // memory nor that of unibusctl grows with the messages.
-func (n *monthSuite) checkFrameRate() string {
+func (m *monthSuite) checkFrameRate() string {
 	const all, first, pace = 20_000, 2_000, 140 // a second
-	navigate(n.bobPage, "people")               // his browser would be on another machine
-	n.openRoom("office")
-	n.page.SetViewport(browser.Viewport{Width: desk.Width, Height: desk.Height, Animations: true})
-	room := n.OpenRoom(n.t, n.bob, "office")
-	n.page.Eval(`(function frame() { const now = performance.now(); window.longest = Math.max(window.longest, now - window.drawn); window.drawn = now; requestAnimationFrame(frame); })()`)
+	navigate(m.bobPage, "people")               // his browser would be on another machine
+	m.openRoom("office")
+	m.page.SetViewport(browser.Viewport{Width: desk.Width, Height: desk.Height, Animations: true})
+	room := m.OpenRoom(m.t, m.bob, "office")
+	m.page.Eval(`(function frame() { const now = performance.now(); window.longest = Math.max(window.longest, now - window.drawn); window.drawn = now; requestAnimationFrame(frame); })()`)
 	var longest float64
 	var took time.Duration
 	var heap, resident [2]int
 	for i, part := range [][2]int{{0, first}, {first, all}} {
-		n.page.Eval("window.drawn = performance.now(), window.longest = 0") // to collect the garbage stops the page
+		m.page.Eval("window.drawn = performance.now(), window.longest = 0") // to collect the garbage stops the page
 		began := time.Now()
 		for sent := part[0]; sent < part[1]; sent++ {
-			cluster.Wait(n.t.Context(), time.Until(began.Add(time.Duration(sent-part[0])*time.Second/pace)))
-			room.PublishAsync(n.t.Context(), sdk.OutgoingMessage{Topic: "text", Data: fmt.Appendf(nil, "GET /checkout 200 in 41 ms, request %d, see https://logs.example.org/%[1]d", sent+1)})
+			cluster.Wait(m.t.Context(), time.Until(began.Add(time.Duration(sent-part[0])*time.Second/pace)))
+			room.PublishAsync(m.t.Context(), sdk.OutgoingMessage{Topic: "text", Data: fmt.Appendf(nil, "GET /checkout 200 in 41 ms, request %d, see https://logs.example.org/%[1]d", sent+1)})
 		}
-		n.page.Wait(2*time.Second, fmt.Sprintf(`document.querySelector("#lines > article:last-of-type").textContent.includes("request %d,")`, part[1]))
+		m.page.Wait(2*time.Second, fmt.Sprintf(`document.querySelector("#lines > article:last-of-type").textContent.includes("request %d,")`, part[1]))
 		took += time.Since(began)
-		frozen, _ := n.page.Eval("Math.max(longest, performance.now() - drawn)").(float64)
-		kB, err := cluster.ProcessMemoryKiB(n.aliceProcess.Pid, "VmRSS")
+		frozen, _ := m.page.Eval("Math.max(longest, performance.now() - drawn)").(float64)
+		kB, err := cluster.ProcessMemoryKiB(m.aliceProcess.Pid, "VmRSS")
 		if err != nil {
-			n.t.Fatal(err)
+			m.t.Fatal(err)
 		}
-		longest, heap[i], resident[i] = max(longest, frozen), n.page.HeapBytes(), int(kB)<<10
+		longest, heap[i], resident[i] = max(longest, frozen), m.page.HeapBytes(), int(kB)<<10
 	}
 	if longest > 100 {
-		n.t.Error("a busy room freezes the page")
+		m.t.Error("a busy room freezes the page")
 	}
-	if kept, ok := n.page.Eval(`document.querySelectorAll("#said article").length`).(float64); !ok || kept > 600 || heap[1] > heap[0]+1<<20 || resident[1] > resident[0]+16<<20 {
-		n.t.Errorf("memory grows with what is said: the page has %v messages", kept)
+	if kept, ok := m.page.Eval(`document.querySelectorAll("#said article").length`).(float64); !ok || kept > 600 || heap[1] > heap[0]+1<<20 || resident[1] > resident[0]+16<<20 {
+		m.t.Errorf("memory grows with what is said: the page has %v messages", kept)
 	}
 	return fmt.Sprintf("%d messages in %s, at most %.0f ms between two frames. After %d and after all, the page holds %d and %d KB, its unibusctl %d and %d MB",
 		all, took.Round(time.Second), longest, first, heap[0]>>10, heap[1]>>10, resident[0]>>20, resident[1]>>20)
 }
 
 // checkAlertsResolved checks that the alert banner disappears when each sender has resolved its alerts.
-func (n *monthSuite) checkAlertsResolved() string {
+func (m *monthSuite) checkAlertsResolved() string {
 	const advisory = `{"action":%q,"alert":{"state":%q,"html_url":"https://github.com/example/shop/security/dependabot/7","security_advisory":{"summary":"Path traversal in tar","severity":"high"}},"repository":{"full_name":"example/shop"},"sender":{"login":"github"}}`
-	n.post(n.secrets["github"], "", fmt.Sprintf(advisory, "created", "open"))
-	n.page.Wait(10*time.Second, `document.querySelector("#fires").innerText.includes("Path traversal in tar")`)
+	m.post(m.secrets["github"], "", fmt.Sprintf(advisory, "created", "open"))
+	m.page.Wait(10*time.Second, `document.querySelector("#fires").innerText.includes("Path traversal in tar")`)
 	began := time.Now()
-	n.post(n.secrets["github"], "", fmt.Sprintf(advisory, "fixed", "fixed"))
-	n.send("resolved", "")
-	n.page.Wait(10*time.Second, `document.querySelector("#fires").hidden`)
+	m.post(m.secrets["github"], "", fmt.Sprintf(advisory, "fixed", "fixed"))
+	m.send("resolved", "")
+	m.page.Wait(10*time.Second, `document.querySelector("#fires").hidden`)
 	return "all is gone after " + since(began)
 }

@@ -199,11 +199,11 @@ func TestUIQueues(t *testing.T) {
 }
 
 // screenshotBusyQueue takes the picture for the README: a queue that works off bursts of jobs, of which three have failed.
-func (f *uiSuite) screenshotBusyQueue(t *testing.T, page *browser.Page) {
-	f.AddRoom("photos", f.alice, bus.RoomOptions{Durable: true})
-	f.Join("photos", f.bob, bus.Writer)
-	room := f.OpenRoom(t, f.bob, "photos")
-	queue := createQueue(t, f.OpenRoom(t, f.alice, "photos"), "resize")
+func (u *uiSuite) screenshotBusyQueue(t *testing.T, page *browser.Page) {
+	u.AddRoom("photos", u.alice, bus.RoomOptions{Durable: true})
+	u.Join("photos", u.bob, bus.Writer)
+	room := u.OpenRoom(t, u.bob, "photos")
+	queue := createQueue(t, u.OpenRoom(t, u.alice, "photos"), "resize")
 	failures := map[uint64]string{17: "exit status 65: no decoder for this format", 112: "the file is cut off after 4096 bytes", 240: "exit status 65: 0 pixels"}
 	pace := time.NewTicker(50 * time.Millisecond)
 	defer pace.Stop()
@@ -221,7 +221,7 @@ func (f *uiSuite) screenshotBusyQueue(t *testing.T, page *browser.Page) {
 		c.Wait(consoleTimeout, fmt.Sprint(waiting, " <= ", burst.left))
 	}
 	c.wantCount(".payload", len(failures))
-	f.screenshot(page, "queue", 740)
+	u.screenshot(page, "queue", 740)
 }
 
 // With 200 queues, 10,000 dead letters and 2,000 hosts, every list is paged and searched, and the page keeps responding.

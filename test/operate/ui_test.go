@@ -83,12 +83,12 @@ func newUISuite(t *testing.T, o cluster.Options) *uiSuite {
 	return f
 }
 
-func (f *uiSuite) checkNoPageErrors(t *testing.T) {
-	for _, fault := range f.PageErrors() {
+func (u *uiSuite) checkNoPageErrors(t *testing.T) {
+	for _, fault := range u.PageErrors() {
 		t.Errorf("a page has failed: %s", fault)
 	}
-	own := regexp.MustCompile(`^(data:|(blob:)?http://(127\.0\.0\.1|([\w-]+\.)?localhost):|file://` + regexp.QuoteMeta(f.Dir) + `)`)
-	for _, url := range f.RequestedURLs() {
+	own := regexp.MustCompile(`^(data:|(blob:)?http://(127\.0\.0\.1|([\w-]+\.)?localhost):|file://` + regexp.QuoteMeta(u.Dir) + `)`)
+	for _, url := range u.RequestedURLs() {
 		if !own.MatchString(url) {
 			t.Errorf("a page has asked %s", url)
 		}
@@ -110,18 +110,18 @@ type uiSuite struct {
 var desk, phone = browser.Viewport{Width: 1400, Height: 800}, browser.Viewport{Width: 380, Height: 740}
 
 // page runs unibusctl ui for a user, and opens the link that it prints.
-func (f *uiSuite) page(t *testing.T, p *team.Person) (*browser.Page, string) {
+func (u *uiSuite) page(t *testing.T, p *team.Person) (*browser.Page, string) {
 	t.Helper()
-	return f.pageOf(t, p, p.SeedFile(t))
+	return u.pageOf(t, p, p.SeedFile(t))
 }
 
 // pageOf does it with an identity in a file, beside which the page keeps what has to last.
-func (f *uiSuite) pageOf(t *testing.T, p *team.Person, seed string) (*browser.Page, string) {
+func (u *uiSuite) pageOf(t *testing.T, p *team.Person, seed string) (*browser.Page, string) {
 	t.Helper()
-	s := f.serve(t, seed)
-	f.lastProcess = s.Process
-	page := f.Open(s.link, desk)
-	t.Cleanup(func() { f.T = t; page.Close() })
+	s := u.serve(t, seed)
+	u.lastProcess = s.Process
+	page := u.Open(s.link, desk)
+	t.Cleanup(func() { u.T = t; page.Close() })
 	page.WaitForText(10*time.Second, p.Name)
 	if page.Eval("location.href") == s.link {
 		t.Error("the secret is still in the address")
@@ -138,9 +138,9 @@ type uiProcess struct {
 }
 
 // serve runs unibusctl ui with an identity, at most until the test ends.
-func (f *uiSuite) serve(t *testing.T, seed string, options ...string) *uiProcess {
+func (u *uiSuite) serve(t *testing.T, seed string, options ...string) *uiProcess {
 	t.Helper()
-	s := &uiProcess{Cmd: f.CLICommand(map[string]string{"UNIBUS_IDENTITY": seed}, append([]string{"ui", "--no-open"}, options...)...)}
+	s := &uiProcess{Cmd: u.CLICommand(map[string]string{"UNIBUS_IDENTITY": seed}, append([]string{"ui", "--no-open"}, options...)...)}
 	s.Stderr = &s.output
 	s.Cancel = func() error { return s.Process.Signal(syscall.SIGINT) }
 	out, err := s.StdoutPipe()
@@ -162,15 +162,15 @@ func (f *uiSuite) serve(t *testing.T, seed string, options ...string) *uiProcess
 }
 
 // screenshot takes pictures of a page with UNIBUS_PICTURES: on a desk and on a phone, light and dark.
-func (f *uiSuite) screenshot(p *browser.Page, name string, height int) {
-	if f.pictures == "" {
+func (u *uiSuite) screenshot(p *browser.Page, name string, height int) {
+	if u.pictures == "" {
 		return
 	}
 	for size, look := range map[string]browser.Viewport{"": {Width: desk.Width, Height: height}, "-380": phone} {
 		for _, colours := range []string{"", "-dark"} {
 			look.Dark = colours != ""
 			p.SetViewport(look)
-			p.Screenshot(filepath.Join(f.pictures, "ui-"+name+size+colours+".png"))
+			p.Screenshot(filepath.Join(u.pictures, "ui-"+name+size+colours+".png"))
 		}
 	}
 	p.SetViewport(desk)
@@ -187,17 +187,17 @@ func sendMessage(p *browser.Page, text string) {
 
 // checkFirstPaint checks that the page appears about as fast as an empty one, and that all its
 // files together are small.
-func (f *uiSuite) checkFirstPaint(t *testing.T) {
+func (u *uiSuite) checkFirstPaint(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "text/html")
 		_, _ = io.WriteString(w, "<!doctype html><title>empty</title><p>Nothing.")
 	}))
 	defer server.Close()
-	empty := f.Open(server.URL, desk)
+	empty := u.Open(server.URL, desk)
 	empty.WaitForText(10*time.Second, "Nothing.")
 	var nothing, ours []time.Duration
 	for range 15 {
-		nothing, ours = append(nothing, empty.MeasureFirstPaint()), append(ours, f.alicePage.MeasureFirstPaint())
+		nothing, ours = append(nothing, empty.MeasureFirstPaint()), append(ours, u.alicePage.MeasureFirstPaint())
 	}
 	slices.Sort(nothing)
 	slices.Sort(ours)
@@ -205,8 +205,8 @@ func (f *uiSuite) checkFirstPaint(t *testing.T) {
 	if ours[7] > nothing[7]*3/2 {
 		t.Errorf("the first paint comes after %s, that of an empty page after %s", ours, nothing)
 	}
-	f.alicePage.WaitForText(10*time.Second, "alice")
-	if size, ok := f.alicePage.Eval("performance.getEntries().reduce((n, e) => n + (e.transferSize ?? 0), 0)").(float64); !ok || size < 10_000 || size > 200_000 {
+	u.alicePage.WaitForText(10*time.Second, "alice")
+	if size, ok := u.alicePage.Eval("performance.getEntries().reduce((n, e) => n + (e.transferSize ?? 0), 0)").(float64); !ok || size < 10_000 || size > 200_000 {
 		t.Errorf("the page has loaded %v bytes", size)
 	}
 }
@@ -214,114 +214,114 @@ func (f *uiSuite) checkFirstPaint(t *testing.T) {
 // checkRooms checks, for each kind of room, that a message typed in one browser appears in
 // the other. A room that was created in the page also appears for a member who was
 // added there.
-func (f *uiSuite) checkRooms(t *testing.T) {
+func (u *uiSuite) checkRooms(t *testing.T) {
 	for _, r := range []struct{ name, untick, tick string }{
 		{"plain", "durable", ""}, {"oncall", "", ""}, {"vault", "", "encrypted"},
 	} {
-		f.alicePage.Click("#make")
-		f.alicePage.Type(r.name)
+		u.alicePage.Click("#make")
+		u.alicePage.Type(r.name)
 		for _, box := range []string{r.untick, r.tick} {
 			if box != "" {
-				f.alicePage.Click("[name=" + box + "]")
+				u.alicePage.Click("[name=" + box + "]")
 			}
 		}
-		f.alicePage.Press("Enter")
-		f.alicePage.Wait(15*time.Second, fmt.Sprintf("location.hash === '#/rooms/%s' && !document.querySelector('dialog[open]') && !!document.querySelector('#write')", r.name))
-		f.alicePage.Click("#add")
-		f.alicePage.Type("bob")
-		f.alicePage.Press("Enter")
-		f.alicePage.Wait(15*time.Second, "!document.querySelector('dialog[open]') && document.querySelector('#about').innerText.includes('bob')")
-		f.bobPage.WaitForText(15*time.Second, r.name)
-		navigate(f.bobPage, "rooms/"+r.name)
-		f.bobPage.Wait(15*time.Second, "!!document.querySelector('#write') && !!document.querySelector('#note')?.textContent")
-		sendMessage(f.alicePage, "Can you hear me in "+r.name+"?")
-		f.bobPage.Wait(15*time.Second, fmt.Sprintf("document.querySelector('#said').innerText.includes('Can you hear me in %s?')", r.name))
-		sendMessage(f.bobPage, "I can.")
-		f.alicePage.Wait(15*time.Second, "document.querySelector('#said').innerText.includes('I can.')")
+		u.alicePage.Press("Enter")
+		u.alicePage.Wait(15*time.Second, fmt.Sprintf("location.hash === '#/rooms/%s' && !document.querySelector('dialog[open]') && !!document.querySelector('#write')", r.name))
+		u.alicePage.Click("#add")
+		u.alicePage.Type("bob")
+		u.alicePage.Press("Enter")
+		u.alicePage.Wait(15*time.Second, "!document.querySelector('dialog[open]') && document.querySelector('#about').innerText.includes('bob')")
+		u.bobPage.WaitForText(15*time.Second, r.name)
+		navigate(u.bobPage, "rooms/"+r.name)
+		u.bobPage.Wait(15*time.Second, "!!document.querySelector('#write') && !!document.querySelector('#note')?.textContent")
+		sendMessage(u.alicePage, "Can you hear me in "+r.name+"?")
+		u.bobPage.Wait(15*time.Second, fmt.Sprintf("document.querySelector('#said').innerText.includes('Can you hear me in %s?')", r.name))
+		sendMessage(u.bobPage, "I can.")
+		u.alicePage.Wait(15*time.Second, "document.querySelector('#said').innerText.includes('I can.')")
 	}
 	// Messages that arrive while she looks at another room are unread until she opens
 	// theirs.
-	navigate(f.bobPage, "rooms/oncall")
-	f.bobPage.Wait(10*time.Second, "document.querySelector('#title h1')?.textContent === 'oncall' && !!document.querySelector('#write')")
-	sendMessage(f.bobPage, "Disk of db1 is 91 % full.")
-	f.alicePage.Wait(10*time.Second, "!!document.querySelector('#list .count')")
-	navigate(f.alicePage, "rooms/oncall")
-	f.alicePage.WaitForText(10*time.Second, "New since")
-	f.alicePage.Wait(10*time.Second, "!document.querySelector('#list .count')")
+	navigate(u.bobPage, "rooms/oncall")
+	u.bobPage.Wait(10*time.Second, "document.querySelector('#title h1')?.textContent === 'oncall' && !!document.querySelector('#write')")
+	sendMessage(u.bobPage, "Disk of db1 is 91 % full.")
+	u.alicePage.Wait(10*time.Second, "!!document.querySelector('#list .count')")
+	navigate(u.alicePage, "rooms/oncall")
+	u.alicePage.WaitForText(10*time.Second, "New since")
+	u.alicePage.Wait(10*time.Second, "!document.querySelector('#list .count')")
 	// A message that she deletes leaves his screen.
-	sendMessage(f.alicePage, "hunter2")
-	f.bobPage.Wait(10*time.Second, "document.querySelector('#said').innerText.includes('hunter2')")
-	hers := map[string]string{"UNIBUS_IDENTITY": f.alice.SeedFile(t)}
+	sendMessage(u.alicePage, "hunter2")
+	u.bobPage.Wait(10*time.Second, "document.querySelector('#said').innerText.includes('hunter2')")
+	hers := map[string]string{"UNIBUS_IDENTITY": u.alice.SeedFile(t)}
 	var newest struct{ Seq uint64 }
-	if r := f.CLIEnvironment(hers, nil, "room", "history", "oncall", "--limit", "1", "--json"); json.Unmarshal([]byte(r.Stdout), &newest) != nil {
+	if r := u.CLIEnvironment(hers, nil, "room", "history", "oncall", "--limit", "1", "--json"); json.Unmarshal([]byte(r.Stdout), &newest) != nil {
 		t.Fatalf("%+v", r)
 	}
-	if r := f.CLIEnvironment(hers, nil, "room", "hide", "oncall", fmt.Sprint(newest.Seq), "--yes"); r.Code != 0 {
+	if r := u.CLIEnvironment(hers, nil, "room", "hide", "oncall", fmt.Sprint(newest.Seq), "--yes"); r.Code != 0 {
 		t.Fatalf("%+v", r)
 	}
-	f.bobPage.Wait(10*time.Second, "!document.querySelector('#said').innerText.includes('hunter2')")
+	u.bobPage.Wait(10*time.Second, "!document.querySelector('#said').innerText.includes('hunter2')")
 }
 
 // checkHook checks that a program can send a message with the line that the page shows,
 // until the page revokes the hook.
-func (f *uiSuite) checkHook(t *testing.T) {
-	f.alicePage.Click("#new-hook")
-	f.alicePage.Type("backup")
-	f.alicePage.Press("Enter")
-	f.alicePage.WaitForText(15*time.Second, "This is shown only now")
-	line := fmt.Sprint(f.alicePage.Eval("document.querySelector('dialog .cmd code').textContent"))
+func (u *uiSuite) checkHook(t *testing.T) {
+	u.alicePage.Click("#new-hook")
+	u.alicePage.Type("backup")
+	u.alicePage.Press("Enter")
+	u.alicePage.WaitForText(15*time.Second, "This is shown only now")
+	line := fmt.Sprint(u.alicePage.Eval("document.querySelector('dialog .cmd code').textContent"))
 	if out, err := exec.CommandContext(t.Context(), "sh", "-c", line).CombinedOutput(); err != nil {
 		t.Fatalf("%s: %v %s", line, err, out)
 	}
-	f.alicePage.Press("Enter")
-	f.alicePage.Wait(15*time.Second, "document.querySelector('#said').innerText.includes('it works')")
+	u.alicePage.Press("Enter")
+	u.alicePage.Wait(15*time.Second, "document.querySelector('#said').innerText.includes('it works')")
 	change := func(how string) {
 		t.Helper()
-		f.alicePage.Click("#hook-backup")
-		f.alicePage.Eval(fmt.Sprintf("document.querySelector('dialog [name=what]').value = %q", how))
-		f.alicePage.Click("dialog .main")
+		u.alicePage.Click("#hook-backup")
+		u.alicePage.Eval(fmt.Sprintf("document.querySelector('dialog [name=what]').value = %q", how))
+		u.alicePage.Click("dialog .main")
 	}
 	change("renew")
-	f.alicePage.WaitForText(15*time.Second, "This is shown only now")
-	if again := fmt.Sprint(f.alicePage.Eval("document.querySelector('dialog .cmd code').textContent")); again == line || !strings.Contains(again, "curl ") {
+	u.alicePage.WaitForText(15*time.Second, "This is shown only now")
+	if again := fmt.Sprint(u.alicePage.Eval("document.querySelector('dialog .cmd code').textContent")); again == line || !strings.Contains(again, "curl ") {
 		t.Errorf("renewed, it speaks by %s", again)
 	}
-	f.alicePage.Press("Enter")
+	u.alicePage.Press("Enter")
 	change("unhook")
-	f.alicePage.Wait(15*time.Second, "!document.querySelector('dialog[open]') && !document.querySelector('#hook-backup')")
+	u.alicePage.Wait(15*time.Second, "!document.querySelector('dialog[open]') && !document.querySelector('#hook-backup')")
 	if out, _ := exec.CommandContext(t.Context(), "sh", "-c", line).CombinedOutput(); !strings.Contains(string(out), "404") {
 		t.Errorf("when it has ended, the hook still gets %s", out)
 	}
 }
 
 // checkTemporaryMembership checks that both pages show when a temporary membership expires, and that the user then loses the room.
-func (f *uiSuite) checkTemporaryMembership(t *testing.T) {
-	f.alicePage.Click("#add")
-	f.alicePage.Type("carol")
-	f.alicePage.Eval("document.querySelector('dialog [name=for]').value = '8'")
-	f.alicePage.Press("Enter")
-	f.alicePage.Wait(15*time.Second, "!document.querySelector('dialog[open]') && /carol\\s*writer until/.test(document.querySelector('#about').innerText)")
-	f.alicePage.WaitForText(time.Second, "carol is a member until")
-	f.alicePage.Click("#in-" + f.users["carol"].Key().NKey()) // another role keeps the end
-	f.alicePage.Eval("document.querySelector('dialog [name=role]').value = 'reader'")
-	f.alicePage.Click("dialog .main")
-	f.alicePage.Wait(15*time.Second, "!document.querySelector('dialog[open]') && /carol\\s*reader until/.test(document.querySelector('#about').innerText)")
-	f.AddRoom("night", f.alice, bus.RoomOptions{Durable: true})
+func (u *uiSuite) checkTemporaryMembership(t *testing.T) {
+	u.alicePage.Click("#add")
+	u.alicePage.Type("carol")
+	u.alicePage.Eval("document.querySelector('dialog [name=for]').value = '8'")
+	u.alicePage.Press("Enter")
+	u.alicePage.Wait(15*time.Second, "!document.querySelector('dialog[open]') && /carol\\s*writer until/.test(document.querySelector('#about').innerText)")
+	u.alicePage.WaitForText(time.Second, "carol is a member until")
+	u.alicePage.Click("#in-" + u.users["carol"].Key().NKey()) // another role keeps the end
+	u.alicePage.Eval("document.querySelector('dialog [name=role]').value = 'reader'")
+	u.alicePage.Click("dialog .main")
+	u.alicePage.Wait(15*time.Second, "!document.querySelector('dialog[open]') && /carol\\s*reader until/.test(document.querySelector('#about').innerText)")
+	u.AddRoom("night", u.alice, bus.RoomOptions{Durable: true})
 	end := time.Now().Add(6 * time.Second).UTC()
-	f.MustAdminRequest(t, "PUT", "/v1/rooms/night/members/"+f.bob.Key().NKey(), dict{"role": bus.Writer, "expires_at": end})
-	f.bobPage.WaitForText(5*time.Second, "night")
-	navigate(f.bobPage, "rooms/night")
-	f.bobPage.Wait(5*time.Second, "!!document.querySelector('#write')")
-	f.bobPage.Wait(20*time.Second, "!document.querySelector('#write') && !document.querySelector('#list').innerText.includes('night')")
+	u.MustAdminRequest(t, "PUT", "/v1/rooms/night/members/"+u.bob.Key().NKey(), dict{"role": bus.Writer, "expires_at": end})
+	u.bobPage.WaitForText(5*time.Second, "night")
+	navigate(u.bobPage, "rooms/night")
+	u.bobPage.Wait(5*time.Second, "!!document.querySelector('#write')")
+	u.bobPage.Wait(20*time.Second, "!document.querySelector('#write') && !document.querySelector('#list').innerText.includes('night')")
 	if early := time.Until(end); early > 0 {
 		t.Errorf("the shift has ended %s early", early)
 	}
-	navigate(f.bobPage, "rooms/oncall")
+	navigate(u.bobPage, "rooms/oncall")
 }
 
 // checkMarkupEscaped checks that the page shows markup as text everywhere, and control characters
 // as symbols.
-func (f *uiSuite) checkMarkupEscaped(t *testing.T) {
+func (u *uiSuite) checkMarkupEscaped(t *testing.T) {
 	text := `<img src=x onerror="document.title='gone'"><script>1</script>` // as long as the name of a program may be
 	shown := func(p *browser.Page, where string) {
 		t.Helper()
@@ -330,46 +330,46 @@ func (f *uiSuite) checkMarkupEscaped(t *testing.T) {
 			t.Errorf("what somebody wrote has become a part of the page in %s", where)
 		}
 	}
-	sendMessage(f.bobPage, text)
-	shown(f.alicePage, "#said")
-	conn := f.Connect(t, f.bob, func(c *sdk.DialConfig) { c.Name = text })
+	sendMessage(u.bobPage, text)
+	shown(u.alicePage, "#said")
+	conn := u.Connect(t, u.bob, func(c *sdk.DialConfig) { c.Name = text })
 	defer conn.Close()
 	for _, output := range [][2]string{{"file", text}, {"text", "invoice\u202efdp.exe \x1b]0;gone\a"}} {
 		if err := conn.Publish(t.Context(), "oncall", output[0], []byte(output[1])); err != nil {
 			t.Fatal(err)
 		}
 	}
-	f.alicePage.WaitForText(10*time.Second, "invoice\ufffdfdp.exe \ufffd]0;gone\ufffd")
-	f.alicePage.Wait(15*time.Second, fmt.Sprintf("[...document.querySelectorAll('#said article')].filter(a => a.innerText.includes(%q)).length == 2", text)) // also as the name of a file
-	shown(f.alicePage, "#said")
-	f.MustAdminRequest(t, "PATCH", "/v1/rooms/oncall", dict{"description": text})
-	shown(f.alicePage, "#title")
-	f.MustAdminRequest(t, "PATCH", "/v1/rooms/oncall", dict{"description": ""})
-	navigate(f.alicePage, "people/bob")
-	shown(f.alicePage, "#person")
-	navigate(f.alicePage, "rooms/oncall")
-	f.bobPage.Eval(chooseFileScript(text, "x"))
-	shown(f.bobPage, "#own")
-	f.bobPage.Eval("document.querySelector('#own .name').value = 'Störung (2).txt'") // the way out of a refused name
-	f.bobPage.Click("#own .name + button")
-	f.alicePage.Wait(20*time.Second, "document.querySelector('#said').innerText.includes('Störung (2).txt')")
-	if refused := f.alicePage.Eval("(() => { try { document.createElement('p').innerHTML = '<b>x</b>'; return false } catch { return true } })()"); refused != true {
+	u.alicePage.WaitForText(10*time.Second, "invoice\ufffdfdp.exe \ufffd]0;gone\ufffd")
+	u.alicePage.Wait(15*time.Second, fmt.Sprintf("[...document.querySelectorAll('#said article')].filter(a => a.innerText.includes(%q)).length == 2", text)) // also as the name of a file
+	shown(u.alicePage, "#said")
+	u.MustAdminRequest(t, "PATCH", "/v1/rooms/oncall", dict{"description": text})
+	shown(u.alicePage, "#title")
+	u.MustAdminRequest(t, "PATCH", "/v1/rooms/oncall", dict{"description": ""})
+	navigate(u.alicePage, "people/bob")
+	shown(u.alicePage, "#person")
+	navigate(u.alicePage, "rooms/oncall")
+	u.bobPage.Eval(chooseFileScript(text, "x"))
+	shown(u.bobPage, "#own")
+	u.bobPage.Eval("document.querySelector('#own .name').value = 'Störung (2).txt'") // the way out of a refused name
+	u.bobPage.Click("#own .name + button")
+	u.alicePage.Wait(20*time.Second, "document.querySelector('#said').innerText.includes('Störung (2).txt')")
+	if refused := u.alicePage.Eval("(() => { try { document.createElement('p').innerHTML = '<b>x</b>'; return false } catch { return true } })()"); refused != true {
 		t.Error("the browser makes markup of a string")
 	}
 }
 
 // checkLongMessage checks that many lines take little time: only the beginning of a long message is laid
 // out until somebody wants all of it.
-func (f *uiSuite) checkLongMessage(t *testing.T) {
-	f.AddRoom("dumps", f.alice, bus.RoomOptions{Durable: true})
+func (u *uiSuite) checkLongMessage(t *testing.T) {
+	u.AddRoom("dumps", u.alice, bus.RoomOptions{Durable: true})
 	line := toJSON(dict{"room": "dumps", "text": strings.Repeat("x\n", 8100)}) + "\n"
-	if r := f.CLIEnvironment(map[string]string{"UNIBUS_IDENTITY": f.alice.SeedFile(t)}, strings.NewReader(strings.Repeat(line, 60)), "room", "pipe", "--json", "dumps"); r.Code != 0 {
+	if r := u.CLIEnvironment(map[string]string{"UNIBUS_IDENTITY": u.alice.SeedFile(t)}, strings.NewReader(strings.Repeat(line, 60)), "room", "pipe", "--json", "dumps"); r.Code != 0 {
 		t.Fatalf("%+v", r)
 	}
-	f.alicePage.Wait(15*time.Second, "document.querySelector('#list').innerText.includes('dumps')")
-	navigate(f.alicePage, "rooms/dumps")
-	f.alicePage.Wait(20*time.Second, "document.querySelectorAll('#said article').length >= 60")
-	ms, ok := f.alicePage.Eval(`(() => {
+	u.alicePage.Wait(15*time.Second, "document.querySelector('#list').innerText.includes('dumps')")
+	navigate(u.alicePage, "rooms/dumps")
+	u.alicePage.Wait(20*time.Second, "document.querySelectorAll('#said article').length >= 60")
+	ms, ok := u.alicePage.Eval(`(() => {
 		const box = document.querySelector("#said"), began = performance.now();
 		for (const width of ["90%", ""]) { box.style.width = width; box.scrollHeight; }
 		return performance.now() - began;
@@ -377,11 +377,11 @@ func (f *uiSuite) checkLongMessage(t *testing.T) {
 	if !ok || ms > 1000 {
 		t.Errorf("60 long messages are laid out in %v ms", ms)
 	}
-	f.alicePage.Click("#said article button.all")
-	f.alicePage.Wait(10*time.Second, "document.querySelector('#said article p').textContent.length > 16000")
-	navigate(f.alicePage, "rooms/%") // typed by hand
-	f.alicePage.WaitForText(10*time.Second, "You are not in this room.")
-	navigate(f.alicePage, "rooms/oncall")
+	u.alicePage.Click("#said article button.all")
+	u.alicePage.Wait(10*time.Second, "document.querySelector('#said article p').textContent.length > 16000")
+	navigate(u.alicePage, "rooms/%") // typed by hand
+	u.alicePage.WaitForText(10*time.Second, "You are not in this room.")
+	navigate(u.alicePage, "rooms/oncall")
 }
 
 func toJSON(v dict) string {
@@ -396,12 +396,12 @@ func chooseFileScript(name, content string) string {
 
 // checkFiles checks that a file stored in one browser is the same when the other one
 // downloads it.
-func (f *uiSuite) checkFiles(t *testing.T) {
-	f.bobPage.Eval(chooseFileScript("db1-largest.txt", strings.Repeat("a line\n", 10000)))
-	f.alicePage.Wait(20*time.Second, "document.querySelector('#said').innerText.includes('db1-largest.txt')")
+func (u *uiSuite) checkFiles(t *testing.T) {
+	u.bobPage.Eval(chooseFileScript("db1-largest.txt", strings.Repeat("a line\n", 10000)))
+	u.alicePage.Wait(20*time.Second, "document.querySelector('#said').innerText.includes('db1-largest.txt')")
 	down := t.TempDir()
-	f.alicePage.SetDownloadDir(down)
-	f.alicePage.Eval("[...document.querySelectorAll('#said .file button')].at(-1).click()")
+	u.alicePage.SetDownloadDir(down)
+	u.alicePage.Eval("[...document.querySelectorAll('#said .file button')].at(-1).click()")
 	cluster.WaitFor(t, 20*time.Second, "the file", func() error {
 		data, err := os.ReadFile(filepath.Join(down, "db1-largest.txt"))
 		if err == nil && string(data) != strings.Repeat("a line\n", 10000) {
@@ -428,8 +428,8 @@ func tabTo(t *testing.T, p *browser.Page, css string) {
 }
 
 // checkKeyboard checks that a user can reach and do everything without a mouse.
-func (f *uiSuite) checkKeyboard(t *testing.T) {
-	p := f.alicePage
+func (u *uiSuite) checkKeyboard(t *testing.T) {
+	p := u.alicePage
 	p.Eval("document.activeElement.blur()")
 	p.Press("/")
 	p.Type("vau")
@@ -481,10 +481,10 @@ func (f *uiSuite) checkKeyboard(t *testing.T) {
 }
 
 // checkBusyRoom checks that the page shows the newest of many messages, and removes old ones.
-func (f *uiSuite) checkBusyRoom(t *testing.T) {
-	navigate(f.alicePage, "rooms/plain")
-	f.alicePage.Wait(10*time.Second, "document.querySelector('#title h1')?.textContent === 'plain'")
-	conn := f.Connect(t, f.bob, nil)
+func (u *uiSuite) checkBusyRoom(t *testing.T) {
+	navigate(u.alicePage, "rooms/plain")
+	u.alicePage.Wait(10*time.Second, "document.querySelector('#title h1')?.textContent === 'plain'")
+	conn := u.Connect(t, u.bob, nil)
 	defer conn.Close()
 	var heap [2]int
 	for round := range heap {
@@ -493,10 +493,10 @@ func (f *uiSuite) checkBusyRoom(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		f.alicePage.WaitForText(60*time.Second, fmt.Sprintf("message 999 of round %d", round))
-		heap[round] = f.alicePage.HeapBytes()
+		u.alicePage.WaitForText(60*time.Second, fmt.Sprintf("message 999 of round %d", round))
+		heap[round] = u.alicePage.HeapBytes()
 	}
-	memory, err := os.ReadFile(fmt.Sprintf("/proc/%d/statm", f.aliceProcess.Pid))
+	memory, err := os.ReadFile(fmt.Sprintf("/proc/%d/statm", u.aliceProcess.Pid))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -509,40 +509,40 @@ func (f *uiSuite) checkBusyRoom(t *testing.T) {
 	if heap[1] > heap[0]+512<<10 || resident > 128<<20 {
 		t.Error("memory grows with what is said")
 	}
-	if n, ok := f.alicePage.Eval("document.querySelectorAll('#said article').length").(float64); !ok || n > 700 {
+	if n, ok := u.alicePage.Eval("document.querySelectorAll('#said article').length").(float64); !ok || n > 700 {
 		t.Errorf("the page holds %v messages", n)
 	}
-	navigate(f.alicePage, "rooms/oncall")
+	navigate(u.alicePage, "rooms/oncall")
 }
 
 // checkUnsentMessages checks that messages that cannot be sent yet stay visible, also after a
 // visit to another room. They must not use up the browser's connections.
-func (f *uiSuite) checkUnsentMessages(t *testing.T) {
-	f.bobPage.Eval(`(() => { const send = fetch; window.asked = 0; window.fetch = (to, how) => to === "/do/say" ? (asked++, new Promise(go => { window.online = () => { window.fetch = send; go(send(to, how)); }; })) : send(to, how); })()`)
-	navigate(f.bobPage, "rooms/oncall")
-	f.bobPage.Wait(10*time.Second, "document.querySelector('#title h1')?.textContent === 'oncall' && !!document.querySelector('#write')")
+func (u *uiSuite) checkUnsentMessages(t *testing.T) {
+	u.bobPage.Eval(`(() => { const send = fetch; window.asked = 0; window.fetch = (to, how) => to === "/do/say" ? (asked++, new Promise(go => { window.online = () => { window.fetch = send; go(send(to, how)); }; })) : send(to, how); })()`)
+	navigate(u.bobPage, "rooms/oncall")
+	u.bobPage.Wait(10*time.Second, "document.querySelector('#title h1')?.textContent === 'oncall' && !!document.querySelector('#write')")
 	for n := range 8 {
-		sendMessage(f.bobPage, fmt.Sprintf("%d of 8 in an outage", n+1))
+		sendMessage(u.bobPage, fmt.Sprintf("%d of 8 in an outage", n+1))
 	}
-	navigate(f.bobPage, "rooms/plain")
-	f.bobPage.Wait(10*time.Second, "document.querySelector('#title h1')?.textContent === 'plain'")
-	navigate(f.bobPage, "rooms/oncall")
-	f.bobPage.Wait(10*time.Second, "document.querySelectorAll('#own article').length === 8")
-	if asked := f.bobPage.Eval("asked"); asked != 1.0 {
+	navigate(u.bobPage, "rooms/plain")
+	u.bobPage.Wait(10*time.Second, "document.querySelector('#title h1')?.textContent === 'plain'")
+	navigate(u.bobPage, "rooms/oncall")
+	u.bobPage.Wait(10*time.Second, "document.querySelectorAll('#own article').length === 8")
+	if asked := u.bobPage.Eval("asked"); asked != 1.0 {
 		t.Errorf("%v messages are under way at once", asked)
 	}
-	f.bobPage.Eval("online()")
-	f.bobPage.Wait(20*time.Second, "!document.querySelector('#own article') && document.querySelector('#said').innerText.includes('8 of 8 in an outage')")
+	u.bobPage.Eval("online()")
+	u.bobPage.Wait(20*time.Second, "!document.querySelector('#own article') && document.querySelector('#said').innerText.includes('8 of 8 in an outage')")
 }
 
 // screenshotIncident fills a room with messages from people and programs, and takes its picture.
-func (f *uiSuite) screenshotIncident(t *testing.T) {
-	f.AddRoom("db", f.alice, bus.RoomOptions{Durable: true, Description: "the databases, and who looks after them"})
+func (u *uiSuite) screenshotIncident(t *testing.T) {
+	u.AddRoom("db", u.alice, bus.RoomOptions{Durable: true, Description: "the databases, and who looks after them"})
 	output := func(who, topic, text string) {
 		t.Helper()
-		p := f.users[who]
-		f.Join("db", p, bus.Writer)
-		conn := f.Connect(t, p, nil)
+		p := u.users[who]
+		u.Join("db", p, bus.Writer)
+		conn := u.Connect(t, p, nil)
 		room, err := conn.Room(t.Context(), "db")
 		if err == nil {
 			_, err = room.Publish(t.Context(), topic, []byte(text))
@@ -554,19 +554,19 @@ func (f *uiSuite) screenshotIncident(t *testing.T) {
 	}
 	output("backup", "text", "Backup of db1 has begun, a bit late.")
 	output("backup", "text", "Done: 42 GB in 12 min.")
-	navigate(f.alicePage, "rooms/db")
-	f.alicePage.WaitForText(15*time.Second, "42 GB")
-	navigate(f.alicePage, "people")
-	f.alicePage.WaitForText(10*time.Second, "active users")
+	navigate(u.alicePage, "rooms/db")
+	u.alicePage.WaitForText(15*time.Second, "42 GB")
+	navigate(u.alicePage, "people")
+	u.alicePage.WaitForText(10*time.Second, "active users")
 	var hook bus.HookCreated
-	f.API(1, f.alice).Want(t, http.StatusCreated, "POST", "/v1/rooms/db/hooks", dict{"name": "alertmanager"}).Decode(t, &hook)
+	u.API(1, u.alice).Want(t, http.StatusCreated, "POST", "/v1/rooms/db/hooks", dict{"name": "alertmanager"}).Decode(t, &hook)
 	began := time.Now().Add(-7 * time.Minute).UTC()
 	alert := func(status, summary string, end time.Time) {
 		t.Helper()
 		labels := dict{"alertname": "DiskWillFill", "host": "db1", "path": "/var/lib/pg"}
 		one := dict{"status": status, "labels": labels, "annotations": dict{"summary": summary}, "startsAt": began, "endsAt": end, "fingerprint": "a1"}
 		cluster.WaitFor(t, 10*time.Second, "an alert to be taken", func() error { // a sender repeats it after 503
-			r, err := f.API(1, nil).Send(t.Context(), team.Request{
+			r, err := u.API(1, nil).Send(t.Context(), team.Request{
 				Method: "POST", Path: "/hooks", Body: []byte(toJSON(dict{"version": "4", "groupKey": "{}", "status": status, "alerts": []dict{one}})),
 				Header: http.Header{"Authorization": {"Bearer " + hook.Secret}},
 			})
@@ -580,131 +580,131 @@ func (f *uiSuite) screenshotIncident(t *testing.T) {
 	output("carol", "text", "I see it. The archive of the write-ahead log is not being emptied since the backup.")
 	output("dave", "text", "Mine. The backup holds a slot that it should have dropped.\nI drop it now.")
 	alert("resolved", "Disk of db1 is 64 % full", time.Now().UTC())
-	navigate(f.alicePage, "rooms/db")
-	f.alicePage.Wait(15*time.Second, "/Was firing\\s*Disk of db1 is 91 %[^]*Resolved\\s*Disk of db1 is 64 %[^]*after\\s*7 min/.test(document.querySelector('#said').innerText) && !document.querySelector('#said .alert.bad')")
-	f.alicePage.WaitForText(15*time.Second, "New since")
-	f.screenshot(f.alicePage, "incident", 700)
+	navigate(u.alicePage, "rooms/db")
+	u.alicePage.Wait(15*time.Second, "/Was firing\\s*Disk of db1 is 91 %[^]*Resolved\\s*Disk of db1 is 64 %[^]*after\\s*7 min/.test(document.querySelector('#said').innerText) && !document.querySelector('#said .alert.bad')")
+	u.alicePage.WaitForText(15*time.Second, "New since")
+	u.screenshot(u.alicePage, "incident", 700)
 }
 
 // checkSSOUser checks that an admin sees who signed in through SSO, and with which groups.
-func (f *uiSuite) checkSSOUser(t *testing.T) {
-	f.AddRoom("for-accounts", f.alice, bus.RoomOptions{})
-	f.signIn(t, team.NewPerson(t, "ida"), "for-accounts")
-	navigate(f.alicePage, "people")
-	f.alicePage.WaitForText(20*time.Second, "SSO groups: oncall")
+func (u *uiSuite) checkSSOUser(t *testing.T) {
+	u.AddRoom("for-accounts", u.alice, bus.RoomOptions{})
+	u.signIn(t, team.NewPerson(t, "ida"), "for-accounts")
+	navigate(u.alicePage, "people")
+	u.alicePage.WaitForText(20*time.Second, "SSO groups: oncall")
 }
 
 // checkMemberView checks the page of a user who is not an admin: it shows their rooms and
 // rights, and offers only what they may do.
-func (f *uiSuite) checkMemberView(t *testing.T) {
-	navigate(f.bobPage, "people")
-	f.bobPage.Wait(10*time.Second, `[...document.querySelectorAll("#users tbody tr")].some(r => /^vault\s+writer\s+alice/.test(r.innerText))`)
-	if places := f.bobPage.Eval("[...document.querySelectorAll('#nav a')].map(a => a.getAttribute('href')).join(' ')"); places != "#/rooms #/queues #/cluster #/people" {
+func (u *uiSuite) checkMemberView(t *testing.T) {
+	navigate(u.bobPage, "people")
+	u.bobPage.Wait(10*time.Second, `[...document.querySelectorAll("#users tbody tr")].some(r => /^vault\s+writer\s+alice/.test(r.innerText))`)
+	if places := u.bobPage.Eval("[...document.querySelectorAll('#nav a')].map(a => a.getAttribute('href')).join(' ')"); places != "#/rooms #/queues #/cluster #/people" {
 		t.Errorf("a member can go to %v", places)
 	}
-	if last := fmt.Sprint(f.bobPage.Eval("[...document.querySelectorAll('#person .cmd code')].at(-1).textContent")); !strings.Contains(last, " && mv bob-new.nk /") {
+	if last := fmt.Sprint(u.bobPage.Eval("[...document.querySelectorAll('#person .cmd code')].at(-1).textContent")); !strings.Contains(last, " && mv bob-new.nk /") {
 		t.Errorf("a new key is put in use by %s", last)
 	}
-	navigate(f.bobPage, "happened")
-	f.bobPage.Wait(10*time.Second, "location.hash.startsWith('#/rooms')")
-	for what, about := range map[string]dict{"revoke": {"user": f.users["carol"].Key().NKey()}, "invite": {"role": "admin"}, "verify": {}, "hide": {"room": "oncall", "seq": 1}} {
-		if code := f.bobPage.Eval(fmt.Sprintf(`import("/call.js").then(c => c.act(%q, %s)).then(() => "done", fault => fault.code)`, what, toJSON(about))); code != string(bus.Forbidden) {
+	navigate(u.bobPage, "happened")
+	u.bobPage.Wait(10*time.Second, "location.hash.startsWith('#/rooms')")
+	for what, about := range map[string]dict{"revoke": {"user": u.users["carol"].Key().NKey()}, "invite": {"role": "admin"}, "verify": {}, "hide": {"room": "oncall", "seq": 1}} {
+		if code := u.bobPage.Eval(fmt.Sprintf(`import("/call.js").then(c => c.act(%q, %s)).then(() => "done", fault => fault.code)`, what, toJSON(about))); code != string(bus.Forbidden) {
 			t.Errorf("a member tries %s: %v", what, code)
 		}
 	}
-	navigate(f.bobPage, "rooms/oncall")
+	navigate(u.bobPage, "rooms/oncall")
 }
 
 // checkDenialReason checks that three clicks lead to the reason why a user could not connect.
-func (f *uiSuite) checkDenialReason(t *testing.T) {
-	ci := f.RegisterViaAPI(t, "deploy", bus.Member)
-	f.MustAdminRequest(t, "POST", "/v1/users/deploy/suspend", nil)
-	if v, err := f.TryLogin(1, ci); v != team.LoginDenied {
+func (u *uiSuite) checkDenialReason(t *testing.T) {
+	ci := u.RegisterViaAPI(t, "deploy", bus.Member)
+	u.MustAdminRequest(t, "POST", "/v1/users/deploy/suspend", nil)
+	if v, err := u.TryLogin(1, ci); v != team.LoginDenied {
 		t.Fatalf("somebody who is suspended is %s: %v", v, err)
 	}
-	f.alicePage.Click("#nav a[href='#/happened']")
-	f.alicePage.WaitForText(15*time.Second, "deploy was denied access")
-	f.alicePage.Click("#kind-no")
-	f.alicePage.Click(".ev.no summary")
-	f.alicePage.WaitForText(5*time.Second, "they are suspended")
-	f.alicePage.WaitForText(5*time.Second, "unibusctl user resume deploy")
-	f.alicePage.SetViewport(browser.Viewport{Width: 380, Height: 800})
-	f.alicePage.Wait(5*time.Second, "[...document.querySelectorAll('#filter input, #filter select')].every(e => e.getBoundingClientRect().width > 60 && e.getBoundingClientRect().right <= 380)")
-	f.alicePage.SetViewport(desk)
+	u.alicePage.Click("#nav a[href='#/happened']")
+	u.alicePage.WaitForText(15*time.Second, "deploy was denied access")
+	u.alicePage.Click("#kind-no")
+	u.alicePage.Click(".ev.no summary")
+	u.alicePage.WaitForText(5*time.Second, "they are suspended")
+	u.alicePage.WaitForText(5*time.Second, "unibusctl user resume deploy")
+	u.alicePage.SetViewport(browser.Viewport{Width: 380, Height: 800})
+	u.alicePage.Wait(5*time.Second, "[...document.querySelectorAll('#filter input, #filter select')].every(e => e.getBoundingClientRect().width > 60 && e.getBoundingClientRect().right <= 380)")
+	u.alicePage.SetViewport(desk)
 }
 
 // startRevoke makes alice start to revoke a user. The UI asks for confirmation, and Enter alone cancels.
-func (f *uiSuite) startRevoke(handle string) {
-	navigate(f.alicePage, "people/"+handle)
-	f.alicePage.Click("#revoke")
-	f.alicePage.Wait(5*time.Second, "document.activeElement.textContent === 'Keep'")
+func (u *uiSuite) startRevoke(handle string) {
+	navigate(u.alicePage, "people/"+handle)
+	u.alicePage.Click("#revoke")
+	u.alicePage.Wait(5*time.Second, "document.activeElement.textContent === 'Keep'")
 }
 
 // checkRevoke checks that the page shows the proof, and that the other page learns of the
 // revoke. If the user got a new key meanwhile, repeating the revoke must not end that
 // one.
-func (f *uiSuite) checkRevoke(t *testing.T) {
-	frank := f.RegisterViaAPI(t, "frank", bus.Member)
-	his, _ := f.page(t, frank)
-	f.MustAdminRequest(t, "POST", "/v1/rooms", dict{"room": "franks", "durable": true, "owner": "frank"})
-	f.API(1, frank).Want(t, http.StatusCreated, "POST", "/v1/rooms/franks/hooks", dict{"name": "cron"})
-	f.alicePage.Eval("(() => { const send = fetch; window.sent = ''; window.fetch = (to, how) => { sent += how?.body ?? ''; return send(to, how); }; })()")
-	f.startRevoke("frank")
-	f.alicePage.Press("Shift+Tab", "Enter")
-	f.alicePage.WaitForText(15*time.Second, "Confirmed on all nodes")
-	f.screenshot(f.alicePage, "revoke", 800)
-	f.alicePage.WaitForText(time.Second, "unibusctl hook renew franks cron")
-	if sent := fmt.Sprint(f.alicePage.Eval("sent")); !strings.Contains(sent, fmt.Sprintf(`{"user":%q}`, frank.Key().NKey())) {
+func (u *uiSuite) checkRevoke(t *testing.T) {
+	frank := u.RegisterViaAPI(t, "frank", bus.Member)
+	his, _ := u.page(t, frank)
+	u.MustAdminRequest(t, "POST", "/v1/rooms", dict{"room": "franks", "durable": true, "owner": "frank"})
+	u.API(1, frank).Want(t, http.StatusCreated, "POST", "/v1/rooms/franks/hooks", dict{"name": "cron"})
+	u.alicePage.Eval("(() => { const send = fetch; window.sent = ''; window.fetch = (to, how) => { sent += how?.body ?? ''; return send(to, how); }; })()")
+	u.startRevoke("frank")
+	u.alicePage.Press("Shift+Tab", "Enter")
+	u.alicePage.WaitForText(15*time.Second, "Confirmed on all nodes")
+	u.screenshot(u.alicePage, "revoke", 800)
+	u.alicePage.WaitForText(time.Second, "unibusctl hook renew franks cron")
+	if sent := fmt.Sprint(u.alicePage.Eval("sent")); !strings.Contains(sent, fmt.Sprintf(`{"user":%q}`, frank.Key().NKey())) {
 		t.Errorf("the page has sent %s", sent)
 	}
 	his.WaitForText(15*time.Second, "Your access is revoked.")
-	f.alicePage.Click("#back")
+	u.alicePage.Click("#back")
 }
 
 // checkRevokeWithDeadNode checks a revoke while a node has just died: the page shows the answers of the
 // others, and the complete proof when the node is back.
-func (f *uiSuite) checkRevokeWithDeadNode(t *testing.T) {
-	f.RegisterViaAPI(t, "heidi", bus.Member)
-	f.startRevoke("heidi")
-	f.Kill(2) // a service with a lease there might decide for some more seconds
-	f.alicePage.Press("Shift+Tab", "Enter")
-	f.alicePage.Wait(10*time.Second, "document.querySelector('#acts h2')?.textContent === 'Revoking heidi' && [...document.querySelectorAll('.proof .node')].map(n => n.dataset.is).join() === 'done,down,done'")
-	f.alicePage.WaitForText(30*time.Second, "heidi is revoked, but n2 is unreachable.")
-	f.StartNode(2)
-	f.alicePage.WaitForText(60*time.Second, "Confirmed on all nodes")
+func (u *uiSuite) checkRevokeWithDeadNode(t *testing.T) {
+	u.RegisterViaAPI(t, "heidi", bus.Member)
+	u.startRevoke("heidi")
+	u.Kill(2) // a service with a lease there might decide for some more seconds
+	u.alicePage.Press("Shift+Tab", "Enter")
+	u.alicePage.Wait(10*time.Second, "document.querySelector('#acts h2')?.textContent === 'Revoking heidi' && [...document.querySelectorAll('.proof .node')].map(n => n.dataset.is).join() === 'done,down,done'")
+	u.alicePage.WaitForText(30*time.Second, "heidi is revoked, but n2 is unreachable.")
+	u.StartNode(2)
+	u.alicePage.WaitForText(60*time.Second, "Confirmed on all nodes")
 }
 
 // checkDeadNode checks that the drawing shows a dead node within 3 s, with the command that
 // starts it.
-func (f *uiSuite) checkDeadNode(t *testing.T) {
-	navigate(f.alicePage, "cluster")
-	f.alicePage.WaitForText(60*time.Second, "All 3 nodes are healthy.")
-	f.alicePage.Wait(10*time.Second, "document.querySelectorAll('.on li').length > 7")
-	f.Kill(2)
-	took := f.alicePage.WaitForText(3*time.Second, "n2 is down. The cluster is still available.")
-	f.alicePage.WaitForText(time.Second, "unibusctl local up")
-	f.alicePage.Wait(time.Second, "document.querySelector('#node-n2').dataset.is === 'down'")
+func (u *uiSuite) checkDeadNode(t *testing.T) {
+	navigate(u.alicePage, "cluster")
+	u.alicePage.WaitForText(60*time.Second, "All 3 nodes are healthy.")
+	u.alicePage.Wait(10*time.Second, "document.querySelectorAll('.on li').length > 7")
+	u.Kill(2)
+	took := u.alicePage.WaitForText(3*time.Second, "n2 is down. The cluster is still available.")
+	u.alicePage.WaitForText(time.Second, "unibusctl local up")
+	u.alicePage.Wait(time.Second, "document.querySelector('#node-n2').dataset.is === 'down'")
 	t.Logf("shown after %s", took.Round(time.Millisecond))
-	f.alicePage.Wait(15*time.Second, "!!document.querySelector('.on .moved')")
-	f.screenshot(f.alicePage, "cluster", 510)
-	f.StartNode(2)
-	f.alicePage.WaitForText(60*time.Second, "All 3 nodes are healthy.")
+	u.alicePage.Wait(15*time.Second, "!!document.querySelector('.on .moved')")
+	u.screenshot(u.alicePage, "cluster", 510)
+	u.StartNode(2)
+	u.alicePage.WaitForText(60*time.Second, "All 3 nodes are healthy.")
 }
 
 // checkServerExit checks that a page says when its unibusctl has ended, and sends nothing that is
 // typed afterwards to another process at the same port.
-func (f *uiSuite) checkServerExit(t *testing.T) {
-	grace := f.RegisterViaAPI(t, "grace", bus.Member)
-	f.Join("oncall", grace, bus.Writer)
+func (u *uiSuite) checkServerExit(t *testing.T) {
+	grace := u.RegisterViaAPI(t, "grace", bus.Member)
+	u.Join("oncall", grace, bus.Writer)
 	hangup := syscall.SIGHUP
 	if signal.Ignored(hangup) { // nohup makes this test and its children ignore SIGHUP
 		hangup = syscall.SIGINT
 	}
 	for _, how := range []syscall.Signal{hangup, syscall.SIGKILL} {
-		page, link := f.page(t, grace)
+		page, link := u.page(t, grace)
 		navigate(page, "rooms/oncall")
 		page.Wait(10*time.Second, "!!document.querySelector('#write')")
-		if err := f.lastProcess.Signal(how); err != nil {
+		if err := u.lastProcess.Signal(how); err != nil {
 			t.Fatal(err)
 		}
 		var next net.Listener

@@ -95,8 +95,8 @@ func routeFacts(t *testing.T, text []byte) facts {
 
 // addRequest adds what a client may send: each type and value by itself, because more may
 // be allowed later.
-func (d *openAPI) addRequest(f facts, at string, s *schema) {
-	if s = d.resolve(s); s == nil {
+func (a *openAPI) addRequest(f facts, at string, s *schema) {
+	if s = a.resolve(s); s == nil {
 		return
 	}
 	for _, kind := range s.types() {
@@ -110,19 +110,19 @@ func (d *openAPI) addRequest(f facts, at string, s *schema) {
 		if slices.Contains(s.Required, name) {
 			f.demand(at, "."+name)
 		}
-		d.addRequest(f, field, p)
+		a.addRequest(f, field, p)
 	}
-	d.addRequest(f, at+"[]", s.Items)
+	a.addRequest(f, at+"[]", s.Items)
 	for _, one := range s.Any {
-		d.addRequest(f, at, one)
+		a.addRequest(f, at, one)
 	}
-	d.addRequest(f, at+".*", s.others())
+	a.addRequest(f, at+".*", s.others())
 }
 
 // addResponse adds what a client receives. The set of types is one fact, because a client may not handle
 // an additional type.
-func (d *openAPI) addResponse(f facts, at string, s *schema) {
-	if s = d.resolve(s); s == nil {
+func (a *openAPI) addResponse(f facts, at string, s *schema) {
+	if s = a.resolve(s); s == nil {
 		return
 	}
 	if kinds := s.types(); len(kinds) > 0 {
@@ -132,18 +132,18 @@ func (d *openAPI) addResponse(f facts, at string, s *schema) {
 		if slices.Contains(s.Required, name) {
 			f.promise("%s.%s is always there", at, name)
 		}
-		d.addResponse(f, f.promise("%s.%s", at, name), p)
+		a.addResponse(f, f.promise("%s.%s", at, name), p)
 	}
-	d.addResponse(f, at+"[]", s.Items)
+	a.addResponse(f, at+"[]", s.Items)
 	for _, one := range s.Any {
-		d.addResponse(f, at, one)
+		a.addResponse(f, at, one)
 	}
-	d.addResponse(f, at+".*", s.others())
+	a.addResponse(f, at+".*", s.others())
 }
 
-func (d *openAPI) resolve(s *schema) *schema {
+func (a *openAPI) resolve(s *schema) *schema {
 	for s != nil && s.Ref != "" {
-		s = d.Components.Schemas[s.Ref[strings.LastIndex(s.Ref, "/")+1:]]
+		s = a.Components.Schemas[s.Ref[strings.LastIndex(s.Ref, "/")+1:]]
 	}
 	return s
 }

@@ -35,21 +35,21 @@ type workload struct {
 
 const workloadCommand = `job=$(cat); case $job in bad*) exit 1;; esac; echo $job >>done`
 
-func (l *workload) finish(worker string, job []byte) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.done[worker] = append(l.done[worker], string(job))
+func (w *workload) finish(worker string, job []byte) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.done[worker] = append(w.done[worker], string(job))
 }
 
 // finished returns the finished jobs of each worker.
-func (l *workload) finished() map[string][]string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return map[string][]string{"sdk": slices.Clone(l.done["sdk"]), "stock": slices.Clone(l.done["stock"]), "cli": readLines(l.dir, "done")}
+func (w *workload) finished() map[string][]string {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return map[string][]string{"sdk": slices.Clone(w.done["sdk"]), "stock": slices.Clone(w.done["stock"]), "cli": readLines(w.dir, "done")}
 }
 
-func (l *workload) startWorkers(t *testing.T) {
-	queue := must(l.OpenRoom(t, l.writer, "jobs").Queue(timeout(t), "work"))(t)
+func (w *workload) startWorkers(t *testing.T) {
+	queue := must(w.OpenRoom(t, w.writer, "jobs").Queue(timeout(t), "work"))(t)
 	var running sync.WaitGroup
 	t.Cleanup(running.Wait)
 	running.Go(func() {
@@ -58,30 +58,30 @@ func (l *workload) startWorkers(t *testing.T) {
 				_ = job.Nak(t.Context()) // after an error the job is redelivered
 				return
 			}
-			l.finish("sdk", job.Data)
+			w.finish("sdk", job.Data)
 			_ = job.Ack(t.Context())
 		})
 		if err != nil {
 			t.Errorf("the worker of the SDK has ended: %v", err)
 		}
 	})
-	stock := l.AddUser("stock")
-	l.Join("jobs", stock, bus.Writer)
-	consumer := must(l.stock(stock).Consumer(timeout(t), "ROOM_jobs", "shared-work"))(t)
+	stock := w.AddUser("stock")
+	w.Join("jobs", stock, bus.Writer)
+	consumer := must(w.stock(stock).Consumer(timeout(t), "ROOM_jobs", "shared-work"))(t)
 	t.Cleanup(must(consumer.Consume(func(m jetstream.Msg) {
 		if strings.HasPrefix(string(m.Data()), "bad") {
 			_ = m.Nak()
 			return
 		}
-		l.finish("stock", m.Data())
+		w.finish("stock", m.Data())
 		_ = m.Ack()
 	}, jetstream.PullMaxMessages(1), jetstream.PullExpiry(2*time.Second)))(t).Stop)
-	l.startCLIWorker(l.writer, l.dir, "jobs", "work", "--retry-delay", "10ms", "--exec", workloadCommand)
+	w.startCLIWorker(w.writer, w.dir, "jobs", "work", "--retry-delay", "10ms", "--exec", workloadCommand)
 }
 
 // during publishes jobs from before a fault until each worker has finished one after it, and then checks that all are
 // finished or dead letters.
-func (l *workload) during(t *testing.T, name string, fault func()) {
+func (w *workload) during(t *testing.T, name string, fault func()) {
 	t.Helper()
 	began := time.Now()
 	ctx, stop := context.WithCancel(t.Context())
@@ -90,11 +90,11 @@ func (l *workload) during(t *testing.T, name string, fault func()) {
 	defer stop()
 	publisher.Go(func() {
 		for n := 0; ctx.Err() == nil; n++ {
-			text, list := fmt.Sprint("job-", len(l.good)), &l.good
+			text, list := fmt.Sprint("job-", len(w.good)), &w.good
 			if n%25 == 0 {
-				text, list = fmt.Sprint("bad-", len(l.bad)), &l.bad
+				text, list = fmt.Sprint("bad-", len(w.bad)), &w.bad
 			}
-			if _, err := l.room.Publish(timeout(t), "work", []byte(text)); err != nil {
+			if _, err := w.room.Publish(timeout(t), "work", []byte(text)); err != nil {
 				t.Errorf("%s: %v", name, err)
 				return
 			}
@@ -102,30 +102,30 @@ func (l *workload) during(t *testing.T, name string, fault func()) {
 			cluster.Wait(ctx, 40*time.Millisecond)
 		}
 	})
-	l.waitForAllWorkers(t, "before "+name)
+	w.waitForAllWorkers(t, "before "+name)
 	fault()
-	l.waitForAllWorkers(t, "after "+name)
+	w.waitForAllWorkers(t, "after "+name)
 	stop()
 	publisher.Wait()
 
-	waitForQueue(t, l.queue, "the queue to be drained after "+name, isDrained)
-	waitForDeadLetters(t, l.room, "work", l.bad...)
-	f := l.finished()
+	waitForQueue(t, w.queue, "the queue to be drained after "+name, isDrained)
+	waitForDeadLetters(t, w.room, "work", w.bad...)
+	f := w.finished()
 	all := slices.Concat(f["sdk"], f["stock"], f["cli"])
-	for _, job := range l.good {
+	for _, job := range w.good {
 		if !slices.Contains(all, job) {
 			t.Fatalf("%s is lost after %s", job, name)
 		}
 	}
 	t.Logf("%s, %s: %d jobs done in %d runs (SDK %d, nats.go %d, unibusctl %d), %d dead letters", name,
-		time.Since(began).Round(time.Second), len(l.good), len(all), len(f["sdk"]), len(f["stock"]), len(f["cli"]), len(l.bad))
+		time.Since(began).Round(time.Second), len(w.good), len(all), len(f["sdk"]), len(f["stock"]), len(f["cli"]), len(w.bad))
 }
 
-func (l *workload) waitForAllWorkers(t *testing.T, when string) {
+func (w *workload) waitForAllWorkers(t *testing.T, when string) {
 	t.Helper()
-	before := l.finished()
+	before := w.finished()
 	cluster.WaitFor(t, 90*time.Second, "each worker to finish a job "+when, func() error {
-		for worker, jobs := range l.finished() {
+		for worker, jobs := range w.finished() {
 			if len(jobs) == len(before[worker]) {
 				return fmt.Errorf("the worker %s has finished none", worker)
 			}

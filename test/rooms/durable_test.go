@@ -102,7 +102,7 @@ func (d *durableWorld) seed(t *testing.T, rooms, people int) {
 	}
 }
 
-func (s *publisher) publishLoop(t *testing.T, ctx context.Context, every time.Duration) {
+func (p *publisher) publishLoop(t *testing.T, ctx context.Context, every time.Duration) {
 	var answers sync.WaitGroup
 	defer answers.Wait()
 	tick := time.NewTicker(every)
@@ -113,26 +113,26 @@ func (s *publisher) publishLoop(t *testing.T, ctx context.Context, every time.Du
 			return
 		case <-tick.C:
 		}
-		s.sent++
+		p.sent++
 		begun := time.Now()
 		// The message must be stored even if ctx ends before the answer arrives.
-		sending := s.room.PublishAsync(context.WithoutCancel(ctx), sdk.OutgoingMessage{Topic: "n", Data: binary.BigEndian.AppendUint64(nil, s.sent)})
+		sending := p.room.PublishAsync(context.WithoutCancel(ctx), sdk.OutgoingMessage{Topic: "n", Data: binary.BigEndian.AppendUint64(nil, p.sent)})
 		answers.Go(func() {
 			select {
 			case <-sending.Done():
 			case <-time.After(2 * time.Minute):
-				t.Errorf("%s: a message is not stored after 2 min", s.p.Name)
+				t.Errorf("%s: a message is not stored after 2 min", p.p.Name)
 				return
 			}
 			if _, err := sending.Wait(ctx); err != nil {
-				t.Errorf("%s: %v", s.p.Name, err)
+				t.Errorf("%s: %v", p.p.Name, err)
 				return
 			}
-			s.confirmed.Add(1)
+			p.confirmed.Add(1)
 			took := int64(time.Since(begun))
 			for {
-				known := s.maxAckNanos.Load()
-				if took <= known || s.maxAckNanos.CompareAndSwap(known, took) {
+				known := p.maxAckNanos.Load()
+				if took <= known || p.maxAckNanos.CompareAndSwap(known, took) {
 					return
 				}
 			}
@@ -140,15 +140,15 @@ func (s *publisher) publishLoop(t *testing.T, ctx context.Context, every time.Du
 	}
 }
 
-func (l *roomSubscriber) handleMessage(m sdk.Message) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+func (s *roomSubscriber) handleMessage(m sdk.Message) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	now := time.Now()
-	if !l.last.IsZero() {
-		l.longestGap = max(l.longestGap, now.Sub(l.last))
+	if !s.last.IsZero() {
+		s.longestGap = max(s.longestGap, now.Sub(s.last))
 	}
-	l.last = now
-	l.received[m.Sender] = append(l.received[m.Sender], binary.BigEndian.Uint64(m.Data))
+	s.last = now
+	s.received[m.Sender] = append(s.received[m.Sender], binary.BigEndian.Uint64(m.Data))
 }
 
 // injectFaults breaks one node after another, in different ways, until length has passed.

@@ -142,21 +142,21 @@ func TestEncryptedRooms(t *testing.T) {
 }
 
 // createRoom creates an encrypted room with alice (owner), bob (writer) and carol (owner).
-func (s *encryptedWorld) createRoom(t *testing.T, id bus.RoomID, durable bool) {
+func (w *encryptedWorld) createRoom(t *testing.T, id bus.RoomID, durable bool) {
 	t.Helper()
-	s.AddRoom(id, s.alice.Person, bus.RoomOptions{Encrypted: true, Durable: durable})
-	if _, err := s.alice.keys.Rekey(timeoutContext(t), id, sdk.RekeyOptions{}); err != nil {
+	w.AddRoom(id, w.alice.Person, bus.RoomOptions{Encrypted: true, Durable: durable})
+	if _, err := w.alice.keys.Rekey(timeoutContext(t), id, sdk.RekeyOptions{}); err != nil {
 		t.Fatal(err)
 	}
-	s.inviteAndAccept(t, id, s.bob, bus.Writer)
-	s.inviteAndAccept(t, id, s.carol, bus.Owner)
+	w.inviteAndAccept(t, id, w.bob, bus.Writer)
+	w.inviteAndAccept(t, id, w.carol, bus.Owner)
 }
 
 // inviteAndAccept has alice add a user to her room, and the user accept. The client of alice
 // is online and must make the next key by itself.
-func (s *encryptedWorld) inviteAndAccept(t *testing.T, id bus.RoomID, who *keyedUser, role bus.RoomRole) {
+func (w *encryptedWorld) inviteAndAccept(t *testing.T, id bus.RoomID, who *keyedUser, role bus.RoomRole) {
 	t.Helper()
-	change, _, err := s.alice.keys.AddMember(timeoutContext(t), id, who.Name, role)
+	change, _, err := w.alice.keys.AddMember(timeoutContext(t), id, who.Name, role)
 	if err != nil || !change.Invited {
 		t.Fatalf("%s: %+v, %v", who.Name, change, err)
 	}
@@ -170,18 +170,18 @@ func (s *encryptedWorld) inviteAndAccept(t *testing.T, id bus.RoomID, who *keyed
 		}
 		return err
 	})
-	if _, err := s.alice.keys.RoomStatus(timeoutContext(t), id); err != nil { // the client of carol may have made the key
+	if _, err := w.alice.keys.RoomStatus(timeoutContext(t), id); err != nil { // the client of carol may have made the key
 		t.Fatal(err)
 	}
 }
 
-func (s *encryptedWorld) testMembersExchangeMessages(t *testing.T) {
-	s.createRoom(t, "vault", false)
-	s.bob.subscribe(t, "vault", sdk.FromNow())
-	s.carol.subscribe(t, "vault", sdk.FromNow())
+func (w *encryptedWorld) testMembersExchangeMessages(t *testing.T) {
+	w.createRoom(t, "vault", false)
+	w.bob.subscribe(t, "vault", sdk.FromNow())
+	w.carol.subscribe(t, "vault", sdk.FromNow())
 	say := func(text string) {
 		t.Helper()
-		if _, err := s.alice.room(t, "vault").Publish(timeoutContext(t), "news", []byte(text)); err != nil {
+		if _, err := w.alice.room(t, "vault").Publish(timeoutContext(t), "news", []byte(text)); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -189,42 +189,42 @@ func (s *encryptedWorld) testMembersExchangeMessages(t *testing.T) {
 	// other servers.
 	cluster.WaitFor(t, 15*time.Second, "what alice says to reach both", func() error {
 		say("ready")
-		if !s.bob.hasReceived("ready") || !s.carol.hasReceived("ready") {
+		if !w.bob.hasReceived("ready") || !w.carol.hasReceived("ready") {
 			return errors.New("not yet")
 		}
 		return nil
 	})
-	say(s.monitor.live)
-	s.bob.waitForText(t, s.monitor.live)
-	s.carol.waitForText(t, s.monitor.live)
-	if err := s.alice.conn.Publish(timeoutContext(t), "vault", "news", []byte("x")); err == nil {
+	say(w.monitor.live)
+	w.bob.waitForText(t, w.monitor.live)
+	w.carol.waitForText(t, w.monitor.live)
+	if err := w.alice.conn.Publish(timeoutContext(t), "vault", "news", []byte("x")); err == nil {
 		cluster.WaitFor(t, 10*time.Second, "alice's rooms to be known", func() error {
-			if bus.CodeOf(s.alice.conn.Publish(timeoutContext(t), "vault", "news", []byte("x"))) != bus.Invalid {
+			if bus.CodeOf(w.alice.conn.Publish(timeoutContext(t), "vault", "news", []byte("x"))) != bus.Invalid {
 				return fmt.Errorf("a plain message may be published into an encrypted room")
 			}
 			return nil
 		})
 	}
 	// Requests and answers are encrypted messages too.
-	answers, err := s.bob.room(t, "vault").Subscribe(timeoutContext(t), sdk.SubscribeOptions{Topic: "ask"}, func(m sdk.Message) {
-		if err := s.bob.room(t, "vault").Reply(timeoutContext(t), m, append([]byte("re: "), m.Data...)); err != nil {
+	answers, err := w.bob.room(t, "vault").Subscribe(timeoutContext(t), sdk.SubscribeOptions{Topic: "ask"}, func(m sdk.Message) {
+		if err := w.bob.room(t, "vault").Reply(timeoutContext(t), m, append([]byte("re: "), m.Data...)); err != nil {
 			t.Error(err)
 		}
 	})
 	if err == nil {
 		defer answers.Unsubscribe()
-		err = s.bob.conn.Flush(timeoutContext(t))
+		err = w.bob.conn.Flush(timeoutContext(t))
 	}
 	if err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
-	m, err := s.alice.room(t, "vault").Request(ctx, "ask", []byte("who"))
-	if err != nil || string(m.Data) != "re: who" || m.Sender != s.bob.Key() {
+	m, err := w.alice.room(t, "vault").Request(ctx, "ask", []byte("who"))
+	if err != nil || string(m.Data) != "re: who" || m.Sender != w.bob.Key() {
 		t.Fatalf("%q from %s: %v", m.Data, m.Sender, err)
 	}
-	outsider := s.Connect(t, s.AddUser("keyless"), nil)
+	outsider := w.Connect(t, w.AddUser("keyless"), nil)
 	if _, err := outsider.Room(timeoutContext(t), "vault"); bus.CodeOf(err) != bus.NotFound {
 		t.Fatalf("a stranger: %v", err)
 	}
@@ -232,10 +232,10 @@ func (s *encryptedWorld) testMembersExchangeMessages(t *testing.T) {
 
 // testUnknownEpochFloodBlocksNothing has a member flood the room with messages of epochs that do not exist. The
 // others must still receive every message, also the first one of a new epoch.
-func (s *encryptedWorld) testUnknownEpochFloodBlocksNothing(t *testing.T) {
-	s.bob.subscribe(t, "vault", sdk.FromNow())
-	s.carol.subscribe(t, "vault", sdk.FromNow())
-	nc := s.ConnectNATS(t, 1, s.bob.Person)
+func (w *encryptedWorld) testUnknownEpochFloodBlocksNothing(t *testing.T) {
+	w.bob.subscribe(t, "vault", sdk.FromNow())
+	w.carol.subscribe(t, "vault", sdk.FromNow())
+	nc := w.ConnectNATS(t, 1, w.bob.Person)
 	ctx, cancel := context.WithCancel(t.Context())
 	var flooding sync.WaitGroup
 	defer flooding.Wait()
@@ -247,14 +247,14 @@ func (s *encryptedWorld) testUnknownEpochFloodBlocksNothing(t *testing.T) {
 			for range 10 {
 				epoch++
 				raw := append(binary.BigEndian.AppendUint64([]byte{1}, epoch), make([]byte, seal.MessageOverhead)...)
-				if err := nc.Publish(bus.RoomSubject("vault", s.bob.Key(), "x"), raw); err != nil {
+				if err := nc.Publish(bus.RoomSubject("vault", w.bob.Key(), "x"), raw); err != nil {
 					t.Error(err)
 					return
 				}
 			}
 		}
 	})
-	for _, k := range []*keyedUser{s.bob, s.carol} {
+	for _, k := range []*keyedUser{w.bob, w.carol} {
 		cluster.WaitFor(t, time.Minute, k.Name+" to have heard nonsense", func() error {
 			k.mu.Lock()
 			defer k.mu.Unlock()
@@ -265,27 +265,27 @@ func (s *encryptedWorld) testUnknownEpochFloodBlocksNothing(t *testing.T) {
 		})
 	}
 	for n := range 3 {
-		if _, err := s.alice.keys.Rekey(timeoutContext(t), "vault", sdk.RekeyOptions{Force: true}); err != nil {
+		if _, err := w.alice.keys.Rekey(timeoutContext(t), "vault", sdk.RekeyOptions{Force: true}); err != nil {
 			t.Fatal(err)
 		}
 		text := fmt.Sprint("fire ", n)
-		if _, err := s.alice.room(t, "vault").Publish(timeoutContext(t), "news", []byte(text)); err != nil {
+		if _, err := w.alice.room(t, "vault").Publish(timeoutContext(t), "news", []byte(text)); err != nil {
 			t.Fatal(err)
 		}
-		s.bob.waitForText(t, text)
-		s.carol.waitForText(t, text)
+		w.bob.waitForText(t, text)
+		w.carol.waitForText(t, text)
 	}
 }
 
-func (s *encryptedWorld) testEncryptedHistory(t *testing.T) {
-	s.createRoom(t, "ledger", true)
-	s.Join("ledger", s.Admin, bus.Writer)
-	room := s.alice.room(t, "ledger")
+func (w *encryptedWorld) testEncryptedHistory(t *testing.T) {
+	w.createRoom(t, "ledger", true)
+	w.Join("ledger", w.Admin, bus.Writer)
+	room := w.alice.room(t, "ledger")
 	for i := range 20 {
 		text := fmt.Sprint("entry ", i)
 		if i == 10 {
-			text = s.monitor.stored
-			if _, err := s.carol.keys.Rekey(timeoutContext(t), "ledger", sdk.RekeyOptions{Force: true}); err != nil {
+			text = w.monitor.stored
+			if _, err := w.carol.keys.Rekey(timeoutContext(t), "ledger", sdk.RekeyOptions{Force: true}); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -293,22 +293,22 @@ func (s *encryptedWorld) testEncryptedHistory(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	s.bob.subscribe(t, "ledger", sdk.FromStart())
-	s.bob.waitForText(t, "entry 0")
-	s.bob.waitForText(t, s.monitor.stored)
-	s.bob.waitForText(t, "entry 19")
-	h, err := s.carol.room(t, "ledger").History(timeoutContext(t), sdk.MessageQuery{})
-	if err != nil || len(h) != 20 || string(h[10].Data) != s.monitor.stored {
+	w.bob.subscribe(t, "ledger", sdk.FromStart())
+	w.bob.waitForText(t, "entry 0")
+	w.bob.waitForText(t, w.monitor.stored)
+	w.bob.waitForText(t, "entry 19")
+	h, err := w.carol.room(t, "ledger").History(timeoutContext(t), sdk.MessageQuery{})
+	if err != nil || len(h) != 20 || string(h[10].Data) != w.monitor.stored {
 		t.Fatalf("%d messages in carol's history: %v", len(h), err)
 	}
 	// Dave joins later. He can read the messages from then on. For earlier ones he
 	// needs a grant.
-	s.inviteAndAccept(t, "ledger", s.dave, bus.Reader)
+	w.inviteAndAccept(t, "ledger", w.dave, bus.Reader)
 	if _, err := room.Publish(timeoutContext(t), "entry", []byte("for dave")); err != nil {
 		t.Fatal(err)
 	}
 	texts := func() (out []string) {
-		h, err := s.dave.room(t, "ledger").History(timeoutContext(t), sdk.MessageQuery{})
+		h, err := w.dave.room(t, "ledger").History(timeoutContext(t), sdk.MessageQuery{})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -320,7 +320,7 @@ func (s *encryptedWorld) testEncryptedHistory(t *testing.T) {
 	if got := texts(); !slices.Equal(got, []string{"for dave"}) {
 		t.Fatalf("dave reads %q", got)
 	}
-	if _, err := s.carol.keys.Grant(timeoutContext(t), "ledger", s.dave.Key(), 1); err != nil {
+	if _, err := w.carol.keys.Grant(timeoutContext(t), "ledger", w.dave.Key(), 1); err != nil {
 		t.Fatal(err)
 	}
 	cluster.WaitFor(t, 10*time.Second, "dave to read what was before", func() error {
@@ -342,14 +342,14 @@ func (s *encryptedWorld) testEncryptedHistory(t *testing.T) {
 		t.Fatalf("%+v", keys)
 		return bus.RoomEpoch{}
 	}
-	js, err := jetstream.New(s.Ops())
+	js, err := jetstream.New(w.Ops())
 	noError(t, err)
 	epochs, err := js.KeyValue(timeoutContext(t), stream.RoomKeys)
 	noError(t, err)
 	var n uint64
 	var record jetstream.KeyValueEntry
 	interrupt := func() {
-		n = newest(s.bob).Epoch
+		n = newest(w.bob).Epoch
 		record, err = epochs.Get(timeoutContext(t), fmt.Sprint("ledger.", n))
 		noError(t, err)
 		_, err = epochs.Put(timeoutContext(t), record.Key(),
@@ -357,13 +357,13 @@ func (s *encryptedWorld) testEncryptedHistory(t *testing.T) {
 		noError(t, err)
 	}
 	interrupt()
-	if e := newest(s.bob); e.Epoch != n-1 || e.Envelope == nil {
+	if e := newest(w.bob); e.Epoch != n-1 || e.Envelope == nil {
 		t.Errorf("epoch %d is interrupted, and bob sees %d", n, e.Epoch)
 	}
-	if e := newest(s.carol); e.Epoch != n || e.Envelope != nil {
+	if e := newest(w.carol); e.Epoch != n || e.Envelope != nil {
 		t.Errorf("epoch %d is interrupted, and its owner sees %d", n, e.Epoch)
 	}
-	admin := &keyedUser{Person: s.Admin, api: s.SDK(t, s.Admin)}
+	admin := &keyedUser{Person: w.Admin, api: w.SDK(t, w.Admin)}
 	if e := newest(admin); e.Epoch != n-1 {
 		t.Errorf("epoch %d is interrupted, and admin sees %d", n, e.Epoch)
 	}
@@ -371,7 +371,7 @@ func (s *encryptedWorld) testEncryptedHistory(t *testing.T) {
 	var printed cluster.Buffer
 	var pub *exec.Cmd
 	late := func() {
-		pub = s.CLICommand(map[string]string{"UNIBUS_IDENTITY": s.carol.SeedFile(t)}, "room", "pub", "ledger", "--timeout", "2s")
+		pub = w.CLICommand(map[string]string{"UNIBUS_IDENTITY": w.carol.SeedFile(t)}, "room", "pub", "ledger", "--timeout", "2s")
 		pub.Stdin, pub.Stderr = strings.NewReader("late\n"), &printed
 		noError(t, pub.Start())
 	}
@@ -380,15 +380,15 @@ func (s *encryptedWorld) testEncryptedHistory(t *testing.T) {
 		if strings.Contains(printed.String(), "is not there yet; still trying") {
 			return nil
 		}
-		if newest(s.carol).Epoch > n { // an owner's client looks after the room now and then, and has made the next key
+		if newest(w.carol).Epoch > n { // an owner's client looks after the room now and then, and has made the next key
 			noError(t, pub.Wait())
 			interrupt()
 			late()
 		}
 		return fmt.Errorf("it says %q", printed.String())
 	})
-	s.RetryChange("dave to be an owner", func(ctx context.Context) (change.Result, error) {
-		return s.Store.SetMember(ctx, "ledger", s.dave.Key(), bus.Owner)
+	w.RetryChange("dave to be an owner", func(ctx context.Context) (change.Result, error) {
+		return w.Store.SetMember(ctx, "ledger", w.dave.Key(), bus.Owner)
 	})
 	cluster.WaitFor(t, 5*time.Second, "admin to see what an appointment names", func() error {
 		if e := newest(admin).Epoch; e < n {
@@ -403,18 +403,18 @@ func (s *encryptedWorld) testEncryptedHistory(t *testing.T) {
 // testRemovedMemberCannotDecrypt removes bob from a room. The client of an owner is online and must make the
 // next key by itself. Bob must not be able to read new messages with his keys and all
 // data of the servers.
-func (s *encryptedWorld) testRemovedMemberCannotDecrypt(t *testing.T) {
-	before, err := s.carol.keys.RoomStatus(timeoutContext(t), "vault")
+func (w *encryptedWorld) testRemovedMemberCannotDecrypt(t *testing.T) {
+	before, err := w.carol.keys.RoomStatus(timeoutContext(t), "vault")
 	if err != nil {
 		t.Fatal(err)
 	}
 	began := time.Now()
-	s.RetryChange("remove bob", func(ctx context.Context) (change.Result, error) {
-		return s.Store.RemoveMember(ctx, "vault", s.bob.Key())
+	w.RetryChange("remove bob", func(ctx context.Context) (change.Result, error) {
+		return w.Store.RemoveMember(ctx, "vault", w.bob.Key())
 	})
 	var now sdk.RoomKeyStatus
 	cluster.WaitFor(t, 20*time.Second, "an owner to make another key", func() error {
-		if now, err = s.carol.keys.RoomStatus(timeoutContext(t), "vault"); err != nil || now.Epoch == before.Epoch || now.RekeyRequired {
+		if now, err = w.carol.keys.RoomStatus(timeoutContext(t), "vault"); err != nil || now.Epoch == before.Epoch || now.RekeyRequired {
 			return fmt.Errorf("%+v %w", now, err)
 		}
 		return nil
@@ -424,14 +424,14 @@ func (s *encryptedWorld) testRemovedMemberCannotDecrypt(t *testing.T) {
 	// This captures a message after the removal, and reads all keys that the servers
 	// store.
 	wire := make(chan *nats.Msg, 16)
-	nc := s.ConnectNATS(t, 1, s.carol.Person)
+	nc := w.ConnectNATS(t, 1, w.carol.Person)
 	if _, err := nc.ChanSubscribe(bus.RoomSubscribe("vault"), wire); err != nil {
 		t.Fatal(err)
 	}
 	noError(t, nc.Flush())
 	var raw []byte
 	cluster.WaitFor(t, 20*time.Second, "a message to be captured", func() error { // the other nodes may not know the subscription yet
-		if _, err := s.carol.room(t, "vault").Publish(timeoutContext(t), "news", []byte("bob is gone")); err != nil {
+		if _, err := w.carol.room(t, "vault").Publish(timeoutContext(t), "news", []byte("bob is gone")); err != nil {
 			return err
 		}
 		select {
@@ -445,10 +445,10 @@ func (s *encryptedWorld) testRemovedMemberCannotDecrypt(t *testing.T) {
 	if epoch, err := seal.MessageEpoch(raw); err != nil || epoch != now.Epoch {
 		t.Fatalf("the message is under epoch %d (%v), not %d", epoch, err, now.Epoch)
 	}
-	private, _ := s.bob.SealKey(t, 1)
-	rosters, envelopes := s.readStoredKeys(t, "vault")
+	private, _ := w.bob.SealKey(t, 1)
+	rosters, envelopes := w.readStoredKeys(t, "vault")
 	newest := rosters[now.Epoch]
-	if _, in := newest.Member(s.bob.Key()); in {
+	if _, in := newest.Member(w.bob.Key()); in {
 		t.Fatal("bob is in the newest roster")
 	}
 	opened := 0
@@ -460,7 +460,7 @@ func (s *encryptedWorld) testRemovedMemberCannotDecrypt(t *testing.T) {
 			}
 			opened++
 			for _, r := range rosters {
-				if _, err := (seal.Epoch{Roster: r, Key: k}).Open(s.carol.Key(), "news", raw, nil); err == nil {
+				if _, err := (seal.Epoch{Roster: r, Key: k}).Open(w.carol.Key(), "news", raw, nil); err == nil {
 					t.Fatalf("bob reads with the key of epoch %d", r.Epoch)
 				}
 			}
@@ -469,10 +469,10 @@ func (s *encryptedWorld) testRemovedMemberCannotDecrypt(t *testing.T) {
 	if opened == 0 { // otherwise the check above proves nothing
 		t.Fatal("bob's old envelopes do not open")
 	}
-	carol, _ := s.carol.SealKey(t, 1)
+	carol, _ := w.carol.SealKey(t, 1)
 	for _, e := range envelopes {
 		if k, err := seal.OpenEnvelope(e, carol, newest, newest); err == nil {
-			if _, err := (seal.Epoch{Roster: newest, Key: k}).Open(s.carol.Key(), "news", raw, nil); err != nil {
+			if _, err := (seal.Epoch{Roster: newest, Key: k}).Open(w.carol.Key(), "news", raw, nil); err != nil {
 				t.Fatalf("carol does not read her own: %v", err)
 			}
 			return
@@ -482,9 +482,9 @@ func (s *encryptedWorld) testRemovedMemberCannotDecrypt(t *testing.T) {
 }
 
 // readStoredKeys returns all rosters and envelopes of a room that the servers store.
-func (s *encryptedWorld) readStoredKeys(t *testing.T, room bus.RoomID) (rosters map[uint64]*seal.Roster, envelopes [][]byte) {
+func (w *encryptedWorld) readStoredKeys(t *testing.T, room bus.RoomID) (rosters map[uint64]*seal.Roster, envelopes [][]byte) {
 	t.Helper()
-	js, err := jetstream.New(s.Ops())
+	js, err := jetstream.New(w.Ops())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -535,14 +535,14 @@ func (s *encryptedWorld) readStoredKeys(t *testing.T, room bus.RoomID) (rosters 
 
 // testEncryptedRoomCommands does the same with unibusctl: it creates a room, adds a member, compares
 // fingerprints, and removes the member.
-func (s *encryptedWorld) testEncryptedRoomCommands(t *testing.T) {
-	alice, bob := s.AddUser("anna"), s.AddUser("bert")
+func (w *encryptedWorld) testEncryptedRoomCommands(t *testing.T) {
+	alice, bob := w.AddUser("anna"), w.AddUser("bert")
 	seeds := map[*team.Person]string{alice: alice.SeedFile(t), bob: bob.SeedFile(t)}
 	run := func(p *team.Person, args ...string) cluster.Result {
 		t.Helper()
-		r := s.CLIEnvironment(map[string]string{"UNIBUS_IDENTITY": seeds[p]}, nil, args...)
+		r := w.CLIEnvironment(map[string]string{"UNIBUS_IDENTITY": seeds[p]}, nil, args...)
 		if !slices.Contains(args, "history") { // history shows the messages on purpose
-			s.monitor.cliOutput = append(s.monitor.cliOutput, r.Stdout+r.Stderr...)
+			w.monitor.cliOutput = append(w.monitor.cliOutput, r.Stdout+r.Stderr...)
 		}
 		return r
 	}
@@ -563,8 +563,8 @@ func (s *encryptedWorld) testEncryptedRoomCommands(t *testing.T) {
 	want(alice, 1, "1 wait", "room", "check", "desk") // no client of an owner is online to make the key
 	want(alice, 0, "has epoch 2", "room", "rekey", "desk")
 	want(alice, 0, "OK", "room", "check")
-	want(alice, 0, "", "room", "pub", "desk", s.monitor.stored, "--topic", "greeting")
-	want(bob, 0, s.monitor.stored, "room", "history", "desk")
+	want(alice, 0, "", "room", "pub", "desk", w.monitor.stored, "--topic", "greeting")
+	want(bob, 0, w.monitor.stored, "room", "history", "desk")
 	number := func(p *team.Person) string {
 		var out struct{ Number string }
 		if err := json.Unmarshal([]byte(want(p, 0, "number", "--json", "room", "verify", "desk")), &out); err != nil ||
@@ -597,8 +597,8 @@ func (s *encryptedWorld) testEncryptedRoomCommands(t *testing.T) {
 	}
 	// If a known name gets a new key, the key must be refused until the user accepts
 	// it.
-	s.RetryChange("rotate bert", func(ctx context.Context) (change.Result, error) {
-		return s.Store.RotateUser(ctx, bob.Key(), team.NewPerson(t, "bert").Key())
+	w.RetryChange("rotate bert", func(ctx context.Context) (change.Result, error) {
+		return w.Store.RotateUser(ctx, bob.Key(), team.NewPerson(t, "bert").Key())
 	})
 	want(alice, 1, "had another key before", "user", "verify", "bert")
 	want(alice, 0, "and no longer "+bob.Key().NKey(), "room", "add", "desk", "bert") // the API invites the new key, but alice's client does not give it the room key

@@ -19,21 +19,21 @@ import (
 
 // Room keys that no stored message needs are pruned after some time. Members can still read the whole history,
 // also with a new client, and can still publish. A purged room keeps no key.
-func (s *encryptedWorld) testUnusedKeysArePruned(t *testing.T) {
-	s.createRoom(t, "aged", true)
+func (w *encryptedWorld) testUnusedKeysArePruned(t *testing.T) {
+	w.createRoom(t, "aged", true)
 	rekey := func() uint64 {
 		t.Helper()
-		done, err := s.alice.keys.Rekey(t.Context(), "aged", sdk.RekeyOptions{Force: true})
+		done, err := w.alice.keys.Rekey(t.Context(), "aged", sdk.RekeyOptions{Force: true})
 		noError(t, err)
 		return done.Epoch
 	}
 	rekey()
 	used := rekey()
-	if _, err := s.alice.room(t, "aged").Publish(t.Context(), "news", []byte("of long ago")); err != nil {
+	if _, err := w.alice.room(t, "aged").Publish(t.Context(), "news", []byte("of long ago")); err != nil {
 		t.Fatal(err)
 	}
 	newest := rekey()
-	s.In(t).AgeEpochs("aged", func(epoch uint64) time.Duration {
+	w.In(t).AgeEpochs("aged", func(epoch uint64) time.Duration {
 		const day = 24 * time.Hour
 		switch {
 		case epoch < used:
@@ -45,15 +45,15 @@ func (s *encryptedWorld) testUnusedKeysArePruned(t *testing.T) {
 	})
 
 	service, err := sys.Connect(sys.ConnectOptions{
-		URL: s.URLs(s.NATSURL), SeedFile: s.Seed("membership-bus"), CAFile: s.CA(), Name: "test-aged",
+		URL: w.URLs(w.NATSURL), SeedFile: w.Seed("membership-bus"), CAFile: w.CA(), Name: "test-aged",
 		Inbox: "_INBOX_membership", Timeout: 5 * time.Second,
 	})
 	noError(t, err)
 	defer service.Close()
-	room, _, _ := s.Store.State().Room("aged")
+	room, _, _ := w.Store.State().Room("aged")
 	forget := func() int {
 		t.Helper()
-		n, err := roomkeys.PruneKeys(t.Context(), s.Store, room, func(ctx context.Context) (out roomkeys.OldestContent, err error) {
+		n, err := roomkeys.PruneKeys(t.Context(), w.Store, room, func(ctx context.Context) (out roomkeys.OldestContent, err error) {
 			m, err := history.FirstMessage(ctx, service, "aged")
 			if err == nil {
 				out.At = m.At
@@ -64,7 +64,7 @@ func (s *encryptedWorld) testUnusedKeysArePruned(t *testing.T) {
 		noError(t, err)
 		return n
 	}
-	js, err := jetstream.New(s.Ops())
+	js, err := jetstream.New(w.Ops())
 	noError(t, err)
 	keys, users := stream.Name(stream.RoomKeys), stream.Name(stream.Users)
 	for _, mib := range [][2]int64{{576, 512}, {448, 640}} { // the keys grow only if an operator has not taken the space
@@ -73,7 +73,7 @@ func (s *encryptedWorld) testUnusedKeysArePruned(t *testing.T) {
 		if n := forget(); n != 0 {
 			t.Errorf("%d keys are forgotten in a cluster of an earlier level", n)
 		}
-		team.SetStreamMaxBytes(t, s.Ops(), users, mib[0]<<20)
+		team.SetStreamMaxBytes(t, w.Ops(), users, mib[0]<<20)
 		_, err = stream.RaiseLevel(t.Context(), js, keys, stream.NewestLevel)
 		noError(t, err)
 		raised, err := js.Stream(t.Context(), keys)
@@ -84,7 +84,7 @@ func (s *encryptedWorld) testUnusedKeysArePruned(t *testing.T) {
 	if forget() == 0 {
 		t.Fatal("no keys are forgotten")
 	}
-	stored, err := s.bob.api.RoomKeys(t.Context(), "aged", 0)
+	stored, err := w.bob.api.RoomKeys(t.Context(), "aged", 0)
 	noError(t, err)
 	for _, e := range stored.Epochs {
 		if wanted := e.Epoch >= used-1; e.Epoch != 1 && (e.Envelope != nil) != wanted || len(e.Roster) == 0 { // bob was not there in epoch 1
@@ -94,10 +94,10 @@ func (s *encryptedWorld) testUnusedKeysArePruned(t *testing.T) {
 	for range roomkeys.MaxEpochs { // more than a page, so that a new client begins at the end
 		newest = rekey()
 	}
-	if page, err := s.bob.api.RoomKeys(t.Context(), "aged", 0); err != nil || page.Begin != newest {
+	if page, err := w.bob.api.RoomKeys(t.Context(), "aged", 0); err != nil || page.Begin != newest {
 		t.Errorf("a new client begins at %d of %d epochs: %v", page.Begin, newest, err)
 	}
-	again := s.connectWithKeys(t, s.bob.Person)
+	again := w.connectWithKeys(t, w.bob.Person)
 	again.subscribe(t, "aged", sdk.FromStart())
 	again.waitForText(t, "of long ago")
 	if next := rekey(); next != newest+1 {
@@ -111,9 +111,9 @@ func (s *encryptedWorld) testUnusedKeysArePruned(t *testing.T) {
 		t.Errorf("%+v", again.alerts)
 	}
 
-	_, err = s.alice.api.ArchiveRoom(t.Context(), "aged", true)
+	_, err = w.alice.api.ArchiveRoom(t.Context(), "aged", true)
 	noError(t, err)
-	if _, err := s.alice.api.RoomKeys(t.Context(), "aged", 0); bus.CodeOf(err) != bus.Conflict {
+	if _, err := w.alice.api.RoomKeys(t.Context(), "aged", 0); bus.CodeOf(err) != bus.Conflict {
 		t.Errorf("the keys of a purged room: %v", err)
 	}
 }

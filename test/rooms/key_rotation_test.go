@@ -16,11 +16,11 @@ import (
 // testKeyRotationAndAppointedOwners rotates users' keys and changes the owners of an encrypted room. A user
 // can still read and write after a rotation, even as the only owner. All members are warned when an admin
 // appoints an owner.
-func (s *encryptedWorld) testKeyRotationAndAppointedOwners(t *testing.T) {
-	s.WriteAdminSeed(s.Admin)
+func (w *encryptedWorld) testKeyRotationAndAppointedOwners(t *testing.T) {
+	w.WriteAdminSeed(w.Admin)
 	seeds := map[*team.Person]string{}
 	for _, name := range []string{"erin", "finn", "mallory"} {
-		p := s.AddUser(name)
+		p := w.AddUser(name)
 		seeds[p] = p.SeedFile(t)
 	}
 	person := func(name string) *team.Person {
@@ -29,7 +29,7 @@ func (s *encryptedWorld) testKeyRotationAndAppointedOwners(t *testing.T) {
 				return p
 			}
 		}
-		return s.Admin
+		return w.Admin
 	}
 	run := func(who string, code int, wantText []string, args ...string) string {
 		t.Helper()
@@ -37,7 +37,7 @@ func (s *encryptedWorld) testKeyRotationAndAppointedOwners(t *testing.T) {
 		if who != "" {
 			env["UNIBUS_IDENTITY"] = seeds[person(who)]
 		}
-		r := s.CLIEnvironment(env, nil, args...)
+		r := w.CLIEnvironment(env, nil, args...)
 		missing := slices.ContainsFunc(wantText, func(text string) bool { return !strings.Contains(r.Stdout+r.Stderr, text) })
 		if r.Code != code || missing {
 			t.Fatalf("%s: unibusctl %s: exit %d, want %d with %q:\n%s\n%s", who, strings.Join(args, " "), r.Code, code,
@@ -81,7 +81,7 @@ func (s *encryptedWorld) testKeyRotationAndAppointedOwners(t *testing.T) {
 	run("erin", 1, []string{"an admin has appointed"}, "room", "check", "safe")
 	run("erin", 0, nil, "room", "verify", "safe", "--yes")
 	run("erin", 0, []string{"OK"}, "room", "check", "safe")
-	if r := s.CLIEnvironment(map[string]string{"UNIBUS_IDENTITY": seeds[person("erin")]}, nil, "room", "pub", "safe",
+	if r := w.CLIEnvironment(map[string]string{"UNIBUS_IDENTITY": seeds[person("erin")]}, nil, "room", "pub", "safe",
 		"x"); strings.Contains(r.Stderr, "appointed") {
 		t.Errorf("erin has confirmed the room, and hears: %s", r.Stderr)
 	}

@@ -303,33 +303,33 @@ func startLeakMonitor(t *testing.T, w *world) *leakMonitor {
 // testServersHoldNoPlaintext searches everything that the servers received, wrote, sent and backed up.
 // It must not find a text of an encrypted room, a room key or a seed of a member. The
 // same search must find the texts of an open room, or it would prove nothing.
-func (s *encryptedWorld) testServersHoldNoPlaintext(t *testing.T) {
-	s.AddRoom("open", s.alice.Person, bus.RoomOptions{Durable: true})
+func (w *encryptedWorld) testServersHoldNoPlaintext(t *testing.T) {
+	w.AddRoom("open", w.alice.Person, bus.RoomOptions{Durable: true})
 	cluster.WaitFor(t, 15*time.Second, "the tap to hear an open room", func() error {
-		if _, err := s.alice.room(t, "open").Publish(t.Context(), "x", []byte(s.monitor.open)); err != nil {
+		if _, err := w.alice.room(t, "open").Publish(t.Context(), "x", []byte(w.monitor.open)); err != nil {
 			return err
 		}
-		s.monitor.tap.mu.Lock()
-		defer s.monitor.tap.mu.Unlock()
-		if !bytes.Contains(s.monitor.tap.received, []byte(s.monitor.open)) {
+		w.monitor.tap.mu.Lock()
+		defer w.monitor.tap.mu.Unlock()
+		if !bytes.Contains(w.monitor.tap.received, []byte(w.monitor.open)) {
 			return errors.New("not yet")
 		}
 		return nil
 	})
-	for room, file := range map[bus.RoomID]string{"ledger": s.monitor.file, "open": s.monitor.openFile} {
-		if _, err := s.alice.api.PutBlob(t.Context(), room, "plan", strings.NewReader(strings.Repeat(file, 10_000)),
-			sdk.BlobOptions{Keys: s.alice.keys}); err != nil {
+	for room, file := range map[bus.RoomID]string{"ledger": w.monitor.file, "open": w.monitor.openFile} {
+		if _, err := w.alice.api.PutBlob(t.Context(), room, "plan", strings.NewReader(strings.Repeat(file, 10_000)),
+			sdk.BlobOptions{Keys: w.alice.keys}); err != nil {
 			t.Fatal(err)
 		}
 	}
 
 	var of canarySet
-	secrets := s.secrets(t)
+	secrets := w.secrets(t)
 	for what, b := range secrets {
 		of.add(what, b)
 	}
-	of.add("open", []byte(s.monitor.open))
-	of.add("open file", []byte(s.monitor.openFile))
+	of.add("open", []byte(w.monitor.open))
+	of.add("open file", []byte(w.monitor.openFile))
 	found := map[string][]string{}
 	bytesOf := map[string]int{}
 	scan := func(kind, where string, data []byte) {
@@ -341,19 +341,19 @@ func (s *encryptedWorld) testServersHoldNoPlaintext(t *testing.T) {
 			}
 		}
 	}
-	s.scanDisks(t, scan)
-	s.scanStreams(t, scan)
-	s.scanBackup(t, scan)
-	s.monitor.tap.mu.Lock()
+	w.scanDisks(t, scan)
+	w.scanStreams(t, scan)
+	w.scanBackup(t, scan)
+	w.monitor.tap.mu.Lock()
 	for _, room := range []string{"vault", "ledger"} {
-		if !bytes.Contains(s.monitor.tap.received, []byte("\nroom."+room+".")) {
+		if !bytes.Contains(w.monitor.tap.received, []byte("\nroom."+room+".")) {
 			t.Errorf("the tap has heard nothing of room %s", room)
 		}
 	}
-	scan("the tap", "what servers hear", s.monitor.tap.received)
-	s.monitor.tap.mu.Unlock()
-	scan("unibusctl", "what unibusctl has said", s.monitor.cliOutput)
-	t.Run("capture", func(t *testing.T) { s.scanTraffic(t, scan) })
+	scan("the tap", "what servers hear", w.monitor.tap.received)
+	w.monitor.tap.mu.Unlock()
+	scan("unibusctl", "what unibusctl has said", w.monitor.cliOutput)
+	t.Run("capture", func(t *testing.T) { w.scanTraffic(t, scan) })
 
 	for what, want := range map[string][]string{
 		"open":      {"a disk", "a stream", "the backup", "the tap"},
@@ -372,15 +372,15 @@ func (s *encryptedWorld) testServersHoldNoPlaintext(t *testing.T) {
 }
 
 // secrets returns the secrets that only members may have, by name.
-func (s *encryptedWorld) secrets(t *testing.T) map[string][]byte {
+func (w *encryptedWorld) secrets(t *testing.T) map[string][]byte {
 	t.Helper()
 	out := map[string][]byte{
-		"the live text": []byte(s.monitor.live), "the stored text": []byte(s.monitor.stored),
-		"the file": []byte(s.monitor.file),
+		"the live text": []byte(w.monitor.live), "the stored text": []byte(w.monitor.stored),
+		"the file": []byte(w.monitor.file),
 	}
-	private, _ := s.carol.SealKey(t, 1)
+	private, _ := w.carol.SealKey(t, 1)
 	for _, room := range []bus.RoomID{"vault", "ledger"} {
-		rosters, envelopes := s.readStoredKeys(t, room)
+		rosters, envelopes := w.readStoredKeys(t, room)
 		for epoch, r := range rosters {
 			for _, e := range envelopes {
 				if k, err := seal.OpenEnvelope(e, private, r, r); err == nil {
@@ -392,7 +392,7 @@ func (s *encryptedWorld) secrets(t *testing.T) map[string][]byte {
 	if len(out) < 3+3 {
 		t.Fatalf("only %d secrets are known", len(out))
 	}
-	for _, p := range []*keyedUser{s.alice, s.bob, s.carol, s.dave} {
+	for _, p := range []*keyedUser{w.alice, w.bob, w.carol, w.dave} {
 		seed, err := p.Pair.Seed()
 		if err != nil {
 			t.Fatal(err)
@@ -411,10 +411,10 @@ func (s *encryptedWorld) secrets(t *testing.T) map[string][]byte {
 }
 
 // scanDisks calls the callback for every file of all nodes: stored data, logs and configurations.
-func (s *encryptedWorld) scanDisks(t *testing.T, scan func(kind, where string, data []byte)) {
+func (w *encryptedWorld) scanDisks(t *testing.T, scan func(kind, where string, data []byte)) {
 	t.Helper()
-	for _, i := range s.Nodes() {
-		if err := filepath.WalkDir(s.NodeDir(i), func(path string, d fs.DirEntry, err error) error {
+	for _, i := range w.Nodes() {
+		if err := filepath.WalkDir(w.NodeDir(i), func(path string, d fs.DirEntry, err error) error {
 			if err != nil || !d.Type().IsRegular() {
 				return nil //nolint:nilerr // files come and go under a running server
 			}
@@ -430,13 +430,13 @@ func (s *encryptedWorld) scanDisks(t *testing.T, scan func(kind, where string, d
 
 // scanStreams calls the callback for every message in the streams of CTRL, and in those of BUS that hold rooms
 // and files.
-func (s *encryptedWorld) scanStreams(t *testing.T, scan func(kind, where string, data []byte)) {
+func (w *encryptedWorld) scanStreams(t *testing.T, scan func(kind, where string, data []byte)) {
 	t.Helper()
-	ctrl, err := jetstream.New(s.Ops())
+	ctrl, err := jetstream.New(w.Ops())
 	if err != nil {
 		t.Fatal(err)
 	}
-	users, err := jetstream.New(s.monitor.tap.nc)
+	users, err := jetstream.New(w.monitor.tap.nc)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -487,7 +487,7 @@ func (s *encryptedWorld) scanStreams(t *testing.T, scan func(kind, where string,
 
 // scanBackup creates a complete backup and searches it, encrypted and decrypted. It also
 // decodes the base64 values of the records, because these can contain base64 again.
-func (s *encryptedWorld) scanBackup(t *testing.T, scan func(kind, where string, data []byte)) {
+func (w *encryptedWorld) scanBackup(t *testing.T, scan func(kind, where string, data []byte)) {
 	t.Helper()
 	dir := t.TempDir()
 	key, file := filepath.Join(dir, "backup.key"), filepath.Join(dir, "all.backup")
@@ -495,7 +495,7 @@ func (s *encryptedWorld) scanBackup(t *testing.T, scan func(kind, where string, 
 		{"backup", "key", "--out", key},
 		{"--direct", "backup", "create", "--out", file, "--recipients-file", key + ".pub"},
 	} {
-		if r := s.CLI(args...); r.Code != 0 {
+		if r := w.CLI(args...); r.Code != 0 {
 			t.Fatalf("unibusctl %s: exit %d\n%s%s", strings.Join(args, " "), r.Code, r.Stdout, r.Stderr)
 		}
 	}
@@ -544,10 +544,10 @@ func (s *encryptedWorld) scanBackup(t *testing.T, scan func(kind, where string, 
 
 // scanTraffic searches all traffic on the loopback interface since the start of the
 // cluster.
-func (s *encryptedWorld) scanTraffic(t *testing.T, scan func(kind, where string, data []byte)) {
-	c := s.monitor.capture
+func (w *encryptedWorld) scanTraffic(t *testing.T, scan func(kind, where string, data []byte)) {
+	c := w.monitor.capture
 	if c == nil {
-		t.Skipf("nothing was captured, which takes CAP_NET_RAW: %v", s.monitor.captureErr)
+		t.Skipf("nothing was captured, which takes CAP_NET_RAW: %v", w.monitor.captureErr)
 	}
 	c.verifyCapturing(t, []byte(secret("in the clear")))
 	c.close()

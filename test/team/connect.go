@@ -28,7 +28,7 @@ const (
 	LoginTimedOut             // no response in time: the auth service could not decide, or the node is down
 )
 
-func (v LoginResult) String() string { return [...]string{"admitted", "refused", "silent"}[v] }
+func (r LoginResult) String() string { return [...]string{"admitted", "refused", "silent"}[r] }
 
 // MaxDenialLatency distinguishes an explicit denial from a timeout. The auth service denies at once. If it
 // does not answer, the server sends the same error, but only after its own deadline.

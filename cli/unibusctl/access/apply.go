@@ -139,82 +139,82 @@ func Apply(ctx context.Context, con *term.Console, b Cluster, f File, o ApplyOpt
 
 // printLine prints one line of text output. With --json it prints nothing, because the same data is printed as one object at
 // the end.
-func (r *applier) printLine(format string, args ...any) error {
-	if r.JSON {
+func (a *applier) printLine(format string, args ...any) error {
+	if a.JSON {
 		return nil
 	}
-	return r.Printf(format, args...)
+	return a.Printf(format, args...)
 }
 
-func (r *applier) printJSON() error {
-	if !r.JSON {
+func (a *applier) printJSON() error {
+	if !a.JSON {
 		return nil
 	}
-	return r.Print(r.result, nil)
+	return a.Print(a.result, nil)
 }
 
-func (r *applier) makePlan(ctx context.Context) (Plan, error) {
-	ctx, cancel := r.WithTimeout(ctx, StateTimeout)
+func (a *applier) makePlan(ctx context.Context) (Plan, error) {
+	ctx, cancel := a.WithTimeout(ctx, StateTimeout)
 	defer cancel()
-	s, err := ReadState(ctx, r.cluster, r.Now(), r.Direct, append(slices.Clip(r.rooms), r.file.Tests.Rooms()...))
+	s, err := ReadState(ctx, a.cluster, a.Now(), a.Direct, append(slices.Clip(a.rooms), a.file.Tests.Rooms()...))
 	if err == nil {
-		err = s.readLimits(ctx, r.cluster, r.file)
+		err = s.readLimits(ctx, a.cluster, a.file)
 	}
-	if err == nil && r.file.SSO != nil {
-		err = s.ReadSSO(ctx, r.Accounts)
+	if err == nil && a.file.SSO != nil {
+		err = s.ReadSSO(ctx, a.Accounts)
 	}
-	if err == nil && r.file.Version >= fullVersion {
-		s.readDeclaredAccounts(ctx, r.Grants, r.file)
-		err = s.ReadGrants(ctx, r.Grants)
+	if err == nil && a.file.Version >= fullVersion {
+		s.readDeclaredAccounts(ctx, a.Grants, a.file)
+		err = s.ReadGrants(ctx, a.Grants)
 	}
 	if err == nil {
-		err = r.checkIssuer(ctx, s.SSO)
+		err = a.checkIssuer(ctx, s.SSO)
 	}
-	if err == nil && r.file.Version >= fullVersion { // last, because a broken stream may use up the time
-		err = s.ReadQueues(ctx, r.Queues)
+	if err == nil && a.file.Version >= fullVersion { // last, because a broken stream may use up the time
+		err = s.ReadQueues(ctx, a.Queues)
 	}
 	if err != nil {
 		return Plan{}, err
 	}
-	return MakePlan(r.file, s, r.Options)
+	return MakePlan(a.file, s, a.Options)
 }
 
 // recordStep adds a step to the result and, in text mode, prints it. The line starts with "-" if the step removes access, and
 // with "+" otherwise.
-func (r *applier) recordStep(s Step) error {
-	r.result.Steps = append(r.result.Steps, appliedStep{What: s.Description, RevokesAccess: s.Revokes, Widens: s.Widens, Details: s.Details})
-	line := map[bool]string{true: "- ", false: "+ "}[s.Revokes] + r.forOutput(s.Description)
-	if r.isOutputFrozen() {
-		return r.printLine("%s", line)
+func (a *applier) recordStep(s Step) error {
+	a.result.Steps = append(a.result.Steps, appliedStep{What: s.Description, RevokesAccess: s.Revokes, Widens: s.Widens, Details: s.Details})
+	line := map[bool]string{true: "- ", false: "+ "}[s.Revokes] + a.forOutput(s.Description)
+	if a.isOutputFrozen() {
+		return a.printLine("%s", line)
 	}
 	if s.Widens {
 		line += "  " + wideningMark
 	}
-	if r.JSON {
+	if a.JSON {
 		return nil
 	}
 	lines := []string{term.OneLine(line)}
 	for _, detail := range s.Details {
 		lines = append(lines, "    "+term.OneLine(detail))
 	}
-	return r.PrintText(strings.Join(lines, "\n") + "\n")
+	return a.PrintText(strings.Join(lines, "\n") + "\n")
 }
 
 const wideningMark = "[widens access]"
 
 // isOutputFrozen reports whether stdout must stay as earlier releases have printed it: into a pipe, for a file that they could read.
-func (r *applier) isOutputFrozen() bool { return !r.IsPretty() && r.file.Version < fullVersion }
+func (a *applier) isOutputFrozen() bool { return !a.IsPretty() && a.file.Version < fullVersion }
 
 // annotateFrozenStep prints on stderr what a frozen stdout lacks.
-func (r *applier) annotateFrozenStep(s Step) {
-	if r.JSON || !r.isOutputFrozen() {
+func (a *applier) annotateFrozenStep(s Step) {
+	if a.JSON || !a.isOutputFrozen() {
 		return
 	}
 	if s.Widens {
-		r.Infof("%s %s", wideningMark, s.Description)
+		a.Infof("%s %s", wideningMark, s.Description)
 	}
 	for _, detail := range s.Details {
-		r.Infof("(%s)", detail)
+		a.Infof("(%s)", detail)
 	}
 }
 
@@ -222,52 +222,52 @@ func (r *applier) annotateFrozenStep(s Step) {
 const maxListedLeftAlone = 20
 
 // printLeftAlone says what the cluster has beyond the file.
-func (r *applier) printLeftAlone() {
-	if r.JSON {
+func (a *applier) printLeftAlone() {
+	if a.JSON {
 		return
 	}
-	if steps := r.result.LeftAlone; len(steps) > 0 {
-		r.Infof("left alone, because the file does not name it; --prune would:")
-		if !r.Verbose {
+	if steps := a.result.LeftAlone; len(steps) > 0 {
+		a.Infof("left alone, because the file does not name it; --prune would:")
+		if !a.Verbose {
 			steps = steps[:min(len(steps), maxListedLeftAlone)]
 		}
 		for _, step := range steps {
-			r.Infof("* %s", r.forOutput(step))
+			a.Infof("* %s", a.forOutput(step))
 		}
-		if more := len(r.result.LeftAlone) - len(steps); more > 0 {
-			r.Infof("and %d more, which --verbose lists", more)
+		if more := len(a.result.LeftAlone) - len(steps); more > 0 {
+			a.Infof("and %d more, which --verbose lists", more)
 		}
 	}
-	if len(r.result.Unnamed) > 0 {
-		r.Infof("not in the file, and left alone even by --prune: %s", formatNameList(r.result.Unnamed))
+	if len(a.result.Unnamed) > 0 {
+		a.Infof("not in the file, and left alone even by --prune: %s", formatNameList(a.result.Unnamed))
 	}
 }
 
-func (r *applier) recordNotes(p Plan) {
-	r.incomplete = p.Incomplete
-	r.result.LeftAlone = append([]string{}, p.LeftAlone...)
-	r.result.Unnamed = append([]string{}, p.Unnamed...)
-	r.awaitsInvitee, r.manualFixes = p.AwaitsInvitee, p.ManualFixes
-	r.result.Notes, r.result.LosingAccess = append([]string{}, p.Notes...), append([]string{}, p.LosingAccess...)
+func (a *applier) recordNotes(p Plan) {
+	a.incomplete = p.Incomplete
+	a.result.LeftAlone = append([]string{}, p.LeftAlone...)
+	a.result.Unnamed = append([]string{}, p.Unnamed...)
+	a.awaitsInvitee, a.manualFixes = p.AwaitsInvitee, p.ManualFixes
+	a.result.Notes, a.result.LosingAccess = append([]string{}, p.Notes...), append([]string{}, p.LosingAccess...)
 	for _, n := range p.Notes {
-		if !r.JSON {
-			r.Infof("%s", r.forOutput(n))
+		if !a.JSON {
+			a.Infof("%s", a.forOutput(n))
 		}
 	}
 }
 
 // printPlan prints the steps of a plan without running them. If r.Check is set, it returns an error when the plan has any
 // steps.
-func (r *applier) printPlan(p Plan) error {
+func (a *applier) printPlan(p Plan) error {
 	for _, s := range p.Steps {
-		if err := r.recordStep(s); err != nil {
+		if err := a.recordStep(s); err != nil {
 			return err
 		}
-		r.annotateFrozenStep(s)
+		a.annotateFrozenStep(s)
 	}
-	r.recordNotes(p)
-	r.printLeftAlone()
-	if err := r.printJSON(); err != nil {
+	a.recordNotes(p)
+	a.printLeftAlone()
+	if err := a.printJSON(); err != nil {
 		return err
 	}
 	switch {
@@ -275,57 +275,57 @@ func (r *applier) printPlan(p Plan) error {
 		return p.Refusal
 	case p.Incomplete != nil:
 		return p.Incomplete
-	case len(p.Steps) == 0 && r.Check && p.ManualFixes > 0:
+	case len(p.Steps) == 0 && a.Check && p.ManualFixes > 0:
 		return bus.E(bus.Conflict, "the state differs from the file in %d places that apply cannot change", p.ManualFixes).
 			WithHint("run the commands above, or correct the file")
 	case len(p.Steps) == 0:
-		return r.printNoChanges()
-	case r.Check && r.Prune:
-		return bus.E(bus.Conflict, "%d changes are needed", len(p.Steps)).WithHint("unibusctl apply %s --prune --yes", r.Args)
-	case r.Check:
-		return bus.E(bus.Conflict, "%d changes are needed", len(p.Steps)).WithHint("unibusctl apply %s --yes", r.Args)
+		return a.printNoChanges()
+	case a.Check && a.Prune:
+		return bus.E(bus.Conflict, "%d changes are needed", len(p.Steps)).WithHint("unibusctl apply %s --prune --yes", a.Args)
+	case a.Check:
+		return bus.E(bus.Conflict, "%d changes are needed", len(p.Steps)).WithHint("unibusctl apply %s --yes", a.Args)
 	}
-	r.Infof("nothing was changed; add --yes to make these changes")
+	a.Infof("nothing was changed; add --yes to make these changes")
 	return nil
 }
 
-func (r *applier) printNoChanges() error {
-	if r.manualFixes > 0 {
-		line := fmt.Sprintf("nothing to change by apply, but the state differs from the file in %d places", r.manualFixes)
-		return r.printLine("%s", r.forOutput(line))
+func (a *applier) printNoChanges() error {
+	if a.manualFixes > 0 {
+		line := fmt.Sprintf("nothing to change by apply, but the state differs from the file in %d places", a.manualFixes)
+		return a.printLine("%s", a.forOutput(line))
 	}
-	if r.awaitsInvitee {
-		return r.printLine("nothing to change now: a part of the file waits until somebody has joined")
+	if a.awaitsInvitee {
+		return a.printLine("nothing to change now: a part of the file waits until somebody has joined")
 	}
-	if hasMore := len(r.result.LeftAlone)+len(r.result.Unnamed) > 0; hasMore && !r.isOutputFrozen() {
-		return r.printLine("nothing to change, but the cluster has more than the file names")
+	if hasMore := len(a.result.LeftAlone)+len(a.result.Unnamed) > 0; hasMore && !a.isOutputFrozen() {
+		return a.printLine("nothing to change, but the cluster has more than the file names")
 	}
-	return r.printLine("nothing to change: the state matches the file")
+	return a.printLine("nothing to change: the state matches the file")
 }
 
 // applyPlan performs the steps of a plan. After an interrupt it finishes the current step.
-func (r *applier) applyPlan(parent context.Context, p Plan) (err error) {
+func (a *applier) applyPlan(parent context.Context, p Plan) (err error) {
 	if len(p.Steps) > 0 {
-		if r.joinCommand, err = r.Join(parent); err != nil {
+		if a.joinCommand, err = a.Join(parent); err != nil {
 			return err
 		}
 	}
-	r.recordNotes(p)
-	r.totalSteps = len(r.result.Steps) + len(p.Steps)
+	a.recordNotes(p)
+	a.totalSteps = len(a.result.Steps) + len(p.Steps)
 	for rest := p.Steps; len(rest) > 0; {
 		n := 1
 		for n < len(rest) && rest[n].Stage == rest[0].Stage {
 			n++
 		}
 		if !rest[0].Revokes {
-			r.confirmRevocations(parent)
+			a.confirmRevocations(parent)
 		}
-		if err := r.applyStage(parent, rest[:n]); err != nil {
+		if err := a.applyStage(parent, rest[:n]); err != nil {
 			return err
 		}
 		rest = rest[n:]
 	}
-	r.confirmRevocations(parent)
+	a.confirmRevocations(parent)
 	return nil
 }
 
@@ -336,13 +336,13 @@ type stepResult struct {
 }
 
 // applyStage runs the steps of one stage concurrently, and prints them in order.
-func (r *applier) applyStage(parent context.Context, steps []Step) error {
+func (a *applier) applyStage(parent context.Context, steps []Step) error {
 	return admin.RunConcurrently(len(steps), steps[0].Concurrency, func(i int) string { return steps[i].ConflictKey },
 		func(i int) (*stepResult, error) {
 			if err := parent.Err(); err != nil {
 				return nil, err
 			}
-			done, err := r.applyStep(parent, steps[i])
+			done, err := a.applyStep(parent, steps[i])
 			if err != nil {
 				return &stepResult{done, err}, bus.E(bus.CodeOf(err), "%s: %w", steps[i].Description, err)
 			}
@@ -351,87 +351,87 @@ func (r *applier) applyStage(parent context.Context, steps []Step) error {
 			if m == nil {
 				return nil // it was not begun
 			}
-			r.trackOutcome(steps[i], m.StepResult, m.err)
+			a.trackOutcome(steps[i], m.StepResult, m.err)
 			if m.err != nil {
 				return nil
 			}
-			return r.reportStep(steps[i], m.StepResult)
+			return a.reportStep(steps[i], m.StepResult)
 		})
 }
 
 // reportStep records and prints a completed step, including secrets that are shown only once.
-func (r *applier) reportStep(s Step, done StepResult) error {
-	if err := r.recordStep(s); err != nil {
+func (a *applier) reportStep(s Step, done StepResult) error {
+	if err := a.recordStep(s); err != nil {
 		return err
 	}
-	if now := r.Now(); now.Sub(r.lastProgressAt) > progressInterval {
-		if !r.lastProgressAt.IsZero() {
-			r.Infof("%d of %d changes made", len(r.result.Steps), r.totalSteps)
+	if now := a.Now(); now.Sub(a.lastProgressAt) > progressInterval {
+		if !a.lastProgressAt.IsZero() {
+			a.Infof("%d of %d changes made", len(a.result.Steps), a.totalSteps)
 		}
-		r.lastProgressAt = now
+		a.lastProgressAt = now
 	}
 	if done.Hook != nil {
-		if err := r.reportHook(done.Hook); err != nil {
+		if err := a.reportHook(done.Hook); err != nil {
 			return err
 		}
 	}
-	r.result.Steps[len(r.result.Steps)-1].Hooks = done.Change.Hooks
-	r.PrintExposedHooks(done.Change)
+	a.result.Steps[len(a.result.Steps)-1].Hooks = done.Change.Hooks
+	a.PrintExposedHooks(done.Change)
 	if done.Invite != nil {
-		return r.reportInvite(done.Invite)
+		return a.reportInvite(done.Invite)
 	}
 	return nil
 }
 
 // applyStep runs one step with its own timeout. Canceling parent does not interrupt the step.
-func (r *applier) applyStep(parent context.Context, s Step) (StepResult, error) {
-	ctx, cancel := r.WithTimeout(context.WithoutCancel(parent), term.ChangeTimeout)
+func (a *applier) applyStep(parent context.Context, s Step) (StepResult, error) {
+	ctx, cancel := a.WithTimeout(context.WithoutCancel(parent), term.ChangeTimeout)
 	defer cancel()
-	return s.Do(ctx, r.cluster)
+	return s.Do(ctx, a.cluster)
 }
 
 // trackOutcome remembers what a step has left unresolved: a change that the services have not confirmed, or a new secret whose
 // response was lost.
-func (r *applier) trackOutcome(s Step, done StepResult, err error) {
+func (a *applier) trackOutcome(s Step, done StepResult, err error) {
 	mayBeDone := err == nil || bus.CodeOf(err) == bus.Unavailable || bus.CodeOf(err) == bus.Internal
-	r.revocationsToConfirm = slices.DeleteFunc(r.revocationsToConfirm, func(d Step) bool { return d.Description == s.Description })
+	a.revocationsToConfirm = slices.DeleteFunc(a.revocationsToConfirm, func(d Step) bool { return d.Description == s.Description })
 	switch {
 	case err == nil && done.Change.Verified, !mayBeDone:
 	case s.Revokes:
-		r.revocationsToConfirm = append(r.revocationsToConfirm, s)
+		a.revocationsToConfirm = append(a.revocationsToConfirm, s)
 	case err == nil:
-		r.unconfirmed = append(r.unconfirmed, s)
+		a.unconfirmed = append(a.unconfirmed, s)
 	}
 	switch {
 	case err == nil:
-		r.LostSecrets = slices.DeleteFunc(r.LostSecrets, func(secret string) bool { return secret == s.Secret })
-	case s.Secret != "" && mayBeDone && !slices.Contains(r.LostSecrets, s.Secret):
-		r.LostSecrets = append(r.LostSecrets, s.Secret)
+		a.LostSecrets = slices.DeleteFunc(a.LostSecrets, func(secret string) bool { return secret == s.Secret })
+	case s.Secret != "" && mayBeDone && !slices.Contains(a.LostSecrets, s.Secret):
+		a.LostSecrets = append(a.LostSecrets, s.Secret)
 	}
 }
 
 // confirmRevocations repeats the steps that removed access but were not confirmed by the services, because the next plan will
 // not contain them. It must run before any step that grants access, since a repeated step could undo the grant.
-func (r *applier) confirmRevocations(parent context.Context) {
-	for _, s := range r.revocationsToConfirm {
+func (a *applier) confirmRevocations(parent context.Context) {
+	for _, s := range a.revocationsToConfirm {
 		if parent.Err() == nil {
-			if done, err := r.applyStep(parent, s); err == nil && done.Change.Verified {
+			if done, err := a.applyStep(parent, s); err == nil && done.Change.Verified {
 				continue
 			}
 		}
-		r.unconfirmed = append(r.unconfirmed, s)
+		a.unconfirmed = append(a.unconfirmed, s)
 	}
-	r.revocationsToConfirm = nil
+	a.revocationsToConfirm = nil
 }
 
 // unconfirmedError returns an error that lists the unconfirmed steps and the commands that confirm them, or nil.
-func (r *applier) unconfirmedError() error {
+func (a *applier) unconfirmedError() error {
 	var what, next []string
-	for _, s := range slices.Concat(r.unconfirmed, r.revocationsToConfirm) {
+	for _, s := range slices.Concat(a.unconfirmed, a.revocationsToConfirm) {
 		what = append(what, s.Description)
 		switch {
 		case s.ConfirmCommand == "":
-		case r.Direct:
+		case a.Direct:
 			next = append(next, strings.Replace(s.ConfirmCommand, term.Program, term.Program+" --direct", 1))
 		default:
 			next = append(next, s.ConfirmCommand)
@@ -446,34 +446,34 @@ func (r *applier) unconfirmedError() error {
 
 // reportFailure prints the partial result of a run that failed with err. The result must be printed because it contains
 // secrets that cannot be shown again.
-func (r *applier) reportFailure(err error) error {
-	if len(r.LostSecrets) > 0 {
-		r.Infof("WARNING: %s may exist, but nobody has its secret: see unibusctl invite withdraw, unibusctl hook renew",
-			strings.Join(r.LostSecrets, ", "))
+func (a *applier) reportFailure(err error) error {
+	if len(a.LostSecrets) > 0 {
+		a.Infof("WARNING: %s may exist, but nobody has its secret: see unibusctl invite withdraw, unibusctl hook renew",
+			strings.Join(a.LostSecrets, ", "))
 	}
-	if doubt := r.unconfirmedError(); doubt != nil {
-		r.Warn(doubt)
+	if doubt := a.unconfirmedError(); doubt != nil {
+		a.Warn(doubt)
 	}
-	if len(r.result.Steps) == 0 {
+	if len(a.result.Steps) == 0 {
 		return err
 	}
-	r.Infof("%d changes were made; repeat the command to continue", len(r.result.Steps))
-	r.result.Applied = true
-	return errors.Join(err, r.printJSON())
+	a.Infof("%d changes were made; repeat the command to continue", len(a.result.Steps))
+	a.result.Applied = true
+	return errors.Join(err, a.printJSON())
 }
 
 // reportSuccess prints the result of a run that has performed all steps.
-func (r *applier) reportSuccess(ctx context.Context) error {
-	r.result.Applied = true
-	if err := r.printJSON(); err != nil {
+func (a *applier) reportSuccess(ctx context.Context) error {
+	a.result.Applied = true
+	if err := a.printJSON(); err != nil {
 		return err
 	}
-	r.printLeftAlone()
-	doubt := cmp.Or(r.unconfirmedError(), r.incomplete)
-	if len(r.result.Steps) == 0 && doubt == nil {
-		return r.printNoChanges()
+	a.printLeftAlone()
+	doubt := cmp.Or(a.unconfirmedError(), a.incomplete)
+	if len(a.result.Steps) == 0 && doubt == nil {
+		return a.printNoChanges()
 	}
-	r.PrintNote(r.AfterWrite(ctx))
+	a.PrintNote(a.AfterWrite(ctx))
 	if doubt != nil {
 		return &term.OutcomeError{Err: doubt}
 	}

@@ -33,32 +33,32 @@ type Invite struct {
 }
 
 // request returns the invite that the entry describes.
-func (e Invite) request() (i bus.NewInvite, err error) {
-	if e.Handles == "" || e.Uses == 0 {
+func (invite Invite) request() (i bus.NewInvite, err error) {
+	if invite.Handles == "" || invite.Uses == 0 {
 		return i, errors.New("the entry needs handles, such as web-*, and uses, the number of hosts")
 	}
-	i = bus.NewInvite{Role: bus.Member, Reusable: &bus.InviteReuse{MaxUses: e.Uses, Handles: e.Handles}, DefaultAccount: e.DefaultAccount}
-	if i.Reusable.ReclaimAfter, err = parseAbsence(e.ReclaimAfter); err != nil {
+	i = bus.NewInvite{Role: bus.Member, Reusable: &bus.InviteReuse{MaxUses: invite.Uses, Handles: invite.Handles}, DefaultAccount: invite.DefaultAccount}
+	if i.Reusable.ReclaimAfter, err = parseAbsence(invite.ReclaimAfter); err != nil {
 		return i, fmt.Errorf("reclaim_after: %w", err)
 	}
-	if i.Reusable.ExpireAbsent, err = parseAbsence(e.ExpireAbsent); err != nil {
+	if i.Reusable.ExpireAbsent, err = parseAbsence(invite.ExpireAbsent); err != nil {
 		return i, fmt.Errorf("expire_absent: %w", err)
 	}
-	if i.Until, err = parseExpiry(e.Expires); err != nil {
+	if i.Until, err = parseExpiry(invite.Expires); err != nil {
 		return i, fmt.Errorf("expires ends the access of its hosts, and token_lasts their time to join: %w", err)
 	}
-	if i.Access, err = accessAfterJoin(User{Expires: e.Expires, ExpiresAfter: e.ExpiresAfter}); err != nil {
+	if i.Access, err = accessAfterJoin(User{Expires: invite.Expires, ExpiresAfter: invite.ExpiresAfter}); err != nil {
 		return i, err
 	}
-	if e.TokenLasts != "" {
-		if i.TTL, err = bus.ParseSeconds(e.TokenLasts); err != nil {
+	if invite.TokenLasts != "" {
+		if i.TTL, err = bus.ParseSeconds(invite.TokenLasts); err != nil {
 			return i, fmt.Errorf("token_lasts: %w", err)
 		}
 	}
-	if i.Rooms, err = e.rooms(); err != nil {
+	if i.Rooms, err = invite.rooms(); err != nil {
 		return i, err
 	}
-	if i.Accounts, err = e.accounts(); err != nil {
+	if i.Accounts, err = invite.accounts(); err != nil {
 		return i, err
 	}
 	return i, i.Validate()
@@ -71,9 +71,9 @@ func parseAbsence(s string) (seconds int64, err error) {
 	return parseSeconds(s)
 }
 
-func (e Invite) rooms() (rooms []bus.InvitedRoom, err error) {
-	for _, id := range slices.Sorted(maps.Keys(e.Rooms)) {
-		m, err := parseMembership(e.Rooms[id])
+func (invite Invite) rooms() (rooms []bus.InvitedRoom, err error) {
+	for _, id := range slices.Sorted(maps.Keys(invite.Rooms)) {
+		m, err := parseMembership(invite.Rooms[id])
 		if err == nil && (m.until != nil || m.permanentRole() == "") {
 			err = errors.New("an invite gives a role and topics; expires or expires_after ends the access of its hosts")
 		}
@@ -85,10 +85,10 @@ func (e Invite) rooms() (rooms []bus.InvitedRoom, err error) {
 	return rooms, nil
 }
 
-func (e Invite) accounts() (accounts []bus.AccountAccess, err error) {
-	for _, name := range slices.Sorted(maps.Keys(e.Accounts)) {
-		rights, err := e.Accounts[name].rights()
-		if err == nil && e.Accounts[name].Expires != "" {
+func (invite Invite) accounts() (accounts []bus.AccountAccess, err error) {
+	for _, name := range slices.Sorted(maps.Keys(invite.Accounts)) {
+		rights, err := invite.Accounts[name].rights()
+		if err == nil && invite.Accounts[name].Expires != "" {
 			err = errors.New("the grant of an invite has no expiry of its own")
 		}
 		if err != nil {

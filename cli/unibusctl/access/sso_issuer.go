@@ -15,17 +15,17 @@ var exampleHost = regexp.MustCompile(`(?i)(^|\.)example(\.(com|net|org))?$`)
 
 // checkIssuer asks a new identity provider for its configuration, once in a run. It returns an error if the response shows that
 // nobody could sign in. Without a response it only warns, because the nodes may reach what this machine cannot.
-func (r *applier) checkIssuer(ctx context.Context, have bus.SSOSettings) error {
-	if r.SkipIssuerCheck || r.file.SSO == nil {
+func (a *applier) checkIssuer(ctx context.Context, have bus.SSOSettings) error {
+	if a.SkipIssuerCheck || a.file.SSO == nil {
 		return nil
 	}
-	r.SkipIssuerCheck = true
-	want, err := r.file.SSOSettings(have)
+	a.SkipIssuerCheck = true
+	want, err := a.file.SSOSettings(have)
 	if err != nil || want.Issuer == "" || want.Issuer == have.Issuer && want.CA == have.CA {
 		return err
 	}
 	if u, err := url.Parse(want.Issuer); err == nil && exampleHost.MatchString(u.Hostname()) {
-		r.Infof("WARNING: sso: issuer %s is an example address, at which nobody can sign in", want.Issuer)
+		a.Infof("WARNING: sso: issuer %s is an example address, at which nobody can sign in", want.Issuer)
 		return nil
 	}
 	_, err = client.FindProvider(ctx, want.ClientConfig())
@@ -37,7 +37,7 @@ func (r *applier) checkIssuer(ctx context.Context, have bus.SSOSettings) error {
 		return bus.E(bus.Invalid, "nothing was changed: sso: %v", failure).
 			WithHint("%s (--skip-issuer-check applies the file anyway)", bus.ShellLiteral(failure.Hint))
 	}
-	r.Infof("WARNING: sso: the issuer was not checked: %v", failure)
-	r.Infof("Try: unibusctl sso test")
+	a.Infof("WARNING: sso: the issuer was not checked: %v", failure)
+	a.Infof("Try: unibusctl sso test")
 	return nil
 }

@@ -16,8 +16,8 @@ type ssoRecorder struct {
 	settings bus.SSOSettings
 }
 
-func (a *ssoRecorder) SetSSO(_ context.Context, to bus.SSOSettings) (bus.Change, error) {
-	a.settings = to
+func (r *ssoRecorder) SetSSO(_ context.Context, to bus.SSOSettings) (bus.Change, error) {
+	r.settings = to
 	return bus.Change{Verified: true}, nil
 }
 

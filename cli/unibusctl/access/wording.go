@@ -46,8 +46,8 @@ func reword(text string) string {
 }
 
 // forOutput rewords a step or note if stdout is a terminal.
-func (r *applier) forOutput(text string) string {
-	if r.IsPretty() {
+func (a *applier) forOutput(text string) string {
+	if a.IsPretty() {
 		return reword(text)
 	}
 	return text

@@ -72,8 +72,8 @@ type Selection struct {
 
 // String encodes the selection as AsOf followed by the IDs, separated by underscores. The result contains only digits, a-f and
 // underscores.
-func (x Selection) String() string {
-	return strings.Join(append([]string{strconv.FormatUint(x.AsOf, 10)}, x.IDs...), "_")
+func (s Selection) String() string {
+	return strings.Join(append([]string{strconv.FormatUint(s.AsOf, 10)}, s.IDs...), "_")
 }
 
 // ParseSelection reads the result of Selection.String.

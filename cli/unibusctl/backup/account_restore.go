@@ -106,9 +106,9 @@ func (r *accountRestorer) plan(ctx context.Context, accounts []*AccountContents,
 	return nil
 }
 
-func (p *StreamReport) skip(format string, args ...any) {
-	p.Action = ActionSkip
-	p.Reason = fmt.Sprintf(format, args...)
+func (r *StreamReport) skip(format string, args ...any) {
+	r.Action = ActionSkip
+	r.Reason = fmt.Sprintf(format, args...)
 }
 
 // declareHint tells how to give an account a row or other limits.
@@ -146,15 +146,15 @@ func needsOf(streams []*StreamReport, now accountUsage) accountLimits {
 }
 
 // beyond returns the needs that exceed limits, as they are written in the inventory.
-func (needs accountLimits) beyond(limits accountLimits) (words []string) {
-	if limits.Disk >= 0 && needs.Disk > limits.Disk {
-		words = append(words, fmt.Sprintf("disk=%dMB", (needs.Disk+1<<20-1)>>20))
+func (l accountLimits) beyond(limits accountLimits) (words []string) {
+	if limits.Disk >= 0 && l.Disk > limits.Disk {
+		words = append(words, fmt.Sprintf("disk=%dMB", (l.Disk+1<<20-1)>>20))
 	}
-	if limits.Streams >= 0 && needs.Streams > limits.Streams {
-		words = append(words, fmt.Sprintf("streams=%d", needs.Streams))
+	if limits.Streams >= 0 && l.Streams > limits.Streams {
+		words = append(words, fmt.Sprintf("streams=%d", l.Streams))
 	}
-	if limits.Consumers >= 0 && needs.Consumers > limits.Consumers {
-		words = append(words, fmt.Sprintf("consumers=%d", needs.Consumers))
+	if limits.Consumers >= 0 && l.Consumers > limits.Consumers {
+		words = append(words, fmt.Sprintf("consumers=%d", l.Consumers))
 	}
 	return words
 }

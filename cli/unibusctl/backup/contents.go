@@ -60,17 +60,17 @@ type roomValidator struct {
 	files   *files.CopyChecker // set while a part of files is read
 }
 
-func (c *roomValidator) contentsFor(id bus.RoomID) *RoomContents {
-	if c.byRoom[id] == nil {
-		c.byRoom[id] = &RoomContents{Room: id}
+func (v *roomValidator) contentsFor(id bus.RoomID) *RoomContents {
+	if v.byRoom[id] == nil {
+		v.byRoom[id] = &RoomContents{Room: id}
 	}
-	return c.byRoom[id]
+	return v.byRoom[id]
 }
 
 // beginPart starts validating the named part (section) of the backup. It ignores parts that hold neither messages nor files of
 // a room.
-func (c *roomValidator) beginPart(part string) error {
-	c.room, c.files = nil, nil
+func (v *roomValidator) beginPart(part string) error {
+	v.room, v.files = nil, nil
 	name, ofFiles := strings.CutPrefix(part, filesPartPrefix)
 	name, ofMessages := strings.CutPrefix(name, messagesPartPrefix)
 	if ofFiles == ofMessages {
@@ -80,56 +80,56 @@ func (c *roomValidator) beginPart(part string) error {
 	if err != nil {
 		return err
 	}
-	if c.seenParts[part] {
+	if v.seenParts[part] {
 		return fmt.Errorf("it has the part %s twice", part)
 	}
-	if c.seenParts == nil {
-		c.seenParts = map[string]bool{}
+	if v.seenParts == nil {
+		v.seenParts = map[string]bool{}
 	}
-	c.seenParts[part] = true
+	v.seenParts[part] = true
 	if ofFiles {
-		c.files = &files.CopyChecker{Room: id}
+		v.files = &files.CopyChecker{Room: id}
 		return nil
 	}
-	c.room, c.lastSeq = c.contentsFor(id), 0
+	v.room, v.lastSeq = v.contentsFor(id), 0
 	return nil
 }
 
-func (c *roomValidator) addRecord(r stream.Record) error {
+func (v *roomValidator) addRecord(r stream.Record) error {
 	switch {
-	case c.files != nil:
-		return c.files.Add(r)
-	case c.room == nil:
+	case v.files != nil:
+		return v.files.Add(r)
+	case v.room == nil:
 		return nil
 	}
-	if err := history.CheckMessage(c.room.Room, r, c.lastSeq); err != nil {
+	if err := history.CheckMessage(v.room.Room, r, v.lastSeq); err != nil {
 		return err
 	}
-	if c.lastSeq == 0 {
-		c.room.FirstSeq = r.Revision
+	if v.lastSeq == 0 {
+		v.room.FirstSeq = r.Revision
 	}
-	c.lastSeq = r.Revision
+	v.lastSeq = r.Revision
 	return nil
 }
 
-func (c *roomValidator) endPart(e stream.Extent) error {
+func (v *roomValidator) endPart(e stream.Extent) error {
 	switch {
-	case c.files != nil:
-		c.contentsFor(c.files.Room).setFiles(c.files.Files)
-	case c.room != nil:
-		if e.Messages > 0 && (c.room.FirstSeq != e.FirstSeq || c.lastSeq > e.LastSeq) || e.Messages == 0 &&
+	case v.files != nil:
+		v.contentsFor(v.files.Room).setFiles(v.files.Files)
+	case v.room != nil:
+		if e.Messages > 0 && (v.room.FirstSeq != e.FirstSeq || v.lastSeq > e.LastSeq) || e.Messages == 0 &&
 			e.LastSeq > 0 && e.FirstSeq != e.LastSeq+1 {
-			return fmt.Errorf("the messages of room %s are not those from %d to %d", c.room.Room, e.FirstSeq, e.LastSeq)
+			return fmt.Errorf("the messages of room %s are not those from %d to %d", v.room.Room, e.FirstSeq, e.LastSeq)
 		}
-		c.room.Extent = e
+		v.room.Extent = e
 	}
-	c.room, c.files = nil, nil
+	v.room, v.files = nil, nil
 	return nil
 }
 
-func (c *roomValidator) rooms() []*RoomContents {
+func (v *roomValidator) rooms() []*RoomContents {
 	out := []*RoomContents{}
-	for _, r := range c.byRoom {
+	for _, r := range v.byRoom {
 		if r.LastSeq > 0 || r.Files > 0 {
 			out = append(out, r)
 		}
@@ -166,9 +166,9 @@ func OpenRooms(nc *nats.Conn, view *lease.View) *Rooms {
 	return &Rooms{nc, view, files.Open(files.Config{Conn: nc, View: view, Limits: limits, Log: slog.New(slog.DiscardHandler)})}
 }
 
-func (l *Rooms) Close() {
-	if l != nil {
-		l.nc.Close()
+func (r *Rooms) Close() {
+	if r != nil {
+		r.nc.Close()
 	}
 }
 

@@ -81,11 +81,11 @@ type snapshotInfo struct {
 	level stream.Level
 }
 
-func (o snapshotInfo) formatVersion() int {
-	if o.level == stream.FirstLevel {
+func (i snapshotInfo) formatVersion() int {
+	if i.level == stream.FirstLevel {
 		return 1
 	}
-	return int(o.level)
+	return int(i.level)
 }
 
 // levelForVersion is the inverse of formatVersion. It returns 0 for an unknown version.
@@ -262,21 +262,21 @@ type diskReserveWriter struct {
 	written   int
 }
 
-func (s *diskReserveWriter) Write(p []byte) (int, error) {
-	free, size, err := s.diskSpace()
+func (w *diskReserveWriter) Write(p []byte) (int, error) {
+	free, size, err := w.diskSpace()
 	if err != nil {
 		return 0, err
 	}
 	reserve := min(size/10, 1<<30)
-	if s.written < 16<<20 {
+	if w.written < 16<<20 {
 		reserve = min(reserve, 64<<20)
 	}
 	if free < uint64(len(p))+reserve {
 		return 0, bus.E(bus.Conflict, "only %d MiB are free, and nats-server may need them", free>>20).
 			WithHint("remove old backups, and then use a smaller --keep, or --without-messages --without-files")
 	}
-	n, err := s.Writer.Write(p)
-	s.written += n
+	n, err := w.Writer.Write(p)
+	w.written += n
 	return n, err
 }
 
@@ -312,7 +312,7 @@ type File struct {
 	blockHashes              [][sha256.Size]byte
 }
 
-func (b *File) Close() { _ = b.f.Close() }
+func (f *File) Close() { _ = f.f.Close() }
 
 // Open opens the backup at path and verifies its signature over the whole file. It returns a bus.Invalid error unless the file
 // was signed by signer, a public nkey.
@@ -329,52 +329,52 @@ func Open(path, signer string) (*File, error) {
 	return b, nil
 }
 
-func (b *File) verify(signer string) error {
+func (f *File) verify(signer string) error {
 	refuse := func(why string) error {
-		return bus.E(bus.Invalid, "%s is refused: %s", b.f.Name(), why).WithHint("use another backup; nothing was taken from this one")
+		return bus.E(bus.Invalid, "%s is refused: %s", f.f.Name(), why).WithHint("use another backup; nothing was taken from this one")
 	}
-	info, err := b.f.Stat()
+	info, err := f.f.Stat()
 	if err != nil {
 		return err
 	}
-	b.Size = info.Size()
-	if b.payloadEnd = b.Size - trailerSize; !info.Mode().IsRegular() || b.payloadEnd < int64(len(magic)) {
+	f.Size = info.Size()
+	if f.payloadEnd = f.Size - trailerSize; !info.Mode().IsRegular() || f.payloadEnd < int64(len(magic)) {
 		return refuse("it is incomplete, or not a backup")
 	}
-	head := bufio.NewReaderSize(io.NewSectionReader(b.f, 0, b.payloadEnd), 4<<10)
+	head := bufio.NewReaderSize(io.NewSectionReader(f.f, 0, f.payloadEnd), 4<<10)
 	first, err := head.ReadSlice('\n')
 	if err != nil || string(first) != magic {
 		return refuse("it is not a backup of this version")
 	}
 	line, err := head.ReadSlice('\n')
-	if err != nil || json.Unmarshal(line, &b.Head) != nil {
+	if err != nil || json.Unmarshal(line, &f.Head) != nil {
 		return refuse("its header cannot be read")
 	}
-	b.payloadStart = int64(len(magic) + len(line))
+	f.payloadStart = int64(len(magic) + len(line))
 	tail := make([]byte, trailerSize)
-	if _, err := b.f.ReadAt(tail, b.payloadEnd); err != nil {
+	if _, err := f.f.ReadAt(tail, f.payloadEnd); err != nil {
 		return fmt.Errorf("read the backup: %w", err)
 	}
 	sig, err := base64.RawURLEncoding.Strict().DecodeString(string(tail[1 : trailerSize-1]))
 	if err != nil || tail[0] != '\n' || tail[trailerSize-1] != '\n' {
 		return refuse("it is incomplete: there is no signature at its end")
 	}
-	if b.Signer != signer {
-		return refuse("it is signed by " + term.Quote(b.Signer) + ", not by " + signer)
+	if f.Signer != signer {
+		return refuse("it is signed by " + term.Quote(f.Signer) + ", not by " + signer)
 	}
 	whole, signed := sha256.New(), sha256.New()
 	block := make([]byte, blockSize)
-	for at := int64(0); at < b.payloadEnd; at += blockSize {
-		part := block[:min(blockSize, b.payloadEnd-at)]
-		if _, err := b.f.ReadAt(part, at); err != nil {
+	for at := int64(0); at < f.payloadEnd; at += blockSize {
+		part := block[:min(blockSize, f.payloadEnd-at)]
+		if _, err := f.f.ReadAt(part, at); err != nil {
 			return fmt.Errorf("read the backup: %w", err)
 		}
 		signed.Write(part)
 		whole.Write(part)
-		b.blockHashes = append(b.blockHashes, sha256.Sum256(part))
+		f.blockHashes = append(f.blockHashes, sha256.Sum256(part))
 	}
 	whole.Write(tail)
-	b.Digest = hex.EncodeToString(whole.Sum(nil))
+	f.Digest = hex.EncodeToString(whole.Sum(nil))
 	key, err := nkeys.FromPublicKey(signer)
 	if err != nil || !nkeys.IsValidPublicUserKey(signer) {
 		return bus.E(bus.Invalid, "%s is not a public key of a signer (U...)", term.Quote(signer))
@@ -387,16 +387,16 @@ func (b *File) verify(signer string) error {
 
 // ReadAt implements io.ReaderAt for the signed bytes. It fails if a block has
 // changed since the signature was checked.
-func (b *File) ReadAt(p []byte, off int64) (n int, err error) {
+func (f *File) ReadAt(p []byte, off int64) (n int, err error) {
 	block := make([]byte, blockSize)
-	for n < len(p) && off < b.payloadEnd {
+	for n < len(p) && off < f.payloadEnd {
 		i := off / blockSize
-		part := block[:min(blockSize, b.payloadEnd-i*blockSize)]
-		if _, err := b.f.ReadAt(part, i*blockSize); err != nil {
+		part := block[:min(blockSize, f.payloadEnd-i*blockSize)]
+		if _, err := f.f.ReadAt(part, i*blockSize); err != nil {
 			return n, err
 		}
-		if sha256.Sum256(part) != b.blockHashes[i] {
-			return n, bus.E(bus.Invalid, "%s was changed while it was read", b.f.Name())
+		if sha256.Sum256(part) != f.blockHashes[i] {
+			return n, bus.E(bus.Invalid, "%s was changed while it was read", f.f.Name())
 		}
 		c := copy(p[n:], part[off-i*blockSize:])
 		n, off = n+c, off+int64(c)
@@ -408,16 +408,16 @@ func (b *File) ReadAt(p []byte, off int64) (n int, err error) {
 }
 
 // decrypt returns a reader for the backup's decrypted payload.
-func (b *File) decrypt(identities []age.Identity) (io.Reader, error) {
-	ciphertext := bufio.NewReaderSize(io.NewSectionReader(b, b.payloadStart, b.payloadEnd-b.payloadStart), blockSize)
+func (f *File) decrypt(identities []age.Identity) (io.Reader, error) {
+	ciphertext := bufio.NewReaderSize(io.NewSectionReader(f, f.payloadStart, f.payloadEnd-f.payloadStart), blockSize)
 	r, err := age.Decrypt(ciphertext, identities...)
 	var none *age.NoIdentityMatchError
 	switch {
 	case errors.As(err, &none):
 		return nil, bus.E(bus.Invalid, "%s is not encrypted to this key",
-			b.f.Name()).WithHint("--age-identity FILE of one of its recipients")
+			f.f.Name()).WithHint("--age-identity FILE of one of its recipients")
 	case err != nil:
-		return nil, bus.E(bus.Invalid, "%s cannot be decrypted: %w", b.f.Name(), err)
+		return nil, bus.E(bus.Invalid, "%s cannot be decrypted: %w", f.f.Name(), err)
 	}
 	return r, nil
 }
@@ -435,14 +435,14 @@ type decodedBackup struct {
 
 // decode decrypts the backup and loads its control-plane records into memory. It validates room contents without keeping them.
 // For unknown parts, written by another version of unibus, it only counts the records.
-func (b *File) decode(identities []age.Identity) (*decodedBackup, error) {
-	r, err := b.decrypt(identities)
+func (f *File) decode(identities []age.Identity) (*decodedBackup, error) {
+	r, err := f.decrypt(identities)
 	if err != nil {
 		return nil, err
 	}
 	in, err := readLines(r)
 	if err != nil {
-		return nil, bus.E(bus.Invalid, "%s is refused: %w", b.f.Name(), err)
+		return nil, bus.E(bus.Invalid, "%s is refused: %w", f.f.Name(), err)
 	}
 	return in, nil
 }

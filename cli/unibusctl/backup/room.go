@@ -177,72 +177,72 @@ type roomExtractor struct {
 	w    *bufio.Writer
 }
 
-func (x *roomExtractor) close() error {
-	if x.f == nil {
+func (re *roomExtractor) close() error {
+	if re.f == nil {
 		return nil
 	}
-	err := errors.Join(x.w.Flush(), x.f.Close())
-	x.f, x.name = nil, ""
+	err := errors.Join(re.w.Flush(), re.f.Close())
+	re.f, re.name = nil, ""
 	return err
 }
 
 // openFile opens a new file, unless it is open already.
-func (x *roomExtractor) openFile(name string) error {
-	if x.name == name {
+func (re *roomExtractor) openFile(name string) error {
+	if re.name == name {
 		return nil
 	}
-	if err := x.close(); err != nil {
+	if err := re.close(); err != nil {
 		return err
 	}
-	path := filepath.Join(x.dir, name)
+	path := filepath.Join(re.dir, name)
 	err := os.MkdirAll(filepath.Dir(path), 0o700)
 	if err == nil {
-		x.f, err = os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+		re.f, err = os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	}
 	if err != nil {
 		return fmt.Errorf("write what the backup holds: %w", err)
 	}
-	x.name, x.w = name, bufio.NewWriterSize(x.f, 64<<10)
+	re.name, re.w = name, bufio.NewWriterSize(re.f, 64<<10)
 	return nil
 }
 
-func (x *roomExtractor) writeRecord(part string, r stream.Record) error {
+func (re *roomExtractor) writeRecord(part string, r stream.Record) error {
 	switch part {
-	case filesPartPrefix + string(x.room):
+	case filesPartPrefix + string(re.room):
 		id, what, _ := strings.Cut(r.Key, ".")
-		name, whole := x.names[id]
+		name, whole := re.names[id]
 		if !whole {
 			return nil
 		}
-		if err := x.openFile(filepath.Join("files", string(name))); err != nil || what == files.EndRecordSuffix {
+		if err := re.openFile(filepath.Join("files", string(name))); err != nil || what == files.EndRecordSuffix {
 			return err
 		}
-		_, err := x.w.Write(r.Value)
+		_, err := re.w.Write(r.Value)
 		return err
-	case messagesPartPrefix + string(x.room):
-		m, err := x.convertMessage(r)
+	case messagesPartPrefix + string(re.room):
+		m, err := re.convertMessage(r)
 		if err == nil {
-			err = x.openFile("messages.jsonl")
+			err = re.openFile("messages.jsonl")
 		}
 		if err != nil {
 			return err
 		}
-		e := json.NewEncoder(x.w)
+		e := json.NewEncoder(re.w)
 		e.SetEscapeHTML(false)
 		return e.Encode(m)
 	}
 	return nil
 }
 
-func (x *roomExtractor) convertMessage(r stream.Record) (extractedMessage, error) {
-	_, sender, topic, err := x.senders.ParseRoomSubject(r.Key)
+func (re *roomExtractor) convertMessage(r stream.Record) (extractedMessage, error) {
+	_, sender, topic, err := re.senders.ParseRoomSubject(r.Key)
 	if err != nil {
 		return extractedMessage{}, err
 	}
-	m := extractedMessage{Room: x.room, StoredMessage: bus.StoredMessage{
+	m := extractedMessage{Room: re.room, StoredMessage: bus.StoredMessage{
 		Seq: r.Revision, Time: r.At.UTC(), Sender: sender, NKey: sender.NKey(), Topic: topic, Headers: []bus.MessageHeader{}, Data: r.Value,
 	}}
-	if name := x.nameOfUser(sender); name != m.NKey {
+	if name := re.nameOfUser(sender); name != m.NKey {
 		m.Handle = bus.Handle(name)
 	}
 	for name, values := range r.Header {

@@ -266,32 +266,32 @@ func (c ClusterCursor) Store(ctx context.Context, cursor rescue.StateCursor) (ui
 // which cannot store the cursor. With an empty path nothing is kept, and every run makes a backup.
 type FileCursor string
 
-func (path FileCursor) Load(context.Context) (c rescue.StateCursor, err error) {
-	if path == "" {
+func (f FileCursor) Load(context.Context) (c rescue.StateCursor, err error) {
+	if f == "" {
 		return c, nil
 	}
-	info, err := os.Stat(string(path))
+	info, err := os.Stat(string(f))
 	if errors.Is(err, fs.ErrNotExist) {
 		return c, nil
 	}
-	data, readErr := os.ReadFile(string(path))
+	data, readErr := os.ReadFile(string(f))
 	if err := cmp.Or(err, readErr); err != nil {
 		return c, bus.E(bus.Invalid, "read the cursor: %w", err)
 	}
 	if len(data) > 0 && (json.Unmarshal(data, &c) != nil || c.V != 1 || c.Digest == "" && c.PendingSince.IsZero() && !c.Disabled) {
-		return c, bus.E(bus.Invalid, "%s is not a cursor of state backups, and is not overwritten", path).WithHint("another --state")
+		return c, bus.E(bus.Invalid, "%s is not a cursor of state backups, and is not overwritten", f).WithHint("another --state")
 	}
 	c.StoredAt = info.ModTime()
 	return c, nil
 }
 
-func (path FileCursor) Store(_ context.Context, c rescue.StateCursor) (uint64, error) {
-	if path == "" {
+func (f FileCursor) Store(_ context.Context, c rescue.StateCursor) (uint64, error) {
+	if f == "" {
 		return 0, nil
 	}
 	data, err := json.Marshal(c)
 	if err != nil {
 		return 0, err
 	}
-	return 0, term.WriteFile(string(path), append(data, '\n'), 0o600, true)
+	return 0, term.WriteFile(string(f), append(data, '\n'), 0o600, true)
 }

@@ -60,8 +60,8 @@ var unitFiles = []struct{ pattern, dir string }{
 
 // commonFiles returns the files that are the same on every node: programs and units.
 // arch is the architecture of the programs, as uname -m prints it.
-func (d Sources) commonFiles() (files []nodes.File, arch string, err error) {
-	bin := d.Bin
+func (s Sources) commonFiles() (files []nodes.File, arch string, err error) {
+	bin := s.Bin
 	if bin == "" {
 		self, err := os.Executable()
 		if err != nil {
@@ -71,8 +71,8 @@ func (d Sources) commonFiles() (files []nodes.File, arch string, err error) {
 	}
 	for name, target := range programPaths {
 		f, err := readFile(filepath.Join(bin, name), target, 0o755)
-		if errors.Is(err, fs.ErrNotExist) && d.Bin == "" { // the package puts each program where a node has it
-			f, err = readFile(d.installedPath(target), target, 0o755)
+		if errors.Is(err, fs.ErrNotExist) && s.Bin == "" { // the package puts each program where a node has it
+			f, err = readFile(s.installedPath(target), target, 0o755)
 		}
 		if errors.Is(err, fs.ErrNotExist) {
 			return nil, "", bus.E(bus.NotFound, "%s is missing", filepath.Join(bin, name)).WithHint("make build, or --bin DIR")
@@ -92,9 +92,9 @@ func (d Sources) commonFiles() (files []nodes.File, arch string, err error) {
 		files = append(files, f)
 	}
 	for _, u := range unitFiles {
-		dir, pattern := cmp.Or(d.Units, DefaultUnitsDir), u.pattern
-		if _, err := os.Stat(dir); d.Units == "" && errors.Is(err, fs.ErrNotExist) {
-			dir, pattern = d.installedPath(u.dir), path.Base(u.pattern)
+		dir, pattern := cmp.Or(s.Units, DefaultUnitsDir), u.pattern
+		if _, err := os.Stat(dir); s.Units == "" && errors.Is(err, fs.ErrNotExist) {
+			dir, pattern = s.installedPath(u.dir), path.Base(u.pattern)
 			if !strings.Contains(u.dir, "unibus") { // this directory is shared with other packages
 				pattern = strings.Replace(pattern, "*", "unibus*", 1)
 			}
@@ -120,8 +120,8 @@ func (d Sources) commonFiles() (files []nodes.File, arch string, err error) {
 }
 
 // installedPath returns the local path of target, a file of the installed unibus package.
-func (d Sources) installedPath(target string) string {
-	return filepath.Join(cmp.Or(d.root, "/"), target)
+func (s Sources) installedPath(target string) string {
+	return filepath.Join(cmp.Or(s.root, "/"), target)
 }
 
 func readFile(name, target string, mode fs.FileMode) (nodes.File, error) {

@@ -271,20 +271,20 @@ type permissionProbe struct {
 func publishProbe(subject string) permissionProbe   { return permissionProbe{true, subject} }
 func subscribeProbe(subject string) permissionProbe { return permissionProbe{false, subject} }
 
-func (t permissionProbe) String() string {
-	if t.publish {
-		return "publish to " + t.subject
+func (p permissionProbe) String() string {
+	if p.publish {
+		return "publish to " + p.subject
 	}
-	return "subscribe to " + t.subject
+	return "subscribe to " + p.subject
 }
 
 // isAllowed reports whether the server allows the operation. The server sends its -ERR
 // before the PONG, so the error is known when the flush returns.
-func (t permissionProbe) isAllowed(nc *nats.Conn) (allowed bool, err error) {
-	if t.publish {
-		err = nc.Publish(t.subject, []byte("doctor"))
+func (p permissionProbe) isAllowed(nc *nats.Conn) (allowed bool, err error) {
+	if p.publish {
+		err = nc.Publish(p.subject, []byte("doctor"))
 	} else {
-		_, err = nc.SubscribeSync(t.subject)
+		_, err = nc.SubscribeSync(p.subject)
 	}
 	if err == nil {
 		err = nc.FlushTimeout(requestTimeout)
@@ -293,7 +293,7 @@ func (t permissionProbe) isAllowed(nc *nats.Conn) (allowed bool, err error) {
 		return false, err
 	}
 	last := nc.LastError()
-	return last == nil || !strings.Contains(strings.ToLower(last.Error()), strings.ToLower(`"`+t.subject+`"`)), nil
+	return last == nil || !strings.Contains(strings.ToLower(last.Error()), strings.ToLower(`"`+p.subject+`"`)), nil
 }
 
 // permissionMismatches lists the operations that were denied although wantAllowed is true, or

@@ -63,35 +63,35 @@ type Lease struct {
 // Run acquires the lease, and runs work from the stored cursor. If another process takes over, it cancels work's
 // context and waits again. begin returns the initial cursor of a new forwarder. Run returns when ctx ends, or
 // when work fails with a permanent error.
-func (h *Lease) Run(
+func (l *Lease) Run(
 	ctx context.Context, begin func(context.Context) (uint64, time.Time, error),
 	work func(ctx context.Context, next uint64, at time.Time) error,
 ) error {
-	h.changed = make(chan struct{}, 1)
+	l.changed = make(chan struct{}, 1)
 	for {
-		if err := h.acquire(ctx, begin); err != nil {
+		if err := l.acquire(ctx, begin); err != nil {
 			return err
 		}
 		workCtx, end := context.WithCancelCause(ctx)
-		h.cancelWork = end
+		l.cancelWork = end
 		renewDone := make(chan struct{})
 		go func() {
 			defer close(renewDone)
-			h.renewLoop(workCtx)
+			l.renewLoop(workCtx)
 		}()
-		err := work(workCtx, h.info.Next, h.info.At)
+		err := work(workCtx, l.info.Next, l.info.At)
 		end(err)
 		<-renewDone
-		h.lastCursor = h.info.Forward
+		l.lastCursor = l.info.Forward
 		leaseLost := errors.Is(context.Cause(workCtx), errLeaseLost)
 		if !leaseLost {
-			h.release(context.WithoutCancel(ctx))
+			l.release(context.WithoutCancel(ctx))
 		}
 		if ctx.Err() != nil || !leaseLost && bus.CodeOf(err) != bus.Unavailable {
 			return err
 		}
 		if !leaseLost { // a node may have died together with the previous worker
-			h.Infof("WARNING: %v; trying again", err)
+			l.Infof("WARNING: %v; trying again", err)
 		}
 		if err := sleep(ctx, pollInterval); err != nil {
 			return err
@@ -100,8 +100,8 @@ func (h *Lease) Run(
 }
 
 // readState fetches the stored state of the forwarder.
-func (h *Lease) readState(ctx context.Context) (bus.ForwardInfo, time.Time, error) {
-	return h.API.Forwarder(ctx, h.Room, h.Name)
+func (l *Lease) readState(ctx context.Context) (bus.ForwardInfo, time.Time, error) {
+	return l.API.Forwarder(ctx, l.Room, l.Name)
 }
 
 func sleep(ctx context.Context, d time.Duration) error {
@@ -114,20 +114,20 @@ func sleep(ctx context.Context, d time.Duration) error {
 }
 
 // ServerTime returns the current time of the cluster, even if the local clock is wrong.
-func (h *Lease) ServerTime() time.Time {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return h.serverTime.Add(time.Since(h.lastResponseAt))
+func (l *Lease) ServerTime() time.Time {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.serverTime.Add(time.Since(l.lastResponseAt))
 }
 
 // acquire blocks until this process is the active worker.
-func (h *Lease) acquire(ctx context.Context, begin func(context.Context) (uint64, time.Time, error)) error {
+func (l *Lease) acquire(ctx context.Context, begin func(context.Context) (uint64, time.Time, error)) error {
 	var seenRevision uint64      // the latest revision written by another worker
 	var unchangedSince time.Time // local time at which that revision was first seen
 	var lastNotice string
 	var unwritableSince time.Time // when the record became readable but not writable
 	for {
-		f, err := h.doRequest(ctx, h.readState)
+		f, err := l.doRequest(ctx, l.readState)
 		switch code := bus.CodeOf(err); {
 		case err == nil:
 		case code == bus.Unavailable, code == bus.NotFound: // NotFound: all nodes are of an older build
@@ -135,22 +135,22 @@ func (h *Lease) acquire(ctx context.Context, begin func(context.Context) (uint64
 			unchangedSince, unwritableSince = time.Now().Add(requestTimeout-takeoverTimeout), time.Time{}
 			if lastNotice != string(code) {
 				lastNotice = string(code)
-				h.Infof("WARNING: cannot read which worker has forwarder %s: %v", h.Name, err)
+				l.Infof("WARNING: cannot read which worker has forwarder %s: %v", l.Name, err)
 			}
 		default:
 			return err
 		}
 		if err == nil && f.Revision != seenRevision {
 			if seenRevision, unwritableSince = f.Revision, (time.Time{}); f.Revision > 0 {
-				h.lastCursor = f.Forward
+				l.lastCursor = f.Forward
 			}
-			if unchangedSince = time.Now(); h.ServerTime().Sub(f.Seen) > bus.ForwarderTimeout {
+			if unchangedSince = time.Now(); l.ServerTime().Sub(f.Seen) > bus.ForwarderTimeout {
 				unchangedSince = time.Time{}
 			}
 		}
-		if err == nil && (f.Holder == "" || f.Holder == h.WorkerID || time.Since(unchangedSince) >= takeoverTimeout) {
+		if err == nil && (f.Holder == "" || f.Holder == l.WorkerID || time.Since(unchangedSince) >= takeoverTimeout) {
 			unwritableSince = cmp.Or(unwritableSince, time.Now())
-			if err = h.tryAcquire(ctx, f, begin, time.Since(unwritableSince) >= takeoverTimeout); err == nil {
+			if err = l.tryAcquire(ctx, f, begin, time.Since(unwritableSince) >= takeoverTimeout); err == nil {
 				return nil
 			}
 			if code := bus.CodeOf(err); code != bus.Conflict && code != bus.Unavailable {
@@ -158,11 +158,11 @@ func (h *Lease) acquire(ctx context.Context, begin func(context.Context) (uint64
 			}
 			if lastNotice != err.Error() && time.Since(unwritableSince) >= takeoverTimeout {
 				lastNotice = err.Error()
-				h.WarnAlways("forwarder %s cannot start yet: %v", h.Name, err)
+				l.WarnAlways("forwarder %s cannot start yet: %v", l.Name, err)
 			}
 		} else if err == nil && lastNotice != f.Holder {
 			lastNotice = f.Holder
-			h.Infof("%s works on forwarder %s of room %s; waiting to take over", f.Holder, h.Name, h.Room)
+			l.Infof("%s works on forwarder %s of room %s; waiting to take over", f.Holder, l.Name, l.Room)
 		}
 		if err := sleep(ctx, pollInterval); err != nil {
 			return err
@@ -172,81 +172,81 @@ func (h *Lease) acquire(ctx context.Context, begin func(context.Context) (uint64
 
 // tryAcquire tries to make this process the active worker by writing the lease record. It fails if another process wrote the
 // record first. With force it succeeds even if the record cannot be written now.
-func (h *Lease) tryAcquire(
+func (l *Lease) tryAcquire(
 	ctx context.Context, f bus.ForwardInfo, begin func(context.Context) (uint64, time.Time, error), force bool) (err error,
 ) {
 	previousWorker := f.Holder
 	fresh := f.Revision == 0 || f.Ended
-	cursorLost := f.Revision == 0 && h.lastCursor.Next > 0 && !h.lastCursor.Ended // backups have no cursors
-	if fresh && !cursorLost && h.initialCursor.Next == 0 {
-		if h.initialCursor.Next, h.initialCursor.At, err = begin(ctx); err != nil {
-			h.initialCursor.Next = 0
+	cursorLost := f.Revision == 0 && l.lastCursor.Next > 0 && !l.lastCursor.Ended // backups have no cursors
+	if fresh && !cursorLost && l.initialCursor.Next == 0 {
+		if l.initialCursor.Next, l.initialCursor.At, err = begin(ctx); err != nil {
+			l.initialCursor.Next = 0
 			return err
 		}
 	}
 	switch {
 	case cursorLost:
-		f.Next, f.At = h.lastCursor.Next, h.lastCursor.At
+		f.Next, f.At = l.lastCursor.Next, l.lastCursor.At
 	case fresh:
-		f.Next, f.At = h.initialCursor.Next, h.initialCursor.At
+		f.Next, f.At = l.initialCursor.Next, l.initialCursor.At
 	}
-	f.V, f.Room, f.Name, f.Holder, f.Since, f.Ended = 1, h.Room, h.Name, h.WorkerID, h.ServerTime().UTC(), false
-	got, err := h.putRecord(ctx, f)
+	f.V, f.Room, f.Name, f.Holder, f.Since, f.Ended = 1, l.Room, l.Name, l.WorkerID, l.ServerTime().UTC(), false
+	got, err := l.putRecord(ctx, f)
 	if err != nil && (!force || bus.CodeOf(err) != bus.Unavailable || ctx.Err() != nil) {
 		return err
 	}
-	if h.failingSince, h.initialCursor = (time.Time{}), (bus.Forward{}); err != nil {
-		got, h.failingSince = f, time.Now().Add(-takeoverTimeout)
+	if l.failingSince, l.initialCursor = (time.Time{}), (bus.Forward{}); err != nil {
+		got, l.failingSince = f, time.Now().Add(-takeoverTimeout)
 	}
-	h.recordWriteResult(err)
-	h.mu.Lock()
-	h.info = got
-	h.mu.Unlock()
+	l.recordWriteResult(err)
+	l.mu.Lock()
+	l.info = got
+	l.mu.Unlock()
 	switch {
 	case cursorLost:
-		h.WarnAlways("the cursor of forwarder %s is gone, as after a restore: this process continues with message %d, where it was",
-			h.Name, f.Next)
+		l.WarnAlways("the cursor of forwarder %s is gone, as after a restore: this process continues with message %d, where it was",
+			l.Name, f.Next)
 	case fresh:
-		h.Infof("forwarder %s of room %s is new, and begins with message %d", h.Name, h.Room, f.Next)
-	case previousWorker != "" && previousWorker != h.WorkerID:
-		h.Infof("%s is silent: this process takes over at message %d", previousWorker, f.Next)
+		l.Infof("forwarder %s of room %s is new, and begins with message %d", l.Name, l.Room, f.Next)
+	case previousWorker != "" && previousWorker != l.WorkerID:
+		l.Infof("%s is silent: this process takes over at message %d", previousWorker, f.Next)
 	default:
-		h.Infof("this process works on forwarder %s of room %s, from message %d on", h.Name, h.Room, f.Next)
+		l.Infof("this process works on forwarder %s of room %s, from message %d on", l.Name, l.Room, f.Next)
 	}
 	return nil
 }
 
-func (h *Lease) putRecord(ctx context.Context, f bus.ForwardInfo) (bus.ForwardInfo, error) {
-	return h.doRequest(ctx, func(ctx context.Context) (bus.ForwardInfo, time.Time, error) {
-		return h.API.UpdateForwarder(ctx, h.Room, h.Name, f.Forward, f.Revision)
+func (l *Lease) putRecord(ctx context.Context, f bus.ForwardInfo) (bus.ForwardInfo, error) {
+	return l.doRequest(ctx, func(ctx context.Context) (bus.ForwardInfo, time.Time, error) {
+		return l.API.UpdateForwarder(ctx, l.Room, l.Name, f.Forward, f.Revision)
 	})
 }
 
 // doRequest calls request with a timeout and, on success, records the server time from the response.
-func (h *Lease) doRequest(
+func (l *Lease) doRequest(
 	ctx context.Context, request func(context.Context) (bus.ForwardInfo, time.Time, error)) (bus.ForwardInfo, error,
 ) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	f, now, err := request(ctx)
 	if err == nil {
-		h.mu.Lock()
-		h.serverTime, h.lastResponseAt = now, time.Now()
-		h.mu.Unlock()
+		l.mu.Lock()
+		l.serverTime, l.lastResponseAt = now, time.Now()
+		l.mu.Unlock()
 	}
 	return f, err
 }
 
 // renewLoop rewrites the lease record periodically, and whenever it changes, until ctx is done.
-func (h *Lease) renewLoop(ctx context.Context) {
+func (l *Lease) renewLoop(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-time.After(renewInterval):
-		case <-h.changed:
+		case <-l.changed:
 		}
-		h.renew(ctx)
+		l.renew(ctx)
 		if sleep(ctx, minWriteInterval) != nil {
 			return
 		}
@@ -255,60 +255,60 @@ func (h *Lease) renewLoop(ctx context.Context) {
 
 // renew rewrites the lease record, and cancels this worker's work if another process has taken over. It ignores the
 // cancellation of ctx, because the next write needs the resulting revision.
-func (h *Lease) renew(ctx context.Context) {
-	h.writeMu.Lock()
-	defer h.writeMu.Unlock()
+func (l *Lease) renew(ctx context.Context) {
+	l.writeMu.Lock()
+	defer l.writeMu.Unlock()
 	ctx = context.WithoutCancel(ctx)
-	h.mu.Lock()
-	f := h.info
-	h.mu.Unlock()
-	got, err := h.putRecord(ctx, f)
+	l.mu.Lock()
+	f := l.info
+	l.mu.Unlock()
+	got, err := l.putRecord(ctx, f)
 	if bus.CodeOf(err) == bus.Conflict { // also happens if the response to our own write was lost
-		got, err = h.doRequest(ctx, h.readState)
+		got, err = l.doRequest(ctx, l.readState)
 		if err == nil && got.Holder != f.Holder {
-			h.cancelWork(errLeaseLost)
+			l.cancelWork(errLeaseLost)
 			return
 		}
 	}
-	if h.recordWriteResult(err); err == nil {
-		h.mu.Lock()
-		h.info.Revision = got.Revision
-		h.mu.Unlock()
+	if l.recordWriteResult(err); err == nil {
+		l.mu.Lock()
+		l.info.Revision = got.Revision
+		l.mu.Unlock()
 	}
 }
 
 // recordWriteResult tracks the outcome of writing the lease record. It warns if writes keep failing for longer than a leader
 // election takes, and reports when they recover. The caller must hold writeMu, unless no write is running.
-func (h *Lease) recordWriteResult(err error) {
+func (l *Lease) recordWriteResult(err error) {
 	if err == nil {
-		if !h.warnedAt.IsZero() {
-			h.Infof("the cursor of forwarder %s is stored again", h.Name)
+		if !l.warnedAt.IsZero() {
+			l.Infof("the cursor of forwarder %s is stored again", l.Name)
 		}
-		h.failingSince, h.warnedAt = time.Time{}, time.Time{}
+		l.failingSince, l.warnedAt = time.Time{}, time.Time{}
 		return
 	}
-	if h.failingSince = cmp.Or(h.failingSince, time.Now()); time.Since(h.failingSince) >= takeoverTimeout &&
-		time.Since(h.warnedAt) >= warnInterval {
-		h.warnedAt = time.Now()
-		h.WarnAlways("the cursor of forwarder %s cannot be stored: %v. Until it can, a restart does not continue here, and other processes may repeat messages", h.Name, err)
+	if l.failingSince = cmp.Or(l.failingSince, time.Now()); time.Since(l.failingSince) >= takeoverTimeout &&
+		time.Since(l.warnedAt) >= warnInterval {
+		l.warnedAt = time.Now()
+		l.WarnAlways("the cursor of forwarder %s cannot be stored: %v. Until it can, a restart does not continue here, and other processes may repeat messages", l.Name, err)
 	}
 }
 
 // RenewIfStale renews the lease unless it was renewed recently. Call it before running a command, because this process may
 // have been paused and replaced by another worker. In that case the work's context is canceled.
-func (h *Lease) RenewIfStale(ctx context.Context) {
-	h.mu.Lock()
+func (l *Lease) RenewIfStale(ctx context.Context) {
+	l.mu.Lock()
 	// the monotonic clock stops while the machine sleeps
-	age := max(time.Since(h.lastResponseAt), time.Now().Round(0).Sub(h.lastResponseAt.Round(0)))
-	h.mu.Unlock()
+	age := max(time.Since(l.lastResponseAt), time.Now().Round(0).Sub(l.lastResponseAt.Round(0)))
+	l.mu.Unlock()
 	if age >= 2*renewInterval {
-		h.renew(ctx)
+		l.renew(ctx)
 	}
 }
 
 // Advance moves the forwarder's cursor to sequence number next. The cursor is stored asynchronously.
-func (h *Lease) Advance(next uint64, at time.Time) {
-	h.updateRecord(func(f *bus.ForwardInfo) bool {
+func (l *Lease) Advance(next uint64, at time.Time) {
+	l.updateRecord(func(f *bus.ForwardInfo) bool {
 		same := f.Next == next
 		f.Next, f.At = next, at
 		return !same
@@ -317,9 +317,9 @@ func (h *Lease) Advance(next uint64, at time.Time) {
 
 // SetStalled marks the forwarder as stalled, recording why and since when its destination has been rejecting messages. A nil
 // error clears the mark.
-func (h *Lease) SetStalled(why error) {
-	now := h.ServerTime().UTC()
-	h.updateRecord(func(f *bus.ForwardInfo) bool {
+func (l *Lease) SetStalled(why error) {
+	now := l.ServerTime().UTC()
+	l.updateRecord(func(f *bus.ForwardInfo) bool {
 		was := f.Stuck
 		if f.Stuck, f.Why = nil, ""; why != nil {
 			f.Stuck, f.Why = cmp.Or(was, &now), bus.Truncate(strings.ToValidUTF8(why.Error(), "\uFFFD"), 300)
@@ -328,23 +328,23 @@ func (h *Lease) SetStalled(why error) {
 	})
 }
 
-func (h *Lease) updateRecord(do func(*bus.ForwardInfo) bool) {
-	h.mu.Lock()
-	writeSoon := do(&h.info)
-	h.mu.Unlock()
+func (l *Lease) updateRecord(do func(*bus.ForwardInfo) bool) {
+	l.mu.Lock()
+	writeSoon := do(&l.info)
+	l.mu.Unlock()
 	if writeSoon {
 		select {
-		case h.changed <- struct{}{}:
+		case l.changed <- struct{}{}:
 		default:
 		}
 	}
 }
 
 // release gives up the lease, so that a standby worker can take over immediately.
-func (h *Lease) release(ctx context.Context) {
-	h.updateRecord(func(f *bus.ForwardInfo) bool { f.Holder = ""; return false })
-	h.writeMu.Lock()
-	h.failingSince = cmp.Or(h.failingSince, time.Now()).Add(-takeoverTimeout) // warn now if this last write fails
-	h.writeMu.Unlock()
-	h.renew(ctx)
+func (l *Lease) release(ctx context.Context) {
+	l.updateRecord(func(f *bus.ForwardInfo) bool { f.Holder = ""; return false })
+	l.writeMu.Lock()
+	l.failingSince = cmp.Or(l.failingSince, time.Now()).Add(-takeoverTimeout) // warn now if this last write fails
+	l.writeMu.Unlock()
+	l.renew(ctx)
 }

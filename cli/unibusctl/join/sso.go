@@ -135,15 +135,15 @@ func (j *Session) authorize(ctx context.Context, p *Authorization, nonce string)
 }
 
 // loginURL returns the address of the provider's login page.
-func (p *Authorization) loginURL(redirect, state, nonce, verifier string) (string, error) {
-	params, err := url.ParseQuery(p.clientConfig.Params)
+func (a *Authorization) loginURL(redirect, state, nonce, verifier string) (string, error) {
+	params, err := url.ParseQuery(a.clientConfig.Params)
 	if err != nil {
 		return "", bus.E(bus.Invalid, "the parameters of the provider's page are wrong: %w",
 			err).WithHint("ask an admin: params in the access file")
 	}
 	config := oauth2.Config{
-		ClientID: p.provider.ClientID, Endpoint: oauth2.Endpoint{AuthURL: p.provider.PageURL},
-		RedirectURL: redirect, Scopes: strings.Fields(p.provider.Scopes),
+		ClientID: a.provider.ClientID, Endpoint: oauth2.Endpoint{AuthURL: a.provider.PageURL},
+		RedirectURL: redirect, Scopes: strings.Fields(a.provider.Scopes),
 	}
 	page, err := url.Parse(config.AuthCodeURL(state, oidc.Nonce(nonce), oauth2.S256ChallengeOption(verifier)))
 	if err != nil {
@@ -156,13 +156,13 @@ func (p *Authorization) loginURL(redirect, state, nonce, verifier string) (strin
 
 // dropGuessedScope removes the scope groups, unless an admin has asked for it, and reports whether it did. Keycloak lists the
 // scopes of the whole realm, and refuses those that are not assigned to the client.
-func (p *Authorization) dropGuessedScope() bool {
-	scopes := strings.Fields(p.provider.Scopes)
+func (a *Authorization) dropGuessedScope() bool {
+	scopes := strings.Fields(a.provider.Scopes)
 	i := slices.Index(scopes, "groups")
-	if i < 0 || p.clientConfig.Scopes != "" {
+	if i < 0 || a.clientConfig.Scopes != "" {
 		return false
 	}
-	p.provider.Scopes = strings.Join(slices.Delete(scopes, i, i+1), " ")
+	a.provider.Scopes = strings.Join(slices.Delete(scopes, i, i+1), " ")
 	return true
 }
 

@@ -153,15 +153,15 @@ func (j *Session) checkRefresh(ctx context.Context, r *SSOReport, node Node, set
 
 // probeLoginPage returns an error if the provider rejects the client or its redirect URI. A provider shows that only in the
 // browser, while the command would wait. Any other outcome is left to the real sign-in.
-func (p *Authorization) probeLoginPage(ctx context.Context) error {
+func (a *Authorization) probeLoginPage(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
-	listener, err := listenForRedirect(ctx, p.clientConfig.Redirect)
+	listener, err := listenForRedirect(ctx, a.clientConfig.Redirect)
 	if err != nil {
 		return err
 	}
 	_ = listener.Close() // only its address is needed
-	page, err := p.loginURL(listener.uri, rand.Text(), rand.Text(), oauth2.GenerateVerifier())
+	page, err := a.loginURL(listener.uri, rand.Text(), rand.Text(), oauth2.GenerateVerifier())
 	if err != nil {
 		return err
 	}
@@ -170,7 +170,7 @@ func (p *Authorization) probeLoginPage(ctx context.Context) error {
 		return err
 	}
 	transport := &http.Transport{Proxy: http.ProxyFromEnvironment, DisableKeepAlives: true}
-	if roots := x509.NewCertPool(); roots.AppendCertsFromPEM([]byte(p.provider.CA)) {
+	if roots := x509.NewCertPool(); roots.AppendCertsFromPEM([]byte(a.provider.CA)) {
 		transport.TLSClientConfig = &tls.Config{RootCAs: roots, MinVersion: tls.VersionTLS12}
 	}
 	jar, _ := cookiejar.New(nil) // it never fails
@@ -189,8 +189,8 @@ func (p *Authorization) probeLoginPage(ctx context.Context) error {
 		return nil
 	}
 	rejected := bus.E(bus.Invalid, "the provider rejects the client %.200q or its redirect URI %s, with status %d",
-		p.provider.ClientID, listener.uri, response.StatusCode)
-	if listener.uri == p.clientConfig.Redirect {
+		a.provider.ClientID, listener.uri, response.StatusCode)
+	if listener.uri == a.clientConfig.Redirect {
 		return rejected.WithHint("check client, and register exactly this redirect URI at the provider")
 	}
 	return rejected.WithHint("check client. If the provider compares ports, as Dex and Okta do, register http://127.0.0.1:8765/ " +

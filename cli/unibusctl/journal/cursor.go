@@ -179,11 +179,11 @@ func readTail(name string) (fileTail, error) {
 // hasTornWrite reports whether the file ends with a partial message left by a killed run, which the next run will
 // rewrite. Any other trailing data was written by someone else and must be kept. cursor is the last sequence known to
 // be written.
-func (e fileTail) hasTornWrite(cursor uint64) bool {
-	if len(e.trailing) == 0 || e.seq == 0 && e.completeSize > 0 {
+func (f fileTail) hasTornWrite(cursor uint64) bool {
+	if len(f.trailing) == 0 || f.seq == 0 && f.completeSize > 0 {
 		return false
 	}
-	rest := bytes.TrimRight(e.trailing, "\x00") // a power failure can leave zeros
+	rest := bytes.TrimRight(f.trailing, "\x00") // a power failure can leave zeros
 	rest, restarted := bytes.CutPrefix(rest, []byte(audit.RestartLine))
 	const opening = `{"seq":`
 	var first uint64
@@ -196,8 +196,8 @@ func (e fileTail) hasTornWrite(cursor uint64) bool {
 			_, _ = fmt.Sscanf(string(line), opening+"%d,", &first) // on error, the prefix check below fails
 		}
 		// A hand-made extract of entries looks the same, but has sequences that were already exported.
-		isNew := first > e.seq
-		if e.seq == 0 {
+		isNew := first > f.seq
+		if f.seq == 0 {
 			isNew = first > cursor && (cursor > 0 || !bytes.HasSuffix(rest, []byte("\n")))
 		}
 		if !isNew && !restarted || !bytes.HasPrefix(line, fmt.Appendf(nil, `%s%d,"index":%d,`, opening, first, index)) {

@@ -48,55 +48,55 @@ func newFixture(t *testing.T) *fixture {
 }
 
 // render returns a lab with a new node without faults, made from the same keys.
-func (l *fixture) render(t *testing.T) *fixture {
+func (f *fixture) render(t *testing.T) *fixture {
 	t.Helper()
-	n := &fixture{t: t, root: l.root, dir: filepath.Join(t.TempDir(), "etc"), now: l.now}
+	n := &fixture{t: t, root: f.root, dir: filepath.Join(t.TempDir(), "etc"), now: f.now}
 	files := must(nodeconf.Node{
-		Inventory: l.inventory(), Name: "n1", Secrets: n.file("secrets"), PKI: pki.Dir(n.file("pki")), Etc: nodes.EtcDir, State: nodes.State,
+		Inventory: f.inventory(), Name: "n1", Secrets: n.file("secrets"), PKI: pki.Dir(n.file("pki")), Etc: nodes.EtcDir, State: nodes.State,
 	}.Files())(t)
 	must(nodes.Install(files, n.dir, false))(t)
 	return n
 }
 
-func (l *fixture) file(name string) string { return filepath.Join(l.root, name) }
+func (f *fixture) file(name string) string { return filepath.Join(f.root, name) }
 
-func (l *fixture) inventory() *nodes.Inventory {
-	l.t.Helper()
-	return must(nodes.ReadInventory(l.file("nodes.env")))(l.t)
+func (f *fixture) inventory() *nodes.Inventory {
+	f.t.Helper()
+	return must(nodes.ReadInventory(f.file("nodes.env")))(f.t)
 }
 
 // check runs all checks that do not need nats-server.
-func (l *fixture) check(withInventory bool) *linter {
-	l.t.Helper()
-	lint := &linter{dir: l.dir, now: l.now}
+func (f *fixture) check(withInventory bool) *linter {
+	f.t.Helper()
+	lint := &linter{dir: f.dir, now: f.now}
 	if withInventory {
-		lint.inventory = l.inventory()
+		lint.inventory = f.inventory()
 	}
 	lint.check("")
 	return lint
 }
 
 // replaceInFile replaces old, which must occur once in the file.
-func (l *fixture) replaceInFile(name, old, replacement string) {
-	l.t.Helper()
-	path := filepath.Join(l.dir, name)
-	text := string(must(os.ReadFile(path))(l.t))
+func (f *fixture) replaceInFile(name, old, replacement string) {
+	f.t.Helper()
+	path := filepath.Join(f.dir, name)
+	text := string(must(os.ReadFile(path))(f.t))
 	if n := strings.Count(text, old); n != 1 {
-		l.t.Fatalf("%q stands %d times in %s:\n%s", old, n, name, text)
+		f.t.Fatalf("%q stands %d times in %s:\n%s", old, n, name, text)
 	}
-	writeFile(l.t, path, strings.Replace(text, old, replacement, 1), must(os.Stat(path))(l.t).Mode().Perm())
+	writeFile(f.t, path, strings.Replace(text, old, replacement, 1), must(os.Stat(path))(f.t).Mode().Perm())
 }
 
-func (l *fixture) appendToFile(name, text string) {
-	l.t.Helper()
-	path := filepath.Join(l.dir, name)
-	writeFile(l.t, path, string(must(os.ReadFile(path))(l.t))+text, must(os.Stat(path))(l.t).Mode().Perm())
+func (f *fixture) appendToFile(name, text string) {
+	f.t.Helper()
+	path := filepath.Join(f.dir, name)
+	writeFile(f.t, path, string(must(os.ReadFile(path))(f.t))+text, must(os.Stat(path))(f.t).Mode().Perm())
 }
 
-func (l *fixture) copyFile(from, to string) {
-	l.t.Helper()
-	to = filepath.Join(l.dir, to)
-	writeFile(l.t, to, string(must(os.ReadFile(from))(l.t)), must(os.Stat(to))(l.t).Mode().Perm())
+func (f *fixture) copyFile(from, to string) {
+	f.t.Helper()
+	to = filepath.Join(f.dir, to)
+	writeFile(f.t, to, string(must(os.ReadFile(from))(f.t)), must(os.Stat(to))(f.t).Mode().Perm())
 }
 
 func writeFile(t *testing.T, path, text string, mode os.FileMode) {
@@ -149,18 +149,18 @@ const (
 )
 
 // seedOf and publicKey return keys that a test puts in the wrong place.
-func (l *fixture) seedOf(name string) string {
-	return strings.TrimSpace(string(must(os.ReadFile(l.file("secrets/" + name + ".nk")))(l.t)))
+func (f *fixture) seedOf(name string) string {
+	return strings.TrimSpace(string(must(os.ReadFile(f.file("secrets/" + name + ".nk")))(f.t)))
 }
 
-func (l *fixture) publicKey(name string) string {
-	l.t.Helper()
+func (f *fixture) publicKey(name string) string {
+	f.t.Helper()
 	for _, k := range nodeconf.Keys() {
 		if k.Name == name {
-			return must(k.Public([]byte(l.seedOf(name))))(l.t)
+			return must(k.Public([]byte(f.seedOf(name))))(f.t)
 		}
 	}
-	l.t.Fatalf("there is no key %s", name)
+	f.t.Fatalf("there is no key %s", name)
 	return ""
 }
 

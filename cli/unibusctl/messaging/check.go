@@ -135,71 +135,71 @@ func (t *Session) Check(ctx context.Context, o CheckOptions) error {
 	}
 }
 
-func (k *checker) run(ctx context.Context) (r checkReport, err error) {
-	conn, err := k.session.Dial(ctx, func(*client.DialConfig) {})
+func (c *checker) run(ctx context.Context) (r checkReport, err error) {
+	conn, err := c.session.Dial(ctx, func(*client.DialConfig) {})
 	if err != nil {
 		return r, err
 	}
 	defer conn.Close()
 	var id [8]byte
-	if _, err := io.ReadFull(k.Rand, id[:]); err != nil {
+	if _, err := io.ReadFull(c.Rand, id[:]); err != nil {
 		return r, fmt.Errorf("randomness: %w", err)
 	}
-	k.runID = hex.EncodeToString(id[:])
-	clean, err := k.makeRoom(ctx)
+	c.runID = hex.EncodeToString(id[:])
+	clean, err := c.makeRoom(ctx)
 	if err != nil {
 		return r, err
 	}
 	defer clean()
-	if k.publishRoom, err = k.openRoom(ctx, conn); err != nil {
+	if c.publishRoom, err = c.openRoom(ctx, conn); err != nil {
 		return r, err
 	}
-	for _, u := range k.URLs {
-		k.subscribers = append(k.subscribers, k.subscribeOnNode(ctx, u))
+	for _, u := range c.URLs {
+		c.subscribers = append(c.subscribers, c.subscribeOnNode(ctx, u))
 	}
 	defer func() {
-		for _, e := range k.subscribers {
+		for _, e := range c.subscribers {
 			e.close()
 		}
 	}()
-	start := k.Now()
-	k.publishMessages(ctx)
-	r.DurationSecs = k.Now().Sub(start).Seconds()
-	k.awaitDelivery(ctx)
-	r.Room, r.Interrupted = k.Room, ctx.Err() != nil
-	k.fillReport(&r)
+	start := c.Now()
+	c.publishMessages(ctx)
+	r.DurationSecs = c.Now().Sub(start).Seconds()
+	c.awaitDelivery(ctx)
+	r.Room, r.Interrupted = c.Room, ctx.Err() != nil
+	c.fillReport(&r)
 	r.CleanedUp = clean()
 	return r, nil
 }
 
 // makeRoom creates a temporary room for the check. The returned function archives the room and reports whether that succeeded.
 // If --room was given, makeRoom uses that room and the function does nothing.
-func (k *checker) makeRoom(ctx context.Context) (clean func() bool, err error) {
-	if k.Room != "" {
+func (c *checker) makeRoom(ctx context.Context) (clean func() bool, err error) {
+	if c.Room != "" {
 		return func() bool { return true }, nil
 	}
-	k.Room = bus.RoomID("check-" + k.runID)
-	reqCtx, cancel := k.WithTimeout(ctx, term.ChangeTimeout)
+	c.Room = bus.RoomID("check-" + c.runID)
+	reqCtx, cancel := c.WithTimeout(ctx, term.ChangeTimeout)
 	defer cancel()
-	room := bus.NewRoom{Room: k.Room, RoomOptions: bus.RoomOptions{
-		Durable: true, Encrypted: !k.Plain, Description: "unibusctl check", Retention: bus.Retention{MaxAgeSeconds: 3600},
+	room := bus.NewRoom{Room: c.Room, RoomOptions: bus.RoomOptions{
+		Durable: true, Encrypted: !c.Plain, Description: "unibusctl check", Retention: bus.Retention{MaxAgeSeconds: 3600},
 	}}
-	if _, err := k.session.API.CreateRoom(reqCtx, room); err != nil {
+	if _, err := c.session.API.CreateRoom(reqCtx, room); err != nil {
 		return nil, err
 	}
 	clean = sync.OnceValue(func() bool {
 		reqCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), checkCleanupTimeout)
 		defer cancel()
-		if _, err := k.session.API.ArchiveRoom(reqCtx, k.Room, true); err != nil {
-			k.Infof("WARNING: room %s could not be archived: %v", k.Room, err)
-			k.Infof("Try: %s", bus.Command("unibusctl room archive %s --messages purge --yes", k.Room))
+		if _, err := c.session.API.ArchiveRoom(reqCtx, c.Room, true); err != nil {
+			c.Infof("WARNING: room %s could not be archived: %v", c.Room, err)
+			c.Infof("Try: %s", bus.Command("unibusctl room archive %s --messages purge --yes", c.Room))
 			return false
 		}
 		return true
 	})
 	if room.Encrypted {
-		if _, err = k.session.Keys.PublishEncryptionKey(reqCtx); err == nil {
-			_, err = k.session.Keys.Rekey(reqCtx, k.Room, client.RekeyOptions{})
+		if _, err = c.session.Keys.PublishEncryptionKey(reqCtx); err == nil {
+			_, err = c.session.Keys.Rekey(reqCtx, c.Room, client.RekeyOptions{})
 		}
 	}
 	if err != nil {
@@ -209,96 +209,96 @@ func (k *checker) makeRoom(ctx context.Context) (clean func() bool, err error) {
 	return clean, nil
 }
 
-func (k *checker) openRoom(ctx context.Context, conn *client.Conn) (*client.Room, error) {
-	reqCtx, cancel := k.WithTimeout(ctx, term.ReadTimeout)
+func (c *checker) openRoom(ctx context.Context, conn *client.Conn) (*client.Room, error) {
+	reqCtx, cancel := c.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
-	r, err := conn.Room(reqCtx, k.Room)
+	r, err := conn.Room(reqCtx, c.Room)
 	if err == nil && !r.Durable() {
-		err = bus.E(bus.Invalid, "room %s is not durable", k.Room)
+		err = bus.E(bus.Invalid, "room %s is not durable", c.Room)
 	}
 	return r, err
 }
 
 // subscribeOnNode subscribes to the test room through the server at the given URL only. On failure it prints a warning and
 // returns a subscriber that is marked as not reached.
-func (k *checker) subscribeOnNode(ctx context.Context, at string) *nodeSubscriber {
+func (c *checker) subscribeOnNode(ctx context.Context, at string) *nodeSubscriber {
 	e := &nodeSubscriber{name: at, seen: map[uint64]bool{}}
 	if u, err := url.Parse(at); err == nil && u.Host != "" {
 		e.name = u.Host
 	}
 	fail := func(err error) *nodeSubscriber {
-		k.Infof("WARNING: %s: %v", e.name, err)
+		c.Infof("WARNING: %s: %v", e.name, err)
 		e.close()
 		e.conn = nil
 		return e
 	}
 	var err error
-	if e.conn, err = k.session.Dial(ctx, func(cfg *client.DialConfig) {
+	if e.conn, err = c.session.Dial(ctx, func(cfg *client.DialConfig) {
 		cfg.URLs, cfg.OnStatus = []string{at},
 			e.handleStatus
 	}); err != nil {
 		return fail(err)
 	}
-	room, err := k.openRoom(ctx, e.conn)
+	room, err := c.openRoom(ctx, e.conn)
 	if err != nil {
 		return fail(err)
 	}
-	reqCtx, cancel := k.WithTimeout(ctx, term.ReadTimeout)
+	reqCtx, cancel := c.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
-	if e.sub, err = room.Subscribe(reqCtx, client.SubscribeOptions{Topic: "check." + k.runID}, e.handleMessage); err != nil {
+	if e.sub, err = room.Subscribe(reqCtx, client.SubscribeOptions{Topic: "check." + c.runID}, e.handleMessage); err != nil {
 		return fail(err)
 	}
 	e.result.Reached = true
 	return e
 }
 
-func (e *nodeSubscriber) handleStatus(s client.Status) {
+func (ns *nodeSubscriber) handleStatus(s client.Status) {
 	if s == client.Disconnected || s == client.Refused {
-		e.mu.Lock()
-		defer e.mu.Unlock()
-		e.result.Disconnects++
+		ns.mu.Lock()
+		defer ns.mu.Unlock()
+		ns.result.Disconnects++
 	}
 }
 
-func (e *nodeSubscriber) handleMessage(m client.Message) {
+func (ns *nodeSubscriber) handleMessage(m client.Message) {
 	if len(m.Data) < checkHeaderSize {
 		return
 	}
 	n, now := binary.BigEndian.Uint64(m.Data), time.Now()
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	if !e.lastReceivedAt.IsZero() {
-		e.result.LongestGapMS = max(e.result.LongestGapMS, float64(now.Sub(e.lastReceivedAt).Microseconds())/1000)
+	ns.mu.Lock()
+	defer ns.mu.Unlock()
+	if !ns.lastReceivedAt.IsZero() {
+		ns.result.LongestGapMS = max(ns.result.LongestGapMS, float64(now.Sub(ns.lastReceivedAt).Microseconds())/1000)
 	}
-	e.lastReceivedAt = now
+	ns.lastReceivedAt = now
 	switch {
-	case e.seen[n]:
-		e.result.Duplicated++
+	case ns.seen[n]:
+		ns.result.Duplicated++
 		return
-	case n < e.highestSeen:
-		e.result.Reordered++
+	case n < ns.highestSeen:
+		ns.result.Reordered++
 	}
-	e.seen[n], e.highestSeen = true, max(e.highestSeen, n)
-	e.result.Received++
+	ns.seen[n], ns.highestSeen = true, max(ns.highestSeen, n)
+	ns.result.Received++
 }
 
-func (e *nodeSubscriber) close() {
-	if e.conn != nil {
-		e.conn.Close()
+func (ns *nodeSubscriber) close() {
+	if ns.conn != nil {
+		ns.conn.Close()
 	}
 }
 
 // publishMessages publishes numbered messages at the configured rate, and waits for their acknowledgements only
 // at the end.
-func (k *checker) publishMessages(ctx context.Context) {
-	publishCtx, cancel := context.WithTimeout(ctx, k.Duration)
+func (c *checker) publishMessages(ctx context.Context) {
+	publishCtx, cancel := context.WithTimeout(ctx, c.Duration)
 	defer cancel()
 	ackCtx, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
 	// During an outage, Send blocks until ackCtx ends, so this timer must be started outside the loop.
 	context.AfterFunc(publishCtx, func() { time.AfterFunc(checkDrainTimeout, stop) })
 	var pendingAcks sync.WaitGroup
-	tick := time.NewTicker(time.Second / time.Duration(k.Rate))
+	tick := time.NewTicker(time.Second / time.Duration(c.Rate))
 	defer tick.Stop()
 	for publishCtx.Err() == nil {
 		select {
@@ -306,19 +306,19 @@ func (k *checker) publishMessages(ctx context.Context) {
 			continue
 		case <-tick.C:
 		}
-		k.sent++
-		data := make([]byte, k.Size)
-		binary.BigEndian.PutUint64(data, k.sent)
+		c.sent++
+		data := make([]byte, c.Size)
+		binary.BigEndian.PutUint64(data, c.sent)
 		start := time.Now()
-		s := k.publishRoom.PublishAsync(ackCtx, client.OutgoingMessage{Topic: "check." + k.runID, Data: data})
+		s := c.publishRoom.PublishAsync(ackCtx, client.OutgoingMessage{Topic: "check." + c.runID, Data: data})
 		pendingAcks.Go(func() {
 			if _, err := s.Wait(ackCtx); err != nil {
 				return
 			}
 			took := time.Since(start)
-			k.mu.Lock()
-			defer k.mu.Unlock()
-			k.ackLatencies = append(k.ackLatencies, took)
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			c.ackLatencies = append(c.ackLatencies, took)
 		})
 	}
 	pendingAcks.Wait()
@@ -326,16 +326,16 @@ func (k *checker) publishMessages(ctx context.Context) {
 
 // awaitDelivery waits until each subscriber has received as many messages as were stored, for
 // at most checkDrainTimeout.
-func (k *checker) awaitDelivery(ctx context.Context) {
+func (c *checker) awaitDelivery(ctx context.Context) {
 	// An interrupt ends the sending. Messages that were sent before it still count.
 	reqCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), checkDrainTimeout)
 	defer cancel()
 	tick := time.NewTicker(50 * time.Millisecond)
 	defer tick.Stop()
-	stored := uint64(len(k.ackLatencies))
+	stored := uint64(len(c.ackLatencies))
 	for {
 		pending := false
-		for _, e := range k.subscribers {
+		for _, e := range c.subscribers {
 			e.mu.Lock()
 			pending = pending || e.result.Reached && e.result.Received < stored
 			e.mu.Unlock()
@@ -351,22 +351,22 @@ func (k *checker) awaitDelivery(ctx context.Context) {
 	}
 }
 
-func (k *checker) fillReport(r *checkReport) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	r.Sent, r.Stored = k.sent, uint64(len(k.ackLatencies))
-	slices.Sort(k.ackLatencies)
+func (c *checker) fillReport(r *checkReport) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	r.Sent, r.Stored = c.sent, uint64(len(c.ackLatencies))
+	slices.Sort(c.ackLatencies)
 	percentile := func(q float64) float64 {
-		if len(k.ackLatencies) == 0 {
+		if len(c.ackLatencies) == 0 {
 			return 0
 		}
-		return float64(k.ackLatencies[min(len(k.ackLatencies)-1, int(q*float64(len(k.ackLatencies))))].Microseconds()) / 1000
+		return float64(c.ackLatencies[min(len(c.ackLatencies)-1, int(q*float64(len(c.ackLatencies))))].Microseconds()) / 1000
 	}
 	r.AckP50MS, r.AckP99MS, r.AckMaxMS = percentile(.5), percentile(.99), percentile(1)
 	if r.Stored < r.Sent {
 		r.Status = term.Critical
 	}
-	for _, e := range k.subscribers {
+	for _, e := range c.subscribers {
 		e.mu.Lock()
 		n := e.result
 		e.mu.Unlock()
@@ -377,7 +377,7 @@ func (k *checker) fillReport(r *checkReport) {
 		switch {
 		case n.Lost+n.Duplicated+n.Reordered > 0:
 			r.Status = term.Critical
-		case !n.Reached, n.LongestGapMS > float64(k.MaxGap.Milliseconds()):
+		case !n.Reached, n.LongestGapMS > float64(c.MaxGap.Milliseconds()):
 			r.Status = r.Status.Worse(term.Warning)
 		}
 		r.Nodes = append(r.Nodes, n)

@@ -52,27 +52,27 @@ func parseExported(line string) (o client.OutgoingMessage, err error) {
 	return o, nil
 }
 
-func (in *exportedLine) toOutgoing() (client.OutgoingMessage, error) {
+func (l *exportedLine) toOutgoing() (client.OutgoingMessage, error) {
 	header := nats.Header{}
-	for _, h := range in.Headers {
+	for _, h := range l.Headers {
 		header.Set(h.Name, h.Value)
 	}
-	o := client.OutgoingMessage{Topic: in.Topic, Data: in.Data.value, ID: in.ID, Header: header}
-	text, _ := bus.SplitOriginal(header.Get(bus.OriginalHeader), in.Data.value)
+	o := client.OutgoingMessage{Topic: l.Topic, Data: l.Data.value, ID: l.ID, Header: header}
+	text, _ := bus.SplitOriginal(header.Get(bus.OriginalHeader), l.Data.value)
 	switch {
-	case !in.Data.present && !in.Text.present:
+	case !l.Data.present && !l.Text.present:
 		return o, errors.New("it has neither text nor data")
-	case !in.Data.present:
-		o.Data = []byte(in.Text.value)
+	case !l.Data.present:
+		o.Data = []byte(l.Text.value)
 		header.Del(bus.OriginalHeader) // the document is a part of data
-	case in.Text.present && in.Text.value != string(text):
+	case l.Text.present && l.Text.value != string(text):
 		return o, errors.New("text and data differ; remove the one that you have not changed")
 	}
 	// With its id the room could take the copy for a repetition, and nobody waits for replies to it.
 	for _, name := range []string{bus.MessageIDHeader, bus.OrderHeader, requestHeader} {
 		header.Del(name)
 	}
-	isDeadLetter := in.NKey == bus.SystemKey().NKey() && header.Get(bus.DeadLetterTopicHeader) != ""
+	isDeadLetter := l.NKey == bus.SystemKey().NKey() && header.Get(bus.DeadLetterTopicHeader) != ""
 	if !isDeadLetter {
 		return o, nil
 	}

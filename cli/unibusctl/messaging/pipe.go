@@ -218,8 +218,8 @@ type pipePublisher struct {
 
 // publishLine publishes the message in line n. Messages to one room are sent in line order, and a stalled room
 // does not delay other rooms. Responses can arrive in any order.
-func (s *pipePublisher) publishLine(ctx context.Context, n int, line stdinLine) {
-	p := s.pipe
+func (pp *pipePublisher) publishLine(ctx context.Context, n int, line stdinLine) {
+	p := pp.pipe
 	out := client.OutgoingMessage{Topic: "text"}
 	in, err := pipeLine{}, line.err
 	if err == nil {
@@ -235,17 +235,17 @@ func (s *pipePublisher) publishLine(ctx context.Context, n int, line stdinLine) 
 	case id == "":
 		err = bus.E(bus.Invalid, "the line names no room").WithHint(`{"room":"ops","text":"disk full"}`)
 	case in.Responses != nil:
-		s.startRequest(ctx, n, in, out)
+		pp.startRequest(ctx, n, in, out)
 		return
 	default:
 		p.expectReplies(id, out)
 	}
-	before, sentDone := s.lastSent[id], make(chan struct{})
-	s.lastSent[id] = sentDone
-	s.semaphore <- struct{}{} // blocks only briefly: each line has a timeout
+	before, sentDone := pp.lastSent[id], make(chan struct{})
+	pp.lastSent[id] = sentDone
+	pp.semaphore <- struct{}{} // blocks only briefly: each line has a timeout
 	ctx, cancel := p.WithTimeout(ctx, term.ChangeTimeout)
-	s.inFlight.Go(func() {
-		defer func() { cancel(); <-s.semaphore }()
+	pp.inFlight.Go(func() {
+		defer func() { cancel(); <-pp.semaphore }()
 		if before != nil {
 			<-before
 		}

@@ -114,17 +114,17 @@ func (p *pipe) namesOf(r *client.Room) *syncMemberCache {
 
 // startRequest sends the request on input line n in the background, and prints its responses followed by its result. It never
 // blocks, because the next input line may be the response that an open request is waiting for.
-func (s *pipePublisher) startRequest(ctx context.Context, n int, in pipeLine, out client.OutgoingMessage) {
+func (pp *pipePublisher) startRequest(ctx context.Context, n int, in pipeLine, out client.OutgoingMessage) {
 	select {
-	case s.openRequests <- struct{}{}:
+	case pp.openRequests <- struct{}{}:
 	default:
-		s.printResult(pipeResponse{Sent: n, Room: in.Room}, bus.E(bus.Unavailable, "not sent: %d requests are open", maxOpenRequests))
+		pp.printResult(pipeResponse{Sent: n, Room: in.Room}, bus.E(bus.Unavailable, "not sent: %d requests are open", maxOpenRequests))
 		return
 	}
-	s.inFlight.Go(func() {
-		defer func() { <-s.openRequests }()
-		count, err := s.request(ctx, n, in, out)
-		s.printResult(pipeResponse{Sent: n, Room: in.Room, Responses: count}, err)
+	pp.inFlight.Go(func() {
+		defer func() { <-pp.openRequests }()
+		count, err := pp.request(ctx, n, in, out)
+		pp.printResult(pipeResponse{Sent: n, Room: in.Room, Responses: count}, err)
 	})
 }
 

@@ -155,17 +155,17 @@ func newSyncMemberCache(t *Session, r *client.Room) *syncMemberCache {
 }
 
 // lookup returns the room member with key k. It returns the zero value for the zero key, which an anonymous response carries.
-func (n *syncMemberCache) lookup(ctx context.Context, k bus.UserKey) bus.MemberInfo {
+func (c *syncMemberCache) lookup(ctx context.Context, k bus.UserKey) bus.MemberInfo {
 	if k == (bus.UserKey{}) {
 		return bus.MemberInfo{}
 	}
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return n.cache.lookupSender(ctx, k)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.cache.lookupSender(ctx, k)
 }
 
-func (n *syncMemberCache) findName(ctx context.Context, k bus.UserKey) (string, error) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return n.cache.findName(ctx, k)
+func (c *syncMemberCache) findName(ctx context.Context, k bus.UserKey) (string, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.cache.findName(ctx, k)
 }

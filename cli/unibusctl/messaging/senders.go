@@ -45,21 +45,21 @@ const (
 type lookupLimiter map[bus.UserKey]time.Time
 
 // isOpen reports whether allow would allow a lookup.
-func (s lookupLimiter) isOpen(k bus.UserKey, now time.Time, pause time.Duration) bool {
-	maps.DeleteFunc(s, func(_ bus.UserKey, at time.Time) bool { return now.Sub(at) >= pause })
-	_, asked := s[k]
-	return !asked && len(s) < maxLookups
+func (l lookupLimiter) isOpen(k bus.UserKey, now time.Time, pause time.Duration) bool {
+	maps.DeleteFunc(l, func(_ bus.UserKey, at time.Time) bool { return now.Sub(at) >= pause })
+	_, asked := l[k]
+	return !asked && len(l) < maxLookups
 }
 
 // allow reports whether the sender k may be looked up, and records the lookup.
-func (s *lookupLimiter) allow(k bus.UserKey, now time.Time, pause time.Duration) bool {
-	if !s.isOpen(k, now, pause) {
+func (l *lookupLimiter) allow(k bus.UserKey, now time.Time, pause time.Duration) bool {
+	if !l.isOpen(k, now, pause) {
 		return false
 	}
-	if *s == nil {
-		*s = lookupLimiter{}
+	if *l == nil {
+		*l = lookupLimiter{}
 	}
-	(*s)[k] = now
+	(*l)[k] = now
 	return true
 }
 

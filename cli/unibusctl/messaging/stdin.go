@@ -112,12 +112,12 @@ type nonNull[T any] struct {
 	present bool
 }
 
-func (s *nonNull[T]) UnmarshalJSON(b []byte) error {
+func (n *nonNull[T]) UnmarshalJSON(b []byte) error {
 	if string(b) == "null" {
 		return errors.New("text and data cannot be null")
 	}
-	s.present = true
-	return json.Unmarshal(b, &s.value)
+	n.present = true
+	return json.Unmarshal(b, &n.value)
 }
 
 // errNoText is the error for an input line that has neither text nor data, and so would send an empty message by accident.
@@ -158,18 +158,18 @@ func decodeOutgoing(line string, document any, in *outgoingLine) error {
 }
 
 // copyTo copies the fields that are present in the input line to o.
-func (in *outgoingLine) copyTo(o *client.OutgoingMessage) error {
-	if !in.Text.present && !in.Data.present && in.Topic == "" {
+func (l *outgoingLine) copyTo(o *client.OutgoingMessage) error {
+	if !l.Text.present && !l.Data.present && l.Topic == "" {
 		return errNoText
 	}
-	if in.Topic != "" {
-		o.Topic = in.Topic
+	if l.Topic != "" {
+		o.Topic = l.Topic
 	}
-	o.Data, o.ID = in.Data.value, in.ID
-	if in.Text.present {
-		o.Data = []byte(in.Text.value)
+	o.Data, o.ID = l.Data.value, l.ID
+	if l.Text.present {
+		o.Data = []byte(l.Text.value)
 	}
-	for _, h := range in.Headers {
+	for _, h := range l.Headers {
 		if o.Header == nil {
 			o.Header = nats.Header{}
 		}

@@ -178,37 +178,37 @@ type Filter struct {
 }
 
 // Matches reports whether a message passes the filter.
-func (w Filter) Matches(m client.Message, sender bus.MemberInfo) bool {
-	if !client.TopicMatches(w.Topic, m.Topic) || m.Time.Before(w.Since) || !w.Until.IsZero() && !m.Time.Before(w.Until) {
+func (f Filter) Matches(m client.Message, sender bus.MemberInfo) bool {
+	if !client.TopicMatches(f.Topic, m.Topic) || m.Time.Before(f.Since) || !f.Until.IsZero() && !m.Time.Before(f.Until) {
 		return false
 	}
-	if w.Sender != "" && !strings.EqualFold(w.Sender, string(sender.Handle)) && !strings.EqualFold(w.Sender, string(sender.Hook)) {
+	if f.Sender != "" && !strings.EqualFold(f.Sender, string(sender.Handle)) && !strings.EqualFold(f.Sender, string(sender.Hook)) {
 		return false
 	}
-	if w.Words == "" {
+	if f.Words == "" {
 		return true
 	}
 	text, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
 	low := strings.ToLower(string(text))
-	return !slices.ContainsFunc(strings.Fields(strings.ToLower(w.Words)),
+	return !slices.ContainsFunc(strings.Fields(strings.ToLower(f.Words)),
 		func(word string) bool { return !strings.Contains(low, word) })
 }
 
 // checkTopic returns an error if the filter's topic is not a valid pattern.
-func (w Filter) checkTopic() error {
-	if w.Topic == "" || w.Topic == ">" {
+func (f Filter) checkTopic() error {
+	if f.Topic == "" || f.Topic == ">" {
 		return nil
 	}
-	_, err := bus.ParseTopic(strings.ReplaceAll(strings.TrimSuffix(w.Topic, ".>"), "*", "x"))
+	_, err := bus.ParseTopic(strings.ReplaceAll(strings.TrimSuffix(f.Topic, ".>"), "*", "x"))
 	return err
 }
 
 // topicHint returns the client.MessageQuery.Topic for the filter. It leaves out a topic that selects everything or nothing.
-func (w Filter) topicHint() string {
-	if w.Topic == ">" || w.checkTopic() != nil {
+func (f Filter) topicHint() string {
+	if f.Topic == ">" || f.checkTopic() != nil {
 		return ""
 	}
-	return w.Topic
+	return f.Topic
 }
 
 // History prints up to limit stored messages (0: all), starting at from, or the newest ones if from is nil. It

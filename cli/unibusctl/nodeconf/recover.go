@@ -64,10 +64,10 @@ func equalTrimmed(a, b []byte) bool { return bytes.Equal(bytes.TrimSpace(a), byt
 
 // Unknown returns the names of the node's secrets that the secrets directory dir does not contain, either as the current value
 // or as the next or old value of a rotation.
-func (h NodeSecrets) Unknown(dir string) ([]string, error) {
+func (n NodeSecrets) Unknown(dir string) ([]string, error) {
 	var out []string
 	for _, s := range Secrets() {
-		nodeValue, ok := h[s.file]
+		nodeValue, ok := n[s.file]
 		if !ok {
 			continue
 		}
@@ -99,9 +99,9 @@ type Recovered struct {
 // Recover fills in the secrets directory dir from a running node's secrets. It generates new ops and sys keys if they are
 // missing, because no node has them. A secret in dir that the node does not know is replaced only if force is set. rotating
 // lists the secrets whose rotation was in progress.
-func (h NodeSecrets) Recover(dir string, random io.Reader, force bool) (out []Recovered, rotating []string, err error) {
+func (n NodeSecrets) Recover(dir string, random io.Reader, force bool) (out []Recovered, rotating []string, err error) {
 	for _, k := range Keys() {
-		seed := h[k.File()]
+		seed := n[k.File()]
 		if seed == nil && k.Name == GatewayKey { // the node has the files of a release before level 8
 			continue
 		}
@@ -109,10 +109,10 @@ func (h NodeSecrets) Recover(dir string, random io.Reader, force bool) (out []Re
 			return nil, nil, bus.E(bus.NotFound, "the node has no valid %s", k.File()).WithHint("take them from another node: --node")
 		}
 	}
-	if h[routePasswordFile] == nil {
+	if n[routePasswordFile] == nil {
 		return nil, nil, bus.E(bus.NotFound, "the node has no route password").WithHint("take it from another node: --node")
 	}
-	unknown, err := h.Unknown(dir)
+	unknown, err := n.Unknown(dir)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -132,7 +132,7 @@ func (h NodeSecrets) Recover(dir string, random io.Reader, force bool) (out []Re
 	for _, s := range Secrets() {
 		r := Recovered{s.Name, "kept"}
 		path, old := filepath.Join(dir, s.file), pki.GenerationPath(s.file, "old")
-		switch nodeValue := h[s.file]; {
+		switch nodeValue := n[s.file]; {
 		case slices.Contains(unknown, s.Name):
 			r.State = "taken"
 			for _, file := range []string{pki.GenerationPath(s.file, "next"), old} {
@@ -140,7 +140,7 @@ func (h NodeSecrets) Recover(dir string, random io.Reader, force bool) (out []Re
 					return nil, nil, fmt.Errorf("remove a secret that no node knows: %w", err)
 				}
 			}
-			if other := h[old]; other != nil {
+			if other := n[old]; other != nil {
 				rotating = append(rotating, s.Name)
 				err = term.WriteFile(filepath.Join(dir, old), other, 0o600, true)
 			}

@@ -55,9 +55,9 @@ type Node struct {
 
 // Files returns all configuration files of the node. It writes nothing, so an
 // error leaves no incomplete configuration. The same input gives the same bytes.
-func (r Node) Files() ([]nodes.File, error) {
-	inv := r.Inventory
-	n, err := inv.Node(r.Name)
+func (node Node) Files() ([]nodes.File, error) {
+	inv := node.Inventory
+	n, err := inv.Node(node.Name)
 	if err != nil {
 		return nil, err
 	}
@@ -66,18 +66,18 @@ func (r Node) Files() ([]nodes.File, error) {
 			inv.Path, len(inv.Nodes), stream.Replicas, stream.Replicas).
 			WithHint("add the missing NODE_ rows to %s", inv.Path)
 	}
-	for _, p := range []*string{&r.Etc, &r.State} {
+	for _, p := range []*string{&node.Etc, &node.State} {
 		if *p, err = ConfigPath(*p); err != nil {
 			return nil, err
 		}
 	}
-	s, err := readSecrets(r.Secrets)
+	s, err := readSecrets(node.Secrets)
 	if err != nil {
 		return nil, err
 	}
-	c := newNodeConfig(inv, n, s, r.Etc, r.State)
-	if r.ListenHost != "" {
-		c.Listen, c.APIListen = hostPort(r.ListenHost, n.Ports.NATS), hostPort(r.ListenHost, n.Ports.API)
+	c := newNodeConfig(inv, n, s, node.Etc, node.State)
+	if node.ListenHost != "" {
+		c.Listen, c.APIListen = hostPort(node.ListenHost, n.Ports.NATS), hostPort(node.ListenHost, n.Ports.API)
 	}
 	common, err := bus.ReadText(filepath.Join(filepath.Dir(inv.Path), CommonFile))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -85,7 +85,7 @@ func (r Node) Files() ([]nodes.File, error) {
 	}
 	c.Common = strings.TrimSpace(string(common))
 	files := renderTemplates(c)
-	tls, err := r.PKI.NodeFiles(inv.Path, n.Name)
+	tls, err := node.PKI.NodeFiles(inv.Path, n.Name)
 	if err != nil {
 		return nil, err
 	}

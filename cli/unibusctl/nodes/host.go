@@ -149,8 +149,8 @@ func (h *Host) InstallChanges(ctx context.Context, verb string, changes []Change
 type ScriptOutput []string
 
 // Get returns the text after the first word of the first line that starts with kind, or "" if there is no such line.
-func (a ScriptOutput) Get(kind string) string {
-	for _, l := range a {
+func (o ScriptOutput) Get(kind string) string {
+	for _, l := range o {
 		if rest, ok := strings.CutPrefix(l, kind+" "); ok {
 			return rest
 		}
@@ -171,9 +171,9 @@ type Unit struct {
 func (u Unit) IsCurrent() bool { return u.State == "active" && u.StaleReason == "" }
 
 // Units returns the units in the output of the script's report, start or restart function.
-func (a ScriptOutput) Units() []Unit {
+func (o ScriptOutput) Units() []Unit {
 	var out []Unit
-	for _, l := range a {
+	for _, l := range o {
 		rest, ok := strings.CutPrefix(l, "unit ")
 		f := strings.SplitN(rest, " ", 5)
 		if !ok || len(f) < 4 {

@@ -53,8 +53,8 @@ func (h *Host) StoredAppStreams(ctx context.Context) ([]bus.AppStream, error) {
 }
 
 // AppStreams returns the streams in the output of the script's functions streams, probe and entries.
-func (a ScriptOutput) AppStreams() (streams []bus.AppStream) {
-	for _, l := range a {
+func (o ScriptOutput) AppStreams() (streams []bus.AppStream) {
+	for _, l := range o {
 		f := strings.SplitN(l, " ", 3)
 		if len(f) != 3 || f[0] != "stream" {
 			continue

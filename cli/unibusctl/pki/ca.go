@@ -46,13 +46,13 @@ const (
 
 func CAs() []CA { return []CA{ClientCA, ClusterCA} }
 
-func (r CA) other() CA { return map[CA]CA{ClientCA: ClusterCA, ClusterCA: ClientCA}[r] }
+func (c CA) other() CA { return map[CA]CA{ClientCA: ClusterCA, ClusterCA: ClientCA}[c] }
 
 // Name returns the name of the CA on the command line.
-func (r CA) Name() string { return strings.TrimSuffix(string(r), "-ca") }
+func (c CA) Name() string { return strings.TrimSuffix(string(c), "-ca") }
 
-func (r CA) String() string {
-	if r == ClusterCA {
+func (c CA) String() string {
+	if c == ClusterCA {
 		return "cluster-route CA"
 	}
 	return "client CA"
@@ -60,8 +60,8 @@ func (r CA) String() string {
 
 // usage returns the extended key usages that the CA permits. Verifiers, such as those of Go and OpenSSL, apply them to the
 // whole chain. So the client CA cannot sign a certificate that opens a route, even on a node that trusts it by mistake.
-func (r CA) usage() []x509.ExtKeyUsage {
-	if r == ClusterCA {
+func (c CA) usage() []x509.ExtKeyUsage {
+	if c == ClusterCA {
 		return []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth}
 	}
 	return []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}
@@ -117,30 +117,30 @@ type Issuer struct {
 }
 
 // NewCA makes a new self-signed CA that can sign only leaves.
-func (m Issuer) NewCA(role CA) (*KeyPair, error) {
-	key, _ := ecdsa.GenerateKey(elliptic.P256(), m.Rand) // the system always has randomness
+func (i Issuer) NewCA(role CA) (*KeyPair, error) {
+	key, _ := ecdsa.GenerateKey(elliptic.P256(), i.Rand) // the system always has randomness
 	template := &x509.Certificate{
 		// The tag distinguishes a CA from its successor in messages and tables.
-		Subject:               newSubject(string(role), fmt.Sprintf("unibus %s %08x", role, m.randomInt(32))),
-		NotBefore:             m.Now.Add(-clockSkewAllowance),
-		NotAfter:              m.Now.Add(caLifetime - clockSkewAllowance),
+		Subject:               newSubject(string(role), fmt.Sprintf("unibus %s %08x", role, i.randomInt(32))),
+		NotBefore:             i.Now.Add(-clockSkewAllowance),
+		NotAfter:              i.Now.Add(caLifetime - clockSkewAllowance),
 		KeyUsage:              x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
 		ExtKeyUsage:           role.usage(),
 		BasicConstraintsValid: true,
 		IsCA:                  true,
 		MaxPathLenZero:        true,
 	}
-	return m.sign(template, key, &KeyPair{Cert: template, Key: key})
+	return i.sign(template, key, &KeyPair{Cert: template, Key: key})
 }
 
 // NewLeaf makes a node's certificate for one role. It is valid for exactly these names
 // (addresses or DNS names), and never longer than the CA.
-func (m Issuer) NewLeaf(ca *KeyPair, role LeafRole, node string, names []string) (*KeyPair, error) {
-	key, _ := ecdsa.GenerateKey(elliptic.P256(), m.Rand)
+func (i Issuer) NewLeaf(ca *KeyPair, role LeafRole, node string, names []string) (*KeyPair, error) {
+	key, _ := ecdsa.GenerateKey(elliptic.P256(), i.Rand)
 	template := &x509.Certificate{
 		Subject:   newSubject(string(role), node),
-		NotBefore: slices.MaxFunc([]time.Time{m.Now.Add(-clockSkewAllowance), ca.Cert.NotBefore}, time.Time.Compare),
-		NotAfter: slices.MinFunc([]time.Time{m.Now.Add(leafLifetime - clockSkewAllowance), ca.Cert.NotAfter},
+		NotBefore: slices.MaxFunc([]time.Time{i.Now.Add(-clockSkewAllowance), ca.Cert.NotBefore}, time.Time.Compare),
+		NotAfter: slices.MinFunc([]time.Time{i.Now.Add(leafLifetime - clockSkewAllowance), ca.Cert.NotAfter},
 			time.Time.Compare),
 		KeyUsage:              x509.KeyUsageDigitalSignature,
 		ExtKeyUsage:           role.usage(),
@@ -153,12 +153,12 @@ func (m Issuer) NewLeaf(ca *KeyPair, role LeafRole, node string, names []string)
 			template.DNSNames = append(template.DNSNames, name)
 		}
 	}
-	return m.sign(template, key, ca)
+	return i.sign(template, key, ca)
 }
 
-func (m Issuer) sign(template *x509.Certificate, key crypto.Signer, ca *KeyPair) (*KeyPair, error) {
-	template.SerialNumber = m.randomInt(128)
-	der, err := x509.CreateCertificate(m.Rand, template, ca.Cert, key.Public(), ca.Key)
+func (i Issuer) sign(template *x509.Certificate, key crypto.Signer, ca *KeyPair) (*KeyPair, error) {
+	template.SerialNumber = i.randomInt(128)
+	der, err := x509.CreateCertificate(i.Rand, template, ca.Cert, key.Public(), ca.Key)
 	if err != nil {
 		return nil, fmt.Errorf("sign the certificate of %s: %w", template.Subject.CommonName, err)
 	}
@@ -169,9 +169,9 @@ func (m Issuer) sign(template *x509.Certificate, key crypto.Signer, ca *KeyPair)
 	return &KeyPair{Cert: cert, Key: key}, nil
 }
 
-func (m Issuer) randomInt(n int) *big.Int {
+func (i Issuer) randomInt(n int) *big.Int {
 	raw := make([]byte, n/8)
-	if _, err := io.ReadFull(m.Rand, raw); err != nil {
+	if _, err := io.ReadFull(i.Rand, raw); err != nil {
 		panic(err) // the system always has randomness
 	}
 	return new(big.Int).SetBytes(raw)

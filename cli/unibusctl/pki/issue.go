@@ -200,14 +200,14 @@ func (d Dir) issueLeaf(m Issuer, cas map[CA]*KeyPair, n nodes.Node, role LeafRol
 
 // CheckCanIssue returns an error if clients would reject a certificate that this CA issues for a node. A corporate CA may have
 // name constraints, and every node certificate also includes the node's name and localhost.
-func (m Issuer) CheckCanIssue(ca *KeyPair, n nodes.Node, role LeafRole) error {
-	leaf, err := m.NewLeaf(ca, role, n.Name, NodeNames(n, role))
+func (i Issuer) CheckCanIssue(ca *KeyPair, n nodes.Node, role LeafRole) error {
+	leaf, err := i.NewLeaf(ca, role, n.Name, NodeNames(n, role))
 	if err != nil {
 		return err
 	}
 	roots := x509.NewCertPool()
 	roots.AddCert(ca.Cert)
-	if _, err = leaf.Cert.Verify(x509.VerifyOptions{Roots: roots, KeyUsages: role.usage(), CurrentTime: m.Now}); err != nil {
+	if _, err = leaf.Cert.Verify(x509.VerifyOptions{Roots: roots, KeyUsages: role.usage(), CurrentTime: i.Now}); err != nil {
 		return bus.E(bus.Invalid, "clients would refuse the %s certificate of %s under the authority %s: %w", role,
 			n.Name, ca.Cert.Subject.CommonName, err).
 			WithHint("use an authority that may also sign for %s, or leave --client-ca out", strings.Join(NodeNames(n, role), " "))

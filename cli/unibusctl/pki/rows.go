@@ -34,7 +34,7 @@ type CertStatus struct {
 
 // TimeLeft returns the time until the certificate expires, in days, or in hours below two
 // days.
-func (r CertStatus) TimeLeft() string { return formatDays(r.timeLeft) }
+func (c CertStatus) TimeLeft() string { return formatDays(c.timeLeft) }
 
 func newCertStatus(source string, cert *x509.Certificate, now time.Time) CertStatus {
 	left := cert.NotAfter.Sub(now)
@@ -46,12 +46,12 @@ func newCertStatus(source string, cert *x509.Certificate, now time.Time) CertSta
 	}
 }
 
-func (r *CertStatus) addProblem(s term.Severity, note string) {
-	r.Severity = r.Severity.Worse(s)
-	if r.Note != "" {
-		note = r.Note + "; " + note
+func (c *CertStatus) addProblem(s term.Severity, note string) {
+	c.Severity = c.Severity.Worse(s)
+	if c.Note != "" {
+		note = c.Note + "; " + note
 	}
-	r.Note = note
+	c.Note = note
 }
 
 // CertStatuses returns the certificates in a PKI directory, or in the tls directory of a node.
@@ -141,16 +141,16 @@ func subjectNames(raw [][]byte) []string {
 }
 
 // Compare adds a problem to r if cert, which a node's port presented, does not match the files in the PKI directory dir.
-func (r *CertStatus) Compare(dir Dir, cert *x509.Certificate, now time.Time) {
+func (c *CertStatus) Compare(dir Dir, cert *x509.Certificate, now time.Time) {
 	role := LeafRole(subjectRole(cert))
 	if !slices.Contains(LeafRoles(), role) {
-		r.addProblem(term.Critical, "is no certificate of unibus")
+		c.addProblem(term.Critical, "is no certificate of unibus")
 		return
 	}
 	check := &checker{dir: dir, now: now}
 	check.checkCAs()
 	if problem := check.chainProblem(cert, role.authority()); problem != "" {
-		r.addProblem(term.Critical, problem)
+		c.addProblem(term.Critical, problem)
 		return
 	}
 	leaves := dir.Node(cert.Subject.CommonName)
@@ -158,7 +158,7 @@ func (r *CertStatus) Compare(dir Dir, cert *x509.Certificate, now time.Time) {
 		leaves = LeafDir(dir)
 	}
 	if onDisk, err := ReadCert(leaves.Cert(role)); err == nil && !onDisk.Equal(cert) {
-		r.addProblem(term.Warning, fmt.Sprintf("is not the one in %s: install that and reload", leaves.Cert(role)))
+		c.addProblem(term.Warning, fmt.Sprintf("is not the one in %s: install that and reload", leaves.Cert(role)))
 	}
 }
 

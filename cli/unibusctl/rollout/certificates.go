@@ -93,17 +93,17 @@ func Renew(ctx context.Context, c *term.Console, o CertificateOptions, only []st
 
 // applyChange calls change to update the PKI directory, and then copies the directory to the nodes. Without --yes it
 // only lists the files; renewed returns those that would be reissued for one node.
-func (r *certDeployer) applyChange(
+func (d *certDeployer) applyChange(
 	ctx context.Context, run certRunResult, states []*pki.State, renewed func(i int, s *pki.State) []string, change func() error,
 ) error {
-	if !r.Yes {
-		run.Nodes = r.planNodes(states, renewed)
-		r.Infof("Nothing was changed. Next: the same with --yes")
-		return r.print(run)
+	if !d.Yes {
+		run.Nodes = d.planNodes(states, renewed)
+		d.Infof("Nothing was changed. Next: the same with --yes")
+		return d.print(run)
 	}
-	expired := run.Stage == "" && slices.ContainsFunc(states, func(s *pki.State) bool { return s.Expired(r.Now()) })
+	expired := run.Stage == "" && slices.ContainsFunc(states, func(s *pki.State) bool { return s.Expired(d.Now()) })
 	if !expired {
-		if err := r.endpoints.AllReady(ctx); err != nil {
+		if err := d.endpoints.AllReady(ctx); err != nil {
 			return err
 		}
 	}
@@ -111,21 +111,21 @@ func (r *certDeployer) applyChange(
 		return err
 	}
 	if expired {
-		if err := r.replaceExpired(ctx, states); err != nil {
+		if err := d.replaceExpired(ctx, states); err != nil {
 			return err
 		}
 	}
-	return r.deployAndReport(ctx, run)
+	return d.deployAndReport(ctx, run)
 }
 
 // replaceExpired installs new certificates on all nodes after the old ones have expired. Since no client trusts these nodes,
 // it skips the usual health checks and reloads the servers over ssh instead of NATS. That kind of reload closes no connections
 // either.
-func (r *certDeployer) replaceExpired(ctx context.Context, states []*pki.State) error {
-	id := nodes.BackupID(r.Now())
-	for i, h := range r.hosts {
-		changes, err := r.diffFiles(ctx, h)
-		if err == nil && len(changes) == 0 && !states[i].Expired(r.Now()) {
+func (d *certDeployer) replaceExpired(ctx context.Context, states []*pki.State) error {
+	id := nodes.BackupID(d.Now())
+	for i, h := range d.hosts {
+		changes, err := d.diffFiles(ctx, h)
+		if err == nil && len(changes) == 0 && !states[i].Expired(d.Now()) {
 			continue
 		}
 		if err == nil && len(changes) > 0 {
@@ -137,10 +137,10 @@ func (r *certDeployer) replaceExpired(ctx context.Context, states []*pki.State) 
 			return err
 		}
 		if h.IsLocal() {
-			r.Infof("%s: its certificates have expired, and new ones are in place: reload its nats-server now (SIGHUP)", h.Name)
+			d.Infof("%s: its certificates have expired, and new ones are in place: reload its nats-server now (SIGHUP)", h.Name)
 			continue
 		}
-		r.Infof("%s: its certificates have expired: reload with new ones", h.Name)
+		d.Infof("%s: its certificates have expired: reload with new ones", h.Name)
 		if _, err := h.Run(ctx, "reload"); err != nil {
 			return err
 		}
@@ -148,7 +148,7 @@ func (r *certDeployer) replaceExpired(ctx context.Context, states []*pki.State) 
 	wait, cancel := context.WithTimeout(ctx, gateTimeout)
 	defer cancel()
 	for {
-		err := r.endpoints.AllReady(wait)
+		err := d.endpoints.AllReady(wait)
 		if err == nil || stream.Pause(wait, recoveryPollInterval) != nil {
 			return err
 		}
@@ -203,13 +203,13 @@ func RotateCA(ctx context.Context, c *term.Console, o CertificateOptions, role p
 
 // readStates reads the certificates that each node stores and serves. It returns an error if any node does not respond,
 // because changing certificates could then cut that node off.
-func (r *certDeployer) readStates(ctx context.Context) ([]*pki.State, error) {
-	return nodes.MapConcurrently(r.hosts, func(h *nodes.Host) (*pki.State, error) {
-		changes, err := r.diffFiles(ctx, h)
+func (d *certDeployer) readStates(ctx context.Context) ([]*pki.State, error) {
+	return nodes.MapConcurrently(d.hosts, func(h *nodes.Host) (*pki.State, error) {
+		changes, err := d.diffFiles(ctx, h)
 		if err != nil {
 			return nil, err
 		}
-		s, err := readCertState(ctx, r.inventory, h)
+		s, err := readCertState(ctx, d.inventory, h)
 		if err == nil {
 			s.Changes = nodes.Names(changes)
 		}
@@ -218,8 +218,8 @@ func (r *certDeployer) readStates(ctx context.Context) ([]*pki.State, error) {
 }
 
 // diffFiles returns the files in which a node differs from the PKI directory.
-func (r *certDeployer) diffFiles(ctx context.Context, h *nodes.Host) ([]nodes.Change, error) {
-	files, err := r.dir.NodeFiles(r.inventory.Path, h.Name)
+func (d *certDeployer) diffFiles(ctx context.Context, h *nodes.Host) ([]nodes.Change, error) {
+	files, err := d.dir.NodeFiles(d.inventory.Path, h.Name)
 	if err != nil {
 		return nil, err
 	}
@@ -261,7 +261,7 @@ type nodeCertResult struct {
 
 // planNodes lists, for each node, the files that would be replaced: those that would be reissued, and those that already
 // differ from the PKI directory.
-func (r *certDeployer) planNodes(states []*pki.State, renewed func(i int, s *pki.State) []string) []nodeCertResult {
+func (d *certDeployer) planNodes(states []*pki.State, renewed func(i int, s *pki.State) []string) []nodeCertResult {
 	var out []nodeCertResult
 	for i, s := range states {
 		files := append(slices.Clone(s.Changes), renewed(i, s)...)
@@ -283,8 +283,8 @@ type certRunResult struct {
 	RoutesDropped int              `json:"routes_dropped"` // how many of these were closed, whether or not they came back
 }
 
-func (r *certDeployer) print(run certRunResult) error {
-	return r.Print(run, func(t table.Writer) {
+func (d *certDeployer) print(run certRunResult) error {
+	return d.Print(run, func(t table.Writer) {
 		t.AppendHeader(table.Row{"node", "files", "server", "done"})
 		for _, n := range run.Nodes {
 			files, server := strings.Join(n.Files, " "), ""
@@ -305,16 +305,16 @@ func (r *certDeployer) print(run certRunResult) error {
 }
 
 // deployAndReport copies the PKI directory to the nodes and prints the result.
-func (r *certDeployer) deployAndReport(ctx context.Context, run certRunResult) error {
-	before, err := r.routes(ctx)
+func (d *certDeployer) deployAndReport(ctx context.Context, run certRunResult) error {
+	before, err := d.routes(ctx)
 	if err != nil {
 		return err
 	}
 	run.Routes = len(before)
-	run.Nodes, err = r.updateNodes(ctx)
+	run.Nodes, err = d.updateNodes(ctx)
 	if err == nil {
 		var after map[sys.Route]bool
-		if after, err = r.routes(ctx); err == nil {
+		if after, err = d.routes(ctx); err == nil {
 			for route := range before {
 				if !after[route] {
 					run.RoutesDropped++
@@ -323,32 +323,32 @@ func (r *certDeployer) deployAndReport(ctx context.Context, run certRunResult) e
 		}
 	}
 	run.Done = err == nil
-	if printing := r.print(run); printing != nil && err == nil {
+	if printing := d.print(run); printing != nil && err == nil {
 		err = printing
 	}
-	if err == nil && !r.JSON {
-		r.Infof("%d routes, %d of them dropped", run.Routes, run.RoutesDropped)
+	if err == nil && !d.JSON {
+		d.Infof("%d routes, %d of them dropped", run.Routes, run.RoutesDropped)
 	}
 	return err
 }
 
-func (r *certDeployer) routes(ctx context.Context) (map[sys.Route]bool, error) {
-	nc, err := r.endpoints.DialSys(ctx)
+func (d *certDeployer) routes(ctx context.Context) (map[sys.Route]bool, error) {
+	nc, err := d.endpoints.DialSys(ctx)
 	if err != nil {
 		return nil, err
 	}
 	defer nc.Close()
-	return sys.Routes(ctx, nc, len(r.hosts))
+	return sys.Routes(ctx, nc, len(d.hosts))
 }
 
 // updateNodes updates one node after the other, and waits until each uses the files of
 // the PKI directory. It stops at the first node that fails. A new run continues
 // there, because it compares the nodes with the PKI directory again.
-func (r *certDeployer) updateNodes(ctx context.Context) ([]nodeCertResult, error) {
-	id := nodes.BackupID(r.Now())
+func (d *certDeployer) updateNodes(ctx context.Context) ([]nodeCertResult, error) {
+	id := nodes.BackupID(d.Now())
 	var out []nodeCertResult
-	for _, h := range r.hosts {
-		b, err := r.updateNode(ctx, h, id)
+	for _, h := range d.hosts {
+		b, err := d.updateNode(ctx, h, id)
 		out = append(out, b)
 		if err != nil {
 			return out, bus.E(bus.CodeOf(err), "%s: %w; no node after it was touched", h.Name,
@@ -358,15 +358,15 @@ func (r *certDeployer) updateNodes(ctx context.Context) ([]nodeCertResult, error
 	return out, nil
 }
 
-func (r *certDeployer) updateNode(ctx context.Context, h *nodes.Host, id string) (nodeCertResult, error) {
+func (d *certDeployer) updateNode(ctx context.Context, h *nodes.Host, id string) (nodeCertResult, error) {
 	b := nodeCertResult{Node: h.Name, Files: []string{}}
-	changes, err := r.diffFiles(ctx, h)
+	changes, err := d.diffFiles(ctx, h)
 	if err != nil {
 		return b, err
 	}
 	if len(changes) > 0 {
 		b.Files = nodes.Names(changes)
-		if err := r.endpoints.AllReady(ctx); err != nil {
+		if err := d.endpoints.AllReady(ctx); err != nil {
 			return b, err
 		}
 		if err := h.Send(ctx, changes); err != nil {
@@ -376,23 +376,23 @@ func (r *certDeployer) updateNode(ctx context.Context, h *nodes.Host, id string)
 			return b, err
 		}
 	}
-	s, err := readCertState(ctx, r.inventory, h)
+	s, err := readCertState(ctx, d.inventory, h)
 	if err != nil {
 		return b, err
 	}
 	if why := s.StaleServerCerts(); why != "" {
 		b.Reload = true
-		r.Infof("%s: its server %s: reload", h.Name, why)
-		if err := r.endpoints.AllReady(ctx); err != nil {
+		d.Infof("%s: its server %s: reload", h.Name, why)
+		if err := d.endpoints.AllReady(ctx); err != nil {
 			return b, err
 		}
-		did, err := reloadServer(ctx, r.endpoints, h.Name, r.Now)
+		did, err := reloadServer(ctx, d.endpoints, h.Name, d.Now)
 		if err != nil {
 			return b, err
 		}
 		b.Clients, b.Dropped, b.ReconnectMS = did.Clients, did.Dropped, did.ReconnectMS
 	}
-	if err := r.waitForServedCerts(ctx, h, s); err != nil {
+	if err := d.waitForServedCerts(ctx, h, s); err != nil {
 		return b, err
 	}
 	b.Done = true
@@ -400,17 +400,17 @@ func (r *certDeployer) updateNode(ctx context.Context, h *nodes.Host, id string)
 }
 
 // waitForServedCerts waits until the node's ports use the certificates that are on its disk.
-func (r *certDeployer) waitForServedCerts(ctx context.Context, h *nodes.Host, s *pki.State) error {
+func (d *certDeployer) waitForServedCerts(ctx context.Context, h *nodes.Host, s *pki.State) error {
 	wait, cancel := context.WithTimeout(ctx, certLoadTimeout)
 	defer cancel()
 	for {
-		ports, err := r.inventory.ProbePorts(wait, h.Node)
+		ports, err := d.inventory.ProbePorts(wait, h.Node)
 		if err == nil {
 			s.SetServedCerts(ports)
 			if why := cmp.Or(s.StaleServerCerts(), s.StaleAPICert()); why != "" {
 				err = bus.E(bus.Unavailable, "it %s", why).WithHint("on %s: journalctl -u unibus-membership -u unibus-nats", h.Name)
 			} else {
-				err = r.endpoints.AllReady(wait)
+				err = d.endpoints.AllReady(wait)
 			}
 		}
 		if err == nil || stream.Pause(wait, recoveryPollInterval) != nil {

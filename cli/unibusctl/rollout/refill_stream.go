@@ -73,7 +73,7 @@ func RefillStream(ctx context.Context, c *term.Console, node, name, busSeed stri
 	return c.PrintResult(v, "%s has the same messages in %s as the two others; its warning ends within seconds", node, name)
 }
 
-func (v refillResult) differs() bool { return len(v.Differences)+len(v.Missing) > 0 }
+func (r refillResult) differs() bool { return len(r.Differences)+len(r.Missing) > 0 }
 
 // clearDeleted removes a node's quarantined files of a stream that no longer exists. It asks for confirmation, because
 // the stream may have been lost and these files may be its last copy.

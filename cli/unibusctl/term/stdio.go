@@ -37,8 +37,8 @@ func (i interruptibleReader) Read(b []byte) (int, error) {
 // interruptibleWriter writes to a Screen's stream, and abandons a blocked write after an interrupt.
 type interruptibleWriter Screen
 
-func (o interruptibleWriter) Write(b []byte) (int, error) {
-	return runInterruptible(o.interrupted, finalWriteTimeout, func() (int, error) { return o.w.Write(b) })
+func (w interruptibleWriter) Write(b []byte) (int, error) {
+	return runInterruptible(w.interrupted, finalWriteTimeout, func() (int, error) { return w.w.Write(b) })
 }
 
 // runInterruptible returns the result of do, or errInterrupted if do is still running gracePeriod after an interrupt.

@@ -381,11 +381,11 @@ type downloadWriter struct {
 	started bool
 }
 
-func (s *downloadWriter) Write(p []byte) (int, error) {
-	if !s.started {
-		s.started = true
-		s.Header().Set("Content-Type", "application/octet-stream")
-		s.Header().Set("Content-Disposition", "attachment")
+func (w *downloadWriter) Write(p []byte) (int, error) {
+	if !w.started {
+		w.started = true
+		w.Header().Set("Content-Type", "application/octet-stream")
+		w.Header().Set("Content-Disposition", "attachment")
 	}
-	return s.ResponseWriter.Write(p)
+	return w.ResponseWriter.Write(p)
 }

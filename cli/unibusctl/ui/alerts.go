@@ -219,29 +219,29 @@ func alertsInMessage(m client.Message) (out []alertGroup) {
 
 // processPending resolves the senders of queued messages, and applies the messages to their room's alert state,
 // until ctx ends.
-func (t *roomManager) processPending(ctx context.Context) {
+func (rm *roomManager) processPending(ctx context.Context) {
 	for {
-		wake := t.pendingAdded.changed()
-		t.mu.Lock()
-		rooms := slices.Collect(maps.Values(t.rooms))
-		t.mu.Unlock()
+		wake := rm.pendingAdded.changed()
+		rm.mu.Lock()
+		rooms := slices.Collect(maps.Values(rm.rooms))
+		rm.mu.Unlock()
 		for _, r := range rooms {
-			t.mu.Lock()
+			rm.mu.Lock()
 			pending := r.pending
 			r.pending = nil
-			t.mu.Unlock()
+			rm.mu.Unlock()
 			if len(pending) == 0 {
 				continue
 			}
 			for _, m := range pending {
-				t.resolveSender(ctx, r, m.Sender)
+				rm.resolveSender(ctx, r, m.Sender)
 			}
-			t.mu.Lock()
+			rm.mu.Lock()
 			for _, m := range pending {
 				r.applyPending(m)
 			}
-			t.mu.Unlock()
-			t.server.dataChanged.notify()
+			rm.mu.Unlock()
+			rm.server.dataChanged.notify()
 		}
 		select {
 		case <-wake:
@@ -253,8 +253,8 @@ func (t *roomManager) processPending(ctx context.Context) {
 
 // loadBacklog reads a durable room's unread messages and those newer than alerts.MaxAge, up to the newest maxBacklog messages.
 // replayOlderAlerts finds older alerts later.
-func (t *roomManager) loadBacklog(ctx context.Context, r *room) error {
-	api, id := t.server.API, r.ID()
+func (rm *roomManager) loadBacklog(ctx context.Context, r *room) error {
+	api, id := rm.server.API, r.ID()
 	newest, last, err := api.Messages(ctx, id, client.MessageQuery{Newest: true, Limit: 1})
 	if err != nil {
 		return err
@@ -263,13 +263,13 @@ func (t *roomManager) loadBacklog(ctx context.Context, r *room) error {
 	if len(newest) > 0 {
 		lastAt = newest[0].Time
 	}
-	read, err := t.readCursor(ctx, id, last, lastAt)
+	read, err := rm.readCursor(ctx, id, last, lastAt)
 	if err != nil {
 		return err
 	}
 	r.readCursor, r.appliedSeq = read, last
 	first := last + 1
-	if day, _, err := api.Messages(ctx, id, client.MessageQuery{Since: t.server.now().Add(-alerts.MaxAge), Limit: 1}); err != nil {
+	if day, _, err := api.Messages(ctx, id, client.MessageQuery{Since: rm.server.now().Add(-alerts.MaxAge), Limit: 1}); err != nil {
 		return err
 	} else if len(day) > 0 {
 		first = day[0].Seq
@@ -289,7 +289,7 @@ func (t *roomManager) loadBacklog(ctx context.Context, r *room) error {
 		}
 		for _, g := range gaps {
 			if g.Reason == client.GapLost || read > 0 && g.Last > read { // retention is no loss for a new member
-				t.recordMissed(id, g.Err())
+				rm.recordMissed(id, g.Err())
 			}
 		}
 		if len(page) == 0 {
@@ -300,9 +300,9 @@ func (t *roomManager) loadBacklog(ctx context.Context, r *room) error {
 			if err != nil {
 				return err
 			}
-			t.cacheMembers(r, members)
+			rm.cacheMembers(r, members)
 		}
-		t.mu.Lock()
+		rm.mu.Lock()
 		for _, m := range page {
 			if at = m.Seq + 1; m.Seq > last {
 				break
@@ -316,14 +316,14 @@ func (t *roomManager) loadBacklog(ctx context.Context, r *room) error {
 			}
 			shown = append(shown[max(0, len(shown)-pageSize+1):], m)
 		}
-		t.mu.Unlock()
+		rm.mu.Unlock()
 	}
 	lastPage := make([]message, 0, len(shown))
 	for _, m := range client.Ordered(shown) {
-		lastPage = append(lastPage, t.convertMessage(m))
+		lastPage = append(lastPage, rm.convertMessage(m))
 	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
+	rm.mu.Lock()
+	defer rm.mu.Unlock()
 	r.lastPage = lastPage
 	if first > 1 && !r.IsState() {
 		r.replay = &alertReplay{isLikely: hasAlertTopics || last <= maxQuietRoomMessages}
@@ -341,15 +341,15 @@ type alertReplay struct {
 
 // replayOlderAlerts replays each room's older history, one room at a time, to find open alerts that predate its recent
 // messages. It runs until ctx is done.
-func (t *roomManager) replayOlderAlerts(ctx context.Context) {
+func (rm *roomManager) replayOlderAlerts(ctx context.Context) {
 	for {
-		wake := t.roomAdded.changed()
-		t.mu.Lock()
-		rooms := slices.DeleteFunc(slices.Collect(maps.Values(t.rooms)), func(r *room) bool { return r.replay == nil })
-		t.mu.Unlock()
+		wake := rm.roomAdded.changed()
+		rm.mu.Lock()
+		rooms := slices.DeleteFunc(slices.Collect(maps.Values(rm.rooms)), func(r *room) bool { return r.replay == nil })
+		rm.mu.Unlock()
 		var retry <-chan time.Time
 		for _, r := range rooms {
-			if t.replayRoom(ctx, r) != nil {
+			if rm.replayRoom(ctx, r) != nil {
 				retry = time.After(replayRetryInterval)
 			}
 		}
@@ -362,12 +362,12 @@ func (t *roomManager) replayOlderAlerts(ctx context.Context) {
 	}
 }
 
-func (t *roomManager) replayRoom(ctx context.Context, r *room) (err error) {
+func (rm *roomManager) replayRoom(ctx context.Context, r *room) (err error) {
 	isLikely := r.replay.isLikely // only this goroutine changes r.replay
 	if !isLikely {
 		reqCtx, cancel := context.WithTimeout(ctx, requestTimeout)
 		defer cancel()
-		detail, err := t.server.API.Room(reqCtx, r.ID())
+		detail, err := rm.server.API.Room(reqCtx, r.ID())
 		if err != nil {
 			return err
 		}
@@ -377,13 +377,13 @@ func (t *roomManager) replayRoom(ctx context.Context, r *room) (err error) {
 	}
 	var state *alerts.State
 	if isLikely {
-		if state, _, err = messaging.ReplayAlerts(ctx, t.server.API, r.Room, r.appliedSeq, requestTimeout); err != nil {
+		if state, _, err = messaging.ReplayAlerts(ctx, rm.server.API, r.Room, r.appliedSeq, requestTimeout); err != nil {
 			return err
 		}
 	}
-	defer t.server.dataChanged.notify()
-	t.mu.Lock()
-	defer t.mu.Unlock()
+	defer rm.server.dataChanged.notify()
+	rm.mu.Lock()
+	defer rm.mu.Unlock()
 	if state != nil {
 		for _, m := range r.replay.applied {
 			state.Apply(m, r.members[m.Sender])

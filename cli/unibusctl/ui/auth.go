@@ -90,50 +90,50 @@ func closeListeners(all []net.Listener) (err error) {
 	return err
 }
 
-func (d *authenticator) randomBytes(size int) []byte {
+func (a *authenticator) randomBytes(size int) []byte {
 	b := make([]byte, size)
-	if _, err := io.ReadFull(d.rand, b); err != nil {
+	if _, err := io.ReadFull(a.rand, b); err != nil {
 		panic(err) // the system always has randomness
 	}
 	return b
 }
 
-func (d *authenticator) newSecret() string {
-	return base64.RawURLEncoding.EncodeToString(d.randomBytes(secretSize))
+func (a *authenticator) newSecret() string {
+	return base64.RawURLEncoding.EncodeToString(a.randomBytes(secretSize))
 }
 
 // newLoginLink returns a single-use login URL for address. The secret is in the fragment, which browsers do not
 // send, so it appears in no log.
-func (d *authenticator) newLoginLink(address string) string {
-	secret := d.newSecret()
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.links[sha256.Sum256([]byte(secret))] = d.now()
+func (a *authenticator) newLoginLink(address string) string {
+	secret := a.newSecret()
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.links[sha256.Sum256([]byte(secret))] = a.now()
 	return "http://" + address + "/#" + secret
 }
 
 // redeemLink exchanges a login link's secret for the secret of a new session. It returns a bus.Unauthenticated error if the
 // link was already used or has expired.
-func (d *authenticator) redeemLink(secret string) (string, error) {
-	session, key := d.newSecret(), sha256.Sum256([]byte(secret))
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	made, known := d.links[key]
-	delete(d.links, key)
-	if !known || d.now().Sub(made) >= loginLinkTTL {
+func (a *authenticator) redeemLink(secret string) (string, error) {
+	session, key := a.newSecret(), sha256.Sum256([]byte(secret))
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	made, known := a.links[key]
+	delete(a.links, key)
+	if !known || a.now().Sub(made) >= loginLinkTTL {
 		return "", bus.E(bus.Unauthenticated, "this link was used before, or is older than a minute")
 	}
-	d.sessions[sha256.Sum256([]byte(session))] = d.now()
+	a.sessions[sha256.Sum256([]byte(session))] = a.now()
 	return session, nil
 }
 
 // hasValidOrigin reports whether a request's Host and Origin headers name exactly this server. Only GET and HEAD requests may
 // omit Origin.
-func (d *authenticator) hasValidOrigin(r *http.Request) bool {
+func (a *authenticator) hasValidOrigin(r *http.Request) bool {
 	origins := r.Header.Values("Origin")
 	reads := r.Method == http.MethodGet || r.Method == http.MethodHead
 	switch {
-	case r.Host != d.address && r.Host != d.ipAddress:
+	case r.Host != a.address && r.Host != a.ipAddress:
 		return false
 	case len(origins) == 0:
 		return reads
@@ -143,19 +143,19 @@ func (d *authenticator) hasValidOrigin(r *http.Request) bool {
 
 // hasValidSession reports whether a request carries the bearer token of a live session. If so, it resets the session's idle
 // timeout.
-func (d *authenticator) hasValidSession(r *http.Request) bool {
+func (a *authenticator) hasValidSession(r *http.Request) bool {
 	secret, ok := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer ")
 	if !ok {
 		return false
 	}
-	d.mu.Lock()
-	defer d.mu.Unlock()
+	a.mu.Lock()
+	defer a.mu.Unlock()
 	key := sha256.Sum256([]byte(secret))
-	used, known := d.sessions[key]
-	if known = known && d.now().Sub(used) < sessionIdleTimeout; known {
-		d.sessions[key] = d.now()
+	used, known := a.sessions[key]
+	if known = known && a.now().Sub(used) < sessionIdleTimeout; known {
+		a.sessions[key] = a.now()
 	} else {
-		delete(d.sessions, key)
+		delete(a.sessions, key)
 	}
 	return known
 }

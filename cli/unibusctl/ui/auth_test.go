@@ -36,29 +36,29 @@ type testServer struct {
 	stderr bytes.Buffer // the server's stderr
 }
 
-func (p *testServer) Write(b []byte) (int, error) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.stderr.Write(b)
+func (s *testServer) Write(b []byte) (int, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.stderr.Write(b)
 }
 
-func (p *testServer) stderrContains(what string) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	defer p.stderr.Reset()
-	return strings.Contains(p.stderr.String(), what)
+func (s *testServer) stderrContains(what string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	defer s.stderr.Reset()
+	return strings.Contains(s.stderr.String(), what)
 }
 
-func (p *testServer) now() time.Time {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.clock
+func (s *testServer) now() time.Time {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.clock
 }
 
-func (p *testServer) advanceClock(d time.Duration) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.clock = p.clock.Add(d)
+func (s *testServer) advanceClock(d time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.clock = s.clock.Add(d)
 }
 
 func newTestServer(t *testing.T) *testServer {
@@ -99,46 +99,46 @@ func newTestServer(t *testing.T) *testServer {
 }
 
 // doRequest sends a request as the page's browser would, after change has modified it.
-func (p *testServer) doRequest(method, path, body string, change func(*http.Request)) (int, string) {
-	p.t.Helper()
-	ctx, cancel := context.WithTimeout(p.t.Context(), 2*time.Second) // with a session, GET /events never ends
+func (s *testServer) doRequest(method, path, body string, change func(*http.Request)) (int, string) {
+	s.t.Helper()
+	ctx, cancel := context.WithTimeout(s.t.Context(), 2*time.Second) // with a session, GET /events never ends
 	defer cancel()
-	r, err := http.NewRequestWithContext(ctx, method, p.url+path, strings.NewReader(body))
+	r, err := http.NewRequestWithContext(ctx, method, s.url+path, strings.NewReader(body))
 	if err != nil {
-		p.t.Fatal(err)
+		s.t.Fatal(err)
 	}
 	if method != http.MethodGet {
-		r.Header.Set("Origin", p.url)
+		r.Header.Set("Origin", s.url)
 	}
 	if change != nil {
 		change(r)
 	}
 	resp, err := http.DefaultClient.Do(r)
 	if err != nil {
-		p.t.Fatal(err)
+		s.t.Fatal(err)
 	}
 	defer resp.Body.Close() //nolint:errcheck // the body was read
 	text, err := io.ReadAll(resp.Body)
 	if err != nil && ctx.Err() == nil {
-		p.t.Fatal(err)
+		s.t.Fatal(err)
 	}
 	return resp.StatusCode, string(text)
 }
 
 // newLinkSecret makes a link and returns its secret, the part behind the #.
-func (p *testServer) newLinkSecret() string {
-	p.t.Helper()
-	link := p.newLoginLink(p.ipAddress)
+func (s *testServer) newLinkSecret() string {
+	s.t.Helper()
+	link := s.newLoginLink(s.ipAddress)
 	return link[strings.Index(link, "#")+1:]
 }
 
-func (p *testServer) login(secret string) (session string) {
-	p.t.Helper()
+func (s *testServer) login(secret string) (session string) {
+	s.t.Helper()
 	body, _ := json.Marshal(map[string]string{"secret": secret})
-	_, text := p.doRequest("POST", "/enter", string(body), nil)
+	_, text := s.doRequest("POST", "/enter", string(body), nil)
 	var out struct{ Session string }
 	if err := json.Unmarshal([]byte(text), &out); err != nil {
-		p.t.Fatal(err)
+		s.t.Fatal(err)
 	}
 	return out.Session
 }
@@ -395,12 +395,12 @@ func TestContentSecurityPolicy(t *testing.T) {
 }
 
 // sentSize returns how many bytes a browser receives for a file, and checks that they mean the file.
-func (p *testServer) sentSize(t *testing.T, name string, want []byte) int {
+func (s *testServer) sentSize(t *testing.T, name string, want []byte) int {
 	t.Helper()
 	if !strings.HasSuffix(name, ".js") {
 		return len(want)
 	}
-	request, err := http.NewRequestWithContext(t.Context(), http.MethodGet, strings.TrimSuffix(p.url, "/")+"/"+name, nil)
+	request, err := http.NewRequestWithContext(t.Context(), http.MethodGet, strings.TrimSuffix(s.url, "/")+"/"+name, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -210,14 +210,14 @@ func nameFromURL(url string) string {
 
 // mergeQuorumLoss replaces the problems of individual nodes with a single problem that describes the loss of quorum. downCount
 // is the number of nodes that are down.
-func (p *clusterView) mergeQuorumLoss(downCount int) {
+func (v *clusterView) mergeQuorumLoss(downCount int) {
 	all := problem{
 		Title: "The nodes have no quorum", Impact: "Until two nodes are up, new connections, stored messages and revocations all fail.",
 	}
 	if downCount > 0 {
-		all.Title = fmt.Sprintf("%d of %d nodes are down", downCount, len(p.Nodes))
+		all.Title = fmt.Sprintf("%d of %d nodes are down", downCount, len(v.Nodes))
 	}
-	for _, t := range p.Problems {
+	for _, t := range v.Problems {
 		if t.Warn && downCount > 0 {
 			continue // this node only waits for a quorum
 		}
@@ -232,7 +232,7 @@ func (p *clusterView) mergeQuorumLoss(downCount int) {
 	if len(all.Nodes) > 1 {
 		all.RunOn = strings.Join(all.Nodes, " and ")
 	}
-	p.Problems = []problem{all}
+	v.Problems = []problem{all}
 }
 
 // oneNodeDownImpact is the text that explains the consequence of losing one node.
@@ -301,9 +301,9 @@ func plural(n int, noun string) string {
 }
 
 // setSummary sets Summary and ShortSummary. reachable is the number of nodes that are not down.
-func (p *clusterView) setSummary(reachable int) {
+func (v *clusterView) setSummary(reachable int) {
 	var bad []nodeStatus
-	for _, s := range p.Nodes {
+	for _, s := range v.Nodes {
 		if !s.isHealthy() {
 			bad = append(bad, s)
 		}
@@ -314,24 +314,24 @@ func (p *clusterView) setSummary(reachable int) {
 	}
 	list := strings.Join(names, " and ")
 	switch {
-	case len(p.Nodes) == 0:
-		p.Summary = "Loading…"
-	case len(bad) == 0 && len(p.Nodes) == 1:
-		p.Summary = p.Nodes[0].Name + " is healthy."
+	case len(v.Nodes) == 0:
+		v.Summary = "Loading…"
+	case len(bad) == 0 && len(v.Nodes) == 1:
+		v.Summary = v.Nodes[0].Name + " is healthy."
 	case len(bad) == 0:
-		p.Summary = fmt.Sprintf("All %d nodes are healthy.", len(p.Nodes))
+		v.Summary = fmt.Sprintf("All %d nodes are healthy.", len(v.Nodes))
 	case reachable == 0:
-		p.Summary, p.ShortSummary = "No node answers.", "no answer"
-	case p.Down:
-		p.Summary, p.ShortSummary = "No quorum. The cluster fails closed.", "no quorum"
+		v.Summary, v.ShortSummary = "No node answers.", "no answer"
+	case v.Down:
+		v.Summary, v.ShortSummary = "No quorum. The cluster fails closed.", "no quorum"
 	case len(bad) > 1 && slices.ContainsFunc(bad, func(s nodeStatus) bool { return s.serving }):
-		p.Summary, p.ShortSummary = list+" have problems.", fmt.Sprint(len(bad), " faulty")
+		v.Summary, v.ShortSummary = list+" have problems.", fmt.Sprint(len(bad), " faulty")
 	case len(bad) > 1:
-		p.Summary, p.ShortSummary = list+" are out of service.", fmt.Sprint(len(bad), " down")
+		v.Summary, v.ShortSummary = list+" are out of service.", fmt.Sprint(len(bad), " down")
 	case bad[0].State == stateDown:
-		p.Summary, p.ShortSummary = list+" is down. The cluster is still available.", list+" down"
+		v.Summary, v.ShortSummary = list+" is down. The cluster is still available.", list+" down"
 	default:
-		p.Summary, p.ShortSummary = list+" is degraded.", list+" "+bad[0].Label
+		v.Summary, v.ShortSummary = list+" is degraded.", list+" "+bad[0].Label
 	}
 }
 
@@ -352,7 +352,7 @@ var certificatePurposes = map[string]string{"server": "users", "api": "API clien
 
 // setMetrics sets the certificates, disks and streams. It skips nodes that
 // are down, because nothing is known about them.
-func (p *clusterView) setMetrics(all []nodeReports, now time.Time) {
+func (v *clusterView) setMetrics(all []nodeReports, now time.Time) {
 	days := map[string]map[string]int{}
 	until := func(role, node string, at time.Time) {
 		if days[role] == nil {
@@ -361,7 +361,7 @@ func (p *clusterView) setMetrics(all []nodeReports, now time.Time) {
 		days[role][node] = int(at.Sub(now).Hours() / 24)
 	}
 	for i, n := range all {
-		if p.Nodes[i].State == stateDown {
+		if v.Nodes[i].State == stateDown {
 			continue
 		}
 		if n.health != nil && n.health.Until != nil {
@@ -373,7 +373,7 @@ func (p *clusterView) setMetrics(all []nodeReports, now time.Time) {
 		for _, c := range n.peerReport.Certificates {
 			until(c.Role, n.name, c.NotAfter)
 		}
-		p.Disks = append(p.Disks, diskUsage{n.name, n.peerReport.Space})
+		v.Disks = append(v.Disks, diskUsage{n.name, n.peerReport.Space})
 		for _, s := range n.peerReport.Streams {
 			f := streamUsage{Contents: s.Stream, Leader: n.name, WhenFull: "changes are refused", NodeStream: s}
 			if room, is := strings.CutPrefix(s.Stream, bus.RoomStream("")); is {
@@ -381,27 +381,27 @@ func (p *clusterView) setMetrics(all []nodeReports, now time.Time) {
 			} else if known, is := streamDescriptions[s.Stream]; is {
 				f.Contents, f.WhenFull = known[0], cmp.Or(known[1], f.WhenFull)
 			}
-			p.Streams = append(p.Streams, f)
+			v.Streams = append(v.Streams, f)
 		}
 	}
-	slices.SortFunc(p.Streams, func(a, b streamUsage) int {
+	slices.SortFunc(v.Streams, func(a, b streamUsage) int {
 		return cmp.Or(cmp.Compare(float64(b.Bytes)/float64(b.MaxBytes), float64(a.Bytes)/float64(a.MaxBytes)),
 			cmp.Compare(a.Contents, b.Contents))
 	})
-	p.Streams = p.Streams[:min(len(p.Streams), maxStreamsShown)]
+	v.Streams = v.Streams[:min(len(v.Streams), maxStreamsShown)]
 	next, first := "", 0
 	for _, role := range []string{"server", "api", "route"} {
 		if days[role] == nil {
 			continue
 		}
-		p.Certificates = append(p.Certificates, certificateExpiry{Purpose: certificatePurposes[role], Days: days[role]})
+		v.Certificates = append(v.Certificates, certificateExpiry{Purpose: certificatePurposes[role], Days: days[role]})
 		for node, d := range days[role] {
 			if next == "" || d < first || d == first && node < next {
 				next, first = node, d
 			}
 		}
 	}
-	if p.HealthyNote = "Nothing to do."; next != "" {
-		p.HealthyNote += fmt.Sprintf(" Next: a certificate of %s expires in %d days.", next, first)
+	if v.HealthyNote = "Nothing to do."; next != "" {
+		v.HealthyNote += fmt.Sprintf(" Next: a certificate of %s expires in %d days.", next, first)
 	}
 }

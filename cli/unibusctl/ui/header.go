@@ -39,24 +39,24 @@ type roomSummary struct {
 	Notification *notification `json:"called,omitempty"` // the latest notification
 }
 
-func (t *roomManager) isAdmin() bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.me != nil && t.me.Role == bus.Admin
+func (rm *roomManager) isAdmin() bool {
+	rm.mu.Lock()
+	defer rm.mu.Unlock()
+	return rm.me != nil && rm.me.Role == bus.Admin
 }
 
 // mayInspect reports whether the user may read what an admin reads.
-func (t *roomManager) mayInspect() bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.me != nil && t.me.Role.MayInspect()
+func (rm *roomManager) mayInspect() bool {
+	rm.mu.Lock()
+	defer rm.mu.Unlock()
+	return rm.me != nil && rm.me.Role.MayInspect()
 }
 
 // hasAccounts reports whether there may be application accounts that the user can see.
-func (t *roomManager) hasAccounts() bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.me != nil && (t.me.Role.MayInspect() || len(t.me.Grants) > 0)
+func (rm *roomManager) hasAccounts() bool {
+	rm.mu.Lock()
+	defer rm.mu.Unlock()
+	return rm.me != nil && (rm.me.Role.MayInspect() || len(rm.me.Grants) > 0)
 }
 
 // loadHeader returns the header data from cached state, without any request.

@@ -55,26 +55,26 @@ func newClusterMonitor(s *server) *clusterMonitor {
 }
 
 // setOpenTabs records the number of open browser tabs. The monitor polls only while there is at least one.
-func (w *clusterMonitor) setOpenTabs(pages int) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.openTabs == 0 && pages > 0 {
-		w.opened.notify()
+func (m *clusterMonitor) setOpenTabs(pages int) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.openTabs == 0 && pages > 0 {
+		m.opened.notify()
 	}
-	w.openTabs = pages
+	m.openTabs = pages
 }
 
-func (w *clusterMonitor) run(ctx context.Context) {
+func (m *clusterMonitor) run(ctx context.Context) {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
 	for {
-		wake := w.opened.changed()
-		w.mu.Lock()
-		hasViewers := w.openTabs > 0
-		w.mu.Unlock()
+		wake := m.opened.changed()
+		m.mu.Lock()
+		hasViewers := m.openTabs > 0
+		m.mu.Unlock()
 		if hasViewers {
-			w.pollHealth(ctx)
-			w.pollBackup(ctx)
+			m.pollHealth(ctx)
+			m.pollBackup(ctx)
 		}
 		select {
 		case <-wake:
@@ -87,102 +87,102 @@ func (w *clusterMonitor) run(ctx context.Context) {
 
 // pollHealth asks all nodes for their health, and, if the user is an admin, one node for
 // its view of the cluster.
-func (w *clusterMonitor) pollHealth(ctx context.Context) {
+func (m *clusterMonitor) pollHealth(ctx context.Context) {
 	var cluster *bus.Cluster
 	var both sync.WaitGroup
-	if w.server.manager.mayInspect() {
+	if m.server.manager.mayInspect() {
 		both.Go(func() {
 			ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 			defer cancel()
-			if c, err := w.server.API.Cluster(ctx); err == nil {
-				if w.server.RewriteHints != nil {
-					w.server.RewriteHints(&c)
+			if c, err := m.server.API.Cluster(ctx); err == nil {
+				if m.server.RewriteHints != nil {
+					m.server.RewriteHints(&c)
 				}
 				cluster = &c
 			}
 		})
 	}
-	health, err := w.server.Reach.Health(ctx)
+	health, err := m.server.Reach.Health(ctx)
 	both.Wait()
 	if err != nil || ctx.Err() != nil {
 		return // cannot happen: the command has read the same settings
 	}
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	switch now := w.server.now(); {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	switch now := m.server.now(); {
 	case cluster != nil:
-		w.clusterAt = now
-	case now.Sub(w.clusterAt) < clusterReportTTL: // after a node dies, the others need a moment to answer
-		cluster = w.cluster
+		m.clusterAt = now
+	case now.Sub(m.clusterAt) < clusterReportTTL: // after a node dies, the others need a moment to answer
+		cluster = m.cluster
 	}
-	w.health, w.cluster = health, cluster
+	m.health, m.cluster = health, cluster
 	for i, h := range health {
-		health[i].Node = w.server.prefs.nodeName(h.URL, h.Node)
+		health[i].Node = m.server.prefs.nodeName(h.URL, h.Node)
 	}
 	if cluster != nil {
 		nodes.NameSilent(health, cluster.Nodes)
 	}
-	view := buildClusterView(health, cluster, w.server.now(), w.local)
+	view := buildClusterView(health, cluster, m.server.now(), m.local)
 	if cluster != nil {
 		view.Upgrade, view.UpgradeCommand = pendingUpgrade(cluster)
 	}
 	for i, s := range view.Nodes {
-		was, before := w.lastChange[s.Name]
+		was, before := m.lastChange[s.Name]
 		if !before || was.healthy != s.isHealthy() {
 			was = healthChange{healthy: s.isHealthy()}
 			if before {
-				was.at = w.server.now()
+				was.at = m.server.now()
 			}
-			w.lastChange[s.Name] = was
+			m.lastChange[s.Name] = was
 		}
 		if !s.isHealthy() && !was.at.IsZero() {
 			view.Nodes[i].Since = &was.at
 		}
 	}
 	if cluster != nil {
-		view.Backup = w.backup
+		view.Backup = m.backup
 	}
-	if view.Rates = w.view.Rates; cluster != nil && w.server.now().Sub(w.clusterAt) < rateInterval {
-		view.Rates = view.Rates.withReport(cluster, w.server.now())
+	if view.Rates = m.view.Rates; cluster != nil && m.server.now().Sub(m.clusterAt) < rateInterval {
+		view.Rates = view.Rates.withReport(cluster, m.server.now())
 	}
-	w.view = view
-	w.server.dataChanged.notify()
+	m.view = view
+	m.server.dataChanged.notify()
 }
 
 // pollBackup fetches the time of the latest backup, at most once a minute. It requires storage level 7 or later, from which
 // backups are recorded in the audit log.
-func (w *clusterMonitor) pollBackup(ctx context.Context) {
-	w.mu.Lock()
-	due := w.cluster != nil && w.cluster.Level >= 7 && w.server.now().Sub(w.backupPolledAt) >= time.Minute
+func (m *clusterMonitor) pollBackup(ctx context.Context) {
+	m.mu.Lock()
+	due := m.cluster != nil && m.cluster.Level >= 7 && m.server.now().Sub(m.backupPolledAt) >= time.Minute
 	if due {
-		w.backupPolledAt = w.server.now()
+		m.backupPolledAt = m.server.now()
 	}
-	w.mu.Unlock()
+	m.mu.Unlock()
 	if !due {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	last, _, err := w.server.API.Audit(ctx, bus.AuditQuery{Action: admin.BackupCreate, Result: "ok", Newest: true, Limit: 1})
+	last, _, err := m.server.API.Audit(ctx, bus.AuditQuery{Action: admin.BackupCreate, Result: "ok", Newest: true, Limit: 1})
 	if err != nil {
 		return // keep the previous result
 	}
 	s := &backupInfo{Overdue: true}
 	if len(last) > 0 {
 		s = &backupInfo{
-			At: last[0].At, Overdue: w.server.now().Sub(last[0].At) > maxBackupAge, Detail: term.Printable(last[0].Detail),
+			At: last[0].At, Overdue: m.server.now().Sub(last[0].At) > maxBackupAge, Detail: term.Printable(last[0].Detail),
 		}
 	}
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.backup = s
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.backup = s
 }
 
 // currentView returns the result of the latest poll.
-func (w *clusterMonitor) currentView() clusterView {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.view
+func (m *clusterMonitor) currentView() clusterView {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.view
 }
 
 // connectedUser is a user who is connected to a node.
@@ -193,18 +193,18 @@ type connectedUser struct {
 }
 
 // usersByNode returns who is connected to each node, each user once per node.
-func (w *clusterMonitor) usersByNode(all []bus.ConnectionInfo) map[string][]connectedUser {
-	w.mu.Lock()
-	defer w.mu.Unlock()
+func (m *clusterMonitor) usersByNode(all []bus.ConnectionInfo) map[string][]connectedUser {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	gone := map[string]bool{}
-	for _, s := range w.view.Nodes {
+	for _, s := range m.view.Nodes {
 		gone[s.Name] = s.State == stateDown
 	}
 	out := map[string][]connectedUser{}
 	for _, c := range all {
-		g := connectedUser{Name: cmp.Or(string(c.Handle), c.NKey[:8]), Moved: gone[w.lastNodeByUser[c.SignPub]], isMachine: c.Machine}
+		g := connectedUser{Name: cmp.Or(string(c.Handle), c.NKey[:8]), Moved: gone[m.lastNodeByUser[c.SignPub]], isMachine: c.Machine}
 		if !g.Moved {
-			w.lastNodeByUser[c.SignPub] = c.Server
+			m.lastNodeByUser[c.SignPub] = c.Server
 		}
 		if !slices.ContainsFunc(out[c.Server], func(o connectedUser) bool { return o.Name == g.Name }) {
 			out[c.Server] = append(out[c.Server], g)

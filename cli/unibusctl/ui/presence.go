@@ -13,10 +13,10 @@ type presenceSection struct {
 	Silent  []string                      `json:"silent"`
 }
 
-func (t *roomManager) isOwner(id bus.RoomID) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.me != nil && slices.ContainsFunc(t.me.Rooms, func(g bus.RoomGrant) bool { return g.Room == id && g.Role == bus.Owner })
+func (rm *roomManager) isOwner(id bus.RoomID) bool {
+	rm.mu.Lock()
+	defer rm.mu.Unlock()
+	return rm.me != nil && slices.ContainsFunc(rm.me.Rooms, func(g bus.RoomGrant) bool { return g.Room == id && g.Role == bus.Owner })
 }
 
 // loadPresence returns the presence of a room's members. It is empty if the user is no owner, or the cluster is too old.

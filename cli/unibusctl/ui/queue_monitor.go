@@ -74,13 +74,13 @@ func addSample(history []queueSample, q bus.QueueStatus, now time.Time) []queueS
 }
 
 // queueRooms returns the rooms whose queues the user may see.
-func (t *roomManager) queueRooms() ([]bus.RoomGrant, error) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.me == nil {
+func (rm *roomManager) queueRooms() ([]bus.RoomGrant, error) {
+	rm.mu.Lock()
+	defer rm.mu.Unlock()
+	if rm.me == nil {
 		return nil, bus.E(bus.Unavailable, "your rooms are not known yet")
 	}
-	return slices.DeleteFunc(slices.Clone(t.me.Rooms), func(g bus.RoomGrant) bool { return !g.Durable || g.Topics != nil }), nil
+	return slices.DeleteFunc(slices.Clone(rm.me.Rooms), func(g bus.RoomGrant) bool { return !g.Durable || g.Topics != nil }), nil
 }
 
 // poll reads the rooms that are due, and returns what is known of all. A room that was never read is missing.

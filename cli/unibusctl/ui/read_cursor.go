@@ -13,25 +13,25 @@ import (
 
 // recordMissed stores the latest reason why messages of a room were missed, for display in the web UI. The room need not be
 // subscribed yet.
-func (t *roomManager) recordMissed(id bus.RoomID, why error) {
-	t.mu.Lock()
-	t.missed[id] = why.Error()
-	t.mu.Unlock()
-	t.server.dataChanged.notify()
+func (rm *roomManager) recordMissed(id bus.RoomID, why error) {
+	rm.mu.Lock()
+	rm.missed[id] = why.Error()
+	rm.mu.Unlock()
+	rm.server.dataChanged.notify()
 }
 
 // resubscribe drops a room's subscription and cached state, so that syncRooms subscribes to it afresh. It is needed after the
 // room is restored from a backup: sequence numbers are then reused, so open tabs and the alert state would mistake new
 // messages for duplicates.
-func (t *roomManager) resubscribe(id bus.RoomID) {
-	t.mu.Lock()
-	r := t.rooms[id]
-	delete(t.rooms, id)
-	t.mu.Unlock()
+func (rm *roomManager) resubscribe(id bus.RoomID) {
+	rm.mu.Lock()
+	r := rm.rooms[id]
+	delete(rm.rooms, id)
+	rm.mu.Unlock()
 	if r != nil {
 		r.sub.Unsubscribe()
 	}
-	t.syncNeeded.notify()
+	rm.syncNeeded.notify()
 }
 
 // observeTimeLocked advances r.newestAt to at, the timestamp of a stored message that the web UI may show. The caller must
@@ -45,8 +45,8 @@ func (r *room) observeTimeLocked(at time.Time) {
 // readCursor returns the sequence number of the newest message that the user has read in a durable room. last and lastAt
 // describe the room's newest message. If the room was restored from a backup, the cursor is moved back to before the messages
 // that have arrived since.
-func (t *roomManager) readCursor(ctx context.Context, id bus.RoomID, last uint64, lastAt time.Time) (uint64, error) {
-	prefs := t.server.prefs
+func (rm *roomManager) readCursor(ctx context.Context, id bus.RoomID, last uint64, lastAt time.Time) (uint64, error) {
+	prefs := rm.server.prefs
 	read, known := prefs.readSeq(id)
 	if !known {
 		prefs.advance(id, last, lastAt)
@@ -54,7 +54,7 @@ func (t *roomManager) readCursor(ctx context.Context, id bus.RoomID, last uint64
 	}
 	back, at := min(read, last), prefs.readTime(id)
 	if !at.IsZero() {
-		newer, _, err := t.server.API.Messages(ctx, id, client.MessageQuery{Since: at.Add(1), Limit: 1})
+		newer, _, err := rm.server.API.Messages(ctx, id, client.MessageQuery{Since: at.Add(1), Limit: 1})
 		if err != nil {
 			return 0, err
 		}
@@ -64,7 +64,7 @@ func (t *roomManager) readCursor(ctx context.Context, id bus.RoomID, last uint64
 	}
 	if back < read {
 		prefs.rewind(id, back)
-		t.recordMissed(id, bus.E(bus.Conflict, "an older state of room %s was restored: newer messages are lost", id))
+		rm.recordMissed(id, bus.E(bus.Conflict, "an older state of room %s was restored: newer messages are lost", id))
 	}
 	return back, nil
 }

@@ -120,49 +120,49 @@ func newRoomManager(s *server) *roomManager {
 
 // run connects to the bus and stays subscribed to the user's rooms until ctx ends.
 // It returns an error if the identity is permanently rejected.
-func (t *roomManager) run(ctx context.Context, cfg client.DialConfig) error {
+func (rm *roomManager) run(ctx context.Context, cfg client.DialConfig) error {
 	ctx, end := context.WithCancelCause(ctx)
 	cfg.OnStatus = func(s client.Status) {
-		t.mu.Lock()
-		t.status, t.statusChangedAt = s, t.server.now()
-		t.mu.Unlock()
-		t.server.dataChanged.notify()
-		t.syncNeeded.notify()
+		rm.mu.Lock()
+		rm.status, rm.statusChangedAt = s, rm.server.now()
+		rm.mu.Unlock()
+		rm.server.dataChanged.notify()
+		rm.syncNeeded.notify()
 		if s == client.Revoked {
 			end(messaging.RevokedError())
 		}
 	}
-	cfg.OnRooms = func([]bus.RoomGrant) { t.server.accessChanged.notify(); t.syncNeeded.notify() }
-	cfg.OnInvited = func(bus.RoomInvitation) { t.syncNeeded.notify() }
+	cfg.OnRooms = func([]bus.RoomGrant) { rm.server.accessChanged.notify(); rm.syncNeeded.notify() }
+	cfg.OnInvited = func(bus.RoomInvitation) { rm.syncNeeded.notify() }
 	cfg.OnMissed = func(id bus.RoomID, why error) {
-		if t.recordMissed(id, why); bus.CodeOf(why) == bus.Conflict {
-			t.resubscribe(id)
+		if rm.recordMissed(id, why); bus.CodeOf(why) == bus.Conflict {
+			rm.resubscribe(id)
 		}
 	}
 	var dialling sync.WaitGroup
 	defer dialling.Wait()
 	defer end(nil)
-	dialling.Go(func() { t.processPending(ctx) })
-	dialling.Go(func() { t.replayOlderAlerts(ctx) })
+	dialling.Go(func() { rm.processPending(ctx) })
+	dialling.Go(func() { rm.replayOlderAlerts(ctx) })
 	dialling.Go(func() {
 		conn, err := client.Dial(ctx, cfg)
 		if err != nil {
 			end(err)
 			return
 		}
-		t.mu.Lock()
-		t.conn = conn
-		t.mu.Unlock()
-		t.syncNeeded.notify()
+		rm.mu.Lock()
+		rm.conn = conn
+		rm.mu.Unlock()
+		rm.syncNeeded.notify()
 		<-ctx.Done()
 		conn.Close()
 	})
 	tick := time.NewTicker(roomSyncInterval)
 	defer tick.Stop()
 	for {
-		wake := t.syncNeeded.changed()
-		if t.syncRooms(ctx) {
-			end(bus.E(bus.Unauthenticated, "the servers deny you access").WithHint("ask an admin: unibusctl user show %s", t.server.API.Key()))
+		wake := rm.syncNeeded.changed()
+		if rm.syncRooms(ctx) {
+			end(bus.E(bus.Unauthenticated, "the servers deny you access").WithHint("ask an admin: unibusctl user show %s", rm.server.API.Key()))
 		}
 		select {
 		case <-wake:
@@ -179,22 +179,22 @@ func (t *roomManager) run(ctx context.Context, cfg client.DialConfig) error {
 // syncRooms fetches the user and their rooms from the API, and subscribes to any new rooms. It returns true if both the API
 // and the NATS servers reject the user. For a user who was not connected when their key was revoked, that is the only sign of
 // the revocation.
-func (t *roomManager) syncRooms(ctx context.Context) (rejected bool) {
+func (rm *roomManager) syncRooms(ctx context.Context) (rejected bool) {
 	reqCtx, cancel := context.WithTimeout(ctx, requestTimeout)
-	me, err := t.server.API.Me(reqCtx)
+	me, err := rm.server.API.Me(reqCtx)
 	cancel()
-	t.mu.Lock()
-	if t.meErr = err; err == nil {
-		t.me = &me
+	rm.mu.Lock()
+	if rm.meErr = err; err == nil {
+		rm.me = &me
 	}
-	conn, refused := t.conn, t.status == client.Refused
-	t.mu.Unlock()
-	t.server.dataChanged.notify()
+	conn, refused := rm.conn, rm.status == client.Refused
+	rm.mu.Unlock()
+	rm.server.dataChanged.notify()
 	if err != nil || conn == nil {
 		return refused && bus.CodeOf(err) == bus.Unauthenticated
 	}
-	t.unsubscribeLeftRooms(me.Rooms)
-	defer t.roomAdded.notify() // at the end, so that old alerts do not delay the rooms themselves
+	rm.unsubscribeLeftRooms(me.Rooms)
+	defer rm.roomAdded.notify() // at the end, so that old alerts do not delay the rooms themselves
 	var all sync.WaitGroup
 	defer all.Wait()
 	semaphore := make(chan struct{}, maxParallelRooms)
@@ -202,7 +202,7 @@ func (t *roomManager) syncRooms(ctx context.Context) (rejected bool) {
 		select {
 		case semaphore <- struct{}{}:
 			all.Go(func() {
-				t.subscribe(ctx, conn, g)
+				rm.subscribe(ctx, conn, g)
 				<-semaphore
 			})
 		case <-ctx.Done():
@@ -213,19 +213,19 @@ func (t *roomManager) syncRooms(ctx context.Context) (rejected bool) {
 }
 
 // unsubscribeLeftRooms unsubscribes from the rooms that are not in grants.
-func (t *roomManager) unsubscribeLeftRooms(grants []bus.RoomGrant) {
+func (rm *roomManager) unsubscribeLeftRooms(grants []bus.RoomGrant) {
 	var gone []*client.RoomSubscription
-	t.mu.Lock()
-	for id, r := range t.rooms {
+	rm.mu.Lock()
+	for id, r := range rm.rooms {
 		if !slices.ContainsFunc(grants, func(g bus.RoomGrant) bool { return g.Room == id }) {
 			gone = append(gone, r.sub)
-			delete(t.rooms, id)
+			delete(rm.rooms, id)
 		}
 	}
-	maps.DeleteFunc(t.missed, func(id bus.RoomID, _ string) bool {
+	maps.DeleteFunc(rm.missed, func(id bus.RoomID, _ string) bool {
 		return !slices.ContainsFunc(grants, func(g bus.RoomGrant) bool { return g.Room == id })
 	})
-	t.mu.Unlock()
+	rm.mu.Unlock()
 	for _, h := range gone {
 		h.Unsubscribe()
 	}
@@ -233,10 +233,10 @@ func (t *roomManager) unsubscribeLeftRooms(grants []bus.RoomGrant) {
 
 // subscribe subscribes to a room, unless it is subscribed already, and counts the unread
 // messages. If it fails, the next syncRooms tries again.
-func (t *roomManager) subscribe(ctx context.Context, conn *client.Conn, g bus.RoomGrant) {
-	t.mu.Lock()
-	_, subscribed := t.rooms[g.Room]
-	t.mu.Unlock()
+func (rm *roomManager) subscribe(ctx context.Context, conn *client.Conn, g bus.RoomGrant) {
+	rm.mu.Lock()
+	_, subscribed := rm.rooms[g.Room]
+	rm.mu.Unlock()
 	if subscribed {
 		return
 	}
@@ -250,38 +250,38 @@ func (t *roomManager) subscribe(ctx context.Context, conn *client.Conn, g bus.Ro
 		Room: c, members: map[bus.UserKey]bus.MemberInfo{bus.SystemKey(): {Handle: bus.SystemHandle}},
 		lookedUpAt: map[bus.UserKey]time.Time{},
 	}
-	sub, err := c.Subscribe(ctx, client.SubscribeOptions{OnHidden: func(seq uint64) { t.handleDeleted(r, seq) }},
-		func(m client.Message) { t.handleMessage(r, m) })
+	sub, err := c.Subscribe(ctx, client.SubscribeOptions{OnHidden: func(seq uint64) { rm.handleDeleted(r, seq) }},
+		func(m client.Message) { rm.handleMessage(r, m) })
 	if err != nil {
 		return
 	}
 	if c.Durable() { // after subscribing, so that no message falls between backlog and subscription
-		if err = t.loadBacklog(ctx, r); err != nil {
+		if err = rm.loadBacklog(ctx, r); err != nil {
 			sub.Unsubscribe()
-			t.mu.Lock()
-			t.backlogErrs[g.Room] = err
-			t.mu.Unlock()
+			rm.mu.Lock()
+			rm.backlogErrs[g.Room] = err
+			rm.mu.Unlock()
 			return
 		}
 	}
-	t.mu.Lock()
-	delete(t.backlogErrs, g.Room)
+	rm.mu.Lock()
+	delete(rm.backlogErrs, g.Room)
 	r.sub = sub
-	t.rooms[g.Room] = r // not earlier: a page could read the history before the subscription begins
-	t.mu.Unlock()
-	t.pendingAdded.notify()
-	t.server.dataChanged.notify()
+	rm.rooms[g.Room] = r // not earlier: a page could read the history before the subscription begins
+	rm.mu.Unlock()
+	rm.pendingAdded.notify()
+	rm.server.dataChanged.notify()
 }
 
 // handleMessage adds a received message to the room's cache, and notifies the open tabs.
-func (t *roomManager) handleMessage(r *room, m client.Message) {
-	t.mu.Lock()
-	defer t.server.dataChanged.notify()
-	defer t.mu.Unlock()
+func (rm *roomManager) handleMessage(r *room, m client.Message) {
+	rm.mu.Lock()
+	defer rm.server.dataChanged.notify()
+	defer rm.mu.Unlock()
 	r.received++
 	r.observeTimeLocked(m.Time)
-	shown := t.convertMessage(m)
-	shown.Index, shown.Late = r.received, m.Seq > 0 && (t.status == client.Disconnected || m.Time.Before(t.statusChangedAt))
+	shown := rm.convertMessage(m)
+	shown.Index, shown.Late = r.received, m.Seq > 0 && (rm.status == client.Disconnected || m.Time.Before(rm.statusChangedAt))
 	r.recent, r.recentBytes = append(r.recent, shown), r.recentBytes+len(shown.Text)
 	for len(r.recent) > maxCachedMessages || r.recentBytes > maxCachedBytes && len(r.recent) > 1 {
 		r.recentBytes -= len(r.recent[0].Text)
@@ -293,18 +293,18 @@ func (t *roomManager) handleMessage(r *room, m client.Message) {
 			r.untrackedUnread, r.unreadPositions = r.untrackedUnread+1, r.unreadPositions[1:]
 		}
 	}
-	mentioned := !shown.Mine && t.me != nil && mentions(shown.Text, string(t.me.Handle))
+	mentioned := !shown.Mine && rm.me != nil && mentions(shown.Text, string(rm.me.Handle))
 	if mentioned || r.Durable() && alerts.IsRelevant(m.Topic, r.members[m.Sender]) {
 		r.pending = append(r.pending, pendingMessage{m, shown.position(), mentioned})
-		t.pendingAdded.notify()
+		rm.pendingAdded.notify()
 	}
 }
 
 // handleDeleted drops the text of a deleted message, and notifies the open tabs.
-func (t *roomManager) handleDeleted(r *room, seq uint64) {
-	t.mu.Lock()
-	defer t.server.dataChanged.notify()
-	defer t.mu.Unlock()
+func (rm *roomManager) handleDeleted(r *room, seq uint64) {
+	rm.mu.Lock()
+	defer rm.server.dataChanged.notify()
+	defer rm.mu.Unlock()
 	r.deleted = append(r.deleted, seq)
 	r.alertState.Remove(seq)
 	r.lastPage = slices.DeleteFunc(r.lastPage, func(m message) bool { return m.Seq == seq })
@@ -323,22 +323,22 @@ func (t *roomManager) handleDeleted(r *room, seq uint64) {
 
 // deletedSince returns the sequence numbers of the room's messages whose deletion this process has seen, skipping the first n
 // deletions.
-func (t *roomManager) deletedSince(r *room, n int) []uint64 {
-	t.mu.Lock()
-	defer t.mu.Unlock()
+func (rm *roomManager) deletedSince(r *room, n int) []uint64 {
+	rm.mu.Lock()
+	defer rm.mu.Unlock()
 	return slices.Clone(r.deleted[min(n, len(r.deleted)):])
 }
 
 // convertMessage converts m to the form that is sent to the browser. It leaves the sender's name unset.
-func (t *roomManager) convertMessage(m client.Message) message {
+func (rm *roomManager) convertMessage(m client.Message) message {
 	body, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
 	s := message{
-		Seq: m.Seq, At: m.Time, sender: m.Sender, SenderKey: m.Sender.NKey(), Mine: m.Sender == t.server.API.Key(),
+		Seq: m.Seq, At: m.Time, sender: m.Sender, SenderKey: m.Sender.NKey(), Mine: m.Sender == rm.server.API.Key(),
 		Topic: m.Topic, Size: len(body), Complete: len(body) <= maxTextBytes, Alerts: alertsInMessage(m),
 		FromNodes: m.Sender == bus.SystemKey(), Order: m.Header.Get(bus.OrderHeader), headers: listHeaders(m.Header),
 	}
 	if s.At.IsZero() {
-		s.At = t.server.now()
+		s.At = rm.server.now()
 	}
 	text := body[:min(len(body), maxTextBytes)]
 	if !s.Complete { // the cut may be within a character
@@ -354,16 +354,16 @@ func (t *roomManager) convertMessage(m client.Message) message {
 
 // findRoom returns a subscribed room. It returns a bus.NotFound error if the user is not a member, and a bus.Unavailable error
 // if the room is not subscribed yet.
-func (t *roomManager) findRoom(id bus.RoomID) (*room, error) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if r := t.rooms[id]; r != nil {
+func (rm *roomManager) findRoom(id bus.RoomID) (*room, error) {
+	rm.mu.Lock()
+	defer rm.mu.Unlock()
+	if r := rm.rooms[id]; r != nil {
 		return r, nil
 	}
-	if t.me != nil && !slices.ContainsFunc(t.me.Rooms, func(g bus.RoomGrant) bool { return g.Room == id }) {
+	if rm.me != nil && !slices.ContainsFunc(rm.me.Rooms, func(g bus.RoomGrant) bool { return g.Room == id }) {
 		return nil, bus.E(bus.NotFound, "you are in no room %s", id)
 	}
-	if why := new(bus.Error); errors.As(t.backlogErrs[id], &why) {
+	if why := new(bus.Error); errors.As(rm.backlogErrs[id], &why) {
 		e := bus.E(bus.Unavailable, "room %s is not available yet: %w", id, why)
 		e.Hint = why.Hint
 		return nil, e
@@ -372,10 +372,10 @@ func (t *roomManager) findRoom(id bus.RoomID) (*room, error) {
 }
 
 // awaitRoom is like findRoom, but waits until a new room is subscribed, or ctx ends.
-func (t *roomManager) awaitRoom(ctx context.Context, id bus.RoomID) (*room, error) {
+func (rm *roomManager) awaitRoom(ctx context.Context, id bus.RoomID) (*room, error) {
 	for {
-		wake := t.server.dataChanged.changed()
-		r, err := t.findRoom(id)
+		wake := rm.server.dataChanged.changed()
+		r, err := rm.findRoom(id)
 		if bus.CodeOf(err) != bus.Unavailable {
 			return r, err
 		}
@@ -389,21 +389,21 @@ func (t *roomManager) awaitRoom(ctx context.Context, id bus.RoomID) (*room, erro
 
 // awaitJoinedRoom waits up to five seconds until a room that the user has just joined is
 // subscribed, so that the page can show it at once.
-func (t *roomManager) awaitJoinedRoom(ctx context.Context, id bus.RoomID) {
+func (rm *roomManager) awaitJoinedRoom(ctx context.Context, id bus.RoomID) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	again := time.NewTicker(500 * time.Millisecond)
 	defer again.Stop()
-	t.syncNeeded.notify()
+	rm.syncNeeded.notify()
 	for {
-		wake := t.server.dataChanged.changed()
-		if _, err := t.findRoom(id); err == nil {
+		wake := rm.server.dataChanged.changed()
+		if _, err := rm.findRoom(id); err == nil {
 			return
 		}
 		select {
 		case <-wake:
 		case <-again.C:
-			t.syncNeeded.notify()
+			rm.syncNeeded.notify()
 		case <-ctx.Done():
 			return
 		}
@@ -412,18 +412,18 @@ func (t *roomManager) awaitJoinedRoom(ctx context.Context, id bus.RoomID) {
 
 // messagesSince returns the room's messages after the first n that this process received. gap is true if some of them are no
 // longer cached. missed is the latest reason why messages were missed, if any.
-func (t *roomManager) messagesSince(r *room, n uint64) (messages []message, gap bool, missed string) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
+func (rm *roomManager) messagesSince(r *room, n uint64) (messages []message, gap bool, missed string) {
+	rm.mu.Lock()
+	defer rm.mu.Unlock()
 	first := r.received - uint64(len(r.recent)) + 1
 	gap = n+1 < first
-	return append([]message{}, r.recent[min(max(n+1, first)-first, uint64(len(r.recent))):]...), gap, t.missed[r.ID()]
+	return append([]message{}, r.recent[min(max(n+1, first)-first, uint64(len(r.recent))):]...), gap, rm.missed[r.ID()]
 }
 
 // cachedHistory returns the newest messages of a durable room that this process has, without a request.
-func (t *roomManager) cachedHistory(r *room) []message {
-	t.mu.Lock()
-	defer t.mu.Unlock()
+func (rm *roomManager) cachedHistory(r *room) []message {
+	rm.mu.Lock()
+	defer rm.mu.Unlock()
 	all := slices.DeleteFunc(slices.Concat(r.lastPage, r.recent), func(m message) bool { return slices.Contains(r.deleted, m.Seq) })
 	slices.SortStableFunc(all, func(a, b message) int { return cmp.Compare(a.Seq, b.Seq) })
 	all = slices.CompactFunc(all, func(a, b message) bool { return a.Seq == b.Seq })
@@ -435,7 +435,7 @@ func (t *roomManager) cachedHistory(r *room) []message {
 
 // loadHistory reads one page of a durable room's messages that precede sequence number before, or the newest page if before is
 // 0. more is true if there may be older messages. Each sender's messages are in the order in which they were sent.
-func (t *roomManager) loadHistory(ctx context.Context, r *room, before uint64) (page []message, more bool, err error) {
+func (rm *roomManager) loadHistory(ctx context.Context, r *room, before uint64) (page []message, more bool, err error) {
 	var found []client.Message
 	if before == 0 {
 		found, err = r.History(ctx, client.MessageQuery{Newest: true, Limit: pageSize})
@@ -456,15 +456,15 @@ func (t *roomManager) loadHistory(ctx context.Context, r *room, before uint64) (
 	}
 	page = []message{}
 	for _, m := range client.Ordered(found) {
-		page = append(page, t.convertMessage(m))
+		page = append(page, rm.convertMessage(m))
 	}
-	t.setSenderNames(ctx, r, page)
+	rm.setSenderNames(ctx, r, page)
 	return page, more, nil
 }
 
 // loadAround reads one page of a durable room's messages, starting after sequence number position minus before. hasNewer is
 // true if there may be newer messages.
-func (t *roomManager) loadAround(ctx context.Context, r *room, position, before uint64) (page []message, hasNewer bool, err error) {
+func (rm *roomManager) loadAround(ctx context.Context, r *room, position, before uint64) (page []message, hasNewer bool, err error) {
 	after := position - min(position, before)
 	found, err := r.History(ctx, client.MessageQuery{After: after, Limit: pageSize})
 	if err != nil {
@@ -472,9 +472,9 @@ func (t *roomManager) loadAround(ctx context.Context, r *room, position, before 
 	}
 	page = []message{}
 	for _, m := range client.Ordered(found) {
-		page = append(page, t.convertMessage(m))
+		page = append(page, rm.convertMessage(m))
 	}
-	t.setSenderNames(ctx, r, page)
+	rm.setSenderNames(ctx, r, page)
 	if n := len(found); n > 0 && n < pageSize { // a page also ends at a size, and lacks what cannot be decrypted
 		found, err = r.History(ctx, client.MessageQuery{After: found[n-1].Seq, Limit: 1})
 	}
@@ -511,12 +511,12 @@ func readBefore(ctx context.Context, r *client.Room, before uint64) (found []cli
 }
 
 // setSenderNames fills in SenderName in each message, including for senders who have left the room.
-func (t *roomManager) setSenderNames(ctx context.Context, r *room, messages []message) {
+func (rm *roomManager) setSenderNames(ctx context.Context, r *room, messages []message) {
 	for _, m := range messages {
-		t.resolveSender(ctx, r, m.sender)
+		rm.resolveSender(ctx, r, m.sender)
 	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
+	rm.mu.Lock()
+	defer rm.mu.Unlock()
 	for i, m := range messages {
 		r.observeTimeLocked(m.At)
 		messages[i].SenderName = cmp.Or(r.members[m.sender].DisplayName(), m.SenderKey[:8]) // the handle is not known
@@ -525,42 +525,42 @@ func (t *roomManager) setSenderNames(ctx context.Context, r *room, messages []me
 
 // resolveSender reloads the room's members if sender is unknown, at most once every five seconds for each sender. If the limit
 // were per room, the second of two new members would stay unnamed, and their alert acknowledgements would be ignored.
-func (t *roomManager) resolveSender(ctx context.Context, r *room, sender bus.UserKey) {
-	t.mu.Lock()
+func (rm *roomManager) resolveSender(ctx context.Context, r *room, sender bus.UserKey) {
+	rm.mu.Lock()
 	_, known := r.members[sender]
-	t.mu.Unlock()
+	rm.mu.Unlock()
 	if known {
 		return
 	}
 	r.lookupMu.Lock()
 	defer r.lookupMu.Unlock()
-	if t.server.now().Sub(r.lookedUpAt[sender]) > 5*time.Second {
-		t.loadMembers(ctx, r)
-		r.lookedUpAt[sender] = t.server.now()
+	if rm.server.now().Sub(r.lookedUpAt[sender]) > 5*time.Second {
+		rm.loadMembers(ctx, r)
+		r.lookedUpAt[sender] = rm.server.now()
 	}
 }
 
 // loadMembers fetches and caches the room's members.
-func (t *roomManager) loadMembers(ctx context.Context, r *room) {
+func (rm *roomManager) loadMembers(ctx context.Context, r *room) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	if members, err := t.server.API.Members(ctx, r.ID(), true); err == nil {
-		t.cacheMembers(r, members)
+	if members, err := rm.server.API.Members(ctx, r.ID(), true); err == nil {
+		rm.cacheMembers(r, members)
 	}
 }
 
 // cacheMembers adds members to the room's cache, which maps sender keys to members.
-func (t *roomManager) cacheMembers(r *room, members []bus.MemberInfo) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
+func (rm *roomManager) cacheMembers(r *room, members []bus.MemberInfo) {
+	rm.mu.Lock()
+	defer rm.mu.Unlock()
 	for _, m := range members {
 		r.members[m.SignPub] = m
 	}
 }
 
 // markRead records that the user has read a room up to a position.
-func (t *roomManager) markRead(r *room, position uint64) {
-	t.mu.Lock()
+func (rm *roomManager) markRead(r *room, position uint64) {
+	rm.mu.Lock()
 	if position > r.readCursor {
 		if r.untrackedUnread -= int(position - r.readCursor); r.untrackedUnread < 0 || len(r.unreadPositions) > 0 && position >= slices.Min(r.unreadPositions) { //nolint:gosec // no room has so many
 			r.untrackedUnread = 0
@@ -569,18 +569,18 @@ func (t *roomManager) markRead(r *room, position uint64) {
 		r.unreadPositions = slices.DeleteFunc(r.unreadPositions, func(n uint64) bool { return n <= position })
 	}
 	at := r.newestAt
-	t.mu.Unlock()
+	rm.mu.Unlock()
 	if r.Durable() {
-		t.server.prefs.advance(r.ID(), position, at)
+		rm.server.prefs.advance(r.ID(), position, at)
 	}
-	t.server.dataChanged.notify()
+	rm.server.dataChanged.notify()
 }
 
 // readState returns the number of messages received, the read cursor, and the position of the first unread
 // message, or 0 if there is none.
-func (t *roomManager) readState(r *room) (received, read, firstUnread uint64) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
+func (rm *roomManager) readState(r *room) (received, read, firstUnread uint64) {
+	rm.mu.Lock()
+	defer rm.mu.Unlock()
 	switch {
 	case r.untrackedUnread > 0:
 		firstUnread = r.readCursor + 1

@@ -31,9 +31,9 @@ func runAtTestTime(t *testing.T, test func(t *testing.T)) {
 
 // decodeStrict decodes and validates an answer with jwt/v2, and checks that
 // jwt/v2 knows every field in it. The user is nil for a refusal.
-func (s *keyFixture) decodeStrict(t *testing.T, reply []byte) (*jwt.AuthorizationResponseClaims, *jwt.UserClaims) {
+func (f *keyFixture) decodeStrict(t *testing.T, reply []byte) (*jwt.AuthorizationResponseClaims, *jwt.UserClaims) {
 	t.Helper()
-	token, err := s.serverCurve.Open(reply, s.curve.pub)
+	token, err := f.serverCurve.Open(reply, f.curve.pub)
 	must(t, err)
 	answer, err := jwt.DecodeAuthorizationResponseClaims(string(token))
 	must(t, err)
@@ -65,12 +65,12 @@ func wantValid(t *testing.T, token string, claims jwt.Claims, again any) {
 }
 
 // wantResponse compares all fields of an answer except its content.
-func (s *keyFixture) wantResponse(t *testing.T, got *jwt.AuthorizationResponseClaims, content jwt.AuthorizationResponse) {
+func (f *keyFixture) wantResponse(t *testing.T, got *jwt.AuthorizationResponseClaims, content jwt.AuthorizationResponse) {
 	t.Helper()
 	content.GenericFields = jwt.GenericFields{Type: "authorization_response", Version: 2}
 	want := &jwt.AuthorizationResponseClaims{
 		ClaimsData: jwt.ClaimsData{
-			Issuer: s.issuer.pub, Subject: s.session.pub, Audience: s.server.pub,
+			Issuer: f.issuer.pub, Subject: f.session.pub, Audience: f.server.pub,
 			IssuedAt: testTime.Unix(), Expires: testTime.Unix() + 2, ID: wantID(t, got.ID),
 		},
 		AuthorizationResponse: content,

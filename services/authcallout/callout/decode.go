@@ -67,12 +67,12 @@ func newRequestDecoder(keys []Keys, now func() time.Time) *requestDecoder {
 // open decrypts an authorization request and verifies that it is recent, signed by a nats-server of an allowed version,
 // and addressed to one of our issuer keys. If open returns an error, the Service does not respond, because no genuine
 // server is waiting.
-func (o *requestDecoder) open(m *nats.Msg) (*authRequest, error) {
+func (d *requestDecoder) open(m *nats.Msg) (*authRequest, error) {
 	serverKey := m.Header.Get(serverKeyHeader)
 	if serverKey == "" {
 		return nil, errors.New("the request is not encrypted: auth_callout of the server has no xkey")
 	}
-	token, shared, err := o.decrypt(m.Data, serverKey)
+	token, shared, err := d.decrypt(m.Data, serverKey)
 	if err != nil {
 		return nil, err
 	}
@@ -90,9 +90,9 @@ func (o *requestDecoder) open(m *nats.Msg) (*authRequest, error) {
 		return nil, errors.New("the signer is not the server it names")
 	case r.Server.XKey != serverKey:
 		return nil, errors.New("one server has signed the request, and another one has encrypted it")
-	case claims.Expires <= o.now().Unix():
+	case claims.Expires <= d.now().Unix():
 		return nil, errors.New("the request has expired")
-	case o.now().Sub(time.Unix(claims.IssuedAt, 0)) > maxRequestAge:
+	case d.now().Sub(time.Unix(claims.IssuedAt, 0)) > maxRequestAge:
 		return nil, fmt.Errorf("the request was made at %s: this process was paused, or a clock is off",
 			time.Unix(claims.IssuedAt, 0).UTC().Format(time.TimeOnly))
 	case !sys.VersionAllowed(r.Server.Version):
@@ -101,9 +101,9 @@ func (o *requestDecoder) open(m *nats.Msg) (*authRequest, error) {
 		return nil, errors.New("no user key to answer for")
 	}
 	var keys *Keys
-	for i := range o.keys {
-		if o.keys[i].Issuer.Public == claims.Subject {
-			keys = &o.keys[i]
+	for i := range d.keys {
+		if d.keys[i].Issuer.Public == claims.Subject {
+			keys = &d.keys[i]
 		}
 	}
 	if keys == nil {
@@ -120,15 +120,15 @@ func (o *requestDecoder) open(m *nats.Msg) (*authRequest, error) {
 
 // decrypt decrypts an authorization request, trying each of the service's curve keys, the current one first. It returns
 // the JWT and the shared key that decrypted it.
-func (o *requestDecoder) decrypt(data []byte, serverKey string) (token []byte, shared *[32]byte, err error) {
+func (d *requestDecoder) decrypt(data []byte, serverKey string) (token []byte, shared *[32]byte, err error) {
 	if len(data) > maxRequestSize || len(data) < len(sealVersion)+sealNonceSize+box.Overhead ||
 		!bytes.HasPrefix(data, []byte(sealVersion)) {
 		return nil, nil, errors.New("the request is damaged, or encrypted in an unknown way")
 	}
 	var nonce [sealNonceSize]byte
 	copy(nonce[:], data[len(sealVersion):])
-	for i := range o.keys {
-		shared, err := o.sharedKey(&o.keys[i], serverKey)
+	for i := range d.keys {
+		shared, err := d.sharedKey(&d.keys[i], serverKey)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -139,11 +139,11 @@ func (o *requestDecoder) decrypt(data []byte, serverKey string) (token []byte, s
 	return nil, nil, errors.New("the request cannot be decrypted: auth_callout of the server has another xkey, or the data is damaged")
 }
 
-func (o *requestDecoder) sharedKey(k *Keys, serverKey string) (*[32]byte, error) {
+func (d *requestDecoder) sharedKey(k *Keys, serverKey string) (*[32]byte, error) {
 	id := k.Curve.Public + serverKey
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if s := o.sharedKeys[id]; s != nil {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if s := d.sharedKeys[id]; s != nil {
 		return s, nil
 	}
 	raw, err := nkeys.Decode(nkeys.PrefixByteCurve, []byte(serverKey))
@@ -153,10 +153,10 @@ func (o *requestDecoder) sharedKey(k *Keys, serverKey string) (*[32]byte, error)
 	var peer, shared [32]byte
 	copy(peer[:], raw)
 	box.Precompute(&shared, &peer, &k.Curve.private)
-	if len(o.sharedKeys) >= 64 { // a server makes a new key at every start
-		clear(o.sharedKeys)
+	if len(d.sharedKeys) >= 64 { // a server makes a new key at every start
+		clear(d.sharedKeys)
 	}
-	o.sharedKeys[id] = &shared
+	d.sharedKeys[id] = &shared
 	return &shared, nil
 }
 

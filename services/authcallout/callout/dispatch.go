@@ -76,11 +76,11 @@ func newStandbyOrder(self string, holders []lease.Holder) standbyOrder {
 
 // rankFor returns how many standbyDelay periods this instance waits before handling the request with the given reply
 // subject.
-func (t standbyOrder) rankFor(reply string) int {
-	if turn, ok := t.byServer[serverIDFromReply(reply)]; ok {
+func (o standbyOrder) rankFor(reply string) int {
+	if turn, ok := o.byServer[serverIDFromReply(reply)]; ok {
 		return turn
 	}
-	return t.defaultRank
+	return o.defaultRank
 }
 
 // serverIDFromReply returns the sys.PeerID of the server that waits on a reply subject.

@@ -60,10 +60,10 @@ func newDispatchFixture(t *testing.T) *dispatchFixture {
 	return g
 }
 
-func (g *dispatchFixture) want(t *testing.T, when string, queued, claims int) {
+func (f *dispatchFixture) want(t *testing.T, when string, queued, claims int) {
 	t.Helper()
-	if len(g.service.jobs) != queued || len(g.claims) != claims {
-		t.Errorf("%s: %d requests are queued and %d claimed, want %d and %d", when, len(g.service.jobs), len(g.claims), queued, claims)
+	if len(f.service.jobs) != queued || len(f.claims) != claims {
+		t.Errorf("%s: %d requests are queued and %d claimed, want %d and %d", when, len(f.service.jobs), len(f.claims), queued, claims)
 	}
 }
 

@@ -37,27 +37,27 @@ type fakeView struct {
 	owners               map[bus.RoomID][]bus.UserKey // users who are notified when a member leaves
 }
 
-func (r *fakeView) Access(k bus.UserKey) (*access.Access, error) {
-	if r.broken[k] {
+func (v *fakeView) Access(k bus.UserKey) (*access.Access, error) {
+	if v.broken[k] {
 		return nil, errors.New("broken")
 	}
-	return r.access[k], nil
+	return v.access[k], nil
 }
 
 // State returns a state with the room owners and, if narrowed is set, a removed membership for each user.
-func (r *fakeView) State() access.State {
+func (v *fakeView) State() access.State {
 	all := accesstest.New(nil)
 	all.T = time.Now()
 	put := func(key string, record any) {
 		value, _ := json.Marshal(record)
 		all.Put(1, key, value)
 	}
-	if r.narrowed {
-		for k := range r.access {
+	if v.narrowed {
+		for k := range v.access {
 			put(access.MemberKey("left", k), bus.Membership{V: 1, Room: "left", User: k, Role: bus.Writer, Status: bus.Removed})
 		}
 	}
-	for id, owners := range r.owners {
+	for id, owners := range v.owners {
 		put(access.RoomKey(id), bus.Room{V: 1, ID: id, Status: bus.RoomActive, Encrypted: true, Creator: owners[0]})
 		for _, k := range owners {
 			put(access.MemberKey(id, k), bus.Membership{V: 1, Room: id, User: k, Role: bus.Owner, Status: bus.Present})
@@ -66,9 +66,9 @@ func (r *fakeView) State() access.State {
 	return all.State()
 }
 
-func (r *fakeView) Lease() (time.Time, bool) { return time.Time{}, r.hasLease }
-func (r *fakeView) Complete() bool           { return !r.incomplete }
-func (r *fakeView) Holders() []lease.Holder  { return r.holders }
+func (v *fakeView) Lease() (time.Time, bool) { return time.Time{}, v.hasLease }
+func (v *fakeView) Complete() bool           { return !v.incomplete }
+func (v *fakeView) Holders() []lease.Holder  { return v.holders }
 
 // enforcerFixture is an Enforcer with a fakeView. It has one user, who is in room ops, and records the requests to servers and
 // the notices.
@@ -121,20 +121,20 @@ func calloutHolder(node string) lease.Holder {
 	return lease.Holder{Service: "authcallout", Node: node, Boot: "1_" + strconv.Itoa(int(stream.NewestLevel))}
 }
 
-func (w *enforcerFixture) newAccess(t *testing.T, rooms ...access.Grant) *access.Access {
-	a := w.keys.access(t, rooms...)
+func (f *enforcerFixture) newAccess(t *testing.T, rooms ...access.Grant) *access.Access {
+	a := f.keys.access(t, rooms...)
 	a.User.ExpiresAt = nil
 	return a
 }
 
 // sendEvent delivers a connect or disconnect event to the Enforcer, for a user without rooms.
-func (w *enforcerFixture) sendEvent(verb string, cid int, user string) {
-	w.sendEventWithAccess(verb, cid, user, &access.Access{Newest: 1})
+func (f *enforcerFixture) sendEvent(verb string, cid int, user string) {
+	f.sendEventWithAccess(verb, cid, user, &access.Access{Newest: 1})
 }
 
 // sendEventWithAccess delivers a connection event for a session that began with this access. With nil the session has no tags.
-func (w *enforcerFixture) sendEventWithAccess(verb string, cid int, user string, a *access.Access) {
-	w.handleConnEvent(&nats.Msg{Subject: "$SYS.ACCOUNT.BUS." + verb, Data: fmt.Appendf(nil,
+func (f *enforcerFixture) sendEventWithAccess(verb string, cid int, user string, a *access.Access) {
+	f.handleConnEvent(&nats.Msg{Subject: "$SYS.ACCOUNT.BUS." + verb, Data: fmt.Appendf(nil,
 		`{"server":{"name":"n1","id":"NA"},"client":{"start":%q,"id":%d,"user":%q,"tags":%s}}`,
 		time.Now().UTC().Format(time.RFC3339Nano), cid, user, sessionTags(a))})
 }
@@ -150,53 +150,53 @@ func sessionTags(a *access.Access) []byte {
 
 // connect opens a connection of the user, whom an instance has admitted with the current
 // access.
-func (w *enforcerFixture) connect(cid int) { w.connectWithAccess(cid, w.access[w.user]) }
+func (f *enforcerFixture) connect(cid int) { f.connectWithAccess(cid, f.access[f.user]) }
 
 // connectWithAccess opens a connection of the user that was admitted with this access.
-func (w *enforcerFixture) connectWithAccess(cid int, a *access.Access) {
-	w.sendEventWithAccess("CONNECT", cid, w.keys.client.pub, a)
+func (f *enforcerFixture) connectWithAccess(cid int, a *access.Access) {
+	f.sendEventWithAccess("CONNECT", cid, f.keys.client.pub, a)
 }
 
 // addHold sets a hold for a connection that this instance has admitted.
-func (w *enforcerFixture) addHold(cid uint64, h *releaseCounter, life time.Duration) {
-	w.cfg.Service.inflight.add(responseKey{"NA", cid}, h.release, life)
+func (f *enforcerFixture) addHold(cid uint64, h *releaseCounter, life time.Duration) {
+	f.cfg.Service.inflight.add(responseKey{"NA", cid}, h.release, life)
 }
 
 // sendList delivers a server's connection list to the Enforcer. It contains these connections of the user, an hour old and
 // with the current access.
-func (w *enforcerFixture) sendList(cids ...uint64) { w.sendListWithAccess(w.access[w.user], cids...) }
+func (f *enforcerFixture) sendList(cids ...uint64) { f.sendListWithAccess(f.access[f.user], cids...) }
 
-func (w *enforcerFixture) sendListWithAccess(a *access.Access, cids ...uint64) {
-	w.beginListing()
+func (f *enforcerFixture) sendListWithAccess(a *access.Access, cids ...uint64) {
+	f.beginListing()
 	l := &sys.Listing{Server: "NA", Node: "n1"}
 	for _, cid := range cids {
 		l.Rows = append(l.Rows, sys.Connection{
-			CID: cid, User: []byte(w.keys.client.pub),
+			CID: cid, User: []byte(f.keys.client.pub),
 			Start: time.Now().Add(-time.Hour), Tags: sessionTags(a),
 		})
 	}
-	w.mu.Lock()
-	defer w.unlock()
-	w.applyLists(sys.ConnectionLists{Began: time.Now(), Whole: map[string]*sys.Listing{"NA": l}}, "")
+	f.mu.Lock()
+	defer f.unlock()
+	f.applyLists(sys.ConnectionLists{Began: time.Now(), Whole: map[string]*sys.Listing{"NA": l}}, "")
 }
 
 // setAccess sets the user's access in the View. It locks mu, because timers may read it.
-func (w *enforcerFixture) setAccess(a *access.Access) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.access[w.user] = a
+func (f *enforcerFixture) setAccess(a *access.Access) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.access[f.user] = a
 }
 
 // applyChange applies a change to the View. done becomes true when it is enforced.
-func (w *enforcerFixture) applyChange(c access.Change, a *access.Access) (done *atomic.Bool) {
-	w.setAccess(a)
+func (f *enforcerFixture) applyChange(c access.Change, a *access.Access) (done *atomic.Bool) {
+	f.setAccess(a)
 	done = &atomic.Bool{}
-	w.HandleChange(c, func(lease.EnforcementResult) { done.Store(true) })
+	f.HandleChange(c, func(lease.EnforcementResult) { done.Store(true) })
 	return done
 }
 
-func (w *enforcerFixture) userChange(room bus.RoomID) access.Change {
-	return access.Change{User: w.user, Room: room}
+func (f *enforcerFixture) userChange(room bus.RoomID) access.Change {
+	return access.Change{User: f.user, Room: room}
 }
 
 func counterValue(t *testing.T, m prometheus.Metric) float64 {
@@ -206,20 +206,20 @@ func counterValue(t *testing.T, m prometheus.Metric) float64 {
 	return d.GetCounter().GetValue()
 }
 
-func (w *enforcerFixture) wantSent(t *testing.T, want ...string) {
+func (f *enforcerFixture) wantSent(t *testing.T, want ...string) {
 	t.Helper()
-	w.sendMu.Lock()
-	defer w.sendMu.Unlock()
-	if !slices.Equal(w.sent, want) {
-		t.Errorf("asked of servers: %q, want %q", w.sent, want)
+	f.sendMu.Lock()
+	defer f.sendMu.Unlock()
+	if !slices.Equal(f.sent, want) {
+		t.Errorf("asked of servers: %q, want %q", f.sent, want)
 	}
-	w.sent = nil
+	f.sent = nil
 }
 
-func (w *enforcerFixture) wantConns(t *testing.T, want ...uint64) {
+func (f *enforcerFixture) wantConns(t *testing.T, want ...uint64) {
 	t.Helper()
 	var got []uint64
-	for id := range w.table.byID {
+	for id := range f.table.byID {
 		got = append(got, id.cid)
 	}
 	slices.Sort(got)

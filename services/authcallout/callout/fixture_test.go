@@ -84,7 +84,7 @@ func newKeyFixture(t testing.TB) *keyFixture {
 
 const clientNonce = "5Wx0cm_c-vs9eJk"
 
-func (s *keyFixture) sign(t testing.TB, by testKeyPair, nonce string) string {
+func (f *keyFixture) sign(t testing.TB, by testKeyPair, nonce string) string {
 	t.Helper()
 	sig, err := by.Sign([]byte(nonce))
 	must(t, err)
@@ -92,22 +92,22 @@ func (s *keyFixture) sign(t testing.TB, by testKeyPair, nonce string) string {
 }
 
 // request returns a request as nats-server's library makes it.
-func (s *keyFixture) request(t testing.TB) *jwt.AuthorizationRequestClaims {
+func (f *keyFixture) request(t testing.TB) *jwt.AuthorizationRequestClaims {
 	t.Helper()
-	c := jwt.NewAuthorizationRequestClaims(s.issuer.pub)
+	c := jwt.NewAuthorizationRequestClaims(f.issuer.pub)
 	c.Audience = "nats-authorization-request"
-	c.UserNkey = s.session.pub
+	c.UserNkey = f.session.pub
 	c.Expires = testTime.Add(10 * time.Second).Unix()
 	c.Server = jwt.ServerID{
-		Name: "n1", Host: "127.0.0.1", ID: s.server.pub, Version: sys.OldestVersion,
-		Cluster: "unibus", XKey: s.serverCurve.pub,
+		Name: "n1", Host: "127.0.0.1", ID: f.server.pub, Version: sys.OldestVersion,
+		Cluster: "unibus", XKey: f.serverCurve.pub,
 	}
 	c.ClientInformation = jwt.ClientInformation{
 		Host: "127.0.0.1", ID: 7, Kind: "Client", Type: "nats",
-		Nonce: clientNonce, User: s.client.pub, Name: "alice's laptop",
+		Nonce: clientNonce, User: f.client.pub, Name: "alice's laptop",
 	}
 	c.ConnectOptions = jwt.ConnectOptions{
-		Nkey: s.client.pub, SignedNonce: s.sign(t, s.client, clientNonce), Lang: "go", Version: "1.55.0", Protocol: 1,
+		Nkey: f.client.pub, SignedNonce: f.sign(t, f.client, clientNonce), Lang: "go", Version: "1.55.0", Protocol: 1,
 		Username: "ignored", Password: "ignored", Token: "ignored",
 	}
 	c.TLS = &jwt.ClientTLS{Version: "1.3", Cipher: "TLS_AES_128_GCM_SHA256"}
@@ -127,11 +127,11 @@ type requestParts struct {
 	noHeader       bool
 }
 
-func (s *keyFixture) requestParts(t testing.TB) *requestParts {
+func (f *keyFixture) requestParts(t testing.TB) *requestParts {
 	t.Helper()
-	token, err := s.request(t).Encode(s.server)
+	token, err := f.request(t).Encode(f.server)
 	must(t, err)
-	p := &requestParts{signer: s.server, sealer: s.serverCurve, sealFor: s.curve.pub, xkeyHeader: s.serverCurve.pub}
+	p := &requestParts{signer: f.server, sealer: f.serverCurve, sealFor: f.curve.pub, xkeyHeader: f.serverCurve.pub}
 	pieces := bytes.Split([]byte(token), []byte("."))
 	must(t, decodePart(pieces[0], &p.header))
 	must(t, decodePart(pieces[1], &p.claims))
@@ -178,14 +178,14 @@ func (p *requestParts) message(t testing.TB) *nats.Msg {
 	return m
 }
 
-func (s *keyFixture) newDecoder() *requestDecoder {
-	return newRequestDecoder([]Keys{s.keys}, fixedClock(testTime))
+func (f *keyFixture) newDecoder() *requestDecoder {
+	return newRequestDecoder([]Keys{f.keys}, fixedClock(testTime))
 }
 
 // validRequest returns a valid request with its proof.
-func (s *keyFixture) validRequest(t testing.TB) (*authRequest, Request) {
+func (f *keyFixture) validRequest(t testing.TB) (*authRequest, Request) {
 	t.Helper()
-	c, err := s.newDecoder().open(s.requestParts(t).message(t))
+	c, err := f.newDecoder().open(f.requestParts(t).message(t))
 	must(t, err)
 	req, reason := c.verifyClient()
 	if reason != "" {
@@ -201,11 +201,11 @@ func mustParseKey(t testing.TB, s string) bus.UserKey {
 	return k
 }
 
-func (s *keyFixture) access(t testing.TB, rooms ...access.Grant) *access.Access {
+func (f *keyFixture) access(t testing.TB, rooms ...access.Grant) *access.Access {
 	t.Helper()
 	return &access.Access{
 		User: bus.User{
-			V: bus.UserVersion, Key: mustParseKey(t, s.client.pub), Handle: "alice", Role: bus.Member, Status: bus.Active,
+			V: bus.UserVersion, Key: mustParseKey(t, f.client.pub), Handle: "alice", Role: bus.Member, Status: bus.Active,
 			CreatedAt: testTime.Add(-time.Hour),
 		},
 		Revision: 5, Newest: 5, Rooms: rooms,

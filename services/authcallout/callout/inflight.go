@@ -33,14 +33,14 @@ func newInflightResponses() *inflightResponses {
 // add registers an authorization response for the duration life; hold is called when the response is removed. Call add
 // before sending, because the connect event may arrive immediately. The returned function removes this response, but
 // not a later one with the same key.
-func (e *inflightResponses) add(k responseKey, hold func(), life time.Duration) (end func()) {
+func (r *inflightResponses) add(k responseKey, hold func(), life time.Duration) (end func()) {
 	x := &inflightResponse{releaseHold: hold}
-	end = func() { e.release(k, x) }
-	e.mu.Lock()
-	old := e.byKey[k]
+	end = func() { r.release(k, x) }
+	r.mu.Lock()
+	old := r.byKey[k]
 	x.timer = time.AfterFunc(life, end)
-	e.byKey[k] = x
-	e.mu.Unlock()
+	r.byKey[k] = x
+	r.mu.Unlock()
 	if old != nil { // a second CONNECT on one connection
 		old.timer.Stop()
 		old.releaseHold()
@@ -51,40 +51,40 @@ func (e *inflightResponses) add(k responseKey, hold func(), life time.Duration) 
 // remove removes the response registered under k and returns its release function, which the caller must call. It
 // returns nil if this instance did not send the response or the response has expired. If only is not nil, the entry is
 // removed only if it is that response.
-func (e *inflightResponses) remove(k responseKey, only *inflightResponse) (hold func()) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	x := e.byKey[k]
+func (r *inflightResponses) remove(k responseKey, only *inflightResponse) (hold func()) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	x := r.byKey[k]
 	if x == nil || only != nil && x != only {
 		return nil
 	}
 	x.timer.Stop()
-	if delete(e.byKey, k); len(e.byKey) == 0 {
-		e.idle.Broadcast()
+	if delete(r.byKey, k); len(r.byKey) == 0 {
+		r.idle.Broadcast()
 	}
 	return x.releaseHold
 }
 
 // release removes a response that no server can act on any more, and stops it from delaying changes to its user.
-func (e *inflightResponses) release(k responseKey, only *inflightResponse) {
-	if hold := e.remove(k, only); hold != nil {
+func (r *inflightResponses) release(k responseKey, only *inflightResponse) {
+	if hold := r.remove(k, only); hold != nil {
 		hold()
 	}
 }
 
 // waitIdle blocks until no response is in flight, or until the timeout.
-func (e *inflightResponses) waitIdle(timeout time.Duration) {
+func (r *inflightResponses) waitIdle(timeout time.Duration) {
 	timedOut := false
 	t := time.AfterFunc(timeout, func() {
-		e.mu.Lock()
-		defer e.mu.Unlock()
+		r.mu.Lock()
+		defer r.mu.Unlock()
 		timedOut = true
-		e.idle.Broadcast()
+		r.idle.Broadcast()
 	})
 	defer t.Stop()
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	for len(e.byKey) > 0 && !timedOut {
-		e.idle.Wait()
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for len(r.byKey) > 0 && !timedOut {
+		r.idle.Wait()
 	}
 }

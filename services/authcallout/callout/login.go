@@ -22,14 +22,14 @@ type Request struct {
 }
 
 // credential returns what the client claims. reason is empty unless the client must be denied whatever it can prove.
-func (c *authRequest) credential() (_ access.Credential, reason string) {
-	if c.clientKind != "Client" || c.clientType != "nats" {
+func (r *authRequest) credential() (_ access.Credential, reason string) {
+	if r.clientKind != "Client" || r.clientType != "nats" {
 		return access.Credential{}, "kind"
 	}
 	claimed, reason := access.ReadCredential(access.ConnectFields{
-		NKey: c.nkey, Signature: c.sig, User: c.user, Password: c.password, Token: c.token,
+		NKey: r.nkey, Signature: r.sig, User: r.user, Password: r.password, Token: r.token,
 	})
-	if reason != "anonymous" && c.jwt != "" {
+	if reason != "anonymous" && r.jwt != "" {
 		return access.Credential{}, "jwt"
 	}
 	return claimed, reason
@@ -38,8 +38,8 @@ func (c *authRequest) credential() (_ access.Credential, reason string) {
 // verifyClient checks that the client signed the connection's nonce with the nkey that it presented. The server cannot
 // be relied on for this, because it knows only the keys in its own configuration. reason is empty if the signature is
 // valid; otherwise it says why the client is denied.
-func (c *authRequest) verifyClient() (req Request, reason string) {
-	claimed, reason := c.credential()
+func (r *authRequest) verifyClient() (req Request, reason string) {
+	claimed, reason := r.credential()
 	if reason != "" {
 		return Request{}, reason
 	}
@@ -47,26 +47,26 @@ func (c *authRequest) verifyClient() (req Request, reason string) {
 	if err != nil {
 		return Request{}, "key"
 	}
-	if !bus.IsServerNonce([]byte(c.nonce)) {
+	if !bus.IsServerNonce([]byte(r.nonce)) {
 		return Request{}, "nonce"
 	}
-	if !verifyNonceSignature(key, c.nonce, c.sig) {
+	if !verifyNonceSignature(key, r.nonce, r.sig) {
 		return Request{}, "signature"
 	}
-	c.nkey, c.isVerified = claimed.NKey, true
+	r.nkey, r.isVerified = claimed.NKey, true
 	return Request{User: key, account: claimed.Account}, ""
 }
 
 // verifyLoginToken checks that the client has a login token that the records know. Whether the token still works is decided
 // later, under a hold on its user. reason is empty if the secret is right.
-func (c *authRequest) verifyLoginToken(claimed access.Credential, state access.State) (req Request, reason string) {
+func (r *authRequest) verifyLoginToken(claimed access.Credential, state access.State) (req Request, reason string) {
 	id, _ := bus.LoginTokenID(claimed.Token)
 	u, _ := state.TokenHolder(id)
 	token, isKnown := u.LoginToken(id)
 	if !isKnown || !token.Matches(claimed.Token) {
 		return Request{}, "token"
 	}
-	c.nkey, c.isVerified = u.Key.NKey(), true
+	r.nkey, r.isVerified = u.Key.NKey(), true
 	if claimed.Account != "" && claimed.Account != token.Account {
 		return Request{}, "ambiguous"
 	}

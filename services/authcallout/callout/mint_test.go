@@ -32,9 +32,9 @@ func newTestMinter(t testing.TB, keys ...Keys) *minter {
 // decodes and validates it, and treats a warning as an error. The library
 // compares expiries with the wall clock, so decodeResponse ignores these issues, and
 // the caller checks the expiries.
-func (s *keyFixture) decodeResponse(t testing.TB, reply []byte) (*jwt.AuthorizationResponseClaims, *jwt.UserClaims) {
+func (f *keyFixture) decodeResponse(t testing.TB, reply []byte) (*jwt.AuthorizationResponseClaims, *jwt.UserClaims) {
 	t.Helper()
-	token, err := s.serverCurve.Open(reply, s.curve.pub)
+	token, err := f.serverCurve.Open(reply, f.curve.pub)
 	must(t, err)
 	answer, err := jwt.DecodeAuthorizationResponseClaims(string(token))
 	must(t, err)

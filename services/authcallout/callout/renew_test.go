@@ -14,10 +14,10 @@ import (
 )
 
 // connectSuspended opens a connection of the suspended user in the account WAIT.
-func (w *enforcerFixture) connectSuspended(cid int) {
-	w.handleConnEvent(&nats.Msg{Subject: "$SYS.ACCOUNT.WAIT.CONNECT", Data: fmt.Appendf(nil,
+func (f *enforcerFixture) connectSuspended(cid int) {
+	f.handleConnEvent(&nats.Msg{Subject: "$SYS.ACCOUNT.WAIT.CONNECT", Data: fmt.Appendf(nil,
 		`{"server":{"name":"n1","id":"NA"},"client":{"start":%q,"id":%d,"user":%q,"acc":"WAIT"}}`,
-		time.Now().UTC().Format(time.RFC3339Nano), cid, w.keys.client.pub)})
+		time.Now().UTC().Format(time.RFC3339Nano), cid, f.keys.client.pub)})
 }
 
 // A connection of a suspended user stays open until the user is resumed, revoked or

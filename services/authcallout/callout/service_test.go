@@ -79,60 +79,60 @@ func newServiceFixture(t testing.TB) *serviceFixture {
 	return g
 }
 
-func (g *serviceFixture) newJob(m *nats.Msg) authJob {
-	return authJob{msg: m, respond: g.respond, received: testTime}
+func (s *serviceFixture) newJob(m *nats.Msg) authJob {
+	return authJob{msg: m, respond: s.respond, received: testTime}
 }
 
-func (g *serviceFixture) respond(b []byte) error {
-	if g.onReply != nil {
-		if err := g.onReply(); err != nil {
+func (s *serviceFixture) respond(b []byte) error {
+	if s.onReply != nil {
+		if err := s.onReply(); err != nil {
 			return err
 		}
 	}
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.replies = append(g.replies, b)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.replies = append(s.replies, b)
 	return nil
 }
 
 // handleAndWait lets the Service handle one request, and waits until that is finished,
 // even if the request needs a barrier.
-func (g *serviceFixture) handleAndWait(t testing.TB, j authJob) {
+func (s *serviceFixture) handleAndWait(t testing.TB, j authJob) {
 	t.Helper()
-	g.service.handleJob(t.Context(), j)
-	for range cap(g.service.barrierSlots) {
-		g.service.barrierSlots <- struct{}{}
+	s.service.handleJob(t.Context(), j)
+	for range cap(s.service.barrierSlots) {
+		s.service.barrierSlots <- struct{}{}
 	}
-	for range cap(g.service.barrierSlots) {
-		<-g.service.barrierSlots
+	for range cap(s.service.barrierSlots) {
+		<-s.service.barrierSlots
 	}
 }
 
-func (g *serviceFixture) connect(t testing.TB) {
+func (s *serviceFixture) connect(t testing.TB) {
 	t.Helper()
-	g.handleAndWait(t, g.newJob(g.requestParts(t).message(t)))
+	s.handleAndWait(t, s.newJob(s.requestParts(t).message(t)))
 }
 
-func (g *serviceFixture) wantNoResponse(t *testing.T, reason string) {
+func (s *serviceFixture) wantNoResponse(t *testing.T, reason string) {
 	t.Helper()
-	if len(g.replies) > 0 {
-		t.Errorf("answered %d times, want silence", len(g.replies))
+	if len(s.replies) > 0 {
+		t.Errorf("answered %d times, want silence", len(s.replies))
 	}
-	g.wantCounted(t, "error", reason)
+	s.wantCounted(t, "error", reason)
 }
 
-func (g *serviceFixture) wantCounted(t *testing.T, result, reason string) {
+func (s *serviceFixture) wantCounted(t *testing.T, result, reason string) {
 	t.Helper()
-	if n := g.counterValue(t, "unibus_auth_requests_total", reason, result); n != 1 {
-		t.Errorf("%v requests counted as %s, %s; log:\n%s", n, result, reason, g.log)
+	if n := s.counterValue(t, "unibus_auth_requests_total", reason, result); n != 1 {
+		t.Errorf("%v requests counted as %s, %s; log:\n%s", n, result, reason, s.log)
 	}
 }
 
 // counterValue reads a counter. labels are the values, sorted by the names of the
 // labels.
-func (g *serviceFixture) counterValue(t *testing.T, name string, labels ...string) float64 {
+func (s *serviceFixture) counterValue(t *testing.T, name string, labels ...string) float64 {
 	t.Helper()
-	families, err := g.metrics.Gather()
+	families, err := s.metrics.Gather()
 	must(t, err)
 	for _, f := range families {
 		for _, m := range f.GetMetric() {
@@ -150,33 +150,33 @@ func (g *serviceFixture) counterValue(t *testing.T, name string, labels ...strin
 
 // wantDenied checks that the client was refused once, for this reason, and that
 // the answer does not contain the reason.
-func (g *serviceFixture) wantDenied(t *testing.T, reason string) {
+func (s *serviceFixture) wantDenied(t *testing.T, reason string) {
 	t.Helper()
-	if len(g.replies) != 1 {
-		t.Fatalf("answered %d times, want one denial; log:\n%s", len(g.replies), g.log)
+	if len(s.replies) != 1 {
+		t.Fatalf("answered %d times, want one denial; log:\n%s", len(s.replies), s.log)
 	}
-	if answer, user := g.decodeResponse(t, g.replies[0]); user != nil || answer.Error != DeniedMessage {
+	if answer, user := s.decodeResponse(t, s.replies[0]); user != nil || answer.Error != DeniedMessage {
 		t.Errorf("answer %+v, want a denial", answer)
 	}
-	g.wantCounted(t, "deny", reason)
+	s.wantCounted(t, "deny", reason)
 }
 
-func (g *serviceFixture) wantAdmitted(t *testing.T) (*jwt.AuthorizationResponseClaims, *jwt.UserClaims) {
+func (s *serviceFixture) wantAdmitted(t *testing.T) (*jwt.AuthorizationResponseClaims, *jwt.UserClaims) {
 	t.Helper()
-	if len(g.replies) != 1 {
-		t.Fatalf("answered %d times, want one admission; log:\n%s", len(g.replies), g.log)
+	if len(s.replies) != 1 {
+		t.Fatalf("answered %d times, want one admission; log:\n%s", len(s.replies), s.log)
 	}
-	answer, user := g.decodeResponse(t, g.replies[0])
+	answer, user := s.decodeResponse(t, s.replies[0])
 	if user == nil {
-		t.Fatalf("refused: %s; log:\n%s", answer.Error, g.log)
+		t.Fatalf("refused: %s; log:\n%s", answer.Error, s.log)
 	}
-	g.wantCounted(t, "allow", "active")
+	s.wantCounted(t, "allow", "active")
 	return answer, user
 }
 
-func (g *serviceFixture) wantViewCalls(t *testing.T, want string) {
+func (s *serviceFixture) wantViewCalls(t *testing.T, want string) {
 	t.Helper()
-	if got := strings.Join(g.calls, " "); got != want {
+	if got := strings.Join(s.calls, " "); got != want {
 		t.Errorf("asked %q, want %q", got, want)
 	}
 }

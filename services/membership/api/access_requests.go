@@ -63,11 +63,11 @@ type denyAccessRequest struct{ memberPath }
 
 // resolve looks up the room named in the request path. It skips the lookup when callers withdraw their own access
 // request.
-func (in *denyAccessRequest) resolve(c *caller) error {
-	if in.target(c).user == c.key {
+func (r *denyAccessRequest) resolve(c *caller) error {
+	if r.target(c).user == c.key {
 		return nil
 	}
-	return in.memberPath.resolve(c)
+	return r.memberPath.resolve(c)
 }
 
 func (a *api) denyAccess(ctx context.Context, c *caller, in *denyAccessRequest) (bus.Change, error) {

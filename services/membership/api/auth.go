@@ -94,10 +94,10 @@ type exchange struct {
 }
 
 // newCaller returns a caller for the key that signed the request. The key is not necessarily that of a registered user.
-func (x *exchange) newCaller() *caller {
+func (e *exchange) newCaller() *caller {
 	return &caller{
-		key: x.key, requestID: x.id, remoteAddr: x.remoteAddr.String(),
-		knowsTopics: hasFeature(x.r.Header, bus.TopicsFeature), knowsAuditors: hasFeature(x.r.Header, bus.AuditorFeature),
+		key: e.key, requestID: e.id, remoteAddr: e.remoteAddr.String(),
+		knowsTopics: hasFeature(e.r.Header, bus.TopicsFeature), knowsAuditors: hasFeature(e.r.Header, bus.AuditorFeature),
 	}
 }
 
@@ -134,11 +134,11 @@ type authMiddleware struct {
 var errUnauthenticated = bus.E(bus.Unauthenticated, "refused")
 
 // handler wraps an operation with authentication.
-func (g *authMiddleware) handler(a *api, o *operation) http.HandlerFunc {
+func (m *authMiddleware) handler(a *api, o *operation) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		x := &exchange{
-			auth: g, op: o, w: w, r: r, id: newRequestID(), start: g.cfg.Now(),
-			remoteAddr: clientAddress(r, g.cfg.Proxies), route: unmatchedRoute,
+			auth: m, op: o, w: w, r: r, id: newRequestID(), start: m.cfg.Now(),
+			remoteAddr: clientAddress(r, m.cfg.Proxies), route: unmatchedRoute,
 		}
 		w.Header().Set("X-Request-Id", x.id)
 		defer x.logRequest()
@@ -147,19 +147,19 @@ func (g *authMiddleware) handler(a *api, o *operation) http.HandlerFunc {
 				x.endEnrollment()
 			}
 		}()
-		release, err := g.checkRequest(x)
+		release, err := m.checkRequest(x)
 		if err != nil {
 			release() // release first, because writeError drains the request body
-			if name := hostMismatch(r, g.cfg.Authorities); name != "" && bus.CodeOf(err) == bus.Unauthenticated {
+			if name := hostMismatch(r, m.cfg.Authorities); name != "" && bus.CodeOf(err) == bus.Unauthenticated {
 				w.Header().Set(bus.HostStatusHeader, name)
 			}
 			x.writeError(x.markNoEffect(err)) // the client may ask another node
 			return
 		}
 		defer release()
-		w.Header().Set(bus.ProcessIDHeader, g.runID)
-		if x.caller != nil && g.cfg.NodeAddresses != nil {
-			w.Header().Set(bus.NodesHeader, g.cfg.NodeAddresses())
+		w.Header().Set(bus.ProcessIDHeader, m.runID)
+		if x.caller != nil && m.cfg.NodeAddresses != nil {
+			w.Header().Set(bus.NodesHeader, m.cfg.NodeAddresses())
 		}
 		x.serve(a)
 	}
@@ -167,35 +167,35 @@ func (g *authMiddleware) handler(a *api, o *operation) http.HandlerFunc {
 
 // checkRequest applies the limits and authenticates a request. The caller must call release after
 // responding.
-func (g *authMiddleware) checkRequest(x *exchange) (release func(), err error) {
+func (m *authMiddleware) checkRequest(x *exchange) (release func(), err error) {
 	release = func() {}
-	if wait, ok := g.addressLimiter.allow(rateLimitPrefix(x.remoteAddr), g.cfg.Now()); !ok {
-		return release, x.rateLimitError("address", wait, g.addressLimiter.rate, "UNIBUS_RATE_ADDRESS")
+	if wait, ok := m.addressLimiter.allow(rateLimitPrefix(x.remoteAddr), m.cfg.Now()); !ok {
+		return release, x.rateLimitError("address", wait, m.addressLimiter.rate, "UNIBUS_RATE_ADDRESS")
 	}
-	if err := g.cfg.View.Recheck(func(access.State) error { return nil }); err != nil { // fail closed without a lease
+	if err := m.cfg.View.Recheck(func(access.State) error { return nil }); err != nil { // fail closed without a lease
 		return release, err
 	}
-	if err := g.readBody(x); err != nil {
+	if err := m.readBody(x); err != nil {
 		return release, err
 	}
-	slot, err := g.acquireSlot(g.inFlight, bus.UserKey{})
+	slot, err := m.acquireSlot(m.inFlight, bus.UserKey{})
 	if err != nil {
 		return release, err
 	}
-	if err := g.authenticate(x); err != nil {
+	if err := m.authenticate(x); err != nil {
 		return slot, err
 	}
 	if x.bodyTooLarge { // only now, so that unknown callers get the same response as always
 		x.reason = "body"
 		return slot, bodyTooLarge(sig.MaxBody)
 	}
-	if x.caller != nil && !g.conns.markAuthenticated(x.r.Context(), x.key) {
+	if x.caller != nil && !m.conns.markAuthenticated(x.r.Context(), x.key) {
 		x.w.Header().Set("Connection", "close")
 	}
 	if x.caller != nil && x.caller.isAdmin() {
 		return slot, nil
 	}
-	done, err := g.acquireSlot(g.memberInFlight, x.key)
+	done, err := m.acquireSlot(m.memberInFlight, x.key)
 	if err != nil {
 		return slot, err
 	}
@@ -203,20 +203,20 @@ func (g *authMiddleware) checkRequest(x *exchange) (release func(), err error) {
 }
 
 // acquireSlot acquires a slot of sem, and counts the request as rate limited if none is free.
-func (g *authMiddleware) acquireSlot(sem *semaphore, k bus.UserKey) (release func(), err error) {
+func (m *authMiddleware) acquireSlot(sem *semaphore, k bus.UserKey) (release func(), err error) {
 	if release, err = sem.acquire(k); err != nil {
-		g.metrics.rateLimited.WithLabelValues("concurrency").Inc()
+		m.metrics.rateLimited.WithLabelValues("concurrency").Inc()
 	}
 	return release, err
 }
 
 // readBody reads the whole body, so that the signature check, the decoder and the handler all use the same
 // bytes. File uploads are checked by copyUploadBody instead.
-func (g *authMiddleware) readBody(x *exchange) error {
+func (m *authMiddleware) readBody(x *exchange) error {
 	if x.op.defersBodyRead() || x.r.ContentLength == 0 {
 		return nil
 	}
-	release, err := g.acquireBodyReader(x)
+	release, err := m.acquireBodyReader(x)
 	if err != nil {
 		return err
 	}
@@ -233,13 +233,13 @@ func (g *authMiddleware) readBody(x *exchange) error {
 
 // acquireBodyReader acquires a slot for reading a request body, and sets the read deadline. It fails if no
 // slot is free. The caller must call release after reading.
-func (g *authMiddleware) acquireBodyReader(x *exchange) (release func(), err error) {
-	_ = http.NewResponseController(x.w).SetReadDeadline(time.Now().Add(g.bodyTimeout))
-	return g.acquireSlot(g.bodyReaders, bus.UserKey{})
+func (m *authMiddleware) acquireBodyReader(x *exchange) (release func(), err error) {
+	_ = http.NewResponseController(x.w).SetReadDeadline(time.Now().Add(m.bodyTimeout))
+	return m.acquireSlot(m.bodyReaders, bus.UserKey{})
 }
 
-func (g *authMiddleware) authenticate(x *exchange) error {
-	v, err := g.verifySignature(x)
+func (m *authMiddleware) authenticate(x *exchange) error {
+	v, err := m.verifySignature(x)
 	if err != nil {
 		if errors.Is(err, sig.ErrSkew) {
 			return x.rejectAuth("skew", err)
@@ -247,56 +247,56 @@ func (g *authMiddleware) authenticate(x *exchange) error {
 		return x.rejectAuth("signature", err)
 	}
 	x.key, x.authenticated = v.Key, true
-	if v.Run != "" && v.Run != g.runID {
+	if v.Run != "" && v.Run != m.runID {
 		return x.rejectAuth("run", nil)
 	}
 	ctx, cancel := context.WithTimeout(x.r.Context(), authTimeout)
 	defer cancel()
 	if x.op.id == enrollOperationID {
-		return g.authenticateEnrollment(ctx, x, v)
+		return m.authenticateEnrollment(ctx, x, v)
 	}
-	c, reason, err := g.lookupCaller(ctx, x)
+	c, reason, err := m.lookupCaller(ctx, x)
 	if err != nil {
 		return err
 	}
 	if reason != keyStatusActive {
 		if c.access != nil { // a known user, whose key may be in wrong hands
-			g.audit.recordDenial(c, "api", target{user: c.key}, bus.Unauthenticated, reason)
+			m.audit.recordDenial(c, "api", target{user: c.key}, bus.Unauthenticated, reason)
 		}
 		return x.rejectAuth(reason, nil)
 	}
-	rates := g.memberLimiter
+	rates := m.memberLimiter
 	if c.mayInspect() { // a check of the access file reads every room
-		rates = g.adminLimiter
+		rates = m.adminLimiter
 	}
-	if wait, ok := rates.allow(v.Key, g.cfg.Now()); !ok {
+	if wait, ok := rates.allow(v.Key, m.cfg.Now()); !ok {
 		return x.rateLimitError("key", wait, rates.rate, "UNIBUS_RATE_KEY")
 	}
-	if err := g.consumeNonce(ctx, x, v); err != nil {
+	if err := m.consumeNonce(ctx, x, v); err != nil {
 		return err
 	}
 	x.caller = c
-	g.cfg.Presence.HandleRequest(c.key)
+	m.cfg.Presence.HandleRequest(c.key)
 	return nil
 }
 
-func (g *authMiddleware) verifySignature(x *exchange) (v sig.Verified, err error) {
+func (m *authMiddleware) verifySignature(x *exchange) (v sig.Verified, err error) {
 	if !x.op.defersBodyRead() && !x.bodyTooLarge {
-		return sig.Verify(x.r, x.body, g.cfg.Authorities, g.cfg.Now())
+		return sig.Verify(x.r, x.body, m.cfg.Authorities, m.cfg.Now())
 	}
-	v, x.digest, err = sig.VerifyStream(x.r, g.cfg.Authorities, g.cfg.Now())
+	v, x.digest, err = sig.VerifyStream(x.r, m.cfg.Authorities, m.cfg.Now())
 	return v, err
 }
 
 // lookupCaller looks up the user whose key signed the request, and returns the key's status as reason. If the View does
 // not show the user as active, lookupCaller brings the View up to date and checks once more, because a confirmed grant
 // may not have reached this node yet. A revocation is final, so it is not checked again.
-func (g *authMiddleware) lookupCaller(ctx context.Context, x *exchange) (c *caller, reason string, err error) {
+func (m *authMiddleware) lookupCaller(ctx context.Context, x *exchange) (c *caller, reason string, err error) {
 	c = x.newCaller()
 	for retried := false; ; retried = true {
-		err := g.cfg.View.Recheck(func(state access.State) (err error) {
+		err := m.cfg.View.Recheck(func(state access.State) (err error) {
 			c.state = state
-			c.access, err = g.cfg.View.Access(c.key)
+			c.access, err = m.cfg.View.Access(c.key)
 			reason = keyStatus(c.access, err, state.Now)
 			return nil
 		})
@@ -306,7 +306,7 @@ func (g *authMiddleware) lookupCaller(ctx context.Context, x *exchange) (c *call
 		if reason == keyStatusActive || reason == keyStatusRevoked || retried {
 			return c, reason, nil
 		}
-		if err := g.cfg.View.Barrier(ctx); err != nil {
+		if err := m.cfg.View.Barrier(ctx); err != nil {
 			return nil, "", err
 		}
 	}
@@ -337,33 +337,33 @@ func keyStatus(a *access.Access, err error, now time.Time) string {
 // consumeNonce records a request's nonce so that no node accepts the request again. If the signature is bound to this
 // process, the in-memory cache is enough to prevent a replay. Some operations write the nonce to the cluster even then,
 // because the write also shows that this node has a quorum.
-func (g *authMiddleware) consumeNonce(ctx context.Context, x *exchange, v sig.Verified) error {
+func (m *authMiddleware) consumeNonce(ctx context.Context, x *exchange, v sig.Verified) error {
 	var err error
 	// A request for a publish stream is valid on one TLS connection only. Clients open one to get
 	// around a frozen node, so it must not wait for a bucket which that node may lead.
 	local := x.op.path == publishStreamPath && matchesTLSBinding(x.r.TLS, x.r.URL.Query().Get("binding"))
 	if v.Run != "" || local {
-		err = g.nonces.consume(v.Key, v.Nonce, g.cfg.Now())
+		err = m.nonces.consume(v.Key, v.Nonce, m.cfg.Now())
 	}
 	if err == nil && !local && (v.Run == "" || !x.op.leaseOnly) {
-		err = g.cfg.Store.ConsumeNonce(ctx, v.Key, v.Nonce)
+		err = m.cfg.Store.ConsumeNonce(ctx, v.Key, v.Nonce)
 	}
 	switch bus.CodeOf(err) {
 	case "":
 		return nil
 	case bus.Unauthenticated:
-		g.metrics.noncesRejected.WithLabelValues("replay").Inc()
-		g.audit.recordDenial(x.newCaller(), "api", target{user: x.key}, bus.Unauthenticated, "replay")
+		m.metrics.noncesRejected.WithLabelValues("replay").Inc()
+		m.audit.recordDenial(x.newCaller(), "api", target{user: x.key}, bus.Unauthenticated, "replay")
 		return x.rejectAuth("replay", err)
 	case bus.Conflict:
 		return x.rejectAuth("run", err)
 	case bus.Forbidden:
 		x.reason = "rate_nonces"
-		g.metrics.rateLimited.WithLabelValues("nonces").Inc()
+		m.metrics.rateLimited.WithLabelValues("nonces").Inc()
 		return &rateLimitedError{bus.E(bus.Unavailable, "%w", err).
 			WithHint("ask again in half a minute: the nodes forget what was asked five minutes ago"), nonceRetryAfter}
 	case bus.Unavailable:
-		g.metrics.noncesRejected.WithLabelValues("unavailable").Inc()
+		m.metrics.noncesRejected.WithLabelValues("unavailable").Inc()
 	}
 	return err
 }
@@ -371,7 +371,7 @@ func (g *authMiddleware) consumeNonce(ctx context.Context, x *exchange, v sig.Ve
 // authenticateEnrollment accepts a key that belongs to no user if the request has a valid invite. Until
 // the invite is verified every failure gets the same 401 response, so the route cannot be used to guess
 // tokens.
-func (g *authMiddleware) authenticateEnrollment(ctx context.Context, x *exchange, v sig.Verified) error {
+func (m *authMiddleware) authenticateEnrollment(ctx context.Context, x *exchange, v sig.Verified) error {
 	var in enrollRequest
 	if !isJSON(x.r.Header.Values("Content-Type")) {
 		return x.rejectAuth("enroll", nil)
@@ -380,17 +380,17 @@ func (g *authMiddleware) authenticateEnrollment(ctx context.Context, x *exchange
 		return x.rejectAuth("enroll", err)
 	}
 	if in.IDToken != "" {
-		if err := g.verifyIDToken(x, in); err != nil {
+		if err := m.verifyIDToken(x, in); err != nil {
 			return err
 		}
-	} else if err := g.checkInvite(ctx, x, in); err != nil {
+	} else if err := m.checkInvite(ctx, x, in); err != nil {
 		return err
 	}
 	// A member can repeat the request with the invite that they have used.
-	if wait, ok := g.memberLimiter.allow(v.Key, g.cfg.Now()); !ok {
-		return x.rateLimitError("key", wait, g.memberLimiter.rate, "UNIBUS_RATE_KEY")
+	if wait, ok := m.memberLimiter.allow(v.Key, m.cfg.Now()); !ok {
+		return x.rateLimitError("key", wait, m.memberLimiter.rate, "UNIBUS_RATE_KEY")
 	}
-	if err := g.consumeNonce(ctx, x, v); err != nil {
+	if err := m.consumeNonce(ctx, x, v); err != nil {
 		return err
 	}
 	x.invite = &in
@@ -400,11 +400,11 @@ func (g *authMiddleware) authenticateEnrollment(ctx context.Context, x *exchange
 // checkInvite checks that an invite token is currently valid for the request's key. Before rejecting the token, it brings
 // the View up to date and checks again, because an isolated leader may report for several seconds that the invite does
 // not exist.
-func (g *authMiddleware) checkInvite(ctx context.Context, x *exchange, in enrollRequest) error {
+func (m *authMiddleware) checkInvite(ctx context.Context, x *exchange, in enrollRequest) error {
 	for retried := false; ; retried = true {
-		err := g.planEnrollment(ctx, x, in)
+		err := m.planEnrollment(ctx, x, in)
 		if err == nil && x.enrollment == nil {
-			err = g.cfg.Store.CheckInvite(ctx, string(in.Token), x.key)
+			err = m.cfg.Store.CheckInvite(ctx, string(in.Token), x.key)
 		}
 		switch {
 		case bus.CodeOf(err) != bus.Unauthenticated:
@@ -412,35 +412,35 @@ func (g *authMiddleware) checkInvite(ctx context.Context, x *exchange, in enroll
 		case retried:
 			return x.rejectAuth("enroll", err)
 		}
-		if err := g.cfg.View.Barrier(ctx); err != nil {
+		if err := m.cfg.View.Barrier(ctx); err != nil {
 			return err
 		}
 	}
 }
 
-func (x *exchange) rejectAuth(reason string, cause error) error {
-	x.reason = reason
-	x.auth.metrics.authRejected.WithLabelValues(reason).Inc()
-	x.auth.cfg.Log.Debug("refused", "request", x.id, "reason", reason, "err", cause)
+func (e *exchange) rejectAuth(reason string, cause error) error {
+	e.reason = reason
+	e.auth.metrics.authRejected.WithLabelValues(reason).Inc()
+	e.auth.cfg.Log.Debug("refused", "request", e.id, "reason", reason, "err", cause)
 	return errUnauthenticated
 }
 
-func (x *exchange) rateLimitError(by string, wait time.Duration, r Rate, setting string) error {
-	x.auth.metrics.rateLimited.WithLabelValues(by).Inc()
-	x.reason = "rate_" + by
+func (e *exchange) rateLimitError(by string, wait time.Duration, r Rate, setting string) error {
+	e.auth.metrics.rateLimited.WithLabelValues(by).Inc()
+	e.reason = "rate_" + by
 	return tooManyRequests(wait, by, r, setting)
 }
 
 // serve runs the request's operation and writes any error as the response. It rejects the request unless the auth
 // middleware has set x.caller. The enrollment route accepts a verified invite instead.
-func (x *exchange) serve(a *api) {
-	x.route = x.op.path
+func (e *exchange) serve(a *api) {
+	e.route = e.op.path
 	err := error(errUnauthenticated)
-	if x.caller != nil || x.invite != nil && x.op.id == enrollOperationID {
-		err = x.op.serve(a, x)
+	if e.caller != nil || e.invite != nil && e.op.id == enrollOperationID {
+		err = e.op.serve(a, e)
 	}
 	if err != nil {
-		x.writeError(err)
+		e.writeError(err)
 	}
 }
 
@@ -467,47 +467,47 @@ func newRequestID() string {
 }
 
 // writeError sends a problem document.
-func (x *exchange) writeError(err error) {
-	x.discardBody()
-	p, header := newProblem(err, x.id)
-	x.code = bus.Code(p.Type[len(bus.ProblemType):])
-	if x.code == bus.Internal {
-		x.auth.cfg.Log.Error("internal error", "request", x.id, "route", x.route, "err", err)
+func (e *exchange) writeError(err error) {
+	e.discardBody()
+	p, header := newProblem(err, e.id)
+	e.code = bus.Code(p.Type[len(bus.ProblemType):])
+	if e.code == bus.Internal {
+		e.auth.cfg.Log.Error("internal error", "request", e.id, "route", e.route, "err", err)
 	}
 	for name := range header {
-		x.w.Header().Set(name, header.Get(name))
+		e.w.Header().Set(name, header.Get(name))
 	}
-	x.w.Header().Set("Content-Type", "application/problem+json")
-	x.status = p.Status
-	writeBody(x.w, p.Status, p)
+	e.w.Header().Set("Content-Type", "application/problem+json")
+	e.status = p.Status
+	writeBody(e.w, p.Status, p)
 }
 
 // writeResponse sends a JSON document.
-func (x *exchange) writeResponse(status int, v any) {
-	x.discardBody()
-	x.status = status
-	writeJSON(x.w, status, v)
+func (e *exchange) writeResponse(status int, v any) {
+	e.discardBody()
+	e.status = status
+	writeJSON(e.w, status, v)
 }
 
 // logRequest writes the log line of the request. It also recovers from a panic, so that
 // a panic ends only its own request.
-func (x *exchange) logRequest() {
+func (e *exchange) logRequest() {
 	if p := recover(); p != nil {
-		x.auth.cfg.Log.Error("panic", "request", x.id, "route", x.route, "what", p, "stack", string(debug.Stack()))
-		if x.status == 0 {
-			x.writeError(bus.E(bus.Internal, "panic"))
+		e.auth.cfg.Log.Error("panic", "request", e.id, "route", e.route, "what", p, "stack", string(debug.Stack()))
+		if e.status == 0 {
+			e.writeError(bus.E(bus.Internal, "panic"))
 		}
 	}
-	took := x.auth.cfg.Now().Sub(x.start)
-	x.auth.metrics.observeRequest(x.route, x.r.Method, x.status, took)
+	took := e.auth.cfg.Now().Sub(e.start)
+	e.auth.metrics.observeRequest(e.route, e.r.Method, e.status, took)
 	caller := ""
-	if x.authenticated {
-		caller = x.key.NKey()
+	if e.authenticated {
+		caller = e.key.NKey()
 	}
 	level := slog.LevelInfo
-	if x.status == http.StatusTooManyRequests { // a client that sends too many requests must not fill the log
+	if e.status == http.StatusTooManyRequests { // a client that sends too many requests must not fill the log
 		level = slog.LevelDebug
 	}
-	x.auth.cfg.Log.Log(x.r.Context(), level, "request", "request", x.id, "method", methodLabel(x.r.Method), "route", x.route,
-		"status", x.status, "code", string(x.code), "reason", x.reason, "ms", took.Milliseconds(), "caller", caller, "from", x.remoteAddr.String())
+	e.auth.cfg.Log.Log(e.r.Context(), level, "request", "request", e.id, "method", methodLabel(e.r.Method), "route", e.route,
+		"status", e.status, "code", string(e.code), "reason", e.reason, "ms", took.Milliseconds(), "caller", caller, "from", e.remoteAddr.String())
 }

@@ -60,19 +60,19 @@ func batchOperations() []operation {
 
 // serveBatchItem serves one request of a batch, with an id of its own in the log and the audit log. It
 // refuses the routes that read their body themselves, and other batches.
-func (x *exchange) serveBatchItem(a *api, in bus.BatchRequest) bus.BatchResponse {
+func (e *exchange) serveBatchItem(a *api, in bus.BatchRequest) bus.BatchResponse {
 	w := &responseBuffer{header: http.Header{}}
 	y := &exchange{
-		auth: x.auth, w: w, r: x.r, body: in.Body, id: newRequestID(), start: x.auth.cfg.Now(),
-		remoteAddr: x.remoteAddr, route: unmatchedRoute,
-		key: x.key, authenticated: true,
+		auth: e.auth, w: w, r: e.r, body: in.Body, id: newRequestID(), start: e.auth.cfg.Now(),
+		remoteAddr: e.remoteAddr, route: unmatchedRoute,
+		key: e.key, authenticated: true,
 	}
 	y.caller = y.newCaller()
-	y.caller.state, y.caller.access = x.caller.state, x.caller.access
+	y.caller.state, y.caller.access = e.caller.state, e.caller.access
 	func() {
 		defer y.logRequest()
 		route := chi.NewRouteContext()
-		r, err := http.NewRequestWithContext(context.WithValue(x.r.Context(), chi.RouteCtxKey, route), in.Method,
+		r, err := http.NewRequestWithContext(context.WithValue(e.r.Context(), chi.RouteCtxKey, route), in.Method,
 			in.Path, http.NoBody)
 		if err != nil || !slices.Contains(routedMethods, in.Method) || r.URL.IsAbs() {
 			y.writeError(invalidf("this is no request: a method, and a path with its query"))
@@ -99,15 +99,15 @@ type responseBuffer struct {
 	body   bytes.Buffer
 }
 
-func (h *responseBuffer) Header() http.Header { return h.header }
+func (r *responseBuffer) Header() http.Header { return r.header }
 
-func (h *responseBuffer) WriteHeader(status int) {
-	if h.status == 0 {
-		h.status = status
+func (r *responseBuffer) WriteHeader(status int) {
+	if r.status == 0 {
+		r.status = status
 	}
 }
 
-func (h *responseBuffer) Write(b []byte) (int, error) {
-	h.WriteHeader(http.StatusOK)
-	return h.body.Write(b)
+func (r *responseBuffer) Write(b []byte) (int, error) {
+	r.WriteHeader(http.StatusOK)
+	return r.body.Write(b)
 }

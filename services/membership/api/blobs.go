@@ -170,17 +170,17 @@ func (a *api) copyUploadBody(x *exchange, up *files.Upload, who change.Caller, s
 }
 
 // readChunk fills buf from the body within a time limit.
-func (x *exchange) readChunk(buf []byte, timeout time.Duration) (n int, err error) {
-	_ = http.NewResponseController(x.w).SetReadDeadline(time.Now().Add(timeout))
-	defer x.extendDeadlines()
-	return io.ReadFull(x.r.Body, buf)
+func (e *exchange) readChunk(buf []byte, timeout time.Duration) (n int, err error) {
+	_ = http.NewResponseController(e.w).SetReadDeadline(time.Now().Add(timeout))
+	defer e.extendDeadlines()
+	return io.ReadFull(e.r.Body, buf)
 }
 
 // extendDeadlines extends the read and write deadlines until the next chunk. HTTP/2 closes the body
 // permanently at a read deadline, and ends the request at a write deadline, even if no read or write is in
 // progress.
-func (x *exchange) extendDeadlines() {
-	ctl, end := http.NewResponseController(x.w), time.Now().Add(chunkIdleTimeout)
+func (e *exchange) extendDeadlines() {
+	ctl, end := http.NewResponseController(e.w), time.Now().Add(chunkIdleTimeout)
 	_ = ctl.SetReadDeadline(end)
 	_ = ctl.SetWriteDeadline(end)
 }

@@ -61,16 +61,16 @@ func newConnLimiter(limit int, proxies []netip.Prefix) *connLimiter {
 }
 
 // onConnState implements http.Server's ConnState.
-func (d *connLimiter) onConnState(c net.Conn, s http.ConnState) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	g := d.conns[c]
+func (l *connLimiter) onConnState(c net.Conn, s http.ConnState) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	g := l.conns[c]
 	switch {
 	case s == http.StateNew:
-		d.addConn(c)
+		l.addConn(c)
 	case g == nil:
 	case s == http.StateClosed: // the handlers report this for hijacked connections
-		d.removeConn(g)
+		l.removeConn(g)
 	case s == http.StateIdle && g.anonElement != nil:
 		g.idleTimer = time.AfterFunc(anonIdleTimeout, func() { closeTCP(c) })
 	case g.idleTimer != nil:
@@ -80,24 +80,24 @@ func (d *connLimiter) onConnState(c net.Conn, s http.ConnState) {
 }
 
 // addConn adds a connection. The caller must hold mu.
-func (d *connLimiter) addConn(c net.Conn) {
+func (l *connLimiter) addConn(c net.Conn) {
 	from := parseAddress(c.RemoteAddr().String())
 	g := &trackedConn{conn: c, network: rateLimitPrefix(from)}
-	if d.anonPerAddress[g.network] >= maxAnonConnsPerAddress && !containsAddr(d.proxies, from) {
-		d.evictOldest(func(o *trackedConn) bool { return o.network == g.network })
+	if l.anonPerAddress[g.network] >= maxAnonConnsPerAddress && !containsAddr(l.proxies, from) {
+		l.evictOldest(func(o *trackedConn) bool { return o.network == g.network })
 	}
-	if len(d.conns) >= d.maxConns && !d.evictOldest(func(*trackedConn) bool { return true }) {
+	if len(l.conns) >= l.maxConns && !l.evictOldest(func(*trackedConn) bool { return true }) {
 		go closeTCP(c) // all other connections have a user
 	}
-	d.conns[c], g.anonElement = g, d.anonymous.PushBack(g)
-	addCount(d.anonPerAddress, g.network, 1)
+	l.conns[c], g.anonElement = g, l.anonymous.PushBack(g)
+	addCount(l.anonPerAddress, g.network, 1)
 }
 
 // evictOldest closes the oldest unauthenticated connection that matches. The caller must hold mu.
-func (d *connLimiter) evictOldest(match func(*trackedConn) bool) bool {
-	for e := d.anonymous.Front(); e != nil; e = e.Next() {
+func (l *connLimiter) evictOldest(match func(*trackedConn) bool) bool {
+	for e := l.anonymous.Front(); e != nil; e = e.Next() {
 		if g := e.Value.(*trackedConn); match(g) { //nolint:forcetypeassert // nothing else is in it
-			d.removeConn(g)
+			l.removeConn(g)
 			go closeTCP(g.conn)
 			return true
 		}
@@ -106,11 +106,11 @@ func (d *connLimiter) evictOldest(match func(*trackedConn) bool) bool {
 }
 
 // removeConn removes a connection. The caller must hold mu.
-func (d *connLimiter) removeConn(g *trackedConn) {
-	delete(d.conns, g.conn)
-	d.removeAnonymous(g)
+func (l *connLimiter) removeConn(g *trackedConn) {
+	delete(l.conns, g.conn)
+	l.removeAnonymous(g)
 	if g.user != (bus.UserKey{}) {
-		addCount(d.perUser, g.user, -1)
+		addCount(l.perUser, g.user, -1)
 	}
 	if g.idleTimer != nil {
 		g.idleTimer.Stop()
@@ -118,10 +118,10 @@ func (d *connLimiter) removeConn(g *trackedConn) {
 }
 
 // removeAnonymous removes a connection from the unauthenticated list. The caller must hold mu.
-func (d *connLimiter) removeAnonymous(g *trackedConn) {
+func (l *connLimiter) removeAnonymous(g *trackedConn) {
 	if g.anonElement != nil {
-		d.anonymous.Remove(g.anonElement)
-		addCount(d.anonPerAddress, g.network, -1)
+		l.anonymous.Remove(g.anonElement)
+		addCount(l.anonPerAddress, g.network, -1)
 		g.anonElement = nil
 	}
 }
@@ -143,28 +143,28 @@ func closeTCP(c net.Conn) {
 type connContextKey struct{}
 
 // connContext implements http.Server's ConnContext. It stores the connection for markAuthenticated.
-func (d *connLimiter) connContext(ctx context.Context, c net.Conn) context.Context {
+func (l *connLimiter) connContext(ctx context.Context, c net.Conn) context.Context {
 	return context.WithValue(ctx, connContextKey{}, c)
 }
 
 // markAuthenticated records that a user has signed a request on this connection. It returns false if the
 // user has too many connections, and the connection should be closed.
-func (d *connLimiter) markAuthenticated(ctx context.Context, k bus.UserKey) bool {
+func (l *connLimiter) markAuthenticated(ctx context.Context, k bus.UserKey) bool {
 	c, _ := ctx.Value(connContextKey{}).(net.Conn)
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	g := d.conns[c]
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	g := l.conns[c]
 	if g == nil || g.user == k {
 		return true
 	}
-	if d.perUser[k] >= maxConnsPerUser {
+	if l.perUser[k] >= maxConnsPerUser {
 		return false
 	}
 	if g.user != (bus.UserKey{}) {
-		addCount(d.perUser, g.user, -1)
+		addCount(l.perUser, g.user, -1)
 	}
-	d.removeAnonymous(g)
-	addCount(d.perUser, k, 1)
+	l.removeAnonymous(g)
+	addCount(l.perUser, k, 1)
 	g.user = k
 	return true
 }

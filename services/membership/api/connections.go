@@ -54,8 +54,8 @@ func (a *api) listConnections(ctx context.Context, c *caller, in *connectionQuer
 	return list, nil
 }
 
-func (in *kickRequest) check(*caller) error {
-	if in.CID != 0 && in.Server == "" {
+func (r *kickRequest) check(*caller) error {
+	if r.CID != 0 && r.Server == "" {
 		return invalidf("cid counts on one server: name it too")
 	}
 	return nil

@@ -26,22 +26,22 @@ type deleteConsumerRequest struct {
 	owner bus.UserKey
 }
 
-func (in *deleteConsumerRequest) check(*caller) error {
-	if _, err := bus.ParseConsumerName(in.Consumer); err != nil {
+func (r *deleteConsumerRequest) check(*caller) error {
+	if _, err := bus.ParseConsumerName(r.Consumer); err != nil {
 		return err
 	}
-	if isQueue := strings.HasPrefix(in.Consumer, bus.SharedConsumerPrefix); isQueue != (in.User == "") {
+	if isQueue := strings.HasPrefix(r.Consumer, bus.SharedConsumerPrefix); isQueue != (r.User == "") {
 		return invalidf("name the user whose consumer it is; a queue, whose name begins with %s, has none", bus.SharedConsumerPrefix)
 	}
 	return nil
 }
 
-func (in *deleteConsumerRequest) resolve(c *caller) error {
-	if in.User == "" {
+func (r *deleteConsumerRequest) resolve(c *caller) error {
+	if r.User == "" {
 		return nil
 	}
-	user, err := c.findUser(in.User, in.Room)
-	in.owner = user.Key
+	user, err := c.findUser(r.User, r.Room)
+	r.owner = user.Key
 	return err
 }
 

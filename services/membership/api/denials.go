@@ -23,25 +23,25 @@ type denialAuditor struct {
 var denialRate = Rate{PerSecond: 0.2, Burst: 20}
 
 // onAuditFailure logs and counts a failure to write the audit log entry for an attempted change.
-func (t *denialAuditor) onAuditFailure(e bus.AuditEntry, _ bool, err error) {
-	t.metrics.auditFailed.Inc()
-	t.log.Warn("attempt not recorded", "action", e.Action, "request", e.Request, "err", err)
+func (a *denialAuditor) onAuditFailure(e bus.AuditEntry, _ bool, err error) {
+	a.metrics.auditFailed.Inc()
+	a.log.Warn("attempt not recorded", "action", e.Action, "request", e.Request, "err", err)
 }
 
 // recordDenial writes an audit log entry for a request by a known key that failed authentication or authorization.
 // Entries are rate limited per key.
-func (t *denialAuditor) recordDenial(c *caller, act action, about target, code bus.Code, detail string) {
-	if _, ok := t.denials.allow(c.key, t.now()); !ok {
-		t.metrics.auditDropped.Inc()
+func (a *denialAuditor) recordDenial(c *caller, act action, about target, code bus.Code, detail string) {
+	if _, ok := a.denials.allow(c.key, a.now()); !ok {
+		a.metrics.auditDropped.Inc()
 		return
 	}
 	e := bus.AuditEntry{
-		At: t.now().UTC().Truncate(time.Millisecond), Kind: bus.AuditDenial, Result: "refused", Action: string(act),
+		At: a.now().UTC().Truncate(time.Millisecond), Kind: bus.AuditDenial, Result: "refused", Action: string(act),
 		Actor: c.key.NKey(),
 		Room:  about.room, From: c.remoteAddr, Request: c.requestID, Code: code, Detail: detail,
 	}
 	if about.user != (bus.UserKey{}) {
 		e.User = about.user.NKey()
 	}
-	t.writer.RecordAsync(e)
+	a.writer.RecordAsync(e)
 }

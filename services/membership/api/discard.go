@@ -21,15 +21,15 @@ const (
 // A response that overtakes the body resets the stream (HTTP/2) or the connection (HTTP/1.1). Many clients
 // then report a transport error instead of the status, and curl --retry does not retry that. Discarding
 // takes no memory, and no longer than reading a body may take anyway.
-func (x *exchange) discardBody() {
-	r := x.r
+func (e *exchange) discardBody() {
+	r := e.r
 	// A client that waits for 100 Continue has sent nothing, and a read would make it begin.
 	waits := strings.EqualFold(r.Header.Get("Expect"), "100-continue")
 	if r.ContentLength == 0 || r.ContentLength > maxDiscard || waits {
 		return
 	}
-	control := http.NewResponseController(x.w)
-	timeLeft := x.auth.bodyTimeout - x.auth.cfg.Now().Sub(x.start)
+	control := http.NewResponseController(e.w)
+	timeLeft := e.auth.bodyTimeout - e.auth.cfg.Now().Sub(e.start)
 	deadline := time.Now().Add(timeLeft)
 	for left := int64(maxDiscard); left >= 0 && timeLeft > 0; timeLeft = time.Until(deadline) {
 		_ = control.SetReadDeadline(time.Now().Add(min(timeLeft, discardIdleTimeout)))

@@ -59,12 +59,12 @@ type newEpochRequest struct {
 	parsed *seal.Roster
 }
 
-func (in *newEpochRequest) check(*caller) (err error) {
-	in.parsed, err = seal.ParseRoster(in.Roster)
+func (r *newEpochRequest) check(*caller) (err error) {
+	r.parsed, err = seal.ParseRoster(r.Roster)
 	switch {
 	case bus.CodeOf(err) == bus.Unauthenticated: // the error is about the signature of the roster, not that of the request
 		return invalidf("the roster is not signed by who it says")
-	case err == nil && in.parsed.Room != in.Room:
+	case err == nil && r.parsed.Room != r.Room:
 		return invalidf("the roster is of another room")
 	}
 	return err

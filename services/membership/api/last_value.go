@@ -14,12 +14,12 @@ type lastMessageQuery struct {
 	Topic string `query:"topic" doc:"required; without wildcards"`
 }
 
-func (in *lastMessageQuery) check(*caller) error {
-	_, err := bus.ParseTopic(in.Topic)
+func (q *lastMessageQuery) check(*caller) error {
+	_, err := bus.ParseTopic(q.Topic)
 	return err
 }
 
-func (in *lastMessageQuery) target(c *caller) target { return c.topicTarget(in.Room, in.Topic) }
+func (q *lastMessageQuery) target(c *caller) target { return c.topicTarget(q.Room, q.Topic) }
 
 type lastMessageResponse struct {
 	Room     bus.RoomID          `json:"room"`

@@ -92,30 +92,30 @@ func newSemaphore(what string, limit, perUserLimit int) *semaphore {
 }
 
 // acquire takes a slot without blocking. The caller must call release to return it.
-func (p *semaphore) acquire(k bus.UserKey) (release func(), err error) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
+func (s *semaphore) acquire(k bus.UserKey) (release func(), err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	switch {
-	case p.total >= p.maxTotal:
-		return nil, bus.E(bus.Unavailable, "this node has too many %s", p.resourceName)
-	case p.perUser[k] >= p.maxPerUser:
+	case s.total >= s.maxTotal:
+		return nil, bus.E(bus.Unavailable, "this node has too many %s", s.resourceName)
+	case s.perUser[k] >= s.maxPerUser:
 		return nil, &rateLimitedError{bus.E(bus.Unavailable, "one user may have %d %s on a node, and this one has",
-			p.maxPerUser, p.resourceName).WithHint("wait until one of them has ended"), time.Second}
+			s.maxPerUser, s.resourceName).WithHint("wait until one of them has ended"), time.Second}
 	}
-	p.total++
-	addCount(p.perUser, k, 1)
+	s.total++
+	addCount(s.perUser, k, 1)
 	return func() {
-		p.mu.Lock()
-		defer p.mu.Unlock()
-		p.total--
-		addCount(p.perUser, k, -1)
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.total--
+		addCount(s.perUser, k, -1)
 	}, nil
 }
 
-func (p *semaphore) inUse() int {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.total
+func (s *semaphore) inUse() int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.total
 }
 
 // clientAddress returns the address of the sender. That is the peer or, behind a trusted proxy, the last

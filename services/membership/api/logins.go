@@ -108,15 +108,15 @@ type createTokenRequest struct {
 	Permanent        bool           `json:"permanent,omitempty" doc:"the token never expires"`
 }
 
-func (in *createTokenRequest) token() bus.NewLoginToken {
-	return bus.NewLoginToken{Account: in.Account, Name: in.Name, TTL: time.Duration(in.ExpiresInSeconds) * time.Second, Permanent: in.Permanent}
+func (r *createTokenRequest) token() bus.NewLoginToken {
+	return bus.NewLoginToken{Account: r.Account, Name: r.Name, TTL: time.Duration(r.ExpiresInSeconds) * time.Second, Permanent: r.Permanent}
 }
 
-func (in *createTokenRequest) check(*caller) error {
-	if in.Rooms == (in.Account != "") {
+func (r *createTokenRequest) check(*caller) error {
+	if r.Rooms == (r.Account != "") {
 		return invalidf("a login token has either app_account or rooms")
 	}
-	return in.token().Validate()
+	return r.token().Validate()
 }
 
 type tokenCreatedAnswer struct {
@@ -148,8 +148,8 @@ type tokenPath struct {
 }
 
 // target is the caller for a token that is not theirs to see, so that it is not found, like one that does not exist.
-func (in *tokenPath) target(c *caller) target {
-	if holder, ok := c.state.TokenHolder(string(in.ID)); ok && c.mayInspect() {
+func (p *tokenPath) target(c *caller) target {
+	if holder, ok := c.state.TokenHolder(string(p.ID)); ok && c.mayInspect() {
 		return target{user: holder.Key}
 	}
 	return target{user: c.key}

@@ -31,22 +31,22 @@ type nonceCache struct {
 // consume marks a nonce as used by key. It returns a bus.Unauthenticated error if the nonce was used before. If the
 // cache is full it returns a bus.Conflict error; the client must then sign a request that is not bound to this process,
 // whose nonce is stored in the cluster.
-func (s *nonceCache) consume(key bus.UserKey, nonce string, now time.Time) error {
+func (c *nonceCache) consume(key bus.UserKey, nonce string, now time.Time) error {
 	sum := sha256.Sum256(append(key[:], nonce...))
 	id := [16]byte(sum[:])
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if age := now.Sub(s.rotatedAt); s.current == nil || age > nonceRetention {
-		s.previous, s.current, s.rotatedAt = s.current, map[[16]byte]struct{}{}, now
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if age := now.Sub(c.rotatedAt); c.current == nil || age > nonceRetention {
+		c.previous, c.current, c.rotatedAt = c.current, map[[16]byte]struct{}{}, now
 	}
-	_, young := s.current[id]
-	_, old := s.previous[id]
+	_, young := c.current[id]
+	_, old := c.previous[id]
 	if young || old {
 		return bus.E(bus.Unauthenticated, "the nonce was used before")
 	}
-	if len(s.current) >= s.capacity {
+	if len(c.current) >= c.capacity {
 		return bus.E(bus.Conflict, "this node remembers too many nonces")
 	}
-	s.current[id] = struct{}{}
+	c.current[id] = struct{}{}
 	return nil
 }

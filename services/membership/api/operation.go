@@ -287,9 +287,9 @@ func (a *api) reauthorize(state access.State, c *caller, act action, in any) (*c
 // writeChangeResult sends the response to a write request. The status is successStatus for a new change that all
 // services have confirmed, 202 for one that is committed but not yet confirmed, and 200 if nothing had to change. If
 // err is not nil, it returns err instead.
-func (x *exchange) writeChangeResult(successStatus int, out any, err error) error {
+func (e *exchange) writeChangeResult(successStatus int, out any, err error) error {
 	if errors.Is(err, admin.ErrUnrecorded) {
-		return x.markNoEffect(err)
+		return e.markNoEffect(err)
 	}
 	if err != nil {
 		return err
@@ -307,24 +307,24 @@ func (x *exchange) writeChangeResult(successStatus int, out any, err error) erro
 			successStatus = http.StatusOK
 		}
 	}
-	x.writeResponse(successStatus, out)
+	e.writeResponse(successStatus, out)
 	return nil
 }
 
-func (x *exchange) writeResult(out any, err error) error {
+func (e *exchange) writeResult(out any, err error) error {
 	if err != nil {
 		return err
 	}
 	if t, ok := out.(revisioned); ok {
-		x.w.Header().Set("ETag", strconv.Quote(strconv.FormatUint(t.revision(), 10)))
+		e.w.Header().Set("ETag", strconv.Quote(strconv.FormatUint(t.revision(), 10)))
 	}
-	x.writeResponse(http.StatusOK, out)
+	e.writeResponse(http.StatusOK, out)
 	return nil
 }
 
 // markNoEffect sets the header that tells the client that nothing was changed, and returns err.
-func (x *exchange) markNoEffect(err error) error {
-	x.w.Header().Set(bus.EffectHeader, bus.EffectNone)
+func (e *exchange) markNoEffect(err error) error {
+	e.w.Header().Set(bus.EffectHeader, bus.EffectNone)
 	return err
 }
 

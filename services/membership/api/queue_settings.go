@@ -26,7 +26,7 @@ type setQueueRequest struct {
 	FromNow bool `json:"from_now,omitempty" doc:"a new queue skips the jobs that the room has already stored"`
 }
 
-func (in *setQueueRequest) check(*caller) error { return in.Validate(in.Queue) }
+func (r *setQueueRequest) check(*caller) error { return r.Validate(r.Queue) }
 
 type queueChangeResponse struct {
 	Already bool `json:"already" doc:"nothing had to change"`

@@ -131,25 +131,25 @@ type deadLettersRequest struct {
 	bus.DeadLetterSelection
 }
 
-func (in *deadLettersRequest) check(c *caller) error {
-	return cmp.Or(in.queuePath.check(c), in.Validate())
+func (r *deadLettersRequest) check(c *caller) error {
+	return cmp.Or(r.queuePath.check(c), r.Validate())
 }
 
 // maxAuditedJobs is how many jobs an entry of the audit log names.
 const maxAuditedJobs = 10
 
-func (in *deadLettersRequest) auditEntry() bus.AuditEntry {
-	entry := in.queuePath.auditEntry()
-	named := in.Jobs[:min(len(in.Jobs), maxAuditedJobs)]
-	if in.All {
+func (r *deadLettersRequest) auditEntry() bus.AuditEntry {
+	entry := r.queuePath.auditEntry()
+	named := r.Jobs[:min(len(r.Jobs), maxAuditedJobs)]
+	if r.All {
 		entry.Detail += ", all dead letters"
 	} else {
 		entry.Detail += ", jobs " + strings.Trim(fmt.Sprint(named), "[]")
 	}
-	if more := len(in.Jobs) - len(named); more > 0 {
+	if more := len(r.Jobs) - len(named); more > 0 {
 		entry.Detail += fmt.Sprintf(" and %d more", more)
 	}
-	if in.Confirm {
+	if r.Confirm {
 		entry.Detail += ", confirmed"
 	}
 	return entry

@@ -40,19 +40,19 @@ type quotaUsage struct {
 }
 
 // usageAndLimits returns the usage and the limits of a user. An admin has no limits.
-func (b *quotaManager) usageAndLimits(person access.Person) (*quotaUsage, bus.MemberLimits) {
-	limits := b.limits.Times(person.Budget)
+func (m *quotaManager) usageAndLimits(person access.Person) (*quotaUsage, bus.MemberLimits) {
+	limits := m.limits.Times(person.Budget)
 	if person.Role == bus.Admin {
 		limits = bus.MemberLimits{}
 	}
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	a := b.usage[person.First]
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	a := m.usage[person.First]
 	if a == nil {
 		a = &quotaUsage{lock: make(chan struct{}, 1)}
-		b.usage[person.First] = a
+		m.usage[person.First] = a
 	}
-	now := b.now()
+	now := m.now()
 	a.changes = max(0, a.changes-float64(limits.Changes)*float64(now.Sub(a.updatedAt))/float64(day))
 	a.updatedAt = now
 	return a, limits
@@ -60,14 +60,14 @@ func (b *quotaManager) usageAndLimits(person access.Person) (*quotaUsage, bus.Me
 
 // quota returns a user's quota limits and current usage, and the rooms charged to that user. The usage excludes stored
 // files.
-func (b *quotaManager) quota(person access.Person) (bus.Budget, []bus.Room) {
-	a, limits := b.usageAndLimits(person)
-	successStatus, rooms := int64(len(b.view.State().RoomsOf(person))), b.view.State().RoomsChargedTo(person)
-	b.mu.Lock()
-	defer b.mu.Unlock()
+func (m *quotaManager) quota(person access.Person) (bus.Budget, []bus.Room) {
+	a, limits := m.usageAndLimits(person)
+	successStatus, rooms := int64(len(m.view.State().RoomsOf(person))), m.view.State().RoomsChargedTo(person)
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	return bus.Budget{
 		Rooms:    bus.QuotaUsage{Used: successStatus, Limit: limits.Rooms},
-		Hooks:    bus.QuotaUsage{Used: b.view.State().CountHooksCreatedBy(person), Limit: limits.Rooms},
+		Hooks:    bus.QuotaUsage{Used: m.view.State().CountHooksCreatedBy(person), Limit: limits.Rooms},
 		Changes:  bus.QuotaUsage{Used: int64(a.changes + 0.5), Limit: limits.Changes},
 		Reserved: bus.QuotaUsage{Used: reservedBytes(rooms), Limit: limits.Reserved},
 		Stored:   bus.QuotaUsage{Used: a.uploadingBytes, Limit: limits.Stored},
@@ -75,12 +75,12 @@ func (b *quotaManager) quota(person access.Person) (bus.Budget, []bus.Room) {
 }
 
 // quotaWithFiles returns the current quota of a person, including the stored files.
-func (b *quotaManager) quotaWithFiles(ctx context.Context, person access.Person) (bus.Budget, error) {
-	out, rooms := b.quota(person)
+func (m *quotaManager) quotaWithFiles(ctx context.Context, person access.Person) (bus.Budget, error) {
+	out, rooms := m.quota(person)
 	if len(rooms) == 0 {
 		return out, nil
 	}
-	stored, err := b.blobs.Size(ctx, rooms)
+	stored, err := m.blobs.Size(ctx, rooms)
 	out.Stored.Used += stored
 	return out, err
 }
@@ -121,15 +121,15 @@ func changeCost(act action, body int, countDeleted func() int) float64 {
 
 // chargeChange counts one write request against the caller's daily quota. It returns an error if the quota is
 // exhausted. Admins and quotaExemptActions are not charged.
-func (b *quotaManager) chargeChange(c *caller, act action, body int) error {
+func (m *quotaManager) chargeChange(c *caller, act action, body int) error {
 	if c.isAdmin() || quotaExemptActions[act] {
 		return nil
 	}
-	person := b.view.State().Person(c.key)
-	cost := changeCost(act, body, func() int { return b.view.State().CountRetiredBy(person) })
-	a, limits := b.usageAndLimits(person)
-	b.mu.Lock()
-	defer b.mu.Unlock()
+	person := m.view.State().Person(c.key)
+	cost := changeCost(act, body, func() int { return m.view.State().CountRetiredBy(person) })
+	a, limits := m.usageAndLimits(person)
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	if limits.Changes > 0 && a.changes+cost > float64(limits.Changes) {
 		return &rateLimitedError{quotaExceededError(bus.Unavailable, c.access.User,
 			fmt.Sprintf("%d changes in a day", limits.Changes)), day / time.Duration(limits.Changes)}
@@ -147,8 +147,8 @@ func quotaExceededError(code bus.Code, u bus.User, what string) *bus.Error {
 
 // lockQuota locks a user's quota, so that checking and using it is atomic. Before calling release, the caller must
 // either complete the checked change or add its size to uploadingBytes.
-func (b *quotaManager) lockQuota(ctx context.Context, creator access.Person) (a *quotaUsage, release func(), err error) {
-	a, _ = b.usageAndLimits(creator)
+func (m *quotaManager) lockQuota(ctx context.Context, creator access.Person) (a *quotaUsage, release func(), err error) {
+	a, _ = m.usageAndLimits(creator)
 	select {
 	case a.lock <- struct{}{}:
 		return a, func() { <-a.lock }, nil
@@ -159,23 +159,23 @@ func (b *quotaManager) lockQuota(ctx context.Context, creator access.Person) (a 
 
 // checkRoomGrowth checks whether a member may raise a room's reserved space to bytes. The whole room is
 // charged to that member from then on. The caller must update the room before it calls release.
-func (b *quotaManager) checkRoomGrowth(ctx context.Context, c *caller, r bus.Room, bytes int64) (release func(), err error) {
+func (m *quotaManager) checkRoomGrowth(ctx context.Context, c *caller, r bus.Room, bytes int64) (release func(), err error) {
 	more := bytes - r.ReservedBytes()
 	own := more
-	if by := b.view.State().Payer(r.ID); more > 0 && by != c.key {
+	if by := m.view.State().Payer(r.ID); more > 0 && by != c.key {
 		own = bytes
 	}
-	return b.checkRoomQuota(ctx, c, c.key, 0, more, own)
+	return m.checkRoomQuota(ctx, c, c.key, 0, more, own)
 }
 
 // checkRoomQuota checks that rooms may be created or enlarged at the expense of the user with key by. rooms is the
 // number of new rooms, bytes the additional space needed in the cluster, and own the additional space charged to that
 // user. The caller must make the change before calling release.
-func (b *quotaManager) checkRoomQuota(
+func (m *quotaManager) checkRoomQuota(
 	ctx context.Context, c *caller, by bus.UserKey, rooms, bytes, own int64,
 ) (release func(), err error) {
-	return b.lockAndCheck(ctx, c, by, func(creator bus.User, quota bus.Budget) error {
-		switch reserved, capacity := b.clusterSpace(ctx); {
+	return m.lockAndCheck(ctx, c, by, func(creator bus.User, quota bus.Budget) error {
+		switch reserved, capacity := m.clusterSpace(ctx); {
 		case bytes > 0 && capacity == 0:
 			return bus.E(bus.Unavailable, "how much space there is for durable rooms cannot be known now").
 				WithHint("unibusctl cluster status")
@@ -198,8 +198,8 @@ func (b *quotaManager) checkRoomQuota(
 
 // checkHookQuota checks whether a member may create another hook. The caller must create it before it
 // calls release.
-func (b *quotaManager) checkHookQuota(ctx context.Context, c *caller) (release func(), err error) {
-	return b.lockAndCheck(ctx, c, c.key, func(creator bus.User, quota bus.Budget) error {
+func (m *quotaManager) checkHookQuota(ctx context.Context, c *caller) (release func(), err error) {
+	return m.lockAndCheck(ctx, c, c.key, func(creator bus.User, quota bus.Budget) error {
 		if !quota.Hooks.Allows(1) {
 			return quotaExceededError(bus.Conflict, creator,
 				fmt.Sprintf("%d hooks made; revoked ones do not count", quota.Hooks.Used))
@@ -210,18 +210,18 @@ func (b *quotaManager) checkHookQuota(ctx context.Context, c *caller) (release f
 
 // lockAndCheck locks the quota of the user who is charged for a change, and calls check. The lock is held
 // until release is called. Admins have no quota.
-func (b *quotaManager) lockAndCheck(
+func (m *quotaManager) lockAndCheck(
 	ctx context.Context, c *caller, by bus.UserKey, check func(creator bus.User, quota bus.Budget) error,
 ) (release func(), err error) {
 	if c.isAdmin() {
 		return func() {}, nil
 	}
-	creator := b.view.State().Person(by)
-	_, release, err = b.lockQuota(ctx, creator)
+	creator := m.view.State().Person(by)
+	_, release, err = m.lockQuota(ctx, creator)
 	if err != nil {
 		return nil, err
 	}
-	quota, _ := b.quota(creator)
+	quota, _ := m.quota(creator)
 	if err := check(creator.User, quota); err != nil {
 		release()
 		return nil, err
@@ -232,17 +232,17 @@ func (b *quotaManager) lockAndCheck(
 // reserveUpload reserves size bytes in the quota of the user whom the room is charged to. old is the size
 // of the file being replaced, or 0. The full size stays reserved until release is called, because the old
 // file could be deleted and its space reused meanwhile.
-func (b *quotaManager) reserveUpload(ctx context.Context, c *caller, room bus.RoomID, size, old int64) (release func(), err error) {
+func (m *quotaManager) reserveUpload(ctx context.Context, c *caller, room bus.RoomID, size, old int64) (release func(), err error) {
 	if c.isAdmin() {
 		return func() {}, nil
 	}
-	creator := b.view.State().Person(b.view.State().Payer(room))
-	a, done, err := b.lockQuota(ctx, creator)
+	creator := m.view.State().Person(m.view.State().Payer(room))
+	a, done, err := m.lockQuota(ctx, creator)
 	if err != nil {
 		return nil, err
 	}
 	defer done()
-	quota, err := b.quotaWithFiles(ctx, creator)
+	quota, err := m.quotaWithFiles(ctx, creator)
 	if err != nil {
 		return nil, err
 	}
@@ -251,8 +251,8 @@ func (b *quotaManager) reserveUpload(ctx context.Context, c *caller, room bus.Ro
 			fmt.Sprintf("the files of their rooms have %d MiB of %d", quota.Stored.Used>>20, quota.Stored.Limit>>20))
 	}
 	addUploading := func(size int64) {
-		b.mu.Lock()
-		defer b.mu.Unlock()
+		m.mu.Lock()
+		defer m.mu.Unlock()
 		a.uploadingBytes += size
 	}
 	addUploading(size)

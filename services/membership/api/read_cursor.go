@@ -39,31 +39,31 @@ func (r readResult) conflictText(room bus.RoomID) string {
 // readPage reads the messages that follow the cursor in q. It then checks whether the room was restored from a backup,
 // which can invalidate the cursor. Checking after the read ensures that no restore is missed. final means that the
 // result will be sent even if it is empty, so the check cannot be skipped.
-func (s *webhookHandler) readPage(ctx context.Context, hook bus.User, q readQuery, final bool) (out readResult, err error) {
+func (wh *webhookHandler) readPage(ctx context.Context, hook bus.User, q readQuery, final bool) (out readResult, err error) {
 	room := hook.Hook.Room
 	out.after, out.at = q.after, q.at
 	if q.newest {
-		newest, err := s.recorder.Latest(ctx, room, 1)
+		newest, err := wh.recorder.Latest(ctx, room, 1)
 		if err != nil {
 			return out, err
 		}
-		if out.after, out.at = newest.Last, s.auth.cfg.Now(); len(newest.Messages) > 0 {
+		if out.after, out.at = newest.Last, wh.auth.cfg.Now(); len(newest.Messages) > 0 {
 			out.at = newest.Messages[0].Time
 		}
-	} else if out.Page, err = s.recorder.Messages(ctx, room, q.after, time.Time{}, recorder.MaxMessages); err != nil {
+	} else if out.Page, err = wh.recorder.Messages(ctx, room, q.after, time.Time{}, recorder.MaxMessages); err != nil {
 		return out, err
 	}
 	switch {
 	case !q.at.IsZero() && !q.newest:
-		return s.rewindByTime(ctx, room, out)
+		return wh.rewindByTime(ctx, room, out)
 	case !out.advances() && !final:
 		return out, nil
 	}
-	if out.resumeAt, err = s.checkSequenceCursor(ctx, hook, q); err != nil || out.resumeAt > 0 {
+	if out.resumeAt, err = wh.checkSequenceCursor(ctx, hook, q); err != nil || out.resumeAt > 0 {
 		return out, err
 	}
 	if !out.advances() && !q.newest {
-		if last, back := s.detectRollback(ctx, room, q.after); back {
+		if last, back := wh.detectRollback(ctx, room, q.after); back {
 			out.resumeAt, out.pastEnd = last+1, true
 		}
 	}
@@ -72,8 +72,8 @@ func (s *webhookHandler) readPage(ctx context.Context, hook bus.User, q readQuer
 
 // rewindByTime moves a cursor back, and reads the page again, if a message at or before the cursor's sequence was
 // stored after the cursor's timestamp. That happens when a restored room reuses sequence numbers.
-func (s *webhookHandler) rewindByTime(ctx context.Context, room bus.RoomID, r readResult) (readResult, error) {
-	newer, err := s.recorder.Messages(ctx, room, 0, r.at.Add(1), 1)
+func (wh *webhookHandler) rewindByTime(ctx context.Context, room bus.RoomID, r readResult) (readResult, error) {
+	newer, err := wh.recorder.Messages(ctx, room, 0, r.at.Add(1), 1)
 	switch {
 	case err != nil:
 		return r, err
@@ -83,7 +83,7 @@ func (s *webhookHandler) rewindByTime(ctx context.Context, room bus.RoomID, r re
 		return r, nil
 	}
 	r.after, r.restored = newer.Messages[0].Seq-1, true
-	r.Page, err = s.recorder.Messages(ctx, room, r.after, time.Time{}, recorder.MaxMessages)
+	r.Page, err = wh.recorder.Messages(ctx, room, r.after, time.Time{}, recorder.MaxMessages)
 	return r, err
 }
 
@@ -91,16 +91,16 @@ func (s *webhookHandler) rewindByTime(ctx context.Context, room bus.RoomID, r re
 // is valid, and otherwise the sequence at which the reader must resume. A sequence alone does not show whether it
 // predates a restore from backup. After a restore, all sequences past the end of the backup are therefore rejected
 // until the hook has read once from that point.
-func (s *webhookHandler) checkSequenceCursor(ctx context.Context, hook bus.User, q readQuery) (resume uint64, err error) {
-	room, store := hook.Hook.Room, s.auth.cfg.Store
-	created, last, err := s.recorder.StreamCreated(ctx, room)
-	if err != nil || !created.After(hook.CreatedAt) || s.auth.cfg.Now().Sub(created) > change.RewindTTL {
+func (wh *webhookHandler) checkSequenceCursor(ctx context.Context, hook bus.User, q readQuery) (resume uint64, err error) {
+	room, store := hook.Hook.Room, wh.auth.cfg.Store
+	created, last, err := wh.recorder.StreamCreated(ctx, room)
+	if err != nil || !created.After(hook.CreatedAt) || wh.auth.cfg.Now().Sub(created) > change.RewindTTL {
 		return 0, err
 	}
 	if done, err := change.HasRewound(ctx, store, hook.Key, created); err != nil || done {
 		return 0, err
 	}
-	first, err := s.recorder.Messages(ctx, room, 0, created, 1)
+	first, err := wh.recorder.Messages(ctx, room, 0, created, 1)
 	if err != nil {
 		return 0, err
 	}

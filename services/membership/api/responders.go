@@ -23,8 +23,8 @@ type responder struct {
 	Handle bus.Handle `json:"handle"`
 }
 
-func (in *respondersQuery) check(*caller) error {
-	_, err := bus.ParseTopic(in.Topic)
+func (q *respondersQuery) check(*caller) error {
+	_, err := bus.ParseTopic(q.Topic)
 	return err
 }
 

@@ -43,11 +43,11 @@ func (a *api) revokeInviteUsers(ctx context.Context, c *caller, in *invitePath) 
 
 // planEnrollment sets x.enrollment if in has the token of a reusable invite with which the request's key may enrol. It decides
 // before anything is written, so that a host which is refused in a loop fills neither the nonces nor the audit log.
-func (g *authMiddleware) planEnrollment(ctx context.Context, x *exchange, in enrollRequest) error {
-	plan, err := g.cfg.Store.PlanEnrollment(ctx, string(in.Token), x.key, bus.Handle(in.Handle), g.cfg.Presence.IsAbsent)
+func (m *authMiddleware) planEnrollment(ctx context.Context, x *exchange, in enrollRequest) error {
+	plan, err := m.cfg.Store.PlanEnrollment(ctx, string(in.Token), x.key, bus.Handle(in.Handle), m.cfg.Presence.IsAbsent)
 	if e := new(bus.Error); errors.As(err, &e) && e.Code != bus.Unauthenticated {
 		// The key is nobody's. Entries with this code are folded whatever key they name.
-		g.audit.recordDenial(x.newCaller(), inviteRedeem, target{}, bus.Unauthenticated, fmt.Sprintf("invite %.16s: %s", in.Token[4:], e.Msg))
+		m.audit.recordDenial(x.newCaller(), inviteRedeem, target{}, bus.Unauthenticated, fmt.Sprintf("invite %.16s: %s", in.Token[4:], e.Msg))
 		if errors.Is(err, change.ErrNotAbsent) {
 			return &rateLimitedError{e, reclaimRetryAfter}
 		}
@@ -56,7 +56,7 @@ func (g *authMiddleware) planEnrollment(ctx context.Context, x *exchange, in enr
 		return err
 	}
 	// Hosts join one after another. Those that would only wait must not take the slots of other requests.
-	if x.endEnrollment, err = g.acquireSlot(g.enrollments, bus.UserKey{}); err != nil {
+	if x.endEnrollment, err = m.acquireSlot(m.enrollments, bus.UserKey{}); err != nil {
 		return &rateLimitedError{bus.E(bus.Unavailable, "many hosts are joining at the moment").WithHint("repeat the command"), time.Second}
 	}
 	x.enrollment = plan

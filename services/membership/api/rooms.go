@@ -120,20 +120,20 @@ type createRoomRequest struct {
 	RestrictQueues bool `json:"restrict_queues,omitempty" doc:"readers may join only queue groups that begin with their own nkey"`
 }
 
-func (in *createRoomRequest) target(c *caller) target {
-	t := target{room: in.Room, user: c.key}
-	if in.Owner != "" {
-		t.user = c.lookupUserKey(in.Owner, "")
+func (r *createRoomRequest) target(c *caller) target {
+	t := target{room: r.Room, user: c.key}
+	if r.Owner != "" {
+		t.user = c.lookupUserKey(r.Owner, "")
 	}
 	return t
 }
 
-func (in *createRoomRequest) resolve(c *caller) error {
-	owner := in.target(c).user
+func (r *createRoomRequest) resolve(c *caller) error {
+	owner := r.target(c).user
 	if owner == (bus.UserKey{}) {
-		return userNotFound(in.Owner)
+		return userNotFound(r.Owner)
 	}
-	in.Owner = userName(owner.NKey())
+	r.Owner = userName(owner.NKey())
 	return nil
 }
 
@@ -195,13 +195,13 @@ type patchRoomRequest struct {
 	RestrictQueues *bool `json:"restrict_queues,omitempty" doc:"readers may join only queue groups that begin with their own nkey; true closes their connections"`
 }
 
-func (in *patchRoomRequest) check(*caller) error {
-	if in.GrantTo != nil && *in.GrantTo != "" {
-		if _, err := bus.ParseRoomID(*in.GrantTo); err != nil {
+func (r *patchRoomRequest) check(*caller) error {
+	if r.GrantTo != nil && *r.GrantTo != "" {
+		if _, err := bus.ParseRoomID(*r.GrantTo); err != nil {
 			return err
 		}
 	}
-	if in.Description == nil && in.Retention == nil && in.GrantTo == nil && in.RestrictQueues == nil && !in.Durable {
+	if r.Description == nil && r.Retention == nil && r.GrantTo == nil && r.RestrictQueues == nil && !r.Durable {
 		return invalidf("there is nothing to change")
 	}
 	return nil
@@ -240,7 +240,7 @@ type listMessagesQuery struct {
 	reads []string // the topic filters that the page covers; none until it is read
 }
 
-func (in *listMessagesQuery) target(c *caller) target { return c.topicTarget(in.Room, in.reads...) }
+func (q *listMessagesQuery) target(c *caller) target { return c.topicTarget(q.Room, q.reads...) }
 
 type messagesAnswer struct {
 	Room      bus.RoomID          `json:"room"`
@@ -400,11 +400,11 @@ type setMemberRequest struct {
 	AllTopics bool                  `json:"all_topics,omitempty" doc:"lifts the member's limits"`
 }
 
-func (in *setMemberRequest) check(c *caller) error {
-	if len(in.Admission) == 0 {
+func (r *setMemberRequest) check(c *caller) error {
+	if len(r.Admission) == 0 {
 		return nil
 	}
-	if admission, err := seal.ParseAdmission(in.Admission); err != nil || admission.Owner != c.key || admission.Room != in.Room {
+	if admission, err := seal.ParseAdmission(r.Admission); err != nil || admission.Owner != c.key || admission.Room != r.Room {
 		return invalidf("the admission is none by the caller for this room")
 	}
 	return nil

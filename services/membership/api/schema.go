@@ -180,11 +180,11 @@ type schemaBuilder struct {
 	components map[string]*schema
 }
 
-func (c *schemaBuilder) schemaFor(t reflect.Type) *schema {
+func (b *schemaBuilder) schemaFor(t reflect.Type) *schema {
 	if t.Kind() == reflect.Pointer {
-		s := c.schemaFor(t.Elem())
+		s := b.schemaFor(t.Elem())
 		switch {
-		case c.inline:
+		case b.inline:
 			return s
 		case s.Ref != "":
 			return &schema{AnyOf: []*schema{s, {Type: "null"}}}
@@ -193,10 +193,10 @@ func (c *schemaBuilder) schemaFor(t reflect.Type) *schema {
 		return s
 	}
 	if s, ok := scalarSchema(t); ok {
-		if !c.inline && s.MaxLength != nil {
+		if !b.inline && s.MaxLength != nil {
 			s.MaxLength = nil // the limit is only for requests
 		}
-		if !c.inline && t == reflect.TypeFor[bus.RoomRole]() {
+		if !b.inline && t == reflect.TypeFor[bus.RoomRole]() {
 			s.Enum = append(slices.Clip(s.Enum), string(bus.LimitedRole))
 		}
 		if s.Pattern != "" {
@@ -206,19 +206,19 @@ func (c *schemaBuilder) schemaFor(t reflect.Type) *schema {
 	}
 	switch t.Kind() {
 	case reflect.Slice:
-		s := &schema{Type: "array", Items: c.schemaFor(t.Elem())}
-		if c.inline {
+		s := &schema{Type: "array", Items: b.schemaFor(t.Elem())}
+		if b.inline {
 			s.MaxItems = new(int64(maxListItems))
 		}
 		return s
 	case reflect.Struct:
-		if c.inline || t.Name() == "" {
-			return c.objectSchema(t)
+		if b.inline || t.Name() == "" {
+			return b.objectSchema(t)
 		}
 		name := schemaName(t)
-		if _, ok := c.components[name]; !ok {
-			c.components[name] = &schema{} // stops the recursion for a type that contains itself
-			c.components[name] = c.objectSchema(t)
+		if _, ok := b.components[name]; !ok {
+			b.components[name] = &schema{} // stops the recursion for a type that contains itself
+			b.components[name] = b.objectSchema(t)
 		}
 		return &schema{Ref: "#/components/schemas/" + name}
 	}
@@ -242,9 +242,9 @@ func schemaName(t reflect.Type) string {
 // maxListItems limits every list in a request.
 const maxListItems = bus.MaxRoomsPerUser
 
-func (c *schemaBuilder) objectSchema(t reflect.Type) *schema {
+func (b *schemaBuilder) objectSchema(t reflect.Type) *schema {
 	s := &schema{Type: "object", Properties: map[string]*schema{}}
-	if c.inline {
+	if b.inline {
 		s.Additional = new(false)
 	}
 	for _, f := range reflect.VisibleFields(t) {
@@ -252,11 +252,11 @@ func (c *schemaBuilder) objectSchema(t reflect.Type) *schema {
 		if f.Anonymous || name == "" || name == "-" || !tagged && options != "" {
 			continue
 		}
-		p := c.schemaFor(f.Type)
+		p := b.schemaFor(f.Type)
 		applyTags(p, f.Tag)
 		s.Properties[name] = p
 		if optional := strings.Contains(options, "omit") ||
-			c.inline && (f.Type.Kind() == reflect.Pointer || f.Type == reflect.TypeFor[patchTime]()); !optional {
+			b.inline && (f.Type.Kind() == reflect.Pointer || f.Type == reflect.TypeFor[patchTime]()); !optional {
 			s.Required = append(s.Required, name)
 		}
 	}

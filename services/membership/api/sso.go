@@ -25,14 +25,14 @@ const (
 )
 
 // handleSSOOffer returns the identity provider's settings and a challenge to any client.
-func (g *authMiddleware) handleSSOOffer(w http.ResponseWriter, r *http.Request) {
+func (m *authMiddleware) handleSSOOffer(w http.ResponseWriter, r *http.Request) {
 	x := &exchange{
-		auth: g, w: w, r: r, id: newRequestID(), start: g.cfg.Now(),
-		remoteAddr: clientAddress(r, g.cfg.Proxies), route: ssoPath,
+		auth: m, w: w, r: r, id: newRequestID(), start: m.cfg.Now(),
+		remoteAddr: clientAddress(r, m.cfg.Proxies), route: ssoPath,
 	}
 	defer x.logRequest()
 	w.Header().Set("X-Request-Id", x.id)
-	offer, err := g.buildSSOOffer(x)
+	offer, err := m.buildSSOOffer(x)
 	if err != nil {
 		x.writeError(err)
 		return
@@ -40,12 +40,12 @@ func (g *authMiddleware) handleSSOOffer(w http.ResponseWriter, r *http.Request) 
 	x.writeResponse(http.StatusOK, offer)
 }
 
-func (g *authMiddleware) buildSSOOffer(x *exchange) (bus.SSOOffer, error) {
-	if wait, ok := g.addressLimiter.allow(rateLimitPrefix(x.remoteAddr), g.cfg.Now()); !ok {
-		return bus.SSOOffer{}, x.rateLimitError("address", wait, g.addressLimiter.rate, "UNIBUS_RATE_ADDRESS")
+func (m *authMiddleware) buildSSOOffer(x *exchange) (bus.SSOOffer, error) {
+	if wait, ok := m.addressLimiter.allow(rateLimitPrefix(x.remoteAddr), m.cfg.Now()); !ok {
+		return bus.SSOOffer{}, x.rateLimitError("address", wait, m.addressLimiter.rate, "UNIBUS_RATE_ADDRESS")
 	}
 	var provider bus.SSO
-	if err := g.cfg.View.Recheck(func(state access.State) error { provider, _ = access.SSO(state); return nil }); err != nil {
+	if err := m.cfg.View.Recheck(func(state access.State) error { provider, _ = access.SSO(state); return nil }); err != nil {
 		return bus.SSOOffer{}, err
 	}
 	if provider.Issuer == "" {
@@ -54,7 +54,7 @@ func (g *authMiddleware) buildSSOOffer(x *exchange) (bus.SSOOffer, error) {
 	}
 	offer := provider.ClientConfig()
 	var err error
-	offer.Challenge, err = g.ssoVerifier.Challenge()
+	offer.Challenge, err = m.ssoVerifier.Challenge()
 	return offer, err
 }
 
@@ -85,10 +85,10 @@ func ssoOfferOpenAPI(c *schemaBuilder) jsonObject {
 
 // verifyIDToken verifies an OIDC ID token. Every invalid token gets the same response; the reason is only
 // logged.
-func (g *authMiddleware) verifyIDToken(x *exchange, in enrollRequest) error {
+func (m *authMiddleware) verifyIDToken(x *exchange, in enrollRequest) error {
 	var provider bus.SSO
 	var revision uint64
-	if err := g.cfg.View.Recheck(func(state access.State) error {
+	if err := m.cfg.View.Recheck(func(state access.State) error {
 		provider,
 			revision = access.SSO(state)
 		return nil
@@ -97,14 +97,14 @@ func (g *authMiddleware) verifyIDToken(x *exchange, in enrollRequest) error {
 	}
 	ctx, cancel := context.WithTimeout(x.r.Context(), tokenVerifyTimeout)
 	defer cancel()
-	token, err := g.ssoVerifier.VerifyToken(ctx, provider, revision, x.key,
+	token, err := m.ssoVerifier.VerifyToken(ctx, provider, revision, x.key,
 		bus.SignIn{IDToken: in.IDToken, Challenge: in.Challenge, AccessToken: in.AccessToken})
 	if bus.CodeOf(err) == bus.Unauthenticated {
-		g.cfg.Log.Info("the token of an account proves nothing", "request", x.id, "err", err)
+		m.cfg.Log.Info("the token of an account proves nothing", "request", x.id, "err", err)
 		return x.rejectAuth("account", err)
 	}
 	if err != nil {
-		g.cfg.Log.Warn("the token of an account cannot be verified", "request", x.id, "err", err)
+		m.cfg.Log.Warn("the token of an account cannot be verified", "request", x.id, "err", err)
 		return err
 	}
 	x.token = &token
@@ -119,7 +119,7 @@ type ssoRequest struct {
 	SSO bus.SSOSettings `json:"sso"`
 }
 
-func (in *ssoRequest) check(*caller) error { return in.SSO.Validate() }
+func (r *ssoRequest) check(*caller) error { return r.SSO.Validate() }
 
 type ssoTestRequest struct {
 	SSO         bus.SSOSettings `json:"sso"`
@@ -128,11 +128,11 @@ type ssoTestRequest struct {
 	Nonce       string          `json:"nonce,omitempty" maxLength:"200" doc:"of the sign-in; absent for a refreshed token"`
 }
 
-func (in *ssoTestRequest) check(*caller) error {
-	if in.SSO.Issuer == "" {
+func (r *ssoTestRequest) check(*caller) error {
+	if r.SSO.Issuer == "" {
 		return invalidf("issuer is missing")
 	}
-	return in.SSO.Validate()
+	return r.SSO.Validate()
 }
 
 type ssoTestResponse struct {

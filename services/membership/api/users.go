@@ -92,11 +92,11 @@ type encryptionKeyRequest struct {
 	Signature []byte    `json:"signature" doc:"signature by the identity key; docs/reference/encryption.md defines the signed bytes"`
 }
 
-func (in *encryptionKeyRequest) key() bus.EncryptionKey {
-	return bus.EncryptionKey{N: uint64(in.N), Public: in.Public, CreatedAt: in.CreatedAt, Signature: in.Signature}
+func (r *encryptionKeyRequest) key() bus.EncryptionKey {
+	return bus.EncryptionKey{N: uint64(r.N), Public: r.Public, CreatedAt: r.CreatedAt, Signature: r.Signature}
 }
 
-func (in *encryptionKeyRequest) check(c *caller) error { return in.key().Verify(c.key) }
+func (r *encryptionKeyRequest) check(c *caller) error { return r.key().Verify(c.key) }
 
 func (a *api) setEncryptionKey(ctx context.Context, c *caller, in *encryptionKeyRequest) (bus.Change, error) {
 	return c.admin.Change(ctx, string(meEncryptionKey), bus.AuditEntry{User: c.key.NKey()}, func() (change.Result, error) {
@@ -111,14 +111,14 @@ type consentRequest struct {
 	keys []bus.UserKey // keys of Users
 }
 
-func (in *consentRequest) resolve(c *caller) error {
-	in.keys = []bus.UserKey{}
-	for _, name := range in.Users {
+func (r *consentRequest) resolve(c *caller) error {
+	r.keys = []bus.UserKey{}
+	for _, name := range r.Users {
 		u, err := c.findUser(name, "")
 		if err != nil {
 			return err
 		}
-		in.keys = append(in.keys, u.Key)
+		r.keys = append(r.keys, u.Key)
 	}
 	return nil
 }
@@ -176,13 +176,13 @@ type addUserRequest struct {
 	Role    bus.Role       `json:"role"`
 }
 
-func (in *addUserRequest) check(*caller) error {
-	_, err := bus.ParseUserKey(string(in.SignPub))
+func (r *addUserRequest) check(*caller) error {
+	_, err := bus.ParseUserKey(string(r.SignPub))
 	return err
 }
 
-func (in *addUserRequest) target(*caller) target {
-	k, _ := bus.ParseUserKey(string(in.SignPub)) // check has parsed it
+func (r *addUserRequest) target(*caller) target {
+	k, _ := bus.ParseUserKey(string(r.SignPub)) // check has parsed it
 	return target{user: k}
 }
 
@@ -199,8 +199,8 @@ type patchUserRequest struct {
 	NoDefaultAccount bool `json:"no_default_app_account,omitempty" doc:"the user's bare nkey leads to the rooms again"`
 }
 
-func (in *patchUserRequest) check(*caller) error {
-	if in.Handle == nil && in.Role == nil && !in.ExpiresAt.set && in.Budget == nil && in.Machine == nil && !in.NoAccount && !in.NoDefaultAccount {
+func (r *patchUserRequest) check(*caller) error {
+	if r.Handle == nil && r.Role == nil && !r.ExpiresAt.set && r.Budget == nil && r.Machine == nil && !r.NoAccount && !r.NoDefaultAccount {
 		return invalidf("nothing to change: give handle, role, expires_at, budget, machine or no_account")
 	}
 	return nil
@@ -220,8 +220,8 @@ type revokeRequest struct {
 
 // resolve checks that the user to be revoked exists. Unlike userPath.resolve, it does not replace the name with a key,
 // because revoking by handle affects different keys than revoking by key.
-func (in *revokeRequest) resolve(c *caller) error {
-	_, err := c.findUser(in.User, "")
+func (r *revokeRequest) resolve(c *caller) error {
+	_, err := c.findUser(r.User, "")
 	return err
 }
 
@@ -236,15 +236,15 @@ type roomAdmission struct {
 	Admission []byte     `json:"admission"`
 }
 
-func (in *rotateRequest) check(*caller) error {
-	_, err := bus.ParseUserKey(string(in.SignPub))
+func (r *rotateRequest) check(*caller) error {
+	_, err := bus.ParseUserKey(string(r.SignPub))
 	return err
 }
 
 // isApplied reports whether the caller's key has already been replaced by the new key in this request. Users who rotate
 // their own key lose access before the new key is active, and the rotation must still be allowed to finish.
-func (in *rotateRequest) isApplied(state access.State, caller bus.UserKey) bool {
-	next, err := bus.ParseUserKey(string(in.SignPub))
+func (r *rotateRequest) isApplied(state access.State, caller bus.UserKey) bool {
+	next, err := bus.ParseUserKey(string(r.SignPub))
 	u, _, _ := state.User(caller)
 	return err == nil && u.RotatedTo != nil && *u.RotatedTo == next
 }

@@ -76,17 +76,17 @@ func isWebhookPath(path string) bool {
 	return path == webhookPath || strings.HasPrefix(path, webhookPath+"/") || path == readPath
 }
 
-func (s *webhookHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (wh *webhookHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	// x.route is used in log and metrics, so it is the path without the secret.
 	x := &exchange{
-		auth: s.auth, w: w, r: r, id: newRequestID(), start: s.auth.cfg.Now(),
-		remoteAddr: clientAddress(r, s.auth.cfg.Proxies), route: webhookPath,
+		auth: wh.auth, w: w, r: r, id: newRequestID(), start: wh.auth.cfg.Now(),
+		remoteAddr: clientAddress(r, wh.auth.cfg.Proxies), route: webhookPath,
 	}
 	defer x.logRequest()
 	w.Header().Set("X-Request-Id", x.id)
-	handle := s.handlePost
+	handle := wh.handlePost
 	if r.URL.Path == readPath {
-		x.route, handle = readPath, s.handleRead
+		x.route, handle = readPath, wh.handleRead
 	}
 	resp := handle(x)
 	x.discardBody()
@@ -112,14 +112,14 @@ func (s *webhookHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 // handlePost serves a webhook POST. It checks the secret before buffering any of the body, so that unauthenticated
 // clients use no memory. Every invalid secret gets the same response and costs one map lookup.
-func (s *webhookHandler) handlePost(x *exchange) hookResponse {
-	g := s.auth
+func (wh *webhookHandler) handlePost(x *exchange) hookResponse {
+	g := wh.auth
 	if x.r.Method != http.MethodPost {
 		x.w.Header().Set("Allow", http.MethodPost)
 		return hookResponse{status: http.StatusMethodNotAllowed, text: "a hook takes POST"}
 	}
 	if _, ok := g.addressLimiter.allow(rateLimitPrefix(x.remoteAddr), g.cfg.Now()); !ok {
-		return s.unavailable(x, "rate_address")
+		return wh.unavailable(x, "rate_address")
 	}
 	var a *access.Access
 	var signature *signedBody
@@ -127,10 +127,10 @@ func (s *webhookHandler) handlePost(x *exchange) hookResponse {
 		a, signature = authenticateHook(state, x.r)
 		return nil
 	}); err != nil {
-		return s.unavailable(x, "no_lease")
+		return wh.unavailable(x, "no_lease")
 	}
 	if a == nil {
-		return s.rejectSecret(x)
+		return wh.rejectSecret(x)
 	}
 	topic := a.User.Hook.Topic
 	if t := x.r.URL.Query().Get("topic"); t != "" {
@@ -142,9 +142,9 @@ func (s *webhookHandler) handlePost(x *exchange) hookResponse {
 	if signature != nil {
 		x.r.Body = signature
 	} else {
-		s.markAuthenticated(x, a)
+		wh.markAuthenticated(x, a)
 	}
-	return s.ingestMessage(x, a, topic)
+	return wh.ingestMessage(x, a, topic)
 }
 
 // authenticateHook returns the hook whose secret the request carries. If the request has only the hook's
@@ -166,20 +166,20 @@ func authenticateHook(state access.State, r *http.Request) (*access.Access, *sig
 	return nil, nil
 }
 
-func (s *webhookHandler) markAuthenticated(x *exchange, a *access.Access) {
+func (wh *webhookHandler) markAuthenticated(x *exchange, a *access.Access) {
 	x.key, x.authenticated = a.User.Key, true
-	if !s.auth.conns.markAuthenticated(x.r.Context(), x.key) {
+	if !wh.auth.conns.markAuthenticated(x.r.Context(), x.key) {
 		x.w.Header().Set("Connection", "close")
 	}
 }
 
-func (s *webhookHandler) rejectSecret(x *exchange) hookResponse {
-	s.auth.metrics.authRejected.WithLabelValues("hook").Inc()
+func (wh *webhookHandler) rejectSecret(x *exchange) hookResponse {
+	wh.auth.metrics.authRejected.WithLabelValues("hook").Inc()
 	x.reason = "hook"
 	return hookResponse{status: http.StatusNotFound, text: unknownHookText}
 }
 
-func (s *webhookHandler) unavailable(x *exchange, reason string) hookResponse {
+func (wh *webhookHandler) unavailable(x *exchange, reason string) hookResponse {
 	x.reason = reason
 	x.w.Header().Set(reasonHeader, cmp.Or(reasonTexts[reason], reason))
 	return unavailableResponse
@@ -220,38 +220,38 @@ func headerSecret(r *http.Request) string {
 // ingestMessage reads a webhook's body and stores it as a message in the hook's room. Concurrency limits are charged to
 // the hook's creator. As with a signed API request, the request is counted as in flight only after its body has been
 // read.
-func (s *webhookHandler) ingestMessage(x *exchange, a *access.Access, topic string) hookResponse {
+func (wh *webhookHandler) ingestMessage(x *exchange, a *access.Access, topic string) hookResponse {
 	signature, _ := x.r.Body.(*signedBody) // nil if a secret has authenticated the request
-	g, h, rateKey := s.auth, a.User.Hook, a.User.Key
+	g, h, rateKey := wh.auth, a.User.Hook, a.User.Key
 	if by, err := bus.ParseUserKey(a.User.CreatedBy); err == nil && signature == nil {
 		// unverified senders must not use the creator's slots
 		rateKey = by
 	}
 	if n := x.r.ContentLength; n < 0 || n > largeHookBodySize {
-		release, err := s.largeBodies.acquire(rateKey)
+		release, err := wh.largeBodies.acquire(rateKey)
 		if err != nil {
-			return s.unavailable(x, "concurrency")
+			return wh.unavailable(x, "concurrency")
 		}
 		defer release()
 	}
 	releaseReader, err := g.acquireBodyReader(x)
 	if err != nil {
-		return s.unavailable(x, "concurrency")
+		return wh.unavailable(x, "concurrency")
 	}
 	received, err := readHookBody(x.r.Header, x.r.Body)
 	releaseReader()
 	if err != nil {
-		return s.unavailable(x, "body")
+		return wh.unavailable(x, "body")
 	}
 	if !signature.isValid() {
-		return s.rejectSecret(x)
+		return wh.rejectSecret(x)
 	}
 	if signature != nil {
-		s.markAuthenticated(x, a)
+		wh.markAuthenticated(x, a)
 	}
-	done, err := s.inFlight.acquire(rateKey)
+	done, err := wh.inFlight.acquire(rateKey)
 	if err != nil {
-		return s.unavailable(x, "concurrency")
+		return wh.unavailable(x, "concurrency")
 	}
 	defer done()
 	body, truncated, err := received.text(x.r.Header)
@@ -264,9 +264,9 @@ func (s *webhookHandler) ingestMessage(x *exchange, a *access.Access, topic stri
 	if truncated {
 		body = append([]byte("[cut: this is the beginning of a larger document]\n"), body...)
 	}
-	m, ok := s.parseMessage(x.r.Context(), topic, body, h.Template)
+	m, ok := wh.parseMessage(x.r.Context(), topic, body, h.Template)
 	if !ok {
-		return s.unavailable(x, "concurrency")
+		return wh.unavailable(x, "concurrency")
 	}
 	m.Text += expiryWarning(a.User, g.cfg.Now())
 	room, _, _ := g.cfg.View.State().Room(h.Room)
@@ -276,20 +276,20 @@ func (s *webhookHandler) ingestMessage(x *exchange, a *access.Access, topic stri
 	if h.ExpectSeconds > 0 {
 		m = asHeartbeat(m, h.ExpectSeconds, g.cfg.Now())
 	}
-	data, header := encodeHookMessage(m, s.recorder.MaxPayload(room.Retention), g.cfg.View.Level())
+	data, header := encodeHookMessage(m, wh.recorder.MaxPayload(room.Retention), g.cfg.View.Level())
 	// Many programs send an event only once, so it is stored even if they have hung up.
 	ctx, msg := context.WithoutCancel(x.r.Context()), recorder.Message{
 		Sender: a.User.Key, RateKey: rateKey, Topic: topic,
 		Header: header, Data: data,
 	}
-	stored := s.recorder.PublishWithRetry(ctx, h.Room, msg)
+	stored := wh.recorder.PublishWithRetry(ctx, h.Room, msg)
 	if stored.Duplicate {
-		if last, err := s.recorder.LastMessage(ctx, h.Room, a.User.Key, topic); err == nil {
+		if last, err := wh.recorder.LastMessage(ctx, h.Room, a.User.Key, topic); err == nil {
 			if _, document := bus.SplitOriginal(last.Header.Get(bus.OriginalHeader), last.Data); hook.Returned(document,
 				m.Original) {
 				// the same for all who repeat it
 				header[bus.MessageIDHeader] = []string{fmt.Sprintf("%s-%d", m.ID[:40], last.Sequence)}
-				stored = s.recorder.PublishWithRetry(ctx, h.Room, msg)
+				stored = wh.recorder.PublishWithRetry(ctx, h.Room, msg)
 			}
 		}
 	}
@@ -302,7 +302,7 @@ func (s *webhookHandler) ingestMessage(x *exchange, a *access.Access, topic stri
 	case stored.Code == bus.Invalid:
 		return hookResponse{status: http.StatusBadRequest, text: stored.Detail}
 	}
-	answer := s.unavailable(x, "not_stored")
+	answer := wh.unavailable(x, "not_stored")
 	x.w.Header().Set(reasonHeader, stored.Detail)
 	return answer
 }
@@ -337,12 +337,12 @@ func encodeHookMessage(m hook.Message, maxSize int, level stream.Level) (data []
 
 // parseMessage converts a body to a message. Only a few bodies are parsed at a time; it returns false if
 // no parser slot becomes free in time.
-func (s *webhookHandler) parseMessage(ctx context.Context, topic string, body []byte, template string) (hook.Message, bool) {
+func (wh *webhookHandler) parseMessage(ctx context.Context, topic string, body []byte, template string) (hook.Message, bool) {
 	ctx, cancel := context.WithTimeout(ctx, parseWaitTimeout)
 	defer cancel()
 	select {
-	case s.parseSem <- struct{}{}:
-		defer func() { <-s.parseSem }()
+	case wh.parseSem <- struct{}{}:
+		defer func() { <-wh.parseSem }()
 	case <-ctx.Done():
 		return hook.Message{}, false
 	}
@@ -398,9 +398,9 @@ func (s *Server) WarnExpiringHooks(ctx context.Context) {
 // publishWarning publishes text to a hook's room with the hook as sender, provided that needed returns true. It
 // publishes at most once for each id. The id is also the message ID, because another node may publish the same warning
 // concurrently.
-func (s *webhookHandler) publishWarning(ctx context.Context, h bus.HookInfo, id, text string, needed func() (bool, error)) {
+func (wh *webhookHandler) publishWarning(ctx context.Context, h bus.HookInfo, id, text string, needed func() (bool, error)) {
 	warningKey := h.SignPub.Hex() + id
-	if s.warned[warningKey] {
+	if wh.warned[warningKey] {
 		return
 	}
 	need, err := needed()
@@ -409,7 +409,7 @@ func (s *webhookHandler) publishWarning(ctx context.Context, h bus.HookInfo, id,
 			Sender: h.SignPub, RateKey: h.SignPub, Topic: h.Topic,
 			Header: nats.Header{bus.MessageIDHeader: {id}}, Data: []byte(text),
 		}
-		need = s.recorder.Publish(ctx, h.Room, m).Seq == 0
+		need = wh.recorder.Publish(ctx, h.Room, m).Seq == 0
 	}
-	s.warned[warningKey] = err == nil && !need
+	wh.warned[warningKey] = err == nil && !need
 }

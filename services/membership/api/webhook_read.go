@@ -102,7 +102,7 @@ func lettersOnly(name string) string {
 
 // retryLater returns a 503 response with Retry-After for GET /read. Unlike the 503 for a webhook POST, it has a text
 // body.
-func (s *webhookHandler) retryLater(x *exchange, reason, text string) hookResponse {
+func (wh *webhookHandler) retryLater(x *exchange, reason, text string) hookResponse {
 	x.reason = reason
 	x.w.Header().Set("Retry-After", strconv.Itoa(int(retryAfter/time.Second)))
 	return hookResponse{status: http.StatusServiceUnavailable, text: text + "; repeat the request, here or on another node"}
@@ -116,8 +116,8 @@ const noLeaseText = "this node has no quorum"
 //
 // A waiting request must not block access changes. So each response is authorized when it is complete,
 // against the state of that moment.
-func (s *webhookHandler) handleRead(x *exchange) hookResponse {
-	g := s.auth
+func (wh *webhookHandler) handleRead(x *exchange) hookResponse {
+	g := wh.auth
 	crossOrigin := g.allowCrossOrigin(x)
 	if x.r.Method == http.MethodOptions && x.r.Header.Get("Access-Control-Request-Method") != "" {
 		return handleReadPreflight(x, crossOrigin)
@@ -130,17 +130,17 @@ func (s *webhookHandler) handleRead(x *exchange) hookResponse {
 		}
 	}
 	if _, ok := g.addressLimiter.allow(rateLimitPrefix(x.remoteAddr), g.cfg.Now()); !ok {
-		return s.retryLater(x, "rate_address", "too many requests from this address")
+		return wh.retryLater(x, "rate_address", "too many requests from this address")
 	}
 	hash := bus.HashHookSecret(headerSecret(x.r))
-	a, err := s.authorizeReader(hash, func(access.State) {})
+	a, err := wh.authorizeReader(hash, func(access.State) {})
 	if err != nil {
-		return s.retryLater(x, "no_lease", noLeaseText)
+		return wh.retryLater(x, "no_lease", noLeaseText)
 	}
 	if a == nil {
-		return s.rejectReadToken(x)
+		return wh.rejectReadToken(x)
 	}
-	s.markAuthenticated(x, a)
+	wh.markAuthenticated(x, a)
 	q, err := parseReadQuery(x.r.URL.Query())
 	if err != nil {
 		return hookResponse{status: http.StatusBadRequest, text: err.Error()}
@@ -152,53 +152,53 @@ func (s *webhookHandler) handleRead(x *exchange) hookResponse {
 	_ = conn.SetReadDeadline(time.Now().Add(q.wait + readResponseTimeout)) // the server's own would end the request while it waits
 	_ = conn.SetWriteDeadline(time.Now().Add(q.wait + readResponseTimeout))
 	if q.wait > 0 && !q.newest {
-		release, err := s.longPolls.acquire(a.User.Key)
+		release, err := wh.longPolls.acquire(a.User.Key)
 		if err == nil {
 			defer release()
-			return s.longPoll(x, hash, a.User, q)
+			return wh.longPoll(x, hash, a.User, q)
 		}
 		// Waiting readers must not shut out others. These poll instead, and the pause is their rate limit.
 		x.w.Header().Add(warningHeader, "too many readers wait on this node, so this one has waited for a second only")
 		if q.wait = 0; stream.Pause(x.r.Context(), readPollInterval) != nil {
-			return s.unavailable(x, "gone")
+			return wh.unavailable(x, "gone")
 		}
 	}
 	creator, _ := bus.ParseUserKey(a.User.CreatedBy) // an owner
-	release, err := s.shortPolls.acquire(creator)
+	release, err := wh.shortPolls.acquire(creator)
 	if err != nil {
-		return s.retryLater(x, "concurrency", err.Error())
+		return wh.retryLater(x, "concurrency", err.Error())
 	}
 	defer release()
-	return s.longPoll(x, hash, a.User, q)
+	return wh.longPoll(x, hash, a.User, q)
 }
 
 // longPoll polls the room until it has messages or the wait has elapsed.
-func (s *webhookHandler) longPoll(x *exchange, hash string, hook bus.User, q readQuery) hookResponse {
+func (wh *webhookHandler) longPoll(x *exchange, hash string, hook bus.User, q readQuery) hookResponse {
 	ctx, room := x.r.Context(), hook.Hook.Room
 	for until := time.Now().Add(q.wait); ; {
 		final := q.newest || !time.Now().Add(readPollInterval).Before(until)
 		select {
-		case <-s.stopping:
+		case <-wh.stopping:
 			final = true
 		default:
 		}
-		found, err := s.readPage(ctx, hook, q, final)
+		found, err := wh.readPage(ctx, hook, q, final)
 		var lines *bytes.Buffer
-		a, leaseErr := s.authorizeReader(hash, func(state access.State) { lines = encodeReadResponse(state, room, q, found) })
+		a, leaseErr := wh.authorizeReader(hash, func(state access.State) { lines = encodeReadResponse(state, room, q, found) })
 		switch {
 		case leaseErr != nil:
-			return s.retryLater(x, "no_lease", noLeaseText)
+			return wh.retryLater(x, "no_lease", noLeaseText)
 		case a == nil:
-			return s.rejectReadToken(x)
+			return wh.rejectReadToken(x)
 		case err == nil && found.resumeAt > 0:
 			return hookResponse{status: http.StatusConflict, text: found.conflictText(room)}
 		case err == nil && (final || found.advances()):
 			return hookResponse{status: http.StatusOK, lines: lines}
 		case final:
-			return s.retryLater(x, "not_read", fmt.Sprintf("room %s cannot be read now", room))
+			return wh.retryLater(x, "not_read", fmt.Sprintf("room %s cannot be read now", room))
 		}
 		if stream.Pause(ctx, readPollInterval) != nil {
-			return s.unavailable(x, "gone")
+			return wh.unavailable(x, "gone")
 		}
 	}
 }
@@ -206,8 +206,8 @@ func (s *webhookHandler) longPoll(x *exchange, hash string, hook bus.User, q rea
 // authorizeReader looks up the read token whose secret has the given hash. If the token is valid, it calls fn with the
 // state used for the check and returns the token's access; otherwise it returns nil. An error means that this node has
 // no lease, so its state may be stale.
-func (s *webhookHandler) authorizeReader(hash string, fn func(state access.State)) (a *access.Access, err error) {
-	err = s.auth.cfg.View.Recheck(func(state access.State) error {
+func (wh *webhookHandler) authorizeReader(hash string, fn func(state access.State)) (a *access.Access, err error) {
+	err = wh.auth.cfg.View.Recheck(func(state access.State) error {
 		if a = access.LookupReadToken(state, hash); a != nil {
 			fn(state)
 		}
@@ -216,17 +216,17 @@ func (s *webhookHandler) authorizeReader(hash string, fn func(state access.State
 	return a, err
 }
 
-func (s *webhookHandler) rejectReadToken(x *exchange) hookResponse {
-	resp := s.rejectSecret(x)
+func (wh *webhookHandler) rejectReadToken(x *exchange) hookResponse {
+	resp := wh.rejectSecret(x)
 	resp.text = unknownReadTokenText
 	return resp
 }
 
 // detectRollback reports whether a room ends before a reader's cursor. It checks three times, because a
 // new leader may briefly report an old sequence.
-func (s *webhookHandler) detectRollback(ctx context.Context, room bus.RoomID, after uint64) (last uint64, back bool) {
+func (wh *webhookHandler) detectRollback(ctx context.Context, room bus.RoomID, after uint64) (last uint64, back bool) {
 	for range 3 {
-		_, end, err := s.recorder.StreamCreated(ctx, room)
+		_, end, err := wh.recorder.StreamCreated(ctx, room)
 		if err != nil || end >= after || stream.Pause(ctx, readPollInterval) != nil {
 			return 0, false
 		}

@@ -15,26 +15,26 @@ import (
 // handleWebSocket serves GET /nats, which carries the NATS protocol: see package bridge. The request is not
 // signed, because browsers and stock clients cannot do that. The connection counts as unauthenticated until
 // its NATS login has succeeded.
-func (g *authMiddleware) handleWebSocket(w http.ResponseWriter, r *http.Request) {
+func (m *authMiddleware) handleWebSocket(w http.ResponseWriter, r *http.Request) {
 	x := &exchange{
-		auth: g, w: w, r: r, id: newRequestID(), start: g.cfg.Now(),
-		remoteAddr: clientAddress(r, g.cfg.Proxies), route: bus.WebSocketPath,
+		auth: m, w: w, r: r, id: newRequestID(), start: m.cfg.Now(),
+		remoteAddr: clientAddress(r, m.cfg.Proxies), route: bus.WebSocketPath,
 	}
 	defer x.logRequest()
 	w.Header().Set("X-Request-Id", x.id)
-	if err := g.checkUpgrade(x); err != nil {
+	if err := m.checkUpgrade(x); err != nil {
 		x.writeError(x.markNoEffect(err))
 		return
 	}
 	conn, _ := r.Context().Value(connContextKey{}).(net.Conn)
 	ctx := context.WithoutCancel(r.Context())
-	upgraded, err := g.cfg.Bridge.Open(w, r, bridge.Peer{
+	upgraded, err := m.cfg.Bridge.Open(w, r, bridge.Peer{
 		Address: x.remoteAddr, Network: rateLimitPrefix(x.remoteAddr),
 		Admit: func(c access.Credential) (bus.UserKey, bool) {
-			key, isUser := g.findUser(ctx, c)
-			return key, isUser && g.conns.markAuthenticated(ctx, key)
+			key, isUser := m.findUser(ctx, c)
+			return key, isUser && m.conns.markAuthenticated(ctx, key)
 		},
-		OnClose: func() { g.conns.onConnState(conn, http.StateClosed) },
+		OnClose: func() { m.conns.onConnState(conn, http.StateClosed) },
 	})
 	switch {
 	case err != nil:
@@ -48,21 +48,21 @@ func (g *authMiddleware) handleWebSocket(w http.ResponseWriter, r *http.Request)
 
 // checkUpgrade checks a WebSocket handshake before connecting to the NATS server. It checks the rate limit, the Origin
 // and Upgrade headers, and that this node is ready and has WebSocket enabled.
-func (g *authMiddleware) checkUpgrade(x *exchange) error {
-	if wait, ok := g.addressLimiter.allow(rateLimitPrefix(x.remoteAddr), g.cfg.Now()); !ok {
-		return x.rateLimitError("address", wait, g.addressLimiter.rate, "UNIBUS_RATE_ADDRESS")
+func (m *authMiddleware) checkUpgrade(x *exchange) error {
+	if wait, ok := m.addressLimiter.allow(rateLimitPrefix(x.remoteAddr), m.cfg.Now()); !ok {
+		return x.rateLimitError("address", wait, m.addressLimiter.rate, "UNIBUS_RATE_ADDRESS")
 	}
 	switch origins := x.r.Header.Values("Origin"); {
-	case g.cfg.Bridge == nil:
+	case m.cfg.Bridge == nil:
 		return bus.E(bus.NotFound, "WebSocket is turned off on this node").WithHint("an admin can set UNIBUS_MAX_WEBSOCKETS")
-	case len(origins) > 0 && !isAllowedOrigin(g.cfg.BrowserOrigins, origins):
+	case len(origins) > 0 && !isAllowedOrigin(m.cfg.BrowserOrigins, origins):
 		x.reason = "origin"
 		return errOrigin
 	case !strings.EqualFold(x.r.Header.Get("Upgrade"), "websocket"):
 		return bus.E(bus.Invalid, "this is no WebSocket handshake").
 			WithHint("a load balancer must pass on the headers Upgrade and Connection, over HTTP/1.1")
 	}
-	if ready, _ := g.cfg.Health.Ready(); !ready {
+	if ready, _ := m.cfg.Health.Ready(); !ready {
 		return bus.E(bus.Unavailable, "this node is not ready")
 	}
 	return nil
@@ -70,9 +70,9 @@ func (g *authMiddleware) checkUpgrade(x *exchange) error {
 
 // findUser returns the user of a credential that the NATS server has accepted. ok is false for a service or an
 // operator. The auth service may know a new user or login token sooner than this View does.
-func (g *authMiddleware) findUser(ctx context.Context, c access.Credential) (key bus.UserKey, ok bool) {
+func (m *authMiddleware) findUser(ctx context.Context, c access.Credential) (key bus.UserKey, ok bool) {
 	find := func() (bus.UserKey, bool) {
-		state := g.cfg.View.State()
+		state := m.cfg.View.State()
 		if id, isToken := bus.LoginTokenID(c.Token); isToken {
 			u, known := state.TokenHolder(id)
 			return u.Key, known
@@ -86,7 +86,7 @@ func (g *authMiddleware) findUser(ctx context.Context, c access.Credential) (key
 	}
 	ctx, cancel := context.WithTimeout(ctx, authTimeout)
 	defer cancel()
-	if g.cfg.View.Barrier(ctx) != nil {
+	if m.cfg.View.Barrier(ctx) != nil {
 		return key, false
 	}
 	return find()
@@ -102,9 +102,9 @@ func isAllowedOrigin(allowed, origins []string) bool {
 }
 
 // allowCrossOrigin lets a page of an allowed origin read the response. It reports whether the origin is allowed.
-func (g *authMiddleware) allowCrossOrigin(x *exchange) bool {
+func (m *authMiddleware) allowCrossOrigin(x *exchange) bool {
 	origins := x.r.Header.Values("Origin")
-	if !isAllowedOrigin(g.cfg.BrowserOrigins, origins) {
+	if !isAllowedOrigin(m.cfg.BrowserOrigins, origins) {
 		return false
 	}
 	x.w.Header().Set("Access-Control-Allow-Origin", origins[0])

@@ -68,9 +68,9 @@ type drainPermit struct {
 }
 
 // holder returns the node that may leave service now, or "".
-func (g drainPermit) holder(now time.Time) string {
-	if now.Sub(g.renewedAt) < permitTTL {
-		return g.node
+func (p drainPermit) holder(now time.Time) string {
+	if now.Sub(p.renewedAt) < permitTTL {
+		return p.node
 	}
 	return ""
 }
@@ -112,15 +112,15 @@ func evaluate(f healthInput) decision {
 	return v
 }
 
-func (f healthInput) isFresh(p peer) bool { return f.now.Sub(p.lastSeen) < reportTTL }
+func (i healthInput) isFresh(p peer) bool { return i.now.Sub(p.lastSeen) < reportTTL }
 
 // clockFault reports whether the local clock is wrong, and if so returns the fault. The clock is considered wrong if at
 // least two peers disagree with it while agreeing with each other.
-func (f healthInput) clockFault() (bool, fault) {
+func (i healthInput) clockFault() (bool, fault) {
 	var off []time.Duration
 	var who []string
-	for _, p := range f.peers {
-		if f.isFresh(p) && p.hasClockOffset {
+	for _, p := range i.peers {
+		if i.isFresh(p) && p.hasClockOffset {
 			off, who = append(off, p.clockOffset), append(who, p.Node)
 		}
 	}
@@ -137,46 +137,46 @@ func (f healthInput) clockFault() (bool, fault) {
 	}
 	return true, fault{bus.NodeFault{
 		What: fmt.Sprintf("its clock is %s %s %s", nearest.Abs().Round(time.Second), direction, strings.Join(who, " and ")),
-		Next: bus.Command(clockCommand, f.node),
+		Next: bus.Command(clockCommand, i.node),
 	}, true}
 }
 
 // nextPermit decides which faulty peer, if any, this node now permits to leave service. It renews or keeps the current
 // permit until permitCooldown has passed. It grants a new one only if this node is healthy and operational.
-func (f healthInput) nextPermit(healthy bool) drainPermit {
-	needs := func(p peer) bool { return f.isFresh(p) && len(p.Faults) > 0 && !hasFault(p, restartToRecoverText) }
-	g, free := f.permit, healthy && f.operational
-	for _, p := range f.peers {
+func (i healthInput) nextPermit(healthy bool) drainPermit {
+	needs := func(p peer) bool { return i.isFresh(p) && len(p.Faults) > 0 && !hasFault(p, restartToRecoverText) }
+	g, free := i.permit, healthy && i.operational
+	for _, p := range i.peers {
 		// A node that fails again need not wait, because nobody else has got a grant since.
-		if p.Node == g.node && needs(p) && (free || g.holder(f.now) != "") {
-			g.renewedAt = f.now
+		if p.Node == g.node && needs(p) && (free || g.holder(i.now) != "") {
+			g.renewedAt = i.now
 		}
 	}
 	switch {
-	case f.now.Sub(g.renewedAt) < permitCooldown:
+	case i.now.Sub(g.renewedAt) < permitCooldown:
 		return g
 	case !free:
 		return drainPermit{}
 	}
-	for _, p := range f.peers {
+	for _, p := range i.peers {
 		if needs(p) {
-			return drainPermit{p.Node, f.now}
+			return drainPermit{p.Node, i.now}
 		}
 	}
 	return drainPermit{}
 }
 
 // drainBlocker returns the reason why a faulty node may not leave service, or "".
-func (f healthInput) drainBlocker() string {
+func (i healthInput) drainBlocker() string {
 	serve := 0
-	for _, p := range f.peers {
+	for _, p := range i.peers {
 		switch {
-		case f.now.Sub(p.lastSeen) > peerExpiry:
-		case !f.isFresh(p):
+		case i.now.Sub(p.lastSeen) > peerExpiry:
+		case !i.isFresh(p):
 			return p.Node + " does not report"
 		case p.Away || !p.Able:
 			return p.Node + " does not serve"
-		case p.Grant != f.node:
+		case p.Grant != i.node:
 			return p.Node + " has not agreed to it"
 		default:
 			serve++

@@ -55,7 +55,7 @@ func checkServer(ctx context.Context, monitor *sys.Monitor) ([]sys.StoreFault, e
 }
 
 // observe updates the server's health with the result (found, err) of a check that began at now.
-func (e *serverHealth) observe(now time.Time, found []sys.StoreFault, err error) {
+func (h *serverHealth) observe(now time.Time, found []sys.StoreFault, err error) {
 	since := func(t *time.Time, lasts bool) {
 		switch {
 		case !lasts:
@@ -65,26 +65,26 @@ func (e *serverHealth) observe(now time.Time, found []sys.StoreFault, err error)
 		}
 	}
 	hangs := errors.Is(err, context.DeadlineExceeded)
-	since(&e.hangingSince, hangs)
-	since(&e.unreachableSince, err != nil && !hangs)
+	since(&h.hangingSince, hangs)
+	since(&h.unreachableSince, err != nil && !hangs)
 	if err != nil {
-		since(&e.missingSince, false)
+		since(&h.missingSince, false)
 		return
 	}
 	missing := []string{}
-	e.jetStreamDisabled = false
+	h.jetStreamDisabled = false
 	for _, f := range found {
 		switch f.Kind {
 		case sys.FaultWriteFailed:
-			e.writeFailedAt, e.writeError = now, shortCause(f.Detail)
-			e.jetStreamDisabled = e.jetStreamDisabled || e.writeError == jetStreamDisabledText
+			h.writeFailedAt, h.writeError = now, shortCause(f.Detail)
+			h.jetStreamDisabled = h.jetStreamDisabled || h.writeError == jetStreamDisabledText
 		case sys.FaultMissingStream:
 			missing = append(missing, f.Stream)
 		}
 	}
 	slices.Sort(missing)
-	e.missingStreams = strings.Join(missing, ", ")
-	since(&e.missingSince, len(missing) > 0)
+	h.missingStreams = strings.Join(missing, ", ")
+	since(&h.missingSince, len(missing) > 0)
 }
 
 // shortCause reduces the error text of a failed write to its final cause. The rest contains file paths, which must not
@@ -98,26 +98,26 @@ func shortCause(detail string) string {
 }
 
 // faults returns the current faults of the server.
-func (e *serverHealth) faults(now time.Time) (out []fault) {
+func (h *serverHealth) faults(now time.Time) (out []fault) {
 	add := func(stop bool, next, format string, args ...any) {
 		out = append(out, fault{bus.NodeFault{What: fmt.Sprintf(format, args...), Next: next}, stop})
 	}
-	if !e.writeFailedAt.IsZero() && now.Sub(e.writeFailedAt) < recoveryTime {
+	if !h.writeFailedAt.IsZero() && now.Sub(h.writeFailedAt) < recoveryTime {
 		next := diskCommand
-		if e.jetStreamDisabled {
+		if h.jetStreamDisabled {
 			next = "df -h /var/lib/unibus; systemctl restart unibus-nats"
 		}
-		add(true, next+", on "+e.node, "its store takes no writes: %s", e.writeError)
+		add(true, next+", on "+h.node, "its store takes no writes: %s", h.writeError)
 	}
-	if !e.hangingSince.IsZero() && now.Sub(e.hangingSince) >= hangTimeout {
-		add(true, diskCommand+", on "+e.node, "its nats-server has not answered a health check for %s",
-			now.Sub(e.hangingSince).Round(time.Second))
+	if !h.hangingSince.IsZero() && now.Sub(h.hangingSince) >= hangTimeout {
+		add(true, diskCommand+", on "+h.node, "its nats-server has not answered a health check for %s",
+			now.Sub(h.hangingSince).Round(time.Second))
 	}
-	if !e.missingSince.IsZero() && now.Sub(e.missingSince) >= missingStreamTimeout {
-		add(false, bus.Command("unibusctl cluster refill %s", e.node), lacksStreamsText+"%s", e.missingStreams)
+	if !h.missingSince.IsZero() && now.Sub(h.missingSince) >= missingStreamTimeout {
+		add(false, bus.Command("unibusctl cluster refill %s", h.node), lacksStreamsText+"%s", h.missingStreams)
 	}
-	if len(e.unknownStreams) > 0 && e.missingSince.IsZero() {
-		add(false, bus.Command("unibusctl cluster refill %s", e.node), lacksStreamsText+"%s", strings.Join(e.unknownStreams, ", "))
+	if len(h.unknownStreams) > 0 && h.missingSince.IsZero() {
+		add(false, bus.Command("unibusctl cluster refill %s", h.node), lacksStreamsText+"%s", strings.Join(h.unknownStreams, ", "))
 	}
 	return out
 }

@@ -112,18 +112,18 @@ func hasFault(p peer, text string) bool {
 
 // isTurnToRecover reports whether this node may stop its server without a permit. The other streams keep their quorum,
 // because the nodes restart one at a time, in the order of their names, and only while the others report.
-func (f healthInput) isTurnToRecover(overridden bool) bool {
+func (i healthInput) isTurnToRecover(overridden bool) bool {
 	running := 0
-	for _, p := range f.peers {
+	for _, p := range i.peers {
 		requests := hasFault(p, restartToRecoverText)
 		// Of the faults for which a node leaves, only missing streams let its server run on.
 		keepsServer := len(p.Faults) > 0 && !slices.ContainsFunc(p.Faults, func(f bus.NodeFault) bool { return !strings.HasPrefix(f.What, lacksStreamsText) })
-		restarts := (p.Away && !keepsServer) || f.now.Sub(p.returnedAt) < startTime
+		restarts := (p.Away && !keepsServer) || i.now.Sub(p.returnedAt) < startTime
 		switch {
-		case f.now.Sub(p.lastSeen) > peerExpiry:
-		case restarts, requests && p.Node < f.node && f.isFresh(p):
+		case i.now.Sub(p.lastSeen) > peerExpiry:
+		case restarts, requests && p.Node < i.node && i.isFresh(p):
 			return false
-		case f.isFresh(p):
+		case i.isFresh(p):
 			running++
 		}
 	}
@@ -133,13 +133,13 @@ func (f healthInput) isTurnToRecover(overridden bool) bool {
 // mayRequestRestart reports whether this node may now request a restart of its server to quarantine damaged files. The
 // request marks the node as faulty, which prevents any other node from leaving service. It is therefore allowed only
 // while all other nodes are serving. If two nodes request a restart at once, the one whose name sorts last waits.
-func (f healthInput) mayRequestRestart() bool {
+func (i healthInput) mayRequestRestart() bool {
 	serve := 0
-	for _, p := range f.peers {
-		waits := p.Node > f.node && !p.Away && len(p.Faults) == 1 && p.Faults[0].What == restartForDamageText
+	for _, p := range i.peers {
+		waits := p.Node > i.node && !p.Away && len(p.Faults) == 1 && p.Faults[0].What == restartForDamageText
 		switch {
-		case f.now.Sub(p.lastSeen) > peerExpiry:
-		case f.isFresh(p) && p.Why == "" && (p.Able || waits):
+		case i.now.Sub(p.lastSeen) > peerExpiry:
+		case i.isFresh(p) && p.Why == "" && (p.Able || waits):
 			serve++
 		default:
 			return false

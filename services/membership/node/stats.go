@@ -75,27 +75,27 @@ type statsCollector struct {
 }
 
 // collect reads the measurements from the local server.
-func (m *statsCollector) collect(ctx context.Context, now time.Time) (out nodeStats, err error) {
+func (c *statsCollector) collect(ctx context.Context, now time.Time) (out nodeStats, err error) {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
-	if m.sampledAt.IsZero() || now.Sub(m.sampledAt) >= time.Minute {
-		if m.varz, err = m.monitor.Varz(ctx); err != nil {
+	if c.sampledAt.IsZero() || now.Sub(c.sampledAt) >= time.Minute {
+		if c.varz, err = c.monitor.Varz(ctx); err != nil {
 			return out, err
 		}
-		m.recordMessageRate(now, m.meter.Total())
+		c.recordMessageRate(now, c.meter.Total())
 	}
-	j, err := m.monitor.JszStreams(ctx)
+	j, err := c.monitor.JszStreams(ctx)
 	if err != nil {
 		return out, err
 	}
-	v := &m.varz
+	v := &c.varz
 	out = nodeStats{
-		Node: m.node, Server: v.Version, Store: j.Config.Directory, MetaLeader: j.Meta != nil &&
+		Node: c.node, Server: v.Version, Store: j.Config.Directory, MetaLeader: j.Meta != nil &&
 			j.Meta.Leader == v.Name, Replicas: j.Replicas(),
 		Space:        bus.NodeSpace{Reserved: j.ReservedStorage, Limit: uint64(max(0, j.Config.MaxStorage))}, //nolint:gosec // not negative
 		Memory:       bus.NodeMemory{Used: v.Mem, Limit: v.MemLimit},
-		Certificates: []bus.NodeCertificate{{Role: "api", NotAfter: m.apiCertExpiry().UTC()}},
-		Messages:     append([]int64{}, m.perMinute...),
+		Certificates: []bus.NodeCertificate{{Role: "api", NotAfter: c.apiCertExpiry().UTC()}},
+		Messages:     append([]int64{}, c.perMinute...),
 	}
 	if j.Meta != nil {
 		out.Servers = j.Meta.Size
@@ -112,7 +112,7 @@ func (m *statsCollector) collect(ctx context.Context, now time.Time) (out nodeSt
 				continue
 			}
 			out.LeaderCount++
-			if s.Config.MaxBytes > 0 && !m.isArchived(s.Name) {
+			if s.Config.MaxBytes > 0 && !c.isArchived(s.Name) {
 				out.Streams = append(out.Streams,
 					bus.NodeStream{Stream: s.Name, Bytes: s.State.Bytes, MaxBytes: uint64(s.Config.MaxBytes)})
 			}
@@ -123,15 +123,15 @@ func (m *statsCollector) collect(ctx context.Context, now time.Time) (out nodeSt
 	out.Streams = out.Streams[:min(len(out.Streams), maxReportedStreams)]
 	size := uint64(0)
 	out.Space.Free, size = diskSpace(j.Config.Directory)
-	out.Warnings = resourceWarnings(m.node, out, size, now)
-	if faults, err := m.monitor.StoreFaults(ctx, sys.UserAccount); err == nil { // runChecks reports an unresponsive server
-		m.faults = faults
+	out.Warnings = resourceWarnings(c.node, out, size, now)
+	if faults, err := c.monitor.StoreFaults(ctx, sys.UserAccount); err == nil { // runChecks reports an unresponsive server
+		c.faults = faults
 		out.CatchingUp = slices.ContainsFunc(faults, func(f sys.StoreFault) bool { return f.Kind == sys.FaultCopying })
-		out.Warnings = append(out.Warnings, m.persistentFaults(faults, now)...)
+		out.Warnings = append(out.Warnings, c.persistentFaults(faults, now)...)
 		markBehind(out.Replicas, faults)
 	}
-	out.Idle = m.idleReplicas(&j, m.faults, now)
-	out.Rates, _ = m.meter.Measure(ctx, roomStreams(&j, v.Name), now) // the other stats matter more, and do without rates
+	out.Idle = c.idleReplicas(&j, c.faults, now)
+	out.Rates, _ = c.meter.Measure(ctx, roomStreams(&j, v.Name), now) // the other stats matter more, and do without rates
 	return out, nil
 }
 
@@ -150,31 +150,31 @@ func roomStreams(j *sys.Jsz, server string) map[bus.RoomID]traffic.RoomStream {
 
 // persistentFaults returns warnings for the streams of rooms and files that have been unhealthy for
 // missingStreamTimeout. A fault in one room does not take the node out of service.
-func (m *statsCollector) persistentFaults(faults []sys.StoreFault, now time.Time) (out []bus.NodeFault) {
+func (c *statsCollector) persistentFaults(faults []sys.StoreFault, now time.Time) (out []bus.NodeFault) {
 	since := map[string]time.Time{}
 	for _, f := range faults {
 		if _, again := since[f.Stream]; again || f.Stream == "" || f.Kind == sys.FaultCopying {
 			continue
 		}
-		since[f.Stream] = cmp.Or(m.faultySince[f.Stream], now)
+		since[f.Stream] = cmp.Or(c.faultySince[f.Stream], now)
 		if now.Sub(since[f.Stream]) >= missingStreamTimeout && len(out) < maxReportedStreams {
 			out = append(out, bus.NodeFault{
 				What: "its replica of " + f.Stream + " does not work: " + shortCause(f.Detail),
-				Next: refillCommand(m.node, f.Stream),
+				Next: refillCommand(c.node, f.Stream),
 			})
 		}
 	}
-	m.faultySince = since
+	c.faultySince = since
 	return out
 }
 
 // recordMessageRate keeps the number of messages of each minute, for an hour.
-func (m *statsCollector) recordMessageRate(now time.Time, received int64) {
-	if !m.sampledAt.IsZero() && received >= m.lastReceived { // the messages of a removed account leave the total
-		m.perMinute = append(m.perMinute, int64(float64(received-m.lastReceived)/now.Sub(m.sampledAt).Minutes()+0.5))
-		m.perMinute = m.perMinute[max(0, len(m.perMinute)-minutesPerHour):]
+func (c *statsCollector) recordMessageRate(now time.Time, received int64) {
+	if !c.sampledAt.IsZero() && received >= c.lastReceived { // the messages of a removed account leave the total
+		c.perMinute = append(c.perMinute, int64(float64(received-c.lastReceived)/now.Sub(c.sampledAt).Minutes()+0.5))
+		c.perMinute = c.perMinute[max(0, len(c.perMinute)-minutesPerHour):]
 	}
-	m.lastReceived, m.sampledAt = received, now
+	c.lastReceived, c.sampledAt = received, now
 }
 
 // diskSpace returns the free and total bytes of the file system that contains dir, or zeros on error. This process may

@@ -57,58 +57,58 @@ func newSupervisor(cfg Config) *supervisor {
 }
 
 // setAPI stores the API address of another node.
-func (k *supervisor) setAPI(node, api string) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.peerAPIs[node] = api
+func (s *supervisor) setAPI(node, api string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.peerAPIs[node] = api
 }
 
 // decide requests that the local nats-server be stopped or started, as required by the node's health decision v and the
 // server's health e. It returns the reason why the server was stopped, or "" if it was not.
-func (k *supervisor) decide(v decision, e *serverHealth) string {
-	now := k.cfg.Now()
+func (s *supervisor) decide(v decision, e *serverHealth) string {
+	now := s.cfg.Now()
 	request := func(action string, every time.Duration) {
-		if now.Sub(k.requestedAt) < every {
+		if now.Sub(s.requestedAt) < every {
 			return
 		}
 		select {
-		case k.actions <- action:
-			k.requestedAt = now
+		case s.actions <- action:
+			s.requestedAt = now
 		default:
 		}
 	}
 	switch {
-	case len(k.cfg.ServerCommand) == 0:
+	case len(s.cfg.ServerCommand) == 0:
 	case !e.unreachableSince.IsZero():
-		if strings.HasSuffix(k.stopReason, restartToRecoverText) { // a stream waits for it
+		if strings.HasSuffix(s.stopReason, restartToRecoverText) { // a stream waits for it
 			request("start", checkInterval/2)
 		} else if now.Sub(e.unreachableSince) >= startDelay {
 			request("start", startRetryInterval)
 		}
 	case v.outOfService && v.stopReason() != "":
-		k.stopReason = "its nats-server was stopped: " + v.stopReason()
+		s.stopReason = "its nats-server was stopped: " + v.stopReason()
 		request("stop", stopRetryInterval)
 	case e.jetStreamDisabled && hasSpace(e.storeDir):
 		// If all disks were full, no node has agreed. A restart harms no stream, because
 		// this server serves none, and nothing else brings them back.
-		k.stopReason = "its nats-server restarts: " + jetStreamDisabledText
+		s.stopReason = "its nats-server restarts: " + jetStreamDisabledText
 		request("stop", stopRetryInterval)
-	case !e.hangingSince.IsZero() && now.Sub(e.hangingSince) >= frozenTimeout && !k.isConnected():
-		switch tried := k.requestedAt.After(e.hangingSince); {
-		case tried && k.stopReason == frozenText:
+	case !e.hangingSince.IsZero() && now.Sub(e.hangingSince) >= frozenTimeout && !s.isConnected():
+		switch tried := s.requestedAt.After(e.hangingSince); {
+		case tried && s.stopReason == frozenText:
 			// A firewall that drops packets looks like a frozen server, but a stop does not
 			// help. The server may be down now, or somebody has started it.
 			request("start", startRetryInterval)
 		case !tried && e.peersServing:
 			// The other nodes serve without this server. They cannot agree to anything over
 			// it, and lose nothing. Its clients wait until it closes.
-			k.stopReason = frozenText
+			s.stopReason = frozenText
 			request("stop", stopRetryInterval)
 		}
 	case e.hangingSince.IsZero():
-		k.stopReason, k.requestedAt = "", time.Time{} // a later fault is a new one
+		s.stopReason, s.requestedAt = "", time.Time{} // a later fault is a new one
 	}
-	return k.stopReason
+	return s.stopReason
 }
 
 // hasSpace reports whether a directory has enough free space for the server to be restarted.
@@ -118,8 +118,8 @@ func hasSpace(dir string) bool {
 }
 
 // stopReason returns the fault for which the server must be stopped, or "".
-func (v decision) stopReason() string {
-	for _, f := range v.faults {
+func (d decision) stopReason() string {
+	for _, f := range d.faults {
 		if f.mustStop {
 			return f.What
 		}
@@ -127,58 +127,58 @@ func (v decision) stopReason() string {
 	return ""
 }
 
-func (k *supervisor) run(ctx context.Context) {
+func (s *supervisor) run(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case action := <-k.actions:
-			if action == "start" && k.isClockWrong(ctx) {
-				k.cfg.Log.Warn("this node's nats-server stays stopped: the clock is wrong")
+		case action := <-s.actions:
+			if action == "start" && s.isClockWrong(ctx) {
+				s.cfg.Log.Warn("this node's nats-server stays stopped: the clock is wrong")
 				continue
 			}
 			if action == "stop" {
 				releasing, cancel := context.WithTimeout(ctx, releaseTimeout)
-				_ = k.cfg.WaitReleased(releasing)
+				_ = s.cfg.WaitReleased(releasing)
 				cancel()
 			}
-			k.runCommand(ctx, action)
+			s.runCommand(ctx, action)
 		}
 	}
 }
 
-func (k *supervisor) runCommand(ctx context.Context, action string) {
+func (s *supervisor) runCommand(ctx context.Context, action string) {
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, k.cfg.ServerCommand[0], append(k.cfg.ServerCommand[1:len(k.cfg.ServerCommand):len(k.cfg.ServerCommand)], action)...) //nolint:gosec // the operator's own setting
+	cmd := exec.CommandContext(ctx, s.cfg.ServerCommand[0], append(s.cfg.ServerCommand[1:len(s.cfg.ServerCommand):len(s.cfg.ServerCommand)], action)...) //nolint:gosec // the operator's own setting
 	output, err := cmd.CombinedOutput()
 	output = bytes.TrimSpace(output)
 	if err != nil {
-		k.cfg.Log.Error("the command for this node's nats-server failed", "word", action, "err", err, "said", string(output))
+		s.cfg.Log.Error("the command for this node's nats-server failed", "word", action, "err", err, "said", string(output))
 	} else if len(output) > 0 {
-		k.cfg.Log.Info("the command for this node's nats-server succeeded", "word", action, "said", string(output))
+		s.cfg.Log.Info("the command for this node's nats-server succeeded", "word", action, "said", string(output))
 	}
 }
 
 // isClockWrong reports whether two other nodes disagree with the local clock.
-func (k *supervisor) isClockWrong(ctx context.Context) bool {
-	return k.twoPeersMatch(ctx, func(r *http.Response) bool {
+func (s *supervisor) isClockWrong(ctx context.Context) bool {
+	return s.twoPeersMatch(ctx, func(r *http.Response) bool {
 		at, err := http.ParseTime(r.Header.Get("Date"))
 		// the Date header has whole seconds
-		return err == nil && wallClock(k.cfg.Now).Sub(at.Add(time.Second/2)).Abs() > stream.ClockTolerance+time.Second
+		return err == nil && wallClock(s.cfg.Now).Sub(at.Add(time.Second/2)).Abs() > stream.ClockTolerance+time.Second
 	})
 }
 
 // peersAreServing reports whether two other nodes serve.
-func (k *supervisor) peersAreServing(ctx context.Context) bool {
-	return k.twoPeersMatch(ctx, func(r *http.Response) bool { return r.StatusCode == http.StatusOK })
+func (s *supervisor) peersAreServing(ctx context.Context) bool {
+	return s.twoPeersMatch(ctx, func(r *http.Response) bool { return r.StatusCode == http.StatusOK })
 }
 
 // twoPeersMatch reports whether the /healthz responses of at least two peers satisfy match. It queries their HTTPS
 // APIs, because this node receives no health reports while its nats-server is down. A peer that does not respond is not
 // a match.
-func (k *supervisor) twoPeersMatch(ctx context.Context, match func(*http.Response) bool) bool {
-	roots, err := k.cfg.Roots()
+func (s *supervisor) twoPeersMatch(ctx context.Context, match func(*http.Response) bool) bool {
+	roots, err := s.cfg.Roots()
 	if err != nil {
 		return false
 	}
@@ -189,9 +189,9 @@ func (k *supervisor) twoPeersMatch(ctx context.Context, match func(*http.Respons
 			TLSClientConfig:   &tls.Config{RootCAs: roots, MinVersion: tls.VersionTLS12},
 		},
 	}
-	k.mu.Lock()
-	apis := slices.Collect(maps.Values(k.peerAPIs))
-	k.mu.Unlock()
+	s.mu.Lock()
+	apis := slices.Collect(maps.Values(s.peerAPIs))
+	s.mu.Unlock()
 	count := 0
 	for _, api := range apis {
 		req, err := http.NewRequestWithContext(ctx, http.MethodHead, "https://"+api+"/healthz", nil)

@@ -24,21 +24,21 @@ var unavailableStreamsDesc = prometheus.NewDesc("unibus_unavailable_streams",
 
 // idleReplicas returns the streams of rooms and files whose local replica has taken no part in its stream for
 // missingStreamTimeout: it has failed, or knows no leader. One that merely follows slowly is not idle.
-func (m *statsCollector) idleReplicas(j *sys.Jsz, faults []sys.StoreFault, now time.Time) (streams []string) {
+func (c *statsCollector) idleReplicas(j *sys.Jsz, faults []sys.StoreFault, now time.Time) (streams []string) {
 	since := map[string]time.Time{}
 	for _, f := range faults {
 		if f.Stream != "" && (f.Kind == sys.FaultWriteFailed || f.Kind == sys.FaultMissingStream) {
-			since[f.Stream] = cmp.Or(m.idleSince[f.Stream], now)
+			since[f.Stream] = cmp.Or(c.idleSince[f.Stream], now)
 		}
 	}
 	for _, a := range j.Accounts {
 		for _, s := range a.Streams {
 			if a.Name == sys.UserAccount && s.Cluster.Leader == "" {
-				since[s.Name] = cmp.Or(m.idleSince[s.Name], now)
+				since[s.Name] = cmp.Or(c.idleSince[s.Name], now)
 			}
 		}
 	}
-	m.idleSince = since
+	c.idleSince = since
 	for _, name := range slices.Sorted(maps.Keys(since)) {
 		if now.Sub(since[name]) >= missingStreamTimeout && len(streams) < maxNotices {
 			streams = append(streams, name)

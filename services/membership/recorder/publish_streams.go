@@ -72,8 +72,8 @@ func newPublishStreams(r *Recorder) *PublishStreams {
 
 // Serve accepts a publish stream on conn and stores its messages until it is closed. The caller must have read the HTTP
 // upgrade request from conn, and nothing beyond it.
-func (l *PublishStreams) Serve(conn net.Conn, who Caller) {
-	now := l.r.cfg.Now()
+func (s *PublishStreams) Serve(conn net.Conn, who Caller) {
+	now := s.r.cfg.Now()
 	o := &streamConn{
 		caller: who, conn: conn, out: line.NewOutbox(conn, maxUnreadAckBytes), closed: make(chan struct{}),
 		slots:   make(chan struct{}, maxQueuedPerStream),
@@ -85,14 +85,14 @@ func (l *PublishStreams) Serve(conn net.Conn, who Caller) {
 		line.ForceClose(conn)
 	})
 	defer o.close()
-	if !l.addConn(o) {
+	if !s.addConn(o) {
 		return
 	}
-	defer l.removeConn(o)
+	defer s.removeConn(o)
 	// From here on Changed sees the stream. This check covers the access changes made since the request
 	// was authenticated.
-	if err := l.r.cfg.View.Recheck(func(state access.State) error {
-		if l.exceedsAccess(state, o) {
+	if err := s.r.cfg.View.Recheck(func(state access.State) error {
+		if s.exceedsAccess(state, o) {
 			return errWriteForbidden
 		}
 		return nil
@@ -107,53 +107,53 @@ func (l *PublishStreams) Serve(conn net.Conn, who Caller) {
 	if _, err := conn.Write([]byte("HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: " + line.Protocol + "\r\n\r\n")); err != nil {
 		return
 	}
-	l.readLoop(o)
+	s.readLoop(o)
 }
 
-func (l *PublishStreams) addConn(o *streamConn) bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.closed {
+func (s *PublishStreams) addConn(o *streamConn) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.closed {
 		return false
 	}
-	l.lastCID++
-	o.cid = l.lastCID
-	l.conns[o] = struct{}{}
-	l.r.metrics.publishStreams.Inc()
+	s.lastCID++
+	o.cid = s.lastCID
+	s.conns[o] = struct{}{}
+	s.r.metrics.publishStreams.Inc()
 	return true
 }
 
-func (l *PublishStreams) removeConn(o *streamConn) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	delete(l.conns, o)
-	l.r.metrics.publishStreams.Dec()
+func (s *PublishStreams) removeConn(o *streamConn) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.conns, o)
+	s.r.metrics.publishStreams.Dec()
 }
 
 // exceedsAccess reports whether a stream has a permission that its user has lost.
-func (l *PublishStreams) exceedsAccess(state access.State, o *streamConn) bool {
-	a, _ := l.r.cfg.View.Access(o.caller.Key) // nil after an error
+func (s *PublishStreams) exceedsAccess(state access.State, o *streamConn) bool {
+	a, _ := s.r.cfg.View.Access(o.caller.Key) // nil after an error
 	return state.Exceeds(o.session, a)
 }
 
 // Changed closes the publish streams of users who lost a permission in a change. Call it after the View
 // has applied the change, and before the change is acknowledged.
-func (l *PublishStreams) Changed(c access.Change) {
-	state := l.r.cfg.View.State()
-	l.r.mu.Lock()
+func (s *PublishStreams) Changed(c access.Change) {
+	state := s.r.cfg.View.State()
+	s.r.mu.Lock()
 	// reapply rate limits, so that the change is not delayed
-	l.r.contention.otherRoomAt, l.r.contention.otherSenderAt = state.Now, state.Now
-	l.r.mu.Unlock()
-	l.closeMatching(func(o *streamConn) bool {
-		return (c.User == bus.UserKey{} || c.User == o.caller.Key) && l.exceedsAccess(state, o)
+	s.r.contention.otherRoomAt, s.r.contention.otherSenderAt = state.Now, state.Now
+	s.r.mu.Unlock()
+	s.closeMatching(func(o *streamConn) bool {
+		return (c.User == bus.UserKey{} || c.User == o.caller.Key) && s.exceedsAccess(state, o)
 	})
 }
 
 // closeMatching closes the streams for which match returns true.
-func (l *PublishStreams) closeMatching(match func(*streamConn) bool) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for o := range l.conns {
+func (s *PublishStreams) closeMatching(match func(*streamConn) bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for o := range s.conns {
 		select {
 		case <-o.closed: // already closed; waiting for its last messages
 		default:
@@ -165,22 +165,22 @@ func (l *PublishStreams) closeMatching(match func(*streamConn) bool) {
 }
 
 // shutdown closes all streams, and accepts no new ones.
-func (l *PublishStreams) shutdown() {
-	l.mu.Lock()
-	l.closed = true
-	l.mu.Unlock()
-	l.closeMatching(func(*streamConn) bool { return true })
+func (s *PublishStreams) shutdown() {
+	s.mu.Lock()
+	s.closed = true
+	s.mu.Unlock()
+	s.closeMatching(func(*streamConn) bool { return true })
 }
 
 // listConns returns the publish streams that match q. If q.Close is set, it also closes them.
-func (l *PublishStreams) listConns(q line.Query) []bus.ConnectionInfo {
+func (s *PublishStreams) listConns(q line.Query) []bus.ConnectionInfo {
 	out := []bus.ConnectionInfo{}
-	l.closeMatching(func(o *streamConn) bool {
+	s.closeMatching(func(o *streamConn) bool {
 		if q.User != nil && *q.User != o.caller.Key || q.CID != 0 && q.CID != o.cid {
 			return false
 		}
 		out = append(out, bus.ConnectionInfo{
-			Server: l.r.cfg.View.Config().Node, CID: o.cid, SignPub: o.caller.Key, NKey: o.caller.Key.NKey(), Line: true,
+			Server: s.r.cfg.View.Config().Node, CID: o.cid, SignPub: o.caller.Key, NKey: o.caller.Key.NKey(), Line: true,
 			Address: o.caller.From, Since: o.session.Start.UTC(), LastActivity: time.Unix(0, o.lastActive.Load()).UTC(),
 			Name:   o.caller.Name,
 			InMsgs: o.messages.Load(), InBytes: o.bytes.Load(), OutMsgs: o.acks.Load(),
@@ -191,18 +191,18 @@ func (l *PublishStreams) listConns(q line.Query) []bus.ConnectionInfo {
 }
 
 // readLoop stores messages until the stream is closed.
-func (l *PublishStreams) readLoop(o *streamConn) {
+func (s *PublishStreams) readLoop(o *streamConn) {
 	in := bufio.NewReaderSize(o.conn, streamReadBufferSize)
 	var until time.Time
 	for {
-		now := l.r.cfg.Now()
+		now := s.r.cfg.Now()
 		if until.Sub(now) < streamIdleTimeout/2 {
 			until = now.Add(streamIdleTimeout)
 			_ = o.conn.SetReadDeadline(until) // fails only if it is closed
 		}
 		m, size, err := line.NextMessage(in)
 		if limit, ok := errors.AsType[*line.LimitError](err); ok {
-			(&queuedMessage{conn: o, id: limit.ID}).sendAck(*l.r.reject("malformed", bus.Invalid, limit.Reason))
+			(&queuedMessage{conn: o, id: limit.ID}).sendAck(*s.r.reject("malformed", bus.Invalid, limit.Reason))
 			continue
 		}
 		if err != nil {
@@ -222,7 +222,7 @@ func (l *PublishStreams) readLoop(o *streamConn) {
 			Sender: o.caller.Key, RateKey: o.caller.Key, Topic: m.Topic, Header: m.Header, Data: m.Data,
 			viaStream: true, wireSize: size,
 		}
-		l.enqueue(&queuedMessage{conn: o, id: m.ID, receivedAt: now, Message: message}, m.Room)
+		s.enqueue(&queuedMessage{conn: o, id: m.ID, receivedAt: now, Message: message}, m.Room)
 	}
 }
 
@@ -252,66 +252,66 @@ type batch struct {
 
 // complete notes that a message was acked or has timed out. It reports whether the next batch must be
 // flushed.
-func (g *batch) complete(p *pendingMessage) bool {
-	if p != g.last {
+func (b *batch) complete(p *pendingMessage) bool {
+	if p != b.last {
 		return false
 	}
-	g.last = nil
-	if g.flushing || len(g.waiting) == 0 {
+	b.last = nil
+	if b.flushing || len(b.waiting) == 0 {
 		return false
 	}
-	g.flushing = true
+	b.flushing = true
 	return true
 }
 
 // enqueue sends a message at once, or queues it for the next batch.
-func (l *PublishStreams) enqueue(q *queuedMessage, id bus.RoomID) {
-	r := l.r
+func (s *PublishStreams) enqueue(q *queuedMessage, id bus.RoomID) {
+	r := s.r
 	r.mu.Lock()
 	n := r.rooms[id]
 	if n != nil && n.wasPlain {
 		n = nil
 	}
 	waits := n != nil && (n.batch.last != nil || n.batch.flushing)
-	full := waits && l.queuedBytes+q.size() > maxPendingBytes
+	full := waits && s.queuedBytes+q.size() > maxPendingBytes
 	if waits && !full {
 		n.batch.waiting = append(n.batch.waiting, q)
-		l.queuedBytes += q.size()
+		s.queuedBytes += q.size()
 	}
 	r.mu.Unlock()
 	switch {
 	case n == nil:
-		l.finishMessage(q, func() {
+		s.finishMessage(q, func() {
 			q.sendAck(bus.Recorded{Code: bus.Unavailable, Detail: "this node takes nothing for the room over a line now"})
 		})
 	case full:
-		l.finishMessage(q, func() { q.sendAck(*r.reject("quota", bus.Unavailable, roomOverloadText)) })
+		s.finishMessage(q, func() { q.sendAck(*r.reject("quota", bus.Unavailable, roomOverloadText)) })
 	case !waits:
-		l.finishMessage(q, func() { l.sendQueued(n, q, new(time.Time), func() bool { return false }) })
+		s.finishMessage(q, func() { s.sendQueued(n, q, new(time.Time), func() bool { return false }) })
 	}
 }
 
 // finishMessage calls do, which sends or rejects q, and then frees q's slot in its publish stream's queue.
-func (l *PublishStreams) finishMessage(q *queuedMessage, do func()) {
+func (s *PublishStreams) finishMessage(q *queuedMessage, do func()) {
 	do()
 	<-q.conn.slots
 	q.conn.queuedWG.Done()
 }
 
 // flushBatch sends the next batch of a room.
-func (l *PublishStreams) flushBatch(n *room) {
-	r := l.r
+func (s *PublishStreams) flushBatch(n *room) {
+	r := s.r
 	var blockedSince time.Time // see waitForCapacity
 	for again := true; again; {
 		r.mu.Lock()
 		next := n.batch.waiting
 		n.batch.waiting = nil
 		for _, q := range next {
-			l.queuedBytes -= q.size()
+			s.queuedBytes -= q.size()
 		}
 		r.mu.Unlock()
 		for i, q := range next {
-			l.finishMessage(q, func() { l.sendQueued(n, q, &blockedSince, func() bool { return i < len(next)-1 }) })
+			s.finishMessage(q, func() { s.sendQueued(n, q, &blockedSince, func() bool { return i < len(next)-1 }) })
 		}
 		r.mu.Lock()
 		again = n.batch.last == nil && len(n.batch.waiting) > 0 // all of them were refused, or answered already
@@ -322,8 +322,8 @@ func (l *PublishStreams) flushBatch(n *room) {
 
 // sendQueued sends a message to JetStream if its publish stream is still open. The sender is authorized
 // here rather than on receipt, so that access changes never wait for queued messages.
-func (l *PublishStreams) sendQueued(n *room, q *queuedMessage, blockedSince *time.Time, more func() bool) {
-	r := l.r
+func (s *PublishStreams) sendQueued(n *room, q *queuedMessage, blockedSince *time.Time, more func() bool) {
+	r := s.r
 	select {
 	case <-q.conn.closed:
 		return // its sender repeats it elsewhere
@@ -342,8 +342,8 @@ func (l *PublishStreams) sendQueued(n *room, q *queuedMessage, blockedSince *tim
 }
 
 // subscribeQueries subscribes to the requests that list or close publish streams.
-func (l *PublishStreams) subscribeQueries() (stop func(), err error) {
-	cfg := l.r.cfg.View.Config()
-	sub, err := line.ServeQueries(cfg.Conn, cfg.Node, l.listConns)
+func (s *PublishStreams) subscribeQueries() (stop func(), err error) {
+	cfg := s.r.cfg.View.Config()
+	sub, err := line.ServeQueries(cfg.Conn, cfg.Node, s.listConns)
 	return func() { _ = sub.Unsubscribe() }, err
 }

@@ -81,11 +81,11 @@ func isSilent(u bus.User, lastMessageAt, now time.Time) bool {
 
 // needsUpdate reports whether a new silence alert must be published for hook u. That is the case if the hook has fallen
 // silent or recovered since the last alert, or if a reminder is due.
-func (last silenceAlert) needsUpdate(u bus.User, lastMessageAt, now time.Time) bool {
+func (a silenceAlert) needsUpdate(u bus.User, lastMessageAt, now time.Time) bool {
 	if !isSilent(u, lastMessageAt, now) {
-		return last.isFiring
+		return a.isFiring
 	}
-	return !last.isFiring || silenceDeadline(u, lastMessageAt).Unix() > last.since.Unix() || now.Sub(last.at) >= silenceReminderInterval
+	return !a.isFiring || silenceDeadline(u, lastMessageAt).Unix() > a.since.Unix() || now.Sub(a.at) >= silenceReminderInterval
 }
 
 func (w *SilenceWatcher) checkHook(ctx context.Context, u bus.User, h *watchedHook, now time.Time) error {

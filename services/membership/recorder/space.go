@@ -50,13 +50,13 @@ func storedSizeOf(m *nats.Msg) int64 { return int64(m.Size()) + recordOverhead }
 
 // projectedSize returns the largest possible size of the room with one more message. It assumes
 // that the two other nodes have recorded as much as this one since the measurement.
-func (s roomUsage) projectedSize(size int64) int64 { return s.bytes + 3*s.bytesSince + size }
+func (u roomUsage) projectedSize(size int64) int64 { return u.bytes + 3*u.bytesSince + size }
 
 // isStale reports whether the room's size must be measured again before storing a message of the given size. limit is
 // the room's maximum size.
-func (s roomUsage) isStale(limit, size int64, now time.Time) bool {
-	age := now.Sub(s.measuredAt)
-	return age > usageMaxAge || age > usageMaxAgeNearFull && s.projectedSize(size) > limit/2 ||
+func (u roomUsage) isStale(limit, size int64, now time.Time) bool {
+	age := now.Sub(u.measuredAt)
+	return age > usageMaxAge || age > usageMaxAgeNearFull && u.projectedSize(size) > limit/2 ||
 		age >= 0 && isLargeMessage(limit, size)
 }
 
@@ -148,14 +148,14 @@ func (s *senderUsage) refund(size int64, taken time.Time) {
 
 // shareFor returns the tracker of how much of the room a sender has recently filled, creating it if necessary. The
 // caller must hold Recorder.mu.
-func (n *room) shareFor(sender bus.UserKey) *senderUsage {
-	s := n.senderUsage[sender]
+func (r *room) shareFor(sender bus.UserKey) *senderUsage {
+	s := r.senderUsage[sender]
 	if s == nil {
-		if n.senderUsage == nil || len(n.senderUsage) >= maxTrackedSenders {
-			n.senderUsage = map[bus.UserKey]*senderUsage{}
+		if r.senderUsage == nil || len(r.senderUsage) >= maxTrackedSenders {
+			r.senderUsage = map[bus.UserKey]*senderUsage{}
 		}
 		s = &senderUsage{}
-		n.senderUsage[sender] = s
+		r.senderUsage[sender] = s
 	}
 	return s
 }
@@ -186,9 +186,9 @@ func (c *contentionTracker) observe(n *room, sender bus.UserKey, now time.Time) 
 // of messages is half of that of a room, so that the rest remains for others.
 type senderLimiter struct{ bytes, messages *rate.Limiter }
 
-func (p senderLimiter) allows(size, tokens int, now time.Time) bool {
+func (l senderLimiter) allows(size, tokens int, now time.Time) bool {
 	size *= tokens
-	return p.bytes.TokensAt(now) >= float64(size) && p.messages.AllowN(now, tokens) && p.bytes.AllowN(now, size)
+	return l.bytes.TokensAt(now) >= float64(size) && l.messages.AllowN(now, tokens) && l.bytes.AllowN(now, size)
 }
 
 // limiterFor returns the limits of a sender. The caller must hold mu.

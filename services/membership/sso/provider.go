@@ -114,11 +114,11 @@ type limitedTransport struct {
 	filter func(body []byte) []byte
 }
 
-func (b *limitedTransport) RoundTrip(r *http.Request) (*http.Response, error) {
-	if !b.rate.Allow() {
+func (l *limitedTransport) RoundTrip(r *http.Request) (*http.Response, error) {
+	if !l.rate.Allow() {
 		return nil, errors.New("this node has asked too often")
 	}
-	resp, err := b.RoundTripper.RoundTrip(r)
+	resp, err := l.RoundTripper.RoundTrip(r)
 	if err != nil {
 		return nil, err
 	}
@@ -127,7 +127,7 @@ func (b *limitedTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	if err != nil {
 		return nil, err
 	}
-	resp.Body, resp.ContentLength = io.NopCloser(bytes.NewReader(b.filter(body))), -1
+	resp.Body, resp.ContentLength = io.NopCloser(bytes.NewReader(l.filter(body))), -1
 	return resp, nil
 }
 

@@ -16,16 +16,16 @@ import (
 )
 
 // idToken returns a valid ID token for the subject 8f3a, with further claims.
-func (c *fakeProvider) idToken(t *testing.T, more map[string]any) string {
+func (p *fakeProvider) idToken(t *testing.T, more map[string]any) string {
 	t.Helper()
 	now := time.Now()
-	claims := map[string]any{"iss": c.URL, "aud": "unibus", "sub": "8f3a", "iat": now.Unix(), "exp": now.Add(time.Hour).Unix()}
+	claims := map[string]any{"iss": p.URL, "aud": "unibus", "sub": "8f3a", "iat": now.Unix(), "exp": now.Add(time.Hour).Unix()}
 	maps.Copy(claims, more)
-	return c.token(t, map[string]any{"alg": "RS256", "kid": "one"}, claims)
+	return p.token(t, map[string]any{"alg": "RS256", "kid": "one"}, claims)
 }
 
-func (c *fakeProvider) verify(t *testing.T, v *Verifier, userinfo bool, in bus.SignIn) (access.Token, error) {
-	settings := bus.SSO{V: 1, SSOSettings: bus.SSOSettings{Issuer: c.URL, Client: "unibus", Userinfo: &userinfo}}
+func (p *fakeProvider) verify(t *testing.T, v *Verifier, userinfo bool, in bus.SignIn) (access.Token, error) {
+	settings := bus.SSO{V: 1, SSOSettings: bus.SSOSettings{Issuer: p.URL, Client: "unibus", Userinfo: &userinfo}}
 	return v.VerifyToken(t.Context(), settings, 1, bus.RandomPublicKey(), in)
 }
 

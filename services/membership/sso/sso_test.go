@@ -72,13 +72,13 @@ func newFakeProvider(t *testing.T) *fakeProvider {
 }
 
 // token returns a signed token.
-func (c *fakeProvider) token(t *testing.T, header, claims map[string]any) string {
+func (p *fakeProvider) token(t *testing.T, header, claims map[string]any) string {
 	t.Helper()
 	h, err1 := json.Marshal(header)
 	b, err2 := json.Marshal(claims)
 	signed := base64URL(h) + "." + base64URL(b)
 	sum := sha256.Sum256([]byte(signed))
-	s, err3 := rsa.SignPKCS1v15(rand.Reader, c.key, crypto.SHA256, sum[:])
+	s, err3 := rsa.SignPKCS1v15(rand.Reader, p.key, crypto.SHA256, sum[:])
 	if err1 != nil || err2 != nil || err3 != nil {
 		t.Fatal(err1, err2, err3)
 	}

@@ -96,30 +96,30 @@ type missingSample struct {
 // or a stream limit. It does no I/O. After a power cut the newest messages may be only in the Raft log, so the size
 // checks add the log's messages to those on disk. This can count a message twice, which ensures that a doubtful case is
 // not reported as damage.
-func (r missingSample) isExplained() bool {
-	c, log := r.config, r.log
+func (s missingSample) isExplained() bool {
+	c, log := s.config, s.log
 	switch {
-	case log.hasUnknownEntry, log.deleted[r.Seq], c.Retention != "limits", c.AllowRollup && log.messages > 0:
+	case log.hasUnknownEntry, log.deleted[s.Seq], c.Retention != "limits", c.AllowRollup && log.messages > 0:
 		return true
-	case slices.ContainsFunc(log.purgeFilters, func(filter string) bool { return matchesFilter(filter, r.Subject) }):
+	case slices.ContainsFunc(log.purgeFilters, func(filter string) bool { return matchesFilter(filter, s.Subject) }):
 		return true
-	case c.MaxPerSubject > 0 && (log.lastWriteBySubject[r.Subject] > r.Time || r.reconfigured):
+	case c.MaxPerSubject > 0 && (log.lastWriteBySubject[s.Subject] > s.Time || s.reconfigured):
 		return true
-	case !r.isOldest:
+	case !s.isOldest:
 		return false
-	case r.reconfigured:
+	case s.reconfigured:
 		return true
 	}
 	return c.Discard == "old" &&
-		(c.MaxBytes > 0 && r.Size+r.newerBytes+log.bytes > c.MaxBytes || c.MaxMsgs > 0 && r.newerSeqs+log.messages >= c.MaxMsgs)
+		(c.MaxBytes > 0 && s.Size+s.newerBytes+log.bytes > c.MaxBytes || c.MaxMsgs > 0 && s.newerSeqs+log.messages >= c.MaxMsgs)
 }
 
 // mayBeExplained is isExplained for a message that is no sample. Its subject and its TTL are unknown, its time is a
 // lower bound, and its size an upper one.
-func (r missingSample) mayBeExplained(now time.Time) bool {
-	mayBeReplaced := r.config.MaxPerSubject > 0 && r.log.messages > 0
-	mayBeExpired := r.config.AllowTTL || (r.isOldest && r.config.mayHaveExpired(r.sampleMessage, now))
-	return mayBeReplaced || mayBeExpired || len(r.log.purgeFilters) > 0 || r.isExplained()
+func (s missingSample) mayBeExplained(now time.Time) bool {
+	mayBeReplaced := s.config.MaxPerSubject > 0 && s.log.messages > 0
+	mayBeExpired := s.config.AllowTTL || (s.isOldest && s.config.mayHaveExpired(s.sampleMessage, now))
+	return mayBeReplaced || mayBeExpired || len(s.log.purgeFilters) > 0 || s.isExplained()
 }
 
 // matchesFilter reports whether a subject matches the filter of a purge. An empty filter matches all.

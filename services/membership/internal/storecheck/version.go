@@ -37,6 +37,6 @@ func (s *Store) checkServerVersion(orders Orders) error {
 
 type unknownServerError string
 
-func (version unknownServerError) Error() string {
-	return fmt.Sprintf("this unibus knows the files of nats-server %sx, and not those of %s", knownServer, string(version))
+func (e unknownServerError) Error() string {
+	return fmt.Sprintf("this unibus knows the files of nats-server %sx, and not those of %s", knownServer, string(e))
 }
