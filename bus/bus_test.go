@@ -229,8 +229,8 @@ func FuzzParseNeverYieldsASubjectMetacharacter(f *testing.F) {
 	f.Fuzz(func(t *testing.T, s string) {
 		h, err1 := bus.ParseHandle(s)
 		r, err2 := bus.ParseRoomID(s)
-		if err1 == nil && strings.ContainsAny(string(h), ".*> \t\r\n$") ||
-			err2 == nil && strings.ContainsAny(string(r), ".*> \t\r\n$") {
+		if (err1 == nil && strings.ContainsAny(string(h), ".*> \t\r\n$")) ||
+			(err2 == nil && strings.ContainsAny(string(r), ".*> \t\r\n$")) {
 			t.Errorf("%q passes", s)
 		}
 		if top, err := bus.ParseTopic(s); err == nil &&

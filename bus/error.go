@@ -118,6 +118,6 @@ func ShellQuote(s string) string {
 }
 
 func needsQuoting(r rune) bool {
-	plain := 'a' <= r && r <= 'z' || 'A' <= r && r <= 'Z' || '0' <= r && r <= '9' || strings.ContainsRune("_-./:@%+=,", r)
+	plain := ('a' <= r && r <= 'z') || ('A' <= r && r <= 'Z') || ('0' <= r && r <= '9') || strings.ContainsRune("_-./:@%+=,", r)
 	return !plain
 }

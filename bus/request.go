@@ -224,7 +224,7 @@ func (i NewInvite) Validate() error {
 	if err := i.validateAccounts(); err != nil {
 		return err
 	}
-	if i.Access < 0 || i.Access > maxInviteAccess || i.Access != 0 && i.Access < MinInviteTTL {
+	if i.Access < 0 || i.Access > maxInviteAccess || (i.Access != 0 && i.Access < MinInviteTTL) {
 		return E(Invalid, "a newcomer's access lasts 1m to 36500d, or for good")
 	}
 	if i.Access != 0 && i.Until != nil {

@@ -35,7 +35,7 @@ type InviteReuse struct {
 // Validate checks every field.
 func (r InviteReuse) Validate() error {
 	isAbsence := func(seconds int64) bool {
-		return seconds == 0 || int64(MinAbsence/time.Second) <= seconds && seconds <= int64(MaxAbsence/time.Second)
+		return seconds == 0 || (int64(MinAbsence/time.Second) <= seconds && seconds <= int64(MaxAbsence/time.Second))
 	}
 	prefix, hasStar := strings.CutSuffix(r.Handles, "*")
 	switch {

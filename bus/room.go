@@ -284,7 +284,7 @@ func (m Membership) At(now time.Time) Membership {
 // Below storage level 8, it also returns true for an assigned temporary role if an earlier request by the user for this
 // room was approved.
 func (m Membership) IsByRequest() bool {
-	return m.ExpiresAt != nil && (m.Through != "" || m.Answers != nil && !m.Assigned)
+	return m.ExpiresAt != nil && (m.Through != "" || (m.Answers != nil && !m.Assigned))
 }
 
 // PermanentRole returns the permanent role of a present member, or "" if the membership is only temporary.

@@ -61,7 +61,7 @@ func checkSecretFileMode(path string, info fs.FileInfo) error {
 		return nil
 	}
 	mode := info.Mode().Perm()
-	if mode&0o077 == 0 || mode&0o037 == 0 && ownedByOtherUser(info) {
+	if mode&0o077 == 0 || (mode&0o037 == 0 && ownedByOtherUser(info)) {
 		return nil
 	}
 	err := E(Invalid, "%s is a secret that others can read (mode %04o)", path, mode)
@@ -76,7 +76,7 @@ func checkSecretFileMode(path string, info fs.FileInfo) error {
 // owner.
 func isKubernetesVolume(path string, info fs.FileInfo) bool {
 	_, err := os.Lstat(filepath.Join(filepath.Dir(path), "..data"))
-	return err == nil || os.Getenv("KUBERNETES_SERVICE_HOST") != "" && ownedByOtherUser(info)
+	return err == nil || (os.Getenv("KUBERNETES_SERVICE_HOST") != "" && ownedByOtherUser(info))
 }
 
 // ReadSeed reads a user's nkey seed (SU...) from a file, ignoring surrounding white space. The rules and errors of

@@ -238,7 +238,7 @@ func isValidSSOName(s string) bool {
 func isSecureURL(s string) bool {
 	u, err := url.Parse(s)
 	return err == nil && u.Host != "" && u.User == nil && u.RawQuery == "" && u.Fragment == "" && len(s) <= 500 &&
-		(u.Scheme == "https" || u.Scheme == "http" && isLoopback(u.Hostname()))
+		(u.Scheme == "https" || (u.Scheme == "http" && isLoopback(u.Hostname())))
 }
 
 func isLoopbackURL(s string) bool {
@@ -249,7 +249,7 @@ func isLoopbackURL(s string) bool {
 
 func isLoopback(host string) bool {
 	ip := net.ParseIP(host)
-	return host == "localhost" || ip != nil && ip.IsLoopback()
+	return host == "localhost" || (ip != nil && ip.IsLoopback())
 }
 
 // Account is the single sign-on account of a user. Issuer, client and subject identify the person; names and email
@@ -288,7 +288,7 @@ func (a Account) Same(b Account) bool {
 // provider may use the same subjects.
 func (a Account) BelongsTo(s SSOSettings) bool {
 	previous, _ := s.PreviousOf(a)
-	return a.Issuer == s.Issuer && a.Client == s.Client || previous.Same && s.Issuer != ""
+	return (a.Issuer == s.Issuer && a.Client == s.Client) || (previous.Same && s.Issuer != "")
 }
 
 // Expiry returns when the account's access expires. It depends only on the times in the record, so a replayed token
@@ -334,7 +334,7 @@ type SSOOffer struct {
 // must have TLS, unless both it and the issuer are on the loopback interface.
 func (o SSOOffer) AllowsEndpoint(endpoint string) bool {
 	u, err := url.Parse(endpoint)
-	return err == nil && u.Host != "" && (u.Scheme == "https" || u.Scheme == "http" && isLoopback(u.Hostname()) && isLoopbackURL(o.Issuer))
+	return err == nil && u.Host != "" && (u.Scheme == "https" || (u.Scheme == "http" && isLoopback(u.Hostname()) && isLoopbackURL(o.Issuer)))
 }
 
 // SignIn is the request to sign in with an OIDC ID token.

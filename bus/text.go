@@ -22,7 +22,7 @@ func Characters(s string) iter.Seq2[string, bool] {
 		marks := 0      // number of combining marks on the current letter
 		for len(s) > 0 {
 			r, n := utf8.DecodeRuneInString(s)
-			ok := r == '\n' || r == '\t' || ' ' <= r && r <= '~'
+			ok := r == '\n' || r == '\t' || (' ' <= r && r <= '~')
 			if marks++; !unicode.Is(unicode.Mn, r) {
 				marks = 0
 			}
@@ -60,7 +60,7 @@ func isDisplayable(before, r, after rune) bool {
 	case unicode.Is(joiners, r):
 		return !isInvisible(before) && !isInvisible(after) &&
 			(unicode.In(before, joiningScripts...) || unicode.In(after, joiningScripts...) ||
-				r == zeroWidthJoiner && isEmojiPart(before) && isEmojiPart(after))
+				(r == zeroWidthJoiner && isEmojiPart(before) && isEmojiPart(after)))
 	}
 	return !isInvisible(r)
 }
@@ -68,7 +68,7 @@ func isDisplayable(before, r, after rune) bool {
 // hasVariants reports whether a variation selector may follow r. Latin, Greek and Cyrillic letters have no variants.
 func hasVariants(r rune) bool {
 	if r < utf8.RuneSelf {
-		return '0' <= r && r <= '9' || r == '#' || r == '*'
+		return ('0' <= r && r <= '9') || r == '#' || r == '*'
 	}
 	return !unicode.In(r, unicode.Latin, unicode.Greek, unicode.Cyrillic, unicode.Zs, unicode.Variation_Selector) &&
 		!isInvisible(r)
@@ -97,7 +97,7 @@ var joiningScripts = []*unicode.RangeTable{
 
 // isEmojiPart reports whether r can be part of an emoji sequence, including the final variation selector.
 func isEmojiPart(r rune) bool {
-	return r >= utf8.RuneSelf && unicode.IsSymbol(r) || 0x1f000 <= r && r <= 0x1faff || r == '\ufe0f'
+	return (r >= utf8.RuneSelf && unicode.IsSymbol(r)) || (0x1f000 <= r && r <= 0x1faff) || r == '\ufe0f'
 }
 
 // subdivisionFlagLen returns the length of the flag of England, Scotland or Wales at the start of s, or 0. These flags

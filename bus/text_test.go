@@ -64,7 +64,7 @@ func FuzzCharacters(f *testing.F) {
 	f.Fuzz(func(t *testing.T, s string) {
 		var all strings.Builder
 		for c, ok := range Characters(s) {
-			if c == "" || ok && !utf8.ValidString(c) {
+			if c == "" || (ok && !utf8.ValidString(c)) {
 				t.Fatalf("%q holds %q", s, c)
 			}
 			all.WriteString(c)

@@ -68,7 +68,7 @@ func (p *TopicPermissions) Validate(role RoomRole) error {
 func isTopicPattern(pattern string) bool {
 	tokens := strings.Split(pattern, ".")
 	for i, token := range tokens {
-		if token == "*" || token == HandlePlaceholder || token == ">" && i == len(tokens)-1 {
+		if token == "*" || token == HandlePlaceholder || (token == ">" && i == len(tokens)-1) {
 			tokens[i] = "x"
 		}
 	}

@@ -26,7 +26,7 @@ func ParseHandle(s string) (Handle, error) {
 // user when it loads the records.
 func isHandle(s string) bool {
 	for i := range len(s) {
-		if c := s[i]; (c < 'a' || c > 'z') && (i == 0 || (c < '0' || c > '9') && c != '_' && c != '-') {
+		if c := s[i]; (c < 'a' || c > 'z') && (i == 0 || ((c < '0' || c > '9') && c != '_' && c != '-')) {
 			return false
 		}
 	}
@@ -56,7 +56,7 @@ var reservedHandles = []string{
 func CheckReservedHandle(h Handle, byOps bool) error {
 	for _, name := range reservedHandles {
 		prefix := strings.HasSuffix(name, "-")
-		if string(h) == name || prefix && !byOps && strings.HasPrefix(string(h), name) {
+		if string(h) == name || (prefix && !byOps && strings.HasPrefix(string(h), name)) {
 			return E(Invalid, "handle %s is refused: %s is the name of a program", h, strings.TrimSuffix(name, "-"))
 		}
 	}

@@ -26,7 +26,7 @@ type pendingRequest struct {
 // room, because its key comes from an owner's client.
 func (p pendingRequest) maxGrant(now time.Time) (g bus.MemberGrant, through bus.RoomID, err error) {
 	r, end := p.request, now.Add(p.request.Duration()).UTC().Truncate(time.Millisecond)
-	answered := r.Refused || p.membership.Answers != nil && !r.At.After(*p.membership.Answers)
+	answered := r.Refused || (p.membership.Answers != nil && !r.At.After(*p.membership.Answers))
 	switch {
 	case answered, r.At.IsZero(), now.Sub(r.At) >= bus.AccessRequestTTL, p.room.Status != bus.RoomActive, r.At.Before(p.room.CreatedAt):
 		return g, "", errNoPendingRequest

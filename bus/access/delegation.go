@@ -61,7 +61,7 @@ func MayDelegate(s State, by string, d Delegation) error {
 
 func grantTooLongError(d Delegation, end *time.Time, format string, args ...any) error {
 	e := bus.E(bus.Forbidden, format, args...)
-	if d.Room == "" || d.To.Key == (bus.UserKey{}) && d.Control {
+	if d.Room == "" || (d.To.Key == (bus.UserKey{}) && d.Control) {
 		return e.WithHint("an admin without an expiry can do it")
 	}
 	return e.WithHint("grant access that ends by %s (--expires of room add or hook create); or ask a permanent owner or admin",
@@ -84,9 +84,9 @@ func UserDelegation(oldUser, newUser bus.User, by bus.UserKey) (d Delegation, ok
 		return d, false
 	}
 	ok = oldUser.Key != newUser.Key ||
-		newUser.Status == bus.Active && oldUser.Status != bus.Active ||
+		(newUser.Status == bus.Active && oldUser.Status != bus.Active) ||
 		!oldUser.Role.Includes(newUser.Role) ||
-		!newUser.Kind().UsesSSO() && oldUser.Kind().UsesSSO() ||
+		(!newUser.Kind().UsesSSO() && oldUser.Kind().UsesSSO()) ||
 		expiresAfter(FixedExpiry(newUser), FixedExpiry(oldUser))
 	return Delegation{To: newUser, Until: FixedExpiry(newUser), Control: newUser.Role == bus.Admin || newUser.Key == by}, ok
 }
@@ -97,7 +97,7 @@ func MemberDelegation(existing bus.Membership, id bus.RoomID, to bus.User, g bus
 	present := existing.Status == bus.Present
 	makesPermanent := present && existing.AddedBy == bus.SSOActor && g.ExpiresAt == nil // no SSO group can remove the role afterwards
 	hasRole := existing.PermanentRole().Rank() >= g.Role.Rank() ||
-		existing.Through == "" && existing.Role.Rank() >= g.Role.Rank() && !expiresAfter(g.ExpiresAt, existing.ExpiresAt)
+		(existing.Through == "" && existing.Role.Rank() >= g.Role.Rank() && !expiresAfter(g.ExpiresAt, existing.ExpiresAt))
 	if (g.AllTopics || g.Topics != nil) && !existing.Topics.Includes(g.Topics) {
 		hasRole = false
 	}

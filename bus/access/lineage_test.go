@@ -65,7 +65,7 @@ func TestLineageSelectsKeysToRevoke(t *testing.T) {
 			if err != nil || lineage.Last != keys[x.ends] {
 				t.Errorf("ends %s, %v; want key %d of %v", lineage.Last, err, x.ends, keys)
 			}
-			if keeps := lineage.Kept != (bus.UserKey{}); keeps != (x.keeps >= 0) || keeps && lineage.Kept != keys[x.keeps] {
+			if keeps := lineage.Kept != (bus.UserKey{}); keeps != (x.keeps >= 0) || (keeps && lineage.Kept != keys[x.keeps]) {
 				t.Errorf("keeps %s; want key %d of %v", lineage.Kept, x.keeps, keys)
 			}
 			valid := x.ends > 0 && x.ends == len(x.made)

@@ -44,7 +44,7 @@ type ReusableInvite struct {
 
 // Validate checks every field that access decisions depend on.
 func (i ReusableInvite) Validate() error {
-	if i.V != 1 || i.Status != bus.InviteOpen && i.Status != bus.InviteWithdrawn {
+	if i.V != 1 || (i.Status != bus.InviteOpen && i.Status != bus.InviteWithdrawn) {
 		return bus.E(bus.Invalid, "an invite of version %d with the status %.20q is unknown", i.V, i.Status)
 	}
 	err := bus.NewInvite{Role: bus.Member, Rooms: i.Rooms, Reusable: &i.Reuse, Accounts: i.Accounts, DefaultAccount: i.DefaultAccount}.Validate()

@@ -74,7 +74,7 @@ func (s State) Access(k bus.UserKey) (*Access, error) {
 	for _, m := range s.MembershipsOf(k) {
 		r, _, ok := s.Room(m.Room)
 		a.Newest = max(a.Newest, s.table.find(RoomKey(m.Room)).revision)
-		if !ok || r.Status != bus.RoomActive || m.Status != bus.Present || r.Encrypted && m.Topics != nil {
+		if !ok || r.Status != bus.RoomActive || m.Status != bus.Present || (r.Encrypted && m.Topics != nil) {
 			continue
 		}
 		if m.ExpiresAt != nil && (a.ShiftEnd.IsZero() || m.ExpiresAt.Before(a.ShiftEnd)) {
@@ -82,7 +82,7 @@ func (s State) Access(k bus.UserKey) (*Access, error) {
 		}
 		a.Rooms = append(a.Rooms, Grant{
 			Room: m.Room, Role: m.Role, Durable: r.Durable, Encrypted: r.Encrypted, Grown: r.DurableSince != nil,
-			OwnQueuesOnly: ownQueuesOnly(r, m.Role) || r.RestrictQueues && m.Topics != nil, Topics: m.Topics.Expand(e.user.Handle),
+			OwnQueuesOnly: ownQueuesOnly(r, m.Role) || (r.RestrictQueues && m.Topics != nil), Topics: m.Topics.Expand(e.user.Handle),
 		})
 	}
 	return a, nil

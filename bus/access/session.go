@@ -171,7 +171,7 @@ func (s State) Exceeds(session Session, a *Access) bool {
 
 // Lacks reports whether a, the user's current access for the session's login, includes a right that the session does not have.
 func (s Session) Lacks(a *Access, now time.Time) bool {
-	return !s.Waits && !s.isAheadOfView(a, now) && (a.Gateway && !s.Gateway || HasExtraRights(s.Rooms, a.Rooms))
+	return !s.Waits && !s.isAheadOfView(a, now) && ((a.Gateway && !s.Gateway) || HasExtraRights(s.Rooms, a.Rooms))
 }
 
 // Suffices reports whether the session can stay open without missing anything that a grants. Unlike Lacks, it ignores that a
@@ -200,7 +200,7 @@ func HasExtraRights(have, grants []Grant) bool {
 			have = have[1:]
 		}
 		same := len(have) > 0 && have[0].Room == g.Room && have[0].coversSubscriptions(g)
-		if g.Role.Rank() > 0 && !same || g.Role.MayPublish() && !have[0].Role.MayPublish() {
+		if (g.Role.Rank() > 0 && !same) || (g.Role.MayPublish() && !have[0].Role.MayPublish()) {
 			return true
 		}
 	}

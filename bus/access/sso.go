@@ -163,7 +163,7 @@ func findAccountHolder(s State, sso bus.SSOSettings, a bus.Account, k bus.UserKe
 // keyInUse says that the new key belongs to another user, and replace that the user asked for the replacement.
 func checkKeyReplacement(sso bus.SSO, t Token, holder bus.User, keyInUse, replace bool) error {
 	switch {
-	case holder.Status == bus.Revoked || holder.Status == bus.Suspended && holder.Becomes != bus.Active:
+	case holder.Status == bus.Revoked || (holder.Status == bus.Suspended && holder.Becomes != bus.Active):
 		return checkSignInAllowed(sso, holder, t)
 	case t.SignedIn.IsZero():
 		return signInAgainError()

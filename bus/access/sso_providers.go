@@ -55,7 +55,7 @@ func describeRestriction(s State, sso bus.SSOSettings, u bus.User) string {
 func MayChangeProvider(s State, to bus.SSOSettings) error {
 	was, _ := SSO(s)
 	moved := was.Issuer != to.Issuer || was.Client != to.Client
-	if to.Issuer == "" || !moved && slices.Equal(was.Previous, to.Previous) {
+	if to.Issuer == "" || (!moved && slices.Equal(was.Previous, to.Previous)) {
 		return nil
 	}
 	if current := (bus.Account{Issuer: was.Issuer, Client: was.Client}); !current.BelongsTo(to) {
@@ -74,7 +74,7 @@ func MayChangeProvider(s State, to bus.SSOSettings) error {
 	for _, u := range accountHolders(s) {
 		a := u.Account
 		if _, listed := to.PreviousOf(*a); listed || a.BelongsTo(to) ||
-			unlisted != nil && (a.Issuer != unlisted.Issuer || a.Client != unlisted.Client) {
+			(unlisted != nil && (a.Issuer != unlisted.Issuer || a.Client != unlisted.Client)) {
 			continue
 		}
 		if reason := describeRestriction(s, to, u); reason != "" {

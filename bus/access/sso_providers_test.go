@@ -57,8 +57,8 @@ func TestMayChangeProvider(t *testing.T) {
 			}
 			restrict(s)
 			err := access.MayChangeProvider(s.State(), to)
-			if c.refused != (err != nil) || c.refused &&
-				!strings.HasPrefix(errorText(err), "invalid: ann ("+reason+") could sign in") {
+			if c.refused != (err != nil) || (c.refused &&
+				!strings.HasPrefix(errorText(err), "invalid: ann ("+reason+") could sign in")) {
 				t.Errorf("%s, while ann is %s: %v", name, reason, err)
 			}
 		}
@@ -166,7 +166,7 @@ func TestTokenWithoutClaim(t *testing.T) {
 			token := s.token(false)
 			token.Subject, token.Groups, token.GroupsUnreadable = u.Account.Subject, groups, unreadable
 			got, err := access.Admit(s.State(), token, k, false)
-			if err != nil || groups == nil && (got.Lacks == nil || !got.User.ExpiresAt.Equal(*u.ExpiresAt)) {
+			if err != nil || (groups == nil && (got.Lacks == nil || !got.User.ExpiresAt.Equal(*u.ExpiresAt))) {
 				t.Fatalf("%+v, %v", got, err)
 			}
 			s.putRecord(k.Hex(), got.User)

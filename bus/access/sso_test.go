@@ -265,10 +265,10 @@ func TestAdmitEvaluatesIDTokens(t *testing.T) {
 				k = *c.key
 			}
 			got, err := access.Admit(s.State(), c.token(s), k, c.replace)
-			if !strings.HasPrefix(errorText(err), c.want) || c.want == "" && err != nil {
+			if !strings.HasPrefix(errorText(err), c.want) || (c.want == "" && err != nil) {
 				t.Fatalf("refused with %q, not %q", errorText(err), c.want)
 			}
-			if !strings.HasPrefix(errorText(got.Lacks), c.lacks) || c.lacks == "" && got.Lacks != nil {
+			if !strings.HasPrefix(errorText(got.Lacks), c.lacks) || (c.lacks == "" && got.Lacks != nil) {
 				t.Errorf("it lacks %q, not %q", errorText(got.Lacks), c.lacks)
 			}
 			if err != nil {

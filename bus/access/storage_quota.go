@@ -17,7 +17,7 @@ import (
 // has raised is charged to nobody.
 func (s State) canBeCharged(k bus.UserKey, in bus.Membership) bool {
 	u, _, _ := s.User(k)
-	return u.ActiveAt(s.Now) && (u.Role == bus.Admin || in.Status == bus.Present && in.Role == bus.Owner)
+	return u.ActiveAt(s.Now) && (u.Role == bus.Admin || (in.Status == bus.Present && in.Role == bus.Owner))
 }
 
 // Payer returns the newest key of the user whose quota a room's storage is charged to.

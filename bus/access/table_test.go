@@ -167,7 +167,7 @@ func TestTemporaryMembershipExpiresWithoutWrite(t *testing.T) {
 			t.Errorf("%s, afterwards: %+v, want %+v", name, got, m.want)
 		}
 		if (len(after.Rooms) == 1) != (m.want.Status == bus.Present) ||
-			len(after.Rooms) == 1 && after.Rooms[0].Role != m.want.Role {
+			(len(after.Rooms) == 1 && after.Rooms[0].Role != m.want.Role) {
 			t.Errorf("%s, afterwards: %+v", name, after.Rooms)
 		}
 		if lost := m.Status == bus.Present; v.State().MayHaveLostRightSince(k, end.Add(-time.Second)) != lost ||

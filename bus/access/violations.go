@@ -43,7 +43,7 @@ func Violations(s State, changes []bus.AuditEntry) []Violation {
 	}
 	for _, u := range s.Users() {
 		switch {
-		case u.Status == bus.Revoked || u.Becomes != "" || FixedExpiry(u.User) != nil && u.ExpiredAt(s.Now):
+		case u.Status == bus.Revoked || u.Becomes != "" || (FixedExpiry(u.User) != nil && u.ExpiredAt(s.Now)):
 		case u.Kind().IsHook():
 			r.checkReadToken(u.User)
 		default:
@@ -148,7 +148,7 @@ func (f *violationFinder) checkMembership(room bus.Room, m bus.Membership, suspe
 			p, _ := f.lookupPerson(name)
 			return p.HasKey(m.User)
 		})
-		if suspectGrantTo || setItThemselves && room.GrantToBy == "" {
+		if suspectGrantTo || (setItThemselves && room.GrantToBy == "") {
 			f.report(remove, "%s is %s of room %s until %s, through a grant_to that no permanent owner may have set",
 				to.Handle, m.Role, room.ID, formatRFC3339(m.ExpiresAt))
 		}

@@ -181,7 +181,7 @@ func (l *Live) PatchRoom(ctx context.Context, id bus.RoomID, p bus.RoomPatch) (b
 		next, err := p.Apply(room)
 		becomesDurable := next.Durable && !room.Durable
 		if err = cmp.Or(err, change.CheckMakeDurable(l.View.State(), room, p)); err != nil || !l.mayStore(next.Retention) ||
-			p.Retention == nil && !becomesDurable || room.Status != bus.RoomActive || l.Contents == nil {
+			(p.Retention == nil && !becomesDurable) || room.Status != bus.RoomActive || l.Contents == nil {
 			return l.toChange(l.Store.PatchRoom(ctx, id, p))
 		}
 		if next.ReservedBytes() > room.ReservedBytes() {

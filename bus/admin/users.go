@@ -49,7 +49,7 @@ func (l *Live) Users(_ context.Context, q bus.UserQuery) (users []bus.UserInfo, 
 	state := l.View.State()
 	for u := range access.UsersAfter(state, q.After) {
 		info := state.UserInfo(u)
-		if q.Status != "" && info.Status != q.Status || q.Role != "" && info.Role != q.Role {
+		if (q.Status != "" && info.Status != q.Status) || (q.Role != "" && info.Role != q.Role) {
 			continue
 		}
 		if len(users) == limit {

@@ -370,7 +370,7 @@ func TestVerifyPrecision(t *testing.T) {
 			ms[i].Data[at] ^= 1
 			report := verifyMessages(ms, 1, m.public)
 			here := func(f bus.AuditFinding) bool {
-				return f.Seq == stored.Sequence || f.Seq == 0 && subjectPrefix+f.Instance == stored.Subject ||
+				return f.Seq == stored.Sequence || (f.Seq == 0 && subjectPrefix+f.Instance == stored.Subject) ||
 					f.Instance == "authcallout-n0" ||
 					strings.Contains(f.Problem, fmt.Sprintf("sequence %d)", stored.Sequence))
 			}
@@ -749,7 +749,7 @@ func TestWriterKeepsNewestHead(t *testing.T) {
 	noise := stream.Message{Sequence: 9, Subject: subjectPrefix + "authcallout-n1", Data: []byte("noise")}
 	for name, m := range map[string]*stream.Message{"older": at(3), "altered": &altered, "gone": nil, "noise": &noise} {
 		a.updateHead(m)
-		if a.head != known || m != nil && a.lastSeq != m.Sequence || m == nil && a.lastSeq != 0 {
+		if a.head != known || (m != nil && a.lastSeq != m.Sequence) || (m == nil && a.lastSeq != 0) {
 			t.Errorf("%s: %+v, last %d", name, a.head, a.lastSeq)
 		}
 	}

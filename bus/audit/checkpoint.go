@@ -109,7 +109,7 @@ func (writer *Writer) readHeads(ctx context.Context) (heads map[string]blockRef,
 	}
 	for name, known := range writer.knownHeads {
 		now, there := heads[name]
-		if known.Seq >= info.State.FirstSeq && (!there || now.N < known.N || now.N == known.N && now.Hash != known.Hash) {
+		if known.Seq >= info.State.FirstSeq && (!there || now.N < known.N || (now.N == known.N && now.Hash != known.Hash)) {
 			writer.log.Error("somebody rewrote the audit: a block is missing", "instance", name, "n", known.N, "seq", known.Seq)
 			heads[name], due = known, true
 		}

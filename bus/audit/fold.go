@@ -128,7 +128,7 @@ func (writer *Writer) suppressLocked(e bus.AuditEntry, now time.Time) bool {
 		}
 		f.written++
 	}
-	if k.actor == "" || k.actor == "direct" || writer.cfg.Admin != nil && writer.cfg.Admin(k.actor) || writer.takeQuotaLocked(k.actor, now) {
+	if k.actor == "" || k.actor == "direct" || (writer.cfg.Admin != nil && writer.cfg.Admin(k.actor)) || writer.takeQuotaLocked(k.actor, now) {
 		return false
 	}
 	f := writer.foldLocked(foldKey{actor: k.actor}, now)

@@ -89,7 +89,7 @@ func (q *query) matches(e *bus.AuditEntry) bool {
 	prefix, below := strings.CutSuffix(q.Action, "*")
 	return (q.users == nil || slices.Contains(q.users, e.User)) && (q.actors == nil || slices.Contains(q.actors, e.Actor)) &&
 		(q.Kind == "" || e.Kind == q.Kind) && (q.Result == "" || e.Result == q.Result) && (q.Room == "" || e.Room == q.Room) &&
-		(q.Action == "" || e.Action == q.Action || below && strings.HasPrefix(e.Action, prefix)) &&
+		(q.Action == "" || e.Action == q.Action || (below && strings.HasPrefix(e.Action, prefix))) &&
 		!e.At.Before(q.Since) && (q.Until.IsZero() || e.At.Before(q.Until))
 }
 
@@ -118,7 +118,7 @@ func (q *query) forEachRecord(m stream.Message, each func(bus.AuditRecord) bool)
 		return true
 	}
 	for i := range b.Entries {
-		if m.Sequence < q.after.Seq || m.Sequence == q.after.Seq && i <= q.after.Index || !q.matches(&b.Entries[i]) {
+		if m.Sequence < q.after.Seq || (m.Sequence == q.after.Seq && i <= q.after.Index) || !q.matches(&b.Entries[i]) {
 			continue
 		}
 		if !each(bus.AuditRecord{

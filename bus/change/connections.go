@@ -146,7 +146,7 @@ func (s *Store) Connections(ctx context.Context, q bus.ConnectionQuery) (bus.Con
 	for _, l := range lists.Whole {
 		for _, c := range l.Rows {
 			k, err := bus.ParseUserKey(string(c.User))
-			if err != nil || q.User != "" && k != user || !inRoom(k) {
+			if err != nil || (q.User != "" && k != user) || !inRoom(k) {
 				continue
 			}
 			u, _, known := state.User(k)

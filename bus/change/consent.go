@@ -62,7 +62,7 @@ func (s *Store) AcceptRoom(ctx context.Context, id bus.RoomID, k bus.UserKey) (R
 	return s.withRetry(ctx, access.MemberKey(id, k), func(a *Attempt) (Result, error) {
 		state, cond := a.beginMembershipWrite(ctx, id, k)
 		m, _, ok := state.Membership(id, k)
-		if !ok || m.Status != bus.Invited && m.Status != bus.Present {
+		if !ok || (m.Status != bus.Invited && m.Status != bus.Present) {
 			return Result{}, RoomNotFoundError(id) // the same answer as for a room that does not exist
 		}
 		release := a.view.Hold(state.Inviter(m)) // a revoke of the inviter waits for this decision

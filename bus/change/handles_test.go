@@ -39,7 +39,7 @@ func TestHandleIsNeverReassigned(t *testing.T) {
 		"an invite's, for another invite": {handleClaim{invites: open, invited: true}, true},
 	} {
 		c.n.handle = "ann"
-		if err := c.n.check(); (err == nil) != c.free || err != nil && bus.CodeOf(err) != bus.Conflict {
+		if err := c.n.check(); (err == nil) != c.free || (err != nil && bus.CodeOf(err) != bus.Conflict) {
 			t.Errorf("%s: %v, want free: %t", name, err, c.free)
 		}
 	}

@@ -21,7 +21,7 @@ func FuzzInviteToken(f *testing.F) {
 		token, err := parseInviteToken(s)
 		if err != nil {
 			if bus.CodeOf(err) != bus.Unauthenticated || token != (inviteToken{}) ||
-				len(s) > 8 && strings.Contains(err.Error(), s) {
+				(len(s) > 8 && strings.Contains(err.Error(), s)) {
 				t.Errorf("%q: %+v, %v", s, token, err)
 			}
 			return

@@ -341,7 +341,7 @@ func (a *Attempt) withdrawInvitesOf(ctx context.Context, by bus.UserKey) error {
 	}
 	for _, i := range all {
 		if i.Status == bus.InviteWithdrawn || i.CreatedBy != by.NKey() ||
-			i.Status == bus.InviteOpen && !a.now().Before(i.ExpiresAt) {
+			(i.Status == bus.InviteOpen && !a.now().Before(i.ExpiresAt)) {
 			continue
 		}
 		if i.Status == bus.InviteUsed {

@@ -132,7 +132,7 @@ func addMember(r *run, s step) *plan {
 	return &plan{
 		fmt.Sprintf("%s adds %s to %s as %s %s", names[s.by], names[s.who], rooms[s.room], s.role, s.minutes.describe()),
 		!p.shop.isDefault && (s.role != owner || seat.topics == allTopics) &&
-			(has && !makesPermanent || r.mayGrant(s.by, s.room, until, p.expiry, makesPermanent || s.role == owner)),
+			((has && !makesPermanent) || r.mayGrant(s.by, s.room, until, p.expiry, makesPermanent || s.role == owner)),
 		func() error {
 			return errorOf(r.storeFor(s.by).AdmitMember(r.ctx, rooms[s.room], r.keys[s.who],
 				bus.MemberGrant{Role: s.role.roomRole(), ExpiresAt: until.time()}))
@@ -141,7 +141,7 @@ func addMember(r *run, s step) *plan {
 			i := seat.invitation
 			sameInvitation := r.invited(s.who, s.room) && i.role == s.role && i.until == until
 			switch {
-			case r.isAdmin(s.by) || p.consents && !sameInvitation || seat.role() != none:
+			case r.isAdmin(s.by) || (p.consents && !sameInvitation) || seat.role() != none:
 				r.grantRole(s.who, s.room, s.role, until, seat.throughAfter(s.role, until))
 			case !sameInvitation:
 				seat.invitation = pendingGrant{role: s.role, until: until, history: grantHistory{creator: s.by, room: s.room}}
@@ -164,7 +164,7 @@ func accept(r *run, s step) *plan {
 
 func removeMember(r *run, s step) *plan {
 	was := &r.people[s.who].rooms[s.room]
-	if !r.mayManage(s) && (s.by != s.who || !r.active(s.by)) || was.role() == none && !r.invited(s.who, s.room) {
+	if (!r.mayManage(s) && (s.by != s.who || !r.active(s.by))) || (was.role() == none && !r.invited(s.who, s.room)) {
 		return nil
 	}
 	return &plan{
@@ -196,7 +196,7 @@ func setGrantTo(r *run, s step) *plan {
 		return nil
 	case s.other == s.room:
 		to, trusted = "", noRoom
-	case r.rooms[s.other].archived || !r.isAdmin(s.by) && r.roleOf(s.by, s.other) == none:
+	case r.rooms[s.other].archived || (!r.isAdmin(s.by) && r.roleOf(s.by, s.other) == none):
 		return nil
 	}
 	room := &r.rooms[s.room]
@@ -263,7 +263,7 @@ func approve(r *run, s step) *plan {
 		return nil
 	}
 	asked, until := seat.request.role, r.now+seat.request.minutes
-	has := asked <= seat.permanent || seat.through == noRoom && asked <= seat.temporary && until <= seat.until
+	has := asked <= seat.permanent || (seat.through == noRoom && asked <= seat.temporary && until <= seat.until)
 	return &plan{
 		fmt.Sprintf("%s approves the request of %s for %s", names[s.by], names[s.who], rooms[s.room]),
 		r.hasPendingRequest(s.who, s.room) && !r.people[s.who].shop.isDefault &&
@@ -317,7 +317,7 @@ func hookSecret(r *run, s step) *plan {
 	return &plan{
 		fmt.Sprintf("%s gets a secret of the %s of %s %s", names[s.by], hookNames[kind], rooms[s.room], s.minutes.describe()),
 		r.mayGrant(s.by, s.room, end, never, false) &&
-			(kind != readToken || s.by != operator && r.roleOf(s.by, s.room) == owner),
+			(kind != readToken || (s.by != operator && r.roleOf(s.by, s.room) == owner)),
 		func() (err error) {
 			if h.exists {
 				made, err = r.storeFor(s.by).RenewHook(r.ctx, rooms[s.room], hookNames[kind], &ttl)
@@ -444,7 +444,7 @@ func (r *run) changeUser(
 		return nil
 	}
 	gainsRole := !was.admin && (is.admin || (is.auditor && !was.auditor))
-	gains := is.expiry > was.expiry || gainsRole || was.suspended && !is.suspended || was.account && !is.account
+	gains := is.expiry > was.expiry || gainsRole || (was.suspended && !is.suspended) || (was.account && !is.account)
 	return &plan{
 		fmt.Sprintf(text, names[s.by], names[s.who]), is.revoked || !gains || r.mayAdmit(s.by, is, s.by == s.who),
 		func() error { return errorOf(do(r.storeFor(s.by), r.keys[s.who])) },
@@ -523,7 +523,7 @@ func (r *run) rotateKey(who int, k bus.UserKey) {
 }
 
 func rotate(r *run, s step) *plan {
-	if !r.people[s.who].exists || !r.isAdmin(s.by) && (s.by != s.who || !r.active(s.by)) {
+	if !r.people[s.who].exists || (!r.isAdmin(s.by) && (s.by != s.who || !r.active(s.by))) {
 		return nil
 	}
 	k, text, failIn := bus.RandomPublicKey(), fmt.Sprintf("%s gives %s a new key", names[s.by], names[s.who]), 0
@@ -564,7 +564,7 @@ func signIn(r *run, s step) *plan {
 		return nil
 	}
 	return &plan{
-		text, !p.exists || !p.revoked && !p.suspended && r.now < p.expiry && (!replace || !p.admin),
+		text, !p.exists || (!p.revoked && !p.suspended && r.now < p.expiry && (!replace || !p.admin)),
 		func() error { return errorOf(change.SignIn(r.ctx, r.cluster.Store, token, k, "", replace)) },
 		func() {
 			if replace {

@@ -177,7 +177,7 @@ func (r *run) findUnfencedLoss(before, after access.State) string {
 		for _, id := range rooms {
 			was, oldRevision, _ := before.Membership(id, k)
 			is, revision, _ := after.Membership(id, k)
-			if was.Status != bus.Present || is.Status == bus.Present && is.Role.Rank() >= was.Role.Rank() || revision != oldRevision {
+			if was.Status != bus.Present || (is.Status == bus.Present && is.Role.Rank() >= was.Role.Rank()) || revision != oldRevision {
 				continue
 			}
 			if !slices.ContainsFunc(rooms[:], func(other bus.RoomID) bool {

@@ -184,7 +184,7 @@ func (a roomAccess) has(r role, until modelTime) bool {
 
 // countsForGrantTo reports whether a membership counts for the grant_to of another room.
 func (a roomAccess) countsForGrantTo() bool {
-	return a.topics == allTopics && (a.permanent != none || a.temporary != none && a.through == noRoom)
+	return a.topics == allTopics && (a.permanent != none || (a.temporary != none && a.through == noRoom))
 }
 
 // expiresAt returns when the person's access expires unless it is refreshed.
@@ -203,10 +203,12 @@ func (m *model) active(who int) bool {
 	return p.exists && !p.suspended && !p.revoked && m.now < p.expiresAt()
 }
 
-func (m *model) isAdmin(who int) bool { return who == operator || m.active(who) && m.people[who].admin }
+func (m *model) isAdmin(who int) bool {
+	return who == operator || (m.active(who) && m.people[who].admin)
+}
 
 func (m *model) manages(who, room int) bool {
-	return m.isAdmin(who) || m.active(who) && m.people[who].rooms[room].role() == owner
+	return m.isAdmin(who) || (m.active(who) && m.people[who].rooms[room].role() == owner)
 }
 
 // expiryOf returns the expiry that an admin has set for a person.
@@ -266,7 +268,7 @@ func (m *model) hasPendingRequest(who, room int) bool {
 }
 
 func (m *model) isSecretValid(s secret) bool {
-	alive := s.kind != readToken || !s.history.lostAccess && !s.history.lostMembership // a hook that writes outlives its creator
+	alive := s.kind != readToken || (!s.history.lostAccess && !s.history.lostMembership) // a hook that writes outlives its creator
 	return alive && m.now < min(s.until, m.rooms[s.room].hooks[s.kind].end) && !m.rooms[s.room].archived
 }
 

@@ -24,7 +24,7 @@ func (t topicSet) permissions() *bus.TopicPermissions {
 }
 
 func (t topicSet) has(topic string, who int) bool {
-	return t == allTopics || topic == "cmd."+names[who]+".run" || t == ownAndCommon && topic == "cmd.all.run"
+	return t == allTopics || topic == "cmd."+names[who]+".run" || (t == ownAndCommon && topic == "cmd.all.run")
 }
 
 // allowsSubject reports whether a rule that ends in ">" matches a subject whose sender is U.

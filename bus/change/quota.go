@@ -55,13 +55,13 @@ func isQuotaExempt(was, is any) bool {
 		return known && (endsAccess || endsRotation || revokesLoginToken(oldUser, is))
 	case bus.Room:
 		oldRoom, known := was.(bus.Room)
-		return known && (oldRoom.Status == bus.RoomActive && is.Status == bus.RoomArchived ||
-			!oldRoom.Purged && is.Purged || is.Hidden != oldRoom.Hidden)
+		return known && ((oldRoom.Status == bus.RoomActive && is.Status == bus.RoomArchived) ||
+			(!oldRoom.Purged && is.Purged) || is.Hidden != oldRoom.Hidden)
 	case bus.Membership:
 		was, known := was.(bus.Membership)
-		return known && (was.Status == bus.Present && (is.Status == bus.Removed || is.Role.Rank() < was.Role.Rank() ||
-			was.Topics == nil && is.Topics != nil) ||
-			was.Status == bus.Invited && is.Status == bus.Declined)
+		return known && ((was.Status == bus.Present && (is.Status == bus.Removed || is.Role.Rank() < was.Role.Rank() ||
+			(was.Topics == nil && is.Topics != nil))) ||
+			(was.Status == bus.Invited && is.Status == bus.Declined))
 	case invite:
 		return is.Status != bus.InviteOpen
 	case Reservation:

@@ -176,7 +176,7 @@ func TestRotationKeepsArchivedRooms(t *testing.T) {
 		t.Fatal(err)
 	}
 	for id, want := range map[bus.RoomID]bus.RoomRole{"ops": bus.Owner, "kept": bus.Reader, "purged": ""} {
-		if m, _, _ := s.State().Membership(id, next); m.Role != want || want != "" && m.Status != bus.Present {
+		if m, _, _ := s.State().Membership(id, next); m.Role != want || (want != "" && m.Status != bus.Present) {
 			t.Errorf("the new key is %s %s of room %s, want %q", m.Status, m.Role, id, want)
 		}
 	}
@@ -248,7 +248,7 @@ func TestUnfinishedRotationIsAnError(t *testing.T) {
 			return nil
 		}
 		c, err := ToChange(s.RotateUser(ctx, alice, newKey(t)))
-		if bus.CodeOf(err) != want || c.Verified || err == nil && !strings.HasPrefix(c.What, "rotated alice") {
+		if bus.CodeOf(err) != want || c.Verified || (err == nil && !strings.HasPrefix(c.What, "rotated alice")) {
 			t.Errorf("interrupted at write %d: %+v, %v; want %q", last, c, err, want)
 		}
 	}

@@ -30,7 +30,7 @@ func (s *Store) AccessLossImpact(ctx context.Context, oldUser bus.User, room bus
 	}
 	// A new key takes over the rooms of the old one. An expiry in the future leaves the same rooms without an owner
 	// later.
-	accessEnds := !user.ActiveAt(now) || user.ExpiresAt != nil && !sameTime(user.ExpiresAt, oldUser.ExpiresAt)
+	accessEnds := !user.ActiveAt(now) || (user.ExpiresAt != nil && !sameTime(user.ExpiresAt, oldUser.ExpiresAt))
 	for _, m := range state.MembershipsOf(user.Key) {
 		r, _, _ := state.Room(m.Room)
 		switch {

@@ -108,7 +108,7 @@ func (s *Store) checkNewReusableInvite(state access.State, r bus.NewInvite) erro
 
 // earlier returns the earlier of two expiries. nil means never.
 func earlier(a, b *time.Time) *time.Time {
-	if a == nil || b != nil && b.Before(*a) {
+	if a == nil || (b != nil && b.Before(*a)) {
 		return b
 	}
 	return a

@@ -185,7 +185,7 @@ func (a *Attempt) copyMemberships(
 		if updated.Admission == nil && isLive(target) { // the reconciler passes no admissions
 			updated.Admission = target.Admission
 		}
-		if keepCopy(state, m.Revision, copied) || ok && reflect.DeepEqual(target, updated) {
+		if keepCopy(state, m.Revision, copied) || (ok && reflect.DeepEqual(target, updated)) {
 			continue
 		}
 		if _, err := a.writeMembership(ctx, updated, cond); err != nil { // a copy adds nothing to the limits of the person
@@ -210,7 +210,7 @@ func (a *Attempt) revokeOldKey(ctx context.Context, from, to bus.UserKey, before
 	}
 	_, was, _ := before.User(from)
 	same := rev == was && state.NewestMembership(from) == before.NewestMembership(from)
-	if old.RotatedTo == nil && !same || old.RotatedTo != nil && *old.RotatedTo != to {
+	if (old.RotatedTo == nil && !same) || (old.RotatedTo != nil && *old.RotatedTo != to) {
 		return Result{}, errRaced
 	}
 	if old.Status != bus.Revoked {

@@ -83,7 +83,7 @@ func WriteTombstones(ctx context.Context, s *Store, bucket string, keys []string
 // Otherwise it does nothing.
 func RestoreRecord(ctx context.Context, s *Store, bucket string, r stream.Record) error {
 	last, err := s.core.Last(ctx, bucket, r.Key)
-	if err != nil || last != nil && !IsTombstone(last) {
+	if err != nil || (last != nil && !IsTombstone(last)) {
 		return err
 	}
 	var cond writeCondition

@@ -311,7 +311,7 @@ func applyUserPatch(u bus.User, p bus.UserPatch, state access.State) bus.User {
 }
 
 func sameTime(a, b *time.Time) bool {
-	return a == nil && b == nil || a != nil && b != nil && a.Equal(*b)
+	return (a == nil && b == nil) || (a != nil && b != nil && a.Equal(*b))
 }
 
 func formatExpiry(t *time.Time) string {

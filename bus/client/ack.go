@@ -139,7 +139,7 @@ func parseAck(m *nats.Msg) (r ackResult) {
 	if len(m.Data) == 0 && m.Header.Get("Status") != "" {
 		return ackResult{err: errors.New("no node stores messages of the room now")}
 	}
-	if err := json.Unmarshal(m.Data, &r.ack); err != nil || r.ack.Seq == 0 && r.ack.Code == "" {
+	if err := json.Unmarshal(m.Data, &r.ack); err != nil || (r.ack.Seq == 0 && r.ack.Code == "") {
 		return ackResult{err: errors.New("the answer of the node cannot be read")}
 	}
 	return r

@@ -110,7 +110,7 @@ func parseNodes(header string) map[string]NodeAddresses {
 	for entry := range strings.SplitSeq(header, ",") {
 		fields := append(strings.Fields(entry), "", "", "") // later releases may add some
 		name, node := fields[0], NodeAddresses{API: fields[1], NATS: fields[2]}
-		if !profileNamePattern.MatchString(name) || !isURL(node.API, "https") || node.NATS != "" && !isURL(node.NATS, "tls") ||
+		if !profileNamePattern.MatchString(name) || !isURL(node.API, "https") || (node.NATS != "" && !isURL(node.NATS, "tls")) ||
 			len(nodes) == maxNodes {
 			return nil
 		}
@@ -129,7 +129,7 @@ func (p Profile) withNodes(announced map[string]NodeAddresses) (_ Profile, chang
 	nodes := maps.Clone(announced)
 	for name, known := range p.Nodes {
 		node, ok := nodes[name]
-		if !ok && len(announced) < minNodes && len(nodes) < maxNodes || ok && node.NATS == "" && node.API == known.API {
+		if (!ok && len(announced) < minNodes && len(nodes) < maxNodes) || (ok && node.NATS == "" && node.API == known.API) {
 			nodes[name] = known
 		}
 	}
@@ -257,7 +257,7 @@ func (c *Conn) followAddressesLoop(ctx context.Context) {
 			delay = minAddressRefreshDelay
 		case <-time.After(delay/2 + rand.N(delay/2)):
 			delay = min(2*delay, addressRefreshInterval)
-			if book.isFollowing() || delay == addressRefreshInterval && rand.N(10) == 0 { // the cluster may have been upgraded
+			if book.isFollowing() || (delay == addressRefreshInterval && rand.N(10) == 0) { // the cluster may have been upgraded
 				notify(c.refreshSignal)
 			}
 		}

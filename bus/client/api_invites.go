@@ -69,7 +69,7 @@ func (c *Client) RevokeInviteUsers(ctx context.Context, id string) (bus.Change, 
 func (c *Client) EnrollHost(ctx context.Context, token string, handle bus.Handle) (bus.Change, error) {
 	for round := 0; ; round++ {
 		change, err := c.Enroll(ctx, token, handle)
-		isFinal := err == nil && change.Verified || err != nil && bus.CodeOf(err) != bus.Unavailable
+		isFinal := (err == nil && change.Verified) || (err != nil && bus.CodeOf(err) != bus.Unavailable)
 		if isFinal || !sleep(ctx, maxRetryAfter+backoff(round)) {
 			return change, err
 		}

@@ -51,7 +51,7 @@ func nonZeroParams(pairs ...any) map[string]any {
 	for i := 0; i < len(pairs); i += 2 {
 		value := pairs[i+1]
 		v := reflect.ValueOf(value)
-		if t, ok := value.(time.Time); v.IsZero() || v.Kind() == reflect.Slice && v.Len() == 0 || ok && t.IsZero() {
+		if t, ok := value.(time.Time); v.IsZero() || (v.Kind() == reflect.Slice && v.Len() == 0) || (ok && t.IsZero()) {
 			continue
 		}
 		if d, ok := value.(time.Duration); ok {

@@ -207,7 +207,7 @@ func ErrorOf(status int, header http.Header, body []byte) error {
 	}
 	why := fmt.Errorf("status %d, request %q", status, p.RequestID)
 	switch {
-	case !ours && (status == http.StatusTooManyRequests || status >= http.StatusBadGateway && status <= http.StatusGatewayTimeout):
+	case !ours && (status == http.StatusTooManyRequests || (status >= http.StatusBadGateway && status <= http.StatusGatewayTimeout)):
 		return bus.E(bus.Unavailable, "what answers is not unibus but something before it, with status %d", status).
 			WithHint("unibusctl cluster status")
 	case !ours && status == http.StatusRequestEntityTooLarge:

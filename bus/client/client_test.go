@@ -550,7 +550,7 @@ func TestAPIErrorsAreDecoded(t *testing.T) {
 			c := newClient(t, newFakeNode(t, tt.answer).URL)
 			_, err := c.RevokeUser(t.Context(), "a", false)
 			e, ok := err.(*bus.Error) //nolint:errorlint // the promise is this very type
-			if !ok || e.Code != tt.code || e.Hint != tt.hint || tt.msg != "" && e.Msg != tt.msg {
+			if !ok || e.Code != tt.code || e.Hint != tt.hint || (tt.msg != "" && e.Msg != tt.msg) {
 				t.Errorf("got %#v", err)
 			}
 		})

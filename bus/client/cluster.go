@@ -234,7 +234,7 @@ func (c *cluster) send(ctx context.Context, r request) (*response, error) {
 				return c.acceptResponse(i, a, maybeApplied), nil
 			}
 			c.updatePreferredNode(i, false)
-			maybeApplied = maybeApplied || !r.isRead() && !a.hadNoEffect()
+			maybeApplied = maybeApplied || (!r.isRead() && !a.hadNoEffect())
 			c.log.Debug("the node asks for patience", "node", c.urls()[i], "method", r.method, "status", a.status)
 		default:
 			return c.acceptResponse(i, a, maybeApplied), nil
@@ -492,7 +492,7 @@ func (c *cluster) newHTTPRequest(ctx context.Context, i int, r request) (req *ht
 	}
 	c.mu.Lock()
 	known := c.instances[i]
-	if known.id != "" && !r.anyInstance && (r.isRead() || r.idempotent && known.acceptedInRow >= minAcceptedToBind) &&
+	if known.id != "" && !r.anyInstance && (r.isRead() || (r.idempotent && known.acceptedInRow >= minAcceptedToBind)) &&
 		c.now().After(known.sharedUntil) {
 		run = known.id
 	}

@@ -116,7 +116,7 @@ func (c *Conn) handleAuthError(l *serverConn) {
 func (c *Conn) setStatus(s Status) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.connState.status == s || c.connState.status == Closed || c.connState.status == Revoked && s != Closed {
+	if c.connState.status == s || c.connState.status == Closed || (c.connState.status == Revoked && s != Closed) {
 		return false
 	}
 	close(c.connState.changed)

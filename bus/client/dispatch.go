@@ -16,7 +16,7 @@ import (
 // the order in which the messages came.
 func (r *RoomSubscription) dispatch(ctx context.Context, m Message) {
 	selected := TopicMatches(r.opts.Topic, m.Topic)
-	if ctx.Err() != nil || !selected && (r.decryptor == nil || r.decryptor.isFiltered) {
+	if ctx.Err() != nil || (!selected && (r.decryptor == nil || r.decryptor.isFiltered)) {
 		return
 	}
 	if r.decryptor == nil {
@@ -44,7 +44,7 @@ func (r *RoomSubscription) dispatch(ctx context.Context, m Message) {
 		case <-ctx.Done(): // the next subscription receives the message again
 			return
 		}
-		if errors.Is(err, errNoKey) || err != nil && r.room.durable {
+		if errors.Is(err, errNoKey) || (err != nil && r.room.durable) {
 			opened, err = r.waitForKeyAndDecrypt(ctx, m)
 		}
 		if ctx.Err() != nil {
@@ -118,7 +118,7 @@ func (r *RoomSubscription) waitForKeyAndDecrypt(ctx context.Context, m Message) 
 	for n := 0; ; n++ {
 		opened, err := r.decryptor.fetchAndDecrypt(ctx, m.Sender, m.Topic, m.Data, existed)
 		refused := bus.CodeOf(err) != bus.Unavailable
-		if !mayDecryptLater(err) || refused && (!r.room.durable || r.isDraining()) {
+		if !mayDecryptLater(err) || (refused && (!r.room.durable || r.isDraining())) {
 			return opened, err
 		}
 		if waited := time.Since(began); !r.room.durable && waited > liveKeyTimeout {

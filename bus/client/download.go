@@ -109,7 +109,7 @@ func (d *download) checkHeaders(resp *http.Response) error {
 	whole := resp.StatusCode == http.StatusOK && d.received == 0 && length == d.size
 	part := resp.StatusCode == http.StatusPartialContent && d.received > 0 && length == d.size-d.received &&
 		resp.Header.Get("Content-Range") == rest
-	if tag != d.etag || digest != d.digest || !whole && !part {
+	if tag != d.etag || digest != d.digest || (!whole && !part) {
 		return errNotAFile
 	}
 	return nil

@@ -12,7 +12,7 @@ import (
 // newest key. It never falls back to an older key, which a removed member might know.
 func (r *roomKeys) currentEpoch(ctx context.Context) (seal.Epoch, error) {
 	now := r.keys.cfg.Now()
-	if age := now.Sub(r.refreshedAt); age > maxKeyAge || age > keyRefreshInterval && now.Sub(r.refreshFailedAt) > keyRetryInterval {
+	if age := now.Sub(r.refreshedAt); age > maxKeyAge || (age > keyRefreshInterval && now.Sub(r.refreshFailedAt) > keyRetryInterval) {
 		err := r.refresh(ctx)
 		switch {
 		case err == nil:

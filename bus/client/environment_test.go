@@ -58,7 +58,7 @@ func TestEnvironment(t *testing.T) {
 			bad := maps.Clone(good)
 			bad[name] = value
 			_, err := Environment(func(name string) string { return bad[name] })
-			if bus.CodeOf(err) != bus.Invalid || value == "" && !strings.Contains(err.Error(), name) {
+			if bus.CodeOf(err) != bus.Invalid || (value == "" && !strings.Contains(err.Error(), name)) {
 				t.Errorf("%s=%q: %v", name, value, err)
 			}
 		}

@@ -102,7 +102,7 @@ func isRemote(raw string) bool {
 }
 
 func (t *transport) usesBridge() bool {
-	return len(t.direct) == 0 || t.routes.useBridge.Load() && len(t.bridgeAddresses()) > 0
+	return len(t.direct) == 0 || (t.routes.useBridge.Load() && len(t.bridgeAddresses()) > 0)
 }
 
 // hasOtherServers reports whether reconnecting could reach a different server. That is always true over WebSocket,

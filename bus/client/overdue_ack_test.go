@@ -93,7 +93,7 @@ func TestFullRoomIsReportedBeforeTheDeadline(t *testing.T) {
 			})
 			_, err := room.Publish(ctx, "x", nil)
 			if bus.CodeOf(err) != tt.code || errors.Is(err, ErrRoomFull) != (tt.code != "") || ctx.Err() != nil ||
-				err != nil && !strings.Contains(err.Error(), tt.says) {
+				(err != nil && !strings.Contains(err.Error(), tt.says)) {
 				t.Errorf("%s: %v; context: %v", bus.CodeOf(err), err, ctx.Err())
 			}
 		})

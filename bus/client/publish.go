@@ -189,7 +189,7 @@ func (r *Room) PublishAsync(ctx context.Context, o OutgoingMessage) *PublishFutu
 // leaves a gap in this sender's numbering. A later message already in flight would mark that number as missing, and
 // subscribers would delay the later message for reorderTimeout.
 func (r *Room) acquireWindow(ctx context.Context, s *PublishFuture) error {
-	if s.exclusive = s.conditional || s.hasCallerID && r.durable && !r.expectsFreshIDs.Load(); s.exclusive {
+	if s.exclusive = s.conditional || (s.hasCallerID && r.durable && !r.expectsFreshIDs.Load()); s.exclusive {
 		select {
 		case r.exclusiveLock <- struct{}{}: // two messages with half of the slots each would deadlock
 			defer func() { <-r.exclusiveLock }()
@@ -483,7 +483,7 @@ func (r *Room) retryUntilStored(ctx context.Context, m *nats.Msg, attempt *pendi
 	for {
 		repeats := repeater{room: r, message: m, number: s.number, attempt: attempt}
 		ack, err := attempt.await(ctx, r.conn, &repeats)
-		maybeStored = repeats.stop() || maybeStored || err != nil && !errors.Is(err, errDenied)
+		maybeStored = repeats.stop() || maybeStored || (err != nil && !errors.Is(err, errDenied))
 		why := err
 		switch {
 		case err == nil && ack.Seq > 0:
@@ -538,7 +538,7 @@ func (r *Room) retryUntilStored(ctx context.Context, m *nats.Msg, attempt *pendi
 			return 0, errRevoked(r.conn.key)
 		}
 		_, hasDeadline := ctx.Deadline() // without a deadline, retry until the outcome is known
-		if ctx.Err() != nil || r.conn.openCtx.Err() != nil || hasDeadline && conflicts >= maxRoomFullRetries {
+		if ctx.Err() != nil || r.conn.openCtx.Err() != nil || (hasDeadline && conflicts >= maxRoomFullRetries) {
 			if ack.Code == bus.Conflict && !maybeStored {
 				return 0, why
 			}

@@ -159,7 +159,7 @@ func (s *streamPool) dialAny(node string) (w *publishStream, in *bufio.Reader, e
 	defer cancel()
 	count := len(s.conn.cfg.API.cluster.urls())
 	results := make(chan result, count)
-	for started, ended := 0, 0; ended < started || started < count && ctx.Err() == nil; {
+	for started, ended := 0, 0; ended < started || (started < count && ctx.Err() == nil); {
 		var next <-chan time.Time
 		if started < count && ctx.Err() == nil {
 			go func(i int) {

@@ -128,7 +128,7 @@ func TestPublishStreamFallsBackToSubjects(t *testing.T) {
 				if seq, err := room.Publish(t.Context(), "x", []byte("x")); err != nil || seq != uint64(sent+1) {
 					t.Fatalf("message %d is stored as %d: %v", sent+1, seq, err)
 				}
-				if lined.Load() > 0 || c.status != 0 && asked.Load() > 0 {
+				if lined.Load() > 0 || (c.status != 0 && asked.Load() > 0) {
 					more--
 				}
 			}

@@ -273,7 +273,7 @@ func (k *Keys) RekeyIfNeeded(ctx context.Context, id bus.RoomID) error {
 	}
 	s, err := r.status(ctx)
 	r.unlock()
-	if err != nil || !s.Owner || s.HasKey && !s.RekeyRequired && s.Promised == 0 {
+	if err != nil || !s.Owner || (s.HasKey && !s.RekeyRequired && s.Promised == 0) {
 		return err
 	}
 	done, err := k.Rekey(ctx, id, RekeyOptions{})

@@ -163,7 +163,7 @@ func (r *reorderer) add(m Message, now time.Time) {
 	}
 	s := r.sessionFor(m, p)
 	_, held := s.held[p.n]
-	if _, missed := s.skipped[p.n]; held || p.n < s.next && !missed {
+	if _, missed := s.skipped[p.n]; held || (p.n < s.next && !missed) {
 		r.stats.Duplicates++
 		return
 	}

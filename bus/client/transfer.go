@@ -53,8 +53,8 @@ func runTransfer(ctx context.Context, c *cluster, t transfer) (*response, error)
 		}
 		f.node = (f.node + 1) % len(c.urls())
 		f.attempts++
-		if f.started && time.Since(f.lastProgress) > transferRetryTimeout ||
-			!f.started && f.attempts >= max(len(c.urls()), minAttempts) || !sleep(ctx, transferRetryDelay) {
+		if (f.started && time.Since(f.lastProgress) > transferRetryTimeout) ||
+			(!f.started && f.attempts >= max(len(c.urls()), minAttempts)) || !sleep(ctx, transferRetryDelay) {
 			if err != nil {
 				err = t.noNodeError(unwrapURLError(err))
 			}

@@ -333,7 +333,7 @@ func (b *Store) wrapStoreError(err error, what string) *bus.Error {
 	}
 	var api *jetstream.APIError
 	if stream.IsFull(err) ||
-		errors.As(err, &api) && (api.ErrorCode == errAccount || api.ErrorCode == errInsufficient || api.ErrorCode == errStorage) {
+		(errors.As(err, &api) && (api.ErrorCode == errAccount || api.ErrorCode == errInsufficient || api.ErrorCode == errStorage)) {
 		return bus.E(bus.Conflict, "the nodes have no space for more files: %w", err).
 			WithHint("unibusctl room rm ROOM FILE, or archive a durable room; or an operator raises STORAGE_GB in nodes.env")
 	}

@@ -96,7 +96,7 @@ const restoredRecordThreshold = 20 * time.Second
 // stream before, because an empty one would hide the loss. known is when the room was first stored in this cluster.
 // recorded reports whether the caller has seen the stream before.
 func mayCreateStream(room bus.Room, known, now time.Time, recorded bool) bool {
-	had := recorded || room.Begun && known.Sub(room.CreatedAt) < restoredRecordThreshold
+	had := recorded || (room.Begun && known.Sub(room.CreatedAt) < restoredRecordThreshold)
 	return !had && now.Sub(known) < newRoomGracePeriod
 }
 

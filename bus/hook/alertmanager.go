@@ -65,8 +65,8 @@ func parseAlertmanager(body []byte) *alertmanagerPayload {
 		a.recordUnparsed(body[d.InputOffset():])
 	}
 	// Alertmanager writes the receiver before the alerts, and the group key after them.
-	isKnown := a.hasGroupKey || a.hasNamedAlert || broken && a.hasReceiver && len(a.Alerts) == 0
-	if !a.hasList || !isKnown || len(a.Alerts) == 0 && a.Unread == "" {
+	isKnown := a.hasGroupKey || a.hasNamedAlert || (broken && a.hasReceiver && len(a.Alerts) == 0)
+	if !a.hasList || !isKnown || (len(a.Alerts) == 0 && a.Unread == "") {
 		return nil
 	}
 	return &a

@@ -121,7 +121,7 @@ func parseAlertLine(line string) (a Alert, ok bool) {
 	status, about, _ := strings.Cut(line, " ")
 	status = strings.TrimSuffix(status, ":")
 	a.Firing = status == "FIRING" || status == "TRIGGERED" // the second is the word of Gatus
-	if !a.Firing && status != "RESOLVED" || about == "" {
+	if (!a.Firing && status != "RESOLVED") || about == "" {
 		return a, false
 	}
 	times := ""

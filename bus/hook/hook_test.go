@@ -41,7 +41,7 @@ func TestRead(t *testing.T) {
 			"RESOLVED DiskFull (instance=db2), since 2026-12-17 08:00:00 UTC, no longer reported since 2026-12-17 10:02:00 UTC", true},
 	} {
 		m := Read("t", []byte(c.body), nil)
-		if m.Text != c.text || (m.Original != nil) != c.original || c.original && string(m.Original) != c.body {
+		if m.Text != c.text || (m.Original != nil) != c.original || (c.original && string(m.Original) != c.body) {
 			t.Errorf("%s: %+v", name, m)
 		}
 		if m.Alerts != strings.HasPrefix(m.Text, "FIRING") {
@@ -206,7 +206,7 @@ func TestShippedTemplates(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if m := Read("t", []byte(c.body), tmpl); m.Text != c.want || string(m.Original) != c.body && c.want != c.body {
+		if m := Read("t", []byte(c.body), tmpl); m.Text != c.want || (string(m.Original) != c.body && c.want != c.body) {
 			t.Errorf("%s: %q, want %q", c.file, m.Text, c.want)
 		}
 	}

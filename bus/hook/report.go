@@ -129,7 +129,7 @@ func (m Message) Encode(maxSize int) (data []byte, original int, header string) 
 	if len(m.report.Alerts)+len(m.report.Ends) == 0 {
 		return data, original, ""
 	}
-	isComplete := original > 0 || m.Original == nil && len(m.Text) <= maxSize
+	isComplete := original > 0 || (m.Original == nil && len(m.Text) <= maxSize)
 	if isComplete && len(data) > 64*maxInlineBytes && len(m.report.Alerts) > 1 { // packing is unlikely to be worth the time
 		return data, original, reportInPayload
 	}

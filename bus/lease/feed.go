@@ -269,7 +269,7 @@ func (v *View) consume(ctx context.Context, f activeFeed, s jetstream.Stream, be
 		// A replica that has just rejoined is still catching up. Treating it as damaged would keep this process on
 		// another node for minutes, and make it depend on two nodes.
 		catchesUp = lost && f.incompleteReplicas == 0 && d.lastSeq < before.State.LastSeq
-		if lost && !catchesUp && (f.incompleteReplicas < stream.Replicas || f.onlySuspected && d.isOutdated() ||
+		if lost && !catchesUp && (f.incompleteReplicas < stream.Replicas || (f.onlySuspected && d.isOutdated()) ||
 			!d.denyMissingKeys(ctx, v.cfg.Conn)) {
 			return lacks()
 		}

@@ -25,7 +25,7 @@ type Checkpoint struct {
 // replaces reports whether c supersedes old, a checkpoint of the same stream: c follows a later accepted data loss, or follows
 // the same one and has a larger sum.
 func (c Checkpoint) replaces(old Checkpoint) bool {
-	return c.Accepted > old.Accepted || c.Accepted == old.Accepted && c.Sum > old.Sum
+	return c.Accepted > old.Accepted || (c.Accepted == old.Accepted && c.Sum > old.Sum)
 }
 
 // isComparable reports whether other Views may use d as a reference to detect lost records. It is false once a loss has been
@@ -89,7 +89,7 @@ func (l *lossDetector) updateCheckpoint(d *viewData) {
 
 // mergeCheckpoint adopts c, the Checkpoint of another service, if w has none or c supersedes it.
 func (l *lossDetector) mergeCheckpoint(c Checkpoint) {
-	if own := l.Checkpoint; own.Place.Created.IsZero() || own.Place.Created.Equal(c.Place.Created) && c.replaces(own) {
+	if own := l.Checkpoint; own.Place.Created.IsZero() || (own.Place.Created.Equal(c.Place.Created) && c.replaces(own)) {
 		l.Checkpoint = c
 	}
 }

@@ -176,7 +176,7 @@ func TestALossIsStoredInTheFormatOfTheLevel(t *testing.T) {
 		s.load(complete, s.records)
 		s.load(v, s.withoutRevoke(s.barrierRecordFrom(complete, 10)))
 		stated := v.unreportedRollback()
-		if s.getsLease(v) || (stated != nil) != (level == 7) || stated != nil && stated.Damage ||
+		if s.getsLease(v) || (stated != nil) != (level == 7) || (stated != nil && stated.Damage) ||
 			v.newBarrierRecord().Sum != 17 || complete.PersistedState().Checkpoint != (Checkpoint{}) {
 			t.Errorf("level %d: %q, states %+v, writes %+v, keeps %+v", level, v.Fault(), stated, v.newBarrierRecord(), complete.PersistedState())
 		}

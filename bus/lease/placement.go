@@ -90,7 +90,7 @@ func (p *replicaPicker) recordFeedEnd(node, own string, live, proven bool, err e
 	if errors.Is(err, errReplicaOutdated) && !p.outdated { // mere suspicions must not add up to a loss
 		p.incomplete, p.failedAttempts, p.outdated = nil, 0, true
 	}
-	lacks := errors.Is(err, errReplicaOutdated) || errors.Is(err, errRecordsLost) && !p.outdated
+	lacks := errors.Is(err, errReplicaOutdated) || (errors.Is(err, errRecordsLost) && !p.outdated)
 	switch {
 	case !live:
 		p.replicaIndex = (p.replicaIndex + 1) % stream.Replicas

@@ -128,7 +128,7 @@ func (l *lossDetector) acceptRollback(s rollbackRecord, r stream.Record) (again 
 // unreportedRollback returns a detected rollback that is not yet recorded in the stream, or nil. known is the stream's current
 // rollback record.
 func (l *lossDetector) unreportedRollback(known rollbackRecord) *rollbackRecord {
-	if l.rollback == nil || known.revision != 0 && !known.Accepted {
+	if l.rollback == nil || (known.revision != 0 && !known.Accepted) {
 		return nil
 	}
 	s := *l.rollback

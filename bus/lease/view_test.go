@@ -131,7 +131,7 @@ func TestBarriersOnDemandOneAtATime(t *testing.T) {
 	}
 	due := func(when string, want bool, wantRest time.Duration) {
 		t.Helper()
-		if s := v.barriers.nextStep(c.t); s.startOnDemand != want || wantRest != 0 && s.wait != wantRest {
+		if s := v.barriers.nextStep(c.t); s.startOnDemand != want || (wantRest != 0 && s.wait != wantRest) {
 			t.Fatalf("%s: due %v, look again in %s; want %v, %s", when, s.startOnDemand, s.wait, want, wantRest)
 		}
 	}
@@ -274,8 +274,8 @@ func TestHoldersAtAChange(t *testing.T) {
 	var got []string
 	for _, h := range v.holders.activeAt(100, at) {
 		got = append(got, h.Boot)
-		if want := MaxLease; h.Boot == "silent-but-leased" && h.leaseLeft != time.Second ||
-			h.Boot != "silent-but-leased" && h.leaseLeft != want {
+		if want := MaxLease; (h.Boot == "silent-but-leased" && h.leaseLeft != time.Second) ||
+			(h.Boot != "silent-but-leased" && h.leaseLeft != want) {
 			t.Errorf("%s may decide for another %s", h.Boot, h.leaseLeft)
 		}
 	}

@@ -308,7 +308,7 @@ func ReadAck(frame []byte) (Ack, error) {
 	a := Ack{ID: r.readUvarint()}
 	a.Seq, a.Duplicate = r.readUvarint(), r.readUvarint() == 1
 	a.Code, a.Detail, a.Leader = bus.Code(r.readString()), r.readString(), r.readString()
-	if r.failed || a.Seq == 0 && a.Code == "" {
+	if r.failed || (a.Seq == 0 && a.Code == "") {
 		return Ack{}, errBadFrame
 	}
 	return a, nil

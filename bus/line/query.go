@@ -80,7 +80,7 @@ func QueryRecorders(ctx context.Context, nc *nats.Conn, nodes []string, q Query)
 func ServeQueries(nc *nats.Conn, node string, list func(Query) []bus.ConnectionInfo) (*nats.Subscription, error) {
 	return nc.Subscribe(queryPrefix+"*", func(m *nats.Msg) {
 		var q Query
-		if json.Unmarshal(m.Data, &q) != nil || q.Node != "" && q.Node != node {
+		if json.Unmarshal(m.Data, &q) != nil || (q.Node != "" && q.Node != node) {
 			return
 		}
 		open := list(q)

@@ -241,7 +241,7 @@ func (r *replicaReader) loadStreamInfo(ctx context.Context) error {
 				r.nodes = []string{c.Leader}
 				follows := len(c.Replicas) == 0
 				for _, p := range c.Replicas {
-					follows = follows || p.Current && !p.Offline
+					follows = follows || (p.Current && !p.Offline)
 					if p.Offline {
 						r.offline = append(r.offline, p.Name)
 					} else {
@@ -272,7 +272,7 @@ func (r *replicaReader) openSources(ctx context.Context, from uint64) error {
 	}
 	for began, failed := time.Now(), 0; ; {
 		missing := slices.DeleteFunc(slices.Clone(r.nodes), func(node string) bool { return r.sources[node] != nil })
-		if len(missing) == 0 || len(r.sources) > 1 && time.Since(began) > thirdReplicaTimeout {
+		if len(missing) == 0 || (len(r.sources) > 1 && time.Since(began) > thirdReplicaTimeout) {
 			return nil
 		}
 		node := missing[failed%len(missing)] // in turn: one that lacks the stream must not keep us from the next
@@ -330,7 +330,7 @@ func (r *replicaReader) fillHead(l *replicaSource, to uint64) error {
 	if l.head.Pending == 0 && l.node == r.nodes[0] {
 		r.lastSeq = min(r.lastSeq, l.head.Sequence)
 	}
-	if l.head.Pending == 0 && l.head.Sequence >= r.lastSeq || to > 0 && l.head.Sequence >= to {
+	if (l.head.Pending == 0 && l.head.Sequence >= r.lastSeq) || (to > 0 && l.head.Sequence >= to) {
 		l.done = true
 		return nil
 	}
@@ -346,7 +346,7 @@ func (r *replicaReader) fillHead(l *replicaSource, to uint64) error {
 	// the leader was asked, the leader has lost it, so it counts. If it was stored
 	// later, it does not count, except if only the newest message of each subject is
 	// read: then it stands for the message that it replaced.
-	l.done = r.filter == "" && m.Sequence > r.lastSeq && m.At.After(r.startedAt) || to > 0 && m.Sequence > to
+	l.done = (r.filter == "" && m.Sequence > r.lastSeq && m.At.After(r.startedAt)) || (to > 0 && m.Sequence > to)
 	l.head, l.hasHead = m, !l.done
 	return nil
 }

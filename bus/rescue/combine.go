@@ -47,7 +47,7 @@ func isOlder(a, b *Snapshot) bool {
 	for _, name := range []string{PartUsers, PartRooms, PartMembers} {
 		ours, theirs := recordsByKey(a.Part(name)), recordsByKey(b.Part(name))
 		for key, r := range theirs {
-			if have := ours[key]; r.Value != nil && (have.Revision < r.Revision || have.Revision == r.Revision && !sameValue(have, r)) {
+			if have := ours[key]; r.Value != nil && (have.Revision < r.Revision || (have.Revision == r.Revision && !sameValue(have, r))) {
 				return true
 			}
 		}

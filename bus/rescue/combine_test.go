@@ -73,7 +73,7 @@ func TestCombineRefusesOlderState(t *testing.T) {
 	} {
 		full, state := twoSnapshots(t)
 		c.edit(full, state)
-		if _, err := Combine(full, state); c.refused != (err != nil) || err != nil && !strings.Contains(err.Error(), "is older") {
+		if _, err := Combine(full, state); c.refused != (err != nil) || (err != nil && !strings.Contains(err.Error(), "is older")) {
 			t.Errorf("%s: %v, want refused: %v", name, err, c.refused)
 		}
 	}

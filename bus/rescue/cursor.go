@@ -163,7 +163,7 @@ func firstWrite(ctx context.Context, nc *nats.Conn, bucket string, after Positio
 
 // earlierTime returns the earlier of a and b, ignoring a zero time.
 func earlierTime(a, b time.Time) time.Time {
-	if a.IsZero() || !b.IsZero() && b.Before(a) {
+	if a.IsZero() || (!b.IsZero() && b.Before(a)) {
 		return b
 	}
 	return a

@@ -258,7 +258,7 @@ func (s *Snapshot) restoredHooks(revoked []bus.UserKey, live recordSet, now time
 	hooks, _ := was.Hooks(bus.HookQuery{}) // only an unknown user causes an error
 	for _, h := range hooks {
 		there, exists := live[PartUsers][h.SignPub.Hex()]
-		if u, err := valueOrZero(access.DecodeUser(there)); exists && (err != nil || u.Status != bus.Revoked) || len(h.Secrets) == 0 {
+		if u, err := valueOrZero(access.DecodeUser(there)); (exists && (err != nil || u.Status != bus.Revoked)) || len(h.Secrets) == 0 {
 			continue // the cluster keeps its own record
 		}
 		back := RestoredHook{Room: h.Room, Name: h.Name, Key: h.SignPub}
@@ -286,7 +286,7 @@ func checkNoOtherRecords(snap *Snapshot, live recordSet, revokedKeys map[string]
 		others, first := 0, ""
 		for key, r := range live[part] {
 			old, ok := was[key]
-			if ok && (isEquivalent(part, old, r, now) || part == PartUsers && revokedKeys[key]) {
+			if ok && (isEquivalent(part, old, r, now) || (part == PartUsers && revokedKeys[key])) {
 				continue
 			}
 			if h, err := change.DecodeReservation(r); part == PartHandles && err == nil && h.User == "" {
@@ -502,7 +502,7 @@ func (p *restorePlan) planHandles(snap *Snapshot, live recordSet) {
 	p.compare(PartHandles, snap.Part(PartHandles).Records, live, func(r stream.Record) {
 		h, err := change.DecodeReservation(r)
 		switch {
-		case r.Value == nil || err == nil && h.User == "": // a free handle
+		case r.Value == nil || (err == nil && h.User == ""): // a free handle
 		case err == nil && p.skippedUsers[h.User]:
 			p.skip(PartHandles, r.Key, "this user is left out")
 		default:

@@ -269,7 +269,7 @@ func TestRestoreTemporaryMembership(t *testing.T) {
 		backup.put(PartMembers, "ops."+a.Hex(), accesstest.Encode(t, m))
 		cluster.put(PartMembers, "ops."+a.Hex(), accesstest.Encode(t, m.At(end)))
 		p, err := planRestore(backup.snapshot(), cluster.records, RestoreOptions{}, now)
-		if bus.CodeOf(err) != want || err == nil && p.parts[PartMembers].Same != 1 {
+		if bus.CodeOf(err) != want || (err == nil && p.parts[PartMembers].Same != 1) {
 			t.Errorf("a shift until %s: %v, %+v", after, err, p.parts[PartMembers])
 		}
 	}
@@ -294,7 +294,7 @@ func TestRestoreOfAnArchivedRoom(t *testing.T) {
 		r.Holds, r.Purged = c.holds, c.purged
 		cluster.put(PartRooms, "log", accesstest.Encode(t, r))
 		p, err := planRestore(backup.snapshot(), cluster.records, RestoreOptions{}, now)
-		if bus.CodeOf(err) != c.want || err == nil && p.parts[PartRooms].Same != 1 {
+		if bus.CodeOf(err) != c.want || (err == nil && p.parts[PartRooms].Same != 1) {
 			t.Errorf("%+v: %v, %+v", c, err, p.parts[PartRooms])
 		}
 	}

@@ -331,7 +331,7 @@ func checkEpoch(state access.State, by bus.UserKey, r *seal.Roster, envelopes []
 // be an earlier key of user, provided that r makes the new key an owner. This last use of the old key, proven by the
 // signature, covers rooms where no other owner is left to admit the new key.
 func maySend(state access.State, user bus.UserKey, r *seal.Roster) bool {
-	return r.Signer == user || state.Replaced(r.Signer, user) && r.IsOwner(user)
+	return r.Signer == user || (state.Replaced(r.Signer, user) && r.IsOwner(user))
 }
 
 // writeEnvelopes stores the members' encrypted copies of a room key. It writes concurrently, because a thousand sequential
@@ -405,7 +405,7 @@ func Grant(ctx context.Context, store *change.Store, room bus.RoomID, user bus.U
 	if err != nil {
 		return change.Result{}, err
 	}
-	if newest == nil || !newest.roster.IsOwner(by) && user != by {
+	if newest == nil || (!newest.roster.IsOwner(by) && user != by) {
 		return change.Result{}, bus.E(bus.Forbidden, "only an owner in the newest roster of room %s gives keys to others", room)
 	}
 	slices.SortFunc(envelopes, func(a, b bus.GrantedKey) int { return cmp.Compare(a.Epoch, b.Epoch) })

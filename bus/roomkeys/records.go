@@ -188,7 +188,7 @@ func (s *epochStore) requireEpoch(ctx context.Context, epoch uint64) (*epochReco
 
 func (s *epochStore) decode(ctx context.Context, m *stream.Message) (_ *epochRecord, err error) {
 	e := &epochRecord{rev: m.Sequence}
-	if err := json.Unmarshal(m.Data, e); err != nil || e.V != versionPlain && e.V != versionCompact || e.Room != s.room ||
+	if err := json.Unmarshal(m.Data, e); err != nil || (e.V != versionPlain && e.V != versionCompact) || e.Room != s.room ||
 		m.Subject != stream.Subject(stream.RoomKeys, epochKey(s.room, e.Epoch)) {
 		return nil, bus.E(bus.Internal, "the record of an epoch of room %s cannot be read: %w", s.room, err)
 	}

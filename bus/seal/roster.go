@@ -251,7 +251,7 @@ func (r *Roster) VerifySuccessor(before *Roster, room bus.RoomID, creator bus.Us
 		wantEpoch, wantHash, maySign = before.Epoch+1, before.hash, before.IsOwner
 	}
 	switch {
-	case r.Room != room || before != nil && before.Room != room:
+	case r.Room != room || (before != nil && before.Room != room):
 		return bus.E(bus.Forbidden, "the roster belongs to room %s, not to %s", r.Room, room)
 	case r.Epoch != wantEpoch:
 		return bus.E(bus.Forbidden, "the roster of room %s has epoch %d, but %d comes next", room, r.Epoch, wantEpoch)

@@ -343,7 +343,7 @@ func splitTarget(target string) (path, query, reason string) {
 	}
 	segments := strings.Split(path[1:], "/")
 	for i, s := range segments {
-		if s == "." || s == ".." || s == "" && i < len(segments)-1 {
+		if s == "." || s == ".." || (s == "" && i < len(segments)-1) {
 			return "", "", "the path is not normalized"
 		}
 	}
@@ -385,7 +385,7 @@ func lowerASCII(s string) string {
 }
 
 func isAlphanumeric(c byte) bool {
-	return 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9'
+	return ('a' <= c && c <= 'z') || ('A' <= c && c <= 'Z') || ('0' <= c && c <= '9')
 }
 
 func isPathChar(c byte) bool {

@@ -629,7 +629,7 @@ func TestEveryByteOfARequestIsSigned(t *testing.T) {
 			}
 			for _, v := range variants {
 				// The case of a host does not matter.
-				if v == original || name == "host" && strings.EqualFold(v, original) {
+				if v == original || (name == "host" && strings.EqualFold(v, original)) {
 					continue
 				}
 				tried++
@@ -980,7 +980,7 @@ func TestOverTheWire(t *testing.T) {
 			said, _ := io.ReadAll(res.Body)
 			_ = res.Body.Close()
 			if want := map[bool]int{false: 200, true: 401}[tc.refused]; res.StatusCode != want || res.Proto != proto ||
-				want == 200 && string(said) != proto {
+				(want == 200 && string(said) != proto) {
 				t.Errorf("%s over %s: %d, %s: %s", name, proto, res.StatusCode, res.Proto, said)
 			}
 		}
@@ -995,7 +995,7 @@ func TestIdentity(t *testing.T) {
 		fmt.Sprint(id), fmt.Sprintf("%+v", id), fmt.Sprintf("%#v", id), fmt.Sprintf("%x", id),
 		fmt.Sprintf("%v", *id), fmt.Sprintf("%v", struct{ I *sig.Identity }{id}),
 	} {
-		if !strings.Contains(text, id.Key().NKey()) && !strings.Contains(text, "0x") ||
+		if (!strings.Contains(text, id.Key().NKey()) && !strings.Contains(text, "0x")) ||
 			strings.Contains(text, "000102030405") || strings.Contains(text, "0 1 2 3 4 5") {
 			t.Errorf("prints as %q", text)
 		}
@@ -1008,7 +1008,7 @@ func TestIdentity(t *testing.T) {
 		"", "SU", all.Key, all.Seed[:57], all.Seed + "A", all.Seed + "\n" + all.Seed,
 		strings.ToLower(all.Seed), string(account),
 	} {
-		if _, err := sig.ParseIdentity([]byte(bad)); bus.CodeOf(err) != bus.Invalid || len(bad) > 10 && strings.Contains(err.Error(), bad) {
+		if _, err := sig.ParseIdentity([]byte(bad)); bus.CodeOf(err) != bus.Invalid || (len(bad) > 10 && strings.Contains(err.Error(), bad)) {
 			t.Errorf("%q: %v", bad, err)
 		}
 	}

@@ -51,7 +51,7 @@ func TestFind(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			_, err := Find(t.Context(), &c.fakeJetStream, "s")
-			if errors.Is(err, none) != c.absent || !c.absent && bus.CodeOf(err) != c.code {
+			if errors.Is(err, none) != c.absent || (!c.absent && bus.CodeOf(err) != c.code) {
 				t.Errorf("%s: %v", name, err)
 			}
 		})

@@ -132,7 +132,7 @@ func isCanonicalJSON(data []byte) bool {
 			return false
 		}
 		for k, x := range m {
-			if x == nil || k != "id" && k != "name" && k != "user" {
+			if x == nil || (k != "id" && k != "name" && k != "user") {
 				return false
 			}
 		}

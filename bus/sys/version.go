@@ -18,7 +18,7 @@ func VersionAllowed(version string) bool {
 	got, ok := parseVersion(core)
 	oldest, _ := parseVersion(OldestVersion)
 	order := slices.Compare(got, oldest)
-	return ok && (order > 0 || order == 0 && !pre)
+	return ok && (order > 0 || (order == 0 && !pre))
 }
 
 func parseVersion(version string) (numbers []uint64, ok bool) {

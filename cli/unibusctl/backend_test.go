@@ -328,7 +328,7 @@ func TestInterruptedCommandStillPrintsSecret(t *testing.T) {
 				w.Header().Set("Content-Type", "application/json")
 				_, _ = io.WriteString(w, tt.answer)
 			})
-			if code, out, errw := run(strings.Fields(tt.args)...); code != term.ExitInterrupted && tt.late || !strings.Contains(out+errw,
+			if code, out, errw := run(strings.Fields(tt.args)...); (code != term.ExitInterrupted && tt.late) || !strings.Contains(out+errw,
 				tt.wantOutput) {
 				t.Errorf("exit %d: %q %q", code, out, errw)
 			}

@@ -161,8 +161,8 @@ func TestRenderedNodesShareTheirConfiguration(t *testing.T) {
 		trees[node][accounts] = conf
 	}
 	for name, content := range trees["n1"] {
-		shared := strings.HasPrefix(name,
-			"nats/") && name != nodeconf.NodeConf && name != nodeconf.SecretsConf || strings.HasPrefix(name, "creds/")
+		shared := (strings.HasPrefix(name,
+			"nats/") && name != nodeconf.NodeConf && name != nodeconf.SecretsConf) || strings.HasPrefix(name, "creds/")
 		if same := trees["n2"][name] == content && trees["n3"][name] == content; shared && !same {
 			t.Errorf("%s differs between the nodes", name)
 		}

@@ -131,8 +131,8 @@ func parseErrorFor(words []string, partial bool) (why string) {
 	}
 	disarm(root.Subcommands)
 	err := a.Run(context.Background(), root, words, nil)
-	if err == nil || partial && (strings.HasSuffix(err.Error(), "is missing") || strings.Contains(err.Error(),
-		"needs a command") || strings.Contains(err.Error(), "needs a value")) {
+	if err == nil || (partial && (strings.HasSuffix(err.Error(), "is missing") || strings.Contains(err.Error(),
+		"needs a command") || strings.Contains(err.Error(), "needs a value"))) {
 		return ""
 	}
 	return err.Error()
@@ -205,7 +205,7 @@ func TestLinksLeadSomewhere(t *testing.T) {
 			if info, is := os.Stat(target); is == nil && info.IsDir() && anchor == "" {
 				err = nil
 			}
-			if err != nil || strings.HasSuffix(target, ".md") && !headings(string(there))[anchor] {
+			if err != nil || (strings.HasSuffix(target, ".md") && !headings(string(there))[anchor]) {
 				t.Errorf("%s leads nowhere: %s", strings.TrimPrefix(path, "../../"), link[1])
 			}
 		}

@@ -62,7 +62,7 @@ func showGuide(name string, width int) (text string, ok bool) {
 		}
 	}
 	page, ok := guide.Find(pages, name)
-	if !ok || page.Name != name && commandSyntax().Aliases[name] != "" { // "help ack" does not mean backups
+	if !ok || (page.Name != name && commandSyntax().Aliases[name] != "") { // "help ack" does not mean backups
 		return "", false
 	}
 	return page.Text(width), true

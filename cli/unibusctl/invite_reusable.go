@@ -174,7 +174,7 @@ func runInviteShow(ctx context.Context, a *app, id string) error {
 	users, names := []bus.UserInfo{}, map[string]string{}
 	for _, u := range all {
 		names[u.NKey] = string(u.Handle)
-		if u.Invite == id || invite.UsedBy != nil && u.SignPub == *invite.UsedBy {
+		if u.Invite == id || (invite.UsedBy != nil && u.SignPub == *invite.UsedBy) {
 			users = append(users, u)
 		}
 	}

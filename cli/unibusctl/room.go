@@ -159,7 +159,7 @@ func readRetention(c *cli.Context, keep *bus.Retention) (err error) {
 
 // parseAge parses a duration and returns it in seconds. It accepts zero, which means no limit.
 func parseAge(s string) (int64, error) {
-	if d, err := time.ParseDuration(s); err == nil && d == 0 || s == "0d" {
+	if d, err := time.ParseDuration(s); (err == nil && d == 0) || s == "0d" {
 		return 0, nil
 	}
 	d, err := bus.ParseSeconds(s)
@@ -363,7 +363,7 @@ func runRoomMembers(ctx context.Context, a *app, id bus.RoomID, o roomMembersOpt
 		return err
 	}
 	members = slices.DeleteFunc(members, func(m bus.MemberInfo) bool {
-		return !o.all && m.Status != bus.Present && m.Status != bus.Invited || o.machines && !m.Kind().IsMachine()
+		return (!o.all && m.Status != bus.Present && m.Status != bus.Invited) || (o.machines && !m.Kind().IsMachine())
 	})
 	sortByHandle(members)
 	if o.machines && len(members) == 0 {

@@ -394,7 +394,7 @@ func setAutoAccept(ctx context.Context, a *app, b *client.Client, names string) 
 		room, user = strings.TrimSpace(room), strings.TrimSpace(user)
 		if !isRoom {
 			_, err := b.User(ctx, user)
-			if err != nil && (isUser || bus.CodeOf(err) != bus.NotFound && bus.CodeOf(err) != bus.Invalid) {
+			if err != nil && (isUser || (bus.CodeOf(err) != bus.NotFound && bus.CodeOf(err) != bus.Invalid)) {
 				return bus.Change{}, err
 			}
 			isUser = err == nil

@@ -107,7 +107,7 @@ func roomWithAllMembers(ctx context.Context, b backend, id bus.RoomID) (bus.Room
 // memberGrant returns the grant that one member of the old room needs in the new room, or zero if
 // none is needed. warning describes any access that is not carried over.
 func (r roomMove) memberGrant(m bus.MemberInfo, direct bool) (grant bus.MemberGrant, warning string) {
-	if m.UserStatus == bus.Revoked || m.Status != bus.Present && m.Status != bus.Invited {
+	if m.UserStatus == bus.Revoked || (m.Status != bus.Present && m.Status != bus.Invited) {
 		return grant, ""
 	}
 	var there bus.MemberInfo
@@ -125,7 +125,7 @@ func (r roomMove) memberGrant(m bus.MemberInfo, direct bool) (grant bus.MemberGr
 		skipReason = "they are limited to some topics, which an encrypted room does not allow"
 	case m.Topics != nil && there.Status != "" && !there.Topics.Equal(m.Topics): // the move must not change those
 		skipReason = fmt.Sprintf("they have other topics in room %s", r.to.Room)
-	case status != string(bus.Active) && (r.to.Encrypted || !direct && r.caller.Role != bus.Admin):
+	case status != string(bus.Active) && (r.to.Encrypted || (!direct && r.caller.Role != bus.Admin)):
 		skipReason = "they are " + status // only an admin can add them, and nobody can give them a key
 	}
 	switch {
@@ -142,7 +142,7 @@ func coversGrant(m bus.MemberInfo, grant bus.MemberGrant) bool {
 	switch {
 	case m.Status != bus.Present && m.Status != bus.Invited:
 		return false
-	case m.ExpiresAt == nil || grant.ExpiresAt != nil && !m.ExpiresAt.Before(*grant.ExpiresAt):
+	case m.ExpiresAt == nil || (grant.ExpiresAt != nil && !m.ExpiresAt.Before(*grant.ExpiresAt)):
 		return m.Role.Rank() >= grant.Role.Rank()
 	}
 	return m.Afterwards.Rank() >= grant.Role.Rank()

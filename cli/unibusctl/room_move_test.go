@@ -57,7 +57,7 @@ func TestMoveNamesWhoStaysBehind(t *testing.T) {
 		move := roomMove{caller: bus.UserInfo{Role: bus.Admin}}
 		x.edit(&m, &move)
 		grant, warning := move.memberGrant(m, false)
-		if grant.Role != x.role || !strings.Contains(warning, x.warning) || x.warning == "" && warning != "" {
+		if grant.Role != x.role || !strings.Contains(warning, x.warning) || (x.warning == "" && warning != "") {
 			t.Errorf("%s: role %q, warning %q; want %q, %q", name, grant.Role, warning, x.role, x.warning)
 		}
 	}

@@ -149,7 +149,7 @@ func (p *pagerCommand) configure(a *app, c *cli.Context) error {
 		return term.Usagef("--link needs --ntfy URL")
 	case p.ExecFrom > 1 && (p.server == nil || p.Forwarder.Command == ""):
 		return term.Usagef("--exec-from needs both --ntfy URL and --exec COMMAND")
-	case (user == "") != (password == "") || token != "" && user != "":
+	case (user == "") != (password == "") || (token != "" && user != ""):
 		return term.Usagef("the login to ntfy is either NTFY_TOKEN, or NTFY_USER and NTFY_PASSWORD")
 	case p.server == nil:
 	case token+user != "":

@@ -55,7 +55,7 @@ func (p memberPresence) describe(a *app, m bus.MemberInfo) string {
 	switch {
 	case !ok:
 		return ""
-	case is.State == bus.PresenceConnected || is.State == bus.PresenceUnknown && is.LastSeen == nil:
+	case is.State == bus.PresenceConnected || (is.State == bus.PresenceUnknown && is.LastSeen == nil):
 		return string(is.State)
 	case is.LastSeen == nil:
 		return "not seen"

@@ -155,7 +155,7 @@ func runUserList(ctx context.Context, a *app, o userListOptions) error {
 	}
 	none := len(users) == 0
 	users = slices.DeleteFunc(users, func(u bus.UserInfo) bool {
-		return o.status != "" && effectiveStatus(a, u) != o.status || o.role != "" && u.Role != o.role || o.machines && !u.Kind().IsMachine()
+		return (o.status != "" && effectiveStatus(a, u) != o.status) || (o.role != "" && u.Role != o.role) || (o.machines && !u.Kind().IsMachine())
 	})
 	// A revoked key and its replacement have the same handle.
 	slices.SortFunc(users, func(x, y bus.UserInfo) int {
@@ -211,7 +211,7 @@ const statusExpired = "expired"
 
 // effectiveStatus returns the status to display for a user. The stored status of an expired user is still active.
 func effectiveStatus(a *app, u bus.UserInfo) string {
-	if u.Status == bus.Active && (u.Expired || u.ExpiresAt != nil && !clusterNow(a).Before(*u.ExpiresAt)) {
+	if u.Status == bus.Active && (u.Expired || (u.ExpiresAt != nil && !clusterNow(a).Before(*u.ExpiresAt))) {
 		return statusExpired
 	}
 	return string(u.Status)
@@ -651,7 +651,7 @@ func validateUserChange(ctx context.Context, a *app, b backend, u bus.UserInfo, 
 		}
 	}
 	lasting := func(u bus.UserInfo) bool { return u.Role == bus.Admin && u.Status == bus.Active && u.ExpiresAt == nil }
-	if after := applyUserPatch(u, p); !lasting(u) || lasting(after) && !revokes {
+	if after := applyUserPatch(u, p); !lasting(u) || (lasting(after) && !revokes) {
 		return nil
 	}
 	users, err := b.AllUsers(ctx, bus.UserQuery{Role: bus.Admin})

@@ -31,7 +31,7 @@ type nodeView struct {
 }
 
 func (n nodeView) isServing() bool {
-	return n.health.Ready || n.health.URL == "" && n.report.Status == bus.NodeServing
+	return n.health.Ready || (n.health.URL == "" && n.report.Status == bus.NodeServing)
 }
 
 // isDown reports whether there is no sign that the node is running.
@@ -242,7 +242,7 @@ func clusterProblems(a *app, views []nodeView, clusterReport *bus.Cluster, strea
 }
 
 func streamProblem(s nodes.StreamHealth) string {
-	if s.Error != "" || s.Leader != "" && s.FollowersCurrent >= stream.Replicas-1 {
+	if s.Error != "" || (s.Leader != "" && s.FollowersCurrent >= stream.Replicas-1) {
 		return s.Error
 	}
 	return fmt.Sprintf("leader=%s followers_current=%d/%d", s.Leader, s.FollowersCurrent, stream.Replicas-1)

@@ -27,7 +27,7 @@ func pruneRoomKeys(ctx context.Context, log *slog.Logger, p components) {
 	purged := map[bus.RoomID]bool{} // rooms without any keys left
 	for stream.Pause(ctx, keyPruneInterval/2+rand.N(keyPruneInterval)) == nil {
 		for _, room := range p.view.State().Rooms() {
-			if !room.Encrypted || purged[room.ID] && room.MustPurge() || !isPrimary(p.view) {
+			if !room.Encrypted || (purged[room.ID] && room.MustPurge()) || !isPrimary(p.view) {
 				continue
 			}
 			opCtx, cancel := context.WithTimeout(ctx, keyPruneTimeout)

@@ -61,7 +61,7 @@ func runStore(ctx context.Context, args []string, stderr io.Writer) int {
 		"mark": store.MarkForQuarantine, "clear": store.Clear,
 		"put-back": store.RestoreQuarantined, "recover": store.Override,
 	}[command]
-	if change == nil && (command != "check" && command != "watch" || fs.NArg() != 0) || change != nil && fs.NArg() != 1 {
+	if (change == nil && ((command != "check" && command != "watch") || fs.NArg() != 0)) || (change != nil && fs.NArg() != 1) {
 		fs.Usage()
 		return exitUsage
 	}

@@ -50,7 +50,7 @@ func parseOrigins(s string) ([]string, error) {
 	for i, text := range origins {
 		origin := strings.ToLower(strings.TrimSuffix(text, "/"))
 		u, err := url.Parse(origin)
-		if err != nil || u.Scheme != "https" && u.Scheme != "http" || u.Hostname() == "" || origin != u.Scheme+"://"+u.Host ||
+		if err != nil || (u.Scheme != "https" && u.Scheme != "http") || u.Hostname() == "" || origin != u.Scheme+"://"+u.Host ||
 			strings.Contains(origin, "*") {
 			return nil, fmt.Errorf("browser origin %q is not https://HOST or https://HOST:PORT", text)
 		}

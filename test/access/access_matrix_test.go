@@ -32,7 +32,7 @@ func (r userRights) mayPublish(subject string) bool {
 
 func (r userRights) maySubscribe(subject string) bool {
 	return slices.ContainsFunc(r.subscribe, func(s string) bool {
-		return subject == s || strings.HasPrefix(subject, strings.TrimSuffix(s, ">")) && subject != strings.TrimSuffix(s, ">")
+		return subject == s || (strings.HasPrefix(subject, strings.TrimSuffix(s, ">")) && subject != strings.TrimSuffix(s, ">"))
 	})
 }
 

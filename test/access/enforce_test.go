@@ -410,7 +410,7 @@ func (e *enforceWorld) testTemporaryMembershipExpires(t *testing.T) {
 	team.WantOpen(t, kept...)
 	for p, want := range map[*team.Person]string{fresh: "", reader: "reader", back: "", owner: "owner"} {
 		u, err := access.UserDetail(e.View.State(), p.Key())
-		if err != nil || len(u.Rooms) > 1 || len(u.Rooms) == 0 && want != "" || len(u.Rooms) == 1 && string(u.Rooms[0].Role) != want {
+		if err != nil || len(u.Rooms) > 1 || (len(u.Rooms) == 0 && want != "") || (len(u.Rooms) == 1 && string(u.Rooms[0].Role) != want) {
 			t.Errorf("%s has %+v afterwards, want %q: %v", p.Name, u.Rooms, want, err)
 		}
 	}

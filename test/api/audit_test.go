@@ -431,7 +431,7 @@ func (a *auditWorld) checkSurvivesLeaderFault(t *testing.T, fault string, record
 	nc := a.connectOps(t)
 	go func() {
 		tailDone <- audit.Tail(tctx, nc, bus.AuditQuery{Action: action + ".*"}, func(r bus.AuditRecord) error {
-			if r.Seq < last.Seq || r.Seq == last.Seq && r.Index == last.Index {
+			if r.Seq < last.Seq || (r.Seq == last.Seq && r.Index == last.Index) {
 				return fmt.Errorf("%d.%d after %d.%d", r.Seq, r.Index, last.Seq, last.Index)
 			}
 			last = r

@@ -121,7 +121,7 @@ func (th *threatWorld) testReplayTakesEffectOnce(t *testing.T) {
 			doubts += doubt
 			// A 503 means that the node does not know the outcome. The nonce may be
 			// used up although the request was never carried out.
-			if effects > 1 || ok > 1 || doubt == 0 && (effects != 1 || ok != 1) {
+			if effects > 1 || ok > 1 || (doubt == 0 && (effects != 1 || ok != 1)) {
 				t.Errorf("%s: request %d was served %d times, with %d effects (%d times 503)", when, n, ok, effects, doubt)
 			}
 		}
@@ -180,7 +180,7 @@ func (th *threatWorld) testReplayTakesEffectOnce(t *testing.T) {
 		}
 	}
 	for n := range all {
-		if got := attempts[bus.RoomID(fmt.Sprintf("rep-%d", n))]; got > 1 || got == 0 && unsure[n].Load() == 0 {
+		if got := attempts[bus.RoomID(fmt.Sprintf("rep-%d", n))]; got > 1 || (got == 0 && unsure[n].Load() == 0) {
 			t.Errorf("request %d was attempted %d times", n, got)
 		}
 	}
@@ -204,7 +204,7 @@ func (th *threatWorld) testProcessBoundReplayTakesEffectOnce(t *testing.T) {
 		}
 		for k, i := range []int{first, 1, 2, 3, 1} {
 			want := http.StatusUnauthorized
-			if i == 1 && (k == 0 || k == 1 && first != 1) {
+			if i == 1 && (k == 0 || (k == 1 && first != 1)) {
 				want = http.StatusOK
 			}
 			if got, err := th.replayTo(i, capturedRequest{r, c}); err != nil || got.Status != want {
@@ -403,7 +403,7 @@ func (th *threatWorld) testTamperedRequestsAreRejected(t *testing.T) {
 	}
 	refused := func(said string) bool { // by the API, or by net/http before the API sees the request
 		all := parseStatusCodes(said)
-		return len(all) == 1 && (all[0] == 401 || all[0] == 400 && !strings.Contains(said, "problem+json") ||
+		return len(all) == 1 && (all[0] == 401 || (all[0] == 400 && !strings.Contains(said, "problem+json")) ||
 			all[0] == 505 || all[0] == 501)
 	}
 	var sending sync.WaitGroup
@@ -739,7 +739,7 @@ func (th *threatWorld) testRequestSmugglingFails(t *testing.T) {
 			said := th.sendRaw(t, 1, c.raw)
 			got := parseStatusCodes(said)
 			for i, s := range got {
-				if !slices.Contains(c.want, s) || i > 0 && s < 400 {
+				if !slices.Contains(c.want, s) || (i > 0 && s < 400) {
 					t.Errorf("%s: %v, want of %v: %s", name, got, c.want, said)
 					break
 				}

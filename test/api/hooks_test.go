@@ -292,8 +292,8 @@ func (h *hookWorld) testDuplicateAlertsAreStoredOnce(t *testing.T) {
 	// An alert that returns to an earlier state is stored again, however soon. A late duplicate from the other
 	// Alertmanager of the pair is not.
 	for i := range 3 {
-		if again := h.postUntilStored(t, i+1, made.Secret, "", alertmanagerPayload("am1", "firing")); i == 0 &&
-			again <= end || i > 0 && again != seqs[0] {
+		if again := h.postUntilStored(t, i+1, made.Secret, "", alertmanagerPayload("am1", "firing")); (i == 0 &&
+			again <= end) || (i > 0 && again != seqs[0]) {
 			t.Errorf("an alert that fires again has %d after %d", again, end)
 		}
 	}
@@ -517,8 +517,8 @@ func (h *hookWorld) testReadTokenOnlyReads(t *testing.T) {
 		"an admin who renews":       {[]string{"hook", "renew", "alerts", "tickets"}, h.Admin},
 		"an operator":               {[]string{"--direct", "hook", "renew", "alerts", "tickets"}, h.Admin},
 	} {
-		if r := h.CLIEnvironment(map[string]string{"UNIBUS_IDENTITY": c.as.SeedFile(t)}, nil, c.args...); r.Code != 1 &&
-			r.Code != 2 || strings.Contains(r.Stdout, "ubh_") {
+		if r := h.CLIEnvironment(map[string]string{"UNIBUS_IDENTITY": c.as.SeedFile(t)}, nil, c.args...); (r.Code != 1 &&
+			r.Code != 2) || strings.Contains(r.Stdout, "ubh_") {
 			t.Errorf("%s gets a secret: exit %d: %s%s", what, r.Code, r.Stdout, r.Stderr)
 		}
 	}

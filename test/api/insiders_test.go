@@ -110,7 +110,7 @@ func (w *insiderWorld) testOversizedPayloadIsRejected(t *testing.T) {
 		err := writer.Pub(c.subject, "", c.payload)
 		// The server closes the connection without reading the rest, so its reason may
 		// be lost.
-		if err == nil || errors.Is(err, wire.ErrDenied) && !strings.Contains(strings.ToLower(err.Error()), c.says) {
+		if err == nil || (errors.Is(err, wire.ErrDenied) && !strings.Contains(strings.ToLower(err.Error()), c.says)) {
 			t.Errorf("%s: %v", what, err)
 		}
 		if writer.Flush() == nil {
@@ -498,7 +498,7 @@ func (w *insiderWorld) testRevokeFollowsRotatedKey(t *testing.T) {
 			name = stolen.Key().Hex()
 		}
 		c2 := w.AdminClient.MustChange(t, "POST", "/v1/users/"+name+"/revoke", nil)
-		if c2.Already || by == "key" && (c2.Ended == nil || *c2.Ended != thief.Key()) {
+		if c2.Already || (by == "key" && (c2.Ended == nil || *c2.Ended != thief.Key())) {
 			t.Errorf("revoke by %s: %+v", by, c2)
 		}
 		w.wantLockedOut(t, stolen, thief)

@@ -78,7 +78,7 @@ func (w *world) testResumedServiceChangesNothing(t *testing.T) {
 		for _, q := range requests {
 			asked.Go(func() {
 				r, err := w.API(1, boss).Send(t.Context(), q)
-				if err != nil || r.Status != http.StatusUnauthorized && r.Status != http.StatusServiceUnavailable {
+				if err != nil || (r.Status != http.StatusUnauthorized && r.Status != http.StatusServiceUnavailable) {
 					t.Errorf("%s %s by a revoked admin: %v %v", q.Method, q.Path, r, err)
 				}
 			})

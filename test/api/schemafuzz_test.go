@@ -284,7 +284,7 @@ func (f *schemaFuzz) build(i int) *fuzzCase {
 
 	values := map[string]any{}
 	for _, p := range c.op.params {
-		if p.in == "path" || p.name == "topic" && round == 0 || rng.IntN(3) == 0 && round > 0 {
+		if p.in == "path" || (p.name == "topic" && round == 0) || (rng.IntN(3) == 0 && round > 0) {
 			values[p.name] = f.value(rng, c, p.name, p.schema)
 		}
 	}
@@ -413,7 +413,7 @@ func (f *schemaFuzz) mutateRequest(rng *rand.Rand, c *fuzzCase, values map[strin
 			did("the body")
 			if c.op.body == nil {
 				c.header.Set("Content-Type", "application/json")
-				c.wantRejected = c.wantRejected || body != nil && !c.op.file
+				c.wantRejected = c.wantRejected || (body != nil && !c.op.file)
 			}
 			return body
 		}
@@ -914,7 +914,7 @@ func (f *schemaFuzz) unreached() (missing []string) {
 			missing = append(missing, fmt.Sprintf("%s never succeeded: %v", o.id, statuses))
 		}
 		if strings.HasPrefix(o.path, "/v1/") &&
-			(statuses[http.StatusBadRequest] == 0 && o.id != "enroll" || statuses[http.StatusUnauthorized] == 0) {
+			((statuses[http.StatusBadRequest] == 0 && o.id != "enroll") || statuses[http.StatusUnauthorized] == 0) {
 			missing = append(missing, fmt.Sprintf("%s was never refused: %v", o.id, statuses))
 		}
 	}

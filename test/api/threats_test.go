@@ -678,8 +678,8 @@ func (th *threatWorld) testLogInjectionFails(t *testing.T) {
 		for l := range strings.Lines(string(log)) {
 			l = strings.TrimSuffix(l, "\n")
 			if !form.MatchString(l) || strings.ContainsFunc(l,
-				func(r rune) bool { return r < ' ' || r >= 0x7f && r < 0xa0 || r == '\u2028' }) ||
-				strings.Contains(l, forged) && forgedLine.MatchString(l) {
+				func(r rune) bool { return r < ' ' || (r >= 0x7f && r < 0xa0) || r == '\u2028' }) ||
+				(strings.Contains(l, forged) && forgedLine.MatchString(l)) {
 				t.Errorf("n%d logged %q", i, l)
 			}
 		}

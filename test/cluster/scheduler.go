@@ -72,7 +72,7 @@ func waitForTurn(t testing.TB, o Options) {
 			return len(others) < runtime.NumCPU()
 		}
 		return len(others) <= runtime.NumCPU() ||
-			time.Since(slices.MaxFunc(others, time.Time.Compare)) > loadSettleTime && cpuLoadPercent() <= maxLoadPercent
+			(time.Since(slices.MaxFunc(others, time.Time.Compare)) > loadSettleTime && cpuLoadPercent() <= maxLoadPercent)
 	})
 }
 

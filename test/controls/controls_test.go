@@ -34,7 +34,7 @@ func TestTable(t *testing.T) {
 				t.Errorf("test/controls/table.go: %s: %s needs a WantMessage, or any timeout would count as proof", c.Name, test.Name)
 			}
 			name, part, _ := strings.Cut(test.Name, "/")
-			if !testSourceContains(t, test.Dir, "\nfunc "+name+"(") || part != "" && !testSourceContains(t, test.Dir, `"`+strings.ReplaceAll(part, "_", " ")+`"`) {
+			if !testSourceContains(t, test.Dir, "\nfunc "+name+"(") || (part != "" && !testSourceContains(t, test.Dir, `"`+strings.ReplaceAll(part, "_", " ")+`"`)) {
 				t.Errorf("test/controls/table.go: %s: %s has no test %s", c.Name, test.Dir, test.Name)
 			}
 			without := []string{c.Name}

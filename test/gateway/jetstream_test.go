@@ -250,7 +250,7 @@ func testQuotas(t *testing.T, w *world) {
 					if err == nil {
 						created.Add(1)
 					}
-					if api, ok := errors.AsType[*jetstream.APIError](err); err == nil || ok && api.ErrorCode == 10026 {
+					if api, ok := errors.AsType[*jetstream.APIError](err); err == nil || (ok && api.ErrorCode == 10026) {
 						return
 					}
 				}

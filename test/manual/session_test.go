@@ -291,7 +291,7 @@ func (s *session) compare(st *step, running []runningCommand, own func() string)
 			changed = time.Now()
 		}
 		isQuiet := time.Since(changed) > quietInterval && (own != nil || len(got) > 0)
-		if !canChange || isUpdate && isQuiet || !isUpdate && outputMatches(shown, got) {
+		if !canChange || (isUpdate && isQuiet) || (!isUpdate && outputMatches(shown, got)) {
 			return nil
 		}
 		return errors.New("other output")

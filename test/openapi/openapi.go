@@ -84,7 +84,7 @@ func (d *Document) Operation(method, path string) (template string, op map[strin
 		form := "^" + regexp.MustCompile(`\{[a-z]+\}`).ReplaceAllString(template, "[^/]+") + "$"
 		op, ok := item.(map[string]any)[strings.ToLower(method)].(map[string]any)
 		exact := template == path
-		if ok && (exact || regexp.MustCompile(form).MatchString(path) && d.Raw["paths"].(map[string]any)[path] == nil) {
+		if ok && (exact || (regexp.MustCompile(form).MatchString(path) && d.Raw["paths"].(map[string]any)[path] == nil)) {
 			return template, op
 		}
 	}

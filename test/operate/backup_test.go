@@ -1034,8 +1034,8 @@ func (b *backupSuite) checkStreamSettings(t *testing.T) {
 		}
 		got, want := s.CachedInfo().Config, history.Stream(room, keep, stream.NewestLevel)
 		now, _, _ := b.View.State().Room(room)
-		if err := stream.Verify(got, want); err != nil || got.MaxBytes != want.MaxBytes &&
-			(now.Status == bus.RoomActive || got.MaxBytes > want.MaxBytes) {
+		if err := stream.Verify(got, want); err != nil || (got.MaxBytes != want.MaxBytes &&
+			(now.Status == bus.RoomActive || got.MaxBytes > want.MaxBytes)) {
 			t.Errorf("%s: %v, %d bytes", room, err, got.MaxBytes) // an archived room gives space back soon
 		}
 	}

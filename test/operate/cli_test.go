@@ -697,7 +697,7 @@ func checkAuditInBothModes(t *testing.T, ways ...*adminMode) {
 				{"--limit 1", "", ""},
 			} {
 				r := y.run(append([]string{"audit", "list"}, strings.Fields(f.args)...)...)
-				if r.Code != 0 || !strings.Contains(r.Stdout, f.words) || f.not != "" && strings.Contains(r.Stdout, f.not) {
+				if r.Code != 0 || !strings.Contains(r.Stdout, f.words) || (f.not != "" && strings.Contains(r.Stdout, f.not)) {
 					t.Errorf("audit list %s: exit %d, want %q and no %q: %.2000s%s", f.args, r.Code, f.words, f.not, r.Stdout, r.Stderr)
 				}
 				if f.args == "--limit 1" && strings.Count(r.Stdout, "\n") != 2 {

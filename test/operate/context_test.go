@@ -47,7 +47,7 @@ func (c *natsCLI) run(args ...string) cluster.Result {
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	err := cmd.Run()
 	var exit *exec.ExitError
-	if err != nil && !errors.As(err, &exit) || ctx.Err() != nil {
+	if (err != nil && !errors.As(err, &exit)) || ctx.Err() != nil {
 		c.w.T.Fatalf("nats %s: %v", strings.Join(args, " "), errors.Join(err, ctx.Err()))
 	}
 	return cluster.Result{Stdout: stdout.String(), Stderr: stderr.String(), Code: cmd.ProcessState.ExitCode()}

@@ -226,9 +226,9 @@ func (w *damageWorld) runRound(victim int, round []damageCase) {
 		// The server itself deletes an index at times, and makes it anew from the blocks. It may also have replaced
 		// a file before anybody has read it.
 		harmless := func() bool {
-			replaceable := c.file == raftLog || c.running && (c.file == indexFile || c.file == raftSnapshot)
-			return c.file == indexFile && c.kind == "delete" ||
-				replaceable && !slices.Contains([]string{"", versions[c]}, w.versionOf(victim, c))
+			replaceable := c.file == raftLog || (c.running && (c.file == indexFile || c.file == raftSnapshot))
+			return (c.file == indexFile && c.kind == "delete") ||
+				(replaceable && !slices.Contains([]string{"", versions[c]}, w.versionOf(victim, c)))
 		}
 		if !w.waitNotice(victim, c.stream, damagedAt, harmless) {
 			t.Logf("%s: harmless, and not reported", c)

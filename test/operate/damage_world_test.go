@@ -278,7 +278,7 @@ func (w *damageWorld) notices(node int) map[string]string {
 func (w *damageWorld) waitNotice(node int, name string, since time.Time, harmless func() bool) (found bool) {
 	w.t.Helper()
 	w.wait(max(time.Second, noticeTimeout-time.Since(since)), "the damage of "+name+" to be found", func() error {
-		if found = w.notices(node)[name] != ""; found || time.Since(since) > 15*time.Second && harmless() {
+		if found = w.notices(node)[name] != ""; found || (time.Since(since) > 15*time.Second && harmless()) {
 			return nil
 		}
 		return fmt.Errorf("no damage is reported: %v", w.notices(node))

@@ -793,8 +793,8 @@ func (d *directSuite) checkInterruptedRevoke(t *testing.T) {
 	sent := time.Now()
 	_ = cmd.Wait()
 	if code := cmd.ProcessState.ExitCode(); code != 130 || time.Since(sent) > 2*time.Second ||
-		!strings.Contains(output.String(), "committed, not proven") &&
-			!strings.Contains(output.String(), "the change may or may not have been made\nTry: unibusctl --direct user show cut shows it") {
+		(!strings.Contains(output.String(), "committed, not proven") &&
+			!strings.Contains(output.String(), "the change may or may not have been made\nTry: unibusctl --direct user show cut shows it")) {
 		t.Errorf("exit %d, %s after SIGINT: %s", code, time.Since(sent).Round(time.Millisecond), output.String())
 	}
 	d.Resume(2, cluster.Authcallout)

@@ -316,7 +316,7 @@ func (e *edgeSuite) checkInterruptedChange(t *testing.T) {
 			became["done"]++
 		case strings.Contains(text, "may or may not have been made") && strings.Contains(text, "unibusctl user show bob shows it"):
 			became["not known"]++
-		case suspend.ProcessState.ExitCode() <= 0 || strings.TrimSpace(text) == "unibusctl: interrupted" && now == "active": // it was interrupted before it began
+		case suspend.ProcessState.ExitCode() <= 0 || (strings.TrimSpace(text) == "unibusctl: interrupted" && now == "active"): // it was interrupted before it began
 			became["not done"]++
 		default:
 			t.Errorf("after %d ms bob is %s, exit %d: %s", 3*n, now, suspend.ProcessState.ExitCode(), text)

@@ -250,7 +250,7 @@ func (r *roundTrips) checkNoSecrets(t *testing.T, output string) {
 				continue
 			}
 			for text := range strings.SplitSeq(string(accesstest.Encode(t, value.Interface())), `"`) {
-				if _, err := bus.ParseUserKey(text); len(text) < 32 || err == nil && text[0] == 'U' { // a name, a time or a public key
+				if _, err := bus.ParseUserKey(text); len(text) < 32 || (err == nil && text[0] == 'U') { // a name, a time or a public key
 					continue
 				}
 				if checked++; strings.Contains(output, text) {

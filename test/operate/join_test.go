@@ -235,8 +235,8 @@ func (j *joinSuite) checkNewShell(t *testing.T) {
 	if out := shell("unibusctl whoami && unibusctl room list"); !strings.Contains(out, "gina") || !strings.Contains(out, "ops") {
 		t.Errorf("who and where: %s", out)
 	}
-	if out := shell("unibusctl profile list"); !strings.Contains(out, "* gina-127-0-0-1-") &&
-		!strings.Contains(out, "*  gina-127-0-0-1-") || !strings.Contains(out, "other.nk") {
+	if out := shell("unibusctl profile list"); (!strings.Contains(out, "* gina-127-0-0-1-") &&
+		!strings.Contains(out, "*  gina-127-0-0-1-")) || !strings.Contains(out, "other.nk") {
 		t.Errorf("the profiles of two clusters:\n%s", out)
 	}
 	cfg, err := sdk.Environment(getenv)

@@ -337,7 +337,7 @@ func (w *world) logElections(t *testing.T, fault time.Time) {
 			for line := range strings.Lines(w.LogTail(i, s, 2000)) {
 				at := lineTime.FindString(line)
 				if at >= since &&
-					(s == cluster.Membership && !strings.Contains(line, "msg=request") || strings.Contains(line, "new stream leader")) {
+					((s == cluster.Membership && !strings.Contains(line, "msg=request")) || strings.Contains(line, "new stream leader")) {
 					t.Logf("%s of n%d: %s", s, i, strings.TrimSpace(line))
 				}
 			}

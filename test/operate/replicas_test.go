@@ -187,7 +187,7 @@ func (d *damagedCluster) cli(code int, words, stdin string, args ...string) stri
 	cmd := d.unibusctl(args...)
 	cmd.Stdin = strings.NewReader(stdin)
 	out, err := cmd.CombinedOutput()
-	if exit := new(exec.ExitError); err != nil && !errors.As(err, &exit) ||
+	if exit := new(exec.ExitError); (err != nil && !errors.As(err, &exit)) ||
 		cmd.ProcessState.ExitCode() != code || !strings.Contains(string(out), words) {
 		d.t.Fatalf("unibusctl %s: exit %d, want %d and %q:\n%s", strings.Join(args, " "), cmd.ProcessState.ExitCode(), code, words, out)
 	}

@@ -170,7 +170,7 @@ func checkUserinfo(t *testing.T, w *world) {
 	if report.Claims["at_hash"] == nil { // it depends on the provider's release
 		wantFindings = 1
 	}
-	if len(report.Findings) != wantFindings || wantFindings == 1 && !strings.Contains(report.Findings[0].Problem, "no at_hash") {
+	if len(report.Findings) != wantFindings || (wantFindings == 1 && !strings.Contains(report.Findings[0].Problem, "no at_hash")) {
 		t.Errorf("want no finding but that of a missing at_hash: %s", output)
 	}
 	if export := w.CLI("access", "export").Stdout; strings.Contains(export, "sso") || strings.Contains(w.CLI("user", "list").Stdout, "una") {

@@ -244,7 +244,7 @@ func checkSSO(t *testing.T, w *world) {
 			}
 			u, _, _ := w.In(t).CurrentView().State().Find("boris")
 			if ordinary := args[0] == "--no-account"; ordinary != (u.Account == nil) ||
-				ordinary != (u.ExpiresAt == nil) || !ordinary && u.ExpiresAt.After(end) {
+				ordinary != (u.ExpiresAt == nil) || (!ordinary && u.ExpiresAt.After(end)) {
 				t.Errorf("%v: %+v until %v", args, u.Account, u.ExpiresAt)
 			}
 		}

@@ -133,7 +133,7 @@ func (g *goCalls) tryCLI(u stockUser) map[string]string {
 			}
 			out, err := u.command(ctx, words).CombinedOutput()
 			switch {
-			case err != nil && !interactive || !strings.Contains(string(out), want):
+			case (err != nil && !interactive) || !strings.Contains(string(out), want):
 				return fmt.Errorf("%s: %w", out, err)
 			case name == "stream seal" && !orFatal(g.js.Stream(ctx, g.stream))(g.t).CachedInfo().Config.Sealed:
 				return errors.New("ignores the refusal")

@@ -108,7 +108,7 @@ func brokenPromises(old, now facts) []string {
 	var out []string
 	whole := "\x00"
 	for _, fact := range slices.Sorted(maps.Keys(old.promised)) {
-		if part, ok := strings.CutPrefix(fact, whole); now.promised[fact] || ok && !nameContinuation.MatchString(part) {
+		if part, ok := strings.CutPrefix(fact, whole); now.promised[fact] || (ok && !nameContinuation.MatchString(part)) {
 			continue
 		}
 		whole = fact

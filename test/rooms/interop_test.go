@@ -443,7 +443,7 @@ func (b *blobWorld) testNodeClientInterop(t *testing.T) {
 		}; !slices.Equal(theirs, want) {
 			t.Errorf("%s: they heard %q", name, theirs)
 		}
-		if durable && !slices.IsSorted(output.Seqs) || durable != (len(output.Seqs) == len(say)) {
+		if (durable && !slices.IsSorted(output.Seqs)) || durable != (len(output.Seqs) == len(say)) {
 			t.Errorf("%s: sequences %v", name, output.Seqs)
 		}
 		h.Unsubscribe()

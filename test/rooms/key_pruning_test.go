@@ -87,7 +87,7 @@ func (w *encryptedWorld) testUnusedKeysArePruned(t *testing.T) {
 	stored, err := w.bob.api.RoomKeys(t.Context(), "aged", 0)
 	noError(t, err)
 	for _, e := range stored.Epochs {
-		if wanted := e.Epoch >= used-1; e.Epoch != 1 && (e.Envelope != nil) != wanted || len(e.Roster) == 0 { // bob was not there in epoch 1
+		if wanted := e.Epoch >= used-1; (e.Epoch != 1 && (e.Envelope != nil) != wanted) || len(e.Roster) == 0 { // bob was not there in epoch 1
 			t.Errorf("epoch %d: the key of bob is there %v, want %v", e.Epoch, e.Envelope != nil, wanted)
 		}
 	}

@@ -186,7 +186,7 @@ func (r presenceRoom) checkCommands(t *testing.T, writer *team.Person) {
 			return r.CLIEnvironment(map[string]string{"UNIBUS_IDENTITY": c.as.SeedFile(t)}, nil, strings.Fields(c.line)...)
 		})
 		out := res.Stdout + res.Stderr
-		if res.Code != c.code || !strings.Contains(out, c.has) || c.lacks != "" && strings.Contains(out, c.lacks) {
+		if res.Code != c.code || !strings.Contains(out, c.has) || (c.lacks != "" && strings.Contains(out, c.lacks)) {
 			t.Errorf("%s as %s: %+v, want exit code %d with %q and without %q", c.line, c.as.Name, res, c.code, c.has, c.lacks)
 		}
 	}

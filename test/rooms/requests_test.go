@@ -220,7 +220,7 @@ func (w *world) clientsRespondToEachOther(t *testing.T, id bus.RoomID, durable b
 
 	seq, err := requester.Publish(timeoutContext(t), "text", []byte("end"))
 	noError(t, err)
-	if seen := textsBefore(t, watcher, "end"); len(seen) > 0 || durable && seq != 1 {
+	if seen := textsBefore(t, watcher, "end"); len(seen) > 0 || (durable && seq != 1) {
 		t.Errorf("the room shows %q, and its first message has the number %d", seen, seq)
 	}
 }

@@ -145,7 +145,7 @@ func (r *roomsWorld) testForeignHeadersAreDropped(t *testing.T) {
 			continue
 		}
 		for name, values := range m.Header {
-			if !slices.Contains(ours, name) && !strings.HasPrefix(name, bus.HeaderPrefix) || len(values) != 1 {
+			if (!slices.Contains(ours, name) && !strings.HasPrefix(name, bus.HeaderPrefix)) || len(values) != 1 {
 				t.Errorf("message %d has the header %s: %q", seq, name, values)
 			}
 		}
@@ -314,7 +314,7 @@ func (r *roomsWorld) testHistoryPaging(t *testing.T) {
 		if !slices.Equal(seqs, want) {
 			t.Errorf("%s: %v, want %v", query, seqs, want)
 		}
-		if last := p.Last; strings.Contains(query, "newest") && last != 7 || !strings.Contains(query, "newest") && last != 0 {
+		if last := p.Last; (strings.Contains(query, "newest") && last != 7) || (!strings.Contains(query, "newest") && last != 0) {
 			t.Errorf("%s: last is %d", query, last)
 		}
 	}
@@ -395,7 +395,7 @@ func (r *roomsWorld) testSubscribeFromAnyCursor(t *testing.T) {
 		subscription, err := bob.Subscribe(ctx, c.hear, func(m sdk.Message) {
 			mu.Lock()
 			defer mu.Unlock()
-			if m.Seq < 7 && string(m.Data) != fmt.Sprint(m.Seq-1) || m.Sender != r.Alice.Key() || m.Room != "sdk" || m.Time.IsZero() {
+			if (m.Seq < 7 && string(m.Data) != fmt.Sprint(m.Seq-1)) || m.Sender != r.Alice.Key() || m.Room != "sdk" || m.Time.IsZero() {
 				t.Errorf("heard %+v", m)
 			}
 			got = append(got, m.Seq)

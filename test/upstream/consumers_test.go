@@ -88,7 +88,7 @@ func TestFenceOfConsumers(t *testing.T) {
 		cluster.WaitFor(t, 30*time.Second, "the probe of "+consumer, func() error {
 			invalid := []byte(`{"batch":1,"expires":1,"idle_heartbeat":3600000000000}`)
 			m, err := nc.Request("$JS.API.CONSUMER.MSG.NEXT.S."+consumer, invalid, time.Second)
-			if errors.Is(err, nats.ErrNoResponders) && want == "" || err == nil && m.Header.Get("Status") == want {
+			if (errors.Is(err, nats.ErrNoResponders) && want == "") || (err == nil && m.Header.Get("Status") == want) {
 				return nil
 			}
 			return errors.Join(fmt.Errorf("%+v", m), err)

@@ -88,7 +88,7 @@ func TestVarzShowsForeignListeners(t *testing.T) {
 				t.Fatal(err)
 			}
 			for _, l := range varz.ForeignListeners() {
-				if want := l.Kind == kind || l.Kind == "leafnode" && kind == "remote"; l.Open != want {
+				if want := l.Kind == kind || (l.Kind == "leafnode" && kind == "remote"); l.Open != want {
 					t.Errorf("%s is open: %t, want %t", l.Kind, l.Open, want)
 				}
 			}

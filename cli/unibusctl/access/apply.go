@@ -122,13 +122,13 @@ func Apply(ctx context.Context, con *term.Console, b Cluster, f File, o ApplyOpt
 		if err != nil {
 			return r.reportFailure(err)
 		}
-		if r.Check || !r.Yes || plan.Refusal != nil && try == 1 {
+		if r.Check || !r.Yes || (plan.Refusal != nil && try == 1) {
 			return r.printPlan(plan)
 		}
 		switch err := r.applyPlan(ctx, plan); {
 		case err == nil:
 			return r.reportSuccess(ctx)
-		case bus.CodeOf(err) != bus.Unavailable && bus.CodeOf(err) != bus.Conflict || try == maxApplyAttempts || ctx.Err() != nil:
+		case (bus.CodeOf(err) != bus.Unavailable && bus.CodeOf(err) != bus.Conflict) || try == maxApplyAttempts || ctx.Err() != nil:
 			return r.reportFailure(err)
 		default: // the next plan shows whether the last step was made
 			r.Infof("WARNING: %v; comparing the state with the file again", err)
@@ -514,7 +514,7 @@ func ReadState(ctx context.Context, b Cluster, now time.Time, direct bool, rooms
 	err = admin.RunConcurrently(len(all), admin.MaxConcurrentChanges,
 		func(i int) string { return string(all[i].Room) }, func(i int) (bus.RoomDetail, error) {
 			detail := bus.RoomDetail{RoomInfo: all[i]}
-			if detail.Status != bus.RoomActive || rooms != nil && !named[detail.Room] {
+			if detail.Status != bus.RoomActive || (rooms != nil && !named[detail.Room]) {
 				return detail, nil
 			}
 			members, err := b.Members(ctx, detail.Room, true)
@@ -552,8 +552,8 @@ func withoutPendingKeys(users []bus.UserInfo) []bus.UserInfo {
 	current := map[bus.Handle]bus.UserInfo{}
 	for _, u := range users {
 		other, seen := current[u.Handle]
-		if u.Status != bus.Revoked && (!seen || other.Status != bus.Active &&
-			(u.Status == bus.Active || u.CreatedAt.Before(other.CreatedAt))) {
+		if u.Status != bus.Revoked && (!seen || (other.Status != bus.Active &&
+			(u.Status == bus.Active || u.CreatedAt.Before(other.CreatedAt)))) {
 			current[u.Handle] = u
 		}
 	}
@@ -573,7 +573,7 @@ func (s *State) readLimits(ctx context.Context, b Cluster, f File) error {
 		}
 	}
 	for id, r := range f.Rooms {
-		durable = durable || r.Durable && (!stores[id] || r.Retention != nil)
+		durable = durable || (r.Durable && (!stores[id] || r.Retention != nil))
 		for h := range r.Members {
 			in[h]++
 		}

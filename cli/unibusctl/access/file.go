@@ -225,7 +225,7 @@ func (t *Tests) UnmarshalYAML(n *yaml.Node) error {
 func parseTest(user, sentence string) (Test, error) {
 	t := Test{text: user + ": " + sentence}
 	w := strings.Fields(sentence)
-	if len(w) != 3 && len(w) != 4 || w[0] != "can" && w[0] != "cannot" || w[1] != "publish" && w[1] != "subscribe" {
+	if (len(w) != 3 && len(w) != 4) || (w[0] != "can" && w[0] != "cannot") || (w[1] != "publish" && w[1] != "subscribe") {
 		return t, fmt.Errorf("%.80q is no test: USER: can|cannot publish|subscribe ROOM [TOPIC]", t.text)
 	}
 	t.Allowed, t.Publish = w[0] == "can", w[1] == "publish"
@@ -365,7 +365,7 @@ var blankableSettings = []string{
 // list of names, which may be empty.
 func isScalarSetting(path []string) bool {
 	if len(path) > 1 && path[0] == "sso" { // sso issuer, sso groups NAME ROOM
-		return len(path) == 2 && path[1] != "groups" && path[1] != "previous" || len(path) == 4
+		return (len(path) == 2 && path[1] != "groups" && path[1] != "previous") || len(path) == 4
 	}
 	if len(path) > 1 && path[0] == "accounts" { // accounts NAME users NAME, and all below it
 		return len(path) >= 4
@@ -380,7 +380,7 @@ func isScalarSetting(path []string) bool {
 	case 1:
 		return path[0] == "version"
 	case 3: // users NAME status, rooms NAME description
-		return path[0] == "users" || path[2] != "members" && path[2] != "hooks"
+		return path[0] == "users" || (path[2] != "members" && path[2] != "hooks")
 	case 4: // rooms NAME members NAME, rooms NAME retention max_age
 		return path[2] != "hooks"
 	}

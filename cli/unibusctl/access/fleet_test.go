@@ -317,7 +317,7 @@ func TestMemberAsMapping(t *testing.T) {
 		f, err := Parse(strings.NewReader("rooms: {ops: {members: {bob: " + mapping + "}}}"))
 		got := string(f.Rooms["ops"].Members["bob"])
 		isRefusal := strings.HasPrefix(want, "line 1: ")
-		if isRefusal && (err == nil || !strings.Contains(err.Error(), want)) || !isRefusal && (err != nil || got != want) {
+		if (isRefusal && (err == nil || !strings.Contains(err.Error(), want))) || (!isRefusal && (err != nil || got != want)) {
 			t.Errorf("%s: %q, %v; want %s", mapping, got, err, want)
 		}
 	}

@@ -407,7 +407,7 @@ func (p *planner) checkLockout(people, before int) {
 		return u.Role == bus.Admin && u.ExpiresAt == nil && p.hasAccess(u)
 	})
 	for h, u := range p.users {
-		hasPermanentAdmin = hasPermanentAdmin || p.isAdmin[h] && !p.noAccess[h] && !p.hasExpiry[h]
+		hasPermanentAdmin = hasPermanentAdmin || (p.isAdmin[h] && !p.noAccess[h] && !p.hasExpiry[h])
 		if _, exists := p.existingUsers[h]; exists && p.hasAccess(u) && u.Role == bus.Admin && u.ExpiresAt == nil &&
 			p.isAdmin[h] && !p.noAccess[h] && !p.hasExpiry[h] {
 			existingAdminStays = true

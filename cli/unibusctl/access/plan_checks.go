@@ -44,7 +44,7 @@ func (p *planner) runFileTests() {
 		_, named := p.file.Users[t.User]
 		_, invited := p.invited[t.User]
 		_, exists := p.rooms[t.Room]
-		if _, planned := p.file.Rooms[t.Room]; !exists && !planned || !named && !invited && p.users[t.User].Handle == "" {
+		if _, planned := p.file.Rooms[t.Room]; (!exists && !planned) || (!named && !invited && p.users[t.User].Handle == "") {
 			p.addProblem("%sthe test %q names a user or a room that does not exist%s", p.file.source.atLine(t.line), t.text,
 				cmp.Or(p.suggestRoom(t.Room), p.suggestUser(t.User)))
 			continue

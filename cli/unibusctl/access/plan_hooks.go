@@ -62,7 +62,7 @@ func (p *planner) planHooks(id bus.RoomID, want Room) {
 		switch {
 		case i >= 0:
 			have := p.Hooks[i]
-			if have.Topic != h.Topic || have.Template != h.Template || have.Reads != h.Reads || signedStated && have.Signed != h.Signed {
+			if have.Topic != h.Topic || have.Template != h.Template || have.Reads != h.Reads || (signedStated && have.Signed != h.Signed) {
 				p.addDifference("hook %s of room %s differs in topic, template, signed or reads, which are fixed when a hook is made: %s", name, id, bus.Command("unibusctl hook revoke %s %s", id, name))
 			}
 			if have.ExpectSeconds != int64(h.Expect/time.Second) {
@@ -121,5 +121,5 @@ func hookTTL(end, now time.Time) time.Duration {
 // sameExpiry reports whether two expiry times are both nil or less than a minute apart. The tolerance is needed because a
 // webhook's lifetime is in whole seconds and starts when a node creates the webhook.
 func sameExpiry(a, b *time.Time) bool {
-	return a == nil && b == nil || a != nil && b != nil && a.Sub(*b).Abs() < time.Minute
+	return (a == nil && b == nil) || (a != nil && b != nil && a.Sub(*b).Abs() < time.Minute)
 }

@@ -81,7 +81,7 @@ func (p *planner) inviteContradictsFile(i bus.InviteInfo) bool {
 			return known && p.opts.Prune
 		}
 		m, _ := parseMembership(role) // planRoom reports the error
-		return m.permanentRole() != r.Role || m.namesTopics() && !m.topics.Equal(r.Topics)
+		return m.permanentRole() != r.Role || (m.namesTopics() && !m.topics.Equal(r.Topics))
 	})
 }
 

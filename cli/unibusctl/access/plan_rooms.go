@@ -28,7 +28,7 @@ func (p *planner) planRoom(id bus.RoomID, want Room) {
 	case known && have.Durable && !want.Durable:
 		p.addProblem("room %s is durable, which cannot be undone: write durable: true", id)
 		return
-	case known && (have.Encrypted != want.Encrypted || have.Encrypted && !have.Durable && want.Durable):
+	case known && (have.Encrypted != want.Encrypted || (have.Encrypted && !have.Durable && want.Durable)):
 		p.addProblem("room %s is durable: %t, encrypted: %t, and cannot become what the file says", id, have.Durable, have.Encrypted)
 		return
 	case !want.Durable && want.Retention != nil:
@@ -215,7 +215,7 @@ func (p *planner) planMember(r bus.RoomDetail, h bus.Handle, want membership) {
 		mayLiftLimits := topicsDiffer || !isMember // the list of members may show a former key under another handle
 		grant := bus.MemberGrant{Role: role, ExpiresAt: until, Topics: want.topics, AllTopics: want.allTopics && mayLiftLimits}
 		widens := topicsDiffer && !have.topics.Includes(want.topics)
-		if lost := have.permanentRole().Rank() - role.Rank(); until == nil && !widens && (lost > 0 || lost == 0 && topicsDiffer) {
+		if lost := have.permanentRole().Rank() - role.Rank(); until == nil && !widens && (lost > 0 || (lost == 0 && topicsDiffer)) {
 			stepPhase = phaseRevoke
 		} else if !p.checkHandleOwner(h) {
 			return

@@ -243,8 +243,8 @@ func TestPlanChecksLimits(t *testing.T) {
 			t.Fatal(err)
 		}
 		s.FreeBytes = 100 << 20
-		if _, err := MakePlan(f, s, Options{}); want == "" && err != nil || want != "" &&
-			(err == nil || !strings.Contains(err.Error(), want)) {
+		if _, err := MakePlan(f, s, Options{}); (want == "" && err != nil) || (want != "" &&
+			(err == nil || !strings.Contains(err.Error(), want))) {
 			t.Errorf("%v, want %q", err, want)
 		}
 		s.OtherRoomCounts = map[bus.Handle]int{"carl": 499}

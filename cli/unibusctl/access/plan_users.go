@@ -247,7 +247,7 @@ func (p *planner) planExpiry(h bus.Handle, have bus.UserInfo, want User, end *ti
 		}
 		return false
 	}
-	if end == nil && have.ExpiresAt == nil || end != nil && have.ExpiresAt != nil && end.Equal(*have.ExpiresAt) {
+	if (end == nil && have.ExpiresAt == nil) || (end != nil && have.ExpiresAt != nil && end.Equal(*have.ExpiresAt)) {
 		return true
 	}
 	r, proof, what, who := phaseUsers, "", "never", have.SignPub.NKey()

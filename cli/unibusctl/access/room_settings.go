@@ -106,7 +106,7 @@ func RetentionChanges(from, to bus.Retention) (changes []string, deletes bool) {
 		if was := before[i]; *was.value != *l.value {
 			changes = append(changes, fmt.Sprintf("%s %s instead of %s", l.name, *l.text, *was.text))
 			lower := *l.value != 0 && (*was.value == 0 || *l.value < *was.value)
-			deletes = deletes || lower && strings.HasPrefix(l.name, "max_")
+			deletes = deletes || (lower && strings.HasPrefix(l.name, "max_"))
 		}
 	}
 	return changes, deletes

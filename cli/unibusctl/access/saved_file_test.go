@@ -90,7 +90,7 @@ func TestFileAsPeopleSaveIt(t *testing.T) {
 	} {
 		got := planReport(c.text, s, Options{})
 		isExplained := strings.HasPrefix(got, "nothing was changed: a.yaml") && strings.Contains(got, c.cause)
-		if c.cause == "" && got != want || c.cause != "" && !isExplained {
+		if (c.cause == "" && got != want) || (c.cause != "" && !isExplained) {
 			t.Errorf("%s:\n%s", name, got)
 		}
 	}

@@ -37,7 +37,7 @@ func TestPlanShowsWhomANewProviderAffects(t *testing.T) {
 				s.SSO = bus.SSOSettings{Issuer: account.Issuer, Client: account.Client}
 			}
 			p, err := planOf(file, s, Options{})
-			if err != nil || len(p.Steps) != 1 || want.refused != (p.Refusal != nil) || want.notes == nil && p.Notes != nil {
+			if err != nil || len(p.Steps) != 1 || want.refused != (p.Refusal != nil) || (want.notes == nil && p.Notes != nil) {
 				t.Errorf("%s: %q, notes %q, refusal %v, error %v", file, stepsOf(p), p.Notes, p.Refusal, err)
 			}
 			for _, note := range want.notes {

@@ -38,7 +38,7 @@ func TestCheckIssuer(t *testing.T) {
 		err := r.checkIssuer(t.Context(), bus.SSOSettings{Issuer: x.stored})
 		refusal := new(bus.Error)
 		if errors.As(err, &refusal) != (x.hint != "") || !strings.Contains(refusal.Hint, x.hint) ||
-			!strings.Contains(stderr.String(), x.warning) || x.warning == "" && stderr.Len() > 0 {
+			!strings.Contains(stderr.String(), x.warning) || (x.warning == "" && stderr.Len() > 0) {
 			t.Errorf("%s: %v, hint %q, stderr %q", x.issuer, err, refusal.Hint, stderr.String())
 		}
 	}

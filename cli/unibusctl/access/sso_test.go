@@ -63,7 +63,7 @@ func TestSSOSection(t *testing.T) {
 		head + "  groups: {oncall: {fresh: reader}}\nrooms: {fresh: {members: {ann: owner}}}\n": "make room fresh, owned by ann; let people in by their accounts at https://id.example.org",
 		head + "  groups: {oncall: {later: reader}}\nusers: {ida: {}}\nrooms: {later: {members: {ida: owner}}}\n": "invite ida, member",
 	} {
-		if got, _ := plan(text, Options{}); !strings.Contains(got, want) || want == "" && got != "" {
+		if got, _ := plan(text, Options{}); !strings.Contains(got, want) || (want == "" && got != "") {
 			t.Errorf("%s: %q, not %q", text, got, want)
 		}
 	}

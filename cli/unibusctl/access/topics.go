@@ -122,8 +122,8 @@ func (p *planner) allowsTopic(t Test) bool {
 	case topics == nil:
 		return true
 	case t.Publish:
-		return t.Topic == "" && len(topics.Publish) > 0 || topics.MayPublish(t.Topic)
+		return (t.Topic == "" && len(topics.Publish) > 0) || topics.MayPublish(t.Topic)
 	default:
-		return t.Topic == "" && len(topics.Subscribe) > 0 || topics.MaySubscribe(t.Topic)
+		return (t.Topic == "" && len(topics.Subscribe) > 0) || topics.MaySubscribe(t.Topic)
 	}
 }

@@ -55,7 +55,7 @@ func TestPlanOfTopics(t *testing.T) {
 		if err != nil {
 			got = err.Error()
 		}
-		if !strings.Contains(got, want) || want == "" && got != "" {
+		if !strings.Contains(got, want) || (want == "" && got != "") {
 			t.Errorf("%s: %q, want %q", entry, got, want)
 		}
 	}

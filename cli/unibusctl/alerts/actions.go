@@ -179,7 +179,7 @@ func AckMessage(which, who string) client.OutgoingMessage {
 
 // IsAction reports whether m's topic and headers mark it as an Action on alerts, such as an acknowledgement.
 func IsAction(m client.Message) bool {
-	return IsAck(m.Topic) || strings.HasPrefix(m.Topic, topicAlert+".") && m.Header.Get(verbHeader) != ""
+	return IsAck(m.Topic) || (strings.HasPrefix(m.Topic, topicAlert+".") && m.Header.Get(verbHeader) != "")
 }
 
 // applyAction applies the Action in m, for which IsAction must be true. A malformed message changes nothing, so its alerts

@@ -119,7 +119,7 @@ func (a Alert) IsSingleEvent() bool { return a.id == "" }
 // Alertmanager never reports the end of a silenced alert, so a later start time is the only sign.
 func (a *Alert) isRestartedBy(report hook.Alert) bool {
 	// Whole seconds, because the text of messages from before level 8 has no more.
-	return report.Restarts || !a.Since.IsZero() && report.Since.Unix() > a.Since.Unix()
+	return report.Restarts || (!a.Since.IsZero() && report.Since.Unix() > a.Since.Unix())
 }
 
 // isNewerThan reports whether a began after the outage that report resolves. Such a stale report can come from the slower of

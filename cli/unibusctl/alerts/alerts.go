@@ -103,7 +103,7 @@ func (s *State) Apply(m client.Message, from bus.MemberInfo) []Event {
 // webhook's secret can choose its topics.
 func (s *State) applyControl(m client.Message, from bus.MemberInfo) (events []Event, isControl bool) {
 	topic, fromPager := strings.Split(m.Topic, "."), m.Sender == s.Pager
-	if from.Kind().IsHook() || from.Handle == "" && !fromPager {
+	if from.Kind().IsHook() || (from.Handle == "" && !fromPager) {
 		return nil, false
 	}
 	switch {

@@ -57,7 +57,7 @@ func Find(open []Alert, word string) ([]Alert, error) {
 
 // IsReportedBy reports whether the message with this sequence number is the alert's first or latest report.
 func (a Alert) IsReportedBy(seq uint64) bool {
-	return a.Seq == seq || a.reminder != nil && a.reminder.seq == seq
+	return a.Seq == seq || (a.reminder != nil && a.reminder.seq == seq)
 }
 
 // After returns a copy of the alert with act applied on behalf of user act.By. If act resolves the alert, the copy is

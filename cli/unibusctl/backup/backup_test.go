@@ -458,7 +458,7 @@ func TestBackupReservesDiskSpace(t *testing.T) {
 				nil
 		}, written: x.written}
 		_, err := w.Write([]byte("more"))
-		if why := new(bus.Error); errors.As(err, &why) != x.full || x.full && !strings.Contains(why.Hint, "--keep") {
+		if why := new(bus.Error); errors.As(err, &why) != x.full || (x.full && !strings.Contains(why.Hint, "--keep")) {
 			t.Errorf("%d of %d bytes are free after %d: %v", x.free, x.size, x.written, err)
 		}
 	}

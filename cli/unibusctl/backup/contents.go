@@ -117,8 +117,8 @@ func (v *roomValidator) endPart(e stream.Extent) error {
 	case v.files != nil:
 		v.contentsFor(v.files.Room).setFiles(v.files.Files)
 	case v.room != nil:
-		if e.Messages > 0 && (v.room.FirstSeq != e.FirstSeq || v.lastSeq > e.LastSeq) || e.Messages == 0 &&
-			e.LastSeq > 0 && e.FirstSeq != e.LastSeq+1 {
+		if (e.Messages > 0 && (v.room.FirstSeq != e.FirstSeq || v.lastSeq > e.LastSeq)) || (e.Messages == 0 &&
+			e.LastSeq > 0 && e.FirstSeq != e.LastSeq+1) {
 			return fmt.Errorf("the messages of room %s are not those from %d to %d", v.room.Room, e.FirstSeq, e.LastSeq)
 		}
 		v.room.Extent = e

@@ -54,7 +54,7 @@ func (c savedConsumer) validate() error {
 		return err
 	}
 	owner, name := c.owner()
-	if _, err := bus.ParseUserKey(owner); name == "" || err != nil && owner != string(c.Room) {
+	if _, err := bus.ParseUserKey(owner); name == "" || (err != nil && owner != string(c.Room)) {
 		return fmt.Errorf("%.80q is no consumer of room %s", c.Config.Durable, c.Room)
 	}
 	return nil
@@ -222,7 +222,7 @@ func retryDuringElection(ctx context.Context, request func(context.Context) erro
 		err := request(attempt)
 		cancel()
 		var refusal *jetstream.APIError
-		if err == nil || errors.As(err, &refusal) && refusal.Code != http.StatusServiceUnavailable || stream.Pause(ctx, time.Second/4) != nil {
+		if err == nil || (errors.As(err, &refusal) && refusal.Code != http.StatusServiceUnavailable) || stream.Pause(ctx, time.Second/4) != nil {
 			return err
 		}
 	}

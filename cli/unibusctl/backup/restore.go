@@ -44,7 +44,7 @@ func Read(path string, f *File, keys []age.Identity) (*Restorable, error) {
 // archived rooms. If a newer state backup is overlaid, any durable room may need a stream, because the full backup lacks the
 // newest rooms.
 func (r *Restorable) HasRoomData() bool {
-	return len(r.rooms)+len(r.cursors.consumers) > 0 || len(r.archivedRooms()) > 0 || r.state != nil && len(r.durableRooms()) > 0
+	return len(r.rooms)+len(r.cursors.consumers) > 0 || len(r.archivedRooms()) > 0 || (r.state != nil && len(r.durableRooms()) > 0)
 }
 
 // durableRooms returns the rooms that have a stream.

@@ -107,7 +107,7 @@ func (r *cursorRestorer) restoreOne(kind string, id bus.RoomID, restore func() (
 	})
 	if i < 0 {
 		i = len(r.results)
-		isVerified := action == ActionSame || action == ActionWrite && !r.dryRun
+		isVerified := action == ActionSame || (action == ActionWrite && !r.dryRun)
 		r.results = append(r.results, &RoomReport{Room: id, Kind: kind, Action: action, Reason: why, Verified: isVerified})
 	}
 	r.results[i].Count++

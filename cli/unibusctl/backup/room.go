@@ -68,7 +68,7 @@ func (r *Restorable) RestoreRoom(
 	if err != nil {
 		return out, err
 	}
-	if o.DryRun || !writes && !room.Purged {
+	if o.DryRun || (!writes && !room.Purged) {
 		return out, cursors.restore(ctx, &out)
 	}
 	detail := fmt.Sprintf("backup of %s sha256 %s", r.CreatedAt.UTC().Format(time.RFC3339), r.Digest)

@@ -278,7 +278,7 @@ func (f FileCursor) Load(context.Context) (c rescue.StateCursor, err error) {
 	if err := cmp.Or(err, readErr); err != nil {
 		return c, bus.E(bus.Invalid, "read the cursor: %w", err)
 	}
-	if len(data) > 0 && (json.Unmarshal(data, &c) != nil || c.V != 1 || c.Digest == "" && c.PendingSince.IsZero() && !c.Disabled) {
+	if len(data) > 0 && (json.Unmarshal(data, &c) != nil || c.V != 1 || (c.Digest == "" && c.PendingSince.IsZero() && !c.Disabled)) {
 		return c, bus.E(bus.Invalid, "%s is not a cursor of state backups, and is not overwritten", f).WithHint("another --state")
 	}
 	c.StoredAt = info.ModTime()

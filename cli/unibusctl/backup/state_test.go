@@ -167,7 +167,7 @@ func TestUploadCountsOnlyIfTheCommandStoredEverything(t *testing.T) {
 			`dd bs=10 count=1 of=/dev/null`:       "unread",
 		} {
 			err := Command{Line: line, Environ: append(os.Environ(), "DIR="+dir), Timeout: time.Minute}.Upload(t.Context(), "a.state", file)
-			if (err == nil) != (want == "") || err != nil && (!strings.Contains(err.Error(), want) || bus.CodeOf(err) != bus.Unavailable) {
+			if (err == nil) != (want == "") || (err != nil && (!strings.Contains(err.Error(), want) || bus.CodeOf(err) != bus.Unavailable)) {
 				t.Errorf("%s with %d bytes: %v, want %q", line, size, err, want)
 			}
 		}

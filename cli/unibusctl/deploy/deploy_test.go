@@ -78,7 +78,7 @@ func TestDeployFit(t *testing.T) {
 			}})
 		}
 		tt.plant(d.hosts[2])
-		if err := d.preflight(); (err == nil) != (tt.want == "") || err != nil && !strings.Contains(err.Error(), tt.want) {
+		if err := d.preflight(); (err == nil) != (tt.want == "") || (err != nil && !strings.Contains(err.Error(), tt.want)) {
 			t.Errorf("%v, want %q", err, tt.want)
 		}
 	}

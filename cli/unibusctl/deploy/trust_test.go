@@ -68,8 +68,8 @@ sed -e "s|^base=.*|base=$NODE|" -e "s|/etc/unibus|$NODE/etc|g" | sh -s | sed "s|
 		}
 		err = d.checkSecretsAndCAs(t.Context(), c)
 		e := new(bus.Error)
-		if (err == nil) != (want == "") || err != nil && (!errors.As(err, &e) || !strings.Contains(err.Error(), want) ||
-			!strings.Contains(e.Hint, hint)) {
+		if (err == nil) != (want == "") || (err != nil && (!errors.As(err, &e) || !strings.Contains(err.Error(), want) ||
+			!strings.Contains(e.Hint, hint))) {
 			t.Errorf("%s: %v, with the hint %q", what, err, e.Hint)
 		}
 	}

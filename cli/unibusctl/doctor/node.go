@@ -304,7 +304,7 @@ func (v *checker) checkLoopback(ctx context.Context, p *targetNode) {
 	local := false
 	for _, address := range p.inventoryEntry.Addresses() {
 		ip := net.ParseIP(address)
-		local = local || ip != nil && (ip.IsLoopback() || slices.Contains(own, ip.String()))
+		local = local || (ip != nil && (ip.IsLoopback() || slices.Contains(own, ip.String())))
 		if ip == nil || !ip.IsLoopback() {
 			addresses = append(addresses, address)
 		}

@@ -143,7 +143,7 @@ func (f *Forwarder) attemptDelivery(ctx context.Context, m client.Message, sende
 	text, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
 	short, recentlyTruncated := truncate(m, text), time.Since(f.lastTruncated) < truncateWindow
 	err := f.runCommand(ctx, m, sender, text)
-	if err == nil || ctx.Err() != nil || short == nil || !recentlyTruncated && !refused {
+	if err == nil || ctx.Err() != nil || short == nil || (!recentlyTruncated && !refused) {
 		return err
 	}
 	if f.runCommand(ctx, m, sender, short, "UNIBUS_CUT=1") != nil {

@@ -87,7 +87,7 @@ func (l *Lease) Run(
 		if !leaseLost {
 			l.release(context.WithoutCancel(ctx))
 		}
-		if ctx.Err() != nil || !leaseLost && bus.CodeOf(err) != bus.Unavailable {
+		if ctx.Err() != nil || (!leaseLost && bus.CodeOf(err) != bus.Unavailable) {
 			return err
 		}
 		if !leaseLost { // a node may have died together with the previous worker

@@ -80,7 +80,7 @@ func TestGuidesFitANarrowWindow(t *testing.T) {
 				strings.Contains(string(runes[:59]), " ") {
 				t.Errorf("%s: %s", p.Name, line)
 			}
-			if strings.Contains(line, "](") && !strings.HasPrefix(line, "    func ") || strings.HasPrefix(line, "|") {
+			if (strings.Contains(line, "](") && !strings.HasPrefix(line, "    func ")) || strings.HasPrefix(line, "|") {
 				t.Errorf("%s still has marks: %s", p.Name, line)
 			}
 		}

@@ -89,7 +89,7 @@ func Run(ctx context.Context, con *term.Console, live *admin.Live, docs *Documen
 	p.plan()
 	r := &Report{Source: docs.name, Items: p.items, NotInSource: p.notInSource}
 	noAdmin := len(p.state.Users()) == 0 && len(p.state.UnreadableRecords()) == 0
-	r.DryRun = !o.Write || noAdmin || r.countConflicts() > 0 && !o.Partial
+	r.DryRun = !o.Write || noAdmin || (r.countConflicts() > 0 && !o.Partial)
 	var failed error
 	if !r.DryRun {
 		failed = r.write(ctx, con, live, o.Timeout)

@@ -42,7 +42,7 @@ func memberLine(id string, letter byte, role, more string) string {
 
 func mergeJSON(of, more string) string {
 	fields := map[string]any{}
-	if json.Unmarshal([]byte(of), &fields) != nil || more != "" && json.Unmarshal([]byte("{"+more+"}"), &fields) != nil {
+	if json.Unmarshal([]byte(of), &fields) != nil || (more != "" && json.Unmarshal([]byte("{"+more+"}"), &fields) != nil) {
 		panic(of + more)
 	}
 	out, _ := json.Marshal(fields)
@@ -424,7 +424,7 @@ func TestParseCounts(t *testing.T) {
 		"": "", "users": "", "users=": "", "users=-1": "", "users=1,users=1": "", "people=3": "", "users=1,": "", "41": "",
 	} {
 		got, err := ParseCounts(in)
-		if (err != nil) != (want == "") || err == nil && got.String() != want {
+		if (err != nil) != (want == "") || (err == nil && got.String() != want) {
 			t.Errorf("%q: %v, %v", in, got, err)
 		}
 	}

@@ -216,8 +216,8 @@ func (p *planner) planExistingUser(u userDocument, current bus.User) Item {
 		return newItem(KeptExisting, "%s here, %s there", current.Status, u.Status)
 	case current.Role == bus.Admin && u.Role != bus.Admin:
 		return newItem(KeptExisting, "an admin here")
-	case (current.ExpiresAt == nil) != (u.ExpiresAt == nil) || current.ExpiresAt != nil &&
-		current.ExpiresAt.Sub(*u.ExpiresAt).Abs() >= time.Second:
+	case (current.ExpiresAt == nil) != (u.ExpiresAt == nil) || (current.ExpiresAt != nil &&
+		current.ExpiresAt.Sub(*u.ExpiresAt).Abs() >= time.Second):
 		return newItem(KeptExisting, "expires here %s, there %s", formatExpiry(current.ExpiresAt), formatExpiry(u.ExpiresAt))
 	}
 	return newItem(Unchanged, "%s, %s", current.Role, current.Status)
@@ -264,7 +264,7 @@ func planExistingRoom(r roomDocument, current bus.Room) Item {
 		return newItem(KeptExisting, "archived here, which is final")
 	case r.Archived:
 		return newItem(Conflict, "archived there, active here: unibusctl room archive %s", r.ID)
-	case current.Encrypted != r.Encrypted || current.Durable && !r.Durable && current.DurableSince == nil:
+	case current.Encrypted != r.Encrypted || (current.Durable && !r.Durable && current.DurableSince == nil):
 		return newItem(Conflict, "durable %v and encrypted %v here, durable %v and encrypted %v there, which cannot be changed",
 			current.Durable, current.Encrypted, r.Durable, r.Encrypted)
 	case r.Durable && !current.Durable:

@@ -381,7 +381,7 @@ func (j *Session) renameAndSelectProfile(handle string) error {
 		j.Profile = p
 	}
 	own = own && strings.HasPrefix(j.Profile.Identity, j.Profile.Dir)
-	if filepath.Dir(j.Profile.Dir) != client.ProfilesDir(j.Getenv) || client.SelectedProfile(j.Getenv) != "" && !own {
+	if filepath.Dir(j.Profile.Dir) != client.ProfilesDir(j.Getenv) || (client.SelectedProfile(j.Getenv) != "" && !own) {
 		return nil
 	}
 	return client.SelectProfile(j.Getenv, j.Profile.Name)

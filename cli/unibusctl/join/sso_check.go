@@ -104,7 +104,7 @@ func (j *Session) inspectOnAllNodes(
 				"%s was not tested: %v", node.URL, nodeErr)
 			continue
 		}
-		if bestNode.API == nil || best.Rejected != "" && seen.Rejected == "" {
+		if bestNode.API == nil || (best.Rejected != "" && seen.Rejected == "") {
 			best, bestNode = seen, node
 		}
 		if seen.Rejected != "" {

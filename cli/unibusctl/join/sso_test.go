@@ -57,7 +57,7 @@ func TestUserinfoWithoutHashIsAWarning(t *testing.T) {
 	for claims, want := range map[string]int{`{}`: 1, `{"at_hash":"x"}`: 0} {
 		var r SSOReport
 		r.diagnose(settings, inspection{Claims: claims, Userinfo: `{}`, Handle: "ann", HasGroups: true, Groups: []string{"oncall"}}, inspection{})
-		if len(r.Findings) != want || want == 1 && r.Findings[0].Severity != term.Warning {
+		if len(r.Findings) != want || (want == 1 && r.Findings[0].Severity != term.Warning) {
 			t.Errorf("%s: %+v", claims, r.Findings)
 		}
 	}

@@ -61,7 +61,7 @@ func (j *Journal) loadCursor() error {
 	}
 	text, err = io.ReadAll(io.LimitReader(sums, 128))
 	match := fingerprintLinePattern.FindSubmatch(text)
-	if err != nil || len(text) > 0 && match == nil {
+	if err != nil || (len(text) > 0 && match == nil) {
 		return errors.Join(err, sums.Close())
 	}
 	j.fingerprintFile = sums
@@ -98,7 +98,7 @@ func (j *Journal) resume(warn func(format string, args ...any)) error {
 	}
 	if end.seq == 0 {
 		end = newestRotatedTail(j.path)
-		if end.seq < j.lastSeq || end.seq == j.lastSeq && j.lastFingerprint != "" && end.fingerprint != j.lastFingerprint {
+		if end.seq < j.lastSeq || (end.seq == j.lastSeq && j.lastFingerprint != "" && end.fingerprint != j.lastFingerprint) {
 			return j.reopen()
 		}
 		// The rotated file is not behind the cursor, so the last run was writing to it when it was killed.
@@ -180,7 +180,7 @@ func readTail(name string) (fileTail, error) {
 // rewrite. Any other trailing data was written by someone else and must be kept. cursor is the last sequence known to
 // be written.
 func (f fileTail) hasTornWrite(cursor uint64) bool {
-	if len(f.trailing) == 0 || f.seq == 0 && f.completeSize > 0 {
+	if len(f.trailing) == 0 || (f.seq == 0 && f.completeSize > 0) {
 		return false
 	}
 	rest := bytes.TrimRight(f.trailing, "\x00") // a power failure can leave zeros
@@ -200,7 +200,7 @@ func (f fileTail) hasTornWrite(cursor uint64) bool {
 		if f.seq == 0 {
 			isNew = first > cursor && (cursor > 0 || !bytes.HasSuffix(rest, []byte("\n")))
 		}
-		if !isNew && !restarted || !bytes.HasPrefix(line, fmt.Appendf(nil, `%s%d,"index":%d,`, opening, first, index)) {
+		if (!isNew && !restarted) || !bytes.HasPrefix(line, fmt.Appendf(nil, `%s%d,"index":%d,`, opening, first, index)) {
 			return false
 		}
 		index++

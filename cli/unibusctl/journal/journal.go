@@ -195,7 +195,7 @@ func (j *Journal) Follow(ctx context.Context, c *term.Console, fetch Source, onc
 		switch {
 		case ctx.Err() != nil:
 			return ctx.Err()
-		case err != nil && (once || bus.CodeOf(err) != bus.Unavailable && bus.CodeOf(err) != bus.Conflict):
+		case err != nil && (once || (bus.CodeOf(err) != bus.Unavailable && bus.CodeOf(err) != bus.Conflict)):
 			return err
 		case err != nil:
 			if err.Error() != lastWarning {
@@ -229,7 +229,7 @@ func (j *Journal) exportBatch(ctx context.Context, c *term.Console, fetch Source
 	ctx, cancel := context.WithTimeout(ctx, 2*requestTimeout)
 	defer cancel()
 	batch, err := fetch(ctx, j.lastSeq)
-	if err != nil || batch.Last >= j.lastSeq && len(batch.Blocks) == 0 {
+	if err != nil || (batch.Last >= j.lastSeq && len(batch.Blocks) == 0) {
 		return false, err
 	}
 	if j.lastSeq > 0 {

@@ -207,7 +207,7 @@ func (l *linter) checkCertificateNames() {
 				host = h
 			}
 			ip := net.ParseIP(host)
-			if v == nil || host == "" || v.kind == confNumber || ip != nil && ip.IsUnspecified() {
+			if v == nil || host == "" || v.kind == confNumber || (ip != nil && ip.IsUnspecified()) {
 				continue
 			}
 			if !slices.Contains(pki.Names(cert), pki.CanonicalName(host)) {

@@ -421,7 +421,7 @@ func TestWarnsOfDisruptiveReloads(t *testing.T) {
 			switch {
 			case c.wantText == "" && got != "":
 				t.Errorf("findings about a harmless change:\n%s", got)
-			case !strings.Contains(got, c.wantText) || c.wantText != "" && lint.findings.Worst() != term.Warning:
+			case !strings.Contains(got, c.wantText) || (c.wantText != "" && lint.findings.Worst() != term.Warning):
 				t.Errorf("nothing warns %q:\n%s", c.wantText, got)
 			}
 		})

@@ -121,7 +121,7 @@ func (l *linter) checkSettings() {
 
 func isOff(v *confValue) bool {
 	n, isNumber := v.number()
-	return v.kind == confBool && !v.isTrue() || isNumber && n == 0
+	return (v.kind == confBool && !v.isTrue()) || (isNumber && n == 0)
 }
 
 var aliasSuffixPattern = regexp.MustCompile(`\|[^.]*`)
@@ -277,7 +277,7 @@ func (l *linter) checkStaticUser(u staticUser) {
 // isBreakGlass reports whether u is an operator's emergency user, which may do everything in its account. These are the user
 // sys in account SYS and the user ops in account CTRL. ops is the only CTRL user whose seed is not on the nodes.
 func (u staticUser) isBreakGlass() bool {
-	return u.account == "SYS" || u.account == "CTRL" && (u.name == "" || u.name == "ops")
+	return u.account == "SYS" || (u.account == "CTRL" && (u.name == "" || u.name == "ops"))
 }
 
 // isRestrictive reports whether a publish or subscribe permission forbids any subject. A missing or empty rule allows

@@ -90,7 +90,7 @@ func (c *Cluster) saveProfile() error {
 		p, err = client.Profile{Name: profileName, Dir: c.Dir, CA: c.caFile(), Identity: c.adminSeedFile(), OpsSeed: c.seedFile("ops")}, nil
 	}
 	reach := nodes.Reach{}.ForInventory(c.inventory)
-	if err != nil || p.FixedAddresses || slices.Equal(p.APIURLs, reach.API) && slices.Equal(p.NATSURLs, reach.NATS) {
+	if err != nil || p.FixedAddresses || (slices.Equal(p.APIURLs, reach.API) && slices.Equal(p.NATSURLs, reach.NATS)) {
 		return err
 	}
 	p.APIURLs, p.NATSURLs, p.Nodes = reach.API, reach.NATS, nil

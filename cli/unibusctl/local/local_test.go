@@ -144,7 +144,7 @@ func TestGrowRefusesAnUnfitInventory(t *testing.T) {
 			must(t, os.Mkdir(filepath.Join(dir, tt.file), 0o700))
 		}
 		_, err := c.planGrowth(GrowOptions{Inventory: inventory})
-		if (err == nil) != (tt.want == "") || err != nil && !strings.Contains(err.Error(), tt.want) {
+		if (err == nil) != (tt.want == "") || (err != nil && !strings.Contains(err.Error(), tt.want)) {
 			t.Errorf("%+v: %v", tt, err)
 		}
 	}

@@ -337,7 +337,7 @@ func (c *checker) awaitDelivery(ctx context.Context) {
 		pending := false
 		for _, e := range c.subscribers {
 			e.mu.Lock()
-			pending = pending || e.result.Reached && e.result.Received < stored
+			pending = pending || (e.result.Reached && e.result.Received < stored)
 			e.mu.Unlock()
 		}
 		if !pending {

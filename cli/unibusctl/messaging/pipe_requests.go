@@ -86,7 +86,7 @@ func (r *recent[K, V]) get(k K) (v V, ok bool) {
 // subscribeRequests subscribes to the live requests of room g, if the pipe has a responder topic. If no rooms were named
 // explicitly, it skips rooms in which the user cannot receive requests.
 func (p *pipe) subscribeRequests(ctx context.Context, g bus.RoomGrant) error {
-	if p.responder.Topic == "" || p.requestSubs[g.Room] != nil || p.requestedRooms == nil && (g.Encrypted || !g.Role.MayPublish()) {
+	if p.responder.Topic == "" || p.requestSubs[g.Room] != nil || (p.requestedRooms == nil && (g.Encrypted || !g.Role.MayPublish())) {
 		return nil
 	}
 	subscribeCtx, cancel := p.WithTimeout(ctx, term.ReadTimeout)

@@ -24,14 +24,14 @@ func FuzzPipeLine(f *testing.F) {
 		`{"room":"ops","topic":"t","responses":1,"id":"a"}`:     "has no id",
 	} {
 		_, err := parsePipeLine(line, new(client.OutgoingMessage))
-		if (err == nil) != (problem == "") || err != nil && !strings.Contains(err.Error(), problem) {
+		if (err == nil) != (problem == "") || (err != nil && !strings.Contains(err.Error(), problem)) {
 			f.Errorf("%s: got %v, want %q", line, err, problem)
 		}
 		f.Add(line)
 	}
 	f.Fuzz(func(t *testing.T, line string) {
 		in, err := parsePipeLine(line, new(client.OutgoingMessage))
-		if err != nil && bus.CodeOf(err) != bus.Invalid || err == nil && in.Responses != nil && in.ReplyTo != 0 {
+		if (err != nil && bus.CodeOf(err) != bus.Invalid) || (err == nil && in.Responses != nil && in.ReplyTo != 0) {
 			t.Errorf("%q: %+v, %v", line, in, err)
 		}
 	})

@@ -98,7 +98,7 @@ func TestParseOutgoing(t *testing.T) {
 	} {
 		var o client.OutgoingMessage
 		room, err := parseOutgoing(line, &o)
-		if got := fmt.Sprintf("%s %s %s", room, o.Topic, o.Data); err == nil && got != want || (err != nil) != (want == "") {
+		if got := fmt.Sprintf("%s %s %s", room, o.Topic, o.Data); (err == nil && got != want) || (err != nil) != (want == "") {
 			t.Errorf("%s: %q, %v", line, got, err)
 		}
 		if want == "" && bus.CodeOf(err) != bus.Invalid {

@@ -179,7 +179,7 @@ type Filter struct {
 
 // Matches reports whether a message passes the filter.
 func (f Filter) Matches(m client.Message, sender bus.MemberInfo) bool {
-	if !client.TopicMatches(f.Topic, m.Topic) || m.Time.Before(f.Since) || !f.Until.IsZero() && !m.Time.Before(f.Until) {
+	if !client.TopicMatches(f.Topic, m.Topic) || m.Time.Before(f.Since) || (!f.Until.IsZero() && !m.Time.Before(f.Until)) {
 		return false
 	}
 	if f.Sender != "" && !strings.EqualFold(f.Sender, string(sender.Handle)) && !strings.EqualFold(f.Sender, string(sender.Hook)) {

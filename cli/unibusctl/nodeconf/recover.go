@@ -77,7 +77,7 @@ func (n NodeSecrets) Unknown(dir string) ([]string, error) {
 			if err != nil && !errors.Is(err, fs.ErrNotExist) {
 				return nil, err
 			}
-			knows = knows || err == nil && equalTrimmed(data, nodeValue)
+			knows = knows || (err == nil && equalTrimmed(data, nodeValue))
 		}
 		if s.Name == GatewayKey && lacksGatewayKey(dir) {
 			derived, err := deriveGatewaySeed(dir)

@@ -148,7 +148,7 @@ func TestHealthNamesTheCertificate(t *testing.T) {
 		"its certificate expires on 2027-01-30": {Node: "n3", Until: in(29)},
 		"no lease":                              {Node: "n3", Until: in(29), Error: "no lease"},
 	} {
-		if got := h.Problem(now); !strings.HasPrefix(got, want) || want == "" && got != "" {
+		if got := h.Problem(now); !strings.HasPrefix(got, want) || (want == "" && got != "") {
 			t.Errorf("%q, want %q", got, want)
 		}
 	}

@@ -191,7 +191,7 @@ func IsName(s string) bool { return namePattern.MatchString(s) }
 // machine only.
 func IsLoopback(host string) bool {
 	ip, err := netip.ParseAddr(host)
-	return host == "localhost" || err == nil && ip.IsLoopback()
+	return host == "localhost" || (err == nil && ip.IsLoopback())
 }
 
 // IsPlaceholder reports whether s looks like a value of an example file that the
@@ -441,7 +441,7 @@ func (n *Node) setField(key, value string) error {
 			}
 		}
 	case key == "ssh":
-		if at := strings.LastIndexByte(value, '@'); !sshPattern.MatchString(value) || at >= 0 && IsPlaceholder(value[at+1:]) {
+		if at := strings.LastIndexByte(value, '@'); !sshPattern.MatchString(value) || (at >= 0 && IsPlaceholder(value[at+1:])) {
 			return fmt.Errorf("ssh=%s is not [USER@]HOST", value)
 		}
 	default:

@@ -76,7 +76,7 @@ func ParseURL(s string) (*url.URL, error) {
 		return nil, bus.E(bus.Invalid, "the password in the address of the ntfy server has a character such as / ? # or %%: "+
 			"set NTFY_USER and NTFY_PASSWORD in the file of --env-file instead")
 	}
-	if err != nil || u.Scheme != "https" && u.Scheme != "http" || u.Host == "" || u.RawQuery+u.Fragment != "" {
+	if err != nil || (u.Scheme != "https" && u.Scheme != "http") || u.Host == "" || u.RawQuery+u.Fragment != "" {
 		return nil, bus.E(bus.Invalid, "the address of an ntfy server looks like https://ntfy.example.org")
 	}
 	u.Path = strings.TrimRight(u.Path, "/")

@@ -104,7 +104,7 @@ func cutValue(s string) (value, rest string, isClosed bool) {
 				continue
 			}
 		}
-		if out = append(out, s[i]); isEscaped || s[i] != ' ' && s[i] != '\t' && s[i] != '\r' {
+		if out = append(out, s[i]); isEscaped || (s[i] != ' ' && s[i] != '\t' && s[i] != '\r') {
 			end = len(out)
 		}
 	}

@@ -315,7 +315,7 @@ func (p *pager) pingMonitor(ctx context.Context) {
 	var pingedAt time.Time
 	var failure string
 	for sleep(ctx, time.Second) {
-		isChecked := p.opts.Ntfy == nil || p.hasChecked.Load() && p.hasListened.Load()
+		isChecked := p.opts.Ntfy == nil || (p.hasChecked.Load() && p.hasListened.Load())
 		if time.Since(pingedAt) < pingInterval || !isChecked || !p.status.isWorking() {
 			continue
 		}
@@ -353,7 +353,7 @@ func ping(ctx context.Context, u *url.URL) error {
 // ParsePingURL parses the URL of an outside monitor.
 func ParsePingURL(s string) (*url.URL, error) {
 	u, err := url.Parse(s)
-	if err != nil || u.Scheme != "https" && u.Scheme != "http" || u.Host == "" {
+	if err != nil || (u.Scheme != "https" && u.Scheme != "http") || u.Host == "" {
 		return nil, bus.E(bus.Invalid, "the address of a monitor looks like https://monitor.example.org/ping/ID")
 	}
 	return u, nil

@@ -54,7 +54,7 @@ const (
 
 // memberAt returns m as it will be at the given time, after any expiry of the membership or of the user has taken effect.
 func memberAt(m bus.MemberInfo, now time.Time) bus.MemberInfo {
-	m.Expired = m.Expired || m.UserExpiresAt != nil && !now.Before(*m.UserExpiresAt)
+	m.Expired = m.Expired || (m.UserExpiresAt != nil && !now.Before(*m.UserExpiresAt))
 	if m.ExpiresAt != nil && !now.Before(*m.ExpiresAt) {
 		if m.Role = m.Afterwards; m.Afterwards == "" {
 			m.Status = bus.Removed

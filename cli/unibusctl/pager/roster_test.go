@@ -101,7 +101,7 @@ func TestLapseIsAnnounced(t *testing.T) {
 		for _, n := range r.notesAt(testStart.Add(hours * time.Hour)) {
 			got += fmt.Sprint(n.to, " ", n.text)
 		}
-		if !strings.HasPrefix(got, want) || want == "" && got != "" {
+		if !strings.HasPrefix(got, want) || (want == "" && got != "") {
 			t.Errorf("after %d hours: %s", hours, got)
 		}
 	}

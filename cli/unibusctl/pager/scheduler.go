@@ -231,7 +231,7 @@ func demandOf(due []*tracked) (d demand) {
 		}
 	}
 	// After a button has acknowledged all that a page showed, the rest is new to everybody.
-	d.hasNew, d.isUrgent = d.hasNew || !isAnyShown, d.hasNew && worstNew > worstPaged || !isAnyShown
+	d.hasNew, d.isUrgent = d.hasNew || !isAnyShown, (d.hasNew && worstNew > worstPaged) || !isAnyShown
 	return d
 }
 
@@ -490,7 +490,7 @@ func (s *scheduler) applyRecord(m client.Message, topic []string) {
 	s.sync()
 	for _, l := range []*lane{s.lanes[kindPage], s.lanes[kindRequest]} {
 		due := filter(s.due(l, m.Time), func(t *tracked) bool { return t.Seq <= last })
-		if len(due) == 0 || !isEarlierRelease && !strings.HasPrefix(id, notificationPrefix(s.opts.Room, l.kind)) {
+		if len(due) == 0 || (!isEarlierRelease && !strings.HasPrefix(id, notificationPrefix(s.opts.Room, l.kind))) {
 			continue
 		}
 		markPaged(due, due)
@@ -498,7 +498,7 @@ func (s *scheduler) applyRecord(m client.Message, topic []string) {
 		byCommand := strings.Split(m.Header.Get(execHeader), ",")
 		for h := range strings.SplitSeq(m.Header.Get(alerts.PagedHeader), ",") {
 			via := s.channels.routeAt(1)
-			via.exec = via.exec || s.channels.command.Command != "" && slices.Contains(byCommand, h)
+			via.exec = via.exec || (s.channels.command.Command != "" && slices.Contains(byCommand, h))
 			l.notePage(bus.Handle(h), id, via, due)
 		}
 	}

@@ -204,7 +204,7 @@ func TestSeverityDecidesWhatRings(t *testing.T) {
 		s := newSimulation(t, withOnCall(), func(o *Options) { o.MinSeverity = c.threshold })
 		s.post(firing("A", c.severity, 1))
 		s.pass(20 * time.Minute)
-		if n := s.last("ann"); !strings.Contains(n.Message, "A") || n.sounds != c.rings || !c.rings && len(s.received) != 1 {
+		if n := s.last("ann"); !strings.Contains(n.Message, "A") || n.sounds != c.rings || (!c.rings && len(s.received) != 1) {
 			t.Errorf("%+v: %+v", c, s.received)
 		}
 	}

@@ -46,7 +46,7 @@ func (s *status) set(c check, problem error) {
 	switch {
 	case problem == nil && was != nil:
 		s.Infof("solved: %v", was)
-	case problem != nil && (was == nil || was.Error() != problem.Error() && (c == checkRecipients || time.Since(s.loggedAt[c]) > time.Minute)):
+	case problem != nil && (was == nil || (was.Error() != problem.Error() && (c == checkRecipients || time.Since(s.loggedAt[c]) > time.Minute))):
 		s.loggedAt[c] = time.Now()
 		s.WarnAlways("%v", problem)
 	}

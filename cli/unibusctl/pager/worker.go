@@ -124,7 +124,7 @@ func (w *worker) run(ctx context.Context, next uint64, at time.Time) error {
 		if wait = w.scheduler.run(ctx); !w.retryPressesAt.IsZero() {
 			wait = min(wait, time.Until(w.retryPressesAt))
 		}
-		if len(w.scheduler.open) > 0 || wait > 0 && !w.scheduler.hasUpdates { // a standby must replay what phones do not know yet
+		if len(w.scheduler.open) > 0 || (wait > 0 && !w.scheduler.hasUpdates) { // a standby must replay what phones do not know yet
 			w.opts.Forwarder.Lease.Advance(w.scheduler.state.Cursor(next, at))
 		}
 	}

@@ -126,7 +126,7 @@ func (k *checker) caProblem(role CA, cert *x509.Certificate) (problem, fix strin
 func externalCAProblem(cert *x509.Certificate) string {
 	serves := func(u x509.ExtKeyUsage) bool { return u == x509.ExtKeyUsageServerAuth || u == x509.ExtKeyUsageAny }
 	switch {
-	case !cert.IsCA || cert.KeyUsage != 0 && cert.KeyUsage&x509.KeyUsageCertSign == 0:
+	case !cert.IsCA || (cert.KeyUsage != 0 && cert.KeyUsage&x509.KeyUsageCertSign == 0):
 		return "cannot sign certificates"
 	case !bytes.Equal(cert.RawIssuer, cert.RawSubject):
 		return fmt.Sprintf("is signed by another authority, %s, which is the one that clients trust", cert.Issuer)

@@ -58,7 +58,7 @@ func (g *healthGate) checkOnce(ctx context.Context, except string) (why string, 
 		return "the streams do not answer: " + err.Error(), nil //nolint:nilerr // a closed gate, not a failed command
 	}
 	verdict := nodes.EvaluateHealth(health, streams, g.endpoints.ProbeWrites(ctx))
-	if verdict.Code > 1 || verdict.Code == 1 && !excepted { // 1 is a warning: a node or a replica is missing
+	if verdict.Code > 1 || (verdict.Code == 1 && !excepted) { // 1 is a warning: a node or a replica is missing
 		return verdict.Line, nil
 	}
 	stores, err := g.storeFaults(ctx)

@@ -194,7 +194,7 @@ func checkReplicasLost(
 		_, hasReplica := own[name]
 		broken := slices.ContainsFunc(faults[node],
 			func(f sys.StoreFault) bool { return f.Kind == sys.FaultMissingStream && f.Stream == name })
-		if !answered || others < stream.Replicas-1 || hasReplica && !broken {
+		if !answered || others < stream.Replicas-1 || (hasReplica && !broken) {
 			return bus.E(bus.Unavailable,
 				"%s was not heard in time about %s, which proves no damage: its store stays as it is", node, name).
 				WithHint("the same command again, when the cluster is less busy")
@@ -245,7 +245,7 @@ func catchUpStatus(node string, stores map[string][]sys.StoreFault) (lacks strin
 			WithHint("on %s: systemctl start unibus.target; then the same command", node)
 	}
 	for _, f := range faults {
-		if f.Kind == sys.FaultCopying || f.Kind != sys.FaultWriteFailed && lacks == "" {
+		if f.Kind == sys.FaultCopying || (f.Kind != sys.FaultWriteFailed && lacks == "") {
 			lacks, copies = f.Detail, f.Kind == sys.FaultCopying
 		}
 	}

@@ -199,7 +199,7 @@ func (g *healthGate) pendingUnits(ctx context.Context, h *nodes.Host, verb strin
 	}
 	units := []string{}
 	for _, u := range output.Units() {
-		if verb == "restart" || !u.IsCurrent() || u.Name == natsUnit && !current {
+		if verb == "restart" || !u.IsCurrent() || (u.Name == natsUnit && !current) {
 			units = append(units, u.Name)
 		}
 	}

@@ -72,7 +72,7 @@ func TestGateNeedsCompleteStores(t *testing.T) {
 		"a silent server":              {map[string][]sys.StoreFault{"n1": nil, "n3": nil}, "", "the server of n2 does not answer"},
 		"the next node is silent":      {map[string][]sys.StoreFault{"n1": nil, "n3": nil}, "n2", ""},
 	} {
-		if got := describeIncompleteStore(inv, c.stores, c.except); !strings.Contains(got, c.want) || c.want == "" && got != "" {
+		if got := describeIncompleteStore(inv, c.stores, c.except); !strings.Contains(got, c.want) || (c.want == "" && got != "") {
 			t.Errorf("%s: %q, want %q", name, got, c.want)
 		}
 	}

@@ -66,7 +66,7 @@ func TestWrappedLinesAreIndented(t *testing.T) {
 		}
 		width := 10 + r.IntN(40)
 		for i, line := range wrappedLines("NOW ann text: "+b.String(), width) {
-			if i > 0 && !strings.HasPrefix(line, continuationIndent) || displayWidth(line) >= width && !isLink(strings.TrimSpace(line)) {
+			if (i > 0 && !strings.HasPrefix(line, continuationIndent)) || (displayWidth(line) >= width && !isLink(strings.TrimSpace(line))) {
 				t.Fatalf("%q in a window of %d is folded to %q", b.String(), width, line)
 			}
 		}

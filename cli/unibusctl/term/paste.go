@@ -30,7 +30,7 @@ func ExplainSyntax(text string, err error) error {
 		}
 	}
 	for i, line := range lines {
-		if rest := strings.TrimLeft(line, " "); isFence(line) || rest != "" && describeLookalike([]rune(rest)[0]) != "" {
+		if rest := strings.TrimLeft(line, " "); isFence(line) || (rest != "" && describeLookalike([]rune(rest)[0]) != "") {
 			return fmt.Errorf("%w; line %d has %s", err, i+1, describePasteError(line))
 		}
 	}

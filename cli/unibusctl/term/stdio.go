@@ -123,7 +123,7 @@ var (
 // isDirectoryFlag reports whether f names a directory that a command may write to. Such flags reject the value "-", which
 // would otherwise create a directory of that name.
 func isDirectoryFlag(f *cli.StringFlag) bool {
-	return slices.Contains([]string{"dir", "secrets", "pki"}, f.Name) || f.Name == "out" && !f.TakesFile
+	return slices.Contains([]string{"dir", "secrets", "pki"}, f.Name) || (f.Name == "out" && !f.TakesFile)
 }
 
 // resolveStdinFlags replaces "-" in input file flags with the path of a temporary copy of stdin.

@@ -177,14 +177,14 @@ func describeHosts(all []alerts.Alert) string {
 }
 
 func earliest(a *time.Time, b time.Time) *time.Time {
-	if a != nil && !b.Before(*a) || b.IsZero() {
+	if (a != nil && !b.Before(*a)) || b.IsZero() {
 		return a
 	}
 	return &b
 }
 
 func latest(a *time.Time, b time.Time) *time.Time {
-	if a != nil && !b.After(*a) || b.IsZero() {
+	if (a != nil && !b.After(*a)) || b.IsZero() {
 		return a
 	}
 	return &b
@@ -288,7 +288,7 @@ func (rm *roomManager) loadBacklog(ctx context.Context, r *room) error {
 			return err
 		}
 		for _, g := range gaps {
-			if g.Reason == client.GapLost || read > 0 && g.Last > read { // retention is no loss for a new member
+			if g.Reason == client.GapLost || (read > 0 && g.Last > read) { // retention is no loss for a new member
 				rm.recordMissed(id, g.Err())
 			}
 		}

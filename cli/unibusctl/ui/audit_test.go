@@ -28,8 +28,8 @@ func TestReadNewestAudit(t *testing.T) {
 	read := func(_ context.Context, q bus.AuditQuery) (page []bus.AuditRecord, next string, err error) {
 		after, _ := strconv.ParseUint(q.After, 10, 64)
 		for _, r := range record {
-			if r.Seq <= after || r.At.Before(q.Since) || !q.Until.IsZero() && !r.At.Before(q.Until) ||
-				q.User != "" && r.User != q.User || q.Actor != "" && r.Actor != q.Actor {
+			if r.Seq <= after || r.At.Before(q.Since) || (!q.Until.IsZero() && !r.At.Before(q.Until)) ||
+				(q.User != "" && r.User != q.User) || (q.Actor != "" && r.Actor != q.Actor) {
 				continue
 			}
 			if len(page) == q.Limit {
@@ -56,8 +56,8 @@ func TestReadNewestAudit(t *testing.T) {
 					want++
 				}
 			}
-			if len(seen) != len(all) || len(all) != want || since <= 24*time.Hour && !oldest.Equal(now.Add(-since)) ||
-				now.Sub(oldest) < 24*time.Hour && since > 24*time.Hour {
+			if len(seen) != len(all) || len(all) != want || (since <= 24*time.Hour && !oldest.Equal(now.Add(-since))) ||
+				(now.Sub(oldest) < 24*time.Hour && since > 24*time.Hour) {
 				t.Errorf("user %q since %s: %d entries back to %s, %d of them different, want %d", user, since, len(all),
 					oldest, len(seen), want)
 			}

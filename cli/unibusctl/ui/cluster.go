@@ -396,7 +396,7 @@ func (v *clusterView) setMetrics(all []nodeReports, now time.Time) {
 		}
 		v.Certificates = append(v.Certificates, certificateExpiry{Purpose: certificatePurposes[role], Days: days[role]})
 		for node, d := range days[role] {
-			if next == "" || d < first || d == first && node < next {
+			if next == "" || d < first || (d == first && node < next) {
 				next, first = node, d
 			}
 		}

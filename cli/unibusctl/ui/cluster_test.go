@@ -113,7 +113,7 @@ func TestBuildClusterView(t *testing.T) {
 			t.Errorf("%s: %q, %v, off %v", name, p.Summary, is, p.Down)
 		}
 		if (len(p.Problems) > 0) != (c.next != "") ||
-			c.next != "" && (p.Problems[0].RunOn != c.on || p.Problems[0].Commands[0] != c.next) {
+			(c.next != "" && (p.Problems[0].RunOn != c.on || p.Problems[0].Commands[0] != c.next)) {
 			t.Errorf("%s: %+v", name, p.Problems)
 		}
 	}

@@ -73,7 +73,7 @@ func (s *server) loadHeader(context.Context) (any, error) {
 	t := s.manager
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	h.ConnStatus, h.IsStale = string(t.status), p.HasNoQuorum || t.conn != nil && t.status != client.Connected
+	h.ConnStatus, h.IsStale = string(t.status), p.HasNoQuorum || (t.conn != nil && t.status != client.Connected)
 	if t.meErr != nil {
 		h.APIError = term.Printable(t.meErr.Error())
 	}

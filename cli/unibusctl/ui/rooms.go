@@ -283,7 +283,7 @@ func (rm *roomManager) handleMessage(r *room, m client.Message) {
 	shown := rm.convertMessage(m)
 	shown.Index, shown.Late = r.received, m.Seq > 0 && (rm.status == client.Disconnected || m.Time.Before(rm.statusChangedAt))
 	r.recent, r.recentBytes = append(r.recent, shown), r.recentBytes+len(shown.Text)
-	for len(r.recent) > maxCachedMessages || r.recentBytes > maxCachedBytes && len(r.recent) > 1 {
+	for len(r.recent) > maxCachedMessages || (r.recentBytes > maxCachedBytes && len(r.recent) > 1) {
 		r.recentBytes -= len(r.recent[0].Text)
 		r.recent[0] = message{} // frees the text: the array outlives the slice
 		r.recent = r.recent[1:]
@@ -294,7 +294,7 @@ func (rm *roomManager) handleMessage(r *room, m client.Message) {
 		}
 	}
 	mentioned := !shown.Mine && rm.me != nil && mentions(shown.Text, string(rm.me.Handle))
-	if mentioned || r.Durable() && alerts.IsRelevant(m.Topic, r.members[m.Sender]) {
+	if mentioned || (r.Durable() && alerts.IsRelevant(m.Topic, r.members[m.Sender])) {
 		r.pending = append(r.pending, pendingMessage{m, shown.position(), mentioned})
 		rm.pendingAdded.notify()
 	}
@@ -562,7 +562,7 @@ func (rm *roomManager) cacheMembers(r *room, members []bus.MemberInfo) {
 func (rm *roomManager) markRead(r *room, position uint64) {
 	rm.mu.Lock()
 	if position > r.readCursor {
-		if r.untrackedUnread -= int(position - r.readCursor); r.untrackedUnread < 0 || len(r.unreadPositions) > 0 && position >= slices.Min(r.unreadPositions) { //nolint:gosec // no room has so many
+		if r.untrackedUnread -= int(position - r.readCursor); r.untrackedUnread < 0 || (len(r.unreadPositions) > 0 && position >= slices.Min(r.unreadPositions)) { //nolint:gosec // no room has so many
 			r.untrackedUnread = 0
 		}
 		r.readCursor = position

@@ -203,7 +203,7 @@ func (e *Enforcer) handleConnect(s *server, seen sys.Connection, reason string) 
 	e.cfg.Service.dispatch.admittedConns.add(responseKey{s.id, seen.CID}, e.cfg.Now())
 	hold := e.cfg.Service.inflight.remove(responseKey{s.id, seen.CID}, nil)
 	_, held := e.view.Lease()
-	checked := held || hold != nil && e.isViewComplete()
+	checked := held || (hold != nil && e.isViewComplete())
 	if checked {
 		e.checkUser(c.owner, reason)
 	}

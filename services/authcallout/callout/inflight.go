@@ -55,7 +55,7 @@ func (r *inflightResponses) remove(k responseKey, only *inflightResponse) (hold 
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	x := r.byKey[k]
-	if x == nil || only != nil && x != only {
+	if x == nil || (only != nil && x != only) {
 		return nil
 	}
 	x.timer.Stop()

@@ -173,7 +173,7 @@ func validatePermissions(p jwt.Permissions, user bus.UserKey) error {
 		if slices.Contains(gateway, s) {
 			continue
 		}
-		if room, ok := roomFromSubject(s); !ok || !isPartOf(publishSubject(room), s) && s != bus.RoomReply(room) {
+		if room, ok := roomFromSubject(s); !ok || (!isPartOf(publishSubject(room), s) && s != bus.RoomReply(room)) {
 			return fmt.Errorf("publish %q is no right of %s", s, user)
 		}
 	}

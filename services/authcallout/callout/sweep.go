@@ -141,7 +141,7 @@ func (e *Enforcer) IsSwept(node string) bool {
 	defer e.unlock()
 	silent := e.unresponsiveNodes[node]
 	for _, s := range e.table.servers {
-		silent = silent || s.unresponsive && s.node == node
+		silent = silent || (s.unresponsive && s.node == node)
 	}
 	// An earlier attempt.
 	silent = silent || e.pendingKicks(func(c *connection) bool { return c.id.server.node == node && c.closeUnconfirmed }) != nil

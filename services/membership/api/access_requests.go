@@ -55,7 +55,7 @@ func (a *api) listAccessRequests(_ context.Context, c *caller, in *listAccessReq
 		}
 	}
 	return askedAnswer{slices.DeleteFunc(access.AccessRequests(c.state), func(r bus.AccessRequestInfo) bool {
-		return in.Room != "" && r.Room != in.Room || may(c.subject(), memberList, c.roomTarget(r.Room, bus.UserKey{})) != nil
+		return (in.Room != "" && r.Room != in.Room) || may(c.subject(), memberList, c.roomTarget(r.Room, bus.UserKey{})) != nil
 	})}, nil
 }
 

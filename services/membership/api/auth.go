@@ -436,7 +436,7 @@ func (e *exchange) rateLimitError(by string, wait time.Duration, r Rate, setting
 func (e *exchange) serve(a *api) {
 	e.route = e.op.path
 	err := error(errUnauthenticated)
-	if e.caller != nil || e.invite != nil && e.op.id == enrollOperationID {
+	if e.caller != nil || (e.invite != nil && e.op.id == enrollOperationID) {
 		err = e.op.serve(a, e)
 	}
 	if err != nil {

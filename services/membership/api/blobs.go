@@ -290,7 +290,7 @@ func (a *api) sendBlob(x *exchange, id bus.RoomID, blob bus.StoredBlob, offset, 
 func parseRange(header string, size int64) (offset, n int64, partial bool, err error) {
 	spec, ok := strings.CutPrefix(header, "bytes=")
 	from, to, dashed := strings.Cut(spec, "-")
-	if !ok || !dashed || !isDigits(from) || !isDigits(to) || from == "" && to == "" {
+	if !ok || !dashed || !isDigits(from) || !isDigits(to) || (from == "" && to == "") {
 		return 0, size, false, nil
 	}
 	first, err1 := strconv.ParseInt("0"+from, 10, 64)

@@ -208,7 +208,7 @@ func isJSON(contentType []string) bool {
 		return false
 	}
 	charset, given := params["charset"]
-	return len(params) == 0 || len(params) == 1 && given && strings.EqualFold(charset, "utf-8")
+	return len(params) == 0 || (len(params) == 1 && given && strings.EqualFold(charset, "utf-8"))
 }
 
 // parseInto parses one parameter according to the type of its field.

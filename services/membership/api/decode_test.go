@@ -56,7 +56,7 @@ func TestDecode(t *testing.T) {
 	} {
 		var in createInviteRequest
 		err := decodeJSON([]byte(body), s, &in)
-		if (err == nil) != ok || err != nil && bus.CodeOf(err) != bus.Invalid {
+		if (err == nil) != ok || (err != nil && bus.CodeOf(err) != bus.Invalid) {
 			t.Errorf("%.200q: %v, want it taken: %v", body, err, ok)
 		}
 	}
@@ -149,7 +149,7 @@ func FuzzID(f *testing.F) {
 		if ok["room"] != (roomErr == nil) || ok["handle"] != (handleErr == nil) {
 			t.Errorf("%q: room %v %v, handle %v %v", s, ok["room"], roomErr, ok["handle"], handleErr)
 		}
-		if keyErr == nil && !ok["key"] || ok["user"] != (ok["handle"] || ok["key"]) {
+		if (keyErr == nil && !ok["key"]) || ok["user"] != (ok["handle"] || ok["key"]) {
 			t.Errorf("%q: key %v %v, user %v", s, ok["key"], keyErr, ok["user"])
 		}
 		if ok["tag"] && s != "*" && revisionTag(s).revision() == 0 {
@@ -210,7 +210,7 @@ func TestQuery(t *testing.T) {
 	} {
 		var in listUsersQuery
 		err := s.bind(httptest.NewRequest("GET", "/v1/users"+query, nil), nil, &in)
-		if (err == nil) != (want != nil) || want != nil && in != *want {
+		if (err == nil) != (want != nil) || (want != nil && in != *want) {
 			t.Errorf("%s: %+v %v, want %+v", query, in, err, want)
 		}
 	}

@@ -44,7 +44,7 @@ func TestLargeFormKeepsItsText(t *testing.T) {
 		}
 		got, truncated, err := body.text(h)
 		if string(got) != tt.want || truncated != tt.truncated || (err == nil) != (tt.refused == "") ||
-			err != nil && !strings.Contains(err.Error(), tt.refused) {
+			(err != nil && !strings.Contains(err.Error(), tt.refused)) {
 			t.Errorf("%s: %.20q of %d bytes, truncated %t, %v", name, got, len(got), truncated, err)
 		}
 	}

@@ -38,7 +38,7 @@ func (a *api) listForwarders(ctx context.Context, c *caller, in *listForwardersQ
 		all = slices.DeleteFunc(all, func(f bus.ForwardInfo) bool {
 			t := c.roomTarget(f.Room, bus.UserKey{})
 			isHidden := !c.mayInspect() && !c.seesLastError(f) && t.topics != nil
-			return in.Room != "" && f.Room != in.Room || isHidden || may(c.subject(), forwardList, t) != nil
+			return (in.Room != "" && f.Room != in.Room) || isHidden || may(c.subject(), forwardList, t) != nil
 		})
 		for i, f := range all {
 			if !c.seesLastError(f) {

@@ -104,7 +104,7 @@ func FuzzBind(f *testing.F) {
 		for given, values := range r.URL.Query() {
 			documented := false
 			for _, p := range o.shape.params {
-				documented = documented || p.location == "query" && p.name == given
+				documented = documented || (p.location == "query" && p.name == given)
 			}
 			if !documented || len(values) != 1 {
 				t.Errorf("%s took %q of %q", o.id, given, query)

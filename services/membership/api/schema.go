@@ -249,14 +249,14 @@ func (b *schemaBuilder) objectSchema(t reflect.Type) *schema {
 	}
 	for _, f := range reflect.VisibleFields(t) {
 		name, options, tagged := strings.Cut(f.Tag.Get("json"), ",")
-		if f.Anonymous || name == "" || name == "-" || !tagged && options != "" {
+		if f.Anonymous || name == "" || name == "-" || (!tagged && options != "") {
 			continue
 		}
 		p := b.schemaFor(f.Type)
 		applyTags(p, f.Tag)
 		s.Properties[name] = p
 		if optional := strings.Contains(options, "omit") ||
-			b.inline && (f.Type.Kind() == reflect.Pointer || f.Type == reflect.TypeFor[patchTime]()); !optional {
+			(b.inline && (f.Type.Kind() == reflect.Pointer || f.Type == reflect.TypeFor[patchTime]())); !optional {
 			s.Required = append(s.Required, name)
 		}
 	}

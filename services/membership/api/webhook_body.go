@@ -41,7 +41,7 @@ func readHookBody(h http.Header, body io.Reader) (b hookBody, err error) {
 		b.data, b.truncated, _ = readWithinLimit(source) // the copy below returns the error
 	}
 	more, err := io.Copy(io.Discard, source)
-	b.truncated = b.truncated || more > 0 && !b.fromForm
+	b.truncated = b.truncated || (more > 0 && !b.fromForm)
 	return b, err
 }
 
@@ -144,7 +144,7 @@ func toUTF8(charset string, text []byte) ([]byte, error) {
 	if len(text) >= 2 && (text[0] == 0 || text[1] == 0 || text[0] >= 0xfe || bytes.HasPrefix(text, []byte("\ufeff"))) {
 		return bus.NormalizeText(text), nil
 	}
-	if charset == "" || utf8.Valid(text) && !strings.HasPrefix(strings.ToLower(charset), "utf-16") {
+	if charset == "" || (utf8.Valid(text) && !strings.HasPrefix(strings.ToLower(charset), "utf-16")) {
 		return text, nil
 	}
 	named, err := htmlindex.Get(charset)

@@ -93,7 +93,7 @@ func parseReadQuery(query url.Values) (q readQuery, err error) {
 // treat all digits as the cursor.
 func lettersOnly(name string) string {
 	return strings.Map(func(r rune) rune {
-		if r == '_' || r == '-' || r < unicode.MaxASCII && unicode.IsLetter(r) {
+		if r == '_' || r == '-' || (r < unicode.MaxASCII && unicode.IsLetter(r)) {
 			return r
 		}
 		return '?'

@@ -134,7 +134,7 @@ func provesDamage(d replica.Difference) bool {
 // affectsNode reports whether replica difference d should be shown as a warning for node. If d indicates damage but no
 // single node can be blamed, two may be damaged, so it applies to every node.
 func affectsNode(d replica.Difference, node string) bool {
-	return d.Node == node || d.Node == "" && provesDamage(d)
+	return d.Node == node || (d.Node == "" && provesDamage(d))
 }
 
 // differenceWarning returns the warning of a node for a difference that concerns it.

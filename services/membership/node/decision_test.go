@@ -57,7 +57,7 @@ func TestLeavingServiceNeedsPeerAgreement(t *testing.T) {
 		if v.outOfService {
 			said = v.faults[0].What
 		}
-		if v.outOfService != c.away || !strings.Contains(said, c.says) || c.says == "" && said != "" {
+		if v.outOfService != c.away || !strings.Contains(said, c.says) || (c.says == "" && said != "") {
 			t.Errorf("%s: away %v, %q", c.name, v.outOfService, said)
 		}
 	}

@@ -53,8 +53,8 @@ func TestServerFaultDetection(t *testing.T) {
 		}
 		got := e.faults(testStart.Add(time.Duration(c.at) * time.Second))
 		if (len(got) == 0) != (c.says == "") ||
-			len(got) > 0 && (!strings.Contains(got[0].What, c.says) || got[0].mustStop != c.stop || got[0].Next == "" ||
-				strings.Contains(got[0].What, "/var/lib")) {
+			(len(got) > 0 && (!strings.Contains(got[0].What, c.says) || got[0].mustStop != c.stop || got[0].Next == "" ||
+				strings.Contains(got[0].What, "/var/lib"))) {
 			t.Errorf("%s: %+v", c.name, got)
 		}
 	}
@@ -82,7 +82,7 @@ func TestSupervisorStopsAndStartsServer(t *testing.T) {
 	step := func(seconds int, v decision, says, action string) {
 		t.Helper()
 		now = now.Add(time.Duration(seconds) * time.Second)
-		if got := k.decide(v, e); !strings.Contains(got, says) || says == "" && got != "" {
+		if got := k.decide(v, e); !strings.Contains(got, says) || (says == "" && got != "") {
 			t.Errorf("after %s: %q, want %q", now.Sub(testStart), got, says)
 		}
 		wants(action)

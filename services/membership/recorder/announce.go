@@ -35,7 +35,7 @@ func (a *Announcer) Announce(ctx context.Context) {
 	published := make(map[string]bool, len(due))
 	for _, d := range due {
 		key := string(d.Room) + " " + d.Topic
-		published[key] = a.published[key] || ctx.Err() == nil && publishAnnouncement(ctx, a.Recorder, state, d)
+		published[key] = a.published[key] || (ctx.Err() == nil && publishAnnouncement(ctx, a.Recorder, state, d))
 	}
 	a.published = published
 }

@@ -81,7 +81,7 @@ func TestStoredHeaders(t *testing.T) {
 	} {
 		for level, want := range map[stream.Level]nats.Header{stream.Level8: c.want, stream.Level7: c.wantAt7} {
 			got, err := storedHeaders("ops", sender, c.in, level)
-			if want == nil && bus.CodeOf(err) != bus.Invalid || want != nil && (err != nil || fmt.Sprint(got) != fmt.Sprint(want)) {
+			if (want == nil && bus.CodeOf(err) != bus.Invalid) || (want != nil && (err != nil || fmt.Sprint(got) != fmt.Sprint(want))) {
 				t.Errorf("%s at level %d: %v %v, want %v", name, level, got, err, want)
 			}
 		}
@@ -101,8 +101,8 @@ func FuzzStoredHeaders(f *testing.F) {
 		}
 		for name, values := range got {
 			allowed := bus.IsKeptHeader(name) || name == expectSeq || name == expectTopic ||
-				name == expectSubject && strings.HasPrefix(values[0], "store.ops.") ||
-				name == "Nats-Msg-Id" && strings.HasPrefix(values[0], sender.NKey()+":")
+				(name == expectSubject && strings.HasPrefix(values[0], "store.ops.")) ||
+				(name == "Nats-Msg-Id" && strings.HasPrefix(values[0], sender.NKey()+":"))
 			if !allowed || len(values) != 1 || strings.ContainsAny(name+values[0], "\r\n") {
 				t.Errorf("the stream gets %q: %q", name, values)
 			}

@@ -71,7 +71,7 @@ func (r *Recorder) Latest(ctx context.Context, room bus.RoomID, limit int) (Page
 			return Page{}, err
 		}
 		n := len(page.Messages)
-		if !page.full || limit == 1 || n > 0 && page.Messages[n-1].Seq >= last {
+		if !page.full || limit == 1 || (n > 0 && page.Messages[n-1].Seq >= last) {
 			page.Last = last
 			return r.withoutHidden(room, page, after, time.Time{}), nil
 		}
@@ -188,7 +188,7 @@ func (r *Recorder) fillGaps(ctx context.Context, room bus.RoomID, first uint64, 
 		first = page[0].Seq
 	}
 	dense := n == 0 || !hasGap(page, page[0].Seq, page[n-1].Seq, hidden)
-	if first == 0 || dense && full && n > 0 && !hasGap(page, first, page[0].Seq, hidden) {
+	if first == 0 || (dense && full && n > 0 && !hasGap(page, first, page[0].Seq, hidden)) {
 		return read, nil
 	}
 	s, err := r.js.Stream(ctx, bus.RoomStream(room))

@@ -65,7 +65,7 @@ func (r *Recorder) selectMatching(
 	for isFirst := true; ; isFirst = false {
 		var oldest *stream.Message
 		for i, filter := range filters {
-			if isFirst || next[i] != nil && next[i].Sequence <= after {
+			if isFirst || (next[i] != nil && next[i].Sequence <= after) {
 				query := map[string]any{"next_by_subj": bus.StoreTopic(room, filter), "seq": after + 1}
 				if isFirst && !since.IsZero() {
 					query = map[string]any{"next_by_subj": bus.StoreTopic(room, filter), "start_time": since}
@@ -148,7 +148,7 @@ func (r *Recorder) LatestMatching(ctx context.Context, room bus.RoomID, filters 
 			if m.Seq <= last {
 				out.Messages, size = append(out.Messages, m), size+len(m.Data)
 			}
-			for len(out.Messages) > limit || len(out.Messages) > 1 && size-len(out.Messages[0].Data) >= maxPageBytes {
+			for len(out.Messages) > limit || (len(out.Messages) > 1 && size-len(out.Messages[0].Data) >= maxPageBytes) {
 				out.Messages, size = out.Messages[1:], size-len(out.Messages[0].Data)
 			}
 		}

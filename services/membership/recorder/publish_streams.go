@@ -176,7 +176,7 @@ func (s *PublishStreams) shutdown() {
 func (s *PublishStreams) listConns(q line.Query) []bus.ConnectionInfo {
 	out := []bus.ConnectionInfo{}
 	s.closeMatching(func(o *streamConn) bool {
-		if q.User != nil && *q.User != o.caller.Key || q.CID != 0 && q.CID != o.cid {
+		if (q.User != nil && *q.User != o.caller.Key) || (q.CID != 0 && q.CID != o.cid) {
 			return false
 		}
 		out = append(out, bus.ConnectionInfo{

@@ -56,8 +56,8 @@ func (u roomUsage) projectedSize(size int64) int64 { return u.bytes + 3*u.bytesS
 // the room's maximum size.
 func (u roomUsage) isStale(limit, size int64, now time.Time) bool {
 	age := now.Sub(u.measuredAt)
-	return age > usageMaxAge || age > usageMaxAgeNearFull && u.projectedSize(size) > limit/2 ||
-		age >= 0 && isLargeMessage(limit, size)
+	return age > usageMaxAge || (age > usageMaxAgeNearFull && u.projectedSize(size) > limit/2) ||
+		(age >= 0 && isLargeMessage(limit, size))
 }
 
 func isLargeMessage(limit, size int64) bool { return size > limit/largeMessageDivisor }

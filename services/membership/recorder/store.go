@@ -238,7 +238,7 @@ func (r *Recorder) addPending(p *pendingMessage, m Message) (token string, rejec
 	n := p.room
 	r.contention.observe(n, m.RateKey, p.sentAt)
 	idle := m.viaStream && p.sentAt.Sub(r.contention.otherRoomAt) > uncontendedAfter
-	if !r.hasCapacity(n, p.size) || !idle && !n.limiter.AllowN(p.sentAt, m.rateTokens()) {
+	if !r.hasCapacity(n, p.size) || (!idle && !n.limiter.AllowN(p.sentAt, m.rateTokens())) {
 		return "", r.reject("quota", bus.Unavailable, roomOverloadText)
 	}
 	p.share = n.shareFor(m.RateKey)

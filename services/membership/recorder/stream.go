@@ -17,7 +17,7 @@ func (r *Recorder) Ensure(ctx context.Context, room bus.RoomID, retention bus.Re
 	}
 	plain, _, known := r.cfg.View.State().Room(room)
 	if plain.Retention = retention; !known || plain.Durable ||
-		r.recordRoom(ctx, plain) && r.cfg.Conn.FlushTimeout(streamTimeout) == nil {
+		(r.recordRoom(ctx, plain) && r.cfg.Conn.FlushTimeout(streamTimeout) == nil) {
 		return nil
 	}
 	return bus.E(bus.Unavailable, "this node cannot record room %s now", room).WithHint("unibusctl cluster status")

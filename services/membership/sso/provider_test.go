@@ -79,7 +79,7 @@ func TestUserinfo(t *testing.T) {
 		}
 		got, err := c.verify(t, New(nil, time.Now), !x.off, in)
 		if bus.CodeOf(err) != x.code || !reflect.DeepEqual(got.Groups, x.groups) || got.GroupsUnreadable != x.unreadable ||
-			len(x.groups) > 0 && got.Name != "ann" || requests.Load() > 1 {
+			(len(x.groups) > 0 && got.Name != "ann") || requests.Load() > 1 {
 			t.Errorf("%s: %+v, %v after %d requests", name, got, err, requests.Load())
 		}
 	}

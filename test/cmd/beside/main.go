@@ -90,7 +90,7 @@ func main() {
 func (g goal) formatRow(older, newer map[string]string) string {
 	olderValue, olderErr := g.parseFigure(cmp.Or(older[g.row], newer[g.row+", older release"])) // see BenchmarkFiles
 	newerValue, err := g.parseFigure(newer[g.row])
-	if err != nil || olderErr != nil && g.relativeToOlder {
+	if err != nil || (olderErr != nil && g.relativeToOlder) {
 		return fmt.Sprintf("| %-80s | not measured |", g.measure)
 	}
 	show := func(f float64) string { return strconv.FormatFloat(f, 'f', -1, 64) + g.unit }

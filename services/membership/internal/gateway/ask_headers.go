@@ -23,7 +23,7 @@ func relayedHeaders(in nats.Header) (out nats.Header, err error) {
 			if size += len(name) + len(value); size > maxRelayedHeaderBytes {
 				return nil, bus.E(bus.Invalid, "the headers are larger than %d KiB", maxRelayedHeaderBytes>>10)
 			}
-			if !isHeaderName(name) || strings.ContainsFunc(value, func(c rune) bool { return c < ' ' && c != '\t' || c == 0x7f }) {
+			if !isHeaderName(name) || strings.ContainsFunc(value, func(c rune) bool { return (c < ' ' && c != '\t') || c == 0x7f }) {
 				return nil, bus.E(bus.Invalid, "a header has a character that is not allowed")
 			}
 		}

@@ -132,7 +132,7 @@ func FuzzLiveRequest(f *testing.F) {
 		for name, values := range relayed {
 			low := strings.ToLower(strings.TrimSpace(name))
 			isError := low == "nats-service-error" || low == "nats-service-error-code"
-			if strings.HasPrefix(low, "nats-") && !isError || low == "status" || low == "unibus-responder" || low == "unibus-refused" ||
+			if (strings.HasPrefix(low, "nats-") && !isError) || low == "status" || low == "unibus-responder" || low == "unibus-refused" ||
 				strings.ContainsAny(name+strings.Join(values, ""), "\r\n") {
 				t.Errorf("%q: %q is passed on", name, values)
 			}

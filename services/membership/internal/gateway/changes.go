@@ -87,7 +87,7 @@ func (g *Gateway) HandleChange(c access.Change, done func(lease.EnforcementResul
 // missing is assumed to have them.
 func hasConsumers(state access.State, id bus.RoomID) bool {
 	room, _, known := state.Room(id)
-	return !known || room.Durable && !room.Encrypted
+	return !known || (room.Durable && !room.Encrypted)
 }
 
 // roomsToFence returns the rooms in which, after change c, a consumer may be delivering to a user who is no longer
@@ -122,10 +122,10 @@ func needsFence(before *access.State, state access.State, c access.Change) bool 
 	}
 	role := roleIn(state, c.Room, c.User)
 	m, _, _ := state.Membership(c.Room, c.User)
-	if user, _, _ := state.User(c.User); role.MayPublish() && m.Topics == nil || user.Status == bus.Revoked {
+	if user, _, _ := state.User(c.User); (role.MayPublish() && m.Topics == nil) || user.Status == bus.Revoked {
 		return false
 	}
-	if before == nil || roleIn(*before, c.Room, c.User) != "" || role != "" && m.Topics != nil && m.TopicsChangedAt != nil {
+	if before == nil || roleIn(*before, c.Room, c.User) != "" || (role != "" && m.Topics != nil && m.TopicsChangedAt != nil) {
 		return true
 	}
 	return role == "" && m.Status != bus.Invited && m.Status != bus.Declined

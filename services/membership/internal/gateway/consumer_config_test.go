@@ -48,7 +48,7 @@ func TestConsumerConfig(t *testing.T) {
 		}
 		config, err := checkConsumerConfig(request, "ops", resolveConsumer("U", "ops", tt.name))
 		got, _ := json.Marshal(config)
-		if err == nil && string(got) != "{"+tt.want+"}" || err != nil && !strings.Contains(err.Error(), tt.want) {
+		if (err == nil && string(got) != "{"+tt.want+"}") || (err != nil && !strings.Contains(err.Error(), tt.want)) {
 			t.Errorf("%s: %s, %v\nwant %s", tt.config, got, err, tt.want)
 		}
 	}

@@ -135,7 +135,7 @@ func TestJudgeConsumer(t *testing.T) {
 	want := func(when string, name consumerName, want fenceAction) {
 		t.Helper()
 		got, heir := judgeConsumer(r.State(), "ops", name)
-		if got != want || want == moveConsumer && heir != (consumerName{next.NKey(), "x"}) {
+		if got != want || (want == moveConsumer && heir != (consumerName{next.NKey(), "x"})) {
 			t.Errorf("%s %s: %d to %s, want %d", name, when, got, heir, want)
 		}
 	}

@@ -54,7 +54,7 @@ func judgeConsumer(state access.State, room bus.RoomID, name consumerName) (v fe
 	record, _, known := state.Room(room)
 	if name.isShared() {
 		// A missing or unreadable record may be repaired, and until then nobody can pull.
-		if name.owner != string(room) || known && record.Status != bus.RoomActive {
+		if name.owner != string(room) || (known && record.Status != bus.RoomActive) {
 			return dropConsumer, heir
 		}
 		return keepConsumer, heir

@@ -230,8 +230,8 @@ func checkConsumerName(name string) error {
 	}
 	for i := range len(name) {
 		c := name[i]
-		isAlphanumeric := 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9'
-		if !isAlphanumeric && (i == 0 || c != '_' && c != '-') {
+		isAlphanumeric := ('a' <= c && c <= 'z') || ('A' <= c && c <= 'Z') || ('0' <= c && c <= '9')
+		if !isAlphanumeric && (i == 0 || (c != '_' && c != '-')) {
 			return errConsumerName
 		}
 	}
@@ -319,7 +319,7 @@ func parsePull(target string, body []byte) (c apiCall, p pullRequest, err error)
 		return c, p, errPullBody
 	}
 	p.Batch, p.MaxBytes, p.Expires = max(p.Batch, 1), max(p.MaxBytes, 0), max(p.Expires, 0)
-	if p.Expires > maxPullExpiry || p.Expires == 0 && !p.NoWait {
+	if p.Expires > maxPullExpiry || (p.Expires == 0 && !p.NoWait) {
 		p.Expires = maxPullExpiry
 	}
 	if p.Heartbeat != 0 {

@@ -41,8 +41,8 @@ func TestParseCall(t *testing.T) {
 		{"CONSUMER.LEADER.STEPDOWN.ROOM_ops.mine", "", opUnknown, "", "not available"},
 	} {
 		c, err := parseCall(tt.api, []byte(tt.body))
-		if c.op != tt.op || c.consumer != tt.consumer || (err == nil) != (tt.refusal == "") || err != nil &&
-			!strings.Contains(err.Error(), tt.refusal) {
+		if c.op != tt.op || c.consumer != tt.consumer || (err == nil) != (tt.refusal == "") || (err != nil &&
+			!strings.Contains(err.Error(), tt.refusal)) {
 			t.Errorf("%s %.60s: %s of %q, %v", tt.api, tt.body, c.op, c.consumer, err)
 		}
 	}
@@ -132,7 +132,7 @@ func FuzzRequest(f *testing.F) {
 			}
 		}
 		if c, pull, err := parsePull(strings.TrimPrefix(api, pullPrefix), []byte(body)); err == nil {
-			if checkNames(c.room, c.consumer); pull.Expires > time.Minute || pull.Expires <= 0 && !pull.NoWait ||
+			if checkNames(c.room, c.consumer); pull.Expires > time.Minute || (pull.Expires <= 0 && !pull.NoWait) ||
 				2*pull.Heartbeat > pull.Expires {
 				t.Fatalf("accepts the pull %+v", pull)
 			}
@@ -149,8 +149,8 @@ func FuzzRequest(f *testing.F) {
 		if err != nil {
 			return
 		}
-		if config.Name != name.String() || config.Durable != "" && config.Durable != config.Name || config.Direct ||
-			config.DeliverSubject != "" && (name.isShared() || !bus.IsOwnInbox(user, config.DeliverSubject)) {
+		if config.Name != name.String() || (config.Durable != "" && config.Durable != config.Name) || config.Direct ||
+			(config.DeliverSubject != "" && (name.isShared() || !bus.IsOwnInbox(user, config.DeliverSubject))) {
 			t.Fatalf("accepts %+v", config)
 		}
 	})

@@ -47,7 +47,7 @@ func subtract(a, b uint64) uint64 { return a - min(a, b) }
 // That is the case if the stream has dropped the oldest job that was waiting at the earlier sample, or any message that
 // arrived after that sample.
 func hasRetentionPassed(before, now queueSample) bool {
-	return before.oldestSeq > 0 && now.firstSeq > before.oldestSeq || now.firstSeq > before.lastSeq+1
+	return (before.oldestSeq > 0 && now.firstSeq > before.oldestSeq) || now.firstSeq > before.lastSeq+1
 }
 
 // countLost estimates how many jobs retention removed between two samples before any worker had received them.
@@ -56,7 +56,7 @@ func hasRetentionPassed(before, now queueSample) bool {
 // be jobs if the room contains nothing but jobs, or if the queue has a backlog and no workers.
 func countLost(before, now queueSample, retained retainedJobs) uint64 {
 	removed := subtract(before.waiting, subtract(retained.all, retained.new))
-	if retained.all > 0 && retained.all >= now.messages || now.waiting > 0 && now.deliveries == before.deliveries && !now.hasWorkers {
+	if (retained.all > 0 && retained.all >= now.messages) || (now.waiting > 0 && now.deliveries == before.deliveries && !now.hasWorkers) {
 		removed += subtract(now.firstSeq, before.lastSeq+1)
 	}
 	deliveredAndRetained := subtract(retained.all, now.waiting)

@@ -126,7 +126,7 @@ func (r blockReader) updateBlock(b *block) (continued bool, err error) {
 		return false, err
 	}
 	unchanged := info == b.File
-	continued = (unchanged || info.sameFile(b.File) && info.Size > b.File.Size) && !r.shouldReread(b)
+	continued = (unchanged || (info.sameFile(b.File) && info.Size > b.File.Size)) && !r.shouldReread(b)
 	if unchanged && continued {
 		return true, nil
 	}

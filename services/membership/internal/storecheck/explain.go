@@ -111,7 +111,7 @@ func (s missingSample) isExplained() bool {
 		return true
 	}
 	return c.Discard == "old" &&
-		(c.MaxBytes > 0 && s.Size+s.newerBytes+log.bytes > c.MaxBytes || c.MaxMsgs > 0 && s.newerSeqs+log.messages >= c.MaxMsgs)
+		((c.MaxBytes > 0 && s.Size+s.newerBytes+log.bytes > c.MaxBytes) || (c.MaxMsgs > 0 && s.newerSeqs+log.messages >= c.MaxMsgs))
 }
 
 // mayBeExplained is isExplained for a message that is no sample. Its subject and its TTL are unknown, its time is a
@@ -129,7 +129,7 @@ func matchesFilter(filter, subject string) bool {
 	}
 	want, got := strings.Split(filter, "."), strings.Split(subject, ".")
 	for i, token := range want {
-		if i == len(got) || token != ">" && token != "*" && token != got[i] {
+		if i == len(got) || (token != ">" && token != "*" && token != got[i]) {
 			return false
 		}
 		if token == ">" {

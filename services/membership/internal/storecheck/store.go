@@ -235,7 +235,7 @@ func (s *Store) commitInspection(in *inspection) error {
 	urgent := !stored || in.serverStopped || in.streamDir == "" || in.Term != in.nextLedger.Term || in.Snapshot != in.nextLedger.Snapshot ||
 		!slices.EqualFunc(in.Blocks, in.nextLedger.Blocks, sameWitnesses)
 	in.ledger, in.verifiedAt = in.nextLedger, in.now
-	if !in.unsaved || !urgent && in.now.Sub(in.savedAt).Abs() < saveInterval {
+	if !in.unsaved || (!urgent && in.now.Sub(in.savedAt).Abs() < saveInterval) {
 		return nil
 	}
 	err := s.saveLedger(in.replica)
