@@ -203,7 +203,8 @@ func (r Retention) Validate() error {
 
 // WithDefaults returns the retention with the defaults filled in.
 func (r Retention) WithDefaults() Retention {
-	r.MaxBytes, r.MinAgeSeconds = cmp.Or(r.MaxBytes, DefaultRoomBytes), cmp.Or(r.MinAgeSeconds, DefaultMinAge)
+	r.MaxBytes = cmp.Or(r.MaxBytes, DefaultRoomBytes)
+	r.MinAgeSeconds = cmp.Or(r.MinAgeSeconds, DefaultMinAge)
 	return r
 }
 

@@ -80,7 +80,8 @@ func ForecastFull(samples []UsageSample, limit int64) *time.Time {
 			}
 			rate := float64(to.Used-from.Used) / passed.Seconds()
 			if all = append(all, rate); next {
-				daily, next = append(daily, rate), false
+				daily = append(daily, rate)
+				next = false
 			}
 		}
 	}

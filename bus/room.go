@@ -266,14 +266,18 @@ func (m Membership) At(now time.Time) Membership {
 	if m.ExpiresAt == nil || now.Before(*m.ExpiresAt) {
 		return m
 	}
-	end, afterwards := m.ExpiresAt, m.Afterwards
-	m.ExpiresAt, m.Afterwards, m.Through = nil, "", ""
+	end := m.ExpiresAt
+	afterwards := m.Afterwards
+	m.ExpiresAt = nil
+	m.Afterwards = ""
+	m.Through = ""
 	switch {
 	case m.Status == Invited:
 		m.Status = Declined
 	case m.Status != Present:
 	case afterwards == "":
-		m.Status, m.RemovedAt = Removed, end
+		m.Status = Removed
+		m.RemovedAt = end
 	default:
 		m.Role = afterwards
 	}
@@ -327,7 +331,8 @@ func (c Consent) Validate() error {
 func (c *Consent) WithNonNilLists() Consent {
 	out := Consent{Users: []UserKey{}, Rooms: []RoomID{}}
 	if c != nil {
-		out.Users, out.Rooms = append(out.Users, c.Users...), append(out.Rooms, c.Rooms...)
+		out.Users = append(out.Users, c.Users...)
+		out.Rooms = append(out.Rooms, c.Rooms...)
 	}
 	return out
 }

@@ -160,7 +160,8 @@ func (s SSOSettings) Validate() error {
 	if s.Issuer == "" {
 		return nil
 	}
-	lasts, signIn := time.Duration(s.Lasts)*time.Second, time.Duration(s.SignIn)*time.Second
+	lasts := time.Duration(s.Lasts) * time.Second
+	signIn := time.Duration(s.SignIn) * time.Second
 	params, badParams := url.ParseQuery(s.Params)
 	switch {
 	case !isSecureURL(s.Issuer):
@@ -191,7 +192,8 @@ func (s SSOSettings) Validate() error {
 		}
 		providers[key] = true
 	}
-	rooms, seen := 0, map[string]bool{}
+	rooms := 0
+	seen := map[string]bool{}
 	for _, g := range s.Groups {
 		if !isValidSSOName(g.Group) || seen[g.Group] {
 			return E(Invalid, "group %s is refused: a group has a name, and is listed once", quoteInput(g.Group))

@@ -176,7 +176,8 @@ func patternCovers(pattern, filter string) bool {
 
 // intersectPatterns returns the pattern that matches the topics which both a and b match. ok is false if there are none.
 func intersectPatterns(a, b string) (both string, ok bool) {
-	x, y := strings.Split(a, "."), strings.Split(b, ".")
+	x := strings.Split(a, ".")
+	y := strings.Split(b, ".")
 	for i := range min(len(x), len(y)) {
 		switch {
 		case x[i] == ">":

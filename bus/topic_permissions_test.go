@@ -56,7 +56,8 @@ func TestTopicPermissionsAgreeWithSets(t *testing.T) {
 	}
 	for _, pattern := range patterns {
 		for _, filter := range patterns {
-			one, two := &bus.TopicPermissions{Subscribe: []string{pattern}}, &bus.TopicPermissions{Subscribe: []string{"b.*.a", pattern}}
+			one := &bus.TopicPermissions{Subscribe: []string{pattern}}
+			two := &bus.TopicPermissions{Subscribe: []string{"b.*.a", pattern}}
 			readable, covers := two.Readable(filter), true
 			for _, topic := range topics {
 				has := func(pattern string) bool { return matches[[2]string{pattern, topic}] }

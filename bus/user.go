@@ -265,7 +265,8 @@ func ParseMemberLimits(s string) (MemberLimits, error) {
 	bytes := map[string]int64{"MiB": 1 << 20, "GiB": 1 << 30}
 	_, err := fmt.Sscanf(s, "%d:%d:%d%3s:%d%3s", &m.Rooms, &m.Changes, &sizes[0], &units[0], &sizes[1], &units[1])
 	same := fmt.Sprintf("%d:%d:%d%s:%d%s", m.Rooms, m.Changes, sizes[0], units[0], sizes[1], units[1]) == s
-	m.Reserved, m.Stored = sizes[0]*bytes[units[0]], sizes[1]*bytes[units[1]]
+	m.Reserved = sizes[0] * bytes[units[0]]
+	m.Stored = sizes[1] * bytes[units[1]]
 	if err != nil || !same || min(m.Rooms, m.Changes, m.Reserved, m.Stored) < 1 ||
 		max(m.Rooms, m.Changes, sizes[0], sizes[1]) > 1<<20 {
 		return MemberLimits{}, E(Invalid, "limits %s are not ROOMS:CHANGES:RESERVED:STORED, such as 500:5000:512MiB:2GiB",

@@ -25,7 +25,8 @@ type pendingRequest struct {
 // through is then that room, and the grant ends no later than the membership there. GrantTo does not apply to an encrypted
 // room, because its key comes from an owner's client.
 func (p pendingRequest) maxGrant(now time.Time) (g bus.MemberGrant, through bus.RoomID, err error) {
-	r, end := p.request, now.Add(p.request.Duration()).UTC().Truncate(time.Millisecond)
+	r := p.request
+	end := now.Add(p.request.Duration()).UTC().Truncate(time.Millisecond)
 	answered := r.Refused || (p.membership.Answers != nil && !r.At.After(*p.membership.Answers))
 	switch {
 	case answered, r.At.IsZero(), now.Sub(r.At) >= bus.AccessRequestTTL, p.room.Status != bus.RoomActive, r.At.Before(p.room.CreatedAt):
@@ -124,7 +125,8 @@ func AccessRequests(s State) []bus.AccessRequestInfo {
 				info.ExpiresAt = *g.ExpiresAt
 			case a.membership.Through != "" && a.membership.ExpiresAt != nil && a.membership.Answers != nil &&
 				a.membership.Answers.Equal(r.At):
-				info.Through, info.ExpiresAt = a.membership.Through, *a.membership.ExpiresAt
+				info.Through = a.membership.Through
+				info.ExpiresAt = *a.membership.ExpiresAt
 			default:
 				continue
 			}
@@ -142,7 +144,8 @@ func effectiveMembership(s State, m bus.Membership) bus.Membership {
 	if m.Through == "" || m.ExpiresAt == nil || m.Answers == nil {
 		return m.At(s.Now)
 	}
-	room, trusted := s.table.find(RoomKey(m.Through)).room, s.table.find(MemberKey(m.Through, m.User))
+	room := s.table.find(RoomKey(m.Through)).room
+	trusted := s.table.find(MemberKey(m.Through, m.User))
 	if room != nil && room.Status == bus.RoomActive && trusted.member != nil &&
 		qualifiesForGrantTo(trusted.membership().At(s.Now), *m.Answers) {
 		return m.At(s.Now)

@@ -73,7 +73,8 @@ func (s State) keyChain(k bus.UserKey) []bus.User {
 		if u.RevokedAt != nil && u.RevokedAt.Before(next.CreatedAt) {
 			break
 		}
-		u, keys = next, append(keys, next)
+		u = next
+		keys = append(keys, next)
 	}
 	return keys
 }

@@ -58,7 +58,8 @@ func withoutRoutineFields(u bus.User, sso bus.SSOSettings) bus.User {
 	if u.ExpiresAt != nil && u.ExpiresAt.Equal(account.Expiry(sso)) {
 		u.ExpiresAt = &time.Time{} // derived from the account; any other expiry was set deliberately
 	}
-	account.SeenAt, account.SignedInAt = time.Time{}, time.Time{}
+	account.SeenAt = time.Time{}
+	account.SignedInAt = time.Time{}
 	if account.LacksAt != nil {
 		account.LacksAt = &time.Time{}
 	}

@@ -60,7 +60,8 @@ func (s State) Invitations(k bus.UserKey) []bus.RoomInvitation {
 		i := bus.RoomInvitation{Room: m.Room, Role: m.Role, At: m.AddedAt, Durable: r.Durable, Encrypted: r.Encrypted}
 		if by, err := bus.ParseUserKey(m.AddedBy); err == nil {
 			u, _, _ := s.User(by)
-			i.By, i.Handle = by, u.Handle
+			i.By = by
+			i.Handle = u.Handle
 		}
 		out = append(out, i)
 	}

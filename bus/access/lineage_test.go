@@ -114,7 +114,9 @@ func TestHandleBelongsToNamedSuccessor(t *testing.T) {
 // old key, until an admin gives the person another one.
 func TestHandleMovesToReadmittedKey(t *testing.T) {
 	v := accesstest.New(t)
-	old, left, next := goodUser(newKey(t), "erin"), goodUser(newKey(t), "erin"), goodUser(newKey(t), "erin")
+	old := goodUser(newKey(t), "erin")
+	left := goodUser(newKey(t), "erin")
+	next := goodUser(newKey(t), "erin")
 	old.Status, old.RevokedAt = bus.Revoked, &v.T
 	left.Status, left.RevokedAt, left.Rotates = bus.Revoked, &v.T, &old.Key
 	next.Rotates = &old.Key

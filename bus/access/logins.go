@@ -35,7 +35,9 @@ func (a *Access) ForLogin(login Login, now time.Time) (part *Access, reason stri
 		if !ok {
 			return nil, "no_grant"
 		}
-		part.Rooms, part.Gateway, part.ShiftEnd = nil, false, time.Time{}
+		part.Rooms = nil
+		part.Gateway = false
+		part.ShiftEnd = time.Time{}
 		part.rights = &grant.AccountRights
 		part.endBy(grant.ExpiresAt)
 	}

@@ -43,7 +43,8 @@ func TestLookupsAgreeWithScans(t *testing.T) {
 		case 1:
 			m.Status = bus.Invited
 		case 2:
-			m.ExpiresAt, m.Afterwards = new(v.T.Add(5*time.Second)), []bus.RoomRole{"", bus.Reader}[random.IntN(2)]
+			m.ExpiresAt = new(v.T.Add(5 * time.Second))
+			m.Afterwards = []bus.RoomRole{"", bus.Reader}[random.IntN(2)]
 		}
 		if key := access.MemberKey(m.Room, m.User); random.IntN(8) == 0 {
 			write(key, [][]byte{nil, []byte("{")}[random.IntN(2)])

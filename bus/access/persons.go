@@ -172,7 +172,8 @@ func (s State) KeysOf(user string) ([]bus.UserKey, error) {
 		if !ok || before.RotatedTo == nil || *before.RotatedTo != u.Key {
 			break
 		}
-		keys, u = append(keys, before.Key), before
+		keys = append(keys, before.Key)
+		u = before
 	}
 	return keys, nil
 }

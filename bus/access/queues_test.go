@@ -17,7 +17,9 @@ func TestRestrictingQueuesEndsWiderSessions(t *testing.T) {
 			room.Room, room.Role, room.OwnQueuesOnly = "jobs", role, ownOnly
 			return activeAccess(room)
 		}
-		free, restricted, writer := with(bus.Reader, false), with(bus.Reader, true), with(bus.Writer, false)
+		free := with(bus.Reader, false)
+		restricted := with(bus.Reader, true)
+		writer := with(bus.Writer, false)
 		for _, tt := range []struct {
 			name           string
 			old, new       *access.Access

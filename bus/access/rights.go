@@ -70,7 +70,8 @@ func (s State) Access(k bus.UserKey) (*Access, error) {
 		}
 		return a, nil
 	}
-	a.Newest, a.Gateway = max(e.revision, s.NewestMembership(k)), s.Level >= stream.Level8
+	a.Newest = max(e.revision, s.NewestMembership(k))
+	a.Gateway = s.Level >= stream.Level8
 	for _, m := range s.MembershipsOf(k) {
 		r, _, ok := s.Room(m.Room)
 		a.Newest = max(a.Newest, s.table.find(RoomKey(m.Room)).revision)

@@ -112,7 +112,8 @@ func ReadSession(tags []byte, start time.Time, waits bool) Session {
 	text, s.Login.Token, _ = strings.Cut(text, `","`+tokenTagPrefix)
 	text, accountTag, _ := strings.Cut(text, `","`+accountTagPrefix)
 	account, digest, _ := strings.Cut(accountTag, ":")
-	s.Login.Account, s.rightsDigest = bus.AppAccount(account), digest
+	s.Login.Account = bus.AppAccount(account)
+	s.rightsDigest = digest
 	all := strings.Split(text, `","`)
 	revision, end, _ := strings.Cut(all[0], ":")
 	var err error
@@ -138,7 +139,8 @@ func ReadSession(tags []byte, start time.Time, waits bool) Session {
 		case "w", "dw", "gw":
 			g.Role = bus.Writer
 		case "v", "dv", "gv":
-			g.Role, g.OwnQueuesOnly = bus.Writer, true
+			g.Role = bus.Writer
+			g.OwnQueuesOnly = true
 		default:
 			return none
 		}

@@ -147,7 +147,8 @@ func TestSessionComparisonMatchesPermissions(t *testing.T) {
 
 // A client of a plain room that becomes durable need not reconnect. A client that gains another room must.
 func TestSessionSurvivesRoomBecomingDurable(t *testing.T) {
-	dev, plain := access.Grant{Room: "dev", Role: bus.Writer}, access.Grant{Room: "ops", Role: bus.Reader}
+	dev := access.Grant{Room: "dev", Role: bus.Writer}
+	plain := access.Grant{Room: "ops", Role: bus.Reader}
 	grown := plain
 	grown.Durable, grown.Grown = true, true
 	writes := grown

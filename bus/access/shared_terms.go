@@ -29,9 +29,11 @@ const maxTermsKinds = 1024
 // that this number cannot express stays in the terms, and the number is then 0.
 func (c termsCache) pack(m bus.Membership) (_ *memberTerms, addedAt int64) {
 	t := &memberTerms{m}
-	t.rest.Room, t.rest.User = "", bus.UserKey{}
+	t.rest.Room = ""
+	t.rest.User = bus.UserKey{}
 	if n := m.AddedAt.UnixNano(); n != 0 && m.AddedAt.Location() == time.UTC && time.Unix(0, n).Equal(m.AddedAt) {
-		t.rest.AddedAt, addedAt = time.Time{}, n
+		t.rest.AddedAt = time.Time{}
+		addedAt = n
 	}
 	kind := termsKind{m.Role, m.Status, m.AddedBy}
 	if known := c[kind]; known != nil && reflect.DeepEqual(known, t) {

@@ -86,7 +86,10 @@ func Admit(s State, t Token, k bus.UserKey, replace bool) (Admission, error) {
 			(u.Rotates == nil || *u.Rotates != holder.Key), replace); err != nil {
 			return Admission{}, err
 		}
-		out.Replaces, out.New, out.User, u = holder.Key, false, holder, holder
+		out.Replaces = holder.Key
+		out.New = false
+		out.User = holder
+		u = holder
 	} else if u.Becomes != "" { // an interrupted rotation
 		old, _, _ := s.User(*u.Rotates)
 		if old.RotatedTo == nil || *old.RotatedTo != k {
@@ -110,7 +113,8 @@ func Admit(s State, t Token, k bus.UserKey, replace bool) (Admission, error) {
 		out.Replaces != (bus.UserKey{})):
 		return Admission{}, groupErr
 	case groupErr != nil:
-		out.User.Account, out.Lacks = &a, groupErr
+		out.User.Account = &a
+		out.Lacks = groupErr
 		return out, nil
 	case a.Until != nil && !s.Now.Before(*a.Until):
 		return Admission{}, bus.E(bus.Forbidden, "an admin has ended the access of %s at %s", u.Handle,
@@ -125,7 +129,8 @@ func Admit(s State, t Token, k bus.UserKey, replace bool) (Admission, error) {
 		now := s.Now.UTC().Truncate(time.Millisecond)
 		out.User.InterruptedAt = &now
 	}
-	out.User.Account, out.User.ExpiresAt = &a, &end
+	out.User.Account = &a
+	out.User.ExpiresAt = &end
 	return out, nil
 }
 
@@ -153,7 +158,8 @@ func findAccountHolder(s State, sso bus.SSOSettings, a bus.Account, k bus.UserKe
 		}
 		preferred := holder.Status == bus.Active && u.Becomes == "" && (u.Status == bus.Suspended || u.Key == k)
 		if !ok || holder.Becomes != "" || u.Status == bus.Revoked || preferred {
-			holder, ok = *u, true
+			holder = *u
+			ok = true
 		}
 	}
 	return holder, ok
@@ -204,7 +210,8 @@ func checkSignInAllowed(sso bus.SSO, u bus.User, t Token) error {
 func applyToken(s State, sso bus.SSO, u bus.User, t Token) (a bus.Account, groupErr error) {
 	if a = t.account(); u.Account != nil && sameAccount(sso.SSOSettings, *u.Account, a) {
 		a = *u.Account
-		a.Issuer, a.Client = t.Issuer, t.Client
+		a.Issuer = t.Issuer
+		a.Client = t.Client
 	} else if u.Account != nil {
 		a.Until = u.Account.Until
 	} else if u.ExpiresAt != nil { // from an invite, or set by an admin
@@ -214,11 +221,14 @@ func applyToken(s State, sso bus.SSO, u bus.User, t Token) (a bus.Account, group
 		at := t.At.UTC().Truncate(time.Millisecond)
 		switch {
 		case len(granting) > 0:
-			a.Groups, a.SeenAt, a.LacksAt = granting, at, nil
+			a.Groups = granting
+			a.SeenAt = at
+			a.LacksAt = nil
 		case t.Groups == nil && (t.GroupsUnreadable || !missingClaimMeansNoGroups(s, sso.SSOSettings, u.Key)):
 			a.LacksAt = &at
 		default:
-			a.Groups, a.LacksAt = []string{}, &at
+			a.Groups = []string{}
+			a.LacksAt = &at
 		}
 	}
 	if a.LacksAt != nil {
@@ -237,7 +247,8 @@ func missingGroupsError(claim string, groups []string) error {
 	}
 	more := ""
 	if len(groups) > 10 {
-		groups, more = groups[:10], " and others"
+		groups = groups[:10]
+		more = " and others"
 	}
 	return bus.E(bus.Forbidden, "your account is in no group that may use unibus: it is in %.60q%s", groups, more).
 		WithHint("ask an admin for a group that opens rooms")
@@ -280,7 +291,8 @@ func WithAdminExpiry(s State, u bus.User, until *time.Time) bus.User {
 			end = *until
 		}
 	}
-	u.Account, u.ExpiresAt = &a, &end
+	u.Account = &a
+	u.ExpiresAt = &end
 	return u
 }
 

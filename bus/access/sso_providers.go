@@ -78,7 +78,8 @@ func MayChangeProvider(s State, to bus.SSOSettings) error {
 			continue
 		}
 		if reason := describeRestriction(s, to, u); reason != "" {
-			unlisted, people = a, append(people, fmt.Sprintf("%s (%s)", u.Handle, reason))
+			unlisted = a
+			people = append(people, fmt.Sprintf("%s (%s)", u.Handle, reason))
 		}
 	}
 	if unlisted == nil {

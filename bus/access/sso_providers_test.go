@@ -155,7 +155,10 @@ func TestTokenWithoutClaim(t *testing.T) {
 		keys := []bus.UserKey{s.ann}
 		for n := range people - 1 {
 			u, account := ann, *ann.Account
-			u.Key, u.Handle, u.Account, account.Subject = newKey(t), bus.Handle(fmt.Sprint("p", n)), &account, fmt.Sprint(n)
+			u.Key = newKey(t)
+			u.Handle = bus.Handle(fmt.Sprint("p", n))
+			u.Account = &account
+			account.Subject = fmt.Sprint(n)
 			s.putRecord(u.Key.Hex(), u)
 			keys = append(keys, u.Key)
 		}

@@ -53,7 +53,9 @@ func (s State) Users() []UserRevision {
 func (s State) UserByHandle(h bus.Handle) (owner bus.User, revision uint64, ok bool) {
 	for e := range withPrefix(s.table.usersByHandle, string(h)+" ") {
 		if !ok || s.handleRank(*e.user) > s.handleRank(owner) {
-			owner, revision, ok = *e.user, e.revision, true
+			owner = *e.user
+			revision = e.revision
+			ok = true
 		}
 	}
 	return owner, revision, ok
@@ -256,7 +258,8 @@ func (s State) IsExpiryPending(e ExpiredMembership) bool {
 // revoked: the new key is not active yet, or the old key still has memberships.
 func (s State) InterruptedRotations() (out []UserRevision) {
 	for e := range withPrefix(s.table.rotations, "") {
-		u, before := e.user, s.table.find(e.user.Rotates.Hex())
+		u := e.user
+		before := s.table.find(e.user.Rotates.Hex())
 		if before.user == nil || before.user.RotatedTo == nil || *before.user.RotatedTo != u.Key || u.Status == bus.Revoked {
 			continue
 		}

@@ -111,12 +111,23 @@ func NewTable(keep Keep) *Table {
 // tables.
 func (t *Table) Clone() *Table {
 	c := *t
-	c.records, c.memberships, c.usersByHandle, c.hooks = t.records.Copy(), t.memberships.Copy(), t.usersByHandle.Copy(), t.hooks.Copy()
-	c.secrets, c.expiring, c.broken = t.secrets.Copy(), t.expiring.Copy(), t.broken.Copy()
-	c.temporary, c.owners, c.permanentCount = t.temporary.Copy(), t.owners.Copy(), t.permanentCount.Copy()
-	c.accounts, c.rotations, c.invited = t.accounts.Copy(), t.rotations.Copy(), t.invited.Copy()
-	c.enrolled, c.inviteUses = t.enrolled.Copy(), t.inviteUses.Copy()
-	c.withLogins, c.tokens = t.withLogins.Copy(), t.tokens.Copy()
+	c.records = t.records.Copy()
+	c.memberships = t.memberships.Copy()
+	c.usersByHandle = t.usersByHandle.Copy()
+	c.hooks = t.hooks.Copy()
+	c.secrets = t.secrets.Copy()
+	c.expiring = t.expiring.Copy()
+	c.broken = t.broken.Copy()
+	c.temporary = t.temporary.Copy()
+	c.owners = t.owners.Copy()
+	c.permanentCount = t.permanentCount.Copy()
+	c.accounts = t.accounts.Copy()
+	c.rotations = t.rotations.Copy()
+	c.invited = t.invited.Copy()
+	c.enrolled = t.enrolled.Copy()
+	c.inviteUses = t.inviteUses.Copy()
+	c.withLogins = t.withLogins.Copy()
+	c.tokens = t.tokens.Copy()
 	return &c
 }
 
@@ -193,7 +204,8 @@ func (t *Table) put(e *entry) {
 		e.key, secondKey = both[:len(e.key)], both[len(e.key)-len(user):]
 	} else if e.user != nil {
 		secondKey = string(e.user.Handle) + " " + e.key
-		e.key, e.user.Handle = secondKey[len(secondKey)-len(e.key):], bus.Handle(secondKey[:len(e.user.Handle)])
+		e.key = secondKey[len(secondKey)-len(e.key):]
+		e.user.Handle = bus.Handle(secondKey[:len(e.user.Handle)])
 	}
 	if old, _ := t.records.Set(e.key, e); old != nil {
 		t.revisionSum -= old.revision

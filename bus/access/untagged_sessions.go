@@ -32,7 +32,8 @@ func (s Session) StartedEarlier(by time.Duration) Session {
 // sends a notice too.
 func (s Session) WithAssumedRights(before *Access) Session {
 	if s.Revision == 0 && before != nil {
-		s.Rooms, s.Ends = before.Rooms, before.CredentialExpiry()
+		s.Rooms = before.Rooms
+		s.Ends = before.CredentialExpiry()
 	}
 	return s
 }
@@ -49,7 +50,8 @@ func (s State) MayHaveLostRightSince(k bus.UserKey, since time.Time) bool {
 		if e.member == nil {
 			continue
 		}
-		m, changed := e.membership().At(s.Now), e.storedAt
+		m := e.membership().At(s.Now)
+		changed := e.storedAt
 		if end := e.member.rest.ExpiresAt; end != nil && m.ExpiresAt == nil && end.After(changed) {
 			changed = *end
 		}

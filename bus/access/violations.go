@@ -138,7 +138,8 @@ func (f *violationFinder) checkMembership(room bus.Room, m bus.Membership, suspe
 	if m.Status != bus.Present && m.Status != bus.Invited {
 		return
 	}
-	to, grant := f.Person(m.User), f.originalGrant(m)
+	to := f.Person(m.User)
+	grant := f.originalGrant(m)
 	if to.Key != m.User || to.Status == bus.Revoked {
 		return
 	}
@@ -158,7 +159,8 @@ func (f *violationFinder) checkMembership(room bus.Room, m bus.Membership, suspe
 	if !ok || to.HasKey(room.Creator) {
 		return
 	}
-	invited, until := grant.AddedAt, FixedExpiry(to.User)
+	invited := grant.AddedAt
+	until := FixedExpiry(to.User)
 	if n := len(grant.Adds); n > 0 { // AddedAt is when they accepted
 		invited = grant.Adds[n-1].At
 	}
@@ -229,13 +231,20 @@ func (f *violationFinder) checkReadToken(u bus.User) {
 func (f *violationFinder) checkUser(u bus.User) {
 	to := f.Person(u.Key)
 	first, _, _ := f.User(to.First)
-	name, at, did := first.CreatedBy, first.CreatedAt, "let them in"
+	name := first.CreatedBy
+	at := first.CreatedAt
+	did := "let them in"
 	given := f.LastRotationByOther(u.Key)
 	if given != nil {
-		name, at, did = given.By, given.At, "gave them their key"
+		name = given.By
+		at = given.At
+		did = "gave them their key"
 	}
 	if e := f.lastChange(to, "expiry", "role admin"); e.At.After(at) {
-		name, at, did, given = e.Actor, e.At, "changed their access", nil
+		name = e.Actor
+		at = e.At
+		did = "changed their access"
+		given = nil
 	}
 	by, ok := f.lookupPerson(name)
 	end := f.expiryAt(by, at)

@@ -80,7 +80,8 @@ func New(cfg Config) *Live {
 // As returns a copy of l that acts on behalf of c.
 func (l *Live) As(c Caller) *Live {
 	out := *l
-	out.caller, out.Store = c, l.Store.As(c.Caller)
+	out.caller = c
+	out.Store = l.Store.As(c.Caller)
 	return &out
 }
 
@@ -183,8 +184,12 @@ func (l *Live) Record(
 	ctx context.Context, action string, entry bus.AuditEntry, do func() (bus.Change, error),
 ) (bus.Change, error) {
 	e := entry
-	e.At, e.Kind, e.Action = l.timestamp(), bus.AuditAttempt, action
-	e.Actor, e.From, e.Request = l.caller.Name, l.caller.From, l.caller.Request
+	e.At = l.timestamp()
+	e.Kind = bus.AuditAttempt
+	e.Action = action
+	e.Actor = l.caller.Name
+	e.From = l.caller.From
+	e.Request = l.caller.Request
 	if e.Request == "" {
 		var id [8]byte
 		_, _ = rand.Read(id[:]) // never fails
@@ -204,7 +209,11 @@ func (l *Live) Record(
 	if change.Ended != nil {
 		e.User = change.Ended.NKey()
 	}
-	e.At, e.Kind, e.Code, e.Revision, e.Result = l.timestamp(), bus.AuditOutcome, bus.CodeOf(err), change.Revision, auditResult(change, err)
+	e.At = l.timestamp()
+	e.Kind = bus.AuditOutcome
+	e.Code = bus.CodeOf(err)
+	e.Revision = change.Revision
+	e.Result = auditResult(change, err)
 	l.Config.Audit.RecordAsync(e)
 	return change, err
 }

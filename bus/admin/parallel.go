@@ -27,7 +27,8 @@ func RunConcurrently[T any](n, limit int, groupKey func(int) string, do func(int
 		c, known := chain[groupKey(i)]
 		if !known {
 			c = len(chains)
-			chain[groupKey(i)], chains = c, append(chains, nil)
+			chain[groupKey(i)] = c
+			chains = append(chains, nil)
 		}
 		chains[c] = append(chains[c], i)
 	}

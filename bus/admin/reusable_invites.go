@@ -76,7 +76,8 @@ func (l *Live) RevokeInviteUsers(ctx context.Context, id string) (bus.Change, er
 	return l.Record(ctx, InviteWithdraw, bus.AuditEntry{Detail: "invite " + id + " with its users"}, func() (bus.Change, error) {
 		res, revoked, err := l.Store.RevokeInviteUsers(ctx, id)
 		c, err := l.toChange(res, err)
-		result, state := "unproven", l.View.State()
+		result := "unproven"
+		state := l.View.State()
 		if err == nil && c.Verified {
 			result = "ok"
 		}
@@ -95,9 +96,11 @@ func (l *Live) RevokeInviteUsers(ctx context.Context, id string) (bus.Change, er
 // entries have the new key as the actor and the old key as the user.
 func (l *Live) Enroll(ctx context.Context, p *change.EnrollmentPlan) (bus.Change, error) {
 	invite, handle, replaces := p.Describe()
-	action, entry := InviteRedeem, bus.AuditEntry{User: l.caller.Name, Detail: fmt.Sprintf("invite %s handle %s", invite, handle)}
+	action := InviteRedeem
+	entry := bus.AuditEntry{User: l.caller.Name, Detail: fmt.Sprintf("invite %s handle %s", invite, handle)}
 	if replaces != (bus.UserKey{}) {
-		action, entry.User = InviteReclaim, replaces.NKey()
+		action = InviteReclaim
+		entry.User = replaces.NKey()
 		entry.Detail += ", the key of the absent host is revoked"
 	}
 	return l.Record(ctx, action, entry, func() (bus.Change, error) { return l.toChange(l.Store.Enroll(ctx, p)) })

@@ -53,7 +53,8 @@ func (a LiveAccounts) SetSSO(ctx context.Context, to bus.SSOSettings) (bus.Chang
 func (a LiveAccounts) SignIn(
 	ctx context.Context, t access.Token, k bus.UserKey, handle bus.Handle, replace bool,
 ) (bus.Change, error) {
-	action, detail := UserSignIn, "account "+t.Subject
+	action := UserSignIn
+	detail := "account " + t.Subject
 	if t.SignedIn.IsZero() {
 		action = UserRenew
 	}

@@ -45,7 +45,8 @@ func (l *Live) Users(_ context.Context, q bus.UserQuery) (users []bus.UserInfo, 
 			return nil, "", errInvalidCursor
 		}
 	}
-	users, limit := []bus.UserInfo{}, cmp.Or(q.Limit, defaultPageSize)
+	users = []bus.UserInfo{}
+	limit := cmp.Or(q.Limit, defaultPageSize)
 	state := l.View.State()
 	for u := range access.UsersAfter(state, q.After) {
 		info := state.UserInfo(u)

@@ -111,7 +111,8 @@ func (writer *Writer) readHeads(ctx context.Context) (heads map[string]blockRef,
 		now, there := heads[name]
 		if known.Seq >= info.State.FirstSeq && (!there || now.N < known.N || (now.N == known.N && now.Hash != known.Hash)) {
 			writer.log.Error("somebody rewrote the audit: a block is missing", "instance", name, "n", known.N, "seq", known.Seq)
-			heads[name], due = known, true
+			heads[name] = known
+			due = true
 		}
 	}
 	writer.knownHeads = maps.Clone(heads)
@@ -122,7 +123,8 @@ func (writer *Writer) readHeads(ctx context.Context) (heads map[string]blockRef,
 		due = due || h.N > writer.covered[name]
 	}
 	if !due {
-		writer.coveredExtent, writer.coveredAt = extent, is.State.LastTime
+		writer.coveredExtent = extent
+		writer.coveredAt = is.State.LastTime
 	}
 	return heads, due, nil
 }

@@ -160,7 +160,8 @@ func (f *FileVerifier) restart(line int) {
 		"line %d of %s: a new audit log begins, as after a restore, and nothing proves that the old one ended at sequence %d. "+
 			"Verify the lines before and after it as two files", line, f.name, f.verifier.report.LastSeq)
 	report := f.Report()
-	f.earlierReport, f.verifier = &report, NewFileVerifier(f.signers).verifier
+	f.earlierReport = &report
+	f.verifier = NewFileVerifier(f.signers).verifier
 }
 
 // maxLineSize is an upper bound for the length of a line, in bytes.
@@ -169,7 +170,8 @@ const maxLineSize = 1 << 20
 // Read reads a file to its end. It returns only I/O errors; verification failures are in the report.
 func (f *FileVerifier) Read(name string, file io.Reader) error {
 	f.reportIncomplete()
-	f.name, f.pendingLineNum = name, 1
+	f.name = name
+	f.pendingLineNum = 1
 	lines := bufio.NewScanner(file)
 	lines.Buffer(nil, maxLineSize)
 	lines.Split(scanLinesKeepNewline)
@@ -198,7 +200,8 @@ func (f *FileVerifier) Read(name string, file io.Reader) error {
 		} else {
 			f.verifier.checkFileMessage(m)
 		}
-		f.pending, f.pendingLineNum = f.pending[:0], n+1
+		f.pending = f.pending[:0]
+		f.pendingLineNum = n + 1
 	}
 	return lines.Err()
 }
@@ -241,9 +244,12 @@ func (f *FileVerifier) Report() FileReport {
 	}
 	out.AuditReport = v.finish()
 	if e := f.earlierReport; e != nil {
-		out.OK, out.Findings = false, slices.Concat(e.Findings, out.Findings)
-		out.Blocks, out.Entries, out.Dropped, out.Checkpoints = out.Blocks+e.Blocks, out.Entries+e.Entries,
-			out.Dropped+e.Dropped, out.Checkpoints+e.Checkpoints
+		out.OK = false
+		out.Findings = slices.Concat(e.Findings, out.Findings)
+		out.Blocks = out.Blocks + e.Blocks
+		out.Entries = out.Entries + e.Entries
+		out.Dropped = out.Dropped + e.Dropped
+		out.Checkpoints = out.Checkpoints + e.Checkpoints
 	}
 	return out
 }
@@ -251,7 +257,8 @@ func (f *FileVerifier) Report() FileReport {
 // checkFileMessage verifies the next audit message of an export file, and reports a finding if it is out of order.
 func (v *verifier) checkFileMessage(m bus.AuditBlock) {
 	if v.firstSeq == 0 {
-		v.firstSeq, v.report.FirstSeq = m.Seq, m.Seq
+		v.firstSeq = m.Seq
+		v.report.FirstSeq = m.Seq
 	}
 	if last := v.report.LastSeq; m.Seq <= last {
 		v.addFinding(m.Seq, "", 0, "out of order: sequence %d comes after %d", m.Seq, last)

@@ -98,13 +98,17 @@ func (writer *Writer) suppressLocked(e bus.AuditEntry, now time.Time) bool {
 	repeats := false
 	switch {
 	case e.Code == bus.Unauthenticated:
-		k.actor, k.user, repeats = "", "", true
+		k.actor = ""
+		k.user = ""
+		repeats = true
 	case e.Kind == bus.AuditAttempt:
-		k.detail, repeats = e.Detail, true
+		k.detail = e.Detail
+		repeats = true
 	case e.Kind == bus.AuditOutcome: // effective changes are written in full, except in the stream of access changes, which nobody may fill
 		repeats = e.Result == "already" || e.Result == "refused" || writer.accessWriter == nil
 	case e.Kind == bus.AuditConnect && e.Result == "allow": // logins to one account must not hide those to another
-		k.detail, repeats = e.Detail, true
+		k.detail = e.Detail
+		repeats = true
 	case e.Kind == bus.AuditConnect, e.Kind == bus.AuditDenial:
 		repeats = true
 	}

@@ -20,17 +20,20 @@ func readNewest(ctx context.Context, nc *nats.Conn, q query) (records []bus.Audi
 	if err != nil {
 		return nil, "", err
 	}
-	end, before := info.State.LastSeq, q.after
+	end := info.State.LastSeq
+	before := q.after
 	if before.Seq > 0 {
 		end = min(end, before.Seq)
 	}
 	q.after = cursor{}
 	records = []bus.AuditRecord{}
-	started, complete := time.Now(), false
+	started := time.Now()
+	complete := false
 	for size := uint64(initialBatchBlocks); !complete; size *= 4 {
 		begin := max(info.State.FirstSeq, end-min(end, size)+1)
 		complete = begin <= info.State.FirstSeq
-		found, late := []bus.AuditRecord{}, false
+		found := []bus.AuditRecord{}
+		late := false
 		start := nats.ConsumerConfig{
 			DeliverPolicy: nats.DeliverByStartSequencePolicy, OptStartSeq: begin,
 			FilterSubject: q.stream.chainFilter(),

@@ -156,7 +156,8 @@ func Read(ctx context.Context, nc *nats.Conn, wanted bus.AuditQuery, keys KeyRes
 		return readNewest(ctx, nc, q)
 	}
 	records = []bus.AuditRecord{}
-	started, blocks := time.Now(), 0
+	started := time.Now()
+	blocks := 0
 	at := q.after
 	more := false
 	err = readMessages(ctx, nc, q.stream, q.consumerConfig(), false, func(m stream.Message) bool {
@@ -201,7 +202,8 @@ func Blocks(ctx context.Context, nc *nats.Conn, after uint64) (bus.AuditBlocks, 
 	if after >= out.Last {
 		return out, nil
 	}
-	started, size := time.Now(), 0
+	started := time.Now()
+	size := 0
 	start := nats.ConsumerConfig{
 		DeliverPolicy: nats.DeliverByStartSequencePolicy, OptStartSeq: after + 1,
 		FilterSubject: mainStream.chainFilter(),
@@ -228,7 +230,8 @@ func Tail(ctx context.Context, nc *nats.Conn, wanted bus.AuditQuery, each func(b
 		if err != nil {
 			return err
 		}
-		start.DeliverPolicy, start.OptStartSeq = nats.DeliverByStartSequencePolicy, info.State.LastSeq+1
+		start.DeliverPolicy = nats.DeliverByStartSequencePolicy
+		start.OptStartSeq = info.State.LastSeq + 1
 	}
 	var failed error // readMessages itself fails only when ctx has ended
 	_ = readMessages(ctx, nc, q.stream, start, true, func(m stream.Message) bool {
@@ -285,7 +288,9 @@ func readMessages(
 			if err != nil {
 				return err
 			}
-			start.DeliverPolicy, start.OptStartSeq, start.OptStartTime = nats.DeliverByStartSequencePolicy, m.Sequence+1, nil
+			start.DeliverPolicy = nats.DeliverByStartSequencePolicy
+			start.OptStartSeq = m.Sequence + 1
+			start.OptStartTime = nil
 			if !handle(m) {
 				break
 			}

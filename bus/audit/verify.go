@@ -77,7 +77,9 @@ func verify(ctx context.Context, nc *nats.Conn, b auditStream, signers []string)
 	seen := false
 	read, err := replica.Read(ctx, nc, b.stream, func(m stream.Message) error {
 		if !seen { // the stream may have dropped more messages since the question
-			v.firstSeq, v.report.FirstSeq, seen = m.Sequence, m.Sequence, true
+			v.firstSeq = m.Sequence
+			v.report.FirstSeq = m.Sequence
+			seen = true
 		}
 		v.checkMessage(m.Sequence, m.Subject, m.Data)
 		return nil
@@ -296,13 +298,15 @@ func (v *verifier) checkCheckpoint(own *chain, b block[bus.AuditEntry], here blo
 		v.report.Signers = append(v.report.Signers, b.Signer)
 	}
 	own.covered = max(own.covered, b.N)
-	v.lastCheckpointAt, own.checkpointSeqs = b.At, append(own.checkpointSeqs, here.Seq)
+	v.lastCheckpointAt = b.At
+	own.checkpointSeqs = append(own.checkpointSeqs, here.Seq)
 	if n := len(own.checkpointSeqs); n > checkpointsToCover {
 		own.checkpointSeqs = own.checkpointSeqs[n-checkpointsToCover:]
 		v.coveredBelow = max(v.coveredBelow, own.checkpointSeqs[0])
 	}
 	for _, name := range slices.Sorted(maps.Keys(b.Heads)) {
-		h, before := b.Heads[name], own.heads[name]
+		h := b.Heads[name]
+		before := own.heads[name]
 		if h.N < before.N && before.Seq >= v.firstSeq && !v.isFile {
 			v.addFinding(here.Seq, b.Instance, b.N,
 				"the checkpoint names block %d of %s, but the previous checkpoint names block %d", h.N, name, before.N)

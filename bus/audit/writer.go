@@ -173,7 +173,8 @@ func (writer *Writer) Record(ctx context.Context, e bus.AuditEntry) error {
 		ctx, cancel = context.WithTimeout(ctx, stream.WriteTimeout)
 		defer cancel()
 	}
-	w, now := &waiter{stored: make(chan struct{})}, writer.cfg.Now()
+	w := &waiter{stored: make(chan struct{})}
+	now := writer.cfg.Now()
 	e = sanitizeEntry(e, now)
 	writer.mu.Lock()
 	if !writer.failing && writer.suppressLocked(e, now) {
@@ -374,10 +375,12 @@ func (writer *Writer) dequeueBlock() *inflightBlock {
 	defer writer.mu.Unlock()
 	f := &inflightBlock{}
 	if writer.pendingHeads != nil {
-		f.heads, writer.pendingHeads = writer.pendingHeads, nil
+		f.heads = writer.pendingHeads
+		writer.pendingHeads = nil
 		return f
 	}
-	size, used := 1<<10, 0
+	size := 1 << 10
+	used := 0
 	for ; used < len(writer.queue) && len(f.entries) < maxBlockEntries; used++ {
 		item := &writer.queue[used]
 		raw, _ := json.Marshal(item.entry) // never fails: sanitizeEntry has made texts and time representable
@@ -489,7 +492,9 @@ func (writer *Writer) buildBlock(f *inflightBlock) (err error) {
 	}
 	var signer Signer
 	if f.heads != nil {
-		signer, b.Signer, b.Heads = writer.cfg.Signer, writer.signer, f.heads
+		signer = writer.cfg.Signer
+		b.Signer = writer.signer
+		b.Heads = f.heads
 		if writer.head.N > 0 {
 			f.heads[writer.cfg.Instance] = writer.head
 		}
@@ -498,12 +503,15 @@ func (writer *Writer) buildBlock(f *inflightBlock) (err error) {
 	if err != nil {
 		return fmt.Errorf("%w: %w", errCannotSign, err)
 	}
-	f.n, f.data, f.hash = b.N, data, hashOf(data)
+	f.n = b.N
+	f.data = data
+	f.hash = hashOf(data)
 	return nil
 }
 
 func (writer *Writer) markStored(f *inflightBlock, seq uint64) {
-	writer.head, writer.lastSeq = blockRef{N: f.n, Seq: seq, Hash: f.hash}, seq
+	writer.head = blockRef{N: f.n, Seq: seq, Hash: f.hash}
+	writer.lastSeq = seq
 	writer.mu.Lock()
 	defer writer.mu.Unlock()
 	writer.failing = false

@@ -70,7 +70,8 @@ func DenyAccess(ctx context.Context, s *Store, id bus.RoomID, k bus.UserKey) (Re
 		requests := slices.Clone(u.Requests())
 		for i := range requests {
 			if r := &requests[i]; r.Room == id {
-				changed, r.Refused = changed || !r.Refused, true
+				changed = changed || !r.Refused
+				r.Refused = true
 			}
 		}
 		if changed {
@@ -92,9 +93,11 @@ func withGrantTo(state access.State, c Caller, oldRoom, r bus.Room) (bus.Room, e
 	if err := checkGrantTo(state, c, r.ID, r.GrantTo); err != nil {
 		return r, err
 	}
-	r.GrantToBy, r.GrantToAt = "", nil
+	r.GrantToBy = ""
+	r.GrantToAt = nil
 	if r.GrantTo != "" && state.Level >= stream.Level8 {
-		r.GrantToBy, r.GrantToAt = c.Name, new(access.GrantTimestamp(state, c.Key, r.ID))
+		r.GrantToBy = c.Name
+		r.GrantToAt = new(access.GrantTimestamp(state, c.Key, r.ID))
 	}
 	return r, nil
 }

@@ -73,7 +73,8 @@ func applyRoomPatch(state access.State, oldRoom bus.Room, p bus.RoomPatch) (bus.
 	r, err := p.Apply(oldRoom)
 	if err = cmp.Or(err, CheckMakeDurable(state, oldRoom, p), checkRestrictQueuesLevel(state, r.RestrictQueues)); err == nil &&
 		r.Durable && !oldRoom.Durable {
-		r.DurableSince, r.ReservedQueue = timestampOf(state), state.Level >= stream.Level8
+		r.DurableSince = timestampOf(state)
+		r.ReservedQueue = state.Level >= stream.Level8
 	}
 	if err != nil || oldRoom.Status == bus.RoomActive {
 		return r, err

@@ -127,7 +127,8 @@ func (b *batch) confirm(ctx context.Context) (Result, error) {
 		if r.Holders == 0 || len(proven.Expired) > len(r.Expired) {
 			r.Proven = proven
 		}
-		r.Closed, r.Elapsed = closed, b.now().Sub(r.started)
+		r.Closed = closed
+		r.Elapsed = b.now().Sub(r.started)
 		if u := new(lease.Unproven); errors.As(err, &u) {
 			return *r, &Unproven{*r, u.Waiting}
 		}

@@ -52,7 +52,8 @@ func (a *Attempt) beginMembershipWrite(ctx context.Context, id bus.RoomID, k bus
 	}
 	cond.dedupID = fmt.Sprintf("%.32s %d", k.Hex(), cond.revision)
 	if a.allWritersDeduplicate(state) {
-		cond.revision, cond.filter = access.RevisionOf(state, access.MemberKey(id, k)), ""
+		cond.revision = access.RevisionOf(state, access.MemberKey(id, k))
+		cond.filter = ""
 	}
 	return state, cond
 }

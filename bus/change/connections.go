@@ -173,7 +173,8 @@ func (s *Store) Connections(ctx context.Context, q bus.ConnectionQuery) (bus.Con
 	open, missing := s.core.servers.queryPublishStreams(ctx, streamQuery)
 	addPublishStreams(&out, open, missing, func(c *bus.ConnectionInfo) bool {
 		u, _, _ := state.User(c.SignPub)
-		c.Handle, c.Machine = u.Handle, u.Machine
+		c.Handle = u.Handle
+		c.Machine = u.Machine
 		return inRoom(c.SignPub)
 	})
 	return out, nil
@@ -225,7 +226,8 @@ func (s *Store) Kick(ctx context.Context, user bus.UserKey, node string, cid uin
 			res.Swept.Missing = append(res.Swept.Missing, n)
 		}
 	}
-	res.What, res.Elapsed = fmt.Sprintf("closed %d of %s", res.Closed, u.Handle), s.core.now().Sub(state.Now)
+	res.What = fmt.Sprintf("closed %d of %s", res.Closed, u.Handle)
+	res.Elapsed = s.core.now().Sub(state.Now)
 	return res, nil
 }
 

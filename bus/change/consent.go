@@ -83,7 +83,8 @@ func (s *Store) AcceptRoom(ctx context.Context, id bus.RoomID, k bus.UserKey) (R
 			m = changeBy(a.caller, state).Accept(m)
 		}
 		res, err := a.putMembership(ctx, m, cond, release)
-		res.Already, res.What = already, fmt.Sprintf("%s is %s of room %s", state.NameOf(k), m.Role, id)
+		res.Already = already
+		res.What = fmt.Sprintf("%s is %s of room %s", state.NameOf(k), m.Role, id)
 		if already {
 			res.What = fmt.Sprintf("already_%s %s in room %s", m.Role, state.NameOf(k), id)
 		}

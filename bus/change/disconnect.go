@@ -42,7 +42,8 @@ func (a *Attempt) closeStaleConnections(ctx context.Context, res Result, err err
 		res.Swept = &DisconnectResult{Missing: []string{bus.UnknownNodes}}
 	} else {
 		res.Swept = &DisconnectResult{}
-		state, affected := a.State(), make(map[bus.UserKey]bool, len(users))
+		state := a.State()
+		affected := make(map[bus.UserKey]bool, len(users))
 		for _, k := range users {
 			affected[k] = true
 		}

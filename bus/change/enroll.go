@@ -114,14 +114,17 @@ func (s *Store) Enroll(ctx context.Context, p *EnrollmentPlan) (Result, error) {
 	}
 	res, err := b.confirm(ctx)
 	u, revision, _ := s.State().User(p.key)
-	res.Revision, res.Already, res.What = revision, already, fmt.Sprintf("registered %s as %s, %s", p.key, u.Handle, u.Role)
+	res.Revision = revision
+	res.Already = already
+	res.What = fmt.Sprintf("registered %s as %s, %s", p.key, u.Handle, u.Role)
 	if already {
 		res.What = "already_" + res.What
 	}
 	if p.replaces.Handle == "" {
 		return res, err
 	}
-	res.Ended, res.What = p.replaces.Key, fmt.Sprintf("%s, in place of the key %s", res.What, p.replaces.Key)
+	res.Ended = p.replaces.Key
+	res.What = fmt.Sprintf("%s, in place of the key %s", res.What, p.replaces.Key)
 	return b.closeStaleConnections(ctx, res, err, p.replaces.Key)
 }
 
@@ -219,7 +222,8 @@ func (b *batch) finishEnrollment(ctx context.Context, p *EnrollmentPlan) error {
 			if err := checkEnrolledHost(state, u); err != nil || u.Becomes == "" {
 				return nil, err
 			}
-			u.Status, u.Becomes = u.Becomes, ""
+			u.Status = u.Becomes
+			u.Becomes = ""
 			return &u, nil
 		})
 		if err != nil {
@@ -299,8 +303,10 @@ func (s *Store) ExpireAbsentHost(ctx context.Context, host access.UserRevision) 
 			return false, bus.E(bus.Conflict, "%s was changed after it was found absent", u.Handle)
 		}
 		e := *u.Enrollment
-		e.ExpiredAt, e.Until = timestampOf(state), u.ExpiresAt
-		u.Enrollment, u.ExpiresAt = &e, e.ExpiredAt
+		e.ExpiredAt = timestampOf(state)
+		e.Until = u.ExpiresAt
+		u.Enrollment = &e
+		u.ExpiresAt = e.ExpiredAt
 		return true, nil
 	})
 }

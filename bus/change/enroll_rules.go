@@ -165,7 +165,9 @@ func enrolledUser(state access.State, i access.ReusableInvite, key bus.UserKey, 
 			old.ExpiresAt = old.Enrollment.Until
 		}
 		u.ExpiresAt = earlier(u.ExpiresAt, old.ExpiresAt)
-		u.Status, u.Rotates, u.Becomes = bus.Suspended, &old.Key, bus.Active
+		u.Status = bus.Suspended
+		u.Rotates = &old.Key
+		u.Becomes = bus.Active
 		u.InterruptedAt = now // ends the read tokens and invitations that the old key created
 	}
 	return u
@@ -185,7 +187,8 @@ func hostGrant(state access.State, u bus.User, r bus.InvitedRoom) (bus.RoomRole,
 	if !ok {
 		return r.Role, r.Topics
 	}
-	role, topics := r.Role, narrowerTopics(old.Topics, r.Topics, u.Handle)
+	role := r.Role
+	topics := narrowerTopics(old.Topics, r.Topics, u.Handle)
 	if had := cmp.Or(old.Afterwards, old.Role); !had.MayPublish() {
 		role = bus.Reader
 	}

@@ -111,7 +111,8 @@ func TestReusableInviteGrantsNoPower(t *testing.T) {
 // Of two hosts that were both told that a use is left, only one gets it.
 func TestLastUseGoesToOneHost(t *testing.T) {
 	f := newFleet(t, 1)
-	first, second := f.planJoin(bus.RandomPublicKey(), "web-1"), f.planJoin(bus.RandomPublicKey(), "web-2")
+	first := f.planJoin(bus.RandomPublicKey(), "web-1")
+	second := f.planJoin(bus.RandomPublicKey(), "web-2")
 	f.must(errorOf(f.store.Enroll(f.ctx, first)))
 	wantRefusal(t, errorOf(f.store.Enroll(f.ctx, second)), bus.Conflict, "used up")
 }

@@ -11,7 +11,10 @@ import (
 func TestGatewaysToRequest(t *testing.T) {
 	type holders = []lease.Holder
 	gateway := func(boot string) lease.Holder { return lease.Holder{Service: "membership", Boot: boot} }
-	a, b, restarted, auth := gateway("a"), gateway("b"), gateway("restarted"), lease.Holder{Service: "authcallout", Boot: "auth"}
+	a := gateway("a")
+	b := gateway("b")
+	restarted := gateway("restarted")
+	auth := lease.Holder{Service: "authcallout", Boot: "auth"}
 	for name, tt := range map[string]struct {
 		proven        lease.Proven
 		current, want holders

@@ -20,9 +20,11 @@ func grantAccount(state access.State, by string, u bus.User, account bus.AppAcco
 	}
 	current, isValid := u.GrantFor(account, state.Now)
 	next := bus.AccountGrant{GrantedAt: *timestampOf(state), GrantedBy: by}
-	next.Account, next.Mode = account, bus.AccountFull
+	next.Account = account
+	next.Mode = bus.AccountFull
 	if isValid {
-		next.AccountRights, next.ExpiresAt = current.AccountRights, current.ExpiresAt
+		next.AccountRights = current.AccountRights
+		next.ExpiresAt = current.ExpiresAt
 	} else if last, ok := ownGrant(u, account); ok {
 		next.AccountRights = last.AccountRights
 	}
@@ -103,7 +105,8 @@ func revokeAccount(state access.State, by string, u bus.User, account bus.AppAcc
 	case last.IsByGroup():
 		last.GrantedBy = by
 	}
-	last.EndedAt, last.RevokedBy = timestampOf(state), by
+	last.EndedAt = timestampOf(state)
+	last.RevokedBy = by
 	return withOwnGrant(u, last), nil
 }
 

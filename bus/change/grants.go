@@ -87,7 +87,8 @@ func (s *Store) updateLogins(
 		}
 		u := withEndedTokens(old, c.user, state.Now)
 		res, err := a.writeAndConfirm(ctx, k.Hex(), u, cond)
-		res.Already, res.What = reflect.DeepEqual(old, c.user), c.what
+		res.Already = reflect.DeepEqual(old, c.user)
+		res.What = c.what
 		if res.Already {
 			res.What = "already_" + res.What
 		}

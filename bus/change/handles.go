@@ -97,7 +97,8 @@ func (a *Attempt) writeReservation(ctx context.Context, n handleClaim, user stri
 	if err := checkHandleAvailable(a.State(), a.caller, &n); err != nil {
 		return reservedHandle{}, err
 	}
-	is, was := Reservation{V: 1, User: user, Handle: n.handle}, Reservation{V: 1, Handle: n.handle}
+	is := Reservation{V: 1, User: user, Handle: n.handle}
+	was := Reservation{V: 1, Handle: n.handle}
 	if a.State().Level >= stream.Level8 {
 		is.Invites = n.invite
 	}

@@ -83,7 +83,8 @@ func addHookSecret(state access.State, by Caller, u *bus.User, secret string, tt
 	for i := range h.Secrets[1:] {
 		limitSecretOverlap(state, *u, &h.Secrets[i+1])
 	}
-	u.Hook, u.ExpiresAt = &h, nil
+	u.Hook = &h
+	u.ExpiresAt = nil
 	if ttl != 0 {
 		until := now.Add(ttl)
 		u.ExpiresAt = &until

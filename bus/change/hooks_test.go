@@ -16,7 +16,8 @@ func recordsWithHook(t *testing.T, edit func(u *bus.User, r *bus.Room)) (*access
 	t.Helper()
 	v := accesstest.New(t)
 	k := bus.RandomPublicKey()
-	u, r := goodUser(k, bus.HookHandle(k)), bus.Room{V: 1, ID: "alerts", Status: bus.RoomActive, Durable: true, Creator: k}
+	u := goodUser(k, bus.HookHandle(k))
+	r := bus.Room{V: 1, ID: "alerts", Status: bus.RoomActive, Durable: true, Creator: k}
 	h := bus.Hook{Room: "alerts", Name: "cron", Topic: "cron"}.
 		WithSecret(bus.HookSecret{SHA256: bus.HashHookSecret("ubh_old"), MadeAt: v.T.Add(-2 * bus.HookOverlap)}, false).
 		WithSecret(bus.HookSecret{SHA256: bus.HashHookSecret("ubh_new"), MadeAt: v.T.Add(-time.Minute)}, false)
@@ -148,7 +149,8 @@ func TestHooksKept(t *testing.T) {
 		}, 0},
 		"expired": {func(u *bus.User, _ *bus.Membership, _ *bus.User) { u.ExpiresAt = &u.CreatedAt }, 1},
 	} {
-		u, m := goodUser(carol, "carol"), bus.Membership{
+		u := goodUser(carol, "carol")
+		m := bus.Membership{
 			V: 1, Room: "alerts", User: carol, Role: bus.Writer,
 			Status: bus.Present,
 		}
@@ -264,7 +266,8 @@ func TestReadTokenRequiresContinuousMembership(t *testing.T) {
 			r.in.User, r.in.AddedAt = next, r.hook.Hook.Secrets[0].MadeAt.Add(time.Second)
 		}, true},
 	} {
-		u, in := goodUser(carol, "carol"), bus.Membership{
+		u := goodUser(carol, "carol")
+		in := bus.Membership{
 			V: 1, Room: "alerts", User: carol, Role: bus.Owner,
 			Status: bus.Present,
 		}

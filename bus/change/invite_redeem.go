@@ -69,7 +69,9 @@ func (s *Store) RedeemInvite(ctx context.Context, token string, key bus.UserKey,
 			return Result{}, err
 		}
 		now := a.timestamp()
-		i.Status, i.UsedBy, i.UsedAt = bus.InviteUsed, &key, &now
+		i.Status = bus.InviteUsed
+		i.UsedBy = &key
+		i.UsedAt = &now
 		if _, err := a.write(ctx, stream.Invites, i.ID, i, writeCondition{revision: rev}); err != nil {
 			if bus.CodeOf(err) == bus.Conflict {
 				return Result{}, invalidInviteError("somebody else was faster")

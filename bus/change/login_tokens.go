@@ -33,7 +33,9 @@ func addLoginToken(state access.State, by string, u bus.User, t bus.LoginToken, 
 	if err := checkNewLoginToken(state, by, u, n.Account); err != nil {
 		return u, err
 	}
-	t.Name, t.Account, t.CreatedBy = n.Name, n.Account, by
+	t.Name = n.Name
+	t.Account = n.Account
+	t.CreatedBy = by
 	t.CreatedAt = access.GrantTimestamp(state, u.Key, "")
 	if !n.Permanent {
 		t.ExpiresAt = new(timestampOf(state).Add(cmp.Or(n.TTL, bus.DefaultLoginTokenTTL)))

@@ -105,7 +105,8 @@ func describeGrant(name string, m bus.Membership, already bool) string {
 func (a *Attempt) holdRequest(state access.State, id bus.RoomID, k bus.UserKey) (release func()) {
 	room, _, _ := state.Room(id)
 	by, _ := bus.ParseUserKey(room.GrantToBy) // the zero key for an operator
-	releaseRequester, releaseGrantor := a.view.Hold(k), a.view.Hold(state.Person(by).Key)
+	releaseRequester := a.view.Hold(k)
+	releaseGrantor := a.view.Hold(state.Person(by).Key)
 	return func() { releaseRequester(); releaseGrantor() }
 }
 
@@ -134,7 +135,8 @@ func (s *Store) RemoveMember(ctx context.Context, id bus.RoomID, k bus.UserKey) 
 		if m.Status == bus.Invited || m.Status == bus.Declined {
 			already := m.Status == bus.Declined
 			res, err := a.putMembership(ctx, changeBy(a.caller, state).Decline(m), cond)
-			res.Already, res.What = already, fmt.Sprintf("the invitation of %s to room %s has ended", state.NameOf(k), id)
+			res.Already = already
+			res.What = fmt.Sprintf("the invitation of %s to room %s has ended", state.NameOf(k), id)
 			if already {
 				res.What = "already_declined: " + res.What
 			}
@@ -142,7 +144,8 @@ func (s *Store) RemoveMember(ctx context.Context, id bus.RoomID, k bus.UserKey) 
 		}
 		already := m.Status == bus.Removed
 		res, err := a.putMembership(ctx, changeBy(a.caller, state).Remove(m), cond)
-		res.Already, res.What = already, fmt.Sprintf("%s is removed from room %s", state.NameOf(k), id)
+		res.Already = already
+		res.What = fmt.Sprintf("%s is removed from room %s", state.NameOf(k), id)
 		if already {
 			res.What = fmt.Sprintf("already_removed %s from room %s", state.NameOf(k), id)
 		}
@@ -166,7 +169,8 @@ func (s *Store) ExpireMembership(ctx context.Context, e access.ExpiredMembership
 		}
 		res, err := a.writeAndConfirm(ctx, access.MemberKey(e.Room, e.User), m, cond) // also if another key has replaced this one
 		err = retryOnConflict(err)
-		res.Already, res.What = !state.IsExpiryPending(e), fmt.Sprintf("the shift of %s in room %s has ended",
+		res.Already = !state.IsExpiryPending(e)
+		res.What = fmt.Sprintf("the shift of %s in room %s has ended",
 			state.NameOf(e.User), e.Room)
 		if m.Status == bus.Declined { // the user never accepted the invitation
 			return res, err

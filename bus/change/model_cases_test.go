@@ -34,7 +34,8 @@ func TestAccessCases(t *testing.T) {
 	wait55, wait2h := do("wait", step{n: 1}), do("wait", step{n: 3})
 	suspend, resume, rotate := change("suspend", ann), change("resume", ann), change("rotate", ann)
 	guestAdmin := []step{change("set admin", bob), expire(bob, hour)}
-	fleet, enrol := do("create reusable invite", step{by: bob, role: writer, n: 1}), do("enrol host", step{})
+	fleet := do("create reusable invite", step{by: bob, role: writer, n: 1})
+	enrol := do("enrol host", step{})
 	rebuild, absent := do("rebuild host", step{role: writer}), do("expire absent hosts", step{})
 	takeOver, bobAdmin := do("take over invite", step{}), change("set admin", bob)
 	limit := func(who, room int) step { return do("limit", step{who: who, room: room, n: int(ownOnly)}) }

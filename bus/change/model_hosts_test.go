@@ -132,7 +132,8 @@ func enrolHost(r *run, s step) *plan {
 		func() error { return r.joinFleet(i.token, k, who, s.n, false) },
 		func() {
 			i.uses++
-			r.people[who], r.keys[who] = person{exists: true, expiry: r.expiryOf(i.history.creator), host: host{fleet: number}}, k
+			r.people[who] = person{exists: true, expiry: r.expiryOf(i.history.creator), host: host{fleet: number}}
+			r.keys[who] = k
 			r.people[who].machine, r.people[who].shop = true, shopAccess{}.rebuilt(i.shop)
 			if !r.rooms[i.room].archived {
 				r.grantRole(who, i.room, i.role, never, noRoom)

@@ -526,7 +526,9 @@ func rotate(r *run, s step) *plan {
 	if !r.people[s.who].exists || (!r.isAdmin(s.by) && (s.by != s.who || !r.active(s.by))) {
 		return nil
 	}
-	k, text, failIn := bus.RandomPublicKey(), fmt.Sprintf("%s gives %s a new key", names[s.by], names[s.who]), 0
+	k := bus.RandomPublicKey()
+	text := fmt.Sprintf("%s gives %s a new key", names[s.by], names[s.who])
+	failIn := 0
 	if s.by == operator && s.n > 0 {
 		text, failIn = fmt.Sprintf("%s, and repeats that when write %d fails", text, s.n), s.n
 	}

@@ -80,7 +80,8 @@ func newRun(t *testing.T) *run {
 	}
 	store := r.cluster.Store
 	for who := range initialUsers {
-		r.people[who], r.keys[who] = person{exists: true, admin: who == root, expiry: never}, bus.RandomPublicKey()
+		r.people[who] = person{exists: true, admin: who == root, expiry: never}
+		r.keys[who] = bus.RandomPublicKey()
 		must(store.AddUser(r.ctx, r.keys[who], bus.Handle(names[who]), busRole(who == root)))
 	}
 	for room, who := range [...]int{1, root, 2} {

@@ -188,7 +188,8 @@ func TestMembershipWritesShareACondition(t *testing.T) {
 	s, r, alice := newTestStore(t)
 	newest := r.put(access.MemberKey("den", alice), newMembership(s, "den", alice, bus.Writer))
 	_, own, _ := s.State().Membership("ops", alice)
-	all, follows := "$KV.UNIBUS_users.member.*."+alice.Hex(), fmt.Sprintf("%s %d", alice.Hex()[:32], newest)
+	all := "$KV.UNIBUS_users.member.*." + alice.Hex()
+	follows := fmt.Sprintf("%s %d", alice.Hex()[:32], newest)
 	for _, step := range []struct {
 		level stream.Level
 		after time.Duration

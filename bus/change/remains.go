@@ -63,7 +63,8 @@ func (s *Store) AccessLossImpact(ctx context.Context, oldUser bus.User, room bus
 // endedGrantTo returns the rooms whose automatic approval of access requests (Room.GrantTo) was set by user k and is no longer
 // valid. If only is not empty, it checks just that room.
 func endedGrantTo(state access.State, k bus.UserKey, only bus.RoomID) (out []bus.EndedGrantTo) {
-	rooms, p := []access.RoomRevision{{}}, state.Person(k)
+	rooms := []access.RoomRevision{{}}
+	p := state.Person(k)
 	if rooms[0].Room, _, _ = state.Room(only); only == "" {
 		rooms = state.Rooms()
 	}

@@ -50,7 +50,8 @@ func updatePurgedRoom(ctx context.Context, s *Store, id bus.RoomID, edit func(*b
 			return Result{}, err
 		}
 		res, err := a.writeAndConfirm(ctx, access.RoomKey(id), r, writeCondition{revision: rev})
-		res.Already, res.What = r == oldRoom, fmt.Sprintf("room %s gets back what was purged", id)
+		res.Already = r == oldRoom
+		res.What = fmt.Sprintf("room %s gets back what was purged", id)
 		return res, retryOnConflict(err)
 	})
 }

@@ -146,7 +146,8 @@ func (b *batch) commitInvite(
 	ctx context.Context, id string, edit func(state access.State, i *access.ReusableInvite) (bool, error),
 ) (changed bool, err error) {
 	err = b.commit(ctx, func() (plannedWrite, error) {
-		state, key := b.State(), access.InviteKey(id)
+		state := b.State()
+		key := access.InviteKey(id)
 		i, revision, _ := access.InviteByID(state, id)
 		err := state.Unreadable(key)
 		if err == nil {
@@ -178,7 +179,9 @@ func (s *Store) TakeOverInvite(ctx context.Context, id string) (info bus.InviteI
 		if i.CreatedBy == s.caller.Name {
 			return false, nil
 		}
-		i.TakenOverFrom, i.CreatedBy, i.HeldSince = i.CreatedBy, s.caller.Name, access.GrantTimestamp(state, s.caller.Key, "")
+		i.TakenOverFrom = i.CreatedBy
+		i.CreatedBy = s.caller.Name
+		i.HeldSince = access.GrantTimestamp(state, s.caller.Key, "")
 		return true, access.MayDelegate(state, s.caller.Name, access.Delegation{Until: newUserExpiry(state, s.caller, bus.Member, nil)})
 	})
 }
@@ -215,7 +218,8 @@ func (s *Store) RevokeInviteUsers(ctx context.Context, id string) (res Result, r
 			return false, noReusableInviteError(id)
 		}
 		wasOpen = i.Status == bus.InviteOpen
-		i.Status, i.RevokingSince = bus.InviteWithdrawn, timestampOf(state)
+		i.Status = bus.InviteWithdrawn
+		i.RevokingSince = timestampOf(state)
 		return true, nil
 	})
 	if err != nil {

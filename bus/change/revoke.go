@@ -83,13 +83,17 @@ func markRevoked(state access.State, u *bus.User) bool {
 	if u.Status == bus.Revoked {
 		return false
 	}
-	u.Status, u.RevokedAt, u.Becomes = bus.Revoked, timestampOf(state), ""
+	u.Status = bus.Revoked
+	u.RevokedAt = timestampOf(state)
+	u.Becomes = ""
 	return true
 }
 
 // checkSelfRotationLimit refuses users who have replaced their own key too often.
 func checkSelfRotationLimit(state access.State, u bus.User) error {
-	rotations, since, handle := 0, state.Now.Add(-selfRotationWindow), u.Handle
+	rotations := 0
+	since := state.Now.Add(-selfRotationWindow)
+	handle := u.Handle
 	for ok := true; ok && access.IsSelfRotated(u) && u.CreatedAt.After(since) &&
 		rotations < maxSelfRotations; rotations++ {
 		u, _, ok = state.User(*u.Rotates)

@@ -117,13 +117,16 @@ func (s *Store) ArchiveRoom(ctx context.Context, id bus.RoomID, purge bool) (Res
 			return Result{}, RoomNotFoundError(id)
 		}
 		already := r.Status == bus.RoomArchived
-		r.Purged, r.Returns = r.Purged || purge, r.Returns && !purge
+		r.Purged = r.Purged || purge
+		r.Returns = r.Returns && !purge
 		if !already {
 			now := a.timestamp()
-			r.Status, r.ArchivedAt = bus.RoomArchived, &now
+			r.Status = bus.RoomArchived
+			r.ArchivedAt = &now
 		}
 		res, err := a.writeAndConfirm(ctx, access.RoomKey(id), r, writeCondition{revision: rev})
-		res.Already, res.What = already, fmt.Sprintf("archived room %s", id)
+		res.Already = already
+		res.What = fmt.Sprintf("archived room %s", id)
 		if already {
 			res.What = fmt.Sprintf("already_archived room %s", id)
 		}
@@ -158,7 +161,8 @@ func (s *Store) HideMessage(ctx context.Context, id bus.RoomID, seq, oldest uint
 			return Result{}, err
 		}
 		res, err := a.writeAndConfirm(ctx, access.RoomKey(id), r, writeCondition{revision: rev})
-		res.Already, res.What = already, fmt.Sprintf("hidden message %d of room %s", seq, id)
+		res.Already = already
+		res.What = fmt.Sprintf("hidden message %d of room %s", seq, id)
 		if already {
 			res.What = "already_" + res.What
 		}

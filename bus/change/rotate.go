@@ -122,10 +122,16 @@ func (a *Attempt) registerNewKey(ctx context.Context, from, to bus.UserKey) (alr
 // that fields added in the future carry over unless they are cleared here.
 func successorRecord(old bus.User, to bus.UserKey, by string, at time.Time) bus.User {
 	u := old
-	u.Key, u.CreatedAt, u.CreatedBy = to, at, by
-	u.EncryptionKey, u.RevokedAt, u.RotatedTo = nil, nil, nil
+	u.Key = to
+	u.CreatedAt = at
+	u.CreatedBy = by
+	u.EncryptionKey = nil
+	u.RevokedAt = nil
+	u.RotatedTo = nil
 	u.Tokens = nil // a thief of the old key may have created them
-	u.Status, u.Rotates, u.Becomes = bus.Suspended, &old.Key, bus.Active
+	u.Status = bus.Suspended
+	u.Rotates = &old.Key
+	u.Becomes = bus.Active
 	if old.Status == bus.Suspended {
 		u.Becomes = bus.Suspended // a suspended user stays suspended with the new key
 	}
@@ -139,7 +145,8 @@ func successorRecord(old bus.User, to bus.UserKey, by string, at time.Time) bus.
 // movedMembership returns a copy of m for the user's new key to. Like successorRecord, it copies the whole record. It replaces
 // the admission to an encrypted room, because an admission is valid for only one key.
 func movedMembership(m bus.Membership, to bus.UserKey, admission []byte) bus.Membership {
-	m.User, m.Admission = to, admission
+	m.User = to
+	m.Admission = admission
 	return m
 }
 
@@ -214,7 +221,8 @@ func (a *Attempt) revokeOldKey(ctx context.Context, from, to bus.UserKey, before
 		return Result{}, errRaced
 	}
 	if old.Status != bus.Revoked {
-		old.Status, old.RevokedAt = bus.Revoked, timestampOf(state)
+		old.Status = bus.Revoked
+		old.RevokedAt = timestampOf(state)
 	}
 	old.RotatedTo = &to
 	// The record is written even without a change, which proves it again.
@@ -234,7 +242,8 @@ func (a *Attempt) finishRotation(ctx context.Context, from, to bus.UserKey) (Res
 		return Result{}, successorRevokedError(to)
 	}
 	if u.Becomes != "" {
-		u.Status, u.Becomes = u.Becomes, ""
+		u.Status = u.Becomes
+		u.Becomes = ""
 	}
 	res, err := a.writeAndConfirm(ctx, to.Hex(), u, cond)
 	if err != nil {

@@ -31,12 +31,18 @@ func mayUseSharedBucket(record any, exists bool, bucket string, filled float64) 
 	switch r := record.(type) {
 	case invite:
 		exists = r.Status != bus.InviteOpen
-		limit, kind, rest = maxInviteFill, "invites", "cursors; invites leave it after 31 days"
+		limit = maxInviteFill
+		kind = "invites"
+		rest = "cursors; invites leave it after 31 days"
 	case bus.User, bus.Room, bus.Membership:
-		limit, kind, rest = maxRecordFill, "users, rooms and members", "logins and revokes"
+		limit = maxRecordFill
+		kind = "users, rooms and members"
+		rest = "logins and revokes"
 	case access.ReusableInvite:
 		exists = r.Status != bus.InviteOpen || r.TakenOverFrom != ""
-		limit, kind, rest = maxRecordFill, "reusable invites", "logins and revokes"
+		limit = maxRecordFill
+		kind = "reusable invites"
+		rest = "logins and revokes"
 	default:
 		return nil
 	}

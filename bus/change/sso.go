@@ -81,7 +81,8 @@ func SignIn(ctx context.Context, s *Store, t access.Token, k bus.UserKey, handle
 		latest.User = followGroups(state, latest.User, bus.SSOActor)
 		changed := !reflect.DeepEqual(*u, latest.User)
 		groupsChanged = groupsChanged || u.Account == nil || !slices.Equal(u.Account.Groups, latest.User.Account.Groups)
-		*u, missingGroupErr = latest.User, latest.Lacks
+		*u = latest.User
+		missingGroupErr = latest.Lacks
 		return changed, nil
 	})
 	if err == nil && groupsChanged { // an older token may have just added a membership
@@ -118,7 +119,8 @@ func (w ssoWriter) registerUser(ctx context.Context, t access.Token, k bus.UserK
 	res, err := w.store.register(ctx, func(a *Attempt) (bus.User, error) {
 		in, err := access.Admit(a.State(), t, k, false)
 		u := a.newUser(k, handle, bus.Member)
-		u.Account, u.ExpiresAt = in.User.Account, in.User.ExpiresAt
+		u.Account = in.User.Account
+		u.ExpiresAt = in.User.ExpiresAt
 		return followGroups(a.State(), u, bus.SSOActor), err
 	}, k, handle, false)
 	if err != nil {
@@ -237,7 +239,8 @@ func SetSSO(ctx context.Context, s *Store, to bus.SSOSettings) (Result, error) {
 			record = current
 		}
 		res, err := a.writeAndConfirm(ctx, access.SSOKey, record, cond)
-		res.Already, res.What = already, "changed the provider of accounts"
+		res.Already = already
+		res.What = "changed the provider of accounts"
 		if already {
 			res.What = "already_so: the provider of accounts"
 		}

@@ -183,7 +183,9 @@ func (r Result) merge(o Result) Result {
 	r.Closed += o.Closed
 	r.Elapsed += o.Elapsed
 	if len(o.Expired) > len(r.Expired) {
-		r.Holders, r.Acked, r.Expired = o.Holders, o.Acked, o.Expired
+		r.Holders = o.Holders
+		r.Acked = o.Acked
+		r.Expired = o.Expired
 	}
 	switch {
 	case o.Swept == nil:
@@ -223,7 +225,9 @@ func ToChange(res Result, err error) (bus.Change, error) {
 		c.Verified = c.Verified && len(w.Missing) == 0
 	}
 	if u := new(Unproven); errors.As(err, &u) {
-		c.Revision, c.Waiting, err = u.Revision, instanceNames(u.Waiting), nil
+		c.Revision = u.Revision
+		c.Waiting = instanceNames(u.Waiting)
+		err = nil
 	}
 	return c, err
 }

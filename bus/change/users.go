@@ -272,7 +272,8 @@ func (s *Store) PatchUser(ctx context.Context, key bus.UserKey, p bus.UserPatch)
 func applyUserPatch(u bus.User, p bus.UserPatch, state access.State) bus.User {
 	if p.NoAccount && u.Account != nil {
 		if !p.Expires { // drop the expiry that came from the SSO account
-			p.Expires, p.ExpiresAt = true, u.Account.Until
+			p.Expires = true
+			p.ExpiresAt = u.Account.Until
 		}
 		u.Account = nil
 	}
@@ -366,7 +367,8 @@ func (s *Store) updateUser(
 			}
 		}
 		res, err := a.writeAndConfirm(ctx, key.Hex(), u, cond)
-		res.Already, res.What = !changed, fmt.Sprintf("%s %s", outcome, u.Handle)
+		res.Already = !changed
+		res.What = fmt.Sprintf("%s %s", outcome, u.Handle)
 		if !changed {
 			res.What = "already_" + res.What
 		}

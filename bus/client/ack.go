@@ -52,9 +52,11 @@ func (a *pendingAck) await(ctx context.Context, c *Conn, repeats *repeater) (ack
 	case a.err != nil:
 		return ack, a.err
 	}
-	interval, started := overdueInterval, time.Now()
+	interval := overdueInterval
+	started := time.Now()
 	if a.stream != nil {
-		interval, started = streamSilenceTimeout, a.queuedAt
+		interval = streamSilenceTimeout
+		started = a.queuedAt
 	}
 	overdue := time.NewTimer(interval - time.Since(started))
 	defer overdue.Stop()
@@ -101,7 +103,8 @@ type replyWaiters[T any] struct {
 // register adds a waiter. It returns the waiter's id, a channel that receives the first reply, and a function that
 // removes the waiter.
 func (w *replyWaiters[T]) register() (id string, answer chan T, forget func()) {
-	id, answer = nuid.Next(), make(chan T, 1)
+	id = nuid.Next()
+	answer = make(chan T, 1)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.waiting[id] = answer

@@ -26,7 +26,8 @@ func (r *Room) collectAcks() {
 	for {
 		r.mu.Lock()
 		sent := r.streamed
-		r.streamed, r.collecting = nil, len(sent) > 0
+		r.streamed = nil
+		r.collecting = len(sent) > 0
 		r.mu.Unlock()
 		if len(sent) == 0 {
 			return

@@ -109,7 +109,8 @@ func parseNodes(header string) map[string]NodeAddresses {
 	nodes := map[string]NodeAddresses{}
 	for entry := range strings.SplitSeq(header, ",") {
 		fields := append(strings.Fields(entry), "", "", "") // later releases may add some
-		name, node := fields[0], NodeAddresses{API: fields[1], NATS: fields[2]}
+		name := fields[0]
+		node := NodeAddresses{API: fields[1], NATS: fields[2]}
 		if !profileNamePattern.MatchString(name) || !isURL(node.API, "https") || (node.NATS != "" && !isURL(node.NATS, "tls")) ||
 			len(nodes) == maxNodes {
 			return nil
@@ -139,7 +140,9 @@ func (p Profile) withNodes(announced map[string]NodeAddresses) (_ Profile, chang
 		return p, false
 	}
 	changed = !maps.Equal(nodes, p.Nodes) || !slices.Equal(api, p.APIURLs) || !slices.Equal(servers, p.NATSURLs)
-	p.Nodes, p.APIURLs, p.NATSURLs = nodes, api, servers
+	p.Nodes = nodes
+	p.APIURLs = api
+	p.NATSURLs = servers
 	return p, changed
 }
 
@@ -237,9 +240,11 @@ func (c *cluster) setURLs(urls []string) {
 	for i := range next {
 		next[i] = strings.Trim(urls[i%len(urls)], " /")
 		if i >= len(before) {
-			c.clockOffsets, c.instances = append(c.clockOffsets, 0), append(c.instances, instance{})
+			c.clockOffsets = append(c.clockOffsets, 0)
+			c.instances = append(c.instances, instance{})
 		} else if next[i] != before[i] {
-			c.clockOffsets[i], c.instances[i] = 0, instance{}
+			c.clockOffsets[i] = 0
+			c.instances[i] = instance{}
 		}
 	}
 	c.urlList.Store(&next)
@@ -266,7 +271,8 @@ func (c *Conn) followAddressesLoop(ctx context.Context) {
 
 // updateServerPool passes the current server URLs to the NATS connection in use, for its next reconnect.
 func (c *Conn) updateServerPool() {
-	l, urls := c.liveConn(), c.transport.serverURLs()
+	l := c.liveConn()
+	urls := c.transport.serverURLs()
 	if slices.Equal(urls, l.urls) {
 		return
 	}

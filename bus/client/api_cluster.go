@@ -20,7 +20,9 @@ func (c *Client) Cluster(ctx context.Context) (bus.Cluster, error) {
 // servers that did not respond, whose connections are unknown. Only admins may call it.
 func (c *Client) Connections(ctx context.Context, q bus.ConnectionQuery) (bus.ConnectionList, error) {
 	var last bus.ConnectionList
-	missing, servers, after := map[string]bool{}, 0, ""
+	missing := map[string]bool{}
+	servers := 0
+	after := ""
 	connections, err := readAllPages(&after, func() (_ []bus.ConnectionInfo, _ string, err error) {
 		last, err = getJSON[bus.ConnectionList](ctx, c, pathOf("/v1/connections").withQuery("user", q.User, "room",
 			q.Room, "server", q.Server, "after", after, "limit", maxPageSize))
@@ -36,7 +38,8 @@ func (c *Client) Connections(ctx context.Context, q bus.ConnectionQuery) (bus.Co
 	// The server answers each page separately. If a node did not answer for one of
 	// them, its list is incomplete.
 	last.Servers = fmt.Sprintf("%d/%d", max(servers-len(missing), 0), servers)
-	last.Connections, last.Missing = connections, append([]string{}, slices.Sorted(maps.Keys(missing))...)
+	last.Connections = connections
+	last.Missing = append([]string{}, slices.Sorted(maps.Keys(missing))...)
 	return last, err
 }
 

@@ -59,7 +59,8 @@ type messagePage struct {
 
 func (c *Client) fetchMessages(ctx context.Context, id bus.RoomID, q MessageQuery) (messagePage, error) {
 	if q.Newest {
-		q.Since, q.After = time.Time{}, 0
+		q.Since = time.Time{}
+		q.After = 0
 	} else if !q.Since.IsZero() {
 		q.After = 0
 	}

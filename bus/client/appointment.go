@@ -86,7 +86,8 @@ func appointmentsAfter(chain rosterChain, after uint64) []Appointed {
 func (r *roomKeys) alertAppointments(ctx context.Context) error {
 	after := r.alertedEpoch
 	r.alertedEpoch = r.newest().Epoch
-	found, known := appointmentsAfter(r.chain, after), map[bus.UserKey]string{}
+	found := appointmentsAfter(r.chain, after)
+	known := map[bus.UserKey]string{}
 	if len(found) == 0 {
 		return nil
 	}

@@ -107,10 +107,11 @@ func (t *batcher) addToBatch(ctx context.Context, r request) (b *batch, i int) {
 		t.pending[r.idempotent] = b
 		go b.sendWhenReady(ctx)
 	}
-	b.requests, b.size = append(b.requests, bus.BatchRequest{
+	b.requests = append(b.requests, bus.BatchRequest{
 		Method: r.method, Path: r.path,
 		Body: append([]byte{}, r.body...),
-	}), b.size+len(r.path)+len(r.body)
+	})
+	b.size = b.size + len(r.path) + len(r.body)
 	if len(b.requests) == bus.MaxBatch || b.size >= maxBatchBytes/2 {
 		t.pending[r.idempotent] = nil
 		close(b.full)

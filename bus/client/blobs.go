@@ -148,7 +148,8 @@ func (r *stableReader) Read(p []byte) (int, error) {
 	ended := errors.Is(err, io.EOF)
 	switch {
 	case ended && r.firstSum == nil:
-		r.size, r.firstSum = r.offset, r.sum.Sum(nil)
+		r.size = r.offset
+		r.firstSum = r.sum.Sum(nil)
 	case ended && r.offset < r.size:
 		err = errFileShrank
 	case r.offset == r.size && !bytes.Equal(r.firstSum, r.sum.Sum(nil)):

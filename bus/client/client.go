@@ -88,7 +88,8 @@ func New(cfg Config) (*Client, error) {
 	if !slices.Equal(cfg.URLs, cfg.Profile.APIURLs) || cfg.CAFile != cfg.Profile.CA {
 		cfg.Profile = Profile{} // the addresses may be those of another cluster
 	}
-	to.routes, to.book = newRoutes(cfg.Proxy, cfg.Profile.Dir), newAddressBook(cfg.Profile, to.log)
+	to.routes = newRoutes(cfg.Proxy, cfg.Profile.Dir)
+	to.book = newAddressBook(cfg.Profile, to.log)
 	transport := &http.Transport{
 		DialTLSContext:        func(ctx context.Context, _, address string) (net.Conn, error) { return to.dialTLS(ctx, address) },
 		IdleConnTimeout:       idleTimeout,
@@ -97,7 +98,9 @@ func New(cfg Config) (*Client, error) {
 	}
 	to.http = &http.Client{Transport: transport, CheckRedirect: refuseRedirect}
 	single := transport.Clone()
-	single.DisableKeepAlives, single.WriteBufferSize, single.ReadBufferSize = true, transferBufferSize, transferBufferSize
+	single.DisableKeepAlives = true
+	single.WriteBufferSize = transferBufferSize
+	single.ReadBufferSize = transferBufferSize
 	to.transferClient = &http.Client{Transport: single, CheckRedirect: refuseRedirect}
 	return &Client{cluster: to, refresher: newSSORefresher(cfg.SignIn, to)}, nil
 }

@@ -484,7 +484,8 @@ func TestForwarderRoutesSkipOldNodes(t *testing.T) {
 func TestHangingNodeIsAvoided(t *testing.T) {
 	t.Parallel()
 	hang := func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }
-	stuck, good := []*fakeNode{newFakeNode(t, hang), newFakeNode(t, hang)}, newFakeNode(t, respondVerified)
+	stuck := []*fakeNode{newFakeNode(t, hang), newFakeNode(t, hang)}
+	good := newFakeNode(t, respondVerified)
 	c := newClient(t, stuck[0].URL, stuck[1].URL, good.URL)
 	for range stuck {
 		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)

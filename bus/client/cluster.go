@@ -167,8 +167,12 @@ func (c *cluster) send(ctx context.Context, r request) (*response, error) {
 	hint := "unibusctl cluster status"
 	networkHint := "is this machine in the right network? unibusctl env shows where the addresses come from"
 	var badCertificate error
-	maybeApplied, corrected, resigned, probed := false, false, false, false
-	first, i := int(c.preferredNode.Load()), 0
+	maybeApplied := false
+	corrected := false
+	resigned := false
+	probed := false
+	first := int(c.preferredNode.Load())
+	i := 0
 	for n := 0; n < attempts; n++ {
 		i = (first + n) % len(c.urls())
 		a, connections, err := c.sendOnce(ctx, i, r)
@@ -206,7 +210,8 @@ func (c *cluster) send(ctx context.Context, r request) (*response, error) {
 				if open := c.findReachableNode(ctx); open >= 0 {
 					first = open - n - 1 + attempts*len(c.urls()) // the loop asks this node next
 				} else {
-					failures, n = []string{"nobody takes a connection at " + strings.Join(c.urls(), ", ")}, attempts
+					failures = []string{"nobody takes a connection at " + strings.Join(c.urls(), ", ")}
+					n = attempts
 					hint = networkHint
 				}
 			}
@@ -310,7 +315,8 @@ func hostPort(url string) string {
 // acceptResponse records the node's URL and maybeApplied in a, the response of node i, and returns a. If the node is
 // healthy, the next request tries it first.
 func (c *cluster) acceptResponse(i int, a *response, maybeApplied bool) *response {
-	a.maybeApplied, a.node = maybeApplied, c.urls()[i]
+	a.maybeApplied = maybeApplied
+	a.node = c.urls()[i]
 	c.updatePreferredNode(i, a.status < 500 && a.status != http.StatusTooManyRequests)
 	return a
 }
@@ -424,7 +430,8 @@ func (c *cluster) recordInstance(i int, id, asked string) {
 	defer c.mu.Unlock()
 	r := &c.instances[i]
 	if r.id != id {
-		r.id, r.acceptedInRow = id, 0
+		r.id = id
+		r.acceptedInRow = 0
 	}
 	if asked == id {
 		r.acceptedInRow++

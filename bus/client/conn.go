@@ -229,7 +229,8 @@ func Dial(ctx context.Context, cfg DialConfig) (*Conn, error) {
 		callbacks: make(chan func(), 64), transport: transport, discoverySignal: make(chan struct{}, 1),
 	}
 	c.activeCtx, c.cancelActive = context.WithCancel(run)
-	c.streams, c.dialedAt = newStreamPool(c), time.Now()
+	c.streams = newStreamPool(c)
+	c.dialedAt = time.Now()
 	if cfg.API != nil {
 		cfg.API.refresher.refreshIfDue(ctx) // a refusal by a server takes longer
 	}
@@ -395,7 +396,8 @@ func (c *Conn) Close() {
 	c.stop()
 	c.workers.Wait()
 	c.mu.Lock()
-	l, subs := c.live, slices.Collect(maps.Keys(c.subs))
+	l := c.live
+	subs := slices.Collect(maps.Keys(c.subs))
 	for _, s := range subs {
 		s.cancelHandover()
 	}

@@ -120,7 +120,8 @@ func (c *Conn) setStatus(s Status) bool {
 		return false
 	}
 	close(c.connState.changed)
-	c.connState.status, c.connState.changed = s, make(chan struct{})
+	c.connState.status = s
+	c.connState.changed = make(chan struct{})
 	if s == Connected {
 		c.connState.connects++
 	}

@@ -101,8 +101,10 @@ func (c *Conn) updateStatusFrom(l *serverConn) {
 func (c *Conn) connect(ctx context.Context, before string, avoid bool) (_ *serverConn, err error) {
 	l := &serverConn{denials: publishDenials{requests: make(chan struct{}), changed: make(chan struct{})}}
 	for n := 0; ctx.Err() == nil; n++ {
-		l.urls, l.dialer = c.transport.serverURLs(), &routeDialer{conn: c}
-		urls, opts := slices.Clone(l.urls), c.natsOptions(l)
+		l.urls = c.transport.serverURLs()
+		l.dialer = &routeDialer{conn: c}
+		urls := slices.Clone(l.urls)
+		opts := c.natsOptions(l)
 		// The order is random, so that the users of a failed server spread over the
 		// others.
 		rand.Shuffle(len(urls), func(i, j int) { urls[i], urls[j] = urls[j], urls[i] })
@@ -184,7 +186,8 @@ type dialer struct {
 // dialContext opens a TCP connection, trying the host's IP addresses in random order. The timeout is divided among the
 // addresses, because one of them may drop all packets.
 func (d dialer) dialContext(ctx context.Context, network, address string) (net.Conn, error) {
-	timeout, hurry := connectTimeout, d.shortTimeout != nil && d.shortTimeout.Swap(false)
+	timeout := connectTimeout
+	hurry := d.shortTimeout != nil && d.shortTimeout.Swap(false)
 	if hurry {
 		timeout = greetingTimeout
 	}

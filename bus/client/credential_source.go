@@ -21,7 +21,8 @@ const CredentialVariable = "UNIBUS_CREDENTIAL"
 // another user. A file must pass [bus.ReadSecret], and a pipe can be read only once. The Profile's Name says where the
 // credential came from. All errors have the code bus.Invalid.
 func OpenCredential(getenv func(string) string, name string, stdin io.Reader) (*Credential, error) {
-	value, profile := getenv(CredentialVariable), getenv("UNIBUS_PROFILE")
+	value := getenv(CredentialVariable)
+	profile := getenv("UNIBUS_PROFILE")
 	switch {
 	case name != "" || value == "":
 		name = cmp.Or(name, profile)

@@ -128,7 +128,8 @@ func (d *decryptor) checkFreshness(sender bus.UserKey, m seal.Message) error {
 	if !d.isPlainRoom {
 		return nil
 	}
-	r, now := d.keys, d.keys.keys.cfg.Now()
+	r := d.keys
+	now := d.keys.keys.cfg.Now()
 	if s := r.snapshot.Load(); m.Epoch < s.newest && now.Sub(s.newestSeenAt) > oldEpochGrace {
 		return bus.E(bus.Forbidden, "a message of %s in room %s is under epoch %d, which is over", sender, r.id, m.Epoch)
 	}

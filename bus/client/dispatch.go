@@ -109,7 +109,8 @@ func (r *RoomSubscription) waitForKeyAndDecrypt(ctx context.Context, m Message) 
 	if began.Before(r.skipKeyWaitUntil) {
 		return seal.Message{}, errNoKey
 	}
-	existed, reported := r.watermark.knownSince(m.Time), bus.Code("")
+	existed := r.watermark.knownSince(m.Time)
+	reported := bus.Code("")
 	defer func() {
 		if reported != "" && r.opts.OnStall != nil && ctx.Err() == nil {
 			r.opts.OnStall(nil)

@@ -93,7 +93,8 @@ var errNotAFile = bus.E(bus.Internal, "the answer is not the file that was asked
 
 // checkHeaders checks that the headers of a response describe the same file as before.
 func (d *download) checkHeaders(resp *http.Response) error {
-	tag, length := resp.Header.Get("ETag"), resp.ContentLength
+	tag := resp.Header.Get("ETag")
+	length := resp.ContentLength
 	digest, ok := sig.ParseDigest(resp.Header.Get("Repr-Digest"))
 	if !ok || tag == "" || length < 0 {
 		return errNotAFile
@@ -102,7 +103,9 @@ func (d *download) checkHeaders(resp *http.Response) error {
 		if resp.StatusCode != http.StatusOK {
 			return errNotAFile
 		}
-		d.etag, d.digest, d.size = tag, digest, length
+		d.etag = tag
+		d.digest = digest
+		d.size = length
 		return nil
 	}
 	rest := fmt.Sprintf("bytes %d-%d/%d", d.received, d.size-1, d.size)

@@ -146,7 +146,8 @@ func (t *transport) findRoute(ctx context.Context) error {
 
 // errNoRoute combines the errors from dialing the NATS ports (direct) and WebSocket (bridge) into one.
 func errNoRoute(direct, bridge error) error {
-	d, b := new(bus.Error), new(bus.Error)
+	d := new(bus.Error)
+	b := new(bus.Error)
 	if !errors.As(direct, &d) || !errors.As(bridge, &b) {
 		return direct
 	}

@@ -33,7 +33,8 @@ func (b *feedBuffer) put(m Message) bool {
 		return false
 	}
 	b.waiting = append(b.waiting, m)
-	b.messages, b.bytes = b.messages+1, b.bytes+len(m.Data)
+	b.messages = b.messages + 1
+	b.bytes = b.bytes + len(m.Data)
 	notify(b.ready)
 	return true
 }
@@ -51,15 +52,18 @@ func (b *feedBuffer) recordHead(seq uint64) {
 func (b *feedBuffer) takeAll() (waiting []Message, known uint64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	waiting, known = b.waiting, b.highestSeq
-	b.waiting, b.highestSeq = nil, 0
+	waiting = b.waiting
+	known = b.highestSeq
+	b.waiting = nil
+	b.highestSeq = 0
 	return waiting, known
 }
 
 func (b *feedBuffer) release(m Message) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.messages, b.bytes = b.messages-1, b.bytes-len(m.Data)
+	b.messages = b.messages - 1
+	b.bytes = b.bytes - len(m.Data)
 }
 
 // handleFeedMessage handles a NATS message from a durable room's live feed: either a newly stored message, which it

@@ -69,7 +69,8 @@ func (k *Keys) Confirm(name string, user bus.UserKey, admin bool) error {
 	now := k.nowInSeconds()
 	return k.updateTrust(func(t *Trust) {
 		u := t.Users[user]
-		u.Verified, u.Seen = &now, cmp.Or(u.Seen, now)
+		u.Verified = &now
+		u.Seen = cmp.Or(u.Seen, now)
 		t.Users[user] = u
 		if h, err := bus.ParseHandle(name); err == nil {
 			t.Handles[h] = user
@@ -98,7 +99,8 @@ func (k *Keys) ConfirmRoom(s RoomKeyStatus) error {
 		if r.Epoch != s.Epoch || r.Roster != s.Roster {
 			return bus.E(bus.Conflict, "room %s has another epoch by now: compare again", s.Room)
 		}
-		r.Verified, r.Appointed = &now, s.Epoch
+		r.Verified = &now
+		r.Appointed = s.Epoch
 		t.Rooms[s.Room] = r
 		return nil
 	})
@@ -120,7 +122,10 @@ func (k *Keys) ForgetRoom(ctx context.Context, id bus.RoomID) error {
 	}); err != nil {
 		return err
 	}
-	r.chain, r.secrets, r.refreshedAt, r.alertedEpoch = nil, map[uint64]seal.Key{}, time.Time{}, 0
+	r.chain = nil
+	r.secrets = map[uint64]seal.Key{}
+	r.refreshedAt = time.Time{}
+	r.alertedEpoch = 0
 	r.updateSnapshot()
 	return nil
 }

@@ -70,10 +70,12 @@ func (p messagePage) splitGaps(room bus.RoomID, first, last uint64) (out []Gap) 
 			case lost.First > first:
 				g.Last = min(g.Last, lost.First-1)
 			case lost.Last >= first:
-				g.Last, g.Reason = min(g.Last, lost.Last), GapLost
+				g.Last = min(g.Last, lost.Last)
+				g.Reason = GapLost
 			}
 		}
-		out, first = append(out, g), g.Last+1
+		out = append(out, g)
+		first = g.Last + 1
 	}
 	return out
 }

@@ -79,9 +79,11 @@ func (c *Conn) handOver(ctx context.Context) error {
 		if s.next == nil { // it was made on the new connection
 			continue
 		}
-		moved, emptied = append(moved, s), append(emptied, s.oldConnDrained())
+		moved = append(moved, s)
+		emptied = append(emptied, s.oldConnDrained())
 		s.sub.drain()
-		s.sub, s.next = s.next, nil
+		s.sub = s.next
+		s.next = nil
 	}
 	c.mu.Unlock()
 	var settling sync.WaitGroup

@@ -45,7 +45,8 @@ func InOrder(messages iter.Seq2[Message, error]) iter.Seq2[Message, error] {
 
 // Ordered is like InOrder for a slice of messages.
 func Ordered(messages []Message) []Message {
-	r, out := newOrderedReader(), make([]Message, 0, len(messages))
+	r := newOrderedReader()
+	out := make([]Message, 0, len(messages))
 	keep := func(m Message, _ error) bool { out = append(out, m); return true }
 	for _, m := range messages {
 		r.add(m)
@@ -85,7 +86,8 @@ func newOrderedReader() *orderedReader {
 		id := sessionKeyOf(m)
 		r.ready[id] = append(r.ready[id], m)
 	}, &r.stats)
-	r.order.maxSessions, r.order.maxHeld = maxStoredSessions, maxReadAhead
+	r.order.maxSessions = maxStoredSessions
+	r.order.maxHeld = maxReadAhead
 	return r
 }
 
@@ -94,7 +96,8 @@ func (r *orderedReader) add(m Message) {
 	if r.order.add(m, time.Time{}); r.stats.Duplicates > known {
 		return
 	}
-	r.slots, r.bytes = append(r.slots, sessionKeyOf(m)), r.bytes+len(m.Data)
+	r.slots = append(r.slots, sessionKeyOf(m))
+	r.bytes = r.bytes + len(m.Data)
 	r.buffered.add(m.Seq, true)
 }
 
@@ -113,7 +116,8 @@ func (r *orderedReader) yieldReady(yield func(Message, error) bool, all bool) bo
 		if r.ready[id] = r.ready[id][1:]; len(r.ready[id]) == 0 {
 			delete(r.ready, id)
 		}
-		r.slots, r.bytes = r.slots[1:], r.bytes-len(m.Data)
+		r.slots = r.slots[1:]
+		r.bytes = r.bytes - len(m.Data)
 		r.buffered.remove(m.Seq)
 		if m.Next = r.buffered.lowest(m.Seq + 1); !yield(m, nil) {
 			return false

@@ -83,7 +83,8 @@ func (r *roomKeys) tryRefetchKeys(ctx context.Context, epoch uint64, existed tim
 	if err := r.refreshAfter(ctx, after); err != nil {
 		return 0, err
 	}
-	r.recheckedAt, r.recheckedAfter = began, after
+	r.recheckedAt = began
+	r.recheckedAfter = after
 	return 0, nil
 }
 
@@ -176,7 +177,8 @@ func (r *roomKeys) allowKeyRequest(sender bus.UserKey) bool {
 		a = &tokenBucket{keyRequestBurst, now}
 		r.rateLimits[sender] = a
 	}
-	a.tokens, a.updatedAt = min(keyRequestBurst, a.tokens+float64(now.Sub(a.updatedAt))/float64(keyRequestInterval)), now
+	a.tokens = min(keyRequestBurst, a.tokens+float64(now.Sub(a.updatedAt))/float64(keyRequestInterval))
+	a.updatedAt = now
 	if a.tokens < 1 {
 		return false
 	}

@@ -80,7 +80,8 @@ func NewKeys(cfg KeysConfig) (*Keys, error) {
 	if cfg.API.Key() != cfg.Identity.Key() {
 		return nil, bus.E(bus.Invalid, "keys need the API of their own identity")
 	}
-	cfg.Log, cfg.Rand = cmp.Or(cfg.Log, slog.New(slog.DiscardHandler)), cmp.Or(cfg.Rand, rand.Reader)
+	cfg.Log = cmp.Or(cfg.Log, slog.New(slog.DiscardHandler))
+	cfg.Rand = cmp.Or(cfg.Rand, rand.Reader)
 	if cfg.Now == nil {
 		cfg.Now = time.Now
 	}

@@ -656,7 +656,10 @@ func TestKeysDetectRollback(t *testing.T) {
 				}},
 			}.Sign(mallory)
 			requireNoError(t, err)
-			k.Creator, k.Epoch, k.Epochs, k.Next = mallory.Key(), 1, []bus.RoomEpoch{{Epoch: 1, Roster: r.Bytes()}}, 0
+			k.Creator = mallory.Key()
+			k.Epoch = 1
+			k.Epochs = []bus.RoomEpoch{{Epoch: 1, Roster: r.Bytes()}}
+			k.Next = 0
 		}, ""},
 		"epochs left out": {func(_ bus.UserKey, k *bus.RoomKeys) {
 			k.Epochs = slices.DeleteFunc(k.Epochs, func(e bus.RoomEpoch) bool { return e.Epoch == uint64(n) })

@@ -32,7 +32,8 @@ func (e *ResponseError) Error() string { return e.Description + " (" + strconv.I
 // Err returns the failure that a responder reported in this response, or nil. The error is a *bus.Error that wraps a
 // *ResponseError. Its code is bus.Invalid for response codes 400 to 499, and bus.Internal otherwise.
 func (m Message) Err() error {
-	description, number := m.Header.Get(bus.ServiceErrorHeader), m.Header.Get(bus.ServiceErrorCodeHeader)
+	description := m.Header.Get(bus.ServiceErrorHeader)
+	number := m.Header.Get(bus.ServiceErrorCodeHeader)
 	if description == "" && number == "" {
 		return nil
 	}
@@ -143,14 +144,16 @@ func errNoLiveRequests() error {
 // sendUntilDelivered sends the request and returns the first response. It resends only if the request certainly reached
 // no responder, for example while the node service that forwards requests is restarting.
 func (r *liveRequest) sendUntilDelivered(ctx context.Context) (Message, error) {
-	c, started := r.room.conn, time.Now()
+	c := r.room.conn
+	started := time.Now()
 	for wait := minRetryDelay; ; wait = min(2*wait, maxRetryDelay) {
 		response, again, err := r.attempt(ctx)
 		if errors.Is(err, errDenied) {
 			if err := c.explainDenial(ctx, r.room.id, started); err != nil {
 				return Message{}, err
 			}
-			again, err = true, bus.E(bus.Unavailable, "not sent: %w", err)
+			again = true
+			err = bus.E(bus.Unavailable, "not sent: %w", err)
 		}
 		if !again || !sleep(ctx, wait) {
 			return response, err

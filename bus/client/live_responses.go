@@ -84,7 +84,8 @@ func (in *responseInbox) deliver(id string, m *nats.Msg) {
 		q.seen[key] = true
 	}
 	if q.overflowed = q.size+m.Size() > maxPendingBytes; !q.overflowed {
-		q.pending, q.size = append(q.pending, m), q.size+m.Size()
+		q.pending = append(q.pending, m)
+		q.size = q.size + m.Size()
 	}
 	notify(q.arrived)
 }
@@ -128,7 +129,8 @@ func (q *responseQueue) take() (*nats.Msg, error) {
 	case len(q.pending) > 0:
 		m := q.pending[0]
 		q.pending[0] = nil // otherwise the array would keep it in memory
-		q.pending, q.size = q.pending[1:], q.size-m.Size()
+		q.pending = q.pending[1:]
+		q.size = q.size - m.Size()
 		return m, nil
 	case q.overflowed:
 		return nil, bus.E(bus.Unavailable, "responses were dropped, because this program reads them too slowly")

@@ -35,7 +35,8 @@ func (q *messageQueue) pop() pendingMessage {
 	b.read++
 	switch q.len--; {
 	case q.len == 0:
-		b.read, b.written = 0, 0
+		b.read = 0
+		b.written = 0
 	case b.read == len(b.messages):
 		q.head = b.next
 	}

@@ -80,7 +80,8 @@ func FindProvider(ctx context.Context, o bus.SSOOffer) (Provider, error) {
 	if err != nil {
 		return p, explainDiscoveryError(o.Issuer, transport.status, cmp.Or(ctx.Err(), err))
 	}
-	p.PageURL, p.TokenURL = found.Endpoint().AuthURL, found.Endpoint().TokenURL
+	p.PageURL = found.Endpoint().AuthURL
+	p.TokenURL = found.Endpoint().TokenURL
 	for _, endpoint := range []string{p.PageURL, p.TokenURL, cmp.Or(doc.Keys, p.TokenURL)} {
 		if !o.AllowsEndpoint(endpoint) {
 			return p, bus.E(bus.Invalid, "the identity provider %s names the endpoint %.200q, which is not https", o.Issuer, endpoint).

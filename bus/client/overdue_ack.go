@@ -72,7 +72,9 @@ type repeater struct {
 // step makes one attempt to recover an unacknowledged message. It pings the server if the message may not have reached
 // it, and sends copies if the message seems lost. It is called every overdueInterval until the publish attempt ends.
 func (p *repeater) step(ctx context.Context) {
-	r, c, step := p.room, p.room.conn, p.steps
+	r := p.room
+	c := p.room.conn
+	step := p.steps
 	p.steps++
 	large := len(p.message.Data) > lines.MaxPayload // it may simply be slow to send
 	leader, _ := r.leader.Load().(string)
@@ -127,7 +129,10 @@ func (p *repeater) awaitCopyAck(ctx context.Context, q *pendingAck) {
 	if p.cancel == nil {
 		p.waitCtx, p.cancel = context.WithCancel(ctx)
 	}
-	c, answer, waiting, sent := p.room.conn, p.attempt.result, p.waitCtx, p.room.conn.elapsed()
+	c := p.room.conn
+	answer := p.attempt.result
+	waiting := p.waitCtx
+	sent := p.room.conn.elapsed()
 	p.lastCopyAt = sent
 	confirmed := &p.room.lastAckedSend
 	go func() {

@@ -143,7 +143,8 @@ func dialFirst[C io.Closer](
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	results, decided := make(chan result), make(chan struct{})
+	results := make(chan result)
+	decided := make(chan struct{})
 	defer close(decided)
 	errs = make([]error, len(dials))
 	for started, failed := 0, 0; failed < len(dials); {

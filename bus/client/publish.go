@@ -94,7 +94,8 @@ func (f *PublishFuture) Wait(ctx context.Context) (seq uint64, err error) {
 func (f *PublishFuture) Done() <-chan struct{} { return f.done }
 
 func (f *PublishFuture) complete(seq uint64, err error) {
-	f.seq, f.err = seq, err
+	f.seq = seq
+	f.err = err
 	if f.room.isState {
 		f.room.topicsInFlight.CompareAndDelete(f.topic, f)
 	}
@@ -477,7 +478,8 @@ func (r *Room) buildMessage(o OutgoingMessage) (topic string, m *nats.Msg, err e
 // retryUntilStored waits for the acknowledgement of attempt, and resends m until it is stored or refused, or ctx ends.
 // It returns the sequence number of the stored message.
 func (r *Room) retryUntilStored(ctx context.Context, m *nats.Msg, attempt *pendingAck, s *PublishFuture) (uint64, error) {
-	wait, started := minRetryDelay, time.Now()
+	wait := minRetryDelay
+	started := time.Now()
 	firstSentAt := started
 	conflicts, maybeStored := 0, false // maybeStored: an attempt got no ack
 	for {
@@ -501,7 +503,8 @@ func (r *Room) retryUntilStored(ctx context.Context, m *nats.Msg, attempt *pendi
 			return 0, r.topicChangedError(ack, s.topic)
 		case err == nil && ack.Code == bus.Conflict:
 			full := bus.E(bus.Conflict, "room %s refuses the message: %s", r.id, ack.Detail)
-			why, full.Err = full, ErrRoomFull
+			why = full
+			full.Err = ErrRoomFull
 			if conflicts++; conflicts < maxRoomFullRetries {
 				wait = minRetryDelay / 2
 			} else if !maybeStored {

@@ -98,7 +98,8 @@ func (d *publishDenials) setLast(err error) {
 func (d *publishDenials) reset() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.subjects, d.requests = nil, make(chan struct{})
+	d.subjects = nil
+	d.requests = make(chan struct{})
 	d.setLast(nil)
 }
 
@@ -109,7 +110,9 @@ func (d *publishDenials) waitForReports(ctx context.Context, nc *nats.Conn, over
 	for {
 		newest := nc.LastError()
 		d.mu.Lock()
-		subjects, last, changed := d.subjects, d.last, d.changed
+		subjects := d.subjects
+		last := d.last
+		changed := d.changed
 		d.mu.Unlock()
 		if !errors.Is(newest, nats.ErrPermissionViolation) || errors.Is(last, newest) {
 			if d.overflows.Load() != overflows {

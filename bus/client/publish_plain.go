@@ -67,7 +67,8 @@ func (c *Conn) publishPlain(ctx context.Context, m *nats.Msg) (receipt, error) {
 			return err
 		}
 		r.server = c.liveConn()
-		r.reconnects, r.overflows = r.server.nc.Stats().Reconnects, r.server.denials.overflows.Load()
+		r.reconnects = r.server.nc.Stats().Reconnects
+		r.overflows = r.server.denials.overflows.Load()
 		err := r.server.nc.PublishMsg(m)
 		if err != nil {
 			c.publishMu.RUnlock()
@@ -118,7 +119,8 @@ func errNotReceived(id bus.RoomID, why error) error {
 // retryDenied resends m, a message to a room that is not durable, until a server has received it or the denial is certain.
 // It is only for a message that the server has denied, because such a room must deliver each message at most once.
 func (c *Conn) retryDenied(ctx context.Context, id bus.RoomID, m *nats.Msg) error {
-	wait, started := minRetryDelay, time.Now()
+	wait := minRetryDelay
+	started := time.Now()
 	for {
 		if err := cmp.Or(c.checkWriteDenied(id, started, true), c.checkDeniedTopic(id, m)); err != nil {
 			return err

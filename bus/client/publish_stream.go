@@ -109,7 +109,8 @@ func (s *streamPool) streamTo(node string) *publishStream {
 // It is used when an ack is overdue.
 func (s *streamPool) streamToNow(node string) *publishStream {
 	s.mu.Lock()
-	s.lastSend, s.burstCount = time.Now(), max(s.burstCount, streamOpenThreshold)
+	s.lastSend = time.Now()
+	s.burstCount = max(s.burstCount, streamOpenThreshold)
 	s.mu.Unlock()
 	return s.streamTo(node)
 }
@@ -176,7 +177,8 @@ func (s *streamPool) dialAny(node string) (w *publishStream, in *bufio.Reader, e
 			ended++
 			switch {
 			case r.err == nil && w == nil:
-				w, in = r.w, r.in
+				w = r.w
+				in = r.in
 				cancel() // cancels the other dials
 				s.mu.Lock()
 				s.urlIndex[node] = r.address

@@ -562,7 +562,8 @@ func TestBatchEncryptionKeepsMessagesIndependent(t *testing.T) {
 		t.Error("a closed connection waits for the keys")
 	}
 
-	small, large := unsealedMessage{}, unsealedMessage{plain: seal.Plaintext{Payload: make([]byte, maxSharedSignatureSize+1)}}
+	small := unsealedMessage{}
+	large := unsealedMessage{plain: seal.Plaintext{Payload: make([]byte, maxSharedSignatureSize+1)}}
 	for want, waiting := range map[int][]unsealedMessage{
 		0: nil, 1: {large, small}, 2: {small, small, large, small}, seal.MaxBatchSize: slices.Repeat([]unsealedMessage{small}, 40),
 	} {

@@ -189,7 +189,8 @@ func (q *Queue) configure(ctx context.Context, action string, consumer jetstream
 	consumer.AckWait = cmp.Or(cfg.AckWait, consumer.AckWait)
 	consumer.MaxAckPending = cmp.Or(cfg.MaxAckPending, consumer.MaxAckPending)
 	if len(cfg.Topics) > 0 {
-		consumer.FilterSubject, consumer.FilterSubjects = "", nil
+		consumer.FilterSubject = ""
+		consumer.FilterSubjects = nil
 	}
 	for _, topic := range cfg.Topics {
 		if err := validateTopicFilter(topic); err != nil {

@@ -54,17 +54,20 @@ func (k *Keys) Rekey(ctx context.Context, id bus.RoomID, o RekeyOptions) (RekeyR
 		return RekeyResult{}, err
 	}
 	defer r.unlock()
-	force, waited := o.Force, false
+	force := o.Force
+	waited := false
 	for try := 1; ; try++ {
 		if err := r.refresh(ctx); err != nil {
 			return RekeyResult{}, err
 		}
-		before, o := r.newest(), o
+		before := r.newest()
+		o := o
 		promised, err := r.preAdmitted(ctx)
 		if err != nil {
 			return RekeyResult{}, err
 		}
-		o.Force, o.preAdmitted = force, promised
+		o.Force = force
+		o.preAdmitted = promised
 		if before.Epoch > 0 && !r.lastResponse.RekeyRequired && !o.Force && o.Appointment == nil &&
 			hasAllMembers(before, o.Admit) && hasAllMembers(before, o.preAdmitted) {
 			_, in := before.Member(k.cfg.Identity.Key())
@@ -200,7 +203,8 @@ func (r *roomKeys) signEpoch(
 // sealEnvelopes encrypts a room key for each member of r, in parallel on all CPUs. In a large room this is most of the
 // cost of a key change, and it blocks the owner's other work on the room.
 func sealEnvelopes(id seal.Identity, r *seal.Roster, key seal.Key, public map[bus.UserKey]bus.EncryptionKey) ([][]byte, error) {
-	envelopes, errs := make([][]byte, len(r.Members)), make([]error, len(r.Members))
+	envelopes := make([][]byte, len(r.Members))
+	errs := make([]error, len(r.Members))
 	var next atomic.Int64
 	var workers sync.WaitGroup
 	for range min(runtime.GOMAXPROCS(0), len(r.Members)) {

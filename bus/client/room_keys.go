@@ -141,15 +141,21 @@ func (r *roomKeys) status(ctx context.Context) (RoomKeyStatus, error) {
 		return s, nil
 	}
 	_, s.HasKey = r.secrets[n.Epoch]
-	s.Epoch, s.Roster, s.Number, s.Members, s.Signer = n.Epoch, n.Hash(), seal.RoomFingerprint(n), len(n.Members), &n.Signer
+	s.Epoch = n.Epoch
+	s.Roster = n.Hash()
+	s.Number = seal.RoomFingerprint(n)
+	s.Members = len(n.Members)
+	s.Signer = &n.Signer
 	promised, err := r.preAdmitted(ctx)
 	if err != nil {
 		return s, err
 	}
-	s.Owner, s.Promised = n.IsOwner(r.keys.cfg.Identity.Key()), len(promised)
+	s.Owner = n.IsOwner(r.keys.cfg.Identity.Key())
+	s.Promised = len(promised)
 	err = r.keys.updateTrust(func(t *Trust) {
 		known := t.Rooms[r.id]
-		s.Verified, s.Appointed = known.Verified, appointmentsAfter(r.chain, known.Appointed)
+		s.Verified = known.Verified
+		s.Appointed = appointmentsAfter(r.chain, known.Appointed)
 	})
 	return s, err
 }
@@ -221,7 +227,8 @@ func (r *roomKeys) refreshAfter(ctx context.Context, after uint64) error {
 
 func (r *roomKeys) fetchEpochsAfter(ctx context.Context, after uint64, known TrustedRoom) (err error) {
 	now := r.keys.cfg.Now()
-	chain, envelopes := slices.Clone(r.chain), map[uint64][]byte{}
+	chain := slices.Clone(r.chain)
+	envelopes := map[uint64][]byte{}
 	var page bus.RoomKeys
 	for page, err = range r.epochPages(ctx, bus.UserKey{}, after) {
 		if err != nil {
@@ -247,7 +254,9 @@ func (r *roomKeys) fetchEpochsAfter(ctx context.Context, after uint64, known Tru
 		r.newestSeenAt = now
 	}
 	page.Epochs = nil
-	r.chain, r.lastResponse, r.refreshedAt = chain, page, now
+	r.chain = chain
+	r.lastResponse = page
+	r.refreshedAt = now
 	if err := r.alertAppointments(ctx); err != nil {
 		return err
 	}
@@ -346,7 +355,8 @@ const restoreHint = "if a backup was restored: unibusctl room verify %s --accept
 func (r *roomKeys) pinChain(chain rosterChain, epochs uint64, known TrustedRoom, now time.Time) error {
 	return r.keys.cfg.Trust.Update(func(t *Trust) error {
 		was := t.Rooms[r.id]
-		newest, same := chain.newest(), chain.at(known.Epoch)
+		newest := chain.newest()
+		same := chain.at(known.Epoch)
 		switch {
 		case was.Epoch != known.Epoch || was.Roster != known.Roster:
 			return errTrustChanged
@@ -366,7 +376,9 @@ func (r *roomKeys) pinChain(chain rosterChain, epochs uint64, known TrustedRoom,
 		}
 		next := was
 		if was.Epoch != newest.Epoch {
-			next.Epoch, next.Roster, next.Seen = newest.Epoch, newest.Hash(), now.UTC().Truncate(time.Second)
+			next.Epoch = newest.Epoch
+			next.Roster = newest.Hash()
+			next.Seen = now.UTC().Truncate(time.Second)
 		}
 		next.Appointed = max(was.Appointed, newest.Epoch)
 		if untold := appointmentsAfter(chain, was.Appointed); len(untold) > 0 {

@@ -172,7 +172,8 @@ func (r *Room) Subscribe(ctx context.Context, opts SubscribeOptions, handler fun
 		handler: func(m Message) { h.dispatch(run, m) },
 	}
 	if r.durable {
-		h.sub.subject, h.sub.rawHandler = bus.FeedSubscribe(r.id), h.handleFeedMessage
+		h.sub.subject = bus.FeedSubscribe(r.id)
+		h.sub.rawHandler = h.handleFeedMessage
 		h.sub.filtersChanged = make(chan struct{}, 1)
 	}
 	_, err := r.conn.subscribe(h.sub)
@@ -250,8 +251,11 @@ func (r *RoomSubscription) Drain(ctx context.Context) error {
 // Stats returns the subscription's current message counters.
 func (r *RoomSubscription) Stats() SubscriptionStats {
 	s := *r.sequencerStats.Load()
-	s.Delivered, s.Undecryptable, s.Dropped = r.delivered.Load(), r.undecryptable.Load(), r.sub.Dropped()
-	s.Heard, s.Unopened = s.Delivered, s.Undecryptable
+	s.Delivered = r.delivered.Load()
+	s.Undecryptable = r.undecryptable.Load()
+	s.Dropped = r.sub.Dropped()
+	s.Heard = s.Delivered
+	s.Unopened = s.Undecryptable
 	return s
 }
 

@@ -72,7 +72,8 @@ func (r *roomKeys) fetchOlderRosters(
 				return nil, nil, r.raiseAlertFor(err)
 			}
 			if e.Epoch < end {
-				older, envelopes[e.Epoch] = append(older, roster), e.Envelope
+				older = append(older, roster)
+				envelopes[e.Epoch] = e.Envelope
 			}
 		}
 		if older.newest().Epoch+1 >= end {
@@ -83,7 +84,8 @@ func (r *roomKeys) fetchOlderRosters(
 		if roster.Room != r.id || roster.Epoch+1 != end || roster.Hash() != hash {
 			return nil, nil, r.raiseAlertFor(r.errRosterChanged(roster.Epoch))
 		}
-		end, hash = roster.Epoch, roster.Previous
+		end = roster.Epoch
+		hash = roster.Previous
 	}
 	if end != first {
 		return nil, nil, r.raiseAlertFor(bus.E(bus.Forbidden, "the servers do not show epoch %d of room %s any more", first, r.id).

@@ -33,7 +33,8 @@ type sequencer struct {
 // suspectRestore schedules at least the given number of checks for whether the room was restored from a backup.
 func (a *sequencer) suspectRestore(checks int) {
 	if a.restoreChecksLeft == 0 {
-		a.suspectedSeq, a.suspectedStoredAt = a.nextSeq, a.lastStoredAt
+		a.suspectedSeq = a.nextSeq
+		a.suspectedStoredAt = a.lastStoredAt
 	}
 	a.restoreChecksLeft = max(a.restoreChecksLeft, checks)
 }
@@ -52,7 +53,9 @@ func (r *RoomSubscription) newSequencer(ctx, run context.Context) (*sequencer, e
 		r.dispatch(run, m)
 		a.handlerTime += time.Since(began)
 	}, &a.stats)
-	api, room, from := r.room.conn.cfg.API, r.room.id, r.opts.From
+	api := r.room.conn.cfg.API
+	room := r.room.id
+	from := r.opts.From
 	if from.kind == fromTime {
 		seq, _, err := r.room.Cursor(ctx, from)
 		if err != nil {
@@ -80,7 +83,8 @@ func (r *RoomSubscription) newSequencer(ctx, run context.Context) (*sequencer, e
 			return page, err
 		}
 		page, err := before()
-		a.nextSeq, a.lastStoredAt = from.seq, from.at
+		a.nextSeq = from.seq
+		a.lastStoredAt = from.at
 		// If the cursor's last message still exists, nothing was restored. Timestamps alone do not
 		// prove a restore, because the clocks of two leaders differ.
 		if err == nil && !from.at.IsZero() &&
@@ -139,7 +143,9 @@ func (a *sequencer) checkRestored(ctx context.Context) (bool, error) {
 	}
 	room.conn.reportMissed(room.id, bus.E(bus.Conflict,
 		"an older state of room %s was restored: newer messages are lost, and the next one has number %d again", room.id, page[0].Seq))
-	a.nextSeq, a.highestSeq, a.restoreChecksLeft = page[0].Seq, page[0].Seq, 0
+	a.nextSeq = page[0].Seq
+	a.highestSeq = page[0].Seq
+	a.restoreChecksLeft = 0
 	for seq := range a.pending {
 		a.dropPending(seq)
 	}
@@ -159,14 +165,17 @@ func (a *sequencer) recordEarlier(page []bus.StoredMessage) {
 // It runs until ctx ends or the subscription is drained.
 func (r *RoomSubscription) deliveryLoop(ctx context.Context, a *sequencer) {
 	var retry <-chan time.Time // when to try again after a failure
-	failures, suspectedGap := 0, uint64(0)
+	failures := 0
+	suspectedGap := uint64(0)
 	fetchAll := r.opts.From.kind != fromNow // read at once, because earlier messages may exist
 	connects := r.room.conn.state().connects
-	last, ending := r.drainRequested, false
+	last := r.drainRequested
+	ending := false
 	for {
 		state := r.room.conn.state()
 		if state.connects > connects { // messages of the outage may be the newest, so no later one would reveal the gap
-			connects, fetchAll = state.connects, true
+			connects = state.connects
+			fetchAll = true
 			a.suspectRestore(1)
 		}
 		a.processBuffered()
@@ -176,9 +185,12 @@ func (r *RoomSubscription) deliveryLoop(ctx context.Context, a *sequencer) {
 			case ctx.Err() != nil:
 				return
 			case ending && err != nil && bus.CodeOf(err) != bus.Unavailable: // the user may not read the remaining messages
-				fetchAll, a.highestSeq = false, a.nextSeq-1
+				fetchAll = false
+				a.highestSeq = a.nextSeq - 1
 			case err == nil && !complete && len(a.pending) == 0 && failures > maxHeadFetchFailures:
-				a.highestSeq, fetchAll, failures = a.nextSeq-1, false, 0
+				a.highestSeq = a.nextSeq - 1
+				fetchAll = false
+				failures = 0
 			case err != nil || !complete:
 				failures++
 				maxRounds := 4
@@ -194,7 +206,8 @@ func (r *RoomSubscription) deliveryLoop(ctx context.Context, a *sequencer) {
 				}
 			}
 		}
-		held, interval := a.expireHeld(), gapCheckInterval
+		held := a.expireHeld()
+		interval := gapCheckInterval
 		if a.isLimited() { // no announcement tells of a missed message
 			interval /= 3
 		}
@@ -208,7 +221,10 @@ func (r *RoomSubscription) deliveryLoop(ctx context.Context, a *sequencer) {
 		case <-ctx.Done():
 			return
 		case <-last:
-			last, ending, fetchAll, retry = nil, true, true, nil
+			last = nil
+			ending = true
+			fetchAll = true
+			retry = nil
 		case <-r.feed.ready:
 		case <-r.sub.filtersChanged: // the feed has lacked the new topics since the change
 			fetchAll = true

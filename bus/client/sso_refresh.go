@@ -46,7 +46,10 @@ const (
 // MarkRefreshed records a successful refresh at now, which extended the user's access to until. It schedules the next
 // refresh after a third of that period, so that access survives a provider outage of more than half the period.
 func (s *SSOSession) MarkRefreshed(now, until time.Time) {
-	s.Done, s.Ends, s.Tried, s.Why = now, until, time.Time{}, ""
+	s.Done = now
+	s.Ends = until
+	s.Tried = time.Time{}
+	s.Why = ""
 	s.Next = now.Add(max(minRefreshDelay, until.Sub(now)/3))
 }
 
@@ -247,7 +250,8 @@ func (r *ssoRefresher) refresh(ctx context.Context, refused time.Time) (done boo
 	// the provider may accept a refresh token once: its response must not be lost
 	err = r.exchangeToken(context.WithoutCancel(ctx), &s)
 	if err != nil {
-		s.Tried, s.Why = r.cluster.now(), err.Error()
+		s.Tried = r.cluster.now()
+		s.Why = err.Error()
 		r.cluster.log.Warn("access is not prolonged", "ends", s.Ends, "err", err)
 	}
 	return err == nil, errors.Join(err, s.Save(r.file))
@@ -294,7 +298,8 @@ func (r *ssoRefresher) useRefreshToken(ctx context.Context, s *SSOSession) (Toke
 		s.Refresh = ""
 	}
 	if t.Refresh != "" && (t.Refresh != s.Refresh || t.BasicAuth != s.BasicAuth) {
-		s.Refresh, s.BasicAuth = t.Refresh, t.BasicAuth
+		s.Refresh = t.Refresh
+		s.BasicAuth = t.BasicAuth
 		if err := s.Save(r.file); err != nil {
 			return t, err
 		}

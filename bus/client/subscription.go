@@ -123,7 +123,9 @@ func (s *Subscription) Unsubscribe() {
 func (s *Subscription) end() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.ended, s.pending, s.pendingBytes = true, messageQueue{}, 0
+	s.ended = true
+	s.pending = messageQueue{}
+	s.pendingBytes = 0
 }
 
 // drain waits until the handler has processed all messages or ctx ends. Then it ends
@@ -152,7 +154,8 @@ func (s *Subscription) idle() chan struct{} {
 // buffered until completeHandover. The caller holds Conn.mu.
 func (s *Subscription) prepareHandover(nc *nats.Conn) (err error) {
 	s.mu.Lock()
-	s.nextGeneration, s.held = s.generation+1, nil
+	s.nextGeneration = s.generation + 1
+	s.held = nil
 	s.mu.Unlock()
 	s.next, err = s.subscribeOn(nc)
 	return err
@@ -197,7 +200,8 @@ func (s *Subscription) oldConnDrained() <-chan struct{} {
 func (s *Subscription) cancelHandover() {
 	s.next = nil
 	s.mu.Lock()
-	s.nextGeneration, s.held = 0, nil
+	s.nextGeneration = 0
+	s.held = nil
 	s.mu.Unlock()
 }
 
@@ -207,8 +211,10 @@ func (s *Subscription) completeHandover() {
 	s.acceptMu.Lock()
 	defer s.acceptMu.Unlock()
 	s.mu.Lock()
-	held, generation := s.held, s.nextGeneration
-	s.nextGeneration, s.held = 0, nil
+	held := s.held
+	generation := s.nextGeneration
+	s.nextGeneration = 0
+	s.held = nil
 	s.mu.Unlock()
 	s.flushingHeld = true
 	for _, m := range held { // acceptMu is locked, so newer messages wait for these
@@ -328,7 +334,8 @@ func (s *Subscription) receive(m *nats.Msg, generation int) {
 // The Subscription has its own queue because nats.go drops its pending messages when it closes a connection.
 func (s *Subscription) enqueue(m *nats.Msg, generation int) {
 	s.mu.Lock()
-	ended, moving := s.ended, s.nextGeneration != 0
+	ended := s.ended
+	moving := s.nextGeneration != 0
 	s.mu.Unlock()
 	if s.rawHandler != nil {
 		if !ended {
@@ -340,10 +347,12 @@ func (s *Subscription) enqueue(m *nats.Msg, generation int) {
 	if ended || !ok {
 		return
 	}
-	id, replySubject := m.Header.Get(messageIDHeader), ""
+	id := m.Header.Get(messageIDHeader)
+	replySubject := ""
 	var expiry requestExpiry
 	if s.isResponder { // the end of the reply subject is random, so it identifies the request
-		id, replySubject = m.Reply[max(0, len(m.Reply)-maxDedupIDLength):], m.Reply
+		id = m.Reply[max(0, len(m.Reply)-maxDedupIDLength):]
+		replySubject = m.Reply
 		expiry = s.conn.takeExpiry(m)
 	}
 	sender, err := s.senders.Key(token)

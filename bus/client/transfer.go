@@ -28,7 +28,11 @@ type failover struct {
 	lastProgress time.Time // time of the last progress, or of the start
 }
 
-func (f *failover) recordProgress() { f.started, f.attempts, f.lastProgress = true, 0, time.Now() }
+func (f *failover) recordProgress() {
+	f.started = true
+	f.attempts = 0
+	f.lastProgress = time.Now()
+}
 
 // runTransfer tries a transfer on one node after the other. It returns the response of the first node
 // that could serve it, or else of the last one.

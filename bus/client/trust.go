@@ -85,14 +85,16 @@ func (t *Trust) pinEncryptionKey(user bus.UserKey, k *bus.EncryptionKey, now tim
 	if err := k.Verify(user); err != nil {
 		return bus.E(bus.Forbidden, "the encryption key that the servers give for %s is not signed by them: %w", user, err)
 	}
-	known, hash := t.Users[user], seal.HashOf(k.Public)
+	known := t.Users[user]
+	hash := seal.HashOf(k.Public)
 	switch {
 	case k.N < known.N:
 		return bus.E(bus.Forbidden, "the servers give encryption key %d of %s; there is a newer one, %d", k.N, user, known.N)
 	case k.N == known.N && known.Key != nil && *known.Key != hash:
 		return bus.E(bus.Forbidden, "%s has signed two encryption keys under the number %d", user, k.N)
 	case k.N > known.N:
-		known.N, known.Key = k.N, &hash
+		known.N = k.N
+		known.Key = &hash
 	}
 	if known.Seen.IsZero() {
 		known.Seen = now

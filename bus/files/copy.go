@@ -87,7 +87,10 @@ func (c *CopyChecker) Add(r stream.Record) error {
 	}
 	id, what, _ := strings.Cut(r.Key, ".")
 	if id != c.id || c.digest == nil {
-		c.id, c.nextChunk, c.size, c.digest = id, 0, 0, sha256.New()
+		c.id = id
+		c.nextChunk = 0
+		c.size = 0
+		c.digest = sha256.New()
 	}
 	if what != EndRecordSuffix {
 		if what != fmt.Sprintf("%08d", c.nextChunk) {
@@ -119,7 +122,8 @@ func (c *CopyChecker) Add(r stream.Record) error {
 	}
 	c.names[s.Name] = true
 	c.Files = append(c.Files, s)
-	c.id, c.digest = "", nil
+	c.id = ""
+	c.digest = nil
 	return nil
 }
 

@@ -33,10 +33,13 @@ func (b *Store) Read(ctx context.Context, id bus.RoomID, s bus.StoredBlob, offse
 		}
 	}()
 	w := window{make(slots, downloadSlots), b.shared}
-	next, first, last := offset/ChunkSize, offset/ChunkSize, (offset+n-1)/ChunkSize
+	next := offset / ChunkSize
+	first := offset / ChunkSize
+	last := (offset + n - 1) / ChunkSize
 	for k := first; k <= last; k++ {
 		for ; next <= last; next++ {
-			p, k := prefetch{make(chan piece, 1), w.tryAcquire()}, next
+			p := prefetch{make(chan piece, 1), w.tryAcquire()}
+			k := next
 			if p.slot == nil { // then ahead is not empty
 				break
 			}

@@ -316,7 +316,8 @@ func (b *Store) getLastMessages(ctx context.Context, filters []string) ([]stream
 			return nil, err
 		}
 		for _, m := range msgs {
-			last[m.Subject], from = m, max(from, m.Sequence+1)
+			last[m.Subject] = m
+			from = max(from, m.Sequence+1)
 		}
 		if !more || len(msgs) == 0 {
 			return slices.Collect(maps.Values(last)), nil

@@ -6,7 +6,8 @@ import "testing"
 func TestStalledTransferBlocksNoOther(t *testing.T) {
 	const sharedSlots = 32
 	shared := make(slots, sharedSlots)
-	stalled, other := window{make(slots, downloadSlots), shared}, window{make(slots, downloadSlots), shared}
+	stalled := window{make(slots, downloadSlots), shared}
+	other := window{make(slots, downloadSlots), shared}
 	takeAll := func(w window) (taken []slots) {
 		for s := w.tryAcquire(); s != nil; s = w.tryAcquire() {
 			taken = append(taken, s)

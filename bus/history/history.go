@@ -46,7 +46,8 @@ func Stream(room bus.RoomID, keep bus.Retention, level stream.Level) jetstream.S
 		Metadata:  streamMetadata(level),
 	}
 	if keep.State {
-		config.MaxMsgsPerSubject, config.Discard = 1, jetstream.DiscardNew
+		config.MaxMsgsPerSubject = 1
+		config.Discard = jetstream.DiscardNew
 	}
 	if keep.Jobs {
 		config = forJobs(config)
@@ -67,7 +68,10 @@ func Verify(got, want jetstream.StreamConfig) error {
 		want.Discard = jetstream.DiscardOld
 	}
 	want.Metadata = got.Metadata
-	want.MaxBytes, want.MaxMsgs, want.MaxAge, want.AllowDirect = got.MaxBytes, got.MaxMsgs, got.MaxAge, got.AllowDirect
+	want.MaxBytes = got.MaxBytes
+	want.MaxMsgs = got.MaxMsgs
+	want.MaxAge = got.MaxAge
+	want.AllowDirect = got.AllowDirect
 	return stream.Verify(got, want)
 }
 
@@ -251,7 +255,8 @@ func DropEmpty(ctx context.Context, nc *nats.Conn, room bus.RoomID) error {
 	}
 	// First move the stream to another subject. The leader handles messages in order, so once it has rejected a write
 	// on that subject, it has counted everything that services sent before.
-	config, state := s.CachedInfo().Config, s.CachedInfo().State
+	config := s.CachedInfo().Config
+	state := s.CachedInfo().State
 	closed := "store." + string(room) + "._closed.x" // a subject that services may publish on, but with no user's key
 	config.Subjects = []string{closed}
 	if _, err := js.UpdateStream(limited, config); err != nil {

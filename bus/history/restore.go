@@ -278,7 +278,8 @@ func (r *Restore) waitForReplicas(ctx context.Context) error {
 	for {
 		s, err := r.js.Stream(ctx, r.config.Name)
 		if err == nil {
-			c, current := s.CachedInfo().Cluster, 0
+			c := s.CachedInfo().Cluster
+			current := 0
 			if c != nil && c.Leader != "" {
 				for _, p := range c.Replicas {
 					if p.Current && !p.Offline && p.Lag == 0 {

@@ -105,7 +105,8 @@ func (a *alertmanagerPayload) readField(d *json.Decoder, name string) error {
 	}
 	switch name {
 	case "groupkey":
-		a.GroupKey, a.hasGroupKey = decodeText(value), string(value) != "null"
+		a.GroupKey = decodeText(value)
+		a.hasGroupKey = string(value) != "null"
 	case "receiver":
 		a.hasReceiver = true
 	case "status":
@@ -245,7 +246,8 @@ func (a *alertmanagerPayload) report() Report {
 		// Which alerts are left out is unknown, so every notification but a reminder may be about a new one. Alertmanager
 		// computes the status and the common labels after it has cut the list, so neither describes the omitted alerts.
 		one := newOmittedAlert(fmt.Sprintf("%d more alerts were left out of the notification (max_alerts)", a.Omitted))
-		one.ID, one.Restarts = omittedID, !a.isReminder()
+		one.ID = omittedID
+		one.Restarts = !a.isReminder()
 		if name := singleLine(a.CommonLabels["alertname"]); name != "" {
 			one.Labels = map[string]string{"after": name}
 		}

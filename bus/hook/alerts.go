@@ -136,10 +136,13 @@ func parseAlertLine(line string) (a Alert, ok bool) {
 		}
 	}
 	if at != nil {
-		name, labels = about[:at[0]], about[at[0]:]
+		name = about[:at[0]]
+		labels = about[at[0]:]
 	}
 	name, summary, _ := strings.Cut(name, ": ")
-	a.ID, a.Says, a.About = name+labels, about, parseDetails(name, summary, labels, times)
+	a.ID = name + labels
+	a.Says = about
+	a.About = parseDetails(name, summary, labels, times)
 	return a, true
 }
 

@@ -94,7 +94,8 @@ func (m *Message) applyTemplate(t *Template, document map[string]any, body []byt
 	case err != nil:
 		m.Text = fmt.Sprintf("[the template of this hook failed: %v]\n%s", err, m.Text)
 	case text != "":
-		m.Text, m.Original = text, body
+		m.Text = text
+		m.Original = body
 	}
 }
 
@@ -129,7 +130,8 @@ func (m Message) Payload(maxSize int) (data []byte, original int) {
 	case m.Original != nil && whole <= maxSize:
 		return slices.Concat([]byte(m.Text), []byte("\n"), m.Original), len(m.Text) + 1
 	}
-	text, note := m.Text, fmt.Sprintf("\n[cut: the document of %d bytes does not fit into a message]", len(m.Original))
+	text := m.Text
+	note := fmt.Sprintf("\n[cut: the document of %d bytes does not fit into a message]", len(m.Original))
 	if len(text)+len(note) > maxSize || m.Original == nil {
 		note = fmt.Sprintf("\n[cut: this is the beginning of %d bytes]", len(text))
 		text = bus.Truncate(text, maxSize-len(note))
@@ -170,7 +172,8 @@ func (a *alertmanagerPayload) dedupeParts() (parts [][]byte) {
 // instead of a duplicate. That is the case if the latest payload, last, has the same alert group and sender but different
 // content. The sender must match because the other instance of an Alertmanager pair may just be late.
 func Returned(last, now []byte) bool {
-	a, b := parseAlertmanager(last), parseAlertmanager(now)
+	a := parseAlertmanager(last)
+	b := parseAlertmanager(now)
 	return a != nil && b != nil && a.GroupKey == b.GroupKey && a.From == b.From &&
 		!slices.EqualFunc(a.dedupeParts(), b.dedupeParts(), bytes.Equal)
 }

@@ -95,7 +95,8 @@ func readSimpleReport(topic string, text, document []byte) Report {
 	line = bus.Truncate(strings.TrimSpace(line), maxDescriptionBytes)
 	one := Alert{Says: line, Firing: true, About: About{Name: line, Description: singleLine(bus.Truncate(rest, maxDescriptionBytes))}}
 	if name, isUp := strings.CutSuffix(line, " is up"); isUp && rest == "" {
-		one.ID, one.Firing = "check "+name, false
+		one.ID = "check " + name
+		one.Firing = false
 		return Report{Alerts: []Alert{one}, IsGuess: true}
 	}
 	if topic != topicAlert {

@@ -34,7 +34,9 @@ func newSimCluster(t *testing.T, names ...string) *simCluster {
 		if w.clock == nil {
 			w.clock = c
 		}
-		v.cfg.Now, v.barriers.self.Instance, v.barriers.self.Boot = w.clock.now, name+"-n1", fmt.Sprintf("boot%d", i)
+		v.cfg.Now = w.clock.now
+		v.barriers.self.Instance = name + "-n1"
+		v.barriers.self.Boot = fmt.Sprintf("boot%d", i)
 		w.views = append(w.views, v)
 	}
 	w.numRead = make([]int, len(names))
@@ -292,7 +294,8 @@ func TestLaggingReplicaIsNotInstalled(t *testing.T) {
 	v.barriers.startOnDemand("mine", v.cfg.Now())
 	deliverOwnBarrier(t, v, "mine")
 	v.data.lastSeq = 50
-	known, behind := v.data, viewData{Table: access.NewTable(access.Keep{}), created: v.data.created, lastSeq: 49}
+	known := v.data
+	behind := viewData{Table: access.NewTable(access.Keep{}), created: v.data.created, lastSeq: 49}
 	if v.installData(behind, activeFeed{}) || v.data.Table != known.Table || v.data.lastSeq != known.lastSeq {
 		t.Fatal("a replica that is behind answers under the lease of a newer one")
 	}

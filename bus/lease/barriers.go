@@ -152,7 +152,9 @@ func (b *barrierTracker) wakeLoop() {
 
 // reset forgets all completed and in-flight barriers, so that none of them can grant a lease.
 func (b *barrierTracker) reset() {
-	b.provenAt, b.stored, b.waitingSince = time.Time{}, nil, time.Time{}
+	b.provenAt = time.Time{}
+	b.stored = nil
+	b.waitingSince = time.Time{}
 	clear(b.inflight)
 }
 
@@ -161,7 +163,8 @@ func (b *barrierTracker) reset() {
 func (b *barrierTracker) switchBoot(boot string, length time.Duration) {
 	delete(b.requests, b.self.Boot)
 	delete(b.writtenClaims, b.self.Boot)
-	b.self.Boot, b.self.Lease = boot, length
+	b.self.Boot = boot
+	b.self.Lease = length
 }
 
 // renewStep is the next action of the lease renewal loop. Only one field is set.
@@ -282,7 +285,9 @@ func (b *barrierTracker) expectsRequest(now time.Time, window time.Duration) boo
 
 // startOnDemand starts a barrier for all callers that are waiting in View.Barrier. It returns the claim to write.
 func (b *barrierTracker) startOnDemand(token string, now time.Time) leaseClaim {
-	b.demandPending, b.demandToken, b.demandStartedAt = false, token, now
+	b.demandPending = false
+	b.demandToken = token
+	b.demandStartedAt = now
 	return b.trackToken(token, now)
 }
 
@@ -292,7 +297,8 @@ func (b *barrierTracker) startRenewal(token string, now time.Time) (c leaseClaim
 	if to = b.lastWriter; to == "" || unanswered || now.Sub(b.provenAt) > renewRequestTTL {
 		to = allInstances
 	}
-	b.renewToken, b.renewRequestedAt = token, now
+	b.renewToken = token
+	b.renewRequestedAt = now
 	if b.waitingSince.IsZero() && (to == allInstances || to == b.self.Instance) {
 		b.waitingSince = now
 	}
@@ -330,7 +336,8 @@ func (b *barrierTracker) sharedClaims(now time.Time) (claims []leaseClaim) {
 		case age > a.Lease+2*stream.ClockTolerance:
 			delete(b.writtenClaims, boot)
 		default:
-			a.Token, a.Age = "", age
+			a.Token = ""
+			a.Age = age
 			claims = append(claims, a.leaseClaim)
 		}
 	}

@@ -56,26 +56,32 @@ func (v *View) followStream(ctx context.Context) {
 		hurry := v.cfg.Now().Sub(lost) < v.cfg.Lease
 		reqTimeout := urgentRequestTimeout
 		if !hurry { // at a start there may be no leader yet, so the timeout grows only after a failure
-			reqTimeout, next = next, min(2*next, stream.APITimeout)
+			reqTimeout = next
+			next = min(2*next, stream.APITimeout)
 		}
 		node, err := v.runFeed(ctx, reqTimeout, hurry, &p)
 		if ctx.Err() != nil {
 			return
 		}
 		v.mu.Lock()
-		lacking, atOnce := len(p.incomplete), v.live && node != v.feed.server &&
+		lacking := len(p.incomplete)
+		atOnce := v.live && node != v.feed.server &&
 			(errors.Is(err, errRemoteConsumer) || errors.Is(err, errFeedStalled))
 		if node != "" {
 			p.recordFeedEnd(node, v.feed.server, v.live, v.live && v.feed.deliveredBarrier, err)
 		}
 		if v.live { // the feed worked until now
-			pause, lost, next = minReloadBackoff, v.cfg.Now(), urgentRequestTimeout
+			pause = minReloadBackoff
+			lost = v.cfg.Now()
+			next = urgentRequestTimeout
 		}
 		v.live = false
-		v.progress.loaded, v.progress.total = 0, 0
+		v.progress.loaded = 0
+		v.progress.total = 0
 		if errors.Is(err, errUntrusted) {
 			v.dropLease(err.Error())
-			v.progress.gaveUp, v.progress.deadline = true, time.Time{}
+			v.progress.gaveUp = true
+			v.progress.deadline = time.Time{}
 		}
 		if errors.Is(err, errRecordsLost) {
 			v.fault = err.Error()
@@ -176,7 +182,8 @@ func (v *View) runFeed(ctx context.Context, reqTimeout time.Duration, hurry bool
 		return "", err
 	}
 	own := v.cfg.Conn.ConnectedServerName()
-	preferredNode, holes := p.chooseNode(info.Cluster, own, v.cfg.Brief), p.countIncomplete(info.Cluster)
+	preferredNode := p.chooseNode(info.Cluster, own, v.cfg.Brief)
+	holes := p.countIncomplete(info.Cluster)
 	if reader == nil {
 		timeout := reqTimeout + time.Duration(info.State.NumSubjects)*openTimePerKey //nolint:gosec // a count of keys
 		if !hurry && preferredNode != "" {                                           // the right node is worth more time than a leader that does not answer
@@ -244,7 +251,9 @@ func (v *View) consume(ctx context.Context, f activeFeed, s jetstream.Stream, be
 	f.reader.Silence = max(f.reader.Silence, timeout) // it grows with each failure, or a busy cluster would never be loaded
 	loaded := uint64(0)
 	v.updateProgress(0, f.reader.Pending)
-	loading, catchesUp, behind := true, false, time.Time{}
+	loading := true
+	catchesUp := false
+	behind := time.Time{}
 	lacks := func() error {
 		if d.isOutdated() {
 			return fmt.Errorf("%s: %w", f.reader.Node, errReplicaOutdated)
@@ -279,7 +288,8 @@ func (v *View) consume(ctx context.Context, f activeFeed, s jetstream.Stream, be
 			return nil
 		}
 		if behind.IsZero() {
-			behind, f.reader.Silence = v.cfg.Now(), loadIdleTimeout
+			behind = v.cfg.Now()
+			f.reader.Silence = loadIdleTimeout
 		}
 		switch {
 		case v.cfg.Now().Sub(behind) <= loadIdleTimeout:

@@ -10,7 +10,10 @@ import (
 )
 
 // advance records r as the last record read from the stream.
-func (d *viewData) advance(r stream.Record) { d.lastSeq, d.lastTime = r.Revision, r.At }
+func (d *viewData) advance(r stream.Record) {
+	d.lastSeq = r.Revision
+	d.lastTime = r.At
+}
 
 func (v *View) loadRecord(d *viewData, r stream.Record) error {
 	d.advance(r)
@@ -51,13 +54,16 @@ func (v *View) installData(d viewData, f activeFeed) bool {
 		v.stopForLostRecords(&d)
 	}
 	f.lastRecordAt = v.cfg.Now()
-	v.progress.loaded, v.progress.total = 0, 0
-	v.feed, v.barriers.stored = f, nil
+	v.progress.loaded = 0
+	v.progress.total = 0
+	v.feed = f
+	v.barriers.stored = nil
 	var changes []access.Change
 	if !v.data.created.IsZero() { // nobody waits for a boot without an earlier barrier
 		changes = d.Since(v.data.Table)
 	}
-	v.data, v.live = d, true
+	v.data = d
+	v.live = true
 	v.lossDetector.trackNewestRecord(&v.data)
 	v.lossDetector.observePosition(StreamPosition{d.created, d.lastSeq, d.lastTime, v.cfg.Node, ""})
 	clear(v.accessCache)

@@ -27,7 +27,9 @@ func (v *View) watchFeed(now time.Time, server string) {
 // considered slow rather than stalled, as long as the lease allows. So is one that this process reads too slowly. The caller
 // holds mu.
 func (v *View) isFeedStalled(now time.Time) bool {
-	stored, f, timeout := v.barriers.stored, &v.feed, feedStallTimeout
+	stored := v.barriers.stored
+	f := &v.feed
+	timeout := feedStallTimeout
 	if v.cfg.Lease != 0 {
 		timeout = min(feedStallTimeout, v.cfg.Lease/2)
 	}

@@ -86,7 +86,8 @@ func (hs holderSet) addClaim(c leaseClaim, r stream.Record, released, loading bo
 	if released && h.releasedAt.IsZero() {
 		h.releasedAt = r.At
 	}
-	at, first := r.At.Add(-c.Age), r.Revision
+	at := r.At.Add(-c.Age)
+	first := r.Revision
 	if loading {
 		first = 1
 	}

@@ -39,7 +39,9 @@ func newLossFixture(t *testing.T) *lossFixture {
 
 func (f *lossFixture) newView(level stream.Level, m PersistedState) *View {
 	v, _ := newTestView(f.t)
-	v.cfg.Now, v.lossDetector.PersistedState, v.levels = f.clock.now, m, levelState{inMetadata: level, confirmedLevel: level}
+	v.cfg.Now = f.clock.now
+	v.lossDetector.PersistedState = m
+	v.levels = levelState{inMetadata: level, confirmedLevel: level}
 	return v
 }
 
@@ -188,7 +190,8 @@ func TestCheckpointIgnoresLaggingReplica(t *testing.T) {
 	s := newLossFixture(t)
 	complete := s.newView(8, PersistedState{})
 	s.load(complete, s.records)
-	ahead, foreign := complete.lossDetector.Checkpoint, Checkpoint{Place: StreamPosition{Created: s.clock.t, Seq: 1}, Sum: 1000}
+	ahead := complete.lossDetector.Checkpoint
+	foreign := Checkpoint{Place: StreamPosition{Created: s.clock.t, Seq: 1}, Sum: 1000}
 	for _, c := range []Checkpoint{ahead, foreign} {
 		v := s.newView(8, PersistedState{Checkpoint: c})
 		if s.load(v, s.records[:1]); !s.getsLease(v) {

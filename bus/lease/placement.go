@@ -69,7 +69,8 @@ func (p *replicaPicker) candidateNodes(c *jetstream.ClusterInfo) (names []string
 
 // chooseNode returns the node whose replica the View should read next, or "" if any node will do.
 func (p *replicaPicker) chooseNode(c *jetstream.ClusterInfo, own string, brief bool) string {
-	untried, others := p.candidateNodes(c), otherNodes(c, own)
+	untried := p.candidateNodes(c)
+	others := otherNodes(c, own)
 	switch {
 	case len(p.incomplete) > 0 && len(untried) > 0 && p.countIncomplete(c) < stream.Replicas:
 		return untried[p.replicaIndex%len(untried)]
@@ -85,10 +86,14 @@ func (p *replicaPicker) chooseNode(c *jetstream.ClusterInfo, own string, brief b
 // consumer had loaded all records, and proven whether it had also delivered one of this View's barriers.
 func (p *replicaPicker) recordFeedEnd(node, own string, live, proven bool, err error) {
 	if proven {
-		p.incomplete, p.failedAttempts, p.outdated = nil, 0, false
+		p.incomplete = nil
+		p.failedAttempts = 0
+		p.outdated = false
 	}
 	if errors.Is(err, errReplicaOutdated) && !p.outdated { // mere suspicions must not add up to a loss
-		p.incomplete, p.failedAttempts, p.outdated = nil, 0, true
+		p.incomplete = nil
+		p.failedAttempts = 0
+		p.outdated = true
 	}
 	lacks := errors.Is(err, errReplicaOutdated) || (errors.Is(err, errRecordsLost) && !p.outdated)
 	switch {
@@ -110,7 +115,8 @@ func (p *replicaPicker) recordFeedEnd(node, own string, live, proven bool, err e
 // takeLocalReader removes and returns the consumer that was opened in advance on the local node, or nil. The caller must close
 // it.
 func (p *replicaPicker) takeLocalReader() (r *stream.Reader) {
-	r, p.localReader = p.localReader, nil
+	r = p.localReader
+	p.localReader = nil
 	return r
 }
 

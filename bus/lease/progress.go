@@ -49,7 +49,8 @@ func (v *View) updateProgress(loaded, pending uint64) {
 	if loaded == 0 {
 		v.progress.loads++
 	}
-	v.progress.loaded, v.progress.total = loaded, loaded+pending
+	v.progress.loaded = loaded
+	v.progress.total = loaded + pending
 	v.progress.extend(recordTimeout)
 }
 

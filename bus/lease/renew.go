@@ -179,7 +179,8 @@ func (v *View) runStep(s renewStep) error {
 	}
 	token := randomHex(8)
 	v.mu.Lock()
-	b, now := &v.barriers, v.cfg.Now()
+	b := &v.barriers
+	now := v.cfg.Now()
 	b.minSeq = v.lossDetector.minBarrierSeq(v.data.created)
 	switch {
 	case s.startOnDemand:
@@ -196,7 +197,9 @@ func (v *View) runStep(s renewStep) error {
 		}
 		return publishClaim(v.cfg.Conn, c, to)
 	default:
-		r, own, boot := v.newBarrierRecord(b.sharedClaims(now)...), b.renewToken, b.self.Boot
+		r := v.newBarrierRecord(b.sharedClaims(now)...)
+		own := b.renewToken
+		boot := b.self.Boot
 		b.unansweredSince = now
 		v.mu.Unlock()
 		// Each connection uses its own key. A late record of the previous connection
@@ -221,7 +224,8 @@ func writeBarrier(nc *nats.Conn, key, reply string, r barrierRecord) error {
 		return err
 	}
 	m := nats.NewMsg(stream.Subject(stream.Users, key))
-	m.Data, m.Reply = value, reply
+	m.Data = value
+	m.Reply = reply
 	m.Header.Set("Nats-TTL", barrierTTL.String())
 	return nc.PublishMsg(m)
 }
@@ -315,7 +319,8 @@ func (v *View) handleBarrier(r stream.Record) (moved bool, err error) {
 		}
 		if proves {
 			v.feed.deliveredBarrier = true
-			moved, v.fault = true, "no barrier within the lease"
+			moved = true
+			v.fault = "no barrier within the lease"
 		}
 	}
 	return moved, nil

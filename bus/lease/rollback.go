@@ -117,7 +117,8 @@ func (l *lossDetector) acceptRollback(s rollbackRecord, r stream.Record) (again 
 		l.Newest = StreamPosition{s.Seen.Created, r.Revision, r.At, l.node, ""}
 	}
 	if !l.Record.At.After(r.At) {
-		l.Record, l.recordMissing = StreamPosition{}, false
+		l.Record = StreamPosition{}
+		l.recordMissing = false
 	}
 	if again = l.rollback != nil && !l.rollback.Seen.At.After(r.At); again {
 		l.rollback = nil
@@ -265,7 +266,8 @@ func (v *View) AcceptRollback(ctx context.Context) error {
 		return err
 	}
 	v.mu.RLock()
-	lost, revision := v.lossDetector.rollback, v.data.rollback.revision
+	lost := v.lossDetector.rollback
+	revision := v.data.rollback.revision
 	v.mu.RUnlock()
 	if lost == nil {
 		return bus.E(bus.Conflict, "no service remembers more than the servers have").WithHint("unibusctl cluster status")

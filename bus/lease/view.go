@@ -117,7 +117,8 @@ func New(cfg Config) (*View, error) {
 	}
 	js := stream.JetStream(cfg.Conn)
 	v := newView(cfg)
-	v.js, v.barriers.inbox = js, cfg.Conn.NewInbox()
+	v.js = js
+	v.barriers.inbox = cfg.Conn.NewInbox()
 	return v, nil
 }
 
@@ -196,7 +197,8 @@ func (v *View) WaitSeen(ctx context.Context, seq uint64) error {
 func (v *View) waitUntil(ctx context.Context, cond func() bool) error {
 	for {
 		v.mu.Lock()
-		ok, woken := cond(), v.changedCh
+		ok := cond()
+		woken := v.changedCh
 		v.mu.Unlock()
 		if ok {
 			return nil
@@ -205,7 +207,8 @@ func (v *View) waitUntil(ctx context.Context, cond func() bool) error {
 		case <-woken:
 		case <-ctx.Done():
 			v.mu.RLock()
-			fault, load := cmp.Or(v.fault, "no answer in time"), v.progress
+			fault := cmp.Or(v.fault, "no answer in time")
+			load := v.progress
 			v.mu.RUnlock()
 			if load.loaded < load.total { // only a quorum creates a consumer
 				return bus.E(bus.Unavailable, "still loading, %d of %d records: %s", load.loaded, load.total, fault).

@@ -120,7 +120,8 @@ func (o *Outbox) writeLoop() {
 		}
 	}
 	o.writing = false
-	last, err := o.onFinish, o.err
+	last := o.onFinish
+	err := o.err
 	o.mu.Unlock()
 	if err != nil {
 		ForceClose(o.conn) // so that the reader notices
@@ -245,7 +246,8 @@ type frameReader struct {
 func (r *frameReader) readUvarint() uint64 {
 	n, size := binary.Uvarint(r.rest)
 	if size <= 0 {
-		r.rest, r.failed = nil, true
+		r.rest = nil
+		r.failed = true
 		return 0
 	}
 	r.rest = r.rest[size:]
@@ -255,7 +257,8 @@ func (r *frameReader) readUvarint() uint64 {
 func (r *frameReader) readString() string {
 	n := r.readUvarint()
 	if n > uint64(len(r.rest)) {
-		r.rest, r.failed = nil, true
+		r.rest = nil
+		r.failed = true
 		return ""
 	}
 	s := string(r.rest[:n])
@@ -306,8 +309,11 @@ func (a Ack) appendTo(b []byte) []byte {
 func ReadAck(frame []byte) (Ack, error) {
 	r := frameReader{rest: frame}
 	a := Ack{ID: r.readUvarint()}
-	a.Seq, a.Duplicate = r.readUvarint(), r.readUvarint() == 1
-	a.Code, a.Detail, a.Leader = bus.Code(r.readString()), r.readString(), r.readString()
+	a.Seq = r.readUvarint()
+	a.Duplicate = r.readUvarint() == 1
+	a.Code = bus.Code(r.readString())
+	a.Detail = r.readString()
+	a.Leader = r.readString()
 	if r.failed || (a.Seq == 0 && a.Code == "") {
 		return Ack{}, errBadFrame
 	}

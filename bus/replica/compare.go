@@ -38,7 +38,8 @@ type Difference struct {
 // a node with fewer than ReportsPerNode reports. A replica lags if its newest report is behind the oldest reports of two
 // others.
 func Compare(reports map[string][]Report, servers int) []Difference {
-	nodes, streams := []string{}, map[string]bool{}
+	nodes := []string{}
+	streams := map[string]bool{}
 	for node, all := range reports {
 		if len(all) < ReportsPerNode {
 			continue
@@ -61,7 +62,8 @@ func Compare(reports map[string][]Report, servers int) []Difference {
 				continue
 			}
 			s.ignoreCounts = name == stream.Name(stream.Users)
-			holders, seen = append(holders, node), append(seen, s)
+			holders = append(holders, node)
+			seen = append(seen, s)
 		}
 		if d, found := findDifference(holders, seen); found {
 			d.Stream = name
@@ -108,9 +110,11 @@ type countRange struct{ low, high uint64 }
 
 func (r *countRange) include(n uint64, first bool) {
 	if first {
-		r.low, r.high = n, n
+		r.low = n
+		r.high = n
 	}
-	r.low, r.high = min(r.low, n), max(r.high, n)
+	r.low = min(r.low, n)
+	r.high = max(r.high, n)
 }
 
 func (r countRange) overlaps(o countRange) bool { return r.low <= o.high && o.low <= r.high }
@@ -195,7 +199,8 @@ func (s replicaSummary) hasYetToExpire(o replicaSummary) bool {
 }
 
 func findDifference(nodes []string, seen []replicaSummary) (d Difference, found bool) {
-	differs, agrees := make([]int, len(nodes)), make([]int, len(nodes))
+	differs := make([]int, len(nodes))
+	agrees := make([]int, len(nodes))
 	for i := range nodes {
 		for j := range nodes {
 			switch {

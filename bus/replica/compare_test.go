@@ -105,7 +105,8 @@ func TestCompare(t *testing.T) {
 		t.Errorf("two nodes: %+v", got)
 	}
 	// In a cluster of four, one node has no replica. What the others have still counts.
-	full, less := Report{"s": {Messages: 3, FirstSeq: 1, LastSeq: 3}}, Report{"s": {Messages: 2, FirstSeq: 1, LastSeq: 3}}
+	full := Report{"s": {Messages: 3, FirstSeq: 1, LastSeq: 3}}
+	less := Report{"s": {Messages: 2, FirstSeq: 1, LastSeq: 3}}
 	four := map[string][]Report{"n1": {full, full, full}, "n2": {full, full, full}, "n3": {full, full, full}, "n4": {{}, {}, {}}}
 	if got := Compare(four, 4); len(got) > 0 {
 		t.Errorf("four nodes: %+v", got)

@@ -74,7 +74,8 @@ func Read(ctx context.Context, nc *nats.Conn, name string, each func(stream.Mess
 	out.LastSeq = r.lastSeq
 	found, err := r.readAll(ctx, 1, 0)
 	unexplained := r.unexplained
-	out.Messages, out.FirstSeq = r.messages, r.firstSeq
+	out.Messages = r.messages
+	out.FirstSeq = r.firstSeq
 	if out.LastSeq = max(out.LastSeq, r.newestSeq); out.Messages == 0 {
 		out.FirstSeq = out.LastSeq + 1
 	}
@@ -234,8 +235,12 @@ func (r *replicaReader) loadStreamInfo(ctx context.Context) error {
 		}
 		if err == nil {
 			info := s.CachedInfo()
-			r.nodes, r.offline, r.lastSeq, r.startedAt = nil, nil, info.State.LastSeq, info.TimeStamp
-			r.askedAt, r.maxAge = time.Now(), info.Config.MaxAge
+			r.nodes = nil
+			r.offline = nil
+			r.lastSeq = info.State.LastSeq
+			r.startedAt = info.TimeStamp
+			r.askedAt = time.Now()
+			r.maxAge = info.Config.MaxAge
 			if c := info.Cluster; c != nil && c.Leader != "" {
 				r.lagging = laggingNodes(c)
 				r.nodes = []string{c.Leader}
@@ -347,7 +352,8 @@ func (r *replicaReader) fillHead(l *replicaSource, to uint64) error {
 	// later, it does not count, except if only the newest message of each subject is
 	// read: then it stands for the message that it replaced.
 	l.done = (r.filter == "" && m.Sequence > r.lastSeq && m.At.After(r.startedAt)) || (to > 0 && m.Sequence > to)
-	l.head, l.hasHead = m, !l.done
+	l.head = m
+	l.hasHead = !l.done
 	return nil
 }
 
@@ -414,7 +420,8 @@ func (r *replicaReader) readPass(ctx context.Context, from, to uint64) (map[find
 // stalls is dropped. It is reopened if all replicas must be compared, or if fewer than two remain.
 func (r *replicaReader) nextSeq(ctx context.Context, from, to uint64) (uint64, error) {
 	for {
-		low, broken := uint64(0), error(nil)
+		low := uint64(0)
+		broken := error(nil)
 		for _, node := range r.nodes {
 			l := r.sources[node]
 			if l == nil {
@@ -494,7 +501,8 @@ func (r *replicaReader) mergeAt(seq uint64, found map[finding][]uint64) stream.M
 	default:
 		note("", lacks[0].node+" lacks messages that "+has[0].node+" holds", r.isExplainedByLag(seq, has, lacks))
 	}
-	best, most := has[0], 0
+	best := has[0]
+	most := 0
 	for _, l := range has {
 		agree := 0
 		for _, o := range has {
@@ -559,7 +567,8 @@ func commonFindings(a, b map[finding][]uint64) map[finding][]uint64 {
 func toDifferences(name string, found map[finding][]uint64, unexplained map[finding]bool) []Difference {
 	out := []Difference{}
 	for f, seqs := range found {
-		number, first := fmt.Sprint(len(seqs)), fmt.Sprint(seqs[:min(len(seqs), 5)])
+		number := fmt.Sprint(len(seqs))
+		first := fmt.Sprint(seqs[:min(len(seqs), 5)])
 		if len(seqs) == maxSequences {
 			number += " or more"
 		}

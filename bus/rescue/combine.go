@@ -45,7 +45,8 @@ func sameCluster(a, b *Snapshot) bool {
 func isOlder(a, b *Snapshot) bool {
 	advanced := false
 	for _, name := range []string{PartUsers, PartRooms, PartMembers} {
-		ours, theirs := recordsByKey(a.Part(name)), recordsByKey(b.Part(name))
+		ours := recordsByKey(a.Part(name))
+		theirs := recordsByKey(b.Part(name))
 		for key, r := range theirs {
 			if have := ours[key]; r.Value != nil && (have.Revision < r.Revision || (have.Revision == r.Revision && !sameValue(have, r))) {
 				return true

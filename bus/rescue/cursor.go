@@ -85,7 +85,8 @@ func LoadStateCursor(ctx context.Context, nc *nats.Conn) (StateCursor, error) {
 	if json.Unmarshal(m.Data, &c) != nil || c.V != 1 {
 		c = StateCursor{V: 1, PendingSince: m.Time} // nothing is known to be copied; the next run replaces it
 	}
-	c.Revision, c.StoredAt = m.Sequence, m.Time
+	c.Revision = m.Sequence
+	c.StoredAt = m.Time
 	return c, nil
 }
 

@@ -229,7 +229,8 @@ func RecreateStream(ctx context.Context, nc *nats.Conn, name string, from Copy) 
 	}
 	want := level.Definition(name)
 	// An operator may have enlarged this stream, or given its space to another one.
-	want.FirstSeq, want.MaxBytes = first, min(max(want.MaxBytes, needed), stream.SpaceFor(ctx, js, name))
+	want.FirstSeq = first
+	want.MaxBytes = min(max(want.MaxBytes, needed), stream.SpaceFor(ctx, js, name))
 	loading := want
 	loading.Subjects = []string{loadPrefix + want.Subjects[0]}
 	loading.SubjectTransform = &jetstream.SubjectTransformConfig{Source: loading.Subjects[0], Destination: want.Subjects[0]}
@@ -268,9 +269,11 @@ func RecreateStream(ctx context.Context, nc *nats.Conn, name string, from Copy) 
 // selectMessages selects the messages of a copy to keep. It returns their stored sizes by sequence number, and the first
 // sequence number of the new stream.
 func selectMessages(name string, from Copy) (keep map[uint64]int64, first uint64, err error) {
-	newest, last := map[string]uint64{}, uint64(0)
+	newest := map[string]uint64{}
+	last := uint64(0)
 	keep = map[uint64]int64{}
-	prefix, ofAudit := strings.TrimSuffix(stream.Definition(name).Subjects[0], ">"), name == stream.Audit || name == stream.Access
+	prefix := strings.TrimSuffix(stream.Definition(name).Subjects[0], ">")
+	ofAudit := name == stream.Audit || name == stream.Access
 	err = from(func(r stream.Record) error {
 		key, ours := strings.CutPrefix(r.Key, prefix)
 		if !ours || r.Revision <= last {
@@ -285,7 +288,8 @@ func selectMessages(name string, from Copy) (keep map[uint64]int64, first uint64
 			keep[r.Revision] = size
 		case !strings.HasPrefix(key, stream.BarrierPrefix):
 			delete(keep, newest[key])
-			newest[key], keep[r.Revision] = r.Revision, size
+			newest[key] = r.Revision
+			keep[r.Revision] = size
 		}
 		return nil
 	})
@@ -397,7 +401,8 @@ func verifyStream(ctx context.Context, nc *nats.Conn, name string, want stream.E
 		return wrong(err)
 	}
 	defer t.Close()
-	hash, next := sha256.New(), want.FirstSeq
+	hash := sha256.New()
+	next := want.FirstSeq
 	for m, err := range t.Messages(ctx) {
 		if err != nil {
 			return wrong(err)
@@ -488,7 +493,9 @@ func RaiseReplicas(ctx context.Context, nc *nats.Conn, progress func(string)) ([
 		r := &out[i]
 		for !r.Written {
 			h := stream.HealthOf(ctx, nc, r.Stream)
-			r.Replicas, r.Leader, r.FollowersCurrent = h.Replicas, h.Leader, h.FollowersCurrent
+			r.Replicas = h.Replicas
+			r.Leader = h.Leader
+			r.FollowersCurrent = h.FollowersCurrent
 			if h.Err == nil && h.Leader != "" && h.FollowersCurrent == stream.Replicas-1 {
 				r.Written = stream.Probe(ctx, nc, r.Stream) == nil
 			}

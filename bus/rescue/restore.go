@@ -212,7 +212,8 @@ func planRestore(snap *Snapshot, live recordSet, o RestoreOptions, now time.Time
 	}
 	for _, name := range writeOrder {
 		p.parts[name] = &PartReport{Part: name, Snapshot: len(snap.Part(name).Records)}
-		p.writes[name], p.unchanged[name] = map[string]stream.Record{}, map[string]stream.Record{}
+		p.writes[name] = map[string]stream.Record{}
+		p.unchanged[name] = map[string]stream.Record{}
 		for _, r := range snap.Part(name).Records {
 			if checkReadable(name, r) != nil {
 				p.parts[name].Unreadable++
@@ -392,7 +393,9 @@ func valueOrZero[T any](p *T, err error) (v T, _ error) {
 
 // revokedRecord marks u as revoked at now, and returns the user record r with that new value.
 func revokedRecord(r stream.Record, u *bus.User, now time.Time) stream.Record {
-	u.Status, u.RevokedAt, u.Becomes = bus.Revoked, &now, ""
+	u.Status = bus.Revoked
+	u.RevokedAt = &now
+	u.Becomes = ""
 	if value, err := json.Marshal(u); err == nil {
 		r.Value = value
 	}

@@ -120,7 +120,8 @@ func snapshotRecords(ctx context.Context, v *lease.View) (*Snapshot, error) {
 		}
 		parts = append(parts, p)
 	}
-	found, failed := make([][]replica.Difference, len(parts)), make([]error, len(parts))
+	found := make([][]replica.Difference, len(parts))
+	failed := make([]error, len(parts))
 	var all sync.WaitGroup
 	all.Go(func() { found[0], failed[0] = fillFromReplicas(ctx, v.Config().Conn, cut.LastSeq, parts[:followed]) })
 	for i := followed; i < len(parts); i++ {
@@ -145,7 +146,8 @@ func fillFromReplicas(ctx context.Context, nc *nats.Conn, end uint64, parts []Pa
 	name := parts[0].Stream
 	shared := strings.TrimPrefix(name, "KV_")
 	found, err := replica.Read(ctx, nc, name, func(m stream.Message) error {
-		r, bucket := m.Record(stream.Subject(shared, "")), ""
+		r := m.Record(stream.Subject(shared, ""))
+		bucket := ""
 		if m.Sequence > end || strings.HasPrefix(r.Key, stream.BarrierPrefix) {
 			return nil
 		}

@@ -77,9 +77,11 @@ func reportWiderUser(savedRecord, liveRecord stream.Record, now time.Time, add r
 		add(bus.Command("unibusctl user set %s --role %s", name, saved.Role), "%s is an %s here, and not in the backup", name, live.Role)
 	}
 	reportWiderLogins(*saved, *live, now, add)
-	savedEnd, liveEnd := saved.ExpiresAt, live.ExpiresAt
+	savedEnd := saved.ExpiresAt
+	liveEnd := live.ExpiresAt
 	if saved.Account != nil && live.Account != nil { // each refresh moves ExpiresAt
-		savedEnd, liveEnd = saved.Account.Until, live.Account.Until
+		savedEnd = saved.Account.Until
+		liveEnd = live.Account.Until
 	}
 	switch {
 	case !endsEarlier(savedEnd, liveEnd):
@@ -127,7 +129,8 @@ func reportWiderMember(savedRecord, liveRecord stream.Record, users access.State
 	if err1 != nil || err2 != nil {
 		return
 	}
-	saved, live := decoded.At(now), stored.At(now)
+	saved := decoded.At(now)
+	live := stored.At(now)
 	if u, _, _ := users.User(live.User); live.Status != bus.Present || u.Status == bus.Revoked {
 		return
 	}

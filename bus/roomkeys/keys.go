@@ -87,7 +87,8 @@ func Read(ctx context.Context, from recordReader, room bus.RoomID, user, to bus.
 	if newest == nil {
 		return out, nil
 	}
-	out.Epoch, out.Begin = newest.Epoch, newest.Ordinary
+	out.Epoch = newest.Epoch
+	out.Begin = newest.Ordinary
 	size := 0
 	for epoch := after + 1; epoch <= newest.Epoch; epoch++ {
 		if len(out.Epochs) == limit || size > maxPageBytes {
@@ -119,7 +120,8 @@ func notEncryptedError(room bus.RoomID) *bus.Error {
 // the room needs a new key, and the members who are waiting for one. The result is computed on each call instead of being
 // stored when a member leaves, so a crash between two writes cannot lose a reason.
 func compareRoster(state access.State, room bus.RoomID, newest *epochRecord) (why []bus.RekeyReason, waiting []bus.WaitingMember) {
-	why, waiting = []bus.RekeyReason{}, []bus.WaitingMember{}
+	why = []bus.RekeyReason{}
+	waiting = []bus.WaitingMember{}
 	roster := &seal.Roster{}
 	if newest == nil {
 		why = append(why, bus.RekeyReason{Why: bus.RekeyFirst})
@@ -186,12 +188,14 @@ func NewEpoch(ctx context.Context, store *change.Store, roster *seal.Roster, env
 		return change.Result{}, err
 	}
 	defer a.End()
-	state, stored := a.State(), newEpochStore(a, room)
+	state := a.State()
+	stored := newEpochStore(a, room)
 	newest, err := stored.newestEpoch(ctx)
 	if err != nil {
 		return change.Result{}, err
 	}
-	rec, again := newest, newest != nil && bytes.Equal(newest.roster.Bytes(), roster.Bytes())
+	rec := newest
+	again := newest != nil && bytes.Equal(newest.roster.Bytes(), roster.Bytes())
 	if !again {
 		if err = checkSuccessor(state, roster, newest); err == nil {
 			rec, err = stored.newEpochRecord(ctx, roster, newest)
@@ -209,7 +213,8 @@ func NewEpoch(ctx context.Context, store *change.Store, roster *seal.Roster, env
 		res.What = "already_so: " + res.What
 		return res, nil
 	}
-	entries, size := rec.envelopeEntries(envelopes), 2*base64.StdEncoding.EncodedLen(len(rec.Roster)+len(rec.Delta))
+	entries := rec.envelopeEntries(envelopes)
+	size := 2 * base64.StdEncoding.EncodedLen(len(rec.Roster)+len(rec.Delta))
 	for _, e := range entries {
 		size += len(e.value)
 	}
@@ -251,9 +256,12 @@ func checkSuccessor(state access.State, r *seal.Roster, newest *epochRecord) err
 		return notEncryptedError(r.Room)
 	}
 	var before *seal.Roster
-	next, previous := uint64(1), seal.Hash{}
+	next := uint64(1)
+	previous := seal.Hash{}
 	if newest != nil {
-		before, next, previous = newest.roster, newest.Epoch+1, newest.roster.Hash()
+		before = newest.roster
+		next = newest.Epoch + 1
+		previous = newest.roster.Hash()
 	}
 	if r.Epoch != next || r.Previous != previous {
 		return epochConflictError(r)
@@ -385,7 +393,8 @@ func Grant(ctx context.Context, store *change.Store, room bus.RoomID, user bus.U
 		return change.Result{}, err
 	}
 	defer a.End()
-	state, by := a.State(), a.Caller().Key
+	state := a.State()
+	by := a.Caller().Key
 	switch r, _, ok := state.Room(room); {
 	case !ok:
 		return change.Result{}, change.RoomNotFoundError(room)

@@ -225,7 +225,8 @@ func (s *epochStore) newestEpoch(ctx context.Context) (*epochRecord, error) {
 			return nil, err
 		}
 		if next != nil {
-			m, at = next, at+step
+			m = next
+			at = at + step
 		}
 		if leaps = leaps && next != nil; leaps {
 			step *= 2
@@ -305,7 +306,8 @@ func (s *epochStore) newEpochRecord(ctx context.Context, roster *seal.Roster, ne
 	}
 	// Later deltas are based on this roster, so it is stored in full unless the delta round-trips.
 	if back, err := decodeDelta(delta, base.roster.Bytes()); err == nil && bytes.Equal(back, e.Roster) && len(delta) < len(back) {
-		e.Roster, e.Delta = nil, delta
+		e.Roster = nil
+		e.Delta = delta
 	}
 	return e, nil
 }

@@ -50,7 +50,11 @@ func ParseAdmission(raw []byte) (Admission, error) {
 	p.literal(domainAdmission)
 	a := Admission{Room: bus.RoomID(p.bytes(int(p.u8())))}
 	a.User = p.user()
-	a.Role, a.Epoch, a.Roster, a.At, a.Owner = p.role(), p.u64(), p.hash(), p.time(), p.user()
+	a.Role = p.role()
+	a.Epoch = p.u64()
+	a.Roster = p.hash()
+	a.At = p.time()
+	a.Owner = p.user()
 	if !p.atEnd() {
 		return Admission{}, malformed
 	}

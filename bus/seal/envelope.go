@@ -39,7 +39,10 @@ func parseEnvelope(raw []byte) (e envelope, err error) {
 		return e, bus.E(bus.Invalid, "these %d bytes are not an envelope", len(raw))
 	}
 	p := &wireReader{rest: raw[1:]}
-	e.sender, e.keyNumber, e.sealed, e.signature = p.user(), p.u64(), p.bytes(sealedSize), p.bytes(ed25519.SignatureSize)
+	e.sender = p.user()
+	e.keyNumber = p.u64()
+	e.sealed = p.bytes(sealedSize)
+	e.signature = p.bytes(ed25519.SignatureSize)
 	return e, bus.CheckUserKey(e.sender)
 }
 

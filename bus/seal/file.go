@@ -187,7 +187,8 @@ func (f *File) sign(sum [sha256.Size]byte) ([]byte, error) {
 		if err != nil || len(signature) != ed25519.SignatureSize {
 			return nil, bus.E(bus.Internal, "sign a file: %w", err)
 		}
-		f.signedHash, f.signature = sum, signature
+		f.signedHash = sum
+		f.signature = signature
 	}
 	return f.signature, nil
 }
@@ -252,7 +253,8 @@ func (o *Opener) readHeader() error {
 	o.buf = append(o.buf[:0], o.buf[fileHeaderSize:]...)
 	p := &wireReader{rest: header}
 	version := p.u8()
-	o.file.Epoch, o.file.Sender = p.u64(), p.user()
+	o.file.Epoch = p.u64()
+	o.file.Sender = p.user()
 	p.bytes(fileSaltSize)
 	o.file.CreatedAt = p.time()
 	if err := checkVersion("this file", header, fileVersion); err != nil {

@@ -82,7 +82,8 @@ func cutPath(b []byte) (path, payload []byte, ok bool) {
 
 // rootFromPath computes the Merkle root from a leaf and its proof.
 func rootFromPath(leaf Hash, path []byte) Hash {
-	n, rest := path[0], path[1:]
+	n := path[0]
+	rest := path[1:]
 	for ; n > 1; n /= 2 {
 		sibling := Hash(rest[:pathEntrySize])
 		rest = rest[pathEntrySize:]

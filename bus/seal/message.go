@@ -92,7 +92,9 @@ func (s *Sender) Seal(e Epoch, messages ...Plaintext) ([][]byte, error) {
 	counter := s.counter
 	s.counter += uint64(len(messages))
 	s.mu.Unlock()
-	headers, data, leaves := make([][]byte, len(messages)), make([][]byte, len(messages)), make([]Hash, len(messages))
+	headers := make([][]byte, len(messages))
+	data := make([][]byte, len(messages))
+	leaves := make([]Hash, len(messages))
 	for i, m := range messages {
 		if len(m.Topic) > math.MaxUint16 {
 			return nil, bus.E(bus.Invalid, "a topic of %d bytes is too long", len(m.Topic))
@@ -105,7 +107,8 @@ func (s *Sender) Seal(e Epoch, messages ...Plaintext) ([][]byte, error) {
 		if _, err := io.ReadFull(s.random, h[headerSize-chacha20poly1305.NonceSizeX:]); err != nil {
 			return nil, bus.E(bus.Internal, "no randomness for a message: %w", err)
 		}
-		headers[i], data[i] = h, messageAssociatedData(e.Roster, s.signer.Key(), m.Topic, h)
+		headers[i] = h
+		data[i] = messageAssociatedData(e.Roster, s.signer.Key(), m.Topic, h)
 		leaves[i] = hashLeaf(data[i], m.Payload)
 	}
 	t := newMerkleTree(leaves)

@@ -109,7 +109,8 @@ func (r *Roster) signedBytes() []byte {
 // Sign sorts the members, signs the roster with s, and returns the result as ParseRoster would. The signer must be listed
 // as an owner in this roster. Sign does not check that the previous roster authorizes the signer; VerifySuccessor does.
 func (r Roster) Sign(s sig.Signer) (*Roster, error) {
-	r.Signer, r.CreatedAt = s.Key(), r.CreatedAt.UTC().Truncate(time.Millisecond)
+	r.Signer = s.Key()
+	r.CreatedAt = r.CreatedAt.UTC().Truncate(time.Millisecond)
 	r.Members = slices.SortedFunc(slices.Values(r.Members), func(a, b Member) int { return bytes.Compare(a.User[:], b.User[:]) })
 	if err := r.check(); err != nil {
 		return nil, err
@@ -168,8 +169,11 @@ func ParseRoster(raw []byte) (*Roster, error) {
 	p.literal(domainRoster)
 	r := &Roster{raw: slices.Clone(raw), hash: sha256.Sum256(body)}
 	r.Room = bus.RoomID(p.bytes(int(p.u8())))
-	r.Epoch, r.Previous = p.u64(), p.hash()
-	r.CreatedAt, r.Commitment, r.Signer = p.time(), p.hash(), p.user()
+	r.Epoch = p.u64()
+	r.Previous = p.hash()
+	r.CreatedAt = p.time()
+	r.Commitment = p.hash()
+	r.Signer = p.user()
 	switch p.u8() {
 	case kindOrdinary:
 	case kindAppointed:
@@ -248,7 +252,9 @@ func (r *Roster) checkWriter(u bus.UserKey) error {
 func (r *Roster) VerifySuccessor(before *Roster, room bus.RoomID, creator bus.UserKey, admin func(bus.UserKey) bool) error {
 	wantEpoch, wantHash, maySign := uint64(1), Hash{}, func(u bus.UserKey) bool { return u == creator }
 	if before != nil {
-		wantEpoch, wantHash, maySign = before.Epoch+1, before.hash, before.IsOwner
+		wantEpoch = before.Epoch + 1
+		wantHash = before.hash
+		maySign = before.IsOwner
 	}
 	switch {
 	case r.Room != room || (before != nil && before.Room != room):

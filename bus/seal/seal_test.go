@@ -101,7 +101,10 @@ func sealOne(s *Sender, e Epoch, topic string, payload []byte) ([]byte, error) {
 // are not owners, removed members and outsiders must not get in by a roster that names
 // them as owners.
 func TestFollows(t *testing.T) {
-	alice, bob, carol, mallory := newTestUser(t, "alice"), newTestUser(t, "bob"), newTestUser(t, "carol"), newTestUser(t, "mallory")
+	alice := newTestUser(t, "alice")
+	bob := newTestUser(t, "bob")
+	carol := newTestUser(t, "carol")
+	mallory := newTestUser(t, "mallory")
 	first := newTestEpoch(t, alice, nil, alice.asMember(bus.Owner), bob.asMember(bus.Writer), carol.asMember(bus.Owner)).Roster
 	second := newTestEpoch(t, carol, first, alice.asMember(bus.Owner), carol.asMember(bus.Owner)).Roster
 	follows := func(r, before *Roster) error { return r.VerifySuccessor(before, "ops", alice.Key(), nil) }
@@ -461,7 +464,8 @@ func reencrypt(t *testing.T, e Epoch, from bus.UserKey, topic string, raw []byte
 	aead, err := chacha20poly1305.NewX(key[:])
 	must(t, err)
 	header := raw[:headerSize:headerSize]
-	nonce, data := header[headerSize-chacha20poly1305.NonceSizeX:], messageAssociatedData(e.Roster, from, topic, header)
+	nonce := header[headerSize-chacha20poly1305.NonceSizeX:]
+	data := messageAssociatedData(e.Roster, from, topic, header)
 	plain, err := aead.Open(nil, nonce, raw[headerSize:], data)
 	must(t, err)
 	if change == nil {
@@ -544,7 +548,9 @@ func TestTrackerRejectsEvictedSessions(t *testing.T) {
 
 // Two users must see the same number. With another user they must see another number.
 func TestFingerprints(t *testing.T) {
-	a, b, c := newTestUser(t, "alice").Key(), newTestUser(t, "bob").Key(), newTestUser(t, "mallory").Key()
+	a := newTestUser(t, "alice").Key()
+	b := newTestUser(t, "bob").Key()
+	c := newTestUser(t, "mallory").Key()
 	if UserFingerprint(a, b) != UserFingerprint(b, a) || UserFingerprint(a, b) == UserFingerprint(a, c) {
 		t.Error("the numbers of users are wrong")
 	}

@@ -137,7 +137,8 @@ func closest(word string, names []string) (best string) {
 // similarity returns the share of pairs of neighbouring letters that two names have in common (the Dice coefficient). Unlike an
 // edit distance, it also finds a name in which a word is missing, or two words are swapped.
 func similarity(a, b string) float64 {
-	a, b = "_"+a+"_", "_"+b+"_"
+	a = "_" + a + "_"
+	b = "_" + b + "_"
 	pairs := map[string]int{}
 	for i := range len(a) - 1 {
 		pairs[a[i:i+2]]++

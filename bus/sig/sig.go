@@ -228,13 +228,18 @@ func parseHeaders(r *http.Request) (st signedValues, signature []byte, reason st
 	if reason = checkFraming(r); reason != "" {
 		return st, nil, reason
 	}
-	inputs, signatures, digests := r.Header.Values("Signature-Input"), r.Header.Values("Signature"), r.Header.Values("Content-Digest")
+	inputs := r.Header.Values("Signature-Input")
+	signatures := r.Header.Values("Signature")
+	digests := r.Header.Values("Content-Digest")
 	if len(inputs) != 1 || len(signatures) != 1 || len(digests) != 1 {
 		return st, nil, "Signature-Input, Signature and Content-Digest must be there once each"
 	}
-	input, sigText, digest := inputs[0], signatures[0], digests[0]
+	input := inputs[0]
+	sigText := signatures[0]
+	digest := digests[0]
 
-	st.method, st.authority = r.Method, lowerASCII(r.Host)
+	st.method = r.Method
+	st.authority = lowerASCII(r.Host)
 	if st.path, st.query, reason = splitTarget(r.RequestURI); reason != "" {
 		return st, nil, reason
 	}

@@ -139,7 +139,8 @@ func HealthOf(ctx context.Context, nc *nats.Conn, name string) Health {
 	js := JetStream(nc)
 	s, err := Find(ctx, js, name)
 	if errors.Is(err, jetstream.ErrStreamNotFound) {
-		h.Absent, h.Err = true, LostError(name)
+		h.Absent = true
+		h.Err = LostError(name)
 		return h
 	}
 	if err != nil {

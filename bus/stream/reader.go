@@ -93,8 +93,12 @@ func Open(ctx context.Context, nc *nats.Conn, name, near string, start nats.Cons
 	if err != nil {
 		return nil, err
 	}
-	start.AckPolicy, start.MaxDeliver, start.Replicas, start.MemoryStorage = nats.AckNonePolicy, 1, 1, true
-	start.FlowControl, start.InactiveThreshold = true, 10*time.Second
+	start.AckPolicy = nats.AckNonePolicy
+	start.MaxDeliver = 1
+	start.Replicas = 1
+	start.MemoryStorage = true
+	start.FlowControl = true
+	start.InactiveThreshold = 10 * time.Second
 	if start.Heartbeat == 0 {
 		start.Heartbeat = Heartbeat
 	}
@@ -109,7 +113,8 @@ func Open(ctx context.Context, nc *nats.Conn, name, near string, start nats.Cons
 		if err != nil {
 			return nil, err
 		}
-		r.Pending, r.Node = consumer.NumPending, ""
+		r.Pending = consumer.NumPending
+		r.Node = ""
 		if consumer.Cluster != nil {
 			r.Node = consumer.Cluster.Leader
 		}

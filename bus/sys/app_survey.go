@@ -132,7 +132,8 @@ func (s AppSurvey) measure(ctx context.Context, a *bus.AppAccountInfo, nodes []s
 		Total   int  `json:"total"`
 	}
 	account := a.Name.NATSAccount()
-	stores, connections := map[string]appJsz{}, map[string]int{}
+	stores := map[string]appJsz{}
+	connections := map[string]int{}
 	err = requestAll(ctx, s.Conn, map[string]string{
 		s.subjects().jsz:   fmt.Sprintf(`{"account":%q,"streams":true,"consumer":true,"raft":true}`, account),
 		s.subjects().connz: fmt.Sprintf(`{"auth":true,"acc":%q,"limit":1}`, account),

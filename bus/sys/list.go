@@ -187,7 +187,8 @@ const (
 func (l *Listing) addPage(p connzPage) (next int) {
 	switch {
 	case p.offset == 0:
-		l.Rows, l.overlap = p.rows, pageOverlap
+		l.Rows = p.rows
+		l.overlap = pageOverlap
 	case len(l.Rows) == 0:
 		return 0
 	default:

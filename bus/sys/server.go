@@ -103,7 +103,8 @@ func Servers(ctx context.Context, nc *nats.Conn, number int) ([]Server, error) {
 			Connections int    `json:"conns"`
 		} `json:"account_statz"`
 	}
-	found, whole := map[string]*Server{}, 0
+	found := map[string]*Server{}
+	whole := 0
 	err := requestAll(ctx, nc, map[string]string{
 		"$SYS.REQ.SERVER.PING.VARZ":   "",
 		"$SYS.REQ.ACCOUNT.PING.STATZ": `{"include_unused":true}`,
@@ -117,7 +118,9 @@ func Servers(ctx context.Context, nc *nats.Conn, number int) ([]Server, error) {
 			found[s.ID] = s
 		}
 		if a.Data.ConfigLoadTime != nil {
-			s.ConfigLoadTime, s.Cluster, s.MaxPayload = *a.Data.ConfigLoadTime, a.Data.Cluster.Name, a.Data.MaxPayload
+			s.ConfigLoadTime = *a.Data.ConfigLoadTime
+			s.Cluster = a.Data.Cluster.Name
+			s.MaxPayload = a.Data.MaxPayload
 		} else if a.Data.Accounts != nil {
 			s.Connections = 0
 			for _, account := range a.Data.Accounts {
@@ -156,7 +159,8 @@ type Route struct {
 // Routes returns the routes of all servers. Each route appears twice, once from each end. It returns a bus.Unavailable error
 // if fewer than number servers respond within 2 s.
 func Routes(ctx context.Context, nc *nats.Conn, number int) (map[Route]bool, error) {
-	answered, out := map[string]bool{}, map[Route]bool{}
+	answered := map[string]bool{}
+	out := map[Route]bool{}
 	err := requestAll(ctx, nc, map[string]string{"$SYS.REQ.SERVER.PING.ROUTEZ": ""}, func(a serverResponse[Routez]) (enough bool) {
 		if a.Server.ID == "" || a.Data == nil {
 			return false

@@ -172,7 +172,8 @@ func showAccountUsers(a *app, grants []bus.GrantInfo) error {
 func showAccountStreams(a *app, streams []bus.AppStream) error {
 	header := table.Row{"stream", "storage", "replicas", "messages", "size", "consumers"}
 	return showList(a, streams, header, func(s bus.AppStream) table.Row {
-		storage, replicas := "file", fmt.Sprint(len(s.Nodes))
+		storage := "file"
+		replicas := fmt.Sprint(len(s.Nodes))
 		if s.Memory {
 			storage = "memory"
 		}

@@ -142,9 +142,11 @@ func runACLCanI(ctx context.Context, a *app, o aclCanIOptions) error {
 	if o.account = cmp.Or(o.account, x.User.DefaultAccount); o.account != "" {
 		return reportCanI(a, decideInAccount(x, o))
 	}
-	rules, subject := x.Publish, mapPublishSubject(o.subject)
+	rules := x.Publish
+	subject := mapPublishSubject(o.subject)
 	if o.verb == "subscribe" {
-		rules, subject = x.Subscribe, o.subject
+		rules = x.Subscribe
+		subject = o.subject
 	}
 	answer := canIAnswer{Reason: fmt.Sprintf("%s has no right to %s this", x.User.Handle, o.verb)}
 	if len(x.Grants) > 0 {
@@ -155,13 +157,16 @@ func runACLCanI(ctx context.Context, a *app, o aclCanIOptions) error {
 	}
 	for _, r := range rules {
 		if ruleCoversSubject(r.Subject, subject) {
-			answer.Allowed, answer.Reason, answer.Rule = true, ruleReason(r), &r
+			answer.Allowed = true
+			answer.Reason = ruleReason(r)
+			answer.Rule = &r
 			break
 		}
 	}
 	if room, topic, ok := parseRequestSubject(o.subject); ok && answer.Allowed && o.verb == "publish" { // the gateway checks these
 		if i := slices.IndexFunc(x.Rooms, func(g bus.RoomGrant) bool { return g.Room == room && !g.Topics.MayPublish(topic) }); i >= 0 {
-			answer.Allowed, answer.Rule = false, nil
+			answer.Allowed = false
+			answer.Rule = nil
 			answer.Reason = fmt.Sprintf("%s is limited in room %s: %s", x.User.Handle, room, x.Rooms[i].Topics)
 		}
 	}
@@ -256,7 +261,8 @@ func decideInAccount(x bus.AccessInfo, o aclCanIOptions) canIAnswer {
 
 // subjectsOverlap reports whether some subject matches both patterns.
 func subjectsOverlap(a, b string) bool {
-	x, y := strings.Split(a, "."), strings.Split(b, ".")
+	x := strings.Split(a, ".")
+	y := strings.Split(b, ".")
 	for i := range min(len(x), len(y)) {
 		switch {
 		case x[i] == ">" || y[i] == ">":

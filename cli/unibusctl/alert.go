@@ -149,7 +149,8 @@ func (o *alertActionOptions) findRoom(ctx context.Context, a *app, t *messaging.
 		return bus.E(bus.Invalid, "%s is open in the rooms %s: name one", term.Quote(first), strings.Join(found, ", ")).
 			WithHint("%s %s %s", bus.ShellLiteral(a.Command), found[0], first)
 	case len(found) == 1:
-		o.room, o.words = bus.RoomID(found[0]), slices.Insert(o.words, 0, first)
+		o.room = bus.RoomID(found[0])
+		o.words = slices.Insert(o.words, 0, first)
 	case notARoom != nil:
 		return bus.E(bus.NotFound, "%s is neither a room nor an open alert", term.Quote(first)).WithHint("unibusctl alert list")
 	}
@@ -185,7 +186,8 @@ func (o alertActionOptions) choose(open []alerts.Alert) (chosen []alerts.Alert, 
 		}
 		for _, one := range found {
 			if !isChosen[one.ID()] && !one.AutoGranted {
-				isChosen[one.ID()], chosen = true, append(chosen, one)
+				isChosen[one.ID()] = true
+				chosen = append(chosen, one)
 			}
 		}
 	}

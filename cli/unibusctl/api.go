@@ -58,7 +58,9 @@ func (a *app) apiClient(urls, ca string, identity sig.Signer) (*client.Client, e
 }
 
 func newClient(a *app, cfg client.Config, hint string) (*client.Client, error) {
-	cfg.Now, cfg.Rand, cfg.OnClock = a.Now, a.rand, a.recordClockOffset
+	cfg.Now = a.Now
+	cfg.Rand = a.rand
+	cfg.OnClock = a.recordClockOffset
 	c, err := client.New(cfg)
 	if err != nil {
 		return nil, &term.UsageError{Problem: err.Error(), Next: hint}

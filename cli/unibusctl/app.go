@@ -75,7 +75,9 @@ func (a *app) run(ctx context.Context, argv []string) int {
 }
 
 func (a *app) runTree(ctx context.Context, root *cli.Command, argv []string) int {
-	a.QuickStart, a.Guide, a.Syntax = quickStartText, showGuide, commandSyntax()
+	a.QuickStart = quickStartText
+	a.Guide = showGuide
+	a.Syntax = commandSyntax()
 	a.Interrupted, a.CompleteArg = ctx.Done(), func(ctx context.Context, command, noun string, before []string) []string {
 		return completeNames(ctx, a, command, noun, before)
 	}

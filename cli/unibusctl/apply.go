@@ -47,7 +47,9 @@ func applyCommand(a *app) *cli.Command {
 		},
 		Before: parseArgs(stringArg(&file)),
 		Action: func(c *cli.Context) error {
-			o.Prune, o.MaxLosingAccess, o.Direct = p.enabled, p.maxUsers, a.settings.direct
+			o.Prune = p.enabled
+			o.MaxLosingAccess = p.maxUsers
+			o.Direct = a.settings.direct
 			if o.PruneQueues && !o.Prune {
 				return term.Usagef("--prune-queues needs --prune")
 			}

@@ -156,7 +156,8 @@ func newHandleResolver(ctx context.Context, a *app, b backend) func(nkey string)
 	if a.JSON { // JSON output keeps the keys
 		return func(nkey string) string { return nkey }
 	}
-	handles, holders := map[string]bus.Handle{}, map[bus.Handle]int{}
+	handles := map[string]bus.Handle{}
+	holders := map[bus.Handle]int{}
 	if users, err := b.AllUsers(ctx, bus.UserQuery{}); err == nil {
 		for _, u := range users {
 			handles[u.NKey] = u.Handle
@@ -250,7 +251,9 @@ func rewindIfReplaced(ctx context.Context, a *app, b backend, q *bus.AuditQuery,
 	}
 	a.WarnAlways("the audit log has lost the entry that was printed last, as after a restore: going on with all entries since %s",
 		term.FormatTime(&last.At))
-	q.After, q.Since, *last = "", last.At, bus.AuditRecord{}
+	q.After = ""
+	q.Since = last.At
+	*last = bus.AuditRecord{}
 	return nil
 }
 

@@ -118,12 +118,14 @@ func readRecipients(keys []string, file string) ([]age.Recipient, error) {
 }
 
 func runBackupCreate(ctx context.Context, a *app, o backupCreateOptions, recipients []age.Recipient) (err error) {
-	seed, dial := o.membershipSeed, dialMembership(a, o.membershipSeed)
+	seed := o.membershipSeed
+	dial := dialMembership(a, o.membershipSeed)
 	if seed == "" {
 		if err := requireDirect(a); err != nil {
 			return err
 		}
-		seed, dial = a.settings.opsSeed, a.endpoints().DialOps
+		seed = a.settings.opsSeed
+		dial = a.endpoints().DialOps
 	}
 	busSeedPath := ""
 	if o.contents.Any() {

@@ -94,12 +94,14 @@ func runBackupState(ctx context.Context, a *app, o backupStateOptions, recipient
 			return err
 		}
 	}
-	seed, dial := o.membershipSeed, dialMembership(a, o.membershipSeed)
+	seed := o.membershipSeed
+	dial := dialMembership(a, o.membershipSeed)
 	if seed == "" {
 		if err := requireDirect(a); err != nil {
 			return err
 		}
-		seed, dial = a.settings.opsSeed, a.endpoints().DialOps
+		seed = a.settings.opsSeed
+		dial = a.endpoints().DialOps
 	}
 	ctx, cancel := a.WithTimeout(ctx, stateReadTimeout+o.command.Timeout)
 	defer cancel()
@@ -162,7 +164,8 @@ func dialForLevel(ctx context.Context, dial func(context.Context) (*nats.Conn, e
 func disableStateBackups(ctx context.Context, a *app, cursors backup.CursorStore) error {
 	cursor, err := cursors.Load(ctx)
 	if err == nil && cursor.Enabled() {
-		cursor.Disabled, cursor.PendingSince = true, time.Time{}
+		cursor.Disabled = true
+		cursor.PendingSince = time.Time{}
 		_, err = cursors.Store(ctx, cursor)
 	}
 	if err != nil {

@@ -49,7 +49,8 @@ func runCheck(ctx context.Context, a *app, o messaging.CheckOptions, room string
 		o.Room, err = bus.ParseRoomID(room)
 	}
 	if err == nil {
-		o.URLs, o.Rand = strings.Split(a.settings.natsURL, ","), a.rand
+		o.URLs = strings.Split(a.settings.natsURL, ",")
+		o.Rand = a.rand
 		err = withMemberClient(a, "check connects as a client",
 			func(m memberClient) error { return newMessagingSession(a, m, "unibusctl check").Check(ctx, o) })
 	}

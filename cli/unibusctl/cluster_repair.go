@@ -125,7 +125,8 @@ func findLaggingNode(ctx context.Context, nc *nats.Conn) (node, in string) {
 	for node, in = "a server", "UNIBUS_users"; ; {
 		all := stream.HealthOfAll(ctx, nc)
 		if i := slices.IndexFunc(all, stream.Health.IsCatchingUp); i >= 0 {
-			node, in = all[i].Behind[0], all[i].Stream
+			node = all[i].Behind[0]
+			in = all[i].Stream
 		} else if ctx.Err() == nil {
 			return "", ""
 		}
@@ -224,7 +225,8 @@ func runRoomRepair(ctx context.Context, a *app, id bus.RoomID, o clusterRepairOp
 	v := backup.Repair{Stream: bus.RoomStream(id), State: rescue.StreamWritable}
 	_, err = history.InitialSequence(ctx, nc, id)
 	if errors.Is(err, history.ErrLost) {
-		v.State, err = rescue.StreamMissing, nil
+		v.State = rescue.StreamMissing
+		err = nil
 	}
 	if err != nil || o.dryRun {
 		return errors.Join(err, printRepair(a, v))

@@ -207,7 +207,8 @@ func configCheckCommand(a *app) *cli.Command {
 		Action: func(c *cli.Context) error {
 			o.Now = a.Now()
 			findings := lint.Check(c.Context, o)
-			dir, s := filepath.Clean(o.Dir), findings.Worst()
+			dir := filepath.Clean(o.Dir)
+			s := findings.Worst()
 			if !a.JSON {
 				for _, f := range findings {
 					a.Printf("%s", f.String())
@@ -291,7 +292,8 @@ type rotatedSecret struct {
 }
 
 func runConfigRotate(ctx context.Context, a *app, o configRotateOptions) error {
-	stage, dir := o.stage, o.node.Secrets
+	stage := o.stage
+	dir := o.node.Secrets
 	if err := nodeconf.Check(dir); err != nil {
 		return err
 	}
@@ -302,7 +304,8 @@ func runConfigRotate(ctx context.Context, a *app, o configRotateOptions) error {
 		if err != nil {
 			return err
 		}
-		out, begins = append(out, rotatedSecret{s.Name, !due}), begins || due
+		out = append(out, rotatedSecret{s.Name, !due})
+		begins = begins || due
 	}
 	if begins && stage != pki.StageTrust { // trust is the first stage: the nodes need none before it
 		reach, err := endpointsWithSysSeed(a, o.sysSeed)

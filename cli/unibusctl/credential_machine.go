@@ -179,7 +179,8 @@ func (s *machineSetup) register(ctx context.Context, a *app, former *bus.UserDet
 }
 
 func (s *machineSetup) grant(ctx context.Context, a *app) error {
-	b, user := s.backend, s.key.NKey()
+	b := s.backend
+	user := s.key.NKey()
 	patch, err := s.patch(ctx, a, b)
 	if err != nil {
 		return err

@@ -33,7 +33,8 @@ func openCredential(a *app, name string) (isFound bool, err error) {
 		a.In = spentInput{}
 	}
 	if c != nil {
-		a.settings.profile, a.settings.credentialKey = c.Profile, c.Identity
+		a.settings.profile = c.Profile
+		a.settings.credentialKey = c.Identity
 	}
 	return c != nil || err != nil, err
 }

@@ -44,7 +44,9 @@ func doctorCommand(a *app) *cli.Command {
 			},
 		},
 		Action: func(c *cli.Context) error {
-			o.Reach, o.Live, o.Now = a.endpoints(), a.openLiveAt, a.Now
+			o.Reach = a.endpoints()
+			o.Live = a.openLiveAt
+			o.Now = a.Now
 			o.Reach.SysSeed = sysSeed
 			return runDoctor(c.Context, a, o, inventory)
 		},
@@ -109,7 +111,8 @@ func (a *app) openLiveAt(ctx context.Context, reach nodes.Reach) (*admin.Live, e
 
 // printDoctorReport prints the result of every check. The returned error carries the exit code of the worst result.
 func printDoctorReport(a *app, r doctor.Report, took time.Duration) error {
-	worst, bad := r.Worst(), r.Failed()
+	worst := r.Worst()
+	bad := r.Failed()
 	if !a.JSON {
 		words := map[term.Severity]string{term.OK: "OK", term.Warning: "WARN", term.Critical: "FAIL", term.Unknown: "UNKNOWN"}
 		for _, c := range r.Checks {

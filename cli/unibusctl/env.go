@@ -81,7 +81,9 @@ func loadClientSettings(a *app) (c clientSettings, err error) {
 			return c, err
 		}
 	}
-	c.InboxPrefix, c.JSPrefix, c.NKey = bus.InboxPrefix(key), bus.JetStreamPrefix(key), key.NKey()
+	c.InboxPrefix = bus.InboxPrefix(key)
+	c.JSPrefix = bus.JetStreamPrefix(key)
+	c.NKey = key.NKey()
 	return c, nil
 }
 

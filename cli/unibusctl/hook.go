@@ -204,7 +204,9 @@ func hookListCommand(a *app) *cli.Command {
 			}
 			return term.PrintRows(&a.Console, map[string]any{"hooks": hooks}, hooks,
 				table.Row{"room", "name", "topic", "expires", "secret seen by"}, func(h bus.HookInfo) table.Row {
-					seen, expires, topic := []string{}, term.FormatTime(h.ExpiresAt), h.Topic
+					seen := []string{}
+					expires := term.FormatTime(h.ExpiresAt)
+					topic := h.Topic
 					if h.Reads {
 						topic = "(reads the room)"
 					}
@@ -315,10 +317,13 @@ const bearerHeaderPrefix = "Authorization: Bearer "
 // contains the secret.
 func hookURLAndCurl(a *app, made bus.HookCreated, header string) (url, curl string) {
 	var urls []string
-	path, secret := "/hooks", "/"+made.Secret
+	path := "/hooks"
+	secret := "/" + made.Secret
 	request := bus.Command(" -H %s -d %s ", header, "it works")
 	if made.Hook.Reads {
-		path, secret, request = "/read", "", bus.Command(" -H %s ", header)
+		path = "/read"
+		secret = ""
+		request = bus.Command(" -H %s ", header)
 	}
 	for _, node := range a.endpoints().API {
 		urls = append(urls, node+path)

@@ -46,7 +46,8 @@ func importCommand(a *app) *cli.Command {
 		},
 		Before: parseArgs(stringArg(&o.File)),
 		Action: func(c *cli.Context) error {
-			o.Write, o.Timeout = a.Yes && !dryRun, cmp.Or(a.Timeout, term.ChangeTimeout)
+			o.Write = a.Yes && !dryRun
+			o.Timeout = cmp.Or(a.Timeout, term.ChangeTimeout)
 			docs, err := importer.Read(&a.Console, o)
 			if err != nil {
 				return err

@@ -253,7 +253,9 @@ func runInviteList(ctx context.Context, a *app) error {
 	now := clusterNow(a)
 	return term.PrintRows(&a.Console, map[string]any{"invites": invites}, invites,
 		table.Row{"id", "status", "role", "handle", "rooms", "expires", "used by"}, func(i bus.InviteInfo) table.Row {
-			status, used, rooms := string(i.Status), "-", make([]string, len(i.Rooms))
+			status := string(i.Status)
+			used := "-"
+			rooms := make([]string, len(i.Rooms))
 			switch {
 			case i.Status != bus.InviteOpen:
 			case !now.Before(i.ExpiresAt):

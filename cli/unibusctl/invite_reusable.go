@@ -171,7 +171,8 @@ func runInviteShow(ctx context.Context, a *app, id string) error {
 	if err != nil {
 		return err
 	}
-	users, names := []bus.UserInfo{}, map[string]string{}
+	users := []bus.UserInfo{}
+	names := map[string]string{}
 	for _, u := range all {
 		names[u.NKey] = string(u.Handle)
 		if u.Invite == id || (invite.UsedBy != nil && u.SignPub == *invite.UsedBy) {

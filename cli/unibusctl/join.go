@@ -94,7 +94,8 @@ func joinCommand(a *app) *cli.Command {
 				return err
 			}
 			if j.CA, j.NATSURL = c.String("ca"), c.String("nats-url"); !c.IsSet("nats-url") {
-				j.NATSURL, j.GuessedNATSURL = nodes.DeriveNATSURLs(j.URLs), true
+				j.NATSURL = nodes.DeriveNATSURLs(j.URLs)
+				j.GuessedNATSURL = true
 			}
 			if _, err := newClient(a, client.Config{URLs: strings.Split(j.URLs, ","), Identity: placeholderIdentity{}},
 				a.Command+" --help"); err != nil {
@@ -129,7 +130,9 @@ func signInAgain(ctx context.Context, a *app, j *join.Session, dryRun bool) erro
 	if p.Dir == "" {
 		return term.Usagef("URL is missing")
 	}
-	j.Profile, j.URLs, j.NATSURL = p, strings.Join(p.APIURLs, ","), strings.Join(p.NATSURLs, ",")
+	j.Profile = p
+	j.URLs = strings.Join(p.APIURLs, ",")
+	j.NATSURL = strings.Join(p.NATSURLs, ",")
 	if dryRun {
 		return planJoin(a, j)
 	}
@@ -338,22 +341,26 @@ func runUserContext(ctx context.Context, a *app, o userContextOptions) error {
 	if err := requireProfileFiles(a, "a context of the nats CLI"); err != nil {
 		return err
 	}
-	label, n := o.user, join.NATSContext{URL: a.settings.natsURL, CA: a.settings.ca}
+	label := o.user
+	n := join.NATSContext{URL: a.settings.natsURL, CA: a.settings.ca}
 	switch o.user {
 	case "ops":
-		n.NKey, n.InboxPrefix = a.settings.opsSeed, "_INBOX_ops"
+		n.NKey = a.settings.opsSeed
+		n.InboxPrefix = "_INBOX_ops"
 	case "sys":
 		reach, err := endpointsWithSysSeed(a, o.sysSeed)
 		if err != nil {
 			return err
 		}
-		n.NKey, n.InboxPrefix = reach.SysSeed, "_INBOX_sys"
+		n.NKey = reach.SysSeed
+		n.InboxPrefix = "_INBOX_sys"
 	default:
 		u, err := loadContextUser(ctx, a, o.user)
 		if err != nil {
 			return err
 		}
-		label, n.NKey = string(u.Handle), a.settings.identity
+		label = string(u.Handle)
+		n.NKey = a.settings.identity
 		n.SetUser(u.SignPub)
 	}
 	if n.NKey == "" {

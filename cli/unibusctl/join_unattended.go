@@ -62,7 +62,8 @@ func parseInviteFrom(source, text string) (string, error) {
 // retryWhileUnavailable calls try until it returns anything but a bus.Unavailable error, or limit has passed. Its argument says
 // whether this is the last try. The delays have jitter, so that the hosts of a fleet do not return together.
 func retryWhileUnavailable(ctx context.Context, a *app, limit time.Duration, try func(isLast bool) error) error {
-	deadline, reported := a.Now().Add(limit), ""
+	deadline := a.Now().Add(limit)
+	reported := ""
 	for delay := time.Second; ; delay = min(2*delay, maxJoinRetryDelay) {
 		isLast := !a.Now().Before(deadline)
 		err := try(isLast)

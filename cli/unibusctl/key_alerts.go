@@ -19,7 +19,8 @@ func newAlertPrinter(a *app) func(client.Alert) {
 	return func(alert client.Alert) {
 		mu.Lock()
 		defer mu.Unlock()
-		now, text := a.Now(), alert.Err.Error()
+		now := a.Now()
+		text := alert.Err.Error()
 		maps.DeleteFunc(printedAt, func(_ string, at time.Time) bool { return now.Sub(at) >= alertRepeatInterval })
 		if _, repeated := printedAt[text]; !repeated {
 			printedAt[text] = now

@@ -185,7 +185,8 @@ func pkiVerifyCommand(a *app) *cli.Command {
 		},
 		Action: func(*cli.Context) error {
 			report := pki.Verify(dir, inv, a.Now())
-			s, summary := report.Findings.Worst(), "all right"
+			s := report.Findings.Worst()
+			summary := "all right"
 			if n := len(report.Findings); n > 0 {
 				summary = fmt.Sprintf("findings: %d", n)
 			}
@@ -303,7 +304,8 @@ func printCertificates(c *term.Console, s term.Severity, rows []pki.CertStatus) 
 			state += "; trusts " + strings.Join(r.TrustedCAs, ", ")
 		}
 		if !r.Expires.IsZero() {
-			expires, left = r.Expires.Format(time.DateOnly), r.TimeLeft()
+			expires = r.Expires.Format(time.DateOnly)
+			left = r.TimeLeft()
 		}
 		return table.Row{r.Source, r.Role, r.Subject, r.Issuer, expires, left, state}
 	})

@@ -48,7 +48,8 @@ func runProfileList(a *app) error {
 	if len(all) == 0 {
 		a.Infof("no profiles; unibusctl join makes one")
 	}
-	selected, list := client.SelectedProfile(a.Getenv), make([]shown, len(all))
+	selected := client.SelectedProfile(a.Getenv)
+	list := make([]shown, len(all))
 	for i, p := range all {
 		list[i] = shown{p.Name, p.Name == selected, p.APIURLs, p.Identity}
 	}

@@ -171,7 +171,8 @@ func parseByteSize(s string) (int64, error) {
 	digits, shift := s, 0
 	for i, unit := range []string{"KiB", "MiB", "GiB"} {
 		if d, ok := strings.CutSuffix(s, unit); ok {
-			digits, shift = strings.TrimSpace(d), 10*(i+1)
+			digits = strings.TrimSpace(d)
+			shift = 10 * (i + 1)
 		}
 	}
 	n, err := strconv.ParseInt(digits, 10, 53-shift)
@@ -226,10 +227,12 @@ func runRoomList(ctx context.Context, a *app) error {
 			Description: fmt.Sprintf("as %s, by %s: unibusctl room accept %s", i.Role, i.Handle, i.Room),
 		})
 	}
-	over, held := 0, int64(0)
+	over := 0
+	held := int64(0)
 	for _, r := range rooms {
 		if r.Status == bus.RoomArchived && r.Reserved > 0 && r.PurgeAt == nil {
-			over, held = over+1, held+r.Reserved
+			over = over + 1
+			held = held + r.Reserved
 		}
 	}
 	if over > 0 && !a.JSON {
@@ -247,13 +250,15 @@ func runRoomList(ctx context.Context, a *app) error {
 // visibleRooms returns the rooms that the caller may list: all rooms for an admin or with --direct, and otherwise the caller's
 // own. invited holds the caller's pending room invitations.
 func visibleRooms(ctx context.Context, a *app, b backend) (rooms []bus.RoomInfo, invited []bus.RoomInvitation, err error) {
-	all, invited := a.settings.direct, []bus.RoomInvitation{}
+	all := a.settings.direct
+	invited = []bus.RoomInvitation{}
 	if !all {
 		me, err := b.Me(ctx) // check the role first: a non-admin request for all rooms is audited as a denial
 		if err != nil {
 			return nil, nil, err
 		}
-		all, invited = me.Role.MayInspect(), me.Invitations
+		all = me.Role.MayInspect()
+		invited = me.Invitations
 	}
 	rooms, err = b.AllRooms(ctx, bus.RoomQuery{All: all})
 	return rooms, invited, err

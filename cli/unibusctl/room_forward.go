@@ -113,7 +113,8 @@ func removeForwarder(ctx context.Context, m memberClient, room bus.RoomID, name 
 	case f.Is != bus.ForwarderNoWorker:
 		return bus.E(bus.Conflict, "%s works on forwarder %s, and would recreate it: stop it there first", f.Holder, name)
 	}
-	f.Ended, f.Holder = true, ""
+	f.Ended = true
+	f.Holder = ""
 	_, _, err = m.api.UpdateForwarder(ctx, room, name, f.Forward, f.Revision)
 	return err
 }

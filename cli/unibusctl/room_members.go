@@ -64,7 +64,8 @@ func roomAddCommand(a *app) *cli.Command {
 				if err != nil {
 					return bus.Change{}, err
 				}
-				grant.Topics, grant.AllTopics = o.topics.permissions(), o.allTopics
+				grant.Topics = o.topics.permissions()
+				grant.AllTopics = o.allTopics
 				if err := grant.Topics.Validate(grant.Role); err != nil {
 					return bus.Change{}, err
 				}
@@ -391,7 +392,8 @@ func setAutoAccept(ctx context.Context, a *app, b *client.Client, names string) 
 		}
 		room, isRoom := strings.CutPrefix(name, "room:")
 		user, isUser := strings.CutPrefix(name, "user:")
-		room, user = strings.TrimSpace(room), strings.TrimSpace(user)
+		room = strings.TrimSpace(room)
+		user = strings.TrimSpace(user)
 		if !isRoom {
 			_, err := b.User(ctx, user)
 			if err != nil && (isUser || (bus.CodeOf(err) != bus.NotFound && bus.CodeOf(err) != bus.Invalid)) {

@@ -150,7 +150,8 @@ func coversGrant(m bus.MemberInfo, grant bus.MemberGrant) bool {
 
 // uncopiedSettings describes the old room's settings that the new room does not share, since a move does not copy them.
 func (r roomMove) uncopiedSettings() (out []string) {
-	from, to := r.from.Settings(), r.to.Settings()
+	from := r.from.Settings()
+	to := r.to.Settings()
 	for _, d := range to.Compare(from) {
 		switch d.Setting {
 		case bus.SettingDescription: // announce copies it
@@ -188,7 +189,9 @@ func (r roomMove) uncopiedSettings() (out []string) {
 // announce copies the description to the new room, and posts a notice in the old one. The old room's description
 // marks the move as finished, so it is updated last.
 func (r roomMove) announce(ctx context.Context, a *app) error {
-	from, to, description := r.from.Room, r.to.Room, r.from.Description
+	from := r.from.Room
+	to := r.to.Room
+	description := r.from.Description
 	sign := fmt.Sprintf("moved to room %s", to)
 	if description == sign || strings.HasPrefix(description, sign+": ") {
 		return nil

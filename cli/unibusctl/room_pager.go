@@ -123,9 +123,11 @@ func (p *pagerCommand) configure(a *app, c *cli.Context) error {
 		return a.Getenv(name)
 	}
 	for _, s := range p.settings() {
-		value, source := c.String(s.flag), ""
+		value := c.String(s.flag)
+		source := ""
 		if (!c.IsSet(s.flag) || value == "") && lookup(s.variable) != "" {
-			value, source = lookup(s.variable), s.variable
+			value = lookup(s.variable)
+			source = s.variable
 		}
 		if err := skipIfEmpty(s.parse)(c, cmp.Or(value, s.defaultValue)); err != nil && source != "" {
 			return file.invalidValueError(source, err)
@@ -139,7 +141,9 @@ func (p *pagerCommand) configure(a *app, c *cli.Context) error {
 		}
 	}
 	p.warnAboutNames(a, file) // first, because a misspelt name may cause one of the errors below
-	user, password, token := lookup("NTFY_USER"), lookup("NTFY_PASSWORD"), lookup("NTFY_TOKEN")
+	user := lookup("NTFY_USER")
+	password := lookup("NTFY_PASSWORD")
+	token := lookup("NTFY_TOKEN")
 	switch {
 	case p.Room == "":
 		return term.Usagef("ROOM is missing")

@@ -68,11 +68,13 @@ func misplacedCredentialError(place string) error {
 // hideSecretVariables makes a.Getenv return each setting without its secret, and warns about those that have one.
 // It is no error, because a script may set a variable that its commands do not use. Only a misplaced credential is one.
 func hideSecretVariables(a *app) (err error) {
-	getenv, hidden := a.Getenv, map[string]string{}
+	getenv := a.Getenv
+	hidden := map[string]string{}
 	for _, name := range append(setting.Names(term.Program), "NATS_URL", "NATS_CA", "NATS_TIMEOUT") {
 		switch value := getenv(name); {
 		case bus.ContainsCredential(value) && name != client.CredentialVariable:
-			hidden[name], err = "", misplacedCredentialError(name)
+			hidden[name] = ""
+			err = misplacedCredentialError(name)
 		case bus.ContainsCredential(value), name == inviteVariable, !bus.ContainsSecret(value):
 		case name == client.CredentialVariable:
 			hidden[name] = bus.RedactSecrets(value)

@@ -59,7 +59,8 @@ type globalSetting struct {
 
 func globalSettings(a *app) []globalSetting {
 	p := a.settings.profile
-	natsURLs, apiURLs := strings.Join(p.NATSURLs, ","), strings.Join(p.APIURLs, ",")
+	natsURLs := strings.Join(p.NATSURLs, ",")
+	apiURLs := strings.Join(p.APIURLs, ",")
 	return []globalSetting{
 		{
 			name: "profile", env: []string{"UNIBUS_PROFILE"}, profileValue: &p.Name,
@@ -177,7 +178,8 @@ func (a *app) configure(c *cli.Context) error {
 		case bus.IsInlineCA(o.Value):
 			o.Value = inCredential
 		case g.name == "identity" && a.usesCredentialKey():
-			o.Value, o.From = inCredential, "profile "+a.settings.profile.Name
+			o.Value = inCredential
+			o.From = "profile " + a.settings.profile.Name
 		}
 		a.settings.origins = append(a.settings.origins, o)
 	}
@@ -236,7 +238,8 @@ func findOrigin(a *app, c *cli.Context, g globalSetting) settingOrigin {
 	if c.IsSet(g.name) {
 		return settingOrigin{g.name, fmt.Sprint(c.Value(g.name)), "flag --" + g.name}
 	}
-	kept, env := "", g.env
+	kept := ""
+	env := g.env
 	if g.profileValue != nil {
 		kept = *g.profileValue
 		if c.String("profile") != "" {

@@ -188,7 +188,8 @@ const roomsLabel = "(rooms)"
 
 func showTokens(a *app, tokens []bus.LoginTokenInfo) error {
 	return showList(a, tokens, table.Row{"id", "user", "account", "name", "expires", "last used"}, func(t bus.LoginTokenInfo) table.Row {
-		expires, used := cmp.Or(describeTokenEnd(t.Ended), expiresIn(a, t.ExpiresAt)), "never"
+		expires := cmp.Or(describeTokenEnd(t.Ended), expiresIn(a, t.ExpiresAt))
+		used := "never"
 		switch {
 		case t.LastUsed != nil:
 			used = ageOf(a, *t.LastUsed) + " ago"

@@ -323,7 +323,8 @@ func userChangeCommand(
 	a *app, change func(b backend, ctx context.Context, user string) (bus.Change, error), command cli.Command,
 ) *cli.Command {
 	var user string
-	command.ArgsUsage, command.Before = "USER", parseArgs(parseInto(&user, parseUserName))
+	command.ArgsUsage = "USER"
+	command.Before = parseArgs(parseInto(&user, parseUserName))
 	command.Action = func(c *cli.Context) error {
 		return a.makeChange(c.Context, func(ctx context.Context, b backend) (bus.Change, error) { return change(b, ctx, user) })
 	}

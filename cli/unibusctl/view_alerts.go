@@ -109,7 +109,8 @@ func foldAlerts(all []alertInfo) (out []alertInfo) {
 		case len(group) <= maxUnfoldedAlerts:
 			out = append(out, i)
 		case group[0].ID == i.ID:
-			i.ID, i.Name = i.GroupID, fmt.Sprintf("%d × %s", len(group), i.Name)
+			i.ID = i.GroupID
+			i.Name = fmt.Sprintf("%d × %s", len(group), i.Name)
 			if slices.ContainsFunc(group, func(other alertInfo) bool { return other.Where != i.Where }) {
 				i.Where = strings.TrimPrefix(i.Where+", …", ", ")
 			}
@@ -122,7 +123,8 @@ func foldAlerts(all []alertInfo) (out []alertInfo) {
 func showAlerts(a *app, all []alertInfo) error {
 	hasRooms := slices.ContainsFunc(all, func(i alertInfo) bool { return i.Room != all[0].Room })
 	err := showList(a, foldAlerts(all), table.Row{"room", "id", "severity", "status", "age", "alert"}, func(i alertInfo) table.Row {
-		room, status := bus.RoomID(""), string(i.Status)
+		room := bus.RoomID("")
+		status := string(i.Status)
 		if hasRooms {
 			room = i.Room
 		}
@@ -187,7 +189,8 @@ func showAlertDetails(a *app, all []alertInfo) error {
 
 // printAlertChange prints the alerts that act has affected, in their state after the action.
 func printAlertChange(a *app, room bus.RoomID, act alerts.Action, change messaging.AlertChange) error {
-	now, after := clusterNow(a), make([]alerts.Alert, len(change.Alerts))
+	now := clusterNow(a)
+	after := make([]alerts.Alert, len(change.Alerts))
 	for n, one := range change.Alerts {
 		after[n] = one.After(act, now)
 	}

@@ -273,7 +273,8 @@ func nextSteps(a *app, views []nodeView, health []nodes.Health, problems []bus.N
 
 func showNodes(a *app, views []nodeView) error {
 	return showList(a, views, table.Row{"node", "status", "version", "disk free", "cert expires"}, func(n nodeView) table.Row {
-		free, expires := "", n.health.Until
+		free := ""
+		expires := n.health.Until
 		if r := n.report; r != nil && !n.isDown() {
 			if r.Space.Free > 0 {
 				free = term.FormatSize(int64(r.Space.Free)) //nolint:gosec // no disk is that large
@@ -296,7 +297,8 @@ func showNodeDetails(a *app, views []nodeView) error {
 	reported := slices.DeleteFunc(slices.Clone(views), func(n nodeView) bool { return n.report == nil })
 	header := table.Row{"node", "clock offset", "leader of", "stored", "reserved", "msgs/min"}
 	return showList(a, reported, header, func(n nodeView) table.Row {
-		r, rate := n.report, int64(0)
+		r := n.report
+		rate := int64(0)
 		if len(r.Messages) > 0 {
 			rate = r.Messages[len(r.Messages)-1]
 		}
@@ -330,7 +332,8 @@ func nameFromInventory(a *app, health []nodes.Health) {
 // nodeNamesByAddress maps the configured NATS addresses to node names, as far as the responding
 // nodes or the inventory know them.
 func nodeNamesByAddress(ctx context.Context, a *app) map[string]string {
-	reach, names := a.endpoints(), map[string]string{}
+	reach := a.endpoints()
+	names := map[string]string{}
 	health, err := reach.Health(ctx)
 	if err != nil || len(health) != len(reach.NATS) {
 		return names

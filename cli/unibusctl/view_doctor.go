@@ -60,7 +60,8 @@ func downNodes(failed []doctor.Check) (down []string) {
 // showFailedChecks prints the failed checks, with one line per node and kind of check.
 func showFailedChecks(a *app, failed []doctor.Check, withRemedies bool) (err error) {
 	for len(failed) > 0 {
-		first, before := failed[0], len(failed)
+		first := failed[0]
+		before := len(failed)
 		failed = slices.DeleteFunc(failed, func(c doctor.Check) bool {
 			return c.Node == first.Node && c.Status == first.Status && checkKind(c) == checkKind(first)
 		})

@@ -52,7 +52,8 @@ func printQueue(a *app, q client.QueueInfo) error {
 	if a.JSON {
 		return a.Print(q, nil)
 	}
-	waiting, limit := fmt.Sprint(q.Waiting), "none"
+	waiting := fmt.Sprint(q.Waiting)
+	limit := "none"
 	if q.OldestAt != nil {
 		waiting += ", the oldest for " + ageOf(a, *q.OldestAt)
 	}

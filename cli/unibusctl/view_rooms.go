@@ -102,7 +102,8 @@ func showMembers(a *app, id bus.RoomID, members []bus.MemberInfo, p memberPresen
 	defer p.explain(a, listed)
 	defer explainTopics(a, members)
 	err := showList(a, listed, table.Row{"handle", "role", "status", "presence", "age", "expires", "key"}, func(m bus.MemberInfo) table.Row {
-		expires, key := expiresIn(a, m.ExpiresAt), ""
+		expires := expiresIn(a, m.ExpiresAt)
+		key := ""
 		if m.Afterwards != "" {
 			expires += ", then " + string(m.Afterwards)
 		}
@@ -168,17 +169,19 @@ func showRequests(a *app, requests []bus.AccessRequestInfo) error {
 func showHooks(a *app, hooks []bus.HookInfo) error {
 	var next []string
 	err := showList(a, hooks, table.Row{"room", "name", "topic", "expects", "expires", "secret seen by"}, func(h bus.HookInfo) table.Row {
-		topic, expires := h.Topic, cmp.Or(expiresIn(a, h.ExpiresAt), "never")
+		topic := h.Topic
+		expires := cmp.Or(expiresIn(a, h.ExpiresAt), "never")
 		if h.Reads {
 			topic = "(read token)"
 		}
 		renew := bus.Command("unibusctl hook renew %s %s", h.Room, h.Name)
 		switch {
 		case len(h.Secrets) == 0:
-			expires, next = statusExpired, append(next, fmt.Sprintf("Hook %s has expired: %s", h.Name, renew))
+			expires = statusExpired
+			next = append(next, fmt.Sprintf("Hook %s has expired: %s", h.Name, renew))
 		case h.Stopped:
-			expires, next = "stopped",
-				append(next, fmt.Sprintf("Hook %s is stopped, because a former member knows its secret: %s", h.Name, renew))
+			expires = "stopped"
+			next = append(next, fmt.Sprintf("Hook %s is stopped, because a former member knows its secret: %s", h.Name, renew))
 		}
 		seen := joinEach(h.Secrets, func(s bus.HookSecretInfo) string { return cmp.Or(string(s.Handle), shortKey(s.SeenBy)) })
 		expects := ""
@@ -198,21 +201,26 @@ func showForwarders(a *app, all []bus.ForwardInfo) error {
 	count := map[string]int{}
 	err := showList(a, all, table.Row{"room", "name", "user", "status", "cursor", "worker"}, func(f bus.ForwardInfo) table.Row {
 		count[f.Is]++
-		status, worker := "running", f.Holder
+		status := "running"
+		worker := f.Holder
 		switch f.Is {
 		case bus.ForwarderStalled:
-			status, worker = "stalled", strings.TrimSuffix(worker+": "+f.Why, ": ")
+			status = "stalled"
+			worker = strings.TrimSuffix(worker+": "+f.Why, ": ")
 		case bus.ForwarderNoWorker:
-			status, worker = "no active worker", "last seen "+ageOf(a, f.Seen)+" ago"
+			status = "no active worker"
+			worker = "last seen " + ageOf(a, f.Seen) + " ago"
 		}
 		return table.Row{f.Room, f.Name, f.Handle, status, f.Next, worker}
 	})
 	verdict := &term.CheckResult{Line: "OK: " + term.Pluralize(len(all), "forwarder") + " running."}
 	switch unheld, stuck := count[bus.ForwarderNoWorker], count[bus.ForwarderStalled]; {
 	case unheld > 0:
-		verdict.Code, verdict.Line = int(term.Critical), "CRITICAL: "+term.Pluralize(unheld, "forwarder")+" without an active worker."
+		verdict.Code = int(term.Critical)
+		verdict.Line = "CRITICAL: " + term.Pluralize(unheld, "forwarder") + " without an active worker."
 	case stuck > 0:
-		verdict.Code, verdict.Line = int(term.Warning), "WARNING: "+term.Pluralize(stuck, "forwarder")+" stalled: the command fails."
+		verdict.Code = int(term.Warning)
+		verdict.Line = "WARNING: " + term.Pluralize(stuck, "forwarder") + " stalled: the command fails."
 	case len(all) == 0:
 		verdict.Line = "No forwarders. To start one: unibusctl room forward --help"
 	}

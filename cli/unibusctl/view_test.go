@@ -77,13 +77,16 @@ func fixtureCluster(down int) (health []nodes.Health, clusterReport *bus.Cluster
 }
 
 func fixtureDoctorReport(down int) (r doctor.Report) {
-	r.Nodes, r.Skipped = 3, []string{"the state of the server of n1: give --sys-seed", "the state of the server of n2: give --sys-seed"}
+	r.Nodes = 3
+	r.Skipped = []string{"the state of the server of n1: give --sys-seed", "the state of the server of n2: give --sys-seed"}
 	for i := range 3 {
 		for _, name := range []string{"cert.api", "membership", "nats.tls"} {
 			c := doctor.Check{Node: fmt.Sprintf("n%d", i+1), Name: name}
 			if i >= 3-down {
-				c.Node, c.Status, c.Detail, c.Hint = c.Node+".example.org:4250", term.Critical,
-					"does not answer: connection refused", "systemctl status unibus-nats"
+				c.Node = c.Node + ".example.org:4250"
+				c.Status = term.Critical
+				c.Detail = "does not answer: connection refused"
+				c.Hint = "systemctl status unibus-nats"
 			}
 			r.Checks = append(r.Checks, c)
 		}
@@ -108,8 +111,14 @@ func fixtureQueues() []client.QueueInfo {
 		Room: "builds", Name: "mail", Topics: []string{"mail", "mail.>"}, MaxDeliver: 5, AckWaitSeconds: 30, MaxAckPending: 1000,
 	}
 	behind := idle
-	behind.Name, behind.Topics, behind.Waiting, behind.OldestAt = "resize", []string{"image.*"}, 1200, fixtureTime(-95*time.Minute)
-	behind.InProgress, behind.DeadLetters, behind.LostJobs, behind.LostAt = 4, 2, 17, fixtureTime(-5*time.Minute)
+	behind.Name = "resize"
+	behind.Topics = []string{"image.*"}
+	behind.Waiting = 1200
+	behind.OldestAt = fixtureTime(-95 * time.Minute)
+	behind.InProgress = 4
+	behind.DeadLetters = 2
+	behind.LostJobs = 17
+	behind.LostAt = fixtureTime(-5 * time.Minute)
 	return []client.QueueInfo{idle, behind}
 }
 

@@ -145,7 +145,9 @@ func showInvites(a *app, invites []bus.InviteInfo, handles map[bus.UserKey]bus.H
 	hasRoles := slices.ContainsFunc(invites, func(i bus.InviteInfo) bool { return i.Role != bus.Member })
 	hasReusable := slices.ContainsFunc(invites, func(i bus.InviteInfo) bool { return i.Reusable != nil })
 	return showList(a, invites, table.Row{"id", "status", "user", "role", "expires", "rooms"}, func(i bus.InviteInfo) table.Row {
-		status, user, expires := string(i.Status), string(i.Handle), ""
+		status := string(i.Status)
+		user := string(i.Handle)
+		expires := ""
 		rooms := joinEach(i.Rooms, func(r bus.InvitedRoom) string { return fmt.Sprintf("%s:%s", r.Room, r.Role) })
 		for _, granted := range i.Accounts {
 			rooms = strings.TrimPrefix(rooms+", account "+string(granted.Account), ", ")
@@ -160,9 +162,11 @@ func showInvites(a *app, invites []bus.InviteInfo, handles map[bus.UserKey]bus.H
 		case !clusterNow(a).Before(i.ExpiresAt):
 			status = statusExpired
 		case i.Dead != "":
-			status, rooms = "invalidated", strings.TrimSpace(rooms+" ("+i.Dead+")")
+			status = "invalidated"
+			rooms = strings.TrimSpace(rooms + " (" + i.Dead + ")")
 		default:
-			status, expires = inviteStatus(a, i), expiresIn(a, &i.ExpiresAt)
+			status = inviteStatus(a, i)
+			expires = expiresIn(a, &i.ExpiresAt)
 		}
 		if hasReusable && !hasRoles {
 			i.Role = ""

@@ -26,7 +26,8 @@ const (
 // earlier release, and purges those whose purge time has come. Only the primary node does this.
 func reclaimArchivedRooms(ctx context.Context, log *slog.Logger, p components) {
 	live := admin.New(admin.Config{Conn: p.ctrlConn, View: p.view, Store: p.store, Audit: p.audit, Now: time.Now})
-	measured, failed := map[bus.RoomID]time.Time{}, map[bus.RoomID]time.Time{}
+	measured := map[bus.RoomID]time.Time{}
+	failed := map[bus.RoomID]time.Time{}
 	runEvery(ctx, archiveScanInterval, func() {
 		if p.view.Level() < 7 || !isPrimary(p.view) {
 			return

@@ -161,7 +161,8 @@ func parseProxies(s string) (proxies []netip.Prefix, err error) {
 	for _, text := range splitList(s) {
 		p, err := netip.ParsePrefix(text)
 		if a, notNetwork := netip.ParseAddr(text); notNetwork == nil {
-			p, err = netip.PrefixFrom(a, a.BitLen()), nil
+			p = netip.PrefixFrom(a, a.BitLen())
+			err = nil
 		}
 		if err != nil {
 			return nil, fmt.Errorf("trusted proxy %q is neither an address nor a network", text)

@@ -49,7 +49,8 @@ func runStore(ctx context.Context, args []string, stderr io.Writer) int {
 	log := slog.New(slog.NewTextHandler(stderr, setting.LogOptions()))
 	command := ""
 	if len(args) > 0 && args[0] != "-h" && args[0] != "--help" {
-		command, args = args[0], args[1:]
+		command = args[0]
+		args = args[1:]
 	}
 	if err := setting.ParseFlags(fs, args, stderr); errors.Is(err, flag.ErrHelp) {
 		return 0

@@ -138,7 +138,8 @@ func expireGrants(ctx context.Context, log *slog.Logger, p components) {
 // publishNotices publishes alerts about silent hooks, hook expiry warnings and announcements on the primary node.
 // Every node updates the forwarder metrics.
 func publishNotices(ctx context.Context, p components) {
-	announcer, silence := recorder.Announcer{Recorder: p.recorder}, recorder.SilenceWatcher{Recorder: p.recorder}
+	announcer := recorder.Announcer{Recorder: p.recorder}
+	silence := recorder.SilenceWatcher{Recorder: p.recorder}
 	runEvery(ctx, hookWarningInterval, func() {
 		p.server.UpdateForwarderMetrics(ctx)
 		if isPrimary(p.view) {
@@ -159,14 +160,16 @@ func maintainBlobStore(ctx context.Context, log *slog.Logger, p components) {
 		lastErr    string
 	)
 	runEvery(ctx, 2*time.Second, func() {
-		now, level := time.Now(), p.view.Level()
+		now := time.Now()
+		level := p.view.Level()
 		var err error
 		opCtx, cancel := context.WithTimeout(ctx, 30*time.Second)
 		switch {
 		case storeLevel < level:
 			if err = p.blobs.Bootstrap(opCtx); err == nil {
 				log.Info("the store of files is ready", "level", level)
-				storeLevel, due = level, now.Add(reconcileInterval+rand.N(reconcileInterval))
+				storeLevel = level
+				due = now.Add(reconcileInterval + rand.N(reconcileInterval))
 			}
 		case !now.Before(due):
 			due = now.Add(reconcileInterval + rand.N(reconcileInterval))

@@ -50,7 +50,11 @@ var forbiddenSubjects = []string{
 // writes in ops. carol and dora are members of the durable room log. The user nobody
 // has no room.
 func createMatrixUsers(w *world) []userRights {
-	alice, bob, carol, dora, nobody := w.AddUser("alice"), w.AddUser("bob"), w.AddUser("carol"), w.AddUser("dora"), w.AddUser("nobody")
+	alice := w.AddUser("alice")
+	bob := w.AddUser("bob")
+	carol := w.AddUser("carol")
+	dora := w.AddUser("dora")
+	nobody := w.AddUser("nobody")
 	w.AddRoom("ops", alice, bus.RoomOptions{})
 	w.AddRoom("dev", bob, bus.RoomOptions{})
 	w.AddRoom("log", carol, bus.RoomOptions{Durable: true})
@@ -140,7 +144,9 @@ func TestAccessMatrix(t *testing.T) {
 // matrix as the reply subject. A request must not give bob the right to answer there.
 func testReplySubjectGrantsNoRights(t *testing.T, w *world, all []userRights) {
 	alice, bob := all[0], all[1]
-	asker, answerer, witness := w.ConnectRaw(1, alice.Person), w.ConnectRaw(2, bob.Person), w.ConnectRaw(3, alice.Person)
+	asker := w.ConnectRaw(1, alice.Person)
+	answerer := w.ConnectRaw(2, bob.Person)
+	witness := w.ConnectRaw(3, alice.Person)
 	for i, s := range alice.subscribe {
 		if err := witness.Sub(s, "", fmt.Sprint(i)); err != nil {
 			t.Fatal(err)

@@ -399,7 +399,8 @@ func TestServicesHaveEnoughRights(t *testing.T) {
 		t.Cleanup(nc.Close)
 		return nc
 	}
-	membership, callout := link("membership-ctrl", "_INBOX_membership"), link("authcallout-ctrl", "_INBOX_authcallout")
+	membership := link("membership-ctrl", "_INBOX_membership")
+	callout := link("authcallout-ctrl", "_INBOX_authcallout")
 	if err := stream.Bootstrap(ctx, membership, time.Minute, func(s string) { t.Log(s) }); err != nil {
 		t.Fatal(err)
 	}

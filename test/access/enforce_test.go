@@ -366,7 +366,10 @@ func (e *enforceWorld) testExpiryClosesConnections(t *testing.T) {
 // Adding a user again must not move the end. A later end must close the user's
 // connections, so that the clients connect again in time.
 func (e *enforceWorld) testTemporaryMembershipExpires(t *testing.T) {
-	fresh, reader, back, owner := e.AddUser("shift-new"), e.AddUser("shift-reader"), e.AddUser("shift-back"), e.AddUser("shift-owner")
+	fresh := e.AddUser("shift-new")
+	reader := e.AddUser("shift-reader")
+	back := e.AddUser("shift-back")
+	owner := e.AddUser("shift-owner")
 	longer := e.AddUser("shift-longer")
 	e.Join("ops", reader, bus.Reader)
 	e.Join("ops", owner, bus.Owner)
@@ -780,8 +783,14 @@ func TestEnforceSilentServer(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Lease: 2 * time.Second})
-	first, second, third, other := w.AddUser("first"), w.AddUser("second"), w.AddUser("third"), w.AddUser("other")
-	one, two, three, kept := w.ConnectRawToAllNodes(first), w.ConnectRawToAllNodes(second), w.ConnectRawToAllNodes(third), w.ConnectRawToAllNodes(other)
+	first := w.AddUser("first")
+	second := w.AddUser("second")
+	third := w.AddUser("third")
+	other := w.AddUser("other")
+	one := w.ConnectRawToAllNodes(first)
+	two := w.ConnectRawToAllNodes(second)
+	three := w.ConnectRawToAllNodes(third)
+	kept := w.ConnectRawToAllNodes(other)
 
 	// Here the stream leader pauses right after it has committed the revoke. The
 	// revoke must return without waiting for this leader.

@@ -83,7 +83,9 @@ func TestFigures(t *testing.T) {
 		w.changeUntilDone(fmt.Sprint("room-", round), second, last)
 		changes.add(time.Since(began))
 		got := stop()
-		all.tried, all.failed, all.slowest = all.tried+got.tried, all.failed+got.failed, max(all.slowest, got.slowest)
+		all.tried = all.tried + got.tried
+		all.failed = all.failed + got.failed
+		all.slowest = max(all.slowest, got.slowest)
 		lost := w.leasesLost(second, last) - before
 		leasesLost += lost
 		t.Logf("round %d: a change after %s; %s; %d leases lost", round+1, changes.measured[round], got, lost)

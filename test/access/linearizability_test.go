@@ -269,12 +269,15 @@ func (r *linearizabilityRun) do(o operation, node, worker int) {
 	method, path, body := http.MethodPost, "/v1/users/"+who+"/"+string(o.verb), []byte(nil)
 	switch o.verb {
 	case vAdd:
-		path, body = "/v1/users", fmt.Appendf(nil, `{"sign_pub":%q,"handle":%q,"role":"admin"}`, who, r.people[o.target].Name)
+		path = "/v1/users"
+		body = fmt.Appendf(nil, `{"sign_pub":%q,"handle":%q,"role":"admin"}`, who, r.people[o.target].Name)
 	case vDemote, vPromote:
 		role := map[verb]bus.Role{vDemote: bus.Member, vPromote: bus.Admin}[o.verb]
 		method, path, body = http.MethodPatch, "/v1/users/"+who, fmt.Appendf(nil, `{"role":%q}`, role)
 	case vJoin:
-		method, path, body = http.MethodPut, "/v1/rooms/"+string(r.room)+"/members/"+who, []byte(`{"role":"writer"}`)
+		method = http.MethodPut
+		path = "/v1/rooms/" + string(r.room) + "/members/" + who
+		body = []byte(`{"role":"writer"}`)
 	case vRemove:
 		method, path = http.MethodDelete, "/v1/rooms/"+string(r.room)+"/members/"+who
 	case vArchive:

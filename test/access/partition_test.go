@@ -68,8 +68,10 @@ func (pt *partition) cutAndHeal(t *testing.T, n int, how cluster.Cut, apart time
 	w := &world{pt.In(t)}
 	cut := pt.pickNodeToIsolate(n)
 	others := slices.DeleteFunc(w.Nodes(), func(i int) bool { return i == cut })
-	revoked, removed, stays := w.AddUser(fmt.Sprintf("revoked%d", n)), w.AddUser(fmt.Sprintf("removed%d",
-		n)), w.AddUser(fmt.Sprintf("stays%d", n))
+	revoked := w.AddUser(fmt.Sprintf("revoked%d", n))
+	removed := w.AddUser(fmt.Sprintf("removed%d",
+		n))
+	stays := w.AddUser(fmt.Sprintf("stays%d", n))
 	w.Join("ops", removed, bus.Reader)
 	w.WaitForLogin(stays, cut)
 	stale := []*wire.Conn{w.ConnectRaw(cut, revoked), w.ConnectRaw(cut, removed)}

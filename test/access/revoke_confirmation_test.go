@@ -129,7 +129,8 @@ func (cw *confirmationWorld) testClosedConnectionsAreCounted(t *testing.T) {
 	for n, p := range people { // last, because they answer no ping while the test does something else
 		conns[n] = cw.ConnectRawToAllNodes(p)
 	}
-	closedBefore, provenBefore := cw.metricSum("unibus_connections_closed_total"), cw.metricSum(`unibus_proof_duration_seconds_count{change="narrows"}`)
+	closedBefore := cw.metricSum("unibus_connections_closed_total")
+	provenBefore := cw.metricSum(`unibus_proof_duration_seconds_count{change="narrows"}`)
 	for n, p := range people[:revokes+removals] {
 		method, path := "POST", "/v1/users/"+p.Name+"/revoke"
 		if n >= revokes {
@@ -204,7 +205,9 @@ func (cw *confirmationWorld) metricSum(name string) (sum float64) {
 func (cw *confirmationWorld) testDirectClosesWithoutAuthServices(t *testing.T) {
 	gone, removed, before := cw.AddUser("gone"), cw.AddUser("removed"), cw.AddUser("before")
 	cw.room("left", removed, bus.Writer)
-	g, r, b := cw.ConnectRawToAllNodes(gone), cw.ConnectRawToAllNodes(removed), cw.ConnectRawToAllNodes(before)
+	g := cw.ConnectRawToAllNodes(gone)
+	r := cw.ConnectRawToAllNodes(removed)
+	b := cw.ConnectRawToAllNodes(before)
 	for _, i := range cw.Nodes() {
 		cw.Kill(i, cluster.Authcallout)
 	}

@@ -203,7 +203,9 @@ func (a *apiWorld) testReusableInvite(t *testing.T) {
 	reusable := jsonObject{"max_uses": 1, "handles": "host-*"}
 	a.AdminClient.Want(t, http.StatusBadRequest, "POST", "/v1/invites", jsonObject{"role": "admin", "reusable": reusable})
 	a.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/invites", jsonObject{"role": "member", "reusable": reusable}).Decode(t, &made)
-	host, token, path := a.As(team.NewPerson(t, "host")), jsonObject{"token": made.Invite.Token}, "/v1/invites/"+made.Invite.ID
+	host := a.As(team.NewPerson(t, "host"))
+	token := jsonObject{"token": made.Invite.Token}
+	path := "/v1/invites/" + made.Invite.ID
 	host.Want(t, http.StatusCreated, "POST", "/v1/enroll", token)
 	host.Want(t, http.StatusOK, "POST", "/v1/enroll", token)
 	a.As(team.NewPerson(t, "late")).Want(t, http.StatusConflict, "POST", "/v1/enroll", token)
@@ -234,7 +236,8 @@ func (a *apiWorld) testGrantsAndTokens(t *testing.T) {
 	}
 	for _, path := range []string{"/v1/grants", "/v1/tokens", "/v1/users/shopper"} {
 		const account = `"app_account":"shop"`
-		own, foreign := user.Want(t, http.StatusOK, "GET", path, nil), a.As(a.Bob).Want(t, http.StatusOK, "GET", path, nil)
+		own := user.Want(t, http.StatusOK, "GET", path, nil)
+		foreign := a.As(a.Bob).Want(t, http.StatusOK, "GET", path, nil)
 		if text := string(own.Body); !strings.Contains(text, account) || strings.Contains(text, "sha256") || strings.Contains(text, "ubt_") {
 			t.Errorf("%s for its user: %s", path, own)
 		}
@@ -517,7 +520,8 @@ func (a *apiWorld) testAccessRequestsNeedApproval(t *testing.T) {
 		t.Errorf("carl sees %+v, alice %+v", mine, hers)
 	}
 	const own = "/v1/rooms/restored/members/carl"
-	late, soon := time.Now().Add(99*time.Hour).UTC(), time.Now().Add(time.Hour).UTC().Truncate(time.Millisecond)
+	late := time.Now().Add(99 * time.Hour).UTC()
+	soon := time.Now().Add(time.Hour).UTC().Truncate(time.Millisecond)
 	asks.Want(t, http.StatusNotFound, "PUT", own, jsonObject{"role": "writer", "expires_at": soon, "asked": true})
 	alice.Want(t, http.StatusBadRequest, "PUT", own, jsonObject{"role": "writer", "asked": true})
 	alice.Want(t, http.StatusConflict, "PUT", own, jsonObject{"role": "owner", "expires_at": soon, "asked": true})

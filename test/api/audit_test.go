@@ -159,7 +159,8 @@ func (a *auditWorld) verify(t *testing.T) bus.AuditReport {
 // when the file was rotated away. The files have each entry once, and prove it without the
 // cluster.
 func (a *auditWorld) testExportResumesAndVerifies(t *testing.T) {
-	file, as := filepath.Join(t.TempDir(), "audit.jsonl"), map[string]string{"UNIBUS_IDENTITY": a.Admin.SeedFile(t)}
+	file := filepath.Join(t.TempDir(), "audit.jsonl")
+	as := map[string]string{"UNIBUS_IDENTITY": a.Admin.SeedFile(t)}
 	w, stop := a.startWriter(t, "unibusctl-export", a.signer.Pair)
 	written := func(what string) func() error {
 		return func() error {

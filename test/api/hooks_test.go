@@ -445,7 +445,8 @@ func (h *hookWorld) testRevokeListsExposedHooks(t *testing.T) {
 	h.AdminClient.MustChange(t, "PUT", "/v1/rooms/alerts/members/carol", jsonObject{"role": "owner"})
 	var made bus.HookCreated
 	h.As(carol).Want(t, http.StatusCreated, "POST", "/v1/rooms/alerts/hooks", jsonObject{"name": "carols"}).Decode(t, &made)
-	as, file := map[string]string{"UNIBUS_IDENTITY": h.Admin.SeedFile(t)}, "rooms: {alerts: {durable: true, members: {carol: reader}}}"
+	as := map[string]string{"UNIBUS_IDENTITY": h.Admin.SeedFile(t)}
+	file := "rooms: {alerts: {durable: true, members: {carol: reader}}}"
 	for _, args := range [][]string{
 		{"apply", "-", "--yes"},
 		{"room", "remove", "alerts", "carol"},

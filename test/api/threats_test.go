@@ -102,8 +102,10 @@ func (th *threatWorld) testProbingRevealsNothing(t *testing.T) {
 	if cluster.Full {
 		few, rounds = 200, 200
 	}
-	revoked, suspended, expired := th.RegisterViaAPI(t, "p-revoked", bus.Member), th.RegisterViaAPI(t, "p-suspended",
-		bus.Member), th.RegisterViaAPI(t, "p-expired", bus.Member)
+	revoked := th.RegisterViaAPI(t, "p-revoked", bus.Member)
+	suspended := th.RegisterViaAPI(t, "p-suspended",
+		bus.Member)
+	expired := th.RegisterViaAPI(t, "p-expired", bus.Member)
 	th.MustAdminRequest(t, "POST", "/v1/users/p-revoked/revoke", nil)
 	th.MustAdminRequest(t, "POST", "/v1/users/p-suspended/suspend", nil)
 	soon := time.Now().Add(3 * time.Second)
@@ -316,10 +318,14 @@ func (th *threatWorld) testMassAssignmentIsRejected(t *testing.T) {
 // every node.
 func (th *threatWorld) testRoutePermissionsByRole(t *testing.T) {
 	admin := th.RegisterViaAPI(t, "m-admin", bus.Admin)
-	owner, writer, reader := th.RegisterViaAPI(t, "m-owner", bus.Member), th.RegisterViaAPI(t, "m-writer",
-		bus.Member), th.RegisterViaAPI(t, "m-reader", bus.Member)
-	outsider, removed := th.RegisterViaAPI(t, "m-outsider", bus.Member), th.RegisterViaAPI(t, "m-removed", bus.Member)
-	suspended, stranger := th.RegisterViaAPI(t, "m-suspended", bus.Member), team.NewPerson(t, "m-stranger")
+	owner := th.RegisterViaAPI(t, "m-owner", bus.Member)
+	writer := th.RegisterViaAPI(t, "m-writer",
+		bus.Member)
+	reader := th.RegisterViaAPI(t, "m-reader", bus.Member)
+	outsider := th.RegisterViaAPI(t, "m-outsider", bus.Member)
+	removed := th.RegisterViaAPI(t, "m-removed", bus.Member)
+	suspended := th.RegisterViaAPI(t, "m-suspended", bus.Member)
+	stranger := team.NewPerson(t, "m-stranger")
 	for _, handle := range []string{"m-guest", "m-victim", "m-turned", "m-named"} {
 		th.RegisterViaAPI(t, handle, bus.Member)
 	}

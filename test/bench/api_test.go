@@ -99,7 +99,8 @@ func newAPICluster(t testing.TB, clients int, programs string) *apiCluster {
 	}
 	root := s.API(1, s.Admin)
 	for i := range clients {
-		person, member := team.NewPerson(t, fmt.Sprintf("owner-%d", i)), team.NewPerson(t, fmt.Sprintf("member-%d", i))
+		person := team.NewPerson(t, fmt.Sprintf("owner-%d", i))
+		member := team.NewPerson(t, fmt.Sprintf("member-%d", i))
 		for p, role := range map[*team.Person]bus.Role{person: bus.Admin, member: bus.Member} { // only admins may do this so often
 			root.Want(t, http.StatusCreated, "POST", "/v1/users", dict{"sign_pub": p.Key().NKey(), "handle": p.Name, "role": role})
 		}

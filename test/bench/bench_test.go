@@ -147,7 +147,9 @@ func connectStorm(w *world, users []*team.Person, want error) stormResult {
 // connectAll is connectStorm with a given concurrency.
 func (w *world) connectAll(users []*team.Person, atATime int, want error) stormResult {
 	w.T.Helper()
-	conns, took, errs := make([]*wire.Conn, len(users)), make([]time.Duration, len(users)), make([]error, len(users))
+	conns := make([]*wire.Conn, len(users))
+	took := make([]time.Duration, len(users))
+	errs := make([]error, len(users))
 	callouts, servers, clients := w.cpu(cluster.Authcallout), w.cpu(cluster.NATS), w.ownCPU()
 	started := time.Now()
 	var next atomic.Int64
@@ -164,7 +166,9 @@ func (w *world) connectAll(users []*team.Person, atATime int, want error) stormR
 	wg.Wait()
 	elapsed := time.Since(started)
 	n := float64(len(users))
-	callouts, servers, clients = w.cpu(cluster.Authcallout)-callouts, w.cpu(cluster.NATS)-servers, w.ownCPU()-clients
+	callouts = w.cpu(cluster.Authcallout) - callouts
+	servers = w.cpu(cluster.NATS) - servers
+	clients = w.ownCPU() - clients
 	for i, err := range errs {
 		if conns[i] != nil {
 			conns[i].Close()

@@ -39,7 +39,9 @@ func BenchmarkFleet(b *testing.B) {
 	natsCLI, w := cluster.NatsCLI(b), newWorld(b, cluster.Options{})
 	operator := w.AddUser("operator")
 	hosts := w.startFleet(b, operator)
-	bare, seed, count := startBareFleet(b, operator, hosts), operator.SeedFile(b), strconv.Itoa(fleetHosts)
+	bare := startBareFleet(b, operator, hosts)
+	seed := operator.SeedFile(b)
+	count := strconv.Itoa(fleetHosts)
 	commands := []struct {
 		name string
 		new  func() *exec.Cmd

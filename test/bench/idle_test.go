@@ -26,7 +26,8 @@ const idleBaseline = olderRelease
 // costs depends on what else the machine does.
 func BenchmarkIdle(b *testing.B) {
 	t := table{os.Stdout}
-	ours, old := newWorld(b, cluster.Options{}), newWorld(b, cluster.Options{Bin: cluster.Released(b, idleBaseline)})
+	ours := newWorld(b, cluster.Options{})
+	old := newWorld(b, cluster.Options{Bin: cluster.Released(b, idleBaseline)})
 	t.head("At rest, %s in each round.", idleDuration)
 	made := 0
 	for _, rooms := range []int{0, 160} {
@@ -40,7 +41,9 @@ func BenchmarkIdle(b *testing.B) {
 		var ratios []float64
 		for range 3 {
 			both := measureIdleUsage(idleDuration, ours, old)
-			is, was, ratios = append(is, both[0]), append(was, both[1]), append(ratios, both[0].cpu()/both[1].cpu())
+			is = append(is, both[0])
+			was = append(was, both[1])
+			ratios = append(ratios, both[0].cpu()/both[1].cpu())
 		}
 		name := fmt.Sprintf("at rest with %d durable rooms", rooms)
 		t.row(name+": this / "+idleBaseline, "<= 1.1", "%.2f (%.2f to %.2f)", median(ratios), slices.Min(ratios), slices.Max(ratios))

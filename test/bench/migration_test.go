@@ -41,7 +41,9 @@ func BenchmarkFirstHour(b *testing.B) {
 			t.row(way.name+", "+name, "", "%s", m)
 			return m
 		}
-		before, now, ten := in(baselineCommit, cluster.Released(b, baselineCommit), one), in("this", "", one), in("tenfold", "", one.times(10))
+		before := in(baselineCommit, cluster.Released(b, baselineCommit), one)
+		now := in("this", "", one)
+		ten := in("tenfold", "", one.times(10))
 		t.row("  this / "+baselineCommit+": time, processor time", "<= 0.33", "%s", now.relativeTo(before))
 		t.row("  tenfold / this: time, processor time", "<= 10", "%s", ten.relativeTo(now))
 	}

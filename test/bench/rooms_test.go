@@ -456,7 +456,8 @@ func (b *roomBench) sendConcurrently(w *deliveryPath) loadResult {
 	}
 	took := time.Since(began)
 	spent, rate := b.cpu().since(before, each*b.clients), float64(each*b.clients)/took.Seconds()
-	w.cpu, w.bottleneck = append(w.cpu, spent), bottleneck(spent.servers*rate/1000, spent.recorders*rate/1000, spent.clients*rate/1000)
+	w.cpu = append(w.cpu, spent)
+	w.bottleneck = bottleneck(spent.servers*rate/1000, spent.recorders*rate/1000, spent.clients*rate/1000)
 	for c := range b.clients {
 		if err := w.flush(c); err != nil {
 			b.t.Fatalf("%s: %v", w.name, err)

@@ -374,7 +374,8 @@ func (y *year) publishAsync(conn *sdk.Conn, id bus.RoomID, n int) (count func())
 func (y *year) writeAuditEntries(day int) {
 	var writers sync.WaitGroup
 	errs := make(chan error, 16)
-	first, n := eventsUntil(yearEntries, day-1), eventsUntil(yearEntries, day)-eventsUntil(yearEntries, day-1)
+	first := eventsUntil(yearEntries, day-1)
+	n := eventsUntil(yearEntries, day) - eventsUntil(yearEntries, day-1)
 	for i := range cap(errs) {
 		writers.Go(func() {
 			for e := first + i; e < first+n; e += cap(errs) {
@@ -439,7 +440,8 @@ func (y *year) checkCommandSpeed() {
 	y.WriteAdminSeed(y.Admin)
 	var listed, whoami []float64
 	for range 9 {
-		listed, whoami = append(listed, y.timed("audit", "list", "--limit", "20")), append(whoami, y.timed("whoami"))
+		listed = append(listed, y.timed("audit", "list", "--limit", "20"))
+		whoami = append(whoami, y.timed("whoami"))
 	}
 	limit := max(0.3, 2*median(whoami)) // on a busy machine each program takes longer
 	y.row("audit list --limit 20, and whoami", fmt.Sprintf("%.1f s", limit), "%.2f s, %.2f s", median(listed), median(whoami))

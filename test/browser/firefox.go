@@ -50,7 +50,8 @@ func Firefox(t *testing.T) Tab {
 	if err != nil {
 		t.Skip("there is no firefox-esr (Debian: apt-get install firefox-esr)")
 	}
-	home, port := newHome(t), cluster.FreePort(t)
+	home := newHome(t)
+	port := cluster.FreePort(t)
 	if err := os.WriteFile(filepath.Join(home, "user.js"), fmt.Appendf(nil, firefoxPrefs, port), 0o600); err != nil {
 		t.Fatal(err)
 	}

@@ -99,7 +99,8 @@ func BuildWithClockSkew(t testing.TB, services ...Service) map[Service]string {
 		out[service] = filepath.Join(dir, string(service))
 		build := exec.CommandContext(t.Context(), "go", "build", "-trimpath", "-overlay",
 			filepath.Join(dir, "overlay.json"), "-o", out[service], from[1])
-		build.Dir, build.Env = filepath.Join(repositoryRoot(), filepath.FromSlash(from[0])), append(os.Environ(),
+		build.Dir = filepath.Join(repositoryRoot(), filepath.FromSlash(from[0]))
+		build.Env = append(os.Environ(),
 			"GOWORK=off", "CGO_ENABLED=0")
 		if output, err := build.CombinedOutput(); err != nil {
 			t.Fatal(fmt.Errorf("build %s: %w\n%s", service, err, output))

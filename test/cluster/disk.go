@@ -187,7 +187,8 @@ func (d *Disk) Revert(t testing.TB, s DiskSnapshot) {
 // copyImage skips zeros, which would take memory.
 func copyImage(from *os.File) (*os.File, error) {
 	to, err := newImage()
-	block, zeros := make([]byte, 1<<20), make([]byte, 1<<20)
+	block := make([]byte, 1<<20)
+	zeros := make([]byte, 1<<20)
 	for at := int64(0); err == nil && at < diskBytes; at += int64(len(block)) {
 		if _, err = io.ReadFull(io.NewSectionReader(from, at, diskBytes), block); err == nil && !bytes.Equal(block, zeros) {
 			_, err = to.WriteAt(block, at)

@@ -159,7 +159,10 @@ func (c Command) start(attr *syscall.SysProcAttr) (*exec.Cmd, error) {
 	}
 	defer func() { _ = log.Close() }() // the child has its own copy
 	cmd := exec.Command(c.Path, c.Args...)
-	cmd.Env, cmd.Stdout, cmd.Stderr, cmd.SysProcAttr = c.Env, log, log, attr
+	cmd.Env = c.Env
+	cmd.Stdout = log
+	cmd.Stderr = log
+	cmd.SysProcAttr = attr
 	cmd.Dir = filepath.Dir(c.Log)
 	if err := cmd.Start(); err != nil {
 		return nil, fmt.Errorf("start %s: %w", c.Path, err)

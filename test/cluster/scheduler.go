@@ -173,7 +173,8 @@ func cpuLoadPercent() uint64 {
 		return 100
 	}
 	lastLoadSample.percent = 100 * (ticks.busy - lastLoadSample.used.busy) / (ticks.total - lastLoadSample.used.total)
-	lastLoadSample.at, lastLoadSample.used = time.Now(), ticks
+	lastLoadSample.at = time.Now()
+	lastLoadSample.used = ticks
 	return lastLoadSample.percent
 }
 

@@ -31,7 +31,8 @@ func Apply(root string, edits []Edit) (map[string]string, error) {
 		Edit
 		at int
 	}
-	files, places := map[string]string{}, map[string][]place{}
+	files := map[string]string{}
+	places := map[string][]place{}
 	for i, e := range edits {
 		if slices.Contains(edits[:i], e) {
 			continue

@@ -79,7 +79,8 @@ func Balancer(t testing.TB, c *cluster.Cluster, program string, front Front) {
 // ForwardProxy returns the value for HTTPS_PROXY.
 func ForwardProxy(t testing.TB, ip string, fronts ...Front) (url string) {
 	t.Helper()
-	path, port := Find(t, "tinyproxy", "tinyproxy-bin"), cluster.FreePort(t)
+	path := Find(t, "tinyproxy", "tinyproxy-bin")
+	port := cluster.FreePort(t)
 	var hosts, config strings.Builder
 	for _, f := range fronts {
 		fmt.Fprintf(&hosts, "^%s$\n", strings.ReplaceAll(f.Host, ".", `\.`))

@@ -35,7 +35,8 @@ type NtfyServer struct {
 // StartNtfy starts a real ntfy server.
 func StartNtfy(t testing.TB) NtfyServer {
 	t.Helper()
-	address, dir := cluster.Loopback(cluster.FreePort(t)), t.TempDir()
+	address := cluster.Loopback(cluster.FreePort(t))
+	dir := t.TempDir()
 	config := filepath.Join(dir, "server.yml")
 	settings := fmt.Sprintf("listen-http: %[1]s\nbase-url: http://%[1]s\ncache-file: %[2]s/cache\nauth-file: %[2]s/users\n"+
 		"auth-default-access: deny-all\nvisitor-request-limit-exempt-hosts: 127.0.0.1\n", address, dir)
@@ -152,8 +153,10 @@ func (p *Phone) receive(line []byte) error {
 	case "message_delete":
 		delete(p.showing, n.ID)
 	case "message":
-		n.At, n.Sounds = time.Now(), n.Priority > 2 && !p.showing[n.ID]
-		p.all, p.showing[n.ID] = append(p.all, n.Notification), true
+		n.At = time.Now()
+		n.Sounds = n.Priority > 2 && !p.showing[n.ID]
+		p.all = append(p.all, n.Notification)
+		p.showing[n.ID] = true
 	}
 	return nil
 }

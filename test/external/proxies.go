@@ -35,7 +35,8 @@ func Proxies(t testing.TB, c *cluster.Cluster) map[string]int {
 // docs/operate/load-balancer.md.
 func startProxy(t testing.TB, c *cluster.Cluster, program string, front Front) {
 	t.Helper()
-	path, dir := findProgram(program), t.TempDir()
+	path := findProgram(program)
+	dir := t.TempDir()
 	api := func(i int) string { return strings.TrimPrefix(c.APIURL(i), "https://") }
 	lines := func(language, first string) string {
 		page := regexp.MustCompile("(?s)```" + language + "\n(" + first + ".*?)```").FindStringSubmatch(cluster.ReadRepositoryFile(t, "docs/operate/load-balancer.md"))

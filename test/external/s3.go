@@ -15,7 +15,9 @@ import (
 // give rclone a remote of this name. The server needs some seconds before it accepts uploads.
 func S3(t testing.TB, remote string) map[string]string {
 	t.Helper()
-	weed, dir, secret := Find(t, "weed", ""), t.TempDir(), rand.Text()
+	weed := Find(t, "weed", "")
+	dir := t.TempDir()
+	secret := rand.Text()
 	config := filepath.Join(dir, "s3.json")
 	identities := `{"identities":[{"name":"unibus","credentials":[{"accessKey":"unibus","secretKey":%q}],"actions":["Admin","Read","Write","List"]}]}`
 	if err := os.WriteFile(config, fmt.Appendf(nil, identities, secret), 0o600); err != nil {

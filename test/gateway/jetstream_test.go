@@ -96,7 +96,8 @@ func testStreams(t *testing.T, w *world) {
 		t.Errorf("a deleted message: %v", err)
 	}
 
-	foreign, absent := c.call(t, "STREAM.INFO.ROOM_foreign", ""), c.call(t, "STREAM.INFO.ROOM_absent", "")
+	foreign := c.call(t, "STREAM.INFO.ROOM_foreign", "")
+	absent := c.call(t, "STREAM.INFO.ROOM_absent", "")
 	if string(foreign.raw) != string(absent.raw) || foreign.Error == nil || foreign.Error.ErrorCode != jetstream.JSErrCodeStreamNotFound {
 		t.Errorf("a foreign room: %s; an absent one: %s", foreign.raw, absent.raw)
 	}
@@ -118,7 +119,8 @@ func testConsumers(t *testing.T, w *world) {
 	ctx := t.Context()
 	w.addRoom(t, "log")
 	admin := w.connect(t, 1, w.Admin)
-	c, other := w.connect(t, 2, w.addMember("log-reader", "log", bus.Reader)), w.connect(t, 3, w.addMember("log-other", "log", bus.Reader))
+	c := w.connect(t, 2, w.addMember("log-reader", "log", bus.Reader))
+	other := w.connect(t, 3, w.addMember("log-other", "log", bus.Reader))
 	for i := range 4 {
 		admin.publish(t, "log", fmt.Sprint("t", i%2), fmt.Sprint("m", i))
 	}
@@ -197,8 +199,10 @@ func testConsumers(t *testing.T, w *world) {
 func testSharedConsumer(t *testing.T, w *world) {
 	ctx := t.Context()
 	w.addRoom(t, "work")
-	admin, reader := w.connect(t, 1, w.Admin), w.connect(t, 1, w.addMember("work-reader", "work", bus.Reader))
-	ann, bob := w.connect(t, 2, w.addMember("work-ann", "work", bus.Writer)), w.connect(t, 3, w.addMember("work-bob", "work", bus.Writer))
+	admin := w.connect(t, 1, w.Admin)
+	reader := w.connect(t, 1, w.addMember("work-reader", "work", bus.Reader))
+	ann := w.connect(t, 2, w.addMember("work-ann", "work", bus.Writer))
+	bob := w.connect(t, 3, w.addMember("work-bob", "work", bus.Writer))
 	const body = `{"config":{"durable_name":"shared-jobs","filter_subject":"store.work.*.jobs","max_deliver":5}}`
 	ann.wantRefusal(t, 403, "only the owners", "CONSUMER.CREATE.ROOM_work.shared-jobs", body)
 	admin.create(t, "work", queueConfig("work"))

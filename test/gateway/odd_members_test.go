@@ -220,8 +220,10 @@ func TestOddMembersHarmNobody(t *testing.T) {
 	w := startWorld(t, cluster.Options{Long: true})
 	w.AddRoom(sharedRoom, w.Admin, bus.RoomOptions{Durable: true, Retention: bus.Retention{MaxBytes: 256 << 20}})
 	admin := w.SDK(t, w.Admin)
-	reader, writer := w.addMember("reader", sharedRoom, bus.Reader), w.addMember("writer", sharedRoom, bus.Writer)
-	host, former := w.addMember("host", sharedRoom, bus.Writer), w.addMember("former", sharedRoom, bus.Writer)
+	reader := w.addMember("reader", sharedRoom, bus.Reader)
+	writer := w.addMember("writer", sharedRoom, bus.Writer)
+	host := w.addMember("host", sharedRoom, bus.Writer)
+	former := w.addMember("former", sharedRoom, bus.Writer)
 	w.limit(t, sharedRoom, host, &bus.TopicPermissions{Subscribe: []string{"odd.>"}, Publish: []string{"odd.>"}})
 	w.remove(t, sharedRoom, former)
 	hook := must(admin.CreateHook(t.Context(), sharedRoom, bus.NewHook{Name: "odd"}))(t).Secret

@@ -477,7 +477,8 @@ func (f *fleet) testRequests(t *testing.T, w *world) {
 
 	// The other host passes on the reply subject of its request. The response that it sends afterwards must be the first.
 	stock, other, asker := w.connect(t, 1, f.host), w.connect(t, 1, f.other), w.connect(t, 1, w.Admin)
-	requests, responses := must(other.nc.SubscribeSync("ask.live.*."+secretTopic))(t), must(asker.nc.SubscribeSync(asker.nc.NewInbox()))(t)
+	requests := must(other.nc.SubscribeSync("ask.live.*." + secretTopic))(t)
+	responses := must(asker.nc.SubscribeSync(asker.nc.NewInbox()))(t)
 	must(0, errors.Join(other.nc.Flush(), asker.nc.PublishRequest(bus.RequestSubject("live", w.Admin.Key(), secretTopic), responses.Subject, nil)))(t)
 	request := must(requests.NextMsg(patience))(t)
 	for _, c := range []*client{stock, other} {
@@ -692,7 +693,8 @@ func (f *fleet) testNoLoss(t *testing.T, w *world) {
 			must(0, json.Unmarshal(must(w.service.Conn().Request("$JS.API.STREAM.INFO.ROOM_"+room, nil, patience))(t).Data, &info))(t)
 			w.Kill(int(info.Cluster.Leader[1] - '0'))
 		}
-		topic, text := []string{"cmd.web-1.run", secretTopic, "cmd.all.run", secretTopic, secretTopic}[n%5], fmt.Sprint(n)
+		topic := []string{"cmd.web-1.run", secretTopic, "cmd.all.run", secretTopic, secretTopic}[n%5]
+		text := fmt.Sprint(n)
 		if must(admin.Publish(ctx, topic, []byte(text)))(t); topic != secretTopic {
 			want = append(want, text)
 		}

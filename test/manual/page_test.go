@@ -116,7 +116,8 @@ func (p *page) parseConsole(from, to int) {
 		}
 		if comment := commentPattern.FindStringSubmatch(last.text); comment != nil {
 			last.text = strings.TrimSuffix(last.text, comment[0])
-			last.fails, last.inOwnTerminal = strings.Contains(comment[1], "fails"), strings.Contains(comment[1], "keeps running")
+			last.fails = strings.Contains(comment[1], "fails")
+			last.inOwnTerminal = strings.Contains(comment[1], "keeps running")
 		}
 		last.text, last.inBackground = strings.CutSuffix(last.text, " &")
 		last.from, last.to = i+1, i+1

@@ -141,7 +141,8 @@ func (s *session) shell(ctx context.Context, user, script string) *exec.Cmd {
 		s.t.Fatal(err)
 	}
 	cmd := exec.CommandContext(ctx, "bash", "-c", shellPrelude+script)
-	cmd.Dir, cmd.Env = s.dir, append(slices.Clone(s.env), "HOME="+home, "XDG_CONFIG_HOME="+filepath.Join(home, ".config"))
+	cmd.Dir = s.dir
+	cmd.Env = append(slices.Clone(s.env), "HOME="+home, "XDG_CONFIG_HOME="+filepath.Join(home, ".config"))
 	return cmd
 }
 

@@ -22,7 +22,8 @@ func TestSite(t *testing.T) {
 	}
 	site = filepath.Clean(site)
 	b, root := browser.Start(t), "file://"+site+"/"
-	desktop, phone := browser.Viewport{Width: 1400, Height: 900}, browser.Viewport{Width: 380, Height: 800}
+	desktop := browser.Viewport{Width: 1400, Height: 900}
+	phone := browser.Viewport{Width: 380, Height: 800}
 
 	for query, want := range map[string]string{
 		"acknowledge":           "use/alerts.html",

@@ -297,7 +297,9 @@ func (a *randomAdmin) enrolHost(t *testing.T) {
 // changeReversibly makes a change that a file can undo.
 func (a *randomAdmin) changeReversibly(t *testing.T) {
 	user, room, durable := a.pick(a.users...), a.pick(a.rooms...), a.pick(a.durable...)
-	role, account, queue := a.pick("reader", "writer", "writer", "owner"), a.pick("shop", "ci"), a.pick("mail", "Resize", "100")
+	role := a.pick("reader", "writer", "writer", "owner")
+	account := a.pick("shop", "ci")
+	queue := a.pick("mail", "Resize", "100")
 	queueFlags := a.pick("", "--max-deliver unlimited", "--topic b.* --topic a --max-pending 1", "--ack-wait 90s --max-deliver 2")
 	switch a.IntN(16) {
 	case 0:

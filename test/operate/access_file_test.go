@@ -105,7 +105,8 @@ const unprintableText = "Température\u00a0: {{.value}} 障害\u3000発生 👩\
 // useExportedFeatures uses everything that an exported file describes, or must leave out.
 func useExportedFeatures(t *testing.T, y *adminMode, people []*team.Person) {
 	t.Helper()
-	past, future := time.Now().Add(-time.Hour).UTC().Truncate(time.Millisecond), time.Now().Add(1000*time.Hour).UTC().Truncate(time.Second)
+	past := time.Now().Add(-time.Hour).UTC().Truncate(time.Millisecond)
+	future := time.Now().Add(1000 * time.Hour).UTC().Truncate(time.Second)
 	owner, second, third := people[0], people[1], people[2]
 	root := y.API(1, y.Admin)
 	change := func(c *team.Client, method, path string, body any) {

@@ -459,7 +459,8 @@ func TestStateBackupAtLevel7(t *testing.T) {
 	c := cluster.Start(t,
 		cluster.Options{Authcallout: true, Membership: true, Lease: cluster.ShortLease, Bin: cluster.Released(t, "3126b621")})
 	s := &backupSite{world: &world{team.Open(t, c)}, dir: t.TempDir(), offsite: t.TempDir(), program: filepath.Join(cluster.Binaries(t), "unibusctl")}
-	s.key, s.command = filepath.Join(s.dir, "backup.key"), fmt.Sprintf(`cat >'%s'/"$UNIBUS_BACKUP_NAME"`, s.offsite)
+	s.key = filepath.Join(s.dir, "backup.key")
+	s.command = fmt.Sprintf(`cat >'%s'/"$UNIBUS_BACKUP_NAME"`, s.offsite)
 	s.want(t, 0, "", "backup", "key", "--out", s.key)
 	s.want(t, 0, "", "--direct", "bootstrap", "--handle", "admin", "--out", filepath.Join(c.Dir, "admin.nk"))
 	if r := s.runTimer(t, 1, true); !strings.Contains(r.Stderr, "level 7") {

@@ -233,7 +233,8 @@ func (b *backupSuite) checkLostRoom(t *testing.T, room *sdk.Room) {
 func (b *backupSuite) waitRecordedRooms(t *testing.T, rooms float64) {
 	t.Helper()
 	cluster.WaitFor(t, 30*time.Second, "every node to record all rooms", func() error {
-		all, without := b.Metric(cluster.Membership, "unibus_recorder_rooms"), b.Metric(cluster.Membership, "unibus_recorder_unrecorded_rooms")
+		all := b.Metric(cluster.Membership, "unibus_recorder_rooms")
+		without := b.Metric(cluster.Membership, "unibus_recorder_unrecorded_rooms")
 		if all != 3*rooms || without != 0 {
 			return fmt.Errorf("%v rooms, %v of them unrecorded", all, without)
 		}
@@ -474,7 +475,9 @@ func (b *backupSuite) checkMerge(t *testing.T) {
 // checkRoomRestore purges an encrypted room by mistake, and brings it back: its member can read it
 // again. What was deleted singly since the backup stays deleted.
 func (b *backupSuite) checkRoomRestore(t *testing.T) {
-	file, kept, wrong := filepath.Join(b.dir, "vault.backup"), filepath.Join(b.dir, "kept.txt"), filepath.Join(b.dir, "wrong.txt")
+	file := filepath.Join(b.dir, "vault.backup")
+	kept := filepath.Join(b.dir, "kept.txt")
+	wrong := filepath.Join(b.dir, "wrong.txt")
 	if err := errors.Join(os.WriteFile(kept, []byte("kept"), 0o600), os.WriteFile(wrong, []byte("wrong"), 0o600)); err != nil {
 		t.Fatal(err)
 	}

@@ -142,7 +142,9 @@ func (s *stockClient) start() error {
 				continue
 			}
 			s.mu.Lock()
-			s.longestGap, s.lastReceived, s.received = max(s.longestGap, time.Since(s.lastReceived)), time.Now(), true
+			s.longestGap = max(s.longestGap, time.Since(s.lastReceived))
+			s.lastReceived = time.Now()
+			s.received = true
 			s.mu.Unlock()
 		}
 		_ = cmd.Wait()

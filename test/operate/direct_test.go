@@ -538,7 +538,8 @@ func (d *directSuite) checkDurableRooms(t *testing.T) {
 		t.Errorf("what the archived room had stored: %v, want no stream", err)
 	}
 	owner, _, _ := d.View.State().UserByHandle("owner")
-	file, document := filepath.Join(t.TempDir(), "rooms"), `{"kind":"room","room":"%s","creator":"%s","status":"%s","durable":true,"encrypted":false,"description":""}`+"\n"
+	file := filepath.Join(t.TempDir(), "rooms")
+	document := `{"kind":"room","room":"%s","creator":"%s","status":"%s","durable":true,"encrypted":false,"description":""}` + "\n"
 	if err := os.WriteFile(file,
 		[]byte(fmt.Sprintf(document, "moved", owner.Key.Hex(), "active")+fmt.Sprintf(document, "attic", owner.Key.Hex(), "archived")),
 		0o600); err != nil {
@@ -628,8 +629,13 @@ func (d *directSuite) checkBadRecords(t *testing.T) {
 	if r := s.writeContext("user", "context", "ops"); r.Code != 0 {
 		t.Fatal(r.Stderr)
 	}
-	victim, copied, neighbour := d.addUser(t, "victim"), team.NewPerson(t, "copied"), d.addUser(t, "neighbour")
-	future, odd, garbage, erased := d.addUser(t, "future"), d.addUser(t, "odd"), team.NewPerson(t, "garbage"), d.addUser(t, "erased")
+	victim := d.addUser(t, "victim")
+	copied := team.NewPerson(t, "copied")
+	neighbour := d.addUser(t, "neighbour")
+	future := d.addUser(t, "future")
+	odd := d.addUser(t, "odd")
+	garbage := team.NewPerson(t, "garbage")
+	erased := d.addUser(t, "erased")
 	get := func(p *team.Person) string {
 		return s.run("--context", "unibus-ops", "kv", "get", stream.Users, p.Key().Hex(), "--raw").Stdout
 	}

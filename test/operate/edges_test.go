@@ -402,7 +402,8 @@ func (e *edgeSuite) checkEnvErrors(t *testing.T) {
 // A wrong clock stops no command, and one line warns about it. This was once broken
 // for commands that send their first two requests at the same time.
 func (e *edgeSuite) checkWrongClock(t *testing.T) {
-	program, clock := cluster.BuildWithClockSkew(t, cluster.CLI)[cluster.CLI], filepath.Join(t.TempDir(), "clock")
+	program := cluster.BuildWithClockSkew(t, cluster.CLI)[cluster.CLI]
+	clock := filepath.Join(t.TempDir(), "clock")
 	set := func(seconds int) {
 		if err := os.WriteFile(clock, []byte(strconv.Itoa(seconds)), 0o600); err != nil {
 			t.Fatal(err)

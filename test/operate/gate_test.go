@@ -93,7 +93,8 @@ func TestGate(t *testing.T) {
 	if err := os.WriteFile(swapped, []byte(rows), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	nodeConf, address := filepath.Join(w.Etc(3), "nats", "node.conf"), strings.TrimPrefix(w.MonitorURL(3), "http://")
+	nodeConf := filepath.Join(w.Etc(3), "nats", "node.conf")
+	address := strings.TrimPrefix(w.MonitorURL(3), "http://")
 	const elsewhere = "203.0.113.1:8222" // an address that this machine does not have
 	for _, f := range []struct {
 		name        string

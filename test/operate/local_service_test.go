@@ -42,7 +42,8 @@ func (r *localRunner) ctl(home string, code int, words string, args ...string) s
 // join invites a user to the room ops, and returns their home directory.
 func (r *localRunner) join(handle string) string {
 	r.t.Helper()
-	home, invite := r.t.TempDir(), r.ctl(r.home, 0, "", "invite", "create", "--handle", handle, "--room", "ops")
+	home := r.t.TempDir()
+	invite := r.ctl(r.home, 0, "", "invite", "create", "--handle", handle, "--room", "ops")
 	line := regexp.MustCompile(`(?m)^unibusctl (join .*)`).FindStringSubmatch(invite)
 	if line == nil {
 		r.t.Fatalf("no command in: %s", invite)

@@ -334,7 +334,8 @@ func (n *night) playSecondOutage(t *testing.T) {
 	n.mustRun(t, nil, "room", "approve", "alerts", "gus")
 	n.subscribe(t, "gus")
 
-	first, disk := n.model.begin(loud, n.groupWait, "DiskFull", "instance=db1"), promAlert("DiskFull", "critical", "db1")
+	first := n.model.begin(loud, n.groupWait, "DiskFull", "instance=db1")
+	disk := promAlert("DiskFull", "critical", "db1")
 	n.fire(t, disk)
 	page := n.phones["bob"].AwaitRing(t, first.start, "DiskFull")
 	n.phones["bob"].AwaitRing(t, page.At.Add(1), "DiskFull") // everybody sleeps, until the model demands the second step

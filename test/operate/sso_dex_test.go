@@ -50,7 +50,8 @@ func TestSSODex(t *testing.T) {
 	w := newWorld(t, cluster.Options{Long: true, Lease: cluster.ShortLease})
 	w.WriteAdminSeed(w.Admin)
 	port := cluster.FreePort(t)
-	issuer, redirect := fmt.Sprintf("http://127.0.0.1:%d/dex", port), fmt.Sprintf("http://127.0.0.1:%d/", cluster.FreePort(t))
+	issuer := fmt.Sprintf("http://127.0.0.1:%d/dex", port)
+	redirect := fmt.Sprintf("http://127.0.0.1:%d/", cluster.FreePort(t))
 	directory := newOIDCProviderWith(t, dict{"settings": dict{
 		"token_endpoint_auth_method": "client_secret_basic", "client_secret": "secret", "redirect_uris": []string{issuer + "/callback"},
 	}})

@@ -197,7 +197,8 @@ func (u *uiSuite) checkFirstPaint(t *testing.T) {
 	empty.WaitForText(10*time.Second, "Nothing.")
 	var nothing, ours []time.Duration
 	for range 15 {
-		nothing, ours = append(nothing, empty.MeasureFirstPaint()), append(ours, u.alicePage.MeasureFirstPaint())
+		nothing = append(nothing, empty.MeasureFirstPaint())
+		ours = append(ours, u.alicePage.MeasureFirstPaint())
 	}
 	slices.Sort(nothing)
 	slices.Sort(ours)

@@ -363,7 +363,8 @@ func (w *world) overflowRoom(t *testing.T) func(*testing.T) {
 		waitForQueue(t, queue, "7 lost jobs", func(q sdk.QueueInfo) bool { return q.LostJobs == 7 && q.Waiting == 5 })
 		w.run(w.reader, 0, "has removed 7 unfinished jobs of queue jobs", "queue", "list", "small")
 		cluster.WaitFor(t, time.Minute, "the metrics", func() error {
-			lost, oldest := w.Metric(cluster.Membership, "unibus_queue_lost_jobs_total"), w.Metric(cluster.Membership, "unibus_queue_oldest_job_seconds")
+			lost := w.Metric(cluster.Membership, "unibus_queue_lost_jobs_total")
+			oldest := w.Metric(cluster.Membership, "unibus_queue_oldest_job_seconds")
 			if lost != 7 || oldest == 0 {
 				return fmt.Errorf("%v jobs are lost, and the oldest waits for %v s", lost, oldest)
 			}

@@ -150,8 +150,11 @@ func TestEveryLostJobIsCounted(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Long: true})
-	bulk, overlap := w.addRoom("bulk", bus.Retention{MaxBytes: 64 << 20}), w.addRoom("overlap", bus.Retention{MaxMessages: 100})
-	delayed, silent, both := w.addQueue(bulk, "delayed", "work"), w.addQueue(bulk, "silent", "work"), w.addQueue(overlap, "both", "mail.*", "*.eu")
+	bulk := w.addRoom("bulk", bus.Retention{MaxBytes: 64 << 20})
+	overlap := w.addRoom("overlap", bus.Retention{MaxMessages: 100})
+	delayed := w.addQueue(bulk, "delayed", "work")
+	silent := w.addQueue(bulk, "silent", "work")
+	both := w.addQueue(overlap, "both", "mail.*", "*.eu")
 	finished := w.addQueue(bulk, "finished", "work")
 	publish(t, bulk, "work", numbered("job", 5)...)
 	for _, name := range numbered("job", 5) {

@@ -131,7 +131,10 @@ func (w *world) startCLI(environment map[string]string, dir string, args ...stri
 	w.T.Helper()
 	limited := w.CLICommand(environment, args...)
 	worker := &cliWorker{Cmd: exec.CommandContext(w.T.Context(), limited.Path, limited.Args[1:]...), ended: make(chan struct{})}
-	worker.Env, worker.Dir, worker.Stdout, worker.Stderr = limited.Env, dir, &worker.output, &worker.output
+	worker.Env = limited.Env
+	worker.Dir = dir
+	worker.Stdout = &worker.output
+	worker.Stderr = &worker.output
 	check(w.T, worker.Start())
 	go func() { _ = worker.Wait(); close(worker.ended) }()
 	w.T.Cleanup(func() {

@@ -122,7 +122,8 @@ func (c *cursorWorld) webUI(t *testing.T, seed string, room bus.RoomID) *readerO
 	var in struct{ Session string }
 	(&team.Response{Body: raw}).Decode(t, &in)
 	session = in.Session
-	page, events := &readerOutput{name: "the web UI", stop: ui.stop}, request(http.MethodGet, "/events?at=rooms/"+string(room), "")
+	page := &readerOutput{name: "the web UI", stop: ui.stop}
+	events := request(http.MethodGet, "/events?at=rooms/"+string(room), "")
 	go func() {
 		_, _ = io.Copy(&page.Buffer, events)
 		_ = events.Close()
@@ -306,7 +307,9 @@ func (c *cursorWorld) testReadersSurviveKeyChanges(t *testing.T) {
 func (c *cursorWorld) testRestoreIsReportedToReaders(t *testing.T) {
 	const id, restored = "restored", "an older state of room restored was restored"
 	room, dir := c.durableRoom(t, id), t.TempDir()
-	byNumber, byTime, behind := c.createReadToken(t, id, "number"), c.createReadToken(t, id, "time"), c.createReadToken(t, id, "behind")
+	byNumber := c.createReadToken(t, id, "number")
+	byTime := c.createReadToken(t, id, "time")
+	behind := c.createReadToken(t, id, "behind")
 	seed, closedSeed := c.member(t, id, "reader"), c.member(t, id, "closed")
 	publish(t, room, "kept", 3)
 	key, backup := filepath.Join(dir, "key"), filepath.Join(dir, "backup")

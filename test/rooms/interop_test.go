@@ -279,7 +279,8 @@ func signedEnvelope(t *testing.T, s sig.Signer, context, unsigned []byte) []byte
 func checkInteropRejectsForgeries(t *testing.T, n *external.Script, v vectors) {
 	alice, aliceSeed := v.identity(t, "alice")
 	bob, bobSeed := v.identity(t, "bob")
-	alicePublic, bobPublic := v.Users["alice"].EncryptionKey.Public, v.Users["bob"].EncryptionKey.Public
+	alicePublic := v.Users["alice"].EncryptionKey.Public
+	bobPublic := v.Users["bob"].EncryptionKey.Public
 	e1, e2 := v.epoch(t, 1), v.epoch(t, 2)
 	changed := func(b []byte, at int) []byte {
 		b = bytes.Clone(b)

@@ -146,7 +146,9 @@ func (w *world) headersAreKept(t *testing.T) {
 			}
 		}
 	}
-	room, ctx, live := w.OpenRoom(t, w.Admin, "traced"), timeoutContext(t), make(chan sdk.Message, 1000)
+	room := w.OpenRoom(t, w.Admin, "traced")
+	ctx := timeoutContext(t)
+	live := make(chan sdk.Message, 1000)
 	sub, err := room.Subscribe(ctx, sdk.SubscribeOptions{}, func(m sdk.Message) { live <- m })
 	noError(t, err)
 	defer sub.Unsubscribe()
@@ -350,7 +352,9 @@ func (w *world) greedySenderLeavesAShare(t *testing.T) {
 	w.mustRun(t, "room", "create", "shared", "--state", "--max-bytes", "1MiB")
 	host := w.AddUser("greedy")
 	w.Join("shared", host, bus.Writer)
-	greedy, modest, ctx := w.OpenRoom(t, host, "shared"), w.OpenRoom(t, w.Admin, "shared"), timeoutContext(t)
+	greedy := w.OpenRoom(t, host, "shared")
+	modest := w.OpenRoom(t, w.Admin, "shared")
+	ctx := timeoutContext(t)
 	publishValues(t, modest, 1, 1, "disk")
 	const topics = 40
 	for i := range topics {
@@ -460,7 +464,9 @@ func (w *world) connectAsRecorder(t *testing.T) *nats.Conn {
 
 // A backup has a topic twice if a replica that lags still had the replaced message.
 func (w *world) laterValueIsRestored(t *testing.T) {
-	nc, ctx, room := w.connectAsRecorder(t), timeoutContext(t), bus.Room{ID: "twice", Retention: bus.Retention{State: true}}
+	nc := w.connectAsRecorder(t)
+	ctx := timeoutContext(t)
+	room := bus.Room{ID: "twice", Retention: bus.Retention{State: true}}
 	extent := stream.Extent{Messages: 3, FirstSeq: 2, LastSeq: 6}
 	restore, err := history.BeginRestore(ctx, nc, room.ID, room.Retention, extent, stream.Level8)
 	noError(t, err)

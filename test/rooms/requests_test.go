@@ -67,7 +67,8 @@ func (w *world) newRequestRoom(t *testing.T, id bus.RoomID, o bus.RoomOptions) *
 	t.Helper()
 	w.AddRoom(id, w.Admin, o)
 	r := &requestRoom{world: w, id: id}
-	r.requester, r.responder = w.addMember(id, "requester", bus.Writer), w.addMember(id, "responder", bus.Writer)
+	r.requester = w.addMember(id, "requester", bus.Writer)
+	r.responder = w.addMember(id, "responder", bus.Writer)
 	r.requesterNC, r.responderNC = w.stockClient(t, 1, r.requester), w.stockClient(t, 1, r.responder)
 	if !o.Encrypted {
 		cluster.WaitFor(t, time.Minute, "the gateway", func() error {
@@ -321,7 +322,8 @@ func (r *requestRoom) addOutsiders(t *testing.T) (all []outsider) {
 // No subject takes a request of a reader or a non-member to the responders.
 func (w *world) outsidersCannotRequest(t *testing.T) {
 	r := w.newRequestRoom(t, "closed", bus.RoomOptions{Durable: true})
-	requests, outsiders := subscribeFlushed(t, r.responderNC, bus.RequestSubscribe(r.id)), r.addOutsiders(t)
+	requests := subscribeFlushed(t, r.responderNC, bus.RequestSubscribe(r.id))
+	outsiders := r.addOutsiders(t)
 	for _, o := range outsiders {
 		for _, prefix := range []string{"ask", "asked", "asking." + w.Node(1)} {
 			for _, as := range []*team.Person{o.Person, r.requester} {
@@ -398,7 +400,9 @@ func (w *world) outsidersCannotRespond(t *testing.T) {
 // A request whose reply subject is not in the requester's inbox reaches nobody, so nothing is written there.
 func (w *world) foreignReplySubjectsAreIgnored(t *testing.T) {
 	r := w.newRequestRoom(t, "steered", bus.RoomOptions{Durable: true})
-	requests, own, other := subscribeFlushed(t, r.responderNC, r.pattern(">")), r.requester.Key(), r.responder.Key()
+	requests := subscribeFlushed(t, r.responderNC, r.pattern(">"))
+	own := r.requester.Key()
+	other := r.responder.Key()
 	for _, reply := range []string{
 		"", "_INBOX.x", r.responderNC.NewInbox(), bus.InboxPrefix(own) + "x.y", bus.InboxPrefix(own) + ".*",
 		bus.RoomSubject(r.id, other, "run"), bus.StoreSubject(r.id, other, "run"), bus.NoticeSubject(other, bus.NoticeRevoked),

@@ -100,7 +100,9 @@ func (r *roomsWorld) storedMessages(t *testing.T, room string) []bus.StoredMessa
 // The recorder must store only the headers that it knows. Otherwise a member could give
 // commands to the server by a header, or use up the message ids of somebody else.
 func (r *roomsWorld) testForeignHeadersAreDropped(t *testing.T) {
-	alice, mallory, bob := r.ConnectNATS(t, 1, r.Alice), r.ConnectNATS(t, 2, r.mallory), r.ConnectNATS(t, 3, r.Bob)
+	alice := r.ConnectNATS(t, 1, r.Alice)
+	mallory := r.ConnectNATS(t, 2, r.mallory)
+	bob := r.ConnectNATS(t, 3, r.Bob)
 	feed, err := bob.SubscribeSync(bus.FeedSubscribe("log"))
 	if err == nil {
 		err = bob.Flush()

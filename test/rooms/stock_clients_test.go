@@ -250,7 +250,8 @@ func (w *world) replyStaysInItsRoom(t *testing.T) {
 	const public, private = "helpdesk", "commands"
 	w.AddRoom(public, w.Admin, bus.RoomOptions{})
 	w.AddRoom(private, w.Admin, bus.RoomOptions{})
-	requester, responder := w.addMember(public, "requester", bus.Writer), w.addMember(public, "responder", bus.Writer)
+	requester := w.addMember(public, "requester", bus.Writer)
+	responder := w.addMember(public, "responder", bus.Writer)
 	w.Join(private, responder, bus.Writer)
 	conn := w.Connect(t, responder, nil)
 	room, err := conn.Room(timeoutContext(t), public)

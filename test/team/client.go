@@ -189,7 +189,8 @@ func (c *Client) Do(t testing.TB, method, path string, body any) *Response {
 	t.Helper()
 	q := Request{Method: method, Path: path}
 	if file, ok := body.(File); ok {
-		q.Body, q.Stream = file, true
+		q.Body = file
+		q.Stream = true
 	} else if body != nil {
 		raw, err := json.Marshal(body)
 		if err != nil {

@@ -48,7 +48,8 @@ func (w *World) BulkLoad(fill func(put Put)) {
 // every service has all records before them, because the stream is ordered.
 func (w *World) AddUsers(n int, prefix string, room bus.RoomID) []*Person {
 	w.T.Helper()
-	people, now := make([]*Person, n), time.Now().UTC().Truncate(time.Millisecond)
+	people := make([]*Person, n)
+	now := time.Now().UTC().Truncate(time.Millisecond)
 	w.BulkLoad(func(put Put) {
 		for i := range people[:n-1] {
 			p := NewPerson(w.T, fmt.Sprintf("%s-%d", prefix, i))

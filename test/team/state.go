@@ -164,7 +164,8 @@ func SetStreamMaxBytes(t testing.TB, ops *nats.Conn, name string, bytes int64) (
 		t.Fatal(err)
 	}
 	config := s.CachedInfo().Config
-	previous, config.MaxBytes = config.MaxBytes, bytes
+	previous = config.MaxBytes
+	config.MaxBytes = bytes
 	if _, err := js.UpdateStream(t.Context(), config); err != nil {
 		t.Fatal(err)
 	}
@@ -243,7 +244,8 @@ func agreedLeader(ctx context.Context, c *cluster.Cluster, path string, leader f
 // that user and admit the admin.
 func (w *World) WantClusterWorks(t testing.TB, when string) {
 	t.Helper()
-	root, revoked := w.API(1, w.Admin), NewPerson(t, "gone")
+	root := w.API(1, w.Admin)
+	revoked := NewPerson(t, "gone")
 	user := "/v1/users/" + revoked.Key().Hex()
 	root.Want(t, http.StatusCreated, "POST", "/v1/users",
 		map[string]any{"sign_pub": revoked.Key().Hex(), "handle": "gone-" + revoked.Key().Hex()[:12], "role": "member"})

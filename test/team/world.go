@@ -41,7 +41,8 @@ type World struct {
 // Start starts a cluster with all services, and registers its first admin.
 func Start(t testing.TB, o cluster.Options) *World {
 	t.Helper()
-	o.Authcallout, o.Membership = true, true
+	o.Authcallout = true
+	o.Membership = true
 	w := Open(t, cluster.Start(t, o))
 	w.Admin = NewPerson(t, "admin")
 	w.MustSetUp("bootstrap", func(ctx context.Context) error {
@@ -83,7 +84,8 @@ func Open(t testing.TB, c *cluster.Cluster) *World {
 // In returns the same World for a subtest. A failure then ends only that subtest.
 func (w *World) In(t testing.TB) *World {
 	in := *w
-	in.Cluster, in.T = w.Cluster.In(t), t
+	in.Cluster = w.Cluster.In(t)
+	in.T = t
 	return &in
 }
 

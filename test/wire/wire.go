@@ -89,7 +89,8 @@ func NewConn(raw net.Conn, trust *tls.Config, timeout time.Duration) (_ *Conn, e
 	if err == nil {
 		upgraded := tls.Client(raw, trust)
 		err = upgraded.Handshake()
-		c.conn, c.r = upgraded, bufio.NewReader(upgraded)
+		c.conn = upgraded
+		c.r = bufio.NewReader(upgraded)
 	}
 	if err != nil {
 		_ = raw.Close()
@@ -235,7 +236,8 @@ func (c *Conn) readMessage(word string, f []string) error {
 		if err != nil || n > total {
 			return fmt.Errorf("bad HMSG sizes %v", f)
 		}
-		m.Header, m.Payload = m.Payload[:n], m.Payload[n:]
+		m.Header = m.Payload[:n]
+		m.Payload = m.Payload[n:]
 	}
 	c.Messages = append(c.Messages, m)
 	return nil

@@ -35,17 +35,27 @@ func (s Samples) All() []any {
 func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	t.Helper()
 	now = now.UTC().Truncate(time.Second)
-	past, future := now.Add(-time.Hour), now.Add(100*time.Hour)
+	past := now.Add(-time.Hour)
+	future := now.Add(100 * time.Hour)
 	id := func(name string) bus.RoomID { return bus.RoomID(prefix + name) }
 	user := func(name string) bus.User {
 		u := User(Key(t), bus.Handle(prefix+name))
-		u.CreatedAt, u.CreatedBy = past, "direct"
+		u.CreatedAt = past
+		u.CreatedBy = "direct"
 		return u
 	}
 
-	owner, paused, guest, invited, staff := user("owner"), user("paused"), user("guest"), user("invited"), user("staff")
-	owner.Role, owner.AdminSince = bus.Admin, &past
-	paused.Status, paused.InterruptedAt, paused.ExpiresAt, paused.Budget = bus.Suspended, &past, &future, 3
+	owner := user("owner")
+	paused := user("paused")
+	guest := user("guest")
+	invited := user("invited")
+	staff := user("staff")
+	owner.Role = bus.Admin
+	owner.AdminSince = &past
+	paused.Status = bus.Suspended
+	paused.InterruptedAt = &past
+	paused.ExpiresAt = &future
+	paused.Budget = 3
 	paused.Machine = true
 	paused.Enrollment = &bus.Enrollment{Invite: "9f86d081884c7d65", Handle: paused.Handle, ExpiredAt: &past, Until: &future}
 	paused.Consent = &bus.Consent{Users: []bus.UserKey{owner.Key}, Rooms: []bus.RoomID{id("ops")}}
@@ -57,20 +67,31 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 		SignedInAt: past, SeenAt: past, LacksAt: &now, Until: &future,
 	}
 
-	oldKey, newKey, nextKey := user("rotated"), user("rotated"), user("rotated")
-	oldKey.Status, oldKey.RevokedAt, oldKey.RotatedTo, newKey.Rotates = bus.Revoked, &past, &newKey.Key, &oldKey.Key
-	nextKey.Status, nextKey.Rotates, nextKey.Becomes = bus.Suspended, &newKey.Key, bus.Active
+	oldKey := user("rotated")
+	newKey := user("rotated")
+	nextKey := user("rotated")
+	oldKey.Status = bus.Revoked
+	oldKey.RevokedAt = &past
+	oldKey.RotatedTo = &newKey.Key
+	newKey.Rotates = &oldKey.Key
+	nextKey.Status = bus.Suspended
+	nextKey.Rotates = &newKey.Key
+	nextKey.Becomes = bus.Active
 
 	hook := func(h bus.Hook) bus.User {
-		u, secret := user(""), bus.NewHookSecret()
-		h.Room, h.Secrets = id("ops"), []bus.HookSecret{{
+		u := user("")
+		secret := bus.NewHookSecret()
+		h.Room = id("ops")
+		h.Secrets = []bus.HookSecret{{
 			SHA256: bus.HashHookSecret(secret), MadeAt: now,
 			SeenBy: owner.Key.NKey(),
 		}}
 		if h.Signed {
 			h.Secrets[0].Signing = bus.HookSigningKey(secret)
 		}
-		u.Handle, u.Hook, u.ExpiresAt = bus.HookHandle(u.Key), &h, &future
+		u.Handle = bus.HookHandle(u.Key)
+		u.Hook = &h
+		u.ExpiresAt = &future
 		return u
 	}
 	sender := hook(bus.Hook{Name: "git", Topic: "git.push", Template: "{{.ref}}", Signed: true, ExpectSeconds: 26 * 3600})
@@ -79,22 +100,39 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	room := func(name string) bus.Room {
 		return bus.Room{V: bus.RoomVersion, ID: id(name), Status: bus.RoomActive, Creator: owner.Key, CreatedAt: past}
 	}
-	ops, oncall, vault, purged := room("ops"), room("oncall"), room("vault"), room("purged")
-	ops.Durable, ops.Description, ops.GrantTo, ops.Payer, ops.DurableSince = true, "the machines", oncall.ID, owner.Key, &past
+	ops := room("ops")
+	oncall := room("oncall")
+	vault := room("vault")
+	purged := room("purged")
+	ops.Durable = true
+	ops.Description = "the machines"
+	ops.GrantTo = oncall.ID
+	ops.Payer = owner.Key
+	ops.DurableSince = &past
 	ops.Retention = bus.Retention{
 		MinAgeSeconds: 180, MaxAgeSeconds: 7 * 86400, MaxBytes: 3<<20 + 1, MaxMessages: 500,
 		ArchivedSeconds: 86400,
 	}
-	ops.ReservedQueue, ops.RestrictQueues = true, true
-	ops.GrantToBy, ops.GrantToAt = owner.Key.NKey(), &now
+	ops.ReservedQueue = true
+	ops.RestrictQueues = true
+	ops.GrantToBy = owner.Key.NKey()
+	ops.GrantToAt = &now
 	vault.Encrypted = true
 	fleet := room("fleet")
-	fleet.Durable, fleet.Retention = true, bus.Retention{MinAgeSeconds: bus.DefaultMinAge, MaxBytes: 1 << 20, State: true}
+	fleet.Durable = true
+	fleet.Retention = bus.Retention{MinAgeSeconds: bus.DefaultMinAge, MaxBytes: 1 << 20, State: true}
 	builds := room("builds")
 	builds.Durable = true
 	builds.Retention = bus.Retention{MinAgeSeconds: bus.DefaultMinAge, MaxBytes: 1 << 20, Jobs: true}
-	purged.Status, purged.ArchivedAt, purged.Durable, purged.Begun = bus.RoomArchived, &past, true, true
-	purged.Purged, purged.Returns, purged.Holds, purged.Hidden, purged.Unerased = true, true, 1<<20, "7", &bus.UnerasedMessages{"n9": "7"}
+	purged.Status = bus.RoomArchived
+	purged.ArchivedAt = &past
+	purged.Durable = true
+	purged.Begun = true
+	purged.Purged = true
+	purged.Returns = true
+	purged.Holds = 1 << 20
+	purged.Hidden = "7"
+	purged.Unerased = &bus.UnerasedMessages{"n9": "7"}
 
 	member := func(r bus.Room, u bus.User, role bus.RoomRole) bus.Membership {
 		return bus.Membership{
@@ -102,12 +140,22 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 			AddedAt: past, AddedBy: "direct",
 		}
 	}
-	temporary, through, open := member(ops, paused, bus.Writer), member(ops, guest, bus.Writer), member(ops, invited,
+	temporary := member(ops, paused, bus.Writer)
+	through := member(ops, guest, bus.Writer)
+	open := member(ops, invited,
 		bus.Reader)
-	temporary.ExpiresAt, temporary.Afterwards, temporary.OwnerSince = &future, bus.Reader, &past
-	temporary.Answers, temporary.Assigned = &past, true
-	through.ExpiresAt, through.Answers, through.Through = &future, &now, oncall.ID
-	open.Status, open.AddedAt, open.AddedBy, open.Adds = bus.Invited, now, owner.Key.NKey(), []bus.MemberAdd{{By: owner.Key, At: now}}
+	temporary.ExpiresAt = &future
+	temporary.Afterwards = bus.Reader
+	temporary.OwnerSince = &past
+	temporary.Answers = &past
+	temporary.Assigned = true
+	through.ExpiresAt = &future
+	through.Answers = &now
+	through.Through = oncall.ID
+	open.Status = bus.Invited
+	open.AddedAt = now
+	open.AddedBy = owner.Key.NKey()
+	open.Adds = []bus.MemberAdd{{By: owner.Key, At: now}}
 	visitor := user("visitor")
 	visit := member(ops, visitor, bus.Reader)
 	visit.ExpiresAt = &future
@@ -116,17 +164,25 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	limited.Topics = &bus.TopicPermissions{Subscribe: []string{"cmd.{handle}.>", "cmd.all.>"}, Publish: []string{"status.{handle}.>"}}
 	limited.TopicsChangedAt = &past
 	program := user("program")
-	program.Machine, program.DefaultAccount = true, "shop"
+	program.Machine = true
+	program.DefaultAccount = "shop"
 	rights := bus.AccountRights{Mode: bus.AccountPatterns, Publish: bus.SubjectPatterns{Allow: []string{"orders.>"}, Deny: []string{"orders.old"}}}
 	program.Grants = &[]bus.AccountGrant{{
 		AccountAccess: bus.AccountAccess{Account: "shop", AccountRights: rights}, ExpiresAt: &future, GrantedAt: past, GrantedBy: "direct",
 	}}
 	_, token := bus.GenerateLoginToken()
-	token.Account, token.CreatedAt, token.CreatedBy, token.Ended = "shop", past, "direct", bus.TokenRevoked
+	token.Account = "shop"
+	token.CreatedAt = past
+	token.CreatedBy = "direct"
+	token.Ended = bus.TokenRevoked
 	program.Tokens = &[]bus.LoginToken{token}
-	byGroup, removed := member(ops, staff, bus.Reader), member(vault, guest, bus.Reader)
+	byGroup := member(ops, staff, bus.Reader)
+	removed := member(vault, guest, bus.Reader)
 	byGroup.AddedBy = bus.SSOActor
-	removed.Status, removed.RemovedAt, removed.RemovedBy, removed.Admission = bus.Removed, &past, "direct", []byte("admission")
+	removed.Status = bus.Removed
+	removed.RemovedAt = &past
+	removed.RemovedBy = "direct"
+	removed.Admission = []byte("admission")
 
 	return Samples{
 		Users: []bus.User{owner, paused, guest, invited, staff, visitor, oldKey, newKey, nextKey, sender, reader, agent, program},

@@ -247,8 +247,10 @@ func (a *applier) recordNotes(p Plan) {
 	a.incomplete = p.Incomplete
 	a.result.LeftAlone = append([]string{}, p.LeftAlone...)
 	a.result.Unnamed = append([]string{}, p.Unnamed...)
-	a.awaitsInvitee, a.manualFixes = p.AwaitsInvitee, p.ManualFixes
-	a.result.Notes, a.result.LosingAccess = append([]string{}, p.Notes...), append([]string{}, p.LosingAccess...)
+	a.awaitsInvitee = p.AwaitsInvitee
+	a.manualFixes = p.ManualFixes
+	a.result.Notes = append([]string{}, p.Notes...)
+	a.result.LosingAccess = append([]string{}, p.LosingAccess...)
 	for _, n := range p.Notes {
 		if !a.JSON {
 			a.Infof("%s", a.forOutput(n))
@@ -563,7 +565,9 @@ func withoutPendingKeys(users []bus.UserInfo) []bus.UserInfo {
 // readLimits adds to s the per-user room counts, the level and the free storage, which the planner checks against the cluster's limits.
 // It queries only what the file could exceed.
 func (s *State) readLimits(ctx context.Context, b Cluster, f File) error {
-	in, others, durable := map[bus.Handle]int{}, 0, false
+	in := map[bus.Handle]int{}
+	others := 0
+	durable := false
 	read := map[bus.RoomID]bool{} // false: a room whose members are not in s
 	stores := map[bus.RoomID]bool{}
 	for _, r := range s.Rooms {

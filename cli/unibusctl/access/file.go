@@ -228,7 +228,8 @@ func parseTest(user, sentence string) (Test, error) {
 	if (len(w) != 3 && len(w) != 4) || (w[0] != "can" && w[0] != "cannot") || (w[1] != "publish" && w[1] != "subscribe") {
 		return t, fmt.Errorf("%.80q is no test: USER: can|cannot publish|subscribe ROOM [TOPIC]", t.text)
 	}
-	t.Allowed, t.Publish = w[0] == "can", w[1] == "publish"
+	t.Allowed = w[0] == "can"
+	t.Publish = w[1] == "publish"
 	var err1, err2, err3 error
 	t.User, err1 = bus.ParseHandle(user)
 	t.Room, err2 = bus.ParseRoomID(w[2])
@@ -326,7 +327,8 @@ func checkValues(n *yaml.Node, path []string) error {
 		return nil
 	}
 	for i := 0; i+1 < len(n.Content); i += 2 {
-		name, value := n.Content[i], n.Content[i+1]
+		name := n.Content[i]
+		value := n.Content[i+1]
 		if name.Kind == yaml.AliasNode {
 			name = name.Alias
 		}

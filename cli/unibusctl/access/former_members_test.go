@@ -38,7 +38,9 @@ func TestPlanOfReturningMembers(t *testing.T) {
 		}
 		return m
 	}
-	firstBob, secondBob, bob := newUser("bob", bus.Revoked, 2*time.Hour), newUser("bob", bus.Revoked, time.Hour), newUser("bob", bus.Active, 0)
+	firstBob := newUser("bob", bus.Revoked, 2*time.Hour)
+	secondBob := newUser("bob", bus.Revoked, time.Hour)
+	bob := newUser("bob", bus.Active, 0)
 	oldHost, host := newUser("web-1", bus.Revoked, time.Hour), newUser("web-1", bus.Active, 0)
 	host.Invite = "0123"
 	ann := newUser("ann", bus.Active, 0)

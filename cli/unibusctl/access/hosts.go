@@ -31,10 +31,13 @@ func (h hostInvites) gives(u bus.UserInfo, room bus.RoomID, m bus.MemberInfo) bo
 
 // hostsToOmit returns the hosts that export leaves out: those that have nothing beyond their invite.
 func (s State) hostsToOmit() map[bus.UserKey]bool {
-	invites, hosts, omit := s.hostInvites(), map[bus.UserKey]bus.UserInfo{}, map[bus.UserKey]bool{}
+	invites := s.hostInvites()
+	hosts := map[bus.UserKey]bus.UserInfo{}
+	omit := map[bus.UserKey]bool{}
 	for _, u := range s.Users {
 		if u.Kind().IsHost() && u.Budget <= 1 {
-			hosts[u.SignPub], omit[u.SignPub] = u, true
+			hosts[u.SignPub] = u
+			omit[u.SignPub] = true
 		}
 	}
 	for _, r := range s.Rooms {

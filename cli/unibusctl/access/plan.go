@@ -204,7 +204,8 @@ func MakePlan(f File, s State, o Options) (Plan, error) {
 		out.Incomplete = failure
 	}
 	for _, s := range p.steps {
-		s.Stage, s.Concurrency = int(s.phase), admin.MaxConcurrentUserChanges
+		s.Stage = int(s.phase)
+		s.Concurrency = admin.MaxConcurrentUserChanges
 		if s.phase == phaseRooms || s.phase == phaseMembers {
 			s.Concurrency = admin.MaxConcurrentChanges
 		}
@@ -237,7 +238,8 @@ func runPlanner(f File, s State, o Options) *planner {
 	people := 0
 	for h, u := range p.users {
 		p.noAccess[h] = !s.hasAccess(u)
-		p.isAdmin[h], p.hasExpiry[h] = u.Role == bus.Admin, u.ExpiresAt != nil
+		p.isAdmin[h] = u.Role == bus.Admin
+		p.hasExpiry[h] = u.ExpiresAt != nil
 		if _, named := f.Users[h]; !p.noAccess[h] && !isServiceHandle(h) && (named || !u.Kind().IsHost()) {
 			people++
 		}
@@ -341,7 +343,8 @@ func (p *planner) addStep(r phase, about any, what, proof string, do func(ctx co
 		return StepResult{Change: c}, err
 	}}
 	if r == phaseRevoke || r == phaseRevokeSelf {
-		step.Revokes, step.ConfirmCommand = true, proof
+		step.Revokes = true
+		step.ConfirmCommand = proof
 	}
 	if r == phaseRevokeSelf {
 		step.ConflictKey = "" // one after the other

@@ -105,7 +105,8 @@ func (p *planner) planGrant(key grantKey, want Grant, have bus.GrantInfo) {
 	if !hasOwn {
 		p.checkAccountUsable(key.account)
 	}
-	phase, what := phaseMembers, fmt.Sprintf("grant account %s to %s: %s", key.account, h, rights)
+	phase := phaseMembers
+	what := fmt.Sprintf("grant account %s to %s: %s", key.account, h, rights)
 	if end != nil {
 		what += ", until " + end.Format(time.RFC3339)
 	}

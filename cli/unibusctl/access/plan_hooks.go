@@ -52,7 +52,8 @@ func (p *planner) planHooks(id bus.RoomID, want Room) {
 			p.addProblem("hook %s of room %s: %v", name, id, err)
 			continue
 		}
-		create, secret := admin.Admin.CreateHook, fmt.Sprintf("hook %s of room %s", name, id)
+		create := admin.Admin.CreateHook
+		secret := fmt.Sprintf("hook %s of room %s", name, id)
 		i := slices.IndexFunc(p.Hooks, func(h bus.HookInfo) bool { return h.Room == id && h.Name == name })
 		if i >= 0 && slices.Contains(p.opts.LostSecrets, secret) { // as if it were not there
 			i, create = -1, func(a admin.Admin, ctx context.Context, id bus.RoomID, h bus.NewHook) (bus.HookCreated, error) {

@@ -26,7 +26,8 @@ func accessAfterJoin(u User) (time.Duration, error) {
 // planOpenInvite plans to withdraw an open invite if it contradicts the file. Otherwise the planner treats the invitee as a
 // user with the roles that the invite grants.
 func (p *planner) planOpenInvite(i bus.InviteInfo) {
-	h, stays := i.Handle, !p.inviteContradictsFile(i)
+	h := i.Handle
+	stays := !p.inviteContradictsFile(i)
 	p.invited[h] = p.invited[h] || stays
 	if !stays {
 		p.planWithdrawal(i.ID, inviteLabel(h))
@@ -34,7 +35,8 @@ func (p *planner) planOpenInvite(i bus.InviteInfo) {
 	}
 	for _, r := range i.Rooms {
 		if p.roles[r.Room] != nil && p.users[h].Handle == "" {
-			p.roles[r.Room][h], p.topics[membershipKey(r.Room, h)] = r.Role, r.Topics
+			p.roles[r.Room][h] = r.Role
+			p.topics[membershipKey(r.Room, h)] = r.Topics
 		}
 	}
 }

@@ -158,7 +158,8 @@ func (p *planner) planNewRoom(id bus.RoomID, owner bus.Handle, want Room) bus.Ro
 	}}
 	have.RestrictQueues = r.RestrictQueues
 	have.Members = []bus.MemberInfo{{Handle: owner, Role: bus.Owner, Status: bus.Present}}
-	p.rooms[id], p.roles[id] = have, map[bus.Handle]bus.RoomRole{owner: bus.Owner}
+	p.rooms[id] = have
+	p.roles[id] = map[bus.Handle]bus.RoomRole{owner: bus.Owner}
 	if want.Encrypted {
 		p.addNote("%s makes the first key of room %s: %s", owner, id, bus.Command("unibusctl room rekey %s", id))
 	}
@@ -173,7 +174,8 @@ func (p *planner) nextStreamKey() string {
 
 // planMakeDurable plans to make a plain room durable.
 func (p *planner) planMakeDurable(have bus.RoomDetail, want Room) bus.RoomDetail {
-	id, keep := have.Room, p.desiredRetention(have.RoomInfo, want)
+	id := have.Room
+	keep := p.desiredRetention(have.RoomInfo, want)
 	patch := bus.RoomPatch{Durable: true}
 	if want.Retention != nil {
 		patch.Retention = &keep
@@ -220,7 +222,8 @@ func (p *planner) planMember(r bus.RoomDetail, h bus.Handle, want membership) {
 		} else if !p.checkHandleOwner(h) {
 			return
 		}
-		what, topics := membership{role: role, until: until}, ""
+		what := membership{role: role, until: until}
+		topics := ""
 		if topicsDiffer {
 			topics = " (" + formatTopics(want.topics) + ")"
 		}
@@ -246,7 +249,8 @@ func (p *planner) planMember(r bus.RoomDetail, h bus.Handle, want membership) {
 	lasting := want.permanentRole()
 	if lasting != "" && (lasting != have.permanentRole() || topicsDiffer) {
 		admit(lasting, nil)
-		have, topicsDiffer = membership{role: lasting}, false
+		have = membership{role: lasting}
+		topicsDiffer = false
 		p.roles[r.Room][h] = lasting
 	}
 	switch {

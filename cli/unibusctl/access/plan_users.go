@@ -227,7 +227,9 @@ func (p *planner) planNewUser(h bus.Handle, key bus.UserKey, want User, end *tim
 			func(ctx context.Context, a admin.Admin) (bus.Change, error) { return a.AddUser(ctx, key, h, want.Role) })
 		p.markWidening(true)
 		p.users[h] = bus.UserInfo{SignPub: key, Handle: h, Role: want.Role, Status: bus.Active}
-		p.handlesByKey[key], p.isAdmin[h], p.noAccess[h] = h, want.Role == bus.Admin, false
+		p.handlesByKey[key] = h
+		p.isAdmin[h] = want.Role == bus.Admin
+		p.noAccess[h] = false
 		return true
 	}
 	return false
@@ -250,13 +252,17 @@ func (p *planner) planExpiry(h bus.Handle, have bus.UserInfo, want User, end *ti
 	if (end == nil && have.ExpiresAt == nil) || (end != nil && have.ExpiresAt != nil && end.Equal(*have.ExpiresAt)) {
 		return true
 	}
-	r, proof, what, who := phaseUsers, "", "never", have.SignPub.NKey()
+	r := phaseUsers
+	proof := ""
+	what := "never"
+	who := have.SignPub.NKey()
 	if end != nil {
 		what = end.Format(time.RFC3339)
 		p.recordDateOnlyExpiry(want.Expires)
 	}
 	if _, exists := p.existingUsers[h]; exists && end != nil && (have.ExpiresAt == nil || end.Before(*have.ExpiresAt)) {
-		r, proof = p.revokePhaseFor(h), bus.Command("unibusctl user set %s --expires %s", h, what)
+		r = p.revokePhaseFor(h)
+		proof = bus.Command("unibusctl user set %s --expires %s", h, what)
 		if end.Sub(p.Now) <= imminentExpiry {
 			p.markLosesAccess(h)
 		}

@@ -94,14 +94,16 @@ func (r *Retention) applyTo(record bus.Retention) (_ bus.Retention, err error) {
 // RetentionChanges describes the differences between two retention settings. deletes reports whether to lowers a limit, which
 // may delete messages.
 func RetentionChanges(from, to bus.Retention) (changes []string, deletes bool) {
-	from, to = from.WithDefaults(), to.WithDefaults()
+	from = from.WithDefaults()
+	to = to.WithDefaults()
 	if from.State != to.State {
 		changes = append(changes, fmt.Sprintf("state %t instead of %t", to.State, from.State))
 	}
 	if from.Jobs != to.Jobs {
 		changes = append(changes, fmt.Sprintf("jobs %t instead of %t", to.Jobs, from.Jobs))
 	}
-	before, after := retentionLimits(exportRetention(from), &from), retentionLimits(exportRetention(to), &to)
+	before := retentionLimits(exportRetention(from), &from)
+	after := retentionLimits(exportRetention(to), &to)
 	for i, l := range after {
 		if was := before[i]; *was.value != *l.value {
 			changes = append(changes, fmt.Sprintf("%s %s instead of %s", l.name, *l.text, *was.text))
@@ -131,7 +133,8 @@ func parseSize(s string) (int64, error) {
 	digits, shift := s, 0
 	for i, unit := range sizeUnits {
 		if d, ok := strings.CutSuffix(s, unit); ok {
-			digits, shift = strings.TrimSpace(d), 10*(i+1)
+			digits = strings.TrimSpace(d)
+			shift = 10 * (i + 1)
 		}
 	}
 	n, err := strconv.ParseInt(digits, 10, 53-shift)
@@ -144,7 +147,8 @@ func parseSize(s string) (int64, error) {
 func formatSize(n int64) string {
 	unit := ""
 	for i := 0; i < len(sizeUnits) && n%1024 == 0; i++ {
-		n, unit = n/1024, sizeUnits[i]
+		n = n / 1024
+		unit = sizeUnits[i]
 	}
 	return fmt.Sprint(n, unit)
 }
@@ -241,7 +245,8 @@ func (p *planner) planRoomSettings(have bus.RoomInfo, want Room) {
 
 // planRestrictQueues plans the change to a room's restrict_queues setting. A nil want leaves the setting unchanged.
 func (p *planner) planRestrictQueues(have bus.RoomInfo, want *bool) {
-	id, patch := have.Room, bus.RoomPatch{RestrictQueues: want}
+	id := have.Room
+	patch := bus.RoomPatch{RestrictQueues: want}
 	switch {
 	case want == nil && have.RestrictQueues:
 		p.addNote("room %s restricts its queue groups, which the file does not say: write restrict_queues: true", id)

@@ -18,7 +18,8 @@ func clusterWithSettings(t *testing.T) State {
 	end := testNow.Add(time.Hour)
 	s.Users[1].Budget = 3 // bob
 	ops := &s.Rooms[0]
-	ops.GrantTo, ops.Retention = "plain", new(bus.Retention{MaxBytes: 64 << 20, MaxAgeSeconds: 86400}.WithDefaults())
+	ops.GrantTo = "plain"
+	ops.Retention = new(bus.Retention{MaxBytes: 64 << 20, MaxAgeSeconds: 86400}.WithDefaults())
 	ops.Members = append(ops.Members,
 		bus.MemberInfo{Handle: "carl", Role: bus.Writer, Status: bus.Invited, UserStatus: bus.Active},
 		bus.MemberInfo{Handle: "crowd-a", Role: bus.Writer, Status: bus.Present, UserStatus: bus.Active, ExpiresAt: &end, Through: "plain"})

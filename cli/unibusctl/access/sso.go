@@ -50,7 +50,8 @@ func (s SSO) settings() (out bus.SSOSettings, err error) {
 	if s.Issuer == "" {
 		return out, bus.E(bus.Invalid, "issuer is missing: it is the address of the provider, or none")
 	}
-	signIn, lasts := bus.DefaultSignInTTL, time.Duration(0)
+	signIn := bus.DefaultSignInTTL
+	lasts := time.Duration(0)
 	if s.SignIn != "" {
 		signIn, err = bus.ParseSeconds(s.SignIn)
 	}

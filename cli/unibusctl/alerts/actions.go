@@ -150,10 +150,14 @@ func (s *State) do(act Action, all []*Alert, now time.Time) (events []Event) {
 				kind = Acked
 			}
 			a.reopen(now)
-			a.AckedBy, a.ackedAt, a.AckedUntil = act.By, now, now.Add(act.Duration())
+			a.AckedBy = act.By
+			a.ackedAt = now
+			a.AckedUntil = now.Add(act.Duration())
 		case act.Verb == Snooze:
 			a.reopen(now)
-			a.SnoozedBy, a.SnoozedUntil, kind = act.By, now.Add(act.Duration()), WasSnoozed
+			a.SnoozedBy = act.By
+			a.SnoozedUntil = now.Add(act.Duration())
+			kind = WasSnoozed
 		case act.Verb == Unack && !a.isUnacked():
 			a.reopen(now)
 			kind = Unacked
@@ -260,7 +264,8 @@ func (s *State) Messages(act Action, all []Alert) (out []client.OutgoingMessage)
 		run = nil
 	}
 	for i := 0; i < len(s.open); {
-		seq, hasOthers := s.open[i].Seq, act.Verb != Ack && act.Verb != Resolve
+		seq := s.open[i].Seq
+		hasOthers := act.Verb != Ack && act.Verb != Resolve
 		var these []*Alert
 		for ; i < len(s.open) && s.open[i].Seq == seq; i++ {
 			if a := &s.open[i]; chosen[a] {
@@ -271,7 +276,8 @@ func (s *State) Messages(act Action, all []Alert) (out []client.OutgoingMessage)
 		}
 		if hasOthers {
 			flushRun()
-			rest, first = append(rest, these...), seq+1
+			rest = append(rest, these...)
+			first = seq + 1
 		} else {
 			run = append(run, these...)
 		}

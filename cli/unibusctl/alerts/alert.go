@@ -83,7 +83,8 @@ func newAlert(m client.Message, r hook.Report, n int) Alert {
 		shortID: shorten(fmt.Sprintf("%s %d %d", m.Room, m.Seq, n)), topic: m.Topic,
 	}
 	if one.ID != "" {
-		a.id, a.isLegacy = m.Sender.Hex()+" "+one.ID, isLegacy(m)
+		a.id = m.Sender.Hex() + " " + one.ID
+		a.isLegacy = isLegacy(m)
 		a.shortID = shorten(a.id)
 	}
 	return a
@@ -132,8 +133,13 @@ func (a *Alert) isUnacked() bool { return a.AckedBy == "" && a.SnoozedBy == "" &
 
 // reopen ends the alert's acknowledgement or snooze.
 func (a *Alert) reopen(at time.Time) {
-	a.AckedBy, a.AckedUntil, a.ackedAt, a.repeatedAt = "", time.Time{}, time.Time{}, time.Time{}
-	a.SnoozedBy, a.SnoozedUntil, a.reopenedAt = "", time.Time{}, at
+	a.AckedBy = ""
+	a.AckedUntil = time.Time{}
+	a.ackedAt = time.Time{}
+	a.repeatedAt = time.Time{}
+	a.SnoozedBy = ""
+	a.SnoozedUntil = time.Time{}
+	a.reopenedAt = at
 }
 
 // DueAt returns the time from which the alert needs a response, unless a message changes that. It is in the future for an
@@ -170,11 +176,14 @@ func (a Alert) Status(now time.Time) Status {
 func (a *Alert) nextEvent() (at time.Time, kind EventKind) {
 	switch {
 	case a.SnoozedBy != "":
-		at, kind = a.SnoozedUntil, SnoozeEnded
+		at = a.SnoozedUntil
+		kind = SnoozeEnded
 	case a.AckedBy != "" && a.IsSingleEvent():
-		at, kind = a.AckedUntil, Closed
+		at = a.AckedUntil
+		kind = Closed
 	case a.AckedBy != "":
-		at, kind = a.DueAt(), AckExpired
+		at = a.DueAt()
+		kind = AckExpired
 	}
 	if end := a.LastSeen.Add(MaxAge); a.isLegacy && (at.IsZero() || !at.Before(end)) {
 		return end, Closed

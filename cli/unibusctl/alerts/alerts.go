@@ -102,7 +102,8 @@ func (s *State) Apply(m client.Message, from bus.MemberInfo) []Event {
 // isControl is false for all other messages. Messages from webhooks are never control messages, because anyone with a
 // webhook's secret can choose its topics.
 func (s *State) applyControl(m client.Message, from bus.MemberInfo) (events []Event, isControl bool) {
-	topic, fromPager := strings.Split(m.Topic, "."), m.Sender == s.Pager
+	topic := strings.Split(m.Topic, ".")
+	fromPager := m.Sender == s.Pager
 	if from.Kind().IsHook() || (from.Handle == "" && !fromPager) {
 		return nil, false
 	}
@@ -136,7 +137,8 @@ func (s *State) applyReport(m client.Message, r hook.Report) (events []Event) {
 	if len(r.Alerts)+len(r.Ends) == 0 {
 		return nil
 	}
-	known, sender := s.indexByID(r), m.Sender.Hex()+" "
+	known := s.indexByID(r)
+	sender := m.Sender.Hex() + " "
 	var added []Alert
 	firing := map[string]int{} // if a message says several things about an alert, its last firing report counts
 	for n, one := range r.Alerts {
@@ -201,7 +203,8 @@ func (s *State) noteReminder(a *Alert, m client.Message, report hook.Alert) {
 	if m.Time.After(a.LastSeen) {
 		a.LastSeen = m.Time
 	}
-	a.reminder, a.isLegacy = &reminder{m.Seq, report}, isLegacy(m)
+	a.reminder = &reminder{m.Seq, report}
+	a.isLegacy = isLegacy(m)
 	if a.AckedBy != "" && a.repeatedAt.IsZero() {
 		a.repeatedAt = m.Time
 	}
@@ -253,7 +256,10 @@ func (s *State) Remove(seq uint64) {
 		case a.reminder == nil:
 			a.ended = true
 		default:
-			a.Seq, a.Text, a.About, a.reminder = a.reminder.seq, a.reminder.report.Says, a.reminder.report.About, nil
+			a.Seq = a.reminder.seq
+			a.Text = a.reminder.report.Says
+			a.About = a.reminder.report.About
+			a.reminder = nil
 		}
 	}
 	s.dropEnded()
@@ -332,11 +338,13 @@ func (s *State) LastSeq() uint64 { return s.lastSeq }
 // position no later than the oldest open alert. at is the time of the message before next.
 func (s *State) Cursor(next uint64, at time.Time) (uint64, time.Time) {
 	if len(s.open) > 0 && s.open[0].Seq < next {
-		next, at = s.open[0].Seq, s.open[0].At.Add(-1)
+		next = s.open[0].Seq
+		at = s.open[0].At.Add(-1)
 	}
 	for _, one := range slices.Backward(s.spans) {
 		if one.first < next && next <= one.last {
-			next, at = one.first, one.at.Add(-1)
+			next = one.first
+			at = one.at.Add(-1)
 		}
 	}
 	return next, at

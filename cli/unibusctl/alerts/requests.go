@@ -24,7 +24,8 @@ const PagedHeader = bus.HeaderPrefix + "Called"
 
 // applyRequest applies the pager's message about an access request.
 func (s *State) applyRequest(m client.Message, topic []string) {
-	id, status := strings.Join(topic[:4], "."), topic[4]
+	id := strings.Join(topic[:4], ".")
+	status := topic[4]
 	if i := slices.IndexFunc(s.open, func(a Alert) bool { return a.id == id }); i >= 0 {
 		s.open = slices.Delete(s.open, i, i+1)
 	}

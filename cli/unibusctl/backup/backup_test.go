@@ -121,7 +121,8 @@ Nats-Rollup: all"]`},
 	// A file that was removed during the backup has no end record. It is left
 	// out.
 	cut := good.String()
-	begin, end := strings.Index(cut, `{"key":"0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f.file"`), strings.Index(cut, `{"end":"files:ops"`)
+	begin := strings.Index(cut, `{"key":"0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f.file"`)
+	end := strings.Index(cut, `{"end":"files:ops"`)
 	cut = strings.Replace(cut[:begin]+cut[end:], `{"end":"files:ops","count":2}`, `{"end":"files:ops","count":1}`, 1)
 	if in, err := readLines(strings.NewReader(cut)); err != nil || in.rooms[0].Files != 0 {
 		t.Errorf("a file without an end: %v", err)

@@ -43,7 +43,9 @@ type RoomContents struct {
 }
 
 func (r *RoomContents) setFiles(files []bus.StoredBlob) {
-	r.blobs, r.Files, r.Bytes = files, len(files), 0
+	r.blobs = files
+	r.Files = len(files)
+	r.Bytes = 0
 	for _, s := range files {
 		r.Bytes += s.Size
 	}
@@ -70,7 +72,8 @@ func (v *roomValidator) contentsFor(id bus.RoomID) *RoomContents {
 // beginPart starts validating the named part (section) of the backup. It ignores parts that hold neither messages nor files of
 // a room.
 func (v *roomValidator) beginPart(part string) error {
-	v.room, v.files = nil, nil
+	v.room = nil
+	v.files = nil
 	name, ofFiles := strings.CutPrefix(part, filesPartPrefix)
 	name, ofMessages := strings.CutPrefix(name, messagesPartPrefix)
 	if ofFiles == ofMessages {
@@ -91,7 +94,8 @@ func (v *roomValidator) beginPart(part string) error {
 		v.files = &files.CopyChecker{Room: id}
 		return nil
 	}
-	v.room, v.lastSeq = v.contentsFor(id), 0
+	v.room = v.contentsFor(id)
+	v.lastSeq = 0
 	return nil
 }
 
@@ -123,7 +127,8 @@ func (v *roomValidator) endPart(e stream.Extent) error {
 		}
 		v.room.Extent = e
 	}
-	v.room, v.files = nil, nil
+	v.room = nil
+	v.files = nil
 	return nil
 }
 
@@ -188,7 +193,8 @@ func contentSources(
 			messages = append(messages, partSource{
 				name:   messagesPartPrefix + string(room.ID),
 				stream: bus.RoomStream(room.ID), created: room.CreatedAt, forEachRecord: func(emit func(stream.Record) error) (stream.Extent, error) {
-					last, kept := uint64(0), stream.Extent{}
+					last := uint64(0)
+					kept := stream.Extent{}
 					read, err := history.ReadRoom(ctx, l.nc, room, func(m stream.Record) error {
 						// A message that a restore would refuse fails the backup now.
 						if err := history.CheckMessage(room.ID, m, last); err != nil {
@@ -335,7 +341,8 @@ func (r *contentRestorer) plan(ctx context.Context, want Contents) error {
 			}
 			r.report = append(r.report, p)
 			if why != "" {
-				p.Action, p.Reason = ActionSkip, why
+				p.Action = ActionSkip
+				p.Reason = why
 				continue
 			}
 			switch here, err := r.readExistingStream(ctx, p); {
@@ -386,7 +393,8 @@ func (e *existingStream) shouldHave(m stream.Record) bool {
 // readExistingStream reads the cluster's current stream of room p, for comparison with the backup. It returns a bus.NotFound
 // error if the stream does not exist.
 func (r *contentRestorer) readExistingStream(ctx context.Context, p *RoomReport) (*existingStream, error) {
-	digest, current := history.NewDigest(), map[string]uint64{}
+	digest := history.NewDigest()
+	current := map[string]uint64{}
 	var remaining map[uint64]bool
 	if p.room.Retention.Jobs {
 		remaining = map[uint64]bool{}
@@ -443,13 +451,15 @@ func (r *contentRestorer) compareExistingStreams(streams map[string]*existingStr
 		identical := e.clusterDigest == e.backupDigest.Sum() && !e.recreated
 		switch {
 		case identical && e.clusterExtent.LastSeq >= e.LastSeq:
-			e.Action, e.Verified = ActionSame, true
+			e.Action = ActionSame
+			e.Verified = true
 		case identical && !e.hasRoomRecord, e.clusterExtent.Messages == 0 && e.room.Status == bus.RoomArchived:
 			e.dropStream = history.Drop
 		case e.clusterExtent.Messages == 0: // the stream was lost and recreated empty
 			e.dropStream = history.DropEmpty
 		default:
-			e.Action, e.Reason = ActionSkip, fmt.Sprintf("the room has other messages here, up to %d, and keeps them",
+			e.Action = ActionSkip
+			e.Reason = fmt.Sprintf("the room has other messages here, up to %d, and keeps them",
 				e.clusterExtent.LastSeq)
 		}
 	}
@@ -471,7 +481,9 @@ func (r *contentRestorer) planFiles(ctx context.Context, c *RoomContents, room b
 		r.report = append(r.report, p)
 		return p
 	}
-	stored, remembers, deleted := []bus.StoredBlob{}, false, map[string]bool{}
+	stored := []bus.StoredBlob{}
+	remembers := false
+	deleted := map[string]bool{}
 	if why == "" {
 		var err error
 		if stored, err = r.rooms.files.StoredBlobs(ctx, c.Room); err == nil && !room.Purged {
@@ -675,11 +687,13 @@ func (f *fileRestorer) writeRecord(ctx context.Context, r stream.Record) error {
 		if err != nil {
 			return err
 		}
-		f.id, f.upload = id, up
+		f.id = id
+		f.upload = up
 	}
 	if what == files.EndRecordSuffix {
 		up := f.upload
-		f.id, f.upload = "", nil
+		f.id = ""
+		f.upload = nil
 		return up.FinishRestored(ctx)
 	}
 	buf := f.blobs.Buffer()

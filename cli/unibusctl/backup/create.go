@@ -104,7 +104,8 @@ func Create(
 			return Summary{}, err
 		}
 		defer done()
-		sources, roomContents = append(sources, more...), counted
+		sources = append(sources, more...)
+		roomContents = counted
 	}
 	var accountContents []*AccountContents
 	if want.Messages && snap.Level >= stream.Level9 { // before that nobody can use an account
@@ -145,7 +146,9 @@ func Verify(path string, f *File, keys []age.Identity) (Summary, error) {
 	if err != nil {
 		return s, err
 	}
-	s.Parts, s.Contents, s.Decrypted = in.counts, in.rooms, true
+	s.Parts = in.counts
+	s.Contents = in.rooms
+	s.Decrypted = true
 	s.Accounts = in.accounts
 	s.addUnreadable(broken)
 	return s, nil
@@ -170,7 +173,8 @@ func Prune(dir string, keep int, newest string, now time.Time) ([]string, error)
 	if err != nil {
 		return nil, err
 	}
-	removed, names := []string{}, []string{}
+	removed := []string{}
+	names := []string{}
 	remove := func(name string) error {
 		if err := os.Remove(filepath.Join(dir, name)); err != nil {
 			return err

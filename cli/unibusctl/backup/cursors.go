@@ -73,12 +73,14 @@ func (s *savedCursors) add(part string, r stream.Record) (err error) {
 	if part == partConsumers {
 		var c savedConsumer
 		if err = json.Unmarshal(r.Value, &c); err == nil {
-			s.consumers, err = append(s.consumers, c), c.validate()
+			s.consumers = append(s.consumers, c)
+			err = c.validate()
 		}
 	} else {
 		var f bus.Forward
 		if err = json.Unmarshal(r.Value, &f); err == nil {
-			s.forwarders, err = append(s.forwarders, f), f.Validate()
+			s.forwarders = append(s.forwarders, f)
+			err = f.Validate()
 		}
 	}
 	if err != nil {

@@ -121,7 +121,8 @@ func startCluster(ctx context.Context, program string, accounts sys.AppAccounts)
 			return nil, err
 		}
 		cmd := exec.CommandContext(ctx, program, "-c", conf)
-		cmd.Dir, cmd.Env = c.dir, []string{}
+		cmd.Dir = c.dir
+		cmd.Env = []string{}
 		term.SetProcessGroup(cmd) // Ctrl-C reaches only unibusctl, which then stops the servers
 		if err := cmd.Start(); err != nil {
 			return nil, fmt.Errorf("start %s: %w", program, err)

@@ -210,7 +210,8 @@ func writeBackup(
 func (to Target) saveToFile(
 	from snapshotInfo, sources []partSource, recipients []age.Recipient, signer Signer,
 ) ([]PartCount, *File, error) {
-	path, dir := to.Path, filepath.Dir(to.Path)
+	path := to.Path
+	dir := filepath.Dir(to.Path)
 	f, err := term.NewPendingFile(path, 0o600)
 	if err != nil {
 		return nil, nil, fmt.Errorf("write %s: %w", path, err)
@@ -236,7 +237,8 @@ func (to Target) saveToFile(
 func (to Target) writeToStdout(
 	from snapshotInfo, sources []partSource, recipients []age.Recipient, signer Signer,
 ) ([]PartCount, *File, error) {
-	sum, size := sha256.New(), int64(0)
+	sum := sha256.New()
+	size := int64(0)
 	counts, head, err := writeBackup(writerFunc(func(p []byte) (int, error) {
 		n, err := to.Stdout.Write(p)
 		size += int64(n)
@@ -362,7 +364,8 @@ func (f *File) verify(signer string) error {
 	if f.Signer != signer {
 		return refuse("it is signed by " + term.Quote(f.Signer) + ", not by " + signer)
 	}
-	whole, signed := sha256.New(), sha256.New()
+	whole := sha256.New()
+	signed := sha256.New()
 	block := make([]byte, blockSize)
 	for at := int64(0); at < f.payloadEnd; at += blockSize {
 		part := block[:min(blockSize, f.payloadEnd-at)]
@@ -399,7 +402,8 @@ func (f *File) ReadAt(p []byte, off int64) (n int, err error) {
 			return n, bus.E(bus.Invalid, "%s was changed while it was read", f.f.Name())
 		}
 		c := copy(p[n:], part[off-i*blockSize:])
-		n, off = n+c, off+int64(c)
+		n = n + c
+		off = off + int64(c)
 	}
 	if n < len(p) {
 		return n, io.EOF
@@ -452,7 +456,8 @@ func readLines(r io.Reader) (*decodedBackup, error) {
 	known := map[string]bool{
 		rescue.PartUsers: true, rescue.PartRooms: true, rescue.PartMembers: true, rescue.PartHandles: true, rescue.PartRoomKeys: true, rescue.PartAudit: true,
 	}
-	in, size := &decodedBackup{snap: &rescue.Snapshot{}}, int64(0)
+	in := &decodedBackup{snap: &rescue.Snapshot{}}
+	size := int64(0)
 	contents := roomValidator{byRoom: map[bus.RoomID]*RoomContents{}}
 	var accounts accountValidator
 	from, counts, err := scanLines(r, lineHandler{
@@ -491,7 +496,10 @@ func readLines(r io.Reader) (*decodedBackup, error) {
 			return contents.endPart(e)
 		},
 	})
-	in.snap.At, in.snap.Level, in.counts, in.rooms = from.at, from.level, counts, contents.rooms()
+	in.snap.At = from.at
+	in.snap.Level = from.level
+	in.counts = counts
+	in.rooms = contents.rooms()
 	in.accounts = accounts.accounts
 	return in, err
 }
@@ -509,7 +517,9 @@ func scanLines(r io.Reader, h lineHandler) (from snapshotInfo, counts []PartCoun
 	in := bufio.NewScanner(r)
 	in.Buffer(make([]byte, 64<<10), maxLineBytes)
 	counts = []PartCount{}
-	open, count, ended := "", 0, false
+	open := ""
+	count := 0
+	ended := false
 	for n := 1; in.Scan(); n++ {
 		if in.Err() != nil { // the read failed, and this line may be incomplete
 			break
@@ -532,7 +542,8 @@ func scanLines(r io.Reader, h lineHandler) (from snapshotInfo, counts []PartCoun
 			return from, nil, fmt.Errorf("it has level %d, and this release knows %d to %d: use a newer unibusctl",
 				l.Snapshot, stream.FirstLevel, stream.NewestLevel)
 		case l.Part != "" && open == "":
-			open, count = l.Part, 0
+			open = l.Part
+			count = 0
 			if h.onPartBegin != nil {
 				err = h.onPartBegin(rescue.Part{Name: l.Part, Stream: l.Stream, Created: at})
 			}

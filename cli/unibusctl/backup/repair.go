@@ -118,7 +118,8 @@ func (r *Repair) recreateFrom(ctx context.Context, con *term.Console, nc *nats.C
 	if err != nil {
 		return err
 	}
-	r.Restored, r.ElapsedMS = &restored, con.Now().Sub(started).Milliseconds()
+	r.Restored = &restored
+	r.ElapsedMS = con.Now().Sub(started).Milliseconds()
 	r.writeAuditEntry(ctx, con, nc)
 	return nil
 }

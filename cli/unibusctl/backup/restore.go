@@ -148,7 +148,8 @@ func (r *Restorable) Restore(
 	}
 	detail := fmt.Sprintf("backup of %s sha256 %s", r.CreatedAt.UTC().Format(time.RFC3339), r.Digest)
 	if r.state != nil {
-		out.StateBackup, out.Contents = &r.state.StateFile, append(out.Contents, r.state.skipped...)
+		out.StateBackup = &r.state.StateFile
+		out.Contents = append(out.Contents, r.state.skipped...)
 		detail += fmt.Sprintf(", state of %s sha256 %.32s", r.state.CreatedAt.UTC().Format(time.RFC3339), r.state.SHA256)
 	}
 	if revived := countRevived(out.Tokens); revived > 0 {

@@ -56,7 +56,8 @@ func newCursorRestorer(ctx context.Context, contents *contentRestorer, o Options
 		}
 		for _, c := range current {
 			if !slices.ContainsFunc(r.saved.consumers, func(s savedConsumer) bool { return s.Room == c.Room && s.Config.Durable == c.Config.Durable }) {
-				c.Next, c.StreamCreated = p.LastSeq+1, time.Time{}
+				c.Next = p.LastSeq + 1
+				c.StreamCreated = time.Time{}
 				r.saved.consumers = append(r.saved.consumers, c)
 			}
 		}
@@ -173,7 +174,8 @@ func (r *cursorRestorer) restoreConsumer(ctx context.Context, c savedConsumer) (
 		if !mayKeepFilters(r.live.View.State(), c.Room, newest, config) {
 			return ActionSkip, reasonOtherTopics, nil
 		}
-		config.Name, config.Durable = newest.NKey()+"~"+name, newest.NKey()+"~"+name
+		config.Name = newest.NKey() + "~" + name
+		config.Durable = newest.NKey() + "~" + name
 		config.DeliverSubject = strings.Replace(config.DeliverSubject, bus.InboxPrefix(user), bus.InboxPrefix(newest), 1)
 		user = newest
 	}
@@ -253,6 +255,8 @@ func configAtPosition(c savedConsumer) jetstream.ConsumerConfig {
 		Time   *time.Time              `json:"opt_start_time,omitempty"`
 	}{config.DeliverPolicy, config.OptStartSeq, config.OptStartTime})
 	config.Metadata[originalStartKey] = cmp.Or(config.Metadata[originalStartKey], string(original))
-	config.DeliverPolicy, config.OptStartSeq, config.OptStartTime = jetstream.DeliverByStartSequencePolicy, c.Next, nil
+	config.DeliverPolicy = jetstream.DeliverByStartSequencePolicy
+	config.OptStartSeq = c.Next
+	config.OptStartTime = nil
 	return config
 }

@@ -182,7 +182,8 @@ func (re *roomExtractor) close() error {
 		return nil
 	}
 	err := errors.Join(re.w.Flush(), re.f.Close())
-	re.f, re.name = nil, ""
+	re.f = nil
+	re.name = ""
 	return err
 }
 
@@ -202,7 +203,8 @@ func (re *roomExtractor) openFile(name string) error {
 	if err != nil {
 		return fmt.Errorf("write what the backup holds: %w", err)
 	}
-	re.name, re.w = name, bufio.NewWriterSize(re.f, 64<<10)
+	re.name = name
+	re.w = bufio.NewWriterSize(re.f, 64<<10)
 	return nil
 }
 

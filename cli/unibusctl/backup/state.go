@@ -150,7 +150,8 @@ func (s StateCopier) copyUntilNewest(
 		copied := snap.Cursor()
 		// The clocks of the nodes differ, and names must sort like their contents.
 		named = latest(snap.At.UTC().Truncate(time.Second), named.Add(time.Second), cursor.TakenAt.Add(time.Second))
-		copied.Name, copied.TakenAt = StateName(named), named
+		copied.Name = StateName(named)
+		copied.TakenAt = named
 		result, err := s.upload(ctx, copied.Name, snap)
 		if err != nil {
 			return StateResult{}, err
@@ -175,7 +176,9 @@ func (s StateCopier) markPending(ctx context.Context, cursor rescue.StateCursor,
 		return cursor
 	}
 	pending := cursor
-	pending.V, pending.Disabled, pending.PendingSince = 1, false, oldest
+	pending.V = 1
+	pending.Disabled = false
+	pending.PendingSince = oldest
 	revision, err := s.Cursors.Store(ctx, pending)
 	if err != nil {
 		if bus.CodeOf(err) != bus.Conflict {

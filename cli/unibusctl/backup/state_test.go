@@ -110,7 +110,8 @@ func (c *oneUserCluster) mustRun(copies bool, during func() error) {
 // wantNewest checks the last file by name, and the last one to arrive, which a fixed name would hold.
 func (c *oneUserCluster) wantNewest(role bus.Role) {
 	c.t.Helper()
-	byName, byArrival := slices.Max(slices.Collect(maps.Keys(c.uploadedRoles))), c.arrivalOrder[len(c.arrivalOrder)-1]
+	byName := slices.Max(slices.Collect(maps.Keys(c.uploadedRoles)))
+	byArrival := c.arrivalOrder[len(c.arrivalOrder)-1]
 	if c.uploadedRoles[byName] != role || c.uploadedRoles[byArrival] != role {
 		c.t.Errorf("the newest file does not say %s: %v, arrived as %q", role, c.uploadedRoles, c.arrivalOrder)
 	}

@@ -169,7 +169,8 @@ func updateStreamConfig(
 	if err != nil {
 		return conversionError(bucket, err)
 	}
-	current, want := s.CachedInfo().Config, stream.FirstLevel.Definition(stream.Name(bucket))
+	current := s.CachedInfo().Config
+	want := stream.FirstLevel.Definition(stream.Name(bucket))
 	change(&current, &want)
 	if _, err := js.UpdateStream(ctx, current); err != nil {
 		return conversionError(bucket, err)
@@ -181,7 +182,8 @@ func updateStreamConfig(
 // count. A temporary stream keeps a copy until the new one is complete.
 func convertRoomStream(ctx context.Context, nc *nats.Conn, room bus.Room) (uint64, error) {
 	js := stream.JetStream(nc)
-	temp, old := tempRoomID(room.ID), false
+	temp := tempRoomID(room.ID)
+	old := false
 	switch s, err := js.Stream(ctx, bus.RoomStream(room.ID)); {
 	case err == nil:
 		old = s.CachedInfo().Config.DenyDelete

@@ -58,7 +58,8 @@ func TestRollbackKeepsAccountsWithStreams(t *testing.T) {
 	o, dir := setupThreeNodes(t)
 	node := filepath.Join(dir, "n3")
 	storeStream(t, node)
-	conf, backup := filepath.Join(node, "nats", "conf.d", "accounts.conf"), filepath.Join(node, "backups", stagedBackupID)
+	conf := filepath.Join(node, "nats", "conf.d", "accounts.conf")
+	backup := filepath.Join(node, "backups", stagedBackupID)
 	writeIn(t, "accounts {\n  APP_shop {\n  }\n}\n", conf)
 	writeIn(t, "kept "+filepath.Join(node, "file")+"\nkept "+conf+"\n", backup, "entries")
 

@@ -92,9 +92,11 @@ func (s Sources) commonFiles() (files []nodes.File, arch string, err error) {
 		files = append(files, f)
 	}
 	for _, u := range unitFiles {
-		dir, pattern := cmp.Or(s.Units, DefaultUnitsDir), u.pattern
+		dir := cmp.Or(s.Units, DefaultUnitsDir)
+		pattern := u.pattern
 		if _, err := os.Stat(dir); s.Units == "" && errors.Is(err, fs.ErrNotExist) {
-			dir, pattern = s.installedPath(u.dir), path.Base(u.pattern)
+			dir = s.installedPath(u.dir)
+			pattern = path.Base(u.pattern)
 			if !strings.Contains(u.dir, "unibus") { // this directory is shared with other packages
 				pattern = strings.Replace(pattern, "*", "unibus*", 1)
 			}

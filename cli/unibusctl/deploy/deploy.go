@@ -246,7 +246,8 @@ type unitReport struct {
 // unreachable node gets a row and the other nodes are still queried. With "start", it stops at that node, so that the operator
 // can decide how to proceed.
 func (d *deployment) reportUnits(ctx context.Context, verb string) error {
-	all, bad := []unitReport{}, ""
+	all := []unitReport{}
+	bad := ""
 	for _, h := range d.hosts {
 		response, err := h.Run(ctx, verb)
 		if err != nil {
@@ -293,7 +294,9 @@ func Rollback(ctx context.Context, c *term.Console, o Options, to string, uninst
 		return err
 	}
 	actions := map[string]string{"kept": "restore", "absent": "remove"}
-	all, last, differ := []nodeReport{}, []string{}, false
+	all := []nodeReport{}
+	last := []string{}
+	differ := false
 	var configLossErr error     // error for the first running node that would lose its configuration, or an account
 	for _, h := range d.hosts { // query all nodes before changing any
 		response, err := h.Run(ctx, "entries", to)
@@ -301,7 +304,8 @@ func Rollback(ctx context.Context, c *term.Console, o Options, to string, uninst
 			return err
 		}
 		h.backupID = response.Get("backup")
-		last, differ = append(last, h.Name+" "+h.backupID), differ || h.backupID != d.hosts[0].backupID
+		last = append(last, h.Name+" "+h.backupID)
+		differ = differ || h.backupID != d.hosts[0].backupID
 		changes := []fileChange{}
 		for _, l := range response {
 			if kind, path, _ := strings.Cut(l, " "); actions[kind] != "" {

@@ -80,7 +80,8 @@ func rolloutCommand(all []nodeReport) string {
 }
 
 func (d *deployment) printPlan(ctx context.Context, done bool) error {
-	all, total := []nodeReport{}, 0
+	all := []nodeReport{}
+	total := 0
 	for _, h := range d.hosts {
 		changes := []fileChange{}
 		for _, c := range h.probe.Changes {
@@ -159,7 +160,8 @@ func (d *deployment) runDiff(ctx context.Context, label string, before, after []
 	if err != nil {
 		return "", nil //nolint:nilerr // a plan is useful without diffs too
 	}
-	a, b := filepath.Join(d.workDir, "old"), filepath.Join(d.workDir, "new")
+	a := filepath.Join(d.workDir, "old")
+	b := filepath.Join(d.workDir, "new")
 	if err := errors.Join(os.WriteFile(a, before, 0o600), os.WriteFile(b, after, 0o600)); err != nil {
 		return "", fmt.Errorf("compare: %w", err)
 	}

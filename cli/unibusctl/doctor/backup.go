@@ -33,7 +33,8 @@ func (v *checker) checkStateBackups(ctx context.Context, d *admin.Live) {
 	case oldest.IsZero():
 		v.addCheck(term.OK, "cluster", "backup.state", "", "every change is in %s", cursor.Name)
 	default:
-		severity, age := term.OK, max(0, v.Now().Sub(oldest))
+		severity := term.OK
+		age := max(0, v.Now().Sub(oldest))
 		if age > maxStateBackupLag {
 			severity = term.Warning
 		}

@@ -256,7 +256,8 @@ func (v *checker) checkStreams(ctx context.Context) {
 }
 
 func (v *checker) checkStreamHealth(h stream.Health) {
-	check, next := "bucket "+h.Stream, bus.Command("nats --context unibus-ops stream info %s", h.Stream)
+	check := "bucket " + h.Stream
+	next := bus.Command("nats --context unibus-ops stream info %s", h.Stream)
 	summary := fmt.Sprintf("R%d, leader %s, followers current %d/%d", h.CurrentReplicas(), h.Leader, h.FollowersCurrent, stream.Replicas-1)
 	switch {
 	case h.Err != nil:

@@ -149,7 +149,8 @@ func (v *checker) checkMembership(ctx context.Context, p *targetNode) {
 		return // checkServer has reported it
 	}
 	h := health[0]
-	severity, next := term.Critical, "unibusctl cluster status"
+	severity := term.Critical
+	next := "unibusctl cluster status"
 	var why string
 	switch {
 	case !h.Reached:
@@ -164,9 +165,11 @@ func (v *checker) checkMembership(ctx context.Context, p *targetNode) {
 	case h.UnavailableStreams > 0:
 		why = "serves, but " + h.Error
 	case h.Error != "":
-		severity, why = term.Warning, "serves, but "+h.Error
+		severity = term.Warning
+		why = "serves, but " + h.Error
 	default:
-		severity, why = term.OK, "healthz 200, "+h.Version
+		severity = term.OK
+		why = "healthz 200, " + h.Version
 	}
 	v.addCheck(severity, p.name, "membership", next, "%s", why)
 	if !h.Reached {

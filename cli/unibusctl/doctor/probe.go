@@ -80,7 +80,8 @@ func (v *checker) prepareProbes(ctx context.Context) (*probeSet, []lease.Holder)
 	}
 	defer d.Close() // the check "records" reports unreadable records
 	v.addCheck(term.OK, "cluster", "store", "", "a barrier was stored by a quorum")
-	broken, restore := []string{}, ""
+	broken := []string{}
+	restore := ""
 	for _, b := range d.View.State().UnreadableRecords() {
 		broken = append(broken, fmt.Sprintf("%s %s cannot be read", b.Bucket, b.Key))
 		restore = bus.Command("nats --context unibus-ops kv revert %s %s REVISION, with the last good one of kv history; not if unibusctl audit list shows a later change that took access away", b.Bucket, b.Key)
@@ -163,7 +164,8 @@ func (v *checker) registerProbeUsers(ctx context.Context, d *admin.Live, p *prob
 		})
 	}
 	for purpose, u := range map[string]probeUser{"in": p.member, "out": p.nonMember, "gone": p.revoked} {
-		handle, about := bus.Handle("doctor-"+tag+"-"+purpose), bus.AuditEntry{User: u.key.NKey(), Detail: "probe of the doctor"}
+		handle := bus.Handle("doctor-" + tag + "-" + purpose)
+		about := bus.AuditEntry{User: u.key.NKey(), Detail: "probe of the doctor"}
 		if _, _, ok := d.View.State().User(u.key); !ok {
 			if _, err := applyChange("user.add", about, func(ctx context.Context) (change.Result, error) {
 				return d.Store.AddUser(ctx, u.key, handle, bus.Member)

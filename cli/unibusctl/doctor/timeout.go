@@ -12,7 +12,9 @@ import (
 // not counted, because it grows with the cluster and has its own limit.
 func (o *Options) WithTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
-	end, timer, open := time.Now().Add(Timeout), time.AfterFunc(Timeout, cancel), o.Live
+	end := time.Now().Add(Timeout)
+	timer := time.AfterFunc(Timeout, cancel)
+	open := o.Live
 	o.Live = func(ctx context.Context, reach nodes.Reach) (*admin.Live, error) {
 		if timer.Stop() {
 			defer timer.Reset(time.Until(end))

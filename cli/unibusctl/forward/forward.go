@@ -108,7 +108,8 @@ func (f *Forwarder) SaveCursor(room bus.RoomID, next uint64, at time.Time) error
 // it retries only the save, so that the command does not get the message twice. It returns an error only if ctx
 // ends.
 func (f *Forwarder) Deliver(ctx context.Context, m client.Message, sender string) error {
-	tried, start := false, time.Now()
+	tried := false
+	start := time.Now()
 	err := f.retry(ctx, m, "forwarded", func() error {
 		if f.Lease != nil {
 			f.Lease.RenewIfStale(ctx)
@@ -141,7 +142,8 @@ func (f *Forwarder) Deliver(ctx context.Context, m client.Message, sender string
 // message is tried once more, in case the destination has just recovered.
 func (f *Forwarder) attemptDelivery(ctx context.Context, m client.Message, sender string, refused bool) error {
 	text, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
-	short, recentlyTruncated := truncate(m, text), time.Since(f.lastTruncated) < truncateWindow
+	short := truncate(m, text)
+	recentlyTruncated := time.Since(f.lastTruncated) < truncateWindow
 	err := f.runCommand(ctx, m, sender, text)
 	if err == nil || ctx.Err() != nil || short == nil || (!recentlyTruncated && !refused) {
 		return err

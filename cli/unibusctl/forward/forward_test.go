@@ -126,7 +126,8 @@ func TestCursorAdvancesAfterSuccess(t *testing.T) {
 func TestNoRedeliveryWhenCursorSaveFails(t *testing.T) {
 	f, out, m := newTestForwarder(t, `echo run >> "$RUNS"`)
 	runs := filepath.Join(t.TempDir(), "runs")
-	f.Environ, f.CursorFile = append(f.Environ, "RUNS="+runs), filepath.Join(t.TempDir(), "missing", "place")
+	f.Environ = append(f.Environ, "RUNS="+runs)
+	f.CursorFile = filepath.Join(t.TempDir(), "missing", "place")
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
 	if err := f.Deliver(ctx, m, "alice"); !errors.Is(err, context.DeadlineExceeded) {

@@ -132,7 +132,8 @@ func (l *Lease) acquire(ctx context.Context, begin func(context.Context) (uint64
 		case err == nil:
 		case code == bus.Unavailable, code == bus.NotFound: // NotFound: all nodes are of an older build
 			// the active worker could not write either
-			unchangedSince, unwritableSince = time.Now().Add(requestTimeout-takeoverTimeout), time.Time{}
+			unchangedSince = time.Now().Add(requestTimeout - takeoverTimeout)
+			unwritableSince = time.Time{}
 			if lastNotice != string(code) {
 				lastNotice = string(code)
 				l.Infof("WARNING: cannot read which worker has forwarder %s: %v", l.Name, err)
@@ -186,17 +187,25 @@ func (l *Lease) tryAcquire(
 	}
 	switch {
 	case cursorLost:
-		f.Next, f.At = l.lastCursor.Next, l.lastCursor.At
+		f.Next = l.lastCursor.Next
+		f.At = l.lastCursor.At
 	case fresh:
-		f.Next, f.At = l.initialCursor.Next, l.initialCursor.At
+		f.Next = l.initialCursor.Next
+		f.At = l.initialCursor.At
 	}
-	f.V, f.Room, f.Name, f.Holder, f.Since, f.Ended = 1, l.Room, l.Name, l.WorkerID, l.ServerTime().UTC(), false
+	f.V = 1
+	f.Room = l.Room
+	f.Name = l.Name
+	f.Holder = l.WorkerID
+	f.Since = l.ServerTime().UTC()
+	f.Ended = false
 	got, err := l.putRecord(ctx, f)
 	if err != nil && (!force || bus.CodeOf(err) != bus.Unavailable || ctx.Err() != nil) {
 		return err
 	}
 	if l.failingSince, l.initialCursor = (time.Time{}), (bus.Forward{}); err != nil {
-		got, l.failingSince = f, time.Now().Add(-takeoverTimeout)
+		got = f
+		l.failingSince = time.Now().Add(-takeoverTimeout)
 	}
 	l.recordWriteResult(err)
 	l.mu.Lock()
@@ -231,7 +240,8 @@ func (l *Lease) doRequest(
 	f, now, err := request(ctx)
 	if err == nil {
 		l.mu.Lock()
-		l.serverTime, l.lastResponseAt = now, time.Now()
+		l.serverTime = now
+		l.lastResponseAt = time.Now()
 		l.mu.Unlock()
 	}
 	return f, err
@@ -284,7 +294,8 @@ func (l *Lease) recordWriteResult(err error) {
 		if !l.warnedAt.IsZero() {
 			l.Infof("the cursor of forwarder %s is stored again", l.Name)
 		}
-		l.failingSince, l.warnedAt = time.Time{}, time.Time{}
+		l.failingSince = time.Time{}
+		l.warnedAt = time.Time{}
 		return
 	}
 	if l.failingSince = cmp.Or(l.failingSince, time.Now()); time.Since(l.failingSince) >= takeoverTimeout &&
@@ -310,7 +321,8 @@ func (l *Lease) RenewIfStale(ctx context.Context) {
 func (l *Lease) Advance(next uint64, at time.Time) {
 	l.updateRecord(func(f *bus.ForwardInfo) bool {
 		same := f.Next == next
-		f.Next, f.At = next, at
+		f.Next = next
+		f.At = at
 		return !same
 	})
 }
@@ -322,7 +334,8 @@ func (l *Lease) SetStalled(why error) {
 	l.updateRecord(func(f *bus.ForwardInfo) bool {
 		was := f.Stuck
 		if f.Stuck, f.Why = nil, ""; why != nil {
-			f.Stuck, f.Why = cmp.Or(was, &now), bus.Truncate(strings.ToValidUTF8(why.Error(), "\uFFFD"), 300)
+			f.Stuck = cmp.Or(was, &now)
+			f.Why = bus.Truncate(strings.ToValidUTF8(why.Error(), "\uFFFD"), 300)
 		}
 		return (was == nil) != (why == nil)
 	})

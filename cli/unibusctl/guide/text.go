@@ -53,7 +53,8 @@ func (p Page) Text(width int) string {
 		default:
 			if m := listItemPattern.FindString(line); m != "" {
 				w.flushParagraph()
-				w.firstLinePrefix, w.indent = m, len(m)
+				w.firstLinePrefix = m
+				w.indent = len(m)
 				trimmed = line[len(m):]
 			}
 			w.words = append(w.words, trimmed)
@@ -111,7 +112,9 @@ func (w *textWriter) flushParagraph() {
 	if len(w.words) > 0 {
 		w.writeWrapped(w.firstLinePrefix, w.indent, stripMarkdown(strings.Join(w.words, " "))) // a link may go on in the next line
 	}
-	w.words, w.firstLinePrefix, w.indent = nil, "", 0
+	w.words = nil
+	w.firstLinePrefix = ""
+	w.indent = 0
 }
 
 // writeWrapped writes text after the prefix first, and indents continuation lines.
@@ -121,12 +124,14 @@ func (w *textWriter) writeWrapped(first string, indent int, text string) {
 	for word := range strings.FieldsSeq(text) {
 		if begun && len([]rune(line))+1+len([]rune(word)) > w.width {
 			w.writeLine(line)
-			line, begun = strings.Repeat(" ", indent), false
+			line = strings.Repeat(" ", indent)
+			begun = false
 		}
 		if begun {
 			line += " "
 		}
-		line, begun = line+word, true
+		line = line + word
+		begun = true
 	}
 	w.writeLine(strings.TrimRight(line, " "))
 }

@@ -95,7 +95,8 @@ func Run(ctx context.Context, con *term.Console, live *admin.Live, docs *Documen
 		failed = r.write(ctx, con, live, o.Timeout)
 	}
 	conflicts := r.countConflicts() // a write can add conflicts
-	r.Counts, r.Complete = countOutcomes(r.Items), conflicts == 0 && failed == nil
+	r.Counts = countOutcomes(r.Items)
+	r.Complete = conflicts == 0 && failed == nil
 	if err := r.print(con); err != nil {
 		return err
 	}
@@ -193,7 +194,8 @@ func (r *Report) write(ctx context.Context, con *term.Console, live *admin.Live,
 				case code == bus.Unavailable || code == bus.Internal:
 					return nil
 				case w.err != nil:
-					i.Outcome, i.Detail = Conflict, w.err.Error()
+					i.Outcome = Conflict
+					i.Detail = w.err.Error()
 					return nil
 				}
 				i.Done = true
@@ -255,7 +257,8 @@ func (r *Report) print(con *term.Console) error {
 	if con.JSON {
 		return con.Print(r, nil)
 	}
-	items, sums := term.NewTable(), term.NewTable()
+	items := term.NewTable()
+	sums := term.NewTable()
 	items.AppendHeader(table.Row{"kind", "name", "outcome", "", "source"})
 	for _, i := range r.Items {
 		word := string(i.Outcome)

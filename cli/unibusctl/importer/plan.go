@@ -75,14 +75,19 @@ type planner struct {
 
 // plan decides the outcome of every document in the import file, in the order in which they will be written to the cluster.
 func (p *planner) plan() {
-	p.names, p.skippedUsers, p.statusAfter = map[bus.UserKey]bus.Handle{}, map[bus.UserKey]string{}, map[bus.UserKey]bus.Status{}
+	p.names = map[bus.UserKey]bus.Handle{}
+	p.skippedUsers = map[bus.UserKey]string{}
+	p.statusAfter = map[bus.UserKey]bus.Status{}
 	p.inConflict = map[any]bool{}
-	p.roomActiveAfter, p.owners, p.roomCounts = map[bus.RoomID]bool{}, map[bus.RoomID][]bus.UserKey{}, map[bus.UserKey]int{}
+	p.roomActiveAfter = map[bus.RoomID]bool{}
+	p.owners = map[bus.RoomID][]bus.UserKey{}
+	p.roomCounts = map[bus.UserKey]int{}
 	for _, u := range p.docs.users {
 		p.names[u.Key] = u.Handle
 	}
 	for _, u := range p.state.Users() {
-		p.statusAfter[u.Key], p.names[u.Key] = u.Status, u.Handle
+		p.statusAfter[u.Key] = u.Status
+		p.names[u.Key] = u.Handle
 	}
 	for _, r := range p.state.Rooms() {
 		p.roomActiveAfter[r.ID] = r.Status == bus.RoomActive
@@ -136,7 +141,9 @@ func (p *planner) missingDependency(what string, id any) Item {
 func (p *planner) nameOf(k bus.UserKey) string { return cmp.Or(string(p.names[k]), k.NKey()) }
 
 func (p *planner) add(i Item, kind Kind, name string, line int) {
-	i.Kind, i.Name, i.Source = kind, name, fmt.Sprintf("%s:%d", p.docs.name, line)
+	i.Kind = kind
+	i.Name = name
+	i.Source = fmt.Sprintf("%s:%d", p.docs.name, line)
 	p.items = append(p.items, i)
 }
 

@@ -28,7 +28,8 @@ type NATSContext struct {
 
 // SetUser sets the inbox prefix and the JetStream API prefix that a client needs to connect as the user with the given key.
 func (n *NATSContext) SetUser(key bus.UserKey) {
-	n.InboxPrefix, n.APIPrefix = bus.InboxPrefix(key), bus.JetStreamPrefix(key)
+	n.InboxPrefix = bus.InboxPrefix(key)
+	n.APIPrefix = bus.JetStreamPrefix(key)
 }
 
 // RotateContexts updates the nats CLI contexts after a user's key has been replaced, and returns the names of those it

@@ -118,7 +118,9 @@ func (j *Session) FindProfile(name, file string) error {
 	case bus.CodeOf(err) != bus.NotFound:
 		return err
 	}
-	p.CA, p.APIURLs, p.NATSURLs = filepath.Join(dir, "ca.crt"), nodes.SplitURLs(j.URLs), nodes.SplitURLs(j.NATSURL)
+	p.CA = filepath.Join(dir, "ca.crt")
+	p.APIURLs = nodes.SplitURLs(j.URLs)
+	p.NATSURLs = nodes.SplitURLs(j.NATSURL)
 	j.Profile = p
 	return nil
 }

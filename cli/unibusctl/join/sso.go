@@ -70,7 +70,9 @@ func (j *Session) FindSSOProfile(name, file string) error {
 	case bus.CodeOf(err) != bus.NotFound:
 		return err
 	}
-	p.CA, p.APIURLs, p.NATSURLs = filepath.Join(dir, "ca.crt"), urls, nodes.SplitURLs(j.NATSURL)
+	p.CA = filepath.Join(dir, "ca.crt")
+	p.APIURLs = urls
+	p.NATSURLs = nodes.SplitURLs(j.NATSURL)
 	j.Profile = p
 	return nil
 }
@@ -105,7 +107,8 @@ func (j *Session) authorize(ctx context.Context, p *Authorization, nonce string)
 		return err
 	}
 	defer listener.Close() //nolint:errcheck // the command ends
-	state, verifier := rand.Text(), oauth2.GenerateVerifier()
+	state := rand.Text()
+	verifier := oauth2.GenerateVerifier()
 	callbacks := make(chan url.Values)
 	go listener.serve(ctx, state, callbacks)
 	go j.readPastedRedirects(ctx, state, callbacks)

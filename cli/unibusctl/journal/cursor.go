@@ -109,7 +109,9 @@ func (j *Journal) resume(warn func(format string, args ...any)) error {
 		}
 	}
 	if end.seq > 0 && (end.seq != j.lastSeq || end.fingerprint != j.lastFingerprint) {
-		j.lastSeq, j.lastFingerprint, j.lastWrittenAt = end.seq, end.fingerprint, end.modified
+		j.lastSeq = end.seq
+		j.lastFingerprint = end.fingerprint
+		j.lastWrittenAt = end.modified
 		if err := j.saveCursor(); err != nil {
 			return err
 		}

@@ -80,7 +80,8 @@ func (r *lineReader) Read(p []byte) (int, error) {
 				r.pending.Write(append(r.lastLine, '\n'))
 			}
 			r.pending.Write(bytes.Repeat([]byte("\n"), r.blankLines))
-			r.lastLine, r.blankLines = bytes.Clone(r.lines.Bytes()), 0
+			r.lastLine = bytes.Clone(r.lines.Bytes())
+			r.blankLines = 0
 		}
 	}
 	if err := r.lines.Err(); err != nil {

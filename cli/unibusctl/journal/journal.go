@@ -150,7 +150,10 @@ func (j *Journal) write(blocks []bus.AuditBlock) error {
 	} else if err := j.appendToFile(lines); err != nil {
 		return bus.E(bus.Unavailable, "%s cannot be written: %w", j.path, err).WithHint("df -h %s", filepath.Dir(j.path))
 	}
-	j.lastSeq, j.lastFingerprint, j.lastWrittenAt, j.needsRestartLine = blocks[len(blocks)-1].Seq, fingerprint(lines), time.Now(), false
+	j.lastSeq = blocks[len(blocks)-1].Seq
+	j.lastFingerprint = fingerprint(lines)
+	j.lastWrittenAt = time.Now()
+	j.needsRestartLine = false
 	if err := j.saveCursor(); err != nil {
 		return bus.E(bus.Unavailable, "%s cannot be written: %w", j.cursorFile.Name(), err).WithHint("df -h %s",
 			filepath.Dir(j.cursorFile.Name()))
@@ -242,7 +245,12 @@ func (j *Journal) exportBatch(ctx context.Context, c *term.Console, fetch Source
 		case j.wasLogReplaced(check):
 			c.WarnAlways("the audit log is not the one that %s has up to sequence %d, as after a restore. "+
 				"What came after that is lost; the export starts again with the oldest entry of the new one", j.path, j.lastSeq)
-			j.lastSeq, j.lastFingerprint, j.resumedAtSeq, j.lastSeqByWriter, j.restarted, j.needsRestartLine = 0, "", 0, nil, true, true
+			j.lastSeq = 0
+			j.lastFingerprint = ""
+			j.resumedAtSeq = 0
+			j.lastSeqByWriter = nil
+			j.restarted = true
+			j.needsRestartLine = true
 			return true, nil
 		case min(batch.Last, check.Last) < j.lastSeq:
 			return false, bus.E(bus.Conflict,

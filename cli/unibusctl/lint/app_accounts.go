@@ -180,7 +180,8 @@ func (l *linter) checkAccountsList(configured sys.AppAccounts) {
 // checkRemovedAccounts checks that the configuration has every account that has streams. It can see those only on the node, so
 // elsewhere it warns of each account that the running configuration has in addition.
 func (l *linter) checkRemovedAccounts() {
-	kept, at := slices.Collect(maps.Keys(l.appAccounts())), l.settingPos("accounts")
+	kept := slices.Collect(maps.Keys(l.appAccounts()))
+	at := l.settingPos("accounts")
 	if l.isOnNode() {
 		stored, _ := nodes.StoredAppStreams(l.setting("jetstream.store_dir|store|storedir").string()) // only root may read the store
 		if err := nodes.CheckAccountsKept(kept, stored); err != nil {

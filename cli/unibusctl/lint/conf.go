@@ -210,9 +210,12 @@ func (c *confFile) parseFile(path string, from confPos, open []string, outer *co
 			fix: "save it as UTF-8 without a byte order mark (BOM)",
 		}
 	}
-	text, opened, last := string(data), []*confBlock{outer}, confKey{}
+	text := string(data)
+	opened := []*confBlock{outer}
+	last := confKey{}
 	for _, span := range confTokenPattern.FindAllStringSubmatchIndex(text, -1) {
-		word, at := text[span[0]:span[1]], confPos{path, 1 + strings.Count(text[:span[0]], "\n")}
+		word := text[span[0]:span[1]]
+		at := confPos{path, 1 + strings.Count(text[:span[0]], "\n")}
 		inner := opened[len(opened)-1]
 		switch {
 		case word[0] == '#', strings.HasPrefix(word, "//"):
@@ -266,7 +269,9 @@ func locateParseError(err error, path string, open []*confBlock) error {
 		out.problem = "nothing defines $" + m[1] + ": the server would not start"
 		out.fix = "set " + m[1] + " before this line; an included file does not see the variables of the file that includes it"
 	case len(open) > 0:
-		out.pos, out.problem, out.fix = open[len(open)-1].pos, "this block, list or text is never closed", "add the missing bracket or quote"
+		out.pos = open[len(open)-1].pos
+		out.problem = "this block, list or text is never closed"
+		out.fix = "add the missing bracket or quote"
 	default:
 		out.problem = m[3]
 	}
@@ -286,7 +291,8 @@ func (c *confFile) convertValue(key string, parsed any) *confValue {
 	v := &confValue{}
 	written := ""
 	if token, ok := parsed.(confToken); ok {
-		v.pos, parsed = tokenPos(token), token.Value()
+		v.pos = tokenPos(token)
+		parsed = token.Value()
 		written = c.rawValues[confKey{v.pos, key}]
 		if name, ok := strings.CutPrefix(written, "$"); ok {
 			if definition, ok := c.tree[name].(confToken); ok {
@@ -312,13 +318,20 @@ func (c *confFile) convertValue(key string, parsed any) *confValue {
 			v.items = append(v.items, c.convertValue("", item))
 		}
 	case bool:
-		v.kind, v.boolValue, v.text = confBool, x, strconv.FormatBool(x)
+		v.kind = confBool
+		v.boolValue = x
+		v.text = strconv.FormatBool(x)
 	case int64:
-		v.kind, v.num, v.text = confNumber, float64(x), strconv.FormatInt(x, 10)
+		v.kind = confNumber
+		v.num = float64(x)
+		v.text = strconv.FormatInt(x, 10)
 	case float64:
-		v.kind, v.num, v.text = confNumber, x, strconv.FormatFloat(x, 'g', -1, 64)
+		v.kind = confNumber
+		v.num = x
+		v.text = strconv.FormatFloat(x, 'g', -1, 64)
 	default:
-		v.kind, v.text = confString, fmt.Sprint(x)
+		v.kind = confString
+		v.text = fmt.Sprint(x)
 	}
 	if (v.kind == confNumber || v.kind == confBool) && written != "" && written[0] != '$' {
 		v.text = written

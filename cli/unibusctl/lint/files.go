@@ -102,7 +102,8 @@ func (l *linter) checkKeys() {
 		if k.Name == nodeconf.GatewayKey && l.predatesGateway() { // checkMappings warns of it
 			continue
 		}
-		at, missing := confPos{file: l.seedPath(k)}, "a service cannot log in"
+		at := confPos{file: l.seedPath(k)}
+		missing := "a service cannot log in"
 		if !k.OnNode {
 			if missing = ""; term.Exists(at.file) {
 				l.addCritical(at, "is a break-glass key, and no service of a node needs it",

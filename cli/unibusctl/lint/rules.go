@@ -220,7 +220,8 @@ func (l *linter) accountFields() []confField {
 // auth_users is sent to the auth callout, which denies it.
 func (l *linter) checkAuthUsers(static []staticUser) {
 	const path = calloutPath + ".auth_users|users"
-	list, at := l.setting(path).list(), l.settingPos(path)
+	list := l.setting(path).list()
+	at := l.settingPos(path)
 	users := 0
 	for _, k := range nodeconf.Keys() {
 		if k.Prefix == nkeys.PrefixByteUser && (k.Name != nodeconf.GatewayKey || !l.predatesGateway()) {
@@ -307,7 +308,8 @@ func (l *linter) checkStorageLimits() {
 		l.addCritical(l.settingPos(path), "jetstream.max_file_store is not set: it would depend on what the disk has free at each start", "max_file_store: 16GB")
 		return
 	}
-	sum, last := 0.0, l.settingPos(path)
+	sum := 0.0
+	last := l.settingPos(path)
 	for _, account := range l.accountFields() {
 		js := account.value.lookup("jetstream")
 		if js == nil || isOff(js) || strings.EqualFold(js.text, "disabled") {
@@ -317,7 +319,8 @@ func (l *linter) checkStorageLimits() {
 		n, ok := limit.number()
 		if _, isApp := bus.AppAccountOf(account.key); isApp {
 			if ok && n > 0 { // checkAppLimits reports the others
-				sum, last = sum+n, limit.pos
+				sum = sum + n
+				last = limit.pos
 			}
 			continue
 		}
@@ -325,7 +328,8 @@ func (l *linter) checkStorageLimits() {
 			l.addCritical(js.pos, fmt.Sprintf("account %s may fill the whole store: then nothing can be written, not even a revoke", account.key), "jetstream: { max_file: 6GB }")
 			continue
 		}
-		sum, last = sum+n/stream.Replicas, limit.pos
+		sum = sum + n/stream.Replicas
+		last = limit.pos
 	}
 	if sum >= maxStorageFraction*store {
 		l.addCritical(last, fmt.Sprintf("the accounts may fill %.0f %% of max_file_store on each node (caps count %d replicas): a full store cannot take a revoke", 100*sum/store, stream.Replicas),
@@ -416,7 +420,8 @@ func (l *linter) checkMonitor() {
 // checkRoutes checks that cluster.routes lists every other node once, and not this
 // node.
 func (l *linter) checkRoutes() {
-	list, at := l.setting("cluster.routes").list(), l.settingPos("cluster.routes")
+	list := l.setting("cluster.routes").list()
+	at := l.settingPos("cluster.routes")
 	own := l.ownRouteAddresses()
 	listed := map[string]bool{}
 	for _, v := range list {

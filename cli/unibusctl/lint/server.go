@@ -116,7 +116,8 @@ func runServer(ctx context.Context, binary string, args ...string) (string, erro
 	defer cancel()
 	var out bytes.Buffer
 	cmd := exec.CommandContext(ctx, binary, args...)
-	cmd.Stdout, cmd.Stderr = &out, &out
+	cmd.Stdout = &out
+	cmd.Stderr = &out
 	err := cmd.Run()
 	if ctx.Err() != nil {
 		err = ctx.Err()
@@ -145,10 +146,12 @@ var serverErrorPattern = regexp.MustCompile(`^(.+?):(\d+):\d+: (.*)$`)
 // so it is added only if there is none.
 func (l *linter) addServerFindings(out string) {
 	for line := range strings.Lines(out) {
-		at, problem := confPos{file: l.path(mainConf)}, strings.TrimPrefix(strings.TrimSpace(line), "nats-server: ")
+		at := confPos{file: l.path(mainConf)}
+		problem := strings.TrimPrefix(strings.TrimSpace(line), "nats-server: ")
 		if m := serverErrorPattern.FindStringSubmatch(problem); m != nil {
 			n, _ := strconv.Atoi(m[2])
-			at, problem = confPos{m[1], n}, m[3]
+			at = confPos{m[1], n}
+			problem = m[3]
 		}
 		if problem == "" || l.hasCriticalAt(at) || (at.line == 0 && l.findings.Worst() == term.Critical) {
 			continue

@@ -87,13 +87,16 @@ func (c *Cluster) loadOrCreateAdminKey() (bus.UserKey, error) {
 func (c *Cluster) saveProfile() error {
 	p, err := client.OpenProfile(c.Getenv, c.Dir)
 	if bus.CodeOf(err) == bus.NotFound {
-		p, err = client.Profile{Name: profileName, Dir: c.Dir, CA: c.caFile(), Identity: c.adminSeedFile(), OpsSeed: c.seedFile("ops")}, nil
+		p = client.Profile{Name: profileName, Dir: c.Dir, CA: c.caFile(), Identity: c.adminSeedFile(), OpsSeed: c.seedFile("ops")}
+		err = nil
 	}
 	reach := nodes.Reach{}.ForInventory(c.inventory)
 	if err != nil || p.FixedAddresses || (slices.Equal(p.APIURLs, reach.API) && slices.Equal(p.NATSURLs, reach.NATS)) {
 		return err
 	}
-	p.APIURLs, p.NATSURLs, p.Nodes = reach.API, reach.NATS, nil
+	p.APIURLs = reach.API
+	p.NATSURLs = reach.NATS
+	p.Nodes = nil
 	return p.Save()
 }
 

@@ -298,7 +298,9 @@ func (g *growth) stage(ctx context.Context) error {
 	}
 	g.Infof("Installing programs and configuration on the three machines ...")
 	silent := *g.Console // its diff and its next steps are those of a new cluster
-	silent.Out, silent.Quiet, silent.JSON = term.NewScreen(io.Discard), true, true
+	silent.Out = term.NewScreen(io.Discard)
+	silent.Quiet = true
+	silent.JSON = true
 	return deploy.Stage(ctx, &silent, deploy.Options{Inventory: g.Inventory, SSHConfig: g.SSHConfig},
 		deploy.Sources{Secrets: g.inHome("secrets"), PKI: string(g.homePKI()), Bin: g.Bin, Units: g.Units})
 }
@@ -329,7 +331,8 @@ func (g *growth) retireAsOwner(successor nodes.Node) error {
 		return err
 	}
 	cmd := exec.Command(self, "local", "node", "--quiet", "--dir", g.Dir, "retire", successor.Name, formatRow(successor))
-	cmd.Env, cmd.Dir = []string{"PATH=" + g.Getenv("PATH")}, g.Dir
+	cmd.Env = []string{"PATH=" + g.Getenv("PATH")}
+	cmd.Dir = g.Dir
 	detachAsOwner(cmd, dir)
 	if output, err := cmd.CombinedOutput(); err != nil {
 		problem, _, _ := strings.Cut(string(output), "\n")
@@ -358,7 +361,8 @@ func (c *Cluster) Retire(ctx context.Context, node, row string) error {
 		if i < 0 || !strings.HasPrefix(row, node+" ssh=") {
 			return term.Usagef("%s is no successor of a node %s", term.Quote(row), term.Quote(node))
 		}
-		old, before := c.inventory.Nodes[i], formatRows(c.inventory.Nodes)
+		old := c.inventory.Nodes[i]
+		before := formatRows(c.inventory.Nodes)
 		rows := slices.Clone(before)
 		rows[i] = row
 		if err := c.writeRows(rows); err != nil { // first, so that nothing starts the node again

@@ -35,10 +35,12 @@ func (g *growth) adminFiles() (p client.Profile, files map[string]string, err er
 	}
 	files = map[string]string{}
 	if rel, err := filepath.Rel(g.Dir, p.Identity); err == nil && filepath.IsLocal(rel) {
-		files["admin.nk"], p.Identity = rel, g.inHome("admin.nk")
+		files["admin.nk"] = rel
+		p.Identity = g.inHome("admin.nk")
 	}
 	if rel, err := filepath.Rel(g.Dir, trust); err == nil && filepath.IsLocal(rel) {
-		files["admin.nk.trust"], p.Trust = rel, g.inHome("admin.nk.trust")
+		files["admin.nk.trust"] = rel
+		p.Trust = g.inHome("admin.nk.trust")
 	}
 	return p, files, nil
 }

@@ -64,7 +64,8 @@ func (c *Cluster) Status(ctx context.Context) (Status, error) {
 		rows, _ := nodes.MapConcurrently(services(), func(s service) (ProcessStatus, error) {
 			row := ProcessStatus{Node: n.Name, Service: string(s), Port: s.ports(n.Ports)[0], State: stateNotRunning}
 			if c.isRunning(n.Name, s) {
-				row.PID, row.State = c.state.Processes[processKey(n.Name, s)].PID, stateHealthy
+				row.PID = c.state.Processes[processKey(n.Name, s)].PID
+				row.State = stateHealthy
 				if err := c.probe(ctx, n, s); err != nil {
 					row.State = err.Error()
 				}
@@ -96,7 +97,8 @@ func (c *Cluster) waitHealthy(ctx context.Context) error {
 	timeout := cmp.Or(c.Timeout, healthyTimeout)
 	ctx, cancel := context.WithTimeoutCause(ctx, timeout, fmt.Errorf("not healthy after %s", timeout))
 	defer cancel()
-	began, reported := c.Now(), ""
+	began := c.Now()
+	reported := ""
 	var exited error
 	err := poll(ctx, func() error {
 		err := c.withStateLock(ctx, func() error {

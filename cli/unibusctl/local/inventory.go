@@ -136,7 +136,8 @@ func plannedNodes(current *nodes.Inventory, host string, ports []nodes.Ports) []
 		}
 		// Users who have joined under an earlier name need it in the certificates until their profiles have learned the new one.
 		earlier := slices.DeleteFunc(n.Addresses(), func(a string) bool { return a == host || nodes.IsLoopback(a) || nodes.IsLoopback(host) })
-		n.Public, n.AltNames = host, strings.Join(earlier, ",")
+		n.Public = host
+		n.AltNames = strings.Join(earlier, ",")
 	}
 	return rows
 }

@@ -131,7 +131,9 @@ func (c command) start() (*exec.Cmd, error) {
 	defer log.Close() //nolint:errcheck // the child has its own copy
 	cmd := exec.Command(c.path, c.args...)
 	cmd.Env = append([]string{"PATH=" + os.Getenv("PATH"), "HOME=" + c.home}, c.environ()...)
-	cmd.Stdout, cmd.Stderr, cmd.Dir = log, log, filepath.Dir(c.log)
+	cmd.Stdout = log
+	cmd.Stderr = log
+	cmd.Dir = filepath.Dir(c.log)
 	detach(cmd)
 	if err := cmd.Start(); err != nil {
 		return nil, fmt.Errorf("start %s: %w", c.path, err)

@@ -123,7 +123,8 @@ func (c *Cluster) defaultCommand(node string, s service) (command, error) {
 	etc := c.path(node, "etc")
 	cmd := command{path: c.programs[s], env: map[string]string{}, home: c.path(node), log: c.logFile(node, s)}
 	if s == natsServer {
-		cmd.args, cmd.env["GOMEMLIMIT"] = []string{"-c", filepath.Join(etc, "nats", "nats-server.conf")}, "512MiB"
+		cmd.args = []string{"-c", filepath.Join(etc, "nats", "nats-server.conf")}
+		cmd.env["GOMEMLIMIT"] = "512MiB"
 		return cmd, nil
 	}
 	rendered, err := readEnvFile(filepath.Join(etc, string(s)+".env"))

@@ -46,7 +46,8 @@ type pendingStart struct {
 }
 
 func (s *state) recordStart(start pendingStart, p process) {
-	p.Exe, p.Digest = start.Exe, start.Digest
+	p.Exe = start.Exe
+	p.Digest = start.Digest
 	if start.Service == storeCheck {
 		s.Watchers[watcherKey(start.Node)] = p
 		return

@@ -103,14 +103,17 @@ func (r *restart) isDue(now time.Time) bool {
 	if since > 2*maxRestartDelay {
 		r.delay = 0
 	}
-	r.at, r.delay = now, min(max(2*r.delay, minRestartDelay), maxRestartDelay)
+	r.at = now
+	r.delay = min(max(2*r.delay, minRestartDelay), maxRestartDelay)
 	return true
 }
 
 // keepRunning returns when ctx is done or no node is left. It reads the state anew in each round, because other commands stop
 // nodes too.
 func (c *Cluster) keepRunning(ctx context.Context) {
-	restarts, renewedAt, reported := map[string]*restart{}, c.Now(), ""
+	restarts := map[string]*restart{}
+	renewedAt := c.Now()
+	reported := ""
 	for len(c.localNodes()) > 0 || c.inventory == nil {
 		if stream.Pause(ctx, superviseInterval) != nil {
 			return
@@ -119,7 +122,8 @@ func (c *Cluster) keepRunning(ctx context.Context) {
 		err := c.withStateLock(ctx, func() error {
 			err := errors.Join(c.loadInventory(), c.restartEnded(restarts)) // after a mistake the earlier inventory stays
 			if c.Now().Sub(renewedAt) > renewInterval {
-				renewedAt, err = c.Now(), errors.Join(err, c.renewCertificates())
+				renewedAt = c.Now()
+				err = errors.Join(err, c.renewCertificates())
 			}
 			return err
 		})
@@ -142,7 +146,8 @@ func (c *Cluster) restartEnded(restarts map[string]*restart) (err error) {
 	}
 	for _, n := range c.localNodes() {
 		for _, s := range services() {
-			key, log := processKey(n.Name, s), c.logFile(n.Name, s)
+			key := processKey(n.Name, s)
+			log := c.logFile(n.Name, s)
 			err = errors.Join(err, rotateLog(log))
 			if c.isRunning(n.Name, s) || c.isHaltedServer(n.Name, s) || !isDue(key) {
 				continue

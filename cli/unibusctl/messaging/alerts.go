@@ -28,7 +28,8 @@ func ReplayAlerts(
 	for _, m := range all {
 		members[m.SignPub] = m
 	}
-	state, isComplete = &alerts.State{}, true
+	state = &alerts.State{}
+	isComplete = true
 	after := last - min(last, MaxAlertHistory)
 	if after > 0 {
 		oldest, _, err := api.Messages(reqCtx, r.ID(), client.MessageQuery{Limit: 1})

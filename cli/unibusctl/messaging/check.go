@@ -166,7 +166,8 @@ func (c *checker) run(ctx context.Context) (r checkReport, err error) {
 	c.publishMessages(ctx)
 	r.DurationSecs = c.Now().Sub(start).Seconds()
 	c.awaitDelivery(ctx)
-	r.Room, r.Interrupted = c.Room, ctx.Err() != nil
+	r.Room = c.Room
+	r.Interrupted = ctx.Err() != nil
 	c.fillReport(&r)
 	r.CleanedUp = clean()
 	return r, nil
@@ -234,8 +235,8 @@ func (c *checker) subscribeOnNode(ctx context.Context, at string) *nodeSubscribe
 	}
 	var err error
 	if e.conn, err = c.session.Dial(ctx, func(cfg *client.DialConfig) {
-		cfg.URLs, cfg.OnStatus = []string{at},
-			e.handleStatus
+		cfg.URLs = []string{at}
+		cfg.OnStatus = e.handleStatus
 	}); err != nil {
 		return fail(err)
 	}
@@ -264,7 +265,8 @@ func (ns *nodeSubscriber) handleMessage(m client.Message) {
 	if len(m.Data) < checkHeaderSize {
 		return
 	}
-	n, now := binary.BigEndian.Uint64(m.Data), time.Now()
+	n := binary.BigEndian.Uint64(m.Data)
+	now := time.Now()
 	ns.mu.Lock()
 	defer ns.mu.Unlock()
 	if !ns.lastReceivedAt.IsZero() {
@@ -278,7 +280,8 @@ func (ns *nodeSubscriber) handleMessage(m client.Message) {
 	case n < ns.highestSeen:
 		ns.result.Reordered++
 	}
-	ns.seen[n], ns.highestSeen = true, max(ns.highestSeen, n)
+	ns.seen[n] = true
+	ns.highestSeen = max(ns.highestSeen, n)
 	ns.result.Received++
 }
 
@@ -354,7 +357,8 @@ func (c *checker) awaitDelivery(ctx context.Context) {
 func (c *checker) fillReport(r *checkReport) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	r.Sent, r.Stored = c.sent, uint64(len(c.ackLatencies))
+	r.Sent = c.sent
+	r.Stored = uint64(len(c.ackLatencies))
 	slices.Sort(c.ackLatencies)
 	percentile := func(q float64) float64 {
 		if len(c.ackLatencies) == 0 {
@@ -372,7 +376,8 @@ func (c *checker) fillReport(r *checkReport) {
 		e.mu.Unlock()
 		n.Node = e.name
 		if n.Reached {
-			n.Fetched, n.Lost = e.sub.Stats().Fetched, r.Stored-min(r.Stored, n.Received)
+			n.Fetched = e.sub.Stats().Fetched
+			n.Lost = r.Stored - min(r.Stored, n.Received)
 		}
 		switch {
 		case n.Lost+n.Duplicated+n.Reordered > 0:

@@ -93,7 +93,8 @@ func (t *Session) Pipe(ctx context.Context, named []PipeRoom, responder client.R
 // keeps the subscription to a room that the user can no longer access, so that messages resume as soon as the user is
 // readmitted. Subscriptions to archived rooms are dropped.
 func (p *pipe) subscribeAll(ctx context.Context, grants []bus.RoomGrant) error {
-	wanted, present := p.requestedRooms, map[bus.RoomID]bus.RoomGrant{}
+	wanted := p.requestedRooms
+	present := map[bus.RoomID]bus.RoomGrant{}
 	for _, g := range grants {
 		if present[g.Room] = g; p.requestedRooms == nil {
 			wanted = append(wanted, PipeRoom{Room: g.Room})
@@ -221,7 +222,8 @@ type pipePublisher struct {
 func (pp *pipePublisher) publishLine(ctx context.Context, n int, line stdinLine) {
 	p := pp.pipe
 	out := client.OutgoingMessage{Topic: "text"}
-	in, err := pipeLine{}, line.err
+	in := pipeLine{}
+	err := line.err
 	if err == nil {
 		in, err = parsePipeLine(line.text, &out)
 	}
@@ -240,7 +242,8 @@ func (pp *pipePublisher) publishLine(ctx context.Context, n int, line stdinLine)
 	default:
 		p.expectReplies(id, out)
 	}
-	before, sentDone := pp.lastSent[id], make(chan struct{})
+	before := pp.lastSent[id]
+	sentDone := make(chan struct{})
 	pp.lastSent[id] = sentDone
 	pp.semaphore <- struct{}{} // blocks only briefly: each line has a timeout
 	ctx, cancel := p.WithTimeout(ctx, term.ChangeTimeout)
@@ -268,9 +271,12 @@ func (pp *pipePublisher) publishLine(ctx context.Context, n int, line stdinLine)
 // printResult prints the result of one line of stdin.
 func (p *pipe) printResult(resp pipeResponse, err error) {
 	if why := new(bus.Error); errors.As(err, &why) {
-		resp.Code, resp.Error, resp.Hint = why.Code, why.Msg, why.Hint
+		resp.Code = why.Code
+		resp.Error = why.Msg
+		resp.Hint = why.Hint
 	} else if err != nil {
-		resp.Code, resp.Error = bus.Internal, err.Error()
+		resp.Code = bus.Internal
+		resp.Error = err.Error()
 	}
 	if err := p.PrintJSONLine(resp); err != nil {
 		p.Warn(err)

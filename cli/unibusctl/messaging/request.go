@@ -55,7 +55,8 @@ func (t *Session) Request(ctx context.Context, o RequestOptions) error {
 				return err
 			}
 			if count++; m.Err() != nil {
-				failed, failure = failed+1, m.Err()
+				failed = failed + 1
+				failure = m.Err()
 			}
 		}
 		return summarizeResponses(count, o.Max, failed, failure)
@@ -88,12 +89,14 @@ func (t *Session) printResponse(ctx context.Context, m client.Message, names *sy
 	case single:
 		return t.Out.WriteDocument(m.Data)
 	}
-	heading, text := "(unnamed)", strings.ToValidUTF8(string(m.Data), "\uFFFD")
+	heading := "(unnamed)"
+	text := strings.ToValidUTF8(string(m.Data), "\uFFFD")
 	if m.Sender != (bus.UserKey{}) {
 		heading = cmp.Or(names.lookup(ctx, m.Sender).DisplayName(), m.Sender.NKey())
 	}
 	if failure := new(client.ResponseError); errors.As(m.Err(), &failure) {
-		heading, text = heading+" failed", failure.Error()+"\n"+text
+		heading = heading + " failed"
+		text = failure.Error() + "\n" + text
 	}
 	return t.PrintMessage(heading+":", text)
 }

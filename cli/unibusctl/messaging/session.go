@@ -35,7 +35,10 @@ func (t *Session) withRoom(
 	ctx, end := context.WithCancelCause(ctx)
 	defer end(nil)
 	o := &outageReporter{Console: t.Console, cancel: end}
-	conn, err := t.Dial(ctx, func(cfg *client.DialConfig) { cfg.OnStatus, cfg.OnMissed = o.handleStatus, o.handleMissed })
+	conn, err := t.Dial(ctx, func(cfg *client.DialConfig) {
+		cfg.OnStatus = o.handleStatus
+		cfg.OnMissed = o.handleMissed
+	})
 	if err != nil {
 		return err
 	}
@@ -291,7 +294,8 @@ func (p *linePublisher) run(ctx context.Context) error {
 
 // send publishes one line of stdin as a message. It skips blank lines.
 func (p *linePublisher) send(ctx context.Context, line stdinLine) error {
-	o, err := client.OutgoingMessage{Topic: p.Topic, Data: []byte(line.text)}, line.err
+	o := client.OutgoingMessage{Topic: p.Topic, Data: []byte(line.text)}
+	err := line.err
 	if err == nil && strings.TrimSpace(line.text) == "" {
 		return nil
 	}

@@ -165,7 +165,8 @@ func (l *outgoingLine) copyTo(o *client.OutgoingMessage) error {
 	if l.Topic != "" {
 		o.Topic = l.Topic
 	}
-	o.Data, o.ID = l.Data.value, l.ID
+	o.Data = l.Data.value
+	o.ID = l.ID
 	if l.Text.present {
 		o.Data = []byte(l.Text.value)
 	}

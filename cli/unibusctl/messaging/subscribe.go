@@ -54,7 +54,8 @@ func (t *Session) retryUntilStarted(ctx context.Context, try func() (started boo
 // subscribeOnce is one attempt of Subscribe. started reports whether the subscription was established.
 func (t *Session) subscribeOnce(ctx context.Context, h SubscribeOptions) (started bool, err error) {
 	f := h.Forwarder
-	next, at := uint64(0), time.Time{}
+	next := uint64(0)
+	at := time.Time{}
 	if f != nil {
 		if next, at, err = f.LoadCursor(h.Room); err != nil {
 			return false, err
@@ -251,7 +252,8 @@ func (t *Session) printHistory(
 		}
 		return len(found), nil
 	}
-	q.Topic, q.Limit = filter.topicHint(), limit
+	q.Topic = filter.topicHint()
+	q.Limit = limit
 	for m, err := range client.InOrder(t.readStored(ctx, names.room, q, math.MaxUint64, from.isCursor)) {
 		if err != nil {
 			return printed, err
@@ -304,7 +306,8 @@ func (t *Session) FindNewest(
 				earlier = append(earlier, m)
 			}
 		}
-		found, end = append(earlier, found...), begin
+		found = append(earlier, found...)
+		end = begin
 	}
 	return found[max(0, len(found)-limit):], err
 }
@@ -353,7 +356,8 @@ func (t *Session) readStored(
 			if n := uint64(len(page)); n >= minDensePage && last-page[0].Seq < n*filteredReadCost {
 				q.Topic = ""
 			}
-			q, resumes = client.MessageQuery{After: last, Topic: q.Topic}, true
+			q = client.MessageQuery{After: last, Topic: q.Topic}
+			resumes = true
 		}
 	}
 }

@@ -185,8 +185,10 @@ func readSecrets(dir string) (*secrets, error) {
 		if err != nil {
 			return nil, err
 		}
-		s.seeds[k.Name], s.publicKeys[k.Name] = seed, public
-		s.alternateSeeds[k.Name], s.acceptedPublicKeys[k.Name] = seed, []string{public}
+		s.seeds[k.Name] = seed
+		s.publicKeys[k.Name] = public
+		s.alternateSeeds[k.Name] = seed
+		s.acceptedPublicKeys[k.Name] = []string{public}
 		for _, word := range []string{"old", "next"} {
 			file := pki.GenerationPath(k.File(), word)
 			if !term.Exists(filepath.Join(dir, file)) {
@@ -196,7 +198,8 @@ func readSecrets(dir string) (*secrets, error) {
 			if err != nil {
 				return nil, err
 			}
-			s.alternateSeeds[k.Name], s.acceptedPublicKeys[k.Name] = other, slices.Compact(slices.Sorted(slices.Values([]string{s.publicKeys[k.Name], public})))
+			s.alternateSeeds[k.Name] = other
+			s.acceptedPublicKeys[k.Name] = slices.Compact(slices.Sorted(slices.Values([]string{s.publicKeys[k.Name], public})))
 		}
 	}
 	if err := s.deriveBackupLogins(); err != nil {

@@ -131,7 +131,8 @@ func (n NodeSecrets) Recover(dir string, random io.Reader, force bool) (out []Re
 	}
 	for _, s := range Secrets() {
 		r := Recovered{s.Name, "kept"}
-		path, old := filepath.Join(dir, s.file), pki.GenerationPath(s.file, "old")
+		path := filepath.Join(dir, s.file)
+		old := pki.GenerationPath(s.file, "old")
 		switch nodeValue := n[s.file]; {
 		case slices.Contains(unknown, s.Name):
 			r.State = "taken"

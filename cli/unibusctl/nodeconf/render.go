@@ -77,7 +77,8 @@ func (node Node) Files() ([]nodes.File, error) {
 	}
 	c := newNodeConfig(inv, n, s, node.Etc, node.State)
 	if node.ListenHost != "" {
-		c.Listen, c.APIListen = hostPort(node.ListenHost, n.Ports.NATS), hostPort(node.ListenHost, n.Ports.API)
+		c.Listen = hostPort(node.ListenHost, n.Ports.NATS)
+		c.APIListen = hostPort(node.ListenHost, n.Ports.API)
 	}
 	common, err := bus.ReadText(filepath.Join(filepath.Dir(inv.Path), CommonFile))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -224,7 +225,8 @@ func newNodeConfig(inv *nodes.Inventory, n nodes.Node, s *secrets, etc, state st
 		apiURLs = append(apiURLs, other.APIURL())
 	}
 	c.Authorities = strings.Join(inv.Authorities(n), ",")
-	c.NATSURLs, c.APIURLs = strings.Join(natsURLs, ","), strings.Join(apiURLs, ",")
+	c.NATSURLs = strings.Join(natsURLs, ",")
+	c.APIURLs = strings.Join(apiURLs, ",")
 	for _, k := range Keys() {
 		if k.Name != "issuer" && k.Name != "xkey" {
 			c.Static = append(c.Static, k.Name)

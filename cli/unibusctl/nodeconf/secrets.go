@@ -71,7 +71,9 @@ func (s Secret) ApplyStage(dir, stage string, random io.Reader) error {
 	if err := saveDerivedGatewayKey(dir); err != nil {
 		return err
 	}
-	current, next, old := filepath.Join(dir, s.file), filepath.Join(dir, pki.GenerationPath(s.file, "next")), filepath.Join(dir,
+	current := filepath.Join(dir, s.file)
+	next := filepath.Join(dir, pki.GenerationPath(s.file, "next"))
+	old := filepath.Join(dir,
 		pki.GenerationPath(s.file, "old"))
 	switch stage {
 	case pki.StageTrust:

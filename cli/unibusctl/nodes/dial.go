@@ -40,9 +40,11 @@ type Reach struct {
 
 // ForInventory returns r with the URLs of an inventory, in the order of its nodes.
 func (r Reach) ForInventory(inv *Inventory) Reach {
-	r.NATS, r.API = nil, nil
+	r.NATS = nil
+	r.API = nil
 	for _, n := range inv.Nodes {
-		r.NATS, r.API = append(r.NATS, n.NATSURL()), append(r.API, n.APIURL())
+		r.NATS = append(r.NATS, n.NATSURL())
+		r.API = append(r.API, n.APIURL())
 	}
 	return r
 }
@@ -191,7 +193,8 @@ func (r Reach) dialFirst(ctx context.Context, dial func(url string, timeout time
 
 // MapConcurrently calls fn for all items concurrently. It returns the results in the same order, and the joined errors.
 func MapConcurrently[T, A any](all []T, fn func(T) (A, error)) ([]A, error) {
-	results, errs := make([]A, len(all)), make([]error, len(all))
+	results := make([]A, len(all))
+	errs := make([]error, len(all))
 	var wait sync.WaitGroup
 	for i, one := range all {
 		wait.Go(func() { results[i], errs[i] = fn(one) })

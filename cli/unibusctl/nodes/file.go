@@ -149,7 +149,9 @@ func (f File) Target() Target {
 	t := Target{Path: path.Join(EtcDir, f.Name), Mode: 0o600, Owner: "root:root", Secret: true}
 	for _, o := range etcOwners {
 		if ok, _ := path.Match(o.pattern, f.Name); ok {
-			t.Mode, t.Owner, t.Secret = o.mode, "root:"+o.group, o.secret
+			t.Mode = o.mode
+			t.Owner = "root:" + o.group
+			t.Secret = o.secret
 			break
 		}
 	}

@@ -135,7 +135,8 @@ func fetchHealth(ctx context.Context, client *http.Client, url string) Health {
 	if err != nil {
 		h.Error = err.Error()
 		if why := bus.CertificateError(url, err); why != nil {
-			h.Error, h.Hint = why.Msg, why.Hint
+			h.Error = why.Msg
+			h.Hint = why.Hint
 		}
 		return h
 	}
@@ -144,11 +145,16 @@ func fetchHealth(ctx context.Context, client *http.Client, url string) Health {
 		h.Error = "the answer is not that of a membership service: " + err.Error()
 		return h
 	}
-	h.URL, h.Reached, h.Ready, h.Until, h.Date = url, true, resp.StatusCode == http.StatusOK, nil, resp.Header.Get("Date")
+	h.URL = url
+	h.Reached = true
+	h.Ready = resp.StatusCode == http.StatusOK
+	h.Until = nil
+	h.Date = resp.Header.Get("Date")
 	if resp.TLS != nil && len(resp.TLS.VerifiedChains) > 0 {
 		chain := resp.TLS.VerifiedChains[0]
 		until := chain[0].NotAfter.UTC()
-		h.Until, h.CA = &until, chain[len(chain)-1]
+		h.Until = &until
+		h.CA = chain[len(chain)-1]
 	}
 	return h
 }
@@ -237,7 +243,8 @@ func (r Reach) ProbeWrites(ctx context.Context) map[string]error {
 // EvaluateHealth summarizes the health of nodes and streams as a Nagios exit code and status line. writes holds the errors
 // from ProbeWrites.
 func EvaluateHealth(nodes []Health, streams []StreamHealth, writes map[string]error) term.CheckResult {
-	ready, reached := CountReady(nodes), 0
+	ready := CountReady(nodes)
+	reached := 0
 	var down []string
 	for _, n := range nodes {
 		if n.Reached {

@@ -68,7 +68,8 @@ func TestEvaluateHealth(t *testing.T) {
 func TestEvaluateReplicas(t *testing.T) {
 	damaged := []replica.Comparison{{Stream: "ROOM_a", Differences: []replica.Difference{{Node: "n3"}}}, {}}
 	slow := []replica.Comparison{{Stream: "ROOM_a", Missing: []string{"n3"}}, {}}
-	lost, unread := bus.E(bus.NotFound, "stream ROOM_b does not exist"), bus.E(bus.Unavailable, "stream ROOM_b cannot be read")
+	lost := bus.E(bus.NotFound, "stream ROOM_b does not exist")
+	unread := bus.E(bus.Unavailable, "stream ROOM_b cannot be read")
 	for want, c := range map[term.CheckResult]struct {
 		compared []replica.Comparison
 		err      error
@@ -101,7 +102,8 @@ func TestComparisonsToRetry(t *testing.T) {
 
 // A lost stream is no loss if its room was purged while the comparison ran.
 func TestUnlessPurged(t *testing.T) {
-	lost, unread := bus.E(bus.NotFound, "it does not exist"), bus.E(bus.Unavailable, "the rooms cannot be read")
+	lost := bus.E(bus.NotFound, "it does not exist")
+	unread := bus.E(bus.Unavailable, "the rooms cannot be read")
 	for _, c := range []struct {
 		stream    string
 		err, want error
@@ -120,7 +122,8 @@ func TestUnlessPurged(t *testing.T) {
 
 // A problem on a ready node is a warning, but does not stop a rollout.
 func TestEvaluateServing(t *testing.T) {
-	up, troubled := Health{Node: "n1", Reached: true, Ready: true}, Health{
+	up := Health{Node: "n1", Reached: true, Ready: true}
+	troubled := Health{
 		Node: "n2", Reached: true, Ready: true,
 		Error: "no auth service",
 	}

@@ -40,7 +40,8 @@ func (inv *Inventory) Hosts(by Access) ([]*Host, error) {
 		h := &Host{Node: n, EtcDir: EtcDir, State: State, transport: by, inventoryPath: inv.Path}
 		out = append(out, h)
 		if by.Local != "" {
-			h.EtcDir, h.State = filepath.Join(by.Local, n.Name, "etc"), filepath.Join(by.Local, n.Name, "state")
+			h.EtcDir = filepath.Join(by.Local, n.Name, "etc")
+			h.State = filepath.Join(by.Local, n.Name, "state")
 			if _, err := os.Stat(filepath.Join(h.EtcDir, "tls")); err != nil {
 				return nil, bus.E(bus.NotFound, "%s is not the directory of a node: %w", h.EtcDir,
 					err).WithHint("--local DIR: config render wrote to DIR/NODE/etc")

@@ -70,7 +70,8 @@ func (p Port) Probe(ctx context.Context) (*Handshake, error) {
 		return nil, fmt.Errorf("no connection: %w", err)
 	}
 	defer func() { _ = conn.Close() }()
-	greeted, shown := sys.NewTLSConn(conn), &Handshake{Port: p}
+	greeted := sys.NewTLSConn(conn)
+	shown := &Handshake{Port: p}
 	session := tls.Client(greeted, &tls.Config{
 		ServerName: host,
 		// The caller wants to see expired and foreign certificates too.

@@ -154,7 +154,9 @@ func lostStreamHint(name string) string {
 // EvaluateReplicas summarizes the result of CompareReplicas as a Nagios exit code and status line. err is critical only if it
 // proves that a stream is lost. It does not suggest rebuilding the store of a node that merely timed out.
 func EvaluateReplicas(all []replica.Comparison, err error) term.CheckResult {
-	damaged, missing, unclear := map[string]int{}, map[string]int{}, ""
+	damaged := map[string]int{}
+	missing := map[string]int{}
+	unclear := ""
 	var lost []string
 	var lags []replica.Difference
 	for _, c := range all {

@@ -65,7 +65,8 @@ func (h *Host) Run(ctx context.Context, words ...string) (ScriptOutput, error) {
 	ctx, cancel := context.WithTimeout(ctx, sshTimeout)
 	defer cancel()
 	var in bytes.Buffer
-	stdout, stderr := limitedBuffer{limit: maxStdoutBytes}, limitedBuffer{limit: maxStderrBytes, discardOverflow: true}
+	stdout := limitedBuffer{limit: maxStdoutBytes}
+	stderr := limitedBuffer{limit: maxStderrBytes, discardOverflow: true}
 	in.WriteString(nodeScript)
 	in.WriteString("main")
 	for _, w := range append([]string{h.Name}, words...) {
@@ -73,7 +74,9 @@ func (h *Host) Run(ctx context.Context, words ...string) (ScriptOutput, error) {
 	}
 	in.WriteString("\n")
 	cmd := exec.CommandContext(ctx, "ssh", append(h.sshOptions(), "--", h.SSH, rootShellCommand)...)
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = &in, &stdout, &stderr
+	cmd.Stdin = &in
+	cmd.Stdout = &stdout
+	cmd.Stderr = &stderr
 	err := cmd.Run()
 	if stdout.overflowed {
 		return nil, bus.E(bus.Unavailable, "%s sends more than %d MiB, which no healthy node does", h.Name,
@@ -153,7 +156,8 @@ func (h *Host) commandError(ctx context.Context, program string, err error, outp
 }
 
 func (h *Host) readBySSH(ctx context.Context, names []string) (map[string][]byte, error) {
-	out, called := map[string][]byte{}, map[string]string{}
+	out := map[string][]byte{}
+	called := map[string]string{}
 	if len(names) == 0 {
 		return out, nil
 	}
@@ -163,7 +167,8 @@ func (h *Host) readBySSH(ctx context.Context, names []string) (map[string][]byte
 		if !path.IsAbs(name) {
 			at = path.Join(EtcDir, name)
 		}
-		called[at], words = name, append(words, at)
+		called[at] = name
+		words = append(words, at)
 	}
 	output, err := h.Run(ctx, words...)
 	if err != nil {
@@ -239,7 +244,8 @@ func rsyncShell(words []string) string {
 // accept.
 func rsyncHost(ssh string) string {
 	at := strings.LastIndexByte(ssh, '@') // a domain user's name contains an @ too
-	user, host := ssh[:at+1], ssh[at+1:]
+	user := ssh[:at+1]
+	host := ssh[at+1:]
 	if strings.Contains(host, ":") {
 		host = "[" + host + "]"
 	}

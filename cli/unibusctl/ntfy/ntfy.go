@@ -98,7 +98,8 @@ func (s *Server) topic(purpose string, user bus.Handle) string {
 // topicURL returns the URL of a topic without the server's credentials, for use by a phone.
 func (s *Server) topicURL(topic string) *url.URL {
 	u := *s.URL
-	u.User, u.Path = nil, u.Path+"/"+topic
+	u.User = nil
+	u.Path = u.Path + "/" + topic
 	return &u
 }
 
@@ -149,7 +150,9 @@ func (s *Server) Notify(ctx context.Context, n Notification) error {
 	body, err := s.encode(n)
 	// The server refuses what is too long, and a shorter page is better than none.
 	for err == nil && (len(body) > maxRequestBytes || len(n.Text) > maxTextBytes) && n.Text != "" {
-		n.Link, n.Title, n.Text = "", bus.Truncate(n.Title, 200), bus.Truncate(n.Text, len(n.Text)*3/4)
+		n.Link = ""
+		n.Title = bus.Truncate(n.Title, 200)
+		n.Text = bus.Truncate(n.Text, len(n.Text)*3/4)
 		body, err = s.encode(n)
 	}
 	if err != nil {
@@ -310,10 +313,12 @@ func (s *Server) Listen(ctx context.Context, users []bus.Handle, opened func(), 
 		<-ctx.Done()
 		return ctx.Err()
 	}
-	userByTopic, topics := map[string]bus.Handle{}, []string{}
+	userByTopic := map[string]bus.Handle{}
+	topics := []string{}
 	for _, user := range users {
 		topic := s.topic("says", user)
-		userByTopic[topic], topics = user, append(topics, topic)
+		userByTopic[topic] = user
+		topics = append(topics, topic)
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

@@ -21,7 +21,9 @@ func TestTopicsArePerUser(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	one, two, other := &Server{u, []byte("secret")}, &Server{u, []byte("secret")}, &Server{u, []byte("another")}
+	one := &Server{u, []byte("secret")}
+	two := &Server{u, []byte("secret")}
+	other := &Server{u, []byte("another")}
 	seen := map[string]bool{}
 	for _, s := range []*Server{one, other} {
 		for _, user := range []bus.Handle{"ann", "bob"} {

@@ -35,7 +35,8 @@ func (p press) sentAt() time.Time { return ntfy.ButtonExpiry(p.Button).Add(-butt
 // due. If possible, the payload is a range of sequence numbers, FIRST-LAST, which pagers of earlier releases understand.
 func (s *scheduler) buttonPayload(shown []group, now time.Time) (payload string, sent time.Time) {
 	all := slices.Concat(shown...)
-	first, last := slices.MinFunc(all, compareSeq).Seq, slices.MaxFunc(all, compareSeq).Seq
+	first := slices.MinFunc(all, compareSeq).Seq
+	last := slices.MaxFunc(all, compareSeq).Seq
 	sent = now
 	for _, t := range all {
 		if at := t.DueAt(); at.After(sent) { // the clocks of nodes differ a little
@@ -110,7 +111,8 @@ func (p *pager) listenUntilChanged(ctx context.Context) {
 // between attempts, because they count against the same rate limit as pages.
 func (p *pager) listen(ctx context.Context, people []bus.Handle) {
 	for wait := time.Second; ; wait = min(2*wait, 3*minRetryInterval) {
-		start, hasOpened := time.Now(), false
+		start := time.Now()
+		hasOpened := false
 		err := p.opts.Ntfy.Listen(ctx, people, func() {
 			hasOpened = true
 			p.status.set(checkButtons, nil)

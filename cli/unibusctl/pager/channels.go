@@ -53,7 +53,8 @@ func (c *channels) routeAt(step int) route {
 // sendAll sends the notifications concurrently and returns, for each one, the channels that accepted it.
 func (c *channels) sendAll(ctx context.Context, all []delivery) []route {
 	accepted := make([]route, len(all))
-	ntfyErrs, execErrs := make([]error, len(all)), make([]error, len(all))
+	ntfyErrs := make([]error, len(all))
+	execErrs := make([]error, len(all))
 	var running sync.WaitGroup
 	for i, d := range all {
 		run := func() {
@@ -95,7 +96,8 @@ func (c *channels) sendAll(ctx context.Context, all []delivery) []route {
 
 func (c *channels) runCommand(ctx context.Context, d delivery) error {
 	m, handle := c.sender()
-	m.Topic, m.Data = "alert", []byte(d.Text)
+	m.Topic = "alert"
+	m.Data = []byte(d.Text)
 	return c.command.RunOnce(ctx, m, string(handle),
 		"UNIBUS_TO="+string(d.To), "UNIBUS_OPEN="+strconv.Itoa(d.open), "UNIBUS_RINGS="+strconv.FormatBool(d.Urgent))
 }

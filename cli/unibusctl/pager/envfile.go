@@ -82,7 +82,8 @@ func valueBeforeComment(s string) *string {
 func cutValue(s string) (value, rest string, isClosed bool) {
 	var out []byte
 	for s != "" && (s[0] == '\'' || s[0] == '"') {
-		quote, i := s[0], 1
+		quote := s[0]
+		i := 1
 		for ; i < len(s) && s[i] != quote; i++ {
 			if quote == '"' && s[i] == '\\' && i+1 < len(s) && strings.IndexByte("\"\\`$\n", s[i+1]) >= 0 {
 				if i++; s[i] == '\n' {

@@ -35,7 +35,8 @@ type demand struct {
 // duration returns how long the given escalation step lasts before the next page. Each repeat of the last step lasts twice as
 // long as the one before, up to a limit.
 func (p policy) duration(step int) time.Duration {
-	limit, d := max(maxRepeatInterval, p.wait), p.wait
+	limit := max(maxRepeatInterval, p.wait)
+	d := p.wait
 	if step > p.steps && p.isSaving {
 		return limit
 	}
@@ -50,7 +51,8 @@ func (e escalation) next(d demand, p policy, now time.Time) (due time.Time, afte
 	if !d.hasPaged {
 		return now, escalation{step: 1, since: now, lastPage: now}
 	}
-	due, after = e.since.Add(p.duration(e.step)), e
+	due = e.since.Add(p.duration(e.step))
+	after = e
 	after.lastPage = now
 	if d.hasNew && now.Before(due) { // an extra page does not delay the next step
 		extra := now
@@ -62,10 +64,12 @@ func (e escalation) next(d demand, p policy, now time.Time) (due time.Time, afte
 		}
 		after.extraPages++
 	} else {
-		after.step, after.since = e.step+1, now
+		after.step = e.step + 1
+		after.since = now
 	}
 	if d.hasNew && after.step > p.steps { // a new alert has not been ignored yet, so repeats are quick again
-		after.step, after.since = p.steps, now
+		after.step = p.steps
+		after.since = now
 	}
 	after.step = max(1, after.step)
 	return due, after
@@ -74,6 +78,7 @@ func (e escalation) next(d demand, p policy, now time.Time) (due time.Time, afte
 // hurry returns the escalation state to use after a page has reached nobody. The next step begins at the given time, and
 // repeats do not back off.
 func (e escalation) hurry(p policy, at time.Time) escalation {
-	e.step, e.since = min(e.step, p.steps-1), at.Add(-p.wait)
+	e.step = min(e.step, p.steps-1)
+	e.since = at.Add(-p.wait)
 	return e
 }

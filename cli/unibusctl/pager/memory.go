@@ -39,7 +39,8 @@ func (p *pager) load() {
 		if m.Roster.Room != p.opts.Room || m.Roster.Pager != p.api.Key() {
 			m.Roster = roster{}
 		}
-		p.memory, p.saved = m, raw
+		p.memory = m
+		p.saved = raw
 	}
 }
 

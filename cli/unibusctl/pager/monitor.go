@@ -39,7 +39,8 @@ func (p *pager) cachedRoster() roster {
 func (p *pager) refresh(ctx context.Context) (roster, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	start, last := time.Now(), p.cachedRoster()
+	start := time.Now()
+	last := p.cachedRoster()
 	members, err := p.api.Members(ctx, p.opts.Room, true)
 	if err != nil {
 		return last, err
@@ -56,7 +57,8 @@ func (p *pager) refresh(ctx context.Context) (roster, error) {
 	}
 	p.mu.Lock()
 	if start.After(p.refreshedAt) { // a request that began later may have been quicker
-		p.memory.Roster, p.refreshedAt = r, start
+		p.memory.Roster = r
+		p.refreshedAt = start
 	}
 	p.mu.Unlock()
 	p.review()
@@ -68,7 +70,8 @@ func (p *pager) refresh(ctx context.Context) (roster, error) {
 func (p *pager) review() {
 	p.reviewMu.Lock()
 	defer p.reviewMu.Unlock()
-	members, now := p.cachedRoster(), p.now()
+	members := p.cachedRoster()
+	now := p.now()
 	plan := members.scheduleAt(now)
 	unconfirmed := p.unconfirmed(plan.peopleUpTo(len(plan.steps)))
 	if lines := describeSchedule(plan, p.opts); !slices.Equal(lines, p.printed) {

@@ -38,7 +38,9 @@ func foldGroups(all []*tracked) (groups []group) {
 	for _, t := range all {
 		i, ok := index[t.groupID]
 		if !ok {
-			i, index[t.groupID], groups = len(groups), len(groups), append(groups, nil)
+			i = len(groups)
+			index[t.groupID] = len(groups)
+			groups = append(groups, nil)
 		}
 		groups[i] = append(groups[i], t)
 	}
@@ -73,13 +75,17 @@ func composePage(room bus.RoomID, due []*tracked, skipped []skip) content {
 	}
 	c.text = strings.Join(filter(append(lines, c.link), func(s string) bool { return s != "" }), "\n")
 
-	hidden, heading := len(due)-len(groups[0]), "\n\nAlso unacknowledged:"
+	hidden := len(due) - len(groups[0])
+	heading := "\n\nAlso unacknowledged:"
 	for i := 1; i < min(len(groups), maxGroups); i++ {
 		line := heading + "\n" + clip(groups[i].formatLine(), maxLineBytes)
 		if len(c.text)+len(line) > maxBodyBytes {
 			break
 		}
-		c.text, c.shown, hidden, heading = c.text+line, groups[:i+1], hidden-len(groups[i]), ""
+		c.text = c.text + line
+		c.shown = groups[:i+1]
+		hidden = hidden - len(groups[i])
+		heading = ""
 	}
 	if hidden > 0 {
 		c.text += fmt.Sprintf("\nand %d more, which the button does not acknowledge: %s", hidden, bus.Command("unibusctl alert list %s", room))

@@ -54,7 +54,8 @@ func (p *pager) reportOutage(ctx context.Context, o *outage, cause error) {
 	p.status.set(checkCluster, fmt.Errorf("the pager has lost the cluster: %w", cause))
 	if !now.Before(o.repeatAt) {
 		o.interval = min(max(2*o.interval, firstOutageRepeat), maxRepeatInterval)
-		o.told, o.repeatAt = nil, now.Add(o.interval)
+		o.told = nil
+		o.repeatAt = now.Add(o.interval)
 	}
 	// A shift can end during the outage, and then others are on call.
 	who := filter(p.cachedRoster().scheduleAt(p.now()).peopleAt(1), func(h bus.Handle) bool { return !slices.Contains(o.told, h) })
@@ -71,7 +72,8 @@ func (p *pager) reportOutage(ctx context.Context, o *outage, cause error) {
 		Text: fmt.Sprintf("%s %s since %s. New alerts may page nobody. Check your monitoring, and run: unibusctl cluster status",
 			p.describeSelf(), verb, p.now().Add(-now.Sub(o.since)).UTC().Format("15:04 UTC")),
 	})
-	o.told, o.retryAt = append(o.told, told...), time.Now().Add(minRetryInterval)
+	o.told = append(o.told, told...)
+	o.retryAt = time.Now().Add(minRetryInterval)
 	replaced := map[bus.Handle]string{}
 	for h, via := range sent {
 		if old := o.phones[h]; old != nil && old.via.ntfy && via.ntfy {
@@ -138,13 +140,15 @@ func (p *pager) sendNotice(
 				continue
 			}
 		}
-		n.To, n.Urgent = h, true
+		n.To = h
+		n.Urgent = true
 		deliveries = append(deliveries, delivery{Notification: n, via: p.channels.routeAt(1)})
 	}
 	sent = map[bus.Handle]route{}
 	for i, via := range p.channels.sendAll(ctx, deliveries) {
 		if h := deliveries[i].To; !via.isEmpty() {
-			told, sent[h] = append(told, h), via
+			told = append(told, h)
+			sent[h] = via
 			p.Infof("told %s: %s", h, n.Text)
 		}
 	}

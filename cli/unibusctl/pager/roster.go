@@ -59,7 +59,10 @@ func memberAt(m bus.MemberInfo, now time.Time) bus.MemberInfo {
 		if m.Role = m.Afterwards; m.Afterwards == "" {
 			m.Status = bus.Removed
 		}
-		m.ExpiresAt, m.Afterwards, m.Through, m.ByRequest = nil, "", "", false
+		m.ExpiresAt = nil
+		m.Afterwards = ""
+		m.Through = ""
+		m.ByRequest = false
 	}
 	return m
 }

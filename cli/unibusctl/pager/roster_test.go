@@ -69,7 +69,8 @@ func TestSchedule(t *testing.T) {
 		for _, s := range plan.steps {
 			steps = append(steps, joinHandles(s.people, ","))
 		}
-		skipped, problem := strings.TrimPrefix(formatSkipped(plan.skipped), "Not paged: "), checkSchedule(r, plan, nil)
+		skipped := strings.TrimPrefix(formatSkipped(plan.skipped), "Not paged: ")
+		problem := checkSchedule(r, plan, nil)
 		if strings.Join(steps, " ") != c.steps || skipped != c.skipped || (problem == nil) != (c.problem == "") ||
 			!strings.Contains(fmt.Sprint(problem), c.problem) {
 			t.Errorf("%s: the steps are %q, skipped is %q, and the problem %v", name, steps, skipped, problem)

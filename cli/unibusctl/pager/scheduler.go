@@ -199,7 +199,10 @@ func (s *scheduler) sync() {
 			t = &tracked{}
 			s.byKey[keyOf(a)] = t
 		}
-		t.Alert, t.groupID, t.hasEnded, t.outcome = a, a.GroupID(), false, ""
+		t.Alert = a
+		t.groupID = a.GroupID()
+		t.hasEnded = false
+		t.outcome = ""
 		s.open = append(s.open, t)
 	}
 	maps.DeleteFunc(s.byKey, func(_ alertKey, t *tracked) bool { return t.hasEnded })
@@ -225,9 +228,12 @@ func demandOf(due []*tracked) (d demand) {
 	isAnyShown := false
 	for _, t := range due {
 		if t.isPaged() {
-			d.hasPaged, worstPaged, isAnyShown = true, max(worstPaged, t.Level()), isAnyShown || t.isShown
+			d.hasPaged = true
+			worstPaged = max(worstPaged, t.Level())
+			isAnyShown = isAnyShown || t.isShown
 		} else {
-			d.hasNew, worstNew = true, max(worstNew, t.Level())
+			d.hasNew = true
+			worstNew = max(worstNew, t.Level())
 		}
 	}
 	// After a button has acknowledged all that a page showed, the rest is new to everybody.
@@ -255,7 +261,8 @@ func (s *scheduler) run(ctx context.Context) time.Duration {
 	for _, l := range []*lane{s.lanes[kindPage], s.lanes[kindRequest]} {
 		due := s.due(l, now)
 		if len(due) == 0 {
-			l.unreached, l.retryInterval = nil, 0
+			l.unreached = nil
+			l.retryInterval = 0
 			continue
 		}
 		at, _ := l.next(demandOf(due), s.policy(l, s.cluster.cachedRoster().scheduleAt(now)), now)
@@ -287,9 +294,11 @@ func (s *scheduler) page(ctx context.Context, l *lane, isRetry bool) {
 	if len(due) == 0 {
 		return
 	}
-	now, d := s.now(), demandOf(due)
+	now := s.now()
+	d := demandOf(due)
 	plan := members.scheduleAt(now)
-	rules, who := s.policy(l, plan), slices.Clone(l.unreached)
+	rules := s.policy(l, plan)
+	who := slices.Clone(l.unreached)
 	if !isRetry {
 		_, l.escalation = l.next(d, rules, now)
 		who = append(who, s.recipients(ctx, l, due, members, d.hasNew)...)
@@ -297,7 +306,8 @@ func (s *scheduler) page(ctx context.Context, l *lane, isRetry bool) {
 	pageable := members.pageable(now)
 	who = filter(sortHandles(who), func(h bus.Handle) bool { return slices.Contains(pageable, h) })
 
-	c, id := composePage(s.opts.Room, due, plan.skipped), newNotificationID(s.opts.Room, l.kind, now)
+	c := composePage(s.opts.Room, due, plan.skipped)
+	id := newNotificationID(s.opts.Room, l.kind, now)
 	markPaged(due, slices.Concat(c.shown...))
 	deliveries := make([]delivery, len(who))
 	for i, h := range who {
@@ -336,7 +346,8 @@ func compareSeq(a, b *tracked) int { return cmp.Compare(a.Seq, b.Seq) }
 
 func markPaged(due, shown []*tracked) {
 	for _, t := range due {
-		t.pagedFor, t.isShown = t.DueAt(), false
+		t.pagedFor = t.DueAt()
+		t.isShown = false
 	}
 	for _, t := range shown {
 		t.isShown = true
@@ -392,7 +403,8 @@ func (s *scheduler) notification(to bus.Handle, id string, c content, now time.T
 	n := ntfy.Notification{To: to, ID: id, Title: c.title, Text: c.text, Link: c.link}
 	if s.channels.ntfy != nil && len(c.shown) > 0 {
 		payload, sent := s.buttonPayload(c.shown, now)
-		n.Button, n.Label = s.channels.ntfy.SignButton(s.opts.Room, to, payload, sent.Add(buttonLifetime)), "Acknowledge"
+		n.Button = s.channels.ntfy.SignButton(s.opts.Room, to, payload, sent.Add(buttonLifetime))
+		n.Label = "Acknowledge"
 	}
 	return n
 }
@@ -405,9 +417,11 @@ func (l *lane) notePage(who bus.Handle, id string, via route, due []*tracked) (r
 		p.via.exec = false
 	}
 	p.add(due)
-	p.via, p.text = route{ntfy: p.via.ntfy || via.ntfy, exec: p.via.exec || via.exec}, ""
+	p.via = route{ntfy: p.via.ntfy || via.ntfy, exec: p.via.exec || via.exec}
+	p.text = ""
 	if via.ntfy && p.id != id {
-		replaced, p.id = p.id, id
+		replaced = p.id
+		p.id = id
 	}
 	return replaced
 }
@@ -485,7 +499,8 @@ func (s *scheduler) applyRecord(m client.Message, topic []string) {
 	}
 	isEarlierRelease := id == ""
 	if isEarlierRelease { // it has one ID for a room, and its repeats do not slow down
-		id, e.step = string(s.opts.Room), min(e.step, max(1, len(s.cluster.cachedRoster().scheduleAt(m.Time).steps)))
+		id = string(s.opts.Room)
+		e.step = min(e.step, max(1, len(s.cluster.cachedRoster().scheduleAt(m.Time).steps)))
 	}
 	s.sync()
 	for _, l := range []*lane{s.lanes[kindPage], s.lanes[kindRequest]} {

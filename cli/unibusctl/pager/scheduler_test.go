@@ -234,7 +234,8 @@ func TestDeletedTextIsNotSentAgain(t *testing.T) {
 func TestCommandIsASecondChannel(t *testing.T) {
 	log := filepath.Join(t.TempDir(), "log")
 	s := newSimulation(t, withOnCall(), func(o *Options) {
-		o.ExecFrom, o.Forwarder.Command = 2, `echo "$UNIBUS_TO $UNIBUS_RINGS $UNIBUS_OPEN $(head -n 1)" >>`+log
+		o.ExecFrom = 2
+		o.Forwarder.Command = `echo "$UNIBUS_TO $UNIBUS_RINGS $UNIBUS_OPEN $(head -n 1)" >>` + log
 	})
 	want := func(lines ...string) {
 		t.Helper()
@@ -444,7 +445,8 @@ func TestRecipeForPagingService(t *testing.T) {
 	}
 	s := newSimulation(t, newRoster(writer("ann")), func(o *Options) {
 		o.ExecFrom, _ = strconv.Atoi(file["EXEC_FROM"])
-		o.Forwarder.Command, o.Forwarder.Environ = file["COMMAND"], []string{"PATH=" + os.Getenv("PATH"), "ROUTING_KEY=key"}
+		o.Forwarder.Command = file["COMMAND"]
+		o.Forwarder.Environ = []string{"PATH=" + os.Getenv("PATH"), "ROUTING_KEY=key"}
 	})
 	s.store(keyFor("ann"), client.OutgoingMessage{Topic: "alert", Data: []byte(`"}; $(id)`)})
 	s.pass(16 * time.Minute)

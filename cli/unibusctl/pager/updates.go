@@ -24,14 +24,16 @@ const (
 // addInfo queues silent notifications about new alerts below the paging threshold, for the users of the first escalation step.
 // Notices of automatically granted access go to the owners of the affected room instead.
 func (s *scheduler) addInfo(ctx context.Context, now time.Time) {
-	l, members := s.lanes[kindInfo], s.cluster.cachedRoster()
+	l := s.lanes[kindInfo]
+	members := s.cluster.cachedRoster()
 	fresh := filter(s.open, func(t *tracked) bool {
 		return t.pagedFor.IsZero() && s.kindOf(t) == kindInfo && (t.AutoGranted || t.isFiring(now))
 	})
 	if len(fresh) == 0 {
 		return
 	}
-	onCall, byPerson := members.scheduleAt(now).peopleAt(1), map[bus.Handle][]*tracked{}
+	onCall := members.scheduleAt(now).peopleAt(1)
+	byPerson := map[bus.Handle][]*tracked{}
 	for _, t := range fresh {
 		who := onCall
 		if t.pagedFor = now; t.AutoGranted {
@@ -44,7 +46,8 @@ func (s *scheduler) addInfo(ctx context.Context, now time.Time) {
 	for h, all := range byPerson {
 		p := l.phoneOf(h)
 		p.add(all)
-		p.id, p.via = notificationPrefix(s.opts.Room, kindInfo), s.channels.routeAt(1)
+		p.id = notificationPrefix(s.opts.Room, kindInfo)
+		p.via = s.channels.routeAt(1)
 	}
 }
 
@@ -104,7 +107,8 @@ func (s *scheduler) update(ctx context.Context, now time.Time) time.Duration {
 		delete(u.lane.phones, u.to) // who has lost access learns nothing more
 		return true
 	})
-	deliveries, open := make([]delivery, len(all)), len(s.due(s.lanes[kindPage], now))+len(s.due(s.lanes[kindRequest], now))
+	deliveries := make([]delivery, len(all))
+	open := len(s.due(s.lanes[kindPage], now)) + len(s.due(s.lanes[kindRequest], now))
 	s.nextUpdateAt = now
 	for i, u := range all {
 		d := delivery{Notification: s.notification(u.to, u.phone.id, u.content, now), via: u.phone.via, open: open}

@@ -66,7 +66,9 @@ func (w *worker) run(ctx context.Context, next uint64, at time.Time) error {
 	if err != nil {
 		return err
 	}
-	incoming, deletions, requests := make(chan client.Message, 4096), make(chan uint64, 4096), make(chan []bus.AccessRequestInfo)
+	incoming := make(chan client.Message, 4096)
+	deletions := make(chan uint64, 4096)
+	requests := make(chan []bus.AccessRequestInfo)
 	sub, err := w.room.Subscribe(ctx, client.SubscribeOptions{
 		From: client.FromCursor(next, at), OnStall: func(why error) { w.status.set(checkSubscription, why) },
 		OnGap: func(g client.Gap) { w.WarnAlways("%v", g.Err()) },
@@ -183,7 +185,8 @@ func (w *worker) acknowledge(ctx context.Context, p press) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, ackTimeout)
 	defer cancel()
-	state, action := &w.scheduler.state, alerts.Action{Verb: alerts.Ack, By: string(p.By)}
+	state := &w.scheduler.state
+	action := alerts.Action{Verb: alerts.Ack, By: string(p.By)}
 	for _, m := range state.Messages(action, pressed) {
 		if _, err := w.room.PublishAsync(ctx, m).Wait(ctx); err != nil {
 			return err

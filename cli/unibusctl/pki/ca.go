@@ -319,7 +319,8 @@ func readPEM(path, kind string) ([][]byte, error) {
 		if block.Type != kind {
 			return nil, fmt.Errorf("holds a %s, not a %s", block.Type, kind)
 		}
-		blocks, data = append(blocks, block.Bytes), rest
+		blocks = append(blocks, block.Bytes)
+		data = rest
 	}
 	if len(blocks) == 0 {
 		return nil, errors.New("is empty")

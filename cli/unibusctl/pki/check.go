@@ -180,7 +180,9 @@ func (k *checker) checkLeaves(dir LeafDir, n nodes.Node) {
 
 // checkLeaf checks node n's certificate and key for the given role. It returns the certificate, or nil if it cannot be read.
 func (k *checker) checkLeaf(dir LeafDir, role LeafRole, n nodes.Node) *x509.Certificate {
-	certPath, keyPath, fix := dir.Cert(role), dir.Key(role), k.issueHint(n.Name, true)
+	certPath := dir.Cert(role)
+	keyPath := dir.Key(role)
+	fix := k.issueHint(n.Name, true)
 	k.Files += 2
 	cert, err := ReadCert(certPath)
 	if err != nil {
@@ -222,7 +224,8 @@ func (k *checker) leafProblems(cert *x509.Certificate, role LeafRole, n nodes.No
 	if !slices.Equal(cert.ExtKeyUsage, role.usage()) || len(cert.UnknownExtKeyUsage) > 0 {
 		problems = append(problems, fmt.Sprintf("is good for %s, not for %s", usageNames(cert.ExtKeyUsage), usageNames(role.usage())))
 	}
-	got, names := Names(cert), NodeNames(n, role)
+	got := Names(cert)
+	names := NodeNames(n, role)
 	if missing := subtract(names, got); len(missing) > 0 {
 		problems = append(problems, "does not name "+strings.Join(missing, ", "))
 	} else if extra := subtract(got, names); len(extra) > 0 && k.inventory != "" {
@@ -250,7 +253,8 @@ func (k *checker) chainProblem(cert *x509.Certificate, role CA) string {
 // sign.
 func checkNameConstraints(cert *x509.Certificate, trust []*x509.Certificate) error {
 	// An error about dates would hide the one about names, and a renewed CA is younger than its certificates.
-	roots, allValid := x509.NewCertPool(), cert.NotBefore
+	roots := x509.NewCertPool()
+	allValid := cert.NotBefore
 	for _, ca := range trust {
 		roots.AddCert(ca)
 		if ca.NotBefore.After(allValid) {
@@ -304,7 +308,8 @@ func formatDays(d time.Duration) string {
 // checkKeyMode reports a private key that others than its owner can read. On a node the
 // group of the services may read it too.
 func (k *checker) checkKeyMode(path string) {
-	mask, chmod := fs.FileMode(0o077), "600"
+	mask := fs.FileMode(0o077)
+	chmod := "600"
 	if k.onNode {
 		mask, chmod = 0o037, "640"
 	}
@@ -365,7 +370,8 @@ func Verify(dir Dir, inv *nodes.Inventory, now time.Time) Report {
 	check := &checker{dir: dir, now: now, onNode: hasLeaf(LeafDir(dir))}
 	var known []nodes.Node
 	if inv != nil {
-		check.inventory, known = inv.Path, inv.Nodes
+		check.inventory = inv.Path
+		known = inv.Nodes
 	}
 	check.checkCAs()
 	check.checkAllLeaves(known)

@@ -32,7 +32,8 @@ func (d Dir) Init(m Issuer, client *KeyPair, force bool) error {
 		return fmt.Errorf("make the PKI directory: %w", err)
 	}
 	for _, role := range CAs() {
-		pair, err := client, error(nil)
+		pair := client
+		err := error(nil)
 		if role != ClientCA || client == nil {
 			pair, err = m.NewCA(role)
 		}
@@ -158,7 +159,8 @@ func (d Dir) Issue(m Issuer, inventory string, to []nodes.Node, force bool) (iss
 							f.File, f.Problem).WithHint("%s", bus.ShellLiteral(f.Fix))
 					}
 					warnings = append(warnings, check.Findings...)
-					made.State, made.Expires = "kept", cert.NotAfter.UTC()
+					made.State = "kept"
+					made.Expires = cert.NotAfter.UTC()
 				}
 			}
 			at := len(issued)

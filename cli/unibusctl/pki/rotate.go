@@ -101,11 +101,16 @@ func (d Dir) Rotation(role CA) (Rotation, error) {
 		return r, bus.E(bus.Invalid, "%s holds %d authorities; a rotation has two", d.CACert(role),
 			len(certs)).WithHint("unibusctl pki verify --dir %s", d)
 	}
-	signing, other := certs[signs], certs[1-signs]
+	signing := certs[signs]
+	other := certs[1-signs]
 	if next, err := readKey(d.nextKeyPath(role)); err == nil && samePublicKey(other.PublicKey, next.Public()) {
-		r.stage, r.old, r.next = StageTrust, signing, other
+		r.stage = StageTrust
+		r.old = signing
+		r.next = other
 	} else {
-		r.stage, r.old, r.next = StageIssue, other, signing
+		r.stage = StageIssue
+		r.old = other
+		r.next = signing
 	}
 	return r, nil
 }

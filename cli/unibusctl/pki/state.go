@@ -150,7 +150,8 @@ func parseCerts(data []byte) ([]*x509.Certificate, error) {
 		if err != nil {
 			return nil, fmt.Errorf("is damaged: %w", err)
 		}
-		out, data = append(out, cert), rest
+		out = append(out, cert)
+		data = rest
 	}
 	if len(out) == 0 {
 		return nil, errors.New("holds no certificate")

@@ -287,7 +287,8 @@ func (d *certDeployer) print(run certRunResult) error {
 	return d.Print(run, func(t table.Writer) {
 		t.AppendHeader(table.Row{"node", "files", "server", "done"})
 		for _, n := range run.Nodes {
-			files, server := strings.Join(n.Files, " "), ""
+			files := strings.Join(n.Files, " ")
+			server := ""
 			if files == "" {
 				files = "nothing differs"
 			}
@@ -390,7 +391,9 @@ func (d *certDeployer) updateNode(ctx context.Context, h *nodes.Host, id string)
 		if err != nil {
 			return b, err
 		}
-		b.Clients, b.Dropped, b.ReconnectMS = did.Clients, did.Dropped, did.ReconnectMS
+		b.Clients = did.Clients
+		b.Dropped = did.Dropped
+		b.ReconnectMS = did.ReconnectMS
 	}
 	if err := d.waitForServedCerts(ctx, h, s); err != nil {
 		return b, err

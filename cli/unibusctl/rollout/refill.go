@@ -246,7 +246,8 @@ func catchUpStatus(node string, stores map[string][]sys.StoreFault) (lacks strin
 	}
 	for _, f := range faults {
 		if f.Kind == sys.FaultCopying || (f.Kind != sys.FaultWriteFailed && lacks == "") {
-			lacks, copies = f.Detail, f.Kind == sys.FaultCopying
+			lacks = f.Detail
+			copies = f.Kind == sys.FaultCopying
 		}
 	}
 	return lacks, copies, nil

@@ -66,7 +66,8 @@ func RefillStream(ctx context.Context, c *term.Console, node, name, busSeed stri
 			return err
 		}
 	}
-	v.Done, v.ElapsedMS = replace, c.Now().Sub(started).Milliseconds()
+	v.Done = replace
+	v.ElapsedMS = c.Now().Sub(started).Milliseconds()
 	if name == metaGroup {
 		return c.PrintResult(v, "%s follows the others in the list of streams; its warning ends within seconds", node)
 	}

@@ -78,7 +78,9 @@ func TestRefillOfAnUndamagedNode(t *testing.T) {
 	fault := func(kind sys.FaultKind, detail string) sys.StoreFault {
 		return sys.StoreFault{Kind: kind, Detail: detail}
 	}
-	copying, missing, full := fault(sys.FaultCopying, "catching up"), fault(sys.FaultMissingStream, "not found"), fault(sys.FaultWriteFailed, "write error")
+	copying := fault(sys.FaultCopying, "catching up")
+	missing := fault(sys.FaultMissingStream, "not found")
+	full := fault(sys.FaultWriteFailed, "write error")
 	for name, c := range map[string]struct {
 		stores map[string][]sys.StoreFault
 		code   bus.Code

@@ -166,13 +166,16 @@ func reloadServer(ctx context.Context, reach nodes.Reach, node string, clock fun
 			j := slices.IndexFunc(current, func(s sys.Server) bool { return s.Name == node })
 			switch missing := r.Clients - countClients(current); {
 			case missing > 0:
-				r.Dropped, r.ReconnectMS, why = max(r.Dropped, missing), 0, fmt.Sprintf("%d clients are not back", missing)
+				r.Dropped = max(r.Dropped, missing)
+				r.ReconnectMS = 0
+				why = fmt.Sprintf("%d clients are not back", missing)
 			case r.Dropped > 0 && r.ReconnectMS == 0:
 				r.ReconnectMS = clock().Sub(began).Milliseconds()
 			}
 			if r.ReadyMS == 0 && j >= 0 && current[j].ConfigLoadTime.After(before[i].ConfigLoadTime) {
 				if err := reach.AllReady(recoveryCtx); err == nil {
-					r.ReadyMS, r.LoadedAt = clock().Sub(began).Milliseconds(), current[j].ConfigLoadTime.UTC().Format(time.RFC3339Nano)
+					r.ReadyMS = clock().Sub(began).Milliseconds()
+					r.LoadedAt = current[j].ConfigLoadTime.UTC().Format(time.RFC3339Nano)
 				} else {
 					why = err.Error()
 				}

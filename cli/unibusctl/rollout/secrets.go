@@ -22,7 +22,9 @@ func CheckDeployed(ctx context.Context, reach nodes.Reach, access nodes.Access, 
 	}
 	reach.CA = cmp.Or(reach.CA, want.PKI.CACert(pki.ClientCA))
 	for _, h := range hosts {
-		want.Name, want.Etc, want.State = h.Name, h.EtcDir, h.State
+		want.Name = h.Name
+		want.Etc = h.EtcDir
+		want.State = h.State
 		if err := checkNodeCurrent(ctx, reach, h, want); err != nil {
 			return err
 		}

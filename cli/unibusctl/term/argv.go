@@ -31,7 +31,8 @@ func parseLine(root *cli.Command, argv []string) (*commandLine, error) {
 func (s Syntax) parse(root *cli.Command, argv []string) (*commandLine, error) {
 	l := &commandLine{path: []*cli.Command{root}, flags: [][]string{nil}, seenFlags: map[cli.Flag]bool{}, syntax: s}
 	if len(argv) > 0 && argv[0] == "help" {
-		l.help, argv = true, argv[1:]
+		l.help = true
+		argv = argv[1:]
 	}
 	for len(argv) > 0 {
 		word := argv[0]
@@ -43,7 +44,8 @@ func (s Syntax) parse(root *cli.Command, argv []string) (*commandLine, error) {
 		var err error
 		switch {
 		case word == "--":
-			l.args, argv = append(l.args, argv...), nil
+			l.args = append(l.args, argv...)
+			argv = nil
 		case word == "--help" || word == "-h":
 			l.help = true
 		case word == "--version":
@@ -147,7 +149,8 @@ func (l *commandLine) enterSubcommand(word string) error {
 	next := l.selectedCommand().Command(word)
 	switch {
 	case next != nil:
-		l.path, l.flags = append(l.path, next), append(l.flags, nil)
+		l.path = append(l.path, next)
+		l.flags = append(l.flags, nil)
 	case word == "help": // unibusctl user help revoke
 		l.help = true
 	default:
@@ -173,7 +176,9 @@ func (l *commandLine) addFlag(word string, rest []string) ([]string, error) {
 		if len(rest) == 0 || isFlag(rest[0]) {
 			return nil, Usagef("%s needs a value (one that starts with a dash is written %s=VALUE)", name, name)
 		}
-		value, rest, joined = rest[0], rest[1:], true
+		value = rest[0]
+		rest = rest[1:]
+		joined = true
 	}
 	if joined {
 		name += "=" + trimLeadingZeros(flag, value)
@@ -287,10 +292,12 @@ func (l *commandLine) flagNames() []string {
 // DidYouMean suggests the most similar name, if word could be a typing error for it.
 // Otherwise it returns "".
 func DidYouMean(word string, names []string) string {
-	best, least := "", 1+len(word)/3
+	best := ""
+	least := 1 + len(word)/3
 	for _, n := range names {
 		if d := editDistance(word, strings.TrimPrefix(n, "--")); d <= least {
-			best, least = n, d-1
+			best = n
+			least = d - 1
 		}
 	}
 	if best == "" {
@@ -302,7 +309,9 @@ func DidYouMean(word string, names []string) string {
 // editDistance returns the Levenshtein distance. It counts a swap of neighbours as one
 // edit.
 func editDistance(a, b string) int {
-	prev2, prev, row := []int(nil), make([]int, len(b)+1), make([]int, len(b)+1)
+	prev2 := []int(nil)
+	prev := make([]int, len(b)+1)
+	row := make([]int, len(b)+1)
 	for j := range prev {
 		prev[j] = j
 	}
@@ -318,7 +327,9 @@ func editDistance(a, b string) int {
 				row[j+1] = min(row[j+1], prev2[j-1]+1)
 			}
 		}
-		prev2, prev, row = prev, row, make([]int, len(b)+1)
+		prev2 = prev
+		prev = row
+		row = make([]int, len(b)+1)
 	}
 	return prev[len(b)]
 }

@@ -39,7 +39,8 @@ func completionRequest(argv []string) ([]string, bool) {
 
 // printCompletions prints the candidates for the last word.
 func printCompletions(ctx context.Context, c *Console, root *cli.Command, words []string, before cli.BeforeFunc) error {
-	done, partial := words[:len(words)-1], words[len(words)-1]
+	done := words[:len(words)-1]
+	partial := words[len(words)-1]
 	if slices.Contains(done, "--") { // shells ignore this error; it is for a user whose message text ends with the flag
 		return Usagef("%s at the end of a line asks for completions: nothing else was done", completionFlag)
 	}

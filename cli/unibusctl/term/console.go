@@ -81,7 +81,8 @@ func (c *Console) Run(ctx context.Context, root *cli.Command, argv []string, bef
 		return c.Out.print(text)
 	}
 	line, err := c.Syntax.parse(root, argv)
-	c.Command, c.Args = line.name(), line.args
+	c.Command = line.name()
+	c.Args = line.args
 	switch {
 	case len(argv) == 0 && c.QuickStart != "":
 		_ = c.Err.print(c.QuickStart) // a usage error is returned in any case

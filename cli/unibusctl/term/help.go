@@ -164,7 +164,8 @@ func (h *helpWriter) wrapWords(first, next string, words []string, mark string) 
 			h.WriteString(line + mark + "\n")
 			line, space = next, ""
 		}
-		line, space = line+space+word, " "
+		line = line + space + word
+		space = " "
 	}
 	h.WriteString(strings.TrimRight(line, " ") + "\n")
 }
@@ -242,7 +243,8 @@ func describeFlag(f cli.Flag) (flagText, usage string) {
 	if !ok {
 		return "--" + f.Names()[0], ""
 	}
-	flagText, usage = "--"+f.Names()[0], d.GetUsage()
+	flagText = "--" + f.Names()[0]
+	usage = d.GetUsage()
 	for _, alias := range f.Names()[1:] {
 		flagText = strings.Repeat("-", min(len(alias), 2)) + alias + ", " + flagText
 	}

@@ -275,7 +275,8 @@ func PrintRows[T any](c *Console, doc any, list []T, header table.Row, row func(
 // FormatSize formats a number of bytes for people.
 func FormatSize(n int64) string {
 	units := []string{"B", "KiB", "MiB", "GiB", "TiB"}
-	f, i := float64(n), 0
+	f := float64(n)
+	i := 0
 	for ; f >= 1024 && i < len(units)-1; i++ {
 		f /= 1024
 	}

@@ -58,7 +58,8 @@ func wrapMessage(line string, width int) string {
 	}
 	prose, command := line, ""
 	if m := commandStartPattern.FindStringSubmatchIndex(line); m != nil {
-		prose, command = strings.TrimSpace(line[:m[4]]), line[m[4]:]
+		prose = strings.TrimSpace(line[:m[4]])
+		command = line[m[4]:]
 	}
 	if displayWidth(prose) <= len("Next:") {
 		return line

@@ -29,7 +29,9 @@ func (c *Console) Progress(name string) *Progress {
 	if c.Quiet || !tty {
 		return p
 	}
-	p.screen, p.width, p.startedAt = &c.Err, cmp.Or(width, 80), c.Now()
+	p.screen = &c.Err
+	p.width = cmp.Or(width, 80)
+	p.startedAt = c.Now()
 	p.plain = c.Color == "never" || c.Getenv("NO_COLOR") != ""
 	return p
 }

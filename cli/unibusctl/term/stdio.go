@@ -88,7 +88,8 @@ func (c *Console) InputPath(path string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	c.In, c.stdinSpool = strings.NewReader(""), f
+	c.In = strings.NewReader("")
+	c.stdinSpool = f
 	// Child processes can open this path too.
 	c.stdinSpoolPath = fmt.Sprintf("/proc/%d/fd/%d", os.Getpid(), f.Fd())
 	return c.stdinSpoolPath, nil

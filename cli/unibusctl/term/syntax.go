@@ -60,7 +60,8 @@ func (l *commandLine) expandAlias(word string, rest []string) (argv []string, ok
 		return nil, false
 	}
 	if len(rest) > 0 && l.syntax.Aliases[l.syntaxKey(word, rest[0])] != "" { // get nodes
-		word, rest = word+" "+rest[0], rest[1:]
+		word = word + " " + rest[0]
+		rest = rest[1:]
 	}
 	if target := cmp.Or(l.syntax.Aliases[l.syntaxKey(word)], l.syntax.Deprecated[l.syntaxKey(word)]); target != "" {
 		l.path, l.flags = l.path[:1], l.flags[:1] // only the root and the last command have flags
@@ -129,14 +130,16 @@ func (l *commandLine) movePositionalFlags() {
 		if len(l.args) <= own || l.seenFlags[flag] || l.pasteErrorHint(l.args[own]) != "" {
 			continue
 		}
-		l.flags[level], l.seenFlags[flag] = append(l.flags[level], "--"+name+"="+l.args[own]), true
+		l.flags[level] = append(l.flags[level], "--"+name+"="+l.args[own])
+		l.seenFlags[flag] = true
 		l.args = slices.Delete(l.args, own, own+1)
 	}
 }
 
 // unknownCommand returns the usage error for a word that is not a subcommand, with a suggestion if there is one.
 func (l *commandLine) unknownCommand(word string) error {
-	problem, names := "unknown command "+Quote(word), commandNames(l.selectedCommand())
+	problem := "unknown command " + Quote(word)
+	names := commandNames(l.selectedCommand())
 	if hint, ok := l.syntax.Hints[l.syntaxKey(word)]; ok {
 		return &UsageError{Problem: problem + ": " + hint.Problem, Next: hint.Next}
 	}

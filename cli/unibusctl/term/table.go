@@ -87,7 +87,8 @@ func (t *Table) wrapLastColumn(lines []string, width int) (wrapped []string, ok 
 	}
 	wrapped = lines[:1:1]
 	for i, row := range t.rows {
-		line, cell := lines[i+1], ""
+		line := lines[i+1]
+		cell := ""
 		if len(row) > last {
 			cell = OneLine(fmt.Sprint(row[last]))
 		}
@@ -119,7 +120,8 @@ func (t *Table) renderLabelled(width int) (lines []string) {
 			case displayWidth(line+"  "+value) < width:
 				line += "  " + value
 			default:
-				lines, line = append(lines, line), continuationIndent+value
+				lines = append(lines, line)
+				line = continuationIndent + value
 			}
 		}
 		lines = append(lines, line)
@@ -130,7 +132,8 @@ func (t *Table) renderLabelled(width int) (lines []string) {
 func plainStyle() table.Style {
 	s := table.StyleDefault
 	s.Options = table.OptionsNoBordersAndSeparators
-	s.Box.PaddingLeft, s.Box.PaddingRight = "", "  "
+	s.Box.PaddingLeft = ""
+	s.Box.PaddingRight = "  "
 	return s
 }
 

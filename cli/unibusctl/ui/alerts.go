@@ -134,7 +134,9 @@ func newAlertGroup(all []alerts.Alert) alertGroup {
 		if !a.Since.IsZero() {
 			since = a.Since
 		}
-		g.Since, g.LastSeen, g.Until = earliest(g.Since, since), latest(g.LastSeen, a.LastSeen), latest(g.Until, a.Until)
+		g.Since = earliest(g.Since, since)
+		g.LastSeen = latest(g.LastSeen, a.LastSeen)
+		g.Until = latest(g.Until, a.Until)
 		g.QuietUntil = earliest(g.QuietUntil, cmp.Or(a.AckedUntil, a.SnoozedUntil))
 		switch by := term.Printable(cmp.Or(a.AckedBy, a.SnoozedBy)); {
 		case by == "":
@@ -167,7 +169,8 @@ func describeHosts(all []alerts.Alert) string {
 	seen := map[string]bool{"": true}
 	for _, a := range all {
 		if where := a.Where(); !seen[where] {
-			seen[where], places = true, append(places, where)
+			seen[where] = true
+			places = append(places, where)
 		}
 	}
 	if len(places) > maxGroupHosts {
@@ -254,7 +257,8 @@ func (rm *roomManager) processPending(ctx context.Context) {
 // loadBacklog reads a durable room's unread messages and those newer than alerts.MaxAge, up to the newest maxBacklog messages.
 // replayOlderAlerts finds older alerts later.
 func (rm *roomManager) loadBacklog(ctx context.Context, r *room) error {
-	api, id := rm.server.API, r.ID()
+	api := rm.server.API
+	id := r.ID()
 	newest, last, err := api.Messages(ctx, id, client.MessageQuery{Newest: true, Limit: 1})
 	if err != nil {
 		return err
@@ -267,7 +271,8 @@ func (rm *roomManager) loadBacklog(ctx context.Context, r *room) error {
 	if err != nil {
 		return err
 	}
-	r.readCursor, r.appliedSeq = read, last
+	r.readCursor = read
+	r.appliedSeq = last
 	first := last + 1
 	if day, _, err := api.Messages(ctx, id, client.MessageQuery{Since: rm.server.now().Add(-alerts.MaxAge), Limit: 1}); err != nil {
 		return err

@@ -135,7 +135,9 @@ func (s *server) parseAuditFilter(at string) (when func() timeRange, user string
 // loadAuditPage returns the audit events of a period, filtered by user and room if they are set. Non-admins see
 // only the changes in rooms that they own.
 func (s *server) loadAuditPage(ctx context.Context, when timeRange, user string, room bus.RoomID) (any, error) {
-	begin, end, now := when.begin.UTC().Truncate(time.Millisecond), when.end, s.now().UTC().Truncate(time.Millisecond)
+	begin := when.begin.UTC().Truncate(time.Millisecond)
+	end := when.end
+	now := s.now().UTC().Truncate(time.Millisecond)
 	if !end.IsZero() && end.Before(now) {
 		now = end.UTC()
 	} else {
@@ -168,7 +170,8 @@ func (s *server) loadAuditPage(ctx context.Context, when timeRange, user string,
 	}
 	out := auditPage{Since: oldest, Until: now, Events: toAuditEvents(all, names), Truncated: oldest.After(begin)}
 	if len(out.Events) > maxAuditEvents {
-		out.Events, out.Truncated = out.Events[:maxAuditEvents], true
+		out.Events = out.Events[:maxAuditEvents]
+		out.Truncated = true
 		out.Since = out.Events[maxAuditEvents-1].At
 	}
 	out.Headline = auditHeadline(out.Events)
@@ -190,13 +193,16 @@ func (s *server) auditOfOwnedRooms(
 		}
 	}
 	s.manager.mu.Unlock()
-	names, q.Newest, truncated = map[string]string{}, true, len(rooms) > maxRoomsQueried
+	names = map[string]string{}
+	q.Newest = true
+	truncated = len(rooms) > maxRoomsQueried
 	for _, r := range rooms[:min(len(rooms), maxRoomsQueried)] {
 		page, _, err := s.API.RoomAudit(ctx, r.ID(), q)
 		if err != nil {
 			return nil, nil, false, err
 		}
-		all, truncated = append(all, page...), truncated || len(page) == q.Limit
+		all = append(all, page...)
+		truncated = truncated || len(page) == q.Limit
 		s.manager.loadMembers(ctx, r)
 		s.manager.mu.Lock()
 		for _, m := range r.members {
@@ -220,7 +226,8 @@ func readNewestAudit(
 	queries := []bus.AuditQuery{q}
 	if q.User != "" {
 		did := q
-		did.Actor, did.User = q.User, ""
+		did.Actor = q.User
+		did.User = ""
 		queries = append(queries, did)
 	}
 	type position struct {
@@ -230,7 +237,8 @@ func readNewestAudit(
 	}
 	known := map[position]bool{}
 	oldest = now
-	end, pages := q.Until, 0
+	end := q.Until
+	pages := 0
 	for span := 15 * time.Minute; oldest.After(q.Since) && pages < maxAuditPages; span *= 2 {
 		until := oldest
 		if until.Equal(now) {
@@ -272,8 +280,10 @@ func toAuditEvents(records []bus.AuditRecord, names map[string]string) []auditEv
 			continue
 		}
 		if i, before := newest[e.mergeKey]; before && e.mergeKey != "" && e.At.Sub(events[i].At) < mergeWindow {
-			e.First, e.Count = events[i].First, e.Count+events[i].Count
-			e.Detail, e.Hint = cmp.Or(events[i].Detail, e.Detail), cmp.Or(events[i].Hint, e.Hint)
+			e.First = events[i].First
+			e.Count = e.Count + events[i].Count
+			e.Detail = cmp.Or(events[i].Detail, e.Detail)
+			e.Hint = cmp.Or(events[i].Hint, e.Hint)
 			e.From = append([]string{}, events[i].From...)
 			for _, from := range sourceAddresses(r) {
 				if !slices.Contains(e.From, from) && len(e.From) < maxEventAddresses {
@@ -308,7 +318,8 @@ func fillPhrase(phrase string, names map[byte]string) (words []string) {
 		if words = append(words, text); !named {
 			break
 		}
-		words, phrase = append(words, term.Printable(names[rest[0]])), rest[1:]
+		words = append(words, term.Printable(names[rest[0]]))
+		phrase = rest[1:]
 	}
 	return words
 }
@@ -325,7 +336,8 @@ func newAuditEvent(r bus.AuditRecord, names map[string]string) (auditEvent, bool
 	}
 	more := 0 // number of repetitions that the audit log has merged
 	if _, err := fmt.Sscanf(r.Detail, "%d more like this", &more); err == nil {
-		e.Count, e.Detail = more, ""
+		e.Count = more
+		e.Detail = ""
 	}
 	words, known := auditPhrases[r.Action]
 	if !known {
@@ -340,14 +352,19 @@ func newAuditEvent(r bus.AuditRecord, names map[string]string) (auditEvent, bool
 		return e, false // the outcome is reported instead; and every new user publishes a key
 	case r.Kind == bus.AuditNode:
 		node, why, _ := strings.Cut(term.Printable(r.Detail), ": ")
-		e.Kind, e.Detail, e.Words = "node", why, []string{"", node, " failed"}
+		e.Kind = "node"
+		e.Detail = why
+		e.Words = []string{"", node, " failed"}
 		if r.Action == "node.back" {
-			e.Words, e.Detail = []string{"", strings.TrimSuffix(node, " serves again"), " recovered"}, ""
+			e.Words = []string{"", strings.TrimSuffix(node, " serves again"), " recovered"}
+			e.Detail = ""
 		} else {
 			e.Kind = "down"
 		}
 	case r.Kind == bus.AuditConnect && r.Result == "allow":
-		e.Kind, e.Detail, e.mergeKey = "connect", "", "connect "+r.User
+		e.Kind = "connect"
+		e.Detail = ""
+		e.mergeKey = "connect " + r.User
 		setPhrase("%u connected")
 	case r.Kind == bus.AuditConnect && strings.HasSuffix(r.Detail, "calls itself unibus doctor"):
 		e.Kind = "connect"
@@ -355,9 +372,13 @@ func newAuditEvent(r bus.AuditRecord, names map[string]string) (auditEvent, bool
 		e.Words = []string{"A health check tried an unknown key, which was refused"}
 		e.Detail = "the client calls itself unibus doctor"
 	case r.Kind == bus.AuditConnect && names[r.User] == "": // merged, because a client can use any number of keys
-		e.Kind, e.mergeKey, e.Words, e.Detail = "no", "strangers", []string{"Somebody with an unknown key was denied access"}, ""
+		e.Kind = "no"
+		e.mergeKey = "strangers"
+		e.Words = []string{"Somebody with an unknown key was denied access"}
+		e.Detail = ""
 	case r.Kind == bus.AuditConnect:
-		e.Kind, e.mergeKey = "no", "deny "+r.User
+		e.Kind = "no"
+		e.mergeKey = "deny " + r.User
 		setPhrase("%u was denied access")
 		if why, known := denialReasons[r.Detail]; known {
 			if e.Detail = why[0]; why[1] != "" {
@@ -365,10 +386,12 @@ func newAuditEvent(r bus.AuditRecord, names map[string]string) (auditEvent, bool
 			}
 		}
 	case r.Kind == bus.AuditDenial && r.Action == "api":
-		e.Kind, e.mergeKey = "no", "api "+r.User
+		e.Kind = "no"
+		e.mergeKey = "api " + r.User
 		setPhrase("%u was refused by the API")
 	case r.Kind == bus.AuditDenial || r.Result == "refused" || r.Result == "failed":
-		e.Kind, e.mergeKey = "no", strings.Join([]string{r.Action, r.Actor, r.User, string(r.Room)}, " ")
+		e.Kind = "no"
+		e.mergeKey = strings.Join([]string{r.Action, r.Actor, r.User, string(r.Room)}, " ")
 		e.user = names[r.Actor]
 		if r.Actor == admin.Direct {
 			e.user = "an operator"

@@ -115,7 +115,8 @@ func (a *authenticator) newLoginLink(address string) string {
 // redeemLink exchanges a login link's secret for the secret of a new session. It returns a bus.Unauthenticated error if the
 // link was already used or has expired.
 func (a *authenticator) redeemLink(secret string) (string, error) {
-	session, key := a.newSecret(), sha256.Sum256([]byte(secret))
+	session := a.newSecret()
+	key := sha256.Sum256([]byte(secret))
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	made, known := a.links[key]

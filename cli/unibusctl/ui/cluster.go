@@ -120,7 +120,8 @@ func buildClusterView(health []nodes.Health, cluster *bus.Cluster, now time.Time
 		for i, k := range cluster.Nodes {
 			at := slices.IndexFunc(all, func(n nodeReports) bool { return n.name == k.Node })
 			if at < 0 {
-				at, all = len(all), append(all, nodeReports{name: k.Node})
+				at = len(all)
+				all = append(all, nodeReports{name: k.Node})
 			}
 			all[at].peerReport = &cluster.Nodes[i]
 		}
@@ -152,7 +153,8 @@ func buildClusterView(health []nodes.Health, cluster *bus.Cluster, now time.Time
 		p.mergeQuorumLoss(len(all) - reachable)
 	}
 	if reachable == 0 && len(all) > 0 && !local { // the fault may be in the local network
-		p.Summary, p.ShortSummary = "This machine reaches no node.", "no connection"
+		p.Summary = "This machine reaches no node."
+		p.ShortSummary = "no connection"
 		for i := range p.Nodes {
 			p.Nodes[i].Label = "not reached"
 		}
@@ -245,7 +247,9 @@ func (s nodeStatus) isHealthy() bool { return s.State == stateHealthy || s.State
 func (n nodeReports) evaluate() (nodeStatus, *problem) {
 	s := nodeStatus{Name: n.name, State: stateHealthy, Label: "healthy", serving: true}
 	unhealthy := func(is, word, what, then string, next ...string) (nodeStatus, *problem) {
-		s.State, s.Label, s.serving = is, word, false
+		s.State = is
+		s.Label = word
+		s.serving = false
 		return s, &problem{
 			Nodes: []string{n.name}, Warn: is == stateDegraded, Title: what, Impact: then, RunOn: n.name,
 			Commands: next,
@@ -264,7 +268,9 @@ func (n nodeReports) evaluate() (nodeStatus, *problem) {
 			then = "It stays in service, because the others could not do without it."
 		}
 		f.Impact = then
-		s.State, s.Label, s.Detail = stateDegraded, "degraded", n.peerReport.Faults[0].What
+		s.State = stateDegraded
+		s.Label = "degraded"
+		s.Detail = n.peerReport.Faults[0].What
 		return s, &f
 	case h != nil && !h.Ready:
 		return unhealthy(stateDegraded, "not ready", n.name+" answers, but is not ready", term.Printable(h.Error),
@@ -277,7 +283,8 @@ func (n nodeReports) evaluate() (nodeStatus, *problem) {
 	}
 	if n.peerReport != nil {
 		if s.Label = "up to date"; n.peerReport.MetaLeader {
-			s.State, s.Label = stateLeader, "leader"
+			s.State = stateLeader
+			s.Label = "leader"
 		}
 	}
 	return s, nil
@@ -321,17 +328,23 @@ func (v *clusterView) setSummary(reachable int) {
 	case len(bad) == 0:
 		v.Summary = fmt.Sprintf("All %d nodes are healthy.", len(v.Nodes))
 	case reachable == 0:
-		v.Summary, v.ShortSummary = "No node answers.", "no answer"
+		v.Summary = "No node answers."
+		v.ShortSummary = "no answer"
 	case v.Down:
-		v.Summary, v.ShortSummary = "No quorum. The cluster fails closed.", "no quorum"
+		v.Summary = "No quorum. The cluster fails closed."
+		v.ShortSummary = "no quorum"
 	case len(bad) > 1 && slices.ContainsFunc(bad, func(s nodeStatus) bool { return s.serving }):
-		v.Summary, v.ShortSummary = list+" have problems.", fmt.Sprint(len(bad), " faulty")
+		v.Summary = list + " have problems."
+		v.ShortSummary = fmt.Sprint(len(bad), " faulty")
 	case len(bad) > 1:
-		v.Summary, v.ShortSummary = list+" are out of service.", fmt.Sprint(len(bad), " down")
+		v.Summary = list + " are out of service."
+		v.ShortSummary = fmt.Sprint(len(bad), " down")
 	case bad[0].State == stateDown:
-		v.Summary, v.ShortSummary = list+" is down. The cluster is still available.", list+" down"
+		v.Summary = list + " is down. The cluster is still available."
+		v.ShortSummary = list + " down"
 	default:
-		v.Summary, v.ShortSummary = list+" is degraded.", list+" "+bad[0].Label
+		v.Summary = list + " is degraded."
+		v.ShortSummary = list + " " + bad[0].Label
 	}
 }
 
@@ -377,9 +390,11 @@ func (v *clusterView) setMetrics(all []nodeReports, now time.Time) {
 		for _, s := range n.peerReport.Streams {
 			f := streamUsage{Contents: s.Stream, Leader: n.name, WhenFull: "changes are refused", NodeStream: s}
 			if room, is := strings.CutPrefix(s.Stream, bus.RoomStream("")); is {
-				f.Contents, f.WhenFull = "room "+room, "oldest messages are dropped; job and state rooms refuse new ones"
+				f.Contents = "room " + room
+				f.WhenFull = "oldest messages are dropped; job and state rooms refuse new ones"
 			} else if known, is := streamDescriptions[s.Stream]; is {
-				f.Contents, f.WhenFull = known[0], cmp.Or(known[1], f.WhenFull)
+				f.Contents = known[0]
+				f.WhenFull = cmp.Or(known[1], f.WhenFull)
 			}
 			v.Streams = append(v.Streams, f)
 		}

@@ -289,7 +289,8 @@ func (st *eventStream) streamMessages(id bus.RoomID, position uint64) {
 				out.MissedReason = "messages came faster than this page could show them"
 			}
 			if missed != lastMissed {
-				lastMissed, out.MissedReason = missed, missed
+				lastMissed = missed
+				out.MissedReason = missed
 			}
 		}
 		if err == nil && out.Reset {
@@ -371,7 +372,8 @@ func (st *eventStream) initialBatch(
 	n, read, firstUnread := st.manager.readState(r)
 	out = messageBatch{Reset: true, Reloaded: reloaded, Read: read, MissedReason: missed, Draft: st.prefs.draft(r.ID())}
 	if !reloaded {
-		out.ScrollTo, out.FirstUnread = cmp.Or(position, firstUnread), firstUnread
+		out.ScrollTo = cmp.Or(position, firstUnread)
+		out.FirstUnread = firstUnread
 	}
 	if !r.Durable() {
 		out.Messages, _, _ = st.manager.messagesSince(r, 0)
@@ -382,7 +384,8 @@ func (st *eventStream) initialBatch(
 		out.HasOlder = out.ScrollTo > pageSize/3
 	}
 	if len(out.Messages) == 0 && err == nil {
-		out.ScrollTo, out.HasNewer = 0, false
+		out.ScrollTo = 0
+		out.HasNewer = false
 		out.Messages, out.HasOlder, err = st.manager.loadHistory(ctx, r, 0)
 	}
 	if err == nil {

@@ -66,27 +66,33 @@ func (s *server) loadHeader(context.Context) (any, error) {
 		NodeStates: []string{}, NodeNames: []string{},
 	}
 	p := s.monitor.currentView()
-	h.ClusterProblem, h.ClusterDown = p.ShortSummary, p.Down
+	h.ClusterProblem = p.ShortSummary
+	h.ClusterDown = p.Down
 	for _, n := range p.Nodes {
-		h.NodeStates, h.NodeNames = append(h.NodeStates, n.State), append(h.NodeNames, n.Name)
+		h.NodeStates = append(h.NodeStates, n.State)
+		h.NodeNames = append(h.NodeNames, n.Name)
 	}
 	t := s.manager
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	h.ConnStatus, h.IsStale = string(t.status), p.HasNoQuorum || (t.conn != nil && t.status != client.Connected)
+	h.ConnStatus = string(t.status)
+	h.IsStale = p.HasNoQuorum || (t.conn != nil && t.status != client.Connected)
 	if t.meErr != nil {
 		h.APIError = term.Printable(t.meErr.Error())
 	}
 	if t.me == nil {
 		return h, nil
 	}
-	h.Me, h.Admin, h.Invited = string(t.me.Handle), t.me.Role == bus.Admin, append(h.Invited, t.me.Invitations...)
+	h.Me = string(t.me.Handle)
+	h.Admin = t.me.Role == bus.Admin
+	h.Invited = append(h.Invited, t.me.Invitations...)
 	h.Inspects = t.me.Role.MayInspect()
 	h.Accounts = h.Inspects || len(t.me.Grants) > 0
 	for _, g := range t.me.Rooms {
 		r := roomSummary{RoomGrant: g, Notify: s.prefs.notifyEnabled(g.Room)}
 		if subscribed := t.rooms[g.Room]; subscribed != nil {
-			r.Unread, r.Notification = subscribed.unread(), subscribed.notification
+			r.Unread = subscribed.unread()
+			r.Notification = subscribed.notification
 			r.IsState = subscribed.IsState()
 		}
 		h.Rooms = append(h.Rooms, r)
@@ -143,7 +149,8 @@ func (s *server) loadRoomPage(ctx context.Context, id bus.RoomID) (any, error) {
 	}
 	if detail.Encrypted && s.Bus.Keys != nil {
 		keyStatus, err := s.Bus.Keys.RoomStatus(ctx, id)
-		out.Fingerprint, out.HasKey = keyStatus.Number, keyStatus.HasKey
+		out.Fingerprint = keyStatus.Number
+		out.HasKey = keyStatus.HasKey
 		nameOf := func(k bus.UserKey) string {
 			i := slices.IndexFunc(detail.Members, func(m bus.MemberInfo) bool { return m.SignPub == k })
 			if i < 0 { // an admin need not be a member

@@ -115,7 +115,8 @@ func (m *clusterMonitor) pollHealth(ctx context.Context) {
 	case now.Sub(m.clusterAt) < clusterReportTTL: // after a node dies, the others need a moment to answer
 		cluster = m.cluster
 	}
-	m.health, m.cluster = health, cluster
+	m.health = health
+	m.cluster = cluster
 	for i, h := range health {
 		health[i].Node = m.server.prefs.nodeName(h.URL, h.Node)
 	}

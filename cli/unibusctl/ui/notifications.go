@@ -33,7 +33,8 @@ func newNotification(r *room, m client.Message, position uint64, isAlert bool) *
 	if len(line) > maxNotificationLength {
 		line = append(line[:maxNotificationLength-1], '…')
 	}
-	c.Sender, c.Text = r.members[m.Sender].DisplayName(), string(line)
+	c.Sender = r.members[m.Sender].DisplayName()
+	c.Text = string(line)
 	return c
 }
 

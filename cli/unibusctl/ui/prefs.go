@@ -57,8 +57,11 @@ func openPrefs(path string) (*prefsStore, error) {
 			Drafts: map[bus.RoomID]string{}, Notify: map[bus.RoomID]bool{},
 		}, saved: true,
 	}
-	p.dirtyDrafts, p.dirtyNotify, p.memoryDrafts = map[bus.RoomID]bool{}, map[bus.RoomID]bool{}, map[bus.RoomID]string{}
-	p.ReadAt, p.rewound = map[bus.RoomID]time.Time{}, map[bus.RoomID]bool{}
+	p.dirtyDrafts = map[bus.RoomID]bool{}
+	p.dirtyNotify = map[bus.RoomID]bool{}
+	p.memoryDrafts = map[bus.RoomID]string{}
+	p.ReadAt = map[bus.RoomID]time.Time{}
+	p.rewound = map[bus.RoomID]bool{}
 	err := p.load()
 	if errors.Is(err, fs.ErrNotExist) {
 		return p, nil
@@ -82,7 +85,8 @@ func (p *prefsStore) load() error {
 	}
 	for id, seq := range onDisk.Read {
 		if here, known := p.Read[id]; !p.rewound[id] && (!known || seq > here) {
-			p.Read[id], p.ReadAt[id] = seq, onDisk.ReadAt[id]
+			p.Read[id] = seq
+			p.ReadAt[id] = onDisk.ReadAt[id]
 		}
 	}
 	for url, node := range onDisk.Nodes {
@@ -93,7 +97,8 @@ func (p *prefsStore) load() error {
 	if !p.shortcutsDirty {
 		p.Shortcuts = onDisk.Shortcuts
 	}
-	p.Drafts, p.Notify = mergeByRoom(onDisk.Drafts, p.Drafts, p.dirtyDrafts), mergeByRoom(onDisk.Notify, p.Notify, p.dirtyNotify)
+	p.Drafts = mergeByRoom(onDisk.Drafts, p.Drafts, p.dirtyDrafts)
+	p.Notify = mergeByRoom(onDisk.Notify, p.Notify, p.dirtyNotify)
 	return nil
 }
 
@@ -125,7 +130,8 @@ func (p *prefsStore) setDraft(id bus.RoomID, text string, persist bool) {
 	defer p.mu.Unlock()
 	delete(p.memoryDrafts, id)
 	if !persist || len(text) > maxDraftBytes {
-		p.memoryDrafts[id], text = text, ""
+		p.memoryDrafts[id] = text
+		text = ""
 	}
 	if p.Drafts[id] == text {
 		return
@@ -133,7 +139,8 @@ func (p *prefsStore) setDraft(id bus.RoomID, text string, persist bool) {
 	if p.Drafts[id] = text; text == "" {
 		delete(p.Drafts, id)
 	}
-	p.dirtyDrafts[id], p.saved = true, false
+	p.dirtyDrafts[id] = true
+	p.saved = false
 }
 
 func (p *prefsStore) notifyEnabled(id bus.RoomID) bool {
@@ -146,7 +153,9 @@ func (p *prefsStore) notifyEnabled(id bus.RoomID) bool {
 func (p *prefsStore) setNotify(id bus.RoomID, on bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.Notify[id], p.dirtyNotify[id], p.saved = on, true, false
+	p.Notify[id] = on
+	p.dirtyNotify[id] = true
+	p.saved = false
 }
 
 // readSeq returns the sequence number of the newest message that the user has read in a room. known is false on the web UI's
@@ -168,7 +177,9 @@ func (p *prefsStore) readTime(id bus.RoomID) time.Time {
 func (p *prefsStore) rewind(id bus.RoomID, seq uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.Read[id], p.rewound[id], p.saved = seq, true, false
+	p.Read[id] = seq
+	p.rewound[id] = true
+	p.saved = false
 }
 
 // advance moves a room's read cursor forward to seq. at is a time by which that message had been stored.
@@ -176,7 +187,9 @@ func (p *prefsStore) advance(id bus.RoomID, seq uint64, at time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if old, there := p.Read[id]; !there || seq > old {
-		p.Read[id], p.ReadAt[id], p.saved = seq, at, false
+		p.Read[id] = seq
+		p.ReadAt[id] = at
+		p.saved = false
 	}
 }
 
@@ -186,7 +199,8 @@ func (p *prefsStore) nodeName(url, node string) string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if node != "" && p.Nodes[url] != node {
-		p.Nodes[url], p.saved = node, false
+		p.Nodes[url] = node
+		p.saved = false
 	}
 	return p.Nodes[url]
 }
@@ -200,7 +214,9 @@ func (p *prefsStore) shortcuts() string {
 func (p *prefsStore) setShortcuts(keys string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.Shortcuts, p.shortcutsDirty, p.saved = keys, true, false
+	p.Shortcuts = keys
+	p.shortcutsDirty = true
+	p.saved = false
 }
 
 // save writes unsaved preferences to disk, after merging in any changes that other processes have made to the file.
@@ -223,6 +239,9 @@ func (p *prefsStore) save() error {
 		return fmt.Errorf("keep what was read: %w", err)
 	}
 	clear(p.rewound)
-	p.saved, p.shortcutsDirty, p.dirtyDrafts, p.dirtyNotify = true, false, map[bus.RoomID]bool{}, map[bus.RoomID]bool{}
+	p.saved = true
+	p.shortcutsDirty = false
+	p.dirtyDrafts = map[bus.RoomID]bool{}
+	p.dirtyNotify = map[bus.RoomID]bool{}
 	return nil
 }

@@ -52,7 +52,8 @@ func (rm *roomManager) readCursor(ctx context.Context, id bus.RoomID, last uint6
 		prefs.advance(id, last, lastAt)
 		return last, nil
 	}
-	back, at := min(read, last), prefs.readTime(id)
+	back := min(read, last)
+	at := prefs.readTime(id)
 	if !at.IsZero() {
 		newer, _, err := rm.server.API.Messages(ctx, id, client.MessageQuery{Since: at.Add(1), Limit: 1})
 		if err != nil {

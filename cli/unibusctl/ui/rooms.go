@@ -124,7 +124,8 @@ func (rm *roomManager) run(ctx context.Context, cfg client.DialConfig) error {
 	ctx, end := context.WithCancelCause(ctx)
 	cfg.OnStatus = func(s client.Status) {
 		rm.mu.Lock()
-		rm.status, rm.statusChangedAt = s, rm.server.now()
+		rm.status = s
+		rm.statusChangedAt = rm.server.now()
 		rm.mu.Unlock()
 		rm.server.dataChanged.notify()
 		rm.syncNeeded.notify()
@@ -187,7 +188,8 @@ func (rm *roomManager) syncRooms(ctx context.Context) (rejected bool) {
 	if rm.meErr = err; err == nil {
 		rm.me = &me
 	}
-	conn, refused := rm.conn, rm.status == client.Refused
+	conn := rm.conn
+	refused := rm.status == client.Refused
 	rm.mu.Unlock()
 	rm.server.dataChanged.notify()
 	if err != nil || conn == nil {
@@ -281,8 +283,10 @@ func (rm *roomManager) handleMessage(r *room, m client.Message) {
 	r.received++
 	r.observeTimeLocked(m.Time)
 	shown := rm.convertMessage(m)
-	shown.Index, shown.Late = r.received, m.Seq > 0 && (rm.status == client.Disconnected || m.Time.Before(rm.statusChangedAt))
-	r.recent, r.recentBytes = append(r.recent, shown), r.recentBytes+len(shown.Text)
+	shown.Index = r.received
+	shown.Late = m.Seq > 0 && (rm.status == client.Disconnected || m.Time.Before(rm.statusChangedAt))
+	r.recent = append(r.recent, shown)
+	r.recentBytes = r.recentBytes + len(shown.Text)
 	for len(r.recent) > maxCachedMessages || (r.recentBytes > maxCachedBytes && len(r.recent) > 1) {
 		r.recentBytes -= len(r.recent[0].Text)
 		r.recent[0] = message{} // frees the text: the array outlives the slice
@@ -290,7 +294,8 @@ func (rm *roomManager) handleMessage(r *room, m client.Message) {
 	}
 	if !shown.Mine {
 		if r.unreadPositions = append(r.unreadPositions, shown.position()); len(r.unreadPositions) > maxTrackedUnread {
-			r.untrackedUnread, r.unreadPositions = r.untrackedUnread+1, r.unreadPositions[1:]
+			r.untrackedUnread = r.untrackedUnread + 1
+			r.unreadPositions = r.unreadPositions[1:]
 		}
 	}
 	mentioned := !shown.Mine && rm.me != nil && mentions(shown.Text, string(rm.me.Handle))
@@ -497,7 +502,8 @@ func readBefore(ctx context.Context, r *client.Room, before uint64) (found []cli
 				page = page[:older]
 			}
 			if found = append(found, page...); len(found) > pageSize {
-				found, more = found[len(found)-pageSize:], true
+				found = found[len(found)-pageSize:]
+				more = true
 			}
 			if older >= 0 || len(page) == 0 {
 				break

@@ -280,7 +280,8 @@ func newErrorResponse(err error) *errorResponse {
 func writeJSON(w http.ResponseWriter, v any, err error) {
 	status := http.StatusOK
 	if err != nil {
-		v, status = newErrorResponse(err), cmp.Or(map[bus.Code]int{
+		v = newErrorResponse(err)
+		status = cmp.Or(map[bus.Code]int{
 			bus.Invalid: http.StatusBadRequest, bus.Unauthenticated: http.StatusUnauthorized, bus.Forbidden: http.StatusForbidden,
 			bus.NotFound: http.StatusNotFound, bus.Conflict: http.StatusConflict, bus.Unavailable: http.StatusServiceUnavailable,
 		}[bus.CodeOf(err)], http.StatusInternalServerError)

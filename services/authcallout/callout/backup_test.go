@@ -42,7 +42,8 @@ func TestBackupKeyHasOnlyItsRights(t *testing.T) {
 		"$JS.SNAPSHOT.ACK.>", "$JS.API.STREAM.MSG.GET.*",
 	}
 	restore := slices.Concat(snapshot, []string{"$JS.API.STREAM.RESTORE.*", "$JS.SNAPSHOT.RESTORE.*.*", "$JS.API.STREAM.DELETE.*"})
-	client, other := []string{newKeyFixture(t).client.pub}, []string{newTestKeyPair(t, nkeys.PrefixByteUser, 9).pub}
+	client := []string{newKeyFixture(t).client.pub}
+	other := []string{newTestKeyPair(t, nkeys.PrefixByteUser, 9).pub}
 	for detail, c := range map[string]struct {
 		keys    BackupKeys
 		publish []string

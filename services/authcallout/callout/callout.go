@@ -197,7 +197,8 @@ func (s *Service) leaveLocked(end func(*nats.Subscription) error) {
 			s.cfg.Log.Warn("leaving the queue group", "err", err)
 		}
 	}
-	s.subs, s.joined = nil, false
+	s.subs = nil
+	s.joined = false
 }
 
 // Joined reports whether the Service is in the queue group.
@@ -396,7 +397,8 @@ func (s *Service) reply(j authJob, c *authRequest, req Request, release func(), 
 			release()
 		}
 	}()
-	access, out := v.access, v.outcome
+	access := v.access
+	out := v.outcome
 	switch {
 	case out.noResponse:
 		s.recordOutcome(j, c, out, access)

@@ -109,7 +109,8 @@ func (d *requestDecoder) open(m *nats.Msg) (*authRequest, error) {
 	if keys == nil {
 		return nil, fmt.Errorf("issuer %.60q is not ours", claims.Subject)
 	}
-	client, connect := &r.ClientInformation, &r.ConnectOptions
+	client := &r.ClientInformation
+	connect := &r.ConnectOptions
 	return &authRequest{
 		keys: keys, sharedKey: shared, serverID: r.Server.ID, serverName: r.Server.Name, clientID: client.ID, userNKey: r.UserNkey,
 		clientName: connect.Name,
@@ -204,8 +205,11 @@ func verifyToken(token []byte) (*jwt.AuthorizationRequestClaims, error) {
 func readClaims(raw []byte) (*jwt.AuthorizationRequestClaims, bool) {
 	c := new(jwt.AuthorizationRequestClaims)
 	r := &c.AuthorizationRequest
-	server, client, connect := &r.Server, &r.ClientInformation, &r.ConnectOptions
-	version, id := int64(0), int64(0)
+	server := &r.Server
+	client := &r.ClientInformation
+	connect := &r.ConnectOptions
+	version := int64(0)
+	id := int64(0)
 	texts := map[string]*string{
 		"aud": &c.Audience, "iss": &c.Issuer, "sub": &c.Subject, "nats type": (*string)(&r.Type), "nats user_nkey": &r.UserNkey,
 		"server_id id": &server.ID, "server_id name": &server.Name, "server_id version": &server.Version, "server_id xkey": &server.XKey,

@@ -291,7 +291,8 @@ func TestVerifyClientAcceptsBothBase64Forms(t *testing.T) {
 // request.
 func TestTwoGenerationsOfKeys(t *testing.T) {
 	old, next := newKeyFixture(t), newKeyFixture(t)
-	next.issuer, next.curve = newTestKeyPair(t, nkeys.PrefixByteAccount, 11), newTestKeyPair(t, nkeys.PrefixByteCurve, 12)
+	next.issuer = newTestKeyPair(t, nkeys.PrefixByteAccount, 11)
+	next.curve = newTestKeyPair(t, nkeys.PrefixByteCurve, 12)
 	var err error
 	next.keys, err = ParseKeys(next.issuer.seed(t), next.curve.seed(t))
 	must(t, err)

@@ -55,7 +55,8 @@ type standbyOrder struct {
 // comes first, and the others follow by name, wrapping around. Instances of older releases share one queue group and do
 // not announce which requests they handle, so while one is running it precedes all others.
 func newStandbyOrder(self string, holders []lease.Holder) standbyOrder {
-	nodes, first := []string{self}, 0
+	nodes := []string{self}
+	first := 0
 	for _, h := range holders {
 		switch {
 		case h.Service != "authcallout" || slices.Contains(nodes, h.Node):
@@ -120,7 +121,8 @@ func (s *Service) handleClaim(m *nats.Msg) {
 	if node == s.cfg.Node || len(m.Data) > maxReplySubjectLen {
 		return
 	}
-	reply, now := string(m.Data), s.cfg.Now()
+	reply := string(m.Data)
+	now := s.cfg.Now()
 	s.dispatch.claimed.add(reply, now)
 	if serverIDFromReply(reply) == sys.PeerID(node) {
 		s.dispatch.claimedByOwner.add(reply, now)
@@ -148,7 +150,8 @@ func (s *Service) standbyRank(reply string, now time.Time) int {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if now.Sub(d.orderUpdatedAt).Abs() >= standbyOrderTTL {
-		d.order, d.orderUpdatedAt = newStandbyOrder(s.cfg.Node, d.holders()), now
+		d.order = newStandbyOrder(s.cfg.Node, d.holders())
+		d.orderUpdatedAt = now
 	}
 	return d.order.rankFor(reply)
 }

@@ -508,7 +508,8 @@ func (e *Enforcer) finishKick(k *kick, result sys.Outcome) {
 		e.handleDisconnect(c.id)
 		e.afterUnlock = append(e.afterUnlock, func() { e.cfg.Log.Info("connection closed", args...) })
 	} else {
-		c.closeUnconfirmed, c.id.server.unresponsive = true, true
+		c.closeUnconfirmed = true
+		c.id.server.unresponsive = true
 		e.cfg.Metrics.unconfirmed.WithLabelValues(string(result)).Inc()
 		e.scheduleSweep(e.cfg.Now().Add(minSweepInterval))
 		e.afterUnlock = append(e.afterUnlock, func() { e.cfg.Log.Warn("closing a connection is not proven", args...) })

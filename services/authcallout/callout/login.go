@@ -53,7 +53,8 @@ func (r *authRequest) verifyClient() (req Request, reason string) {
 	if !verifyNonceSignature(key, r.nonce, r.sig) {
 		return Request{}, "signature"
 	}
-	r.nkey, r.isVerified = claimed.NKey, true
+	r.nkey = claimed.NKey
+	r.isVerified = true
 	return Request{User: key, account: claimed.Account}, ""
 }
 
@@ -66,7 +67,8 @@ func (r *authRequest) verifyLoginToken(claimed access.Credential, state access.S
 	if !isKnown || !token.Matches(claimed.Token) {
 		return Request{}, "token"
 	}
-	r.nkey, r.isVerified = u.Key.NKey(), true
+	r.nkey = u.Key.NKey()
+	r.isVerified = true
 	if claimed.Account != "" && claimed.Account != token.Account {
 		return Request{}, "ambiguous"
 	}

@@ -51,7 +51,8 @@ type CurveKey struct {
 
 // ParseKeys parses an account seed SA... and a curve seed SX....
 func ParseKeys(issuerSeed, curveSeed []byte) (Keys, error) {
-	issuerSeed, curveSeed = bytes.TrimSpace(issuerSeed), bytes.TrimSpace(curveSeed)
+	issuerSeed = bytes.TrimSpace(issuerSeed)
+	curveSeed = bytes.TrimSpace(curveSeed)
 	prefix, raw, err := nkeys.DecodeSeed(issuerSeed)
 	if err != nil || prefix != nkeys.PrefixByteAccount {
 		return Keys{}, bus.E(bus.Invalid, "the issuer seed is not an account seed (SA...)")
@@ -168,7 +169,8 @@ func validatePermissions(p jwt.Permissions, user bus.UserKey) error {
 			return errors.New("a direction without rules would allow everything")
 		}
 	}
-	publishSubject, gateway := bus.RoomPublishBy(user), bus.GatewayPublish(user)
+	publishSubject := bus.RoomPublishBy(user)
+	gateway := bus.GatewayPublish(user)
 	for _, s := range p.Pub.Allow {
 		if slices.Contains(gateway, s) {
 			continue
@@ -259,7 +261,8 @@ func (m *minter) admit(c *authRequest, req Request, a *access.Access, expires ti
 // denied subscription, so the client may subscribe to everything that a member may. It receives only the notices about
 // revocation and about too many connections.
 func (m *minter) admitSuspended(c *authRequest, req Request, a *access.Access, expires time.Time) ([]byte, error) {
-	u, rooms := a.User.Key, `"room.>","feed.>"`
+	u := a.User.Key
+	rooms := `"room.>","feed.>"`
 	if a.Gateway {
 		rooms += `,"ask.>","` + bus.ServiceDiscovery + `"`
 	}

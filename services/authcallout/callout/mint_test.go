@@ -414,7 +414,10 @@ var benchRooms = func() []access.Grant {
 // the network. The aim is 0.42 ms of CPU, or 2.1 times BenchmarkCryptoBaseline.
 func BenchmarkConnect(b *testing.B) {
 	s := newKeyFixture(b)
-	o, m, a, msg := s.newDecoder(), newTestMinter(b, s.keys), s.access(b, benchRooms...), s.requestParts(b).message(b)
+	o := s.newDecoder()
+	m := newTestMinter(b, s.keys)
+	a := s.access(b, benchRooms...)
+	msg := s.requestParts(b).message(b)
 	b.ReportAllocs()
 	defer reportCPU(b)()
 	for b.Loop() {

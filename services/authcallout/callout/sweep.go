@@ -47,7 +47,8 @@ func (e *Enforcer) Run(ctx context.Context) {
 	watching.Go(func() { e.watchApps(ctx) })
 	for {
 		e.mu.Lock()
-		wait, silent := e.nextSweep.Sub(e.cfg.Now()), slices.Sorted(maps.Keys(e.unresponsiveNodes))
+		wait := e.nextSweep.Sub(e.cfg.Now())
+		silent := slices.Sorted(maps.Keys(e.unresponsiveNodes))
 		e.mu.Unlock()
 		sweep := wait <= minSweepInterval || len(silent) == 0
 		if !sweep {
@@ -234,7 +235,8 @@ func (e *Enforcer) recheckConn(c *connection) {
 		return
 	}
 	if c.closeUnconfirmed && !exceeds() {
-		c.closeUnconfirmed, c.hintedAccess = false, nil
+		c.closeUnconfirmed = false
+		c.hintedAccess = nil
 		if c.renewTimer != nil {
 			c.renewTimer.Stop()
 			e.scheduleRenewal(c)

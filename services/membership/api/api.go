@@ -183,7 +183,8 @@ func newRouter(health *Health, doc []byte, g *authMiddleware, a *api) chi.Router
 		w.Header().Set("Content-Type", "application/json")
 		_, _ = w.Write(doc)
 	})
-	a.routes, a.operations = r, map[string]*operation{}
+	a.routes = r
+	a.operations = map[string]*operation{}
 	for _, o := range operations() {
 		a.operations[o.method+" "+o.path] = &o
 		r.Method(o.method, o.path, g.handler(a, &o))

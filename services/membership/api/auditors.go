@@ -8,7 +8,8 @@ import "unibus.internal/bus"
 // visibleUser adapts a user's role to the caller's client.
 func (c *caller) visibleUser(u bus.UserInfo) bus.UserInfo {
 	if u.Role == bus.Auditor && !c.knowsAuditors {
-		u.Role, u.IsAuditor = bus.Member, true
+		u.Role = bus.Member
+		u.IsAuditor = true
 	}
 	return u
 }
@@ -16,7 +17,8 @@ func (c *caller) visibleUser(u bus.UserInfo) bus.UserInfo {
 // visibleInviteRole adapts the role of an invite to the caller's client.
 func (c *caller) visibleInviteRole(i bus.InviteInfo) bus.InviteInfo {
 	if i.Role == bus.Auditor && !c.knowsAuditors {
-		i.Role, i.IsAuditor = bus.Member, true
+		i.Role = bus.Member
+		i.IsAuditor = true
 	}
 	return i
 }

@@ -246,7 +246,8 @@ func (m *authMiddleware) authenticate(x *exchange) error {
 		}
 		return x.rejectAuth("signature", err)
 	}
-	x.key, x.authenticated = v.Key, true
+	x.key = v.Key
+	x.authenticated = true
 	if v.Run != "" && v.Run != m.runID {
 		return x.rejectAuth("run", nil)
 	}

@@ -68,7 +68,8 @@ func (e *exchange) serveBatchItem(a *api, in bus.BatchRequest) bus.BatchResponse
 		key: e.key, authenticated: true,
 	}
 	y.caller = y.newCaller()
-	y.caller.state, y.caller.access = e.caller.state, e.caller.access
+	y.caller.state = e.caller.state
+	y.caller.access = e.caller.access
 	func() {
 		defer y.logRequest()
 		route := chi.NewRouteContext()

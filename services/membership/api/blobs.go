@@ -68,7 +68,8 @@ var errRange = bus.E(bus.Invalid, "the file has no such range")
 // putBlob stores a file while the body arrives. The file is visible only when all
 // of it is stored and has the signed digest.
 func (a *api) putBlob(x *exchange, in *putBlobRequest) error {
-	c, size := x.caller, x.r.ContentLength
+	c := x.caller
+	size := x.r.ContentLength
 	if size < 0 {
 		return invalidf("Content-Length must say how long the file is")
 	}
@@ -180,7 +181,8 @@ func (e *exchange) readChunk(buf []byte, timeout time.Duration) (n int, err erro
 // permanently at a read deadline, and ends the request at a write deadline, even if no read or write is in
 // progress.
 func (e *exchange) extendDeadlines() {
-	ctl, end := http.NewResponseController(e.w), time.Now().Add(chunkIdleTimeout)
+	ctl := http.NewResponseController(e.w)
+	end := time.Now().Add(chunkIdleTimeout)
 	_ = ctl.SetReadDeadline(end)
 	_ = ctl.SetWriteDeadline(end)
 }
@@ -251,7 +253,8 @@ func (a *api) getBlob(x *exchange, in *getBlobRequest) error {
 	if err := a.sendBlob(x, in.Room, blob, offset, n); err != nil {
 		// The status was sent already. The client notices that the body is too
 		// short.
-		result, x.reason = transferFailed, "cut_off"
+		result = transferFailed
+		x.reason = "cut_off"
 		x.auth.cfg.Log.Warn("a file was not sent to its end", "request", x.id, "room", in.Room, "blob", blob.ID, "err", err)
 	}
 	a.metrics.transfers.WithLabelValues(transferOut, result).Inc()

@@ -57,7 +57,8 @@ func TestForeignCAIsReported(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	certFile, keyFile := write("api.crt", "CERTIFICATE", leaf.Raw), write("api.key", "PRIVATE KEY", der)
+	certFile := write("api.crt", "CERTIFICATE", leaf.Raw)
+	keyFile := write("api.key", "PRIVATE KEY", der)
 	for _, ca := range []*x509.Certificate{own, other} {
 		c, err := LoadCertificates(certFile, keyFile, write("client-ca.crt", "CERTIFICATE", ca.Raw), slog.New(slog.DiscardHandler))
 		if err != nil {

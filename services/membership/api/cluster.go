@@ -9,8 +9,11 @@ import (
 )
 
 func (a *api) getCluster(_ context.Context, _ *caller, _ *emptyRequest) (bus.Cluster, error) {
-	out, upgrade := a.cluster(), a.view.Upgrade(nil)
-	out.Level, out.NewestLevel, out.Older = int(upgrade.Level), int(stream.NewestLevel), append([]string{}, upgrade.Older...)
+	out := a.cluster()
+	upgrade := a.view.Upgrade(nil)
+	out.Level = int(upgrade.Level)
+	out.NewestLevel = int(stream.NewestLevel)
+	out.Older = append([]string{}, upgrade.Older...)
 	out.Limits = append([]bus.Limit{}, a.forecaster.listLimits()...)
 	return out, nil
 }

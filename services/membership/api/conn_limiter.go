@@ -89,7 +89,8 @@ func (l *connLimiter) addConn(c net.Conn) {
 	if len(l.conns) >= l.maxConns && !l.evictOldest(func(*trackedConn) bool { return true }) {
 		go closeTCP(c) // all other connections have a user
 	}
-	l.conns[c], g.anonElement = g, l.anonymous.PushBack(g)
+	l.conns[c] = g
+	g.anonElement = l.anonymous.PushBack(g)
 	addCount(l.anonPerAddress, g.network, 1)
 }
 

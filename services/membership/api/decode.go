@@ -166,7 +166,8 @@ func (s *requestShape) bind(r *http.Request, body []byte, into any) error {
 			}
 			values = []string{value}
 		case "query":
-			known[p.name], values = true, query[p.name]
+			known[p.name] = true
+			values = query[p.name]
 		case "header":
 			values = r.Header.Values(p.name)
 		}

@@ -43,7 +43,8 @@ func (s *Server) UpdateForecast(ctx context.Context) {
 	if _, held := f.cfg.View.Lease(); !held || !f.isDue() {
 		return
 	}
-	limits, now := f.measureLimits(ctx), f.cfg.Now()
+	limits := f.measureLimits(ctx)
+	now := f.cfg.Now()
 	past, err := change.LoadUsageHistory(ctx, f.cfg.Store)
 	if err != nil {
 		return
@@ -208,7 +209,8 @@ func (f *capacityForecaster) roomAndUserLimits() (out []bus.Limit) {
 		if u.Role == bus.Admin {
 			continue
 		}
-		limits, raise := f.cfg.MemberLimits.Times(u.Budget), bus.Command("unibusctl user set %s --budget %d", u.Handle,
+		limits := f.cfg.MemberLimits.Times(u.Budget)
+		raise := bus.Command("unibusctl user set %s --budget %d", u.Handle,
 			2*max(u.Budget, 1))
 		add(bus.Limit{
 			Name: limitBudget + " rooms " + u.Key.NKey(),

@@ -33,7 +33,9 @@ func formBoundary(h http.Header) (boundary string, ok bool) {
 func readFormField(form io.Reader, boundary string, truncated bool) (formField, error) {
 	var best formField
 	unnamed := len(messageFields)
-	bestRank, firstName, fields := unnamed+1, "", 0
+	bestRank := unnamed + 1
+	firstName := ""
+	fields := 0
 	for parts := multipart.NewReader(form, boundary); ; {
 		part, err := parts.NextPart()
 		if errors.Is(err, io.EOF) && !truncated {
@@ -54,7 +56,8 @@ func readFormField(form io.Reader, boundary string, truncated bool) (formField, 
 			if rank <= bestRank && (rank < unnamed || fields == 1) { // of fields with one name, the last counts
 				best.value, err = io.ReadAll(io.LimitReader(part, maxHookBodySize+1))
 				best.truncated = err != nil || len(best.value) > maxHookBodySize
-				best.value, bestRank = best.value[:min(len(best.value), maxHookBodySize)], rank
+				best.value = best.value[:min(len(best.value), maxHookBodySize)]
+				bestRank = rank
 			}
 		}
 		if err != nil && truncated {

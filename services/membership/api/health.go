@@ -219,7 +219,8 @@ func (h *Health) probeStreams(ctx context.Context) {
 			reports[i].Replicas = h.reports[i].Replicas
 		}
 	}
-	h.probedAt, h.reports = now, reports
+	h.probedAt = now
+	h.reports = reports
 }
 
 func (h *Health) probePosture(ctx context.Context) {
@@ -321,7 +322,8 @@ func (h *Health) Ready() (bool, string) {
 func (h *Health) checks() []readinessCheck {
 	now := h.cfg.Now()
 	_, lease := h.cfg.View.Lease()
-	fault, away := cmp.Or(h.cfg.DegradedReason(), h.cfg.View.Fault()), h.cfg.OutOfServiceReason()
+	fault := cmp.Or(h.cfg.DegradedReason(), h.cfg.View.Fault())
+	away := h.cfg.OutOfServiceReason()
 	users := h.cfg.View.State().LastUserSequence()
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -454,7 +456,8 @@ func (h *Health) report() (Report, bool) {
 	}
 	if h.cfg.Blocker != nil && !ok {
 		if blocker := h.cfg.Blocker(); blocker.What != "" {
-			why, next = blocker.What, blocker.Next
+			why = blocker.What
+			next = blocker.Next
 		}
 	}
 	h.mu.Lock()
@@ -484,7 +487,8 @@ func (h *Health) serveReadyz(w http.ResponseWriter, _ *http.Request) {
 	for _, c := range h.checks() {
 		parts[c.name] = "ok"
 		if c.failure != "" {
-			parts[c.name], ok = c.failure, false
+			parts[c.name] = c.failure
+			ok = false
 		}
 	}
 	answer := map[string]any{"status": map[bool]string{true: "ok", false: "unavailable"}[ok], "checks": parts}

@@ -64,7 +64,8 @@ func (l *rateLimiter[K]) allow(k K, now time.Time) (wait time.Duration, ok bool)
 			b = rate.NewLimiter(rate.Limit(l.rate.PerSecond), l.rate.Burst)
 		}
 		if len(l.current) >= maxBuckets {
-			l.previous, l.current = l.current, map[K]*rate.Limiter{}
+			l.previous = l.current
+			l.current = map[K]*rate.Limiter{}
 		}
 		l.current[k] = b
 	}

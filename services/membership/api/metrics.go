@@ -22,7 +22,8 @@ type metricSink chan<- prometheus.Metric
 func (s metricSink) add(kind prometheus.ValueType, value float64, name, help string, labels ...string) {
 	var names, values []string
 	for pair := range slices.Chunk(labels, 2) {
-		names, values = append(names, pair[0]), append(values, pair[1])
+		names = append(names, pair[0])
+		values = append(values, pair[1])
 	}
 	s <- prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, names, nil), kind, value, values...)
 }
@@ -59,7 +60,8 @@ func (h *Health) collect(to metricSink) {
 	state := h.cfg.View.State()
 	to.gauge(float64(len(state.UnreadableRecords())), "unibus_kv_broken_records",
 		"Records that cannot be decoded. Each denies access to its own key.")
-	users, rooms := map[[2]string]int{}, map[[3]string]int{}
+	users := map[[2]string]int{}
+	rooms := map[[3]string]int{}
 	for _, u := range state.Users() {
 		status := string(u.Status)
 		if u.Status == bus.Active && u.ExpiredAt(state.Now) {

@@ -37,7 +37,9 @@ func (c *nonceCache) consume(key bus.UserKey, nonce string, now time.Time) error
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if age := now.Sub(c.rotatedAt); c.current == nil || age > nonceRetention {
-		c.previous, c.current, c.rotatedAt = c.current, map[[16]byte]struct{}{}, now
+		c.previous = c.current
+		c.current = map[[16]byte]struct{}{}
+		c.rotatedAt = now
 	}
 	_, young := c.current[id]
 	_, old := c.previous[id]

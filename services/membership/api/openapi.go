@@ -157,7 +157,8 @@ func (o *operation) openAPIOperation(c *schemaBuilder) jsonObject {
 		s := *p.schema
 		param := jsonObject{"name": p.name, "in": p.location, "schema": &s}
 		if s.Description != "" {
-			param["description"], s.Description = s.Description, ""
+			param["description"] = s.Description
+			s.Description = ""
 		}
 		if p.location == "path" {
 			param["required"] = true

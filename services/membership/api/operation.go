@@ -110,7 +110,8 @@ func newOperation[In, Out any](
 ) operation {
 	o := baseOperation[In, Out](s, statuses...)
 	o.serve = func(a *api, x *exchange) error {
-		in, c := new(In), x.caller
+		in := new(In)
+		c := x.caller
 		if x.op.maxBodySize > 0 {
 			if err := a.readLargeBody(x, act); err != nil {
 				return err

@@ -58,33 +58,42 @@ func (l *rateLimitedError) Unwrap() error { return l.err }
 // the client does not get its text. An unauthenticated caller always gets the same response, without a
 // request id.
 func newProblem(err error, requestID string) (bus.Problem, http.Header) {
-	code, h := bus.CodeOf(err), http.Header{}
+	code := bus.CodeOf(err)
+	h := http.Header{}
 	status := statusByCode[code]
 	if status == 0 {
-		code, status = bus.Internal, http.StatusInternalServerError
+		code = bus.Internal
+		status = http.StatusInternalServerError
 	}
 	p := bus.Problem{Title: http.StatusText(status), Status: status, RequestID: requestID}
 	switch e := new(bus.Error); {
 	case code == bus.Unauthenticated:
-		p.Detail, p.RequestID = "a signed request of an active user is needed", ""
+		p.Detail = "a signed request of an active user is needed"
+		p.RequestID = ""
 		h.Set("WWW-Authenticate", "Signature")
 	case code == bus.Internal:
 	case errors.As(err, &e):
-		p.Detail, p.Hint = e.Msg, e.Hint
+		p.Detail = e.Msg
+		p.Hint = e.Hint
 	}
 	if errors.Is(err, errMethod) {
-		p.Status, p.Title = http.StatusMethodNotAllowed, http.StatusText(http.StatusMethodNotAllowed)
+		p.Status = http.StatusMethodNotAllowed
+		p.Title = http.StatusText(http.StatusMethodNotAllowed)
 	}
 	if errors.Is(err, errRange) {
-		p.Status, p.Title = http.StatusRequestedRangeNotSatisfiable, http.StatusText(http.StatusRequestedRangeNotSatisfiable)
+		p.Status = http.StatusRequestedRangeNotSatisfiable
+		p.Title = http.StatusText(http.StatusRequestedRangeNotSatisfiable)
 	}
 	if errors.As(err, new(tooLargeError)) {
-		p.Status, p.Title = http.StatusRequestEntityTooLarge, http.StatusText(http.StatusRequestEntityTooLarge)
+		p.Status = http.StatusRequestEntityTooLarge
+		p.Title = http.StatusText(http.StatusRequestEntityTooLarge)
 	}
 	if code == bus.Unavailable {
 		retry := retryAfter
 		if l := new(rateLimitedError); errors.As(err, &l) {
-			p.Status, p.Title, retry = http.StatusTooManyRequests, http.StatusText(http.StatusTooManyRequests), l.retry
+			p.Status = http.StatusTooManyRequests
+			p.Title = http.StatusText(http.StatusTooManyRequests)
+			retry = l.retry
 		}
 		h.Set("Retry-After", strconv.Itoa(max(1, int((retry+time.Second-1)/time.Second))))
 	}

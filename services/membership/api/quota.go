@@ -62,7 +62,8 @@ func (m *quotaManager) usageAndLimits(person access.Person) (*quotaUsage, bus.Me
 // files.
 func (m *quotaManager) quota(person access.Person) (bus.Budget, []bus.Room) {
 	a, limits := m.usageAndLimits(person)
-	successStatus, rooms := int64(len(m.view.State().RoomsOf(person))), m.view.State().RoomsChargedTo(person)
+	successStatus := int64(len(m.view.State().RoomsOf(person)))
+	rooms := m.view.State().RoomsChargedTo(person)
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return bus.Budget{

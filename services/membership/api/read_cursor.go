@@ -41,7 +41,8 @@ func (r readResult) conflictText(room bus.RoomID) string {
 // result will be sent even if it is empty, so the check cannot be skipped.
 func (wh *webhookHandler) readPage(ctx context.Context, hook bus.User, q readQuery, final bool) (out readResult, err error) {
 	room := hook.Hook.Room
-	out.after, out.at = q.after, q.at
+	out.after = q.after
+	out.at = q.at
 	if q.newest {
 		newest, err := wh.recorder.Latest(ctx, room, 1)
 		if err != nil {
@@ -64,7 +65,8 @@ func (wh *webhookHandler) readPage(ctx context.Context, hook bus.User, q readQue
 	}
 	if !out.advances() && !q.newest {
 		if last, back := wh.detectRollback(ctx, room, q.after); back {
-			out.resumeAt, out.pastEnd = last+1, true
+			out.resumeAt = last + 1
+			out.pastEnd = true
 		}
 	}
 	return out, nil
@@ -82,7 +84,8 @@ func (wh *webhookHandler) rewindByTime(ctx context.Context, room bus.RoomID, r r
 	case len(newer.Messages) == 0 || newer.Messages[0].Seq > r.after:
 		return r, nil
 	}
-	r.after, r.restored = newer.Messages[0].Seq-1, true
+	r.after = newer.Messages[0].Seq - 1
+	r.restored = true
 	r.Page, err = wh.recorder.Messages(ctx, room, r.after, time.Time{}, recorder.MaxMessages)
 	return r, err
 }
@@ -92,7 +95,8 @@ func (wh *webhookHandler) rewindByTime(ctx context.Context, room bus.RoomID, r r
 // predates a restore from backup. After a restore, all sequences past the end of the backup are therefore rejected
 // until the hook has read once from that point.
 func (wh *webhookHandler) checkSequenceCursor(ctx context.Context, hook bus.User, q readQuery) (resume uint64, err error) {
-	room, store := hook.Hook.Room, wh.auth.cfg.Store
+	room := hook.Hook.Room
+	store := wh.auth.cfg.Store
 	created, last, err := wh.recorder.StreamCreated(ctx, room)
 	if err != nil || !created.After(hook.CreatedAt) || wh.auth.cfg.Now().Sub(created) > change.RewindTTL {
 		return 0, err

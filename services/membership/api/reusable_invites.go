@@ -66,7 +66,9 @@ func (m *authMiddleware) planEnrollment(ctx context.Context, x *exchange, in enr
 // reusableInviteOperations returns the routes that only reusable invites have.
 func reusableInviteOperations() []operation {
 	reusable := exampleInvite
-	reusable.Handle, reusable.Reusable, reusable.Uses = "", &bus.InviteReuse{MaxUses: 400, Handles: "web-*"}, 12
+	reusable.Handle = ""
+	reusable.Reusable = &bus.InviteReuse{MaxUses: 400, Handles: "web-*"}
+	reusable.Uses = 12
 	return []operation{
 		writeOperation(operationSpec{
 			id: "takeOverInvite", method: http.MethodPost, path: "/v1/invites/{id}/take-over", tag: "invites",

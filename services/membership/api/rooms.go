@@ -69,7 +69,8 @@ func (c *caller) roomTarget(id bus.RoomID, user bus.UserKey) target {
 	t := target{room: id, user: user}
 	m, _, ok := c.state.Membership(id, c.key)
 	if t.everMember = ok; m.Status == bus.Present {
-		t.role, t.topics = m.Role, access.TopicsOf(c.state, id, c.key)
+		t.role = m.Role
+		t.topics = access.TopicsOf(c.state, id, c.key)
 	}
 	t.roomRecord, _, t.roomExists = c.state.Room(id)
 	return t

@@ -189,7 +189,8 @@ func (b *schemaBuilder) schemaFor(t reflect.Type) *schema {
 		case s.Ref != "":
 			return &schema{AnyOf: []*schema{s, {Type: "null"}}}
 		}
-		s.Type, s.nullable = []string{s.kind(), "null"}, true
+		s.Type = []string{s.kind(), "null"}
+		s.nullable = true
 		return s
 	}
 	if s, ok := scalarSchema(t); ok {

@@ -21,7 +21,8 @@ func hasFeature(h http.Header, feature string) bool {
 // topicTarget returns the authorization target of a request that obeys topic permissions, and reads the given filters.
 func (c *caller) topicTarget(id bus.RoomID, reads ...string) target {
 	t := c.roomTarget(id, bus.UserKey{})
-	t.obeysTopics, t.reads = true, reads
+	t.obeysTopics = true
+	t.reads = reads
 	return t
 }
 
@@ -54,7 +55,8 @@ func (c *caller) visibleMembers(id bus.RoomID, members []bus.MemberInfo) []bus.M
 	isLimited := !c.mayInspect() && access.TopicsOf(c.state, id, c.key) != nil
 	for i := range members {
 		m := &members[i]
-		m.Role, m.Afterwards = c.visibleRole(m.Role, m.Topics), c.visibleRole(m.Afterwards, m.Topics)
+		m.Role = c.visibleRole(m.Role, m.Topics)
+		m.Afterwards = c.visibleRole(m.Afterwards, m.Topics)
 		if isLimited && m.Topics != nil && m.SignPub != c.key {
 			m.Topics = &bus.TopicPermissions{}
 		}

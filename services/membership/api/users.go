@@ -150,9 +150,12 @@ func (a *api) getUser(ctx context.Context, c *caller, in *userPath) (userAnswer,
 	d.UserInfo = c.visibleUser(d.UserInfo)
 	if !c.mayInspect() && d.SignPub != c.key {
 		d.Rooms = []bus.RoomGrant{} // only admins and auditors see the rooms of other users, and their groups
-		d.Account, d.RoleGroup = nil, ""
-		d.Grants, d.DefaultAccount = nil, ""
-		d.Invitations, d.Consent = []bus.RoomInvitation{}, (*bus.Consent)(nil).WithNonNilLists()
+		d.Account = nil
+		d.RoleGroup = ""
+		d.Grants = nil
+		d.DefaultAccount = ""
+		d.Invitations = []bus.RoomInvitation{}
+		d.Consent = (*bus.Consent)(nil).WithNonNilLists()
 	}
 	if c.hidesHookName(d.SignPub) {
 		room, _, _ := strings.Cut(d.Hook, "/")

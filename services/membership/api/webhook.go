@@ -86,7 +86,8 @@ func (wh *webhookHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("X-Request-Id", x.id)
 	handle := wh.handlePost
 	if r.URL.Path == readPath {
-		x.route, handle = readPath, wh.handleRead
+		x.route = readPath
+		handle = wh.handleRead
 	}
 	resp := handle(x)
 	x.discardBody()
@@ -167,7 +168,8 @@ func authenticateHook(state access.State, r *http.Request) (*access.Access, *sig
 }
 
 func (wh *webhookHandler) markAuthenticated(x *exchange, a *access.Access) {
-	x.key, x.authenticated = a.User.Key, true
+	x.key = a.User.Key
+	x.authenticated = true
 	if !wh.auth.conns.markAuthenticated(x.r.Context(), x.key) {
 		x.w.Header().Set("Connection", "close")
 	}
@@ -222,7 +224,9 @@ func headerSecret(r *http.Request) string {
 // read.
 func (wh *webhookHandler) ingestMessage(x *exchange, a *access.Access, topic string) hookResponse {
 	signature, _ := x.r.Body.(*signedBody) // nil if a secret has authenticated the request
-	g, h, rateKey := wh.auth, a.User.Hook, a.User.Key
+	g := wh.auth
+	h := a.User.Hook
+	rateKey := a.User.Key
 	if by, err := bus.ParseUserKey(a.User.CreatedBy); err == nil && signature == nil {
 		// unverified senders must not use the creator's slots
 		rateKey = by
@@ -278,7 +282,8 @@ func (wh *webhookHandler) ingestMessage(x *exchange, a *access.Access, topic str
 	}
 	data, header := encodeHookMessage(m, wh.recorder.MaxPayload(room.Retention), g.cfg.View.Level())
 	// Many programs send an event only once, so it is stored even if they have hung up.
-	ctx, msg := context.WithoutCancel(x.r.Context()), recorder.Message{
+	ctx := context.WithoutCancel(x.r.Context())
+	msg := recorder.Message{
 		Sender: a.User.Key, RateKey: rateKey, Topic: topic,
 		Header: header, Data: data,
 	}
@@ -384,7 +389,8 @@ func (s *Server) WarnExpiringHooks(ctx context.Context) {
 		if err != nil || a == nil || !a.MayPublish(h.Room, state.Now) || h.ExpectSeconds > 0 {
 			continue
 		}
-		from, text := expiryWarningStart(a.User), expiryWarning(a.User, state.Now)
+		from := expiryWarningStart(a.User)
+		text := expiryWarning(a.User, state.Now)
 		if text == "" || a.User.ExpiresAt.Sub(state.Now) > a.User.ExpiresAt.Sub(from)/2 {
 			continue
 		}

@@ -102,7 +102,8 @@ func decodeHookBody(h http.Header, body []byte, bodyTruncated bool) (text []byte
 	case kind == "multipart/form-data":
 		var field formField
 		field, err = readFormField(bytes.NewReader(text), params["boundary"], truncated)
-		text, truncated = field.value, field.truncated
+		text = field.value
+		truncated = field.truncated
 	case kind == "application/x-www-form-urlencoded" && bytes.HasPrefix(text, []byte("payload=")):
 		// GitHub and Slack; curl gives this type to every text
 		if i := bytes.LastIndexByte(text, '%'); truncated && i >= len(text)-2 { // the cut has split an escape

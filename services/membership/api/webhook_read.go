@@ -61,7 +61,8 @@ func parseReadQuery(query url.Values) (q readQuery, err error) {
 		if err != nil {
 			return q, bus.E(bus.Invalid, "from is the number after \"next\" in the last line of the answer before, or new")
 		}
-		q.after, q.hasCursor = max(from, 1)-1, from > 0
+		q.after = max(from, 1) - 1
+		q.hasCursor = from > 0
 	}
 	if s := query.Get("wait"); s != "" {
 		seconds, err := strconv.ParseUint(s, 10, 16)
@@ -174,7 +175,8 @@ func (wh *webhookHandler) handleRead(x *exchange) hookResponse {
 
 // longPoll polls the room until it has messages or the wait has elapsed.
 func (wh *webhookHandler) longPoll(x *exchange, hash string, hook bus.User, q readQuery) hookResponse {
-	ctx, room := x.r.Context(), hook.Hook.Room
+	ctx := x.r.Context()
+	room := hook.Hook.Room
 	for until := time.Now().Add(q.wait); ; {
 		final := q.newest || !time.Now().Add(readPollInterval).Before(until)
 		select {
@@ -256,9 +258,12 @@ type (
 // since they were read are left out.
 func encodeReadResponse(state access.State, room bus.RoomID, q readQuery, found readResult) *bytes.Buffer {
 	r, _, _ := state.Room(room)
-	page, next, at := found.Messages, max(found.after, found.ExpiredTo)+1, found.at
+	page := found.Messages
+	next := max(found.after, found.ExpiredTo) + 1
+	at := found.at
 	if n := len(page); n > 0 {
-		next, at = page[n-1].Seq+1, page[n-1].Time
+		next = page[n-1].Seq + 1
+		at = page[n-1].Time
 	}
 	page = slices.DeleteFunc(slices.Clone(page), func(m bus.StoredMessage) bool { return r.Hidden.Has(m.Seq) })
 	out := new(bytes.Buffer)
@@ -287,7 +292,8 @@ func encodeReadResponse(state access.State, room bus.RoomID, q readQuery, found 
 		if _, _, member := state.Membership(room, m.Sender); member {
 			by = u.Handle
 		} else if u.Kind().IsHook() && u.Hook.Room == room {
-			by, hook = u.Handle, u.Hook.Name
+			by = u.Handle
+			hook = u.Hook.Name
 		}
 		_ = lines.Encode(m.ToReceived(room, by, hook, m.Seq+1)) // only valid documents
 	}

@@ -39,7 +39,8 @@ func newSignedBody(r *http.Request, h *bus.Hook, now time.Time) *signedBody {
 	for _, secret := range h.ValidSecrets(now) {
 		if secret.Signing != "" {
 			mac := hmac.New(sha256.New, []byte(secret.Signing))
-			s.macs, all = append(s.macs, mac), append(all, mac)
+			s.macs = append(s.macs, mac)
+			all = append(all, mac)
 		}
 	}
 	if s.signature == nil || len(all) == 0 {

@@ -51,7 +51,8 @@ func (n *Node) publishStats(ctx context.Context) {
 			n.noteStalled(sys.UserAccount, m.faults)
 			apps.addTo(ctx, &out, n.cfg.Now())
 			n.mu.Lock()
-			out.RecordCounts, out.Damage = n.recordCounts, sharedNotices(n.storeReport)
+			out.RecordCounts = n.recordCounts
+			out.Damage = sharedNotices(n.storeReport)
 			out.Warnings = append(out.Warnings, n.recovery.warnings...)
 			out.Warnings = append(out.Warnings, storeWarnings(n.cfg.Node, n.storeReport)...)
 			n.mu.Unlock()
@@ -82,7 +83,8 @@ func (n *Node) recordPeerStats(data []byte) (missing []string) {
 		known = &peerStats{}
 		n.stats[m.Node] = known
 	}
-	known.nodeStats, known.lastSeen = m, n.cfg.Now()
+	known.nodeStats = m
+	known.lastSeen = n.cfg.Now()
 	if m.Node == n.cfg.Node && m.Store != "" {
 		n.health.storeDir = m.Store
 	}
@@ -122,10 +124,13 @@ func (n *Node) ReplicasMatch(name string) bool {
 // differences. The caller must hold mu.
 func (n *Node) differencesLocked() []replica.Difference {
 	now := n.cfg.Now()
-	reports, records, servers := map[string][]replica.Report{}, map[string][]replica.Report{}, 0
+	reports := map[string][]replica.Report{}
+	records := map[string][]replica.Report{}
+	servers := 0
 	for node, m := range n.stats {
 		if now.Sub(m.lastSeen) < 2*statsInterval {
-			reports[node], servers = m.reports, max(servers, m.Servers)
+			reports[node] = m.reports
+			servers = max(servers, m.Servers)
 			records[node] = m.RecordCounts
 		}
 	}
@@ -150,14 +155,20 @@ func (n *Node) Cluster() bus.Cluster {
 			c.Why = statusReason(p, status)
 		}
 		if m := n.stats[p.Node]; m != nil {
-			c.Server, c.MetaLeader, c.Replicas, c.Leads, c.Space = m.Server, m.MetaLeader, len(m.Replicas), m.LeaderCount, m.Space
+			c.Server = m.Server
+			c.MetaLeader = m.MetaLeader
+			c.Replicas = len(m.Replicas)
+			c.Leads = m.LeaderCount
+			c.Space = m.Space
 			c.Memory = m.Memory
 			c.Rates = m.Rates
 			c.SingleReplicas = append(c.SingleReplicas, m.SingleReplicas...)
 			c.SingleReplicaCount = m.SingleReplicaCount
 			c.Streams = append(c.Streams, m.Streams...)
-			c.Warnings, c.Certificates, c.Messages = append(c.Warnings, m.Warnings...), append(c.Certificates,
-				m.Certificates...), append(c.Messages, m.Messages...)
+			c.Warnings = append(c.Warnings, m.Warnings...)
+			c.Certificates = append(c.Certificates,
+				m.Certificates...)
+			c.Messages = append(c.Messages, m.Messages...)
 		}
 		n.warnOfUnavailableLocked(&c, unavailable)
 		if p.clockOffset.Abs() > stream.ClockTolerance/2 {

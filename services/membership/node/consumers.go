@@ -43,7 +43,8 @@ func (n *Node) protectConsumers(ctx context.Context) {
 // damagedRooms returns the rooms whose replica is damaged, or whose consumers have not been checked since it was. It
 // keeps the progress of the known ones.
 func (n *Node) damagedRooms(known map[string]*damagedRoom) map[string]*damagedRoom {
-	successors, rooms := n.successors(), map[string]*damagedRoom{}
+	successors := n.successors()
+	rooms := map[string]*damagedRoom{}
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for name := range successors {
@@ -62,7 +63,8 @@ func (n *Node) damagedRooms(known map[string]*damagedRoom) map[string]*damagedRo
 	}
 	maps.DeleteFunc(rooms, func(name string, _ *damagedRoom) bool { return !strings.HasPrefix(name, bus.RoomStream("")) })
 	for name, room := range rooms {
-		room.Room, room.Node = bus.RoomID(strings.TrimPrefix(name, bus.RoomStream(""))), n.cfg.Node
+		room.Room = bus.RoomID(strings.TrimPrefix(name, bus.RoomStream("")))
+		room.Node = n.cfg.Node
 		room.Successor, room.IsInUse = successors[name]
 	}
 	return rooms

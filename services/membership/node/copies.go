@@ -79,7 +79,8 @@ func describeCopy(notice storecheck.DamageNotice, live *liveReplica, now time.Ti
 	}
 	switch {
 	case notice.Held:
-		c.State, c.Position = copyHeld, notice.Copy.Position
+		c.State = copyHeld
+		c.Position = notice.Copy.Position
 		return c, true
 	case live == nil && notice.Forced:
 		c.State = copyFailed
@@ -87,7 +88,8 @@ func describeCopy(notice storecheck.DamageNotice, live *liveReplica, now time.Ti
 	case live == nil:
 		return c, false
 	}
-	c.Position, c.LastSeq = storecheck.Position{Term: live.Term, Index: live.Index}, live.lastSeq
+	c.Position = storecheck.Position{Term: live.Term, Index: live.Index}
+	c.LastSeq = live.lastSeq
 	switch {
 	case live.isFailed:
 		c.State = copyFailed
@@ -138,7 +140,8 @@ func readLiveReplicas(ctx context.Context, monitor *sys.Monitor) (map[string]*li
 				continue
 			}
 			if live := groups[s.Cluster.Group]; live != nil {
-				live.lastSeq, live.leader = s.State.LastSeq, s.Cluster.Leader
+				live.lastSeq = s.State.LastSeq
+				live.leader = s.Cluster.Leader
 				out[s.Name] = live
 			}
 		}

@@ -247,7 +247,8 @@ func parseAPIError(answer []byte) error {
 // of damaged replicas, and gives the check its orders. It runs until ctx ends.
 func (n *Node) watchStore(ctx context.Context) {
 	for started := n.cfg.Now(); ; {
-		began, interval := time.Now(), checkInterval
+		began := time.Now()
+		interval := checkInterval
 		n.readStoreReport(started)
 		n.stepDownDamaged(ctx)
 		if n.recoverStreams(ctx) {

@@ -121,7 +121,8 @@ func (i healthInput) clockFault() (bool, fault) {
 	var who []string
 	for _, p := range i.peers {
 		if i.isFresh(p) && p.hasClockOffset {
-			off, who = append(off, p.clockOffset), append(who, p.Node)
+			off = append(off, p.clockOffset)
+			who = append(who, p.Node)
 		}
 	}
 	if len(off) < minServingPeers || slices.Max(off)-slices.Min(off) > stream.ClockTolerance {
@@ -145,7 +146,8 @@ func (i healthInput) clockFault() (bool, fault) {
 // permit until permitCooldown has passed. It grants a new one only if this node is healthy and operational.
 func (i healthInput) nextPermit(healthy bool) drainPermit {
 	needs := func(p peer) bool { return i.isFresh(p) && len(p.Faults) > 0 && !hasFault(p, restartToRecoverText) }
-	g, free := i.permit, healthy && i.operational
+	g := i.permit
+	free := healthy && i.operational
 	for _, p := range i.peers {
 		// A node that fails again need not wait, because nobody else has got a grant since.
 		if p.Node == g.node && needs(p) && (free || g.holder(i.now) != "") {

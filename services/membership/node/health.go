@@ -76,7 +76,8 @@ func (h *serverHealth) observe(now time.Time, found []sys.StoreFault, err error)
 	for _, f := range found {
 		switch f.Kind {
 		case sys.FaultWriteFailed:
-			h.writeFailedAt, h.writeError = now, shortCause(f.Detail)
+			h.writeFailedAt = now
+			h.writeError = shortCause(f.Detail)
 			h.jetStreamDisabled = h.jetStreamDisabled || h.writeError == jetStreamDisabledText
 		case sys.FaultMissingStream:
 			missing = append(missing, f.Stream)

@@ -140,7 +140,8 @@ type checkResult struct {
 
 // Run checks and reports until ctx ends.
 func (n *Node) Run(ctx context.Context) {
-	reports, statsMsgs := make(chan *nats.Msg, 256), make(chan *nats.Msg, 64)
+	reports := make(chan *nats.Msg, 256)
+	statsMsgs := make(chan *nats.Msg, 64)
 	for subject, to := range map[string]chan *nats.Msg{
 		bus.NodeSubjects: reports,
 		bus.NodeSubject("*") + statsSubjectSuffix: statsMsgs,
@@ -154,7 +155,8 @@ func (n *Node) Run(ctx context.Context) {
 	}
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	checks, dispute := make(chan checkResult), time.NewTimer(clockSkewGrace)
+	checks := make(chan checkResult)
+	dispute := time.NewTimer(clockSkewGrace)
 	defer dispute.Stop()
 	wg.Go(func() { n.runChecks(ctx, checks) })
 	wg.Go(func() { n.publishStats(ctx) })
@@ -233,7 +235,9 @@ func (n *Node) handleReport(data []byte) (changed, reportNow bool) {
 		p.returnedAt = now
 	}
 	before := p.rawClockOffset
-	p.NodeReport, p.lastSeen, p.rawClockOffset = r, n.cfg.Now(), r.Time.Sub(wallClock(n.cfg.Now))
+	p.NodeReport = r
+	p.lastSeen = n.cfg.Now()
+	p.rawClockOffset = r.Time.Sub(wallClock(n.cfg.Now))
 	seen := max(p.rawClockOffset.Abs(), (time.Duration(r.Ahead[n.cfg.Node]) * time.Millisecond).Abs())
 	apart := seen > stream.ClockTolerance
 	jumped := (p.rawClockOffset - before).Abs() > stream.ClockTolerance // our last report does not say so yet
@@ -241,7 +245,8 @@ func (n *Node) handleReport(data []byte) (changed, reportNow bool) {
 	// The delay of a report makes the sender's clock look behind, for both nodes
 	// alike. Half the difference of the two views cancels the delay.
 	if theirs, ok := r.Ahead[n.cfg.Node]; ok {
-		p.clockOffset, p.hasClockOffset = (p.rawClockOffset-time.Duration(theirs)*time.Millisecond)/2, true
+		p.clockOffset = (p.rawClockOffset - time.Duration(theirs)*time.Millisecond) / 2
+		p.hasClockOffset = true
 	}
 	n.supervisor.setAPI(r.Node, r.API)
 	return changed || apart, reportNow
@@ -290,8 +295,10 @@ func (n *Node) evaluateAndReport(due bool) {
 	if !due && reflect.DeepEqual(r, n.lastReport) {
 		return
 	}
-	n.lastReport, n.lastReportAt = r, now
-	r.Time, r.Ahead = wallClock(n.cfg.Now), map[string]int64{}
+	n.lastReport = r
+	n.lastReportAt = now
+	r.Time = wallClock(n.cfg.Now)
+	r.Ahead = map[string]int64{}
 	for name, p := range n.peers {
 		if f.isFresh(*p) {
 			r.Ahead[name] = p.rawClockOffset.Milliseconds()
@@ -321,7 +328,8 @@ func (n *Node) applyDecision(now time.Time, v decision) {
 	}
 	n.mu.Lock()
 	before := [2]string{n.outOfService, n.degraded}
-	n.outOfService, n.degraded = why, stays
+	n.outOfService = why
+	n.degraded = stays
 	n.mu.Unlock()
 	if stays != "" && before[1] == "" {
 		n.cfg.Log.Error("this node is faulty but stays in service", "fault", v.faults[0].What, "because", v.stayReason)
@@ -343,7 +351,8 @@ func (n *Node) updateClusterView(f healthInput, own bus.NodeReport) {
 	all := append(slices.Clone(f.peers), peer{NodeReport: own, lastSeen: f.now, hasClockOffset: true})
 	slices.SortFunc(all, func(a, b peer) int { return cmp.Compare(a.Node, b.Node) })
 	n.mu.Lock()
-	n.allNodes, n.addresses = all, formatAddresses(all)
+	n.allNodes = all
+	n.addresses = formatAddresses(all)
 	n.mu.Unlock()
 	first := n.cfg.Node // only one node writes: the first working one by name
 	for _, p := range f.peers {
@@ -352,7 +361,8 @@ func (n *Node) updateClusterView(f healthInput, own bus.NodeReport) {
 		}
 	}
 	for _, p := range f.peers {
-		was, status := n.auditedStatus[p.Node], peerStatus(p, f.now)
+		was := n.auditedStatus[p.Node]
+		status := peerStatus(p, f.now)
 		failed := status == bus.NodeOutOfService || status == bus.NodeUnresponsive
 		if status == bus.NodeUnavailable || failed == (was != "") {
 			continue // a node that is not ready may just be starting
@@ -360,7 +370,9 @@ func (n *Node) updateClusterView(f healthInput, own bus.NodeReport) {
 		e := bus.AuditEntry{Kind: bus.AuditNode, Action: "node.back", Result: "ok", Detail: p.Node + " serves again"}
 		if delete(n.auditedStatus, p.Node); failed {
 			n.auditedStatus[p.Node] = status
-			e.Action, e.Result, e.Detail = "node.failed", "failed", p.Node+": "+statusReason(p, status)
+			e.Action = "node.failed"
+			e.Result = "failed"
+			e.Detail = p.Node + ": " + statusReason(p, status)
 		}
 		if first == n.cfg.Node && f.operational {
 			n.cfg.Audit(e)

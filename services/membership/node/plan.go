@@ -46,7 +46,8 @@ func (p *recoveryPlan) order(action storecheck.Action, nodes ...string) {
 // that has all confirmed messages. If there is none, the best suspected one becomes trusted.
 func planRecovery(name string, all copies) recoveryPlan {
 	p := recoveryPlan{actions: map[string]storecheck.Action{}}
-	good, suspected := all.in(copyGood), all.in(copySuspected)
+	good := all.in(copyGood)
+	suspected := all.in(copySuspected)
 	haveAllAnswered := len(all) >= stream.Replicas
 	hasLeader := all.any(func(c replicaCopy) bool { return c.Leads })
 	// The meta group has no messages that its leader could have lost, and no node can make that leader step down.

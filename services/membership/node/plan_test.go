@@ -42,7 +42,10 @@ func (p recoveryPlan) String() string {
 }
 
 func TestPlanRecovery(t *testing.T) {
-	good, aside, held, suspected := at(copyGood, 9, 0), at(copySetAside, 9, 0), at(copyHeld, 9, 0), at(copySuspected, 9, 0)
+	good := at(copyGood, 9, 0)
+	aside := at(copySetAside, 9, 0)
+	held := at(copyHeld, 9, 0)
+	suspected := at(copySuspected, 9, 0)
 	for name, c := range map[string]struct {
 		copies []replicaCopy
 		want   string

@@ -213,7 +213,8 @@ func (n *Node) describeCopies(streams []string, live map[string]*liveReplica) ma
 // copiesLocked returns the copies of a stream that the nodes have described. leader is its leader, as the local server
 // knows it.
 func (n *Node) copiesLocked(name, leader string) copies {
-	now, all := n.cfg.Now(), copies{}
+	now := n.cfg.Now()
+	all := copies{}
 	if c, known := n.recovery.own.Copies[name]; known {
 		all[n.cfg.Node] = c
 	}
@@ -245,8 +246,10 @@ func (n *Node) isGoodByStatsLocked(node, name string) bool {
 
 // planOrders returns the orders for this node's store, and updates what follows from them.
 func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storecheck.Orders {
-	now, r := n.cfg.Now(), &n.recovery
-	orders, steps := storecheck.Orders{}, map[string]step{}
+	now := n.cfg.Now()
+	r := &n.recovery
+	orders := storecheck.Orders{}
+	steps := map[string]step{}
 	setOrder := func(name string, o storecheck.Order) {
 		if orders.Streams == nil {
 			orders.Streams = map[string]storecheck.Order{}
@@ -255,7 +258,9 @@ func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storec
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	r.needs, r.warnings, r.blocker = nil, nil, bus.NodeFault{}
+	r.needs = nil
+	r.warnings = nil
+	r.blocker = bus.NodeFault{}
 	for _, d := range n.storeReport.Notices {
 		if o := r.checked[d.Stream]; d.Exposure != nil && o.ConsumersChecked && o.Found.Equal(d.Found) {
 			setOrder(d.Stream, storecheck.Order{Found: d.Found, ConsumersChecked: true, Skipped: o.Skipped})
@@ -266,8 +271,10 @@ func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storec
 		if live[name] != nil {
 			leader = live[name].leader
 		}
-		all, notice := n.copiesLocked(name, leader), n.noticeLocked(name)
-		own, plan := all[n.cfg.Node], planRecovery(name, all)
+		all := n.copiesLocked(name, leader)
+		notice := n.noticeLocked(name)
+		own := all[n.cfg.Node]
+		plan := planRecovery(name, all)
 		if !plan.isRoutine && n.hasOlderPeerLocked() { // its position is unknown, and it would not do its part
 			plan = recoveryPlan{waits: !all.any(func(c replicaCopy) bool { return c.Leads })}
 		}

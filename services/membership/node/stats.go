@@ -174,7 +174,8 @@ func (c *statsCollector) recordMessageRate(now time.Time, received int64) {
 		c.perMinute = append(c.perMinute, int64(float64(received-c.lastReceived)/now.Sub(c.sampledAt).Minutes()+0.5))
 		c.perMinute = c.perMinute[max(0, len(c.perMinute)-minutesPerHour):]
 	}
-	c.lastReceived, c.sampledAt = received, now
+	c.lastReceived = received
+	c.sampledAt = now
 }
 
 // diskSpace returns the free and total bytes of the file system that contains dir, or zeros on error. This process may

@@ -85,7 +85,8 @@ var (
 // it is an expected-sequence header, which must be passed on to JetStream. Unsupported headers cause an error, because
 // the sender relies on their effect. Below storage level 8 they are silently dropped instead, as in earlier releases.
 func checkServerHeader(room bus.RoomID, name string, in nats.Header, level stream.Level) (isCondition bool, err error) {
-	value, valid := in.Get(name), len(in[name]) == 1
+	value := in.Get(name)
+	valid := len(in[name]) == 1
 	switch name {
 	case nats.MsgIdHdr:
 		return false, nil

@@ -107,7 +107,8 @@ func (r *Recorder) withoutHidden(room bus.RoomID, page Page, after uint64, since
 func filterHidden(
 	rec bus.Room, page []bus.StoredMessage, full bool, after uint64, since time.Time,
 ) (messages []bus.StoredMessage, hidden []uint64) {
-	first, last := after+1, uint64(math.MaxInt64)
+	first := after + 1
+	last := uint64(math.MaxInt64)
 	if !since.IsZero() {
 		if first = last; len(page) > 0 {
 			first = page[0].Seq
@@ -135,7 +136,8 @@ func (r *Recorder) readPage(ctx context.Context, room bus.RoomID, after uint64, 
 	}
 	req := get{Seq: after + 1, Batch: min(limit, MaxMessages), MaxBytes: maxPageBytes, Next: bus.StoreSubscribe(room)}
 	if !since.IsZero() {
-		req.Seq, req.StartTime = 0, &since
+		req.Seq = 0
+		req.StartTime = &since
 	}
 	msgs, more, err := stream.DirectGet(ctx, r.cfg.Conn, bus.RoomStream(room), req)
 	if err != nil {
@@ -182,7 +184,9 @@ func (r *Recorder) fillGaps(ctx context.Context, room bus.RoomID, first uint64, 
 	if rec.Retention.IsSparse() { // nearly every gap is a replaced value or a finished job
 		return read, nil
 	}
-	page, full, hidden := read.Messages, read.full, rec.Hidden
+	page := read.Messages
+	full := read.full
+	hidden := rec.Hidden
 	n := len(page)
 	if n > 0 && first == 0 {
 		first = page[0].Seq
@@ -211,7 +215,8 @@ func (r *Recorder) fillGaps(ctx context.Context, room bus.RoomID, first uint64, 
 	if first = max(first, state.FirstSeq); state.Msgs == 0 || !hasGap(page, first, last, hidden) {
 		return read, nil
 	}
-	out, size := []bus.StoredMessage{}, 0
+	out := []bus.StoredMessage{}
+	size := 0
 	err = replica.ReadRange(ctx, r.cfg.Conn, bus.RoomStream(room), first, last, func(m stream.Message) error {
 		s, err := r.toStoredMessage(room, m)
 		if err != nil {
@@ -230,7 +235,8 @@ func (r *Recorder) fillGaps(ctx context.Context, room bus.RoomID, first uint64, 
 		r.cfg.Log.Warn("a node has lost messages of a room: unibusctl cluster check --deep", "room", room)
 	}
 	if err != nil { // the page is full
-		full, last = true, out[len(out)-1].Seq
+		full = true
+		last = out[len(out)-1].Seq
 	}
 	lost, err := r.lostBetween(ctx, room, out, first, last)
 	return Page{Messages: out, Lost: lost, full: full}, err

@@ -83,7 +83,8 @@ func (r *Recorder) getFromLeader(ctx context.Context, room bus.RoomID, query map
 // uses a binary search.
 func (r *Recorder) startOfNewest(ctx context.Context, room bus.RoomID, last uint64, limit int) (uint64, error) {
 	want := uint64(limit) //nolint:gosec // a limit is positive
-	low, high := uint64(0), last-min(last, want)
+	low := uint64(0)
+	high := last - min(last, want)
 	if rec, _, _ := r.cfg.View.State().Room(room); !rec.Retention.IsSparse() {
 		return high, nil
 	}

@@ -60,7 +60,8 @@ func (r *Recorder) selectMatching(
 	ctx, cancel := context.WithTimeout(ctx, streamTimeout)
 	defer cancel()
 	rec, _, _ := r.cfg.View.State().Room(room)
-	page, size := Page{Messages: []bus.StoredMessage{}, Through: last}, 0
+	page := Page{Messages: []bus.StoredMessage{}, Through: last}
+	size := 0
 	next := make([]*stream.Message, len(filters)) // the next message of each filter, or nil if it has no more
 	for isFirst := true; ; isFirst = false {
 		var oldest *stream.Message
@@ -90,9 +91,11 @@ func (r *Recorder) selectMatching(
 		if err != nil {
 			return Page{}, err
 		}
-		page.Messages, size = append(page.Messages, m), size+len(m.Data)
+		page.Messages = append(page.Messages, m)
+		size = size + len(m.Data)
 		if len(page.Messages) >= limit || size >= maxPageBytes || r.cfg.Now().After(deadline) {
-			page.Through, page.full = after, true
+			page.Through = after
+			page.full = true
 			return page, nil
 		}
 	}
@@ -146,7 +149,8 @@ func (r *Recorder) LatestMatching(ctx context.Context, room bus.RoomID, filters 
 		}
 		for _, m := range page.Messages {
 			if m.Seq <= last {
-				out.Messages, size = append(out.Messages, m), size+len(m.Data)
+				out.Messages = append(out.Messages, m)
+				size = size + len(m.Data)
 			}
 			for len(out.Messages) > limit || (len(out.Messages) > 1 && size-len(out.Messages[0].Data) >= maxPageBytes) {
 				out.Messages, size = out.Messages[1:], size-len(out.Messages[0].Data)

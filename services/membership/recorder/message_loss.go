@@ -93,7 +93,8 @@ func (r *Recorder) setStreamLostLocked(n *room, lost bool) {
 	case !lost && n.loss.streamLost:
 		r.cfg.Log.Info("a room that had lost its messages has a stream again", "room", n.id)
 	}
-	n.loss.streamLost, n.needsStreamCheck = lost, lost
+	n.loss.streamLost = lost
+	n.needsStreamCheck = lost
 }
 
 func restoreHint(id bus.RoomID) string {
@@ -115,14 +116,16 @@ func (r *Recorder) detectSequenceReset(p *pendingMessage, seq uint64) {
 func (r *Recorder) recordSequenceReset(n *room, seq uint64) {
 	r.cfg.Log.Error("a room has lost stored messages, and gives their numbers to new ones", "room", n.id, "from", seq,
 		"to", n.lastSeq, "next", restoreHint(n.id))
-	n.loss.resetAt, n.lastSeq = r.cfg.Now(), seq
+	n.loss.resetAt = r.cfg.Now()
+	n.lastSeq = seq
 }
 
 // wasRecreatedEmpty reports whether a room's lost stream has been replaced by an empty one. Operator
 // commands never do that, but an older release does, and so does a service that never saw the room.
 func (r *Recorder) wasRecreatedEmpty(ctx context.Context, n *room) bool {
 	r.mu.Lock()
-	closed, had := n.loss.streamLost, n.lastSeq > 0
+	closed := n.loss.streamLost
+	had := n.lastSeq > 0
 	r.mu.Unlock()
 	if !closed || !had {
 		return false

@@ -142,7 +142,8 @@ func (s *PublishStreams) Changed(c access.Change) {
 	state := s.r.cfg.View.State()
 	s.r.mu.Lock()
 	// reapply rate limits, so that the change is not delayed
-	s.r.contention.otherRoomAt, s.r.contention.otherSenderAt = state.Now, state.Now
+	s.r.contention.otherRoomAt = state.Now
+	s.r.contention.otherSenderAt = state.Now
 	s.r.mu.Unlock()
 	s.closeMatching(func(o *streamConn) bool {
 		return (c.User == bus.UserKey{} || c.User == o.caller.Key) && s.exceedsAccess(state, o)

@@ -19,7 +19,8 @@ func TestPublishStreamRejectsConvertedRoom(t *testing.T) {
 	defer line.ForceClose(client)
 	busy := batch{flushing: true} // so that an accepted message waits
 	r := &Recorder{rooms: map[bus.RoomID]*room{"born": {batch: busy}, "grown": {batch: busy, wasPlain: true}}}
-	lines, o := newPublishStreams(r), &streamConn{out: line.NewOutbox(node, maxUnreadAckBytes), slots: make(chan struct{}, 2)}
+	lines := newPublishStreams(r)
+	o := &streamConn{out: line.NewOutbox(node, maxUnreadAckBytes), slots: make(chan struct{}, 2)}
 	for n, id := range []bus.RoomID{"born", "grown"} {
 		o.slots <- struct{}{}
 		o.queuedWG.Add(1)
@@ -46,7 +47,8 @@ func TestWholeFramesCountAgainstTheMemoryLimit(t *testing.T) {
 	const frame, fit = 64 << 10, maxPendingBytes / (64 << 10)
 	busy := &room{batch: batch{flushing: true}} // so that an accepted message waits
 	r := &Recorder{rooms: map[bus.RoomID]*room{"ops": busy}, metrics: newMetrics(prometheus.NewRegistry())}
-	lines, o := newPublishStreams(r), &streamConn{out: line.NewOutbox(node, maxUnreadAckBytes), slots: make(chan struct{}, 2*fit)}
+	lines := newPublishStreams(r)
+	o := &streamConn{out: line.NewOutbox(node, maxUnreadAckBytes), slots: make(chan struct{}, 2*fit)}
 	for range fit + 10 {
 		o.slots <- struct{}{}
 		o.queuedWG.Add(1)

@@ -302,7 +302,9 @@ func (r *Recorder) purgeOnce(ctx context.Context, id bus.RoomID) {
 // recordRoom creates or updates a room's stream and subscribes to the room's messages. It reports whether this node can
 // now store them. If the room's stream has been lost it still subscribes, so that senders get an error.
 func (r *Recorder) recordRoom(ctx context.Context, rec bus.Room) bool {
-	id, retention, level := rec.ID, rec.Retention, r.cfg.View.Level()
+	id := rec.ID
+	retention := rec.Retention
+	level := r.cfg.View.Level()
 	r.mu.Lock()
 	known := r.rooms[id]
 	upToDate := known != nil && known.retention == retention && known.level >= level && !known.needsStreamCheck
@@ -322,7 +324,8 @@ func (r *Recorder) recordRoom(ctx context.Context, rec bus.Room) bool {
 	if known != nil {
 		empty := !lost && r.wasRecreatedEmpty(ctx, known)
 		r.mu.Lock()
-		known.retention, known.level = retention, level
+		known.retention = retention
+		known.level = level
 		known.isForJobs.Store(retention.Jobs)
 		r.setStreamLostLocked(known, lost)
 		if empty {
@@ -336,7 +339,8 @@ func (r *Recorder) recordRoom(ctx context.Context, rec bus.Room) bool {
 	}
 	n := &room{id: id, retention: retention, level: level, wasPlain: !rec.Durable ||
 		rec.DurableSince != nil, limiter: rate.NewLimiter(clusterSize*r.cfg.Rate, clusterSize*r.cfg.Burst)}
-	n.encrypted, n.isState = rec.Encrypted, retention.State
+	n.encrypted = rec.Encrypted
+	n.isState = retention.State
 	n.isForJobs.Store(retention.Jobs)
 	if !rec.Durable {
 		n.durableDeadline = r.cfg.Now().Add(durableRecordTimeout)

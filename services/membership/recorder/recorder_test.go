@@ -150,7 +150,8 @@ func TestSequenceResetIsReportedOnce(t *testing.T) {
 	if r.MessageLoss() != "" {
 		t.Errorf("a whole room: %s", r.MessageLoss())
 	}
-	first, second := &pendingMessage{room: n, lastSeqAtSend: 1300}, &pendingMessage{room: n, lastSeqAtSend: 1300}
+	first := &pendingMessage{room: n, lastSeqAtSend: 1300}
+	second := &pendingMessage{room: n, lastSeqAtSend: 1300}
 	r.detectSequenceReset(first, 1)
 	r.detectSequenceReset(second, 2)
 	if !strings.Contains(r.MessageLoss(), "1 durable rooms have lost stored messages") ||

@@ -91,7 +91,8 @@ func (a silenceAlert) needsUpdate(u bus.User, lastMessageAt, now time.Time) bool
 func (w *SilenceWatcher) checkHook(ctx context.Context, u bus.User, h *watchedHook, now time.Time) error {
 	ctx, cancel := context.WithTimeout(ctx, silenceCheckTimeout)
 	defer cancel()
-	r, topic := w.Recorder, "alert.silence."+string(u.Handle)
+	r := w.Recorder
+	topic := "alert.silence." + string(u.Handle)
 	h.hasNoOpenAlert = false
 	// The alert is read first. Then a node that sees another node's resolution also sees the message that has caused it.
 	stored, err := r.LastMessage(ctx, u.Hook.Room, bus.SystemKey(), topic)
@@ -100,7 +101,8 @@ func (w *SilenceWatcher) checkHook(ctx context.Context, u bus.User, h *watchedHo
 	}
 	last := silenceAlert{at: stored.Time, seq: stored.Sequence}
 	if all := hook.ReadReport(topic, stored.Header.Get(hook.AlertsHeader), stored.Data, nil).Alerts; len(all) > 0 {
-		last.isFiring, last.since = all[0].Firing, all[0].Since
+		last.isFiring = all[0].Firing
+		last.since = all[0].Since
 	}
 	newest, err := r.LastMessage(ctx, u.Hook.Room, u.Key, ">")
 	if err != nil {
@@ -128,7 +130,8 @@ func (w *SilenceWatcher) checkHook(ctx context.Context, u bus.User, h *watchedHo
 // newSilenceMessage builds the firing or resolved alert for hook u, given the previously published alert last. Every
 // node computes the same message ID, so duplicates are dropped.
 func newSilenceMessage(u bus.User, lastMessageAt time.Time, last silenceAlert, now time.Time) hook.Message {
-	name, status := string(u.Hook.Name), "RESOLVED"
+	name := string(u.Hook.Name)
+	status := "RESOLVED"
 	a := hook.Alert{
 		ID: fmt.Sprintf("%s (hook=%s)", silenceAlertName, name), Firing: isSilent(u, lastMessageAt, now),
 		About: hook.About{
@@ -138,7 +141,9 @@ func newSilenceMessage(u bus.User, lastMessageAt time.Time, last silenceAlert, n
 	}
 	switch {
 	case a.Firing:
-		status, a.Since, a.Until = "FIRING", silenceDeadline(u, lastMessageAt), time.Time{}
+		status = "FIRING"
+		a.Since = silenceDeadline(u, lastMessageAt)
+		a.Until = time.Time{}
 		a.Summary = fmt.Sprintf("hook %s has sent nothing for %s", name, bus.BriefDuration(a.Since.Sub(lastMessageAt)))
 		a.Description = "Nothing has arrived since " + lastMessageAt.UTC().Format(time.DateTime) + " UTC."
 		if !u.ActiveAt(now) {

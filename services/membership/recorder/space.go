@@ -175,10 +175,12 @@ type contentionTracker struct {
 
 func (c *contentionTracker) observe(n *room, sender bus.UserKey, now time.Time) {
 	if c.room != n {
-		c.room, c.otherRoomAt = n, now
+		c.room = n
+		c.otherRoomAt = now
 	}
 	if c.sender != sender {
-		c.sender, c.otherSenderAt = sender, now
+		c.sender = sender
+		c.otherSenderAt = now
 	}
 }
 

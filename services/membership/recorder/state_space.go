@@ -53,7 +53,8 @@ func fitsStateRoom(c valueChange, used, limit int64) bool {
 // itself. checkLimits must already have added the message to the room's usage.
 func (r *Recorder) checkStateSpace(n *room, sender bus.UserKey, value *nats.Msg) *bus.Recorded {
 	r.mu.Lock()
-	limit, used := n.retention.WithDefaults().MaxBytes, n.usage.bytes+n.usage.bytesSince
+	limit := n.retention.WithDefaults().MaxBytes
+	used := n.usage.bytes + n.usage.bytesSince
 	r.mu.Unlock()
 	change := valueChange{isNewTopic: true, grows: true}
 	if fitsStateRoom(change, used, limit) {

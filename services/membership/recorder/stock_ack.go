@@ -51,9 +51,11 @@ func newStockAck(room bus.RoomID, result bus.Recorded) jetStreamPubAck {
 	case result.Code == bus.Forbidden:
 		e.Code = http.StatusForbidden
 	case result.Code == bus.Conflict: // the room is full or lost
-		e.Code, e.ErrorCode = http.StatusServiceUnavailable, errCodeStoreFailed
+		e.Code = http.StatusServiceUnavailable
+		e.ErrorCode = errCodeStoreFailed
 	case result.Code == bus.Unavailable:
-		e.Code, e.ErrorCode = http.StatusServiceUnavailable, errCodeUnavailable
+		e.Code = http.StatusServiceUnavailable
+		e.ErrorCode = errCodeUnavailable
 	}
 	ack.Error = e
 	return ack

@@ -100,7 +100,8 @@ func (r *Recorder) publishToStream(n *room, m Message, onResult func(bus.Recorde
 	header, err := storedHeaders(n.id, m.Sender, m.Header, r.cfg.View.Level())
 	isForJobs := n.isForJobs.Load()
 	if isForJobs && m.fromSystem {
-		header, err = systemHeaders(m.Header), nil
+		header = systemHeaders(m.Header)
+		err = nil
 	}
 	if err != nil {
 		return r.reject("malformed", bus.Invalid, err.Error())
@@ -352,7 +353,9 @@ func (r *Recorder) handlePubAck(m *nats.Msg) {
 			r.detectSequenceReset(p, ack.Seq)
 		}
 		if n := p.room; ack.Seq > n.lastSeq {
-			n.lastSeq, n.headsSent, n.nextHeadAt = ack.Seq, 0, r.cfg.Now().Add(headAnnounceDelays[0])
+			n.lastSeq = ack.Seq
+			n.headsSent = 0
+			n.nextHeadAt = r.cfg.Now().Add(headAnnounceDelays[0])
 			r.wakeTimerLoop()
 		}
 		r.mu.Unlock()

@@ -10,6 +10,7 @@ import (
 // to bus.SystemKey. Each caller should set its own m.RateKey, so that its messages cannot use up the rate limit of
 // security notices.
 func (r *Recorder) PublishSystem(ctx context.Context, id bus.RoomID, m Message) bus.Recorded {
-	m.Sender, m.fromSystem = bus.SystemKey(), true
+	m.Sender = bus.SystemKey()
+	m.fromSystem = true
 	return r.Publish(ctx, id, m)
 }

@@ -36,13 +36,17 @@ func Inspect(ctx context.Context, settings bus.SSOSettings, now func() time.Time
 		return out
 	}
 	read, err := New(nil, now).readToken(ctx, settings, 0, in, nonce)
-	out.Claims, out.Userinfo = formatClaims(read.claims), formatClaims(read.userinfo)
+	out.Claims = formatClaims(read.claims)
+	out.Userinfo = formatClaims(read.userinfo)
 	if err != nil {
-		out.Rejected, out.Unreachable = err.Error(), bus.CodeOf(err) == bus.Unavailable
+		out.Rejected = err.Error()
+		out.Unreachable = bus.CodeOf(err) == bus.Unavailable
 		return out
 	}
-	out.Handle, out.Groups = bus.HandleFrom(read.Name), append(out.Groups, read.Groups...)
-	out.HasGroups, out.GroupsUnreadable = read.Groups != nil, read.GroupsUnreadable
+	out.Handle = bus.HandleFrom(read.Name)
+	out.Groups = append(out.Groups, read.Groups...)
+	out.HasGroups = read.Groups != nil
+	out.GroupsUnreadable = read.GroupsUnreadable
 	return out
 }
 

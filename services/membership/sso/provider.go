@@ -52,7 +52,9 @@ func (v *Verifier) loadProvider(ctx context.Context, settings bus.SSOSettings, r
 	}
 	found, err := discover(context.WithoutCancel(ctx), settings) // a client that disconnects must not fail the fetch for others
 	if err != nil {
-		v.failedAt, v.failedRevision, v.lastErr = now, revision, err
+		v.failedAt = now
+		v.failedRevision = revision
+		v.lastErr = err
 		return provider{}, err
 	}
 	v.cached = cachedProvider{revision, now.Add(providerCacheTTL), found}
@@ -127,7 +129,8 @@ func (l *limitedTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	if err != nil {
 		return nil, err
 	}
-	resp.Body, resp.ContentLength = io.NopCloser(bytes.NewReader(l.filter(body))), -1
+	resp.Body = io.NopCloser(bytes.NewReader(l.filter(body)))
+	resp.ContentLength = -1
 	return resp, nil
 }
 

@@ -75,7 +75,8 @@ func (v *Verifier) Challenge() (string, error) {
 	}
 	c, err := v.signChallenge(strconv.FormatInt(at, 10))
 	if err == nil {
-		v.challengeAt, v.challenge = at, c
+		v.challengeAt = at
+		v.challenge = c
 	}
 	return c, err
 }
@@ -102,7 +103,8 @@ func (v *Verifier) verifyChallenge(challenge string) (time.Time, error) {
 	if subtle.ConstantTimeCompare([]byte(want), []byte(challenge)) != 1 {
 		return time.Time{}, invalidToken("no node of this cluster has signed the challenge")
 	}
-	made, now := time.Unix(at, 0).UTC(), v.now()
+	made := time.Unix(at, 0).UTC()
+	now := v.now()
 	if now.Sub(made) > challengeTTL || made.Sub(now) > maxClockSkew {
 		return time.Time{}, invalidToken("the challenge of %s is not valid any more", made.Format(time.RFC3339))
 	}
@@ -180,7 +182,8 @@ func (v *Verifier) readToken(
 			token.IssuedAt.Sub(v.now()).Round(time.Second))
 	}
 	// The signed groups of the ID token take precedence.
-	groups, unreadable := parseGroups(out.claims, settings.Claim), groupsUnreadable(out.claims, settings.Claim)
+	groups := parseGroups(out.claims, settings.Claim)
+	unreadable := groupsUnreadable(out.claims, settings.Claim)
 	needsName := nonce != "" && preferredName(out.claims) == ""
 	if settings.UsesUserinfo() && (groups == nil || needsName) {
 		if out.userinfo, err = known.userinfo.fetch(ctx, token, settings.Client, in.AccessToken); err != nil {

@@ -97,13 +97,17 @@ func (g goal) formatRow(older, newer map[string]string) string {
 	wanted, met := "", true
 	switch {
 	case g.relativeToOlder:
-		wanted, met = fmt.Sprintf(">= %gx older", g.atLeast), newerValue >= g.atLeast*olderValue
+		wanted = fmt.Sprintf(">= %gx older", g.atLeast)
+		met = newerValue >= g.atLeast*olderValue
 	case g.atLeast > 0:
-		wanted, met = ">= "+show(g.atLeast), newerValue >= g.atLeast
+		wanted = ">= " + show(g.atLeast)
+		met = newerValue >= g.atLeast
 	case g.atMost > 0:
-		wanted, met = "<= "+show(g.atMost), newerValue <= g.atMost
+		wanted = "<= " + show(g.atMost)
+		met = newerValue <= g.atMost
 	}
-	before, verdict := show(olderValue), ""
+	before := show(olderValue)
+	verdict := ""
 	if olderErr != nil { // the older build has no such benchmark
 		before = ""
 	}
@@ -129,7 +133,8 @@ func (g goal) parseFigure(result string) (float64, error) {
 // parseResults returns the results of all rows, and their names in order. An indented row belongs to the last row before
 // it that is not indented. A row that occurs in several rounds gets the median of each of its figures.
 func parseResults(text string) (rows map[string]string, names []string) {
-	rounds, above := map[string][]string{}, ""
+	rounds := map[string][]string{}
+	above := ""
 	for line := range strings.Lines(text) {
 		cells := strings.Split(line, "|")
 		if len(cells) < 4 {

@@ -180,7 +180,8 @@ func buildReport(clients []*client, now time.Time) *Report {
 	}
 	slices.Sort(longest)
 	if len(longest) > 0 {
-		r.LongestMS, r.MedianMS = longest[len(longest)-1].Milliseconds(), longest[len(longest)/2].Milliseconds()
+		r.LongestMS = longest[len(longest)-1].Milliseconds()
+		r.MedianMS = longest[len(longest)/2].Milliseconds()
 	}
 	return r
 }

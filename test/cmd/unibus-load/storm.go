@@ -126,7 +126,8 @@ func connectAll(ctx context.Context, urls, ca string, keys []nkeys.KeyPair, n in
 				switch {
 				case err == nil:
 					c.Connected++
-					open, connectTimes = append(open, nc), append(connectTimes, time.Since(began))
+					open = append(open, nc)
+					connectTimes = append(connectTimes, time.Since(began))
 				case errors.Is(err, nats.ErrTimeout), errors.Is(err, os.ErrDeadlineExceeded):
 					c.Unanswered++
 				default:
@@ -147,7 +148,8 @@ func connectAll(ctx context.Context, urls, ca string, keys []nkeys.KeyPair, n in
 	}
 	all.Wait()
 	if len(connectTimes) > 0 {
-		c.HalfMS, c.LastMS = connectTimes[len(connectTimes)/2].Milliseconds(), connectTimes[len(connectTimes)-1].Milliseconds()
+		c.HalfMS = connectTimes[len(connectTimes)/2].Milliseconds()
+		c.LastMS = connectTimes[len(connectTimes)-1].Milliseconds()
 	}
 	return c, nil
 }

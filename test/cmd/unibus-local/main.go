@@ -42,7 +42,8 @@ func main() {
 	}
 	self, err := os.Executable()
 	if err == nil {
-		unibusctl, dir := filepath.Join(filepath.Dir(self), "unibusctl"), cmp.Or(os.Getenv("UNIBUS_RUN_DIR"), ".run")
+		unibusctl := filepath.Join(filepath.Dir(self), "unibusctl")
+		dir := cmp.Or(os.Getenv("UNIBUS_RUN_DIR"), ".run")
 		err = syscall.Exec(unibusctl, slices.Concat([]string{unibusctl, "local"}, args, []string{"--dir", dir}), os.Environ())
 	}
 	fmt.Fprintln(os.Stderr, "unibus-local: run unibusctl:", err)

@@ -95,7 +95,8 @@ func (m *messageStream) Read(p []byte) (n int, err error) {
 			}
 		}
 		if n, err = m.message.Read(p); err == io.EOF { //nolint:errorlint // a wrapped EOF is a broken connection
-			m.message, err = nil, nil
+			m.message = nil
+			err = nil
 		}
 	}
 	return n, err

@@ -131,14 +131,18 @@ func parseConnect(line []byte, from netip.Addr) (connectOptions, access.Credenti
 	case reason != "" || (claimed.Token == "" && !hasKey):
 		return connectOptions{}, access.Credential{}, refusal(refusedLogin)
 	case claimed.Token != "":
-		o.Signature, o.Token = "", claimed.Token
+		o.Signature = ""
+		o.Token = claimed.Token
 	case claimed.Account != "":
-		o.NKey, o.Token = claimed.NKey, claimed.Account.NATSAccount()
+		o.NKey = claimed.NKey
+		o.Token = claimed.Account.NATSAccount()
 	default:
-		o.NKey, o.Token = claimed.NKey, ""
+		o.NKey = claimed.NKey
+		o.Token = ""
 	}
 	name := strings.ToValidUTF8(o.Name[:min(len(o.Name), maxNameLength)], "")
-	o.Name, o.TLSRequired = strings.TrimSpace(fmt.Sprintf("[wss %s] %s", from, name)), true
+	o.Name = strings.TrimSpace(fmt.Sprintf("[wss %s] %s", from, name))
+	o.TLSRequired = true
 	return o, claimed, nil
 }
 

@@ -268,7 +268,8 @@ func (s *session) flushToClient() error {
 // never in the middle of a message.
 func (s *session) hintIfDraining() {
 	if s.admitted && !s.inMessage && !s.hinted && s.bridge.draining.Load() {
-		s.hinted, s.info["ldm"] = true, true
+		s.hinted = true
+		s.info["ldm"] = true
 		writeJSONLine(s.toClient, "INFO", s.info)
 	}
 }

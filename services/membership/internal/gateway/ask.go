@@ -128,7 +128,8 @@ func (g *Gateway) relayRequest(t ticket, topic string, m *nats.Msg) error {
 	if err != nil {
 		return err
 	}
-	t.topic, t.expires = topic, now.Add(responseTimeout)
+	t.topic = topic
+	t.expires = now.Add(responseTimeout)
 	g.live.lastRequest.Store(now.UnixNano())
 	return g.publishLive(&nats.Msg{
 		Subject: "asked." + strings.SplitN(m.Subject, ".", 3)[2], // the server maps it to ask.

@@ -91,7 +91,8 @@ func TestResponderCannotCrowdOutOthers(t *testing.T) {
 		}
 		return n
 	}
-	first, second := ticket{id: 1, room: "ops", oneEach: true}, ticket{id: 2, room: "ops", oneEach: true}
+	first := ticket{id: 1, room: "ops", oneEach: true}
+	second := ticket{id: 2, room: "ops", oneEach: true}
 	got := []int{
 		passed(ticket{room: "ops"}, "flooder"), passed(ticket{room: "ops"}, "ops"),
 		passed(first, "web-1"), passed(second, "web-1"), passed(first, "web-1"), passed(first, "web-2"),

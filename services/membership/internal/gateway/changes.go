@@ -45,7 +45,8 @@ func (g *Gateway) HandleLease(held bool) {
 // HandleChange enforces a change that the View has applied, and calls done when it has finished. It stops deliveries to
 // users who lost access to a room, and moves consumers after a key rotation. It does not block.
 func (g *Gateway) HandleChange(c access.Change, done func(lease.EnforcementResult)) {
-	state, before := g.cfg.View.State(), g.fences.previous
+	state := g.cfg.View.State()
+	before := g.fences.previous
 	g.fences.previous = &state
 	user, _, _ := state.User(c.User)
 	isRepeat := g.fences.repeats.isRepeat(state, c)

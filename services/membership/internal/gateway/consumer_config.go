@@ -103,7 +103,9 @@ func checkConsumerConfig(c consumerConfig, room bus.RoomID, name consumerName) (
 		cmp.Or(c.PriorityPolicy, "none") != "none" {
 		return consumerConfig{}, badRequest("sample_freq, direct, sourcing and priority groups are not supported in unibus")
 	}
-	c.Name, c.PriorityPolicy, c.MaxWaiting = name.String(), "", min(c.MaxWaiting, maxWaiting)
+	c.Name = name.String()
+	c.PriorityPolicy = ""
+	c.MaxWaiting = min(c.MaxWaiting, maxWaiting)
 	switch {
 	case c.AckPolicy == "none":
 		c.MaxAckPending = 0
@@ -114,12 +116,19 @@ func checkConsumerConfig(c consumerConfig, room bus.RoomID, name consumerName) (
 	// deliver when the node wakes up. For a durable, 0 means as many as the stream.
 	switch {
 	case name.isShared():
-		c.Durable, c.Replicas, c.MemoryStorage, c.InactiveThreshold = c.Name, 0, false, 0
+		c.Durable = c.Name
+		c.Replicas = 0
+		c.MemoryStorage = false
+		c.InactiveThreshold = 0
 	case c.Durable != "":
-		c.Durable, c.Replicas, c.MemoryStorage = c.Name, 0, false
+		c.Durable = c.Name
+		c.Replicas = 0
+		c.MemoryStorage = false
 		c.InactiveThreshold = min(cmp.Or(c.InactiveThreshold, maxDurableInactive), maxDurableInactive)
 	default:
-		c.Replicas, c.MemoryStorage, c.InactiveThreshold = stream.Replicas, true, min(c.InactiveThreshold, maxEphemeralInactive)
+		c.Replicas = stream.Replicas
+		c.MemoryStorage = true
+		c.InactiveThreshold = min(c.InactiveThreshold, maxEphemeralInactive)
 	}
 	c.Metadata = maps.Clone(c.Metadata)
 	maps.DeleteFunc(c.Metadata, func(key, _ string) bool {
@@ -242,7 +251,8 @@ func (info *consumerInfo) forClient() *consumerInfo {
 // stopped. It is used after a user's key is rotated. Messages from the first unacknowledged one on are delivered again.
 func (info *consumerInfo) configForSuccessor(name consumerName) consumerConfig {
 	c := info.Config
-	c.Name, c.Durable = name.String(), name.String()
+	c.Name = name.String()
+	c.Durable = name.String()
 	if owner := inboxOwner(c.DeliverSubject); owner != "" {
 		c.DeliverSubject = inboxPrefix + name.owner + strings.TrimPrefix(c.DeliverSubject, inboxPrefix+owner)
 	}

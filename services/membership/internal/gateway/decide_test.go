@@ -131,7 +131,9 @@ func TestRoomsToFence(t *testing.T) {
 
 func TestJudgeConsumer(t *testing.T) {
 	r := newRecords(t)
-	own, shared, next := consumerName{r.ann.NKey(), "x"}, consumerName{"ops", "shared-x"}, accesstest.Key(t)
+	own := consumerName{r.ann.NKey(), "x"}
+	shared := consumerName{"ops", "shared-x"}
+	next := accesstest.Key(t)
 	want := func(when string, name consumerName, want fenceAction) {
 		t.Helper()
 		got, heir := judgeConsumer(r.State(), "ops", name)
@@ -167,7 +169,8 @@ func TestJudgeConsumer(t *testing.T) {
 // A gateway serves another node only while that one is silent, and its own unless another can do it better.
 func TestNodesToServe(t *testing.T) {
 	now := time.Now()
-	oneSilent, bothSilent := map[string]time.Time{"n2": now, "n3": {}}, map[string]time.Time{"n2": now.Add(-3 * time.Second), "n3": {}}
+	oneSilent := map[string]time.Time{"n2": now, "n3": {}}
+	bothSilent := map[string]time.Time{"n2": now.Add(-3 * time.Second), "n3": {}}
 	for _, tt := range []struct {
 		hasLease  bool
 		lastHeard map[string]time.Time

@@ -34,7 +34,8 @@ func (e evictions) due(hasLease bool, lastHeard map[string]time.Time, now time.T
 		case !isScheduled:
 			e[node] = now.Add(evictionDelay)
 		case !now.Before(next):
-			e[node], nodes = now.Add(evictionInterval), append(nodes, node)
+			e[node] = now.Add(evictionInterval)
+			nodes = append(nodes, node)
 		}
 	}
 	return nodes

@@ -199,7 +199,8 @@ func (q *fenceQueue) finish(room bus.RoomID, requests []fenceRequest, err error)
 	for _, r := range requests {
 		r.done <- err
 		if retry.endPulls = retry.endPulls || r.endPulls; r.isLate {
-			retry.blockAt, retry.isLate = r.blockAt, true
+			retry.blockAt = r.blockAt
+			retry.isLate = true
 		}
 	}
 	if q.pending[room] = q.pending[room][len(requests):]; err != nil {

@@ -173,7 +173,8 @@ func (g *Gateway) conn() *nats.Conn {
 // there is none.
 func (g *Gateway) Fault() string {
 	const next = "; it needs the configuration of this release: unibusctl deploy stage, then cluster rollout restart"
-	nc, err := g.conn(), g.connectErr.Load()
+	nc := g.conn()
+	err := g.connectErr.Load()
 	switch {
 	case nc == nil && err != nil:
 		return "its gateway has no key" + next

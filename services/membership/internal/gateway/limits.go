@@ -56,7 +56,8 @@ func (l *limiter) take(user bus.UserKey, now time.Time, tokens float64) bool {
 		l.buckets[user] = b
 	}
 	if elapsed := now.Sub(b.at); elapsed > 0 {
-		b.tokens, b.at = min(l.burst, b.tokens+elapsed.Seconds()*l.perSecond), now
+		b.tokens = min(l.burst, b.tokens+elapsed.Seconds()*l.perSecond)
+		b.at = now
 	}
 	if b.tokens < 1 {
 		return false

@@ -68,7 +68,8 @@ func (g *Gateway) checkQuotas(ctx context.Context, user bus.UserKey, room bus.Ro
 // checkUserQuota returns an error if user has reached the limit on consumers across all rooms. Without this limit, one
 // user with many rooms could use up the cluster's quota.
 func (g *Gateway) checkUserQuota(ctx context.Context, user bus.UserKey) error {
-	limits, nkey := g.cfg.Limits, user.NKey()
+	limits := g.cfg.Limits
+	nkey := user.NKey()
 	rooms := roomsWithStreams(g.accessOf(user, g.cfg.Now()))
 	paysFor := g.roomsChargedTo(user)
 	for _, room := range paysFor {

@@ -318,7 +318,9 @@ func parsePull(target string, body []byte) (c apiCall, p pullRequest, err error)
 	if err != nil {
 		return c, p, errPullBody
 	}
-	p.Batch, p.MaxBytes, p.Expires = max(p.Batch, 1), max(p.MaxBytes, 0), max(p.Expires, 0)
+	p.Batch = max(p.Batch, 1)
+	p.MaxBytes = max(p.MaxBytes, 0)
+	p.Expires = max(p.Expires, 0)
 	if p.Expires > maxPullExpiry || (p.Expires == 0 && !p.NoWait) {
 		p.Expires = maxPullExpiry
 	}

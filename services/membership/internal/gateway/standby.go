@@ -51,10 +51,13 @@ func (g *Gateway) serveNodes(ctx context.Context) {
 		return
 	}
 	routes := g.routes(context.WithoutCancel(ctx)) // requests in flight are finished
-	lastHeard, serving := map[string]time.Time{}, map[string][]*nats.Subscription{}
-	silent, evicting := evictions{}, sync.WaitGroup{}
+	lastHeard := map[string]time.Time{}
+	serving := map[string][]*nats.Subscription{}
+	silent := evictions{}
+	evicting := sync.WaitGroup{}
 	defer evicting.Wait()
-	beat, isHeartbeatDue := bus.NextTick(time.Now(), heartbeatInterval), true
+	beat := bus.NextTick(time.Now(), heartbeatInterval)
+	isHeartbeatDue := true
 	for {
 		now := g.cfg.Now()
 		_, hasLease := g.cfg.View.Lease()

@@ -76,7 +76,8 @@ func (t *Tracker) pagesAfter(c cursor) (pages []ledgerPage) {
 // ends. The caller holds the survey lock.
 func (t *Tracker) fetchLedgers(ctx context.Context, nodes []string) (silent []string) {
 	silent = slices.DeleteFunc(slices.Clone(nodes), func(n string) bool { return n == t.cfg.Node })
-	id, responses := rand.Text(), make(chan *nats.Msg, maxPendingPages)
+	id := rand.Text()
+	responses := make(chan *nats.Msg, maxPendingPages)
 	sub, err := t.cfg.Conn.ChanSubscribe(responsePrefix+id, responses)
 	if err != nil {
 		return silent

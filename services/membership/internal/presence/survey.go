@@ -159,10 +159,12 @@ func (t *Tracker) queryNodes(ctx context.Context, user *bus.UserKey) *survey {
 // servers are the IDs of the running servers. It returns "" while users cannot log in.
 func (t *Tracker) currentEpoch(servers []string) string {
 	_, held := t.cfg.View.Lease()
-	parts, hasAuth := slices.Clone(servers), false
+	parts := slices.Clone(servers)
+	hasAuth := false
 	for _, h := range t.cfg.View.Holders() {
 		if h.OnNode() {
-			parts, hasAuth = append(parts, h.Boot), hasAuth || h.Service == "authcallout"
+			parts = append(parts, h.Boot)
+			hasAuth = hasAuth || h.Service == "authcallout"
 		}
 	}
 	dropped, err := t.events.Dropped()

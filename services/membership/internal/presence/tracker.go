@@ -119,9 +119,12 @@ func (t *Tracker) Run(ctx context.Context) {
 		wait := surveyInterval
 		switch {
 		case err != nil || s.epoch == "":
-			wait, retry = retry, min(2*retry, surveyInterval)
+			wait = retry
+			retry = min(2*retry, surveyInterval)
 		case s.epoch != epoch: // more restarts tend to follow, and each would cost a whole interval
-			wait, retry, epoch = surveyInterval/10, minRetryInterval, s.epoch
+			wait = surveyInterval / 10
+			retry = minRetryInterval
+			epoch = s.epoch
 		}
 		t.save()
 		if stream.Pause(ctx, wait) != nil {
@@ -186,7 +189,8 @@ func optionalTime(t time.Time) *time.Time {
 //
 // While a node is silent, IsAbsent returns false or a bus.Unavailable error. It does no I/O for a user seen within d.
 func (t *Tracker) IsAbsent(ctx context.Context, user bus.UserKey, d time.Duration) (bool, error) {
-	state, nkey := t.cfg.View.State(), user.NKey()
+	state := t.cfg.View.State()
+	nkey := user.NKey()
 	written, ok := access.UserStoredAt(state, user)
 	if !ok {
 		return false, state.UserNotFoundError(user)

@@ -104,7 +104,8 @@ func (s *Service) refresh(ctx context.Context, api serverAPI, q *queue) error {
 	switch {
 	case before.created.IsZero():
 	case !before.created.Equal(now.created): // another queue with the same name
-		q.search, q.lost = missedJobSearch{}, 0
+		q.search = missedJobSearch{}
+		q.lost = 0
 		q.counted = nil
 		clear(q.exhausted)
 		before = queueSample{}

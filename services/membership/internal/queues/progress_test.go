@@ -148,7 +148,8 @@ func TestCountLostInProgress(t *testing.T) {
 	} {
 		q := &queue{removed: c.removed}
 		now.firstSeq = c.firstSeq
-		got, again := q.countLostInProgress(before, now, c.finished, c.deleted), q.countLostInProgress(before, now, c.finished, c.deleted)
+		got := q.countLostInProgress(before, now, c.finished, c.deleted)
+		again := q.countLostInProgress(before, now, c.finished, c.deleted)
 		if got != c.want || again != 0 {
 			t.Errorf("%s: got %d and then %d, want %d and 0", name, got, again, c.want)
 		}

@@ -37,7 +37,8 @@ func TestCheckConfig(t *testing.T) {
 
 // Only a job of the queue gets a dead letter, unless it was deleted or is a dead letter itself.
 func TestNeedsDeadLetter(t *testing.T) {
-	room, filters := bus.Room{ID: "r", Hidden: "7"}, []string{"store.r.*.jobs", "store.r.*.unibus.dead.other.*"}
+	room := bus.Room{ID: "r", Hidden: "7"}
+	filters := []string{"store.r.*.jobs", "store.r.*.unibus.dead.other.*"}
 	for _, c := range []struct {
 		job  storedMessage
 		want bool

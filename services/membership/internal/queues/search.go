@@ -90,7 +90,8 @@ func (s *Service) probeJobs(ctx context.Context, api serverAPI, q *queue) error 
 	p := &q.search
 	if p.next <= max(p.floor, subtract(q.sample.firstSeq, 1)) { // begin, or go on with the jobs since the last round
 		p.floor = max(p.floor, p.top, subtract(q.sample.firstSeq, 1))
-		p.next, p.top = info.Delivered.Stream, info.Delivered.Stream
+		p.next = info.Delivered.Stream
+		p.top = info.Delivered.Stream
 	}
 	for p.next > p.floor && canProbe() {
 		low := max(p.floor, subtract(p.next, searchWindow))
@@ -152,7 +153,8 @@ func listJobs(ctx context.Context, api serverAPI, id queueID, info *jetstream.Co
 			if job == nil || job.Seq > last {
 				break
 			}
-			seqs, next = append(seqs, job.Seq), job.Seq+1
+			seqs = append(seqs, job.Seq)
+			next = job.Seq + 1
 		}
 	}
 	slices.Sort(seqs)

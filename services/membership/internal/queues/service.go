@@ -128,7 +128,8 @@ func (s *Service) Run(ctx context.Context, nc *nats.Conn) {
 	api := newServerAPI(nc)
 	s.api.Store(&api)
 	// Any reader can cause terminations in bulk. They must not push out the advisories that lead to dead letters.
-	advisories, terminations := make(chan *nats.Msg, maxBacklog), make(chan *nats.Msg, maxBacklog)
+	advisories := make(chan *nats.Msg, maxBacklog)
+	terminations := make(chan *nats.Msg, maxBacklog)
 	for prefix, ch := range map[string]chan *nats.Msg{
 		advisoryCreated: advisories, advisoryMaxDeliveries: advisories, advisoryTerminated: terminations,
 	} {
@@ -197,7 +198,8 @@ func (s *Service) handleAdvisory(ctx context.Context, api serverAPI, m *nats.Msg
 			q.removed[a.Seq] = true
 		}
 	case len(q.exhausted) < maxBacklog: // the search finds the others
-		q.exhausted[a.Seq], q.unchecked[a.Seq] = s.cfg.Now(), true
+		q.exhausted[a.Seq] = s.cfg.Now()
+		q.unchecked[a.Seq] = true
 		if len(q.exhausted) == 1 && s.cfg.IsPrimary() { // earlier ones have failed, and wait for a retry
 			s.finishExhausted(ctx, api, q)
 		}
@@ -245,7 +247,8 @@ func (s *Service) sweep(ctx context.Context, api serverAPI) {
 			s.scheduleCleanup(id.room)
 			delayed += uint64(len(q.exhausted))
 		}
-		waiting, oldest = waiting+q.sample.status.Waiting, max(oldest, s.checkBacklog(q))
+		waiting = waiting + q.sample.status.Waiting
+		oldest = max(oldest, s.checkBacklog(q))
 		deadLetters += q.sample.status.DeadLetters
 		if s.logChanges(q); q.sample.isUnserved {
 			unserved++

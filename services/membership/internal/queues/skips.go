@@ -66,7 +66,8 @@ func (s *Service) CheckSkips(ctx context.Context, d *Damage) (done bool) {
 		return false
 	}
 	if d.consumers == nil {
-		d.consumers, d.skipped = map[string]checkedConsumer{}, map[string]uint64{}
+		d.consumers = map[string]checkedConsumer{}
+		d.skipped = map[string]uint64{}
 	}
 	done = !d.IsInUse
 	for _, name := range names {
@@ -119,7 +120,8 @@ func (d *Damage) passedRanges(info *jetstream.ConsumerInfo) (passed []storecheck
 	since := leaderSince(info)
 	hasKeptLeader := since.Add(stream.ClockTolerance).Before(cursor.Since)
 	if checked, again := d.consumers[info.Name]; again {
-		cursor.After, hasKeptLeader = checked.after, since.Equal(checked.leaderSince)
+		cursor.After = checked.after
+		hasKeptLeader = since.Equal(checked.leaderSince)
 	}
 	if hasKeptLeader && !since.IsZero() && info.Cluster.Leader != d.Node {
 		return nil

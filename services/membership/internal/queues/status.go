@@ -47,9 +47,11 @@ func classifyJobs(info *jetstream.ConsumerInfo, attempts map[uint64]attempt, hea
 			continue
 		}
 		a := attempts[seq]
-		state, dueAt := bus.JobRunning, a.at.Add(ackWait)
+		state := bus.JobRunning
+		dueAt := a.at.Add(ackWait)
 		if a.isHandedBack {
-			state, dueAt = bus.JobDelayed, a.at.Add(a.delay)
+			state = bus.JobDelayed
+			dueAt = a.at.Add(a.delay)
 		}
 		switch {
 		case now.Before(dueAt):

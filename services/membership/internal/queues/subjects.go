@@ -68,7 +68,8 @@ func subjectsOverlap(a, b string) bool {
 
 // intersection returns the filter for the subjects that match both a and b, which must overlap.
 func intersection(a, b string) string {
-	tokensA, tokensB := strings.Split(a, "."), strings.Split(b, ".")
+	tokensA := strings.Split(a, ".")
+	tokensB := strings.Split(b, ".")
 	var out []string
 	for i, token := range tokensA {
 		switch {

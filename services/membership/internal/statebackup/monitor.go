@@ -50,7 +50,9 @@ func (m *Monitor) Refresh(ctx context.Context) {
 	if cursor.Name == m.newestBackup && !m.oldestPendingChange.IsZero() && oldest.After(m.oldestPendingChange) {
 		oldest = m.oldestPendingChange
 	}
-	m.enabled, m.newestBackup, m.oldestPendingChange = cursor.Enabled(), cursor.Name, oldest
+	m.enabled = cursor.Enabled()
+	m.newestBackup = cursor.Name
+	m.oldestPendingChange = oldest
 }
 
 func ageDesc() *prometheus.Desc {

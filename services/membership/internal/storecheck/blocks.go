@@ -144,13 +144,17 @@ func (r blockReader) updateBlock(b *block) (continued bool, err error) {
 		continued = err == nil && littleEndian.Uint64(sum[:]) == b.Checksum
 	}
 	if continued {
-		b.Witnesses, b.Grown, b.Fault = slices.Clone(b.Witnesses), true, ""
+		b.Witnesses = slices.Clone(b.Witnesses)
+		b.Grown = true
+		b.Fault = ""
 	} else {
 		*b = block{Index: b.Index, Read: r.now}
 	}
 	b.File = info
 	err = readRecords(io.NewSectionReader(f, b.Valid, maxFileLen), blockKey(r.name, b.Index), func(rec *record) {
-		b.Valid, b.Checksum, b.Highest = b.Valid+rec.size, rec.checksum, max(b.Highest, rec.seq)
+		b.Valid = b.Valid + rec.size
+		b.Checksum = rec.checksum
+		b.Highest = max(b.Highest, rec.seq)
 		if rec.isMessage {
 			if b.Last = rec.seq; b.First == 0 {
 				b.First = rec.seq
@@ -164,9 +168,11 @@ func (r blockReader) updateBlock(b *block) (continued bool, err error) {
 	case err != nil && b.Valid == 0 && isCompressed(f):
 		err = errCompressed
 	case errors.Is(err, errTorn), errors.Is(err, errBadRecord):
-		b.Fault, err = err.Error(), nil
+		b.Fault = err.Error()
+		err = nil
 	case errors.Is(err, syscall.EIO):
-		b.Fault, err = "the disk cannot read it", nil
+		b.Fault = "the disk cannot read it"
+		err = nil
 	}
 	return continued, err
 }

@@ -152,7 +152,8 @@ func (c *replicaCheck) accept(in *inspection) error {
 
 // repair replaces the damaged files of a replica. isInspected is false if the inspection has failed.
 func (c *replicaCheck) repair(in *inspection, isInspected bool) error {
-	r, n := c.replica, c.notice
+	r := c.replica
+	n := c.notice
 	for _, d := range in.findings {
 		if err := r.replaceFile(d); err != nil {
 			return err
@@ -227,7 +228,8 @@ func (c *replicaCheck) setAside(withLog bool) error {
 		}
 	}
 	n := c.notice
-	n.State, n.Forced = StateQuarantined, false
+	n.State = StateQuarantined
+	n.Forced = false
 	return c.update(n)
 }
 
@@ -246,8 +248,10 @@ func (c *replicaCheck) discard() error {
 
 func (c *replicaCheck) releaseEmpty() error {
 	n := c.notice
-	n.State, n.Forced = StateQuarantined, false
-	n.Copy, n.Held = Copy{}, false
+	n.State = StateQuarantined
+	n.Forced = false
+	n.Copy = Copy{}
+	n.Held = false
 	if err := c.replica.release(); err != nil {
 		return err
 	}

@@ -29,8 +29,11 @@ func (s *Store) MarkForQuarantine(ctx context.Context, name string) error {
 			n = DamageNotice{Stream: name, Part: Messages, What: "an operator has asked for a new copy", Since: now}
 		}
 		if !n.Held {
-			n.State, n.Forced, n.Found = StateInUse, true, now
-			n.Chosen, n.Preserved = false, false
+			n.State = StateInUse
+			n.Forced = true
+			n.Found = now
+			n.Chosen = false
+			n.Preserved = false
 		}
 		marked = n
 		return s.saveNotice(n)
@@ -92,8 +95,11 @@ func (s *Store) RestoreQuarantined(ctx context.Context, name string) error {
 		if r == nil || len(files) == 0 {
 			return errors.Join(fmt.Errorf("no files of %s are set aside here", name), err)
 		}
-		n.State, n.Forced, n.Chosen = StateRestored, false, false
-		n.Copy, n.Held = Copy{}, false
+		n.State = StateRestored
+		n.Forced = false
+		n.Chosen = false
+		n.Copy = Copy{}
+		n.Held = false
 		if err := s.saveNotice(n); err != nil {
 			return err
 		}

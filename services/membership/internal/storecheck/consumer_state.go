@@ -117,7 +117,8 @@ func (h *consumerHistory) addOperation(op byte, data []byte) {
 		if h.firstDelivery == 0 {
 			h.firstDelivery = delivery.consumer
 		}
-		next, h.reached = delivery.stream, max(h.reached, delivery.stream)
+		next = delivery.stream
+		h.reached = max(h.reached, delivery.stream)
 	case skipOp, resetOp:
 		next = max(d.u64(), 1)
 		h.reached = max(h.reached, next-1)

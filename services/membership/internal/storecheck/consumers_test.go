@@ -50,7 +50,9 @@ func (f *fixture) consumer(withSnapshot bool) (base []byte) {
 	f.write(f.consumerRaft("meta.inf"),
 		[]byte(`{"metadata":{"type":"consumer","account":"BUS","stream":"ROOM_ops","consumer":"`+testConsumer+`"}}`))
 	f.write(f.state(), encodeState(10, 2))
-	base, first, operations := encodeStartState(0), uint64(1), [][]byte{littleEndian.AppendUint64([]byte{10}, 1)}
+	base = encodeStartState(0)
+	first := uint64(1)
+	operations := [][]byte{littleEndian.AppendUint64([]byte{10}, 1)}
 	if withSnapshot {
 		base, first, operations = encodeState(5, 0), 6, nil
 		head := littleEndian.AppendUint32(littleEndian.AppendUint64(littleEndian.AppendUint64(nil, 7), first-1), 0)

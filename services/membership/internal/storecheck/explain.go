@@ -67,7 +67,8 @@ func (c *logChanges) addOperation(op byte, data []byte) {
 		at := int64(d.u64())
 		subject := string(d.take(d.u16()))
 		c.lastWriteBySubject[subject] = max(c.lastWriteBySubject[subject], at)
-		c.messages, c.bytes = c.messages+1, c.bytes+int64(len(data)+recordHeaderLen)
+		c.messages = c.messages + 1
+		c.bytes = c.bytes + int64(len(data)+recordHeaderLen)
 		c.hasUnknownEntry = c.hasUnknownEntry || d.failed
 	case purgeOp:
 		err = json.Unmarshal(data, &removal)
@@ -97,7 +98,8 @@ type missingSample struct {
 // checks add the log's messages to those on disk. This can count a message twice, which ensures that a doubtful case is
 // not reported as damage.
 func (s missingSample) isExplained() bool {
-	c, log := s.config, s.log
+	c := s.config
+	log := s.log
 	switch {
 	case log.hasUnknownEntry, log.deleted[s.Seq], c.Retention != "limits", c.AllowRollup && log.messages > 0:
 		return true
@@ -127,7 +129,8 @@ func matchesFilter(filter, subject string) bool {
 	if filter == "" {
 		return true
 	}
-	want, got := strings.Split(filter, "."), strings.Split(subject, ".")
+	want := strings.Split(filter, ".")
+	got := strings.Split(subject, ".")
 	for i, token := range want {
 		if i == len(got) || (token != ">" && token != "*" && token != got[i]) {
 			return false

@@ -74,7 +74,8 @@ func (r *record) hasTTL() bool { return bytes.Contains(r.header, []byte("Nats-TT
 // readRecords parses a block file and calls each for every record. It returns errTorn if the file ends inside a record,
 // errBadRecord if a record is corrupt, or the error from reading the file.
 func readRecords(from io.Reader, key string, each func(*record)) error {
-	in, h := bufio.NewReaderSize(from, 32<<10), newHash(key)
+	in := bufio.NewReaderSize(from, 32<<10)
+	h := newHash(key)
 	var buf []byte
 	var r record
 	for {
@@ -156,7 +157,8 @@ func encodeTombstone(key string, seq uint64, at int64) []byte {
 }
 
 func (r *record) parse(buf []byte, h hash.Hash64) bool {
-	body, subjectLen := buf[recordHeaderLen:len(buf)-checksumLen], int(littleEndian.Uint16(buf[20:]))
+	body := buf[recordHeaderLen : len(buf)-checksumLen]
+	subjectLen := int(littleEndian.Uint16(buf[20:]))
 	if subjectLen > len(body) {
 		return false
 	}
@@ -172,9 +174,11 @@ func (r *record) parse(buf []byte, h hash.Hash64) bool {
 		if len(body) < 4 || int64(littleEndian.Uint32(body)) > int64(len(body)-4) {
 			return false
 		}
-		headerLen, body = int(littleEndian.Uint32(body)), body[4:]
+		headerLen = int(littleEndian.Uint32(body))
+		body = body[4:]
 	}
-	r.header, r.payload = body[:headerLen], body[headerLen:]
+	r.header = body[:headerLen]
+	r.payload = body[headerLen:]
 	h.Reset()
 	_, _ = h.Write(buf[4:20])
 	_, _ = h.Write(r.subject)
@@ -295,7 +299,8 @@ func (s *snapshot) parseStreamState(d *decoder) {
 	}
 	d.uvarint() // messages
 	d.uvarint() // bytes
-	s.firstSeq, s.lastSeq = d.uvarint(), d.uvarint()
+	s.firstSeq = d.uvarint()
+	s.lastSeq = d.uvarint()
 	d.uvarint() // failed writes
 	d.uvarint() // deleted messages
 	for len(d.data) > 0 && !d.failed {
@@ -398,7 +403,8 @@ func eachOperation(r *record, do func(op byte, data []byte)) (isAll bool) {
 func isValidPeersFile(data []byte) bool {
 	const maxServers = 255
 	d := decoder{data: data}
-	size, known := d.u32(), d.u32()
+	size := d.u32()
+	known := d.u32()
 	d.take(8 * known)
 	return !d.failed && size >= 1 && size <= maxServers && len(d.data) <= 2
 }

@@ -112,8 +112,11 @@ func (c *cachedFile[T]) load(path string, parse func([]byte) (T, error)) (value 
 }
 
 func (r *replica) dropCaches() {
-	r.snapshot, r.config, r.indexes = snapshot{}, cachedFile[streamConfig]{}, [2]cachedFile[uint64]{}
-	r.term, r.peers = cachedFile[uint64]{}, cachedFile[bool]{}
+	r.snapshot = snapshot{}
+	r.config = cachedFile[streamConfig]{}
+	r.indexes = [2]cachedFile[uint64]{}
+	r.term = cachedFile[uint64]{}
+	r.peers = cachedFile[bool]{}
 }
 
 // inspection is one check of a replica's files against its ledger, the record of their last verified state.

@@ -110,7 +110,8 @@ func (in *inspection) checkMessages(m *messageFiles) error {
 		in.nextLedger.Synced = in.snapshot.lastSeq
 	}
 	if in.serverStopped {
-		in.nextLedger.ReplayedFrom, in.nextLedger.Replayed = in.snapshot.lastSeq, m.highest
+		in.nextLedger.ReplayedFrom = in.snapshot.lastSeq
+		in.nextLedger.Replayed = m.highest
 	}
 	in.advanceReaders()
 	return in.checkSamples(m)
@@ -125,7 +126,8 @@ func (in *inspection) followConfig(config streamConfig) {
 	if in.ConfigTime != 0 && in.ConfigTime != written && !isFromStart {
 		in.nextLedger.Reconfigured = in.snapshot.index + 1
 	}
-	in.nextLedger.Config, in.nextLedger.ConfigTime = config, written
+	in.nextLedger.Config = config
+	in.nextLedger.ConfigTime = written
 	if in.serverStopped {
 		in.nextLedger.StoppedAt = in.now
 	}

@@ -116,16 +116,24 @@ func addFindings(old DamageNotice, stream string, found []damage, now time.Time)
 	n := old
 	now = now.UTC().Truncate(time.Millisecond)
 	if n.Since.IsZero() {
-		n.Stream, n.Since, n.Found = stream, now, now
+		n.Stream = stream
+		n.Since = now
+		n.Found = now
 	}
 	worst := slices.MaxFunc(found, func(a, b damage) int { return severity(a.part) - severity(b.part) })
 	switch isRepaired := severity(worst.part) <= severity(Consumer); {
 	case n.State == StateRestored && !n.Chosen, n.State == StateInUse && severity(n.Part) >= severity(worst.part):
 	case isRepaired && n.State == "":
-		n.Part, n.What, n.State = worst.part, worst.description, StateQuarantined
+		n.Part = worst.part
+		n.What = worst.description
+		n.State = StateQuarantined
 	case !isRepaired:
-		n.Part, n.What, n.State = worst.part, worst.description, StateInUse
-		n.Found, n.Chosen, n.Preserved = now, false, false
+		n.Part = worst.part
+		n.What = worst.description
+		n.State = StateInUse
+		n.Found = now
+		n.Chosen = false
+		n.Preserved = false
 		if !n.HasCopy() {
 			n.LostBytes = 0
 			for _, d := range found {
@@ -176,7 +184,8 @@ func (s *Store) followGroup(n DamageNotice, r *replica) DamageNotice {
 // withConsumersChecked returns the notice after the membership service has dealt with its Exposure, if the order says so.
 func (n DamageNotice) withConsumersChecked(order Order) DamageNotice {
 	if order.ConsumersChecked && n.Exposure != nil {
-		n.Exposure, n.Skipped = nil, order.Skipped
+		n.Exposure = nil
+		n.Skipped = order.Skipped
 	}
 	return n
 }

@@ -48,7 +48,8 @@ func (in *inspection) checkRaft() (err error) {
 }
 
 func (in *inspection) checkLog() {
-	end, committed := in.snapshot.index, in.Committed
+	end := in.snapshot.index
+	committed := in.Committed
 	for i, b := range in.nextLedger.Log {
 		// The server syncs each entry, so a crash can spoil only the last one, which the node has not acknowledged.
 		last := i == len(in.nextLedger.Log)-1
@@ -60,12 +61,14 @@ func (in *inspection) checkLog() {
 			in.addDamage(Log, "", "its Raft log lacks the entries %d to %d", end+1, b.First-1)
 			return
 		}
-		end, committed = max(end, b.Last), max(committed, b.Commit)
+		end = max(end, b.Last)
+		committed = max(committed, b.Commit)
 	}
 	if end < committed {
 		in.addDamage(Log, "", "its Raft log ends at entry %d, and had reached %d", end, committed)
 	}
-	in.nextLedger.Snapshot, in.nextLedger.Committed = in.snapshot.index, committed
+	in.nextLedger.Snapshot = in.snapshot.index
+	in.nextLedger.Committed = committed
 }
 
 // mayBeUnsynced reports whether the invalid tail of the log's last block may be a single entry that
@@ -91,7 +94,8 @@ func (in *inspection) newestSnapshot() (path string, err error) {
 		var at [2]uint64 // term and index
 		_, _ = fmt.Sscanf(name, "snap.%d.%d", &at[0], &at[1])
 		if name == fmt.Sprintf("snap.%d.%d", at[0], at[1]) && slices.Compare(at[:], newest[:]) > 0 {
-			newest, path = at, filepath.Join(dir, name)
+			newest = at
+			path = filepath.Join(dir, name)
 		}
 	}
 	return path, err
@@ -116,7 +120,8 @@ func (in *inspection) loadSnapshot() error {
 	if in.snapshot, err = parseSnapshot(in.Group, data, in.streamDir != ""); err != nil {
 		return fmt.Errorf("its Raft snapshot: %w", err)
 	}
-	in.snapshot.path, in.snapshot.file = path, info
+	in.snapshot.path = path
+	in.snapshot.file = info
 	return nil
 }
 

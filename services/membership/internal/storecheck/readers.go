@@ -51,7 +51,8 @@ func (in *inspection) readConsumers() error {
 		in.states = nil
 		return err
 	}
-	readers, states := map[string]reader{}, map[string]*cachedFile[consumerState]{}
+	readers := map[string]reader{}
+	states := map[string]*cachedFile[consumerState]{}
 	in.newReaders = map[string]uint64{}
 	for _, name := range names {
 		if states[name] = in.states[name]; states[name] == nil {
@@ -69,16 +70,19 @@ func (in *inspection) readConsumers() error {
 			return err
 		case !known:
 			r.Verified = in.firstVerified(filepath.Join(dir, name), state)
-			r.Delivered, in.newReaders[name] = r.Verified, r.Verified
+			r.Delivered = r.Verified
+			in.newReaders[name] = r.Verified
 		}
 		if r.Verified == r.Delivered {
 			r.Since = in.verifiedAt
 		}
-		r.Delivered, r.Unfinished = max(state.delivered.stream, in.reached[name]), state.oldestPending()
+		r.Delivered = max(state.delivered.stream, in.reached[name])
+		r.Unfinished = state.oldestPending()
 		r.Verified = min(r.Verified, r.Delivered) // a consumer can be rewound, or created anew
 		readers[name] = r
 	}
-	in.nextLedger.Readers, in.states = readers, states
+	in.nextLedger.Readers = readers
+	in.states = states
 	return nil
 }
 
@@ -143,8 +147,10 @@ func (in *inspection) exposure(earlier *Exposure) *Exposure {
 		return nil
 	}
 	for len(e.Lost) > maxRanges {
-		last, merged := e.Lost[len(e.Lost)-1], &e.Lost[len(e.Lost)-2]
-		merged.First, merged.Last = min(merged.First, last.First), max(merged.Last, last.Last)
+		last := e.Lost[len(e.Lost)-1]
+		merged := &e.Lost[len(e.Lost)-2]
+		merged.First = min(merged.First, last.First)
+		merged.Last = max(merged.Last, last.Last)
 		e.Lost = e.Lost[:len(e.Lost)-1]
 	}
 	if in.serverStopped {

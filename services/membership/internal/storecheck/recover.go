@@ -39,8 +39,12 @@ func (c *replicaCheck) choose() error {
 		return err
 	}
 	n := c.notice
-	n.State, n.Chosen, n.Forced = StateRestored, true, false
-	n.Copy, n.Held, n.Begun = Copy{}, false, ""
+	n.State = StateRestored
+	n.Chosen = true
+	n.Forced = false
+	n.Copy = Copy{}
+	n.Held = false
+	n.Begun = ""
 	return c.update(n)
 }
 
@@ -133,7 +137,8 @@ func (c *replicaCheck) putLogBack() error {
 		return err
 	}
 	n := c.notice
-	n.Held, n.Begun = false, ""
+	n.Held = false
+	n.Begun = ""
 	return c.update(n)
 }
 
@@ -143,10 +148,15 @@ func (s *Store) preserve(r *replica, n DamageNotice) (DamageNotice, error) {
 	now := s.now().UTC().Truncate(time.Millisecond)
 	to := s.originalsDir(r.Stream, now)
 	if n.Since.IsZero() {
-		n.Stream, n.Since = r.Stream, now
+		n.Stream = r.Stream
+		n.Since = now
 	}
-	n.Part, n.State, n.Found = Messages, StateQuarantined, now
-	n.What, n.Preserved, n.Chosen = "it lacked confirmed messages", true, false
+	n.Part = Messages
+	n.State = StateQuarantined
+	n.Found = now
+	n.What = "it lacked confirmed messages"
+	n.Preserved = true
+	n.Chosen = false
 	if err := s.mkdir(to); err != nil {
 		return n, err
 	}

@@ -107,7 +107,9 @@ func (s *Store) quarantine(r *replica, withLog bool, dir string) error {
 func (r *replica) forgetFiles(withLog bool) {
 	forgotten := ledger{Stream: r.Stream, Account: r.Account, Group: r.Group, Term: r.Term}
 	if !withLog {
-		forgotten.Log, forgotten.Snapshot, forgotten.Committed = r.Log, r.Snapshot, r.Committed
+		forgotten.Log = r.Log
+		forgotten.Snapshot = r.Snapshot
+		forgotten.Committed = r.Committed
 	}
 	r.ledger = forgotten
 	r.dropCaches()

@@ -216,7 +216,9 @@ func (s *Store) inspect(r *replica, stopped bool, reread func(*block) bool) (*in
 	in := &inspection{replica: r, now: s.now(), serverStopped: stopped, shouldReread: reread}
 	err := in.run()
 	if errors.Is(err, errNotReplicated) {
-		in.nextLedger, in.findings, err = ledger{Stream: r.Stream, Account: r.Account, Group: r.Group}, nil, nil
+		in.nextLedger = ledger{Stream: r.Stream, Account: r.Account, Group: r.Group}
+		in.findings = nil
+		err = nil
 	}
 	return in, err
 }
@@ -234,13 +236,15 @@ func (s *Store) commitInspection(in *inspection) error {
 	sameWitnesses := func(a, b block) bool { return slices.Equal(a.Witnesses, b.Witnesses) }
 	urgent := !stored || in.serverStopped || in.streamDir == "" || in.Term != in.nextLedger.Term || in.Snapshot != in.nextLedger.Snapshot ||
 		!slices.EqualFunc(in.Blocks, in.nextLedger.Blocks, sameWitnesses)
-	in.ledger, in.verifiedAt = in.nextLedger, in.now
+	in.ledger = in.nextLedger
+	in.verifiedAt = in.now
 	if !in.unsaved || (!urgent && in.now.Sub(in.savedAt).Abs() < saveInterval) {
 		return nil
 	}
 	err := s.saveLedger(in.replica)
 	if err == nil {
-		in.unsaved, in.savedAt = false, in.now
+		in.unsaved = false
+		in.savedAt = in.now
 	}
 	return err
 }

@@ -102,7 +102,8 @@ func (s *Store) Watch(ctx context.Context, stop func() bool) {
 	notices, _ := s.notices() // at once, because the first check may take long; it reports an error too
 	publish(newReport(notices, nil))
 	for !stop() {
-		began, inputs := cpuTime(), s.statInputs()
+		began := cpuTime()
+		inputs := s.statInputs()
 		r := w.checkAll(ctx)
 		if ctx.Err() != nil {
 			return
@@ -255,7 +256,8 @@ func (w *watcher) recordFinding(in *inspection, notices map[string]DamageNotice)
 // setNotice replaces one of the notices, and queues it for saving if it has changed.
 func (w *watcher) setNotice(notices map[string]DamageNotice, n DamageNotice) {
 	if n != notices[n.Stream] {
-		notices[n.Stream], w.unsaved[n.Stream] = n, n
+		notices[n.Stream] = n
+		w.unsaved[n.Stream] = n
 	}
 }
 
@@ -275,7 +277,8 @@ func (w *watcher) withdrawFindings(notices map[string]DamageNotice) map[string]D
 // followOrders carries out the orders that need no restart of the server.
 func (w *watcher) followOrders(orders Orders, notices map[string]DamageNotice) (errs []error) {
 	for name := range orders.Streams {
-		n, r := notices[name], w.replicas[name]
+		n := notices[name]
+		r := w.replicas[name]
 		order := orders.orderFor(name, n)
 		n = n.withConsumersChecked(order)
 		if order.Action == Preserve && r != nil && !n.IsSuspected() {
