@@ -4,7 +4,7 @@ package controls
 var cursors = []Control{
 	{
 		"key-recheck", "the rate limit on key requests makes a reader skip valid messages",
-		[]Edit{{"bus/client/key_lookup.go", "err := l.keys.refetchKeys(ctx, epoch, existed); err != nil", "false"}},
+		[]Edit{{"bus/client/key_lookup.go", "err := d.keys.refetchKeys(ctx, epoch, existed); err != nil", "false"}},
 		[]Test{{Dir: "bus/client", Name: "TestSubscriptionFollowsRapidKeyChanges"}, {Dir: "bus/client", Name: "TestMessagesUnderAReplacedEpochWait"}},
 	},
 	{

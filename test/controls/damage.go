@@ -19,7 +19,7 @@ var damageControls = []Control{
 	},
 	{
 		"restart-in-turn", "two damaged nodes wait for each other for ever, and keep their damaged files",
-		[]Edit{{nodeHealth + "/restart.go", "waits := p.Node > f.node && ", "waits := "}},
+		[]Edit{{nodeHealth + "/restart.go", "waits := p.Node > i.node && ", "waits := "}},
 		[]Test{{Dir: nodeHealth, Name: "TestRestartForDamageWaitsForTheOthers"}},
 	},
 	{

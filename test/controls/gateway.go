@@ -35,7 +35,7 @@ var gateway = []Control{
 	},
 	{
 		"gateway-replicas", "a consumer on a paused node survives its deletion",
-		[]Edit{inGateway("consumer_config.go", "= stream.Replicas, true,", "= stream.Replicas/3, true,")},
+		[]Edit{inGateway("consumer_config.go", "= stream.Replicas\n\t\tc.MemoryStorage = true", "= stream.Replicas/3\n\t\tc.MemoryStorage = true")},
 		gatewayUnitTest("TestConsumerConfig"),
 	},
 	{
@@ -45,7 +45,7 @@ var gateway = []Control{
 	},
 	{
 		"gateway-name", "a member names another user's consumer",
-		[]Edit{inGateway("request.go", "if !isAlphanumeric && (i == 0 || c != '_' && c != '-') {", "if !isAlphanumeric && i < 0 {")},
+		[]Edit{inGateway("request.go", "if !isAlphanumeric && (i == 0 || (c != '_' && c != '-')) {", "if !isAlphanumeric && i < 0 {")},
 		gatewayUnitTest("TestParseCall"),
 	},
 	{

@@ -19,7 +19,7 @@ var inputs = []Control{
 	},
 	{
 		"fleet-token-in-log", "apply prints the token of a reusable invite into the log of a CI job",
-		[]Edit{{"cli/unibusctl/access/secrets.go", "if r.ShowTokens {", "if true {"}},
+		[]Edit{{"cli/unibusctl/access/secrets.go", "if a.ShowTokens {", "if true {"}},
 		[]Test{{Dir: "cli/unibusctl", Name: "TestApplyPrintsFleetTokenOnlyOnRequest"}},
 	},
 	{

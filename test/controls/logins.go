@@ -109,7 +109,7 @@ var loginControls = []Control{
 	},
 	{
 		"token-bridge", "any token or password of the server's configuration works wherever the API can be reached",
-		[]Edit{{bridgeDir + "/protocol.go", "o.NKey, o.Token = claimed.NKey, \"\"", "o.NKey = claimed.NKey"}},
+		[]Edit{{bridgeDir + "/protocol.go", "o.NKey = claimed.NKey\n\t\to.Token = \"\"", "o.NKey = claimed.NKey"}},
 		[]Test{{Dir: bridgeDir, Name: "FuzzClientLine"}},
 	},
 }

@@ -125,7 +125,7 @@ var core = []Control{
 	},
 	{
 		"carry-holders", "a change does not wait for a service that has just lost its network",
-		[]Edit{before("bus/lease/barriers.go", `a.Token, a.Age = "", age`, "continue")},
+		[]Edit{before("bus/lease/barriers.go", `a.Token = ""`, "continue")},
 		[]Test{{Dir: "bus/lease", Name: "TestBarrierIncludesPreviousHolders"}},
 	},
 	{
@@ -254,12 +254,12 @@ var core = []Control{
 	},
 	{
 		"client-signature", "anyone can log in with somebody's public key",
-		[]Edit{{"services/authcallout/callout/login.go", "if !verifyNonceSignature(key, c.nonce, c.sig) {", "if false {"}},
+		[]Edit{{"services/authcallout/callout/login.go", "if !verifyNonceSignature(key, r.nonce, r.sig) {", "if false {"}},
 		[]Test{{Dir: "services/authcallout/callout", Name: "TestVerifyClientRejectsInvalidProof"}},
 	},
 	{
 		"nonce", "an attacker can replay one signature forever",
-		[]Edit{{"services/authcallout/callout/login.go", "if !bus.IsServerNonce([]byte(c.nonce)) {", "if false {"}},
+		[]Edit{{"services/authcallout/callout/login.go", "if !bus.IsServerNonce([]byte(r.nonce)) {", "if false {"}},
 		[]Test{{Dir: "services/authcallout/callout", Name: "TestVerifyClientRejectsInvalidProof"}},
 	},
 	{
@@ -367,7 +367,7 @@ var core = []Control{
 	},
 	{
 		"names-stay", "a newcomer takes the name of somebody else, and with it the roles that an access file gives to that name",
-		[]Edit{before("bus/change/handles.go", "for _, p := range n.owners {", "return nil")},
+		[]Edit{before("bus/change/handles.go", "for _, p := range c.owners {", "return nil")},
 		[]Test{{Dir: "bus/change", Name: "TestHandleIsNeverReassigned"}},
 	},
 	{
@@ -387,7 +387,7 @@ var core = []Control{
 	},
 	{
 		"own-request", "a user who asks for access to a room lets themselves in",
-		[]Edit{{"bus/access/access_requests.go", "case !a.selfApproval:", "case true:"}},
+		[]Edit{{"bus/access/access_requests.go", "case !p.selfApproval:", "case true:"}},
 		[]Test{{Dir: "bus/access", Name: "TestAccessRequestGrant"}},
 	},
 	{
@@ -409,13 +409,13 @@ var core = []Control{
 	},
 	{
 		"access-kept", "a member pushes out the entries about changes of access",
-		[]Edit{{"bus/audit/writer.go", "if a.accessWriter != nil && changesAccess(e) {", "if false {"}},
+		[]Edit{{"bus/audit/writer.go", "if writer.accessWriter != nil && changesAccess(e) {", "if false {"}},
 		[]Test{{Dir: "test/api", Name: "TestInsiders/T64_full_audit_log_keeps_access_changes", WantMessage: "1 and 0 entries"}},
 	},
 	{
 		"places", "one user's slow requests block all others",
 		[]Edit{
-			{"services/membership/api/limits.go", "case p.perUser[k] >= p.maxPerUser:", "case false:"},
+			{"services/membership/api/limits.go", "case s.perUser[k] >= s.maxPerUser:", "case false:"},
 			{"services/membership/api/operation.go", "err = a.authorize(x.caller, act, x.caller.roomTarget(room, bus.UserKey{}))", "_ = room"},
 		},
 		[]Test{{Dir: "test/api", Name: "TestThreats/stalled_requests_block_nobody", WantMessage: "answered were"}},
@@ -423,8 +423,8 @@ var core = []Control{
 	{
 		"door", "strangers use up the API's connections",
 		[]Edit{
-			{"services/membership/api/conn_limiter.go", "if d.anonPerAddress[g.network] >= maxAnonConnsPerAddress &&", "if false &&"},
-			{"services/membership/api/conn_limiter.go", "if len(d.conns) >= d.maxConns &&", "if false &&"},
+			{"services/membership/api/conn_limiter.go", "if l.anonPerAddress[g.network] >= maxAnonConnsPerAddress &&", "if false &&"},
+			{"services/membership/api/conn_limiter.go", "if len(l.conns) >= l.maxConns &&", "if false &&"},
 		},
 		[]Test{{Dir: "services/membership/api", Name: "TestConnLimiterEvictsAnonymousFirst"}},
 	},
@@ -635,7 +635,7 @@ var core = []Control{
 	},
 	{
 		"page-link", "a copy of the link from the terminal's history opens unibusctl ui",
-		[]Edit{{"cli/unibusctl/ui/auth.go", "delete(d.links, key)", ""}},
+		[]Edit{{"cli/unibusctl/ui/auth.go", "delete(a.links, key)", ""}},
 		[]Test{{Dir: "cli/unibusctl/ui", Name: "TestLoginLinkIsSingleUse"}},
 	},
 	{
@@ -666,7 +666,7 @@ var core = []Control{
 	},
 	{
 		"one-node-leaves", "two faulty nodes leave service at the same moment",
-		[]Edit{{"services/membership/node/decision.go", "case p.Grant != f.node:", "case false:"}},
+		[]Edit{{"services/membership/node/decision.go", "case p.Grant != i.node:", "case false:"}},
 		[]Test{{Dir: "services/membership/node", Name: "TestAtMostOneNodeLeavesService"}},
 	},
 
@@ -674,14 +674,14 @@ var core = []Control{
 	{
 		"backup-signature", "a forged backup makes its author an admin",
 		[]Edit{
-			{"cli/unibusctl/backup/file.go", "if b.Signer != signer {", "if false {"},
+			{"cli/unibusctl/backup/file.go", "if f.Signer != signer {", "if false {"},
 			{"cli/unibusctl/backup/file.go", "if key.Verify(", "if false && key.Verify("},
 		},
 		[]Test{{Dir: "cli/unibusctl/backup", Name: "TestBackupSignature"}},
 	},
 	{
 		"backup-whole", "a restore brings back a damaged file",
-		[]Edit{{"bus/files/copy.go", "case s.Size != f.size || s.SHA256 != hex.EncodeToString(f.digest.Sum(nil)):", "case false:"}},
+		[]Edit{{"bus/files/copy.go", "case s.Size != c.size || s.SHA256 != hex.EncodeToString(c.digest.Sum(nil)):", "case false:"}},
 		[]Test{{Dir: "cli/unibusctl/backup", Name: "TestBackupContents"}},
 	},
 	{
@@ -696,7 +696,7 @@ var core = []Control{
 	},
 	{
 		"slow-not-missing", "a refill empties a healthy node that was only busy",
-		[]Edit{{"cli/unibusctl/rollout/refill.go", "|| hasReplica && !broken {", "|| false && hasReplica && !broken {"}},
+		[]Edit{{"cli/unibusctl/rollout/refill.go", "|| (hasReplica && !broken) {", "|| (false && hasReplica && !broken) {"}},
 		[]Test{{Dir: "cli/unibusctl/rollout", Name: "TestSlowIsNotMissing"}},
 	},
 	{
