@@ -33,13 +33,13 @@ type pendingAck struct {
 
 // sendForAck publishes a message once, without waiting for the ack. The caller holds publishMu.
 func (c *Conn) sendForAck(m *nats.Msg) *pendingAck {
-	l := c.liveConn()
-	token, answer, forget := l.acks.register()
-	err := l.nc.PublishMsg(&nats.Msg{Subject: m.Subject, Reply: l.acks.prefix + token, Header: m.Header, Data: m.Data})
-	if l.isReadOnlyError(err) {
+	server := c.liveConn()
+	token, answer, forget := server.acks.register()
+	err := server.nc.PublishMsg(&nats.Msg{Subject: m.Subject, Reply: server.acks.prefix + token, Header: m.Header, Data: m.Data})
+	if server.isReadOnlyError(err) {
 		err = errDenied
 	}
-	return &pendingAck{result: answer, release: forget, err: err, server: l, subject: m.Subject, sentAt: c.elapsed()}
+	return &pendingAck{result: answer, release: forget, err: err, server: server, subject: m.Subject, sentAt: c.elapsed()}
 }
 
 // await waits up to attemptTimeout for the message's acknowledgement. If repeats is not nil, await uses it to resend a
@@ -48,7 +48,7 @@ func (a *pendingAck) await(ctx context.Context, c *Conn, repeats *repeater) (ack
 	defer a.release()
 	switch {
 	case errors.Is(a.err, nats.ErrMaxPayload):
-		return bus.Recorded{Code: bus.Invalid, Detail: "it is larger than the servers take"}, nil
+		return bus.Recorded{Code: bus.Invalid, Detail: "it is larger than the servers accept"}, nil
 	case a.err != nil:
 		return ack, a.err
 	}
@@ -64,7 +64,8 @@ func (a *pendingAck) await(ctx context.Context, c *Conn, repeats *repeater) (ack
 		var denialsChanged <-chan struct{}
 		if a.server != nil {
 			var denied bool
-			if denied, denialsChanged = a.server.denials.isDenied(a.subject); denied && len(a.result) == 0 {
+			denied, denialsChanged = a.server.denials.isDenied(a.subject)
+			if denied && len(a.result) == 0 {
 				return ack, errDenied
 			}
 		}
@@ -140,10 +141,10 @@ type ackResult struct {
 
 func parseAck(m *nats.Msg) (r ackResult) {
 	if len(m.Data) == 0 && m.Header.Get("Status") != "" {
-		return ackResult{err: errors.New("no node stores messages of the room now")}
+		return ackResult{err: errors.New("no node is available to store the room's messages")}
 	}
 	if err := json.Unmarshal(m.Data, &r.ack); err != nil || (r.ack.Seq == 0 && r.ack.Code == "") {
-		return ackResult{err: errors.New("the answer of the node cannot be read")}
+		return ackResult{err: errors.New("cannot read the node's acknowledgement")}
 	}
 	return r
 }

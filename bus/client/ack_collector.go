@@ -32,13 +32,13 @@ func (r *Room) collectAcks() {
 		if len(sent) == 0 {
 			return
 		}
-		for i, f := range sent {
+		for i, first := range sent {
 			sent[i] = firstAttempt{} // frees the payload
-			if ack, stored := f.ack.awaitStored(f.ctx, r.conn); stored {
-				r.noteStored(f.future, f.ack, ack)
-				r.finishSent(f.future, ack.Seq, nil)
+			if ack, stored := first.ack.awaitStored(first.ctx, r.conn); stored {
+				r.noteStored(first.future, first.ack, ack)
+				r.finishSent(first.future, ack.Seq, nil)
 			} else {
-				r.conn.startOrRun(func() { r.confirm(f) })
+				r.conn.startOrRun(func() { r.confirm(first) })
 			}
 		}
 	}

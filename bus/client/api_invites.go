@@ -70,7 +70,7 @@ func (c *Client) EnrollHost(ctx context.Context, token string, handle bus.Handle
 	for round := 0; ; round++ {
 		change, err := c.Enroll(ctx, token, handle)
 		isFinal := (err == nil && change.Verified) || (err != nil && bus.CodeOf(err) != bus.Unavailable)
-		if isFinal || !sleep(ctx, maxRetryAfter+backoff(round)) {
+		if isFinal || !sleep(ctx, maxRetryAfter+backoffAfter(round)) {
 			return change, err
 		}
 	}
@@ -93,7 +93,7 @@ func (c *Client) Enroll(ctx context.Context, token string, handle bus.Handle) (b
 			return bus.Change{}, err
 		}
 		isBusy := a.status == http.StatusTooManyRequests && a.retryAfter() <= maxRetryAfter
-		if !isBusy || round == maxBusyRounds || !sleep(ctx, a.retryAfter()+backoff(round)) {
+		if !isBusy || round == maxBusyRounds || !sleep(ctx, a.retryAfter()+backoffAfter(round)) {
 			return decodeResponse[bus.Change](a, r.method+" "+r.path)
 		}
 	}

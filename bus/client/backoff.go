@@ -6,12 +6,37 @@ import (
 	"time"
 )
 
-// backoff returns how long to wait after the given number of failed rounds of attempts. The delay grows exponentially
-// up to maxReconnectDelay, and has jitter so that clients do not all retry at once.
-func backoff(rounds int) time.Duration {
-	d := min(minReconnectDelay<<min(rounds, 10), maxReconnectDelay)
-	return d/2 + rand.N(d/2+1)
+// backoff is the delay between attempts. It doubles with each use, up to a limit.
+type backoff struct {
+	delay time.Duration // what next returns
+	limit time.Duration
 }
+
+// newRetryBackoff returns the backoff for a request or message that a caller is waiting for.
+func newRetryBackoff() backoff { return backoff{delay: minRetryDelay, limit: maxRetryDelay} }
+
+// next returns the delay before the next attempt, and doubles it for the one after.
+func (b *backoff) next() time.Duration {
+	d := b.delay
+	b.delay = min(2*d, b.limit)
+	return d
+}
+
+// backoffAfter returns how long to wait after the given number of failed rounds of attempts, for callers that count
+// them. The delay doubles up to maxReconnectDelay, and has jitter.
+func backoffAfter(rounds int) time.Duration {
+	b := backoff{delay: minReconnectDelay, limit: maxReconnectDelay}
+	for ; rounds > 0 && b.delay < b.limit; rounds-- {
+		b.next()
+	}
+	return jitterBelow(b.delay)
+}
+
+// jitter returns a random duration within half of d on either side, so that clients do not all retry at once.
+func jitter(d time.Duration) time.Duration { return d/2 + rand.N(d) }
+
+// jitterBelow is like jitter, but never returns more than d.
+func jitterBelow(d time.Duration) time.Duration { return d/2 + rand.N(d/2+1) }
 
 // sleep waits for d. It returns false if ctx ends before.
 func sleep(ctx context.Context, d time.Duration) bool {
@@ -24,11 +49,11 @@ func sleep(ctx context.Context, d time.Duration) bool {
 }
 
 // waitForSignal waits for a signal from notify. It returns false if ctx ends first.
-func waitForSignal(ctx context.Context, poked <-chan struct{}) bool {
+func waitForSignal(ctx context.Context, signal <-chan struct{}) bool {
 	select {
 	case <-ctx.Done():
 		return false
-	case <-poked:
+	case <-signal:
 		return true
 	}
 }

@@ -58,65 +58,68 @@ type batch struct {
 }
 
 // canBatch reports whether a request can be part of a batch.
-func (t *batcher) canBatch(r request) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return len(r.header) == 0 && r.timeout == 0 && len(r.body) < maxBatchBytes/2 && !t.cluster.now().Before(t.disabledUntil)
+func (b *batcher) canBatch(r request) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return len(r.header) == 0 && r.timeout == 0 && len(r.body) < maxBatchBytes/2 && !b.cluster.now().Before(b.disabledUntil)
 }
 
 // send sends a request as part of a batch if possible, and otherwise alone.
-func (t *batcher) send(ctx context.Context, r request) (*response, error) {
-	if t.canBatch(r) {
-		b, i := t.addToBatch(ctx, r)
+func (b *batcher) send(ctx context.Context, r request) (*response, error) {
+	if b.canBatch(r) {
+		joined, i := b.addToBatch(ctx, r)
 		select {
-		case <-b.done:
+		case <-joined.done:
 		case <-ctx.Done():
-			return nil, t.cluster.canceledError(ctx, r, 0, !r.isRead())
+			return nil, b.cluster.canceledError(ctx, r, 0, !r.isRead())
 		}
 		switch {
-		case b.err != nil:
-			return nil, b.err
-		case b.responses == nil: // the node does not support batches
-		case b.hasOwnResponses && b.responses[i].canRetry(r): // another node may be able to serve it
-			return t.cluster.send(ctx, r)
+		case joined.err != nil:
+			return nil, joined.err
+		case joined.responses == nil: // the node does not support batches
+		case joined.hasOwnResponses && joined.responses[i].canRetry(r): // another node may be able to serve it
+			return b.cluster.send(ctx, r)
 		default:
-			return b.responses[i], nil
+			return joined.responses[i], nil
 		}
 	}
 	select {
-	case t.unbatchedLock <- struct{}{}:
-		defer func() { <-t.unbatchedLock }()
+	case b.unbatchedLock <- struct{}{}:
+		defer func() { <-b.unbatchedLock }()
 	case <-ctx.Done():
-		return nil, t.cluster.canceledError(ctx, r, 0, false)
+		return nil, b.cluster.canceledError(ctx, r, 0, false)
 	}
-	return t.cluster.send(ctx, r)
+	return b.cluster.send(ctx, r)
 }
 
 // canRetry reports whether the node was temporarily unavailable and the request is safe to retry.
-func (a *response) canRetry(r request) bool {
-	return (a.status == http.StatusTooManyRequests || a.status >= http.StatusBadGateway) && (r.idempotent || a.hadNoEffect())
+func (r *response) canRetry(req request) bool {
+	isUnavailable := r.status == http.StatusTooManyRequests || r.status >= http.StatusBadGateway
+	isSafe := req.idempotent || r.hadNoEffect()
+	return isUnavailable && isSafe
 }
 
 // addToBatch adds a request to the open batch, and returns its index there. The first request of a
 // batch starts the goroutine that sends it.
-func (t *batcher) addToBatch(ctx context.Context, r request) (b *batch, i int) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if b = t.pending[r.idempotent]; b == nil {
-		b = &batch{batcher: t, idempotent: r.idempotent, full: make(chan struct{}), done: make(chan struct{})}
-		t.pending[r.idempotent] = b
-		go b.sendWhenReady(ctx)
+func (b *batcher) addToBatch(ctx context.Context, r request) (open *batch, i int) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	open = b.pending[r.idempotent]
+	if open == nil {
+		open = &batch{batcher: b, idempotent: r.idempotent, full: make(chan struct{}), done: make(chan struct{})}
+		b.pending[r.idempotent] = open
+		go open.sendWhenReady(ctx)
 	}
-	b.requests = append(b.requests, bus.BatchRequest{
+	open.requests = append(open.requests, bus.BatchRequest{
 		Method: r.method, Path: r.path,
 		Body: append([]byte{}, r.body...),
 	})
-	b.size = b.size + len(r.path) + len(r.body)
-	if len(b.requests) == bus.MaxBatch || b.size >= maxBatchBytes/2 {
-		t.pending[r.idempotent] = nil
-		close(b.full)
+	open.size += len(r.path) + len(r.body)
+	if len(open.requests) == bus.MaxBatch || open.size >= maxBatchBytes/2 {
+		b.pending[r.idempotent] = nil
+		close(open.full)
 	}
-	return b, len(b.requests) - 1
+	return open, len(open.requests) - 1
 }
 
 // sendWhenReady sends the batch once it is full or batchDelay has passed, and an in-flight slot is
@@ -148,14 +151,14 @@ func (b *batch) send(ctx context.Context) ([]*response, error) {
 	c := b.batcher.cluster
 	if len(b.requests) == 1 {
 		one := b.requests[0]
-		a, err := c.send(ctx, request{method: one.Method, apiPath: pathOf(one.Path), body: one.Body, idempotent: b.idempotent})
-		return []*response{a}, err
+		resp, err := c.send(ctx, request{method: one.Method, apiPath: pathOf(one.Path), body: one.Body, idempotent: b.idempotent})
+		return []*response{resp}, err
 	}
 	body, err := json.Marshal(map[string]any{"requests": b.requests})
 	if err != nil {
-		return nil, bus.E(bus.Invalid, "this cannot be sent: %w", err)
+		return nil, bus.E(bus.Invalid, "cannot encode the request: %w", err)
 	}
-	a, err := c.send(ctx, request{
+	resp, err := c.send(ctx, request{
 		method: http.MethodPost, apiPath: pathOf("/v1/batch"), body: body,
 		idempotent: b.idempotent, anyInstance: true, wantsJSON: true,
 	})
@@ -163,17 +166,17 @@ func (b *batch) send(ctx context.Context) ([]*response, error) {
 		return nil, err
 	}
 	switch {
-	case a.status == http.StatusNotFound, a.status == http.StatusForbidden: // an older node, or a user who is no admin
+	case resp.status == http.StatusNotFound, resp.status == http.StatusForbidden: // an older node, or a user who is no admin
 		b.batcher.mu.Lock()
 		b.batcher.disabledUntil = c.now().Add(batchRetryInterval)
 		b.batcher.mu.Unlock()
 		return nil, nil
-	case a.status != http.StatusOK:
-		return slices.Repeat([]*response{a}, len(b.requests)), nil
+	case resp.status != http.StatusOK:
+		return slices.Repeat([]*response{resp}, len(b.requests)), nil
 	}
-	got, err := decodeResponse[bus.BatchResponses](a, "a batch")
+	got, err := decodeResponse[bus.BatchResponses](resp, "a batch")
 	if err == nil && len(got.Answers) != len(b.requests) {
-		err = bus.E(bus.Internal, "the answer to a batch is not what was asked for: %d answers to %d requests",
+		err = bus.E(bus.Internal, "unexpected response to a batch: %d responses to %d requests",
 			len(got.Answers), len(b.requests))
 	}
 	if err != nil {
@@ -187,8 +190,8 @@ func (b *batch) send(ctx context.Context) ([]*response, error) {
 			header.Set("Content-Type", "application/problem+json")
 		}
 		out[i] = &response{
-			status: one.Status, header: header, body: one.Body, date: a.date, signedAt: a.signedAt,
-			node: a.node, maybeApplied: a.maybeApplied,
+			status: one.Status, header: header, body: one.Body, date: resp.date, signedAt: resp.signedAt,
+			node: resp.node, maybeApplied: resp.maybeApplied,
 		}
 	}
 	return out, nil

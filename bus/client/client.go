@@ -175,10 +175,10 @@ func decodeResponse[T any](a *response, to string) (out T, err error) {
 }
 
 // apiError converts an error response into a *bus.Error.
-func (a *response) apiError() error {
-	e := ErrorOf(a.status, a.header, a.body)
-	name := strings.TrimPrefix(a.node, "https://")
-	switch a.header.Get(bus.HostStatusHeader) {
+func (r *response) apiError() error {
+	e := ErrorOf(r.status, r.header, r.body)
+	name := strings.TrimPrefix(r.node, "https://")
+	switch r.header.Get(bus.HostStatusHeader) {
 	case bus.HostUnknown:
 		return bus.E(bus.Unauthenticated, "this API does not answer to the name %s", name).
 			WithHint("ask it by another name, or add %s to UNIBUS_AUTHORITIES of every node", name)
@@ -186,7 +186,7 @@ func (a *response) apiError() error {
 		return bus.E(bus.Unauthenticated, "something before the API has changed the name %s that it was asked by", name).
 			WithHint("have the proxy hand on the Host header; nginx: proxy_set_header Host $http_host; Caddy: header_up Host {hostport}")
 	}
-	if b := new(bus.Error); a.maybeApplied && errors.As(e, &b) && b.Code == bus.Conflict {
+	if b := new(bus.Error); r.maybeApplied && errors.As(e, &b) && b.Code == bus.Conflict {
 		c := *b
 		c.Msg += " (an earlier attempt got no answer, and may have done just that)"
 		return &c

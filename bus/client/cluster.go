@@ -138,24 +138,24 @@ type response struct {
 }
 
 // retryAfter returns the value of the Retry-After header.
-func (a *response) retryAfter() time.Duration {
-	s, _ := strconv.ParseUint(a.header.Get("Retry-After"), 10, 16) // 0 if it is no number
+func (r *response) retryAfter() time.Duration {
+	s, _ := strconv.ParseUint(r.header.Get("Retry-After"), 10, 16) // 0 if it is no number
 	return time.Duration(s) * time.Second                          //nolint:gosec // at most 16 bits
 }
 
 // isUnavailable reports whether the node is overloaded or unavailable, so that another node should be
 // tried.
-func (a *response) isUnavailable() bool {
+func (r *response) isUnavailable() bool {
 	return slices.Contains([]int{
 		http.StatusTooManyRequests, http.StatusBadGateway, http.StatusServiceUnavailable,
 		http.StatusGatewayTimeout,
-	}, a.status)
+	}, r.status)
 }
 
 // hadNoEffect reports whether the node refused the request without applying any of it. That is true of every 429
 // response, and of responses that say so in bus.EffectHeader.
-func (a *response) hadNoEffect() bool {
-	return a.status == http.StatusTooManyRequests || a.header.Get(bus.EffectHeader) == bus.EffectNone
+func (r *response) hadNoEffect() bool {
+	return r.status == http.StatusTooManyRequests || r.header.Get(bus.EffectHeader) == bus.EffectNone
 }
 
 // send sends r to one node after another until it gets a final response or runs out of attempts. See "Retries" in the
@@ -471,8 +471,8 @@ func readResponse(resp *http.Response, maxSize int64) (*response, error) {
 
 // checkHasBody returns an error for a success without a body, which a load balancer can make of a node's response. It counts as
 // a lost response, like a broken connection.
-func (a *response) checkHasBody() error {
-	if a.status >= 200 && a.status <= 299 && len(a.body) == 0 {
+func (r *response) checkHasBody() error {
+	if r.status >= 200 && r.status <= 299 && len(r.body) == 0 {
 		return errors.New("the response is empty")
 	}
 	return nil

@@ -283,7 +283,7 @@ func (c *Conn) refreshRoomsLoop(ctx context.Context) {
 		if err != nil {
 			c.log.Debug("rooms are not known anew", "err", err)
 			n++
-			sleep(ctx, backoff(n))
+			sleep(ctx, backoffAfter(n))
 			notify(c.refreshSignal)
 			continue
 		}

@@ -136,7 +136,7 @@ func (c *Conn) connect(ctx context.Context, before string, avoid bool) (_ *serve
 				return nil, err
 			}
 		}
-		sleep(ctx, backoff(n))
+		sleep(ctx, backoffAfter(n))
 	}
 	if bus.CodeOf(err) == bus.Unauthenticated {
 		return nil, err
@@ -244,7 +244,7 @@ func (c *Conn) natsOptions(l *serverConn) []nats.Option {
 		nats.MaxReconnects(-1),
 		nats.IgnoreAuthErrorAbort(), // nats.go would otherwise give up after two refusals
 		nats.ReconnectBufSize(-1),   // no message may be sent after Publish has returned an error
-		nats.CustomReconnectDelay(backoff),
+		nats.CustomReconnectDelay(backoffAfter),
 		nats.PingInterval(5 * time.Second),
 		nats.MaxPingsOutstanding(2),
 		nats.DrainTimeout(drainTimeout),

@@ -23,8 +23,8 @@ type decryptor struct {
 	deleted uint64
 }
 
-func (r *roomKeys) newDecryptor(live bool) *decryptor {
-	return &decryptor{keys: r, tracker: seal.NewTracker(), isPlainRoom: live, createdAt: time.Now()}
+func (r *roomKeys) newDecryptor(isPlainRoom bool) *decryptor {
+	return &decryptor{keys: r, tracker: seal.NewTracker(), isPlainRoom: isPlainRoom, createdAt: time.Now()}
 }
 
 // decryptAndCheck decrypts a message and returns its payload. It rejects replayed messages, and raises an alert if one
@@ -57,23 +57,24 @@ func (d *decryptor) checkOrder(sender bus.UserKey, m seal.Message, err error) ([
 	}
 	k := d.keys.keys
 	if err != nil {
-		if bus.CodeOf(err) != bus.Unavailable && (d.isPlainRoom || !mayDecryptLater(err)) { // otherwise it is tried again
+		isFinal := d.isPlainRoom || !mayDecryptLater(err) // otherwise it is tried again
+		if bus.CodeOf(err) != bus.Unavailable && isFinal {
 			k.raiseAlert(d.keys.id, sender, err)
 		}
 		return nil, err
 	}
 	switch {
 	case order.Missing > 0 && !d.isFiltered:
-		hidden := min(order.Missing, d.deleted)
-		d.deleted -= hidden
-		if hidden > 0 { // nobody can prove that it was deleted by somebody with the right to do so
-			k.raiseAlert(d.keys.id, sender, bus.E(bus.NotFound, "%d messages of %s are hidden, the servers say", hidden, sender))
+		deleted := min(order.Missing, d.deleted)
+		d.deleted -= deleted
+		if deleted > 0 { // nobody can prove that it was deleted by somebody with the right to do so
+			k.raiseAlert(d.keys.id, sender, bus.E(bus.NotFound, "%d messages of %s were deleted, according to the servers", deleted, sender))
 		}
-		if order.Missing > hidden {
-			k.raiseAlert(d.keys.id, sender, bus.E(bus.Unavailable, "%d messages of %s have not come", order.Missing-hidden, sender))
+		if order.Missing > deleted {
+			k.raiseAlert(d.keys.id, sender, bus.E(bus.Unavailable, "%d messages of %s have not arrived", order.Missing-deleted, sender))
 		}
 	case order.Late:
-		k.raiseAlert(d.keys.id, sender, bus.E(bus.Conflict, "message %d of %s has come after a later one", m.Counter, sender))
+		k.raiseAlert(d.keys.id, sender, bus.E(bus.Conflict, "message %d of %s arrived after a later one", m.Counter, sender))
 	}
 	return m.Payload, nil
 }
@@ -131,7 +132,7 @@ func (d *decryptor) checkFreshness(sender bus.UserKey, m seal.Message) error {
 	r := d.keys
 	now := d.keys.keys.cfg.Now()
 	if s := r.snapshot.Load(); m.Epoch < s.newest && now.Sub(s.newestSeenAt) > oldEpochGrace {
-		return bus.E(bus.Forbidden, "a message of %s in room %s is under epoch %d, which is over", sender, r.id, m.Epoch)
+		return bus.E(bus.Forbidden, "a message of %s in room %s is encrypted with the outdated key of epoch %d", sender, r.id, m.Epoch)
 	}
 	if age := now.Sub(m.SentAt); age.Abs() > clockTolerance {
 		return bus.E(bus.Forbidden, "a message of %s in room %s says that it was sent %s ago", sender, r.id,

@@ -51,7 +51,9 @@ func (d *deduplicator) isDuplicate(m messageKey, generation int, now time.Time, 
 		return false
 	}
 	if generation != d.generation {
-		if d.generation, d.switchedAt = generation, now; d.index == nil && len(d.newer) > 0 {
+		d.generation = generation
+		d.switchedAt = now
+		if d.index == nil && len(d.newer) > 0 {
 			d.buildIndex()
 		}
 	}
@@ -62,7 +64,8 @@ func (d *deduplicator) isDuplicate(m messageKey, generation int, now time.Time, 
 		return true
 	}
 	if len(d.newer) >= minDedupEntries && !moving {
-		if d.newer, d.older = d.older[:0], d.newer; cap(d.newer) > 2*minDedupEntries { // it has grown during a move
+		d.newer, d.older = d.older[:0], d.newer
+		if cap(d.newer) > 2*minDedupEntries { // it has grown during a move
 			d.newer = nil
 		}
 		if d.index != nil {
@@ -71,7 +74,8 @@ func (d *deduplicator) isDuplicate(m messageKey, generation int, now time.Time, 
 	}
 	m.id = strings.Clone(m.id) // a part of the headers would keep all of them in memory
 	entry := dedupEntry{m, generation, now}
-	if d.newer = append(d.newer, entry); d.index != nil {
+	d.newer = append(d.newer, entry)
+	if d.index != nil {
 		d.index[m] = entry
 	}
 	return false

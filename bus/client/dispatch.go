@@ -16,7 +16,8 @@ import (
 // the order in which the messages came.
 func (r *RoomSubscription) dispatch(ctx context.Context, m Message) {
 	selected := TopicMatches(r.opts.Topic, m.Topic)
-	if ctx.Err() != nil || (!selected && (r.decryptor == nil || r.decryptor.isFiltered)) {
+	needsAllTopics := r.decryptor != nil && !r.decryptor.isFiltered
+	if ctx.Err() != nil || (!selected && !needsAllTopics) {
 		return
 	}
 	if r.decryptor == nil {
@@ -60,7 +61,8 @@ func (r *RoomSubscription) dispatch(ctx context.Context, m Message) {
 			}
 			return
 		}
-		if m.Data = data; selected {
+		if selected {
+			m.Data = data
 			r.callHandler(m)
 		}
 	})
@@ -99,6 +101,10 @@ func (r *RoomSubscription) runInOrder(ctx context.Context, do func()) {
 	}
 }
 
+// maxKeyBackoffRounds limits the delay between attempts to fetch a key. The longest delay exceeds keyRequestInterval, so
+// that the rate limit allows the next request.
+const maxKeyBackoffRounds = 6
+
 // waitForKeyAndDecrypt fetches the key of m, retrying as needed, and decrypts m. In a durable room it waits
 // indefinitely: if the message were skipped, a program that saves its cursor would never receive it.
 //
@@ -119,7 +125,8 @@ func (r *RoomSubscription) waitForKeyAndDecrypt(ctx context.Context, m Message) 
 	for n := 0; ; n++ {
 		opened, err := r.decryptor.fetchAndDecrypt(ctx, m.Sender, m.Topic, m.Data, existed)
 		refused := bus.CodeOf(err) != bus.Unavailable
-		if !mayDecryptLater(err) || (refused && (!r.room.durable || r.isDraining())) {
+		outwaitsRefusal := r.room.durable && !r.isDraining()
+		if !mayDecryptLater(err) || (refused && !outwaitsRefusal) {
 			return opened, err
 		}
 		if waited := time.Since(began); !r.room.durable && waited > liveKeyTimeout {
@@ -129,15 +136,16 @@ func (r *RoomSubscription) waitForKeyAndDecrypt(ctx context.Context, m Message) 
 		if (n >= keyRetriesBeforeReport || refused) && reported != bus.CodeOf(err) {
 			reported = bus.CodeOf(err)
 			why := keyStallError(r.room.id, err)
-			if r.room.conn.reportMissed(r.room.id, why); r.opts.OnStall != nil {
+			r.room.conn.reportMissed(r.room.id, why)
+			if r.opts.OnStall != nil {
 				r.opts.OnStall(why)
 			}
 		}
-		rounds := min(n, 6) // longer than keyRequestInterval, so that the rate limit allows the next request
+		rounds := min(n, maxKeyBackoffRounds)
 		if refused {
 			rounds = n // the audit log records each refused request
 		}
-		if !sleep(ctx, backoff(rounds)) {
+		if !sleep(ctx, backoffAfter(rounds)) {
 			return opened, err
 		}
 	}

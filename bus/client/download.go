@@ -29,14 +29,14 @@ type download struct {
 }
 
 func (d *download) run(ctx context.Context) error {
-	a, err := runTransfer(ctx, d.cluster, d)
+	refusal, err := runTransfer(ctx, d.cluster, d)
 	switch {
 	case err != nil:
 		return err
-	case a != nil:
-		return a.apiError()
+	case refusal != nil:
+		return refusal.apiError()
 	case sig.Digest(d.sum.Sum(nil)) != d.digest:
-		return bus.E(bus.Internal, "what was received is not what was stored: its digest is another")
+		return bus.E(bus.Internal, "the downloaded data do not match the digest of the stored file")
 	}
 	return nil
 }
@@ -46,11 +46,11 @@ func (d *download) logInterrupted(node string, why error) {
 }
 
 func (d *download) canceledError(why error) error {
-	return bus.E(bus.Unavailable, "the download was given up: %w", why)
+	return bus.E(bus.Unavailable, "the download was canceled: %w", why)
 }
 
 func (d *download) noNodeError(why error) error {
-	return bus.E(bus.Unavailable, "no node gives the file, after %d of %d bytes: %w", d.received, d.size, why).
+	return bus.E(bus.Unavailable, "cannot download the file from any node, after %d of %d bytes: %w", d.received, d.size, why).
 		WithHint("unibusctl cluster status")
 }
 
@@ -63,7 +63,7 @@ func (d *download) attempt(ctx context.Context, f *failover) (*response, error) 
 	defer watchdog.Stop()
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, d.cluster.urls()[f.node]+d.path, nil)
 	if err != nil {
-		return nil, bus.E(bus.Invalid, "no request can be made of %.200q: %w", d.path, err)
+		return nil, bus.E(bus.Invalid, "cannot make a request for %.200q: %w", d.path, err)
 	}
 	if d.received > 0 {
 		req.Header.Set("Range", "bytes="+strconv.FormatInt(d.received, 10)+"-")
@@ -77,11 +77,11 @@ func (d *download) attempt(ctx context.Context, f *failover) (*response, error) 
 	}
 	defer func() { _ = resp.Body.Close() }()
 	if resp.StatusCode != http.StatusOK && resp.StatusCode != http.StatusPartialContent {
-		a, err := readResponse(resp, maxResponseSize)
-		if err == nil && a.status >= 200 && a.status <= 299 {
+		refusal, err := readResponse(resp, maxResponseSize)
+		if err == nil && refusal.status >= http.StatusOK && refusal.status < http.StatusMultipleChoices {
 			err = errNotAFile
 		}
-		return a, err
+		return refusal, err
 	}
 	if err := d.checkHeaders(resp); err != nil {
 		return nil, err
@@ -89,7 +89,7 @@ func (d *download) attempt(ctx context.Context, f *failover) (*response, error) 
 	return nil, d.copyBody(resp.Body, watchdog, f)
 }
 
-var errNotAFile = bus.E(bus.Internal, "the answer is not the file that was asked for")
+var errNotAFile = bus.E(bus.Internal, "the response is not the requested file")
 
 // checkHeaders checks that the headers of a response describe the same file as before.
 func (d *download) checkHeaders(resp *http.Response) error {
@@ -112,7 +112,9 @@ func (d *download) checkHeaders(resp *http.Response) error {
 	whole := resp.StatusCode == http.StatusOK && d.received == 0 && length == d.size
 	part := resp.StatusCode == http.StatusPartialContent && d.received > 0 && length == d.size-d.received &&
 		resp.Header.Get("Content-Range") == rest
-	if tag != d.etag || digest != d.digest || (!whole && !part) {
+	isSameFile := tag == d.etag && digest == d.digest
+	isExpectedRange := whole || part
+	if !isSameFile || !isExpectedRange {
 		return errNotAFile
 	}
 	return nil
@@ -129,7 +131,7 @@ func (d *download) copyBody(body io.Reader, watchdog *time.Timer, f *failover) e
 				if e := new(bus.Error); errors.As(err, &e) { // the file cannot be decrypted
 					return err //nolint:wrapcheck // already a *bus.Error
 				}
-				return bus.E(bus.Invalid, "what was received cannot be written: %w", err)
+				return bus.E(bus.Invalid, "cannot write the downloaded data: %w", err)
 			}
 			d.received += int64(n)
 			f.recordProgress()

@@ -12,7 +12,9 @@ import (
 // newest key. It never falls back to an older key, which a removed member might know.
 func (r *roomKeys) currentEpoch(ctx context.Context) (seal.Epoch, error) {
 	now := r.keys.cfg.Now()
-	if age := now.Sub(r.refreshedAt); age > maxKeyAge || (age > keyRefreshInterval && now.Sub(r.refreshFailedAt) > keyRetryInterval) {
+	age := now.Sub(r.refreshedAt)
+	isRefreshDue := age > keyRefreshInterval && now.Sub(r.refreshFailedAt) > keyRetryInterval
+	if age > maxKeyAge || isRefreshDue {
 		err := r.refresh(ctx)
 		switch {
 		case err == nil:
@@ -22,32 +24,32 @@ func (r *roomKeys) currentEpoch(ctx context.Context) (seal.Epoch, error) {
 			return seal.Epoch{}, err
 		}
 	}
-	n := r.newest()
-	if n.Epoch == 0 {
-		return seal.Epoch{}, bus.E(bus.Conflict, "room %s has no key yet: who made it makes one", r.id).
+	roster := r.newest()
+	if roster.Epoch == 0 {
+		return seal.Epoch{}, bus.E(bus.Conflict, "room %s has no key yet: its creator must make the first one", r.id).
 			WithHint("unibusctl room rekey %s", r.id)
 	}
-	key, ok := r.secrets[n.Epoch]
+	key, ok := r.secrets[roster.Epoch]
 	if !ok && r.allowKeyRequest(r.keys.cfg.Identity.Key()) {
 		if err := r.refresh(ctx); err != nil {
 			return seal.Epoch{}, err
 		}
-		n = r.newest()
-		key, ok = r.secrets[n.Epoch]
+		roster = r.newest()
+		key, ok = r.secrets[roster.Epoch]
 	}
 	if !ok {
-		return seal.Epoch{}, r.errMissingKey(n)
+		return seal.Epoch{}, r.errMissingKey(roster)
 	}
-	return seal.Epoch{Roster: n, Key: key}, nil
+	return seal.Epoch{Roster: roster, Key: key}, nil
 }
 
-func (r *roomKeys) errMissingKey(n *seal.Roster) error {
-	if _, in := n.Member(r.keys.cfg.Identity.Key()); !in {
-		return bus.E(bus.Forbidden, "no owner of room %s has admitted us to epoch %d yet", r.id, n.Epoch).
+func (r *roomKeys) errMissingKey(roster *seal.Roster) error {
+	if _, isMember := roster.Member(r.keys.cfg.Identity.Key()); !isMember {
+		return bus.E(bus.Forbidden, "no owner of room %s has admitted you to epoch %d yet", r.id, roster.Epoch).
 			WithHint("an owner runs: unibusctl room rekey %s --admit %s", r.id, r.keys.cfg.Identity.Key().NKey())
 	}
-	return bus.E(bus.Unavailable, "our key of epoch %d of room %s is not there yet", n.Epoch, r.id).
-		WithHint("if it does not come within ten seconds, an owner runs: unibusctl room rekey %s", r.id)
+	return bus.E(bus.Unavailable, "your key for epoch %d of room %s is not there yet", roster.Epoch, r.id).
+		WithHint("if it does not arrive within ten seconds, an owner runs: unibusctl room rekey %s", r.id)
 }
 
 // seal encrypts and signs messages with the room's current key. It accepts at most seal.MaxBatchSize messages.
@@ -56,7 +58,7 @@ func (r *roomKeys) seal(ctx context.Context, messages ...seal.Plaintext) ([][]by
 		return nil, err
 	}
 	defer r.unlock()
-	e, err := r.currentEpoch(ctx)
+	epoch, err := r.currentEpoch(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -65,7 +67,7 @@ func (r *roomKeys) seal(ctx context.Context, messages ...seal.Plaintext) ([][]by
 			return nil, err
 		}
 	}
-	return r.sender.Seal(e, messages...)
+	return r.sender.Seal(epoch, messages...)
 }
 
 // newEncryptedFile prepares the encryption of a file.
@@ -75,11 +77,11 @@ func (k *Keys) newEncryptedFile(ctx context.Context, id bus.RoomID, name bus.Blo
 		return nil, err
 	}
 	defer r.unlock()
-	e, err := r.currentEpoch(ctx)
+	epoch, err := r.currentEpoch(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return seal.NewFile(e, k.cfg.Identity, name, k.cfg.Rand, k.cfg.Now())
+	return seal.NewFile(epoch, k.cfg.Identity, name, k.cfg.Rand, k.cfg.Now())
 }
 
 // newFileDecryptor returns a writer that decrypts a file into w.
@@ -98,7 +100,7 @@ func (k *Keys) checkEncrypted(id bus.RoomID, reported bool) (bool, error) {
 	known := false
 	err := k.updateTrust(func(t *Trust) { _, known = t.Rooms[id] })
 	if err == nil && known {
-		err = bus.E(bus.Forbidden, "the servers say that room %s is not encrypted, and it is", id)
+		err = bus.E(bus.Forbidden, "the servers say that room %s is not encrypted, but it is known to be", id)
 		k.raiseAlert(id, bus.UserKey{}, err)
 	}
 	return false, err

@@ -42,8 +42,8 @@ func (f *pendingFlush) wait(ctx context.Context) error {
 	}
 }
 
-func (f *flusher) ping(ctx context.Context, nc *nats.Conn, mine *pendingFlush) {
-	defer close(mine.done)
+func (f *flusher) ping(ctx context.Context, nc *nats.Conn, flush *pendingFlush) {
+	defer close(flush.done)
 	f.pingMu.Lock()
 	defer f.pingMu.Unlock()
 	f.mu.Lock()
@@ -51,5 +51,5 @@ func (f *flusher) ping(ctx context.Context, nc *nats.Conn, mine *pendingFlush) {
 	f.mu.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, receiptTimeout)
 	defer cancel()
-	mine.err = nc.FlushWithContext(ctx)
+	flush.err = nc.FlushWithContext(ctx)
 }

@@ -90,7 +90,7 @@ func (r *Room) checkSeqReached(ctx context.Context, seq uint64) error {
 					"or an older state of the room was restored", r.id, next-1, seq).
 				WithHint("begin at a time: unibusctl room sub %s --from 1h", r.id)
 		}
-		if !sleep(ctx, backoff(n)) {
+		if !sleep(ctx, backoffAfter(n)) {
 			return bus.E(bus.Unavailable, "the end of room %s is not known: %w", r.id, ctx.Err())
 		}
 	}

@@ -701,7 +701,7 @@ func TestKeysDetectRollback(t *testing.T) {
 		requireError(t, err, bus.Forbidden, "an old state")
 		requireNoError(t, s.keys.ForgetRoom(t.Context(), "ops"))
 		_, err = s.keys.checkEncrypted("ops", false)
-		requireError(t, err, bus.Forbidden, "not encrypted, and it is")
+		requireError(t, err, bus.Forbidden, "not encrypted, but it is known to be")
 		now, err := s.keys.RoomStatus(t.Context(), "ops")
 		if requireNoError(t, err); now.Epoch != uint64(n-1) || !now.HasKey {
 			t.Errorf("%+v", now)
@@ -728,9 +728,9 @@ func TestKeysDetectPlaintextDowngrade(t *testing.T) {
 		t.Fatalf("an encrypted room: %t, %v", is, err)
 	}
 	_, err := alice.keys.checkEncrypted("ops", false)
-	requireError(t, err, bus.Forbidden, "not encrypted, and it is")
+	requireError(t, err, bus.Forbidden, "not encrypted, but it is known to be")
 	requireError(t, (&Conn{cfg: DialConfig{Keys: alice.keys}}).checkPlaintextAllowed("ops"), bus.Forbidden,
-		"not encrypted, and it is")
+		"not encrypted, but it is known to be")
 	if alice.alertCount() != 2 {
 		t.Errorf("%d alarms, want one for each attempt", alice.alertCount())
 	}
@@ -872,7 +872,7 @@ func TestKeysRejectReplayedMessages(t *testing.T) {
 	requireNoError(t, open(alice, last)) // it may have been in flight
 	bob.advanceClock(2 * oldEpochGrace)
 	l = bob.keys.keysForRoom("ops").newDecryptor(true)
-	requireError(t, open(alice, last), bus.Forbidden, "which is over")
+	requireError(t, open(alice, last), bus.Forbidden, "outdated key")
 }
 
 // A deleted message is not reported as lost. The alert still names it, because the servers could call
@@ -885,12 +885,12 @@ func TestKeysReportDeletedMessages(t *testing.T) {
 		told         []string
 	}{
 		{0, 0, nil},
-		{1, 1, []string{"1 messages of " + alice.Key().NKey() + " are hidden, the servers say"}},
+		{1, 1, []string{"1 messages of " + alice.Key().NKey() + " were deleted, according to the servers"}},
 		{3, 1, []string{
-			"1 messages of " + alice.Key().NKey() + " are hidden, the servers say",
-			"2 messages of " + alice.Key().NKey() + " have not come",
+			"1 messages of " + alice.Key().NKey() + " were deleted, according to the servers",
+			"2 messages of " + alice.Key().NKey() + " have not arrived",
 		}},
-		{1, 0, []string{"1 messages of " + alice.Key().NKey() + " have not come"}},
+		{1, 0, []string{"1 messages of " + alice.Key().NKey() + " have not arrived"}},
 	} {
 		for range c.left {
 			_, err := alice.seal(t, "x")

@@ -98,12 +98,12 @@ func (r *Room) topicChangedError(ack bus.Recorded, topic string) error {
 	return e.WithHint("unibusctl room last %s %s", r.id, topic)
 }
 
-// lockTopic waits until no other message on the topic of s is in flight, and blocks later ones until s is complete. It
+// lockTopic waits until no other message with the same topic is in flight, and blocks later ones until future is done. It
 // is used in state rooms, which keep only the last stored message of a topic: there, a retried old value must not
 // overwrite a newer one.
-func (r *Room) lockTopic(ctx context.Context, s *PublishFuture) error {
+func (r *Room) lockTopic(ctx context.Context, future *PublishFuture) error {
 	for {
-		other, busy := r.topicsInFlight.LoadOrStore(s.topic, s)
+		other, busy := r.topicsInFlight.LoadOrStore(future.topic, future)
 		if !busy {
 			return nil
 		}
@@ -117,11 +117,11 @@ func (r *Room) lockTopic(ctx context.Context, s *PublishFuture) error {
 
 // skipSuperseded advances the next expected sequence number to to, without reporting a gap. It is used in state rooms,
 // where missing messages have been replaced by newer ones and are not lost.
-func (a *sequencer) skipSuperseded(to uint64) {
-	for seq := range a.pending {
+func (s *sequencer) skipSuperseded(to uint64) {
+	for seq := range s.pending {
 		if seq < to {
-			a.dropPending(seq)
+			s.dropPending(seq)
 		}
 	}
-	a.nextSeq = to
+	s.nextSeq = to
 }

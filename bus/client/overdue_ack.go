@@ -8,7 +8,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	lines "unibus.internal/bus/line"
+	"unibus.internal/bus/line"
 )
 
 // This file gets messages to a durable room around a frozen node. Such a node keeps its connections
@@ -71,108 +71,110 @@ type repeater struct {
 
 // step makes one attempt to recover an unacknowledged message. It pings the server if the message may not have reached
 // it, and sends copies if the message seems lost. It is called every overdueInterval until the publish attempt ends.
-func (p *repeater) step(ctx context.Context) {
-	r := p.room
-	c := p.room.conn
-	step := p.steps
-	p.steps++
-	large := len(p.message.Data) > lines.MaxPayload // it may simply be slow to send
-	leader, _ := r.leader.Load().(string)
+func (r *repeater) step(ctx context.Context) {
+	room := r.room
+	c := r.room.conn
+	step := r.steps
+	r.steps++
+	large := len(r.message.Data) > line.MaxPayload // it may simply be slow to send
+	leader, _ := room.leader.Load().(string)
 	stream := c.streams.streamToNow(leader)
 	if !c.publishMu.TryRLock() { // a handover is in progress
 		return
 	}
 	defer c.publishMu.RUnlock()
 	server := c.liveConn()
-	received := server != p.attempt.server || server.lastPong.load() > p.attempt.sentAt
+	received := server != r.attempt.server || server.lastPong.load() > r.attempt.sentAt
 	if !received {
 		c.ping(server, !large)
 	}
-	if step == 0 || step >= len(subjectCopies) || !p.seemsLost() {
+	if step == 0 || step >= len(subjectCopies) || !r.seemsLost() {
 		return
 	}
 	if stream != nil {
-		if q := stream.send(r.id, p.message); q != nil {
-			p.awaitCopyAck(ctx, q)
+		if copyAck := stream.send(room.id, r.message); copyAck != nil {
+			r.awaitCopyAck(ctx, copyAck)
 			return
 		}
 	}
 	copies := subjectCopiesOncePlain[step]
-	if r.alwaysDurable {
+	if room.alwaysDurable {
 		copies = subjectCopies[step]
 	}
 	if large {
 		copies = min(copies, 1)
 	}
 	for ; received && copies > 0; copies-- {
-		p.awaitCopyAck(ctx, c.sendForAck(p.message))
+		r.awaitCopyAck(ctx, c.sendForAck(r.message))
 	}
 }
 
 // seemsLost reports whether the unacknowledged message is worth resending: either a message sent after it has been
 // acknowledged, or it is the oldest one in flight. If all messages are late, the room is merely slow. Only the oldest
 // is then resent, because more copies would slow the room further.
-func (p *repeater) seemsLost() bool {
-	r := p.room
-	if r.lastAckedSend.load() > max(p.attempt.sentAt, p.lastCopyAt) {
+func (r *repeater) seemsLost() bool {
+	room := r.room
+	if room.lastAckedSend.load() > max(r.attempt.sentAt, r.lastCopyAt) {
 		return true
 	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.lowestUnacked() == p.number
+	room.mu.Lock()
+	defer room.mu.Unlock()
+	return room.lowestUnacked() == r.number
 }
 
-// awaitCopyAck waits in the background for the acknowledgement of the resent copy q, and delivers it as the result of
+// awaitCopyAck waits in the background for the acknowledgement of a resent copy, and delivers it as the result of
 // the original attempt. It ignores errors, because a room refuses a copy while it is storing another copy of the same
 // message.
-func (p *repeater) awaitCopyAck(ctx context.Context, q *pendingAck) {
-	if p.cancel == nil {
-		p.waitCtx, p.cancel = context.WithCancel(ctx)
+func (r *repeater) awaitCopyAck(ctx context.Context, copyAck *pendingAck) {
+	if r.cancel == nil {
+		r.waitCtx, r.cancel = context.WithCancel(ctx)
 	}
-	c := p.room.conn
-	answer := p.attempt.result
-	waiting := p.waitCtx
-	sent := p.room.conn.elapsed()
-	p.lastCopyAt = sent
-	confirmed := &p.room.lastAckedSend
+	c := r.room.conn
+	result := r.attempt.result
+	waiting := r.waitCtx
+	sent := c.elapsed()
+	r.lastCopyAt = sent
+	confirmed := &r.room.lastAckedSend
 	go func() {
-		if ack, err := q.await(waiting, c, nil); err == nil && ack.Seq > 0 {
+		if ack, err := copyAck.await(waiting, c, nil); err == nil && ack.Seq > 0 {
 			confirmed.advance(sent)
 			select {
-			case answer <- ackResult{ack: ack}:
-			default: // another answer was faster
+			case result <- ackResult{ack: ack}:
+			default: // another ack was faster
 			}
 		}
 	}()
 }
 
 // stop stops waiting for the acknowledgements of resent copies. It reports whether any copies were sent.
-func (p *repeater) stop() bool {
-	if p.cancel != nil {
-		p.cancel()
+func (r *repeater) stop() bool {
+	if r.cancel != nil {
+		r.cancel()
 	}
-	return p.cancel != nil
+	return r.cancel != nil
 }
 
-// ping checks in the background whether the server of l responds. If it does not and failover is true, the Conn moves
+// ping checks in the background whether server responds. If it does not and failover is true, the Conn moves
 // to another server.
-func (c *Conn) ping(l *serverConn, failover bool) {
-	if !l.pinging.CompareAndSwap(false, true) {
+func (c *Conn) ping(server *serverConn, failover bool) {
+	if !server.pinging.CompareAndSwap(false, true) {
 		return
 	}
 	go func() { // not one that Close waits for: nats.go can block for longer than the timeout
-		defer l.pinging.Store(false)
+		defer server.pinging.Store(false)
 		sent := c.elapsed()
-		err := l.nc.FlushTimeout(pingTimeout)
-		switch last := c.lastFailover.load(); {
+		err := server.nc.FlushTimeout(pingTimeout)
+		last := c.lastFailover.load()
+		hasMovedRecently := last != 0 && sent-last <= minFailoverInterval
+		switch {
 		case err == nil:
-			l.lastPong.advance(sent)
-			l.unresponsive.Store(false)
-		case failover && errors.Is(err, nats.ErrTimeout) && c.transport.hasOtherServers() && (last == 0 || sent-last > minFailoverInterval):
+			server.lastPong.advance(sent)
+			server.unresponsive.Store(false)
+		case failover && errors.Is(err, nats.ErrTimeout) && c.transport.hasOtherServers() && !hasMovedRecently:
 			c.lastFailover.advance(sent)
-			l.unresponsive.Store(true)
+			server.unresponsive.Store(true)
 			c.log.Warn("the server does not respond; connecting to another one")
-			c.requestHandover(l)
+			c.requestHandover(server)
 		}
 	}()
 }

@@ -2,11 +2,9 @@ package client
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -52,7 +50,7 @@ func (r *Room) Publish(ctx context.Context, topic string, data []byte) (seq uint
 // ErrRoomFull is wrapped in the bus.Conflict error returned when a durable room temporarily refuses messages. Either
 // the room or the sender's share of it is full, or the room is waiting for a restore. Test for it with errors.Is. A
 // later attempt can succeed.
-var ErrRoomFull = errors.New("the room takes no more messages now")
+var ErrRoomFull = errors.New("the room accepts no more messages for now")
 
 // PublishFuture is the pending result of Room.PublishAsync.
 type PublishFuture struct {
@@ -142,55 +140,60 @@ func (r *Room) PublishAsync(ctx context.Context, o OutgoingMessage) *PublishFutu
 	if durable := r.durableSender.Load(); durable != nil {
 		return durable.PublishAsync(ctx, o)
 	}
-	s := &PublishFuture{room: r, topic: o.Topic, conditional: o.IfLast != nil, hasCallerID: o.ID != "", done: make(chan struct{})}
+	future := &PublishFuture{
+		room: r, topic: o.Topic, conditional: o.IfLast != nil, hasCallerID: o.ID != "",
+		done: make(chan struct{}),
+	}
 	topic, m, err := r.buildMessage(o)
 	if err == nil {
 		err = r.conn.checkPublishTopic(ctx, r.id, topic)
 	}
-	if err == nil && s.conditional {
+	if err == nil && future.conditional {
 		err = r.addCondition(ctx, m, topic, *o.IfLast)
 	}
 	if err != nil {
-		s.complete(0, err)
-		return s
+		future.complete(0, err)
+		return future
 	}
 	if r.isState {
-		err = r.lockTopic(ctx, s)
+		err = r.lockTopic(ctx, future)
 	}
 	if err == nil {
-		err = r.acquireWindow(ctx, s)
+		err = r.acquireWindow(ctx, future)
 	}
 	if err != nil {
-		s.complete(0, bus.E(bus.Unavailable, "not sent: %w", err))
-		return s
+		future.complete(0, bus.E(bus.Unavailable, "not sent: %w", err))
+		return future
 	}
 	if !r.encrypted {
-		r.startSend(ctx, m, s)
-		return s
+		r.startSend(ctx, m, future)
+		return future
 	}
 	if !r.durable { // wait for a connection here, because the messages behind this one have other contexts
 		if err := r.conn.retryWhileDisconnected(ctx, func() error { return r.conn.checkConnected(ctx) }); err != nil {
-			r.finishUnsent(s, err)
-			return s
+			r.finishUnsent(future, err)
+			return future
 		}
 	}
 	r.mu.Lock()
-	r.unsealed = append(r.unsealed, unsealedMessage{ctx, seal.Plaintext{Topic: topic, Payload: bytes.Clone(m.Data)}, m, s})
+	r.unsealed = append(r.unsealed, unsealedMessage{ctx, seal.Plaintext{Topic: topic, Payload: bytes.Clone(m.Data)}, m, future})
 	busy := r.sealing
 	r.sealing = true
 	r.mu.Unlock()
 	if !busy {
 		r.conn.startOrRun(r.sealPending)
 	}
-	return s
+	return future
 }
 
 // acquireWindow waits for a slot in the send window, which limits the messages in flight. A message that is conditional
 // or may be a duplicate takes all slots, so that it is sent alone. The room may decline to store such a message, which
 // leaves a gap in this sender's numbering. A later message already in flight would mark that number as missing, and
 // subscribers would delay the later message for reorderTimeout.
-func (r *Room) acquireWindow(ctx context.Context, s *PublishFuture) error {
-	if s.exclusive = s.conditional || (s.hasCallerID && r.durable && !r.expectsFreshIDs.Load()); s.exclusive {
+func (r *Room) acquireWindow(ctx context.Context, future *PublishFuture) error {
+	mayBeDuplicate := future.hasCallerID && r.durable && !r.expectsFreshIDs.Load()
+	future.exclusive = future.conditional || mayBeDuplicate
+	if future.exclusive {
 		select {
 		case r.exclusiveLock <- struct{}{}: // two messages with half of the slots each would deadlock
 			defer func() { <-r.exclusiveLock }()
@@ -198,7 +201,7 @@ func (r *Room) acquireWindow(ctx context.Context, s *PublishFuture) error {
 			return ctx.Err()
 		}
 	}
-	for n := range s.windowSlots() {
+	for n := range future.windowSlots() {
 		if ctx.Err() == nil {
 			select { // much cheaper than a select that can block
 			case r.window <- struct{}{}:
@@ -225,8 +228,8 @@ func (f *PublishFuture) windowSlots() int {
 }
 
 // releaseWindow frees slots of the send window.
-func (r *Room) releaseWindow(places int) {
-	for range places {
+func (r *Room) releaseWindow(slots int) {
+	for range slots {
 		<-r.window
 	}
 }
@@ -243,13 +246,15 @@ type unsealedMessage struct {
 // benefit from a shared one, but a message near the servers' size limit must not grow.
 const maxSharedSignatureSize = 8 << 10
 
+// maxSealBackoffRounds limits the delay between attempts to get a room's key to 1.6 s, because publishers are waiting.
+const maxSealBackoffRounds = 4
+
 // countToSeal returns how many messages from the front of waiting to encrypt next, under one shared signature. A
 // message larger than maxSharedSignatureSize is encrypted alone.
 func countToSeal(waiting []unsealedMessage) int {
 	n := min(len(waiting), seal.MaxBatchSize)
-	if large := slices.IndexFunc(waiting[:n], func(u unsealedMessage) bool {
-		return len(u.plain.Payload) > maxSharedSignatureSize
-	}); large >= 0 {
+	isLarge := func(u unsealedMessage) bool { return len(u.plain.Payload) > maxSharedSignatureSize }
+	if large := slices.IndexFunc(waiting[:n], isLarge); large >= 0 {
 		return max(large, 1)
 	}
 	return n
@@ -266,7 +271,8 @@ func (r *Room) sealPending() {
 		n := countToSeal(r.unsealed)
 		next := slices.Clone(r.unsealed[:n])
 		clear(r.unsealed[:n])
-		if r.unsealed = r.unsealed[n:]; len(r.unsealed) == 0 {
+		r.unsealed = r.unsealed[n:]
+		if len(r.unsealed) == 0 {
 			r.unsealed = nil
 		}
 		r.sealing = n > 0
@@ -275,22 +281,23 @@ func (r *Room) sealPending() {
 			return
 		}
 		for tries := 0; len(next) > 0; tries++ {
-			if next = r.sealAndSend(closing, next); len(next) > 0 {
+			next = r.sealAndSend(closing, next)
+			if len(next) > 0 {
 				select {
 				case <-next[0].ctx.Done():
 				case <-closing.Done():
-				case <-time.After(backoff(min(tries, 4))):
+				case <-time.After(backoffAfter(min(tries, maxSealBackoffRounds))):
 				}
 			}
 		}
 	}
 }
 
-// finishUnsent releases the send window slots of s and completes s with err. It is for messages that have not been
+// finishUnsent releases the send window slots of future and completes it with err. It is for messages that have not been
 // given a number in the sender's order.
-func (r *Room) finishUnsent(s *PublishFuture, err error) {
-	r.releaseWindow(s.windowSlots())
-	s.complete(0, err)
+func (r *Room) finishUnsent(future *PublishFuture, err error) {
+	r.releaseWindow(future.windowSlots())
+	future.complete(0, err)
 }
 
 // sealAndSend encrypts and sends messages, and fails those whose context has ended. It returns the messages that the
@@ -318,7 +325,8 @@ func (r *Room) sealAndSend(closing context.Context, messages []unsealedMessage) 
 	raw, err := r.keys.seal(ctx, plain...)
 	switch {
 	case err != nil && first.Err() != nil:
-		messages, rest = messages[:1], messages[1:]
+		rest = messages[1:]
+		messages = messages[:1]
 	case bus.CodeOf(err) == bus.Unavailable && closing.Err() == nil:
 		why := err // the address of err would cost an allocation for each call
 		for _, u := range messages {
@@ -342,11 +350,11 @@ func (r *Room) sealAndSend(closing context.Context, messages []unsealedMessage) 
 	return rest
 }
 
-// startSend makes the first attempt to send m. s must already hold its slot in the send window. Retries run in the
+// startSend makes the first attempt to send m. future must already hold its slot in the send window. Retries run in the
 // background.
-func (r *Room) startSend(ctx context.Context, m *nats.Msg, s *PublishFuture) {
+func (r *Room) startSend(ctx context.Context, m *nats.Msg, future *PublishFuture) {
 	if !r.durable {
-		r.sendPlain(ctx, m, s)
+		r.sendPlain(ctx, m, future)
 		return
 	}
 	handover := ctx
@@ -354,7 +362,7 @@ func (r *Room) startSend(ctx context.Context, m *nats.Msg, s *PublishFuture) {
 		handover = context.WithoutCancel(ctx)
 	}
 	if err := r.conn.lockForPublish(handover); err != nil {
-		r.finishUnsent(s, bus.E(bus.Unavailable, "not sent: %w", err))
+		r.finishUnsent(future, bus.E(bus.Unavailable, "not sent: %w", err))
 		return
 	}
 	// The lock covers the number and the first attempt, so that messages are sent in
@@ -362,7 +370,7 @@ func (r *Room) startSend(ctx context.Context, m *nats.Msg, s *PublishFuture) {
 	r.mu.Lock()
 	r.sent++
 	n := r.sent
-	s.number = n
+	future.number = n
 	r.unacked[n] = struct{}{}
 	m.Header.Set(bus.OrderHeader, orderHeader{r.session, n, r.lowestUnacked()}.encode())
 	first := r.sendFirstAttempt(m)
@@ -371,11 +379,11 @@ func (r *Room) startSend(ctx context.Context, m *nats.Msg, s *PublishFuture) {
 		delete(r.unacked, n)
 		r.sent--
 		r.mu.Unlock()
-		_, err := r.retryUntilStored(ctx, m, first, s) // returns at once
-		r.finishUnsent(s, err)
+		_, err := r.retryUntilStored(ctx, m, first, future) // returns at once
+		r.finishUnsent(future, err)
 		return
 	}
-	sent := firstAttempt{ctx, m, first, s}
+	sent := firstAttempt{ctx, m, first, future}
 	if first.stream != nil {
 		r.streamed = append(r.streamed, sent)
 		busy := r.collecting
@@ -389,34 +397,35 @@ func (r *Room) startSend(ctx context.Context, m *nats.Msg, s *PublishFuture) {
 	r.mu.Unlock()
 	if !r.conn.startWorker(func() { r.confirm(sent) }) {
 		first.release()
-		r.finishSent(s, 0, bus.E(bus.Unavailable, "the connection is closed"))
+		r.finishSent(future, 0, bus.E(bus.Unavailable, "the connection is closed"))
 	}
 }
 
 // confirm waits until a message is stored or given up, and completes it.
-func (r *Room) confirm(f firstAttempt) {
-	seq, err := r.retryUntilStored(f.ctx, f.message, f.ack, f.future)
-	r.finishSent(f.future, seq, err)
+func (r *Room) confirm(sent firstAttempt) {
+	seq, err := r.retryUntilStored(sent.ctx, sent.message, sent.ack, sent.future)
+	r.finishSent(sent.future, seq, err)
 }
 
 // finishSent completes a message that has a number in the sender's order, and moves the send window.
-func (r *Room) finishSent(s *PublishFuture, seq uint64, err error) {
+func (r *Room) finishSent(future *PublishFuture, seq uint64, err error) {
 	r.mu.Lock()
-	delete(r.unacked, s.number)
+	delete(r.unacked, future.number)
 	base := r.lowestUnacked()
 	decided := int(base - r.releasedBase) //nolint:gosec // at most maxInFlight
 	r.releasedBase = base
-	if s.hasCallerID && (s.exclusive || s.duplicate || err != nil) { // after an error, the caller may repeat it
-		r.expectsFreshIDs.Store(!s.duplicate && err == nil)
+	expectsRepeats := future.duplicate || err != nil // after an error, the caller may repeat the message
+	if future.hasCallerID && (future.exclusive || expectsRepeats) {
+		r.expectsFreshIDs.Store(!expectsRepeats)
 	}
 	r.mu.Unlock()
-	r.releaseWindow(decided * s.windowSlots()) // if s is alone, decided is 1
-	s.complete(seq, err)
+	r.releaseWindow(decided * future.windowSlots()) // if future is alone, decided is 1
+	future.complete(seq, err)
 }
 
 // noteStored records what the ack of a stored message says about the message and the room.
-func (r *Room) noteStored(s *PublishFuture, attempt *pendingAck, ack bus.Recorded) {
-	s.duplicate = ack.Duplicate
+func (r *Room) noteStored(future *PublishFuture, attempt *pendingAck, ack bus.Recorded) {
+	future.duplicate = ack.Duplicate
 	r.lastAckedSend.advance(attempt.sentAt)
 	if ack.Leader != "" && ack.Leader != r.leader.Load() {
 		r.leader.Store(ack.Leader)
@@ -427,9 +436,9 @@ func (r *Room) noteStored(s *PublishFuture, attempt *pendingAck, ack bus.Recorde
 // direct connection to a node) if one is open, and NATS otherwise.
 func (r *Room) sendFirstAttempt(m *nats.Msg) *pendingAck {
 	leader, _ := r.leader.Load().(string)
-	if w := r.conn.streams.streamTo(leader); w != nil {
-		if q := w.send(r.id, m); q != nil {
-			return q
+	if stream := r.conn.streams.streamTo(leader); stream != nil {
+		if attempt := stream.send(r.id, m); attempt != nil {
+			return attempt
 		}
 	}
 	return r.conn.sendForAck(m)
@@ -439,7 +448,7 @@ func (r *Room) sendFirstAttempt(m *nats.Msg) *pendingAck {
 // stored nor abandoned. If there is none, it returns the number that the next message will get. The caller holds mu.
 func (r *Room) lowestUnacked() uint64 {
 	for ; r.base <= r.sent; r.base++ {
-		if _, under := r.unacked[r.base]; under {
+		if _, inFlight := r.unacked[r.base]; inFlight {
 			break
 		}
 	}
@@ -459,8 +468,8 @@ func (r *Room) buildMessage(o OutgoingMessage) (topic string, m *nats.Msg, err e
 	m = nats.NewMsg(r.subjectPrefix + topic)
 	for name, values := range o.Header {
 		if !bus.IsKeptHeader(name) || len(values) != 1 {
-			return "", nil, bus.E(bus.Invalid, "a header begins with %s and has one value; the only others are traceparent, "+
-				"tracestate and Content-Type", bus.HeaderPrefix)
+			return "", nil, bus.E(bus.Invalid, "invalid header %.64q: it must have one value, and its name must begin with %s "+
+				"or be traceparent, tracestate or Content-Type", name, bus.HeaderPrefix)
 		}
 		m.Header[name] = values
 	}
@@ -473,87 +482,4 @@ func (r *Room) buildMessage(o OutgoingMessage) (topic string, m *nats.Msg, err e
 	}
 	m.Data = o.Data
 	return topic, m, nil
-}
-
-// retryUntilStored waits for the acknowledgement of attempt, and resends m until it is stored or refused, or ctx ends.
-// It returns the sequence number of the stored message.
-func (r *Room) retryUntilStored(ctx context.Context, m *nats.Msg, attempt *pendingAck, s *PublishFuture) (uint64, error) {
-	wait := minRetryDelay
-	started := time.Now()
-	firstSentAt := started
-	conflicts, maybeStored := 0, false // maybeStored: an attempt got no ack
-	for {
-		repeats := repeater{room: r, message: m, number: s.number, attempt: attempt}
-		ack, err := attempt.await(ctx, r.conn, &repeats)
-		maybeStored = repeats.stop() || maybeStored || (err != nil && !errors.Is(err, errDenied))
-		why := err
-		switch {
-		case err == nil && ack.Seq > 0:
-			r.noteStored(s, attempt, ack)
-			return ack.Seq, nil
-		case err == nil && ack.Code == bus.Forbidden && time.Since(started) > permissionGracePeriod, err == nil &&
-			ack.Code == bus.Invalid:
-			return 0, bus.E(ack.Code, "room %s refuses the message: %s", r.id, ack.Detail)
-		case err == nil && s.conditional && r.topicChangedError(ack, s.topic) != nil:
-			// The room looks for the ID before it checks the condition, so no earlier attempt is stored, unless the
-			// room has forgotten the ID.
-			if maybeStored && time.Since(firstSentAt) > bus.DuplicateWindow/2 {
-				return 0, s.errUnconfirmed(ctx.Err())
-			}
-			return 0, r.topicChangedError(ack, s.topic)
-		case err == nil && ack.Code == bus.Conflict:
-			full := bus.E(bus.Conflict, "room %s refuses the message: %s", r.id, ack.Detail)
-			why = full
-			full.Err = ErrRoomFull
-			if conflicts++; conflicts < maxRoomFullRetries {
-				wait = minRetryDelay / 2
-			} else if !maybeStored {
-				return 0, why
-			}
-		case err == nil:
-			why = bus.E(bus.Unavailable, "%s", ack.Detail)
-		}
-		if !errors.Is(why, ctx.Err()) { // the end of ctx gives no reason
-			s.lastErr.Store(&why)
-		}
-		if refused := errors.Is(err, errDenied); refused || errors.Is(err, errAckTimeout) {
-			if err := cmp.Or(r.conn.checkWriteDenied(r.id, started, refused), r.conn.checkDeniedTopic(r.id, m)); err != nil {
-				return 0, err
-			}
-		}
-		// Retry at once after an ack timeout, which has waited long enough, and after an attempt over
-		// a publish stream, because NATS may still work.
-		if !errors.Is(err, errAckTimeout) && attempt.stream == nil {
-			select {
-			case <-ctx.Done():
-			case <-r.conn.openCtx.Done():
-			case <-time.After(wait/2 + rand.N(wait)):
-			}
-			wait = min(2*wait, maxRetryDelay)
-		}
-		if r.conn.Status() == Suspended {
-			if err := r.conn.retryWhileDisconnected(ctx, func() error { return nil }); err != nil {
-				s.lastErr.Store(&err)
-			}
-			started = time.Now() // the nodes may not know yet that the user is resumed
-		}
-		if r.conn.Status() == Revoked {
-			return 0, errRevoked(r.conn.key)
-		}
-		_, hasDeadline := ctx.Deadline() // without a deadline, retry until the outcome is known
-		if ctx.Err() != nil || r.conn.openCtx.Err() != nil || (hasDeadline && conflicts >= maxRoomFullRetries) {
-			if ack.Code == bus.Conflict && !maybeStored {
-				return 0, why
-			}
-			return 0, s.errUnconfirmed(ctx.Err())
-		}
-		if err := r.conn.lockForPublish(ctx); err != nil {
-			return 0, s.errUnconfirmed(err)
-		}
-		r.mu.Lock() // earlier messages may have been given up meanwhile
-		m.Header.Set(bus.OrderHeader, orderHeader{r.session, s.number, r.lowestUnacked()}.encode())
-		r.mu.Unlock()
-		attempt = r.conn.sendForAck(m)
-		r.conn.publishMu.RUnlock()
-	}
 }

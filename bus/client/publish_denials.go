@@ -16,7 +16,7 @@ import (
 // write permission has not reached the server yet; see Conn.checkWriteDenied.
 var errDenied = errors.New("the server refuses the message")
 
-// isReadOnlyError reports whether a publish failed because l is a read-only connection. A user who may publish in no
+// isReadOnlyError reports whether a publish failed because c is a read-only connection. A user who may publish in no
 // room gets a connection with a small payload limit, so the error is nats.ErrMaxPayload. If the user has since gained
 // write permission, the next connection accepts larger messages.
 func (c *serverConn) isReadOnlyError(err error) bool {
@@ -105,7 +105,7 @@ func (d *publishDenials) reset() {
 
 // waitForReports returns the denied subjects, which mu guards, or nil if there are none. nats.go delivers permission errors
 // asynchronously, so it first waits for all errors that arrived before the last answered ping. overflows is the value of
-// r.overflows before the messages in question were sent. After an error, the subjects may be incomplete.
+// d.overflows before the messages in question were sent. After an error, the subjects may be incomplete.
 func (d *publishDenials) waitForReports(ctx context.Context, nc *nats.Conn, overflows uint64) (map[string]bool, error) {
 	for {
 		newest := nc.LastError()

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -21,27 +20,32 @@ func (c *Conn) checkWriteDenied(id bus.RoomID, started time.Time, refused bool) 
 	notify(c.refreshSignal)
 	c.mu.Lock()
 	known := c.roomsFetchedAt.After(started) // the API was asked since
-	may := slices.ContainsFunc(c.rooms, func(g bus.RoomGrant) bool { return g.Room == id && g.Role.MayPublish() })
+	mayPublish := slices.ContainsFunc(c.rooms, func(g bus.RoomGrant) bool { return g.Room == id && g.Role.MayPublish() })
 	c.mu.Unlock()
 	switch {
 	case refused && c.Status() != Connected: // the servers refuse each message of a suspended user
 		return nil
-	case known && may:
+	case known && mayPublish:
 		if refused {
 			notify(c.handoverSignal) // the hint to reconnect was lost
 		}
 		return nil
-	case !known && (!refused || time.Since(started) < permissionGracePeriod):
+	case !known && !refused:
+		return nil
+	case !known && time.Since(started) < permissionGracePeriod:
 		return nil
 	}
 	return bus.E(bus.Forbidden, "you may not write into room %s", id).WithHint("unibusctl room show %s", id)
 }
 
+// publishLockInterval is how often lockForPublish tries the lock, because waiting for a mutex cannot be canceled.
+const publishLockInterval = 5 * time.Millisecond
+
 // lockForPublish read-locks publishMu, or returns the error of ctx if ctx ends first. The wait can take many seconds
 // while the Conn is moving away from an unresponsive server.
 func (c *Conn) lockForPublish(ctx context.Context) error {
 	for !c.publishMu.TryRLock() {
-		if !sleep(ctx, 5*time.Millisecond) {
+		if !sleep(ctx, publishLockInterval) {
 			return ctx.Err()
 		}
 	}
@@ -111,15 +115,13 @@ func (r receipt) wait(ctx context.Context, c *Conn, id bus.RoomID) confirmation 
 // errNotReceived returns the error for a message whose receipt no server has confirmed, in a room that is not durable.
 func errNotReceived(id bus.RoomID, why error) error {
 	return bus.E(bus.Unavailable, "the members of room %s may or may not have received the message: no server has confirmed it: %w",
-		id,
-		why).
-		WithHint("send it again if twice is better than never")
+		id, why).WithHint("send it again if a duplicate is acceptable")
 }
 
 // retryDenied resends m, a message to a room that is not durable, until a server has received it or the denial is certain.
 // It is only for a message that the server has denied, because such a room must deliver each message at most once.
 func (c *Conn) retryDenied(ctx context.Context, id bus.RoomID, m *nats.Msg) error {
-	wait := minRetryDelay
+	retry := newRetryBackoff()
 	started := time.Now()
 	for {
 		if err := cmp.Or(c.checkWriteDenied(id, started, true), c.checkDeniedTopic(id, m)); err != nil {
@@ -130,9 +132,8 @@ func (c *Conn) retryDenied(ctx context.Context, id bus.RoomID, m *nats.Msg) erro
 			return bus.E(bus.Unavailable, "not sent: %w", errors.Join(ctx.Err(), errDenied))
 		case <-c.openCtx.Done():
 			return bus.E(bus.Unavailable, "not sent: the connection is closed")
-		case <-time.After(wait/2 + rand.N(wait)):
+		case <-time.After(jitter(retry.next())):
 		}
-		wait = min(2*wait, maxRetryDelay)
 		if err := c.publishAndWait(ctx, id, m); !errors.Is(err, errDenied) {
 			return err
 		}
@@ -164,7 +165,7 @@ func (c *Conn) Publish(ctx context.Context, room bus.RoomID, topic string, data 
 		return err
 	}
 	if slices.ContainsFunc(c.Rooms(), func(g bus.RoomGrant) bool { return g.Room == room && g.Encrypted }) {
-		return bus.E(bus.Invalid, "room %s is encrypted: publish by Conn.Room", room)
+		return bus.E(bus.Invalid, "room %s is encrypted: use Conn.Room to publish to it", room)
 	}
 	if err := cmp.Or(c.checkPlaintextAllowed(room), c.checkPublishTopic(ctx, room, topic)); err != nil {
 		return err
@@ -181,7 +182,7 @@ func (c *Conn) Publish(ctx context.Context, room bus.RoomID, topic string, data 
 // checkPlaintextAllowed returns an error if the trust store knows room as encrypted, whatever the servers now claim. A
 // successful check is cached.
 func (c *Conn) checkPlaintextAllowed(room bus.RoomID) error {
-	if _, looked := c.plaintextRooms.Load(room); looked {
+	if _, checked := c.plaintextRooms.Load(room); checked {
 		return nil
 	}
 	_, err := c.cfg.Keys.checkEncrypted(room, false)

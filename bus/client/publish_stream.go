@@ -7,7 +7,6 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"net"
 	"net/http"
 	"net/url"
@@ -18,18 +17,20 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
-	lines "unibus.internal/bus/line"
+	"unibus.internal/bus/line"
 	"unibus.internal/bus/sig"
 )
 
 const (
 	// streamOpenThreshold and streamBurstGap determine when a Conn opens a publish stream (a direct connection to a
 	// node): after streamOpenThreshold messages that are less than streamBurstGap apart.
-	streamOpenThreshold, streamBurstGap = 16, time.Second
+	streamOpenThreshold = 16
+	streamBurstGap      = time.Second
 	// streamSilenceTimeout is how long a publish stream may be silent while an ack is outstanding. After that, messages
 	// go over NATS until the node responds again. The stream is closed only after streamReadTimeout, because new
 	// streams would add load to a busy machine.
-	streamSilenceTimeout, streamReadTimeout = 500 * time.Millisecond, 5 * time.Second
+	streamSilenceTimeout = 500 * time.Millisecond
+	streamReadTimeout    = 5 * time.Second
 	// streamDialStagger is how long a dial for a publish stream may take before the next address is tried in parallel.
 	streamDialStagger = 150 * time.Millisecond
 	// streamIdleTimeout is the time after which an unused publish stream ends.
@@ -38,20 +39,26 @@ const (
 	maxStreamBufferBytes = 1 << 20
 	// minStreamBackoff and maxStreamBackoff bound the delay before a failed publish stream is reopened. The delay
 	// doubles with each failure, and is reset once a stream has lasted for streamStableAfter.
-	minStreamBackoff, maxStreamBackoff, streamStableAfter = time.Second, time.Minute, 10 * time.Second
+	minStreamBackoff  = time.Second
+	maxStreamBackoff  = time.Minute
+	streamStableAfter = 10 * time.Second
 	// noStreamBackoff is the retry delay if no API address leads to the node, or if the node is too
 	// old for publish streams.
 	noStreamBackoff = 5 * time.Minute
+	// maxStreamNameBytes is how much of DialConfig.Name a publish stream reports to the node.
+	maxStreamNameBytes = 64
+	// maxUpgradeResponseBytes limits the response of a node that refuses a publish stream.
+	maxUpgradeResponseBytes = 1 << 20
 )
 
 // errStreamLost means that a publish stream ended or went silent before a message was acknowledged. The message may or
 // may not be stored.
-var errStreamLost = errors.New("the line to the node is silent")
+var errStreamLost = errors.New("the publish stream to the node is closed or silent")
 
 // errStreamUnsupported means that a publish stream to the wanted node cannot be opened at an API address. Possible
 // causes: the address leads to a different node, the node is too old, a proxy terminates TLS, or the user may not write
 // in any room.
-var errStreamUnsupported = errors.New("no line from there")
+var errStreamUnsupported = errors.New("cannot open a publish stream at this address")
 
 // streamPool holds a Conn's publish streams: direct connections to nodes that bypass NATS (see package line). They are
 // only a fast path for the first attempt to send a message. After any failure, the next attempt goes over NATS with the
@@ -71,7 +78,7 @@ type streamPool struct {
 // streamBackoff delays the next attempt to open a publish stream to a node.
 type streamBackoff struct {
 	until  time.Time
-	length time.Duration
+	delays backoff
 }
 
 func newStreamPool(c *Conn) *streamPool {
@@ -93,11 +100,11 @@ func (s *streamPool) streamTo(node string) *publishStream {
 	}
 	s.lastSend = now
 	s.burstCount++
-	if w := s.open[node]; w != nil {
-		if w.isSilent(now) {
+	if stream := s.open[node]; stream != nil {
+		if stream.isSilent(now) {
 			return nil
 		}
-		return w
+		return stream
 	}
 	if s.burstCount > streamOpenThreshold && !s.opening && now.After(s.backoffs[node].until) {
 		s.opening = s.conn.startWorker(func() { s.runStream(node) })
@@ -117,39 +124,41 @@ func (s *streamPool) streamToNow(node string) *publishStream {
 
 // runStream opens a publish stream to a node, and dispatches its acks until it ends.
 func (s *streamPool) runStream(node string) {
-	w, in, err := s.dialAny(node)
+	stream, in, err := s.dialAny(node)
 	began := time.Now()
 	s.mu.Lock()
 	s.opening = false
 	if err == nil {
-		s.open[node] = w
+		s.open[node] = stream
 	}
 	s.mu.Unlock()
 	if err == nil {
-		stop := context.AfterFunc(s.conn.openCtx, w.closeAfterFlush)
-		err = w.readAcks(in)
+		stop := context.AfterFunc(s.conn.openCtx, stream.closeAfterFlush)
+		err = stream.readAcks(in)
 		stop()
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.open, node)
-	length := min(2*s.backoffs[node].length, maxStreamBackoff)
-	if time.Since(began) > streamStableAfter {
-		length = 0
+	previous, hasFailedBefore := s.backoffs[node]
+	delays := previous.delays
+	switch {
+	case errors.Is(err, errStreamUnsupported):
+		delays = backoff{delay: noStreamBackoff, limit: maxStreamBackoff}
+	case !hasFailedBefore || time.Since(began) > streamStableAfter:
+		delays = backoff{delay: minStreamBackoff, limit: maxStreamBackoff}
 	}
-	if length = max(length, minStreamBackoff); errors.Is(err, errStreamUnsupported) {
-		length = noStreamBackoff
-	}
-	s.backoffs[node] = streamBackoff{time.Now().Add(length/2 + rand.N(length)), length}
-	s.conn.log.Debug("no line to the node", "node", node, "err", err)
+	until := time.Now().Add(jitter(delays.next()))
+	s.backoffs[node] = streamBackoff{until, delays}
+	s.conn.log.Debug("no publish stream to the node", "node", node, "err", err)
 }
 
 // dialAny tries the API addresses for a publish stream to a node, starting with the one that worked
 // last. It does not wait for a slow address, which may belong to a frozen node.
-func (s *streamPool) dialAny(node string) (w *publishStream, in *bufio.Reader, err error) {
+func (s *streamPool) dialAny(node string) (stream *publishStream, in *bufio.Reader, err error) {
 	type result struct {
 		address int
-		w       *publishStream
+		stream  *publishStream
 		in      *bufio.Reader
 		err     error
 	}
@@ -160,12 +169,14 @@ func (s *streamPool) dialAny(node string) (w *publishStream, in *bufio.Reader, e
 	defer cancel()
 	count := len(s.conn.cfg.API.cluster.urls())
 	results := make(chan result, count)
-	for started, ended := 0, 0; ended < started || (started < count && ctx.Err() == nil); {
+	var started, ended int
+	canStart := func() bool { return started < count && ctx.Err() == nil }
+	for ended < started || canStart() {
 		var next <-chan time.Time
-		if started < count && ctx.Err() == nil {
+		if canStart() {
 			go func(i int) {
-				w, in, err := s.dial(ctx, i, node)
-				results <- result{i, w, in, err}
+				stream, in, err := s.dial(ctx, i, node)
+				results <- result{i, stream, in, err}
 			}((first + started) % count)
 			started++
 			next = time.After(streamDialStagger)
@@ -176,90 +187,93 @@ func (s *streamPool) dialAny(node string) (w *publishStream, in *bufio.Reader, e
 		case r := <-results:
 			ended++
 			switch {
-			case r.err == nil && w == nil:
-				w = r.w
+			case r.err == nil && stream == nil:
+				stream = r.stream
 				in = r.in
 				cancel() // cancels the other dials
 				s.mu.Lock()
 				s.urlIndex[node] = r.address
 				s.mu.Unlock()
 			case r.err == nil:
-				lines.ForceClose(r.w.conn)
+				line.ForceClose(r.stream.conn)
 			case err == nil || errors.Is(err, errStreamUnsupported): // prefer an error that may be temporary
 				err = r.err
 			}
 		}
 	}
-	if w != nil {
-		return w, in, nil
+	if stream != nil {
+		return stream, in, nil
 	}
 	return nil, nil, cmp.Or(err, ctx.Err())
 }
 
 // dial opens a publish stream to node through the API address with index i.
 func (s *streamPool) dial(ctx context.Context, i int, node string) (*publishStream, *bufio.Reader, error) {
-	to := s.conn.cfg.API.cluster
+	nodes := s.conn.cfg.API.cluster
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout+tlsTimeout)
 	defer cancel()
 	for tries := 0; ; tries++ {
-		trust, err := to.tlsConfig()
+		config, err := nodes.tlsConfig()
 		if err != nil {
 			return nil, nil, err
 		}
-		trust.NextProtos = []string{"http/1.1"} // HTTP/2 has no Upgrade
-		conn, err := to.routes.dialTLS(ctx, hostPort(to.urls()[i]), trust)
+		config.NextProtos = []string{"http/1.1"} // HTTP/2 has no Upgrade
+		conn, err := nodes.routes.dialTLS(ctx, hostPort(nodes.urls()[i]), config)
 		if err != nil {
 			return nil, nil, err
 		}
-		in, a, err := s.upgrade(ctx, conn, i, node)
-		if err == nil && a == nil {
+		in, refusal, err := s.upgrade(ctx, conn, i, node)
+		if err == nil && refusal == nil {
 			return &publishStream{
-				conn: conn, out: lines.NewOutbox(conn, maxStreamBufferBytes),
+				conn: conn, out: line.NewOutbox(conn, maxStreamBufferBytes),
 				waiting: map[uint64]chan ackResult{},
 			}, in, nil
 		}
-		lines.ForceClose(conn)
+		line.ForceClose(conn)
 		if err != nil {
 			return nil, nil, err
 		}
-		if tries > 0 || a.status != http.StatusUnauthorized || !to.correctClock(i, a) { // our clock may be wrong
-			if a.status == http.StatusNotFound || a.status == http.StatusConflict || a.status == http.StatusForbidden {
-				return nil, nil, errStreamUnsupported
+		switch refusal.status {
+		case http.StatusNotFound, http.StatusConflict, http.StatusForbidden:
+			return nil, nil, errStreamUnsupported
+		case http.StatusUnauthorized: // our clock may be wrong
+			if tries == 0 && nodes.correctClock(i, refusal) {
+				continue
 			}
-			return nil, nil, fmt.Errorf("status %d", a.status)
 		}
+		return nil, nil, fmt.Errorf("status %d", refusal.status)
 	}
 }
 
 // upgrade sends the signed HTTP Upgrade request that turns conn into a publish stream. On success it returns the reader
 // for the stream. If the node refuses, it returns the node's response instead.
 func (s *streamPool) upgrade(ctx context.Context, conn *tls.Conn, i int, node string) (*bufio.Reader, *response, error) {
-	to := s.conn.cfg.API.cluster
+	nodes := s.conn.cfg.API.cluster
 	state := conn.ConnectionState()
-	binding, err := lines.ChannelBinding(&state)
+	binding, err := line.ChannelBinding(&state)
 	if err != nil {
 		return nil, nil, err
 	}
 	name := s.conn.cfg.Name
 	query := url.Values{"binding": {binding}, "node": {node}}
 	if name != "" {
-		query.Set("name", strings.ToValidUTF8(name[:min(len(name), 64)], ""))
+		query.Set("name", strings.ToValidUTF8(name[:min(len(name), maxStreamNameBytes)], ""))
 	}
-	r, err := http.NewRequestWithContext(ctx, http.MethodGet, to.urls()[i]+"/v1/line?"+query.Encode(), http.NoBody)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, nodes.urls()[i]+"/v1/line?"+query.Encode(), http.NoBody)
 	if err == nil {
-		err = to.sign(r, i, sig.DigestOf(nil), "")
+		err = nodes.sign(req, i, sig.DigestOf(nil), "")
 	}
 	if err != nil {
 		return nil, nil, err
 	}
-	r.Header.Set("Connection", "Upgrade")
-	r.Header.Set("Upgrade", lines.Protocol)
-	defer context.AfterFunc(ctx, func() { lines.ForceClose(conn) })()
-	if err := r.Write(conn); err != nil {
+	req.Header.Set("Connection", "Upgrade")
+	req.Header.Set("Upgrade", line.Protocol)
+	defer context.AfterFunc(ctx, func() { line.ForceClose(conn) })()
+	if err := req.Write(conn); err != nil {
 		return nil, nil, err
 	}
 	in := bufio.NewReader(conn)
-	resp, err := http.ReadResponse(in, r)
+	resp, err := http.ReadResponse(in, req)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -267,15 +281,15 @@ func (s *streamPool) upgrade(ctx context.Context, conn *tls.Conn, i int, node st
 		return in, nil, nil
 	}
 	defer func() { _ = resp.Body.Close() }()
-	a, err := readResponse(resp, 1<<20)
-	return nil, a, err
+	refusal, err := readResponse(resp, maxUpgradeResponseBytes)
+	return nil, refusal, err
 }
 
 // publishStream is a direct connection to the service that stores messages on one node (the recorder). It carries
 // messages and their acks, bypassing NATS.
 type publishStream struct {
 	conn net.Conn
-	out  *lines.Outbox
+	out  *line.Outbox
 
 	mu           sync.Mutex
 	lastID       uint64
@@ -294,10 +308,10 @@ func (s *publishStream) isSilent(now time.Time) bool {
 // send queues m on the publish stream and returns its pending ack. It returns nil if m is too large, or if the stream
 // is closed or its buffer is full.
 func (s *publishStream) send(id bus.RoomID, m *nats.Msg) *pendingAck {
-	if len(m.Data) > lines.MaxPayload {
+	if len(m.Data) > line.MaxPayload {
 		return nil
 	}
-	answer := make(chan ackResult, 1)
+	result := make(chan ackResult, 1)
 	s.mu.Lock()
 	if s.lost {
 		s.mu.Unlock()
@@ -305,19 +319,19 @@ func (s *publishStream) send(id bus.RoomID, m *nats.Msg) *pendingAck {
 	}
 	s.lastID++
 	n := s.lastID
-	s.waiting[n] = answer
+	s.waiting[n] = result
 	if len(s.waiting) == 1 {
 		s.resetReadDeadline()
 	}
 	s.mu.Unlock()
 	_, topic, _ := cutSenderAndTopic(m.Subject)
-	if !s.out.Put(lines.Message{ID: n, Room: id, Topic: topic, Header: m.Header, Data: m.Data}) {
+	if !s.out.Put(line.Message{ID: n, Room: id, Topic: topic, Header: m.Header, Data: m.Data}) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		delete(s.waiting, n)
 		return nil
 	}
-	return &pendingAck{result: answer, stream: s, queuedAt: time.Now(), release: func() {
+	return &pendingAck{result: result, stream: s, queuedAt: time.Now(), release: func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		if s.waiting[n] != nil {
@@ -341,33 +355,33 @@ func (s *publishStream) resetReadDeadline() {
 func (s *publishStream) readAcks(in *bufio.Reader) error {
 	var buf []byte
 	for {
-		frame, err := lines.Read(in, buf)
+		frame, err := line.Read(in, buf)
 		buf = frame[:0]
-		var a lines.Ack
+		var ack line.Ack
 		if err == nil {
-			a, err = lines.ReadAck(frame)
+			ack, err = line.ReadAck(frame)
 		}
 		s.mu.Lock()
 		if err != nil {
 			s.lost = true
-			for _, answer := range s.waiting {
-				if answer != nil {
-					answer <- ackResult{err: errStreamLost}
+			for _, result := range s.waiting {
+				if result != nil {
+					result <- ackResult{err: errStreamLost}
 				}
 			}
 			clear(s.waiting)
 			s.mu.Unlock()
-			lines.ForceClose(s.conn)
+			line.ForceClose(s.conn)
 			return err
 		}
-		answer := s.waiting[a.ID]
-		delete(s.waiting, a.ID)
-		if !lines.HasBufferedFrame(in) {
+		result := s.waiting[ack.ID]
+		delete(s.waiting, ack.ID)
+		if !line.HasBufferedFrame(in) {
 			s.resetReadDeadline()
 		}
 		s.mu.Unlock()
-		if answer != nil {
-			answer <- ackResult{ack: a.Recorded} // never blocks: the channel is buffered and gets one value
+		if result != nil {
+			result <- ackResult{ack: ack.Recorded} // never blocks: the channel is buffered and gets one value
 		}
 	}
 }
@@ -378,7 +392,7 @@ func (s *publishStream) closeAfterFlush() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		if len(s.waiting) == 0 {
-			lines.ForceClose(s.conn)
+			line.ForceClose(s.conn)
 			return
 		}
 		if t, ok := s.conn.(*tls.Conn); ok { // then the node ends the publish stream

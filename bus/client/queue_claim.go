@@ -316,7 +316,7 @@ func (c *claim) reportKept(ctx context.Context) error {
 	defer c.close(false)
 	for failures := 0; ; failures++ {
 		again, err := c.attemptReport(ctx)
-		wait := backoff(failures)
+		wait := backoffAfter(failures)
 		var stopped <-chan struct{}
 		if errors.Is(err, errLateResult) {
 			c.mu.Lock()

@@ -112,7 +112,7 @@ func (f *fetcher) backOff(ctx context.Context, began time.Time, reconnected <-ch
 	if f.failures == 0 {
 		f.failingSince = began
 	}
-	wait := min(backoff(f.failures), maxPullDelay) - time.Since(began)
+	wait := min(backoffAfter(f.failures), maxPullDelay) - time.Since(began)
 	f.failures++
 	select {
 	case <-time.After(max(wait, minRetryDelay)):

@@ -20,21 +20,21 @@ type sentMessage struct {
 	future  *PublishFuture
 }
 
-// sendPlain sends m to a room that is not durable, and completes s in the background.
-func (r *Room) sendPlain(ctx context.Context, m *nats.Msg, s *PublishFuture) {
+// sendPlain sends m to a room that is not durable, and completes future in the background.
+func (r *Room) sendPlain(ctx context.Context, m *nats.Msg, future *PublishFuture) {
 	sent, err := r.conn.publishPlain(ctx, m)
 	if err != nil {
-		r.finishUnsent(s, err)
+		r.finishUnsent(future, err)
 		return
 	}
 	r.mu.Lock()
 	if b := r.receipts; b != nil && b.receipt == sent && b.done == ctx.Done() {
-		b.messages = append(b.messages, sentMessage{m, s})
+		b.messages = append(b.messages, sentMessage{m, future})
 		r.mu.Unlock()
 		sent.release(r.conn) // the batch keeps the Conn from switching
 		return
 	}
-	b := &receiptBatch{sent, ctx.Done(), []sentMessage{{m, s}}}
+	b := &receiptBatch{sent, ctx.Done(), []sentMessage{{m, future}}}
 	r.receipts = b
 	r.mu.Unlock()
 	r.conn.startOrRun(func() { r.confirmBatch(ctx, b) })

@@ -2,7 +2,6 @@ package client
 
 import (
 	"context"
-	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -31,28 +30,28 @@ type sequencer struct {
 }
 
 // suspectRestore schedules at least the given number of checks for whether the room was restored from a backup.
-func (a *sequencer) suspectRestore(checks int) {
-	if a.restoreChecksLeft == 0 {
-		a.suspectedSeq = a.nextSeq
-		a.suspectedStoredAt = a.lastStoredAt
+func (s *sequencer) suspectRestore(checks int) {
+	if s.restoreChecksLeft == 0 {
+		s.suspectedSeq = s.nextSeq
+		s.suspectedStoredAt = s.lastStoredAt
 	}
-	a.restoreChecksLeft = max(a.restoreChecksLeft, checks)
+	s.restoreChecksLeft = max(s.restoreChecksLeft, checks)
 }
 
 // now returns the current time minus the total time spent in the handler. Reordering timeouts use this clock, so that a
 // slow handler does not make them expire.
-func (a *sequencer) now() time.Time { return time.Now().Add(-a.handlerTime) }
+func (s *sequencer) now() time.Time { return time.Now().Add(-s.handlerTime) }
 
 // newSequencer returns a sequencer positioned at the subscription's start. It also reads the messages just before that
 // position, to learn which message comes next from each sender.
 func (r *RoomSubscription) newSequencer(ctx, run context.Context) (*sequencer, error) {
-	a := &sequencer{sub: r, ctx: run, pending: map[uint64]Message{}}
-	a.order = newReorderer(func(m Message) {
-		m.Next = min(a.order.held.lowest(a.nextSeq), m.Seq+1) // FromCursor needs the time of the message before Message.Next
+	s := &sequencer{sub: r, ctx: run, pending: map[uint64]Message{}}
+	s.order = newReorderer(func(m Message) {
+		m.Next = min(s.order.held.lowest(s.nextSeq), m.Seq+1) // FromCursor needs the time of the message before Message.Next
 		began := time.Now()
 		r.dispatch(run, m)
-		a.handlerTime += time.Since(began)
-	}, &a.stats)
+		s.handlerTime += time.Since(began)
+	}, &s.stats)
 	api := r.room.conn.cfg.API
 	room := r.room.id
 	from := r.opts.From
@@ -65,15 +64,15 @@ func (r *RoomSubscription) newSequencer(ctx, run context.Context) (*sequencer, e
 	}
 	switch from.kind {
 	case fromStart:
-		a.nextSeq = 1
+		s.nextSeq = 1
 		page, err := api.fetchMessages(ctx, room, MessageQuery{Limit: 1})
 		if err != nil {
 			return nil, err
 		}
-		if a.nextSeq += page.ExpiredTo; len(page.Messages) > 0 {
-			a.nextSeq = page.Messages[0].Seq // earlier messages are no longer stored
+		if s.nextSeq += page.ExpiredTo; len(page.Messages) > 0 {
+			s.nextSeq = page.Messages[0].Seq // earlier messages are no longer stored
 			if len(page.Lost) > 0 {
-				a.nextSeq = max(1, min(a.nextSeq, page.Lost[0].First))
+				s.nextSeq = max(1, min(s.nextSeq, page.Lost[0].First))
 			}
 		}
 	case fromSequence:
@@ -83,15 +82,15 @@ func (r *RoomSubscription) newSequencer(ctx, run context.Context) (*sequencer, e
 			return page, err
 		}
 		page, err := before()
-		a.nextSeq = from.seq
-		a.lastStoredAt = from.at
+		s.nextSeq = from.seq
+		s.lastStoredAt = from.at
 		// If the cursor's last message still exists, nothing was restored. Timestamps alone do not
 		// prove a restore, because the clocks of two leaders differ.
 		if err == nil && !from.at.IsZero() &&
 			!slices.ContainsFunc(page, func(m bus.StoredMessage) bool { return m.Time.Equal(from.at) }) {
-			a.suspectRestore(1)
-			if _, err = a.checkRestored(ctx); err == nil && a.nextSeq != from.seq {
-				from.seq = a.nextSeq
+			s.suspectRestore(1)
+			if _, err = s.checkRestored(ctx); err == nil && s.nextSeq != from.seq {
+				from.seq = s.nextSeq
 				page, err = before()
 			}
 		}
@@ -101,69 +100,69 @@ func (r *RoomSubscription) newSequencer(ctx, run context.Context) (*sequencer, e
 		if err != nil {
 			return nil, err
 		}
-		a.nextSeq = from.seq
-		a.recordEarlier(page)
+		s.nextSeq = from.seq
+		s.recordEarlier(page)
 	default:
 		limit := lookBackMessages
-		if a.isLimited() {
+		if s.isLimited() {
 			limit = 1
 		}
 		page, last, err := api.Messages(ctx, room, MessageQuery{Newest: true, Limit: limit})
 		if err != nil {
 			return nil, err
 		}
-		a.nextSeq = last + 1
-		a.recordEarlier(page)
+		s.nextSeq = last + 1
+		s.recordEarlier(page)
 	}
-	a.highestSeq = a.nextSeq - 1
-	if a.lastStoredAt.IsZero() && from.kind != fromStart {
-		a.lastStoredAt = time.Now()
+	s.highestSeq = s.nextSeq - 1
+	if s.lastStoredAt.IsZero() && from.kind != fromStart {
+		s.lastStoredAt = time.Now()
 	}
-	return a, nil
+	return s, nil
 }
 
 // checkRestored reports whether the room was restored from a backup. The sign of a restore is a message that is newer
 // than all delivered ones but has a sequence number that was already passed. If there is one, checkRestored calls
 // DialConfig.OnMissed and rewinds delivery to that message.
-func (a *sequencer) checkRestored(ctx context.Context) (bool, error) {
-	if a.suspectedStoredAt.IsZero() { // FromStart before its first message: there is nothing to compare with
-		a.restoreChecksLeft = 0
+func (s *sequencer) checkRestored(ctx context.Context) (bool, error) {
+	if s.suspectedStoredAt.IsZero() { // FromStart before its first message: there is nothing to compare with
+		s.restoreChecksLeft = 0
 		return false, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
-	room := a.sub.room
-	page, _, err := room.conn.cfg.API.Messages(ctx, room.id, MessageQuery{Since: a.suspectedStoredAt.Add(1), Limit: 1})
+	room := s.sub.room
+	page, _, err := room.conn.cfg.API.Messages(ctx, room.id, MessageQuery{Since: s.suspectedStoredAt.Add(1), Limit: 1})
 	if err != nil {
 		return false, err
 	}
-	if len(page) == 0 || page[0].Seq >= a.suspectedSeq {
-		a.restoreChecksLeft = max(0, a.restoreChecksLeft-1)
+	if len(page) == 0 || page[0].Seq >= s.suspectedSeq {
+		s.restoreChecksLeft = max(0, s.restoreChecksLeft-1)
 		return false, nil
 	}
 	room.conn.reportMissed(room.id, bus.E(bus.Conflict,
 		"an older state of room %s was restored: newer messages are lost, and the next one has number %d again", room.id, page[0].Seq))
-	a.nextSeq = page[0].Seq
-	a.highestSeq = page[0].Seq
-	a.restoreChecksLeft = 0
-	for seq := range a.pending {
-		a.dropPending(seq)
+	s.nextSeq = page[0].Seq
+	s.highestSeq = page[0].Seq
+	s.restoreChecksLeft = 0
+	for seq := range s.pending {
+		s.dropPending(seq)
 	}
 	return true, nil
 }
 
-func (a *sequencer) recordEarlier(page []bus.StoredMessage) {
-	for _, s := range page {
-		if s.Seq < a.nextSeq {
-			a.order.recordEarlier(messageFromStored(a.sub.room.id, s))
-			a.recordStoredAt(s.Time)
+func (s *sequencer) recordEarlier(page []bus.StoredMessage) {
+	for _, stored := range page {
+		if stored.Seq < s.nextSeq {
+			s.order.recordEarlier(messageFromStored(s.sub.room.id, stored))
+			s.recordStoredAt(stored.Time)
 		}
 	}
 }
 
 // deliveryLoop delivers a durable room's messages as they arrive over NATS, and fetches any missing ones from the API.
 // It runs until ctx ends or the subscription is drained.
-func (r *RoomSubscription) deliveryLoop(ctx context.Context, a *sequencer) {
+func (r *RoomSubscription) deliveryLoop(ctx context.Context, s *sequencer) {
 	var retry <-chan time.Time // when to try again after a failure
 	failures := 0
 	suspectedGap := uint64(0)
@@ -176,19 +175,20 @@ func (r *RoomSubscription) deliveryLoop(ctx context.Context, a *sequencer) {
 		if state.connects > connects { // messages of the outage may be the newest, so no later one would reveal the gap
 			connects = state.connects
 			fetchAll = true
-			a.suspectRestore(1)
+			s.suspectRestore(1)
 		}
-		a.processBuffered()
-		if (fetchAll || a.hasMissing() || a.restoreChecksLeft > 0) && retry == nil {
-			complete, err := a.fetchMissing(fetchAll, &suspectedGap)
+		s.processBuffered()
+		needsFetch := fetchAll || s.hasMissing() || s.restoreChecksLeft > 0
+		if needsFetch && retry == nil {
+			complete, err := s.fetchMissing(fetchAll, &suspectedGap)
 			switch {
 			case ctx.Err() != nil:
 				return
 			case ending && err != nil && bus.CodeOf(err) != bus.Unavailable: // the user may not read the remaining messages
 				fetchAll = false
-				a.highestSeq = a.nextSeq - 1
-			case err == nil && !complete && len(a.pending) == 0 && failures > maxHeadFetchFailures:
-				a.highestSeq = a.nextSeq - 1
+				s.highestSeq = s.nextSeq - 1
+			case err == nil && !complete && len(s.pending) == 0 && failures > maxHeadFetchFailures:
+				s.highestSeq = s.nextSeq - 1
 				fetchAll = false
 				failures = 0
 			case err != nil || !complete:
@@ -198,22 +198,22 @@ func (r *RoomSubscription) deliveryLoop(ctx context.Context, a *sequencer) {
 					// perhaps the user is no longer a member; the audit log records each refused read
 					maxRounds = 10
 				}
-				retry = time.After(backoff(min(failures, maxRounds)))
+				retry = time.After(backoffAfter(min(failures, maxRounds)))
 			default:
 				fetchAll, failures = false, 0
-				if a.restoreChecksLeft > 0 {
-					retry = time.After(backoff(maxRestoreChecks - a.restoreChecksLeft))
+				if s.restoreChecksLeft > 0 {
+					retry = time.After(backoffAfter(maxRestoreChecks - s.restoreChecksLeft))
 				}
 			}
 		}
-		held := a.expireHeld()
+		held := s.expireHeld()
 		interval := gapCheckInterval
-		if a.isLimited() { // no announcement tells of a missed message
+		if s.isLimited() { // no announcement tells of a missed message
 			interval /= 3
 		}
-		stats := a.stats
+		stats := s.stats
 		r.sequencerStats.Store(&stats)
-		if ending && !fetchAll && held == nil && !a.hasMissing() {
+		if ending && !fetchAll && held == nil && !s.hasMissing() {
 			close(r.drained)
 			return
 		}
@@ -231,7 +231,7 @@ func (r *RoomSubscription) deliveryLoop(ctx context.Context, a *sequencer) {
 		case <-state.changed:
 		case <-retry:
 			retry = nil
-		case <-time.After(interval/2 + rand.N(interval)):
+		case <-time.After(jitter(interval)):
 			fetchAll = true
 		case <-held:
 		}
@@ -239,89 +239,89 @@ func (r *RoomSubscription) deliveryLoop(ctx context.Context, a *sequencer) {
 }
 
 // hasMissing reports whether a message that is known to exist has not been received yet.
-func (a *sequencer) hasMissing() bool { return a.highestSeq >= a.nextSeq || len(a.pending) > 0 }
+func (s *sequencer) hasMissing() bool { return s.highestSeq >= s.nextSeq || len(s.pending) > 0 }
 
 // processBuffered processes all messages and sequence number announcements that have arrived over NATS. It must run
 // before each fetch from the API, because an announcement can overtake its message, and because messages arrive during
 // a fetch. Otherwise a subscription to a busy room would fetch every message from the API.
-func (a *sequencer) processBuffered() {
-	waiting, known := a.sub.feed.takeAll()
+func (s *sequencer) processBuffered() {
+	waiting, known := s.sub.feed.takeAll()
 	for _, m := range waiting {
-		a.processMessage(m)
+		s.processMessage(m)
 	}
-	a.highestSeq = max(a.highestSeq, known)
+	s.highestSeq = max(s.highestSeq, known)
 }
 
 // processMessage handles a message received over NATS. It delivers the message if it is next in sequence, buffers it if
 // it is early, and drops it if it is a duplicate.
-func (a *sequencer) processMessage(m Message) {
+func (s *sequencer) processMessage(m Message) {
 	switch {
-	case m.Seq < a.nextSeq:
-		a.sub.feed.release(m)
-		a.stats.Duplicates++
-		if m.Time.After(a.lastStoredAt) {
-			a.suspectRestore(maxRestoreChecks)
+	case m.Seq < s.nextSeq:
+		s.sub.feed.release(m)
+		s.stats.Duplicates++
+		if m.Time.After(s.lastStoredAt) {
+			s.suspectRestore(maxRestoreChecks)
 		}
-	case m.Seq == a.nextSeq && a.restoreChecksLeft == maxRestoreChecks:
+	case m.Seq == s.nextSeq && s.restoreChecksLeft == maxRestoreChecks:
 		// earlier messages probably exist: wait for the first restore check
-		a.dropPending(m.Seq)
-		a.pending[m.Seq] = m
-	case m.Seq == a.nextSeq:
-		a.sub.feed.release(m)
-		a.deliver(m)
-		a.deliverPending()
+		s.dropPending(m.Seq)
+		s.pending[m.Seq] = m
+	case m.Seq == s.nextSeq:
+		s.sub.feed.release(m)
+		s.deliver(m)
+		s.deliverPending()
 	default:
-		a.dropPending(m.Seq)
-		a.pending[m.Seq] = m
-		a.highestSeq = max(a.highestSeq, m.Seq)
+		s.dropPending(m.Seq)
+		s.pending[m.Seq] = m
+		s.highestSeq = max(s.highestSeq, m.Seq)
 	}
 }
 
 // dropPending discards the buffered out-of-order message with sequence number seq, if there is one.
-func (a *sequencer) dropPending(seq uint64) {
-	if m, ok := a.pending[seq]; ok {
-		delete(a.pending, seq)
-		a.sub.feed.release(m)
+func (s *sequencer) dropPending(seq uint64) {
+	if m, ok := s.pending[seq]; ok {
+		delete(s.pending, seq)
+		s.sub.feed.release(m)
 	}
 }
 
-func (a *sequencer) deliverPending() {
+func (s *sequencer) deliverPending() {
 	for {
-		m, ok := a.pending[a.nextSeq]
+		m, ok := s.pending[s.nextSeq]
 		if !ok {
 			return
 		}
-		a.dropPending(a.nextSeq)
-		a.deliver(m)
+		s.dropPending(s.nextSeq)
+		s.deliver(m)
 	}
 }
 
 // recordStoredAt advances lastStoredAt to at, the storage time of a message that the sequencer has passed. It never
 // moves lastStoredAt back.
-func (a *sequencer) recordStoredAt(at time.Time) {
-	if at.After(a.lastStoredAt) {
-		a.lastStoredAt = at
+func (s *sequencer) recordStoredAt(at time.Time) {
+	if at.After(s.lastStoredAt) {
+		s.lastStoredAt = at
 	}
 }
 
-func (a *sequencer) deliver(m Message) {
-	a.nextSeq = m.Seq + 1
-	a.recordStoredAt(m.Time)
-	if a.isLimited() { // a sender's earlier messages may have other topics, and would be awaited in vain
-		a.order.deliver(m)
+func (s *sequencer) deliver(m Message) {
+	s.nextSeq = m.Seq + 1
+	s.recordStoredAt(m.Time)
+	if s.isLimited() { // a sender's earlier messages may have other topics, and would be awaited in vain
+		s.order.deliver(m)
 		return
 	}
-	a.order.add(m, a.now())
+	s.order.add(m, s.now())
 }
 
 // isLimited reports whether the user may read only some topics of the room.
-func (a *sequencer) isLimited() bool { return a.sub.room.conn.topicsOf(a.sub.room.id) != nil }
+func (s *sequencer) isLimited() bool { return s.sub.room.conn.topicsOf(s.sub.room.id) != nil }
 
 // expireHeld delivers the messages whose wait for their sender's earlier messages has timed out. It returns a channel
 // that fires at the next such timeout, or nil if no message is waiting.
-func (a *sequencer) expireHeld() <-chan time.Time {
-	if at := a.order.expire(a.now()); !at.IsZero() {
-		return time.After(at.Sub(a.now()))
+func (s *sequencer) expireHeld() <-chan time.Time {
+	if at := s.order.expire(s.now()); !at.IsZero() {
+		return time.After(at.Sub(s.now()))
 	}
 	return nil
 }
@@ -330,72 +330,72 @@ func (a *sequencer) expireHeld() <-chan time.Time {
 // newest message; otherwise it stops once no known message is missing. *suspectedGap carries between calls a sequence
 // number that a response omitted. Another node may still have that message, so it is reported as lost only when it is
 // omitted a second time.
-func (a *sequencer) fetchMissing(all bool, suspectedGap *uint64) (complete bool, err error) {
+func (s *sequencer) fetchMissing(all bool, suspectedGap *uint64) (complete bool, err error) {
 	for {
-		ctx, cancel := context.WithTimeout(a.ctx, fetchTimeout)
-		page, err := a.sub.room.conn.cfg.API.fetchMessages(ctx, a.sub.room.id,
-			MessageQuery{After: a.nextSeq - 1, Limit: fetchPageSize})
+		ctx, cancel := context.WithTimeout(s.ctx, fetchTimeout)
+		page, err := s.sub.room.conn.cfg.API.fetchMessages(ctx, s.sub.room.id,
+			MessageQuery{After: s.nextSeq - 1, Limit: fetchPageSize})
 		cancel()
-		if len(page.Messages) > 0 && a.nextSeq > 1 { // the feed missed these messages, so it may have missed a restore too
-			if _, wasReceived := a.pending[page.Messages[0].Seq]; !wasReceived || !page.Filtered {
-				a.suspectRestore(1)
+		if len(page.Messages) > 0 && s.nextSeq > 1 { // the feed missed these messages, so it may have missed a restore too
+			if _, wasReceived := s.pending[page.Messages[0].Seq]; !wasReceived || !page.Filtered {
+				s.suspectRestore(1)
 			}
 		}
-		if err == nil && a.restoreChecksLeft > 0 {
+		if err == nil && s.restoreChecksLeft > 0 {
 			// check this before accepting messages, because others may have to come before them
 			var restored bool
-			if restored, err = a.checkRestored(a.ctx); restored {
+			if restored, err = s.checkRestored(s.ctx); restored {
 				continue
 			}
 		}
 		if err != nil {
 			return false, err
 		}
-		before := a.nextSeq
+		before := s.nextSeq
 		if n := len(page.Messages); n > 0 {
-			a.sub.watermark.observe(page.Messages[n-1].Time)
+			s.sub.watermark.observe(page.Messages[n-1].Time)
 		}
 		if page.Filtered {
-			if err := a.deliverFiltered(&page); err != nil {
+			if err := s.deliverFiltered(&page); err != nil {
 				return false, err
 			}
-			hasAdvanced := a.nextSeq > before
-			a.processBuffered()
-			if isDone := !a.hasMissing() && (!all || len(page.Messages) == 0); isDone || !hasAdvanced {
-				return !a.hasMissing(), nil
+			hasAdvanced := s.nextSeq > before
+			s.processBuffered()
+			if isDone := !s.hasMissing() && (!all || len(page.Messages) == 0); isDone || !hasAdvanced {
+				return !s.hasMissing(), nil
 			}
 			continue
 		}
-		for _, s := range page.Messages {
-			if a.skipDeleted(&page.Hidden); s.Seq < a.nextSeq {
+		for _, stored := range page.Messages {
+			if s.skipDeleted(&page.Hidden); stored.Seq < s.nextSeq {
 				continue
 			}
 			if page.State {
-				a.skipSuperseded(s.Seq)
+				s.skipSuperseded(stored.Seq)
 			}
-			if s.Seq > a.nextSeq {
-				if *suspectedGap != a.nextSeq {
-					*suspectedGap = a.nextSeq
+			if stored.Seq > s.nextSeq {
+				if *suspectedGap != s.nextSeq {
+					*suspectedGap = s.nextSeq
 					return false, nil
 				}
-				if a.skipAbsent(&page, s.Seq); s.Seq < a.nextSeq { // skipDeleted has delivered it from the feed
+				if s.skipAbsent(&page, stored.Seq); stored.Seq < s.nextSeq { // skipDeleted has delivered it from the feed
 					continue
 				}
 			}
-			a.dropPending(s.Seq)
-			a.stats.Fetched++
-			a.deliver(messageFromStored(a.sub.room.id, s))
-			if a.ctx.Err() != nil {
-				return false, a.ctx.Err()
+			s.dropPending(stored.Seq)
+			s.stats.Fetched++
+			s.deliver(messageFromStored(s.sub.room.id, stored))
+			if s.ctx.Err() != nil {
+				return false, s.ctx.Err()
 			}
 		}
-		a.skipDeleted(&page.Hidden)
-		if a.skipAbsent(&page, page.ExpiredTo+1); a.nextSeq == before && len(page.Messages) == 0 {
-			return !a.hasMissing(), nil
+		s.skipDeleted(&page.Hidden)
+		if s.skipAbsent(&page, page.ExpiredTo+1); s.nextSeq == before && len(page.Messages) == 0 {
+			return !s.hasMissing(), nil
 		}
-		a.processBuffered()
-		a.expireHeld()
-		if !all && !a.hasMissing() {
+		s.processBuffered()
+		s.expireHeld()
+		if !all && !s.hasMissing() {
 			return true, nil
 		}
 	}
@@ -403,46 +403,46 @@ func (a *sequencer) fetchMissing(all bool, suspectedGap *uint64) (complete bool,
 
 // skipAbsent advances the sequencer to sequence number next, and reports the messages that it skips as gaps. Deleted
 // messages are not reported.
-func (a *sequencer) skipAbsent(page *messagePage, next uint64) {
-	for a.nextSeq < next {
+func (s *sequencer) skipAbsent(page *messagePage, next uint64) {
+	for s.nextSeq < next {
 		last := next - 1
 		if len(page.Hidden) > 0 {
 			last = min(last, page.Hidden[0]-1)
 		}
-		for _, g := range page.splitGaps(a.sub.room.id, a.nextSeq, last) {
-			a.skipGap(g)
+		for _, g := range page.splitGaps(s.sub.room.id, s.nextSeq, last) {
+			s.skipGap(g)
 		}
-		a.nextSeq = last + 1
-		a.skipDeleted(&page.Hidden)
+		s.nextSeq = last + 1
+		s.skipDeleted(&page.Hidden)
 	}
 }
 
 // skipDeleted advances the sequencer past deleted messages, and delivers the buffered messages that become next in
 // sequence. hidden is the sorted list of deleted sequence numbers; the handled ones are removed from it. A deleted
 // message is not reported as lost, and is not delivered even if it arrived before its deletion.
-func (a *sequencer) skipDeleted(hidden *[]uint64) {
+func (s *sequencer) skipDeleted(hidden *[]uint64) {
 	for ; len(*hidden) > 0; *hidden = (*hidden)[1:] {
-		a.dropPending((*hidden)[0])
-		if a.deliverPending(); (*hidden)[0] > a.nextSeq {
+		s.dropPending((*hidden)[0])
+		if s.deliverPending(); (*hidden)[0] > s.nextSeq {
 			return
 		}
-		if (*hidden)[0] == a.nextSeq {
-			a.nextSeq++
-			a.stats.Hidden++
-			if a.sub.decryptor != nil {
-				a.sub.runInOrder(a.ctx, func() { a.sub.decryptor.deleted++ })
+		if (*hidden)[0] == s.nextSeq {
+			s.nextSeq++
+			s.stats.Hidden++
+			if s.sub.decryptor != nil {
+				s.sub.runInOrder(s.ctx, func() { s.sub.decryptor.deleted++ })
 			}
 		}
 	}
-	a.deliverPending()
+	s.deliverPending()
 }
 
-func (a *sequencer) skipGap(g Gap) {
-	a.stats.Lost += g.Last - g.First + 1
-	for seq := range a.pending {
+func (s *sequencer) skipGap(g Gap) {
+	s.stats.Lost += g.Last - g.First + 1
+	for seq := range s.pending {
 		if seq <= g.Last {
-			a.dropPending(seq)
+			s.dropPending(seq)
 		}
 	}
-	a.sub.reportGap(a.ctx, g)
+	s.sub.reportGap(s.ctx, g)
 }

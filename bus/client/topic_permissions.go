@@ -172,36 +172,36 @@ func (subs natsSubscriptions) drain() {
 
 // skipOtherTopics advances the sequencer to the sequence number next, in a page for a limited member. The missing
 // sequence numbers belong to other topics, so it reports only the gaps that the page names.
-func (a *sequencer) skipOtherTopics(page *messagePage, next uint64) {
-	for _, g := range page.gapsForQuery(a.sub.room.id, MessageQuery{After: a.nextSeq - 1}) {
-		if g.First = max(g.First, a.nextSeq); g.First <= g.Last && g.First < next {
-			a.skipGap(g)
-			a.nextSeq = g.Last + 1
+func (s *sequencer) skipOtherTopics(page *messagePage, next uint64) {
+	for _, g := range page.gapsForQuery(s.sub.room.id, MessageQuery{After: s.nextSeq - 1}) {
+		if g.First = max(g.First, s.nextSeq); g.First <= g.Last && g.First < next {
+			s.skipGap(g)
+			s.nextSeq = g.Last + 1
 		}
 	}
-	a.skipSuperseded(max(next, a.nextSeq))
+	s.skipSuperseded(max(next, s.nextSeq))
 }
 
 // deliverFiltered delivers a page that has only the topics of a limited member.
-func (a *sequencer) deliverFiltered(page *messagePage) error {
+func (s *sequencer) deliverFiltered(page *messagePage) error {
 	for _, seq := range page.Hidden {
-		a.dropPending(seq)
+		s.dropPending(seq)
 	}
-	for _, s := range page.Messages {
-		if s.Seq < a.nextSeq {
+	for _, stored := range page.Messages {
+		if stored.Seq < s.nextSeq {
 			continue
 		}
-		a.skipOtherTopics(page, s.Seq)
-		if _, wasReceived := a.pending[s.Seq]; !wasReceived {
-			a.stats.Fetched++
+		s.skipOtherTopics(page, stored.Seq)
+		if _, wasReceived := s.pending[stored.Seq]; !wasReceived {
+			s.stats.Fetched++
 		}
-		a.dropPending(s.Seq)
-		a.deliver(messageFromStored(a.sub.room.id, s))
-		if a.ctx.Err() != nil {
-			return a.ctx.Err()
+		s.dropPending(stored.Seq)
+		s.deliver(messageFromStored(s.sub.room.id, stored))
+		if s.ctx.Err() != nil {
+			return s.ctx.Err()
 		}
 	}
-	a.skipOtherTopics(page, page.Through+1)
-	a.deliverPending()
+	s.skipOtherTopics(page, page.Through+1)
+	s.deliverPending()
 	return nil
 }

@@ -30,6 +30,8 @@ const (
 	// MaxPayload is the largest message payload that a publish stream carries. Larger messages would be no faster there
 	// than over NATS.
 	MaxPayload = 64 << 10
+	// lengthSize is the size of the big-endian length before each frame.
+	lengthSize = 4
 	// maxFrameSize is the largest valid frame: MaxPayload plus room for the topic and the headers.
 	maxFrameSize = MaxPayload + 8<<10
 	// maxSkippedFrame is the size up to which an oversized frame is skipped and answered with an error. A larger length
@@ -41,18 +43,19 @@ const (
 	maxIdleBufferSize = 32 << 10
 
 	tlsExporterLabel = "EXPERIMENTAL unibus line"
+	bindingSize      = 32
 )
 
 // Protocol is the value of the HTTP Upgrade header that both sides send.
 const Protocol = "unibus-line"
 
-var errBadFrame = errors.New("a frame of a line cannot be read")
+var errBadFrame = errors.New("invalid frame on a publish stream")
 
 // ChannelBinding returns a TLS channel binding: a value that only the two ends of the connection know. The
 // signed request contains it, so that neither a load balancer that terminates TLS nor an
 // eavesdropper can replay the request on another connection.
 func ChannelBinding(c *tls.ConnectionState) (string, error) {
-	raw, err := c.ExportKeyingMaterial(tlsExporterLabel, nil, 32)
+	raw, err := c.ExportKeyingMaterial(tlsExporterLabel, nil, bindingSize)
 	return base64.RawURLEncoding.EncodeToString(raw), err
 }
 
@@ -84,8 +87,8 @@ func (o *Outbox) Put(f Frame) bool {
 		return false
 	}
 	at := len(o.queued)
-	o.queued = f.appendTo(append(o.queued, 0, 0, 0, 0))
-	binary.BigEndian.PutUint32(o.queued[at:], uint32(len(o.queued)-at-4)) //nolint:gosec // far less
+	o.queued = f.appendTo(binary.BigEndian.AppendUint32(o.queued, 0))
+	binary.BigEndian.PutUint32(o.queued[at:], uint32(len(o.queued)-at-lengthSize)) //nolint:gosec // a frame is far smaller than 4 GiB
 	if !o.writing {
 		o.writing = true
 		go o.writeLoop()
@@ -115,7 +118,8 @@ func (o *Outbox) writeLoop() {
 		_, err := o.conn.Write(out)
 		o.mu.Lock()
 		o.err = err
-		if o.spare = out; cap(out) > maxIdleBufferSize {
+		o.spare = out
+		if cap(out) > maxIdleBufferSize {
 			o.spare = nil
 		}
 	}
@@ -143,7 +147,7 @@ func ForceClose(c net.Conn) {
 // Read reads the next length-prefixed frame from in and returns its contents. It uses buf if that is large enough, and
 // allocates a new buffer otherwise.
 func Read(in *bufio.Reader, buf []byte) ([]byte, error) {
-	head, err := in.Peek(4)
+	head, err := in.Peek(lengthSize)
 	if err != nil {
 		return nil, err
 	}
@@ -151,7 +155,7 @@ func Read(in *bufio.Reader, buf []byte) ([]byte, error) {
 	if size > maxFrameSize {
 		return nil, errBadFrame
 	}
-	_, _ = in.Discard(4) // it has them
+	_, _ = in.Discard(lengthSize) // cannot fail after Peek
 	if int(size) > cap(buf) {
 		buf = make([]byte, size)
 	}
@@ -190,16 +194,16 @@ func NextMessage(in *bufio.Reader) (m Message, size int, err error) {
 
 // skipFrame discards a frame that is larger than maxFrameSize, and returns its LimitError.
 func skipFrame(in *bufio.Reader) error {
-	head, err := in.Peek(4 + binary.MaxVarintLen64)
+	head, err := in.Peek(lengthSize + binary.MaxVarintLen64)
 	if err != nil {
 		return err
 	}
 	size := int64(binary.BigEndian.Uint32(head))
-	id, n := binary.Uvarint(head[4:])
+	id, n := binary.Uvarint(head[lengthSize:])
 	if n <= 0 || size > maxSkippedFrame {
 		return errBadFrame
 	}
-	if _, err := io.CopyN(io.Discard, in, 4+size); err != nil {
+	if _, err := io.CopyN(io.Discard, in, lengthSize+size); err != nil {
 		return err
 	}
 	return &LimitError{id, reasonFrame}
@@ -207,12 +211,12 @@ func skipFrame(in *bufio.Reader) error {
 
 // HasBufferedFrame reports whether the next frame is completely buffered, so that Read will not block.
 func HasBufferedFrame(in *bufio.Reader) bool {
-	if in.Buffered() < 4 {
+	if in.Buffered() < lengthSize {
 		return false
 	}
-	head, _ := in.Peek(4)
+	head, _ := in.Peek(lengthSize)
 	size := binary.BigEndian.Uint32(head)
-	return size <= maxFrameSize && in.Buffered() >= 4+int(size)
+	return size <= maxFrameSize && in.Buffered() >= lengthSize+int(size)
 }
 
 // Message is a message that a client sends over a publish stream, to be stored in a durable room.
@@ -283,7 +287,8 @@ func ReadMessage(frame []byte) (Message, error) {
 	if r.failed {
 		return Message{}, errBadFrame
 	}
-	if m.Data = r.rest; len(m.Data) > MaxPayload {
+	m.Data = r.rest
+	if len(m.Data) > MaxPayload {
 		return Message{}, &LimitError{m.ID, reasonPayload}
 	}
 	return m, nil
@@ -297,11 +302,11 @@ type Ack struct {
 }
 
 func (a Ack) appendTo(b []byte) []byte {
-	known := uint64(0)
+	duplicate := uint64(0)
 	if a.Duplicate {
-		known = 1
+		duplicate = 1
 	}
-	b = binary.AppendUvarint(binary.AppendUvarint(binary.AppendUvarint(b, a.ID), a.Seq), known)
+	b = binary.AppendUvarint(binary.AppendUvarint(binary.AppendUvarint(b, a.ID), a.Seq), duplicate)
 	return appendString(appendString(appendString(b, string(a.Code)), a.Detail), a.Leader)
 }
 

@@ -483,8 +483,8 @@ var core = []Control{
 	{
 		"feed-repair", "subscribers lose messages when a node dies",
 		[]Edit{
-			{"bus/client/sequencer.go", "if (fetchAll || a.hasMissing() || a.restoreChecksLeft > 0) && retry == nil {", "if false {"},
-			{"bus/client/sequencer.go", "case m.Seq == a.nextSeq:", "case true:"},
+			{"bus/client/sequencer.go", "if needsFetch && retry == nil {", "if needsFetch && false {"},
+			{"bus/client/sequencer.go", "case m.Seq == s.nextSeq:", "case true:"},
 		},
 		[]Test{{Dir: "test/rooms", Name: "TestDurableRoomsSurviveNodeFaults", WantMessage: "to hear all of"}},
 	},
