@@ -45,7 +45,7 @@ var gateway = []Control{
 	},
 	{
 		"gateway-name", "a member names another user's consumer",
-		[]Edit{inGateway("request.go", "if !isAlphanumeric && (i == 0 || (c != '_' && c != '-')) {", "if !isAlphanumeric && i < 0 {")},
+		[]Edit{inGateway("request.go", "if !isAlphanumeric && !isSeparator {", "if false && !isAlphanumeric && !isSeparator {")},
 		gatewayUnitTest("TestParseCall"),
 	},
 	{

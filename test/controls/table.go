@@ -518,7 +518,7 @@ var core = []Control{
 	},
 	{
 		"minimum-age", "one member pushes out everybody's messages",
-		[]Edit{{"services/membership/recorder/space.go", "if s.measuredAt.IsZero() {", "if true {"}},
+		[]Edit{{"services/membership/recorder/space.go", "if usage.measuredAt.IsZero() {", "if true {"}},
 		[]Test{
 			{Dir: "services/membership/recorder", Name: "TestFullRoomKeepsRetainedMessages"},
 			{Dir: "test/api", Name: "TestThreats/flood_cannot_evict_history", WantMessage: "what alice has said is gone"},

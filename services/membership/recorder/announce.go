@@ -35,7 +35,11 @@ func (a *Announcer) Announce(ctx context.Context) {
 	published := make(map[string]bool, len(due))
 	for _, d := range due {
 		key := string(d.Room) + " " + d.Topic
-		published[key] = a.published[key] || (ctx.Err() == nil && publishAnnouncement(ctx, a.Recorder, state, d))
+		if a.published[key] {
+			published[key] = true
+		} else if ctx.Err() == nil {
+			published[key] = publishAnnouncement(ctx, a.Recorder, state, d)
+		}
 	}
 	a.published = published
 }
@@ -60,7 +64,7 @@ func publishAnnouncement(ctx context.Context, r *Recorder, state access.State, a
 		Data: []byte(a.Text), fromSystem: true,
 	})
 	if result.Seq == 0 {
-		r.cfg.Log.Warn("a room is not told yet", "room", a.Room, "what", a.Topic, "why", result.Detail)
+		r.cfg.Log.Warn("cannot publish an announcement yet", "room", a.Room, "what", a.Topic, "why", result.Detail)
 	}
 	return result.Seq != 0
 }

@@ -72,7 +72,7 @@ func (r *Recorder) replaceFormerValues(ctx context.Context) {
 			return
 		case v := <-r.former.queue:
 			if err := r.removePredecessors(ctx, v); err != nil {
-				r.cfg.Log.Warn("the value of a former key is not replaced yet", "room", v.room, "err", err)
+				r.cfg.Log.Warn("cannot remove the value of a former key yet", "room", v.room, "err", err)
 				r.mu.Lock()
 				delete(r.former.known, v)
 				r.mu.Unlock()

@@ -15,6 +15,13 @@ import (
 	"unibus.internal/bus/stream"
 )
 
+const (
+	// maxSequenceDigits is the length of the largest sequence number that the server parses.
+	maxSequenceDigits = 19
+	// maxFilterTokens counts the sender and the tokens of the longest topic.
+	maxFilterTokens = 17
+)
+
 // serverHeaderPrefix begins the names of the headers that nats-server executes.
 const serverHeaderPrefix = "nats-"
 
@@ -39,7 +46,8 @@ func storedHeaders(room bus.RoomID, sender bus.UserKey, in nats.Header, level st
 		switch {
 		case bus.IsKeptHeader(name) && level >= stream.Level8:
 			// Libraries add these by themselves, so a malformed one is dropped, and costs no message.
-			if out[name] = in[name]; bus.CheckHeaders(out) != nil {
+			out[name] = in[name]
+			if bus.CheckHeaders(out) != nil {
 				delete(out, name)
 			}
 		case strings.HasPrefix(strings.ToLower(name), serverHeaderPrefix):
@@ -97,8 +105,8 @@ func checkServerHeader(room bus.RoomID, name string, in nats.Header, level strea
 		return false, nil
 	case jetstream.ExpectedLastSeqHeader, jetstream.ExpectedLastSubjSeqHeader:
 		_, err := strconv.ParseUint(value, 10, 63)
-		if !valid || err != nil || len(value) > 19 {
-			return false, bus.E(bus.Invalid, "the header %s is not one sequence number", name)
+		if !valid || err != nil || len(value) > maxSequenceDigits {
+			return false, bus.E(bus.Invalid, "the header %s must be a single sequence number", name)
 		}
 	case jetstream.ExpectedLastSubjSeqSubjHeader:
 		if !valid || !isStoreFilter(room, value) || in.Get(jetstream.ExpectedLastSubjSeqHeader) == "" {
@@ -123,11 +131,12 @@ func isStoreFilter(room bus.RoomID, s string) bool {
 	rest, ok := strings.CutPrefix(s, strings.TrimSuffix(bus.StoreSubscribe(room), ">"))
 	tokens := strings.Split(rest, ".")
 	for i, token := range tokens {
-		if _, err := bus.ParseTopic(token); err != nil && token != "*" && (token != ">" || i < len(tokens)-1) {
+		isWildcard := token == "*" || (token == ">" && i == len(tokens)-1)
+		if _, err := bus.ParseTopic(token); err != nil && !isWildcard {
 			return false
 		}
 	}
-	return ok && len(tokens) <= 17 // the sender, and the longest topic
+	return ok && len(tokens) <= maxFilterTokens
 }
 
 // publicHeaders returns the headers of a stored message that readers get, sorted by name.

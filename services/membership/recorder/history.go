@@ -71,7 +71,8 @@ func (r *Recorder) Latest(ctx context.Context, room bus.RoomID, limit int) (Page
 			return Page{}, err
 		}
 		n := len(page.Messages)
-		if !page.full || limit == 1 || (n > 0 && page.Messages[n-1].Seq >= last) {
+		hasNewest := n > 0 && page.Messages[n-1].Seq >= last
+		if hasNewest || !page.full || limit == 1 {
 			page.Last = last
 			return r.withoutHidden(room, page, after, time.Time{}), nil
 		}
@@ -110,7 +111,8 @@ func filterHidden(
 	first := after + 1
 	last := uint64(math.MaxInt64)
 	if !since.IsZero() {
-		if first = last; len(page) > 0 {
+		first = last
+		if len(page) > 0 {
 			first = page[0].Seq
 		}
 	}
@@ -192,12 +194,15 @@ func (r *Recorder) fillGaps(ctx context.Context, room bus.RoomID, first uint64, 
 		first = page[0].Seq
 	}
 	dense := n == 0 || !hasGap(page, page[0].Seq, page[n-1].Seq, hidden)
-	if first == 0 || (dense && full && n > 0 && !hasGap(page, first, page[0].Seq, hidden)) {
+	startsLate := n > 0 && hasGap(page, first, page[0].Seq, hidden)
+	isComplete := dense && full && n > 0 && !startsLate
+	if first == 0 || isComplete {
 		return read, nil
 	}
 	s, err := r.js.Stream(ctx, bus.RoomStream(room))
+	maySkipMessages := !dense || (first > 1 && startsLate)
 	switch {
-	case err != nil && dense && (n == 0 || first <= 1 || !hasGap(page, first, page[0].Seq, hidden)):
+	case err != nil && !maySkipMessages:
 		// The stream has no leader, so its newest messages may be missing for a moment. But a reader that
 		// resumes from a cursor must not skip messages that only this replica has lost.
 		return read, nil
@@ -212,7 +217,8 @@ func (r *Recorder) fillGaps(ctx context.Context, room bus.RoomID, first uint64, 
 	if full && n > 0 {
 		last = page[n-1].Seq
 	}
-	if first = max(first, state.FirstSeq); state.Msgs == 0 || !hasGap(page, first, last, hidden) {
+	first = max(first, state.FirstSeq)
+	if state.Msgs == 0 || !hasGap(page, first, last, hidden) {
 		return read, nil
 	}
 	out := []bus.StoredMessage{}
@@ -223,7 +229,8 @@ func (r *Recorder) fillGaps(ctx context.Context, room bus.RoomID, first uint64, 
 			return err
 		}
 		out = append(out, s)
-		if size += len(m.Data); len(out) == limit || size >= maxPageBytes {
+		size += len(m.Data)
+		if len(out) == limit || size >= maxPageBytes {
 			return errPageFull
 		}
 		return nil
@@ -295,7 +302,7 @@ func historyUnavailable(room bus.RoomID, err error) error {
 func (r *Recorder) toStoredMessage(room bus.RoomID, m stream.Message) (bus.StoredMessage, error) {
 	in, sender, topic, err := r.senders.ParseRoomSubject(m.Subject)
 	if err != nil || in != room {
-		return bus.StoredMessage{}, bus.E(bus.Internal, "the server returned no message of room %s: %w", room, err)
+		return bus.StoredMessage{}, bus.E(bus.Internal, "the server returned a message that does not belong to room %s: %w", room, err)
 	}
 	s := bus.StoredMessage{
 		Seq: m.Sequence, Time: m.At.UTC(), Sender: sender, NKey: sender.NKey(), Topic: topic,

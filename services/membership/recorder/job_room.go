@@ -78,7 +78,7 @@ func (r *Recorder) checkJobSpace(n *room, m Message, size int64) *bus.Recorded {
 	largest := min(roomBytes/jobSizeDivisor, r.cfg.Conn.MaxPayload()-deadLetterOverhead)
 	if size > largest && !m.fromSystem {
 		return r.reject("malformed", bus.Invalid,
-			fmt.Sprintf("a message of this job room has at most %d bytes with its topic and headers, so that its dead letter fits", largest))
+			fmt.Sprintf("the message is too large: this job room takes at most %d bytes with topic and headers, so that its dead letter fits", largest))
 	}
 	inFlight := max(n.usage.bytesSince, int64(n.pendingBytes))
 	mayShrink := n.usage.bytes+inFlight+size > FinishedJobsLimit(roomBytes) && r.cfg.RequestCleanup(n.id)
@@ -86,7 +86,7 @@ func (r *Recorder) checkJobSpace(n *room, m Message, size int64) *bus.Recorded {
 	case space == spaceFree:
 		return nil
 	case space == spaceUnknown, mayShrink:
-		return r.reject("unavailable", bus.Unavailable, "the job room is nearly full, and may get space soon; try again")
+		return r.reject("unavailable", bus.Unavailable, "the job room is nearly full, but space may be freed soon; try again")
 	}
 	return r.rejectFullJobRoom(n.id)
 }

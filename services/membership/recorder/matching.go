@@ -77,14 +77,17 @@ func (r *Recorder) selectMatching(
 				}
 			}
 			// Beyond last, a filter that has found nothing may have a message by now.
-			if m := next[i]; m != nil && m.Sequence <= last && (oldest == nil || m.Sequence < oldest.Sequence) {
+			m := next[i]
+			isInRange := m != nil && m.Sequence <= last
+			if isInRange && (oldest == nil || m.Sequence < oldest.Sequence) {
 				oldest = m
 			}
 		}
 		if oldest == nil {
 			return page, nil
 		}
-		if after = oldest.Sequence; rec.Hidden.Has(after) {
+		after = oldest.Sequence
+		if rec.Hidden.Has(after) {
 			continue
 		}
 		m, err := r.toStoredMessage(room, *oldest)
@@ -92,7 +95,7 @@ func (r *Recorder) selectMatching(
 			return Page{}, err
 		}
 		page.Messages = append(page.Messages, m)
-		size = size + len(m.Data)
+		size += len(m.Data)
 		if len(page.Messages) >= limit || size >= maxPageBytes || r.cfg.Now().After(deadline) {
 			page.Through = after
 			page.full = true
@@ -118,10 +121,13 @@ func (r *Recorder) scanMatching(
 		}
 		rec, _, _ := r.cfg.View.State().Room(room)
 		for _, m := range all.Messages {
-			if after = m.Seq; topics.MaySubscribe(m.Topic) && !rec.Hidden.Has(m.Seq) {
-				if page.Messages = append(page.Messages, m); len(page.Messages) == limit {
-					break
-				}
+			after = m.Seq
+			if !topics.MaySubscribe(m.Topic) || rec.Hidden.Has(m.Seq) {
+				continue
+			}
+			page.Messages = append(page.Messages, m)
+			if len(page.Messages) == limit {
+				break
 			}
 		}
 		page.Through = after
@@ -150,18 +156,25 @@ func (r *Recorder) LatestMatching(ctx context.Context, room bus.RoomID, filters 
 		for _, m := range page.Messages {
 			if m.Seq <= last {
 				out.Messages = append(out.Messages, m)
-				size = size + len(m.Data)
+				size += len(m.Data)
 			}
-			for len(out.Messages) > limit || (len(out.Messages) > 1 && size-len(out.Messages[0].Data) >= maxPageBytes) {
-				out.Messages, size = out.Messages[1:], size-len(out.Messages[0].Data)
+			for len(out.Messages) > limit || isFullWithoutOldest(out.Messages, size) {
+				size -= len(out.Messages[0].Data)
+				out.Messages = out.Messages[1:]
 			}
 		}
-		if out.Lost = append(out.Lost, page.Lost...); !page.full {
+		out.Lost = append(out.Lost, page.Lost...)
+		if !page.full {
 			break
 		}
 		after = page.Through
 	}
 	return r.withoutHidden(room, out, start, time.Time{}), nil
+}
+
+// isFullWithoutOldest reports whether messages, whose payloads have size bytes, fill a page even without the first.
+func isFullWithoutOldest(messages []bus.StoredMessage, size int) bool {
+	return len(messages) > 1 && size-len(messages[0].Data) >= maxPageBytes
 }
 
 // startOfNewestMatching returns a sequence after which a room has its newest limit matching messages, and few others. It
@@ -186,7 +199,8 @@ func (r *Recorder) startOfNewestMatching(ctx context.Context, room bus.RoomID, f
 			case count < limit:
 				high = max(after, 1) - 1
 			case count == limit:
-				low, high = after, after
+				low = after
+				high = after
 			default:
 				low = after
 			}

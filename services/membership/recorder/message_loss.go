@@ -114,7 +114,7 @@ func (r *Recorder) detectSequenceReset(p *pendingMessage, seq uint64) {
 // recordSequenceReset records that the stream of a room was reset, and is now at this sequence. The caller holds
 // mu.
 func (r *Recorder) recordSequenceReset(n *room, seq uint64) {
-	r.cfg.Log.Error("a room has lost stored messages, and gives their numbers to new ones", "room", n.id, "from", seq,
+	r.cfg.Log.Error("a room has lost stored messages, and reuses their sequence numbers", "room", n.id, "from", seq,
 		"to", n.lastSeq, "next", restoreHint(n.id))
 	n.loss.resetAt = r.cfg.Now()
 	n.lastSeq = seq
@@ -160,20 +160,20 @@ func (r *Recorder) detectMissingStreams(streams int) (fewer bool) {
 func (r *Recorder) MessageLoss() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	closed, anew := 0, 0
+	closed, reset := 0, 0
 	for _, n := range r.rooms {
 		if n.loss.streamLost {
 			closed++
 		} else if r.cfg.Now().Sub(n.loss.resetAt) < lossReportPeriod {
-			anew++
+			reset++
 		}
 	}
 	switch {
 	case closed > 0:
 		return fmt.Sprintf("%d durable rooms have lost their stored messages and take no new ones: unibusctl cluster check --deep",
 			closed)
-	case anew > 0:
-		return fmt.Sprintf("%d durable rooms have lost stored messages: journalctl -u unibus-membership | grep lost", anew)
+	case reset > 0:
+		return fmt.Sprintf("%d durable rooms have lost stored messages: journalctl -u unibus-membership | grep lost", reset)
 	}
 	return ""
 }

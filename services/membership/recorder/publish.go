@@ -16,7 +16,8 @@ const (
 	publishTimeout = storeTimeout + 500*time.Millisecond
 	// newRoomTimeout is how long Publish waits for a room that this node does not record yet, because the
 	// room may be new.
-	newRoomTimeout = time.Second
+	newRoomTimeout      = time.Second
+	newRoomPollInterval = 20 * time.Millisecond
 	// maxSystemHeaderBytes is the space, in bytes, reserved for the message headers that the recorder and the server
 	// add.
 	maxSystemHeaderBytes = 1 << 10
@@ -35,8 +36,8 @@ func (r *Recorder) PublishWithRetry(ctx context.Context, id bus.RoomID, m Messag
 	for {
 		result := r.Publish(ctx, id, m)
 		_, leased := r.cfg.View.Lease()
-		if result.Code != bus.Unavailable || result.Detail == senderRateText || result.Detail == roomOverloadText ||
-			!leased || !r.cfg.Conn.IsConnected() {
+		isRateLimited := result.Detail == senderRateText || result.Detail == roomOverloadText
+		if result.Code != bus.Unavailable || isRateLimited || !leased || !r.cfg.Conn.IsConnected() {
 			return result
 		}
 		if stream.Pause(ctx, publishRetryInterval) != nil {
@@ -50,8 +51,8 @@ const publishRetryInterval = 250 * time.Millisecond
 
 // Error texts for senders that must back off.
 const (
-	senderRateText   = "you send more into durable rooms than one sender may; try again"
-	roomOverloadText = "too much is under way in this room; try again"
+	senderRateText   = "you have exceeded the rate limit of one sender in durable rooms; try again"
+	roomOverloadText = "the room is overloaded; try again"
 )
 
 // Publish stores a message in a durable room and waits for the result. It is used for webhooks, whose senders wait over
@@ -62,15 +63,15 @@ func (r *Recorder) Publish(ctx context.Context, id bus.RoomID, m Message) bus.Re
 	defer cancel()
 	n := r.waitForRoom(ctx, id)
 	if n == nil {
-		return bus.Recorded{Code: bus.Unavailable, Detail: "this node does not record the room now"}
+		return bus.Recorded{Code: bus.Unavailable, Detail: "this node cannot store messages of the room now"}
 	}
-	answer := make(chan bus.Recorded, 1)
-	r.storeMessage(n, m, func(result bus.Recorded) { answer <- result })
+	done := make(chan bus.Recorded, 1)
+	r.storeMessage(n, m, func(result bus.Recorded) { done <- result })
 	select {
-	case result := <-answer:
+	case result := <-done:
 		return result
 	case <-ctx.Done():
-		return bus.Recorded{Code: bus.Unavailable, Detail: "nobody knows whether it is stored"}
+		return bus.Recorded{Code: bus.Unavailable, Detail: "timed out; the message may or may not be stored"}
 	}
 }
 
@@ -96,8 +97,8 @@ func (r *Recorder) LastMessage(
 // MaxPayload returns the maximum payload size, in bytes, for a room with the given retention. A message of that size
 // fits the servers' limit and takes at most an eighth of the room's space.
 func (r *Recorder) MaxPayload(retention bus.Retention) int {
-	most := r.cfg.Conn.MaxPayload() - bus.MaxHeaderBytes - maxSystemHeaderBytes
-	return int(max(0, min(most, retention.WithDefaults().MaxBytes/8)))
+	serverLimit := r.cfg.Conn.MaxPayload() - bus.MaxHeaderBytes - maxSystemHeaderBytes
+	return int(max(0, min(serverLimit, retention.WithDefaults().MaxBytes/8)))
 }
 
 // waitForRoom waits until this node is recording the room with the given ID, and returns the room. It returns nil after
@@ -109,7 +110,7 @@ func (r *Recorder) waitForRoom(ctx context.Context, id bus.RoomID) *room {
 		r.mu.Lock()
 		n := r.rooms[id]
 		r.mu.Unlock()
-		if n != nil || stream.Pause(ctx, 20*time.Millisecond) != nil {
+		if n != nil || stream.Pause(ctx, newRoomPollInterval) != nil {
 			return n
 		}
 	}

@@ -74,25 +74,25 @@ func newPublishStreams(r *Recorder) *PublishStreams {
 // upgrade request from conn, and nothing beyond it.
 func (s *PublishStreams) Serve(conn net.Conn, who Caller) {
 	now := s.r.cfg.Now()
-	o := &streamConn{
+	c := &streamConn{
 		caller: who, conn: conn, out: line.NewOutbox(conn, maxUnreadAckBytes), closed: make(chan struct{}),
 		slots:   make(chan struct{}, maxQueuedPerStream),
 		session: access.Session{Start: now, Revision: who.Access.Newest, Ends: who.Access.CredentialExpiry(), Rooms: who.Access.Rooms},
 	}
-	o.lastActive.Store(now.UnixNano())
-	o.close = sync.OnceFunc(func() {
-		close(o.closed)
+	c.lastActive.Store(now.UnixNano())
+	c.close = sync.OnceFunc(func() {
+		close(c.closed)
 		line.ForceClose(conn)
 	})
-	defer o.close()
-	if !s.addConn(o) {
+	defer c.close()
+	if !s.addConn(c) {
 		return
 	}
-	defer s.removeConn(o)
+	defer s.removeConn(c)
 	// From here on Changed sees the stream. This check covers the access changes made since the request
 	// was authenticated.
 	if err := s.r.cfg.View.Recheck(func(state access.State) error {
-		if s.exceedsAccess(state, o) {
+		if s.exceedsAccess(state, c) {
 			return errWriteForbidden
 		}
 		return nil
@@ -100,53 +100,54 @@ func (s *PublishStreams) Serve(conn net.Conn, who Caller) {
 		return
 	}
 	left := maxStreamLifetime
-	if o.session.Ends != 0 {
-		left = min(left, time.Unix(o.session.Ends, 0).Sub(now))
+	if c.session.Ends != 0 {
+		left = min(left, time.Unix(c.session.Ends, 0).Sub(now))
 	}
-	defer time.AfterFunc(left, o.close).Stop()
+	defer time.AfterFunc(left, c.close).Stop()
 	if _, err := conn.Write([]byte("HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: " + line.Protocol + "\r\n\r\n")); err != nil {
 		return
 	}
-	s.readLoop(o)
+	s.readLoop(c)
 }
 
-func (s *PublishStreams) addConn(o *streamConn) bool {
+func (s *PublishStreams) addConn(c *streamConn) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
 		return false
 	}
 	s.lastCID++
-	o.cid = s.lastCID
-	s.conns[o] = struct{}{}
+	c.cid = s.lastCID
+	s.conns[c] = struct{}{}
 	s.r.metrics.publishStreams.Inc()
 	return true
 }
 
-func (s *PublishStreams) removeConn(o *streamConn) {
+func (s *PublishStreams) removeConn(c *streamConn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	delete(s.conns, o)
+	delete(s.conns, c)
 	s.r.metrics.publishStreams.Dec()
 }
 
 // exceedsAccess reports whether a stream has a permission that its user has lost.
-func (s *PublishStreams) exceedsAccess(state access.State, o *streamConn) bool {
-	a, _ := s.r.cfg.View.Access(o.caller.Key) // nil after an error
-	return state.Exceeds(o.session, a)
+func (s *PublishStreams) exceedsAccess(state access.State, c *streamConn) bool {
+	a, _ := s.r.cfg.View.Access(c.caller.Key) // nil after an error
+	return state.Exceeds(c.session, a)
 }
 
 // Changed closes the publish streams of users who lost a permission in a change. Call it after the View
 // has applied the change, and before the change is acknowledged.
-func (s *PublishStreams) Changed(c access.Change) {
+func (s *PublishStreams) Changed(change access.Change) {
 	state := s.r.cfg.View.State()
 	s.r.mu.Lock()
 	// reapply rate limits, so that the change is not delayed
 	s.r.contention.otherRoomAt = state.Now
 	s.r.contention.otherSenderAt = state.Now
 	s.r.mu.Unlock()
-	s.closeMatching(func(o *streamConn) bool {
-		return (c.User == bus.UserKey{} || c.User == o.caller.Key) && s.exceedsAccess(state, o)
+	s.closeMatching(func(c *streamConn) bool {
+		isAffected := change.User == bus.UserKey{} || change.User == c.caller.Key
+		return isAffected && s.exceedsAccess(state, c)
 	})
 }
 
@@ -154,12 +155,12 @@ func (s *PublishStreams) Changed(c access.Change) {
 func (s *PublishStreams) closeMatching(match func(*streamConn) bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for o := range s.conns {
+	for c := range s.conns {
 		select {
-		case <-o.closed: // already closed; waiting for its last messages
+		case <-c.closed: // already closed; waiting for its last messages
 		default:
-			if match(o) {
-				o.close()
+			if match(c) {
+				c.close()
 			}
 		}
 	}
@@ -176,15 +177,17 @@ func (s *PublishStreams) shutdown() {
 // listConns returns the publish streams that match q. If q.Close is set, it also closes them.
 func (s *PublishStreams) listConns(q line.Query) []bus.ConnectionInfo {
 	out := []bus.ConnectionInfo{}
-	s.closeMatching(func(o *streamConn) bool {
-		if (q.User != nil && *q.User != o.caller.Key) || (q.CID != 0 && q.CID != o.cid) {
+	s.closeMatching(func(c *streamConn) bool {
+		isOtherUser := q.User != nil && *q.User != c.caller.Key
+		isOtherConn := q.CID != 0 && q.CID != c.cid
+		if isOtherUser || isOtherConn {
 			return false
 		}
 		out = append(out, bus.ConnectionInfo{
-			Server: s.r.cfg.View.Config().Node, CID: o.cid, SignPub: o.caller.Key, NKey: o.caller.Key.NKey(), Line: true,
-			Address: o.caller.From, Since: o.session.Start.UTC(), LastActivity: time.Unix(0, o.lastActive.Load()).UTC(),
-			Name:   o.caller.Name,
-			InMsgs: o.messages.Load(), InBytes: o.bytes.Load(), OutMsgs: o.acks.Load(),
+			Server: s.r.cfg.View.Config().Node, CID: c.cid, SignPub: c.caller.Key, NKey: c.caller.Key.NKey(), Line: true,
+			Address: c.caller.From, Since: c.session.Start.UTC(), LastActivity: time.Unix(0, c.lastActive.Load()).UTC(),
+			Name:   c.caller.Name,
+			InMsgs: c.messages.Load(), InBytes: c.bytes.Load(), OutMsgs: c.acks.Load(),
 		})
 		return q.Close
 	})
@@ -192,38 +195,38 @@ func (s *PublishStreams) listConns(q line.Query) []bus.ConnectionInfo {
 }
 
 // readLoop stores messages until the stream is closed.
-func (s *PublishStreams) readLoop(o *streamConn) {
-	in := bufio.NewReaderSize(o.conn, streamReadBufferSize)
+func (s *PublishStreams) readLoop(c *streamConn) {
+	in := bufio.NewReaderSize(c.conn, streamReadBufferSize)
 	var until time.Time
 	for {
 		now := s.r.cfg.Now()
 		if until.Sub(now) < streamIdleTimeout/2 {
 			until = now.Add(streamIdleTimeout)
-			_ = o.conn.SetReadDeadline(until) // fails only if it is closed
+			_ = c.conn.SetReadDeadline(until) // fails only if it is closed
 		}
 		m, size, err := line.NextMessage(in)
 		if limit, ok := errors.AsType[*line.LimitError](err); ok {
-			(&queuedMessage{conn: o, id: limit.ID}).sendAck(*s.r.reject("malformed", bus.Invalid, limit.Reason))
+			(&queuedMessage{conn: c, id: limit.ID}).sendAck(*s.r.reject("malformed", bus.Invalid, limit.Reason))
 			continue
 		}
 		if err != nil {
-			o.queuedWG.Wait() // store the queued messages even if the client has disconnected
+			c.queuedWG.Wait() // store the queued messages even if the client has disconnected
 			return
 		}
 		select {
-		case o.slots <- struct{}{}:
-		case <-o.closed: // what is left in the buffer came too late
+		case c.slots <- struct{}{}:
+		case <-c.closed: // what is left in the buffer came too late
 			return
 		}
-		o.lastActive.Store(now.UnixNano())
-		o.messages.Add(1)
-		o.bytes.Add(int64(len(m.Data)))
-		o.queuedWG.Add(1)
+		c.lastActive.Store(now.UnixNano())
+		c.messages.Add(1)
+		c.bytes.Add(int64(len(m.Data)))
+		c.queuedWG.Add(1)
 		message := Message{
-			Sender: o.caller.Key, RateKey: o.caller.Key, Topic: m.Topic, Header: m.Header, Data: m.Data,
+			Sender: c.caller.Key, RateKey: c.caller.Key, Topic: m.Topic, Header: m.Header, Data: m.Data,
 			viaStream: true, wireSize: size,
 		}
-		s.enqueue(&queuedMessage{conn: o, id: m.ID, receivedAt: now, Message: message}, m.Room)
+		s.enqueue(&queuedMessage{conn: c, id: m.ID, receivedAt: now, Message: message}, m.Room)
 	}
 }
 
@@ -283,7 +286,7 @@ func (s *PublishStreams) enqueue(q *queuedMessage, id bus.RoomID) {
 	switch {
 	case n == nil:
 		s.finishMessage(q, func() {
-			q.sendAck(bus.Recorded{Code: bus.Unavailable, Detail: "this node takes nothing for the room over a line now"})
+			q.sendAck(bus.Recorded{Code: bus.Unavailable, Detail: "this node cannot take messages for the room on a publish stream now"})
 		})
 	case full:
 		s.finishMessage(q, func() { q.sendAck(*r.reject("quota", bus.Unavailable, roomOverloadText)) })

@@ -33,6 +33,8 @@ const (
 	// cleanupTimeout limits each attempt to finish interrupted room purges and message deletions. It bounds how long
 	// that cleanup can delay the recording of a new room.
 	cleanupTimeout = 2 * time.Second
+	// maxParallelRooms is how many rooms' streams are checked or created at once.
+	maxParallelRooms = 8
 
 	// Limits on the messages that have been sent to JetStream but not yet acknowledged, per room and in total.
 	maxPendingMsgsPerRoom, maxPendingBytesPerRoom = 2048, 8 << 20
@@ -157,12 +159,12 @@ func New(cfg Config) *Recorder {
 func (r *Recorder) Run(ctx context.Context) {
 	acks, err := r.cfg.Conn.Subscribe(r.inbox+".*", r.handlePubAck)
 	if err != nil {
-		r.cfg.Log.Error("nothing is recorded", "err", err)
+		r.cfg.Log.Error("the recorder cannot subscribe, and stores nothing", "err", err)
 		return
 	}
 	defer func() { _ = acks.Unsubscribe() }()
 	if unsubscribe, err := r.PublishStreams.subscribeQueries(); err != nil {
-		r.cfg.Log.Error("nobody can list the lines to this node", "err", err)
+		r.cfg.Log.Error("cannot serve requests to list this node's publish streams", "err", err)
 	} else {
 		defer unsubscribe()
 	}
@@ -226,11 +228,12 @@ func (r *Recorder) syncRooms(parent context.Context) {
 	}
 	r.mu.Lock()
 	for id, known := range r.rooms {
-		if rec, there := want[id]; there && known.sub.Queue == bus.RecorderQueue(rec) {
+		switch rec, isWanted := want[id]; {
+		case isWanted && known.sub.Queue == bus.RecorderQueue(rec):
 			known.durableDeadline = time.Time{}
-		} else if there { // a restore has replaced the record, or the level rose while the room became durable
+		case isWanted: // a restore has replaced the record, or the level rose while the room became durable
 			r.drainRoom(known)
-		} else if !r.cfg.Now().Before(known.durableDeadline) {
+		case !r.cfg.Now().Before(known.durableDeadline):
 			r.drainRoom(known)
 		}
 	}
@@ -249,7 +252,7 @@ func (r *Recorder) syncRooms(parent context.Context) {
 func (r *Recorder) recordAll(ctx context.Context, want map[bus.RoomID]bus.Room) int64 {
 	var wg sync.WaitGroup
 	var unrecorded atomic.Int64
-	sem := make(chan struct{}, 8)
+	sem := make(chan struct{}, maxParallelRooms)
 	for _, rec := range want {
 		wg.Go(func() {
 			sem <- struct{}{}
@@ -291,11 +294,11 @@ func (r *Recorder) purgeOnce(ctx context.Context, id bus.RoomID) {
 	r.mu.Lock()
 	done := r.purged[id]
 	r.mu.Unlock()
-	if now, _, _ := r.cfg.View.State().Room(id); done || !now.MustPurge() { // a restore may have begun since
+	if rec, _, _ := r.cfg.View.State().Room(id); done || !rec.MustPurge() { // a restore may have begun since
 		return
 	}
 	if err := r.Purge(ctx, id); err != nil {
-		r.cfg.Log.Warn("messages of an archived room are left", "room", id, "err", err)
+		r.cfg.Log.Warn("cannot purge the messages of an archived room yet", "room", id, "err", err)
 	}
 }
 
@@ -337,10 +340,11 @@ func (r *Recorder) recordRoom(ctx context.Context, rec bus.Room) bool {
 	if !r.cfg.IsFenced(id) { // the other nodes get its messages meanwhile
 		return false
 	}
-	n := &room{id: id, retention: retention, level: level, wasPlain: !rec.Durable ||
-		rec.DurableSince != nil, limiter: rate.NewLimiter(clusterSize*r.cfg.Rate, clusterSize*r.cfg.Burst)}
-	n.encrypted = rec.Encrypted
-	n.isState = retention.State
+	n := &room{
+		id: id, retention: retention, level: level, encrypted: rec.Encrypted, isState: retention.State,
+		wasPlain: !rec.Durable || rec.DurableSince != nil,
+		limiter:  rate.NewLimiter(clusterSize*r.cfg.Rate, clusterSize*r.cfg.Burst),
+	}
 	n.isForJobs.Store(retention.Jobs)
 	if !rec.Durable {
 		n.durableDeadline = r.cfg.Now().Add(durableRecordTimeout)
@@ -351,7 +355,7 @@ func (r *Recorder) recordRoom(ctx context.Context, rec bus.Room) bool {
 		err = sub.SetPendingLimits(maxQueuedMsgs, maxQueuedBytes)
 	}
 	if err != nil {
-		r.cfg.Log.Warn("a durable room cannot be heard", "room", id, "err", err)
+		r.cfg.Log.Warn("cannot subscribe to a durable room", "room", id, "err", err)
 		return false
 	}
 	n.sub = sub

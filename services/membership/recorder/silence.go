@@ -64,7 +64,7 @@ func (w *SilenceWatcher) Check(ctx context.Context) {
 			continue
 		}
 		if err := w.checkHook(ctx, u.User, h, state.Now); err != nil {
-			w.Recorder.cfg.Log.Warn("a hook that expects messages is not checked", "room", u.Hook.Room, "hook", u.Hook.Name, "err", err)
+			w.Recorder.cfg.Log.Warn("cannot check whether a hook is silent", "room", u.Hook.Room, "hook", u.Hook.Name, "err", err)
 		}
 	}
 	w.hooks = watched
@@ -119,7 +119,7 @@ func (w *SilenceWatcher) checkHook(ctx context.Context, u bus.User, h *watchedHo
 			Header: nats.Header{bus.MessageIDHeader: {m.ID}, hook.AlertsHeader: {report}},
 		})
 		if result.Seq == 0 {
-			return bus.E(bus.Unavailable, "its alert is not stored: %s", result.Detail)
+			return bus.E(bus.Unavailable, "cannot store the alert: %s", result.Detail)
 		}
 		return nil
 	}

@@ -19,10 +19,13 @@ const (
 	// usageMaxAge is how long a measurement of a room's size stays valid. usageMaxAgeNearFull applies instead if the
 	// room is more than half full. A message larger than the room's limit divided by largeMessageDivisor always
 	// triggers a new measurement.
-	usageMaxAge, usageMaxAgeNearFull, largeMessageDivisor = 250 * time.Millisecond, 20 * time.Millisecond, 64
+	usageMaxAge         = 250 * time.Millisecond
+	usageMaxAgeNearFull = 20 * time.Millisecond
+	largeMessageDivisor = 64
 	// usageTimeout limits one request for the size of a room's stream. usageRetryDelay is how long to wait before the
 	// next request if the stream's leader did not respond.
-	usageTimeout, usageRetryDelay = 300 * time.Millisecond, time.Second
+	usageTimeout    = 300 * time.Millisecond
+	usageRetryDelay = time.Second
 	// recordOverhead is the space that a stream needs for a message besides its subject,
 	// headers and payload: fileStoreMsgSizeRaw of nats-server.
 	recordOverhead = 34
@@ -34,6 +37,8 @@ const (
 	// quarter for the others.
 	senderShareDivisor = 4
 )
+
+const usageUnknownText = "cannot determine the room's free space now; try again"
 
 // roomUsage is the last measured size of a room's stream.
 type roomUsage struct {
@@ -50,29 +55,36 @@ func storedSizeOf(m *nats.Msg) int64 { return int64(m.Size()) + recordOverhead }
 
 // projectedSize returns the largest possible size of the room with one more message. It assumes
 // that the two other nodes have recorded as much as this one since the measurement.
-func (u roomUsage) projectedSize(size int64) int64 { return u.bytes + 3*u.bytesSince + size }
+func (u roomUsage) projectedSize(size int64) int64 { return u.bytes + clusterSize*u.bytesSince + size }
 
 // isStale reports whether the room's size must be measured again before storing a message of the given size. limit is
 // the room's maximum size.
 func (u roomUsage) isStale(limit, size int64, now time.Time) bool {
 	age := now.Sub(u.measuredAt)
-	return age > usageMaxAge || (age > usageMaxAgeNearFull && u.projectedSize(size) > limit/2) ||
-		(age >= 0 && isLargeMessage(limit, size))
+	switch {
+	case age < 0: // the leader did not respond, and usageRetryDelay has not passed
+		return false
+	case isLargeMessage(limit, size):
+		return true
+	case u.projectedSize(size) > limit/2:
+		return age > usageMaxAgeNearFull
+	}
+	return age > usageMaxAge
 }
 
 func isLargeMessage(limit, size int64) bool { return size > limit/largeMessageDivisor }
 
 // evictsRetained reports whether one more message would evict a message that the room must still keep, because
 // it is younger than the minimum age.
-func evictsRetained(retention bus.Retention, s roomUsage, size int64, now time.Time) bool {
-	if s.measuredAt.IsZero() {
+func evictsRetained(retention bus.Retention, usage roomUsage, size int64, now time.Time) bool {
+	if usage.measuredAt.IsZero() {
 		return false
 	}
 	if retention.IsSparse() { // its stream never evicts: see checkStateSpace and checkJobSpace
 		return false
 	}
 	retention = retention.WithDefaults()
-	return s.projectedSize(size) > retention.MaxBytes && now.Sub(s.oldest) < time.Duration(retention.MinAgeSeconds)*time.Second
+	return usage.projectedSize(size) > retention.MaxBytes && now.Sub(usage.oldest) < time.Duration(retention.MinAgeSeconds)*time.Second
 }
 
 // checkLimits checks a message against the room's space limit and the sender's rate limit. It returns the rejection for
@@ -91,11 +103,11 @@ func (r *Recorder) checkLimits(n *room, m Message, size int64) *bus.Recorded {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	s := &n.usage
-	if s.measuredAt.After(r.cfg.Now()) && isLargeMessage(limit, size) { // the leader did not answer
-		return r.reject("unavailable", bus.Unavailable, "how full the room is cannot be known now; try again")
+	usage := &n.usage
+	if usage.measuredAt.After(r.cfg.Now()) && isLargeMessage(limit, size) { // the leader did not answer
+		return r.reject("unavailable", bus.Unavailable, usageUnknownText)
 	}
-	if evictsRetained(n.retention, *s, size, now) {
+	if evictsRetained(n.retention, *usage, size, now) {
 		return r.reject("full", bus.Conflict,
 			"the room is full of messages that it promises to keep; an owner gives it more space: unibusctl room set "+string(n.id)+" --max-bytes SIZE")
 	}
@@ -108,7 +120,7 @@ func (r *Recorder) checkLimits(n *room, m Message, size int64) *bus.Recorded {
 	if !idle && !r.limiterFor(m.RateKey).allows(int(size), m.rateTokens(), now) {
 		return r.reject("rate", bus.Unavailable, senderRateText)
 	}
-	s.bytesSince += size
+	usage.bytesSince += size
 	return nil
 }
 
@@ -195,18 +207,18 @@ func (l senderLimiter) allows(size, tokens int, now time.Time) bool {
 
 // limiterFor returns the limits of a sender. The caller must hold mu.
 func (r *Recorder) limiterFor(sender bus.UserKey) senderLimiter {
-	p, known := r.senderLimiters[sender]
+	l, known := r.senderLimiters[sender]
 	if !known {
 		if len(r.senderLimiters) >= maxTrackedSenders {
 			clear(r.senderLimiters)
 		}
-		p = senderLimiter{
+		l = senderLimiter{
 			rate.NewLimiter(clusterSize*r.cfg.SenderRate, clusterSize*r.cfg.SenderBurst),
 			rate.NewLimiter(clusterSize*r.cfg.Rate/2, clusterSize*r.cfg.Burst/2),
 		}
-		r.senderLimiters[sender] = p
+		r.senderLimiters[sender] = l
 	}
-	return p
+	return l
 }
 
 // Space returns the bytes that rooms and files reserve on each node, and the bytes that they may reserve.
@@ -284,8 +296,8 @@ func (r *Recorder) refreshRoomUsage(n *room) {
 	}
 	state := s.CachedInfo().State
 	n.usage = roomUsage{measuredAt: at, bytes: int64(state.Bytes), oldest: state.FirstTime} //nolint:gosec // it fits
-	if of := s.CachedInfo().Cluster; of != nil && !n.wasPlain {
+	if cluster := s.CachedInfo().Cluster; cluster != nil && !n.wasPlain {
 		// senders open publish streams to the leader
-		n.usage.leader = of.Leader
+		n.usage.leader = cluster.Leader
 	}
 }

@@ -73,7 +73,7 @@ func (r *Recorder) checkStateSpace(n *room, sender bus.UserKey, value *nats.Msg)
 	}
 	switch {
 	case err != nil:
-		return r.reject("unavailable", bus.Unavailable, "how full the room is cannot be known now; try again")
+		return r.reject("unavailable", bus.Unavailable, usageUnknownText)
 	case !fitsStateRoom(change, used, limit):
 		return r.rejectFullState(n.id)
 	}

@@ -157,7 +157,7 @@ func (r *Recorder) publishToStream(n *room, m Message, onResult func(bus.Recorde
 	r.refundShare(p)
 	release()
 	if errors.Is(err, nats.ErrMaxPayload) {
-		return r.reject("not_sent", bus.Invalid, "the message is larger than the servers take")
+		return r.reject("not_sent", bus.Invalid, "the message exceeds the servers' maximum payload")
 	}
 	return r.reject("not_sent", bus.Unavailable, "this node has no connection to its server")
 }
@@ -173,7 +173,7 @@ func (r *Recorder) reject(why string, code bus.Code, detail string) *bus.Recorde
 func (r *Recorder) parseSubject(id bus.RoomID, m *nats.Msg) (sender bus.UserKey, topic string, err error) {
 	in, sender, topic, err := r.senders.ParseRoomSubject(m.Subject)
 	if err == nil && in != id {
-		err = bus.E(bus.Invalid, "this is another room")
+		err = bus.E(bus.Invalid, "the subject names another room")
 	}
 	return sender, topic, err
 }
@@ -249,7 +249,10 @@ func (r *Recorder) addPending(p *pendingMessage, m Message) (token string, rejec
 			"you have filled your part of this room, which keeps messages for a while; an owner gives it more space: unibusctl room set "+string(n.id)+" --max-bytes SIZE")
 	}
 	p.lastSeqAtSend = n.lastSeq
-	n.pendingMsgs, n.pendingBytes, r.pendingMsgs, r.pendingBytes = n.pendingMsgs+1, n.pendingBytes+p.size, r.pendingMsgs+1, r.pendingBytes+p.size
+	n.pendingMsgs++
+	n.pendingBytes += p.size
+	r.pendingMsgs++
+	r.pendingBytes += p.size
 	r.lastToken++
 	token = strconv.FormatUint(r.lastToken, 36)
 	r.pending[token] = p
@@ -294,7 +297,10 @@ func (r *Recorder) removePending(token string) *pendingMessage {
 	if n.batch.complete(p) {
 		go r.PublishStreams.flushBatch(n)
 	}
-	n.pendingMsgs, n.pendingBytes, r.pendingMsgs, r.pendingBytes = n.pendingMsgs-1, n.pendingBytes-p.size, r.pendingMsgs-1, r.pendingBytes-p.size
+	n.pendingMsgs--
+	n.pendingBytes -= p.size
+	r.pendingMsgs--
+	r.pendingBytes -= p.size
 	return p
 }
 
@@ -370,7 +376,7 @@ func (r *Recorder) replyToSender(id bus.RoomID, reply string, sender bus.UserKey
 		return
 	}
 	if err := r.publishJSON(reply, newStockAck(id, result)); err != nil {
-		r.cfg.Log.Debug("a sender is not answered", "err", err)
+		r.cfg.Log.Debug("cannot respond to a sender", "err", err)
 	}
 }
 

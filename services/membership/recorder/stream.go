@@ -16,8 +16,11 @@ func (r *Recorder) Ensure(ctx context.Context, room bus.RoomID, retention bus.Re
 		return err
 	}
 	plain, _, known := r.cfg.View.State().Room(room)
-	if plain.Retention = retention; !known || plain.Durable ||
-		(r.recordRoom(ctx, plain) && r.cfg.Conn.FlushTimeout(streamTimeout) == nil) {
+	if !known || plain.Durable {
+		return nil
+	}
+	plain.Retention = retention
+	if r.recordRoom(ctx, plain) && r.cfg.Conn.FlushTimeout(streamTimeout) == nil {
 		return nil
 	}
 	return bus.E(bus.Unavailable, "this node cannot record room %s now", room).WithHint("unibusctl cluster status")
@@ -43,7 +46,7 @@ func (r *Recorder) Erase(ctx context.Context, room bus.RoomID, seq uint64) (away
 // NotifyHidden tells a room's subscribers that the message with sequence seq was deleted, so that they stop showing it.
 func (r *Recorder) NotifyHidden(room bus.RoomID, seq uint64) {
 	if err := r.publishJSON(bus.StreamHeadSubject(room), bus.StreamHead{Seq: seq, Hidden: seq}); err != nil {
-		r.cfg.Log.Warn("members are not told of a hidden message", "room", room, "seq", seq, "err", err)
+		r.cfg.Log.Warn("cannot notify members of a deleted message", "room", room, "seq", seq, "err", err)
 	}
 }
 
@@ -74,7 +77,7 @@ func (r *Recorder) eraseOnce(ctx context.Context, room bus.RoomID, hidden bus.Se
 			continue
 		}
 		if err := history.Remove(ctx, r.cfg.Conn, room, seq); err != nil {
-			r.cfg.Log.Warn("a hidden message is not erased yet", "room", room, "seq", seq, "err", err)
+			r.cfg.Log.Warn("cannot erase a deleted message yet", "room", room, "seq", seq, "err", err)
 			return
 		}
 		known[seq] = true

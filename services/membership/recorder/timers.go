@@ -75,14 +75,15 @@ func (r *Recorder) publishStreamHeads(now time.Time) {
 			continue
 		}
 		due[id] = bus.StreamHead{Seq: n.lastSeq}
-		if n.headsSent++; n.headsSent < len(headAnnounceDelays) {
+		n.headsSent++
+		if n.headsSent < len(headAnnounceDelays) {
 			n.nextHeadAt = now.Add(headAnnounceDelays[n.headsSent] - headAnnounceDelays[n.headsSent-1])
 		}
 	}
 	r.mu.Unlock()
-	for id, t := range due {
-		if err := r.publishJSON(bus.StreamHeadSubject(id), t); err != nil {
-			r.cfg.Log.Debug("members are not told how far a room is", "room", id, "err", err)
+	for id, head := range due {
+		if err := r.publishJSON(bus.StreamHeadSubject(id), head); err != nil {
+			r.cfg.Log.Debug("cannot announce a room's last sequence number", "room", id, "err", err)
 		}
 	}
 }

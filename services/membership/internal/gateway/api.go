@@ -37,7 +37,8 @@ func (g *Gateway) handleAPI(ctx context.Context, m *nats.Msg) {
 		if err == nil {
 			err = g.serveCall(ctx, user, &c, m.Reply)
 		}
-		if g.metrics.count(c.op, err); err != nil {
+		g.metrics.count(c.op, err)
+		if err != nil {
 			g.auditDenial(user, &c, err)
 			g.respondError(api, m.Reply, err)
 		}
@@ -102,7 +103,7 @@ func (g *Gateway) sendIfStillAllowed(user bus.UserKey, c *apiCall, send func() e
 	}
 	err := send()
 	if errors.Is(err, nats.ErrMaxPayload) {
-		return badRequest("the response is larger than a message may be; request less, or read the message with a consumer")
+		return badRequest("the response exceeds the maximum payload; request less, or read the message with a consumer")
 	}
 	return err
 }

@@ -27,6 +27,11 @@ const (
 	responseTimeout = time.Minute
 	// responseGracePeriod is how long a stopping gateway waits for the responses to its last request.
 	responseGracePeriod = time.Second
+	// The rate limits of each requester, and of each responder.
+	maxRequestsPerSecond      = 5000
+	maxRequestBytesPerSecond  = 16 << 20
+	maxResponsesPerSecond     = 50_000
+	maxResponseBytesPerSecond = 64 << 20
 )
 
 var (
@@ -48,8 +53,8 @@ type liveRequests struct {
 func newLiveRequests(cfg Config) *liveRequests {
 	return &liveRequests{
 		tickets:       newTicketSealer(cfg.Now()),
-		requestLimit:  newVolumeLimiter[bus.UserKey](5000, 16<<20),
-		responseLimit: newVolumeLimiter[string](50_000, 64<<20),
+		requestLimit:  newVolumeLimiter[bus.UserKey](maxRequestsPerSecond, maxRequestBytesPerSecond),
+		responseLimit: newVolumeLimiter[string](maxResponsesPerSecond, maxResponseBytesPerSecond),
 		metrics:       newLiveMetrics(cfg.Metrics),
 	}
 }
@@ -157,7 +162,7 @@ func (g *Gateway) publishLive(m *nats.Msg) error {
 	case err == nil:
 		return nil
 	case errors.Is(err, nats.ErrMaxPayload):
-		return bus.E(bus.Invalid, "it is larger than the servers take")
+		return bus.E(bus.Invalid, "the message exceeds the servers' maximum payload")
 	default:
 		return bus.E(bus.Unavailable, "the gateway has lost its connection: %w", err)
 	}
@@ -204,7 +209,7 @@ func (g *Gateway) relayResponse(m *nats.Msg) error {
 	if isNamed {
 		responder, err := g.senders.Key(origin)
 		if err != nil {
-			return bus.E(bus.Forbidden, "the response comes through another room")
+			return bus.E(bus.Forbidden, "the response was sent through another room than the request")
 		}
 		if topics, err := g.checkWriter(responder, t.room); err != nil || !topics.MaySubscribe(t.topic) {
 			return cmp.Or(err, error(errTopicForbidden))

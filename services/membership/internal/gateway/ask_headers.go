@@ -20,10 +20,11 @@ func relayedHeaders(in nats.Header) (out nats.Header, err error) {
 			continue
 		}
 		for _, value := range values {
-			if size += len(name) + len(value); size > maxRelayedHeaderBytes {
+			size += len(name) + len(value)
+			if size > maxRelayedHeaderBytes {
 				return nil, bus.E(bus.Invalid, "the headers are larger than %d KiB", maxRelayedHeaderBytes>>10)
 			}
-			if !isHeaderName(name) || strings.ContainsFunc(value, func(c rune) bool { return (c < ' ' && c != '\t') || c == 0x7f }) {
+			if !isHeaderName(name) || strings.ContainsFunc(value, isForbiddenInValue) {
 				return nil, bus.E(bus.Invalid, "a header has a character that is not allowed")
 			}
 		}
@@ -52,6 +53,9 @@ func isRelayedHeader(name string) bool {
 	}
 	return !strings.EqualFold(name[:min(len(name), len("Nats-"))], "Nats-")
 }
+
+// isForbiddenInValue reports whether c is an ASCII control character other than a tab.
+func isForbiddenInValue(c rune) bool { return (c < ' ' && c != '\t') || c == 0x7f }
 
 // isHeaderName reports whether name is a valid HTTP token. Other names are unsafe because clients parse them
 // differently: a client that trims spaces could read one as a reserved name.

@@ -15,7 +15,7 @@ import (
 
 var (
 	errTooManyRequests = bus.E(bus.Unavailable, "too many requests; try again later")
-	errUnknownTicket   = bus.E(bus.NotFound, "the request has expired, or is of an earlier process")
+	errUnknownTicket   = bus.E(bus.NotFound, "the request has expired, or the gateway has restarted since")
 )
 
 // volumeLimiter limits the messages and bytes per second for each key, with a burst of one second's worth. It never
@@ -116,7 +116,8 @@ func newLiveMetrics(reg prometheus.Registerer) (m liveMetrics) {
 	responses := counters("unibus_gateway_live_responses_total",
 		"Responses to live requests, by result. Only ok ones were passed on. no_responders: nobody subscribed to the request.")
 	for result, label := range [numLiveResults]string{"ok", "invalid", "forbidden", "limited", "unavailable", "expired", "no_responders"} {
-		if m.responses[result] = responses.WithLabelValues(label); liveResult(result) < liveExpired {
+		m.responses[result] = responses.WithLabelValues(label)
+		if liveResult(result) < liveExpired {
 			m.requests[result] = requests.WithLabelValues(label)
 		}
 	}

@@ -29,7 +29,9 @@ type ticket struct {
 const (
 	// ticketHeaderSize is the size of the fixed part of an encoded ticket: the expiry, the flags and the requester's
 	// key. The room, the topic and the inbox follow it, separated by spaces.
-	ticketHeaderSize = 8 + 1 + len(bus.UserKey{})
+	ticketHeaderSize  = ticketKeyOffset + len(bus.UserKey{})
+	ticketFlagsOffset = 8
+	ticketKeyOffset   = ticketFlagsOffset + 1
 	// maxTokenLength is the maximum length of an encrypted ticket in a subject. It is more than the longest room ID,
 	// topic and inbox require.
 	maxTokenLength = 2048
@@ -91,8 +93,8 @@ func (s ticketSealer) open(token string, now time.Time) (t ticket, ok bool) {
 	room, rest, _ := strings.Cut(string(b[ticketHeaderSize:]), " ")
 	topic, inbox, _ := strings.Cut(rest, " ")
 	t = ticket{
-		id: id, room: bus.RoomID(room), topic: topic, requester: bus.UserKey(b[9:ticketHeaderSize]), inbox: inbox,
-		wantsErrors: b[8]&flagWantsErrors != 0, oneEach: b[8]&flagOneEach != 0,
+		id: id, room: bus.RoomID(room), topic: topic, requester: bus.UserKey(b[ticketKeyOffset:ticketHeaderSize]), inbox: inbox,
+		wantsErrors: b[ticketFlagsOffset]&flagWantsErrors != 0, oneEach: b[ticketFlagsOffset]&flagOneEach != 0,
 		expires: s.start.Add(time.Duration(binary.BigEndian.Uint64(b))), //nolint:gosec // see seal
 	}
 	return t, now.Before(t.expires)

@@ -123,10 +123,14 @@ func needsFence(before *access.State, state access.State, c access.Change) bool 
 	}
 	role := roleIn(state, c.Room, c.User)
 	m, _, _ := state.Membership(c.Room, c.User)
-	if user, _, _ := state.User(c.User); (role.MayPublish() && m.Topics == nil) || user.Status == bus.Revoked {
+	user, _, _ := state.User(c.User)
+	hasAllRights := role.MayPublish() && m.Topics == nil
+	if hasAllRights || user.Status == bus.Revoked {
 		return false
 	}
-	if before == nil || roleIn(*before, c.Room, c.User) != "" || (role != "" && m.Topics != nil && m.TopicsChangedAt != nil) {
+	mayHaveBeenMember := before == nil || roleIn(*before, c.Room, c.User) != ""
+	hasChangedTopics := role != "" && m.Topics != nil && m.TopicsChangedAt != nil
+	if mayHaveBeenMember || hasChangedTopics {
 		return true
 	}
 	return role == "" && m.Status != bus.Invited && m.Status != bus.Declined
@@ -146,7 +150,7 @@ func (g *Gateway) waitForFences(deadline time.Time, results ...<-chan error) err
 		case <-timeout.C:
 			return errFenceTimeout
 		case <-g.stopped:
-			return errors.New("it is stopping")
+			return errors.New("the gateway is stopping")
 		}
 	}
 	return nil
@@ -178,7 +182,8 @@ func (g *Gateway) fenceBeforeExpiries(ctx context.Context) {
 		state.Now = state.Now.Add(2 * interval)
 		upcoming := map[access.ExpiredMembership]bool{}
 		for _, e := range state.ExpiredMemberships() {
-			if upcoming[e] = true; scheduled[e] {
+			upcoming[e] = true
+			if scheduled[e] {
 				continue
 			}
 			time.AfterFunc(e.At.Sub(g.cfg.Now())-expiryMargin+time.Millisecond, func() {

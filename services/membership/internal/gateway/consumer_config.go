@@ -141,30 +141,32 @@ func checkConsumerConfig(c consumerConfig, room bus.RoomID, name consumerName) (
 func checkDelivery(c *consumerConfig, name consumerName) error {
 	if name.isShared() {
 		// The fence relies on both: it ends pulls, and only with acks does a delivery need the consumer's quorum.
-		if c.AckPolicy = cmp.Or(c.AckPolicy, "explicit"); c.AckPolicy != "explicit" || c.DeliverSubject != "" {
-			return badRequest("a shared consumer is a pull consumer with ack_policy explicit")
+		c.AckPolicy = cmp.Or(c.AckPolicy, "explicit")
+		if c.AckPolicy != "explicit" || c.DeliverSubject != "" {
+			return badRequest("a shared consumer is a pull consumer: it must have ack_policy explicit, and no deliver_subject")
 		}
 		return nil
 	}
-	switch c.AckPolicy = cmp.Or(c.AckPolicy, "none"); {
+	c.AckPolicy = cmp.Or(c.AckPolicy, "none")
+	switch {
 	case c.DeliverSubject != "" && inboxOwner(c.DeliverSubject) != name.owner:
 		return badRequest("deliver_subject must be in your inbox: set the inbox prefix %s%s", inboxPrefix, name.owner)
 	case c.DeliverGroup != "" && checkConsumerName(c.DeliverGroup) != nil:
-		return badRequest("deliver_group is 1 to 64 of A-Z a-z 0-9 _ -")
+		return badRequest("deliver_group must be 1 to 64 characters of A-Z a-z 0-9 _ -")
 	case c.AckPolicy != "none" && c.AckPolicy != "all" && c.AckPolicy != "explicit":
-		return badRequest("ack_policy is none, all or explicit")
+		return badRequest("ack_policy must be none, all or explicit")
 	}
 	return nil
 }
 
 func checkFilters(c *consumerConfig, room bus.RoomID) error {
 	if len(c.FilterSubjects) > maxFilters {
-		return badRequest("a consumer has at most %d filters", maxFilters)
+		return badRequest("a consumer may have at most %d filters", maxFilters)
 	}
 	prefix := strings.TrimSuffix(bus.StoreSubscribe(room), ">")
 	for _, filter := range append(slices.Clip(c.FilterSubjects), c.FilterSubject) {
 		if filter != "" && filter != ">" && !strings.HasPrefix(filter, prefix) {
-			return badRequest("a filter begins with %s, as in %s*.TOPIC; the token after the room is the sender", prefix, prefix)
+			return badRequest("invalid filter: a filter begins with %s, as in %s*.TOPIC; the token after the room is the sender", prefix, prefix)
 		}
 	}
 	return nil
@@ -174,11 +176,11 @@ func checkTimes(c *consumerConfig) error {
 	isTooShort := func(wait time.Duration) bool { return wait < minAckWait }
 	switch {
 	case c.AckWait != 0 && isTooShort(c.AckWait), slices.ContainsFunc(c.BackOff, isTooShort):
-		return badRequest("ack_wait and each step of backoff are at least %s", minAckWait)
+		return badRequest("ack_wait and each step of backoff must be at least %s", minAckWait)
 	case len(c.BackOff) > maxBackoffSteps:
-		return badRequest("backoff has at most %d steps", maxBackoffSteps)
+		return badRequest("backoff may have at most %d steps", maxBackoffSteps)
 	case c.IdleHeartbeat != 0 && c.IdleHeartbeat < minIdleHeartbeat:
-		return badRequest("idle_heartbeat is at least %s", minIdleHeartbeat)
+		return badRequest("idle_heartbeat must be at least %s", minIdleHeartbeat)
 	case !isPortableTime(c.OptStartTime), !isPortableTime(c.PauseUntil):
 		return errUnencodable
 	case c.InactiveThreshold < 0:

@@ -15,7 +15,8 @@ func (g *Gateway) createConsumer(ctx context.Context, user bus.UserKey, c *apiCa
 	info, err := g.attemptCreation(ctx, user, c)
 	// Another node may have created the same queue at the same moment, and have given it another start.
 	hasOwnStart := isSharedName(c.consumer) && c.create.Config.DeliverPolicy == "new"
-	if hasOwnStart && (hasErrCode(err, codeConsumerExists) || hasErrCode(err, codeConsumerCreate)) {
+	isConflict := hasErrCode(err, codeConsumerExists) || hasErrCode(err, codeConsumerCreate)
+	if hasOwnStart && isConflict {
 		return g.attemptCreation(ctx, user, c)
 	}
 	return info, err
@@ -28,7 +29,7 @@ func (g *Gateway) attemptCreation(ctx context.Context, user bus.UserKey, c *apiC
 		return nil, err
 	}
 	if room, _, _ := g.cfg.View.State().Room(c.room); name.isShared() && room.Retention.State {
-		return nil, badRequest("a room for state has no shared consumers, because a newer message replaces an unfinished one")
+		return nil, badRequest("a state room cannot have shared consumers, because a newer message replaces an unfinished one")
 	}
 	ctx, cancel := context.WithTimeout(ctx, apiTimeout)
 	defer cancel()
@@ -65,7 +66,8 @@ func (g *Gateway) attemptCreation(ctx context.Context, user bus.UserKey, c *apiC
 	info := new(consumerInfo)
 	request := createRequest{Stream: bus.RoomStream(c.room), Config: config, Action: c.create.Action}
 	err = g.callConsumer(ctx, "CREATE", c.room, name, request, info)
-	if sent = (sentCreation{outcome: outcomeOf(err), config: &config}); err != nil {
+	sent = sentCreation{outcome: outcomeOf(err), config: &config}
+	if err != nil {
 		return nil, err
 	}
 	switch {
@@ -90,7 +92,7 @@ func (g *Gateway) findOrAdmit(
 	}
 	exists := slices.Contains(names, name)
 	for _, old := range names { // the move after a key rotation may not be finished, and the position would be lost
-		if v, heir := judgeConsumer(g.stateAfterMargin(), c.room, old); v == moveConsumer && heir == name {
+		if action, heir := judgeConsumer(g.stateAfterMargin(), c.room, old); action == moveConsumer && heir == name {
 			if err := g.moveConsumer(ctx, c.room, old, heir); err != nil {
 				return nil, err
 			}

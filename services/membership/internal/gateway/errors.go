@@ -73,5 +73,5 @@ func toAPIError(err error) *apiError {
 	if e, ok := errors.AsType[*apiError](err); ok {
 		return e
 	}
-	return unavailable("JetStream does not respond, perhaps because it elects a leader; try again")
+	return unavailable("JetStream does not respond, perhaps because it is electing a leader; try again")
 }

@@ -50,7 +50,7 @@ const (
 //
 // A suspended or expired user keeps their consumers. Such a user has no connection in account BUS, so nothing reaches
 // them, and they continue from their position when their access is restored.
-func judgeConsumer(state access.State, room bus.RoomID, name consumerName) (v fenceAction, heir consumerName) {
+func judgeConsumer(state access.State, room bus.RoomID, name consumerName) (action fenceAction, heir consumerName) {
 	record, _, known := state.Room(room)
 	if name.isShared() {
 		// A missing or unreadable record may be repaired, and until then nobody can pull.
@@ -126,7 +126,11 @@ func withStepTimeout[T any](ctx context.Context, step func(context.Context) (T, 
 // new member.
 func (g *Gateway) stateToJudge(ctx context.Context, room bus.RoomID, names []consumerName) (access.State, error) {
 	state := g.stateAfterMargin()
-	if !slices.ContainsFunc(names, func(n consumerName) bool { v, _ := judgeConsumer(state, room, n); return v != keepConsumer }) {
+	needsAction := func(name consumerName) bool {
+		action, _ := judgeConsumer(state, room, name)
+		return action != keepConsumer
+	}
+	if !slices.ContainsFunc(names, needsAction) {
 		return state, nil
 	}
 	return withStepTimeout(ctx, func(ctx context.Context) (access.State, error) {
@@ -138,10 +142,10 @@ func (g *Gateway) stateToJudge(ctx context.Context, room bus.RoomID, names []con
 func (g *Gateway) fenceConsumer(
 	ctx context.Context, state access.State, room bus.RoomID, name consumerName, endPulls bool, unlisted unlistedConsumer,
 ) error {
-	switch v, heir := judgeConsumer(state, room, name); {
-	case v == dropConsumer:
+	switch action, heir := judgeConsumer(state, room, name); {
+	case action == dropConsumer:
 		return g.dropConsumer(ctx, room, name, unlisted.mayAppear())
-	case v == moveConsumer:
+	case action == moveConsumer:
 		// The old key cannot connect, so a failure here does not fail the fence. The next sweep tries again.
 		if err := g.moveConsumer(ctx, room, name, heir); err != nil {
 			g.cfg.Log.Warn("a consumer was not moved to its owner's new key", "room", room, "consumer", name, "err", err)
@@ -185,7 +189,7 @@ func (g *Gateway) awaitStopped(ctx context.Context, room bus.RoomID, name consum
 			g.creations.forget(room, name)
 			return nil
 		case g.cfg.Now().After(deadline) || stream.Pause(ctx, pollInterval) != nil:
-			return fmt.Errorf("%s is deleted, and its leader still runs", name)
+			return fmt.Errorf("%s was deleted, but its leader is still running", name)
 		}
 	}
 }
@@ -229,7 +233,8 @@ func (g *Gateway) endPulls(ctx context.Context, room bus.RoomID, name consumerNa
 			if first == (leaderTerm{}) {
 				first = info.leadership()
 			}
-			if hasEnded = info.NumWaiting == 0 || info.leadership() != first; !hasEnded {
+			hasEnded = info.NumWaiting == 0 || info.leadership() != first
+			if !hasEnded {
 				_ = g.callConsumer(stepCtx, "LEADER.STEPDOWN", room, name, nil, nil) // the next round shows the result
 			}
 		}
@@ -275,7 +280,7 @@ func (g *Gateway) createSuccessor(ctx context.Context, room bus.RoomID, info *co
 	var sent sentCreation
 	defer func() { finish(g.cfg.Now(), sent) }()
 	until, _ := g.cfg.View.Lease()
-	if v, _ := judgeConsumer(g.stateAfterMargin(), room, heir); v != keepConsumer || !g.cfg.View.IsLeaseValid(until) {
+	if action, _ := judgeConsumer(g.stateAfterMargin(), room, heir); action != keepConsumer || !g.cfg.View.IsLeaseValid(until) {
 		return errNoLease
 	}
 	if !mayKeepFilters(g.stateAfterMargin(), room, heir, &info.Config) {

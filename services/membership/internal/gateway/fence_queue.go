@@ -198,12 +198,14 @@ func (q *fenceQueue) finish(room bus.RoomID, requests []fenceRequest, err error)
 	var retry fenceRequest // for the moment at which the silent server responds again
 	for _, r := range requests {
 		r.done <- err
-		if retry.endPulls = retry.endPulls || r.endPulls; r.isLate {
+		retry.endPulls = retry.endPulls || r.endPulls
+		if r.isLate {
 			retry.blockAt = r.blockAt
 			retry.isLate = true
 		}
 	}
-	if q.pending[room] = q.pending[room][len(requests):]; err != nil {
+	q.pending[room] = q.pending[room][len(requests):]
+	if err != nil {
 		q.addLocked(room, retry)
 	}
 	if len(q.pending[room]) > 0 {

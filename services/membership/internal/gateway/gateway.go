@@ -104,7 +104,7 @@ func (g *Gateway) Run(ctx context.Context) {
 	defer close(g.stopped)
 	sub, err := fence.Serve(g.cfg.View.Config().Conn, g.cfg.Node, func(room bus.RoomID) error { return g.handleFenceRequest(ctx, room) })
 	if err != nil {
-		g.cfg.Log.Error("nobody can request a fence of this node", "err", err)
+		g.cfg.Log.Error("cannot serve fence requests", "err", err)
 	} else {
 		defer func() { _ = sub.Unsubscribe() }()
 	}

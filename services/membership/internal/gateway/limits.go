@@ -4,6 +4,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/time/rate"
+
 	"unibus.internal/bus"
 )
 
@@ -26,44 +28,34 @@ func newRateLimits() rateLimits {
 // limiter is a rate limiter with one token bucket per user. Buckets are never evicted, but only users who can connect
 // get one, which bounds its size.
 type limiter struct {
-	perSecond, burst float64
+	perSecond rate.Limit
+	burst     int
 
 	mu      sync.Mutex
-	buckets map[bus.UserKey]*bucket
+	buckets map[bus.UserKey]*rate.Limiter
 }
 
-type bucket struct {
-	tokens float64
-	at     time.Time
-}
-
-func newLimiter(perSecond, burst float64) *limiter {
-	return &limiter{perSecond: perSecond, burst: burst, buckets: map[bus.UserKey]*bucket{}}
+func newLimiter(perSecond rate.Limit, burst int) *limiter {
+	return &limiter{perSecond: perSecond, burst: burst, buckets: map[bus.UserKey]*rate.Limiter{}}
 }
 
 // allow takes a token, and reports whether there was one.
-func (l *limiter) allow(user bus.UserKey, now time.Time) bool { return l.take(user, now, 1) }
+func (l *limiter) allow(user bus.UserKey, now time.Time) bool { return l.bucketOf(user).AllowN(now, 1) }
 
 // hasToken reports whether allow would succeed.
-func (l *limiter) hasToken(user bus.UserKey, now time.Time) bool { return l.take(user, now, 0) }
+func (l *limiter) hasToken(user bus.UserKey, now time.Time) bool {
+	return l.bucketOf(user).TokensAt(now) >= 1
+}
 
-func (l *limiter) take(user bus.UserKey, now time.Time, tokens float64) bool {
+func (l *limiter) bucketOf(user bus.UserKey) *rate.Limiter {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	b := l.buckets[user]
 	if b == nil {
-		b = &bucket{l.burst, now}
+		b = rate.NewLimiter(l.perSecond, l.burst)
 		l.buckets[user] = b
 	}
-	if elapsed := now.Sub(b.at); elapsed > 0 {
-		b.tokens = min(l.burst, b.tokens+elapsed.Seconds()*l.perSecond)
-		b.at = now
-	}
-	if b.tokens < 1 {
-		return false
-	}
-	b.tokens -= tokens
-	return true
+	return b
 }
 
 // Limits of the API requests in flight at one node. A user may have 50 connections, which may all start at once.
@@ -97,7 +89,8 @@ func (s *callSlots) acquire(user bus.UserKey) bool {
 func (s *callSlots) release(user bus.UserKey) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.byUser[user]--; s.byUser[user] == 0 {
+	s.byUser[user]--
+	if s.byUser[user] == 0 {
 		delete(s.byUser, user)
 	}
 	s.total--

@@ -72,7 +72,7 @@ func overlapsRoom(subject string, room bus.RoomID) bool {
 		switch {
 		case i < len(tokens) && tokens[i] == ">":
 			return true
-		case i == len(tokens) || (tokens[i] != want && tokens[i] != "*"):
+		case i == len(tokens), tokens[i] != want && tokens[i] != "*":
 			return false
 		}
 	}

@@ -27,7 +27,7 @@ func ParseConsumerLimits(s string) (ConsumerLimits, error) {
 	isCanonical := fmt.Sprintf("%d:%d:%d:%d", l.PerOwner, l.PerUser, l.PerRoom, l.PerCluster) == s
 	// A room's consumers must fit into one page of the server's list: between two pages a fence could miss one.
 	if err != nil || !isCanonical || min(l.PerOwner, l.PerUser, l.PerRoom, l.PerCluster) < 0 || l.PerRoom > maxPerRoom {
-		return l, fmt.Errorf("consumer limits %q are not OWNER:USER:ROOM:CLUSTER, such as 20:200:500:2000, with at most %d in a room",
+		return l, fmt.Errorf("invalid consumer limits %q: expected OWNER:USER:ROOM:CLUSTER, such as 20:200:500:2000, with at most %d in a room",
 			s, maxPerRoom)
 	}
 	return l, nil
@@ -58,7 +58,7 @@ func (g *Gateway) checkQuotas(ctx context.Context, user bus.UserKey, room bus.Ro
 	case err != nil:
 		return err
 	case account.Consumers >= limits.PerCluster:
-		return quotaError("the cluster has its %d consumers; an operator raises UNIBUS_CONSUMER_LIMITS", limits.PerCluster)
+		return quotaError("the cluster may have at most %d consumers; an operator can raise UNIBUS_CONSUMER_LIMITS", limits.PerCluster)
 	case account.Consumers < limits.PerUser:
 		return nil
 	}

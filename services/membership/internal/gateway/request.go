@@ -120,7 +120,8 @@ func parseCall(api string, body []byte) (c apiCall, err error) {
 	case "INFO":
 		return apiCall{op: opAccountInfo}, nil
 	case "STREAM.NAMES", "STREAM.LIST":
-		if c.op = opStreamNames; api == "STREAM.LIST" {
+		c.op = opStreamNames
+		if api == "STREAM.LIST" {
 			c.op = opStreamList
 		}
 		err = decodeBody(body, &c.list)
@@ -130,7 +131,8 @@ func parseCall(api string, body []byte) (c apiCall, err error) {
 		if rest, ok := strings.CutPrefix(api, o.prefix); ok {
 			c.op = o.op
 			streamName, argument, _ := strings.Cut(rest, ".")
-			if c.room = roomOfStream(streamName); c.room == "" {
+			c.room = roomOfStream(streamName)
+			if c.room == "" {
 				return c, errNoStream
 			}
 			err = c.parseArguments(argument, body)
@@ -182,7 +184,7 @@ func (c *apiCall) parseCreate(name string, body []byte) error {
 	case cmp.Or(config.Durable, c.consumer) != c.consumer, cmp.Or(config.Name, c.consumer) != c.consumer:
 		return badRequest("name, durable_name and the subject of the request name different consumers")
 	case c.create.Action != "" && c.create.Action != "create" && c.create.Action != "update":
-		return badRequest("action is create, update or empty")
+		return badRequest("action must be create, update or empty")
 	case c.consumer == "":
 		return nil
 	}
@@ -220,18 +222,21 @@ func roomOfStream(name string) bus.RoomID {
 	return room
 }
 
-var errConsumerName = badRequest("the name of a consumer is 1 to 64 of A-Z a-z 0-9 _ -, and begins with a letter or digit")
+var errConsumerName = badRequest("the name of a consumer must be 1 to 64 characters of A-Z a-z 0-9 _ -, and begin with a letter or digit")
+
+const maxConsumerNameLength = 64
 
 // checkConsumerName returns an error unless name is 1 to 64 letters, digits, '_' or '-', starting with a letter or
 // digit. This excludes every character that is special in a subject, a file name or a subject mapping.
 func checkConsumerName(name string) error {
-	if name == "" || len(name) > 64 {
+	if name == "" || len(name) > maxConsumerNameLength {
 		return errConsumerName
 	}
 	for i := range len(name) {
 		c := name[i]
 		isAlphanumeric := ('a' <= c && c <= 'z') || ('A' <= c && c <= 'Z') || ('0' <= c && c <= '9')
-		if !isAlphanumeric && (i == 0 || (c != '_' && c != '-')) {
+		isSeparator := i > 0 && (c == '_' || c == '-')
+		if !isAlphanumeric && !isSeparator {
 			return errConsumerName
 		}
 	}
@@ -263,12 +268,16 @@ func resolveConsumer(nkey string, room bus.RoomID, name string) consumerName {
 // inboxPrefix begins the inbox of every user. The nkey follows.
 const inboxPrefix = "_INBOX_"
 
+// maxInboxSuffixLength limits the part of an inbox subject after the nkey.
+const maxInboxSuffixLength = 128
+
 // inboxOwner returns the nkey of the user whose inbox contains subject, or "" if subject is not a valid inbox subject.
 // It applies the rules of bus.IsOwnInbox without allocating.
 func inboxOwner(subject string) string {
 	rest, ok := strings.CutPrefix(subject, inboxPrefix)
 	nkey, rest, _ := strings.Cut(rest, ".")
-	if !ok || rest == "" || len(rest) > 128 || rest[0] == '.' || rest[len(rest)-1] == '.' || strings.Contains(rest, "..") {
+	hasEmptyToken := rest == "" || rest[0] == '.' || rest[len(rest)-1] == '.' || strings.Contains(rest, "..")
+	if !ok || hasEmptyToken || len(rest) > maxInboxSuffixLength {
 		return ""
 	}
 	for i := range len(rest) {
@@ -293,7 +302,7 @@ type pullRequest struct {
 	NoWait    bool          `json:"no_wait"`
 }
 
-var errPullBody = badRequest("the body of a pull is empty, a number or a JSON object")
+var errPullBody = badRequest("the body of a pull must be empty, a number or a JSON object")
 
 // parsePull parses a pull request for target, which has the form <stream>.<consumer>. It clamps an out-of-range expiry
 // or heartbeat instead of returning an error, because the client of a rejected pull would only see a timeout.
@@ -306,7 +315,8 @@ func parsePull(target string, body []byte) (c apiCall, p pullRequest, err error)
 	if err := checkConsumerName(name); err != nil {
 		return c, p, err
 	}
-	switch body = bytes.TrimSpace(body); {
+	body = bytes.TrimSpace(body)
+	switch {
 	case len(body) > maxBodyBytes:
 		err = errPullBody
 	case len(body) == 0:
@@ -360,7 +370,8 @@ func parseAck(subject string, body []byte) (a ack, ok bool) {
 	a.consumer.name, rest, _ = strings.Cut(rest, ".")
 	_, rest, _ = strings.Cut(strings.TrimPrefix(rest, "ack."), ".")
 	streamName, a.numbers, _ = strings.Cut(rest, ".")
-	if a.room = roomOfStream(streamName); a.room == "" || checkConsumerName(a.consumer.name) != nil || !isAckNumbersSuffix(a.numbers) {
+	a.room = roomOfStream(streamName)
+	if a.room == "" || checkConsumerName(a.consumer.name) != nil || !isAckNumbersSuffix(a.numbers) {
 		return a, false
 	}
 	if a.consumer.isShared() && a.consumer.owner != string(a.room) {
@@ -370,13 +381,18 @@ func parseAck(subject string, body []byte) (a ack, ok bool) {
 }
 
 func isAckNumbersSuffix(s string) bool {
+	const (
+		ackNumbers = 5  // see ack.numbers
+		maxDigits  = 20 // of a uint64
+	)
 	count := 0
 	for number := range strings.SplitSeq(s, ".") {
-		if count++; number == "" || len(number) > 20 || strings.Trim(number, "0123456789") != "" {
+		count++
+		if number == "" || len(number) > maxDigits || strings.Trim(number, "0123456789") != "" {
 			return false
 		}
 	}
-	return count == 5
+	return count == ackNumbers
 }
 
 // isAllowedAck reports whether body is an ack, nak, term or in-progress acknowledgement. It rejects +NXT, which would
@@ -386,5 +402,6 @@ func isAllowedAck(body []byte) bool {
 	case "", "+ACK", "+OK", "+WPI":
 		return true
 	}
-	return len(body) <= maxAckBytes && (bytes.HasPrefix(body, []byte("-NAK")) || bytes.HasPrefix(body, []byte("+TERM")))
+	isNakOrTerm := bytes.HasPrefix(body, []byte("-NAK")) || bytes.HasPrefix(body, []byte("+TERM"))
+	return isNakOrTerm && len(body) <= maxAckBytes
 }

@@ -95,7 +95,8 @@ func (g *Gateway) consumerNames(ctx context.Context, room bus.RoomID) (names []c
 				names = append(names, consumerName{owner, name})
 			}
 		}
-		if offset += len(page.Consumers); offset >= page.Total || len(page.Consumers) == 0 {
+		offset += len(page.Consumers)
+		if offset >= page.Total || len(page.Consumers) == 0 {
 			return names, nil
 		}
 	}

@@ -38,7 +38,8 @@ func shortenSubjectPage(info json.RawMessage) (json.RawMessage, error) {
 	const bytesAroundSubject = 24 // quotes, separators and the count
 	size := 0
 	for _, subject := range slices.Sorted(maps.Keys(subjects)) {
-		if size += len(subject) + bytesAroundSubject; size > maxSubjectBytes {
+		size += len(subject) + bytesAroundSubject
+		if size > maxSubjectBytes {
 			delete(subjects, subject)
 		}
 	}

@@ -27,7 +27,8 @@ func decideTopics(grant access.Grant, c *apiCall) error {
 		allowed = mayRead(c.info.SubjectsFilter)
 	case opMessageGet, opDirectGet: // getMessage also checks the subject of the result
 		hasFilter := c.get.LastBySubject != "" || c.get.NextBySubject != ""
-		allowed = mayRead(c.get.LastBySubject) && mayRead(c.get.NextBySubject) && (hasFilter || c.get.StartTime == nil)
+		searchesAllByTime := !hasFilter && c.get.StartTime != nil
+		allowed = mayRead(c.get.LastBySubject) && mayRead(c.get.NextBySubject) && !searchesAllByTime
 	case opConsumerCreate:
 		allowed = access.MayConsume(grant.Topics, c.room, c.create.Config.FilterSubject, c.create.Config.FilterSubjects)
 	case opConsumerNames, opConsumerList:
