@@ -29,6 +29,11 @@ const (
 	// minAddressRefreshDelay is how long a Conn first waits to request the nodes' addresses after a new NATS server has
 	// appeared. It repeats the request at doubling intervals, because the new node's API starts later than its server.
 	minAddressRefreshDelay = 2 * time.Second
+	// addressProbeOdds makes a Conn that knows no node's address ask in one of this many intervals, because the cluster may
+	// have been upgraded to announce them.
+	addressProbeOdds = 10
+	// maxNodeURLLength leaves room for the longest host name, a scheme and a port.
+	maxNodeURLLength = 300
 )
 
 // NodeAddresses are the URLs that a node has announced.
@@ -104,7 +109,7 @@ func (b *addressBook) learn(header string, setAPI func([]string)) {
 func parseNodes(header string) map[string]NodeAddresses {
 	isURL := func(raw, scheme string) bool {
 		u, err := url.Parse(raw)
-		return err == nil && u.Hostname() != "" && raw == scheme+"://"+u.Host && len(raw) <= 300
+		return err == nil && u.Hostname() != "" && raw == scheme+"://"+u.Host && len(raw) <= maxNodeURLLength
 	}
 	nodes := map[string]NodeAddresses{}
 	for entry := range strings.SplitSeq(header, ",") {
@@ -254,15 +259,17 @@ func (c *cluster) setURLs(urls []string) {
 // the addresses current even if the program sends no requests of its own.
 func (c *Conn) followAddressesLoop(ctx context.Context) {
 	book := c.transport.book
-	for delay := addressRefreshInterval; ; {
+	refresh := backoff{delay: addressRefreshInterval, limit: addressRefreshInterval}
+	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-c.discoverySignal:
-			delay = minAddressRefreshDelay
-		case <-time.After(delay/2 + rand.N(delay/2)):
-			delay = min(2*delay, addressRefreshInterval)
-			if book.isFollowing() || (delay == addressRefreshInterval && rand.N(10) == 0) { // the cluster may have been upgraded
+			refresh.delay = minAddressRefreshDelay
+		case <-time.After(jitterBelow(refresh.next())):
+			isRoutine := refresh.delay == addressRefreshInterval
+			isProbeDue := isRoutine && rand.N(addressProbeOdds) == 0
+			if book.isFollowing() || isProbeDue {
 				notify(c.refreshSignal)
 			}
 		}

@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/base64"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"strings"
 	"time"
@@ -159,6 +158,6 @@ func (r *roomKeys) pollEpochs(ctx context.Context) {
 			_ = r.refresh(ctx) // it has raised an alert if the response contradicts an earlier one
 		}
 		r.unlock()
-		sleep(ctx, epochPollInterval/2+rand.N(epochPollInterval))
+		sleep(ctx, jitter(epochPollInterval))
 	}
 }

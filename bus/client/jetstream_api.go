@@ -62,7 +62,8 @@ func (c *Conn) requestUntilAnswered(
 	ctx, cancel := context.WithTimeout(ctx, jetStreamTimeout)
 	defer cancel()
 	var cause error
-	for wait := minRetryDelay; ; wait, isRepeated = min(2*wait, maxRetryDelay), true {
+	retry := newRetryBackoff()
+	for ; ; isRepeated = true {
 		switch status := c.Status(); status {
 		case Closed:
 			return nil, isRepeated, bus.E(bus.Unavailable, "the connection is closed")
@@ -89,7 +90,7 @@ func (c *Conn) requestUntilAnswered(
 		default:
 			cause = errors.New("the connection is " + string(status))
 		}
-		if !sleep(ctx, wait) {
+		if !sleep(ctx, retry.next()) {
 			return nil, isRepeated, bus.E(bus.Unavailable, "the cluster does not respond in time: %w", cause).WithHint("unibusctl cluster status")
 		}
 	}

@@ -146,7 +146,8 @@ func errNoLiveRequests() error {
 func (r *liveRequest) sendUntilDelivered(ctx context.Context) (Message, error) {
 	c := r.room.conn
 	started := time.Now()
-	for wait := minRetryDelay; ; wait = min(2*wait, maxRetryDelay) {
+	retry := newRetryBackoff()
+	for {
 		response, again, err := r.attempt(ctx)
 		if errors.Is(err, errDenied) {
 			if err := c.explainDenial(ctx, r.room.id, started); err != nil {
@@ -155,7 +156,7 @@ func (r *liveRequest) sendUntilDelivered(ctx context.Context) (Message, error) {
 			again = true
 			err = bus.E(bus.Unavailable, "not sent: %w", err)
 		}
-		if !again || !sleep(ctx, wait) {
+		if !again || !sleep(ctx, retry.next()) {
 			return response, err
 		}
 	}

@@ -82,7 +82,8 @@ func (r *Room) SubscribeRequests(ctx context.Context, opts ResponderOptions, han
 // just become a writer gets that permission only after the Conn has reconnected.
 func (r *Room) awaitResponderRights(ctx context.Context, topic string) error {
 	started := time.Now()
-	for wait := minRetryDelay; ; wait = min(2*wait, maxRetryDelay) {
+	retry := newRetryBackoff()
+	for {
 		if err := r.conn.checkSubscribeTopic(ctx, r.id, topic); err != nil {
 			return err
 		}
@@ -96,7 +97,7 @@ func (r *Room) awaitResponderRights(ctx context.Context, topic string) error {
 		if err := r.conn.explainDenial(ctx, r.id, started); err != nil {
 			return err
 		}
-		if !sleep(ctx, wait) {
+		if !sleep(ctx, retry.next()) {
 			return bus.E(bus.Unavailable, "not subscribed: %w", ctx.Err())
 		}
 	}

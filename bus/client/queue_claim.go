@@ -224,7 +224,8 @@ func (c *claim) report(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, jetStreamTimeout)
 	defer cancel()
 	var cause error
-	for wait := minRetryDelay; ; wait = min(2*wait, maxRetryDelay) {
+	retry := newRetryBackoff()
+	for {
 		again, err := c.attemptReport(ctx)
 		if !again {
 			return err
@@ -232,7 +233,7 @@ func (c *claim) report(ctx context.Context) error {
 		if cause == nil || ctx.Err() == nil { // an earlier error says more than the end of ctx
 			cause = err
 		}
-		if !sleep(ctx, wait) {
+		if !sleep(ctx, retry.next()) {
 			return bus.E(bus.Unavailable, "the cluster does not respond in time: %w", cause).WithHint("unibusctl cluster status")
 		}
 	}

@@ -23,7 +23,7 @@ const (
 func (c *Conn) rekeyLoop(ctx context.Context) {
 	_, publishErr := c.cfg.Keys.PublishEncryptionKey(ctx)
 	for {
-		wait := rekeyCheckInterval/2 + rand.N(rekeyCheckInterval)
+		wait := jitter(rekeyCheckInterval)
 		if publishErr != nil { // without the encryption key, no owner can give the user a room's key
 			c.log.Warn("the encryption key is not published", "err", publishErr)
 			wait = maxReconnectDelay

@@ -160,6 +160,14 @@ func (s *sequencer) recordEarlier(page []bus.StoredMessage) {
 	}
 }
 
+const (
+	// maxFetchBackoffRounds limits the delay between attempts to fetch missing messages to 1.6 s.
+	maxFetchBackoffRounds = 4
+	// maxRefusedBackoffRounds lets it grow to maxReconnectDelay after a refusal: the user may no longer be a member, and the
+	// audit log records each refused read.
+	maxRefusedBackoffRounds = 10
+)
+
 // deliveryLoop delivers a durable room's messages as they arrive over NATS, and fetches any missing ones from the API.
 // It runs until ctx ends or the subscription is drained.
 func (r *RoomSubscription) deliveryLoop(ctx context.Context, s *sequencer) {
@@ -193,14 +201,14 @@ func (r *RoomSubscription) deliveryLoop(ctx context.Context, s *sequencer) {
 				failures = 0
 			case err != nil || !complete:
 				failures++
-				maxRounds := 4
+				maxRounds := maxFetchBackoffRounds
 				if err != nil && bus.CodeOf(err) != bus.Unavailable {
-					// perhaps the user is no longer a member; the audit log records each refused read
-					maxRounds = 10
+					maxRounds = maxRefusedBackoffRounds
 				}
 				retry = time.After(backoffAfter(min(failures, maxRounds)))
 			default:
-				fetchAll, failures = false, 0
+				fetchAll = false
+				failures = 0
 				if s.restoreChecksLeft > 0 {
 					retry = time.After(backoffAfter(maxRestoreChecks - s.restoreChecksLeft))
 				}
