@@ -75,6 +75,22 @@ func (r *Room) Cursor(ctx context.Context, from StartPosition) (next uint64, at 
 	return page[0].Seq, page[0].Time.Add(-1), nil
 }
 
+// RewindCursor returns the sequence number at which a reader of a durable room must continue. next and at are its cursor, as
+// for FromCursor. The result is next, unless the room has since been restored from a backup and has given lower numbers to new
+// messages; then it is the first of those. A zero at reveals no restore. After an error the result is next.
+//
+// A subscription does this by itself. RewindCursor is for programs that read with Messages or Room.History.
+func (c *Client) RewindCursor(ctx context.Context, id bus.RoomID, next uint64, at time.Time) (uint64, error) {
+	if at.IsZero() {
+		return next, nil
+	}
+	newer, _, err := c.Messages(ctx, id, MessageQuery{Since: at.Add(time.Nanosecond), Limit: 1})
+	if err != nil || len(newer) == 0 {
+		return next, err
+	}
+	return min(next, newer[0].Seq), nil
+}
+
 // checkSeqReached checks that a durable room's sequence numbers have reached seq. If not, as after the restore of an
 // older backup, it returns a bus.Conflict error. A subscription that started after seq would then mistake new messages
 // for ones it had already seen.

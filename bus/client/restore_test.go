@@ -81,6 +81,35 @@ func (rr *restorableRoom) restore(first int, cut bool) {
 	}
 }
 
+// A cursor moves back only if a message that is newer than it has a number that it has passed.
+func TestRewindCursor(t *testing.T) {
+	start := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
+	minute := func(n int) time.Time { return start.Add(time.Duration(n) * time.Minute) }
+	room := &restorableRoom{T: t, sender: newIdentity(t).Key()}
+	for i, stored := range []int{1, 2, 10, 11} { // restored after message 2, between minutes 5 and 10
+		room.messages = append(room.messages, bus.StoredMessage{Seq: uint64(i + 1), Time: minute(stored), Sender: room.sender})
+	}
+	api := newFakeNode(t, room.serve).client(t, newIdentity(t))
+	t.Cleanup(api.Close)
+	for name, c := range map[string]struct {
+		next uint64
+		at   time.Time
+		want uint64
+	}{
+		"within the backup":          {2, minute(1), 2},
+		"at the end of the backup":   {3, minute(2), 3},
+		"after one lost message":     {4, minute(3), 3},
+		"beyond the end of the room": {9, minute(5), 3},
+		"taken after the restore":    {4, minute(10), 4},
+		"at the end of the room":     {5, minute(11), 5},
+		"without a time":             {9, time.Time{}, 9},
+	} {
+		if got, err := api.RewindCursor(t.Context(), "d", c.next, c.at); err != nil || got != c.want {
+			t.Errorf("%s: got %d, %v, want %d", name, got, err, c.want)
+		}
+	}
+}
+
 // If an older state of a durable room is restored, subscribers receive the messages that are stored
 // after that, although their sequence numbers were in use before. OnMissed is called. The same holds
 // for a program that was not running meanwhile and continues at its stored cursor.

@@ -69,7 +69,8 @@ func (r *RoomSubscription) newSequencer(ctx, run context.Context) (*sequencer, e
 		if err != nil {
 			return nil, err
 		}
-		if s.nextSeq += page.ExpiredTo; len(page.Messages) > 0 {
+		s.nextSeq += page.ExpiredTo
+		if len(page.Messages) > 0 {
 			s.nextSeq = page.Messages[0].Seq // earlier messages are no longer stored
 			if len(page.Lost) > 0 {
 				s.nextSeq = max(1, min(s.nextSeq, page.Lost[0].First))
@@ -94,7 +95,8 @@ func (r *RoomSubscription) newSequencer(ctx, run context.Context) (*sequencer, e
 				page, err = before()
 			}
 		}
-		if err == nil && from.at.IsZero() && (len(page) == 0 || page[len(page)-1].Seq < from.seq-1) {
+		endsBeforeCursor := len(page) == 0 || page[len(page)-1].Seq < from.seq-1
+		if err == nil && from.at.IsZero() && endsBeforeCursor {
 			err = r.room.checkSeqReached(ctx, from.seq-1)
 		}
 		if err != nil {
@@ -121,9 +123,8 @@ func (r *RoomSubscription) newSequencer(ctx, run context.Context) (*sequencer, e
 	return s, nil
 }
 
-// checkRestored reports whether the room was restored from a backup. The sign of a restore is a message that is newer
-// than all delivered ones but has a sequence number that was already passed. If there is one, checkRestored calls
-// DialConfig.OnMissed and rewinds delivery to that message.
+// checkRestored reports whether the room was restored from a backup. If so, it calls DialConfig.OnMissed and
+// rewinds delivery to the first message since the restore.
 func (s *sequencer) checkRestored(ctx context.Context) (bool, error) {
 	if s.suspectedStoredAt.IsZero() { // FromStart before its first message: there is nothing to compare with
 		s.restoreChecksLeft = 0
@@ -132,18 +133,18 @@ func (s *sequencer) checkRestored(ctx context.Context) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
 	room := s.sub.room
-	page, _, err := room.conn.cfg.API.Messages(ctx, room.id, MessageQuery{Since: s.suspectedStoredAt.Add(1), Limit: 1})
+	next, err := room.conn.cfg.API.RewindCursor(ctx, room.id, s.suspectedSeq, s.suspectedStoredAt)
 	if err != nil {
 		return false, err
 	}
-	if len(page) == 0 || page[0].Seq >= s.suspectedSeq {
+	if next == s.suspectedSeq {
 		s.restoreChecksLeft = max(0, s.restoreChecksLeft-1)
 		return false, nil
 	}
 	room.conn.reportMissed(room.id, bus.E(bus.Conflict,
-		"an older state of room %s was restored: newer messages are lost, and the next one has number %d again", room.id, page[0].Seq))
-	s.nextSeq = page[0].Seq
-	s.highestSeq = page[0].Seq
+		"an older state of room %s was restored: newer messages are lost, and the next one has sequence number %d again", room.id, next))
+	s.nextSeq = next
+	s.highestSeq = next
 	s.restoreChecksLeft = 0
 	for seq := range s.pending {
 		s.dropPending(seq)
@@ -375,7 +376,8 @@ func (s *sequencer) fetchMissing(all bool, suspectedGap *uint64) (complete bool,
 			continue
 		}
 		for _, stored := range page.Messages {
-			if s.skipDeleted(&page.Hidden); stored.Seq < s.nextSeq {
+			s.skipDeleted(&page.Hidden)
+			if stored.Seq < s.nextSeq {
 				continue
 			}
 			if page.State {
@@ -386,7 +388,8 @@ func (s *sequencer) fetchMissing(all bool, suspectedGap *uint64) (complete bool,
 					*suspectedGap = s.nextSeq
 					return false, nil
 				}
-				if s.skipAbsent(&page, stored.Seq); stored.Seq < s.nextSeq { // skipDeleted has delivered it from the feed
+				s.skipAbsent(&page, stored.Seq)
+				if stored.Seq < s.nextSeq { // skipDeleted has delivered it from the feed
 					continue
 				}
 			}
@@ -398,7 +401,8 @@ func (s *sequencer) fetchMissing(all bool, suspectedGap *uint64) (complete bool,
 			}
 		}
 		s.skipDeleted(&page.Hidden)
-		if s.skipAbsent(&page, page.ExpiredTo+1); s.nextSeq == before && len(page.Messages) == 0 {
+		s.skipAbsent(&page, page.ExpiredTo+1)
+		if s.nextSeq == before && len(page.Messages) == 0 {
 			return !s.hasMissing(), nil
 		}
 		s.processBuffered()
@@ -431,7 +435,8 @@ func (s *sequencer) skipAbsent(page *messagePage, next uint64) {
 func (s *sequencer) skipDeleted(hidden *[]uint64) {
 	for ; len(*hidden) > 0; *hidden = (*hidden)[1:] {
 		s.dropPending((*hidden)[0])
-		if s.deliverPending(); (*hidden)[0] > s.nextSeq {
+		s.deliverPending()
+		if (*hidden)[0] > s.nextSeq {
 			return
 		}
 		if (*hidden)[0] == s.nextSeq {

@@ -33,6 +33,11 @@ var cursors = []Control{
 		[]Test{{Dir: "test/rooms", Name: "TestCursors/restore_is_reported_to_readers", WantMessage: "want status 409"}},
 	},
 	{
+		"rewound-cursor", "a client skips what a restored room has stored under reused numbers",
+		[]Edit{{"bus/client/history.go", "return min(next, newer[0].Seq), nil", "return next, nil"}},
+		[]Test{{Dir: "bus/client", Name: "TestRewindCursor"}, {Dir: "bus/client", Name: "TestSubscriptionSurvivesRestore"}},
+	},
+	{
 		"shared-buckets", "invites stop forwarders, and new users stop logins and revokes",
 		[]Edit{{"bus/change/shared_buckets.go", "if exists || filled < limit {", "if exists || filled < 9*limit {"}},
 		[]Test{{Dir: "bus/change", Name: "TestOneKindCannotFillASharedBucket"}},

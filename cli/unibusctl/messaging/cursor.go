@@ -31,9 +31,9 @@ func warnMissed(c *term.Console, why error) {
 // parseCursor parses a cursor of the form NEXT@TIME, built from the "next" and "time" fields of the last message that a
 // program processed. The time reveals whether the room has since been restored from a backup.
 func parseCursor(text, next, at string) (From, error) {
-	seq, err1 := strconv.ParseUint(next, 10, 62)
-	stored, err2 := time.Parse(time.RFC3339Nano, at)
-	if err1 != nil || err2 != nil || seq == 0 {
+	seq, seqErr := strconv.ParseUint(next, 10, 62)
+	stored, timeErr := time.Parse(time.RFC3339Nano, at)
+	if seqErr != nil || timeErr != nil || seq == 0 {
 		return From{}, bus.E(bus.Invalid, "a cursor is NEXT@TIME with the fields of the last message, such as 43@2027-01-31T12:00:00.123456789Z")
 	}
 	return From{
@@ -44,16 +44,17 @@ func parseCursor(text, next, at string) (From, error) {
 
 // historyQuery returns the query for the first page of stored messages at position from. If the room was restored from a
 // backup after the cursor was taken, the query starts at the first message newer than the cursor, as a subscription does.
-func (t *Session) historyQuery(ctx context.Context, id bus.RoomID, from From) (client.MessageQuery, error) {
+func (s *Session) historyQuery(ctx context.Context, id bus.RoomID, from From) (client.MessageQuery, error) {
 	if from.at.IsZero() {
 		return from.query, nil
 	}
-	ctx, cancel := t.WithTimeout(ctx, term.ReadTimeout)
+	ctx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
-	newer, _, err := t.API.Messages(ctx, id, client.MessageQuery{Since: from.at.Add(1), Limit: 1})
-	if err != nil || len(newer) == 0 || newer[0].Seq > from.query.After {
+	next := from.query.After + 1
+	rewound, err := s.API.RewindCursor(ctx, id, next, from.at)
+	if err != nil || rewound == next {
 		return from.query, err
 	}
-	t.WarnAlways("an older state of room %s was restored: newer messages are lost, and the next one has sequence number %d again", id, newer[0].Seq)
-	return client.MessageQuery{After: newer[0].Seq - 1}, nil
+	s.WarnAlways("an older state of room %s was restored: newer messages are lost, and the next one has sequence number %d again", id, rewound)
+	return client.MessageQuery{After: rewound - 1}, nil
 }

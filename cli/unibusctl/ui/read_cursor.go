@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/client"
 )
 
 // This file keeps a user's read cursor from passing messages that they have not seen, and
@@ -52,17 +51,11 @@ func (rm *roomManager) readCursor(ctx context.Context, id bus.RoomID, last uint6
 		prefs.advance(id, last, lastAt)
 		return last, nil
 	}
-	back := min(read, last)
-	at := prefs.readTime(id)
-	if !at.IsZero() {
-		newer, _, err := rm.server.API.Messages(ctx, id, client.MessageQuery{Since: at.Add(1), Limit: 1})
-		if err != nil {
-			return 0, err
-		}
-		if len(newer) > 0 {
-			back = min(back, newer[0].Seq-1)
-		}
+	next, err := rm.server.API.RewindCursor(ctx, id, min(read, last)+1, prefs.readTime(id))
+	if err != nil {
+		return 0, err
 	}
+	back := next - 1
 	if back < read {
 		prefs.rewind(id, back)
 		rm.recordMissed(id, bus.E(bus.Conflict, "an older state of room %s was restored: newer messages are lost", id))
