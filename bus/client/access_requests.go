@@ -11,7 +11,8 @@ import (
 // one exception: the request is approved at once if the caller belongs to another room that the requested room trusts.
 func (c *Client) RequestAccess(ctx context.Context, r bus.AccessRequest) (bus.Change, error) {
 	in := nonZeroParams("seconds", r.Seconds, "why", r.Why)
-	in["room"], in["role"] = r.Room, r.Role
+	in["room"] = r.Room
+	in["role"] = r.Role
 	return requestJSON[bus.Change](ctx, c,
 		request{method: http.MethodPost, apiPath: pathOf("/v1/requests"), idempotent: true, newRoute: true}, in)
 }
@@ -34,7 +35,8 @@ func (c *Client) RequestedGrant(ctx context.Context, id bus.RoomID, user string)
 		return bus.MemberGrant{}, err
 	}
 	for _, r := range all {
-		if r.Through == "" && (string(r.Handle) == user || r.SignPub.NKey() == user || r.SignPub.Hex() == user) {
+		isUser := string(r.Handle) == user || r.SignPub.NKey() == user || r.SignPub.Hex() == user
+		if r.Through == "" && isUser {
 			return bus.MemberGrant{Role: r.Role, ExpiresAt: &r.ExpiresAt, Asked: true}, nil
 		}
 	}

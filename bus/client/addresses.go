@@ -116,8 +116,9 @@ func parseNodes(header string) map[string]NodeAddresses {
 		fields := append(strings.Fields(entry), "", "", "") // later releases may add some
 		name := fields[0]
 		node := NodeAddresses{API: fields[1], NATS: fields[2]}
-		if !profileNamePattern.MatchString(name) || !isURL(node.API, "https") || (node.NATS != "" && !isURL(node.NATS, "tls")) ||
-			len(nodes) == maxNodes {
+		isNATSValid := node.NATS == "" || isURL(node.NATS, "tls")
+		isValid := profileNamePattern.MatchString(name) && isURL(node.API, "https") && isNATSValid
+		if !isValid || len(nodes) == maxNodes {
 			return nil
 		}
 		nodes[name] = node
@@ -134,8 +135,10 @@ func (p Profile) withNodes(announced map[string]NodeAddresses) (_ Profile, chang
 	}
 	nodes := maps.Clone(announced)
 	for name, known := range p.Nodes {
-		node, ok := nodes[name]
-		if (!ok && len(announced) < minNodes && len(nodes) < maxNodes) || (ok && node.NATS == "" && node.API == known.API) {
+		node, isAnnounced := nodes[name]
+		mayBeLeftOut := !isAnnounced && len(announced) < minNodes && len(nodes) < maxNodes
+		lacksOnlyNATS := isAnnounced && node.NATS == "" && node.API == known.API
+		if mayBeLeftOut || lacksOnlyNATS {
 			nodes[name] = known
 		}
 	}
@@ -220,7 +223,9 @@ func storeNodes(dir string, announced map[string]NodeAddresses) error {
 	if !changed || stored.FixedAddresses {
 		return nil
 	}
-	keys["api_urls"], keys["nats_urls"], keys["nodes"] = next.APIURLs, next.NATSURLs, next.Nodes
+	keys["api_urls"] = next.APIURLs
+	keys["nats_urls"] = next.NATSURLs
+	keys["nodes"] = next.Nodes
 	if data, err = json.MarshalIndent(keys, "", "  "); err != nil {
 		return err
 	}
@@ -278,12 +283,12 @@ func (c *Conn) followAddressesLoop(ctx context.Context) {
 
 // updateServerPool passes the current server URLs to the NATS connection in use, for its next reconnect.
 func (c *Conn) updateServerPool() {
-	l := c.liveConn()
+	server := c.liveConn()
 	urls := c.transport.serverURLs()
-	if slices.Equal(urls, l.urls) {
+	if slices.Equal(urls, server.urls) {
 		return
 	}
-	l.urls = slices.Clone(urls)
+	server.urls = slices.Clone(urls)
 	rand.Shuffle(len(urls), func(i, j int) { urls[i], urls[j] = urls[j], urls[i] })
-	_ = l.nc.SetServerPool(urls) // fails only if the connection is closed
+	_ = server.nc.SetServerPool(urls) // fails only if the connection is closed
 }

@@ -26,9 +26,9 @@ func (k *Keys) Admission(ctx context.Context, id bus.RoomID, user bus.UserKey, r
 
 // signAdmission signs the permission to give a user the key of the room.
 func (r *roomKeys) signAdmission(user bus.UserKey, role bus.RoomRole) ([]byte, error) {
-	n := r.newest()
+	roster := r.newest()
 	return seal.Admission{
-		Room: r.id, User: user, Role: role, Epoch: n.Epoch, Roster: n.Hash(),
+		Room: r.id, User: user, Role: role, Epoch: roster.Epoch, Roster: roster.Hash(),
 		At: r.keys.cfg.Now(),
 	}.Sign(r.keys.cfg.Identity)
 }
@@ -58,11 +58,11 @@ func (k *Keys) AdmitMember(ctx context.Context, id bus.RoomID, user string, g bu
 	if err != nil {
 		return bus.Change{}, RekeyResult{}, err
 	}
-	a, err := k.Admit(ctx, id, key.NKey(), g)
-	if err == nil && !a.Change.Invited {
-		err = a.Keyless
+	result, err := k.Admit(ctx, id, key.NKey(), g)
+	if err == nil && !result.Change.Invited {
+		err = result.Keyless
 	}
-	return a.Change, a.Rekeyed, err
+	return result.Change, result.Rekeyed, err
 }
 
 // AdmitResult is the result of Keys.Admit.
@@ -77,32 +77,34 @@ type AdmitResult struct {
 // Admit adds a user to an encrypted room, like AdmitMember, but also works for a caller who is not an owner, such as an
 // admin. If the room's key cannot be shared, the user still becomes a member, and AdmitResult.Keyless gives the reason.
 // If Admit returns an error, nothing was changed.
-func (k *Keys) Admit(ctx context.Context, id bus.RoomID, user string, g bus.MemberGrant) (a AdmitResult, err error) {
-	key, unknown := k.Resolve(ctx, user)
-	if a.Keyless = unknown; unknown == nil {
+func (k *Keys) Admit(ctx context.Context, id bus.RoomID, user string, g bus.MemberGrant) (result AdmitResult, err error) {
+	key, resolveErr := k.Resolve(ctx, user)
+	result.Keyless = resolveErr
+	if resolveErr == nil {
 		user = key.NKey()
-		g.Admission, a.Keyless = k.Admission(ctx, id, key, g.Role)
-		if a.Keyless != nil && bus.CodeOf(a.Keyless) != bus.Forbidden {
+		g.Admission, result.Keyless = k.Admission(ctx, id, key, g.Role)
+		if result.Keyless != nil && bus.CodeOf(result.Keyless) != bus.Forbidden {
 			// before the first key there is no roster, so there can be no admission
-			return AdmitResult{}, a.Keyless
+			return AdmitResult{}, result.Keyless
 		}
 	}
-	a.Change, err = k.cfg.API.AdmitMember(ctx, id, user, g)
-	if a.Rekeyed.Room = id; err != nil || a.Change.Invited || unknown != nil {
-		return a, err
+	result.Change, err = k.cfg.API.AdmitMember(ctx, id, user, g)
+	result.Rekeyed.Room = id
+	if err != nil || result.Change.Invited || resolveErr != nil {
+		return result, err
 	}
-	if a.Change.Already && g.ExpiresAt != nil { // a user with a higher permanent role keeps it, also in the roster
+	if result.Change.Already && g.ExpiresAt != nil { // a user with a higher permanent role keeps it, also in the roster
 		members, err := k.cfg.API.Members(ctx, id, false)
 		if err != nil {
-			a.Keyless = err
-			return a, nil
+			result.Keyless = err
+			return result, nil
 		}
 		if i := slices.IndexFunc(members, func(m bus.MemberInfo) bool { return m.SignPub == key }); i >= 0 {
 			g.Role = members[i].Role
 		}
 	}
-	a.Rekeyed, a.Keyless = k.Rekey(ctx, id, RekeyOptions{Admit: []Admission{{key, g.Role}}})
-	return a, nil
+	result.Rekeyed, result.Keyless = k.Rekey(ctx, id, RekeyOptions{Admit: []Admission{{key, g.Role}}})
+	return result, nil
 }
 
 // Grant gives a member the room keys from before they joined, so that they can read older messages. It covers the
@@ -114,11 +116,11 @@ func (k *Keys) Grant(ctx context.Context, id bus.RoomID, user bus.UserKey, first
 		return 0, err
 	}
 	defer r.unlock()
-	n := r.newest()
-	if !n.IsOwner(k.cfg.Identity.Key()) {
+	roster := r.newest()
+	if !roster.IsOwner(k.cfg.Identity.Key()) {
 		return 0, bus.E(bus.Forbidden, "only an owner in the roster of room %s gives keys", id)
 	}
-	if _, in := n.Member(user); !in {
+	if _, isMember := roster.Member(user); !isMember {
 		return 0, bus.E(bus.Forbidden, "%s is not in the roster of room %s", user, id).
 			WithHint("unibusctl room rekey %s --admit %s", id, user)
 	}
@@ -138,7 +140,7 @@ func (k *Keys) Grant(ctx context.Context, id bus.RoomID, user bus.UserKey, first
 	}
 	keys := map[uint64]seal.Key{}
 	for _, e := range r.chain {
-		if _, in := e.Member(user); e.Epoch >= first && !in {
+		if _, isMember := e.Member(user); e.Epoch >= first && !isMember {
 			if key, have := r.secrets[e.Epoch]; have {
 				keys[e.Epoch] = key
 			}

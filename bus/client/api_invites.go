@@ -69,8 +69,9 @@ func (c *Client) RevokeInviteUsers(ctx context.Context, id string) (bus.Change, 
 func (c *Client) EnrollHost(ctx context.Context, token string, handle bus.Handle) (bus.Change, error) {
 	for round := 0; ; round++ {
 		change, err := c.Enroll(ctx, token, handle)
-		isFinal := (err == nil && change.Verified) || (err != nil && bus.CodeOf(err) != bus.Unavailable)
-		if isFinal || !sleep(ctx, maxRetryAfter+backoffAfter(round)) {
+		isConfirmed := err == nil && change.Verified
+		isRefused := err != nil && bus.CodeOf(err) != bus.Unavailable
+		if isConfirmed || isRefused || !sleep(ctx, maxRetryAfter+backoffAfter(round)) {
 			return change, err
 		}
 	}
@@ -88,13 +89,13 @@ func (c *Client) Enroll(ctx context.Context, token string, handle bus.Handle) (b
 	body, _ := json.Marshal(in) // two strings
 	r := request{method: http.MethodPost, apiPath: pathOf("/v1/enroll"), body: body, idempotent: true, wantsJSON: true}
 	for round := 0; ; round++ {
-		a, err := c.send(ctx, r)
+		resp, err := c.send(ctx, r)
 		if err != nil {
 			return bus.Change{}, err
 		}
-		isBusy := a.status == http.StatusTooManyRequests && a.retryAfter() <= maxRetryAfter
-		if !isBusy || round == maxBusyRounds || !sleep(ctx, a.retryAfter()+backoffAfter(round)) {
-			return decodeResponse[bus.Change](a, r.method+" "+r.path)
+		isBusy := resp.status == http.StatusTooManyRequests && resp.retryAfter() <= maxRetryAfter
+		if !isBusy || round == maxBusyRounds || !sleep(ctx, resp.retryAfter()+backoffAfter(round)) {
+			return decodeResponse[bus.Change](resp, r.method+" "+r.path)
 		}
 	}
 }

@@ -35,7 +35,7 @@ func (c *Client) FindMembers(ctx context.Context, id bus.RoomID, q MemberQuery) 
 	}
 	all, err := c.Members(ctx, id, q.All) // nodes of earlier releases do not know the parameters
 	return slices.DeleteFunc(all, func(m bus.MemberInfo) bool {
-		named := q.User != "" && (string(m.Handle) == q.User || m.NKey == q.User || m.SignPub.Hex() == q.User)
+		named := q.User != "" && slices.Contains([]string{string(m.Handle), m.NKey, m.SignPub.Hex()}, q.User)
 		owns := q.Owners && m.Status == bus.Present && m.Role == bus.Owner
 		return !named && !owns
 	}), err

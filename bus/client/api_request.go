@@ -51,7 +51,10 @@ func nonZeroParams(pairs ...any) map[string]any {
 	for i := 0; i < len(pairs); i += 2 {
 		value := pairs[i+1]
 		v := reflect.ValueOf(value)
-		if t, ok := value.(time.Time); v.IsZero() || (v.Kind() == reflect.Slice && v.Len() == 0) || (ok && t.IsZero()) {
+		t, isTime := value.(time.Time)
+		isZeroTime := isTime && t.IsZero() // also with a location
+		isEmptySlice := v.Kind() == reflect.Slice && v.Len() == 0
+		if v.IsZero() || isZeroTime || isEmptySlice {
 			continue
 		}
 		if d, ok := value.(time.Duration); ok {
@@ -64,9 +67,9 @@ func nonZeroParams(pairs ...any) map[string]any {
 
 // userPath returns the API path of a user, who is named by handle, hex key or nkey.
 func userPath(user string) apiPath {
-	_, noHandle := bus.ParseHandle(user)
-	_, noKey := bus.ParseUserKey(user)
-	if noHandle != nil && noKey != nil {
+	_, handleErr := bus.ParseHandle(user)
+	_, keyErr := bus.ParseUserKey(user)
+	if handleErr != nil && keyErr != nil {
 		return apiPath{err: bus.InvalidUserNameError(user)}
 	}
 	return pathOf("/v1/users/" + user)

@@ -9,6 +9,9 @@ import (
 	"unibus.internal/bus"
 )
 
+// epochsPerPage is how many epochs a request asks for.
+const epochsPerPage = 32
+
 // RoomKeys returns one page of an encrypted room's epochs (key generations), starting after the given epoch. It does
 // not verify the response; the Keys type does.
 func (c *Client) RoomKeys(ctx context.Context, id bus.RoomID, after uint64) (bus.RoomKeys, error) {
@@ -18,7 +21,7 @@ func (c *Client) RoomKeys(ctx context.Context, id bus.RoomID, after uint64) (bus
 // FormerRoomKeys is like RoomKeys, but returns the room keys that were encrypted for former, a previous identity key of
 // the caller.
 func (c *Client) FormerRoomKeys(ctx context.Context, id bus.RoomID, former bus.UserKey, after uint64) (bus.RoomKeys, error) {
-	query := url.Values{"after": {strconv.FormatUint(after, 10)}, "limit": {"32"}}
+	query := url.Values{"after": {strconv.FormatUint(after, 10)}, "limit": {strconv.Itoa(epochsPerPage)}}
 	if former != (bus.UserKey{}) {
 		query.Set("former", former.NKey())
 	}

@@ -3,6 +3,7 @@ package client
 import (
 	"cmp"
 	"context"
+	"crypto/ed25519"
 	"encoding/base64"
 	"fmt"
 	"slices"
@@ -28,8 +29,8 @@ func (k *Keys) Appoint(ctx context.Context, id bus.RoomID, owner bus.UserKey) (s
 		return "", err
 	}
 	defer r.unlock()
-	n := r.newest()
-	a, err := seal.Appoint(k.cfg.Identity, id, n.Epoch+1, n.Hash(), owner)
+	roster := r.newest()
+	a, err := seal.Appoint(k.cfg.Identity, id, roster.Epoch+1, roster.Hash(), owner)
 	if err != nil {
 		return "", err
 	}
@@ -40,10 +41,10 @@ func (k *Keys) Appoint(ctx context.Context, id bus.RoomID, owner bus.UserKey) (s
 func ParseAppointment(s string) (*seal.Appointment, error) {
 	text, ok := strings.CutPrefix(s, appointmentPrefix)
 	raw, err := base64.RawURLEncoding.DecodeString(text)
-	if !ok || err != nil || len(raw) != 96 {
+	if !ok || err != nil || len(raw) != ed25519.PublicKeySize+ed25519.SignatureSize {
 		return nil, bus.E(bus.Invalid, "this is no appointment: %s and 128 characters are expected", appointmentPrefix)
 	}
-	a := &seal.Appointment{Admin: bus.UserKey(raw[:32]), Signature: raw[32:]}
+	a := &seal.Appointment{Admin: bus.UserKey(raw[:ed25519.PublicKeySize]), Signature: raw[ed25519.PublicKeySize:]}
 	return a, bus.CheckUserKey(a.Admin)
 }
 

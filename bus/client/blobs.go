@@ -76,12 +76,12 @@ func (c *Client) PutBlob(
 	if to.err != nil {
 		return bus.BlobChange{}, to.err
 	}
-	sealed, err := isRoomEncrypted(ctx, c, id, o.Keys)
+	encrypted, err := isRoomEncrypted(ctx, c, id, o.Keys)
 	if err != nil {
 		return bus.BlobChange{}, err
 	}
 	content = &stableReader{content: content, size: math.MaxInt64}
-	if sealed {
+	if encrypted {
 		f, err := o.Keys.newEncryptedFile(ctx, id, name)
 		if err != nil {
 			return bus.BlobChange{}, err
@@ -210,12 +210,12 @@ func (c *Client) GetBlob(ctx context.Context, id bus.RoomID, name bus.BlobName, 
 	if from.err != nil {
 		return bus.BlobInfo{}, from.err
 	}
-	sealed, err := isRoomEncrypted(ctx, c, id, o.Keys)
+	encrypted, err := isRoomEncrypted(ctx, c, id, o.Keys)
 	if err != nil {
 		return bus.BlobInfo{}, err
 	}
 	d := &download{cluster: c.cluster, path: from.path, w: w, sum: sha256.New(), options: o}
-	if sealed {
+	if encrypted {
 		opener := o.Keys.newFileDecryptor(ctx, id, name, w)
 		d.w = opener
 		var f seal.OpenedFile

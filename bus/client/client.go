@@ -61,18 +61,17 @@ func New(cfg Config) (*Client, error) {
 	if cfg.Identity == nil {
 		return nil, bus.E(bus.Invalid, "a client needs an identity to sign with")
 	}
-	to := &cluster{
+	nodes := &cluster{
 		identity: cfg.Identity, now: cfg.Now, rand: cmp.Or(cfg.Rand, rand.Reader),
 		log: cmp.Or(cfg.Log, slog.New(slog.DiscardHandler)), onClock: cfg.OnClock,
 	}
-	if to.now == nil {
-		to.now = time.Now
+	if nodes.now == nil {
+		nodes.now = time.Now
 	}
 	var urls []string
 	for _, raw := range cfg.URLs {
 		u, err := url.Parse(strings.TrimSpace(raw))
-		if err != nil || u.Scheme != "https" || u.Host == "" || u.User != nil || strings.Trim(u.Path, "/") != "" ||
-			u.RawQuery != "" || u.Fragment != "" {
+		if err != nil || !isHTTPSOrigin(u) {
 			return nil, bus.E(bus.Invalid, "%.100q is no address of an API: https://host:port is expected", raw)
 		}
 		urls = append(urls, "https://"+u.Host)
@@ -80,29 +79,35 @@ func New(cfg Config) (*Client, error) {
 	if len(urls) == 0 {
 		return nil, bus.E(bus.Invalid, "a client needs the address of at least one API")
 	}
-	to.setURLs(urls)
-	to.tlsConfig = func() (*tls.Config, error) { return loadTLSConfig(cfg.TLS, cfg.CAFile) }
-	if _, err := to.tlsConfig(); err != nil {
+	nodes.setURLs(urls)
+	nodes.tlsConfig = func() (*tls.Config, error) { return loadTLSConfig(cfg.TLS, cfg.CAFile) }
+	if _, err := nodes.tlsConfig(); err != nil {
 		return nil, err
 	}
 	if !slices.Equal(cfg.URLs, cfg.Profile.APIURLs) || cfg.CAFile != cfg.Profile.CA {
 		cfg.Profile = Profile{} // the addresses may be those of another cluster
 	}
-	to.routes = newRoutes(cfg.Proxy, cfg.Profile.Dir)
-	to.book = newAddressBook(cfg.Profile, to.log)
+	nodes.routes = newRoutes(cfg.Proxy, cfg.Profile.Dir)
+	nodes.book = newAddressBook(cfg.Profile, nodes.log)
 	transport := &http.Transport{
-		DialTLSContext:        func(ctx context.Context, _, address string) (net.Conn, error) { return to.dialTLS(ctx, address) },
+		DialTLSContext:        func(ctx context.Context, _, address string) (net.Conn, error) { return nodes.dialTLS(ctx, address) },
 		IdleConnTimeout:       idleTimeout,
 		ExpectContinueTimeout: readTimeout,
 		DisableCompression:    true,
 	}
-	to.http = &http.Client{Transport: transport, CheckRedirect: refuseRedirect}
-	single := transport.Clone()
-	single.DisableKeepAlives = true
-	single.WriteBufferSize = transferBufferSize
-	single.ReadBufferSize = transferBufferSize
-	to.transferClient = &http.Client{Transport: single, CheckRedirect: refuseRedirect}
-	return &Client{cluster: to, refresher: newSSORefresher(cfg.SignIn, to)}, nil
+	nodes.http = &http.Client{Transport: transport, CheckRedirect: refuseRedirect}
+	transfers := transport.Clone()
+	transfers.DisableKeepAlives = true
+	transfers.WriteBufferSize = transferBufferSize
+	transfers.ReadBufferSize = transferBufferSize
+	nodes.transferClient = &http.Client{Transport: transfers, CheckRedirect: refuseRedirect}
+	return &Client{cluster: nodes, refresher: newSSORefresher(cfg.SignIn, nodes)}, nil
+}
+
+// isHTTPSOrigin reports whether u is https://host[:port] and nothing more.
+func isHTTPSOrigin(u *url.URL) bool {
+	hasMore := u.User != nil || strings.Trim(u.Path, "/") != "" || u.RawQuery != "" || u.Fragment != ""
+	return u.Scheme == "https" && u.Host != "" && !hasMore
 }
 
 // refuseRedirect keeps an http.Client from following redirects, because a request's signature is valid for only one
@@ -155,20 +160,20 @@ func requestJSON[T any](ctx context.Context, c *Client, r request, in any) (out 
 		}
 	}
 	r.wantsJSON = true
-	a, err := c.send(ctx, r)
+	resp, err := c.send(ctx, r)
 	if err != nil {
 		return out, err
 	}
-	return decodeResponse[T](a, r.method+" "+r.path)
+	return decodeResponse[T](resp, r.method+" "+r.path)
 }
 
 // decodeResponse decodes the JSON body of a response, or returns the service's error. to names the
 // request in error messages.
-func decodeResponse[T any](a *response, to string) (out T, err error) {
-	if a.status < 200 || a.status > 299 {
-		return out, a.apiError()
+func decodeResponse[T any](resp *response, to string) (out T, err error) {
+	if !isSuccess(resp.status) {
+		return out, resp.apiError()
 	}
-	if err := json.Unmarshal(a.body, &out); err != nil {
+	if err := json.Unmarshal(resp.body, &out); err != nil {
 		return out, bus.E(bus.Internal, "the answer to %s is not what was asked for: %w", to, err)
 	}
 	return out, nil
@@ -199,18 +204,19 @@ func (r *response) apiError() error {
 // comes from something else, such as a proxy. ErrorOf then returns Unavailable, Invalid or Internal,
 // and never a decision such as Forbidden or NotFound.
 func ErrorOf(status int, header http.Header, body []byte) error {
-	if status >= 200 && status <= 299 {
+	if isSuccess(status) {
 		return nil
 	}
 	var p bus.Problem
 	kind, _, _ := strings.Cut(header.Get("Content-Type"), ";")
-	name, ours := "", false
+	var name string
+	var ours bool
 	if kind == "application/problem+json" && json.Unmarshal(body, &p) == nil {
 		name, ours = strings.CutPrefix(p.Type, bus.ProblemType)
 	}
 	why := fmt.Errorf("status %d, request %q", status, p.RequestID)
 	switch {
-	case !ours && (status == http.StatusTooManyRequests || (status >= http.StatusBadGateway && status <= http.StatusGatewayTimeout)):
+	case !ours && isUnavailableStatus(status):
 		return bus.E(bus.Unavailable, "what answers is not unibus but something before it, with status %d", status).
 			WithHint("unibusctl cluster status")
 	case !ours && status == http.StatusRequestEntityTooLarge:

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"math"
 	"net"
 	"net/http"
 	"net/http/httptrace"
@@ -49,6 +50,10 @@ const (
 	// requests for that process alone. The caution is needed when several processes share an address: a write that the
 	// wrong one rejects leaves a valid signature, which the intended one would still accept.
 	minAcceptedToBind = 8
+	// maxNodeSwitchDelay limits the random pause before a request goes to the next node. Once every node has been asked,
+	// the pause is at least minRoundDelay.
+	maxNodeSwitchDelay = 50 * time.Millisecond
+	minRoundDelay      = 100 * time.Millisecond
 )
 
 // cluster sends signed requests of one identity to the nodes of a cluster. It is safe for
@@ -83,27 +88,36 @@ type instance struct {
 	sharedUntil   time.Time // signatures are not bound to an instance until this time
 }
 
+// canBind reports whether the signature of r may be valid for this instance alone.
+func (i instance) canBind(r request, now time.Time) bool {
+	if i.id == "" || r.anyInstance || !now.After(i.sharedUntil) {
+		return false
+	}
+	isSafeWrite := r.idempotent && i.acceptedInRow >= minAcceptedToBind
+	return r.isRead() || isSafeWrite
+}
+
 // loadTLSConfig returns the TLS settings of a connection. It reads the CA file each time, so
 // that a new CA needs no restart.
 func loadTLSConfig(base *tls.Config, caFile string) (*tls.Config, error) {
-	trust := &tls.Config{MinVersion: tls.VersionTLS12}
+	config := &tls.Config{MinVersion: tls.VersionTLS12}
 	if base != nil {
-		trust = base.Clone()
+		config = base.Clone()
 	}
 	var err error
 	if caFile != "" {
-		trust.RootCAs, err = bus.LoadRootCAs(caFile)
+		config.RootCAs, err = bus.LoadRootCAs(caFile)
 	}
-	return trust, err
+	return config, err
 }
 
 // dialTLS connects to host:port of the API, directly or through the proxy.
 func (c *cluster) dialTLS(ctx context.Context, address string) (net.Conn, error) {
-	trust, err := c.tlsConfig()
+	config, err := c.tlsConfig()
 	if err != nil {
 		return nil, err
 	}
-	conn, err := c.routes.dialTLS(ctx, address, trust)
+	conn, err := c.routes.dialTLS(ctx, address, config)
 	if err != nil {
 		return nil, err
 	}
@@ -145,11 +159,17 @@ func (r *response) retryAfter() time.Duration {
 
 // isUnavailable reports whether the node is overloaded or unavailable, so that another node should be
 // tried.
-func (r *response) isUnavailable() bool {
+func (r *response) isUnavailable() bool { return isUnavailableStatus(r.status) }
+
+func isSuccess(status int) bool {
+	return status >= http.StatusOK && status < http.StatusMultipleChoices
+}
+
+func isUnavailableStatus(status int) bool {
 	return slices.Contains([]int{
 		http.StatusTooManyRequests, http.StatusBadGateway, http.StatusServiceUnavailable,
 		http.StatusGatewayTimeout,
-	}, r.status)
+	}, status)
 }
 
 // hadNoEffect reports whether the node refused the request without applying any of it. That is true of every 429
@@ -163,10 +183,7 @@ func (r *response) hadNoEffect() bool {
 func (c *cluster) send(ctx context.Context, r request) (*response, error) {
 	attempts := max(len(c.urls()), minAttempts)
 	var lastResponse *response // the last response of a temporarily unavailable node
-	var failures []string
-	hint := "unibusctl cluster status"
-	networkHint := "is this machine in the right network? unibusctl env shows where the addresses come from"
-	var badCertificate error
+	var failures nodeFailures
 	maybeApplied := false
 	corrected := false
 	resigned := false
@@ -175,7 +192,7 @@ func (c *cluster) send(ctx context.Context, r request) (*response, error) {
 	i := 0
 	for n := 0; n < attempts; n++ {
 		i = (first + n) % len(c.urls())
-		a, connections, err := c.sendOnce(ctx, i, r)
+		resp, connections, err := c.sendOnce(ctx, i, r)
 		switch {
 		case err != nil:
 			if e := new(bus.Error); errors.As(err, &e) { // the request cannot be signed, so no other node helps
@@ -187,17 +204,7 @@ func (c *cluster) send(ctx context.Context, r request) (*response, error) {
 			if ctx.Err() != nil {
 				return nil, c.canceledError(ctx, r, i, maybeApplied || connections > 0)
 			}
-			failures = append(failures, fmt.Sprintf("%s: %v", c.urls()[i], unwrapURLError(err)))
-			if e := new(tls.CertificateVerificationError); errors.As(err, &e) {
-				badCertificate = bus.E(bus.Unauthenticated, "%s did not prove who it is: %w", c.urls()[i], err).
-					WithHint("unibusctl env shows the CA in use")
-				if why := bus.CertificateError(c.urls()[i], err); why != nil {
-					badCertificate = why
-				}
-			}
-			if errors.As(err, new(*net.DNSError)) {
-				hint = networkHint
-			}
+			failures.add(c.urls()[i], err)
 			if connections > 0 {
 				if !r.idempotent {
 					return nil, errOutcomeUnknown(r, c.urls()[i], unwrapURLError(err))
@@ -210,39 +217,41 @@ func (c *cluster) send(ctx context.Context, r request) (*response, error) {
 				if open := c.findReachableNode(ctx); open >= 0 {
 					first = open - n - 1 + attempts*len(c.urls()) // the loop asks this node next
 				} else {
-					failures = []string{"nobody takes a connection at " + strings.Join(c.urls(), ", ")}
+					failures.causes = []string{"nobody takes a connection at " + strings.Join(c.urls(), ", ")}
+					failures.suspectsNetwork = true
 					n = attempts
-					hint = networkHint
 				}
 			}
-		case a.status == http.StatusUnauthorized && !corrected && c.correctClock(i, a):
+		case resp.status == http.StatusUnauthorized && !corrected && c.correctClock(i, resp):
 			corrected = true
 			n-- // ask the same node again, with the time of its clock
 			continue
-		case a.status == http.StatusUnauthorized && connections > 1 && !resigned:
+		case resp.status == http.StatusUnauthorized && connections > 1 && !resigned:
 			// net/http repeats a read on a new connection with the same bytes. If the
 			// first request did arrive, its nonce is used up, so the client signs the
 			// request again.
 			resigned = true
 			n--
 			continue
-		case a.status == http.StatusUnauthorized && a.instanceID != "":
-			c.unbindInstance(i, a.instanceID)
+		case resp.status == http.StatusUnauthorized && resp.instanceID != "":
+			c.unbindInstance(i, resp.instanceID)
 			r.anyInstance = true
 			n--
 			continue
-		case a.status == http.StatusNotFound && r.newRoute:
-			lastResponse = a // another node may know the route
-		case a.isUnavailable():
-			lastResponse = a
-			if !r.idempotent && !a.hadNoEffect() {
-				return c.acceptResponse(i, a, maybeApplied), nil
+		case resp.status == http.StatusNotFound && r.newRoute:
+			lastResponse = resp // another node may know the route
+		case resp.isUnavailable():
+			lastResponse = resp
+			if !r.idempotent && !resp.hadNoEffect() {
+				return c.acceptResponse(i, resp, maybeApplied), nil
 			}
 			c.updatePreferredNode(i, false)
-			maybeApplied = maybeApplied || (!r.isRead() && !a.hadNoEffect())
-			c.log.Debug("the node asks for patience", "node", c.urls()[i], "method", r.method, "status", a.status)
+			if !r.isRead() && !resp.hadNoEffect() {
+				maybeApplied = true
+			}
+			c.log.Debug("the node asks for patience", "node", c.urls()[i], "method", r.method, "status", resp.status)
 		default:
-			return c.acceptResponse(i, a, maybeApplied), nil
+			return c.acceptResponse(i, resp, maybeApplied), nil
 		}
 		if n+1 < attempts && !c.waitBeforeRetry(ctx, n, lastResponse) {
 			break
@@ -254,13 +263,43 @@ func (c *cluster) send(ctx context.Context, r request) (*response, error) {
 		return lastResponse, nil
 	case ctx.Err() != nil:
 		return nil, c.canceledError(ctx, r, i, maybeApplied)
-	case badCertificate != nil:
-		return nil, badCertificate
+	case failures.badCertificate != nil:
+		return nil, failures.badCertificate
 	case maybeApplied && !r.isRead():
-		return nil, errOutcomeUnknown(r, "any node", errors.New(strings.Join(slices.Compact(failures), "; ")))
+		return nil, errOutcomeUnknown(r, "any node", errors.New(failures.summary()))
 	}
-	return nil, bus.E(bus.Unavailable, "no node answers: %s", strings.Join(slices.Compact(failures), "; ")).
-		WithHint("%s", bus.ShellLiteral(hint))
+	return nil, failures.unavailableError()
+}
+
+// nodeFailures collects why the attempts of one request got no response.
+type nodeFailures struct {
+	causes          []string
+	badCertificate  error // of the last node whose certificate was not trusted
+	suspectsNetwork bool  // the cause is more likely this machine's network than the cluster
+}
+
+func (f *nodeFailures) add(node string, err error) {
+	f.causes = append(f.causes, fmt.Sprintf("%s: %v", node, unwrapURLError(err)))
+	if errors.As(err, new(*tls.CertificateVerificationError)) {
+		f.badCertificate = bus.E(bus.Unauthenticated, "%s did not prove who it is: %w", node, err).
+			WithHint("unibusctl env shows the CA in use")
+		if why := bus.CertificateError(node, err); why != nil {
+			f.badCertificate = why
+		}
+	}
+	if errors.As(err, new(*net.DNSError)) {
+		f.suspectsNetwork = true
+	}
+}
+
+func (f *nodeFailures) summary() string { return strings.Join(slices.Compact(f.causes), "; ") }
+
+func (f *nodeFailures) unavailableError() error {
+	hint := "unibusctl cluster status"
+	if f.suspectsNetwork {
+		hint = "is this machine in the right network? unibusctl env shows where the addresses come from"
+	}
+	return bus.E(bus.Unavailable, "no node answers: %s", f.summary()).WithHint("%s", bus.ShellLiteral(hint))
 }
 
 // isDialTimeout reports whether err is a dial timeout. Such a timeout means that the machine is off or a firewall drops
@@ -312,13 +351,13 @@ func hostPort(url string) string {
 	return address
 }
 
-// acceptResponse records the node's URL and maybeApplied in a, the response of node i, and returns a. If the node is
+// acceptResponse records the node's URL and maybeApplied in the response of node i, and returns it. If the node is
 // healthy, the next request tries it first.
-func (c *cluster) acceptResponse(i int, a *response, maybeApplied bool) *response {
-	a.maybeApplied = maybeApplied
-	a.node = c.urls()[i]
-	c.updatePreferredNode(i, a.status < 500 && a.status != http.StatusTooManyRequests)
-	return a
+func (c *cluster) acceptResponse(i int, resp *response, maybeApplied bool) *response {
+	resp.maybeApplied = maybeApplied
+	resp.node = c.urls()[i]
+	c.updatePreferredNode(i, resp.status < http.StatusInternalServerError && resp.status != http.StatusTooManyRequests)
+	return resp
 }
 
 // updatePreferredNode makes the next call begin at node i if that node works, and otherwise at
@@ -337,12 +376,12 @@ func (c *cluster) updatePreferredNode(i int, works bool) {
 // node's, so the refusal has another cause. Because it checks the signed time and not the current offset, all requests
 // that failed from the same skew are retried. The node's time comes from the Date header, which is as authentic as the
 // node's certificate.
-func (c *cluster) correctClock(i int, a *response) bool {
-	if a.date.IsZero() || a.date.Sub(a.signedAt).Abs() <= sig.Window {
+func (c *cluster) correctClock(i int, resp *response) bool {
+	if resp.date.IsZero() || resp.date.Sub(resp.signedAt).Abs() <= sig.Window {
 		return false
 	}
 	c.mu.Lock()
-	offset := a.date.Sub(c.now())
+	offset := resp.date.Sub(c.now())
 	c.clockOffsets[i] = offset
 	c.mu.Unlock()
 	c.log.Warn("the clocks differ", "node", c.urls()[i], "ahead", offset.Round(time.Second))
@@ -358,9 +397,9 @@ func (c *cluster) correctClock(i int, a *response) bool {
 func (c *cluster) waitBeforeRetry(ctx context.Context, n int, lastResponse *response) bool {
 	var b [1]byte
 	_, _ = io.ReadFull(c.rand, b[:]) // if this fails, there is no jitter, which does no harm
-	d := time.Duration(b[0]) * 50 * time.Millisecond / 255
+	d := time.Duration(b[0]) * maxNodeSwitchDelay / math.MaxUint8
 	if n+1 >= len(c.urls()) { // every node has been asked
-		d = 100*time.Millisecond + 4*d
+		d = minRoundDelay + 4*d
 		if lastResponse != nil {
 			wait := lastResponse.retryAfter()
 			if wait > maxRetryAfter {
@@ -395,32 +434,32 @@ func (c *cluster) sendOnce(ctx context.Context, i int, r request) (_ *response, 
 	}
 	var opened atomic.Int32
 	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { opened.Add(1) }})
-	req, run, err := c.newHTTPRequest(ctx, i, r)
+	req, instanceID, err := c.newHTTPRequest(ctx, i, r)
 	if err != nil {
 		return nil, 0, err
 	}
 	sent := c.now()
-	resp, err := c.http.Do(req)
+	httpResp, err := c.http.Do(req)
 	if err != nil {
 		return nil, opened.Load(), err
 	}
-	defer func() { _ = resp.Body.Close() }()
-	a, err := readResponse(resp, maxResponseSize)
+	defer func() { _ = httpResp.Body.Close() }()
+	resp, err := readResponse(httpResp, maxResponseSize)
 	if err == nil && r.wantsJSON {
-		err = a.checkHasBody()
+		err = resp.checkHasBody()
 	}
 	if err != nil {
 		return nil, opened.Load(), err
 	}
-	c.clock.record(a.date, sent, c.now())
-	a.instanceID = run
-	if id := a.header.Get(bus.ProcessIDHeader); sig.IsProcessID(id) {
-		c.recordInstance(i, id, run)
+	c.clock.record(resp.date, sent, c.now())
+	resp.instanceID = instanceID
+	if id := resp.header.Get(bus.ProcessIDHeader); sig.IsProcessID(id) {
+		c.recordInstance(i, id, instanceID)
 	}
 	if c.book != nil {
-		c.book.learn(a.header.Get(bus.NodesHeader), c.setURLs)
+		c.book.learn(resp.header.Get(bus.NodesHeader), c.setURLs)
 	}
-	return a, opened.Load(), nil
+	return resp, opened.Load(), nil
 }
 
 // recordInstance records that the service process id responded for node i. asked is the process that the request was
@@ -428,13 +467,13 @@ func (c *cluster) sendOnce(ctx context.Context, i int, r request) (_ *response, 
 func (c *cluster) recordInstance(i int, id, asked string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	r := &c.instances[i]
-	if r.id != id {
-		r.id = id
-		r.acceptedInRow = 0
+	known := &c.instances[i]
+	if known.id != id {
+		known.id = id
+		known.acceptedInRow = 0
 	}
 	if asked == id {
-		r.acceptedInRow++
+		known.acceptedInRow++
 	}
 }
 
@@ -449,39 +488,39 @@ func (c *cluster) unbindInstance(i int, id string) {
 }
 
 // readResponse reads an HTTP response. It returns an error if the body is larger than maxSize bytes.
-func readResponse(resp *http.Response, maxSize int64) (*response, error) {
-	body, err := io.ReadAll(io.LimitReader(resp.Body, maxSize+1))
+func readResponse(httpResp *http.Response, maxSize int64) (*response, error) {
+	body, err := io.ReadAll(io.LimitReader(httpResp.Body, maxSize+1))
 	if err != nil {
 		return nil, err
 	}
 	if int64(len(body)) > maxSize {
 		return nil, fmt.Errorf("the answer is larger than %d MiB", maxSize>>20)
 	}
-	a := &response{status: resp.StatusCode, header: resp.Header, body: body}
-	if t, err := http.ParseTime(resp.Header.Get("Date")); err == nil {
-		a.date = t
+	resp := &response{status: httpResp.StatusCode, header: httpResp.Header, body: body}
+	if t, err := http.ParseTime(httpResp.Header.Get("Date")); err == nil {
+		resp.date = t
 	}
-	_, created, _ := strings.Cut(resp.Request.Header.Get("Signature-Input"), ";created=")
+	_, created, _ := strings.Cut(httpResp.Request.Header.Get("Signature-Input"), ";created=")
 	created, _, _ = strings.Cut(created, ";")
 	if s, err := strconv.ParseInt(created, 10, 64); err == nil {
-		a.signedAt = time.Unix(s, 0)
+		resp.signedAt = time.Unix(s, 0)
 	}
-	return a, nil
+	return resp, nil
 }
 
 // checkHasBody returns an error for a success without a body, which a load balancer can make of a node's response. It counts as
 // a lost response, like a broken connection.
 func (r *response) checkHasBody() error {
-	if r.status >= 200 && r.status <= 299 && len(r.body) == 0 {
+	if isSuccess(r.status) && len(r.body) == 0 {
 		return errors.New("the response is empty")
 	}
 	return nil
 }
 
-// newHTTPRequest builds and signs a request for node i. run is the ID of the only service process for which the
-// signature is valid, or empty if any process may accept it. For a request that is not idempotent, run is always empty.
+// newHTTPRequest builds and signs a request for node i. instanceID names the only service process for which the
+// signature is valid, or empty if any process may accept it. For a request that is not idempotent, it is always empty.
 // The cluster must then store the nonce, so without a quorum it rejects the request before it has any effect.
-func (c *cluster) newHTTPRequest(ctx context.Context, i int, r request) (req *http.Request, run string, err error) {
+func (c *cluster) newHTTPRequest(ctx context.Context, i int, r request) (req *http.Request, instanceID string, err error) {
 	if !strings.HasPrefix(r.path, "/") {
 		return nil, "", bus.E(bus.Invalid, "%.100q is no path: it begins with a slash", r.path)
 	}
@@ -499,24 +538,23 @@ func (c *cluster) newHTTPRequest(ctx context.Context, i int, r request) (req *ht
 	}
 	c.mu.Lock()
 	known := c.instances[i]
-	if known.id != "" && !r.anyInstance && (r.isRead() || (r.idempotent && known.acceptedInRow >= minAcceptedToBind)) &&
-		c.now().After(known.sharedUntil) {
-		run = known.id
+	if known.canBind(r, c.now()) {
+		instanceID = known.id
 	}
 	c.mu.Unlock()
-	return req, run, c.sign(req, i, sig.DigestOf(r.body), run)
+	return req, instanceID, c.sign(req, i, sig.DigestOf(r.body), instanceID)
 }
 
-// sign signs req, using the local time corrected by the clock offset of node i. If run is not empty, only the service
+// sign signs req, using the local time corrected by the clock offset of node i. If instanceID is not empty, only the service
 // process with that ID accepts the signature. sign does not limit the size of the body: the services decide which
 // routes accept a large one.
-func (c *cluster) sign(req *http.Request, i int, body sig.Digest, run string) error {
+func (c *cluster) sign(req *http.Request, i int, body sig.Digest, instanceID string) error {
 	nonce, err := sig.NewNonce(c.rand)
 	if err != nil {
 		return err
 	}
-	if run != "" {
-		nonce = sig.Bind(run, nonce)
+	if instanceID != "" {
+		nonce = sig.Bind(instanceID, nonce)
 	}
 	c.mu.Lock()
 	created := c.now().Add(c.clockOffsets[i])

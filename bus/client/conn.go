@@ -41,6 +41,12 @@ const (
 	reconnectHintJitter = 80 * time.Millisecond
 	// connLimitReportInterval is the shortest time between two calls of DialConfig.OnCrowded.
 	connLimitReportInterval = time.Minute
+	// serverPingInterval is how often nats.go pings its server. It reconnects when two pings are unanswered.
+	serverPingInterval = 5 * time.Second
+	// defaultFlushTimeout limits a Flush whose context has no deadline.
+	defaultFlushTimeout = 10 * time.Second
+	// maxQueuedCallbacks is how many calls of DialConfig's callbacks may wait.
+	maxQueuedCallbacks = 64
 )
 
 // DialConfig configures a Conn.
@@ -226,7 +232,7 @@ func Dial(ctx context.Context, cfg DialConfig) (*Conn, error) {
 		cfg: cfg, key: cfg.Identity.Key(), log: cfg.Log, openCtx: run, stop: stop,
 		refreshSignal: make(chan struct{}, 1), rekeySignal: make(chan struct{}, 1), handoverSignal: make(chan struct{}, 1),
 		subs: map[*Subscription]struct{}{}, connState: connState{status: Disconnected, changed: make(chan struct{})},
-		callbacks: make(chan func(), 64), transport: transport, discoverySignal: make(chan struct{}, 1),
+		callbacks: make(chan func(), maxQueuedCallbacks), transport: transport, discoverySignal: make(chan struct{}, 1),
 	}
 	c.activeCtx, c.cancelActive = context.WithCancel(run)
 	c.streams = newStreamPool(c)
@@ -274,7 +280,7 @@ func (c *Conn) Key() bus.UserKey { return c.key }
 // refreshRoomsLoop fetches the user's rooms and invitations from the API whenever refreshSignal fires, and reports
 // changes to the callbacks. It keeps the result of Conn.Rooms up to date.
 func (c *Conn) refreshRoomsLoop(ctx context.Context) {
-	for n := 0; waitForSignal(ctx, c.refreshSignal); {
+	for failures := 0; waitForSignal(ctx, c.refreshSignal); {
 		if c.cfg.API == nil {
 			continue
 		}
@@ -282,12 +288,12 @@ func (c *Conn) refreshRoomsLoop(ctx context.Context) {
 		me, err := c.cfg.API.Me(ctx)
 		if err != nil {
 			c.log.Debug("rooms are not known anew", "err", err)
-			n++
-			sleep(ctx, backoffAfter(n))
+			failures++
+			sleep(ctx, backoffAfter(failures))
 			notify(c.refreshSignal)
 			continue
 		}
-		n = 0
+		failures = 0
 		c.updateServerPool()
 		c.mu.Lock()
 		c.roomsFetchedAt = asked
@@ -300,9 +306,10 @@ func (c *Conn) refreshRoomsLoop(ctx context.Context) {
 		c.reportRemovals(asked)
 		c.upgradeRoomsMadeDurable()
 		invited := map[bus.RoomID]time.Time{}
-		for _, i := range me.Invitations {
-			if invited[i.Room] = i.At; !c.invited[i.Room].Equal(i.At) {
-				queueCallbackWith(c, c.cfg.OnInvited, i)
+		for _, invitation := range me.Invitations {
+			invited[invitation.Room] = invitation.At
+			if !c.invited[invitation.Room].Equal(invitation.At) {
+				queueCallbackWith(c, c.cfg.OnInvited, invitation)
 			}
 		}
 		c.invited = invited
@@ -324,7 +331,7 @@ func (c *Conn) Rooms() []bus.RoomGrant {
 func (c *Conn) Flush(ctx context.Context) error {
 	if _, bounded := ctx.Deadline(); !bounded {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, 10*time.Second)
+		ctx, cancel = context.WithTimeout(ctx, defaultFlushTimeout)
 		defer cancel()
 	}
 	return c.retryWhileDisconnected(ctx, func() error { return c.liveConn().nc.FlushWithContext(ctx) })
@@ -375,9 +382,7 @@ func (c *Conn) retryWhileDisconnected(ctx context.Context, do func() error) erro
 		case errors.Is(err, nats.ErrMaxPayload):
 			return bus.E(bus.Invalid, "the message is larger than the servers take: %w", err)
 		case errors.As(err, new(net.Error)): // the message was not sent completely, so no server has it
-		case !errors.Is(err, nats.ErrReconnectBufExceeded) && !errors.Is(err, nats.ErrConnectionClosed) &&
-			!errors.Is(err, nats.ErrDisconnected) && !errors.Is(err, nats.ErrConnectionReconnecting) &&
-			!errors.Is(err, nats.ErrStaleConnection):
+		case !isConnectionLost(err):
 			return bus.E(bus.Internal, "%w", err)
 		}
 		select {
@@ -388,6 +393,13 @@ func (c *Conn) retryWhileDisconnected(ctx context.Context, do func() error) erro
 	}
 }
 
+// isConnectionLost reports whether nats.go has failed because it has no working connection.
+func isConnectionLost(err error) bool {
+	return errors.Is(err, nats.ErrReconnectBufExceeded) || errors.Is(err, nats.ErrConnectionClosed) ||
+		errors.Is(err, nats.ErrDisconnected) || errors.Is(err, nats.ErrConnectionReconnecting) ||
+		errors.Is(err, nats.ErrStaleConnection)
+}
+
 // Close ends all subscriptions and the connection. It sends the messages that were
 // published before. Handlers may process messages that have already arrived for up to
 // 2 s. Close can wait for a running handler, so a handler must not call it.
@@ -396,7 +408,7 @@ func (c *Conn) Close() {
 	c.stop()
 	c.workers.Wait()
 	c.mu.Lock()
-	l := c.live
+	server := c.live
 	subs := slices.Collect(maps.Keys(c.subs))
 	for _, s := range subs {
 		s.cancelHandover()
@@ -404,7 +416,7 @@ func (c *Conn) Close() {
 	c.mu.Unlock()
 	late, cancel := context.WithTimeout(context.WithoutCancel(c.openCtx), handoverTimeout)
 	defer cancel()
-	c.drain(c.openCtx.Done(), l)
+	c.drain(c.openCtx.Done(), server)
 	for _, s := range subs {
 		s.drain(late)
 	}

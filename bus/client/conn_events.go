@@ -19,13 +19,13 @@ func (c *Conn) liveConn() *serverConn {
 	return c.live
 }
 
-// requestHandover marks the NATS connection l for replacement by a new one. It is called when the user has gained
-// permissions, the server is unresponsive or about to stop, or nats.go has closed l permanently.
-func (c *Conn) requestHandover(l *serverConn) {
+// requestHandover marks a NATS connection for replacement by a new one. It is called when the user has gained
+// permissions, the server is unresponsive or about to stop, or nats.go has closed the connection permanently.
+func (c *Conn) requestHandover(server *serverConn) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	l.needsHandover = true
-	if c.live == l {
+	server.needsHandover = true
+	if c.live == server {
 		notify(c.handoverSignal)
 	}
 }
@@ -65,17 +65,17 @@ func (c *Conn) handleNotice(m *nats.Msg) {
 	}
 }
 
-func (c *Conn) handleDisconnect(l *serverConn) {
-	l.denials.reset()
-	if c.liveConn() == l {
+func (c *Conn) handleDisconnect(server *serverConn) {
+	server.denials.reset()
+	if c.liveConn() == server {
 		c.setStatus(Disconnected)
 	}
 }
 
-func (c *Conn) handleReconnect(l *serverConn) {
+func (c *Conn) handleReconnect(server *serverConn) {
 	switch {
-	case c.liveConn() != l:
-	case c.isSuspended(l.nc):
+	case c.liveConn() != server:
+	case c.isSuspended(server.nc):
 		c.setStatus(Suspended)
 	default:
 		c.revokeNoticed.Store(false) // a revoked user would not have been let in
@@ -84,31 +84,31 @@ func (c *Conn) handleReconnect(l *serverConn) {
 	}
 }
 
-// handleServerError handles an asynchronous error from the server of l. An authorization error changes the Conn's
+// handleServerError handles an asynchronous error from a server. An authorization error changes the Conn's
 // status. A permission violation triggers a refresh of the room list, because the user may have been removed from a
 // room.
-func (c *Conn) handleServerError(l *serverConn, err error) {
+func (c *Conn) handleServerError(server *serverConn, err error) {
 	c.log.Warn("the server refuses", "err", err)
 	switch {
-	case c.liveConn() != l:
+	case c.liveConn() != server:
 	case errors.Is(err, nats.ErrAuthorization), errors.Is(err, nats.ErrAuthExpired), errors.Is(err, nats.ErrAuthRevoked):
-		c.handleAuthError(l)
+		c.handleAuthError(server)
 	case errors.Is(err, nats.ErrPermissionViolation):
 		notify(c.refreshSignal)
 	}
 }
 
-// handleAuthError handles a server's refusal to authenticate the user. It sets the status to Revoked and closes l if a
+// handleAuthError handles a server's refusal to authenticate the user. It sets the status to Revoked and closes the connection if a
 // revocation notice has also arrived, and to Refused otherwise. Both signs are needed: a refusal alone may be
 // temporary, and a notice alone may be forged with a stolen service key.
-func (c *Conn) handleAuthError(l *serverConn) {
+func (c *Conn) handleAuthError(server *serverConn) {
 	if !c.revokeNoticed.Load() {
 		c.setStatus(Refused)
 		return
 	}
 	if c.setStatus(Revoked) {
 		c.cancelActive()
-		l.nc.Close()
+		server.nc.Close()
 	}
 }
 
@@ -116,7 +116,9 @@ func (c *Conn) handleAuthError(l *serverConn) {
 func (c *Conn) setStatus(s Status) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.connState.status == s || c.connState.status == Closed || (c.connState.status == Revoked && s != Closed) {
+	current := c.connState.status
+	staysRevoked := current == Revoked && s != Closed
+	if current == s || current == Closed || staysRevoked {
 		return false
 	}
 	close(c.connState.changed)
@@ -130,9 +132,9 @@ func (c *Conn) setStatus(s Status) bool {
 }
 
 // queueCallbackWith queues a call of the DialConfig callback f, unless f is nil. The caller holds mu.
-func queueCallbackWith[T any](c *Conn, f func(T), of T) {
+func queueCallbackWith[T any](c *Conn, f func(T), arg T) {
 	if f != nil {
-		c.queueCallback(func() { f(of) })
+		c.queueCallback(func() { f(arg) })
 	}
 }
 

@@ -21,7 +21,7 @@ import (
 func (c *Conn) connectFirst(ctx context.Context) (*serverConn, error) {
 	trying, giveUp := context.WithCancel(ctx)
 	defer giveUp()
-	var l *serverConn
+	var server *serverConn
 	var err error
 	done := make(chan struct{})
 	asking, connected := context.WithCancel(ctx) // the search for a cause can wait for a frozen node
@@ -29,14 +29,14 @@ func (c *Conn) connectFirst(ctx context.Context) (*serverConn, error) {
 	var succeeded atomic.Bool
 	go func() {
 		defer close(done)
-		if l, err = c.connect(trying, "", false); err == nil {
+		if server, err = c.connect(trying, "", false); err == nil {
 			succeeded.Store(true)
 			connected()
 		}
 	}()
 	select {
 	case <-done:
-		return l, err
+		return server, err
 	case <-time.After(diagnoseDelay):
 	}
 	why := c.transport.findRoute(asking)
@@ -47,8 +47,9 @@ func (c *Conn) connectFirst(ctx context.Context) (*serverConn, error) {
 	}
 	if why != nil && c.cfg.Once && !succeeded.Load() {
 		go func() { // nats.go may still connect
-			if <-done; l != nil {
-				l.nc.Close()
+			<-done
+			if server != nil {
+				server.nc.Close()
 			}
 		}()
 		return nil, why
@@ -57,7 +58,7 @@ func (c *Conn) connectFirst(ctx context.Context) (*serverConn, error) {
 	if err != nil && why != nil {
 		err = why
 	}
-	return l, err
+	return server, err
 }
 
 // serverConn is one NATS connection to a server.
@@ -76,19 +77,19 @@ type serverConn struct {
 	lastPong     latestTime  // send time of the newest ping that got a pong
 }
 
-// setLive makes l the NATS connection that the Conn uses. If l has already been marked for replacement, setLive starts
+// setLive makes server the NATS connection that the Conn uses. If it has already been marked for replacement, setLive starts
 // that replacement, because servers do not repeat their reconnect hints. The caller holds mu.
-func (c *Conn) setLive(l *serverConn) {
-	c.live = l
-	if l.needsHandover {
+func (c *Conn) setLive(server *serverConn) {
+	c.live = server
+	if server.needsHandover {
 		notify(c.handoverSignal)
 	}
 }
 
-// updateStatusFrom sets the Conn's status to Connected or Disconnected, according to the state of l. It is called when
-// the Conn starts to use l, because the earlier events of l did not change the status.
-func (c *Conn) updateStatusFrom(l *serverConn) {
-	if l.nc.IsConnected() {
+// updateStatusFrom sets the Conn's status to Connected or Disconnected, according to the state of server. It is called when
+// the Conn starts to use that connection, because its earlier events did not change the status.
+func (c *Conn) updateStatusFrom(server *serverConn) {
+	if server.nc.IsConnected() {
 		c.setStatus(Connected)
 	} else {
 		c.setStatus(Disconnected)
@@ -99,39 +100,39 @@ func (c *Conn) updateStatusFrom(l *serverConn) {
 // previously used server, or empty. That server is tried first, because messages published through two different
 // servers may be reordered. If avoid is set, it is tried last instead.
 func (c *Conn) connect(ctx context.Context, before string, avoid bool) (_ *serverConn, err error) {
-	l := &serverConn{denials: publishDenials{requests: make(chan struct{}), changed: make(chan struct{})}}
+	server := &serverConn{denials: publishDenials{requests: make(chan struct{}), changed: make(chan struct{})}}
 	for n := 0; ctx.Err() == nil; n++ {
-		l.urls = c.transport.serverURLs()
-		l.dialer = &routeDialer{conn: c}
-		urls := slices.Clone(l.urls)
-		opts := c.natsOptions(l)
+		server.urls = c.transport.serverURLs()
+		server.dialer = &routeDialer{conn: c}
+		urls := slices.Clone(server.urls)
+		opts := c.natsOptions(server)
 		// The order is random, so that the users of a failed server spread over the
 		// others.
 		rand.Shuffle(len(urls), func(i, j int) { urls[i], urls[j] = urls[j], urls[i] })
 		if i := slices.Index(urls, before); n == 0 && i >= 0 {
-			place := 0
+			position := 0
 			if avoid {
-				place = len(urls) - 1
+				position = len(urls) - 1
 			}
-			urls[place], urls[i] = urls[i], urls[place]
+			urls[position], urls[i] = urls[i], urls[position]
 			opts = append(opts, nats.DontRandomize())
 		}
 		if n == 0 && before == "" && len(urls) > 1 { // only the first server of the first round gets the short timeout
-			l.dialer.direct.shortTimeout = new(atomic.Bool)
-			l.dialer.direct.shortTimeout.Store(true)
+			server.dialer.direct.shortTimeout = new(atomic.Bool)
+			server.dialer.direct.shortTimeout.Store(true)
 		}
-		if l.nc, err = nats.Connect(strings.Join(urls, ","), opts...); err == nil {
-			if l.acks, err = subscribeAcks(l.nc); err == nil {
-				_, err = l.nc.Subscribe(bus.NoticeSubscribe(c.key), c.handleNotice)
+		if server.nc, err = nats.Connect(strings.Join(urls, ","), opts...); err == nil {
+			if server.acks, err = subscribeAcks(server.nc); err == nil {
+				_, err = server.nc.Subscribe(bus.NoticeSubscribe(c.key), c.handleNotice)
 			}
-			if err == nil && !c.isSuspended(l.nc) {
-				return l, nil
+			if err == nil && !c.isSuspended(server.nc) {
+				return server, nil
 			}
 			if err == nil {
 				err = errSuspended(c.key)
-				c.waitForDisconnect(ctx, l.nc)
+				c.waitForDisconnect(ctx, server.nc)
 			}
-			l.nc.Close()
+			server.nc.Close()
 			if c.cfg.Once && bus.CodeOf(err) == bus.Unauthenticated {
 				return nil, err
 			}
@@ -226,7 +227,7 @@ func (c writeTimeoutConn) Write(b []byte) (int, error) {
 	return n, err
 }
 
-func (c *Conn) natsOptions(l *serverConn) []nats.Option {
+func (c *Conn) natsOptions(server *serverConn) []nats.Option {
 	opts := []nats.Option{
 		nats.Nkey(c.key.NKey(), func(nonce []byte) ([]byte, error) {
 			if !bus.IsServerNonce(nonce) {
@@ -239,28 +240,28 @@ func (c *Conn) natsOptions(l *serverConn) []nats.Option {
 		nats.Name(c.cfg.Name),
 		nats.CustomInboxPrefix(bus.InboxPrefix(c.key)),
 		nats.Timeout(connectTimeout),
-		nats.SetCustomDialer(l.dialer),
+		nats.SetCustomDialer(server.dialer),
 		nats.SkipHostLookup(), // dialer resolves host names
 		nats.MaxReconnects(-1),
 		nats.IgnoreAuthErrorAbort(), // nats.go would otherwise give up after two refusals
 		nats.ReconnectBufSize(-1),   // no message may be sent after Publish has returned an error
 		nats.CustomReconnectDelay(backoffAfter),
-		nats.PingInterval(5 * time.Second),
+		nats.PingInterval(serverPingInterval),
 		nats.MaxPingsOutstanding(2),
 		nats.DrainTimeout(drainTimeout),
 		nats.NoCallbacksAfterClientClose(),
 		nats.PermissionErrOnSubscribe(true),
-		nats.LameDuckModeHandler(func(*nats.Conn) { c.requestHandover(l) }),
-		nats.DisconnectErrHandler(func(*nats.Conn, error) { c.handleDisconnect(l) }),
-		nats.ReconnectHandler(func(*nats.Conn) { c.handleReconnect(l) }),
+		nats.LameDuckModeHandler(func(*nats.Conn) { c.requestHandover(server) }),
+		nats.DisconnectErrHandler(func(*nats.Conn, error) { c.handleDisconnect(server) }),
+		nats.ReconnectHandler(func(*nats.Conn) { c.handleReconnect(server) }),
 		// After some errors of a server, nats.go does not reconnect.
-		nats.ClosedHandler(func(*nats.Conn) { c.requestHandover(l) }),
+		nats.ClosedHandler(func(*nats.Conn) { c.requestHandover(server) }),
 		nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) {
 			if errors.Is(err, nats.ErrSlowConsumer) { // in a durable room, whose messages are read from the API
 				return
 			}
-			l.denials.recordError(err)
-			c.handleServerError(l, err)
+			server.denials.recordError(err)
+			c.handleServerError(server, err)
 		}),
 	}
 	if c.transport.book == nil {

@@ -18,8 +18,8 @@ func (c *Client) DeleteValue(ctx context.Context, id bus.RoomID, topic string) (
 	if err != nil {
 		return nil, err
 	}
-	for _, m := range values {
-		change, err := c.DeleteMessage(ctx, id, m)
+	for _, seq := range values {
+		change, err := c.DeleteMessage(ctx, id, seq)
 		switch bus.CodeOf(err) {
 		case "":
 			deleted = append(deleted, change)
@@ -28,7 +28,7 @@ func (c *Client) DeleteValue(ctx context.Context, id bus.RoomID, topic string) (
 				return deleted, err
 			}
 		case bus.Forbidden:
-			return deleted, bus.E(bus.Forbidden, "topic %s keeps its value, because message %d must go too: %w", topic, m, err).
+			return deleted, bus.E(bus.Forbidden, "topic %s keeps its value, because message %d must go too: %w", topic, seq, err).
 				WithHint("ask an owner of room %s", id)
 		default:
 			return deleted, err
@@ -47,7 +47,7 @@ func (c *Client) listValues(ctx context.Context, id bus.RoomID, topic string) (s
 	if err != nil {
 		return nil, err
 	}
-	for query := (MessageQuery{Topic: topic, Limit: 1000}); ; {
+	for query := (MessageQuery{Topic: topic, Limit: fetchPageSize}); ; {
 		page, err := c.fetchMessages(ctx, id, query)
 		switch {
 		case err != nil:
@@ -65,7 +65,8 @@ func (c *Client) listValues(ctx context.Context, id bus.RoomID, topic string) (s
 			}
 			query.After = m.Seq
 		}
-		if query.After = max(query.After, page.Through); query.After >= newest.Seq || query.After == before {
+		query.After = max(query.After, page.Through)
+		if query.After >= newest.Seq || query.After == before {
 			return sequences, nil
 		}
 	}

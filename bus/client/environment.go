@@ -51,12 +51,13 @@ func dialConfigOf(p Profile, id *sig.Identity, getenv func(string) string) (_ Di
 		return DialConfig{}, unsetVariableError("UNIBUS_IDENTITY")
 	}
 	set := map[string]string{}
-	for _, v := range []struct{ name, kept string }{
+	for _, v := range []struct{ name, stored string }{
 		{"UNIBUS_CA", p.CA},
 		{"UNIBUS_NATS_URL", strings.Join(p.NATSURLs, ",")},
 		{"UNIBUS_API_URL", strings.Join(p.APIURLs, ",")},
 	} {
-		if set[v.name] = cmp.Or(getenv(v.name), v.kept); set[v.name] == "" {
+		set[v.name] = cmp.Or(getenv(v.name), v.stored)
+		if set[v.name] == "" {
 			return DialConfig{}, unsetVariableError(v.name)
 		}
 	}

@@ -101,6 +101,8 @@ func isRemote(raw string) bool {
 	return u.Hostname() != "localhost" && !ip.IsLoopback()
 }
 
+func (t *transport) hasBothRoutes() bool { return len(t.direct) > 0 && len(t.bridgeAddresses()) > 0 }
+
 func (t *transport) usesBridge() bool {
 	return len(t.direct) == 0 || (t.routes.useBridge.Load() && len(t.bridgeAddresses()) > 0)
 }
@@ -110,14 +112,14 @@ func (t *transport) usesBridge() bool {
 func (t *transport) hasOtherServers() bool { return len(t.serverURLs()) > 1 || t.usesBridge() }
 
 func (t *transport) dialBridge(ctx context.Context, first int) (net.Conn, error) {
-	trust, err := loadTLSConfig(t.cfg.TLS, t.cfg.CAFile)
+	config, err := loadTLSConfig(t.cfg.TLS, t.cfg.CAFile)
 	if len(t.bridges) == 0 {
-		trust, err = t.cfg.API.cluster.tlsConfig()
+		config, err = t.cfg.API.cluster.tlsConfig()
 	}
 	if err != nil {
 		return nil, err
 	}
-	return t.routes.dialBridge(ctx, t.bridgeAddresses(), first, trust)
+	return t.routes.dialBridge(ctx, t.bridgeAddresses(), first, config)
 }
 
 // findRoute probes both the NATS ports and WebSocket, and makes later dials use one that works. The NATS ports get a
@@ -159,14 +161,14 @@ func errNoRoute(direct, bridge error) error {
 // probeDirect checks whether any server can be reached on its NATS port. It succeeds as soon as one presents a valid
 // certificate. The returned connection is a dummy that should only be closed.
 func (t *transport) probeDirect(ctx context.Context) (net.Conn, error) {
-	trust, err := loadTLSConfig(t.cfg.TLS, t.cfg.CAFile)
+	config, err := loadTLSConfig(t.cfg.TLS, t.cfg.CAFile)
 	if err != nil {
 		return nil, err
 	}
 	urls := t.serverURLs()
 	done := make(chan error, len(urls)+1)
-	verify := trust.VerifyConnection
-	trust.VerifyConnection = func(state tls.ConnectionState) error {
+	verify := config.VerifyConnection
+	config.VerifyConnection = func(state tls.ConnectionState) error {
 		if verify != nil {
 			if err := verify(state); err != nil {
 				return err
@@ -178,7 +180,7 @@ func (t *transport) probeDirect(ctx context.Context) (net.Conn, error) {
 	go func() {
 		ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 		defer cancel()
-		done <- sys.CheckServers(ctx, urls, trust)
+		done <- sys.CheckServers(ctx, urls, config)
 	}()
 	if err := <-done; err != nil {
 		return nil, err
@@ -221,7 +223,8 @@ func (d *routeDialer) Dial(network, address string) (net.Conn, error) {
 	if t.usesBridge() {
 		round = 1 // one dial tries all nodes
 	}
-	if int(t.failures.Add(1)) > round && len(t.direct) > 0 && len(t.bridgeAddresses()) > 0 && t.probing.CompareAndSwap(false, true) {
+	hasFailedRound := int(t.failures.Add(1)) > round
+	if hasFailedRound && t.hasBothRoutes() && t.probing.CompareAndSwap(false, true) {
 		go func() {
 			defer t.probing.Store(false)
 			_ = t.findRoute(d.conn.openCtx)
@@ -247,7 +250,8 @@ func (d *routeDialer) SkipTLSHandshake() bool { return d.bridged.Load() }
 
 // natsAddress returns the host:port that nats.go dials for a URL.
 func natsAddress(raw string) string {
-	if raw = strings.TrimSpace(raw); !strings.Contains(raw, "://") {
+	raw = strings.TrimSpace(raw)
+	if !strings.Contains(raw, "://") {
 		raw = "tls://" + raw
 	}
 	u, err := url.Parse(raw)
@@ -260,6 +264,6 @@ func natsAddress(raw string) string {
 // Server returns the name of the server to which the Conn is connected, or "", and whether the connection
 // is a WebSocket.
 func (c *Conn) Server() (name string, overWebSocket bool) {
-	l := c.liveConn()
-	return l.nc.ConnectedServerName(), l.dialer.bridged.Load()
+	server := c.liveConn()
+	return server.nc.ConnectedServerName(), server.dialer.bridged.Load()
 }

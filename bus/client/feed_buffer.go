@@ -14,7 +14,7 @@ import (
 // feedBuffer holds the messages that a RoomSubscription has received over NATS from a durable room but not yet
 // delivered. It is safe for concurrent use.
 type feedBuffer struct {
-	ready chan struct{} // signaled after each put or tip
+	ready chan struct{} // signaled after each put or recordHead
 
 	mu         sync.Mutex
 	waiting    []Message
@@ -29,12 +29,13 @@ func newFeedBuffer() *feedBuffer { return &feedBuffer{ready: make(chan struct{},
 func (b *feedBuffer) put(m Message) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.messages > 0 && (b.messages >= maxBufferedMessages || b.bytes+len(m.Data) > maxBufferedBytes) {
+	isFull := b.messages >= maxBufferedMessages || b.bytes+len(m.Data) > maxBufferedBytes
+	if isFull && b.messages > 0 {
 		return false
 	}
 	b.waiting = append(b.waiting, m)
-	b.messages = b.messages + 1
-	b.bytes = b.bytes + len(m.Data)
+	b.messages++
+	b.bytes += len(m.Data)
 	notify(b.ready)
 	return true
 }
@@ -62,8 +63,8 @@ func (b *feedBuffer) takeAll() (waiting []Message, known uint64) {
 func (b *feedBuffer) release(m Message) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.messages = b.messages - 1
-	b.bytes = b.bytes - len(m.Data)
+	b.messages--
+	b.bytes -= len(m.Data)
 }
 
 // handleFeedMessage handles a NATS message from a durable room's live feed: either a newly stored message, which it
@@ -71,19 +72,19 @@ func (b *feedBuffer) release(m Message) {
 // sequence number, and the message is fetched from the API later.
 func (r *RoomSubscription) handleFeedMessage(m *nats.Msg) {
 	if m.Subject == bus.StreamHeadSubject(r.room.id) {
-		var tip bus.StreamHead
-		if json.Unmarshal(m.Data, &tip) == nil {
-			r.feed.recordHead(tip.Seq)
-			if tip.Hidden != 0 && r.opts.OnHidden != nil {
-				r.opts.OnHidden(tip.Hidden)
+		var head bus.StreamHead
+		if json.Unmarshal(m.Data, &head) == nil {
+			r.feed.recordHead(head.Seq)
+			if head.Hidden != 0 && r.opts.OnHidden != nil {
+				r.opts.OnHidden(head.Hidden)
 			}
 		}
 		return
 	}
 	_, sender, topic, err := r.senders.ParseRoomSubject(m.Subject)
-	seq, err2 := strconv.ParseUint(m.Header.Get(bus.SequenceHeader), 10, 64)
-	at, err3 := time.Parse(time.RFC3339Nano, m.Header.Get(bus.TimeHeader))
-	if err != nil || err2 != nil || err3 != nil || seq == 0 {
+	seq, seqErr := strconv.ParseUint(m.Header.Get(bus.SequenceHeader), 10, 64)
+	at, timeErr := time.Parse(time.RFC3339Nano, m.Header.Get(bus.TimeHeader))
+	if err != nil || seqErr != nil || timeErr != nil || seq == 0 {
 		return // not a message that a recorder has stored
 	}
 	out := Message{Room: r.room.id, Sender: sender, Topic: topic, Data: m.Data, Header: m.Header, Seq: seq, Time: at.UTC()}

@@ -108,23 +108,23 @@ func (c *Conn) handOver(ctx context.Context) error {
 	return nil
 }
 
-// prepareSubscriptions subscribes on the new connection l for each Subscription that is not subscribed there yet. The
+// prepareSubscriptions subscribes on a new connection for each Subscription that is not subscribed there yet. The
 // caller holds mu.
-func (c *Conn) prepareSubscriptions(l *serverConn) (err error) {
+func (c *Conn) prepareSubscriptions(server *serverConn) (err error) {
 	for s := range c.subs {
 		if s.next == nil {
-			err = errors.Join(err, s.prepareHandover(l.nc))
+			err = errors.Join(err, s.prepareHandover(server.nc))
 		}
 	}
 	return err
 }
 
-// drain closes l after the server has delivered its remaining messages. Once the channel hurry is closed, it waits at
+// drain closes a connection after its server has delivered its remaining messages. Once the channel hurry is closed, it waits at
 // most another handoverTimeout.
-func (c *Conn) drain(hurry <-chan struct{}, l *serverConn) {
-	closed := l.nc.StatusChanged(nats.CLOSED)
-	if err := l.nc.Drain(); err != nil { // it is not connected, so nothing is in flight
-		l.nc.Close()
+func (c *Conn) drain(hurry <-chan struct{}, server *serverConn) {
+	closed := server.nc.StatusChanged(nats.CLOSED)
+	if err := server.nc.Drain(); err != nil { // it is not connected, so nothing is in flight
+		server.nc.Close()
 		return
 	}
 	select {
@@ -138,5 +138,5 @@ func (c *Conn) drain(hurry <-chan struct{}, l *serverConn) {
 		case <-time.After(handoverTimeout):
 		}
 	}
-	l.nc.Close()
+	server.nc.Close()
 }

@@ -40,9 +40,11 @@ func (r *Room) decryptPage(ctx context.Context, page messagePage) ([]Message, er
 		m := messageFromStored(r.id, s)
 		if r.encrypted {
 			var err error
-			if m.Data, err = decryptor.decryptAndCheck(ctx, m.Sender, m.Topic, m.Data); mayDecryptLater(err) {
+			m.Data, err = decryptor.decryptAndCheck(ctx, m.Sender, m.Topic, m.Data)
+			if mayDecryptLater(err) {
 				return nil, err
-			} else if err != nil {
+			}
+			if err != nil {
 				continue
 			}
 		}

@@ -35,7 +35,8 @@ func InOrder(messages iter.Seq2[Message, error]) iter.Seq2[Message, error] {
 				}
 				return
 			}
-			if r.add(m); !r.yieldReady(yield, false) {
+			r.add(m)
+			if !r.yieldReady(yield, false) {
 				return
 			}
 		}
@@ -73,11 +74,11 @@ type sessionKey struct {
 }
 
 func sessionKeyOf(m Message) sessionKey {
-	p, numbered := parseOrderHeader(m.Header.Get(bus.OrderHeader))
+	order, numbered := parseOrderHeader(m.Header.Get(bus.OrderHeader))
 	if !numbered {
-		p.session = ""
+		order.session = ""
 	}
-	return sessionKey{m.Sender, p.session}
+	return sessionKey{m.Sender, order.session}
 }
 
 func newOrderedReader() *orderedReader {
@@ -93,11 +94,12 @@ func newOrderedReader() *orderedReader {
 
 func (r *orderedReader) add(m Message) {
 	known := r.stats.Duplicates
-	if r.order.add(m, time.Time{}); r.stats.Duplicates > known {
+	r.order.add(m, time.Time{})
+	if r.stats.Duplicates > known {
 		return
 	}
 	r.slots = append(r.slots, sessionKeyOf(m))
-	r.bytes = r.bytes + len(m.Data)
+	r.bytes += len(m.Data)
 	r.buffered.add(m.Seq, true)
 }
 
@@ -113,13 +115,15 @@ func (r *orderedReader) yieldReady(yield func(Message, error) bool, all bool) bo
 			r.order.skipMissing(id)
 		}
 		m := r.ready[id][0]
-		if r.ready[id] = r.ready[id][1:]; len(r.ready[id]) == 0 {
+		r.ready[id] = r.ready[id][1:]
+		if len(r.ready[id]) == 0 {
 			delete(r.ready, id)
 		}
 		r.slots = r.slots[1:]
-		r.bytes = r.bytes - len(m.Data)
+		r.bytes -= len(m.Data)
 		r.buffered.remove(m.Seq)
-		if m.Next = r.buffered.lowest(m.Seq + 1); !yield(m, nil) {
+		m.Next = r.buffered.lowest(m.Seq + 1)
+		if !yield(m, nil) {
 			return false
 		}
 	}

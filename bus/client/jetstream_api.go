@@ -36,7 +36,11 @@ func (c *Conn) callJetStream(ctx context.Context, subject string, request, respo
 	m, isRepeated, err := c.requestUntilAnswered(ctx, bus.JetStreamPrefix(c.key)+"."+subject, body, func(m *nats.Msg) error {
 		envelope.Error = nil
 		_ = json.Unmarshal(m.Data, &envelope) // checked below
-		if e := envelope.Error; e != nil && (e.Code == http.StatusServiceUnavailable || e.Code == http.StatusTooManyRequests) {
+		e := envelope.Error
+		if e == nil {
+			return nil
+		}
+		if e.Code == http.StatusServiceUnavailable || e.Code == http.StatusTooManyRequests {
 			return errors.New(e.Description)
 		}
 		return nil

@@ -149,14 +149,14 @@ func (r *roomKeys) lookupEpoch(ctx context.Context, sender bus.UserKey, epoch ui
 	}
 	if at := r.chain.at(epoch); at != nil {
 		me := r.keys.cfg.Identity.Key()
-		if _, in := at.Member(me); !in {
+		if _, isMember := at.Member(me); !isMember {
 			return seal.Epoch{}, bus.E(bus.NotFound,
 				"we have no key of epoch %d of room %s, because we are not in its roster", epoch, r.id).
 				WithHint("an owner runs: unibusctl room grant %s %s", r.id, me.NKey())
 		}
 	}
-	if n := r.newest(); n.Epoch == epoch && epoch > 0 && r.keys.cfg.Now().Sub(r.newestSeenAt) < keyUploadTimeout {
-		return seal.Epoch{}, r.errMissingKey(n)
+	if roster := r.newest(); roster.Epoch == epoch && epoch > 0 && r.keys.cfg.Now().Sub(r.newestSeenAt) < keyUploadTimeout {
+		return seal.Epoch{}, r.errMissingKey(roster)
 	}
 	return seal.Epoch{}, bus.E(bus.Forbidden, "a message of room %s is under epoch %d, of which we have no key", r.id, epoch)
 }
@@ -169,19 +169,19 @@ type tokenBucket struct {
 
 func (r *roomKeys) allowKeyRequest(sender bus.UserKey) bool {
 	now := r.keys.cfg.Now()
-	a := r.rateLimits[sender]
-	if a == nil {
+	bucket := r.rateLimits[sender]
+	if bucket == nil {
 		if len(r.rateLimits) > seal.MaxMembers { // some entries belong to removed members
 			clear(r.rateLimits)
 		}
-		a = &tokenBucket{keyRequestBurst, now}
-		r.rateLimits[sender] = a
+		bucket = &tokenBucket{keyRequestBurst, now}
+		r.rateLimits[sender] = bucket
 	}
-	a.tokens = min(keyRequestBurst, a.tokens+float64(now.Sub(a.updatedAt))/float64(keyRequestInterval))
-	a.updatedAt = now
-	if a.tokens < 1 {
+	bucket.tokens = min(keyRequestBurst, bucket.tokens+float64(now.Sub(bucket.updatedAt))/float64(keyRequestInterval))
+	bucket.updatedAt = now
+	if bucket.tokens < 1 {
 		return false
 	}
-	a.tokens--
+	bucket.tokens--
 	return true
 }

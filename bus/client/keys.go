@@ -103,12 +103,15 @@ func (k *Keys) updateTrust(f func(*Trust)) error {
 // nowInSeconds returns the current time with the precision of the trust store.
 func (k *Keys) nowInSeconds() time.Time { return k.cfg.Now().UTC().Truncate(time.Second) }
 
+// maxCachedKeyNumber bounds the memory for private keys. Their numbers come from envelopes, which an attacker can write.
+const maxCachedKeyNumber = 1024
+
 func (k *Keys) privateKey(n uint64) (*seal.PrivateKey, error) {
 	if p, known := k.privateKeys.Load(n); known {
 		return p.(*seal.PrivateKey), nil
 	}
 	p, err := seal.NewPrivateKey(k.cfg.Identity, n)
-	if err == nil && n <= 1024 { // numbers come from envelopes, which an attacker can write; the limit bounds the memory
+	if err == nil && n <= maxCachedKeyNumber {
 		k.privateKeys.Store(n, p)
 	}
 	return p, err
@@ -121,17 +124,17 @@ func (k *Keys) PublishEncryptionKey(ctx context.Context) (bus.EncryptionKey, err
 	if err != nil {
 		return bus.EncryptionKey{}, err
 	}
-	if has := me.EncryptionKey; has != nil {
-		p, err := k.privateKey(has.N)
+	if published := me.EncryptionKey; published != nil {
+		p, err := k.privateKey(published.N)
 		if err != nil {
 			return bus.EncryptionKey{}, err
 		}
-		if _, hash := p.Public(); hash != seal.HashOf(has.Public) {
-			err := bus.E(bus.Forbidden, "the servers have encryption key %d for us, and it is not ours", has.N)
+		if _, hash := p.Public(); hash != seal.HashOf(published.Public) {
+			err := bus.E(bus.Forbidden, "the servers have encryption key %d for us, and it is not ours", published.N)
 			k.raiseAlert("", k.cfg.Identity.Key(), err)
 			return bus.EncryptionKey{}, err
 		}
-		return *has, k.pinKeys([]bus.MemberKey{{SignPub: k.cfg.Identity.Key(), EncryptionKey: has}})
+		return *published, k.pinKeys([]bus.MemberKey{{SignPub: k.cfg.Identity.Key(), EncryptionKey: published}})
 	}
 	n := uint64(1)
 	if err := k.updateTrust(func(t *Trust) { n = max(n, t.Users[k.cfg.Identity.Key()].N) }); err != nil {
@@ -143,11 +146,11 @@ func (k *Keys) PublishEncryptionKey(ctx context.Context) (bus.EncryptionKey, err
 // RotateEncryptionKey publishes a new encryption key for the user. Room owners start to use it the next time they
 // change their room's key. The previous key still decrypts what was encrypted for it.
 func (k *Keys) RotateEncryptionKey(ctx context.Context) (bus.EncryptionKey, error) {
-	has, err := k.PublishEncryptionKey(ctx)
+	published, err := k.PublishEncryptionKey(ctx)
 	if err != nil {
 		return bus.EncryptionKey{}, err
 	}
-	return k.publishKey(ctx, has.N+1)
+	return k.publishKey(ctx, published.N+1)
 }
 
 func (k *Keys) publishKey(ctx context.Context, n uint64) (bus.EncryptionKey, error) {

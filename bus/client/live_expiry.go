@@ -40,7 +40,8 @@ func (c *Conn) formatExpiry(deadline time.Time) string {
 // takeExpiry removes bus.ExpiresHeader from a live request that has just arrived, and returns its expiry.
 func (c *Conn) takeExpiry(m *nats.Msg) requestExpiry {
 	at, err := time.Parse(time.RFC3339Nano, m.Header.Get(bus.ExpiresHeader))
-	if m.Header.Del(bus.ExpiresHeader); len(m.Header) == 0 {
+	m.Header.Del(bus.ExpiresHeader)
+	if len(m.Header) == 0 {
 		m.Header = nil
 	}
 	if err != nil {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"iter"
 	"maps"
+	"net/http"
 	"strconv"
 	"time"
 
@@ -40,7 +41,7 @@ func (m Message) Err() error {
 	failure := &ResponseError{Description: description}
 	failure.Code, _ = strconv.Atoi(number)
 	code := bus.Internal
-	if failure.Code/100 == 4 {
+	if failure.Code >= http.StatusBadRequest && failure.Code < http.StatusInternalServerError {
 		code = bus.Invalid
 	}
 	return bus.E(code, "the responder reports a failure: %w", failure)
@@ -223,18 +224,18 @@ func (r *liveRequest) toMessage(m *nats.Msg) Message {
 // publishLive publishes a live request or response, after waiting for a connection if necessary. denied is closed if
 // the server refuses this connection's requests.
 func (c *Conn) publishLive(ctx context.Context, m *nats.Msg) (denied <-chan struct{}, err error) {
-	var l *serverConn
+	var server *serverConn
 	err = c.retryWhileDisconnected(ctx, func() error {
 		if err := c.lockForPublish(ctx); err != nil {
 			return err
 		}
 		defer c.publishMu.RUnlock()
-		l = c.liveConn()
-		denied = l.denials.requestsDenied()
-		return l.nc.PublishMsg(m)
+		server = c.liveConn()
+		denied = server.denials.requestsDenied()
+		return server.nc.PublishMsg(m)
 	})
 	switch {
-	case l != nil && l.isReadOnlyError(err):
+	case server != nil && server.isReadOnlyError(err):
 		return nil, errDenied
 	case errors.Is(err, nats.ErrBadHeaderMsg):
 		return nil, bus.E(bus.Invalid, "the name of a header has a character that NATS does not allow")

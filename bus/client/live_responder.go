@@ -118,7 +118,8 @@ func (c *Conn) isSubscriptionRefused(ctx context.Context, subject string) (refus
 			return err
 		}
 		_, err = probe.NextMsg(time.Nanosecond)
-		if refused = errors.Is(err, nats.ErrPermissionViolation); !refused && !errors.Is(err, nats.ErrTimeout) {
+		refused = errors.Is(err, nats.ErrPermissionViolation)
+		if !refused && !errors.Is(err, nats.ErrTimeout) {
 			return nats.ErrDisconnected
 		}
 		return nil

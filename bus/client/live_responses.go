@@ -83,9 +83,10 @@ func (in *responseInbox) deliver(id string, m *nats.Msg) {
 		}
 		q.seen[key] = true
 	}
-	if q.overflowed = q.size+m.Size() > maxPendingBytes; !q.overflowed {
+	q.overflowed = q.size+m.Size() > maxPendingBytes
+	if !q.overflowed {
 		q.pending = append(q.pending, m)
-		q.size = q.size + m.Size()
+		q.size += m.Size()
 	}
 	notify(q.arrived)
 }
@@ -130,7 +131,7 @@ func (q *responseQueue) take() (*nats.Msg, error) {
 		m := q.pending[0]
 		q.pending[0] = nil // otherwise the array would keep it in memory
 		q.pending = q.pending[1:]
-		q.size = q.size - m.Size()
+		q.size -= m.Size()
 		return m, nil
 	case q.overflowed:
 		return nil, bus.E(bus.Unavailable, "responses were dropped, because this program reads them too slowly")

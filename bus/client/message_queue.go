@@ -33,7 +33,8 @@ func (q *messageQueue) pop() pendingMessage {
 	m := b.messages[b.read]
 	b.messages[b.read] = pendingMessage{} // otherwise the block would keep it in memory
 	b.read++
-	switch q.len--; {
+	q.len--
+	switch {
 	case q.len == 0:
 		b.read = 0
 		b.written = 0

@@ -90,7 +90,8 @@ func FindProvider(ctx context.Context, o bus.SSOOffer) (Provider, error) {
 	}
 	p.BasicAuth = p.ClientSecret != "" && slices.Contains(doc.AuthMethods, "client_secret_basic") &&
 		!slices.Contains(doc.AuthMethods, "client_secret_post")
-	if p.Scopes = o.Scopes; p.Scopes == "" {
+	p.Scopes = o.Scopes
+	if p.Scopes == "" {
 		p.Scopes = "openid profile"
 		for _, more := range []string{"groups", "offline_access"} { // some providers reject unknown scopes
 			if slices.Contains(doc.Scopes, more) && (more != "offline_access" || o.Renews) {
@@ -155,7 +156,8 @@ func (p Provider) exchange(ctx context.Context, form url.Values, proxy func(*htt
 		return Tokens{}, p.explainTokenError(err)
 	}
 	t := Tokens{Refresh: token.RefreshToken, Access: token.AccessToken, BasicAuth: basicAuth}
-	if t.ID, _ = token.Extra("id_token").(string); t.ID == "" {
+	t.ID, _ = token.Extra("id_token").(string)
+	if t.ID == "" {
 		return t, bus.E(bus.Invalid, "the identity provider gives no ID token").
 			WithHint("an admin finds the cause with: unibusctl sso test")
 	}
@@ -203,7 +205,8 @@ func (p Provider) explainTokenError(err error) error {
 			WithHint("repeat the command")
 	}
 	e := bus.E(bus.Unauthenticated, "the identity provider refuses: %.200q", cmp.Or(response.ErrorDescription, code))
-	if e.Err = err; code == "invalid_client" {
+	e.Err = err
+	if code == "invalid_client" {
 		return e.WithHint("an admin checks client and client_secret in the section sso, or makes it a public client at the provider")
 	}
 	return e.WithHint("unibusctl join")

@@ -78,9 +78,10 @@ func ProfileDir(getenv func(string) string, name string) (string, error) {
 func OpenProfile(getenv func(string) string, name string) (Profile, error) {
 	name = cmp.Or(name, getenv("UNIBUS_PROFILE"))
 	if name == "" {
-		if name = SelectedProfile(getenv); name == "" {
-			return Profile{}, nil
-		}
+		name = SelectedProfile(getenv)
+	}
+	if name == "" {
+		return Profile{}, nil
 	}
 	dir, err := ProfileDir(getenv, name)
 	if err != nil {
@@ -124,7 +125,8 @@ func readProfile(dir string) (Profile, error) {
 			WithHint("unibusctl profile use NAME, or --profile NAME")
 	}
 	for _, file := range p.files() {
-		if *file != "" && !filepath.IsAbs(*file) && (file != &p.CA || p.CA != bus.SystemCA) {
+		isSystemCA := file == &p.CA && p.CA == bus.SystemCA
+		if *file != "" && !filepath.IsAbs(*file) && !isSystemCA {
 			*file = filepath.Join(dir, *file)
 		}
 	}
@@ -148,8 +150,8 @@ func checkMisspelledKeys(data []byte) error {
 	}
 	for _, right := range []string{"api_urls", "nats_urls", "identity", "ca"} {
 		for key := range keys {
-			if is := plain(key); !given[right] && !profileKeys[strings.ToLower(key)] &&
-				(strings.Contains(is, plain(right)) || strings.Contains(plain(right), is)) {
+			isSimilar := strings.Contains(plain(key), plain(right)) || strings.Contains(plain(right), plain(key))
+			if !given[right] && !profileKeys[strings.ToLower(key)] && isSimilar {
 				return fmt.Errorf("it has %q in place of %q", key, right)
 			}
 		}
@@ -199,7 +201,8 @@ func (p Profile) Save() error {
 	kept := p
 	for _, file := range kept.files() {
 		if rel, err := filepath.Rel(p.Dir, *file); err == nil && filepath.IsLocal(rel) {
-			if *file = rel; rel == bus.SystemCA {
+			*file = rel
+			if rel == bus.SystemCA {
 				*file = "./" + rel
 			}
 		}

@@ -60,9 +60,11 @@ func (r *routes) dialTLS(ctx context.Context, address string, config *tls.Config
 		}
 		return startTLS(ctx, conn, address, config)
 	}
-	ways, proxyIndex := []func(context.Context) (*tls.Conn, error){direct, proxied}, 1
+	ways := []func(context.Context) (*tls.Conn, error){direct, proxied}
+	proxyIndex := 1
 	if r.useProxy.Load() {
-		ways[0], ways[1], proxyIndex = proxied, direct, 0
+		ways[0], ways[1] = proxied, direct
+		proxyIndex = 0
 	}
 	conn, winner, errs := dialFirst(ctx, headStart, ways)
 	if errs != nil {
@@ -124,7 +126,7 @@ func requestTunnel(conn net.Conn, user *url.Userinfo, address string) error {
 		return err
 	case resp.StatusCode == http.StatusProxyAuthRequired, resp.StatusCode == http.StatusUnauthorized:
 		return errors.New("it needs a valid user and password: HTTPS_PROXY=http://USER:PASSWORD@HOST:PORT")
-	case resp.StatusCode/100 != 2:
+	case !isSuccess(resp.StatusCode):
 		return fmt.Errorf("it refuses the connection with status %d", resp.StatusCode)
 	}
 	return nil

@@ -24,6 +24,9 @@ const (
 	defaultMaxAckPending = 1000
 )
 
+// maxJobsInProgress is the largest QueueConfig.MaxAckPending.
+const maxJobsInProgress = 10_000
+
 // QueueConfig configures a work queue. For a field with the zero value, CreateQueue uses the default, and UpdateQueue
 // keeps the current setting.
 type QueueConfig struct {
@@ -182,7 +185,7 @@ func (r *Room) UpdateQueue(ctx context.Context, cfg QueueConfig) (*Queue, error)
 
 // configure applies cfg to a consumer's configuration, and sends the result to the servers.
 func (q *Queue) configure(ctx context.Context, action string, consumer jetstream.ConsumerConfig, cfg QueueConfig) (*Queue, error) {
-	if cfg.MaxDeliver < -1 || cfg.AckWait < 0 || cfg.MaxAckPending < 0 || cfg.MaxAckPending > 10_000 {
+	if cfg.MaxDeliver < -1 || cfg.AckWait < 0 || cfg.MaxAckPending < 0 || cfg.MaxAckPending > maxJobsInProgress {
 		return nil, bus.E(bus.Invalid, "a queue has a delivery limit from 2, an ack wait from 1s, and at most 10,000 jobs in progress")
 	}
 	consumer.MaxDeliver = cmp.Or(cfg.MaxDeliver, consumer.MaxDeliver)
@@ -231,7 +234,8 @@ func (r *Room) DeleteQueue(ctx context.Context, name string) error {
 		return err
 	}
 	isRepeated, err := r.conn.callJetStream(ctx, "CONSUMER.DELETE."+q.subject(), nil, new(struct{}))
-	if err = q.explain(err); isRepeated && bus.CodeOf(err) == bus.NotFound {
+	err = q.explain(err)
+	if isRepeated && bus.CodeOf(err) == bus.NotFound {
 		return nil
 	}
 	return err
@@ -288,7 +292,8 @@ func (q *Queue) consumerInfo(ctx context.Context) (*jetstream.ConsumerInfo, erro
 	for {
 		info := new(jetstream.ConsumerInfo)
 		_, err := q.room.conn.callJetStream(ctx, "CONSUMER.INFO."+q.subject(), nil, info)
-		switch err = q.explain(err); {
+		err = q.explain(err)
+		switch {
 		case bus.CodeOf(err) == bus.NotFound:
 			// A server that is starting denies a consumer that it has not loaded yet. The names come from the cluster's leader.
 			if names, namesErr := q.room.consumerNames(ctx); !slices.Contains(names, bus.SharedConsumerPrefix+q.name) {
@@ -343,7 +348,8 @@ func (q *Queue) Info(ctx context.Context) (QueueInfo, error) {
 	_, err = q.room.conn.callJetStream(ctx, "STREAM.INFO."+bus.RoomStream(q.room.id), request, &subjects)
 	info.DeadLetters = subjects.Total
 	onlyRetriesWait := info.Waiting > 0 && info.OldestAt == nil // a client does not see their filter
-	if needsNodes := info.InProgress > 0 || info.DeadLetters > 0 || c.Paused || onlyRetriesWait; err == nil && needsNodes {
+	needsNodes := info.InProgress > 0 || info.DeadLetters > 0 || c.Paused || onlyRetriesWait
+	if err == nil && needsNodes {
 		return q.withStatus(ctx, info)
 	}
 	return info, q.explain(err)

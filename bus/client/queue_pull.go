@@ -17,7 +17,8 @@ import (
 const (
 	// pullExpiry is how long one pull request for jobs stays open. If the server has not reported the expiry pullGrace
 	// later, the request is considered lost. There is no other way to notice a request that was lost in a failover.
-	pullExpiry, pullGrace = 4 * time.Second, time.Second
+	pullExpiry = 4 * time.Second
+	pullGrace  = time.Second
 	// minPullInterval paces the requests to a queue that lets them expire at once.
 	minPullInterval = 100 * time.Millisecond
 	// maxPullDelay limits the backoff after failed requests, which a worker adds to a failover.
@@ -130,7 +131,8 @@ func (f *fetcher) recover() {
 
 func (f *fetcher) setStall(why error) {
 	isNew := fmt.Sprint(why) != fmt.Sprint(f.stall)
-	if f.stall = why; isNew && f.onStall != nil {
+	f.stall = why
+	if isNew && f.onStall != nil {
 		f.onStall(why)
 	}
 }

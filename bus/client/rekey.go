@@ -68,10 +68,9 @@ func (k *Keys) Rekey(ctx context.Context, id bus.RoomID, o RekeyOptions) (RekeyR
 		}
 		o.Force = force
 		o.preAdmitted = promised
-		if before.Epoch > 0 && !r.lastResponse.RekeyRequired && !o.Force && o.Appointment == nil &&
-			hasAllMembers(before, o.Admit) && hasAllMembers(before, o.preAdmitted) {
-			_, in := before.Member(k.cfg.Identity.Key())
-			if _, has := r.secrets[before.Epoch]; in && !has {
+		if !r.needsNewEpoch(before, o) {
+			_, isMember := before.Member(k.cfg.Identity.Key())
+			if _, has := r.secrets[before.Epoch]; isMember && !has {
 				if waited { // the epoch was interrupted: soon the room will need the next one
 					return RekeyResult{}, r.errMissingKey(before)
 				}
@@ -91,7 +90,8 @@ func (k *Keys) Rekey(ctx context.Context, id bus.RoomID, o RekeyOptions) (RekeyR
 		_, err = k.cfg.API.NewEpoch(ctx, id, next.Bytes(), next.envelopes)
 		if bus.CodeOf(err) == bus.Conflict && try < maxRekeyAttempts {
 			k.cfg.Log.Info("another epoch was made meanwhile", "room", id, "epoch", next.Epoch, "err", err)
-			force, waited = false, false // the other owner's epoch is new enough, and its keys may still be on the way
+			force = false  // the other owner's epoch is new enough
+			waited = false // its keys may still be on the way
 			continue
 		}
 		if err != nil {
@@ -113,13 +113,21 @@ func (k *Keys) Rekey(ctx context.Context, id bus.RoomID, o RekeyOptions) (RekeyR
 	}
 }
 
+// needsNewEpoch reports whether Rekey has to create the epoch after current.
+func (r *roomKeys) needsNewEpoch(current *seal.Roster, o RekeyOptions) bool {
+	isRequired := current.Epoch == 0 || r.lastResponse.RekeyRequired
+	isRequested := o.Force || o.Appointment != nil
+	lacksMembers := !hasAllMembers(current, o.Admit) || !hasAllMembers(current, o.preAdmitted)
+	return isRequired || isRequested || lacksMembers
+}
+
 // adoptEpoch verifies that the servers have stored next, a room key generation that this client created, and caches its
 // key.
 func (r *roomKeys) adoptEpoch(ctx context.Context, next *signedEpoch) error {
 	if err := r.refresh(ctx); err != nil {
 		return err
 	}
-	if took := r.chain.at(next.Epoch); took == nil || took.Hash() != next.Hash() {
+	if stored := r.chain.at(next.Epoch); stored == nil || stored.Hash() != next.Hash() {
 		return r.raiseAlertFor(bus.E(bus.Forbidden, "the servers took our epoch %d of room %s, and show another", next.Epoch, r.id))
 	}
 	r.secrets[next.Epoch] = next.key
@@ -277,7 +285,8 @@ func (k *Keys) RekeyIfNeeded(ctx context.Context, id bus.RoomID) error {
 	}
 	s, err := r.status(ctx)
 	r.unlock()
-	if err != nil || !s.Owner || (s.HasKey && !s.RekeyRequired && s.Promised == 0) {
+	isUpToDate := s.HasKey && !s.RekeyRequired && s.Promised == 0
+	if err != nil || !s.Owner || isUpToDate {
 		return err
 	}
 	done, err := k.Rekey(ctx, id, RekeyOptions{})

@@ -22,6 +22,9 @@ const (
 	maxSessions = 8
 	maxHeld     = 1024
 	maxSkipped  = 4096
+	// maxSessionLength and orderNumberBits bound the parts of an order header, so that counting on cannot overflow.
+	maxSessionLength = 64
+	orderNumberBits  = 62
 )
 
 // orderHeader is the parsed value of bus.OrderHeader, which lets subscribers restore a sender's order. n is the
@@ -39,11 +42,13 @@ func (h orderHeader) encode() string {
 func parseOrderHeader(header string) (orderHeader, bool) {
 	session, numbers, _ := strings.Cut(header, " ")
 	n, base, _ := strings.Cut(numbers, " ")
-	p := orderHeader{session: session}
-	var err1, err2 error
-	p.n, err1 = strconv.ParseUint(n, 10, 62)
-	p.base, err2 = strconv.ParseUint(base, 10, 62)
-	return p, session != "" && len(session) <= 64 && err1 == nil && err2 == nil && p.base > 0 && p.base <= p.n
+	order := orderHeader{session: session}
+	var numberErr, baseErr error
+	order.n, numberErr = strconv.ParseUint(n, 10, orderNumberBits)
+	order.base, baseErr = strconv.ParseUint(base, 10, orderNumberBits)
+	hasSession := session != "" && len(session) <= maxSessionLength
+	hasNumbers := numberErr == nil && baseErr == nil && order.base > 0 && order.base <= order.n
+	return order, hasSession && hasNumbers
 }
 
 // reorderer restores the order in which each sender sent its messages. The stored order can differ if several messages
@@ -76,7 +81,7 @@ type seqIndex[T any] struct {
 
 func (s *seqIndex[T]) add(seq uint64, what T) {
 	if len(s.sorted) >= 2*len(s.values)+maxHeld { // removed entries pile up behind a long-lived one
-		s.sorted = slices.DeleteFunc(s.sorted, func(seq uint64) bool { _, in := s.values[seq]; return !in })
+		s.sorted = slices.DeleteFunc(s.sorted, func(seq uint64) bool { _, ok := s.values[seq]; return !ok })
 	}
 	s.values[seq] = what
 	at, _ := slices.BinarySearch(s.sorted, seq) // at the end, unless an older state of the room was restored
@@ -88,7 +93,7 @@ func (s *seqIndex[T]) remove(seq uint64) { delete(s.values, seq) }
 // lowest returns the lowest sequence number in the index, or next if that is lower.
 func (s *seqIndex[T]) lowest(next uint64) uint64 {
 	for ; len(s.sorted) > 0; s.sorted = s.sorted[1:] {
-		if _, in := s.values[s.sorted[0]]; in {
+		if _, ok := s.values[s.sorted[0]]; ok {
 			return min(next, s.sorted[0])
 		}
 	}
@@ -108,24 +113,24 @@ type session struct {
 	skipped map[uint64]struct{} // numbers before next that were not delivered
 }
 
-func newReorderer(hand func(Message), stats *SubscriptionStats) *reorderer {
+func newReorderer(deliver func(Message), stats *SubscriptionStats) *reorderer {
 	return &reorderer{
 		senders: map[bus.UserKey]*senderState{}, maxSessions: maxSessions, maxHeld: maxHeld,
-		held: seqIndex[heldMessage]{values: map[uint64]heldMessage{}}, deliver: hand, stats: stats,
+		held: seqIndex[heldMessage]{values: map[uint64]heldMessage{}}, deliver: deliver, stats: stats,
 	}
 }
 
-// sessionFor returns the reordering state for the sender session that p names, and creates it if needed. A new session
-// expects message number p.base first. If the sender has too many sessions, the least recently used one is flushed and
+// sessionFor returns the reordering state for the sender session that order names, and creates it if needed. A new session
+// expects message number order.base first. If the sender has too many sessions, the least recently used one is flushed and
 // evicted.
-func (r *reorderer) sessionFor(m Message, p orderHeader) *session {
+func (r *reorderer) sessionFor(m Message, order orderHeader) *session {
 	s := r.senders[m.Sender]
 	if s == nil {
 		s = &senderState{}
 		r.senders[m.Sender] = s
 	}
 	for i, known := range s.sessions {
-		if known.id == p.session {
+		if known.id == order.session {
 			s.sessions = append(slices.Delete(s.sessions, i, i+1), known)
 			return known
 		}
@@ -134,7 +139,7 @@ func (r *reorderer) sessionFor(m Message, p orderHeader) *session {
 		r.flushSession(s.sessions[0])
 		s.sessions = s.sessions[1:]
 	}
-	started := &session{sender: s, id: p.session, next: p.base, held: map[uint64]Message{}, skipped: map[uint64]struct{}{}}
+	started := &session{sender: s, id: order.session, next: order.base, held: map[uint64]Message{}, skipped: map[uint64]struct{}{}}
 	s.sessions = append(s.sessions, started)
 	return started
 }
@@ -142,51 +147,55 @@ func (r *reorderer) sessionFor(m Message, p orderHeader) *session {
 // recordEarlier records a message from before the start of the subscription, without delivering
 // it.
 func (r *reorderer) recordEarlier(m Message) {
-	p, ok := parseOrderHeader(m.Header.Get(bus.OrderHeader))
+	order, ok := parseOrderHeader(m.Header.Get(bus.OrderHeader))
 	if !ok {
 		return
 	}
-	s := r.sessionFor(m, p)
-	if delete(s.skipped, p.n); p.n >= s.next {
-		s.skip(p.n)
-		s.next = p.n + 1
+	s := r.sessionFor(m, order)
+	delete(s.skipped, order.n)
+	if order.n >= s.next {
+		s.skip(order.n)
+		s.next = order.n + 1
 	}
 }
 
 // add takes the next message in the room's stored order. It delivers the message, buffers it until its sender's earlier
 // messages arrive, or drops it as a duplicate.
 func (r *reorderer) add(m Message, now time.Time) {
-	p, ok := parseOrderHeader(m.Header.Get(bus.OrderHeader))
+	order, ok := parseOrderHeader(m.Header.Get(bus.OrderHeader))
 	if !ok {
 		r.deliver(m)
 		return
 	}
-	s := r.sessionFor(m, p)
-	_, held := s.held[p.n]
-	if _, missed := s.skipped[p.n]; held || (p.n < s.next && !missed) {
+	s := r.sessionFor(m, order)
+	_, held := s.held[order.n]
+	_, skipped := s.skipped[order.n]
+	delivered := order.n < s.next && !skipped
+	if held || delivered {
 		r.stats.Duplicates++
 		return
 	}
 	if other, held := r.held.values[m.Seq]; held { // from before an older state of the room was restored
 		r.skipTo(other.session, other.n)
 	}
-	if p.n > s.next {
-		if r.skipTo(s, p.base); p.n > s.next && s.sender.held >= r.maxHeld {
+	if order.n > s.next {
+		r.skipTo(s, order.base)
+		if order.n > s.next && s.sender.held >= r.maxHeld {
 			r.flushSession(s)
 		}
 	}
 	switch {
-	case p.n > s.next:
-		s.held[p.n] = m
-		r.held.add(m.Seq, heldMessage{s, p.n, now.Add(reorderTimeout)})
+	case order.n > s.next:
+		s.held[order.n] = m
+		r.held.add(m.Seq, heldMessage{s, order.n, now.Add(reorderTimeout)})
 		s.sender.held++
 		r.stats.Reordered++
-	case p.n == s.next:
+	case order.n == s.next:
 		r.deliver(m)
 		s.next++
 		r.deliverReady(s)
 	default: // a late message is better than a lost one
-		delete(s.skipped, p.n)
+		delete(s.skipped, order.n)
 		r.stats.Late++
 		r.deliver(m)
 	}

@@ -94,7 +94,7 @@ type roomKeys struct {
 	alertedEpoch    uint64    // appointments up to this epoch have raised an alert in this process
 	sender          *seal.Sender
 
-	recheckedAt    time.Time // when the last successful request of recheck began, by the real clock
+	recheckedAt    time.Time // when the last successful request of refetchKeys began, by the real clock
 	recheckedAfter uint64    // that request fetched the epochs after this one
 
 	snapshot atomic.Pointer[knownEpochs]
@@ -136,21 +136,21 @@ func (r *roomKeys) status(ctx context.Context) (RoomKeyStatus, error) {
 		Room: r.id, RekeyRequired: r.lastResponse.RekeyRequired, Why: r.lastResponse.Why,
 		Waiting: r.lastResponse.Waiting, Owner: r.lastResponse.Creator == r.keys.cfg.Identity.Key(), Appointed: []Appointed{},
 	}
-	n := r.newest()
-	if n.Epoch == 0 {
+	roster := r.newest()
+	if roster.Epoch == 0 {
 		return s, nil
 	}
-	_, s.HasKey = r.secrets[n.Epoch]
-	s.Epoch = n.Epoch
-	s.Roster = n.Hash()
-	s.Number = seal.RoomFingerprint(n)
-	s.Members = len(n.Members)
-	s.Signer = &n.Signer
+	_, s.HasKey = r.secrets[roster.Epoch]
+	s.Epoch = roster.Epoch
+	s.Roster = roster.Hash()
+	s.Number = seal.RoomFingerprint(roster)
+	s.Members = len(roster.Members)
+	s.Signer = &roster.Signer
 	promised, err := r.preAdmitted(ctx)
 	if err != nil {
 		return s, err
 	}
-	s.Owner = n.IsOwner(r.keys.cfg.Identity.Key())
+	s.Owner = roster.IsOwner(r.keys.cfg.Identity.Key())
 	s.Promised = len(promised)
 	err = r.keys.updateTrust(func(t *Trust) {
 		known := t.Rooms[r.id]
@@ -381,8 +381,8 @@ func (r *roomKeys) pinChain(chain rosterChain, epochs uint64, known TrustedRoom,
 			next.Seen = now.UTC().Truncate(time.Second)
 		}
 		next.Appointed = max(was.Appointed, newest.Epoch)
-		if untold := appointmentsAfter(chain, was.Appointed); len(untold) > 0 {
-			next.Appointed = untold[0].Epoch - 1
+		if unreported := appointmentsAfter(chain, was.Appointed); len(unreported) > 0 {
+			next.Appointed = unreported[0].Epoch - 1
 		}
 		if first := chain[0]; was.Epoch == 0 && first.Epoch > 1 {
 			next.Skipped = Skipped{first.Epoch, first.Hash()}

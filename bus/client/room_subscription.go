@@ -15,7 +15,8 @@ const (
 	// maxBufferedMessages and maxBufferedBytes limit what a RoomSubscription buffers while its handler runs or it
 	// fetches an earlier message. Messages beyond the limits are fetched from the API later, which costs the nodes much
 	// more.
-	maxBufferedMessages, maxBufferedBytes = 16 << 10, 16 << 20
+	maxBufferedMessages = 16 << 10
+	maxBufferedBytes    = 16 << 20
 
 	fetchPageSize = 1000
 	// lookBackMessages is how many messages a RoomSubscription reads before its start position. If a sender had several
@@ -152,39 +153,39 @@ func (r *Room) Subscribe(ctx context.Context, opts SubscribeOptions, handler fun
 		return nil, bus.E(bus.Invalid, "room %s is not durable: it has nothing from before", r.id)
 	}
 	run, stop := context.WithCancel(r.conn.openCtx) // it ends with Unsubscribe or Close, not with ctx
-	h := &RoomSubscription{
+	sub := &RoomSubscription{
 		room: r, opts: opts, handler: handler, stop: stop, feed: newFeedBuffer(),
 		drainRequested: make(chan struct{}), drained: make(chan struct{}),
 	}
-	h.startDrain = sync.OnceFunc(func() { close(h.drainRequested) })
-	h.sequencerStats.Store(&SubscriptionStats{})
+	sub.startDrain = sync.OnceFunc(func() { close(sub.drainRequested) })
+	sub.sequencerStats.Store(&SubscriptionStats{})
 	if r.encrypted {
-		h.decryptor = r.keys.newDecryptor(!r.durable)
-		h.decryptor.isFiltered = opts.Topic != "" && opts.Topic != ">"
-		h.deliveryQueue = h.startQueue(run)
+		sub.decryptor = r.keys.newDecryptor(!r.durable)
+		sub.decryptor.isFiltered = opts.Topic != "" && opts.Topic != ">"
+		sub.deliveryQueue = sub.startQueue(run)
 		for range min(runtime.GOMAXPROCS(0), maxDecryptWorkers) {
-			h.decryptQueues = append(h.decryptQueues, h.startQueue(run))
+			sub.decryptQueues = append(sub.decryptQueues, sub.startQueue(run))
 		}
-		h.startWorker(func() { r.keys.pollEpochs(run) })
+		sub.startWorker(func() { r.keys.pollEpochs(run) })
 	}
-	h.sub = &Subscription{
+	sub.sub = &Subscription{
 		conn: r.conn, subject: bus.RoomSubscribe(r.id), room: r.id, wasMember: true,
-		handler: func(m Message) { h.dispatch(run, m) },
+		handler: func(m Message) { sub.dispatch(run, m) },
 	}
 	if r.durable {
-		h.sub.subject = bus.FeedSubscribe(r.id)
-		h.sub.rawHandler = h.handleFeedMessage
-		h.sub.filtersChanged = make(chan struct{}, 1)
+		sub.sub.subject = bus.FeedSubscribe(r.id)
+		sub.sub.rawHandler = sub.handleFeedMessage
+		sub.sub.filtersChanged = make(chan struct{}, 1)
 	}
-	_, err := r.conn.subscribe(h.sub)
+	_, err := r.conn.subscribe(sub.sub)
 	if err == nil && r.durable {
-		err = h.startDurable(ctx, run)
+		err = sub.startDurable(ctx, run)
 	}
 	if err != nil {
-		h.Unsubscribe()
+		sub.Unsubscribe()
 		return nil, err
 	}
-	return h, nil
+	return sub, nil
 }
 
 // startDurable begins to deliver the messages of a durable room.
@@ -192,8 +193,8 @@ func (r *RoomSubscription) startDurable(ctx, run context.Context) error {
 	if err := r.room.conn.Flush(ctx); err != nil { // from here on the feed delivers every new message
 		return err
 	}
-	a, err := r.newSequencer(ctx, run)
-	if err == nil && !r.startWorker(func() { r.deliveryLoop(run, a) }) {
+	sequencer, err := r.newSequencer(ctx, run)
+	if err == nil && !r.startWorker(func() { r.deliveryLoop(run, sequencer) }) {
 		err = bus.E(bus.Unavailable, "the connection is closed")
 	}
 	return err

@@ -38,9 +38,10 @@ type SSOSession struct {
 // refreshPollInterval is how often the clock is checked for a due refresh, because the machine may have been asleep.
 // maxRefreshWait is how long a call waits for a refresh while access is still valid.
 const (
-	maxRefreshDelay, minRefreshDelay = 10 * time.Minute, time.Second
-	refreshPollInterval              = 10 * time.Second
-	maxRefreshWait                   = 5 * time.Second
+	maxRefreshDelay     = 10 * time.Minute
+	minRefreshDelay     = time.Second
+	refreshPollInterval = 10 * time.Second
+	maxRefreshWait      = 5 * time.Second
 )
 
 // MarkRefreshed records a successful refresh at now, which extended the user's access to until. It schedules the next
@@ -86,7 +87,8 @@ func ReadSignIn(file string) (s SSOSession, err error) {
 // period remains and automatic refresh is unavailable or failing.
 func (s SSOSession) ExpiresSoon(now time.Time) bool {
 	left := s.Ends.Sub(now)
-	return left > 0 && left < s.Ends.Sub(s.Done)/4 && (s.Refresh == "" || s.Why != "")
+	cannotRefresh := s.Refresh == "" || s.Why != ""
+	return left > 0 && left < s.Ends.Sub(s.Done)/4 && cannotRefresh
 }
 
 // ssoRefresher refreshes the single sign-on access of one identity. A nil ssoRefresher does nothing.
@@ -111,14 +113,14 @@ type refreshRun struct {
 
 // newSSORefresher returns a refresher for the single sign-on session stored in file. It returns nil if file is empty or
 // does not exist.
-func newSSORefresher(file string, to *cluster) *ssoRefresher {
+func newSSORefresher(file string, nodes *cluster) *ssoRefresher {
 	if file == "" {
 		return nil
 	}
 	if _, err := os.Stat(file); err != nil {
 		return nil
 	}
-	return &ssoRefresher{file: file, cluster: to}
+	return &ssoRefresher{file: file, cluster: nodes}
 }
 
 // start begins a refresh, unless one is running. It returns the running one. rejectedAt is as for refresh.
@@ -216,10 +218,10 @@ func (r *ssoRefresher) refreshLoop(ctx context.Context) {
 	r.finish()
 }
 
-// refresh renews the user's single sign-on access if that is needed, while holding the session file's lock. If refused
-// is zero, it refreshes only when a refresh is due. Otherwise refused is the start time of a rejected request, and it
+// refresh renews the user's single sign-on access if that is needed, while holding the session file's lock. If rejectedAt
+// is zero, it refreshes only when a refresh is due. Otherwise it is the start time of a rejected request, and it
 // refreshes unless another process has done so since. done reports whether access was renewed.
-func (r *ssoRefresher) refresh(ctx context.Context, refused time.Time) (done bool, err error) {
+func (r *ssoRefresher) refresh(ctx context.Context, rejectedAt time.Time) (done bool, err error) {
 	unlock, err := lockFile(r.file + ".lock")
 	if err != nil { // without the lock two programs could use one refresh token, and end both sign-ins
 		return false, err
@@ -230,16 +232,17 @@ func (r *ssoRefresher) refresh(ctx context.Context, refused time.Time) (done boo
 	defer func() {
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		if r.nextCheck = s.nextAttempt(); s.Refresh == "" || s.User != r.cluster.identity.Key() {
+		r.nextCheck = s.nextAttempt()
+		if s.Refresh == "" || s.User != r.cluster.identity.Key() {
 			r.nextCheck = now.Add(refreshPollInterval) // until somebody signs in again
 		}
 	}()
 	switch {
 	case err != nil || s.Refresh == "" || s.User != r.cluster.identity.Key():
 		return false, err
-	case !refused.IsZero() && s.Done.After(refused):
+	case !rejectedAt.IsZero() && s.Done.After(rejectedAt):
 		return true, nil
-	case refused.IsZero() && now.Before(s.nextAttempt()), !refused.IsZero() && now.Sub(s.Tried) < minRefreshDelay:
+	case rejectedAt.IsZero() && now.Before(s.nextAttempt()), !rejectedAt.IsZero() && now.Sub(s.Tried) < minRefreshDelay:
 		return false, nil
 	}
 	r.exchangeMu.Lock()
@@ -311,16 +314,16 @@ func (r *ssoRefresher) useRefreshToken(ctx context.Context, s *SSOSession) (Toke
 // refreshes the single sign-on access and retries: a rejected request has had no effect.
 func sendWithRefresh(ctx context.Context, c *Client, r request) (*response, error) {
 	send := func() (*response, error) {
-		if t := c.batcher.Load(); t != nil {
-			return t.send(ctx, r)
+		if batcher := c.batcher.Load(); batcher != nil {
+			return batcher.send(ctx, r)
 		}
 		return c.cluster.send(ctx, r)
 	}
 	c.refresher.refreshIfDue(ctx)
 	began := c.cluster.now()
-	a, err := send()
-	if err == nil && a.status == http.StatusUnauthorized && c.refresher.refreshAfterRejection(ctx, began) {
+	resp, err := send()
+	if err == nil && resp.status == http.StatusUnauthorized && c.refresher.refreshAfterRejection(ctx, began) {
 		return send()
 	}
-	return a, err
+	return resp, err
 }

@@ -17,7 +17,8 @@ const (
 	// missedReportInterval is the shortest time between two reports of missed messages.
 	missedReportInterval = time.Second
 	// maxPendingMessages and maxPendingBytes limit the messages queued for the handler of a Subscription.
-	maxPendingMessages, maxPendingBytes = 512 << 10, 64 << 20
+	maxPendingMessages = 512 << 10
+	maxPendingBytes    = 64 << 20
 )
 
 // Subscription receives the messages of a room that is not durable, or a room's live requests (requests that are not

@@ -88,7 +88,8 @@ func (k *Keys) Inherit(ctx context.Context, former seal.Identity) ([]InheritResu
 			continue
 		}
 		got, err := k.keysForRoom(info.Room).inherit(ctx, former, public, info.Status == bus.RoomActive)
-		if got.Err = err; err == nil && got.HasKey && info.Status == bus.RoomActive {
+		got.Err = err
+		if err == nil && got.HasKey && info.Status == bus.RoomActive {
 			got.Err = k.RekeyIfNeeded(ctx, info.Room) // the next roster is without the old key
 		}
 		if got.Err != nil {
@@ -131,7 +132,7 @@ func (r *roomKeys) inherit(
 	if n.Epoch == 0 {
 		return out, nil
 	}
-	if _, in := n.Member(me); !in && active && n.IsOwner(former.Key()) {
+	if _, isMember := n.Member(me); !isMember && active && n.IsOwner(former.Key()) {
 		if err := r.signSuccessionEpoch(ctx, n, former, public); err != nil {
 			return out, err
 		}

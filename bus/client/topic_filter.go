@@ -31,16 +31,17 @@ func TopicMatches(filter, topic string) bool {
 		return topic != replyTopicPrefix && !strings.HasPrefix(topic, replyTopicPrefix+".")
 	}
 	for {
-		f, moreF, wide := strings.Cut(filter, ".")
-		t, moreT, deep := strings.Cut(topic, ".")
+		want, filterRest, filterGoesOn := strings.Cut(filter, ".")
+		token, topicRest, topicGoesOn := strings.Cut(topic, ".")
 		switch {
-		case f == ">":
+		case want == ">":
 			return true
-		case f != "*" && f != t:
+		case want != "*" && want != token:
 			return false
-		case !wide || !deep:
-			return wide == deep
+		case !filterGoesOn || !topicGoesOn:
+			return filterGoesOn == topicGoesOn
 		}
-		filter, topic = moreF, moreT
+		filter = filterRest
+		topic = topicRest
 	}
 }

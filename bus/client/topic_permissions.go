@@ -174,7 +174,8 @@ func (subs natsSubscriptions) drain() {
 // sequence numbers belong to other topics, so it reports only the gaps that the page names.
 func (s *sequencer) skipOtherTopics(page *messagePage, next uint64) {
 	for _, g := range page.gapsForQuery(s.sub.room.id, MessageQuery{After: s.nextSeq - 1}) {
-		if g.First = max(g.First, s.nextSeq); g.First <= g.Last && g.First < next {
+		g.First = max(g.First, s.nextSeq)
+		if g.First <= g.Last && g.First < next {
 			s.skipGap(g)
 			s.nextSeq = g.Last + 1
 		}

@@ -34,12 +34,20 @@ func (f *failover) recordProgress() {
 	f.lastProgress = time.Now()
 }
 
+// isExhausted reports whether it is time to give up. A transfer that has made progress waits longer, to outlast an election.
+func (f *failover) isExhausted(nodes int) bool {
+	if f.started {
+		return time.Since(f.lastProgress) > transferRetryTimeout
+	}
+	return f.attempts >= max(nodes, minAttempts)
+}
+
 // runTransfer tries a transfer on one node after the other. It returns the response of the first node
 // that could serve it, or else of the last one.
 func runTransfer(ctx context.Context, c *cluster, t transfer) (*response, error) {
 	f := &failover{node: int(c.preferredNode.Load()), lastProgress: time.Now()}
 	for corrected := false; ; {
-		a, err := t.attempt(ctx, f)
+		resp, err := t.attempt(ctx, f)
 		switch {
 		case errors.As(err, new(*bus.Error)):
 			return nil, err
@@ -47,22 +55,21 @@ func runTransfer(ctx context.Context, c *cluster, t transfer) (*response, error)
 			return nil, t.canceledError(context.Cause(ctx))
 		case err != nil:
 			t.logInterrupted(c.urls()[f.node], err)
-		case a != nil && a.status == http.StatusUnauthorized && !corrected && c.correctClock(f.node, a):
+		case resp != nil && resp.status == http.StatusUnauthorized && !corrected && c.correctClock(f.node, resp):
 			corrected = true
 			continue
-		case a == nil:
+		case resp == nil:
 			return nil, nil
-		case !a.isUnavailable():
-			return c.acceptResponse(f.node, a, false), nil
+		case !resp.isUnavailable():
+			return c.acceptResponse(f.node, resp, false), nil
 		}
 		f.node = (f.node + 1) % len(c.urls())
 		f.attempts++
-		if (f.started && time.Since(f.lastProgress) > transferRetryTimeout) ||
-			(!f.started && f.attempts >= max(len(c.urls()), minAttempts)) || !sleep(ctx, transferRetryDelay) {
+		if f.isExhausted(len(c.urls())) || !sleep(ctx, transferRetryDelay) {
 			if err != nil {
 				err = t.noNodeError(unwrapURLError(err))
 			}
-			return a, err
+			return resp, err
 		}
 	}
 }

@@ -195,8 +195,7 @@ func (ft *fileTrust) Update(f func(*Trust) error) error {
 			writeErr = e.Err
 		}
 		return bus.E(bus.Invalid, "encrypted rooms need a file in which to remember whom you trust, and %s cannot be written: %w",
-			ft.path,
-			writeErr).
+			ft.path, writeErr).
 			WithHint("set UNIBUS_TRUST or --trust to a FILE that you keep, or give it to FileTrust")
 	}
 	return nil
@@ -222,7 +221,7 @@ func (ft *fileTrust) read() ([]byte, error) {
 // replaceFile atomically replaces the file at path with one that contains b and has mode 0600. A file that is a mount
 // point is overwritten in place instead.
 func replaceFile(path string, b []byte) error {
-	if is, err := bus.OverwriteMount(path, b); is {
+	if isMount, err := bus.OverwriteMount(path, b); isMount {
 		return err //nolint:wrapcheck // the callers wrap it
 	}
 	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() { // root could replace /dev/null

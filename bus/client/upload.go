@@ -61,22 +61,22 @@ func (u *upload) attempt(ctx context.Context, f *failover) (*response, error) {
 	if !u.options.Replace {
 		req.Header.Set("If-None-Match", "*")
 	}
-	resp, err := u.cluster.sendTransfer(f.node, req, u.digest)
+	httpResp, err := u.cluster.sendTransfer(f.node, req, u.digest)
 	if err != nil {
 		if local := body.detach(); local != nil {
 			return nil, bus.E(bus.Invalid, "the file cannot be read: %w", local)
 		}
 		return nil, err
 	}
-	defer func() { _ = resp.Body.Close() }()
-	a, err := readResponse(resp, maxResponseSize)
+	defer func() { _ = httpResp.Body.Close() }()
+	resp, err := readResponse(httpResp, maxResponseSize)
 	if err == nil {
-		err = a.checkHasBody()
+		err = resp.checkHasBody()
 	}
 	if err != nil {
 		return nil, err
 	}
-	return a, nil
+	return resp, nil
 }
 
 // uploadBody is the body of an upload. net/http reads it in a goroutine that may still

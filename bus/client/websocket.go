@@ -26,13 +26,13 @@ const (
 
 // dialBridge opens a WebSocket that carries the NATS protocol. It tries the API addresses, each a host:port, starting
 // at index first. A single address is tried several times, because a load balancer may choose another node each time.
-func (r *routes) dialBridge(ctx context.Context, addresses []string, first int, trust *tls.Config) (net.Conn, error) {
+func (r *routes) dialBridge(ctx context.Context, addresses []string, first int, config *tls.Config) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, bridgeTimeout)
 	defer cancel()
 	dials := make([]func(context.Context) (net.Conn, error), max(len(addresses), minAttempts))
 	for i := range dials {
 		dials[i] = func(ctx context.Context) (net.Conn, error) {
-			return r.dialWebSocket(ctx, addresses[(first+i)%len(addresses)], trust)
+			return r.dialWebSocket(ctx, addresses[(first+i)%len(addresses)], config)
 		}
 	}
 	conn, _, errs := dialFirst(ctx, bridgeDialStagger, dials)
@@ -53,10 +53,10 @@ func (r *routes) dialBridge(ctx context.Context, addresses []string, first int, 
 }
 
 // dialWebSocket opens a WebSocket to the NATS endpoint at one API address, given as host:port.
-func (r *routes) dialWebSocket(ctx context.Context, address string, trust *tls.Config) (net.Conn, error) {
-	trust = trust.Clone()
-	trust.NextProtos = []string{"http/1.1"} // HTTP/2 has no Upgrade
-	secured, err := r.dialTLS(ctx, address, trust)
+func (r *routes) dialWebSocket(ctx context.Context, address string, config *tls.Config) (net.Conn, error) {
+	config = config.Clone()
+	config.NextProtos = []string{"http/1.1"} // HTTP/2 has no Upgrade
+	secured, err := r.dialTLS(ctx, address, config)
 	if err != nil {
 		return nil, err
 	}
@@ -101,7 +101,8 @@ func (w recordWriter) Write(b []byte) (written int, err error) {
 	for record := range slices.Chunk(b, maxRecordSize) {
 		_ = w.SetWriteDeadline(time.Now().Add(writeTimeout)) // fails only if the connection is closed
 		n, err := w.Conn.Write(record)
-		if written += n; err != nil {
+		written += n
+		if err != nil {
 			_ = w.NetConn().Close()
 			return written, err
 		}
