@@ -40,7 +40,7 @@ func (c *Client) RequestedGrant(ctx context.Context, id bus.RoomID, user string)
 			return bus.MemberGrant{Role: r.Role, ExpiresAt: &r.ExpiresAt, Asked: true}, nil
 		}
 	}
-	return bus.MemberGrant{}, bus.E(bus.NotFound, "%s waits for no access to room %s", user, id).
+	return bus.MemberGrant{}, bus.E(bus.NotFound, "%s has no pending access request for room %s", user, id).
 		WithHint("unibusctl room requests %s", id)
 }
 

@@ -101,7 +101,7 @@ func (b *addressBook) learn(header string, setAPI func([]string)) {
 		return
 	}
 	if err := storeNodes(next.Dir, announced); err != nil {
-		b.log.Debug("the profile keeps its addresses", "err", err)
+		b.log.Debug("cannot save the new addresses in the profile", "err", err)
 	}
 }
 

@@ -19,7 +19,7 @@ func (k *Keys) Admission(ctx context.Context, id bus.RoomID, user bus.UserKey, r
 	}
 	defer r.unlock()
 	if !r.newest().IsOwner(k.cfg.Identity.Key()) {
-		return nil, bus.E(bus.Forbidden, "only an owner in the roster of room %s admits somebody", id)
+		return nil, bus.E(bus.Forbidden, "only an owner in the roster of room %s can admit a user", id)
 	}
 	return r.signAdmission(user, role)
 }
@@ -118,7 +118,7 @@ func (k *Keys) Grant(ctx context.Context, id bus.RoomID, user bus.UserKey, first
 	defer r.unlock()
 	roster := r.newest()
 	if !roster.IsOwner(k.cfg.Identity.Key()) {
-		return 0, bus.E(bus.Forbidden, "only an owner in the roster of room %s gives keys", id)
+		return 0, bus.E(bus.Forbidden, "only an owner in the roster of room %s can grant keys", id)
 	}
 	if _, isMember := roster.Member(user); !isMember {
 		return 0, bus.E(bus.Forbidden, "%s is not in the roster of room %s", user, id).
@@ -130,7 +130,7 @@ func (k *Keys) Grant(ctx context.Context, id bus.RoomID, user bus.UserKey, first
 	}
 	i := slices.IndexFunc(listed, func(m bus.MemberKey) bool { return m.SignPub == user && m.EncryptionKey != nil })
 	if i < 0 {
-		return 0, bus.E(bus.Conflict, "the servers give no encryption key of %s", user)
+		return 0, bus.E(bus.Conflict, "the servers have no encryption key for %s", user)
 	}
 	if err := k.pinKeys(listed[i : i+1]); err != nil {
 		return 0, r.raiseAlertFor(err)

@@ -127,7 +127,7 @@ func readAllPages[T any](after *string, page func() ([]T, string, error)) ([]T, 
 		case "":
 			return out, nil
 		case *after:
-			return nil, bus.E(bus.Internal, "the service's pages do not end: cursor %.40q twice", next)
+			return nil, bus.E(bus.Internal, "the service returned the page cursor %.40q twice", next)
 		}
 		*after = next
 	}

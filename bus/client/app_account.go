@@ -9,7 +9,7 @@ import (
 	"unibus.internal/bus"
 )
 
-var errNoNonce = bus.E(bus.Forbidden, "what the server wants signed is no nonce: it is not a server to trust")
+var errNoNonce = bus.E(bus.Forbidden, "the server asks to sign something that is not a nonce: it cannot be trusted")
 
 // ConnectAccount returns an ordinary NATS connection to an application account, for which the user needs a grant. It uses
 // the URLs, TLS, CAFile, Identity and Name of cfg, as from Environment. The connection reconnects without a limit, because

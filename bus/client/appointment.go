@@ -42,7 +42,7 @@ func ParseAppointment(s string) (*seal.Appointment, error) {
 	text, ok := strings.CutPrefix(s, appointmentPrefix)
 	raw, err := base64.RawURLEncoding.DecodeString(text)
 	if !ok || err != nil || len(raw) != ed25519.PublicKeySize+ed25519.SignatureSize {
-		return nil, bus.E(bus.Invalid, "this is no appointment: %s and 128 characters are expected", appointmentPrefix)
+		return nil, bus.E(bus.Invalid, "invalid appointment: expected %s followed by 128 characters", appointmentPrefix)
 	}
 	a := &seal.Appointment{Admin: bus.UserKey(raw[:ed25519.PublicKeySize]), Signature: raw[ed25519.PublicKeySize:]}
 	return a, bus.CheckUserKey(a.Admin)

@@ -127,8 +127,8 @@ type stableReader struct {
 }
 
 var (
-	errFileShrank  = errors.New("it has become shorter meanwhile")
-	errFileChanged = errors.New("it changes while it is read: send a copy of it")
+	errFileShrank  = errors.New("it became shorter during the upload")
+	errFileChanged = errors.New("it changed during the upload: send a copy of it")
 )
 
 func (r *stableReader) Seek(offset int64, whence int) (int64, error) {
@@ -180,7 +180,7 @@ func (r *encryptingReader) Read(p []byte) (int, error) {
 
 func hashContent(ctx context.Context, sum hash.Hash, content io.ReadSeeker) (size int64, err error) {
 	if _, err := content.Seek(0, io.SeekStart); err != nil {
-		return 0, bus.E(bus.Invalid, "the file cannot be read from its beginning: %w", err)
+		return 0, bus.E(bus.Invalid, "cannot seek to the start of the file: %w", err)
 	}
 	buf := make([]byte, transferBufferSize)
 	for {

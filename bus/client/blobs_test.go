@@ -48,7 +48,7 @@ func TestPutBlobWhenFileChanges(t *testing.T) {
 			_, err = api.PutBlob(t.Context(), room, "log", &changingFile{Reader: strings.NewReader(was), then: was[1:]}, o)
 			requireError(t, err, bus.Invalid, "shorter")
 			_, err = api.PutBlob(t.Context(), room, "log", &changingFile{Reader: strings.NewReader(was), then: "y" + was[1:]}, o)
-			requireError(t, err, bus.Invalid, "changes while it is read")
+			requireError(t, err, bus.Invalid, "changed during the upload")
 		}
 	}
 }

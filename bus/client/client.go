@@ -72,7 +72,7 @@ func New(cfg Config) (*Client, error) {
 	for _, raw := range cfg.URLs {
 		u, err := url.Parse(strings.TrimSpace(raw))
 		if err != nil || !isHTTPSOrigin(u) {
-			return nil, bus.E(bus.Invalid, "%.100q is no address of an API: https://host:port is expected", raw)
+			return nil, bus.E(bus.Invalid, "invalid API address %.100q: expected https://host:port", raw)
 		}
 		urls = append(urls, "https://"+u.Host)
 	}
@@ -156,7 +156,7 @@ func requestJSON[T any](ctx context.Context, c *Client, r request, in any) (out 
 	}
 	if in != nil {
 		if r.body, err = json.Marshal(in); err != nil {
-			return out, bus.E(bus.Invalid, "this cannot be sent: %w", err)
+			return out, bus.E(bus.Invalid, "cannot encode the request: %w", err)
 		}
 	}
 	r.wantsJSON = true
@@ -174,7 +174,7 @@ func decodeResponse[T any](resp *response, to string) (out T, err error) {
 		return out, resp.apiError()
 	}
 	if err := json.Unmarshal(resp.body, &out); err != nil {
-		return out, bus.E(bus.Internal, "the answer to %s is not what was asked for: %w", to, err)
+		return out, bus.E(bus.Internal, "unexpected response to %s: %w", to, err)
 	}
 	return out, nil
 }
@@ -186,14 +186,14 @@ func (r *response) apiError() error {
 	switch r.header.Get(bus.HostStatusHeader) {
 	case bus.HostUnknown:
 		return bus.E(bus.Unauthenticated, "this API does not answer to the name %s", name).
-			WithHint("ask it by another name, or add %s to UNIBUS_AUTHORITIES of every node", name)
+			WithHint("use another name, or add %s to UNIBUS_AUTHORITIES of every node", name)
 	case bus.HostChanged:
-		return bus.E(bus.Unauthenticated, "something before the API has changed the name %s that it was asked by", name).
-			WithHint("have the proxy hand on the Host header; nginx: proxy_set_header Host $http_host; Caddy: header_up Host {hostport}")
+		return bus.E(bus.Unauthenticated, "something before the API has changed the name %s in the Host header", name).
+			WithHint("make the proxy pass on the Host header; nginx: proxy_set_header Host $http_host; Caddy: header_up Host {hostport}")
 	}
 	if b := new(bus.Error); r.maybeApplied && errors.As(e, &b) && b.Code == bus.Conflict {
 		c := *b
-		c.Msg += " (an earlier attempt got no answer, and may have done just that)"
+		c.Msg += " (an earlier attempt got no response, and may have succeeded)"
 		return &c
 	}
 	return e
@@ -217,7 +217,7 @@ func ErrorOf(status int, header http.Header, body []byte) error {
 	why := fmt.Errorf("status %d, request %q", status, p.RequestID)
 	switch {
 	case !ours && isUnavailableStatus(status):
-		return bus.E(bus.Unavailable, "what answers is not unibus but something before it, with status %d", status).
+		return bus.E(bus.Unavailable, "the response is not from unibus but from a proxy in front of it, with status %d", status).
 			WithHint("unibusctl cluster status")
 	case !ours && status == http.StatusRequestEntityTooLarge:
 		return bus.E(bus.Invalid, "a proxy before the API takes no request of this size").
@@ -225,9 +225,9 @@ func ErrorOf(status int, header http.Header, body []byte) error {
 	case !ours:
 		what := ""
 		if server := header.Get("Server"); server != "" {
-			what = fmt.Sprintf(" but %.40q", server)
+			what = fmt.Sprintf(" but from %.40q", server)
 		}
-		return bus.E(bus.Internal, "what answers is not unibus%s, with status %d", what, status).
+		return bus.E(bus.Internal, "the response is not from unibus%s, with status %d", what, status).
 			WithHint("unibusctl env shows the address in use")
 	}
 	e := &bus.Error{Code: bus.Code(name), Msg: p.Detail, Hint: p.Hint, Err: why}

@@ -396,7 +396,7 @@ func TestLostResponseReportsUnknownOutcome(t *testing.T) {
 		{newClient(t, moved.URL), "it was changed"},
 		{
 			newClient(t, newFakeNode(t, abortConnection).URL, moved.URL),
-			"it was changed (an earlier attempt got no answer, and may have done just that)",
+			"it was changed (an earlier attempt got no response, and may have succeeded)",
 		},
 	} {
 		_, err := tt.c.PatchUser(t.Context(), "a", bus.UserPatch{Role: &role, Revision: 4})
@@ -524,25 +524,25 @@ func TestAPIErrorsAreDecoded(t *testing.T) {
 			writeProblem(w, 418, "teapot", "short", "")
 		}, bus.Internal, "short", ""},
 		{
-			"a stranger's 404", http.NotFound, bus.Internal, "what answers is not unibus, with status 404",
+			"a stranger's 404", http.NotFound, bus.Internal, "the response is not from unibus, with status 404",
 			"unibusctl env shows the address in use",
 		},
 		{"a stranger's problem", func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Content-Type", "application/problem+json")
 			w.WriteHeader(404)
 			_, _ = io.WriteString(w, `{"type":"about:blank","title":"not found"}`)
-		}, bus.Internal, "what answers is not unibus, with status 404", "unibusctl env shows the address in use"},
+		}, bus.Internal, "the response is not from unibus, with status 404", "unibusctl env shows the address in use"},
 		{
 			"a proxy without servers", func(w http.ResponseWriter, _ *http.Request) {
 				http.Error(w, "none", http.StatusServiceUnavailable)
 			}, bus.Unavailable,
-			"what answers is not unibus but something before it, with status 503", "unibusctl cluster status",
+			"the response is not from unibus but from a proxy in front of it, with status 503", "unibusctl cluster status",
 		},
 		{
 			"a redirect", func(w http.ResponseWriter, r *http.Request) {
 				http.Redirect(w, r, "https://evil.example/", http.StatusTemporaryRedirect)
 			}, bus.Internal,
-			"what answers is not unibus, with status 307", "unibusctl env shows the address in use",
+			"the response is not from unibus, with status 307", "unibusctl env shows the address in use",
 		},
 		{"no document", func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "<html>") }, bus.Internal, "", ""},
 	} {
@@ -978,7 +978,7 @@ func TestProxyErrorsNameTheirCause(t *testing.T) {
 		"a web server": {func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Server", "nginx")
 			w.WriteHeader(http.StatusNotFound)
-		}, bus.Internal, `what answers is not unibus but "nginx", with status 404`},
+		}, bus.Internal, `the response is not from unibus but from "nginx", with status 404`},
 	} {
 		node := httptest.NewTLSServer(tt.answer)
 		t.Cleanup(node.Close)
@@ -1048,12 +1048,12 @@ func TestUnreachableClusterReportsCause(t *testing.T) {
 		"one that is silent": {
 			[]string{silent},
 			at(2030),
-			"no node answers: nobody takes a connection at " + silent, "unibusctl env",
+			"no node answers: no node accepts a connection at " + silent, "unibusctl env",
 		},
 		"three that are silent": {
 			[]string{silent, blackholeAddress(t), blackholeAddress(t)},
 			at(2030),
-			"no node answers: nobody takes a connection at " + silent + ", ", "unibusctl env",
+			"no node answers: no node accepts a connection at " + silent + ", ", "unibusctl env",
 		},
 		"an expired certificate": {
 			[]string{node.URL},
@@ -1061,7 +1061,7 @@ func TestUnreachableClusterReportsCause(t *testing.T) {
 			"the certificate of " + node.URL + " has expired on 2084-01-29, and here it is 2100-01-01", "pki renew",
 		},
 		"a clock that is behind":  {[]string{node.URL}, at(1960), "the clock of this machine is behind", "NTP"},
-		"one of three that works": {[]string{silent, blackholeAddress(t), node.URL}, at(2030), "what answers is not unibus", ""},
+		"one of three that works": {[]string{silent, blackholeAddress(t), node.URL}, at(2030), "the response is not from unibus", ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

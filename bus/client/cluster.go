@@ -217,7 +217,7 @@ func (c *cluster) send(ctx context.Context, r request) (*response, error) {
 				if open := c.findReachableNode(ctx); open >= 0 {
 					first = open - n - 1 + attempts*len(c.urls()) // the loop asks this node next
 				} else {
-					failures.causes = []string{"nobody takes a connection at " + strings.Join(c.urls(), ", ")}
+					failures.causes = []string{"no node accepts a connection at " + strings.Join(c.urls(), ", ")}
 					failures.suspectsNetwork = true
 					n = attempts
 				}
@@ -249,7 +249,7 @@ func (c *cluster) send(ctx context.Context, r request) (*response, error) {
 			if !r.isRead() && !resp.hadNoEffect() {
 				maybeApplied = true
 			}
-			c.log.Debug("the node asks for patience", "node", c.urls()[i], "method", r.method, "status", resp.status)
+			c.log.Debug("the node is temporarily unavailable", "node", c.urls()[i], "method", r.method, "status", resp.status)
 		default:
 			return c.acceptResponse(i, resp, maybeApplied), nil
 		}
@@ -281,7 +281,7 @@ type nodeFailures struct {
 func (f *nodeFailures) add(node string, err error) {
 	f.causes = append(f.causes, fmt.Sprintf("%s: %v", node, unwrapURLError(err)))
 	if errors.As(err, new(*tls.CertificateVerificationError)) {
-		f.badCertificate = bus.E(bus.Unauthenticated, "%s did not prove who it is: %w", node, err).
+		f.badCertificate = bus.E(bus.Unauthenticated, "cannot verify the certificate of %s: %w", node, err).
 			WithHint("unibusctl env shows the CA in use")
 		if why := bus.CertificateError(node, err); why != nil {
 			f.badCertificate = why
@@ -494,7 +494,7 @@ func readResponse(httpResp *http.Response, maxSize int64) (*response, error) {
 		return nil, err
 	}
 	if int64(len(body)) > maxSize {
-		return nil, fmt.Errorf("the answer is larger than %d MiB", maxSize>>20)
+		return nil, fmt.Errorf("the response is larger than %d MiB", maxSize>>20)
 	}
 	resp := &response{status: httpResp.StatusCode, header: httpResp.Header, body: body}
 	if t, err := http.ParseTime(httpResp.Header.Get("Date")); err == nil {
@@ -522,11 +522,11 @@ func (r *response) checkHasBody() error {
 // The cluster must then store the nonce, so without a quorum it rejects the request before it has any effect.
 func (c *cluster) newHTTPRequest(ctx context.Context, i int, r request) (req *http.Request, instanceID string, err error) {
 	if !strings.HasPrefix(r.path, "/") {
-		return nil, "", bus.E(bus.Invalid, "%.100q is no path: it begins with a slash", r.path)
+		return nil, "", bus.E(bus.Invalid, "invalid path %.100q: it must begin with a slash", r.path)
 	}
 	req, err = http.NewRequestWithContext(ctx, r.method, c.urls()[i]+r.path, bytes.NewReader(r.body))
 	if err != nil {
-		return nil, "", bus.E(bus.Invalid, "no request can be made of %.20q %.100q: %w", r.method, r.path, err)
+		return nil, "", bus.E(bus.Invalid, "cannot make a request for %.20q %.100q: %w", r.method, r.path, err)
 	}
 	for k, v := range r.header {
 		req.Header[k] = v
@@ -574,7 +574,7 @@ func unwrapURLError(err error) error {
 
 func errOutcomeUnknown(r request, node string, err error) error {
 	return bus.E(bus.Unavailable, "no answer from %s: %s %s may or may not have been carried out: %w", node, r.method, r.path, err).
-		WithHint("look before you repeat it")
+		WithHint("check whether it took effect before you repeat it")
 }
 
 func (c *cluster) canceledError(ctx context.Context, r request, i int, maybeApplied bool) error {

@@ -117,7 +117,7 @@ const (
 	Disconnected Status = "disconnected" // no server can be reached; the Conn keeps trying
 	Refused      Status = "refused"      // the servers refuse this identity; the Conn keeps trying
 	Suspended    Status = "suspended"    // an admin has suspended the user; until resumed, the Conn neither sends nor receives
-	Revoked      Status = "revoked"      // the user is revoked permanently; the Conn has stopped trying, and only Closed follows
+	Revoked      Status = "revoked"      // the user is revoked, for good; the Conn has stopped trying, and only Closed follows
 	Closed       Status = "closed"       // Close was called
 )
 
@@ -287,7 +287,7 @@ func (c *Conn) refreshRoomsLoop(ctx context.Context) {
 		asked := time.Now()
 		me, err := c.cfg.API.Me(ctx)
 		if err != nil {
-			c.log.Debug("rooms are not known anew", "err", err)
+			c.log.Debug("cannot refresh the list of rooms", "err", err)
 			failures++
 			sleep(ctx, backoffAfter(failures))
 			notify(c.refreshSignal)
@@ -380,7 +380,7 @@ func (c *Conn) retryWhileDisconnected(ctx context.Context, do func() error) erro
 			return bus.E(bus.Unavailable, "no server can be reached: %w", errors.Join(ctx.Err(), err)).
 				WithHint("unibusctl cluster status")
 		case errors.Is(err, nats.ErrMaxPayload):
-			return bus.E(bus.Invalid, "the message is larger than the servers take: %w", err)
+			return bus.E(bus.Invalid, "the message is larger than the servers accept: %w", err)
 		case errors.As(err, new(net.Error)): // the message was not sent completely, so no server has it
 		case !isConnectionLost(err):
 			return bus.E(bus.Internal, "%w", err)

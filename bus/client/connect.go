@@ -143,7 +143,7 @@ func (c *Conn) connect(ctx context.Context, before string, avoid bool) (_ *serve
 		return nil, err
 	}
 	if errors.Is(err, nats.ErrAuthorization) {
-		return nil, bus.E(bus.Unauthenticated, "the servers do not let %s in: %w", c.key, err).
+		return nil, bus.E(bus.Unauthenticated, "the servers refuse to authenticate %s: %w", c.key, err).
 			WithHint("unibusctl user show %s", c.key)
 	}
 	return nil, bus.E(bus.Unavailable, "no server can be reached: %w", errors.Join(ctx.Err(), err)).

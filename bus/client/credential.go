@@ -66,7 +66,7 @@ func FormatCredential(p Profile, seed []byte) (string, error) {
 	}
 	addresses, err := json.Marshal(credentialAddresses{p.APIURLs, p.NATSURLs, p.FixedAddresses})
 	if err != nil {
-		return "", bus.E(bus.Invalid, "the addresses do not fit into a credential: %w", err)
+		return "", bus.E(bus.Invalid, "cannot encode the addresses of the credential: %w", err)
 	}
 	data := bytes.Join([][]byte{{credentialVersion}, key, addresses, certificates}, nil)
 	data = binary.BigEndian.AppendUint32(data, crc32.ChecksumIEEE(data))
@@ -122,12 +122,12 @@ func ParseCredential(text []byte) (*Credential, error) {
 }
 
 func notACredentialError(text string) error {
-	what := "this is no credential"
+	what := "this is not a credential"
 	switch {
 	case strings.Trim(text, `"'`) == "":
 		what = "the credential is empty"
 	case bus.ContainsCredential(text):
-		what = "other text stands before the credential"
+		what = "there is other text before the credential"
 	case strings.HasPrefix(text, "$"):
 		what = "this is the name of a variable, and not its value"
 	}

@@ -89,10 +89,10 @@ func TestDamagedCredentialIsRefused(t *testing.T) {
 	for stored, want := range map[string]string{
 		"":                          "is empty",
 		"\"\"\n":                    "is empty",
-		text[10:]:                   "this is no credential",
-		credentialSeed:              "this is no credential",
+		text[10:]:                   "this is not a credential",
+		credentialSeed:              "this is not a credential",
 		"$CI_SECRET":                "the name of a variable",
-		"UNIBUS_CREDENTIAL=" + text: "other text stands before",
+		"UNIBUS_CREDENTIAL=" + text: "other text before",
 		text + "\n" + text:          "cut off or altered",
 		"ubc_" + credentialEncoding.EncodeToString(later): "from a later release",
 	} {
@@ -153,7 +153,7 @@ func TestEnvironmentWithCredential(t *testing.T) {
 		"UNIBUS_IDENTITY names a file with a credential":                       {"UNIBUS_IDENTITY": file, CredentialVariable: text},
 		"both UNIBUS_CREDENTIAL and UNIBUS_PROFILE":                            {"UNIBUS_PROFILE": "bob", CredentialVariable: text},
 		"UNIBUS_CREDENTIAL: the credential is cut off":                         {CredentialVariable: text[:255]},
-		"UNIBUS_CREDENTIAL: this is no credential":                             {CredentialVariable: "some/other+secret"},
+		"UNIBUS_CREDENTIAL: this is not a credential":                          {CredentialVariable: "some/other+secret"},
 	} {
 		_, err := open(env)
 		requireError(t, err, bus.Invalid, want)

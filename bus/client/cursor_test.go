@@ -162,7 +162,7 @@ func TestSubscriptionFollowsRapidKeyChanges(t *testing.T) {
 	for range 2 * keyRequestBurst {
 		d.store(alice.Key(), withEpoch(999, raw))
 	}
-	requireError(t, receive(t, d.missed, "the report"), bus.Invalid, "cannot be opened")
+	requireError(t, receive(t, d.missed, "the report"), bus.Invalid, "cannot be decrypted")
 	requireNoError(t, alice.rekey(t, RekeyOptions{Force: true}))
 	d.send(alice, "after the limit")
 	d.expect("after the limit")

@@ -28,7 +28,7 @@ func (c *Client) DeleteValue(ctx context.Context, id bus.RoomID, topic string) (
 				return deleted, err
 			}
 		case bus.Forbidden:
-			return deleted, bus.E(bus.Forbidden, "topic %s keeps its value, because message %d must go too: %w", topic, seq, err).
+			return deleted, bus.E(bus.Forbidden, "topic %s keeps its value, because message %d cannot be deleted: %w", topic, seq, err).
 				WithHint("ask an owner of room %s", id)
 		default:
 			return deleted, err
@@ -53,7 +53,7 @@ func (c *Client) listValues(ctx context.Context, id bus.RoomID, topic string) (s
 		case err != nil:
 			return nil, err
 		case !page.State:
-			return nil, bus.E(bus.Conflict, "room %s is no state room, so its topics have a history and no value", id).
+			return nil, bus.E(bus.Conflict, "room %s is not a state room, so its topics have a history and no value", id).
 				WithHint("unibusctl room delete-message --help")
 		case newest == nil:
 			return nil, nil

@@ -81,7 +81,7 @@ func dialConfigOf(p Profile, id *sig.Identity, getenv func(string) string) (_ Di
 }
 
 func unsetVariableError(name string) error {
-	return bus.E(bus.Invalid, "nobody has joined a bus here, and %s is not set, nor is %s", name, CredentialVariable).
+	return bus.E(bus.Invalid, "there is no profile, and %s is not set, nor is %s", name, CredentialVariable).
 		WithHint("unibusctl join, with the line of your invite")
 }
 

@@ -97,7 +97,7 @@ func (k *Keys) ConfirmRoom(s RoomKeyStatus) error {
 	return k.cfg.Trust.Update(func(t *Trust) error {
 		r := t.Rooms[s.Room]
 		if r.Epoch != s.Epoch || r.Roster != s.Roster {
-			return bus.E(bus.Conflict, "room %s has another epoch by now: compare again", s.Room)
+			return bus.E(bus.Conflict, "the key of room %s has changed meanwhile: compare the fingerprint again", s.Room)
 		}
 		r.Verified = &now
 		r.Appointed = s.Epoch

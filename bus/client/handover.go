@@ -22,7 +22,7 @@ func (c *Conn) handoverLoop(ctx context.Context) {
 		default:
 		}
 		if err := c.handOver(ctx); err != nil && ctx.Err() == nil {
-			c.log.Warn("not authenticated anew; the old connection stays", "err", err)
+			c.log.Warn("cannot open a new connection; keeping the old one", "err", err)
 			sleep(ctx, minReconnectDelay)
 			notify(c.handoverSignal)
 		}
@@ -66,7 +66,7 @@ func (c *Conn) handOver(ctx context.Context) error {
 	c.mu.Lock()
 	c.setLive(next)
 	if err := c.prepareSubscriptions(next); err != nil { // subscriptions that were added meanwhile
-		c.log.Warn("a subscription is not moved", "err", err)
+		c.log.Warn("cannot move a subscription to the new connection", "err", err)
 	}
 	c.mu.Unlock()
 	c.publishMu.Unlock()

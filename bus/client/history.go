@@ -104,7 +104,7 @@ func (r *Room) checkSeqReached(ctx context.Context, seq uint64) error {
 		}
 		if n == maxLastSeqChecks {
 			return bus.E(bus.Conflict,
-				"room %s ends with message %d, and you go on behind message %d: either that number is wrong, "+
+				"room %s ends with message %d, but your cursor is after message %d: either that number is wrong, "+
 					"or an older state of the room was restored", r.id, next-1, seq).
 				WithHint("begin at a time: unibusctl room sub %s --from 1h", r.id)
 		}

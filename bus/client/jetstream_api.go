@@ -27,7 +27,7 @@ func (c *Conn) callJetStream(ctx context.Context, subject string, request, respo
 	var body []byte
 	if request != nil {
 		if body, err = json.Marshal(request); err != nil {
-			return false, bus.E(bus.Invalid, "this cannot be sent: %w", err)
+			return false, bus.E(bus.Invalid, "cannot encode the request: %w", err)
 		}
 	}
 	var envelope struct {
@@ -83,7 +83,7 @@ func (c *Conn) requestUntilAnswered(
 				return m, isRepeated, nil
 			}
 			if errors.Is(err, nats.ErrMaxPayload) {
-				return nil, isRepeated, bus.E(bus.Invalid, "the request is larger than the servers take: %w", err)
+				return nil, isRepeated, bus.E(bus.Invalid, "the request is larger than the servers accept: %w", err)
 			}
 			if err := diagnose(ctx); err != nil {
 				return nil, isRepeated, err

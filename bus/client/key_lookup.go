@@ -151,14 +151,14 @@ func (r *roomKeys) lookupEpoch(ctx context.Context, sender bus.UserKey, epoch ui
 		me := r.keys.cfg.Identity.Key()
 		if _, isMember := at.Member(me); !isMember {
 			return seal.Epoch{}, bus.E(bus.NotFound,
-				"we have no key of epoch %d of room %s, because we are not in its roster", epoch, r.id).
+				"you have no key for epoch %d of room %s, because you are not in its roster", epoch, r.id).
 				WithHint("an owner runs: unibusctl room grant %s %s", r.id, me.NKey())
 		}
 	}
 	if roster := r.newest(); roster.Epoch == epoch && epoch > 0 && r.keys.cfg.Now().Sub(r.newestSeenAt) < keyUploadTimeout {
 		return seal.Epoch{}, r.errMissingKey(roster)
 	}
-	return seal.Epoch{}, bus.E(bus.Forbidden, "a message of room %s is under epoch %d, of which we have no key", r.id, epoch)
+	return seal.Epoch{}, bus.E(bus.Forbidden, "a message of room %s is encrypted for epoch %d, for which you have no key", r.id, epoch)
 }
 
 // tokenBucket rate limits the key requests that one sender can trigger.

@@ -75,10 +75,10 @@ type Keys struct {
 // cfg.API signs with an identity other than cfg.Identity.
 func NewKeys(cfg KeysConfig) (*Keys, error) {
 	if cfg.API == nil || cfg.Identity == nil || cfg.Trust == nil {
-		return nil, bus.E(bus.Invalid, "keys need an API, an identity and a store of what is trusted")
+		return nil, bus.E(bus.Invalid, "KeysConfig needs API, Identity and Trust")
 	}
 	if cfg.API.Key() != cfg.Identity.Key() {
-		return nil, bus.E(bus.Invalid, "keys need the API of their own identity")
+		return nil, bus.E(bus.Invalid, "KeysConfig.API signs with another identity than KeysConfig.Identity")
 	}
 	cfg.Log = cmp.Or(cfg.Log, slog.New(slog.DiscardHandler))
 	cfg.Rand = cmp.Or(cfg.Rand, rand.Reader)
@@ -130,7 +130,7 @@ func (k *Keys) PublishEncryptionKey(ctx context.Context) (bus.EncryptionKey, err
 			return bus.EncryptionKey{}, err
 		}
 		if _, hash := p.Public(); hash != seal.HashOf(published.Public) {
-			err := bus.E(bus.Forbidden, "the servers have encryption key %d for us, and it is not ours", published.N)
+			err := bus.E(bus.Forbidden, "the servers have encryption key %d for you, but it is not yours", published.N)
 			k.raiseAlert("", k.cfg.Identity.Key(), err)
 			return bus.EncryptionKey{}, err
 		}

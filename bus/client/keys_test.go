@@ -794,7 +794,7 @@ func TestKeysRejectSwappedEncryptionKey(t *testing.T) {
 	v.set(func() { v.users[bob.Key()].EncryptionKey = stolen })
 	bob.restart(t, v)
 	_, err = bob.keys.PublishEncryptionKey(t.Context())
-	requireError(t, err, bus.Forbidden, "it is not ours")
+	requireError(t, err, bus.Forbidden, "it is not yours")
 }
 
 // An envelope for another member or another epoch gives no key. A client without the
@@ -1124,5 +1124,5 @@ func TestFileTrust(t *testing.T) {
 	requireError(t, FileTrust(path).Update(func(*Trust) error { return nil }), bus.Forbidden, "by others")
 	requireNoError(t, os.Chmod(path, 0o600))
 	requireNoError(t, os.WriteFile(path, []byte("{"), 0o600))
-	requireError(t, FileTrust(path).Update(func(*Trust) error { return nil }), bus.Internal, "cannot be read")
+	requireError(t, FileTrust(path).Update(func(*Trust) error { return nil }), bus.Internal, "cannot read the trust store")
 }

@@ -67,7 +67,7 @@ func (r *Room) CompareAndPublish(ctx context.Context, topic string, data []byte,
 // It returns an error if the room or the cluster does not support conditions.
 func (r *Room) addCondition(ctx context.Context, m *nats.Msg, topic string, last uint64) error {
 	if r.encrypted { // readers would report the refused message as suppressed
-		return bus.E(bus.Invalid, "room %s is encrypted, and takes no conditional messages", r.id)
+		return bus.E(bus.Invalid, "room %s is encrypted, and does not support conditional messages", r.id)
 	}
 	// Recorders before level 8 would ignore the condition. Last succeeds only from that level on, in durable rooms.
 	if !r.honorsConditions.Load() {

@@ -58,7 +58,7 @@ func (c *Conn) takeExpiry(m *nats.Msg) requestExpiry {
 // against the cluster's clock, which can take 2 s.
 func (r *Room) CheckRequest(ctx context.Context, m Message) error {
 	if m.replySubject == "" {
-		return bus.E(bus.Invalid, "the message is no live request of room %s", r.id)
+		return bus.E(bus.Invalid, "the message is not a live request of room %s", r.id)
 	}
 	isPastDeadline := !m.expiry.at.IsZero() && r.conn.cfg.API.hasPassed(ctx, m.expiry.at)
 	if isPastDeadline || elapsedSince(m.expiry.notBefore) > maxRequestTimeout {

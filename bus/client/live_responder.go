@@ -50,7 +50,7 @@ func (r *Room) SubscribeRequests(ctx context.Context, opts ResponderOptions, han
 		return nil, err
 	}
 	if len(opts.Queue) > maxQueueNameLength || strings.ContainsFunc(opts.Queue, func(c rune) bool { return c <= ' ' || c > '~' }) {
-		return nil, bus.E(bus.Invalid, "the name of a queue group has at most %d ASCII characters, and no spaces", maxQueueNameLength)
+		return nil, bus.E(bus.Invalid, "the name of a queue group must have at most %d ASCII characters, and no spaces", maxQueueNameLength)
 	}
 	topic := cmp.Or(opts.Topic, ">")
 	if err := r.awaitResponderRights(ctx, topic); err != nil {
@@ -146,7 +146,7 @@ func (r *Room) ReplyError(ctx context.Context, to Message, code int, description
 func (r *Room) respond(ctx context.Context, to Message, data []byte, header nats.Header) error {
 	subject, ok := bus.ResponseSubject(r.id, r.conn.key, to.replySubject)
 	if !ok {
-		return bus.E(bus.Invalid, "the message is no live request of room %s", r.id)
+		return bus.E(bus.Invalid, "the message is not a live request of room %s", r.id)
 	}
 	header.Set(messageIDHeader, nuid.Next())
 	_, err := r.conn.publishLive(ctx, &nats.Msg{Subject: subject, Header: header, Data: data})

@@ -158,7 +158,7 @@ func (p Provider) exchange(ctx context.Context, form url.Values, proxy func(*htt
 	t := Tokens{Refresh: token.RefreshToken, Access: token.AccessToken, BasicAuth: basicAuth}
 	t.ID, _ = token.Extra("id_token").(string)
 	if t.ID == "" {
-		return t, bus.E(bus.Invalid, "the identity provider gives no ID token").
+		return t, bus.E(bus.Invalid, "the identity provider returned no ID token").
 			WithHint("an admin finds the cause with: unibusctl sso test")
 	}
 	return t, nil

@@ -65,9 +65,9 @@ func ProfileDir(getenv func(string) string, name string) (string, error) {
 	dir := ProfilesDir(getenv)
 	switch {
 	case !profileNamePattern.MatchString(name):
-		return "", bus.E(bus.Invalid, "%q is no name of a profile: use a-z A-Z 0-9 _ - .", name)
+		return "", bus.E(bus.Invalid, "invalid profile name %q: use a-z A-Z 0-9 _ - .", name)
 	case dir == "":
-		return "", bus.E(bus.Invalid, "profiles have no place: neither HOME nor XDG_CONFIG_HOME is set")
+		return "", bus.E(bus.Invalid, "cannot find the directory of profiles: neither HOME nor XDG_CONFIG_HOME is set")
 	}
 	return filepath.Join(dir, name), nil
 }

@@ -186,7 +186,7 @@ func (r *Room) UpdateQueue(ctx context.Context, cfg QueueConfig) (*Queue, error)
 // configure applies cfg to a consumer's configuration, and sends the result to the servers.
 func (q *Queue) configure(ctx context.Context, action string, consumer jetstream.ConsumerConfig, cfg QueueConfig) (*Queue, error) {
 	if cfg.MaxDeliver < -1 || cfg.AckWait < 0 || cfg.MaxAckPending < 0 || cfg.MaxAckPending > maxJobsInProgress {
-		return nil, bus.E(bus.Invalid, "a queue has a delivery limit from 2, an ack wait from 1s, and at most 10,000 jobs in progress")
+		return nil, bus.E(bus.Invalid, "a queue must have a delivery limit of at least 2, an ack wait of at least 1s, and at most 10,000 jobs in progress")
 	}
 	consumer.MaxDeliver = cmp.Or(cfg.MaxDeliver, consumer.MaxDeliver)
 	consumer.AckWait = cmp.Or(cfg.AckWait, consumer.AckWait)

@@ -147,7 +147,7 @@ func (j *Job) InProgress() error {
 		return nil
 	}
 	if err := j.queue.room.conn.liveConn().nc.Publish(j.delivery.ackSubject, []byte("+WPI")); err != nil {
-		return bus.E(bus.Unavailable, "the progress of job %d is not reported: %w", j.Seq, err)
+		return bus.E(bus.Unavailable, "cannot report the progress of job %d: %w", j.Seq, err)
 	}
 	return nil
 }

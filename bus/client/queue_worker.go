@@ -71,9 +71,9 @@ func (q *Queue) Next(ctx context.Context) (job *Job, err error) {
 func (q *Queue) Consume(ctx context.Context, opts ConsumeOptions, handler func(*Job)) error {
 	switch {
 	case opts.Concurrency < 0 || opts.Concurrency > maxConcurrency:
-		return bus.E(bus.Invalid, "the concurrency of a worker is 1 to %d", maxConcurrency)
+		return bus.E(bus.Invalid, "the concurrency of a worker must be 1 to %d", maxConcurrency)
 	case opts.Grace < 0:
-		return bus.E(bus.Invalid, "the grace period of a worker is 0 or more")
+		return bus.E(bus.Invalid, "the grace period of a worker must not be negative")
 	}
 	reporting, stopReporting := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopReporting()

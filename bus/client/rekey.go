@@ -128,7 +128,7 @@ func (r *roomKeys) adoptEpoch(ctx context.Context, next *signedEpoch) error {
 		return err
 	}
 	if stored := r.chain.at(next.Epoch); stored == nil || stored.Hash() != next.Hash() {
-		return r.raiseAlertFor(bus.E(bus.Forbidden, "the servers took our epoch %d of room %s, and show another", next.Epoch, r.id))
+		return r.raiseAlertFor(bus.E(bus.Forbidden, "the servers accepted your epoch %d of room %s, but show a different one", next.Epoch, r.id))
 	}
 	r.secrets[next.Epoch] = next.key
 	r.updateSnapshot()
@@ -247,13 +247,13 @@ func (r *roomKeys) nextMembers(before *seal.Roster, listed []bus.MemberKey, o Re
 	case before.Epoch == 0 && r.lastResponse.Creator == me:
 		roles[me] = bus.Owner
 	case before.Epoch == 0:
-		return nil, bus.E(bus.Forbidden, "the first key of room %s is made by who made the room", r.id)
+		return nil, bus.E(bus.Forbidden, "only the creator of room %s can make its first key", r.id)
 	case !before.IsOwner(me):
 		return nil, bus.E(bus.Forbidden, "only an owner in the roster of room %s can make its next key", r.id).
 			WithHint("if all of them are lost, a trusted admin runs: unibusctl room appoint %s USER", r.id)
 	}
 	if listedRoles[me] != bus.Owner {
-		return nil, bus.E(bus.Forbidden, "the servers say that we are no owner of room %s", r.id)
+		return nil, bus.E(bus.Forbidden, "the servers say that you are not an owner of room %s", r.id)
 	}
 	for _, m := range before.Members {
 		if role := lowerRole(m.Role, listedRoles[m.User]); roles[m.User].Rank() < role.Rank() {
@@ -267,7 +267,7 @@ func (r *roomKeys) nextMembers(before *seal.Roster, listed []bus.MemberKey, o Re
 	}
 	for _, a := range o.Admit {
 		if role := listedRoles[a.User]; role.Rank() < a.Role.Rank() || a.Role.Rank() == 0 {
-			return nil, bus.E(bus.Conflict, "%s is no active %s of room %s", a.User, a.Role, r.id).
+			return nil, bus.E(bus.Conflict, "%s is not an active %s of room %s", a.User, a.Role, r.id).
 				WithHint("unibusctl room add %s %s --role %s", r.id, a.User, a.Role)
 		}
 		roles[a.User] = a.Role

@@ -25,7 +25,7 @@ func (c *Conn) rekeyLoop(ctx context.Context) {
 	for {
 		wait := jitter(rekeyCheckInterval)
 		if publishErr != nil { // without the encryption key, no owner can give the user a room's key
-			c.log.Warn("the encryption key is not published", "err", publishErr)
+			c.log.Warn("cannot publish the encryption key", "err", publishErr)
 			wait = maxReconnectDelay
 		}
 		for _, g := range c.Rooms() {
@@ -52,7 +52,7 @@ func (c *Conn) rekeyIfNeeded(ctx context.Context, room bus.RoomID) {
 	defer cancel()
 	err := c.cfg.Keys.RekeyIfNeeded(ctx, room)
 	if err != nil && ctx.Err() == nil {
-		c.log.Warn("a room may need another key, and has none", "room", room, "err", err)
+		c.log.Warn("cannot make a new key for a room that may need one", "room", room, "err", err)
 	}
 	if bus.CodeOf(err) == bus.Unavailable { // if an epoch was interrupted, owners cannot write until the next one
 		time.AfterFunc(maxReconnectDelay, func() { notify(c.rekeySignal) })

@@ -62,7 +62,7 @@ func (r *Room) Reply(ctx context.Context, to Message, data []byte) error {
 	}
 	id := to.Header.Get(requestHeader)
 	if to.Room != r.id || id == "" || strings.ContainsRune(id, '.') {
-		return bus.E(bus.Invalid, "the message asks for no answer in room %s", r.id)
+		return bus.E(bus.Invalid, "the message is not a request in room %s", r.id)
 	}
 	_, err := r.PublishAsync(ctx, OutgoingMessage{
 		Topic: replyTopicPrefix + "." + to.Sender.NKey() + "." + id,

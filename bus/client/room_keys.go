@@ -123,7 +123,7 @@ func (r *roomKeys) lock(ctx context.Context) error {
 	case r.lockCh <- struct{}{}:
 		return nil
 	case <-ctx.Done():
-		return bus.E(bus.Unavailable, "the keys of room %s are still being asked for: %w", r.id, ctx.Err())
+		return bus.E(bus.Unavailable, "the keys of room %s are still being fetched: %w", r.id, ctx.Err())
 	}
 }
 
@@ -200,7 +200,7 @@ func (r *roomKeys) refresh(ctx context.Context) error {
 
 // errTrustChanged means that another process of this user changed the room's entry in the trust store while the room's
 // keys were being fetched. The fetch must be repeated.
-var errTrustChanged = errors.New("another program knows more")
+var errTrustChanged = errors.New("another program has changed the trust store")
 
 // refreshAfter fetches and verifies the room's epochs (key generations) that follow the epoch after. If one is invalid,
 // it changes nothing and returns an error.
@@ -297,7 +297,7 @@ func (r *roomKeys) parseRoster(e bus.RoomEpoch) (*seal.Roster, error) {
 		return nil, err
 	}
 	if err != nil {
-		return nil, bus.E(bus.Forbidden, "the servers show a roster of room %s that is none: %w", r.id, err)
+		return nil, bus.E(bus.Forbidden, "the servers show an invalid roster of room %s: %w", r.id, err)
 	}
 	if roster.Epoch != e.Epoch {
 		return nil, bus.E(bus.Forbidden, "the servers show the roster of epoch %d of room %s as that of epoch %d",

@@ -150,7 +150,7 @@ func (r *Room) Subscribe(ctx context.Context, opts SubscribeOptions, handler fun
 		return nil, err
 	}
 	if !r.durable && opts.From.kind != fromNow {
-		return nil, bus.E(bus.Invalid, "room %s is not durable: it has nothing from before", r.id)
+		return nil, bus.E(bus.Invalid, "room %s is not durable: it stores no earlier messages", r.id)
 	}
 	run, stop := context.WithCancel(r.conn.openCtx) // it ends with Unsubscribe or Close, not with ctx
 	sub := &RoomSubscription{
@@ -230,7 +230,7 @@ func (r *RoomSubscription) Drain(ctx context.Context) error {
 		case <-done:
 			return nil
 		case <-ctx.Done():
-			return bus.E(bus.Unavailable, "messages of room %s still wait: %w", r.room.id, ctx.Err())
+			return bus.E(bus.Unavailable, "messages of room %s are still undelivered: %w", r.room.id, ctx.Err())
 		}
 	}
 	passed := r.drained

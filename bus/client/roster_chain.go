@@ -107,7 +107,7 @@ func (r *roomKeys) verifySkippedHistory(ctx context.Context) error {
 		older, _, err := r.fetchOlderRosters(ctx, at.Epoch, at.Epoch+1, at.Roster)
 		if bus.CodeOf(err) == bus.Unavailable {
 			return bus.E(bus.Unavailable, "%d epochs of the history of room %s are still to be verified: %w", at.Epoch,
-				r.id, err).WithHint("the same command goes on")
+				r.id, err).WithHint("repeat the command to continue")
 		}
 		if err != nil {
 			return err

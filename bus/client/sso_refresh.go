@@ -255,7 +255,7 @@ func (r *ssoRefresher) refresh(ctx context.Context, rejectedAt time.Time) (done 
 	if err != nil {
 		s.Tried = r.cluster.now()
 		s.Why = err.Error()
-		r.cluster.log.Warn("access is not prolonged", "ends", s.Ends, "err", err)
+		r.cluster.log.Warn("cannot refresh single sign-on access", "ends", s.Ends, "err", err)
 	}
 	return err == nil, errors.Join(err, s.Save(r.file))
 }

@@ -264,7 +264,7 @@ func (s *Subscription) reportCounts() {
 	if n := s.dropped.Load(); n > s.reportedCounts[0] {
 		s.reportedCounts[0] = n
 		s.reportMissed(bus.E(bus.Unavailable,
-			"%d messages of room %s were dropped until now, because this program reads them too slowly", n, s.room).
+			"%d messages of room %s were dropped so far, because this program reads them too slowly", n, s.room).
 			WithHint("read them faster, or use another room that stores messages: unibusctl room create NAME --durable"))
 	}
 	if s.undecryptable > s.reportedCounts[1] {
@@ -274,7 +274,7 @@ func (s *Subscription) reportCounts() {
 }
 
 func errUndecryptable(room bus.RoomID, n uint64) error {
-	return bus.E(bus.Invalid, "%d messages of room %s cannot be opened, and are left out", n, room).
+	return bus.E(bus.Invalid, "%d messages of room %s cannot be decrypted, and are left out", n, room).
 		WithHint("unibusctl room check %s", room)
 }
 

@@ -128,15 +128,15 @@ func (r *roomKeys) inherit(
 		return out, err
 	}
 	me := r.keys.cfg.Identity.Key()
-	n := r.newest()
-	if n.Epoch == 0 {
+	roster := r.newest()
+	if roster.Epoch == 0 {
 		return out, nil
 	}
-	if _, isMember := n.Member(me); !isMember && active && n.IsOwner(former.Key()) {
-		if err := r.signSuccessionEpoch(ctx, n, former, public); err != nil {
+	if _, isMember := roster.Member(me); !isMember && active && roster.IsOwner(former.Key()) {
+		if err := r.signSuccessionEpoch(ctx, roster, former, public); err != nil {
 			return out, err
 		}
-		n = r.newest()
+		roster = r.newest()
 	}
 	if err := r.grantKeys(ctx, me, public, found); err != nil {
 		return out, err
@@ -144,9 +144,10 @@ func (r *roomKeys) inherit(
 	maps.Copy(r.secrets, found)
 	r.updateSnapshot()
 	out.Epochs = len(found)
-	if _, out.HasKey = r.secrets[n.Epoch]; !out.HasKey && active {
-		if _, was := n.Member(former.Key()); was || len(found) > 0 {
-			return out, r.errMissingKey(n)
+	_, out.HasKey = r.secrets[roster.Epoch]
+	if !out.HasKey && active {
+		if _, was := roster.Member(former.Key()); was || len(found) > 0 {
+			return out, r.errMissingKey(roster)
 		}
 	}
 	return out, nil
@@ -189,7 +190,7 @@ func (r *roomKeys) signSuccessionEpoch(
 		entry, in := before.Member(m.SignPub)
 		switch {
 		case m.SignPub == me && m.Role != bus.Owner:
-			return bus.E(bus.Forbidden, "the servers say that we are no owner of room %s", r.id)
+			return bus.E(bus.Forbidden, "the servers say that you are not an owner of room %s", r.id)
 		case m.SignPub == me:
 			m.EncryptionKey = &mine
 		case !in || m.EncryptionKey == nil:

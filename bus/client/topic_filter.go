@@ -18,7 +18,7 @@ func validateTopicFilter(s string) error {
 	}
 	for token := range strings.SplitSeq(s, ".") {
 		if token != "*" && strings.ContainsRune(token, '*') {
-			return bus.E(bus.Invalid, "in what selects topics, * is a token of its own")
+			return bus.E(bus.Invalid, "in a topic filter, * must be a token of its own")
 		}
 	}
 	return nil

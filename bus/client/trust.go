@@ -138,10 +138,10 @@ func applyTrustUpdate(old []byte, f func(*Trust) error) (b []byte, changed bool,
 	if len(bytes.TrimSpace(old)) > 0 {
 		var known Trust
 		if err := json.Unmarshal(old, &known); err != nil {
-			return nil, false, bus.E(bus.Internal, "what is trusted cannot be read: %w", err)
+			return nil, false, bus.E(bus.Internal, "cannot read the trust store: %w", err)
 		}
 		if known.V != trustVersion {
-			return nil, false, bus.E(bus.Internal, "what is trusted was written by a program that knows more (version %d)", known.V)
+			return nil, false, bus.E(bus.Internal, "the trust store is from a later release (version %d)", known.V)
 		}
 		maps.Copy(t.Users, known.Users)
 		maps.Copy(t.Handles, known.Handles)
@@ -157,7 +157,7 @@ func applyTrustUpdate(old []byte, f func(*Trust) error) (b []byte, changed bool,
 		b, err = json.MarshalIndent(t, "", " ")
 	}
 	if err != nil {
-		return nil, false, bus.E(bus.Internal, "what is trusted cannot be written: %w", err)
+		return nil, false, bus.E(bus.Internal, "cannot write the trust store: %w", err)
 	}
 	return append(b, '\n'), !bytes.Equal(b, before), nil
 }
@@ -207,13 +207,13 @@ func (ft *fileTrust) read() ([]byte, error) {
 	case errors.Is(err, fs.ErrNotExist):
 		return nil, nil
 	case err != nil:
-		return nil, bus.E(bus.Internal, "what is trusted cannot be read: %w", err)
+		return nil, bus.E(bus.Internal, "cannot read the trust store: %w", err)
 	case info.Mode().Perm()&0o022 != 0:
-		return nil, bus.E(bus.Forbidden, "%s may be written by others than its owner", ft.path).WithHint("chmod 600 %s", ft.path)
+		return nil, bus.E(bus.Forbidden, "%s is writable by others than its owner", ft.path).WithHint("chmod 600 %s", ft.path)
 	}
 	b, err := os.ReadFile(ft.path)
 	if err != nil {
-		return nil, bus.E(bus.Internal, "what is trusted cannot be read: %w", err)
+		return nil, bus.E(bus.Internal, "cannot read the trust store: %w", err)
 	}
 	return b, nil
 }

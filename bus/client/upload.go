@@ -28,17 +28,17 @@ func (u *upload) logInterrupted(node string, why error) {
 }
 
 func (u *upload) canceledError(why error) error {
-	return bus.E(bus.Unavailable, "the upload was given up; the file may be stored all the same: %w", why)
+	return bus.E(bus.Unavailable, "the upload was canceled, but the file may have been stored: %w", why)
 }
 
 func (u *upload) noNodeError(why error) error {
-	return bus.E(bus.Unavailable, "no node takes the file: %w", why).WithHint("unibusctl cluster status")
+	return bus.E(bus.Unavailable, "cannot upload the file to any node: %w", why).WithHint("unibusctl cluster status")
 }
 
 // attempt sends the whole file to one node.
 func (u *upload) attempt(ctx context.Context, f *failover) (*response, error) {
 	if _, err := u.content.Seek(0, io.SeekStart); err != nil {
-		return nil, bus.E(bus.Invalid, "the file cannot be read from its beginning: %w", err)
+		return nil, bus.E(bus.Invalid, "cannot seek to the start of the file: %w", err)
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -48,7 +48,7 @@ func (u *upload) attempt(ctx context.Context, f *failover) (*response, error) {
 	defer func() { _ = body.detach() }()
 	req, err := http.NewRequestWithContext(ctx, http.MethodPut, u.cluster.urls()[f.node]+u.path, body)
 	if err != nil {
-		return nil, bus.E(bus.Invalid, "no request can be made of %.200q: %w", u.path, err)
+		return nil, bus.E(bus.Invalid, "cannot make a request for %.200q: %w", u.path, err)
 	}
 	req.ContentLength = u.size
 	if u.size == 0 {

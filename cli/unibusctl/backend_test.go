@@ -518,7 +518,7 @@ func TestAPIExitCodes(t *testing.T) {
 		{503, "application/problem+json", `{"type":"urn:unibus:error:unavailable","title":"x","status":503,"detail":"no quorum"}`, 3, "unibusctl: no quorum\n"},
 		{429, "application/problem+json", `{"type":"urn:unibus:error:unavailable","title":"x","status":429,"detail":"too many"}`, 3, "unibusctl: too many\n"},
 		{500, "application/problem+json", `{"type":"urn:unibus:error:internal","title":"Internal Server Error","status":500,"request_id":"r7"}`, 1, "unibusctl: internal server error, request r7\n"},
-		{404, "text/html", `<html>`, 1, "unibusctl: what answers is not unibus, with status 404\nTry: unibusctl env shows the address in use\n"},
+		{404, "text/html", `<html>`, 1, "unibusctl: the response is not from unibus, with status 404\nTry: unibusctl env shows the address in use\n"},
 	} {
 		code, out, errw := newStaticAPIRunner(t, tt.status, tt.kind, tt.body)("api", "POST", "/v1/x", "--data", `{}`)
 		if code != tt.code || out != tt.body+"\n" || errw != tt.wantOutput {

@@ -71,7 +71,7 @@ func (w *world) valueIsDeletedByTopic(t *testing.T) {
 
 	w.mustRun(t, "room", "create", "diary", "--durable", "--max-bytes", "1MiB")
 	w.setValue(t, w.Admin, "diary", "day", "1")
-	want(1, "no state room", w.Admin, "room", "delete-value", "diary", "day")
+	want(1, "not a state room", w.Admin, "room", "delete-value", "diary", "day")
 	w.waitForValues(t, "diary", "day=1")
 }
 
