@@ -423,7 +423,7 @@ var core = []Control{
 	{
 		"door", "strangers use up the API's connections",
 		[]Edit{
-			{"services/membership/api/conn_limiter.go", "if l.anonPerAddress[g.network] >= maxAnonConnsPerAddress &&", "if false &&"},
+			{"services/membership/api/conn_limiter.go", "if l.anonPerAddress[tracked.network] >= maxAnonConnsPerAddress &&", "if false &&"},
 			{"services/membership/api/conn_limiter.go", "if len(l.conns) >= l.maxConns &&", "if false &&"},
 		},
 		[]Test{{Dir: "services/membership/api", Name: "TestConnLimiterEvictsAnonymousFirst"}},
@@ -659,8 +659,8 @@ var core = []Control{
 	{
 		"two-serve", "a fault that all nodes share, such as full disks, takes all of them out of service",
 		[]Edit{
-			before("services/membership/node/decision.go", "serve := 0", `return ""`),
-			{"services/membership/node/supervisor.go", "case !tried && e.peersServing:", "case !tried:"},
+			before("services/membership/node/decision.go", "serving := 0", `return ""`),
+			{"services/membership/node/supervisor.go", "case !hasTriedStop && health.peersServing:", "case !hasTriedStop:"},
 		},
 		[]Test{{Dir: "services/membership/node", Name: "TestLeavingServiceNeedsPeerAgreement"}, {Dir: "services/membership/node", Name: "TestSupervisorStopsAndStartsServer"}},
 	},

@@ -36,7 +36,8 @@ func (c *appCollector) addTo(ctx context.Context, out *nodeStats, now time.Time)
 		if !s.SingleReplica {
 			continue
 		}
-		if out.SingleReplicaCount++; out.SingleReplicaCount <= maxReportedStreams {
+		out.SingleReplicaCount++
+		if out.SingleReplicaCount <= maxReportedStreams {
 			out.SingleReplicas = append(out.SingleReplicas, s.FullName())
 		}
 	}

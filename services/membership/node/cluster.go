@@ -25,14 +25,15 @@ const statsSubjectSuffix = ".measures"
 // a node that is now dead.
 func (n *Node) refreshMembers(ctx context.Context) {
 	var members []string
-	if slices.ContainsFunc(n.Cluster().Nodes, func(c bus.ClusterNode) bool { return c.Status == bus.NodeUnresponsive }) {
+	isUnresponsive := func(c bus.ClusterNode) bool { return c.Status == bus.NodeUnresponsive }
+	if slices.ContainsFunc(n.Cluster().Nodes, isUnresponsive) {
 		members, _ = stream.Peers(ctx, n.cfg.Conn) // nil after an error
 		if m, _ := sys.RequestMembers(ctx, n.cfg.Conn, len(members)); m.Size > len(members) {
 			members = m.Names // a node without a replica is a member too
 		}
 	}
-	if len(members) < minServingPeers ||
-		slices.ContainsFunc(members, func(name string) bool { return strings.Contains(name, " ") }) {
+	isUnnamed := func(name string) bool { return strings.Contains(name, " ") } // the server gives a description instead
+	if len(members) < minServingPeers || slices.ContainsFunc(members, isUnnamed) {
 		members = nil
 	}
 	n.mu.Lock()
@@ -42,13 +43,13 @@ func (n *Node) refreshMembers(ctx context.Context) {
 
 // publishStats collects the local server's stats every ten seconds and publishes them.
 func (n *Node) publishStats(ctx context.Context) {
-	m := statsCollector{node: n.cfg.Node, monitor: n.cfg.Monitor, apiCertExpiry: n.cfg.CertExpiry, isArchived: n.cfg.IsArchived, meter: n.meter}
+	collector := statsCollector{node: n.cfg.Node, monitor: n.cfg.Monitor, apiCertExpiry: n.cfg.CertExpiry, isArchived: n.cfg.IsArchived, meter: n.meter}
 	apps := appCollector{monitor: n.cfg.Monitor}
 	for {
 		began := time.Now()
 		n.refreshMembers(ctx)
-		if out, err := m.collect(ctx, n.cfg.Now()); err == nil { // runChecks reports an unresponsive server
-			n.noteStalled(sys.UserAccount, m.faults)
+		if out, err := collector.collect(ctx, n.cfg.Now()); err == nil { // runChecks reports an unresponsive server
+			n.noteStalled(sys.UserAccount, collector.faults)
 			apps.addTo(ctx, &out, n.cfg.Now())
 			n.mu.Lock()
 			out.RecordCounts = n.recordCounts
@@ -72,30 +73,30 @@ func (n *Node) publishStats(ctx context.Context) {
 // recordPeerStats stores the JSON-encoded stats that a node has published. It returns the streams that other nodes have
 // but this node lacks. The local server may not notice such a stream itself if its own list of streams is damaged.
 func (n *Node) recordPeerStats(data []byte) (missing []string) {
-	var m nodeStats
-	if json.Unmarshal(data, &m) != nil || m.Node == "" {
+	var stats nodeStats
+	if json.Unmarshal(data, &stats) != nil || stats.Node == "" {
 		return n.health.unknownStreams
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	known := n.stats[m.Node]
+	known := n.stats[stats.Node]
 	if known == nil {
 		known = &peerStats{}
-		n.stats[m.Node] = known
+		n.stats[stats.Node] = known
 	}
-	known.nodeStats = m
+	known.nodeStats = stats
 	known.lastSeen = n.cfg.Now()
-	if m.Node == n.cfg.Node && m.Store != "" {
-		n.health.storeDir = m.Store
+	if stats.Node == n.cfg.Node && stats.Store != "" {
+		n.health.storeDir = stats.Store
 	}
-	known.reports = append(known.reports, m.Replicas)
+	known.reports = append(known.reports, stats.Replicas)
 	known.reports = known.reports[max(0, len(known.reports)-replica.ReportsPerNode):]
 	n.differences = n.differencesLocked()
 	for _, d := range n.differences {
 		if d.Node != n.cfg.Node {
 			continue
 		}
-		if _, there := n.stats[d.Node].Replicas[d.Stream]; !there {
+		if _, hasReplica := n.stats[d.Node].Replicas[d.Stream]; !hasReplica {
 			missing = append(missing, d.Stream)
 		}
 	}
@@ -108,16 +109,16 @@ func (n *Node) ReplicasMatch(name string) bool {
 	now := n.cfg.Now()
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	held := map[sys.ReplicaState]int{}
-	for _, m := range n.stats {
-		if state, there := m.Replicas[name]; there {
-			if now.Sub(m.lastSeen) >= 2*statsInterval {
+	counts := map[sys.ReplicaState]int{}
+	for _, stats := range n.stats {
+		if state, hasReplica := stats.Replicas[name]; hasReplica {
+			if !stats.isFresh(now) {
 				return false
 			}
-			held[state]++
+			counts[state]++
 		}
 	}
-	return len(held) == 1 && slices.Max(slices.Collect(maps.Values(held))) >= stream.Replicas
+	return len(counts) == 1 && slices.Max(slices.Collect(maps.Values(counts))) >= stream.Replicas
 }
 
 // differencesLocked compares the stream replicas of all nodes that have published stats recently, and returns the
@@ -127,11 +128,11 @@ func (n *Node) differencesLocked() []replica.Difference {
 	reports := map[string][]replica.Report{}
 	records := map[string][]replica.Report{}
 	servers := 0
-	for node, m := range n.stats {
-		if now.Sub(m.lastSeen) < 2*statsInterval {
-			reports[node] = m.reports
-			servers = max(servers, m.Servers)
-			records[node] = m.RecordCounts
+	for node, stats := range n.stats {
+		if stats.isFresh(now) {
+			reports[node] = stats.reports
+			servers = max(servers, stats.Servers)
+			records[node] = stats.RecordCounts
 		}
 	}
 	return append(replica.Compare(reports, servers), replica.CompareRecords(records)...)
@@ -154,21 +155,8 @@ func (n *Node) Cluster() bus.Cluster {
 		if status != bus.NodeServing {
 			c.Why = statusReason(p, status)
 		}
-		if m := n.stats[p.Node]; m != nil {
-			c.Server = m.Server
-			c.MetaLeader = m.MetaLeader
-			c.Replicas = len(m.Replicas)
-			c.Leads = m.LeaderCount
-			c.Space = m.Space
-			c.Memory = m.Memory
-			c.Rates = m.Rates
-			c.SingleReplicas = append(c.SingleReplicas, m.SingleReplicas...)
-			c.SingleReplicaCount = m.SingleReplicaCount
-			c.Streams = append(c.Streams, m.Streams...)
-			c.Warnings = append(c.Warnings, m.Warnings...)
-			c.Certificates = append(c.Certificates,
-				m.Certificates...)
-			c.Messages = append(c.Messages, m.Messages...)
+		if stats := n.stats[p.Node]; stats != nil {
+			stats.copyTo(&c)
 		}
 		n.warnOfUnavailableLocked(&c, unavailable)
 		if p.clockOffset.Abs() > stream.ClockTolerance/2 {
@@ -188,6 +176,23 @@ func (n *Node) Cluster() bus.Cluster {
 		}
 	}
 	return out
+}
+
+// copyTo fills in the fields of c that come from the node's stats. c shares no list with s.
+func (s *nodeStats) copyTo(c *bus.ClusterNode) {
+	c.Server = s.Server
+	c.MetaLeader = s.MetaLeader
+	c.Replicas = len(s.Replicas)
+	c.Leads = s.LeaderCount
+	c.Space = s.Space
+	c.Memory = s.Memory
+	c.Rates = s.Rates
+	c.SingleReplicas = append(c.SingleReplicas, s.SingleReplicas...)
+	c.SingleReplicaCount = s.SingleReplicaCount
+	c.Streams = append(c.Streams, s.Streams...)
+	c.Warnings = append(c.Warnings, s.Warnings...)
+	c.Certificates = append(c.Certificates, s.Certificates...)
+	c.Messages = append(c.Messages, s.Messages...)
 }
 
 var (
@@ -223,8 +228,11 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 		c.node.mu.Unlock()
 		for d, value := range map[*prometheus.Desc]float64{
 			damagedReplicasDesc: float64(damaged),
-			servingDesc:         serves, faultsDesc: float64(len(p.Faults)), warningsDesc: float64(len(p.Warnings)),
-			clockOffsetDesc: float64(p.AheadMS) / 1000, freeSpaceDesc: float64(p.Space.Free),
+			servingDesc:         serves,
+			faultsDesc:          float64(len(p.Faults)),
+			warningsDesc:        float64(len(p.Warnings)),
+			clockOffsetDesc:     float64(p.AheadMS) / 1000,
+			freeSpaceDesc:       float64(p.Space.Free),
 		} {
 			ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, value, p.Node)
 		}

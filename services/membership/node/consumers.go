@@ -15,14 +15,23 @@ import (
 // damagedRoom is a room whose consumers are being protected from this node's replica.
 type damagedRoom struct {
 	queues.Damage
-	found time.Time // of its notice
+	found time.Time // identifies the notice of the damage
 }
 
-// protectConsumers keeps the consumers of rooms off this node's damaged replicas, and has those rewound that may have
-// skipped a lost message. It has its own goroutine, because a consumer without a leader delays it. It runs until ctx ends.
+// isAbout reports whether the progress in r belongs to this notice, and no further loss has been found since.
+func (r *damagedRoom) isAbout(notice storecheck.DamageNotice) bool {
+	return r.Exposure != nil && r.found.Equal(notice.Found) && slices.Equal(r.Exposure.Lost, notice.Exposure.Lost)
+}
+
+// protectConsumers moves the leaders of a room's consumers away from this node's damaged replica, and rewinds the consumers
+// that may have skipped a lost message. It runs until ctx ends, in its own goroutine, because a consumer without a leader
+// delays it.
 func (n *Node) protectConsumers(ctx context.Context) {
+	if n.cfg.CheckSkips == nil {
+		return
+	}
 	rooms := map[string]*damagedRoom{}
-	for n.cfg.CheckSkips != nil {
+	for {
 		began := time.Now()
 		rooms = n.damagedRooms(rooms)
 		for name, room := range rooms {
@@ -50,16 +59,17 @@ func (n *Node) damagedRooms(known map[string]*damagedRoom) map[string]*damagedRo
 	for name := range successors {
 		rooms[name] = &damagedRoom{}
 	}
-	for _, d := range n.storeReport.Notices {
-		checked := n.recovery.checked[d.Stream]
-		if d.Exposure == nil || (checked.ConsumersChecked && checked.Found.Equal(d.Found)) {
+	for _, notice := range n.storeReport.Notices {
+		checked := n.recovery.checked[notice.Stream]
+		if notice.Exposure == nil || (checked.ConsumersChecked && checked.Found.Equal(notice.Found)) {
 			continue
 		}
-		room := known[d.Stream]
-		if room == nil || room.Exposure == nil || !room.found.Equal(d.Found) || !slices.Equal(room.Exposure.Lost, d.Exposure.Lost) {
-			room = &damagedRoom{found: d.Found}
+		room := known[notice.Stream]
+		if room == nil || !room.isAbout(notice) {
+			room = &damagedRoom{found: notice.Found}
 		}
-		room.Exposure, rooms[d.Stream] = d.Exposure, room
+		room.Exposure = notice.Exposure
+		rooms[notice.Stream] = room
 	}
 	maps.DeleteFunc(rooms, func(name string, _ *damagedRoom) bool { return !strings.HasPrefix(name, bus.RoomStream("")) })
 	for name, room := range rooms {

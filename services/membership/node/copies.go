@@ -15,19 +15,19 @@ import (
 
 // This file describes this node's replica of a stream to the other nodes, while one of them has trouble with it.
 
-// overrideTTL is how long an operator's override counts.
+// overrideTTL is how long "cluster recover" lets the nodes go on without a silent one.
 const overrideTTL = 10 * time.Minute
 
-// copyState says what a node's replica of a stream is good for.
+// copyState is the condition of a node's replica of a stream.
 type copyState string
 
 const (
-	copyGood      copyState = "good"      // complete, and unsuspected or chosen
+	copyGood      copyState = "good"      // complete, and either not suspected of damage or chosen as the source
 	copySuspected copyState = "suspected" // the server runs on suspected files
-	copyDoubted   copyState = "doubted"   // likewise, but replacing them is the operator's decision
+	copyDoubted   copyState = "doubted"   // like copySuspected, but only an operator may replace the files
 	copySetAside  copyState = "set_aside" // its messages are set aside; it votes, and cannot be elected
 	copyHeld      copyState = "held"      // its log is set aside too, and it does not run
-	copyStalled   copyState = "stalled"   // unsuspected, but it waits for messages from a leader
+	copyStalled   copyState = "stalled"   // not suspected, but it waits for messages from a leader
 	copyEmpty     copyState = "empty"     // it has no log
 	copyFailed    copyState = "failed"    // the server has stopped it after an error
 )
@@ -48,7 +48,7 @@ type replicaCopy struct {
 // copyReport is the part of a health report that is about the recovery of streams.
 type copyReport struct {
 	Recovers bool                   `json:"recovers,omitempty"` // false in the reports of earlier releases
-	Troubled []string               `json:"troubled,omitempty"` // the streams that this node wants described
+	Troubled []string               `json:"troubled,omitempty"` // the streams whose copies this node asks its peers to describe
 	Copies   map[string]replicaCopy `json:"copies,omitempty"`
 }
 
@@ -69,8 +69,8 @@ type liveReplica struct {
 	isFailed bool
 }
 
-// describeCopy combines what the check and the server know. It returns false if the server does not run the replica, and
-// nothing says why: it may be starting, and have the best copy.
+// describeCopy combines the store check's notice with the server's state. It returns false if the server does not run the
+// replica and no notice explains that, because the server may still be starting, and may have the best copy.
 func describeCopy(notice storecheck.DamageNotice, live *liveReplica, now time.Time) (replicaCopy, bool) {
 	isRecent := func(at time.Time) bool { return now.Sub(at) < overrideTTL }
 	c := replicaCopy{
@@ -161,7 +161,7 @@ func readRaftGroups(ctx context.Context, monitor *sys.Monitor, account string) (
 	}
 	defer func() { _ = resp.Body.Close() }()
 	if resp.StatusCode != http.StatusOK {
-		return nil, fmt.Errorf("/raftz answered %d", resp.StatusCode)
+		return nil, fmt.Errorf("/raftz responded with status %d", resp.StatusCode)
 	}
 	var accounts map[string]map[string]*liveReplica
 	err = json.NewDecoder(resp.Body).Decode(&accounts)

@@ -28,7 +28,8 @@ func (n *Node) readStoreReport(started time.Time) {
 		return
 	}
 	r, checked, _ := storecheck.ReadReport(n.cfg.StoreReport) // a report that cannot be read becomes too old
-	if now := n.cfg.Now(); now.Sub(started) > reportTimeout && now.Sub(checked) > reportTimeout {
+	now := n.cfg.Now()
+	if now.Sub(started) > reportTimeout && now.Sub(checked) > reportTimeout {
 		r.Problem = "the background check does not run"
 	}
 	n.mu.Lock()
@@ -77,7 +78,7 @@ func describeNotice(d storecheck.DamageNotice) string {
 	return fmt.Sprintf("its replica of %s %s: %s", d.Stream, state, d.What)
 }
 
-// sharedNotices returns the notices that a node tells its peers.
+// sharedNotices returns the notices that a node sends to its peers.
 func sharedNotices(r storecheck.Report) []storecheck.DamageNotice {
 	notices := slices.Clone(r.Notices[:min(len(r.Notices), maxNotices)])
 	for i := range notices {
@@ -216,31 +217,31 @@ func (n *Node) stepDownDamaged(ctx context.Context) {
 			nc = n.cfg.Conn
 		}
 		for _, s := range a.Streams {
-			to := successors[s.Name]
-			if to == "" || s.Cluster.Leader != n.cfg.Node {
+			successor := successors[s.Name]
+			if successor == "" || s.Cluster.Leader != n.cfg.Node {
 				continue
 			}
-			answer, err := nc.RequestWithContext(ctx,
-				"$JS.API.STREAM.LEADER.STEPDOWN."+s.Name, fmt.Appendf(nil, `{"placement":{"preferred":%q}}`, to))
+			response, err := nc.RequestWithContext(ctx,
+				"$JS.API.STREAM.LEADER.STEPDOWN."+s.Name, fmt.Appendf(nil, `{"placement":{"preferred":%q}}`, successor))
 			if err == nil {
-				err = parseAPIError(answer.Data)
+				err = parseAPIError(response.Data)
 			}
 			if err != nil {
 				n.cfg.Log.Error("this node leads a damaged replica, and cannot step down", "stream", s.Name, "err", err)
 			} else {
-				n.cfg.Log.Warn("this node steps down as the leader of a damaged replica", "stream", s.Name, "to", to)
+				n.cfg.Log.Warn("this node steps down as the leader of a damaged replica", "stream", s.Name, "to", successor)
 			}
 		}
 	}
 }
 
 // parseAPIError returns the error in a response of the JetStream API.
-func parseAPIError(answer []byte) error {
-	var a struct{ Error *struct{ Description string } }
-	if err := json.Unmarshal(answer, &a); err != nil || a.Error == nil {
+func parseAPIError(response []byte) error {
+	var parsed struct{ Error *struct{ Description string } }
+	if err := json.Unmarshal(response, &parsed); err != nil || parsed.Error == nil {
 		return err
 	}
-	return errors.New(a.Error.Description)
+	return errors.New(parsed.Error.Description)
 }
 
 // watchStore periodically reads the report of the background check for damaged JetStream files, gives up the leadership

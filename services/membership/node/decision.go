@@ -16,7 +16,8 @@ const (
 	// permitTTL is how long a node's permission to leave service stays valid after that node last reported a fault.
 	// permitCooldown is how long after that report a different node can be given permission. The difference exceeds
 	// reportTTL, so by then the first node knows that its permission has expired.
-	permitTTL, permitCooldown = 8 * time.Second, 15 * time.Second
+	permitTTL      = 8 * time.Second
+	permitCooldown = 15 * time.Second
 	// clockSkewGrace is how long two peers must disagree with the local clock before that is a fault. Both
 	// send a new report within that time; a process that was paused first receives stale ones.
 	clockSkewGrace = time.Second
@@ -91,44 +92,48 @@ type decision struct {
 // A node may leave service only while all other nodes, and at least two, permit it. A faulty node grants no new
 // permits, and each node grants only one at a time. Two nodes therefore never leave together: each would need the
 // other's permit.
-func evaluate(f healthInput) decision {
-	v := decision{faults: f.faults}
-	if wrong, why := f.clockFault(); wrong {
-		if v.skewSince = f.skewSince; v.skewSince.IsZero() {
-			v.skewSince = f.now
+func evaluate(in healthInput) decision {
+	d := decision{faults: in.faults}
+	if isWrong, clock := in.clockFault(); isWrong {
+		d.skewSince = in.skewSince
+		if d.skewSince.IsZero() {
+			d.skewSince = in.now
 		}
-		if f.now.Sub(v.skewSince) >= clockSkewGrace {
-			v.faults = append(slices.Clip(v.faults), why)
+		if in.now.Sub(d.skewSince) >= clockSkewGrace {
+			d.faults = append(slices.Clip(d.faults), clock)
 		}
 	}
-	v.permit = f.nextPermit(len(v.faults) == 0)
-	if len(v.faults) == 0 {
-		return v
+	d.permit = in.nextPermit(len(d.faults) == 0)
+	if len(d.faults) == 0 {
+		return d
 	}
-	if !f.restartsToRecover {
-		v.stayReason = f.drainBlocker()
+	if !in.restartsToRecover {
+		d.stayReason = in.drainBlocker()
 	}
-	v.outOfService = v.stayReason == ""
-	return v
+	d.outOfService = d.stayReason == ""
+	return d
 }
 
 func (i healthInput) isFresh(p peer) bool { return i.now.Sub(p.lastSeen) < reportTTL }
 
+// isExpired reports whether a peer has been silent for so long that it no longer has a say.
+func (i healthInput) isExpired(p peer) bool { return i.now.Sub(p.lastSeen) > peerExpiry }
+
 // clockFault reports whether the local clock is wrong, and if so returns the fault. The clock is considered wrong if at
 // least two peers disagree with it while agreeing with each other.
 func (i healthInput) clockFault() (bool, fault) {
-	var off []time.Duration
-	var who []string
+	var offsets []time.Duration
+	var peers []string
 	for _, p := range i.peers {
 		if i.isFresh(p) && p.hasClockOffset {
-			off = append(off, p.clockOffset)
-			who = append(who, p.Node)
+			offsets = append(offsets, p.clockOffset)
+			peers = append(peers, p.Node)
 		}
 	}
-	if len(off) < minServingPeers || slices.Max(off)-slices.Min(off) > stream.ClockTolerance {
+	if len(offsets) < minServingPeers || slices.Max(offsets)-slices.Min(offsets) > stream.ClockTolerance {
 		return false, fault{}
 	}
-	nearest := slices.MinFunc(off, func(a, b time.Duration) int { return int(a.Abs() - b.Abs()) })
+	nearest := slices.MinFunc(offsets, func(a, b time.Duration) int { return int(a.Abs() - b.Abs()) })
 	if nearest.Abs() <= stream.ClockTolerance {
 		return false, fault{}
 	}
@@ -137,7 +142,7 @@ func (i healthInput) clockFault() (bool, fault) {
 		direction = "behind"
 	}
 	return true, fault{bus.NodeFault{
-		What: fmt.Sprintf("its clock is %s %s %s", nearest.Abs().Round(time.Second), direction, strings.Join(who, " and ")),
+		What: fmt.Sprintf("its clock is %s %s %s", nearest.Abs().Round(time.Second), direction, strings.Join(peers, " and ")),
 		Next: bus.Command(clockCommand, i.node),
 	}, true}
 }
@@ -145,23 +150,24 @@ func (i healthInput) clockFault() (bool, fault) {
 // nextPermit decides which faulty peer, if any, this node now permits to leave service. It renews or keeps the current
 // permit until permitCooldown has passed. It grants a new one only if this node is healthy and operational.
 func (i healthInput) nextPermit(healthy bool) drainPermit {
-	needs := func(p peer) bool { return i.isFresh(p) && len(p.Faults) > 0 && !hasFault(p, restartToRecoverText) }
-	g := i.permit
-	free := healthy && i.operational
+	needsPermit := func(p peer) bool { return i.isFresh(p) && len(p.Faults) > 0 && !hasFault(p, restartToRecoverText) }
+	permit := i.permit
+	mayGrant := healthy && i.operational
+	// A node that fails again need not wait for the cooldown, because no other node has had a permit since.
+	mayRenew := mayGrant || permit.holder(i.now) != ""
 	for _, p := range i.peers {
-		// A node that fails again need not wait, because nobody else has got a grant since.
-		if p.Node == g.node && needs(p) && (free || g.holder(i.now) != "") {
-			g.renewedAt = i.now
+		if p.Node == permit.node && needsPermit(p) && mayRenew {
+			permit.renewedAt = i.now
 		}
 	}
 	switch {
-	case i.now.Sub(g.renewedAt) < permitCooldown:
-		return g
-	case !free:
+	case i.now.Sub(permit.renewedAt) < permitCooldown:
+		return permit
+	case !mayGrant:
 		return drainPermit{}
 	}
 	for _, p := range i.peers {
-		if needs(p) {
+		if needsPermit(p) {
 			return drainPermit{p.Node, i.now}
 		}
 	}
@@ -170,10 +176,10 @@ func (i healthInput) nextPermit(healthy bool) drainPermit {
 
 // drainBlocker returns the reason why a faulty node may not leave service, or "".
 func (i healthInput) drainBlocker() string {
-	serve := 0
+	serving := 0
 	for _, p := range i.peers {
 		switch {
-		case i.now.Sub(p.lastSeen) > peerExpiry:
+		case i.isExpired(p):
 		case !i.isFresh(p):
 			return p.Node + " does not report"
 		case p.Away || !p.Able:
@@ -181,10 +187,10 @@ func (i healthInput) drainBlocker() string {
 		case p.Grant != i.node:
 			return p.Node + " has not agreed to it"
 		default:
-			serve++
+			serving++
 		}
 	}
-	if serve < minServingPeers {
+	if serving < minServingPeers {
 		return "fewer than two other nodes serve"
 	}
 	return ""

@@ -21,7 +21,8 @@ const (
 	// hangTimeout is how long health checks must hang, and missingStreamTimeout how long a stream must be missing,
 	// before that is treated as a fault. The delays allow for a busy machine, and for a starting server, which loads
 	// its streams one at a time.
-	hangTimeout, missingStreamTimeout = 6 * time.Second, 30 * time.Second
+	hangTimeout          = 6 * time.Second
+	missingStreamTimeout = 30 * time.Second
 	// recoveryTime is how long the JetStream store must go without a failed write before it is considered healthy
 	// again. A server with a faulty disk looks healthy for a moment, because it recreates its replica before the next
 	// write fails.
@@ -56,19 +57,19 @@ func checkServer(ctx context.Context, monitor *sys.Monitor) ([]sys.StoreFault, e
 
 // observe updates the server's health with the result (found, err) of a check that began at now.
 func (h *serverHealth) observe(now time.Time, found []sys.StoreFault, err error) {
-	since := func(t *time.Time, lasts bool) {
+	trackSince := func(t *time.Time, isPresent bool) {
 		switch {
-		case !lasts:
+		case !isPresent:
 			*t = time.Time{}
 		case t.IsZero():
 			*t = now
 		}
 	}
 	hangs := errors.Is(err, context.DeadlineExceeded)
-	since(&h.hangingSince, hangs)
-	since(&h.unreachableSince, err != nil && !hangs)
+	trackSince(&h.hangingSince, hangs)
+	trackSince(&h.unreachableSince, err != nil && !hangs)
 	if err != nil {
-		since(&h.missingSince, false)
+		trackSince(&h.missingSince, false)
 		return
 	}
 	missing := []string{}
@@ -85,7 +86,7 @@ func (h *serverHealth) observe(now time.Time, found []sys.StoreFault, err error)
 	}
 	slices.Sort(missing)
 	h.missingStreams = strings.Join(missing, ", ")
-	since(&h.missingSince, len(missing) > 0)
+	trackSince(&h.missingSince, len(missing) > 0)
 }
 
 // shortCause reduces the error text of a failed write to its final cause. The rest contains file paths, which must not
@@ -100,8 +101,8 @@ func shortCause(detail string) string {
 
 // faults returns the current faults of the server.
 func (h *serverHealth) faults(now time.Time) (out []fault) {
-	add := func(stop bool, next, format string, args ...any) {
-		out = append(out, fault{bus.NodeFault{What: fmt.Sprintf(format, args...), Next: next}, stop})
+	add := func(mustStop bool, next, format string, args ...any) {
+		out = append(out, fault{bus.NodeFault{What: fmt.Sprintf(format, args...), Next: next}, mustStop})
 	}
 	if !h.writeFailedAt.IsZero() && now.Sub(h.writeFailedAt) < recoveryTime {
 		next := diskCommand

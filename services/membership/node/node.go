@@ -104,6 +104,9 @@ type peerStats struct {
 	reports  []replica.Report
 }
 
+// isFresh reports whether the stats are recent enough to be used. It tolerates one late message.
+func (s *peerStats) isFresh(now time.Time) bool { return now.Sub(s.lastSeen) < 2*statsInterval }
+
 // New prepares a Node.
 func New(cfg Config) *Node {
 	return &Node{
@@ -142,11 +145,11 @@ type checkResult struct {
 func (n *Node) Run(ctx context.Context) {
 	reports := make(chan *nats.Msg, 256)
 	statsMsgs := make(chan *nats.Msg, 64)
-	for subject, to := range map[string]chan *nats.Msg{
+	for subject, ch := range map[string]chan *nats.Msg{
 		bus.NodeSubjects: reports,
 		bus.NodeSubject("*") + statsSubjectSuffix: statsMsgs,
 	} {
-		sub, err := n.cfg.Conn.ChanSubscribe(subject, to)
+		sub, err := n.cfg.Conn.ChanSubscribe(subject, ch)
 		if err != nil {
 			n.cfg.Log.Error("this node does not check its own health", "err", err)
 			return
@@ -156,8 +159,8 @@ func (n *Node) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	checks := make(chan checkResult)
-	dispute := time.NewTimer(clockSkewGrace)
-	defer dispute.Stop()
+	skewTimer := time.NewTimer(clockSkewGrace)
+	defer skewTimer.Stop()
 	wg.Go(func() { n.runChecks(ctx, checks) })
 	wg.Go(func() { n.publishStats(ctx) })
 	wg.Go(func() { n.supervisor.run(ctx) })
@@ -165,24 +168,24 @@ func (n *Node) Run(ctx context.Context) {
 	wg.Go(func() { n.protectConsumers(ctx) })
 	wg.Go(func() { n.countRecords(ctx) })
 	for {
-		if open := n.cfg.Now().Sub(n.decision.skewSince); open < clockSkewGrace {
-			dispute.Reset(clockSkewGrace - open)
+		if elapsed := n.cfg.Now().Sub(n.decision.skewSince); elapsed < clockSkewGrace {
+			skewTimer.Reset(clockSkewGrace - elapsed)
 		}
 		select {
 		case <-ctx.Done():
 			return
-		case s := <-checks:
-			n.health.observe(s.at, s.faults, s.err)
-			n.health.peersServing = s.peersServing
-			n.noteStalled(monitoredAccount, s.faults)
+		case check := <-checks:
+			n.health.observe(check.at, check.faults, check.err)
+			n.health.peersServing = check.peersServing
+			n.noteStalled(monitoredAccount, check.faults)
 			n.evaluateAndReport(true)
 		case m := <-reports:
-			if news, differ := n.handleReport(m.Data); news || differ {
-				n.evaluateAndReport(differ)
+			if changed, reportNow := n.handleReport(m.Data); changed || reportNow {
+				n.evaluateAndReport(reportNow)
 			}
 		case <-n.reportDue:
 			n.evaluateAndReport(true)
-		case <-dispute.C:
+		case <-skewTimer.C:
 			n.evaluateAndReport(false)
 		case m := <-statsMsgs:
 			n.health.unknownStreams = n.recordPeerStats(m.Data)
@@ -192,17 +195,17 @@ func (n *Node) Run(ctx context.Context) {
 
 // runChecks asks the local server for its state every two seconds. It has its own goroutine, because a
 // server whose disk hangs delays its response.
-func (n *Node) runChecks(ctx context.Context, to chan<- checkResult) {
+func (n *Node) runChecks(ctx context.Context, results chan<- checkResult) {
 	for {
 		began := time.Now()
-		s := checkResult{at: n.cfg.Now()}
-		s.faults, s.err = checkServer(ctx, n.cfg.Monitor)
-		s.peersServing = errors.Is(s.err, context.DeadlineExceeded) && !n.cfg.Conn.IsConnected() &&
+		check := checkResult{at: n.cfg.Now()}
+		check.faults, check.err = checkServer(ctx, n.cfg.Monitor)
+		check.peersServing = errors.Is(check.err, context.DeadlineExceeded) && !n.cfg.Conn.IsConnected() &&
 			n.supervisor.peersAreServing(ctx)
 		select {
 		case <-ctx.Done():
 			return
-		case to <- s:
+		case results <- check:
 		}
 		select {
 		case <-ctx.Done():
@@ -231,25 +234,37 @@ func (n *Node) handleReport(data []byte) (changed, reportNow bool) {
 	}
 	changed = r.Away != p.Away || r.Able != p.Able || r.Grant != p.Grant || len(r.Faults) != len(p.Faults)
 	n.setPeerCopies(r.Node, wire.copyReport)
-	if now := n.cfg.Now(); now.Sub(p.lastSeen) >= reportTTL || (p.Away && !r.Away) {
+	now := n.cfg.Now()
+	wasSilent := now.Sub(p.lastSeen) >= reportTTL
+	isBackInService := p.Away && !r.Away
+	if wasSilent || isBackInService {
 		p.returnedAt = now
 	}
-	before := p.rawClockOffset
 	p.NodeReport = r
 	p.lastSeen = n.cfg.Now()
-	p.rawClockOffset = r.Time.Sub(wallClock(n.cfg.Now))
-	seen := max(p.rawClockOffset.Abs(), (time.Duration(r.Ahead[n.cfg.Node]) * time.Millisecond).Abs())
-	apart := seen > stream.ClockTolerance
-	jumped := (p.rawClockOffset - before).Abs() > stream.ClockTolerance // our last report does not say so yet
-	reportNow = apart && (jumped || p.lastSeen.Sub(n.lastReportAt) > clockSkewGrace/2)
+	isSkewed, hasJumped := p.updateClockOffset(n.cfg.Node, wallClock(n.cfg.Now))
+	// After a jump, our last report does not show the skew yet.
+	reportNow = isSkewed && (hasJumped || p.lastSeen.Sub(n.lastReportAt) > clockSkewGrace/2)
+	n.supervisor.setAPI(r.Node, r.API)
+	return changed || isSkewed, reportNow
+}
+
+// updateClockOffset computes the peer's clock offset from its last report, which has just arrived at the node self. isSkewed
+// means that either node sees the clocks too far apart, and hasJumped that the offset differs much from the previous one.
+func (p *peer) updateClockOffset(self string, now time.Time) (isSkewed, hasJumped bool) {
+	previous := p.rawClockOffset
+	p.rawClockOffset = p.Time.Sub(now)
+	theirMillis, hasMeasured := p.Ahead[self]
+	theirOffset := time.Duration(theirMillis) * time.Millisecond
 	// The delay of a report makes the sender's clock look behind, for both nodes
 	// alike. Half the difference of the two views cancels the delay.
-	if theirs, ok := r.Ahead[n.cfg.Node]; ok {
-		p.clockOffset = (p.rawClockOffset - time.Duration(theirs)*time.Millisecond) / 2
+	if hasMeasured {
+		p.clockOffset = (p.rawClockOffset - theirOffset) / 2
 		p.hasClockOffset = true
 	}
-	n.supervisor.setAPI(r.Node, r.API)
-	return changed || apart, reportNow
+	isSkewed = max(p.rawClockOffset.Abs(), theirOffset.Abs()) > stream.ClockTolerance
+	hasJumped = (p.rawClockOffset - previous).Abs() > stream.ClockTolerance
+	return isSkewed, hasJumped
 }
 
 // dropRemovedPeers forgets the unresponsive nodes that the operator has removed from the cluster. Otherwise a fault in
@@ -271,27 +286,18 @@ func (n *Node) dropRemovedPeers(now time.Time) {
 func (n *Node) evaluateAndReport(due bool) {
 	now := n.cfg.Now()
 	n.dropRemovedPeers(now)
-	f := healthInput{
+	in := healthInput{
 		now: now, node: n.cfg.Node, operational: n.cfg.IsOperational(), faults: n.health.faults(now),
 		permit: n.decision.permit, skewSince: n.decision.skewSince,
 	}
 	for _, name := range slices.Sorted(maps.Keys(n.peers)) {
-		f.peers = append(f.peers, *n.peers[name])
+		in.peers = append(in.peers, *n.peers[name])
 	}
-	restart := n.restartFaults(&f)
-	f.faults = append(f.faults, restart...)
-	v := evaluate(f)
-	n.applyDecision(now, v)
-	ready, why := n.cfg.Ready()
-	r := bus.NodeReport{V: 1, Node: n.cfg.Node, Able: f.operational &&
-		len(v.faults) == 0, Away: n.OutOfServiceReason() != "", Grant: v.permit.holder(now), API: n.cfg.APIAddress}
-	r.NATS = n.cfg.NATSAddress
-	if !ready {
-		r.Why = why
-	}
-	for _, fault := range v.faults {
-		r.Faults = append(r.Faults, fault.NodeFault)
-	}
+	restart := n.restartFaults(&in)
+	in.faults = append(in.faults, restart...)
+	d := evaluate(in)
+	n.applyDecision(now, d)
+	r := n.newReport(in, d)
 	if !due && reflect.DeepEqual(r, n.lastReport) {
 		return
 	}
@@ -300,81 +306,107 @@ func (n *Node) evaluateAndReport(due bool) {
 	r.Time = wallClock(n.cfg.Now)
 	r.Ahead = map[string]int64{}
 	for name, p := range n.peers {
-		if f.isFresh(*p) {
+		if in.isFresh(*p) {
 			r.Ahead[name] = p.rawClockOffset.Milliseconds()
 		}
 	}
 	if data, err := json.Marshal(wireReport{r, n.ownCopies()}); err == nil {
 		_ = n.cfg.Conn.Publish(bus.NodeSubject(n.cfg.Node), data) // without a connection the report is lost
 	}
-	n.updateClusterView(f, r)
+	n.updateClusterView(in, r)
+	n.auditPeerChanges(in)
 }
 
-// applyDecision takes this node out of service, or back into it, as v requires. It stops or starts the nats-server if
-// necessary, and logs the transition.
-func (n *Node) applyDecision(now time.Time, v decision) {
-	n.decision = v
-	why := n.supervisor.decide(v, &n.health)
-	if v.outOfService {
-		why = v.faults[0].What
+// newReport returns this node's health report, without the times, so that it can be compared with the previous one.
+func (n *Node) newReport(in healthInput, d decision) bus.NodeReport {
+	ready, why := n.cfg.Ready()
+	r := bus.NodeReport{
+		V: 1, Node: n.cfg.Node, API: n.cfg.APIAddress, NATS: n.cfg.NATSAddress,
+		Able:  in.operational && len(d.faults) == 0,
+		Away:  n.OutOfServiceReason() != "",
+		Grant: d.permit.holder(in.now),
 	}
-	stays := ""
-	if v.stayReason == "" || why != "" {
+	if !ready {
+		r.Why = why
+	}
+	for _, fault := range d.faults {
+		r.Faults = append(r.Faults, fault.NodeFault)
+	}
+	return r
+}
+
+// applyDecision takes this node out of service, or back into it, as d requires. It stops or starts the nats-server if
+// necessary, and logs the transition.
+func (n *Node) applyDecision(now time.Time, d decision) {
+	n.decision = d
+	outOfService := n.supervisor.decide(d, &n.health)
+	if d.outOfService {
+		outOfService = d.faults[0].What
+	}
+	degraded := ""
+	switch {
+	case d.stayReason == "" || outOfService != "":
 		n.blockedSince = time.Time{}
-	} else if n.blockedSince.IsZero() {
+	case n.blockedSince.IsZero():
 		n.blockedSince = now
-	} else if now.Sub(n.blockedSince) >= reportTTL { // the others need this time to agree
-		stays = v.faults[0].What + "; it stays in service: " + v.stayReason
+	case now.Sub(n.blockedSince) >= reportTTL: // the others need this time to agree
+		degraded = d.faults[0].What + "; it stays in service: " + d.stayReason
 	}
 	n.mu.Lock()
-	before := [2]string{n.outOfService, n.degraded}
-	n.outOfService = why
-	n.degraded = stays
+	wasOutOfService := n.outOfService != ""
+	wasDegraded := n.degraded != ""
+	n.outOfService = outOfService
+	n.degraded = degraded
 	n.mu.Unlock()
-	if stays != "" && before[1] == "" {
-		n.cfg.Log.Error("this node is faulty but stays in service", "fault", v.faults[0].What, "because", v.stayReason)
+	if degraded != "" && !wasDegraded {
+		n.cfg.Log.Error("this node is faulty but stays in service", "fault", d.faults[0].What, "because", d.stayReason)
 	}
 	switch {
-	case why != "" && before[0] == "":
-		n.cfg.Log.Error("this node leaves service", "fault", why)
-	case why == "" && before[0] != "":
+	case outOfService != "" && !wasOutOfService:
+		n.cfg.Log.Error("this node leaves service", "fault", outOfService)
+	case outOfService == "" && wasOutOfService:
 		n.cfg.Log.Info("this node may serve again")
 	default:
 		return
 	}
-	n.cfg.OnServiceChange(why)
+	n.cfg.OnServiceChange(outOfService)
 }
 
-// updateClusterView stores the node list for Cluster, and writes node failures and recoveries to the audit
-// log.
-func (n *Node) updateClusterView(f healthInput, own bus.NodeReport) {
-	all := append(slices.Clone(f.peers), peer{NodeReport: own, lastSeen: f.now, hasClockOffset: true})
+// updateClusterView stores the list of all nodes for Cluster and Addresses.
+func (n *Node) updateClusterView(in healthInput, own bus.NodeReport) {
+	all := append(slices.Clone(in.peers), peer{NodeReport: own, lastSeen: in.now, hasClockOffset: true})
 	slices.SortFunc(all, func(a, b peer) int { return cmp.Compare(a.Node, b.Node) })
 	n.mu.Lock()
 	n.allNodes = all
 	n.addresses = formatAddresses(all)
 	n.mu.Unlock()
-	first := n.cfg.Node // only one node writes: the first working one by name
-	for _, p := range f.peers {
-		if p.Able && f.isFresh(p) {
-			first = min(first, p.Node)
+}
+
+// auditPeerChanges writes the failures and recoveries of peers to the audit log. Every node tracks them, but only the first
+// working one by name writes.
+func (n *Node) auditPeerChanges(in healthInput) {
+	isEarlierWriter := func(p peer) bool { return p.Node < n.cfg.Node && p.Able && in.isFresh(p) }
+	isWriter := in.operational && !slices.ContainsFunc(in.peers, isEarlierWriter)
+	for _, p := range in.peers {
+		status := peerStatus(p, in.now)
+		if status == bus.NodeUnavailable { // it may just be starting
+			continue
 		}
-	}
-	for _, p := range f.peers {
-		was := n.auditedStatus[p.Node]
-		status := peerStatus(p, f.now)
-		failed := status == bus.NodeOutOfService || status == bus.NodeUnresponsive
-		if status == bus.NodeUnavailable || failed == (was != "") {
-			continue // a node that is not ready may just be starting
+		wasFailed := n.auditedStatus[p.Node] != ""
+		isFailed := status != bus.NodeServing
+		if isFailed == wasFailed {
+			continue
 		}
 		e := bus.AuditEntry{Kind: bus.AuditNode, Action: "node.back", Result: "ok", Detail: p.Node + " serves again"}
-		if delete(n.auditedStatus, p.Node); failed {
+		if isFailed {
 			n.auditedStatus[p.Node] = status
 			e.Action = "node.failed"
 			e.Result = "failed"
 			e.Detail = p.Node + ": " + statusReason(p, status)
+		} else {
+			delete(n.auditedStatus, p.Node)
 		}
-		if first == n.cfg.Node && f.operational {
+		if isWriter {
 			n.cfg.Audit(e)
 		}
 	}

@@ -13,23 +13,30 @@ import (
 type copies map[string]replicaCopy
 
 // in returns the nodes whose copy has one of these states, sorted by name.
-func (all copies) in(states ...copyState) []string {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(all)), func(node string) bool { return !slices.Contains(states, all[node].State) })
+func (cs copies) in(states ...copyState) []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(cs)), func(node string) bool { return !slices.Contains(states, cs[node].State) })
 }
 
-func (all copies) any(is func(replicaCopy) bool) bool {
-	return slices.ContainsFunc(slices.Collect(maps.Values(all)), is)
+func (cs copies) any(is func(replicaCopy) bool) bool {
+	return slices.ContainsFunc(slices.Collect(maps.Values(cs)), is)
 }
 
-func (all copies) isOverridden() bool {
-	return all.any(func(c replicaCopy) bool { return c.Overridden })
+func (cs copies) isOverridden() bool {
+	return cs.any(func(c replicaCopy) bool { return c.Overridden })
 }
+
+func (cs copies) hasLeader() bool {
+	return cs.any(func(c replicaCopy) bool { return c.Leads })
+}
+
+// areAll reports whether every copy has one of these states.
+func (cs copies) areAll(states ...copyState) bool { return len(cs.in(states...)) == len(cs) }
 
 // recoveryPlan is the next step for a stream with which a node has trouble.
 type recoveryPlan struct {
 	actions   map[string]storecheck.Action // by node
 	isRoutine bool                         // the stream goes on without the nodes that act
-	waits     bool                         // for a node that may have the good copy
+	waits     bool                         // it waits for a node that may have the good copy
 	isLost    bool                         // no copy could be elected
 }
 
@@ -42,19 +49,18 @@ func (p *recoveryPlan) order(action storecheck.Action, nodes ...string) {
 // planRecovery decides what becomes of the suspected replicas of a stream. It does no I/O. All nodes compute the same
 // plan from the same reports, and each carries out its own part.
 //
-// Replicas apply the same log, so they share their wrong verdicts. A log is therefore given up only beside a trusted copy
-// that has all confirmed messages. If there is none, the best suspected one becomes trusted.
+// Replicas apply the same log, so a check that wrongly suspects one may suspect all. A log is therefore discarded only if a
+// trusted copy has all confirmed messages. If there is no such copy, the best suspected one becomes trusted.
 func planRecovery(name string, all copies) recoveryPlan {
 	p := recoveryPlan{actions: map[string]storecheck.Action{}}
 	good := all.in(copyGood)
 	suspected := all.in(copySuspected)
-	haveAllAnswered := len(all) >= stream.Replicas
-	hasLeader := all.any(func(c replicaCopy) bool { return c.Leads })
-	// The meta group has no messages that its leader could have lost, and no node can make that leader step down.
-	isLeaderTrusted := all.any(func(c replicaCopy) bool { return c.Leads && c.State == copyGood }) ||
-		(name == storecheck.MetaGroup && hasLeader && len(good) > 0)
+	haveAllReported := len(all) >= stream.Replicas
+	hasGoodLeader := all.any(func(c replicaCopy) bool { return c.Leads && c.State == copyGood })
+	// Any leader of the meta group will do: it has no messages that it could have lost, and no node can make it step down.
+	isWorkingMetaGroup := name == storecheck.MetaGroup && all.hasLeader() && len(good) > 0
 	switch {
-	case len(good) >= minServingPeers, isLeaderTrusted:
+	case len(good) >= minServingPeers, hasGoodLeader, isWorkingMetaGroup:
 		p.isRoutine = true
 		p.order(storecheck.Replace, all.in(copyHeld)...)
 		for node, c := range all {
@@ -63,16 +69,17 @@ func planRecovery(name string, all copies) recoveryPlan {
 			}
 		}
 		// One at a time, because two empty replicas would elect the third even if it lagged.
-		if haveAllAnswered && len(suspected) > 0 && len(all.in(copyGood, copySuspected, copyDoubted)) == len(all) {
+		if haveAllReported && len(suspected) > 0 && all.areAll(copyGood, copySuspected, copyDoubted) {
 			p.order(storecheck.Replace, suspected[0])
 		}
-	case hasLeader:
-		if haveAllAnswered && len(all.in(copySuspected, copyHeld)) == len(all) {
-			p.order(storecheck.PutBack, slices.MinFunc(suspected, func(a, b string) int { return cmp.Compare(all[a].LostBytes, all[b].LostBytes) }))
+	case all.hasLeader():
+		if haveAllReported && all.areAll(copySuspected, copyHeld) {
+			byLostBytes := func(a, b string) int { return cmp.Compare(all[a].LostBytes, all[b].LostBytes) }
+			p.order(storecheck.PutBack, slices.MinFunc(suspected, byLostBytes))
 		}
-	case haveAllAnswered && len(all.in(copyFailed)) > 0: // nobody knows how far they had come
+	case haveAllReported && len(all.in(copyFailed)) > 0: // their positions are unknown until they run again
 		p.order(storecheck.Restart, all.in(copyFailed)...)
-	case haveAllAnswered, len(all) >= minServingPeers && all.isOverridden():
+	case haveAllReported, len(all) >= minServingPeers && all.isOverridden():
 		p.planElection(all)
 	default:
 		p.waits = true
@@ -80,14 +87,15 @@ func planRecovery(name string, all copies) recoveryPlan {
 	return p
 }
 
-// planElection makes the best copy of a stream without a leader one that can be elected.
+// planElection plans for a stream without a leader, so that its best copy can be elected.
 func (p *recoveryPlan) planElection(all copies) {
 	source := chooseSource(all)
 	unpreserved := slices.DeleteFunc(all.in(copyGood), func(node string) bool { return all[node].Preserved })
 	switch {
 	case source == "":
-		p.isLost = len(all.in(copyEmpty)) < len(all) // a new stream elects an empty replica
-	case all[source].State != copyGood && len(unpreserved) > 0 && !all.isOverridden(): // it would delete what the source has lost
+		p.isLost = !all.areAll(copyEmpty) // a new stream elects an empty replica
+	case all[source].State != copyGood && len(unpreserved) > 0 && !all.isOverridden():
+		// Following the source would delete the messages that it has lost from the good copies.
 		p.order(storecheck.Preserve, unpreserved...)
 		p.waits = true
 	case all[source].State != copyGood:
@@ -96,7 +104,8 @@ func (p *recoveryPlan) planElection(all copies) {
 		p.order(storecheck.Replace, all.in(copyHeld)...)
 	default: // the vote of an empty replica counts only if all three vote
 		for _, node := range all.in(copyHeld) {
-			if p.isLost = all[node].Position.Index == 0; !p.isLost {
+			p.isLost = all[node].Position.Index == 0
+			if !p.isLost {
 				p.order(storecheck.PutLogBack, node)
 			}
 		}
@@ -109,8 +118,11 @@ func chooseSource(all copies) string {
 	candidates := all.in(copyGood, copySuspected, copyDoubted, copySetAside, copyHeld)
 	if stalled := all.in(copyStalled); len(stalled) >= stream.Replicas {
 		// The others would delete what a stalled source lacks.
-		most := all[slices.MaxFunc(stalled, func(a, b string) int { return cmp.Compare(all[a].LastSeq, all[b].LastSeq) })].LastSeq
-		candidates = slices.DeleteFunc(stalled, func(node string) bool { return all[node].LastSeq < most })
+		var newest uint64
+		for _, node := range stalled {
+			newest = max(newest, all[node].LastSeq)
+		}
+		candidates = slices.DeleteFunc(stalled, func(node string) bool { return all[node].LastSeq < newest })
 	}
 	confirmed := confirmedPosition(all)
 	candidates = slices.DeleteFunc(candidates, func(node string) bool {
@@ -130,8 +142,8 @@ func chooseSource(all copies) string {
 	})
 }
 
-// confirmedPosition returns a position that no confirmed entry comes after. Two replicas have each such entry, so that is
-// the second newest, unless a log is missing or may have lost its end.
+// confirmedPosition returns an upper bound on the position of the last confirmed log entry. Every confirmed entry is on two
+// replicas, so the bound is the second newest position. If a log is missing or may have lost its end, it is the newest.
 func confirmedPosition(all copies) storecheck.Position {
 	var positions []storecheck.Position
 	for _, c := range all {

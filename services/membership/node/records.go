@@ -42,8 +42,8 @@ func (n *Node) countRecords(ctx context.Context) {
 			continue
 		}
 		n.mu.Lock()
-		n.recordCounts = append(slices.Clone(n.recordCounts[max(0, len(n.recordCounts)+1-replica.ReportsPerNode):]),
-			replica.Report{replica.UserRecords: state})
+		counts := append(slices.Clone(n.recordCounts), replica.Report{replica.UserRecords: state}) // publishStats may still read the old list
+		n.recordCounts = counts[max(0, len(counts)-replica.ReportsPerNode):]
 		n.mu.Unlock()
 	}
 }

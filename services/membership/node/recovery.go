@@ -27,7 +27,7 @@ const (
 	electionTime = 12 * time.Second
 )
 
-// recovery is the state of this work. Node.mu guards the fields up to the blank line.
+// recovery is the state of the recovery of streams. Node.mu guards all fields but orders and steps, which only watchStore uses.
 type recovery struct {
 	own      copyReport
 	peers    map[string]peerCopies
@@ -56,7 +56,8 @@ type step struct {
 
 func newRecovery(cfg Config) recovery {
 	r := recovery{peers: map[string]peerCopies{}, stalled: map[string][]sys.StoreFault{}, checked: map[string]storecheck.Order{}}
-	if r.own.Recovers = cfg.StoreReport != ""; r.own.Recovers {
+	r.own.Recovers = cfg.StoreReport != ""
+	if r.own.Recovers {
 		r.orders = storecheck.ReadOrders(storecheck.OrdersPath(cfg.StoreReport))
 		maps.Copy(r.checked, r.orders.Streams)
 	}
@@ -80,7 +81,8 @@ func (n *Node) setPeerCopies(node string, r copyReport) {
 func (n *Node) noteStalled(account string, faults []sys.StoreFault) {
 	faults = slices.DeleteFunc(slices.Clone(faults), func(f sys.StoreFault) bool {
 		hasFailed := f.Kind == sys.FaultWriteFailed && account != monitoredAccount
-		return f.Stream == "" || (f.Kind != sys.FaultCopying && !hasFailed)
+		isStalled := f.Kind == sys.FaultCopying || hasFailed
+		return f.Stream == "" || !isStalled
 	})
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -105,26 +107,26 @@ func (n *Node) recoverStreams(ctx context.Context) (isTroubled bool) {
 		return false
 	}
 	version := n.cfg.Conn.ConnectedServerVersion()
-	troubled, asked := n.troubledStreams(storecheck.IsKnownServer(version))
+	ownTroubled, allTroubled := n.troubledStreams(storecheck.IsKnownServer(version))
 	var live map[string]*liveReplica
-	if len(asked) > 0 {
+	if len(allTroubled) > 0 {
 		var err error
 		if live, err = readLiveReplicas(ctx, n.cfg.Monitor); err != nil { // runChecks reports an unresponsive server
-			n.setOwnCopies(copyReport{Recovers: true, Troubled: troubled})
+			n.setOwnCopies(copyReport{Recovers: true, Troubled: ownTroubled})
 			return true
 		}
 	}
-	n.setOwnCopies(copyReport{Recovers: true, Troubled: troubled, Copies: n.describeCopies(asked, live)})
-	orders := n.planOrders(asked, live)
+	n.setOwnCopies(copyReport{Recovers: true, Troubled: ownTroubled, Copies: n.describeCopies(allTroubled, live)})
+	orders := n.planOrders(allTroubled, live)
 	orders.ServerVersion = version
 	if !reflect.DeepEqual(orders, n.recovery.orders) {
 		if err := storecheck.WriteOrders(storecheck.OrdersPath(n.cfg.StoreReport), orders); err != nil {
 			n.cancelRestarts(err)
-			return len(asked) > 0
+			return len(allTroubled) > 0
 		}
 		n.recovery.orders = orders
 	}
-	return len(asked) > 0
+	return len(allTroubled) > 0
 }
 
 // cancelRestarts drops the restarts for orders that could not be written.
@@ -152,7 +154,7 @@ func (n *Node) setOwnCopies(r copyReport) {
 }
 
 // troubledStreams returns the streams with which this node has trouble, and those with which any node has.
-func (n *Node) troubledStreams(isChecked bool) (own, all []string) {
+func (n *Node) troubledStreams(isKnownServer bool) (own, all []string) {
 	now := n.cfg.Now()
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -166,7 +168,7 @@ func (n *Node) troubledStreams(isChecked bool) (own, all []string) {
 			own = append(own, f.Stream)
 		}
 	}
-	if !isChecked { // no order would be carried out
+	if !isKnownServer { // no order would be carried out
 		return nil, nil
 	}
 	slices.Sort(own)
@@ -231,20 +233,21 @@ func (n *Node) copiesLocked(name, leader string) copies {
 	return all
 }
 
-// isGoodByStatsLocked judges the replica of a node that does not describe its copies. Such a node counts only if all is
-// well with it, and its position is unknown.
+// isGoodByStatsLocked reports whether the replica of a node that does not describe its copies is good, judging by its stats.
+// Its position stays unknown, so any sign of trouble counts against it.
 func (n *Node) isGoodByStatsLocked(node, name string) bool {
-	m := n.stats[node]
-	if m == nil || n.cfg.Now().Sub(m.lastSeen) >= 2*statsInterval || m.CatchingUp {
+	stats := n.stats[node]
+	if stats == nil || !stats.isFresh(n.cfg.Now()) || stats.CatchingUp {
 		return false
 	}
-	state, hasStream := m.Replicas[name]
+	state, hasStream := stats.Replicas[name]
 	// Such a node discards a suspected log without asking, and may not have been filled since.
-	wasEmptied := state.LastSeq == 0 && slices.ContainsFunc(m.Damage, func(d storecheck.DamageNotice) bool { return d.Stream == name })
-	return (hasStream || name == storecheck.MetaGroup) && !wasEmptied && !slices.Contains(n.damagedStreamsLocked(node), name)
+	wasEmptied := state.LastSeq == 0 && slices.ContainsFunc(stats.Damage, func(d storecheck.DamageNotice) bool { return d.Stream == name })
+	hasReplica := hasStream || name == storecheck.MetaGroup
+	return hasReplica && !wasEmptied && !slices.Contains(n.damagedStreamsLocked(node), name)
 }
 
-// planOrders returns the orders for this node's store, and updates what follows from them.
+// planOrders returns the orders for this node's store. It also updates the needed restarts and the warnings.
 func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storecheck.Orders {
 	now := n.cfg.Now()
 	r := &n.recovery
@@ -275,8 +278,8 @@ func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storec
 		notice := n.noticeLocked(name)
 		own := all[n.cfg.Node]
 		plan := planRecovery(name, all)
-		if !plan.isRoutine && n.hasOlderPeerLocked() { // its position is unknown, and it would not do its part
-			plan = recoveryPlan{waits: !all.any(func(c replicaCopy) bool { return c.Leads })}
+		if !plan.isRoutine && n.hasOlderPeerLocked() { // that peer's position is unknown, and it would not do its part
+			plan = recoveryPlan{waits: !all.hasLeader()}
 		}
 		s := step{action: plan.actions[n.cfg.Node], waits: plan.waits, isLost: plan.isLost, since: r.steps[name].since}
 		if s != r.steps[name] || s.since.IsZero() {
@@ -291,10 +294,14 @@ func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storec
 			continue
 		}
 		order := orders.Streams[name]
-		if order.Found, order.Action = notice.Found, s.action; own.State == copyStalled {
+		order.Found = notice.Found
+		order.Action = s.action
+		if own.State == copyStalled {
 			order.Index = own.Position.Index
 		}
-		if setOrder(name, order); r.orders.Streams[name].Action != s.action && !plan.isRoutine {
+		setOrder(name, order)
+		isNewOrder := r.orders.Streams[name].Action != s.action
+		if isNewOrder && !plan.isRoutine {
 			n.cfg.Log.Warn("the nodes recover a stream that has fewer than two good copies", "stream", name, "step", s.action, "copies", all)
 		}
 		if need, isDue := restartFor(name, notice, s.action, plan, all, now); isDue {
@@ -305,6 +312,7 @@ func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storec
 	return orders
 }
 
+// hasOlderPeerLocked reports whether a live peer takes no part in the recovery of streams.
 func (n *Node) hasOlderPeerLocked() bool {
 	now := n.cfg.Now()
 	return slices.ContainsFunc(slices.Collect(maps.Values(n.recovery.peers)), func(p peerCopies) bool {
@@ -362,7 +370,8 @@ func (n *Node) warnOfStepLocked(name string, s step, all copies) {
 	default:
 		return
 	}
-	if n.recovery.warnings = append(n.recovery.warnings, w); slices.Contains(stream.Names(), name) {
+	n.recovery.warnings = append(n.recovery.warnings, w)
+	if slices.Contains(stream.Names(), name) { // no node serves without the control-plane state
 		n.recovery.blocker = w
 	}
 }

@@ -31,7 +31,7 @@ const (
 	repeatRestartAfter = 10 * time.Minute
 )
 
-// restartReason identifies what a restart is for. If one has not helped, a second one would not either.
+// restartReason identifies the order for which the server restarts, so that a restart that has not helped is not repeated.
 type restartReason struct {
 	stream string
 	action storecheck.Action
@@ -42,42 +42,50 @@ type restartReason struct {
 type restartNeed struct {
 	restartReason
 	needsPermit bool
-	overridden  bool // a node that does not respond is no obstacle
+	overridden  bool // the operator allows the restart even if a node is silent
 }
 
-// restartFaults returns the fault with which this node requests a restart of its server, if one is needed and is safe now.
-func (n *Node) restartFaults(f *healthInput) []fault {
+// restartFaults returns the fault with which this node requests a restart of its server, if one is needed and is safe now. A
+// restart that recovers a stream comes first; for it, restartFaults also sets in.restartsToRecover.
+func (n *Node) restartFaults(in *healthInput) []fault {
 	if len(n.cfg.ServerCommand) == 0 {
 		return nil
 	}
-	for _, text := range []string{restartToRecoverText, restartForDamageText} {
-		isStopping := n.decision.outOfService && slices.ContainsFunc(n.decision.faults, func(f fault) bool { return f.What == text })
-		hasStopped := !n.health.unreachableSince.IsZero() && strings.HasSuffix(n.supervisor.stopReason, text)
-		needs := n.restartNeeds(text == restartForDamageText, hasStopped)
-		if len(needs) == 0 {
-			continue
+	if needs := n.restartNeeds(restartToRecoverText); len(needs) > 0 {
+		if n.recoveryRequestedAt.IsZero() {
+			n.recoveryRequestedAt = in.now
 		}
-		request := []fault{{bus.NodeFault{What: text, Next: "unibusctl cluster status"}, true}}
-		if text == restartToRecoverText {
-			if n.recoveryRequestedAt.IsZero() {
-				n.recoveryRequestedAt = f.now
-			}
-			overridden := slices.ContainsFunc(needs, func(need restartNeed) bool { return need.overridden })
-			isAnnounced := f.now.Sub(n.recoveryRequestedAt) >= announceTime
-			f.restartsToRecover = isStopping || (isAnnounced && f.isTurnToRecover(overridden))
-			return request
-		}
-		n.recoveryRequestedAt = time.Time{}
-		if isStopping || (!n.isPeerCatchingUp() && f.mayRequestRestart()) {
-			return request
-		}
+		overridden := slices.ContainsFunc(needs, func(need restartNeed) bool { return need.overridden })
+		isAnnounced := in.now.Sub(n.recoveryRequestedAt) >= announceTime
+		mayStop := isAnnounced && in.isTurnToRecover(overridden)
+		in.restartsToRecover = mayStop || n.isStoppingFor(restartToRecoverText)
+		return restartRequest(restartToRecoverText)
 	}
 	n.recoveryRequestedAt = time.Time{}
+	if len(n.restartNeeds(restartForDamageText)) == 0 {
+		return nil
+	}
+	isSafe := !n.isPeerCatchingUp() && in.mayRequestRestart()
+	if isSafe || n.isStoppingFor(restartForDamageText) {
+		return restartRequest(restartForDamageText)
+	}
 	return nil
 }
 
-// restartNeeds returns the untried needs of one kind. If the server has stopped for them, they count as tried.
-func (n *Node) restartNeeds(needsPermit, hasStopped bool) (needs []restartNeed) {
+func restartRequest(text string) []fault {
+	return []fault{{NodeFault: bus.NodeFault{What: text, Next: "unibusctl cluster status"}, mustStop: true}}
+}
+
+// isStoppingFor reports whether this node has already left service for the restart with this text.
+func (n *Node) isStoppingFor(text string) bool {
+	return n.decision.outOfService && slices.ContainsFunc(n.decision.faults, func(f fault) bool { return f.What == text })
+}
+
+// restartNeeds returns the untried orders that need the restart with this text. If the server has stopped for that restart, it
+// marks all orders as tried.
+func (n *Node) restartNeeds(text string) (needs []restartNeed) {
+	needsPermit := text == restartForDamageText
+	hasStopped := !n.health.unreachableSince.IsZero() && strings.HasSuffix(n.supervisor.stopReason, text)
 	now := n.cfg.Now()
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -85,8 +93,9 @@ func (n *Node) restartNeeds(needsPermit, hasStopped bool) (needs []restartNeed) 
 		if hasStopped { // the check carries out all orders
 			n.restartedFor[need.restartReason] = now
 		}
-		triedAt, isTried := n.restartedFor[need.restartReason]
-		isTried = isTried && (need.needsPermit || now.Sub(triedAt) < repeatRestartAfter)
+		triedAt, wasTried := n.restartedFor[need.restartReason]
+		mayRepeat := !need.needsPermit && now.Sub(triedAt) >= repeatRestartAfter
+		isTried := wasTried && !mayRepeat
 		if need.needsPermit == needsPermit && !isTried {
 			needs = append(needs, need)
 		}
@@ -98,8 +107,8 @@ func (n *Node) isPeerCatchingUp() bool {
 	now := n.cfg.Now()
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	for node, m := range n.stats {
-		if node != n.cfg.Node && m.CatchingUp && now.Sub(m.lastSeen) <= peerExpiry {
+	for node, stats := range n.stats {
+		if node != n.cfg.Node && stats.CatchingUp && now.Sub(stats.lastSeen) <= peerExpiry {
 			return true
 		}
 	}
@@ -110,18 +119,24 @@ func hasFault(p peer, text string) bool {
 	return slices.ContainsFunc(p.Faults, func(f bus.NodeFault) bool { return f.What == text })
 }
 
+// keepsServerRunning reports whether a faulty peer's server runs on when it leaves service. That is so only if all its faults
+// are missing streams.
+func keepsServerRunning(p peer) bool {
+	stopsServer := func(f bus.NodeFault) bool { return !strings.HasPrefix(f.What, lacksStreamsText) }
+	return len(p.Faults) > 0 && !slices.ContainsFunc(p.Faults, stopsServer)
+}
+
 // isTurnToRecover reports whether this node may stop its server without a permit. The other streams keep their quorum,
 // because the nodes restart one at a time, in the order of their names, and only while the others report.
 func (i healthInput) isTurnToRecover(overridden bool) bool {
 	running := 0
 	for _, p := range i.peers {
-		requests := hasFault(p, restartToRecoverText)
-		// Of the faults for which a node leaves, only missing streams let its server run on.
-		keepsServer := len(p.Faults) > 0 && !slices.ContainsFunc(p.Faults, func(f bus.NodeFault) bool { return !strings.HasPrefix(f.What, lacksStreamsText) })
-		restarts := (p.Away && !keepsServer) || i.now.Sub(p.returnedAt) < startTime
+		goesFirst := hasFault(p, restartToRecoverText) && p.Node < i.node && i.isFresh(p)
+		isStopped := p.Away && !keepsServerRunning(p)
+		isStarting := i.now.Sub(p.returnedAt) < startTime
 		switch {
-		case i.now.Sub(p.lastSeen) > peerExpiry:
-		case restarts, requests && p.Node < i.node && i.isFresh(p):
+		case i.isExpired(p):
+		case isStopped, isStarting, goesFirst:
 			return false
 		case i.isFresh(p):
 			running++
@@ -134,16 +149,16 @@ func (i healthInput) isTurnToRecover(overridden bool) bool {
 // request marks the node as faulty, which prevents any other node from leaving service. It is therefore allowed only
 // while all other nodes are serving. If two nodes request a restart at once, the one whose name sorts last waits.
 func (i healthInput) mayRequestRestart() bool {
-	serve := 0
+	serving := 0
 	for _, p := range i.peers {
 		waits := p.Node > i.node && !p.Away && len(p.Faults) == 1 && p.Faults[0].What == restartForDamageText
 		switch {
-		case i.now.Sub(p.lastSeen) > peerExpiry:
+		case i.isExpired(p):
 		case i.isFresh(p) && p.Why == "" && (p.Able || waits):
-			serve++
+			serving++
 		default:
 			return false
 		}
 	}
-	return serve >= minServingPeers
+	return serving >= minServingPeers
 }

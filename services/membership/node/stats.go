@@ -84,31 +84,31 @@ func (c *statsCollector) collect(ctx context.Context, now time.Time) (out nodeSt
 		}
 		c.recordMessageRate(now, c.meter.Total())
 	}
-	j, err := c.monitor.JszStreams(ctx)
+	jsz, err := c.monitor.JszStreams(ctx)
 	if err != nil {
 		return out, err
 	}
-	v := &c.varz
+	varz := &c.varz
 	out = nodeStats{
-		Node: c.node, Server: v.Version, Store: j.Config.Directory, MetaLeader: j.Meta != nil &&
-			j.Meta.Leader == v.Name, Replicas: j.Replicas(),
-		Space:        bus.NodeSpace{Reserved: j.ReservedStorage, Limit: uint64(max(0, j.Config.MaxStorage))}, //nolint:gosec // not negative
-		Memory:       bus.NodeMemory{Used: v.Mem, Limit: v.MemLimit},
+		Node: c.node, Server: varz.Version, Store: jsz.Config.Directory, Replicas: jsz.Replicas(),
+		MetaLeader:   jsz.Meta != nil && jsz.Meta.Leader == varz.Name,
+		Space:        bus.NodeSpace{Reserved: jsz.ReservedStorage, Limit: uint64(max(0, jsz.Config.MaxStorage))}, //nolint:gosec // not negative
+		Memory:       bus.NodeMemory{Used: varz.Mem, Limit: varz.MemLimit},
 		Certificates: []bus.NodeCertificate{{Role: "api", NotAfter: c.apiCertExpiry().UTC()}},
 		Messages:     append([]int64{}, c.perMinute...),
 	}
-	if j.Meta != nil {
-		out.Servers = j.Meta.Size
+	if jsz.Meta != nil {
+		out.Servers = jsz.Meta.Size
 	}
-	for role, at := range map[string]time.Time{"server": v.CertNotAfter, "route": v.Cluster.CertNotAfter} {
+	for role, at := range map[string]time.Time{"server": varz.CertNotAfter, "route": varz.Cluster.CertNotAfter} {
 		if !at.IsZero() {
 			out.Certificates = append(out.Certificates, bus.NodeCertificate{Role: role, NotAfter: at.UTC()})
 		}
 	}
-	for _, a := range j.Accounts {
+	for _, a := range jsz.Accounts {
 		out.Space.Used += a.LocalStorage()
 		for _, s := range a.Streams {
-			if s.Cluster.Leader != v.Name {
+			if s.Cluster.Leader != varz.Name {
 				continue
 			}
 			out.LeaderCount++
@@ -121,17 +121,17 @@ func (c *statsCollector) collect(ctx context.Context, now time.Time) (out nodeSt
 	filled := func(s bus.NodeStream) float64 { return float64(s.Bytes) / float64(s.MaxBytes) }
 	slices.SortFunc(out.Streams, func(a, b bus.NodeStream) int { return cmp.Compare(filled(b), filled(a)) })
 	out.Streams = out.Streams[:min(len(out.Streams), maxReportedStreams)]
-	size := uint64(0)
-	out.Space.Free, size = diskSpace(j.Config.Directory)
-	out.Warnings = resourceWarnings(c.node, out, size, now)
+	diskSize := uint64(0)
+	out.Space.Free, diskSize = diskSpace(jsz.Config.Directory)
+	out.Warnings = resourceWarnings(c.node, out, diskSize, now)
 	if faults, err := c.monitor.StoreFaults(ctx, sys.UserAccount); err == nil { // runChecks reports an unresponsive server
 		c.faults = faults
 		out.CatchingUp = slices.ContainsFunc(faults, func(f sys.StoreFault) bool { return f.Kind == sys.FaultCopying })
 		out.Warnings = append(out.Warnings, c.persistentFaults(faults, now)...)
 		markBehind(out.Replicas, faults)
 	}
-	out.Idle = c.idleReplicas(&j, c.faults, now)
-	out.Rates, _ = c.meter.Measure(ctx, roomStreams(&j, v.Name), now) // the other stats matter more, and do without rates
+	out.Idle = c.idleReplicas(&jsz, c.faults, now)
+	out.Rates, _ = c.meter.Measure(ctx, roomStreams(&jsz, varz.Name), now) // the other stats matter more, and do without rates
 	return out, nil
 }
 
@@ -197,21 +197,21 @@ func diskSpace(dir string) (free, size uint64) {
 
 // resourceWarnings returns the problems that need an operator soon. Disks often fill up on
 // all nodes at once, so no warning takes a node out of service.
-func resourceWarnings(node string, m nodeStats, size uint64, now time.Time) []bus.NodeFault {
+func resourceWarnings(node string, stats nodeStats, diskSize uint64, now time.Time) []bus.NodeFault {
 	out := []bus.NodeFault{}
-	if float64(m.Space.Free) < lowSpaceRatio*float64(size) {
+	if float64(stats.Space.Free) < lowSpaceRatio*float64(diskSize) {
 		out = append(out, bus.NodeFault{
-			What: fmt.Sprintf("its disk has %d MiB of %d MiB left", m.Space.Free>>20, size>>20),
+			What: fmt.Sprintf("its disk has %d MiB of %d MiB left", stats.Space.Free>>20, diskSize>>20),
 			Next: "df -h /var/lib/unibus, on " + node,
 		})
 	}
-	if m.Space.Limit > 0 && float64(m.Space.Used) > (1-lowSpaceRatio)*float64(m.Space.Limit) {
+	if stats.Space.Limit > 0 && float64(stats.Space.Used) > (1-lowSpaceRatio)*float64(stats.Space.Limit) {
 		out = append(out, bus.NodeFault{
 			What: "its streams have nearly reached the limit of JetStream",
 			Next: "unibusctl room list",
 		})
 	}
-	for _, c := range m.Certificates {
+	for _, c := range stats.Certificates {
 		if c.NotAfter.Sub(now) < certExpiryWarning {
 			out = append(out, bus.NodeFault{
 				What: fmt.Sprintf("its %s certificate ends on %s", c.Role, c.NotAfter.Format(time.DateOnly)),

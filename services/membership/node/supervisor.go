@@ -21,7 +21,8 @@ const (
 	stopRetryInterval = 30 * time.Second
 	// startDelay is how long the local nats-server must be unreachable before the start command is run. The command is
 	// then repeated every startRetryInterval.
-	startDelay, startRetryInterval = 5 * time.Second, 10 * time.Second
+	startDelay         = 5 * time.Second
+	startRetryInterval = 10 * time.Second
 	// frozenTimeout is how long a server must be completely unresponsive before this node stops it
 	// without the permission of its peers.
 	frozenTimeout = 20 * time.Second
@@ -63,12 +64,12 @@ func (s *supervisor) setAPI(node, api string) {
 	s.peerAPIs[node] = api
 }
 
-// decide requests that the local nats-server be stopped or started, as required by the node's health decision v and the
-// server's health e. It returns the reason why the server was stopped, or "" if it was not.
-func (s *supervisor) decide(v decision, e *serverHealth) string {
+// decide requests that the local nats-server be stopped or started, as required by the node's health decision d and the
+// server's health. It returns the reason why the server was stopped, or "" if it was not.
+func (s *supervisor) decide(d decision, health *serverHealth) string {
 	now := s.cfg.Now()
-	request := func(action string, every time.Duration) {
-		if now.Sub(s.requestedAt) < every {
+	request := func(action string, interval time.Duration) {
+		if now.Sub(s.requestedAt) < interval {
 			return
 		}
 		select {
@@ -79,42 +80,47 @@ func (s *supervisor) decide(v decision, e *serverHealth) string {
 	}
 	switch {
 	case len(s.cfg.ServerCommand) == 0:
-	case !e.unreachableSince.IsZero():
-		if strings.HasSuffix(s.stopReason, restartToRecoverText) { // a stream waits for it
+	case !health.unreachableSince.IsZero():
+		if strings.HasSuffix(s.stopReason, restartToRecoverText) { // a stream is unavailable until the server is back
 			request("start", checkInterval/2)
-		} else if now.Sub(e.unreachableSince) >= startDelay {
+		} else if now.Sub(health.unreachableSince) >= startDelay {
 			request("start", startRetryInterval)
 		}
-	case v.outOfService && v.stopReason() != "":
-		s.stopReason = "its nats-server was stopped: " + v.stopReason()
+	case d.outOfService && d.stopReason() != "":
+		s.stopReason = "its nats-server was stopped: " + d.stopReason()
 		request("stop", stopRetryInterval)
-	case e.jetStreamDisabled && hasSpace(e.storeDir):
-		// If all disks were full, no node has agreed. A restart harms no stream, because
-		// this server serves none, and nothing else brings them back.
+	case health.jetStreamDisabled && hasSpace(health.storeDir):
+		// Restart without the peers' consent: if all disks were full, none can give it. This server
+		// runs no streams, so the restart harms none, and nothing else enables JetStream again.
 		s.stopReason = "its nats-server restarts: " + jetStreamDisabledText
 		request("stop", stopRetryInterval)
-	case !e.hangingSince.IsZero() && now.Sub(e.hangingSince) >= frozenTimeout && !s.isConnected():
-		switch tried := s.requestedAt.After(e.hangingSince); {
-		case tried && s.stopReason == frozenText:
+	case !health.hangingSince.IsZero() && now.Sub(health.hangingSince) >= frozenTimeout && !s.isConnected():
+		switch hasTriedStop := s.requestedAt.After(health.hangingSince); {
+		case hasTriedStop && s.stopReason == frozenText:
 			// A firewall that drops packets looks like a frozen server, but a stop does not
 			// help. The server may be down now, or somebody has started it.
 			request("start", startRetryInterval)
-		case !tried && e.peersServing:
-			// The other nodes serve without this server. They cannot agree to anything over
-			// it, and lose nothing. Its clients wait until it closes.
+		case !hasTriedStop && health.peersServing:
+			// Stop without the peers' consent, which cannot arrive through a frozen server. They already
+			// serve without it, and its clients move to them only when their connections close.
 			s.stopReason = frozenText
 			request("stop", stopRetryInterval)
 		}
-	case e.hangingSince.IsZero():
-		s.stopReason, s.requestedAt = "", time.Time{} // a later fault is a new one
+	case health.hangingSince.IsZero():
+		// The server responds again, so a later fault need not wait for a retry interval.
+		s.stopReason = ""
+		s.requestedAt = time.Time{}
 	}
 	return s.stopReason
 }
 
-// hasSpace reports whether a directory has enough free space for the server to be restarted.
+// enoughFreeBytes is the free space that suffices for a restart on a disk of any size.
+const enoughFreeBytes = 1 << 30
+
+// hasSpace reports whether a directory has enough free space for a restart: a tenth of its disk, or enoughFreeBytes.
 func hasSpace(dir string) bool {
 	free, size := diskSpace(dir)
-	return free > 0 && free > min(size/10, 1<<30)
+	return free > min(size/10, enoughFreeBytes)
 }
 
 // stopReason returns the fault for which the server must be stopped, or "".
@@ -150,7 +156,8 @@ func (s *supervisor) run(ctx context.Context) {
 func (s *supervisor) runCommand(ctx context.Context, action string) {
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, s.cfg.ServerCommand[0], append(s.cfg.ServerCommand[1:len(s.cfg.ServerCommand):len(s.cfg.ServerCommand)], action)...) //nolint:gosec // the operator's own setting
+	args := append(slices.Clone(s.cfg.ServerCommand[1:]), action)
+	cmd := exec.CommandContext(ctx, s.cfg.ServerCommand[0], args...) //nolint:gosec // the operator's own setting
 	output, err := cmd.CombinedOutput()
 	output = bytes.TrimSpace(output)
 	if err != nil {

@@ -47,7 +47,7 @@ func (c *statsCollector) idleReplicas(j *sys.Jsz, faults []sys.StoreFault, now t
 	return streams
 }
 
-// markBehind marks the replicas that their server does not call current.
+// markBehind marks the replicas that their server reports as lagging or catching up.
 func markBehind(replicas replica.Report, faults []sys.StoreFault) {
 	for _, f := range faults {
 		state, exists := replicas[f.Stream]
@@ -70,12 +70,13 @@ func (n *Node) UnavailableStreams() int {
 func (n *Node) unavailableStreamsLocked() (streams []string) {
 	now := n.cfg.Now()
 	idle := map[string]int{}
-	for _, m := range n.stats {
-		if now.Sub(m.lastSeen) >= 2*statsInterval {
+	for _, stats := range n.stats {
+		if !stats.isFresh(now) {
 			continue
 		}
-		for _, name := range m.Idle {
-			if idle[name]++; idle[name] == minIdleReplicas {
+		for _, name := range stats.Idle {
+			idle[name]++
+			if idle[name] == minIdleReplicas {
 				streams = append(streams, name)
 			}
 		}
@@ -87,9 +88,9 @@ func (n *Node) unavailableStreamsLocked() (streams []string) {
 // warnOfUnavailableLocked makes a node warn of its idle replicas of unavailable streams. A refill needs a working stream, so
 // it suggests a restart instead. If the node has found damage, that warning already says what to do.
 func (n *Node) warnOfUnavailableLocked(c *bus.ClusterNode, unavailable []string) {
-	m := n.stats[c.Node]
+	stats := n.stats[c.Node]
 	for _, name := range unavailable {
-		if m == nil || !slices.Contains(m.Idle, name) {
+		if stats == nil || !slices.Contains(stats.Idle, name) {
 			continue
 		}
 		prefix := "its replica of " + name + " does not work: "
@@ -99,7 +100,7 @@ func (n *Node) warnOfUnavailableLocked(c *bus.ClusterNode, unavailable []string)
 			c.Warnings = append(c.Warnings, bus.NodeFault{What: prefix + "it has no leader"})
 		}
 		c.Warnings[i].Next = "systemctl restart unibus-nats, on " + c.Node
-		if slices.ContainsFunc(m.Damage, func(d storecheck.DamageNotice) bool { return d.Stream == name }) {
+		if slices.ContainsFunc(stats.Damage, func(d storecheck.DamageNotice) bool { return d.Stream == name }) {
 			c.Warnings[i].Next = "unibusctl cluster status"
 		}
 	}
