@@ -16,7 +16,7 @@ import (
 type createAccessRequest struct {
 	Room    bus.RoomID   `json:"room"`
 	Role    bus.RoomRole `json:"role" doc:"reader or writer"`
-	Seconds int64        `json:"seconds" minimum:"60" maximum:"2592000" doc:"how long the access lasts, from the answer on"`
+	Seconds int64        `json:"seconds" minimum:"60" maximum:"2592000" doc:"how long the access lasts, from the approval on"`
 	Why     string       `json:"why,omitempty" maxLength:"200"`
 }
 
@@ -55,7 +55,8 @@ func (a *api) listAccessRequests(_ context.Context, c *caller, in *listAccessReq
 		}
 	}
 	return askedAnswer{slices.DeleteFunc(access.AccessRequests(c.state), func(r bus.AccessRequestInfo) bool {
-		return (in.Room != "" && r.Room != in.Room) || may(c.subject(), memberList, c.roomTarget(r.Room, bus.UserKey{})) != nil
+		isOtherRoom := in.Room != "" && r.Room != in.Room
+		return isOtherRoom || may(c.subject(), memberList, c.roomTarget(r.Room, bus.UserKey{})) != nil
 	})}, nil
 }
 
@@ -88,19 +89,19 @@ func accessRequestOperations() []operation {
 	return []operation{
 		writeOperation(operationSpec{
 			id: "askForAccess", method: http.MethodPost, path: "/v1/requests", tag: "rooms",
-			summary: "Ask for access to a room for a time",
-			detail:  "The answer is the same whether or not there is such a room. The owners of the room have twelve hours to answer, with setMember and asked. If the room lets the members of another one in (grant_to), and the caller is one, they are in at once. A user can ask five times in twelve hours.",
+			summary: "Request temporary access to a room",
+			detail:  "The response is the same whether or not the room exists. Its owners have twelve hours to approve the request, with setMember and asked. If the caller is a member of the room named in grant_to, the request is approved at once. A user can make five requests in twelve hours.",
 			body:    createAccessRequest{"ops", bus.Writer, 7200, "restore db1"}, errors: []int{http.StatusConflict},
 		}, http.StatusOK, admin.AccessRequestCreate, (*api).requestAccess),
 		readOperation(operationSpec{
-			id: "listRequests", method: http.MethodGet, path: "/v1/requests", tag: "rooms", summary: "List who asks for access",
-			detail:   "Requests for the caller's rooms; for admins and auditors, for all rooms. Those with through needed no answer, and still give access. A non-member gets 404, as for an unknown room.",
+			id: "listRequests", method: http.MethodGet, path: "/v1/requests", tag: "rooms", summary: "List access requests",
+			detail:   "Requests for the caller's rooms; for admins and auditors, for all rooms. Those with through needed no approval, and still give access. A non-member gets 404, as for an unknown room.",
 			response: askedAnswer{[]bus.AccessRequestInfo{example, through}}, errors: []int{http.StatusNotFound},
 		}, meShow, (*api).listAccessRequests),
 		writeOperation(operationSpec{
 			id: "refuseRequest", method: http.MethodDelete, path: "/v1/rooms/{room}/requests/{user}", tag: "rooms",
-			summary: "Refuse or withdraw a request for access",
-			detail:  "Owners and admins, and users for themselves. Whoever has asked does not learn of a refusal. A non-member gets 404, as for an unknown room.",
+			summary: "Deny or withdraw an access request",
+			detail:  "Owners and admins, and users for themselves. The requester is not told of a denial. A non-member gets 404, as for an unknown room.",
 		}, http.StatusOK, admin.AccessRequestDeny, (*api).denyAccess),
 	}
 }

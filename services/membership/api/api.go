@@ -7,7 +7,7 @@
 //
 // /hooks and /read serve programs that have a token instead of a key: see webhookHandler.
 //
-// The router finds the operation of a request below /v1, or the one that responses 404 or 405. The request
+// The router finds the operation of a request below /v1, or the one that responds with 404 or 405. The request
 // then passes these checks, in this order: rate of its address, lease, size, number of requests in flight,
 // signature, status of the key, rate of the key, nonce (auth.go); form of all parameters (decode.go);
 // authorization (may.go). A change is then recorded in the audit log (package admin), and the checks that
@@ -108,9 +108,9 @@ func NewServer(cfg Config) *Server {
 		cfg.Now = time.Now
 	}
 	m := newMetrics(cfg.Metrics, cfg.Audit.Dropped)
-	t := &denialAuditor{writer: cfg.Audit, log: cfg.Log, now: cfg.Now, metrics: m, denials: newRateLimiter[bus.UserKey](denialRate)}
-	g := &authMiddleware{
-		cfg: cfg, audit: t, metrics: m, bodyTimeout: bodyTimeout,
+	denials := &denialAuditor{writer: cfg.Audit, log: cfg.Log, now: cfg.Now, metrics: m, denials: newRateLimiter[bus.UserKey](denialRate)}
+	auth := &authMiddleware{
+		cfg: cfg, audit: denials, metrics: m, bodyTimeout: bodyTimeout,
 		addressLimiter: newRateLimiter[netip.Prefix](cfg.AddressRate), adminLimiter: newRateLimiter[bus.UserKey](cfg.KeyRate),
 		memberLimiter: newRateLimiter[bus.UserKey](Rate{cfg.KeyRate.PerSecond / adminRateFactor, cfg.KeyRate.Burst}),
 		bodyReaders: newSemaphore("requests in flight", readersPerSlot*cfg.MaxRequests,
@@ -122,16 +122,16 @@ func NewServer(cfg Config) *Server {
 		enrollments: newSemaphore("joining hosts", max(1, cfg.MaxRequests/4), max(1, cfg.MaxRequests/4)),
 		conns:       newConnLimiter(cfg.MaxConnections, cfg.Proxies),
 	}
-	g.runID, _ = sig.NewNonce(rand.Reader)
-	f := &capacityForecaster{cfg: cfg, metrics: m}
+	auth.runID, _ = sig.NewNonce(rand.Reader)
+	forecaster := &capacityForecaster{cfg: cfg, metrics: m}
 	a := &api{
-		forecaster: f, presence: cfg.Presence, queues: cfg.Queues, gateway: cfg.Gateway,
+		forecaster: forecaster, presence: cfg.Presence, queues: cfg.Queues, gateway: cfg.Gateway,
 		admin: admin.New(admin.Config{
 			Conn: cfg.Conn, View: cfg.View, Store: cfg.Store, Audit: cfg.Audit, Now: cfg.Now,
-			Contents: roomContents{cfg.Rooms, cfg.View, cfg.Blobs, cfg.Store}, Unrecorded: t.onAuditFailure,
+			Contents: roomContents{cfg.Rooms, cfg.View, cfg.Blobs, cfg.Store}, Unrecorded: denials.onAuditFailure,
 			Changed: m.observeChange,
 		}),
-		view: cfg.View, recorder: cfg.Rooms, blobs: cfg.Blobs, audit: t, cluster: cfg.Cluster,
+		view: cfg.View, recorder: cfg.Rooms, blobs: cfg.Blobs, audit: denials, cluster: cfg.Cluster,
 		changeTimeout:  cfg.Lease + ProofMargin,
 		auditVerifySem: make(chan struct{}, 1), metrics: m,
 		quotas: &quotaManager{
@@ -139,28 +139,28 @@ func NewServer(cfg Config) *Server {
 			clusterSpace: cfg.Rooms.Space, now: cfg.Now, usage: map[bus.UserKey]*quotaUsage{},
 		},
 		largeBodies: newSemaphore("large requests", maxLargeBodies, maxLargeBodiesPerUser),
-		transfers:   newSemaphore("files on their way", maxTransfers, maxTransfersPerUser),
+		transfers:   newSemaphore("file transfers", maxTransfers, maxTransfersPerUser),
 	}
 	m.registerTransferGauge(cfg.Metrics, a.transfers.inUse)
 	s := &Server{
 		bridge:     cfg.Bridge,
-		forecaster: f,
-		routes:     newRouter(cfg.Health, buildOpenAPI(cfg.Version), g, a),
+		forecaster: forecaster,
+		routes:     newRouter(cfg.Health, buildOpenAPI(cfg.Version), auth, a),
 		webhooks: &webhookHandler{
 			warned: map[string]bool{},
-			auth:   g, recorder: cfg.Rooms, parseSem: make(chan struct{}, 2),
+			auth:   auth, recorder: cfg.Rooms, parseSem: make(chan struct{}, maxConcurrentParses),
 			largeBodies: newSemaphore("large messages of hooks", maxLargeBodies, maxLargeBodiesPerUser),
 			inFlight:    newSemaphore("messages of hooks in flight", max(1, cfg.MaxRequests/2), max(1, cfg.MaxRequests/4)),
-			longPolls: newSemaphore("programs that read by hooks", max(1, cfg.MaxRequests/4),
+			longPolls: newSemaphore("waiting readers with a read token", max(1, cfg.MaxRequests/4),
 				max(1, cfg.MaxRequests/16)),
 			stopping:   make(chan struct{}),
-			shortPolls: newSemaphore("reads by hooks in flight", max(1, cfg.MaxRequests/4), max(1, cfg.MaxRequests/16)),
+			shortPolls: newSemaphore("reads with a read token in flight", max(1, cfg.MaxRequests/4), max(1, cfg.MaxRequests/16)),
 		},
 	}
 	s.http = &http.Server{
 		Handler: http.HandlerFunc(s.serveHTTP), TLSConfig: cfg.TLS,
 		ReadHeaderTimeout: 5 * time.Second, ReadTimeout: bodyTimeout, WriteTimeout: 2*lease.MaxLease + 2*ProofMargin,
-		IdleTimeout: 60 * time.Second, MaxHeaderBytes: 16 << 10, ConnState: g.conns.onConnState, ConnContext: g.conns.connContext,
+		IdleTimeout: 60 * time.Second, MaxHeaderBytes: 16 << 10, ConnState: auth.conns.onConnState, ConnContext: auth.conns.connContext,
 		ErrorLog: slog.NewLogLogger(cfg.Log.Handler(), slog.LevelDebug),
 	}
 	s.http.RegisterOnShutdown(sync.OnceFunc(func() { close(s.webhooks.stopping) }))
@@ -169,7 +169,7 @@ func NewServer(cfg Config) *Server {
 
 // newRouter returns the router for everything but webhooks. It matches a request to its operation before
 // authentication. Only the health probes, the OpenAPI document, the SSO offer and WebSocket are public.
-func newRouter(health *Health, doc []byte, g *authMiddleware, a *api) chi.Router {
+func newRouter(health *Health, doc []byte, auth *authMiddleware, a *api) chi.Router {
 	r := chi.NewRouter()
 	r.Get("/healthz", health.serveHealthz)
 	r.Head("/healthz", health.serveHealthz)
@@ -177,8 +177,8 @@ func newRouter(health *Health, doc []byte, g *authMiddleware, a *api) chi.Router
 		writeJSON(w, http.StatusOK, map[string]string{"status": "ok"})
 	})
 	r.Get("/readyz", health.serveReadyz)
-	r.Get(bus.WebSocketPath, g.handleWebSocket)
-	r.Get(ssoPath, g.handleSSOOffer)
+	r.Get(bus.WebSocketPath, auth.handleWebSocket)
+	r.Get(ssoPath, auth.handleSSOOffer)
 	r.Get("/openapi.json", func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "application/json")
 		_, _ = w.Write(doc)
@@ -187,14 +187,14 @@ func newRouter(health *Health, doc []byte, g *authMiddleware, a *api) chi.Router
 	a.operations = map[string]*operation{}
 	for _, o := range operations() {
 		a.operations[o.method+" "+o.path] = &o
-		r.Method(o.method, o.path, g.handler(a, &o))
+		r.Method(o.method, o.path, auth.handler(a, &o))
 	}
-	line := publishStreamOperation()
-	r.Method(line.method, line.path, g.handler(a, &line))
-	r.NotFound(g.handler(a, fallbackOperation(func(*exchange) error {
+	publishStream := publishStreamOperation()
+	r.Method(publishStream.method, publishStream.path, auth.handler(a, &publishStream))
+	r.NotFound(auth.handler(a, fallbackOperation(func(*exchange) error {
 		return bus.E(bus.NotFound, "there is no such route").WithHint("GET /openapi.json lists them")
 	})))
-	r.MethodNotAllowed(g.handler(a, fallbackOperation(func(x *exchange) error {
+	r.MethodNotAllowed(auth.handler(a, fallbackOperation(func(x *exchange) error {
 		for _, method := range routedMethods {
 			if r.Match(chi.NewRouteContext(), method, x.r.URL.Path) {
 				x.w.Header().Add("Allow", method)
@@ -210,10 +210,10 @@ var routedMethods = []string{http.MethodGet, http.MethodPost, http.MethodPut, ht
 
 // fallbackOperation returns the operation for requests that match no route. Only authenticated callers get
 // its response.
-func fallbackOperation(answer func(x *exchange) error) *operation {
+func fallbackOperation(respond func(x *exchange) error) *operation {
 	return &operation{
 		operationSpec: operationSpec{path: unmatchedRoute},
-		serve:         func(_ *api, x *exchange) error { return answer(x) },
+		serve:         func(_ *api, x *exchange) error { return respond(x) },
 	}
 }
 

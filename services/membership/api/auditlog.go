@@ -70,7 +70,7 @@ func (a *api) verifyAudit(ctx context.Context, c *caller, _ *emptyRequest) (audi
 	case a.auditVerifySem <- struct{}{}:
 		defer func() { <-a.auditVerifySem }()
 	case <-ctx.Done():
-		return auditReportAnswer{}, bus.E(bus.Unavailable, "others are having this node verify the audit")
+		return auditReportAnswer{}, bus.E(bus.Unavailable, "this node is busy with another verification of the audit log")
 	}
 	// Only checkpoints of known signers count, because anybody can sign one.
 	r, err := c.admin.VerifyAudit(ctx, a.audit.writer.Signers()...)
@@ -85,13 +85,13 @@ type auditBlocksQuery struct {
 func auditOperations() []operation {
 	return []operation{
 		queryOperation(operationSpec{
-			id: "listAudit", method: http.MethodGet, path: "/v1/audit", tag: "audit", summary: "Read the audit",
+			id: "listAudit", method: http.MethodGet, path: "/v1/audit", tag: "audit", summary: "Read the audit log",
 			detail:   "Admins and auditors only. The oldest entry of a page comes first. For the next page, send next as after. On the last page next is empty. A cursor from a list with access=true is valid only for such a list.",
 			response: auditAnswer{[]bus.AuditRecord{exampleRecord}, ""}, errors: []int{http.StatusForbidden, http.StatusNotFound},
 		}, auditList, (*api).listAudit),
 		queryOperation(operationSpec{
 			id: "exportAudit", method: http.MethodGet, path: "/v1/audit/blocks", tag: "audit",
-			summary:  "Read the audit as it is stored",
+			summary:  "Read the audit log as it is stored",
 			detail:   "Admins and auditors only. The messages after a sequence, the oldest first, in about 1 MiB; an empty list marks the end. docs/reference/audit.md describes data.",
 			response: bus.AuditBlocks{Blocks: []bus.AuditBlock{{Seq: 4711, Subject: "unibus.audit.membership-n1", Data: []byte(`{"v":1,"instance":"membership-n1","n":1,"prev":"","at":"2026-11-25T12:00:01Z"}`)}}, First: 1, Last: 4711},
 			errors:   []int{http.StatusForbidden},
@@ -105,7 +105,7 @@ func auditOperations() []operation {
 			response: auditAnswer{[]bus.AuditRecord{exampleRecord}, ""}, errors: []int{http.StatusForbidden, http.StatusNotFound},
 		}, roomAudit, (*api).listRoomAudit),
 		queryOperation(operationSpec{
-			id: "verifyAudit", method: http.MethodGet, path: "/v1/audit/verify", tag: "audit", summary: "Verify the whole audit",
+			id: "verifyAudit", method: http.MethodGet, path: "/v1/audit/verify", tag: "audit", summary: "Verify the whole audit log",
 			detail:   "Admins and auditors only. If you do not trust the service, run unibusctl audit verify --direct.",
 			response: auditReportAnswer{exampleReport}, errors: []int{http.StatusForbidden}, timeout: bus.AuditVerifyTimeout,
 		}, auditVerify, (*api).verifyAudit),

@@ -225,7 +225,8 @@ func (m *authMiddleware) readBody(x *exchange) error {
 	if err != nil {
 		return x.rejectAuth("body", err)
 	}
-	if x.bodyTooLarge = len(body) > sig.MaxBody; !x.bodyTooLarge {
+	x.bodyTooLarge = len(body) > sig.MaxBody
+	if !x.bodyTooLarge {
 		x.body = body
 	}
 	return nil
@@ -342,11 +343,13 @@ func (m *authMiddleware) consumeNonce(ctx context.Context, x *exchange, v sig.Ve
 	var err error
 	// A request for a publish stream is valid on one TLS connection only. Clients open one to get
 	// around a frozen node, so it must not wait for a bucket which that node may lead.
-	local := x.op.path == publishStreamPath && matchesTLSBinding(x.r.TLS, x.r.URL.Query().Get("binding"))
-	if v.Run != "" || local {
+	isBoundToTLS := x.op.path == publishStreamPath && matchesTLSBinding(x.r.TLS, x.r.URL.Query().Get("binding"))
+	isBoundToProcess := v.Run != ""
+	if isBoundToProcess || isBoundToTLS {
 		err = m.nonces.consume(v.Key, v.Nonce, m.cfg.Now())
 	}
-	if err == nil && !local && (v.Run == "" || !x.op.leaseOnly) {
+	isCacheEnough := isBoundToTLS || (isBoundToProcess && x.op.leaseOnly)
+	if err == nil && !isCacheEnough {
 		err = m.cfg.Store.ConsumeNonce(ctx, v.Key, v.Nonce)
 	}
 	switch bus.CodeOf(err) {
@@ -362,7 +365,7 @@ func (m *authMiddleware) consumeNonce(ctx context.Context, x *exchange, v sig.Ve
 		x.reason = "rate_nonces"
 		m.metrics.rateLimited.WithLabelValues("nonces").Inc()
 		return &rateLimitedError{bus.E(bus.Unavailable, "%w", err).
-			WithHint("ask again in half a minute: the nodes forget what was asked five minutes ago"), nonceRetryAfter}
+			WithHint("try again in half a minute: a request counts against this limit for five minutes"), nonceRetryAfter}
 	case bus.Unavailable:
 		m.metrics.noncesRejected.WithLabelValues("unavailable").Inc()
 	}
@@ -433,7 +436,7 @@ func (e *exchange) rateLimitError(by string, wait time.Duration, r Rate, setting
 }
 
 // serve runs the request's operation and writes any error as the response. It rejects the request unless the auth
-// middleware has set x.caller. The enrollment route accepts a verified invite instead.
+// middleware has set e.caller. The enrollment route accepts a verified invite instead.
 func (e *exchange) serve(a *api) {
 	e.route = e.op.path
 	err := error(errUnauthenticated)

@@ -33,7 +33,7 @@ func batchOperations() []operation {
 	slots := make(chan struct{}, maxConcurrentBatches)
 	return []operation{newOperation[batchRequest, bus.BatchResponses](operationSpec{
 		id: batchOperationID, method: http.MethodPost, path: "/v1/batch", tag: "cluster", summary: "Send several requests as one",
-		detail:   "Admins only. The requests run side by side, in no order, and each has its own answer. Each body is a JSON document in base64, and empty for a request without one. Files, large bodies and batches cannot be in a batch.",
+		detail:   "Admins only. The requests run concurrently, in no order, and each has its own response. Each body is a JSON document in base64, and empty for a request without one. Files, large bodies and batches cannot be in a batch.",
 		body:     batchRequest{Requests: []bus.BatchRequest{{Method: http.MethodPut, Path: "/v1/rooms/ops/members/alice", Body: []byte(`{"role":"writer"}`)}}},
 		response: bus.BatchResponses{Answers: []bus.BatchResponse{{Status: http.StatusOK, Body: []byte(`{"what":"alice is writer of room ops"}`)}}},
 		errors:   []int{http.StatusForbidden},
@@ -45,7 +45,7 @@ func batchOperations() []operation {
 		case slots <- struct{}{}:
 			defer func() { <-slots }()
 		default:
-			return x.markNoEffect(bus.E(bus.Unavailable, "this node works on too many batches"))
+			return x.markNoEffect(bus.E(bus.Unavailable, "this node has too many batches in flight"))
 		}
 		out := bus.BatchResponses{Answers: make([]bus.BatchResponse, len(in.Requests))}
 		var running sync.WaitGroup
@@ -62,33 +62,33 @@ func batchOperations() []operation {
 // refuses the routes that read their body themselves, and other batches.
 func (e *exchange) serveBatchItem(a *api, in bus.BatchRequest) bus.BatchResponse {
 	w := &responseBuffer{header: http.Header{}}
-	y := &exchange{
+	item := &exchange{
 		auth: e.auth, w: w, r: e.r, body: in.Body, id: newRequestID(), start: e.auth.cfg.Now(),
 		remoteAddr: e.remoteAddr, route: unmatchedRoute,
 		key: e.key, authenticated: true,
 	}
-	y.caller = y.newCaller()
-	y.caller.state = e.caller.state
-	y.caller.access = e.caller.access
+	item.caller = item.newCaller()
+	item.caller.state = e.caller.state
+	item.caller.access = e.caller.access
 	func() {
-		defer y.logRequest()
+		defer item.logRequest()
 		route := chi.NewRouteContext()
 		r, err := http.NewRequestWithContext(context.WithValue(e.r.Context(), chi.RouteCtxKey, route), in.Method,
 			in.Path, http.NoBody)
 		if err != nil || !slices.Contains(routedMethods, in.Method) || r.URL.IsAbs() {
-			y.writeError(invalidf("this is no request: a method, and a path with its query"))
+			item.writeError(invalidf("this is no request: it needs a known method, and a path without a host"))
 			return
 		}
 		if len(in.Body) > 0 {
 			r.Header.Set("Content-Type", "application/json")
 		}
-		y.r = r
-		y.op = a.operations[in.Method+" "+a.routes.Find(route, in.Method, cmp.Or(r.URL.RawPath, r.URL.Path))]
-		if y.op == nil || y.op.defersBodyRead() || y.op.id == batchOperationID || y.op.id == enrollOperationID {
-			y.writeError(bus.E(bus.NotFound, "there is no such route for a batch"))
+		item.r = r
+		item.op = a.operations[in.Method+" "+a.routes.Find(route, in.Method, cmp.Or(r.URL.RawPath, r.URL.Path))]
+		if item.op == nil || item.op.defersBodyRead() || item.op.id == batchOperationID || item.op.id == enrollOperationID {
+			item.writeError(bus.E(bus.NotFound, "there is no such route for a batch"))
 			return
 		}
-		y.serve(a)
+		item.serve(a)
 	}()
 	return bus.BatchResponse{Status: w.status, Effect: w.header.Get(bus.EffectHeader), Body: w.body.Bytes()}
 }

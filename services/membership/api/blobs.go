@@ -51,7 +51,7 @@ type putBlobRequest struct {
 type getBlobRequest struct {
 	blobPath
 	IfMatch blobTag `header:"If-Match" doc:"the ETag of the file, to continue an interrupted download"`
-	Range   string  `header:"Range" maxLength:"100" doc:"one range of bytes; for anything else the answer is the whole file"`
+	Range   string  `header:"Range" maxLength:"100" doc:"one range of bytes; for anything else the response is the whole file"`
 }
 
 // wildcardETag is the * of If-None-Match.
@@ -71,7 +71,7 @@ func (a *api) putBlob(x *exchange, in *putBlobRequest) error {
 	c := x.caller
 	size := x.r.ContentLength
 	if size < 0 {
-		return invalidf("Content-Length must say how long the file is")
+		return invalidf("Content-Length is required for a file")
 	}
 	release, err := a.transfers.acquire(c.key)
 	if err != nil {
@@ -146,7 +146,7 @@ func (a *api) copyUploadBody(x *exchange, up *files.Upload, who change.Caller, s
 		buf := a.blobs.Buffer()
 		n := int(min(left, int64(len(buf))))
 		if _, err := x.readChunk(buf[:n], chunkTimeout); err != nil {
-			return bus.E(bus.Invalid, "the file ends before it is complete, or comes too slowly: %w", err)
+			return bus.E(bus.Invalid, "the upload ended early, or was too slow: %w", err)
 		}
 		if encrypted && left == size && !seal.IsFile(buf[:n], size) {
 			return errUnencryptedFile
@@ -162,10 +162,10 @@ func (a *api) copyUploadBody(x *exchange, up *files.Upload, who change.Caller, s
 		left -= int64(n)
 	}
 	if n, err := x.readChunk(make([]byte, 1), chunkTimeout); n != 0 || !errors.Is(err, io.EOF) || len(x.r.Trailer) > 0 {
-		return invalidf("the body is not as long as it says, or trailers follow it")
+		return invalidf("the body does not match Content-Length, or has trailers")
 	}
 	if got := sig.Digest(sum.Sum(nil)); got != x.digest {
-		return invalidf("Content-Digest is not that of the body: nothing was stored")
+		return invalidf("Content-Digest does not match the body: nothing was stored")
 	}
 	return nil
 }
@@ -222,7 +222,7 @@ func (a *api) getBlob(x *exchange, in *getBlobRequest) error {
 		return err
 	}
 	if in.IfMatch != "" && string(in.IfMatch) != blobETag(blob.BlobInfo) {
-		return bus.E(bus.Conflict, "the file %s of room %s is another one now", in.Name, in.Room).
+		return bus.E(bus.Conflict, "the file %s of room %s has been replaced", in.Name, in.Room).
 			WithHint("unibusctl room get %s %s", in.Room, in.Name)
 	}
 	digest, err := hex.DecodeString(blob.SHA256)
@@ -255,7 +255,7 @@ func (a *api) getBlob(x *exchange, in *getBlobRequest) error {
 		// short.
 		result = transferFailed
 		x.reason = "cut_off"
-		x.auth.cfg.Log.Warn("a file was not sent to its end", "request", x.id, "room", in.Room, "blob", blob.ID, "err", err)
+		x.auth.cfg.Log.Warn("a download was interrupted", "request", x.id, "room", in.Room, "blob", blob.ID, "err", err)
 	}
 	a.metrics.transfers.WithLabelValues(transferOut, result).Inc()
 	return nil
@@ -277,7 +277,7 @@ func (a *api) sendBlob(x *exchange, id bus.RoomID, blob bus.StoredBlob, offset, 
 		if sum != nil {
 			sum.Write(piece)
 			if n == 0 && hex.EncodeToString(sum.Sum(nil)) != blob.SHA256 {
-				return bus.E(bus.Internal, "file %s is not what was stored", blob.ID)
+				return bus.E(bus.Internal, "file %s does not match its stored digest", blob.ID)
 			}
 		}
 		_ = ctl.SetWriteDeadline(time.Now().Add(chunkTimeout))
@@ -293,7 +293,8 @@ func (a *api) sendBlob(x *exchange, id bus.RoomID, blob bus.StoredBlob, offset, 
 func parseRange(header string, size int64) (offset, n int64, partial bool, err error) {
 	spec, ok := strings.CutPrefix(header, "bytes=")
 	from, to, dashed := strings.Cut(spec, "-")
-	if !ok || !dashed || !isDigits(from) || !isDigits(to) || (from == "" && to == "") {
+	hasBounds := isDigits(from) && isDigits(to) && from+to != ""
+	if !ok || !dashed || !hasBounds {
 		return 0, size, false, nil
 	}
 	first, err1 := strconv.ParseInt("0"+from, 10, 64)
@@ -302,7 +303,8 @@ func parseRange(header string, size int64) (offset, n int64, partial bool, err e
 	case err1 != nil || err2 != nil:
 		return 0, 0, false, errRange
 	case from == "": // "-N" means the last N bytes
-		if last = min(last, size); last == 0 {
+		last = min(last, size)
+		if last == 0 {
 			return 0, 0, false, errRange
 		}
 		return size - last, last, true, nil
@@ -323,18 +325,18 @@ func isDigits(s string) bool { return strings.Trim(s, "0123456789") == "" }
 // blobOperations returns the routes for files.
 func blobOperations() []operation {
 	errs := []int{http.StatusForbidden, http.StatusNotFound, http.StatusConflict}
-	notFoundNote := "A non-member gets 404, even an admin."
+	const membersOnlyNote = "A non-member gets 404, even an admin."
 	put := newOperation[putBlobRequest, bus.BlobChange](operationSpec{
 		id: "putBlob", method: http.MethodPut, path: "/v1/rooms/{room}/blobs/{name}", tag: "blobs", summary: "Store a file",
 		detail: "Writers and owners. The body is streamed. It must match Content-Length and Content-Digest; otherwise nothing is stored. " +
-			"The file replaces an older one of the same name in one step. 200 with already=true means that the same file was already stored. The body is not read then; with Expect: 100-continue the client need not send it. " + notFoundNote,
+			"The file replaces an older one of the same name in one step. 200 with already=true means that the same file was already stored. The body is not read then; with Expect: 100-continue the client need not send it. " + membersOnlyNote,
 		response: exampleBlobChange, errors: errs,
 	}, blobPut, []int{http.StatusOK, http.StatusCreated}, (*api).putBlob)
 	put.streamsBody = true
 	get := newOperation[getBlobRequest, bus.BlobInfo](operationSpec{
 		id: "getBlob", method: http.MethodGet, path: "/v1/rooms/{room}/blobs/{name}", tag: "blobs",
 		summary:  "Read a file, or a range of it",
-		detail:   "Members only. Repr-Digest and ETag contain the SHA-256 of the whole file. With If-Match, 409 if the file was replaced, so that a continued download cannot mix two files. " + notFoundNote,
+		detail:   "Members only. Repr-Digest and ETag contain the SHA-256 of the whole file. With If-Match, 409 if the file was replaced, so that a continued download cannot mix two files. " + membersOnlyNote,
 		response: "the bytes", errors: append([]int{http.StatusRequestedRangeNotSatisfiable}, errs...),
 	}, blobGet, []int{http.StatusOK, http.StatusPartialContent}, (*api).getBlob)
 	get.contentType = contentTypeBinary
@@ -342,7 +344,7 @@ func blobOperations() []operation {
 		queryOperation(operationSpec{
 			id: "listBlobs", method: http.MethodGet, path: "/v1/rooms/{room}/blobs", tag: "blobs",
 			summary:  "List the files of a room",
-			detail:   "Members only. Sorted by name. " + notFoundNote,
+			detail:   "Members only. Sorted by name. " + membersOnlyNote,
 			response: exampleBlobList, errors: errs,
 		}, blobList, func(a *api, ctx context.Context, _ *caller, in *roomPath) (bus.BlobList, error) {
 			return a.blobs.List(ctx, in.Room)
@@ -352,7 +354,7 @@ func blobOperations() []operation {
 		writeOperation(operationSpec{
 			id: "deleteBlob", method: http.MethodDelete, path: "/v1/rooms/{room}/blobs/{name}", tag: "blobs",
 			summary:  "Delete a file",
-			detail:   "Writers and owners, also for files of others, and also in an archived room. already=true means that there was no such file. " + notFoundNote,
+			detail:   "Writers and owners, also for files of others, and also in an archived room. already=true means that there was no such file. " + membersOnlyNote,
 			response: exampleBlobChange,
 		}, http.StatusOK, blobDelete, (*api).deleteBlob),
 	}

@@ -60,7 +60,7 @@ func (c *Certificates) Reload() error {
 func withIssuer(leaf *x509.Certificate, caFile string) ([][]byte, error) {
 	rest, err := os.ReadFile(caFile)
 	if err != nil {
-		return nil, fmt.Errorf("the CA: %w", err)
+		return nil, fmt.Errorf("cannot read the CA: %w", err)
 	}
 	for {
 		var block *pem.Block

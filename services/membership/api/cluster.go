@@ -23,7 +23,7 @@ func clusterOperations() []operation {
 	return []operation{
 		queryOperation(operationSpec{
 			id: "getCluster", method: http.MethodGet, path: "/v1/cluster", tag: "cluster", summary: "Show the state of all nodes",
-			detail:   "Admins and auditors only. The answer has the newest reports that this node has received, and its own. Without a quorum no node answers signed requests; then ask /healthz on each node.",
+			detail:   "Admins and auditors only. The response has the newest reports that this node has received, and its own. Without a quorum no node answers signed requests; then ask /healthz on each node.",
 			response: exampleCluster, errors: []int{http.StatusForbidden},
 		}, clusterShow, (*api).getCluster),
 	}

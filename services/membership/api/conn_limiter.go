@@ -19,6 +19,8 @@ const (
 	// load balancers. maxConnsPerUser limits the connections of one user, from all addresses.
 	maxAnonConnsPerAddress = 2048
 	maxConnsPerUser        = 512
+	// maxDefaultConns caps the limit that is derived from the number of open files.
+	maxDefaultConns = 1 << 14
 	// anonIdleTimeout is how long an unauthenticated connection may be idle after a response.
 	anonIdleTimeout = 10 * time.Second
 )
@@ -52,7 +54,7 @@ type trackedConn struct {
 func newConnLimiter(limit int, proxies []netip.Prefix) *connLimiter {
 	var files syscall.Rlimit
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files); limit == 0 && err == nil {
-		limit = int(min(files.Cur*3/4, 1<<14)) //nolint:gosec // it fits
+		limit = int(min(files.Cur*3/4, maxDefaultConns)) //nolint:gosec // it fits
 	}
 	return &connLimiter{
 		maxConns: limit, proxies: proxies, conns: map[net.Conn]*trackedConn{}, anonymous: list.New(),
@@ -64,42 +66,42 @@ func newConnLimiter(limit int, proxies []netip.Prefix) *connLimiter {
 func (l *connLimiter) onConnState(c net.Conn, s http.ConnState) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	g := l.conns[c]
+	tracked := l.conns[c]
 	switch {
 	case s == http.StateNew:
 		l.addConn(c)
-	case g == nil:
+	case tracked == nil:
 	case s == http.StateClosed: // the handlers report this for hijacked connections
-		l.removeConn(g)
-	case s == http.StateIdle && g.anonElement != nil:
-		g.idleTimer = time.AfterFunc(anonIdleTimeout, func() { closeTCP(c) })
-	case g.idleTimer != nil:
-		g.idleTimer.Stop()
-		g.idleTimer = nil
+		l.removeConn(tracked)
+	case s == http.StateIdle && tracked.anonElement != nil:
+		tracked.idleTimer = time.AfterFunc(anonIdleTimeout, func() { closeTCP(c) })
+	case tracked.idleTimer != nil:
+		tracked.idleTimer.Stop()
+		tracked.idleTimer = nil
 	}
 }
 
 // addConn adds a connection. The caller must hold mu.
 func (l *connLimiter) addConn(c net.Conn) {
 	from := parseAddress(c.RemoteAddr().String())
-	g := &trackedConn{conn: c, network: rateLimitPrefix(from)}
-	if l.anonPerAddress[g.network] >= maxAnonConnsPerAddress && !containsAddr(l.proxies, from) {
-		l.evictOldest(func(o *trackedConn) bool { return o.network == g.network })
+	tracked := &trackedConn{conn: c, network: rateLimitPrefix(from)}
+	if l.anonPerAddress[tracked.network] >= maxAnonConnsPerAddress && !containsAddr(l.proxies, from) {
+		l.evictOldest(func(o *trackedConn) bool { return o.network == tracked.network })
 	}
 	if len(l.conns) >= l.maxConns && !l.evictOldest(func(*trackedConn) bool { return true }) {
 		go closeTCP(c) // all other connections have a user
 	}
-	l.conns[c] = g
-	g.anonElement = l.anonymous.PushBack(g)
-	addCount(l.anonPerAddress, g.network, 1)
+	l.conns[c] = tracked
+	tracked.anonElement = l.anonymous.PushBack(tracked)
+	addCount(l.anonPerAddress, tracked.network, 1)
 }
 
 // evictOldest closes the oldest unauthenticated connection that matches. The caller must hold mu.
 func (l *connLimiter) evictOldest(match func(*trackedConn) bool) bool {
 	for e := l.anonymous.Front(); e != nil; e = e.Next() {
-		if g := e.Value.(*trackedConn); match(g) { //nolint:forcetypeassert // nothing else is in it
-			l.removeConn(g)
-			go closeTCP(g.conn)
+		if tracked := e.Value.(*trackedConn); match(tracked) { //nolint:forcetypeassert // nothing else is in it
+			l.removeConn(tracked)
+			go closeTCP(tracked.conn)
 			return true
 		}
 	}
@@ -107,28 +109,29 @@ func (l *connLimiter) evictOldest(match func(*trackedConn) bool) bool {
 }
 
 // removeConn removes a connection. The caller must hold mu.
-func (l *connLimiter) removeConn(g *trackedConn) {
-	delete(l.conns, g.conn)
-	l.removeAnonymous(g)
-	if g.user != (bus.UserKey{}) {
-		addCount(l.perUser, g.user, -1)
+func (l *connLimiter) removeConn(tracked *trackedConn) {
+	delete(l.conns, tracked.conn)
+	l.removeAnonymous(tracked)
+	if tracked.user != (bus.UserKey{}) {
+		addCount(l.perUser, tracked.user, -1)
 	}
-	if g.idleTimer != nil {
-		g.idleTimer.Stop()
+	if tracked.idleTimer != nil {
+		tracked.idleTimer.Stop()
 	}
 }
 
 // removeAnonymous removes a connection from the unauthenticated list. The caller must hold mu.
-func (l *connLimiter) removeAnonymous(g *trackedConn) {
-	if g.anonElement != nil {
-		l.anonymous.Remove(g.anonElement)
-		addCount(l.anonPerAddress, g.network, -1)
-		g.anonElement = nil
+func (l *connLimiter) removeAnonymous(tracked *trackedConn) {
+	if tracked.anonElement != nil {
+		l.anonymous.Remove(tracked.anonElement)
+		addCount(l.anonPerAddress, tracked.network, -1)
+		tracked.anonElement = nil
 	}
 }
 
 func addCount[K comparable](counts map[K]int, k K, delta int) {
-	if counts[k] += delta; counts[k] == 0 {
+	counts[k] += delta
+	if counts[k] == 0 {
 		delete(counts, k)
 	}
 }
@@ -154,18 +157,18 @@ func (l *connLimiter) markAuthenticated(ctx context.Context, k bus.UserKey) bool
 	c, _ := ctx.Value(connContextKey{}).(net.Conn)
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	g := l.conns[c]
-	if g == nil || g.user == k {
+	tracked := l.conns[c]
+	if tracked == nil || tracked.user == k {
 		return true
 	}
 	if l.perUser[k] >= maxConnsPerUser {
 		return false
 	}
-	if g.user != (bus.UserKey{}) {
-		addCount(l.perUser, g.user, -1)
+	if tracked.user != (bus.UserKey{}) {
+		addCount(l.perUser, tracked.user, -1)
 	}
-	l.removeAnonymous(g)
+	l.removeAnonymous(tracked)
 	addCount(l.perUser, k, 1)
-	g.user = k
+	tracked.user = k
 	return true
 }

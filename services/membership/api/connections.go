@@ -56,7 +56,7 @@ func (a *api) listConnections(ctx context.Context, c *caller, in *connectionQuer
 
 func (r *kickRequest) check(*caller) error {
 	if r.CID != 0 && r.Server == "" {
-		return invalidf("cid counts on one server: name it too")
+		return invalidf("cid needs server, because it is unique only on one server")
 	}
 	return nil
 }

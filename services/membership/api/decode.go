@@ -41,7 +41,7 @@ func decodeJSON(body []byte, s *schema, into any) error {
 	}
 	if err := json.Unmarshal(body, into); err != nil {
 		// The text of err may quote the body, so the client does not get it.
-		e := bus.E(bus.Invalid, "the body is not what %s", "the API documents: see /openapi.json")
+		e := bus.E(bus.Invalid, "the body does not match the schema: see /openapi.json")
 		e.Err = err
 		return e
 	}
@@ -81,7 +81,7 @@ func validateObject(d *json.Decoder, s *schema, at string) error {
 		p := s.Properties[name]
 		switch {
 		case p == nil:
-			return invalidf("%s has a field that is not documented; known are %s", at,
+			return invalidf("%s has an unknown field; known are %s", at,
 				strings.Join(slices.Sorted(maps.Keys(s.Properties)), ", "))
 		case seen[name]:
 			return invalidf("%s has the field %s twice", at, name)
@@ -130,17 +130,17 @@ type requestShape struct {
 // path, query or header are parameters; fields tagged json form the body.
 func newRequestShape(t reflect.Type) *requestShape {
 	s := &requestShape{}
-	c := &schemaBuilder{inline: true}
+	builder := &schemaBuilder{inline: true}
 	for _, f := range reflect.VisibleFields(t) {
 		for _, in := range []string{"path", "query", "header"} {
 			if name := f.Tag.Get(in); name != "" {
-				p := parameter{name: name, location: in, fieldIndex: f.Index, schema: c.schemaFor(f.Type)}
+				p := parameter{name: name, location: in, fieldIndex: f.Index, schema: builder.schemaFor(f.Type)}
 				applyTags(p.schema, f.Tag)
 				s.params = append(s.params, p)
 			}
 		}
 	}
-	if body := c.objectSchema(t); len(body.Properties) > 0 {
+	if body := builder.objectSchema(t); len(body.Properties) > 0 {
 		s.body = body
 	}
 	return s
@@ -186,7 +186,7 @@ func (s *requestShape) bind(r *http.Request, body []byte, into any) error {
 	}
 	for name := range query {
 		if !known[name] {
-			return invalidf("the query has a parameter that is not documented for this route")
+			return invalidf("the query has an unknown parameter")
 		}
 	}
 	switch {
@@ -208,8 +208,8 @@ func isJSON(contentType []string) bool {
 	if err != nil || kind != "application/json" {
 		return false
 	}
-	charset, given := params["charset"]
-	return len(params) == 0 || (len(params) == 1 && given && strings.EqualFold(charset, "utf-8"))
+	isUTF8 := len(params) == 1 && strings.EqualFold(params["charset"], "utf-8")
+	return len(params) == 0 || isUTF8
 }
 
 // parseInto parses one parameter according to the type of its field.

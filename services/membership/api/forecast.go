@@ -33,7 +33,10 @@ const forecastInterval = time.Hour
 
 // minListedUsageRatio is the fraction of a per-room or per-user limit that must be in use for the capacity forecast to
 // list it, because there may be thousands. maxListedLimits is the most such limits that are listed.
-const minListedUsageRatio, maxListedLimits = 0.25, 20
+const (
+	minListedUsageRatio = 0.25
+	maxListedLimits     = 20
+)
 
 // UpdateForecast measures the usage of all capacity limits and forecasts when each will be reached. It does so only if
 // forecastInterval has passed or a client has read the forecast since the last measurement. It also stores one usage
@@ -62,16 +65,17 @@ func (s *Server) UpdateForecast(ctx context.Context) {
 		l.Full = bus.ForecastFull(append(samples, bus.UsageSample{At: today.At, Used: l.Used}), l.Limit)
 	}
 	f.mu.Lock()
-	again := f.limits != nil
+	hasMeasuredBefore := f.limits != nil
 	f.mu.Unlock()
-	if n := len(past); again && (n == 0 || past[n-1].At.Format(time.DateOnly) != today.At.Format(time.DateOnly)) {
+	isSavedToday := len(past) > 0 && past[len(past)-1].At.Format(time.DateOnly) == today.At.Format(time.DateOnly)
+	if hasMeasuredBefore && !isSavedToday {
 		if err := change.SaveUsage(ctx, f.cfg.Store, today); err != nil {
-			f.cfg.Log.Warn("how full the cluster is today is not stored; the next attempt follows", "err", err)
+			f.cfg.Log.Warn("cannot store today's usage sample; trying again later", "err", err)
 		}
 	}
 	f.mu.Lock()
 	f.limits = limits
-	if again {
+	if hasMeasuredBefore {
 		f.measuredAt = now
 	}
 	f.mu.Unlock()
@@ -130,10 +134,10 @@ func (f *capacityForecaster) listLimits() []bus.Limit {
 
 // measureLimits returns every capacity limit with its current usage. It leaves the forecast date (Limit.Full) unset.
 func (f *capacityForecaster) measureLimits(ctx context.Context) (out []bus.Limit) {
-	if reserved, may := f.cfg.Rooms.Space(ctx); may > 0 {
+	if reserved, capacity := f.cfg.Rooms.Space(ctx); capacity > 0 {
 		out = append(out, bus.Limit{
 			Name: limitRooms, What: "the space for durable rooms and files", Used: reserved,
-			Limit: int64(bus.MemberStorageFraction * float64(may)),
+			Limit: int64(bus.MemberStorageFraction * float64(capacity)),
 			Next:  "unibusctl room list",
 		})
 	}
@@ -178,10 +182,12 @@ func (f *capacityForecaster) roomAndUserLimits() (out []bus.Limit) {
 	}
 	state := f.cfg.View.State()
 	hidden := bus.MaxDeletedSetBytes / 2 // an owner can hide twice as many
-	if state.Level < 7 {
+	if state.Level < stream.Level7 {
 		hidden = bus.MaxSequences / 2
 	}
-	successStatus, reserved := map[bus.UserKey]int64{}, map[bus.UserKey]int64{} // by the newest key of a person
+	// Both are by the newest key of a person.
+	created := map[bus.UserKey]int64{}
+	reserved := map[bus.UserKey]int64{}
 	for _, r := range state.Rooms() {
 		add(bus.Limit{
 			Name: limitHidden + " " + string(r.ID), What: fmt.Sprintf("the list of hidden messages of room %s", r.ID),
@@ -189,7 +195,7 @@ func (f *capacityForecaster) roomAndUserLimits() (out []bus.Limit) {
 			Next: bus.Command("unibusctl room show %s", r.ID),
 		})
 		if r.Exists() {
-			successStatus[state.NewestKey(r.Creator)]++
+			created[state.NewestKey(r.Creator)]++
 		}
 		if bytes := r.ReservedBytes(); bytes > 0 {
 			reserved[state.Payer(r.ID)] += bytes
@@ -210,18 +216,15 @@ func (f *capacityForecaster) roomAndUserLimits() (out []bus.Limit) {
 			continue
 		}
 		limits := f.cfg.MemberLimits.Times(u.Budget)
-		raise := bus.Command("unibusctl user set %s --budget %d", u.Handle,
-			2*max(u.Budget, 1))
+		raise := bus.Command("unibusctl user set %s --budget %d", u.Handle, 2*max(u.Budget, 1))
 		add(bus.Limit{
 			Name: limitBudget + " rooms " + u.Key.NKey(),
-			What: fmt.Sprintf("the rooms that %s may make",
-				u.Handle),
-			Used: successStatus[u.Key], Limit: limits.Rooms, Next: raise,
+			What: fmt.Sprintf("the rooms that %s may make", u.Handle),
+			Used: created[u.Key], Limit: limits.Rooms, Next: raise,
 		})
 		add(bus.Limit{
 			Name: limitBudget + " space " + u.Key.NKey(),
-			What: fmt.Sprintf("the space of the rooms of %s",
-				u.Handle),
+			What: fmt.Sprintf("the space of the rooms of %s", u.Handle),
 			Used: reserved[u.Key], Limit: limits.Reserved, Next: raise,
 		})
 	}

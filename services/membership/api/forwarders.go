@@ -38,7 +38,8 @@ func (a *api) listForwarders(ctx context.Context, c *caller, in *listForwardersQ
 		all = slices.DeleteFunc(all, func(f bus.ForwardInfo) bool {
 			t := c.roomTarget(f.Room, bus.UserKey{})
 			isHidden := !c.mayInspect() && !c.seesLastError(f) && t.topics != nil
-			return (in.Room != "" && f.Room != in.Room) || isHidden || may(c.subject(), forwardList, t) != nil
+			isOtherRoom := in.Room != "" && f.Room != in.Room
+			return isOtherRoom || isHidden || may(c.subject(), forwardList, t) != nil
 		})
 		for i, f := range all {
 			if !c.seesLastError(f) {
@@ -81,14 +82,14 @@ func (a *api) getForwarder(ctx context.Context, c *caller, in *forwarderPath) (f
 
 type saveForwarderRequest struct {
 	forwarderPath
-	Revision uint64     `json:"revision,omitempty" doc:"the newest one that the caller has seen; if absent, the forward is new"`
+	Revision uint64     `json:"revision,omitempty" doc:"the newest one that the caller has seen; if absent, the forwarder is new"`
 	Next     uint64     `json:"next" minimum:"1" doc:"the first message that is not done"`
 	At       *time.Time `json:"at,omitempty" doc:"time of the message before it; absent if there was none"`
-	Holder   string     `json:"holder,omitempty" maxLength:"100" doc:"the process that works; if absent, it has stopped"`
+	Holder   string     `json:"holder,omitempty" maxLength:"100" doc:"the active worker; if absent, it has stopped"`
 	Since    time.Time  `json:"since" doc:"when it took over"`
 	Stuck    *time.Time `json:"stuck,omitempty" doc:"since when the target refuses"`
-	Why      string     `json:"why,omitempty" maxLength:"300" doc:"what the target says"`
-	Ended    bool       `json:"ended,omitempty" doc:"removes the forward"`
+	Why      string     `json:"why,omitempty" maxLength:"300" doc:"the target's last error"`
+	Ended    bool       `json:"ended,omitempty" doc:"removes the forwarder"`
 }
 
 // saveForwarder stores the cursor and worker status of one of the caller's forwarders. It writes no audit log entry,
@@ -103,7 +104,7 @@ func (a *api) saveForwarder(ctx context.Context, c *caller, in *saveForwarderReq
 	}
 	switch room, _, _ := c.state.Room(in.Room); {
 	case !room.Durable:
-		return forwardAnswer{}, bus.E(bus.Conflict, "room %s stores no messages, so a forward has no place in it", in.Room)
+		return forwardAnswer{}, bus.E(bus.Conflict, "room %s stores no messages, so it cannot have a forwarder", in.Room)
 	case room.Status != bus.RoomActive && !in.Ended:
 		return forwardAnswer{}, bus.E(bus.Conflict, "room %s is archived", in.Room)
 	case room.Encrypted:
@@ -116,18 +117,18 @@ func (a *api) saveForwarder(ctx context.Context, c *caller, in *saveForwarderReq
 // UpdateForwarderMetrics exports the number of forwarders by state. A node that cannot read them exports
 // no series.
 func (s *Server) UpdateForwarderMetrics(ctx context.Context) {
-	g := s.webhooks.auth
-	all, err := change.ListForwarders(ctx, g.cfg.Store)
+	auth := s.webhooks.auth
+	all, err := change.ListForwarders(ctx, auth.cfg.Store)
 	if err != nil {
-		g.metrics.forwards.Reset()
+		auth.metrics.forwards.Reset()
 		return
 	}
 	count := map[string]int{bus.ForwarderActive: 0, bus.ForwarderStalled: 0, bus.ForwarderNoWorker: 0}
 	for _, f := range all {
 		count[f.Is]++
 	}
-	for is, n := range count { // a scrape in between must not see 0, which would end an alert
-		g.metrics.forwards.WithLabelValues(is).Set(float64(n))
+	for state, n := range count { // a scrape in between must not see 0, which would end an alert
+		auth.metrics.forwards.WithLabelValues(state).Set(float64(n))
 	}
 }
 
@@ -141,24 +142,24 @@ func forwarderOperations() []operation {
 		},
 		Handle: "alice", Seen: exampleTime, Is: bus.ForwarderActive, Revision: 15,
 	}
-	const path, notFoundNote = "/v1/rooms/{room}/forwards/{forward}", "A non-member gets 404, as for an unknown room."
+	const path = "/v1/rooms/{room}/forwards/{forward}"
 	errors := []int{http.StatusForbidden, http.StatusNotFound, http.StatusConflict}
 	return []operation{
 		queryOperation(operationSpec{
-			id: "listForwards", method: http.MethodGet, path: "/v1/forwards", tag: "forwards", summary: "List forwards",
+			id: "listForwards", method: http.MethodGet, path: "/v1/forwards", tag: "forwards", summary: "List forwarders",
 			detail:   "Those of the caller's rooms; for admins and auditors, of all rooms. " + notFoundNote,
 			response: forwardsAnswer{[]bus.ForwardInfo{example}}, errors: errors,
 		}, meShow, (*api).listForwarders),
 		queryOperation(operationSpec{
 			// an old response does no harm: the next change is a compare-and-set
 			id: "showForward", method: http.MethodGet, path: path, tag: "forwards",
-			summary: "Show a forward of the caller", leaseOnly: true,
+			summary: "Show a forwarder of the caller", leaseOnly: true,
 			detail: "Its revision is 0 if it is new. " + notFoundNote, response: forwardAnswer{example, exampleTime},
 			errors: errors,
 		}, forwardSave, (*api).getForwarder),
 		queryOperation(operationSpec{
 			id: "keepForward", method: http.MethodPut, path: path, tag: "forwards",
-			summary: "Keep the place and the holder of a forward of the caller", leaseOnly: true,
+			summary: "Save the cursor and the active worker of a forwarder of the caller", leaseOnly: true,
 			detail:   "A compare-and-set on the revision: 409 if another process was faster. " + notFoundNote,
 			body:     saveForwarderRequest{Next: 4712, At: &exampleTime, Holder: "mon1/3f9c", Since: exampleTime},
 			response: forwardAnswer{example, exampleTime}, errors: errors,

@@ -146,7 +146,9 @@ func (h *Health) Run(ctx context.Context) {
 		h.probeStreams(ctx)
 		// During the start the buckets may still be missing. Then no auth service
 		// answers, and the probe would only wait.
-		if started, good := h.startupStatus(); started && (began.Sub(lastPosture) > postureInterval || !good) {
+		started, isSecure := h.startupStatus()
+		isPostureDue := began.Sub(lastPosture) > postureInterval || !isSecure
+		if started && isPostureDue {
 			lastPosture = began
 			h.probePosture(ctx)
 		}
@@ -164,7 +166,7 @@ func (h *Health) Run(ctx context.Context) {
 }
 
 // startupStatus reports whether the node has started, and has passed all security checks.
-func (h *Health) startupStatus() (started, good bool) {
+func (h *Health) startupStatus() (started, isSecure bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.startupStep == "", h.posture == securityPosture{true, true, true, true}
@@ -191,13 +193,13 @@ func (h *Health) watchConnection(ctx context.Context) {
 }
 
 func (h *Health) probeStreams(ctx context.Context) {
-	pctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	probeCtx, cancel := context.WithTimeout(ctx, probeTimeout)
 	began := h.cfg.Now()
 	started, _ := h.startupStatus() // before that a stream may not be there yet
-	nctx, stop := context.WithTimeout(pctx, probeTimeout/3)
-	near, _ := h.cfg.Monitor.Streams(nctx, "CTRL") // if this fails, every stream is queried
+	monitorCtx, stop := context.WithTimeout(probeCtx, probeTimeout/3)
+	local, _ := h.cfg.Monitor.Streams(monitorCtx, "CTRL") // if this fails, every stream is queried
 	stop()
-	reports := stream.HealthFromMonitor(pctx, h.cfg.Conn, near)
+	reports := stream.HealthFromMonitor(probeCtx, h.cfg.Conn, local)
 	cancel()
 	h.cfg.OnMeasured(began, reports)
 	now := h.cfg.Now()
@@ -321,7 +323,7 @@ func (h *Health) Ready() (bool, string) {
 
 func (h *Health) checks() []readinessCheck {
 	now := h.cfg.Now()
-	_, lease := h.cfg.View.Lease()
+	_, hasLease := h.cfg.View.Lease()
 	fault := cmp.Or(h.cfg.DegradedReason(), h.cfg.View.Fault())
 	away := h.cfg.OutOfServiceReason()
 	users := h.cfg.View.State().LastUserSequence()
@@ -339,12 +341,12 @@ func (h *Health) checks() []readinessCheck {
 		{"drain", failureReasonIf(h.draining, "draining")},
 		{"node", failureReasonIf(away != "", "this node has left service: "+away)},
 		{"nats", failureReasonIf(!h.connected, "not connected to the own nats-server")},
-		{"lease", failureReasonIf(!lease, "no lease: "+fault)},
+		{"lease", failureReasonIf(!hasLease, "no lease: "+fault)},
 		{"buckets", h.bucketProblem(now)},
 		{"users", h.usersProblem(users)},
 		{"certificate", h.cfg.Certs.validityProblem(now)},
 		{"probe", failureReasonIf(now.Sub(h.probedAt) > maxProbeAge, "the last measurement is too old")},
-		{"enforce", failureReasonIf(!h.posture.authEnforced, cmp.Or(h.listenerFault, "not proven that strangers are refused"))},
+		{"enforce", failureReasonIf(!h.posture.authEnforced, cmp.Or(h.listenerFault, "not proven that unauthenticated clients are refused"))},
 		{"features", h.featureFault},
 		{"acl", failureReasonIf(!h.posture.acl, "not proven that permissions are enforced")},
 		{"tls", failureReasonIf(!h.posture.tls, "the connection to the own nats-server is not TLS")},
@@ -442,11 +444,12 @@ func (h *Health) report() (Report, bool) {
 	damaged := h.damagedReplicas()
 	ok, why := h.Ready()
 	status := "ok"
-	switch stays := h.cfg.DegradedReason(); {
+	switch degraded := h.cfg.DegradedReason(); {
 	case !ok:
 		status = "unavailable"
-	case stays != "":
-		status, why = "faulty", stays
+	case degraded != "":
+		status = "faulty"
+		why = degraded
 	default:
 		why = h.warning()
 	}
@@ -491,11 +494,11 @@ func (h *Health) serveReadyz(w http.ResponseWriter, _ *http.Request) {
 			ok = false
 		}
 	}
-	answer := map[string]any{"status": map[bool]string{true: "ok", false: "unavailable"}[ok], "checks": parts}
+	response := map[string]any{"status": map[bool]string{true: "ok", false: "unavailable"}[ok], "checks": parts}
 	if fault := cmp.Or(h.cfg.DegradedReason(), h.warning()); fault != "" {
-		answer["fault"] = fault
+		response["fault"] = fault
 	}
-	writeJSON(w, healthStatusCode(ok), answer)
+	writeJSON(w, healthStatusCode(ok), response)
 }
 
 func healthStatusCode(ok bool) int {

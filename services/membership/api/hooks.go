@@ -83,16 +83,15 @@ func (a *api) renewHook(ctx context.Context, c *caller, in *renewHookRequest) (b
 // hookOperations returns the routes that manage hooks. The messages of hooks arrive on another route: see
 // webhookHandler.
 func hookOperations() []operation {
-	const notFoundNote = "A non-member gets 404, as for an unknown room."
 	return []operation{
 		readOperation(operationSpec{
 			id: "listHooks", method: http.MethodGet, path: "/v1/hooks", tag: "hooks", summary: "List hooks",
-			detail:   "The hooks of the caller's rooms; for admins and auditors, of all rooms. The answer contains no secrets. " + notFoundNote,
+			detail:   "The hooks of the caller's rooms; for admins and auditors, of all rooms. The response contains no secrets. " + notFoundNote,
 			response: hooksAnswer{[]bus.HookInfo{exampleHook}}, errors: []int{http.StatusForbidden, http.StatusNotFound},
 		}, meShow, (*api).listHooks),
 		writeOperation(operationSpec{
 			id: "createHook", method: http.MethodPost, path: "/v1/rooms/{room}/hooks", tag: "hooks", summary: "Create a hook",
-			detail: "Owners of the room and admins. The room must be durable and not encrypted. Only this answer contains the secret. POST /hooks with Authorization: Bearer SECRET stores its body as a message. GET /read does the opposite for a hook that reads: docs/use/hooks.md. " + notFoundNote,
+			detail: "Owners of the room and admins. The room must be durable and not encrypted. Only this response contains the secret. POST /hooks with Authorization: Bearer SECRET stores its body as a message. GET /read does the opposite for a hook that reads: docs/use/hooks.md. " + notFoundNote,
 			body:   createHookRequest{Name: "alertmanager", ExpiresInSeconds: 31536000}, response: exampleHookCreated,
 		}, http.StatusCreated, admin.HookCreate, (*api).createHook),
 		writeOperation(operationSpec{
@@ -104,7 +103,7 @@ func hookOperations() []operation {
 		writeOperation(operationSpec{
 			id: "revokeHook", method: http.MethodDelete, path: "/v1/rooms/{room}/hooks/{hook}", tag: "hooks",
 			summary: "Revoke a hook",
-			detail:  "Owners of the room and admins. The name can be used again. Works even if the audit cannot be written. " + notFoundNote,
+			detail:  "Owners of the room and admins. The name can be used again. Works even if the audit log cannot be written. " + notFoundNote,
 		}, http.StatusOK, admin.HookRevoke, func(_ *api, ctx context.Context, c *caller, in *hookPath) (bus.Change, error) {
 			return c.admin.RevokeHook(ctx, in.Room, in.Hook)
 		}),

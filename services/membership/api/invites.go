@@ -69,7 +69,7 @@ type enrollRequest struct {
 	Token  inviteToken `json:"token,omitempty" doc:"of the invite; absent with an id_token"`
 	Handle string      `json:"handle,omitempty" maxLength:"64" doc:"required if the invite sets no handle and is not reusable"`
 
-	IDToken   string `json:"id_token,omitempty" maxLength:"49152" doc:"of the company's provider, in place of an invite"`
+	IDToken   string `json:"id_token,omitempty" maxLength:"49152" doc:"of the identity provider, in place of an invite"`
 	Challenge string `json:"challenge,omitempty" maxLength:"200" doc:"of GET /sso; absent for a refreshed token, which only prolongs access"`
 	Replace   bool   `json:"replace,omitempty" doc:"ends the key that the person has on another machine"`
 
@@ -119,7 +119,7 @@ func inviteOperations() []operation {
 	return append([]operation{
 		writeOperation(operationSpec{
 			id: "createInvite", method: http.MethodPost, path: "/v1/invites", tag: "invites", summary: "Invite somebody",
-			detail: "Admins only. Only this answer contains the token. Anybody who has the token can become a user with it: once, unless it is reusable.",
+			detail: "Admins only. Only this response contains the token. Anybody who has the token can become a user with it: once, unless it is reusable.",
 			body: createInviteRequest{
 				Role: bus.Member, Handle: "bob",
 				Rooms: []bus.InvitedRoom{{Room: "ops", Role: bus.Writer}}, ExpiresInSeconds: 3600,
@@ -128,19 +128,19 @@ func inviteOperations() []operation {
 		}, http.StatusCreated, admin.InviteCreate, (*api).createInvite),
 		queryOperation(operationSpec{
 			id: "listInvites", method: http.MethodGet, path: "/v1/invites", tag: "invites", summary: "List invites, newest first",
-			detail:   "Admins and auditors only. The answer contains no tokens.",
+			detail:   "Admins and auditors only. The response contains no tokens.",
 			response: invitesAnswer{[]bus.InviteInfo{exampleInvite}}, errors: []int{http.StatusForbidden},
 		}, inviteList, (*api).listInvites),
 		writeOperation(operationSpec{
 			id: "withdrawInvite", method: http.MethodDelete, path: "/v1/invites/{id}", tag: "invites",
 			summary:  "Withdraw an invite",
-			detail:   "Admins only. Works even if the audit cannot be written.",
+			detail:   "Admins only. Works even if the audit log cannot be written.",
 			response: inviteWithdrawnAnswer{exampleInvite, false},
 		}, http.StatusOK, admin.InviteWithdraw, (*api).withdrawInvite),
 		enrollOperation(operationSpec{
 			id: enrollOperationID, method: http.MethodPost, path: "/v1/enroll", tag: "invites",
-			summary: "Become a user with an invite or a company account",
-			detail:  "The new user signs the request with the new key. Every failure before the invite or the account is accepted gives the same 401. Repeat the request to finish an interrupted one. With a refreshed id_token a user prolongs their access, also after its end.",
+			summary: "Become a user with an invite or through single sign-on",
+			detail:  "The new user signs the request with the new key. Every failure before the invite or the ID token is accepted gives the same 401. Repeat the request to finish an interrupted one. With a refreshed id_token a user prolongs their access, also after its end.",
 			body:    enrollRequest{Token: exampleToken, Handle: "bob"}, response: exampleChange,
 			errors: []int{http.StatusForbidden, http.StatusConflict},
 		}),

@@ -28,14 +28,14 @@ type roomKeysAnswer struct {
 }
 
 func (a *api) getRoomKeys(ctx context.Context, c *caller, in *roomKeysRequest) (roomKeysAnswer, error) {
-	of := c.key
+	recipient := c.key
 	if in.Former != "" {
 		var err error
-		if of, err = bus.ParseUserKey(string(in.Former)); err != nil {
+		if recipient, err = bus.ParseUserKey(string(in.Former)); err != nil {
 			return roomKeysAnswer{}, err
 		}
 	}
-	keys, err := roomkeys.Read(ctx, c.admin.Store, in.Room, c.key, of, uint64(in.After), in.Limit) //nolint:gosec // the schema allows no negative values
+	keys, err := roomkeys.Read(ctx, c.admin.Store, in.Room, c.key, recipient, uint64(in.After), in.Limit) //nolint:gosec // the schema allows no negative values
 	return roomKeysAnswer{keys}, err
 }
 
@@ -63,9 +63,9 @@ func (r *newEpochRequest) check(*caller) (err error) {
 	r.parsed, err = seal.ParseRoster(r.Roster)
 	switch {
 	case bus.CodeOf(err) == bus.Unauthenticated: // the error is about the signature of the roster, not that of the request
-		return invalidf("the roster is not signed by who it says")
+		return invalidf("the roster's signature does not match its signer")
 	case err == nil && r.parsed.Room != r.Room:
-		return invalidf("the roster is of another room")
+		return invalidf("the roster is for another room")
 	}
 	return err
 }
@@ -108,7 +108,6 @@ const maxEpochBodySize = 4 << 20
 
 // keyOperations returns the routes for the keys of encrypted rooms.
 func keyOperations() []operation {
-	const notFoundNote = "A non-member gets 404, as for an unknown room."
 	epoch := writeOperation(operationSpec{
 		id: "newEpoch", method: http.MethodPost, path: "/v1/rooms/{room}/epochs", tag: "keys",
 		summary: "Create the next epoch of an encrypted room",
@@ -120,7 +119,7 @@ func keyOperations() []operation {
 		queryOperation(operationSpec{
 			id: "roomKeys", method: http.MethodGet, path: "/v1/rooms/{room}/keys", tag: "keys",
 			summary: "Show the rosters of a room and the caller's envelopes",
-			detail:  "Members and admins. The oldest epoch comes first. For the next page, send next as after. On the last page next is 0. docs/reference/encryption.md says how a client must check the answer. " + notFoundNote,
+			detail:  "Members and admins. The oldest epoch comes first. For the next page, send next as after. On the last page next is 0. docs/reference/encryption.md says how a client must check the response. " + notFoundNote,
 			response: roomKeysAnswer{bus.RoomKeys{
 				Room: "ops", Creator: exampleAlice, Epoch: 1, Begin: 1, RekeyRequired: true,
 				Why:     []bus.RekeyReason{{Why: bus.RekeyDeparted, User: new(exampleAlice)}},

@@ -22,12 +22,16 @@ type Rate struct {
 	Burst     int
 }
 
+// maxRate is the highest rate, and the highest burst, that an operator can set.
+const maxRate = 1_000_000
+
 // ParseRate parses "50:200": 50 requests a second, and 200 at once.
 func ParseRate(s string) (Rate, error) {
 	per, burst, ok := strings.Cut(s, ":")
 	p, err1 := strconv.ParseFloat(per, 64)
 	b, err2 := strconv.Atoi(burst)
-	if !ok || err1 != nil || err2 != nil || !(p > 0 && p <= 1e6) || b < 1 || b > 1e6 {
+	isInRange := p > 0 && p <= maxRate && b >= 1 && b <= maxRate
+	if !ok || err1 != nil || err2 != nil || !isInRange {
 		return Rate{}, fmt.Errorf("rate %q is not PER_SECOND:BURST, such as 50:200", s)
 	}
 	return Rate{PerSecond: p, Burst: b}, nil
@@ -100,7 +104,7 @@ func (s *semaphore) acquire(k bus.UserKey) (release func(), err error) {
 	case s.total >= s.maxTotal:
 		return nil, bus.E(bus.Unavailable, "this node has too many %s", s.resourceName)
 	case s.perUser[k] >= s.maxPerUser:
-		return nil, &rateLimitedError{bus.E(bus.Unavailable, "one user may have %d %s on a node, and this one has",
+		return nil, &rateLimitedError{bus.E(bus.Unavailable, "one user may have %d %s on a node, and you have reached that limit",
 			s.maxPerUser, s.resourceName).WithHint("wait until one of them has ended"), time.Second}
 	}
 	s.total++

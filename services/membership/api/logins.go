@@ -186,7 +186,7 @@ func loginOperations() []operation {
 			id: "revokeAccount", method: http.MethodDelete, path: "/v1/users/{user}/grants/{account}", tag: "users",
 			summary: "End a user's access to an application account",
 			detail: "Admins only. Ends the user's login tokens for it, closes their connections there, and overrules their groups. " +
-				"Works even if the audit cannot be written.",
+				"Works even if the audit log cannot be written.",
 		}, http.StatusOK, admin.AccountRevoke, (*api).revokeAccount),
 		readOperation(operationSpec{
 			id: "listGrants", method: http.MethodGet, path: "/v1/grants", tag: "users", summary: "List the grants for application accounts",
@@ -207,7 +207,7 @@ func loginOperations() []operation {
 		}, loginList, (*api).listTokens),
 		writeOperation(operationSpec{
 			id: "revokeLoginToken", method: http.MethodDelete, path: "/v1/tokens/{id}", tag: "users", summary: "Revoke a login token",
-			detail: "Its user, and admins. Closes the connections that have used it. Works even if the audit cannot be written.",
+			detail: "Its user, and admins. Closes the connections that have used it. Works even if the audit log cannot be written.",
 		}, http.StatusOK, admin.TokenRevoke, (*api).revokeToken),
 	}
 }

@@ -96,7 +96,7 @@ func (t target) checkRoomStatus(act action) error {
 	case !t.roomExists: // or its record cannot be read
 		return roomNotFound(t.room)
 	case t.roomRecord.Purged && act != blobGet: // which then finds no file
-		return bus.E(bus.Conflict, "room %s was archived, and what it stored was taken away", t.room)
+		return bus.E(bus.Conflict, "room %s was archived, and its content was purged", t.room)
 	case t.roomRecord.Status != bus.RoomActive && act == blobPut: // deleting stays allowed, to remove a leaked password
 		return bus.E(bus.Conflict, "room %s is archived", t.room)
 	}
@@ -222,7 +222,7 @@ func authorizeRoomManagement(s subject, t target, allowed bool) error {
 func authorizeRoomContent(s subject, t target, allowed bool) error {
 	switch {
 	case t.role.Rank() == 0 && s.role.MayInspect() && t.roomExists: // they can list all rooms, so this response reveals nothing
-		return bus.E(bus.NotFound, "you are not a member of room %s, and what is in it is for its members", t.room).
+		return bus.E(bus.NotFound, "you are not a member of room %s, and only members may access its content", t.room).
 			WithHint("unibusctl room members %s", t.room)
 	case t.role.Rank() == 0:
 		return roomNotFound(t.room)

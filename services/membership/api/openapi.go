@@ -14,11 +14,16 @@ import (
 
 // operations returns all routes below /v1, in the order of the documentation.
 func operations() []operation {
-	return slices.Concat(userOperations(), loginOperations(), connectionOperations(), inviteOperations(), roomOperations(), presenceOperations(),
-		appAccountOperations(),
-		responderOperations(), queueOperations(), consumerOperations(), queueSettingsOperations(),
-		accessRequestOperations(), hookOperations(), forwarderOperations(), keyOperations(), blobOperations(), ssoOperations(), auditOperations(), clusterOperations(), batchOperations())
+	return slices.Concat(
+		userOperations(), loginOperations(), connectionOperations(), inviteOperations(), roomOperations(), presenceOperations(),
+		appAccountOperations(), responderOperations(), queueOperations(), consumerOperations(), queueSettingsOperations(),
+		accessRequestOperations(), hookOperations(), forwarderOperations(), keyOperations(), blobOperations(), ssoOperations(),
+		auditOperations(), clusterOperations(), batchOperations(),
+	)
 }
+
+// notFoundNote ends the description of a route about a room.
+const notFoundNote = "A non-member gets 404, as for an unknown room."
 
 // commonErrorStatuses lists the errors that every operation can return.
 var commonErrorStatuses = []int{
@@ -29,18 +34,18 @@ var commonErrorStatuses = []int{
 var statusDescriptions = map[int]string{
 	http.StatusOK:                           "Done, or nothing had to be changed.",
 	http.StatusCreated:                      "Created.",
-	http.StatusAccepted:                     "Committed, but not proven: a service may still use the old state. Repeat the request to get the proof.",
+	http.StatusAccepted:                     "Committed, but not confirmed: a service may still use the old state. Repeat the request to confirm it.",
 	http.StatusBadRequest:                   "The request is invalid. Repeating it cannot help.",
-	http.StatusUnauthorized:                 "The caller is unknown. The answer is the same for every path, method and cause.",
+	http.StatusUnauthorized:                 "The caller is unknown. The response is the same for every path, method and cause.",
 	http.StatusForbidden:                    "The caller is known, but may not do this.",
 	http.StatusNotFound:                     "It does not exist, or the caller may not see it.",
 	http.StatusPartialContent:               "A range of the file.",
 	http.StatusRequestedRangeNotSatisfiable: "The file has no such range. Content-Range contains its size.",
 	http.StatusConflict:                     "The state has changed, or does not allow this.",
-	http.StatusRequestEntityTooLarge:        "The body is larger than the route takes: 64 KiB for most.",
+	http.StatusRequestEntityTooLarge:        "The body exceeds the route's limit: 64 KiB for most.",
 	http.StatusTooManyRequests:              "Too many requests from this key or address.",
 	http.StatusInternalServerError:          "An error of the service. The log has the details.",
-	http.StatusServiceUnavailable:           "The node cannot answer now: it has no quorum, no lease, or too much to do. If Unibus-Effect is none, nothing was changed.",
+	http.StatusServiceUnavailable:           "The node cannot serve the request now: it has no quorum, has no lease, or is overloaded. If Unibus-Effect is none, nothing was changed.",
 }
 
 // jsonObject is a JSON object. encoding/json sorts its keys.
@@ -48,11 +53,11 @@ type jsonObject map[string]any
 
 // buildOpenAPI makes the OpenAPI document from the table that the router uses.
 func buildOpenAPI(version string) []byte {
-	c := &schemaBuilder{components: map[string]*schema{}}
-	problem := c.schemaFor(reflect.TypeFor[bus.Problem]())
+	schemas := &schemaBuilder{components: map[string]*schema{}}
+	problem := schemas.schemaFor(reflect.TypeFor[bus.Problem]())
 	responses := jsonObject{}
 	for status, text := range statusDescriptions {
-		if status < 400 {
+		if status < http.StatusBadRequest {
 			continue
 		}
 		headers := jsonObject{"X-Request-Id": jsonObject{"$ref": "#/components/headers/RequestId"}}
@@ -80,7 +85,7 @@ func buildOpenAPI(version string) []byte {
 		if paths[o.path] == nil {
 			paths[o.path] = jsonObject{}
 		}
-		paths[o.path].(jsonObject)[strings.ToLower(o.method)] = o.openAPIOperation(c)
+		paths[o.path].(jsonObject)[strings.ToLower(o.method)] = o.openAPIOperation(schemas)
 	}
 	for path, summary := range map[string]string{
 		"/healthz": "Whether this node may serve",
@@ -99,13 +104,13 @@ func buildOpenAPI(version string) []byte {
 		}
 		paths[path] = jsonObject{"get": get}
 	}
-	paths[ssoPath] = ssoOfferOpenAPI(c)
+	paths[ssoPath] = ssoOfferOpenAPI(schemas)
 	paths[bus.WebSocketPath] = webSocketOpenAPI()
 	doc := jsonObject{
 		"openapi": "3.1.0",
 		"info": jsonObject{
 			"title": "unibus membership API", "version": version,
-			"description": "Users, invites, rooms, members and the audit of a unibus cluster. Every request is signed (RFC 9421, profile unibus-v1) and valid only once. Answers may get more fields; ignore unknown ones.",
+			"description": "Users, invites, rooms, members and the audit log of a unibus cluster. Every request is signed (RFC 9421, profile unibus-v1) and valid only once. Responses may get more fields; ignore unknown ones.",
 		},
 		"servers":  []jsonObject{{"url": "/"}},
 		"security": []jsonObject{{"signature": []string{}}},
@@ -125,9 +130,9 @@ func buildOpenAPI(version string) []byte {
 		},
 		"paths": paths,
 		"components": jsonObject{
-			"schemas": c.components, "responses": responses,
+			"schemas": schemas.components, "responses": responses,
 			"headers": jsonObject{"RequestId": jsonObject{
-				"description": "Id of the request in the log and the audit.",
+				"description": "Id of the request in the log and the audit log.",
 				"schema":      jsonObject{"type": "string"},
 			}},
 			"securitySchemes": jsonObject{"signature": jsonObject{
@@ -147,7 +152,7 @@ func buildOpenAPI(version string) []byte {
 // binarySchema is the schema of a body that is not JSON.
 var binarySchema = jsonObject{"type": "string", "format": "binary"}
 
-func (o *operation) openAPIOperation(c *schemaBuilder) jsonObject {
+func (o *operation) openAPIOperation(schemas *schemaBuilder) jsonObject {
 	doc := jsonObject{"operationId": o.id, "tags": []string{o.tag}, "summary": o.summary}
 	if o.detail != "" {
 		doc["description"] = o.detail
@@ -183,7 +188,7 @@ func (o *operation) openAPIOperation(c *schemaBuilder) jsonObject {
 	}
 	responses := jsonObject{}
 	headers := jsonObject{"X-Request-Id": jsonObject{"$ref": "#/components/headers/RequestId"}}
-	content := jsonObject{"application/json": jsonObject{"schema": c.schemaFor(o.responseType), "example": o.response}}
+	content := jsonObject{"application/json": jsonObject{"schema": schemas.schemaFor(o.responseType), "example": o.response}}
 	switch {
 	case o.contentType != "":
 		content = jsonObject{o.contentType: jsonObject{"schema": binarySchema}}

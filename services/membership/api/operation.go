@@ -135,7 +135,10 @@ func newOperation[In, Out any](
 
 // maxLargeBodies limits how many large request bodies are read concurrently, to bound memory use. maxLargeBodiesPerUser
 // is the limit for one user.
-const maxLargeBodies, maxLargeBodiesPerUser = 12, 3
+const (
+	maxLargeBodies        = 12
+	maxLargeBodiesPerUser = 3
+)
 
 // readLargeBody reads a large request body into x.body and verifies it against the signed digest. It first checks that
 // the caller may perform act in the room named in the path. The request's nonce has already been recorded.

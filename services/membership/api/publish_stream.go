@@ -18,7 +18,10 @@ import (
 const publishStreamPath = "/v1/line"
 
 // Limits on open publish streams, per node and per user. A client needs one stream.
-const maxPublishStreams, maxPublishStreamsPerUser = 4096, 50
+const (
+	maxPublishStreams        = 4096
+	maxPublishStreamsPerUser = 50
+)
 
 type publishStreamQuery struct {
 	Binding string   `query:"binding"`
@@ -29,10 +32,9 @@ type publishStreamQuery struct {
 // publishStreamOperation returns the operation that upgrades an HTTP connection to a publish stream, a direct
 // connection for publishing to durable rooms.
 func publishStreamOperation() operation {
-	slots := newSemaphore("lines", maxPublishStreams, maxPublishStreamsPerUser)
-	o := newOperation[publishStreamQuery,
-		emptyRequest](operationSpec{id: "openLine", method: http.MethodGet, path: publishStreamPath}, publishStreamOpen,
-		[]int{http.StatusSwitchingProtocols},
+	slots := newSemaphore("publish streams", maxPublishStreams, maxPublishStreamsPerUser)
+	spec := operationSpec{id: "openLine", method: http.MethodGet, path: publishStreamPath}
+	return newOperation[publishStreamQuery, emptyRequest](spec, publishStreamOpen, []int{http.StatusSwitchingProtocols},
 		func(a *api, x *exchange, in *publishStreamQuery) error {
 			if here := a.view.Config().Node; string(in.Node) != here {
 				return bus.E(bus.Conflict, "this is node %s", here)
@@ -42,7 +44,7 @@ func publishStreamOperation() operation {
 					"the request was signed for another TLS connection: something between the client and this node ends TLS")
 			}
 			if !slices.ContainsFunc(x.caller.access.Rooms, func(g access.Grant) bool { return g.Durable && g.Role.MayPublish() }) {
-				return bus.E(bus.Forbidden, "you may write into no durable room")
+				return bus.E(bus.Forbidden, "you may not write into any durable room")
 			}
 			release, err := slots.acquire(x.caller.key)
 			if err != nil {
@@ -51,7 +53,7 @@ func publishStreamOperation() operation {
 			conn, buffered, err := http.NewResponseController(x.w).Hijack()
 			if err != nil {
 				release()
-				return invalidf("a line needs HTTP/1.1")
+				return invalidf("a publish stream needs HTTP/1.1")
 			}
 			x.status = http.StatusSwitchingProtocols
 			who := recorder.Caller{
@@ -70,7 +72,6 @@ func publishStreamOperation() operation {
 			}()
 			return nil
 		})
-	return o
 }
 
 // matchesTLSBinding reports whether a publish stream request was signed for the TLS connection on which it

@@ -177,7 +177,11 @@ var queueErrors = []int{http.StatusForbidden, http.StatusNotFound, http.StatusCo
 
 // queueOperations returns the routes for work queues. Queues are created and their jobs are taken over NATS.
 func queueOperations() []operation {
-	const path, members, owners = "/v1/rooms/{room}/queues/{queue}", "Members who have the whole room. ", "Owners only. "
+	const (
+		path    = "/v1/rooms/{room}/queues/{queue}"
+		members = "Members who are not limited to some topics. "
+		owners  = "Owners only. "
+	)
 	const repeats = " A job that is in no list of the response has no open dead letter, so the request can be repeated. If after is " +
 		"not 0, send it again with after and through. From level 9 on."
 	at := exampleMember.AddedAt
@@ -211,9 +215,9 @@ func queueOperations() []operation {
 			bus.DeadLetterList{
 				Room: "builds", Queue: "resize", Total: 1, DeadLetters: []bus.DeadLetter{{JobInfo: job, Deliveries: 5, Reason: "max deliveries"}},
 			}), queueShow, onDurableRoom((*api).listDeadLetters)),
-		writeOperation(write("pauseQueue", path+"/pause", "Stop giving out the jobs of a queue", "Running jobs go on, and new ones are stored.",
+		writeOperation(write("pauseQueue", path+"/pause", "Pause the delivery of a queue's jobs", "Running jobs go on, and new ones are stored.",
 			nil, pauseResponse{Paused: true}), http.StatusOK, queuePause, onDurableRoom(setPaused(queuePause))),
-		writeOperation(write("resumeQueue", path+"/resume", "Give out the jobs of a paused queue again", "Its workers go on by themselves.",
+		writeOperation(write("resumeQueue", path+"/resume", "Resume a paused queue", "Its workers go on by themselves.",
 			nil, pauseResponse{}), http.StatusOK, queueResume, onDurableRoom(setPaused(queueResume))),
 		writeOperation(write("purgeQueue", path+"/purge", "Drop all unfinished jobs of a queue",
 			"Other queues still get them, and dead letters stay. Running jobs go on, but are not retried.", nil, purgeResponse{5}),
@@ -221,7 +225,7 @@ func queueOperations() []operation {
 		writeOperation(write("retryDeadLetters", path+"/dead-letters/retry", "Run dead letters again",
 			"Name jobs, or all. Only this queue gets them. The jobs in unconfirmed need confirm."+repeats, selection, result),
 			http.StatusOK, queueRetry, onDurableRoom(closeDeadLetters(queueRetry))),
-		writeOperation(write("discardDeadLetters", path+"/dead-letters/discard", "Give dead letters up", "Name jobs, or all."+repeats, selection, result),
+		writeOperation(write("discardDeadLetters", path+"/dead-letters/discard", "Discard dead letters", "Name jobs, or all."+repeats, selection, result),
 			http.StatusOK, queueDiscard, onDurableRoom(closeDeadLetters(queueDiscard))),
 	}
 }

@@ -24,7 +24,7 @@ type quotaManager struct {
 	limits       bus.MemberLimits
 	view         *lease.View
 	blobs        *files.Store
-	clusterSpace func(context.Context) (reserved, may int64) // bytes on each node for all rooms and files
+	clusterSpace func(context.Context) (reserved, capacity int64) // bytes on each node for all rooms and files
 	now          func() time.Time
 
 	mu    sync.Mutex
@@ -47,31 +47,31 @@ func (m *quotaManager) usageAndLimits(person access.Person) (*quotaUsage, bus.Me
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	a := m.usage[person.First]
-	if a == nil {
-		a = &quotaUsage{lock: make(chan struct{}, 1)}
-		m.usage[person.First] = a
+	usage := m.usage[person.First]
+	if usage == nil {
+		usage = &quotaUsage{lock: make(chan struct{}, 1)}
+		m.usage[person.First] = usage
 	}
 	now := m.now()
-	a.changes = max(0, a.changes-float64(limits.Changes)*float64(now.Sub(a.updatedAt))/float64(day))
-	a.updatedAt = now
-	return a, limits
+	usage.changes = max(0, usage.changes-float64(limits.Changes)*float64(now.Sub(usage.updatedAt))/float64(day))
+	usage.updatedAt = now
+	return usage, limits
 }
 
 // quota returns a user's quota limits and current usage, and the rooms charged to that user. The usage excludes stored
 // files.
 func (m *quotaManager) quota(person access.Person) (bus.Budget, []bus.Room) {
-	a, limits := m.usageAndLimits(person)
-	successStatus := int64(len(m.view.State().RoomsOf(person)))
+	usage, limits := m.usageAndLimits(person)
+	created := int64(len(m.view.State().RoomsOf(person)))
 	rooms := m.view.State().RoomsChargedTo(person)
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return bus.Budget{
-		Rooms:    bus.QuotaUsage{Used: successStatus, Limit: limits.Rooms},
+		Rooms:    bus.QuotaUsage{Used: created, Limit: limits.Rooms},
 		Hooks:    bus.QuotaUsage{Used: m.view.State().CountHooksCreatedBy(person), Limit: limits.Rooms},
-		Changes:  bus.QuotaUsage{Used: int64(a.changes + 0.5), Limit: limits.Changes},
+		Changes:  bus.QuotaUsage{Used: int64(usage.changes + 0.5), Limit: limits.Changes},
 		Reserved: bus.QuotaUsage{Used: reservedBytes(rooms), Limit: limits.Reserved},
-		Stored:   bus.QuotaUsage{Used: a.uploadingBytes, Limit: limits.Stored},
+		Stored:   bus.QuotaUsage{Used: usage.uploadingBytes, Limit: limits.Stored},
 	}, rooms
 }
 
@@ -128,14 +128,14 @@ func (m *quotaManager) chargeChange(c *caller, act action, body int) error {
 	}
 	person := m.view.State().Person(c.key)
 	cost := changeCost(act, body, func() int { return m.view.State().CountRetiredBy(person) })
-	a, limits := m.usageAndLimits(person)
+	usage, limits := m.usageAndLimits(person)
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if limits.Changes > 0 && a.changes+cost > float64(limits.Changes) {
+	if limits.Changes > 0 && usage.changes+cost > float64(limits.Changes) {
 		return &rateLimitedError{quotaExceededError(bus.Unavailable, c.access.User,
 			fmt.Sprintf("%d changes in a day", limits.Changes)), day / time.Duration(limits.Changes)}
 	}
-	a.changes += cost
+	usage.changes += cost
 	return nil
 }
 
@@ -148,11 +148,11 @@ func quotaExceededError(code bus.Code, u bus.User, what string) *bus.Error {
 
 // lockQuota locks a user's quota, so that checking and using it is atomic. Before calling release, the caller must
 // either complete the checked change or add its size to uploadingBytes.
-func (m *quotaManager) lockQuota(ctx context.Context, creator access.Person) (a *quotaUsage, release func(), err error) {
-	a, _ = m.usageAndLimits(creator)
+func (m *quotaManager) lockQuota(ctx context.Context, creator access.Person) (usage *quotaUsage, release func(), err error) {
+	usage, _ = m.usageAndLimits(creator)
 	select {
-	case a.lock <- struct{}{}:
-		return a, func() { <-a.lock }, nil
+	case usage.lock <- struct{}{}:
+		return usage, func() { <-usage.lock }, nil
 	case <-ctx.Done():
 		return nil, nil, bus.E(bus.Unavailable, "other changes of the same rooms are under way").WithHint("repeat the command")
 	}
@@ -178,12 +178,12 @@ func (m *quotaManager) checkRoomQuota(
 	return m.lockAndCheck(ctx, c, by, func(creator bus.User, quota bus.Budget) error {
 		switch reserved, capacity := m.clusterSpace(ctx); {
 		case bytes > 0 && capacity == 0:
-			return bus.E(bus.Unavailable, "how much space there is for durable rooms cannot be known now").
+			return bus.E(bus.Unavailable, "cannot determine the space for durable rooms now").
 				WithHint("unibusctl cluster status")
 		case bytes > 0 && reserved+bytes > capacity*8/10:
 			return bus.E(bus.Conflict,
 				"durable rooms and files reserve %d MiB of %d on each node, and members may take 80 %%", reserved>>20, capacity>>20).
-				WithHint("archive a durable room that is over, which frees its space within a minute, " +
+				WithHint("archive a durable room that is no longer needed, which frees its space within a minute, " +
 					"or ask an admin to make the room; an operator raises STORAGE_GB in nodes.env")
 		case !quota.Rooms.Allows(rooms):
 			return quotaExceededError(bus.Conflict, creator,
@@ -238,7 +238,7 @@ func (m *quotaManager) reserveUpload(ctx context.Context, c *caller, room bus.Ro
 		return func() {}, nil
 	}
 	creator := m.view.State().Person(m.view.State().Payer(room))
-	a, done, err := m.lockQuota(ctx, creator)
+	usage, done, err := m.lockQuota(ctx, creator)
 	if err != nil {
 		return nil, err
 	}
@@ -254,7 +254,7 @@ func (m *quotaManager) reserveUpload(ctx context.Context, c *caller, room bus.Ro
 	addUploading := func(size int64) {
 		m.mu.Lock()
 		defer m.mu.Unlock()
-		a.uploadingBytes += size
+		usage.uploadingBytes += size
 	}
 	addUploading(size)
 	return func() { addUploading(-size) }, nil

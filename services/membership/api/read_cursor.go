@@ -32,7 +32,7 @@ func (r readResult) conflictText(room bus.RoomID) string {
 		return fmt.Sprintf("room %s ends with message %d, before your cursor. Either from is wrong, or an older state of the room was "+
 			"restored: go on with from=%d", room, r.resumeAt-1, r.resumeAt)
 	}
-	return fmt.Sprintf("room %s has lost its newest messages, those after %d. What has come since may have numbers that you know: "+
+	return fmt.Sprintf("room %s has lost its newest messages, those after %d. Newer messages may reuse their sequence numbers: "+
 		"go on with from=%d", room, r.resumeAt-1, r.resumeAt)
 }
 
@@ -48,7 +48,9 @@ func (wh *webhookHandler) readPage(ctx context.Context, hook bus.User, q readQue
 		if err != nil {
 			return out, err
 		}
-		if out.after, out.at = newest.Last, wh.auth.cfg.Now(); len(newest.Messages) > 0 {
+		out.after = newest.Last
+		out.at = wh.auth.cfg.Now()
+		if len(newest.Messages) > 0 {
 			out.at = newest.Messages[0].Time
 		}
 	} else if out.Page, err = wh.recorder.Messages(ctx, room, q.after, time.Time{}, recorder.MaxMessages); err != nil {
@@ -108,7 +110,8 @@ func (wh *webhookHandler) checkSequenceCursor(ctx context.Context, hook bus.User
 	if err != nil {
 		return 0, err
 	}
-	if resume = last + 1; len(first.Messages) > 0 {
+	resume = last + 1
+	if len(first.Messages) > 0 {
 		resume = first.Messages[0].Seq
 	}
 	if q.after >= resume && !q.newest {

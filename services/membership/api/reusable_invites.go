@@ -73,14 +73,14 @@ func reusableInviteOperations() []operation {
 		writeOperation(operationSpec{
 			id: "takeOverInvite", method: http.MethodPost, path: "/v1/invites/{id}/take-over", tag: "invites",
 			summary: "Take over a reusable invite",
-			detail: "Admins only. From now on the invite rests on the caller's rights, and survives the departure of its creator. " +
+			detail: "Admins only. From now on the invite depends on the caller's rights, and survives the departure of its creator. " +
 				"An invite that is no longer valid cannot be taken over.",
 			response: inviteTakenOverAnswer{reusable, false},
 		}, http.StatusOK, admin.InviteTakeOver, (*api).takeOverInvite),
 		writeOperation(operationSpec{
 			id: "renewInvite", method: http.MethodPost, path: "/v1/invites/{id}/renew", tag: "invites",
 			summary: "Give a reusable invite a new token",
-			detail: "Admins only. The old token stops working, and the invite rests on the caller's rights. It keeps its hosts, " +
+			detail: "Admins only. The old token stops working, and the invite depends on the caller's rights. It keeps its hosts, " +
 				"which the new token can rebuild. Works also for an invite that has ended.",
 			body:     map[string]any{"expires_in_seconds": 7776000},
 			response: inviteCreatedAnswer{bus.InviteCreated{InviteInfo: reusable, Token: string(exampleToken)}},
@@ -89,7 +89,7 @@ func reusableInviteOperations() []operation {
 			id: "revokeInviteUsers", method: http.MethodPost, path: "/v1/invites/{id}/revoke-users", tag: "invites",
 			summary: "Withdraw a reusable invite, and revoke its users",
 			detail: "Admins only. Closes the users' connections, and spares those who have been made admins. " +
-				"Works even if the audit cannot be written. After a 503, repeat the request.",
+				"Works even if the audit log cannot be written. After a 503, repeat the request.",
 		}, http.StatusOK, admin.InviteWithdraw, (*api).revokeInviteUsers),
 	}
 }

@@ -68,7 +68,8 @@ type membersAnswer struct {
 func (c *caller) roomTarget(id bus.RoomID, user bus.UserKey) target {
 	t := target{room: id, user: user}
 	m, _, ok := c.state.Membership(id, c.key)
-	if t.everMember = ok; m.Status == bus.Present {
+	t.everMember = ok
+	if m.Status == bus.Present {
 		t.role = m.Role
 		t.topics = access.TopicsOf(c.state, id, c.key)
 	}
@@ -177,7 +178,8 @@ func (c roomContents) Purge(ctx context.Context, id bus.RoomID) (err error) {
 	if r.Durable {
 		err = c.Recorder.Purge(ctx, id)
 	}
-	if err = errors.Join(err, c.blobs.PurgeRoom(ctx, id)); err == nil && r.Encrypted && r.Purged {
+	err = errors.Join(err, c.blobs.PurgeRoom(ctx, id))
+	if err == nil && r.Encrypted && r.Purged {
 		bound, cancel := context.WithTimeout(ctx, keyPurgeTimeout)
 		defer cancel()
 		_, _ = roomkeys.PruneKeys(bound, c.store, r, nil)
@@ -189,9 +191,9 @@ type patchRoomRequest struct {
 	roomPath
 	IfMatch     revisionTag    `header:"If-Match" json:"-"`
 	Description *string        `json:"description,omitempty" maxLength:"200"`
-	Durable     bool           `json:"durable,omitempty" doc:"true: a plain room stores its messages from now on, for good; programs that run already go on as in a plain room"`
+	Durable     bool           `json:"durable,omitempty" doc:"true: a plain room stores its messages from now on, irreversibly; programs that are already running go on as in a plain room"`
 	Retention   *bus.Retention `json:"retention,omitempty" doc:"only for a durable room; a lower limit deletes the oldest messages at once"`
-	GrantTo     *string        `json:"grant_to,omitempty" doc:"a room of the caller whose members need no answer when they ask for access; empty: everybody does"`
+	GrantTo     *string        `json:"grant_to,omitempty" doc:"a room of the caller whose members' access requests are approved at once; empty: none"`
 
 	RestrictQueues *bool `json:"restrict_queues,omitempty" doc:"readers may join only queue groups that begin with their own nkey; true closes their connections"`
 }
@@ -311,7 +313,9 @@ func (a *api) hideMessage(x *exchange, in *messagePath) error {
 	}
 	sender, job, err := a.findSender(x.r.Context(), r, in.Seq)
 	if bus.CodeOf(err) == bus.NotFound && r.Hidden.Has(in.Seq) {
-		sender, err = c.key, nil // every member sees that the message is hidden, and may repeat the command to confirm the change
+		// Every member sees that the message is deleted, and may repeat the command to confirm the change.
+		sender = c.key
+		err = nil
 	}
 	if err != nil {
 		return err
@@ -393,9 +397,9 @@ func (a *api) listMembers(ctx context.Context, c *caller, in *listMembersQuery) 
 type setMemberRequest struct {
 	memberPath
 	Role      bus.RoomRole `json:"role"`
-	ExpiresAt *time.Time   `json:"expires_at,omitempty" doc:"end of a shift: then the user gets their permanent role back, or leaves the room"`
+	ExpiresAt *time.Time   `json:"expires_at,omitempty" doc:"end of a temporary membership: then the user gets their permanent role back, or leaves the room"`
 	Admission []byte       `json:"admission,omitempty" doc:"only for an encrypted room: the caller's signed statement that the user may get its key, see docs/reference/encryption.md"`
-	Asked     bool         `json:"asked,omitempty" doc:"answers the user's request for access: they are a member at once, and get no more than they have asked for"`
+	Asked     bool         `json:"asked,omitempty" doc:"approves the user's access request: they are a member at once, and get no more than they have requested"`
 
 	Topics    *bus.TopicPermissions `json:"topics,omitempty" doc:"limits the member to these topics; if absent, a present or former member keeps their limits"`
 	AllTopics bool                  `json:"all_topics,omitempty" doc:"lifts the member's limits"`
@@ -406,7 +410,7 @@ func (r *setMemberRequest) check(c *caller) error {
 		return nil
 	}
 	if admission, err := seal.ParseAdmission(r.Admission); err != nil || admission.Owner != c.key || admission.Room != r.Room {
-		return invalidf("the admission is none by the caller for this room")
+		return invalidf("the admission is invalid, or was not signed by the caller for this room")
 	}
 	return nil
 }
@@ -421,7 +425,6 @@ func (a *api) setMember(ctx context.Context, c *caller, in *setMemberRequest) (b
 func roomOperations() []operation {
 	notFound := []int{http.StatusNotFound}
 	changes := []int{http.StatusForbidden, http.StatusNotFound, http.StatusConflict}
-	notFoundNote := "A non-member gets 404, as for an unknown room."
 	return []operation{
 		writeOperation(operationSpec{
 			id: "createRoom", method: http.MethodPost, path: "/v1/rooms", tag: "rooms", summary: "Create a room",
@@ -447,14 +450,14 @@ func roomOperations() []operation {
 		writeOperation(operationSpec{
 			id: "archiveRoom", method: http.MethodDelete, path: "/v1/rooms/{room}", tag: "rooms",
 			summary: "Archive a room for good",
-			detail:  "Owners and admins. Then nobody can write in the room any more. The last members can still read its messages and files, unless messages=purge deletes them. Works even if the audit cannot be written. " + notFoundNote,
+			detail:  "Owners and admins. Then nobody can write in the room any more. The last members can still read its messages and files, unless messages=purge deletes them. Works even if the audit log cannot be written. " + notFoundNote,
 		}, http.StatusOK, admin.RoomArchive, func(_ *api, ctx context.Context, c *caller, in *archiveRoomRequest) (bus.Change, error) {
 			return c.admin.ArchiveRoom(ctx, in.Room, in.Messages == "purge")
 		}),
 		queryOperation(operationSpec{
 			id: "listMessages", method: http.MethodGet, path: "/v1/rooms/{room}/messages", tag: "rooms",
 			summary: "Read the stored messages of a durable room",
-			detail:  "Members only; an admin has to join first. The last members can still read an archived room. The messages are sorted by sequence. For the next page, send the last sequence as after, until a page is empty. If a sequence is missing between two messages, that message is hidden (and listed in hidden), was lost by the cluster (and is in a range of lost), or has expired. The newest message may be missing for a moment. With newest=true, last is the sequence of the newest message, even if that is no longer stored. " + notFoundNote,
+			detail:  "Members only; an admin has to join first. The last members can still read an archived room. The messages are sorted by sequence. For the next page, send the last sequence as after, until a page is empty. If a sequence is missing between two messages, that message was deleted (and is listed in hidden), was lost by the cluster (and is in a range of lost), or has expired. The newest message may be missing for a moment. With newest=true, last is the sequence of the newest message, even if that is no longer stored. " + notFoundNote,
 			response: messagesAnswer{
 				Room: "ops", Messages: []bus.StoredMessage{exampleMessage}, Hidden: []uint64{}, Lost: []history.Gap{{First: 7, Last: 9}},
 			},
@@ -463,8 +466,8 @@ func roomOperations() []operation {
 		lastMessageOperation(),
 		newOperation[messagePath, bus.Change](operationSpec{
 			id: "hideMessage", method: http.MethodDelete, path: "/v1/rooms/{room}/messages/{seq}", tag: "rooms",
-			summary:  "Hide a stored message of a durable room",
-			detail:   "The sender, an owner of the room, or an admin. Use it if somebody has pasted a password into the room. The dead letters and retries of a job go with it. From then on no answer, subscription or backup contains the message, and by gone_by the servers have deleted its bytes. Clients that have received it keep it, and so do older backups. Works even if the audit cannot be written. " + notFoundNote,
+			summary:  "Delete a stored message of a durable room",
+			detail:   "The sender, an owner of the room, or an admin. Use it if somebody has pasted a password into the room. The dead letters and retries of a job go with it. From then on no response, subscription or backup contains the message, and by gone_by the servers have deleted its bytes. Clients that have received it keep it, and so do older backups. Works even if the audit log cannot be written. " + notFoundNote,
 			response: exampleChange, errors: changes,
 		}, roomShow, []int{http.StatusOK, http.StatusAccepted}, (*api).hideMessage),
 		readOperation(operationSpec{
@@ -476,7 +479,7 @@ func roomOperations() []operation {
 		writeOperation(operationSpec{
 			id: "setMember", method: http.MethodPut, path: "/v1/rooms/{room}/members/{user}", tag: "rooms",
 			summary: "Add a member, or change their role",
-			detail:  "Owners and admins. If an owner adds a user who has not consented (setConsent), the user is only invited, and becomes a member by accepting; the answer then has invited. An owner can add or promote the same user at most three times in ten minutes. " + notFoundNote,
+			detail:  "Owners and admins. If an owner adds a user who has not consented (setConsent), the user is only invited, and becomes a member by accepting; the response then has invited. An owner can add or promote the same user at most three times in ten minutes. " + notFoundNote,
 			body:    setMemberRequest{Role: bus.Writer}, leaseOnly: true,
 		}, http.StatusOK, admin.MemberSet, (*api).setMember),
 		writeOperation(operationSpec{
@@ -490,7 +493,7 @@ func roomOperations() []operation {
 		writeOperation(operationSpec{
 			id: "removeMember", method: http.MethodDelete, path: "/v1/rooms/{room}/members/{user}", tag: "rooms",
 			summary:   "Remove a member, leave a room, or decline an invitation",
-			detail:    "Owners and admins, and users for themselves. Works even if the audit cannot be written. " + notFoundNote,
+			detail:    "Owners and admins, and users for themselves. Works even if the audit log cannot be written. " + notFoundNote,
 			leaseOnly: true,
 		}, http.StatusOK, admin.MemberRemove, func(_ *api, ctx context.Context, c *caller, in *memberPath) (bus.Change, error) {
 			return c.admin.RemoveMember(ctx, in.Room, string(in.User))

@@ -249,15 +249,16 @@ func (b *schemaBuilder) objectSchema(t reflect.Type) *schema {
 		s.Additional = new(false)
 	}
 	for _, f := range reflect.VisibleFields(t) {
-		name, options, tagged := strings.Cut(f.Tag.Get("json"), ",")
-		if f.Anonymous || name == "" || name == "-" || (!tagged && options != "") {
+		name, options, _ := strings.Cut(f.Tag.Get("json"), ",")
+		if f.Anonymous || name == "" || name == "-" {
 			continue
 		}
 		p := b.schemaFor(f.Type)
 		applyTags(p, f.Tag)
 		s.Properties[name] = p
-		if optional := strings.Contains(options, "omit") ||
-			(b.inline && (f.Type.Kind() == reflect.Pointer || f.Type == reflect.TypeFor[patchTime]())); !optional {
+		mayBeAbsent := f.Type.Kind() == reflect.Pointer || f.Type == reflect.TypeFor[patchTime]()
+		isOptional := strings.Contains(options, "omit") || (b.inline && mayBeAbsent)
+		if !isOptional {
 			s.Required = append(s.Required, name)
 		}
 	}

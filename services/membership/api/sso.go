@@ -59,7 +59,7 @@ func (m *authMiddleware) buildSSOOffer(x *exchange) (bus.SSOOffer, error) {
 }
 
 // ssoOfferOpenAPI returns the OpenAPI description of the unauthenticated GET /sso route.
-func ssoOfferOpenAPI(c *schemaBuilder) jsonObject {
+func ssoOfferOpenAPI(schemas *schemaBuilder) jsonObject {
 	example := bus.SSOOffer{
 		Issuer: "https://id.example.org/realms/corp", ClientID: "unibus", Redirect: bus.SSORedirect,
 		Renews: true, Challenge: "1798093226.gmPh",
@@ -68,7 +68,7 @@ func ssoOfferOpenAPI(c *schemaBuilder) jsonObject {
 		"200": jsonObject{
 			"description": "The provider, and a challenge.",
 			"content": jsonObject{"application/json": jsonObject{
-				"schema":  c.schemaFor(reflect.TypeFor[bus.SSOOffer]()),
+				"schema":  schemas.schemaFor(reflect.TypeFor[bus.SSOOffer]()),
 				"example": example,
 			}},
 		},
@@ -77,7 +77,7 @@ func ssoOfferOpenAPI(c *schemaBuilder) jsonObject {
 		responses[status] = jsonObject{"$ref": "#/components/responses/" + status}
 	}
 	return jsonObject{"get": jsonObject{
-		"operationId": "offerSignIn", "tags": []string{"sso"}, "summary": "Where to sign in with a company account",
+		"operationId": "offerSignIn", "tags": []string{"sso"}, "summary": "Show where to sign in through single sign-on",
 		"security": []jsonObject{}, "responses": responses,
 		"description": "The nonce of the sign-in is base64url(SHA-256(\"unibus/v1/sso\" 00 KEY_HEX 00 CHALLENGE)). The challenge is valid for an hour. 404: there is no provider.",
 	}}
@@ -89,8 +89,7 @@ func (m *authMiddleware) verifyIDToken(x *exchange, in enrollRequest) error {
 	var provider bus.SSO
 	var revision uint64
 	if err := m.cfg.View.Recheck(func(state access.State) error {
-		provider,
-			revision = access.SSO(state)
+		provider, revision = access.SSO(state)
 		return nil
 	}); err != nil {
 		return err
@@ -100,11 +99,11 @@ func (m *authMiddleware) verifyIDToken(x *exchange, in enrollRequest) error {
 	token, err := m.ssoVerifier.VerifyToken(ctx, provider, revision, x.key,
 		bus.SignIn{IDToken: in.IDToken, Challenge: in.Challenge, AccessToken: in.AccessToken})
 	if bus.CodeOf(err) == bus.Unauthenticated {
-		m.cfg.Log.Info("the token of an account proves nothing", "request", x.id, "err", err)
+		m.cfg.Log.Info("an ID token is invalid", "request", x.id, "err", err)
 		return x.rejectAuth("account", err)
 	}
 	if err != nil {
-		m.cfg.Log.Warn("the token of an account cannot be verified", "request", x.id, "err", err)
+		m.cfg.Log.Warn("cannot verify an ID token", "request", x.id, "err", err)
 		return err
 	}
 	x.token = &token
@@ -152,8 +151,8 @@ func ssoOperations() []operation {
 	}
 	return []operation{
 		readOperation(operationSpec{
-			id: "showSSO", method: http.MethodGet, path: "/v1/sso", tag: "sso", summary: "Show the provider of company accounts",
-			detail: "Admins and auditors only. An empty issuer means that nobody signs in.",
+			id: "showSSO", method: http.MethodGet, path: "/v1/sso", tag: "sso", summary: "Show the identity provider",
+			detail: "Admins and auditors only. An empty issuer means that single sign-on is off.",
 			response: ssoAnswer{bus.SSO{
 				V: bus.SSOVersion, SSOSettings: example, ChangedAt: exampleTime,
 				ChangedBy: exampleAlice.NKey(),
@@ -164,8 +163,8 @@ func ssoOperations() []operation {
 			return ssoAnswer{provider}, err
 		}),
 		writeOperation(operationSpec{
-			id: "setSSO", method: http.MethodPut, path: "/v1/sso", tag: "sso", summary: "Change the provider of company accounts",
-			detail: "Admins only. Returns when the change has acted on everybody with an account. Repeat the request to finish an interrupted one. " +
+			id: "setSSO", method: http.MethodPut, path: "/v1/sso", tag: "sso", summary: "Change the identity provider",
+			detail: "Admins only. Returns when the change has been applied to all users of single sign-on. Repeat the request to finish an interrupted one. " +
 				"400 if a revoked, suspended or removed user could sign in under a new name because issuer or client changes: list the earlier ones in previous.",
 			body: ssoRequest{example},
 		}, http.StatusOK, admin.SSOSet, func(_ *api, ctx context.Context, c *caller, in *ssoRequest) (bus.Change, error) {

@@ -53,10 +53,12 @@ func userNotFound(name userName) error {
 func (c *caller) findUser(name userName, room bus.RoomID) (bus.User, error) {
 	u, _, err := c.state.Find(string(name))
 	code := bus.CodeOf(err)
-	switch _, _, shared := c.state.Membership(room, u.Key); {
+	_, _, isInRoom := c.state.Membership(room, u.Key)
+	isVisible := c.mayInspect() || u.Key == c.key || u.ActiveAt(c.state.Now) || isInRoom
+	switch {
 	case code == bus.Internal && c.mayInspect(): // an unreadable record
 		return bus.User{}, err
-	case err == nil && (c.mayInspect() || u.Key == c.key || u.ActiveAt(c.state.Now) || shared):
+	case err == nil && isVisible:
 		return u, nil
 	}
 	return bus.User{}, userNotFound(name)
@@ -197,7 +199,7 @@ type patchUserRequest struct {
 	ExpiresAt patchTime   `json:"expires_at" doc:"null: no expiry"`
 	Budget    *int        `json:"budget" minimum:"1" maximum:"1000" doc:"factor by which the usual limits of a member are multiplied"`
 	Machine   *bool       `json:"machine" doc:"whether the user is a host or program: machines are listed apart, and never paged"`
-	NoAccount bool        `json:"no_account,omitempty" doc:"the user is an ordinary one from now on: no company account ends or prolongs their access"`
+	NoAccount bool        `json:"no_account,omitempty" doc:"the user is an ordinary one from now on: single sign-on no longer ends or prolongs their access"`
 
 	NoDefaultAccount bool `json:"no_default_app_account,omitempty" doc:"the user's bare nkey leads to the rooms again"`
 }
@@ -260,7 +262,7 @@ func parseAdmissions(in []roomAdmission, from, to bus.UserKey) (map[bus.RoomID][
 	for _, a := range in {
 		admission, err := seal.ParseAdmission(a.Admission)
 		if err != nil || admission.Owner != from || admission.User != to || admission.Room != a.Room {
-			return nil, invalidf("an admission is none by the old key for the new one, or for another room")
+			return nil, invalidf("an admission must be signed by the old key, and name the new key and its room")
 		}
 		out[a.Room] = a.Admission
 	}
@@ -303,7 +305,7 @@ func userOperations() []operation {
 			response: userAnswer{exampleDetail},
 		}, meShow, (*api).getMe),
 		queryOperation(operationSpec{
-			id: "showBudget", method: http.MethodGet, path: "/v1/me/budget", tag: "users", summary: "Show the caller's budget",
+			id: "showBudget", method: http.MethodGet, path: "/v1/me/budget", tag: "users", summary: "Show the caller's quota",
 			detail:   "What the caller uses, and the limits. A limit of 0 means that there is none, as for admins. Each node counts changes separately. An admin can raise the limits of a member with PATCH /v1/users/{user}.",
 			response: budgetAnswer{exampleBudget},
 		}, meShow, (*api).getMyQuota),
@@ -346,20 +348,20 @@ func userOperations() []operation {
 		}, userShow, (*api).getUser),
 		writeOperation(operationSpec{
 			id: "changeUser", method: http.MethodPatch, path: "/v1/users/{user}", tag: "users",
-			summary: "Change handle, role, expiry or budget",
+			summary: "Change handle, role, expiry or quota",
 			detail:  "Admins only. With If-Match, 409 if the record has another revision.",
 			body:    map[string]any{"role": bus.Admin, "expires_at": nil},
 		}, http.StatusOK, admin.UserSet, (*api).patchUser),
 		writeOperation(operationSpec{
 			id: "revokeUser", method: http.MethodPost, path: "/v1/users/{user}/revoke", tag: "users",
 			summary: "Revoke a user for good",
-			detail:  "Admins only. A handle means the person: their newest key is revoked. A key means that key and each key with which its user has replaced it; a later key from an admin stays valid, and kept names it. Works even if the audit cannot be written.",
+			detail:  "Admins only. A handle means the person: their newest key is revoked. A key means that key and each key with which its user has replaced it; a later key from an admin stays valid, and kept names it. Works even if the audit log cannot be written.",
 		}, http.StatusOK, admin.UserRevoke, func(_ *api, ctx context.Context, c *caller, in *revokeRequest) (bus.Change, error) {
 			return c.admin.RevokeUser(ctx, string(in.User), in.OnlyThisKey)
 		}),
 		writeOperation(operationSpec{
 			id: "suspendUser", method: http.MethodPost, path: "/v1/users/{user}/suspend", tag: "users", summary: "Suspend a user",
-			detail: "Admins only. Works even if the audit cannot be written.",
+			detail: "Admins only. Works even if the audit log cannot be written.",
 		}, http.StatusOK, admin.UserSuspend, func(_ *api, ctx context.Context, c *caller, in *userPath) (bus.Change, error) {
 			return c.admin.SuspendUser(ctx, string(in.User))
 		}),

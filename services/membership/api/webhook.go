@@ -25,10 +25,13 @@ const (
 	webhookPath = "/hooks"
 	// maxHookBodySize is the most bytes of a webhook body that are stored; 2,000 alerts take 1.2 MB. A body larger than
 	// largeHookBodySize must acquire the largeBodies semaphore before it is read.
-	maxHookBodySize, largeHookBodySize = 2 << 20, 64 << 10
+	maxHookBodySize   = 2 << 20
+	largeHookBodySize = 64 << 10
 	// maxAlertsBodySize is the size limit for an Alertmanager webhook body. It exceeds maxHookBodySize because alerts
 	// are stored in a compact form.
 	maxAlertsBodySize = 8 << 20
+	// maxConcurrentParses bounds the memory for parsing bodies.
+	maxConcurrentParses = 2
 	// parseWaitTimeout is how long a body may wait for a free parser slot.
 	parseWaitTimeout = time.Second
 	// expiryWarningPeriod is how long before a hook expires its messages carry a warning. A short-lived
@@ -114,17 +117,17 @@ func (wh *webhookHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 // handlePost serves a webhook POST. It checks the secret before buffering any of the body, so that unauthenticated
 // clients use no memory. Every invalid secret gets the same response and costs one map lookup.
 func (wh *webhookHandler) handlePost(x *exchange) hookResponse {
-	g := wh.auth
+	auth := wh.auth
 	if x.r.Method != http.MethodPost {
 		x.w.Header().Set("Allow", http.MethodPost)
 		return hookResponse{status: http.StatusMethodNotAllowed, text: "a hook takes POST"}
 	}
-	if _, ok := g.addressLimiter.allow(rateLimitPrefix(x.remoteAddr), g.cfg.Now()); !ok {
+	if _, ok := auth.addressLimiter.allow(rateLimitPrefix(x.remoteAddr), auth.cfg.Now()); !ok {
 		return wh.unavailable(x, "rate_address")
 	}
 	var a *access.Access
 	var signature *signedBody
-	if err := g.cfg.View.Recheck(func(state access.State) error {
+	if err := auth.cfg.View.Recheck(func(state access.State) error {
 		a, signature = authenticateHook(state, x.r)
 		return nil
 	}); err != nil {
@@ -224,7 +227,7 @@ func headerSecret(r *http.Request) string {
 // read.
 func (wh *webhookHandler) ingestMessage(x *exchange, a *access.Access, topic string) hookResponse {
 	signature, _ := x.r.Body.(*signedBody) // nil if a secret has authenticated the request
-	g := wh.auth
+	auth := wh.auth
 	h := a.User.Hook
 	rateKey := a.User.Key
 	if by, err := bus.ParseUserKey(a.User.CreatedBy); err == nil && signature == nil {
@@ -238,7 +241,7 @@ func (wh *webhookHandler) ingestMessage(x *exchange, a *access.Access, topic str
 		}
 		defer release()
 	}
-	releaseReader, err := g.acquireBodyReader(x)
+	releaseReader, err := auth.acquireBodyReader(x)
 	if err != nil {
 		return wh.unavailable(x, "concurrency")
 	}
@@ -272,15 +275,15 @@ func (wh *webhookHandler) ingestMessage(x *exchange, a *access.Access, topic str
 	if !ok {
 		return wh.unavailable(x, "concurrency")
 	}
-	m.Text += expiryWarning(a.User, g.cfg.Now())
-	room, _, _ := g.cfg.View.State().Room(h.Room)
+	m.Text += expiryWarning(a.User, auth.cfg.Now())
+	room, _, _ := auth.cfg.View.State().Room(h.Room)
 	if !m.Alerts { // a hook cannot tell a repeated request from a repeated state, so it stores both
 		m.ID = nuid.Next()
 	}
 	if h.ExpectSeconds > 0 {
-		m = asHeartbeat(m, h.ExpectSeconds, g.cfg.Now())
+		m = asHeartbeat(m, h.ExpectSeconds, auth.cfg.Now())
 	}
-	data, header := encodeHookMessage(m, wh.recorder.MaxPayload(room.Retention), g.cfg.View.Level())
+	data, header := encodeHookMessage(m, wh.recorder.MaxPayload(room.Retention), auth.cfg.View.Level())
 	// Many programs send an event only once, so it is stored even if they have hung up.
 	ctx := context.WithoutCancel(x.r.Context())
 	msg := recorder.Message{
@@ -289,13 +292,9 @@ func (wh *webhookHandler) ingestMessage(x *exchange, a *access.Access, topic str
 	}
 	stored := wh.recorder.PublishWithRetry(ctx, h.Room, msg)
 	if stored.Duplicate {
-		if last, err := wh.recorder.LastMessage(ctx, h.Room, a.User.Key, topic); err == nil {
-			if _, document := bus.SplitOriginal(last.Header.Get(bus.OriginalHeader), last.Data); hook.Returned(document,
-				m.Original) {
-				// the same for all who repeat it
-				header[bus.MessageIDHeader] = []string{fmt.Sprintf("%s-%d", m.ID[:40], last.Sequence)}
-				stored = wh.recorder.PublishWithRetry(ctx, h.Room, msg)
-			}
+		if seq, ok := wh.hasAlertReturned(ctx, h.Room, msg, m); ok {
+			header[bus.MessageIDHeader] = []string{fmt.Sprintf("%s-%d", m.ID[:40], seq)} // the same for all who repeat it
+			stored = wh.recorder.PublishWithRetry(ctx, h.Room, msg)
 		}
 	}
 	x.code = stored.Code
@@ -307,9 +306,20 @@ func (wh *webhookHandler) ingestMessage(x *exchange, a *access.Access, topic str
 	case stored.Code == bus.Invalid:
 		return hookResponse{status: http.StatusBadRequest, text: stored.Detail}
 	}
-	answer := wh.unavailable(x, "not_stored")
+	response := wh.unavailable(x, "not_stored")
 	x.w.Header().Set(reasonHeader, stored.Detail)
-	return answer
+	return response
+}
+
+// hasAlertReturned reports whether m, which the stream took for a duplicate, returns to an earlier state and so must be stored
+// again: see hook.Returned. seq is the hook's newest message on the topic.
+func (wh *webhookHandler) hasAlertReturned(ctx context.Context, room bus.RoomID, sent recorder.Message, m hook.Message) (seq uint64, ok bool) {
+	last, err := wh.recorder.LastMessage(ctx, room, sent.Sender, sent.Topic)
+	if err != nil {
+		return 0, false
+	}
+	_, document := bus.SplitOriginal(last.Header.Get(bus.OriginalHeader), last.Data)
+	return last.Sequence, hook.Returned(document, m.Original)
 }
 
 // asHeartbeat adapts a message for a hook that raises an alert after expectSeconds of silence. Only a stored message
@@ -324,7 +334,8 @@ func asHeartbeat(m hook.Message, expectSeconds int64, now time.Time) hook.Messag
 
 // encodeHookMessage returns the payload and the headers with which a message is stored.
 func encodeHookMessage(m hook.Message, maxSize int, level stream.Level) (data []byte, header nats.Header) {
-	original, alerts := 0, ""
+	var original int
+	var alerts string
 	if level >= stream.Level8 {
 		data, original, alerts = m.Encode(maxSize)
 	} else {

@@ -133,19 +133,30 @@ func decompress(coding string, body []byte, bodyTruncated bool) (text []byte, tr
 	if err == nil {
 		text, truncated, err = readWithinLimit(r)
 	}
-	if err != nil && (!bodyTruncated || !errors.Is(err, io.ErrUnexpectedEOF)) {
-		return nil, false, bus.E(bus.Invalid, "the body is not what its Content-Encoding says: %w", err)
+	isExpectedEnd := bodyTruncated && errors.Is(err, io.ErrUnexpectedEOF)
+	if err != nil && !isExpectedEnd {
+		return nil, false, bus.E(bus.Invalid, "the body does not match its Content-Encoding: %w", err)
 	}
 	return text, truncated || bodyTruncated, nil
+}
+
+// revealsEncoding reports whether text begins with a byte order mark, or with the zero byte of a UTF-16 character.
+func revealsEncoding(text []byte) bool {
+	if len(text) < 2 {
+		return false
+	}
+	hasMark := text[0] >= 0xfe || bytes.HasPrefix(text, []byte("\ufeff"))
+	return hasMark || text[0] == 0 || text[1] == 0
 }
 
 // toUTF8 returns a text in UTF-8, without a byte order mark. It recognises UTF-16 also if
 // the sender does not name it.
 func toUTF8(charset string, text []byte) ([]byte, error) {
-	if len(text) >= 2 && (text[0] == 0 || text[1] == 0 || text[0] >= 0xfe || bytes.HasPrefix(text, []byte("\ufeff"))) {
+	if revealsEncoding(text) {
 		return bus.NormalizeText(text), nil
 	}
-	if charset == "" || (utf8.Valid(text) && !strings.HasPrefix(strings.ToLower(charset), "utf-16")) {
+	claimsUTF16 := strings.HasPrefix(strings.ToLower(charset), "utf-16")
+	if charset == "" || (!claimsUTF16 && utf8.Valid(text)) {
 		return text, nil
 	}
 	named, err := htmlindex.Get(charset)

@@ -26,10 +26,13 @@ const (
 	readPath = "/read"
 	// defaultReadWait is how long a long poll waits for new messages by default. maxReadWait is below the
 	// 60 s after which load balancers time out.
-	defaultReadWait, maxReadWait = 30 * time.Second, 50 * time.Second
-	readPollInterval             = time.Second
+	defaultReadWait  = 30 * time.Second
+	maxReadWait      = 50 * time.Second
+	readPollInterval = time.Second
 	// readResponseTimeout is the time for sending a response.
 	readResponseTimeout = time.Minute
+	// maxIgnoredNames is how many ignored parameters a warning names.
+	maxIgnoredNames = 5
 )
 
 // unknownReadTokenText is the response to every secret that is not a valid read token.
@@ -59,15 +62,16 @@ func parseReadQuery(query url.Values) (q readQuery, err error) {
 	} else if s != "" {
 		from, err := strconv.ParseUint(s, 10, 63)
 		if err != nil {
-			return q, bus.E(bus.Invalid, "from is the number after \"next\" in the last line of the answer before, or new")
+			return q, bus.E(bus.Invalid, "from must be the number after \"next\" in the last line of the previous response, or new")
 		}
 		q.after = max(from, 1) - 1
 		q.hasCursor = from > 0
 	}
 	if s := query.Get("wait"); s != "" {
 		seconds, err := strconv.ParseUint(s, 10, 16)
-		if q.wait = time.Duration(seconds) * time.Second; err != nil || q.wait > maxReadWait { //nolint:gosec // 16 bits
-			return q, bus.E(bus.Invalid, "wait is 0 to %d seconds", int(maxReadWait/time.Second))
+		q.wait = time.Duration(seconds) * time.Second //nolint:gosec // 16 bits
+		if err != nil || q.wait > maxReadWait {
+			return q, bus.E(bus.Invalid, "wait must be 0 to %d seconds", int(maxReadWait/time.Second))
 		}
 	}
 	var unreadable error
@@ -77,13 +81,14 @@ func parseReadQuery(query url.Values) (q readQuery, err error) {
 	q.includeTime = query.Has("at") && unreadable == nil
 	var ignored []string
 	for _, name := range slices.Sorted(maps.Keys(query)) {
-		if name != "from" && name != "wait" && (name != "at" || !q.includeTime) && len(ignored) < 5 {
+		isUsed := name == "from" || name == "wait" || (name == "at" && q.includeTime)
+		if !isUsed && len(ignored) < maxIgnoredNames {
 			ignored = append(ignored, lettersOnly(name))
 		}
 	}
 	if len(ignored) > 0 {
-		q.warning = "ignored: " + strings.Join(ignored,
-			", ") + ". The parameters are from, wait, and at with the time of the last answer"
+		q.warning = "ignored: " + strings.Join(ignored, ", ") +
+			". The parameters are from, wait, and at with the time of the last answer"
 		q.warnInBody = query.Get("from") == "" // its caller probably meant one of them as the cursor
 	}
 	return q, nil
@@ -94,7 +99,8 @@ func parseReadQuery(query url.Values) (q readQuery, err error) {
 // treat all digits as the cursor.
 func lettersOnly(name string) string {
 	return strings.Map(func(r rune) rune {
-		if r == '_' || r == '-' || (r < unicode.MaxASCII && unicode.IsLetter(r)) {
+		isASCIILetter := r < unicode.MaxASCII && unicode.IsLetter(r)
+		if isASCIILetter || r == '_' || r == '-' {
 			return r
 		}
 		return '?'
@@ -118,8 +124,8 @@ const noLeaseText = "this node has no quorum"
 // A waiting request must not block access changes. So each response is authorized when it is complete,
 // against the state of that moment.
 func (wh *webhookHandler) handleRead(x *exchange) hookResponse {
-	g := wh.auth
-	crossOrigin := g.allowCrossOrigin(x)
+	auth := wh.auth
+	crossOrigin := auth.allowCrossOrigin(x)
 	if x.r.Method == http.MethodOptions && x.r.Header.Get("Access-Control-Request-Method") != "" {
 		return handleReadPreflight(x, crossOrigin)
 	}
@@ -130,7 +136,7 @@ func (wh *webhookHandler) handleRead(x *exchange) hookResponse {
 			text:   "a hook that reads takes GET; messages go to POST " + webhookPath,
 		}
 	}
-	if _, ok := g.addressLimiter.allow(rateLimitPrefix(x.remoteAddr), g.cfg.Now()); !ok {
+	if _, ok := auth.addressLimiter.allow(rateLimitPrefix(x.remoteAddr), auth.cfg.Now()); !ok {
 		return wh.retryLater(x, "rate_address", "too many requests from this address")
 	}
 	hash := bus.HashHookSecret(headerSecret(x.r))
@@ -160,7 +166,8 @@ func (wh *webhookHandler) handleRead(x *exchange) hookResponse {
 		}
 		// Waiting readers must not shut out others. These poll instead, and the pause is their rate limit.
 		x.w.Header().Add(warningHeader, "too many readers wait on this node, so this one has waited for a second only")
-		if q.wait = 0; stream.Pause(x.r.Context(), readPollInterval) != nil {
+		q.wait = 0
+		if stream.Pause(x.r.Context(), readPollInterval) != nil {
 			return wh.unavailable(x, "gone")
 		}
 	}
@@ -279,7 +286,8 @@ func encodeReadResponse(state access.State, room bus.RoomID, q readQuery, found 
 		}
 	}
 	// A reader without a cursor does not miss expired messages, and nobody misses replaced ones.
-	if gone.Missing = gone.Lost; q.hasCursor && !r.Retention.IsSparse() {
+	gone.Missing = gone.Lost
+	if q.hasCursor && !r.Retention.IsSparse() {
 		gone.Missing = next - 1 - found.after - uint64(len(page)+len(r.Hidden.Between(found.after+1, next-1, math.MaxInt)))
 	}
 	if gone.Missing > 0 {
@@ -299,7 +307,8 @@ func encodeReadResponse(state access.State, room bus.RoomID, q readQuery, found 
 	}
 	last := cursorLine{Next: next}
 	if q.includeTime {
-		if last.At = new(""); !at.IsZero() {
+		last.At = new("")
+		if !at.IsZero() {
 			*last.At = at.UTC().Format(time.RFC3339Nano)
 		}
 	}

@@ -85,7 +85,8 @@ func groupsUnreadable(claims claimSet, claim string) bool {
 		}
 	}
 	raw, ok := findClaim(claims, claim)
-	return raw != nil || !ok || (claim == bus.SSOClaim && claims["hasgroups"] != nil)
+	hasTooManyGroups := claim == bus.SSOClaim && claims["hasgroups"] != nil
+	return raw != nil || !ok || hasTooManyGroups
 }
 
 // preferredName returns the user's name from the claims, from which a handle is suggested.

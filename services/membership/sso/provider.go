@@ -68,7 +68,7 @@ func discover(ctx context.Context, settings bus.SSOSettings) (provider, error) {
 	}
 	ctx = oidc.ClientContext(ctx, &http.Client{
 		Timeout:   providerTimeout,
-		Transport: &limitedTransport{transport, rate.NewLimiter(rate.Every(providerTimeout), 8), dropUnusableKeys},
+		Transport: &limitedTransport{transport, rate.NewLimiter(rate.Every(providerTimeout), providerBurst), dropUnusableKeys},
 	})
 	found, err := oidc.NewProvider(ctx, settings.Issuer)
 	if err != nil {
@@ -95,7 +95,7 @@ func discover(ctx context.Context, settings bus.SSOSettings) (provider, error) {
 func newProviderTransport(settings bus.SSOSettings) (*http.Transport, error) {
 	transport, ok := http.DefaultTransport.(*http.Transport)
 	if !ok {
-		return nil, errors.New("no transport")
+		return nil, errors.New("the default HTTP transport has an unexpected type")
 	}
 	transport = transport.Clone()
 	if settings.CA != "" {
@@ -108,6 +108,8 @@ func newProviderTransport(settings bus.SSOSettings) (*http.Transport, error) {
 	return transport, nil
 }
 
+var errProviderRateLimit = errors.New("this node has sent too many requests to the provider")
+
 // limitedTransport limits the request rate to the provider and the size of its responses. Otherwise forged
 // tokens could make a node flood the provider.
 type limitedTransport struct {
@@ -118,7 +120,7 @@ type limitedTransport struct {
 
 func (l *limitedTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	if !l.rate.Allow() {
-		return nil, errors.New("this node has asked too often")
+		return nil, errProviderRateLimit
 	}
 	resp, err := l.RoundTripper.RoundTrip(r)
 	if err != nil {

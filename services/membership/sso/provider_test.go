@@ -93,7 +93,7 @@ func TestUserinfo(t *testing.T) {
 	for i := 0; i < 100*userinfoBurst && err == nil; i++ {
 		_, err = c.verify(t, v, true, in)
 	}
-	if err == nil || !strings.Contains(err.Error(), "too often") {
+	if err == nil || !strings.Contains(err.Error(), "too many requests") {
 		t.Errorf("many requests of one person: %v", err)
 	}
 	if _, err := c.verify(t, v, true, bus.SignIn{IDToken: c.idToken(t, map[string]any{"sub": "bob"}), AccessToken: "bob"}); err != nil {

@@ -35,6 +35,7 @@ const (
 	// providerTimeout limits one request to the provider, and maxResponseSize its response.
 	providerTimeout    = 5 * time.Second
 	providerRetryDelay = 2 * time.Second // after a failure
+	providerBurst      = 8               // requests for its configuration and keys; then one per providerTimeout
 	maxResponseSize    = 1 << 20
 )
 
@@ -94,7 +95,7 @@ func (v *Verifier) verifyChallenge(challenge string) (time.Time, error) {
 	text, _, _ := strings.Cut(challenge, ".")
 	at, err := strconv.ParseInt(text, 10, 64)
 	if err != nil || strconv.FormatInt(at, 10) != text {
-		return time.Time{}, invalidToken("this is no challenge")
+		return time.Time{}, invalidToken("the challenge is malformed")
 	}
 	want, err := v.signChallenge(text) // the signature of a text is always the same
 	if err != nil {
@@ -124,7 +125,7 @@ func (v *Verifier) VerifyToken(
 ) (access.Token, error) {
 	var none access.Token
 	if settings.Issuer == "" {
-		return none, invalidToken("nobody can sign in with an account")
+		return none, invalidToken("single sign-on is not configured")
 	}
 	var signedIn time.Time
 	var nonce string
@@ -202,7 +203,7 @@ func (v *Verifier) readToken(
 }
 
 func providerUnavailable(issuer string, err error) error {
-	return bus.E(bus.Unavailable, "this node cannot ask %s for its keys: %w", issuer, err).
+	return bus.E(bus.Unavailable, "this node cannot fetch the keys of %s: %w", issuer, err).
 		WithHint("repeat the command: another node may be able to")
 }
 
@@ -226,6 +227,8 @@ func checkTokenType(raw, client string, audience []string, claims claimSet, need
 	if err == nil {
 		err = json.Unmarshal(decoded, &header)
 	}
+	hasScope := claims["scope"] != nil || claims["scp"] != nil
+	provesIDToken := needsNonce || claims["azp"] != nil || claims["at_hash"] != nil
 	switch {
 	case err != nil:
 		return "its header cannot be read"
@@ -235,7 +238,7 @@ func checkTokenType(raw, client string, audience []string, claims claimSet, need
 		return fmt.Sprintf("it is a token of type %.40q", text("typ"))
 	case claims["events"] != nil:
 		return "it is a logout token"
-	case (claims["scope"] != nil || claims["scp"] != nil) && !needsNonce && claims["azp"] == nil && claims["at_hash"] == nil:
+	case hasScope && !provesIDToken:
 		// Some providers put the scope into ID tokens too. Such a token must show that it was issued to this client, and is not an
 		// access token that another client has requested for this audience.
 		return "it is an access token"

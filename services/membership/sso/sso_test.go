@@ -116,7 +116,7 @@ func TestVerifyIDToken(t *testing.T) {
 		"no nonce":               {claims: map[string]any{"nonce": nil}, refused: "for another key"},
 		"an old challenge":       {after: challengeTTL + time.Second, claims: map[string]any{"exp": now.Add(9 * time.Hour).Unix()}, refused: "not valid any more"},
 		"a forged challenge":     {edit: func(in *bus.SignIn) { in.Challenge = "1764590400." + base64URL(make([]byte, 64)) }, refused: "no node of this cluster"},
-		"no challenge at all":    {edit: func(in *bus.SignIn) { in.Challenge = "soon" }, refused: "no challenge"},
+		"no challenge at all":    {edit: func(in *bus.SignIn) { in.Challenge = "soon" }, refused: "malformed"},
 		"expired":                {after: 10 * time.Minute, refused: "expired"},
 		"from the future":        {claims: map[string]any{"iat": now.Add(time.Hour).Unix()}, refused: "from the future"},
 		"for another client":     {claims: map[string]any{"aud": "wiki"}, refused: "expected audience"},

@@ -58,7 +58,7 @@ func (c *userinfoClient) fetch(ctx context.Context, token *oidc.IDToken, client,
 	case !c.allowed:
 		return nil, userinfoUnavailable(errors.New("its configuration names no such endpoint with https"))
 	case !c.allow(token.Subject):
-		return nil, userinfoUnavailable(errors.New("this node has asked too often"))
+		return nil, userinfoUnavailable(errProviderRateLimit)
 	}
 	info, err := c.provider.UserInfo(oidc.ClientContext(ctx, c.http), oauth2.StaticTokenSource(&oauth2.Token{AccessToken: accessToken}))
 	var claims claimSet
