@@ -79,7 +79,7 @@ func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (c
 		}
 		return fallback
 	}
-	var length, ttl, perUser, services, backups, restores string
+	var leaseText, ttl, perUser, services, backups, restores string
 	fs.StringVar(&c.node, "node", env("UNIBUS_NODE", ""), "name of this node ($UNIBUS_NODE)")
 	fs.StringVar(&c.natsURL, "nats-url", env("UNIBUS_NATS_URL", "tls://127.0.0.1:4250"), "this node's nats-server ($UNIBUS_NATS_URL)")
 	fs.StringVar(&c.caFile, "ca", env("UNIBUS_CA", "/etc/unibus/tls/client-ca.crt"), "client CA ($UNIBUS_CA)")
@@ -94,12 +94,12 @@ func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (c
 		"public keys that may take snapshots of the streams of application accounts, separated by commas ($UNIBUS_BACKUP_KEYS)")
 	fs.StringVar(&restores, "restore-keys", env("UNIBUS_RESTORE_KEYS", ""),
 		"public keys that may also restore those streams, separated by commas ($UNIBUS_RESTORE_KEYS)")
-	fs.StringVar(&length, "lease", env("UNIBUS_LEASE", "10s"), "how long a service may decide after a barrier, 1s to 10s ($UNIBUS_LEASE)")
+	fs.StringVar(&leaseText, "lease", env("UNIBUS_LEASE", "10s"), "how long a service may decide after a barrier, 1s to 10s ($UNIBUS_LEASE)")
 	fs.StringVar(&ttl, "user-ttl", env("UNIBUS_USER_TTL", "12h"), "longest time of a session ($UNIBUS_USER_TTL)")
 	fs.StringVar(&perUser, "user-connections",
 		env("UNIBUS_USER_CONNECTIONS", strconv.Itoa(callout.DefaultUserConnections)),
 		"connections a user may hold; beyond it the oldest are closed ($UNIBUS_USER_CONNECTIONS)")
-	pace := fs.String("user-connects", env("UNIBUS_USER_CONNECTS", callout.DefaultRateLimit),
+	connectRate := fs.String("user-connects", env("UNIBUS_USER_CONNECTS", callout.DefaultRateLimit),
 		"how often one user may connect, for this service alone, PER_SECOND:BURST ($UNIBUS_USER_CONNECTS)")
 	fs.StringVar(&c.logFormat, "log-format", env("UNIBUS_LOG_FORMAT", "text"), "text or json ($UNIBUS_LOG_FORMAT)")
 	fs.BoolVar(&c.checkOnly, "check", false, "check the configuration and exit")
@@ -109,28 +109,28 @@ func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (c
 	if fs.NArg() > 0 {
 		return c, fmt.Errorf("unexpected argument %q", fs.Arg(0))
 	}
-	var err1, err2, err4 error
+	var leaseErr, ttlErr, perUserErr error
 	var err error
-	if c.rateLimit, err = callout.ParseRateLimit(*pace); err != nil {
+	if c.rateLimit, err = callout.ParseRateLimit(*connectRate); err != nil {
 		return c, err
 	}
-	c.maxUserConns, err4 = strconv.Atoi(perUser)
-	c.lease, err1 = time.ParseDuration(length)
-	c.ttl, err2 = time.ParseDuration(ttl)
-	host, _, err3 := net.SplitHostPort(c.adminListen)
+	c.maxUserConns, perUserErr = strconv.Atoi(perUser)
+	c.lease, leaseErr = time.ParseDuration(leaseText)
+	c.ttl, ttlErr = time.ParseDuration(ttl)
+	host, _, listenErr := net.SplitHostPort(c.adminListen)
 	ip := net.ParseIP(host)
 	switch {
-	case err1 != nil || c.lease < lease.MinLease || c.lease > lease.MaxLease:
-		return c, fmt.Errorf("lease %q is not a duration from 1s to 10s", length)
-	case err2 != nil:
+	case leaseErr != nil || c.lease < lease.MinLease || c.lease > lease.MaxLease:
+		return c, fmt.Errorf("lease %q is not a duration from 1s to 10s", leaseText)
+	case ttlErr != nil:
 		return c, fmt.Errorf("user ttl %q is not a duration", ttl)
-	case err4 != nil || c.maxUserConns < 1:
+	case perUserErr != nil || c.maxUserConns < 1:
 		return c, fmt.Errorf("user connections %q is not a number from 1", perUser)
 	case c.logFormat != "text" && c.logFormat != "json":
 		return c, fmt.Errorf("log format %q is not text or json", c.logFormat)
 	case c.node == "":
 		return c, errors.New("the node has no name; set UNIBUS_NODE")
-	case err3 != nil || ip == nil || !ip.IsLoopback():
+	case listenErr != nil || ip == nil || !ip.IsLoopback():
 		return c, fmt.Errorf("admin address %q is not on loopback", c.adminListen)
 	}
 	if c.serviceKeys, err = parsePublicKeys("service", services); err != nil {

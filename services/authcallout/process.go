@@ -239,8 +239,8 @@ func (p *process) serve(ctx context.Context) int {
 	state.Go(func() { p.view.Run(deciding) })
 	state.Go(func() { p.audit.Run(deciding) })
 	state.Go(func() { p.enforcer.Run(deciding) })
-	proven := make(chan error, 1)
-	go func() { proven <- p.verifyCallout(answering) }()
+	verified := make(chan error, 1)
+	go func() { verified <- p.verifyCallout(answering) }()
 	p.setStatus("waiting for a lease")
 	code := 0
 loop:
@@ -254,13 +254,13 @@ loop:
 			p.log.Error("cannot go on", "err", err)
 			code = exitUnavailable
 			break loop
-		case err := <-proven:
+		case err := <-verified:
 			if err != nil {
 				code = logStartupError(p.log, exitConfig, err)
 				break loop
 			}
 			p.ready.Store(true)
-			p.log.Info("proven: the own server asks this service about strangers and refuses them")
+			p.log.Info("verified: the local server asks this service about unknown clients, and refuses them")
 		case <-bus.NextTick(time.Now(), statusInterval):
 			p.reportStatus(ctx)
 		}
@@ -304,7 +304,7 @@ func (p *process) leaseChanged(ctx context.Context, held bool) {
 		return
 	}
 	if err := p.service.Join(); err != nil {
-		p.log.Error("cannot answer", "err", err)
+		p.log.Error("cannot subscribe to authorization requests", "err", err)
 	}
 	p.enforcer.Resync()
 }
@@ -342,7 +342,7 @@ func (p *process) verifyCallout(ctx context.Context) error {
 	}
 	seen, forget := p.service.Expect(key)
 	defer forget()
-	for asked := 0; ctx.Err() == nil; {
+	for refusals := 0; ctx.Err() == nil; {
 		if err := p.view.WaitLease(ctx); err != nil {
 			return nil // stopping
 		}
@@ -352,7 +352,7 @@ func (p *process) verifyCallout(ctx context.Context) error {
 		}
 		admitted, refused := p.probe(pub, unknownUser)
 		if admitted {
-			return fmt.Errorf("%s admits strangers", p.cfg.natsURL)
+			return fmt.Errorf("%s admits unauthenticated clients", p.cfg.natsURL)
 		}
 		select {
 		case <-seen:
@@ -360,11 +360,12 @@ func (p *process) verifyCallout(ctx context.Context) error {
 		default:
 		}
 		if refused && p.service.Joined() {
-			if asked++; asked == maxProbes {
-				return fmt.Errorf("%s refuses strangers without asking this service: see auth_callout in conf.d/accounts.conf", p.cfg.natsURL)
+			refusals++
+			if refusals == maxProbes {
+				return fmt.Errorf("%s refuses unknown clients without asking this service: see auth_callout in conf.d/accounts.conf", p.cfg.natsURL)
 			}
 		}
-		_ = stream.Pause(ctx, min(maxProbeInterval, time.Duration(asked+1)*maxProbeInterval/20))
+		_ = stream.Pause(ctx, min(maxProbeInterval, time.Duration(refusals+1)*maxProbeInterval/20))
 	}
 	return nil
 }
@@ -428,7 +429,7 @@ func (p *process) startAdmin(ln net.Listener) {
 	srv := &http.Server{Handler: mux, ReadHeaderTimeout: 5 * time.Second}
 	go func() {
 		if err := srv.Serve(ln); err != nil && !errors.Is(err, net.ErrClosed) {
-			p.log.Error("admin listener", "err", err)
+			p.log.Error("the admin listener has failed", "err", err)
 		}
 	}()
 	_, _ = daemon.SdNotify(false, daemon.SdNotifyReady)

@@ -8,6 +8,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/change"
+	"unibus.internal/bus/stream"
 )
 
 const (
@@ -29,7 +30,7 @@ func reclaimArchivedRooms(ctx context.Context, log *slog.Logger, p components) {
 	measured := map[bus.RoomID]time.Time{}
 	failed := map[bus.RoomID]time.Time{}
 	runEvery(ctx, archiveScanInterval, func() {
-		if p.view.Level() < 7 || !isPrimary(p.view) {
+		if p.view.Level() < stream.Level7 || !isPrimary(p.view) {
 			return
 		}
 		for _, r := range p.view.State().DurableRooms() {
@@ -38,12 +39,13 @@ func reclaimArchivedRooms(ctx context.Context, log *slog.Logger, p components) {
 				continue
 			}
 			var err error
-			opCtx, cancel := context.WithTimeout(ctx, 30*time.Second)
+			opCtx, cancel := context.WithTimeout(ctx, taskTimeout)
+			isDraining := r.ArchivedAt != nil && now.Sub(*r.ArchivedAt) < archiveDrainDelay
+			isMeasured := r.Holds != 0 && now.Sub(measured[r.ID]) < archiveRemeasureInterval
 			switch at := r.PurgeAt(); {
 			case at != nil && !now.Before(*at):
 				_, err = live.PurgeDue(opCtx, r)
-			case r.ArchivedAt != nil && now.Sub(*r.ArchivedAt) < archiveDrainDelay, r.Holds != 0 &&
-				now.Sub(measured[r.ID]) < archiveRemeasureInterval, !p.node.ReplicasMatch(bus.RoomStream(r.ID)):
+			case isDraining, isMeasured, !p.node.ReplicasMatch(bus.RoomStream(r.ID)):
 			default:
 				var holds int64
 				if holds, err = p.recorder.Shrink(opCtx, r.ID); err == nil {
@@ -56,7 +58,7 @@ func reclaimArchivedRooms(ctx context.Context, log *slog.Logger, p components) {
 			cancel()
 			if err != nil && ctx.Err() == nil {
 				failed[r.ID] = now
-				log.Warn("an archived room still has what it should give back", "room", r.ID, "err", err)
+				log.Warn("cannot free the space of an archived room yet", "room", r.ID, "err", err)
 			}
 		}
 	})

@@ -36,7 +36,7 @@ func loadCheckpoint(dir string, log *slog.Logger) (m lease.PersistedState) {
 		err = json.Unmarshal(data, &m)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		log.Warn("this node does not know how far the records had come", "err", err)
+		log.Warn("cannot read the checkpoint, so this node cannot detect a rollback", "err", err)
 	}
 	return m
 }
@@ -58,10 +58,11 @@ func saveCheckpoints(ctx context.Context, dir string, log *slog.Logger, memory f
 		err := writeCheckpoint(filepath.Join(dir, checkpointFile), m)
 		switch {
 		case err == nil:
-			saved, lastErr = m, ""
+			saved = m
+			lastErr = ""
 		case err.Error() != lastErr:
 			lastErr = err.Error()
-			log.Warn("this node forgets at its next start how far the records had come", "err", err)
+			log.Warn("cannot save the checkpoint, so this node may miss a rollback after a restart", "err", err)
 		}
 	}
 	runEvery(ctx, checkpointInterval, save)

@@ -38,7 +38,7 @@ func TestCheckpointSurvivesRestart(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, checkpointFile), []byte("{"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if got := loadCheckpoint(dir, log); got != (lease.PersistedState{}) || !strings.Contains(logs.String(), "does not know") {
+	if got := loadCheckpoint(dir, log); got != (lease.PersistedState{}) || !strings.Contains(logs.String(), "cannot read the checkpoint") {
 		t.Errorf("a damaged file: %+v, and it says %q", got, &logs)
 	}
 }

@@ -89,12 +89,12 @@ func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (c
 	parsed("rate-room", "UNIBUS_RATE_ROOM", "2000:4000",
 		"messages that this node records of one durable room, PER_SECOND:BURST", parseInto(&c.roomRate, api.ParseRate))
 	parsed("max-requests", "UNIBUS_MAX_REQUESTS", "256", "signed requests in flight at most",
-		parseInRange(&c.maxRequests, strconv.Atoi, 1, 1<<16, "max requests %q is not 1 to 65536"))
+		parseInRange(&c.maxRequests, strconv.Atoi, 1, 1<<16, "max requests %q is not a number from 1 to 65536"))
 	parsed("max-connections", "UNIBUS_MAX_CONNECTIONS", "0",
 		"connections to the API at most; 0: three quarters of the files that this process may have open",
-		parseInRange(&c.maxConnections, strconv.Atoi, 0, math.MaxInt, "max connections %q is no number"))
+		parseInRange(&c.maxConnections, strconv.Atoi, 0, math.MaxInt, "max connections %q is not a number"))
 	parsed("max-websockets", "UNIBUS_MAX_WEBSOCKETS", "2048", "NATS connections over WebSocket at most; 0 turns WebSocket off",
-		parseInRange(&c.maxWebSockets, strconv.Atoi, 0, math.MaxInt, "max websockets %q is no number"))
+		parseInRange(&c.maxWebSockets, strconv.Atoi, 0, math.MaxInt, "max websockets %q is not a number"))
 	parsed("browser-origins", "UNIBUS_BROWSER_ORIGINS", "",
 		"comma list of https://HOST[:PORT] whose pages may use WebSocket and /read", parseInto(&c.browserOrigins, parseOrigins))
 	parsed("rate-sender", "UNIBUS_RATE_SENDER", "2048:16384",
@@ -107,7 +107,7 @@ func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (c
 		parseInto(&c.consumerLimits, gateway.ParseConsumerLimits))
 	var stop string
 	text(&stop, "stop-server", "UNIBUS_STOP_SERVER", "",
-		"command that has this node's nats-server stopped while its disk or clock does harm: it is run with the word stop or start behind it; default: nobody stops it")
+		"command that stops this node's nats-server while its disk or clock is faulty; gets the argument stop or start; default: none")
 	parsed("monitor-url", "UNIBUS_MONITOR_URL", "http://127.0.0.1:8222",
 		"monitor listener of this node's nats-server, for metrics", parseInto(&c.monitor, sys.NewMonitor))
 	parsed("blob-limits", "UNIBUS_BLOB_LIMITS", "2GiB:1000",
@@ -115,7 +115,7 @@ func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (c
 	parsed("file-storage", "UNIBUS_FILE_STORAGE", "4GiB",
 		"how much all files together may store, in MiB or GiB; the same on every node", parseInto(&c.fileStorage, parseFileStorage))
 	text(&c.stateDir, "state-dir", "UNIBUS_STATE_DIR", getenv("STATE_DIRECTORY"),
-		"directory in which this node remembers how far the records of the cluster had come; it must not be that of nats-server")
+		"directory for this node's checkpoint, with which it detects a rollback; it must not be that of nats-server")
 	text(&c.storeReport, "store-report", "UNIBUS_STORE_REPORT", "",
 		"file in which \"unibus-membership store watch\" reports damaged replicas; default: nobody checks the store")
 	text(&c.adminListen, "admin-listen", "UNIBUS_ADMIN_LISTEN", "127.0.0.1:9470", "metrics and profiles, loopback only")
@@ -160,7 +160,7 @@ func parseInRange[T cmp.Ordered](
 func parseProxies(s string) (proxies []netip.Prefix, err error) {
 	for _, text := range splitList(s) {
 		p, err := netip.ParsePrefix(text)
-		if a, notNetwork := netip.ParseAddr(text); notNetwork == nil {
+		if a, addrErr := netip.ParseAddr(text); addrErr == nil {
 			p = netip.PrefixFrom(a, a.BitLen())
 			err = nil
 		}
@@ -215,10 +215,13 @@ func requireLoopback(what, addr string) error {
 	return nil
 }
 
-// parseFileStorage parses the limit of all files together. It is large enough for the space that deletions need.
+// minFileStorage is large enough for the space that deletions need.
+const minFileStorage = 64 << 20
+
+// parseFileStorage parses the limit of all files together.
 func parseFileStorage(s string) (int64, error) {
 	limits, err := bus.ParseBlobLimits(s + ":1")
-	if err != nil || limits.Bytes < 64<<20 {
+	if err != nil || limits.Bytes < minFileStorage {
 		return 0, fmt.Errorf("file storage %q is not a size from 64MiB, such as 4GiB", s)
 	}
 	return limits.Bytes, nil

@@ -27,7 +27,8 @@ func pruneRoomKeys(ctx context.Context, log *slog.Logger, p components) {
 	purged := map[bus.RoomID]bool{} // rooms without any keys left
 	for stream.Pause(ctx, keyPruneInterval/2+rand.N(keyPruneInterval)) == nil {
 		for _, room := range p.view.State().Rooms() {
-			if !room.Encrypted || (purged[room.ID] && room.MustPurge()) || !isPrimary(p.view) {
+			hasNoKeysLeft := purged[room.ID] && room.MustPurge()
+			if !room.Encrypted || hasNoKeysLeft || !isPrimary(p.view) {
 				continue
 			}
 			opCtx, cancel := context.WithTimeout(ctx, keyPruneTimeout)
@@ -36,7 +37,7 @@ func pruneRoomKeys(ctx context.Context, log *slog.Logger, p components) {
 			cancel()
 			switch {
 			case err != nil && ctx.Err() == nil:
-				log.Warn("outdated keys stay", "room", room.ID, "err", err)
+				log.Warn("cannot remove outdated keys", "room", room.ID, "err", err)
 			case n > 0:
 				log.Info("removed outdated keys", "room", room.ID, "records", n)
 			case err == nil:

@@ -94,21 +94,21 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 	if err != nil {
 		return startupFailure(log, exitConfig, err)
 	}
-	failed := make(chan error, 6) // of four connections and two listeners
-	link := func(seed, purpose string, pings time.Duration) sys.ConnectOptions {
+	fatalErrs := make(chan error, 6) // of four connections and two listeners
+	connectOptions := func(seed, purpose string, pings time.Duration) sys.ConnectOptions {
 		return sys.ConnectOptions{
 			URL: c.natsURL, SeedFile: filepath.Join(c.credsDir, seed), CAFile: c.caFile,
 			Name: "unibus-membership " + c.node + purpose, Inbox: "_INBOX_membership", Timeout: 5 * time.Second, Pings: pings,
-			Lost: func(err error) { failed <- err },
+			Lost: func(err error) { fatalErrs <- err },
 		}
 	}
-	control := link("membership-ctrl.nk", "", 0)
+	control := connectOptions("membership-ctrl.nk", "", 0)
 	nc, err := sys.Connect(control)
 	if err != nil {
 		return startupFailure(log, exitConfig, err)
 	}
 	defer nc.Close()
-	rooms, err := sys.Connect(link("membership-bus.nk", "", 0))
+	rooms, err := sys.Connect(connectOptions("membership-bus.nk", "", 0))
 	if err != nil {
 		return startupFailure(log, exitConfig, err)
 	}
@@ -127,7 +127,11 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 	view, err = lease.New(lease.Config{
 		Conn: nc, Service: "membership", Node: c.node, Lease: c.lease, Log: log,
 		Keep: access.Keep{EncryptionKeys: true}, Memory: loadCheckpoint(c.stateDir, log),
-		OnLease: func(held bool) { gate.HandleLease(held); tracker.HandleLease(held); notifyRecorder() },
+		OnLease: func(held bool) {
+			gate.HandleLease(held)
+			tracker.HandleLease(held)
+			notifyRecorder()
+		},
 		OnChange: func(ch access.Change, done func(lease.EnforcementResult)) {
 			// Only durable rooms matter to the recorder. If every new room triggered
 			// it, many new rooms would delay the acknowledgements of the View.
@@ -163,13 +167,13 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 		},
 	})
 	// Files use a separate connection, so that they delay no messages or decisions.
-	busLink, err := sys.Connect(link("membership-bus.nk", " files", 20*time.Second))
+	filesConn, err := sys.Connect(connectOptions("membership-bus.nk", " files", 20*time.Second))
 	if err != nil {
 		return startupFailure(log, exitConfig, err)
 	}
-	defer busLink.Close()
+	defer filesConn.Close()
 	blobs := files.Open(files.Config{
-		Conn: busLink, View: view, Limits: c.blobLimits, TotalBytes: c.fileStorage, Log: log,
+		Conn: filesConn, View: view, Limits: c.blobLimits, TotalBytes: c.fileStorage, Log: log,
 		ExtraChunks: 32, // its server is on the same machine
 	})
 	roots := func() (*x509.CertPool, error) { return bus.LoadRootCAs(c.caFile) }
@@ -211,11 +215,13 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 		OnTerminate: workQueues.Terminate, OnAck: workQueues.HandleAck,
 		Audit: auditWriter.RecordAsync, Log: log, Now: time.Now, Metrics: registry,
 		Connect: func(once bool) (*nats.Conn, error) {
-			l := link("membership-gateway.nk", " gateway", 0)
-			if l.Inbox, l.Once = "_INBOX_gateway", once; once {
-				l.Lost = nil
+			options := connectOptions("membership-gateway.nk", " gateway", 0)
+			options.Inbox = "_INBOX_gateway"
+			options.Once = once
+			if once {
+				options.Lost = nil
 			}
-			return sys.Connect(l)
+			return sys.Connect(options)
 		},
 	})
 	rec = recorder.New(recorder.Config{
@@ -244,7 +250,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 	return serve(ctx, c, log, components{
 		ctrlConn: nc, roomsConn: rooms, recorder: rec, gateway: gate, view: view, store: store, blobs: blobs, audit: auditWriter,
 		queues: workQueues, presence: tracker, health: health, node: self, certs: certs, registry: registry,
-		server: server, apiListener: ln, adminListener: admin, fatalErrs: failed,
+		server: server, apiListener: ln, adminListener: admin, fatalErrs: fatalErrs,
 	})
 }
 

@@ -62,12 +62,14 @@ func runStore(ctx context.Context, args []string, stderr io.Writer) int {
 		"mark": store.MarkForQuarantine, "clear": store.Clear,
 		"put-back": store.RestoreQuarantined, "recover": store.Override,
 	}[command]
-	if (change == nil && ((command != "check" && command != "watch") || fs.NArg() != 0)) || (change != nil && fs.NArg() != 1) {
+	isValidCheck := (command == "check" || command == "watch") && fs.NArg() == 0
+	isValidChange := change != nil && fs.NArg() == 1
+	if !isValidCheck && !isValidChange {
 		fs.Usage()
 		return exitUsage
 	}
 	if err := refuseRoot(*dir); err != nil {
-		log.Error("the store is left alone", "err", err)
+		log.Error("refusing to run as root", "err", err)
 		return exitConfig
 	}
 	if command == "watch" {

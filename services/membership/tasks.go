@@ -19,15 +19,18 @@ import (
 	"unibus.internal/services/membership/recorder"
 )
 
+// taskTimeout limits one step of a background task.
+const taskTimeout = 30 * time.Second
+
 // nodeRank returns this node's zero-based position, by name, among the membership services that hold a lease. Tasks
 // that only one node should run are run by the node with rank 0.
-func nodeRank(view *lease.View) (turn int) {
+func nodeRank(view *lease.View) (rank int) {
 	for _, h := range view.Holders() {
 		if h.Service == "membership" && h.Instance < view.Instance() {
-			turn++
+			rank++
 		}
 	}
-	return turn
+	return rank
 }
 
 // isPrimary reports whether this node runs the tasks that only one node should run.
@@ -55,9 +58,9 @@ func runReconciler(ctx context.Context, log *slog.Logger, view *lease.View, stor
 		if !isPrimary(view) {
 			continue
 		}
-		opCtx, cancel := context.WithTimeout(ctx, 30*time.Second)
+		opCtx, cancel := context.WithTimeout(ctx, taskTimeout)
 		if err := store.Reconcile(opCtx); err != nil {
-			log.Warn("reconciler", "err", err)
+			log.Warn("cannot finish interrupted changes", "err", err)
 		}
 		cancel()
 	}
@@ -72,15 +75,15 @@ const expiryStagger = 2 * time.Second
 // node does it first, and the others step in only if it has not.
 func expireMemberships(ctx context.Context, log *slog.Logger, p components) {
 	live := admin.New(admin.Config{Conn: p.ctrlConn, View: p.view, Store: p.store, Audit: p.audit, Now: time.Now})
-	ends := membershipExpirer{log, live.ExpireMembership, map[access.ExpiredMembership]time.Time{}}
+	expirer := membershipExpirer{log, live.ExpireMembership, map[access.ExpiredMembership]time.Time{}}
 	runEvery(ctx, time.Second, func() {
-		ended := p.view.State().ExpiredMemberships()
-		if _, held := p.view.Lease(); !held || len(ended)+len(ends.unconfirmed) == 0 {
+		expired := p.view.State().ExpiredMemberships()
+		if _, held := p.view.Lease(); !held || len(expired)+len(expirer.unconfirmed) == 0 {
 			return
 		}
-		turn := time.Duration(nodeRank(p.view)) * expiryStagger
+		delay := time.Duration(nodeRank(p.view)) * expiryStagger
 		now := time.Now()
-		ends.expireAndConfirm(ctx, slices.DeleteFunc(ended, func(e access.ExpiredMembership) bool { return now.Sub(e.At) < turn }), now)
+		expirer.expireAndConfirm(ctx, slices.DeleteFunc(expired, func(e access.ExpiredMembership) bool { return now.Sub(e.At) < delay }), now)
 	})
 }
 
@@ -94,14 +97,14 @@ type membershipExpirer struct {
 
 // expireAndConfirm records the memberships that have just expired, and retries the unconfirmed ones that
 // are due. The backoff doubles, because a server may be down for days.
-func (m *membershipExpirer) expireAndConfirm(ctx context.Context, ended []access.ExpiredMembership, now time.Time) {
+func (m *membershipExpirer) expireAndConfirm(ctx context.Context, expired []access.ExpiredMembership, now time.Time) {
 	for e, next := range m.unconfirmed {
-		if !now.Before(next) && !slices.Contains(ended, e) {
-			ended = append(ended, e)
+		if !now.Before(next) && !slices.Contains(expired, e) {
+			expired = append(expired, e)
 		}
 	}
-	for _, e := range ended {
-		opCtx, cancel := context.WithTimeout(ctx, 30*time.Second)
+	for _, e := range expired {
+		opCtx, cancel := context.WithTimeout(ctx, taskTimeout)
 		change, err := m.expire(opCtx, e)
 		cancel()
 		if err == nil && change.Verified {
@@ -109,7 +112,7 @@ func (m *membershipExpirer) expireAndConfirm(ctx context.Context, ended []access
 			continue
 		}
 		m.unconfirmed[e] = now.Add(now.Sub(e.At))
-		m.log.Warn("a shift has ended, and that is not proven yet", "room", e.Room, "key", e.User, "unproven",
+		m.log.Warn("a temporary membership has expired, and that is not confirmed yet", "room", e.Room, "key", e.User, "unproven",
 			change.Unproven, "waiting", change.Waiting, "err", err)
 	}
 }
@@ -125,7 +128,7 @@ func expireGrants(ctx context.Context, log *slog.Logger, p components) {
 			return
 		}
 		for user, accounts := range p.store.ExpiredGrants() {
-			opCtx, cancel := context.WithTimeout(ctx, 30*time.Second)
+			opCtx, cancel := context.WithTimeout(ctx, taskTimeout)
 			change, err := live.ExpireGrants(opCtx, user, accounts)
 			cancel()
 			if err != nil || !change.Verified {
@@ -163,7 +166,7 @@ func maintainBlobStore(ctx context.Context, log *slog.Logger, p components) {
 		now := time.Now()
 		level := p.view.Level()
 		var err error
-		opCtx, cancel := context.WithTimeout(ctx, 30*time.Second)
+		opCtx, cancel := context.WithTimeout(ctx, taskTimeout)
 		switch {
 		case storeLevel < level:
 			if err = p.blobs.Bootstrap(opCtx); err == nil {
@@ -187,7 +190,7 @@ func maintainBlobStore(ctx context.Context, log *slog.Logger, p components) {
 			lastErr = ""
 		case err.Error() != lastErr && ctx.Err() == nil:
 			lastErr = err.Error()
-			log.Warn("files", "err", err)
+			log.Warn("cannot maintain the store of files", "err", err)
 		}
 	})
 }

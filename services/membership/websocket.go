@@ -43,6 +43,12 @@ func (c config) publicServerAddress() string {
 	return net.JoinHostPort((&url.URL{Host: c.authorities[0]}).Hostname(), port)
 }
 
+// isOrigin reports whether text, which was parsed as u, is only a web scheme and one host.
+func isOrigin(u *url.URL, text string) bool {
+	isWeb := u.Scheme == "https" || u.Scheme == "http"
+	return isWeb && u.Hostname() != "" && text == u.Scheme+"://"+u.Host && !strings.Contains(text, "*")
+}
+
 // parseOrigins parses a comma-separated list of web origins, and normalizes each to the form that browsers send in the
 // Origin header.
 func parseOrigins(s string) ([]string, error) {
@@ -50,8 +56,7 @@ func parseOrigins(s string) ([]string, error) {
 	for i, text := range origins {
 		origin := strings.ToLower(strings.TrimSuffix(text, "/"))
 		u, err := url.Parse(origin)
-		if err != nil || (u.Scheme != "https" && u.Scheme != "http") || u.Hostname() == "" || origin != u.Scheme+"://"+u.Host ||
-			strings.Contains(origin, "*") {
+		if err != nil || !isOrigin(u, origin) {
 			return nil, fmt.Errorf("browser origin %q is not https://HOST or https://HOST:PORT", text)
 		}
 		origins[i] = strings.TrimSuffix(origin, map[string]string{"https": ":443", "http": ":80"}[u.Scheme])

@@ -39,7 +39,7 @@ var damageControls = []Control{
 	},
 	{
 		"stale-copy", "files that were replaced long ago are put back after a power cut",
-		[]Edit{{storeCheck + "/notice.go", "if n.HasCopy() && !n.Held && (", "if false && ("}},
+		[]Edit{{storeCheck + "/notice.go", "if n.HasCopy() && !n.Held && isSuperseded {", "if false && isSuperseded {"}},
 		[]Test{{Dir: storeCheck, Name: "TestReplacedFilesAreNeverPutBack"}},
 	},
 	{

@@ -75,7 +75,9 @@ func (e *Enforcer) isNotifierFor(node string) bool {
 // is about to be closed. A revoked user cannot be notified later, so every instance sends the notice of a revocation.
 // In that case flushFirst is true, and the caller must flush the notice before closing any connection.
 func (e *Enforcer) notifyLostAccess(u *userConns, before, a *access.Access) (flushFirst bool) {
-	if a != nil && a.User.Status == bus.Revoked && (before == nil || before.User.Status != bus.Revoked) {
+	isRevoked := a != nil && a.User.Status == bus.Revoked
+	wasRevoked := before != nil && before.User.Status == bus.Revoked
+	if isRevoked && !wasRevoked {
 		if to := a.User.RotatedTo; to != nil { // if a thief has rotated the key, this notice tells the owner
 			e.notify(u.key, []notice{{bus.NoticeRotated, bus.Notice{V: 1, Key: to}}})
 		}
@@ -123,11 +125,11 @@ func diffNotices(before, after *access.Access, state access.State) (out []notice
 		was[g.Room] = g
 	}
 	for _, g := range after.Rooms {
-		old, there := was[g.Room]
+		old, wasMember := was[g.Room]
 		delete(was, g.Room)
 		kind := bus.NoticeRole
 		switch {
-		case !there:
+		case !wasMember:
 			kind = bus.NoticeAdded
 		case old.Role == g.Role:
 			continue

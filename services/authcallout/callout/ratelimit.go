@@ -20,12 +20,15 @@ const DefaultRateLimit = "20:400"
 
 // ParseRateLimit parses "20:400": 20 connects a second, and 400 at once.
 func ParseRateLimit(s string) (RateLimit, error) {
-	var p RateLimit
-	if _, err := fmt.Sscanf(s, "%d:%d", &p.PerSecond, &p.Burst); err != nil || fmt.Sprintf("%d:%d", p.PerSecond, p.Burst) != s ||
-		min(p.PerSecond, p.Burst) < 1 || max(p.PerSecond, p.Burst) > 1e6 {
-		return RateLimit{}, bus.E(bus.Invalid, "pace %q is not PER_SECOND:BURST, such as %s", s, DefaultRateLimit)
+	var limit RateLimit
+	const maxRate = 1_000_000
+	_, err := fmt.Sscanf(s, "%d:%d", &limit.PerSecond, &limit.Burst)
+	isCanonical := fmt.Sprintf("%d:%d", limit.PerSecond, limit.Burst) == s
+	isInRange := min(limit.PerSecond, limit.Burst) >= 1 && max(limit.PerSecond, limit.Burst) <= maxRate
+	if err != nil || !isCanonical || !isInRange {
+		return RateLimit{}, bus.E(bus.Invalid, "rate %q is not PER_SECOND:BURST, such as %s", s, DefaultRateLimit)
 	}
-	return p, nil
+	return limit, nil
 }
 
 // maxTrackedUsers limits the number of users that a connectLimiter tracks in memory.
@@ -48,7 +51,8 @@ func (c *connectLimiter) allow(k bus.UserKey, now time.Time) bool {
 	if free.Before(now) {
 		free = now
 	}
-	if free = free.Add(every); free.Sub(now) > time.Duration(c.limit.Burst)*every {
+	free = free.Add(every)
+	if free.Sub(now) > time.Duration(c.limit.Burst)*every {
 		return false
 	}
 	if len(c.refilledAt) >= maxTrackedUsers {

@@ -95,6 +95,8 @@ func expiresTooEarly(s access.Session, a *access.Access, ttl time.Duration, now 
 	if part == nil {
 		return false
 	}
-	may := part.CredentialExpiry()
-	return s.Ends != 0 && s.Ends < s.Start.Add(ttl).Unix() && (may == 0 || may > s.Ends)
+	allowedUntil := part.CredentialExpiry() // 0: no limit
+	endsBeforeTTL := s.Ends != 0 && s.Ends < s.Start.Add(ttl).Unix()
+	mayLastLonger := allowedUntil == 0 || allowedUntil > s.Ends
+	return endsBeforeTTL && mayLastLonger
 }

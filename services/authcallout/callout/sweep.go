@@ -144,8 +144,8 @@ func (e *Enforcer) IsSwept(node string) bool {
 	for _, s := range e.table.servers {
 		silent = silent || (s.unresponsive && s.node == node)
 	}
-	// An earlier attempt.
-	silent = silent || e.pendingKicks(func(c *connection) bool { return c.id.server.node == node && c.closeUnconfirmed }) != nil
+	isUnconfirmed := func(c *connection) bool { return c.id.server.node == node && c.closeUnconfirmed } // of an earlier kick
+	silent = silent || e.pendingKicks(isUnconfirmed) != nil
 	if silent {
 		e.scheduleSweep(e.cfg.Now())
 	}
@@ -156,7 +156,8 @@ func (e *Enforcer) IsSwept(node string) bool {
 func (e *Enforcer) setUnresponsiveNodes(missing []string) {
 	current := map[string]bool{}
 	for _, n := range missing {
-		if current[n] = true; !e.unresponsiveNodes[n] {
+		current[n] = true
+		if !e.unresponsiveNodes[n] {
 			e.afterUnlock = append(e.afterUnlock, func() { e.cfg.Log.Warn("a server does not list its connections", "server", n) })
 		}
 	}
@@ -179,7 +180,8 @@ func (e *Enforcer) applyLists(l sys.ConnectionLists, only string) {
 	for _, list := range l.Whole {
 		e.applyServerList(list, l.Began, only)
 	}
-	if e.pendingLists--; e.pendingLists == 0 {
+	e.pendingLists--
+	if e.pendingLists == 0 {
 		e.closedWhileListing = nil
 	}
 }
@@ -255,7 +257,7 @@ func (e *Enforcer) reportMissedEvent(c *connection) {
 	}
 	delete(e.awaitingEvent, c.id)
 	e.cfg.Metrics.sweepFindings.Inc()
-	e.cfg.Log.Error("a sweep found a connection that must not be", "key", truncateForLog(c.owner.nkey), "server",
+	e.cfg.Log.Error("a sweep found a forbidden connection", "key", truncateForLog(c.owner.nkey), "server",
 		c.id.server.node, "client", c.id.cid, "host", c.host)
 }
 
@@ -281,7 +283,8 @@ func (e *Enforcer) listConnections(ctx context.Context, user string, timeout tim
 func (e *Enforcer) beginListing() []string {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if e.pendingLists++; e.closedWhileListing == nil {
+	e.pendingLists++
+	if e.closedWhileListing == nil {
 		e.closedWhileListing = map[connID]bool{}
 	}
 	nodes := map[string]bool{}

@@ -41,7 +41,8 @@ func hasVerb(line []byte, verb string) bool {
 		return false
 	}
 	for i := range n {
-		if c := line[i]; c != verb[i] && (verb[i] < 'A' || c != verb[i]+'a'-'A') {
+		isLowerCase := verb[i] >= 'A' && line[i] == verb[i]+'a'-'A'
+		if line[i] != verb[i] && !isLowerCase {
 			return false
 		}
 	}

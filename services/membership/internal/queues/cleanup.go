@@ -204,7 +204,8 @@ func (c *roomCleaner) pass(ctx context.Context, room bus.Room) (isDone bool, err
 		var finished []stream.Message
 		var last uint64
 		for _, m := range messages {
-			if last = m.Sequence; todo.has(m.Sequence) && isRemovable(c.id, m.Subject, m.Sequence, queues) {
+			last = m.Sequence
+			if todo.has(m.Sequence) && isRemovable(c.id, m.Subject, m.Sequence, queues) {
 				finished = append(finished, m)
 				excess -= storedSize(m)
 			}

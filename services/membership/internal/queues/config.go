@@ -18,7 +18,7 @@ func CheckConfig(room bus.RoomID, consumer string, filters []string, maxDeliver 
 	}
 	// With a limit of 1 the server also hides the count by which a missed advisory is found.
 	if maxDeliver == 1 {
-		return bus.E(bus.Invalid, "the delivery limit of a queue is at least 2, because a delivery can be lost in a failover; "+
+		return bus.E(bus.Invalid, "the delivery limit of a queue must be at least 2, because a delivery can be lost in a failover; "+
 			"terminate a job that must not be retried")
 	}
 	filters = slices.DeleteFunc(slices.Clone(filters), func(f string) bool { return f == "" })

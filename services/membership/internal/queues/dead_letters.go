@@ -87,7 +87,8 @@ func (s *Service) runTerminations(ctx context.Context, api serverAPI) {
 		case t := <-s.terminations:
 			s.retryTermination(ctx, api, t)
 			s.mu.Lock()
-			if s.terminating[t.room]--; s.terminating[t.room] == 0 {
+			s.terminating[t.room]--
+			if s.terminating[t.room] == 0 {
 				delete(s.terminating, t.room)
 			}
 			s.mu.Unlock()
@@ -320,8 +321,9 @@ func jobHeaders(stored nats.Header) nats.Header {
 	header := nats.Header{}
 	maps.Copy(header, stored)
 	maps.DeleteFunc(header, func(name string, _ []string) bool {
-		return !bus.IsKeptHeader(name) || name == bus.OrderHeader || name == bus.MessageIDHeader || name == bus.HeaderPrefix+"Request" ||
-			strings.HasPrefix(strings.ToLower(name), "unibus-dead-")
+		isOfPublication := name == bus.OrderHeader || name == bus.MessageIDHeader || name == bus.HeaderPrefix+"Request"
+		isOfDeadLetter := strings.HasPrefix(strings.ToLower(name), "unibus-dead-")
+		return !bus.IsKeptHeader(name) || isOfPublication || isOfDeadLetter
 	})
 	return header
 }

@@ -47,7 +47,9 @@ func subtract(a, b uint64) uint64 { return a - min(a, b) }
 // That is the case if the stream has dropped the oldest job that was waiting at the earlier sample, or any message that
 // arrived after that sample.
 func hasRetentionPassed(before, now queueSample) bool {
-	return (before.oldestSeq > 0 && now.firstSeq > before.oldestSeq) || now.firstSeq > before.lastSeq+1
+	droppedOldestJob := before.oldestSeq > 0 && now.firstSeq > before.oldestSeq
+	droppedNewMessage := now.firstSeq > before.lastSeq+1
+	return droppedOldestJob || droppedNewMessage
 }
 
 // countLost estimates how many jobs retention removed between two samples before any worker had received them.
@@ -56,11 +58,15 @@ func hasRetentionPassed(before, now queueSample) bool {
 // be jobs if the room contains nothing but jobs, or if the queue has a backlog and no workers.
 func countLost(before, now queueSample, retained retainedJobs) uint64 {
 	removed := subtract(before.waiting, subtract(retained.all, retained.new))
-	if (retained.all > 0 && retained.all >= now.messages) || (now.waiting > 0 && now.deliveries == before.deliveries && !now.hasWorkers) {
+	hasOnlyJobs := retained.all > 0 && retained.all >= now.messages
+	isAbandoned := now.waiting > 0 && now.deliveries == before.deliveries && !now.hasWorkers
+	if hasOnlyJobs || isAbandoned {
 		removed += subtract(now.firstSeq, before.lastSeq+1)
 	}
 	deliveredAndRetained := subtract(retained.all, now.waiting)
-	return subtract(removed, subtract(subtract(now.deliveries, before.deliveries), deliveredAndRetained))
+	newDeliveries := subtract(now.deliveries, before.deliveries)
+	deliveredAndRemoved := subtract(newDeliveries, deliveredAndRetained)
+	return subtract(removed, deliveredAndRemoved)
 }
 
 // refresh takes a new sample of a queue's state, and adds to q.lost the jobs that retention has removed since the

@@ -15,7 +15,8 @@ import (
 
 const (
 	// maxRanges limits each set of finished jobs, and maxAttempts the unfinished jobs of a queue.
-	maxRanges, maxAttempts = 1 << 17, 20_000
+	maxRanges   = 1 << 17
+	maxAttempts = 20_000
 	// maxUnknownQueues limits the queues of a room about which there are only reports. A writer can report on any name.
 	maxUnknownQueues = 64
 	// settleTime is how long a queue must be past a job, whose end nobody has reported, until the job counts as finished. A

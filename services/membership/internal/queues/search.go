@@ -23,6 +23,8 @@ const (
 	pausePollInterval = 20 * time.Millisecond
 	// searchWindow is the number of stream sequences that the search for failed jobs examines per batch.
 	searchWindow = 32
+	// maxInfoAttempts lets probeJob outlast an election, which takes up to 9 s.
+	maxInfoAttempts = 5
 )
 
 // missedJobSearch tracks one queue's search for jobs that reached the delivery limit without any node receiving the
@@ -87,15 +89,15 @@ func (s *Service) probeJobs(ctx context.Context, api serverAPI, q *queue) error 
 	canProbe := func() bool {
 		return info.Paused && info.NumAckPending == 0 && info.NumRedelivered > 0 && len(q.exhausted) == 0 && s.cfg.Now().Before(deadline)
 	}
-	p := &q.search
-	if p.next <= max(p.floor, subtract(q.sample.firstSeq, 1)) { // begin, or go on with the jobs since the last round
-		p.floor = max(p.floor, p.top, subtract(q.sample.firstSeq, 1))
-		p.next = info.Delivered.Stream
-		p.top = info.Delivered.Stream
+	search := &q.search
+	if search.next <= max(search.floor, subtract(q.sample.firstSeq, 1)) { // begin, or go on with the jobs since the last round
+		search.floor = max(search.floor, search.top, subtract(q.sample.firstSeq, 1))
+		search.next = info.Delivered.Stream
+		search.top = info.Delivered.Stream
 	}
-	for p.next > p.floor && canProbe() {
-		low := max(p.floor, subtract(p.next, searchWindow))
-		jobs, err := listJobs(ctx, api, q.queueID, info, low+1, p.next)
+	for search.next > search.floor && canProbe() {
+		low := max(search.floor, subtract(search.next, searchWindow))
+		jobs, err := listJobs(ctx, api, q.queueID, info, low+1, search.next)
 		if err != nil {
 			return err
 		}
@@ -106,9 +108,9 @@ func (s *Service) probeJobs(ctx context.Context, api serverAPI, q *queue) error 
 			if info, err = s.probeJob(ctx, api, q, seq, info); err != nil {
 				return err
 			}
-			p.next = seq - 1
+			search.next = seq - 1
 		}
-		p.next = low
+		search.next = low
 	}
 	return nil
 }
@@ -121,7 +123,7 @@ func (s *Service) probeJob(
 ) (after *jetstream.ConsumerInfo, err error) {
 	// The acknowledgement may take effect although its response is lost, so only the count decides.
 	ackErr := api.forget(ctx, q.queueID, seq)
-	for range 5 { // an election takes up to 9 s
+	for range maxInfoAttempts {
 		after, err = api.consumerInfo(ctx, q.queueID)
 		if err == nil && after.Cluster.Leader != before.Cluster.Leader && stream.Pause(ctx, retryInterval) == nil {
 			after, err = api.consumerInfo(ctx, q.queueID) // the first count of a new leader may be zero

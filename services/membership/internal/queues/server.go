@@ -73,7 +73,8 @@ func (a serverAPI) consumerNames(ctx context.Context, room bus.RoomID) (names []
 			Consumers []string `json:"consumers"`
 		}
 		err := a.call(ctx, "CONSUMER.NAMES."+bus.RoomStream(room), map[string]int{"offset": len(names)}, &page)
-		if names = append(names, page.Consumers...); err != nil || len(page.Consumers) == 0 || len(names) >= page.Total {
+		names = append(names, page.Consumers...)
+		if err != nil || len(page.Consumers) == 0 || len(names) >= page.Total {
 			return names, err
 		}
 	}
@@ -192,7 +193,10 @@ func (a serverAPI) job(ctx context.Context, room bus.RoomID, q messageQuery) (*s
 }
 
 // The limits of one batch of read.
-const maxReadMessages, maxReadBytes = 256, 1 << 20
+const (
+	maxReadMessages = 256
+	maxReadBytes    = 1 << 20
+)
 
 // read returns the next messages from seq on that match a filter, up to limit. It returns none only if the leader has none,
 // and may return one that the leader has deleted a moment ago.

@@ -135,14 +135,14 @@ func (s *Service) Run(ctx context.Context, nc *nats.Conn) {
 	} {
 		sub, err := nc.ChanSubscribe(prefix+"*.*", ch)
 		if err != nil {
-			s.cfg.Log.Error("queues get no dead letters from this node", "err", err)
+			s.cfg.Log.Error("cannot subscribe, so this node stores no dead letters", "err", err)
 			return
 		}
 		defer sub.Unsubscribe() //nolint:errcheck // fails only if the connection is closed
 	}
 	bulletins, err := nc.Subscribe(bulletinSubject, s.handleBulletin)
 	if err != nil {
-		s.cfg.Log.Error("queues get no dead letters from this node", "err", err)
+		s.cfg.Log.Error("cannot subscribe, so this node stores no dead letters", "err", err)
 		return
 	}
 	defer bulletins.Unsubscribe() //nolint:errcheck // fails only if the connection is closed
@@ -159,11 +159,13 @@ func (s *Service) Run(ctx context.Context, nc *nats.Conn) {
 		case <-ctx.Done():
 			return
 		case m := <-advisories:
-			if s.handleAdvisory(ctx, api, m); overdue == nil {
+			s.handleAdvisory(ctx, api, m)
+			if overdue == nil {
 				overdue = time.After(overdueAfter)
 			}
 		case <-overdue:
-			if overdue = nil; s.storeOverdue(ctx, api) {
+			overdue = nil
+			if s.storeOverdue(ctx, api) {
 				overdue = time.After(overdueAfter)
 			}
 		case m := <-terminations:
@@ -247,10 +249,11 @@ func (s *Service) sweep(ctx context.Context, api serverAPI) {
 			s.scheduleCleanup(id.room)
 			delayed += uint64(len(q.exhausted))
 		}
-		waiting = waiting + q.sample.status.Waiting
+		waiting += q.sample.status.Waiting
 		oldest = max(oldest, s.checkBacklog(q))
 		deadLetters += q.sample.status.DeadLetters
-		if s.logChanges(q); q.sample.isUnserved {
+		s.logChanges(q)
+		if q.sample.isUnserved {
 			unserved++
 		}
 	}
@@ -283,7 +286,8 @@ func (s *Service) checkBacklog(q *queue) (age time.Duration) {
 		age = s.cfg.Now().Sub(*at)
 	}
 	wasStalled := q.isStalled
-	if q.isStalled = age > backlogWarningAge; q.isStalled && !wasStalled {
+	q.isStalled = age > backlogWarningAge
+	if q.isStalled && !wasStalled {
 		s.cfg.Log.Warn("a queue has a backlog", "room", q.room, "queue", q.name, "waiting", q.sample.status.Waiting, "oldest", age.Round(time.Second))
 	}
 	return age

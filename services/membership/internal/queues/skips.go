@@ -148,7 +148,9 @@ func (s *Service) recoverSkipped(
 	if err := api.call(ctx, "STREAM.INFO."+bus.RoomStream(d.Room), nil, &room); err != nil {
 		return 0, err
 	}
-	if room.Cluster == nil || room.Cluster.Leader == "" || (d.IsInUse && room.Cluster.Leader == d.Node) {
+	hasLeader := room.Cluster != nil && room.Cluster.Leader != ""
+	isLeaderDamaged := hasLeader && d.IsInUse && room.Cluster.Leader == d.Node
+	if !hasLeader || isLeaderDamaged {
 		return 0, errDamagedLeader // it would not find the messages either
 	}
 	id, isQueue := parseQueueID(info.Stream, info.Name)
@@ -163,7 +165,8 @@ func (s *Service) recoverSkipped(
 		_, err = s.storeDeadLetter(ctx, api, id, filtersOf(info.Config), jobFailure{seq: seq, reason: reasonSkipped})
 		return true, err
 	})
-	if after = finishedThrough(info); err != nil || first == 0 {
+	after = finishedThrough(info)
+	if err != nil || first == 0 {
 		return after, err
 	}
 	log := s.cfg.Log.With("room", d.Room, "consumer", info.Name, "seq", first)
@@ -233,7 +236,8 @@ func eachMessage(
 			if m == nil || m.Seq > r.Last {
 				break
 			}
-			if seq = m.Seq + 1; !m.Time.Before(startTime(info)) {
+			seq = m.Seq + 1
+			if !m.Time.Before(startTime(info)) {
 				if more, err = do(m.Seq); err != nil {
 					return err
 				}

@@ -100,7 +100,8 @@ func countTerms(filters []string) (terms map[string]int64, ok bool) {
 			}
 		}
 		for term, factor := range changes {
-			if terms[term] += factor; terms[term] == 0 {
+			terms[term] += factor
+			if terms[term] == 0 {
 				delete(terms, term)
 			}
 		}

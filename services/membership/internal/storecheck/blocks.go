@@ -105,7 +105,8 @@ func (r blockReader) update(known []block) (blocks, stale []block, err error) {
 		} else if err != nil {
 			return nil, nil, err
 		}
-		if blocks = append(blocks, b); continued {
+		blocks = append(blocks, b)
+		if continued {
 			delete(left, index)
 		}
 	}
@@ -126,7 +127,8 @@ func (r blockReader) updateBlock(b *block) (continued bool, err error) {
 		return false, err
 	}
 	unchanged := info == b.File
-	continued = (unchanged || (info.sameFile(b.File) && info.Size > b.File.Size)) && !r.shouldReread(b)
+	hasGrown := info.sameFile(b.File) && info.Size > b.File.Size
+	continued = (unchanged || hasGrown) && !r.shouldReread(b)
 	if unchanged && continued {
 		return true, nil
 	}
@@ -152,11 +154,12 @@ func (r blockReader) updateBlock(b *block) (continued bool, err error) {
 	}
 	b.File = info
 	err = readRecords(io.NewSectionReader(f, b.Valid, maxFileLen), blockKey(r.name, b.Index), func(rec *record) {
-		b.Valid = b.Valid + rec.size
+		b.Valid += rec.size
 		b.Checksum = rec.checksum
 		b.Highest = max(b.Highest, rec.seq)
 		if rec.isMessage {
-			if b.Last = rec.seq; b.First == 0 {
+			b.Last = rec.seq
+			if b.First == 0 {
 				b.First = rec.seq
 			}
 			r.visit(b, rec)
@@ -190,19 +193,19 @@ const maxFileLen = 1 << 40
 // addSample remembers record r as the block's newest sample, a message whose later disappearance may indicate damage.
 // The block keeps one sample per subject, and at most maxSamples.
 func (b *block) addSample(r *record) {
-	w := sampleMessage{Seq: r.seq, Time: r.time, Size: r.size}
+	sample := sampleMessage{Seq: r.seq, Time: r.time, Size: r.size}
 	// One of each subject is enough: the older one is the first to be removed on purpose.
-	switch i := slices.IndexFunc(b.Witnesses, func(w sampleMessage) bool { return w.Subject == string(r.subject) }); {
+	switch i := slices.IndexFunc(b.Witnesses, func(other sampleMessage) bool { return other.Subject == string(r.subject) }); {
 	case i >= 0:
-		w.Subject = b.Witnesses[i].Subject
+		sample.Subject = b.Witnesses[i].Subject
 		b.Witnesses = slices.Delete(b.Witnesses, i, i+1)
 	case len(b.Witnesses) == maxSamples:
 		b.Witnesses = slices.Delete(b.Witnesses, 0, 1)
 		fallthrough
 	default:
-		w.Subject = string(r.subject)
+		sample.Subject = string(r.subject)
 	}
-	b.Witnesses = append(b.Witnesses, w)
+	b.Witnesses = append(b.Witnesses, sample)
 }
 
 // listDir returns the names in a directory, and none if it does not exist.

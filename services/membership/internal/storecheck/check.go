@@ -74,7 +74,8 @@ type replicaCheck struct {
 
 // update saves the notice if it has changed.
 func (c *replicaCheck) update(n DamageNotice) error {
-	if n = c.followGroup(n, c.replica); n == c.notice {
+	n = c.followGroup(n, c.replica)
+	if n == c.notice {
 		return nil
 	}
 	c.notice = n
@@ -100,8 +101,10 @@ func (c *replicaCheck) checkStream() error {
 	if c.notice.Begun != "" {
 		c.order = Order{Action: c.notice.Begun}
 	}
-	switch n, action := c.notice, c.order.Action; {
-	case action == PutBack && (n.HasCopy() || n.IsSuspected() || n.Begun != ""):
+	n := c.notice
+	canBeChosen := n.HasCopy() || n.IsSuspected() || n.Begun != ""
+	switch action := c.order.Action; {
+	case action == PutBack && canBeChosen:
 		return c.choose()
 	case n.Held && action == Replace:
 		return c.releaseEmpty()
@@ -207,7 +210,8 @@ func (c *replicaCheck) planCopy(in *inspection, withLog bool) (err error) {
 			return err
 		}
 	}
-	if n.Held = withLog; withLog {
+	n.Held = withLog
+	if withLog {
 		n.Copy.Position, _ = in.position() // a log that cannot be read has none
 	}
 	return c.update(n)

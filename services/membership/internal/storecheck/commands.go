@@ -12,7 +12,7 @@ import (
 
 // This file has what an operator can do to one replica.
 
-// orderTimeout is how long MarkForQuarantine waits for the word of the other nodes.
+// orderTimeout is how long MarkForQuarantine waits for the other nodes' order.
 const orderTimeout = 12 * time.Second
 
 // MarkForQuarantine makes the next Check quarantine a replica, regardless of its findings. While the server runs, it

@@ -108,7 +108,14 @@ func (h *consumerHistory) add(r *record) {
 }
 
 func (h *consumerHistory) addOperation(op byte, data []byte) {
-	const deliveredOp, ackOp, skipOp, addRequestOp, removeRequestOp, resetOp = 7, 8, 10, 12, 13, 18
+	const (
+		deliveredOp     = 7
+		ackOp           = 8
+		skipOp          = 10
+		addRequestOp    = 12
+		removeRequestOp = 13
+		resetOp         = 18
+	)
 	d := decoder{data: data}
 	next := uint64(0)
 	switch op {

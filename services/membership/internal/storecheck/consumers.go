@@ -71,7 +71,8 @@ func (c *consumerCheck) check() error {
 	}
 	var history consumerHistory
 	end, err := c.visitLog(history.add)
-	if c.Term = end.Term; err != nil {
+	c.Term = end.Term
+	if err != nil {
 		return err
 	}
 	if snapshot, _ := parseConsumerState(c.snapshot.state); !history.isUnknown {
@@ -113,7 +114,8 @@ func (c *consumerCheck) resetState(history consumerHistory) error {
 // baseState returns the encoded state from which the Raft log leads to the present one, or nil if there is none.
 func (c *consumerCheck) baseState(history consumerHistory, present consumerState) []byte {
 	// A consumer that was restored, or whose logs were all set aside, has delivered more than its log says.
-	isWhole := history.firstDelivery == 1 || (history.firstDelivery == 0 && present.delivered.consumer == 0)
+	hasNeverDelivered := history.firstDelivery == 0 && present.delivered.consumer == 0
+	isWhole := history.firstDelivery == 1 || hasNeverDelivered
 	switch {
 	case c.hasDamage(Log), history.isUnknown:
 		return nil

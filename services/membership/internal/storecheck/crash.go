@@ -41,7 +41,8 @@ func (in *inspection) markEnd() error {
 	dir := filepath.Join(in.streamDir, "msgs")
 	marker := block{Index: 1}
 	for _, b := range in.nextLedger.Blocks {
-		if marker.Index = b.Index + 1; b.Fault == "" {
+		marker.Index = b.Index + 1
+		if b.Fault == "" {
 			continue
 		}
 		// Before the marker, an invalid end would no longer look like the work of a crash.

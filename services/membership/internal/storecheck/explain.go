@@ -28,8 +28,8 @@ type streamConfig struct {
 }
 
 // mayHaveExpired reports whether the server may have expired a message by now.
-func (c streamConfig) mayHaveExpired(w sampleMessage, now time.Time) bool {
-	return c.MaxAge > 0 && now.Sub(time.Unix(0, w.Time)) > c.MaxAge-expiryClockMargin
+func (c streamConfig) mayHaveExpired(sample sampleMessage, now time.Time) bool {
+	return c.MaxAge > 0 && now.Sub(time.Unix(0, sample.Time)) > c.MaxAge-expiryClockMargin
 }
 
 // logChanges summarizes the operations on a stream that are in the Raft log after the snapshot.
@@ -49,7 +49,12 @@ func (c *logChanges) add(r *record) {
 }
 
 func (c *logChanges) addOperation(op byte, data []byte) {
-	const messageOp, purgeOp, deleteOp, compressedMessageOp = 4, 5, 6, 14
+	const (
+		messageOp           = 4
+		purgeOp             = 5
+		deleteOp            = 6
+		compressedMessageOp = 14
+	)
 	var err error
 	var removal struct {
 		Seq     uint64 `json:"seq"`
@@ -67,8 +72,8 @@ func (c *logChanges) addOperation(op byte, data []byte) {
 		at := int64(d.u64())
 		subject := string(d.take(d.u16()))
 		c.lastWriteBySubject[subject] = max(c.lastWriteBySubject[subject], at)
-		c.messages = c.messages + 1
-		c.bytes = c.bytes + int64(len(data)+recordHeaderLen)
+		c.messages++
+		c.bytes += int64(len(data) + recordHeaderLen)
 		c.hasUnknownEntry = c.hasUnknownEntry || d.failed
 	case purgeOp:
 		err = json.Unmarshal(data, &removal)
@@ -112,8 +117,9 @@ func (s missingSample) isExplained() bool {
 	case s.reconfigured:
 		return true
 	}
-	return c.Discard == "old" &&
-		((c.MaxBytes > 0 && s.Size+s.newerBytes+log.bytes > c.MaxBytes) || (c.MaxMsgs > 0 && s.newerSeqs+log.messages >= c.MaxMsgs))
+	exceedsBytes := c.MaxBytes > 0 && s.Size+s.newerBytes+log.bytes > c.MaxBytes
+	exceedsMessages := c.MaxMsgs > 0 && s.newerSeqs+log.messages >= c.MaxMsgs
+	return c.Discard == "old" && (exceedsBytes || exceedsMessages)
 }
 
 // mayBeExplained is isExplained for a message that is no sample. Its subject and its TTL are unknown, its time is a
@@ -132,7 +138,8 @@ func matchesFilter(filter, subject string) bool {
 	want := strings.Split(filter, ".")
 	got := strings.Split(subject, ".")
 	for i, token := range want {
-		if i == len(got) || (token != ">" && token != "*" && token != got[i]) {
+		isWildcard := token == ">" || token == "*"
+		if i == len(got) || (!isWildcard && token != got[i]) {
 			return false
 		}
 		if token == ">" {

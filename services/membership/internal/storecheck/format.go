@@ -164,9 +164,9 @@ func (r *record) parse(buf []byte, h hash.Hash64) bool {
 	}
 	seq := littleEndian.Uint64(buf[4:])
 	*r = record{
-		seq: seq &^ (erasedBit | tombstoneBit), time: int64(littleEndian.Uint64(buf[12:])), isMessage: seq != 0 &&
-			seq&(erasedBit|tombstoneBit) == 0,
-		subject: body[:subjectLen], size: int64(len(buf)), checksum: littleEndian.Uint64(buf[len(buf)-checksumLen:]),
+		seq: seq &^ (erasedBit | tombstoneBit), time: int64(littleEndian.Uint64(buf[12:])),
+		isMessage: seq != 0 && seq&(erasedBit|tombstoneBit) == 0,
+		subject:   body[:subjectLen], size: int64(len(buf)), checksum: littleEndian.Uint64(buf[len(buf)-checksumLen:]),
 	}
 	body = body[subjectLen:]
 	headerLen := 0
@@ -209,7 +209,8 @@ func (d *decoder) u64() uint64 { return littleEndian.Uint64(d.take(8)) }
 
 func (d *decoder) uvarint() uint64 {
 	v, n := binary.Uvarint(d.data)
-	if d.failed = d.failed || n <= 0; d.failed {
+	if d.failed || n <= 0 {
+		d.failed = true
 		return 0
 	}
 	d.data = d.data[n:]
@@ -218,7 +219,8 @@ func (d *decoder) uvarint() uint64 {
 
 func (d *decoder) varint() int64 {
 	v, n := binary.Varint(d.data)
-	if d.failed = d.failed || n <= 0; d.failed {
+	if d.failed || n <= 0 {
+		d.failed = true
 		return 0
 	}
 	d.data = d.data[n:]
@@ -293,7 +295,13 @@ func parseSnapshot(group string, data []byte, isStream bool) (snapshot, error) {
 }
 
 func (s *snapshot) parseStreamState(d *decoder) {
-	const streamMagic, rangeMagic, setMagic, setVersion, setWords = 42, 33, 22, 2, 32
+	const (
+		streamMagic = 42
+		rangeMagic  = 33
+		setMagic    = 22
+		setVersion  = 2
+		setWords    = 32 // 64-bit words in each node of a set
+	)
 	if d.u8() != streamMagic || d.u8() != 1 {
 		d.failed = true
 	}
@@ -348,7 +356,11 @@ func (s *snapshot) addDeleted(first, last uint64) {
 // writes this file in place and without a sync, so a crash may leave it empty, truncated at a
 // sector, or with zeros in its last sector. That is not an error.
 func parseIndex(name string, data []byte) (lastSeq uint64, err error) {
-	const sector, indexMagic = 512, 11
+	const (
+		sector          = 512
+		indexMagic      = 11
+		maxIndexVersion = 4
+	)
 	body, ok := verifyChecksum(name, data)
 	if !ok {
 		if len(bytes.Trim(data[len(data)/sector*sector:], "\x00")) == 0 {
@@ -357,7 +369,7 @@ func parseIndex(name string, data []byte) (lastSeq uint64, err error) {
 		return 0, errBadChecksum
 	}
 	d := decoder{data: body}
-	if magic, version := d.u8(), d.u8(); magic != indexMagic || version > 4 {
+	if magic, version := d.u8(), d.u8(); magic != indexMagic || version > maxIndexVersion {
 		return 0, nil
 	}
 	for range 4 { // messages, bytes, first sequence and its time
@@ -382,7 +394,11 @@ func entryTerm(r *record) uint64 {
 
 // eachOperation calls do with each operation in a log entry. It reports whether that was all that the entry changes.
 func eachOperation(r *record, do func(op byte, data []byte)) (isAll bool) {
-	const normalEntry, oldSnapshotEntry, snapshotEntry = 0, 1, 6
+	const (
+		normalEntry      = 0
+		oldSnapshotEntry = 1
+		snapshotEntry    = 6
+	)
 	d := decoder{data: r.payload}
 	d.take(40) // leader, term, commit, previous term and index
 	isAll = true

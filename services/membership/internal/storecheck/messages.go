@@ -56,8 +56,8 @@ func (in *inspection) readMessages() (*messageFiles, error) {
 		return nil, err
 	}
 	for _, b := range in.Blocks {
-		for _, w := range b.Witnesses {
-			m.seen[w.Seq] = false
+		for _, sample := range b.Witnesses {
+			m.seen[sample.Seq] = false
 		}
 	}
 	in.nextLedger.Blocks, m.stale, err = blockReader{
@@ -86,7 +86,8 @@ func highestSeq(blocks []block) (highest uint64) {
 func (in *inspection) addLostSettings() {
 	d := damage{part: Messages, description: "the file with its settings is gone or cannot be read"}
 	for _, b := range in.Blocks {
-		if d.lostBytes += b.Valid; b.Last > 0 {
+		d.lostBytes += b.Valid
+		if b.Last > 0 {
 			d.lost = append(d.lost, SeqRange{b.First, b.Last})
 		}
 	}
@@ -106,7 +107,8 @@ func (in *inspection) checkMessages(m *messageFiles) error {
 		return err
 	}
 	// Otherwise the snapshot is the leader's, and the replica still catches up.
-	if in.isComplete = m.highest >= in.snapshot.lastSeq; in.isComplete {
+	in.isComplete = m.highest >= in.snapshot.lastSeq
+	if in.isComplete {
 		in.nextLedger.Synced = in.snapshot.lastSeq
 	}
 	if in.serverStopped {
@@ -137,7 +139,7 @@ func (in *inspection) followConfig(config streamConfig) {
 func (in *inspection) checkBlocks() {
 	highest := uint64(0)
 	for i, b := range in.nextLedger.Blocks {
-		// The server cuts a torn end off, and gets those messages again. If it had synced them, a witness is missing.
+		// The server cuts a torn end off, and gets those messages again. If it had synced them, a sample is missing.
 		tornEnd := b.isTorn() && i == len(in.nextLedger.Blocks)-1
 		// A new block may have reached the disk with no more than the tombstone that it begins with.
 		unsynced := in.serverStopped && b.Last == 0 && b.File.ModTime > in.snapshot.file.ModTime
@@ -192,7 +194,8 @@ func (in *inspection) checkEnd(m *messageFiles) (err error) {
 		}
 	}
 	// A replica that catches up has messages before its snapshot's last that it has not synced yet.
-	if end = min(end, max(m.indexLastSeq, in.Synced)); end > m.highest {
+	end = min(end, max(m.indexLastSeq, in.Synced))
+	if end > m.highest {
 		in.findings = append(in.findings, damage{
 			part: Messages, description: fmt.Sprintf("its messages end at %d, and had reached %d", m.highest, end),
 			lost: in.unexplainedRange(m.highest, end), lostBytes: int64(end-m.highest) * recordHeaderLen,
@@ -231,12 +234,12 @@ func (in *inspection) explainsEnd(m *messageFiles) (bool, error) {
 		return true, nil
 	}
 	for _, b := range in.Blocks {
-		for _, w := range b.Witnesses {
-			if w.Seq == newest.Seq {
-				return in.isRemovedOnPurpose(w, m)
+		for _, sample := range b.Witnesses {
+			if sample.Seq == newest.Seq {
+				return in.isRemovedOnPurpose(sample, m)
 			}
-			if w.Seq < newest.Seq {
-				newest.Time = w.Time
+			if sample.Seq < newest.Seq {
+				newest.Time = sample.Time
 			}
 		}
 	}
@@ -272,34 +275,35 @@ func (in *inspection) checkSamples(m *messageFiles) error {
 // findMissingSample describes the first sample of a block that is gone without an explanation. It returns "" if there
 // is none.
 func (in *inspection) findMissingSample(was block, m *messageFiles) (string, error) {
-	for _, w := range was.Witnesses {
-		isReplayed := in.willReplay(w.Seq) && !in.lostSyncedPart(was)
-		wasUnsynced := in.serverStopped && w.Seq > max(m.highest, in.Synced) && (!in.lacksMarker || w.Seq > in.snapshot.lastSeq)
-		if m.seen[w.Seq] || isReplayed || wasUnsynced {
+	for _, sample := range was.Witnesses {
+		isReplayed := in.willReplay(sample.Seq) && !in.lostSyncedPart(was)
+		wasBeforeMarker := in.lacksMarker && sample.Seq <= in.snapshot.lastSeq
+		wasUnsynced := in.serverStopped && sample.Seq > max(m.highest, in.Synced) && !wasBeforeMarker
+		if m.seen[sample.Seq] || isReplayed || wasUnsynced {
 			continue
 		}
 		// To remove messages the server writes a new file. Apart from a replay it cuts a file only where it finds
 		// damage, and its next snapshot then calls the lost messages deleted.
-		if w.Seq <= in.Synced && in.wasTruncated(was) && !in.mayBeCutForReplay(was) {
-			return fmt.Sprintf("%s was cut, and message %d is gone", was.name(), w.Seq), nil
+		if sample.Seq <= in.Synced && in.wasTruncated(was) && !in.mayBeCutForReplay(was) {
+			return fmt.Sprintf("%s was cut, and message %d is gone", was.name(), sample.Seq), nil
 		}
-		isExplained, err := in.isRemovedOnPurpose(w, m)
+		isExplained, err := in.isRemovedOnPurpose(sample, m)
 		if err != nil {
 			return "", err
 		}
 		if !isExplained {
-			return fmt.Sprintf("message %d of %s is gone, and nothing has removed it", w.Seq, was.name()), nil
+			return fmt.Sprintf("message %d of %s is gone, and nothing has removed it", sample.Seq, was.name()), nil
 		}
 	}
 	return "", nil
 }
 
 // isRemovedOnPurpose reports whether the snapshot, the log or a limit of the stream explains that a sample is gone.
-func (in *inspection) isRemovedOnPurpose(w sampleMessage, m *messageFiles) (bool, error) {
-	if in.snapshot.isRemoved(w.Seq) || m.config.mayHaveExpired(w, in.now) {
+func (in *inspection) isRemovedOnPurpose(sample sampleMessage, m *messageFiles) (bool, error) {
+	if in.snapshot.isRemoved(sample.Seq) || m.config.mayHaveExpired(sample, in.now) {
 		return true, nil
 	}
-	missing, err := in.describeMissing(w, m)
+	missing, err := in.describeMissing(sample, m)
 	return err == nil && missing.isExplained(), err
 }
 
@@ -325,24 +329,24 @@ func (in *inspection) mayBeCutForReplay(was block) bool {
 	return was.First <= in.ReplayedFrom && in.ReplayedFrom <= was.Highest && was.Last <= in.Replayed
 }
 
-func (in *inspection) describeMissing(w sampleMessage, m *messageFiles) (r missingSample, err error) {
+func (in *inspection) describeMissing(sample sampleMessage, m *messageFiles) (missing missingSample, err error) {
 	if in.log == nil {
 		if in.log, err = in.readLog(); err != nil {
-			return r, err
+			return missing, err
 		}
 	}
-	r = missingSample{
-		sampleMessage: w, config: m.config, log: in.log, isOldest: true, reconfigured: in.nextLedger.Reconfigured > in.snapshot.index,
-		newerSeqs: int64(max(m.highest, in.snapshot.lastSeq)) - int64(w.Seq),
+	missing = missingSample{
+		sampleMessage: sample, config: m.config, log: in.log, isOldest: true, reconfigured: in.nextLedger.Reconfigured > in.snapshot.index,
+		newerSeqs: int64(max(m.highest, in.snapshot.lastSeq)) - int64(sample.Seq),
 	}
 	for _, b := range in.nextLedger.Blocks {
-		if b.Last > w.Seq {
-			r.newerBytes += b.File.Size
+		if b.Last > sample.Seq {
+			missing.newerBytes += b.File.Size
 		}
 		// A block with tombstones may outlive its messages, so it proves nothing.
-		if b.Last != 0 && b.Last < w.Seq && !b.Tombstones {
-			r.isOldest = false
+		if b.Last != 0 && b.Last < sample.Seq && !b.Tombstones {
+			missing.isOldest = false
 		}
 	}
-	return r, nil
+	return missing, nil
 }

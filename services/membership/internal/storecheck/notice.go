@@ -11,7 +11,7 @@ import (
 // State says what has happened to the files of a damaged replica.
 type State string
 
-// The states of a Notice.
+// The states of a DamageNotice.
 const (
 	StateInUse       State = "in_use"    // the server still uses the damaged files; its next start quarantines them
 	StateQuarantined State = "set_aside" // the damaged files were moved away, and the server gets new ones
@@ -161,7 +161,8 @@ func (n DamageNotice) isOverruled(in *inspection) bool {
 // withRefill returns the notice without its Copy if a replica that is running has got its messages from a leader, or
 // has begun to follow a newer snapshot. Those files must then never be put back.
 func (n DamageNotice) withRefill(in *inspection) DamageNotice {
-	if n.HasCopy() && !n.Held && (in.isComplete || in.snapshot.index != n.Copy.Snapshot) {
+	isSuperseded := in.isComplete || in.snapshot.index != n.Copy.Snapshot
+	if n.HasCopy() && !n.Held && isSuperseded {
 		n.Copy = Copy{}
 	}
 	return n

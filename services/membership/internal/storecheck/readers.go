@@ -47,7 +47,8 @@ type Cursor struct {
 func (in *inspection) readConsumers() error {
 	dir := filepath.Join(in.streamDir, "obs")
 	names, err := listDir(dir)
-	if in.nextLedger.Readers = nil; err != nil || len(names) == 0 {
+	in.nextLedger.Readers = nil
+	if err != nil || len(names) == 0 {
 		in.states = nil
 		return err
 	}
@@ -55,7 +56,8 @@ func (in *inspection) readConsumers() error {
 	states := map[string]*cachedFile[consumerState]{}
 	in.newReaders = map[string]uint64{}
 	for _, name := range names {
-		if states[name] = in.states[name]; states[name] == nil {
+		states[name] = in.states[name]
+		if states[name] == nil {
 			states[name] = &cachedFile[consumerState]{}
 		}
 		r, known := in.Readers[name]
@@ -110,7 +112,8 @@ func (in *inspection) advanceReaders() {
 				break
 			}
 		}
-		if r.Verified = verified; verified == r.Delivered {
+		r.Verified = verified
+		if verified == r.Delivered {
 			r.Since = time.Time{}
 		}
 		in.nextLedger.Readers[name] = r

@@ -174,7 +174,8 @@ func (s *Store) adoptOlderNotice(n DamageNotice, in *inspection) (DamageNotice, 
 	if n.State == "" || !n.Found.IsZero() || n.Since.IsZero() {
 		return n, nil
 	}
-	if n.Found = n.Since; n.State != StateQuarantined || in.isComplete || in.streamDir == "" {
+	n.Found = n.Since
+	if n.State != StateQuarantined || in.isComplete || in.streamDir == "" {
 		return n, nil
 	}
 	highest := uint64(0)

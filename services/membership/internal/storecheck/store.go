@@ -149,7 +149,7 @@ func (s *Store) loadLedgers() error {
 		r := &replica{}
 		if readJSON(s.ledgerPath(name), &f) != nil || f.Version != 1 || f.Checksum != ledgerChecksum(f.Ledger) ||
 			json.Unmarshal(f.Ledger, &r.ledger) != nil {
-			s.log.Warn("a ledger cannot be read, and begins anew", "stream", name)
+			s.log.Warn("cannot read a ledger; starting a new one", "stream", name)
 			delete(s.replicas, name)
 			continue
 		}
@@ -178,7 +178,8 @@ func (s *Store) findReplicas() error {
 		} else if !known && (readJSON(filepath.Join(raftRoot, name, "meta.inf"), &g) != nil || !g.isValid()) {
 			continue
 		}
-		if s.groups[name] = g; g.Metadata.Type == "consumer" || g.isOfApp() {
+		s.groups[name] = g
+		if g.Metadata.Type == "consumer" || g.isOfApp() {
 			continue
 		}
 		if other, ok := newest[g.Metadata.Stream]; !ok || g.Created.After(s.groups[other].Created) {
@@ -238,7 +239,8 @@ func (s *Store) commitInspection(in *inspection) error {
 		!slices.EqualFunc(in.Blocks, in.nextLedger.Blocks, sameWitnesses)
 	in.ledger = in.nextLedger
 	in.verifiedAt = in.now
-	if !in.unsaved || (!urgent && in.now.Sub(in.savedAt).Abs() < saveInterval) {
+	isDue := urgent || in.now.Sub(in.savedAt).Abs() >= saveInterval
+	if !in.unsaved || !isDue {
 		return nil
 	}
 	err := s.saveLedger(in.replica)

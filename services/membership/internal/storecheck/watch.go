@@ -30,15 +30,20 @@ const (
 	// These constants pace scrubbing, the re-reading of block files to find damage that changes neither a file's size
 	// nor its modification time. A block that has grown is scrubbed after activeScrubInterval, and any other after
 	// scrubInterval. Each kind has its own rate limit, in bytes per second.
-	activeScrubInterval, activeScrubRate = 30 * time.Second, 512 << 10
-	scrubInterval, scrubRate             = time.Hour, 256 << 10
-	burstTime                            = time.Minute
+	activeScrubInterval = 30 * time.Second
+	activeScrubRate     = 512 << 10
+	scrubInterval       = time.Hour
+	scrubRate           = 256 << 10
+	burstTime           = time.Minute
 
 	// A block from which a consumer has read is scrubbed sooner, because the consumer may have skipped a damaged message.
-	passedScrubInterval, passedScrubRate = 10 * time.Second, 4 << 20
+	passedScrubInterval = 10 * time.Second
+	passedScrubRate     = 4 << 20
 
 	// wakeInterval is how often a pausing Watch looks for new orders and notices.
 	wakeInterval = time.Second
+	// fileReadCost is charged for each block besides its size, so that many small ones use up the budget too.
+	fileReadCost = 4096
 )
 
 // readBudget is a token bucket that limits how many bytes per second are re-read to check for damage. The last block
@@ -58,7 +63,7 @@ func (b *readBudget) selectBlocks(due []*block, chosen map[uint64]bool) {
 		if b.remaining <= 0 {
 			return
 		}
-		b.remaining -= float64(block.File.Size + 4096)
+		b.remaining -= float64(block.File.Size + fileReadCost)
 		chosen[block.File.Inode] = true
 	}
 }
@@ -202,7 +207,8 @@ func (w *watcher) checkReplicas(
 ) (suspects []*inspection) {
 	for _, r := range all {
 		n := notices[r.Stream]
-		if n.Held || (n.IsSuspected() && (n.Part == Messages || n.State == StateRestored)) {
+		isVerdictFinal := n.IsSuspected() && (n.Part == Messages || n.State == StateRestored)
+		if n.Held || isVerdictFinal {
 			continue
 		}
 		in, err := w.inspect(r, false, reread)
