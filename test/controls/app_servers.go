@@ -47,7 +47,7 @@ var appServerControls = []Control{
 	},
 	{
 		"app-whole-limit", "streams with one replica fill a node, which then cannot store a revoke",
-		[]Edit{{ctlDir + "/lint/rules.go", "sum = sum + n\n", "sum = sum + n/stream.Replicas\n"}},
+		[]Edit{{ctlDir + "/lint/rules.go", "sum += n\n", "sum += n / stream.Replicas\n"}},
 		[]Test{{Dir: ctlDir + "/lint", Name: "TestAppAccountRules"}},
 	},
 	{

@@ -308,7 +308,7 @@ var core = []Control{
 	},
 	{
 		"access-loss", "a mistake in an access file suspends half the team, or the last admin",
-		[]Edit{before("cli/unibusctl/access/plan.go", "if p.countAdmins() == 0 && before > 0 {", "return")},
+		[]Edit{before("cli/unibusctl/access/plan.go", "if p.countAdmins() == 0 && adminsBefore > 0 {", "return")},
 		[]Test{
 			{Dir: "cli/unibusctl/access", Name: "TestPlan"},
 			{Dir: "test/operate", Name: "TestCLI/access_as_a_file", WantMessage: "would lose all their access"},
@@ -696,7 +696,7 @@ var core = []Control{
 	},
 	{
 		"slow-not-missing", "a refill empties a healthy node that was only busy",
-		[]Edit{{"cli/unibusctl/rollout/refill.go", "|| (hasReplica && !broken) {", "|| (false && hasReplica && !broken) {"}},
+		[]Edit{{"cli/unibusctl/rollout/refill.go", "hasWorkingReplica := hasReplica", "hasWorkingReplica := false && hasReplica"}},
 		[]Test{{Dir: "cli/unibusctl/rollout", Name: "TestSlowIsNotMissing"}},
 	},
 	{

@@ -112,29 +112,36 @@ type applier struct {
 
 // Apply prints the steps that would bring the cluster to the state that f describes, and runs them if --yes was given. If a
 // step fails, Apply plans again from the current state, up to maxApplyAttempts times.
-func Apply(ctx context.Context, con *term.Console, b Cluster, f File, o ApplyOptions) error {
-	r := &applier{
-		Console: con, ApplyOptions: o, cluster: b, file: f, rooms: append([]bus.RoomID{}, slices.Sorted(maps.Keys(f.Rooms))...),
+func Apply(ctx context.Context, con *term.Console, cluster Cluster, f File, o ApplyOptions) error {
+	a := &applier{
+		Console: con, ApplyOptions: o, cluster: cluster, file: f, rooms: append([]bus.RoomID{}, slices.Sorted(maps.Keys(f.Rooms))...),
 		result: ApplyResult{Steps: []appliedStep{}, Joins: []appliedJoin{}, Hooks: []appliedHook{}, Invites: []appliedInvite{}},
 	}
 	for try := 1; ; try++ {
-		plan, err := r.makePlan(ctx)
+		plan, err := a.makePlan(ctx)
 		if err != nil {
-			return r.reportFailure(err)
+			return a.reportFailure(err)
 		}
-		if r.Check || !r.Yes || (plan.Refusal != nil && try == 1) {
-			return r.printPlan(plan)
+		isRefusedAtOnce := plan.Refusal != nil && try == 1
+		if a.Check || !a.Yes || isRefusedAtOnce {
+			return a.printPlan(plan)
 		}
-		switch err := r.applyPlan(ctx, plan); {
+		switch err := a.applyPlan(ctx, plan); {
 		case err == nil:
-			return r.reportSuccess(ctx)
-		case (bus.CodeOf(err) != bus.Unavailable && bus.CodeOf(err) != bus.Conflict) || try == maxApplyAttempts || ctx.Err() != nil:
-			return r.reportFailure(err)
+			return a.reportSuccess(ctx)
+		case !isWorthRetrying(err), try == maxApplyAttempts, ctx.Err() != nil:
+			return a.reportFailure(err)
 		default: // the next plan shows whether the last step was made
-			r.Infof("WARNING: %v; comparing the state with the file again", err)
+			a.Infof("WARNING: %v; comparing the state with the file again", err)
 		}
 		_ = stream.Pause(ctx, time.Second) // the next plan ends with ctx
 	}
+}
+
+// isWorthRetrying reports whether a step that failed with err may succeed, or prove to be done, in a new plan.
+func isWorthRetrying(err error) bool {
+	code := bus.CodeOf(err)
+	return code == bus.Unavailable || code == bus.Conflict
 }
 
 // printLine prints one line of text output. With --json it prints nothing, because the same data is printed as one object at
@@ -183,7 +190,11 @@ func (a *applier) makePlan(ctx context.Context) (Plan, error) {
 // with "+" otherwise.
 func (a *applier) recordStep(s Step) error {
 	a.result.Steps = append(a.result.Steps, appliedStep{What: s.Description, RevokesAccess: s.Revokes, Widens: s.Widens, Details: s.Details})
-	line := map[bool]string{true: "- ", false: "+ "}[s.Revokes] + a.forOutput(s.Description)
+	sign := "+ "
+	if s.Revokes {
+		sign = "- "
+	}
+	line := sign + a.forOutput(s.Description)
 	if a.isOutputFrozen() {
 		return a.printLine("%s", line)
 	}
@@ -258,7 +269,7 @@ func (a *applier) recordNotes(p Plan) {
 	}
 }
 
-// printPlan prints the steps of a plan without running them. If r.Check is set, it returns an error when the plan has any
+// printPlan prints the steps of a plan without running them. If a.Check is set, it returns an error when the plan has any
 // steps.
 func (a *applier) printPlan(p Plan) error {
 	for _, s := range p.Steps {
@@ -349,15 +360,15 @@ func (a *applier) applyStage(parent context.Context, steps []Step) error {
 				return &stepResult{done, err}, bus.E(bus.CodeOf(err), "%s: %w", steps[i].Description, err)
 			}
 			return &stepResult{done, nil}, nil
-		}, func(i int, m *stepResult) error {
-			if m == nil {
+		}, func(i int, result *stepResult) error {
+			if result == nil {
 				return nil // it was not begun
 			}
-			a.trackOutcome(steps[i], m.StepResult, m.err)
-			if m.err != nil {
+			a.trackOutcome(steps[i], result.StepResult, result.err)
+			if result.err != nil {
 				return nil
 			}
-			return a.reportStep(steps[i], m.StepResult)
+			return a.reportStep(steps[i], result.StepResult)
 		})
 }
 
@@ -453,8 +464,8 @@ func (a *applier) reportFailure(err error) error {
 		a.Infof("WARNING: %s may exist, but nobody has its secret: see unibusctl invite withdraw, unibusctl hook renew",
 			strings.Join(a.LostSecrets, ", "))
 	}
-	if doubt := a.unconfirmedError(); doubt != nil {
-		a.Warn(doubt)
+	if unconfirmed := a.unconfirmedError(); unconfirmed != nil {
+		a.Warn(unconfirmed)
 	}
 	if len(a.result.Steps) == 0 {
 		return err
@@ -471,41 +482,41 @@ func (a *applier) reportSuccess(ctx context.Context) error {
 		return err
 	}
 	a.printLeftAlone()
-	doubt := cmp.Or(a.unconfirmedError(), a.incomplete)
-	if len(a.result.Steps) == 0 && doubt == nil {
+	unsettled := cmp.Or(a.unconfirmedError(), a.incomplete)
+	if len(a.result.Steps) == 0 && unsettled == nil {
 		return a.printNoChanges()
 	}
 	a.PrintNote(a.AfterWrite(ctx))
-	if doubt != nil {
-		return &term.OutcomeError{Err: doubt}
+	if unsettled != nil {
+		return &term.OutcomeError{Err: unsettled}
 	}
 	return nil
 }
 
 // ReadState reads the current state of a cluster for comparison with an access file. It reads the members of the given rooms
 // only, or of all rooms if rooms is nil. direct means that the caller is an operator rather than a user.
-func ReadState(ctx context.Context, b Cluster, now time.Time, direct bool, rooms []bus.RoomID) (s State, err error) {
+func ReadState(ctx context.Context, cluster Cluster, now time.Time, direct bool, rooms []bus.RoomID) (s State, err error) {
 	s.Now = now
 	if !direct {
-		me, err := b.Me(ctx)
+		me, err := cluster.Me(ctx)
 		if err != nil {
 			return s, err
 		}
 		s.Caller = me.Handle
 	}
-	if s.Users, err = b.AllUsers(ctx, bus.UserQuery{}); err != nil {
+	if s.Users, err = cluster.AllUsers(ctx, bus.UserQuery{}); err != nil {
 		return s, err
 	}
 	s.Users = slices.DeleteFunc(s.Users, func(u bus.UserInfo) bool { return u.Kind().IsHook() }) // hooks are managed with their room
 	s.Users = withoutPendingKeys(s.Users)
-	if s.Invites, err = b.Invites(ctx); err != nil {
+	if s.Invites, err = cluster.Invites(ctx); err != nil {
 		return s, err
 	}
-	if s.Hooks, err = b.Hooks(ctx, bus.HookQuery{}); err != nil {
+	if s.Hooks, err = cluster.Hooks(ctx, bus.HookQuery{}); err != nil {
 		return s, err
 	}
-	s.FormerNames, _ = b.FormerNames(ctx) // best effort: the cluster itself rejects former names later
-	all, err := b.AllRooms(ctx, bus.RoomQuery{All: true})
+	s.FormerNames, _ = cluster.FormerNames(ctx) // best effort: the cluster itself rejects former names later
+	all, err := cluster.AllRooms(ctx, bus.RoomQuery{All: true})
 	if err != nil {
 		return s, err
 	}
@@ -519,7 +530,7 @@ func ReadState(ctx context.Context, b Cluster, now time.Time, direct bool, rooms
 			if detail.Status != bus.RoomActive || (rooms != nil && !named[detail.Room]) {
 				return detail, nil
 			}
-			members, err := b.Members(ctx, detail.Room, true)
+			members, err := cluster.Members(ctx, detail.Room, true)
 			detail.Members = append([]bus.MemberInfo{}, members...)
 			return detail, err
 		}, func(_ int, r bus.RoomDetail) error {
@@ -553,63 +564,94 @@ func (s *State) addRoom(r bus.RoomDetail) {
 func withoutPendingKeys(users []bus.UserInfo) []bus.UserInfo {
 	current := map[bus.Handle]bus.UserInfo{}
 	for _, u := range users {
-		other, seen := current[u.Handle]
-		if u.Status != bus.Revoked && (!seen || (other.Status != bus.Active &&
-			(u.Status == bus.Active || u.CreatedAt.Before(other.CreatedAt)))) {
+		if u.Status == bus.Revoked {
+			continue
+		}
+		if other, seen := current[u.Handle]; !seen || isMoreCurrent(u, other) {
 			current[u.Handle] = u
 		}
 	}
 	return slices.DeleteFunc(users, func(u bus.UserInfo) bool { return u.Status != bus.Revoked && u.SignPub != current[u.Handle].SignPub })
 }
 
+// isMoreCurrent reports whether a, rather than b, is the current key of their user: the active one, or else the older one.
+func isMoreCurrent(a, b bus.UserInfo) bool {
+	if b.Status == bus.Active {
+		return false
+	}
+	return a.Status == bus.Active || a.CreatedAt.Before(b.CreatedAt)
+}
+
 // readLimits adds to s the per-user room counts, the level and the free storage, which the planner checks against the cluster's limits.
 // It queries only what the file could exceed.
-func (s *State) readLimits(ctx context.Context, b Cluster, f File) error {
-	in := map[bus.Handle]int{}
-	others := 0
-	durable := false
-	read := map[bus.RoomID]bool{} // false: a room whose members are not in s
-	stores := map[bus.RoomID]bool{}
+func (s *State) readLimits(ctx context.Context, cluster Cluster, f File) error {
+	if err := s.readOtherRoomCounts(ctx, cluster, f); err != nil {
+		return err
+	}
+	reporter, ok := cluster.(interface {
+		Cluster(ctx context.Context) (bus.Cluster, error)
+	})
+	needsStorage := s.mayReserveStorage(f)
+	if needsCluster := needsStorage || f.Version >= fullVersion; !needsCluster || !ok {
+		return nil
+	}
+	current, err := reporter.Cluster(ctx)
+	s.FreeBytes = freeRoomBytes(current)
+	s.Level = stream.Level(current.Level)
+	if !needsStorage { // the level only lets the plan refuse early, and must not keep it from taking access away
+		return nil
+	}
+	return err
+}
+
+// mayReserveStorage reports whether f has a new durable room, or sets the retention of one.
+func (s State) mayReserveStorage(f File) bool {
+	isDurable := map[bus.RoomID]bool{}
 	for _, r := range s.Rooms {
-		stores[r.Room] = r.Durable
-		if read[r.Room] = r.Members != nil; r.Status == bus.RoomActive && r.Members == nil {
-			others++
-		}
+		isDurable[r.Room] = r.Durable
 	}
 	for id, r := range f.Rooms {
-		durable = durable || (r.Durable && (!stores[id] || r.Retention != nil))
+		setsLimits := !isDurable[id] || r.Retention != nil
+		if r.Durable && setsLimits {
+			return true
+		}
+	}
+	return false
+}
+
+// readOtherRoomCounts sets s.OtherRoomCounts for the users whom f could put into too many rooms.
+func (s *State) readOtherRoomCounts(ctx context.Context, cluster Cluster, f File) error {
+	hasMembers := map[bus.RoomID]bool{} // false: a room whose members are not in s
+	otherRooms := 0
+	for _, r := range s.Rooms {
+		hasMembers[r.Room] = r.Members != nil
+		if r.Status == bus.RoomActive && r.Members == nil {
+			otherRooms++
+		}
+	}
+	roomsInFile := map[bus.Handle]int{}
+	for _, r := range f.Rooms {
 		for h := range r.Members {
-			in[h]++
+			roomsInFile[h]++
 		}
 	}
 	s.OtherRoomCounts = map[bus.Handle]int{}
 	for _, u := range s.Users {
-		if in[u.Handle] == 0 || in[u.Handle]+others <= bus.MaxRoomsPerUser || u.Status == bus.Revoked {
+		named := roomsInFile[u.Handle]
+		if named == 0 || named+otherRooms <= bus.MaxRoomsPerUser || u.Status == bus.Revoked {
 			continue
 		}
-		detail, err := b.User(ctx, u.NKey)
+		detail, err := cluster.User(ctx, u.NKey)
 		if err != nil {
 			return err
 		}
 		for _, r := range detail.Rooms {
-			if !read[r.Room] {
+			if !hasMembers[r.Room] {
 				s.OtherRoomCounts[u.Handle]++
 			}
 		}
 	}
-	over, ok := b.(interface {
-		Cluster(ctx context.Context) (bus.Cluster, error)
-	})
-	if needsCluster := durable || f.Version >= fullVersion; !needsCluster || !ok {
-		return nil
-	}
-	current, err := over.Cluster(ctx)
-	s.FreeBytes = freeRoomBytes(current)
-	s.Level = stream.Level(current.Level)
-	if !durable { // the level only lets the plan refuse early, and must not keep it from taking access away
-		return nil
-	}
-	return err
+	return nil
 }
 
 // freeRoomBytes returns how many bytes new durable rooms may reserve on each node, or 0 if unknown. Besides each node's

@@ -225,18 +225,28 @@ func (t *Tests) UnmarshalYAML(n *yaml.Node) error {
 func parseTest(user, sentence string) (Test, error) {
 	t := Test{text: user + ": " + sentence}
 	w := strings.Fields(sentence)
-	if (len(w) != 3 && len(w) != 4) || (w[0] != "can" && w[0] != "cannot") || (w[1] != "publish" && w[1] != "subscribe") {
+	if !isTestSentence(w) {
 		return t, fmt.Errorf("%.80q is no test: USER: can|cannot publish|subscribe ROOM [TOPIC]", t.text)
 	}
 	t.Allowed = w[0] == "can"
 	t.Publish = w[1] == "publish"
-	var err1, err2, err3 error
-	t.User, err1 = bus.ParseHandle(user)
-	t.Room, err2 = bus.ParseRoomID(w[2])
+	var userErr, roomErr, topicErr error
+	t.User, userErr = bus.ParseHandle(user)
+	t.Room, roomErr = bus.ParseRoomID(w[2])
 	if len(w) == 4 {
-		t.Topic, err3 = bus.ParseTopic(w[3])
+		t.Topic, topicErr = bus.ParseTopic(w[3])
 	}
-	return t, errors.Join(err1, err2, err3)
+	return t, errors.Join(userErr, roomErr, topicErr)
+}
+
+// isTestSentence reports whether words have the form can|cannot publish|subscribe ROOM [TOPIC].
+func isTestSentence(words []string) bool {
+	if len(words) != 3 && len(words) != 4 {
+		return false
+	}
+	hasVerdict := words[0] == "can" || words[0] == "cannot"
+	hasAction := words[1] == "publish" || words[1] == "subscribe"
+	return hasVerdict && hasAction
 }
 
 // maxFileBytes is the maximum size of an access file, enough for several hundred thousand lines.
@@ -367,7 +377,8 @@ var blankableSettings = []string{
 // list of names, which may be empty.
 func isScalarSetting(path []string) bool {
 	if len(path) > 1 && path[0] == "sso" { // sso issuer, sso groups NAME ROOM
-		return (len(path) == 2 && path[1] != "groups" && path[1] != "previous") || len(path) == 4
+		isSetting := len(path) == 2 && path[1] != "groups" && path[1] != "previous"
+		return isSetting || len(path) == 4
 	}
 	if len(path) > 1 && path[0] == "accounts" { // accounts NAME users NAME, and all below it
 		return len(path) >= 4
@@ -416,6 +427,19 @@ func (t Text) MarshalYAML() (any, error) {
 func Export(s State) File {
 	f := File{Version: fileVersion, SSO: exportSSO(s), Users: map[bus.Handle]User{}, Rooms: map[bus.RoomID]Room{}}
 	f.Invites = s.exportInvites()
+	exportUsers(&f, s)
+	exportRooms(&f, s)
+	exportHooks(&f, s)
+	exportInvitedUsers(&f, s)
+	exportAccounts(&f, s)
+	if f.namesQueuesOrInvites() || f.namesAuditors() {
+		f.Version = fullVersion
+	}
+	return f
+}
+
+// exportUsers adds the users to f, except those whom something other than the file manages.
+func exportUsers(f *File, s State) {
 	omitted := s.hostsToOmit()
 	for _, u := range s.Users {
 		if u.Status == bus.Revoked || isServiceHandle(u.Handle) || u.Kind().UsesSSO() || omitted[u.SignPub] {
@@ -433,6 +457,10 @@ func Export(s State) File {
 		}
 		f.Users[u.Handle] = entry
 	}
+}
+
+// exportRooms adds the active rooms to f, with those of their members that f has.
+func exportRooms(f *File, s State) {
 	for _, r := range s.Rooms {
 		if r.Status != bus.RoomActive {
 			continue
@@ -445,9 +473,10 @@ func Export(s State) File {
 		}
 		f.Rooms[r.Room] = out
 	}
-	if f.namesQueuesOrInvites() {
-		f.Version = fullVersion
-	}
+}
+
+// exportHooks adds the webhooks of f's rooms to f.
+func exportHooks(f *File, s State) {
 	for _, h := range s.Hooks {
 		room, exists := f.Rooms[h.Room]
 		if !exists {
@@ -469,9 +498,14 @@ func Export(s State) File {
 		room.Hooks[h.Name] = entry
 		f.Rooms[h.Room] = room
 	}
+}
+
+// exportInvitedUsers adds each user who has a usable invite to f, without a key, and to the rooms of that invite.
+func exportInvitedUsers(f *File, s State) {
 	for _, i := range s.Invites {
-		if _, named := f.Users[i.Handle]; i.Handle == "" || named || i.Status != bus.InviteOpen ||
-			!i.ExpiresAt.After(s.Now) || s.isInviteInvalidated(i) {
+		_, named := f.Users[i.Handle]
+		isOpen := i.Status == bus.InviteOpen && i.ExpiresAt.After(s.Now)
+		if i.Handle == "" || named || !isOpen || s.isInviteInvalidated(i) {
 			continue
 		}
 		entry := User{Role: omitDefault(i.Role, bus.Member), Expires: formatOptionalTime(i.Until)}
@@ -485,11 +519,6 @@ func Export(s State) File {
 			}
 		}
 	}
-	exportAccounts(&f, s)
-	if f.namesAuditors() {
-		f.Version = fullVersion
-	}
-	return f
 }
 
 // omitDefault returns "" if value is the default, so that the file omits it.
@@ -518,7 +547,8 @@ func parseMembership(s Member) (m membership, err error) {
 
 func parseRoles(s string) (m membership, err error) {
 	w := strings.Fields(s)
-	if m.invited = len(w) > 2 && w[0] == "invited" && w[1] == "as"; m.invited {
+	m.invited = len(w) > 2 && w[0] == "invited" && w[1] == "as"
+	if m.invited {
 		w = w[2:]
 	} else if len(w) == 3 && w[1] == "through" {
 		if m.through, err = bus.ParseRoomID(w[2]); err != nil {
@@ -526,7 +556,10 @@ func parseRoles(s string) (m membership, err error) {
 		}
 		w = w[:1]
 	}
-	if len(w) != 1 && (len(w) != 3 || w[1] != "until") && (len(w) != 5 || w[1] != "until" || w[3] != "then") {
+	isPermanent := len(w) == 1
+	isTemporary := len(w) == 3 && w[1] == "until"
+	hasLaterRole := len(w) == 5 && w[1] == "until" && w[3] == "then"
+	if !isPermanent && !isTemporary && !hasLaterRole {
 		return m, bus.E(bus.Invalid, "%.80q is no membership: ROLE, ROLE until TIME, or ROLE until TIME then ROLE", s)
 	}
 	if m.role, err = bus.ParseRoomRole(w[0]); err == nil && len(w) > 1 {

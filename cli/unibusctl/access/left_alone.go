@@ -21,7 +21,8 @@ func (p *planner) leftAlone() (steps []string) {
 	pruning := p.opts
 	pruning.Prune = true
 	for _, s := range runPlanner(p.file, p.State, pruning).steps {
-		if planned[s.Description]--; s.Revokes && planned[s.Description] < 0 {
+		planned[s.Description]--
+		if s.Revokes && planned[s.Description] < 0 {
 			steps = append(steps, s.Description)
 		}
 	}

@@ -214,16 +214,31 @@ func MakePlan(f File, s State, o Options) (Plan, error) {
 	return out, nil
 }
 
-// runPlanner returns a planner that has planned the whole file.
-func runPlanner(f File, s State, o Options) *planner {
+// newPlanner returns a planner that has planned nothing yet.
+func newPlanner(f File, s State, o Options) *planner {
 	p := &planner{
-		State: s, file: f, opts: o, users: map[bus.Handle]bus.UserInfo{}, rooms: map[bus.RoomID]bus.RoomDetail{},
-		roles: map[bus.RoomID]map[bus.Handle]bus.RoomRole{}, noAccess: map[bus.Handle]bool{}, isAdmin: map[bus.Handle]bool{},
-		invited: map[bus.Handle]bool{}, existingUsers: map[bus.Handle]bus.UserInfo{}, handlesByKey: map[bus.UserKey]bus.Handle{}, choseOwnHandle: map[bus.UserKey]bool{},
-		hasExpiry: map[bus.Handle]bool{}, ownershipReported: map[bus.Handle]bool{}, invitedRooms: s.hostInvites(), memberIndex: map[bus.RoomID]map[bus.Handle]int{},
-		topics: map[string]*bus.TopicPermissions{}, lastMembers: map[bus.RoomID]map[bus.Handle]bus.MemberInfo{},
-		keyCreatedAt: map[bus.UserKey]time.Time{}, newDefaults: map[bus.Handle]bool{}, isLosingAccess: map[bus.Handle]bool{},
-		checkedAccounts: map[bus.AppAccount]bool{},
+		State:             s,
+		file:              f,
+		opts:              o,
+		users:             map[bus.Handle]bus.UserInfo{},
+		existingUsers:     map[bus.Handle]bus.UserInfo{},
+		handlesByKey:      map[bus.UserKey]bus.Handle{},
+		choseOwnHandle:    map[bus.UserKey]bool{},
+		invitedRooms:      s.hostInvites(),
+		rooms:             map[bus.RoomID]bus.RoomDetail{},
+		roles:             map[bus.RoomID]map[bus.Handle]bus.RoomRole{},
+		noAccess:          map[bus.Handle]bool{},
+		isAdmin:           map[bus.Handle]bool{},
+		hasExpiry:         map[bus.Handle]bool{},
+		invited:           map[bus.Handle]bool{},
+		isLosingAccess:    map[bus.Handle]bool{},
+		checkedAccounts:   map[bus.AppAccount]bool{},
+		ownershipReported: map[bus.Handle]bool{},
+		memberIndex:       map[bus.RoomID]map[bus.Handle]int{},
+		topics:            map[string]*bus.TopicPermissions{},
+		lastMembers:       map[bus.RoomID]map[bus.Handle]bus.MemberInfo{},
+		keyCreatedAt:      map[bus.UserKey]time.Time{},
+		newDefaults:       map[bus.Handle]bool{},
 	}
 	for _, u := range s.Users {
 		p.handlesByKey[u.SignPub] = u.Handle
@@ -235,14 +250,10 @@ func runPlanner(f File, s State, o Options) *planner {
 			}
 		}
 	}
-	people := 0
 	for h, u := range p.users {
 		p.noAccess[h] = !s.hasAccess(u)
 		p.isAdmin[h] = u.Role == bus.Admin
 		p.hasExpiry[h] = u.ExpiresAt != nil
-		if _, named := f.Users[h]; !p.noAccess[h] && !isServiceHandle(h) && (named || !u.Kind().IsHost()) {
-			people++
-		}
 	}
 	for _, r := range s.Rooms {
 		p.rooms[r.Room] = r
@@ -254,6 +265,13 @@ func runPlanner(f File, s State, o Options) *planner {
 			}
 		}
 	}
+	return p
+}
+
+// runPlanner returns a planner that has planned the whole file.
+func runPlanner(f File, s State, o Options) *planner {
+	p := newPlanner(f, s, o)
+	people := p.countPeople()
 	for _, i := range s.Invites {
 		if i.Handle == "" && i.UsedBy != nil {
 			p.choseOwnHandle[*i.UsedBy] = true
@@ -262,17 +280,13 @@ func runPlanner(f File, s State, o Options) *planner {
 			p.planOpenInvite(i)
 		}
 	}
-	before := p.countAdmins()
+	adminsBefore := p.countAdmins()
 	for _, h := range slices.Sorted(maps.Keys(f.Users)) {
 		p.enter("users", h)
 		p.planUser(h, f.Users[h])
 	}
 	if o.Prune {
-		for _, h := range slices.Sorted(maps.Keys(p.users)) {
-			if _, named := f.Users[h]; !named && p.users[h].Status == bus.Active && !isServiceHandle(h) && p.users[h].Kind().MayBePruned() {
-				p.planEndAccess(h, "suspend", admin.Admin.SuspendUser)
-			}
-		}
+		p.pruneUsers()
 	}
 	for _, id := range slices.Sorted(maps.Keys(f.Rooms)) {
 		p.enter("rooms", id)
@@ -290,11 +304,33 @@ func runPlanner(f File, s State, o Options) *planner {
 	p.enter()
 	p.checkLimits()
 	p.runFileTests()
-	p.checkLockout(people, before)
+	p.checkLockout(people, adminsBefore)
 	if p.firstDateOnlyExpiry != "" {
 		p.addNote("a date ends access as that day begins, in UTC: for access through %s, write the next day", p.firstDateOnlyExpiry)
 	}
 	return p
+}
+
+// countPeople returns the number of users who have access, without services and the hosts that the file does not name.
+func (p *planner) countPeople() (n int) {
+	for h, u := range p.users {
+		_, named := p.file.Users[h]
+		isUnnamedHost := u.Kind().IsHost() && !named
+		if !p.noAccess[h] && !isServiceHandle(h) && !isUnnamedHost {
+			n++
+		}
+	}
+	return n
+}
+
+// pruneUsers suspends the active users whom the file does not name.
+func (p *planner) pruneUsers() {
+	for _, h := range slices.Sorted(maps.Keys(p.users)) {
+		u := p.users[h]
+		if _, named := p.file.Users[h]; !named && u.Status == bus.Active && !isServiceHandle(h) && u.Kind().MayBePruned() {
+			p.planEndAccess(h, "suspend", admin.Admin.SuspendUser)
+		}
+	}
 }
 
 // isServiceHandle reports whether a handle is reserved for a service account. Files do not name such users, because
@@ -335,21 +371,21 @@ func (p *planner) addDifference(format string, args ...any) {
 	p.addNote(format, args...)
 }
 
-// addStep adds a step that calls do to phase r of the plan. what becomes the step's Description, about its ConflictKey, and
-// proof its ConfirmCommand.
-func (p *planner) addStep(r phase, about any, what, proof string, do func(ctx context.Context, a admin.Admin) (bus.Change, error)) {
+// addStep adds a step that calls do to a phase of the plan. what becomes the step's Description, about its ConflictKey, and
+// confirm its ConfirmCommand.
+func (p *planner) addStep(stepPhase phase, about any, what, confirm string, do func(ctx context.Context, a admin.Admin) (bus.Change, error)) {
 	step := Step{Description: what, ConflictKey: fmt.Sprint(about), Do: func(ctx context.Context, a admin.Admin) (StepResult, error) {
 		c, err := do(ctx, a)
 		return StepResult{Change: c}, err
 	}}
-	if r == phaseRevoke || r == phaseRevokeSelf {
+	if stepPhase == phaseRevoke || stepPhase == phaseRevokeSelf {
 		step.Revokes = true
-		step.ConfirmCommand = proof
+		step.ConfirmCommand = confirm
 	}
-	if r == phaseRevokeSelf {
+	if stepPhase == phaseRevokeSelf {
 		step.ConflictKey = "" // one after the other
 	}
-	p.steps = append(p.steps, phasedStep{r, step})
+	p.steps = append(p.steps, phasedStep{stepPhase, step})
 }
 
 // markWidening records whether the last step widens access.
@@ -392,35 +428,29 @@ func (p *planner) countAdmins() (n int) {
 
 // checkLockout records a problem if the plan would leave no admin. It also records one if the caller, or more than a tenth of
 // the users, would lose all access, unless Options.MaxLosingAccess allows that many.
-func (p *planner) checkLockout(people, before int) {
-	if p.countAdmins() == 0 && before > 0 {
+func (p *planner) checkLockout(people, adminsBefore int) {
+	if p.countAdmins() == 0 && adminsBefore > 0 {
 		p.addProblem("no admin would be left")
 		return
 	}
-	me := slices.Contains(p.losingAccess, string(p.Caller))
-	if n := len(p.losingAccess); n > p.opts.MaxLosingAccess && (10*n > people || me) {
-		also := ""
-		if !p.opts.Prune {
-			also = ", and also suspends users and removes members and hooks that the file does not name"
-		}
-		p.addProblem("%d of %d people would lose all their access, now or within a day (%s): --prune=%d allows it%s", n,
-			people, strings.Join(p.losingAccess[:min(n, 10)], ", "), n, also)
-	}
-	existingAdminStays, hasPermanentAdmin := false, !slices.ContainsFunc(p.Users, func(u bus.UserInfo) bool {
-		return u.Role == bus.Admin && u.ExpiresAt == nil && p.hasAccess(u)
-	})
+	p.checkLossOfAccess(people)
+	hadPermanentAdmin := slices.ContainsFunc(p.Users, p.isPermanentAdmin)
+	hasPermanentAdmin := false
+	existingAdminStays := false
 	for h, u := range p.users {
-		hasPermanentAdmin = hasPermanentAdmin || (p.isAdmin[h] && !p.noAccess[h] && !p.hasExpiry[h])
-		if _, exists := p.existingUsers[h]; exists && p.hasAccess(u) && u.Role == bus.Admin && u.ExpiresAt == nil &&
-			p.isAdmin[h] && !p.noAccess[h] && !p.hasExpiry[h] {
+		if !p.isAdmin[h] || p.noAccess[h] || p.hasExpiry[h] {
+			continue
+		}
+		hasPermanentAdmin = true
+		if _, exists := p.existingUsers[h]; exists && p.isPermanentAdmin(u) {
 			existingAdminStays = true
 		}
 	}
-	if !hasPermanentAdmin {
+	if hadPermanentAdmin && !hasPermanentAdmin {
 		p.addProblem("the access of every admin would expire")
 		return
 	}
-	if existingAdminStays || before == 0 {
+	if existingAdminStays || adminsBefore == 0 {
 		return
 	}
 	for i, s := range p.steps { // make new admins before the old ones go
@@ -428,4 +458,25 @@ func (p *planner) checkLockout(people, before int) {
 			p.steps[i].phase = phaseNewAdmins
 		}
 	}
+}
+
+// checkLossOfAccess records a problem if the caller, or more than a tenth of the people, would lose all access.
+func (p *planner) checkLossOfAccess(people int) {
+	const maxNamed = 10
+	n := len(p.losingAccess)
+	isDrastic := 10*n > people || slices.Contains(p.losingAccess, string(p.Caller))
+	if n <= p.opts.MaxLosingAccess || !isDrastic {
+		return
+	}
+	also := ""
+	if !p.opts.Prune {
+		also = ", and also suspends users and removes members and hooks that the file does not name"
+	}
+	p.addProblem("%d of %d people would lose all their access, now or within a day (%s): --prune=%d allows it%s",
+		n, people, strings.Join(p.losingAccess[:min(n, maxNamed)], ", "), n, also)
+}
+
+// isPermanentAdmin reports whether u is an admin whose access does not expire.
+func (s State) isPermanentAdmin(u bus.UserInfo) bool {
+	return u.Role == bus.Admin && u.ExpiresAt == nil && s.hasAccess(u)
 }

@@ -105,13 +105,13 @@ func (p *planner) planGrant(key grantKey, want Grant, have bus.GrantInfo) {
 	if !hasOwn {
 		p.checkAccountUsable(key.account)
 	}
-	phase := phaseMembers
+	stepPhase := phaseMembers
 	what := fmt.Sprintf("grant account %s to %s: %s", key.account, h, rights)
 	if end != nil {
 		what += ", until " + end.Format(time.RFC3339)
 	}
 	if hasOwn && !keepsRights && !becomesDefault { // the default has to wait until the user has left their rooms
-		phase = p.revokePhaseFor(h)
+		stepPhase = p.revokePhaseFor(h)
 	}
 	if becomesDefault {
 		what += ", as their default"
@@ -119,7 +119,7 @@ func (p *planner) planGrant(key grantKey, want Grant, have bus.GrantInfo) {
 	}
 	change := bus.GrantChange{Rights: &rights, Expires: true, ExpiresAt: end, Default: becomesDefault}
 	who := p.users[h].SignPub.NKey()
-	p.addStep(phase, h, what, bus.Command("unibusctl account grant %s %s", key.account, h),
+	p.addStep(stepPhase, h, what, bus.Command("unibusctl account grant %s %s", key.account, h),
 		func(ctx context.Context, _ admin.Admin) (bus.Change, error) {
 			return p.opts.Grants.GrantAccount(ctx, key.account, who, change)
 		})
@@ -217,7 +217,8 @@ func (p *planner) checkDefaultAccounts() {
 				account = entry.DefaultAccount
 			}
 			_, isListed := p.file.Rooms[id].Members[h]
-			if account != "" && (isListed || p.newDefaults[h]) && p.rooms[id].Status == bus.RoomActive {
+			isByFile := isListed || p.newDefaults[h]
+			if account != "" && isByFile && p.rooms[id].Status == bus.RoomActive {
 				p.enter("rooms", id, "members", h)
 				p.addProblem("%s would be in room %s and have the default account %s, and a user has only one of the two", h, id, account)
 			}

@@ -10,26 +10,26 @@ import (
 
 // checkLimits records a problem for each cluster limit that the plan would exceed, so that apply does not fail halfway.
 func (p *planner) checkLimits() {
-	in := maps.Clone(p.OtherRoomCounts)
-	if in == nil {
-		in = map[bus.Handle]int{}
+	roomCounts := maps.Clone(p.OtherRoomCounts)
+	if roomCounts == nil {
+		roomCounts = map[bus.Handle]int{}
 	}
 	for id, members := range p.roles {
 		if p.rooms[id].Status != bus.RoomActive {
 			continue
 		}
 		for h := range members {
-			in[h]++
+			roomCounts[h]++
 		}
 		for _, m := range p.rooms[id].Members {
 			if _, named := p.file.Rooms[id].Members[m.Handle]; m.Status == bus.Invited && !named {
-				in[m.Handle]-- // they are not in the room
+				roomCounts[m.Handle]-- // they are not in the room
 			}
 		}
 	}
-	for _, h := range slices.Sorted(maps.Keys(in)) {
-		if in[h] > bus.MaxRoomsPerUser {
-			p.addProblem("%s would be in %d rooms, and a user may be in %d", h, in[h], bus.MaxRoomsPerUser)
+	for _, h := range slices.Sorted(maps.Keys(roomCounts)) {
+		if roomCounts[h] > bus.MaxRoomsPerUser {
+			p.addProblem("%s would be in %d rooms, and a user may be in %d", h, roomCounts[h], bus.MaxRoomsPerUser)
 		}
 	}
 	if p.FreeBytes > 0 && p.reservedBytes > p.FreeBytes {
@@ -44,7 +44,10 @@ func (p *planner) runFileTests() {
 		_, named := p.file.Users[t.User]
 		_, invited := p.invited[t.User]
 		_, exists := p.rooms[t.Room]
-		if _, planned := p.file.Rooms[t.Room]; (!exists && !planned) || (!named && !invited && p.users[t.User].Handle == "") {
+		_, planned := p.file.Rooms[t.Room]
+		hasRoom := exists || planned
+		hasUser := named || invited || p.users[t.User].Handle != ""
+		if !hasRoom || !hasUser {
 			p.addProblem("%sthe test %q names a user or a room that does not exist%s", p.file.source.atLine(t.line), t.text,
 				cmp.Or(p.suggestRoom(t.Room), p.suggestUser(t.User)))
 			continue
@@ -53,7 +56,11 @@ func (p *planner) runFileTests() {
 		if status := p.file.Users[t.User].Status; p.noAccess[t.User] || status == bus.Suspended || status == bus.Revoked {
 			role = ""
 		}
-		if may := role.Rank() > 0 && (!t.Publish || role.MayPublish()) && p.allowsTopic(t); may != t.Allowed {
+		roleAllows := role.Rank() > 0
+		if t.Publish {
+			roleAllows = roleAllows && role.MayPublish()
+		}
+		if isAllowed := roleAllows && p.allowsTopic(t); isAllowed != t.Allowed {
 			p.addProblem("%sthe test %q fails", p.file.source.atLine(t.line), t.text)
 		}
 	}

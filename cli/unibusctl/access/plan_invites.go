@@ -73,7 +73,8 @@ func (p *planner) inviteContradictsFile(i bus.InviteInfo) bool {
 		return true
 	}
 	end, err := parseExpiry(want.Expires)
-	if want.Expires != "" && (err != nil || i.Access != 0 || !sameExpiry(i.Until, end)) {
+	hasSameExpiry := err == nil && i.Access == 0 && sameExpiry(i.Until, end)
+	if want.Expires != "" && !hasSameExpiry {
 		return true
 	}
 	return slices.ContainsFunc(i.Rooms, func(r bus.InvitedRoom) bool {

@@ -21,6 +21,8 @@ func (p *planner) planRoom(id bus.RoomID, want Room) {
 	members, owner, owned := p.parseMembers(id, want)
 	p.enter("rooms", id)
 	have, known := p.rooms[id]
+	becomesDurable := want.Durable && !have.Durable
+	isImpossible := have.Encrypted != want.Encrypted || (have.Encrypted && becomesDurable)
 	switch {
 	case known && have.Status == bus.RoomArchived:
 		p.addProblem("room %s is archived, and an id is never used again: remove its entry", id)
@@ -28,7 +30,7 @@ func (p *planner) planRoom(id bus.RoomID, want Room) {
 	case known && have.Durable && !want.Durable:
 		p.addProblem("room %s is durable, which cannot be undone: write durable: true", id)
 		return
-	case known && (have.Encrypted != want.Encrypted || (have.Encrypted && !have.Durable && want.Durable)):
+	case known && isImpossible:
 		p.addProblem("room %s is durable: %t, encrypted: %t, and cannot become what the file says", id, have.Durable, have.Encrypted)
 		return
 	case !want.Durable && want.Retention != nil:
@@ -61,15 +63,25 @@ func (p *planner) planRoom(id bus.RoomID, want Room) {
 	}
 	p.planHooks(id, want)
 	p.planQueues(have.RoomInfo, want)
-	for _, m := range have.Members {
-		if _, named := want.Members[m.Handle]; p.opts.Prune && !named && m.UserStatus != bus.Revoked &&
-			!isServiceHandle(m.Handle) && !p.users[m.Handle].Kind().UsesSSO() && !p.invitedRooms.gives(p.users[m.Handle], id, m) {
-			delete(p.roles[id], m.Handle)
-			p.addStep(phaseRevoke, membershipKey(id, m.Handle), fmt.Sprintf("remove %s from room %s", m.Handle, id),
-				bus.Command("unibusctl room remove %s %s", id, m.Handle), func(ctx context.Context, a admin.Admin) (bus.Change, error) {
-					return a.RemoveMember(ctx, id, m.SignPub.NKey())
-				})
+	if p.opts.Prune {
+		p.pruneMembers(id, have.Members, want)
+	}
+}
+
+// pruneMembers removes the members whom neither the room's entry, single sign-on nor their invite puts into the room.
+func (p *planner) pruneMembers(id bus.RoomID, members []bus.MemberInfo, want Room) {
+	for _, m := range members {
+		u := p.users[m.Handle]
+		_, named := want.Members[m.Handle]
+		isManagedElsewhere := isServiceHandle(m.Handle) || u.Kind().UsesSSO() || p.invitedRooms.gives(u, id, m)
+		if named || m.UserStatus == bus.Revoked || isManagedElsewhere {
+			continue
 		}
+		delete(p.roles[id], m.Handle)
+		p.addStep(phaseRevoke, membershipKey(id, m.Handle), fmt.Sprintf("remove %s from room %s", m.Handle, id),
+			bus.Command("unibusctl room remove %s %s", id, m.Handle), func(ctx context.Context, a admin.Admin) (bus.Change, error) {
+				return a.RemoveMember(ctx, id, m.SignPub.NKey())
+			})
 	}
 }
 
@@ -85,7 +97,8 @@ func (p *planner) parseMembers(id bus.RoomID, want Room) (members map[bus.Handle
 			continue
 		}
 		if m.until != nil && !m.until.After(p.Now) { // the temporary membership has expired
-			if m = (membership{role: m.afterwards, invited: m.invited, topics: m.topics, allTopics: m.allTopics}); m.role == "" {
+			m = membership{role: m.afterwards, invited: m.invited, topics: m.topics, allTopics: m.allTopics}
+			if m.role == "" {
 				continue
 			}
 		}
@@ -217,7 +230,9 @@ func (p *planner) planMember(r bus.RoomDetail, h bus.Handle, want membership) {
 		mayLiftLimits := topicsDiffer || !isMember // the list of members may show a former key under another handle
 		grant := bus.MemberGrant{Role: role, ExpiresAt: until, Topics: want.topics, AllTopics: want.allTopics && mayLiftLimits}
 		widens := topicsDiffer && !have.topics.Includes(want.topics)
-		if lost := have.permanentRole().Rank() - role.Rank(); until == nil && !widens && (lost > 0 || (lost == 0 && topicsDiffer)) {
+		lostRanks := have.permanentRole().Rank() - role.Rank()
+		narrows := lostRanks > 0 || (lostRanks == 0 && topicsDiffer)
+		if until == nil && narrows && !widens {
 			stepPhase = phaseRevoke
 		} else if !p.checkHandleOwner(h) {
 			return
@@ -227,16 +242,16 @@ func (p *planner) planMember(r bus.RoomDetail, h bus.Handle, want membership) {
 		if topicsDiffer {
 			topics = " (" + formatTopics(want.topics) + ")"
 		}
-		proof := bus.Command("unibusctl room add %s %s --role %s", r.Room, h, role)
+		confirm := bus.Command("unibusctl room add %s %s --role %s", r.Room, h, role)
 		if want.until != nil { // repeating the permanent role would undo the temporary one that follows
-			proof = bus.Command("unibusctl room add %s %s --role %s --expires %s", r.Room, h, want.role, want.until.Format(time.RFC3339))
+			confirm = bus.Command("unibusctl room add %s %s --role %s --expires %s", r.Room, h, want.role, want.until.Format(time.RFC3339))
 		}
 		if m.ByGroup && until == nil && role == have.permanentRole() {
-			proof = limitCommand(r.Room, h, want.topics) // without the topics, it would make the membership permanent
+			confirm = limitCommand(r.Room, h, want.topics) // without the topics, it would make the membership permanent
 		} else if m.ByGroup && until == nil {
 			p.addNote("%s has room %s through a single sign-on group; the role in the file is permanent, and outlasts the group", h, r.Room)
 		}
-		p.addStep(stepPhase, membershipKey(r.Room, h), fmt.Sprintf("make %s %s of room %s%s", h, what, r.Room, topics), proof,
+		p.addStep(stepPhase, membershipKey(r.Room, h), fmt.Sprintf("make %s %s of room %s%s", h, what, r.Room, topics), confirm,
 			func(ctx context.Context, a admin.Admin) (bus.Change, error) {
 				return a.AdmitMember(ctx, r.Room, who, grant)
 			})

@@ -113,20 +113,20 @@ func (p *planner) planUser(h bus.Handle, want User) {
 	}
 	who := have.SignPub.NKey() // the services find a key faster than a handle, and it stays with its user
 	if want.Role != ownRole(have) {
-		r := phaseUsers
+		stepPhase := phaseUsers
 		switch {
 		case ownRole(have).Includes(want.Role):
-			r = p.revokePhaseFor(h)
+			stepPhase = p.revokePhaseFor(h)
 		case want.Key == "":
 			p.addProblem("%s exists already, and a name makes nobody an %s: add their key to the entry (%s)", h, want.Role,
 				bus.Command("unibusctl user show %s", h))
 			return
 		}
 		p.isAdmin[h] = want.Role == bus.Admin
-		p.addStep(r, h, describeRoleChange(h, want.Role), bus.Command("unibusctl user set %s --role %s", h,
-			want.Role), func(ctx context.Context, a admin.Admin) (bus.Change, error) {
-			return a.PatchUser(ctx, who, bus.UserPatch{Role: &want.Role})
-		})
+		p.addStep(stepPhase, h, describeRoleChange(h, want.Role), bus.Command("unibusctl user set %s --role %s", h, want.Role),
+			func(ctx context.Context, a admin.Admin) (bus.Change, error) {
+				return a.PatchUser(ctx, who, bus.UserPatch{Role: &want.Role})
+			})
 		p.markWidening(!ownRole(have).Includes(want.Role))
 	}
 	p.planQuota(have, want)
@@ -142,9 +142,7 @@ func (p *planner) planUser(h bus.Handle, want User) {
 			return
 		}
 		p.noAccess[h] = false
-		p.addStep(phaseUsers, h, "resume "+string(h), "", func(ctx context.Context, a admin.Admin) (bus.Change,
-			error,
-		) {
+		p.addStep(phaseUsers, h, "resume "+string(h), "", func(ctx context.Context, a admin.Admin) (bus.Change, error) {
 			return a.ResumeUser(ctx, who)
 		})
 		p.markWidening(true)
@@ -178,14 +176,14 @@ func (p *planner) planQuota(have bus.UserInfo, want User) {
 	if !stated || budget == max(have.Budget, 1) {
 		return
 	}
-	r := phaseUsers
+	stepPhase := phaseUsers
 	if budget < have.Budget {
-		r = p.revokePhaseFor(h)
+		stepPhase = p.revokePhaseFor(h)
 	} else if !p.checkHandleOwner(h) {
 		return
 	}
-	proof := bus.Command("unibusctl user set %s --budget %s", h, fmt.Sprint(budget))
-	p.addStep(r, h, fmt.Sprintf("set the budget of %s to %d", h, budget), proof,
+	confirm := bus.Command("unibusctl user set %s --budget %s", h, fmt.Sprint(budget))
+	p.addStep(stepPhase, h, fmt.Sprintf("set the budget of %s to %d", h, budget), confirm,
 		func(ctx context.Context, a admin.Admin) (bus.Change, error) {
 			return a.PatchUser(ctx, have.SignPub.NKey(), bus.UserPatch{Budget: &budget})
 		})
@@ -249,31 +247,34 @@ func (p *planner) planExpiry(h bus.Handle, have bus.UserInfo, want User, end *ti
 		}
 		return false
 	}
-	if (end == nil && have.ExpiresAt == nil) || (end != nil && have.ExpiresAt != nil && end.Equal(*have.ExpiresAt)) {
+	isEarlier := endsBefore(end, have.ExpiresAt)
+	isLater := endsBefore(have.ExpiresAt, end)
+	if !isEarlier && !isLater {
 		return true
 	}
-	r := phaseUsers
-	proof := ""
+	stepPhase := phaseUsers
+	confirm := ""
 	what := "never"
 	who := have.SignPub.NKey()
 	if end != nil {
 		what = end.Format(time.RFC3339)
 		p.recordDateOnlyExpiry(want.Expires)
 	}
-	if _, exists := p.existingUsers[h]; exists && end != nil && (have.ExpiresAt == nil || end.Before(*have.ExpiresAt)) {
-		r = p.revokePhaseFor(h)
-		proof = bus.Command("unibusctl user set %s --expires %s", h, what)
+	if _, exists := p.existingUsers[h]; exists && isEarlier {
+		stepPhase = p.revokePhaseFor(h)
+		confirm = bus.Command("unibusctl user set %s --expires %s", h, what)
 		if end.Sub(p.Now) <= imminentExpiry {
 			p.markLosesAccess(h)
 		}
 	} else if !p.checkHandleOwner(h) {
 		return false
 	}
-	p.noAccess[h], p.hasExpiry[h] = have.Status != bus.Active, end != nil // an expired user has access again
-	p.addStep(r, h, fmt.Sprintf("end the access of %s: %s", h, what), proof, func(ctx context.Context, a admin.Admin) (bus.Change, error) {
+	p.noAccess[h] = have.Status != bus.Active // an expired user has access again
+	p.hasExpiry[h] = end != nil
+	p.addStep(stepPhase, h, fmt.Sprintf("end the access of %s: %s", h, what), confirm, func(ctx context.Context, a admin.Admin) (bus.Change, error) {
 		return a.PatchUser(ctx, who, bus.UserPatch{Expires: true, ExpiresAt: end})
 	})
-	p.markWidening(endsBefore(have.ExpiresAt, end))
+	p.markWidening(isLater)
 	return true
 }
 

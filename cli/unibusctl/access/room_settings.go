@@ -53,7 +53,8 @@ func exportRetention(record bus.Retention) *Retention {
 	file := new(Retention)
 	record = record.WithDefaults()
 	for _, l := range retentionLimits(file, &record) {
-		if *l.text = l.zeroWord; *l.value != 0 {
+		*l.text = l.zeroWord
+		if *l.value != 0 {
 			*l.text = l.format(*l.value)
 		}
 	}
@@ -130,14 +131,16 @@ func parseCount(s string) (int64, error) {
 var sizeUnits = []string{"KiB", "MiB", "GiB"}
 
 func parseSize(s string) (int64, error) {
-	digits, shift := s, 0
+	digits := s
+	shift := 0
 	for i, unit := range sizeUnits {
 		if d, ok := strings.CutSuffix(s, unit); ok {
 			digits = strings.TrimSpace(d)
 			shift = 10 * (i + 1)
 		}
 	}
-	n, err := strconv.ParseInt(digits, 10, 53-shift)
+	const maxBits = 53 // larger numbers lose digits in the JSON parsers of other languages
+	n, err := strconv.ParseInt(digits, 10, maxBits-shift)
 	if err != nil || n < 1 {
 		return 0, fmt.Errorf("%.40q is not a size such as 64MiB", s)
 	}
@@ -147,7 +150,7 @@ func parseSize(s string) (int64, error) {
 func formatSize(n int64) string {
 	unit := ""
 	for i := 0; i < len(sizeUnits) && n%1024 == 0; i++ {
-		n = n / 1024
+		n /= 1024
 		unit = sizeUnits[i]
 	}
 	return fmt.Sprint(n, unit)
@@ -260,8 +263,8 @@ func (p *planner) planRestrictQueues(have bus.RoomInfo, want *bool) {
 	}
 }
 
-func (p *planner) patchRoom(r phase, id bus.RoomID, what, proof string, patch bus.RoomPatch) {
-	p.addStep(r, id, what, proof, func(ctx context.Context, a admin.Admin) (bus.Change, error) {
+func (p *planner) patchRoom(stepPhase phase, id bus.RoomID, what, confirm string, patch bus.RoomPatch) {
+	p.addStep(stepPhase, id, what, confirm, func(ctx context.Context, a admin.Admin) (bus.Change, error) {
 		return a.PatchRoom(ctx, id, patch)
 	})
 }

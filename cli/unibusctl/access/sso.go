@@ -51,11 +51,11 @@ func (s SSO) settings() (out bus.SSOSettings, err error) {
 		return out, bus.E(bus.Invalid, "issuer is missing: it is the address of the provider, or none")
 	}
 	signIn := bus.DefaultSignInTTL
-	lasts := time.Duration(0)
 	if s.SignIn != "" {
 		signIn, err = bus.ParseSeconds(s.SignIn)
 	}
-	if lasts = signIn; s.Lasts != "" && err == nil {
+	lasts := signIn
+	if s.Lasts != "" && err == nil {
 		lasts, err = bus.ParseSeconds(s.Lasts)
 	}
 	if err != nil {
@@ -135,26 +135,26 @@ func exportSSO(s State) *SSO {
 	if s.SSO.Issuer == "" {
 		return nil
 	}
-	is := s.normalizedSSO()
+	settings := s.normalizedSSO()
 	out := &SSO{
-		Issuer: is.Issuer, Client: is.Client, SignIn: formatSeconds(is.SignIn), Groups: map[string]map[bus.RoomID]bus.RoomRole{},
-		Claim: is.Claim, Scopes: is.Scopes, Params: is.Params, Redirect: is.Redirect, ClientSecret: is.ClientSecret, CA: Text(is.CA),
-		Userinfo: is.Userinfo,
+		Issuer: settings.Issuer, Client: settings.Client, SignIn: formatSeconds(settings.SignIn), Groups: map[string]map[bus.RoomID]bus.RoomRole{},
+		Claim: settings.Claim, Scopes: settings.Scopes, Params: settings.Params, Redirect: settings.Redirect, ClientSecret: settings.ClientSecret, CA: Text(settings.CA),
+		Userinfo: settings.Userinfo,
 	}
-	if is.NeedsRefresh() {
-		out.Lasts = formatSeconds(is.Lasts)
+	if settings.NeedsRefresh() {
+		out.Lasts = formatSeconds(settings.Lasts)
 	}
 	var previous []PreviousProvider
-	for _, p := range is.Previous {
+	for _, p := range settings.Previous {
 		previous = append(previous, PreviousProvider{p.Issuer, p.Client, &p.Same})
 	}
 	if previous != nil {
 		out.Previous = &previous
 	}
-	if is.NoReplace {
+	if settings.NoReplace {
 		out.Replace = new(false)
 	}
-	for _, g := range is.Groups {
+	for _, g := range settings.Groups {
 		if g.Role == bus.Auditor {
 			out.Auditors = append(out.Auditors, g.Group)
 		}
@@ -167,8 +167,9 @@ func exportSSO(s State) *SSO {
 }
 
 func formatSeconds(s int64) string {
-	if s%(24*3600) == 0 {
-		return fmt.Sprintf("%dd", s/(24*3600))
+	const secondsPerDay = 24 * 60 * 60
+	if s%secondsPerDay == 0 {
+		return fmt.Sprintf("%dd", s/secondsPerDay)
 	}
 	return bus.BriefDuration(time.Duration(s) * time.Second)
 }
@@ -176,11 +177,11 @@ func formatSeconds(s int64) string {
 // ReadSSO reads the cluster's single sign-on settings into s. It leaves s unchanged on clusters of older releases, which have
 // no such settings.
 func (s *State) ReadSSO(ctx context.Context, from admin.Accounts) error {
-	is, err := from.SSO(ctx)
+	settings, err := from.SSO(ctx)
 	if bus.CodeOf(err) == bus.NotFound {
 		return nil
 	}
-	s.SSO = is.SSOSettings
+	s.SSO = settings.SSOSettings
 	return err
 }
 
@@ -199,7 +200,7 @@ func (p *planner) planSSO() {
 	if len(p.file.SSO.Auditors) > 0 {
 		p.checkLevel(stream.Level9, "a group of auditors")
 	}
-	fresh := false
+	needsNewRoom := false
 	for _, g := range want.Groups {
 		for _, r := range g.Rooms {
 			p.enter("sso", "groups", g.Group, r.Room)
@@ -217,7 +218,7 @@ func (p *planner) planSSO() {
 			case room.Encrypted:
 				p.addProblem("sso: group %s opens room %s, which is encrypted: its owners admit people", g.Group, r.Room)
 			}
-			fresh = fresh || !slices.ContainsFunc(p.Rooms, func(is bus.RoomDetail) bool { return is.Room == r.Room })
+			needsNewRoom = needsNewRoom || !slices.ContainsFunc(p.Rooms, func(existing bus.RoomDetail) bool { return existing.Room == r.Room })
 		}
 	}
 	have := p.normalizedSSO()
@@ -252,11 +253,11 @@ func (p *planner) planSSO() {
 			what = fmt.Sprintf("let people in by their accounts at %s, as client %s", want.Issuer, want.Client)
 		}
 	}
-	r := phaseRevoke // people may lose rooms
-	if have.Issuer == "" || fresh {
-		r = phaseMembers
+	stepPhase := phaseRevoke // people may lose rooms
+	if have.Issuer == "" || needsNewRoom {
+		stepPhase = phaseMembers
 	}
-	p.addStep(r, "sso", what, "", func(ctx context.Context, _ admin.Admin) (bus.Change, error) { return p.opts.Accounts.SetSSO(ctx, want) })
+	p.addStep(stepPhase, "sso", what, "", func(ctx context.Context, _ admin.Admin) (bus.Change, error) { return p.opts.Accounts.SetSSO(ctx, want) })
 	gains := describeSSOGains(have, want)
 	p.markWidening(len(gains) > 0)
 	p.addDetails(gains...)
@@ -269,7 +270,7 @@ func (s State) normalizedSSO() bus.SSOSettings {
 	out.Groups = []bus.SSOGroup{}
 	for _, g := range s.SSO.Groups {
 		rooms := slices.DeleteFunc(append([]bus.InvitedRoom{}, g.Rooms...), func(r bus.InvitedRoom) bool {
-			return slices.ContainsFunc(s.Rooms, func(is bus.RoomDetail) bool { return is.Room == r.Room && is.Status != bus.RoomActive })
+			return slices.ContainsFunc(s.Rooms, func(room bus.RoomDetail) bool { return room.Room == r.Room && room.Status != bus.RoomActive })
 		})
 		slices.SortFunc(rooms, func(a, b bus.InvitedRoom) int { return cmp.Compare(a.Room, b.Room) })
 		out.Groups = append(out.Groups, bus.SSOGroup{Group: g.Group, Rooms: rooms, Accounts: sortedAccounts(g.Accounts), Role: g.Role})

@@ -28,7 +28,10 @@ func (p *planner) checkProviderChange(have, want bus.SSOSettings) {
 	for _, h := range slices.Sorted(maps.Keys(p.users)) {
 		u := p.users[h]
 		renamed := slices.ContainsFunc(p.FormerNames, func(f bus.FormerName) bool { return f.Handle == h }) // a replaced key
-		if a := u.Account; a != nil && !renamed && (a.Issuer != want.Issuer || a.Client != want.Client) {
+		if u.Account == nil || renamed {
+			continue
+		}
+		if a := u.Account; a.Issuer != want.Issuer || a.Client != want.Client {
 			key := [2]string{a.Issuer, a.Client}
 			byProvider[key] = append(byProvider[key], u)
 		}

@@ -21,7 +21,8 @@ func (a *applier) checkIssuer(ctx context.Context, have bus.SSOSettings) error {
 	}
 	a.SkipIssuerCheck = true
 	want, err := a.file.SSOSettings(have)
-	if err != nil || want.Issuer == "" || (want.Issuer == have.Issuer && want.CA == have.CA) {
+	isUnchanged := want.Issuer == have.Issuer && want.CA == have.CA
+	if err != nil || want.Issuer == "" || isUnchanged {
 		return err
 	}
 	if u, err := url.Parse(want.Issuer); err == nil && exampleHost.MatchString(u.Hostname()) {

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"net/http"
 	"slices"
 	"sync"
 	"time"
@@ -260,7 +261,7 @@ func retry(ctx context.Context, timeout time.Duration, attempt func() error) err
 	for {
 		err := attempt()
 		var refusal *apiError
-		isRefused := errors.As(err, &refusal) && refusal.Status != 503
+		isRefused := errors.As(err, &refusal) && refusal.Status != http.StatusServiceUnavailable
 		if err == nil || isRefused || bus.CodeOf(err) == bus.Forbidden || time.Now().After(deadline) {
 			return err
 		}
@@ -294,7 +295,8 @@ func (c *accountClient) listOnce(ctx context.Context, name string) (all listing,
 		all.Consumers = append(all.Consumers, page.Consumers...)
 		all.Missing = append(all.Missing, page.Missing...)
 		all.Total = page.Total
-		if offset += page.Limit; offset >= page.Total || page.Limit <= 0 {
+		offset += page.Limit
+		if offset >= page.Total || page.Limit <= 0 {
 			return all, nil
 		}
 	}
@@ -308,7 +310,8 @@ func (c *accountClient) list(ctx context.Context, name string, deadline time.Tim
 		if err != nil {
 			return err
 		}
-		if latest = &l; l.isAwaitingLeader() {
+		latest = &l
+		if l.isAwaitingLeader() {
 			return errNoResponse
 		}
 		return nil

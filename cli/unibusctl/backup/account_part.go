@@ -181,11 +181,11 @@ func (v *accountValidator) addStream(a *AccountContents, description []byte) err
 
 // SummarizeAccounts sums up the streams of accounts in one line. It returns "" if there are none.
 func SummarizeAccounts(accounts []*AccountContents) string {
-	var with, streams, consumers int
+	var accountsWithStreams, streams, consumers int
 	var messages uint64
 	for _, a := range accounts {
 		if len(a.Streams) > 0 {
-			with++
+			accountsWithStreams++
 		}
 		for _, s := range a.Streams {
 			streams++
@@ -196,5 +196,5 @@ func SummarizeAccounts(accounts []*AccountContents) string {
 	if streams == 0 {
 		return ""
 	}
-	return fmt.Sprintf("%d streams of %d accounts with %d messages and %d consumers", streams, with, messages, consumers)
+	return fmt.Sprintf("%d streams of %d accounts with %d messages and %d consumers", streams, accountsWithStreams, messages, consumers)
 }

@@ -79,11 +79,11 @@ func (r *accountRestorer) plan(ctx context.Context, accounts []*AccountContents,
 		}
 		var reports []*StreamReport
 		for _, s := range a.saved {
-			p := &StreamReport{Account: a.Account, StreamContents: s.StreamContents, Action: ActionWrite, saved: s}
+			report := &StreamReport{Account: a.Account, StreamContents: s.StreamContents, Action: ActionWrite, saved: s}
 			if isSkipped {
-				p.skip("--skip-account names its account")
+				report.skip("--skip-account names its account")
 			}
-			reports = append(reports, p)
+			reports = append(reports, report)
 		}
 		r.report = append(r.report, reports...)
 		if isSkipped || len(reports) == 0 {
@@ -130,14 +130,14 @@ func checkDeclared(account bus.AppAccount, declared map[string]sys.AppAccounts, 
 // all that max_bytes reserves.
 func needsOf(streams []*StreamReport, now accountUsage) accountLimits {
 	needs := accountLimits{Streams: now.Streams}
-	for _, p := range streams {
-		if p.Action != ActionWrite {
+	for _, report := range streams {
+		if report.Action != ActionWrite {
 			continue
 		}
-		now.Stored += p.Bytes * int64(p.Replicas)
-		needs.Consumers = max(needs.Consumers, int64(p.Consumers))
-		if !p.isReplaced {
-			now.Reserved += max(p.saved.settings.MaxBytes, 0) * int64(p.Replicas)
+		now.Stored += report.Bytes * int64(report.Replicas)
+		needs.Consumers = max(needs.Consumers, int64(report.Consumers))
+		if !report.isReplaced {
+			now.Reserved += max(report.saved.settings.MaxBytes, 0) * int64(report.Replicas)
 			needs.Streams++
 		}
 	}
@@ -145,7 +145,7 @@ func needsOf(streams []*StreamReport, now accountUsage) accountLimits {
 	return needs
 }
 
-// beyond returns the needs that exceed limits, as they are written in the inventory.
+// beyond returns those values of l that exceed limits, as they are written in the inventory.
 func (l accountLimits) beyond(limits accountLimits) (words []string) {
 	if limits.Disk >= 0 && l.Disk > limits.Disk {
 		words = append(words, fmt.Sprintf("disk=%dMB", (l.Disk+1<<20-1)>>20))
@@ -170,12 +170,12 @@ func (r *accountRestorer) planAccount(ctx context.Context, account bus.AppAccoun
 	if err != nil {
 		return accountError(account, err)
 	}
-	for _, p := range streams {
-		if err := r.planStream(ctx, c, p, list); err != nil {
+	for _, report := range streams {
+		if err := r.planStream(ctx, c, report, list); err != nil {
 			return err
 		}
 	}
-	if !slices.ContainsFunc(streams, func(p *StreamReport) bool { return p.Action == ActionWrite }) {
+	if !slices.ContainsFunc(streams, func(report *StreamReport) bool { return report.Action == ActionWrite }) {
 		return nil
 	}
 	var usage accountUsage
@@ -196,22 +196,23 @@ func accountError(account bus.AppAccount, err error) error {
 	return bus.E(bus.Unavailable, "account %s: %w", account, err).WithHint("repeat the command, or add --skip-account %s", account)
 }
 
-func (r *accountRestorer) planStream(ctx context.Context, c *accountClient, p *StreamReport, list listing) error {
-	i := slices.IndexFunc(list.Streams, func(s streamInfo) bool { return s.Config.Name == p.Stream })
-	isMissing := slices.Contains(list.Missing, p.Stream)
+func (r *accountRestorer) planStream(ctx context.Context, c *accountClient, report *StreamReport, list listing) error {
+	i := slices.IndexFunc(list.Streams, func(s streamInfo) bool { return s.Config.Name == report.Stream })
+	isMissing := slices.Contains(list.Missing, report.Stream)
 	if i < 0 && !isMissing {
 		return nil
 	}
-	isEmpty, err := c.isEmpty(ctx, p.Stream, 0)
+	isEmpty, err := c.isEmpty(ctx, report.Stream, 0)
+	backupHasMore := isMissing || report.LastSeq > 0 || report.Consumers > list.Streams[i].State.Consumers
 	switch {
 	case err != nil:
-		p.skip("it exists, and does not answer: %v", err)
-	case isEmpty && (isMissing || p.LastSeq > 0 || p.Consumers > list.Streams[i].State.Consumers):
-		return r.planEmptyStream(p)
+		report.skip("it exists, and does not answer: %v", err)
+	case isEmpty && backupHasMore:
+		return r.planEmptyStream(report)
 	case isMissing:
-		p.skip("it exists, and stays as it is")
+		report.skip("it exists, and stays as it is")
 	default:
-		return compareStream(ctx, c, p, list.Streams[i].State)
+		return compareStream(ctx, c, report, list.Streams[i].State)
 	}
 	return ctx.Err()
 }
@@ -241,29 +242,29 @@ func (c *accountClient) isEmpty(ctx context.Context, name string, patience time.
 	return isEmpty, err
 }
 
-func (r *accountRestorer) planEmptyStream(p *StreamReport) error {
+func (r *accountRestorer) planEmptyStream(report *StreamReport) error {
 	switch {
 	case r.options.ReplaceEmpty:
-		p.isReplaced = true
+		report.isReplaced = true
 	case r.merge:
-		p.skip("it exists, and has never had a message: --replace-empty replaces it")
+		report.skip("it exists, and has never had a message: --replace-empty replaces it")
 	default:
-		return bus.E(bus.Conflict, "stream %s of account %s exists and is empty; a program or an interrupted restore has made it", p.Stream, p.Account).
+		return bus.E(bus.Conflict, "stream %s of account %s exists and is empty; a program or an interrupted restore has made it", report.Stream, report.Account).
 			WithHint("add --replace-empty to delete such streams and restore them, or --merge to leave them empty")
 	}
 	return nil
 }
 
-func compareStream(ctx context.Context, c *accountClient, p *StreamReport, here streamState) error {
-	if here.Messages >= p.Messages && here.LastSeq >= p.LastSeq {
-		read, err := c.readBack(ctx, p.saved)
-		if err == nil && read.digest() == p.saved.SHA256 {
-			p.Action = ActionSame
-			p.Verified = true
+func compareStream(ctx context.Context, c *accountClient, report *StreamReport, here streamState) error {
+	if here.Messages >= report.Messages && here.LastSeq >= report.LastSeq {
+		read, err := c.readBack(ctx, report.saved)
+		if err == nil && read.digest() == report.saved.SHA256 {
+			report.Action = ActionSame
+			report.Verified = true
 			return nil
 		}
 	}
-	p.skip("it exists with %d messages up to %d, and stays as it is", here.Messages, here.LastSeq)
+	report.skip("it exists with %d messages up to %d, and stays as it is", here.Messages, here.LastSeq)
 	return ctx.Err()
 }
 
@@ -275,10 +276,10 @@ func (r *accountRestorer) write(ctx context.Context) error {
 		attempt uint64
 	}
 	writes := map[copyID]*streamWriter{}
-	for _, p := range r.report {
-		if p.Action == ActionWrite {
-			writes[copyID{accountPartPrefix + string(p.Account), p.saved.attempt}] = &streamWriter{
-				StreamReport: p, restorer: r, client: r.clients[p.Account],
+	for _, report := range r.report {
+		if report.Action == ActionWrite {
+			writes[copyID{accountPartPrefix + string(report.Account), report.saved.attempt}] = &streamWriter{
+				StreamReport: report, restorer: r, client: r.clients[report.Account],
 			}
 		}
 	}
@@ -401,7 +402,7 @@ func (w *streamWriter) fail(ctx context.Context, err error) {
 
 // StreamsError returns an error if a stream of an account could not be restored. All else in the report is done then.
 func (r Report) StreamsError() error {
-	failed := slices.DeleteFunc(slices.Clone(r.Streams), func(p *StreamReport) bool { return p.Action != ActionFail })
+	failed := slices.DeleteFunc(slices.Clone(r.Streams), func(report *StreamReport) bool { return report.Action != ActionFail })
 	if len(failed) == 0 {
 		return nil
 	}

@@ -316,7 +316,8 @@ func (c *streamCopy) add(e entry) error {
 	if c.subjects != nil {
 		c.subjects[maphash.String(c.seed, e.name)] = true
 	}
-	if c.batch = e.appendTo(c.batch); len(c.batch) < batchBytes {
+	c.batch = e.appendTo(c.batch)
+	if len(c.batch) < batchBytes {
 		return nil
 	}
 	return c.flush()

@@ -13,21 +13,24 @@ import (
 // the start. Without an identity it trusts the position.
 
 // sourceHeader has the value <origin> <sequence> <filter> <transform> <subject> <identity>.
-const sourceHeader = "\r\nNats-Stream-Source: "
+const (
+	sourceHeader      = "\r\nNats-Stream-Source: "
+	sourceHeaderWords = 6
+)
 
 // withoutSourceIdentity returns e without the identity of its origin, if isSameOrigin accepts the origin's name and sequence.
 func withoutSourceIdentity(e entry, isSameOrigin func(origin string, seq uint64) bool) entry {
 	before, rest, _ := bytes.Cut(e.header, []byte(sourceHeader))
 	value, _, _ := bytes.Cut(rest, []byte("\r\n"))
 	words := bytes.Split(value, []byte(" "))
-	if len(words) != 6 {
+	if len(words) != sourceHeaderWords {
 		return e
 	}
 	seq, err := strconv.ParseUint(string(words[1]), 10, 64)
 	if err != nil || !isSameOrigin(string(words[0]), seq) {
 		return e
 	}
-	e.header = slices.Concat(before, []byte(sourceHeader), bytes.Join(words[:5], []byte(" ")), rest[len(value):])
+	e.header = slices.Concat(before, []byte(sourceHeader), bytes.Join(words[:sourceHeaderWords-1], []byte(" ")), rest[len(value):])
 	return e
 }
 
@@ -35,8 +38,8 @@ func anyOrigin(string, uint64) bool { return true }
 
 // isRestoredOrigin reports whether a stream of the writer's account has, or will have, the backup's messages up to seq.
 func (w *streamWriter) isRestoredOrigin(origin string, seq uint64) bool {
-	return slices.ContainsFunc(w.restorer.report, func(p *StreamReport) bool {
-		isOfBackup := p.Action == ActionWrite || p.Action == ActionSame
-		return p.Account == w.Account && p.Stream == origin && isOfBackup && seq <= p.LastSeq
+	return slices.ContainsFunc(w.restorer.report, func(report *StreamReport) bool {
+		isOfBackup := report.Action == ActionWrite || report.Action == ActionSame
+		return report.Account == w.Account && report.Stream == origin && isOfBackup && seq <= report.LastSeq
 	})
 }

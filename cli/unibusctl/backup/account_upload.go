@@ -101,7 +101,8 @@ func (u *upload) add(ctx context.Context, e entry) error {
 	if _, err := u.archive.Write(u.scratch); err != nil {
 		return err
 	}
-	if u.waiting++; u.waiting < maxChunkMessages && u.unsent.Len() == 0 {
+	u.waiting++
+	if u.waiting < maxChunkMessages && u.unsent.Len() == 0 {
 		return nil
 	}
 	return u.flush(ctx)

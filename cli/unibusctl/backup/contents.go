@@ -18,6 +18,7 @@ import (
 	"unibus.internal/bus/files"
 	"unibus.internal/bus/history"
 	"unibus.internal/bus/lease"
+	"unibus.internal/bus/replica"
 	"unibus.internal/bus/rescue"
 	"unibus.internal/bus/stream"
 )
@@ -121,8 +122,7 @@ func (v *roomValidator) endPart(e stream.Extent) error {
 	case v.files != nil:
 		v.contentsFor(v.files.Room).setFiles(v.files.Files)
 	case v.room != nil:
-		if (e.Messages > 0 && (v.room.FirstSeq != e.FirstSeq || v.lastSeq > e.LastSeq)) || (e.Messages == 0 &&
-			e.LastSeq > 0 && e.FirstSeq != e.LastSeq+1) {
+		if !v.hasRead(e) {
 			return fmt.Errorf("the messages of room %s are not those from %d to %d", v.room.Room, e.FirstSeq, e.LastSeq)
 		}
 		v.room.Extent = e
@@ -130,6 +130,14 @@ func (v *roomValidator) endPart(e stream.Extent) error {
 	v.room = nil
 	v.files = nil
 	return nil
+}
+
+// hasRead reports whether the messages of the current part lie in the range that its last line states.
+func (v *roomValidator) hasRead(e stream.Extent) bool {
+	if e.Messages == 0 {
+		return e.LastSeq == 0 || e.FirstSeq == e.LastSeq+1
+	}
+	return v.room.FirstSeq == e.FirstSeq && v.lastSeq <= e.LastSeq
 }
 
 func (v *roomValidator) rooms() []*RoomContents {
@@ -183,7 +191,7 @@ func (r *Rooms) Close() {
 //
 // The caller must call done when it has finished with the sources.
 func contentSources(
-	ctx context.Context, snap *rescue.Snapshot, view *lease.View, l *Rooms, want Contents,
+	ctx context.Context, snap *rescue.Snapshot, view *lease.View, rooms *Rooms, want Contents,
 ) (sources []partSource, counted func() []*RoomContents, done func(), err error) {
 	seen := roomValidator{byRoom: map[bus.RoomID]*RoomContents{}}
 	var mu sync.Mutex // guards seen and snap.Differences while rooms are read concurrently
@@ -192,36 +200,15 @@ func contentSources(
 		if want.Messages && room.Durable {
 			messages = append(messages, partSource{
 				name:   messagesPartPrefix + string(room.ID),
-				stream: bus.RoomStream(room.ID), created: room.CreatedAt, forEachRecord: func(emit func(stream.Record) error) (stream.Extent, error) {
-					last := uint64(0)
-					kept := stream.Extent{}
-					read, err := history.ReadRoom(ctx, l.nc, room, func(m stream.Record) error {
-						// A message that a restore would refuse fails the backup now.
-						if err := history.CheckMessage(room.ID, m, last); err != nil {
-							return err
-						}
-						last = m.Revision
-						// deleted by a user, but still in the stream
-						if latest, _, _ := view.State().Room(room.ID); latest.Hidden.Has(m.Revision) {
-							return nil
-						}
-						if kept.Messages++; kept.Messages == 1 {
-							kept.FirstSeq = m.Revision
-						}
-						return emit(m)
-					})
-					if latest, _, _ := view.State().Room(room.ID); bus.CodeOf(err) == bus.NotFound && latest.Purged {
-						return stream.Extent{}, nil
-					}
+				stream: bus.RoomStream(room.ID), created: room.CreatedAt,
+				forEachRecord: func(emit func(stream.Record) error) (stream.Extent, error) {
+					kept, differences, err := rooms.saveMessages(ctx, view, room, emit)
 					if err != nil {
-						return read.Extent, withSkipFlagHint(err, "--without-messages")
-					}
-					if kept.LastSeq = read.LastSeq; kept.Messages == 0 {
-						kept.FirstSeq = kept.LastSeq + 1
+						return kept, err
 					}
 					mu.Lock()
 					defer mu.Unlock()
-					snap.Differences = append(snap.Differences, read.Differences...)
+					snap.Differences = append(snap.Differences, differences...)
 					seen.contentsFor(room.ID).Extent = kept
 					return kept, nil
 				},
@@ -230,7 +217,7 @@ func contentSources(
 		if !want.Files {
 			continue
 		}
-		stored, err := l.files.StoredBlobs(ctx, room.ID)
+		stored, err := rooms.files.StoredBlobs(ctx, room.ID)
 		if err != nil {
 			return nil, nil, nil, withSkipFlagHint(fmt.Errorf("the files of room %s cannot be read: %w", room.ID, err), "--without-files")
 		}
@@ -240,7 +227,7 @@ func contentSources(
 		copies = append(copies, partSource{
 			name: filesPartPrefix + string(room.ID), stream: files.Stream,
 			created: room.CreatedAt, forEachRecord: func(emit func(stream.Record) error) (stream.Extent, error) {
-				saved, err := l.files.Save(ctx, room.ID, emit)
+				saved, err := rooms.files.Save(ctx, room.ID, emit)
 				if err != nil {
 					return stream.Extent{}, withSkipFlagHint(err, "--without-files")
 				}
@@ -251,6 +238,41 @@ func contentSources(
 	}
 	messages, done = prefetch(messages)
 	return append(messages, copies...), seen.rooms, done, nil
+}
+
+// saveMessages emits the messages of a room that nobody has deleted, and returns their range. That is zero if the room has been
+// purged meanwhile.
+func (r *Rooms) saveMessages(
+	ctx context.Context, view *lease.View, room bus.Room, emit func(stream.Record) error,
+) (kept stream.Extent, differences []replica.Difference, err error) {
+	last := uint64(0)
+	read, err := history.ReadRoom(ctx, r.nc, room, func(m stream.Record) error {
+		// A message that a restore would refuse fails the backup now.
+		if err := history.CheckMessage(room.ID, m, last); err != nil {
+			return err
+		}
+		last = m.Revision
+		// deleted by a user, but still in the stream
+		if latest, _, _ := view.State().Room(room.ID); latest.Hidden.Has(m.Revision) {
+			return nil
+		}
+		kept.Messages++
+		if kept.Messages == 1 {
+			kept.FirstSeq = m.Revision
+		}
+		return emit(m)
+	})
+	if latest, _, _ := view.State().Room(room.ID); bus.CodeOf(err) == bus.NotFound && latest.Purged {
+		return stream.Extent{}, nil, nil
+	}
+	if err != nil {
+		return read.Extent, nil, withSkipFlagHint(err, "--without-messages")
+	}
+	kept.LastSeq = read.LastSeq
+	if kept.Messages == 0 {
+		kept.FirstSeq = kept.LastSeq + 1
+	}
+	return kept, read.Differences, nil
 }
 
 // withSkipFlagHint adds a hint that names the flag which leaves the unreadable part out of the backup.
@@ -332,22 +354,24 @@ func (r *contentRestorer) plan(ctx context.Context, want Contents) error {
 		}
 		room, known, why := r.backup.snap.Restorable(r.live.View.State(), c.Room)
 		if r.onlyRoom != "" && room.Purged { // a purged room has received no messages since
-			known, why = false, ""
+			known = false
+			why = ""
 		}
 		if c.LastSeq > 0 && want.Messages {
-			p := &RoomReport{
+			report := &RoomReport{
 				Room: c.Room, Kind: "messages", Count: c.Messages, LastSeq: c.LastSeq, Action: ActionWrite,
 				room: room, extent: c.Extent,
 			}
-			r.report = append(r.report, p)
+			r.report = append(r.report, report)
 			if why != "" {
-				p.Action = ActionSkip
-				p.Reason = why
+				report.Action = ActionSkip
+				report.Reason = why
 				continue
 			}
-			switch here, err := r.readExistingStream(ctx, p); {
+			switch here, err := r.readExistingStream(ctx, report); {
 			case err == nil:
-				here.hasRoomRecord, streams[p.partName()] = known, here
+				here.hasRoomRecord = known
+				streams[report.partName()] = here
 			case bus.CodeOf(err) != bus.NotFound:
 				return err
 			}
@@ -361,9 +385,9 @@ func (r *contentRestorer) plan(ctx context.Context, want Contents) error {
 	if err := r.compareExistingStreams(streams); err != nil || r.merge {
 		return err
 	}
-	for _, p := range r.report {
-		if p.Action == ActionSkip {
-			return bus.E(bus.Conflict, "the cluster is not empty: %s of room %s: %s", p.Kind, p.Room, p.Reason).
+	for _, report := range r.report {
+		if report.Action == ActionSkip {
+			return bus.E(bus.Conflict, "the cluster is not empty: %s of room %s: %s", report.Kind, report.Room, report.Reason).
 				WithHint("add --merge to write only what is missing; add --dry-run too, to see the differences first")
 		}
 	}
@@ -390,23 +414,23 @@ func (e *existingStream) shouldHave(m stream.Record) bool {
 	return isInRange && !isReplaced && !isFinished
 }
 
-// readExistingStream reads the cluster's current stream of room p, for comparison with the backup. It returns a bus.NotFound
+// readExistingStream reads the cluster's current stream of a room, for comparison with the backup. It returns a bus.NotFound
 // error if the stream does not exist.
-func (r *contentRestorer) readExistingStream(ctx context.Context, p *RoomReport) (*existingStream, error) {
+func (r *contentRestorer) readExistingStream(ctx context.Context, report *RoomReport) (*existingStream, error) {
 	digest := history.NewDigest()
 	current := map[string]uint64{}
 	var remaining map[uint64]bool
-	if p.room.Retention.Jobs {
+	if report.room.Retention.Jobs {
 		remaining = map[uint64]bool{}
 	}
-	read, err := history.ReadRoom(ctx, r.rooms.nc, p.room, func(m stream.Record) error {
-		if remaining != nil && m.Revision <= p.LastSeq {
+	read, err := history.ReadRoom(ctx, r.rooms.nc, report.room, func(m stream.Record) error {
+		if remaining != nil && m.Revision <= report.LastSeq {
 			remaining[m.Revision] = true
 		}
-		if p.room.Retention.State {
+		if report.room.Retention.State {
 			current[m.Key] = m.Revision
 		}
-		if m.Revision <= p.LastSeq && !p.room.Hidden.Has(m.Revision) {
+		if m.Revision <= report.LastSeq && !report.room.Hidden.Has(m.Revision) {
 			digest.Add(m)
 		}
 		return nil
@@ -414,18 +438,25 @@ func (r *contentRestorer) readExistingStream(ctx context.Context, p *RoomReport)
 	if err != nil {
 		return nil, err
 	}
-	began, err := history.InitialSequence(ctx, r.rooms.nc, p.Room)
-	return &existingStream{RoomReport: p, clusterExtent: read.Extent, current: current, remaining: remaining, recreated: p.Count > 0 &&
-		began > p.extent.FirstSeq, clusterDigest: digest.Sum(), backupDigest: history.NewDigest()}, err
+	began, err := history.InitialSequence(ctx, r.rooms.nc, report.Room)
+	return &existingStream{
+		RoomReport:    report,
+		clusterExtent: read.Extent,
+		current:       current,
+		remaining:     remaining,
+		recreated:     report.Count > 0 && began > report.extent.FirstSeq,
+		clusterDigest: digest.Sum(),
+		backupDigest:  history.NewDigest(),
+	}, err
 }
 
 // compareExistingStreams decides what to do with rooms that already have a stream, and excludes messages that were
 // deleted since the backup. It reads the backup at most once.
 func (r *contentRestorer) compareExistingStreams(streams map[string]*existingStream) error {
 	withDeletions := map[string]*RoomReport{}
-	for _, p := range r.report {
-		if p.Kind == "messages" && p.Action == ActionWrite && p.room.Hidden != "" {
-			withDeletions[p.partName()] = p
+	for _, report := range r.report {
+		if report.Kind == "messages" && report.Action == ActionWrite && report.room.Hidden != "" {
+			withDeletions[report.partName()] = report
 		}
 	}
 	if len(streams)+len(withDeletions) == 0 {
@@ -433,9 +464,9 @@ func (r *contentRestorer) compareExistingStreams(streams map[string]*existingStr
 	}
 	err := r.scanBackup(lineHandler{
 		onRecord: func(part string, m stream.Record) error {
-			if p := withDeletions[part]; p != nil && p.room.Hidden.Has(m.Revision) {
-				p.Count--
-				p.extent.Messages--
+			if report := withDeletions[part]; report != nil && report.room.Hidden.Has(m.Revision) {
+				report.Count--
+				report.extent.Messages--
 				return nil
 			}
 			if e := streams[part]; e != nil && e.shouldHave(m) {
@@ -467,27 +498,27 @@ func (r *contentRestorer) compareExistingStreams(streams map[string]*existingStr
 }
 
 func (r *contentRestorer) planFiles(ctx context.Context, c *RoomContents, room bus.Room, why string) error {
-	add := func(done, why string) *RoomReport {
-		i := slices.IndexFunc(r.report, func(p *RoomReport) bool {
-			return p.Room == c.Room && p.Kind == "files" && p.Action == done && p.Reason == why
+	add := func(action, why string) *RoomReport {
+		i := slices.IndexFunc(r.report, func(report *RoomReport) bool {
+			return report.Room == c.Room && report.Kind == "files" && report.Action == action && report.Reason == why
 		})
 		if i >= 0 {
 			return r.report[i]
 		}
-		p := &RoomReport{
-			Room: c.Room, Kind: "files", Action: done, Reason: why, Verified: done == ActionSame, room: room,
+		report := &RoomReport{
+			Room: c.Room, Kind: "files", Action: action, Reason: why, Verified: action == ActionSame, room: room,
 			files: map[string]bus.StoredBlob{},
 		}
-		r.report = append(r.report, p)
-		return p
+		r.report = append(r.report, report)
+		return report
 	}
 	stored := []bus.StoredBlob{}
-	remembers := false
+	hasNewerList := false
 	deleted := map[string]bool{}
 	if why == "" {
 		var err error
 		if stored, err = r.rooms.files.StoredBlobs(ctx, c.Room); err == nil && !room.Purged {
-			remembers, err = r.rooms.files.HasDirectorySince(ctx, c.Room, r.backup.CreatedAt)
+			hasNewerList, err = r.rooms.files.HasDirectorySince(ctx, c.Room, r.backup.CreatedAt)
 		}
 		if err == nil {
 			deleted, err = r.filesDeletedSinceBackup(ctx, c.Room)
@@ -498,25 +529,28 @@ func (r *contentRestorer) planFiles(ctx context.Context, c *RoomContents, room b
 	}
 	for _, s := range c.blobs {
 		i := slices.IndexFunc(stored, func(h bus.StoredBlob) bool { return h.Name == s.Name })
-		var p *RoomReport
+		var report *RoomReport
 		switch {
 		case why != "":
-			p = add(ActionSkip, why)
-		case i < 0 && (remembers || deleted[string(s.Name)]):
-			p = add(ActionSkip, "deleted here since; backup extract writes them into a directory")
+			report = add(ActionSkip, why)
+		case i < 0 && (hasNewerList || deleted[string(s.Name)]):
+			report = add(ActionSkip, "deleted here since; backup extract writes them into a directory")
 		case i < 0:
-			p = add(ActionWrite, "")
+			report = add(ActionWrite, "")
 		case stored[i].SHA256 == s.SHA256:
-			p = add(ActionSame, "")
+			report = add(ActionSame, "")
 		default:
-			p = add(ActionSkip, fmt.Sprintf("the room has another file %s here, and keeps it", s.Name))
+			report = add(ActionSkip, fmt.Sprintf("the room has another file %s here, and keeps it", s.Name))
 		}
-		p.Count++
-		p.Bytes += s.Size
-		p.files[s.ID] = s
+		report.Count++
+		report.Bytes += s.Size
+		report.files[s.ID] = s
 	}
 	return nil
 }
+
+// auditPageSize is the number of audit entries that one request reads.
+const auditPageSize = 500
 
 // filesDeletedSinceBackup returns the names of a room's files that were deleted after the backup. It queries the audit
 // log, because a purge also removes the room's file list.
@@ -525,7 +559,7 @@ func (r *contentRestorer) filesDeletedSinceBackup(ctx context.Context, id bus.Ro
 		return r.deletedFiles[id], nil
 	}
 	all := map[bus.RoomID]map[string]bool{}
-	q := bus.AuditQuery{Action: "room.blob.delete", Kind: bus.AuditOutcome, Since: r.backup.CreatedAt, Limit: 500}
+	q := bus.AuditQuery{Action: "room.blob.delete", Kind: bus.AuditOutcome, Since: r.backup.CreatedAt, Limit: auditPageSize}
 	for {
 		page, next, err := r.live.Audit(ctx, q)
 		if err != nil {
@@ -540,19 +574,20 @@ func (r *contentRestorer) filesDeletedSinceBackup(ctx context.Context, id bus.Ro
 			}
 			all[e.Room][e.Detail] = true
 		}
-		if q.After = next; next == "" {
+		if next == "" {
 			r.deletedFiles = all
 			return all[id], nil
 		}
+		q.After = next
 	}
 }
 
 // write restores the messages and files that plan marked with ActionWrite. It reads the backup once.
 func (r *contentRestorer) write(ctx context.Context) error {
 	writes := map[string]*RoomReport{}
-	for _, p := range r.report {
-		if p.Action == ActionWrite {
-			writes[p.partName()] = p
+	for _, report := range r.report {
+		if report.Action == ActionWrite {
+			writes[report.partName()] = report
 		}
 	}
 	if len(writes) == 0 {
@@ -569,7 +604,8 @@ func (r *contentRestorer) write(ctx context.Context) error {
 	}()
 	return r.scanBackup(lineHandler{
 		onPartBegin: func(part rescue.Part) (err error) {
-			if current = writes[part.Name]; current == nil {
+			current = writes[part.Name]
+			if current == nil {
 				return nil
 			}
 			if current.Kind == "files" {
@@ -588,9 +624,9 @@ func (r *contentRestorer) write(ctx context.Context) error {
 			if err := change.SetReservedBytes(ctx, r.live.Store, current.Room, retention.MaxBytes); err != nil {
 				return err
 			}
-			room, err = history.BeginRestore(ctx, r.rooms.nc, current.Room,
-				r.backup.retentionToFit(current.Room, retention), extendPastDeleted(current.extent,
-					current.room.Hidden), r.rooms.view.Level())
+			retention = r.backup.retentionToFit(current.Room, retention)
+			extent := extendPastDeleted(current.extent, current.room.Hidden)
+			room, err = history.BeginRestore(ctx, r.rooms.nc, current.Room, retention, extent, r.rooms.view.Level())
 			return err
 		},
 		onRecord: func(_ string, m stream.Record) error {
@@ -660,7 +696,8 @@ func (r *contentRestorer) retentionFor(room bus.Room) bus.Retention {
 // extendPastDeleted raises e.LastSeq to the highest sequence number in hidden, the room's deleted messages. Otherwise a new
 // message would reuse a deleted sequence number, and be treated as deleted too.
 func extendPastDeleted(e stream.Extent, hidden bus.Sequences) stream.Extent {
-	if e.LastSeq = max(e.LastSeq, hidden.Last()); e.Messages == 0 {
+	e.LastSeq = max(e.LastSeq, hidden.Last())
+	if e.Messages == 0 {
 		e.FirstSeq = e.LastSeq + 1
 	}
 	return e
@@ -717,7 +754,7 @@ func (f *fileRestorer) abort(ctx context.Context) {
 // none.
 func SummarizeRooms(rooms []*RoomContents) string {
 	var messages uint64
-	var durable, files, with int
+	var durable, files, roomsWithFiles int
 	var size int64
 	for _, r := range rooms {
 		if r.LastSeq > 0 {
@@ -725,7 +762,7 @@ func SummarizeRooms(rooms []*RoomContents) string {
 			messages += r.Messages
 		}
 		if r.Files > 0 {
-			with++
+			roomsWithFiles++
 			files += r.Files
 			size += r.Bytes
 		}
@@ -734,8 +771,8 @@ func SummarizeRooms(rooms []*RoomContents) string {
 	if durable > 0 {
 		words = append(words, fmt.Sprintf("%d messages of %d rooms", messages, durable))
 	}
-	if with > 0 {
-		words = append(words, fmt.Sprintf("%d files of %d rooms, %d bytes", files, with, size))
+	if roomsWithFiles > 0 {
+		words = append(words, fmt.Sprintf("%d files of %d rooms, %d bytes", files, roomsWithFiles, size))
 	}
 	return strings.Join(words, ", ")
 }

@@ -90,7 +90,8 @@ func Create(
 	if err != nil {
 		return Summary{}, err
 	}
-	sources, roomContents := snapshotSources(snap), func() []*RoomContents { return []*RoomContents{} }
+	sources := snapshotSources(snap)
+	roomContents := func() []*RoomContents { return []*RoomContents{} }
 	if want.Messages {
 		cursors, err := cursorSources(ctx, view, rooms.nc, snap.UnpurgedRooms(), snap.At)
 		if err != nil {
@@ -124,7 +125,9 @@ func Create(
 		return Summary{}, err
 	}
 	s := summaryOf(to.Path, written)
-	s.Parts, s.Contents, s.Decrypted = counts, roomContents(), true
+	s.Parts = counts
+	s.Contents = roomContents()
+	s.Decrypted = true
 	s.Accounts = accountContents
 	s.Differences = append(s.Differences, snap.Differences...)
 	s.addUnreadable(broken)

@@ -28,8 +28,12 @@ const (
 	partForwarders = "forwarders"
 )
 
-// consumerTimeout limits the time to read or create one consumer. It is longer than an election.
-const consumerTimeout = 20 * time.Second
+const (
+	// consumerTimeout limits the time to read or create one consumer. It is longer than an election.
+	consumerTimeout = 20 * time.Second
+	// consumerAttemptTimeout limits one request, which gets no response if it is sent during an election.
+	consumerAttemptTimeout = 5 * time.Second
+)
 
 // savedConsumer is a durable consumer's configuration and position, as stored in a backup.
 type savedConsumer struct {
@@ -54,7 +58,9 @@ func (c savedConsumer) validate() error {
 		return err
 	}
 	owner, name := c.owner()
-	if _, err := bus.ParseUserKey(owner); name == "" || (err != nil && owner != string(c.Room)) {
+	_, keyErr := bus.ParseUserKey(owner)
+	hasOwner := keyErr == nil || owner == string(c.Room)
+	if name == "" || !hasOwner {
 		return fmt.Errorf("%.80q is no consumer of room %s", c.Config.Durable, c.Room)
 	}
 	return nil
@@ -220,11 +226,12 @@ func retryDuringElection(ctx context.Context, request func(context.Context) erro
 	ctx, cancel := context.WithTimeout(ctx, consumerTimeout)
 	defer cancel()
 	for {
-		attempt, cancel := context.WithTimeout(ctx, 5*time.Second)
+		attempt, cancel := context.WithTimeout(ctx, consumerAttemptTimeout)
 		err := request(attempt)
 		cancel()
 		var refusal *jetstream.APIError
-		if err == nil || (errors.As(err, &refusal) && refusal.Code != http.StatusServiceUnavailable) || stream.Pause(ctx, time.Second/4) != nil {
+		isRefused := errors.As(err, &refusal) && refusal.Code != http.StatusServiceUnavailable
+		if err == nil || isRefused || stream.Pause(ctx, retryInterval) != nil {
 			return err
 		}
 	}
@@ -233,8 +240,10 @@ func retryDuringElection(ctx context.Context, request func(context.Context) erro
 // nextUnfinished returns the sequence number from which a restored consumer should resume, or 0 for its configured start. The
 // servers do not report which messages after the first unacknowledged one are done, so those are redelivered after a restore.
 func nextUnfinished(info *jetstream.ConsumerInfo) uint64 {
-	switch policy := info.Config.DeliverPolicy; {
-	case info.Delivered.Consumer == 0 && (policy == jetstream.DeliverByStartSequencePolicy || policy == jetstream.DeliverByStartTimePolicy):
+	policy := info.Config.DeliverPolicy
+	hasOwnStart := policy == jetstream.DeliverByStartSequencePolicy || policy == jetstream.DeliverByStartTimePolicy
+	switch {
+	case info.Delivered.Consumer == 0 && hasOwnStart:
 		return 0
 	case info.NumAckPending == 0 && info.NumRedelivered == 0: // otherwise a job may still lack its dead letter
 		return info.Delivered.Stream + 1

@@ -66,11 +66,11 @@ func (r *Restorable) drillInto(
 		return Report{}, fmt.Errorf("%w; the servers say:\n%s", err, c.logTails())
 	}
 	defer live.Close()
-	in, err := c.connect(ctx, "rooms")
+	roomsConn, err := c.connect(ctx, "rooms")
 	if err != nil {
 		return Report{}, err
 	}
-	rooms := OpenRooms(in, live.View)
+	rooms := OpenRooms(roomsConn, live.View)
 	defer rooms.Close()
 	o.Accounts.Login = c.accountLogin()
 	o.Accounts.anyPlacement = true
@@ -181,12 +181,12 @@ func (c *drillCluster) connect(ctx context.Context, user string) (*nats.Conn, er
 
 // logTails returns the end of each server's log.
 func (c *drillCluster) logTails() string {
-	const most = 600
+	const maxTailBytes = 600
 	var out []string
 	for i := range c.servers {
 		data, err := os.ReadFile(filepath.Join(c.dir, fmt.Sprintf("d%d.log", i+1)))
 		if err == nil {
-			out = append(out, string(data[max(0, len(data)-most):]))
+			out = append(out, string(data[max(0, len(data)-maxTailBytes):]))
 		}
 	}
 	return strings.Join(out, "\n")

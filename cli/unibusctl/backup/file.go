@@ -264,14 +264,21 @@ type diskReserveWriter struct {
 	written   int
 }
 
+// A backup leaves a tenth of the disk free, but at most these many bytes.
+const (
+	maxReserveBytes         = 1 << 30
+	smallBackupReserveBytes = 64 << 20 // for the first smallBackupBytes
+	smallBackupBytes        = 16 << 20
+)
+
 func (w *diskReserveWriter) Write(p []byte) (int, error) {
 	free, size, err := w.diskSpace()
 	if err != nil {
 		return 0, err
 	}
-	reserve := min(size/10, 1<<30)
-	if w.written < 16<<20 {
-		reserve = min(reserve, 64<<20)
+	reserve := min(size/10, maxReserveBytes)
+	if w.written < smallBackupBytes {
+		reserve = min(reserve, smallBackupReserveBytes)
 	}
 	if free < uint64(len(p))+reserve {
 		return 0, bus.E(bus.Conflict, "only %d MiB are free, and nats-server may need them", free>>20).
@@ -323,12 +330,12 @@ func Open(path, signer string) (*File, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open the backup: %w", err)
 	}
-	b := &File{f: f}
-	if err := b.verify(signer); err != nil {
-		b.Close()
+	opened := &File{f: f}
+	if err := opened.verify(signer); err != nil {
+		opened.Close()
 		return nil, err
 	}
-	return b, nil
+	return opened, nil
 }
 
 func (f *File) verify(signer string) error {
@@ -340,7 +347,8 @@ func (f *File) verify(signer string) error {
 		return err
 	}
 	f.Size = info.Size()
-	if f.payloadEnd = f.Size - trailerSize; !info.Mode().IsRegular() || f.payloadEnd < int64(len(magic)) {
+	f.payloadEnd = f.Size - trailerSize
+	if !info.Mode().IsRegular() || f.payloadEnd < int64(len(magic)) {
 		return refuse("it is incomplete, or not a backup")
 	}
 	head := bufio.NewReaderSize(io.NewSectionReader(f.f, 0, f.payloadEnd), 4<<10)
@@ -401,9 +409,9 @@ func (f *File) ReadAt(p []byte, off int64) (n int, err error) {
 		if sha256.Sum256(part) != f.blockHashes[i] {
 			return n, bus.E(bus.Invalid, "%s was changed while it was read", f.f.Name())
 		}
-		c := copy(p[n:], part[off-i*blockSize:])
-		n = n + c
-		off = off + int64(c)
+		copied := copy(p[n:], part[off-i*blockSize:])
+		n += copied
+		off += int64(copied)
 	}
 	if n < len(p) {
 		return n, io.EOF
@@ -479,7 +487,8 @@ func readLines(r io.Reader) (*decodedBackup, error) {
 			if !known[part] && !isCursorPart(part) {
 				return contents.addRecord(r)
 			}
-			if size += int64(len(r.Key) + len(r.Value)); size > maxSnapshotBytes {
+			size += int64(len(r.Key) + len(r.Value))
+			if size > maxSnapshotBytes {
 				return fmt.Errorf("its records are more than %d MiB", maxSnapshotBytes>>20)
 			}
 			if isCursorPart(part) {

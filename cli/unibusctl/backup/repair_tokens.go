@@ -29,7 +29,8 @@ func withChosenTokens(from rescue.Copy, choice *rescue.TokenChoice, now time.Tim
 	}
 	byUser := map[string][]rescue.RestoredToken{} // of the newest record
 	err := from(func(r stream.Record) error {
-		if _, byUser[r.Key] = withhold(r); byUser[r.Key] == nil {
+		_, byUser[r.Key] = withhold(r)
+		if byUser[r.Key] == nil {
 			delete(byUser, r.Key)
 		}
 		return nil

@@ -44,7 +44,9 @@ func Read(path string, f *File, keys []age.Identity) (*Restorable, error) {
 // archived rooms. If a newer state backup is overlaid, any durable room may need a stream, because the full backup lacks the
 // newest rooms.
 func (r *Restorable) HasRoomData() bool {
-	return len(r.rooms)+len(r.cursors.consumers) > 0 || len(r.archivedRooms()) > 0 || (r.state != nil && len(r.durableRooms()) > 0)
+	hasContents := len(r.rooms)+len(r.cursors.consumers) > 0
+	mayLackStreams := r.state != nil && len(r.durableRooms()) > 0
+	return hasContents || len(r.archivedRooms()) > 0 || mayLackStreams
 }
 
 // durableRooms returns the rooms that have a stream.
@@ -205,7 +207,7 @@ func WaitReplicas(ctx context.Context, nc *nats.Conn) error {
 	defer cancel()
 	for {
 		err := checkReplicasCurrent(ctx, nc)
-		if err == nil || bus.CodeOf(err) == bus.Conflict || stream.Pause(ctx, 250*time.Millisecond) != nil {
+		if err == nil || bus.CodeOf(err) == bus.Conflict || stream.Pause(ctx, retryInterval) != nil {
 			return err
 		}
 	}

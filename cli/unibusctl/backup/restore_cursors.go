@@ -45,18 +45,18 @@ func newCursorRestorer(ctx context.Context, contents *contentRestorer, o Options
 		return r, nil
 	}
 	r.saved = savedCursors{slices.Clone(r.backup.cursors.consumers), r.backup.cursors.forwarders}
-	for _, p := range contents.report {
-		if p.Action != ActionWrite || p.dropStream == nil || r.live.View.Level() < stream.Level8 {
+	for _, report := range contents.report {
+		if report.Action != ActionWrite || report.dropStream == nil || r.live.View.Level() < stream.Level8 {
 			continue
 		}
 		// The empty stream is about to be replaced. Consumers that were created on it go on after the restored messages.
-		current, err := readConsumers(ctx, r.rooms.nc, p.Room)
+		current, err := readConsumers(ctx, r.rooms.nc, report.Room)
 		if err != nil {
 			return nil, err
 		}
 		for _, c := range current {
 			if !slices.ContainsFunc(r.saved.consumers, func(s savedConsumer) bool { return s.Room == c.Room && s.Config.Durable == c.Config.Durable }) {
-				c.Next = p.LastSeq + 1
+				c.Next = report.LastSeq + 1
 				c.StreamCreated = time.Time{}
 				r.saved.consumers = append(r.saved.consumers, c)
 			}
@@ -103,8 +103,8 @@ func (r *cursorRestorer) restoreOne(kind string, id bus.RoomID, restore func() (
 			return bus.E(bus.Unavailable, "the %s of room %s cannot be restored: %w", kind, id, err).WithHint("the same command goes on")
 		}
 	}
-	i := slices.IndexFunc(r.results, func(p *RoomReport) bool {
-		return p.Room == id && p.Kind == kind && p.Action == action && p.Reason == why
+	i := slices.IndexFunc(r.results, func(report *RoomReport) bool {
+		return report.Room == id && report.Kind == kind && report.Action == action && report.Reason == why
 	})
 	if i < 0 {
 		i = len(r.results)
@@ -165,8 +165,8 @@ func (r *cursorRestorer) restoreForwarder(ctx context.Context, f bus.Forward) (a
 func (r *cursorRestorer) restoreConsumer(ctx context.Context, c savedConsumer) (action, why string, err error) {
 	config := configAtPosition(c)
 	owner, name := c.owner()
-	user, notUser := bus.ParseUserKey(owner)
-	if notUser == nil {
+	user, keyErr := bus.ParseUserKey(owner)
+	if keyErr == nil {
 		newest, isMember := r.memberAfterRestore(c.Room, user)
 		if !isMember {
 			return ActionSkip, reasonNoMember, nil
@@ -199,7 +199,7 @@ func (r *cursorRestorer) restoreConsumer(ctx context.Context, c savedConsumer) (
 	if err = call("CREATE", request); errors.Is(err, jetstream.ErrConsumerExists) { // its client was faster
 		return ActionSame, "", nil
 	}
-	if err == nil && notUser == nil {
+	if err == nil && keyErr == nil {
 		if err = r.live.View.Barrier(ctx); err == nil {
 			if newest, isMember := currentMember(r.live.View.State(), c.Room, user); isPush && (!isMember || newest != user) {
 				return ActionSkip, reasonNoMember, call("DELETE", nil)
@@ -218,8 +218,8 @@ func (r *cursorRestorer) restoreConsumer(ctx context.Context, c savedConsumer) (
 // planConsumer inspects the room's stream to decide whether a saved consumer should be recreated. It returns the action and
 // the reason.
 func (r *cursorRestorer) planConsumer(ctx context.Context, c savedConsumer, name string) (action, why string, err error) {
-	isReplaced := slices.ContainsFunc(r.report, func(p *RoomReport) bool {
-		return p.Room == c.Room && p.Kind == "messages" && p.Action == ActionWrite
+	isReplaced := slices.ContainsFunc(r.report, func(report *RoomReport) bool {
+		return report.Room == c.Room && report.Kind == "messages" && report.Action == ActionWrite
 	})
 	if _, _, known := r.live.View.State().Room(c.Room); r.dryRun && (isReplaced || !known) {
 		return ActionWrite, "", nil

@@ -151,16 +151,16 @@ func (r *Restorable) Extract(id bus.RoomID, dir string) (out Extracted, err erro
 	} else if err != nil {
 		return out, fmt.Errorf("make a directory: %w", err)
 	}
-	x := &roomExtractor{dir: dir, room: id, names: map[string]bus.BlobName{}, nameOfUser: r.snap.Users().NameOf}
+	e := &roomExtractor{dir: dir, room: id, names: map[string]bus.BlobName{}, nameOfUser: r.snap.Users().NameOf}
 	for _, s := range c.blobs {
-		x.names[s.ID] = s.Name
+		e.names[s.ID] = s.Name
 	}
-	defer func() { err = errors.Join(err, x.close()) }()
+	defer func() { err = errors.Join(err, e.close()) }()
 	lines, err := r.decrypt(r.keys)
 	if err != nil {
 		return out, err
 	}
-	_, _, err = scanLines(lines, lineHandler{onRecord: x.writeRecord, onPartEnd: func(string, stream.Extent) error { return x.close() }})
+	_, _, err = scanLines(lines, lineHandler{onRecord: e.writeRecord, onPartEnd: func(string, stream.Extent) error { return e.close() }})
 	return Extracted{Room: id, Dir: dir, Messages: c.Messages, Files: c.Files}, err
 }
 
@@ -177,74 +177,74 @@ type roomExtractor struct {
 	w    *bufio.Writer
 }
 
-func (re *roomExtractor) close() error {
-	if re.f == nil {
+func (e *roomExtractor) close() error {
+	if e.f == nil {
 		return nil
 	}
-	err := errors.Join(re.w.Flush(), re.f.Close())
-	re.f = nil
-	re.name = ""
+	err := errors.Join(e.w.Flush(), e.f.Close())
+	e.f = nil
+	e.name = ""
 	return err
 }
 
 // openFile opens a new file, unless it is open already.
-func (re *roomExtractor) openFile(name string) error {
-	if re.name == name {
+func (e *roomExtractor) openFile(name string) error {
+	if e.name == name {
 		return nil
 	}
-	if err := re.close(); err != nil {
+	if err := e.close(); err != nil {
 		return err
 	}
-	path := filepath.Join(re.dir, name)
+	path := filepath.Join(e.dir, name)
 	err := os.MkdirAll(filepath.Dir(path), 0o700)
 	if err == nil {
-		re.f, err = os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+		e.f, err = os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	}
 	if err != nil {
 		return fmt.Errorf("write what the backup holds: %w", err)
 	}
-	re.name = name
-	re.w = bufio.NewWriterSize(re.f, 64<<10)
+	e.name = name
+	e.w = bufio.NewWriterSize(e.f, 64<<10)
 	return nil
 }
 
-func (re *roomExtractor) writeRecord(part string, r stream.Record) error {
+func (e *roomExtractor) writeRecord(part string, r stream.Record) error {
 	switch part {
-	case filesPartPrefix + string(re.room):
+	case filesPartPrefix + string(e.room):
 		id, what, _ := strings.Cut(r.Key, ".")
-		name, whole := re.names[id]
+		name, whole := e.names[id]
 		if !whole {
 			return nil
 		}
-		if err := re.openFile(filepath.Join("files", string(name))); err != nil || what == files.EndRecordSuffix {
+		if err := e.openFile(filepath.Join("files", string(name))); err != nil || what == files.EndRecordSuffix {
 			return err
 		}
-		_, err := re.w.Write(r.Value)
+		_, err := e.w.Write(r.Value)
 		return err
-	case messagesPartPrefix + string(re.room):
-		m, err := re.convertMessage(r)
+	case messagesPartPrefix + string(e.room):
+		m, err := e.convertMessage(r)
 		if err == nil {
-			err = re.openFile("messages.jsonl")
+			err = e.openFile("messages.jsonl")
 		}
 		if err != nil {
 			return err
 		}
-		e := json.NewEncoder(re.w)
-		e.SetEscapeHTML(false)
-		return e.Encode(m)
+		encoder := json.NewEncoder(e.w)
+		encoder.SetEscapeHTML(false)
+		return encoder.Encode(m)
 	}
 	return nil
 }
 
-func (re *roomExtractor) convertMessage(r stream.Record) (extractedMessage, error) {
-	_, sender, topic, err := re.senders.ParseRoomSubject(r.Key)
+func (e *roomExtractor) convertMessage(r stream.Record) (extractedMessage, error) {
+	_, sender, topic, err := e.senders.ParseRoomSubject(r.Key)
 	if err != nil {
 		return extractedMessage{}, err
 	}
-	m := extractedMessage{Room: re.room, StoredMessage: bus.StoredMessage{
+	m := extractedMessage{Room: e.room, StoredMessage: bus.StoredMessage{
 		Seq: r.Revision, Time: r.At.UTC(), Sender: sender, NKey: sender.NKey(), Topic: topic, Headers: []bus.MessageHeader{}, Data: r.Value,
 	}}
-	if name := re.nameOfUser(sender); name != m.NKey {
+	if name := e.nameOfUser(sender); name != m.NKey {
 		m.Handle = bus.Handle(name)
 	}
 	for name, values := range r.Header {

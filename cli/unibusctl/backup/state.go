@@ -281,11 +281,18 @@ func (f FileCursor) Load(context.Context) (c rescue.StateCursor, err error) {
 	if err := cmp.Or(err, readErr); err != nil {
 		return c, bus.E(bus.Invalid, "read the cursor: %w", err)
 	}
-	if len(data) > 0 && (json.Unmarshal(data, &c) != nil || c.V != 1 || (c.Digest == "" && c.PendingSince.IsZero() && !c.Disabled)) {
+	isValid := len(data) == 0 || (json.Unmarshal(data, &c) == nil && isStateCursor(c))
+	if !isValid {
 		return c, bus.E(bus.Invalid, "%s is not a cursor of state backups, and is not overwritten", f).WithHint("another --state")
 	}
 	c.StoredAt = info.ModTime()
 	return c, nil
+}
+
+// isStateCursor tells a stored cursor from other JSON that happens to decode into one.
+func isStateCursor(c rescue.StateCursor) bool {
+	hasContent := c.Digest != "" || !c.PendingSince.IsZero() || c.Disabled
+	return c.V == 1 && hasContent
 }
 
 func (f FileCursor) Store(_ context.Context, c rescue.StateCursor) (uint64, error) {

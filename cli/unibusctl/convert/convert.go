@@ -51,7 +51,8 @@ func Data(ctx context.Context, ctrl, rooms *nats.Conn, logf func(format string, 
 	if err != nil {
 		return out, conversionError("the users", err)
 	}
-	if out.Already = !stream.IsPreRelease(users.CachedInfo().Config); !out.Already {
+	out.Already = !stream.IsPreRelease(users.CachedInfo().Config)
+	if !out.Already {
 		if err := convertRecords(ctx, js, rooms, &out, logf); err != nil {
 			return out, err
 		}

@@ -106,7 +106,8 @@ func (s Sources) commonFiles() (files []nodes.File, arch string, err error) {
 			return nil, "", fmt.Errorf("find the units: %w", err)
 		}
 		hasUnit := func(f nodes.File) bool { return f.Name+".d" == u.dir }
-		if len(names) == 0 && (u.dir != stateBackupDropinDir || slices.ContainsFunc(files, hasUnit)) {
+		isOptional := u.dir == stateBackupDropinDir && !slices.ContainsFunc(files, hasUnit)
+		if len(names) == 0 && !isOptional {
 			return nil, "", bus.E(bus.NotFound, "there is no %s",
 				filepath.Join(dir, pattern)).WithHint("--units DIR: deploy/systemd of the repository; or install the package here")
 		}

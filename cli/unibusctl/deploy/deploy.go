@@ -72,17 +72,17 @@ func newDeployment(c *term.Console, o Options) (*deployment, error) {
 }
 
 // Plan shows the files that differ on each node, as a diff. It changes nothing.
-func Plan(ctx context.Context, c *term.Console, o Options, content Sources) error {
-	return stage(ctx, c, o, content, false)
+func Plan(ctx context.Context, c *term.Console, o Options, sources Sources) error {
+	return stage(ctx, c, o, sources, false)
 }
 
 // Stage installs the files that differ on each node, and keeps a backup of the files that it replaces. It probes all
 // nodes and uploads everything before it replaces the first file. Without --yes it does the same as Plan.
-func Stage(ctx context.Context, c *term.Console, o Options, content Sources) error {
-	return stage(ctx, c, o, content, c.Yes)
+func Stage(ctx context.Context, c *term.Console, o Options, sources Sources) error {
+	return stage(ctx, c, o, sources, c.Yes)
 }
 
-func stage(ctx context.Context, c *term.Console, o Options, content Sources, apply bool) error {
+func stage(ctx context.Context, c *term.Console, o Options, sources Sources, apply bool) error {
 	d, err := newDeployment(c, o)
 	if err != nil {
 		return err
@@ -91,13 +91,13 @@ func stage(ctx context.Context, c *term.Console, o Options, content Sources, app
 		return fmt.Errorf("make a working directory: %w", err)
 	}
 	defer os.RemoveAll(d.workDir) //nolint:errcheck // mode 0700, and the system cleans its temporary directory
-	common, arch, err := content.commonFiles()
+	common, arch, err := sources.commonFiles()
 	if err != nil {
 		return err
 	}
 	d.arch = arch
 	for _, h := range d.hosts {
-		if err := d.buildFiles(ctx, h, common, content); err != nil {
+		if err := d.buildFiles(ctx, h, common, sources); err != nil {
 			return err
 		}
 	}
@@ -109,7 +109,7 @@ func stage(ctx context.Context, c *term.Console, o Options, content Sources, app
 	if err := d.preflight(); err != nil {
 		return err
 	}
-	if err := d.checkSecretsAndCAs(ctx, content); err != nil {
+	if err := d.checkSecretsAndCAs(ctx, sources); err != nil {
 		return err
 	}
 	if apply {
@@ -122,9 +122,9 @@ func stage(ctx context.Context, c *term.Console, o Options, content Sources, app
 
 // buildFiles generates the files to install on node h. It returns an error if `config check` finds an error in the
 // configuration, because the server would not start with it.
-func (d *deployment) buildFiles(ctx context.Context, h *host, common []nodes.File, content Sources) error {
+func (d *deployment) buildFiles(ctx context.Context, h *host, common []nodes.File, sources Sources) error {
 	files, err := nodeconf.Node{
-		Inventory: d.inventory, Name: h.Name, Secrets: content.Secrets, PKI: pki.Dir(content.PKI),
+		Inventory: d.inventory, Name: h.Name, Secrets: sources.Secrets, PKI: pki.Dir(sources.PKI),
 		Etc: h.EtcDir, State: h.State,
 	}.Files()
 	if err != nil {
@@ -134,7 +134,7 @@ func (d *deployment) buildFiles(ctx context.Context, h *host, common []nodes.Fil
 	if _, err := nodes.Install(files, out, false); err != nil {
 		return err
 	}
-	server, err := filepath.Abs(filepath.Join(content.Bin, "nats-server"))
+	server, err := filepath.Abs(filepath.Join(sources.Bin, "nats-server"))
 	if err == nil {
 		err = exec.CommandContext(ctx, server, "--version").Run()
 	}
@@ -247,7 +247,7 @@ type unitReport struct {
 // can decide how to proceed.
 func (d *deployment) reportUnits(ctx context.Context, verb string) error {
 	all := []unitReport{}
-	bad := ""
+	faultyNode := ""
 	for _, h := range d.hosts {
 		response, err := h.Run(ctx, verb)
 		if err != nil {
@@ -255,7 +255,7 @@ func (d *deployment) reportUnits(ctx context.Context, verb string) error {
 				return err
 			}
 			all = append(all, unitReport{h.Name, nodes.Unit{Name: "-", State: "unreachable", Status: term.OneLine(err.Error())}})
-			bad = h.Name
+			faultyNode = h.Name
 			continue
 		}
 		if id := response.Get("unfinished"); id != "" {
@@ -263,7 +263,7 @@ func (d *deployment) reportUnits(ctx context.Context, verb string) error {
 		}
 		for _, u := range response.Units() {
 			if u.State != "active" {
-				bad = h.Name
+				faultyNode = h.Name
 			}
 			all = append(all, unitReport{h.Name, u})
 		}
@@ -274,8 +274,8 @@ func (d *deployment) reportUnits(ctx context.Context, verb string) error {
 			t.AppendRow(table.Row{u.Node, u.Name, u.State, u.Restarts, u.StaleReason, u.Status})
 		}
 	})
-	if err == nil && bad != "" {
-		return bus.E(bus.Unavailable, "not every unit of %s runs", bad).WithHint("on the node: journalctl -u 'unibus-*'")
+	if err == nil && faultyNode != "" {
+		return bus.E(bus.Unavailable, "not every unit of %s runs", faultyNode).WithHint("on the node: journalctl -u 'unibus-*'")
 	}
 	return err
 }

@@ -130,7 +130,7 @@ func (d *deployment) printDiff(ctx context.Context, h *host) error {
 			wanted = append(wanted, c.Name)
 		}
 	}
-	now, err := h.Read(ctx, wanted...)
+	deployed, err := h.Read(ctx, wanted...)
 	if err != nil {
 		return err
 	}
@@ -140,7 +140,7 @@ func (d *deployment) printDiff(ctx context.Context, h *host) error {
 			note = ", secret"
 		}
 		d.Printf("%s: %s %s (%04o %s%s)", h.Name, c.Action, c.Target.Path, c.Target.Mode, c.Target.Owner, note)
-		old, ok := now[c.Name]
+		old, ok := deployed[c.Name]
 		if !ok || bytes.ContainsRune(old, 0) {
 			continue
 		}

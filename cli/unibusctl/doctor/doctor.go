@@ -119,15 +119,15 @@ func (r Report) Failed() (bad []string) {
 
 // Run checks every node and the cluster. Requests still pending when ctx ends count as failed.
 func Run(ctx context.Context, o Options) Report {
-	v := &checker{Options: o, skipped: map[string]bool{}}
-	v.listNodes()
-	v.runChecks(ctx)
-	slices.SortStableFunc(v.checks, func(x, y Check) int {
+	c := &checker{Options: o, skipped: map[string]bool{}}
+	c.listNodes()
+	c.runChecks(ctx)
+	slices.SortStableFunc(c.checks, func(x, y Check) int {
 		return cmp.Or(cmp.Compare(x.Node, y.Node), cmp.Compare(x.Name, y.Name))
 	})
-	unasked := slices.AppendSeq([]string{}, maps.Keys(v.skipped))
-	slices.Sort(unasked)
-	return Report{Checks: v.checks, Nodes: len(v.nodes), Skipped: unasked, Recommended: append([]string{}, v.recommendations...)}
+	skipped := slices.AppendSeq([]string{}, maps.Keys(c.skipped))
+	slices.Sort(skipped)
+	return Report{Checks: c.checks, Nodes: len(c.nodes), Skipped: skipped, Recommended: append([]string{}, c.recommendations...)}
 }
 
 // checker holds the state of one run of all checks. Its methods are safe for concurrent use.
@@ -148,82 +148,82 @@ type targetNode struct {
 	info                  sys.Info    // zero until the server has answered
 }
 
-func (v *checker) addCheck(s term.Severity, node, check, next, format string, args ...any) {
+func (c *checker) addCheck(s term.Severity, node, check, next, format string, args ...any) {
 	if s == term.OK {
 		next = ""
 	}
 	kind, _, _ := strings.Cut(check, " ") // "bucket KV_UNIBUS_users"
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	v.checks = append(v.checks, Check{s, node, check, term.OneLine(fmt.Sprintf(format, args...)), guaranteesByCheck()[kind], next})
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.checks = append(c.checks, Check{s, node, check, term.OneLine(fmt.Sprintf(format, args...)), guaranteesByCheck()[kind], next})
 }
 
 // addPassOrFail records a check as OK, with the detail ok, if why is empty. Otherwise it records it as Critical, with the
 // detail why and the hint next.
-func (v *checker) addPassOrFail(node, check, next, ok, why string) {
+func (c *checker) addPassOrFail(node, check, next, ok, why string) {
 	if why != "" {
-		v.addCheck(term.Critical, node, check, next, "%s", why)
+		c.addCheck(term.Critical, node, check, next, "%s", why)
 		return
 	}
-	v.addCheck(term.OK, node, check, "", "%s", ok)
+	c.addCheck(term.OK, node, check, "", "%s", ok)
 }
 
 // addSkipped records a check that cannot run because an option is missing.
-func (v *checker) addSkipped(what string) {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	v.skipped[what] = true
+func (c *checker) addSkipped(what string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.skipped[what] = true
 }
 
 // listNodes collects the nodes to check from the inventory, or else from the configured URLs.
-func (v *checker) listNodes() {
-	if v.Inventory != nil {
-		for _, n := range v.Inventory.Nodes {
-			v.nodes = append(v.nodes, &targetNode{name: n.Name, natsURL: n.NATSURL(), apiURL: n.APIURL(), inventoryEntry: &n})
+func (c *checker) listNodes() {
+	if c.Inventory != nil {
+		for _, entry := range c.Inventory.Nodes {
+			c.nodes = append(c.nodes, &targetNode{name: entry.Name, natsURL: entry.NATSURL(), apiURL: entry.APIURL(), inventoryEntry: &entry})
 		}
 		return
 	}
-	v.addSkipped("route ports, admin listeners and monitors: give --inventory")
-	for i, u := range v.Reach.NATS {
-		p := &targetNode{name: strings.TrimPrefix(u, "tls://"), natsURL: u}
-		if i < len(v.Reach.API) {
-			p.apiURL = v.Reach.API[i]
+	c.addSkipped("route ports, admin listeners and monitors: give --inventory")
+	for i, u := range c.Reach.NATS {
+		n := &targetNode{name: strings.TrimPrefix(u, "tls://"), natsURL: u}
+		if i < len(c.Reach.API) {
+			n.apiURL = c.Reach.API[i]
 		}
-		v.nodes = append(v.nodes, p)
+		c.nodes = append(c.nodes, n)
 	}
 }
 
 // runChecks runs all checks. Those that need no probe user (a test user owned by doctor) run concurrently while the probe
 // users are prepared. It then connects to every node as those users.
-func (v *checker) runChecks(ctx context.Context) {
-	v.forEachNode(func(p *targetNode) { v.checkServer(ctx, p) })
+func (c *checker) runChecks(ctx context.Context) {
+	c.forEachNode(func(n *targetNode) { c.checkServer(ctx, n) })
 	var work sync.WaitGroup
-	work.Go(func() { v.forEachNode(func(p *targetNode) { v.checkNode(ctx, p) }) })
-	work.Go(func() { v.checkStreams(ctx) })
-	probes, holders := v.prepareProbes(ctx)
+	work.Go(func() { c.forEachNode(func(n *targetNode) { c.checkNode(ctx, n) }) })
+	work.Go(func() { c.checkStreams(ctx) })
+	probes, holders := c.prepareProbes(ctx)
 	if probes != nil {
-		v.checkCalloutLeases(holders)
-		v.runProbes(ctx, probes)
+		c.checkCalloutLeases(holders)
+		c.runProbes(ctx, probes)
 	}
 	work.Wait()
 }
 
-func (v *checker) forEachNode(do func(p *targetNode)) {
+func (c *checker) forEachNode(do func(n *targetNode)) {
 	var work sync.WaitGroup
-	for _, p := range v.nodes {
-		work.Go(func() { do(p) })
+	for _, n := range c.nodes {
+		work.Go(func() { do(n) })
 	}
 	work.Wait()
 }
 
 // checkStreams checks the health of every stream, and writes to each, because a stream
 // can look healthy and still refuse writes.
-func (v *checker) checkStreams(ctx context.Context) {
+func (c *checker) checkStreams(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	nc, err := v.Reach.DialOps(ctx)
+	nc, err := c.Reach.DialOps(ctx)
 	if err != nil {
-		v.addCheck(term.Critical, "cluster", "store", "unibusctl cluster status", "no server accepts the ops seed: %v", err)
+		c.addCheck(term.Critical, "cluster", "store", "unibusctl cluster status", "no server accepts the ops seed: %v", err)
 		return
 	}
 	defer nc.Close()
@@ -235,15 +235,15 @@ func (v *checker) checkStreams(ctx context.Context) {
 	var work sync.WaitGroup
 	work.Go(func() {
 		writes, _ = nodes.MapConcurrently(stream.Names(), func(name string) (write, error) {
-			began := v.Now()
+			began := c.Now()
 			err := stream.Probe(ctx, nc, name)
-			return write{v.Now().Sub(began), err}, nil
+			return write{c.Now().Sub(began), err}, nil
 		})
 	})
 	reports := stream.SettledHealthOfAll(ctx, nc)
 	work.Wait()
 	for i, h := range reports {
-		v.checkStreamHealth(h)
+		c.checkStreamHealth(h)
 		next := bus.Command("unibusctl --direct cluster repair %s --dry-run", h.Stream)
 		why := ""
 		if err := writes[i].err; err != nil {
@@ -251,11 +251,11 @@ func (v *checker) checkStreams(ctx context.Context) {
 		}
 		// The duration reveals a leader that is slow but reports no fault.
 		ok := fmt.Sprintf("a record was stored by a quorum in %d ms, led by %s", writes[i].took.Milliseconds(), h.Leader)
-		v.addPassOrFail("cluster", "write "+h.Stream, next, ok, why)
+		c.addPassOrFail("cluster", "write "+h.Stream, next, ok, why)
 	}
 }
 
-func (v *checker) checkStreamHealth(h stream.Health) {
+func (c *checker) checkStreamHealth(h stream.Health) {
 	check := "bucket " + h.Stream
 	next := bus.Command("nats --context unibus-ops stream info %s", h.Stream)
 	summary := fmt.Sprintf("R%d, leader %s, followers current %d/%d", h.CurrentReplicas(), h.Leader, h.FollowersCurrent, stream.Replicas-1)
@@ -266,25 +266,26 @@ func (v *checker) checkStreamHealth(h stream.Health) {
 		} else if bus.CodeOf(h.Err) == bus.Conflict && h.Replicas != stream.Replicas {
 			next = bus.Command("nats --context unibus-ops stream edit %s --replicas %d", h.Stream, stream.Replicas)
 		}
-		v.addCheck(term.Critical, "cluster", check, next, "%v", h.Err)
+		c.addCheck(term.Critical, "cluster", check, next, "%v", h.Err)
 	case h.Leader == "":
-		v.addCheck(term.Critical, "cluster", check, next, "no leader: %s", summary)
+		c.addCheck(term.Critical, "cluster", check, next, "no leader: %s", summary)
 	case h.FollowersCurrent < stream.Replicas-1:
-		v.addCheck(term.Warning, "cluster", check, next, "%s", summary)
+		c.addCheck(term.Warning, "cluster", check, next, "%s", summary)
 	case h.UsedFraction() >= stream.UsageWarningThreshold:
-		// the smallest account then keeps space for a revoke
-		next = fmt.Sprintf("nats --context unibus-ops stream edit %s --max-bytes %dMiB", h.Stream,
-			h.LimitBytes>>20+min(h.LimitBytes>>20/4, 96))
-		v.addCheck(term.Warning, "cluster", check, next, "filled to %.0f %%; at 80 %% members can change nothing in it", 100*h.UsedFraction())
+		// A quarter more, but so little that the smallest account keeps space for a revoke.
+		const maxGrowthMiB = 96
+		limitMiB := h.LimitBytes >> 20
+		next = fmt.Sprintf("nats --context unibus-ops stream edit %s --max-bytes %dMiB", h.Stream, limitMiB+min(limitMiB/4, maxGrowthMiB))
+		c.addCheck(term.Warning, "cluster", check, next, "filled to %.0f %%; at 80 %% members can change nothing in it", 100*h.UsedFraction())
 	default:
-		v.addCheck(term.OK, "cluster", check, "", "%s, defined as it must be", summary)
+		c.addCheck(term.OK, "cluster", check, "", "%s, defined as it must be", summary)
 	}
 }
 
 // natsOptions returns the options of every connection: one attempt, to one
 // server.
-func (v *checker) natsOptions(more ...nats.Option) []nats.Option {
-	trust, _ := sys.TLSConfig(v.Reach.CA) // the caller has read this file before
+func (c *checker) natsOptions(more ...nats.Option) []nats.Option {
+	trust, _ := sys.TLSConfig(c.Reach.CA) // the caller has read this file before
 	return append([]nats.Option{
 		nats.Secure(trust), nats.NoReconnect(), nats.Timeout(requestTimeout), nats.Name("unibus doctor"), nats.IgnoreDiscoveredServers(),
 		nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}),

@@ -13,18 +13,18 @@ const gatewayTimeout = 5 * time.Second
 
 // checkGateways checks that each node's JetStream gateway has its key, and that the node's nats-server has the subject
 // mappings that route requests to the gateway.
-func (v *checker) checkGateways(ctx context.Context, d *admin.Live) {
-	if d.View.Level() < stream.Level8 { // cluster rollout finish checks them
+func (c *checker) checkGateways(ctx context.Context, live *admin.Live) {
+	if live.View.Level() < stream.Level8 { // cluster rollout finish checks them
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, gatewayTimeout)
 	defer cancel()
-	v.forEachNode(func(n *targetNode) {
+	c.forEachNode(func(n *targetNode) {
 		why := ""
-		if err := fence.Request(ctx, d.Conn, n.name, ""); err != nil {
+		if err := fence.Request(ctx, live.Conn, n.name, ""); err != nil {
 			why = err.Error()
 		}
-		v.addPassOrFail(n.name, "gateway", "journalctl -u unibus-membership, on the node; unibusctl deploy plan",
+		c.addPassOrFail(n.name, "gateway", "journalctl -u unibus-membership, on the node; unibusctl deploy plan",
 			"its server accepts its key, and has the mappings", why)
 	})
 }

@@ -16,28 +16,30 @@ const (
 	maxGrants = 50
 	// auditTimeout limits the search of the audit log for the users who set expiries and grant_to.
 	auditTimeout = 5 * time.Second
+	// auditPageSize is the number of audit entries that one request reads.
+	auditPageSize = 500
 )
 
 // checkGrants reports grants, stored by earlier releases, that exceed or outlast their creator's own access. It also reports
 // each room whose automatic approval setting (grant_to) was made by a user who has since lost the right to set it.
-func (v *checker) checkGrants(ctx context.Context, d *admin.Live) {
-	state := d.View.State()
+func (c *checker) checkGrants(ctx context.Context, live *admin.Live) {
+	state := live.View.State()
 	found := access.Violations(state, nil)
 	if len(found) > 0 || needsAudit(state) {
-		if changes, err := settingChanges(ctx, d); err == nil {
+		if changes, err := settingChanges(ctx, live); err == nil {
 			found = access.Violations(state, changes)
 		} else {
-			v.addSkipped("who has set expiries and grant_to: the audit log was not read in time, so the check grants guesses")
+			c.addSkipped("who has set expiries and grant_to: the audit log was not read in time, so the check grants guesses")
 		}
 	}
 	for _, f := range found[:min(len(found), maxGrants)] {
-		v.addCheck(term.Warning, "cluster", "grants", f.End, "%s", f.Found)
+		c.addCheck(term.Warning, "cluster", "grants", f.End, "%s", f.Found)
 	}
 	switch {
 	case len(found) == 0:
-		v.addCheck(term.OK, "cluster", "grants", "", "none outlasts the right of whoever made it")
+		c.addCheck(term.OK, "cluster", "grants", "", "none outlasts the right of whoever made it")
 	case len(found) > maxGrants:
-		v.addCheck(term.Warning, "cluster", "grants", "unibusctl doctor, after those above", "and %d more", len(found)-maxGrants)
+		c.addCheck(term.Warning, "cluster", "grants", "unibusctl doctor, after those above", "and %d more", len(found)-maxGrants)
 	}
 }
 
@@ -58,14 +60,14 @@ func needsAudit(state access.State) bool {
 }
 
 // settingChanges returns the audit log entries of successful changes to user and room settings.
-func settingChanges(ctx context.Context, d *admin.Live) (changes []bus.AuditEntry, err error) {
+func settingChanges(ctx context.Context, live *admin.Live) (changes []bus.AuditEntry, err error) {
 	ctx, cancel := context.WithTimeout(ctx, auditTimeout)
 	defer cancel()
 	for _, action := range []string{admin.UserSet, admin.RoomSet} {
-		q := bus.AuditQuery{Action: action, Kind: bus.AuditOutcome, Limit: 500}
+		q := bus.AuditQuery{Action: action, Kind: bus.AuditOutcome, Limit: auditPageSize}
 		for more := true; more; more = q.After != "" {
 			var page []bus.AuditRecord
-			if page, q.After, err = d.Audit(ctx, q); err != nil {
+			if page, q.After, err = live.Audit(ctx, q); err != nil {
 				return nil, err
 			}
 			for _, r := range page {

@@ -29,48 +29,48 @@ import (
 
 // checkServer reads the INFO of a server, and checks that the server belongs to this
 // cluster.
-func (v *checker) checkServer(ctx context.Context, p *targetNode) {
+func (c *checker) checkServer(ctx context.Context, n *targetNode) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	info, err := sys.ReadInfo(ctx, nodes.HostPort(p.natsURL))
+	info, err := sys.ReadInfo(ctx, nodes.HostPort(n.natsURL))
 	if err != nil {
-		v.addCheck(term.Critical, p.name, "nats.tls", "systemctl status unibus-nats, on the node", "does not answer: %v", err)
+		c.addCheck(term.Critical, n.name, "nats.tls", "systemctl status unibus-nats, on the node", "does not answer: %v", err)
 		return
 	}
-	p.info = info
-	if p.inventoryEntry == nil && info.Name != "" {
-		p.name = info.Name
+	n.info = info
+	if n.inventoryEntry == nil && info.Name != "" {
+		n.name = info.Name
 	}
 	var why string
 	switch {
-	case p.inventoryEntry != nil && info.Name != p.name:
+	case n.inventoryEntry != nil && info.Name != n.name:
 		why = fmt.Sprintf("another server answers there: %s", term.Quote(info.Name))
 	case !info.AuthRequired:
 		why = "lets clients in without authentication"
 	case !info.TLSRequired:
 		why = "does not require TLS"
 	default:
-		why = v.handshakeProblem(ctx, nodes.HostPort(p.natsURL))
+		why = c.handshakeProblem(ctx, nodes.HostPort(n.natsURL))
 	}
-	v.addPassOrFail(p.name, "nats.tls", bus.Command("unibusctl pki status --connect %s", nodes.HostPort(p.natsURL)),
+	c.addPassOrFail(n.name, "nats.tls", bus.Command("unibusctl pki status --connect %s", nodes.HostPort(n.natsURL)),
 		"TLS, signed by the CA of --ca", why)
 	why = ""
 	if !sys.VersionAllowed(info.Version) {
 		why = fmt.Sprintf("runs nats-server %s; the oldest allowed is %s", term.Quote(info.Version), sys.OldestVersion)
 	}
-	v.addPassOrFail(p.name, "nats.version", "install nats-server v"+sys.OldestVersion+" or newer, one node at a time",
+	c.addPassOrFail(n.name, "nats.version", "install nats-server v"+sys.OldestVersion+" or newer, one node at a time",
 		"nats-server "+info.Version, why)
 }
 
 // handshakeProblem returns the reason why a client that trusts --ca cannot connect to
 // a port, or "".
-func (v *checker) handshakeProblem(ctx context.Context, address string) string {
+func (c *checker) handshakeProblem(ctx context.Context, address string) string {
 	conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
 	if err != nil {
 		return err.Error()
 	}
 	defer func() { _ = conn.Close() }()
-	trust, err := sys.TLSConfig(v.Reach.CA)
+	trust, err := sys.TLSConfig(c.Reach.CA)
 	if err != nil {
 		return err.Error()
 	}
@@ -83,47 +83,47 @@ func (v *checker) handshakeProblem(ctx context.Context, address string) string {
 }
 
 // checkNode runs those checks of one node that do not require logging in as a test user.
-func (v *checker) checkNode(ctx context.Context, p *targetNode) {
+func (c *checker) checkNode(ctx context.Context, n *targetNode) {
 	var work sync.WaitGroup
-	work.Go(func() { v.checkMembership(ctx, p) })
-	if p.apiURL != "" {
+	work.Go(func() { c.checkMembership(ctx, n) })
+	if n.apiURL != "" {
 		work.Go(func() {
-			v.checkCertificate(ctx, p, "cert.api", nodes.Port{Address: nodes.HostPort(p.apiURL), CertRole: string(pki.APILeaf)})
+			c.checkCertificate(ctx, n, "cert.api", nodes.Port{Address: nodes.HostPort(n.apiURL), CertRole: string(pki.APILeaf)})
 		})
 	}
-	if p.inventoryEntry != nil {
-		route := v.Inventory.RouteAddress(*p.inventoryEntry)
+	if n.inventoryEntry != nil {
+		route := c.Inventory.RouteAddress(*n.inventoryEntry)
 		work.Go(func() {
-			v.checkCertificate(ctx, p, "cert.route", nodes.Port{Address: route, CertRole: string(pki.RouteLeaf)})
+			c.checkCertificate(ctx, n, "cert.route", nodes.Port{Address: route, CertRole: string(pki.RouteLeaf)})
 		})
-		work.Go(func() { v.checkRouteTLS(ctx, p, route) })
-		work.Go(func() { v.checkLoopback(ctx, p) })
+		work.Go(func() { c.checkRouteTLS(ctx, n, route) })
+		work.Go(func() { c.checkLoopback(ctx, n) })
 	}
-	if p.info.ID != "" {
+	if n.info.ID != "" {
 		work.Go(func() {
-			v.checkCertificate(ctx, p, "cert.client", nodes.Port{Address: nodes.HostPort(p.natsURL), CertRole: string(pki.ServerLeaf)})
+			c.checkCertificate(ctx, n, "cert.client", nodes.Port{Address: nodes.HostPort(n.natsURL), CertRole: string(pki.ServerLeaf)})
 		})
-		work.Go(func() { v.checkRejectsUnauthenticated(p) })
-		work.Go(func() { v.checkVarz(ctx, p) })
+		work.Go(func() { c.checkRejectsUnauthenticated(n) })
+		work.Go(func() { c.checkVarz(ctx, n) })
 	}
 	work.Wait()
 }
 
 // checkRejectsUnauthenticated tries to connect without a key, and with a key that is not
 // registered.
-func (v *checker) checkRejectsUnauthenticated(p *targetNode) {
+func (c *checker) checkRejectsUnauthenticated(n *targetNode) {
 	kp, _ := nkeys.CreateUser() // the system always has randomness
 	pub, _ := kp.PublicKey()
-	v.checkConnectionRefused(p, "deny.anonymous", "unibusctl config check --dir /etc/unibus, on the node")
-	v.checkConnectionRefused(p, "deny.unknown", "journalctl -u unibus-authcallout, on the node", nats.Nkey(pub, kp.Sign))
+	c.checkConnectionRefused(n, "deny.anonymous", "unibusctl config check --dir /etc/unibus, on the node")
+	c.checkConnectionRefused(n, "deny.unknown", "journalctl -u unibus-authcallout, on the node", nats.Nkey(pub, kp.Sign))
 }
 
 // checkConnectionRefused checks that the server refuses a connection. No answer is a failure
 // too.
-func (v *checker) checkConnectionRefused(p *targetNode, check, next string, with ...nats.Option) {
-	started := v.Now()
-	nc, err := nats.Connect(p.natsURL, v.natsOptions(with...)...)
-	took := v.Now().Sub(started).Round(time.Millisecond)
+func (c *checker) checkConnectionRefused(n *targetNode, check, next string, with ...nats.Option) {
+	started := c.Now()
+	nc, err := nats.Connect(n.natsURL, c.natsOptions(with...)...)
+	took := c.Now().Sub(started).Round(time.Millisecond)
 	why := ""
 	switch {
 	case err == nil:
@@ -132,19 +132,25 @@ func (v *checker) checkConnectionRefused(p *targetNode, check, next string, with
 	case !errors.Is(err, nats.ErrAuthorization):
 		why = fmt.Sprintf("was not refused, but got no answer: %v", err)
 	}
-	v.addPassOrFail(p.name, check, next, fmt.Sprintf("refused in %s", took), why)
+	c.addPassOrFail(n.name, check, next, fmt.Sprintf("refused in %s", took), why)
 }
+
+// The offsets between a node's clock and this machine's from which the check "clock" warns, and fails.
+const (
+	warningClockOffset  = 2 * time.Second
+	criticalClockOffset = 5 * time.Second
+)
 
 // checkMembership checks the /healthz endpoint of a node's membership service, and compares the response's Date header with
 // the local clock.
-func (v *checker) checkMembership(ctx context.Context, p *targetNode) {
-	if p.apiURL == "" {
-		v.addSkipped("the API of " + p.name + ": give its --api-url")
+func (c *checker) checkMembership(ctx context.Context, n *targetNode) {
+	if n.apiURL == "" {
+		c.addSkipped("the API of " + n.name + ": give its --api-url")
 		return
 	}
-	began := v.Now()
-	health, err := nodes.Reach{API: []string{p.apiURL}, CA: v.Reach.CA}.Health(ctx)
-	ended := v.Now()
+	began := c.Now()
+	health, err := nodes.Reach{API: []string{n.apiURL}, CA: c.Reach.CA}.Health(ctx)
+	ended := c.Now()
 	if err != nil {
 		return // checkServer has reported it
 	}
@@ -156,7 +162,7 @@ func (v *checker) checkMembership(ctx context.Context, p *targetNode) {
 	case !h.Reached:
 		why = "does not answer: " + h.Error
 		next = "systemctl status unibus-membership, on the node"
-	case p.inventoryEntry != nil && h.Node != p.name:
+	case n.inventoryEntry != nil && h.Node != n.name:
 		why = fmt.Sprintf("another node answers there: %s", term.Quote(h.Node))
 	case !h.Ready:
 		why = "may not serve: " + h.Error
@@ -171,7 +177,7 @@ func (v *checker) checkMembership(ctx context.Context, p *targetNode) {
 		severity = term.OK
 		why = "healthz 200, " + h.Version
 	}
-	v.addCheck(severity, p.name, "membership", next, "%s", why)
+	c.addCheck(severity, n.name, "membership", next, "%s", why)
 	if !h.Reached {
 		return
 	}
@@ -180,15 +186,15 @@ func (v *checker) checkMembership(ctx context.Context, p *targetNode) {
 	fix := "chronyc tracking, on the node"
 	switch {
 	case err != nil:
-		v.addCheck(term.Unknown, p.name, "clock", fix, "the API sends no date")
+		c.addCheck(term.Unknown, n.name, "clock", fix, "the API sends no date")
 	case strings.Contains(h.Error, "clock"):
-		v.addCheck(term.Critical, p.name, "clock", fix, "the node and the others disagree: %s", h.Error)
-	case off.Abs() >= 5*time.Second:
-		v.addCheck(term.Critical, p.name, "clock", fix, "off by %s or more from this machine's", off.Round(100*time.Millisecond))
-	case off.Abs() >= 2*time.Second:
-		v.addCheck(term.Warning, p.name, "clock", fix, "off by %s or more from this machine's", off.Round(100*time.Millisecond))
+		c.addCheck(term.Critical, n.name, "clock", fix, "the node and the others disagree: %s", h.Error)
+	case off.Abs() >= criticalClockOffset:
+		c.addCheck(term.Critical, n.name, "clock", fix, "off by %s or more from this machine's", off.Round(100*time.Millisecond))
+	case off.Abs() >= warningClockOffset:
+		c.addCheck(term.Warning, n.name, "clock", fix, "off by %s or more from this machine's", off.Round(100*time.Millisecond))
 	default:
-		v.addCheck(term.OK, p.name, "clock", "", "at most about 3 s from this machine's")
+		c.addCheck(term.OK, n.name, "clock", "", "at most about 3 s from this machine's")
 	}
 }
 
@@ -205,38 +211,38 @@ func clockOffset(date, began, ended time.Time) time.Duration {
 }
 
 // checkCertificate checks the certificate of a port.
-func (v *checker) checkCertificate(ctx context.Context, p *targetNode, check string, port nodes.Port) {
+func (c *checker) checkCertificate(ctx context.Context, n *targetNode, check string, port nodes.Port) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	shown, err := port.Probe(ctx)
 	if err != nil {
-		v.addCheck(term.Critical, p.name, check, bus.Command("unibusctl pki status --connect %s", port.Address), "%v", err)
+		c.addCheck(term.Critical, n.name, check, bus.Command("unibusctl pki status --connect %s", port.Address), "%v", err)
 		return
 	}
-	next := nodes.RenewCommand(p.name)
-	row := pki.PortCertStatus(shown, v.Now())
+	next := nodes.RenewCommand(n.name)
+	row := pki.PortCertStatus(shown, c.Now())
 	if row.Severity != term.OK {
-		v.addCheck(row.Severity, p.name, check, next, "%s", row.Note)
+		c.addCheck(row.Severity, n.name, check, next, "%s", row.Note)
 		return
 	}
 	if port.CertRole != string(pki.RouteLeaf) {
-		if why := v.handshakeProblem(ctx, port.Address); why != "" {
-			v.addCheck(term.Critical, p.name, check, next, "%s", why)
+		if why := c.handshakeProblem(ctx, port.Address); why != "" {
+			c.addCheck(term.Critical, n.name, check, next, "%s", why)
 			return
 		}
 	}
-	v.addCheck(term.OK, p.name, check, "", "%d days left", row.Days)
+	c.addCheck(term.OK, n.name, check, "", "%d days left", row.Days)
 }
 
 // checkRouteTLS checks that the server refuses route connections that present no certificate or one from a foreign CA. When
 // run on the node itself, it also checks that the server's client-facing certificate is refused.
-func (v *checker) checkRouteTLS(ctx context.Context, p *targetNode, address string) {
+func (c *checker) checkRouteTLS(ctx context.Context, n *targetNode, address string) {
 	tries := map[string][]tls.Certificate{"no certificate": nil}
-	if own, err := (pki.Issuer{Now: v.Now(), Rand: rand.Reader}).NewCA(pki.ClusterCA); err == nil {
+	if own, err := (pki.Issuer{Now: c.Now(), Rand: rand.Reader}).NewCA(pki.ClusterCA); err == nil {
 		tries["a certificate of another authority"] = []tls.Certificate{{Certificate: [][]byte{own.Cert.Raw}, PrivateKey: own.Key}}
 	}
-	if v.Etc != "" && v.Node == p.name {
-		leaf := pki.LeafDir(filepath.Join(v.Etc, "tls"))
+	if c.Etc != "" && c.Node == n.name {
+		leaf := pki.LeafDir(filepath.Join(c.Etc, "tls"))
 		if pair, err := tls.LoadX509KeyPair(leaf.Cert(pki.ServerLeaf), leaf.Key(pki.ServerLeaf)); err == nil {
 			tries["a certificate of the client CA"] = []tls.Certificate{pair}
 		}
@@ -247,7 +253,7 @@ func (v *checker) checkRouteTLS(ctx context.Context, p *targetNode, address stri
 			why = fmt.Sprintf("with %s: %s", with, problem)
 		}
 	}
-	v.addPassOrFail(p.name, "route.tls", "unibusctl config check --dir /etc/unibus, on the node: cluster { tls { verify: true } }",
+	c.addPassOrFail(n.name, "route.tls", "unibusctl config check --dir /etc/unibus, on the node: cluster { tls { verify: true } }",
 		fmt.Sprintf("TLS only, and %d strangers refused", len(tries)), why)
 }
 
@@ -299,29 +305,32 @@ func timeoutProblem(err error) string {
 }
 
 // checkLoopback checks that a node's loopback-only ports are not reachable on its other addresses.
-func (v *checker) checkLoopback(ctx context.Context, p *targetNode) {
+func (c *checker) checkLoopback(ctx context.Context, n *targetNode) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	own := ownAddresses()
 	var addresses []string
-	local := false
-	for _, address := range p.inventoryEntry.Addresses() {
+	isThisMachine := false
+	for _, address := range n.inventoryEntry.Addresses() {
 		ip := net.ParseIP(address)
-		local = local || (ip != nil && (ip.IsLoopback() || slices.Contains(own, ip.String())))
-		if ip == nil || !ip.IsLoopback() {
+		isLoopback := ip.IsLoopback() // false for a DNS name, whose ip is nil
+		if isLoopback || slices.Contains(own, ip.String()) {
+			isThisMachine = true
+		}
+		if !isLoopback {
 			addresses = append(addresses, address)
 		}
 	}
-	if local {
+	if isThisMachine {
 		addresses = append(addresses, own...)
 	}
 	if len(addresses) == 0 {
-		v.addSkipped("monitors from outside: this machine has no address but loopback")
+		c.addSkipped("monitors from outside: this machine has no address but loopback")
 		return
 	}
 	listeners := map[string]int{
-		"monitor":                     p.inventoryEntry.Ports.Monitor,
-		"membership's admin listener": p.inventoryEntry.Ports.MembershipAdmin, "authcallout's admin listener": p.inventoryEntry.Ports.AuthcalloutAdmin,
+		"monitor":                     n.inventoryEntry.Ports.Monitor,
+		"membership's admin listener": n.inventoryEntry.Ports.MembershipAdmin, "authcallout's admin listener": n.inventoryEntry.Ports.AuthcalloutAdmin,
 	}
 	var mu sync.Mutex
 	open := []string{}
@@ -342,7 +351,7 @@ func (v *checker) checkLoopback(ctx context.Context, p *targetNode) {
 	}
 	work.Wait()
 	slices.Sort(open)
-	v.addPassOrFail(p.name, "monitor.loopback",
+	c.addPassOrFail(n.name, "monitor.loopback",
 		"on the node, bind the listener to 127.0.0.1: http in nats/node.conf, or UNIBUS_ADMIN_LISTEN in membership.env or authcallout.env",
 		"not to be reached from outside", strings.Join(open, "; "))
 }
@@ -363,79 +372,79 @@ func ownAddresses() (out []string) {
 }
 
 // checkVarz checks the configuration that a server reports in VARZ.
-func (v *checker) checkVarz(ctx context.Context, p *targetNode) {
+func (c *checker) checkVarz(ctx context.Context, n *targetNode) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	z, asked, err := fetchVarz(ctx, v.Reach, p.natsURL, p.inventoryEntry)
+	varz, asked, err := fetchVarz(ctx, c.Reach, n.natsURL, n.inventoryEntry)
 	if !asked {
-		v.addSkipped("the state of the server of " + p.name + ": give --sys-seed")
+		c.addSkipped("the state of the server of " + n.name + ": give --sys-seed")
 		return
 	}
 	if err != nil {
-		v.addCheck(term.Unknown, p.name, "listeners", "nats --context unibus-sys server report",
+		c.addCheck(term.Unknown, n.name, "listeners", "nats --context unibus-sys server report",
 			"the server does not report its state: %v", err)
 		return
 	}
 	why := []string{}
 	for name, port := range map[string]int{
-		"gateway": z.Gateway.Port, "leafnode": z.Leaf.Port, "mqtt": z.MQTT.Port,
-		"websocket": z.Websocket.Port, "https monitor": z.HTTPSPort,
+		"gateway": varz.Gateway.Port, "leafnode": varz.Leaf.Port, "mqtt": varz.MQTT.Port,
+		"websocket": varz.Websocket.Port, "https monitor": varz.HTTPSPort,
 	} {
 		if port != 0 {
 			why = append(why, fmt.Sprintf("%s listener on port %d", name, port))
 		}
 	}
-	if len(z.Leaf.Remotes) > 0 {
+	if len(varz.Leaf.Remotes) > 0 {
 		why = append(why, "leafnode remotes")
 	}
-	if !nodes.IsLoopback(z.HTTPHost) {
-		why = append(why, fmt.Sprintf("the monitor is bound to %s, not to loopback", term.Quote(z.HTTPHost)))
+	if !nodes.IsLoopback(varz.HTTPHost) {
+		why = append(why, fmt.Sprintf("the monitor is bound to %s, not to loopback", term.Quote(varz.HTTPHost)))
 	}
 	slices.Sort(why)
-	v.addPassOrFail(p.name, "listeners", "unibusctl config check --dir /etc/unibus, on the node",
+	c.addPassOrFail(n.name, "listeners", "unibusctl config check --dir /etc/unibus, on the node",
 		"no leafnode, websocket, mqtt or gateway; the monitor on loopback", strings.Join(why, "; "))
 	fault := ""
-	if c := z.JetStream.Config; c == nil || !c.SyncAlways || !c.Strict {
+	if config := varz.JetStream.Config; config == nil || !config.SyncAlways || !config.Strict {
 		fault = "jetstream is off, or runs without sync_interval: always or strict: true"
 	}
-	v.addPassOrFail(p.name, "durability", "unibusctl config check --dir /etc/unibus, on the node",
+	c.addPassOrFail(n.name, "durability", "unibusctl config check --dir /etc/unibus, on the node",
 		"every write is synced before it is acknowledged", fault)
-	v.checkConfigDrift(ctx, p, z.ConfigDigest)
+	c.checkConfigDrift(ctx, n, varz.ConfigDigest)
 }
 
 // fetchVarz reads a server's VARZ. It uses the system account if reach has its seed, and otherwise the HTTP monitoring port,
 // which is reachable only on the node itself. asked is false if neither is possible.
-func fetchVarz(ctx context.Context, reach nodes.Reach, natsURL string, known *nodes.Node) (z sys.Varz, asked bool, err error) {
+func fetchVarz(ctx context.Context, reach nodes.Reach, natsURL string, known *nodes.Node) (varz sys.Varz, asked bool, err error) {
 	if reach.SysSeed != "" {
-		z, err = reach.Varz(ctx, natsURL)
-		return z, true, err
+		varz, err = reach.Varz(ctx, natsURL)
+		return varz, true, err
 	}
-	if known == nil || !slices.ContainsFunc(known.Addresses(), func(s string) bool {
-		return nodes.IsLoopback(s) ||
-			slices.Contains(ownAddresses(), s)
-	}) {
-		return z, false, nil
+	isOwn := func(address string) bool {
+		return nodes.IsLoopback(address) || slices.Contains(ownAddresses(), address)
+	}
+	if known == nil || !slices.ContainsFunc(known.Addresses(), isOwn) {
+		return varz, false, nil
 	}
 	monitor, err := sys.NewMonitor(fmt.Sprintf("http://127.0.0.1:%d", known.Ports.Monitor))
 	if err == nil {
-		z, err = monitor.Varz(ctx)
+		varz, err = monitor.Varz(ctx)
 	}
-	return z, true, err
+	return varz, true, err
 }
 
 var digestPattern = regexp.MustCompile(`[0-9a-f]{64}`)
 
 // checkConfigDrift checks that the server's running configuration, whose digest is runs, matches the one on disk.
-func (v *checker) checkConfigDrift(ctx context.Context, p *targetNode, runs string) {
-	if v.Etc == "" || v.Node != p.name {
+func (c *checker) checkConfigDrift(ctx context.Context, n *targetNode, runs string) {
+	if c.Etc == "" || c.Node != n.name {
 		return
 	}
-	binary, err := lint.FindServer(v.Server)
+	binary, err := lint.FindServer(c.Server)
 	if err != nil {
-		v.addCheck(term.Unknown, p.name, "config", "--nats-server BINARY", "not compared: %v", err)
+		c.addCheck(term.Unknown, n.name, "config", "--nats-server BINARY", "not compared: %v", err)
 		return
 	}
-	disk, err := lint.Digest(ctx, binary, v.Etc)
+	disk, err := lint.Digest(ctx, binary, c.Etc)
 	why := ""
 	switch {
 	case err != nil:
@@ -443,6 +452,6 @@ func (v *checker) checkConfigDrift(ctx context.Context, p *targetNode, runs stri
 	case disk == "" || disk != digestPattern.FindString(runs):
 		why = "the server runs another configuration than the one on disk"
 	}
-	v.addPassOrFail(p.name, "config", bus.Command("unibusctl config check --dir %s, then reload the server", v.Etc),
+	c.addPassOrFail(n.name, "config", bus.Command("unibusctl config check --dir %s, then reload the server", c.Etc),
 		"the server runs the configuration on disk", why)
 }

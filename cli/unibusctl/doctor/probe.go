@@ -61,52 +61,52 @@ func deriveProbe(seedFile, purpose string) (p probeUser, err error) {
 
 // prepareProbes creates doctor's test users if they are missing, and lets them connect for a minute. It also returns the
 // service instances that currently hold a lease on the control-plane state.
-func (v *checker) prepareProbes(ctx context.Context) (*probeSet, []lease.Holder) {
+func (c *checker) prepareProbes(ctx context.Context) (*probeSet, []lease.Holder) {
 	p := &probeSet{}
 	for _, u := range []struct {
 		to      *probeUser
 		purpose string
 	}{{&p.member, "in"}, {&p.nonMember, "out"}, {&p.revoked, "gone"}} {
 		var err error
-		if *u.to, err = deriveProbe(v.Reach.OpsSeed, u.purpose); err != nil {
-			v.addCheck(term.Unknown, "cluster", "probe", "unibusctl env", "no probe: %v", err)
+		if *u.to, err = deriveProbe(c.Reach.OpsSeed, u.purpose); err != nil {
+			c.addCheck(term.Unknown, "cluster", "probe", "unibusctl env", "no probe: %v", err)
 			return nil, nil
 		}
 	}
-	d, err := v.Live(ctx, v.Reach)
+	live, err := c.Live(ctx, c.Reach)
 	if err != nil {
-		v.addCheck(term.Critical, "cluster", "store", "unibusctl cluster status", "the state cannot be proven current: %v", err)
+		c.addCheck(term.Critical, "cluster", "store", "unibusctl cluster status", "the state cannot be proven current: %v", err)
 		return nil, nil
 	}
-	defer d.Close() // the check "records" reports unreadable records
-	v.addCheck(term.OK, "cluster", "store", "", "a barrier was stored by a quorum")
+	defer live.Close() // the check "records" reports unreadable records
+	c.addCheck(term.OK, "cluster", "store", "", "a barrier was stored by a quorum")
 	broken := []string{}
 	restore := ""
-	for _, b := range d.View.State().UnreadableRecords() {
+	for _, b := range live.View.State().UnreadableRecords() {
 		broken = append(broken, fmt.Sprintf("%s %s cannot be read", b.Bucket, b.Key))
 		restore = bus.Command("nats --context unibus-ops kv revert %s %s REVISION, with the last good one of kv history; not if unibusctl audit list shows a later change that took access away", b.Bucket, b.Key)
 	}
-	v.addPassOrFail("cluster", "records", restore, "every record can be read", strings.Join(broken, "; "))
-	v.checkConnectionLimits(ctx, d)
-	v.checkForwarders(ctx, d)
-	v.checkGrants(ctx, d)
-	v.checkStateBackups(ctx, d)
+	c.addPassOrFail("cluster", "records", restore, "every record can be read", strings.Join(broken, "; "))
+	c.checkConnectionLimits(ctx, live)
+	c.checkForwarders(ctx, live)
+	c.checkGrants(ctx, live)
+	c.checkStateBackups(ctx, live)
 	var gateways sync.WaitGroup
 	defer gateways.Wait()
-	gateways.Go(func() { v.checkGateways(ctx, d) })
-	if err := v.registerProbeUsers(ctx, d, p); err != nil {
-		v.addCheck(term.Unknown, "cluster", "probe", "unibusctl --direct user list", "the probe users cannot be prepared: %v", err)
-		return nil, d.View.Holders()
+	gateways.Go(func() { c.checkGateways(ctx, live) })
+	if err := c.registerProbeUsers(ctx, live, p); err != nil {
+		c.addCheck(term.Unknown, "cluster", "probe", "unibusctl --direct user list", "the probe users cannot be prepared: %v", err)
+		return nil, live.View.Holders()
 	}
-	return p, d.View.Holders()
+	return p, live.View.Holders()
 }
 
 // checkConnectionLimits reports users who exceed their connection limit, so that their clients evict each other. It finds them
 // in the audit log, where the auth services record such evictions.
-func (v *checker) checkConnectionLimits(ctx context.Context, d *admin.Live) {
-	records, _, err := d.Audit(ctx, bus.AuditQuery{Action: bus.AuditConnectionLimit, Since: v.Now().Add(-bus.AuditConnectionLimitInterval)})
+func (c *checker) checkConnectionLimits(ctx context.Context, live *admin.Live) {
+	records, _, err := live.Audit(ctx, bus.AuditQuery{Action: bus.AuditConnectionLimit, Since: c.Now().Add(-bus.AuditConnectionLimitInterval)})
 	if err != nil {
-		v.addCheck(term.Unknown, "cluster", "connections", "unibusctl audit list --action "+bus.AuditConnectionLimit, "%v", err)
+		c.addCheck(term.Unknown, "cluster", "connections", "unibusctl audit list --action "+bus.AuditConnectionLimit, "%v", err)
 		return
 	}
 	reported := map[string]bool{}
@@ -116,21 +116,21 @@ func (v *checker) checkConnectionLimits(ctx context.Context, d *admin.Live) {
 		}
 		reported[r.User] = true
 		who := r.User
-		if u, _, err := d.View.State().Find(who); err == nil {
+		if u, _, err := live.View.State().Find(who); err == nil {
 			who = string(u.Handle)
 		}
-		v.addCheck(term.Warning, "cluster", "connections", bus.Command("unibusctl conn list --user %s", who), "%s has %s", who, r.Detail)
+		c.addCheck(term.Warning, "cluster", "connections", bus.Command("unibusctl conn list --user %s", who), "%s has %s", who, r.Detail)
 	}
 	if len(reported) == 0 {
-		v.addCheck(term.OK, "cluster", "connections", "", "no user has too many")
+		c.addCheck(term.OK, "cluster", "connections", "", "no user has too many")
 	}
 }
 
 // checkForwarders warns of forwarders that are not delivering messages. That is not a node fault.
-func (v *checker) checkForwarders(ctx context.Context, d *admin.Live) {
-	all, err := change.ListForwarders(ctx, d.Store)
+func (c *checker) checkForwarders(ctx context.Context, live *admin.Live) {
+	all, err := change.ListForwarders(ctx, live.Store)
 	if err != nil {
-		v.addCheck(term.Unknown, "cluster", "forwards", "unibusctl room forwarders", "%v", err)
+		c.addCheck(term.Unknown, "cluster", "forwards", "unibusctl room forwarders", "%v", err)
 		return
 	}
 	var idle []string
@@ -140,24 +140,24 @@ func (v *checker) checkForwarders(ctx context.Context, d *admin.Live) {
 		}
 	}
 	if len(idle) > 0 {
-		v.addCheck(term.Warning, "cluster", "forwards", "unibusctl room forwarders", "%s", strings.Join(idle, "; "))
+		c.addCheck(term.Warning, "cluster", "forwards", "unibusctl room forwarders", "%s", strings.Join(idle, "; "))
 		return
 	}
-	v.addCheck(term.OK, "cluster", "forwards", "", "%d, and all work", len(all))
+	c.addCheck(term.OK, "cluster", "forwards", "", "%d, and all work", len(all))
 }
 
 // registerProbeUsers creates any missing records for doctor's test users and sets their expiry. It does not wait for the
 // services to confirm the change. The users can still connect immediately, because a service catches up with all changes
 // before it denies a user.
-func (v *checker) registerProbeUsers(ctx context.Context, d *admin.Live, p *probeSet) error {
+func (c *checker) registerProbeUsers(ctx context.Context, live *admin.Live, p *probeSet) error {
 	// otherwise a probe user would be the first user, and bootstrap could not register the first admin
-	if d.View.State().UserRecordCount() == 0 {
+	if live.View.State().UserRecordCount() == 0 {
 		return bus.E(bus.Conflict, "there are no users yet; restore a backup, or for a new cluster run unibusctl --direct bootstrap")
 	}
 	tag := p.member.key.Hex()[:8]
 	p.room = bus.RoomID("doctor-" + tag)
 	applyChange := func(action string, about bus.AuditEntry, do func(ctx context.Context) (change.Result, error)) (bus.Change, error) {
-		return d.Record(ctx, action, about, func() (bus.Change, error) {
+		return live.Record(ctx, action, about, func() (bus.Change, error) {
 			wctx, cancel := context.WithTimeout(ctx, ackTimeout)
 			defer cancel()
 			return change.ToChange(do(wctx))
@@ -166,38 +166,38 @@ func (v *checker) registerProbeUsers(ctx context.Context, d *admin.Live, p *prob
 	for purpose, u := range map[string]probeUser{"in": p.member, "out": p.nonMember, "gone": p.revoked} {
 		handle := bus.Handle("doctor-" + tag + "-" + purpose)
 		about := bus.AuditEntry{User: u.key.NKey(), Detail: "probe of the doctor"}
-		if _, _, ok := d.View.State().User(u.key); !ok {
+		if _, _, ok := live.View.State().User(u.key); !ok {
 			if _, err := applyChange("user.add", about, func(ctx context.Context) (change.Result, error) {
-				return d.Store.AddUser(ctx, u.key, handle, bus.Member)
+				return live.Store.AddUser(ctx, u.key, handle, bus.Member)
 			}); err != nil {
 				return err
 			}
 		}
 	}
-	if u, _, _ := d.View.State().User(p.revoked.key); u.Status != bus.Revoked {
+	if u, _, _ := live.View.State().User(p.revoked.key); u.Status != bus.Revoked {
 		_, err := applyChange("user.revoke", bus.AuditEntry{User: p.revoked.key.NKey()},
-			func(ctx context.Context) (change.Result, error) { return d.Store.RevokeUser(ctx, p.revoked.key) })
+			func(ctx context.Context) (change.Result, error) { return live.Store.RevokeUser(ctx, p.revoked.key) })
 		if err != nil {
 			return err
 		}
 	}
 	for range 2 { // CreateRoom may have been interrupted before it added the owner; a second call adds it
-		if _, _, ok := d.View.State().Membership(p.room, p.member.key); ok {
+		if _, _, ok := live.View.State().Membership(p.room, p.member.key); ok {
 			break
 		}
 		_, err := applyChange("room.create", bus.AuditEntry{User: p.member.key.NKey(), Room: p.room},
 			func(ctx context.Context) (change.Result, error) {
-				return d.Store.CreateRoom(ctx, p.room, p.member.key, bus.RoomOptions{Description: "probe of unibusctl doctor"})
+				return live.Store.CreateRoom(ctx, p.room, p.member.key, bus.RoomOptions{Description: "probe of unibusctl doctor"})
 			})
 		if err != nil {
 			return err
 		}
 	}
-	until := v.Now().Add(probeAccessTTL)
+	until := c.Now().Add(probeAccessTTL)
 	changes, err := nodes.MapConcurrently([]probeUser{p.member, p.nonMember}, func(u probeUser) (bus.Change, error) {
 		return applyChange("user.set", bus.AuditEntry{User: u.key.NKey(), Detail: "expiry, by the doctor"},
 			func(ctx context.Context) (change.Result, error) {
-				return d.Store.PatchUser(ctx, u.key, bus.UserPatch{Expires: true, ExpiresAt: &until})
+				return live.Store.PatchUser(ctx, u.key, bus.UserPatch{Expires: true, ExpiresAt: &until})
 			})
 	})
 	if err != nil {
@@ -205,44 +205,45 @@ func (v *checker) registerProbeUsers(ctx context.Context, d *admin.Live, p *prob
 	}
 	silent := slices.Concat(changes[0].Waiting, changes[1].Waiting)
 	slices.Sort(silent)
+	silent = slices.Compact(silent)
 	why := ""
-	if silent = slices.Compact(silent); len(silent) > 0 {
+	if len(silent) > 0 {
 		why = "a change of access waits for " + strings.Join(silent, ", ")
 	}
-	v.addPassOrFail("cluster", "callouts", "systemctl status unibus-authcallout unibus-membership, on that node",
+	c.addPassOrFail("cluster", "callouts", "systemctl status unibus-authcallout unibus-membership, on that node",
 		"every service with a lease acknowledged a change: "+changes[0].Callouts+" callouts", why)
 	return nil
 }
 
 // checkCalloutLeases checks that each node runs an auth callout service that holds a lease, which it needs to authorize
 // clients.
-func (v *checker) checkCalloutLeases(holders []lease.Holder) {
-	for _, p := range v.nodes {
+func (c *checker) checkCalloutLeases(holders []lease.Holder) {
+	for _, n := range c.nodes {
 		why := ""
-		if !slices.ContainsFunc(holders, func(h lease.Holder) bool { return h.Service == "authcallout" && h.Node == p.name }) {
+		if !slices.ContainsFunc(holders, func(h lease.Holder) bool { return h.Service == "authcallout" && h.Node == n.name }) {
 			why = "no authcallout holds a lease on this node"
 		}
-		v.addPassOrFail(p.name, "callout", "journalctl -u unibus-authcallout, on the node", "holds a lease", why)
+		c.addPassOrFail(n.name, "callout", "journalctl -u unibus-authcallout, on the node", "holds a lease", why)
 	}
 }
 
 // runProbes connects to every node as each of the probe users, and tests their rights.
-func (v *checker) runProbes(ctx context.Context, p *probeSet) {
+func (c *checker) runProbes(ctx context.Context, p *probeSet) {
 	var mu sync.Mutex
 	memberConns := map[string]*nats.Conn{}
-	v.forEachNode(func(n *targetNode) {
+	c.forEachNode(func(n *targetNode) {
 		if n.info.ID == "" {
 			return // nats.tls has reported it
 		}
 		var work sync.WaitGroup
 		work.Go(func() {
-			v.checkConnectionRefused(n, "deny.revoked", "unibusctl user show "+p.revoked.key.NKey(),
+			c.checkConnectionRefused(n, "deny.revoked", "unibusctl user show "+p.revoked.key.NKey(),
 				nats.Nkey(p.revoked.key.NKey(), p.revoked.keyPair.Sign))
 		})
-		work.Go(func() { v.checkNonMember(n, p) })
-		work.Go(func() { v.checkWebSocket(ctx, n, p) })
+		work.Go(func() { c.checkNonMember(n, p) })
+		work.Go(func() { c.checkWebSocket(ctx, n, p) })
 		work.Go(func() {
-			if nc := v.checkMember(ctx, n, p); nc != nil {
+			if nc := c.checkMember(ctx, n, p); nc != nil {
 				mu.Lock()
 				defer mu.Unlock()
 				memberConns[n.name] = nc
@@ -250,14 +251,14 @@ func (v *checker) runProbes(ctx context.Context, p *probeSet) {
 		})
 		work.Wait()
 	})
-	v.checkCrossNodeDelivery(ctx, p, memberConns)
+	c.checkCrossNodeDelivery(ctx, p, memberConns)
 	for _, nc := range memberConns {
 		nc.Close()
 	}
 }
 
-func (v *checker) connectAs(n *targetNode, u probeUser) (*nats.Conn, string) {
-	nc, err := nats.Connect(n.natsURL, v.natsOptions(nats.Nkey(u.key.NKey(), u.keyPair.Sign), nats.CustomInboxPrefix(bus.InboxPrefix(u.key)))...)
+func (c *checker) connectAs(n *targetNode, u probeUser) (*nats.Conn, string) {
+	nc, err := nats.Connect(n.natsURL, c.natsOptions(nats.Nkey(u.key.NKey(), u.keyPair.Sign), nats.CustomInboxPrefix(bus.InboxPrefix(u.key)))...)
 	if err != nil {
 		return nil, fmt.Sprintf("the probe user is not admitted: %v", err)
 	}
@@ -331,8 +332,8 @@ func forbiddenOperations(p *probeSet, self, other bus.UserKey) []permissionProbe
 	}
 }
 
-func (v *checker) checkNonMember(n *targetNode, p *probeSet) {
-	nc, why := v.connectAs(n, p.nonMember)
+func (c *checker) checkNonMember(n *targetNode, p *probeSet) {
+	nc, why := c.connectAs(n, p.nonMember)
 	if nc != nil {
 		defer nc.Close()
 		why = permissionMismatches(nc, true, subscribeProbe(bus.InboxPrefix(p.nonMember.key)+".probe"), subscribeProbe(bus.NoticeSubscribe(p.nonMember.key)))
@@ -341,27 +342,27 @@ func (v *checker) checkNonMember(n *targetNode, p *probeSet) {
 				subscribeProbe(bus.RoomSubscribe(p.room)), publishProbe(bus.RoomSubject(p.room, p.nonMember.key, "probe")))...)
 		}
 	}
-	v.addPassOrFail(n.name, "allow.roomless", "journalctl -u unibus-authcallout, on the node", "inbox and notices, nothing more", why)
+	c.addPassOrFail(n.name, "allow.roomless", "journalctl -u unibus-authcallout, on the node", "inbox and notices, nothing more", why)
 }
 
 // checkMember connects to a node as the test user who belongs to doctor's test room, and checks that user's permissions. It
 // returns the connection, or nil if connecting failed.
-func (v *checker) checkMember(ctx context.Context, n *targetNode, p *probeSet) *nats.Conn {
+func (c *checker) checkMember(ctx context.Context, n *targetNode, p *probeSet) *nats.Conn {
 	next := "unibusctl --direct acl explain " + p.member.key.NKey()
-	nc, why := v.connectAs(n, p.member)
+	nc, why := c.connectAs(n, p.member)
 	if nc != nil {
-		why = v.echoProblem(ctx, nc, p)
+		why = c.echoProblem(ctx, nc, p)
 	}
-	v.addPassOrFail(n.name, "allow.room", next, "received its own message in the probe room", why)
+	c.addPassOrFail(n.name, "allow.room", next, "received its own message in the probe room", why)
 	if nc == nil {
 		return nil
 	}
-	v.addPassOrFail(n.name, "deny.beyond", next, "all else is refused",
+	c.addPassOrFail(n.name, "deny.beyond", next, "all else is refused",
 		permissionMismatches(nc, false, forbiddenOperations(p, p.member.key, p.nonMember.key)...))
 	return nc
 }
 
-func (v *checker) echoProblem(ctx context.Context, nc *nats.Conn, p *probeSet) string {
+func (c *checker) echoProblem(ctx context.Context, nc *nats.Conn, p *probeSet) string {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	received, err := nc.SubscribeSync(bus.RoomSubscribe(p.room))
@@ -386,7 +387,7 @@ func (v *checker) echoProblem(ctx context.Context, nc *nats.Conn, p *probeSet) s
 
 // checkCrossNodeDelivery publishes a message on each node, and checks that it arrives at all
 // nodes.
-func (v *checker) checkCrossNodeDelivery(ctx context.Context, p *probeSet, memberConns map[string]*nats.Conn) {
+func (c *checker) checkCrossNodeDelivery(ctx context.Context, p *probeSet, memberConns map[string]*nats.Conn) {
 	if len(memberConns) == 0 {
 		return
 	}
@@ -399,7 +400,7 @@ func (v *checker) checkCrossNodeDelivery(ctx context.Context, p *probeSet, membe
 			err = nc.FlushTimeout(requestTimeout)
 		}
 		if err != nil {
-			v.addCheck(term.Unknown, name, "room.across", "unibusctl cluster status", "%v", err)
+			c.addCheck(term.Unknown, name, "room.across", "unibusctl cluster status", "%v", err)
 			continue
 		}
 		received[name] = s
@@ -434,7 +435,7 @@ func (v *checker) checkCrossNodeDelivery(ctx context.Context, p *probeSet, membe
 			for missing > 0 {
 				m, err := s.NextMsgWithContext(ctx)
 				if err != nil {
-					v.addCheck(term.Critical, name, "room.across", "unibusctl cluster status",
+					c.addCheck(term.Critical, name, "room.across", "unibusctl cluster status",
 						"received the messages of %d of %d nodes: a route is missing", len(tokens)-missing, len(tokens))
 					return
 				}
@@ -444,7 +445,7 @@ func (v *checker) checkCrossNodeDelivery(ctx context.Context, p *probeSet, membe
 					missing--
 				}
 			}
-			v.addCheck(term.OK, name, "room.across", "", "received the messages of all %d nodes", len(tokens))
+			c.addCheck(term.OK, name, "room.across", "", "received the messages of all %d nodes", len(tokens))
 		})
 	}
 	work.Wait()

@@ -89,7 +89,8 @@ func Run(ctx context.Context, con *term.Console, live *admin.Live, docs *Documen
 	p.plan()
 	r := &Report{Source: docs.name, Items: p.items, NotInSource: p.notInSource}
 	noAdmin := len(p.state.Users()) == 0 && len(p.state.UnreadableRecords()) == 0
-	r.DryRun = !o.Write || noAdmin || (r.countConflicts() > 0 && !o.Partial)
+	isBlocked := r.countConflicts() > 0 && !o.Partial
+	r.DryRun = !o.Write || noAdmin || isBlocked
 	var failed error
 	if !r.DryRun {
 		failed = r.write(ctx, con, live, o.Timeout)
@@ -154,14 +155,18 @@ type writeResult struct {
 // as a conflict. An error that leaves the outcome unknown ends the run. An unconfirmed revocation does not stop later
 // revocations, because they only remove access.
 func (r *Report) write(ctx context.Context, con *term.Console, live *admin.Live, timeout time.Duration) error {
-	var stages [4][]*Item
-	total, done := 0, 0
+	const (
+		stageRevokes = iota
+		stageUsers   // the other kinds follow, in their order
+	)
+	stages := make([][]*Item, stageUsers+len(kinds))
+	var total, done int
 	for n := range r.Items {
 		i := &r.Items[n]
-		stage := 1 + slices.Index(kinds, i.Kind)
+		stage := stageUsers + slices.Index(kinds, i.Kind)
 		switch i.Outcome {
 		case Revoke:
-			stage = 0
+			stage = stageRevokes
 		case Create:
 		default:
 			continue
@@ -173,7 +178,7 @@ func (r *Report) write(ctx context.Context, con *term.Console, live *admin.Live,
 	lastProgress := con.Now()
 	for stage, items := range stages {
 		concurrency := admin.MaxConcurrentChanges
-		if stage < 2 {
+		if stage <= stageUsers {
 			concurrency = admin.MaxConcurrentUserChanges
 		}
 		err := admin.RunConcurrently(len(items), concurrency, func(n int) string { return items[n].conflictKey(n) },

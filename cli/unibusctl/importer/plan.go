@@ -223,8 +223,7 @@ func (p *planner) planExistingUser(u userDocument, current bus.User) Item {
 		return newItem(KeptExisting, "%s here, %s there", current.Status, u.Status)
 	case current.Role == bus.Admin && u.Role != bus.Admin:
 		return newItem(KeptExisting, "an admin here")
-	case (current.ExpiresAt == nil) != (u.ExpiresAt == nil) || (current.ExpiresAt != nil &&
-		current.ExpiresAt.Sub(*u.ExpiresAt).Abs() >= time.Second):
+	case !isSameExpiry(current.ExpiresAt, u.ExpiresAt):
 		return newItem(KeptExisting, "expires here %s, there %s", formatExpiry(current.ExpiresAt), formatExpiry(u.ExpiresAt))
 	}
 	return newItem(Unchanged, "%s, %s", current.Role, current.Status)
@@ -238,8 +237,8 @@ func (p *planner) planRoom(r roomDocument) Item {
 		return planExistingRoom(r, current)
 	}
 	owners := p.owners[r.ID]
-	if left := p.skippedUsers[r.Creator]; left != "" {
-		return newItem(Conflict, "its creator %s %s: write another one into this line", p.nameOf(r.Creator), left)
+	if whySkipped := p.skippedUsers[r.Creator]; whySkipped != "" {
+		return newItem(Conflict, "its creator %s %s: write another one into this line", p.nameOf(r.Creator), whySkipped)
 	}
 	if _, known := p.statusAfter[r.Creator]; !known {
 		return p.missingDependency("its creator "+p.nameOf(r.Creator), r.Creator)
@@ -251,19 +250,22 @@ func (p *planner) planRoom(r roomDocument) Item {
 	p.roomActiveAfter[r.ID] = !r.Archived
 	i := newItem(Create, "made by %s", p.nameOf(r.Creator))
 	i.room = &r.ImportedRoom
-	for _, w := range []struct {
-		is   bool
-		word string
-	}{{r.Durable, "durable"}, {r.Encrypted, "encrypted"}, {r.Archived, "archived"}, {len(owners) == 0 &&
-		!r.Archived, "without an owner: an admin has to name one"}} {
-		if w.is {
-			i.Detail += ", " + w.word
-		}
+	if r.Durable {
+		i.Detail += ", durable"
+	}
+	if r.Encrypted {
+		i.Detail += ", encrypted"
+	}
+	if r.Archived {
+		i.Detail += ", archived"
+	} else if len(owners) == 0 {
+		i.Detail += ", without an owner: an admin has to name one"
 	}
 	return i
 }
 
 func planExistingRoom(r roomDocument, current bus.Room) Item {
+	wasCreatedDurable := current.Durable && current.DurableSince == nil
 	switch {
 	case current.Status == bus.RoomArchived && r.Archived:
 		return newItem(Unchanged, "archived")
@@ -271,7 +273,7 @@ func planExistingRoom(r roomDocument, current bus.Room) Item {
 		return newItem(KeptExisting, "archived here, which is final")
 	case r.Archived:
 		return newItem(Conflict, "archived there, active here: unibusctl room archive %s", r.ID)
-	case current.Encrypted != r.Encrypted || (current.Durable && !r.Durable && current.DurableSince == nil):
+	case current.Encrypted != r.Encrypted, wasCreatedDurable && !r.Durable:
 		return newItem(Conflict, "durable %v and encrypted %v here, durable %v and encrypted %v there, which cannot be changed",
 			current.Durable, current.Encrypted, r.Durable, r.Encrypted)
 	case r.Durable && !current.Durable:
@@ -298,7 +300,7 @@ func (p *planner) planMembership(m memberDocument) Item {
 	current, _, known := p.state.Membership(m.room, m.user)
 	status, registered := p.statusAfter[m.user]
 	open, exists := p.roomActiveAfter[m.room]
-	left := p.skippedUsers[m.user]
+	whySkipped := p.skippedUsers[m.user]
 	switch {
 	case known && current.Status == bus.Present && current.Role == m.role && !m.removed:
 		return newItem(Unchanged, "%s", m.role)
@@ -306,8 +308,8 @@ func (p *planner) planMembership(m memberDocument) Item {
 		return newItem(Conflict, "removed there, %s here: unibusctl room remove %s %s", current.Role, m.room, p.nameOf(m.user))
 	case m.removed:
 		return newItem(Skipped, "removed there")
-	case left != "":
-		return newItem(Skipped, "the user %s", left)
+	case whySkipped != "":
+		return newItem(Skipped, "the user %s", whySkipped)
 	case !registered:
 		return p.missingDependency("the user", m.user)
 	case !exists:
@@ -330,6 +332,14 @@ func (p *planner) planMembership(m memberDocument) Item {
 	return i
 }
 
+// isSameExpiry reports whether two expiries are both nil or less than a second apart.
+func isSameExpiry(a, b *time.Time) bool {
+	if a == nil || b == nil {
+		return a == b
+	}
+	return a.Sub(*b).Abs() < time.Second
+}
+
 func formatExpiry(t *time.Time) string {
 	if t == nil {
 		return "never"
@@ -341,18 +351,18 @@ func formatExpiry(t *time.Time) string {
 // were either created in this cluster or deleted in the source system. It skips any kind for which the file has no lines.
 func (p *planner) listNotInSource() {
 	p.notInSource = map[Kind][]string{Users: {}, Rooms: {}, Members: {}}
-	there := map[any]bool{}
+	inSource := map[any]bool{}
 	for _, u := range p.docs.users {
-		there[u.Key] = true
+		inSource[u.Key] = true
 	}
 	for _, r := range p.docs.rooms {
-		there[r.ID] = true
+		inSource[r.ID] = true
 	}
 	for _, m := range p.docs.members {
-		there[m.memberID] = true
+		inSource[m.memberID] = true
 	}
 	only := func(kind Kind, id any, name string) {
-		if p.docs.counts()[kind] > 0 && !there[id] {
+		if p.docs.counts()[kind] > 0 && !inSource[id] {
 			p.notInSource[kind] = append(p.notInSource[kind], name)
 		}
 	}
@@ -367,7 +377,7 @@ func (p *planner) listNotInSource() {
 		}
 	}
 	for _, m := range p.state.Memberships() {
-		if u, _, _ := p.state.User(m.User); m.Status == bus.Present && there[m.Room] && u.Status != bus.Revoked {
+		if u, _, _ := p.state.User(m.User); m.Status == bus.Present && inSource[m.Room] && u.Status != bus.Revoked {
 			only(Members, memberID{m.Room, m.User}, string(m.Room)+"/"+p.nameOf(m.User))
 		}
 	}
@@ -397,7 +407,9 @@ func (d *Documents) resolveAdmins(names []string) (map[bus.UserKey]bool, error) 
 	var handles []string
 	for _, u := range d.users {
 		if u.Role == bus.Admin && u.Status == bus.Active {
-			admins[string(u.Handle)], admins[u.Key.Hex()], admins[u.Key.NKey()] = u.Key, u.Key, u.Key
+			admins[string(u.Handle)] = u.Key
+			admins[u.Key.Hex()] = u.Key
+			admins[u.Key.NKey()] = u.Key
 			handles = append(handles, string(u.Handle))
 		}
 	}

@@ -148,7 +148,7 @@ func (l *linter) checkAppTotals(accounts sys.AppAccounts) {
 			"raise "+nodes.AccountsMemoryKey+" in nodes.env; "+hintRenderAgain)
 	}
 	const connectionsPath = "max_connections|max_conn"
-	if server := l.numberOrDefault(connectionsPath, 64<<10); server > 0 && connections > maxConnectionsFraction*server {
+	if server := l.numberOrDefault(connectionsPath, defaultMaxConnections); server > 0 && connections > maxConnectionsFraction*server {
 		l.addCritical(l.settingPos(connectionsPath),
 			fmt.Sprintf("the application accounts may open %.0f connections, and a server takes %.0f: they could lock out the rooms and the services",
 				connections, server),
@@ -198,7 +198,8 @@ func (l *linter) checkRemovedAccounts() {
 			removed = append(removed, string(name))
 		}
 	}
-	if slices.Sort(removed); len(removed) > 0 {
+	slices.Sort(removed)
+	if len(removed) > 0 {
 		l.addFinding(term.Warning, at, "account "+strings.Join(removed, ", ")+" was removed: a reload closes its connections, and strands its streams",
 			"delete its streams first: unibusctl account show "+removed[0])
 	}

@@ -333,7 +333,8 @@ func (c *confFile) convertValue(key string, parsed any) *confValue {
 		v.kind = confString
 		v.text = fmt.Sprint(x)
 	}
-	if (v.kind == confNumber || v.kind == confBool) && written != "" && written[0] != '$' {
+	isConverted := v.kind == confNumber || v.kind == confBool
+	if isConverted && written != "" && written[0] != '$' {
 		v.text = written
 	}
 	return v

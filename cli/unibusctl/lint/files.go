@@ -105,7 +105,8 @@ func (l *linter) checkKeys() {
 		at := confPos{file: l.seedPath(k)}
 		missing := "a service cannot log in"
 		if !k.OnNode {
-			if missing = ""; term.Exists(at.file) {
+			missing = ""
+			if term.Exists(at.file) {
 				l.addCritical(at, "is a break-glass key, and no service of a node needs it",
 					"keep it off the nodes: move it to where config init made it")
 			}
@@ -155,7 +156,8 @@ func (l *linter) checkKeyInConfig(k nodeconf.Key, at confPos, public string) {
 		}
 	default:
 		_, account, _ := strings.Cut(k.Name, "-")
-		if account = strings.ToUpper(account); k.Name == nodeconf.GatewayKey {
+		account = strings.ToUpper(account)
+		if k.Name == nodeconf.GatewayKey {
 			account = "BUS"
 		}
 		for _, u := range l.staticUsers() {
@@ -208,7 +210,8 @@ func (l *linter) checkCertificateNames() {
 				host = h
 			}
 			ip := net.ParseIP(host)
-			if v == nil || host == "" || v.kind == confNumber || (ip != nil && ip.IsUnspecified()) {
+			isEveryAddress := ip != nil && ip.IsUnspecified()
+			if v == nil || host == "" || v.kind == confNumber || isEveryAddress {
 				continue
 			}
 			if !slices.Contains(pki.Names(cert), pki.CanonicalName(host)) {

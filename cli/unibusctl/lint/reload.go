@@ -7,6 +7,12 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
+// The defaults of nats-server.
+const (
+	defaultMaxPayload     = 1 << 20
+	defaultMaxConnections = 64 << 10
+)
+
 // checkReloadFrom warns about changes that would be disruptive if a server running the configuration in directory old reloaded
 // the one being checked. nats-server accepts these changes at a reload; validateReload finds those that it rejects.
 func (l *linter) checkReloadFrom(old string) {
@@ -22,12 +28,12 @@ func (l *linter) checkReloadFrom(old string) {
 		l.addFinding(term.Warning, l.settingPos("cluster.name"), "cluster.name was changed: after a reload the other nodes refuse this one",
 			"keep it; a cluster gets another name only when all nodes are stopped")
 	}
-	if l.numberOrDefault("max_payload", 1<<20) < running.numberOrDefault("max_payload", 1<<20) {
+	if l.numberOrDefault("max_payload", defaultMaxPayload) < running.numberOrDefault("max_payload", defaultMaxPayload) {
 		l.addFinding(term.Warning, l.settingPos("max_payload"),
 			"max_payload was lowered: after a reload this server closes each client that sends a larger message",
 			"keep it until no client sends messages of that size")
 	}
-	if l.numberOrDefault("max_connections|max_conn", 64<<10) < running.numberOrDefault("max_connections|max_conn", 64<<10) {
+	if l.numberOrDefault("max_connections|max_conn", defaultMaxConnections) < running.numberOrDefault("max_connections|max_conn", defaultMaxConnections) {
 		l.addFinding(term.Warning, l.settingPos("max_connections|max_conn"),
 			"max_connections was lowered: a reload closes the clients that are too many", "keep it above the number of clients")
 	}

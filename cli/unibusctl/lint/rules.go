@@ -93,20 +93,20 @@ func forbiddenSettings() []forbiddenSetting {
 
 // checkSettings checks the settings that do not depend on other settings.
 func (l *linter) checkSettings() {
-	for _, e := range requiredSettings() {
-		v := l.setting(e.path)
-		if e.isValid(v) {
+	for _, required := range requiredSettings() {
+		v := l.setting(required.path)
+		if required.isValid(v) {
 			continue
 		}
-		setting := canonicalPath(e.path)
+		setting := canonicalPath(required.path)
 		if isSet(v) {
 			setting += ": " + v.text
 		}
-		l.addCritical(l.settingPos(e.path), setting+" "+e.problem, e.fix)
+		l.addCritical(l.settingPos(required.path), setting+" "+required.problem, required.fix)
 	}
-	for _, b := range forbiddenSettings() {
-		if v := l.setting(b.path); v != nil && !isOff(v) {
-			l.addCritical(v.pos, canonicalPath(b.path)+" is set: "+b.reason, "remove it")
+	for _, forbidden := range forbiddenSettings() {
+		if v := l.setting(forbidden.path); v != nil && !isOff(v) {
+			l.addCritical(v.pos, canonicalPath(forbidden.path)+" is set: "+forbidden.reason, "remove it")
 		}
 	}
 	for _, path := range []string{"tls.min_version", "cluster.tls.min_version"} {
@@ -120,8 +120,10 @@ func (l *linter) checkSettings() {
 }
 
 func isOff(v *confValue) bool {
-	n, isNumber := v.number()
-	return (v.kind == confBool && !v.isTrue()) || (isNumber && n == 0)
+	if n, isNumber := v.number(); isNumber {
+		return n == 0
+	}
+	return v.kind == confBool && !v.isTrue()
 }
 
 var aliasSuffixPattern = regexp.MustCompile(`\|[^.]*`)
@@ -224,7 +226,8 @@ func (l *linter) checkAuthUsers(static []staticUser) {
 	at := l.settingPos(path)
 	users := 0
 	for _, k := range nodeconf.Keys() {
-		if k.Prefix == nkeys.PrefixByteUser && (k.Name != nodeconf.GatewayKey || !l.predatesGateway()) {
+		isExcused := k.Name == nodeconf.GatewayKey && l.predatesGateway()
+		if k.Prefix == nkeys.PrefixByteUser && !isExcused {
 			users++
 		}
 	}
@@ -278,7 +281,10 @@ func (l *linter) checkStaticUser(u staticUser) {
 // isBreakGlass reports whether u is an operator's emergency user, which may do everything in its account. These are the user
 // sys in account SYS and the user ops in account CTRL. ops is the only CTRL user whose seed is not on the nodes.
 func (u staticUser) isBreakGlass() bool {
-	return u.account == "SYS" || (u.account == "CTRL" && (u.name == "" || u.name == "ops"))
+	if u.account == "CTRL" {
+		return u.name == "" || u.name == "ops"
+	}
+	return u.account == "SYS"
 }
 
 // isRestrictive reports whether a publish or subscribe permission forbids any subject. A missing or empty rule allows
@@ -319,7 +325,7 @@ func (l *linter) checkStorageLimits() {
 		n, ok := limit.number()
 		if _, isApp := bus.AppAccountOf(account.key); isApp {
 			if ok && n > 0 { // checkAppLimits reports the others
-				sum = sum + n
+				sum += n
 				last = limit.pos
 			}
 			continue
@@ -328,7 +334,7 @@ func (l *linter) checkStorageLimits() {
 			l.addCritical(js.pos, fmt.Sprintf("account %s may fill the whole store: then nothing can be written, not even a revoke", account.key), "jetstream: { max_file: 6GB }")
 			continue
 		}
-		sum = sum + n/stream.Replicas
+		sum += n / stream.Replicas
 		last = limit.pos
 	}
 	if sum >= maxStorageFraction*store {
@@ -459,7 +465,8 @@ func (l *linter) checkRoutes() {
 func routeKey(address string) string {
 	host, port, err := net.SplitHostPort(address)
 	if err != nil {
-		host, port = address, "6222"
+		host = address
+		port = "6222" // the default of nats-server
 	}
 	return net.JoinHostPort(pki.CanonicalName(host), port)
 }

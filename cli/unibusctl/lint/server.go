@@ -153,7 +153,8 @@ func (l *linter) addServerFindings(out string) {
 			at = confPos{m[1], n}
 			problem = m[3]
 		}
-		if problem == "" || l.hasCriticalAt(at) || (at.line == 0 && l.findings.Worst() == term.Critical) {
+		mayBeDuplicate := at.line == 0 && l.findings.Worst() == term.Critical
+		if problem == "" || l.hasCriticalAt(at) || mayBeDuplicate {
 			continue
 		}
 		l.addCritical(at, "nats-server refuses it: "+problem, "correct the line; unibusctl config render makes a good one")

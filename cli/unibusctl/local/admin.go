@@ -31,7 +31,8 @@ func (c *Cluster) bootstrap(ctx context.Context, noAdmin bool) (wasEmpty bool, l
 			return err
 		}
 		defer live.Close()
-		if level = live.View.Level(); live.View.State().LastUserSequence() != 0 {
+		level = live.View.Level()
+		if live.View.State().LastUserSequence() != 0 {
 			return nil
 		}
 		wasEmpty = true
@@ -91,7 +92,8 @@ func (c *Cluster) saveProfile() error {
 		err = nil
 	}
 	reach := nodes.Reach{}.ForInventory(c.inventory)
-	if err != nil || p.FixedAddresses || (slices.Equal(p.APIURLs, reach.API) && slices.Equal(p.NATSURLs, reach.NATS)) {
+	isCurrent := slices.Equal(p.APIURLs, reach.API) && slices.Equal(p.NATSURLs, reach.NATS)
+	if err != nil || p.FixedAddresses || isCurrent {
 		return err
 	}
 	p.APIURLs = reach.API

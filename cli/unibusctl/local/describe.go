@@ -45,7 +45,8 @@ func (c *Cluster) describe() Description {
 	for _, n := range c.localNodes() {
 		pids := map[service]int{}
 		for _, s := range services() {
-			if pids[s] = 0; c.isRunning(n.Name, s) {
+			pids[s] = 0
+			if c.isRunning(n.Name, s) {
 				pids[s] = c.state.Processes[processKey(n.Name, s)].PID
 			}
 		}

@@ -40,8 +40,8 @@ type Move struct {
 	Done bool   `json:"done"`
 }
 
-// Grown is the result of Grow.
-type Grown struct {
+// GrowResult is the result of Grow.
+type GrowResult struct {
 	Moves   []Move // in the order in which they happen
 	Profile string // name of the admin's new profile; empty without --yes
 }
@@ -61,30 +61,30 @@ type growth struct {
 // A moved node starts with an empty store under its old name, and copies the data from the others. It gets its final
 // configuration at once, and so never needs a restart. The nodes that are still here keep their route ports on loopback, and
 // connect to it.
-func (c *Cluster) Grow(ctx context.Context, o GrowOptions) (grown Grown, err error) {
+func (c *Cluster) Grow(ctx context.Context, o GrowOptions) (result GrowResult, err error) {
 	g, err := c.planGrowth(o)
 	if err != nil {
-		return grown, err
+		return result, err
 	}
 	if err := g.checkNoSingleReplicas(ctx); err != nil {
-		return grown, err
+		return result, err
 	}
 	if err := g.checkMachines(ctx); err != nil {
-		return grown, err
+		return result, err
 	}
 	g.warnAboutLeftovers()
 	if c.Yes {
 		if err := g.moveAll(ctx); err != nil {
-			return grown, err
+			return result, err
 		}
-		if grown.Profile, err = g.saveOperatorProfile(); err != nil {
-			return grown, err
+		if result.Profile, err = g.saveOperatorProfile(); err != nil {
+			return result, err
 		}
 	}
 	for _, h := range g.hosts {
-		grown.Moves = append(grown.Moves, Move{Node: h.Name, SSH: h.SSH, Done: g.hasMoved(h)})
+		result.Moves = append(result.Moves, Move{Node: h.Name, SSH: h.SSH, Done: g.hasMoved(h)})
 	}
-	return grown, nil
+	return result, nil
 }
 
 func (c *Cluster) planGrowth(o GrowOptions) (g *growth, err error) {
@@ -238,7 +238,8 @@ func (g *growth) warnAboutLeftovers() {
 	}
 	first, _ := g.inventory.Node("n1")
 	next, _ := g.target.Node("n1")
-	if isLocal(first) && (!slices.Contains(next.Addresses(), first.Public) || next.Ports.API != first.Ports.API) {
+	keepsAddress := slices.Contains(next.Addresses(), first.Public) && next.Ports.API == first.Ports.API
+	if isLocal(first) && !keepsAddress {
 		g.Infof("WARNING: no node stays at %s. Profiles that are not used during the move need a new address, and so do webhooks.",
 			first.APIURL())
 	}

@@ -111,7 +111,8 @@ func (c *Cluster) waitHealthy(ctx context.Context) error {
 		if err == nil {
 			err = c.probeAll(ctx)
 		}
-		if err != nil && err.Error() != reported && ctx.Err() == nil && (c.Verbose || c.Now().Sub(began) > quietWait) {
+		showsReasons := c.Verbose || c.Now().Sub(began) > quietWait
+		if showsReasons && err != nil && err.Error() != reported && ctx.Err() == nil {
 			reported = err.Error()
 			c.Infof("waiting for %s", reported)
 		}

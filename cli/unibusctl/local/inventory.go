@@ -29,9 +29,11 @@ const (
 // StandardPorts returns the ports of the three nodes. The first has those of a deployed node, plus offset.
 func StandardPorts(offset int) []nodes.Ports {
 	var ports []nodes.Ports
+	base := nodes.DefaultPorts()
 	for i := offset; i < offset+stream.Replicas; i++ {
 		ports = append(ports, nodes.Ports{
-			NATS: 4250 + i, Route: 6250 + i, Monitor: 8222 + i, API: 8470 + i, MembershipAdmin: 9470 + i, AuthcalloutAdmin: 9480 + i,
+			NATS: base.NATS + i, Route: base.Route + i, Monitor: base.Monitor + i, API: base.API + i,
+			MembershipAdmin: base.MembershipAdmin + i, AuthcalloutAdmin: base.AuthcalloutAdmin + i,
 		})
 	}
 	return ports
@@ -46,11 +48,15 @@ func ConsecutivePorts(base int) []nodes.Ports {
 	return ports
 }
 
-// ParsePortOffset parses an offset for StandardPorts. Steps of 100 keep two clusters apart, and beyond 900 the ports of
-// different listeners would overlap.
+const (
+	portOffsetStep = 100 // keeps two clusters apart
+	maxPortOffset  = 900 // beyond it, the ports of different listeners would overlap
+)
+
+// ParsePortOffset parses an offset for StandardPorts.
 func ParsePortOffset(s string) (offset int, ok bool) {
 	offset, err := strconv.Atoi(s)
-	return offset, err == nil && offset >= 0 && offset <= 900 && offset%100 == 0
+	return offset, err == nil && offset >= 0 && offset <= maxPortOffset && offset%portOffsetStep == 0
 }
 
 // isLocal reports whether a node still runs on this machine.
@@ -204,5 +210,6 @@ func (c *Cluster) replaceInventory(text []byte) error {
 
 // nextPortOffset suggests another offset than that of these ports.
 func nextPortOffset(p nodes.Ports) int {
-	return (max(0, p.NATS-StandardPorts(0)[0].NATS)/100%9 + 1) * 100
+	offset := max(0, p.NATS-StandardPorts(0)[0].NATS) / portOffsetStep * portOffsetStep
+	return offset%maxPortOffset + portOffsetStep
 }

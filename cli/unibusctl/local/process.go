@@ -62,10 +62,11 @@ func inspectProcess(pid int) (process, byte, error) {
 	stat := string(data)
 	end := strings.LastIndexByte(stat, ')')
 	fields := strings.Fields(stat[end+1:])
-	if end < 0 || len(fields) < 20 {
+	const startTimeField = 19 // counted from the state, which follows the command: see proc_pid_stat(5)
+	if end < 0 || len(fields) <= startTimeField {
 		return process{}, 0, fmt.Errorf("unexpected format of %s/stat", dir)
 	}
-	start, err := strconv.ParseUint(fields[19], 10, 64)
+	start, err := strconv.ParseUint(fields[startTimeField], 10, 64)
 	if err != nil {
 		return process{}, 0, fmt.Errorf("start time of process %d: %w", pid, err)
 	}
@@ -104,7 +105,8 @@ func findLaunched(program, log string) (newest process, found bool) {
 			continue
 		}
 		if stdout, err := os.Stat(filepath.Join("/proc", entry.Name(), "fd", "1")); err == nil && os.SameFile(stdout, logInfo) {
-			newest, found = p, true
+			newest = p
+			found = true
 		}
 	}
 	return newest, found

@@ -12,6 +12,7 @@ import (
 const (
 	serverStopTimeout = 2 * time.Second // a nats-server is killed after this
 	diskProbeTimeout  = 5 * time.Second
+	diskProbeBytes    = 8 << 20
 )
 
 // HaltServer stops the nats-server of a node. Its membership service requests this while the disk or the clock is faulty.
@@ -51,7 +52,7 @@ func (c *Cluster) ResumeServer(ctx context.Context, node string) error {
 	})
 }
 
-// probeDisk returns an error unless the disk stores 8 MiB in a directory in time.
+// probeDisk returns an error unless the disk stores diskProbeBytes in a directory in time.
 func probeDisk(dir string) error {
 	done := make(chan error, 1)
 	go func() {
@@ -60,7 +61,7 @@ func probeDisk(dir string) error {
 			done <- err
 			return
 		}
-		_, err = f.Write(make([]byte, 8<<20))
+		_, err = f.Write(make([]byte, diskProbeBytes))
 		done <- errors.Join(err, f.Sync(), f.Close(), os.Remove(f.Name()))
 	}()
 	select {

@@ -160,7 +160,8 @@ func (c *Cluster) checkService(node string, s service) (line int, err error) {
 	if err != nil {
 		return 0, err
 	}
-	cmd.args, cmd.log = append(cmd.args, "-check"), c.path(node, "log", "check.log") // the service still writes to its own
+	cmd.args = append(cmd.args, "-check")
+	cmd.log = c.path(node, "log", "check.log") // the service still writes to its own
 	check := func(lines []assignment) error {
 		trial := cmd
 		trial.env = maps.Clone(cmd.env)
@@ -168,7 +169,7 @@ func (c *Cluster) checkService(node string, s service) (line int, err error) {
 		return trial.run()
 	}
 	err = check(all)
-	for n := len(all) - 1; n >= 0 && err != nil; n-- { // the program knows no lines, so leave them out until it is content
+	for n := len(all) - 1; n >= 0 && err != nil; n-- { // the program knows no lines, so leave them out until it accepts the rest
 		without := check(all[:n])
 		if without == nil {
 			return all[n].line, err

@@ -17,7 +17,8 @@ const (
 	superviseInterval = time.Second
 	renewInterval     = 12 * time.Hour
 	// A service that ends again soon after its restart waits twice as long each time, between these bounds.
-	minRestartDelay, maxRestartDelay = time.Second, 30 * time.Second
+	minRestartDelay = time.Second
+	maxRestartDelay = 30 * time.Second
 	// supervisorStopTimeout covers SIGTERM and SIGKILL, for the services and then for the servers.
 	supervisorStopTimeout = 5 * stopTimeout
 

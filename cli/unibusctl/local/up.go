@@ -31,12 +31,13 @@ type UpOptions struct {
 // Started describes a healthy cluster.
 type Started struct {
 	Description
-	Dir                string
-	IsNew, IsUnchanged bool   // it got its first admin; nothing had to be started
-	Profile            string // name of the admin's profile, or its directory if it could not be given a name
-	IsEmpty            bool   // it has no users, because of UpOptions.NoAdmin
-	IsOldLevel         bool   // its data have the format of an earlier release
-	HostErr            error  // why this machine cannot reach the cluster under its public name
+	Dir         string
+	IsNew       bool   // it got its first admin
+	IsUnchanged bool   // nothing had to be started
+	Profile     string // name of the admin's profile, or its directory if it could not be given a name
+	IsEmpty     bool   // it has no users, because of UpOptions.NoAdmin
+	IsOldLevel  bool   // its data have the format of an earlier release
+	HostErr     error  // why this machine cannot reach the cluster under its public name
 }
 
 // Up creates the cluster if necessary, starts the services that do not run, restarts those whose program or configuration has
@@ -108,7 +109,8 @@ func (c *Cluster) startAll(ctx context.Context, o UpOptions) (keys []string, err
 // completeUp continues from the results of startAll. The caller must not hold the lock: a node that finds damage needs it to
 // restart its server, and does not become healthy before.
 func (c *Cluster) completeUp(ctx context.Context, o UpOptions, keys []string, startErr error) (started Started, err error) {
-	if err = startErr; err == nil {
+	err = startErr
+	if err == nil {
 		err = c.waitHealthy(ctx)
 	}
 	if err == nil {

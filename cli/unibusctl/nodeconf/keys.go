@@ -73,20 +73,20 @@ func (k Key) HasAlternateFile() bool { return k.Name == "issuer" || k.Name == "x
 // returns an error if any of the files exists. With force it replaces them, and removes the next and old files of unfinished
 // rotations, which the servers would also accept. The whole cluster must then be set up again.
 func Init(dir string, random io.Reader, force bool) (map[string]string, error) {
-	var made, second []string
+	var currentFiles, rotationFiles []string
 	for _, s := range Secrets() {
-		made = append(made, s.file)
-		second = append(second, pki.GenerationPath(s.file, "next"), pki.GenerationPath(s.file, "old"))
+		currentFiles = append(currentFiles, s.file)
+		rotationFiles = append(rotationFiles, pki.GenerationPath(s.file, "next"), pki.GenerationPath(s.file, "old"))
 	}
 	if !force {
-		if err := refuseExisting(dir, append(made, second...)); err != nil {
+		if err := refuseExisting(dir, append(currentFiles, rotationFiles...)); err != nil {
 			return nil, err
 		}
 	}
 	if err := makePrivateDir(dir); err != nil {
 		return nil, err
 	}
-	for _, name := range second {
+	for _, name := range rotationFiles {
 		if err := os.Remove(filepath.Join(dir, name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return nil, fmt.Errorf("remove a replaced secret: %w", err)
 		}

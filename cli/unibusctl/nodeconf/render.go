@@ -166,8 +166,8 @@ type storageLimits struct {
 // splitStorage divides a node's storage, in GiB, between the NATS accounts CTRL and BUS. Together they get less than 70%, so
 // that full rooms never prevent a revocation from being stored.
 func splitStorage(store int) storageLimits {
-	ctrl := store / 8 // the streams reserve 1.875, and store is at least 16
-	bus := (7*store-1)/10 - ctrl
+	ctrl := store / 8            // at least 2 GiB, of which its streams reserve 1.875
+	bus := (7*store-1)/10 - ctrl // the largest whole number below 70%, less CTRL's part
 	return storageLimits{Store: store, Ctrl: stream.Replicas * ctrl, Bus: stream.Replicas * bus, CtrlNode: ctrl, BusNode: bus}
 }
 
@@ -183,7 +183,7 @@ const ownMemoryMB = 128
 // exchange an account's usage with a delay, and so can let it store more than its limit.
 func newServerLimits(inv *nodes.Inventory) serverLimits {
 	return serverLimits{
-		DiskGB:   inv.StorageGB + (10*inv.AccountsDiskGB+6)/7,
+		DiskGB:   inv.StorageGB + (10*inv.AccountsDiskGB+6)/7, // divided by 70%, and rounded up
 		MemoryMB: ownMemoryMB + inv.AccountsMemoryMB,
 	}
 }
@@ -345,7 +345,7 @@ func Edited(data []byte) (edited, rendered bool) {
 	if !ok {
 		return false, false
 	}
-	line, body, ok := bytes.Cut(rest, []byte("\n"))
-	sum, ok2 := bytes.CutPrefix(line, []byte(headerChecksumPrefix))
-	return !ok || !ok2 || string(sum) != bodyChecksum(body), true
+	line, body, hasBody := bytes.Cut(rest, []byte("\n"))
+	sum, hasSum := bytes.CutPrefix(line, []byte(headerChecksumPrefix))
+	return !hasBody || !hasSum || string(sum) != bodyChecksum(body), true
 }

@@ -23,7 +23,8 @@ type Secret struct {
 
 // Secrets returns all secrets that can be rotated without downtime.
 func Secrets() []Secret {
-	const restart, reload = "unibusctl cluster rollout upgrade", "unibusctl cluster rollout reload"
+	const restart = "unibusctl cluster rollout upgrade"
+	const reload = "unibusctl cluster rollout reload"
 	out := []Secret{{
 		"route-password", routePasswordFile,
 		func(path string, random io.Reader) error { return makePassword(path, random, true) }, reload,
@@ -57,7 +58,8 @@ func (s Secret) IsStagePending(dir, stage string) (bool, error) {
 	if err := s.checkStageOrder(done, stage); err != nil {
 		return false, err
 	}
-	return done != stage && (done != "" || stage != pki.StageRetire), nil
+	isRetired := done == "" && stage == pki.StageRetire
+	return done != stage && !isRetired, nil
 }
 
 func (s Secret) checkStageOrder(done, want string) error {
@@ -73,8 +75,7 @@ func (s Secret) ApplyStage(dir, stage string, random io.Reader) error {
 	}
 	current := filepath.Join(dir, s.file)
 	next := filepath.Join(dir, pki.GenerationPath(s.file, "next"))
-	old := filepath.Join(dir,
-		pki.GenerationPath(s.file, "old"))
+	old := filepath.Join(dir, pki.GenerationPath(s.file, "old"))
 	switch stage {
 	case pki.StageTrust:
 		if term.Exists(next) {

@@ -110,12 +110,12 @@ func (r Reach) Varz(ctx context.Context, url string) (sys.Varz, error) {
 func (r Reach) VarzOf(ctx context.Context, n Node) (sys.Varz, error) {
 	ctx, cancel := context.WithTimeout(ctx, varzTimeout)
 	defer cancel()
-	z, err := r.Varz(ctx, n.NATSURL())
+	varz, err := r.Varz(ctx, n.NATSURL())
 	if err != nil {
-		return z, bus.E(bus.Unavailable, "the server of %s does not report its configuration: %w", n.Name,
+		return varz, bus.E(bus.Unavailable, "the server of %s does not report its configuration: %w", n.Name,
 			err).WithHint("unibusctl deploy status --node %s --inventory nodes.env", n.Name)
 	}
-	return z, nil
+	return varz, nil
 }
 
 // Dial connects to all servers concurrently and keeps the first successful connection, so that a hanging node does not
@@ -211,8 +211,8 @@ func SplitURLs(list string) (urls []string) {
 	return urls
 }
 
-// DeriveNATSURLs guesses the NATS URLs from a comma-separated list of API URLs. It keeps the hosts and subtracts 4220 from
-// each port, which is the offset between the two on a unibus node.
+// DeriveNATSURLs guesses the NATS URLs from a comma-separated list of API URLs. It keeps the hosts, and gives each NATS port
+// the offset that the API port has from its default.
 func DeriveNATSURLs(apiURLs string) string {
 	var out []string
 	for raw := range strings.SplitSeq(apiURLs, ",") {
@@ -220,9 +220,11 @@ func DeriveNATSURLs(apiURLs string) string {
 		if err != nil {
 			continue
 		}
-		port := 4250
-		if p, err := strconv.Atoi(u.Port()); err == nil && p >= 8470 && p < 9470 {
-			port = p - 4220
+		const maxOffset = 999 // the next port is the default of the admin listener
+		defaults := DefaultPorts()
+		port := defaults.NATS
+		if p, err := strconv.Atoi(u.Port()); err == nil && p >= defaults.API && p <= defaults.API+maxOffset {
+			port += p - defaults.API
 		}
 		out = append(out, "tls://"+net.JoinHostPort(u.Hostname(), strconv.Itoa(port)))
 	}

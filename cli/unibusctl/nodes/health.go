@@ -260,33 +260,33 @@ func EvaluateHealth(nodes []Health, streams []StreamHealth, writes map[string]er
 	}
 	switch {
 	case reached == 0:
-		return term.CheckResult{Code: 3, Line: "UNKNOWN: no node answers: " + strings.Join(down, "; ")}
+		return term.CheckResult{Code: int(term.Unknown), Line: "UNKNOWN: no node answers: " + strings.Join(down, "; ")}
 	case ready == 0:
-		return term.CheckResult{Code: 2, Line: "CRITICAL: no node may serve" + QuorumHint(nodes) + ": " + strings.Join(down, "; ")}
+		return term.CheckResult{Code: int(term.Critical), Line: "CRITICAL: no node may serve" + QuorumHint(nodes) + ": " + strings.Join(down, "; ")}
 	}
 	for _, s := range streams {
 		if s.Error != "" {
-			return term.CheckResult{Code: 2, Line: "CRITICAL: " + s.Error}
+			return term.CheckResult{Code: int(term.Critical), Line: "CRITICAL: " + s.Error}
 		}
 	}
 	for name, err := range writes {
 		return term.CheckResult{
-			Code: 2,
+			Code: int(term.Critical),
 			Line: bus.Command("CRITICAL: stream %s takes no write: %s; next: unibusctl --direct cluster repair %[1]s --dry-run", name,
 				bus.ShellLiteral(err.Error())),
 		}
 	}
 	if ready < len(nodes) {
-		return term.CheckResult{Code: 1, Line: fmt.Sprintf("WARNING: %d of %d nodes may serve: %s", ready, len(nodes),
+		return term.CheckResult{Code: int(term.Warning), Line: fmt.Sprintf("WARNING: %d of %d nodes may serve: %s", ready, len(nodes),
 			strings.Join(down, "; "))}
 	}
 	for _, s := range streams {
 		if s.FollowersCurrent < stream.Replicas-1 || s.Leader == "" {
-			return term.CheckResult{Code: 1, Line: fmt.Sprintf("WARNING: stream %s: leader=%s followers_current=%d/%d",
+			return term.CheckResult{Code: int(term.Warning), Line: fmt.Sprintf("WARNING: stream %s: leader=%s followers_current=%d/%d",
 				s.Stream, s.Leader, s.FollowersCurrent, stream.Replicas-1)}
 		}
 	}
-	return term.CheckResult{Code: 0, Line: fmt.Sprintf("OK: %d of %d nodes may serve", ready, len(nodes))}
+	return term.CheckResult{Code: int(term.OK), Line: fmt.Sprintf("OK: %d of %d nodes may serve", ready, len(nodes))}
 }
 
 // EvaluateServing returns a warning if a ready node reports a problem. [EvaluateHealth] ignores such problems, because they must
@@ -301,7 +301,7 @@ func EvaluateServing(nodes []Health) term.CheckResult {
 	if len(troubled) == 0 {
 		return term.CheckResult{}
 	}
-	return term.CheckResult{Code: 1, Line: "WARNING: " + strings.Join(troubled, "; ")}
+	return term.CheckResult{Code: int(term.Warning), Line: "WARNING: " + strings.Join(troubled, "; ")}
 }
 
 // UnavailableStreams describes the streams that do not work although nodes may serve, or returns "" if no node knows of any.

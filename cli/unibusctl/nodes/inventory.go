@@ -68,6 +68,11 @@ type Ports struct {
 	NATS, Route, Monitor, API, MembershipAdmin, AuthcalloutAdmin int
 }
 
+// DefaultPorts returns the ports of a node for which the inventory names none.
+func DefaultPorts() Ports {
+	return Ports{NATS: 4250, Route: 6250, Monitor: 8222, API: 8470, MembershipAdmin: 9470, AuthcalloutAdmin: 9480}
+}
+
 // RouteHost returns the host to which other nodes connect their routes to n.
 func (inv *Inventory) RouteHost(n Node) string {
 	if inv.RouteNetwork == "private" {
@@ -150,7 +155,7 @@ func ReadInventory(path string) (*Inventory, error) {
 	p := &inventoryParser{
 		inv:  &Inventory{Path: path, StorageGB: minStorageGB, AccountsMemoryMB: defaultAccountsMemoryMB},
 		rows: map[int]assignment{}, accountRows: map[int]assignment{}, seen: map[string]int{},
-		defaults: Ports{NATS: 4250, Route: 6250, Monitor: 8222, API: 8470, MembershipAdmin: 9470, AuthcalloutAdmin: 9480},
+		defaults: DefaultPorts(),
 	}
 	for i, text := range strings.Split(string(data), "\n") {
 		assignments, err := splitAssignments(text)
@@ -273,7 +278,7 @@ func (p *inventoryParser) assign(a assignment) error {
 	}
 	for name, port := range p.defaults.byName() {
 		key := strings.ToUpper(name) + "_PORT"
-		settings[key] = intSetter(port, 1, 65535, key+invalidPortFormat)
+		settings[key] = intSetter(port, 1, maxPort, key+invalidPortFormat)
 	}
 	set := settings[a.key]
 	if set == nil {
@@ -290,7 +295,11 @@ func (p *inventoryParser) assign(a assignment) error {
 	return nil
 }
 
-const invalidPortFormat = "=%s is not a port (1 to 65535)"
+const (
+	maxPort           = 65535
+	invalidPortFormat = "=%s is not a port (1 to 65535)"
+	maxDNSNameLength  = 253
+)
 
 // stringSetter returns a function that stores its argument in *to if it matches form, and otherwise returns an error formatted
 // with errFormat.
@@ -321,7 +330,7 @@ func intSetter(to *int, lowest, highest int, errFormat string) func(string) erro
 func (p *inventoryParser) setAuthorities(list string) error {
 	for name := range strings.SplitSeq(list, ",") {
 		host, port, given := strings.Cut(name, ":")
-		if given && intSetter(new(int), 1, 65535, "%s")(port) != nil {
+		if given && intSetter(new(int), 1, maxPort, "%s")(port) != nil {
 			return fmt.Errorf("API_AUTHORITIES: %q is not HOST or HOST:PORT", name)
 		}
 		if IsPlaceholder(host) {
@@ -430,7 +439,7 @@ func (n *Node) setField(key, value string) error {
 	text := map[string]*string{"public": &n.Public, "private": &n.Private, "also": &n.AltNames, "ssh": &n.SSH}[key]
 	switch port := n.Ports.byName()[key]; {
 	case port != nil:
-		return intSetter(port, 1, 65535, key+invalidPortFormat)(value)
+		return intSetter(port, 1, maxPort, key+invalidPortFormat)(value)
 	case text == nil:
 		return fmt.Errorf("unknown key %q: expected ssh, public, private, also, %s", key,
 			strings.Join(slices.Sorted(maps.Keys(n.Ports.byName())), ", "))
@@ -467,7 +476,7 @@ func CheckHost(s string) error {
 func checkAddress(s string) error {
 	ip, err := netip.ParseAddr(s)
 	if err != nil {
-		if !hostPattern.MatchString(s) || len(s) > 253 || strings.Trim(s, "0123456789.") == "" {
+		if !hostPattern.MatchString(s) || len(s) > maxDNSNameLength || strings.Trim(s, "0123456789.") == "" {
 			return fmt.Errorf("is neither an IP address nor a DNS name")
 		}
 		return nil
@@ -503,7 +512,8 @@ func (p *inventoryParser) checkCollisions() error {
 		for _, name := range slices.Sorted(maps.Keys(n.Ports.byName())) {
 			port := *n.Ports.byName()[name]
 			addresses := []string{machine}
-			if n.Public != machine && (name == "nats" || name == "route" || name == "api") {
+			isPublicPort := name == "nats" || name == "route" || name == "api"
+			if isPublicPort && n.Public != machine {
 				addresses = append(addresses, n.Public)
 			}
 			for _, address := range addresses {

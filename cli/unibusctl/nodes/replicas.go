@@ -23,9 +23,10 @@ import (
 const (
 	// maxConcurrentCompares is the number of streams that CompareReplicas reads at the same time.
 	maxConcurrentCompares = 4
-	// maxCompareRetries limits how often a stream is compared again, on its own, after one of its replicas timed out. No retry
-	// starts after compareRetryTimeout.
-	maxCompareRetries, compareRetryTimeout = 3, time.Minute
+	// maxCompareRetries limits how often a stream is compared again, on its own, after one of its replicas timed out.
+	maxCompareRetries = 3
+	// compareRetryTimeout is the time after which no such retry starts.
+	compareRetryTimeout = time.Minute
 )
 
 // CompareReplicas compares the replicas of every stream, message by message. It reads the KV buckets and the audit log with
@@ -133,9 +134,9 @@ func ignoreIfPurged(err error, name string, kept func() ([]bus.Room, error)) err
 	if !strings.HasPrefix(name, bus.RoomStream("")) {
 		return err
 	}
-	rooms, unread := kept()
-	if unread != nil {
-		return unread
+	rooms, listErr := kept()
+	if listErr != nil {
+		return listErr
 	}
 	if !slices.ContainsFunc(rooms, func(r bus.Room) bool { return bus.RoomStream(r.ID) == name }) {
 		return nil
@@ -180,40 +181,40 @@ func EvaluateReplicas(all []replica.Comparison, err error) term.CheckResult {
 	name := func(of map[string]int) string { return slices.Sorted(maps.Keys(of))[0] }
 	switch {
 	case unclear != "":
-		return term.CheckResult{Code: 2, Line: "CRITICAL: empty no node, because it may have the last copy; make a backup now: " + unclear}
+		return term.CheckResult{Code: int(term.Critical), Line: "CRITICAL: empty no node, because it may have the last copy; make a backup now: " + unclear}
 	case len(damaged) > 1: // a refill of one node could copy the losses of the other
 		return term.CheckResult{
-			Code: 2,
+			Code: int(term.Critical),
 			Line: fmt.Sprintf("CRITICAL: %s are damaged; make a backup now, which reads damaged data from another node",
 				strings.Join(slices.Sorted(maps.Keys(damaged)), " and ")),
 		}
 	case len(damaged) == 1:
-		return term.CheckResult{Code: 2, Line: bus.Command("CRITICAL: %s is damaged; fix: unibusctl cluster refill %[1]s", name(damaged))}
+		return term.CheckResult{Code: int(term.Critical), Line: bus.Command("CRITICAL: %s is damaged; fix: unibusctl cluster refill %[1]s", name(damaged))}
 	case len(lost) > 0:
-		return term.CheckResult{Code: 2, Line: "CRITICAL: " + strings.Join(lost[:min(len(lost), 3)],
+		return term.CheckResult{Code: int(term.Critical), Line: "CRITICAL: " + strings.Join(lost[:min(len(lost), 3)],
 			"; ") + "; keep the backups from before: only they have these messages"}
 	case bus.CodeOf(err) == bus.NotFound:
 		line := "CRITICAL: " + err.Error()
 		if e := new(bus.Error); errors.As(err, &e) && e.Hint != "" {
 			line += "; next: " + e.Hint
 		}
-		return term.CheckResult{Code: 2, Line: line}
+		return term.CheckResult{Code: int(term.Critical), Line: line}
 	case err != nil:
-		return term.CheckResult{Code: 3, Line: "UNKNOWN: " + err.Error()}
+		return term.CheckResult{Code: int(term.Unknown), Line: "UNKNOWN: " + err.Error()}
 	case len(lags) > 0:
 		named := slices.MaxFunc(lags, func(a, b replica.Difference) int { return cmp.Compare(a.Node, b.Node) }) // "" is last
 		return term.CheckResult{
-			Code: 1,
+			Code: int(term.Warning),
 			Line: fmt.Sprintf("WARNING: %s lags behind in %s, which proves no damage; ask again: unibusctl cluster check --deep",
 				cmp.Or(named.Node, "a replica"), named.Stream),
 		}
 	case len(missing) > 0:
 		// A slow replica cannot be told from a missing one here; refill checks that with the servers.
 		return term.CheckResult{
-			Code: 1,
+			Code: int(term.Warning),
 			Line: fmt.Sprintf("WARNING: %s was not heard in time about %d streams, which proves no damage; ask again: unibusctl cluster check --deep",
 				name(missing), missing[name(missing)]),
 		}
 	}
-	return term.CheckResult{Code: 0, Line: fmt.Sprintf("OK: all nodes have the same data in %d streams", len(all))}
+	return term.CheckResult{Code: int(term.OK), Line: fmt.Sprintf("OK: all nodes have the same data in %d streams", len(all))}
 }

@@ -27,6 +27,9 @@ var nodeScript string
 // sshTimeout limits one ssh command. Installing all files takes about a second.
 const sshTimeout = 2 * time.Minute
 
+// exitSSHFailed is the exit code with which ssh reports its own failure, rather than that of the remote command.
+const exitSSHFailed = 255
+
 // rootShellCommand is the remote command that ssh runs to start a root shell. The shell reads the script from stdin, so that
 // none of it appears in the node's process list. The login shell may be fish or csh, so the command is only a program with a
 // single-quoted argument.
@@ -148,7 +151,7 @@ func (h *Host) commandError(ctx context.Context, program string, err error, outp
 	if detail == "" && err != nil {
 		detail = err.Error()
 	}
-	if errors.As(err, &exit) && exit.ExitCode() == 255 {
+	if errors.As(err, &exit) && exit.ExitCode() == exitSSHFailed {
 		return bus.E(bus.Unavailable, "%s is not reached by ssh %s: %s", h.Name, h.SSH, detail).WithHint("ssh %s true", h.SSH)
 	}
 	return bus.E(bus.Unavailable, "%s: %s failed: %s", h.Name, program,

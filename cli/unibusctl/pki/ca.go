@@ -34,6 +34,12 @@ const (
 
 const organization = "unibus"
 
+// The sizes of the random numbers in a certificate.
+const (
+	tagBits          = 32
+	serialNumberBits = 128
+)
+
 // CA identifies one of a cluster's two certificate authorities by its purpose: client connections or routes. The purpose is
 // stored in the certificate's OU, so that a misnamed file is detected. If the two CAs were mixed up, the owner of a client
 // certificate could join the cluster as a route, and read and write every account.
@@ -92,8 +98,8 @@ func (r LeafRole) usage() []x509.ExtKeyUsage { return r.authority().usage() }
 // node.
 type Dir string
 
-func (d Dir) CACert(r CA) string { return filepath.Join(string(d), string(r)+".crt") }
-func (d Dir) CAKey(r CA) string  { return filepath.Join(string(d), string(r)+".key") }
+func (d Dir) CACert(role CA) string { return filepath.Join(string(d), string(role)+".crt") }
+func (d Dir) CAKey(role CA) string  { return filepath.Join(string(d), string(role)+".key") }
 
 // Node returns the directory with the certificates of one node. Its layout is that of
 // the tls/ directory on the node.
@@ -121,7 +127,7 @@ func (i Issuer) NewCA(role CA) (*KeyPair, error) {
 	key, _ := ecdsa.GenerateKey(elliptic.P256(), i.Rand) // the system always has randomness
 	template := &x509.Certificate{
 		// The tag distinguishes a CA from its successor in messages and tables.
-		Subject:               newSubject(string(role), fmt.Sprintf("unibus %s %08x", role, i.randomInt(32))),
+		Subject:               newSubject(string(role), fmt.Sprintf("unibus %s %08x", role, i.randomInt(tagBits))),
 		NotBefore:             i.Now.Add(-clockSkewAllowance),
 		NotAfter:              i.Now.Add(caLifetime - clockSkewAllowance),
 		KeyUsage:              x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
@@ -157,7 +163,7 @@ func (i Issuer) NewLeaf(ca *KeyPair, role LeafRole, node string, names []string)
 }
 
 func (i Issuer) sign(template *x509.Certificate, key crypto.Signer, ca *KeyPair) (*KeyPair, error) {
-	template.SerialNumber = i.randomInt(128)
+	template.SerialNumber = i.randomInt(serialNumberBits)
 	der, err := x509.CreateCertificate(i.Rand, template, ca.Cert, key.Public(), ca.Key)
 	if err != nil {
 		return nil, fmt.Errorf("sign the certificate of %s: %w", template.Subject.CommonName, err)
@@ -169,8 +175,8 @@ func (i Issuer) sign(template *x509.Certificate, key crypto.Signer, ca *KeyPair)
 	return &KeyPair{Cert: cert, Key: key}, nil
 }
 
-func (i Issuer) randomInt(n int) *big.Int {
-	raw := make([]byte, n/8)
+func (i Issuer) randomInt(bits int) *big.Int {
+	raw := make([]byte, bits/8)
 	if _, err := io.ReadFull(i.Rand, raw); err != nil {
 		panic(err) // the system always has randomness
 	}

@@ -44,78 +44,78 @@ type checker struct {
 	Report
 }
 
-func (k *checker) addFinding(s term.Severity, file, problem, fix string) {
-	k.Findings = append(k.Findings, term.Finding{File: file, Problem: problem, Fix: fix, Severity: s})
+func (c *checker) addFinding(s term.Severity, file, problem, fix string) {
+	c.Findings = append(c.Findings, term.Finding{File: file, Problem: problem, Fix: fix, Severity: s})
 }
 
-func (k *checker) addCritical(file, problem, fix string) {
-	k.addFinding(term.Critical, file, problem, fix)
+func (c *checker) addCritical(file, problem, fix string) {
+	c.addFinding(term.Critical, file, problem, fix)
 }
 
 // firstCritical returns the first critical finding, or nil.
-func (k *checker) firstCritical() *term.Finding {
-	for i, f := range k.Findings {
+func (c *checker) firstCritical() *term.Finding {
+	for i, f := range c.Findings {
 		if f.Severity == term.Critical {
-			return &k.Findings[i]
+			return &c.Findings[i]
 		}
 	}
 	return nil
 }
 
 // checkCAs checks both CAs. A certificate is added to trustedCAs only if its role matches its file name.
-func (k *checker) checkCAs() {
-	k.checkDirMode(string(k.dir))
-	k.trustedCAs = map[CA][]*x509.Certificate{}
+func (c *checker) checkCAs() {
+	c.checkDirMode(string(c.dir))
+	c.trustedCAs = map[CA][]*x509.Certificate{}
 	for _, role := range CAs() {
-		k.checkCA(role)
+		c.checkCA(role)
 	}
-	for _, client := range k.trustedCAs[ClientCA] {
-		for _, cluster := range k.trustedCAs[ClusterCA] {
+	for _, client := range c.trustedCAs[ClientCA] {
+		for _, cluster := range c.trustedCAs[ClusterCA] {
 			if samePublicKey(client.PublicKey, cluster.PublicKey) {
-				k.addCritical(k.dir.CACert(ClusterCA),
-					"has the same key as "+k.dir.CACert(ClientCA)+": a client certificate would open the routes", k.reinitHint())
+				c.addCritical(c.dir.CACert(ClusterCA),
+					"has the same key as "+c.dir.CACert(ClientCA)+": a client certificate would open the routes", c.reinitHint())
 			}
 		}
 	}
 }
 
-func (k *checker) checkCA(role CA) {
-	path := k.dir.CACert(role)
-	k.Files++
+func (c *checker) checkCA(role CA) {
+	path := c.dir.CACert(role)
+	c.Files++
 	certs, err := ReadCerts(path)
 	if err != nil {
-		k.addCritical(path, err.Error(), k.restoreHint(role))
+		c.addCritical(path, err.Error(), c.restoreHint(role))
 		return
 	}
 	for _, cert := range certs {
-		if problem, fix := k.caProblem(role, cert); problem != "" {
-			k.addCritical(path, problem, fix)
+		if problem, fix := c.caProblem(role, cert); problem != "" {
+			c.addCritical(path, problem, fix)
 			continue
 		}
-		k.checkValidity(path, cert, k.reinitHint())
-		k.trustedCAs[role] = append(k.trustedCAs[role], cert)
+		c.checkValidity(path, cert, c.reinitHint())
+		c.trustedCAs[role] = append(c.trustedCAs[role], cert)
 	}
-	k.checkCAKey(role, certs)
+	c.checkCAKey(role, certs)
 }
 
-func (k *checker) caProblem(role CA, cert *x509.Certificate) (problem, fix string) {
+func (c *checker) caProblem(role CA, cert *x509.Certificate) (problem, fix string) {
 	got := subjectRole(cert)
 	if got == "" && role == ClientCA {
 		return externalCAProblem(cert), "unibusctl pki init --help: an authority of your own is taken over by --client-ca"
 	}
 	switch {
 	case got == string(role.other()):
-		return fmt.Sprintf("holds the %s: clients and routes must never share one", role.other()), k.restoreHint(role)
+		return fmt.Sprintf("holds the %s: clients and routes must never share one", role.other()), c.restoreHint(role)
 	case got != string(role):
-		return fmt.Sprintf("is not a %s of unibus (subject %s)", role, cert.Subject), k.restoreHint(role)
+		return fmt.Sprintf("is not a %s of unibus (subject %s)", role, cert.Subject), c.restoreHint(role)
 	case !cert.IsCA || cert.KeyUsage&x509.KeyUsageCertSign == 0:
-		return "cannot sign certificates", k.restoreHint(role)
+		return "cannot sign certificates", c.restoreHint(role)
 	case cert.MaxPathLen != 0 || !cert.MaxPathLenZero:
-		return "may make further authorities (no path length 0)", k.reinitHint()
+		return "may make further authorities (no path length 0)", c.reinitHint()
 	case !slices.Equal(cert.ExtKeyUsage, role.usage()):
-		return "is not limited to " + usageNames(role.usage()), k.reinitHint()
+		return "is not limited to " + usageNames(role.usage()), c.reinitHint()
 	case cert.CheckSignatureFrom(cert) != nil:
-		return "is damaged: its signature is not its own", k.restoreHint(role)
+		return "is damaged: its signature is not its own", c.restoreHint(role)
 	}
 	return "", ""
 }
@@ -138,75 +138,75 @@ func externalCAProblem(cert *x509.Certificate) string {
 
 // checkCAKey checks the CA's private key. A missing key is no problem: it may be
 // kept offline, and must not be on a node.
-func (k *checker) checkCAKey(role CA, certs []*x509.Certificate) {
-	path := k.dir.CAKey(role)
+func (c *checker) checkCAKey(role CA, certs []*x509.Certificate) {
+	path := c.dir.CAKey(role)
 	// the first two exist while the CA is being replaced
-	for _, path := range []string{k.dir.nextKeyPath(role), k.dir.oldKeyPath(role), path} {
+	for _, path := range []string{c.dir.nextKeyPath(role), c.dir.oldKeyPath(role), path} {
 		switch {
 		case !term.Exists(path):
-		case k.onNode:
-			k.addCritical(path, "is the key of an authority, and this is a node", "move it to the PKI directory, off the node")
+		case c.onNode:
+			c.addCritical(path, "is the key of an authority, and this is a node", "move it to the PKI directory, off the node")
 		default:
-			k.checkKeyMode(path)
+			c.checkKeyMode(path)
 		}
 	}
 	key, err := readKey(path)
-	if errors.Is(err, errMissing) || k.onNode {
+	if errors.Is(err, errMissing) || c.onNode {
 		return
 	}
-	k.Files++
+	c.Files++
 	if err != nil {
-		k.addCritical(path, err.Error(), k.restoreHint(role))
+		c.addCritical(path, err.Error(), c.restoreHint(role))
 		return
 	}
-	matches := func(c *x509.Certificate) bool { return samePublicKey(c.PublicKey, key.Public()) }
+	matches := func(cert *x509.Certificate) bool { return samePublicKey(cert.PublicKey, key.Public()) }
 	if !slices.ContainsFunc(certs, matches) {
-		k.addCritical(path, "does not belong to "+k.dir.CACert(role), k.restoreHint(role))
+		c.addCritical(path, "does not belong to "+c.dir.CACert(role), c.restoreHint(role))
 	}
 }
 
 // checkLeaves checks one node's certificates. They must be valid for exactly the names of
 // the node.
-func (k *checker) checkLeaves(dir LeafDir, n nodes.Node) {
+func (c *checker) checkLeaves(dir LeafDir, n nodes.Node) {
 	if !hasLeaf(dir) {
-		k.addCritical(string(dir), "has no certificates", k.issueHint(n.Name, false))
+		c.addCritical(string(dir), "has no certificates", c.issueHint(n.Name, false))
 		return
 	}
-	k.checkDirMode(string(dir))
+	c.checkDirMode(string(dir))
 	for _, role := range LeafRoles() {
-		k.checkLeaf(dir, role, n)
+		c.checkLeaf(dir, role, n)
 	}
 }
 
 // checkLeaf checks node n's certificate and key for the given role. It returns the certificate, or nil if it cannot be read.
-func (k *checker) checkLeaf(dir LeafDir, role LeafRole, n nodes.Node) *x509.Certificate {
+func (c *checker) checkLeaf(dir LeafDir, role LeafRole, n nodes.Node) *x509.Certificate {
 	certPath := dir.Cert(role)
 	keyPath := dir.Key(role)
-	fix := k.issueHint(n.Name, true)
-	k.Files += 2
+	fix := c.issueHint(n.Name, true)
+	c.Files += 2
 	cert, err := ReadCert(certPath)
 	if err != nil {
-		k.addCritical(certPath, err.Error(), fix)
+		c.addCritical(certPath, err.Error(), fix)
 	} else {
-		for _, problem := range k.leafProblems(cert, role, n) {
-			k.addCritical(certPath, problem, fix)
+		for _, problem := range c.leafProblems(cert, role, n) {
+			c.addCritical(certPath, problem, fix)
 		}
-		k.checkValidity(certPath, cert, fix)
+		c.checkValidity(certPath, cert, fix)
 	}
 	key, err := readKey(keyPath)
 	if err != nil {
-		k.addCritical(keyPath, err.Error(), fix)
+		c.addCritical(keyPath, err.Error(), fix)
 		return cert
 	}
-	k.checkKeyMode(keyPath)
+	c.checkKeyMode(keyPath)
 	if cert != nil && !samePublicKey(cert.PublicKey, key.Public()) {
-		k.addCritical(keyPath, "does not belong to "+certPath, fix)
+		c.addCritical(keyPath, "does not belong to "+certPath, fix)
 	}
 	return cert
 }
 
 // leafProblems returns all problems of a certificate except those of its dates.
-func (k *checker) leafProblems(cert *x509.Certificate, role LeafRole, n nodes.Node) (problems []string) {
+func (c *checker) leafProblems(cert *x509.Certificate, role LeafRole, n nodes.Node) (problems []string) {
 	if got := subjectRole(cert); got != string(role) {
 		problems = append(problems, fmt.Sprintf("is no %s certificate of unibus (subject %s)", role, cert.Subject))
 	}
@@ -215,7 +215,7 @@ func (k *checker) leafProblems(cert *x509.Certificate, role LeafRole, n nodes.No
 	}
 	// Without the CA no certificate can be verified, and the missing CA is a finding
 	// already.
-	if problem := k.chainProblem(cert, role.authority()); problem != "" && len(k.trustedCAs[role.authority()]) > 0 {
+	if problem := c.chainProblem(cert, role.authority()); problem != "" && len(c.trustedCAs[role.authority()]) > 0 {
 		problems = append(problems, problem)
 	}
 	if cert.IsCA {
@@ -228,22 +228,22 @@ func (k *checker) leafProblems(cert *x509.Certificate, role LeafRole, n nodes.No
 	names := NodeNames(n, role)
 	if missing := subtract(names, got); len(missing) > 0 {
 		problems = append(problems, "does not name "+strings.Join(missing, ", "))
-	} else if extra := subtract(got, names); len(extra) > 0 && k.inventory != "" {
-		problems = append(problems, fmt.Sprintf("names %s, which %s does not give to %s", strings.Join(extra, ", "), k.inventory, n.Name))
+	} else if extra := subtract(got, names); len(extra) > 0 && c.inventory != "" {
+		problems = append(problems, fmt.Sprintf("names %s, which %s does not give to %s", strings.Join(extra, ", "), c.inventory, n.Name))
 	}
 	return problems
 }
 
 // chainProblem checks that cert is signed by the CA with the given role and not by the other CA. It returns a description of
 // the problem, or "". It ignores validity dates.
-func (k *checker) chainProblem(cert *x509.Certificate, role CA) string {
-	if isSignedByAny(cert, k.trustedCAs[role.other()]) {
+func (c *checker) chainProblem(cert *x509.Certificate, role CA) string {
+	if isSignedByAny(cert, c.trustedCAs[role.other()]) {
 		return fmt.Sprintf("is signed by the %s, not by the %s", role.other(), role)
 	}
-	if !isSignedByAny(cert, k.trustedCAs[role]) {
-		return fmt.Sprintf("is not signed by the %s in %s", role, k.dir)
+	if !isSignedByAny(cert, c.trustedCAs[role]) {
+		return fmt.Sprintf("is not signed by the %s in %s", role, c.dir)
 	}
-	if why := checkNameConstraints(cert, k.trustedCAs[role]); why != nil {
+	if why := checkNameConstraints(cert, c.trustedCAs[role]); why != nil {
 		return "is refused by clients: " + why.Error()
 	}
 	return ""
@@ -272,9 +272,9 @@ func isSignedByAny(cert *x509.Certificate, trust []*x509.Certificate) bool {
 	return slices.ContainsFunc(trust, func(ca *x509.Certificate) bool { return cert.CheckSignatureFrom(ca) == nil })
 }
 
-func (k *checker) checkValidity(path string, cert *x509.Certificate, fix string) {
-	if s, problem := validityStatus(cert, k.now); s != term.OK {
-		k.addFinding(s, path, problem, fix)
+func (c *checker) checkValidity(path string, cert *x509.Certificate, fix string) {
+	if s, problem := validityStatus(cert, c.now); s != term.OK {
+		c.addFinding(s, path, problem, fix)
 	}
 }
 
@@ -307,37 +307,38 @@ func formatDays(d time.Duration) string {
 
 // checkKeyMode reports a private key that others than its owner can read. On a node the
 // group of the services may read it too.
-func (k *checker) checkKeyMode(path string) {
+func (c *checker) checkKeyMode(path string) {
 	mask := fs.FileMode(0o077)
 	chmod := "600"
-	if k.onNode {
-		mask, chmod = 0o037, "640"
+	if c.onNode {
+		mask = 0o037
+		chmod = "640"
 	}
 	if info, err := os.Stat(path); err == nil && info.Mode()&mask != 0 {
-		k.addCritical(path, "is readable by others", bus.Command("chmod %s %s", chmod, path))
+		c.addCritical(path, "is readable by others", bus.Command("chmod %s %s", chmod, path))
 	}
 }
 
 // checkDirMode reports a directory that others can open. If they can write to it, they
 // could put a CA of their own there.
-func (k *checker) checkDirMode(path string) {
+func (c *checker) checkDirMode(path string) {
 	info, err := os.Stat(path)
 	switch {
 	case err != nil: // the checks of its files report this
 	case info.Mode()&0o022 != 0:
-		k.addCritical(path, "is writable by others", "chmod 700 "+path)
-	case !k.onNode && info.Mode()&0o077 != 0:
-		k.addFinding(term.Warning, path, "is open to others", "chmod 700 "+path)
+		c.addCritical(path, "is writable by others", "chmod 700 "+path)
+	case !c.onNode && info.Mode()&0o077 != 0:
+		c.addFinding(term.Warning, path, "is open to others", "chmod 700 "+path)
 	}
 }
 
 // checkUnknownNodes warns of certificates for nodes that are not in the inventory. Whoever owns that machine can use
 // them until they expire.
-func (k *checker) checkUnknownNodes(known []nodes.Node) {
-	for _, name := range k.dir.Nodes() {
+func (c *checker) checkUnknownNodes(known []nodes.Node) {
+	for _, name := range c.dir.Nodes() {
 		if !slices.ContainsFunc(known, func(n nodes.Node) bool { return n.Name == name }) {
-			dir := string(k.dir.Node(name))
-			k.addFinding(term.Warning, dir, "belongs to no node of "+k.inventory, "rm -r "+dir)
+			dir := string(c.dir.Node(name))
+			c.addFinding(term.Warning, dir, "belongs to no node of "+c.inventory, "rm -r "+dir)
 		}
 	}
 }
@@ -394,25 +395,25 @@ func VerifyNode(dir Dir, n nodes.Node, inventory string, now time.Time) Report {
 // checkAllLeaves checks the leaves of all nodes, or of one node if dir is its tls
 // directory. Without an inventory the nodes' addresses are not known, so it checks
 // only their names.
-func (k *checker) checkAllLeaves(known []nodes.Node) {
+func (c *checker) checkAllLeaves(known []nodes.Node) {
 	switch {
-	case k.onNode:
-		k.checkLeaves(LeafDir(k.dir), k.localNode(known))
-	case k.inventory != "":
+	case c.onNode:
+		c.checkLeaves(LeafDir(c.dir), c.localNode(known))
+	case c.inventory != "":
 		for _, n := range known {
-			k.checkLeaves(k.dir.Node(n.Name), n)
+			c.checkLeaves(c.dir.Node(n.Name), n)
 		}
-		k.checkUnknownNodes(known)
+		c.checkUnknownNodes(known)
 	default:
-		for _, name := range k.dir.Nodes() {
-			k.checkLeaves(k.dir.Node(name), nodes.Node{Name: name})
+		for _, name := range c.dir.Nodes() {
+			c.checkLeaves(c.dir.Node(name), nodes.Node{Name: name})
 		}
 	}
 }
 
 // localNode returns the node that the server certificate in a tls directory names.
-func (k *checker) localNode(known []nodes.Node) nodes.Node {
-	cert, err := ReadCert(LeafDir(k.dir).Cert(ServerLeaf))
+func (c *checker) localNode(known []nodes.Node) nodes.Node {
+	cert, err := ReadCert(LeafDir(c.dir).Cert(ServerLeaf))
 	if err != nil {
 		return nodes.Node{Name: "this node"} // the check of the certificate reports this
 	}
@@ -420,9 +421,9 @@ func (k *checker) localNode(known []nodes.Node) nodes.Node {
 	if i := slices.IndexFunc(known, func(n nodes.Node) bool { return n.Name == name }); i >= 0 {
 		return known[i]
 	}
-	if k.inventory != "" {
-		k.addCritical(LeafDir(k.dir).Cert(ServerLeaf), fmt.Sprintf("belongs to node %s, which %s does not have", name,
-			k.inventory), k.issueHint(name, true))
+	if c.inventory != "" {
+		c.addCritical(LeafDir(c.dir).Cert(ServerLeaf), fmt.Sprintf("belongs to node %s, which %s does not have", name,
+			c.inventory), c.issueHint(name, true))
 	}
 	return nodes.Node{Name: name}
 }
@@ -430,34 +431,34 @@ func (k *checker) localNode(known []nodes.Node) nodes.Node {
 // The functions below return the fixes of findings. If one command is enough, the fix
 // is that command.
 
-func (k *checker) issueHint(node string, force bool) string {
-	if k.onNode {
+func (c *checker) issueHint(node string, force bool) string {
+	if c.onNode {
 		return fmt.Sprintf("issue new certificates for %s and install them", node)
 	}
-	command := bus.Command("unibusctl pki issue --dir %s --inventory %s --node %s", k.dir, cmp.Or(k.inventory, "nodes.env"), node)
+	command := bus.Command("unibusctl pki issue --dir %s --inventory %s --node %s", c.dir, cmp.Or(c.inventory, "nodes.env"), node)
 	if force {
 		command += " --force"
 	}
 	return command
 }
 
-func (k *checker) reinitHint() string {
-	if k.onNode {
+func (c *checker) reinitHint() string {
+	if c.onNode {
 		return "install the CA certificates of the PKI directory again"
 	}
-	return bus.Command("unibusctl pki init --dir %s --force, then issue all certificates again", k.dir)
+	return bus.Command("unibusctl pki init --dir %s --force, then issue all certificates again", c.dir)
 }
 
 // restoreHint returns advice for repairing a missing or invalid CA file. It suggests a new CA only as a last resort, because
 // every node would then need new certificates.
-func (k *checker) restoreHint(role CA) string {
-	if k.onNode {
+func (c *checker) restoreHint(role CA) string {
+	if c.onNode {
 		return fmt.Sprintf("install %s.crt of the PKI directory again", role)
 	}
-	if !term.Exists(k.dir.CACert(role.other())) {
-		return bus.Command("unibusctl pki init --dir %s", k.dir)
+	if !term.Exists(c.dir.CACert(role.other())) {
+		return bus.Command("unibusctl pki init --dir %s", c.dir)
 	}
-	return "put the right file back from a backup, or " + k.reinitHint()
+	return "put the right file back from a backup, or " + c.reinitHint()
 }
 
 func usageNames(usages []x509.ExtKeyUsage) string {

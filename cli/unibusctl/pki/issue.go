@@ -18,7 +18,7 @@ import (
 // Init creates the client CA and the cluster CA in d. If client is not nil, that existing CA becomes the client CA. If any CA
 // file exists, Init creates nothing unless force is set. Replacing the CAs invalidates every certificate that they have
 // signed.
-func (d Dir) Init(m Issuer, client *KeyPair, force bool) error {
+func (d Dir) Init(issuer Issuer, client *KeyPair, force bool) error {
 	for _, role := range CAs() {
 		for _, path := range []string{d.CAKey(role), d.CACert(role)} {
 			if term.Exists(path) && !force {
@@ -35,7 +35,7 @@ func (d Dir) Init(m Issuer, client *KeyPair, force bool) error {
 		pair := client
 		err := error(nil)
 		if role != ClientCA || client == nil {
-			pair, err = m.NewCA(role)
+			pair, err = issuer.NewCA(role)
 		}
 		if err != nil {
 			return err
@@ -139,8 +139,8 @@ type IssueResult struct {
 // Issue creates the certificates of the given nodes. It keeps existing certificates that are still correct, and returns any
 // warnings about them. If an existing certificate is incorrect, it returns an error before writing any file. With force it
 // replaces all certificates.
-func (d Dir) Issue(m Issuer, inventory string, to []nodes.Node, force bool) (issued []IssueResult, warnings term.Findings, err error) {
-	cas, err := d.Signers(m.Now)
+func (d Dir) Issue(issuer Issuer, inventory string, to []nodes.Node, force bool) (issued []IssueResult, warnings term.Findings, err error) {
+	cas, err := d.Signers(issuer.Now)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -152,7 +152,7 @@ func (d Dir) Issue(m Issuer, inventory string, to []nodes.Node, force bool) (iss
 			if term.Exists(dir.Cert(role)) || term.Exists(dir.Key(role)) {
 				made.State = "replaced"
 				if !force {
-					check := &checker{dir: d, now: m.Now, inventory: inventory, trustedCAs: trustedCerts(cas)}
+					check := &checker{dir: d, now: issuer.Now, inventory: inventory, trustedCAs: trustedCerts(cas)}
 					cert := check.checkLeaf(dir, role, n)
 					if f := check.firstCritical(); f != nil {
 						return nil, warnings, bus.E(bus.Conflict, "%s exists and is not replaced: %s %s", dir.Cert(role),
@@ -164,14 +164,15 @@ func (d Dir) Issue(m Issuer, inventory string, to []nodes.Node, force bool) (iss
 				}
 			}
 			at := len(issued)
-			if issued = append(issued, made); made.State == "kept" {
+			issued = append(issued, made)
+			if made.State == "kept" {
 				continue
 			}
-			if err := m.CheckCanIssue(cas[role.authority()], n, role); err != nil {
+			if err := issuer.CheckCanIssue(cas[role.authority()], n, role); err != nil {
 				return nil, warnings, err
 			}
 			writes = append(writes, func() error {
-				cert, err := d.issueLeaf(m, cas, n, role, force)
+				cert, err := d.issueLeaf(issuer, cas, n, role, force)
 				if err == nil {
 					issued[at].Expires = cert.NotAfter.UTC()
 				}
@@ -188,12 +189,12 @@ func (d Dir) Issue(m Issuer, inventory string, to []nodes.Node, force bool) (iss
 }
 
 // issueLeaf makes one certificate and writes it.
-func (d Dir) issueLeaf(m Issuer, cas map[CA]*KeyPair, n nodes.Node, role LeafRole, force bool) (*x509.Certificate, error) {
+func (d Dir) issueLeaf(issuer Issuer, cas map[CA]*KeyPair, n nodes.Node, role LeafRole, force bool) (*x509.Certificate, error) {
 	dir := d.Node(n.Name)
 	if err := os.MkdirAll(string(dir), 0o700); err != nil {
 		return nil, fmt.Errorf("make the directory of %s: %w", n.Name, err)
 	}
-	pair, err := m.NewLeaf(cas[role.authority()], role, n.Name, NodeNames(n, role))
+	pair, err := issuer.NewLeaf(cas[role.authority()], role, n.Name, NodeNames(n, role))
 	if err != nil {
 		return nil, err
 	}

@@ -76,9 +76,9 @@ func CheckStageOrder(done, want, used, missing, unused string) error {
 	return nil
 }
 
-func (d Dir) nextKeyPath(r CA) string { return GenerationPath(d.CAKey(r), "next") }
+func (d Dir) nextKeyPath(role CA) string { return GenerationPath(d.CAKey(role), "next") }
 
-func (d Dir) oldKeyPath(r CA) string { return GenerationPath(d.CAKey(r), "old") }
+func (d Dir) oldKeyPath(role CA) string { return GenerationPath(d.CAKey(role), "old") }
 
 func (d Dir) Rotation(role CA) (Rotation, error) {
 	r := Rotation{Role: role}
@@ -172,7 +172,10 @@ func (r Rotation) Files(stage string, s *State) []string {
 	}
 	var out []string
 	for _, leaf := range LeafRoles() {
-		if cert := s.diskCerts[leaf]; leaf.authority() == r.Role && (cert == nil || !isSignedByAny(cert, []*x509.Certificate{r.next})) {
+		if leaf.authority() != r.Role {
+			continue
+		}
+		if cert := s.diskCerts[leaf]; cert == nil || !isSignedByAny(cert, []*x509.Certificate{r.next}) {
 			out = append(out, leafFile(leaf), leafKeyFile(leaf))
 		}
 	}
@@ -186,13 +189,13 @@ func IsReadByServer(name string) bool {
 }
 
 // ApplyStage updates the PKI directory for a rotation stage. After a crash, a second call completes the stage.
-func (d Dir) ApplyStage(m Issuer, known []nodes.Node, rotation Rotation, stage string, cas map[CA]*KeyPair) error {
+func (d Dir) ApplyStage(issuer Issuer, known []nodes.Node, rotation Rotation, stage string, cas map[CA]*KeyPair) error {
 	switch stage {
 	case StageTrust:
 		if rotation.stage != "" {
 			return nil
 		}
-		pair, err := m.NewCA(rotation.Role)
+		pair, err := issuer.NewCA(rotation.Role)
 		if err != nil {
 			return err
 		}
@@ -207,11 +210,11 @@ func (d Dir) ApplyStage(m Issuer, known []nodes.Node, rotation Rotation, stage s
 				return err
 			}
 			var err error
-			if cas, err = d.Signers(m.Now); err != nil {
+			if cas, err = d.Signers(issuer.Now); err != nil {
 				return err
 			}
 		}
-		return d.IssueAll(m, known, cas, func(n nodes.Node, role LeafRole, cert *x509.Certificate) bool {
+		return d.IssueAll(issuer, known, cas, func(n nodes.Node, role LeafRole, cert *x509.Certificate) bool {
 			return role.authority() == rotation.Role && !isSignedByAny(cert, []*x509.Certificate{rotation.next})
 		})
 	}
@@ -238,10 +241,10 @@ func encodeCerts(certs ...*x509.Certificate) []byte {
 
 // IssueAll issues each node certificate that is missing from the PKI directory, and reissues each one for which due returns
 // true.
-func (d Dir) IssueAll(m Issuer, known []nodes.Node, cas map[CA]*KeyPair, due func(nodes.Node, LeafRole, *x509.Certificate) bool) error {
+func (d Dir) IssueAll(issuer Issuer, known []nodes.Node, cas map[CA]*KeyPair, due func(nodes.Node, LeafRole, *x509.Certificate) bool) error {
 	for _, n := range known {
 		for _, role := range d.dueLeaves(n, due) {
-			if _, err := d.issueLeaf(m, cas, n, role, true); err != nil {
+			if _, err := d.issueLeaf(issuer, cas, n, role, true); err != nil {
 				return err
 			}
 		}

@@ -12,19 +12,19 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-func (l *fixture) advanceRotation(role CA, stage string) {
-	l.t.Helper()
-	l.requireNoError(l.dir.ApplyStage(l.minter(), l.nodes(), l.rotation(role), stage, must(l.dir.Signers(l.now))(l.t)))
+func (f *fixture) advanceRotation(role CA, stage string) {
+	f.t.Helper()
+	f.requireNoError(f.dir.ApplyStage(f.issuer(), f.nodes(), f.rotation(role), stage, must(f.dir.Signers(f.now))(f.t)))
 }
 
-func (l *fixture) nodes() []nodes.Node {
-	l.t.Helper()
-	return must(nodes.ReadInventory(l.inventory))(l.t).Nodes
+func (f *fixture) nodes() []nodes.Node {
+	f.t.Helper()
+	return must(nodes.ReadInventory(f.inventory))(f.t).Nodes
 }
 
-func (l *fixture) rotation(role CA) Rotation {
-	l.t.Helper()
-	return must(l.dir.Rotation(role))(l.t)
+func (f *fixture) rotation(role CA) Rotation {
+	f.t.Helper()
+	return must(f.dir.Rotation(role))(f.t)
 }
 
 // The PKI directory shows the state of a rotation, after each stage and after a crash
@@ -32,77 +32,77 @@ func (l *fixture) rotation(role CA) Rotation {
 func TestRotationStateSurvivesCrashes(t *testing.T) {
 	for _, role := range CAs() {
 		t.Run(string(role), func(t *testing.T) {
-			l := newIssuedFixture(t)
-			before := l.ca(role)
+			f := newIssuedFixture(t)
+			before := f.ca(role)
 			ours := func(c *x509.Certificate) bool { return c.Equal(before.Cert) }
 			want := func(stage string) {
 				t.Helper()
-				r := l.rotation(role)
+				r := f.rotation(role)
 				if r.stage != stage || !ours(r.old) || (r.next == nil) != (stage == "") {
 					t.Fatalf("stage %q, old one is ours: %v; want stage %q", r.stage, ours(r.old), stage)
 				}
-				if code, out := l.verify(); code != 0 {
+				if code, out := f.verify(); code != 0 {
 					t.Fatalf("in stage %q: %s", stage, out)
 				}
 			}
 			want("")
 
 			// A crash after the new key was written, and before its certificate.
-			l.writeNewKey(role, l.dir.nextKeyPath(role))
+			f.writeNewKey(role, f.dir.nextKeyPath(role))
 			want("")
-			l.advanceRotation(role, StageTrust)
+			f.advanceRotation(role, StageTrust)
 			want(StageTrust)
-			next := must(os.ReadFile(l.dir.nextKeyPath(role)))(t)
-			l.advanceRotation(role, StageTrust) // a second call keeps the same CA
-			if current := must(os.ReadFile(l.dir.nextKeyPath(role)))(t); !bytes.Equal(current, next) {
+			next := must(os.ReadFile(f.dir.nextKeyPath(role)))(t)
+			f.advanceRotation(role, StageTrust) // a second call keeps the same CA
+			if current := must(os.ReadFile(f.dir.nextKeyPath(role)))(t); !bytes.Equal(current, next) {
 				t.Error("trust, repeated, made another authority")
 			}
 			leaf := ServerLeaf
 			if role == ClusterCA {
 				leaf = RouteLeaf
 			}
-			must(l.issue(true))(t)
-			if cert := l.cert(l.dir.Node("n1").Cert(leaf)); !isSignedByAny(cert, []*x509.Certificate{before.Cert}) {
+			must(f.issue(true))(t)
+			if cert := f.cert(f.dir.Node("n1").Cert(leaf)); !isSignedByAny(cert, []*x509.Certificate{before.Cert}) {
 				t.Error("in stage trust the new authority signs already")
 			}
 
 			// A crash after the old key was saved, and before the new one replaced it.
-			l.copy(l.dir.CAKey(role), l.dir.oldKeyPath(role))
+			f.copy(f.dir.CAKey(role), f.dir.oldKeyPath(role))
 			want(StageTrust)
-			l.advanceRotation(role, StageIssue)
+			f.advanceRotation(role, StageIssue)
 			want(StageIssue)
-			current := l.rotation(role)
+			current := f.rotation(role)
 			for _, n := range []string{"n1", "n2"} {
-				if cert := l.cert(l.dir.Node(n).Cert(leaf)); !isSignedByAny(cert, []*x509.Certificate{current.next}) {
+				if cert := f.cert(f.dir.Node(n).Cert(leaf)); !isSignedByAny(cert, []*x509.Certificate{current.next}) {
 					t.Errorf("%s has no certificate of the new authority", n)
 				}
 			}
 			// A crash after n1 got its certificate, and before n2 did.
-			other := l.cert(l.dir.Node("n1").Cert(leaf))
-			l.writePair(must(l.minter().NewLeaf(before, leaf, "n2", NodeNames(l.nodes()[1], leaf)))(t),
-				l.dir.Node("n2").Cert(leaf), l.dir.Node("n2").Key(leaf))
-			l.advanceRotation(role, StageIssue)
-			if cert := l.cert(l.dir.Node("n2").Cert(leaf)); !isSignedByAny(cert, []*x509.Certificate{current.next}) {
+			other := f.cert(f.dir.Node("n1").Cert(leaf))
+			f.writePair(must(f.issuer().NewLeaf(before, leaf, "n2", NodeNames(f.nodes()[1], leaf)))(t),
+				f.dir.Node("n2").Cert(leaf), f.dir.Node("n2").Key(leaf))
+			f.advanceRotation(role, StageIssue)
+			if cert := f.cert(f.dir.Node("n2").Cert(leaf)); !isSignedByAny(cert, []*x509.Certificate{current.next}) {
 				t.Error("issue, repeated, left a certificate of the old authority")
 			}
-			if cert := l.cert(l.dir.Node("n1").Cert(leaf)); !cert.Equal(other) {
+			if cert := f.cert(f.dir.Node("n1").Cert(leaf)); !cert.Equal(other) {
 				t.Error("issue, repeated, replaced a certificate of the new authority")
 			}
 
-			kept := must(os.ReadFile(l.dir.oldKeyPath(role)))(t)
-			l.advanceRotation(role, StageRetire)
+			kept := must(os.ReadFile(f.dir.oldKeyPath(role)))(t)
+			f.advanceRotation(role, StageRetire)
 			before = &KeyPair{Cert: current.next}
 			want("")
-			for _, key := range []string{l.dir.oldKeyPath(role), l.dir.nextKeyPath(role)} {
+			for _, key := range []string{f.dir.oldKeyPath(role), f.dir.nextKeyPath(role)} {
 				if term.Exists(key) {
 					t.Errorf("%s is still there", key)
 				}
 			}
 			// A crash before the old key was removed.
-			l.write(l.dir.oldKeyPath(role), kept, 0o600)
+			f.write(f.dir.oldKeyPath(role), kept, 0o600)
 			want("")
-			l.advanceRotation(role, StageRetire)
-			if term.Exists(l.dir.oldKeyPath(role)) {
+			f.advanceRotation(role, StageRetire)
+			if term.Exists(f.dir.oldKeyPath(role)) {
 				t.Error("retire, repeated, left the old key")
 			}
 		})
@@ -110,9 +110,9 @@ func TestRotationStateSurvivesCrashes(t *testing.T) {
 }
 
 // writeNewKey writes a new private key.
-func (l *fixture) writeNewKey(role CA, path string) {
-	l.t.Helper()
-	l.requireNoError(must(l.minter().NewCA(role))(l.t).writeKey(path, true))
+func (f *fixture) writeNewKey(role CA, path string) {
+	f.t.Helper()
+	f.requireNoError(must(f.issuer().NewCA(role))(f.t).writeKey(path, true))
 }
 
 func TestRotationStageOrder(t *testing.T) {
@@ -135,9 +135,9 @@ func TestRotationStageOrder(t *testing.T) {
 			t.Errorf("%s after %q: %v", test.want, test.done, err)
 		}
 	}
-	l := newIssuedFixture(t)
-	l.write(l.dir.CACert(ClientCA), encodeCerts(l.ca(ClientCA).Cert, l.ca(ClusterCA).Cert, l.ca(ClientCA).Cert), 0o644)
-	if _, err := l.dir.Rotation(ClientCA); bus.CodeOf(err) != bus.Invalid {
+	f := newIssuedFixture(t)
+	f.write(f.dir.CACert(ClientCA), encodeCerts(f.ca(ClientCA).Cert, f.ca(ClusterCA).Cert, f.ca(ClientCA).Cert), 0o644)
+	if _, err := f.dir.Rotation(ClientCA); bus.CodeOf(err) != bus.Invalid {
 		t.Errorf("three authorities in one file: %v", err)
 	}
 }
@@ -145,16 +145,16 @@ func TestRotationStageOrder(t *testing.T) {
 // Before a certificate is served, every node must trust its CA, in its CA file and on its route port. Before a CA is
 // removed, no node may serve or store a certificate signed by it.
 func TestOverlap(t *testing.T) {
-	l := newIssuedFixture(t)
+	f := newIssuedFixture(t)
 	for _, role := range CAs() {
-		old := l.ca(role)
-		next := must(l.minter().NewCA(role))(t)
+		old := f.ca(role)
+		next := must(f.issuer().NewCA(role))(t)
 		leaves := []LeafRole{ServerLeaf, APILeaf}
 		if role == ClusterCA {
 			leaves = []LeafRole{RouteLeaf}
 		}
 		sign := func(ca *KeyPair, leaf LeafRole) *x509.Certificate {
-			return must(l.minter().NewLeaf(ca, leaf, "n2", []string{"n2"}))(t).Cert
+			return must(f.issuer().NewLeaf(ca, leaf, "n2", []string{"n2"}))(t).Cert
 		}
 		// state returns a node that trusts the given CAs, and serves and stores certificates signed by ca.
 		state := func(ca *KeyPair, trusts ...*x509.Certificate) *State {
@@ -178,7 +178,7 @@ func TestOverlap(t *testing.T) {
 		halfway.servedCerts[leaves[len(leaves)-1]] = sign(old, leaves[len(leaves)-1])
 		unloaded := state(next, both...)
 		unloaded.diskCerts[leaves[0]] = sign(old, leaves[0])
-		twin := must(l.minter().NewCA(role))(t) // has the name of the new CA, but another key
+		twin := must(f.issuer().NewCA(role))(t) // has the name of the new CA, but another key
 		twin.Cert.RawSubject = next.Cert.RawSubject
 
 		for name, test := range map[string]struct {
@@ -215,9 +215,9 @@ func TestOverlap(t *testing.T) {
 // StaleServerCerts notices that a running server uses other certificates than its disk
 // has. The digest of the server's configuration does not show this.
 func TestServerBehind(t *testing.T) {
-	l := newIssuedFixture(t)
-	leaf := func(role LeafRole) *x509.Certificate { return l.cert(l.dir.Node("n1").Cert(role)) }
-	ca := l.ca(ClusterCA).Cert
+	f := newIssuedFixture(t)
+	leaf := func(role LeafRole) *x509.Certificate { return f.cert(f.dir.Node("n1").Cert(role)) }
+	ca := f.ca(ClusterCA).Cert
 	state := func() *State {
 		s := &State{
 			trustedCAs: map[CA][]*x509.Certificate{ClusterCA: {ca}}, acceptedCASubjects: [][]byte{ca.RawSubject},
@@ -237,8 +237,8 @@ func TestServerBehind(t *testing.T) {
 		"route":         {func(s *State) { s.diskCerts[RouteLeaf] = leaf(APILeaf) }, "route certificate"},
 		"no file":       {func(s *State) { delete(s.diskCerts, RouteLeaf) }, "route certificate"},
 		"the API's own": {func(s *State) { s.servedCerts[APILeaf] = leaf(ServerLeaf) }, ""},
-		"a CA more":     {func(s *State) { s.trustedCAs[ClusterCA] = append(s.trustedCAs[ClusterCA], l.ca(ClientCA).Cert) }, "authorities"},
-		"a CA less":     {func(s *State) { s.acceptedCASubjects = append(s.acceptedCASubjects, l.ca(ClientCA).Cert.RawSubject) }, "authorities"},
+		"a CA more":     {func(s *State) { s.trustedCAs[ClusterCA] = append(s.trustedCAs[ClusterCA], f.ca(ClientCA).Cert) }, "authorities"},
+		"a CA less":     {func(s *State) { s.acceptedCASubjects = append(s.acceptedCASubjects, f.ca(ClientCA).Cert.RawSubject) }, "authorities"},
 		"no answer":     {func(s *State) { s.acceptedCASubjects = nil }, "authorities"},
 	} {
 		s := state()

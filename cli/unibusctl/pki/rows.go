@@ -140,7 +140,7 @@ func subjectNames(raw [][]byte) []string {
 	return out
 }
 
-// Compare adds a problem to r if cert, which a node's port presented, does not match the files in the PKI directory dir.
+// Compare adds a problem to c if cert, which a node's port presented, does not match the files in the PKI directory dir.
 func (c *CertStatus) Compare(dir Dir, cert *x509.Certificate, now time.Time) {
 	role := LeafRole(subjectRole(cert))
 	if !slices.Contains(LeafRoles(), role) {

@@ -54,25 +54,25 @@ func newCertDeployer(c *term.Console, o CertificateOptions) (*certDeployer, erro
 // certificate if all is set. If only is not empty, it names the nodes that get new certificates. Renew then copies the changed
 // files to all nodes, one at a time. Without --yes it only lists the files.
 func Renew(ctx context.Context, c *term.Console, o CertificateOptions, only []string, all bool) error {
-	r, err := newCertDeployer(c, o)
+	d, err := newCertDeployer(c, o)
 	if err != nil {
 		return err
 	}
 	for _, name := range only {
-		if _, err := r.inventory.Node(name); err != nil {
+		if _, err := d.inventory.Node(name); err != nil {
 			return err
 		}
 	}
-	cas, err := r.dir.Signers(r.Now())
+	cas, err := d.dir.Signers(d.Now())
 	if err != nil {
 		return err
 	}
-	states, err := r.readStates(ctx)
+	states, err := d.readStates(ctx)
 	if err != nil {
 		return err
 	}
 	for _, role := range pki.CAs() {
-		rotation, err := r.dir.Rotation(role)
+		rotation, err := d.dir.Rotation(role)
 		if err != nil {
 			return err
 		}
@@ -82,12 +82,14 @@ func Renew(ctx context.Context, c *term.Console, o CertificateOptions, only []st
 		}
 	}
 	due := func(n nodes.Node, role pki.LeafRole, cert *x509.Certificate) bool {
-		return (len(only) == 0 || slices.Contains(only, n.Name)) &&
-			(all || r.dir.NeedsRenewal(r.Now(), r.inventory.Path, n, role, cert, cas))
+		if len(only) > 0 && !slices.Contains(only, n.Name) {
+			return false
+		}
+		return all || d.dir.NeedsRenewal(d.Now(), d.inventory.Path, n, role, cert, cas)
 	}
-	return r.applyChange(ctx, certRunResult{}, states,
-		func(i int, _ *pki.State) []string { return r.dir.DueFiles(r.inventory.Nodes[i], due) }, func() error {
-			return r.dir.IssueAll(r.issuer, r.inventory.Nodes, cas, due)
+	return d.applyChange(ctx, certRunResult{}, states,
+		func(i int, _ *pki.State) []string { return d.dir.DueFiles(d.inventory.Nodes[i], due) }, func() error {
+			return d.dir.IssueAll(d.issuer, d.inventory.Nodes, cas, due)
 		})
 }
 
@@ -158,22 +160,22 @@ func (d *certDeployer) replaceExpired(ctx context.Context, states []*pki.State) 
 // RotateCA runs one stage of a CA rotation on all nodes. It refuses a stage until every node has finished the previous
 // one. Without --yes it only shows what would change.
 func RotateCA(ctx context.Context, c *term.Console, o CertificateOptions, role pki.CA, stage string) error {
-	r, err := newCertDeployer(c, o)
+	d, err := newCertDeployer(c, o)
 	if err != nil {
 		return err
 	}
-	cas, err := r.dir.Signers(r.Now()) // fails if verify finds an error in one of the CAs
+	cas, err := d.dir.Signers(d.Now()) // fails if verify finds an error in one of the CAs
 	if err != nil {
 		return err
 	}
-	rotation, err := r.dir.Rotation(role)
+	rotation, err := d.dir.Rotation(role)
 	if err != nil {
 		return err
 	}
 	if err := rotation.CheckOrder(stage); err != nil {
 		return err
 	}
-	states, err := r.readStates(ctx)
+	states, err := d.readStates(ctx)
 	if err != nil {
 		return err
 	}
@@ -182,21 +184,21 @@ func RotateCA(ctx context.Context, c *term.Console, o CertificateOptions, role p
 		return err
 	}
 	run := certRunResult{Authority: role.Name(), Stage: stage}
-	err = r.applyChange(ctx, run, states, func(_ int, s *pki.State) []string { return rotation.Files(stage, s) }, func() error {
-		return r.dir.ApplyStage(r.issuer, r.inventory.Nodes, rotation, stage, cas)
+	err = d.applyChange(ctx, run, states, func(_ int, s *pki.State) []string { return rotation.Files(stage, s) }, func() error {
+		return d.dir.ApplyStage(d.issuer, d.inventory.Nodes, rotation, stage, cas)
 	})
-	if err != nil || !r.Yes {
+	if err != nil || !d.Yes {
 		return err
 	}
 	switch {
 	case stage == pki.StageTrust && rotation.Role == pki.ClientCA:
-		r.Infof("Every node trusts both. Give client-ca.crt to all users and load balancers, and reload these; when they have it: --stage issue")
+		d.Infof("Every node trusts both. Give client-ca.crt to all users and load balancers, and reload these; when they have it: --stage issue")
 	case stage == pki.StageTrust:
-		r.Infof("Every node trusts both. Next: --stage issue")
+		d.Infof("Every node trusts both. Next: --stage issue")
 	case stage == pki.StageIssue:
-		r.Infof("Every node uses certificates of the new CA. Next: --stage retire")
+		d.Infof("Every node uses certificates of the new CA. Next: --stage retire")
 	default:
-		r.Infof("No node trusts the old CA any more.")
+		d.Infof("No node trusts the old CA any more.")
 	}
 	return nil
 }
@@ -267,8 +269,8 @@ func (d *certDeployer) planNodes(states []*pki.State, renewed func(i int, s *pki
 		files := append(slices.Clone(s.Changes), renewed(i, s)...)
 		slices.Sort(files)
 		files = slices.Compact(files)
-		out = append(out, nodeCertResult{Node: s.Node, Files: files, Reload: s.StaleServerCerts() != "" ||
-			slices.ContainsFunc(files, pki.IsReadByServer)})
+		needsReload := s.StaleServerCerts() != "" || slices.ContainsFunc(files, pki.IsReadByServer)
+		out = append(out, nodeCertResult{Node: s.Node, Files: files, Reload: needsReload})
 	}
 	return out
 }
@@ -324,8 +326,8 @@ func (d *certDeployer) deployAndReport(ctx context.Context, run certRunResult) e
 		}
 	}
 	run.Done = err == nil
-	if printing := d.print(run); printing != nil && err == nil {
-		err = printing
+	if printErr := d.print(run); printErr != nil && err == nil {
+		err = printErr
 	}
 	if err == nil && !d.JSON {
 		d.Infof("%d routes, %d of them dropped", run.Routes, run.RoutesDropped)
@@ -349,8 +351,8 @@ func (d *certDeployer) updateNodes(ctx context.Context) ([]nodeCertResult, error
 	id := nodes.BackupID(d.Now())
 	var out []nodeCertResult
 	for _, h := range d.hosts {
-		b, err := d.updateNode(ctx, h, id)
-		out = append(out, b)
+		result, err := d.updateNode(ctx, h, id)
+		out = append(out, result)
 		if err != nil {
 			return out, bus.E(bus.CodeOf(err), "%s: %w; no node after it was touched", h.Name,
 				err).WithHint("repair %s, then the same command again", h.Name)
@@ -360,46 +362,46 @@ func (d *certDeployer) updateNodes(ctx context.Context) ([]nodeCertResult, error
 }
 
 func (d *certDeployer) updateNode(ctx context.Context, h *nodes.Host, id string) (nodeCertResult, error) {
-	b := nodeCertResult{Node: h.Name, Files: []string{}}
+	result := nodeCertResult{Node: h.Name, Files: []string{}}
 	changes, err := d.diffFiles(ctx, h)
 	if err != nil {
-		return b, err
+		return result, err
 	}
 	if len(changes) > 0 {
-		b.Files = nodes.Names(changes)
+		result.Files = nodes.Names(changes)
 		if err := d.endpoints.AllReady(ctx); err != nil {
-			return b, err
+			return result, err
 		}
 		if err := h.Send(ctx, changes); err != nil {
-			return b, err
+			return result, err
 		}
 		if _, err := h.InstallChanges(ctx, "renew", changes, id); err != nil {
-			return b, err
+			return result, err
 		}
 	}
 	s, err := readCertState(ctx, d.inventory, h)
 	if err != nil {
-		return b, err
+		return result, err
 	}
 	if why := s.StaleServerCerts(); why != "" {
-		b.Reload = true
+		result.Reload = true
 		d.Infof("%s: its server %s: reload", h.Name, why)
 		if err := d.endpoints.AllReady(ctx); err != nil {
-			return b, err
+			return result, err
 		}
-		did, err := reloadServer(ctx, d.endpoints, h.Name, d.Now)
+		reloaded, err := reloadServer(ctx, d.endpoints, h.Name, d.Now)
 		if err != nil {
-			return b, err
+			return result, err
 		}
-		b.Clients = did.Clients
-		b.Dropped = did.Dropped
-		b.ReconnectMS = did.ReconnectMS
+		result.Clients = reloaded.Clients
+		result.Dropped = reloaded.Dropped
+		result.ReconnectMS = reloaded.ReconnectMS
 	}
 	if err := d.waitForServedCerts(ctx, h, s); err != nil {
-		return b, err
+		return result, err
 	}
-	b.Done = true
-	return b, nil
+	result.Done = true
+	return result, nil
 }
 
 // waitForServedCerts waits until the node's ports use the certificates that are on its disk.

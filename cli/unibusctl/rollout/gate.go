@@ -18,6 +18,9 @@ import (
 // catch up, the streams to elect leaders, and the services to renew their leases.
 const gateTimeout = 120 * time.Second
 
+// gatePollInterval is the pause between two checks of a cluster that is not healthy yet.
+const gatePollInterval = 500 * time.Millisecond
+
 // healthGate decides whether the cluster is healthy enough to take the next node down.
 type healthGate struct {
 	*term.Console
@@ -58,7 +61,8 @@ func (g *healthGate) checkOnce(ctx context.Context, except string) (why string, 
 		return "the streams do not answer: " + err.Error(), nil //nolint:nilerr // a closed gate, not a failed command
 	}
 	verdict := nodes.EvaluateHealth(health, streams, g.endpoints.ProbeWrites(ctx))
-	if verdict.Code > 1 || (verdict.Code == 1 && !excepted) { // 1 is a warning: a node or a replica is missing
+	isExplained := verdict.Code == int(term.Warning) && excepted // a warning means that a node or a replica is missing
+	if verdict.Code != int(term.OK) && !isExplained {
 		return verdict.Line, nil
 	}
 	stores, err := g.storeFaults(ctx)
@@ -125,7 +129,7 @@ func (g *healthGate) waitUntilHealthy(ctx context.Context, except string) error 
 			reported = why
 			g.Infof("gate: %s", why)
 		}
-		if stream.Pause(ctx, 500*time.Millisecond) != nil {
+		if stream.Pause(ctx, gatePollInterval) != nil {
 			return bus.E(bus.Unavailable, "the gate stays closed: %s",
 				reported).WithHint("unibusctl doctor --inventory %s", g.inventory.Path)
 		}

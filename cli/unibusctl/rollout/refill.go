@@ -51,16 +51,16 @@ func Refill(ctx context.Context, c *term.Console, node, busSeed string, anyway b
 		return false, err
 	}
 	started := c.Now()
-	v, err := g.findDamage(ctx, node, busSeed)
+	result, err := g.findDamage(ctx, node, busSeed)
 	if err != nil {
 		return false, err
 	}
-	empty := anyway || len(v.Differences)+len(v.Missing) > 0
-	if empty {
-		for _, d := range v.Differences {
+	wipes := anyway || result.differs()
+	if wipes {
+		for _, d := range result.Differences {
 			c.Infof("%s: %s", d.Stream, d.Found)
 		}
-		for _, name := range v.Missing {
+		for _, name := range result.Missing {
 			c.Infof("%s: %s has no replica that can be read", name, node)
 		}
 		if err := g.checkLastCopies(ctx, h); err != nil {
@@ -77,25 +77,25 @@ func Refill(ctx context.Context, c *term.Console, node, busSeed string, anyway b
 	if err := g.waitUntilHealthy(ctx, ""); err != nil { // needed after an interrupted run too
 		return false, err
 	}
-	if empty {
+	if wipes {
 		left, err := g.findDamage(ctx, node, busSeed)
-		if err == nil && len(left.Differences)+len(left.Missing) > 0 {
+		if err == nil && left.differs() {
 			err = bus.E(bus.Internal, "%s was filled again and still differs", node).WithHint("unibusctl cluster check --deep")
 		}
 		if err != nil {
 			return false, err
 		}
-		v.Done = true
+		result.Done = true
 	}
-	v.ElapsedMS = c.Now().Sub(started).Milliseconds()
-	if !v.Done {
+	result.ElapsedMS = c.Now().Sub(started).Milliseconds()
+	if !result.Done {
 		if health, err := g.endpoints.Health(ctx); err == nil &&
 			slices.ContainsFunc(health, func(n nodes.Health) bool { return n.Node == node && n.DamagedReplicas > 0 }) {
 			c.Infof("%s still warns of damage. unibusctl cluster status names the streams, and the command for each", node)
 		}
-		return false, c.PrintResult(v, "%s has the same data as the others: nothing was changed", node)
+		return false, c.PrintResult(result, "%s has the same data as the others: nothing was changed", node)
 	}
-	return true, c.PrintResult(v, "refilled %s: it has the same data as the others, after %d ms", node, v.ElapsedMS)
+	return true, c.PrintResult(result, "refilled %s: it has the same data as the others, after %d ms", node, result.ElapsedMS)
 }
 
 func (g *healthGate) host(node string) (*nodes.Host, error) {
@@ -138,11 +138,11 @@ func (g *healthGate) findDamage(ctx context.Context, node, busSeed string) (refi
 	if err != nil {
 		return refillResult{}, err
 	}
-	v, err := collectLosses(node, compared)
-	if err != nil || len(v.Missing) == 0 {
-		return v, err
+	result, err := collectLosses(node, compared)
+	if err != nil || len(result.Missing) == 0 {
+		return result, err
 	}
-	return v, g.confirmStreamsMissing(ctx, node, v.Missing)
+	return result, g.confirmStreamsMissing(ctx, node, result.Missing)
 }
 
 const (
@@ -194,7 +194,8 @@ func checkReplicasLost(
 		_, hasReplica := own[name]
 		broken := slices.ContainsFunc(faults[node],
 			func(f sys.StoreFault) bool { return f.Kind == sys.FaultMissingStream && f.Stream == name })
-		if !answered || others < stream.Replicas-1 || (hasReplica && !broken) {
+		hasWorkingReplica := hasReplica && !broken
+		if !answered || others < stream.Replicas-1 || hasWorkingReplica {
 			return bus.E(bus.Unavailable,
 				"%s was not heard in time about %s, which proves no damage: its store stays as it is", node, name).
 				WithHint("the same command again, when the cluster is less busy")
@@ -229,7 +230,7 @@ func (g *healthGate) waitForCatchUp(ctx context.Context, node string) error {
 			logged = true
 			g.Infof("waiting until %s has caught up: %s", node, lacks)
 		}
-		if stream.Pause(ctx, 500*time.Millisecond) != nil {
+		if stream.Pause(ctx, gatePollInterval) != nil {
 			return bus.E(bus.Unavailable, "the others still fill %s: %s", node, lacks).WithHint("repeat the command later")
 		}
 	}
@@ -256,23 +257,23 @@ func catchUpStatus(node string, stores map[string][]sys.StoreFault) (lacks strin
 // collectLosses returns what a node's replicas lack. It returns an error unless all other nodes
 // were compared and have the same data.
 func collectLosses(node string, compared []replica.Comparison) (refillResult, error) {
-	v := refillResult{Node: node, Differences: []replica.Difference{}, Missing: []string{}}
+	result := refillResult{Node: node, Differences: []replica.Difference{}, Missing: []string{}}
 	for _, c := range compared {
 		for _, d := range c.Differences {
 			if d.Node != node {
-				return v, bus.E(bus.Conflict,
+				return result, bus.E(bus.Conflict,
 					"the other nodes do not have the same data, and a refill could spread a loss: %s: %s", d.Stream, d.Found).
 					WithHint("unibusctl --direct backup create, which reads damaged data from another node")
 			}
-			v.Differences = append(v.Differences, d)
+			result.Differences = append(result.Differences, d)
 		}
 		if others := slices.DeleteFunc(slices.Clone(c.Missing), func(n string) bool { return n == node }); len(others) > 0 {
-			return v, bus.E(bus.Unavailable, "%s has no replica of %s to compare", strings.Join(others, " and "), c.Stream).
+			return result, bus.E(bus.Unavailable, "%s has no replica of %s to compare", strings.Join(others, " and "), c.Stream).
 				WithHint("unibusctl cluster status")
 		}
 		if len(c.Missing) > 0 {
-			v.Missing = append(v.Missing, c.Stream)
+			result.Missing = append(result.Missing, c.Stream)
 		}
 	}
-	return v, nil
+	return result, nil
 }

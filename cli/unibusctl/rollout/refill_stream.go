@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"time"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/replica"
@@ -37,21 +36,21 @@ func RefillStream(ctx context.Context, c *term.Console, node, name, busSeed stri
 	ctx, cancel := context.WithTimeout(ctx, o.GateTimeout)
 	defer cancel()
 	started := c.Now()
-	v, err := g.findStreamDamage(ctx, node, name, busSeed)
+	result, err := g.findStreamDamage(ctx, node, name, busSeed)
 	if bus.CodeOf(err) == bus.NotFound { // somebody has deleted the stream since, and its files must go too
-		return g.clearDeleted(ctx, h, v)
+		return g.clearDeleted(ctx, h, result)
 	}
 	if err != nil {
 		return err
 	}
-	replace := v.differs()
+	replace := result.differs()
 	if !replace {
 		if replace, err = h.ClearDamage(ctx, name); err != nil {
 			return err
 		}
 	}
 	if replace {
-		for _, d := range v.Differences {
+		for _, d := range result.Differences {
 			c.Infof("%s: %s", d.Stream, d.Found)
 		}
 		accounts, _ := g.surveyAccounts(ctx) // only for a warning
@@ -66,34 +65,34 @@ func RefillStream(ctx context.Context, c *term.Console, node, name, busSeed stri
 			return err
 		}
 	}
-	v.Done = replace
-	v.ElapsedMS = c.Now().Sub(started).Milliseconds()
+	result.Done = replace
+	result.ElapsedMS = c.Now().Sub(started).Milliseconds()
 	if name == metaGroup {
-		return c.PrintResult(v, "%s follows the others in the list of streams; its warning ends within seconds", node)
+		return c.PrintResult(result, "%s follows the others in the list of streams; its warning ends within seconds", node)
 	}
-	return c.PrintResult(v, "%s has the same messages in %s as the two others; its warning ends within seconds", node, name)
+	return c.PrintResult(result, "%s has the same messages in %s as the two others; its warning ends within seconds", node, name)
 }
 
 func (r refillResult) differs() bool { return len(r.Differences)+len(r.Missing) > 0 }
 
 // clearDeleted removes a node's quarantined files of a stream that no longer exists. It asks for confirmation, because
 // the stream may have been lost and these files may be its last copy.
-func (g *healthGate) clearDeleted(ctx context.Context, h *nodes.Host, v refillResult) error {
-	if err := g.Confirm(fmt.Sprintf("there is no stream %s. Delete what %s has set aside of it, if anything?", v.Stream,
+func (g *healthGate) clearDeleted(ctx context.Context, h *nodes.Host, result refillResult) error {
+	if err := g.Confirm(fmt.Sprintf("there is no stream %s. Delete what %s has set aside of it, if anything?", result.Stream,
 		h.Name)); err != nil {
 		return err
 	}
-	if _, err := h.ClearDamage(ctx, v.Stream); err != nil {
+	if _, err := h.ClearDamage(ctx, result.Stream); err != nil {
 		return err
 	}
-	return g.PrintResult(v, "there is no stream %s, and %s keeps nothing of it", v.Stream, h.Name)
+	return g.PrintResult(result, "there is no stream %s, and %s keeps nothing of it", result.Stream, h.Name)
 }
 
 // verifyReplaced waits until the restarted node h is ready and its replica of the named stream matches the others. It then
 // clears the node's damage warning.
 func (g *healthGate) verifyReplaced(ctx context.Context, h *nodes.Host, name, busSeed string) error {
 	for g.endpoints.AllReady(ctx) != nil {
-		if stream.Pause(ctx, 500*time.Millisecond) != nil {
+		if stream.Pause(ctx, gatePollInterval) != nil {
 			return bus.E(bus.Unavailable, "%s is restarted, and does not serve yet",
 				h.Name).WithHint("unibusctl cluster status; then the same command")
 		}
@@ -116,28 +115,29 @@ func (g *healthGate) verifyReplaced(ctx context.Context, h *nodes.Host, name, bu
 // findStreamDamage compares a node's replica of the named stream with the other replicas, and returns the differences. It
 // returns an error unless the other nodes are ready and their replicas are identical.
 func (g *healthGate) findStreamDamage(ctx context.Context, node, name, busSeed string) (refillResult, error) {
-	v := refillResult{Node: node, Stream: name, Differences: []replica.Difference{}, Missing: []string{}}
+	result := refillResult{Node: node, Stream: name, Differences: []replica.Difference{}, Missing: []string{}}
 	if err := g.requireOthersReady(ctx, node); err != nil {
-		return v, err
+		return result, err
 	}
 	if err := g.waitForCatchUp(ctx, node); err != nil {
-		return v, err
+		return result, err
 	}
 	if name == metaGroup {
 		stores, err := g.storeFaults(ctx)
 		if slices.ContainsFunc(stores[node], func(f sys.StoreFault) bool { return f.Stream == "" }) {
-			v.Missing = []string{name}
+			result.Missing = []string{name}
 		}
-		return v, err
+		return result, err
 	}
 	g.Infof("comparing the replicas of %s", name)
 	compared, err := g.endpoints.CompareStream(ctx, busSeed, name)
 	if err != nil {
-		return v, err
+		return result, err
 	}
-	v, err = collectLosses(node, []replica.Comparison{compared})
-	if v.Stream = name; err != nil || len(v.Missing) == 0 {
-		return v, err
+	result, err = collectLosses(node, []replica.Comparison{compared})
+	result.Stream = name
+	if err != nil || len(result.Missing) == 0 {
+		return result, err
 	}
-	return v, g.confirmStreamsMissing(ctx, node, v.Missing)
+	return result, g.confirmStreamsMissing(ctx, node, result.Missing)
 }

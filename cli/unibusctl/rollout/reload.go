@@ -181,7 +181,8 @@ func reloadServer(ctx context.Context, reach nodes.Reach, node string, clock fun
 				}
 			}
 			waited := clock().Sub(began) > time.Second // a server closes connections a moment after it has answered
-			if r.ReadyMS > 0 && waited && (r.Dropped == 0 || r.ReconnectMS > 0) {
+			clientsAreBack := r.Dropped == 0 || r.ReconnectMS > 0
+			if r.ReadyMS > 0 && waited && clientsAreBack {
 				return r, nil
 			}
 			if r.ReadyMS > 0 && clock().Sub(began) > reloadTimeout { // a client that has ended never comes back

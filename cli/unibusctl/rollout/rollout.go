@@ -176,8 +176,9 @@ func (g *healthGate) pendingUnits(ctx context.Context, h *nodes.Host, verb strin
 		if err != nil {
 			return nil, err
 		}
-		runs, err := g.endpoints.VarzOf(ctx, h.Node)
-		if current = err == nil && configDigest(runs) == output.Get("config"); verb == "reload" && !current {
+		varz, err := g.endpoints.VarzOf(ctx, h.Node)
+		current = err == nil && configDigest(varz) == output.Get("config")
+		if verb == "reload" && !current {
 			return []string{natsUnit}, err
 		}
 		// The digest does not cover certificates, so pendingUnits compares those of the ports
@@ -199,14 +200,15 @@ func (g *healthGate) pendingUnits(ctx context.Context, h *nodes.Host, verb strin
 	}
 	units := []string{}
 	for _, u := range output.Units() {
-		if verb == "restart" || !u.IsCurrent() || (u.Name == natsUnit && !current) {
+		hasOldConfig := u.Name == natsUnit && !current
+		if verb == "restart" || !u.IsCurrent() || hasOldConfig {
 			units = append(units, u.Name)
 		}
 	}
 	return units, nil
 }
 
-func configDigest(z sys.Varz) string { return strings.TrimPrefix(z.ConfigDigest, "sha256:") }
+func configDigest(varz sys.Varz) string { return strings.TrimPrefix(varz.ConfigDigest, "sha256:") }
 
 // describeStaleCerts says how the certificates of a running server differ from the
 // files on its disk. It returns "" if they are the same.
@@ -267,15 +269,15 @@ func (g *healthGate) rollNode(ctx context.Context, h *nodes.Host, verb string, u
 	if !slices.Contains(units, natsUnit) {
 		return nil
 	}
-	runs, err := g.endpoints.VarzOf(ctx, h.Node)
+	varz, err := g.endpoints.VarzOf(ctx, h.Node)
 	switch {
 	case err != nil:
 		return err
-	case configDigest(runs) != output.Get("config"):
+	case configDigest(varz) != output.Get("config"):
 		return bus.E(bus.Conflict, "the server of %s still runs its old configuration: it refused the new one", h.Name).
 			WithHint("on %s: journalctl -u unibus-nats; a setting that needs a restart needs cluster rollout upgrade", h.Name)
 	}
-	if err := checkHarmfulReload(before, h.Name, runs); err != nil {
+	if err := checkHarmfulReload(before, h.Name, varz); err != nil {
 		return err
 	}
 	if verb == "reload" && len(accounts.Accounts) > 0 {

@@ -32,8 +32,8 @@ func CheckDeployed(ctx context.Context, reach nodes.Reach, access nodes.Access, 
 	return nil
 }
 
-func checkNodeCurrent(ctx context.Context, reach nodes.Reach, h *nodes.Host, r nodeconf.Node) error {
-	files, err := r.Files()
+func checkNodeCurrent(ctx context.Context, reach nodes.Reach, h *nodes.Host, want nodeconf.Node) error {
+	files, err := want.Files()
 	if err != nil {
 		return err
 	}
@@ -49,12 +49,12 @@ func checkNodeCurrent(ctx context.Context, reach nodes.Reach, h *nodes.Host, r n
 		return bus.E(bus.Conflict, "%s does not have the files of the previous stage: %s", h.Name,
 			strings.Join(nodes.Names(changes), ", ")).WithHint(hint)
 	}
-	z, err := reach.VarzOf(ctx, h.Node)
+	varz, err := reach.VarzOf(ctx, h.Node)
 	if err != nil {
 		return err
 	}
 	i := slices.IndexFunc(files, func(f nodes.File) bool { return f.Name == nodeconf.NodeConf })
-	if want := z.Metadata["unibus_config"]; want == "" || !strings.Contains(string(files[i].Data), want) {
+	if digest := varz.Metadata["unibus_config"]; digest == "" || !strings.Contains(string(files[i].Data), digest) {
 		return bus.E(bus.Conflict, "the server of %s does not run the previous stage yet", h.Name).WithHint(hint)
 	}
 	if h.IsLocal() {
