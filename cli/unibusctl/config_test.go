@@ -275,7 +275,7 @@ func TestRenderRejectsInvalidInput(t *testing.T) {
 			l.write("nodes.env", threeNodeInventory[:strings.Index(threeNodeInventory, "NODE_3")])
 		}, want: []string{"lists 2 nodes"}},
 		"a path to quote":    {extra: []string{"--etc", "/etc/uni bus"}, want: []string{"/etc/uni bus", "' '"}},
-		"a path that breaks": {extra: []string{"--state", `/var/"; no_auth_user: x #`}, want: []string{"cannot spell"}},
+		"a path that breaks": {extra: []string{"--state", `/var/"; no_auth_user: x #`}, want: []string{"cannot be quoted"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			l := newConfigFixture(t)

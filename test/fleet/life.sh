@@ -521,7 +521,7 @@ planted_after() {
 	# Secrets and CAs that the nodes do not know would cut them off.
 	ctl config init --dir "$work/other/secrets" >/dev/null 2>&1
 	ctl pki init --dir "$work/other/pki" --inventory "$work/nodes.env" >/dev/null
-	secrets=$work/other/secrets refuses 'a node that restarts with it is cut off' deploy stage --yes
+	secrets=$work/other/secrets refuses 'a node that restarts with it would be cut off' deploy stage --yes
 	authorities=$work/other/pki refuses 'do not trust: it was replaced' deploy stage --yes
 	# A new stage continues an interrupted one, and keeps its backup.
 	local stamp kept
@@ -539,7 +539,7 @@ planted_after() {
 	on 1 'cp /etc/unibus/authcallout.env /etc/unibus/keep && echo UNIBUS_LEASE=1h >>/etc/unibus/authcallout.env && systemctl restart unibus-authcallout' 2>/dev/null || true
 	within 20 on 1 'systemctl show -P ExecMainStatus unibus-authcallout | grep -qx 78'
 	on 1 'systemctl is-failed -q unibus-authcallout' || fail "a wrong configuration is tried again and again"
-	refuses 'not every unit of n1 runs' deploy status
+	refuses 'some units of n1 are not running' deploy status
 	on 1 'mv /etc/unibus/keep /etc/unibus/authcallout.env && systemctl start unibus-authcallout'
 	within 60 ctl cluster wait
 	step "refused: swapped rows, foreign secrets, a foreign CA; finished: an interrupted stage; named: a wrong configuration"

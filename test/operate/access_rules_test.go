@@ -170,7 +170,7 @@ func (r *applyRun) apply(seatName) {
 	case out.Code == 0:
 	case knowsHost, !strings.Contains(out.Stderr, "nothing was changed: "+hostName):
 		fail("apply ends with %d", out.Code)
-	case strings.Contains(out.Stderr, "does not say whose it is"):
+	case strings.Contains(out.Stderr, "has no key to verify the user"):
 		r.counts["the host's key is demanded"]++
 	}
 	for _, s := range allSeats {

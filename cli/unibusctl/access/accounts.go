@@ -184,7 +184,7 @@ func (f File) groupAccounts(group string, have []bus.AccountAccess) ([]bus.Accou
 		}
 		rights, err := entry.rights()
 		if err == nil && entry.Expires != "" {
-			err = errors.New("the grant of a group has no expiry")
+			err = errors.New("a group's grant cannot have an expiry")
 		}
 		if err != nil {
 			return nil, bus.E(bus.Invalid, "account %s, group %s: %w", name, group, err)

@@ -79,9 +79,9 @@ func TestPlanAccounts(t *testing.T) {
 		"default removed":       {file: v3 + "users: {carl: {}}", steps: []string{"+remove the default account shop of carl"}},
 		"default without grant": {file: v3 + "users: {root: {role: admin, default_account: shop}}"},
 		"default and rooms": {
-			file: v3 + "users: {bob: {default_account: shop}}\naccounts: {shop: {users: {bob: full}}}", wrong: "only one of the two",
+			file: v3 + "users: {bob: {default_account: shop}}\naccounts: {shop: {users: {bob: full}}}", wrong: "a user cannot have both",
 		},
-		"rooms and default": {file: "rooms: {plain: {members: {ann: owner, carl: reader}}}", wrong: "only one of the two"},
+		"rooms and default": {file: "rooms: {plain: {members: {ann: owner, carl: reader}}}", wrong: "a user cannot have both"},
 		"no rights":         {file: v3 + "accounts: {shop: {users: {ann: {}}}}", wrong: "needs access"},
 		"only an expiry":    {file: v3 + "accounts: {shop: {users: {ann: {expires: 2027-01-01}}}}", wrong: "needs access"},
 		"no value":          {file: v3 + "accounts: {shop: {users: {ann: }}}", wrong: "ann has no value"},
@@ -91,9 +91,9 @@ func TestPlanAccounts(t *testing.T) {
 		"misspelt field":    {file: v3 + "accounts: {shop: {users: {ann: {access: full, expire: 2027-01-01}}}}", wrong: "did you mean expires"},
 		"misspelt mode":     {file: v3 + "accounts: {shop: {users: {ann: read-only}}}", wrong: "full, subscribe-only or patterns"},
 		"full and patterns": {file: v3 + "accounts: {shop: {users: {ann: {access: full, publish: {deny: [a]}}}}}", wrong: "has no patterns"},
-		"unknown user":      {file: v3 + "accounts: {shop: {users: {nobody: full}}}", wrong: "who is no user"},
+		"unknown user":      {file: v3 + "accounts: {shop: {users: {nobody: full}}}", wrong: "who is not a user"},
 		"unlisted group":    {file: v3 + "accounts: {shop: {groups: {dev: full}}}", wrong: "section sso does not list"},
-		"chosen handle":     {file: v3 + "users: {eve: {}}\naccounts: {billing: {users: {eve: full}}}", wrong: "has chosen this name"},
+		"chosen handle":     {file: v3 + "users: {eve: {}}\naccounts: {billing: {users: {eve: full}}}", wrong: "chose this handle"},
 	} {
 		steps, err := planSteps(c.file, s, c.o)
 		if (err != nil) != (c.wrong != "") || (err != nil && !strings.Contains(err.Error(), c.wrong)) || !slices.Equal(steps, c.steps) {

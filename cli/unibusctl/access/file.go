@@ -202,7 +202,7 @@ func (t *Tests) UnmarshalYAML(n *yaml.Node) error {
 	}
 	for _, p := range pairs {
 		if p.Kind != yaml.MappingNode {
-			return fmt.Errorf("line %d: a test is USER: can|cannot publish|subscribe ROOM", p.Line)
+			return fmt.Errorf("line %d: invalid test: expected USER: can|cannot publish|subscribe ROOM", p.Line)
 		}
 		for i := 0; i < len(p.Content); i += 2 {
 			sentences := []*yaml.Node{p.Content[i+1]}
@@ -226,7 +226,7 @@ func parseTest(user, sentence string) (Test, error) {
 	t := Test{text: user + ": " + sentence}
 	w := strings.Fields(sentence)
 	if !isTestSentence(w) {
-		return t, fmt.Errorf("%.80q is no test: USER: can|cannot publish|subscribe ROOM [TOPIC]", t.text)
+		return t, fmt.Errorf("invalid test %.80q: expected USER: can|cannot publish|subscribe ROOM [TOPIC]", t.text)
 	}
 	t.Allowed = w[0] == "can"
 	t.Publish = w[1] == "publish"
@@ -263,7 +263,7 @@ func parse(r io.Reader, whole *yaml.Node) (f File, err error) {
 	text, err := io.ReadAll(io.LimitReader(r, maxFileBytes+1))
 	switch {
 	case err != nil:
-		return f, bus.E(bus.Invalid, "nothing was changed: the file cannot be read to its end: %w", err)
+		return f, bus.E(bus.Invalid, "nothing was changed: cannot read the whole file: %w", err)
 	case len(text) > maxFileBytes:
 		return f, bus.E(bus.Invalid, "nothing was changed: the file is larger than %d MiB", maxFileBytes>>20).
 			WithHint("split it, and apply the parts without --prune")
@@ -277,7 +277,7 @@ func parse(r io.Reader, whole *yaml.Node) (f File, err error) {
 	var next yaml.Node
 	switch err := d.Decode(&next); {
 	case err == nil:
-		return f, bus.E(bus.Invalid, "nothing was changed: the file holds more than one document: the second begins at line %d", next.Line)
+		return f, bus.E(bus.Invalid, "nothing was changed: the file has more than one document: the second begins at line %d", next.Line)
 	case !errors.Is(err, io.EOF):
 		return f, bus.E(bus.Invalid, "nothing was changed: %w", term.ExplainSyntax(string(text), fixErrorLine(err)))
 	}
@@ -560,7 +560,7 @@ func parseRoles(s string) (m membership, err error) {
 	isTemporary := len(w) == 3 && w[1] == "until"
 	hasLaterRole := len(w) == 5 && w[1] == "until" && w[3] == "then"
 	if !isPermanent && !isTemporary && !hasLaterRole {
-		return m, bus.E(bus.Invalid, "%.80q is no membership: ROLE, ROLE until TIME, or ROLE until TIME then ROLE", s)
+		return m, bus.E(bus.Invalid, "invalid membership %.80q: expected ROLE, ROLE until TIME, or ROLE until TIME then ROLE", s)
 	}
 	if m.role, err = bus.ParseRoomRole(w[0]); err == nil && len(w) > 1 {
 		m.until, err = parseTime(w[2])

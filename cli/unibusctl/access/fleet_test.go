@@ -142,11 +142,11 @@ func TestPlanQueues(t *testing.T) {
 			old: "[a, m.*]", new: "['>']", want: refused + "queue mail of room jobs: the topic > selects the queue's own dead letters (unibus.dead.mail.*)",
 		},
 		"no topics": {old: "[a, m.*]", new: "[]", want: refused + "queue mail of room jobs: a queue has 1 to 16 topics"},
-		"fraction":  {old: "max_pending: 1", new: "max_pending: 1.5", want: refused + "max_pending is a whole number without leading zeros, not 1.5"},
+		"fraction":  {old: "max_pending: 1", new: "max_pending: 1.5", want: refused + "max_pending must be a whole number without leading zeros, not 1.5"},
 		"misspelt":  {old: "ack_wait", new: "ack-wait", want: refused + "field ack-wait not found, did you mean ack_wait?"},
 		"plain room": {
 			old: "invites:", new: "  chat: {members: {ann: owner}, queues: {a: {}}}\ninvites:",
-			want: "nothing was changed: a.yaml:10: room chat can have no queues: it has to be durable, and neither encrypted nor a state room",
+			want: "nothing was changed: a.yaml:10: room chat cannot have queues: it must be durable, and neither encrypted nor a state room",
 		},
 		"a broken stream stops no revoke": {
 			old: fleetFile, new: strings.Replace(fleetStart, "bob: {}", "bob: {status: revoked}", 1) + "invites:\n" + webEntry,
@@ -274,7 +274,7 @@ func TestPlanTellsTheTruth(t *testing.T) {
 		},
 		"lines": {
 			old: "bob: reader}\n", new: "bbo: reader}\n    grant_to: jbos\n    hooks: {a: {expect: x}}\n",
-			want: "nothing was changed: a.yaml:6: bbo in jobs: there is no such user, here or in the file, did you mean bob?; " +
+			want: "nothing was changed: a.yaml:6: bbo in jobs: there is no such user in the cluster or in the file, did you mean bob?; " +
 				`a.yaml:8: hook a of room jobs: "x" is not a duration such as 90m, 24h or 30d; ` +
 				`a.yaml:7: room jobs: grant_to names room "jbos", which is archived or does not exist, did you mean jobs?`,
 		},
@@ -307,12 +307,12 @@ func TestMemberAsMapping(t *testing.T) {
 		"{role: writer, subscribe: ['a, publish >']}":                   "line 1: ",
 		"{role: writer, subscribe: }":                                   "line 1: subscribe has no value",
 		"{role: writer, subscribe: [a, ~]}":                             "line 1: an item of subscribe has no value",
-		"{role: writer, subscribe: a}":                                  `line 1: the text "a" stands where a list belongs`,
+		"{role: writer, subscribe: a}":                                  `line 1: expected a list, found the text "a"`,
 		"{role: writer, until: ''}":                                     "line 1: until has no value",
-		"{role: writer, then: reader}":                                  "line 1: then is the role after a time",
+		"{role: writer, then: reader}":                                  "line 1: then needs until",
 		"{role: writer, topics: all, publish: [a]}":                     "line 1: write either",
 		"{role: writer, subscibe: [a]}":                                 "line 1: field subscibe not found, did you mean subscribe?",
-		"[writer]":                                                      "line 1: a list stands where a single value belongs",
+		"[writer]":                                                      "line 1: expected a single value, found a list",
 	} {
 		f, err := Parse(strings.NewReader("rooms: {ops: {members: {bob: " + mapping + "}}}"))
 		got := string(f.Rooms["ops"].Members["bob"])

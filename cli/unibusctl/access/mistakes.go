@@ -37,7 +37,7 @@ func explainTypeError(err error) error {
 		if m := unknownFieldPattern.FindStringSubmatch(text); m != nil {
 			text = m[1] + suggestField(m[2], m[3])
 		} else if m := wrongTypePattern.FindStringSubmatch(text); m != nil {
-			text = fmt.Sprintf("%s: %s stands where %s belongs", m[1], describeValue(m[2], m[3]), describeType(m[4]))
+			text = fmt.Sprintf("%s: expected %s, found %s", m[1], describeType(m[4]), describeValue(m[2], m[3]))
 		}
 		mistakes = append(mistakes, text)
 	}
@@ -139,7 +139,7 @@ func checkWholeNumber(path []string, value *yaml.Node) error {
 		return nil
 	}
 	if digits := strings.TrimSuffix(value.Value, ".0"); !wholeNumberPattern.MatchString(digits) {
-		return fmt.Errorf("line %d: %s is a whole number without leading zeros, not %.40s", value.Line, path[len(path)-1], value.Value)
+		return fmt.Errorf("line %d: %s must be a whole number without leading zeros, not %.40s", value.Line, path[len(path)-1], value.Value)
 	}
 	return nil
 }

@@ -159,7 +159,7 @@ func (p *planner) canHaveGrant(key grantKey) bool {
 		p.awaitsInvitee = true
 		p.addNote("%s gets account %s when you apply the file after they have joined", key.user, key.account)
 	default:
-		p.addProblem("account %s names %.40s, who is no user%s", key.account, key.user, p.suggestUser(key.user))
+		p.addProblem("account %s names %.40s, who is not a user%s", key.account, key.user, p.suggestUser(key.user))
 	}
 	return false
 }
@@ -220,7 +220,7 @@ func (p *planner) checkDefaultAccounts() {
 			isByFile := isListed || p.newDefaults[h]
 			if account != "" && isByFile && p.rooms[id].Status == bus.RoomActive {
 				p.enter("rooms", id, "members", h)
-				p.addProblem("%s would be in room %s and have the default account %s, and a user has only one of the two", h, id, account)
+				p.addProblem("%s would be in room %s and have the default account %s, but a user cannot have both", h, id, account)
 			}
 		}
 	}

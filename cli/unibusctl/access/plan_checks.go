@@ -29,11 +29,11 @@ func (p *planner) checkLimits() {
 	}
 	for _, h := range slices.Sorted(maps.Keys(roomCounts)) {
 		if roomCounts[h] > bus.MaxRoomsPerUser {
-			p.addProblem("%s would be in %d rooms, and a user may be in %d", h, roomCounts[h], bus.MaxRoomsPerUser)
+			p.addProblem("%s would be in %d rooms, but the limit is %d", h, roomCounts[h], bus.MaxRoomsPerUser)
 		}
 	}
 	if p.FreeBytes > 0 && p.reservedBytes > p.FreeBytes {
-		p.addProblem("the new durable rooms would reserve %d MiB on each node, and %d are left: archive others with --messages purge, "+
+		p.addProblem("the new durable rooms would reserve %d MiB on each node, but only %d are left: archive others with --messages purge, "+
 			"or raise STORAGE_GB in nodes.env", p.reservedBytes>>20, p.FreeBytes>>20)
 	}
 }

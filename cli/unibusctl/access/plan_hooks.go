@@ -19,7 +19,7 @@ import (
 func (p *planner) planHooks(id bus.RoomID, want Room) {
 	p.enter("rooms", id, "hooks")
 	if len(want.Hooks) > 0 && (!want.Durable || want.Encrypted) {
-		p.addProblem("room %s can have no hooks: it has to be durable and not encrypted", id)
+		p.addProblem("room %s cannot have hooks: it must be durable and not encrypted", id)
 		return
 	}
 	hookCount := 0
@@ -51,7 +51,7 @@ func (p *planner) planHooks(id bus.RoomID, want Room) {
 		}
 		hookCount++
 		if hookCount > bus.HooksPerRoom {
-			p.addProblem("room %s would have %d hooks, and may have %d", id, hookCount, bus.HooksPerRoom)
+			p.addProblem("room %s would have %d hooks, but the limit is %d", id, hookCount, bus.HooksPerRoom)
 		}
 		if end != nil {
 			p.recordDateOnlyExpiry(entry.Expires)

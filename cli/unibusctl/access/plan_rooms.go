@@ -25,19 +25,19 @@ func (p *planner) planRoom(id bus.RoomID, want Room) {
 	isImpossible := have.Encrypted != want.Encrypted || (have.Encrypted && becomesDurable)
 	switch {
 	case known && have.Status == bus.RoomArchived:
-		p.addProblem("room %s is archived, and an id is never used again: remove its entry", id)
+		p.addProblem("room %s is archived, and its name cannot be reused: remove its entry", id)
 		return
 	case known && have.Durable && !want.Durable:
 		p.addProblem("room %s is durable, which cannot be undone: write durable: true", id)
 		return
 	case known && isImpossible:
-		p.addProblem("room %s is durable: %t, encrypted: %t, and cannot become what the file says", id, have.Durable, have.Encrypted)
+		p.addProblem("room %s has durable: %t and encrypted: %t, and cannot become what the file says", id, have.Durable, have.Encrypted)
 		return
 	case !want.Durable && want.Retention != nil:
 		p.addProblem("room %s has a retention but is not durable: write durable: true", id)
 		return
 	case !known && !owned:
-		p.addProblem("room %s names no owner: NAME: owner, among its members", id)
+		p.addProblem("room %s names no owner: add NAME: owner to its members", id)
 		return
 	case !known && owner == "":
 		p.awaitsInvitee = true
@@ -103,7 +103,7 @@ func (p *planner) parseMembers(id bus.RoomID, want Room) (members map[bus.Handle
 			}
 		}
 		if _, named := p.file.Users[h]; !named && p.users[h].Handle == "" {
-			p.addProblem("%s in %s: there is no such user, here or in the file%s", h, id, p.suggestUser(h))
+			p.addProblem("%s in %s: there is no such user in the cluster or in the file%s", h, id, p.suggestUser(h))
 			continue
 		}
 		if m.invited || m.through != "" {

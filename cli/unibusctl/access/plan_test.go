@@ -122,7 +122,7 @@ func TestPlan(t *testing.T) {
 		"all by next week":        {file: "users: {bob: {expires: 2026-12-30}, carl: {expires: 2026-12-30}, eve: {expires: 2026-12-30}, ann: {role: admin, expires: 2026-12-30}}", notes: "a date ends access as that day begins, in UTC: for access through 2026-12-30, write the next day", steps: []string{"-end the access of ann: 2026-12-30T00:00:00Z", "-end the access of bob: 2026-12-30T00:00:00Z", "-end the access of carl: 2026-12-30T00:00:00Z", "-end the access of eve: 2026-12-30T00:00:00Z"}},
 		"over before it is":       {file: "users: {zoe: {expires: 2026-12-01}, yan: {key: @new, expires: 2026-12-01T06:00Z}, bob: {status: revoked}}\nrooms: {ops: {durable: true, members: {zoe: writer}}, lab: {members: {zoe: owner}}}\ntests: {zoe: cannot publish ops}", steps: []string{"-revoke bob"}, notes: "zoe is not let in: their access ended at 2026-12-01T00:00:00Z"},
 		"over for a member":       {file: "users: {bob: {expires: 2026-12-01}, carl: {status: revoked}}", steps: []string{"-suspend bob", "-revoke carl"}, notes: "the access of bob ended at 2026-12-01T00:00:00Z"},
-		"over and active":         {file: "users: {bob: {status: active, expires: 2026-12-01}}", wrong: "bob: the file says status: active"},
+		"over and active":         {file: "users: {bob: {status: active, expires: 2026-12-01}}", wrong: "bob: status: active contradicts expires"},
 		"back from the dead":      {file: "users: {gone: {}}", wrong: "gone is revoked permanently"},
 		"another key":             {file: "users: {bob: {key: @new}}", wrong: "unibusctl user rotate bob --sign-pub"},
 		"somebody's key":          {file: "users: {new: {key: @bob}}", wrong: "the key given for new already belongs to bob"},
@@ -138,9 +138,9 @@ func TestPlan(t *testing.T) {
 		"one that reads by topic": {file: "rooms: {alerts: {durable: true, hooks: {tickets: {reads: true, topic: x}}}}", wrong: "a hook that reads sends nothing"},
 		"a later end":             {file: "rooms: {alerts: {durable: true, hooks: {backup: {expires: never}}}}", notes: "unibusctl hook renew alerts backup --expires never"},
 		"lost secrets":            {file: "users: {pat: {}}\nrooms: {alerts: {durable: true, hooks: {backup: {}}}}", o: Options{LostSecrets: []string{"the invite of pat", "hook backup of room alerts"}}, steps: append(slices.Clip(withdrawn), "make hook backup of room alerts", "invite pat, member")},
-		"a hook in vault":         {file: "rooms: {vault: {encrypted: true, hooks: {backup: {}}}}", wrong: "can have no hooks"},
+		"a hook in vault":         {file: "rooms: {vault: {encrypted: true, hooks: {backup: {}}}}", wrong: "cannot have hooks"},
 		"an admin by name":        {file: "users: {bob: {role: admin}}", wrong: "bob exists already, and a name makes nobody an admin"},
-		"a name that was chosen":  {file: "users: {eve: {}}\nrooms: {vault: {encrypted: true, members: {eve: reader}}}", wrong: "eve has chosen this name"},
+		"a name that was chosen":  {file: "users: {eve: {}}\nrooms: {vault: {encrypted: true, members: {eve: reader}}}", wrong: "eve chose this handle"},
 		"with a key":              {file: "users: {eve: {key: @eve}}\nrooms: {vault: {encrypted: true, members: {eve: reader}}}", steps: []string{"make eve reader of room vault"}},
 		"as it is chosen":         {file: "users: {eve: {}}\nrooms: {ops: {durable: true, members: {eve: writer until 2026-12-23T04:00Z}}}"},
 		"somebody's program":      {file: "users: {unibus-x: {}}", wrong: "unibus is the name of a program"},
@@ -149,7 +149,7 @@ func TestPlan(t *testing.T) {
 		"an owner who goes":       {file: "users: {bob: {status: revoked}}\nrooms: {lab: {members: {bob: owner, gone: owner}}}", wrong: "room lab names no owner"},
 		"an owner for a day":      {file: "rooms: {lab: {members: {bob: owner until 2026-12-24}}}", wrong: "room lab names no owner"},
 		"an end for admins":       {file: "users: {ann: {role: admin, expires: 2027-12-30}, root: {role: admin, expires: 2027-12-30}}", wrong: "the access of every admin would expire"},
-		"eleven hooks":            {file: "rooms: {alerts: {durable: true, hooks: {a: {}, b: {}, c: {}, d: {}, e: {}, f: {}, g: {}, h: {}, i: {}, j: {}}}}", wrong: "room alerts would have 11 hooks, and may have 10"},
+		"eleven hooks":            {file: "rooms: {alerts: {durable: true, hooks: {a: {}, b: {}, c: {}, d: {}, e: {}, f: {}, g: {}, h: {}, i: {}, j: {}}}}", wrong: "room alerts would have 11 hooks, but the limit is 10"},
 		"a hook for ever":         {file: "rooms: {alerts: {durable: true, hooks: {a: {expires: 2090-01-01}}}}", wrong: "a hook expires after"},
 		"a broken template":       {file: "rooms: {alerts: {durable: true, hooks: {a: {template: '{{.x'}}}}", wrong: "hook a of room alerts"},
 		"a former name":           {file: "users: {idina: {}}", wrong: "idina is a former name of ann"},
@@ -234,9 +234,9 @@ func TestPlanChecksLimits(t *testing.T) {
 	}
 	for text, want := range map[string]string{
 		rooms(500, ""):              "",
-		rooms(501, ""):              "carl would be in 501 rooms, and a user may be in 500",
+		rooms(501, ""):              "carl would be in 501 rooms, but the limit is 500",
 		rooms(3, "durable: true, "): "",
-		rooms(4, "durable: true, "): "would reserve 128 MiB on each node, and 100 are left",
+		rooms(4, "durable: true, "): "would reserve 128 MiB on each node, but only 100 are left",
 	} {
 		f, err := Parse(strings.NewReader(text))
 		if err != nil {
@@ -295,8 +295,8 @@ func TestFileIsReadStrictly(t *testing.T) {
 		"user: {}":                                  "field user not found",
 		"users: {bob: {roel: admin}}":               "field roel not found",
 		"users: {bob: {}, bob: {}}":                 "already defined",
-		"tests: [bob can publish ops]":              "a test is",
-		"tests: {bob: may publish ops}":             "is no test",
+		"tests: [bob can publish ops]":              "invalid test: expected",
+		"tests: {bob: may publish ops}":             "invalid test",
 		"users: {}\n---\nusers: {bob: {}}":          "more than one document: the second begins at line 2",
 		"users: {}\n---\nusers: {bob: {}\n":         "line 3: did not find",
 		"users:\n  null: {status: revoked}":         "line 2: a name is missing",

@@ -38,7 +38,7 @@ func (p *planner) checkHandleOwner(h bus.Handle) bool {
 		if !named {
 			remedy = fmt.Sprintf("write %s: {key: KEY, machine: true} under users", h)
 		}
-		p.addProblem("%s has chosen this name without an invite for it, and the file does not say whose it is: %s (%s)",
+		p.addProblem("%s chose this handle without an invite for it, and the file has no key to verify the user: %s (%s)",
 			h, remedy, bus.Command("unibusctl user show %s", h))
 	}
 	return false
@@ -60,7 +60,7 @@ func (p *planner) planUser(h bus.Handle, want User) {
 	switch want.Status {
 	case "", bus.Active, bus.Suspended, bus.Revoked:
 	default:
-		p.addProblem("%s: a status is active, suspended or revoked, not %.40q", h, want.Status)
+		p.addProblem("%s: status must be active, suspended or revoked, not %.40q", h, want.Status)
 	}
 	end, err := parseExpiry(want.Expires)
 	if err != nil {
@@ -240,7 +240,7 @@ func (p *planner) planExpiry(h bus.Handle, have bus.UserInfo, want User, end *ti
 		case have.ExpiresAt != nil && !have.ExpiresAt.After(p.Now), have.Status != bus.Active && want.Status != bus.Active:
 			return true // access has already ended
 		case want.Status == bus.Active:
-			p.addProblem("%s: the file says status: active, and that their access ended at %s", h, end.Format(time.RFC3339))
+			p.addProblem("%s: status: active contradicts expires, which ended their access at %s", h, end.Format(time.RFC3339))
 		default: // a record cannot have an expiry in the past
 			p.planEndAccess(h, "suspend", admin.Admin.SuspendUser)
 			p.addNote("the access of %s ended at %s, by the file", h, end.Format(time.RFC3339))

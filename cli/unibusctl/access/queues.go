@@ -54,7 +54,7 @@ func (q Queue) settings(name string) (bus.QueueSettings, error) {
 		s.AckWaitMillis = d.Milliseconds()
 	}
 	if q.From != "" && q.From != "start" && q.From != "now" {
-		return s, fmt.Errorf("from is start or now, not %.40q", q.From)
+		return s, fmt.Errorf("from must be start or now, not %.40q", q.From)
 	}
 	return s, s.Validate(name)
 }
@@ -179,7 +179,7 @@ func (p *planner) planQueues(room bus.RoomInfo, want Room) {
 	p.enter("rooms", id, "queues")
 	becomesState := want.Retention != nil && want.Retention.State != nil && *want.Retention.State
 	if len(want.Queues) > 0 && (becomesState || !mayHaveQueues(room)) {
-		p.addProblem("room %s can have no queues: it has to be durable, and neither encrypted nor a state room", id)
+		p.addProblem("room %s cannot have queues: it must be durable, and neither encrypted nor a state room", id)
 		return
 	}
 	have := map[string]bus.ConfiguredQueue{}

@@ -75,7 +75,7 @@ func (invite Invite) rooms() (rooms []bus.InvitedRoom, err error) {
 	for _, id := range slices.Sorted(maps.Keys(invite.Rooms)) {
 		m, err := parseMembership(invite.Rooms[id])
 		if err == nil && (m.until != nil || m.permanentRole() == "") {
-			err = errors.New("an invite gives a role and topics; expires or expires_after ends the access of its hosts")
+			err = errors.New("an invite can give only a role and topics; to limit its hosts' time, use expires or expires_after")
 		}
 		if err != nil {
 			return nil, fmt.Errorf("room %.64s: %w", id, err)
@@ -89,7 +89,7 @@ func (invite Invite) accounts() (accounts []bus.AccountAccess, err error) {
 	for _, name := range slices.Sorted(maps.Keys(invite.Accounts)) {
 		rights, err := invite.Accounts[name].rights()
 		if err == nil && invite.Accounts[name].Expires != "" {
-			err = errors.New("the grant of an invite has no expiry of its own")
+			err = errors.New("an invite's grant cannot have its own expiry")
 		}
 		if err != nil {
 			return nil, fmt.Errorf("account %.64s: %w", name, err)

@@ -123,7 +123,7 @@ func parseSeconds(s string) (int64, error) {
 func parseCount(s string) (int64, error) {
 	n, err := strconv.ParseInt(s, 10, 64)
 	if err != nil || n < 1 {
-		return 0, fmt.Errorf("%.40q is not a number, or unlimited", s)
+		return 0, fmt.Errorf("%.40q is neither a positive number nor unlimited", s)
 	}
 	return n, nil
 }
@@ -306,7 +306,7 @@ func (p *planner) mayGrantTo(room bus.RoomDetail, to bus.RoomID) bool {
 	_, planned := p.file.Rooms[to]
 	switch {
 	case room.Encrypted:
-		p.addProblem("room %s is encrypted, and can have no grant_to: its owners admit people", room.Room)
+		p.addProblem("room %s is encrypted, and cannot have grant_to: its owners admit people", room.Room)
 	case to == room.Room:
 		p.addProblem("room %s: grant_to names the room itself", room.Room)
 	case !exists && planned:

@@ -82,9 +82,9 @@ func TestFileAsPeopleSaveIt(t *testing.T) {
 		"no-break spaces":      {replace("  zoe:", "\u00a0\u00a0zoe:"), "no-break space"},
 		"Windows-1252":         {replace("ü", "\xfc"), "UTF-8"},
 		"curly quotes":         {replace("db-*", "“db-*”"), "a.yaml:25: "},
-		"a quoted number":      {replace("40", `"40"`), `a.yaml:26: the text "40" stands where a number without quotes belongs`},
+		"a quoted number":      {replace("40", `"40"`), `a.yaml:26: expected a number without quotes, found the text "40"`},
 		"a key twice":          {replace("    uses: 40\n", "    uses: 40\n    uses: 4\n"), `a.yaml:27: mapping key "uses" already defined at line 26`},
-		"invites as a mapping": {replace("  - handles: db-*\n", "  db-*:\n"), "a.yaml:25: a mapping stands where a list belongs"},
+		"invites as a mapping": {replace("  - handles: db-*\n", "  db-*:\n"), "a.yaml:25: expected a list, found a mapping"},
 		"two files in one":     {savedFile + "---\n" + savedFile, "more than one document"},
 		"a merge conflict":     {replace("invites:", "<<<<<<< HEAD\ninvites:"), "a.yaml:"},
 	} {

@@ -66,7 +66,7 @@ func TestPlanOfSettings(t *testing.T) {
 		},
 		"rooms: {plain: {grant_to: old}}":                  {err: "archived or does not exist"},
 		"rooms: {plain: {grant_to: plain}}":                {err: "names the room itself"},
-		"rooms: {vault: {encrypted: true, grant_to: ops}}": {err: "can have no grant_to"},
+		"rooms: {vault: {encrypted: true, grant_to: ops}}": {err: "cannot have grant_to"},
 
 		"rooms: {ops: {durable: true, retention: {max_bytes: 65536KiB, max_age: 24h}}}": {},
 		"rooms: {ops: {durable: true, retention: {max_age: unlimited}}}":                {steps: []string{"change the retention of room ops: max_age unlimited instead of 1d"}},

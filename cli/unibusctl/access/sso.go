@@ -48,7 +48,7 @@ func (s SSO) settings() (out bus.SSOSettings, err error) {
 		return bus.SSOSettings{Groups: []bus.SSOGroup{}}, nil
 	}
 	if s.Issuer == "" {
-		return out, bus.E(bus.Invalid, "issuer is missing: it is the address of the provider, or none")
+		return out, bus.E(bus.Invalid, "issuer is missing: write the provider's URL, or none")
 	}
 	signIn := bus.DefaultSignInTTL
 	if s.SignIn != "" {
@@ -212,11 +212,11 @@ func (p *planner) planSSO() {
 				p.addNote("the provider of accounts stays as it is until room %s is there", r.Room)
 				return
 			case !exists:
-				p.addProblem("sso: group %s opens room %s, which does not exist%s", g.Group, r.Room, p.suggestRoom(r.Room))
+				p.addProblem("sso: group %s grants room %s, which does not exist%s", g.Group, r.Room, p.suggestRoom(r.Room))
 			case room.Status != bus.RoomActive:
-				p.addProblem("sso: group %s opens room %s, which is archived", g.Group, r.Room)
+				p.addProblem("sso: group %s grants room %s, which is archived", g.Group, r.Room)
 			case room.Encrypted:
-				p.addProblem("sso: group %s opens room %s, which is encrypted: its owners admit people", g.Group, r.Room)
+				p.addProblem("sso: group %s grants room %s, which is encrypted: its owners admit people", g.Group, r.Room)
 			}
 			needsNewRoom = needsNewRoom || !slices.ContainsFunc(p.Rooms, func(existing bus.RoomDetail) bool { return existing.Room == r.Room })
 		}

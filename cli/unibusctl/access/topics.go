@@ -62,7 +62,7 @@ func likelyMistake(word string, count int) string {
 	case "until", "then", "through":
 		return word + " belongs to the role, before the first comma"
 	case "topics":
-		return "all topics and no topics stand alone after the role, and the pattern for every topic is >"
+		return "all topics or no topics must stand alone after the role; the pattern for every topic is >"
 	case ">":
 		if count > 1 {
 			return "> alone matches every topic, so a dot may be missing before it"
@@ -103,7 +103,7 @@ func (m membership) namesTopics() bool { return m.topics != nil || m.allTopics }
 func (p *planner) planTopics(r bus.RoomInfo, h bus.Handle, have, want membership) (differ bool) {
 	switch {
 	case want.topics != nil && r.Encrypted:
-		p.addProblem("%s in %s: an encrypted room has no topic permissions", h, r.Room)
+		p.addProblem("%s in %s: an encrypted room cannot have topic permissions", h, r.Room)
 	case want.namesTopics():
 		p.topics[membershipKey(r.Room, h)] = want.topics
 		return !want.topics.Equal(have.topics)

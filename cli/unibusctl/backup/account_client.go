@@ -63,7 +63,7 @@ func DeclaredAccounts(ctx context.Context, view *lease.View) (byNode map[string]
 		return nil
 	})
 	if err != nil {
-		return nil, bus.E(bus.Unavailable, "the list of application accounts cannot be read: %w", err).WithHint("unibusctl cluster status")
+		return nil, bus.E(bus.Unavailable, "cannot list the application accounts: %w", err).WithHint("unibusctl cluster status")
 	}
 	return byNode, nil
 }
@@ -82,7 +82,7 @@ func hasCode(err error, code int) bool {
 	return errors.As(err, &refusal) && refusal.Code == code
 }
 
-var errNoResponse = errors.New("no server answers for it")
+var errNoResponse = errors.New("no server responds")
 
 // streamSettings are the parts of a stream's configuration that decide how it is copied.
 type streamSettings struct {
@@ -225,7 +225,7 @@ func (c *accountClient) send(ctx context.Context, subject string, body []byte, i
 		Error *apiError `json:"error"`
 	}
 	if err := json.Unmarshal(m.Data, &failure); err != nil {
-		return fmt.Errorf("the server's response cannot be read: %w", err)
+		return fmt.Errorf("cannot decode the server's response: %w", err)
 	}
 	if failure.Error != nil {
 		return failure.Error

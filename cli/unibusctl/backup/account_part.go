@@ -169,11 +169,11 @@ func (v *accountValidator) addStream(a *AccountContents, description []byte) err
 	isInRange := read.messages == 0 || (read.first == s.FirstSeq && read.last <= s.LastSeq)
 	switch {
 	case s.Stream == "" || s.Stream != s.settings.Name || strings.ContainsAny(s.Stream, ".*> \t\r\n"):
-		return fmt.Errorf("%.80q is not the name of its stream", s.Stream)
+		return fmt.Errorf("invalid stream name %.80q", s.Stream)
 	case slices.ContainsFunc(a.Streams, func(other StreamContents) bool { return other.Stream == s.Stream }):
 		return fmt.Errorf("it has stream %s twice", s.Stream)
 	case read.messages != s.Messages || read.digest() != s.SHA256 || !isInRange:
-		return fmt.Errorf("the messages of stream %s are not those that it describes", s.Stream)
+		return fmt.Errorf("the messages of stream %s do not match its description", s.Stream)
 	}
 	a.addStream(s)
 	return nil

@@ -366,7 +366,7 @@ func (w *streamWriter) deleteIfEmpty(ctx context.Context) error {
 		list, err := w.client.listOnce(ctx, "STREAM.LIST")
 		isListed := slices.ContainsFunc(list.Streams, func(s streamInfo) bool { return s.Config.Name == w.Stream })
 		if isListed || slices.Contains(list.Missing, w.Stream) {
-			return errors.New("the empty stream cannot be deleted")
+			return errors.New("cannot delete the empty stream")
 		}
 		return err
 	})
@@ -382,7 +382,7 @@ func (w *streamWriter) verify(ctx context.Context) error {
 	case read.messages < w.Messages && w.saved.settings.removesMessages():
 		w.Reason = fmt.Sprintf("its limits or consumers have removed %d of them since", w.Messages-read.messages)
 	default:
-		return fmt.Errorf("it does not hold what the backup holds: %d messages, not %d, or others", read.messages, w.Messages)
+		return fmt.Errorf("its messages differ from the backup's: it has %d, and the backup has %d", read.messages, w.Messages)
 	}
 	return nil
 }
@@ -407,7 +407,7 @@ func (r Report) StreamsError() error {
 		return nil
 	}
 	first := failed[0]
-	return bus.E(bus.Unavailable, "%d streams of accounts are not restored, the first is %s of %s: %s",
+	return bus.E(bus.Unavailable, "%d streams of accounts were not restored; the first is %s of %s: %s",
 		len(failed), first.Stream, first.Account, first.Reason).
 		WithHint("stop their programs, remove the cause, and repeat the restore with --account %s --replace-empty", first.Account)
 }

@@ -76,7 +76,7 @@ func withField(object json.RawMessage, name string, value any) (json.RawMessage,
 	var all map[string]json.RawMessage
 	err := json.Unmarshal(object, &all)
 	if err != nil || all == nil {
-		return nil, errors.New("a configuration is no JSON object")
+		return nil, errors.New("a configuration is not a JSON object")
 	}
 	if all[name], err = json.Marshal(value); err != nil {
 		return nil, err
@@ -147,7 +147,7 @@ func (c *accountClient) waitUntilRestored(ctx context.Context, s *savedStream) e
 			}
 		}
 		if info.Cluster.Leader == "" || current < s.Replicas || info.State.LastSeq < s.LastSeq {
-			return fmt.Errorf("it is not on %d nodes in time", s.Replicas)
+			return fmt.Errorf("it did not reach %d replicas in time", s.Replicas)
 		}
 		return c.checkConsumers(ctx, s)
 	})

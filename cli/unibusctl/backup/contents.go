@@ -123,7 +123,7 @@ func (v *roomValidator) endPart(e stream.Extent) error {
 		v.contentsFor(v.files.Room).setFiles(v.files.Files)
 	case v.room != nil:
 		if !v.hasRead(e) {
-			return fmt.Errorf("the messages of room %s are not those from %d to %d", v.room.Room, e.FirstSeq, e.LastSeq)
+			return fmt.Errorf("the messages of room %s do not match its sequence range %d to %d", v.room.Room, e.FirstSeq, e.LastSeq)
 		}
 		v.room.Extent = e
 	}
@@ -219,7 +219,7 @@ func contentSources(
 		}
 		stored, err := rooms.files.StoredBlobs(ctx, room.ID)
 		if err != nil {
-			return nil, nil, nil, withSkipFlagHint(fmt.Errorf("the files of room %s cannot be read: %w", room.ID, err), "--without-files")
+			return nil, nil, nil, withSkipFlagHint(fmt.Errorf("cannot read the files of room %s: %w", room.ID, err), "--without-files")
 		}
 		if len(stored) == 0 {
 			continue

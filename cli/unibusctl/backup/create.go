@@ -44,7 +44,7 @@ type Summary struct {
 func (s Summary) IncompleteError() error {
 	for _, a := range s.Accounts {
 		if slices.ContainsFunc(a.Omitted, func(o Omission) bool { return o.Failed }) {
-			return bus.E(bus.Unavailable, "the backup is written and can be restored, but lacks what could not be read of account %s", a.Account).
+			return bus.E(bus.Unavailable, "the backup was written and can be restored, but it is incomplete: a part of account %s could not be read", a.Account).
 				WithHint("unibusctl status, and then repeat the backup")
 		}
 	}

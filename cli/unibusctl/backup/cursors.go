@@ -61,7 +61,7 @@ func (c savedConsumer) validate() error {
 	_, keyErr := bus.ParseUserKey(owner)
 	hasOwner := keyErr == nil || owner == string(c.Room)
 	if name == "" || !hasOwner {
-		return fmt.Errorf("%.80q is no consumer of room %s", c.Config.Durable, c.Room)
+		return fmt.Errorf("invalid consumer name %.80q in room %s", c.Config.Durable, c.Room)
 	}
 	return nil
 }
@@ -99,7 +99,7 @@ func (s *savedCursors) add(part string, r stream.Record) (err error) {
 func cursorSources(ctx context.Context, view *lease.View, nc *nats.Conn, rooms []bus.Room, at time.Time) ([]partSource, error) {
 	forwarders, err := readForwarders(ctx, view)
 	if err != nil {
-		return nil, withSkipFlagHint(fmt.Errorf("the cursors of forwarders cannot be read: %w", err), "--without-messages")
+		return nil, withSkipFlagHint(fmt.Errorf("cannot read the cursors of forwarders: %w", err), "--without-messages")
 	}
 	var consumers []savedConsumer
 	for _, room := range rooms {
@@ -181,7 +181,7 @@ func readConsumers(ctx context.Context, nc *nats.Conn, room bus.RoomID) (saved [
 		}
 	}
 	if err != nil && !errors.Is(err, jetstream.ErrStreamNotFound) {
-		return nil, bus.E(bus.Unavailable, "the consumers of room %s cannot be read: %w", room, err)
+		return nil, bus.E(bus.Unavailable, "cannot read the consumers of room %s: %w", room, err)
 	}
 	return saved, nil
 }

@@ -201,7 +201,7 @@ func (c *drillCluster) stop() error {
 		_ = s.Wait() // the server was killed, so its exit code says nothing
 	}
 	if err := os.RemoveAll(c.dir); err != nil {
-		return fmt.Errorf("what the drill decrypted is still in %s: %w", c.dir, err)
+		return fmt.Errorf("cannot remove the drill's decrypted data in %s: %w", c.dir, err)
 	}
 	return nil
 }

@@ -186,7 +186,7 @@ func writeBackup(
 	}
 	sealed, err := age.Encrypt(out, recipients...)
 	if err != nil {
-		return nil, head, bus.E(bus.Invalid, "these recipients cannot be used: %w", err)
+		return nil, head, bus.E(bus.Invalid, "cannot encrypt to these recipients: %w", err)
 	}
 	if counts, err = writeLines(sealed, from, sources); err == nil {
 		err = sealed.Close()
@@ -246,7 +246,7 @@ func (to Target) writeToStdout(
 		return n, err
 	}), from, sources, recipients, signer)
 	if err != nil {
-		return nil, nil, fmt.Errorf("write the backup to stdout, where it is not whole: %w", err)
+		return nil, nil, fmt.Errorf("the backup on stdout is incomplete: %w", err)
 	}
 	return counts, &File{Head: head, Size: size, Digest: hex.EncodeToString(sum.Sum(nil))}, nil
 }
@@ -281,7 +281,7 @@ func (w *diskReserveWriter) Write(p []byte) (int, error) {
 		reserve = min(reserve, smallBackupReserveBytes)
 	}
 	if free < uint64(len(p))+reserve {
-		return 0, bus.E(bus.Conflict, "only %d MiB are free, and nats-server may need them", free>>20).
+		return 0, bus.E(bus.Conflict, "too little disk space: only %d MiB are free, which nats-server may need", free>>20).
 			WithHint("remove old backups, and then use a smaller --keep, or --without-messages --without-files")
 	}
 	n, err := w.Writer.Write(p)
@@ -340,7 +340,7 @@ func Open(path, signer string) (*File, error) {
 
 func (f *File) verify(signer string) error {
 	refuse := func(why string) error {
-		return bus.E(bus.Invalid, "%s is refused: %s", f.f.Name(), why).WithHint("use another backup; nothing was taken from this one")
+		return bus.E(bus.Invalid, "%s is refused: %s", f.f.Name(), why).WithHint("use another backup; nothing was restored from this one")
 	}
 	info, err := f.f.Stat()
 	if err != nil {
@@ -388,7 +388,7 @@ func (f *File) verify(signer string) error {
 	f.Digest = hex.EncodeToString(whole.Sum(nil))
 	key, err := nkeys.FromPublicKey(signer)
 	if err != nil || !nkeys.IsValidPublicUserKey(signer) {
-		return bus.E(bus.Invalid, "%s is not a public key of a signer (U...)", term.Quote(signer))
+		return bus.E(bus.Invalid, "invalid signer %s: expected a public key (U...)", term.Quote(signer))
 	}
 	if key.Verify(signed.Sum([]byte(signatureDomain)), sig) != nil {
 		return refuse("its signature is wrong: the file was changed, or is incomplete")
@@ -489,7 +489,7 @@ func readLines(r io.Reader) (*decodedBackup, error) {
 			}
 			size += int64(len(r.Key) + len(r.Value))
 			if size > maxSnapshotBytes {
-				return fmt.Errorf("its records are more than %d MiB", maxSnapshotBytes>>20)
+				return fmt.Errorf("its records exceed %d MiB", maxSnapshotBytes>>20)
 			}
 			if isCursorPart(part) {
 				return in.cursors.add(part, r)
@@ -548,7 +548,7 @@ func scanLines(r io.Reader, h lineHandler) (from snapshotInfo, counts []PartCoun
 		case n == 1 && levelForVersion(l.Snapshot) != 0:
 			from = snapshotInfo{at, levelForVersion(l.Snapshot)}
 		case n == 1:
-			return from, nil, fmt.Errorf("it has level %d, and this release knows %d to %d: use a newer unibusctl",
+			return from, nil, fmt.Errorf("it has level %d, but this release supports %d to %d: use a newer unibusctl",
 				l.Snapshot, stream.FirstLevel, stream.NewestLevel)
 		case l.Part != "" && open == "":
 			open = l.Part
@@ -574,7 +574,7 @@ func scanLines(r io.Reader, h lineHandler) (from snapshotInfo, counts []PartCoun
 		case l.End == "snapshot" && l.Count != nil && open == "" && *l.Count == len(counts):
 			ended = true
 		default:
-			return from, nil, fmt.Errorf("line %d does not belong there", n)
+			return from, nil, fmt.Errorf("line %d is out of place", n)
 		}
 		if err != nil {
 			return from, nil, err

@@ -93,7 +93,7 @@ func (r *Repair) Recreate(ctx context.Context, con *term.Console, nc *nats.Conn,
 			return err
 		}
 	}
-	if err := con.Confirm(fmt.Sprintf("make %s again from %s? What was written after it was made is lost", r.Stream, path)); err != nil {
+	if err := con.Confirm(fmt.Sprintf("recreate %s from %s? Everything that was written after that copy is lost", r.Stream, path)); err != nil {
 		return err
 	}
 	r.Copy = path
@@ -107,7 +107,7 @@ func (r *Repair) RecreateEmpty(ctx context.Context, con *term.Console, nc *nats.
 			r.Stream).WithHint("unibusctl --direct cluster repair %s --dry-run", r.Stream)
 	}
 	started := con.Now()
-	if err := con.Confirm(fmt.Sprintf("make %s again, empty? All that it held is lost until a backup is restored", r.Stream)); err != nil {
+	if err := con.Confirm(fmt.Sprintf("recreate %s as an empty stream? Its data are lost until a backup is restored", r.Stream)); err != nil {
 		return err
 	}
 	return r.recreateFrom(ctx, con, nc, rescue.EmptyCopy(r.Stream, started), started)

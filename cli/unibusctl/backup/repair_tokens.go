@@ -48,7 +48,7 @@ func withChosenTokens(from rescue.Copy, choice *rescue.TokenChoice, now time.Tim
 	}
 	for _, id := range revive.IDs {
 		if !slices.ContainsFunc(tokens, func(t rescue.RestoredToken) bool { return t.ID == id }) {
-			return nil, tokens, bus.E(bus.NotFound, "login token %s is not in the copy, or has ended there", id)
+			return nil, tokens, bus.E(bus.NotFound, "login token %s is not in the copy, or is expired or revoked in it", id)
 		}
 	}
 	return func(each func(stream.Record) error) error {

@@ -100,7 +100,7 @@ func (r *cursorRestorer) restoreOne(kind string, id bus.RoomID, restore func() (
 	}
 	if why == "" {
 		if action, why, err = restore(); err != nil {
-			return bus.E(bus.Unavailable, "the %s of room %s cannot be restored: %w", kind, id, err).WithHint("the same command goes on")
+			return bus.E(bus.Unavailable, "the %s of room %s cannot be restored: %w", kind, id, err).WithHint("repeat the command to continue")
 		}
 	}
 	i := slices.IndexFunc(r.results, func(report *RoomReport) bool {

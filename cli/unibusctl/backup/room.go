@@ -30,7 +30,7 @@ import (
 func (r *Restorable) roomContents(id bus.RoomID) (*RoomContents, error) {
 	i := slices.IndexFunc(r.rooms, func(c *RoomContents) bool { return c.Room == id })
 	if i < 0 {
-		return nil, bus.E(bus.NotFound, "%s has no messages and no files of room %s", r.path, id).WithHint("an older backup")
+		return nil, bus.E(bus.NotFound, "%s has no messages and no files of room %s", r.path, id).WithHint("use an older backup")
 	}
 	return r.rooms[i], nil
 }
@@ -48,8 +48,8 @@ func (r *Restorable) RestoreRoom(
 	}
 	room, _, known := live.View.State().Room(id)
 	if !known {
-		return out, bus.E(bus.NotFound, "the cluster has no room %s, and its members are not known",
-			id).WithHint("the whole backup, without --room: it adds what is missing with --merge")
+		return out, bus.E(bus.NotFound, "the cluster has no room %s, and --room does not restore its members",
+			id).WithHint("restore the whole backup, without --room; --merge adds only what is missing")
 	}
 	// room keys are stored as records, which depend on the level
 	if err := r.snap.ReadableAt(live.View.Level()); err != nil && room.Purged && room.Encrypted {
@@ -147,7 +147,7 @@ func (r *Restorable) Extract(id bus.RoomID, dir string) (out Extracted, err erro
 			WithHint("if it was purged, they can again after: unibusctl --direct restore %s --room %s", r.path, id)
 	}
 	if err := os.Mkdir(dir, 0o700); errors.Is(err, fs.ErrExist) {
-		return out, bus.E(bus.Conflict, "%s exists already", dir).WithHint("another --out")
+		return out, bus.E(bus.Conflict, "%s exists already", dir).WithHint("choose another directory with --out")
 	} else if err != nil {
 		return out, fmt.Errorf("make a directory: %w", err)
 	}
@@ -201,7 +201,7 @@ func (e *roomExtractor) openFile(name string) error {
 		e.f, err = os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	}
 	if err != nil {
-		return fmt.Errorf("write what the backup holds: %w", err)
+		return fmt.Errorf("write an extracted file: %w", err)
 	}
 	e.name = name
 	e.w = bufio.NewWriterSize(e.f, 64<<10)

@@ -85,7 +85,7 @@ func (v ViewSource) Snapshot(ctx context.Context) (*rescue.Snapshot, error) {
 	defer cancel()
 	snap, err := rescue.TakeSnapshot(ctx, v.View)
 	if lost, _ := v.DetectedRollback(); err == nil && lost != "" {
-		return nil, bus.E(bus.Conflict, "no state backup is made: %s", lost).WithHint("unibusctl cluster status")
+		return nil, bus.E(bus.Conflict, "no state backup was made: %s", lost).WithHint("unibusctl cluster status")
 	}
 	return snap, err
 }
@@ -159,7 +159,7 @@ func (s StateCopier) copyUntilNewest(
 		var newest bool
 		if cursor, newest, err = s.commitCursor(ctx, cursor, copied); err != nil {
 			return result, bus.E(bus.Unavailable,
-				"%s is copied, but that is not recorded, so the next run copies it again: %w", copied.Name, err)
+				"%s was copied, but the cursor could not be stored, so the next run copies it again: %w", copied.Name, err)
 		}
 		if newest {
 			return result, nil
@@ -283,7 +283,7 @@ func (f FileCursor) Load(context.Context) (c rescue.StateCursor, err error) {
 	}
 	isValid := len(data) == 0 || (json.Unmarshal(data, &c) == nil && isStateCursor(c))
 	if !isValid {
-		return c, bus.E(bus.Invalid, "%s is not a cursor of state backups, and is not overwritten", f).WithHint("another --state")
+		return c, bus.E(bus.Invalid, "%s is not a cursor of state backups, and is not overwritten", f).WithHint("choose another file with --state")
 	}
 	c.StoredAt = info.ModTime()
 	return c, nil

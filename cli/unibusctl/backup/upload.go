@@ -60,6 +60,6 @@ func (c Command) Upload(ctx context.Context, name string, file []byte) error {
 	if last := output.LastLine(); last != "" {
 		err = fmt.Errorf("%w: %s", err, last)
 	}
-	return bus.E(bus.Unavailable, "%s is not copied, because the command failed: %w", name, err).
+	return bus.E(bus.Unavailable, "%s was not copied, because the command failed: %w", name, err).
 		WithHint("correct the command of --exec; the next run copies the state again")
 }

@@ -116,7 +116,7 @@ func checkServicesStopped(ctx context.Context, js jetstream.JetStream) error {
 		return conversionError("the members", err)
 	}
 	if info := s.CachedInfo(); info.TimeStamp.Sub(info.State.LastTime) < minIdleTime {
-		return bus.E(bus.Conflict, "services of the old release run, or ran until a moment ago").
+		return bus.E(bus.Conflict, "services of the old release are still running, or have only just stopped").
 			WithHint("stop them on every node, and repeat the command after %s", minIdleTime)
 	}
 	return nil
@@ -245,5 +245,5 @@ func copyRoom(ctx context.Context, nc *nats.Conn, from, to bus.RoomID, retention
 }
 
 func conversionError(what string, err error) error {
-	return bus.E(bus.Unavailable, "%s cannot be converted now: %w", what, err).WithHint("the same command goes on")
+	return bus.E(bus.Unavailable, "cannot convert %s: %w", what, err).WithHint("repeat the command to continue")
 }

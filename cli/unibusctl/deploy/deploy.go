@@ -161,7 +161,7 @@ func (d *deployment) preflight() error {
 	machines := map[string]string{}
 	for _, h := range d.hosts {
 		if h.probe.Arch != d.arch {
-			return bus.E(bus.Invalid, "%s is %s, and the programs are for %s", h.Name, h.probe.Arch,
+			return bus.E(bus.Invalid, "%s has the architecture %s, but the programs are for %s", h.Name, h.probe.Arch,
 				d.arch).WithHint("build for that architecture, then deploy with --bin DIR --node %s", h.Name)
 		}
 		if err := h.CheckDeployable(h.probe); err != nil {
@@ -171,7 +171,7 @@ func (d *deployment) preflight() error {
 			return err
 		}
 		if other := machines[h.probe.MachineID]; other != "" && h.probe.MachineID != "unknown" {
-			return bus.E(bus.Conflict, "%s and %s are one machine (machine-id %s)", other, h.Name, h.probe.MachineID).
+			return bus.E(bus.Conflict, "%s and %s are the same machine (machine-id %s)", other, h.Name, h.probe.MachineID).
 				WithHint("correct the inventory; a cloned system needs a machine-id of its own")
 		}
 		machines[h.probe.MachineID] = h.Name
@@ -275,7 +275,7 @@ func (d *deployment) reportUnits(ctx context.Context, verb string) error {
 		}
 	})
 	if err == nil && faultyNode != "" {
-		return bus.E(bus.Unavailable, "not every unit of %s runs", faultyNode).WithHint("on the node: journalctl -u 'unibus-*'")
+		return bus.E(bus.Unavailable, "some units of %s are not running", faultyNode).WithHint("on the node: journalctl -u 'unibus-*'")
 	}
 	return err
 }
@@ -287,7 +287,7 @@ var backupIDPattern = regexp.MustCompile(`^[0-9TZ.]{1,32}$`)
 // differ. Unless uninstall is set, it also returns one rather than remove the configuration of a running node.
 func Rollback(ctx context.Context, c *term.Console, o Options, to string, uninstall bool) error {
 	if to != "" && !backupIDPattern.MatchString(to) {
-		return term.Usagef("%s is not the id of a backup", term.Quote(to))
+		return term.Usagef("invalid backup ID %s", term.Quote(to))
 	}
 	d, err := newDeployment(c, o)
 	if err != nil {
@@ -361,7 +361,7 @@ func (h *host) checkKeepsConfig(unit string, changes []fileChange) error {
 	if unit == "" || !slices.Contains(changes, fileChange{nodes.EtcDir + "/node.env", "remove"}) {
 		return nil
 	}
-	return bus.E(bus.Conflict, "%s runs, and this would undo its first stage: %s could not start again", h.Name, unit).
+	return bus.E(bus.Conflict, "%s is running, and this would undo its first stage: %s could not start again", h.Name, unit).
 		WithHint("--to ID names a later backup; to take unibus off this node: ssh %s systemctl disable --now unibus.target unibus-nats, then the same command; or at once with --uninstall", h.SSH)
 }
 
@@ -374,7 +374,7 @@ func checkKeepsAccounts(entries nodes.ScriptOutput) error {
 	}
 	text, err := base64.StdEncoding.DecodeString(encoded)
 	if err != nil {
-		return bus.E(bus.Internal, "the earlier accounts.conf came back damaged")
+		return bus.E(bus.Internal, "cannot decode the earlier accounts.conf that the node has sent")
 	}
 	return nodes.CheckAccountsKept(nodeconf.DeclaredAccounts(text), entries.AppStreams())
 }

@@ -56,10 +56,10 @@ func TestDeployFit(t *testing.T) {
 		plant func(n3 *host)
 	}{
 		{"", func(*host) {}},
-		{"n3 is aarch64, and the programs are for x86_64", func(h *host) { h.probe.Arch = "aarch64" }},
+		{"n3 has the architecture aarch64, but the programs are for x86_64", func(h *host) { h.probe.Arch = "aarch64" }},
 		{"n3 has no rsync, flock", func(h *host) { h.probe.MissingPrograms = []string{"rsync", "flock"} }},
 		{"is node n2 already, and nodes.env:5 calls it n3", func(h *host) { h.probe.Name = "n2" }},
-		{"n1 and n3 are one machine", func(h *host) { h.probe.MachineID = "machine-n1" }},
+		{"n1 and n3 are the same machine", func(h *host) { h.probe.MachineID = "machine-n1" }},
 		{"n3 has 63 MiB free in /var/lib", func(h *host) { h.probe.FreeBytes["/var/lib"] = 63 * mib }},
 	} {
 		d := &deployment{inventory: &nodes.Inventory{Path: "nodes.env"}, arch: "x86_64"}

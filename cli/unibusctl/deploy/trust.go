@@ -35,14 +35,14 @@ func (d *deployment) checkSecretsAndCAs(ctx context.Context, sources Sources) er
 	}
 	reports = slices.DeleteFunc(reports, func(report *trustReport) bool { return report == nil })
 	if what, by := missingOnMajority(reports, func(report *trustReport) []string { return report.unknownSecrets }); len(what) > 0 {
-		return bus.E(bus.Conflict, "%s has another %s than %s: a node that restarts with it is cut off", sources.Secrets,
+		return bus.E(bus.Conflict, "%s has a different %s than %s: a node that restarts with it would be cut off", sources.Secrets,
 			strings.Join(what, ", "), strings.Join(by, ", ")).
 			WithHint("unibusctl config recover --secrets %s --inventory %s --node %s --force", sources.Secrets, d.inventory.Path, by[0])
 	}
 	if what, by := missingOnMajority(reports, func(report *trustReport) []string { return report.untrustedCAs }); len(what) > 0 {
 		return bus.E(bus.Conflict, "%s has the CA %s, which %s do not trust: it was replaced, perhaps because somebody stole its key",
 			sources.PKI, strings.Join(what, ", "), strings.Join(by, ", ")).
-			WithHint("take the directory of the last pki rotate-ca, and repeat that if it was interrupted. To compare: unibusctl pki status --dir %s --inventory %s --nodes",
+			WithHint("use the directory of the last pki rotate-ca, and repeat that if it was interrupted. To compare: unibusctl pki status --dir %s --inventory %s --nodes",
 				sources.PKI, d.inventory.Path)
 	}
 	return nil

@@ -105,7 +105,7 @@ func readDocuments(name string, from io.Reader) (*Documents, []lineError, error)
 		uniqueIDs, problems := d.parseLine(line, n)
 		for _, what := range uniqueIDs {
 			if other := lineOf[what]; other > 0 {
-				problems = append(problems, fmt.Sprintf("%s is on line %d already", what, other))
+				problems = append(problems, fmt.Sprintf("%s is already on line %d", what, other))
 			}
 			lineOf[what] = n
 		}
@@ -211,7 +211,7 @@ func parseFields(line []byte) (*fieldParser, error) {
 			return nil, fmt.Errorf("%s is a list or an object", term.Quote(name))
 		}
 		if _, twice := f.remaining[name]; twice {
-			return nil, fmt.Errorf("%s is in it twice", term.Quote(name))
+			return nil, fmt.Errorf("%s appears twice", term.Quote(name))
 		}
 		f.remaining[name] = value
 	}
@@ -273,7 +273,7 @@ func (f *fieldParser) takeTime(name string) *time.Time {
 	at := takeString(f, name, func(s string) (time.Time, error) {
 		at, err := bus.ParseTime(s)
 		if err != nil || at.UTC().Year() > 9999 { // JSON cannot represent later years
-			return at, fmt.Errorf("%s is not null and not a time such as 2027-01-31T12:00:00Z", term.Quote(s))
+			return at, fmt.Errorf("%s is neither null nor a time such as 2027-01-31T12:00:00Z", term.Quote(s))
 		}
 		return at.UTC(), nil
 	})

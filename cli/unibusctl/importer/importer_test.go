@@ -330,7 +330,7 @@ func TestDocuments(t *testing.T) {
 	for in, want := range map[string]string{
 		whole: "",
 		strings.Replace(whole, `"role"`, `"Role"`, 1):                                       `"role": missing; "Role": unknown field`,
-		strings.Replace(whole, `"role":"member"`, `"role":"member","r\u006fle":"admin"`, 1): `"role" is in it twice`,
+		strings.Replace(whole, `"role":"member"`, `"role":"member","r\u006fle":"admin"`, 1): `"role" appears twice`,
 		strings.Replace(whole, `"role":"member",`, "", 1):                                   `"role": missing`,
 		mergeJSON(whole, `"role":"operator"`):                                               `"role": role "operator" is refused: a role is member or admin, or auditor`,
 		mergeJSON(whole, `"role":null`):                                                     `"role": not a string`,
@@ -338,7 +338,7 @@ func TestDocuments(t *testing.T) {
 		mergeJSON(whole, `"status":"on"`):                                                   `"status": "on" is not one of active suspended revoked`,
 		mergeJSON(whole, `"handle":"Al"`):                                                   `"handle": handle "Al" is refused: a handle is 1 to 32 of a-z 0-9 _ - and starts with a letter; al would do`,
 		mergeJSON(whole, `"sign_pub":"x"`):                                                  `"sign_pub": a user key is 64 lower-case hex digits or an nkey U... of 56 characters`,
-		mergeJSON(whole, `"expires_at":"tomorrow"`):                                         `"expires_at": "tomorrow" is not null and not a time such as 2027-01-31T12:00:00Z`,
+		mergeJSON(whole, `"expires_at":"tomorrow"`):                                         `"expires_at": "tomorrow" is neither null nor a time such as 2027-01-31T12:00:00Z`,
 		mergeJSON(whole, `"expires_at":1767225600`):                                         `"expires_at": not a string`,
 		strings.Replace(whole, "null", "1e999", 1):                                          `"expires_at": not a string`,
 		mergeJSON(whole, `"kind":"robot"`):                                                  `"kind": "robot" is not one of user room member`,
@@ -411,10 +411,10 @@ func TestDuplicateDocumentsAreRejected(t *testing.T) {
 	}
 	wantLines(
 		t, got,
-		"3: the key K<a> is on line 1 already",
-		"4: the handle bob is on line 2 already",
-		"6: the room ops is on line 5 already",
-		"9: the member K<a> of room ops is on line 7 already",
+		"3: the key K<a> is already on line 1",
+		"4: the handle bob is already on line 2",
+		"6: the room ops is already on line 5",
+		"9: the member K<a> of room ops is already on line 7",
 	)
 }
 

@@ -252,7 +252,7 @@ func (c *Cluster) loadAccounts(ctx context.Context) error {
 			return err
 		})
 		if err != nil {
-			return &term.OutcomeError{Err: bus.E(bus.Unavailable, "the inventory is changed, but the server of %s has not loaded it: %w", n.Name, err).
+			return &term.OutcomeError{Err: bus.E(bus.Unavailable, "the inventory was changed, but the server of %s has not loaded it: %w", n.Name, err).
 				WithHint("%s, which restarts what has changed", c.withDir("unibusctl local up"))}
 		}
 	}

@@ -129,10 +129,10 @@ func checkTarget(current, target *nodes.Inventory) error {
 	}
 	switch {
 	case !slices.Equal(names(target), names(current)):
-		return bus.E(bus.Invalid, "%s has the nodes %s, but a node keeps its name: they must be %s", target.Path,
+		return bus.E(bus.Invalid, "%s has the nodes %s, but nodes cannot be renamed: they must be %s", target.Path,
 			strings.Join(names(target), ", "), strings.Join(names(current), ", "))
 	case target.Cluster != current.Cluster:
-		return bus.E(bus.Invalid, "%s needs UNIBUS_CLUSTER=%s: a node with another name of the cluster cannot join", target.Path, current.Cluster)
+		return bus.E(bus.Invalid, "%s needs UNIBUS_CLUSTER=%s: a node with a different cluster name cannot join", target.Path, current.Cluster)
 	case target.StorageGB < current.StorageGB:
 		return bus.E(bus.Invalid, "%s needs STORAGE_GB=%d or more, or the data may not fit", target.Path, current.StorageGB)
 	}
@@ -360,7 +360,7 @@ func (c *Cluster) Retire(ctx context.Context, node, row string) error {
 		}
 		i := slices.IndexFunc(c.inventory.Nodes, func(n nodes.Node) bool { return n.Name == node })
 		if i < 0 || !strings.HasPrefix(row, node+" ssh=") {
-			return term.Usagef("%s is no successor of a node %s", term.Quote(row), term.Quote(node))
+			return term.Usagef("%s is not a valid row for the successor of node %s", term.Quote(row), term.Quote(node))
 		}
 		old := c.inventory.Nodes[i]
 		before := formatRows(c.inventory.Nodes)

@@ -146,7 +146,7 @@ func (c *Cluster) checkNoneExited() error {
 	for _, s := range services() {
 		for _, n := range c.localNodes() {
 			if log := c.logFile(n.Name, s); !c.isRunning(n.Name, s) && !c.isHaltedServer(n.Name, s) {
-				return bus.E(bus.Internal, "%s (%s) has ended: %s", processKey(n.Name, s), c.programs[s], lastLines(log, 2)).
+				return bus.E(bus.Internal, "%s (%s) has exited: %s", processKey(n.Name, s), c.programs[s], lastLines(log, 2)).
 					WithHint("read %s; to stop the other processes: %s", log, c.withDir("unibusctl local down"))
 			}
 		}

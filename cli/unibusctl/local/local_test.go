@@ -130,7 +130,7 @@ func TestGrowRefusesAnUnfitInventory(t *testing.T) {
 	for _, tt := range []struct{ old, new, file, want string }{
 		{"", "", "", ""},
 		{"=unibus", "=other", "", "UNIBUS_CLUSTER=unibus"},
-		{"n3 ", "bus3 ", "", "keeps its name"},
+		{"n3 ", "bus3 ", "", "cannot be renamed"},
 		{"b.lan", "127.0.0.1", "", "loopback"},
 		{"ssh=b ", "", "", "ssh=USER@HOST is missing"},
 		{"ssh=b ", "ssh=a ", "", "the same machine"},

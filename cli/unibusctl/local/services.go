@@ -193,7 +193,7 @@ func (c *Cluster) Kill(ctx context.Context, node string) error {
 	return c.withNode(ctx, node, func() error {
 		keys := slices.DeleteFunc(nodeKeys(node), func(key string) bool { return !c.state.Processes[key].isAlive() })
 		if len(keys) == 0 {
-			return bus.E(bus.Conflict, "nothing of %s is running", node).WithHint("%s", c.withDir("unibusctl local status"))
+			return bus.E(bus.Conflict, "no process of %s is running", node).WithHint("%s", c.withDir("unibusctl local status"))
 		}
 		for _, key := range keys {
 			c.Infof("kill -9 %-14s pid %d", key, c.state.Processes[key].PID)

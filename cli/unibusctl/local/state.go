@@ -101,7 +101,7 @@ func (c *Cluster) withStateLock(ctx context.Context, work func() error) error {
 		return nil
 	})
 	if busy != nil {
-		return bus.E(bus.Unavailable, "another command works on %s: wait until it is done", c.Dir)
+		return bus.E(bus.Unavailable, "another command is working on %s: wait until it is done", c.Dir)
 	}
 	if err != nil {
 		return fmt.Errorf("lock %s: %w", f.Name(), err)
@@ -129,7 +129,7 @@ func (c *Cluster) checkOwner() error {
 	if u, err := user.LookupId(owner[1:]); err == nil {
 		owner = u.Username
 	}
-	return bus.E(bus.Forbidden, "%s belongs to the user %s", c.Dir, owner).WithHint("the same command after sudo -u %s", owner)
+	return bus.E(bus.Forbidden, "%s belongs to the user %s", c.Dir, owner).WithHint("repeat the command with sudo -u %s", owner)
 }
 
 func (c *Cluster) noClusterError() error {
@@ -139,7 +139,7 @@ func (c *Cluster) noClusterError() error {
 func (c *Cluster) loadState() error {
 	c.state = state{Processes: map[string]process{}, Watchers: map[string]process{}}
 	if err := c.readJSON(stateFile, &c.state); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return bus.E(bus.Invalid, "the list of started processes cannot be read: %w", err).
+		return bus.E(bus.Invalid, "cannot read the list of started processes: %w", err).
 			WithHint("stop what still runs in %s, then remove %s", c.Dir, c.path(stateFile))
 	}
 	c.state.forgetForeignProcesses()

@@ -38,7 +38,7 @@ func (c *Cluster) runStoreCommand(node, verb string, args ...string) error {
 func (c *Cluster) checkStore(node string, args ...string) {
 	c.stopWatch(node)
 	if err := c.runStoreCommand(node, "check", args...); err != nil {
-		c.Infof("WARNING: the store of %s is not checked: %v", node, err)
+		c.Infof("WARNING: cannot check the store of %s: %v", node, err)
 	}
 }
 
@@ -50,7 +50,7 @@ func (c *Cluster) watchStore(node string) {
 		_, err = c.launchRecorded(node, storeCheck, cmd, "")
 	}
 	if err != nil {
-		c.Infof("WARNING: the store of %s is not watched: %v", node, err)
+		c.Infof("WARNING: cannot start the background check of the store of %s: %v", node, err)
 	}
 }
 

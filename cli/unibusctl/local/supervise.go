@@ -153,7 +153,7 @@ func (c *Cluster) restartEnded(restarts map[string]*restart) (err error) {
 			if c.isRunning(n.Name, s) || c.isHaltedServer(n.Name, s) || !isDue(key) {
 				continue
 			}
-			c.Infof("%s has ended, and is started again. The end of %s: %s", key, log, lastLines(log, 1))
+			c.Infof("%s has exited, and is being restarted. The last line of %s: %s", key, log, lastLines(log, 1))
 			err = errors.Join(err, c.start(n.Name, s), c.writeDescription())
 		}
 		err = errors.Join(err, rotateLog(c.logFile(n.Name, storeCheck)))

@@ -74,7 +74,7 @@ func (c *Cluster) prepareDir() error {
 		}
 	}
 	if err := os.MkdirAll(c.Dir, 0o700); err != nil {
-		return bus.E(bus.Invalid, "the cluster's directory cannot be made: %w", err).WithHint("name another one with --dir")
+		return bus.E(bus.Invalid, "cannot create the cluster's directory: %w", err).WithHint("name another one with --dir")
 	}
 	return nil
 }

@@ -127,7 +127,7 @@ func makePrivateDir(dir string) error {
 		return fmt.Errorf("make a directory: %w", err)
 	}
 	if mode := info.Mode().Perm(); mode&0o077 != 0 {
-		return bus.E(bus.Invalid, "%s is open to others (mode %04o), so it is no place for keys", dir, mode).WithHint("chmod 700 %s", dir)
+		return bus.E(bus.Invalid, "%s is open to others (mode %04o), so keys cannot be stored in it", dir, mode).WithHint("chmod 700 %s", dir)
 	}
 	return nil
 }

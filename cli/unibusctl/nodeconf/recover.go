@@ -124,7 +124,7 @@ func (n NodeSecrets) Recover(dir string, random io.Reader, force bool) (out []Re
 	}
 	if len(wrong) > 0 && !force {
 		return nil, nil, bus.E(bus.Conflict, "the node does not know %s of %s; nothing was changed", strings.Join(wrong, ", "), dir).
-			WithHint("replace them by those of the node: --force")
+			WithHint("replace them with the node's: --force")
 	}
 	if err := makePrivateDir(dir); err != nil {
 		return nil, nil, err
@@ -138,7 +138,7 @@ func (n NodeSecrets) Recover(dir string, random io.Reader, force bool) (out []Re
 			r.State = "taken"
 			for _, file := range []string{pki.GenerationPath(s.file, "next"), old} {
 				if err := os.Remove(filepath.Join(dir, file)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-					return nil, nil, fmt.Errorf("remove a secret that no node knows: %w", err)
+					return nil, nil, fmt.Errorf("remove an unused secret: %w", err)
 				}
 			}
 			if other := n[old]; other != nil {

@@ -111,7 +111,7 @@ func ConfigPath(p string) (string, error) {
 	}
 	for _, c := range abs {
 		if c <= ' ' || c == 0x7f || strings.ContainsRune("\"'`\\$;#&|<>(){}*?!", c) {
-			return "", bus.E(bus.Invalid, "the path %s holds %q, which configuration files cannot spell safely", term.Quote(abs), c).
+			return "", bus.E(bus.Invalid, "the path %s contains %q, which cannot be quoted safely in configuration files", term.Quote(abs), c).
 				WithHint("choose a directory without spaces and shell characters")
 		}
 	}

@@ -82,17 +82,17 @@ func (a *Account) SetLimit(key, value string) error {
 		return fmt.Errorf("unknown key %q: expected disk, memory, streams, consumers or connections", key)
 	}
 	// To nats-server, 0 streams or consumers means any number.
-	return intSetter(count, 1, maxAccountNumber, fmt.Sprintf("%s is a number from 1 to %d, not %%q", key, maxAccountNumber))(value)
+	return intSetter(count, 1, maxAccountNumber, fmt.Sprintf("%s must be a number from 1 to %d, not %%q", key, maxAccountNumber))(value)
 }
 
 func setAccountSize(to *int64, key, value string) error {
 	m := accountSizePattern.FindStringSubmatch(value)
 	if m == nil {
-		return fmt.Errorf("%s is a size such as 500MB or 3GB, not %q", key, value)
+		return fmt.Errorf("%s must be a size such as 500MB or 3GB, not %q", key, value)
 	}
 	n, _ := strconv.ParseInt(m[1], 10, 64)
 	if n < 1 || n > maxAccountNumber {
-		return fmt.Errorf("%s is from 1MB to %dGB, not %q", key, maxAccountNumber, value)
+		return fmt.Errorf("%s must be from 1MB to %dGB, not %q", key, maxAccountNumber, value)
 	}
 	*to = n << 20
 	if m[2] == "G" {
@@ -121,7 +121,7 @@ func parseAccount(row string) (Account, error) {
 	a := Account{Limits: DefaultAccountLimits()}
 	words := strings.Fields(row)
 	if len(words) == 0 {
-		return a, errors.New(`the row is empty; it is "NAME disk=1GB"`)
+		return a, errors.New(`the row is empty; expected "NAME disk=1GB"`)
 	}
 	var err error
 	if a.Name, err = bus.ParseAppAccount(words[0]); err != nil {
@@ -154,7 +154,7 @@ func (p *inventoryParser) finishAccounts() error {
 			return p.errorf(row.line, "%w", err)
 		}
 		if before, ok := p.inv.Account(a.Name); ok {
-			return p.errorf(row.line, "account %s is listed already on line %d", a.Name, before.Line)
+			return p.errorf(row.line, "account %s is already listed on line %d", a.Name, before.Line)
 		}
 		a.Line = row.line
 		p.inv.Accounts = append(p.inv.Accounts, a)
@@ -165,7 +165,7 @@ func (p *inventoryParser) finishAccounts() error {
 	diskGB, memoryMB := AccountsSpace(p.inv.Accounts)
 	switch {
 	case len(p.inv.Accounts) > MaxAccounts:
-		return p.errorf(last, "there are %d accounts, and a cluster can have %d", len(p.inv.Accounts), MaxAccounts)
+		return p.errorf(last, "there are %d accounts, but the limit is %d", len(p.inv.Accounts), MaxAccounts)
 	case diskGB > p.inv.AccountsDiskGB:
 		return p.errorf(cmp.Or(p.seen[AccountsDiskKey], last),
 			"the accounts can put %d GB on one node, in addition to STORAGE_GB: if the disks have that space, set %s=%[1]d or more",

@@ -29,7 +29,7 @@ const backupInbox = "_INBOX.unibus-backup"
 func BackupLogin(parentSeed []byte) (nkeys.KeyPair, error) {
 	_, material, err := nkeys.DecodeSeed(parentSeed)
 	if err != nil {
-		return nil, errors.New("the backup login cannot be derived from something that is no seed")
+		return nil, errors.New("cannot derive the backup login: invalid seed")
 	}
 	defer clear(material)
 	raw, err := hkdf.Key(sha256.New, material, nil, "unibus/v1/backup-login", 32)
@@ -53,7 +53,7 @@ func (r Reach) DialForBackup(ctx context.Context, seedFile string, account bus.A
 	}
 	sign := func(nonce []byte) ([]byte, error) {
 		if !bus.IsServerNonce(nonce) {
-			return nil, bus.E(bus.Internal, "the server's nonce has no known form")
+			return nil, bus.E(bus.Internal, "the server's nonce has an unknown format")
 		}
 		return login.Sign(nonce)
 	}

@@ -50,11 +50,11 @@ func (inv *Inventory) Hosts(by Access) ([]*Host, error) {
 		}
 		if n.SSH == "" {
 			return nil, bus.E(bus.Invalid, "%s:%d: %s: ssh=USER@HOST is missing", inv.Path, n.Line,
-				n.Name).WithHint("write how the node is reached by ssh")
+				n.Name).WithHint("add it to the node's row in the inventory")
 		}
 		if other := seen[n.SSH]; other != "" {
 			return nil, bus.E(bus.Invalid, "%s:%d: %s and %s are the same machine %s", inv.Path, n.Line, other, n.Name, n.SSH).
-				WithHint("the units hold one node for each machine")
+				WithHint("give each node its own machine")
 		}
 		seen[n.SSH] = n.Name
 	}
@@ -83,7 +83,7 @@ func (h *Host) Compare(ctx context.Context, files []File) ([]Change, error) {
 		return nil, err
 	}
 	if p.Name == "" {
-		return nil, bus.E(bus.Conflict, "%s was never deployed, and the inventory calls it %s", h.SSH,
+		return nil, bus.E(bus.Conflict, "%s was never deployed, but the inventory lists it as %s", h.SSH,
 			h.Name).WithHint("unibusctl deploy plan --inventory nodes.env --secrets secrets --pki pki")
 	}
 	return p.Changes, h.CheckDeployable(p)
@@ -102,7 +102,7 @@ func (h *Host) Read(ctx context.Context, names ...string) (map[string][]byte, er
 			continue
 		}
 		if err != nil {
-			return nil, fmt.Errorf("look at %s: %w", h.Name, err)
+			return nil, fmt.Errorf("read the files of %s: %w", h.Name, err)
 		}
 		out[name] = data
 	}
@@ -134,7 +134,7 @@ func (h *Host) InstallChanges(ctx context.Context, verb string, changes []Change
 			err = term.WriteFile(kept, data, 0o600, true)
 		}
 		if err != nil {
-			return "", fmt.Errorf("keep what is replaced on %s: %w", h.Name, err)
+			return "", fmt.Errorf("back up the replaced files of %s: %w", h.Name, err)
 		}
 	}
 	for _, c := range changes {
@@ -224,7 +224,7 @@ func (h *Host) Probe(ctx context.Context, files []File) (*Probe, error) {
 		case len(f) == 3 && f[0] == "free":
 			kib, err := strconv.ParseInt(f[1], 10, 64)
 			if err != nil {
-				return nil, bus.E(bus.Internal, "%s: cannot tell its free space: %s", h.Name, term.Quote(l))
+				return nil, bus.E(bus.Internal, "%s: cannot parse its free disk space: %s", h.Name, term.Quote(l))
 			}
 			p.FreeBytes[f[2]] = kib << 10
 		case len(f) == 5 && f[0] == "file":
@@ -295,7 +295,7 @@ func (h *Host) checkFreeSpace(p *Probe) error {
 		if want := need[dir]; want > 0 && p.FreeBytes[dir] < want+minFreeBytes {
 			return bus.E(bus.Conflict, "%s has %d MiB free in %s, and a stage needs %d", h.Name, p.FreeBytes[dir]>>20, dir,
 				(want+minFreeBytes)>>20).
-				WithHint("make room on %s", h.SSH)
+				WithHint("free some disk space on %s", h.SSH)
 		}
 	}
 	return nil

@@ -221,14 +221,14 @@ func splitAssignments(text string) ([]assignment, error) {
 		}
 		text = text[len(m[0]):]
 		if text != "" && text[0] != ' ' && text[0] != '\t' {
-			return nil, fmt.Errorf("the value of %s goes on with %q: quote it", m[1], text)
+			return nil, fmt.Errorf("the value of %s is followed by %q: quote it", m[1], text)
 		}
 		value := m[2]
 		if value != "" && (value[0] == '"' || value[0] == '\'') {
 			value = value[1 : len(value)-1]
 		}
 		if strings.ContainsAny(value, "$`\\") {
-			return nil, fmt.Errorf("%s: no variables, commands or backslashes here; write the value itself", m[1])
+			return nil, fmt.Errorf("%s: variables, commands and backslashes are not allowed; write the value itself", m[1])
 		}
 		out = append(out, assignment{key: m[1], value: value})
 	}
@@ -251,7 +251,7 @@ func (p *inventoryParser) errorf(line int, format string, args ...any) error {
 
 func (p *inventoryParser) assign(a assignment) error {
 	if before, ok := p.seen[a.key]; ok {
-		return p.errorf(a.line, "%s is set already on line %d", a.key, before)
+		return p.errorf(a.line, "%s is already set on line %d", a.key, before)
 	}
 	p.seen[a.key] = a.line
 	if m := nodeKeyPattern.FindStringSubmatch(a.key); m != nil {
@@ -268,13 +268,13 @@ func (p *inventoryParser) assign(a assignment) error {
 		return p.errorf(a.line, "%s=%q is a placeholder: write the real value", a.key, a.value)
 	}
 	settings := map[string]func(string) error{
-		"UNIBUS_CLUSTER": stringSetter(&p.inv.Cluster, wordPattern, "UNIBUS_CLUSTER is letters, digits, dots and dashes, not %q"),
-		"ROUTE_NETWORK":  stringSetter(&p.inv.RouteNetwork, networkPattern, "ROUTE_NETWORK is public or private, not %q"),
+		"UNIBUS_CLUSTER": stringSetter(&p.inv.Cluster, wordPattern, "UNIBUS_CLUSTER must consist of letters, digits, dots and dashes, not %q"),
+		"ROUTE_NETWORK":  stringSetter(&p.inv.RouteNetwork, networkPattern, "ROUTE_NETWORK must be public or private, not %q"),
 		"STORAGE_GB": intSetter(&p.inv.StorageGB, minStorageGB, math.MaxInt,
-			fmt.Sprintf("STORAGE_GB is a number from %d, not %%q", minStorageGB)),
+			fmt.Sprintf("STORAGE_GB must be a number of at least %d, not %%q", minStorageGB)),
 		"API_AUTHORITIES": p.setAuthorities,
-		AccountsDiskKey:   intSetter(&p.inv.AccountsDiskGB, 0, maxAccountNumber, AccountsDiskKey+" is a number of GB, not %q"),
-		AccountsMemoryKey: intSetter(&p.inv.AccountsMemoryMB, 0, maxAccountNumber, AccountsMemoryKey+" is a number of MB, not %q"),
+		AccountsDiskKey:   intSetter(&p.inv.AccountsDiskGB, 0, maxAccountNumber, AccountsDiskKey+" must be a number of GB, not %q"),
+		AccountsMemoryKey: intSetter(&p.inv.AccountsMemoryMB, 0, maxAccountNumber, AccountsMemoryKey+" must be a number of MB, not %q"),
 	}
 	for name, port := range p.defaults.byName() {
 		key := strings.ToUpper(name) + "_PORT"
@@ -399,7 +399,7 @@ func (p *inventoryParser) parseNode(row assignment) (Node, error) {
 	n := Node{Ports: p.defaults, Line: row.line}
 	words := strings.Fields(row.value)
 	if len(words) == 0 {
-		return n, p.errorf(row.line, `%s is empty; a row is "NAME ssh=USER@HOST public=ADDRESS private=ADDRESS"`, row.key)
+		return n, p.errorf(row.line, `%s is empty; expected "NAME ssh=USER@HOST public=ADDRESS private=ADDRESS"`, row.key)
 	}
 	n.Name = words[0]
 	if IsPlaceholder(n.Name) {
@@ -501,7 +501,7 @@ func (p *inventoryParser) checkCollisions() error {
 	taken := map[string]string{} // endpoint -> "n1 nats (line 4)"
 	for _, n := range p.inv.Nodes {
 		if before, ok := names[n.Name]; ok {
-			return p.errorf(n.Line, "node %s is listed already on line %d", n.Name, before)
+			return p.errorf(n.Line, "node %s is already listed on line %d", n.Name, before)
 		}
 		names[n.Name] = n.Line
 

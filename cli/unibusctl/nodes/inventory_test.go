@@ -80,15 +80,15 @@ func TestRefusedInventories(t *testing.T) {
 		{"", "UNIBUS_CLUSTER is missing"},
 		{"UNIBUS_CLUSTER=u\nROUTE_NETWORK=private\n", "there is no node"},
 		{"UNIBUS_CLUSTER=u\nNAT_PORT=1\n", ":2: unknown key NAT_PORT, did you mean NATS_PORT?"},
-		{"UNIBUS_CLUSTER=u\nUNIBUS_CLUSTER=v\n", ":2: UNIBUS_CLUSTER is set already on line 1"},
-		{"ROUTE_NETWORK=both\n", ":1: ROUTE_NETWORK is public or private"},
+		{"UNIBUS_CLUSTER=u\nUNIBUS_CLUSTER=v\n", ":2: UNIBUS_CLUSTER is already set on line 1"},
+		{"ROUTE_NETWORK=both\n", ":1: ROUTE_NETWORK must be public or private"},
 		{"\nUNIBUS_CLUSTER=CHANGE_ME\n", ":2: "},
 		{"UNIBUS_CLUSTER=$NAME\n", ":1: "},
 		{"UNIBUS_CLUSTER=u; reboot\n", ":1: "},
 		{"UNIBUS_CLUSTER=`id`\n", ":1: "},
 		{"NATS_PORT=70000\n", ":1: NATS_PORT=70000 is not a port"},
-		{"STORAGE_GB=15\n", ":1: STORAGE_GB is a number from 16"},
-		{"STORAGE_GB=32GB\n", ":1: STORAGE_GB is a number from 16"},
+		{"STORAGE_GB=15\n", ":1: STORAGE_GB must be a number of at least 16"},
+		{"STORAGE_GB=32GB\n", ":1: STORAGE_GB must be a number of at least 16"},
 		{"API_AUTHORITIES=bus.example.com\n", ":1: "},
 		{"API_AUTHORITIES=bus.corp.net:https\n", ":1: API_AUTHORITIES: "},
 		{"API_AUTHORITIES=bus.corp.net,\n", ":1: API_AUTHORITIES: "},
@@ -107,7 +107,7 @@ func TestRefusedInventories(t *testing.T) {
 		{row("n1 public=198.18.0.1 private=10.0.0.1 nats=1 nats=2"), ":3: n1: nats is given twice"},
 		{row("../n1 public=198.18.0.1 private=10.0.0.1"), ":3: node name"},
 		{row("n1 public=198.18.0.1 private=10.0.0.1 api=4250"), ":3: "},
-		{row("n1 public=198.18.0.1 private=10.0.0.1") + "NODE_2=\"n1 public=198.18.0.2 private=10.0.0.2\"\n", ":4: node n1 is listed already on line 3"},
+		{row("n1 public=198.18.0.1 private=10.0.0.1") + "NODE_2=\"n1 public=198.18.0.2 private=10.0.0.2\"\n", ":4: node n1 is already listed on line 3"},
 	} {
 		_, err := ReadInventory(writeInventory(t, tt.text))
 		if bus.CodeOf(err) != bus.Invalid || !strings.Contains(err.Error(), tt.want) {

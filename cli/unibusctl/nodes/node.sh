@@ -35,7 +35,7 @@ probe() {
 			echo "file $(sum "$path") $(stat -c '%a %U:%G' "$path") $path"
 			continue
 		fi
-		[ ! -e "$path" ] || fault "$path is there and is no file"
+		[ ! -e "$path" ] || fault "$path exists, and is not a regular file"
 	done
 	streams
 	# These directories may be on different file systems.
@@ -71,7 +71,7 @@ prepare() {
 
 lock() {
 	exec 9>"$base/lock"
-	flock -n 9 || fault "another deployment is at work on this node"
+	flock -n 9 || fault "another deployment is running on this node"
 }
 
 # backup ID PATH...: copies the files that are about to be replaced, each once.
@@ -135,7 +135,7 @@ clean() {
 # renames.
 place() {
 	lock
-	[ -f "$incoming/manifest" ] || fault "nothing has arrived"
+	[ -f "$incoming/manifest" ] || fault "no files have arrived"
 	paths=
 	while read -r want _ _ path; do
 		[ -f "$incoming/tree$path" ] || fault "$path did not arrive"
@@ -155,8 +155,8 @@ place() {
 			;;
 		esac
 	done <"$incoming/manifest"
-	systemd-sysusers unibus.conf || fault "systemd-sysusers made no users"
-	systemd-tmpfiles --create unibus.conf || fault "systemd-tmpfiles made no directories"
+	systemd-sysusers unibus.conf || fault "systemd-sysusers could not create the users"
+	systemd-tmpfiles --create unibus.conf || fault "systemd-tmpfiles could not create the directories"
 	while read -r _ mode owner path; do
 		case $path in
 		/usr/lib/sysusers.d/* | /usr/lib/tmpfiles.d/*) ;;

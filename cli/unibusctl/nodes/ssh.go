@@ -142,7 +142,7 @@ func (h *Host) commandError(ctx context.Context, program string, err error, outp
 				term.OneLine(l)).
 				WithHint("ssh=USER@HOST in the row of %s in the inventory: that user needs sudo without a password", h.Name)
 		case strings.Contains(l, "is your shell clean"):
-			return bus.E(bus.Unavailable, "%s: the profile of the login shell prints something, which rsync takes for an answer", h.Name).
+			return bus.E(bus.Unavailable, "%s: the profile of the login shell prints something, which breaks rsync's protocol", h.Name).
 				WithHint("ssh %s true must print nothing: correct .bashrc there", h.SSH)
 		case strings.Contains(l, "No space left"), strings.Contains(l, "ermission denied"), strings.Contains(l, "verification failed"):
 			detail = l
@@ -181,7 +181,7 @@ func (h *Host) readBySSH(ctx context.Context, names []string) (map[string][]byte
 		if f := strings.Fields(l); len(f) >= 2 && f[0] == "content" {
 			data, err := base64.StdEncoding.DecodeString(strings.Join(f[2:], ""))
 			if err != nil {
-				return nil, bus.E(bus.Internal, "%s: %s came back damaged", h.Name, f[1])
+				return nil, bus.E(bus.Internal, "%s: cannot decode %s as the node has sent it", h.Name, f[1])
 			}
 			out[called[f[1]]] = data
 		}
@@ -205,15 +205,15 @@ func (h *Host) Send(ctx context.Context, changes []Change) error {
 	for _, c := range changes {
 		target := filepath.Join(dir, "tree", filepath.FromSlash(c.Target.Path))
 		if err := os.MkdirAll(filepath.Dir(target), 0o700); err != nil {
-			return fmt.Errorf("write what is to be sent: %w", err)
+			return fmt.Errorf("prepare the files to send: %w", err)
 		}
 		if err := os.WriteFile(target, c.Data, 0o600); err != nil {
-			return fmt.Errorf("write what is to be sent: %w", err)
+			return fmt.Errorf("prepare the files to send: %w", err)
 		}
 		fmt.Fprintf(&manifest, "%s %04o %s %s\n", c.checksum(), c.Target.Mode, c.Target.Owner, c.Target.Path)
 	}
 	if err := os.WriteFile(filepath.Join(dir, "manifest"), []byte(manifest.String()), 0o600); err != nil {
-		return fmt.Errorf("write what is to be sent: %w", err)
+		return fmt.Errorf("prepare the files to send: %w", err)
 	}
 	output, err := h.Run(ctx, "prepare")
 	if err != nil {

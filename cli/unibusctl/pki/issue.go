@@ -23,7 +23,7 @@ func (d Dir) Init(issuer Issuer, client *KeyPair, force bool) error {
 		for _, path := range []string{d.CAKey(role), d.CACert(role)} {
 			if term.Exists(path) && !force {
 				return bus.E(bus.Conflict,
-					"%s exists already: a new authority would make every certificate of the old one worthless", path).
+					"%s exists already: a new CA would invalidate every certificate of the old one", path).
 					WithHint("unibusctl pki verify --dir %s, or the same command with --force", d)
 			}
 		}
@@ -68,7 +68,7 @@ func ReadExternalCA(certFile, keyFile string) (*KeyPair, error) {
 	defer clear(data)
 	key, err := parseKey(data)
 	if err != nil {
-		return nil, bus.E(bus.Invalid, "%s holds no key that can be read: %w", keyFile, err).
+		return nil, bus.E(bus.Invalid, "%s has no readable private key: %w", keyFile, err).
 			WithHint("openssl pkey -in %s -out FILE, if it is encrypted", keyFile)
 	}
 	if !samePublicKey(cert.PublicKey, key.Public()) {
@@ -116,7 +116,7 @@ func (d Dir) Signers(now time.Time) (map[CA]*KeyPair, error) {
 	for _, role := range CAs() {
 		key, err := readKey(d.CAKey(role))
 		if err != nil {
-			return nil, bus.E(bus.Invalid, "%s %w", d.CAKey(role), err).WithHint("put it back: without it nothing can be signed")
+			return nil, bus.E(bus.Invalid, "%s %w", d.CAKey(role), err).WithHint("restore that key: no certificate can be signed without it")
 		}
 		for _, cert := range check.trustedCAs[role] {
 			if samePublicKey(cert.PublicKey, key.Public()) {
@@ -211,9 +211,9 @@ func (i Issuer) CheckCanIssue(ca *KeyPair, n nodes.Node, role LeafRole) error {
 	roots := x509.NewCertPool()
 	roots.AddCert(ca.Cert)
 	if _, err = leaf.Cert.Verify(x509.VerifyOptions{Roots: roots, KeyUsages: role.usage(), CurrentTime: i.Now}); err != nil {
-		return bus.E(bus.Invalid, "clients would refuse the %s certificate of %s under the authority %s: %w", role,
+		return bus.E(bus.Invalid, "clients would refuse the %s certificate of %s signed by the CA %s: %w", role,
 			n.Name, ca.Cert.Subject.CommonName, err).
-			WithHint("use an authority that may also sign for %s, or leave --client-ca out", strings.Join(NodeNames(n, role), " "))
+			WithHint("use a CA that may also sign for %s, or leave --client-ca out", strings.Join(NodeNames(n, role), " "))
 	}
 	return nil
 }

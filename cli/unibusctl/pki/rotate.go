@@ -88,7 +88,7 @@ func (d Dir) Rotation(role CA) (Rotation, error) {
 	}
 	key, err := readKey(d.CAKey(role))
 	if err != nil {
-		return r, bus.E(bus.Invalid, "%s %w", d.CAKey(role), err).WithHint("put it back: without it nothing can be signed")
+		return r, bus.E(bus.Invalid, "%s %w", d.CAKey(role), err).WithHint("restore that key: no certificate can be signed without it")
 	}
 	signs := slices.IndexFunc(certs, func(c *x509.Certificate) bool { return samePublicKey(c.PublicKey, key.Public()) })
 	switch {
@@ -98,7 +98,7 @@ func (d Dir) Rotation(role CA) (Rotation, error) {
 		r.old = certs[0]
 		return r, nil
 	case len(certs) > 2:
-		return r, bus.E(bus.Invalid, "%s holds %d authorities; a rotation has two", d.CACert(role),
+		return r, bus.E(bus.Invalid, "%s holds %d CAs, but at most two are allowed", d.CACert(role),
 			len(certs)).WithHint("unibusctl pki verify --dir %s", d)
 	}
 	signing := certs[signs]
@@ -206,7 +206,7 @@ func (d Dir) ApplyStage(issuer Issuer, known []nodes.Node, rotation Rotation, st
 		return term.WriteFile(d.CACert(rotation.Role), encodeCerts(rotation.old, pair.Cert), 0o644, true)
 	case StageIssue:
 		if rotation.stage == StageTrust {
-			if err := PromoteNext(d.CAKey(rotation.Role), "switch to the new authority"); err != nil {
+			if err := PromoteNext(d.CAKey(rotation.Role), "switch to the new CA"); err != nil {
 				return err
 			}
 			var err error
@@ -225,7 +225,7 @@ func (d Dir) ApplyStage(issuer Issuer, known []nodes.Node, rotation Rotation, st
 	}
 	for _, key := range []string{d.oldKeyPath(rotation.Role), d.nextKeyPath(rotation.Role)} {
 		if err := os.Remove(key); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return fmt.Errorf("remove the key of the old authority: %w", err)
+			return fmt.Errorf("remove the key of the old CA: %w", err)
 		}
 	}
 	return nil

@@ -28,7 +28,7 @@ func CheckAccountEvents(ctx context.Context, nc *nats.Conn, names []string) erro
 	for _, node := range names {
 		switch accounts, answered := servers[node]; {
 		case !answered:
-			return bus.E(bus.Unavailable, "the server of %s does not say which configuration it runs", node).
+			return bus.E(bus.Unavailable, "the server of %s does not report its configuration", node).
 				WithHint("unibusctl cluster status")
 		case accounts == nil:
 			return bus.E(bus.Conflict, "every node needs the configuration of this release first: the server of %s runs an older one", node).
@@ -177,8 +177,8 @@ func (g *healthGate) findLastCopies(ctx context.Context, h *nodes.Host) ([]bus.A
 		return nil, err
 	}
 	if len(list.Missing) > 0 || len(faults) < len(g.inventory.Nodes) {
-		return nil, bus.E(bus.Unavailable, "not every server says which streams of application accounts it has: the store of %s stays as it is", h.Name).
-			WithHint("the same command again, when the cluster is less busy")
+		return nil, bus.E(bus.Unavailable, "not every server reports its streams of application accounts; the store of %s was not changed", h.Name).
+			WithHint("repeat the command when the cluster is less busy")
 	}
 	return lastCopies(h.Name, stored, list, faults), nil
 }

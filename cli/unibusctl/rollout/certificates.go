@@ -355,7 +355,7 @@ func (d *certDeployer) updateNodes(ctx context.Context) ([]nodeCertResult, error
 		out = append(out, result)
 		if err != nil {
 			return out, bus.E(bus.CodeOf(err), "%s: %w; no node after it was touched", h.Name,
-				err).WithHint("repair %s, then the same command again", h.Name)
+				err).WithHint("repair %s, then repeat the command", h.Name)
 		}
 	}
 	return out, nil

@@ -33,7 +33,7 @@ func RemoveNode(ctx context.Context, c *term.Console, reach nodes.Reach, node st
 	running := serverNames(answering)
 	if slices.Contains(running, node) {
 		return bus.E(bus.Conflict, "%s is running: the other servers are connected to it",
-			node).WithHint("stop unibus-nats on %s first, if it is to be given up", node)
+			node).WithHint("stop unibus-nats on %s first, if you want to remove it", node)
 	}
 	if len(running) < 2 {
 		return bus.E(bus.Unavailable, "only %s answers: without a second node there is no quorum to decide this",

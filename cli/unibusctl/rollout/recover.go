@@ -26,7 +26,7 @@ func RecoverStream(ctx context.Context, c *term.Console, node, name string, o Op
 	if err != nil {
 		return err
 	}
-	question := fmt.Sprintf("recover %s from two nodes? What only the third one has is lost, and the bus stops for a restart", name)
+	question := fmt.Sprintf("recover %s from two nodes? Data that only the third one has are lost, and the bus stops for a restart", name)
 	if err := c.Confirm(question); err != nil {
 		return err
 	}

@@ -72,7 +72,7 @@ func Refill(ctx context.Context, c *term.Console, node, busSeed string, anyway b
 		if err := h.WipeStore(ctx); err != nil {
 			return false, err
 		}
-		c.Infof("%s is empty and starts; the others fill it", node)
+		c.Infof("%s is starting with an empty store, and copies the data of the other nodes", node)
 	}
 	if err := g.waitUntilHealthy(ctx, ""); err != nil { // needed after an interrupted run too
 		return false, err
@@ -80,7 +80,7 @@ func Refill(ctx context.Context, c *term.Console, node, busSeed string, anyway b
 	if wipes {
 		left, err := g.findDamage(ctx, node, busSeed)
 		if err == nil && left.differs() {
-			err = bus.E(bus.Internal, "%s was filled again and still differs", node).WithHint("unibusctl cluster check --deep")
+			err = bus.E(bus.Internal, "%s was refilled, but still differs from the other nodes", node).WithHint("unibusctl cluster check --deep")
 		}
 		if err != nil {
 			return false, err
@@ -117,7 +117,7 @@ func (g *healthGate) requireOthersReady(ctx context.Context, node string) error 
 	}
 	for i, n := range health {
 		if name := g.inventory.Nodes[i].Name; name != node && (!n.Ready || n.Node != name) {
-			return bus.E(bus.Unavailable, "%s is not ready, and %s can only be filled from nodes that are: %s", name, node, n.Error).
+			return bus.E(bus.Unavailable, "%s is not ready, so %s cannot be refilled: %s", name, node, n.Error).
 				WithHint("unibusctl cluster status")
 		}
 	}
@@ -198,7 +198,7 @@ func checkReplicasLost(
 		if !answered || others < stream.Replicas-1 || hasWorkingReplica {
 			return bus.E(bus.Unavailable,
 				"%s was not heard in time about %s, which proves no damage: its store stays as it is", node, name).
-				WithHint("the same command again, when the cluster is less busy")
+				WithHint("repeat the command when the cluster is less busy")
 		}
 	}
 	return nil
@@ -231,7 +231,7 @@ func (g *healthGate) waitForCatchUp(ctx context.Context, node string) error {
 			g.Infof("waiting until %s has caught up: %s", node, lacks)
 		}
 		if stream.Pause(ctx, gatePollInterval) != nil {
-			return bus.E(bus.Unavailable, "the others still fill %s: %s", node, lacks).WithHint("repeat the command later")
+			return bus.E(bus.Unavailable, "%s is still copying data from the other nodes: %s", node, lacks).WithHint("repeat the command later")
 		}
 	}
 }
@@ -242,7 +242,7 @@ func (g *healthGate) waitForCatchUp(ctx context.Context, node string) error {
 func catchUpStatus(node string, stores map[string][]sys.StoreFault) (lacks string, copies bool, err error) {
 	faults, answered := stores[node]
 	if !answered {
-		return "", false, bus.E(bus.Unavailable, "the server of %s does not run, and its store may be whole", node).
+		return "", false, bus.E(bus.Unavailable, "the server of %s is not running, and its store may be intact", node).
 			WithHint("on %s: systemctl start unibus.target; then the same command", node)
 	}
 	for _, f := range faults {

@@ -93,7 +93,7 @@ func (g *healthGate) clearDeleted(ctx context.Context, h *nodes.Host, result ref
 func (g *healthGate) verifyReplaced(ctx context.Context, h *nodes.Host, name, busSeed string) error {
 	for g.endpoints.AllReady(ctx) != nil {
 		if stream.Pause(ctx, gatePollInterval) != nil {
-			return bus.E(bus.Unavailable, "%s is restarted, and does not serve yet",
+			return bus.E(bus.Unavailable, "%s was restarted, but is not ready yet",
 				h.Name).WithHint("unibusctl cluster status; then the same command")
 		}
 	}

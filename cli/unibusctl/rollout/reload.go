@@ -122,7 +122,7 @@ func selectServers(named []string, running []sys.Server) ([]string, error) {
 	}
 	for _, n := range named {
 		if !slices.Contains(all, n) {
-			return nil, bus.E(bus.NotFound, "no server %s answers; there are %s", term.Quote(n),
+			return nil, bus.E(bus.NotFound, "no server %s answers; the running servers are %s", term.Quote(n),
 				strings.Join(all, ", ")).WithHint("unibusctl cluster status")
 		}
 	}
@@ -168,7 +168,7 @@ func reloadServer(ctx context.Context, reach nodes.Reach, node string, clock fun
 			case missing > 0:
 				r.Dropped = max(r.Dropped, missing)
 				r.ReconnectMS = 0
-				why = fmt.Sprintf("%d clients are not back", missing)
+				why = fmt.Sprintf("%d clients have not reconnected", missing)
 			case r.Dropped > 0 && r.ReconnectMS == 0:
 				r.ReconnectMS = clock().Sub(began).Milliseconds()
 			}
@@ -191,7 +191,7 @@ func reloadServer(ctx context.Context, reach nodes.Reach, node string, clock fun
 			}
 		}
 		if stream.Pause(recoveryCtx, recoveryPollInterval) != nil {
-			return r, cmp.Or(ctx.Err(), error(bus.E(bus.Unavailable, "the cluster is not as before after %s: %s", recoveryTimeout, why)))
+			return r, cmp.Or(ctx.Err(), error(bus.E(bus.Unavailable, "the cluster has not recovered after %s: %s", recoveryTimeout, why)))
 		}
 	}
 }
