@@ -9,6 +9,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -47,6 +48,9 @@ func TestApplyObeysAccessRules(t *testing.T) {
 }
 
 const hostName = "web-1"
+
+// refusedForHost matches the errors about a file that has no key of the host, or an earlier one.
+var refusedForHost = regexp.MustCompile(`nothing was changed: \S+:\d+: (the key of )?` + hostName + " ")
 
 type seatName struct {
 	room bus.RoomID
@@ -168,7 +172,7 @@ func (r *applyRun) apply(seatName) {
 	knowsHost := r.hostKey == r.keys[hostName]
 	switch {
 	case out.Code == 0:
-	case knowsHost, !strings.Contains(out.Stderr, "nothing was changed: "+hostName):
+	case knowsHost, !refusedForHost.MatchString(out.Stderr):
 		fail("apply ends with %d", out.Code)
 	case strings.Contains(out.Stderr, "has no key to verify the user"):
 		r.counts["the host's key is demanded"]++
