@@ -30,12 +30,12 @@ func (r AccessRequest) Validate() error {
 	}
 	switch {
 	case r.Role != Reader && r.Role != Writer:
-		return E(Invalid, "you can ask to be reader or writer, not %s", quoteInput(string(r.Role)))
+		return E(Invalid, "the requested role must be reader or writer, not %s", quoteInput(string(r.Role)))
 	case r.Duration() < time.Minute || r.Duration() > MaxAccessDuration:
-		return E(Invalid, "you can ask for 1m to 30d")
+		return E(Invalid, "the requested duration must be 1m to 30d")
 	}
 	if _, err := ParseDescription(r.Why); err != nil {
-		return E(Invalid, "the reason is one line of at most %d characters", MaxDescription)
+		return E(Invalid, "the reason must be one line of at most %d characters", MaxDescription)
 	}
 	return nil
 }

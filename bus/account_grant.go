@@ -66,15 +66,15 @@ func (r AccountRights) Validate() error {
 	patterns := slices.Concat(r.Publish.Allow, r.Publish.Deny, r.Subscribe.Allow, r.Subscribe.Deny)
 	switch {
 	case r.Mode != AccountFull && r.Mode != AccountSubscribeOnly && r.Mode != AccountPatterns:
-		return E(Invalid, "mode %s is refused: access to an account is full, subscribe-only or patterns", quoteInput(string(r.Mode)))
+		return E(Invalid, "mode %s is refused: it must be full, subscribe-only or patterns", quoteInput(string(r.Mode)))
 	case r.Mode == AccountPatterns && len(patterns) == 0:
 		return E(Invalid, "the mode patterns needs at least one pattern")
 	case r.Mode != AccountPatterns && len(patterns) > 0:
-		return E(Invalid, "access that is %s has no patterns", r.Mode)
+		return E(Invalid, "the mode %s takes no patterns", r.Mode)
 	}
 	for _, p := range patterns {
 		if !isSubjectPattern(p) {
-			return E(Invalid, "pattern %s is refused: it is one subject of up to %d characters, in which a token may be * and the last >",
+			return E(Invalid, "pattern %s is refused: it must be one subject of up to %d characters, in which a token may be * and the last >",
 				quoteInput(p), maxAccountPatternLength)
 		}
 	}
@@ -168,10 +168,10 @@ func ValidateAccountAccess(list []AccountAccess) error {
 		seen[a.Account] = true
 	}
 	if len(list) > MaxAccountsPerUser {
-		return E(Invalid, "a user has at most %d application accounts", MaxAccountsPerUser)
+		return E(Invalid, "a user may have at most %d application accounts", MaxAccountsPerUser)
 	}
 	if encoded, _ := json.Marshal(list); len(encoded) > maxAccountAccessBytes {
-		return E(Invalid, "the patterns of all accounts of a user take at most %d KiB", maxAccountAccessBytes>>10)
+		return E(Invalid, "the patterns of all accounts of a user may take at most %d KiB", maxAccountAccessBytes>>10)
 	}
 	return nil
 }

@@ -36,19 +36,19 @@ const BlobNamePattern = `^[^-/\\\x00-\x20\x7f]([^/\\\x00-\x1f\x7f]{0,253}[^/\\\x
 // blobNameProblem returns why s is not a valid file name, or "" if it is valid.
 func blobNameProblem(s string) string {
 	if s == "" || s == "." || s == ".." {
-		return "it is empty, or the name of a folder"
+		return "it is empty, or names a directory"
 	}
 	if len(s) > MaxBlobName {
-		return fmt.Sprintf("a name has at most %d bytes, and this one %d", MaxBlobName, len(s))
+		return fmt.Sprintf("a name may have at most %d bytes, and this one has %d", MaxBlobName, len(s))
 	}
 	if bad, n := firstUnprintable(s); n > 0 {
 		return fmt.Sprintf("its character %d is %s", n, describeChar(bad))
 	}
 	switch at := strings.IndexAny(s, `/\`); {
 	case at >= 0:
-		return fmt.Sprintf("it contains %s, which ends the name of a folder", s[at:at+1])
+		return fmt.Sprintf("it contains %s, which is a path separator", s[at:at+1])
 	case s[0] == '-':
-		return "it begins with a dash, as the options of commands do"
+		return "it begins with a dash, like a command-line option"
 	case strings.TrimSpace(s) != s:
 		return "it begins or ends with a space"
 	}
@@ -146,13 +146,13 @@ func (d BlobDirectory) Validate() error {
 	last := BlobName("")
 	for _, b := range d.Blobs {
 		if !isPathSegment(string(b.Name)) { // a later build may accept more names than ParseBlobName
-			return E(Invalid, "the directory of room %s names a file %s", d.Room, quoteInput(string(b.Name)))
+			return E(Invalid, "the directory of room %s has the invalid file name %s", d.Room, quoteInput(string(b.Name)))
 		}
 		switch {
 		case b.Name <= last:
 			return E(Invalid, "the directory of room %s is not sorted by name, or names one twice", d.Room)
 		case b.Size < 0, !isHex(b.SHA256, 64), !isHex(b.ID, 32):
-			return E(Invalid, "the directory of room %s describes %s wrongly", d.Room, b.Name)
+			return E(Invalid, "the directory of room %s has an invalid entry for %s", d.Room, b.Name)
 		}
 		last = b.Name
 	}

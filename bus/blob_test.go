@@ -26,10 +26,10 @@ func TestBlobNames(t *testing.T) {
 	}
 	for name, why := range map[string]string{
 		"": "it is empty", ".": "it is empty", "..": "it is empty",
-		"a ": "begins or ends with a space; a would do", "\u00a0a": "begins or ends with a space; a would do", "-rf": "begins with a dash, as the options of commands do; rf would do",
-		"a/b": "it contains /, which ends the name of a folder; a-b would do", `a\b`: `it contains \, which`,
-		"a\x00": "character 2 is the control character U+0000; a- would do", "a\n": "character 2 is a line break", "fdp\u202eexe": "character 4 is U+202E, which nobody sees; fdp-exe would do",
-		"St\xf6rung": "character 3 is the byte 0xf6, which is not UTF-8; St-rung would do", strings.Repeat("x", 256): "at most 255 bytes, and this one 256",
+		"a ": "begins or ends with a space; a would do", "\u00a0a": "begins or ends with a space; a would do", "-rf": "begins with a dash, like a command-line option; rf would do",
+		"a/b": "it contains /, which is a path separator; a-b would do", `a\b`: `it contains \, which`,
+		"a\x00": "character 2 is the control character U+0000; a- would do", "a\n": "character 2 is a line break", "fdp\u202eexe": "character 4 is U+202E, which is invisible; fdp-exe would do",
+		"St\xf6rung": "character 3 is the byte 0xf6, which is not UTF-8; St-rung would do", strings.Repeat("x", 256): "at most 255 bytes, and this one has 256",
 	} {
 		if _, err := ParseBlobName(name); CodeOf(err) != Invalid || !strings.Contains(err.Error(), why) {
 			t.Errorf("%q: %v, want %s", name, err, why)

@@ -41,12 +41,12 @@ func CheckHeaders(headers map[string][]string) error {
 	size := 0
 	for name, values := range headers {
 		if len(values) != 1 || len(name) > 64 || !isAlphanumericOr(name, "-") || !isPrintableASCII(values[0]) {
-			return E(Invalid, "a header is a name of a-z A-Z 0-9 - with one line of printable ASCII")
+			return E(Invalid, "a header must have a name of a-z A-Z 0-9 - and one line of printable ASCII")
 		}
 		size += len(name) + len(values[0])
 	}
 	if len(headers) > MaxHeaders || size > MaxHeaderBytes {
-		return E(Invalid, "the headers are more than %d, or longer than %d bytes", MaxHeaders, MaxHeaderBytes)
+		return E(Invalid, "a message may have at most %d headers, of %d bytes in total", MaxHeaders, MaxHeaderBytes)
 	}
 	return nil
 }

@@ -62,7 +62,7 @@ func CertificateError(address string, err error) *Error {
 	var explained *Error
 	switch {
 	case errors.As(err, &invalid) && invalid.Reason == x509.Expired && strings.Contains(invalid.Detail, " is before "):
-		explained = E(Unauthenticated, "the certificate of %s is good from %s on: the clock of this machine is behind, or that of the CA was ahead",
+		explained = E(Unauthenticated, "the certificate of %s is not valid before %s: the clock of this machine is behind, or that of the CA was ahead",
 			address, invalid.Cert.NotBefore.UTC().Format(time.RFC3339)).WithHint("date; run NTP")
 	case errors.As(err, &invalid) && invalid.Reason == x509.Expired:
 		clockText, _, _ := strings.Cut(strings.TrimPrefix(invalid.Detail, "current time "), " ")
@@ -79,7 +79,7 @@ func CertificateError(address string, err error) *Error {
 			WithHint("unibusctl env shows the CA in use")
 	case errors.As(err, &name):
 		explained = E(Unauthenticated, "%s shows the certificate of another name: %s", address, name.Error()).
-			WithHint("ask it by one of these names; unibusctl env shows the address in use")
+			WithHint("connect to one of these names; unibusctl env shows the address in use")
 	default:
 		return nil
 	}
@@ -143,14 +143,14 @@ func OverwriteMount(path string, data []byte) (mounted bool, err error) {
 	}
 	f, err := os.OpenFile(path, os.O_WRONLY, 0)
 	if err != nil {
-		return true, fmt.Errorf("write a file that is a mount: %w", err)
+		return true, fmt.Errorf("write a mounted file: %w", err)
 	}
 	defer f.Close() //nolint:errcheck // Sync has reported what Close could
 	if _, err = f.WriteAt(data, 0); err == nil {
 		err = cmp.Or(f.Truncate(int64(len(data))), f.Sync())
 	}
 	if err != nil {
-		return true, fmt.Errorf("write %s, which is a mount: %w", path, err)
+		return true, fmt.Errorf("write %s, which is a mount point: %w", path, err)
 	}
 	return true, nil
 }

@@ -41,7 +41,7 @@ func (f Forward) Validate() error {
 		return err
 	}
 	if f.V != 1 || f.Next == 0 || len(f.Holder) > 100 || len(f.Why) > 300 || !utf8.ValidString(f.Holder+f.Why) {
-		return E(Invalid, "the state of forward %s is refused", f.Name)
+		return E(Invalid, "invalid state of forwarder %s", f.Name)
 	}
 	return nil
 }

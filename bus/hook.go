@@ -21,7 +21,7 @@ var hookNamePattern = regexp.MustCompile(`^[a-z0-9][a-z0-9_-]{0,31}$`)
 // a shell.
 func ParseHookName(s string) (HookName, error) {
 	if !hookNamePattern.MatchString(s) {
-		return "", E(Invalid, "hook name %s is refused: it is 1 to 32 of a-z 0-9 _ - and starts with a letter or digit%s",
+		return "", E(Invalid, "hook name %s is refused: it must be 1 to 32 of a-z 0-9 _ - and start with a letter or digit%s",
 			quoteInput(s), suggestionSuffix(suggestName(s, 32, hookNamePattern.MatchString)))
 	}
 	return HookName(s), nil
@@ -74,7 +74,7 @@ type HookSecret struct {
 	Signing string `json:"signing,omitempty"` // verification key of a signed hook: see HookSigningKey
 }
 
-var errReadTokenOptions error = E(Invalid, "a hook that reads sends nothing: it has no topic, no template and no signature")
+var errReadTokenOptions error = E(Invalid, "a read token cannot have a topic, a template or a signature")
 
 // Validate checks the hook's room, name, topic, template size and secret hashes.
 func (h Hook) Validate() error {
@@ -91,11 +91,11 @@ func (h Hook) Validate() error {
 		return err
 	}
 	if len(h.Template) > MaxHookTemplate {
-		return E(Invalid, "the template of a hook has at most %d bytes", MaxHookTemplate)
+		return E(Invalid, "the template of a hook may have at most %d bytes", MaxHookTemplate)
 	}
 	for _, s := range h.Secrets {
 		if len(s.SHA256) != hex.EncodedLen(sha256.Size) {
-			return E(Invalid, "a secret of hook %s is no hash", h.Name)
+			return E(Invalid, "a secret of hook %s is not a SHA-256 hash", h.Name)
 		}
 	}
 	return nil

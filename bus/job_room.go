@@ -6,7 +6,7 @@ func (r Retention) checkJobs() error {
 	case !r.Jobs:
 		return nil
 	case r.State:
-		return E(Invalid, "a room is a state room or a job room, and not both")
+		return E(Invalid, "a room cannot be both a state room and a job room")
 	case r.hasAgeOrCountLimit():
 		return E(Invalid, "a job room keeps every unfinished job, however old: it has no limits of age or count").
 			WithHint("leave them out; to lift those of a room: unibusctl room set ROOM --jobs --max-age 0 --max-messages 0 --min-age 0")

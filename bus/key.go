@@ -149,11 +149,11 @@ func (k EncryptionKey) SignedBytes(user UserKey) []byte {
 func (k EncryptionKey) Verify(user UserKey) error {
 	switch {
 	case k.N == 0:
-		return E(Invalid, "an encryption key is counted from 1")
+		return E(Invalid, "the number of an encryption key must be at least 1")
 	case len(k.Public) != EncryptionKeySize:
-		return E(Invalid, "an encryption key has %d bytes, not %d", EncryptionKeySize, len(k.Public))
+		return E(Invalid, "an encryption key must have %d bytes, not %d", EncryptionKeySize, len(k.Public))
 	case k.CreatedAt.UnixMilli() < 0 || k.CreatedAt.UTC().Year() > 9999:
-		return E(Invalid, "an encryption key has a time between 1970 and 9999")
+		return E(Invalid, "the time of an encryption key must be between 1970 and 9999")
 	case len(k.Signature) != ed25519.SignatureSize || !ed25519.Verify(user[:], k.SignedBytes(user), k.Signature):
 		return E(Invalid, "the encryption key is not signed by %s", user)
 	}

@@ -168,9 +168,9 @@ func (n NewLoginToken) Validate() error {
 	case n.Name != "" && (!isHandle(n.Name) || resemblesSecret(n.Name)):
 		return E(Invalid, "token name %s is refused: a name is 1 to 32 of a-z 0-9 _ - and starts with a letter", quoteInput(n.Name))
 	case n.TTL < 0 || n.TTL > MaxLoginTokenTTL || n.TTL%time.Second != 0:
-		return E(Invalid, "a login token expires after 1s to 3660d, in whole seconds, not after %s", n.TTL)
+		return E(Invalid, "a login token must expire after 1s to 3660d, in whole seconds, not after %s", n.TTL)
 	case n.Permanent && n.TTL != 0:
-		return E(Invalid, "a login token has either a lifetime or no expiry")
+		return E(Invalid, "a login token cannot have both a lifetime and no expiry")
 	case n.Account == "":
 		return nil
 	}

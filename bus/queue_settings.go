@@ -37,17 +37,17 @@ func (s QueueSettings) Validate(name string) error {
 	case err != nil:
 		return err
 	case s.MaxDeliver < 2 && s.MaxDeliver != -1:
-		return E(Invalid, "the delivery limit of a queue is at least 2, because a delivery can be lost in a failover")
+		return E(Invalid, "the delivery limit of a queue must be at least 2, because a delivery can be lost in a failover")
 	case s.AckWaitMillis < time.Second.Milliseconds() || s.AckWaitMillis > maxQueueAckWait.Milliseconds():
-		return E(Invalid, "the ack wait of a queue is 1s to 36500d")
+		return E(Invalid, "the ack wait of a queue must be 1s to 36500d")
 	case s.MaxAckPending < 1 || s.MaxAckPending > maxQueueAckPending:
-		return E(Invalid, "a queue has 1 to %d jobs in progress", maxQueueAckPending)
+		return E(Invalid, "a queue must allow 1 to %d jobs in progress", maxQueueAckPending)
 	case len(s.Topics) == 0 || len(s.Topics) > maxQueueTopics:
-		return E(Invalid, "a queue has 1 to %d topics", maxQueueTopics)
+		return E(Invalid, "a queue must have 1 to %d topics", maxQueueTopics)
 	}
 	for i, topic := range s.Topics {
 		if !isQueueTopic(topic) {
-			return E(Invalid, "%s is no topic of a queue, such as mail or mail.>", quoteInput(topic))
+			return E(Invalid, "%s is not a valid topic for a queue, such as mail or mail.>", quoteInput(topic))
 		}
 		if _, overlaps := intersectPatterns(topic, DeadLetterTopics(name)); overlaps {
 			return E(Invalid, "the topic %s selects the queue's own dead letters (%s)", topic, DeadLetterTopics(name))

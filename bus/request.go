@@ -32,14 +32,14 @@ type UserPatch struct {
 func (p UserPatch) Validate(now time.Time) error {
 	switch {
 	case p.Budget != nil && (*p.Budget < 1 || *p.Budget > MaxQuotaMultiplier):
-		return E(Invalid, "a budget is 1 to %d times the usual limits", MaxQuotaMultiplier)
+		return E(Invalid, "the quota must be 1 to %d times the usual limits", MaxQuotaMultiplier)
 	case p.ExpiresAt == nil:
 		return nil
 	case p.Expires && !p.ExpiresAt.After(now):
 		return E(Invalid, "an expiry is in the future; %s is not", p.ExpiresAt.UTC().Format(time.RFC3339)).
 			WithHint("unibusctl user suspend takes access away now")
 	case p.ExpiresAt.UTC().Year() > 9999: // has no JSON form
-		return E(Invalid, "an expiry is before the year 10000").WithHint("without one, access never expires")
+		return E(Invalid, "the expiry must be before the year 10000").WithHint("without one, access never expires")
 	}
 	return nil
 }
@@ -93,7 +93,7 @@ func (o RoomOptions) Validate() error {
 	return nil
 }
 
-var errNotDurable = E(Invalid, "the room is not durable: it keeps nothing").WithHint("unibusctl room set ROOM --durable")
+var errNotDurable = E(Invalid, "the room is not durable, and so has no retention").WithHint("unibusctl room set ROOM --durable")
 
 // RoomPatch contains changes of a room. A nil field changes nothing.
 type RoomPatch struct {
@@ -117,7 +117,7 @@ func (p RoomPatch) Apply(r Room) (Room, error) {
 		r.Description = d
 	}
 	if p.Durable && r.Encrypted && !r.Durable {
-		return r, E(Conflict, "room %s is encrypted, and stays as it is", r.ID).
+		return r, E(Conflict, "room %s is encrypted, and cannot be made durable", r.ID).
 			WithHint("make another one, which takes over its members: unibusctl room move %s NEW", r.ID)
 	}
 	if !r.Durable && p.Retention != nil { // it has stored nothing, so no size is a shrinking
@@ -172,13 +172,13 @@ func (g MemberGrant) Validate(now time.Time) error {
 		return err
 	}
 	if g.Topics != nil && g.AllTopics {
-		return E(Invalid, "a membership has either topic patterns or all topics")
+		return E(Invalid, "a membership cannot have both topic patterns and all topics")
 	}
 	if err := g.Topics.Validate(g.Role); err != nil {
 		return err
 	}
 	if g.Asked && g.ExpiresAt == nil {
-		return E(Invalid, "the answer to a request for access has an end")
+		return E(Invalid, "the approval of an access request needs an expiry")
 	}
 	return UserPatch{Expires: true, ExpiresAt: g.ExpiresAt}.Validate(now)
 }
@@ -219,19 +219,19 @@ func (i NewInvite) Validate() error {
 			return err
 		}
 	} else if i.TTL != 0 && (i.TTL < MinInviteTTL || i.TTL > MaxInviteTTL) {
-		return E(Invalid, "an invite is good for 1m to 720h, not %s", i.TTL)
+		return E(Invalid, "an invite must be valid for 1m to 720h, not %s", i.TTL)
 	}
 	if err := i.validateAccounts(); err != nil {
 		return err
 	}
 	if i.Access < 0 || i.Access > maxInviteAccess || (i.Access != 0 && i.Access < MinInviteTTL) {
-		return E(Invalid, "a newcomer's access lasts 1m to 36500d, or for good")
+		return E(Invalid, "a new user's access must last 1m to 36500d, or have no expiry")
 	}
 	if i.Access != 0 && i.Until != nil {
-		return E(Invalid, "a newcomer's access has one end")
+		return E(Invalid, "a new user's access cannot have both a duration and an end date")
 	}
 	if len(i.Rooms) > MaxInvitedRooms {
-		return E(Invalid, "an invite leads into at most %d rooms", MaxInvitedRooms)
+		return E(Invalid, "an invite may have at most %d rooms", MaxInvitedRooms)
 	}
 	patterns := 0
 	for _, r := range i.Rooms {
@@ -243,7 +243,7 @@ func (i NewInvite) Validate() error {
 		}
 	}
 	if patterns > MaxTopicPatternsPerUser {
-		return E(Invalid, "an invite has at most %d topic patterns in all its rooms", MaxTopicPatternsPerUser)
+		return E(Invalid, "an invite may have at most %d topic patterns in all its rooms", MaxTopicPatternsPerUser)
 	}
 	return nil
 }
@@ -271,7 +271,7 @@ func (h NewHook) Validate() error {
 		return err
 	}
 	if len(h.Template) > MaxHookTemplate {
-		return E(Invalid, "a template has at most %d bytes, and this one %d", MaxHookTemplate, len(h.Template))
+		return E(Invalid, "a template may have at most %d bytes, and this one has %d", MaxHookTemplate, len(h.Template))
 	}
 	if h.Reads && (h.Topic != "" || h.Template != "" || h.Signed) {
 		return errReadTokenOptions
@@ -293,7 +293,7 @@ func (h NewHook) Validate() error {
 // CheckHookTTL returns an error if ttl is not a valid lifetime for a webhook. 0 means that the hook never expires.
 func CheckHookTTL(ttl time.Duration) error {
 	if ttl < 0 || ttl > maxHookTTL || ttl%time.Second != 0 {
-		return E(Invalid, "a hook expires after 1s to 3660d, in whole seconds, not after %s", ttl)
+		return E(Invalid, "a hook must expire after 1s to 3660d, in whole seconds, not after %s", ttl)
 	}
 	return nil
 }

@@ -40,14 +40,14 @@ func (r InviteReuse) Validate() error {
 	prefix, hasStar := strings.CutSuffix(r.Handles, "*")
 	switch {
 	case r.MaxUses < 1 || r.MaxUses > MaxInviteUses:
-		return E(Invalid, "a reusable invite has 1 to %d uses, not %d", MaxInviteUses, r.MaxUses)
+		return E(Invalid, "a reusable invite must have 1 to %d uses, not %d", MaxInviteUses, r.MaxUses)
 	case !hasStar || !isHandle(prefix) || len(prefix) > maxHandlePrefix:
 		return E(Invalid, "the handle pattern %s is refused: it must be the first 1 to %d characters of a handle and a star, such as web-*",
 			quoteInput(r.Handles), maxHandlePrefix)
 	case CheckReservedHandle(Handle(prefix+"0"), false) != nil:
 		return E(Invalid, "the handle pattern %s is refused: such handles are reserved for programs", r.Handles)
 	case !isAbsence(r.ReclaimAfter) || !isAbsence(r.ExpireAbsent):
-		return E(Invalid, "a time of absence is 10s to 365d")
+		return E(Invalid, "a time of absence must be 10s to 365d")
 	case r.ExpireAbsent != 0 && r.ReclaimAfter > r.ExpireAbsent:
 		return E(Invalid, "a handle cannot become free for a rebuilt host later than its absent host expires")
 	}
@@ -64,11 +64,11 @@ func (r InviteReuse) Matches(h Handle) bool {
 func (i NewInvite) validateReusable() error {
 	switch {
 	case i.Role != Member:
-		return E(Invalid, "a reusable invite gives only the role member")
+		return E(Invalid, "a reusable invite can give only the role member")
 	case i.Handle != "":
-		return E(Invalid, "a reusable invite has a pattern for handles, not one handle")
+		return E(Invalid, "a reusable invite needs a pattern for handles, not one handle")
 	case i.TTL != 0 && (i.TTL < MinInviteTTL || i.TTL > MaxReusableInviteTTL):
-		return E(Invalid, "a reusable invite is valid for 1m to 365d, not %s", BriefDuration(i.TTL))
+		return E(Invalid, "a reusable invite must be valid for 1m to 365d, not %s", BriefDuration(i.TTL))
 	}
 	for _, r := range i.Rooms {
 		if r.Role == Owner {
@@ -85,9 +85,9 @@ func (i NewInvite) validateAccounts() error {
 		return E(Invalid, "only a reusable invite grants application accounts").
 			WithHint("when the user has joined: unibusctl account grant ACCOUNT USER")
 	case i.DefaultAccount != "" && !slices.ContainsFunc(i.Accounts, isDefault):
-		return E(Invalid, "the default account of an invite is one that it grants")
+		return E(Invalid, "the default account of an invite must be one that it grants")
 	case i.DefaultAccount != "" && len(i.Rooms) > 0:
-		return E(Invalid, "a user has either rooms or a default account")
+		return E(Invalid, "a user cannot have both rooms and a default account")
 	}
 	return ValidateAccountAccess(i.Accounts)
 }

@@ -312,7 +312,7 @@ const maxConsentEntries = 100
 // Validate returns an error if the consent lists too many users and rooms, or an invalid one.
 func (c Consent) Validate() error {
 	if len(c.Users)+len(c.Rooms) > maxConsentEntries {
-		return E(Invalid, "at most %d users and rooms are accepted in advance", maxConsentEntries)
+		return E(Invalid, "at most %d users and rooms can be accepted in advance", maxConsentEntries)
 	}
 	for _, k := range c.Users {
 		if err := CheckUserKey(k); err != nil {

@@ -48,7 +48,7 @@ func ReadSecret(path string) ([]byte, error) {
 		return nil, fmt.Errorf("read a secret: %w", err)
 	}
 	if len(data) > maxSecretFileSize {
-		return nil, E(Invalid, "%s is no key: it has %d bytes", path, info.Size())
+		return nil, E(Invalid, "%s is too large for a key: it has %d bytes", path, info.Size())
 	}
 	text := bytes.Clone(NormalizeText(data)) // an editor of Windows may have saved it
 	clear(data)

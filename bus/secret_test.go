@@ -42,7 +42,7 @@ func TestReadSeed(t *testing.T) {
 		"world":   {string(seed), 0o604, "others can read (mode 0604)"},
 		"account": {string(wrong), 0o600, "not of a user"},
 		"text":    {"my diary", 0o600, "holds no nkey seed"},
-		"long":    {strings.Repeat("a", maxSecretFileSize+1), 0o600, "is no key: it has 65537 bytes"},
+		"long":    {strings.Repeat("a", maxSecretFileSize+1), 0o600, "is too large for a key: it has 65537 bytes"},
 	} {
 		path := filepath.Join(dir, name)
 		if err := errors.Join(os.WriteFile(path, []byte(f.data), f.mode), os.Chmod(path, f.mode)); err != nil {

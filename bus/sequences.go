@@ -47,7 +47,7 @@ func (s Sequences) parseRanges() (out []sequenceRange, ok bool) {
 // Validate returns an Invalid error if the set is not in the canonical form that With produces.
 func (s Sequences) Validate() error {
 	if spans, ok := s.parseRanges(); !ok || len(s) > MaxDeletedSetBytes || formatRanges(spans) != s {
-		return E(Invalid, "%s are no sequences of messages", quoteInput(string(s)))
+		return E(Invalid, "invalid list of sequence numbers %s", quoteInput(string(s)))
 	}
 	return nil
 }
@@ -118,7 +118,7 @@ func (s Sequences) From(first uint64) Sequences {
 func (s Sequences) With(seq uint64, limit int) (Sequences, error) {
 	spans, ok := s.parseRanges()
 	if !ok || seq == 0 || seq > 1<<62 {
-		return s, E(Invalid, "%d is no sequence of a message", seq)
+		return s, E(Invalid, "invalid sequence number %d", seq)
 	}
 	if s.Has(seq) {
 		return s, nil
@@ -135,5 +135,5 @@ func (s Sequences) With(seq uint64, limit int) (Sequences, error) {
 	if updated := formatRanges(out); len(updated) <= limit {
 		return updated, nil
 	}
-	return s, E(Conflict, "the room has hidden as many messages as it can; the last places are for its owners and admins")
+	return s, E(Conflict, "the room has reached its limit of deleted messages; a reserve is kept for its owners and admins")
 }

@@ -92,7 +92,7 @@ func (s *Senders) Key(token string) (UserKey, error) {
 		return UserKey{}, err
 	}
 	if k.NKey() != token {
-		return UserKey{}, E(Invalid, "%s is not how a sender is spelled", quoteInput(token))
+		return UserKey{}, E(Invalid, "sender %s is not an nkey", quoteInput(token))
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -107,7 +107,7 @@ func (s *Senders) Key(token string) (UserKey, error) {
 func (s *Senders) ParseRoomSubject(subject string) (room RoomID, user UserKey, topic string, err error) {
 	token := strings.SplitN(subject, ".", 4)
 	if len(token) != 4 {
-		return "", UserKey{}, "", E(Invalid, "%s is no subject of a room", quoteInput(subject))
+		return "", UserKey{}, "", E(Invalid, "%s is not a subject of a room", quoteInput(subject))
 	}
 	if room, err = ParseRoomID(token[1]); err != nil {
 		return "", UserKey{}, "", err

@@ -152,7 +152,7 @@ func describeChar(c string) string {
 	case unicode.Is(unicode.Cc, r):
 		return fmt.Sprintf("the control character %U", r)
 	case isInvisible(r):
-		return fmt.Sprintf("%U, which nobody sees", r)
+		return fmt.Sprintf("%U, which is invisible", r)
 	}
 	return fmt.Sprintf("%U", r)
 }
@@ -164,10 +164,10 @@ const MaxDescription = 200
 // The error never repeats the text, which may be a secret that was pasted by mistake.
 func ParseDescription(s string) (string, error) {
 	if bad, n := firstUnprintable(s); n > 0 {
-		return "", E(Invalid, "a description is one line of text, and character %d of this one is %s", n, describeChar(bad))
+		return "", E(Invalid, "a description must be one line of text, and character %d of this one is %s", n, describeChar(bad))
 	}
 	if n := utf8.RuneCountInString(s); n > MaxDescription {
-		return "", E(Invalid, "a description has at most %d characters, and this one %d", MaxDescription, n)
+		return "", E(Invalid, "a description may have at most %d characters, and this one has %d", MaxDescription, n)
 	}
 	return s, nil
 }

@@ -86,13 +86,13 @@ func TestDescriptions(t *testing.T) {
 		}
 	}
 	for bad, want := range map[string]string{
-		"öa\u202eb":                           "character 3 of this one is U+202E, which nobody sees",
+		"öa\u202eb":                           "character 3 of this one is U+202E, which is invisible",
 		"a\r\n":                               "character 2 of this one is a line break",
 		"a\tb\u202e":                          "character 2 of this one is a tab",
 		"a\u202eb\t":                          "character 2 of this one is U+202E",
 		"\x1b":                                "character 1 of this one is the control character U+001B",
 		"St\xf6rung":                          "character 3 of this one is the byte 0xf6, which is not UTF-8",
-		strings.Repeat("ö", MaxDescription+1): "at most 200 characters, and this one 201",
+		strings.Repeat("ö", MaxDescription+1): "at most 200 characters, and this one has 201",
 	} {
 		if _, err := ParseDescription(bad); CodeOf(err) != Invalid || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v", bad, err)

@@ -32,7 +32,7 @@ func ParseTime(s string) (time.Time, error) {
 				t.Format("2006-01-02T15:04:05Z"))
 		}
 	}
-	return time.Time{}, E(Invalid, "%s is no time: 2027-01-31, or 2027-01-31T18:00Z", quoteInput(s))
+	return time.Time{}, E(Invalid, "%s is not a time such as 2027-01-31 or 2027-01-31T18:00Z", quoteInput(s))
 }
 
 // ParseDuration parses a positive duration: 90m, 24h, or 30d for days of 24 hours.

@@ -47,11 +47,11 @@ func (p *TopicPermissions) Validate(role RoomRole) error {
 	case !role.MayPublish() && len(p.Publish) > 0:
 		return E(Invalid, "a reader cannot publish: give the role writer, or no patterns for publishing")
 	case len(p.Subscribe) > MaxTopicPatterns || len(p.Publish) > MaxTopicPatterns:
-		return E(Invalid, "a membership has at most %d patterns for subscribing, and as many for publishing", MaxTopicPatterns)
+		return E(Invalid, "a membership may have at most %d patterns for subscribing, and as many for publishing", MaxTopicPatterns)
 	}
 	for _, pattern := range slices.Concat(p.Subscribe, p.Publish) {
 		if !isTopicPattern(pattern) {
-			return E(Invalid, "topic pattern %s is refused: it is a topic of up to %d characters in which a token may be *, "+
+			return E(Invalid, "topic pattern %s is refused: it must be a topic of up to %d characters in which a token may be *, "+
 				"one token may be %s, and the last may be >", quoteInput(pattern), maxTopicPatternLength, HandlePlaceholder)
 		}
 	}

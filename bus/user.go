@@ -199,7 +199,7 @@ func (u User) Validate() error {
 		}
 	}
 	if u.Becomes != "" && (u.Status != Suspended || u.Rotates == nil) {
-		return E(Invalid, "a rotation under way is no status %s", quoteInput(string(u.Status)))
+		return E(Invalid, "a key in rotation must be suspended and name its predecessor; its status is %s", quoteInput(string(u.Status)))
 	}
 	if !slices.Contains([]Status{Active, Suspended, Revoked}, u.Status) {
 		return E(Invalid, "unknown user status %s", quoteInput(string(u.Status)))

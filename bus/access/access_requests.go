@@ -32,10 +32,10 @@ func (p pendingRequest) maxGrant(now time.Time) (g bus.MemberGrant, through bus.
 	case answered, r.At.IsZero(), now.Sub(r.At) >= bus.AccessRequestTTL, p.room.Status != bus.RoomActive, r.At.Before(p.room.CreatedAt):
 		return g, "", errNoPendingRequest
 	case r.Role != bus.Reader && r.Role != bus.Writer:
-		return g, "", bus.E(bus.Forbidden, "a request for access gives at most the rights of a writer")
+		return g, "", bus.E(bus.Forbidden, "an access request cannot grant more than the role writer")
 	case !p.selfApproval:
 	case p.room.GrantTo == "" || p.room.Encrypted || !qualifiesForGrantTo(p.trustedMembership, r.At):
-		return g, "", bus.E(bus.Forbidden, "nobody answers their own request")
+		return g, "", bus.E(bus.Forbidden, "you cannot approve your own request")
 	default:
 		if through = p.room.GrantTo; p.trustedMembership.ExpiresAt != nil && p.trustedMembership.PermanentRole() == "" &&
 			p.trustedMembership.ExpiresAt.Before(end) {
@@ -46,7 +46,7 @@ func (p pendingRequest) maxGrant(now time.Time) (g bus.MemberGrant, through bus.
 	return bus.MemberGrant{Role: r.Role, ExpiresAt: &end}, through, nil
 }
 
-var errNoPendingRequest = bus.E(bus.NotFound, "they have not asked for access to this room, or somebody has answered").
+var errNoPendingRequest = bus.E(bus.NotFound, "this user has not asked for access to the room, or the request is already decided").
 	WithHint("unibusctl room requests")
 
 // GrantForRequest returns the role and expiry that user who gets if by approves their request for access to room id. by is

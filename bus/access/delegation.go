@@ -44,10 +44,10 @@ func MayDelegate(s State, by string, d Delegation) error {
 	case asOwner && (own.Status != bus.Present || own.Role != bus.Owner):
 		return bus.E(bus.Forbidden, "only an owner of the room or an admin may do this")
 	case asOwner && own.PermanentRole() != bus.Owner && expiresAfter(d.Until, own.ExpiresAt):
-		return grantTooLongError(d, own.ExpiresAt, "you are owner of room %s until %s, and give nothing beyond that",
+		return grantTooLongError(d, own.ExpiresAt, "you are owner of room %s until %s, and cannot grant access beyond that",
 			d.Room, formatRFC3339(own.ExpiresAt))
 	case expiresAfter(earlierExpiry(d.Until, FixedExpiry(d.To)), FixedExpiry(u)):
-		return grantTooLongError(d, FixedExpiry(u), "your own access ends at %s, and you give nothing beyond that",
+		return grantTooLongError(d, FixedExpiry(u), "your own access ends at %s, and you cannot grant access beyond that",
 			formatRFC3339(FixedExpiry(u)))
 	case renewed && asOwner && own.PermanentRole() == bus.Owner && own.AddedBy == bus.SSOActor:
 		return grantTooLongError(d, u.ExpiresAt,

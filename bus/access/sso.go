@@ -72,7 +72,7 @@ type Admission struct {
 func Admit(s State, t Token, k bus.UserKey, replace bool) (Admission, error) {
 	sso, _ := SSO(s)
 	if sso.Issuer == "" || t.Issuer != sso.Issuer || t.Client != sso.Client {
-		return Admission{}, bus.E(bus.Conflict, "the provider of accounts was changed a moment ago").
+		return Admission{}, bus.E(bus.Conflict, "the identity provider was changed a moment ago").
 			WithHint("unibusctl join")
 	}
 	u, _, known := s.User(k)
@@ -174,7 +174,7 @@ func checkKeyReplacement(sso bus.SSO, t Token, holder bus.User, keyInUse, replac
 	case t.SignedIn.IsZero():
 		return signInAgainError()
 	case keyInUse:
-		return bus.E(bus.Conflict, "this account is that of %s, who has another key", holder.Handle).
+		return bus.E(bus.Conflict, "this account belongs to %s, who has another key", holder.Handle).
 			WithHint("unibusctl join URL --ca-pin HEX, in a new profile: --profile NAME")
 	case !replace:
 		return bus.E(bus.Conflict, "%s has a key on another machine", holder.Handle).

@@ -88,7 +88,7 @@ func MayChangeProvider(s State, to bus.SSOSettings) error {
 	if len(people) > 10 {
 		people = append(people[:10], fmt.Sprintf("and %d more", len(people)-10))
 	}
-	return bus.E(bus.Invalid, "%s could sign in under a new name: their accounts are of issuer %s, client %s",
+	return bus.E(bus.Invalid, "%s could sign in under a new name: their accounts belong to issuer %s, client %s",
 		strings.Join(people, ", "), unlisted.Issuer, unlisted.Client).
 		WithHint("list that issuer and client under previous, with same_provider true if people keep their subjects, and else false")
 }
@@ -108,7 +108,7 @@ func checkNewUser(s State, sso bus.SSOSettings, t Token) error {
 			continue
 		}
 		if reason := describeRestriction(s, sso, u); reason != "" {
-			return bus.E(bus.Forbidden, "your account seems to be that of %s at an earlier provider, who is %s", u.Handle,
+			return bus.E(bus.Forbidden, "your account seems to have belonged, at an earlier provider, to %s, who is %s", u.Handle,
 				reason).
 				WithHint("ask an admin; if you are somebody else, they invite you: unibusctl invite create")
 		}

@@ -210,7 +210,7 @@ func TestAdmitEvaluatesIDTokens(t *testing.T) {
 				t := s.token(true, "oncall")
 				t.Issuer = "https://evil"
 				return t
-			}, want: "conflict: the provider of accounts was changed",
+			}, want: "conflict: the identity provider was changed",
 		},
 		"in none of our groups any more": {
 			token: func(s *ssoFixture) access.Token { return s.token(false, "hr") },
@@ -244,13 +244,13 @@ func TestAdmitEvaluatesIDTokens(t *testing.T) {
 			edit: func(s *ssoFixture) { s.putRecord(access.SSOKey, bus.SSO{V: 1}) },
 			token: func(s *ssoFixture) access.Token {
 				return s.token(true, "oncall")
-			}, want: "conflict: the provider of accounts was changed",
+			}, want: "conflict: the identity provider was changed",
 		},
 		"an unreadable record of the provider": {
 			edit: func(s *ssoFixture) { put(s.t, s.Records, 99, access.SSOKey, []byte(`{"v":2}`)) },
 			token: func(s *ssoFixture) access.Token {
 				return s.token(true, "oncall")
-			}, want: "conflict: the provider of accounts was changed",
+			}, want: "conflict: the identity provider was changed",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

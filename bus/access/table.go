@@ -353,7 +353,7 @@ func splitMemberKey(key string) (room, user string, ok bool) {
 }
 
 var (
-	errKeyMismatch = errors.New("the record names another key than the one it is stored under")
+	errKeyMismatch = errors.New("the key in the record differs from the key that it is stored under")
 	// errDeleted marks a record that somebody deleted by hand.
 	errDeleted = errors.New("the record was deleted")
 )

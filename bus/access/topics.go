@@ -23,7 +23,7 @@ func CheckTopics(s State, id bus.RoomID, role bus.RoomRole, topics *bus.TopicPer
 			WithHint("unibusctl cluster rollout finish")
 	}
 	if room, _, _ := s.Room(id); room.Encrypted {
-		return bus.E(bus.Invalid, "room %s is encrypted, and its key opens every topic, so it has no topic permissions", id).
+		return bus.E(bus.Invalid, "room %s is encrypted, and cannot have topic permissions: its key opens every topic", id).
 			WithHint("use a room for each group of readers")
 	}
 	return nil

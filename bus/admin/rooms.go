@@ -33,7 +33,7 @@ type RoomStorage interface {
 }
 
 // ErrLater is returned by RoomStorage.Ensure if it leaves the work to a membership service, which does it later.
-var ErrLater = errors.New("a membership service does it")
+var ErrLater = errors.New("left to a membership service")
 
 func (l *Live) ensureStream(
 	ctx context.Context, id bus.RoomID, retention bus.Retention, hidden bus.Sequences,

@@ -35,7 +35,7 @@ func paginate[T any](sorted []T, limit int, after string, name func(T) string) (
 	return sorted[:limit], name(sorted[limit-1])
 }
 
-var errInvalidCursor = bus.E(bus.Invalid, "after is not a cursor that this list gave")
+var errInvalidCursor = bus.E(bus.Invalid, "invalid cursor in after")
 
 // Users returns one page of users, sorted by key. next is the cursor for the next
 // page, and is empty at the end.
@@ -148,7 +148,7 @@ func (l *Live) RevokeUser(ctx context.Context, user string, onlyThisKey bool) (b
 	detail, revoke := "", func(bus.UserKey) (change.Result, error) { return l.Store.RevokePerson(ctx, user) }
 	if onlyThisKey {
 		if _, err := bus.ParseUserKey(user); err != nil {
-			return bus.Change{}, bus.E(bus.Invalid, "a handle is a person, and no single key").
+			return bus.Change{}, bus.E(bus.Invalid, "revoking a single key needs the key, not a handle").
 				WithHint("unibusctl user show %s", user)
 		}
 		detail, revoke = "only this key", func(k bus.UserKey) (change.Result, error) { return l.Store.RevokeUser(ctx, k) }

@@ -268,7 +268,7 @@ func (writer *Writer) wakeWriter() {
 // has a signer, writing a final checkpoint.
 func (writer *Writer) Run(ctx context.Context) {
 	if writer.configErr != nil {
-		writer.log.Error("this process writes no audit", "err", writer.configErr)
+		writer.log.Error("this process has no audit writer", "err", writer.configErr)
 		<-ctx.Done()
 		return
 	}

@@ -38,7 +38,7 @@ func RequestAccess(ctx context.Context, s *Store, k bus.UserKey, r bus.AccessReq
 			}
 		}
 		if len(requests) >= bus.MaxAccessRequests {
-			return false, bus.E(bus.Conflict, "you have asked for access %d times within %.0f hours, which is the limit: again at %s",
+			return false, bus.E(bus.Conflict, "you have asked for access %d times within %.0f hours, which is the limit: try again at %s",
 				len(requests), bus.AccessRequestTTL.Hours(), formatExpiry(new(requests[0].At.Add(bus.AccessRequestTTL))))
 		}
 		requests = append(requests, r)
@@ -121,7 +121,7 @@ func checkGrantTo(state access.State, c Caller, id, trusted bus.RoomID) error {
 		return RoomNotFoundError(trusted)
 	}
 	if trusted == id {
-		return bus.E(bus.Invalid, "the members of room %s are in it already", id)
+		return bus.E(bus.Invalid, "room %s cannot grant access to its own members", id)
 	}
 	return requireActiveRoom(state, trusted)
 }

@@ -31,7 +31,7 @@ func PurgeDue(ctx context.Context, s *Store, id bus.RoomID) (Result, error) {
 	return s.withRetry(ctx, string(id), func(a *Attempt) (Result, error) {
 		r, rev, _ := a.State().Room(id)
 		if at := r.PurgeAt(); at == nil || a.now().Before(*at) {
-			return Result{}, bus.E(bus.Conflict, "room %s keeps what it has stored", id)
+			return Result{}, bus.E(bus.Conflict, "room %s is not due to be purged", id)
 		}
 		r.Purged = true
 		res, err := a.writeAndConfirm(ctx, access.RoomKey(id), r, writeCondition{revision: rev})
@@ -61,7 +61,7 @@ func CheckMakeDurable(state access.State, oldRoom bus.Room, p bus.RoomPatch) err
 		return nil
 	}
 	if state.Level < stream.Level7 {
-		return bus.E(bus.Conflict, "a plain room becomes durable in a cluster of level 7, and this one has level %d",
+		return bus.E(bus.Conflict, "making a plain room durable needs a cluster of level 7, and this one has level %d",
 			state.Level).WithHint("unibusctl cluster rollout finish")
 	}
 	return requireActiveRoom(state, oldRoom.ID)
@@ -88,7 +88,7 @@ func applyRoomPatch(state access.State, oldRoom bus.Room, p bus.RoomPatch) (bus.
 	if at := oldRoom.PurgeAt(); at != nil && at.Before(state.Now) {
 		return oldRoom, bus.E(bus.Conflict, "room %s was archived on %s, so that would delete its messages and files at once",
 			oldRoom.ID, oldRoom.ArchivedAt.Format(time.DateOnly)).
-			WithHint("a longer time; or, to delete them now: unibusctl room archive %s --messages purge", oldRoom.ID)
+			WithHint("give a longer time; or, to delete them now: unibusctl room archive %s --messages purge", oldRoom.ID)
 	}
 	return oldRoom, nil
 }

@@ -192,7 +192,7 @@ func ParseConnectionCursor(s string) (after func(bus.ConnectionInfo) bool, err e
 	node, number, ok := strings.Cut(s, "/")
 	cid, err := strconv.ParseUint(number, 10, 64)
 	if !ok || err != nil {
-		return nil, bus.E(bus.Invalid, "%q is no place in a list of connections", s)
+		return nil, bus.E(bus.Invalid, "invalid connection cursor %q", s)
 	}
 	return func(c bus.ConnectionInfo) bool {
 		return cmp.Or(cmp.Compare(c.Server, node), cmp.Compare(c.CID, cid)) > 0

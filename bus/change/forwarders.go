@@ -87,7 +87,7 @@ func checkForwarderLimits(ctx context.Context, s *Store, k bus.UserKey) error {
 		}
 	}
 	if len(all) >= bus.MaxForwards || mine >= bus.ForwardsPerUser {
-		return bus.E(bus.Forbidden, "a cluster has at most %d forwards, and a user %d; removed ones count for a month",
+		return bus.E(bus.Forbidden, "a cluster may have at most %d forwards, and a user %d; removed ones count for a month",
 			bus.MaxForwards, bus.ForwardsPerUser).
 			WithHint("unibusctl room forwarders shows them. Use --name of an old one again")
 	}
@@ -111,10 +111,10 @@ func findForwarder(ctx context.Context, s *Store, f bus.Forward) (bus.ForwardInf
 		m, err := s.Last(ctx, stream.Forwards, forwardKey(stored))
 		switch {
 		case err != nil:
-			return bus.ForwardInfo{}, bus.E(bus.Unavailable, "no quorum: read of forward %s: %w", f.Name, err)
+			return bus.ForwardInfo{}, bus.E(bus.Unavailable, "no quorum: read of forwarder %s: %w", f.Name, err)
 		case m == nil:
 		case json.Unmarshal(m.Data, &stored) != nil || stored.Validate() != nil:
-			return bus.ForwardInfo{}, bus.E(bus.Internal, "the state of forward %s cannot be read", f.Name)
+			return bus.ForwardInfo{}, bus.E(bus.Internal, "the state of forwarder %s cannot be read", f.Name)
 		default:
 			return forwardInfo(s, stored, *m), nil
 		}
@@ -168,13 +168,13 @@ func listAllForwarders(ctx context.Context, s *Store) ([]bus.ForwardInfo, error)
 	out := []bus.ForwardInfo{}
 	subjects, err := stream.Subjects(ctx, s.core.conn, stream.Name(stream.Forwards), stream.Subject(stream.Forwards, ">"))
 	if err != nil {
-		return out, bus.E(bus.Unavailable, "read the forwards: %w", err)
+		return out, bus.E(bus.Unavailable, "read the forwarders: %w", err)
 	}
 	for _, subject := range subjects {
 		key := strings.TrimPrefix(subject, stream.Subject(stream.Forwards, ""))
 		m, err := s.Last(ctx, stream.Forwards, key)
 		if err != nil {
-			return out, bus.E(bus.Unavailable, "read the forwards: %w", err)
+			return out, bus.E(bus.Unavailable, "read the forwarders: %w", err)
 		}
 		var f bus.Forward
 		if m != nil && json.Unmarshal(m.Data, &f) == nil && key == forwardKey(f) && f.Validate() == nil {

@@ -224,7 +224,7 @@ func checkHasNoRooms(state access.State, u bus.User) error {
 	if err != nil || a == nil || len(a.Rooms) == 0 {
 		return err
 	}
-	return bus.E(bus.Conflict, "%s is in room %s, and a user has either rooms or a default account", u.Handle, a.Rooms[0].Room).
+	return bus.E(bus.Conflict, "%s is in room %s, and a user cannot have both rooms and a default account", u.Handle, a.Rooms[0].Room).
 		WithHint("give the program a user of its own, or a login token: unibusctl token create --help")
 }
 

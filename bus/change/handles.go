@@ -32,7 +32,7 @@ type Reservation struct {
 // DecodeReservation decodes a record of the handles bucket.
 func DecodeReservation(r stream.Record) (h Reservation, err error) {
 	if err = json.Unmarshal(r.Value, &h); err == nil && (h.V != 1 || string(h.Handle) != r.Key) {
-		err = errors.New("the record names another handle than the one it is stored under")
+		err = errors.New("the handle in the record differs from the one that it is stored under")
 	}
 	return h, err
 }

@@ -130,10 +130,10 @@ func checkNewHook(state access.State, id bus.RoomID, name bus.HookName) error {
 	switch r, _, _ := state.Room(id); {
 	case r.Encrypted:
 		return bus.E(bus.Conflict,
-			"room %s is encrypted, and the servers have no key to write into it with: a member's own machine does it", id).
+			"room %s is encrypted, and a hook cannot publish to it, because the servers lack its key: publish from a member's machine", id).
 			WithHint("COMMAND | unibusctl room pub %s", id)
 	case !r.Durable:
-		return bus.E(bus.Conflict, "room %s is not durable, and a hook has its messages stored", id).
+		return bus.E(bus.Conflict, "room %s is not durable, and a hook needs a durable room", id).
 			WithHint("unibusctl room set %s --durable", id)
 	}
 	activeHooks := 0

@@ -54,7 +54,7 @@ func (s *Store) RedeemInvite(ctx context.Context, token string, key bus.UserKey,
 			}
 		}
 	case handle == "":
-		return Result{}, bus.E(bus.Invalid, "this invite leaves the handle to you: choose one").
+		return Result{}, bus.E(bus.Invalid, "this invite has no handle: choose one").
 			WithHint("the same command with --handle NAME")
 	default: // checked before the invite is bound; the rules for new users apply, even if an admin made the invite
 		if err := cmp.Or(bus.CheckReservedHandle(handle, false), a.checkChosenHandle(ctx, handle, key)); err != nil {
@@ -74,7 +74,7 @@ func (s *Store) RedeemInvite(ctx context.Context, token string, key bus.UserKey,
 		i.UsedAt = &now
 		if _, err := a.write(ctx, stream.Invites, i.ID, i, writeCondition{revision: rev}); err != nil {
 			if bus.CodeOf(err) == bus.Conflict {
-				return Result{}, invalidInviteError("somebody else was faster")
+				return Result{}, invalidInviteError("somebody else has just used it")
 			}
 			return Result{}, err
 		}

@@ -24,7 +24,7 @@ var (
 func parseInviteToken(s string) (inviteToken, error) {
 	m := inviteTokenPattern.FindStringSubmatch(s)
 	if m == nil {
-		return inviteToken{}, invalidInviteError("not a token")
+		return inviteToken{}, invalidInviteError("not an invite token")
 	}
 	return inviteToken{m[1], m[2]}, nil
 }
@@ -32,7 +32,7 @@ func parseInviteToken(s string) (inviteToken, error) {
 func newInviteToken() (inviteToken, error) {
 	raw := make([]byte, 8+20)
 	if _, err := rand.Read(raw); err != nil {
-		return inviteToken{}, bus.E(bus.Internal, "randomness: %w", err)
+		return inviteToken{}, bus.E(bus.Internal, "generate an invite token: %w", err)
 	}
 	return inviteToken{id: hex.EncodeToString(raw[:8]), secret: secretEncoding.EncodeToString(raw[8:])}, nil
 }

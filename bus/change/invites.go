@@ -193,7 +193,7 @@ func (c *storeCore) listInvites(ctx context.Context) ([]bus.InviteInfo, error) {
 // withdrawn before. The hosts of a reusable invite keep their access: see RevokeInviteUsers.
 func (s *Store) WithdrawInvite(ctx context.Context, id string) (info bus.InviteInfo, already bool, err error) {
 	if !inviteIDPattern.MatchString(id) {
-		return info, false, bus.E(bus.Invalid, "an invite id is 16 hex digits").WithHint("unibusctl invite list")
+		return info, false, bus.E(bus.Invalid, "an invite id must be 16 hex digits").WithHint("unibusctl invite list")
 	}
 	if err := s.core.ensureCurrent(ctx); err != nil {
 		return info, false, err

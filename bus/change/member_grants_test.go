@@ -147,7 +147,7 @@ func TestApprovalWidensNoLongerThanTheApprover(t *testing.T) {
 	f.must(f.grant(root, "ops", cat, bus.MemberGrant{Role: bus.Writer, ExpiresAt: after(72 * time.Hour), Topics: hostTopics}))
 	f.must(errorOf(change.RequestAccess(f.ctx, f.storeFor(cat), f.keys[cat], bus.AccessRequest{Room: "ops", Role: bus.Writer, Seconds: 60})))
 	approval := bus.MemberGrant{Role: bus.Writer, ExpiresAt: after(time.Minute), Asked: true, AllTopics: true}
-	wantRefusal(t, f.grant(bob, "ops", cat, approval), bus.Forbidden, "give nothing beyond")
+	wantRefusal(t, f.grant(bob, "ops", cat, approval), bus.Forbidden, "cannot grant access beyond")
 	f.must(f.grant(ann, "ops", cat, approval))
 	f.wantMember("ops", cat, "present writer, all topics")
 }

@@ -33,7 +33,7 @@ func checkBucketQuota(role bus.Role, exempt bool, bucket string, filled float64,
 	case role == bus.Admin || exempt:
 		return nil
 	case !known:
-		return bus.E(bus.Unavailable, "how full bucket %s is cannot be known now", bucket).
+		return bus.E(bus.Unavailable, "cannot determine how full bucket %s is", bucket).
 			WithHint("unibusctl cluster status")
 	case filled < memberShare:
 		return nil

@@ -13,7 +13,7 @@ import (
 // unreadable until FinishUnpurge. Both functions are idempotent.
 func BeginUnpurge(ctx context.Context, s *Store, id bus.RoomID) (Result, error) {
 	if s.State().Level < stream.Level7 {
-		return Result{}, bus.E(bus.Conflict, "room %s cannot get back what was purged until the upgrade of the cluster is finished", id).
+		return Result{}, bus.E(bus.Conflict, "room %s is purged, and cannot be restored until the upgrade of the cluster is finished", id).
 			WithHint("unibusctl cluster rollout finish")
 	}
 	return updatePurgedRoom(ctx, s, id, func(r *bus.Room) error {

@@ -99,7 +99,7 @@ func (s *Store) checkNewReusableInvite(state access.State, r bus.NewInvite) erro
 	}
 	for _, invited := range r.Rooms {
 		if room, _, _ := state.Room(invited.Room); room.Encrypted {
-			return bus.E(bus.Conflict, "room %s is encrypted: its owners admit each member, and no reusable invite does", room.ID)
+			return bus.E(bus.Conflict, "room %s is encrypted: only its owners can admit members, not a reusable invite", room.ID)
 		}
 	}
 	// Each host's access is cut to that of the invite's admin when it joins, so only an explicit end can be too late.

@@ -304,7 +304,7 @@ func checkRoomLimit(state access.State, k bus.UserKey) error {
 		return err
 	}
 	if a != nil && a.User.DefaultAccount != "" {
-		return bus.E(bus.Conflict, "%s has a default account, and a user has either that or rooms", a.User.Handle).
+		return bus.E(bus.Conflict, "%s has a default account, and so cannot be a member of rooms", a.User.Handle).
 			WithHint("an admin runs: unibusctl user set %s --no-default-account", a.User.Handle)
 	}
 	if a != nil && len(a.Rooms) >= bus.MaxRoomsPerUser {

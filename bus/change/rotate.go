@@ -34,7 +34,7 @@ func (s *Store) RotateUser(ctx context.Context, from, to bus.UserKey) (Result, e
 // admission is the old key's request that the room's owners share the room key with the new key.
 func (s *Store) RotateUserWithAdmissions(ctx context.Context, from, to bus.UserKey, admissions map[bus.RoomID][]byte) (Result, error) {
 	if from == to {
-		return Result{}, bus.E(bus.Invalid, "a rotation needs another key")
+		return Result{}, bus.E(bus.Invalid, "the new key must differ from the old one")
 	}
 	return s.withRetry(ctx, from.Hex(), func(a *Attempt) (Result, error) {
 		before := a.State()
@@ -271,7 +271,7 @@ func (a *Attempt) endMembership(
 }
 
 func successorRevokedError(to bus.UserKey) *bus.Error {
-	return bus.E(bus.Conflict, "the new key %s is revoked and can take over nothing", to)
+	return bus.E(bus.Conflict, "the new key %s is revoked and cannot replace another", to)
 }
 
 // Reconcile finishes the key rotations that were interrupted after the old key was revoked. It grants no access beyond what an

@@ -75,7 +75,7 @@ func truncateForwarder(f bus.Forward) (bus.Forward, error) {
 		case err == nil && len(raw) <= maxForwardBytes:
 			return f, nil
 		case err != nil || f.Why == "":
-			return f, bus.E(bus.Invalid, "the state of forward %s takes more than %d bytes", f.Name, maxForwardBytes)
+			return f, bus.E(bus.Invalid, "the state of forwarder %s takes more than %d bytes", f.Name, maxForwardBytes)
 		}
 		f.Why = string([]rune(f.Why)[:len([]rune(f.Why))*3/4])
 	}

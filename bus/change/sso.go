@@ -101,7 +101,7 @@ func SignIn(ctx context.Context, s *Store, t access.Token, k bus.UserKey, handle
 // registerUser registers the key of a user who signs in for the first time.
 func (w ssoWriter) registerUser(ctx context.Context, t access.Token, k bus.UserKey, handle bus.Handle) (Result, error) {
 	if handle == "" {
-		return Result{}, bus.E(bus.Invalid, "your account has no name that can be a handle: choose one").
+		return Result{}, bus.E(bus.Invalid, "your account has no name that is a valid handle: choose one").
 			WithHint("unibusctl join ... --handle NAME")
 	}
 	a := w.store.newAttempt()
@@ -163,7 +163,7 @@ func (w ssoWriter) reconcileRoom(ctx context.Context, k bus.UserKey, pending *bu
 		_, ssoRevision := access.SSO(state)
 		a.caller.Check = func(state access.State) error {
 			if _, revision := access.SSO(state); revision != ssoRevision {
-				return bus.E(bus.Conflict, "the provider of accounts was changed at the same moment")
+				return bus.E(bus.Conflict, "the identity provider was changed at the same moment")
 			}
 			return nil
 		}
@@ -174,7 +174,7 @@ func (w ssoWriter) reconcileRoom(ctx context.Context, k bus.UserKey, pending *bu
 		}
 		if m, _, _ := state.Membership(id, k); m.Status != bus.Present {
 			if err := cmp.Or(checkRoomLimit(state, k), checkPatternLimit(state, due[i])); err != nil {
-				a.log.Warn("the groups of an account open too many rooms", "user", u.Handle, "room", id, "err", err)
+				a.log.Warn("the groups of the account grant too many rooms", "user", u.Handle, "room", id, "err", err)
 				return Result{}, nil
 			}
 		}
@@ -210,7 +210,7 @@ func SetSSO(ctx context.Context, s *Store, to bus.SSOSettings) (Result, error) {
 			for _, r := range g.Rooms {
 				if room, _, _ := state.Room(r.Room); room.Encrypted {
 					return Result{}, bus.E(bus.Conflict,
-						"room %s is encrypted: its owners admit people, and no group does", r.Room)
+						"room %s is encrypted: only its owners can admit people, not a group", r.Room)
 				}
 				if err := requireActiveRoom(state, r.Room); err != nil {
 					return Result{}, err
@@ -313,7 +313,7 @@ func wrapPartialSSOError(err error) error {
 	if err == nil {
 		return nil
 	}
-	return bus.E(bus.Unavailable, "the provider of accounts is changed, and not everybody's access is yet: %w", err).
+	return bus.E(bus.Unavailable, "the identity provider is changed, but not every user's access is updated yet: %w", err).
 		WithHint("repeat the command")
 }
 

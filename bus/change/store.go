@@ -108,7 +108,7 @@ type Config struct {
 func New(cfg Config) (*Store, error) {
 	viewConfig := cfg.View.Config()
 	if !viewConfig.Keep.EncryptionKeys {
-		return nil, bus.E(bus.Internal, "a Store on a View without encryption keys would lose them with the next change of their user")
+		return nil, bus.E(bus.Internal, "a Store needs a View with Keep.EncryptionKeys, or it would erase them when it changes a user")
 	}
 	js := stream.JetStream(viewConfig.Conn)
 	proofs, err := cfg.View.Proofs()
@@ -300,7 +300,7 @@ func (c *storeCore) lockKey(ctx context.Context, key string) (func(), error) {
 		select {
 		case <-busy:
 		case <-ctx.Done():
-			return nil, bus.E(bus.Unavailable, "another change of %s is still being proven", key)
+			return nil, bus.E(bus.Unavailable, "another change of %s is still being confirmed", key)
 		}
 	}
 }

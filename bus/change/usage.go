@@ -39,7 +39,7 @@ func LoadUsageHistory(ctx context.Context, s *Store) (out []Usage, err error) {
 	defer cancel()
 	for m, err := range s.core.latestRecords(ctx, stream.Usage) {
 		if err != nil {
-			return nil, bus.E(bus.Unavailable, "read how full the cluster was: %w", err)
+			return nil, bus.E(bus.Unavailable, "read the usage history of the cluster: %w", err)
 		}
 		var u Usage
 		if json.Unmarshal(m.Data, &u) == nil && !u.At.IsZero() {

@@ -138,7 +138,7 @@ func (s *Store) withHandleReservation(
 // requireUnregistered returns an error if a key was ever registered.
 func requireUnregistered(state access.State, key bus.UserKey) error {
 	if key == bus.SystemKey() { // the nodes' notices in rooms would appear under that user's name
-		return bus.E(bus.Invalid, "the key %s belongs to the nodes", key)
+		return bus.E(bus.Invalid, "the key %s is reserved for the nodes", key)
 	}
 	u, _, known := state.User(key)
 	if known {
@@ -337,7 +337,7 @@ func (s *Store) SetEncryptionKey(ctx context.Context, key bus.UserKey, k bus.Enc
 			if old.N == k.N && bytes.Equal(old.Public, k.Public) {
 				return false, nil
 			}
-			return false, bus.E(bus.Conflict, "%s has encryption key %d; the next one has a higher number", u.Handle, old.N)
+			return false, bus.E(bus.Conflict, "%s has encryption key %d; the next one must have a higher number", u.Handle, old.N)
 		}
 		u.EncryptionKey = &k
 		return true, nil

@@ -143,7 +143,7 @@ func (a *Attempt) publish(ctx context.Context, bucket, key string, m *nats.Msg, 
 	if errors.As(err, &api) {
 		return 0, bus.E(bus.Unavailable, "the cluster refused the write of %s: %w", key, err)
 	}
-	return 0, bus.E(bus.Unavailable, "no quorum: the write of %s was not confirmed and may or may not have landed: %w",
+	return 0, bus.E(bus.Unavailable, "no quorum: the write of %s was not confirmed and may or may not be stored: %w",
 		key, err).
 		WithHint("repeat the command when unibusctl cluster status shows a quorum")
 }

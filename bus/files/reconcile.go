@@ -26,7 +26,7 @@ func (b *Store) PurgeRoom(ctx context.Context, id bus.RoomID) error {
 		subjectPrefix + "U." + string(id) + ".>",
 	} {
 		if err := b.purge(ctx, filter); err != nil {
-			return bus.E(bus.Unavailable, "some files of room %s are not removed: %w", id, err).WithHint("repeat it")
+			return bus.E(bus.Unavailable, "some files of room %s are not removed: %w", id, err).WithHint("repeat the command")
 		}
 	}
 	b.mu.Lock()

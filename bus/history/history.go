@@ -125,7 +125,7 @@ func RecreateEmpty(ctx context.Context, nc *nats.Conn, room bus.Room, level stre
 	defer cancel()
 	switch _, err := findStream(ctx, nc, room.ID); {
 	case err == nil:
-		return bus.E(bus.Conflict, "room %s has a stream, which stays as it is", room.ID).WithHint("unibusctl room history %s", room.ID)
+		return bus.E(bus.Conflict, "room %s already has a stream, which stays as it is", room.ID).WithHint("unibusctl room history %s", room.ID)
 	case !errors.Is(err, jetstream.ErrStreamNotFound):
 		return wrapStreamError(room.ID, err)
 	}
@@ -239,7 +239,7 @@ func wrapStreamError(room bus.RoomID, err error) error {
 		return bus.E(bus.Conflict, "there is no space for the messages of room %s: %s", room, strings.ToLower(api.Description)).
 			WithHint("archive a durable room that is over, or lower the retention of one; an operator raises STORAGE_GB in nodes.env")
 	}
-	return bus.E(bus.Unavailable, "the stream of room %s cannot be made now: %w", room, err).WithHint("unibusctl cluster status")
+	return bus.E(bus.Unavailable, "the stream of room %s cannot be created now: %w", room, err).WithHint("unibusctl cluster status")
 }
 
 // DropEmpty deletes a room's stream if the stream is empty. It is safe to call while services are writing to the
@@ -273,13 +273,13 @@ func DropEmpty(ctx context.Context, nc *nats.Conn, room bus.RoomID) error {
 	if _, failed := js.UpdateStream(back, config); failed != nil || !known {
 		return wrapStreamError(room, cmp.Or(failed, err))
 	}
-	return bus.E(bus.Conflict, "room %s has got messages meanwhile, and keeps them", room).WithHint("the same command again")
+	return bus.E(bus.Conflict, "room %s has received messages meanwhile, and keeps them", room).WithHint("repeat the command")
 }
 
 // Drop deletes the stream of a room with all its messages. It is safe to repeat.
 func Drop(ctx context.Context, nc *nats.Conn, room bus.RoomID) error {
 	if err := stream.Delete(ctx, nc, bus.RoomStream(room)); err != nil {
-		return bus.E(bus.Unavailable, "the messages of room %s are not taken away yet: %w", room, err).WithHint("repeat it")
+		return bus.E(bus.Unavailable, "the messages of room %s are not purged yet: %w", room, err).WithHint("repeat the command")
 	}
 	return nil
 }
@@ -310,7 +310,7 @@ func Erase(ctx context.Context, nc *nats.Conn, room bus.RoomID, seq uint64) (awa
 	away, known := unconfirmedNodes(ctx, s, time.Now())
 	if !known {
 		err = bus.E(bus.Unavailable, "message %d of room %s is deleted, and it is not known which nodes have erased it",
-			seq, room).WithHint("repeat it")
+			seq, room).WithHint("repeat the command")
 	}
 	return away, err
 }
@@ -339,7 +339,7 @@ func deleteMessage(ctx context.Context, nc *nats.Conn, room bus.RoomID, seq uint
 		}
 	}
 	if err != nil {
-		return nil, bus.E(bus.Unavailable, "message %d of room %s is hidden, and not erased yet: %w", seq, room, err).WithHint("repeat it")
+		return nil, bus.E(bus.Unavailable, "message %d of room %s is deleted, but not erased yet: %w", seq, room, err).WithHint("repeat the command")
 	}
 	return s, nil
 }
@@ -403,7 +403,7 @@ func Read(ctx context.Context, nc *nats.Conn, room bus.RoomID, each func(stream.
 		return each(toRecord(m))
 	})
 	if errors.Is(err, jetstream.ErrStreamNotFound) {
-		return out, bus.E(bus.NotFound, "room %s has no stream: what it held cannot be read", room).WithHint("unibusctl room show %s", room)
+		return out, bus.E(bus.NotFound, "room %s has no stream: its messages cannot be read", room).WithHint("unibusctl room show %s", room)
 	}
 	return out, err
 }
@@ -455,14 +455,14 @@ func CheckMessage(room bus.RoomID, r stream.Record, after uint64) error {
 		ok = ok && token != "" && token != "*" && token != ">"
 	}
 	if !ok || strings.ContainsFunc(topic, func(c rune) bool { return c <= ' ' || c == 0x7f }) {
-		return bus.E(bus.Invalid, "%.80q is no message of room %s", r.Key, room)
+		return bus.E(bus.Invalid, "%.80q is not a message of room %s", r.Key, room)
 	}
 	if r.Revision <= after || r.Value == nil {
 		return bus.E(bus.Invalid, "the messages of room %s are not in order at sequence %d", room, r.Revision)
 	}
 	for name, values := range r.Header {
 		if name == "" || strings.ContainsAny(name+strings.Join(values, ""), "\r\n") {
-			return bus.E(bus.Invalid, "message %d of room %s has the header %.80q, which is none", r.Revision, room, name)
+			return bus.E(bus.Invalid, "message %d of room %s has the invalid header %.80q", r.Revision, room, name)
 		}
 	}
 	return nil

@@ -175,9 +175,9 @@ func (r *Restore) wrapError(err error) error {
 		return wrapStreamError(r.room, err)
 	case errors.Is(err, nats.ErrPermissionViolation):
 		return bus.E(bus.Unavailable, "the messages of room %s cannot be restored: the servers do not let this key: %w", r.room, err).
-			WithHint("unibusctl config render, and deploy: the right is new")
+			WithHint("unibusctl config render, and deploy: the nodes' configuration lacks this permission")
 	}
-	return bus.E(bus.Unavailable, "the messages of room %s cannot be restored: %w", r.room, err).WithHint("the same command goes on")
+	return bus.E(bus.Unavailable, "the messages of room %s cannot be restored: %w", r.room, err).WithHint("repeat the command to continue")
 }
 
 // errRestoreExists is nats-server's JSStreamNameExistRestoreFailedErr.
@@ -238,7 +238,7 @@ func (r *Restore) sendChunks(ctx context.Context, minBytes int) error {
 // settings of the room.
 func (r *Restore) Finish(ctx context.Context) error {
 	if r.count != r.extent.Messages || r.lastSeq > r.extent.LastSeq {
-		return bus.E(bus.Invalid, "the backup has %d messages of room %s, not the %d that it says", r.count, r.room, r.extent.Messages)
+		return bus.E(bus.Invalid, "the backup has %d messages of room %s, not the %d that it declares", r.count, r.room, r.extent.Messages)
 	}
 	if err := r.finishArchive(ctx); err != nil {
 		return err
@@ -313,7 +313,7 @@ func (r *Restore) verifyDigest(ctx context.Context) error {
 		return err
 	}
 	if extent.LastSeq < r.extent.LastSeq || got.Sum() != r.digest.Sum() {
-		return bus.E(bus.Internal, "room %s was restored and does not hold what the backup holds: %d messages up to %d, not %d up to %d",
+		return bus.E(bus.Internal, "room %s was restored, but differs from the backup: %d messages up to %d, not %d up to %d",
 			r.room, extent.Messages, extent.LastSeq, r.extent.Messages,
 			r.extent.LastSeq).WithHint("keep the backup; unibusctl cluster check")
 	}

@@ -93,7 +93,7 @@ func (a *alertmanagerPayload) readFields(d *json.Decoder) error {
 		return err
 	}
 	if _, err := d.Token(); !errors.Is(err, io.EOF) {
-		return errors.New("something follows the document")
+		return errors.New("unexpected data after the document")
 	}
 	return nil
 }
@@ -132,7 +132,7 @@ func (a *alertmanagerPayload) readAlerts(d *json.Decoder) error {
 		return err
 	}
 	if a.hasList = true; open != json.Delim('[') {
-		return errors.New("the alerts are no list")
+		return errors.New("the alerts are not a list")
 	}
 	for d.More() {
 		var value json.RawMessage

@@ -123,14 +123,14 @@ func Parse(text string) (*Template, error) {
 		return nil, nil
 	}
 	if len(text) > bus.MaxHookTemplate {
-		return nil, bus.E(bus.Invalid, "a template has at most %d bytes", bus.MaxHookTemplate)
+		return nil, bus.E(bus.Invalid, "a template may have at most %d bytes", bus.MaxHookTemplate)
 	}
 	t, err := template.New("hook").Funcs(templateFuncs(time.Time{})).Parse(text)
 	if err != nil {
 		return nil, bus.E(bus.Invalid, "the template cannot be read: %w", err)
 	}
 	if len(t.Templates()) > 1 || t.Tree == nil {
-		return nil, bus.E(bus.Invalid, "the template of a hook is one template, without define and block")
+		return nil, bus.E(bus.Invalid, "the template of a hook cannot use define or block")
 	}
 	if err := addDeadlineChecks(t.Root); err != nil {
 		return nil, err
@@ -148,7 +148,7 @@ func addDeadlineChecks(list *parse.ListNode) error {
 		var lists []*parse.ListNode
 		switch n := n.(type) {
 		case *parse.TemplateNode:
-			return bus.E(bus.Invalid, "the template of a hook calls no other")
+			return bus.E(bus.Invalid, "the template of a hook cannot call another template")
 		case *parse.IfNode:
 			lists = []*parse.ListNode{n.List, n.ElseList}
 		case *parse.WithNode:

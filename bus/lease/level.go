@@ -129,7 +129,7 @@ func (v *View) RaiseLevel(ctx context.Context, raised func(stream string)) error
 			return err
 		}
 		if v.Level() != stream.NewestLevel {
-			return bus.E(bus.Unavailable, "the new level is not proven yet").WithHint("the same command goes on")
+			return bus.E(bus.Unavailable, "the new level is not confirmed yet").WithHint("repeat the command to continue")
 		}
 	}
 	return nil

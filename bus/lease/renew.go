@@ -87,7 +87,7 @@ type Snapshot struct {
 // Snapshot returns a copy of all records that includes every write committed before the call. It requires Config.Keep.Raw.
 func (v *View) Snapshot(ctx context.Context) (Snapshot, error) {
 	if !v.cfg.Keep.Raw {
-		return Snapshot{}, bus.E(bus.Internal, "a copy of a View that keeps no raw records")
+		return Snapshot{}, bus.E(bus.Internal, "a snapshot needs a View with Keep.Raw")
 	}
 	asked := v.cfg.Now()
 	if err := v.Barrier(ctx); err != nil {

@@ -108,7 +108,7 @@ func New(cfg Config) (*View, error) {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
 	if cfg.Lease != 0 && (cfg.Lease < MinLease || cfg.Lease > MaxLease) {
-		return nil, bus.E(bus.Invalid, "a lease is 1s to 10s, not %s", cfg.Lease)
+		return nil, bus.E(bus.Invalid, "the lease must be 1s to 10s, not %s", cfg.Lease)
 	}
 	for _, token := range []string{cfg.Service, cfg.Node} {
 		if !instanceTokenPattern.MatchString(token) {

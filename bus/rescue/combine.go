@@ -15,13 +15,13 @@ import (
 // removed.
 func Combine(full, state *Snapshot) (*Snapshot, error) {
 	if !sameCluster(full, state) {
-		return nil, bus.E(bus.Invalid, "the state backup is from another cluster than the backup; a restored cluster is another one too").
-			WithHint("a state backup and a backup of one cluster; or restore the newer file alone, and then the older one with --merge")
+		return nil, bus.E(bus.Invalid, "the state backup is from another cluster than the backup; a restored cluster counts as another one").
+			WithHint("use a state backup and a backup of the same cluster; or restore the newer file alone, and then the older one with --merge")
 	}
 	if isOlder(state, full) {
 		return nil, bus.E(bus.Invalid, "the state backup of %s is older than the backup of %s",
 			state.At.UTC().Format(time.RFC3339), full.At.UTC().Format(time.RFC3339)).
-			WithHint("a newer state backup; if there is none, nothing has changed since the backup: leave out --state-backup")
+			WithHint("use a newer state backup; if there is none, nothing has changed since the backup: leave out --state-backup")
 	}
 	out := *state
 	out.Parts = slices.Clone(state.Parts)

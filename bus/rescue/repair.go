@@ -142,7 +142,7 @@ func SaveStream(ctx context.Context, nc, system *nats.Conn, name string, each fu
 	}
 	if len(held) < 2 {
 		return out, bus.E(bus.Unavailable,
-			"%d servers say what they hold of %s: two are needed to know that nothing is left out", len(held), name).
+			"only %d servers report on their replica of %s: two are needed to be sure that the copy is complete", len(held), name).
 			WithHint("unibusctl cluster status")
 	}
 	last := map[string]uint64{}
@@ -240,7 +240,7 @@ func RecreateStream(ctx context.Context, nc *nats.Conn, name string, from Copy) 
 	// A new replica receives the stored subjects.
 	loading.Replicas = 1
 	if _, err := js.CreateStream(ctx, loading); err != nil {
-		return stream.Extent{}, bus.E(bus.Unavailable, "stream %s cannot be made: %w", name,
+		return stream.Extent{}, bus.E(bus.Unavailable, "stream %s cannot be created: %w", name,
 			err).WithHint("unibusctl cluster repair %s --from FILE", name)
 	}
 	sum, out, err := loadMessages(ctx, nc, name, first, keep, from)
@@ -250,7 +250,7 @@ func RecreateStream(ctx context.Context, nc *nats.Conn, name string, from Copy) 
 	}
 	loading.Replicas = stream.Replicas
 	if _, err := js.UpdateStream(ctx, loading); err != nil {
-		return out, bus.E(bus.Unavailable, "stream %s is filled and gets no more replicas: %w", name,
+		return out, bus.E(bus.Unavailable, "stream %s is filled, but its replicas cannot be added: %w", name,
 			err).WithHint("unibusctl cluster repair %s --from FILE", name)
 	}
 	if err := waitForReplicas(ctx, nc, name); err != nil {
@@ -277,7 +277,7 @@ func selectMessages(name string, from Copy) (keep map[uint64]int64, first uint64
 	err = from(func(r stream.Record) error {
 		key, ours := strings.CutPrefix(r.Key, prefix)
 		if !ours || r.Revision <= last {
-			return bus.E(bus.Invalid, "this is no copy of %s: sequence %d, subject %.80q", name, r.Revision, r.Key)
+			return bus.E(bus.Invalid, "this is not a copy of %s: sequence %d, subject %.80q", name, r.Revision, r.Key)
 		}
 		if first == 0 {
 			first = r.Revision
@@ -319,7 +319,7 @@ func deleteIfEmpty(ctx context.Context, js jetstream.JetStream, nc *nats.Conn, n
 	prefix := strings.TrimSuffix(stream.Definition(name).Subjects[0], ">")
 	for _, subject := range subjects {
 		if !strings.HasPrefix(strings.TrimPrefix(subject, prefix), stream.BarrierPrefix) {
-			return bus.E(bus.Conflict, "stream %s is there and holds records: no copy takes its place", name).
+			return bus.E(bus.Conflict, "stream %s exists and holds records: a copy cannot replace it", name).
 				WithHint("unibusctl --direct cluster check")
 		}
 	}
@@ -393,7 +393,7 @@ func verifyStream(ctx context.Context, nc *nats.Conn, name string, want stream.E
 		return nil
 	}
 	wrong := func(err error) error {
-		return bus.E(bus.Internal, "stream %s was made again and does not hold what the copy holds: %w", name,
+		return bus.E(bus.Internal, "stream %s was created again, but differs from the copy: %w", name,
 			err).WithHint("keep the copy; unibusctl --direct cluster check")
 	}
 	t, err := stream.Open(ctx, nc, name, "", nats.ConsumerConfig{DeliverPolicy: nats.DeliverAllPolicy})
@@ -429,7 +429,7 @@ func waitForReplicas(ctx context.Context, nc *nats.Conn, name string) error {
 			return nil
 		}
 		if stream.Pause(ctx, 250*time.Millisecond) != nil {
-			return bus.E(bus.Unavailable, "stream %s is filled, and not on three nodes in time: leader=%s followers_current=%d/%d",
+			return bus.E(bus.Unavailable, "stream %s is filled, but not on three nodes in time: leader=%s followers_current=%d/%d",
 				name, h.Leader, h.FollowersCurrent, stream.Replicas-1).WithHint("unibusctl cluster repair %s --from FILE", name)
 		}
 	}
@@ -443,7 +443,7 @@ func waitUntilWritable(ctx context.Context, nc *nats.Conn, name string) error {
 			return nil
 		}
 		if stream.Pause(ctx, 250*time.Millisecond) != nil {
-			return bus.E(bus.Unavailable, "stream %s is made again, and not settled in time: leader=%s followers_current=%d/%d: %v",
+			return bus.E(bus.Unavailable, "stream %s was created again, but has not settled in time: leader=%s followers_current=%d/%d: %v",
 				name, h.Leader, h.FollowersCurrent, stream.Replicas-1, h.Err).WithHint("unibusctl --direct cluster check")
 		}
 	}
@@ -503,9 +503,9 @@ func RaiseReplicas(ctx context.Context, nc *nats.Conn, progress func(string)) ([
 				continue
 			}
 			if stream.Pause(ctx, 250*time.Millisecond) != nil {
-				return out, bus.E(bus.Unavailable, "stream %s: leader=%s followers_current=%d/%d: not proven in time",
+				return out, bus.E(bus.Unavailable, "stream %s: leader=%s followers_current=%d/%d: not confirmed in time",
 					r.Stream, h.Leader, h.FollowersCurrent, stream.Replicas-1).
-					WithHint("the same command proves it again")
+					WithHint("repeat the command to confirm it")
 			}
 		}
 	}

@@ -618,7 +618,7 @@ func verifyRestore(ctx context.Context, v *lease.View, p *restorePlan) error {
 	if len(wrong) > 0 {
 		slices.Sort(wrong)
 		return bus.E(bus.Internal,
-			"%d records are not what the backup says, the first is %s: somebody changed them meanwhile, or they were lost",
+			"%d records differ from the backup, the first is %s: somebody changed them meanwhile, or they were lost",
 			len(wrong), wrong[0]).
 			WithHint("the same command with --merge --dry-run shows the difference")
 	}

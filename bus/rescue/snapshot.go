@@ -231,7 +231,7 @@ func (s *Snapshot) Check() ([]access.UnreadableRecord, error) {
 				continue
 			}
 			if !isValidRecordKey(r.Key) {
-				return nil, bus.E(bus.Invalid, "the snapshot's part %s has a record under the impossible key %.80q", p.Name, r.Key)
+				return nil, bus.E(bus.Invalid, "the snapshot's part %s has a record under the invalid key %.80q", p.Name, r.Key)
 			}
 			if err := checkReadable(p.Name, r); err != nil {
 				bucket, key := stream.Join(bucket, r.Key)

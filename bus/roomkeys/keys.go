@@ -60,7 +60,7 @@ func Read(ctx context.Context, from recordReader, room bus.RoomID, user, to bus.
 	stored := newEpochStore(from, room)
 	newest, err := stored.newestEpoch(ctx)
 	if err == nil && newest == nil && r.Purged { // clients would mistake a room without epochs for stale state
-		err = bus.E(bus.Conflict, "room %s was archived, and what it stored was taken away", room)
+		err = bus.E(bus.Conflict, "room %s was archived, and its messages and files were purged", room)
 	}
 	if err != nil {
 		return out, err
@@ -113,7 +113,7 @@ func Read(ctx context.Context, from recordReader, room bus.RoomID, user, to bus.
 }
 
 func notEncryptedError(room bus.RoomID) *bus.Error {
-	return bus.E(bus.Conflict, "room %s is not encrypted; that is fixed when a room is made", room).WithHint("unibusctl room move --help")
+	return bus.E(bus.Conflict, "room %s is not encrypted; that is decided when a room is created", room).WithHint("unibusctl room move --help")
 }
 
 // compareRoster compares a room's newest signed member list with its current members and users. It returns the reasons why
@@ -307,7 +307,7 @@ func checkEpoch(state access.State, by bus.UserKey, r *seal.Roster, envelopes []
 		return 0, bus.E(bus.Invalid, "there are %d envelopes for %d members", len(envelopes), len(r.Members))
 	}
 	if !maySend(state, by, r) {
-		return 0, bus.E(bus.Forbidden, "the roster is signed by %s, and not by who sends it", r.Signer)
+		return 0, bus.E(bus.Forbidden, "the roster is signed by %s, and not by its sender", r.Signer)
 	}
 	for _, m := range state.Members(r.Room) {
 		newest = max(newest, m.Revision)
@@ -321,12 +321,12 @@ func checkEpoch(state access.State, by bus.UserKey, r *seal.Roster, envelopes []
 		signs := index.User == r.Signer && index.User != by // see maySend: the next roster is without it
 		switch {
 		case !signs && (!ok || m.Status != bus.Present || !known || !u.ActiveAt(state.Now)):
-			return 0, bus.E(bus.Conflict, "%s is no member of room %s, or not active", index.User,
+			return 0, bus.E(bus.Conflict, "%s is not an active member of room %s", index.User,
 				r.Room).WithHint("unibusctl room check %s", r.Room)
 		case !signs && m.Role.Rank() < index.Role.Rank():
 			return 0, bus.E(bus.Conflict, "%s is %s of room %s, and not %s", u.Handle, m.Role, r.Room, index.Role)
 		case u.EncryptionKey == nil || u.EncryptionKey.N != index.N || seal.HashOf(u.EncryptionKey.Public) != index.Key:
-			return 0, bus.E(bus.Conflict, "the encryption key of %s is another one now", u.Handle)
+			return 0, bus.E(bus.Conflict, "the encryption key of %s has changed", u.Handle)
 		}
 		if err := seal.CheckEnvelope(envelopes[i], r, r.Signer, index.User, *u.EncryptionKey); err != nil {
 			return 0, bus.E(bus.Invalid, "envelope %d is refused: %w", i, err)
@@ -406,7 +406,7 @@ func Grant(ctx context.Context, store *change.Store, room bus.RoomID, user bus.U
 	m, _, ok := state.Membership(room, user)
 	u, _, known := state.User(user)
 	if !ok || m.Status != bus.Present || !known || !u.ActiveAt(state.Now) || u.EncryptionKey == nil {
-		return change.Result{}, bus.E(bus.Conflict, "%s is no active member of room %s with an encryption key", user,
+		return change.Result{}, bus.E(bus.Conflict, "%s is not an active member of room %s with an encryption key", user,
 			room).WithHint("unibusctl room members %s", room)
 	}
 	stored := newEpochStore(a, room)
@@ -435,7 +435,7 @@ func Grant(ctx context.Context, store *change.Store, room bus.RoomID, user bus.U
 		if err := seal.CheckEnvelope(g.Envelope, e.roster, by, user, *u.EncryptionKey); err != nil {
 			if !newest.roster.IsOwner(by) {
 				return change.Result{}, bus.E(bus.Forbidden,
-					"members store only keys that they have themselves, and an owner of room %s gives others", room)
+					"a member can store only keys that they already have; other keys must come from an owner of room %s", room)
 			}
 			return change.Result{}, bus.E(bus.Invalid, "the envelope for epoch %d is refused: %w", g.Epoch, err)
 		}

@@ -181,7 +181,7 @@ func (s *epochStore) getEpoch(ctx context.Context, epoch uint64) (*epochRecord, 
 func (s *epochStore) requireEpoch(ctx context.Context, epoch uint64) (*epochRecord, error) {
 	e, err := s.getEpoch(ctx, epoch)
 	if err == nil && e == nil {
-		err = bus.E(bus.Internal, "room %s has no epoch %d, and has later ones", s.room, epoch)
+		err = bus.E(bus.Internal, "room %s lacks epoch %d, although it has later ones", s.room, epoch)
 	}
 	return e, err
 }

@@ -76,7 +76,7 @@ func NewFile(e Epoch, s sig.Signer, name bus.BlobName, random io.Reader, now tim
 	h = append(h, key[:]...)
 	salt := make([]byte, fileSaltSize)
 	if _, err := io.ReadFull(random, salt); err != nil {
-		return nil, bus.E(bus.Internal, "no randomness for a file: %w", err)
+		return nil, bus.E(bus.Internal, "generate random bytes for a file: %w", err)
 	}
 	h = appendU64(append(h, salt...), uint64(now.UnixMilli())) //nolint:gosec // after 1970
 	f := &File{room: e.Roster.Room, signer: s, header: h, associatedData: fileAssociatedData(e.Roster, name, h)}

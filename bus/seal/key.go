@@ -37,7 +37,7 @@ type PrivateKey struct {
 //	"unibus/v1/encryption-seed" 00 | n, 8 bytes
 func NewPrivateKey(id Identity, n uint64) (*PrivateKey, error) {
 	if n == 0 {
-		return nil, bus.E(bus.Invalid, "encryption keys are counted from 1")
+		return nil, bus.E(bus.Invalid, "the number of an encryption key must be at least 1")
 	}
 	seed, err := id.Derive(appendU64([]byte(domainIdentity), n))
 	if err != nil {

@@ -55,7 +55,7 @@ type Sender struct {
 func NewSender(s sig.Signer, random io.Reader, now func() time.Time) (*Sender, error) {
 	out := &Sender{signer: s, random: random, now: now}
 	if _, err := io.ReadFull(random, out.session[:]); err != nil {
-		return nil, bus.E(bus.Internal, "no randomness for a session: %w", err)
+		return nil, bus.E(bus.Internal, "generate random bytes for a session: %w", err)
 	}
 	return out, nil
 }
@@ -105,7 +105,7 @@ func (s *Sender) Seal(e Epoch, messages ...Plaintext) ([][]byte, error) {
 		h = appendU64(h, uint64(s.now().UnixMilli()))
 		h = h[:headerSize]
 		if _, err := io.ReadFull(s.random, h[headerSize-chacha20poly1305.NonceSizeX:]); err != nil {
-			return nil, bus.E(bus.Internal, "no randomness for a message: %w", err)
+			return nil, bus.E(bus.Internal, "generate random bytes for a message: %w", err)
 		}
 		headers[i] = h
 		data[i] = messageAssociatedData(e.Roster, s.signer.Key(), m.Topic, h)
@@ -198,7 +198,7 @@ func (e Epoch) Open(sender bus.UserKey, topic string, raw []byte, known *Signatu
 	case ed25519.Verify(sender[:], slices.Concat(ad, rest), signed.bytes[:]):
 		payload = rest // of a build before the first release: the signature covers this message alone
 	case !ok:
-		return Message{}, bus.E(bus.Invalid, "a message of %s in room %s does not lead to its signature", sender, r.Room)
+		return Message{}, bus.E(bus.Invalid, "a message of %s in room %s has an invalid signature path", sender, r.Room)
 	default:
 		return Message{}, bus.E(bus.Unauthenticated,
 			"a message in room %s was not sent by %s but by another member in their name", r.Room, sender)

@@ -130,9 +130,9 @@ func (r *Roster) check() error {
 	}
 	switch {
 	case r.Epoch == 0:
-		return bus.E(bus.Invalid, "epochs are counted from 1")
+		return bus.E(bus.Invalid, "the epoch of a roster must be at least 1")
 	case (r.Epoch == 1) != (r.Previous == Hash{}):
-		return bus.E(bus.Invalid, "the first roster has no previous one, and every later roster has one")
+		return bus.E(bus.Invalid, "the first roster must not name a previous one, and every later roster must")
 	case len(r.Members) > MaxMembers:
 		return bus.E(bus.Invalid, "a roster has %d members, more than %d", len(r.Members), MaxMembers)
 	case r.CreatedAt.UnixMilli() < 0 || r.CreatedAt.UTC().Year() > 9999:
@@ -268,7 +268,7 @@ func (r *Roster) VerifySuccessor(before *Roster, room bus.RoomID, creator bus.Us
 		return bus.E(bus.Forbidden,
 			"the roster of room %s, epoch %d, depends on an appointment by %s, whom this client does not trust as an admin",
 			room, r.Epoch, r.Appointed.Admin).
-			WithHint("unibusctl user verify %s --admin trusts them, after comparing the number with theirs", r.Appointed.Admin)
+			WithHint("unibusctl user verify %s --admin trusts them, after comparing the fingerprint with theirs", r.Appointed.Admin)
 	case r.Appointed == nil && !maySign(r.Signer):
 		return bus.E(bus.Forbidden, "the roster of room %s, epoch %d, is signed by %s, who was not an owner of the room",
 			room, r.Epoch, r.Signer)

@@ -56,7 +56,7 @@ func (h Hash) MarshalText() ([]byte, error) { return []byte(h.String()), nil }
 func (h *Hash) UnmarshalText(b []byte) error {
 	raw, err := hex.DecodeString(string(b))
 	if err != nil || len(raw) != len(h) || !bytes.Equal(b, bytes.ToLower(b)) {
-		return bus.E(bus.Invalid, "a hash is 64 lower-case hex digits")
+		return bus.E(bus.Invalid, "a hash must be 64 lower-case hex digits")
 	}
 	copy(h[:], raw)
 	return nil
@@ -68,7 +68,7 @@ type Key [32]byte
 // NewKey reads a new key from r, a source of randomness.
 func NewKey(r io.Reader) (k Key, err error) {
 	if _, err := io.ReadFull(r, k[:]); err != nil {
-		return Key{}, bus.E(bus.Internal, "no randomness for a room key: %w", err)
+		return Key{}, bus.E(bus.Internal, "generate random bytes for a room key: %w", err)
 	}
 	return k, nil
 }

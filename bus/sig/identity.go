@@ -73,7 +73,7 @@ func (id Identity) Format(s fmt.State, _ rune) { fmt.Fprint(s, id.key.NKey()) }
 func NewNonce(r io.Reader) (string, error) {
 	var b [16]byte
 	if _, err := io.ReadFull(r, b[:]); err != nil {
-		return "", bus.E(bus.Internal, "no randomness for a nonce: %w", err)
+		return "", bus.E(bus.Internal, "generate random bytes for a nonce: %w", err)
 	}
 	return base64.RawURLEncoding.EncodeToString(b[:]), nil
 }

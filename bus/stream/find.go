@@ -34,7 +34,7 @@ func Find(ctx context.Context, js jetstream.JetStream, name string) (jetstream.S
 			return nil, bus.E(bus.Unavailable, "stream %s exists, and its servers are still starting",
 				name).WithHint("unibusctl cluster wait")
 		default:
-			return nil, bus.E(bus.Unavailable, "nobody knows whether stream %s exists: the servers have no leader: %w",
+			return nil, bus.E(bus.Unavailable, "cannot determine whether stream %s exists: the servers have no leader: %w",
 				name, known).WithHint("unibusctl cluster status")
 		}
 		if try == notFoundConfirmations {

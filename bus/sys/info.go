@@ -86,7 +86,7 @@ func CheckServers(ctx context.Context, servers []string, trust *tls.Config) erro
 	}
 	switch len(servers) {
 	case 0:
-		return bus.E(bus.Invalid, "no server is named")
+		return bus.E(bus.Invalid, "no server address is given")
 	case 1:
 		return why
 	}

@@ -130,8 +130,8 @@ func (w loginWorld) testDefaultAccount() {
 	w.wantAccount("APP_shop", "a bare nkey", keyOf(p, nil))
 
 	w.AddRoom("lobby", w.Admin, bus.RoomOptions{})
-	w.wantRefusal(w.Admin, "either that or rooms", "room", "add", "lobby", "web")
-	w.wantRefusal(w.Admin, "either rooms or a default account", "account", "grant", "shop", "admin", "--default")
+	w.wantRefusal(w.Admin, "cannot be a member of rooms", "room", "add", "lobby", "web")
+	w.wantRefusal(w.Admin, "cannot have both rooms and a default account", "account", "grant", "shop", "admin", "--default")
 
 	w.admin("account", "revoke", "shop", "web", "--yes")
 	w.wantRefused("a bare nkey whose grant has ended", keyOf(p, nil))

@@ -141,7 +141,7 @@ func TestPlanQueues(t *testing.T) {
 		"own dead letters": {
 			old: "[a, m.*]", new: "['>']", want: refused + "queue mail of room jobs: the topic > selects the queue's own dead letters (unibus.dead.mail.*)",
 		},
-		"no topics": {old: "[a, m.*]", new: "[]", want: refused + "queue mail of room jobs: a queue has 1 to 16 topics"},
+		"no topics": {old: "[a, m.*]", new: "[]", want: refused + "queue mail of room jobs: a queue must have 1 to 16 topics"},
 		"fraction":  {old: "max_pending: 1", new: "max_pending: 1.5", want: refused + "max_pending must be a whole number without leading zeros, not 1.5"},
 		"misspelt":  {old: "ack_wait", new: "ack-wait", want: refused + "field ack-wait not found, did you mean ack_wait?"},
 		"plain room": {

@@ -344,7 +344,7 @@ func TestDocuments(t *testing.T) {
 		mergeJSON(whole, `"kind":"robot"`):                                                  `"kind": "robot" is not one of user room member`,
 		`{}`:                                                                                `"kind": missing`,
 		mergeJSON(roomLine("ops", 'a', ""), `"durable":1`):                                  `"durable": not a bool`,
-		mergeJSON(roomLine("Ops", 'a', ""), `"description":"a\nb"`):                         `"room": room id "Ops" is refused: a room id is 1 to 32 of a-z 0-9 - and starts with a letter or digit; ops would do; "description": a description is one line of text, and character 2 of this one is a line break`,
+		mergeJSON(roomLine("Ops", 'a', ""), `"description":"a\nb"`):                         `"room": room id "Ops" is refused: a room id is 1 to 32 of a-z 0-9 - and starts with a letter or digit; ops would do; "description": a description must be one line of text, and character 2 of this one is a line break`,
 		mergeJSON(memberLine("ops", 'a', "write", ""),
 			`"status":"gone"`): `"role": room role "write" is refused: a room role is reader, writer or owner; "status": "gone" is not one of present removed`,
 		whole + whole:      "it is not one complete JSON object; jq -c writes one per line",
