@@ -14,7 +14,7 @@ const appAccountPrefix = "APP_"
 func ParseAppAccount(s string) (AppAccount, error) {
 	if !isHandle(s) {
 		return "", E(Invalid, "account name %s is refused: a name is 1 to 32 of a-z 0-9 _ - and starts with a letter%s",
-			quoteInput(s), suggestionSuffix(suggestName(s, 32, isHandle)))
+			quoteInput(s), suggestionSuffix(suggestName(s, maxNameLength, isHandle)))
 	}
 	return AppAccount(s), nil
 }

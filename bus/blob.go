@@ -161,7 +161,8 @@ func (d BlobDirectory) Validate() error {
 
 func isHex(s string, length int) bool {
 	for i := range len(s) {
-		if c := s[i]; (c < '0' || c > '9') && (c < 'a' || c > 'f') {
+		c := s[i]
+		if isHexDigit := isDigit(c) || ('a' <= c && c <= 'f'); !isHexDigit {
 			return false
 		}
 	}

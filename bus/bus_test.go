@@ -260,7 +260,7 @@ func TestInvalidNamesGetASuggestion(t *testing.T) {
 		{room, "on_call", "; on-call would do"},
 		{room, "#ops", "; ops would do"},
 		{file, "März/Bericht.pdf", "; März-Bericht.pdf would do"},
-		{file, "..", "the name of a folder"},
+		{file, "..", "names a directory"},
 		{room, "SUA" + strings.Repeat("SEED", 14), "room id \"[a secret]\" is refused: a room id is 1 to 32 of a-z 0-9 - and starts with a letter or digit"},
 		{
 			handle, "ubi_0123456789abcdef_" + strings.Repeat("a", 32),

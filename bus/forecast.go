@@ -79,7 +79,8 @@ func ForecastFull(samples []UsageSample, limit int64) *time.Time {
 				continue
 			}
 			rate := float64(to.Used-from.Used) / passed.Seconds()
-			if all = append(all, rate); next {
+			all = append(all, rate)
+			if next {
 				daily = append(daily, rate)
 				next = false
 			}

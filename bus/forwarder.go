@@ -40,7 +40,8 @@ func (f Forward) Validate() error {
 	if _, err := ParseHookName(string(f.Name)); err != nil {
 		return err
 	}
-	if f.V != 1 || f.Next == 0 || len(f.Holder) > 100 || len(f.Why) > 300 || !utf8.ValidString(f.Holder+f.Why) {
+	const maxHolderLength, maxWhyLength = 100, 300
+	if f.V != 1 || f.Next == 0 || len(f.Holder) > maxHolderLength || len(f.Why) > maxWhyLength || !utf8.ValidString(f.Holder+f.Why) {
 		return E(Invalid, "invalid state of forwarder %s", f.Name)
 	}
 	return nil

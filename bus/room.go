@@ -16,7 +16,7 @@ type RoomID string
 func ParseRoomID(s string) (RoomID, error) {
 	if !isRoomID(s) {
 		return "", E(Invalid, "room id %s is refused: a room id is 1 to 32 of a-z 0-9 - and starts with a letter or digit%s",
-			quoteInput(s), suggestionSuffix(suggestName(s, 32, isRoomID)))
+			quoteInput(s), suggestionSuffix(suggestName(s, maxNameLength, isRoomID)))
 	}
 	return RoomID(s), nil
 }
@@ -25,11 +25,13 @@ func ParseRoomID(s string) (RoomID, error) {
 // membership when it loads the records.
 func isRoomID(s string) bool {
 	for i := range len(s) {
-		if c := s[i]; (c < 'a' || c > 'z') && (c < '0' || c > '9') && (c != '-' || i == 0) {
+		c := s[i]
+		allowed := isLower(c) || isDigit(c) || (c == '-' && i > 0)
+		if !allowed {
 			return false
 		}
 	}
-	return 1 <= len(s) && len(s) <= 32
+	return 1 <= len(s) && len(s) <= maxNameLength
 }
 
 // RoomRole is the role of a member in one room. Each role includes the rights of the
@@ -288,7 +290,8 @@ func (m Membership) At(now time.Time) Membership {
 // Below storage level 8, it also returns true for an assigned temporary role if an earlier request by the user for this
 // room was approved.
 func (m Membership) IsByRequest() bool {
-	return m.ExpiresAt != nil && (m.Through != "" || (m.Answers != nil && !m.Assigned))
+	approved := m.Answers != nil && !m.Assigned
+	return m.ExpiresAt != nil && (m.Through != "" || approved)
 }
 
 // PermanentRole returns the permanent role of a present member, or "" if the membership is only temporary.

@@ -35,8 +35,9 @@ func (s Sequences) parseRanges() (out []sequenceRange, ok bool) {
 		}
 		first, err1 := strconv.ParseUint(low, 10, 63)
 		last, err2 := strconv.ParseUint(high, 10, 63)
-		if err1 != nil || err2 != nil || first == 0 || (ranged && last <= first) ||
-			(len(out) > 0 && first <= out[len(out)-1].last+1) {
+		isRange := err1 == nil && err2 == nil && first > 0 && (!ranged || first < last)
+		touchesPrevious := len(out) > 0 && first <= out[len(out)-1].last+1
+		if !isRange || touchesPrevious {
 			return nil, false
 		}
 		out = append(out, sequenceRange{first, last})

@@ -231,16 +231,24 @@ func (s SSO) Validate() error {
 // NeedsRefresh reports whether a client must refresh its token between two interactive sign-ins.
 func (s SSOSettings) NeedsRefresh() bool { return s.Lasts < s.SignIn }
 
+// Limits in bytes on what the settings of single sign-on store.
+const (
+	maxSSONameLength = 200
+	maxSSOURLLength  = 500
+)
+
 func isValidSSOName(s string) bool {
-	return s != "" && len(s) <= 200 && utf8.ValidString(s) &&
+	return s != "" && len(s) <= maxSSONameLength && utf8.ValidString(s) &&
 		!strings.ContainsFunc(s, func(r rune) bool { return r < ' ' || r == 0x7f })
 }
 
 // isSecureURL reports whether s is an https URL, or an http URL of a loopback host.
 func isSecureURL(s string) bool {
 	u, err := url.Parse(s)
-	return err == nil && u.Host != "" && u.User == nil && u.RawQuery == "" && u.Fragment == "" && len(s) <= 500 &&
-		(u.Scheme == "https" || (u.Scheme == "http" && isLoopback(u.Hostname())))
+	if err != nil || u.Host == "" || u.User != nil || u.RawQuery != "" || u.Fragment != "" || len(s) > maxSSOURLLength {
+		return false
+	}
+	return u.Scheme == "https" || (u.Scheme == "http" && isLoopback(u.Hostname()))
 }
 
 func isLoopbackURL(s string) bool {
@@ -336,7 +344,11 @@ type SSOOffer struct {
 // must have TLS, unless both it and the issuer are on the loopback interface.
 func (o SSOOffer) AllowsEndpoint(endpoint string) bool {
 	u, err := url.Parse(endpoint)
-	return err == nil && u.Host != "" && (u.Scheme == "https" || (u.Scheme == "http" && isLoopback(u.Hostname()) && isLoopbackURL(o.Issuer)))
+	if err != nil || u.Host == "" {
+		return false
+	}
+	isLocal := u.Scheme == "http" && isLoopback(u.Hostname()) && isLoopbackURL(o.Issuer)
+	return u.Scheme == "https" || isLocal
 }
 
 // SignIn is the request to sign in with an OIDC ID token.
@@ -364,5 +376,5 @@ func HandleFrom(name string) Handle {
 	if isHandle(name) {
 		return Handle(name)
 	}
-	return Handle(suggestName(name, 32, isHandle))
+	return Handle(suggestName(name, maxNameLength, isHandle))
 }

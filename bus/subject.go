@@ -152,12 +152,18 @@ func NoticeSubject(user UserKey, kind NoticeKind) string {
 	return "notice." + user.NKey() + "." + string(kind)
 }
 
+const (
+	maxTopicTokens      = 16
+	maxTopicTokenLength = 64
+)
+
 // ParseTopic accepts a valid topic of a message: 1 to 16 tokens of 1 to 64 characters
 // a-z A-Z 0-9 _ - each.
 func ParseTopic(s string) (string, error) {
 	tokens := 0
 	for token := range strings.SplitSeq(s, ".") {
-		if tokens++; token == "" || len(token) > 64 || tokens > 16 || !isAlphanumericOr(token, "_-") {
+		tokens++
+		if token == "" || len(token) > maxTopicTokenLength || tokens > maxTopicTokens || !isAlphanumericOr(token, "_-") {
 			return "", E(Invalid, "topic %s is refused: a topic is 1 to 16 tokens of a-z A-Z 0-9 _ - joined by dots",
 				quoteInput(s))
 		}
@@ -180,8 +186,8 @@ func ReceivedTopic(s string) string {
 			}
 			return c
 		}, token)
-		if token != "" && len(tokens) < 16 {
-			tokens = append(tokens, token[:min(len(token), 64)])
+		if token != "" && len(tokens) < maxTopicTokens {
+			tokens = append(tokens, token[:min(len(token), maxTopicTokenLength)])
 		}
 	}
 	return cmp.Or(strings.Join(tokens, "."), "-")

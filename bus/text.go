@@ -23,7 +23,9 @@ func Characters(s string) iter.Seq2[string, bool] {
 		for len(s) > 0 {
 			r, n := utf8.DecodeRuneInString(s)
 			ok := r == '\n' || r == '\t' || (' ' <= r && r <= '~')
-			if marks++; !unicode.Is(unicode.Mn, r) {
+			if unicode.Is(unicode.Mn, r) {
+				marks++
+			} else {
 				marks = 0
 			}
 			if r >= utf8.RuneSelf {
@@ -34,12 +36,14 @@ func Characters(s string) iter.Seq2[string, bool] {
 				if size < 2 && after == utf8.RuneError { // the end, or no character
 					after = 0
 				}
-				ok = marks <= maxMarks && (r != utf8.RuneError || n > 1) && isDisplayable(before, r, after)
+				isUTF8 := r != utf8.RuneError || n > 1
+				ok = marks <= maxMarks && isUTF8 && isDisplayable(before, r, after)
 			}
 			if !yield(s[:n], ok) {
 				return
 			}
-			if before = r; !ok {
+			before = r
+			if !ok {
 				before = 0
 			}
 			s = s[n:]
@@ -58,9 +62,9 @@ func isDisplayable(before, r, after rune) bool {
 	case unicode.Is(unicode.Variation_Selector, r): // chooses between two forms of the character before
 		return hasVariants(before)
 	case unicode.Is(joiners, r):
-		return !isInvisible(before) && !isInvisible(after) &&
-			(unicode.In(before, joiningScripts...) || unicode.In(after, joiningScripts...) ||
-				(r == zeroWidthJoiner && isEmojiPart(before) && isEmojiPart(after)))
+		joinsLetters := unicode.In(before, joiningScripts...) || unicode.In(after, joiningScripts...)
+		joinsEmoji := r == zeroWidthJoiner && isEmojiPart(before) && isEmojiPart(after)
+		return !isInvisible(before) && !isInvisible(after) && (joinsLetters || joinsEmoji)
 	}
 	return !isInvisible(r)
 }
@@ -97,7 +101,9 @@ var joiningScripts = []*unicode.RangeTable{
 
 // isEmojiPart reports whether r can be part of an emoji sequence, including the final variation selector.
 func isEmojiPart(r rune) bool {
-	return (r >= utf8.RuneSelf && unicode.IsSymbol(r)) || (0x1f000 <= r && r <= 0x1faff) || r == '\ufe0f'
+	isSymbol := r >= utf8.RuneSelf && unicode.IsSymbol(r)
+	inEmojiBlocks := 0x1f000 <= r && r <= 0x1faff
+	return isSymbol || inEmojiBlocks || r == '\ufe0f'
 }
 
 // subdivisionFlagLen returns the length of the flag of England, Scotland or Wales at the start of s, or 0. These flags
@@ -175,13 +181,16 @@ func ParseDescription(s string) (string, error) {
 // isAlphanumericOr reports whether s has only ASCII letters and digits, and characters from others.
 func isAlphanumericOr(s, others string) bool {
 	for i := range len(s) {
-		if c := s[i]; (c < 'a' || c > 'z') && (c < 'A' || c > 'Z') && (c < '0' || c > '9') &&
-			strings.IndexByte(others, c) < 0 {
+		if c := s[i]; !isLower(c) && !isUpper(c) && !isDigit(c) && strings.IndexByte(others, c) < 0 {
 			return false
 		}
 	}
 	return true
 }
+
+func isLower(c byte) bool { return 'a' <= c && c <= 'z' }
+func isUpper(c byte) bool { return 'A' <= c && c <= 'Z' }
+func isDigit(c byte) bool { return '0' <= c && c <= '9' }
 
 // transliterations maps letters that are not allowed in names to ASCII. It covers the letters for which dropping an accent
 // is not enough.
@@ -210,7 +219,8 @@ func suggestName(refused string, limit int, isValid func(string) bool) string {
 		}
 	}
 	s := strings.Trim(b.String(), "- .")
-	if s = strings.TrimRight(s[:min(len(s), limit)], "- ."); !isValid(s) {
+	s = strings.TrimRight(s[:min(len(s), limit)], "- .")
+	if !isValid(s) {
 		return ""
 	}
 	return s

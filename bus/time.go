@@ -37,9 +37,10 @@ func ParseTime(s string) (time.Time, error) {
 
 // ParseDuration parses a positive duration: 90m, 24h, or 30d for days of 24 hours.
 func ParseDuration(s string) (time.Duration, error) {
+	const maxDays = 36500 // a century; a time.Duration holds less than three
 	text := strings.TrimSpace(s)
 	if days, ok := strings.CutSuffix(text, "d"); ok {
-		if n, err := strconv.ParseUint(days, 10, 16); err == nil && n > 0 && n <= 36500 {
+		if n, err := strconv.ParseUint(days, 10, 16); err == nil && n > 0 && n <= maxDays {
 			return time.Duration(n) * 24 * time.Hour, nil
 		}
 	}

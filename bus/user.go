@@ -17,26 +17,32 @@ type Handle string
 func ParseHandle(s string) (Handle, error) {
 	if !isHandle(s) {
 		return "", E(Invalid, "handle %s is refused: a handle is 1 to 32 of a-z 0-9 _ - and starts with a letter%s",
-			quoteInput(s), suggestionSuffix(suggestName(s, 32, isHandle)))
+			quoteInput(s), suggestionSuffix(suggestName(s, maxNameLength, isHandle)))
 	}
 	return Handle(s), nil
 }
+
+// maxNameLength is the longest handle, room ID, or name of a hook or an application account.
+const maxNameLength = 32
 
 // isHandle reports whether s matches ^[a-z][a-z0-9_-]{0,31}$. It avoids regexp for speed: a service calls it for every
 // user when it loads the records.
 func isHandle(s string) bool {
 	for i := range len(s) {
-		if c := s[i]; (c < 'a' || c > 'z') && (i == 0 || ((c < '0' || c > '9') && c != '_' && c != '-')) {
+		c := s[i]
+		mayFollow := isDigit(c) || c == '_' || c == '-'
+		allowed := isLower(c) || (mayFollow && i > 0)
+		if !allowed {
 			return false
 		}
 	}
-	return 1 <= len(s) && len(s) <= 32
+	return 1 <= len(s) && len(s) <= maxNameLength
 }
 
 // InvalidUserNameError returns the error for a text that is neither a handle nor a key.
 func InvalidUserNameError(s string) error {
-	suffix := suggestionSuffix(suggestName(s, 32, isHandle))
-	if len(s) > 32 { // a long text is more likely a key with a mistake
+	suffix := suggestionSuffix(suggestName(s, maxNameLength, isHandle))
+	if len(s) > maxNameLength { // a long text is more likely a key with a mistake
 		suffix = ""
 	}
 	return E(Invalid, "%s is neither a handle nor a user key%s", quoteInput(s), suffix)

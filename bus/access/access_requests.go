@@ -37,7 +37,8 @@ func (p pendingRequest) maxGrant(now time.Time) (g bus.MemberGrant, through bus.
 	case p.room.GrantTo == "" || p.room.Encrypted || !qualifiesForGrantTo(p.trustedMembership, r.At):
 		return g, "", bus.E(bus.Forbidden, "you cannot approve your own request")
 	default:
-		if through = p.room.GrantTo; p.trustedMembership.ExpiresAt != nil && p.trustedMembership.PermanentRole() == "" &&
+		through = p.room.GrantTo
+		if p.trustedMembership.ExpiresAt != nil && p.trustedMembership.PermanentRole() == "" &&
 			p.trustedMembership.ExpiresAt.Before(end) {
 			end = *p.trustedMembership.ExpiresAt
 		}
@@ -62,9 +63,10 @@ func GrantForRequest(s State, id bus.RoomID, who, by bus.UserKey) (g bus.MemberG
 // approval of an access request. The membership must predate the request, and must not itself depend on a third room.
 // It must also have had all topics since then.
 func qualifiesForGrantTo(trusted bus.Membership, requestedAt time.Time) bool {
-	return trusted.Status == bus.Present && !trusted.AddedAt.After(requestedAt) &&
-		trusted.Topics == nil && (trusted.TopicsChangedAt == nil || !trusted.TopicsChangedAt.After(requestedAt)) &&
-		(trusted.Through == "" || trusted.Afterwards != "")
+	wasMember := trusted.Status == bus.Present && !trusted.AddedAt.After(requestedAt)
+	topicsChanged := trusted.TopicsChangedAt != nil && trusted.TopicsChangedAt.After(requestedAt)
+	dependsOnThirdRoom := trusted.Through != "" && trusted.Afterwards == ""
+	return wasMember && trusted.Topics == nil && !topicsChanged && !dependsOnThirdRoom
 }
 
 func loadPendingRequest(s State, id bus.RoomID, who bus.UserKey) (a pendingRequest) {

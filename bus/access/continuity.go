@@ -36,7 +36,9 @@ func HeldSince(s State, k bus.UserKey, r Right, since time.Time) (held bool, rea
 		u = keys[i]
 		m, _, _ = s.Membership(r.Room, u.Key)
 		interrupted = interrupted || after(u.InterruptedAt)
-		left = left || (after(&m.AddedAt) && (i == 0 || !s.isCopiedFrom(keys[i-1], m)))
+		if after(&m.AddedAt) && (i == 0 || !s.isCopiedFrom(keys[i-1], m)) {
+			left = true
+		}
 		promoted = promoted || after(m.OwnerSince)
 		limited = limited || m.Topics != nil || after(m.TopicsChangedAt)
 		admin = u.Role == bus.Admin && !after(u.AdminSince)

@@ -83,11 +83,11 @@ func UserDelegation(oldUser, newUser bus.User, by bus.UserKey) (d Delegation, ok
 	if newUser.Status == bus.Revoked {
 		return d, false
 	}
-	ok = oldUser.Key != newUser.Key ||
-		(newUser.Status == bus.Active && oldUser.Status != bus.Active) ||
-		!oldUser.Role.Includes(newUser.Role) ||
-		(!newUser.Kind().UsesSSO() && oldUser.Kind().UsesSSO()) ||
-		expiresAfter(FixedExpiry(newUser), FixedExpiry(oldUser))
+	resumed := newUser.Status == bus.Active && oldUser.Status != bus.Active
+	promoted := !oldUser.Role.Includes(newUser.Role)
+	leavesSSO := !newUser.Kind().UsesSSO() && oldUser.Kind().UsesSSO()
+	extended := expiresAfter(FixedExpiry(newUser), FixedExpiry(oldUser))
+	ok = oldUser.Key != newUser.Key || resumed || promoted || leavesSSO || extended
 	return Delegation{To: newUser, Until: FixedExpiry(newUser), Control: newUser.Role == bus.Admin || newUser.Key == by}, ok
 }
 
@@ -96,13 +96,13 @@ func UserDelegation(oldUser, newUser bus.User, by bus.UserKey) (d Delegation, ok
 func MemberDelegation(existing bus.Membership, id bus.RoomID, to bus.User, g bus.MemberGrant) (d Delegation, ok bool) {
 	present := existing.Status == bus.Present
 	makesPermanent := present && existing.AddedBy == bus.SSOActor && g.ExpiresAt == nil // no SSO group can remove the role afterwards
-	hasRole := existing.PermanentRole().Rank() >= g.Role.Rank() ||
-		(existing.Through == "" && existing.Role.Rank() >= g.Role.Rank() && !expiresAfter(g.ExpiresAt, existing.ExpiresAt))
+	hasRoleLongEnough := existing.Through == "" && existing.Role.Rank() >= g.Role.Rank() && !expiresAfter(g.ExpiresAt, existing.ExpiresAt)
+	hasRole := existing.PermanentRole().Rank() >= g.Role.Rank() || hasRoleLongEnough
 	if (g.AllTopics || g.Topics != nil) && !existing.Topics.Includes(g.Topics) {
 		hasRole = false
 	}
-	return Delegation{Room: id, To: to, Until: g.ExpiresAt, Control: makesPermanent ||
-		g.Role == bus.Owner}, makesPermanent || !present || !hasRole
+	d = Delegation{Room: id, To: to, Until: g.ExpiresAt, Control: makesPermanent || g.Role == bus.Owner}
+	return d, makesPermanent || !present || !hasRole
 }
 
 // expiresAfter reports whether the expiry a is after the expiry b. nil means never.

@@ -27,7 +27,8 @@ func (s State) Person(k bus.UserKey) Person {
 	}
 	clear(p.keys)
 	for next := &p.First; next != nil && !p.HasKey(*next); next = p.RotatedTo {
-		if p.User, _, _ = s.User(*next); p.IsReclaimed() {
+		p.User, _, _ = s.User(*next)
+		if p.IsReclaimed() {
 			for former := range p.keys {
 				p.keys[former] = false
 			}
@@ -67,7 +68,8 @@ func (s State) successors(u bus.User) func(yield func(bus.User) bool) {
 		for seen := map[bus.UserKey]bool{}; u.RotatedTo != nil && !seen[u.Key]; {
 			seen[u.Key] = true // damaged records may form a cycle
 			next, _, ok := s.User(*u.RotatedTo)
-			if u = next; !ok || !yield(next) {
+			u = next
+			if !ok || !yield(next) {
 				return
 			}
 		}
@@ -116,7 +118,8 @@ func (s State) Lineage(user string) (Lineage, error) {
 	lineage := Lineage{byHandle: noHandle == nil, Named: u.Key, Last: u.Key}
 	included := true
 	for next := range s.successors(u) {
-		if included = included && (lineage.byHandle || IsSelfRotated(next)); included {
+		included = included && (lineage.byHandle || IsSelfRotated(next))
+		if included {
 			lineage.Last = next.Key
 		}
 		u = next

@@ -49,8 +49,10 @@ func (g Grant) hasPlainSubjects() bool { return !g.Durable || g.Grown }
 // coversSubscriptions reports whether g allows every subscription and topic that other allows. Making a room durable only adds to
 // its members' rights.
 func (g Grant) coversSubscriptions(other Grant) bool {
-	return g.Role.Rank() > 0 && (g.Durable || !other.Durable) && (g.hasPlainSubjects() || !other.hasPlainSubjects()) &&
-		(!g.OwnQueuesOnly || other.OwnQueuesOnly) && g.Topics.Includes(other.Topics)
+	coversDurable := g.Durable || !other.Durable
+	coversPlain := g.hasPlainSubjects() || !other.hasPlainSubjects()
+	coversQueues := !g.OwnQueuesOnly || other.OwnQueuesOnly
+	return g.Role.Rank() > 0 && coversDurable && coversPlain && coversQueues && g.Topics.Includes(other.Topics)
 }
 
 // Access returns the rights of the user with key k. It returns nil, nil if the user has no record, and an error if the record

@@ -127,7 +127,8 @@ func ReadSession(tags []byte, start time.Time, waits bool) Session {
 		g := Grant{Room: bus.RoomID(room), Role: bus.Reader, Grown: strings.HasPrefix(right, "g")}
 		right, patterns, isLimited := strings.Cut(right, "/")
 		if isLimited {
-			if g.Topics = decodeTopics(patterns); g.Topics == nil {
+			g.Topics = decodeTopics(patterns)
+			if g.Topics == nil {
 				return none
 			}
 		}
@@ -173,7 +174,11 @@ func (s State) Exceeds(session Session, a *Access) bool {
 
 // Lacks reports whether a, the user's current access for the session's login, includes a right that the session does not have.
 func (s Session) Lacks(a *Access, now time.Time) bool {
-	return !s.Waits && !s.isAheadOfView(a, now) && ((a.Gateway && !s.Gateway) || HasExtraRights(s.Rooms, a.Rooms))
+	if s.Waits || s.isAheadOfView(a, now) {
+		return false
+	}
+	lacksGateway := a.Gateway && !s.Gateway
+	return lacksGateway || HasExtraRights(s.Rooms, a.Rooms)
 }
 
 // Suffices reports whether the session can stay open without missing anything that a grants. Unlike Lacks, it ignores that a
@@ -182,7 +187,8 @@ func (s Session) Suffices(a *Access) bool {
 	rooms := slices.Clone(a.Rooms)
 	for i := range rooms {
 		if rooms[i].Grown {
-			rooms[i].Durable, rooms[i].Grown = false, false
+			rooms[i].Durable = false
+			rooms[i].Grown = false
 		}
 	}
 	return (s.Gateway || !a.Gateway) && !HasExtraRights(s.Rooms, rooms)
@@ -201,8 +207,11 @@ func HasExtraRights(have, grants []Grant) bool {
 		for len(have) > 0 && have[0].Room < g.Room {
 			have = have[1:]
 		}
-		same := len(have) > 0 && have[0].Room == g.Room && have[0].coversSubscriptions(g)
-		if (g.Role.Rank() > 0 && !same) || (g.Role.MayPublish() && !have[0].Role.MayPublish()) {
+		covered := len(have) > 0 && have[0].Room == g.Room && have[0].coversSubscriptions(g)
+		if g.Role.Rank() > 0 && !covered {
+			return true
+		}
+		if g.Role.MayPublish() && !have[0].Role.MayPublish() {
 			return true
 		}
 	}

@@ -108,9 +108,10 @@ func Admit(s State, t Token, k bus.UserKey, replace bool) (Admission, error) {
 	}
 	a, groupErr := applyToken(s, sso, u, t)
 	end := a.Expiry(sso.SSOSettings)
+	isLinked := u.Account != nil && sameAccount(sso.SSOSettings, *u.Account, a)
+	replacesKey := out.Replaces != bus.UserKey{}
 	switch {
-	case groupErr != nil && (u.Account == nil || !sameAccount(sso.SSOSettings, *u.Account, a) ||
-		out.Replaces != (bus.UserKey{})):
+	case groupErr != nil && (!isLinked || replacesKey):
 		return Admission{}, groupErr
 	case groupErr != nil:
 		out.User.Account = &a
@@ -208,7 +209,8 @@ func checkSignInAllowed(sso bus.SSO, u bus.User, t Token) error {
 // applyToken returns the user's account updated with a token. groupErr is set if the token has no group that grants
 // access.
 func applyToken(s State, sso bus.SSO, u bus.User, t Token) (a bus.Account, groupErr error) {
-	if a = t.account(); u.Account != nil && sameAccount(sso.SSOSettings, *u.Account, a) {
+	a = t.account()
+	if u.Account != nil && sameAccount(sso.SSOSettings, *u.Account, a) {
 		a = *u.Account
 		a.Issuer = t.Issuer
 		a.Client = t.Client
@@ -287,7 +289,8 @@ func WithAdminExpiry(s State, u bus.User, until *time.Time) bus.User {
 	a.Until = until
 	end := a.Expiry(sso.SSOSettings)
 	if !a.BelongsTo(sso.SSOSettings) && u.ExpiresAt != nil { // the account's provider no longer refreshes access
-		if end = *u.ExpiresAt; until != nil && until.Before(end) {
+		end = *u.ExpiresAt
+		if until != nil && until.Before(end) {
 			end = *until
 		}
 	}

@@ -73,8 +73,10 @@ func MayChangeProvider(s State, to bus.SSOSettings) error {
 	var people []string
 	for _, u := range accountHolders(s) {
 		a := u.Account
-		if _, listed := to.PreviousOf(*a); listed || a.BelongsTo(to) ||
-			(unlisted != nil && (a.Issuer != unlisted.Issuer || a.Client != unlisted.Client)) {
+		if _, listed := to.PreviousOf(*a); listed || a.BelongsTo(to) {
+			continue
+		}
+		if unlisted != nil && (a.Issuer != unlisted.Issuer || a.Client != unlisted.Client) { // the error names one provider
 			continue
 		}
 		if reason := describeRestriction(s, to, u); reason != "" {
@@ -85,8 +87,9 @@ func MayChangeProvider(s State, to bus.SSOSettings) error {
 	if unlisted == nil {
 		return nil
 	}
-	if len(people) > 10 {
-		people = append(people[:10], fmt.Sprintf("and %d more", len(people)-10))
+	const maxNamed = 10
+	if len(people) > maxNamed {
+		people = append(people[:maxNamed], fmt.Sprintf("and %d more", len(people)-maxNamed))
 	}
 	return bus.E(bus.Invalid, "%s could sign in under a new name: their accounts belong to issuer %s, client %s",
 		strings.Join(people, ", "), unlisted.Issuer, unlisted.Client).

@@ -12,12 +12,13 @@ import (
 // its limit, or else the room's creator. Otherwise one owner could use up the quota of another. If the payer is no
 // longer an owner, the longest-standing owner is charged, so that reserved space is never left uncharged.
 
-// canBeCharged reports whether a room's storage may be charged to the quota of user k, whose membership in the room is in. The
+// canBeCharged reports whether a room's storage may be charged to the quota of user k, whose membership in the room is m. The
 // user must be able to free the space, and so must be an active owner or admin. Admins have no quota, so a limit that an admin
 // has raised is charged to nobody.
-func (s State) canBeCharged(k bus.UserKey, in bus.Membership) bool {
+func (s State) canBeCharged(k bus.UserKey, m bus.Membership) bool {
 	u, _, _ := s.User(k)
-	return u.ActiveAt(s.Now) && (u.Role == bus.Admin || (in.Status == bus.Present && in.Role == bus.Owner))
+	isOwner := m.Status == bus.Present && m.Role == bus.Owner
+	return u.ActiveAt(s.Now) && (u.Role == bus.Admin || isOwner)
 }
 
 // Payer returns the newest key of the user whose quota a room's storage is charged to.

@@ -201,7 +201,8 @@ func (t *Table) put(e *entry) {
 	room, user, isMember := splitMemberKey(e.key)
 	if isMember {
 		both := e.key + " " + room
-		e.key, secondKey = both[:len(e.key)], both[len(e.key)-len(user):]
+		e.key = both[:len(e.key)]
+		secondKey = both[len(e.key)-len(user):]
 	} else if e.user != nil {
 		secondKey = string(e.user.Handle) + " " + e.key
 		e.key = secondKey[len(secondKey)-len(e.key):]

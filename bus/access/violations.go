@@ -42,8 +42,9 @@ func Violations(s State, changes []bus.AuditEntry) []Violation {
 		}
 	}
 	for _, u := range s.Users() {
+		expired := FixedExpiry(u.User) != nil && u.ExpiredAt(s.Now)
 		switch {
-		case u.Status == bus.Revoked || u.Becomes != "" || (FixedExpiry(u.User) != nil && u.ExpiredAt(s.Now)):
+		case u.Status == bus.Revoked || u.Becomes != "" || expired:
 		case u.Kind().IsHook():
 			r.checkReadToken(u.User)
 		default:

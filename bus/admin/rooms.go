@@ -180,8 +180,9 @@ func (l *Live) PatchRoom(ctx context.Context, id bus.RoomID, p bus.RoomPatch) (b
 		room, _, _ := l.View.State().Room(id)
 		next, err := p.Apply(room)
 		becomesDurable := next.Durable && !room.Durable
-		if err = cmp.Or(err, change.CheckMakeDurable(l.View.State(), room, p)); err != nil || !l.mayStore(next.Retention) ||
-			(p.Retention == nil && !becomesDurable) || room.Status != bus.RoomActive || l.Contents == nil {
+		err = cmp.Or(err, change.CheckMakeDurable(l.View.State(), room, p))
+		changesStream := p.Retention != nil || becomesDurable
+		if err != nil || !l.mayStore(next.Retention) || !changesStream || room.Status != bus.RoomActive || l.Contents == nil {
 			return l.toChange(l.Store.PatchRoom(ctx, id, p))
 		}
 		if next.ReservedBytes() > room.ReservedBytes() {
@@ -196,7 +197,8 @@ func (l *Live) PatchRoom(ctx context.Context, id bus.RoomID, p bus.RoomPatch) (b
 		}
 		c, err := l.toChange(l.Store.PatchRoom(ctx, id, p))
 		if err != nil { // restore the stream's limits from the record
-			if next, _, _ = l.View.State().Room(id); !next.Durable { // the stream stays for the next attempt
+			next, _, _ = l.View.State().Room(id)
+			if !next.Durable { // the stream stays for the next attempt
 				return c, err
 			}
 		}

@@ -29,7 +29,8 @@ func paginate[T any](sorted []T, limit int, after string, name func(T) string) (
 		}
 	}
 	sorted = sorted[from:]
-	if limit = cmp.Or(limit, defaultPageSize); len(sorted) <= limit {
+	limit = cmp.Or(limit, defaultPageSize)
+	if len(sorted) <= limit {
 		return sorted, ""
 	}
 	return sorted[:limit], name(sorted[limit-1])
@@ -145,13 +146,15 @@ func (l *Live) PatchUser(ctx context.Context, user string, p bus.UserPatch) (bus
 // RevokeUser permanently revokes a user and, unless onlyThisKey is true, the keys that they have rotated to. See [Admin] for
 // details.
 func (l *Live) RevokeUser(ctx context.Context, user string, onlyThisKey bool) (bus.Change, error) {
-	detail, revoke := "", func(bus.UserKey) (change.Result, error) { return l.Store.RevokePerson(ctx, user) }
+	detail := ""
+	revoke := func(bus.UserKey) (change.Result, error) { return l.Store.RevokePerson(ctx, user) }
 	if onlyThisKey {
 		if _, err := bus.ParseUserKey(user); err != nil {
 			return bus.Change{}, bus.E(bus.Invalid, "revoking a single key needs the key, not a handle").
 				WithHint("unibusctl user show %s", user)
 		}
-		detail, revoke = "only this key", func(k bus.UserKey) (change.Result, error) { return l.Store.RevokeUser(ctx, k) }
+		detail = "only this key"
+		revoke = func(k bus.UserKey) (change.Result, error) { return l.Store.RevokeUser(ctx, k) }
 	}
 	return l.changeUser(ctx, UserRevoke, user, detail, revoke)
 }

@@ -30,7 +30,9 @@ func (writer *Writer) runCheckpoints(ctx context.Context) {
 		return
 	}
 	for {
-		if stream.Pause(ctx, writer.cfg.Every-writer.cfg.Every/10+rand.N(writer.cfg.Every/5+1)) != nil { // a random interval, so that the instances take turns
+		// The interval varies by a tenth either way, so that the instances take turns.
+		jitter := rand.N(writer.cfg.Every/5+1) - writer.cfg.Every/10
+		if stream.Pause(ctx, writer.cfg.Every+jitter) != nil {
 			return
 		}
 		writer.prepareCheckpoint(ctx)
@@ -95,7 +97,8 @@ func (writer *Writer) readHeads(ctx context.Context) (heads map[string]blockRef,
 		if err != nil || b.Instance != name {
 			continue // the message is not a block, and Verify reports it
 		}
-		if size += len(name) + maxHeadSize; size > maxBlockSize {
+		size += len(name) + maxHeadSize
+		if size > maxBlockSize {
 			writer.log.Error("the audit has more chains than a checkpoint can name", "chain", name)
 			continue
 		}
@@ -108,8 +111,10 @@ func (writer *Writer) readHeads(ctx context.Context) (heads map[string]blockRef,
 		}
 	}
 	for name, known := range writer.knownHeads {
-		now, there := heads[name]
-		if known.Seq >= info.State.FirstSeq && (!there || now.N < known.N || (now.N == known.N && now.Hash != known.Hash)) {
+		head, exists := heads[name]
+		removed := !exists || head.N < known.N
+		replaced := head.N == known.N && head.Hash != known.Hash
+		if known.Seq >= info.State.FirstSeq && (removed || replaced) {
 			writer.log.Error("somebody rewrote the audit: a block is missing", "instance", name, "n", known.N, "seq", known.Seq)
 			heads[name] = known
 			due = true

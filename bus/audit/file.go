@@ -153,7 +153,8 @@ func NewFileVerifier(signers []string) *FileVerifier {
 // messages came before, because the line is unsigned and could hide a truncation of the old log.
 func (f *FileVerifier) restart(line int) {
 	f.reportIncomplete()
-	if f.pendingLineNum = line + 1; f.verifier.report.LastSeq == 0 {
+	f.pendingLineNum = line + 1
+	if f.verifier.report.LastSeq == 0 {
 		return
 	}
 	f.verifier.addFinding(0, "", 0,
@@ -246,10 +247,10 @@ func (f *FileVerifier) Report() FileReport {
 	if e := f.earlierReport; e != nil {
 		out.OK = false
 		out.Findings = slices.Concat(e.Findings, out.Findings)
-		out.Blocks = out.Blocks + e.Blocks
-		out.Entries = out.Entries + e.Entries
-		out.Dropped = out.Dropped + e.Dropped
-		out.Checkpoints = out.Checkpoints + e.Checkpoints
+		out.Blocks += e.Blocks
+		out.Entries += e.Entries
+		out.Dropped += e.Dropped
+		out.Checkpoints += e.Checkpoints
 	}
 	return out
 }

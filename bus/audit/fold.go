@@ -32,8 +32,8 @@ const overQuotaWindow = time.Hour
 // entries to the main stream and 1,800 to the access stream, of up to 800 bytes each. One member thus needs a week to fill
 // the former (384 MiB), and three months to fill the latter (128 MiB).
 var (
-	mainStreamQuota   = entryQuota{5000, 0.25}
-	accessStreamQuota = entryQuota{500, 0.0065}
+	mainStreamQuota   = entryQuota{burst: 5000, rate: 0.25}
+	accessStreamQuota = entryQuota{burst: 500, rate: 0.0065}
 )
 
 // nonAccessActions lists the actions that change nobody's access.
@@ -132,7 +132,7 @@ func (writer *Writer) suppressLocked(e bus.AuditEntry, now time.Time) bool {
 		}
 		f.written++
 	}
-	if k.actor == "" || k.actor == "direct" || (writer.cfg.Admin != nil && writer.cfg.Admin(k.actor)) || writer.takeQuotaLocked(k.actor, now) {
+	if writer.isQuotaExempt(k.actor) || writer.takeQuotaLocked(k.actor, now) {
 		return false
 	}
 	f := writer.foldLocked(foldKey{actor: k.actor}, now)
@@ -224,4 +224,12 @@ func (writer *Writer) sweepLocked(now time.Time, all bool) {
 			writer.flushFoldLocked(k, f, now)
 		}
 	}
+}
+
+// isQuotaExempt reports whether the entries of actor are written however many there are.
+func (writer *Writer) isQuotaExempt(actor string) bool {
+	if actor == "" || actor == "direct" {
+		return true
+	}
+	return writer.cfg.Admin != nil && writer.cfg.Admin(actor)
 }

@@ -39,7 +39,8 @@ func readNewest(ctx context.Context, nc *nats.Conn, q query) (records []bus.Audi
 			FilterSubject: q.stream.chainFilter(),
 		}
 		err := readMessages(ctx, nc, q.stream, start, false, func(m stream.Message) bool {
-			if late = size > initialBatchBlocks && time.Since(started) > maxPageTime; late || m.Sequence > end {
+			late = size > initialBatchBlocks && time.Since(started) > maxPageTime
+			if late || m.Sequence > end {
 				return false
 			}
 			complete = complete || m.At.Before(q.Since.Add(-2*stream.ClockTolerance)) // a block is stored after its entries were made
@@ -57,7 +58,8 @@ func readNewest(ctx context.Context, nc *nats.Conn, q query) (records []bus.Audi
 		if late { // the next page begins with a smaller part
 			return records, cursor{end + 1, 0}.String(), nil
 		}
-		if records = append(found, records...); len(records) >= q.Limit {
+		records = append(found, records...)
+		if len(records) >= q.Limit {
 			records = records[len(records)-q.Limit:]
 			return records, cursor{records[0].Seq, records[0].Index}.String(), nil
 		}

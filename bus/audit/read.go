@@ -86,11 +86,20 @@ func newQuery(wanted bus.AuditQuery, keys KeyResolver) (q query, err error) {
 }
 
 func (q *query) matches(e *bus.AuditEntry) bool {
-	prefix, below := strings.CutSuffix(q.Action, "*")
-	return (q.users == nil || slices.Contains(q.users, e.User)) && (q.actors == nil || slices.Contains(q.actors, e.Actor)) &&
-		(q.Kind == "" || e.Kind == q.Kind) && (q.Result == "" || e.Result == q.Result) && (q.Room == "" || e.Room == q.Room) &&
-		(q.Action == "" || e.Action == q.Action || (below && strings.HasPrefix(e.Action, prefix))) &&
-		!e.At.Before(q.Since) && (q.Until.IsZero() || e.At.Before(q.Until))
+	switch {
+	case q.users != nil && !slices.Contains(q.users, e.User),
+		q.actors != nil && !slices.Contains(q.actors, e.Actor),
+		q.Kind != "" && e.Kind != q.Kind,
+		q.Result != "" && e.Result != q.Result,
+		q.Room != "" && e.Room != q.Room,
+		e.At.Before(q.Since),
+		!q.Until.IsZero() && !e.At.Before(q.Until):
+		return false
+	}
+	if prefix, isPattern := strings.CutSuffix(q.Action, "*"); isPattern {
+		return strings.HasPrefix(e.Action, prefix)
+	}
+	return q.Action == "" || e.Action == q.Action
 }
 
 // consumerConfig returns a consumer configuration that starts at the query's cursor or Since time. A block is stored after
@@ -118,7 +127,8 @@ func (q *query) forEachRecord(m stream.Message, each func(bus.AuditRecord) bool)
 		return true
 	}
 	for i := range b.Entries {
-		if m.Sequence < q.after.Seq || (m.Sequence == q.after.Seq && i <= q.after.Index) || !q.matches(&b.Entries[i]) {
+		isAfterCursor := m.Sequence > q.after.Seq || (m.Sequence == q.after.Seq && i > q.after.Index)
+		if !isAfterCursor || !q.matches(&b.Entries[i]) {
 			continue
 		}
 		if !each(bus.AuditRecord{
@@ -161,14 +171,15 @@ func Read(ctx context.Context, nc *nats.Conn, wanted bus.AuditQuery, keys KeyRes
 	at := q.after
 	more := false
 	err = readMessages(ctx, nc, q.stream, q.consumerConfig(), false, func(m stream.Message) bool {
-		if more = !q.forEachRecord(m, func(r bus.AuditRecord) bool {
+		more = !q.forEachRecord(m, func(r bus.AuditRecord) bool {
 			if len(records) == q.Limit {
 				return false
 			}
 			records = append(records, r)
 			at = cursor{r.Seq, r.Index}
 			return true
-		}); more {
+		})
+		if more {
 			return false
 		}
 		at = cursor{m.Sequence, maxBlockEntries}

@@ -228,7 +228,8 @@ func (v *verifier) linkBlock(t *chain, b block[bus.AuditEntry], here blockRef) b
 		return false
 	case known:
 		v.addFinding(here.Seq, b.Instance, b.N, "there is a second block %d: the first one has sequence %d", b.N, t.blocks[i].Seq)
-		if restart = b.N == 1; !restart {
+		restart = b.N == 1
+		if !restart {
 			return false
 		}
 	case b.N < t.head.N:

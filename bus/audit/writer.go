@@ -384,7 +384,8 @@ func (writer *Writer) dequeueBlock() *inflightBlock {
 	for ; used < len(writer.queue) && len(f.entries) < maxBlockEntries; used++ {
 		item := &writer.queue[used]
 		raw, _ := json.Marshal(item.entry) // never fails: sanitizeEntry has made texts and time representable
-		if size += len(raw) + 1; size > maxBlockSize && len(f.entries) > 0 {
+		size += len(raw) + 1
+		if size > maxBlockSize && len(f.entries) > 0 {
 			break
 		}
 		f.entries = append(f.entries, raw)
@@ -402,7 +403,8 @@ func (writer *Writer) dequeueBlock() *inflightBlock {
 	if writer.queuedNotes == 0 {
 		writer.oldestNoteAt = time.Time{}
 	}
-	f.dropped, writer.dropped = writer.dropped, 0
+	f.dropped = writer.dropped
+	writer.dropped = 0
 	if len(f.entries) == 0 && f.dropped == 0 {
 		return nil
 	}

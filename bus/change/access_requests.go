@@ -27,14 +27,14 @@ func RequestAccess(ctx context.Context, s *Store, k bus.UserKey, r bus.AccessReq
 		requests := slices.DeleteFunc(slices.Clone(u.Requests()), func(old bus.AccessRequest) bool {
 			return state.Now.Sub(old.At) >= bus.AccessRequestTTL
 		})
-		if r.At = access.GrantTimestamp(state, k, ""); len(requests) > 0 {
+		r.At = access.GrantTimestamp(state, k, "")
+		if len(requests) > 0 {
 			last := requests[len(requests)-1]
-			if again := r; state.Now.Sub(last.At) < requestRetryWindow && !joinedRoomSince(state, k, last) &&
-				access.IsRequestValid(state, k, last) {
-				// a retry after a lost response
-				if again.At = last.At; again == last {
-					return false, nil
-				}
+			repeated := r
+			repeated.At = last.At
+			isRetry := repeated == last && state.Now.Sub(last.At) < requestRetryWindow // after a lost response
+			if isRetry && !joinedRoomSince(state, k, last) && access.IsRequestValid(state, k, last) {
+				return false, nil
 			}
 		}
 		if len(requests) >= bus.MaxAccessRequests {

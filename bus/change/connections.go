@@ -58,7 +58,8 @@ func (s *serverClient) nodeNames(ctx context.Context, fresh bool) ([]string, err
 	if err != nil {
 		return nil, err
 	}
-	s.nodes, s.nodesFetchedAt = nodes, s.now()
+	s.nodes = nodes
+	s.nodesFetchedAt = s.now()
 	return nodes, nil
 }
 

@@ -60,7 +60,8 @@ func (a *Attempt) closeStaleConnections(ctx context.Context, res Result, err err
 	if len(res.Swept.Missing) == 0 { // otherwise the change is not confirmed anyway
 		unfenced = a.confirmFence(ctx, res)
 	}
-	if res.Elapsed = a.now().Sub(res.started); len(unfenced) > 0 {
+	res.Elapsed = a.now().Sub(res.started)
+	if len(unfenced) > 0 {
 		return res, &Unproven{res, unfenced}
 	}
 	return res, nil

@@ -238,6 +238,7 @@ func hasLostLogin(was, is bus.User, now time.Time) bool {
 	return countValidTokens(is, now) < countValidTokens(was, now)
 }
 
+// truncateTime returns a copy of t as records store it: in UTC, truncated to milliseconds. It returns nil for nil.
 func truncateTime(t *time.Time) *time.Time {
 	if t == nil {
 		return nil

@@ -192,7 +192,8 @@ func (s *Store) RevokeHook(ctx context.Context, id bus.RoomID, name bus.HookName
 	}
 	already := false
 	res, err := s.updateHook(ctx, key, func(state access.State, u *bus.User) (string, error) {
-		if already = !markRevoked(state, u); already {
+		already = !markRevoked(state, u)
+		if already {
 			return "already_revoked", nil
 		}
 		return "revoked", nil

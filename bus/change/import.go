@@ -39,10 +39,7 @@ func (s *Store) ImportUser(ctx context.Context, i ImportedUser) (Result, error) 
 		}
 		u := a.newUser(i.Key, i.Handle, i.Role)
 		u.Status = i.Status
-		if i.ExpiresAt != nil {
-			at := i.ExpiresAt.UTC().Truncate(time.Millisecond)
-			u.ExpiresAt = &at
-		}
+		u.ExpiresAt = truncateTime(i.ExpiresAt)
 		if i.Status == bus.Revoked {
 			u.RevokedAt = &u.CreatedAt
 		}
@@ -55,7 +52,8 @@ func (s *Store) ImportUser(ctx context.Context, i ImportedUser) (Result, error) 
 // RefusedHandles returns the handles in wanted that ImportUser would reject, each with its error. It reads all handle
 // reservations in one pass, because an import file has thousands of users.
 func (s *Store) RefusedHandles(ctx context.Context, wanted map[bus.Handle]bus.UserKey) (map[bus.Handle]error, error) {
-	rctx, cancel := context.WithTimeout(ctx, 30*time.Second)
+	const readTimeout = 30 * time.Second // for all reservations
+	rctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
 	a := s.newAttempt()
 	defer a.End()
@@ -101,12 +99,14 @@ func (s *Store) ImportRoom(ctx context.Context, i ImportedRoom) (Result, error) 
 		}
 		r := bus.Room{
 			V: bus.RoomVersion, ID: i.ID, Status: bus.RoomActive, Durable: i.Durable, Encrypted: i.Encrypted,
-			Description: description, Creator: i.Creator, CreatedAt: *timestampOf(state), Begun: i.Begun &&
-				state.Level >= stream.Level7,
+			Description: description, Creator: i.Creator, CreatedAt: *timestampOf(state),
+			Begun:          i.Begun && state.Level >= stream.Level7,
 			RestrictQueues: i.RestrictQueues,
 		}
 		if i.Archived {
-			r.Status, r.ArchivedAt, r.Purged = bus.RoomArchived, timestampOf(state), i.Durable // it holds nothing, and needs no stream
+			r.Status = bus.RoomArchived
+			r.ArchivedAt = timestampOf(state)
+			r.Purged = i.Durable // it holds nothing, and needs no stream
 		}
 		if err := r.Validate(); err != nil {
 			return Result{}, err

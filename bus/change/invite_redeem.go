@@ -47,7 +47,8 @@ func (s *Store) RedeemInvite(ctx context.Context, token string, key bus.UserKey,
 		return Result{}, bus.E(bus.Conflict, "this invite is for the handle %s", i.Handle).
 			WithHint("the same command without --handle")
 	case i.Handle != "":
-		if handle = i.Handle; i.Status == bus.InviteOpen { // an earlier release may have given the name away
+		handle = i.Handle
+		if i.Status == bus.InviteOpen { // an earlier release may have given the name away
 			if err := checkHandleAvailable(a.State(), Caller{Name: i.CreatedBy},
 				&handleClaim{handle: handle, key: key, invited: true}); err != nil {
 				return Result{}, err

@@ -30,11 +30,12 @@ func parseInviteToken(s string) (inviteToken, error) {
 }
 
 func newInviteToken() (inviteToken, error) {
-	raw := make([]byte, 8+20)
+	const idSize, secretSize = 8, 20 // bytes; see inviteTokenPattern
+	raw := make([]byte, idSize+secretSize)
 	if _, err := rand.Read(raw); err != nil {
 		return inviteToken{}, bus.E(bus.Internal, "generate an invite token: %w", err)
 	}
-	return inviteToken{id: hex.EncodeToString(raw[:8]), secret: secretEncoding.EncodeToString(raw[8:])}, nil
+	return inviteToken{id: hex.EncodeToString(raw[:idSize]), secret: secretEncoding.EncodeToString(raw[idSize:])}, nil
 }
 
 func (t inviteToken) String() string { return "ubi_" + t.id + "_" + t.secret }

@@ -103,9 +103,9 @@ func (s *Store) CreateInvite(ctx context.Context, r bus.NewInvite) (bus.InviteCr
 		r.Until = newUserExpiry(state, a.caller, r.Role, nil)
 	}
 	if r.Until != nil {
-		until := r.Until.UTC().Truncate(time.Millisecond)
-		if i.Until = &until; until.Before(i.ExpiresAt) {
-			i.ExpiresAt = until
+		i.Until = truncateTime(r.Until)
+		if i.Until.Before(i.ExpiresAt) {
+			i.ExpiresAt = *i.Until
 		}
 	}
 	if err := i.validate(); err != nil {
@@ -162,7 +162,8 @@ func withValidity(state access.State, out []bus.InviteInfo) []bus.InviteInfo {
 		if i.Status != bus.InviteOpen {
 			continue
 		}
-		if out[n].Dead = AdminLostReason(state, i.CreatedBy, i.CreatedAt); out[n].Dead == "" && i.Handle != "" {
+		out[n].Dead = AdminLostReason(state, i.CreatedBy, i.CreatedAt)
+		if out[n].Dead == "" && i.Handle != "" {
 			if _, _, taken := state.UserByHandle(i.Handle); taken {
 				out[n].Dead = fmt.Sprintf("somebody else is called %s", i.Handle)
 			}
@@ -340,8 +341,8 @@ func (a *Attempt) withdrawInvitesOf(ctx context.Context, by bus.UserKey) error {
 		return err
 	}
 	for _, i := range all {
-		if i.Status == bus.InviteWithdrawn || i.CreatedBy != by.NKey() ||
-			(i.Status == bus.InviteOpen && !a.now().Before(i.ExpiresAt)) {
+		expired := i.Status == bus.InviteOpen && !a.now().Before(i.ExpiresAt)
+		if i.Status == bus.InviteWithdrawn || i.CreatedBy != by.NKey() || expired {
 			continue
 		}
 		if i.Status == bus.InviteUsed {

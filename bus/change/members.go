@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"time"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
@@ -48,10 +47,7 @@ func (s *Store) AdmitMember(ctx context.Context, id bus.RoomID, k bus.UserKey, g
 	if err := grant.Validate(s.core.now()); err != nil {
 		return Result{}, err
 	}
-	if grant.ExpiresAt != nil {
-		end := grant.ExpiresAt.UTC().Truncate(time.Millisecond)
-		grant.ExpiresAt = &end
-	}
+	grant.ExpiresAt = truncateTime(grant.ExpiresAt)
 	return s.withRetry(ctx, access.MemberKey(id, k), func(a *Attempt) (Result, error) {
 		state, cond := a.beginMembershipWrite(ctx, id, k)
 		g := grantCommand{MemberGrant: grant, caller: a.caller, room: id, user: k}

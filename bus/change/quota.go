@@ -43,29 +43,31 @@ func checkBucketQuota(role bus.Role, exempt bool, bucket string, filled float64,
 		WithHint("an admin raises its limit: nats --context unibus-ops stream edit %s --max-bytes SIZE", stream.Name(bucket))
 }
 
-// isQuotaExempt reports whether replacing the record was with the record is may exceed the bucket quota. That is allowed if
+// isQuotaExempt reports whether replacing oldRecord with newRecord may exceed the bucket quota. That is allowed if
 // the write removes access or completes an operation. Each record can do so only once, so repeated requests cannot fill a
 // bucket.
-func isQuotaExempt(was, is any) bool {
-	switch is := is.(type) {
+func isQuotaExempt(oldRecord, newRecord any) bool {
+	switch next := newRecord.(type) {
 	case bus.User:
-		oldUser, known := was.(bus.User)
-		endsAccess := oldUser.Status == bus.Active && is.Status != bus.Active
-		endsRotation := oldUser.Becomes != "" && is.Becomes == ""
-		return known && (endsAccess || endsRotation || revokesLoginToken(oldUser, is))
+		old, known := oldRecord.(bus.User)
+		endsAccess := old.Status == bus.Active && next.Status != bus.Active
+		endsRotation := old.Becomes != "" && next.Becomes == ""
+		return known && (endsAccess || endsRotation || revokesLoginToken(old, next))
 	case bus.Room:
-		oldRoom, known := was.(bus.Room)
-		return known && ((oldRoom.Status == bus.RoomActive && is.Status == bus.RoomArchived) ||
-			(!oldRoom.Purged && is.Purged) || is.Hidden != oldRoom.Hidden)
+		old, known := oldRecord.(bus.Room)
+		archives := old.Status == bus.RoomActive && next.Status == bus.RoomArchived
+		purges := !old.Purged && next.Purged
+		return known && (archives || purges || next.Hidden != old.Hidden)
 	case bus.Membership:
-		was, known := was.(bus.Membership)
-		return known && ((was.Status == bus.Present && (is.Status == bus.Removed || is.Role.Rank() < was.Role.Rank() ||
-			(was.Topics == nil && is.Topics != nil))) ||
-			(was.Status == bus.Invited && is.Status == bus.Declined))
+		old, known := oldRecord.(bus.Membership)
+		limitsTopics := old.Topics == nil && next.Topics != nil
+		narrows := next.Status == bus.Removed || next.Role.Rank() < old.Role.Rank() || limitsTopics
+		declines := old.Status == bus.Invited && next.Status == bus.Declined
+		return known && ((old.Status == bus.Present && narrows) || declines)
 	case invite:
-		return is.Status != bus.InviteOpen
+		return next.Status != bus.InviteOpen
 	case Reservation:
-		return is.User == ""
+		return next.User == ""
 	case QuotaExempt, bus.Forward: // forwarders have limits of their own: see maxForwardBytes
 		return true
 	}

@@ -63,11 +63,14 @@ func (s *Store) AccessLossImpact(ctx context.Context, oldUser bus.User, room bus
 // endedGrantTo returns the rooms whose automatic approval of access requests (Room.GrantTo) was set by user k and is no longer
 // valid. If only is not empty, it checks just that room.
 func endedGrantTo(state access.State, k bus.UserKey, only bus.RoomID) (out []bus.EndedGrantTo) {
-	rooms := []access.RoomRevision{{}}
-	p := state.Person(k)
-	if rooms[0].Room, _, _ = state.Room(only); only == "" {
+	var rooms []access.RoomRevision
+	if only == "" {
 		rooms = state.Rooms()
+	} else {
+		room, _, _ := state.Room(only)
+		rooms = []access.RoomRevision{{Room: room}}
 	}
+	p := state.Person(k)
 	for _, r := range rooms {
 		if r.GrantToBy == "" || r.Status != bus.RoomActive {
 			continue

@@ -33,7 +33,9 @@ func FinishUnpurge(ctx context.Context, s *Store, id bus.RoomID) (Result, error)
 			return bus.E(bus.Conflict, "somebody has purged room %s again meanwhile", id)
 		}
 		if r.Purged {
-			r.Purged, r.Returns, r.Holds = false, false, 0 // the stream is a new one, of another size
+			r.Purged = false
+			r.Returns = false
+			r.Holds = 0 // the stream is a new one, of another size
 		}
 		return nil
 	})

@@ -28,7 +28,8 @@ func reusableInviteInfo(state access.State, i access.ReusableInvite, revision ui
 		Accounts: i.Accounts, DefaultAccount: i.DefaultAccount,
 	}
 	if i.Status == bus.InviteOpen {
-		if info.Dead = invalidatedReason(state, i); info.Dead == "" && hasOnlyArchivedRooms(state, i) {
+		info.Dead = invalidatedReason(state, i)
+		if info.Dead == "" && hasOnlyArchivedRooms(state, i) {
 			info.Dead = roomsArchivedReason
 		}
 	}
@@ -71,7 +72,7 @@ func (s *Store) createReusableInvite(ctx context.Context, r bus.NewInvite) (bus.
 			CreatedAt: now, CreatedBy: s.caller.Name, HeldSince: now, Accounts: r.Accounts, DefaultAccount: r.DefaultAccount,
 		}
 		if r.Until != nil {
-			i.Until = new(r.Until.UTC().Truncate(time.Millisecond))
+			i.Until = truncateTime(r.Until)
 			i.ExpiresAt = *earlier(&i.ExpiresAt, i.Until)
 		}
 		return true, i.Validate()
@@ -270,7 +271,8 @@ func (b *batch) revokeEnrolledUsers(ctx context.Context, id string) (revoked []b
 			changed := false
 			err := b.commitUser(ctx, revokeQueue, func(state access.State) (*bus.User, error) {
 				u, _, known := state.User(listed.Key)
-				if changed = known && mustRevokeWithInvite(u) && markRevoked(state, &u); !changed {
+				changed = known && mustRevokeWithInvite(u) && markRevoked(state, &u)
+				if !changed {
 					before = -1 // a rotation may have revoked it, in favour of a key that this round has not listed
 					return nil, nil
 				}

@@ -117,8 +117,10 @@ func (s *Store) ArchiveRoom(ctx context.Context, id bus.RoomID, purge bool) (Res
 			return Result{}, RoomNotFoundError(id)
 		}
 		already := r.Status == bus.RoomArchived
-		r.Purged = r.Purged || purge
-		r.Returns = r.Returns && !purge
+		if purge {
+			r.Purged = true
+			r.Returns = false
+		}
 		if !already {
 			now := a.timestamp()
 			r.Status = bus.RoomArchived
@@ -230,8 +232,9 @@ func (s *Store) editUnerased(ctx context.Context, id bus.RoomID, edit func(on bu
 		if err := edit(on); err != nil {
 			return Result{}, err
 		}
-		if r.Unerased = &on; len(on) == 0 {
-			r.Unerased = nil
+		r.Unerased = nil
+		if len(on) > 0 {
+			r.Unerased = &on
 		}
 		res, err := a.writeAndConfirm(ctx, access.RoomKey(id), r, writeCondition{revision: rev})
 		return res, retryOnConflict(err)

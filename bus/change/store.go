@@ -251,6 +251,9 @@ func (u *Unproven) Error() string {
 	return fmt.Sprintf("committed at revision %d, not proven: still waiting for %s", u.Revision, u.Waiting[0].Instance)
 }
 
+// maxRaceRetries is how often withRetry repeats a change that has lost a race.
+const maxRaceRetries = 64
+
 // withRetry locks key and calls try, retrying if another writer changed the record first. The first attempt uses the in-memory
 // View as it is, if it has a lease. Before each retry the View is brought up to date with a barrier, because it may lack the
 // competing change, which need not be confirmed yet.
@@ -273,7 +276,7 @@ func (s *Store) withRetry(ctx context.Context, key string, try func(a *Attempt) 
 		}
 		a.holdCaller()
 		res, err := try(a)
-		if !errors.Is(err, errRaced) || n == 64 {
+		if !errors.Is(err, errRaced) || n == maxRaceRetries {
 			return res, err
 		}
 	}

@@ -62,7 +62,8 @@ func (s *Store) addUser(
 	res, err := s.register(ctx, func(a *Attempt) (bus.User, error) {
 		u := a.newUser(key, handle, role)
 		requested := end(u.CreatedAt)
-		if u.ExpiresAt = newUserExpiry(a.State(), a.caller, role, requested); u.ExpiresAt != requested {
+		u.ExpiresAt = newUserExpiry(a.State(), a.caller, role, requested)
+		if u.ExpiresAt != requested {
 			note = fmt.Sprintf(", until %s like the admin who let them in", formatExpiry(u.ExpiresAt))
 		}
 		return u, nil
@@ -186,8 +187,7 @@ func (s *Store) ResumeUser(ctx context.Context, key bus.UserKey) (Result, error)
 
 // timestampOf returns state.Now as records store it: in UTC, truncated to milliseconds.
 func timestampOf(state access.State) *time.Time {
-	t := state.Now.UTC().Truncate(time.Millisecond)
-	return &t
+	return truncateTime(&state.Now)
 }
 
 // checkUserMutable returns an error if u's record may not be changed: u is a webhook, is revoked or replaced, or is the new
@@ -250,9 +250,9 @@ func (s *Store) PatchUser(ctx context.Context, key bus.UserKey, p bus.UserPatch)
 			return Result{}, err
 		}
 		res, err := a.writeAndConfirm(ctx, key.Hex(), u, cond)
+		unlinksAccount := p.NoAccount && oldUser.Account != nil
 		res.Already = u.Handle == oldUser.Handle && u.Role == oldUser.Role && sameTime(u.ExpiresAt, oldUser.ExpiresAt) &&
-			u.Budget == oldUser.Budget && u.Machine == oldUser.Machine && (!p.NoAccount || oldUser.Account == nil) &&
-			u.DefaultAccount == oldUser.DefaultAccount
+			u.Budget == oldUser.Budget && u.Machine == oldUser.Machine && !unlinksAccount && u.DefaultAccount == oldUser.DefaultAccount
 		role, _ := state.RoleOf(u)
 		res.What = fmt.Sprintf("changed %s: %s, %s, expires %s", oldUser.Handle, u.Handle, role, formatExpiry(u.ExpiresAt))
 		if res.Already {
@@ -287,11 +287,7 @@ func applyUserPatch(u bus.User, p bus.UserPatch, state access.State) bus.User {
 		if u.ExpiredAt(state.Now) {
 			u.InterruptedAt = timestampOf(state)
 		}
-		u.ExpiresAt = p.ExpiresAt
-		if u.ExpiresAt != nil {
-			at := u.ExpiresAt.UTC().Truncate(time.Millisecond)
-			u.ExpiresAt = &at
-		}
+		u.ExpiresAt = truncateTime(p.ExpiresAt)
 		if u.Account != nil {
 			u = access.WithAdminExpiry(state, u, u.ExpiresAt)
 		}
@@ -312,7 +308,10 @@ func applyUserPatch(u bus.User, p bus.UserPatch, state access.State) bus.User {
 }
 
 func sameTime(a, b *time.Time) bool {
-	return (a == nil && b == nil) || (a != nil && b != nil && a.Equal(*b))
+	if a == nil || b == nil {
+		return a == b
+	}
+	return a.Equal(*b)
 }
 
 func formatExpiry(t *time.Time) string {

@@ -81,7 +81,8 @@ func addRecord(ctx context.Context, s *Store, bucket string, r stream.Record, co
 	a := s.newAttempt()
 	defer a.End()
 	m := nats.NewMsg(stream.Subject(bucket, r.Key))
-	if m.Data = r.Value; r.Value == nil {
+	m.Data = r.Value
+	if r.Value == nil {
 		m.Header.Set("KV-Operation", "DEL")
 	}
 	_, err := a.publish(ctx, bucket, r.Key, m, cond)

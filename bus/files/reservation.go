@@ -114,7 +114,8 @@ func (b *Store) grow(ctx context.Context) *bus.Error {
 		return b.wrapStoreError(err, "the file cannot be stored now")
 	}
 	i := s.CachedInfo()
-	used, limit := int64(i.State.Bytes), b.limit(i.Config) //nolint:gosec // it fits
+	used := int64(i.State.Bytes) //nolint:gosec // it fits
+	limit := b.limit(i.Config)
 	switch {
 	case limit > 0 && used+maxMessageSize > limit:
 		return limitError(i.Config, limit)

@@ -333,8 +333,8 @@ func (b *Store) wrapStoreError(err error, what string) *bus.Error {
 		return growth.refusal
 	}
 	var api *jetstream.APIError
-	if stream.IsFull(err) ||
-		(errors.As(err, &api) && (api.ErrorCode == errAccount || api.ErrorCode == errInsufficient || api.ErrorCode == errStorage)) {
+	isAccountFull := errors.As(err, &api) && (api.ErrorCode == errAccount || api.ErrorCode == errInsufficient || api.ErrorCode == errStorage)
+	if stream.IsFull(err) || isAccountFull {
 		return bus.E(bus.Conflict, "the nodes have no space for more files: %w", err).
 			WithHint("unibusctl room rm ROOM FILE, or archive a durable room; or an operator raises STORAGE_GB in nodes.env")
 	}
@@ -348,7 +348,8 @@ func (b *Store) Delete(
 	var old bus.StoredBlob
 	err = b.updateDirectory(ctx, id, c, func(d bus.BlobDirectory) (bus.BlobDirectory, error) {
 		i, there := findBlob(d, name)
-		if already = !there; already {
+		already = !there
+		if already {
 			return d, errNothingToDo
 		}
 		old = d.Blobs[i]

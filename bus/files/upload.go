@@ -98,7 +98,8 @@ func (u *Upload) release() {
 	u.writing.Wait()
 	u.store.mu.Lock()
 	defer u.store.mu.Unlock()
-	if u.store.pendingBytes[u.room] -= u.info.Size; u.store.pendingBytes[u.room] <= 0 {
+	u.store.pendingBytes[u.room] -= u.info.Size
+	if u.store.pendingBytes[u.room] <= 0 {
 		delete(u.store.pendingBytes, u.room)
 	}
 }

@@ -22,7 +22,8 @@ func Shrink(ctx context.Context, nc *nats.Conn, room bus.RoomID) (int64, error) 
 	if err != nil {
 		return 0, wrapStreamError(room, err)
 	}
-	config, stored := s.CachedInfo().Config, int64(s.CachedInfo().State.Bytes) //nolint:gosec // it fits
+	config := s.CachedInfo().Config
+	stored := int64(s.CachedInfo().State.Bytes) //nolint:gosec // it fits
 	holds := max(1, (stored+reservationUnit-1)/reservationUnit) * reservationUnit
 	if config.MaxBytes <= holds {
 		return config.MaxBytes, nil

@@ -65,8 +65,10 @@ func parseAlertmanager(body []byte) *alertmanagerPayload {
 		a.recordUnparsed(body[d.InputOffset():])
 	}
 	// Alertmanager writes the receiver before the alerts, and the group key after them.
-	isKnown := a.hasGroupKey || a.hasNamedAlert || (broken && a.hasReceiver && len(a.Alerts) == 0)
-	if !a.hasList || !isKnown || (len(a.Alerts) == 0 && a.Unread == "") {
+	cutInFirstAlert := broken && a.hasReceiver && len(a.Alerts) == 0
+	isKnown := a.hasGroupKey || a.hasNamedAlert || cutInFirstAlert
+	isEmpty := len(a.Alerts) == 0 && a.Unread == ""
+	if !a.hasList || !isKnown || isEmpty {
 		return nil
 	}
 	return &a
@@ -80,7 +82,8 @@ func (a *alertmanagerPayload) readFields(d *json.Decoder) error {
 			return err
 		}
 		name, _ := token.(string)
-		if name = strings.ToLower(name); name == "alerts" {
+		name = strings.ToLower(name)
+		if name == "alerts" {
 			err = a.readAlerts(d)
 		} else {
 			err = a.readField(d, name)
@@ -131,7 +134,8 @@ func (a *alertmanagerPayload) readAlerts(d *json.Decoder) error {
 	if err != nil || open == nil {
 		return err
 	}
-	if a.hasList = true; open != json.Delim('[') {
+	a.hasList = true
+	if open != json.Delim('[') {
 		return errors.New("the alerts are not a list")
 	}
 	for d.More() {
@@ -173,7 +177,8 @@ func (a *alertmanagerPayload) addAlert(value json.RawMessage) {
 
 func (a *alertmanagerPayload) recordUnparsed(part []byte) {
 	if a.Unread == "" {
-		text := strings.ToValidUTF8(string(part[:min(len(part), 500)]), "")
+		const maxExcerptBytes = 500
+		text := strings.ToValidUTF8(string(part[:min(len(part), maxExcerptBytes)]), "")
 		a.Unread = cmp.Or(singleLine(strings.TrimLeft(text, ", ")), "…")
 	}
 }
@@ -206,7 +211,9 @@ func decodeTime(value json.RawMessage) time.Time {
 	text := strings.Replace(decodeText(value), " ", "T", 1)
 	var t time.Time
 	if n, err := strconv.ParseUint(text, 10, 62); err == nil && n > 0 {
-		if t = time.Unix(int64(n), 0); n > 1e11 {
+		const maxSeconds = 1e11 // the year 5138: a larger number counts milliseconds
+		t = time.Unix(int64(n), 0)
+		if n > maxSeconds {
 			t = time.UnixMilli(int64(n))
 		}
 	}
@@ -216,7 +223,8 @@ func decodeTime(value json.RawMessage) time.Time {
 			break
 		}
 	}
-	if t = t.UTC(); t.Year() < 1970 || t.Year() > 9999 { // Go parses times that it cannot marshal again
+	t = t.UTC()
+	if t.Year() < 1970 || t.Year() > 9999 { // Go parses times that it cannot marshal again
 		return time.Time{}
 	}
 	return t

@@ -78,7 +78,8 @@ func (a alertmanagerAlert) details() About {
 		b.Until = a.EndsAt
 	}
 	for _, link := range []string{a.Dashboard, a.Panel, a.Generator} {
-		if link = singleLine(link); link != "" && !slices.Contains(b.Links, link) {
+		link = singleLine(link)
+		if link != "" && !slices.Contains(b.Links, link) {
 			b.Links = append(b.Links, link)
 		}
 	}
@@ -126,7 +127,8 @@ func parseAlertLine(line string) (a Alert, ok bool) {
 	}
 	times := ""
 	if since := strings.LastIndex(about, ", since "); since > 0 {
-		about, times = about[:since], about[since+len(", since "):]
+		times = about[since+len(", since "):]
+		about = about[:since]
 	}
 	name, labels := about, ""
 	at := labelPattern.FindStringIndex(about)

@@ -76,7 +76,8 @@ func readDocument(topic string, body []byte, t *Template) Message {
 	m.ID = contentID(topic, "document", canonical)
 	text, _ := document["text"].(string)
 	message, _ := document["msg"].(string) // Uptime Kuma
-	if text = cmp.Or(text, message); text != "" {
+	text = cmp.Or(text, message)
+	if text != "" {
 		m.Text = text
 		if len(document) > 1 {
 			m.Original = body
@@ -258,7 +259,8 @@ var labelPattern = regexp.MustCompile(` (\(?\w+=)`)
 // another alert, or like its resolution. Text that looks like a label gets a non-breaking space, so that it is not
 // parsed as one.
 func singleLine(s string) string {
-	if s = strings.Join(strings.Fields(s), " "); !strings.Contains(s, "=") {
+	s = strings.Join(strings.Fields(s), " ")
+	if !strings.Contains(s, "=") {
 		return s
 	}
 	return labelPattern.ReplaceAllString(s, "\u00a0$1")

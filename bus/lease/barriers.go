@@ -294,7 +294,8 @@ func (b *barrierTracker) startOnDemand(token string, now time.Time) leaseClaim {
 // startRenewal starts a lease renewal. It returns the request and its recipient: one instance, or allInstances.
 func (b *barrierTracker) startRenewal(token string, now time.Time) (c leaseClaim, to string) {
 	_, unanswered := b.inflight[b.renewToken]
-	if to = b.lastWriter; to == "" || unanswered || now.Sub(b.provenAt) > renewRequestTTL {
+	to = b.lastWriter
+	if to == "" || unanswered || now.Sub(b.provenAt) > renewRequestTTL {
 		to = allInstances
 	}
 	b.renewToken = token

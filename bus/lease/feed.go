@@ -65,8 +65,8 @@ func (v *View) followStream(ctx context.Context) {
 		}
 		v.mu.Lock()
 		lacking := len(p.incomplete)
-		atOnce := v.live && node != v.feed.server &&
-			(errors.Is(err, errRemoteConsumer) || errors.Is(err, errFeedStalled))
+		wasRemote := v.live && node != v.feed.server
+		atOnce := wasRemote && (errors.Is(err, errRemoteConsumer) || errors.Is(err, errFeedStalled))
 		if node != "" {
 			p.recordFeedEnd(node, v.feed.server, v.live, v.live && v.feed.deliveredBarrier, err)
 		}
@@ -214,7 +214,8 @@ func (v *View) runFeed(ctx context.Context, reqTimeout time.Duration, hurry bool
 			wait = localFeedRetryDelay
 		}
 		moving.Go(func() {
-			if p.localReader = v.openLocal(ctx, own, wait); p.localReader != nil {
+			p.localReader = v.openLocal(ctx, own, wait)
+			if p.localReader != nil {
 				stop(errRemoteConsumer)
 			}
 		})
@@ -278,12 +279,15 @@ func (v *View) consume(ctx context.Context, f activeFeed, s jetstream.Stream, be
 		// A replica that has just rejoined is still catching up. Treating it as damaged would keep this process on
 		// another node for minutes, and make it depend on two nodes.
 		catchesUp = lost && f.incompleteReplicas == 0 && d.lastSeq < before.State.LastSeq
-		if lost && !catchesUp && (f.incompleteReplicas < stream.Replicas || (f.onlySuspected && d.isOutdated()) ||
-			!d.denyMissingKeys(ctx, v.cfg.Conn)) {
-			return lacks()
+		if lost && !catchesUp {
+			anotherMayBeComplete := f.incompleteReplicas < stream.Replicas || (f.onlySuspected && d.isOutdated())
+			if anotherMayBeComplete || !d.denyMissingKeys(ctx, v.cfg.Conn) {
+				return lacks()
+			}
 		}
 		forgotten := f.incompleteReplicas < stream.Replicas && d.lacksRecordAt(v.PersistedState().Record) // else no replica has the record
-		if loading = catchesUp || forgotten || !v.installData(d, f); !loading {
+		loading = catchesUp || forgotten || !v.installData(d, f)
+		if !loading {
 			f.reader.Silence = idleTimeout // watchFeed notices a fault earlier
 			return nil
 		}

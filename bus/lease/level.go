@@ -93,7 +93,8 @@ func (v *View) Upgrade(nodes []string) Upgrade {
 	u := Upgrade{Level: v.Level()}
 	seen := map[string]bool{}
 	for _, h := range v.Holders() {
-		if seen[h.Instance] = true; h.MaxLevel() < stream.NewestLevel {
+		seen[h.Instance] = true
+		if h.MaxLevel() < stream.NewestLevel {
 			u.Older = append(u.Older, h.Instance)
 		}
 	}

@@ -78,7 +78,7 @@ func (d *viewData) isOutdated() bool {
 	return d.RevisionSum() < d.barrierSum || len(d.regressedKeys) > 0
 }
 
-// updateCheckpoint advances w.Checkpoint to the newest record and revision sum of d, which must be fully loaded.
+// updateCheckpoint advances l.Checkpoint to the newest record and revision sum of d, which must be fully loaded.
 func (l *lossDetector) updateCheckpoint(d *viewData) {
 	key, revision, at := d.Newest()
 	c := Checkpoint{StreamPosition{d.created, revision, at, l.node, key}, d.RevisionSum(), d.rollback.revision}
@@ -87,9 +87,11 @@ func (l *lossDetector) updateCheckpoint(d *viewData) {
 	}
 }
 
-// mergeCheckpoint adopts c, the Checkpoint of another service, if w has none or c supersedes it.
+// mergeCheckpoint adopts c, the Checkpoint of another service, if l has none or c supersedes it.
 func (l *lossDetector) mergeCheckpoint(c Checkpoint) {
-	if own := l.Checkpoint; own.Place.Created.IsZero() || (own.Place.Created.Equal(c.Place.Created) && c.replaces(own)) {
+	own := l.Checkpoint
+	isSameStream := own.Place.Created.Equal(c.Place.Created)
+	if own.Place.Created.IsZero() || (isSameStream && c.replaces(own)) {
 		l.Checkpoint = c
 	}
 }

@@ -45,7 +45,8 @@ func requiredNodes(peers []string, members sys.Members, deciding []Holder) ([]st
 		}
 	}
 	slices.Sort(nodes)
-	if nodes = slices.Compact(nodes); len(nodes) < members.Size {
+	nodes = slices.Compact(nodes)
+	if len(nodes) < members.Size {
 		return nil, bus.E(bus.Unavailable,
 			"the cluster has %d nodes, and only %d are known by name until it has a leader again", members.Size, len(nodes)).
 			WithHint("unibusctl cluster status")

@@ -106,7 +106,8 @@ func (v *View) Snapshot(ctx context.Context) (Snapshot, error) {
 func (v *View) keepLease(ctx context.Context) {
 	handlers := map[string]nats.MsgHandler{v.barriers.inbox + ".*": v.handleBarrierAck}
 	if v.cfg.Lease != 0 {
-		handlers[requestPrefix+allInstances+".*"], handlers[requestPrefix+v.Instance()+".*"] = v.handleRenewRequest, v.handleRenewRequest
+		handlers[requestPrefix+allInstances+".*"] = v.handleRenewRequest
+		handlers[requestPrefix+v.Instance()+".*"] = v.handleRenewRequest
 		handlers[requestPrefix+positionRecipient+".*"] = func(m *nats.Msg) { handlePosition(v, m) }
 	}
 	for subject, handler := range handlers {

@@ -82,17 +82,18 @@ func (d *viewData) lacksRecordAt(r StreamPosition) bool {
 	return r.Created.Equal(d.created) && !d.HasRevision(r.Key, r.Seq)
 }
 
-// trackNewestRecord updates the checkpoint and sets w.Record to the newest record in d. If d is missing the record that
-// w.Record refers to, it keeps w.Record and sets w.recordMissing instead.
+// trackNewestRecord updates the checkpoint and sets l.Record to the newest record in d. If d is missing the record that
+// l.Record refers to, it keeps l.Record and sets l.recordMissing instead.
 func (l *lossDetector) trackNewestRecord(d *viewData) {
 	l.updateCheckpoint(d)
-	if l.recordMissing = d.lacksRecordAt(l.Record); !l.recordMissing {
+	l.recordMissing = d.lacksRecordAt(l.Record)
+	if !l.recordMissing {
 		key, revision, at := d.Newest()
 		l.Record = StreamPosition{d.created, revision, at, l.node, key}
 	}
 }
 
-// observePosition sets w.Newest to p if p is a later stream position. After a rollback, the lost position remains the newest
+// observePosition sets l.Newest to p if p is a later stream position. After a rollback, the lost position remains the newest
 // until an operator accepts the loss. Positions from before the acceptance are ignored, because services that learn of it late
 // still publish them.
 func (l *lossDetector) observePosition(p StreamPosition) {
@@ -120,7 +121,8 @@ func (l *lossDetector) acceptRollback(s rollbackRecord, r stream.Record) (again 
 		l.Record = StreamPosition{}
 		l.recordMissing = false
 	}
-	if again = l.rollback != nil && !l.rollback.Seen.At.After(r.At); again {
+	again = l.rollback != nil && !l.rollback.Seen.At.After(r.At)
+	if again {
 		l.rollback = nil
 	}
 	return again
@@ -220,7 +222,10 @@ func (v *View) applyRollbackRecord(d *viewData, r stream.Record) {
 		v.log.Error("record cannot be decoded", "bucket", stream.Users, "key", r.Key, "revision", r.Revision, "err", err)
 		return
 	}
-	d.rollback, d.barrierSum, d.regressedKeys = s, 0, nil // barriers before it may be of services that remember more
+	d.rollback = s
+	// Barriers before it may be of services that remember more.
+	d.barrierSum = 0
+	d.regressedKeys = nil
 	switch {
 	case !s.Accepted:
 		v.stopForRollback(s)

@@ -76,7 +76,8 @@ func Read(ctx context.Context, nc *nats.Conn, name string, each func(stream.Mess
 	unexplained := r.unexplained
 	out.Messages = r.messages
 	out.FirstSeq = r.firstSeq
-	if out.LastSeq = max(out.LastSeq, r.newestSeq); out.Messages == 0 {
+	out.LastSeq = max(out.LastSeq, r.newestSeq)
+	if out.Messages == 0 {
 		out.FirstSeq = out.LastSeq + 1
 	}
 	r.addGapBefore(out.LastSeq + 1)
@@ -324,9 +325,9 @@ func (r *replicaReader) close() {
 	r.sources = nil
 }
 
-// fillHead reads the replica's next message into l.head, unless one is already there. It sets l.done at the end of the
+// peekNextMessage reads the replica's next message into src.head, unless one is already there. It sets src.done at the end of the
 // replica, or beyond the sequence to if that is not 0.
-func (r *replicaReader) fillHead(l *replicaSource, to uint64) error {
+func (r *replicaReader) peekNextMessage(l *replicaSource, to uint64) error {
 	if l.hasHead || l.done {
 		return nil
 	}
@@ -335,7 +336,9 @@ func (r *replicaReader) fillHead(l *replicaSource, to uint64) error {
 	if l.head.Pending == 0 && l.node == r.nodes[0] {
 		r.lastSeq = min(r.lastSeq, l.head.Sequence)
 	}
-	if (l.head.Pending == 0 && l.head.Sequence >= r.lastSeq) || (to > 0 && l.head.Sequence >= to) {
+	atEnd := l.head.Pending == 0 && l.head.Sequence >= r.lastSeq
+	atLimit := to > 0 && l.head.Sequence >= to
+	if atEnd || atLimit {
 		l.done = true
 		return nil
 	}
@@ -351,7 +354,9 @@ func (r *replicaReader) fillHead(l *replicaSource, to uint64) error {
 	// the leader was asked, the leader has lost it, so it counts. If it was stored
 	// later, it does not count, except if only the newest message of each subject is
 	// read: then it stands for the message that it replaced.
-	l.done = (r.filter == "" && m.Sequence > r.lastSeq && m.At.After(r.startedAt)) || (to > 0 && m.Sequence > to)
+	storedLater := r.filter == "" && m.Sequence > r.lastSeq && m.At.After(r.startedAt)
+	beyondLimit := to > 0 && m.Sequence > to
+	l.done = storedLater || beyondLimit
 	l.head = m
 	l.hasHead = !l.done
 	return nil
@@ -383,7 +388,8 @@ func (r *replicaReader) readAll(ctx context.Context, from, to uint64) (map[findi
 			return found, r.unavailable(fmt.Errorf("node %s has the newest message and does not answer", r.nodes[0]))
 		}
 		r.close()
-		if from = max(from, r.newestSeq+1); r.filter != "" {
+		from = max(from, r.newestSeq+1)
+		if r.filter != "" {
 			from = 1
 		}
 		if err := r.loadStreamInfo(ctx); err != nil {
@@ -427,7 +433,7 @@ func (r *replicaReader) nextSeq(ctx context.Context, from, to uint64) (uint64, e
 			if l == nil {
 				continue
 			}
-			if err := r.fillHead(l, to); err != nil {
+			if err := r.peekNextMessage(l, to); err != nil {
 				l.stop()
 				delete(r.sources, node)
 				broken = err

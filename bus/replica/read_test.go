@@ -101,7 +101,7 @@ func TestMessagesStoredAfterReadStarts(t *testing.T) {
 			return stream.Message{Sequence: 12, At: asked.Add(time.Millisecond)}, nil, true
 		}}
 		l.head.Pending = 1
-		if err := r.fillHead(l, 0); err != nil || l.hasHead != handedOut {
+		if err := r.peekNextMessage(l, 0); err != nil || l.hasHead != handedOut {
 			t.Errorf("filter %q: handed out %v, %v", filter, l.hasHead, err)
 		}
 	}

@@ -48,7 +48,9 @@ func isOlder(a, b *Snapshot) bool {
 		ours := recordsByKey(a.Part(name))
 		theirs := recordsByKey(b.Part(name))
 		for key, r := range theirs {
-			if have := ours[key]; r.Value != nil && (have.Revision < r.Revision || (have.Revision == r.Revision && !sameValue(have, r))) {
+			have := ours[key]
+			diverges := have.Revision == r.Revision && !sameValue(have, r)
+			if r.Value != nil && (have.Revision < r.Revision || diverges) {
 				return true
 			}
 		}

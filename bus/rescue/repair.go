@@ -37,6 +37,9 @@ const (
 // a leader election is not mistaken for a freeze.
 const frozenProbeAttempts = 6
 
+// healthPollInterval is the pause between two looks at a stream whose replicas are catching up.
+const healthPollInterval = 250 * time.Millisecond
+
 // StreamNameOf returns the name of a stream of account CTRL. It accepts the full
 // name, the name of the bucket, or the last word of that name.
 func StreamNameOf(word string) (string, error) {
@@ -362,7 +365,8 @@ func loadMessages(
 			return nil
 		}
 		m := nats.NewMsg(loadPrefix + r.Key)
-		if m.Data = r.Value; r.Value == nil {
+		m.Data = r.Value
+		if r.Value == nil {
 			m.Header.Set("KV-Operation", "DEL")
 		}
 		hashRecord(hash, r)
@@ -376,7 +380,8 @@ func loadMessages(
 	if err == nil {
 		err = awaitAcks(0)
 	}
-	if out.FirstSeq = first; out.Messages > 0 {
+	out.FirstSeq = first
+	if out.Messages > 0 {
 		out.LastSeq = first + out.Messages - 1
 	}
 	return [sha256.Size]byte(hash.Sum(nil)), out, err
@@ -428,7 +433,7 @@ func waitForReplicas(ctx context.Context, nc *nats.Conn, name string) error {
 		if h.Replicas == stream.Replicas && h.Leader != "" && h.FollowersCurrent == stream.Replicas-1 && h.MaxLag == 0 {
 			return nil
 		}
-		if stream.Pause(ctx, 250*time.Millisecond) != nil {
+		if stream.Pause(ctx, healthPollInterval) != nil {
 			return bus.E(bus.Unavailable, "stream %s is filled, but not on three nodes in time: leader=%s followers_current=%d/%d",
 				name, h.Leader, h.FollowersCurrent, stream.Replicas-1).WithHint("unibusctl cluster repair %s --from FILE", name)
 		}
@@ -442,7 +447,7 @@ func waitUntilWritable(ctx context.Context, nc *nats.Conn, name string) error {
 		if h.Err == nil && h.Leader != "" && h.FollowersCurrent == stream.Replicas-1 && stream.Probe(ctx, nc, name) == nil {
 			return nil
 		}
-		if stream.Pause(ctx, 250*time.Millisecond) != nil {
+		if stream.Pause(ctx, healthPollInterval) != nil {
 			return bus.E(bus.Unavailable, "stream %s was created again, but has not settled in time: leader=%s followers_current=%d/%d: %v",
 				name, h.Leader, h.FollowersCurrent, stream.Replicas-1, h.Err).WithHint("unibusctl --direct cluster check")
 		}
@@ -502,7 +507,7 @@ func RaiseReplicas(ctx context.Context, nc *nats.Conn, progress func(string)) ([
 			if r.Written {
 				continue
 			}
-			if stream.Pause(ctx, 250*time.Millisecond) != nil {
+			if stream.Pause(ctx, healthPollInterval) != nil {
 				return out, bus.E(bus.Unavailable, "stream %s: leader=%s followers_current=%d/%d: not confirmed in time",
 					r.Stream, h.Leader, h.FollowersCurrent, stream.Replicas-1).
 					WithHint("repeat the command to confirm it")

@@ -185,7 +185,8 @@ func (p *restorePlan) report() RestoreReport {
 	if r.Revoked == nil {
 		r.Revoked = []bus.UserKey{}
 	}
-	if r.Hooks = p.hooks; r.Hooks == nil {
+	r.Hooks = p.hooks
+	if r.Hooks == nil {
 		r.Hooks = []RestoredHook{}
 	}
 	if r.Archived == nil {
@@ -259,7 +260,9 @@ func (s *Snapshot) restoredHooks(revoked []bus.UserKey, live recordSet, now time
 	hooks, _ := was.Hooks(bus.HookQuery{}) // only an unknown user causes an error
 	for _, h := range hooks {
 		there, exists := live[PartUsers][h.SignPub.Hex()]
-		if u, err := valueOrZero(access.DecodeUser(there)); (exists && (err != nil || u.Status != bus.Revoked)) || len(h.Secrets) == 0 {
+		u, err := valueOrZero(access.DecodeUser(there))
+		isRevoked := err == nil && u.Status == bus.Revoked
+		if (exists && !isRevoked) || len(h.Secrets) == 0 {
 			continue // the cluster keeps its own record
 		}
 		back := RestoredHook{Room: h.Room, Name: h.Name, Key: h.SignPub}
@@ -287,13 +290,15 @@ func checkNoOtherRecords(snap *Snapshot, live recordSet, revokedKeys map[string]
 		others, first := 0, ""
 		for key, r := range live[part] {
 			old, ok := was[key]
-			if ok && (isEquivalent(part, old, r, now) || (part == PartUsers && revokedKeys[key])) {
+			isRevoked := part == PartUsers && revokedKeys[key]
+			if ok && (isEquivalent(part, old, r, now) || isRevoked) {
 				continue
 			}
 			if h, err := change.DecodeReservation(r); part == PartHandles && err == nil && h.User == "" {
 				continue // a free handle
 			}
-			if others++; first == "" || key < first {
+			others++
+			if first == "" || key < first {
 				first = key
 			}
 		}

@@ -250,12 +250,14 @@ func (s *Snapshot) Check() ([]access.UnreadableRecord, error) {
 // isValidRecordKey reports whether key is acceptable as a record's key in a snapshot. It must not contain wildcards. Nor
 // may it look like a barrier key, which a service would trust as confirmation that its data is current.
 func isValidRecordKey(key string) bool {
-	if key == "" || len(key) > 200 || strings.HasPrefix(key, "_") {
+	const maxKeyLength = 200
+	if key == "" || len(key) > maxKeyLength || strings.HasPrefix(key, "_") {
 		return false
 	}
 	for token := range strings.SplitSeq(key, ".") {
 		if token == "" || strings.ContainsFunc(token, func(r rune) bool {
-			return (r < 'a' || r > 'z') && (r < 'A' || r > 'Z') && (r < '0' || r > '9') && r != '-' && r != '_' && r != '='
+			isAlphanumeric := ('a' <= r && r <= 'z') || ('A' <= r && r <= 'Z') || ('0' <= r && r <= '9')
+			return !isAlphanumeric && r != '-' && r != '_' && r != '='
 		}) {
 			return false
 		}

@@ -319,8 +319,9 @@ func checkEpoch(state access.State, by bus.UserKey, r *seal.Roster, envelopes []
 		m, _, ok := state.Membership(r.Room, index.User)
 		u, _, known := state.User(index.User)
 		signs := index.User == r.Signer && index.User != by // see maySend: the next roster is without it
+		isActiveMember := ok && m.Status == bus.Present && known && u.ActiveAt(state.Now)
 		switch {
-		case !signs && (!ok || m.Status != bus.Present || !known || !u.ActiveAt(state.Now)):
+		case !signs && !isActiveMember:
 			return 0, bus.E(bus.Conflict, "%s is not an active member of room %s", index.User,
 				r.Room).WithHint("unibusctl room check %s", r.Room)
 		case !signs && m.Role.Rank() < index.Role.Rank():

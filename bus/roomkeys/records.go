@@ -188,9 +188,13 @@ func (s *epochStore) requireEpoch(ctx context.Context, epoch uint64) (*epochReco
 
 func (s *epochStore) decode(ctx context.Context, m *stream.Message) (_ *epochRecord, err error) {
 	e := &epochRecord{rev: m.Sequence}
-	if err := json.Unmarshal(m.Data, e); err != nil || (e.V != versionPlain && e.V != versionCompact) || e.Room != s.room ||
-		m.Subject != stream.Subject(stream.RoomKeys, epochKey(s.room, e.Epoch)) {
+	if err := json.Unmarshal(m.Data, e); err != nil {
 		return nil, bus.E(bus.Internal, "the record of an epoch of room %s cannot be read: %w", s.room, err)
+	}
+	isKnownVersion := e.V == versionPlain || e.V == versionCompact
+	isInPlace := e.Room == s.room && m.Subject == stream.Subject(stream.RoomKeys, epochKey(s.room, e.Epoch))
+	if !isKnownVersion || !isInPlace {
+		return nil, bus.E(bus.Internal, "the record of an epoch of room %s cannot be read: it has an unknown version or the wrong key", s.room)
 	}
 	raw := e.Roster
 	if e.Delta != nil && deltaBaseEpoch(e.Epoch) > 0 {
@@ -226,9 +230,10 @@ func (s *epochStore) newestEpoch(ctx context.Context) (*epochRecord, error) {
 		}
 		if next != nil {
 			m = next
-			at = at + step
+			at += step
 		}
-		if leaps = leaps && next != nil; leaps {
+		leaps = leaps && next != nil
+		if leaps {
 			step *= 2
 		} else {
 			step /= 2
@@ -275,10 +280,11 @@ func (s *epochStore) newEpochRecord(ctx context.Context, roster *seal.Roster, ne
 		V: versionPlain, Room: s.room, Epoch: roster.Epoch, Roster: roster.Bytes(),
 		CreatedAt: state.Now.UTC().Truncate(time.Millisecond), roster: roster,
 	}
-	if state.Level < 7 {
+	if state.Level < stream.Level7 {
 		return e, nil
 	}
-	if e.V = versionCompact; newest != nil {
+	e.V = versionCompact
+	if newest != nil {
 		e.Ordinary = newest.Ordinary
 	}
 	for end := min(e.Ordinary+maxAppointmentScan, e.Epoch); e.Ordinary < end; e.Ordinary++ {

@@ -21,7 +21,8 @@ const (
 	// all earlier ones. A room's owner raises the version with a new epoch, and only when every member's signed encryption
 	// key declares support for it. Until then, senders write version 1.
 	messageVersion = 1
-	headerSize     = 1 + 8 + sessionSize + 8 + 8 + chacha20poly1305.NonceSizeX
+	prefixSize     = 1 + 8 // version and epoch, with which a file begins too
+	headerSize     = prefixSize + sessionSize + 8 + 8 + chacha20poly1305.NonceSizeX
 	sessionSize    = 16
 
 	// MessageOverhead is the number of bytes that encryption adds to a payload. Messages that are encrypted as a batch
@@ -203,7 +204,7 @@ func (e Epoch) Open(sender bus.UserKey, topic string, raw []byte, known *Signatu
 		return Message{}, bus.E(bus.Unauthenticated,
 			"a message in room %s was not sent by %s but by another member in their name", r.Room, sender)
 	}
-	p := &wireReader{rest: header[9:]}
+	p := &wireReader{rest: header[prefixSize:]}
 	m := Message{Epoch: epoch, Session: Session(p.bytes(sessionSize)), Counter: p.u64(), SentAt: p.time(), Payload: payload}
 	if m.Counter == 0 || p.failed {
 		return Message{}, bus.E(bus.Invalid, "a message of %s in room %s has an invalid counter or time", sender, r.Room)

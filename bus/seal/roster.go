@@ -250,7 +250,9 @@ func (r *Roster) checkWriter(u bus.UserKey) error {
 // It is not enough that r itself lists its signer as an owner, because its author could write anything. A bus.Forbidden
 // error means that somebody tried to forge a roster.
 func (r *Roster) VerifySuccessor(before *Roster, room bus.RoomID, creator bus.UserKey, admin func(bus.UserKey) bool) error {
-	wantEpoch, wantHash, maySign := uint64(1), Hash{}, func(u bus.UserKey) bool { return u == creator }
+	wantEpoch := uint64(1)
+	wantHash := Hash{}
+	maySign := func(u bus.UserKey) bool { return u == creator }
 	if before != nil {
 		wantEpoch = before.Epoch + 1
 		wantHash = before.hash

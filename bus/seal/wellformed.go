@@ -20,7 +20,7 @@ func IsMessage(data []byte) bool {
 // needs no key. start must have at least 9 bytes, unless the file is shorter.
 func IsFile(start []byte, size int64) bool {
 	const minSize = fileHeaderSize + fileChunkOverhead + ed25519.SignatureSize
-	return size >= minSize && len(start) >= 9 && start[0] == fileVersion && plausibleEpoch(binary.BigEndian.Uint64(start[1:]))
+	return size >= minSize && len(start) >= prefixSize && start[0] == fileVersion && plausibleEpoch(binary.BigEndian.Uint64(start[1:]))
 }
 
 func plausibleEpoch(epoch uint64) bool { return 1 <= epoch && epoch <= maxPlausibleEpoch }

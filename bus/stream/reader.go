@@ -129,7 +129,8 @@ func Open(ctx context.Context, nc *nats.Conn, name, near string, start nats.Cons
 		r.deleteConsumer()
 		return nil, err
 	}
-	if err := r.sub.SetPendingLimits(2_000_000, 512<<20); err != nil {
+	const maxPendingMessages, maxPendingBytes = 2_000_000, 512 << 20
+	if err := r.sub.SetPendingLimits(maxPendingMessages, maxPendingBytes); err != nil {
 		r.Close()
 		return nil, err
 	}

@@ -151,7 +151,8 @@ func (c *TLSConn) Read(p []byte) (int, error) {
 		if err != nil {
 			return 0, err
 		}
-		if c.gotInfo = first[0] == 'I'; c.gotInfo { // no TLS record begins with this byte
+		c.gotInfo = first[0] == 'I'
+		if c.gotInfo { // no TLS record begins with this byte
 			if _, err := c.reader.ReadSlice('\n'); err != nil {
 				return 0, err
 			}

@@ -208,7 +208,8 @@ func (l *Listing) addPage(p connzPage) (next int) {
 			}
 		}
 	}
-	if l.done = len(p.rows) < pageLimit; l.done {
+	l.done = len(p.rows) < pageLimit
+	if l.done {
 		return 0
 	}
 	return p.offset + len(p.rows) - pageOverlap

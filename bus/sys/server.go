@@ -291,8 +291,9 @@ func RemovePeer(ctx context.Context, nc *nats.Conn, name string) error {
 	if err != nil {
 		return err
 	}
+	const attemptTimeout, retryInterval = 5 * time.Second, 200 * time.Millisecond
 	for {
-		try, cancel := context.WithTimeout(ctx, 5*time.Second)
+		try, cancel := context.WithTimeout(ctx, attemptTimeout)
 		m, err := nc.RequestWithContext(try, "$JS.API.SERVER.REMOVE", body)
 		cancel()
 		switch {
@@ -306,7 +307,7 @@ func RemovePeer(ctx context.Context, nc *nats.Conn, name string) error {
 		}
 		select {
 		case <-ctx.Done():
-		case <-time.After(200 * time.Millisecond):
+		case <-time.After(retryInterval):
 		}
 	}
 }

@@ -219,7 +219,8 @@ func (p *Page) WaitForNewTab(action func()) *Page {
 	before := tabs()
 	action()
 	cluster.WaitFor(p.b.T, 10*time.Second, "another tab", func() error {
-		if fresh = slices.DeleteFunc(tabs(), func(id string) bool { return slices.Contains(before, id) }); len(fresh) == 0 {
+		fresh = slices.DeleteFunc(tabs(), func(id string) bool { return slices.Contains(before, id) })
+		if len(fresh) == 0 {
 			return errors.New("there is none")
 		}
 		return nil

@@ -71,8 +71,11 @@ func waitForTurn(t testing.TB, o Options) {
 		if len(slotQuiet.acquiredTimes()) > 0 {
 			return len(others) < runtime.NumCPU()
 		}
-		return len(others) <= runtime.NumCPU() ||
-			(time.Since(slices.MaxFunc(others, time.Time.Compare)) > loadSettleTime && cpuLoadPercent() <= maxLoadPercent)
+		if len(others) <= runtime.NumCPU() {
+			return true
+		}
+		hasSettled := time.Since(slices.MaxFunc(others, time.Time.Compare)) > loadSettleTime
+		return hasSettled && cpuLoadPercent() <= maxLoadPercent
 	})
 }
 

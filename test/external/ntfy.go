@@ -93,7 +93,8 @@ func (n Notification) Press(t testing.TB, prefix string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _ = resp.Body.Close(); resp.StatusCode != http.StatusOK {
+	_ = resp.Body.Close()
+	if resp.StatusCode != http.StatusOK {
 		t.Fatalf("the button gets %s", resp.Status)
 	}
 }
@@ -230,7 +231,8 @@ type Pager struct {
 func StartPager(t testing.TB, cmd *exec.Cmd) *Pager {
 	t.Helper()
 	p := &Pager{Output: &cluster.Buffer{}, cmd: cmd, done: make(chan struct{})}
-	cmd.Stderr, cmd.Cancel = p.Output, func() error { return cmd.Process.Kill() }
+	cmd.Stderr = p.Output
+	cmd.Cancel = func() error { return cmd.Process.Kill() }
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -239,7 +241,8 @@ func StartPager(t testing.TB, cmd *exec.Cmd) *Pager {
 		_ = cmd.Wait()
 	}()
 	t.Cleanup(func() {
-		if p.Kill(); t.Failed() {
+		p.Kill()
+		if t.Failed() {
 			t.Logf("--- pager %d ---\n%s", cmd.Process.Pid, p.Output)
 		}
 	})

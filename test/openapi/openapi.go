@@ -31,7 +31,8 @@ func Start(t testing.TB, o cluster.Options) *World {
 	w := &World{World: team.Start(t, o)}
 	w.Doc = Read(t, w.World)
 	w.AdminClient = w.As(w.Admin)
-	w.Alice, w.Bob = w.Add(t, "alice"), w.Add(t, "bob")
+	w.Alice = w.Add(t, "alice")
+	w.Bob = w.Add(t, "bob")
 	return w
 }
 
@@ -83,8 +84,8 @@ func (d *Document) Operation(method, path string) (template string, op map[strin
 	for template, item := range d.Raw["paths"].(map[string]any) {
 		form := "^" + regexp.MustCompile(`\{[a-z]+\}`).ReplaceAllString(template, "[^/]+") + "$"
 		op, ok := item.(map[string]any)[strings.ToLower(method)].(map[string]any)
-		exact := template == path
-		if ok && (exact || (regexp.MustCompile(form).MatchString(path) && d.Raw["paths"].(map[string]any)[path] == nil)) {
+		hasOwnTemplate := d.Raw["paths"].(map[string]any)[path] != nil
+		if ok && (template == path || (!hasOwnTemplate && regexp.MustCompile(form).MatchString(path))) {
 			return template, op
 		}
 	}

@@ -213,7 +213,8 @@ func (c *Client) DoWithRetry(t testing.TB, method, path string, body any) (resp 
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
 	_ = cluster.Poll(ctx, func(context.Context) error {
-		if resp = c.Do(t, method, path, body); resp.IsRetryable(method) {
+		resp = c.Do(t, method, path, body)
+		if resp.IsRetryable(method) {
 			return errors.New("undecided")
 		}
 		return nil
@@ -223,8 +224,10 @@ func (c *Client) DoWithRetry(t testing.TB, method, path string, body any) (resp 
 
 // IsRetryable reports whether the request failed with 503 without changing anything.
 func (r *Response) IsRetryable(method string) bool {
-	return r.Status == http.StatusServiceUnavailable && r.Code() == bus.Unavailable && (method == http.MethodGet ||
-		isNoLeaseError(string(r.Body)) || bytes.Contains(r.Body, []byte("the nonce was not recorded")))
+	if r.Status != http.StatusServiceUnavailable || r.Code() != bus.Unavailable {
+		return false
+	}
+	return method == http.MethodGet || isNoLeaseError(string(r.Body)) || bytes.Contains(r.Body, []byte("the nonce was not recorded"))
 }
 
 // Want sends a request like Do, and fails the test unless the response has this status. It retries while the

@@ -113,7 +113,8 @@ func (g goal) formatRow(older, newer map[string]string) string {
 	}
 	if !met {
 		above, _, _ := strings.Cut(g.row, " > ")
-		if verdict = "missed"; newer[above+" > bound by"] != "" {
+		verdict = "missed"
+		if newer[above+" > bound by"] != "" {
 			verdict += ", bound by " + newer[above+" > bound by"]
 		}
 	}

@@ -60,7 +60,9 @@ func run(ctx context.Context, args []string) int {
 	n := flags.Int("clients", 30, "number of connections, at most 50")
 	interval := flags.Duration("every", 100*time.Millisecond, "pause between two messages of a client")
 	userCount := flags.Int("people", 0, "connect the clients at once, as that many users with keys of their own")
-	if err := flags.Parse(args); err != nil || *identity == "" || (*userCount == 0 && (*urls == "" || *room == "")) {
+	err := flags.Parse(args)
+	hasTarget := *userCount != 0 || (*urls != "" && *room != "")
+	if err != nil || *identity == "" || !hasTarget {
 		flags.Usage()
 		return 2
 	}
