@@ -55,13 +55,13 @@ func (s Sequences) Validate() error {
 
 func formatRanges(spans []sequenceRange) Sequences {
 	var b strings.Builder
-	for i, p := range spans {
+	for i, r := range spans {
 		if i > 0 {
 			b.WriteByte(' ')
 		}
-		b.WriteString(strconv.FormatUint(p.first, 10))
-		if p.last > p.first {
-			fmt.Fprintf(&b, "-%d", p.last)
+		b.WriteString(strconv.FormatUint(r.first, 10))
+		if r.last > r.first {
+			fmt.Fprintf(&b, "-%d", r.last)
 		}
 	}
 	return Sequences(b.String())
@@ -101,8 +101,8 @@ func (s Sequences) Last() uint64 {
 func (s Sequences) Between(first, last uint64, limit int) []uint64 {
 	out := []uint64{}
 	spans, _ := s.parseRanges()
-	for _, p := range spans {
-		for seq := max(p.first, first); seq <= min(p.last, last) && len(out) < limit; seq++ {
+	for _, r := range spans {
+		for seq := max(r.first, first); seq <= min(r.last, last) && len(out) < limit; seq++ {
 			out = append(out, seq)
 		}
 	}
@@ -112,7 +112,7 @@ func (s Sequences) Between(first, last uint64, limit int) []uint64 {
 // From returns the set without the ranges that end before first.
 func (s Sequences) From(first uint64) Sequences {
 	spans, _ := s.parseRanges()
-	return formatRanges(slices.DeleteFunc(spans, func(p sequenceRange) bool { return p.last < first }))
+	return formatRanges(slices.DeleteFunc(spans, func(r sequenceRange) bool { return r.last < first }))
 }
 
 // With returns the set with seq added. It returns a Conflict error if the encoded set would be longer than limit bytes.
@@ -124,13 +124,13 @@ func (s Sequences) With(seq uint64, limit int) (Sequences, error) {
 	if s.Has(seq) {
 		return s, nil
 	}
-	at, _ := slices.BinarySearchFunc(spans, seq, func(p sequenceRange, seq uint64) int { return cmp.Compare(p.first, seq) })
+	at, _ := slices.BinarySearchFunc(spans, seq, func(r sequenceRange, seq uint64) int { return cmp.Compare(r.first, seq) })
 	out := []sequenceRange{}
-	for _, p := range slices.Insert(spans, at, sequenceRange{seq, seq}) {
-		if n := len(out); n > 0 && out[n-1].last+1 == p.first {
-			out[n-1].last = p.last
+	for _, r := range slices.Insert(spans, at, sequenceRange{seq, seq}) {
+		if n := len(out); n > 0 && out[n-1].last+1 == r.first {
+			out[n-1].last = r.last
 		} else {
-			out = append(out, p)
+			out = append(out, r)
 		}
 	}
 	if updated := formatRanges(out); len(updated) <= limit {

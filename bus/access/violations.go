@@ -23,22 +23,22 @@ type Violation struct {
 // are the successful user.set and room.set entries of the audit log, oldest first. Without them, Violations has to guess who
 // set a user's expiry or a room's GrantTo, and when.
 func Violations(s State, changes []bus.AuditEntry) []Violation {
-	r := &violationFinder{State: s, userChanges: map[bus.UserKey][]bus.AuditEntry{}, editors: map[bus.RoomID][]string{}}
+	f := &violationFinder{State: s, userChanges: map[bus.UserKey][]bus.AuditEntry{}, editors: map[bus.RoomID][]string{}}
 	for _, e := range changes {
 		if k, err := bus.ParseUserKey(e.User); err == nil {
 			first := s.Person(k).First
-			r.userChanges[first] = append(r.userChanges[first], e)
-		} else if !slices.Contains(r.editors[e.Room], e.Actor) {
-			r.editors[e.Room] = append(r.editors[e.Room], e.Actor)
+			f.userChanges[first] = append(f.userChanges[first], e)
+		} else if !slices.Contains(f.editors[e.Room], e.Actor) {
+			f.editors[e.Room] = append(f.editors[e.Room], e.Actor)
 		}
 	}
 	for _, room := range s.Rooms() {
 		if room.Status != bus.RoomActive {
 			continue
 		}
-		suspect := r.checkGrantTo(room.Room)
+		suspect := f.checkGrantTo(room.Room)
 		for _, m := range s.Members(room.ID) {
-			r.checkMembership(room.Room, m.Membership, suspect)
+			f.checkMembership(room.Room, m.Membership, suspect)
 		}
 	}
 	for _, u := range s.Users() {
@@ -46,12 +46,12 @@ func Violations(s State, changes []bus.AuditEntry) []Violation {
 		switch {
 		case u.Status == bus.Revoked || u.Becomes != "" || expired:
 		case u.Kind().IsHook():
-			r.checkReadToken(u.User)
+			f.checkReadToken(u.User)
 		default:
-			r.checkUser(u.User)
+			f.checkUser(u.User)
 		}
 	}
-	return r.found
+	return f.found
 }
 
 type violationFinder struct {

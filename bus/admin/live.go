@@ -273,7 +273,7 @@ func (l *Live) Change(
 		c.Remains = l.Store.AccessLossImpact(ctx, was, entry.Room)
 	}
 	state := l.View.State()
-	if is, _, _ := state.User(k); entry.Room == "" && (is.Role != bus.Admin || !is.ActiveAt(state.Now)) {
+	if newUser, _, _ := state.User(k); entry.Room == "" && (newUser.Role != bus.Admin || !newUser.ActiveAt(state.Now)) {
 		c.Tokens = tokensSeenBy(state, k)
 	}
 	return c, nil

@@ -110,8 +110,8 @@ func decodeBlock(data []byte) (b block[bus.AuditEntry], sig []byte, err error) {
 	case signed != (b.Signer != ""), !signed && len(b.Heads) > 0:
 		return b, nil, errors.New("the message is neither a block nor a signed checkpoint")
 	}
-	for name, h := range b.Heads {
-		if !instancePattern.MatchString(name) || h.N < 1 || h.N > maxBlockNumber || h.Seq < 1 || !hashPattern.MatchString(h.Hash) {
+	for name, ref := range b.Heads {
+		if !instancePattern.MatchString(name) || ref.N < 1 || ref.N > maxBlockNumber || ref.Seq < 1 || !hashPattern.MatchString(ref.Hash) {
 			return b, nil, fmt.Errorf("the head of %.40q is malformed", name)
 		}
 	}

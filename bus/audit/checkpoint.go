@@ -25,68 +25,68 @@ type Signer interface {
 }
 
 // runCheckpoints schedules a signed checkpoint about once a minute if the audit log has grown. It runs until ctx is done.
-func (writer *Writer) runCheckpoints(ctx context.Context) {
-	if writer.cfg.Signer == nil {
+func (w *Writer) runCheckpoints(ctx context.Context) {
+	if w.cfg.Signer == nil {
 		return
 	}
 	for {
 		// The interval varies by a tenth either way, so that the instances take turns.
-		jitter := rand.N(writer.cfg.Every/5+1) - writer.cfg.Every/10
-		if stream.Pause(ctx, writer.cfg.Every+jitter) != nil {
+		jitter := rand.N(w.cfg.Every/5+1) - w.cfg.Every/10
+		if stream.Pause(ctx, w.cfg.Every+jitter) != nil {
 			return
 		}
-		writer.prepareCheckpoint(ctx)
+		w.prepareCheckpoint(ctx)
 	}
 }
 
 // prepareCheckpoint schedules a signed checkpoint as the Writer's next block. It does nothing if checkpoints signed with
 // the Writer's key already cover the newest block of every chain.
-func (writer *Writer) prepareCheckpoint(ctx context.Context) {
-	heads, due, err := writer.readHeads(ctx)
+func (w *Writer) prepareCheckpoint(ctx context.Context) {
+	heads, due, err := w.readHeads(ctx)
 	if err != nil {
 		if ctx.Err() == nil {
-			writer.log.Warn("the audit gets no checkpoint now", "err", err)
+			w.log.Warn("the audit gets no checkpoint now", "err", err)
 		}
 		return
 	}
 	if !due {
 		return
 	}
-	writer.mu.Lock()
-	writer.pendingHeads = heads
-	writer.mu.Unlock()
-	writer.wakeWriter()
+	w.mu.Lock()
+	w.pendingHeads = heads
+	w.mu.Unlock()
+	w.wakeWriter()
 }
 
 // readHeads asks the stream's leader for the head, or newest block, of every writer's chain. due is true if some head is
 // not yet covered by a checkpoint signed with our key. If a known head disappears other than through the stream's size
 // limit, readHeads keeps returning it, so that our signature never confirms a rewritten stream.
-func (writer *Writer) readHeads(ctx context.Context) (heads map[string]blockRef, due bool, err error) {
+func (w *Writer) readHeads(ctx context.Context) (heads map[string]blockRef, due bool, err error) {
 	rctx, cancel := context.WithTimeout(ctx, stream.APITimeout)
 	defer cancel()
-	s, err := writer.js.Stream(rctx, writer.stream.stream)
+	s, err := w.js.Stream(rctx, w.stream.stream)
 	if err != nil {
-		return nil, false, fmt.Errorf("stream %s: %w", writer.stream.stream, err)
+		return nil, false, fmt.Errorf("stream %s: %w", w.stream.stream, err)
 	}
 	// Reading each head makes the server load megabytes of old blocks, so skip this if the stream has not changed.
 	is := s.CachedInfo()
 	extent := stream.Extent{Messages: is.State.Msgs, FirstSeq: is.State.FirstSeq, LastSeq: is.State.LastSeq}
-	if extent == writer.coveredExtent && is.State.LastTime.Equal(writer.coveredAt) {
+	if extent == w.coveredExtent && is.State.LastTime.Equal(w.coveredAt) {
 		return nil, false, nil
 	}
-	info, err := s.Info(rctx, jetstream.WithSubjectFilter(writer.stream.chainFilter()))
+	info, err := s.Info(rctx, jetstream.WithSubjectFilter(w.stream.chainFilter()))
 	if err != nil {
-		return nil, false, fmt.Errorf("stream %s: %w", writer.stream.stream, err)
+		return nil, false, fmt.Errorf("stream %s: %w", w.stream.stream, err)
 	}
 	covered := map[string]uint64{}
 	heads = map[string]blockRef{}
 	size := 1 << 10
 	for _, subject := range slices.Sorted(maps.Keys(info.State.Subjects)) {
-		name := strings.TrimPrefix(subject, writer.stream.prefix)
+		name := strings.TrimPrefix(subject, w.stream.prefix)
 		if !instancePattern.MatchString(name) {
 			continue
 		}
-		m, err := writer.lastBlock(rctx, subject)
+		m, err := w.lastBlock(rctx, subject)
 		if err != nil {
 			return nil, false, err
 		}
@@ -99,37 +99,37 @@ func (writer *Writer) readHeads(ctx context.Context) (heads map[string]blockRef,
 		}
 		size += len(name) + maxHeadSize
 		if size > maxBlockSize {
-			writer.log.Error("the audit has more chains than a checkpoint can name", "chain", name)
+			w.log.Error("the audit has more chains than a checkpoint can name", "chain", name)
 			continue
 		}
 		heads[name] = blockRef{b.N, m.Sequence, hashOf(m.Data)}
-		if sig != nil && b.Signer == writer.signer && hasValidSignature(m.Data, b.Signer, sig) {
+		if sig != nil && b.Signer == w.signer && hasValidSignature(m.Data, b.Signer, sig) {
 			covered[name] = max(covered[name], b.N)
-			for other, h := range b.Heads {
-				covered[other] = max(covered[other], h.N)
+			for other, ref := range b.Heads {
+				covered[other] = max(covered[other], ref.N)
 			}
 		}
 	}
-	for name, known := range writer.knownHeads {
+	for name, known := range w.knownHeads {
 		head, exists := heads[name]
 		removed := !exists || head.N < known.N
 		replaced := head.N == known.N && head.Hash != known.Hash
 		if known.Seq >= info.State.FirstSeq && (removed || replaced) {
-			writer.log.Error("somebody rewrote the audit: a block is missing", "instance", name, "n", known.N, "seq", known.Seq)
+			w.log.Error("somebody rewrote the audit: a block is missing", "instance", name, "n", known.N, "seq", known.Seq)
 			heads[name] = known
 			due = true
 		}
 	}
-	writer.knownHeads = maps.Clone(heads)
-	writer.mu.Lock()
-	defer writer.mu.Unlock()
-	for name, h := range heads {
-		writer.covered[name] = max(writer.covered[name], covered[name])
-		due = due || h.N > writer.covered[name]
+	w.knownHeads = maps.Clone(heads)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for name, ref := range heads {
+		w.covered[name] = max(w.covered[name], covered[name])
+		due = due || ref.N > w.covered[name]
 	}
 	if !due {
-		writer.coveredExtent = extent
-		writer.coveredAt = is.State.LastTime
+		w.coveredExtent = extent
+		w.coveredAt = is.State.LastTime
 	}
 	return heads, due, nil
 }

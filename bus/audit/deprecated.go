@@ -40,6 +40,6 @@ type Keys = KeyResolver
 // Note is the former name of [Writer.RecordAsync].
 //
 // Deprecated: Use [Writer.RecordAsync].
-func (writer *Writer) Note(e bus.AuditEntry) {
-	writer.RecordAsync(e)
+func (w *Writer) Note(e bus.AuditEntry) {
+	w.RecordAsync(e)
 }

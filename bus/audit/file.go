@@ -244,13 +244,13 @@ func (f *FileVerifier) Report() FileReport {
 		v.addFinding(0, "", 0, "no checkpoint is signed by a trusted key, so nothing is proven")
 	}
 	out.AuditReport = v.finish()
-	if e := f.earlierReport; e != nil {
+	if earlier := f.earlierReport; earlier != nil {
 		out.OK = false
-		out.Findings = slices.Concat(e.Findings, out.Findings)
-		out.Blocks += e.Blocks
-		out.Entries += e.Entries
-		out.Dropped += e.Dropped
-		out.Checkpoints += e.Checkpoints
+		out.Findings = slices.Concat(earlier.Findings, out.Findings)
+		out.Blocks += earlier.Blocks
+		out.Entries += earlier.Entries
+		out.Dropped += earlier.Dropped
+		out.Checkpoints += earlier.Checkpoints
 	}
 	return out
 }
@@ -270,18 +270,18 @@ func (v *verifier) checkFileMessage(m bus.AuditBlock) {
 	v.checkMessage(m.Seq, m.Subject, m.Data)
 }
 
-// checkUncovered checks the blocks of chain t that no signed checkpoint covers. A recent block is only noted as
+// checkUncovered checks the blocks of chain c that no signed checkpoint covers. A recent block is only noted as
 // unverified. A block that later checkpoints should have covered is reported as forged.
-func (v *verifier) checkUncovered(name string, t *chain) {
-	i, known := t.findBlock(t.covered)
+func (v *verifier) checkUncovered(name string, c *chain) {
+	i, known := c.findBlock(c.covered)
 	if known {
 		i++
 	}
-	if i == len(t.blocks) {
+	if i == len(c.blocks) {
 		return
 	}
-	b := t.blocks[i]
-	if b.Seq < v.coveredBelow && !t.broken {
+	b := c.blocks[i]
+	if b.Seq < v.coveredBelow && !c.broken {
 		v.addFinding(b.Seq, name, b.N, "no checkpoint covers block %d, and later ones should: somebody added it", b.N)
 		return
 	}

@@ -93,7 +93,7 @@ func (t *tokenBucket) refill(b entryQuota, now time.Time) {
 // suppressLocked reports whether e should be counted instead of written, because it is a repetition or exceeds its actor's
 // quota. A summary entry follows after a minute for repetitions, or after an hour for over-quota entries. The caller must
 // hold a.mu.
-func (writer *Writer) suppressLocked(e bus.AuditEntry, now time.Time) bool {
+func (w *Writer) suppressLocked(e bus.AuditEntry, now time.Time) bool {
 	k := foldKey{kind: e.Kind, action: e.Action, actor: e.Actor, user: e.User, room: e.Room, result: e.Result, code: e.Code}
 	repeats := false
 	switch {
@@ -105,7 +105,7 @@ func (writer *Writer) suppressLocked(e bus.AuditEntry, now time.Time) bool {
 		k.detail = e.Detail
 		repeats = true
 	case e.Kind == bus.AuditOutcome: // effective changes are written in full, except in the stream of access changes, which nobody may fill
-		repeats = e.Result == "already" || e.Result == "refused" || writer.accessWriter == nil
+		repeats = e.Result == "already" || e.Result == "refused" || w.accessWriter == nil
 	case e.Kind == bus.AuditConnect && e.Result == "allow": // logins to one account must not hide those to another
 		k.detail = e.Detail
 		repeats = true
@@ -113,12 +113,12 @@ func (writer *Writer) suppressLocked(e bus.AuditEntry, now time.Time) bool {
 		repeats = true
 	}
 	if repeats {
-		f := writer.foldLocked(k, now)
+		f := w.foldLocked(k, now)
 		if f == nil {
 			if e.Kind == bus.AuditAttempt || e.Kind == bus.AuditOutcome {
 				return false
 			}
-			writer.dropLocked(1, now)
+			w.dropLocked(1, now)
 			return true
 		}
 		f.lastEntry = e
@@ -132,10 +132,10 @@ func (writer *Writer) suppressLocked(e bus.AuditEntry, now time.Time) bool {
 		}
 		f.written++
 	}
-	if writer.isQuotaExempt(k.actor) || writer.takeQuotaLocked(k.actor, now) {
+	if w.isQuotaExempt(k.actor) || w.takeQuotaLocked(k.actor, now) {
 		return false
 	}
-	f := writer.foldLocked(foldKey{actor: k.actor}, now)
+	f := w.foldLocked(foldKey{actor: k.actor}, now)
 	if f == nil {
 		return false
 	}
@@ -146,28 +146,28 @@ func (writer *Writer) suppressLocked(e bus.AuditEntry, now time.Time) bool {
 
 // foldLocked returns the counter of repeated entries for k, creating it if needed. It returns nil if there are already
 // maxFolds counters. The caller must hold a.mu.
-func (writer *Writer) foldLocked(k foldKey, now time.Time) *foldedEntries {
-	f := writer.folds[k]
+func (w *Writer) foldLocked(k foldKey, now time.Time) *foldedEntries {
+	f := w.folds[k]
 	if f != nil && !now.Before(f.expires) {
-		writer.flushFoldLocked(k, f, now)
+		w.flushFoldLocked(k, f, now)
 		f = nil
 	}
 	if f != nil {
 		return f
 	}
-	if len(writer.folds) >= maxFolds && now.Sub(writer.lastSweep) >= time.Second { // a sweep for each entry would take all processor time
-		writer.sweepLocked(now, false)
+	if len(w.folds) >= maxFolds && now.Sub(w.lastSweep) >= time.Second { // a sweep for each entry would take all processor time
+		w.sweepLocked(now, false)
 	}
-	if len(writer.folds) >= maxFolds {
+	if len(w.folds) >= maxFolds {
 		return nil
 	}
 	f = &foldedEntries{expires: now.Add(k.window())}
-	writer.folds[k] = f
+	w.folds[k] = f
 	return f
 }
 
-func (writer *Writer) quota() entryQuota {
-	if writer.accessWriter == nil {
+func (w *Writer) quota() entryQuota {
+	if w.accessWriter == nil {
 		return accessStreamQuota
 	}
 	return mainStreamQuota
@@ -175,26 +175,26 @@ func (writer *Writer) quota() entryQuota {
 
 // takeQuotaLocked charges one entry to an actor's quota, and reports whether the
 // quota allows it. The caller holds mu.
-func (writer *Writer) takeQuotaLocked(actor string, now time.Time) bool {
-	l := writer.quotas[actor]
-	if l == nil {
-		if len(writer.quotas) >= maxFolds {
+func (w *Writer) takeQuotaLocked(actor string, now time.Time) bool {
+	bucket := w.quotas[actor]
+	if bucket == nil {
+		if len(w.quotas) >= maxFolds {
 			return true // with so many actors at once no single one can fill the stream
 		}
-		l = &tokenBucket{writer.quota().burst, now}
-		writer.quotas[actor] = l
+		bucket = &tokenBucket{w.quota().burst, now}
+		w.quotas[actor] = bucket
 	}
-	if l.refill(writer.quota(), now); l.tokens < 1 {
+	if bucket.refill(w.quota(), now); bucket.tokens < 1 {
 		return false
 	}
-	l.tokens--
+	bucket.tokens--
 	return true
 }
 
 // flushFoldLocked removes the counter f of repeated entries, and queues a summary entry if any were suppressed. The caller
 // must hold a.mu.
-func (writer *Writer) flushFoldLocked(k foldKey, f *foldedEntries, now time.Time) {
-	delete(writer.folds, k)
+func (w *Writer) flushFoldLocked(k foldKey, f *foldedEntries, now time.Time) {
+	delete(w.folds, k)
 	if f.suppressed == 0 {
 		return
 	}
@@ -203,33 +203,33 @@ func (writer *Writer) flushFoldLocked(k foldKey, f *foldedEntries, now time.Time
 	if k.action == "" {
 		e.Detail = fmt.Sprintf("%d more of this actor, of any kind, within %s", f.suppressed, k.window())
 	}
-	if writer.queuedNotes == maxQueued {
-		writer.dropLocked(f.suppressed, now)
+	if w.queuedNotes == maxQueued {
+		w.dropLocked(f.suppressed, now)
 		return
 	}
-	writer.noteLocked(e, now)
+	w.noteLocked(e, now)
 }
 
 // sweepLocked flushes the counters of repeated entries whose window has ended, or every counter if all is true. It also
 // forgets actors whose quota has refilled completely. The caller must hold a.mu.
-func (writer *Writer) sweepLocked(now time.Time, all bool) {
-	writer.lastSweep = now
-	for actor, l := range writer.quotas {
-		if l.refill(writer.quota(), now); l.tokens == writer.quota().burst {
-			delete(writer.quotas, actor)
+func (w *Writer) sweepLocked(now time.Time, all bool) {
+	w.lastSweep = now
+	for actor, bucket := range w.quotas {
+		if bucket.refill(w.quota(), now); bucket.tokens == w.quota().burst {
+			delete(w.quotas, actor)
 		}
 	}
-	for k, f := range writer.folds {
+	for k, f := range w.folds {
 		if all || !now.Before(f.expires) {
-			writer.flushFoldLocked(k, f, now)
+			w.flushFoldLocked(k, f, now)
 		}
 	}
 }
 
 // isQuotaExempt reports whether the entries of actor are written however many there are.
-func (writer *Writer) isQuotaExempt(actor string) bool {
+func (w *Writer) isQuotaExempt(actor string) bool {
 	if actor == "" || actor == "direct" {
 		return true
 	}
-	return writer.cfg.Admin != nil && writer.cfg.Admin(actor)
+	return w.cfg.Admin != nil && w.cfg.Admin(actor)
 }

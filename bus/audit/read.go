@@ -281,11 +281,11 @@ func Heads(ctx context.Context, nc *nats.Conn) (created time.Time, heads []strea
 // ctx ends, which is an error. With tail it waits for new messages; otherwise it ends after
 // the last stored one. After a fault of the cluster it continues where it was.
 func readMessages(
-	ctx context.Context, nc *nats.Conn, b auditStream, start nats.ConsumerConfig, tail bool, handle func(stream.Message) bool,
+	ctx context.Context, nc *nats.Conn, s auditStream, start nats.ConsumerConfig, tail bool, handle func(stream.Message) bool,
 ) error {
 	read := func() error {
 		octx, cancel := context.WithTimeout(ctx, stream.APITimeout)
-		r, err := stream.Open(octx, nc, b.stream, "", start)
+		r, err := stream.Open(octx, nc, s.stream, "", start)
 		cancel()
 		if err != nil {
 			return err
@@ -319,11 +319,11 @@ func readMessages(
 	}
 }
 
-func streamInfo(ctx context.Context, nc *nats.Conn, b auditStream) (*jetstream.StreamInfo, error) {
+func streamInfo(ctx context.Context, nc *nats.Conn, source auditStream) (*jetstream.StreamInfo, error) {
 	js := stream.JetStream(nc)
 	ictx, cancel := context.WithTimeout(ctx, stream.APITimeout)
 	defer cancel()
-	s, err := js.Stream(ictx, b.stream)
+	s, err := js.Stream(ictx, source.stream)
 	if err != nil {
 		return nil, bus.E(bus.Unavailable, "the audit does not answer: %w", err)
 	}

@@ -51,12 +51,12 @@ func Verify(ctx context.Context, nc *nats.Conn, signers []string) (bus.AuditRepo
 	return all, err
 }
 
-func verify(ctx context.Context, nc *nats.Conn, b auditStream, signers []string) (bus.AuditReport, error) {
-	info, err := streamInfo(ctx, nc, b)
+func verify(ctx context.Context, nc *nats.Conn, s auditStream, signers []string) (bus.AuditReport, error) {
+	info, err := streamInfo(ctx, nc, s)
 	if err != nil {
 		return bus.AuditReport{}, err
 	}
-	v := newVerifier(b, info.State.FirstSeq, signers)
+	v := newVerifier(s, info.State.FirstSeq, signers)
 	v.checkRetention(info)
 	if err := stream.Check(info.Config); err != nil {
 		v.addFinding(0, "", 0, "%s", err)
@@ -75,7 +75,7 @@ func verify(ctx context.Context, nc *nats.Conn, b auditStream, signers []string)
 		return v.finish(), nil
 	}
 	seen := false
-	read, err := replica.Read(ctx, nc, b.stream, func(m stream.Message) error {
+	read, err := replica.Read(ctx, nc, s.stream, func(m stream.Message) error {
 		if !seen { // the stream may have dropped more messages since the question
 			v.firstSeq = m.Sequence
 			v.report.FirstSeq = m.Sequence
@@ -126,8 +126,8 @@ type chain struct {
 
 type missingBlocks struct{ from, to, before uint64 } // missingBlocks is a range of missing block numbers. before is the stream sequence of the next stored block.
 
-func newVerifier(b auditStream, first uint64, signers []string) *verifier {
-	v := &verifier{stream: b, firstSeq: first, chains: map[string]*chain{}}
+func newVerifier(source auditStream, first uint64, signers []string) *verifier {
+	v := &verifier{stream: source, firstSeq: first, chains: map[string]*chain{}}
 	v.report = bus.AuditReport{
 		FirstSeq: first, Chains: []bus.AuditChain{}, Signers: []string{},
 		Findings: []bus.AuditFinding{}, Kept: []bus.AuditRetention{},
@@ -189,18 +189,18 @@ func (v *verifier) checkMessage(seq uint64, subject string, data []byte) {
 	v.report.Blocks++
 	v.report.Entries += len(b.Entries)
 	v.report.Dropped += b.Dropped
-	t := v.chain(instance)
+	c := v.chain(instance)
 	here := blockRef{N: b.N, Seq: seq, Hash: hashOf(data)}
-	if !v.linkBlock(t, b, here) {
+	if !v.linkBlock(c, b, here) {
 		return
 	}
-	if b.At.Before(t.lastBlockAt.Add(-maxClockRegression)) {
+	if b.At.Before(c.lastBlockAt.Add(-maxClockRegression)) {
 		v.addFinding(seq, instance, b.N, "the writer's clock went back from %s to %s",
-			t.lastBlockAt.Format(time.RFC3339), b.At.Format(time.RFC3339))
+			c.lastBlockAt.Format(time.RFC3339), b.At.Format(time.RFC3339))
 	}
-	t.lastBlockAt = b.At
+	c.lastBlockAt = b.At
 	if sig != nil {
-		v.checkCheckpoint(t, b, here, data, sig)
+		v.checkCheckpoint(c, b, here, data, sig)
 	}
 }
 
@@ -211,49 +211,49 @@ func (v *verifier) chain(name string) *chain {
 	return v.chains[name]
 }
 
-// linkBlock adds block b to the chain t, and reports findings if it does not follow the previous block. It returns false
+// linkBlock adds block b to the chain c, and reports findings if it does not follow the previous block. It returns false
 // for a duplicate or out-of-order block, whose content the caller must then ignore.
-func (v *verifier) linkBlock(t *chain, b block[bus.AuditEntry], here blockRef) bool {
-	if v.isFile && b.N == 1 && t.head.N > 0 && here.Seq > t.head.Seq { // the stream had dropped all of its blocks
-		v.checkUncovered(b.Instance, t)
-		*t = chain{restartSeq: here.Seq}
+func (v *verifier) linkBlock(c *chain, b block[bus.AuditEntry], here blockRef) bool {
+	if v.isFile && b.N == 1 && c.head.N > 0 && here.Seq > c.head.Seq { // the stream had dropped all of its blocks
+		v.checkUncovered(b.Instance, c)
+		*c = chain{restartSeq: here.Seq}
 	}
-	i, known := t.findBlock(b.N)
+	i, known := c.findBlock(b.N)
 	restart := false
 	switch {
-	case v.isFile && t.head.N == 0 && b.N > 1 && b.PrevSeq >= v.firstSeq:
-		t.missing = append(t.missing, missingBlocks{b.N - 1, b.N - 1, here.Seq})
-	case known && t.blocks[i].Hash == here.Hash:
-		v.addFinding(here.Seq, b.Instance, b.N, "block %d is stored again, as a copy of sequence %d", b.N, t.blocks[i].Seq)
+	case v.isFile && c.head.N == 0 && b.N > 1 && b.PrevSeq >= v.firstSeq:
+		c.missing = append(c.missing, missingBlocks{b.N - 1, b.N - 1, here.Seq})
+	case known && c.blocks[i].Hash == here.Hash:
+		v.addFinding(here.Seq, b.Instance, b.N, "block %d is stored again, as a copy of sequence %d", b.N, c.blocks[i].Seq)
 		return false
 	case known:
-		v.addFinding(here.Seq, b.Instance, b.N, "there is a second block %d: the first one has sequence %d", b.N, t.blocks[i].Seq)
+		v.addFinding(here.Seq, b.Instance, b.N, "there is a second block %d: the first one has sequence %d", b.N, c.blocks[i].Seq)
 		restart = b.N == 1
 		if !restart {
 			return false
 		}
-	case b.N < t.head.N:
-		v.addFinding(here.Seq, b.Instance, b.N, "out of order: block %d comes after block %d", b.N, t.head.N)
-		t.removeMissing(b.N)
-		t.blocks = slices.Insert(t.blocks, i, here)
+	case b.N < c.head.N:
+		v.addFinding(here.Seq, b.Instance, b.N, "out of order: block %d comes after block %d", b.N, c.head.N)
+		c.removeMissing(b.N)
+		c.blocks = slices.Insert(c.blocks, i, here)
 		return false
-	case t.head.N == 0 && b.N > 1 && v.firstSeq > 1:
+	case c.head.N == 0 && b.N > 1 && v.firstSeq > 1:
 		// The stream may have dropped the blocks before it.
-	case b.N > t.head.N+1:
-		t.missing = append(t.missing, missingBlocks{t.head.N + 1, b.N - 1, here.Seq})
-	case b.Prev != t.head.Hash:
-		v.addFinding(t.head.Seq, b.Instance, t.head.N,
-			"block %d does not match the hash in block %d (sequence %d): somebody altered one of the two", t.head.N, b.N,
+	case b.N > c.head.N+1:
+		c.missing = append(c.missing, missingBlocks{c.head.N + 1, b.N - 1, here.Seq})
+	case b.Prev != c.head.Hash:
+		v.addFinding(c.head.Seq, b.Instance, c.head.N,
+			"block %d does not match the hash in block %d (sequence %d): somebody altered one of the two", c.head.N, b.N,
 			here.Seq)
-	case b.PrevSeq != t.head.Seq && !t.resequenced:
-		t.resequenced = true // the rest of the chain may have moved too
-		v.addFinding(t.head.Seq, b.Instance, t.head.N,
-			"block %d had sequence %d when block %d was written: somebody rewrote the stream", t.head.N, b.PrevSeq, b.N)
+	case b.PrevSeq != c.head.Seq && !c.resequenced:
+		c.resequenced = true // the rest of the chain may have moved too
+		v.addFinding(c.head.Seq, b.Instance, c.head.N,
+			"block %d had sequence %d when block %d was written: somebody rewrote the stream", c.head.N, b.PrevSeq, b.N)
 	}
 	if !restart {
-		t.blocks = slices.Insert(t.blocks, i, here)
+		c.blocks = slices.Insert(c.blocks, i, here)
 	}
-	t.head = here
+	c.head = here
 	return true
 }
 
@@ -261,7 +261,7 @@ func (c *chain) findBlock(n uint64) (int, bool) {
 	if n > c.head.N && (len(c.blocks) == 0 || c.blocks[len(c.blocks)-1].N < n) {
 		return len(c.blocks), false
 	}
-	return slices.BinarySearchFunc(c.blocks, n, func(h blockRef, n uint64) int { return cmp.Compare(h.N, n) })
+	return slices.BinarySearchFunc(c.blocks, n, func(ref blockRef, n uint64) int { return cmp.Compare(ref.N, n) })
 }
 
 // removeMissing removes block number n, which was found out of order, from the chain's missing ranges.
@@ -306,16 +306,16 @@ func (v *verifier) checkCheckpoint(own *chain, b block[bus.AuditEntry], here blo
 		v.coveredBelow = max(v.coveredBelow, own.checkpointSeqs[0])
 	}
 	for _, name := range slices.Sorted(maps.Keys(b.Heads)) {
-		h := b.Heads[name]
+		ref := b.Heads[name]
 		before := own.heads[name]
-		if h.N < before.N && before.Seq >= v.firstSeq && !v.isFile {
+		if ref.N < before.N && before.Seq >= v.firstSeq && !v.isFile {
 			v.addFinding(here.Seq, b.Instance, b.N,
-				"the checkpoint names block %d of %s, but the previous checkpoint names block %d", h.N, name, before.N)
+				"the checkpoint names block %d of %s, but the previous checkpoint names block %d", ref.N, name, before.N)
 		}
-		if h.Seq < v.firstSeq {
+		if ref.Seq < v.firstSeq {
 			continue // trimmed
 		}
-		v.checkHead(name, h, here.Seq)
+		v.checkHead(name, ref, here.Seq)
 	}
 	for _, name := range slices.Sorted(maps.Keys(own.heads)) {
 		if _, named := b.Heads[name]; !named && own.heads[name].Seq >= v.firstSeq && !v.isFile {
@@ -325,52 +325,52 @@ func (v *verifier) checkCheckpoint(own *chain, b block[bus.AuditEntry], here blo
 	own.heads = b.Heads
 }
 
-// checkHead checks that the named chain contains block h unchanged. by is the stream sequence of the checkpoint that lists
-// h.
-func (v *verifier) checkHead(name string, h blockRef, by uint64) {
-	t := v.chain(name)
-	if t.broken || h.Seq < t.restartSeq {
+// checkHead checks that the named chain contains block ref unchanged. by is the stream sequence of the checkpoint that lists
+// ref.
+func (v *verifier) checkHead(name string, ref blockRef, by uint64) {
+	c := v.chain(name)
+	if c.broken || ref.Seq < c.restartSeq {
 		return // reported already: every later checkpoint contradicts it too
 	}
-	i, known := t.findBlock(h.N)
-	t.broken = true
+	i, known := c.findBlock(ref.N)
+	c.broken = true
 	switch {
 	case !known:
-		v.addFinding(0, name, h.N, "block %d, which the checkpoint at sequence %d names, is missing", h.N, by)
-	case t.blocks[i].Hash != h.Hash:
-		v.addFinding(t.blocks[i].Seq, name, h.N,
-			"block %d does not match the checkpoint at sequence %d: somebody altered a block from %d to %d", h.N, by,
-			t.covered+1, h.N)
-	case t.blocks[i].Seq != h.Seq:
-		v.addFinding(t.blocks[i].Seq, name, h.N,
-			"block %d had sequence %d when the checkpoint at sequence %d was made: somebody rewrote the stream", h.N,
-			h.Seq, by)
+		v.addFinding(0, name, ref.N, "block %d, which the checkpoint at sequence %d names, is missing", ref.N, by)
+	case c.blocks[i].Hash != ref.Hash:
+		v.addFinding(c.blocks[i].Seq, name, ref.N,
+			"block %d does not match the checkpoint at sequence %d: somebody altered a block from %d to %d", ref.N, by,
+			c.covered+1, ref.N)
+	case c.blocks[i].Seq != ref.Seq:
+		v.addFinding(c.blocks[i].Seq, name, ref.N,
+			"block %d had sequence %d when the checkpoint at sequence %d was made: somebody rewrote the stream", ref.N,
+			ref.Seq, by)
 	default:
-		t.broken = false
-		t.covered = max(t.covered, h.N)
+		c.broken = false
+		c.covered = max(c.covered, ref.N)
 	}
 }
 
 // finish completes and returns the report, adding findings for missing blocks and a summary of each chain.
 func (v *verifier) finish() bus.AuditReport {
 	for _, name := range slices.Sorted(maps.Keys(v.chains)) {
-		t := v.chains[name]
-		for _, m := range t.missing {
+		c := v.chains[name]
+		for _, m := range c.missing {
 			if m.from == m.to {
 				v.addFinding(0, name, m.from, "block %d is missing before sequence %d", m.from, m.before)
 			} else {
 				v.addFinding(0, name, m.from, "blocks %d to %d are missing before sequence %d", m.from, m.to, m.before)
 			}
 		}
-		if len(t.blocks) == 0 {
+		if len(c.blocks) == 0 {
 			continue
 		}
-		i, known := t.findBlock(t.covered)
+		i, known := c.findBlock(c.covered)
 		if known {
 			i++
 		}
-		v.report.Unsigned += len(t.blocks) - i
-		v.report.Chains = append(v.report.Chains, bus.AuditChain{Instance: name, First: t.blocks[0].N, Last: t.head.N, Head: t.head.Hash})
+		v.report.Unsigned += len(c.blocks) - i
+		v.report.Chains = append(v.report.Chains, bus.AuditChain{Instance: name, First: c.blocks[0].N, Last: c.head.N, Head: c.head.Hash})
 	}
 	if v.omittedFindings > 0 {
 		v.report.Findings = append(v.report.Findings, bus.AuditFinding{Problem: fmt.Sprintf("and %d more findings", v.omittedFindings)})

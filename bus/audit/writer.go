@@ -108,54 +108,54 @@ type inflightBlock struct {
 // NewWriter returns a Writer for cfg. If cfg is invalid, Record always returns the configuration error, and RecordAsync
 // drops every entry.
 func NewWriter(cfg Config) *Writer {
-	a := newWriter(cfg, mainStream)
-	a.accessWriter = newWriter(cfg, accessStream)
-	return a
+	w := newWriter(cfg, mainStream)
+	w.accessWriter = newWriter(cfg, accessStream)
+	return w
 }
 
-func newWriter(cfg Config, b auditStream) *Writer {
-	a := &Writer{
-		cfg: cfg, log: cfg.Log, stream: b, subject: b.prefix + cfg.Instance, wake: make(chan struct{}, 1),
+func newWriter(cfg Config, s auditStream) *Writer {
+	w := &Writer{
+		cfg: cfg, log: cfg.Log, stream: s, subject: s.prefix + cfg.Instance, wake: make(chan struct{}, 1),
 		folds: map[foldKey]*foldedEntries{}, quotas: map[string]*tokenBucket{}, covered: map[string]uint64{},
 		knownHeads: map[string]blockRef{},
 	}
-	if a.cfg.Now == nil {
-		a.cfg.Now = time.Now
+	if w.cfg.Now == nil {
+		w.cfg.Now = time.Now
 	}
-	if a.cfg.Every == 0 {
-		a.cfg.Every = defaultCheckpointInterval
+	if w.cfg.Every == 0 {
+		w.cfg.Every = defaultCheckpointInterval
 	}
-	if a.log == nil {
-		a.log = slog.New(slog.DiscardHandler)
+	if w.log == nil {
+		w.log = slog.New(slog.DiscardHandler)
 	}
 	if cfg.Conn == nil {
-		a.configErr = bus.E(bus.Internal, "the audit has no connection")
+		w.configErr = bus.E(bus.Internal, "the audit has no connection")
 	} else {
-		a.js = stream.JetStream(cfg.Conn)
+		w.js = stream.JetStream(cfg.Conn)
 	}
-	if a.configErr == nil && !instancePattern.MatchString(cfg.Instance) {
-		a.configErr = bus.E(bus.Internal, "%.40q is not a valid name for a chain of the audit", cfg.Instance)
+	if w.configErr == nil && !instancePattern.MatchString(cfg.Instance) {
+		w.configErr = bus.E(bus.Internal, "%.40q is not a valid name for a chain of the audit", cfg.Instance)
 	}
-	if a.configErr == nil && cfg.Signer != nil {
-		a.signer, a.configErr = cfg.Signer.PublicKey()
+	if w.configErr == nil && cfg.Signer != nil {
+		w.signer, w.configErr = cfg.Signer.PublicKey()
 	}
-	return a
+	return w
 }
 
 // Dropped returns the total number of audit entries that the Writer has dropped instead of storing them.
-func (writer *Writer) Dropped() uint64 {
-	if writer.accessWriter != nil {
-		return writer.totalDropped.Load() + writer.accessWriter.totalDropped.Load()
+func (w *Writer) Dropped() uint64 {
+	if w.accessWriter != nil {
+		return w.totalDropped.Load() + w.accessWriter.totalDropped.Load()
 	}
-	return writer.totalDropped.Load()
+	return w.totalDropped.Load()
 }
 
 // Signers returns the public key with which this Writer signs checkpoints, or nil.
-func (writer *Writer) Signers() []string {
-	if writer.signer == "" {
+func (w *Writer) Signers() []string {
+	if w.signer == "" {
 		return nil
 	}
-	return []string{writer.signer}
+	return []string{w.signer}
 }
 
 // Record writes an audit entry and waits until a quorum has stored it. If the entry is a repetition that is only counted,
@@ -164,47 +164,47 @@ func (writer *Writer) Signers() []string {
 // Record returns a bus.Unavailable error if ctx ends first, or after 2 s if ctx has no deadline. The entry may still be
 // stored later, unless the error says that nothing was recorded. While writes are failing, repetitions return the error
 // too.
-func (writer *Writer) Record(ctx context.Context, e bus.AuditEntry) error {
-	if writer.configErr != nil {
-		return writer.configErr
+func (w *Writer) Record(ctx context.Context, e bus.AuditEntry) error {
+	if w.configErr != nil {
+		return w.configErr
 	}
 	if _, hasDeadline := ctx.Deadline(); !hasDeadline {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, stream.WriteTimeout)
 		defer cancel()
 	}
-	w := &waiter{stored: make(chan struct{})}
-	now := writer.cfg.Now()
+	pending := &waiter{stored: make(chan struct{})}
+	now := w.cfg.Now()
 	e = sanitizeEntry(e, now)
-	writer.mu.Lock()
-	if !writer.failing && writer.suppressLocked(e, now) {
-		writer.mu.Unlock()
+	w.mu.Lock()
+	if !w.failing && w.suppressLocked(e, now) {
+		w.mu.Unlock()
 		return nil
 	}
-	if writer.queuedRecords == maxQueued {
-		writer.mu.Unlock()
+	if w.queuedRecords == maxQueued {
+		w.mu.Unlock()
 		return bus.E(bus.Unavailable, "too many entries wait for the audit; nothing was recorded")
 	}
-	writer.queuedRecords++
-	writer.queue = append(writer.queue, queuedEntry{e, w})
-	writer.mu.Unlock()
-	writer.wakeWriter()
+	w.queuedRecords++
+	w.queue = append(w.queue, queuedEntry{e, pending})
+	w.mu.Unlock()
+	w.wakeWriter()
 	select {
-	case <-w.stored:
+	case <-pending.stored:
 		return nil
 	case <-ctx.Done():
 	}
-	writer.mu.Lock()
-	defer writer.mu.Unlock()
+	w.mu.Lock()
+	defer w.mu.Unlock()
 	select {
-	case <-w.stored:
+	case <-pending.stored:
 		return nil
 	default:
 	}
-	writer.failing = true
-	if !w.dequeued {
-		writer.queuedRecords--
-		writer.queue = slices.DeleteFunc(writer.queue, func(i queuedEntry) bool { return i.waiter == w })
+	w.failing = true
+	if !pending.dequeued {
+		w.queuedRecords--
+		w.queue = slices.DeleteFunc(w.queue, func(i queuedEntry) bool { return i.waiter == pending })
 		return bus.E(bus.Unavailable, "the audit accepts no entries now; nothing was recorded: %w", ctx.Err())
 	}
 	return bus.E(bus.Unavailable, "the audit did not confirm the entry; it may or may not have been recorded: %w", ctx.Err())
@@ -213,80 +213,80 @@ func (writer *Writer) Record(ctx context.Context, e bus.AuditEntry) error {
 // RecordAsync queues an audit entry without blocking. The entry is lost if the queue is full or the process dies. The next
 // block records how many entries were lost to a full queue. Repeated logins, denials and changes without effect are
 // summarized in one entry per minute.
-func (writer *Writer) RecordAsync(e bus.AuditEntry) {
-	if writer.accessWriter != nil && changesAccess(e) {
-		writer.accessWriter.RecordAsync(e)
+func (w *Writer) RecordAsync(e bus.AuditEntry) {
+	if w.accessWriter != nil && changesAccess(e) {
+		w.accessWriter.RecordAsync(e)
 	}
-	now := writer.cfg.Now()
+	now := w.cfg.Now()
 	e = sanitizeEntry(e, now)
-	writer.mu.Lock()
-	defer writer.mu.Unlock()
-	if !writer.suppressLocked(e, now) {
-		writer.noteLocked(e, now)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if !w.suppressLocked(e, now) {
+		w.noteLocked(e, now)
 	}
 }
 
 // noteLocked queues an entry that no caller waits for. If the queue is full or the Writer is misconfigured, it counts the
 // entry as dropped. The caller must hold a.mu.
-func (writer *Writer) noteLocked(e bus.AuditEntry, now time.Time) {
-	if writer.configErr != nil || writer.queuedNotes == maxQueued {
-		writer.dropLocked(1, now)
+func (w *Writer) noteLocked(e bus.AuditEntry, now time.Time) {
+	if w.configErr != nil || w.queuedNotes == maxQueued {
+		w.dropLocked(1, now)
 		return
 	}
-	writer.queuedNotes++
-	writer.queue = append(writer.queue, queuedEntry{entry: e})
-	writer.scheduleFlushLocked(now, writer.queuedNotes == maxBlockEntries)
+	w.queuedNotes++
+	w.queue = append(w.queue, queuedEntry{entry: e})
+	w.scheduleFlushLocked(now, w.queuedNotes == maxBlockEntries)
 }
 
 // dropLocked adds n to the count of dropped entries, which the next block reports. The caller must hold a.mu.
-func (writer *Writer) dropLocked(n uint64, now time.Time) {
-	writer.totalDropped.Add(n)
-	writer.dropped += n
-	writer.scheduleFlushLocked(now, false)
+func (w *Writer) dropLocked(n uint64, now time.Time) {
+	w.totalDropped.Add(n)
+	w.dropped += n
+	w.scheduleFlushLocked(now, false)
 }
 
 // scheduleFlushLocked starts the delay after which queued asynchronous entries are written. If full is true, a whole block
 // is queued, and the writer is woken at once. The caller must hold a.mu.
-func (writer *Writer) scheduleFlushLocked(now time.Time, full bool) {
-	if writer.oldestNoteAt.IsZero() {
-		writer.oldestNoteAt = now
+func (w *Writer) scheduleFlushLocked(now time.Time, full bool) {
+	if w.oldestNoteAt.IsZero() {
+		w.oldestNoteAt = now
 		full = true
 	}
 	if full {
-		writer.wakeWriter()
+		w.wakeWriter()
 	}
 }
 
-func (writer *Writer) wakeWriter() {
+func (w *Writer) wakeWriter() {
 	select {
-	case writer.wake <- struct{}{}:
+	case w.wake <- struct{}{}:
 	default:
 	}
 }
 
 // Run writes queued entries until ctx is done. It then spends at most 4 s flushing both audit streams and, if the Writer
 // has a signer, writing a final checkpoint.
-func (writer *Writer) Run(ctx context.Context) {
-	if writer.configErr != nil {
-		writer.log.Error("this process has no audit writer", "err", writer.configErr)
+func (w *Writer) Run(ctx context.Context) {
+	if w.configErr != nil {
+		w.log.Error("this process has no audit writer", "err", w.configErr)
 		<-ctx.Done()
 		return
 	}
 	var checkpoints sync.WaitGroup
-	if writer.accessWriter != nil {
-		checkpoints.Go(func() { writer.accessWriter.Run(ctx) })
+	if w.accessWriter != nil {
+		checkpoints.Go(func() { w.accessWriter.Run(ctx) })
 	}
-	checkpoints.Go(func() { writer.runCheckpoints(ctx) })
+	checkpoints.Go(func() { w.runCheckpoints(ctx) })
 	for ctx.Err() == nil {
-		idleTime := writer.idleTime()
+		idleTime := w.idleTime()
 		if idleTime <= 0 {
-			writer.writeBlock(ctx)
+			w.writeBlock(ctx)
 			continue
 		}
 		t := time.NewTimer(idleTime)
 		select {
 		case <-ctx.Done():
-		case <-writer.wake:
+		case <-w.wake:
 		case <-t.C:
 		}
 		t.Stop()
@@ -294,169 +294,169 @@ func (writer *Writer) Run(ctx context.Context) {
 	checkpoints.Wait()
 	last, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout)
 	defer cancel()
-	writer.mu.Lock()
-	writer.sweepLocked(writer.cfg.Now(), true)
-	writer.mu.Unlock()
-	for last.Err() == nil && writer.writeBlock(last) {
+	w.mu.Lock()
+	w.sweepLocked(w.cfg.Now(), true)
+	w.mu.Unlock()
+	for last.Err() == nil && w.writeBlock(last) {
 	}
-	if writer.cfg.Signer != nil {
-		writer.prepareCheckpoint(last)
-		writer.writeBlock(last)
+	if w.cfg.Signer != nil {
+		w.prepareCheckpoint(last)
+		w.writeBlock(last)
 	}
-	writer.mu.Lock()
-	defer writer.mu.Unlock()
-	unwritten := len(writer.queue)
-	if writer.inflight != nil {
-		unwritten += len(writer.inflight.entries)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	unwritten := len(w.queue)
+	if w.inflight != nil {
+		unwritten += len(w.inflight.entries)
 	}
 	if unwritten > 0 {
-		writer.totalDropped.Add(uint64(unwritten))
-		writer.log.Error("stopping, although no quorum has confirmed some audit entries", "entries", unwritten)
+		w.totalDropped.Add(uint64(unwritten))
+		w.log.Error("stopping, although no quorum has confirmed some audit entries", "entries", unwritten)
 	}
 }
 
 // idleTime returns how long the write loop may sleep before it has work to do.
-func (writer *Writer) idleTime() time.Duration {
-	writer.mu.Lock()
-	defer writer.mu.Unlock()
-	now := writer.cfg.Now()
-	if writer.inflight != nil || writer.queuedRecords > 0 || writer.queuedNotes >= maxBlockEntries || writer.pendingHeads != nil {
+func (w *Writer) idleTime() time.Duration {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	now := w.cfg.Now()
+	if w.inflight != nil || w.queuedRecords > 0 || w.queuedNotes >= maxBlockEntries || w.pendingHeads != nil {
 		return 0
 	}
-	if now.Sub(writer.lastSweep) >= sweepInterval {
-		writer.sweepLocked(now, false)
+	if now.Sub(w.lastSweep) >= sweepInterval {
+		w.sweepLocked(now, false)
 	}
-	if writer.oldestNoteAt.IsZero() {
+	if w.oldestNoteAt.IsZero() {
 		return sweepInterval
 	}
-	return min(noteDelay, noteDelay-now.Sub(writer.oldestNoteAt))
+	return min(noteDelay, noteDelay-now.Sub(w.oldestNoteAt))
 }
 
 // writeBlock stores one block, retrying on failure. It continues with the block in flight, or builds a new one from the
 // queue. It returns false if there is nothing to write, or if ctx ends first.
-func (writer *Writer) writeBlock(ctx context.Context) bool {
-	if writer.inflight == nil {
-		writer.inflight = writer.dequeueBlock()
+func (w *Writer) writeBlock(ctx context.Context) bool {
+	if w.inflight == nil {
+		w.inflight = w.dequeueBlock()
 	}
-	f := writer.inflight
-	if f == nil {
+	block := w.inflight
+	if block == nil {
 		return false
 	}
 	failed := false
 	for pause := 50 * time.Millisecond; ; pause = min(2*pause, time.Second) {
-		stored, err := writer.tryPublish(ctx, f)
+		stored, err := w.tryPublish(ctx, block)
 		switch {
 		case errors.Is(err, errCannotSign):
-			writer.log.Error("the audit gets no checkpoint", "err", err)
-			writer.inflight = nil
+			w.log.Error("the audit gets no checkpoint", "err", err)
+			w.inflight = nil
 			return true
 		case stored:
-			writer.inflight = nil
+			w.inflight = nil
 			if failed {
-				writer.log.Info("the audit stores blocks again", "n", f.n)
+				w.log.Info("the audit stores blocks again", "n", block.n)
 			}
 			return true
 		case ctx.Err() != nil:
 			return false
 		case err != nil && !failed:
 			failed = true
-			writer.mu.Lock()
-			writer.failing = true
-			writer.mu.Unlock()
-			writer.log.Warn("the audit does not store a block; trying again", "n", f.n, "entries", len(f.entries), "err", err)
+			w.mu.Lock()
+			w.failing = true
+			w.mu.Unlock()
+			w.log.Warn("the audit does not store a block; trying again", "n", block.n, "entries", len(block.entries), "err", err)
 		}
 		_ = stream.Pause(ctx, pause)
 	}
 }
 
 // dequeueBlock makes a block of the oldest waiting entries, or returns nil if none waits.
-func (writer *Writer) dequeueBlock() *inflightBlock {
-	writer.mu.Lock()
-	defer writer.mu.Unlock()
-	f := &inflightBlock{}
-	if writer.pendingHeads != nil {
-		f.heads = writer.pendingHeads
-		writer.pendingHeads = nil
-		return f
+func (w *Writer) dequeueBlock() *inflightBlock {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	block := &inflightBlock{}
+	if w.pendingHeads != nil {
+		block.heads = w.pendingHeads
+		w.pendingHeads = nil
+		return block
 	}
 	size := 1 << 10
 	used := 0
-	for ; used < len(writer.queue) && len(f.entries) < maxBlockEntries; used++ {
-		item := &writer.queue[used]
+	for ; used < len(w.queue) && len(block.entries) < maxBlockEntries; used++ {
+		item := &w.queue[used]
 		raw, _ := json.Marshal(item.entry) // never fails: sanitizeEntry has made texts and time representable
 		size += len(raw) + 1
-		if size > maxBlockSize && len(f.entries) > 0 {
+		if size > maxBlockSize && len(block.entries) > 0 {
 			break
 		}
-		f.entries = append(f.entries, raw)
+		block.entries = append(block.entries, raw)
 		if item.waiter == nil {
-			writer.queuedNotes--
+			w.queuedNotes--
 			continue
 		}
-		writer.queuedRecords--
+		w.queuedRecords--
 		item.waiter.dequeued = true
-		f.waiters = append(f.waiters, item.waiter)
+		block.waiters = append(block.waiters, item.waiter)
 	}
-	rest := copy(writer.queue, writer.queue[used:])
-	clear(writer.queue[rest:])
-	writer.queue = writer.queue[:rest]
-	if writer.queuedNotes == 0 {
-		writer.oldestNoteAt = time.Time{}
+	rest := copy(w.queue, w.queue[used:])
+	clear(w.queue[rest:])
+	w.queue = w.queue[:rest]
+	if w.queuedNotes == 0 {
+		w.oldestNoteAt = time.Time{}
 	}
-	f.dropped = writer.dropped
-	writer.dropped = 0
-	if len(f.entries) == 0 && f.dropped == 0 {
+	block.dropped = w.dropped
+	w.dropped = 0
+	if len(block.entries) == 0 && block.dropped == 0 {
 		return nil
 	}
-	return f
+	return block
 }
 
 // tryPublish makes one attempt to publish a block, and reports whether the stream has stored it.
-func (writer *Writer) tryPublish(ctx context.Context, f *inflightBlock) (bool, error) {
-	if !writer.headLoaded {
-		m, err := writer.lastBlock(ctx, writer.subject)
+func (w *Writer) tryPublish(ctx context.Context, block *inflightBlock) (bool, error) {
+	if !w.headLoaded {
+		m, err := w.lastBlock(ctx, w.subject)
 		if err != nil {
 			return false, err
 		}
-		writer.updateHead(m)
-		writer.headLoaded = true
+		w.updateHead(m)
+		w.headLoaded = true
 	}
-	if f.data == nil {
-		if err := writer.buildBlock(f); err != nil {
+	if block.data == nil {
+		if err := w.buildBlock(block); err != nil {
 			return false, err
 		}
 	}
-	m := &nats.Msg{Subject: writer.subject, Data: f.data, Header: nats.Header{}}
+	m := &nats.Msg{Subject: w.subject, Data: block.data, Header: nats.Header{}}
 	pctx, cancel := context.WithTimeout(ctx, attemptTimeout)
-	ack, err := writer.js.PublishMsg(pctx, m, jetstream.WithExpectStream(writer.stream.stream), jetstream.WithRetryAttempts(0),
-		jetstream.WithExpectLastSequencePerSubject(writer.lastSeq),
-		jetstream.WithMsgID(fmt.Sprintf("%s:%d:%s", writer.cfg.Instance, f.n, f.hash[:msgIDDigits])))
+	ack, err := w.js.PublishMsg(pctx, m, jetstream.WithExpectStream(w.stream.stream), jetstream.WithRetryAttempts(0),
+		jetstream.WithExpectLastSequencePerSubject(w.lastSeq),
+		jetstream.WithMsgID(fmt.Sprintf("%s:%d:%s", w.cfg.Instance, block.n, block.hash[:msgIDDigits])))
 	cancel()
 	if err == nil {
-		writer.markStored(f, ack.Sequence)
+		w.markStored(block, ack.Sequence)
 		return true, nil
 	}
 	// An earlier attempt may have succeeded in spite of its error. So read the first
 	// message after the one on which this block was built.
-	stored, gerr := writer.getMessage(ctx, messageRequest{Seq: writer.lastSeq + 1, NextFor: writer.subject})
+	stored, gerr := w.getMessage(ctx, messageRequest{Seq: w.lastSeq + 1, NextFor: w.subject})
 	switch {
 	case gerr != nil:
 		return false, errors.Join(err, gerr)
-	case stored != nil && hashOf(stored.Data) == f.hash:
-		writer.markStored(f, stored.Sequence)
+	case stored != nil && hashOf(stored.Data) == block.hash:
+		w.markStored(block, stored.Sequence)
 		return true, nil
 	}
 	if stored == nil && !stream.IsConflict(err) {
 		return false, err // not stored so far; the next attempt sends the same bytes
 	}
-	newest, gerr := writer.lastBlock(ctx, writer.subject)
+	newest, gerr := w.lastBlock(ctx, w.subject)
 	if gerr != nil {
 		return false, errors.Join(err, gerr)
 	}
-	before := writer.head
-	writer.updateHead(newest)
-	if writer.head.N != before.N {
-		f.data = nil // another process has written this block number, so ours can never be stored
+	before := w.head
+	w.updateHead(newest)
+	if w.head.N != before.N {
+		block.data = nil // another process has written this block number, so ours can never be stored
 	}
 	return false, nil
 }
@@ -464,68 +464,68 @@ func (writer *Writer) tryPublish(ctx context.Context, f *inflightBlock) (bool, e
 // updateHead sets the chain's head, the block that the next one links to, from m, the newest message on the Writer's
 // subject. The head never moves back to an older block than the Writer has written or read. If the stream has gone back,
 // somebody has rewritten it. Verify detects that, because the Writer continues from the true head.
-func (writer *Writer) updateHead(m *stream.Message) {
+func (w *Writer) updateHead(m *stream.Message) {
 	if m == nil {
-		if writer.head.N > 0 {
-			writer.log.Error("the audit stream has lost the blocks of this instance", "n", writer.head.N, "seq", writer.head.Seq)
+		if w.head.N > 0 {
+			w.log.Error("the audit stream has lost the blocks of this instance", "n", w.head.N, "seq", w.head.Seq)
 		}
-		writer.lastSeq = 0
+		w.lastSeq = 0
 		return
 	}
 	hash := hashOf(m.Data)
 	b, _, err := decodeBlock(m.Data)
 	switch {
-	case err == nil && b.N > writer.head.N:
-		writer.head = blockRef{b.N, m.Sequence, hash}
-	case hash != writer.head.Hash:
-		writer.log.Error("somebody rewrote the audit of this instance, or writes into it", "n", writer.head.N, "seq", m.Sequence, "err", err)
+	case err == nil && b.N > w.head.N:
+		w.head = blockRef{b.N, m.Sequence, hash}
+	case hash != w.head.Hash:
+		w.log.Error("somebody rewrote the audit of this instance, or writes into it", "n", w.head.N, "seq", m.Sequence, "err", err)
 	}
-	writer.lastSeq = m.Sequence
+	w.lastSeq = m.Sequence
 }
 
 // errCannotSign indicates that signing a checkpoint failed. The Writer then skips that checkpoint.
 var errCannotSign = errors.New("cannot be signed")
 
-func (writer *Writer) buildBlock(f *inflightBlock) (err error) {
+func (w *Writer) buildBlock(inflight *inflightBlock) (err error) {
 	b := block[json.RawMessage]{
-		V: formatVersion, Instance: writer.cfg.Instance, N: writer.head.N + 1, Prev: writer.head.Hash, PrevSeq: writer.head.Seq,
-		At:      writer.cfg.Now().UTC().Truncate(time.Millisecond),
-		Dropped: f.dropped, Entries: f.entries,
+		V: formatVersion, Instance: w.cfg.Instance, N: w.head.N + 1, Prev: w.head.Hash, PrevSeq: w.head.Seq,
+		At:      w.cfg.Now().UTC().Truncate(time.Millisecond),
+		Dropped: inflight.dropped, Entries: inflight.entries,
 	}
 	var signer Signer
-	if f.heads != nil {
-		signer = writer.cfg.Signer
-		b.Signer = writer.signer
-		b.Heads = f.heads
-		if writer.head.N > 0 {
-			f.heads[writer.cfg.Instance] = writer.head
+	if inflight.heads != nil {
+		signer = w.cfg.Signer
+		b.Signer = w.signer
+		b.Heads = inflight.heads
+		if w.head.N > 0 {
+			inflight.heads[w.cfg.Instance] = w.head
 		}
 	}
 	data, err := encodeBlock(b, signer)
 	if err != nil {
 		return fmt.Errorf("%w: %w", errCannotSign, err)
 	}
-	f.n = b.N
-	f.data = data
-	f.hash = hashOf(data)
+	inflight.n = b.N
+	inflight.data = data
+	inflight.hash = hashOf(data)
 	return nil
 }
 
-func (writer *Writer) markStored(f *inflightBlock, seq uint64) {
-	writer.head = blockRef{N: f.n, Seq: seq, Hash: f.hash}
-	writer.lastSeq = seq
-	writer.mu.Lock()
-	defer writer.mu.Unlock()
-	writer.failing = false
-	for _, w := range f.waiters {
-		close(w.stored)
+func (w *Writer) markStored(block *inflightBlock, seq uint64) {
+	w.head = blockRef{N: block.n, Seq: seq, Hash: block.hash}
+	w.lastSeq = seq
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.failing = false
+	for _, pending := range block.waiters {
+		close(pending.stored)
 	}
-	if f.heads == nil {
+	if block.heads == nil {
 		return
 	}
-	writer.covered[writer.cfg.Instance] = f.n
-	for name, h := range f.heads {
-		writer.covered[name] = max(writer.covered[name], h.N)
+	w.covered[w.cfg.Instance] = block.n
+	for name, ref := range block.heads {
+		w.covered[name] = max(w.covered[name], ref.N)
 	}
 }
 
@@ -536,16 +536,16 @@ type messageRequest struct {
 	LastFor string `json:"last_by_subj,omitempty"`
 }
 
-func (writer *Writer) lastBlock(ctx context.Context, subject string) (*stream.Message, error) {
-	return writer.getMessage(ctx, messageRequest{LastFor: subject})
+func (w *Writer) lastBlock(ctx context.Context, subject string) (*stream.Message, error) {
+	return w.getMessage(ctx, messageRequest{LastFor: subject})
 }
 
 // getMessage returns the requested message, or nil if the stream has none.
-func (writer *Writer) getMessage(ctx context.Context, r messageRequest) (*stream.Message, error) {
+func (w *Writer) getMessage(ctx context.Context, r messageRequest) (*stream.Message, error) {
 	req, _ := json.Marshal(r) // never fails
 	rctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
-	reply, err := writer.cfg.Conn.RequestWithContext(rctx, "$JS.API.STREAM.MSG.GET."+writer.stream.stream, req)
+	reply, err := w.cfg.Conn.RequestWithContext(rctx, "$JS.API.STREAM.MSG.GET."+w.stream.stream, req)
 	if err != nil {
 		return nil, fmt.Errorf("read the audit: %w", err)
 	}

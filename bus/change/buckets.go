@@ -42,12 +42,12 @@ func (l leaderReader) Last(ctx context.Context, bucket, key string) (*stream.Mes
 // latestRecords yields the newest record of each key in bucket. It stops after yielding an error.
 func (l leaderReader) latestRecords(ctx context.Context, bucket string) iter.Seq2[stream.Message, error] {
 	return func(yield func(stream.Message, error) bool) {
-		t, err := stream.Open(ctx, l.conn, stream.Name(bucket), "", stream.LastPerKey(bucket))
+		reader, err := stream.Open(ctx, l.conn, stream.Name(bucket), "", stream.LastPerKey(bucket))
 		if err != nil {
 			yield(stream.Message{}, err)
 			return
 		}
-		defer t.Close()
-		t.Stored(ctx)(yield)
+		defer reader.Close()
+		reader.Stored(ctx)(yield)
 	}
 }

@@ -240,10 +240,10 @@ func (s *serverClient) closeConnections(ctx context.Context, res *Result, lists 
 	var wg sync.WaitGroup
 	var mu sync.Mutex
 	semaphore := make(chan struct{}, maxConcurrentKicks)
-	w := res.Swept
-	w.Missing = append(w.Missing, lists.Missing...)
+	result := res.Swept
+	result.Missing = append(result.Missing, lists.Missing...)
 	for _, l := range lists.Whole {
-		w.Answered = append(w.Answered, l.Node)
+		result.Answered = append(result.Answered, l.Node)
 		for _, c := range l.Rows {
 			if !mustClose(c) {
 				continue
@@ -258,14 +258,14 @@ func (s *serverClient) closeConnections(ctx context.Context, res *Result, lists 
 				switch {
 				case out == sys.Closed:
 					res.Closed++
-				case !out.IsConfirmed() && !slices.Contains(w.Missing, l.Node):
-					w.Missing = append(w.Missing, l.Node)
+				case !out.IsConfirmed() && !slices.Contains(result.Missing, l.Node):
+					result.Missing = append(result.Missing, l.Node)
 				}
 			})
 		}
 	}
 	wg.Wait()
-	w.Answered = slices.DeleteFunc(w.Answered, func(n string) bool { return slices.Contains(w.Missing, n) })
-	slices.Sort(w.Answered)
-	slices.Sort(w.Missing)
+	result.Answered = slices.DeleteFunc(result.Answered, func(n string) bool { return slices.Contains(result.Missing, n) })
+	slices.Sort(result.Answered)
+	slices.Sort(result.Missing)
 }

@@ -52,8 +52,8 @@ func (a *Attempt) closeStaleConnections(ctx context.Context, res Result, err err
 			if err != nil || !affected[k] {
 				return false
 			}
-			is, _ := a.view.Access(k) // nil if the record cannot be read
-			return state.Exceeds(access.ReadSession(c.Tags, c.Start, c.IsSuspended()).StartedEarlier(maxSessionStartDelay), is)
+			current, _ := a.view.Access(k) // nil if the record cannot be read
+			return state.Exceeds(access.ReadSession(c.Tags, c.Start, c.IsSuspended()).StartedEarlier(maxSessionStartDelay), current)
 		})
 	}
 	var unfenced []lease.Holder

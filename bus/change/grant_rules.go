@@ -229,13 +229,13 @@ func checkHasNoRooms(state access.State, u bus.User) error {
 }
 
 // hasLostLogin reports whether a connection that was allowed for the record was may have to be closed for the record is.
-func hasLostLogin(was, is bus.User, now time.Time) bool {
+func hasLostLogin(was, u bus.User, now time.Time) bool {
 	for _, old := range was.ValidGrants(now) {
-		if g, ok := is.GrantFor(old.Account, now); !ok || !g.Equal(old.AccountRights) {
+		if g, ok := u.GrantFor(old.Account, now); !ok || !g.Equal(old.AccountRights) {
 			return true
 		}
 	}
-	return countValidTokens(is, now) < countValidTokens(was, now)
+	return countValidTokens(u, now) < countValidTokens(was, now)
 }
 
 // truncateTime returns a copy of t as records store it: in UTC, truncated to milliseconds. It returns nil for nil.

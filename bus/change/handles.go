@@ -30,11 +30,11 @@ type Reservation struct {
 }
 
 // DecodeReservation decodes a record of the handles bucket.
-func DecodeReservation(r stream.Record) (h Reservation, err error) {
-	if err = json.Unmarshal(r.Value, &h); err == nil && (h.V != 1 || string(h.Handle) != r.Key) {
+func DecodeReservation(r stream.Record) (reservation Reservation, err error) {
+	if err = json.Unmarshal(r.Value, &reservation); err == nil && (reservation.V != 1 || string(reservation.Handle) != r.Key) {
 		err = errors.New("the handle in the record differs from the one that it is stored under")
 	}
-	return h, err
+	return reservation, err
 }
 
 // handleClaim has everything needed to decide whether a user may take a handle.
@@ -91,80 +91,80 @@ func (a *Attempt) reserveForInvite(ctx context.Context, h bus.Handle, id string)
 	return err
 }
 
-// writeReservation reserves n.handle for user, a hex key or "", by compare-and-set. It returns an error if the handle is not
-// available to n.key.
-func (a *Attempt) writeReservation(ctx context.Context, n handleClaim, user string) (reservedHandle, error) {
-	if err := checkHandleAvailable(a.State(), a.caller, &n); err != nil {
+// writeReservation reserves claim.handle for user, a hex key or "", by compare-and-set. It returns an error if the handle is not
+// available to claim.key.
+func (a *Attempt) writeReservation(ctx context.Context, claim handleClaim, user string) (reservedHandle, error) {
+	if err := checkHandleAvailable(a.State(), a.caller, &claim); err != nil {
 		return reservedHandle{}, err
 	}
-	is := Reservation{V: 1, User: user, Handle: n.handle}
-	was := Reservation{V: 1, Handle: n.handle}
+	existing := Reservation{V: 1, User: user, Handle: claim.handle}
+	was := Reservation{V: 1, Handle: claim.handle}
 	if a.State().Level >= stream.Level8 {
-		is.Invites = n.invite
+		existing.Invites = claim.invite
 	}
-	rev, err := a.write(ctx, stream.Handles, string(n.handle), is, writeCondition{}) // most handles are new
+	rev, err := a.write(ctx, stream.Handles, string(claim.handle), existing, writeCondition{}) // most handles are new
 	for try := 0; bus.CodeOf(err) == bus.Conflict && try < 2; try++ {
 		var old uint64
-		if was, old, err = a.readReservation(ctx, n.handle); err != nil {
+		if was, old, err = a.readReservation(ctx, claim.handle); err != nil {
 			return reservedHandle{}, err
 		}
 		if old == 0 { // another writer's reservation is not stored yet
 			return reservedHandle{}, fmt.Errorf("%w: %w", errRaced,
-				bus.E(bus.Unavailable, "handle %s is being reserved and cannot be read yet", n.handle).
+				bus.E(bus.Unavailable, "handle %s is being reserved and cannot be read yet", claim.handle).
 					WithHint("repeat the command"))
 		}
-		if err := a.checkReservation(ctx, n, was); err != nil {
+		if err := a.checkReservation(ctx, claim, was); err != nil {
 			return reservedHandle{}, err
 		}
-		if k, err := bus.ParseUserKey(was.User); err == nil && a.State().Person(k).HasKey(n.key) {
+		if k, err := bus.ParseUserKey(was.User); err == nil && a.State().Person(k).HasKey(claim.key) {
 			return reservedHandle{}, nil // the user owns it already, and keeps it if the change fails
 		}
-		if is.Invites, err = a.listedInvites(ctx, was, n.invite); err != nil {
+		if existing.Invites, err = a.listedInvites(ctx, was, claim.invite); err != nil {
 			return reservedHandle{}, err
 		}
-		rev, err = a.write(ctx, stream.Handles, string(n.handle), is, writeCondition{revision: old})
+		rev, err = a.write(ctx, stream.Handles, string(claim.handle), existing, writeCondition{revision: old})
 	}
 	if bus.CodeOf(err) == bus.Conflict {
-		err = bus.E(bus.Conflict, "handle %s is being taken by somebody else", n.handle)
+		err = bus.E(bus.Conflict, "handle %s is being taken by somebody else", claim.handle)
 	}
 	return reservedHandle{was, rev}, err
 }
 
-// checkHandleAvailable returns an error if n.handle is a reserved name that by may not use, or belongs to another user in
-// state. It appends the handle's current owner to n.owners.
-func checkHandleAvailable(state access.State, by Caller, n *handleClaim) error {
-	if err := bus.CheckReservedHandle(n.handle, !by.isUser()); err != nil {
+// checkHandleAvailable returns an error if claim.handle is a reserved name that by may not use, or belongs to another user in
+// state. It appends the handle's current owner to claim.owners.
+func checkHandleAvailable(state access.State, by Caller, claim *handleClaim) error {
+	if err := bus.CheckReservedHandle(claim.handle, !by.isUser()); err != nil {
 		return err
 	}
-	if u, _, ok := state.UserByHandle(n.handle); ok {
-		n.owners = append(n.owners, state.Person(u.Key))
+	if u, _, ok := state.UserByHandle(claim.handle); ok {
+		claim.owners = append(claim.owners, state.Person(u.Key))
 	}
-	return n.check()
+	return claim.check()
 }
 
-// checkReservation returns an error if the stored reservation old, or an open invite, keeps n.key from taking n.handle.
-func (a *Attempt) checkReservation(ctx context.Context, n handleClaim, old Reservation) error {
+// checkReservation returns an error if the stored reservation old, or an open invite, keeps claim.key from taking claim.handle.
+func (a *Attempt) checkReservation(ctx context.Context, claim handleClaim, old Reservation) error {
 	if k, err := bus.ParseUserKey(old.User); err == nil {
 		state := a.State()
 		if state.Unreadable(k.Hex()) != nil {
-			return bus.E(bus.Conflict, "handle %s is taken", n.handle)
+			return bus.E(bus.Conflict, "handle %s is taken", claim.handle)
 		}
 		if _, _, known := state.User(k); known {
-			n.owners = append(n.owners, state.Person(k))
-			return n.check()
+			claim.owners = append(claim.owners, state.Person(k))
+			return claim.check()
 		}
 	}
-	if n.invited {
-		return n.check()
+	if claim.invited {
+		return claim.check()
 	}
-	return a.checkOpenInvites(ctx, n, old)
+	return a.checkOpenInvites(ctx, claim, old)
 }
 
 // checkChosenHandle checks a handle that a new user has chosen, before the invite is bound to their key. It checks
 // the open invites even without a reservation, because invites from older releases have none.
 func (a *Attempt) checkChosenHandle(ctx context.Context, h bus.Handle, k bus.UserKey) error {
-	n := handleClaim{handle: h, key: k}
-	err := checkHandleAvailable(a.State(), a.caller, &n)
+	claim := handleClaim{handle: h, key: k}
+	err := checkHandleAvailable(a.State(), a.caller, &claim)
 	if err != nil {
 		return err
 	}
@@ -172,21 +172,21 @@ func (a *Attempt) checkChosenHandle(ctx context.Context, h bus.Handle, k bus.Use
 	if err != nil {
 		return err
 	}
-	return a.checkReservation(ctx, n, old)
+	return a.checkReservation(ctx, claim, old)
 }
 
-// checkOpenInvites returns an error if n.handle is unavailable to n.key, taking into account the invites that reserve it.
-func (a *Attempt) checkOpenInvites(ctx context.Context, n handleClaim, old Reservation) error {
-	all, err := a.invitesNaming(ctx, n.handle, old)
+// checkOpenInvites returns an error if claim.handle is unavailable to claim.key, taking into account the invites that reserve it.
+func (a *Attempt) checkOpenInvites(ctx context.Context, claim handleClaim, old Reservation) error {
+	all, err := a.invitesNaming(ctx, claim.handle, old)
 	if err != nil {
 		return err
 	}
 	for _, i := range all {
-		if i.Handle == n.handle && inviteReservesHandle(a.State(), i, n.key) {
-			n.invites = append(n.invites, i)
+		if i.Handle == claim.handle && inviteReservesHandle(a.State(), i, claim.key) {
+			claim.invites = append(claim.invites, i)
 		}
 	}
-	return n.check()
+	return claim.check()
 }
 
 // inviteReservesHandle reports whether the invite i still keeps key k from taking the invite's handle. An invite that another
@@ -256,14 +256,14 @@ func (a *Attempt) readReservation(ctx context.Context, h bus.Handle) (Reservatio
 	return r, m.Sequence, nil
 }
 
-// releaseHandle undoes the reservation c after the change that needed it was rejected. A failure is only logged: the next
+// releaseHandle undoes a reservation after the change that needed it was rejected. A failure is only logged: the next
 // attempt to take the handle replaces a reservation whose user does not exist.
-func (a *Attempt) releaseHandle(ctx context.Context, c reservedHandle) {
-	if c.revision == 0 {
+func (a *Attempt) releaseHandle(ctx context.Context, reserved reservedHandle) {
+	if reserved.revision == 0 {
 		return
 	}
-	if _, err := a.write(ctx, stream.Handles, string(c.previous.Handle), c.previous,
-		writeCondition{revision: c.revision}); err != nil {
-		a.log.Warn("a lost race left a handle reserved", "handle", c.previous.Handle, "err", err)
+	if _, err := a.write(ctx, stream.Handles, string(reserved.previous.Handle), reserved.previous,
+		writeCondition{revision: reserved.revision}); err != nil {
+		a.log.Warn("a lost race left a handle reserved", "handle", reserved.previous.Handle, "err", err)
 	}
 }

@@ -101,14 +101,14 @@ func TokenNotFoundError(id string) error {
 
 // withEndedTokens returns is, the next record of the user was, with the end of each token recorded that does not work for one of
 // the two. An expiry needs no write, so the old record counts too. No later change then makes such a token work again.
-func withEndedTokens(was, is bus.User, now time.Time) bus.User {
-	tokens := slices.Clone(is.LoginTokens())
+func withEndedTokens(was, u bus.User, now time.Time) bus.User {
+	tokens := slices.Clone(u.LoginTokens())
 	for i, t := range tokens {
 		if _, existed := was.LoginToken(t.ID); existed {
-			tokens[i].Ended = cmp.Or(was.TokenEnd(t, now), is.TokenEnd(t, now))
+			tokens[i].Ended = cmp.Or(was.TokenEnd(t, now), u.TokenEnd(t, now))
 		}
 	}
-	return is.WithLoginTokens(tokens)
+	return u.WithLoginTokens(tokens)
 }
 
 func countValidTokens(u bus.User, now time.Time) (n int) {
@@ -121,8 +121,8 @@ func countValidTokens(u bus.User, now time.Time) (n int) {
 }
 
 // revokesLoginToken reports whether a token is revoked in the record is, and had not ended in the record was.
-func revokesLoginToken(was, is bus.User) bool {
-	return slices.ContainsFunc(is.LoginTokens(), func(t bus.LoginToken) bool {
+func revokesLoginToken(was, u bus.User) bool {
+	return slices.ContainsFunc(u.LoginTokens(), func(t bus.LoginToken) bool {
 		old, existed := was.LoginToken(t.ID)
 		return existed && old.Ended == "" && t.Ended == bus.TokenRevoked
 	})

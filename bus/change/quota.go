@@ -107,14 +107,14 @@ func (c *storeCore) chargeQuota(who bus.UserKey, bucket string, exempt bool, rec
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	m := c.bucketUsage[stream.Name(bucket)]
-	known := c.now().Sub(m.at) < maxMeasurementAge
-	if err := checkBucketQuota(role, exempt, bucket, m.UsedFraction(), known); err != nil {
+	sample := c.bucketUsage[stream.Name(bucket)]
+	known := c.now().Sub(sample.at) < maxMeasurementAge
+	if err := checkBucketQuota(role, exempt, bucket, sample.UsedFraction(), known); err != nil {
 		return err
 	}
-	m.Messages += uint64(records)                    //nolint:gosec // not negative
-	m.Bytes += uint64(size + records*recordOverhead) //nolint:gosec // not negative
-	c.bucketUsage[stream.Name(bucket)] = m
+	sample.Messages += uint64(records)                    //nolint:gosec // not negative
+	sample.Bytes += uint64(size + records*recordOverhead) //nolint:gosec // not negative
+	c.bucketUsage[stream.Name(bucket)] = sample
 	return nil
 }
 

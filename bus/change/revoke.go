@@ -37,8 +37,8 @@ func (s *Store) RevokePerson(ctx context.Context, user string) (Result, error) {
 			return Result{}, err
 		}
 		res, err := s.updateUser(ctx, lineage.Last, "revoked", func(state access.State, u *bus.User) (bool, error) {
-			is, err := state.Lineage(user)
-			if err != nil || is.Last != u.Key {
+			lineage, err := state.Lineage(user)
+			if err != nil || lineage.Last != u.Key {
 				return false, cmp.Or(err, errReplaced)
 			}
 			return markRevoked(state, u), nil

@@ -182,9 +182,9 @@ func (s *Store) MarkUnerased(ctx context.Context, id bus.RoomID, seq uint64, nod
 	if len(more) == 0 || s.State().Level < stream.Level7 {
 		return all, nil
 	}
-	return all, s.editUnerased(ctx, id, func(on bus.UnerasedMessages) (err error) {
+	return all, s.editUnerased(ctx, id, func(unerased bus.UnerasedMessages) (err error) {
 		for _, node := range more {
-			if on[node], err = on[node].With(seq, bus.MaxSequences); err != nil {
+			if unerased[node], err = unerased[node].With(seq, bus.MaxSequences); err != nil {
 				return err
 			}
 		}
@@ -201,16 +201,16 @@ func (s *Store) MarkRefilled(ctx context.Context, node string) error {
 		if r.Unerased == nil {
 			continue
 		}
-		if err := s.editUnerased(ctx, r.ID, func(on bus.UnerasedMessages) error { maps.DeleteFunc(on, isNode); return nil }); err != nil {
+		if err := s.editUnerased(ctx, r.ID, func(unerased bus.UnerasedMessages) error { maps.DeleteFunc(unerased, isNode); return nil }); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func nodesKeeping(on *bus.UnerasedMessages, seq uint64) (nodes []string) {
-	if on != nil {
-		for node, kept := range *on {
+func nodesKeeping(unerased *bus.UnerasedMessages, seq uint64) (nodes []string) {
+	if unerased != nil {
+		for node, kept := range *unerased {
 			if kept.Has(seq) {
 				nodes = append(nodes, node)
 			}
@@ -219,22 +219,22 @@ func nodesKeeping(on *bus.UnerasedMessages, seq uint64) (nodes []string) {
 	return nodes
 }
 
-func (s *Store) editUnerased(ctx context.Context, id bus.RoomID, edit func(on bus.UnerasedMessages) error) error {
+func (s *Store) editUnerased(ctx context.Context, id bus.RoomID, edit func(unerased bus.UnerasedMessages) error) error {
 	_, err := s.withRetry(ctx, string(id), func(a *Attempt) (Result, error) {
 		r, rev, ok := a.State().Room(id)
 		if !ok {
 			return Result{}, RoomNotFoundError(id)
 		}
-		on := bus.UnerasedMessages{}
+		unerased := bus.UnerasedMessages{}
 		if r.Unerased != nil {
-			maps.Copy(on, *r.Unerased)
+			maps.Copy(unerased, *r.Unerased)
 		}
-		if err := edit(on); err != nil {
+		if err := edit(unerased); err != nil {
 			return Result{}, err
 		}
 		r.Unerased = nil
-		if len(on) > 0 {
-			r.Unerased = &on
+		if len(unerased) > 0 {
+			r.Unerased = &unerased
 		}
 		res, err := a.writeAndConfirm(ctx, access.RoomKey(id), r, writeCondition{revision: rev})
 		return res, retryOnConflict(err)

@@ -58,12 +58,12 @@ func mayUseSharedBucket(record any, exists bool, bucket string, filled float64) 
 // Without a recent measurement it allows the write, because emergency commands take no measurements.
 func (a *Attempt) checkSharedBucket(bucket string, record any) error {
 	a.mu.Lock()
-	m := a.bucketUsage[stream.Name(bucket)]
+	sample := a.bucketUsage[stream.Name(bucket)]
 	a.mu.Unlock()
-	if a.now().Sub(m.at) >= maxMeasurementAge {
+	if a.now().Sub(sample.at) >= maxMeasurementAge {
 		return nil
 	}
-	return mayUseSharedBucket(record, previousRecord(a.State(), record) != nil, bucket, m.UsedFraction())
+	return mayUseSharedBucket(record, previousRecord(a.State(), record) != nil, bucket, sample.UsedFraction())
 }
 
 // truncateForwarder shortens f.Why until the encoded record fits into maxForwardBytes, and returns an error if it cannot. It

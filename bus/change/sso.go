@@ -42,8 +42,8 @@ func newSSOWriter(s *Store) ssoWriter {
 // SignIn first removes the rights that the user's groups no longer grant, then writes the user record, and then adds new
 // rights. After an interruption, a call with the same token resumes.
 func SignIn(ctx context.Context, s *Store, t access.Token, k bus.UserKey, handle bus.Handle, replace bool) (Result, error) {
-	a := newSSOWriter(s)
-	s = a.store
+	w := newSSOWriter(s)
+	s = w.store
 	if err := s.core.ensureCurrent(ctx); err != nil {
 		return Result{}, err
 	}
@@ -59,12 +59,12 @@ func SignIn(ctx context.Context, s *Store, t access.Token, k bus.UserKey, handle
 		return Result{}, err
 	}
 	if admission.New {
-		return a.registerUser(ctx, t, k, cmp.Or(handle, bus.HandleFrom(t.Name)))
+		return w.registerUser(ctx, t, k, cmp.Or(handle, bus.HandleFrom(t.Name)))
 	}
 	// Whether a token without a groups claim removes memberships depends on the other users. Only the write of the user
 	// record serializes that decision, so for such a token the user record is written first.
 	if t.Groups != nil {
-		if err := a.reconcileRooms(ctx, k, admission.User.Account, true); err != nil {
+		if err := w.reconcileRooms(ctx, k, admission.User.Account, true); err != nil {
 			return Result{}, err
 		}
 	}
@@ -89,13 +89,13 @@ func SignIn(ctx context.Context, s *Store, t access.Token, k bus.UserKey, handle
 		err = s.core.barrier(ctx)
 	}
 	if err == nil {
-		err = a.reconcileRooms(ctx, k, nil, true)
+		err = w.reconcileRooms(ctx, k, nil, true)
 	}
 	res.Ended = replacedKey
 	if err = cmp.Or(err, missingGroupErr); err != nil {
 		return res, err
 	}
-	return res, a.reconcileRooms(ctx, k, nil, false)
+	return res, w.reconcileRooms(ctx, k, nil, false)
 }
 
 // registerUser registers the key of a user who signs in for the first time.
@@ -117,10 +117,10 @@ func (w ssoWriter) registerUser(ctx context.Context, t access.Token, k bus.UserK
 		return Result{}, handleErr
 	}
 	res, err := w.store.register(ctx, func(a *Attempt) (bus.User, error) {
-		in, err := access.Admit(a.State(), t, k, false)
+		admission, err := access.Admit(a.State(), t, k, false)
 		u := a.newUser(k, handle, bus.Member)
-		u.Account = in.User.Account
-		u.ExpiresAt = in.User.ExpiresAt
+		u.Account = admission.User.Account
+		u.ExpiresAt = admission.User.ExpiresAt
 		return followGroups(a.State(), u, bus.SSOActor), err
 	}, k, handle, false)
 	if err != nil {

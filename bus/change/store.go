@@ -118,7 +118,7 @@ func New(cfg Config) (*Store, error) {
 	if cfg.OnWait == nil {
 		cfg.OnWait = func(lease.Holder, time.Duration) {}
 	}
-	h := &storeCore{
+	core := &storeCore{
 		bucketReader: leaderReader{viewConfig.Conn}, view: cfg.View, proofs: proofs, conn: viewConfig.Conn, js: js,
 		log: viewConfig.Log, now: viewConfig.Now,
 		servers: &serverClient{
@@ -126,7 +126,7 @@ func New(cfg Config) (*Store, error) {
 			log: viewConfig.Log, now: viewConfig.Now,
 		}, keyLocks: map[string]chan struct{}{}, bucketUsage: map[string]usageSample{},
 	}
-	return &Store{core: h, caller: Caller{Name: cfg.Actor}, onWait: cfg.OnWait}, nil
+	return &Store{core: core, caller: Caller{Name: cfg.Actor}, onWait: cfg.OnWait}, nil
 }
 
 // As returns a copy of s that makes changes on behalf of c. The copy shares all other state with s.
@@ -219,10 +219,10 @@ func ToChange(res Result, err error) (bus.Change, error) {
 	if res.Kept != (bus.UserKey{}) {
 		c.Kept = &res.Kept
 	}
-	if w := res.Swept; w != nil {
-		c.Servers = fmt.Sprintf("%d/%d", len(w.Answered), len(w.Answered)+len(w.Missing))
-		c.Unproven = w.Missing
-		c.Verified = c.Verified && len(w.Missing) == 0
+	if result := res.Swept; result != nil {
+		c.Servers = fmt.Sprintf("%d/%d", len(result.Answered), len(result.Answered)+len(result.Missing))
+		c.Unproven = result.Missing
+		c.Verified = c.Verified && len(result.Missing) == 0
 	}
 	if u := new(Unproven); errors.As(err, &u) {
 		c.Revision = u.Revision

@@ -55,8 +55,8 @@ func LastStreamHealth(s *Store) []stream.Health {
 	s.core.mu.Lock()
 	defer s.core.mu.Unlock()
 	out := make([]stream.Health, 0, len(s.core.bucketUsage))
-	for _, m := range s.core.bucketUsage {
-		out = append(out, m.Health)
+	for _, sample := range s.core.bucketUsage {
+		out = append(out, sample.Health)
 	}
 	return out
 }

@@ -29,30 +29,30 @@ const EndRecordSuffix = "file"
 // Save copies a room's files by calling each with their records, one file after another. It returns the files that it
 // copied completely. A file's end record is emitted only if the whole file was read and its digest matches. A file that is
 // removed or replaced during the copy gets no end record. Memory use does not depend on file size.
-func (b *Store) Save(ctx context.Context, id bus.RoomID, each func(stream.Record) error) ([]bus.StoredBlob, error) {
-	d, _, err := b.readDirectory(ctx, id)
+func (s *Store) Save(ctx context.Context, id bus.RoomID, each func(stream.Record) error) ([]bus.StoredBlob, error) {
+	d, _, err := s.readDirectory(ctx, id)
 	if err != nil {
 		return nil, err
 	}
 	check := CopyChecker{Room: id}
-	for _, s := range d.Blobs {
+	for _, blob := range d.Blobs {
 		n := uint64(0)
 		emit := func(what string, value []byte) error {
 			n++
-			r := stream.Record{Key: s.ID + "." + what, Revision: n, At: s.CreatedAt, Value: value}
+			r := stream.Record{Key: blob.ID + "." + what, Revision: n, At: blob.CreatedAt, Value: value}
 			if err := check.Add(r); err != nil {
-				return &abortError{bus.E(bus.Internal, "file %s: %w", s.Name,
-					err).WithHint("unibusctl room rm %s %s, or leave files out: --without-files", id, s.Name)}
+				return &abortError{bus.E(bus.Internal, "file %s: %w", blob.Name,
+					err).WithHint("unibusctl room rm %s %s, or leave files out: --without-files", id, blob.Name)}
 			}
 			if err := each(r); err != nil {
 				return &abortError{err}
 			}
 			return nil
 		}
-		err := b.Read(ctx, id, s, 0, s.Size, func(p []byte) error { return emit(fmt.Sprintf("%08d", n), p) })
+		err := s.Read(ctx, id, blob, 0, blob.Size, func(p []byte) error { return emit(fmt.Sprintf("%08d", n), p) })
 		if err == nil {
 			var value []byte
-			if value, err = json.Marshal(s); err == nil {
+			if value, err = json.Marshal(blob); err == nil {
 				err = emit(EndRecordSuffix, value)
 			}
 		}
@@ -62,7 +62,7 @@ func (b *Store) Save(ctx context.Context, id bus.RoomID, each func(stream.Record
 			return check.Files, stop.error
 		case bus.CodeOf(err) == bus.NotFound:
 		case err != nil:
-			return check.Files, fmt.Errorf("file %s of room %s: %w", s.Name, id, err)
+			return check.Files, fmt.Errorf("file %s of room %s: %w", blob.Name, id, err)
 		}
 	}
 	return check.Files, nil
@@ -104,24 +104,24 @@ func (c *CopyChecker) Add(r stream.Record) error {
 		c.digest.Write(r.Value)
 		return nil
 	}
-	var s bus.StoredBlob
-	if err := json.Unmarshal(r.Value, &s); err != nil {
+	var blob bus.StoredBlob
+	if err := json.Unmarshal(r.Value, &blob); err != nil {
 		return wrong("the description of the file is unreadable")
 	}
-	one := bus.BlobDirectory{V: bus.BlobDirectoryVersion, Room: c.Room, Blobs: []bus.StoredBlob{s}}
+	one := bus.BlobDirectory{V: bus.BlobDirectoryVersion, Room: c.Room, Blobs: []bus.StoredBlob{blob}}
 	switch err := one.Validate(); {
 	case err != nil:
 		return wrong(err.Error())
-	case s.ID != id || c.names[s.Name]:
+	case blob.ID != id || c.names[blob.Name]:
 		return wrong("the description belongs to another file, or its name is a duplicate")
-	case s.Size != c.size || s.SHA256 != hex.EncodeToString(c.digest.Sum(nil)):
+	case blob.Size != c.size || blob.SHA256 != hex.EncodeToString(c.digest.Sum(nil)):
 		return wrong("the file does not match its size or digest")
 	}
 	if c.names == nil {
 		c.names = map[bus.BlobName]bool{}
 	}
-	c.names[s.Name] = true
-	c.Files = append(c.Files, s)
+	c.names[blob.Name] = true
+	c.Files = append(c.Files, blob)
 	c.id = ""
 	c.digest = nil
 	return nil
@@ -129,29 +129,29 @@ func (c *CopyChecker) Add(r stream.Record) error {
 
 // StoredBlobs returns the metadata of a room's files, including the storage IDs, which a backup must preserve. Like List,
 // it reflects every change that completed before the call.
-func (b *Store) StoredBlobs(ctx context.Context, id bus.RoomID) ([]bus.StoredBlob, error) {
-	d, _, err := b.readDirectory(ctx, id)
+func (s *Store) StoredBlobs(ctx context.Context, id bus.RoomID) ([]bus.StoredBlob, error) {
+	d, _, err := s.readDirectory(ctx, id)
 	return d.Blobs, err
 }
 
 // HasDirectorySince reports whether the store was created before at and has a file directory for the room. If so, a
 // missing file must have been deleted on purpose. Otherwise it may have been lost.
-func (b *Store) HasDirectorySince(ctx context.Context, id bus.RoomID, at time.Time) (bool, error) {
-	_, sequence, err := b.readDirectory(ctx, id)
+func (s *Store) HasDirectorySince(ctx context.Context, id bus.RoomID, at time.Time) (bool, error) {
+	_, sequence, err := s.readDirectory(ctx, id)
 	if err != nil || sequence == 0 {
 		return false, err
 	}
-	s, err := b.js.Stream(ctx, Stream)
+	blobStream, err := s.js.Stream(ctx, Stream)
 	if err != nil {
-		return false, b.wrapStoreError(err, "the blob store cannot be read now")
+		return false, s.wrapStoreError(err, "the blob store cannot be read now")
 	}
-	return s.CachedInfo().Created.Before(at), nil
+	return blobStream.CachedInfo().Created.Before(at), nil
 }
 
 // BeginRestored starts the upload of a file from a backup. It is like Begin, but keeps the file's original creation time.
 // End the upload with FinishRestored or Abort.
-func (b *Store) BeginRestored(ctx context.Context, id bus.RoomID, info bus.BlobInfo) (*Upload, error) {
-	u, err := b.begin(ctx, id, info)
+func (s *Store) BeginRestored(ctx context.Context, id bus.RoomID, info bus.BlobInfo) (*Upload, error) {
+	u, err := s.begin(ctx, id, info)
 	if err == nil {
 		u.keepCreatedAt = true
 	}
@@ -164,15 +164,15 @@ func (u *Upload) FinishRestored(ctx context.Context) error {
 	if _, err := u.Commit(ctx, change.Caller{}, true); err != nil {
 		return err
 	}
-	s, err := u.store.Find(ctx, u.room, u.info.Name)
+	blob, err := u.store.Find(ctx, u.room, u.info.Name)
 	if err != nil {
 		return err
 	}
 	sum := sha256.New()
-	if err := u.store.Read(ctx, u.room, s, 0, s.Size, func(p []byte) error { sum.Write(p); return nil }); err != nil {
+	if err := u.store.Read(ctx, u.room, blob, 0, blob.Size, func(p []byte) error { sum.Write(p); return nil }); err != nil {
 		return err
 	}
-	if hex.EncodeToString(sum.Sum(nil)) != u.info.SHA256 || s.SHA256 != u.info.SHA256 {
+	if hex.EncodeToString(sum.Sum(nil)) != u.info.SHA256 || blob.SHA256 != u.info.SHA256 {
 		return bus.E(bus.Internal, "file %s of room %s differs from the backup after its restore", u.info.Name,
 			u.room).WithHint("keep the backup")
 	}

@@ -17,22 +17,22 @@ const End = EndRecordSuffix
 // Remembers is the former name of [Store.HasDirectorySince].
 //
 // Deprecated: Use [Store.HasDirectorySince].
-func (b *Store) Remembers(ctx context.Context, id bus.RoomID, at time.Time) (bool, error) {
-	return b.HasDirectorySince(ctx, id, at)
+func (s *Store) Remembers(ctx context.Context, id bus.RoomID, at time.Time) (bool, error) {
+	return s.HasDirectorySince(ctx, id, at)
 }
 
 // Filled is the former name of [Store.Usage].
 //
 // Deprecated: Use [Store.Usage].
-func (b *Store) Filled(ctx context.Context) (used, may int64, err error) {
-	return b.Usage(ctx)
+func (s *Store) Filled(ctx context.Context) (used, may int64, err error) {
+	return s.Usage(ctx)
 }
 
 // Stored is the former name of [Store.StoredBlobs].
 //
 // Deprecated: Use [Store.StoredBlobs].
-func (b *Store) Stored(ctx context.Context, id bus.RoomID) ([]bus.StoredBlob, error) {
-	return b.StoredBlobs(ctx, id)
+func (s *Store) Stored(ctx context.Context, id bus.RoomID) ([]bus.StoredBlob, error) {
+	return s.StoredBlobs(ctx, id)
 }
 
 // AlreadyExists is the former name of [AlreadyExistsError].

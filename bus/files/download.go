@@ -9,10 +9,10 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// Read reads n bytes of file s, starting at offset, and passes them to emit in order, one piece at a time. emit must not
+// Read reads n bytes of a file, starting at offset, and passes them to emit in order, one piece at a time. emit must not
 // retain a piece. Read prefetches the following pieces. It returns a bus.NotFound error if the file is removed during the
 // read.
-func (b *Store) Read(ctx context.Context, id bus.RoomID, s bus.StoredBlob, offset, n int64, emit func([]byte) error) error {
+func (s *Store) Read(ctx context.Context, id bus.RoomID, blob bus.StoredBlob, offset, n int64, emit func([]byte) error) error {
 	if n == 0 {
 		return nil
 	}
@@ -32,7 +32,7 @@ func (b *Store) Read(ctx context.Context, id bus.RoomID, s bus.StoredBlob, offse
 			p.slot.release()
 		}
 	}()
-	w := window{make(slots, downloadSlots), b.shared}
+	w := window{make(slots, downloadSlots), s.shared}
 	next := offset / ChunkSize
 	first := offset / ChunkSize
 	last := (offset + n - 1) / ChunkSize
@@ -45,7 +45,7 @@ func (b *Store) Read(ctx context.Context, id bus.RoomID, s bus.StoredBlob, offse
 			}
 			ahead = append(ahead, p)
 			go func() {
-				data, err := b.readChunk(ctx, id, s, k)
+				data, err := s.readChunk(ctx, id, blob, k)
 				p.result <- piece{data, err}
 			}()
 		}
@@ -71,19 +71,19 @@ func (b *Store) Read(ctx context.Context, id bus.RoomID, s bus.StoredBlob, offse
 
 // readChunk reads one chunk from any replica. If that replica has lost the chunk, it
 // reads from another.
-func (b *Store) readChunk(ctx context.Context, id bus.RoomID, s bus.StoredBlob, k int64) ([]byte, error) {
+func (s *Store) readChunk(ctx context.Context, id bus.RoomID, blob bus.StoredBlob, k int64) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, chunkTotalTimeout)
 	defer cancel()
-	subject := chunkSubject(id, s.ID, k)
+	subject := chunkSubject(id, blob.ID, k)
 	checkSize := func(data []byte) ([]byte, error) {
-		if want := min(s.Size-k*ChunkSize, ChunkSize); int64(len(data)) != want {
-			return nil, bus.E(bus.Internal, "chunk %d of %s has %d bytes, not %d", k, s.ID, len(data), want)
+		if want := min(blob.Size-k*ChunkSize, ChunkSize); int64(len(data)) != want {
+			return nil, bus.E(bus.Internal, "chunk %d of %s has %d bytes, not %d", k, blob.ID, len(data), want)
 		}
 		return data, nil
 	}
 	for {
 		try, stop := context.WithTimeout(ctx, chunkTimeout)
-		m, err := b.cfg.Conn.RequestWithContext(try, "$JS.API.DIRECT.GET."+Stream+"."+subject, nil)
+		m, err := s.cfg.Conn.RequestWithContext(try, "$JS.API.DIRECT.GET."+Stream+"."+subject, nil)
 		stop()
 		switch {
 		case err == nil && m.Header.Get("Status") == "":
@@ -91,14 +91,14 @@ func (b *Store) readChunk(ctx context.Context, id bus.RoomID, s bus.StoredBlob, 
 		case err == nil && m.Header.Get("Status") == "404":
 			// Either this replica lags or is damaged, or somebody has removed the
 			// file since its lookup.
-			current, err := b.Find(ctx, id, s.Name)
-			if err == nil && current.ID != s.ID {
+			current, err := s.Find(ctx, id, blob.Name)
+			if err == nil && current.ID != blob.ID {
 				err = bus.E(bus.NotFound, "somebody replaced the file meanwhile")
 			}
 			if err != nil {
 				return nil, err
 			}
-			if m, err := replica.Last(ctx, b.cfg.Conn, Stream, subject); err == nil && m != nil {
+			if m, err := replica.Last(ctx, s.cfg.Conn, Stream, subject); err == nil && m != nil {
 				return checkSize(m.Data)
 			}
 		}

@@ -47,28 +47,28 @@ func withReservation(c jetstream.StreamConfig, bytes int64) jetstream.StreamConf
 
 // limit returns the largest size that the stream with this configuration may reach, in bytes. It returns 0 if only the storage
 // of the nodes limits it.
-func (b *Store) limit(c jetstream.StreamConfig) int64 {
+func (s *Store) limit(c jetstream.StreamConfig) int64 {
 	if isElastic(c) {
-		return b.cfg.TotalBytes
+		return s.cfg.TotalBytes
 	}
 	return c.MaxBytes
 }
 
 // checkSpace reserves the space for size more bytes. It returns a bus.Conflict error if there is none.
-func (b *Store) checkSpace(ctx context.Context, size int64) error {
-	s, err := b.js.Stream(ctx, Stream)
+func (s *Store) checkSpace(ctx context.Context, size int64) error {
+	blobStream, err := s.js.Stream(ctx, Stream)
 	if err != nil {
-		return b.wrapStoreError(err, "the file cannot be stored now")
+		return s.wrapStoreError(err, "the file cannot be stored now")
 	}
-	i := s.CachedInfo()
+	i := blobStream.CachedInfo()
 	need := int64(i.State.Bytes) + size + reservedBytes //nolint:gosec // it fits
-	if limit := b.limit(i.Config); limit > 0 && need > limit {
+	if limit := s.limit(i.Config); limit > 0 && need > limit {
 		return limitError(i.Config, limit)
 	}
 	if need <= i.Config.MaxBytes {
 		return nil
 	}
-	return b.reserve(ctx, i.Config, need)
+	return s.reserve(ctx, i.Config, need)
 }
 
 func limitError(c jetstream.StreamConfig, limit int64) *bus.Error {
@@ -83,39 +83,39 @@ func limitError(c jetstream.StreamConfig, limit int64) *bus.Error {
 }
 
 // reserve sets the size limit of the stream, whose configuration is c, to at least the given number of bytes.
-func (b *Store) reserve(ctx context.Context, c jetstream.StreamConfig, bytes int64) error {
-	if _, err := b.js.UpdateStream(ctx, withReservation(c, bytes)); err != nil {
-		return b.wrapStoreError(err, "the space for the file cannot be reserved now")
+func (s *Store) reserve(ctx context.Context, c jetstream.StreamConfig, bytes int64) error {
+	if _, err := s.js.UpdateStream(ctx, withReservation(c, bytes)); err != nil {
+		return s.wrapStoreError(err, "the space for the file cannot be reserved now")
 	}
 	return nil
 }
 
 // publish stores one message. If the stream is full, because uploads through several nodes have shared one reservation, it
 // enlarges the stream. It returns the error of the last attempt to store the message.
-func (b *Store) publish(ctx context.Context, subject string, data []byte, opts ...jetstream.PublishOpt) (*jetstream.PubAck, error) {
+func (s *Store) publish(ctx context.Context, subject string, data []byte, opts ...jetstream.PublishOpt) (*jetstream.PubAck, error) {
 	opts = append(opts, jetstream.WithExpectStream(Stream), jetstream.WithRetryAttempts(0))
 	for growths := 0; ; growths++ {
-		ack, err := b.js.Publish(ctx, subject, data, opts...)
+		ack, err := s.js.Publish(ctx, subject, data, opts...)
 		if !stream.IsFull(err) || growths == maxGrowths {
 			return ack, err
 		}
-		if refusal := b.grow(ctx); refusal != nil {
+		if refusal := s.grow(ctx); refusal != nil {
 			return nil, &growthError{full: err, refusal: refusal}
 		}
 	}
 }
 
 // grow enlarges the full stream, unless another call has just done so.
-func (b *Store) grow(ctx context.Context) *bus.Error {
-	b.growMu.Lock()
-	defer b.growMu.Unlock()
-	s, err := b.js.Stream(ctx, Stream)
+func (s *Store) grow(ctx context.Context) *bus.Error {
+	s.growMu.Lock()
+	defer s.growMu.Unlock()
+	blobStream, err := s.js.Stream(ctx, Stream)
 	if err != nil {
-		return b.wrapStoreError(err, "the file cannot be stored now")
+		return s.wrapStoreError(err, "the file cannot be stored now")
 	}
-	i := s.CachedInfo()
+	i := blobStream.CachedInfo()
 	used := int64(i.State.Bytes) //nolint:gosec // it fits
-	limit := b.limit(i.Config)
+	limit := s.limit(i.Config)
 	switch {
 	case limit > 0 && used+maxMessageSize > limit:
 		return limitError(i.Config, limit)
@@ -123,7 +123,7 @@ func (b *Store) grow(ctx context.Context) *bus.Error {
 		return nil
 	}
 	var refusal *bus.Error
-	_ = errors.As(b.reserve(ctx, i.Config, used+reservedBytes), &refusal)
+	_ = errors.As(s.reserve(ctx, i.Config, used+reservedBytes), &refusal)
 	return refusal
 }
 
@@ -137,15 +137,15 @@ func (e *growthError) Error() string { return e.refusal.Error() }
 func (e *growthError) Unwrap() error { return e.full }
 
 // releaseSpace gives back the reserved space that the files do not use.
-func (b *Store) releaseSpace(ctx context.Context) error {
-	s, err := b.js.Stream(ctx, Stream)
+func (s *Store) releaseSpace(ctx context.Context) error {
+	blobStream, err := s.js.Stream(ctx, Stream)
 	if err != nil {
-		return b.wrapStoreError(err, "the blob store cannot be read now")
+		return s.wrapStoreError(err, "the blob store cannot be read now")
 	}
-	i := s.CachedInfo()
+	i := blobStream.CachedInfo()
 	need := int64(i.State.Bytes) + reservedBytes //nolint:gosec // it fits
 	if !isElastic(i.Config) || i.Config.MaxBytes < need+reservationStep {
 		return nil
 	}
-	return b.reserve(ctx, i.Config, need)
+	return s.reserve(ctx, i.Config, need)
 }

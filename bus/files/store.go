@@ -116,24 +116,24 @@ func Open(cfg Config) *Store {
 	if cfg.Now == nil {
 		cfg.Now = time.Now
 	}
-	b := &Store{
+	s := &Store{
 		cfg: cfg, js: stream.JetStream(cfg.Conn), shared: make(slots, cfg.ExtraChunks),
 		pendingBytes: map[bus.RoomID]int64{}, purged: map[bus.RoomID]bool{},
 	}
-	b.buffers.New = func() any { return new([ChunkSize]byte) }
-	return b
+	s.buffers.New = func() any { return new([ChunkSize]byte) }
+	return s
 }
 
 // Bootstrap creates the file stream if it is missing, and verifies its configuration. If the cluster has a newer storage
 // level, it upgrades the stream to that level. It returns a bus.Unavailable error if the servers do not respond, and a
 // bus.Conflict error if the configuration is wrong.
-func (b *Store) Bootstrap(ctx context.Context) error {
-	want := b.cfg.View.Level()
+func (s *Store) Bootstrap(ctx context.Context) error {
+	want := s.cfg.View.Level()
 	config := streamConfig(want)
 	if isElastic(config) {
 		config = withReservation(config, reservedBytes)
 	}
-	is, err := stream.Ensure(ctx, b.js, config, stream.APITimeout)
+	is, err := stream.Ensure(ctx, s.js, config, stream.APITimeout)
 	if err != nil {
 		return err
 	}
@@ -142,10 +142,10 @@ func (b *Store) Bootstrap(ctx context.Context) error {
 		err = stream.Verify(is, streamConfig(has))
 	}
 	if err == nil {
-		_, err = stream.RaiseLevel(ctx, b.js, Stream, want)
+		_, err = stream.RaiseLevel(ctx, s.js, Stream, want)
 	}
 	if err == nil && want >= stream.Level8 {
-		_ = b.releaseSpace(ctx) // Reconcile tries again
+		_ = s.releaseSpace(ctx) // Reconcile tries again
 	}
 	return err
 }
@@ -165,39 +165,39 @@ func markerSubject(id bus.RoomID, blob string) string {
 }
 
 // List returns the files of a room. The result reflects every change that completed before the call.
-func (b *Store) List(ctx context.Context, id bus.RoomID) (bus.BlobList, error) {
-	d, _, err := b.readDirectory(ctx, id)
+func (s *Store) List(ctx context.Context, id bus.RoomID) (bus.BlobList, error) {
+	d, _, err := s.readDirectory(ctx, id)
 	if err != nil {
 		return bus.BlobList{}, err
 	}
-	out := bus.BlobList{Room: id, Blobs: make([]bus.BlobInfo, len(d.Blobs)), MaxBytes: b.cfg.Limits.Bytes, MaxCount: b.cfg.Limits.Count}
-	for i, s := range d.Blobs {
-		out.Blobs[i] = s.BlobInfo
-		out.Bytes += s.Size
+	out := bus.BlobList{Room: id, Blobs: make([]bus.BlobInfo, len(d.Blobs)), MaxBytes: s.cfg.Limits.Bytes, MaxCount: s.cfg.Limits.Count}
+	for i, blob := range d.Blobs {
+		out.Blobs[i] = blob.BlobInfo
+		out.Bytes += blob.Size
 	}
 	return out, nil
 }
 
 // Usage returns how many bytes all files together use on each node, and how many they may use.
-func (b *Store) Usage(ctx context.Context) (used, may int64, err error) {
+func (s *Store) Usage(ctx context.Context) (used, may int64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, stream.APITimeout)
 	defer cancel()
-	s, err := b.js.Stream(ctx, Stream)
+	blobStream, err := s.js.Stream(ctx, Stream)
 	if err != nil {
 		return 0, 0, err
 	}
-	i := s.CachedInfo()
-	return int64(i.State.Bytes), cmp.Or(b.limit(i.Config), StreamBytes) - reservedBytes, nil //nolint:gosec // it fits
+	i := blobStream.CachedInfo()
+	return int64(i.State.Bytes), cmp.Or(s.limit(i.Config), StreamBytes) - reservedBytes, nil //nolint:gosec // it fits
 }
 
 // Size returns the total size of the files of some rooms, in bytes.
-func (b *Store) Size(ctx context.Context, rooms []bus.Room) (bytes int64, err error) {
+func (s *Store) Size(ctx context.Context, rooms []bus.Room) (bytes int64, err error) {
 	for some := range slices.Chunk(rooms, subjectsPerRead) {
 		subjects := make([]string, len(some))
 		for i, r := range some {
 			subjects[i] = directorySubject(r.ID)
 		}
-		msgs, err := b.readCurrent(ctx, subjects...)
+		msgs, err := s.readCurrent(ctx, subjects...)
 		if err != nil {
 			return 0, err
 		}
@@ -216,8 +216,8 @@ func (b *Store) Size(ctx context.Context, rooms []bus.Room) (bytes int64, err er
 
 // Find returns the room's file with the given name. It returns a bus.NotFound error only if the file definitely does not
 // exist. The error's hint suggests a file with a similar name, if there is one.
-func (b *Store) Find(ctx context.Context, id bus.RoomID, name bus.BlobName) (bus.StoredBlob, error) {
-	d, _, err := b.readDirectory(ctx, id)
+func (s *Store) Find(ctx context.Context, id bus.RoomID, name bus.BlobName) (bus.StoredBlob, error) {
+	d, _, err := s.readDirectory(ctx, id)
 	if err != nil {
 		return bus.StoredBlob{}, err
 	}
@@ -226,7 +226,7 @@ func (b *Store) Find(ctx context.Context, id bus.RoomID, name bus.BlobName) (bus
 		return d.Blobs[i], nil
 	}
 	none := bus.E(bus.NotFound, "room %s has no file %s", id, name).WithHint("unibusctl room files %s", id)
-	if i := slices.IndexFunc(d.Blobs, func(s bus.StoredBlob) bool { return normalizeName(s.Name) == normalizeName(name) }); i >= 0 {
+	if i := slices.IndexFunc(d.Blobs, func(blob bus.StoredBlob) bool { return normalizeName(blob.Name) == normalizeName(name) }); i >= 0 {
 		none = none.WithHint("unibusctl room get %s %s", id, string(d.Blobs[i].Name))
 	}
 	return bus.StoredBlob{}, none
@@ -242,19 +242,19 @@ func findBlob(d bus.BlobDirectory, name bus.BlobName) (int, bool) {
 	if only, err := bus.ParseBlobName(string(name)); err == nil {
 		name = only
 	}
-	return slices.BinarySearchFunc(d.Blobs, name, func(s bus.StoredBlob, n bus.BlobName) int {
-		return strings.Compare(string(s.Name), string(n))
+	return slices.BinarySearchFunc(d.Blobs, name, func(blob bus.StoredBlob, n bus.BlobName) int {
+		return strings.Compare(string(blob.Name), string(n))
 	})
 }
 
 // readDirectory returns a room's current file directory and its stream sequence. The sequence is 0 if the room has no
 // directory yet.
-func (b *Store) readDirectory(ctx context.Context, id bus.RoomID) (bus.BlobDirectory, uint64, error) {
+func (s *Store) readDirectory(ctx context.Context, id bus.RoomID) (bus.BlobDirectory, uint64, error) {
 	d := bus.BlobDirectory{V: bus.BlobDirectoryVersion, Room: id}
-	msgs, err := b.readCurrent(ctx, directorySubject(id))
+	msgs, err := s.readCurrent(ctx, directorySubject(id))
 	if err == nil && len(msgs) == 0 {
 		var m *stream.Message
-		if m, err = replica.Last(ctx, b.cfg.Conn, Stream, directorySubject(id)); m != nil {
+		if m, err = replica.Last(ctx, s.cfg.Conn, Stream, directorySubject(id)); m != nil {
 			msgs = []stream.Message{*m}
 		}
 	}
@@ -273,16 +273,16 @@ func (b *Store) readDirectory(ctx context.Context, id bus.RoomID) (bus.BlobDirec
 // readCurrent returns the up-to-date last message of every subject that matches one of filters. It first writes a barrier
 // message, and accepts only a response that contains that message or a newer one. This rules out a lagging replica and a
 // leader without a quorum.
-func (b *Store) readCurrent(ctx context.Context, filters ...string) ([]stream.Message, error) {
+func (s *Store) readCurrent(ctx context.Context, filters ...string) ([]stream.Message, error) {
 	ctx, cancel := context.WithTimeout(ctx, chunkTimeout)
 	defer cancel()
-	barrier := subjectPrefix + "B." + b.cfg.View.Instance()
-	ack, err := b.publish(ctx, barrier, nil)
+	barrier := subjectPrefix + "B." + s.cfg.View.Instance()
+	ack, err := s.publish(ctx, barrier, nil)
 	if err != nil {
-		return nil, b.wrapStoreError(err, "the blob store cannot be read now")
+		return nil, s.wrapStoreError(err, "the blob store cannot be read now")
 	}
 	for {
-		msgs, err := b.getLastMessages(ctx, append([]string{barrier}, filters...))
+		msgs, err := s.getLastMessages(ctx, append([]string{barrier}, filters...))
 		if err != nil {
 			return nil, bus.E(bus.Unavailable, "the blob store cannot be read now: %w", err)
 		}
@@ -307,10 +307,10 @@ func (b *Store) readCurrent(ctx context.Context, filters ...string) ([]stream.Me
 // getLastMessages returns the last message of every subject that matches one of filters. A response is limited to
 // maxResponseSize, so it may need several requests. A later response may come from another replica and repeat a subject
 // with a newer message.
-func (b *Store) getLastMessages(ctx context.Context, filters []string) ([]stream.Message, error) {
+func (s *Store) getLastMessages(ctx context.Context, filters []string) ([]stream.Message, error) {
 	last := map[string]stream.Message{}
 	for from := uint64(0); ; {
-		msgs, more, err := stream.DirectGet(ctx, b.cfg.Conn, Stream,
+		msgs, more, err := stream.DirectGet(ctx, s.cfg.Conn, Stream,
 			map[string]any{"multi_last": filters, "seq": from, "max_bytes": maxResponseSize})
 		if err != nil {
 			return nil, err
@@ -327,7 +327,7 @@ func (b *Store) getLastMessages(ctx context.Context, filters []string) ([]stream
 
 // wrapStoreError converts a JetStream error to a bus.Conflict error if the account or the stream is full, and to a
 // bus.Unavailable error otherwise. The error codes come from nats-server's errors.json.
-func (b *Store) wrapStoreError(err error, what string) *bus.Error {
+func (s *Store) wrapStoreError(err error, what string) *bus.Error {
 	const errAccount, errInsufficient, errStorage = 10002, 10023, 10047
 	if growth := new(growthError); errors.As(err, &growth) {
 		return growth.refusal
@@ -342,18 +342,18 @@ func (b *Store) wrapStoreError(err error, what string) *bus.Error {
 }
 
 // Delete removes a file from a room. already is true if the file did not exist.
-func (b *Store) Delete(
+func (s *Store) Delete(
 	ctx context.Context, id bus.RoomID, name bus.BlobName, c change.Caller,
 ) (gone bus.BlobInfo, already bool, err error) {
 	var old bus.StoredBlob
-	err = b.updateDirectory(ctx, id, c, func(d bus.BlobDirectory) (bus.BlobDirectory, error) {
+	err = s.updateDirectory(ctx, id, c, func(d bus.BlobDirectory) (bus.BlobDirectory, error) {
 		i, there := findBlob(d, name)
 		already = !there
 		if already {
 			return d, errNothingToDo
 		}
 		old = d.Blobs[i]
-		if err := b.writeMarker(ctx, id, old.ID); err != nil {
+		if err := s.writeMarker(ctx, id, old.ID); err != nil {
 			return d, err
 		}
 		d.Blobs = slices.Delete(slices.Clone(d.Blobs), i, i+1)
@@ -362,7 +362,7 @@ func (b *Store) Delete(
 	if err != nil || already {
 		return bus.BlobInfo{Name: name}, already, err
 	}
-	b.removeChunks(ctx, id, old.ID)
+	s.removeChunks(ctx, id, old.ID)
 	return old.BlobInfo, false, nil
 }
 
@@ -379,11 +379,11 @@ var (
 // updateDirectory applies edit to a room's file directory with a compare-and-set, retrying if another writer got there
 // first. From the final permission check until the write completes, it delays the acknowledgement of changes to c's
 // access: see lease.View.Hold.
-func (b *Store) updateDirectory(
+func (s *Store) updateDirectory(
 	ctx context.Context, id bus.RoomID, c change.Caller, edit func(bus.BlobDirectory) (bus.BlobDirectory, error),
 ) error {
 	for try := 0; ; try++ {
-		err := b.tryUpdateDirectory(ctx, id, c, edit)
+		err := s.tryUpdateDirectory(ctx, id, c, edit)
 		switch {
 		case errors.Is(err, errNothingToDo):
 			return nil
@@ -393,15 +393,15 @@ func (b *Store) updateDirectory(
 	}
 }
 
-func (b *Store) tryUpdateDirectory(
+func (s *Store) tryUpdateDirectory(
 	ctx context.Context, id bus.RoomID, c change.Caller, edit func(bus.BlobDirectory) (bus.BlobDirectory, error),
 ) error {
-	d, sequence, err := b.readDirectory(ctx, id)
+	d, sequence, err := s.readDirectory(ctx, id)
 	if err != nil {
 		return err
 	}
 	// Check permission before edit, which writes markers and whose error reveals which files exist.
-	if err := c.Allowed(b.cfg.View); err != nil {
+	if err := c.Allowed(s.cfg.View); err != nil {
 		return err
 	}
 	if d, err = edit(d); err != nil {
@@ -411,14 +411,14 @@ func (b *Store) tryUpdateDirectory(
 	if err != nil {
 		return err
 	}
-	release := b.cfg.View.Hold(c.Key)
+	release := s.cfg.View.Hold(c.Key)
 	defer release()
-	if err := c.Allowed(b.cfg.View); err != nil {
+	if err := c.Allowed(s.cfg.View); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, stream.WriteTimeout)
 	defer cancel()
-	_, err = b.publish(ctx, directorySubject(id), value, jetstream.WithExpectLastSequencePerSubject(sequence))
+	_, err = s.publish(ctx, directorySubject(id), value, jetstream.WithExpectLastSequencePerSubject(sequence))
 	var api *jetstream.APIError
 	switch {
 	case err == nil:
@@ -427,7 +427,7 @@ func (b *Store) tryUpdateDirectory(
 		return fmt.Errorf("%w: %w", errDirectoryChanged,
 			bus.E(bus.Conflict, "somebody else changed the files of room %s at the same moment", id))
 	case errors.As(err, &api):
-		return b.wrapStoreError(err, "the file cannot be stored now")
+		return s.wrapStoreError(err, "the file cannot be stored now")
 	}
 	e := bus.E(bus.Unavailable, "no quorum: the change to the files of room %s may or may not be stored", id).
 		WithHint("unibusctl room files %s", id)

@@ -50,40 +50,40 @@ type Upload struct {
 
 // Begin starts the upload of a file whose size is known. It returns a bus.Conflict error if the room or the store has no
 // space for the file, or if the cluster's storage level does not allow its name. Commit checks the space again.
-func (b *Store) Begin(ctx context.Context, id bus.RoomID, info bus.BlobInfo) (*Upload, error) {
+func (s *Store) Begin(ctx context.Context, id bus.RoomID, info bus.BlobInfo) (*Upload, error) {
 	var err error
 	if info.Name, err = bus.ParseBlobName(string(info.Name)); err != nil {
 		return nil, err
 	}
-	return b.begin(ctx, id, info)
+	return s.begin(ctx, id, info)
 }
 
-func (b *Store) begin(ctx context.Context, id bus.RoomID, info bus.BlobInfo) (*Upload, error) {
-	if !info.Name.IsLegacyName() && b.cfg.View.Level() < unicodeNamesLevel {
+func (s *Store) begin(ctx context.Context, id bus.RoomID, info bus.BlobInfo) (*Upload, error) {
+	if !info.Name.IsLegacyName() && s.cfg.View.Level() < unicodeNamesLevel {
 		return nil, bus.E(bus.Conflict,
 			"until the upgrade of the cluster is finished, the name of a file has only A-Z a-z 0-9 . _ + = @ , ~ - and spaces").
 			WithHint("an operator ends it: unibusctl cluster rollout finish")
 	}
-	d, _, err := b.readDirectory(ctx, id)
+	d, _, err := s.readDirectory(ctx, id)
 	if err != nil {
 		return nil, err
 	}
 	raw := make([]byte, 16)
 	_, _ = rand.Read(raw) // never fails
 	u := &Upload{
-		store: b, room: id, info: bus.StoredBlob{BlobInfo: info, ID: hex.EncodeToString(raw)},
-		window: window{make(slots, uploadSlots), b.shared},
+		store: s, room: id, info: bus.StoredBlob{BlobInfo: info, ID: hex.EncodeToString(raw)},
+		window: window{make(slots, uploadSlots), s.shared},
 	}
-	b.mu.Lock()
-	if _, err = b.withFile(d, u.info, b.pendingBytes[id]); err == nil {
-		b.pendingBytes[id] += info.Size
+	s.mu.Lock()
+	if _, err = s.withFile(d, u.info, s.pendingBytes[id]); err == nil {
+		s.pendingBytes[id] += info.Size
 	}
-	b.mu.Unlock()
+	s.mu.Unlock()
 	if err != nil {
 		return nil, err
 	}
 	u.ctx, u.cancel = context.WithCancel(ctx)
-	if err = b.checkSpace(ctx, info.Size); err == nil { // only now, so that a refused upload reserves nothing
+	if err = s.checkSpace(ctx, info.Size); err == nil { // only now, so that a refused upload reserves nothing
 		err = u.renewMarker(ctx)
 	}
 	if err != nil {
@@ -107,24 +107,24 @@ func (u *Upload) release() {
 // withFile returns a copy of the directory with the file added, replacing one of the same name. pendingBytes is the size
 // of other uploads in progress. It returns a bus.Invalid error if the file alone exceeds the room's limit, and a
 // bus.Conflict error if the room is full.
-func (b *Store) withFile(d bus.BlobDirectory, s bus.StoredBlob, pendingBytes int64) (bus.BlobDirectory, error) {
-	i, there := findBlob(d, s.Name)
+func (s *Store) withFile(d bus.BlobDirectory, blob bus.StoredBlob, pendingBytes int64) (bus.BlobDirectory, error) {
+	i, there := findBlob(d, blob.Name)
 	blobs := slices.Clone(d.Blobs)
 	if there {
-		blobs[i] = s
+		blobs[i] = blob
 	} else {
-		blobs = slices.Insert(blobs, i, s)
+		blobs = slices.Insert(blobs, i, blob)
 	}
 	total := pendingBytes
-	for _, s := range blobs {
-		total += s.Size
+	for _, blob := range blobs {
+		total += blob.Size
 	}
-	l := b.cfg.Limits
+	l := s.cfg.Limits
 	switch {
 	case len(blobs) > min(l.Count, bus.MaxBlobCount):
 		return d, bus.E(bus.Conflict, "room %s has %d files and may not have more", d.Room,
 			len(d.Blobs)).WithHint("unibusctl room rm %s FILE; the limit is UNIBUS_BLOB_LIMITS, at most %d", d.Room, bus.MaxBlobCount)
-	case s.Size > l.Bytes:
+	case blob.Size > l.Bytes:
 		return d, bus.E(bus.Invalid, "a file may have at most %d bytes", l.Bytes).WithHint("an operator raises UNIBUS_BLOB_LIMITS")
 	case total > l.Bytes:
 		return d, bus.E(bus.Conflict, "room %s would hold %d bytes, but may hold %d; this counts current uploads", d.Room,
@@ -152,19 +152,19 @@ func (u *Upload) markerAge() time.Duration {
 	return max(now.Sub(u.markerRenewedAt), now.Round(0).Sub(u.markerRenewedAt.Round(0)))
 }
 
-func (b *Store) writeMarker(ctx context.Context, id bus.RoomID, blob string) error {
+func (s *Store) writeMarker(ctx context.Context, id bus.RoomID, blob string) error {
 	ctx, cancel := context.WithTimeout(ctx, chunkTotalTimeout)
 	defer cancel()
-	return b.publishWithRetry(ctx, markerSubject(id, blob), []byte(b.cfg.View.Instance()))
+	return s.publishWithRetry(ctx, markerSubject(id, blob), []byte(s.cfg.View.Instance()))
 }
 
 // publishWithRetry publishes one message, retrying temporary failures until ctx ends. Storing the message twice is
 // harmless. It waits for the current attempt even after ctx has ended, because the message could otherwise arrive after
 // the purge that should remove it. An error that wraps errUnconfirmed means that this may still happen.
-func (b *Store) publishWithRetry(ctx context.Context, subject string, data []byte) error {
+func (s *Store) publishWithRetry(ctx context.Context, subject string, data []byte) error {
 	unconfirmed := false
 	failed := func(err error) *bus.Error {
-		e := b.wrapStoreError(err, "the file cannot be stored now")
+		e := s.wrapStoreError(err, "the file cannot be stored now")
 		if unconfirmed {
 			e.Err = errors.Join(errUnconfirmed, e.Err)
 		}
@@ -172,7 +172,7 @@ func (b *Store) publishWithRetry(ctx context.Context, subject string, data []byt
 	}
 	for {
 		try, cancel := context.WithTimeout(context.WithoutCancel(ctx), chunkTimeout)
-		_, err := b.publish(try, subject, data)
+		_, err := s.publish(try, subject, data)
 		cancel()
 		if err == nil {
 			return nil
@@ -189,7 +189,7 @@ func (b *Store) publishWithRetry(ctx context.Context, subject string, data []byt
 }
 
 // Buffer returns a pooled chunk buffer to fill and pass to Upload.Write. The caller may also just discard it.
-func (b *Store) Buffer() *[ChunkSize]byte { return b.buffers.Get().(*[ChunkSize]byte) } //nolint:forcetypeassert // New makes no other
+func (s *Store) Buffer() *[ChunkSize]byte { return s.buffers.Get().(*[ChunkSize]byte) } //nolint:forcetypeassert // New makes no other
 
 // Write stores the first n bytes of buf as the file's next chunk. Every chunk but the last must be full. Write returns
 // before the chunk is stored, so an error refers to an earlier chunk. It blocks while too many chunks are in

@@ -23,14 +23,14 @@ func Unexplained(missing Gap, oldest uint64, deleted bus.Sequences) []Gap {
 	var lost []Gap
 	next := max(missing.First, oldest, 1)
 	for part := range strings.FieldsSeq(string(deleted)) {
-		d := parseGap(part)
-		if d.First > missing.Last {
+		gap := parseGap(part)
+		if gap.First > missing.Last {
 			break
 		}
-		if d.First > next {
-			lost = append(lost, Gap{next, d.First - 1})
+		if gap.First > next {
+			lost = append(lost, Gap{next, gap.First - 1})
 		}
-		next = max(next, d.Last+1)
+		next = max(next, gap.Last+1)
 	}
 	if next <= missing.Last {
 		lost = append(lost, Gap{next, missing.Last})

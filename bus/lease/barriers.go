@@ -135,9 +135,9 @@ type storedBarrier struct {
 	ackedAt time.Time // time of the acknowledgement
 }
 
-func newBarrierTracker(us leaseClaim) barrierTracker {
+func newBarrierTracker(own leaseClaim) barrierTracker {
 	return barrierTracker{
-		self: us, isService: us.Lease != 0, inflight: map[string]barrierStart{}, wakeCh: make(chan struct{}, 1),
+		self: own, isService: own.Lease != 0, inflight: map[string]barrierStart{}, wakeCh: make(chan struct{}, 1),
 		requests: map[string]timedClaim{}, writtenClaims: map[string]timedClaim{},
 	}
 }
@@ -264,8 +264,8 @@ func (b *barrierTracker) backoffLeft(now time.Time) time.Duration {
 // countRequestsBefore returns the number of unexpired renewal requests from other processes whose instance name sorts before
 // instance. If instance is empty, it counts the requests of all other processes.
 func (b *barrierTracker) countRequestsBefore(now time.Time, instance string) (n int) {
-	for boot, a := range b.requests {
-		if boot != b.self.Boot && now.Sub(a.at) < renewRequestTTL && (instance == "" || a.Instance < instance) {
+	for boot, claim := range b.requests {
+		if boot != b.self.Boot && now.Sub(claim.at) < renewRequestTTL && (instance == "" || claim.Instance < instance) {
 			n++
 		}
 	}
@@ -275,8 +275,8 @@ func (b *barrierTracker) countRequestsBefore(now time.Time, instance string) (n 
 // expectsRequest reports whether a renewal request from another process is still expected. That is the case if this service
 // wrote a renewal for the process within window, and the process has not requested another since.
 func (b *barrierTracker) expectsRequest(now time.Time, window time.Duration) bool {
-	for boot, a := range b.writtenClaims {
-		if _, asks := b.requests[boot]; !asks && boot != b.self.Boot && now.Sub(a.at) < window {
+	for boot, claim := range b.writtenClaims {
+		if _, asks := b.requests[boot]; !asks && boot != b.self.Boot && now.Sub(claim.at) < window {
 			return true
 		}
 	}
@@ -323,23 +323,23 @@ func (b *barrierTracker) trackToken(token string, now time.Time) leaseClaim {
 // View that loads later would otherwise not know to wait for those leases.
 func (b *barrierTracker) sharedClaims(now time.Time) (claims []leaseClaim) {
 	b.writtenToken = b.renewToken
-	for boot, a := range b.requests {
-		if now.Sub(a.at) > renewRequestTTL {
+	for boot, claim := range b.requests {
+		if now.Sub(claim.at) > renewRequestTTL {
 			continue
 		}
-		claims = append(claims, a.leaseClaim)
-		b.writtenClaims[boot] = timedClaim{a.leaseClaim, now}
+		claims = append(claims, claim.leaseClaim)
+		b.writtenClaims[boot] = timedClaim{claim.leaseClaim, now}
 	}
-	for boot, a := range b.writtenClaims {
-		age := now.Sub(a.at)
+	for boot, claim := range b.writtenClaims {
+		age := now.Sub(claim.at)
 		switch {
 		case age == 0: // added above
-		case age > a.Lease+2*stream.ClockTolerance:
+		case age > claim.Lease+2*stream.ClockTolerance:
 			delete(b.writtenClaims, boot)
 		default:
-			a.Token = ""
-			a.Age = age
-			claims = append(claims, a.leaseClaim)
+			claim.Token = ""
+			claim.Age = age
+			claims = append(claims, claim.leaseClaim)
 		}
 	}
 	return claims
@@ -347,7 +347,7 @@ func (b *barrierTracker) sharedClaims(now time.Time) (claims []leaseClaim) {
 
 // addRequest records a lease renewal request from another process and wakes the renewal loop.
 func (b *barrierTracker) addRequest(c leaseClaim, now time.Time) {
-	maps.DeleteFunc(b.requests, func(_ string, a timedClaim) bool { return now.Sub(a.at) > renewRequestTTL })
+	maps.DeleteFunc(b.requests, func(_ string, claim timedClaim) bool { return now.Sub(claim.at) > renewRequestTTL })
 	b.requests[c.Boot] = timedClaim{c, now}
 	b.markPeerContact(c, now)
 	b.wakeLoop()

@@ -87,11 +87,11 @@ func (p *Proofs) handleAck(m *nats.Msg) {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for w := range p.open {
-		if w.key == a.Key && w.created.Equal(a.Created) && a.Revision > w.acks[a.Boot].revision {
-			w.acks[a.Boot] = holderAck{a.Revision, a.EnforcementResult}
+	for pending := range p.open {
+		if pending.key == a.Key && pending.created.Equal(a.Created) && a.Revision > pending.acks[a.Boot].revision {
+			pending.acks[a.Boot] = holderAck{a.Revision, a.EnforcementResult}
 			select {
-			case w.ackCh <- struct{}{}:
+			case pending.ackCh <- struct{}{}:
 			default:
 			}
 		}
@@ -104,11 +104,11 @@ func (p *Proofs) Of(key string) Proof {
 	p.view.mu.RLock()
 	created := p.view.data.created
 	p.view.mu.RUnlock()
-	w := &proof{owner: p, key: key, created: created, acks: map[string]holderAck{}, ackCh: make(chan struct{}, 1)}
+	pending := &proof{owner: p, key: key, created: created, acks: map[string]holderAck{}, ackCh: make(chan struct{}, 1)}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.open[w] = struct{}{}
-	return w
+	p.open[pending] = struct{}{}
+	return pending
 }
 
 func (p *proof) End() {
@@ -205,7 +205,7 @@ func (p *proof) pendingHolders(rev uint64, holders []Holder, committed time.Time
 	defer p.owner.mu.Unlock()
 	deadline = committed
 	for _, h := range holders {
-		if p.acks[h.Boot].revision >= rev || slices.ContainsFunc(gone, func(g Holder) bool { return g.Boot == h.Boot }) {
+		if p.acks[h.Boot].revision >= rev || slices.ContainsFunc(gone, func(other Holder) bool { return other.Boot == h.Boot }) {
 			continue
 		}
 		out = append(out, h)
@@ -216,25 +216,25 @@ func (p *proof) pendingHolders(rev uint64, holders []Holder, committed time.Time
 	return out, deadline
 }
 
-// countClosed fills in r.Closed, r.Failed and r.Released from the acknowledgements of the change at revision rev.
-func (p *proof) countClosed(rev uint64, r *Proven) {
+// countClosed fills in proven.Closed, proven.Failed and proven.Released from the acknowledgements of the change at revision rev.
+func (p *proof) countClosed(rev uint64, proven *Proven) {
 	p.owner.mu.Lock()
 	defer p.owner.mu.Unlock()
 	closed := map[string]int{}
-	for _, h := range r.Acked {
+	for _, h := range proven.Acked {
 		a := p.acks[h.Boot]
 		if a.revision < rev {
-			r.Released = append(r.Released, h)
+			proven.Released = append(proven.Released, h)
 			continue
 		}
 		if a.Unproven {
-			r.Failed = append(r.Failed, h)
+			proven.Failed = append(proven.Failed, h)
 		}
 		for node, n := range a.Closed {
 			closed[node] = max(closed[node], n)
 		}
 	}
 	for _, n := range closed {
-		r.Closed += n
+		proven.Closed += n
 	}
 }

@@ -112,10 +112,10 @@ func (l *lossDetector) minBarrierSeq(created time.Time) uint64 {
 }
 
 // acceptRollback records that an operator has accepted a rollback. It reports whether this lets a stopped service decide again.
-func (l *lossDetector) acceptRollback(s rollbackRecord, r stream.Record) (again bool) {
+func (l *lossDetector) acceptRollback(record rollbackRecord, r stream.Record) (again bool) {
 	l.acceptedAt = r.At
 	if !l.Newest.At.After(r.At) {
-		l.Newest = StreamPosition{s.Seen.Created, r.Revision, r.At, l.node, ""}
+		l.Newest = StreamPosition{record.Seen.Created, r.Revision, r.At, l.node, ""}
 	}
 	if !l.Record.At.After(r.At) {
 		l.Record = StreamPosition{}
@@ -134,9 +134,9 @@ func (l *lossDetector) unreportedRollback(known rollbackRecord) *rollbackRecord 
 	if l.rollback == nil || (known.revision != 0 && !known.Accepted) {
 		return nil
 	}
-	s := *l.rollback
-	s.revision = known.revision
-	return &s
+	record := *l.rollback
+	record.revision = known.revision
+	return &record
 }
 
 // unreportedRollback returns a record of the data loss that this View has detected but not yet reported in the stream, or nil.
@@ -145,26 +145,26 @@ func (v *View) unreportedRollback() *rollbackRecord {
 	if !v.live || v.levels.confirmedLevel < rollbackMinLevel {
 		return nil
 	}
-	s := v.lossDetector.unreportedRollback(v.data.rollback)
+	record := v.lossDetector.unreportedRollback(v.data.rollback)
 	switch {
-	case s == nil:
-	case v.cfg.Lease == 0 && !s.Damage: // a rollback record names the node that saw more, and a CLI command is not a node
+	case record == nil:
+	case v.cfg.Lease == 0 && !record.Damage: // a rollback record names the node that saw more, and a CLI command is not a node
 		return nil
 	case v.levels.confirmedLevel < stream.Level8:
-		s.Damage = false
+		record.Damage = false
 	}
-	return s
+	return record
 }
 
 // PersistedState returns the state that the process should save and pass as Config.Memory at its next start.
 func (v *View) PersistedState() PersistedState {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
-	m := v.lossDetector.PersistedState
+	state := v.lossDetector.PersistedState
 	if v.levels.inMetadata < stream.Level8 && !v.data.created.IsZero() { // before the first load the level is unknown
-		m.Checkpoint = Checkpoint{}
+		state.Checkpoint = Checkpoint{}
 	}
-	return m
+	return state
 }
 
 // positionMessage is the message in which a service without a lease publishes the newest stream position it knows. Older
@@ -201,15 +201,15 @@ func handlePosition(v *View, m *nats.Msg) {
 	v.lossDetector.mergeCheckpoint(p.Checkpoint)
 }
 
-// stopForRollback records the data loss s and ends the lease until an operator accepts the loss. A CLI command has no lease
+// stopForRollback records a data loss and ends the lease until an operator accepts the loss. A CLI command has no lease
 // and keeps working, because it must be able to repair the state. The caller holds mu.
-func (v *View) stopForRollback(s rollbackRecord) {
+func (v *View) stopForRollback(record rollbackRecord) {
 	if v.lossDetector.rollback != nil {
 		return
 	}
-	v.lossDetector.rollback = &s
+	v.lossDetector.rollback = &record
 	if v.cfg.Lease != 0 {
-		v.dropLease(s.String())
+		v.dropLease(record.String())
 		v.log.Error("this service decides nothing", "stream", usersStream, "why", v.fault)
 	}
 }
@@ -217,19 +217,19 @@ func (v *View) stopForRollback(s rollbackRecord) {
 // applyRollbackRecord applies r, a record that reports a data loss or an operator's acceptance of one. A report ends the
 // lease; an acceptance lets the View get a new one. The caller holds mu.
 func (v *View) applyRollbackRecord(d *viewData, r stream.Record) {
-	s := rollbackRecord{revision: r.Revision}
-	if err := json.Unmarshal(r.Value, &s); err != nil {
+	record := rollbackRecord{revision: r.Revision}
+	if err := json.Unmarshal(r.Value, &record); err != nil {
 		v.log.Error("record cannot be decoded", "bucket", stream.Users, "key", r.Key, "revision", r.Revision, "err", err)
 		return
 	}
-	d.rollback = s
+	d.rollback = record
 	// Barriers before it may be of services that remember more.
 	d.barrierSum = 0
 	d.regressedKeys = nil
 	switch {
-	case !s.Accepted:
-		v.stopForRollback(s)
-	case v.lossDetector.acceptRollback(s, r):
+	case !record.Accepted:
+		v.stopForRollback(record)
+	case v.lossDetector.acceptRollback(record, r):
 		v.fault = "no barrier yet"
 		v.barriers.reset() // barriers in flight started while the lost position still counted
 		v.log.Warn("an operator has accepted what the servers have", "stream", usersStream)
@@ -238,16 +238,16 @@ func (v *View) applyRollbackRecord(d *viewData, r stream.Record) {
 	}
 }
 
-// writeRollbackRecord publishes s under rollbackKey. The server rejects the write unless the key is still at revision
-// s.revision.
-func writeRollbackRecord(nc *nats.Conn, s rollbackRecord) error {
-	value, err := json.Marshal(s)
+// writeRollbackRecord publishes record under rollbackKey. The server rejects the write unless the key is still at revision
+// record.revision.
+func writeRollbackRecord(nc *nats.Conn, record rollbackRecord) error {
+	value, err := json.Marshal(record)
 	if err != nil {
 		return err
 	}
 	m := nats.NewMsg(stream.Subject(stream.Users, rollbackKey))
 	m.Data = value
-	m.Header.Set("Nats-Expected-Last-Subject-Sequence", strconv.FormatUint(s.revision, 10))
+	m.Header.Set("Nats-Expected-Last-Subject-Sequence", strconv.FormatUint(record.revision, 10))
 	return nc.PublishMsg(m)
 }
 

@@ -40,8 +40,8 @@ func (r *replicaReader) refreshLagging(ctx context.Context) {
 // isExplainedByLag reports whether lag explains that only some replicas have the message seq: those that lack it have not come
 // that far, or those that have it have not yet removed it. A gap before a replica's end is a loss, even if it lags.
 func (r *replicaReader) isExplainedByLag(seq uint64, has, lacks []*replicaSource) bool {
-	isCurrent := func(l *replicaSource) bool { return !slices.Contains(r.lagging, l.node) }
-	hasLost := func(l *replicaSource) bool { return isCurrent(l) || l.head.Sequence > seq }
+	isCurrent := func(src *replicaSource) bool { return !slices.Contains(r.lagging, src.node) }
+	hasLost := func(src *replicaSource) bool { return isCurrent(src) || src.head.Sequence > seq }
 	return !slices.ContainsFunc(lacks, hasLost) || !slices.ContainsFunc(has, isCurrent)
 }
 

@@ -283,14 +283,14 @@ func (r *replicaReader) openSources(ctx context.Context, from uint64) error {
 		}
 		node := missing[failed%len(missing)] // in turn: one that lacks the stream must not keep us from the next
 		octx, cancel := context.WithTimeout(ctx, stream.APITimeout)
-		t, err := stream.Open(octx, r.nc, r.name, node, start)
+		reader, err := stream.Open(octx, r.nc, r.name, node, start)
 		cancel()
-		if err == nil && r.sources[t.Node] == nil {
-			r.sources[t.Node] = newSource(ctx, t)
+		if err == nil && r.sources[reader.Node] == nil {
+			r.sources[reader.Node] = newSource(ctx, reader)
 			continue
 		}
 		if err == nil {
-			t.Close()
+			reader.Close()
 			err = fmt.Errorf("the replica on %s cannot be read", node)
 		}
 		if failed++; time.Since(began) > stallTimeout {
@@ -302,50 +302,50 @@ func (r *replicaReader) openSources(ctx context.Context, from uint64) error {
 	}
 }
 
-func newSource(ctx context.Context, t *stream.Reader) *replicaSource {
-	next, stop := iter.Pull2(t.Messages(ctx))
-	l := &replicaSource{node: t.Node, next: next, stop: func() { stop(); t.Close() }}
-	l.head.Pending = t.Pending
-	t.Idle = func(waited time.Duration) error {
+func newSource(ctx context.Context, reader *stream.Reader) *replicaSource {
+	next, stop := iter.Pull2(reader.Messages(ctx))
+	src := &replicaSource{node: reader.Node, next: next, stop: func() { stop(); reader.Close() }}
+	src.head.Pending = reader.Pending
+	reader.Idle = func(waited time.Duration) error {
 		if waited > idleTimeout {
 			return errIdle
 		}
 		return nil
 	}
-	return l
+	return src
 }
 
 // errIdle ends the reading of a replica that has no more messages.
 var errIdle = errors.New("no more messages")
 
 func (r *replicaReader) close() {
-	for _, l := range r.sources {
-		l.stop()
+	for _, src := range r.sources {
+		src.stop()
 	}
 	r.sources = nil
 }
 
 // peekNextMessage reads the replica's next message into src.head, unless one is already there. It sets src.done at the end of the
 // replica, or beyond the sequence to if that is not 0.
-func (r *replicaReader) peekNextMessage(l *replicaSource, to uint64) error {
-	if l.hasHead || l.done {
+func (r *replicaReader) peekNextMessage(src *replicaSource, to uint64) error {
+	if src.hasHead || src.done {
 		return nil
 	}
 	// The message with the newest sequence may have been removed. The leader knows:
 	// its replica ends with the newest existing message.
-	if l.head.Pending == 0 && l.node == r.nodes[0] {
-		r.lastSeq = min(r.lastSeq, l.head.Sequence)
+	if src.head.Pending == 0 && src.node == r.nodes[0] {
+		r.lastSeq = min(r.lastSeq, src.head.Sequence)
 	}
-	atEnd := l.head.Pending == 0 && l.head.Sequence >= r.lastSeq
-	atLimit := to > 0 && l.head.Sequence >= to
+	atEnd := src.head.Pending == 0 && src.head.Sequence >= r.lastSeq
+	atLimit := to > 0 && src.head.Sequence >= to
 	if atEnd || atLimit {
-		l.done = true
+		src.done = true
 		return nil
 	}
-	m, err, ok := l.next()
+	m, err, ok := src.next()
 	switch {
 	case errors.Is(err, errIdle) || !ok:
-		l.done = true
+		src.done = true
 		return nil
 	case err != nil:
 		return err
@@ -356,9 +356,9 @@ func (r *replicaReader) peekNextMessage(l *replicaSource, to uint64) error {
 	// read: then it stands for the message that it replaced.
 	storedLater := r.filter == "" && m.Sequence > r.lastSeq && m.At.After(r.startedAt)
 	beyondLimit := to > 0 && m.Sequence > to
-	l.done = storedLater || beyondLimit
-	l.head = m
-	l.hasHead = !l.done
+	src.done = storedLater || beyondLimit
+	src.head = m
+	src.hasHead = !src.done
 	return nil
 }
 
@@ -429,16 +429,16 @@ func (r *replicaReader) nextSeq(ctx context.Context, from, to uint64) (uint64, e
 		low := uint64(0)
 		broken := error(nil)
 		for _, node := range r.nodes {
-			l := r.sources[node]
-			if l == nil {
+			src := r.sources[node]
+			if src == nil {
 				continue
 			}
-			if err := r.peekNextMessage(l, to); err != nil {
-				l.stop()
+			if err := r.peekNextMessage(src, to); err != nil {
+				src.stop()
 				delete(r.sources, node)
 				broken = err
-			} else if l.hasHead && (low == 0 || l.head.Sequence < low) {
-				low = l.head.Sequence
+			} else if src.hasHead && (low == 0 || src.head.Sequence < low) {
+				low = src.head.Sequence
 			}
 		}
 		switch {
@@ -481,11 +481,11 @@ var barrierSubjectPrefix = stream.Subject(stream.Users, stream.BarrierPrefix)
 func (r *replicaReader) mergeAt(seq uint64, found map[finding][]uint64) stream.Message {
 	var has, lacks []*replicaSource
 	for _, node := range slices.Sorted(maps.Keys(r.sources)) {
-		if l := r.sources[node]; l.hasHead && l.head.Sequence == seq {
-			l.hasHead = false
-			has = append(has, l)
+		if src := r.sources[node]; src.hasHead && src.head.Sequence == seq {
+			src.hasHead = false
+			has = append(has, src)
 		} else {
-			lacks = append(lacks, l)
+			lacks = append(lacks, src)
 		}
 	}
 	note := func(node, what string, isLag bool) {
@@ -509,24 +509,24 @@ func (r *replicaReader) mergeAt(seq uint64, found map[finding][]uint64) stream.M
 	}
 	best := has[0]
 	most := 0
-	for _, l := range has {
+	for _, src := range has {
 		agree := 0
 		for _, o := range has {
-			if sameMessage(l.head, o.head) {
+			if sameMessage(src.head, o.head) {
 				agree++
 			}
 		}
 		if agree > most {
-			best, most = l, agree
+			best, most = src, agree
 		}
 	}
 	if most < len(has) {
-		for _, l := range has {
+		for _, src := range has {
 			switch {
 			case most == 1:
 				note("", "no two nodes hold the same message", false)
-			case !sameMessage(l.head, best.head):
-				note(l.node, l.node+" holds other messages than the others", false)
+			case !sameMessage(src.head, best.head):
+				note(src.node, src.node+" holds other messages than the others", false)
 			}
 		}
 	}

@@ -401,14 +401,14 @@ func verifyStream(ctx context.Context, nc *nats.Conn, name string, want stream.E
 		return bus.E(bus.Internal, "stream %s was created again, but differs from the copy: %w", name,
 			err).WithHint("keep the copy; unibusctl --direct cluster check")
 	}
-	t, err := stream.Open(ctx, nc, name, "", nats.ConsumerConfig{DeliverPolicy: nats.DeliverAllPolicy})
+	reader, err := stream.Open(ctx, nc, name, "", nats.ConsumerConfig{DeliverPolicy: nats.DeliverAllPolicy})
 	if err != nil {
 		return wrong(err)
 	}
-	defer t.Close()
+	defer reader.Close()
 	hash := sha256.New()
 	next := want.FirstSeq
-	for m, err := range t.Messages(ctx) {
+	for m, err := range reader.Messages(ctx) {
 		if err != nil {
 			return wrong(err)
 		}

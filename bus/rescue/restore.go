@@ -178,8 +178,8 @@ func (p *restorePlan) report() RestoreReport {
 		Verified: p.verified, Wider: p.widerAccess, Tokens: p.tokens,
 	}
 	for _, name := range []string{PartUsers, PartRooms, PartMembers, PartHandles, PartRoomKeys} {
-		if c := p.parts[name]; c != nil {
-			r.Parts = append(r.Parts, *c)
+		if part := p.parts[name]; part != nil {
+			r.Parts = append(r.Parts, *part)
 		}
 	}
 	if r.Revoked == nil {
@@ -294,7 +294,7 @@ func checkNoOtherRecords(snap *Snapshot, live recordSet, revokedKeys map[string]
 			if ok && (isEquivalent(part, old, r, now) || isRevoked) {
 				continue
 			}
-			if h, err := change.DecodeReservation(r); part == PartHandles && err == nil && h.User == "" {
+			if reservation, err := change.DecodeReservation(r); part == PartHandles && err == nil && reservation.User == "" {
 				continue // a free handle
 			}
 			others++
@@ -322,9 +322,9 @@ func (p *restorePlan) planUsers(snap *Snapshot, live recordSet, revokedKeys map[
 		}
 	}
 	for name, r := range live[PartHandles] { // only the previous owner of a handle can get it back
-		if h, err := change.DecodeReservation(r); err == nil && h.User != "" && handles[bus.Handle(name)] == "" {
-			if _, known := live[PartUsers][h.User]; known {
-				handles[bus.Handle(name)] = h.User
+		if reservation, err := change.DecodeReservation(r); err == nil && reservation.User != "" && handles[bus.Handle(name)] == "" {
+			if _, known := live[PartUsers][reservation.User]; known {
+				handles[bus.Handle(name)] = reservation.User
 			}
 		}
 	}
@@ -508,10 +508,10 @@ func (p *restorePlan) planMembers(snap *Snapshot, live recordSet, foreign map[st
 
 func (p *restorePlan) planHandles(snap *Snapshot, live recordSet) {
 	p.compare(PartHandles, snap.Part(PartHandles).Records, live, func(r stream.Record) {
-		h, err := change.DecodeReservation(r)
+		reservation, err := change.DecodeReservation(r)
 		switch {
-		case r.Value == nil || (err == nil && h.User == ""): // a free handle
-		case err == nil && p.skippedUsers[h.User]:
+		case r.Value == nil || (err == nil && reservation.User == ""): // a free handle
+		case err == nil && p.skippedUsers[reservation.User]:
 			p.skip(PartHandles, r.Key, "this user is left out")
 		default:
 			p.writes[PartHandles][r.Key] = r

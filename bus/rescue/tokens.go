@@ -153,9 +153,9 @@ func (p *restorePlan) planWithheldTokens(savedRecord, liveRecord stream.Record, 
 }
 
 func reviveTokens(ctx context.Context, store *change.Store, tokens []revival) error {
-	for _, t := range tokens {
-		if err := change.ReviveLoginToken(ctx, store, t.user, t.id); err != nil {
-			return fmt.Errorf("revive login token %s: %w", t.id, err)
+	for _, r := range tokens {
+		if err := change.ReviveLoginToken(ctx, store, r.user, r.id); err != nil {
+			return fmt.Errorf("revive login token %s: %w", r.id, err)
 		}
 	}
 	return nil

@@ -46,16 +46,16 @@ func (a Admission) Sign(s sig.Signer) ([]byte, error) {
 func ParseAdmission(raw []byte) (Admission, error) {
 	malformed := bus.E(bus.Invalid, "these %d bytes are not an admission", len(raw))
 	body, signature := cutSignature(raw)
-	p := &wireReader{rest: body}
-	p.literal(domainAdmission)
-	a := Admission{Room: bus.RoomID(p.bytes(int(p.u8())))}
-	a.User = p.user()
-	a.Role = p.role()
-	a.Epoch = p.u64()
-	a.Roster = p.hash()
-	a.At = p.time()
-	a.Owner = p.user()
-	if !p.atEnd() {
+	in := &wireReader{rest: body}
+	in.literal(domainAdmission)
+	a := Admission{Room: bus.RoomID(in.bytes(int(in.u8())))}
+	a.User = in.user()
+	a.Role = in.role()
+	a.Epoch = in.u64()
+	a.Roster = in.hash()
+	a.At = in.time()
+	a.Owner = in.user()
+	if !in.atEnd() {
 		return Admission{}, malformed
 	}
 	if err := bus.CheckUserKey(a.Owner); err != nil {

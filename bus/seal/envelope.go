@@ -38,11 +38,11 @@ func parseEnvelope(raw []byte) (e envelope, err error) {
 	if len(raw) != EnvelopeSize || raw[0] != envelopeVersion {
 		return e, bus.E(bus.Invalid, "these %d bytes are not an envelope", len(raw))
 	}
-	p := &wireReader{rest: raw[1:]}
-	e.sender = p.user()
-	e.keyNumber = p.u64()
-	e.sealed = p.bytes(sealedSize)
-	e.signature = p.bytes(ed25519.SignatureSize)
+	in := &wireReader{rest: raw[1:]}
+	e.sender = in.user()
+	e.keyNumber = in.u64()
+	e.sealed = in.bytes(sealedSize)
+	e.signature = in.bytes(ed25519.SignatureSize)
 	return e, bus.CheckUserKey(e.sender)
 }
 

@@ -251,16 +251,16 @@ func (o *Opener) Write(p []byte) (int, error) {
 func (o *Opener) readHeader() error {
 	header := bytes.Clone(o.buf[:fileHeaderSize])
 	o.buf = append(o.buf[:0], o.buf[fileHeaderSize:]...)
-	p := &wireReader{rest: header}
-	version := p.u8()
-	o.file.Epoch = p.u64()
-	o.file.Sender = p.user()
-	p.bytes(fileSaltSize)
-	o.file.CreatedAt = p.time()
+	in := &wireReader{rest: header}
+	version := in.u8()
+	o.file.Epoch = in.u64()
+	o.file.Sender = in.user()
+	in.bytes(fileSaltSize)
+	o.file.CreatedAt = in.time()
 	if err := checkVersion("this file", header, fileVersion); err != nil {
 		return err
 	}
-	if version != fileVersion || p.failed || bus.CheckUserKey(o.file.Sender) != nil {
+	if version != fileVersion || in.failed || bus.CheckUserKey(o.file.Sender) != nil {
 		return bus.E(bus.Forbidden, "this is not an encrypted file")
 	}
 	e, err := o.lookupEpoch(o.file.Epoch)

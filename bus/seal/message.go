@@ -204,9 +204,9 @@ func (e Epoch) Open(sender bus.UserKey, topic string, raw []byte, known *Signatu
 		return Message{}, bus.E(bus.Unauthenticated,
 			"a message in room %s was not sent by %s but by another member in their name", r.Room, sender)
 	}
-	p := &wireReader{rest: header[prefixSize:]}
-	m := Message{Epoch: epoch, Session: Session(p.bytes(sessionSize)), Counter: p.u64(), SentAt: p.time(), Payload: payload}
-	if m.Counter == 0 || p.failed {
+	in := &wireReader{rest: header[prefixSize:]}
+	m := Message{Epoch: epoch, Session: Session(in.bytes(sessionSize)), Counter: in.u64(), SentAt: in.time(), Payload: payload}
+	if m.Counter == 0 || in.failed {
 		return Message{}, bus.E(bus.Invalid, "a message of %s in room %s has an invalid counter or time", sender, r.Room)
 	}
 	return m, nil

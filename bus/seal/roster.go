@@ -165,31 +165,31 @@ func ParseRoster(raw []byte) (*Roster, error) {
 		return nil, checkVersion("the member list of a room", []byte{2}, 1)
 	}
 	body, signature := cutSignature(raw)
-	p := &wireReader{rest: body}
-	p.literal(domainRoster)
+	in := &wireReader{rest: body}
+	in.literal(domainRoster)
 	r := &Roster{raw: slices.Clone(raw), hash: sha256.Sum256(body)}
-	r.Room = bus.RoomID(p.bytes(int(p.u8())))
-	r.Epoch = p.u64()
-	r.Previous = p.hash()
-	r.CreatedAt = p.time()
-	r.Commitment = p.hash()
-	r.Signer = p.user()
-	switch p.u8() {
+	r.Room = bus.RoomID(in.bytes(int(in.u8())))
+	r.Epoch = in.u64()
+	r.Previous = in.hash()
+	r.CreatedAt = in.time()
+	r.Commitment = in.hash()
+	r.Signer = in.user()
+	switch in.u8() {
 	case kindOrdinary:
 	case kindAppointed:
-		r.Appointed = &Appointment{Admin: p.user(), Signature: bytes.Clone(p.bytes(ed25519.SignatureSize))}
+		r.Appointed = &Appointment{Admin: in.user(), Signature: bytes.Clone(in.bytes(ed25519.SignatureSize))}
 	default:
 		return nil, malformed
 	}
-	n := p.u32()
-	if p.failed || n > MaxMembers {
+	n := in.u32()
+	if in.failed || n > MaxMembers {
 		return nil, malformed
 	}
 	r.Members = make([]Member, n)
 	for i := range r.Members {
-		r.Members[i] = Member{User: p.user(), Role: p.role(), N: p.u64(), Key: p.hash()}
+		r.Members[i] = Member{User: in.user(), Role: in.role(), N: in.u64(), Key: in.hash()}
 	}
-	if !p.atEnd() {
+	if !in.atEnd() {
 		return nil, malformed
 	}
 	if err := r.check(); err != nil {

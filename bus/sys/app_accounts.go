@@ -63,9 +63,9 @@ func RequestAppAccounts(ctx context.Context, nc *nats.Conn, nodes []string) (map
 
 func requestAppAccounts(ctx context.Context, nc *nats.Conn, subject string, nodes []string) (map[string]AppAccounts, error) {
 	out := map[string]AppAccounts{}
-	err := requestAll(ctx, nc, map[string]string{subject: ""}, func(a serverResponse[struct{}]) (enough bool) {
-		if slices.Contains(nodes, a.Server.Name) {
-			out[a.Server.Name] = AppAccountsIn(a.Server.Metadata)
+	err := requestAll(ctx, nc, map[string]string{subject: ""}, func(resp serverResponse[struct{}]) (enough bool) {
+		if slices.Contains(nodes, resp.Server.Name) {
+			out[resp.Server.Name] = AppAccountsIn(resp.Server.Metadata)
 		}
 		return len(out) == len(nodes)
 	})

@@ -32,41 +32,41 @@ type ConnectOptions struct {
 // Connect opens a NATS connection. Unless l.Once is set, the connection reconnects forever. Authentication errors do not close
 // it, although a NATS client normally gives up after two from one server. Some other server errors do close it: see
 // ConnectOptions.Lost. It buffers nothing while disconnected, so no write can arrive after its caller got an error.
-func Connect(l ConnectOptions) (*nats.Conn, error) {
-	auth, err := nkeyOption(l.SeedFile)
+func Connect(o ConnectOptions) (*nats.Conn, error) {
+	auth, err := nkeyOption(o.SeedFile)
 	if err != nil {
 		return nil, err
 	}
-	if _, err := bus.LoadRootCAs(l.CAFile); err != nil {
+	if _, err := bus.LoadRootCAs(o.CAFile); err != nil {
 		return nil, err
 	}
 	opts := []nats.Option{
 		auth,
-		nats.Name(l.Name),
+		nats.Name(o.Name),
 		// The client reads the CA file at each connect, so that a service trusts a
 		// new CA without a restart.
-		nats.ClientTLSConfig(nil, func() (*x509.CertPool, error) { return bus.LoadRootCAs(l.CAFile) }),
-		nats.CustomInboxPrefix(l.Inbox),
+		nats.ClientTLSConfig(nil, func() (*x509.CertPool, error) { return bus.LoadRootCAs(o.CAFile) }),
+		nats.CustomInboxPrefix(o.Inbox),
 		nats.IgnoreAuthErrorAbort(),
 		nats.ReconnectBufSize(-1),
 		nats.MaxReconnects(-1),
 		nats.ReconnectWait(250 * time.Millisecond),
 		nats.ReconnectJitter(250*time.Millisecond, 250*time.Millisecond),
-		nats.PingInterval(cmp.Or(l.Pings, 2*time.Second)),
+		nats.PingInterval(cmp.Or(o.Pings, 2*time.Second)),
 		nats.MaxPingsOutstanding(2),
-		nats.Timeout(l.Timeout),
-		nats.RetryOnFailedConnect(!l.Once),
+		nats.Timeout(o.Timeout),
+		nats.RetryOnFailedConnect(!o.Once),
 		nats.NoCallbacksAfterClientClose(),
 		nats.IgnoreDiscoveredServers(),
 	}
-	if l.Lost != nil { // for example after a message that is larger than a lowered max_payload
+	if o.Lost != nil { // for example after a message that is larger than a lowered max_payload
 		opts = append(opts, nats.ClosedHandler(func(nc *nats.Conn) {
-			l.Lost(bus.E(bus.Unavailable, "the connection %q has ended: %w", l.Name, nc.LastError()))
+			o.Lost(bus.E(bus.Unavailable, "the connection %q has ended: %w", o.Name, nc.LastError()))
 		}))
 	}
-	nc, err := nats.Connect(l.URL, append(opts, l.Options...)...)
+	nc, err := nats.Connect(o.URL, append(opts, o.Options...)...)
 	if err != nil {
-		return nil, bus.E(bus.Unavailable, "cannot reach %s: %w", l.URL, err)
+		return nil, bus.E(bus.Unavailable, "cannot reach %s: %w", o.URL, err)
 	}
 	return nc, nil
 }

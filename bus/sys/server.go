@@ -40,11 +40,11 @@ func RequestVarz(ctx context.Context, nc *nats.Conn, id string) (Varz, error) {
 	if err != nil {
 		return Varz{}, err
 	}
-	var a serverResponse[Varz]
-	if err := json.Unmarshal(m.Data, &a); err != nil || a.Data == nil {
+	var resp serverResponse[Varz]
+	if err := json.Unmarshal(m.Data, &resp); err != nil || resp.Data == nil {
 		return Varz{}, fmt.Errorf("no VARZ in %.80q", m.Data)
 	}
-	return *a.Data, nil
+	return *resp.Data, nil
 }
 
 // Reload makes the server with the given ID reload its configuration, and waits for the response until ctx is done
@@ -55,12 +55,12 @@ func Reload(ctx context.Context, nc *nats.Conn, id string) error {
 	if err != nil {
 		return bus.E(bus.Unavailable, "the server does not answer: %w", err)
 	}
-	var a serverResponse[struct{}]
-	if err := json.Unmarshal(m.Data, &a); err != nil {
+	var resp serverResponse[struct{}]
+	if err := json.Unmarshal(m.Data, &resp); err != nil {
 		return bus.E(bus.Internal, "the server gave an unreadable answer: %.80q", m.Data)
 	}
-	if a.Error != nil {
-		return bus.E(bus.Invalid, "the server refuses its new configuration and keeps the old one: %s", a.Error.Description)
+	if resp.Error != nil {
+		return bus.E(bus.Invalid, "the server refuses its new configuration and keeps the old one: %s", resp.Error.Description)
 	}
 	return nil
 }
@@ -70,9 +70,9 @@ func Reload(ctx context.Context, nc *nats.Conn, id string) error {
 func Uptimes(ctx context.Context, nc *nats.Conn, number int) (map[string]time.Duration, error) {
 	type data struct{ Start, Now time.Time }
 	out := map[string]time.Duration{}
-	err := requestAll(ctx, nc, map[string]string{"$SYS.REQ.SERVER.PING.VARZ": ""}, func(a serverResponse[data]) (enough bool) {
-		if a.Data != nil && !a.Data.Start.IsZero() {
-			out[a.Server.Name] = a.Data.Now.Sub(a.Data.Start)
+	err := requestAll(ctx, nc, map[string]string{"$SYS.REQ.SERVER.PING.VARZ": ""}, func(resp serverResponse[data]) (enough bool) {
+		if resp.Data != nil && !resp.Data.Start.IsZero() {
+			out[resp.Server.Name] = resp.Data.Now.Sub(resp.Data.Start)
 		}
 		return len(out) == number
 	})
@@ -108,22 +108,22 @@ func Servers(ctx context.Context, nc *nats.Conn, number int) ([]Server, error) {
 	err := requestAll(ctx, nc, map[string]string{
 		"$SYS.REQ.SERVER.PING.VARZ":   "",
 		"$SYS.REQ.ACCOUNT.PING.STATZ": `{"include_unused":true}`,
-	}, func(a serverResponse[data]) (enough bool) {
-		if a.Server.ID == "" || a.Data == nil {
+	}, func(resp serverResponse[data]) (enough bool) {
+		if resp.Server.ID == "" || resp.Data == nil {
 			return false
 		}
-		s := found[a.Server.ID]
+		s := found[resp.Server.ID]
 		if s == nil {
-			s = &Server{Name: a.Server.Name, ID: a.Server.ID, Connections: -1}
+			s = &Server{Name: resp.Server.Name, ID: resp.Server.ID, Connections: -1}
 			found[s.ID] = s
 		}
-		if a.Data.ConfigLoadTime != nil {
-			s.ConfigLoadTime = *a.Data.ConfigLoadTime
-			s.Cluster = a.Data.Cluster.Name
-			s.MaxPayload = a.Data.MaxPayload
-		} else if a.Data.Accounts != nil {
+		if resp.Data.ConfigLoadTime != nil {
+			s.ConfigLoadTime = *resp.Data.ConfigLoadTime
+			s.Cluster = resp.Data.Cluster.Name
+			s.MaxPayload = resp.Data.MaxPayload
+		} else if resp.Data.Accounts != nil {
 			s.Connections = 0
-			for _, account := range a.Data.Accounts {
+			for _, account := range resp.Data.Accounts {
 				if _, isApp := bus.AppAccountOf(account.Name); isApp || account.Name == UserAccount {
 					s.Connections += account.Connections
 				}
@@ -161,13 +161,13 @@ type Route struct {
 func Routes(ctx context.Context, nc *nats.Conn, number int) (map[Route]bool, error) {
 	answered := map[string]bool{}
 	out := map[Route]bool{}
-	err := requestAll(ctx, nc, map[string]string{"$SYS.REQ.SERVER.PING.ROUTEZ": ""}, func(a serverResponse[Routez]) (enough bool) {
-		if a.Server.ID == "" || a.Data == nil {
+	err := requestAll(ctx, nc, map[string]string{"$SYS.REQ.SERVER.PING.ROUTEZ": ""}, func(resp serverResponse[Routez]) (enough bool) {
+		if resp.Server.ID == "" || resp.Data == nil {
 			return false
 		}
-		answered[a.Server.ID] = true
-		for _, r := range a.Data.Routes {
-			out[Route{a.Server.ID, r.RemoteID, r.Number}] = true
+		answered[resp.Server.ID] = true
+		for _, r := range resp.Data.Routes {
+			out[Route{resp.Server.ID, r.RemoteID, r.Number}] = true
 		}
 		return len(answered) == number
 	})
@@ -184,14 +184,14 @@ func Replicas(ctx context.Context, nc *nats.Conn, account, stream string, number
 	out := map[string]ReplicaState{}
 	err := requestAll(ctx, nc, map[string]string{
 		"$SYS.REQ.SERVER.PING.JSZ": `{"account":"` + account + `","streams":true}`,
-	}, func(a serverResponse[Jsz]) (enough bool) {
-		if a.Data == nil {
+	}, func(resp serverResponse[Jsz]) (enough bool) {
+		if resp.Data == nil {
 			return false
 		}
-		for _, of := range a.Data.Accounts {
+		for _, of := range resp.Data.Accounts {
 			for _, s := range of.Streams {
 				if of.Name == account && s.Name == stream {
-					out[a.Server.Name] = s.State.ReplicaState
+					out[resp.Server.Name] = s.State.ReplicaState
 				}
 			}
 		}
@@ -205,11 +205,11 @@ func Replicas(ctx context.Context, nc *nats.Conn, account, stream string, number
 func ReplicasByServer(ctx context.Context, nc *nats.Conn, number int) (map[string]map[string]ReplicaState, error) {
 	out := map[string]map[string]ReplicaState{}
 	err := requestAll(ctx, nc, map[string]string{"$SYS.REQ.SERVER.PING.JSZ": `{"accounts":true,"streams":true}`},
-		func(a serverResponse[Jsz]) (enough bool) {
-			if a.Data == nil {
+		func(resp serverResponse[Jsz]) (enough bool) {
+			if resp.Data == nil {
 				return false
 			}
-			out[a.Server.Name] = a.Data.Replicas()
+			out[resp.Server.Name] = resp.Data.Replicas()
 			return len(out) == number
 		})
 	return out, err
@@ -231,13 +231,13 @@ func AppFaults(ctx context.Context, nc *nats.Conn, number int) (map[string][]Sto
 func requestFaults(ctx context.Context, nc *nats.Conn, number int, pick func(healthResponse) []StoreFault) (map[string][]StoreFault, error) {
 	out := map[string][]StoreFault{}
 	err := requestAll(ctx, nc, map[string]string{"$SYS.REQ.SERVER.PING.HEALTHZ": `{"details":true}`},
-		func(a serverResponse[healthResponse]) (enough bool) {
-			if a.Data == nil {
+		func(resp serverResponse[healthResponse]) (enough bool) {
+			if resp.Data == nil {
 				return false
 			}
 			// Readers create and delete consumers all the time, so one may just be missing.
-			a.Data.Errors = slices.DeleteFunc(a.Data.Errors, func(e healthError) bool { return e.Type == "CONSUMER" })
-			out[a.Server.Name] = pick(*a.Data)
+			resp.Data.Errors = slices.DeleteFunc(resp.Data.Errors, func(e healthError) bool { return e.Type == "CONSUMER" })
+			out[resp.Server.Name] = pick(*resp.Data)
 			return len(out) == number
 		})
 	return out, err
@@ -264,8 +264,8 @@ func requestAll[T any](ctx context.Context, nc *nats.Conn, requests map[string]s
 		if err != nil {
 			return ctx.Err() // nil if only our own timeout has passed
 		}
-		var a serverResponse[T]
-		if json.Unmarshal(m.Data, &a) == nil && each(a) {
+		var resp serverResponse[T]
+		if json.Unmarshal(m.Data, &resp) == nil && each(resp) {
 			return nil
 		}
 	}

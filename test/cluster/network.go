@@ -72,31 +72,31 @@ func startNetwork(t testing.TB, number, n int) *network {
 	removeStaleNetworks()
 	// RFC 2544 reserves 198.18.0.0/15 for tests, so no real network has these
 	// addresses.
-	w := &network{name: nextNetworkName(), prefix: fmt.Sprintf("198.%d.%d.", 18+number/256, number%256)}
-	t.Cleanup(w.close)
-	if err := w.create(n); err != nil {
+	nw := &network{name: nextNetworkName(), prefix: fmt.Sprintf("198.%d.%d.", 18+number/256, number%256)}
+	t.Cleanup(nw.close)
+	if err := nw.create(n); err != nil {
 		t.Fatal(err)
 	}
-	return w
+	return nw
 }
 
-func (w *network) create(n int) error {
+func (nw *network) create(n int) error {
 	for _, args := range [][]string{
-		{"link", "add", w.bridge(), "type", "bridge"},
-		{"addr", "add", w.prefix + "254/24", "dev", w.bridge()},
-		{"link", "set", w.bridge(), "up"},
+		{"link", "add", nw.bridge(), "type", "bridge"},
+		{"addr", "add", nw.prefix + "254/24", "dev", nw.bridge()},
+		{"link", "set", nw.bridge(), "up"},
 	} {
 		if err := runIP(args...); err != nil {
 			return err
 		}
 	}
 	for i := 1; i <= n; i++ {
-		ns := w.namespaceName(i)
+		ns := nw.namespaceName(i)
 		for _, args := range [][]string{
 			{"netns", "add", ns},
-			{"link", "add", w.vethName(i), "type", "veth", "peer", "name", "eth0", "netns", ns},
-			{"link", "set", w.vethName(i), "master", w.bridge(), "up"},
-			{"-n", ns, "addr", "add", w.host(i) + "/24", "dev", "eth0"},
+			{"link", "add", nw.vethName(i), "type", "veth", "peer", "name", "eth0", "netns", ns},
+			{"link", "set", nw.vethName(i), "master", nw.bridge(), "up"},
+			{"-n", ns, "addr", "add", nw.host(i) + "/24", "dev", "eth0"},
 			{"-n", ns, "link", "set", "lo", "up"},
 			{"-n", ns, "link", "set", "eth0", "up"},
 		} {
@@ -108,49 +108,49 @@ func (w *network) create(n int) error {
 		if err != nil {
 			return err
 		}
-		w.namespaceFiles = append(w.namespaceFiles, f)
+		nw.namespaceFiles = append(nw.namespaceFiles, f)
 	}
 	return nil
 }
 
-func (w *network) bridge() string             { return w.name + "b" }
-func (w *network) namespaceName(i int) string { return fmt.Sprintf("%sn%d", w.name, i) }
-func (w *network) vethName(i int) string      { return fmt.Sprintf("%sv%d", w.name, i) }
-func (w *network) host(i int) string          { return w.prefix + strconv.Itoa(i) }
+func (nw *network) bridge() string             { return nw.name + "b" }
+func (nw *network) namespaceName(i int) string { return fmt.Sprintf("%sn%d", nw.name, i) }
+func (nw *network) vethName(i int) string      { return fmt.Sprintf("%sv%d", nw.name, i) }
+func (nw *network) host(i int) string          { return nw.prefix + strconv.Itoa(i) }
 
 // cut isolates node i from the other nodes. With CutBoth this process cannot
 // reach it either.
-func (w *network) cut(i int, how Cut) error {
+func (nw *network) cut(i int, how Cut) error {
 	switch how {
 	case CutBoth: // removes the port of the bridge, so the node does not see its link go down
-		return runIP("link", "set", w.vethName(i), "nomaster")
+		return runIP("link", "set", nw.vethName(i), "nomaster")
 	case CutOut:
-		return w.forEachPeer(i, func(j int) error { return w.blackhole("add", i, j) })
+		return nw.forEachPeer(i, func(j int) error { return nw.blackhole("add", i, j) })
 	case CutIn:
-		return w.forEachPeer(i, func(j int) error { return w.blackhole("add", j, i) })
+		return nw.forEachPeer(i, func(j int) error { return nw.blackhole("add", j, i) })
 	}
 	return fmt.Errorf("there is no cut %d", how)
 }
 
-func (w *network) heal(i int, how Cut) error {
+func (nw *network) heal(i int, how Cut) error {
 	switch how {
 	case CutBoth:
-		return runIP("link", "set", w.vethName(i), "master", w.bridge())
+		return runIP("link", "set", nw.vethName(i), "master", nw.bridge())
 	case CutOut:
-		return w.forEachPeer(i, func(j int) error { return w.blackhole("del", i, j) })
+		return nw.forEachPeer(i, func(j int) error { return nw.blackhole("del", i, j) })
 	case CutIn:
-		return w.forEachPeer(i, func(j int) error { return w.blackhole("del", j, i) })
+		return nw.forEachPeer(i, func(j int) error { return nw.blackhole("del", j, i) })
 	}
 	return fmt.Errorf("there is no cut %d", how)
 }
 
 // blackhole makes node from drop its packets to node to.
-func (w *network) blackhole(verb string, from, to int) error {
-	return runIP("-n", w.namespaceName(from), "route", verb, "blackhole", w.host(to)+"/32")
+func (nw *network) blackhole(verb string, from, to int) error {
+	return runIP("-n", nw.namespaceName(from), "route", verb, "blackhole", nw.host(to)+"/32")
 }
 
-func (w *network) forEachPeer(i int, do func(j int) error) error {
-	for j := 1; j <= len(w.namespaceFiles); j++ {
+func (nw *network) forEachPeer(i int, do func(j int) error) error {
+	for j := 1; j <= len(nw.namespaceFiles); j++ {
 		if j == i {
 			continue
 		}
@@ -163,15 +163,15 @@ func (w *network) forEachPeer(i int, do func(j int) error) error {
 
 // close removes everything. It removes the links first, because a namespace with
 // its processes exists as long as a socket in it is open.
-func (w *network) close() {
-	for i, f := range w.namespaceFiles {
-		_ = runIP("link", "del", w.vethName(i+1))
+func (nw *network) close() {
+	for i, f := range nw.namespaceFiles {
+		_ = runIP("link", "del", nw.vethName(i+1))
 		_ = f.Close()
 	}
-	for i := range w.namespaceFiles {
-		_ = runIP("netns", "del", w.namespaceName(i+1))
+	for i := range nw.namespaceFiles {
+		_ = runIP("netns", "del", nw.namespaceName(i+1))
 	}
-	_ = runIP("link", "del", w.bridge())
+	_ = runIP("link", "del", nw.bridge())
 }
 
 const netnsDir = "/run/netns" // the ip command keeps them here
@@ -195,19 +195,19 @@ func runIP(args ...string) error {
 
 // enterNamespace moves the calling thread into the namespace of node i. The goroutine must
 // have locked its thread. back returns the thread to its own namespace.
-func (w *network) enterNamespace(i int) (back func() error, err error) {
+func (nw *network) enterNamespace(i int) (back func() error, err error) {
 	home, err := os.Open("/proc/thread-self/ns/net")
 	if err != nil {
 		return nil, err
 	}
-	if err := unix.Setns(int(w.namespaceFiles[i-1].Fd()), unix.CLONE_NEWNET); err != nil {
+	if err := unix.Setns(int(nw.namespaceFiles[i-1].Fd()), unix.CLONE_NEWNET); err != nil {
 		_ = home.Close()
-		return nil, fmt.Errorf("enter %s: %w", w.namespaceName(i), err)
+		return nil, fmt.Errorf("enter %s: %w", nw.namespaceName(i), err)
 	}
 	return func() error {
 		defer func() { _ = home.Close() }()
 		if err := unix.Setns(int(home.Fd()), unix.CLONE_NEWNET); err != nil {
-			return fmt.Errorf("leave %s: %w", w.namespaceName(i), err)
+			return fmt.Errorf("leave %s: %w", nw.namespaceName(i), err)
 		}
 		return nil
 	}, nil
@@ -216,7 +216,7 @@ func (w *network) enterNamespace(i int) (back func() error, err error) {
 // dial connects from inside the namespace of node i. A socket belongs to the
 // namespace in which it was made, even if another thread uses it. address must
 // not be a name.
-func (w *network) dial(ctx context.Context, i int, network, address string) (net.Conn, error) {
+func (nw *network) dial(ctx context.Context, i int, network, address string) (net.Conn, error) {
 	type result struct {
 		conn net.Conn
 		err  error
@@ -226,7 +226,7 @@ func (w *network) dial(ctx context.Context, i int, network, address string) (net
 		// The goroutine never unlocks its thread, so the thread ends here and
 		// nobody reuses it in the wrong namespace.
 		runtime.LockOSThread()
-		if _, err := w.enterNamespace(i); err != nil {
+		if _, err := nw.enterNamespace(i); err != nil {
 			dialled <- result{nil, err}
 			return
 		}

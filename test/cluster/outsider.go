@@ -19,11 +19,11 @@ type Outsider struct {
 func StartOutsider(t testing.TB) *Outsider {
 	t.Helper()
 	requireNamespaces(t)
-	w := startNetwork(t, (ReservePorts(t)-firstBlock)/blockSize, 1)
-	o := &Outsider{network: w, Gateway: w.host(254), Hidden: w.host(253)}
+	nw := startNetwork(t, (ReservePorts(t)-firstBlock)/blockSize, 1)
+	o := &Outsider{network: nw, Gateway: nw.host(254), Hidden: nw.host(253)}
 	for _, args := range [][]string{
-		{"addr", "add", o.Hidden + "/32", "dev", w.bridge()},
-		{"-n", w.namespaceName(1), "neigh", "add", o.Hidden, "lladdr", "02:00:00:00:00:01", "dev", "eth0"}, // nobody's
+		{"addr", "add", o.Hidden + "/32", "dev", nw.bridge()},
+		{"-n", nw.namespaceName(1), "neigh", "add", o.Hidden, "lladdr", "02:00:00:00:00:01", "dev", "eth0"}, // nobody's
 	} {
 		if err := runIP(args...); err != nil {
 			t.Fatal(err)

@@ -180,16 +180,16 @@ type processSpawner struct {
 }
 
 func newProcessSpawner() *processSpawner {
-	n := &processSpawner{jobs: make(chan func()), done: make(chan struct{})}
+	s := &processSpawner{jobs: make(chan func()), done: make(chan struct{})}
 	go func() {
-		defer close(n.done)
+		defer close(s.done)
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
-		for job := range n.jobs {
+		for job := range s.jobs {
 			job()
 		}
 	}()
-	return n
+	return s
 }
 
 // child is a child process. It is reaped as soon as it ends.
@@ -201,15 +201,15 @@ type child struct {
 // start starts c as a child process. With a network it runs in the namespace of
 // node i: the forking thread enters the namespace itself, so that no wrapper is
 // needed and the pid is that of the program.
-func (s *processSpawner) start(c Command, w *network, i int) (*child, error) {
+func (s *processSpawner) start(c Command, nw *network, i int) (*child, error) {
 	var cmd *exec.Cmd
 	err := errors.New("not started")
 	started := make(chan struct{})
 	s.jobs <- func() {
 		defer close(started)
 		back := func() error { return nil }
-		if w != nil {
-			if back, err = w.enterNamespace(i); err != nil {
+		if nw != nil {
+			if back, err = nw.enterNamespace(i); err != nil {
 				return
 			}
 		}

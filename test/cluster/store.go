@@ -64,8 +64,8 @@ func (c *Cluster) startStoreWatch(i int) error {
 }
 
 func (c *Cluster) stopStoreWatch(i int) {
-	if p := c.proc(i, StoreCheck); p != nil {
-		_ = p.Signal(syscall.SIGKILL)
-		<-p.exited
+	if proc := c.proc(i, StoreCheck); proc != nil {
+		_ = proc.Signal(syscall.SIGKILL)
+		<-proc.exited
 	}
 }

@@ -115,40 +115,40 @@ func (r *Response) Change(t testing.TB) bus.Change {
 
 // Build signs a request. A test may send it more than once. Each time after the first
 // is a replay.
-func (c *Client) Build(ctx context.Context, q Request) (*http.Request, error) {
-	r, err := http.NewRequestWithContext(ctx, q.Method, c.URL+q.Path, bytes.NewReader(q.Body))
+func (c *Client) Build(ctx context.Context, req Request) (*http.Request, error) {
+	r, err := http.NewRequestWithContext(ctx, req.Method, c.URL+req.Path, bytes.NewReader(req.Body))
 	if err != nil {
 		return nil, err
 	}
-	if q.Body != nil {
+	if req.Body != nil {
 		r.Header.Set("Content-Type", "application/json")
 	}
-	for name, values := range q.Header {
+	for name, values := range req.Header {
 		r.Header[name] = values
 	}
-	if q.Host != "" {
-		r.Host = q.Host
+	if req.Host != "" {
+		r.Host = req.Host
 	}
 	if c.Signer != nil {
-		if q.Nonce == "" {
-			if q.Nonce, err = sig.NewNonce(rand.Reader); err != nil {
+		if req.Nonce == "" {
+			if req.Nonce, err = sig.NewNonce(rand.Reader); err != nil {
 				return nil, err
 			}
 		}
-		if q.Created.IsZero() {
-			q.Created = time.Now()
+		if req.Created.IsZero() {
+			req.Created = time.Now()
 		}
-		if q.Stream {
-			err = sig.SignStream(r, sig.DigestOf(q.Body), c.Signer, q.Created, q.Nonce)
+		if req.Stream {
+			err = sig.SignStream(r, sig.DigestOf(req.Body), c.Signer, req.Created, req.Nonce)
 		} else {
-			err = sig.Sign(r, q.Body, c.Signer, q.Created, q.Nonce)
+			err = sig.Sign(r, req.Body, c.Signer, req.Created, req.Nonce)
 		}
 		if err != nil {
 			return nil, err
 		}
 	}
-	if q.Edit != nil {
-		q.Edit(r)
+	if req.Edit != nil {
+		req.Edit(r)
 	}
 	return r, nil
 }
@@ -173,8 +173,8 @@ func (c *Client) RoundTrip(r *http.Request) (*Response, error) {
 }
 
 // Send signs a request and sends it.
-func (c *Client) Send(ctx context.Context, q Request) (*Response, error) {
-	r, err := c.Build(ctx, q)
+func (c *Client) Send(ctx context.Context, req Request) (*Response, error) {
+	r, err := c.Build(ctx, req)
 	if err != nil {
 		return nil, err
 	}
@@ -187,18 +187,18 @@ type File []byte
 // Do sends body as JSON, or nothing if it is nil. It fails the test if there is no response.
 func (c *Client) Do(t testing.TB, method, path string, body any) *Response {
 	t.Helper()
-	q := Request{Method: method, Path: path}
+	req := Request{Method: method, Path: path}
 	if file, ok := body.(File); ok {
-		q.Body = file
-		q.Stream = true
+		req.Body = file
+		req.Stream = true
 	} else if body != nil {
 		raw, err := json.Marshal(body)
 		if err != nil {
 			t.Fatal(err)
 		}
-		q.Body = raw
+		req.Body = raw
 	}
-	resp, err := c.Send(t.Context(), q)
+	resp, err := c.Send(t.Context(), req)
 	if err != nil {
 		t.Fatalf("%s %s: %v", method, path, err)
 	}

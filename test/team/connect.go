@@ -75,9 +75,9 @@ func (w *World) WaitForLogin(p *Person, nodes ...int) {
 	w.T.Helper()
 	for _, i := range nodes {
 		cluster.WaitFor(w.T, 30*time.Second, fmt.Sprintf("n%d to admit %s", i, p.Name), func() error {
-			v, err := w.TryLogin(i, p)
-			if v != LoginAccepted {
-				return fmt.Errorf("%s: %w", v, err)
+			result, err := w.TryLogin(i, p)
+			if result != LoginAccepted {
+				return fmt.Errorf("%s: %w", result, err)
 			}
 			return nil
 		})

@@ -257,8 +257,8 @@ func (w *World) WantClusterWorks(t testing.TB, when string) {
 	WantClosed(t, open)
 	for _, i := range w.Nodes() {
 		for p, want := range map[*Person]LoginResult{revoked: LoginDenied, w.Admin: LoginAccepted} {
-			if v, err := w.TryLogin(i, p); v != want {
-				t.Errorf("%s, %s is %s on n%d: %v", when, p.Name, v, i, err)
+			if result, err := w.TryLogin(i, p); result != want {
+				t.Errorf("%s, %s is %s on n%d: %v", when, p.Name, result, i, err)
 			}
 		}
 	}

@@ -49,11 +49,11 @@ func runConnectStorm(ctx context.Context, identity, urls, ca string, userCount, 
 		if keys, err = deriveUserKeys(seed, userCount); err == nil && urls == "" {
 			err = printUsers(os.Stdout, keys)
 		} else if err == nil {
-			var c *StormReport
-			if c, err = connectAll(ctx, urls, ca, keys, n); err == nil {
-				err = json.NewEncoder(os.Stdout).Encode(c)
+			var report *StormReport
+			if report, err = connectAll(ctx, urls, ca, keys, n); err == nil {
+				err = json.NewEncoder(os.Stdout).Encode(report)
 			}
-			if err == nil && (c.Connected < n || c.Unanswered > 0) {
+			if err == nil && (report.Connected < n || report.Unanswered > 0) {
 				return 1
 			}
 		}
@@ -101,7 +101,7 @@ func connectAll(ctx context.Context, urls, ca string, keys []nkeys.KeyPair, n in
 	ctx, cancel := context.WithTimeout(ctx, stormTimeout)
 	defer cancel()
 	servers := strings.Split(urls, ",")
-	c := &StormReport{Clients: n}
+	report := &StormReport{Clients: n}
 	var mu sync.Mutex
 	var connectTimes []time.Duration
 	var open []*nats.Conn
@@ -122,16 +122,16 @@ func connectAll(ctx context.Context, urls, ca string, keys []nkeys.KeyPair, n in
 					nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}), // a try that fails is counted below
 					nats.Secure(&tls.Config{MinVersion: tls.VersionTLS13, RootCAs: roots}))
 				mu.Lock()
-				c.Tries++
+				report.Tries++
 				switch {
 				case err == nil:
-					c.Connected++
+					report.Connected++
 					open = append(open, nc)
 					connectTimes = append(connectTimes, time.Since(began))
 				case errors.Is(err, nats.ErrTimeout), errors.Is(err, os.ErrDeadlineExceeded):
-					c.Unanswered++
+					report.Unanswered++
 				default:
-					c.LastError = err.Error()
+					report.LastError = err.Error()
 				}
 				mu.Unlock()
 				if err == nil {
@@ -148,8 +148,8 @@ func connectAll(ctx context.Context, urls, ca string, keys []nkeys.KeyPair, n in
 	}
 	all.Wait()
 	if len(connectTimes) > 0 {
-		c.HalfMS = connectTimes[len(connectTimes)/2].Milliseconds()
-		c.LastMS = connectTimes[len(connectTimes)-1].Milliseconds()
+		report.HalfMS = connectTimes[len(connectTimes)/2].Milliseconds()
+		report.LastMS = connectTimes[len(connectTimes)-1].Milliseconds()
 	}
-	return c, nil
+	return report, nil
 }
