@@ -19,7 +19,7 @@ var auditorControls = []Control{
 	},
 	{
 		"auditor-delegation", "an admin with an expiry makes a permanent auditor",
-		[]Edit{{"bus/access/delegation.go", "!oldUser.Role.Includes(newUser.Role) ||", "newUser.Role == bus.Admin && oldUser.Role != bus.Admin ||"}},
+		[]Edit{{"bus/access/delegation.go", "!oldUser.Role.Includes(newUser.Role)", "newUser.Role == bus.Admin && oldUser.Role != bus.Admin"}},
 		[]Test{{Dir: "bus/change", Name: "TestAccessCases"}},
 	},
 	{

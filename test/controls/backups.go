@@ -74,7 +74,7 @@ var backupControls = []Control{
 	},
 	{
 		"export-restart", "a forged line hides that the end of an exported audit log was cut off",
-		[]Edit{{"bus/audit/file.go", "out.OK = false\n\t\tout.Findings = slices.Concat(e.Findings, out.Findings)", ""}},
+		[]Edit{{"bus/audit/file.go", "out.OK = false\n\t\tout.Findings = slices.Concat(earlier.Findings, out.Findings)", ""}},
 		[]Test{{Dir: "bus/audit", Name: "TestFileWithARestart"}},
 	},
 	{

@@ -19,7 +19,7 @@ var clients = []Control{
 	},
 	{
 		"restricting-closes", "a reader who is in a queue group stays there when the room forbids it",
-		[]Edit{{"bus/access/rights.go", "(!g.OwnQueuesOnly || other.OwnQueuesOnly)", "true"}},
+		[]Edit{{"bus/access/rights.go", "!g.OwnQueuesOnly || other.OwnQueuesOnly", "true"}},
 		[]Test{{Dir: "bus/access", Name: "TestRestrictingQueuesEndsWiderSessions"}},
 	},
 	{

@@ -125,7 +125,7 @@ var core = []Control{
 	},
 	{
 		"carry-holders", "a change does not wait for a service that has just lost its network",
-		[]Edit{before("bus/lease/barriers.go", `a.Token = ""`, "continue")},
+		[]Edit{before("bus/lease/barriers.go", `claim.Token = ""`, "continue")},
 		[]Test{{Dir: "bus/lease", Name: "TestBarrierIncludesPreviousHolders"}},
 	},
 	{
@@ -409,7 +409,7 @@ var core = []Control{
 	},
 	{
 		"access-kept", "a member pushes out the entries about changes of access",
-		[]Edit{{"bus/audit/writer.go", "if writer.accessWriter != nil && changesAccess(e) {", "if false {"}},
+		[]Edit{{"bus/audit/writer.go", "if w.accessWriter != nil && changesAccess(e) {", "if false {"}},
 		[]Test{{Dir: "test/api", Name: "TestInsiders/T64_full_audit_log_keeps_access_changes", WantMessage: "1 and 0 entries"}},
 	},
 	{
@@ -490,7 +490,7 @@ var core = []Control{
 	},
 	{
 		"blob-barrier", "a stale replica decides which files exist",
-		[]Edit{before("bus/files/store.go", "ack, err := b.publish(ctx, barrier,", "return b.getLastMessages(ctx, filters)")},
+		[]Edit{before("bus/files/store.go", "ack, err := s.publish(ctx, barrier,", "return s.getLastMessages(ctx, filters)")},
 		[]Test{{Dir: "test/rooms", Name: "TestBlobs/transfers_survive_node_kill", WantMessage: "without a quorum"}},
 	},
 	{
@@ -588,7 +588,7 @@ var core = []Control{
 	},
 	{
 		"audit-file", "lines that nobody has written are taken for a part of an exported audit",
-		[]Edit{{"bus/audit/file.go", "if b.Seq < v.coveredBelow && !t.broken {", "if false {"}},
+		[]Edit{{"bus/audit/file.go", "if b.Seq < v.coveredBelow && !c.broken {", "if false {"}},
 		[]Test{{Dir: "bus/audit", Name: "TestFileDetectsForgedBlock"}},
 	},
 
@@ -681,7 +681,7 @@ var core = []Control{
 	},
 	{
 		"backup-whole", "a restore brings back a damaged file",
-		[]Edit{{"bus/files/copy.go", "case s.Size != c.size || s.SHA256 != hex.EncodeToString(c.digest.Sum(nil)):", "case false:"}},
+		[]Edit{{"bus/files/copy.go", "case blob.Size != c.size || blob.SHA256 != hex.EncodeToString(c.digest.Sum(nil)):", "case false:"}},
 		[]Test{{Dir: "cli/unibusctl/backup", Name: "TestBackupContents"}},
 	},
 	{
