@@ -125,5 +125,5 @@ func requireLevel(state access.State, level stream.Level, what string) error {
 		return nil
 	}
 	return bus.E(bus.Conflict, "%s a cluster of level %d, and this one has level %d", what, level, state.Level).
-		WithHint("unibusctl cluster status")
+		WithHint("unibusctl cluster rollout finish")
 }

@@ -1,6 +1,7 @@
 package change
 
 import (
+	"errors"
 	"strings"
 	"testing"
 	"time"
@@ -24,5 +25,14 @@ func TestAuditorsNeedLevel9(t *testing.T) {
 				t.Errorf("a %s at level %d: %v", what, level, err)
 			}
 		}
+	}
+}
+
+func TestRefusalForTheLevelNamesTheCommand(t *testing.T) {
+	state := access.NewTable(access.Keep{}).At(time.Now(), stream.Level8)
+	err := requireLevel(state, stream.Level9, "auditors need")
+	var refusal *bus.Error
+	if !errors.As(err, &refusal) || refusal.Hint != "unibusctl cluster rollout finish" {
+		t.Errorf("the refusal is %#v", err)
 	}
 }

@@ -137,9 +137,12 @@ func errEncryptedRequests(room bus.RoomID) error {
 	return bus.E(bus.Invalid, "room %s is encrypted, and live requests are not: use another room, or Room.Request of the Go SDK", room)
 }
 
+// hintFinishUpgrade begins with status, because a client cannot tell an unfinished upgrade from one that has not begun.
+const hintFinishUpgrade = "unibusctl cluster status; an admin finishes an upgrade with: unibusctl cluster rollout finish"
+
 func errNoLiveRequests() error {
 	return bus.E(bus.Conflict, "the servers do not allow live requests yet: they begin when the upgrade to level 8 is complete").
-		WithHint("unibusctl cluster status")
+		WithHint(hintFinishUpgrade)
 }
 
 // sendUntilDelivered sends the request and returns the first response. It resends only if the request certainly reached

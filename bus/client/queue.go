@@ -140,7 +140,7 @@ func (r *Room) checkHasQueues(ctx context.Context) error {
 	refused, err := r.conn.isSubscriptionRefused(ctx, serviceProbeSubject)
 	if err == nil && refused {
 		return bus.E(bus.Conflict, "this cluster has no queues yet: they begin at level 8, when an admin has upgraded all nodes").
-			WithHint("unibusctl cluster status")
+			WithHint(hintFinishUpgrade)
 	}
 	return err
 }

@@ -56,7 +56,8 @@ func (t *Session) loadExpected(ctx context.Context, o RequestOptions) (map[strin
 	defer cancel()
 	machines, err := t.API.Responders(ctx, o.Room, o.Topic)
 	if bus.CodeOf(err) == bus.NotFound { // of the route, because withRoom reports a missing room first
-		return nil, bus.E(bus.Conflict, "--all needs a cluster of level 8: %w", err).WithHint("unibusctl cluster status")
+		return nil, bus.E(bus.Conflict, "--all needs a cluster of level 8: %w", err).
+			WithHint("upgrade the nodes, and then run: unibusctl cluster rollout finish")
 	}
 	if err != nil {
 		return nil, err

@@ -86,7 +86,7 @@ func messageID(in nats.Header) (string, error) {
 
 var (
 	errWrongStream      = bus.E(bus.Invalid, "expected stream does not match")
-	errConditionsTooNew = bus.E(bus.Invalid, "expected sequences need a cluster of level 8: an admin has to finish the upgrade")
+	errConditionsTooNew = bus.E(bus.Invalid, "expected sequences need a cluster of level 8: an admin has to run unibusctl cluster rollout finish")
 )
 
 // checkServerHeader validates one header of a user's message whose name begins with "Nats-". isCondition reports that

@@ -59,7 +59,7 @@ func (t *Tracker) lock(ctx context.Context) (unlock func(), err error) {
 func (t *Tracker) currentSurvey(ctx context.Context) (*survey, error) {
 	if level := t.cfg.View.Level(); level < stream.Level8 {
 		return nil, bus.E(bus.Conflict, "presence needs a cluster of level %d, and this one has level %d", stream.Level8, level).
-			WithHint("unibusctl cluster status")
+			WithHint("unibusctl cluster rollout finish")
 	}
 	unlock, err := t.lock(ctx)
 	if err != nil {
