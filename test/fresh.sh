@@ -39,18 +39,27 @@ example() (
 	for command in "${commands[@]}"; do
 		echo "$ $command"
 		case $command in
-		'unibusctl join '*) eval "$(grep '^unibusctl join ' "$log")" ;; # the line that the invite has printed
+		'unibusctl user add '*) eval "${command/U.../$(grep -oE 'U[A-Z2-7]{55}' "$log")}" ;; # the key that identity new has printed
+		'export NATS_URL='*) eval "${command/:4250/:$((4250 + ${UNIBUS_PORT_OFFSET:-0}))}" ;;
+		'nats kv get '*)
+			! eval "timeout 30 $command" >"$log" 2>&1 || fail "a revoked program can connect"
+			await "$log" 'Authorization Violation'
+			;;
+		'unibusctl join '*) eval "$(grep '^unibusctl join ' "$log") --profile ${command##*--profile }" ;; # the line that the invite has printed
 		*' &')
 			eval "${command% &} >$log.sub 2>&1 &"
-			await "$log.sub" Subscribing
+			# Into a file it does not say that it has subscribed, so the next command is repeated until it has.
 			;;
 		'unibusctl pub '*)
-			eval "$command"
-			await "$log.sub" 'hi all'
+			local end=$((SECONDS + 300))
+			until grep -qsF 'hi all' "$log.sub"; do
+				((SECONDS < end)) || fail "no message in: $(<"$log.sub")"
+				eval "$command"
+			done
 			;;
-		*"sub 'room.dev.>'"*)
-			! eval "timeout 30 $command" >"$log" 2>&1 || fail "a foreign room is open"
-			await "$log" 'Permissions Violation'
+		'unibusctl user revoke alice'*)
+			eval "$command"
+			await "$log.sub" revoked
 			;;
 		'go run .')
 			go run . >"$log" 2>&1 &
