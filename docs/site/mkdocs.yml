@@ -15,6 +15,8 @@ extra:
     operate/backups.html: [backup, disaster]
     operate/company-accounts.html: [SSO, OIDC]
     start/concepts.html#high-availability-and-failover: [failover]
+    operate/upgrade.html#go-back: [rollback, downgrade]
+    use/people.html#take-access-away: [offboarding]
 
 theme:
   name: material
@@ -59,9 +61,12 @@ nav:
       - use/access-as-a-file.md
       - use/ci.md
       - use/page.md
+  - Run existing NATS programs:
+      - use/accounts.md
+      - use/account-logins.md
+      - use/moving-an-application.md
   - Write programs:
       - use/programs.md
-      - use/accounts.md
       - use/clients.md
       - use/clients-javascript.md
       - use/clients-go.md
@@ -69,8 +74,6 @@ nav:
       - use/queues.md
       - use/requests.md
       - use/networks.md
-      - use/account-logins.md
-      - use/moving-an-application.md
   - Handle alerts:
       - use/hooks.md
       - use/alerts.md

@@ -97,7 +97,7 @@ var setups = []rule{
 // placeholders fill in what the pages leave to the reader. @API and the like are addresses of the
 // test's cluster.
 var placeholders = []rule{
-	{`https://(n\d|127\.0\.0\.1):8470(,\S+)?`, "@API"},
+	{`https://(n\d|127\.0\.0\.1|192\.0\.2\.1):8470(,\S+)?`, "@API"},
 	{`tls://HOST:4250`, "@NATS"},
 	{`http://127\.0\.0\.1:(94\d0)`, "@ADMIN$1"},
 	{`HOST=n1\.example\.org:8470(.*) KEY=U\.\.\.`, "HOST=@HOST$1 KEY=$$(key alice.nk)"},
