@@ -77,7 +77,7 @@ func limitError(c jetstream.StreamConfig, limit int64) *bus.Error {
 	case isElastic(c):
 		return e.WithHint("unibusctl room rm ROOM FILE; or an operator raises UNIBUS_FILE_STORAGE on every node")
 	case level < stream.Level8:
-		return e.WithHint("unibusctl room rm ROOM FILE; or an operator finishes the upgrade and raises UNIBUS_FILE_STORAGE")
+		return e.WithHint("unibusctl room rm ROOM FILE; or an operator runs unibusctl cluster rollout finish, and raises UNIBUS_FILE_STORAGE")
 	}
 	return e.WithHint("unibusctl room rm ROOM FILE; or an operator raises max_bytes of stream %s, which was set by hand", Stream)
 }
