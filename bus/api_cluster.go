@@ -95,7 +95,7 @@ type ClusterNode struct {
 // nodes add up to the rates of the cluster.
 type NodeRates struct {
 	At       time.Time     `json:"at"`
-	Plain    float64       `json:"plain"`    // published on this node, in all plain rooms
+	Plain    float64       `json:"plain"`    // of all plain rooms, a period or two earlier; only one node reports it
 	Durable  float64       `json:"durable"`  // stored by the durable rooms that it leads
 	Rooms    []MessageRate `json:"rooms"`    // the 20 busiest of those
 	Accounts []MessageRate `json:"accounts"` // sent to this node in each application account, with JetStream calls and acks

@@ -129,6 +129,9 @@ func TestUIRates(t *testing.T) {
 		for range 150 {
 			noFailure(t, nc.Publish(bus.RoomSubject("live", f.alice.Key(), "tick"), nil))
 		}
+		for range 60 { // the recorder of any node stores these
+			noFailure(t, nc.Publish(bus.RoomSubject("orders", f.alice.Key(), "note"), nil))
+		}
 		noFailure(t, nc.Flush())
 		nc.Close()
 	}
@@ -137,16 +140,30 @@ func TestUIRates(t *testing.T) {
 	}
 	c.see("account shop")
 	f.screenshot(page, "rates", 1000)
-	cluster.WaitFor(t, consoleTimeout, "the counts", func() error {
-		var plain, durable, account int
-		_, err := fmt.Sscan(counted(), &plain, &durable, &account)
-		// Plain messages are a difference of two counters, between whose readings the worker may go on.
-		if err != nil || plain < 270 || plain > 330 || durable != 200 || account != 500 {
-			return fmt.Errorf("plain, durable and account: %s, want about 300, 200 and 500", counted())
+	cluster.WaitFor(t, consoleTimeout, "the counts", wantCounted("300 320 500"))
+	c.wantTexts("#rates tbody tr", "all plain rooms0", "all durable rooms0", "all accounts0")
+	cluster.Hold(t, time.Second, "the counts", wantCounted("300 320 500"))
+	c.Wait(consoleTimeout, `/now 0, at most [1-9]/.test(document.body.innerText) && /the last \d+[sm]/.test(document.querySelector(".axis").innerText)`)
+
+	// The page shows a rate that the command line has shown. It may do so some seconds later.
+	printed := map[string]bool{}
+	cluster.WaitFor(t, 2*consoleTimeout, "the rate of the command line", func() error {
+		for range 200 { // rates from 10 on are whole numbers
+			noFailure(t, shop.Publish("sale", nil))
+		}
+		var status struct{ Cluster bus.Cluster }
+		f.readAs(t, f.alice, &status, "cluster", "status")
+		var rate float64
+		for _, n := range status.Cluster.Nodes {
+			if n.Rates != nil && len(n.Rates.Accounts) > 0 {
+				rate += n.Rates.Accounts[0].PerSecond
+			}
+		}
+		printed[fmt.Sprintf("account shop%.0f", rate)] = true
+		shown := fmt.Sprint(c.Eval(`document.querySelector("#rates tbody tr:last-child").textContent.replace(",", "")`))
+		if !printed[shown] {
+			return fmt.Errorf("the page has %q, and the command had %v", shown, printed)
 		}
 		return nil
 	})
-	t.Logf("of 300 plain, 200 durable and 500 account messages the nodes have counted %s", counted())
-	c.wantTexts("#rates tbody tr", "all plain rooms0", "all durable rooms0", "all accounts0")
-	c.Wait(consoleTimeout, `/now 0, at most [1-9]/.test(document.body.innerText) && /the last \d+ (s|min)/.test(document.querySelector(".axis").innerText)`)
 }

@@ -27,8 +27,12 @@ type servers struct {
 	cmds []*exec.Cmd
 }
 
+// monitorPorts is the offset of the monitoring ports, between those for clients and for routes.
+const monitorPorts = 5
+
 // start starts n servers. extra is appended to the configuration of each. $CERT in it is
-// by-name for the first server, and by-address for the others. $STORE is its store_dir.
+// by-name for the first server, and by-address for the others. $STORE is its store_dir, and
+// $MONITOR the address for its monitoring port.
 func start(t *testing.T, n int, extra string) *servers {
 	t.Helper()
 	s := &servers{dir: t.TempDir(), base: cluster.ReservePorts(t)}
@@ -51,7 +55,8 @@ accounts {
   SMALL { jetstream: { max_file: 12MB }, users: [ { user: small, password: small } ] }
 }
 system_account: SYS
-`, i, s.address(i), filepath.Join(s.dir, fmt.Sprint("store", i)))+strings.NewReplacer("$CERT", cert, "$STORE", filepath.Join(s.dir, fmt.Sprint("store", i))).Replace(extra))
+`, i, s.address(i), filepath.Join(s.dir, fmt.Sprint("store", i)))+strings.NewReplacer("$CERT", cert,
+			"$MONITOR", fmt.Sprintf("%q", s.address(monitorPorts+i)), "$STORE", filepath.Join(s.dir, fmt.Sprint("store", i))).Replace(extra))
 		if n > 1 {
 			s.append(t, i, fmt.Sprintf("cluster { name: c, listen: %q, routes: [%s] }\n", s.address(10+i), strings.Join(routes, ", ")))
 		}

@@ -77,6 +77,9 @@ func (n *Node) recordPeerStats(data []byte) (missing []string) {
 	if json.Unmarshal(data, &stats) != nil || stats.Node == "" {
 		return n.health.unknownStreams
 	}
+	if stats.Flow != nil {
+		n.meter.AddFlow(stats.Node, *stats.Flow, n.cfg.Now())
+	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	known := n.stats[stats.Node]

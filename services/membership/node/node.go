@@ -110,7 +110,7 @@ func (s *peerStats) isFresh(now time.Time) bool { return now.Sub(s.lastSeen) < 2
 // New prepares a Node.
 func New(cfg Config) *Node {
 	return &Node{
-		meter: traffic.NewMeter(cfg.Monitor),
+		meter: traffic.NewMeter(cfg.Node, cfg.Monitor),
 		cfg:   cfg, health: serverHealth{node: cfg.Node}, peers: map[string]*peer{},
 		auditedStatus: map[string]bus.NodeStatus{}, stats: map[string]*peerStats{},
 		supervisor: newSupervisor(cfg), restartedFor: map[restartReason]time.Time{},

@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	statsInterval  = 10 * time.Second
+	statsInterval  = traffic.Interval
 	minutesPerHour = 60 // length of the message rate history
 	// lowSpaceRatio is the fraction of free disk space below which the node warns. certExpiryWarning is how long before
 	// a certificate expires the node starts to warn.
@@ -46,6 +46,7 @@ type nodeStats struct {
 	Certificates []bus.NodeCertificate `json:"certificates"`
 	Messages     []int64               `json:"messages"`
 	Rates        *bus.NodeRates        `json:"rates,omitempty"`
+	Flow         *traffic.Flow         `json:"flow,omitempty"` // nil if the node has not measured, or runs an earlier release
 
 	RecordCounts []replica.Report          `json:"records,omitempty"` // the newest counts of the records in its users bucket
 	Damage       []storecheck.DamageNotice `json:"damage,omitempty"`
@@ -131,7 +132,10 @@ func (c *statsCollector) collect(ctx context.Context, now time.Time) (out nodeSt
 		markBehind(out.Replicas, faults)
 	}
 	out.Idle = c.idleReplicas(&jsz, c.faults, now)
-	out.Rates, _ = c.meter.Measure(ctx, roomStreams(&jsz, varz.Name), now) // the other stats matter more, and do without rates
+	if measured, err := c.meter.Measure(ctx, roomStreams(&jsz, varz.Name), now); err == nil { // the other stats do without rates
+		out.Rates = measured.Rates
+		out.Flow = &measured.Flow
+	}
 	return out, nil
 }
 

@@ -1,4 +1,4 @@
-// Package traffic counts the messages that users publish on one node, and leaves out those of unibus itself. It only compares
+// Package traffic counts the messages that users publish, and leaves out those of unibus itself. It only compares
 // counters that nats-server keeps anyway, so a message costs nothing more.
 package traffic
 
@@ -31,45 +31,52 @@ const maxReportedRooms = 20
 
 // Meter measures the rates of a node. One goroutine calls Measure; the other methods are safe for concurrent use.
 type Meter struct {
+	node    string
 	monitor Monitor
 
 	measuredAt time.Time
 	rooms      map[bus.RoomID]RoomStream
 	accounts   map[bus.AppAccount]int64
-	plain      plainCounter
+	flows      flowReader
 
 	mu     sync.Mutex
 	totals counts
+	plain  ledger
 }
 
 // counts are numbers of messages.
 type counts struct {
-	plain, durable int64
-	accounts       map[bus.AppAccount]int64
+	plain    int64
+	durable  int64
+	accounts map[bus.AppAccount]int64
 }
 
 // NewMeter returns a Meter that has measured nothing yet.
-func NewMeter(monitor Monitor) *Meter {
-	return &Meter{monitor: monitor, totals: counts{accounts: map[bus.AppAccount]int64{}}}
+func NewMeter(node string, monitor Monitor) *Meter {
+	return &Meter{
+		node: node, monitor: monitor,
+		totals: counts{accounts: map[bus.AppAccount]int64{}},
+		plain:  ledger{periods: map[int64]*period{}},
+	}
 }
 
-// Measure returns the rates since the last call, or nil after the first one. After an error the next call covers both periods.
-func (m *Meter) Measure(ctx context.Context, rooms map[bus.RoomID]RoomStream, now time.Time) (*bus.NodeRates, error) {
+// Measurement is what a node tells all nodes about one period.
+type Measurement struct {
+	Rates *bus.NodeRates // nil after the first measurement
+	Flow  Flow           // for AddFlow
+}
+
+// Measure covers the time since the last call. After an error the next call covers both periods.
+func (m *Meter) Measure(ctx context.Context, rooms map[bus.RoomID]RoomStream, now time.Time) (Measurement, error) {
 	accounts, err := readAccounts(ctx, m.monitor)
 	if err != nil {
-		return nil, err
+		return Measurement{}, err
 	}
-	plain, err := m.plain.count(ctx, m.monitor)
+	flow, err := m.flows.read(ctx, m.monitor)
 	if err != nil {
-		return nil, err
+		return Measurement{}, err
 	}
-	added := counts{plain: plain, accounts: map[bus.AppAccount]int64{}}
-	for name, received := range accounts {
-		before, isKnown := m.accounts[name]
-		if added.accounts[name] = 0; isKnown {
-			added.accounts[name] = max(0, received-before)
-		}
-	}
+	added := counts{plain: m.settlePlain(now), accounts: receivedSince(m.accounts, accounts)}
 	byRoom := storedSince(m.rooms, rooms)
 	for _, n := range byRoom {
 		added.durable += n
@@ -81,13 +88,38 @@ func (m *Meter) Measure(ctx context.Context, rooms map[bus.RoomID]RoomStream, no
 	m.accounts = accounts
 	m.add(added)
 	if isFirst || elapsed <= 0 {
-		return nil, nil //nolint:nilnil // there is no period yet
+		return Measurement{Flow: flow}, nil
 	}
 	busiest := perSecond(byRoom, elapsed)
-	return &bus.NodeRates{
+	return Measurement{Flow: flow, Rates: &bus.NodeRates{
 		At: now.UTC(), Plain: float64(added.plain) / elapsed, Durable: float64(added.durable) / elapsed,
 		Rooms: busiest[:min(len(busiest), maxReportedRooms)], Accounts: perSecond(added.accounts, elapsed),
-	}, nil
+	}}, nil
+}
+
+// AddFlow takes the flow that a node has just reported. It must get those of all nodes, including this one.
+func (m *Meter) AddFlow(node string, flow Flow, now time.Time) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.plain.add(node, flow, now)
+}
+
+func (m *Meter) settlePlain(now time.Time) int64 {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.plain.settle(m.node, now)
+}
+
+// receivedSince returns how many messages each account has received. A new account counts from its second measurement.
+func receivedSince(before, now map[bus.AppAccount]int64) map[bus.AppAccount]int64 {
+	received := map[bus.AppAccount]int64{}
+	for name, n := range now {
+		received[name] = 0
+		if was, isKnown := before[name]; isKnown {
+			received[name] = max(0, n-was)
+		}
+	}
+	return received
 }
 
 // storedSince returns how many messages the rooms that this node leads have stored. A new stream counts from its second
@@ -116,7 +148,7 @@ func perSecond[Name ~string](messages map[Name]int64, seconds float64) []bus.Mes
 
 // readAccounts returns how many messages the server has received from its own clients in each application account.
 func readAccounts(ctx context.Context, monitor Monitor) (map[bus.AppAccount]int64, error) {
-	var z struct {
+	var stats struct {
 		Accounts []struct {
 			Name     string `json:"acc"`
 			Received struct {
@@ -127,9 +159,9 @@ func readAccounts(ctx context.Context, monitor Monitor) (map[bus.AppAccount]int6
 			} `json:"received"`
 		} `json:"account_statz"`
 	}
-	err := monitor.Read(ctx, "/accstatz?unused=true", &z)
+	err := monitor.Read(ctx, "/accstatz?unused=true", &stats)
 	received := map[bus.AppAccount]int64{}
-	for _, a := range z.Accounts {
+	for _, a := range stats.Accounts {
 		if name, isApp := bus.AppAccountOf(a.Name); isApp {
 			received[name] = a.Received.Messages - a.Received.Routes.Messages
 		}
@@ -164,7 +196,7 @@ func (m *Meter) Total() int64 {
 
 var (
 	roomsDesc = prometheus.NewDesc("unibus_room_messages_total",
-		"Messages that users have published in plain rooms on this node, and that the durable rooms led by it have stored.",
+		"Messages that the durable rooms led by this node have stored, and, on one node, those of all plain rooms.",
 		[]string{"kind"}, nil)
 	accountsDesc = prometheus.NewDesc("unibus_app_account_messages_total",
 		"Messages that the programs of an application account have sent to this node.", []string{"app_account"}, nil)

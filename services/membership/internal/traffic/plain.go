@@ -12,10 +12,13 @@ import (
 )
 
 // No service sees the messages of plain rooms, and the server counts none by subject. But all else that users send goes to the
-// services of their node. So the plain ones are what users have sent, less what those services have been given.
+// services. So the plain ones are what users have sent, less what the services have been given. This file reads both figures on
+// one server; ledger.go adds up those of all nodes.
 
 const (
-	firstListLimit, maxListLimit = 64, 32768
+	firstListLimit = 64 // connections in the first response
+	listGrowth     = 8  // the factor by which a list that was too short is extended
+	maxListLimit   = 32768
 	// forgetAfter drops a connection whose end was missed. If it is still open, one of its periods is not counted.
 	forgetAfter = 24 * time.Hour
 )
@@ -44,6 +47,8 @@ type connection struct {
 	} `json:"subscriptions_list_detail"`
 }
 
+func (c connection) isUser() bool { return len(c.Tags) > 0 }
+
 type subscriptionID struct {
 	cid uint64
 	sid string
@@ -56,77 +61,87 @@ type sender struct {
 	isClosed bool
 }
 
-// plainCounter counts the messages of all plain rooms on one server.
-type plainCounter struct {
-	serverID  string
-	beganAt   time.Time // by the server's clock, like countedAt
-	countedAt time.Time
-	senders   map[uint64]sender
-	delivered map[subscriptionID]int64
-	// debt is what services have been given beyond what users have sent. Services are read later, so it belongs to the next period.
-	debt int64
+// Flow is what one server has passed on in one period.
+type Flow struct {
+	Sent      int64 `json:"sent"`      // by its users
+	Delivered int64 `json:"delivered"` // to its services, from the users of any node
 }
 
-// count returns the number of messages since the last call.
-func (p *plainCounter) count(ctx context.Context, monitor Monitor) (int64, error) {
-	open, err := listSince(ctx, monitor, "state=open&sort=last", p.countedAt)
+// flowReader turns the counters of one server's connections into a Flow for each period.
+type flowReader struct {
+	serverID  string
+	beganAt   time.Time // by the server's clock, like readAt
+	readAt    time.Time
+	senders   map[uint64]sender
+	delivered map[subscriptionID]int64
+}
+
+// read returns the flow since the last call.
+func (r *flowReader) read(ctx context.Context, monitor Monitor) (Flow, error) {
+	open, err := listSince(ctx, monitor, "state=open&sort=last", r.readAt)
 	if err != nil {
-		return 0, err
+		return Flow{}, err
 	}
-	closed, err := listSince(ctx, monitor, "state=closed&sort=stop", p.countedAt)
+	closed, err := listSince(ctx, monitor, "state=closed&sort=stop", r.readAt)
 	if err != nil {
-		return 0, err
+		return Flow{}, err
 	}
 	delivered, err := readDeliveries(ctx, monitor, open.Connections)
 	if err != nil {
-		return 0, err
+		return Flow{}, err
 	}
 	open.Connections = append(open.Connections, closed.Connections...)
-	return p.advance(open, delivered), nil
+	return r.advance(open, delivered), nil
 }
 
-func (p *plainCounter) advance(list connectionList, delivered map[subscriptionID]int64) int64 {
-	if list.ServerID != p.serverID { // a new server counts from 0, and uses the same numbers for its connections
-		*p = plainCounter{serverID: list.ServerID, beganAt: list.Now, senders: map[uint64]sender{}, delivered: delivered}
+func (r *flowReader) advance(list connectionList, delivered map[subscriptionID]int64) Flow {
+	if list.ServerID != r.serverID { // a new server counts from 0, and uses the same numbers for its connections
+		*r = flowReader{serverID: list.ServerID, beganAt: list.Now, senders: map[uint64]sender{}, delivered: delivered}
 	}
-	var balance int64
+	flow := Flow{Sent: r.advanceSenders(list), Delivered: r.advanceDeliveries(list, delivered)}
+	r.readAt = list.Now
+	return flow
+}
+
+// advanceSenders returns how many messages users have sent since the last reading.
+func (r *flowReader) advanceSenders(list connectionList) (sent int64) {
 	for _, c := range list.Connections {
-		if len(c.Tags) == 0 {
+		if !c.isUser() {
 			continue
 		}
-		before, isKnown := p.senders[c.CID]
-		since := p.beganAt
-		if c.Stop != nil {
-			since = p.countedAt // an older one was counted, and may be forgotten
-		}
-		isNew := c.Start.After(p.beganAt) && (c.Stop == nil || c.Stop.After(since))
+		before, isKnown := r.senders[c.CID]
+		hadEnded := c.Stop != nil && !c.Stop.After(r.readAt) // it was counted then, and may be forgotten
+		isNew := c.Start.After(r.beganAt) && !hadEnded
 		if isKnown || isNew {
-			balance += max(0, c.Sent-before.sent)
+			sent += max(0, c.Sent-before.sent)
 		}
-		p.senders[c.CID] = sender{sent: c.Sent, seenAt: list.Now, isClosed: c.Stop != nil}
+		r.senders[c.CID] = sender{sent: c.Sent, seenAt: list.Now, isClosed: c.Stop != nil}
 	}
-	maps.DeleteFunc(p.senders, func(_ uint64, s sender) bool {
-		return (s.isClosed && s.seenAt.Before(list.Now)) || list.Now.Sub(s.seenAt) > forgetAfter
+	maps.DeleteFunc(r.senders, func(_ uint64, s sender) bool {
+		hasLeftList := s.isClosed && s.seenAt.Before(list.Now)
+		return hasLeftList || list.Now.Sub(s.seenAt) > forgetAfter
 	})
+	return sent
+}
+
+// advanceDeliveries returns how many messages services have been given since the last reading.
+func (r *flowReader) advanceDeliveries(list connectionList, delivered map[subscriptionID]int64) (added int64) {
 	for id, n := range delivered {
-		balance -= max(0, n-p.delivered[id])
+		added += max(0, n-r.delivered[id])
 	}
 	// A service that was idle is not listed, and still has its counters.
-	maps.DeleteFunc(p.delivered, func(id subscriptionID, _ int64) bool {
+	maps.DeleteFunc(r.delivered, func(id subscriptionID, _ int64) bool {
 		_, exists := delivered[id]
 		return !exists && slices.ContainsFunc(list.Connections, func(c connection) bool { return c.CID == id.cid })
 	})
-	maps.Copy(p.delivered, delivered)
-	p.countedAt = list.Now
-	count := max(0, balance-p.debt)
-	p.debt = max(0, -balance) // not for longer: a service may also serve the users of another node
-	return count
+	maps.Copy(r.delivered, delivered)
+	return added
 }
 
 // listSince returns at least the connections to the rooms that were active or have ended since a time. query sorts them newest
 // first, so that thousands of idle hosts cost little. The first call, with a zero time, lists all.
 func listSince(ctx context.Context, monitor Monitor, query string, since time.Time) (list connectionList, err error) {
-	for limit := firstListLimit; ; limit *= 8 {
+	for limit := firstListLimit; ; limit *= listGrowth {
 		list = connectionList{}
 		err := monitor.Read(ctx, fmt.Sprintf("/connz?auth=true&acc=%s&limit=%d&%s", sys.UserAccount, limit, query), &list)
 		if err != nil || len(list.Connections) < limit || limit >= maxListLimit {
@@ -146,7 +161,7 @@ func listSince(ctx context.Context, monitor Monitor, query string, since time.Ti
 func readDeliveries(ctx context.Context, monitor Monitor, open []connection) (map[subscriptionID]int64, error) {
 	delivered := map[subscriptionID]int64{}
 	for _, c := range open {
-		if len(c.Tags) > 0 {
+		if c.isUser() {
 			continue
 		}
 		var detail connectionList
