@@ -8,6 +8,11 @@ var auditorControls = []Control{
 		[]Test{{Dir: "services/membership/api", Name: "TestMayAuditor"}},
 	},
 	{
+		"auditor-payloads", "an auditor reads the messages and dead letters of any room, also in the web UI",
+		[]Edit{{"services/membership/api/may.go", "roomAudit, queueSettings:", "roomAudit, queueSettings, roomMessages:"}},
+		[]Test{{Dir: "services/membership/api", Name: "TestMayAuditor"}},
+	},
+	{
 		"auditor-forwarder-error", "an auditor reads the messages that a forwarder's error quotes",
 		[]Edit{{"services/membership/api/forwarders.go", `all[i].Why = ""`, "_ = i"}},
 		[]Test{{Dir: "test/api", Name: "TestAuditor/routes", WantMessage: "reveals"}},
