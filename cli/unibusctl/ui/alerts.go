@@ -17,12 +17,9 @@ import (
 )
 
 const (
-	maxGroupAlerts = 100 // alerts of a group that the page lists
-	maxGroupHosts  = 2   // hosts or pods that the row of a group names
-	// maxQuietRoomMessages is the largest number of messages for which a room's history is searched for old alerts even though
-	// nothing suggests that it has any.
-	maxQuietRoomMessages = 5000
-	replayRetryInterval  = 10 * time.Second
+	maxGroupAlerts      = 100 // alerts of a group that the page lists
+	maxGroupHosts       = 2   // hosts or pods that the row of a group names
+	replayRetryInterval = 10 * time.Second
 )
 
 // firingAlerts lists the firing alerts, most severe first.
@@ -252,89 +249,6 @@ func (rm *roomManager) processPending(ctx context.Context) {
 			return
 		}
 	}
-}
-
-// loadBacklog reads a durable room's unread messages and those newer than alerts.MaxAge, up to the newest maxBacklog messages.
-// replayOlderAlerts finds older alerts later.
-func (rm *roomManager) loadBacklog(ctx context.Context, r *room) error {
-	api := rm.server.API
-	id := r.ID()
-	newest, last, err := api.Messages(ctx, id, client.MessageQuery{Newest: true, Limit: 1})
-	if err != nil {
-		return err
-	}
-	var lastAt time.Time
-	if len(newest) > 0 {
-		lastAt = newest[0].Time
-	}
-	read, err := rm.readCursor(ctx, id, last, lastAt)
-	if err != nil {
-		return err
-	}
-	r.readCursor = read
-	r.appliedSeq = last
-	first := last + 1
-	if day, _, err := api.Messages(ctx, id, client.MessageQuery{Since: rm.server.now().Add(-alerts.MaxAge), Limit: 1}); err != nil {
-		return err
-	} else if len(day) > 0 {
-		first = day[0].Seq
-	}
-	first = min(first, read+1)
-	if last >= first+maxBacklog {
-		first = last - maxBacklog + 1
-		r.untrackedUnread = int(first - min(first, read+1)) //nolint:gosec // no room has so many
-	}
-	var unread []uint64
-	var shown []client.Message
-	hasAlertTopics := false
-	for at := first; at <= last; {
-		page, gaps, err := r.HistoryPage(ctx, client.MessageQuery{After: at - 1, Limit: 1000})
-		if err != nil {
-			return err
-		}
-		for _, g := range gaps {
-			if g.Reason == client.GapLost || (read > 0 && g.Last > read) { // retention is no loss for a new member
-				rm.recordMissed(id, g.Err())
-			}
-		}
-		if len(page) == 0 {
-			break
-		}
-		if at == first { // acknowledgements count only if their sender is known
-			members, err := api.Members(ctx, id, true)
-			if err != nil {
-				return err
-			}
-			rm.cacheMembers(r, members)
-		}
-		rm.mu.Lock()
-		for _, m := range page {
-			if at = m.Seq + 1; m.Seq > last {
-				break
-			}
-			if m.Seq > read && m.Sender != api.Key() {
-				unread = append(unread, m.Seq)
-			}
-			if !r.IsState() && alerts.IsRelevant(m.Topic, r.members[m.Sender]) {
-				r.alertState.Apply(m, r.members[m.Sender])
-				hasAlertTopics = true
-			}
-			shown = append(shown[max(0, len(shown)-pageSize+1):], m)
-		}
-		rm.mu.Unlock()
-	}
-	lastPage := make([]message, 0, len(shown))
-	for _, m := range client.Ordered(shown) {
-		lastPage = append(lastPage, rm.convertMessage(m))
-	}
-	rm.mu.Lock()
-	defer rm.mu.Unlock()
-	r.lastPage = lastPage
-	if first > 1 && !r.IsState() {
-		r.replay = &alertReplay{isLikely: hasAlertTopics || last <= maxQuietRoomMessages}
-	}
-	r.unreadPositions = append(unread, slices.DeleteFunc(r.unreadPositions, func(seq uint64) bool { return seq <= last })...)
-	return nil
 }
 
 // alertReplay marks a room whose older history must still be replayed, because its alert state covers only the recent messages

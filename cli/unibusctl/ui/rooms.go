@@ -24,9 +24,9 @@ const (
 	maxTextBytes      = 16 << 10 // bytes of one message that the page shows; the command line shows all
 	pageSize          = 60       // messages of a durable room in one request
 	maxTrackedUnread  = 50_000   // unread messages whose position is tracked
-	maxBacklog        = 20_000   // stored messages read at startup, per room
 	maxParallelRooms  = 6        // rooms that are subscribed at the same time
 	roomSyncInterval  = 30 * time.Second
+	roomRetryInterval = 5 * time.Second  // after a room could not be subscribed
 	requestTimeout    = 12 * time.Second // enough for two nodes that time out and a third that answers
 )
 
@@ -78,7 +78,7 @@ type roomManager struct {
 	meErr           error           // error of the last request for me
 	rooms           map[bus.RoomID]*room
 	missed          map[bus.RoomID]string // why messages were missed most recently
-	backlogErrs     map[bus.RoomID]error  // why the stored messages of a room that is not in rooms cannot be read
+	openErrs        map[bus.RoomID]error  // why a room is not in rooms
 }
 
 // room is the state of one subscribed room.
@@ -114,7 +114,7 @@ func (r *room) unread() int { return r.untrackedUnread + len(r.unreadPositions) 
 func newRoomManager(s *server) *roomManager {
 	return &roomManager{
 		server: s, status: client.Disconnected, rooms: map[bus.RoomID]*room{}, missed: map[bus.RoomID]string{},
-		backlogErrs: map[bus.RoomID]error{},
+		openErrs: map[bus.RoomID]error{},
 	}
 }
 
@@ -165,8 +165,13 @@ func (rm *roomManager) run(ctx context.Context, cfg client.DialConfig) error {
 		if rm.syncRooms(ctx) {
 			end(bus.E(bus.Unauthenticated, "the servers deny you access").WithHint("ask an admin: unibusctl user show %s", rm.server.API.Key()))
 		}
+		var retry <-chan time.Time
+		if rm.hasRoomsToRetry() {
+			retry = time.After(roomRetryInterval)
+		}
 		select {
 		case <-wake:
+		case <-retry:
 		case <-tick.C:
 		case <-ctx.Done():
 			if why := new(bus.Error); errors.As(context.Cause(ctx), &why) {
@@ -175,6 +180,18 @@ func (rm *roomManager) run(ctx context.Context, cfg client.DialConfig) error {
 			return nil
 		}
 	}
+}
+
+// hasRoomsToRetry reports whether a subscription has failed for a reason that may soon be gone.
+func (rm *roomManager) hasRoomsToRetry() bool {
+	rm.mu.Lock()
+	defer rm.mu.Unlock()
+	for _, err := range rm.openErrs {
+		if bus.CodeOf(err) == bus.Unavailable || errors.Is(err, context.DeadlineExceeded) {
+			return true
+		}
+	}
+	return false
 }
 
 // syncRooms fetches the user and their rooms from the API, and subscribes to any new rooms. It returns true if both the API
@@ -204,7 +221,7 @@ func (rm *roomManager) syncRooms(ctx context.Context) (rejected bool) {
 		select {
 		case semaphore <- struct{}{}:
 			all.Go(func() {
-				rm.subscribe(ctx, conn, g)
+				rm.subscribe(ctx, conn, g.Room)
 				<-semaphore
 			})
 		case <-ctx.Done():
@@ -216,63 +233,70 @@ func (rm *roomManager) syncRooms(ctx context.Context) (rejected bool) {
 
 // unsubscribeLeftRooms unsubscribes from the rooms that are not in grants.
 func (rm *roomManager) unsubscribeLeftRooms(grants []bus.RoomGrant) {
+	hasLeft := func(id bus.RoomID) bool {
+		return !slices.ContainsFunc(grants, func(g bus.RoomGrant) bool { return g.Room == id })
+	}
 	var gone []*client.RoomSubscription
 	rm.mu.Lock()
 	for id, r := range rm.rooms {
-		if !slices.ContainsFunc(grants, func(g bus.RoomGrant) bool { return g.Room == id }) {
+		if hasLeft(id) {
 			gone = append(gone, r.sub)
 			delete(rm.rooms, id)
 		}
 	}
-	maps.DeleteFunc(rm.missed, func(id bus.RoomID, _ string) bool {
-		return !slices.ContainsFunc(grants, func(g bus.RoomGrant) bool { return g.Room == id })
-	})
+	maps.DeleteFunc(rm.missed, func(id bus.RoomID, _ string) bool { return hasLeft(id) })
+	maps.DeleteFunc(rm.openErrs, func(id bus.RoomID, _ error) bool { return hasLeft(id) })
 	rm.mu.Unlock()
-	for _, h := range gone {
-		h.Unsubscribe()
+	for _, sub := range gone {
+		sub.Unsubscribe()
 	}
 }
 
 // subscribe subscribes to a room, unless it is subscribed already, and counts the unread
 // messages. If it fails, the next syncRooms tries again.
-func (rm *roomManager) subscribe(ctx context.Context, conn *client.Conn, g bus.RoomGrant) {
+func (rm *roomManager) subscribe(ctx context.Context, conn *client.Conn, id bus.RoomID) {
 	rm.mu.Lock()
-	_, subscribed := rm.rooms[g.Room]
+	_, subscribed := rm.rooms[id]
 	rm.mu.Unlock()
 	if subscribed {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
-	defer cancel()
-	c, err := conn.Room(ctx, g.Room)
-	if err != nil {
-		return
-	}
-	r := &room{
-		Room: c, members: map[bus.UserKey]bus.MemberInfo{bus.SystemKey(): {Handle: bus.SystemHandle}},
-		lookedUpAt: map[bus.UserKey]time.Time{},
-	}
-	sub, err := c.Subscribe(ctx, client.SubscribeOptions{OnHidden: func(seq uint64) { rm.handleDeleted(r, seq) }},
-		func(m client.Message) { rm.handleMessage(r, m) })
-	if err != nil {
-		return
-	}
-	if c.Durable() { // after subscribing, so that no message falls between backlog and subscription
-		if err = rm.loadBacklog(ctx, r); err != nil {
-			sub.Unsubscribe()
-			rm.mu.Lock()
-			rm.backlogErrs[g.Room] = err
-			rm.mu.Unlock()
-			return
-		}
-	}
+	r, err := rm.openRoom(ctx, conn, id)
 	rm.mu.Lock()
-	delete(rm.backlogErrs, g.Room)
-	r.sub = sub
-	rm.rooms[g.Room] = r // not earlier: a page could read the history before the subscription begins
-	rm.mu.Unlock()
+	defer rm.mu.Unlock()
+	if err != nil {
+		rm.openErrs[id] = err
+		return
+	}
+	delete(rm.openErrs, id)
+	rm.rooms[id] = r // not earlier: a page could read the history before the subscription begins
 	rm.pendingAdded.notify()
 	rm.server.dataChanged.notify()
+}
+
+func (rm *roomManager) openRoom(ctx context.Context, conn *client.Conn, id bus.RoomID) (*room, error) {
+	reqCtx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	opened, err := conn.Room(reqCtx, id)
+	if err != nil {
+		return nil, err
+	}
+	r := &room{
+		Room: opened, members: map[bus.UserKey]bus.MemberInfo{bus.SystemKey(): {Handle: bus.SystemHandle}},
+		lookedUpAt: map[bus.UserKey]time.Time{},
+	}
+	r.sub, err = opened.Subscribe(reqCtx, client.SubscribeOptions{OnHidden: func(seq uint64) { rm.handleDeleted(r, seq) }},
+		func(m client.Message) { rm.handleMessage(r, m) })
+	if err != nil {
+		return nil, err
+	}
+	if opened.Durable() { // after subscribing, so that no message falls between backlog and subscription
+		if err := rm.loadBacklog(ctx, r); err != nil {
+			r.sub.Unsubscribe()
+			return nil, err
+		}
+	}
+	return r, nil
 }
 
 // handleMessage adds a received message to the room's cache, and notifies the open tabs.
@@ -368,7 +392,7 @@ func (rm *roomManager) findRoom(id bus.RoomID) (*room, error) {
 	if rm.me != nil && !slices.ContainsFunc(rm.me.Rooms, func(g bus.RoomGrant) bool { return g.Room == id }) {
 		return nil, bus.E(bus.NotFound, "you are in no room %s", id)
 	}
-	if why := new(bus.Error); errors.As(rm.backlogErrs[id], &why) {
+	if why := new(bus.Error); errors.As(rm.openErrs[id], &why) {
 		e := bus.E(bus.Unavailable, "room %s is not available yet: %w", id, why)
 		e.Hint = why.Hint
 		return nil, e
