@@ -13,7 +13,6 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/nodes"
 	"unibus.internal/cli/unibusctl/term"
 )
 
@@ -61,9 +60,9 @@ func printAccounts(a *app, list bus.AppAccountList) error {
 	})
 }
 
-// formatFraction returns the part of a limit that is in use, such as "12% of 1GB".
+// formatFraction returns the part of a limit that is in use, such as "12% of 1.0 GiB".
 func formatFraction(used, limit int64) string {
-	return fmt.Sprintf("%d%% of %s", used*100/max(limit, 1), nodes.FormatAccountSize(limit))
+	return fmt.Sprintf("%d%% of %s", used*100/max(limit, 1), term.FormatSize(limit))
 }
 
 func warnAboutAccount(a *app, i bus.AppAccountInfo) {
@@ -146,8 +145,8 @@ func showAccount(a *app, d accountDetail) (err error) {
 
 func showAccountLimits(a *app, i bus.AppAccountInfo) error {
 	rows := []table.Row{
-		{"disk", term.FormatSize(i.Usage.Disk), nodes.FormatAccountSize(i.Limits.Disk)},
-		{"memory", term.FormatSize(i.Usage.Memory), nodes.FormatAccountSize(i.Limits.Memory)},
+		{"disk", term.FormatSize(i.Usage.Disk), term.FormatSize(i.Limits.Disk)},
+		{"memory", term.FormatSize(i.Usage.Memory), term.FormatSize(i.Limits.Memory)},
 		{"streams", fmt.Sprint(i.Usage.Streams), fmt.Sprint(i.Limits.Streams)},
 		{"consumers of one stream", fmt.Sprint(i.Usage.Consumers), fmt.Sprint(i.Limits.Consumers)},
 		{"connections", fmt.Sprint(i.Usage.Connections), fmt.Sprint(i.Limits.Connections)},

@@ -296,6 +296,7 @@ func showNodes(a *app, views []nodeView) error {
 func showNodeDetails(a *app, views []nodeView) error {
 	reported := slices.DeleteFunc(slices.Clone(views), func(n nodeView) bool { return n.report == nil })
 	header := table.Row{"node", "clock offset", "leader of", "stored", "reserved", "msgs/min"}
+	size := func(bytes uint64) string { return term.FormatSize(int64(bytes)) } //nolint:gosec // no disk is that large
 	return showList(a, reported, header, func(n nodeView) table.Row {
 		r := n.report
 		rate := int64(0)
@@ -303,8 +304,8 @@ func showNodeDetails(a *app, views []nodeView) error {
 			rate = r.Messages[len(r.Messages)-1]
 		}
 		return table.Row{
-			n.name, fmt.Sprintf("%+d ms", r.AheadMS), term.Pluralize(r.Leads, "stream"), fmt.Sprintf("%d MiB", r.Space.Used>>20),
-			fmt.Sprintf("%d of %d MiB", r.Space.Reserved>>20, r.Space.Limit>>20), rate,
+			n.name, fmt.Sprintf("%+d ms", r.AheadMS), term.Pluralize(r.Leads, "stream"), size(r.Space.Used),
+			size(r.Space.Reserved) + " of " + size(r.Space.Limit), rate,
 		}
 	})
 }

@@ -194,7 +194,7 @@ func TestLocalAccounts(t *testing.T) {
 	ctl(0, "local account add shop --memory 200MB", "account shop disk=3GB memory=200MB")
 	ctl(2, "local account add ci --streams 0", "--streams must be a number from 1")
 	ctl(1, "local account add ci --connections 4600", "they could lock out the rooms")
-	if out := ctl(0, "account list", "0% of 3GB"); strings.Contains(out, "ci ") {
+	if out := ctl(0, "account list", "0% of 3.0 GiB"); strings.Contains(out, "ci ") {
 		t.Errorf("a refused account is there:\n%s", out)
 	}
 	ctl(0, "local up", "There was nothing to do")

@@ -95,8 +95,9 @@ func TestUIAccounts(t *testing.T) {
 	c.wantMarkupAsText("#connections td")
 	cluster.WaitFor(t, consoleTimeout, "the figures of the command line", func() error {
 		printed := strings.Join(strings.Fields(f.runAs(t, f.alice, "account", "show", "shop")), " ")
-		shown := fmt.Sprint(c.Eval(`(([disk, , streams, , connections], orders) => [
-			"disk " + disk.split(" of ")[0], "streams " + streams.replace(" of", ""), "connections " + connections.replace(" of", ""),
+		shown := fmt.Sprint(c.Eval(`(([disk, memory, streams, , connections], orders) => [
+			"disk " + disk.replace(" of", ""), "memory " + memory.replace(" of", ""),
+			"streams " + streams.replace(" of", ""), "connections " + connections.replace(" of", ""),
 			"ORDERS file " + orders[2].match(/n\d/g).length + " " + orders.slice(3).join(" "),
 		].join("|"))([...document.querySelectorAll("#usage dd")].map(e => e.textContent),
 			[...document.querySelector("#streams tbody tr:last-child").cells].map(e => e.textContent))`))

@@ -120,12 +120,19 @@ func (u *uiSuite) checkLook(t *testing.T, p *browser.Page, name string, height i
 		if found := p.Eval(violations); found != "" {
 			t.Errorf("%s at %d pixels: %v", name, look.Width, found)
 		}
-		if wide := p.Eval("document.documentElement.scrollWidth"); wide != float64(look.Width) {
-			t.Errorf("%s is %v pixels wide on a screen of %d", name, wide, look.Width)
-		}
+		wantToFit(t, p, name, look.Width)
 	}
 	p.SetViewport(desk)
 	u.screenshot(p, name, height)
+}
+
+// wantToFit checks that a view is as wide as the screen, and otherwise names what sticks out.
+func wantToFit(t *testing.T, p *browser.Page, name string, width int) {
+	t.Helper()
+	if wide := p.Eval("document.documentElement.scrollWidth"); wide != float64(width) {
+		culprit := p.Eval(`[...document.querySelectorAll("body *")].findLast(e => e.getBoundingClientRect().right > innerWidth)?.outerHTML.slice(0, 300) ?? ""`)
+		t.Errorf("%s is %v pixels wide on a screen of %d: %v", name, wide, width, culprit)
+	}
 }
 
 // runAs runs unibusctl for a user, and returns its stdout.
@@ -179,7 +186,23 @@ func TestUIStatements(t *testing.T) {
 	c.wantTexts("h1", "2 users were denied access.")
 
 	c.visit("cluster", "No backup is on record.")
+	c.see("unibusctl help backups") // a cluster on this machine has no timer
 	c.see("The nodes need nothing.")
 	size := f.createBackup(t)
 	c.visit("happened", fmt.Sprintf("%.1f KiB on ", float64(size)/1024))
+
+	// The command line writes sizes and ages like this.
+	for call, want := range map[string]string{
+		"size(1023)": "1023 B", "size(1280)": "1.2 KiB", "size(32 << 20)": "32.0 MiB", "size(1 << 30)": "1.0 GiB",
+		"lasts(-1)": "0s", "lasts(59_999)": "59s", "lasts(300e3)": "5m", "lasts(3_725e3)": "1h2m", "lasts(36 * 3600e3)": "1d12h",
+	} {
+		if got := c.Eval(`import("/dom.js").then(dom => dom.` + call + ")"); got != want {
+			t.Errorf("%s is %v, want %s", call, got, want)
+		}
+	}
+
+	// A warning of a healthy node counts in the headline.
+	if got := c.Eval(`import("/attention.js").then(a => (a.reset(), a.summary(1)[1].textContent))`); got != "1 other thing needs attention." {
+		t.Errorf("with a warning the headline ends with %v", got)
+	}
 }

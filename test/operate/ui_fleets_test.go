@@ -16,8 +16,8 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// addMachines registers n machines, called host-0 and so on.
-func (u *uiSuite) addMachines(t *testing.T, n int) {
+// addHosts registers n hosts, called host-0 and so on.
+func (u *uiSuite) addHosts(t *testing.T, n int) {
 	t.Helper()
 	u.BulkLoad(func(put team.Put) {
 		for i := range n {
@@ -25,7 +25,8 @@ func (u *uiSuite) addMachines(t *testing.T, n int) {
 			put(stream.Handles, p.Name, dict{"v": 1, "user": p.Key().Hex(), "handle": p.Name})
 			put(stream.Users, p.Key().Hex(), bus.User{
 				V: bus.UserVersion, Key: p.Key(), Handle: bus.Handle(p.Name), Role: bus.Member, Status: bus.Active, Machine: true,
-				CreatedAt: time.Now().UTC().Truncate(time.Millisecond),
+				CreatedAt:  time.Now().UTC().Truncate(time.Millisecond),
+				Enrollment: &bus.Enrollment{Invite: "9f86d081884c7d65", Handle: bus.Handle(p.Name)},
 			})
 		}
 	})

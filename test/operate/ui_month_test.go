@@ -552,9 +552,7 @@ func (m *monthSuite) checkAccessibility() string {
 			if found := m.page.Eval(`axe.run(document, {resultTypes: ["violations"]}).then(r => r.violations.map(v => v.id + ": " + v.nodes[0].html.slice(0, 200)).join("\n"))`); found != "" {
 				m.t.Errorf("%s at %d pixels: %v", v[1], look.Width, found)
 			}
-			if wide := m.page.Eval("document.documentElement.scrollWidth"); wide != float64(look.Width) {
-				m.t.Errorf("%s is %v pixels wide on a screen of %d", v[1], wide, look.Width)
-			}
+			wantToFit(m.t, m.page, v[1], look.Width)
 		}
 	}
 	return fmt.Sprintf("%d views at 1400, 1024 and 320 pixels, checked with axe-core", len(views))

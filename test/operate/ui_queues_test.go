@@ -145,6 +145,16 @@ func TestUIQueues(t *testing.T) {
 		}
 		return nil
 	})
+	cluster.WaitFor(t, consoleTimeout, "the age of the oldest job", func() error {
+		var info sdk.QueueInfo
+		f.readAs(t, f.alice, &info, "queue", "info", "builds", "test")
+		shown := c.Eval(`document.querySelector('#queues tr:has([href="#/queues/builds/test"])').cells[2].textContent`)
+		age, err := time.ParseDuration(fmt.Sprint(shown))
+		if err != nil || info.OldestAt == nil || (time.Since(*info.OldestAt)-age).Abs() > 2*time.Second {
+			return fmt.Errorf("the page has %v, and the command %v", shown, info.OldestAt)
+		}
+		return nil
+	})
 	var listed struct{ Consumers []bus.ConsumerInfo }
 	f.readAs(t, f.alice, &listed, "consumer", "list", "builds")
 	for _, consumer := range listed.Consumers {
@@ -240,7 +250,7 @@ func TestUILargeLists(t *testing.T) {
 	}
 	startWorker(t, first, 50, func(*sdk.Job) string { return "exit status 65" })
 	publishMany(t, jobs, "queue0", "job %d", 10_000)
-	f.addMachines(t, 2000)
+	f.addHosts(t, 2000)
 	cluster.WaitFor(t, 15*time.Minute, "the dead letters", func() error {
 		if info, err := first.Info(t.Context()); err != nil || info.DeadLetters != 10_000 {
 			return fmt.Errorf("%+v, %w", info, err)

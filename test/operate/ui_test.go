@@ -582,7 +582,7 @@ func (u *uiSuite) screenshotIncident(t *testing.T) {
 	output("dave", "text", "Mine. The backup holds a slot that it should have dropped.\nI drop it now.")
 	alert("resolved", "Disk of db1 is 64 % full", time.Now().UTC())
 	navigate(u.alicePage, "rooms/db")
-	u.alicePage.Wait(15*time.Second, "/Was firing\\s*Disk of db1 is 91 %[^]*Resolved\\s*Disk of db1 is 64 %[^]*after\\s*7 min/.test(document.querySelector('#said').innerText) && !document.querySelector('#said .alert.bad')")
+	u.alicePage.Wait(15*time.Second, "/Was firing\\s*Disk of db1 is 91 %[^]*Resolved\\s*Disk of db1 is 64 %[^]*after\\s*7m/.test(document.querySelector('#said').innerText) && !document.querySelector('#said .alert.bad')")
 	u.alicePage.WaitForText(15*time.Second, "New since")
 	u.screenshot(u.alicePage, "incident", 700)
 }

@@ -37,6 +37,7 @@ type clusterView struct {
 	Disks          []diskUsage         `json:"disks"`
 	Streams        []streamUsage       `json:"streams"` // the fullest first
 	Backup         *backupInfo         `json:"saved,omitempty"`
+	IsLocal        bool                `json:"local"` // the nodes run on this machine, without systemd
 }
 
 // backupInfo describes the latest backup. At is zero if none is recorded.
@@ -131,7 +132,7 @@ func buildClusterView(health []nodes.Health, cluster *bus.Cluster, now time.Time
 	}
 	p := clusterView{
 		Nodes: []nodeStatus{}, Problems: []problem{}, Certificates: []certificateExpiry{},
-		Disks: []diskUsage{}, Streams: []streamUsage{},
+		Disks: []diskUsage{}, Streams: []streamUsage{}, IsLocal: local,
 	}
 	serving, reachable := 0, 0
 	for _, n := range all {

@@ -129,11 +129,14 @@ func TestInviteStates(t *testing.T) {
 	}
 }
 
-// A host is absent only if every node has said so.
+// A host is absent only if every node has said so, and a machine that no invite has enrolled is no host.
 func TestHostIsUnknownWhileNodeIsSilent(t *testing.T) {
-	users := []bus.UserInfo{{Handle: "web-1", Machine: true, Status: bus.Active}}
+	users := []bus.UserInfo{
+		{Handle: "web-1", Role: bus.Member, Machine: true, Status: bus.Active, Invite: "9f86d081884c7d65"},
+		{Handle: "ci", Role: bus.Member, Machine: true, Status: bus.Active},
+	}
 	for want, missing := range map[string][]string{"absent": nil, "unknown": {"n2"}} {
-		if hosts := listHosts(users, bus.ConnectionList{Missing: missing}, nil); hosts[0].State != want {
+		if hosts := listHosts(users, bus.ConnectionList{Missing: missing}, nil); len(hosts) != 1 || hosts[0].State != want {
 			t.Errorf("without %v: %+v", missing, hosts)
 		}
 	}

@@ -16,6 +16,10 @@ type inviteRow struct {
 	State string `json:"state"`
 }
 
+func isInviteOpen(i bus.InviteInfo, now time.Time) bool {
+	return i.Status == bus.InviteOpen && now.Before(i.ExpiresAt)
+}
+
 // describeInvite returns the state of an invite in the words of unibusctl invite list.
 func describeInvite(i bus.InviteInfo, now time.Time) inviteRow {
 	row := inviteRow{i, string(i.Status)}
@@ -31,16 +35,16 @@ func describeInvite(i bus.InviteInfo, now time.Time) inviteRow {
 	return row
 }
 
-// hostRow is a machine that is not revoked.
+// hostRow is a user whom a reusable invite has enrolled. Other machines, such as those of CI, need not be connected.
 type hostRow struct {
 	Handle   bus.Handle `json:"handle"`
-	Invite   string     `json:"invite"` // empty if no reusable invite has enrolled it
-	State    string     `json:"state"`  // connected, absent, unknown, suspended or expired
+	Invite   string     `json:"invite"`
+	State    string     `json:"state"` // connected, absent, unknown, suspended or expired
 	Node     string     `json:"node"`
 	LastSeen *time.Time `json:"last_seen"` // known only to the owners of its rooms
 }
 
-// fleetsPage lists the reusable invites and all machines, the absent ones first.
+// fleetsPage lists the reusable invites and their hosts, the absent ones first.
 type fleetsPage struct {
 	Invites []inviteRow `json:"invites"`
 	Hosts   []hostRow   `json:"hosts"`
@@ -48,26 +52,19 @@ type fleetsPage struct {
 }
 
 func (s *server) loadFleetsPage(ctx context.Context) (any, error) {
-	users, err := s.API.AllUsers(ctx, bus.UserQuery{})
+	lists, err := s.loadUserLists(ctx)
 	if err != nil {
 		return nil, err
 	}
-	invites, err := s.API.Invites(ctx)
-	if err != nil {
-		return nil, err
-	}
-	list, err := s.API.Connections(ctx, bus.ConnectionQuery{})
-	if err != nil {
-		return nil, err
-	}
-	page := fleetsPage{Invites: []inviteRow{}, Missing: append([]string{}, list.Missing...)}
-	page.Hosts = listHosts(users, list, s.loadLastSeen(ctx, invites))
-	for _, i := range invites {
-		row := describeInvite(i, s.now())
+	page := fleetsPage{Invites: []inviteRow{}, Missing: append([]string{}, lists.connections.Missing...)}
+	page.Hosts = listHosts(lists.users, lists.connections, s.loadLastSeen(ctx, lists.invites))
+	for _, i := range lists.invites {
+		if i.Reusable == nil {
+			continue
+		}
 		hasHosts := slices.ContainsFunc(page.Hosts, func(h hostRow) bool { return h.Invite == i.ID })
-		isValid := i.Status == bus.InviteOpen && s.now().Before(i.ExpiresAt)
-		if i.Reusable != nil && (isValid || hasHosts) {
-			page.Invites = append(page.Invites, row)
+		if hasHosts || isInviteOpen(i, s.now()) {
+			page.Invites = append(page.Invites, describeInvite(i, s.now()))
 		}
 	}
 	return page, nil
@@ -103,7 +100,7 @@ func listHosts(users []bus.UserInfo, list bus.ConnectionList, lastSeen map[strin
 	}
 	hosts := []hostRow{}
 	for _, u := range users {
-		if !u.Machine || u.Status == bus.Revoked {
+		if !u.Kind().IsHost() || u.Status == bus.Revoked {
 			continue
 		}
 		h := hostRow{Handle: u.Handle, Invite: u.Invite, State: "absent", Node: nodeOf[u.SignPub], LastSeen: lastSeen[u.NKey]}
@@ -159,7 +156,7 @@ func (s *server) loadConnections(ctx context.Context) (bus.ConnectionList, error
 // closeConnection closes exactly one connection: without its node and number, the API would close all of the user's.
 func closeConnection(ctx context.Context, s *server, in actionRequest) (bus.Change, error) {
 	if in.Node == "" || in.CID == 0 {
-		return bus.Change{}, bus.E(bus.Invalid, "name the node and the number of the connection")
+		return bus.Change{}, bus.E(bus.Invalid, "the node and the ID of the connection are required")
 	}
 	return s.API.Kick(ctx, in.User, in.Node, in.CID)
 }

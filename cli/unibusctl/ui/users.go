@@ -33,56 +33,80 @@ type connection struct {
 	Client  string    `json:"client"` // the name that the client gives itself
 }
 
+// userLists is what the pages about users and fleets are made of.
+type userLists struct {
+	users       []bus.UserInfo
+	invites     []bus.InviteInfo
+	connections bus.ConnectionList
+}
+
+func (s *server) loadUserLists(ctx context.Context) (lists userLists, err error) {
+	if lists.users, err = s.API.AllUsers(ctx, bus.UserQuery{}); err != nil {
+		return lists, err
+	}
+	if lists.invites, err = s.API.Invites(ctx); err != nil {
+		return lists, err
+	}
+	lists.connections, err = s.API.Connections(ctx, bus.ConnectionQuery{})
+	return lists, err
+}
+
 // loadUsersPage returns the users who are not revoked, their connections, and the open
 // invites.
 func (s *server) loadUsersPage(ctx context.Context) (any, error) {
-	users, err := s.API.AllUsers(ctx, bus.UserQuery{})
+	lists, err := s.loadUserLists(ctx)
 	if err != nil {
 		return nil, err
 	}
-	invites, err := s.API.Invites(ctx)
-	if err != nil {
-		return nil, err
-	}
-	list, err := s.API.Connections(ctx, bus.ConnectionQuery{})
-	if err != nil {
-		return nil, err
-	}
-	on := map[bus.UserKey][]connection{}
-	for _, c := range list.Connections {
-		on[c.SignPub] = append(on[c.SignPub], connection{
+	now := s.now()
+	connectionsOf := map[bus.UserKey][]connection{}
+	for _, c := range lists.connections.Connections {
+		connectionsOf[c.SignPub] = append(connectionsOf[c.SignPub], connection{
 			Server: c.Server, Address: c.Address, Since: c.Since,
 			Client: term.Printable(c.Name),
 		})
 	}
-	out := usersPage{Users: []userRow{}, Missing: append([]string{}, list.Missing...), Invites: []inviteRow{}}
-	active, connected := map[bool]int{}, map[bool]int{} // by whether they are machines
-	for _, u := range users {
-		if u.Status == bus.Revoked {
-			continue
-		}
-		p := userRow{UserInfo: u, Connections: on[u.SignPub]}
-		out.Users = append(out.Users, p)
-		if u.Kind().MayConnect() && u.Status == bus.Active && (u.ExpiresAt == nil || s.now().Before(*u.ExpiresAt)) {
-			if active[u.Machine]++; len(p.Connections) > 0 {
-				connected[u.Machine]++
-			}
+	page := usersPage{Users: []userRow{}, Missing: append([]string{}, lists.connections.Missing...), Invites: []inviteRow{}}
+	for _, u := range lists.users {
+		if u.Status != bus.Revoked {
+			page.Users = append(page.Users, userRow{UserInfo: u, Connections: connectionsOf[u.SignPub]})
 		}
 	}
-	slices.SortFunc(out.Users, func(a, b userRow) int {
+	slices.SortFunc(page.Users, func(a, b userRow) int {
 		return cmp.Or(compareMachines(a.Machine, b.Machine), cmp.Compare(a.Hook, b.Hook),
 			cmp.Compare(a.Handle, b.Handle))
 	})
-	for _, i := range invites {
-		if i.Status == bus.InviteOpen && s.now().Before(i.ExpiresAt) {
-			out.Invites = append(out.Invites, describeInvite(i, s.now()))
+	for _, i := range lists.invites {
+		if isInviteOpen(i, now) {
+			page.Invites = append(page.Invites, describeInvite(i, now))
 		}
 	}
-	out.Headline = fmt.Sprintf("%s, %d connected", plural(active[false], "active user"), connected[false])
-	if active[true] > 0 {
-		out.Headline += fmt.Sprintf("; %s, %d connected", plural(active[true], "machine"), connected[true])
+	page.Headline = usersHeadline(page.Users, now)
+	return page, nil
+}
+
+// usersHeadline counts the people and the machines that may connect.
+func usersHeadline(users []userRow, now time.Time) string {
+	var people, machines struct{ active, connected int }
+	for _, u := range users {
+		isExpired := u.ExpiresAt != nil && !now.Before(*u.ExpiresAt)
+		if !u.Kind().MayConnect() || u.Status != bus.Active || isExpired {
+			continue
+		}
+		group := &people
+		if u.Machine {
+			group = &machines
+		}
+		group.active++
+		if len(u.Connections) > 0 {
+			group.connected++
+		}
 	}
-	return out, nil
+	headline := fmt.Sprintf("%s, %d connected", plural(people.active, "active user"), people.connected)
+	if machines.active > 0 {
+		headline += fmt.Sprintf("; %s, %d connected", plural(machines.active, "machine"), machines.connected)
+	}
+	return headline
 }
 
 // knownHandles returns the handles for autocompletion: all users for an admin, and otherwise those who share a

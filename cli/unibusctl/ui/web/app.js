@@ -148,7 +148,7 @@ function ended(fault) {
 }
 setInterval(() => {
   tick();
-  for (const t of $$("[data-heard]")) t.textContent = Date.now() - last < 2500 ? "just now" : Math.round((Date.now() - last) / 1000) + " s ago";
+  for (const t of $$("[data-heard]")) t.textContent = Date.now() - last < 2500 ? "just now" : Math.round((Date.now() - last) / 1000) + "s ago";
   if (!over && Date.now() - last > 5000 && sessionStorage.session) bar(el("b", {}, "No updates since " + time(last) + "."), "Its unibusctl does not answer.");
 }, 1000);
 

@@ -27,9 +27,9 @@ export function heard({ is, data }) {
 const items = () => [...found.values()].flatMap(a => a.items).sort((a, b) => Number(b.bad) - Number(a.bad));
 const unknown = () => [...found.values()].flatMap(a => a.unknown);
 
-/** Returns the sentence that follows the state of the nodes in the headline. */
-export function summary() {
-  const n = items().length;
+/** Returns the sentence that follows the state of the nodes in the headline. @param {number} warnings of the healthy nodes */
+export function summary(warnings) {
+  const n = items().length + warnings;
   return n > 0 && [" ", el("span", { class: "also" }, `${count(n)} other ${n === 1 ? "thing needs" : "things need"} attention.`)];
 }
 

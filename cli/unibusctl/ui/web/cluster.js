@@ -19,7 +19,7 @@ export function heard(e, top) {
   }
   if (!seen) return;
   const p = seen;
-  put(el("div", { id: "verdict", role: "status" }, el("header", { class: "verdict" }, el("h1", {}, p.say, !p.short && attention.summary()), el("p", { class: "soft" }, "Updated ", el("time", { data: { heard: "" } }, "just now")))));
+  put(el("div", { id: "verdict", role: "status" }, el("header", { class: "verdict" }, el("h1", {}, p.say, !p.short && attention.summary(p.wrong.length)), el("p", { class: "soft" }, "Updated ", el("time", { data: { heard: "" } }, "just now")))));
   bus(p, top);
   put(attention.section(p.off));
   figures(p, top);
@@ -46,7 +46,7 @@ function figures(p, top) {
   const names = p.stations.map(s => s.name), parts = [];
   if (p.saved && top.inspects && !p.off) parts.push(el("section", { class: "part wide-part" }, el("h2", {}, "Backups"), p.saved.say ?
     el("p", {}, p.saved.old && el("span", { class: "plate warn" }, "old"), ` The newest was made ${when(p.saved.at)}: ${p.saved.say}.`) :
-    [el("p", {}, el("span", { class: "plate warn" }, "none"), " No backup is on record. On a node:"), cmd("systemctl list-timers unibus-backup")]));
+    [el("p", {}, el("span", { class: "plate warn" }, "none"), " No backup is on record.", !p.local && " On a node:"), cmd(p.local ? "unibusctl help backups" : "systemctl list-timers unibus-backup")]));
   if (top.inspects && !p.off) parts.push(...rateParts(p.rates));
   if (p.ends.length && top.inspects) parts.push(el("section", { class: "part wide-part" }, el("h2", {}, "Certificates ", el("small", {}, "days left")),
     el("table", { class: "num" }, el("thead", {}, el("tr", {}, el("th", {}, "Presented to"), names.map(n => el("th", {}, n)))),

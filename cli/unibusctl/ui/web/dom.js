@@ -148,14 +148,19 @@ export function when(at) {
   return short.format(new Date(at)) + (Math.abs(days) > 300 ? " " + new Date(at).getFullYear() : "");
 }
 export const ago = at => lasts(Date.now() - new Date(at));
+// lasts and size write a duration and a size as the command line does.
+const spans = [["d", 86400], ["h", 3600], ["m", 60], ["s", 1]];
 export function lasts(ms) {
-  const s = Math.max(0, Math.round(ms / 1000));
-  return s < 90 ? s + " s" : s < 5400 ? Math.round(s / 60) + " min" : s < 129600 ? Math.round(s / 3600) + " h" : Math.round(s / 86400) + " days";
+  const s = Math.max(0, Math.floor(ms / 1000)), i = spans.findIndex(([, length]) => s >= length);
+  if (s < 60) return s + "s";
+  const [unit, length] = spans[i], [lower, lowerLength] = spans[i + 1], rest = Math.floor(s % length / lowerLength);
+  return Math.floor(s / length) + unit + (rest ? rest + lower : "");
 }
+const tenths = new Intl.NumberFormat("en-GB", { minimumFractionDigits: 1, maximumFractionDigits: 1, roundingMode: "halfEven", useGrouping: false });
 export function size(n) {
   let i = 0;
-  for (; n >= 1000 && i < 4; i++) n /= 1024;
-  return (i && n < 10 ? n.toFixed(1) : Math.round(n)) + " " + ["B", "KB", "MB", "GB", "TB"][i];
+  for (; n >= 1024 && i < 4; i++) n /= 1024;
+  return (i ? tenths.format(n) : n) + " " + ["B", "KiB", "MiB", "GiB", "TiB"][i];
 }
 
 // midnight returns when a day such as 2026-12-24 begins here, or one so many days later.

@@ -27,20 +27,15 @@ export const soft = text => el("span", { class: "soft" }, text);
 export const count = n => n.toLocaleString("en-GB");
 /** @param {number} n @param {string} noun */
 export const plural = (n, noun) => `${count(n)} ${noun}${n === 1 ? "" : "s"}`;
-/** @param {number} rate */
-export const perSecond = rate => count(rate < 10 ? Math.ceil(rate * 10) / 10 : Math.round(rate));
+/** Rounds a rate, but never to 0. @param {number} rate */
+export const perSecond = rate => count(rate > 0 && rate < 10 ? Math.max(1, Math.round(rate * 10)) / 10 : Math.round(rate));
 /** @param {string | null | undefined} at */
 export const age = at => at ? dom.past(at) : soft("–");
 /** @param {HTMLFormElement} form @param {string} name */
 export const valueOf = (form, name) => String(new FormData(form).get(name) ?? "").trim();
 
-/** Returns a size as the command line prints it. @param {number} bytes */
-export function sizeOf(bytes) {
-  const units = ["B", "KiB", "MiB", "GiB", "TiB"];
-  let unit = 0;
-  for (; bytes >= 1024 && unit < units.length - 1; unit++) bytes /= 1024;
-  return `${unit ? bytes.toFixed(1) : bytes} ${units[unit]}`;
-}
+/** @type {(bytes: number) => string} */
+export const sizeOf = dom.size;
 
 /** @param {Finding} finding */
 export const plate = finding => finding.label !== "" && el("span", { class: "plate " + (finding.bad ? "bad" : "warn") }, finding.label);

@@ -7,7 +7,7 @@ import { el, graph, perSecond, table } from "./parts.js";
 export function rateParts({ points, sources }) {
   return [
     graph("Messages per second", (points ?? []).map(p => [p.at, p.rate]), perSecond),
-    el("section", { id: "rates", class: "part" }, el("h2", {}, "Where they go ", el("small", {}, "in the last 10 s")),
+    el("section", { id: "rates", class: "part" }, el("h2", {}, "Where they go ", el("small", {}, "in the last 10s")),
       sources ? table([{ title: "Published in", cell: s => s.name }, { title: "Per second", class: "n", cell: s => perSecond(s.rate) }], sources) :
         el("p", { class: "soft" }, "No node has reported a rate yet.")),
   ];
