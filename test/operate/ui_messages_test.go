@@ -64,7 +64,7 @@ func TestUIMessagesByTopic(t *testing.T) {
 	})
 	c.click("#pause-messages")
 	c.see("The newest 100 with this topic.")
-	c.visit("rooms/orders/topics/a..b", "A filter is a topic")
+	c.visit("rooms/orders/topics/a..b", "Invalid topic filter")
 	c.click("#view")
 	c.Wait(consoleTimeout, `!!document.querySelector("#said article") && !!document.querySelector("#write")`)
 

@@ -174,9 +174,9 @@ var actionHandlers = map[string]actionFunc{
 	}),
 	// "remove" removes a member. It is also used to leave a room or to decline an invitation.
 	"remove": accessChange(func(ctx context.Context, s *server, in actionRequest) (bus.Change, error) {
-		sealed := s.isEncrypted(in.Room)
+		isEncrypted := s.isEncrypted(in.Room)
 		change, err := s.API.RemoveMember(ctx, in.Room, in.User)
-		if err == nil && sealed && in.User != s.API.Key().NKey() {
+		if err == nil && isEncrypted && in.User != s.API.Key().NKey() {
 			err = s.Bus.Keys.RekeyIfNeeded(ctx, in.Room)
 		}
 		return change, err
@@ -205,14 +205,14 @@ var actionHandlers = map[string]actionFunc{
 			return nil, err
 		}
 		open, err := s.API.Connections(ctx, bus.ConnectionQuery{User: in.User, Server: in.Node})
-		is := "done" // the user has no open connection there
+		state := "done" // the user has no open connection there
 		switch {
 		case len(open.Missing) > 0:
-			is = "down"
+			state = "down"
 		case user.Status != bus.Revoked || len(open.Connections) > 0:
-			is = "wait"
+			state = "wait"
 		}
-		return map[string]string{"is": is}, err
+		return map[string]string{"is": state}, err
 	},
 	"invite": func(ctx context.Context, s *server, in actionRequest) (any, error) {
 		defer s.accessChanged.notify()
@@ -270,7 +270,7 @@ func withHookSecret(do func(context.Context, *server, actionRequest) (bus.HookCr
 func (s *server) handleAction(w http.ResponseWriter, r *http.Request) {
 	do, known := actionHandlers[r.PathValue("what")]
 	if !known {
-		writeJSON(w, nil, bus.E(bus.NotFound, "this page cannot do that"))
+		writeJSON(w, nil, bus.E(bus.NotFound, "unknown action"))
 		return
 	}
 	var in actionRequest
@@ -323,8 +323,9 @@ func (s *server) publish(ctx context.Context, id bus.RoomID, topic, text string)
 func fileHandler(do func(http.ResponseWriter, *http.Request, bus.RoomID, bus.BlobName) error) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		id, err := bus.ParseRoomID(r.PathValue("room"))
-		name, wrong := bus.ParseBlobName(r.PathValue("name"))
-		if err = cmp.Or(err, wrong); err == nil {
+		name, nameErr := bus.ParseBlobName(r.PathValue("name"))
+		err = cmp.Or(err, nameErr)
+		if err == nil {
 			err = do(w, r, id, name)
 		}
 		if err != nil {

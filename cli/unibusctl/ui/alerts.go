@@ -18,7 +18,8 @@ import (
 
 const (
 	maxGroupAlerts      = 100 // alerts of a group that the page lists
-	maxGroupHosts       = 2   // hosts or pods that the row of a group names
+	maxGroupLinks       = 4
+	maxGroupHosts       = 2 // hosts or pods that the row of a group names
 	replayRetryInterval = 10 * time.Second
 )
 
@@ -65,28 +66,28 @@ type alertItem struct {
 
 // loadFiringAlerts returns the firing alerts in all of the user's rooms.
 func (s *server) loadFiringAlerts(context.Context) (any, error) {
-	t := s.manager
-	t.mu.Lock()
-	defer t.mu.Unlock()
+	manager := s.manager
+	manager.mu.Lock()
+	defer manager.mu.Unlock()
 	out := firingAlerts{Groups: []alertGroup{}}
-	if t.me == nil {
+	if manager.me == nil {
 		return out, nil
 	}
 	out.Complete = true
-	for _, g := range t.me.Rooms {
-		r := t.rooms[g.Room]
+	for _, grant := range manager.me.Rooms {
+		r := manager.rooms[grant.Room]
 		if r == nil {
 			out.Complete = false
 			continue
 		}
 		out.Complete = out.Complete && r.replay == nil
 		r.alertState.Expire(s.now())
-		for _, one := range groupByName(r.alertState.Open()) {
-			one.Room = g.Room
-			if !g.Role.MayPublish() {
-				one.Selection = ""
+		for _, group := range groupByName(r.alertState.Open()) {
+			group.Room = grant.Room
+			if !grant.Role.MayPublish() {
+				group.Selection = ""
 			}
-			out.Groups = append(out.Groups, one)
+			out.Groups = append(out.Groups, group)
 		}
 	}
 	slices.SortStableFunc(out.Groups, func(a, b alertGroup) int {
@@ -98,17 +99,17 @@ func (s *server) loadFiringAlerts(context.Context) (any, error) {
 
 // groupByName groups the alerts of one room by name and severity.
 func groupByName(all []alerts.Alert) (out []alertGroup) {
-	sorted := map[string][]alerts.Alert{}
+	byName := map[string][]alerts.Alert{}
 	var names []string
 	for _, a := range all {
 		name := a.Level().String() + " " + a.Name
-		if sorted[name] == nil {
+		if byName[name] == nil {
 			names = append(names, name)
 		}
-		sorted[name] = append(sorted[name], a)
+		byName[name] = append(byName[name], a)
 	}
 	for _, name := range names {
-		out = append(out, newAlertGroup(sorted[name]))
+		out = append(out, newAlertGroup(byName[name]))
 	}
 	return out
 }
@@ -144,7 +145,8 @@ func newAlertGroup(all []alerts.Alert) alertGroup {
 			g.SnoozedBy = append(g.SnoozedBy, by)
 		}
 		for _, link := range a.Links {
-			if link = term.Printable(link); alerts.IsWebLink(link) && !slices.Contains(g.Links, link) && len(g.Links) < 4 {
+			link = term.Printable(link)
+			if alerts.IsWebLink(link) && !slices.Contains(g.Links, link) && len(g.Links) < maxGroupLinks {
 				g.Links = append(g.Links, link)
 			}
 		}
@@ -176,18 +178,22 @@ func describeHosts(all []alerts.Alert) string {
 	return strings.Join(places, ", ")
 }
 
+// earliest returns the earlier of two times, which are unknown if they are nil or zero.
 func earliest(a *time.Time, b time.Time) *time.Time {
-	if (a != nil && !b.Before(*a)) || b.IsZero() {
-		return a
+	isEarlier := a == nil || b.Before(*a)
+	if isEarlier && !b.IsZero() {
+		return &b
 	}
-	return &b
+	return a
 }
 
+// latest is like earliest, for the later time.
 func latest(a *time.Time, b time.Time) *time.Time {
-	if (a != nil && !b.After(*a)) || b.IsZero() {
-		return a
+	isLater := a == nil || b.After(*a)
+	if isLater && !b.IsZero() {
+		return &b
 	}
-	return &b
+	return a
 }
 
 // formatLabels formats labels as sorted key=value pairs, omitting the keys in without.
@@ -321,7 +327,7 @@ func (rm *roomManager) replayRoom(ctx context.Context, r *room) (err error) {
 func (s *server) respond(ctx context.Context, id bus.RoomID, verb alerts.Verb, which string) error {
 	selection, ok := alerts.ParseSelection(which)
 	if !ok || verb.Past() == "" {
-		return bus.E(bus.Invalid, "this is no action on alerts")
+		return bus.E(bus.Invalid, "invalid alert action or selection")
 	}
 	r, err := s.manager.findRoom(id)
 	if err != nil {

@@ -16,9 +16,13 @@ import (
 )
 
 const (
-	maxAuditEvents = 400       // events on one page
-	maxAuditPages  = 20        // pages of the audit log, with 500 records each, that one request reads
-	mergeWindow    = time.Hour // equal events with less time between them are merged
+	maxAuditEvents = 400 // events on one page
+	maxAuditPages  = 20  // pages of the audit log that one request reads
+	auditPageSize  = 500 // records
+	maxAuditHours  = 365 * 24
+	firstAuditSpan = 15 * time.Minute // see readNewestAudit
+	auditKeyLength = 12               // characters of an nkey that stand for an unknown handle
+	mergeWindow    = time.Hour        // equal events with less time between them are merged
 )
 
 // auditEvent is one entry on the web UI's audit log page. Words holds the parts of the sentence that describes it, alternating
@@ -121,13 +125,13 @@ func (s *server) parseAuditFilter(at string) (when func() timeRange, user string
 		begin, parseErr := strconv.ParseInt(from, 10, 64)
 		end, endErr := strconv.ParseInt(to, 10, 64)
 		if parseErr != nil || endErr != nil || end <= begin {
-			return nil, "", "", bus.E(bus.Invalid, "the end is before the beginning")
+			return nil, "", "", bus.E(bus.Invalid, "the period must end after it begins")
 		}
 		return func() timeRange { return timeRange{time.Unix(begin, 0), time.Unix(end, 0)} }, parts[1], room, err
 	}
 	hours, parseErr := strconv.Atoi(cmp.Or(parts[0], "24"))
-	if parseErr != nil || hours < 1 || hours > 24*365 {
-		return nil, "", "", bus.E(bus.Invalid, "the period must be 1 to 8760 hours")
+	if parseErr != nil || hours < 1 || hours > maxAuditHours {
+		return nil, "", "", bus.E(bus.Invalid, "the period must be 1 to %d hours", maxAuditHours)
 	}
 	return func() timeRange { return timeRange{begin: s.now().Add(-time.Duration(hours) * time.Hour)} }, parts[1], room, err
 }
@@ -143,7 +147,7 @@ func (s *server) loadAuditPage(ctx context.Context, when timeRange, user string,
 	} else {
 		end = time.Time{}
 	}
-	q := bus.AuditQuery{Since: begin, Until: end, User: user, Room: room, Limit: 500}
+	q := bus.AuditQuery{Since: begin, Until: end, User: user, Room: room, Limit: auditPageSize}
 	if !s.manager.mayInspect() {
 		records, names, truncated, err := s.auditOfOwnedRooms(ctx, q)
 		return auditPage{
@@ -187,7 +191,8 @@ func (s *server) auditOfOwnedRooms(
 	s.manager.mu.Lock()
 	if s.manager.me != nil {
 		for _, g := range s.manager.me.Rooms {
-			if r := s.manager.rooms[g.Room]; r != nil && g.Role == bus.Owner && (q.Room == "" || q.Room == g.Room) {
+			isWanted := q.Room == "" || q.Room == g.Room
+			if r := s.manager.rooms[g.Room]; r != nil && isWanted && g.Role == bus.Owner {
 				rooms = append(rooms, r)
 			}
 		}
@@ -225,10 +230,10 @@ func readNewestAudit(
 ) {
 	queries := []bus.AuditQuery{q}
 	if q.User != "" {
-		did := q
-		did.Actor = q.User
-		did.User = ""
-		queries = append(queries, did)
+		byActor := q
+		byActor.Actor = q.User
+		byActor.User = ""
+		queries = append(queries, byActor)
 	}
 	type position struct {
 		instance string
@@ -239,16 +244,19 @@ func readNewestAudit(
 	oldest = now
 	end := q.Until
 	pages := 0
-	for span := 15 * time.Minute; oldest.After(q.Since) && pages < maxAuditPages; span *= 2 {
+	for span := firstAuditSpan; oldest.After(q.Since) && pages < maxAuditPages; span *= 2 {
 		until := oldest
 		if until.Equal(now) {
 			until = end // without one there is no upper limit, because the clocks of nodes may be ahead
 		}
-		if oldest = oldest.Add(-span); oldest.Before(q.Since) {
+		oldest = oldest.Add(-span)
+		if oldest.Before(q.Since) {
 			oldest = q.Since
 		}
 		for _, q := range queries {
-			for q.Since, q.Until = oldest, until; ; pages++ {
+			q.Since = oldest
+			q.Until = until
+			for ; ; pages++ {
 				page, next, err := read(ctx, q)
 				if err != nil {
 					return nil, oldest, err
@@ -259,9 +267,10 @@ func readNewestAudit(
 						all = append(all, r)
 					}
 				}
-				if q.After = next; next == "" {
+				if next == "" {
 					break
 				}
+				q.After = next
 			}
 		}
 	}
@@ -281,7 +290,7 @@ func toAuditEvents(records []bus.AuditRecord, names map[string]string) []auditEv
 		}
 		if i, before := newest[e.mergeKey]; before && e.mergeKey != "" && e.At.Sub(events[i].At) < mergeWindow {
 			e.First = events[i].First
-			e.Count = e.Count + events[i].Count
+			e.Count += events[i].Count
 			e.Detail = cmp.Or(events[i].Detail, e.Detail)
 			e.Hint = cmp.Or(events[i].Hint, e.Hint)
 			e.From = append([]string{}, events[i].From...)
@@ -315,7 +324,8 @@ func sourceAddresses(r bus.AuditRecord) []string {
 func fillPhrase(phrase string, names map[byte]string) (words []string) {
 	for phrase != "" {
 		text, rest, named := strings.Cut(phrase, "%")
-		if words = append(words, text); !named {
+		words = append(words, text)
+		if !named {
 			break
 		}
 		words = append(words, term.Printable(names[rest[0]]))
@@ -325,7 +335,7 @@ func fillPhrase(phrase string, names map[byte]string) (words []string) {
 }
 
 func newAuditEvent(r bus.AuditRecord, names map[string]string) (auditEvent, bool) {
-	nameOf := func(nkey string) string { return cmp.Or(names[nkey], nkey[:min(len(nkey), 12)]) }
+	nameOf := func(nkey string) string { return cmp.Or(names[nkey], nkey[:min(len(nkey), auditKeyLength)]) }
 	who := nameOf(cmp.Or(r.User, r.Actor))
 	e := auditEvent{
 		At: r.At, First: r.At, Count: 1, Kind: "change", Detail: term.Printable(r.Detail), From: sourceAddresses(r),
@@ -381,7 +391,8 @@ func newAuditEvent(r bus.AuditRecord, names map[string]string) (auditEvent, bool
 		e.mergeKey = "deny " + r.User
 		setPhrase("%u was denied access")
 		if why, known := denialReasons[r.Detail]; known {
-			if e.Detail = why[0]; why[1] != "" {
+			e.Detail = why[0]
+			if why[1] != "" {
 				e.Hint = bus.Command(why[1], nameOf(r.User))
 			}
 		}

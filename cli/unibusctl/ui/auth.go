@@ -23,6 +23,8 @@ const (
 	// continuously, but a browser may keep the secret on disk long after the page is closed.
 	sessionIdleTimeout = 5 * time.Minute
 	secretSize         = 32 // bytes
+	hostNameSize       = 5  // random bytes
+	maxListenAttempts  = 20
 )
 
 // authenticator decides which requests come from the user's own browser tab. It stores only hashes of secrets.
@@ -44,20 +46,20 @@ type authenticator struct {
 
 // newAuthenticator returns the authenticator for a server that listens on a loopback address.
 func newAuthenticator(addr netip.AddrPort, now func() time.Time, rand io.Reader) *authenticator {
-	d := &authenticator{
+	a := &authenticator{
 		ipAddress: addr.String(), now: now, rand: rand, links: map[[sha256.Size]byte]time.Time{},
 		sessions: map[[sha256.Size]byte]time.Time{},
 	}
-	d.address = fmt.Sprintf("unibus-%x.localhost:%d", d.randomBytes(5), addr.Port())
-	d.serverProof = d.newSecret()
-	return d
+	a.address = fmt.Sprintf("unibus-%x.localhost:%d", a.randomBytes(hostNameSize), addr.Port())
+	a.serverProof = a.newSecret()
+	return a
 }
 
 // listenLoopback listens on the same port of both loopback addresses. Browsers try [::1] first for names under
 // localhost, where another user could otherwise impersonate this server.
 func listenLoopback(ctx context.Context, at netip.AddrPort) (all []net.Listener, err error) {
 	var c net.ListenConfig
-	for range 20 { // another program may have a port at one address only
+	for range maxListenAttempts { // another program may have a port at one address only
 		first, err := c.Listen(ctx, "tcp", at.String())
 		if err != nil {
 			return nil, err
@@ -70,15 +72,16 @@ func listenLoopback(ctx context.Context, at netip.AddrPort) (all []net.Listener,
 		if err == nil {
 			return []net.Listener{first, second}, nil
 		}
-		free, none := c.Listen(ctx, "tcp", net.JoinHostPort(other, "0"))
-		if none != nil { // the machine has no such address, so nobody can answer there
+		probe, probeErr := c.Listen(ctx, "tcp", net.JoinHostPort(other, "0"))
+		if probeErr != nil { // the machine has no such address, so nobody can answer there
 			return []net.Listener{first}, nil
 		}
-		if err = errors.Join(err, closeListeners([]net.Listener{first, free})); at.Port() != 0 {
+		err = errors.Join(err, closeListeners([]net.Listener{first, probe}))
+		if at.Port() != 0 {
 			return nil, err
 		}
 	}
-	return nil, errors.New("another program answers at each port")
+	return nil, errors.New("no port is free on both loopback addresses")
 }
 
 func addressOf(l net.Listener) netip.AddrPort { return l.Addr().(*net.TCPAddr).AddrPort() }
@@ -153,10 +156,10 @@ func (a *authenticator) hasValidSession(r *http.Request) bool {
 	defer a.mu.Unlock()
 	key := sha256.Sum256([]byte(secret))
 	used, known := a.sessions[key]
-	if known = known && a.now().Sub(used) < sessionIdleTimeout; known {
-		a.sessions[key] = a.now()
-	} else {
+	if !known || a.now().Sub(used) >= sessionIdleTimeout {
 		delete(a.sessions, key)
+		return false
 	}
-	return known
+	a.sessions[key] = a.now()
+	return true
 }

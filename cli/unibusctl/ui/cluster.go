@@ -90,7 +90,7 @@ type streamUsage struct {
 
 // pendingUpgrade returns a reminder about an unfinished cluster upgrade and the command that continues it, or empty strings if
 // there is none.
-func pendingUpgrade(cluster *bus.Cluster) (say, next string) {
+func pendingUpgrade(cluster *bus.Cluster) (reminder, command string) {
 	switch {
 	case cluster.Level >= cluster.NewestLevel:
 		return "", ""
@@ -111,85 +111,105 @@ type nodeReports struct {
 // buildClusterView computes the cluster page from what the nodes report about themselves (health) and about each
 // other (cluster). local means that all nodes run on this machine.
 func buildClusterView(health []nodes.Health, cluster *bus.Cluster, now time.Time, local bool) clusterView {
-	var all []nodeReports
-	named := true
+	all := combineReports(health, cluster)
+	view := clusterView{
+		Nodes: []nodeStatus{}, Problems: []problem{}, Certificates: []certificateExpiry{},
+		Disks: []diskUsage{}, Streams: []streamUsage{}, IsLocal: local,
+	}
+	var serving, reachable int
+	for _, n := range all {
+		status, fault := n.evaluate()
+		if status.serving {
+			serving++
+		}
+		if status.State != stateDown {
+			reachable++
+		}
+		view.Nodes = append(view.Nodes, status)
+		if fault != nil {
+			view.Problems = append(view.Problems, *fault)
+		}
+	}
+	view.Down = serving == 0 && len(all) > 0
+	view.HasNoQuorum = view.Down || 2*reachable < len(all) // a node that still serves will lose its lease soon
+	view.setSummary(reachable)
+	if view.HasNoQuorum {
+		view.mergeQuorumLoss(len(all) - reachable)
+	}
+	switch {
+	case local: // on this machine one command starts whatever is down
+		for i := range view.Problems {
+			view.Problems[i].RunOn = ""
+			view.Problems[i].Commands = []string{"unibusctl local up"}
+		}
+	case reachable == 0 && len(all) > 0:
+		view.setUnreachable(all)
+	}
+	view.addWarnings(all, cluster, now)
+	view.setMetrics(all, now)
+	return view
+}
+
+// combineReports pairs the two reports about each node. cluster may be nil.
+func combineReports(health []nodes.Health, cluster *bus.Cluster) (all []nodeReports) {
+	allNamed := true
 	for i, h := range health {
 		all = append(all, nodeReports{name: cmp.Or(h.Node, nameFromURL(h.URL)), health: &health[i]})
-		named = named && h.Node != ""
+		allNamed = allNamed && h.Node != ""
 	}
 	if cluster != nil {
-		for i, k := range cluster.Nodes {
-			at := slices.IndexFunc(all, func(n nodeReports) bool { return n.name == k.Node })
+		for i, node := range cluster.Nodes {
+			at := slices.IndexFunc(all, func(n nodeReports) bool { return n.name == node.Node })
 			if at < 0 {
 				at = len(all)
-				all = append(all, nodeReports{name: k.Node})
+				all = append(all, nodeReports{name: node.Node})
 			}
 			all[at].peerReport = &cluster.Nodes[i]
 		}
 	}
-	if named { // otherwise they stay in the order of the settings
+	if allNamed { // otherwise they stay in the order of the settings
 		slices.SortFunc(all, func(a, b nodeReports) int { return cmp.Compare(a.name, b.name) })
 	}
-	p := clusterView{
-		Nodes: []nodeStatus{}, Problems: []problem{}, Certificates: []certificateExpiry{},
-		Disks: []diskUsage{}, Streams: []streamUsage{}, IsLocal: local,
+	return all
+}
+
+// setUnreachable says that no node answers without blaming the nodes, because the fault may be in the local network.
+func (v *clusterView) setUnreachable(all []nodeReports) {
+	v.Summary = "This machine reaches no node."
+	v.ShortSummary = "no connection"
+	for i := range v.Nodes {
+		v.Nodes[i].Label = "not reached"
 	}
-	serving, reachable := 0, 0
-	for _, n := range all {
-		s, t := n.evaluate()
-		if s.serving {
-			serving++
-		}
-		if s.State != stateDown {
-			reachable++
-		}
-		p.Nodes = append(p.Nodes, s)
-		if t != nil {
-			p.Problems = append(p.Problems, *t)
-		}
-	}
-	p.Down = serving == 0 && len(all) > 0
-	p.setSummary(reachable)
-	if p.HasNoQuorum = p.Down || 2*reachable < len(all); p.HasNoQuorum { // a node that still serves will lose its lease soon
-		p.mergeQuorumLoss(len(all) - reachable)
-	}
-	if reachable == 0 && len(all) > 0 && !local { // the fault may be in the local network
-		p.Summary = "This machine reaches no node."
-		p.ShortSummary = "no connection"
-		for i := range p.Nodes {
-			p.Nodes[i].Label = "not reached"
-		}
-		p.Problems = []problem{{
-			Nodes: nodeNames(all), Title: "No node answers this machine", Impact: "Its network, VPN or name service may be gone. Ask from another machine before you wake anybody.",
-			Commands: []string{"unibusctl cluster status"},
-		}}
-	}
-	for i := range p.Problems {
-		if local { // on this machine one command starts whatever is down
-			p.Problems[i].RunOn, p.Problems[i].Commands = "", []string{"unibusctl local up"}
-		}
+	v.Problems = []problem{{
+		Nodes: nodeNames(all), Title: "No node answers this machine",
+		Impact:   "Its network, VPN or name service may be gone. Ask from another machine before you wake anybody.",
+		Commands: []string{"unibusctl cluster status"},
+	}}
+}
+
+// addWarnings adds the warnings of the nodes, and the limits that will soon be reached. cluster may be nil.
+func (v *clusterView) addWarnings(all []nodeReports, cluster *bus.Cluster, now time.Time) {
+	if cluster == nil {
+		return
 	}
 	for _, n := range all {
-		if n.peerReport != nil {
-			for _, w := range n.peerReport.Warnings {
-				p.Problems = append(p.Problems, problemFromFault(n.name, w, true))
-			}
+		if n.peerReport == nil {
+			continue
+		}
+		for _, warning := range n.peerReport.Warnings {
+			v.Problems = append(v.Problems, problemFromFault(n.name, warning))
 		}
 	}
-	if cluster != nil {
-		for _, l := range cluster.Limits {
-			if l.IsFullSoon(now) {
-				what := term.Printable(l.String())
-				p.Problems = append(p.Problems,
-					problem{
-						Nodes: nodeNames(all), Warn: true, Title: strings.ToUpper(what[:1]) + what[1:],
-						Commands: []string{term.Printable(l.Next)},
-					})
-			}
+	for _, limit := range cluster.Limits {
+		if !limit.IsFullSoon(now) {
+			continue
 		}
+		what := term.Printable(limit.String())
+		v.Problems = append(v.Problems, problem{
+			Nodes: nodeNames(all), Warn: true, Title: strings.ToUpper(what[:1]) + what[1:],
+			Commands: []string{term.Printable(limit.Next)},
+		})
 	}
-	p.setMetrics(all, now)
-	return p
 }
 
 func nodeNames(all []nodeReports) []string {
@@ -214,28 +234,28 @@ func nameFromURL(url string) string {
 // mergeQuorumLoss replaces the problems of individual nodes with a single problem that describes the loss of quorum. downCount
 // is the number of nodes that are down.
 func (v *clusterView) mergeQuorumLoss(downCount int) {
-	all := problem{
-		Title: "The nodes have no quorum", Impact: "Until two nodes are up, new connections, stored messages and revocations all fail.",
+	merged := problem{
+		Title: "The nodes have no quorum", Impact: "Until two nodes are up, new connections, stored messages and revocations merged fail.",
 	}
 	if downCount > 0 {
-		all.Title = fmt.Sprintf("%d of %d nodes are down", downCount, len(v.Nodes))
+		merged.Title = fmt.Sprintf("%d of %d nodes are down", downCount, len(v.Nodes))
 	}
-	for _, t := range v.Problems {
-		if t.Warn && downCount > 0 {
+	for _, p := range v.Problems {
+		if p.Warn && downCount > 0 {
 			continue // this node only waits for a quorum
 		}
-		all.Nodes = append(all.Nodes, t.Nodes...)
-		all.RunOn = t.RunOn
-		for _, next := range t.Commands {
-			if !slices.Contains(all.Commands, next) {
-				all.Commands = append(all.Commands, next)
+		merged.Nodes = append(merged.Nodes, p.Nodes...)
+		merged.RunOn = p.RunOn
+		for _, next := range p.Commands {
+			if !slices.Contains(merged.Commands, next) {
+				merged.Commands = append(merged.Commands, next)
 			}
 		}
 	}
-	if len(all.Nodes) > 1 {
-		all.RunOn = strings.Join(all.Nodes, " and ")
+	if len(merged.Nodes) > 1 {
+		merged.RunOn = strings.Join(merged.Nodes, " and ")
 	}
-	v.Problems = []problem{all}
+	v.Problems = []problem{merged}
 }
 
 // oneNodeDownImpact is the text that explains the consequence of losing one node.
@@ -246,57 +266,61 @@ func (s nodeStatus) isHealthy() bool { return s.State == stateHealthy || s.State
 // evaluate returns the node's status and its problem, if any. The node's own health response takes precedence over other
 // nodes' reports, because those take a few seconds to mark a node as unresponsive.
 func (n nodeReports) evaluate() (nodeStatus, *problem) {
-	s := nodeStatus{Name: n.name, State: stateHealthy, Label: "healthy", serving: true}
-	unhealthy := func(is, word, what, then string, next ...string) (nodeStatus, *problem) {
-		s.State = is
-		s.Label = word
-		s.serving = false
-		return s, &problem{
-			Nodes: []string{n.name}, Warn: is == stateDegraded, Title: what, Impact: then, RunOn: n.name,
-			Commands: next,
+	unhealthy := func(state, label, title, impact, command string) (nodeStatus, *problem) {
+		return nodeStatus{Name: n.name, State: state, Label: label}, &problem{
+			Nodes: []string{n.name}, Warn: state == stateDegraded, Title: title, Impact: impact, RunOn: n.name,
+			Commands: []string{command},
 		}
 	}
-	start := "sudo systemctl start "
-	switch h := n.health; {
-	case h != nil && !h.Reached:
-		return unhealthy(stateDown, "down", n.name+" does not answer", oneNodeDownImpact, start+"unibus.target")
-	case h != nil && !h.Ready && strings.Contains(h.Error, "own nats-server"):
-		return unhealthy(stateDown, "down", "The server on "+n.name+" does not answer", oneNodeDownImpact, start+"unibus-nats")
-	case n.peerReport != nil && len(n.peerReport.Faults) > 0:
-		f := problemFromFault(n.name, n.peerReport.Faults[0], true)
-		then := "It has left service, and returns by itself after the repair."
-		if s.serving = n.peerReport.Status == bus.NodeServing && (h == nil || h.Ready); s.serving {
-			then = "It stays in service, because the others could not do without it."
-		}
-		f.Impact = then
-		s.State = stateDegraded
-		s.Label = "degraded"
-		s.Detail = n.peerReport.Faults[0].What
-		return s, &f
-	case h != nil && !h.Ready:
-		return unhealthy(stateDegraded, "not ready", n.name+" answers, but is not ready", term.Printable(h.Error),
-			"journalctl -u unibus-membership -n 50")
-	case h == nil && n.peerReport.Status == bus.NodeUnresponsive:
-		return unhealthy(stateDown, "unreachable", "No heartbeat from "+n.name, oneNodeDownImpact, start+"unibus.target")
-	case h == nil && n.peerReport.Status != bus.NodeServing:
-		return unhealthy(stateDegraded, "not ready", n.name+" is not ready", term.Printable(n.peerReport.Why),
-			"journalctl -u unibus-membership -n 50")
+	const (
+		startNode   = "sudo systemctl start unibus.target"
+		startServer = "sudo systemctl start unibus-nats"
+		showLog     = "journalctl -u unibus-membership -n 50"
+	)
+	own := n.health
+	peer := n.peerReport
+	switch {
+	case own != nil && !own.Reached:
+		return unhealthy(stateDown, "down", n.name+" does not answer", oneNodeDownImpact, startNode)
+	case own != nil && !own.Ready && strings.Contains(own.Error, "own nats-server"):
+		return unhealthy(stateDown, "down", "The server on "+n.name+" does not answer", oneNodeDownImpact, startServer)
+	case peer != nil && len(peer.Faults) > 0:
+		return n.evaluateFault(peer.Faults[0])
+	case own != nil && !own.Ready:
+		return unhealthy(stateDegraded, "not ready", n.name+" answers, but is not ready", term.Printable(own.Error), showLog)
+	case own == nil && peer.Status == bus.NodeUnresponsive:
+		return unhealthy(stateDown, "unreachable", "No heartbeat from "+n.name, oneNodeDownImpact, startNode)
+	case own == nil && peer.Status != bus.NodeServing:
+		return unhealthy(stateDegraded, "not ready", n.name+" is not ready", term.Printable(peer.Why), showLog)
+	case peer == nil:
+		return nodeStatus{Name: n.name, State: stateHealthy, Label: "healthy", serving: true}, nil
+	case peer.MetaLeader:
+		return nodeStatus{Name: n.name, State: stateLeader, Label: "leader", serving: true}, nil
 	}
-	if n.peerReport != nil {
-		if s.Label = "up to date"; n.peerReport.MetaLeader {
-			s.State = stateLeader
-			s.Label = "leader"
-		}
-	}
-	return s, nil
+	return nodeStatus{Name: n.name, State: stateHealthy, Label: "up to date", serving: true}, nil
 }
 
-// problemFromFault converts a fault that a node reports about itself. The command in f.Next
+// evaluateFault is evaluate for a node that has reported a fault.
+func (n nodeReports) evaluateFault(fault bus.NodeFault) (nodeStatus, *problem) {
+	isReady := n.health == nil || n.health.Ready
+	status := nodeStatus{
+		Name: n.name, State: stateDegraded, Label: "degraded", Detail: fault.What,
+		serving: isReady && n.peerReport.Status == bus.NodeServing,
+	}
+	p := problemFromFault(n.name, fault)
+	p.Impact = "It has left service, and returns by itself after the repair."
+	if status.serving {
+		p.Impact = "It stays in service, because the others could not do without it."
+	}
+	return status, &p
+}
+
+// problemFromFault converts a fault that a node reports about itself into a warning. The command in f.Next
 // ends with ", on NODE" unless it can run anywhere.
-func problemFromFault(node string, f bus.NodeFault, warn bool) problem {
-	next, on, _ := strings.Cut(term.Printable(f.Next), ", on ")
+func problemFromFault(node string, f bus.NodeFault) problem {
+	command, runOn, _ := strings.Cut(term.Printable(f.Next), ", on ")
 	return problem{
-		Nodes: []string{node}, Warn: warn, Title: node + ": " + term.Printable(f.What), RunOn: on, Commands: []string{next},
+		Nodes: []string{node}, Warn: true, Title: node + ": " + term.Printable(f.What), RunOn: runOn, Commands: []string{command},
 	}
 }
 
@@ -367,37 +391,29 @@ var certificatePurposes = map[string]string{"server": "users", "api": "API clien
 // setMetrics sets the certificates, disks and streams. It skips nodes that
 // are down, because nothing is known about them.
 func (v *clusterView) setMetrics(all []nodeReports, now time.Time) {
-	days := map[string]map[string]int{}
-	until := func(role, node string, at time.Time) {
-		if days[role] == nil {
-			days[role] = map[string]int{}
+	daysLeft := map[string]map[string]int{} // by the role of the certificate, and by node
+	addExpiry := func(role, node string, at time.Time) {
+		if daysLeft[role] == nil {
+			daysLeft[role] = map[string]int{}
 		}
-		days[role][node] = int(at.Sub(now).Hours() / 24)
+		daysLeft[role][node] = int(at.Sub(now).Hours() / 24)
 	}
 	for i, n := range all {
 		if v.Nodes[i].State == stateDown {
 			continue
 		}
 		if n.health != nil && n.health.Until != nil {
-			until("api", n.name, *n.health.Until)
+			addExpiry("api", n.name, *n.health.Until)
 		}
 		if n.peerReport == nil {
 			continue
 		}
 		for _, c := range n.peerReport.Certificates {
-			until(c.Role, n.name, c.NotAfter)
+			addExpiry(c.Role, n.name, c.NotAfter)
 		}
 		v.Disks = append(v.Disks, diskUsage{n.name, n.peerReport.Space})
 		for _, s := range n.peerReport.Streams {
-			f := streamUsage{Contents: s.Stream, Leader: n.name, WhenFull: "changes are refused", NodeStream: s}
-			if room, is := strings.CutPrefix(s.Stream, bus.RoomStream("")); is {
-				f.Contents = "room " + room
-				f.WhenFull = "oldest messages are dropped; job and state rooms refuse new ones"
-			} else if known, is := streamDescriptions[s.Stream]; is {
-				f.Contents = known[0]
-				f.WhenFull = cmp.Or(known[1], f.WhenFull)
-			}
-			v.Streams = append(v.Streams, f)
+			v.Streams = append(v.Streams, describeStream(s, n.name))
 		}
 	}
 	slices.SortFunc(v.Streams, func(a, b streamUsage) int {
@@ -405,19 +421,39 @@ func (v *clusterView) setMetrics(all []nodeReports, now time.Time) {
 			cmp.Compare(a.Contents, b.Contents))
 	})
 	v.Streams = v.Streams[:min(len(v.Streams), maxStreamsShown)]
-	next, first := "", 0
 	for _, role := range []string{"server", "api", "route"} {
-		if days[role] == nil {
-			continue
+		if days := daysLeft[role]; days != nil {
+			v.Certificates = append(v.Certificates, certificateExpiry{Purpose: certificatePurposes[role], Days: days})
 		}
-		v.Certificates = append(v.Certificates, certificateExpiry{Purpose: certificatePurposes[role], Days: days[role]})
-		for node, d := range days[role] {
-			if next == "" || d < first || (d == first && node < next) {
-				next, first = node, d
+	}
+	v.HealthyNote = "Nothing to do."
+	if node, days := firstExpiry(v.Certificates); node != "" {
+		v.HealthyNote += fmt.Sprintf(" Next: a certificate of %s expires in %d days.", node, days)
+	}
+}
+
+func describeStream(s bus.NodeStream, leader string) streamUsage {
+	usage := streamUsage{Contents: s.Stream, Leader: leader, WhenFull: "changes are refused", NodeStream: s}
+	if room, isRoom := strings.CutPrefix(s.Stream, bus.RoomStream("")); isRoom {
+		usage.Contents = "room " + room
+		usage.WhenFull = "oldest messages are dropped; job and state rooms refuse new ones"
+	} else if description, isKnown := streamDescriptions[s.Stream]; isKnown {
+		usage.Contents = description[0]
+		usage.WhenFull = cmp.Or(description[1], usage.WhenFull)
+	}
+	return usage
+}
+
+// firstExpiry returns the node whose certificate expires first, or an empty name. Of several it takes the first by name.
+func firstExpiry(certificates []certificateExpiry) (firstNode string, firstDays int) {
+	for _, c := range certificates {
+		for node, days := range c.Days {
+			isEarlier := cmp.Or(cmp.Compare(days, firstDays), cmp.Compare(node, firstNode)) < 0
+			if firstNode == "" || isEarlier {
+				firstNode = node
+				firstDays = days
 			}
 		}
 	}
-	if v.HealthyNote = "Nothing to do."; next != "" {
-		v.HealthyNote += fmt.Sprintf(" Next: a certificate of %s expires in %d days.", next, first)
-	}
+	return firstNode, firstDays
 }

@@ -2,7 +2,6 @@ package ui
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/json"
 	"net/http"
@@ -18,11 +17,10 @@ import (
 const (
 	// maxStreams is the maximum number of browser tabs that can receive events at the same time. A browser opens at most six
 	// connections to one address, and the tabs need some of them for requests.
-	maxStreams          = 4
-	heartbeatInterval   = time.Second            // an idle stream sends an event this often
-	minEventInterval    = 100 * time.Millisecond // shortest time between two events of one part
-	maxMessagesPerEvent = 30                     // new messages in one event
-	writeTimeout        = 10 * time.Second
+	maxStreams        = 4
+	heartbeatInterval = time.Second            // an idle stream sends an event this often
+	minEventInterval  = 100 * time.Millisecond // shortest time between two events of one part
+	writeTimeout      = 10 * time.Second
 )
 
 // event is one JSON line of the event stream that the server sends to a browser tab.
@@ -170,7 +168,7 @@ func (st *eventStream) startConsoleView(page, rest string) {
 func encodeEvent(e event) []byte {
 	line, err := json.Marshal(e)
 	if err != nil { // report the failure instead of sending nothing
-		line, _ = json.Marshal(event{Kind: e.Kind, Error: newErrorResponse(bus.E(bus.Internal, "this cannot be shown: %w", err))})
+		line, _ = json.Marshal(event{Kind: e.Kind, Error: newErrorResponse(bus.E(bus.Internal, "cannot encode the data: %w", err))})
 	}
 	return append(line, '\n')
 }
@@ -179,7 +177,8 @@ func encodeEvent(e event) []byte {
 func (s *server) addStream(st *eventStream) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.streams = append(s.streams, st); len(s.streams) > maxStreams {
+	s.streams = append(s.streams, st)
+	if len(s.streams) > maxStreams {
 		s.streams[0].evicted = true
 		s.streams[0].cancel()
 		s.streams = s.streams[1:]
@@ -226,7 +225,8 @@ func (st *eventStream) poll(section string, changed *notifier, every time.Durati
 				e = event{Kind: section, Error: newErrorResponse(err)}
 			}
 			if line := encodeEvent(e); !bytes.Equal(line, last) {
-				if last = line; !st.sendLine(line) {
+				last = line
+				if !st.sendLine(line) {
 					return
 				}
 			}
@@ -252,146 +252,4 @@ func (st *eventStream) throttle() bool {
 	case <-st.ctx.Done():
 		return false
 	}
-}
-
-// messageBatch is an event with messages of a room.
-type messageBatch struct {
-	Messages     []message `json:"messages"`
-	Reset        bool      `json:"fresh,omitempty"`  // the messages replace all that the page has
-	Read         uint64    `json:"read,omitempty"`   // with Reset: the position up to which the user has read
-	HasOlder     bool      `json:"more,omitempty"`   // with Reset: there are older messages
-	IsStale      bool      `json:"stale,omitempty"`  // with Reset: the history cannot be read, and these are cached messages
-	Reloaded     bool      `json:"again,omitempty"`  // with Reset: the page has the room already, and has missed messages
-	HasNewer     bool      `json:"later,omitempty"`  // with Reset: there are newer messages, after these
-	ScrollTo     uint64    `json:"at,omitempty"`     // with Reset: the message to show first; 0: the newest
-	FirstUnread  uint64    `json:"unseen,omitempty"` // with Reset: the first unread message
-	Draft        string    `json:"draft,omitempty"`  // with Reset: the user's unsent draft
-	MissedReason string    `json:"missed,omitempty"` // why messages before these are missing
-	Deleted      []uint64  `json:"hidden,omitempty"` // sequence numbers of earlier messages that were deleted since
-}
-
-// streamMessages sends a room's messages: first the existing ones around position, or around the first unread
-// one, and then each new one. After an error it starts over.
-func (st *eventStream) streamMessages(id bus.RoomID, position uint64) {
-	var r *room
-	var n uint64      // number of the newest message that the page has
-	deletedCount := 0 // number of deletions already sent
-	var lastMissed string
-	isEmpty := true // the page has got no messages yet
-	for {
-		wake := st.dataChanged.changed()
-		current, err := st.manager.findRoom(id)
-		out := messageBatch{Reset: current != r}
-		if err == nil && !out.Reset {
-			var missed string
-			out.Messages, out.Reset, missed = st.manager.messagesSince(r, n)
-			if out.Reset && !r.Durable() {
-				out.MissedReason = "messages came faster than this page could show them"
-			}
-			if missed != lastMissed {
-				lastMissed = missed
-				out.MissedReason = missed
-			}
-		}
-		if err == nil && out.Reset {
-			if current != r {
-				_, _, lastMissed = st.manager.messagesSince(current, 0)
-				out.MissedReason = lastMissed
-			}
-			if isEmpty && st.monitor.currentView().HasNoQuorum { // without waiting for the request to fail
-				isEmpty = !st.sendCachedHistory(current)
-			}
-			out, n, err = st.initialBatch(current, out.MissedReason, position, current == r)
-			if isEmpty = isEmpty && err != nil; isEmpty && bus.CodeOf(err) == bus.Unavailable {
-				isEmpty = !st.sendCachedHistory(current)
-			}
-		}
-		if err != nil {
-			r = nil // the next attempt starts from the beginning
-			if !st.send(event{Kind: "said", Error: newErrorResponse(err)}) {
-				return
-			}
-		} else {
-			r = current
-			if len(out.Messages) > 0 {
-				st.manager.setSenderNames(st.ctx, r, out.Messages)
-				n = max(n, out.Messages[len(out.Messages)-1].Index)
-			}
-			if out.Reset {
-				deletedCount = 0
-			}
-			out.Deleted = st.manager.deletedSince(r, deletedCount)
-			deletedCount += len(out.Deleted)
-			if (out.Reset || len(out.Messages) > 0 || len(out.Deleted) > 0 || out.MissedReason != "") && !st.sendBatch(out) {
-				return
-			}
-		}
-		var retry <-chan time.Time
-		if err != nil {
-			retry = time.After(2 * time.Second)
-		}
-		select {
-		case <-wake:
-		case <-retry:
-		case <-st.ctx.Done():
-			return
-		}
-		if !st.throttle() {
-			return
-		}
-	}
-}
-
-// sendCachedHistory sends the browser the room's cached messages, as a fallback when its history cannot be read. It reports
-// whether it sent any.
-func (st *eventStream) sendCachedHistory(r *room) bool {
-	cached := st.manager.cachedHistory(r)
-	return r.Durable() && len(cached) > 0 && st.sendBatch(messageBatch{
-		Messages: cached, Reset: true, IsStale: true, HasOlder: cached[0].Seq > 1, Draft: st.prefs.draft(r.ID()),
-		MissedReason: "the cluster does not answer: these are the last known messages, and some may be missing",
-	})
-}
-
-// sendBatch sends new messages in small chunks, because the browser cannot paint while it processes one.
-func (st *eventStream) sendBatch(out messageBatch) bool {
-	for ; !out.Reset && len(out.Messages) > maxMessagesPerEvent; out.Messages = out.Messages[maxMessagesPerEvent:] {
-		if !st.send(event{Kind: "said", Data: messageBatch{Messages: out.Messages[:maxMessagesPerEvent]}}) {
-			return false
-		}
-	}
-	return st.send(event{Kind: "said", Data: out})
-}
-
-// initialBatch returns the messages to show when a room is opened, or its newest messages if reloaded is set. n is the number
-// of messages that this process had received in the room before the call.
-func (st *eventStream) initialBatch(
-	r *room, missed string, position uint64, reloaded bool) (out messageBatch, n uint64, err error,
-) {
-	ctx, cancel := context.WithTimeout(st.ctx, requestTimeout)
-	defer cancel()
-	n, read, firstUnread := st.manager.readState(r)
-	out = messageBatch{Reset: true, Reloaded: reloaded, Read: read, MissedReason: missed, Draft: st.prefs.draft(r.ID())}
-	if !reloaded {
-		out.ScrollTo = cmp.Or(position, firstUnread)
-		out.FirstUnread = firstUnread
-	}
-	if !r.Durable() {
-		out.Messages, _, _ = st.manager.messagesSince(r, 0)
-		return out, n, nil
-	}
-	if out.ScrollTo != 0 {
-		out.Messages, out.HasNewer, err = st.manager.loadAround(ctx, r, out.ScrollTo, pageSize/3)
-		out.HasOlder = out.ScrollTo > pageSize/3
-	}
-	if len(out.Messages) == 0 && err == nil {
-		out.ScrollTo = 0
-		out.HasNewer = false
-		out.Messages, out.HasOlder, err = st.manager.loadHistory(ctx, r, 0)
-	}
-	if err == nil {
-		st.manager.mu.Lock()
-		r.lastPage = slices.Clone(out.Messages)
-		st.manager.mu.Unlock()
-	}
-	return out, n, err
 }

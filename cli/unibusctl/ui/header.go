@@ -61,44 +61,44 @@ func (rm *roomManager) hasAccounts() bool {
 
 // loadHeader returns the header data from cached state, without any request.
 func (s *server) loadHeader(context.Context) (any, error) {
-	h := headerData{
+	header := headerData{
 		NKey: s.API.Key().NKey(), Shortcuts: s.prefs.shortcuts(), Rooms: []roomSummary{}, Invited: []bus.RoomInvitation{},
 		NodeStates: []string{}, NodeNames: []string{},
 	}
-	p := s.monitor.currentView()
-	h.ClusterProblem = p.ShortSummary
-	h.ClusterDown = p.Down
-	for _, n := range p.Nodes {
-		h.NodeStates = append(h.NodeStates, n.State)
-		h.NodeNames = append(h.NodeNames, n.Name)
+	view := s.monitor.currentView()
+	header.ClusterProblem = view.ShortSummary
+	header.ClusterDown = view.Down
+	for _, n := range view.Nodes {
+		header.NodeStates = append(header.NodeStates, n.State)
+		header.NodeNames = append(header.NodeNames, n.Name)
 	}
-	t := s.manager
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	h.ConnStatus = string(t.status)
-	h.IsStale = p.HasNoQuorum || (t.conn != nil && t.status != client.Connected)
-	if t.meErr != nil {
-		h.APIError = term.Printable(t.meErr.Error())
+	manager := s.manager
+	manager.mu.Lock()
+	defer manager.mu.Unlock()
+	header.ConnStatus = string(manager.status)
+	header.IsStale = view.HasNoQuorum || (manager.conn != nil && manager.status != client.Connected)
+	if manager.meErr != nil {
+		header.APIError = term.Printable(manager.meErr.Error())
 	}
-	if t.me == nil {
-		return h, nil
+	if manager.me == nil {
+		return header, nil
 	}
-	h.Me = string(t.me.Handle)
-	h.Admin = t.me.Role == bus.Admin
-	h.Invited = append(h.Invited, t.me.Invitations...)
-	h.Inspects = t.me.Role.MayInspect()
-	h.Accounts = h.Inspects || len(t.me.Grants) > 0
-	for _, g := range t.me.Rooms {
+	header.Me = string(manager.me.Handle)
+	header.Admin = manager.me.Role == bus.Admin
+	header.Invited = append(header.Invited, manager.me.Invitations...)
+	header.Inspects = manager.me.Role.MayInspect()
+	header.Accounts = header.Inspects || len(manager.me.Grants) > 0
+	for _, g := range manager.me.Rooms {
 		r := roomSummary{RoomGrant: g, Notify: s.prefs.notifyEnabled(g.Room)}
-		if subscribed := t.rooms[g.Room]; subscribed != nil {
+		if subscribed := manager.rooms[g.Room]; subscribed != nil {
 			r.Unread = subscribed.unread()
 			r.Notification = subscribed.notification
 			r.IsState = subscribed.IsState()
 		}
-		h.Rooms = append(h.Rooms, r)
+		header.Rooms = append(header.Rooms, r)
 	}
-	slices.SortFunc(h.Rooms, func(a, b roomSummary) int { return cmp.Compare(a.Room, b.Room) })
-	return h, nil
+	slices.SortFunc(header.Rooms, func(a, b roomSummary) int { return cmp.Compare(a.Room, b.Room) })
+	return header, nil
 }
 
 // roomPage is what the page of a room shows beside the messages.

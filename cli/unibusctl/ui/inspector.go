@@ -37,7 +37,8 @@ func listHeaders(h nats.Header) (list [][2]string) {
 	size := 0
 	for _, name := range slices.Sorted(maps.Keys(h)) {
 		for _, value := range h[name] {
-			if size += len(name) + len(value) + 1; size > maxHeaderBytes {
+			size += len(name) + len(value) + 1
+			if size > maxHeaderBytes {
 				return append(list, [2]string{"…", "more headers are not shown"})
 			}
 			list = append(list, [2]string{term.Printable(name), term.Printable(value)})
@@ -126,12 +127,13 @@ func checkTopicFilter(filter string) error {
 	}
 	tokens := strings.Split(filter, ".")
 	for i, token := range tokens {
-		if token == "*" || (token == ">" && i == len(tokens)-1) {
+		isFinalWildcard := token == ">" && i == len(tokens)-1
+		if token == "*" || isFinalWildcard {
 			tokens[i] = "any"
 		}
 	}
 	if _, err := bus.ParseTopic(strings.Join(tokens, ".")); err != nil {
-		return bus.E(bus.Invalid, "a filter is a topic such as orders.created, in which * stands for one token, and a last > for the rest")
+		return bus.E(bus.Invalid, "invalid topic filter: use a topic such as orders.created, with * for one token and a final > for the rest")
 	}
 	return nil
 }

@@ -18,6 +18,9 @@ import (
 // Each node's own health is never more than about a second old.
 const clusterReportTTL = 20 * time.Second
 
+// monitorTimeout limits a request of the monitor, so that a dead node does not hold up the news of its death.
+const monitorTimeout = 2 * time.Second
+
 // clusterMonitor asks the nodes for their health once a second while a page is open. It is safe
 // for concurrent use.
 type clusterMonitor struct {
@@ -44,14 +47,14 @@ type healthChange struct {
 }
 
 func newClusterMonitor(s *server) *clusterMonitor {
-	w := &clusterMonitor{
+	m := &clusterMonitor{
 		server: s, local: true, lastChange: map[string]healthChange{}, lastNodeByUser: map[bus.UserKey]string{}, view: buildClusterView(nil, nil, s.now(), false),
 	}
 	for _, u := range s.Reach.API {
 		host, _, _ := strings.Cut(nodes.HostPort(u), ":")
-		w.local = w.local && nodes.IsLoopback(host)
+		m.local = m.local && nodes.IsLoopback(host)
 	}
-	return w
+	return m
 }
 
 // setOpenTabs records the number of open browser tabs. The monitor polls only while there is at least one.
@@ -92,7 +95,7 @@ func (m *clusterMonitor) pollHealth(ctx context.Context) {
 	var both sync.WaitGroup
 	if m.server.manager.mayInspect() {
 		both.Go(func() {
-			ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+			ctx, cancel := context.WithTimeout(ctx, monitorTimeout)
 			defer cancel()
 			if c, err := m.server.API.Cluster(ctx); err == nil {
 				if m.server.RewriteHints != nil {
@@ -123,38 +126,43 @@ func (m *clusterMonitor) pollHealth(ctx context.Context) {
 	if cluster != nil {
 		nodes.NameSilent(health, cluster.Nodes)
 	}
-	view := buildClusterView(health, cluster, m.server.now(), m.local)
+	now := m.server.now()
+	view := buildClusterView(health, cluster, now, m.local)
+	m.trackChanges(view.Nodes, now)
+	view.Rates = m.view.Rates
 	if cluster != nil {
 		view.Upgrade, view.UpgradeCommand = pendingUpgrade(cluster)
-	}
-	for i, s := range view.Nodes {
-		was, before := m.lastChange[s.Name]
-		if !before || was.healthy != s.isHealthy() {
-			was = healthChange{healthy: s.isHealthy()}
-			if before {
-				was.at = m.server.now()
-			}
-			m.lastChange[s.Name] = was
-		}
-		if !s.isHealthy() && !was.at.IsZero() {
-			view.Nodes[i].Since = &was.at
-		}
-	}
-	if cluster != nil {
 		view.Backup = m.backup
-	}
-	if view.Rates = m.view.Rates; cluster != nil && m.server.now().Sub(m.clusterAt) < rateInterval {
-		view.Rates = view.Rates.withReport(cluster, m.server.now())
+		if now.Sub(m.clusterAt) < rateInterval {
+			view.Rates = view.Rates.withReport(cluster, now)
+		}
 	}
 	m.view = view
 	m.server.dataChanged.notify()
 }
 
-// pollBackup fetches the time of the latest backup, at most once a minute. It requires storage level 7 or later, from which
-// backups are recorded in the audit log.
+// trackChanges sets since when each unhealthy node has been so, if the monitor has seen it fail. The caller must hold mu.
+func (m *clusterMonitor) trackChanges(statuses []nodeStatus, now time.Time) {
+	for i, status := range statuses {
+		last, isKnown := m.lastChange[status.Name]
+		if isKnown && last.healthy != status.isHealthy() {
+			last.at = now
+		}
+		last.healthy = status.isHealthy()
+		m.lastChange[status.Name] = last
+		if !last.healthy && !last.at.IsZero() {
+			statuses[i].Since = &last.at
+		}
+	}
+}
+
+// backupAuditLevel is the storage level from which backups are recorded in the audit log.
+const backupAuditLevel = 7
+
+// pollBackup fetches the time of the latest backup, at most once a minute.
 func (m *clusterMonitor) pollBackup(ctx context.Context) {
 	m.mu.Lock()
-	due := m.cluster != nil && m.cluster.Level >= 7 && m.server.now().Sub(m.backupPolledAt) >= time.Minute
+	due := m.cluster != nil && m.cluster.Level >= backupAuditLevel && m.server.now().Sub(m.backupPolledAt) >= time.Minute
 	if due {
 		m.backupPolledAt = m.server.now()
 	}
@@ -162,21 +170,21 @@ func (m *clusterMonitor) pollBackup(ctx context.Context) {
 	if !due {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+	ctx, cancel := context.WithTimeout(ctx, monitorTimeout)
 	defer cancel()
 	last, _, err := m.server.API.Audit(ctx, bus.AuditQuery{Action: admin.BackupCreate, Result: "ok", Newest: true, Limit: 1})
 	if err != nil {
 		return // keep the previous result
 	}
-	s := &backupInfo{Overdue: true}
+	backup := &backupInfo{Overdue: true}
 	if len(last) > 0 {
-		s = &backupInfo{
+		backup = &backupInfo{
 			At: last[0].At, Overdue: m.server.now().Sub(last[0].At) > maxBackupAge, Detail: term.Printable(last[0].Detail),
 		}
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.backup = s
+	m.backup = backup
 }
 
 // currentView returns the result of the latest poll.
@@ -197,18 +205,18 @@ type connectedUser struct {
 func (m *clusterMonitor) usersByNode(all []bus.ConnectionInfo) map[string][]connectedUser {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	gone := map[string]bool{}
+	isDown := map[string]bool{}
 	for _, s := range m.view.Nodes {
-		gone[s.Name] = s.State == stateDown
+		isDown[s.Name] = s.State == stateDown
 	}
 	out := map[string][]connectedUser{}
 	for _, c := range all {
-		g := connectedUser{Name: cmp.Or(string(c.Handle), c.NKey[:8]), Moved: gone[m.lastNodeByUser[c.SignPub]], isMachine: c.Machine}
-		if !g.Moved {
+		user := connectedUser{Name: cmp.Or(string(c.Handle), c.NKey[:shortKeyLength]), Moved: isDown[m.lastNodeByUser[c.SignPub]], isMachine: c.Machine}
+		if !user.Moved {
 			m.lastNodeByUser[c.SignPub] = c.Server
 		}
-		if !slices.ContainsFunc(out[c.Server], func(o connectedUser) bool { return o.Name == g.Name }) {
-			out[c.Server] = append(out[c.Server], g)
+		if !slices.ContainsFunc(out[c.Server], func(o connectedUser) bool { return o.Name == user.Name }) {
+			out[c.Server] = append(out[c.Server], user)
 		}
 	}
 	for _, here := range out {

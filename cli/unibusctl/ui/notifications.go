@@ -24,18 +24,18 @@ type notification struct {
 }
 
 func newNotification(r *room, m client.Message, position uint64, isAlert bool) *notification {
-	c := &notification{Position: position, IsAlert: isAlert}
+	n := &notification{Position: position, IsAlert: isAlert}
 	if r.Encrypted() {
-		return c
+		return n
 	}
 	text, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
 	line := []rune(term.OneLine(string(text[:min(len(text), 10*maxNotificationLength)])))
 	if len(line) > maxNotificationLength {
 		line = append(line[:maxNotificationLength-1], '…')
 	}
-	c.Sender = r.members[m.Sender].DisplayName()
-	c.Text = string(line)
-	return c
+	n.Sender = r.members[m.Sender].DisplayName()
+	n.Text = string(line)
+	return n
 }
 
 // mentions reports whether text contains handle as a word, ignoring case.

@@ -67,7 +67,7 @@ func openPrefs(path string) (*prefsStore, error) {
 		return p, nil
 	}
 	if err != nil {
-		return nil, bus.E(bus.Invalid, "what you have read is not known: %w", err).WithHint("rm %s", path)
+		return nil, bus.E(bus.Invalid, "cannot load the read cursors: %w", err).WithHint("rm %s", path)
 	}
 	p.fileExisted = true
 	return p, nil
@@ -84,7 +84,9 @@ func (p *prefsStore) load() error {
 		return err
 	}
 	for id, seq := range onDisk.Read {
-		if here, known := p.Read[id]; !p.rewound[id] && (!known || seq > here) {
+		here, known := p.Read[id]
+		isLater := !known || seq > here
+		if isLater && !p.rewound[id] {
 			p.Read[id] = seq
 			p.ReadAt[id] = onDisk.ReadAt[id]
 		}
@@ -136,7 +138,8 @@ func (p *prefsStore) setDraft(id bus.RoomID, text string, persist bool) {
 	if p.Drafts[id] == text {
 		return
 	}
-	if p.Drafts[id] = text; text == "" {
+	p.Drafts[id] = text
+	if text == "" {
 		delete(p.Drafts, id)
 	}
 	p.dirtyDrafts[id] = true
@@ -236,7 +239,7 @@ func (p *prefsStore) save() error {
 		err = term.WriteFile(p.path, data, 0o600, true)
 	}
 	if err != nil {
-		return fmt.Errorf("keep what was read: %w", err)
+		return fmt.Errorf("cannot save the read cursors: %w", err)
 	}
 	clear(p.rewound)
 	p.saved = true

@@ -212,5 +212,5 @@ func repairQueue(ctx context.Context, s *server, in actionRequest) (any, error) 
 	case "purge":
 		return s.API.PurgeQueue(ctx, in.Room, in.Queue)
 	}
-	return nil, bus.E(bus.Invalid, "a queue has no such change")
+	return nil, bus.E(bus.Invalid, "unknown queue action %q", in.Change)
 }

@@ -19,15 +19,19 @@ import (
 )
 
 const (
-	maxCachedMessages = 500 // messages kept per room, at most
-	maxCachedBytes    = 256 << 10
-	maxTextBytes      = 16 << 10 // bytes of one message that the page shows; the command line shows all
-	pageSize          = 60       // messages of a durable room in one request
-	maxTrackedUnread  = 50_000   // unread messages whose position is tracked
-	maxParallelRooms  = 6        // rooms that are subscribed at the same time
-	roomSyncInterval  = 30 * time.Second
-	roomRetryInterval = 5 * time.Second  // after a room could not be subscribed
-	requestTimeout    = 12 * time.Second // enough for two nodes that time out and a third that answers
+	maxCachedMessages    = 500 // messages kept per room, at most
+	maxCachedBytes       = 256 << 10
+	maxTextBytes         = 16 << 10 // bytes of one message that the page shows; the command line shows all
+	pageSize             = 60       // messages of a durable room in one request
+	maxTrackedUnread     = 50_000   // unread messages whose position is tracked
+	maxParallelRooms     = 6        // rooms that are subscribed at the same time
+	roomSyncInterval     = 30 * time.Second
+	roomRetryInterval    = 5 * time.Second // after a room could not be subscribed
+	joinTimeout          = 5 * time.Second // for the subscription to a room that the user has just joined
+	joinPollInterval     = 500 * time.Millisecond
+	memberLookupInterval = 5 * time.Second  // for each unknown sender
+	shortKeyLength       = 8                // characters of an nkey that stand for an unknown handle
+	requestTimeout       = 12 * time.Second // enough for two nodes that time out and a third that answers
 )
 
 // Topics of the messages that the web UI publishes. The text of a topicFile message is the name of a file in the room.
@@ -111,6 +115,17 @@ type room struct {
 // unread returns the number of messages that the user has not seen.
 func (r *room) unread() int { return r.untrackedUnread + len(r.unreadPositions) }
 
+// senderNameLocked returns the name of m's sender, or the start of their nkey. The caller must hold roomManager.mu.
+func (r *room) senderNameLocked(m message) string {
+	return cmp.Or(r.members[m.sender].DisplayName(), m.SenderKey[:shortKeyLength])
+}
+
+// isCacheOverfull reports whether the oldest cached message must go. The newest one stays, however large it is.
+func (r *room) isCacheOverfull() bool {
+	isTooLarge := r.recentBytes > maxCachedBytes && len(r.recent) > 1
+	return isTooLarge || len(r.recent) > maxCachedMessages
+}
+
 func newRoomManager(s *server) *roomManager {
 	return &roomManager{
 		server: s, status: client.Disconnected, rooms: map[bus.RoomID]*room{}, missed: map[bus.RoomID]string{},
@@ -136,16 +151,17 @@ func (rm *roomManager) run(ctx context.Context, cfg client.DialConfig) error {
 	cfg.OnRooms = func([]bus.RoomGrant) { rm.server.accessChanged.notify(); rm.syncNeeded.notify() }
 	cfg.OnInvited = func(bus.RoomInvitation) { rm.syncNeeded.notify() }
 	cfg.OnMissed = func(id bus.RoomID, why error) {
-		if rm.recordMissed(id, why); bus.CodeOf(why) == bus.Conflict {
+		rm.recordMissed(id, why)
+		if bus.CodeOf(why) == bus.Conflict {
 			rm.resubscribe(id)
 		}
 	}
-	var dialling sync.WaitGroup
-	defer dialling.Wait()
+	var workers sync.WaitGroup
+	defer workers.Wait()
 	defer end(nil)
-	dialling.Go(func() { rm.processPending(ctx) })
-	dialling.Go(func() { rm.replayOlderAlerts(ctx) })
-	dialling.Go(func() {
+	workers.Go(func() { rm.processPending(ctx) })
+	workers.Go(func() { rm.replayOlderAlerts(ctx) })
+	workers.Go(func() {
 		conn, err := client.Dial(ctx, cfg)
 		if err != nil {
 			end(err)
@@ -202,7 +218,8 @@ func (rm *roomManager) syncRooms(ctx context.Context) (rejected bool) {
 	me, err := rm.server.API.Me(reqCtx)
 	cancel()
 	rm.mu.Lock()
-	if rm.meErr = err; err == nil {
+	rm.meErr = err
+	if err == nil {
 		rm.me = &me
 	}
 	conn := rm.conn
@@ -310,20 +327,22 @@ func (rm *roomManager) handleMessage(r *room, m client.Message) {
 	shown.Index = r.received
 	shown.Late = m.Seq > 0 && (rm.status == client.Disconnected || m.Time.Before(rm.statusChangedAt))
 	r.recent = append(r.recent, shown)
-	r.recentBytes = r.recentBytes + len(shown.Text)
-	for len(r.recent) > maxCachedMessages || (r.recentBytes > maxCachedBytes && len(r.recent) > 1) {
+	r.recentBytes += len(shown.Text)
+	for r.isCacheOverfull() {
 		r.recentBytes -= len(r.recent[0].Text)
 		r.recent[0] = message{} // frees the text: the array outlives the slice
 		r.recent = r.recent[1:]
 	}
 	if !shown.Mine {
-		if r.unreadPositions = append(r.unreadPositions, shown.position()); len(r.unreadPositions) > maxTrackedUnread {
-			r.untrackedUnread = r.untrackedUnread + 1
+		r.unreadPositions = append(r.unreadPositions, shown.position())
+		if len(r.unreadPositions) > maxTrackedUnread {
+			r.untrackedUnread++
 			r.unreadPositions = r.unreadPositions[1:]
 		}
 	}
 	mentioned := !shown.Mine && rm.me != nil && mentions(shown.Text, string(rm.me.Handle))
-	if mentioned || (r.Durable() && alerts.IsRelevant(m.Topic, r.members[m.Sender])) {
+	mayChangeAlerts := r.Durable() && alerts.IsRelevant(m.Topic, r.members[m.Sender])
+	if mentioned || mayChangeAlerts {
 		r.pending = append(r.pending, pendingMessage{m, shown.position(), mentioned})
 		rm.pendingAdded.notify()
 	}
@@ -344,7 +363,8 @@ func (rm *roomManager) handleDeleted(r *room, seq uint64) {
 	for i, m := range r.recent {
 		if m.Seq == seq {
 			r.recentBytes -= len(m.Text)
-			r.recent[i].Text, r.recent[i].Alerts = "", nil
+			r.recent[i].Text = ""
+			r.recent[i].Alerts = nil
 			r.recent[i].headers = nil
 		}
 	}
@@ -361,24 +381,24 @@ func (rm *roomManager) deletedSince(r *room, n int) []uint64 {
 // convertMessage converts m to the form that is sent to the browser. It leaves the sender's name unset.
 func (rm *roomManager) convertMessage(m client.Message) message {
 	body, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
-	s := message{
+	converted := message{
 		Seq: m.Seq, At: m.Time, sender: m.Sender, SenderKey: m.Sender.NKey(), Mine: m.Sender == rm.server.API.Key(),
 		Topic: m.Topic, Size: len(body), Complete: len(body) <= maxTextBytes, Alerts: alertsInMessage(m),
 		FromNodes: m.Sender == bus.SystemKey(), Order: m.Header.Get(bus.OrderHeader), headers: listHeaders(m.Header),
 	}
-	if s.At.IsZero() {
-		s.At = rm.server.now()
+	if converted.At.IsZero() {
+		converted.At = rm.server.now()
 	}
 	text := body[:min(len(body), maxTextBytes)]
-	if !s.Complete { // the cut may be within a character
+	if !converted.Complete { // the cut may be within a character
 		text = []byte(strings.ToValidUTF8(string(text), ""))
 	}
 	if utf8.Valid(text) {
-		s.Text = term.Printable(string(text))
+		converted.Text = term.Printable(string(text))
 	} else {
-		s.Complete = false
+		converted.Complete = false
 	}
-	return s
+	return converted
 }
 
 // findRoom returns a subscribed room. It returns a bus.NotFound error if the user is not a member, and a bus.Unavailable error
@@ -390,7 +410,7 @@ func (rm *roomManager) findRoom(id bus.RoomID) (*room, error) {
 		return r, nil
 	}
 	if rm.me != nil && !slices.ContainsFunc(rm.me.Rooms, func(g bus.RoomGrant) bool { return g.Room == id }) {
-		return nil, bus.E(bus.NotFound, "you are in no room %s", id)
+		return nil, bus.E(bus.NotFound, "you are not a member of room %s", id)
 	}
 	if why := new(bus.Error); errors.As(rm.openErrs[id], &why) {
 		e := bus.E(bus.Unavailable, "room %s is not available yet: %w", id, why)
@@ -416,12 +436,12 @@ func (rm *roomManager) awaitRoom(ctx context.Context, id bus.RoomID) (*room, err
 	}
 }
 
-// awaitJoinedRoom waits up to five seconds until a room that the user has just joined is
+// awaitJoinedRoom waits up to joinTimeout until a room that the user has just joined is
 // subscribed, so that the page can show it at once.
 func (rm *roomManager) awaitJoinedRoom(ctx context.Context, id bus.RoomID) {
-	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()
-	again := time.NewTicker(500 * time.Millisecond)
+	again := time.NewTicker(joinPollInterval)
 	defer again.Stop()
 	rm.syncNeeded.notify()
 	for {
@@ -457,7 +477,7 @@ func (rm *roomManager) cachedHistory(r *room) []message {
 	slices.SortStableFunc(all, func(a, b message) int { return cmp.Compare(a.Seq, b.Seq) })
 	all = slices.CompactFunc(all, func(a, b message) bool { return a.Seq == b.Seq })
 	for i, m := range all {
-		all[i].SenderName = cmp.Or(r.members[m.sender].DisplayName(), m.SenderKey[:8])
+		all[i].SenderName = r.senderNameLocked(m)
 	}
 	return all
 }
@@ -525,7 +545,8 @@ func readBefore(ctx context.Context, r *client.Room, before uint64) (found []cli
 			if older >= 0 {
 				page = page[:older]
 			}
-			if found = append(found, page...); len(found) > pageSize {
+			found = append(found, page...)
+			if len(found) > pageSize {
 				found = found[len(found)-pageSize:]
 				more = true
 			}
@@ -549,12 +570,12 @@ func (rm *roomManager) setSenderNames(ctx context.Context, r *room, messages []m
 	defer rm.mu.Unlock()
 	for i, m := range messages {
 		r.observeTimeLocked(m.At)
-		messages[i].SenderName = cmp.Or(r.members[m.sender].DisplayName(), m.SenderKey[:8]) // the handle is not known
+		messages[i].SenderName = r.senderNameLocked(m)
 	}
 }
 
-// resolveSender reloads the room's members if sender is unknown, at most once every five seconds for each sender. If the limit
-// were per room, the second of two new members would stay unnamed, and their alert acknowledgements would be ignored.
+// resolveSender reloads the room's members if sender is unknown, at most once per memberLookupInterval for each sender. If the
+// limit were per room, the second of two new members would stay unnamed, and their alert acknowledgements would be ignored.
 func (rm *roomManager) resolveSender(ctx context.Context, r *room, sender bus.UserKey) {
 	rm.mu.Lock()
 	_, known := r.members[sender]
@@ -564,7 +585,7 @@ func (rm *roomManager) resolveSender(ctx context.Context, r *room, sender bus.Us
 	}
 	r.lookupMu.Lock()
 	defer r.lookupMu.Unlock()
-	if rm.server.now().Sub(r.lookedUpAt[sender]) > 5*time.Second {
+	if rm.server.now().Sub(r.lookedUpAt[sender]) > memberLookupInterval {
 		rm.loadMembers(ctx, r)
 		r.lookedUpAt[sender] = rm.server.now()
 	}
@@ -592,7 +613,9 @@ func (rm *roomManager) cacheMembers(r *room, members []bus.MemberInfo) {
 func (rm *roomManager) markRead(r *room, position uint64) {
 	rm.mu.Lock()
 	if position > r.readCursor {
-		if r.untrackedUnread -= int(position - r.readCursor); r.untrackedUnread < 0 || (len(r.unreadPositions) > 0 && position >= slices.Min(r.unreadPositions)) { //nolint:gosec // no room has so many
+		r.untrackedUnread -= int(position - r.readCursor) //nolint:gosec // no room has so many
+		reachesTracked := len(r.unreadPositions) > 0 && position >= slices.Min(r.unreadPositions)
+		if r.untrackedUnread < 0 || reachesTracked {
 			r.untrackedUnread = 0
 		}
 		r.readCursor = position

@@ -70,7 +70,8 @@ func (s *server) search(ctx context.Context, in actionRequest) (searchResult, er
 	all.Wait()
 	slices.Sort(out.IncompleteRooms)
 	slices.SortFunc(out.Hits, func(a, b searchHit) int { return cmp.Or(b.At.Compare(a.At), cmp.Compare(b.Seq, a.Seq)) })
-	if out.More = len(out.Hits) > maxSearchHits; out.More {
+	out.More = len(out.Hits) > maxSearchHits
+	if out.More {
 		out.Hits = out.Hits[:maxSearchHits]
 	}
 	return out, nil
@@ -81,14 +82,14 @@ func (s *server) searchRoom(ctx context.Context, id bus.RoomID, want messaging.F
 	if err != nil || !r.Durable() {
 		return nil, err
 	}
-	who := func(k bus.UserKey) bus.MemberInfo {
+	memberOf := func(k bus.UserKey) bus.MemberInfo {
 		s.manager.resolveSender(ctx, r, k)
 		s.manager.mu.Lock()
 		defer s.manager.mu.Unlock()
 		return r.members[k]
 	}
-	t := &messaging.Session{Console: s.console}
-	all, err := t.FindNewest(ctx, r.Room, want, func(m client.Message) bool { return want.Matches(m, who(m.Sender)) },
+	session := &messaging.Session{Console: s.console}
+	all, err := session.FindNewest(ctx, r.Room, want, func(m client.Message) bool { return want.Matches(m, memberOf(m.Sender)) },
 		maxSearchHits+1)
 	page := make([]message, 0, len(all))
 	for _, m := range all {

@@ -36,7 +36,7 @@ const contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 
 
 // buildIndexPage returns the web UI's static HTML page and the Content-Security-Policy for all responses. The style sheet is
 // inlined, so that a browser can paint after one response.
-func buildIndexPage() (page []byte, rules string) {
+func buildIndexPage() (page []byte, policy string) {
 	page, _ = webFiles.ReadFile("web/index.html") // the files are embedded in the program
 	style, _ := webFiles.ReadFile("web/ui.css")
 	digest := sha256.Sum256(style)
@@ -51,6 +51,12 @@ const unauthenticatedReadTimeout = 3 * time.Second
 
 // maxBodyBytes limits the body of every request except a file upload. It allows for the JSON encoding of a 1 MB message.
 const maxBodyBytes = 4 << 20
+
+// Limits of requests that anybody on this machine can send.
+const (
+	maxLoginBodyBytes     = 1 << 10
+	maxRequestHeaderBytes = 16 << 10
+)
 
 // Options configures the web UI's server.
 type Options struct {
@@ -90,7 +96,7 @@ type server struct {
 func Run(ctx context.Context, c *term.Console, o Options) error {
 	at, err := netip.ParseAddrPort(o.Listen)
 	if err != nil || !at.Addr().IsLoopback() {
-		return term.Usagef("--listen %s is no address of this machine alone, such as 127.0.0.1:8499", term.Quote(o.Listen))
+		return term.Usagef("--listen %s is not a loopback address with a port, such as 127.0.0.1:8499", term.Quote(o.Listen))
 	}
 	prefs, err := openPrefs(o.PrefsFile)
 	if err != nil {
@@ -124,8 +130,8 @@ func Run(ctx context.Context, c *term.Console, o Options) error {
 	workers.Go(func() { s.savePrefsLoop(ctx) })
 	go s.printLinksOnEnter(ctx)
 
-	h := &http.Server{
-		Handler: s.handler(), ReadHeaderTimeout: 5 * time.Second, IdleTimeout: time.Minute, MaxHeaderBytes: 16 << 10,
+	httpServer := &http.Server{
+		Handler: s.handler(), ReadHeaderTimeout: 5 * time.Second, IdleTimeout: time.Minute, MaxHeaderBytes: maxRequestHeaderBytes,
 		BaseContext: func(net.Listener) context.Context { return ctx },
 	}
 	workers.Go(func() {
@@ -133,15 +139,15 @@ func Run(ctx context.Context, c *term.Console, o Options) error {
 		if bus.CodeOf(context.Cause(ctx)) == bus.Unauthenticated {
 			<-time.After(time.Second) // lets a reconnecting tab receive the reason too
 		}
-		bound, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second) // time to send the pages their last event
+		shutdownCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second) // time to send the pages their last event
 		defer cancel()
-		_ = h.Shutdown(bound)
-		_ = h.Close()
+		_ = httpServer.Shutdown(shutdownCtx)
+		_ = httpServer.Close()
 	})
 	for _, other := range listeners[1:] {
-		workers.Go(func() { _ = h.Serve(other) })
+		workers.Go(func() { _ = httpServer.Serve(other) })
 	}
-	if err := h.Serve(listeners[0]); !errors.Is(err, http.ErrServerClosed) {
+	if err := httpServer.Serve(listeners[0]); !errors.Is(err, http.ErrServerClosed) {
 		return fmt.Errorf("serve the page: %w", err)
 	}
 	if why := context.Cause(ctx); !errors.Is(why, context.Canceled) {
@@ -195,7 +201,7 @@ func (s *server) handler() http.Handler {
 	inside.HandleFunc("GET /rooms/{room}/files/{name}", fileHandler(s.handleDownload))
 	inside.HandleFunc("PUT /rooms/{room}/files/{name}", fileHandler(s.handleUpload))
 
-	page, rules := buildIndexPage()
+	page, policy := buildIndexPage()
 	all := http.NewServeMux()
 	all.HandleFunc("GET /{$}", func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "text/html; charset=utf-8")
@@ -206,7 +212,7 @@ func (s *server) handler() http.Handler {
 	for _, path := range []string{"/events", "/do/", "/rooms/"} {
 		all.HandleFunc(path, func(w http.ResponseWriter, r *http.Request) {
 			if !s.hasValidSession(r) {
-				writeJSON(w, nil, bus.E(bus.Unauthenticated, "this page is not open any more").WithHint("unibusctl ui"))
+				writeJSON(w, nil, bus.E(bus.Unauthenticated, "the session of this page has ended").WithHint("unibusctl ui"))
 				return
 			}
 			inside.ServeHTTP(w, r)
@@ -217,7 +223,7 @@ func (s *server) handler() http.Handler {
 			_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(unauthenticatedReadTimeout))
 		}
 		h := w.Header()
-		h.Set("Content-Security-Policy", rules)
+		h.Set("Content-Security-Policy", policy)
 		h.Set("X-Content-Type-Options", "nosniff")
 		h.Set("Referrer-Policy", "no-referrer")
 		h.Set("Cross-Origin-Opener-Policy", "same-origin")
@@ -237,7 +243,7 @@ func (s *server) handleLogin(w http.ResponseWriter, r *http.Request) {
 	var in struct {
 		Secret string `json:"secret"`
 	}
-	if err := readJSON(r, 1<<10, &in); err != nil { // the sender may be anybody on this machine
+	if err := readJSON(r, maxLoginBodyBytes, &in); err != nil {
 		writeJSON(w, nil, err)
 		return
 	}
@@ -256,7 +262,7 @@ func readJSON(r *http.Request, limit int64, into any) error {
 	d := json.NewDecoder(http.MaxBytesReader(nil, r.Body, limit))
 	d.DisallowUnknownFields()
 	if err := d.Decode(into); err != nil {
-		return bus.E(bus.Invalid, "this request is not understood: %w", err)
+		return bus.E(bus.Invalid, "invalid request: %w", err)
 	}
 	return nil
 }
@@ -269,11 +275,11 @@ type errorResponse struct {
 }
 
 func newErrorResponse(err error) *errorResponse {
-	f := &errorResponse{Code: bus.CodeOf(err), Message: term.Printable(err.Error())}
+	response := &errorResponse{Code: bus.CodeOf(err), Message: term.Printable(err.Error())}
 	if e := new(bus.Error); errors.As(err, &e) {
-		f.Hint = term.Printable(e.Hint)
+		response.Hint = term.Printable(e.Hint)
 	}
-	return f
+	return response
 }
 
 // writeJSON writes v as the JSON response or, if err is not nil, an errorResponse with the matching HTTP status.

@@ -20,11 +20,11 @@ type spoolFile struct {
 func newSpoolFile(body io.Reader, key []byte) (*spoolFile, error) {
 	block, err := aes.NewCipher(key)
 	if err != nil {
-		return nil, fmt.Errorf("keep the file: %w", err)
+		return nil, fmt.Errorf("cannot buffer the upload: %w", err)
 	}
 	f, err := os.CreateTemp("", "unibus-*")
 	if err != nil {
-		return nil, fmt.Errorf("keep the file: %w", err)
+		return nil, fmt.Errorf("cannot buffer the upload: %w", err)
 	}
 	_ = os.Remove(f.Name()) // Windows refuses it while the file is open
 	s := &spoolFile{file: f, key: block}
@@ -33,7 +33,7 @@ func newSpoolFile(body io.Reader, key []byte) (*spoolFile, error) {
 	}
 	if err != nil {
 		s.close()
-		return nil, fmt.Errorf("keep the file: %w", err)
+		return nil, fmt.Errorf("cannot buffer the upload: %w", err)
 	}
 	return s, nil
 }

@@ -1,0 +1,192 @@
+package ui
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+const (
+	maxMessagesPerEvent  = 30              // new messages in one event
+	messagesBeforeTarget = pageSize / 3    // shown above the message at which a room opens
+	messageRetryInterval = 2 * time.Second // after a room's messages could not be read
+)
+
+// messageBatch is an event with messages of a room.
+type messageBatch struct {
+	Messages     []message `json:"messages"`
+	Reset        bool      `json:"fresh,omitempty"`  // the messages replace all that the page has
+	Read         uint64    `json:"read,omitempty"`   // with Reset: the position up to which the user has read
+	HasOlder     bool      `json:"more,omitempty"`   // with Reset: there are older messages
+	IsStale      bool      `json:"stale,omitempty"`  // with Reset: the history cannot be read, and these are cached messages
+	Reloaded     bool      `json:"again,omitempty"`  // with Reset: the page has the room already, and has missed messages
+	HasNewer     bool      `json:"later,omitempty"`  // with Reset: there are newer messages, after these
+	ScrollTo     uint64    `json:"at,omitempty"`     // with Reset: the message to show first; 0: the newest
+	FirstUnread  uint64    `json:"unseen,omitempty"` // with Reset: the first unread message
+	Draft        string    `json:"draft,omitempty"`  // with Reset: the user's unsent draft
+	MissedReason string    `json:"missed,omitempty"` // why messages before these are missing
+	Deleted      []uint64  `json:"hidden,omitempty"` // sequence numbers of earlier messages that were deleted since
+}
+
+// messageFeed is what one tab has got of a room's messages.
+type messageFeed struct {
+	*eventStream
+	id       bus.RoomID
+	position uint64 // of the message at which the room opens; 0: the first unread one
+
+	room         *room  // nil: the next batch replaces all that the page has
+	newestIndex  uint64 // message.Index of the newest message that the page has
+	deletedCount int    // number of deletions already sent
+	lastMissed   string
+	hasMessages  bool // the page has got messages, if only cached ones
+}
+
+// streamMessages sends a room's messages: first the existing ones around position, or around the first unread
+// one, and then each new one. After an error it starts over.
+func (st *eventStream) streamMessages(id bus.RoomID, position uint64) {
+	feed := &messageFeed{eventStream: st, id: id, position: position}
+	for {
+		wake := st.dataChanged.changed()
+		var retry <-chan time.Time
+		isOpen := true
+		switch batch, err := feed.nextBatch(); {
+		case err != nil:
+			feed.room = nil
+			isOpen = st.send(event{Kind: "said", Error: newErrorResponse(err)})
+			retry = time.After(messageRetryInterval)
+		case batch.hasNews():
+			isOpen = st.sendBatch(batch)
+		}
+		if !isOpen {
+			return
+		}
+		select {
+		case <-wake:
+		case <-retry:
+		case <-st.ctx.Done():
+			return
+		}
+		if !st.throttle() {
+			return
+		}
+	}
+}
+
+func (b messageBatch) hasNews() bool {
+	return b.Reset || len(b.Messages) > 0 || len(b.Deleted) > 0 || b.MissedReason != ""
+}
+
+// nextBatch returns what has changed since the last call.
+func (f *messageFeed) nextBatch() (messageBatch, error) {
+	r, err := f.manager.findRoom(f.id)
+	if err != nil {
+		return messageBatch{}, err
+	}
+	var batch messageBatch
+	if r == f.room {
+		batch = f.newMessages()
+	} else {
+		_, _, f.lastMissed = f.manager.messagesSince(r, 0)
+		batch = messageBatch{Reset: true, MissedReason: f.lastMissed}
+	}
+	if batch.Reset {
+		if batch, err = f.reload(r, batch.MissedReason); err != nil {
+			return messageBatch{}, err
+		}
+		f.deletedCount = 0
+	}
+	f.room = r
+	if len(batch.Messages) > 0 {
+		f.manager.setSenderNames(f.ctx, r, batch.Messages)
+		f.newestIndex = max(f.newestIndex, batch.Messages[len(batch.Messages)-1].Index)
+	}
+	batch.Deleted = f.manager.deletedSince(r, f.deletedCount)
+	f.deletedCount += len(batch.Deleted)
+	return batch, nil
+}
+
+// newMessages returns the cached messages that the page lacks, with Reset if some have left the cache.
+func (f *messageFeed) newMessages() messageBatch {
+	messages, hasGap, missed := f.manager.messagesSince(f.room, f.newestIndex)
+	batch := messageBatch{Messages: messages, Reset: hasGap}
+	if hasGap && !f.room.Durable() {
+		batch.MissedReason = "messages came faster than this page could show them"
+	}
+	if missed != f.lastMissed {
+		f.lastMissed = missed
+		batch.MissedReason = missed
+	}
+	return batch
+}
+
+// reload returns the messages that replace those of the page. While the cluster does not answer, an empty page gets cached ones.
+func (f *messageFeed) reload(r *room, missed string) (batch messageBatch, err error) {
+	if !f.hasMessages && f.monitor.currentView().HasNoQuorum { // without waiting for the request to fail
+		f.hasMessages = f.sendCachedHistory(r)
+	}
+	batch, f.newestIndex, err = f.initialBatch(r, missed, f.position, r == f.room)
+	switch {
+	case err == nil:
+		f.hasMessages = true
+	case !f.hasMessages && bus.CodeOf(err) == bus.Unavailable:
+		f.hasMessages = f.sendCachedHistory(r)
+	}
+	return batch, err
+}
+
+// sendCachedHistory sends the browser the room's cached messages, as a fallback when its history cannot be read. It reports
+// whether it sent any.
+func (st *eventStream) sendCachedHistory(r *room) bool {
+	cached := st.manager.cachedHistory(r)
+	return r.Durable() && len(cached) > 0 && st.sendBatch(messageBatch{
+		Messages: cached, Reset: true, IsStale: true, HasOlder: cached[0].Seq > 1, Draft: st.prefs.draft(r.ID()),
+		MissedReason: "the cluster does not answer: these are the last known messages, and some may be missing",
+	})
+}
+
+// sendBatch sends new messages in small chunks, because the browser cannot paint while it processes one.
+func (st *eventStream) sendBatch(out messageBatch) bool {
+	for ; !out.Reset && len(out.Messages) > maxMessagesPerEvent; out.Messages = out.Messages[maxMessagesPerEvent:] {
+		if !st.send(event{Kind: "said", Data: messageBatch{Messages: out.Messages[:maxMessagesPerEvent]}}) {
+			return false
+		}
+	}
+	return st.send(event{Kind: "said", Data: out})
+}
+
+// initialBatch returns the messages to show when a room is opened, or its newest messages if reloaded is set. n is the number
+// of messages that this process had received in the room before the call.
+func (st *eventStream) initialBatch(
+	r *room, missed string, position uint64, reloaded bool) (out messageBatch, n uint64, err error,
+) {
+	ctx, cancel := context.WithTimeout(st.ctx, requestTimeout)
+	defer cancel()
+	n, read, firstUnread := st.manager.readState(r)
+	out = messageBatch{Reset: true, Reloaded: reloaded, Read: read, MissedReason: missed, Draft: st.prefs.draft(r.ID())}
+	if !reloaded {
+		out.ScrollTo = cmp.Or(position, firstUnread)
+		out.FirstUnread = firstUnread
+	}
+	if !r.Durable() {
+		out.Messages, _, _ = st.manager.messagesSince(r, 0)
+		return out, n, nil
+	}
+	if out.ScrollTo != 0 {
+		out.Messages, out.HasNewer, err = st.manager.loadAround(ctx, r, out.ScrollTo, messagesBeforeTarget)
+		out.HasOlder = out.ScrollTo > messagesBeforeTarget
+	}
+	if len(out.Messages) == 0 && err == nil {
+		out.ScrollTo = 0
+		out.HasNewer = false
+		out.Messages, out.HasOlder, err = st.manager.loadHistory(ctx, r, 0)
+	}
+	if err == nil {
+		st.manager.mu.Lock()
+		r.lastPage = slices.Clone(out.Messages)
+		st.manager.mu.Unlock()
+	}
+	return out, n, err
+}
