@@ -51,6 +51,7 @@ var mayTable = map[action]string{
 	admin.RoomCreate:          "y     f     f      f      f      f        y",
 	roomShow:                  "y     y     y      y      n      n        y",
 	memberList:                "y     y     y      y      n      n        y",
+	roomMessages:              "n     y     y      y      n      n        y",
 	queueShow:                 "n     y     y      y      n      n        y",
 	queuePause:                "n     y     f      f      n      n        f",
 	queueResume:               "n     y     f      f      n      n        f",
