@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -128,6 +129,9 @@ func (l *Lease) acquire(ctx context.Context, begin func(context.Context) (uint64
 	var unwritableSince time.Time // when the record became readable but not writable
 	for {
 		f, err := l.doRequest(ctx, l.readState)
+		if bus.CodeOf(err) == bus.NotFound && l.isOutsideRoom(ctx) {
+			return err
+		}
 		switch code := bus.CodeOf(err); {
 		case err == nil:
 		case code == bus.Unavailable, code == bus.NotFound: // NotFound: all nodes are of an older build
@@ -169,6 +173,15 @@ func (l *Lease) acquire(ctx context.Context, begin func(context.Context) (uint64
 			return err
 		}
 	}
+}
+
+// isOutsideRoom reports whether the nodes confirm that the user is not a member of the room. Admins and auditors can open such a
+// room, and would otherwise wait for ever for its lease.
+func (l *Lease) isOutsideRoom(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	me, err := l.API.Me(ctx)
+	return err == nil && !slices.ContainsFunc(me.Rooms, func(g bus.RoomGrant) bool { return g.Room == l.Room })
 }
 
 // tryAcquire tries to make this process the active worker by writing the lease record. It fails if another process wrote the
