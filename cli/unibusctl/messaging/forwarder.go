@@ -18,8 +18,6 @@ type ForwarderOptions struct {
 	Topic     string // only messages under this topic
 	WorkerID  string // unique name of this process
 	Forwarder *forward.Forwarder
-
-	isPager bool
 }
 
 // RunForwarder delivers the messages of a durable room to a command while this process is the active worker.
@@ -44,11 +42,6 @@ func (t *Session) WithLease(
 			if !r.Durable() {
 				return bus.E(bus.Conflict, "room %s stores no messages, so a forwarder has no cursor in it",
 					s.Room).WithHint("unibusctl room sub %s --exec COMMAND", s.Room)
-			}
-			if s.isPager {
-				if err := checkAlertRoom(r); err != nil {
-					return err
-				}
 			}
 			started = true
 			s.Forwarder.Lease = &forward.Lease{Console: t.Console, API: t.API, Room: s.Room, Name: s.Name, WorkerID: s.WorkerID}

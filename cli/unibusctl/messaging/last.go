@@ -37,12 +37,3 @@ func (t *Session) printRaw(data []byte) error {
 	_, err = w.Write(data)
 	return err
 }
-
-// checkAlertRoom returns an error if r is a state room, which keeps only the newest message per topic. There a later message
-// would replace an alert or its acknowledgement.
-func checkAlertRoom(r *client.Room) error {
-	if r.IsState() {
-		return bus.E(bus.Conflict, "room %s is a state room, which has no alerts", r.ID()).WithHint("unibusctl room create NEW --durable")
-	}
-	return nil
-}

@@ -45,6 +45,9 @@ func (p *pager) work(ctx context.Context, room *client.Room, next uint64, at tim
 	if _, err := p.refresh(ctx); err != nil { // without the members, acknowledgements would be ignored
 		return err
 	}
+	if room.IsState() { // a refusal would silence a pager that does some good there
+		p.WarnAlways("room %s is a state room, where a later message replaces an alert or its acknowledgement: use a durable room", room.ID())
+	}
 	w := &worker{
 		pager: p, room: room, ownersByRoom: map[bus.RoomID][]bus.Handle{}, lookedUpAt: map[bus.UserKey]time.Time{},
 		publishedRequests: map[string]bool{}, handledPresses: map[press]bool{},
