@@ -75,6 +75,11 @@ func ReadReport(topic, header string, text, document []byte) Report {
 	return r
 }
 
+// isAlertTopic reports whether topic is "alert" or lies below it, as alert.db1 does.
+func isAlertTopic(topic string) bool {
+	return topic == topicAlert || strings.HasPrefix(topic, topicAlert+".")
+}
+
 // readSimpleReport extracts the alerts from a message whose sender is neither Alertmanager nor Grafana.
 func readSimpleReport(topic string, text, document []byte) Report {
 	line, rest, _ := strings.Cut(strings.TrimSpace(string(text)), "\n")
@@ -82,7 +87,8 @@ func readSimpleReport(topic string, text, document []byte) Report {
 		// A later line that only looks like a resolution must not swallow what the first line reports.
 		_, isStatusLine := parseAlertLine(strings.TrimSpace(line))
 		_, isKnownDocument := parseSingleAlert(document)
-		isGuess := topic == topicAlert && !isStatusLine && !isKnownDocument && !slices.ContainsFunc(all, func(a Alert) bool { return a.Firing })
+		isAnyFiring := slices.ContainsFunc(all, func(a Alert) bool { return a.Firing })
+		isGuess := isAlertTopic(topic) && !isStatusLine && !isKnownDocument && !isAnyFiring
 		if isGuess {
 			all[0].Says = bus.Truncate(strings.TrimSpace(line), maxDescriptionBytes)
 		}
@@ -99,7 +105,7 @@ func readSimpleReport(topic string, text, document []byte) Report {
 		one.Firing = false
 		return Report{Alerts: []Alert{one}, IsGuess: true}
 	}
-	if topic != topicAlert {
+	if !isAlertTopic(topic) {
 		return Report{}
 	}
 	if name, isDown := strings.CutSuffix(line, " is down"); isDown && rest == "" {

@@ -194,7 +194,7 @@ func roomHistoryCommand(a *app) *cli.Command {
 			"   unibusctl room history ops --grep 'certificate n2' --since 14d --until 7d --by carol",
 		Flags: []cli.Flag{
 			topicFlag(&want.Topic),
-			&cli.StringFlag{Name: "grep", Usage: "only messages that contain all these `WORDS`, in any case", Destination: &want.Words},
+			&cli.StringFlag{Name: "grep", Usage: "only messages that contain all these `WORDS`, in any case; also in the details of alerts", Destination: &want.Words},
 			&cli.StringFlag{Name: "by", Usage: "only messages of this `HANDLE`, or of the hook with this name", Destination: &want.Sender},
 			&cli.StringFlag{
 				Name: "since", Usage: "only messages since this `TIME`, or this long ago",

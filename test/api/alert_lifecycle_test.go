@@ -268,3 +268,71 @@ func (w *alertWorld) testWatchdog(t *testing.T) {
 	w.run(t, 0, "hook revoke alerts watchdog --yes")
 	w.waitForAlerts(t, "")
 }
+
+// TestAlertsReachThePager runs a pager through a topic below alert and the replacement of a leaked webhook.
+func TestAlertsReachThePager(t *testing.T) {
+	tier.Long(t, tier.Area("monitoring"))
+	t.Parallel()
+	w := &alertWorld{hookWorld{apiWorld: newAPIWorld(t, cluster.Options{})}}
+	w.As(w.Alice).Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "alerts", "durable": true})
+	w.AdminClient.MustChange(t, "PUT", "/v1/rooms/alerts/members/bob", jsonObject{"role": "writer"})
+	t.Run("refused workers", w.testRefusedWorkers)
+
+	pages := filepath.Join(t.TempDir(), "pages")
+	pager := w.CLICommand(map[string]string{"UNIBUS_IDENTITY": w.Bob.SeedFile(t)}, "room", "pager", "alerts", "--from", "start",
+		"--exec", `echo "$(tr '\n' ' ') rings=$UNIBUS_RINGS open=$UNIBUS_OPEN" >> `+pages)
+	if err := pager.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _, _ = pager.Process.Kill(), pager.Wait() })
+	waitForPage := func(want string) {
+		t.Helper()
+		cluster.WaitFor(t, time.Minute, want, func() error {
+			if got, err := os.ReadFile(pages); !strings.HasSuffix(string(got), want+"\n") {
+				return fmt.Errorf("%q: %w", got, err)
+			}
+			return nil
+		})
+	}
+
+	leaked := w.create(t, "am", 0).Secret
+	w.run(t, 0, "room pub alerts person --topic alert.db1")
+	waitForPage("person topic=alert.db1 rings=true open=1")
+	w.run(t, 0, "alert resolve alerts --all")
+	waitForPage("rings=false open=0")
+	w.postUntilStored(t, 1, leaked, "?topic=alert.db2", "script")
+	waitForPage("script topic=alert.db2 rings=true open=1")
+	w.run(t, 0, "alert resolve alerts --all")
+	waitForPage("rings=false open=0")
+
+	document := func(status string) string {
+		return `{"groupKey":"g","alerts":[{"status":"` + status + `","labels":{"alertname":"Crash"},` +
+			`"annotations":{"summary":"It crashes","description":"Five restarts"}}]}`
+	}
+	w.postUntilStored(t, 1, leaked, "", document("firing"))
+	waitForPage("Five restarts rings=true open=1")
+	if found := w.run(t, 0, "room history alerts --grep restarts"); strings.Count(found, "FIRING Crash") != 1 {
+		t.Errorf("a search for the description finds %q", found)
+	}
+	w.run(t, 0, "hook revoke alerts am --yes")
+	recreated := w.create(t, "am", 0).Secret
+	if status, _ := w.post(t, 2, leaked, "", document("resolved")); status == http.StatusOK {
+		t.Error("the leaked secret still works")
+	}
+	w.postUntilStored(t, 2, w.create(t, "other", 0).Secret, "", document("resolved"))
+	w.want(t, "list alerts", "Crash firing")
+	w.postUntilStored(t, 3, recreated, "", document("resolved"))
+	w.waitForAlerts(t, "")
+	waitForPage("Resolved: Crash: It crashes rings=false open=0")
+}
+
+// A worker that could never deliver anything ends with the reason.
+func (w *alertWorld) testRefusedWorkers(t *testing.T) {
+	asAdmin := map[string]string{"UNIBUS_IDENTITY": w.Admin.SeedFile(t)}
+	for _, verb := range []string{"forward", "pager"} {
+		r := w.CLIEnvironment(asAdmin, nil, "room", verb, "alerts", "--exec", "true")
+		if r.Code != 1 || !strings.Contains(r.Stderr, "you are not a member of room alerts") || strings.Contains(r.Stderr, "WARNING") {
+			t.Errorf("room %s of an admin who is no member: exit %d: %s", verb, r.Code, r.Stderr)
+		}
+	}
+}

@@ -473,6 +473,16 @@ var core = []Control{
 		[]Test{{Dir: "test/rooms", Name: "TestFleetSafety/expired_requests", WantMessage: "has expired"}},
 	},
 	{
+		"alert-source", "any webhook resolves the alerts of older ones",
+		[]Edit{{"cli/unibusctl/alerts/alert.go", " && s.hook == other.hook", ""}},
+		[]Test{{Dir: "cli/unibusctl/alerts", Name: "TestRecreatedHookResolvesEarlierAlerts"}},
+	},
+	{
+		"alert-successor", "a leaked webhook resolves the alerts of the one that has replaced it",
+		[]Edit{{"cli/unibusctl/alerts/alert.go", " && s.createdAt.Before(other.createdAt)", ""}},
+		[]Test{{Dir: "cli/unibusctl/alerts", Name: "TestRecreatedHookResolvesEarlierAlerts"}},
+	},
+	{
 		"message-on-stdin", "a member's message runs as a command of whoever forwards the room",
 		[]Edit{{"cli/unibusctl/forward/command.go", `Line: f.Command,`, `Line: f.Command + " " + string(m.Data),`}},
 		[]Test{

@@ -44,6 +44,9 @@ const (
 // maxIDsPerMessage keeps the headers of an action within bus.MaxHeaderBytes.
 const maxIDsPerMessage = 300
 
+// maxByBytes limits Action.By if any member may have written it.
+const maxByBytes = 64
+
 // Action is a user's response to alerts, such as an acknowledgement or a snooze.
 type Action struct {
 	Verb Verb
@@ -162,7 +165,8 @@ func (s *State) do(act Action, all []*Alert, now time.Time) (events []Event) {
 			a.reopen(now)
 			kind = Unacked
 		}
-		if s.schedule(a); kind != "" {
+		s.schedule(a)
+		if kind != "" {
 			events = append(events, Event{Kind: kind, Alert: *a, By: act.By})
 		}
 	}
@@ -173,17 +177,12 @@ func (s *State) do(act Action, all []*Alert, now time.Time) (events []Event) {
 // IsAck reports whether topic is that of an acknowledgement.
 func IsAck(topic string) bool { return strings.HasPrefix(topic, topicAck+".") }
 
-// AckMessage returns the room message that acknowledges alerts. which is an alert's sequence number, or FIRST-LAST for all
-// unacknowledged alerts in that range. who is the acknowledging user, or empty for the sender.
-func AckMessage(which, who string) client.OutgoingMessage {
-	return client.OutgoingMessage{
-		Topic: strings.TrimSuffix(topicAck+"."+which+"."+who, "."), Data: []byte(strings.TrimSpace(who + " acknowledged")),
-	}
-}
-
 // IsAction reports whether m's topic and headers mark it as an Action on alerts, such as an acknowledgement.
-func IsAction(m client.Message) bool {
-	return IsAck(m.Topic) || (strings.HasPrefix(m.Topic, topicAlert+".") && m.Header.Get(verbHeader) != "")
+func IsAction(m client.Message) bool { return IsAck(m.Topic) || hasActionHeader(m) }
+
+// hasActionHeader reports whether m is an action under alert.VERB. Without the header, such a message is an alert.
+func hasActionHeader(m client.Message) bool {
+	return strings.HasPrefix(m.Topic, topicAlert+".") && m.Header.Get(verbHeader) != ""
 }
 
 // applyAction applies the Action in m, for which IsAction must be true. A malformed message changes nothing, so its alerts
@@ -198,7 +197,7 @@ func (s *State) applyAction(m client.Message, topic []string, from bus.MemberInf
 		act.By = cmp.Or(string(from.Handle), "the pager")
 	case m.Sender == s.Pager:
 	case s.Pager == (bus.UserKey{}):
-		act.By = bus.Truncate(act.By, 64) + " (via " + string(from.Handle) + ")"
+		act.By = bus.Truncate(act.By, maxByBytes) + " (via " + string(from.Handle) + ")"
 	default:
 		return nil
 	}
@@ -226,7 +225,7 @@ func readableBy(member bus.MemberInfo, all []*Alert) []*Alert {
 	return slices.DeleteFunc(all, func(a *Alert) bool { return !topics.MaySubscribe(a.topic) })
 }
 
-// Ack acknowledges the alerts that which selects (see AckMessage), and reports whether that changed anything.
+// Ack acknowledges the alerts that which selects (see findBySeq), and reports whether that changed anything.
 func (s *State) Ack(which, who string) (changed bool) {
 	return len(s.do(Action{Verb: Ack, By: who}, s.findBySeq(which), s.now)) > 0
 }
@@ -238,7 +237,9 @@ func (s *State) findBySeq(which string) (out []*Alert) {
 	first, _ := strconv.ParseUint(from, 10, 64)
 	last, _ := strconv.ParseUint(cmp.Or(to, from), 10, 64)
 	for i := range s.open {
-		if a := &s.open[i]; first <= a.Seq && a.Seq <= last && (a.AckedBy == "" || !isRange) {
+		a := &s.open[i]
+		isSkipped := isRange && a.AckedBy != ""
+		if first <= a.Seq && a.Seq <= last && !isSkipped {
 			out = append(out, a)
 		}
 	}
@@ -287,7 +288,7 @@ func (s *State) Messages(act Action, all []Alert) (out []client.OutgoingMessage)
 }
 
 // encodeAction encodes an action on the given alerts as one or more room messages. If which is not empty, the last message
-// uses it in an ack topic (see AckMessage).
+// uses it in an ack topic (see findBySeq).
 func (s *State) encodeAction(act Action, all []*Alert, which string) (out []client.OutgoingMessage) {
 	for part := range slices.Chunk(all, maxIDsPerMessage) {
 		x := Selection{AsOf: s.lastSeq}

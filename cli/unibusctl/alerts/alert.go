@@ -47,6 +47,7 @@ type Alert struct {
 
 	id         string // the hook's key followed by hook.Alert.ID; empty: a single event, which no message will resolve
 	shortID    string
+	source     source
 	topic      string    // topic of the first report
 	reminds    bool      // see hook.Report.Reminds
 	isLegacy   bool      // its latest report was stored before level 8
@@ -55,6 +56,18 @@ type Alert struct {
 	repeatedAt time.Time // time of the first report after the acknowledgement
 	reopenedAt time.Time // when its last acknowledgement or snooze ended
 	ended      bool      // marked for State.dropEnded
+}
+
+// source is the hook that has reported an alert. Its name is empty for any other sender.
+type source struct {
+	hook      bus.HookName
+	createdAt time.Time
+}
+
+// isReplacedBy reports whether other is a later hook with the same name. That gives nobody a new power: a name is free only
+// after its hook was revoked, and whoever may create a hook could also have renewed the old one's secret.
+func (s source) isReplacedBy(other source) bool {
+	return s.hook != "" && s.hook == other.hook && s.createdAt.Before(other.createdAt)
 }
 
 type reminder struct {
@@ -73,6 +86,23 @@ func Reported(m client.Message, r hook.Report) (firing, resolved []Alert) {
 		}
 	}
 	return firing, resolved
+}
+
+// SearchText returns what the alerts in m say about themselves, such as their descriptions and labels. A webhook's text leaves
+// much of that out.
+func SearchText(m client.Message) string {
+	if m.Header.Get(hook.AlertsHeader) == "" && m.Header.Get(bus.OriginalHeader) == "" {
+		return "" // the text is all there is
+	}
+	var parts []string
+	for _, a := range ReadReport(m, true).Alerts {
+		parts = append(parts, a.Name, a.Summary, a.Description, a.Severity)
+		parts = append(parts, a.Links...)
+		for name, value := range a.Labels {
+			parts = append(parts, name+"="+value)
+		}
+	}
+	return strings.Join(parts, "\n")
 }
 
 // newAlert returns alert number n of the report in message m.
@@ -126,7 +156,8 @@ func (a *Alert) isRestartedBy(report hook.Alert) bool {
 // isNewerThan reports whether a began after the outage that report resolves. Such a stale report can come from the slower of
 // two redundant senders.
 func (a *Alert) isNewerThan(report hook.Alert) bool {
-	return !report.Until.IsZero() && !report.Since.IsZero() && report.Since.Unix() < a.Since.Unix() && report.Until.Unix() <= a.Since.Unix()
+	hasTimes := !report.Since.IsZero() && !report.Until.IsZero()
+	return hasTimes && report.Since.Unix() < a.Since.Unix() && report.Until.Unix() <= a.Since.Unix()
 }
 
 func (a *Alert) isUnacked() bool { return a.AckedBy == "" && a.SnoozedBy == "" && !a.AutoGranted }
@@ -199,7 +230,11 @@ func later(a, b time.Time) time.Time {
 }
 
 // Where returns the labels that say which host or pod the alert is about, as NAME=VALUE. It is empty if there are none.
+// A single event has no labels, but a topic such as alert.db1 may say it.
 func (a Alert) Where() string {
+	if a.IsSingleEvent() && len(a.Labels) == 0 && strings.HasPrefix(a.topic, topicAlert+".") {
+		return "topic=" + a.topic
+	}
 	find := func(names ...string) string {
 		for _, name := range names {
 			if value := a.Labels[name]; value != "" {
@@ -238,5 +273,9 @@ func (a Alert) Link() string {
 // IsWebLink reports whether link is an absolute http or https URL without a login, which could disguise its host.
 func IsWebLink(link string) bool {
 	u, err := url.Parse(link)
-	return err == nil && (u.Scheme == "http" || u.Scheme == "https") && u.Host != "" && u.User == nil && !strings.Contains(link, " ")
+	if err != nil || strings.Contains(link, " ") {
+		return false
+	}
+	isWeb := u.Scheme == "http" || u.Scheme == "https"
+	return isWeb && u.Host != "" && u.User == nil
 }

@@ -17,8 +17,8 @@ import (
 // Topics of the messages about alerts. WHICH is the sequence number of the message that reported an alert, or
 // FIRST-LAST for all unacknowledged alerts in that range.
 //
-//	alert                a message that triggers a page, like the alerts that a hook reports
-//	alert.VERB           an action of the sender, which the headers describe: see actions.go
+//	alert, alert.>       a message that triggers a page, like the alerts that a hook reports
+//	alert.VERB           with the headers of an action, that action of the sender: see actions.go
 //	ack.WHICH            the sender acknowledges; with those headers, they count instead of WHICH
 //	ack.WHICH.HANDLE     the pager acknowledges for a user who has pressed a notification's button
 //	call.LAST.STEP.NAME  the pager with this name has paged for all alerts up to LAST: see package pager
@@ -89,7 +89,7 @@ func (s *State) Apply(m client.Message, from bus.MemberInfo) []Event {
 	changes, isControl := s.applyControl(m, from)
 	if !isControl {
 		// treat an unknown sender as a hook: better a spurious page than none
-		changes = s.applyReport(m, ReadReport(m, from.Kind().IsHook() || from.Handle == ""))
+		changes = s.applyReport(m, from, ReadReport(m, from.Kind().IsHook() || from.Handle == ""))
 		changes = append(changes, s.Expire(m.Time)...) // a reminder can end an acknowledgement
 	}
 	if len(s.open) == 0 {
@@ -107,10 +107,11 @@ func (s *State) applyControl(m client.Message, from bus.MemberInfo) (events []Ev
 	if from.Kind().IsHook() || (from.Handle == "" && !fromPager) {
 		return nil, false
 	}
+	mayAnnounce := fromPager || s.Pager == (bus.UserKey{})
 	switch {
 	case IsAction(m):
 		return s.applyAction(m, topic, from), true
-	case topic[0] == topicRequest && len(topic) == 5 && (fromPager || s.Pager == (bus.UserKey{})):
+	case topic[0] == topicRequest && len(topic) == requestTopicTokens && mayAnnounce:
 		s.applyRequest(m, topic)
 	default:
 		return nil, topic[0] == topicAck || topic[0] == topicPage
@@ -118,84 +119,23 @@ func (s *State) applyControl(m client.Message, from bus.MemberInfo) (events []Ev
 	return nil, true
 }
 
+// isAlertTopic reports whether topic is "alert" or lies below it, as alert.db1 does.
+func isAlertTopic(topic string) bool {
+	return topic == topicAlert || strings.HasPrefix(topic, topicAlert+".")
+}
+
 // ReadReport parses the alerts that m reports. A message that is not from a webhook reports an alert only if its topic is
-// "alert".
+// "alert" or lies below it.
 func ReadReport(m client.Message, fromHook bool) hook.Report {
 	text, document := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
 	switch {
+	case hasActionHeader(m) && m.Header.Get(hook.AlertsHeader) == "": // no alert, even if its sender is unknown
 	case fromHook:
 		return hook.ReadReport(m.Topic, m.Header.Get(hook.AlertsHeader), text, document)
-	case m.Topic == topicAlert:
+	case isAlertTopic(m.Topic):
 		return hook.Report{Alerts: []hook.Alert{newSingleEvent(string(text), m.Header.Get(severityHeader))}}
 	}
 	return hook.Report{}
-}
-
-// applyReport applies the alerts that a message reports. An alert keeps the sequence number of its first report,
-// so a reminder does not page again. Only the hook that reported an alert can resolve it.
-func (s *State) applyReport(m client.Message, r hook.Report) (events []Event) {
-	if len(r.Alerts)+len(r.Ends) == 0 {
-		return nil
-	}
-	known := s.indexByID(r)
-	sender := m.Sender.Hex() + " "
-	var added []Alert
-	firing := map[string]int{} // if a message says several things about an alert, its last firing report counts
-	for n, one := range r.Alerts {
-		if one.Firing && one.ID != "" {
-			firing[one.ID] = n
-		}
-	}
-	for n, one := range r.Alerts {
-		if counts, ok := firing[one.ID]; ok && counts != n {
-			continue
-		}
-		a := known[sender+one.ID]
-		switch {
-		case one.Firing && a != nil && !a.isRestartedBy(one):
-			s.noteReminder(a, m, one)
-		case one.Firing:
-			if a != nil { // the new alert replaces it
-				a.ended = true
-			}
-			added = append(added, newAlert(m, r, n))
-		case a != nil && !a.isNewerThan(one):
-			if r.IsGuess {
-				s.keepSpan(a, m.Seq)
-			}
-			events = s.resolve(events, a, "")
-		case a == nil && r.IsGuess && m.Topic == topicAlert: // such as "the error rate is up"
-			added = append(added, newAlert(m, hook.Report{Alerts: []hook.Alert{newSingleEvent(one.Says, "")}}, 0))
-		}
-	}
-	for _, id := range r.Ends {
-		if a := known[sender+id]; a != nil {
-			events = s.resolve(events, a, "")
-		}
-	}
-	if len(known) > 0 {
-		s.dropEnded()
-	}
-	for _, a := range added {
-		events = append(events, Event{Kind: Fired, Alert: a})
-	}
-	s.insert(added...)
-	return events
-}
-
-// indexByID returns the open alerts by ID, for matching against report r. It returns nil if r cannot refer to an existing
-// alert.
-func (s *State) indexByID(r hook.Report) map[string]*Alert {
-	if len(r.Alerts) == 1 && r.Alerts[0].ID == "" && len(r.Ends) == 0 {
-		return nil
-	}
-	byID := map[string]*Alert{}
-	for i := range s.open {
-		if a := &s.open[i]; a.id != "" { // only an alert with an ID from its source can be resolved by a later report
-			byID[a.id] = a
-		}
-	}
-	return byID
 }
 
 // noteReminder records that an open alert was reported again.

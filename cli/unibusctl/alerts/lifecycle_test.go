@@ -19,9 +19,13 @@ import (
 var (
 	pagerKey, bob, alertmanagerKey, otherHookKey, unknownKey = bus.UserKey{1}, bus.UserKey{2}, bus.UserKey{3}, bus.UserKey{4}, bus.UserKey{5}
 
+	recreatedKey = bus.UserKey{6} // the hook that has replaced that of alertmanagerKey
+	namesakeKey  = bus.UserKey{7} // a writer whose handle is that hook's name
+
 	testMembers = map[bus.UserKey]bus.MemberInfo{
 		pagerKey: {Handle: "caller"}, bob: {Handle: "bob"},
-		alertmanagerKey: {Handle: "h1", Hook: "am"}, otherHookKey: {Handle: "h2", Hook: "other"},
+		alertmanagerKey: {Handle: "h1", Hook: "am"}, otherHookKey: {Handle: "h2", Hook: "other", AddedAt: testStart},
+		recreatedKey: {Handle: "h3", Hook: "am", AddedAt: testStart}, namesakeKey: {Handle: "am", AddedAt: testStart},
 	}
 	testStart = time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)
 )
@@ -165,6 +169,65 @@ func TestOnlyMembersAct(t *testing.T) {
 	if got := r.replay(1).Open()[0].AckedBy; got != "ann.lee (via caller)" {
 		t.Errorf("a reader who does not know the pager shows %q", got)
 	}
+}
+
+// Every topic below alert raises an alert, also one that is spelled like an action. An action raises none.
+func TestTopicsBelowAlert(t *testing.T) {
+	for _, topic := range []string{"alert.db1", "alert.web-1.disk", "alert.resolve"} {
+		for _, who := range []bus.UserKey{bob, otherHookKey, unknownKey} {
+			r := newTestRoom(t)
+			send := r.post
+			if who == bob {
+				send = r.say
+			}
+			r.want(send(who, topic, "disk full"), "disk full fired", "disk full firing")
+			if all := r.Open(); len(all) != 1 || all[0].Where() != "topic="+topic || !all[0].Rings(DefaultThreshold) {
+				t.Errorf("%s: %+v", topic, all)
+			}
+			r.want(send(who, "alerts.db1", "no alert"), "", "disk full firing")
+			r.want(r.publish(unknownKey, r.Messages(Action{Verb: Snooze}, r.Open())...), "", "disk full firing")
+			r.want(r.act(Snooze, 0), "disk full snoozed bob", "disk full snoozed")
+		}
+	}
+	r := newTestRoom(t)
+	r.want(r.post(otherHookKey, "alert.db1", "backup is down"), "backup is down fired", "backup is down firing")
+	r.want(r.post(otherHookKey, "alert.db1", "backup is up"), "backup is down resolved", "")
+	r.want(r.post(otherHookKey, "alert.db1", "the load is up"), "the load is up fired", "the load is up firing")
+}
+
+// A hook that was created again resolves the alerts of the revoked one. Nobody else can, and it does not work the other way.
+func TestRecreatedHookResolvesEarlierAlerts(t *testing.T) {
+	r := newTestRoom(t)
+	post := func(who bus.UserKey, names ...string) []Event {
+		return r.post(who, "am", alertmanagerJSON(0, "", names...))
+	}
+	post(alertmanagerKey, "Disk", "CPU")
+	for _, who := range []bus.UserKey{otherHookKey, namesakeKey, unknownKey} {
+		r.want(post(who, "Disk!"), "", "Disk firing, CPU firing")
+	}
+	r.want(post(recreatedKey, "Disk!"), "Disk resolved", "CPU firing")
+	r.want(post(recreatedKey, "CPU"), "CPU fired", "CPU firing")
+	r.want(post(alertmanagerKey, "CPU!"), "", "CPU firing") // stored while the revoke was on its way
+	r.want(post(recreatedKey, "CPU!"), "CPU resolved", "")
+
+	r.post(alertmanagerKey, "am", alertmanagerJSON(0, `"truncatedAlerts":1,`, "RAM"))
+	r.want(post(recreatedKey, "RAM!"), "RAM resolved, AlertsOmitted resolved", "")
+
+	r.post(alertmanagerKey, "alert", "backup is down")
+	r.post(otherHookKey, "x", "FIRING Job")
+	r.want(r.post(recreatedKey, "alert", "backup is up"), "backup is down resolved", "Job firing")
+	if next, _ := r.Cursor(99, r.clock); len(r.replay(next).Open()) != 1 {
+		t.Errorf("a replay from %d takes the end of an alert for a new one", next)
+	}
+}
+
+// An alert that was planted with a leaked secret does not keep the true one from paging.
+func TestLeakedHookCannotMuteItsSuccessor(t *testing.T) {
+	r := newTestRoom(t)
+	r.report(1000, "Disk")
+	r.act(Ack, 0)
+	r.want(r.post(recreatedKey, "am", alertmanagerJSON(0, "", "Disk")), "Disk fired", "Disk firing")
+	r.want(r.post(recreatedKey, "am", alertmanagerJSON(0, "", "Disk!")), "Disk resolved", "")
 }
 
 // Alertmanager never reports the end of a silenced alert, so a later start is the only sign of the next outage.

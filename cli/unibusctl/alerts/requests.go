@@ -19,13 +19,16 @@ const (
 	requestClosed      = "over"
 )
 
+// requestTopicTokens is the number of tokens in request.ROOM.HANDLE.TIME.IS.
+const requestTopicTokens = 5
+
 // PagedHeader is the header that lists the handles of the users whom the pager has notified, separated by commas.
 const PagedHeader = bus.HeaderPrefix + "Called"
 
 // applyRequest applies the pager's message about an access request.
 func (s *State) applyRequest(m client.Message, topic []string) {
-	id := strings.Join(topic[:4], ".")
-	status := topic[4]
+	id := strings.Join(topic[:requestTopicTokens-1], ".")
+	status := topic[requestTopicTokens-1]
 	if i := slices.IndexFunc(s.open, func(a Alert) bool { return a.id == id }); i >= 0 {
 		s.open = slices.Delete(s.open, i, i+1)
 	}

@@ -12,6 +12,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/alerts"
 	"unibus.internal/cli/unibusctl/forward"
 	"unibus.internal/cli/unibusctl/term"
 )
@@ -172,7 +173,7 @@ func (t *Session) resumeCursor(
 // Filter selects stored messages. Empty fields match everything.
 type Filter struct {
 	Topic  string
-	Words  string // words that must all occur in the text, ignoring case
+	Words  string // words that must all occur in the text or in the details of its alerts, ignoring case
 	Sender string // handle of the sender, or the name of a hook
 	Since  time.Time
 	Until  time.Time
@@ -180,7 +181,8 @@ type Filter struct {
 
 // Matches reports whether a message passes the filter.
 func (f Filter) Matches(m client.Message, sender bus.MemberInfo) bool {
-	if !client.TopicMatches(f.Topic, m.Topic) || m.Time.Before(f.Since) || (!f.Until.IsZero() && !m.Time.Before(f.Until)) {
+	isTooLate := !f.Until.IsZero() && !m.Time.Before(f.Until)
+	if !client.TopicMatches(f.Topic, m.Topic) || m.Time.Before(f.Since) || isTooLate {
 		return false
 	}
 	if f.Sender != "" && !strings.EqualFold(f.Sender, string(sender.Handle)) && !strings.EqualFold(f.Sender, string(sender.Hook)) {
@@ -190,9 +192,14 @@ func (f Filter) Matches(m client.Message, sender bus.MemberInfo) bool {
 		return true
 	}
 	text, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
-	low := strings.ToLower(string(text))
-	return !slices.ContainsFunc(strings.Fields(strings.ToLower(f.Words)),
-		func(word string) bool { return !strings.Contains(low, word) })
+	missing := dropFound(strings.Fields(strings.ToLower(f.Words)), string(text))
+	return len(missing) == 0 || len(dropFound(missing, alerts.SearchText(m))) == 0
+}
+
+// dropFound removes from words, which are in lower case, those that occur in text in any case.
+func dropFound(words []string, text string) []string {
+	text = strings.ToLower(text)
+	return slices.DeleteFunc(words, func(word string) bool { return strings.Contains(text, word) })
 }
 
 // checkTopic returns an error if the filter's topic is not a valid pattern.

@@ -2,12 +2,16 @@ package messaging
 
 import (
 	"context"
+	"strconv"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/nats-io/nats.go"
+
 	"unibus.internal/bus"
+	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/term"
 )
 
@@ -62,5 +66,20 @@ func TestSenderNameOutlastsAnOutage(t *testing.T) {
 				t.Errorf("the warning is %q, want %q", &stderr, c.warning)
 			}
 		})
+	}
+}
+
+// A search finds an alert by all that alert list shows of it, and not by the syntax of its document.
+func TestFilterFindsAlertsByTheirDetails(t *testing.T) {
+	body := `{"groupKey":"g","alerts":[{"status":"firing","labels":{"alertname":"Crash","pod":"api-1"},"generatorURL":"https://graphs.example.org",` +
+		`"annotations":{"summary":"It crashes","description":"Five r\u00e9starts"}}]}`
+	const text = "FIRING Crash: It crashes\n"
+	m := client.Message{Topic: "am", Data: []byte(text + body), Header: nats.Header{bus.OriginalHeader: {strconv.Itoa(len(text))}}}
+	for words, want := range map[string]bool{
+		"RÉSTARTS": true, "firing five": true, "pod=api-1": true, "graphs.example": true, "five six": false, "annotations": false,
+	} {
+		if got := (Filter{Words: words}).Matches(m, bus.MemberInfo{}); got != want {
+			t.Errorf("%q matches: %t", words, got)
+		}
 	}
 }

@@ -100,7 +100,8 @@ func (w *SilenceWatcher) checkHook(ctx context.Context, u bus.User, h *watchedHo
 		return err
 	}
 	last := silenceAlert{at: stored.Time, seq: stored.Sequence}
-	if all := hook.ReadReport(topic, stored.Header.Get(hook.AlertsHeader), stored.Data, nil).Alerts; len(all) > 0 {
+	all := hook.ReadReport(topic, stored.Header.Get(hook.AlertsHeader), stored.Data, nil).Alerts
+	if stored.Sequence > 0 && len(all) > 0 { // under this topic, even the empty text of a missing message reads as an alert
 		last.isFiring = all[0].Firing
 		last.since = all[0].Since
 	}
