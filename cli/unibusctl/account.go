@@ -112,7 +112,8 @@ func accountGrantCommand(a *app) *cli.Command {
 
 func runAccountGrant(ctx context.Context, a *app, o accountGrantOptions) error {
 	return a.makeChange(ctx, func(ctx context.Context, b backend) (_ bus.Change, err error) {
-		if o.change.Expires = o.expires != nil; o.change.Expires {
+		o.change.Expires = o.expires != nil
+		if o.change.Expires {
 			if o.change.ExpiresAt, err = o.expires.resolveTime(ctx, a, b); err != nil {
 				return bus.Change{}, err
 			}

@@ -139,7 +139,8 @@ func runACLCanI(ctx context.Context, a *app, o aclCanIOptions) error {
 	if err != nil {
 		return err
 	}
-	if o.account = cmp.Or(o.account, x.User.DefaultAccount); o.account != "" {
+	o.account = cmp.Or(o.account, x.User.DefaultAccount)
+	if o.account != "" {
 		return reportCanI(a, decideInAccount(x, o))
 	}
 	rules := x.Publish
@@ -187,13 +188,13 @@ func checkCanI(verb, subject string) error {
 }
 
 // suggestOtherSubject explains a no that comes from the form of the subject, and not from the user's rights.
-func suggestOtherSubject(a *app, x bus.AccessInfo, o aclCanIOptions) {
+func suggestOtherSubject(a *app, info bus.AccessInfo, o aclCanIOptions) {
 	rest, isRoomSubject := strings.CutPrefix(o.subject, "room.")
 	coversFeed := func(r bus.SubjectRule) bool { return ruleCoversSubject(r.Subject, "feed."+rest) }
 	switch {
-	case o.verb == "subscribe" && isRoomSubject && slices.ContainsFunc(x.Subscribe, coversFeed):
-		a.Infof("The stored messages of a durable room arrive under feed., and %s may subscribe to feed.%s", x.User.Handle, rest)
-	case slices.ContainsFunc(x.Rooms, func(g bus.RoomGrant) bool { return string(g.Room) == o.subject }):
+	case o.verb == "subscribe" && isRoomSubject && slices.ContainsFunc(info.Subscribe, coversFeed):
+		a.Infof("The stored messages of a durable room arrive under feed., and %s may subscribe to feed.%s", info.User.Handle, rest)
+	case slices.ContainsFunc(info.Rooms, func(g bus.RoomGrant) bool { return string(g.Room) == o.subject }):
 		a.Infof("%s is a room, and not a subject: add a topic", o.subject)
 	}
 }
@@ -217,15 +218,15 @@ func runACLCanIInRoom(ctx context.Context, a *app, o aclCanIOptions) error {
 	return reportCanI(a, decideInRoom(x, o.verb, room, o.topic))
 }
 
-func decideInRoom(x bus.AccessInfo, verb string, room bus.RoomID, topic string) canIAnswer {
-	i := slices.IndexFunc(x.Rooms, func(g bus.RoomGrant) bool { return g.Room == room })
+func decideInRoom(info bus.AccessInfo, verb string, room bus.RoomID, topic string) canIAnswer {
+	i := slices.IndexFunc(info.Rooms, func(g bus.RoomGrant) bool { return g.Room == room })
 	switch {
-	case !x.Admitted:
-		return canIAnswer{Reason: fmt.Sprintf("%s is not admitted: %s", x.User.Handle, x.Reason)}
+	case !info.Admitted:
+		return canIAnswer{Reason: fmt.Sprintf("%s is not admitted: %s", info.User.Handle, info.Reason)}
 	case i < 0:
-		return canIAnswer{Reason: fmt.Sprintf("%s is not a member of room %s", x.User.Handle, room)}
+		return canIAnswer{Reason: fmt.Sprintf("%s is not a member of room %s", info.User.Handle, room)}
 	}
-	g := x.Rooms[i]
+	g := info.Rooms[i]
 	answer := canIAnswer{Allowed: g.Topics.MaySubscribe(topic), Reason: fmt.Sprintf("%s of room %s", g.Role, room)}
 	if verb == "publish" {
 		answer.Allowed = g.Role.MayPublish() && g.Topics.MayPublish(topic)
@@ -237,13 +238,13 @@ func decideInRoom(x bus.AccessInfo, verb string, room bus.RoomID, topic string) 
 }
 
 // decideInAccount answers acl can-i for an application account.
-func decideInAccount(x bus.AccessInfo, o aclCanIOptions) canIAnswer {
-	g, hasGrant := findGrant(x.Grants, o.account)
+func decideInAccount(info bus.AccessInfo, o aclCanIOptions) canIAnswer {
+	g, hasGrant := findGrant(info.Grants, o.account)
 	switch {
-	case x.User.Status != bus.Active || x.User.Expired:
-		return canIAnswer{Reason: fmt.Sprintf("%s is not admitted: %s", x.User.Handle, x.Reason)}
+	case info.User.Status != bus.Active || info.User.Expired:
+		return canIAnswer{Reason: fmt.Sprintf("%s is not admitted: %s", info.User.Handle, info.Reason)}
 	case !hasGrant:
-		return canIAnswer{Reason: fmt.Sprintf("%s has no grant for account %s", x.User.Handle, o.account)}
+		return canIAnswer{Reason: fmt.Sprintf("%s has no grant for account %s", info.User.Handle, o.account)}
 	}
 	patterns, subscribe := g.Permissions()
 	if o.verb == "subscribe" {
@@ -251,7 +252,8 @@ func decideInAccount(x bus.AccessInfo, o aclCanIOptions) canIAnswer {
 	}
 	covers := func(pattern string) bool { return ruleCoversSubject(pattern, o.subject) }
 	overlaps := func(pattern string) bool { return subjectsOverlap(pattern, o.subject) }
-	isAccepted := (len(patterns.Allow) == 0 || slices.ContainsFunc(patterns.Allow, covers)) && !slices.ContainsFunc(patterns.Deny, covers)
+	isAllowed := len(patterns.Allow) == 0 || slices.ContainsFunc(patterns.Allow, covers)
+	isAccepted := isAllowed && !slices.ContainsFunc(patterns.Deny, covers)
 	answer := canIAnswer{Allowed: isAccepted, Reason: fmt.Sprintf("account %s: %s", g.Account, describeGrant(g))}
 	if isAccepted && slices.ContainsFunc(patterns.Deny, overlaps) { // a server accepts such a subscription, and filters it
 		answer.Reason += "; messages on the denied subjects are left out"
@@ -290,7 +292,8 @@ func parseRequestSubject(subject string) (room bus.RoomID, topic string, ok bool
 // ruleCoversSubject reports whether rule matches every subject that subject matches. subject may
 // contain wildcards: "room.*.>" matches more than "room.ops.>".
 func ruleCoversSubject(rule, subject string) bool {
-	return client.TopicMatches(rule, subject) && (strings.HasSuffix(rule, ">") || !strings.HasSuffix(subject, ">"))
+	reachesFurther := strings.HasSuffix(subject, ">") && !strings.HasSuffix(rule, ">")
+	return client.TopicMatches(rule, subject) && !reachesFurther
 }
 
 // isValidSubject reports whether s is a valid NATS subject. Only subscriptions may
@@ -314,11 +317,12 @@ func isValidSubject(s string, wildcards bool) bool {
 // differs from subject for live requests and JetStream acks, which the server maps first; see nodeconf.Mappings. The node name
 // in the result is a placeholder, because no permission depends on it.
 func mapPublishSubject(subject string) string {
+	const minRequestTokens, ackTokens, ackConsumerToken = 4, 9, 3
 	switch tokens := strings.Split(subject, "."); {
-	case tokens[0] == "ask" && len(tokens) > 3:
+	case tokens[0] == "ask" && len(tokens) >= minRequestTokens:
 		return "asking.node." + strings.Join(tokens[1:], ".")
-	case strings.HasPrefix(subject, "$JS.ACK.") && len(tokens) == 9:
-		return "reply." + strings.ReplaceAll(tokens[3], "~", ".") + ".ack"
+	case strings.HasPrefix(subject, "$JS.ACK.") && len(tokens) == ackTokens:
+		return "reply." + strings.ReplaceAll(tokens[ackConsumerToken], "~", ".") + ".ack"
 	}
 	return subject
 }

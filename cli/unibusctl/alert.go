@@ -48,20 +48,20 @@ func alertListCommand(a *app) *cli.Command {
 			"whose ID stands for all of them; --verbose lists each with its description and link.\n\n   unibusctl alert list alerts",
 		Before: parseArgs(appendArg(&rooms, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
-			return withMessagingSession(a, func(t *messaging.Session) error { return runAlertList(c.Context, a, t, rooms) })
+			return withMessagingSession(a, func(session *messaging.Session) error { return runAlertList(c.Context, a, session, rooms) })
 		},
 	}
 }
 
-func runAlertList(ctx context.Context, a *app, t *messaging.Session, rooms []bus.RoomID) error {
+func runAlertList(ctx context.Context, a *app, session *messaging.Session, rooms []bus.RoomID) error {
 	if len(rooms) == 0 {
-		me, err := loadSelf(ctx, a, t)
+		me, err := loadSelf(ctx, a, session)
 		if err != nil {
 			return err
 		}
 		rooms = durableRooms(me)
 	}
-	open, err := t.ListAlerts(ctx, rooms, func() time.Time { return clusterNow(a) })
+	open, err := session.ListAlerts(ctx, rooms, func() time.Time { return clusterNow(a) })
 	if err != nil {
 		return err
 	}
@@ -77,10 +77,10 @@ func durableRooms(u bus.UserDetail) (rooms []bus.RoomID) {
 	return rooms
 }
 
-func loadSelf(ctx context.Context, a *app, t *messaging.Session) (bus.UserDetail, error) {
+func loadSelf(ctx context.Context, a *app, session *messaging.Session) (bus.UserDetail, error) {
 	ctx, cancel := a.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
-	return t.API.Me(ctx)
+	return session.API.Me(ctx)
 }
 
 // alertActionOptions holds the arguments and flags of the commands that respond to alerts.
@@ -108,15 +108,15 @@ func alertActionCommand(a *app, verb alerts.Verb, usage, description string) *cl
 			if o.all && len(o.words) > 0 {
 				return term.Usagef("it takes either ALERT or --all")
 			}
-			return withMessagingSession(a, func(t *messaging.Session) error {
-				me, err := loadSelf(c.Context, a, t)
+			return withMessagingSession(a, func(session *messaging.Session) error {
+				me, err := loadSelf(c.Context, a, session)
 				if err != nil {
 					return err
 				}
-				if err := o.findRoom(c.Context, a, t, me, first); err != nil {
+				if err := o.findRoom(c.Context, a, session, me, first); err != nil {
 					return err
 				}
-				change, err := t.ChangeAlerts(c.Context, o.room, o.Action, func() time.Time { return clusterNow(a) }, o.choose)
+				change, err := session.ChangeAlerts(c.Context, o.room, o.Action, func() time.Time { return clusterNow(a) }, o.choose)
 				if err != nil {
 					return err
 				}
@@ -128,13 +128,13 @@ func alertActionCommand(a *app, verb alerts.Verb, usage, description string) *cl
 }
 
 // findRoom sets the room to first. If that is none of the user's rooms but names an open alert, it is the first ALERT instead.
-func (o *alertActionOptions) findRoom(ctx context.Context, a *app, t *messaging.Session, me bus.UserDetail, first string) error {
+func (o *alertActionOptions) findRoom(ctx context.Context, a *app, session *messaging.Session, me bus.UserDetail, first string) error {
 	room, notARoom := bus.ParseRoomID(first)
 	o.room = room
 	if o.all || slices.ContainsFunc(me.Rooms, func(g bus.RoomGrant) bool { return g.Room == room }) {
 		return notARoom
 	}
-	open, err := t.ListAlerts(ctx, durableRooms(me), func() time.Time { return clusterNow(a) })
+	open, err := session.ListAlerts(ctx, durableRooms(me), func() time.Time { return clusterNow(a) })
 	if err != nil {
 		return err
 	}
@@ -212,12 +212,12 @@ func alertTestCommand(a *app) *cli.Command {
 		}},
 		Before: parseArgs(parseInto(&room, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
-			return withMessagingSession(a, func(t *messaging.Session) error {
-				me, err := loadSelf(c.Context, a, t)
+			return withMessagingSession(a, func(session *messaging.Session) error {
+				me, err := loadSelf(c.Context, a, session)
 				if err != nil {
 					return err
 				}
-				raised, err := t.PublishAlert(c.Context, room, alerts.TestMessage(string(me.Handle), severity))
+				raised, err := session.PublishAlert(c.Context, room, alerts.TestMessage(string(me.Handle), severity))
 				if err != nil {
 					return err
 				}
@@ -242,8 +242,8 @@ func roomAckCommand(a *app) *cli.Command {
 			return "#" + s, nil
 		})),
 		Action: func(c *cli.Context) error {
-			return withMessagingSession(a, func(t *messaging.Session) error {
-				change, err := t.ChangeAlerts(c.Context, o.room, o.Action, func() time.Time { return clusterNow(a) }, o.choose)
+			return withMessagingSession(a, func(session *messaging.Session) error {
+				change, err := session.ChangeAlerts(c.Context, o.room, o.Action, func() time.Time { return clusterNow(a) }, o.choose)
 				switch {
 				case err != nil:
 					return err

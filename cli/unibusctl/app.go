@@ -78,7 +78,8 @@ func (a *app) runTree(ctx context.Context, root *cli.Command, argv []string) int
 	a.QuickStart = quickStartText
 	a.Guide = showGuide
 	a.Syntax = commandSyntax()
-	a.Interrupted, a.CompleteArg = ctx.Done(), func(ctx context.Context, command, noun string, before []string) []string {
+	a.Interrupted = ctx.Done()
+	a.CompleteArg = func(ctx context.Context, command, noun string, before []string) []string {
 		return completeNames(ctx, a, command, noun, before)
 	}
 	err := a.Run(ctx, root, argv, func(c *cli.Context) error {

@@ -144,7 +144,9 @@ func fetchAuditRecords(ctx context.Context, b backend, q bus.AuditQuery, limit i
 		if limit > 0 {
 			records = records[max(0, len(records)-limit):]
 		}
-		if q.After = next; next == "" || (q.Newest && len(records) == limit) {
+		q.After = next
+		hasEnough := q.Newest && len(records) == limit
+		if next == "" || hasEnough {
 			return records, nil
 		}
 	}
@@ -246,7 +248,8 @@ func rewindIfReplaced(ctx context.Context, a *app, b backend, q *bus.AuditQuery,
 	if bus.CodeOf(err) == bus.Invalid { // a node of the first release cannot read backwards
 		return nil
 	}
-	if err != nil || (len(page) == 1 && page[0].Seq == last.Seq && page[0].At.Equal(last.At) && page[0].Instance == last.Instance) {
+	isStillThere := len(page) == 1 && page[0].Seq == last.Seq && page[0].At.Equal(last.At) && page[0].Instance == last.Instance
+	if err != nil || isStillThere {
 		return err
 	}
 	a.WarnAlways("the audit log has lost the entry that was printed last, as after a restore: going on with all entries since %s",

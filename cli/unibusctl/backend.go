@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"encoding/hex"
 	"strings"
 	"time"
 
@@ -93,7 +94,7 @@ func parseUserName(s string) (string, error) {
 // around the key, and capital or small letters.
 func parsePastedKey(s string) (bus.UserKey, error) {
 	s = strings.TrimSpace(s)
-	if len(s) == 64 {
+	if len(s) == hex.EncodedLen(len(bus.UserKey{})) {
 		return bus.ParseUserKey(strings.ToLower(s))
 	}
 	return bus.ParseUserKey(strings.ToUpper(s))

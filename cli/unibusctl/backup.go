@@ -19,6 +19,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/audit"
+	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/backup"
 	"unibus.internal/cli/unibusctl/term"
 )
@@ -153,7 +154,7 @@ func runBackupCreate(ctx context.Context, a *app, o backupCreateOptions, recipie
 		if err != nil {
 			return err
 		}
-		if live.View.Level() >= 7 { // the web UI shows the time of the last backup
+		if live.View.Level() >= stream.Level7 { // the web UI shows the time of the last backup
 			recordBackup(ctx, a, live, v, o.membershipSeed != "")
 		}
 		return cmp.Or(printBackup(a, v, "wrote"), incomplete)
@@ -162,13 +163,13 @@ func runBackupCreate(ctx context.Context, a *app, o backupCreateOptions, recipie
 
 // recordBackup records a finished backup in the audit log. A backup made with the membership service's key goes into a
 // separate hash chain, because that key may not write to the operator's chain.
-func recordBackup(ctx context.Context, a *app, live *admin.Live, v backup.Summary, isMembershipKey bool) {
+func recordBackup(ctx context.Context, a *app, live *admin.Live, summary backup.Summary, isMembershipKey bool) {
 	host, _ := os.Hostname()
 	entry := bus.AuditEntry{
 		At: a.Now().UTC(), Kind: bus.AuditOutcome, Action: admin.BackupCreate, Actor: admin.Direct, Result: "ok",
-		Detail: term.FormatSize(v.Bytes) + " on " + host,
+		Detail: term.FormatSize(summary.Bytes) + " on " + host,
 	}
-	if v.IncompleteError() != nil {
+	if summary.IncompleteError() != nil {
 		entry.Detail += ", without some streams of accounts"
 	}
 	if !isMembershipKey {
@@ -203,34 +204,34 @@ func withRawState(
 	return do(ctx, d.Live, rooms)
 }
 
-func printBackup(a *app, v backup.Summary, verb string) error {
-	defer warnOfOmissions(a, v.Accounts)
+func printBackup(a *app, summary backup.Summary, verb string) error {
+	defer warnOfOmissions(a, summary.Accounts)
 	if a.JSON {
-		return a.Print(v, nil)
+		return a.Print(summary, nil)
 	}
 	words := []string{}
-	for _, p := range v.Parts {
+	for _, p := range summary.Parts {
 		if !backup.IsRoomPart(p.Part) && !backup.IsAccountPart(p.Part) {
 			words = append(words, fmt.Sprintf("%s %d", p.Part, p.Records))
 		}
 	}
-	if verb := backup.SummarizeRooms(v.Contents); verb != "" {
+	if verb := backup.SummarizeRooms(summary.Contents); verb != "" {
 		words = append(words, verb)
 	}
-	if streams := backup.SummarizeAccounts(v.Accounts); streams != "" {
+	if streams := backup.SummarizeAccounts(summary.Accounts); streams != "" {
 		words = append(words, streams)
 	}
-	a.Printf("%s %s: %d bytes, taken %s, signed by %s", verb, v.File, v.Bytes, v.CreatedAt.UTC().Format(time.RFC3339), v.Signer)
+	a.Printf("%s %s: %d bytes, taken %s, signed by %s", verb, summary.File, summary.Bytes, summary.CreatedAt.UTC().Format(time.RFC3339), summary.Signer)
 	if len(words) > 0 {
 		a.Printf("holds %s", strings.Join(words, ", "))
 	}
-	for _, r := range v.Removed {
+	for _, r := range summary.Removed {
 		a.Printf("removed %s", r)
 	}
-	for _, d := range v.Differences {
+	for _, d := range summary.Differences {
 		a.Infof("WARNING: %s: %s. The backup has it from another node: unibusctl cluster check --deep", d.Stream, d.Found)
 	}
-	for _, u := range v.Unreadable {
+	for _, u := range summary.Unreadable {
 		a.Infof("WARNING: %s cannot be read: it denies its key, and will again after a restore", u)
 	}
 	return nil
@@ -245,16 +246,16 @@ type backupSource struct {
 	statePath, stateSigner string // optional state backup, whose records replace those of the main backup
 }
 
-func backupReadFlags(o *backupSource) []cli.Flag {
+func backupReadFlags(source *backupSource) []cli.Flag {
 	return []cli.Flag{
 		&cli.StringFlag{
 			Name: "signer", EnvVars: []string{"UNIBUS_BACKUP_SIGNER"},
-			Usage: "public key `U...` that must have signed it; default: that of --ops-seed", Destination: &o.signer,
+			Usage: "public key `U...` that must have signed it; default: that of --ops-seed", Destination: &source.signer,
 		},
 		&cli.StringFlag{
 			Name: "age-identity", TakesFile: true,
 			Usage:  "`FILE` with the key that can read it (unibusctl backup key)",
-			Action: skipIfEmpty(parseInto(&o.keys, readIdentities)),
+			Action: skipIfEmpty(parseInto(&source.keys, readIdentities)),
 		},
 	}
 }
@@ -273,35 +274,35 @@ func readIdentities(file string) ([]age.Identity, error) {
 }
 
 // openVerifiedBackup opens a backup, and checks its signature.
-func openVerifiedBackup(a *app, o backupSource) (*backup.File, error) {
-	file, err := a.InputPath(o.path)
+func openVerifiedBackup(a *app, source backupSource) (*backup.File, error) {
+	file, err := a.InputPath(source.path)
 	if err != nil {
 		return nil, err
 	}
-	if o.signer == "" {
+	if source.signer == "" {
 		if a.settings.opsSeed == "" {
 			return nil, &term.UsageError{Problem: "the signer is not known: set --signer U...", Next: a.Command + " --help"}
 		}
-		if o.signer, err = audit.SeedSigner(a.settings.opsSeed).PublicKey(); err != nil {
+		if source.signer, err = audit.SeedSigner(a.settings.opsSeed).PublicKey(); err != nil {
 			return nil, err
 		}
 	}
-	return backup.Open(file, o.signer)
+	return backup.Open(file, source.signer)
 }
 
 // openRestorableBackup opens a backup, verifies its signature, and decrypts and checks its records, so that it is ready to
 // restore.
-func openRestorableBackup(a *app, o backupSource) (*backup.Restorable, error) {
-	if o.keys == nil { // fail before checking the signature over many gigabytes
+func openRestorableBackup(a *app, source backupSource) (*backup.Restorable, error) {
+	if source.keys == nil { // fail before checking the signature over many gigabytes
 		return nil, term.Usagef("--age-identity FILE is missing: the key that can read the backup")
 	}
-	f, err := openVerifiedBackup(a, o)
+	f, err := openVerifiedBackup(a, source)
 	if err != nil {
 		return nil, err
 	}
-	r, err := backup.Read(o.path, f, o.keys)
-	if err == nil && o.statePath != "" {
-		err = overlayState(a, r, o)
+	r, err := backup.Read(source.path, f, source.keys)
+	if err == nil && source.statePath != "" {
+		err = overlayState(a, r, source)
 	}
 	if err != nil {
 		f.Close()

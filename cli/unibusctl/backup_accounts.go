@@ -87,11 +87,11 @@ func listSavedStreams(a *app, accounts []*backup.AccountContents) {
 	}
 }
 
-func printStreams(a *app, v backup.Report) {
-	for _, s := range v.Streams {
-		a.Printf("%s %s", describeStream(s.Account, s.StreamContents), describeStreamResult(s, v.DryRun))
+func printStreams(a *app, report backup.Report) {
+	for _, s := range report.Streams {
+		a.Printf("%s %s", describeStream(s.Account, s.StreamContents), describeStreamResult(s, report.DryRun))
 	}
-	for _, o := range v.Omitted {
+	for _, o := range report.Omitted {
 		a.Printf("not in the backup: %s", o.Describe(o.Account))
 	}
 }

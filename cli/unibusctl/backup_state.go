@@ -176,25 +176,26 @@ func disableStateBackups(ctx context.Context, a *app, cursors backup.CursorStore
 
 // printStateBackup prints the result of a state backup. Without --json it writes to stdout only if a new file was made, so
 // that a timer running with --quiet logs one line per backup.
-func printStateBackup(a *app, v backup.StateResult) error {
+func printStateBackup(a *app, result backup.StateResult) error {
 	switch {
-	case v.Copied || a.JSON:
-		return a.PrintResult(v, "copied %s: %d bytes, signed by %s", v.Name, v.Bytes, v.Signer)
-	case v.Name == "":
+	case result.Copied || a.JSON:
+		return a.PrintResult(result, "copied %s: %d bytes, signed by %s", result.Name, result.Bytes, result.Signer)
+	case result.Name == "":
 		a.Infof("nothing to copy: the cluster has no users yet")
 	default:
-		a.Infof("nothing has changed since %s", v.Name)
+		a.Infof("nothing has changed since %s", result.Name)
 	}
 	return nil
 }
 
 // stateBackupFlags returns the flags that name a newer state backup to use in `restore` and `backup drill`.
-func stateBackupFlags(o *backupSource) []cli.Flag {
+func stateBackupFlags(source *backupSource) []cli.Flag {
 	return []cli.Flag{
 		&cli.StringFlag{
 			Name: "state-backup", TakesFile: true, Usage: "take users, rooms, members and room keys from this newer `FILE` of backup state",
 			Action: func(_ *cli.Context, path string) error {
-				if o.statePath = path; path == "" { // an unset variable must not restore last night's access
+				source.statePath = path
+				if path == "" { // an unset variable must not restore last night's access
 					return term.Usagef("--state-backup is empty: name a file, or leave the flag out")
 				}
 				return nil
@@ -202,14 +203,14 @@ func stateBackupFlags(o *backupSource) []cli.Flag {
 		},
 		&cli.StringFlag{
 			Name:  "state-signer",
-			Usage: "public key `U...` that must have signed the state backup; default: --signer", Destination: &o.stateSigner,
+			Usage: "public key `U...` that must have signed the state backup; default: --signer", Destination: &source.stateSigner,
 		},
 	}
 }
 
 // overlayState verifies the state backup, and replaces the records of r with its records.
-func overlayState(a *app, r *backup.Restorable, o backupSource) error {
-	state, err := openRestorableBackup(a, backupSource{path: o.statePath, signer: cmp.Or(o.stateSigner, r.Signer), keys: o.keys})
+func overlayState(a *app, r *backup.Restorable, source backupSource) error {
+	state, err := openRestorableBackup(a, backupSource{path: source.statePath, signer: cmp.Or(source.stateSigner, r.Signer), keys: source.keys})
 	if err != nil {
 		return err
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -130,7 +131,7 @@ func statusCommandFor(a *app) string {
 		about = a.Args[0]
 	}
 	switch noun := words[1]; {
-	case (noun == "user" || noun == "room" || noun == "account") && about != "":
+	case about != "" && slices.Contains([]string{"user", "room", "account"}, noun):
 		return bus.Command("unibusctl %s show %s", noun, about)
 	case noun == "user", noun == "room", noun == "invite", noun == "conn", noun == "token":
 		return "unibusctl " + noun + " list"

@@ -55,7 +55,7 @@ func runCheck(ctx context.Context, a *app, o messaging.CheckOptions, room string
 			func(m memberClient) error { return newMessagingSession(a, m, "unibusctl check").Check(ctx, o) })
 	}
 	if !errors.As(err, new(*term.CheckResult)) { // monitoring systems understand only check results
-		err = &term.CheckResult{Code: 3, Line: "UNKNOWN: " + err.Error()}
+		err = &term.CheckResult{Code: int(term.Unknown), Line: "UNKNOWN: " + err.Error()}
 	}
 	return err
 }

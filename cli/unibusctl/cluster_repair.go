@@ -222,28 +222,28 @@ func runRoomRepair(ctx context.Context, a *app, id bus.RoomID, o clusterRepairOp
 		return err
 	}
 	defer nc.Close()
-	v := backup.Repair{Stream: bus.RoomStream(id), State: rescue.StreamWritable}
+	repair := backup.Repair{Stream: bus.RoomStream(id), State: rescue.StreamWritable}
 	_, err = history.InitialSequence(ctx, nc, id)
 	if errors.Is(err, history.ErrLost) {
-		v.State = rescue.StreamMissing
+		repair.State = rescue.StreamMissing
 		err = nil
 	}
 	if err != nil || o.dryRun {
-		return errors.Join(err, printRepair(a, v))
+		return errors.Join(err, printRepair(a, repair))
 	}
 	if err := a.Confirm(fmt.Sprintf("make the stream of room %s again, empty? Its messages are lost then, and no backup brings them back into it",
 		id)); err != nil {
 		return err
 	}
 	_, err = d.Record(ctx, "cluster.repair",
-		bus.AuditEntry{Room: id, Detail: v.Stream + " was lost; made again, empty"}, func() (bus.Change, error) {
+		bus.AuditEntry{Room: id, Detail: repair.Stream + " was lost; made again, empty"}, func() (bus.Change, error) {
 			return bus.Change{}, history.RecreateEmpty(ctx, nc, room, d.View.Level(), a.Now())
 		})
 	if err != nil {
 		return err
 	}
-	v.Restored = &stream.Extent{}
-	return a.PrintResult(v, "room %s has an empty stream, and takes messages again within 20 s", id)
+	repair.Restored = &stream.Extent{}
+	return a.PrintResult(repair, "room %s has an empty stream, and takes messages again within 20 s", id)
 }
 
 func runClusterRepair(ctx context.Context, a *app, o clusterRepairOptions) error {
@@ -295,32 +295,32 @@ func diagnoseFrozenStream(ctx context.Context, a *app, nc *nats.Conn, r *backup.
 	return r.CheckRestart(ctx, nc, system)
 }
 
-func printRepair(a *app, v backup.Repair) error {
+func printRepair(a *app, repair backup.Repair) error {
 	if a.JSON {
-		return a.Print(v, nil)
+		return a.Print(repair, nil)
 	}
-	printRestoredTokens(a, v.Tokens)
-	if v.Restored == nil {
-		if v.Restart != "" {
-			restart := newHintRewriter(a)(v.Restart, "systemctl restart unibus-nats")
-			return a.Printf("%s: frozen: first restart the server that leads it, on %s: %s", v.Stream, v.Restart, restart)
+	printRestoredTokens(a, repair.Tokens)
+	if repair.Restored == nil {
+		if repair.Restart != "" {
+			restart := newHintRewriter(a)(repair.Restart, "systemctl restart unibus-nats")
+			return a.Printf("%s: frozen: first restart the server that leads it, on %s: %s", repair.Stream, repair.Restart, restart)
 		}
 		missing := "missing: --from FILE makes it from a copy; without one, --empty, and then: unibusctl --direct restore FILE --merge"
-		if strings.HasPrefix(v.Stream, bus.RoomStream("")) {
+		if strings.HasPrefix(repair.Stream, bus.RoomStream("")) {
 			missing = "missing: unibusctl --direct restore FILE --merge; without a backup, --empty"
 		}
-		err := a.Printf("%s: %s", v.Stream, map[rescue.StreamState]string{
+		err := a.Printf("%s: %s", repair.Stream, map[rescue.StreamState]string{
 			rescue.StreamWritable: "takes writes; there is nothing to repair", rescue.StreamFrozen: "frozen: --save FILE repairs it",
 			rescue.StreamMissing: missing,
-		}[v.State])
+		}[repair.State])
 		return err
 	}
 	err := a.Reportf("made %s again: %d messages, sequences %d to %d, three replicas current, takes writes, in %d ms",
-		v.Stream, v.Restored.Messages, v.Restored.FirstSeq, v.Restored.LastSeq, v.ElapsedMS)
-	if v.Copy == "" {
+		repair.Stream, repair.Restored.Messages, repair.Restored.FirstSeq, repair.Restored.LastSeq, repair.ElapsedMS)
+	if repair.Copy == "" {
 		a.Infof("Next: unibusctl --direct restore FILE --merge")
 		return err
 	}
-	a.Infof("%s is not needed any more once every node is healthy: unibusctl cluster wait", v.Copy)
+	a.Infof("%s is not needed any more once every node is healthy: unibusctl cluster wait", repair.Copy)
 	return err
 }

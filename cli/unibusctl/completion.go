@@ -96,25 +96,25 @@ func inviteIDs(ctx context.Context, a *app, b backend, verb string) ([]string, e
 	}
 	invites, err := b.Invites(ctx)
 	return collectNames(invites, func(i bus.InviteInfo) (string, bool) {
-		isOpen := i.Status == bus.InviteOpen
-		return i.ID, verb == "show" || i.Reusable != nil || (verb == "withdraw" && isOpen)
+		mayWithdraw := verb == "withdraw" && i.Status == bus.InviteOpen
+		return i.ID, verb == "show" || i.Reusable != nil || mayWithdraw
 	}), err
 }
 
 // withOwnRoom calls do if the caller is a member of the room, so that a mistyped name leaves no denial in the audit log.
 func withOwnRoom(ctx context.Context, a *app, room bus.RoomID, do func(*messaging.Session, bus.RoomGrant) error) {
-	_ = withMessagingSession(a, func(t *messaging.Session) error {
-		me, err := t.API.Me(ctx)
+	_ = withMessagingSession(a, func(session *messaging.Session) error {
+		me, err := session.API.Me(ctx)
 		if i := slices.IndexFunc(me.Rooms, func(g bus.RoomGrant) bool { return g.Room == room && g.Durable }); i >= 0 {
-			return do(t, me.Rooms[i])
+			return do(session, me.Rooms[i])
 		}
 		return err
 	})
 }
 
 func queueNames(ctx context.Context, a *app, room bus.RoomID) (names []string) {
-	withOwnRoom(ctx, a, room, func(t *messaging.Session, _ bus.RoomGrant) error {
-		return t.WatchQueues(ctx, room, func(all []client.QueueInfo) error {
+	withOwnRoom(ctx, a, room, func(session *messaging.Session, _ bus.RoomGrant) error {
+		return session.WatchQueues(ctx, room, func(all []client.QueueInfo) error {
 			names = collectNames(all, func(q client.QueueInfo) (string, bool) { return q.Name, true })
 			return nil
 		})
@@ -123,11 +123,11 @@ func queueNames(ctx context.Context, a *app, room bus.RoomID) (names []string) {
 }
 
 func consumerNames(ctx context.Context, a *app, room bus.RoomID) (names []string) {
-	withOwnRoom(ctx, a, room, func(t *messaging.Session, g bus.RoomGrant) error {
+	withOwnRoom(ctx, a, room, func(session *messaging.Session, g bus.RoomGrant) error {
 		if g.Role != bus.Owner {
 			return nil
 		}
-		all, err := t.API.Consumers(ctx, room)
+		all, err := session.API.Consumers(ctx, room)
 		names = collectNames(all, func(c bus.ConsumerInfo) (string, bool) { return c.Name, c.NKey != "" })
 		return err
 	})
@@ -139,8 +139,8 @@ var plainNamePattern = regexp.MustCompile(`^\w[\w.-]*$`)
 
 // alertNames returns the names of a room's open alerts, or their IDs where a name needs quotes.
 func alertNames(ctx context.Context, a *app, room string) (names []string) {
-	withOwnRoom(ctx, a, bus.RoomID(room), func(t *messaging.Session, g bus.RoomGrant) error {
-		open, err := t.ListAlerts(ctx, []bus.RoomID{g.Room}, func() time.Time { return clusterNow(a) })
+	withOwnRoom(ctx, a, bus.RoomID(room), func(session *messaging.Session, g bus.RoomGrant) error {
+		open, err := session.ListAlerts(ctx, []bus.RoomID{g.Room}, func() time.Time { return clusterNow(a) })
 		names = collectNames(open[g.Room], func(one alerts.Alert) (string, bool) {
 			if plainNamePattern.MatchString(one.Name) {
 				return one.Name, true

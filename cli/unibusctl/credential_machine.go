@@ -22,7 +22,8 @@ type machineAccess struct {
 
 // limit applies topics to the rooms, and rights to the accounts.
 func (m *machineAccess) limit(topics *bus.TopicPermissions, rights *rightsFlags) (err error) {
-	switch m.rights, err = rights.rights(); {
+	m.rights, err = rights.rights()
+	switch {
 	case err != nil:
 		return err
 	case m.rights != nil && len(m.accounts) == 0:

@@ -71,7 +71,8 @@ func (d *deadline) resolveTime(ctx context.Context, a *app, b backend) (*time.Ti
 		if err != nil {
 			return nil, err
 		}
-		d.duration, d.at = 0, now.Add(d.duration).UTC().Truncate(time.Millisecond)
+		d.at = now.Add(d.duration).UTC().Truncate(time.Millisecond)
+		d.duration = 0
 	}
 	if d.at.IsZero() {
 		return nil, nil

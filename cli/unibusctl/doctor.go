@@ -83,7 +83,8 @@ func runDoctor(ctx context.Context, a *app, o doctor.Options, inventory string) 
 	r := doctor.Run(ctx, o)
 	rewrite := newHintRewriter(a)
 	for i, c := range r.Checks {
-		r.Checks[i].Detail, r.Checks[i].Hint = rewrite(c.Node, c.Detail), rewrite(c.Node, c.Hint)
+		r.Checks[i].Detail = rewrite(c.Node, c.Detail)
+		r.Checks[i].Hint = rewrite(c.Node, c.Hint)
 	}
 	if note := nodes.ExtraNodesNote(r.Nodes); note != "" && !a.JSON {
 		a.Infof("%s", note)

@@ -138,7 +138,9 @@ func runHookCreate(ctx context.Context, a *app, o hookOptions, h bus.NewHook) er
 			return bus.HookCreated{}, err
 		}
 		made, err := b.CreateHook(ctx, o.room, h)
-		if end := made.Hook.ExpiresAt; err == nil && end != nil && (h.TTL == 0 || clusterNow(a).Add(h.TTL-time.Minute).After(*end)) {
+		end := made.Hook.ExpiresAt
+		isCutShort := end != nil && (h.TTL == 0 || clusterNow(a).Add(h.TTL-time.Minute).After(*end))
+		if err == nil && isCutShort {
 			a.Infof("the hook ends with your own access, at %s. An owner without an end can renew it", term.FormatTime(end))
 		}
 		if err == nil && h.Expect > 0 {
@@ -283,7 +285,8 @@ func printSecret(a *app, made bus.HookCreated, header string) (err error) {
 	case a.JSON:
 		out := map[string]any{"hook": h, "change": made.Change, "secret": made.Secret, "url": url, "curl": curl}
 		if h.Signed {
-			out["signed_url"], out["signing_secret"] = signedURL(url, made), bus.HookSigningKey(made.Secret)
+			out["signed_url"] = signedURL(url, made)
+			out["signing_secret"] = bus.HookSigningKey(made.Secret)
 		}
 		return a.Print(out, nil)
 	case h.Reads:

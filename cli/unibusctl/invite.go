@@ -266,7 +266,8 @@ func runInviteList(ctx context.Context, a *app) error {
 				status = statusUsedUp
 			}
 			if i.Reusable != nil {
-				i.Handle, used = bus.Handle(i.Reusable.Handles), formatUses(i)
+				used = formatUses(i)
+				i.Handle = bus.Handle(i.Reusable.Handles)
 			}
 			if i.UsedBy != nil {
 				used = cmp.Or(string(names[*i.UsedBy]), i.UsedBy.NKey())

@@ -114,7 +114,8 @@ func limitInvitedRooms(rooms []bus.InvitedRoom, topics *bus.TopicPermissions) er
 	}
 	hasWriter := slices.ContainsFunc(rooms, func(r bus.InvitedRoom) bool { return r.Role.MayPublish() })
 	for n, r := range rooms {
-		if rooms[n].Topics = topics; hasWriter && !r.Role.MayPublish() {
+		rooms[n].Topics = topics
+		if hasWriter && !r.Role.MayPublish() {
 			rooms[n].Topics = &bus.TopicPermissions{Subscribe: topics.Subscribe, Publish: []string{}}
 		}
 	}

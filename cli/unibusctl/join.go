@@ -21,7 +21,7 @@ import (
 )
 
 func joinCommand(a *app) *cli.Command {
-	j := join.Session{Console: &a.Console}
+	session := join.Session{Console: &a.Console}
 	var out, inviteFile string
 	var dryRun bool
 	var retry time.Duration
@@ -45,30 +45,30 @@ func joinCommand(a *app) *cli.Command {
 				Name: "handle", Usage: "your `NAME`, if the invite leaves it to you; with --retry or --invite-file, also a host name",
 				Action: skipIfEmpty(func(c *cli.Context, name string) error {
 					if isUnattended(a, c) {
-						return parseInto(&j.Handle, join.HandleOfHost)(c, name)
+						return parseInto(&session.Handle, join.HandleOfHost)(c, name)
 					}
-					return parseInto(&j.Handle, bus.ParseHandle)(c, name)
+					return parseInto(&session.Handle, bus.ParseHandle)(c, name)
 				}),
 			},
 			&cli.StringFlag{
 				Name: "out", TakesFile: true,
 				Usage: "`FILE` for your key, if it should not be in the profile; an existing key is used", Destination: &out,
 			},
-			&cli.StringFlag{Name: "ca-pin", Usage: "SHA-256 of the CA's certificate, in `HEX`, in place of --ca", Destination: &j.CAFingerprint},
+			&cli.StringFlag{Name: "ca-pin", Usage: "SHA-256 of the CA's certificate, in `HEX`, in place of --ca", Destination: &session.CAFingerprint},
 			&cli.StringFlag{
 				Name:   "admin",
 				Usage:  "`KEY` of the admin who invites you: you trust them to appoint an owner of an encrypted room that has none",
-				Action: skipIfEmpty(parseInto(&j.Admin, parsePastedKey)),
+				Action: skipIfEmpty(parseInto(&session.Admin, parsePastedKey)),
 			},
 			&cli.StringFlag{
 				Name: "name", Usage: "`NAME` of the nats context; default unibus-<handle>",
-				Action: skipIfEmpty(parseInto(&j.Context, join.ParseContextName)),
+				Action: skipIfEmpty(parseInto(&session.Context, join.ParseContextName)),
 			},
 			&cli.BoolFlag{
 				Name: "select", Usage: "make it the context that nats uses by default, also if there is one",
-				Destination: &j.SelectContext,
+				Destination: &session.SelectContext,
 			},
-			&cli.BoolFlag{Name: "replace", Usage: "with single sign-on: revoke your key on another machine", Destination: &j.Replace},
+			&cli.BoolFlag{Name: "replace", Usage: "with single sign-on: revoke your key on another machine", Destination: &session.Replace},
 			&cli.StringFlag{
 				Name: "invite-file", TakesFile: true, Destination: &inviteFile,
 				Usage: "`FILE` with the invite, in place of INVITE; the variable " + inviteVariable + " may hold it too",
@@ -79,45 +79,47 @@ func joinCommand(a *app) *cli.Command {
 			},
 			term.DryRunFlag(&dryRun),
 		},
-		Before: parseArgs(stringArg(&j.URLs), parseInto(&j.Token, func(s string) (string, error) { return readInvite(a, s) })),
+		Before: parseArgs(stringArg(&session.URLs), parseInto(&session.Token, func(s string) (string, error) { return readInvite(a, s) })),
 		Action: func(c *cli.Context) (err error) { // join takes no settings from environment variables
 			if a.settings.direct {
 				return errJoinDirect
 			}
-			if j.URLs == "" && inviteFile != "" {
+			if session.URLs == "" && inviteFile != "" {
 				return term.Usagef("URL is missing")
 			}
-			if j.URLs == "" {
-				return signInAgain(c.Context, a, &j, dryRun)
+			if session.URLs == "" {
+				return signInAgain(c.Context, a, &session, dryRun)
 			}
-			if j.Token, err = findInviteToken(a, j.Token, inviteFile); err != nil {
+			if session.Token, err = findInviteToken(a, session.Token, inviteFile); err != nil {
 				return err
 			}
-			if j.CA, j.NATSURL = c.String("ca"), c.String("nats-url"); !c.IsSet("nats-url") {
-				j.NATSURL = nodes.DeriveNATSURLs(j.URLs)
-				j.GuessedNATSURL = true
+			session.CA = c.String("ca")
+			session.NATSURL = c.String("nats-url")
+			if !c.IsSet("nats-url") {
+				session.NATSURL = nodes.DeriveNATSURLs(session.URLs)
+				session.GuessedNATSURL = true
 			}
-			if _, err := newClient(a, client.Config{URLs: strings.Split(j.URLs, ","), Identity: placeholderIdentity{}},
+			if _, err := newClient(a, client.Config{URLs: strings.Split(session.URLs, ","), Identity: placeholderIdentity{}},
 				a.Command+" --help"); err != nil {
 				return err
 			}
-			find := j.FindProfile
-			if j.Token == "" {
-				find = j.FindSSOProfile
+			find := session.FindProfile
+			if session.Token == "" {
+				find = session.FindSSOProfile
 			}
 			if err := find(c.String("profile"), cmp.Or(out, c.String("identity"))); err != nil {
 				return err
 			}
-			if err := j.CheckCA(); err != nil {
+			if err := session.CheckCA(); err != nil {
 				return err
 			}
 			if dryRun {
-				return planJoin(a, &j)
+				return planJoin(a, &session)
 			}
-			if j.Token == "" { // a retry would open the browser again
+			if session.Token == "" { // a retry would open the browser again
 				retry = 0
 			}
-			return retryWhileUnavailable(c.Context, a, retry, func(isLast bool) error { return runJoin(c.Context, a, &j, isLast) })
+			return retryWhileUnavailable(c.Context, a, retry, func(isLast bool) error { return runJoin(c.Context, a, &session, isLast) })
 		},
 	}
 }
@@ -125,18 +127,18 @@ func joinCommand(a *app) *cli.Command {
 var errJoinDirect = &term.UsageError{Problem: "join goes over the API: leave --direct out", Next: "unibusctl --direct user add"}
 
 // signInAgain repeats the single sign-on for the user of an existing profile.
-func signInAgain(ctx context.Context, a *app, j *join.Session, dryRun bool) error {
+func signInAgain(ctx context.Context, a *app, session *join.Session, dryRun bool) error {
 	p := a.settings.profile
 	if p.Dir == "" {
 		return term.Usagef("URL is missing")
 	}
-	j.Profile = p
-	j.URLs = strings.Join(p.APIURLs, ",")
-	j.NATSURL = strings.Join(p.NATSURLs, ",")
+	session.Profile = p
+	session.URLs = strings.Join(p.APIURLs, ",")
+	session.NATSURL = strings.Join(p.NATSURLs, ",")
 	if dryRun {
-		return planJoin(a, j)
+		return planJoin(a, session)
 	}
-	return runJoin(ctx, a, j, true)
+	return runJoin(ctx, a, session, true)
 }
 
 // readInvite parses the invite token s, or reads it from stdin if s is "-". Stdin is safer, because every user of the machine
@@ -162,52 +164,53 @@ func (placeholderIdentity) Key() bus.UserKey { return bus.UserKey{} }
 
 func (placeholderIdentity) Sign([]byte) ([]byte, error) { return nil, errors.New("nobody's key") }
 
-func planJoin(a *app, j *join.Session) error {
-	made := map[bool]string{true: "use the key", false: "make a key"}[term.Exists(j.Profile.Identity)]
-	ca := "trust " + cmp.Or(j.CA, j.Profile.CA)
-	if j.CAFingerprint != "" {
-		ca = fmt.Sprintf("take the CA %s from the API and write it to %s", j.CAFingerprint, j.Profile.CA)
+func planJoin(a *app, session *join.Session) error {
+	made := map[bool]string{true: "use the key", false: "make a key"}[term.Exists(session.Profile.Identity)]
+	ca := "trust " + cmp.Or(session.CA, session.Profile.CA)
+	if session.CAFingerprint != "" {
+		ca = fmt.Sprintf("take the CA %s from the API and write it to %s", session.CAFingerprint, session.Profile.CA)
 	}
 	with := "redeem the invite with it"
-	if j.Token == "" {
+	if session.Token == "" {
 		with = "sign in with your company account in a browser"
 	}
-	return a.PrintPlan("join "+j.URLs, ca, made+" "+j.Profile.Identity, with,
-		"write a context for nats, with the servers "+nodes.WithoutUserinfo(j.NATSURL), "connect once")
+	return a.PrintPlan("join "+session.URLs, ca, made+" "+session.Profile.Identity, with,
+		"write a context for nats, with the servers "+nodes.WithoutUserinfo(session.NATSURL), "connect once")
 }
 
 // runJoin makes one try. Unless it is the last one, it prints no result that is not confirmed.
-func runJoin(parent context.Context, a *app, j *join.Session, isLast bool) error {
+func runJoin(parent context.Context, a *app, session *join.Session, isLast bool) error {
 	ctx, cancel := a.WithTimeout(parent, term.ChangeTimeout)
 	defer func() { cancel() }()
-	if err := j.SaveCA(ctx); err != nil {
+	if err := session.SaveCA(ctx); err != nil {
 		return err
 	}
-	if j.NewKey = !term.Exists(j.Profile.Identity); j.NewKey {
-		if _, err := makeIdentity(a, j.Profile.Identity, false); err != nil {
+	session.NewKey = !term.Exists(session.Profile.Identity)
+	if session.NewKey {
+		if _, err := makeIdentity(a, session.Profile.Identity, false); err != nil {
 			return err
 		}
 	}
-	id, err := readSigner(j.Profile.Identity)
+	id, err := readSigner(session.Profile.Identity)
 	if err != nil {
 		return err
 	}
-	api, err := newClient(a, client.Config{URLs: strings.Split(j.URLs, ","), CAFile: j.Profile.CA, Identity: id}, a.Command+" --help")
+	api, err := newClient(a, client.Config{URLs: strings.Split(session.URLs, ","), CAFile: session.Profile.CA, Identity: id}, a.Command+" --help")
 	if err != nil {
 		return err
 	}
 	defer api.Close()
 	var r join.Result
-	if j.Token != "" {
-		r, err = j.Redeem(ctx, api)
+	if session.Token != "" {
+		r, err = session.Redeem(ctx, api)
 	} else {
 		var page join.Authorization
-		if page, err = j.Authorize(parent, api); err != nil { // no timeout while the user signs in
+		if page, err = session.Authorize(parent, api); err != nil { // no timeout while the user signs in
 			return err
 		}
 		cancel()
 		ctx, cancel = a.WithTimeout(parent, term.ChangeTimeout)
-		r, err = j.SignIn(ctx, api, page)
+		r, err = session.SignIn(ctx, api, page)
 	}
 	if err != nil {
 		return err
@@ -215,24 +218,24 @@ func runJoin(parent context.Context, a *app, j *join.Session, isLast bool) error
 	if !r.Change.Verified && !isLast {
 		return checkConfirmed(r.Change, "")
 	}
-	if j.Handle != "" && j.Handle != r.User.Handle {
-		a.WarnAlways("you are %s, and not %s: --handle does not rename a user", r.User.Handle, j.Handle)
+	if session.Handle != "" && session.Handle != r.User.Handle {
+		a.WarnAlways("you are %s, and not %s: --handle does not rename a user", r.User.Handle, session.Handle)
 	}
-	k, err := newRoomKeys(a, api, id, j.Profile.Identity+trustSuffix)
-	if err == nil && j.Admin != (bus.UserKey{}) { // pin the admin now; later only the untrusted servers could name one
-		err = k.TrustAdmin(j.Admin)
+	k, err := newRoomKeys(a, api, id, session.Profile.Identity+trustSuffix)
+	if err == nil && session.Admin != (bus.UserKey{}) { // pin the admin now; later only the untrusted servers could name one
+		err = k.TrustAdmin(session.Admin)
 	}
 	// Owners need this key to add the new user to encrypted rooms. A host has none, and the key would triple its record.
 	if err == nil && r.User.Invite == "" {
 		_, err = k.PublishEncryptionKey(ctx)
 	}
 	if err == nil {
-		err = j.Connect(ctx, id, &r)
+		err = session.Connect(ctx, id, &r)
 	}
 	if err != nil {
 		return err
 	}
-	return printJoinResult(a, r, j.Profile.Dir)
+	return printJoinResult(a, r, session.Profile.Dir)
 }
 
 // describeJoin returns the first line of join's output into a pipe.

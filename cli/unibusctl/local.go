@@ -103,7 +103,8 @@ func parseLocalUpOptions(a *app, c *cli.Context) (o local.UpOptions, err error) 
 		}
 	}
 	if listen, given := setting("listen", "UNIBUS_LOCAL_LISTEN"); listen != "" {
-		if o.Listen = listen; listen != "127.0.0.1" && listen != "0.0.0.0" {
+		o.Listen = listen
+		if listen != "127.0.0.1" && listen != "0.0.0.0" {
 			return o, term.Usagef("%s is neither 127.0.0.1 nor 0.0.0.0: the services of a node connect over loopback", given)
 		}
 	}

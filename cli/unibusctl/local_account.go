@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"strings"
 
 	"github.com/urfave/cli/v2"
 
@@ -94,10 +93,7 @@ func warnAboutGrants(ctx context.Context, a *app, cluster *local.Cluster, name b
 	if len(users) == 0 {
 		return
 	}
-	named := strings.Join(users[:min(len(users), maxNamedGrantees)], ", ")
-	if len(users) > maxNamedGrantees {
-		named += fmt.Sprintf(" and %d more", len(users)-maxNamedGrantees)
-	}
+	named := term.JoinFirst(users, maxNamedGrantees, len(users))
 	a.Infof("WARNING: there are grants and their tokens %s: %s. To end one: %s", which, named,
 		bus.Command("unibusctl account revoke %s %s", name, users[0]))
 }

@@ -69,7 +69,8 @@ func newHintRewriter(a *app) hintRewriter {
 
 func (rewrite hintRewriter) applyToHealth(health []nodes.Health) {
 	for i, h := range health {
-		health[i].Error, health[i].Hint = rewrite(h.Node, h.Error), rewrite(h.Node, h.Hint)
+		health[i].Error = rewrite(h.Node, h.Error)
+		health[i].Hint = rewrite(h.Node, h.Hint)
 	}
 }
 

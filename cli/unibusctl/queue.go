@@ -109,8 +109,8 @@ func withQueue(
 	ctx context.Context, a *app, room bus.RoomID, open func(context.Context, *client.Room) (*client.Queue, error),
 	do func(*client.Room, client.QueueInfo) error,
 ) error {
-	return withMessagingSession(a, func(t *messaging.Session) error {
-		return t.InRoom(ctx, room, func(ctx context.Context, r *client.Room) error {
+	return withMessagingSession(a, func(session *messaging.Session) error {
+		return session.InRoom(ctx, room, func(ctx context.Context, r *client.Room) error {
 			return a.Watch(ctx, func() error {
 				ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
 				defer cancel()
@@ -184,8 +184,8 @@ func queueListCommand(a *app) *cli.Command {
 		Flags:  []cli.Flag{a.WatchFlag()},
 		Before: parseArgs(parseInto(&room, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
-			return withMessagingSession(a, func(t *messaging.Session) error {
-				return t.WatchQueues(c.Context, room, func(all []client.QueueInfo) error { return printQueues(a, all) })
+			return withMessagingSession(a, func(session *messaging.Session) error {
+				return session.WatchQueues(c.Context, room, func(all []client.QueueInfo) error { return printQueues(a, all) })
 			})
 		},
 	}
@@ -270,7 +270,7 @@ func queueWorkCommand(a *app) *cli.Command {
 			if err := resolveExecTimeout(a, &o.Command.Timeout, jobTimeout); err != nil {
 				return err
 			}
-			return withMessagingSession(a, func(t *messaging.Session) error { return t.Work(c.Context, o) })
+			return withMessagingSession(a, func(session *messaging.Session) error { return session.Work(c.Context, o) })
 		},
 	}
 }

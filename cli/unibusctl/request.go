@@ -124,7 +124,8 @@ func runRequest(ctx context.Context, a *app, o messaging.RequestOptions, text st
 	case o.Max == 0:
 		o.Idle = cmp.Or(o.Idle, defaultIdle)
 	}
-	if o.Data = []byte(text); text == "-" {
+	o.Data = []byte(text)
+	if text == "-" {
 		if o.Data, err = io.ReadAll(io.LimitReader(a.Stdin(), messaging.MaxMessageSize+1)); err != nil {
 			return bus.E(bus.Invalid, "stdin: %w", err)
 		}
@@ -132,15 +133,15 @@ func runRequest(ctx context.Context, a *app, o messaging.RequestOptions, text st
 			return bus.E(bus.Invalid, "stdin holds more than the 1 MiB of a request")
 		}
 	}
-	return withMessagingSession(a, func(t *messaging.Session) error {
+	return withMessagingSession(a, func(session *messaging.Session) error {
 		if all && strings.Contains(o.Topic, bus.HandlePlaceholder) {
-			return t.RequestEach(ctx, o, batch)
+			return session.RequestEach(ctx, o, batch)
 		}
 		if all {
 			debug.SetGCPercent(400) // the command is too short for collections to be worth their time
-			return t.RequestAll(ctx, o)
+			return session.RequestAll(ctx, o)
 		}
-		return t.Request(ctx, o)
+		return session.Request(ctx, o)
 	})
 }
 
@@ -180,7 +181,7 @@ func replyCommand(a *app) *cli.Command {
 			default:
 				o.Text = words[0]
 			}
-			return withMessagingSession(a, func(t *messaging.Session) error { return t.Reply(c.Context, o) })
+			return withMessagingSession(a, func(session *messaging.Session) error { return session.Reply(c.Context, o) })
 		},
 	}
 }

@@ -287,28 +287,28 @@ func dialMembership(a *app, seed string) func(context.Context) (*nats.Conn, erro
 	}
 }
 
-func printRestore(a *app, v backup.Report) error {
-	defer warnOfWiderAccess(a, v.Wider) // last, so that it does not scroll away
+func printRestore(a *app, report backup.Report) error {
+	defer warnOfWiderAccess(a, report.Wider) // last, so that it does not scroll away
 	if a.JSON {
-		return a.Print(v, nil)
+		return a.Print(report, nil)
 	}
-	err := term.PrintRows(&a.Console, nil, v.Parts,
+	err := term.PrintRows(&a.Console, nil, report.Parts,
 		table.Row{"part", "in the backup", "there already", "written", "skipped", "unreadable"},
 		func(p rescue.PartReport) table.Row {
 			return table.Row{p.Part, p.Snapshot, p.Same, p.Written, p.Skipped, p.Unreadable}
 		})
-	printContents(a, v)
-	printStreams(a, v)
-	for _, s := range v.Skipped {
+	printContents(a, report)
+	printStreams(a, report)
+	for _, s := range report.Skipped {
 		a.Printf("skipped %s %s: %s", s.Part, s.Key, s.Why)
 	}
-	for _, u := range v.Revoked {
+	for _, u := range report.Revoked {
 		a.Printf("revoked %s: the backup says so", u.NKey())
 	}
-	for _, r := range v.Archived {
+	for _, r := range report.Archived {
 		a.Printf("archived room %s: the backup says so", r)
 	}
-	for _, h := range v.Hooks {
+	for _, h := range report.Hooks {
 		if h.KnownTo != "" {
 			a.Printf("revoked hook %s of room %s, because %s knows its secret: %s makes another", h.Name, h.Room,
 				h.KnownTo, bus.Command("unibusctl hook create %s --name %s", h.Room, h.Name))
@@ -317,18 +317,18 @@ func printRestore(a *app, v backup.Report) error {
 				bus.Command("unibusctl hook revoke %s %s", h.Room, h.Name))
 		}
 	}
-	printRestoredTokens(a, v.Tokens)
-	for _, p := range v.Unknown {
+	printRestoredTokens(a, report.Tokens)
+	for _, p := range report.Unknown {
 		a.Printf("not restored: part %s, %d records, of another version of unibus", p.Part, p.Records)
 	}
 	switch {
-	case v.DryRun:
+	case report.DryRun:
 		a.Printf("dry run: nothing was written")
 	default:
 		a.Reportf("restored the backup of %s: %d records written, %d read back as they must be, in %d ms",
-			v.CreatedAt.UTC().Format(time.RFC3339), v.Written(), v.Verified, v.ElapsedMS)
-		until := v.CreatedAt
-		if s := v.StateBackup; s != nil {
+			report.CreatedAt.UTC().Format(time.RFC3339), report.Written(), report.Verified, report.ElapsedMS)
+		until := report.CreatedAt
+		if s := report.StateBackup; s != nil {
 			a.Printf("users, rooms, members and room keys are those of %s, taken %s", s.File, s.CreatedAt.UTC().Format(time.RFC3339))
 			a.Infof("messages and files after %s are lost", until.UTC().Format(time.RFC3339))
 			until = s.CreatedAt
@@ -351,13 +351,13 @@ func warnOfWiderAccess(a *app, wider []rescue.WiderAccess) {
 	}
 }
 
-func printContents(a *app, v backup.Report) {
-	for _, r := range v.Contents {
+func printContents(a *app, report backup.Report) {
+	for _, r := range report.Contents {
 		word := map[string]string{
 			backup.ActionWrite: "written, read back", backup.ActionSame: "there already",
 			backup.ActionSkip: "skipped: " + r.Reason,
 		}[r.Action]
-		if v.DryRun && r.Action == backup.ActionWrite {
+		if report.DryRun && r.Action == backup.ActionWrite {
 			word = "would be written"
 		}
 		a.Printf("room %s: %d %s %s", r.Room, r.Count, r.Kind, word)

@@ -368,7 +368,8 @@ func runRoomMembers(ctx context.Context, a *app, id bus.RoomID, o roomMembersOpt
 		return err
 	}
 	members = slices.DeleteFunc(members, func(m bus.MemberInfo) bool {
-		return (!o.all && m.Status != bus.Present && m.Status != bus.Invited) || (o.machines && !m.Kind().IsMachine())
+		isFormer := m.Status != bus.Present && m.Status != bus.Invited
+		return (isFormer && !o.all) || (o.machines && !m.Kind().IsMachine())
 	})
 	sortByHandle(members)
 	if o.machines && len(members) == 0 {

@@ -19,52 +19,53 @@ import (
 )
 
 // forwarderFlags returns the flags that room forward and room pager share.
-func forwarderFlags(a *app, s *messaging.ForwarderOptions, name string) []cli.Flag {
+func forwarderFlags(a *app, opts *messaging.ForwarderOptions, name string) []cli.Flag {
 	return []cli.Flag{
 		&cli.StringFlag{
 			Name: "name", Value: name, Usage: "`NAME` of the cursor, if you run several for one room",
-			Action: parseInto(&s.Name, bus.ParseHookName),
+			Action: parseInto(&opts.Name, bus.ParseHookName),
 		},
-		&cli.StringFlag{Name: "from", Value: "now", Usage: fromUsage + "; only on the first run", Action: parseInto(&s.From, a.parseFrom)},
+		&cli.StringFlag{Name: "from", Value: "now", Usage: fromUsage + "; only on the first run", Action: parseInto(&opts.From, a.parseFrom)},
 	}
 }
 
-// initWorker gives s a unique worker ID, and sets the timeout of its forwarder's command.
-func initWorker(a *app, s *messaging.ForwarderOptions, defaultTimeout time.Duration) error {
+// initWorker gives opts a unique worker ID, and sets the timeout of its forwarder's command.
+func initWorker(a *app, opts *messaging.ForwarderOptions, defaultTimeout time.Duration) error {
 	var random [4]byte
 	if _, err := io.ReadFull(a.rand, random[:]); err != nil {
 		return bus.E(bus.Internal, "randomness: %w", err)
 	}
+	const maxMachineBytes = 80 // the API accepts 100 bytes of a worker ID
 	machine, _ := os.Hostname()
-	s.WorkerID = bus.Truncate(cmp.Or(machine, "unknown"), 80) + "/" + hex.EncodeToString(random[:])
-	return resolveExecTimeout(a, &s.Forwarder.Timeout, defaultTimeout)
+	opts.WorkerID = bus.Truncate(cmp.Or(machine, "unknown"), maxMachineBytes) + "/" + hex.EncodeToString(random[:])
+	return resolveExecTimeout(a, &opts.Forwarder.Timeout, defaultTimeout)
 }
 
 func roomForwardCommand(a *app) *cli.Command {
-	s := messaging.ForwarderOptions{Forwarder: &forward.Forwarder{Console: &a.Console, Environ: commandEnviron()}}
+	opts := messaging.ForwarderOptions{Forwarder: &forward.Forwarder{Console: &a.Console, Environ: commandEnviron()}}
 	return &cli.Command{
 		Name: "forward", ArgsUsage: "ROOM", Usage: "run a forwarder: pipe each message to a command",
 		Description: "For failover, run the same line with the same identity on two machines: one works, and the other takes over when it\n" +
 			"stops. The cursor is stored in the cluster. The command gets each message at least once, as with\n" +
 			"room sub --exec.\n\n" +
 			"   unibusctl room forward ops --exec 'curl -fsS --data-binary @- https://ntfy.example.org/ops'",
-		Flags: append(forwarderFlags(a, &s, "forward"), topicFlag(&s.Topic),
+		Flags: append(forwarderFlags(a, &opts, "forward"), topicFlag(&opts.Topic),
 			&cli.StringFlag{
 				Name: "exec", Required: true,
-				Usage: "shell `COMMAND` that gets each message, retried until it succeeds", Destination: &s.Forwarder.Command,
+				Usage: "shell `COMMAND` that gets each message, retried until it succeeds", Destination: &opts.Forwarder.Command,
 			},
-			execTimeoutFlag(&s.Forwarder.Timeout, execTimeout),
+			execTimeoutFlag(&opts.Forwarder.Timeout, execTimeout),
 			&cli.StringFlag{
 				Name: "state", TakesFile: true,
 				Usage:       "`FILE` of room sub --state: a new forwarder continues from its cursor",
-				Destination: &s.Forwarder.CursorFile,
+				Destination: &opts.Forwarder.CursorFile,
 			}),
-		Before: parseArgs(parseInto(&s.Room, bus.ParseRoomID)),
+		Before: parseArgs(parseInto(&opts.Room, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
-			if err := initWorker(a, &s, execTimeout); err != nil {
+			if err := initWorker(a, &opts, execTimeout); err != nil {
 				return err
 			}
-			return withMessagingSession(a, func(t *messaging.Session) error { return t.RunForwarder(c.Context, s) })
+			return withMessagingSession(a, func(session *messaging.Session) error { return session.RunForwarder(c.Context, opts) })
 		},
 	}
 }
@@ -123,13 +124,13 @@ func printForwarders(a *app, all []bus.ForwardInfo) error {
 	if a.IsPretty() {
 		return showForwarders(a, all)
 	}
-	stuck, unheld := 0, 0
+	var stalled, withoutWorker int
 	for _, f := range all {
 		switch f.Is {
 		case bus.ForwarderStalled:
-			stuck++
+			stalled++
 		case bus.ForwarderNoWorker:
-			unheld++
+			withoutWorker++
 		}
 	}
 	doc := map[string]any{"forwards": all}
@@ -143,10 +144,10 @@ func printForwarders(a *app, all []bus.ForwardInfo) error {
 		}
 	}
 	switch {
-	case unheld > 0:
-		return a.ReportCheck(doc, int(term.Critical), fmt.Sprintf("FORWARDS CRITICAL - no machine works on %d of %d", unheld, len(all)))
-	case stuck > 0:
-		return a.ReportCheck(doc, int(term.Warning), fmt.Sprintf("FORWARDS WARNING - the target of %d of %d refuses", stuck, len(all)))
+	case withoutWorker > 0:
+		return a.ReportCheck(doc, int(term.Critical), fmt.Sprintf("FORWARDS CRITICAL - no machine works on %d of %d", withoutWorker, len(all)))
+	case stalled > 0:
+		return a.ReportCheck(doc, int(term.Warning), fmt.Sprintf("FORWARDS WARNING - the target of %d of %d refuses", stalled, len(all)))
 	}
 	return a.ReportCheck(doc, int(term.OK), fmt.Sprintf("FORWARDS OK - %d", len(all)))
 }

@@ -223,7 +223,7 @@ func runRoomCheck(ctx context.Context, a *app, only bus.RoomID) error {
 		return nil
 	})
 	if bus.CodeOf(err) == bus.Unavailable {
-		return &term.CheckResult{Code: 3, Line: "UNKNOWN: " + term.OneLine(err.Error())}
+		return &term.CheckResult{Code: int(term.Unknown), Line: "UNKNOWN: " + term.OneLine(err.Error())}
 	}
 	if err != nil {
 		return err

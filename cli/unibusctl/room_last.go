@@ -25,7 +25,7 @@ func roomLastCommand(a *app) *cli.Command {
 			if raw && a.JSON {
 				return term.Usagef("set --raw or --json, not both")
 			}
-			return withMessagingSession(a, func(t *messaging.Session) error { return t.Last(c.Context, id, topic, raw) })
+			return withMessagingSession(a, func(session *messaging.Session) error { return session.Last(c.Context, id, topic, raw) })
 		},
 	}
 }

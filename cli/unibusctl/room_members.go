@@ -229,7 +229,8 @@ func changeMembers(
 		if failed != nil {
 			a.Warn(failed) // only the last error can be returned
 		}
-		if failed = err; !errors.As(err, new(*unconfirmedError)) || parent.Err() != nil {
+		failed = err
+		if !errors.As(err, new(*unconfirmedError)) || parent.Err() != nil {
 			break
 		}
 	}
@@ -387,7 +388,8 @@ func setAutoAccept(ctx context.Context, a *app, b *client.Client, names string) 
 	var users, notes []string
 	var rooms []bus.RoomID
 	for name := range strings.SplitSeq(names, ",") {
-		if name = strings.TrimSpace(name); name == "" {
+		name = strings.TrimSpace(name)
+		if name == "" {
 			continue
 		}
 		room, isRoom := strings.CutPrefix(name, "room:")
@@ -396,7 +398,9 @@ func setAutoAccept(ctx context.Context, a *app, b *client.Client, names string) 
 		user = strings.TrimSpace(user)
 		if !isRoom {
 			_, err := b.User(ctx, user)
-			if err != nil && (isUser || (bus.CodeOf(err) != bus.NotFound && bus.CodeOf(err) != bus.Invalid)) {
+			isNoUser := bus.CodeOf(err) == bus.NotFound || bus.CodeOf(err) == bus.Invalid
+			mayBeRoom := isNoUser && !isUser
+			if err != nil && !mayBeRoom {
 				return bus.Change{}, err
 			}
 			isUser = err == nil

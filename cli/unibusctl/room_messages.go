@@ -77,7 +77,7 @@ func runRoomPub(ctx context.Context, a *app, o roomPubOptions) (err error) {
 			return term.Usagef("--id names one message: give its TEXT, or --lines all")
 		}
 		lines := messaging.LineOptions{Topic: o.Topic, AsJSON: o.lines == "json", ReplacesExportedTopic: o.hasTopic}
-		return withMessagingSession(a, func(t *messaging.Session) error { return t.PublishLines(ctx, o.room, lines) })
+		return withMessagingSession(a, func(session *messaging.Session) error { return session.PublishLines(ctx, o.room, lines) })
 	case piped:
 		if o.Data, err = io.ReadAll(io.LimitReader(a.Stdin(), messaging.MaxMessageSize+1)); err != nil {
 			return bus.E(bus.Invalid, "stdin: %w", err)
@@ -95,7 +95,7 @@ func runRoomPub(ctx context.Context, a *app, o roomPubOptions) (err error) {
 			Next:    bus.Command(`echo '{"text":""}' | unibusctl room pub %s --lines json, if it is meant to be`, o.room),
 		}
 	}
-	return withMessagingSession(a, func(t *messaging.Session) error { return t.Publish(ctx, o.room, o.OutgoingMessage) })
+	return withMessagingSession(a, func(session *messaging.Session) error { return session.Publish(ctx, o.room, o.OutgoingMessage) })
 }
 
 // execTimeout limits one run of the --exec command.
@@ -142,7 +142,7 @@ func roomSubCommand(a *app) *cli.Command {
 			case f.CursorFile != "":
 				return term.Usagef("--state stores the cursor of --exec COMMAND")
 			}
-			return withMessagingSession(a, func(t *messaging.Session) error { return t.Subscribe(c.Context, h) })
+			return withMessagingSession(a, func(session *messaging.Session) error { return session.Subscribe(c.Context, h) })
 		},
 	}
 }
@@ -178,7 +178,7 @@ func roomPipeCommand(a *app) *cli.Command {
 			if responder.Queue != "" && responder.Topic == "" {
 				return term.Usagef("--queue shares the requests of --requests TOPIC")
 			}
-			return withMessagingSession(a, func(t *messaging.Session) error { return t.Pipe(c.Context, rooms, responder) })
+			return withMessagingSession(a, func(session *messaging.Session) error { return session.Pipe(c.Context, rooms, responder) })
 		},
 	}
 }
@@ -212,8 +212,8 @@ func roomHistoryCommand(a *app) *cli.Command {
 			if limit < 0 {
 				return term.Usagef("--limit is 0 or more")
 			}
-			return withMessagingSession(a, func(t *messaging.Session) error {
-				printed, err := t.History(c.Context, id, from, want, limit)
+			return withMessagingSession(a, func(session *messaging.Session) error {
+				printed, err := session.History(c.Context, id, from, want, limit)
 				if printed == limit && !c.IsSet("limit") {
 					a.Infof("these are %d messages, and there may be more: --limit 0 prints all", limit)
 				}
@@ -224,7 +224,7 @@ func roomHistoryCommand(a *app) *cli.Command {
 }
 
 // withMessagingSession runs do with a messaging session of the --identity user.
-func withMessagingSession(a *app, do func(t *messaging.Session) error) error {
+func withMessagingSession(a *app, do func(session *messaging.Session) error) error {
 	return withMemberClient(a, "messages need the rights of a member", func(m memberClient) error {
 		return do(newMessagingSession(a, m, term.Program))
 	})

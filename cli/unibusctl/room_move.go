@@ -115,7 +115,9 @@ func (r roomMove) memberGrant(m bus.MemberInfo, direct bool) (grant bus.MemberGr
 		there = r.to.Members[i]
 	}
 	grant, skipReason := grantAfterMove(m)
-	switch status := memberStatus(m); {
+	status := memberStatus(m)
+	mayAddInactive := !r.to.Encrypted && (direct || r.caller.Role == bus.Admin) // nobody can give them a key
+	switch {
 	case skipReason != "":
 	case coversGrant(there, grant):
 		return bus.MemberGrant{}, ""
@@ -125,8 +127,8 @@ func (r roomMove) memberGrant(m bus.MemberInfo, direct bool) (grant bus.MemberGr
 		skipReason = "they are limited to some topics, which an encrypted room does not allow"
 	case m.Topics != nil && there.Status != "" && !there.Topics.Equal(m.Topics): // the move must not change those
 		skipReason = fmt.Sprintf("they have other topics in room %s", r.to.Room)
-	case status != string(bus.Active) && (r.to.Encrypted || (!direct && r.caller.Role != bus.Admin)):
-		skipReason = "they are " + status // only an admin can add them, and nobody can give them a key
+	case status != string(bus.Active) && !mayAddInactive:
+		skipReason = "they are " + status
 	}
 	switch {
 	case skipReason == "" && m.Afterwards != "":
@@ -213,8 +215,8 @@ func (r roomMove) announce(ctx context.Context, a *app) error {
 		return m.SignPub == r.caller.SignPub && m.Status == bus.Present && m.Role.MayPublish()
 	})
 	if writes {
-		err = withMessagingSession(a, func(t *messaging.Session) error {
-			return t.PublishQuietly(ctx, from, client.OutgoingMessage{Topic: "moved", Data: []byte(text)})
+		err = withMessagingSession(a, func(session *messaging.Session) error {
+			return session.PublishQuietly(ctx, from, client.OutgoingMessage{Topic: "moved", Data: []byte(text)})
 		})
 	} else {
 		a.Infof("WARNING: room %s is not told by a message, because you cannot write there. A member runs: %s",

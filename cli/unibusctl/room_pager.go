@@ -125,13 +125,16 @@ func (p *pagerCommand) configure(a *app, c *cli.Context) error {
 	for _, s := range p.settings() {
 		value := c.String(s.flag)
 		source := ""
-		if (!c.IsSet(s.flag) || value == "") && lookup(s.variable) != "" {
+		hasFlag := c.IsSet(s.flag) && value != ""
+		if !hasFlag && lookup(s.variable) != "" {
 			value = lookup(s.variable)
 			source = s.variable
 		}
-		if err := skipIfEmpty(s.parse)(c, cmp.Or(value, s.defaultValue)); err != nil && source != "" {
+		err := skipIfEmpty(s.parse)(c, cmp.Or(value, s.defaultValue))
+		if err != nil && source != "" {
 			return file.invalidValueError(source, err)
-		} else if err != nil {
+		}
+		if err != nil {
 			return err
 		}
 	}
@@ -153,7 +156,7 @@ func (p *pagerCommand) configure(a *app, c *cli.Context) error {
 		return term.Usagef("--link needs --ntfy URL")
 	case p.ExecFrom > 1 && (p.server == nil || p.Forwarder.Command == ""):
 		return term.Usagef("--exec-from needs both --ntfy URL and --exec COMMAND")
-	case (user == "") != (password == "") || (token != "" && user != ""):
+	case (user == "") != (password == ""), token != "" && user != "":
 		return term.Usagef("the login to ntfy is either NTFY_TOKEN, or NTFY_USER and NTFY_PASSWORD")
 	case p.server == nil:
 	case token+user != "":

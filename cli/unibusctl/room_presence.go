@@ -28,9 +28,7 @@ func loadPresence(
 	case isRequired && !isAPI:
 		return p, term.Usagef("--presence is for owners of the room, and does not work with --direct")
 	case isRequired:
-	case !isAPI || !a.IsBrief() || !slices.ContainsFunc(members, func(m bus.MemberInfo) bool {
-		return m.SignPub == api.Key() && m.Status == bus.Present && m.Role == bus.Owner // the audit log would record a denial
-	}):
+	case !isAPI || !a.IsBrief() || !isOwnerAmong(members, api.Key()): // the audit log would record a denial
 		return p, nil
 	}
 	if p.report, err = api.Presence(ctx, id); err != nil {
@@ -55,7 +53,7 @@ func (p memberPresence) describe(a *app, m bus.MemberInfo) string {
 	switch {
 	case !ok:
 		return ""
-	case is.State == bus.PresenceConnected || (is.State == bus.PresenceUnknown && is.LastSeen == nil):
+	case is.State == bus.PresenceConnected, is.State == bus.PresenceUnknown && is.LastSeen == nil:
 		return string(is.State)
 	case is.LastSeen == nil:
 		return "not seen"
@@ -92,5 +90,12 @@ func printPresence(a *app, members []bus.MemberInfo, p memberPresence) error {
 	header := table.Row{"handle", "state", "last seen", "nkey"}
 	return term.PrintRows(&a.Console, report, report.Members, header, func(m bus.MemberPresence) table.Row {
 		return table.Row{m.Handle, m.State, term.FormatTime(m.LastSeen), m.NKey}
+	})
+}
+
+// isOwnerAmong reports whether the user with this key is a present owner.
+func isOwnerAmong(members []bus.MemberInfo, key bus.UserKey) bool {
+	return slices.ContainsFunc(members, func(m bus.MemberInfo) bool {
+		return m.SignPub == key && m.Status == bus.Present && m.Role == bus.Owner
 	})
 }

@@ -174,7 +174,8 @@ func (a *app) configure(c *cli.Context) error {
 				return term.Usagef("%s: %v", o.From, err)
 			}
 		}
-		switch o.Value = nodes.WithoutUserinfo(o.Value); {
+		o.Value = nodes.WithoutUserinfo(o.Value)
+		switch {
 		case bus.IsInlineCA(o.Value):
 			o.Value = inCredential
 		case g.name == "identity" && a.usesCredentialKey():

@@ -155,7 +155,10 @@ func runUserList(ctx context.Context, a *app, o userListOptions) error {
 	}
 	none := len(users) == 0
 	users = slices.DeleteFunc(users, func(u bus.UserInfo) bool {
-		return (o.status != "" && effectiveStatus(a, u) != o.status) || (o.role != "" && u.Role != o.role) || (o.machines && !u.Kind().IsMachine())
+		hasOtherStatus := o.status != "" && effectiveStatus(a, u) != o.status
+		hasOtherRole := o.role != "" && u.Role != o.role
+		isOtherKind := o.machines && !u.Kind().IsMachine()
+		return hasOtherStatus || hasOtherRole || isOtherKind
 	})
 	// A revoked key and its replacement have the same handle.
 	slices.SortFunc(users, func(x, y bus.UserInfo) int {
@@ -170,8 +173,8 @@ func runUserList(ctx context.Context, a *app, o userListOptions) error {
 	if a.IsBrief() {
 		return showUsers(a, users)
 	}
-	head, accounts := table.Row{"handle", "role", "status", "nkey", "created"},
-		slices.ContainsFunc(users, func(u bus.UserInfo) bool { return u.Kind().UsesSSO() })
+	head := table.Row{"handle", "role", "status", "nkey", "created"}
+	accounts := slices.ContainsFunc(users, func(u bus.UserInfo) bool { return u.Kind().UsesSSO() })
 	if accounts {
 		head = append(head, "access ends", "groups of the account")
 	}
@@ -211,7 +214,8 @@ const statusExpired = "expired"
 
 // effectiveStatus returns the status to display for a user. The stored status of an expired user is still active.
 func effectiveStatus(a *app, u bus.UserInfo) string {
-	if u.Status == bus.Active && (u.Expired || (u.ExpiresAt != nil && !clusterNow(a).Before(*u.ExpiresAt))) {
+	isPastExpiry := u.ExpiresAt != nil && !clusterNow(a).Before(*u.ExpiresAt)
+	if u.Status == bus.Active && (u.Expired || isPastExpiry) {
 		return statusExpired
 	}
 	return string(u.Status)

@@ -197,7 +197,9 @@ func printAlertChange(a *app, room bus.RoomID, act alerts.Action, change messagi
 	all := describeAlerts(map[bus.RoomID][]alerts.Alert{room: after}, now)
 	if act.Verb == alerts.Resolve {
 		for n := range all {
-			all[n].Status, all[n].By, all[n].Until = "resolved", act.By, time.Time{}
+			all[n].Status = "resolved"
+			all[n].By = act.By
+			all[n].Until = time.Time{}
 		}
 	}
 	if a.JSON || !a.IsPretty() {

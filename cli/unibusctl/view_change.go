@@ -82,7 +82,9 @@ func printChange(a *app, c bus.Change) error {
 	if c.Closed > 0 && c.Holders > 0 {
 		line += ", and closed " + term.Pluralize(c.Closed, "connection")
 	}
-	if note, all := confirmationNote(c); !c.Already && (!all || a.Verbose || a.FitsOnLine(line+note+".")) {
+	note, isComplete := confirmationNote(c)
+	showsNote := !isComplete || a.Verbose || a.FitsOnLine(line+note+".")
+	if showsNote && !c.Already {
 		line += note
 	}
 	if err := a.PrintWrapped("%s.", line); err != nil || !a.Verbose {
@@ -114,7 +116,8 @@ func confirmationNote(c bus.Change) (note string, all bool) {
 	if _, err := fmt.Sscanf(c.Servers, "%d/%d", &checked, &servers); err == nil && checked == servers && confirmed == servers {
 		total = servers
 	}
-	if total = max(total, stream.Replicas); confirmed < total {
+	total = max(total, stream.Replicas)
+	if confirmed < total {
 		return fmt.Sprintf(" (confirmed on %d of %d nodes)", confirmed, total), false
 	}
 	return fmt.Sprintf(" (confirmed on all %d nodes)", total), true

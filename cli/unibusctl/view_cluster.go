@@ -36,7 +36,8 @@ func (n nodeView) isServing() bool {
 
 // isDown reports whether there is no sign that the node is running.
 func (n nodeView) isDown() bool {
-	return !n.health.Reached && n.health.Hint == "" && (n.report == nil || n.report.Status == bus.NodeUnresponsive || n.health.URL != "")
+	isVouchedFor := n.report != nil && n.report.Status != bus.NodeUnresponsive && n.health.URL == ""
+	return !n.health.Reached && n.health.Hint == "" && !isVouchedFor
 }
 
 func (n nodeView) status() string {

@@ -47,9 +47,11 @@ func showDoctor(a *app, r doctor.Report, took time.Duration, names map[string]st
 func downNodes(failed []doctor.Check) (down []string) {
 	silent := map[string]int{}
 	for _, c := range failed {
-		if (c.Name == "nats.tls" || c.Name == "membership") && strings.HasPrefix(c.Detail,
-			"does not answer") && !strings.Contains(c.Detail, "x509") {
-			if silent[c.Node]++; silent[c.Node] == 2 {
+		isPortCheck := c.Name == "nats.tls" || c.Name == "membership"
+		isSilent := strings.HasPrefix(c.Detail, "does not answer") && !strings.Contains(c.Detail, "x509")
+		if isPortCheck && isSilent {
+			silent[c.Node]++
+			if silent[c.Node] == 2 {
 				down = append(down, c.Node)
 			}
 		}
@@ -71,7 +73,8 @@ func showFailedChecks(a *app, failed []doctor.Check, withRemedies bool) (err err
 		}
 		word := map[term.Severity]string{term.Warning: "WARN", term.Critical: "FAIL", term.Unknown: "UNKNOWN"}[first.Status]
 		err = errors.Join(err, a.PrintWrapped("%s %s %s: %s", word, first.Node, name, doctorDetail(a, first)))
-		if withRemedies && first.Hint != "" && (len(failed) == 0 || failed[0].Hint != first.Hint) {
+		isRepeatedNext := len(failed) > 0 && failed[0].Hint == first.Hint
+		if withRemedies && first.Hint != "" && !isRepeatedNext {
 			err = errors.Join(err, a.PrintWrapped("Next: %s", first.Hint))
 		}
 	}

@@ -50,7 +50,8 @@ func showFolded[T any](a *app, folded []T, stateOf func(T) string, command strin
 	var states []string
 	for _, v := range folded {
 		state := stateOf(v)
-		if count[state]++; count[state] == 1 && state != "" {
+		count[state]++
+		if count[state] == 1 && state != "" {
 			states = append(states, state)
 		}
 	}

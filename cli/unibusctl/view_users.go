@@ -65,10 +65,11 @@ var nkeyPattern = regexp.MustCompile(`\bU[A-Z2-7]{55}\b`)
 
 // shortKey abbreviates a user nkey to its first eight characters. It returns any other string, such as a handle, unchanged.
 func shortKey(s string) string {
-	if len(s) != 56 || s[0] != 'U' {
+	const nkeyLength, shownLength = 56, 8
+	if len(s) != nkeyLength || s[0] != 'U' {
 		return s
 	}
-	return s[:8] + "..."
+	return s[:shownLength] + "..."
 }
 
 func showUsers(a *app, users []bus.UserInfo) error {
@@ -183,31 +184,31 @@ func showConnections(a *app, list []bus.ConnectionInfo) error {
 }
 
 // showAccess prints the subjects that a user may publish and subscribe to, with the user's key shown as KEY.
-func showAccess(a *app, x bus.AccessInfo) error {
+func showAccess(a *app, info bus.AccessInfo) error {
 	var rows []table.Row
-	for i, r := range slices.Concat(x.Publish, x.Subscribe) {
+	for i, r := range slices.Concat(info.Publish, info.Subscribe) {
 		verb := "publish"
-		if i >= len(x.Publish) {
+		if i >= len(info.Publish) {
 			verb = "subscribe"
 		}
-		rows = append(rows, table.Row{verb, strings.ReplaceAll(r.Subject, x.User.NKey, "KEY"), ruleReason(r)})
+		rows = append(rows, table.Row{verb, strings.ReplaceAll(r.Subject, info.User.NKey, "KEY"), ruleReason(r)})
 	}
-	rows = append(rows, grantRules(x.Grants)...)
+	rows = append(rows, grantRules(info.Grants)...)
 	if err := showList(a, rows, table.Row{"may", "subject", "granted to"},
 		func(r table.Row) table.Row { return r }); err != nil || len(rows) == 0 {
 		return err
 	}
-	for _, g := range x.Rooms {
+	for _, g := range info.Rooms {
 		if g.Topics != nil {
 			if err := a.PrintWrapped("Limited in room %s: %s", g.Room, g.Topics); err != nil {
 				return err
 			}
 		}
 	}
-	if len(x.Subscribe) == 0 { // only application accounts
+	if len(info.Subscribe) == 0 { // only application accounts
 		return nil
 	}
-	return a.PrintWrapped("KEY is %s", x.User.NKey)
+	return a.PrintWrapped("KEY is %s", info.User.NKey)
 }
 
 func describeInvitee(i bus.InviteInfo) string {

@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/term"
 )
 
 // PreviousProvider records an earlier OIDC issuer and client, and whether it is the same provider as the current one.
@@ -96,8 +96,5 @@ func (p *planner) noteAffectedUsers(users []bus.UserInfo, have, want bus.SSOSett
 // formatNameList joins names, and abbreviates a long list.
 func formatNameList(names []string) string {
 	const maxNames = 50
-	if more := len(names) - maxNames; more > 0 {
-		return fmt.Sprintf("%s and %d more", strings.Join(names[:maxNames], ", "), more)
-	}
-	return strings.Join(names, ", ")
+	return term.JoinFirst(names, maxNames, len(names))
 }

@@ -91,16 +91,16 @@ func ParseSelection(s string) (Selection, bool) {
 }
 
 // Select returns the open alerts that a selection covers.
-func (s *State) Select(x Selection) (out []Alert) {
-	for _, a := range s.find(x) {
+func (s *State) Select(selection Selection) (out []Alert) {
+	for _, a := range s.find(selection) {
 		out = append(out, *a)
 	}
 	return out
 }
 
-func (s *State) find(x Selection) (out []*Alert) {
-	ids := make(map[string]bool, len(x.IDs))
-	for _, id := range x.IDs {
+func (s *State) find(selection Selection) (out []*Alert) {
+	ids := make(map[string]bool, len(selection.IDs))
+	for _, id := range selection.IDs {
 		ids[id] = true
 	}
 	type group struct{ name, severity string }
@@ -111,7 +111,7 @@ func (s *State) find(x Selection) (out []*Alert) {
 		if _, known := inGroup[g]; !known {
 			inGroup[g] = ids[a.GroupID()]
 		}
-		if a.Seq <= x.AsOf && (ids[a.shortID] || inGroup[g]) {
+		if a.Seq <= selection.AsOf && (ids[a.shortID] || inGroup[g]) {
 			out = append(out, a)
 		}
 	}
@@ -291,13 +291,13 @@ func (s *State) Messages(act Action, all []Alert) (out []client.OutgoingMessage)
 // uses it in an ack topic (see findBySeq).
 func (s *State) encodeAction(act Action, all []*Alert, which string) (out []client.OutgoingMessage) {
 	for part := range slices.Chunk(all, maxIDsPerMessage) {
-		x := Selection{AsOf: s.lastSeq}
+		selection := Selection{AsOf: s.lastSeq}
 		for _, a := range part {
-			x.IDs = append(x.IDs, a.shortID)
+			selection.IDs = append(selection.IDs, a.shortID)
 		}
 		m := client.OutgoingMessage{
 			Topic: topicAlert + "." + string(act.Verb), Data: []byte(describeAction(act, part)),
-			Header: nats.Header{verbHeader: {string(act.Verb)}, selectionHeader: {x.String()}},
+			Header: nats.Header{verbHeader: {string(act.Verb)}, selectionHeader: {selection.String()}},
 		}
 		if act.Verb == Ack || act.Verb == Snooze {
 			m.Header.Set(secondsHeader, strconv.Itoa(int(act.Duration()/time.Second)))

@@ -145,7 +145,8 @@ func (f *Forwarder) attemptDelivery(ctx context.Context, m client.Message, sende
 	short := truncate(m, text)
 	recentlyTruncated := time.Since(f.lastTruncated) < truncateWindow
 	err := f.runCommand(ctx, m, sender, text)
-	if err == nil || ctx.Err() != nil || short == nil || (!recentlyTruncated && !refused) {
+	mayTruncate := short != nil && (recentlyTruncated || refused)
+	if err == nil || ctx.Err() != nil || !mayTruncate {
 		return err
 	}
 	if f.runCommand(ctx, m, sender, short, "UNIBUS_CUT=1") != nil {

@@ -27,6 +27,8 @@ const (
 	minWriteInterval = 300 * time.Millisecond
 	// warnInterval is the minimum time between warnings that the lease record cannot be written.
 	warnInterval = 5 * time.Minute
+	// maxReasonBytes is the longest reason for a stall that the API accepts.
+	maxReasonBytes = 300
 )
 
 // errLeaseLost cancels the work of a worker that another process has replaced.
@@ -88,7 +90,8 @@ func (l *Lease) Run(
 		if !leaseLost {
 			l.release(context.WithoutCancel(ctx))
 		}
-		if ctx.Err() != nil || (!leaseLost && bus.CodeOf(err) != bus.Unavailable) {
+		mayRetry := leaseLost || bus.CodeOf(err) == bus.Unavailable
+		if ctx.Err() != nil || !mayRetry {
 			return err
 		}
 		if !leaseLost { // a node may have died together with the previous worker
@@ -121,58 +124,81 @@ func (l *Lease) ServerTime() time.Time {
 	return l.serverTime.Add(time.Since(l.lastResponseAt))
 }
 
+// standby is what a process remembers while it waits for the lease. Its times are local.
+type standby struct {
+	seenRevision    uint64    // the latest revision written by another worker
+	unchangedSince  time.Time // when that revision was first seen
+	unwritableSince time.Time // when the record became readable but not writable
+	lastNotice      string
+}
+
+// isNewNotice reports whether the notice with this key differs from the previous one, and remembers it.
+func (s *standby) isNewNotice(key string) bool {
+	isNew := s.lastNotice != key
+	s.lastNotice = key
+	return isNew
+}
+
 // acquire blocks until this process is the active worker.
 func (l *Lease) acquire(ctx context.Context, begin func(context.Context) (uint64, time.Time, error)) error {
-	var seenRevision uint64      // the latest revision written by another worker
-	var unchangedSince time.Time // local time at which that revision was first seen
-	var lastNotice string
-	var unwritableSince time.Time // when the record became readable but not writable
+	var s standby
 	for {
 		f, err := l.doRequest(ctx, l.readState)
-		if bus.CodeOf(err) == bus.NotFound && l.isOutsideRoom(ctx) {
-			return err
-		}
 		switch code := bus.CodeOf(err); {
 		case err == nil:
+			if isActive, err := l.takeOverIfFree(ctx, &s, f, begin); isActive || err != nil {
+				return err
+			}
+		case code == bus.NotFound && l.isOutsideRoom(ctx):
+			return err
 		case code == bus.Unavailable, code == bus.NotFound: // NotFound: all nodes are of an older build
 			// the active worker could not write either
-			unchangedSince = time.Now().Add(requestTimeout - takeoverTimeout)
-			unwritableSince = time.Time{}
-			if lastNotice != string(code) {
-				lastNotice = string(code)
+			s.unchangedSince = time.Now().Add(requestTimeout - takeoverTimeout)
+			s.unwritableSince = time.Time{}
+			if s.isNewNotice(string(code)) {
 				l.Infof("WARNING: cannot read which worker has forwarder %s: %v", l.Name, err)
 			}
 		default:
 			return err
 		}
-		if err == nil && f.Revision != seenRevision {
-			if seenRevision, unwritableSince = f.Revision, (time.Time{}); f.Revision > 0 {
-				l.lastCursor = f.Forward
-			}
-			if unchangedSince = time.Now(); l.ServerTime().Sub(f.Seen) > bus.ForwarderTimeout {
-				unchangedSince = time.Time{}
-			}
-		}
-		if err == nil && (f.Holder == "" || f.Holder == l.WorkerID || time.Since(unchangedSince) >= takeoverTimeout) {
-			unwritableSince = cmp.Or(unwritableSince, time.Now())
-			if err = l.tryAcquire(ctx, f, begin, time.Since(unwritableSince) >= takeoverTimeout); err == nil {
-				return nil
-			}
-			if code := bus.CodeOf(err); code != bus.Conflict && code != bus.Unavailable {
-				return err
-			}
-			if lastNotice != err.Error() && time.Since(unwritableSince) >= takeoverTimeout {
-				lastNotice = err.Error()
-				l.WarnAlways("forwarder %s cannot start yet: %v", l.Name, err)
-			}
-		} else if err == nil && lastNotice != f.Holder {
-			lastNotice = f.Holder
-			l.Infof("%s works on forwarder %s of room %s; waiting to take over", f.Holder, l.Name, l.Room)
-		}
 		if err := sleep(ctx, pollInterval); err != nil {
 			return err
 		}
 	}
+}
+
+// takeOverIfFree tries to acquire the lease, unless its record f shows another worker that is alive. It returns only errors that
+// another attempt would not cure.
+func (l *Lease) takeOverIfFree(
+	ctx context.Context, s *standby, f bus.ForwardInfo, begin func(context.Context) (uint64, time.Time, error),
+) (isActive bool, err error) {
+	if f.Revision != s.seenRevision {
+		s.seenRevision = f.Revision
+		s.unwritableSince = time.Time{}
+		s.unchangedSince = time.Now()
+		if l.ServerTime().Sub(f.Seen) > bus.ForwarderTimeout {
+			s.unchangedSince = time.Time{}
+		}
+		if f.Revision > 0 {
+			l.lastCursor = f.Forward
+		}
+	}
+	isFree := f.Holder == "" || f.Holder == l.WorkerID || time.Since(s.unchangedSince) >= takeoverTimeout
+	if !isFree {
+		if s.isNewNotice(f.Holder) {
+			l.Infof("%s works on forwarder %s of room %s; waiting to take over", f.Holder, l.Name, l.Room)
+		}
+		return false, nil
+	}
+	s.unwritableSince = cmp.Or(s.unwritableSince, time.Now())
+	err = l.tryAcquire(ctx, f, begin, time.Since(s.unwritableSince) >= takeoverTimeout)
+	if code := bus.CodeOf(err); code != bus.Conflict && code != bus.Unavailable {
+		return err == nil, err
+	}
+	if time.Since(s.unwritableSince) >= takeoverTimeout && s.isNewNotice(err.Error()) {
+		l.WarnAlways("forwarder %s cannot start yet: %v", l.Name, err)
+	}
+	return false, nil
 }
 
 // isOutsideRoom reports whether the nodes confirm that the user is not a member of the room. Admins and auditors can open such a
@@ -213,10 +239,13 @@ func (l *Lease) tryAcquire(
 	f.Since = l.ServerTime().UTC()
 	f.Ended = false
 	got, err := l.putRecord(ctx, f)
-	if err != nil && (!force || bus.CodeOf(err) != bus.Unavailable || ctx.Err() != nil) {
+	mayStartAnyway := force && bus.CodeOf(err) == bus.Unavailable && ctx.Err() == nil
+	if err != nil && !mayStartAnyway {
 		return err
 	}
-	if l.failingSince, l.initialCursor = (time.Time{}), (bus.Forward{}); err != nil {
+	l.failingSince = time.Time{}
+	l.initialCursor = bus.Forward{}
+	if err != nil {
 		got = f
 		l.failingSince = time.Now().Add(-takeoverTimeout)
 	}
@@ -311,8 +340,8 @@ func (l *Lease) recordWriteResult(err error) {
 		l.warnedAt = time.Time{}
 		return
 	}
-	if l.failingSince = cmp.Or(l.failingSince, time.Now()); time.Since(l.failingSince) >= takeoverTimeout &&
-		time.Since(l.warnedAt) >= warnInterval {
+	l.failingSince = cmp.Or(l.failingSince, time.Now())
+	if time.Since(l.failingSince) >= takeoverTimeout && time.Since(l.warnedAt) >= warnInterval {
 		l.warnedAt = time.Now()
 		l.WarnAlways("the cursor of forwarder %s cannot be stored: %v. Until it can, a restart does not continue here, and other processes may repeat messages", l.Name, err)
 	}
@@ -346,9 +375,11 @@ func (l *Lease) SetStalled(why error) {
 	now := l.ServerTime().UTC()
 	l.updateRecord(func(f *bus.ForwardInfo) bool {
 		was := f.Stuck
-		if f.Stuck, f.Why = nil, ""; why != nil {
+		f.Stuck = nil
+		f.Why = ""
+		if why != nil {
 			f.Stuck = cmp.Or(was, &now)
-			f.Why = bus.Truncate(strings.ToValidUTF8(why.Error(), "\uFFFD"), 300)
+			f.Why = bus.Truncate(strings.ToValidUTF8(why.Error(), "\uFFFD"), maxReasonBytes)
 		}
 		return (was == nil) != (why == nil)
 	})

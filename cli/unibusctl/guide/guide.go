@@ -46,7 +46,8 @@ func Find(pages []Page, name string) (found Page, ok bool) {
 		case p.Name == name:
 			return p, true
 		case strings.Contains(p.Name, name):
-			found, ok = p, found.Name == ""
+			ok = found.Name == "" // a second match makes the name ambiguous
+			found = p
 		}
 	}
 	return found, ok

@@ -13,18 +13,18 @@ import (
 
 // connectOnce makes a trial connection with the profile's settings, so that the profile learns all node addresses and a route
 // that works. It returns the server's name and the URLs for standard NATS clients.
-func (j *Session) connectOnce(ctx context.Context, id sig.Signer) (server, urls string, err error) {
-	api, err := client.New(client.Config{URLs: j.Profile.APIURLs, CAFile: j.Profile.CA, Identity: id, Profile: j.Profile, Now: j.Now})
+func (s *Session) connectOnce(ctx context.Context, id sig.Signer) (server, urls string, err error) {
+	api, err := client.New(client.Config{URLs: s.Profile.APIURLs, CAFile: s.Profile.CA, Identity: id, Profile: s.Profile, Now: s.Now})
 	if err != nil {
-		return "", j.NATSURL, err
+		return "", s.NATSURL, err
 	}
 	defer api.Close()
-	if err := j.learnAddresses(ctx, api); err != nil {
-		return "", j.NATSURL, err
+	if err := s.learnAddresses(ctx, api); err != nil {
+		return "", s.NATSURL, err
 	}
-	urls = strings.Join(j.Profile.NATSURLs, ",")
+	urls = strings.Join(s.Profile.NATSURLs, ",")
 	conn, err := client.Dial(ctx, client.DialConfig{
-		URLs: j.Profile.NATSURLs, CAFile: j.Profile.CA, Identity: id, Name: "unibusctl join", API: api, Once: true,
+		URLs: s.Profile.NATSURLs, CAFile: s.Profile.CA, Identity: id, Name: "unibusctl join", API: api, Once: true,
 	})
 	if err != nil {
 		return "", urls, err
@@ -32,23 +32,23 @@ func (j *Session) connectOnce(ctx context.Context, id sig.Signer) (server, urls 
 	defer conn.Close()
 	server, overWebSocket := conn.Server()
 	if overWebSocket && !strings.Contains(urls, "wss://") {
-		j.Infof("the NATS port cannot be reached from here, so messages go over WebSocket on the port of the API")
-		urls = nodes.WebSocketURLs(j.Profile.APIURLs)
+		s.Infof("the NATS port cannot be reached from here, so messages go over WebSocket on the port of the API")
+		urls = nodes.WebSocketURLs(s.Profile.APIURLs)
 	}
 	return server, urls, nil
 }
 
 // learnAddresses updates the profile with the addresses that the nodes announce. They replace any NATS addresses that join has
 // only guessed.
-func (j *Session) learnAddresses(ctx context.Context, api *client.Client) error {
+func (s *Session) learnAddresses(ctx context.Context, api *client.Client) error {
 	if _, err := api.Me(ctx); err != nil {
 		return err
 	}
-	p, err := client.OpenProfile(j.Getenv, j.Profile.Dir)
+	p, err := client.OpenProfile(s.Getenv, s.Profile.Dir)
 	if err != nil {
 		return err
 	}
-	j.Profile = p
+	s.Profile = p
 	var announced []string
 	for _, url := range p.APIURLs { // in the same order, by which commands pair the two lists
 		for _, node := range p.Nodes {
@@ -57,11 +57,11 @@ func (j *Session) learnAddresses(ctx context.Context, api *client.Client) error 
 			}
 		}
 	}
-	if !j.GuessedNATSURL || len(announced) == 0 || len(announced) < len(p.Nodes) || slices.Contains(announced, "") {
+	if !s.GuessedNATSURL || len(announced) == 0 || len(announced) < len(p.Nodes) || slices.Contains(announced, "") {
 		return nil
 	}
-	j.Profile.NATSURLs = announced
-	return j.Profile.Save()
+	s.Profile.NATSURLs = announced
+	return s.Profile.Save()
 }
 
 // sharesURL reports whether a and b have a URL in common, which means that they name the same cluster. The lists need not be

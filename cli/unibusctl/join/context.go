@@ -50,7 +50,8 @@ func RotateContexts(con *term.Console, from, to bus.UserKey) (names []string, er
 		if !isContext || err != nil || json.Unmarshal(data, &fields) != nil || fields["inbox_prefix"] != bus.InboxPrefix(from) {
 			continue
 		}
-		fields["inbox_prefix"], fields["jetstream_api_prefix"] = bus.InboxPrefix(to), bus.JetStreamPrefix(to)
+		fields["inbox_prefix"] = bus.InboxPrefix(to)
+		fields["jetstream_api_prefix"] = bus.JetStreamPrefix(to)
 		if data, err = json.MarshalIndent(fields, "", "  "); err == nil {
 			err = term.WriteFile(path, append(data, '\n'), 0o600, true)
 		}
@@ -84,7 +85,7 @@ func (n NATSContext) Write(con *term.Console, label, name string, selected bool)
 	}
 	if name == "" {
 		name = "unibus-" + label
-		if isOtherClusterContext(filepath.Join(dir, "context", name+".json"), n) {
+		if existing, ok := readContext(dir, name); ok && !n.sharesServerWith(existing) {
 			name = withServerSuffix(name, n.URL)
 		}
 	}
@@ -116,31 +117,27 @@ func (n NATSContext) WouldChangeUser(con *term.Console, label string) bool {
 	if err != nil {
 		return false
 	}
-	path := filepath.Join(dir, "context", "unibus-"+label+".json")
-	data, err := bus.ReadText(path)
-	var existing NATSContext
-	if err != nil || json.Unmarshal(data, &existing) != nil || isOtherClusterContext(path, n) {
+	existing, ok := readContext(dir, "unibus-"+label)
+	if !ok || !n.sharesServerWith(existing) {
 		return false
 	}
 	ours, err := filepath.Abs(n.NKey)
 	return err == nil && existing.NKey != ours
 }
 
-// isOtherClusterContext reports whether a file is the context of another cluster, which means that
-// it has no server in common with n.
-func isOtherClusterContext(path string, n NATSContext) bool {
-	data, err := bus.ReadText(path)
-	var existing NATSContext
-	if err != nil || json.Unmarshal(data, &existing) != nil {
-		return false
+// readContext reads a context from the configuration directory of the nats CLI. ok is false if it is missing or unreadable.
+func readContext(dir, name string) (n NATSContext, ok bool) {
+	data, err := bus.ReadText(filepath.Join(dir, "context", name+".json"))
+	if err == nil {
+		err = json.Unmarshal(data, &n)
 	}
+	return n, err == nil
+}
+
+// sharesServerWith reports whether two contexts have a server in common, and so belong to the same cluster.
+func (n NATSContext) sharesServerWith(other NATSContext) bool {
 	ours := strings.Split(n.URL, ",")
-	for server := range strings.SplitSeq(existing.URL, ",") {
-		if slices.Contains(ours, server) {
-			return false
-		}
-	}
-	return true
+	return slices.ContainsFunc(strings.Split(other.URL, ","), func(server string) bool { return slices.Contains(ours, server) })
 }
 
 // withServerSuffix returns name with the first server address in urls appended. It distinguishes names that two clusters would

@@ -12,11 +12,11 @@ import (
 func newTestJoin(t *testing.T, profile string) *Session {
 	t.Helper()
 	env := map[string]string{"XDG_CONFIG_HOME": t.TempDir()}
-	j := &Session{Console: &term.Console{Getenv: func(name string) string { return env[name] }}, Token: "ubi_0123456789abcdef_secret"}
-	if err := j.FindProfile(profile, ""); err != nil {
+	s := &Session{Console: &term.Console{Getenv: func(name string) string { return env[name] }}, Token: "ubi_0123456789abcdef_secret"}
+	if err := s.FindProfile(profile, ""); err != nil {
 		t.Fatal(err)
 	}
-	return j
+	return s
 }
 
 // Only a generated profile is temporary. A rejected invite removes it with its contents, and an accepted one renames

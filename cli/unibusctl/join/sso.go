@@ -34,12 +34,12 @@ import (
 
 // FindSSOProfile selects the profile for single sign-on: the one that has signed in at these API URLs before, or else a
 // new one. name and file are as for FindProfile.
-func (j *Session) FindSSOProfile(name, file string) error {
-	urls := nodes.SplitURLs(j.URLs)
+func (s *Session) FindSSOProfile(name, file string) error {
+	urls := nodes.SplitURLs(s.URLs)
 	if name == "" {
 		sum := sha256.Sum256([]byte(strings.Join(slices.Sorted(slices.Values(urls)), ",")))
 		name = tempProfilePrefix + hex.EncodeToString(sum[:8])
-		all, err := client.Profiles(j.Getenv)
+		all, err := client.Profiles(s.Getenv)
 		if err != nil {
 			return err
 		}
@@ -48,12 +48,12 @@ func (j *Session) FindSSOProfile(name, file string) error {
 			name = all[i].Name
 		}
 	}
-	dir, err := client.ProfileDir(j.Getenv, name)
+	dir, err := client.ProfileDir(s.Getenv, name)
 	if err != nil {
 		return err
 	}
 	p := client.Profile{Name: filepath.Base(dir), Dir: dir, Identity: filepath.Join(dir, "identity.nk")}
-	if file == "-" || j.IsStdin(file) {
+	if file == "-" || s.IsStdin(file) {
 		return term.Usagef("a profile keeps the name of the file with your key: it cannot be -")
 	}
 	if file != "" {
@@ -61,10 +61,10 @@ func (j *Session) FindSSOProfile(name, file string) error {
 			return err
 		}
 	}
-	switch existing, err := client.OpenProfile(j.Getenv, dir); {
+	switch existing, err := client.OpenProfile(s.Getenv, dir); {
 	case err == nil && !sharesURL(existing.APIURLs, urls):
 		return bus.E(bus.Conflict, "profile %s is there already, for another cluster",
-			p.Name).WithHint("%s ... --profile NAME, with another name", bus.ShellLiteral(j.Command))
+			p.Name).WithHint("%s ... --profile NAME, with another name", bus.ShellLiteral(s.Command))
 	case err == nil:
 		p = existing
 	case bus.CodeOf(err) != bus.NotFound:
@@ -72,8 +72,8 @@ func (j *Session) FindSSOProfile(name, file string) error {
 	}
 	p.CA = filepath.Join(dir, "ca.crt")
 	p.APIURLs = urls
-	p.NATSURLs = nodes.SplitURLs(j.NATSURL)
-	j.Profile = p
+	p.NATSURLs = nodes.SplitURLs(s.NATSURL)
+	s.Profile = p
 	return nil
 }
 
@@ -88,21 +88,21 @@ type Authorization struct {
 const signInTimeout = 10 * time.Minute
 
 // Authorize runs the OIDC authorization code flow with PKCE. The nonce binds the ID token to the user's key.
-func (j *Session) Authorize(ctx context.Context, api *client.Client) (p Authorization, err error) {
-	if p.clientConfig, err = api.SSOOffer(ctx); err != nil {
-		return p, err
+func (s *Session) Authorize(ctx context.Context, api *client.Client) (auth Authorization, err error) {
+	if auth.clientConfig, err = api.SSOOffer(ctx); err != nil {
+		return auth, err
 	}
-	if p.provider, err = client.FindProvider(ctx, p.clientConfig); err != nil {
-		return p, err
+	if auth.provider, err = client.FindProvider(ctx, auth.clientConfig); err != nil {
+		return auth, err
 	}
-	return p, j.authorize(ctx, &p, bus.SSONonce(api.Key(), p.clientConfig.Challenge))
+	return auth, s.authorize(ctx, &auth, bus.SSONonce(api.Key(), auth.clientConfig.Challenge))
 }
 
-// authorize lets the user sign in at p.provider, and stores the tokens in p.
-func (j *Session) authorize(ctx context.Context, p *Authorization, nonce string) error {
+// authorize lets the user sign in at auth.provider, and stores the tokens in auth.
+func (s *Session) authorize(ctx context.Context, auth *Authorization, nonce string) error {
 	ctx, cancel := context.WithTimeout(ctx, signInTimeout)
 	defer cancel()
-	listener, err := listenForRedirect(ctx, p.clientConfig.Redirect)
+	listener, err := listenForRedirect(ctx, auth.clientConfig.Redirect)
 	if err != nil {
 		return err
 	}
@@ -111,28 +111,28 @@ func (j *Session) authorize(ctx context.Context, p *Authorization, nonce string)
 	verifier := oauth2.GenerateVerifier()
 	callbacks := make(chan url.Values)
 	go listener.serve(ctx, state, callbacks)
-	go j.readPastedRedirects(ctx, state, callbacks)
+	go s.readPastedRedirects(ctx, state, callbacks)
 	for {
-		page, err := p.loginURL(listener.uri, state, nonce, verifier)
+		page, err := auth.loginURL(listener.uri, state, nonce, verifier)
 		if err != nil {
 			return err
 		}
-		response, err := j.waitForRedirect(ctx, page, callbacks)
+		response, err := s.waitForRedirect(ctx, page, callbacks)
 		if err != nil {
 			return err
 		}
-		if response.Get("error") == "invalid_scope" && p.dropGuessedScope() {
-			j.Infof("the provider does not give this client the scope groups: trying without it")
+		if response.Get("error") == "invalid_scope" && auth.dropGuessedScope() {
+			s.Infof("the provider does not give this client the scope groups: trying without it")
 			continue
 		}
-		if err := j.checkRedirect(response, p.provider); err != nil {
+		if err := s.checkRedirect(response, auth.provider); err != nil {
 			return err
 		}
-		p.tokens, err = p.provider.Exchange(ctx, url.Values{
+		auth.tokens, err = auth.provider.Exchange(ctx, url.Values{
 			"grant_type": {"authorization_code"}, "code": {response.Get("code")},
 			"redirect_uri": {listener.uri}, "code_verifier": {verifier},
 		})
-		p.provider.BasicAuth = p.tokens.BasicAuth
+		auth.provider.BasicAuth = auth.tokens.BasicAuth
 		return err
 	}
 }
@@ -170,26 +170,26 @@ func (a *Authorization) dropGuessedScope() bool {
 }
 
 // waitForRedirect opens the login page, and returns the parameters of the address at which the browser ends.
-func (j *Session) waitForRedirect(ctx context.Context, page string, callbacks <-chan url.Values) (url.Values, error) {
-	j.Infof("sign in with single sign-on, on this machine or another one:")
-	j.Infof("%s", page)
-	j.Infof("a browser on another machine ends at a page that it cannot open: paste the address of that page here")
-	j.openBrowser(ctx, page)
+func (s *Session) waitForRedirect(ctx context.Context, page string, callbacks <-chan url.Values) (url.Values, error) {
+	s.Infof("sign in with single sign-on, on this machine or another one:")
+	s.Infof("%s", page)
+	s.Infof("a browser on another machine ends at a page that it cannot open: paste the address of that page here")
+	s.openBrowser(ctx, page)
 	select {
 	case response := <-callbacks:
 		return response, nil
 	case <-ctx.Done():
-		return nil, bus.E(bus.Unavailable, "nobody has signed in").WithHint("%s", bus.ShellLiteral(j.Command))
+		return nil, bus.E(bus.Unavailable, "nobody has signed in").WithHint("%s", bus.ShellLiteral(s.Command))
 	}
 }
 
 // readPastedRedirects sends the parameters of each redirect URL that the user pastes to callbacks.
-func (j *Session) readPastedRedirects(ctx context.Context, state string, callbacks chan<- url.Values) {
-	for lines := bufio.NewScanner(j.In); lines.Scan() && ctx.Err() == nil; {
+func (s *Session) readPastedRedirects(ctx context.Context, state string, callbacks chan<- url.Values) {
+	for lines := bufio.NewScanner(s.In); lines.Scan() && ctx.Err() == nil; {
 		u, err := url.Parse(strings.TrimSpace(lines.Text()))
 		if err != nil || u.Query().Get("state") != state {
 			if strings.TrimSpace(lines.Text()) != "" {
-				j.Infof("this is not the address at which this sign-in ends: it has state=%s in it", state)
+				s.Infof("this is not the address at which this sign-in ends: it has state=%s in it", state)
 			}
 			continue
 		}
@@ -204,9 +204,9 @@ func (j *Session) readPastedRedirects(ctx context.Context, state string, callbac
 }
 
 // checkRedirect returns an error unless the provider's redirect has an authorization code.
-func (j *Session) checkRedirect(response url.Values, p client.Provider) error {
+func (s *Session) checkRedirect(response url.Values, p client.Provider) error {
 	if by := response.Get("iss"); by != "" && by != p.Issuer {
-		return bus.E(bus.Unauthenticated, "another provider has answered: %.100q", by).WithHint("%s", bus.ShellLiteral(j.Command))
+		return bus.E(bus.Unauthenticated, "another provider has answered: %.100q", by).WithHint("%s", bus.ShellLiteral(s.Command))
 	}
 	if response.Get("code") != "" {
 		return nil
@@ -220,9 +220,9 @@ func (j *Session) checkRedirect(response url.Values, p client.Provider) error {
 		return refusal.WithHint("an admin allows the authorization code flow for the client %s at the provider", p.ClientID)
 	case "access_denied":
 		return refusal.WithHint("%s; if it refuses again, an admin assigns your account to the client at the provider",
-			bus.ShellLiteral(j.Command))
+			bus.ShellLiteral(s.Command))
 	}
-	return refusal.WithHint("%s; if it refuses again, ask an admin", bus.ShellLiteral(j.Command))
+	return refusal.WithHint("%s; if it refuses again, ask an admin", bus.ShellLiteral(s.Command))
 }
 
 // redirectListener receives the OIDC redirect from the browser.
@@ -275,13 +275,13 @@ func (l *redirectListener) serve(ctx context.Context, state string, callbacks ch
 }
 
 // openBrowser opens the page in the person's browser, if there is one on this machine.
-func (j *Session) openBrowser(ctx context.Context, page string) {
-	program := strings.Fields(strings.Split(j.Getenv("BROWSER"), ":")[0])
+func (s *Session) openBrowser(ctx context.Context, page string) {
+	program := strings.Fields(strings.Split(s.Getenv("BROWSER"), ":")[0])
 	if len(program) == 0 {
 		program = map[string][]string{"darwin": {"open"}, "windows": {"rundll32", "url.dll,FileProtocolHandler"}}[runtime.GOOS]
 	}
 	if len(program) == 0 {
-		if j.Getenv("DISPLAY") == "" && j.Getenv("WAYLAND_DISPLAY") == "" {
+		if s.Getenv("DISPLAY") == "" && s.Getenv("WAYLAND_DISPLAY") == "" {
 			return
 		}
 		program = []string{"xdg-open"}
@@ -289,46 +289,48 @@ func (j *Session) openBrowser(ctx context.Context, page string) {
 	browser := exec.CommandContext(context.WithoutCancel(ctx), program[0], append(program[1:], page)...) //nolint:gosec // the person's own setting, or one of three
 	term.SetProcessGroup(browser)
 	if err := browser.Start(); err != nil {
-		j.Infof("no browser was started: %v", err)
+		s.Infof("no browser was started: %v", err)
 		return
 	}
 	go func() { _ = browser.Wait() }()
 }
 
 // SignIn registers the profile's key for the SSO account, or refreshes the access of its existing user.
-func (j *Session) SignIn(ctx context.Context, api *client.Client, p Authorization) (r Result, err error) {
-	if err := j.Profile.Save(); err != nil {
+func (s *Session) SignIn(ctx context.Context, api *client.Client, auth Authorization) (r Result, err error) {
+	if err := s.Profile.Save(); err != nil {
 		return r, err
 	}
-	in := bus.SignIn{IDToken: p.tokens.ID, Challenge: p.clientConfig.Challenge, Handle: j.Handle, Replace: j.Replace}
-	if p.clientConfig.Userinfo {
-		in.AccessToken = p.tokens.Access
+	in := bus.SignIn{IDToken: auth.tokens.ID, Challenge: auth.clientConfig.Challenge, Handle: s.Handle, Replace: s.Replace}
+	if auth.clientConfig.Userinfo {
+		in.AccessToken = auth.tokens.Access
 	}
 	r.Change, err = api.SignIn(ctx, in)
 	if e := new(bus.Error); errors.As(err, &e) && e.Code == bus.Unauthenticated && e.Hint == "" {
 		return r, bus.E(bus.Unauthenticated, "the nodes do not accept what the provider says").
 			WithHint("%s; if they refuse again, an admin finds the reason with unibusctl sso test, or journalctl -u unibus-membership",
-				bus.ShellLiteral(j.Command))
+				bus.ShellLiteral(s.Command))
 	}
 	if err == nil {
 		r.User, err = api.Me(ctx)
 	}
 	if err == nil {
-		err = j.renameAndSelectProfile(string(r.User.Handle))
+		err = s.renameAndSelectProfile(string(r.User.Handle))
 	}
-	r.Profile, r.Identity, r.CA = j.Profile.Name, j.Profile.Identity, j.Profile.CA
+	r.Profile = s.Profile.Name
+	r.Identity = s.Profile.Identity
+	r.CA = s.Profile.CA
 	if err != nil {
 		return r, err
 	}
-	session := client.SSOSession{V: 1, User: api.Key(), Provider: p.provider}
-	if p.clientConfig.Renews {
-		session.Refresh = p.tokens.Refresh
+	session := client.SSOSession{V: 1, User: api.Key(), Provider: auth.provider}
+	if auth.clientConfig.Renews {
+		session.Refresh = auth.tokens.Refresh
 	}
 	if r.User.ExpiresAt != nil {
-		session.MarkRefreshed(j.Now(), *r.User.ExpiresAt)
-		j.Infof("access lasts until %s%s", term.FormatTime(r.User.ExpiresAt), refreshAdvice(p.clientConfig, session))
+		session.MarkRefreshed(s.Now(), *r.User.ExpiresAt)
+		s.Infof("access lasts until %s%s", term.FormatTime(r.User.ExpiresAt), refreshAdvice(auth.clientConfig, session))
 	}
-	return r, session.Save(j.Profile.SignIn())
+	return r, session.Save(s.Profile.SignIn())
 }
 
 // refreshAdvice returns the text that tells the user what to do before their access expires.

@@ -54,50 +54,51 @@ func (r *SSOReport) addFinding(severity term.Severity, fix, format string, args 
 
 // CheckSSO signs the user in under settings that need not be applied yet, and has each node verify the tokens. It changes nothing
 // in the cluster or in any profile. It returns an error if it gets no token, or if no node responds.
-func (j *Session) CheckSSO(ctx context.Context, settings bus.SSOSettings, nodes []Node) (r SSOReport, err error) {
-	p := Authorization{clientConfig: settings.ClientConfig()}
-	if p.provider, err = client.FindProvider(ctx, p.clientConfig); err != nil {
+func (s *Session) CheckSSO(ctx context.Context, settings bus.SSOSettings, nodes []Node) (r SSOReport, err error) {
+	auth := Authorization{clientConfig: settings.ClientConfig()}
+	if auth.provider, err = client.FindProvider(ctx, auth.clientConfig); err != nil {
 		return r, err
 	}
-	if err := p.probeLoginPage(ctx); err != nil {
+	if err := auth.probeLoginPage(ctx); err != nil {
 		return r, err
 	}
-	j.Infof("if the browser shows an error, check that the provider has the client %s with the redirect URI %s",
-		settings.Client, p.clientConfig.Redirect)
+	s.Infof("if the browser shows an error, check that the provider has the client %s with the redirect URI %s",
+		settings.Client, auth.clientConfig.Redirect)
 	nonce := rand.Text()
-	if err := j.authorize(ctx, &p, nonce); err != nil {
+	if err := s.authorize(ctx, &auth, nonce); err != nil {
 		return r, err
 	}
-	arrived := j.Now()
-	r = SSOReport{Issuer: settings.Issuer, Scopes: p.provider.Scopes, Claims: map[string]any{}, Findings: []SSOFinding{}}
-	seen, node, err := j.inspectOnAllNodes(ctx, &r, nodes, settings, p.tokens, nonce)
+	arrived := s.Now()
+	r = SSOReport{Issuer: settings.Issuer, Scopes: auth.provider.Scopes, Claims: map[string]any{}, Findings: []SSOFinding{}}
+	seen, node, err := s.inspectOnAllNodes(ctx, &r, nodes, settings, auth.tokens, nonce)
 	if err != nil {
 		return r, err
 	}
 	// The access token is sent without the setting only if it may explain why there are no groups, or no name.
 	var withUserinfo inspection
-	if seen.Rejected == "" && (!seen.HasGroups || seen.Handle == "") && !settings.UsesUserinfo() {
+	lacksClaims := !seen.HasGroups || seen.Handle == ""
+	if seen.Rejected == "" && lacksClaims && !settings.UsesUserinfo() {
 		other := settings
 		other.Userinfo = new(true)
-		withUserinfo, _ = j.inspect(ctx, node, other, p.tokens, nonce) // it only improves the advice
+		withUserinfo, _ = s.inspect(ctx, node, other, auth.tokens, nonce) // it only improves the advice
 	}
 	r.diagnose(settings, seen, withUserinfo)
 	r.checkTokenAge(settings, arrived)
 	if seen.Rejected == "" && settings.NeedsRefresh() {
-		j.checkRefresh(ctx, &r, node, settings, p, seen)
+		s.checkRefresh(ctx, &r, node, settings, auth, seen)
 	}
 	return r, ctx.Err()
 }
 
 // inspectOnAllNodes returns the first node that accepts the tokens, or else the first that responds, and what it has read. It
 // adds a finding for each node that does not.
-func (j *Session) inspectOnAllNodes(
+func (s *Session) inspectOnAllNodes(
 	ctx context.Context, r *SSOReport, nodes []Node, settings bus.SSOSettings, t client.Tokens, nonce string,
 ) (best inspection, bestNode Node, err error) {
 	var reasons []inspection
 	rejectedBy := map[string][]string{}
 	for _, node := range nodes {
-		seen, nodeErr := j.inspect(ctx, node, settings, t, nonce)
+		seen, nodeErr := s.inspect(ctx, node, settings, t, nonce)
 		if nodeErr != nil {
 			err = cmp.Or(err, nodeErr)
 			r.addFinding(term.Warning, "repeat the test when unibusctl status shows that all nodes are healthy and upgraded",
@@ -124,17 +125,17 @@ func (j *Session) inspectOnAllNodes(
 }
 
 // checkRefresh uses the refresh token once, as a client would after a third of the setting lasts.
-func (j *Session) checkRefresh(ctx context.Context, r *SSOReport, node Node, settings bus.SSOSettings, p Authorization, first inspection) {
+func (s *Session) checkRefresh(ctx context.Context, r *SSOReport, node Node, settings bus.SSOSettings, auth Authorization, first inspection) {
 	const withoutRefresh = "take lasts out of the section sso, so that access lasts until the next sign-in"
-	if p.tokens.Refresh == "" {
+	if auth.tokens.Refresh == "" {
 		r.addFinding(term.Critical, "allow the scope offline_access and refresh tokens for the client; some providers also need "+
 			"params: prompt=consent. Or "+withoutRefresh, "the provider gives no refresh token, so access would end after lasts")
 		return
 	}
-	t, err := p.provider.Exchange(ctx, url.Values{"grant_type": {"refresh_token"}, "refresh_token": {p.tokens.Refresh}})
+	t, err := auth.provider.Exchange(ctx, url.Values{"grant_type": {"refresh_token"}, "refresh_token": {auth.tokens.Refresh}})
 	var seen inspection
 	if err == nil {
-		seen, err = j.inspect(ctx, node, settings, t, "")
+		seen, err = s.inspect(ctx, node, settings, t, "")
 	}
 	switch {
 	case bus.CodeOf(err) == bus.Unavailable:

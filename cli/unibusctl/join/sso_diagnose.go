@@ -20,7 +20,9 @@ import (
 func (r *SSOReport) diagnose(settings bus.SSOSettings, seen, withUserinfo inspection) {
 	decodeClaims(seen.Claims, &r.Claims)
 	decodeClaims(cmp.Or(seen.Userinfo, withUserinfo.Userinfo), &r.Userinfo)
-	r.Handle, r.Groups, r.Rooms = seen.Handle, append([]string{}, seen.Groups...), grantedRooms(settings, seen.Groups)
+	r.Handle = seen.Handle
+	r.Groups = append([]string{}, seen.Groups...)
+	r.Rooms = grantedRooms(settings, seen.Groups)
 	if seen.Rejected != "" { // it has a finding already
 		return
 	}

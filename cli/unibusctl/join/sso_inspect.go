@@ -21,10 +21,12 @@ type inspection struct {
 }
 
 // inspect asks a node what it would read from the tokens under the settings. nonce is empty for refreshed tokens.
-func (j *Session) inspect(ctx context.Context, node Node, settings bus.SSOSettings, t client.Tokens, nonce string) (inspection, error) {
-	ctx, cancel := j.WithTimeout(ctx, term.ChangeTimeout)
+func (s *Session) inspect(ctx context.Context, node Node, settings bus.SSOSettings, t client.Tokens, nonce string) (inspection, error) {
+	ctx, cancel := s.WithTimeout(ctx, term.ChangeTimeout)
 	defer cancel()
-	settings.Groups, settings.Previous = []bus.SSOGroup{}, nil // the node does not need them, and a request is limited
+	// The node does not need these, and a request is limited.
+	settings.Groups = []bus.SSOGroup{}
+	settings.Previous = nil
 	request := map[string]any{"sso": settings, "id_token": t.ID}
 	if nonce != "" {
 		request["nonce"] = nonce

@@ -105,10 +105,10 @@ func TestScopes(t *testing.T) {
 		browser := &pastingBrowser{stdin: paste}
 		noBrowser := func(name string) string { return map[string]string{"BROWSER": "true"}[name] }
 		j := &Session{Console: &term.Console{In: stdin, Err: term.NewScreen(browser), Getenv: noBrowser}}
-		p := Authorization{clientConfig: bus.SSOSettings{Issuer: s.URL, Client: "unibus", Scopes: x.scopes, Claim: x.claim}.ClientConfig()}
+		auth := Authorization{clientConfig: bus.SSOSettings{Issuer: s.URL, Client: "unibus", Scopes: x.scopes, Claim: x.claim}.ClientConfig()}
 		var err error
-		if p.provider, err = client.FindProvider(t.Context(), p.clientConfig); err == nil {
-			err = j.authorize(t.Context(), &p, "nonce")
+		if auth.provider, err = client.FindProvider(t.Context(), auth.clientConfig); err == nil {
+			err = j.authorize(t.Context(), &auth, "nonce")
 		}
 		_ = paste.Close()
 		if bus.CodeOf(err) != x.code || !slices.Equal(browser.scopes, x.want) {

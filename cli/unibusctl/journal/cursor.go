@@ -98,7 +98,8 @@ func (j *Journal) resume(warn func(format string, args ...any)) error {
 	}
 	if end.seq == 0 {
 		end = newestRotatedTail(j.path)
-		if end.seq < j.lastSeq || (end.seq == j.lastSeq && j.lastFingerprint != "" && end.fingerprint != j.lastFingerprint) {
+		isOtherLog := end.seq == j.lastSeq && j.lastFingerprint != "" && end.fingerprint != j.lastFingerprint
+		if end.seq < j.lastSeq || isOtherLog {
 			return j.reopen()
 		}
 		// The rotated file is not behind the cursor, so the last run was writing to it when it was killed.
@@ -135,7 +136,8 @@ func newestRotatedTail(path string) (newest fileTail) {
 			continue
 		}
 		end, err := readTail(path + suffix)
-		if err == nil && end.seq > 0 && (end.modified.After(newest.modified) || end.seq > newest.seq) {
+		isNewer := end.modified.After(newest.modified) || end.seq > newest.seq
+		if err == nil && end.seq > 0 && isNewer {
 			newest = end
 		}
 	}
@@ -202,7 +204,8 @@ func (f fileTail) hasTornWrite(cursor uint64) bool {
 		if f.seq == 0 {
 			isNew = first > cursor && (cursor > 0 || !bytes.HasSuffix(rest, []byte("\n")))
 		}
-		if (!isNew && !restarted) || !bytes.HasPrefix(line, fmt.Appendf(nil, `%s%d,"index":%d,`, opening, first, index)) {
+		mayFollow := isNew || restarted
+		if !mayFollow || !bytes.HasPrefix(line, fmt.Appendf(nil, `%s%d,"index":%d,`, opening, first, index)) {
 			return false
 		}
 		index++

@@ -40,9 +40,10 @@ func Decode(file io.Reader) (io.Reader, error) {
 	case startsWith(in, "\xfe\xff"), startsWith(in, "\x00{"):
 		in = bufio.NewReader(transform.NewReader(in, unicode.UTF16(unicode.BigEndian, unicode.UseBOM).NewDecoder()))
 	case startsWith(in, "\xef\xbb\xbf"):
-		_, _ = in.Discard(3) // cannot fail: the bytes are buffered
+		_, _ = in.Discard(len("\uFEFF")) // cannot fail: the bytes are buffered
 	}
-	if head, _ := in.Peek(21); len(head) == 21 && len(bytes.Trim(head[:20], "0123456789")) == 0 {
+	const cursorDigits = 20 // a cursor file has a padded sequence number and a line break
+	if head, _ := in.Peek(cursorDigits + 1); len(head) > cursorDigits && len(bytes.Trim(head[:cursorDigits], "0123456789")) == 0 {
 		return nil, errors.New("it is the cursor of an export: name only the exported files")
 	}
 	lines := bufio.NewScanner(in)
@@ -67,7 +68,8 @@ type lineReader struct {
 
 func (r *lineReader) Read(p []byte) (int, error) {
 	for r.pending.Len() == 0 && !r.done {
-		switch r.done = !r.lines.Scan(); {
+		r.done = !r.lines.Scan()
+		switch {
 		case r.done:
 			r.pending.Write(r.lastLine)
 			if json.Valid(r.lastLine) {

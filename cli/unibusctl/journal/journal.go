@@ -195,10 +195,11 @@ const (
 func (j *Journal) Follow(ctx context.Context, c *term.Console, fetch Source, once bool) error {
 	for lastWarning := ""; ; {
 		more, err := j.exportBatch(ctx, c, fetch)
+		mayRetry := !once && (bus.CodeOf(err) == bus.Unavailable || bus.CodeOf(err) == bus.Conflict)
 		switch {
 		case ctx.Err() != nil:
 			return ctx.Err()
-		case err != nil && (once || (bus.CodeOf(err) != bus.Unavailable && bus.CodeOf(err) != bus.Conflict)):
+		case err != nil && !mayRetry:
 			return err
 		case err != nil:
 			if err.Error() != lastWarning {

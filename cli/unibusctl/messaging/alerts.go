@@ -40,7 +40,7 @@ func ReplayAlerts(
 	}
 	for after < last {
 		reqCtx, cancel := context.WithTimeout(ctx, timeout)
-		page, _, err := r.HistoryPage(reqCtx, client.MessageQuery{After: after, Limit: 1000})
+		page, _, err := r.HistoryPage(reqCtx, client.MessageQuery{After: after, Limit: maxHistoryPage})
 		cancel()
 		if err != nil {
 			return nil, false, err
@@ -49,7 +49,8 @@ func ReplayAlerts(
 			break
 		}
 		for _, m := range page {
-			if after = m.Seq; m.Seq <= last && alerts.IsRelevant(m.Topic, members[m.Sender]) {
+			after = m.Seq
+			if m.Seq <= last && alerts.IsRelevant(m.Topic, members[m.Sender]) {
 				state.Apply(m, members[m.Sender])
 			}
 		}
@@ -58,23 +59,23 @@ func ReplayAlerts(
 }
 
 // loadAlerts returns the current alert state of a room. It calls now only after its requests, because their responses update
-// the estimate of the cluster's time. now is called after the requests, which set the cluster's clock.
-func (t *Session) loadAlerts(ctx context.Context, r *client.Room, now func() time.Time) (*alerts.State, error) {
+// the estimate of the cluster's time.
+func (s *Session) loadAlerts(ctx context.Context, r *client.Room, now func() time.Time) (*alerts.State, error) {
 	if err := requireAlertRoom(r); err != nil {
 		return nil, err
 	}
-	reqCtx, cancel := t.WithTimeout(ctx, term.ReadTimeout)
+	reqCtx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
 	next, _, err := r.Cursor(reqCtx, client.FromNow())
 	if err != nil {
 		return nil, err
 	}
-	state, isComplete, err := ReplayAlerts(ctx, t.API, r, next-1, term.ChangeTimeout)
+	state, isComplete, err := ReplayAlerts(ctx, s.API, r, next-1, term.ChangeTimeout)
 	if err != nil {
 		return nil, err
 	}
 	if !isComplete {
-		t.Infof("WARNING: only the newest %d messages of room %s were read, so older alerts are missing", MaxAlertHistory, r.ID())
+		s.Infof("WARNING: only the newest %d messages of room %s were read, so older alerts are missing", MaxAlertHistory, r.ID())
 	}
 	state.Expire(now())
 	return state, nil
@@ -91,25 +92,25 @@ func requireAlertRoom(r *client.Room) error {
 }
 
 // ListAlerts returns the open alerts of each room.
-func (t *Session) ListAlerts(ctx context.Context, rooms []bus.RoomID, now func() time.Time) (map[bus.RoomID][]alerts.Alert, error) {
+func (s *Session) ListAlerts(ctx context.Context, rooms []bus.RoomID, now func() time.Time) (map[bus.RoomID][]alerts.Alert, error) {
 	open := map[bus.RoomID][]alerts.Alert{}
 	if len(rooms) == 0 {
 		return open, nil
 	}
-	conn, err := t.Dial(ctx, func(*client.DialConfig) {})
+	conn, err := s.Dial(ctx, func(*client.DialConfig) {})
 	if err != nil {
 		return nil, err
 	}
 	defer conn.Close()
 	for _, id := range rooms {
-		r, err := t.openRoom(ctx, conn, id)
+		r, err := s.openRoom(ctx, conn, id)
 		if err != nil {
 			return nil, err
 		}
 		if r.IsState() {
 			continue
 		}
-		state, err := t.loadAlerts(ctx, r, now)
+		state, err := s.loadAlerts(ctx, r, now)
 		if err != nil {
 			return nil, err
 		}
@@ -126,18 +127,18 @@ type AlertChange struct {
 }
 
 // ChangeAlerts applies act, such as an acknowledgement, to alerts in room id. choose selects them from the room's open alerts.
-func (t *Session) ChangeAlerts(
+func (s *Session) ChangeAlerts(
 	ctx context.Context, id bus.RoomID, act alerts.Action, now func() time.Time, choose func([]alerts.Alert) ([]alerts.Alert, error),
 ) (change AlertChange, err error) {
-	err = t.withRoom(ctx, id, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
-		state, err := t.loadAlerts(ctx, r, now)
+	err = s.withRoom(ctx, id, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
+		state, err := s.loadAlerts(ctx, r, now)
 		if err != nil {
 			return err
 		}
 		if change.Alerts, err = choose(state.Open()); err != nil {
 			return err
 		}
-		ctx, cancel := t.WithTimeout(ctx, term.ChangeTimeout)
+		ctx, cancel := s.WithTimeout(ctx, term.ChangeTimeout)
 		defer cancel()
 		change.Seq, err = PublishAll(ctx, r, state.Messages(act, change.Alerts))
 		return err
@@ -156,13 +157,13 @@ func PublishAll(ctx context.Context, r *client.Room, all []client.OutgoingMessag
 }
 
 // PublishAlert publishes out, a message with the topic "alert", to a room and returns the alert that it raises.
-func (t *Session) PublishAlert(ctx context.Context, id bus.RoomID, out client.OutgoingMessage) (alerts.Alert, error) {
+func (s *Session) PublishAlert(ctx context.Context, id bus.RoomID, out client.OutgoingMessage) (alerts.Alert, error) {
 	m := client.Message{Room: id, Topic: out.Topic, Header: out.Header, Data: out.Data}
-	err := t.withRoom(ctx, id, func(ctx context.Context, r *client.Room, _ *outageReporter) (err error) {
+	err := s.withRoom(ctx, id, func(ctx context.Context, r *client.Room, _ *outageReporter) (err error) {
 		if err := requireAlertRoom(r); err != nil {
 			return err
 		}
-		ctx, cancel := t.WithTimeout(ctx, term.ChangeTimeout)
+		ctx, cancel := s.WithTimeout(ctx, term.ChangeTimeout)
 		defer cancel()
 		m.Seq, err = r.PublishAsync(ctx, out).Wait(ctx)
 		return err

@@ -103,14 +103,14 @@ type nodeSubscriber struct {
 
 // Check tests delivery: it publishes numbered messages to a room, subscribes on each node, and reports lost, duplicated and
 // reordered messages. The returned error is a *term.CheckResult.
-func (t *Session) Check(ctx context.Context, o CheckOptions) error {
-	k := &checker{Console: t.Console, CheckOptions: o, session: t}
-	r, err := k.run(ctx)
+func (s *Session) Check(ctx context.Context, o CheckOptions) error {
+	c := &checker{Console: s.Console, CheckOptions: o, session: s}
+	r, err := c.run(ctx)
 	if err != nil {
-		return &term.CheckResult{Code: 3, Line: "UNKNOWN: " + err.Error()}
+		return &term.CheckResult{Code: int(term.Unknown), Line: "UNKNOWN: " + err.Error()}
 	}
 	complete := 0
-	if err := t.Print(r, func(t table.Writer) {
+	if err := s.Print(r, func(t table.Writer) {
 		t.AppendHeader(table.Row{"node", "received", "lost", "duplicated", "reordered", "fetched", "longest gap", "disconnects"})
 		for _, n := range r.Nodes {
 			if !n.Reached {
@@ -223,34 +223,34 @@ func (c *checker) openRoom(ctx context.Context, conn *client.Conn) (*client.Room
 // subscribeOnNode subscribes to the test room through the server at the given URL only. On failure it prints a warning and
 // returns a subscriber that is marked as not reached.
 func (c *checker) subscribeOnNode(ctx context.Context, at string) *nodeSubscriber {
-	e := &nodeSubscriber{name: at, seen: map[uint64]bool{}}
+	sub := &nodeSubscriber{name: at, seen: map[uint64]bool{}}
 	if u, err := url.Parse(at); err == nil && u.Host != "" {
-		e.name = u.Host
+		sub.name = u.Host
 	}
 	fail := func(err error) *nodeSubscriber {
-		c.Infof("WARNING: %s: %v", e.name, err)
-		e.close()
-		e.conn = nil
-		return e
+		c.Infof("WARNING: %s: %v", sub.name, err)
+		sub.close()
+		sub.conn = nil
+		return sub
 	}
 	var err error
-	if e.conn, err = c.session.Dial(ctx, func(cfg *client.DialConfig) {
+	if sub.conn, err = c.session.Dial(ctx, func(cfg *client.DialConfig) {
 		cfg.URLs = []string{at}
-		cfg.OnStatus = e.handleStatus
+		cfg.OnStatus = sub.handleStatus
 	}); err != nil {
 		return fail(err)
 	}
-	room, err := c.openRoom(ctx, e.conn)
+	room, err := c.openRoom(ctx, sub.conn)
 	if err != nil {
 		return fail(err)
 	}
 	reqCtx, cancel := c.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
-	if e.sub, err = room.Subscribe(reqCtx, client.SubscribeOptions{Topic: "check." + c.runID}, e.handleMessage); err != nil {
+	if sub.sub, err = room.Subscribe(reqCtx, client.SubscribeOptions{Topic: "check." + c.runID}, sub.handleMessage); err != nil {
 		return fail(err)
 	}
-	e.result.Reached = true
-	return e
+	sub.result.Reached = true
+	return sub
 }
 
 func (ns *nodeSubscriber) handleStatus(s client.Status) {
@@ -366,7 +366,9 @@ func (c *checker) fillReport(r *checkReport) {
 		}
 		return float64(c.ackLatencies[min(len(c.ackLatencies)-1, int(q*float64(len(c.ackLatencies))))].Microseconds()) / 1000
 	}
-	r.AckP50MS, r.AckP99MS, r.AckMaxMS = percentile(.5), percentile(.99), percentile(1)
+	r.AckP50MS = percentile(.5)
+	r.AckP99MS = percentile(.99)
+	r.AckMaxMS = percentile(1)
 	if r.Stored < r.Sent {
 		r.Status = term.Critical
 	}

@@ -21,40 +21,40 @@ type ForwarderOptions struct {
 }
 
 // RunForwarder delivers the messages of a durable room to a command while this process is the active worker.
-func (t *Session) RunForwarder(ctx context.Context, s ForwarderOptions) error {
-	return t.WithLease(ctx, s, func(ctx context.Context, r *client.Room, next uint64, at time.Time) error {
-		names := &memberCache{Session: t, room: r}
-		return t.consume(ctx, r, client.SubscribeOptions{
-			From: client.FromCursor(next, at), Topic: s.Topic,
-			OnStall: s.Forwarder.Lease.SetStalled,
-		}, 0, forwardHandler(ctx, r, s.Forwarder, names), func() {})
+func (s *Session) RunForwarder(ctx context.Context, opts ForwarderOptions) error {
+	return s.WithLease(ctx, opts, func(ctx context.Context, r *client.Room, next uint64, at time.Time) error {
+		names := &memberCache{Session: s, room: r}
+		return s.consume(ctx, r, client.SubscribeOptions{
+			From: client.FromCursor(next, at), Topic: opts.Topic,
+			OnStall: opts.Forwarder.Lease.SetStalled,
+		}, 0, forwardHandler(ctx, r, opts.Forwarder, names), func() {})
 	})
 }
 
 // WithLease waits until this process is the forwarder's active worker, and then calls work with the room and the stored
 // cursor.
-func (t *Session) WithLease(
-	ctx context.Context, s ForwarderOptions, work func(ctx context.Context, r *client.Room, next uint64,
+func (s *Session) WithLease(
+	ctx context.Context, opts ForwarderOptions, work func(ctx context.Context, r *client.Room, next uint64,
 		at time.Time) error,
 ) error {
-	return t.retryUntilStarted(ctx, func() (started bool, err error) {
-		err = t.withRoom(ctx, s.Room, func(ctx context.Context, r *client.Room, o *outageReporter) error {
+	return s.retryUntilStarted(ctx, func() (started bool, err error) {
+		err = s.withRoom(ctx, opts.Room, func(ctx context.Context, r *client.Room, o *outageReporter) error {
 			if !r.Durable() {
 				return bus.E(bus.Conflict, "room %s stores no messages, so a forwarder has no cursor in it",
-					s.Room).WithHint("unibusctl room sub %s --exec COMMAND", s.Room)
+					opts.Room).WithHint("unibusctl room sub %s --exec COMMAND", opts.Room)
 			}
 			started = true
-			s.Forwarder.Lease = &forward.Lease{Console: t.Console, API: t.API, Room: s.Room, Name: s.Name, WorkerID: s.WorkerID}
-			return s.Forwarder.Lease.Run(ctx, func(ctx context.Context) (uint64, time.Time, error) {
+			opts.Forwarder.Lease = &forward.Lease{Console: s.Console, API: s.API, Room: opts.Room, Name: opts.Name, WorkerID: opts.WorkerID}
+			return opts.Forwarder.Lease.Run(ctx, func(ctx context.Context) (uint64, time.Time, error) {
 				// migrate the cursor of room sub --state
-				if next, at, err := s.Forwarder.LoadCursor(s.Room); err != nil || next > 0 {
+				if next, at, err := opts.Forwarder.LoadCursor(opts.Room); err != nil || next > 0 {
 					return next, at, err
 				}
-				from, err := t.resolveFrom(ctx, r, s.From)
+				from, err := s.resolveFrom(ctx, r, opts.From)
 				if err != nil {
 					return 0, time.Time{}, err
 				}
-				ctx, cancel := t.WithTimeout(ctx, term.ReadTimeout)
+				ctx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
 				defer cancel()
 				return r.Cursor(ctx, from.start)
 			}, func(ctx context.Context, next uint64, at time.Time) error { return work(ctx, r, next, at) })

@@ -9,9 +9,9 @@ import (
 )
 
 // Last prints the newest message of a topic, or with raw only its payload.
-func (t *Session) Last(ctx context.Context, id bus.RoomID, topic string, raw bool) error {
-	return t.withRoom(ctx, id, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
-		ctx, cancel := t.WithTimeout(ctx, term.ReadTimeout)
+func (s *Session) Last(ctx context.Context, id bus.RoomID, topic string, raw bool) error {
+	return s.withRoom(ctx, id, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
+		ctx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
 		defer cancel()
 		m, found, err := r.Last(ctx, topic)
 		switch {
@@ -21,18 +21,18 @@ func (t *Session) Last(ctx context.Context, id bus.RoomID, topic string, raw boo
 			return bus.E(bus.NotFound, "topic %s in room %s has no message", topic, id).WithHint("unibusctl room history %s", id)
 		case raw:
 			text, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
-			return t.printRaw(text)
+			return s.printRaw(text)
 		}
-		names := &memberCache{Session: t, room: r}
-		return t.printMessage(m, names.lookupSender(ctx, m.Sender))
+		names := &memberCache{Session: s, room: r}
+		return s.printMessage(m, names.lookupSender(ctx, m.Sender))
 	})
 }
 
 // printRaw writes bytes unchanged, except to a terminal.
-func (t *Session) printRaw(data []byte) error {
-	w, err := t.Stdout()
+func (s *Session) printRaw(data []byte) error {
+	w, err := s.Stdout()
 	if err != nil {
-		return t.Printf("%s", data)
+		return s.Printf("%s", data)
 	}
 	_, err = w.Write(data)
 	return err

@@ -53,14 +53,14 @@ type pipeResponse struct {
 
 // Pipe publishes each line of stdin and prints its result, along with every message received, until stdin ends. Input and
 // output are JSON lines. If responder.Topic is set, Pipe also receives and prints the requests sent to that topic.
-func (t *Session) Pipe(ctx context.Context, named []PipeRoom, responder client.ResponderOptions) error {
+func (s *Session) Pipe(ctx context.Context, named []PipeRoom, responder client.ResponderOptions) error {
 	ctx, end := context.WithCancelCause(ctx)
 	defer end(nil)
-	o := &outageReporter{Console: t.Console, cancel: end}
+	o := &outageReporter{Console: s.Console, cancel: end}
 	rooms := make(chan []bus.RoomGrant, 1)
-	conn, err := t.Dial(ctx, func(cfg *client.DialConfig) {
+	conn, err := s.Dial(ctx, func(cfg *client.DialConfig) {
 		cfg.OnStatus = o.handleStatus
-		cfg.OnMissed = func(_ bus.RoomID, why error) { warnMissed(t.Console, why) }
+		cfg.OnMissed = func(_ bus.RoomID, why error) { warnMissed(s.Console, why) }
 		cfg.OnRooms = func(grants []bus.RoomGrant) {
 			select {
 			case <-rooms: // only the newest list counts
@@ -74,11 +74,11 @@ func (t *Session) Pipe(ctx context.Context, named []PipeRoom, responder client.R
 	}
 	defer conn.Close()
 	p := &pipe{
-		Session: t, conn: conn, requestedRooms: named, subs: map[bus.RoomID]*client.RoomSubscription{},
+		Session: s, conn: conn, requestedRooms: named, subs: map[bus.RoomID]*client.RoomSubscription{},
 		archived: map[bus.RoomID]bool{}, responder: responder, requestSubs: map[bus.RoomID]*client.Subscription{},
 	}
-	reqCtx, cancel := t.WithTimeout(ctx, term.ReadTimeout)
-	me, err := t.API.Me(reqCtx)
+	reqCtx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
+	me, err := s.API.Me(reqCtx)
 	cancel()
 	if err != nil {
 		return err
@@ -96,7 +96,8 @@ func (p *pipe) subscribeAll(ctx context.Context, grants []bus.RoomGrant) error {
 	wanted := p.requestedRooms
 	present := map[bus.RoomID]bus.RoomGrant{}
 	for _, g := range grants {
-		if present[g.Room] = g; p.requestedRooms == nil {
+		present[g.Room] = g
+		if p.requestedRooms == nil {
 			wanted = append(wanted, PipeRoom{Room: g.Room})
 		}
 	}
@@ -171,11 +172,11 @@ func (p *pipe) subscribeRoom(ctx context.Context, w PipeRoom) error {
 // been printed.
 func (p *pipe) publishStdin(ctx context.Context, rooms <-chan []bus.RoomGrant) error {
 	lines, readErr := p.readStdinLines(ctx, maxJSONLine)
-	s := pipePublisher{
+	publisher := pipePublisher{
 		pipe: p, lastSent: map[bus.RoomID]chan struct{}{},
 		semaphore: make(chan struct{}, maxInFlightLines), openRequests: make(chan struct{}, maxOpenRequests),
 	}
-	defer s.inFlight.Wait()
+	defer publisher.inFlight.Wait()
 	var grants []bus.RoomGrant
 	var retry <-chan time.Time
 	subscribe := func() {
@@ -202,7 +203,7 @@ func (p *pipe) publishStdin(ctx context.Context, rooms <-chan []bus.RoomGrant) e
 				}
 				return nil
 			}
-			s.publishLine(ctx, n, line)
+			publisher.publishLine(ctx, n, line)
 			n++
 		}
 	}

@@ -36,18 +36,22 @@ func parsePipeLine(line string, o *client.OutgoingMessage) (in pipeLine, err err
 		return in, err
 	}
 	problem := ""
-	switch isRequest, isResponse := in.Responses != nil, in.ReplyTo != 0; {
+	isRequest := in.Responses != nil
+	isResponse := in.ReplyTo != 0
+	isTimeoutValid := in.Timeout >= 0 && in.Timeout <= MaxRequestTimeout.Seconds()
+	hasMessageFields := in.Topic != "" || in.ID != "" || in.Headers != nil
+	switch {
 	case isRequest && isResponse:
 		problem = "a line has responses or reply_to, not both"
 	case in.Timeout != 0 && !isRequest:
 		problem = "timeout is for a request, which has responses"
 	case in.Failure != nil && !isResponse:
 		problem = "failure is for a response, which has reply_to"
-	case isRequest && (*in.Responses < 0 || in.Timeout < 0 || in.Timeout > MaxRequestTimeout.Seconds()):
+	case isRequest && (*in.Responses < 0 || !isTimeoutValid):
 		problem = "responses is 0 or more, and timeout at most 60 seconds"
 	case isRequest && in.ID != "":
 		problem = "a request is never repeated, and has no id"
-	case isResponse && (in.Topic != "" || in.ID != "" || in.Headers != nil):
+	case isResponse && hasMessageFields:
 		problem = "a response has no topic, id or headers"
 	}
 	if problem != "" {
@@ -69,7 +73,8 @@ func (r *recent[K, V]) put(k K, v V) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.newer == nil || len(r.newer) == maxRemembered {
-		r.newer, r.older = map[K]V{}, r.newer
+		r.older = r.newer
+		r.newer = map[K]V{}
 	}
 	r.newer[k] = v
 }
@@ -86,7 +91,9 @@ func (r *recent[K, V]) get(k K) (v V, ok bool) {
 // subscribeRequests subscribes to the live requests of room g, if the pipe has a responder topic. If no rooms were named
 // explicitly, it skips rooms in which the user cannot receive requests.
 func (p *pipe) subscribeRequests(ctx context.Context, g bus.RoomGrant) error {
-	if p.responder.Topic == "" || p.requestSubs[g.Room] != nil || (p.requestedRooms == nil && (g.Encrypted || !g.Role.MayPublish())) {
+	cannotRespond := g.Encrypted || !g.Role.MayPublish()
+	isSkipped := p.requestedRooms == nil && cannotRespond
+	if p.responder.Topic == "" || p.requestSubs[g.Room] != nil || isSkipped {
 		return nil
 	}
 	subscribeCtx, cancel := p.WithTimeout(ctx, term.ReadTimeout)
@@ -98,7 +105,8 @@ func (p *pipe) subscribeRequests(ctx context.Context, g bus.RoomGrant) error {
 	p.requestSubs[g.Room], err = r.SubscribeRequests(subscribeCtx, p.responder, func(m client.Message) {
 		line := newLiveMessage(m, p.namesOf(r).lookup(ctx, m.Sender))
 		line.Request = int(p.lastRequest.Add(1))
-		m.Data, m.Header = nil, nil // a response needs neither
+		m.Data = nil // a response needs neither the payload nor the headers
+		m.Header = nil
 		p.received.put(line.Request, m)
 		if err := p.PrintJSONLine(line); err != nil {
 			p.Warn(err)

@@ -41,12 +41,12 @@ type responder struct {
 
 // Reply responds to live requests until it is interrupted. It retries while no server answers, so that a service can
 // start during a node failure.
-func (t *Session) Reply(ctx context.Context, o ReplyOptions) error {
-	return t.retryUntilStarted(ctx, func() (started bool, err error) {
-		err = t.withRoom(ctx, o.Room, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
-			names := newSyncMemberCache(t, r)
+func (s *Session) Reply(ctx context.Context, o ReplyOptions) error {
+	return s.retryUntilStarted(ctx, func() (started bool, err error) {
+		err = s.withRoom(ctx, o.Room, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
+			names := newSyncMemberCache(s, r)
 			names.cache.expectsFewSenders = true
-			return (&responder{t, o, r, names}).run(ctx, func() { started = true })
+			return (&responder{s, o, r, names}).run(ctx, func() { started = true })
 		})
 		return started, err
 	})

@@ -32,10 +32,10 @@ type RequestOptions struct {
 }
 
 // Request sends a live request, and prints the responses as they arrive.
-func (t *Session) Request(ctx context.Context, o RequestOptions) error {
-	return t.withRoom(ctx, o.Room, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
-		names := newSyncMemberCache(t, r)
-		waiting, cancel := t.WithTimeout(ctx, defaultRequestTimeout)
+func (s *Session) Request(ctx context.Context, o RequestOptions) error {
+	return s.withRoom(ctx, o.Room, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
+		names := newSyncMemberCache(s, r)
+		waiting, cancel := s.WithTimeout(ctx, defaultRequestTimeout)
 		defer cancel()
 		count, failed := 0, 0
 		var failure error
@@ -45,16 +45,17 @@ func (t *Session) Request(ctx context.Context, o RequestOptions) error {
 					WithHint("check the topic, and that its responder runs. To see who is connected, as an owner: unibusctl room members %s --presence", o.Room)
 			}
 			if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
-				return bus.E(bus.Unavailable, "no response within %s: %w", bus.BriefDuration(cmp.Or(t.Timeout, defaultRequestTimeout)), err).
+				return bus.E(bus.Unavailable, "no response within %s: %w", bus.BriefDuration(cmp.Or(s.Timeout, defaultRequestTimeout)), err).
 					WithHint("if the responder is slow, wait longer with --timeout, up to 1m")
 			}
 			if err == nil {
-				err = t.printResponse(ctx, m, names, o.Max == 1)
+				err = s.printResponse(ctx, m, names, o.Max == 1)
 			}
 			if err != nil {
 				return err
 			}
-			if count++; m.Err() != nil {
+			count++
+			if m.Err() != nil {
 				failed = failed + 1
 				failure = m.Err()
 			}
@@ -80,14 +81,14 @@ func summarizeResponses(count, wanted, failed int, failure error) error {
 
 // printResponse prints a response, preceded by its sender's name. If single is set, it prints only the payload, for use in
 // scripts.
-func (t *Session) printResponse(ctx context.Context, m client.Message, names *syncMemberCache, single bool) error {
+func (s *Session) printResponse(ctx context.Context, m client.Message, names *syncMemberCache, single bool) error {
 	switch {
-	case t.JSON:
-		return t.PrintJSONLine(newLiveMessage(m, names.lookup(ctx, m.Sender)))
-	case single && t.IsPretty() && len(m.Data) > 0 && !bytes.HasSuffix(m.Data, []byte("\n")):
-		return t.Out.WriteDocument(append(m.Data, '\n'))
+	case s.JSON:
+		return s.PrintJSONLine(newLiveMessage(m, names.lookup(ctx, m.Sender)))
+	case single && s.IsPretty() && len(m.Data) > 0 && !bytes.HasSuffix(m.Data, []byte("\n")):
+		return s.Out.WriteDocument(append(m.Data, '\n'))
 	case single:
-		return t.Out.WriteDocument(m.Data)
+		return s.Out.WriteDocument(m.Data)
 	}
 	heading := "(unnamed)"
 	text := strings.ToValidUTF8(string(m.Data), "\uFFFD")
@@ -98,7 +99,7 @@ func (t *Session) printResponse(ctx context.Context, m client.Message, names *sy
 		heading = heading + " failed"
 		text = failure.Error() + "\n" + text
 	}
-	return t.PrintMessage(heading+":", text)
+	return s.PrintMessage(heading+":", text)
 }
 
 // liveMessage is a live request or a response, as one line of JSON.
@@ -153,8 +154,8 @@ type syncMemberCache struct {
 	cache memberCache
 }
 
-func newSyncMemberCache(t *Session, r *client.Room) *syncMemberCache {
-	return &syncMemberCache{cache: memberCache{Session: t, room: r}}
+func newSyncMemberCache(s *Session, r *client.Room) *syncMemberCache {
+	return &syncMemberCache{cache: memberCache{Session: s, room: r}}
 }
 
 // lookup returns the room member with key k. It returns the zero value for the zero key, which an anonymous response carries.

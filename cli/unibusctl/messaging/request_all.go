@@ -26,35 +26,35 @@ type requestSummary struct {
 
 // RequestAll sends a live request, prints the responses until every machine that may read its topic has responded, and then
 // names those that have not.
-func (t *Session) RequestAll(ctx context.Context, o RequestOptions) error {
+func (s *Session) RequestAll(ctx context.Context, o RequestOptions) error {
 	var pending map[string]bus.Handle
 	loaded := make(chan error, 1)
 	go func() { // while the connection is being made
 		var err error
-		pending, err = t.loadExpected(ctx, o)
+		pending, err = s.loadExpected(ctx, o)
 		loaded <- err
 	}()
-	return t.withRoom(ctx, o.Room, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
+	return s.withRoom(ctx, o.Room, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
 		err := <-loaded
 		if bus.CodeOf(err) == bus.Unavailable { // withRoom has waited for the cluster meanwhile
-			pending, err = t.loadExpected(ctx, o)
+			pending, err = s.loadExpected(ctx, o)
 		}
 		if err != nil {
 			return err
 		}
-		summary, err := t.collectResponses(ctx, r, o, pending)
+		summary, err := s.collectResponses(ctx, r, o, pending)
 		if err != nil {
 			return err
 		}
-		return t.reportSummary(o.Room, summary)
+		return s.reportSummary(o.Room, summary)
 	})
 }
 
 // loadExpected returns the handles of the machines that should respond to a request, by nkey. It fails if there are none.
-func (t *Session) loadExpected(ctx context.Context, o RequestOptions) (map[string]bus.Handle, error) {
-	ctx, cancel := t.WithTimeout(ctx, term.ReadTimeout)
+func (s *Session) loadExpected(ctx context.Context, o RequestOptions) (map[string]bus.Handle, error) {
+	ctx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
-	machines, err := t.API.Responders(ctx, o.Room, o.Topic)
+	machines, err := s.API.Responders(ctx, o.Room, o.Topic)
 	if bus.CodeOf(err) == bus.NotFound { // of the route, because withRoom reports a missing room first
 		return nil, bus.E(bus.Conflict, "--all needs a cluster of level 8: %w", err).
 			WithHint("upgrade the nodes, and then run: unibusctl cluster rollout finish")
@@ -66,7 +66,8 @@ func (t *Session) loadExpected(ctx context.Context, o RequestOptions) (map[strin
 	for _, m := range machines {
 		expected[m.NKey] = m.Handle
 	}
-	if delete(expected, t.API.Key().NKey()); len(expected) == 0 {
+	delete(expected, s.API.Key().NKey())
+	if len(expected) == 0 {
 		return nil, errNoMachines(o)
 	}
 	return expected, nil
@@ -79,16 +80,16 @@ func errNoMachines(o RequestOptions) error {
 
 // collectResponses sends the request, and removes each machine that responds from pending. Other responses are printed, but
 // not counted.
-func (t *Session) collectResponses(
+func (s *Session) collectResponses(
 	ctx context.Context, r *client.Room, o RequestOptions, pending map[string]bus.Handle,
 ) (requestSummary, error) {
 	summary := requestSummary{Expected: len(pending), Failed: []bus.Handle{}}
 	opts := client.RequestOptions{Header: nats.Header{}, Idle: o.Idle}
 	maps.Copy(opts.Header, o.Header)
 	opts.Header.Set(bus.OneEachHeader, "true")
-	names := newSyncMemberCache(t, r)
+	names := newSyncMemberCache(s, r)
 	names.cache.byKey = make(map[bus.UserKey]bus.MemberInfo)
-	waiting, cancel := t.WithTimeout(ctx, defaultRequestTimeout)
+	waiting, cancel := s.WithTimeout(ctx, defaultRequestTimeout)
 	defer cancel()
 	for m, err := range r.RequestMany(waiting, o.Topic, o.Data, opts) {
 		if errors.Is(err, client.ErrNoResponders) || errors.Is(err, context.DeadlineExceeded) {
@@ -102,16 +103,17 @@ func (t *Session) collectResponses(
 		if isPending {
 			names.cache.byKey[m.Sender] = bus.MemberInfo{Handle: handle}
 		}
-		if err := t.printResponse(ctx, m, names, false); err != nil {
+		if err := s.printResponse(ctx, m, names, false); err != nil {
 			return summary, err
 		}
 		if nkey == "" {
-			t.Infof("WARNING: a response without a name counts for no machine, and further ones are dropped: unibusctl help requests")
+			s.Infof("WARNING: a response without a name counts for no machine, and further ones are dropped: unibusctl help requests")
 		}
 		if isPending && m.Err() != nil {
 			summary.Failed = append(summary.Failed, handle)
 		}
-		if delete(pending, nkey); len(pending) == 0 {
+		delete(pending, nkey)
+		if len(pending) == 0 {
 			break
 		}
 	}
@@ -122,35 +124,35 @@ func (t *Session) collectResponses(
 }
 
 // reportSummary prints the machines that have not responded. It returns an error unless all have responded with success.
-func (t *Session) reportSummary(room bus.RoomID, s requestSummary) error {
-	if t.JSON {
-		if err := t.PrintJSONLine(s); err != nil {
+func (s *Session) reportSummary(room bus.RoomID, summary requestSummary) error {
+	if s.JSON {
+		if err := s.PrintJSONLine(summary); err != nil {
 			return err
 		}
-	} else if len(s.Missing)+len(s.Skipped) > 0 {
+	} else if len(summary.Missing)+len(summary.Skipped) > 0 {
 		var lines strings.Builder
-		for _, handle := range s.Missing {
+		for _, handle := range summary.Missing {
 			lines.WriteString(string(handle) + " did not respond\n")
 		}
-		for _, handle := range s.Skipped {
+		for _, handle := range summary.Skipped {
 			lines.WriteString(string(handle) + " was skipped\n")
 		}
-		if err := t.PrintText(lines.String()); err != nil {
+		if err := s.PrintText(lines.String()); err != nil {
 			return err
 		}
 	}
-	machines := term.Pluralize(s.Expected, "machine")
+	machines := term.Pluralize(summary.Expected, "machine")
 	skipped := ""
-	if len(s.Skipped) > 0 {
-		skipped = fmt.Sprintf("; %d skipped", len(s.Skipped))
+	if len(summary.Skipped) > 0 {
+		skipped = fmt.Sprintf("; %d skipped", len(summary.Skipped))
 	}
 	switch {
-	case len(s.Missing) > 0:
-		return bus.E(bus.Unavailable, "%d of %s did not respond%s", len(s.Missing), machines, skipped).
+	case len(summary.Missing) > 0:
+		return bus.E(bus.Unavailable, "%d of %s did not respond%s", len(summary.Missing), machines, skipped).
 			WithHint("as an owner: unibusctl room members %s --machines --presence", room)
-	case len(s.Failed) > 0:
-		return bus.E(bus.Invalid, "%d of %s reported a failure%s", len(s.Failed), machines, skipped)
+	case len(summary.Failed) > 0:
+		return bus.E(bus.Invalid, "%d of %s reported a failure%s", len(summary.Failed), machines, skipped)
 	}
-	t.Infof("%d of %s responded%s", s.Responded, machines, skipped)
+	s.Infof("%d of %s responded%s", summary.Responded, machines, skipped)
 	return nil
 }

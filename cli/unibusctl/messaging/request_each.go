@@ -33,34 +33,34 @@ type target struct {
 
 // RequestEach sends each machine a request of its own, under o.Topic with the machine's handle for bus.HandlePlaceholder. It
 // goes by the order of the handles, and prints like RequestAll.
-func (t *Session) RequestEach(ctx context.Context, o RequestOptions, batch BatchOptions) error {
-	return t.withRoom(ctx, o.Room, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
-		targets, err := t.loadTargets(ctx, o)
+func (s *Session) RequestEach(ctx context.Context, o RequestOptions, batch BatchOptions) error {
+	return s.withRoom(ctx, o.Room, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
+		targets, err := s.loadTargets(ctx, o)
 		if err != nil {
 			return err
 		}
 		if reader := findReaderOfOthers(targets); reader != "" {
-			err := t.Confirm(fmt.Sprintf("let %s, which may read the topics of others, get their requests too?", reader))
+			err := s.Confirm(fmt.Sprintf("let %s, which may read the topics of others, get their requests too?", reader))
 			if err != nil {
 				return fmt.Errorf("%s lacks topic permissions of its own, and could run every request: %w", reader, err)
 			}
 		}
-		summary, err := t.requestInBatches(ctx, r, o, batch, targets)
-		reportErr := t.reportSummary(o.Room, summary) // also after an error, because some machines have acted
+		summary, err := s.requestInBatches(ctx, r, o, batch, targets)
+		reportErr := s.reportSummary(o.Room, summary) // also after an error, because some machines have acted
 		return cmp.Or(err, reportErr)
 	})
 }
 
 // loadTargets returns the active machines that write in the room and may read their own topic. It fails if there are none.
-func (t *Session) loadTargets(ctx context.Context, o RequestOptions) (targets []target, err error) {
-	ctx, cancel := t.WithTimeout(ctx, term.ReadTimeout)
+func (s *Session) loadTargets(ctx context.Context, o RequestOptions) (targets []target, err error) {
+	ctx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
-	members, err := t.API.Members(ctx, o.Room, false)
+	members, err := s.API.Members(ctx, o.Room, false)
 	if err != nil {
 		return nil, err
 	}
 	for _, m := range members {
-		if m.SignPub == t.API.Key() {
+		if m.SignPub == s.API.Key() {
 			if m.Topics != nil { // the list lacks the topics of the others
 				return nil, bus.E(bus.Forbidden, "you are limited to some topics of room %s, and cannot see which machines may respond", o.Room)
 			}
@@ -95,7 +95,7 @@ func findReaderOfOthers(targets []target) bus.Handle {
 
 // requestInBatches starts the next request whenever one has ended. After an error, or a failure that is to stop it, it only
 // waits for the open ones.
-func (t *Session) requestInBatches(
+func (s *Session) requestInBatches(
 	ctx context.Context, r *client.Room, o RequestOptions, batch BatchOptions, targets []target,
 ) (total requestSummary, err error) {
 	type outcome struct {
@@ -106,15 +106,15 @@ func (t *Session) requestInBatches(
 	outcomes := make(chan outcome)
 	size := min(cmp.Or(batch.Size, maxBatch), maxBatch)
 	for open := 0; ; open-- {
-		hasFailed := len(total.Failed)+len(total.Missing) > 0
-		isStopped := err != nil || ctx.Err() != nil || (batch.StopOnFailure && hasFailed)
+		isStoppedByFailure := batch.StopOnFailure && len(total.Failed)+len(total.Missing) > 0
+		isStopped := err != nil || ctx.Err() != nil || isStoppedByFailure
 		for ; !isStopped && open < size && len(targets) > 0; open++ {
 			to := targets[0]
 			targets = targets[1:]
 			one := o
 			one.Topic = to.topic
 			go func() {
-				summary, err := t.collectResponses(ctx, r, one, map[string]bus.Handle{to.NKey: to.Handle})
+				summary, err := s.collectResponses(ctx, r, one, map[string]bus.Handle{to.NKey: to.Handle})
 				if err != nil {
 					summary.Missing = []bus.Handle{to.Handle}
 				}

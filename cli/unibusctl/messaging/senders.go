@@ -129,7 +129,7 @@ func (m *memberCache) findName(ctx context.Context, k bus.UserKey) (string, erro
 }
 
 // senderName returns UNIBUS_SENDER, on which a command may act. So it waits for find, and warns if it must return the key.
-func (t *Session) senderName(ctx context.Context, k bus.UserKey, find func(context.Context, bus.UserKey) (string, error)) string {
+func (s *Session) senderName(ctx context.Context, k bus.UserKey, find func(context.Context, bus.UserKey) (string, error)) string {
 	ctx, cancel := context.WithTimeout(ctx, senderNameTimeout)
 	defer cancel()
 	name, err := find(ctx, k)
@@ -138,7 +138,7 @@ func (t *Session) senderName(ctx context.Context, k bus.UserKey, find func(conte
 		name, err = find(ctx, k)
 	}
 	if name == "" {
-		t.WarnAlways("UNIBUS_SENDER is the key %s, because its handle is unknown: %v", k.NKey(),
+		s.WarnAlways("UNIBUS_SENDER is the key %s, because its handle is unknown: %v", k.NKey(),
 			cmp.Or(err, error(bus.E(bus.NotFound, "the room has no such member any more"))))
 	}
 	return cmp.Or(name, k.NKey())

@@ -29,13 +29,13 @@ type Session struct {
 
 // withRoom connects to the cluster, opens room id and calls do with it. It cancels do's context if the user loses access to
 // the room or the user's key is revoked.
-func (t *Session) withRoom(
+func (s *Session) withRoom(
 	ctx context.Context, id bus.RoomID, do func(ctx context.Context, r *client.Room, o *outageReporter) error,
 ) error {
 	ctx, end := context.WithCancelCause(ctx)
 	defer end(nil)
-	o := &outageReporter{Console: t.Console, cancel: end}
-	conn, err := t.Dial(ctx, func(cfg *client.DialConfig) {
+	o := &outageReporter{Console: s.Console, cancel: end}
+	conn, err := s.Dial(ctx, func(cfg *client.DialConfig) {
 		cfg.OnStatus = o.handleStatus
 		cfg.OnMissed = o.handleMissed
 	})
@@ -43,7 +43,7 @@ func (t *Session) withRoom(
 		return err
 	}
 	defer conn.Close()
-	r, err := t.openRoom(ctx, conn, id)
+	r, err := s.openRoom(ctx, conn, id)
 	if err != nil {
 		return err
 	}
@@ -52,8 +52,8 @@ func (t *Session) withRoom(
 
 // openRoom opens room id, retrying until the read timeout while the cluster is unavailable. A client's first request needs a
 // write on the servers, so it fails for a few seconds after a node dies, which is just when alerts are sent.
-func (t *Session) openRoom(ctx context.Context, conn *client.Conn, id bus.RoomID) (*client.Room, error) {
-	reqCtx, cancel := t.WithTimeout(ctx, term.ReadTimeout)
+func (s *Session) openRoom(ctx context.Context, conn *client.Conn, id bus.RoomID) (*client.Room, error) {
+	reqCtx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
 	r, err := conn.Room(reqCtx, id)
 	for why := err; bus.CodeOf(err) == bus.Unavailable; r, err = conn.Room(reqCtx, id) {
@@ -178,22 +178,22 @@ func ParseFrom(s string, parseTime func(string) (time.Time, error)) (From, error
 
 // resolveFrom disambiguates a numeric --from. 20261224 is a sequence number if the room has had that many
 // messages, and otherwise a date.
-func (t *Session) resolveFrom(ctx context.Context, r *client.Room, from From) (From, error) {
+func (s *Session) resolveFrom(ctx context.Context, r *client.Room, from From) (From, error) {
 	seq, err := strconv.ParseUint(from.text, 10, 62)
 	if err != nil || !r.Durable() {
 		return from, nil
 	}
-	ctx, cancel := t.WithTimeout(ctx, term.ReadTimeout)
+	ctx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
 	next, _, err := r.Cursor(ctx, client.FromNow())
 	if err != nil || seq <= next {
 		return from, err
 	}
 	if day, err := bus.ParseTime(from.text); err == nil {
-		t.Infof("room %s has had %d messages, so %s is a date", r.ID(), next-1, from.text)
+		s.Infof("room %s has had %d messages, so %s is a date", r.ID(), next-1, from.text)
 		return From{text: from.text, start: client.FromTime(day), query: client.MessageQuery{Since: day}}, nil
 	}
-	t.Infof("WARNING: room %s ends with message %d, and has no message %d yet", r.ID(), next-1, seq)
+	s.Infof("WARNING: room %s ends with message %d, and has no message %d yet", r.ID(), next-1, seq)
 	return from, nil
 }
 
@@ -202,22 +202,22 @@ func (t *Session) resolveFrom(ctx context.Context, r *client.Room, from From) (F
 const maxInFlightLines = 128
 
 // Publish sends one message to a room.
-func (t *Session) Publish(ctx context.Context, id bus.RoomID, o client.OutgoingMessage) error {
-	return t.withRoom(ctx, id, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
-		ctx, cancel := t.WithTimeout(ctx, term.ChangeTimeout)
+func (s *Session) Publish(ctx context.Context, id bus.RoomID, o client.OutgoingMessage) error {
+	return s.withRoom(ctx, id, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
+		ctx, cancel := s.WithTimeout(ctx, term.ChangeTimeout)
 		defer cancel()
-		err := t.awaitAck(ctx, r, r.PublishAsync(ctx, o))
-		if err == nil && !r.Durable() && t.IsPretty() {
-			return t.Printf("%s", Receipt(id, 0))
+		err := s.awaitAck(ctx, r, r.PublishAsync(ctx, o))
+		if err == nil && !r.Durable() && s.IsPretty() {
+			return s.Printf("%s", Receipt(id, 0))
 		}
 		return err
 	})
 }
 
 // PublishQuietly is like Publish, but prints nothing.
-func (t *Session) PublishQuietly(ctx context.Context, id bus.RoomID, o client.OutgoingMessage) error {
-	return t.withRoom(ctx, id, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
-		ctx, cancel := t.WithTimeout(ctx, term.ChangeTimeout)
+func (s *Session) PublishQuietly(ctx context.Context, id bus.RoomID, o client.OutgoingMessage) error {
+	return s.withRoom(ctx, id, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
+		ctx, cancel := s.WithTimeout(ctx, term.ChangeTimeout)
 		defer cancel()
 		_, err := r.PublishAsync(ctx, o).Wait(ctx)
 		return err
@@ -235,9 +235,9 @@ type LineOptions struct {
 // PublishLines publishes each line of stdin as a message. In a durable room it waits for each line to be stored before sending
 // the next, so that all members and the history see the same order. In other rooms the connection preserves the order, and it
 // waits only for the first line, whose result shows whether the user may publish.
-func (t *Session) PublishLines(ctx context.Context, id bus.RoomID, o LineOptions) error {
-	return t.withRoom(ctx, id, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
-		p := &linePublisher{Session: t, LineOptions: o, room: r}
+func (s *Session) PublishLines(ctx context.Context, id bus.RoomID, o LineOptions) error {
+	return s.withRoom(ctx, id, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
+		p := &linePublisher{Session: s, LineOptions: o, room: r}
 		return p.run(ctx)
 	})
 }
@@ -313,10 +313,12 @@ func (p *linePublisher) send(ctx context.Context, line stdinLine) error {
 			return p.drain(ctx, maxInFlightLines)
 		}
 		// A full room frees space as its messages expire. Failing here would lose the rest of stdin.
-		if err = p.awaitAck(ctx, p.room, p.inFlight[0]); bus.CodeOf(err) != bus.Conflict || !errors.Is(err, client.ErrRoomFull) {
+		err = p.awaitAck(ctx, p.room, p.inFlight[0])
+		if bus.CodeOf(err) != bus.Conflict || !errors.Is(err, client.ErrRoomFull) {
 			return p.completeOldest(err)
 		}
-		if p.inFlight = nil; !warned {
+		p.inFlight = nil
+		if !warned {
 			p.Infof("WARNING: %v; still trying", err)
 		}
 		select {
@@ -333,7 +335,8 @@ func (p *linePublisher) parseJSON(line string) (client.OutgoingMessage, error) {
 	room, err := parseOutgoing(line, &o)
 	switch {
 	case err != nil && isExported(line):
-		if o, err = parseExported(line); p.ReplacesExportedTopic || o.Topic == "" {
+		o, err = parseExported(line)
+		if p.ReplacesExportedTopic || o.Topic == "" {
 			o.Topic = p.Topic
 		}
 	case err != nil:
@@ -375,23 +378,23 @@ func (p *linePublisher) drain(ctx context.Context, limit int) error {
 
 // awaitAck waits until the servers have accepted a published message, and prints a warning with the reason if that is slow. In
 // a durable room it prints the message's sequence number.
-func (t *Session) awaitAck(ctx context.Context, r *client.Room, s *client.PublishFuture) error {
-	warnCtx, cancel := t.WithTimeout(ctx, term.ReadTimeout)
+func (s *Session) awaitAck(ctx context.Context, r *client.Room, future *client.PublishFuture) error {
+	warnCtx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
-	seq, err := s.Wait(warnCtx)
+	seq, err := future.Wait(warnCtx)
 	if err != nil && warnCtx.Err() != nil && ctx.Err() == nil {
-		t.Infof("WARNING: %v; still trying", err)
-		seq, err = s.Wait(ctx)
+		s.Infof("WARNING: %v; still trying", err)
+		seq, err = future.Wait(ctx)
 	}
 	switch {
 	case err != nil:
 		return err
-	case t.JSON:
-		return t.PrintJSONLine(map[string]any{"room": r.ID(), "seq": seq})
-	case r.Durable() && t.IsPretty():
-		return t.Printf("%s", Receipt(r.ID(), seq))
+	case s.JSON:
+		return s.PrintJSONLine(map[string]any{"room": r.ID(), "seq": seq})
+	case r.Durable() && s.IsPretty():
+		return s.Printf("%s", Receipt(r.ID(), seq))
 	case r.Durable():
-		return t.Printf("%d", seq)
+		return s.Printf("%d", seq)
 	}
 	return nil
 }

@@ -30,12 +30,12 @@ type stdinLine struct {
 // readStdinLines reads stdin in a goroutine, so that the caller can select on other channels too. The channel is
 // closed at EOF or when ctx ends; readErr then returns nil only if all input was read. A line longer than limit
 // bytes carries its own error, and reading continues.
-func (t *Session) readStdinLines(ctx context.Context, limit int) (lines <-chan stdinLine, readErr func() error) {
+func (s *Session) readStdinLines(ctx context.Context, limit int) (lines <-chan stdinLine, readErr func() error) {
 	out := make(chan stdinLine)
 	var failed error
 	go func() {
 		defer close(out)
-		in := stripBOM(bufio.NewReaderSize(t.Stdin(), 64<<10))
+		in := stripBOM(bufio.NewReaderSize(s.Stdin(), 64<<10))
 		for {
 			line, err := readLine(in, limit)
 			if err != nil && !errors.Is(err, io.EOF) { // the line may be incomplete
@@ -62,8 +62,8 @@ func stripBOM(in *bufio.Reader) *bufio.Reader {
 	if len(first) == 0 || first[0] < 0xef {
 		return in
 	}
-	if mark, _ := in.Peek(3); string(mark) == "\uFEFF" {
-		_, _ = in.Discard(3)
+	if mark, _ := in.Peek(len("\uFEFF")); string(mark) == "\uFEFF" {
+		_, _ = in.Discard(len(mark))
 	} else if strings.HasPrefix(string(mark), "\xff\xfe") || strings.HasPrefix(string(mark), "\xfe\xff") {
 		return bufio.NewReaderSize(unicode.UTF16(unicode.LittleEndian, unicode.ExpectBOM).NewDecoder().Reader(in), 64<<10)
 	}
@@ -76,7 +76,8 @@ func readLine(in *bufio.Reader, limit int) (stdinLine, error) {
 	long := false
 	for {
 		part, err := in.ReadSlice('\n')
-		if long = long || len(line)+len(part) > limit+len("\r\n"); !long {
+		long = long || len(line)+len(part) > limit+len("\r\n")
+		if !long {
 			line = append(line, part...)
 		}
 		if errors.Is(err, bufio.ErrBufferFull) {

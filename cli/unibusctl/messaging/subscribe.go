@@ -29,22 +29,22 @@ type SubscribeOptions struct {
 
 // Subscribe receives messages until it is interrupted. With a Forwarder it retries while no server answers, so
 // that a service can start during a node failure.
-func (t *Session) Subscribe(ctx context.Context, h SubscribeOptions) error {
-	if h.Forwarder == nil {
-		_, err := t.subscribeOnce(ctx, h)
+func (s *Session) Subscribe(ctx context.Context, opts SubscribeOptions) error {
+	if opts.Forwarder == nil {
+		_, err := s.subscribeOnce(ctx, opts)
 		return err
 	}
-	return t.retryUntilStarted(ctx, func() (bool, error) { return t.subscribeOnce(ctx, h) })
+	return s.retryUntilStarted(ctx, func() (bool, error) { return s.subscribeOnce(ctx, opts) })
 }
 
 // retryUntilStarted retries try with backoff while the cluster is unavailable and try has not started its work.
-func (t *Session) retryUntilStarted(ctx context.Context, try func() (started bool, err error)) error {
+func (s *Session) retryUntilStarted(ctx context.Context, try func() (started bool, err error)) error {
 	for wait := time.Second; ; wait = min(2*wait, time.Minute) {
 		started, err := try()
 		if started || bus.CodeOf(err) != bus.Unavailable || ctx.Err() != nil {
 			return err
 		}
-		t.Infof("WARNING: %v; trying again in %s", err, wait)
+		s.Infof("WARNING: %v; trying again in %s", err, wait)
 		select {
 		case <-ctx.Done():
 		case <-time.After(wait):
@@ -53,37 +53,37 @@ func (t *Session) retryUntilStarted(ctx context.Context, try func() (started boo
 }
 
 // subscribeOnce is one attempt of Subscribe. started reports whether the subscription was established.
-func (t *Session) subscribeOnce(ctx context.Context, h SubscribeOptions) (started bool, err error) {
-	f := h.Forwarder
+func (s *Session) subscribeOnce(ctx context.Context, opts SubscribeOptions) (started bool, err error) {
+	f := opts.Forwarder
 	next := uint64(0)
 	at := time.Time{}
 	if f != nil {
-		if next, at, err = f.LoadCursor(h.Room); err != nil {
+		if next, at, err = f.LoadCursor(opts.Room); err != nil {
 			return false, err
 		}
 	}
-	err = t.withRoom(ctx, h.Room, func(ctx context.Context, r *client.Room, o *outageReporter) error {
-		from, err := t.resolveFrom(ctx, r, h.From)
+	err = s.withRoom(ctx, opts.Room, func(ctx context.Context, r *client.Room, o *outageReporter) error {
+		from, err := s.resolveFrom(ctx, r, opts.From)
 		if err != nil {
 			return err
 		}
-		names := &memberCache{Session: t, room: r}
-		if f == nil && h.From.text != "now" && !h.Follow {
-			_, err := t.printHistory(ctx, names, from, Filter{Topic: h.Topic}, h.Count)
+		names := &memberCache{Session: s, room: r}
+		if f == nil && opts.From.text != "now" && !opts.Follow {
+			_, err := s.printHistory(ctx, names, from, Filter{Topic: opts.Topic}, opts.Count)
 			return err
 		}
-		handle := func(m client.Message) error { return t.printMessage(m, names.lookupSender(ctx, m.Sender)) }
+		handle := func(m client.Message) error { return s.printMessage(m, names.lookupSender(ctx, m.Sender)) }
 		if f != nil {
 			handle = forwardHandler(ctx, r, f, names)
-			if from.start, err = t.resumeCursor(ctx, r, f, next, at, from.start); err != nil {
+			if from.start, err = s.resumeCursor(ctx, r, f, next, at, from.start); err != nil {
 				return err
 			}
 		}
-		err = t.consume(ctx, r, client.SubscribeOptions{From: from.start, Topic: h.Topic}, h.Count, handle, func() {
+		err = s.consume(ctx, r, client.SubscribeOptions{From: from.start, Topic: opts.Topic}, opts.Count, handle, func() {
 			o.subscribedRoom.Store(r)
 			started = true
-			if t.IsStderrBrief() {
-				t.Infof("Subscribed to room %s. Ctrl-C stops.", h.Room)
+			if s.IsStderrBrief() {
+				s.Infof("Subscribed to room %s. Ctrl-C stops.", opts.Room)
 			}
 		})
 		// a usage error, or systemd would restart until the room's sequence reaches the stale cursor
@@ -109,15 +109,15 @@ func forwardHandler(ctx context.Context, r *client.Room, f *forward.Forwarder, n
 
 // consume passes count messages to handle, or all if count is 0. It calls onSubscribed once the subscription is
 // established.
-func (t *Session) consume(
-	ctx context.Context, r *client.Room, h client.SubscribeOptions, count int, handle func(client.Message) error, onSubscribed func(),
+func (s *Session) consume(
+	ctx context.Context, r *client.Room, opts client.SubscribeOptions, count int, handle func(client.Message) error, onSubscribed func(),
 ) error {
-	h.OnGap = func(g client.Gap) { warnGap(t.Console, g) }
+	opts.OnGap = func(g client.Gap) { warnGap(s.Console, g) }
 	handled, done := 0, false // only for the callback
 	result := make(chan error, 1)
-	subscribeCtx, cancel := t.WithTimeout(ctx, term.ReadTimeout)
+	subscribeCtx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
-	sub, err := r.Subscribe(subscribeCtx, h, func(m client.Message) {
+	sub, err := r.Subscribe(subscribeCtx, opts, func(m client.Message) {
 		if done {
 			return
 		}
@@ -141,14 +141,14 @@ func (t *Session) consume(
 	case err == nil:
 		return dropped
 	case dropped != nil && sub.Stats().Dropped > 0:
-		t.Warn(dropped)
+		s.Warn(dropped)
 	}
 	return err
 }
 
 // resumeCursor returns the position at which a forwarder starts reading. next and at are the cursor from its cursor file. If
 // there is no cursor yet, it resolves from to a cursor and saves that before returning.
-func (t *Session) resumeCursor(
+func (s *Session) resumeCursor(
 	ctx context.Context, r *client.Room, f *forward.Forwarder, next uint64, at time.Time,
 	from client.StartPosition) (client.StartPosition, error,
 ) {
@@ -156,10 +156,10 @@ func (t *Session) resumeCursor(
 	case f.CursorFile == "":
 		return from, nil
 	case !r.Durable():
-		t.Infof("WARNING: room %s does not store messages: those sent while this command is not running are not forwarded", r.ID())
+		s.Infof("WARNING: room %s does not store messages: those sent while this command is not running are not forwarded", r.ID())
 		return from, nil
 	case next == 0:
-		ctx, cancel := t.WithTimeout(ctx, term.ReadTimeout)
+		ctx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
 		defer cancel()
 		var err error
 		if next, at, err = r.Cursor(ctx, from); err != nil {
@@ -221,34 +221,34 @@ func (f Filter) topicHint() string {
 
 // History prints up to limit stored messages (0: all), starting at from, or the newest ones if from is nil. It
 // returns how many it printed.
-func (t *Session) History(ctx context.Context, id bus.RoomID, from *From, filter Filter, limit int) (printed int, err error) {
-	err = t.withRoom(ctx, id, func(ctx context.Context, r *client.Room, _ *outageReporter) (err error) {
+func (s *Session) History(ctx context.Context, id bus.RoomID, from *From, filter Filter, limit int) (printed int, err error) {
+	err = s.withRoom(ctx, id, func(ctx context.Context, r *client.Room, _ *outageReporter) (err error) {
 		begin := From{query: client.MessageQuery{Newest: limit > 0, Since: filter.Since}}
 		if from != nil {
-			if begin, err = t.resolveFrom(ctx, r, *from); err != nil {
+			if begin, err = s.resolveFrom(ctx, r, *from); err != nil {
 				return err
 			}
 		}
-		printed, err = t.printHistory(ctx, &memberCache{Session: t, room: r}, begin, filter, limit)
+		printed, err = s.printHistory(ctx, &memberCache{Session: s, room: r}, begin, filter, limit)
 		return err
 	})
 	return printed, err
 }
 
-func (t *Session) printHistory(
+func (s *Session) printHistory(
 	ctx context.Context, names *memberCache, from From, filter Filter, limit int) (printed int, err error,
 ) {
 	if err := filter.checkTopic(); err != nil {
 		return 0, err
 	}
-	q, err := t.historyQuery(ctx, names.room.ID(), from)
+	q, err := s.historyQuery(ctx, names.room.ID(), from)
 	if err != nil {
 		return 0, err
 	}
 	match := func(m client.Message) bool { return filter.Matches(m, names.lookupSender(ctx, m.Sender)) }
-	show := func(m client.Message) error { return t.printMessage(m, names.lookupSender(ctx, m.Sender)) }
+	show := func(m client.Message) error { return s.printMessage(m, names.lookupSender(ctx, m.Sender)) }
 	if q.Newest {
-		found, err := t.FindNewest(ctx, names.room, filter, match, limit)
+		found, err := s.FindNewest(ctx, names.room, filter, match, limit)
 		if err != nil {
 			return printed, err
 		}
@@ -261,7 +261,7 @@ func (t *Session) printHistory(
 	}
 	q.Topic = filter.topicHint()
 	q.Limit = limit
-	for m, err := range client.InOrder(t.readStored(ctx, names.room, q, math.MaxUint64, from.isCursor)) {
+	for m, err := range client.InOrder(s.readStored(ctx, names.room, q, math.MaxUint64, from.isCursor)) {
 		if err != nil {
 			return printed, err
 		}
@@ -271,7 +271,8 @@ func (t *Session) printHistory(
 		if err := show(m); err != nil {
 			return printed, err
 		}
-		if printed++; printed == limit {
+		printed++
+		if printed == limit {
 			return printed, nil
 		}
 	}
@@ -281,11 +282,11 @@ func (t *Session) printHistory(
 // FindNewest returns up to limit of the newest messages that match, in stored order. It scans backwards in
 // growing batches, because deleted and non-matching messages may lie in between. On error it also returns the
 // matches so far.
-func (t *Session) FindNewest(
+func (s *Session) FindNewest(
 	ctx context.Context, r *client.Room, filter Filter, match func(client.Message) bool,
 	limit int) (found []client.Message, err error,
 ) {
-	reqCtx, cancel := t.WithTimeout(ctx, term.ReadTimeout)
+	reqCtx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
 	first := uint64(1)
 	end, _, err := r.Cursor(reqCtx, client.FromNow())
@@ -305,7 +306,7 @@ func (t *Session) FindNewest(
 	for step := uint64(limit); err == nil && end > first && len(found) < limit; step *= 4 { //nolint:gosec // not negative
 		begin := end - min(end-first, step)
 		var earlier []client.Message
-		for m, err := range t.readStored(ctx, r, client.MessageQuery{After: begin - 1, Topic: topic}, end, false) {
+		for m, err := range s.readStored(ctx, r, client.MessageQuery{After: begin - 1, Topic: topic}, end, false) {
 			if err != nil {
 				return append(earlier, found...), err
 			}
@@ -329,13 +330,13 @@ const (
 // readStored iterates in order over a room's stored messages, from q up to but excluding sequence number end. It warns about
 // each gap that it passes. It warns about expired messages at the start only if resumes is set, meaning that q comes from a
 // cursor. q.Limit, if set, is the size of the first page; the pages grow if the caller needs more.
-func (t *Session) readStored(
+func (s *Session) readStored(
 	ctx context.Context, r *client.Room, q client.MessageQuery, end uint64, resumes bool,
 ) iter.Seq2[client.Message, error] {
 	return func(yield func(client.Message, error) bool) {
 		for size := min(cmp.Or(q.Limit, maxHistoryPage), maxHistoryPage); q.After+1 < end; size = min(4*size, maxHistoryPage) {
 			q.Limit = int(min(uint64(size), end-1-q.After)) //nolint:gosec // from 1 to 1000
-			reqCtx, cancel := t.WithTimeout(ctx, term.ReadTimeout)
+			reqCtx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
 			page, gaps, err := r.HistoryPage(reqCtx, q)
 			cancel()
 			if err != nil {
@@ -346,12 +347,13 @@ func (t *Session) readStored(
 				for ; len(gaps) > 0 && gaps[0].First < seq; gaps = gaps[1:] {
 					if g := gaps[0]; resumes || g.Reason == client.GapLost {
 						g.Last = min(g.Last, end-1)
-						warnGap(t.Console, g)
+						warnGap(s.Console, g)
 					}
 				}
 			}
 			for _, m := range page {
-				if warnBefore(min(m.Seq, end)); m.Seq >= end || !yield(m, nil) {
+				warnBefore(min(m.Seq, end))
+				if m.Seq >= end || !yield(m, nil) {
 					return
 				}
 			}
@@ -399,19 +401,19 @@ func RebuiltHostNotice(member bus.MemberInfo) string {
 }
 
 // printMessage prints one received message.
-func (t *Session) printMessage(m client.Message, sender bus.MemberInfo) error {
+func (s *Session) printMessage(m client.Message, sender bus.MemberInfo) error {
 	at := m.Time
 	if at.IsZero() {
-		at = t.Now().UTC()
+		at = s.Now().UTC()
 	}
-	if !t.JSON {
+	if !s.JSON {
 		who := cmp.Or(sender.DisplayName(), m.Sender.NKey())
 		text, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
 		heading := fmt.Sprintf("%s %s %s:", term.FormatTime(&at), who, m.Topic)
-		if t.IsPretty() {
+		if s.IsPretty() {
 			heading = Heading(at, m.Seq, who, m.Topic)
 		}
-		return t.PrintMessage(heading, strings.ToValidUTF8(string(text), "\uFFFD"))
+		return s.PrintMessage(heading, strings.ToValidUTF8(string(text), "\uFFFD"))
 	}
 	headers := []bus.MessageHeader{}
 	for name, values := range m.Header {
@@ -424,5 +426,5 @@ func (t *Session) printMessage(m client.Message, sender bus.MemberInfo) error {
 		Seq: m.Seq, Time: at, Sender: m.Sender, NKey: m.Sender.NKey(), Topic: m.Topic, Headers: headers,
 		Data: append([]byte{}, m.Data...),
 	}
-	return t.PrintJSONLine(stored.ToReceived(m.Room, sender.Handle, sender.Hook, m.Next))
+	return s.PrintJSONLine(stored.ToReceived(m.Room, sender.Handle, sender.Hook, m.Next))
 }

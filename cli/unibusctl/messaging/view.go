@@ -17,7 +17,8 @@ func Heading(at time.Time, seq uint64, sender, topic string) string {
 	if seq != 0 {
 		heading += fmt.Sprintf(" #%d", seq)
 	}
-	if heading += " " + sender; topic != defaultTopic {
+	heading += " " + sender
+	if topic != defaultTopic {
 		heading += " [" + topic + "]"
 	}
 	return heading + ":"

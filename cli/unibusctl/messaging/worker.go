@@ -51,9 +51,9 @@ type WorkerOptions struct {
 
 // Work runs o.Command for each job in a queue until ctx is done. Commands still running at that point get o.Grace to
 // finish; unless they do, their jobs are handed back. A job in its last delivery cannot be, so its command may finish.
-func (t *Session) Work(ctx context.Context, o WorkerOptions) error {
-	return t.retryUntilStarted(ctx, func() (started bool, err error) {
-		err = t.withRoom(ctx, o.Room, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
+func (s *Session) Work(ctx context.Context, o WorkerOptions) error {
+	return s.retryUntilStarted(ctx, func() (started bool, err error) {
+		err = s.withRoom(ctx, o.Room, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
 			queue, err := r.Queue(ctx, o.Queue)
 			if err != nil {
 				return err
@@ -61,8 +61,8 @@ func (t *Session) Work(ctx context.Context, o WorkerOptions) error {
 			started = true
 			ctx, stop := context.WithCancelCause(ctx)
 			defer stop(nil)
-			w := &worker{Session: t, WorkerOptions: o, queue: queue, stop: stop, names: newSyncMemberCache(t, r)}
-			w.health = workerHealth{command: o.Command, now: t.Now}
+			w := &worker{Session: s, WorkerOptions: o, queue: queue, stop: stop, names: newSyncMemberCache(s, r)}
+			w.health = workerHealth{command: o.Command, now: s.Now}
 			return w.run(ctx)
 		})
 		return started, err
@@ -187,7 +187,8 @@ func (w *worker) runJob(ctx, jobCtx context.Context, job *client.Job) error {
 		}
 		isUnstarted := errors.As(failure, new(*supervisor.StartError))
 		mayBeInterrupted := code > 0 && code != exitBadJob && ctx.Err() != nil
-		if wasStopping || jobCtx.Err() != nil || (!isUnstarted && !mayBeInterrupted) {
+		isOwnFailure := !isUnstarted && !mayBeInterrupted
+		if wasStopping || jobCtx.Err() != nil || isOwnFailure {
 			return failure
 		}
 		if isLast, _ := job.IsLastDelivery(jobCtx); !isLast {
@@ -232,7 +233,8 @@ func exitCodeOf(failure error) int {
 		return -1
 	}
 	if status, ok := exit.Sys().(syscall.WaitStatus); ok && status.Signaled() {
-		return 128 + int(status.Signal())
+		const signalBase = 128 // as in a shell
+		return signalBase + int(status.Signal())
 	}
 	return exit.ExitCode()
 }
@@ -280,8 +282,9 @@ func (w *worker) reportFailure(ctx, jobCtx context.Context, job *client.Job, fai
 
 // retryDelay returns the time between a failed delivery and the next one.
 func retryDelay(first time.Duration, deliveries int) time.Duration {
+	const maxDoublings = 40 // enough to reach maxRetryDelay from any delay in use
 	delay := first
-	for range min(deliveries-1, 40) {
+	for range min(deliveries-1, maxDoublings) {
 		delay = max(first, min(2*delay, maxRetryDelay))
 	}
 	return delay

@@ -48,7 +48,8 @@ func (h *workerHealth) record(seq uint64, failure error) {
 		if h.missingTools == nil {
 			h.missingTools = map[uint64]bool{}
 		}
-		if h.missingTools[seq] = true; len(h.missingTools) >= maxMissingTools {
+		h.missingTools[seq] = true
+		if len(h.missingTools) >= maxMissingTools {
 			h.pause = min(max(2*h.pause, time.Second), maxSuspicionPause)
 			h.pausedUntil = h.now().Add(h.pause)
 		}

@@ -2,13 +2,13 @@ package nodes
 
 import (
 	"context"
-	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/term"
 )
 
 // StoredAppStreams returns the streams of application accounts that have files in a store of this machine, which is the
@@ -103,9 +103,5 @@ func NameStreams(streams []bus.AppStream) string {
 
 // NameFirst lists the first of total names, and says how many more there are.
 func NameFirst(names []string, total int) string {
-	names = names[:min(len(names), maxNamedStreams)]
-	if total > len(names) {
-		return fmt.Sprintf("%s and %d more", strings.Join(names, ", "), total-len(names))
-	}
-	return strings.Join(names, ", ")
+	return term.JoinFirst(names, maxNamedStreams, total)
 }

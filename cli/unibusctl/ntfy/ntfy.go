@@ -20,6 +20,7 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -72,11 +73,12 @@ type ButtonPress struct {
 func ParseURL(s string) (*url.URL, error) {
 	u, err := url.Parse(s)
 	// An unescaped / ? or # ends the host, so the rest of the password would be taken for the path, and printed.
-	if strings.Contains(s, "@") && (err != nil || strings.Contains(u.EscapedPath()+u.RawQuery+u.Fragment, "@")) {
+	isMisparsed := err != nil || strings.Contains(u.EscapedPath()+u.RawQuery+u.Fragment, "@")
+	if strings.Contains(s, "@") && isMisparsed {
 		return nil, bus.E(bus.Invalid, "the password in the address of the ntfy server has a character such as / ? # or %%: "+
 			"set NTFY_USER and NTFY_PASSWORD in the file of --env-file instead")
 	}
-	if err != nil || (u.Scheme != "https" && u.Scheme != "http") || u.Host == "" || u.RawQuery+u.Fragment != "" {
+	if err != nil || !slices.Contains([]string{"http", "https"}, u.Scheme) || u.Host == "" || u.RawQuery+u.Fragment != "" {
 		return nil, bus.E(bus.Invalid, "the address of an ntfy server looks like https://ntfy.example.org")
 	}
 	u.Path = strings.TrimRight(u.Path, "/")
@@ -148,10 +150,12 @@ func (s *Server) PhoneID(user bus.Handle) string {
 // Notify sends a notification. A nil error means that the ntfy server has accepted it, not that any phone is subscribed.
 func (s *Server) Notify(ctx context.Context, n Notification) error {
 	body, err := s.encode(n)
+	const shortTitleBytes = 200
+	isTooLong := func() bool { return len(body) > maxRequestBytes || len(n.Text) > maxTextBytes }
 	// The server refuses what is too long, and a shorter page is better than none.
-	for err == nil && (len(body) > maxRequestBytes || len(n.Text) > maxTextBytes) && n.Text != "" {
+	for err == nil && isTooLong() && n.Text != "" {
 		n.Link = ""
-		n.Title = bus.Truncate(n.Title, 200)
+		n.Title = bus.Truncate(n.Title, shortTitleBytes)
 		n.Text = bus.Truncate(n.Text, len(n.Text)*3/4)
 		body, err = s.encode(n)
 	}

@@ -20,6 +20,8 @@ const (
 	// confirmLifetime is how long the Confirm button stays valid. A user presses it to show that their phone receives pages.
 	confirmLifetime = 30 * 24 * time.Hour
 	confirmPayload  = "confirm"
+	// maxListenRetryInterval is the longest pause between two attempts to subscribe to the button presses.
+	maxListenRetryInterval = 30 * time.Second
 )
 
 // press is a press of an acknowledge button whose token is valid.
@@ -110,7 +112,7 @@ func (p *pager) listenUntilChanged(ctx context.Context) {
 // listen subscribes to the given users' button presses on ntfy, and resubscribes whenever the connection ends. It backs off
 // between attempts, because they count against the same rate limit as pages.
 func (p *pager) listen(ctx context.Context, people []bus.Handle) {
-	for wait := time.Second; ; wait = min(2*wait, 3*minRetryInterval) {
+	for wait := time.Second; ; wait = min(2*wait, maxListenRetryInterval) {
 		start := time.Now()
 		hasOpened := false
 		err := p.opts.Ntfy.Listen(ctx, people, func() {

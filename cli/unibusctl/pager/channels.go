@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strconv"
 	"sync"
 	"time"
@@ -47,7 +48,8 @@ type delivery struct {
 
 // routeAt returns the delivery channels to use at the given escalation step.
 func (c *channels) routeAt(step int) route {
-	return route{ntfy: c.ntfy != nil, exec: c.command.Command != "" && (c.ntfy == nil || step >= c.execFrom)}
+	isCommandDue := c.ntfy == nil || step >= c.execFrom
+	return route{ntfy: c.ntfy != nil, exec: c.command.Command != "" && isCommandDue}
 }
 
 // sendAll sends the notifications concurrently and returns, for each one, the channels that accepted it.
@@ -69,7 +71,8 @@ func (c *channels) sendAll(ctx context.Context, all []delivery) []route {
 		}
 		running.Go(func() {
 			ntfyErrs[i] = c.ntfy.Notify(ctx, d.Notification)
-			if accepted[i].ntfy = ntfyErrs[i] == nil; accepted[i].ntfy {
+			accepted[i].ntfy = ntfyErrs[i] == nil
+			if accepted[i].ntfy {
 				c.count()
 			} else if d.Urgent && !d.via.exec && c.command.Command != "" { // a page takes any way that is left
 				run()
@@ -82,13 +85,13 @@ func (c *channels) sendAll(ctx context.Context, all []delivery) []route {
 	}
 	if err := cmp.Or(ntfyErrs...); err != nil {
 		c.status.set(checkSending, fmt.Errorf("a notification was not sent: %w", err))
-	} else if len(filter(accepted, func(r route) bool { return r.ntfy })) > 0 {
+	} else if slices.ContainsFunc(accepted, func(r route) bool { return r.ntfy }) {
 		c.status.set(checkSending, nil)
 	}
 	if err := cmp.Or(execErrs...); err != nil {
 		c.status.set(checkCommand, fmt.Errorf("the command has failed: %w", err))
 		c.command.PrintFailureOutput("command", err)
-	} else if len(filter(accepted, func(r route) bool { return r.exec })) > 0 {
+	} else if slices.ContainsFunc(accepted, func(r route) bool { return r.exec }) {
 		c.status.set(checkCommand, nil)
 	}
 	return accepted

@@ -39,7 +39,8 @@ func ParseEnvFile(data []byte) (f EnvFile, err error) {
 	text := string(bus.NormalizeText(data))
 	for rest := text; ; {
 		// A byte order mark also comes in the middle of files that were joined.
-		if rest = strings.TrimLeft(rest, " \t\r\n\uFEFF"); rest == "" {
+		rest = strings.TrimLeft(rest, " \t\r\n\uFEFF")
+		if rest == "" {
 			return f, nil
 		}
 		line := 1 + strings.Count(text[:len(text)-len(rest)], "\n")
@@ -80,34 +81,56 @@ func valueBeforeComment(s string) *string {
 // cutValue parses the value at the start of s and returns the remaining text. A value consists of quoted parts, which may span
 // lines, followed by the rest of the line. isClosed is false if a quote is left open.
 func cutValue(s string) (value, rest string, isClosed bool) {
-	var out []byte
-	for s != "" && (s[0] == '\'' || s[0] == '"') {
-		quote := s[0]
-		i := 1
-		for ; i < len(s) && s[i] != quote; i++ {
-			if quote == '"' && s[i] == '\\' && i+1 < len(s) && strings.IndexByte("\"\\`$\n", s[i+1]) >= 0 {
-				if i++; s[i] == '\n' {
-					continue
-				}
-			}
-			out = append(out, s[i])
-		}
-		if i == len(s) {
+	for strings.HasPrefix(s, `'`) || strings.HasPrefix(s, `"`) {
+		part, after, ok := cutQuoted(s)
+		if !ok {
 			return "", "", false
 		}
-		s = strings.TrimLeft(s[i+1:], " \t")
+		value += part
+		s = strings.TrimLeft(after, " \t")
 	}
-	end, i := len(out), 0 // end leaves out trailing blanks
-	for ; i < len(s) && s[i] != '\n'; i++ {
-		isEscaped := s[i] == '\\' && i+1 < len(s)
-		if isEscaped {
-			if i++; s[i] == '\n' {
-				continue
-			}
+	part, rest := cutUnquoted(s)
+	return value + part, rest, true
+}
+
+// cutQuoted parses the quoted part at the start of s. A backslash escapes only within double quotes, and only the characters
+// that are special to a shell there.
+func cutQuoted(s string) (part, rest string, isClosed bool) {
+	quote := s[0]
+	var out []byte
+	for i := 1; i < len(s); i++ {
+		if s[i] == quote {
+			return string(out), s[i+1:], true
 		}
-		if out = append(out, s[i]); isEscaped || (s[i] != ' ' && s[i] != '\t' && s[i] != '\r') {
+		isEscape := quote == '"' && s[i] == '\\' && i+1 < len(s) && strings.IndexByte("\"\\`$\n", s[i+1]) >= 0
+		if isEscape {
+			i++
+		}
+		if isContinuation := isEscape && s[i] == '\n'; !isContinuation {
+			out = append(out, s[i])
+		}
+	}
+	return "", "", false
+}
+
+// cutUnquoted parses the rest of a line, without its trailing blanks. A backslash escapes any character, and continues the line
+// at its end.
+func cutUnquoted(s string) (part, rest string) {
+	var out []byte
+	end := 0 // of out, without trailing blanks
+	i := 0
+	for ; i < len(s) && s[i] != '\n'; i++ {
+		isEscape := s[i] == '\\' && i+1 < len(s)
+		if isEscape {
+			i++
+		}
+		if s[i] == '\n' {
+			continue
+		}
+		out = append(out, s[i])
+		if isBlank := s[i] == ' ' || s[i] == '\t' || s[i] == '\r'; isEscape || !isBlank {
 			end = len(out)
 		}
 	}
-	return string(out[:end]), s[i:], true
+	return string(out[:end]), s[i:]
 }

@@ -19,13 +19,15 @@ const (
 	probeInterval, failedProbeInterval = 5 * time.Second, 2 * time.Second
 	// refreshInterval is how often the active pager reloads the room's members between pages. A standby reloads them less
 	// often, because all pager processes share one key and its rate limit.
-	refreshInterval = 10 * time.Second
+	refreshInterval, standbyRefreshInterval = 10 * time.Second, 30 * time.Second
 	// loginInterval is how often the ntfy login is checked, and failedLoginInterval how often while something is failing. ntfy
 	// locks out a machine that keeps failing to log in more than once a minute.
 	loginInterval, failedLoginInterval = 5 * time.Minute, time.Minute
 	pingInterval, pingTimeout          = time.Minute, 10 * time.Second
 	// expiryWarning is how far in advance users are warned that their access will expire.
 	expiryWarning = 24 * time.Hour
+	// maxPrintedDelay ends the summing of the steps' durations, because --exec-from may be any number.
+	maxPrintedDelay = 1000 * time.Hour
 )
 
 func (p *pager) cachedRoster() roster {
@@ -83,7 +85,8 @@ func (p *pager) review() {
 	if len(unconfirmed) > 0 && !slices.Equal(unconfirmed, p.printedUnconfirmed) {
 		p.Infof("No confirmed phone: %s", joinHandles(unconfirmed, ", "))
 	}
-	if p.printedUnconfirmed = unconfirmed; p.channels.routeAt(1).exec {
+	p.printedUnconfirmed = unconfirmed
+	if p.channels.routeAt(1).exec {
 		unconfirmed = nil
 	}
 	p.status.set(checkRecipients, checkSchedule(members, plan, unconfirmed))
@@ -107,7 +110,7 @@ func describeSchedule(plan schedule, o Options) []string {
 			return "at once"
 		}
 		after := time.Duration(0)
-		for n := 1; n < step && after < 1000*time.Hour; n++ {
+		for n := 1; n < step && after < maxPrintedDelay; n++ {
 			after += policy{steps: max(1, len(plan.steps)), wait: o.Wait}.duration(n)
 		}
 		return "after " + bus.BriefDuration(after)
@@ -171,7 +174,8 @@ func (p *pager) watchCluster(ctx context.Context) {
 			p.reportRecovery(ctx, &o)
 			p.announce(ctx)
 		}
-		if p.save(); !sleep(ctx, wait) {
+		p.save()
+		if !sleep(ctx, wait) {
 			return
 		}
 	}
@@ -186,7 +190,7 @@ func (p *pager) probe(ctx context.Context) error {
 	}
 	interval := refreshInterval
 	if !p.status.isActive() {
-		interval *= 3
+		interval = standbyRefreshInterval
 	}
 	if time.Since(p.probedRosterAt) >= interval {
 		if _, err := p.refresh(ctx); err != nil {
@@ -239,16 +243,24 @@ func (r roster) notesAt(now time.Time) (all []note) {
 	}
 	paged := plan.peopleUpTo(len(plan.steps))
 	for _, m := range r.writers(now) {
-		if end := m.UserExpiresAt; end != nil && end.Sub(now) <= expiryWarning && slices.Contains(paged, m.Handle) &&
-			(m.ExpiresAt == nil || m.Afterwards.MayPublish() || end.Before(*m.ExpiresAt)) {
+		if slices.Contains(paged, m.Handle) && isAboutToExpire(m, now) {
 			all = append(all, note{
 				key: string(m.Handle) + " expires", to: []bus.Handle{m.Handle},
 				text: fmt.Sprintf("The access of %s expires on %s, and with it the pages of room %s. Sign in again with unibusctl join, "+
-					"or ask an admin.", m.Handle, end.UTC().Format("Mon 2 Jan 15:04 UTC"), r.Room),
+					"or ask an admin.", m.Handle, m.UserExpiresAt.UTC().Format("Mon 2 Jan 15:04 UTC"), r.Room),
 			})
 		}
 	}
 	return all
+}
+
+// isAboutToExpire reports whether the access of writer m ends within expiryWarning, and before m stops being a writer anyway.
+func isAboutToExpire(m bus.MemberInfo, now time.Time) bool {
+	end := m.UserExpiresAt
+	if end == nil || end.Sub(now) > expiryWarning {
+		return false
+	}
+	return m.ExpiresAt == nil || m.Afterwards.MayPublish() || end.Before(*m.ExpiresAt)
 }
 
 // announce sends each notice about users who cannot be paged, unless it was sent before. It publishes the notice in the room
@@ -301,7 +313,8 @@ func (p *pager) watchLogin(ctx context.Context) {
 			continue
 		}
 		err := p.opts.Ntfy.Check(ctx, people[0])
-		if checkedAt = time.Now(); ctx.Err() != nil {
+		checkedAt = time.Now()
+		if ctx.Err() != nil {
 			return
 		}
 		p.status.set(checkLogin, err)
@@ -347,7 +360,7 @@ func ping(ctx context.Context, u *url.URL) error {
 		return fmt.Errorf("does not answer: %w", err)
 	}
 	defer resp.Body.Close() //nolint:errcheck // it is not read
-	if resp.StatusCode/100 != 2 {
+	if resp.StatusCode < http.StatusOK || resp.StatusCode >= http.StatusMultipleChoices {
 		return fmt.Errorf("answers %s", resp.Status)
 	}
 	return nil
@@ -356,7 +369,7 @@ func ping(ctx context.Context, u *url.URL) error {
 // ParsePingURL parses the URL of an outside monitor.
 func ParsePingURL(s string) (*url.URL, error) {
 	u, err := url.Parse(s)
-	if err != nil || (u.Scheme != "https" && u.Scheme != "http") || u.Host == "" {
+	if err != nil || !slices.Contains([]string{"http", "https"}, u.Scheme) || u.Host == "" {
 		return nil, bus.E(bus.Invalid, "the address of a monitor looks like https://monitor.example.org/ping/ID")
 	}
 	return u, nil

@@ -19,7 +19,10 @@ const (
 	maxLineBytes        = 250
 	maxDescriptionBytes = 600
 	maxLinkBytes        = 400
-	maxGroups           = 24 // each takes 11 bytes of the button
+	maxSeverityBytes    = 20
+	maxHeadlineBytes    = maxLineBytes * 3 / 5 // leaves the rest of a line for the places
+	maxLeadPlaces       = 3                    // hosts or pods that are named for the first group
+	maxGroups           = 24                   // each takes 11 bytes of the button
 )
 
 // content is what a notification shows.
@@ -69,7 +72,7 @@ func composePage(room bus.RoomID, due []*tracked, skipped []skip) content {
 	if link := lead.Link(); link == clip(link, maxLinkBytes) { // a part of a link leads nowhere
 		c.link = link
 	}
-	lines := []string{clip(formatHeadline(lead.Alert), maxLineBytes), clip(groups[0].formatPlaces(3), maxLineBytes)}
+	lines := []string{clip(formatHeadline(lead.Alert), maxLineBytes), clip(groups[0].formatPlaces(maxLeadPlaces), maxLineBytes)}
 	if lead.Description != lead.Summary {
 		lines = append(lines, clip(lead.Description, maxDescriptionBytes))
 	}
@@ -82,9 +85,9 @@ func composePage(room bus.RoomID, due []*tracked, skipped []skip) content {
 		if len(c.text)+len(line) > maxBodyBytes {
 			break
 		}
-		c.text = c.text + line
+		c.text += line
 		c.shown = groups[:i+1]
-		hidden = hidden - len(groups[i])
+		hidden -= len(groups[i])
 		heading = ""
 	}
 	if hidden > 0 {
@@ -105,13 +108,15 @@ func composeUpdate(room bus.RoomID, all []*tracked) content {
 	size := 0
 	for i, g := range groups {
 		line := clip(g.formatStatus()+g.formatLine(), maxLineBytes)
-		if size += len(line) + 1; size > maxBodyBytes || i == maxGroups {
+		size += len(line) + 1
+		if size > maxBodyBytes || i == maxGroups {
 			lines = append(lines, "and more: "+bus.Command("unibusctl alert list %s", room))
 			break
 		}
 		lines = append(lines, line)
 	}
-	if c.title = string(room); len(groups) > 0 {
+	c.title = string(room)
+	if len(groups) > 0 {
 		c.text = strings.Join(lines, "\n")
 		c.title = clip(string(room)+": "+groups[0].formatStatus()+formatName(groups[0][0].Alert), maxTitleBytes)
 	}
@@ -121,7 +126,7 @@ func composeUpdate(room bus.RoomID, all []*tracked) content {
 // formatStatus returns the status prefix for the group's line in a notification. It is the status of the first alert that is
 // still open or, if all have ended, how the first alert ended.
 func (g group) formatStatus() string {
-	t := g[max(0, slices.IndexFunc(g, func(t *tracked) bool { return !t.hasEnded }))]
+	t := g[max(0, slices.IndexFunc(g, (*tracked).isOpen))]
 	switch {
 	case t.outcome != "":
 		return t.outcome + ": "
@@ -143,7 +148,7 @@ func (g group) formatLine() string {
 	if places == "" {
 		return formatHeadline(g[0].Alert)
 	}
-	return clip(formatHeadline(g[0].Alert), maxLineBytes*3/5) + " (" + places + ")"
+	return clip(formatHeadline(g[0].Alert), maxHeadlineBytes) + " (" + places + ")"
 }
 
 // formatPlaces names the hosts or pods of up to limit alerts, and counts the others.
@@ -171,7 +176,7 @@ func formatName(a alerts.Alert) string {
 	if a.Severity == "" {
 		return cmp.Or(a.Name, a.Text, "Alert")
 	}
-	return "[" + clip(a.Severity, 20) + "] " + cmp.Or(a.Name, a.Text, "Alert")
+	return "[" + clip(a.Severity, maxSeverityBytes) + "] " + cmp.Or(a.Name, a.Text, "Alert")
 }
 
 func formatHeadline(a alerts.Alert) string {

@@ -110,7 +110,10 @@ func (p *pager) sendLastNotice(ctx context.Context, cause error) {
 		bus.NotFound:        "it has lost access to the room",
 	}[bus.CodeOf(cause)]
 	who := p.cachedRoster().scheduleAt(p.now()).peopleAt(1)
-	if !isFinal || len(who) == 0 || (!p.hasWorked.Load() && !sleep(ctx, requestTimeout)) { // the active worker goes first
+	if !isFinal || len(who) == 0 {
+		return
+	}
+	if !p.hasWorked.Load() && !sleep(ctx, requestTimeout) { // the active worker goes first
 		return
 	}
 	told, _ := p.sendNotice(ctx, who, kindStopped, ntfy.Notification{

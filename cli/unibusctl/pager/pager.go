@@ -3,8 +3,9 @@
 //
 // Several processes can run with one identity. All of them watch the cluster and listen for buttons (monitor.go,
 // outage.go, buttons.go). The one that holds the lease reads the room (worker.go), and sends what is due
-// (scheduler.go, updates.go). Who is paged (roster.go), when (escalation.go) and with which text (notification.go)
-// is decided by pure functions.
+// (scheduler.go, updates.go). It remembers what each phone shows (lane.go), and records each page for the others
+// (records.go). Who is paged (roster.go), when (escalation.go) and with which text (notification.go) is decided by
+// pure functions.
 package pager
 
 import (
@@ -24,6 +25,9 @@ import (
 
 // requestTimeout limits API requests. It is short, so that pages are barely delayed when the cluster has no quorum.
 const requestTimeout = 3 * time.Second
+
+// maxQueuedNotes limits the notes that wait for the worker. Further ones are logged, but not published.
+const maxQueuedNotes = 100
 
 // Options configures a pager. At least one delivery channel must be set: Ntfy or Forwarder.Command.
 type Options struct {
@@ -114,7 +118,7 @@ func Run(ctx context.Context, session *messaging.Session, o Options) error {
 func newPager(c *term.Console, api *client.Client, o Options) *pager {
 	p := &pager{
 		Console: c, opts: o, api: api, status: &status{Console: c}, memory: newMemory(),
-		pressed: make(chan struct{}, 1), listenersChanged: make(chan struct{}, 1), notes: make(chan string, 100),
+		pressed: make(chan struct{}, 1), listenersChanged: make(chan struct{}, 1), notes: make(chan string, maxQueuedNotes),
 	}
 	p.channels = &channels{
 		ntfy: o.Ntfy, command: o.Forwarder, execFrom: o.ExecFrom, quota: o.Quota, now: p.now, status: p.status,

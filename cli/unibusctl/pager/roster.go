@@ -56,7 +56,8 @@ const (
 func memberAt(m bus.MemberInfo, now time.Time) bus.MemberInfo {
 	m.Expired = m.Expired || (m.UserExpiresAt != nil && !now.Before(*m.UserExpiresAt))
 	if m.ExpiresAt != nil && !now.Before(*m.ExpiresAt) {
-		if m.Role = m.Afterwards; m.Afterwards == "" {
+		m.Role = m.Afterwards
+		if m.Afterwards == "" {
 			m.Status = bus.Removed
 		}
 		m.ExpiresAt = nil
@@ -88,7 +89,8 @@ func (r roster) people(members []bus.MemberInfo, now time.Time) (out []bus.Membe
 		if !m.Kind().MayBePaged() {
 			continue
 		}
-		if m = memberAt(m, now); m.Status == bus.Present && m.UserStatus != bus.Revoked && m.SignPub != r.Pager {
+		m = memberAt(m, now)
+		if m.Status == bus.Present && m.UserStatus != bus.Revoked && m.SignPub != r.Pager {
 			out = append(out, m)
 		}
 	}

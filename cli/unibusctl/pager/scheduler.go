@@ -3,14 +3,9 @@ package pager
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"maps"
 	"slices"
-	"strconv"
-	"strings"
 	"time"
-
-	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
@@ -25,18 +20,6 @@ const (
 	minRetryInterval, maxRetryInterval = 10 * time.Second, time.Minute
 	// idleInterval is the longest time between two runs of the scheduler.
 	idleInterval = time.Minute
-)
-
-// Topics and headers of the messages in which the pager records each page in the room, so that a standby can continue at the
-// same escalation step. The topic is call.LAST.STEP.NAME, where LAST is the sequence number of the newest alert. Pagers of
-// earlier releases also use these records, but without the last two headers.
-const (
-	pageTopic = "call"
-	noteTopic = pageTopic + ".note" // a remark for people
-
-	sinceHeader = bus.HeaderPrefix + "Since"        // when the escalation step began
-	idHeader    = bus.HeaderPrefix + "Notification" // the ID of the notifications
-	execHeader  = bus.HeaderPrefix + "Exec"         // handles for which the command has run, comma-separated
 )
 
 // The kinds of notifications. A person has at most one of each kind for a room.
@@ -89,51 +72,6 @@ type scheduler struct {
 	quotaWarnedAt time.Time
 }
 
-// alertKey identifies one occurrence of an alert. An alert that fires again has the same ID but a new sequence number.
-type alertKey struct {
-	id  string
-	seq uint64
-}
-
-func keyOf(a alerts.Alert) alertKey { return alertKey{a.ID(), a.Seq} }
-
-// tracked is an alert together with the pager's record of paging for it. Notifications may still refer to it after the alert
-// has ended.
-type tracked struct {
-	alerts.Alert
-	groupID   string
-	pagedFor  time.Time // its DueAt when it was last paged for
-	isShown   bool      // the last page named it
-	hasEnded  bool
-	outcome   string // how it has ended, if that is news
-	isDeleted bool
-}
-
-func (t *tracked) isPaged() bool { return !t.pagedFor.IsZero() && t.pagedFor.Equal(t.DueAt()) }
-
-func (t *tracked) isFiring(now time.Time) bool { return !t.hasEnded && t.Status(now) == alerts.Firing }
-
-// lane holds the paging state for one kind of notification, such as pages or access requests. All alerts in a lane share one
-// notification and one escalation, because a hundred notifications would bury the important one. Access requests have their
-// own lane, so that a request waiting for an owner does not escalate alerts.
-type lane struct {
-	kind string
-	escalation
-	phones map[bus.Handle]*phone
-
-	unreached     []bus.Handle // whom the last page has failed to reach
-	retryAt       time.Time
-	retryInterval time.Duration
-}
-
-// phone describes the notification that is currently shown on one user's phone.
-type phone struct {
-	id     string // at ntfy; empty: there is none
-	via    route
-	alerts []*tracked
-	text   string // as last sent; empty: another worker has sent it
-}
-
 func newScheduler(c *term.Console, o Options, pager bus.UserKey, cl cluster, ch *channels) *scheduler {
 	s := &scheduler{
 		Console: c, opts: o, cluster: cl, channels: ch, now: ch.now, state: alerts.State{Pager: pager},
@@ -149,9 +87,8 @@ func newScheduler(c *term.Console, o Options, pager bus.UserKey, cl cluster, ch 
 func (s *scheduler) apply(m client.Message, from bus.MemberInfo) {
 	s.noteEvents(s.state.Apply(m, from))
 	s.next = m.Next
-	if topic := strings.Split(m.Topic, "."); m.Sender == s.state.Pager && len(topic) == 4 && topic[0] == pageTopic &&
-		topic[3] == string(s.opts.Name) {
-		s.applyRecord(m, topic)
+	if r, ok := s.parseRecord(m); ok {
+		s.applyRecord(m, r)
 	}
 }
 
@@ -161,7 +98,8 @@ func (s *scheduler) noteEvents(events []alerts.Event) {
 		if t == nil {
 			continue
 		}
-		switch t.Alert = e.Alert; {
+		t.Alert = e.Alert
+		switch {
 		case e.Kind == alerts.Acked:
 			s.nextUpdateAt = time.Time{} // the others may go back to sleep
 		case e.Kind == alerts.Closed && t.AckedBy == "":
@@ -236,8 +174,11 @@ func demandOf(due []*tracked) (d demand) {
 			worstNew = max(worstNew, t.Level())
 		}
 	}
-	// After a button has acknowledged all that a page showed, the rest is new to everybody.
-	d.hasNew, d.isUrgent = d.hasNew || !isAnyShown, (d.hasNew && worstNew > worstPaged) || !isAnyShown
+	d.isUrgent = d.hasNew && worstNew > worstPaged
+	if !isAnyShown { // after a button has acknowledged all that a page showed, the rest is new to everybody
+		d.hasNew = true
+		d.isUrgent = true
+	}
 	return d
 }
 
@@ -306,12 +247,14 @@ func (s *scheduler) page(ctx context.Context, l *lane, isRetry bool) {
 	pageable := members.pageable(now)
 	who = filter(sortHandles(who), func(h bus.Handle) bool { return slices.Contains(pageable, h) })
 
-	c := composePage(s.opts.Room, due, plan.skipped)
-	id := newNotificationID(s.opts.Room, l.kind, now)
-	markPaged(due, slices.Concat(c.shown...))
+	p := outgoingPage{
+		id: newNotificationID(s.opts.Room, l.kind, now), due: due, content: composePage(s.opts.Room, due, plan.skipped),
+		skipped: plan.skipped,
+	}
+	markPaged(due, slices.Concat(p.shown...))
 	deliveries := make([]delivery, len(who))
 	for i, h := range who {
-		deliveries[i] = delivery{Notification: s.notification(h, id, c, now), via: s.channels.routeAt(l.step), open: len(due)}
+		deliveries[i] = delivery{Notification: s.notification(h, p.id, p.content, now), via: s.channels.routeAt(l.step), open: len(due)}
 		deliveries[i].Urgent = true
 	}
 	accepted := s.channels.sendAll(ctx, deliveries)
@@ -319,27 +262,13 @@ func (s *scheduler) page(ctx context.Context, l *lane, isRetry bool) {
 		return
 	}
 
-	var reached, byCommand []bus.Handle
-	replaced := map[bus.Handle]string{}
-	l.unreached = nil
-	for i, h := range who {
-		if accepted[i].isEmpty() {
-			l.unreached = append(l.unreached, h)
-			continue
-		}
-		if reached = append(reached, h); accepted[i].exec {
-			byCommand = append(byCommand, h)
-		}
-		if old := l.notePage(h, id, accepted[i], due); old != "" {
-			replaced[h] = old
-		}
-		l.phones[h].text = c.text
+	result := l.noteDeliveries(p, who, accepted)
+	hasReached := len(result.reached) > 0
+	s.scheduleRetry(l, rules, hasReached || isRetry) // a retry is for the rest of a step that has reached somebody
+	if hasReached {
+		s.record(ctx, l, p, result)
 	}
-	s.scheduleRetry(l, rules, len(reached) > 0 || isRetry) // a retry is for the rest of a step that has reached somebody
-	if len(reached) > 0 {
-		s.record(ctx, l, id, slices.MaxFunc(due, compareSeq).Seq, reached, byCommand, plan.skipped)
-	}
-	s.channels.deleteAll(ctx, replaced) // afterwards, so that a phone is never without a notification
+	s.channels.deleteAll(ctx, result.replaced) // afterwards, so that a phone is never without a notification
 }
 
 func compareSeq(a, b *tracked) int { return cmp.Compare(a.Seq, b.Seq) }
@@ -409,39 +338,6 @@ func (s *scheduler) notification(to bus.Handle, id string, c content, now time.T
 	return n
 }
 
-// notePage records that user who was paged with notification id. It returns the ID of the user's previous notification, which
-// the new one supersedes.
-func (l *lane) notePage(who bus.Handle, id string, via route, due []*tracked) (replaced string) {
-	p := l.phoneOf(who)
-	if !slices.ContainsFunc(p.alerts, func(t *tracked) bool { return !t.hasEnded }) {
-		p.via.exec = false
-	}
-	p.add(due)
-	p.via = route{ntfy: p.via.ntfy || via.ntfy, exec: p.via.exec || via.exec}
-	p.text = ""
-	if via.ntfy && p.id != id {
-		replaced = p.id
-		p.id = id
-	}
-	return replaced
-}
-
-func (l *lane) phoneOf(who bus.Handle) *phone {
-	if l.phones[who] == nil {
-		l.phones[who] = &phone{}
-	}
-	return l.phones[who]
-}
-
-// add adds alerts to the notification. It keeps earlier alerts that are still open, so that the user is told when they end.
-func (p *phone) add(all []*tracked) {
-	isAdded := make(map[*tracked]bool, len(all))
-	for _, t := range all {
-		isAdded[t] = true
-	}
-	p.alerts = append(filter(p.alerts, func(t *tracked) bool { return !t.hasEnded && !isAdded[t] }), all...)
-}
-
 // scheduleRetry schedules another attempt, with backoff, if a page did not reach all its recipients. If the page reached
 // nobody, the retry also moves on to the next escalation step.
 func (s *scheduler) scheduleRetry(l *lane, rules policy, hasReached bool) {
@@ -459,62 +355,4 @@ func (s *scheduler) scheduleRetry(l *lane, rules policy, hasReached bool) {
 		return
 	}
 	s.WarnAlways("%s could not be paged; trying again in %s", joinHandles(l.unreached, ", "), l.retryInterval)
-}
-
-// record logs that a page was sent, and publishes a record of it in the alert room for standby pagers.
-func (s *scheduler) record(ctx context.Context, l *lane, id string, last uint64, reached, byCommand []bus.Handle, skipped []skip) {
-	text := "paged " + joinHandles(reached, ", ")
-	if doubtful := s.cluster.unconfirmed(filter(reached, func(h bus.Handle) bool { return !slices.Contains(byCommand, h) })); doubtful != nil {
-		text += ". No confirmed phone: " + joinHandles(doubtful, ", ")
-	}
-	if len(skipped) > 0 {
-		text += ". " + formatSkipped(skipped)
-	}
-	s.Infof("%s", text)
-	header := nats.Header{
-		alerts.PagedHeader: {joinHandles(reached, ",")}, sinceHeader: {l.since.UTC().Format(time.RFC3339Nano)}, idHeader: {id},
-	}
-	if len(byCommand) > 0 {
-		header.Set(execHeader, joinHandles(byCommand, ","))
-	}
-	s.ownPages[id] = true
-	s.cluster.publishAsync(ctx, client.OutgoingMessage{
-		Topic: fmt.Sprintf("%s.%d.%d.%s", pageTopic, last, max(1, l.step), s.opts.Name), Data: []byte(text), Header: header,
-	})
-}
-
-// applyRecord updates the escalation state from m, the room's record of a page sent by another pager process. It ignores this
-// process's own records.
-func (s *scheduler) applyRecord(m client.Message, topic []string) {
-	id := m.Header.Get(idHeader)
-	if s.ownPages[id] {
-		delete(s.ownPages, id)
-		return
-	}
-	last, _ := strconv.ParseUint(topic[1], 10, 64)
-	e := escalation{since: m.Time, lastPage: m.Time}
-	e.step, _ = strconv.Atoi(topic[2])
-	if since, err := time.Parse(time.RFC3339, m.Header.Get(sinceHeader)); err == nil {
-		e.since = since
-	}
-	isEarlierRelease := id == ""
-	if isEarlierRelease { // it has one ID for a room, and its repeats do not slow down
-		id = string(s.opts.Room)
-		e.step = min(e.step, max(1, len(s.cluster.cachedRoster().scheduleAt(m.Time).steps)))
-	}
-	s.sync()
-	for _, l := range []*lane{s.lanes[kindPage], s.lanes[kindRequest]} {
-		due := filter(s.due(l, m.Time), func(t *tracked) bool { return t.Seq <= last })
-		if len(due) == 0 || (!isEarlierRelease && !strings.HasPrefix(id, notificationPrefix(s.opts.Room, l.kind))) {
-			continue
-		}
-		markPaged(due, due)
-		l.escalation = e
-		byCommand := strings.Split(m.Header.Get(execHeader), ",")
-		for h := range strings.SplitSeq(m.Header.Get(alerts.PagedHeader), ",") {
-			via := s.channels.routeAt(1)
-			via.exec = via.exec || (s.channels.command.Command != "" && slices.Contains(byCommand, h))
-			l.notePage(bus.Handle(h), id, via, due)
-		}
-	}
 }

@@ -46,13 +46,25 @@ func (s *status) set(c check, problem error) {
 	switch {
 	case problem == nil && was != nil:
 		s.Infof("solved: %v", was)
-	case problem != nil && (was == nil || (was.Error() != problem.Error() && (c == checkRecipients || time.Since(s.loggedAt[c]) > time.Minute))):
+	case problem != nil && s.isWorthLogging(c, was, problem):
 		s.loggedAt[c] = time.Now()
 		s.WarnAlways("%v", problem)
 	}
 	if s.report != nil {
 		s.report(s.join())
 	}
+}
+
+// isWorthLogging reports whether problem is news after was. The text of a network error can differ at each attempt, so a change
+// is logged once a minute at most. Only people change the recipients. The caller must hold mu.
+func (s *status) isWorthLogging(c check, was, problem error) bool {
+	if was == nil {
+		return true
+	}
+	if was.Error() == problem.Error() {
+		return false
+	}
+	return c == checkRecipients || time.Since(s.loggedAt[c]) > time.Minute
 }
 
 func (s *status) get(c check) error {
@@ -66,7 +78,8 @@ func (s *status) get(c check) error {
 func (s *status) setActive(report func(error)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.report = report; report != nil {
+	s.report = report
+	if report != nil {
 		report(s.join())
 	}
 }

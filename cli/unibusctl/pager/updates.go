@@ -27,7 +27,8 @@ func (s *scheduler) addInfo(ctx context.Context, now time.Time) {
 	l := s.lanes[kindInfo]
 	members := s.cluster.cachedRoster()
 	fresh := filter(s.open, func(t *tracked) bool {
-		return t.pagedFor.IsZero() && s.kindOf(t) == kindInfo && (t.AutoGranted || t.isFiring(now))
+		isNews := t.AutoGranted || t.isFiring(now)
+		return isNews && t.pagedFor.IsZero() && s.kindOf(t) == kindInfo
 	})
 	if len(fresh) == 0 {
 		return
@@ -36,7 +37,8 @@ func (s *scheduler) addInfo(ctx context.Context, now time.Time) {
 	byPerson := map[bus.Handle][]*tracked{}
 	for _, t := range fresh {
 		who := onCall
-		if t.pagedFor = now; t.AutoGranted {
+		t.pagedFor = now
+		if t.AutoGranted {
 			who = s.pageableOwners(ctx, t.Room, members)
 		}
 		for _, h := range who {
@@ -66,10 +68,10 @@ type pendingUpdate struct {
 func (s *scheduler) outdated(now time.Time) (all []pendingUpdate) {
 	for _, l := range s.lanes {
 		for h, p := range l.phones {
-			u := pendingUpdate{to: h, lane: l, phone: p}
-			kept := filter(p.alerts, func(t *tracked) bool { return !t.isDeleted })
+			kept := p.undeletedAlerts()
 			due := filter(kept, func(t *tracked) bool { return l.kind != kindInfo && t.isFiring(now) })
-			switch u.hasDeleted = len(kept) < len(p.alerts); {
+			u := pendingUpdate{to: h, lane: l, phone: p, hasDeleted: len(kept) < len(p.alerts)}
+			switch {
 			case len(p.alerts) == 0, len(due) > 0 && !u.hasDeleted:
 				continue
 			case len(due) > 0:
@@ -79,7 +81,10 @@ func (s *scheduler) outdated(now time.Time) (all []pendingUpdate) {
 			}
 			if u.text != p.text {
 				all = append(all, u)
-			} else if p.alerts = kept; !slices.ContainsFunc(kept, func(t *tracked) bool { return !t.hasEnded }) {
+				continue
+			}
+			p.alerts = kept
+			if !slices.ContainsFunc(kept, (*tracked).isOpen) {
 				p.alerts = nil // the person knows how all of them have ended
 			}
 		}
@@ -90,7 +95,8 @@ func (s *scheduler) outdated(now time.Time) (all []pendingUpdate) {
 // update silently replaces outdated notifications, and returns the time until it must run again.
 func (s *scheduler) update(ctx context.Context, now time.Time) time.Duration {
 	all := s.outdated(now)
-	if s.hasUpdates = len(all) > 0; !s.hasUpdates {
+	s.hasUpdates = len(all) > 0
+	if !s.hasUpdates {
 		return idleInterval
 	}
 	if left := s.nextUpdateAt.Sub(now); left > 0 {
@@ -112,7 +118,10 @@ func (s *scheduler) update(ctx context.Context, now time.Time) time.Duration {
 	s.nextUpdateAt = now
 	for i, u := range all {
 		d := delivery{Notification: s.notification(u.to, u.phone.id, u.content, now), via: u.phone.via, open: open}
-		if d.via.ntfy = d.via.ntfy && (u.hasDeleted || s.isWithinQuota(u.lane.kind, now)); !d.via.isEmpty() {
+		if d.via.ntfy && !u.hasDeleted { // a deleted text leaves the phone whatever the quota says
+			d.via.ntfy = s.isWithinQuota(u.lane.kind, now)
+		}
+		if !d.via.isEmpty() {
 			s.nextUpdateAt = s.nextUpdateAt.Add(updateInterval)
 		}
 		deliveries[i] = d
@@ -123,7 +132,8 @@ func (s *scheduler) update(ctx context.Context, now time.Time) time.Duration {
 			continue
 		}
 		p := all[i].phone
-		p.text, p.alerts = all[i].text, filter(p.alerts, func(t *tracked) bool { return !t.isDeleted })
+		p.text = all[i].text
+		p.alerts = p.undeletedAlerts()
 	}
 	return 0
 }

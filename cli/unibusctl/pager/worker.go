@@ -23,6 +23,8 @@ const (
 	requestsInterval = 3 * time.Second
 	// lookupInterval is the shortest time between two lookups of one unknown sender.
 	lookupInterval = 5 * time.Second
+	// queueLength is how many messages, and how many deletions, may wait while a page is being sent.
+	queueLength = 4096
 )
 
 // worker feeds the scheduler with the room's messages and publishes on its behalf, while this process is the active pager.
@@ -69,8 +71,8 @@ func (w *worker) run(ctx context.Context, next uint64, at time.Time) error {
 	if err != nil {
 		return err
 	}
-	incoming := make(chan client.Message, 4096)
-	deletions := make(chan uint64, 4096)
+	incoming := make(chan client.Message, queueLength)
+	deletions := make(chan uint64, queueLength)
 	requests := make(chan []bus.AccessRequestInfo)
 	sub, err := w.room.Subscribe(ctx, client.SubscribeOptions{
 		From: client.FromCursor(next, at), OnStall: func(why error) { w.status.set(checkSubscription, why) },
@@ -126,10 +128,12 @@ func (w *worker) run(ctx context.Context, next uint64, at time.Time) error {
 			return ctx.Err()
 		}
 		w.handlePresses(ctx)
-		if wait = w.scheduler.run(ctx); !w.retryPressesAt.IsZero() {
+		wait = w.scheduler.run(ctx)
+		if !w.retryPressesAt.IsZero() {
 			wait = min(wait, time.Until(w.retryPressesAt))
 		}
-		if len(w.scheduler.open) > 0 || (wait > 0 && !w.scheduler.hasUpdates) { // a standby must replay what phones do not know yet
+		arePhonesCurrent := wait > 0 && !w.scheduler.hasUpdates
+		if len(w.scheduler.open) > 0 || arePhonesCurrent { // a standby must replay what phones do not know yet
 			w.opts.Forwarder.Lease.Advance(w.scheduler.state.Cursor(next, at))
 		}
 	}
@@ -160,7 +164,8 @@ func (w *worker) handlePresses(ctx context.Context) {
 			continue
 		}
 		if err := w.acknowledge(ctx, p); err != nil {
-			if w.retryPressesAt = time.Now().Add(minRetryInterval); ctx.Err() == nil {
+			w.retryPressesAt = time.Now().Add(minRetryInterval)
+			if ctx.Err() == nil {
 				w.status.set(checkAcknowledging, fmt.Errorf("the acknowledgement of %s is not stored yet: %w", p.By, err))
 			}
 			return

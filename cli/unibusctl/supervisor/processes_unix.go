@@ -144,7 +144,8 @@ func (s *processSet) wait(timeout time.Duration, beforeLook func()) (running []i
 	deadline := time.Now().Add(timeout)
 	for interval := minPollInterval; len(s.members) > 0; interval = min(2*interval, maxPollInterval) {
 		beforeLook()
-		if running = s.refresh(); len(running) == 0 || time.Now().After(deadline) {
+		running = s.refresh()
+		if len(running) == 0 || time.Now().After(deadline) {
 			break
 		}
 		<-time.After(interval)

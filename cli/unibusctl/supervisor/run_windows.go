@@ -20,7 +20,8 @@ func (s *Supervisor) run(ctx context.Context, c Command) (hasLeftovers bool, err
 	if err != nil {
 		return false, err
 	}
-	switch err = <-exited; {
+	err = <-exited
+	switch {
 	case errors.Is(err, exec.ErrWaitDelay):
 		return true, nil
 	case err != nil && ctx.Err() != nil:

@@ -73,7 +73,8 @@ func (c *Console) WithTimeout(ctx context.Context, limit time.Duration) (context
 // parsed and before the command.
 func (c *Console) Run(ctx context.Context, root *cli.Command, argv []string, before cli.BeforeFunc) error {
 	c.Command = root.Name
-	c.Out.interrupted, c.Err.interrupted = c.Interrupted, c.Interrupted
+	c.Out.interrupted = c.Interrupted
+	c.Err.interrupted = c.Interrupted
 	if words, ok := completionRequest(argv); ok {
 		return printCompletions(ctx, c, root, words, before)
 	}
@@ -142,7 +143,8 @@ func parseFlagValues(ctx context.Context, line *commandLine) ([]*cli.Context, er
 			return nil, Usagef("%s", formatFlagError(err))
 		}
 		above = cli.NewContext(app, set, above)
-		if above.Command = command; i == 0 {
+		above.Command = command
+		if i == 0 {
 			above.Context = ctx
 		}
 		contexts[i] = above

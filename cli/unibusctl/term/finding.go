@@ -62,9 +62,9 @@ func (f Finding) String() string {
 type Findings []Finding
 
 // Worst returns the worst severity, or OK without findings.
-func (l Findings) Worst() Severity {
+func (findings Findings) Worst() Severity {
 	s := OK
-	for _, f := range l {
+	for _, f := range findings {
 		s = s.Worse(f.Severity)
 	}
 	return s
@@ -72,17 +72,17 @@ func (l Findings) Worst() Severity {
 
 // Sort puts the worst findings first. It sorts those of the same severity by file and
 // line.
-func (l Findings) Sort() {
-	slices.SortStableFunc(l, func(x, y Finding) int {
+func (findings Findings) Sort() {
+	slices.SortStableFunc(findings, func(x, y Finding) int {
 		return cmp.Or(-cmp.Compare(x.Severity.rank(), y.Severity.rank()), strings.Compare(x.File, y.File), cmp.Compare(x.Line, y.Line))
 	})
 }
 
 // Summary returns the number of findings of each severity, such as "2 critical, 1
 // warning", or "nothing found".
-func (l Findings) Summary() string {
+func (findings Findings) Summary() string {
 	count := map[Severity]int{}
-	for _, f := range l {
+	for _, f := range findings {
 		count[f.Severity]++
 	}
 	var parts []string

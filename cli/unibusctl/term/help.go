@@ -134,7 +134,8 @@ func flagHelpEntry(f cli.Flag, operand bool) [2]string {
 			usage = strings.TrimLeft(rest, ":; ")
 		}
 	}
-	if usage = strings.TrimSuffix(usage, " (default 0)"); operand {
+	usage = strings.TrimSuffix(usage, " (default 0)")
+	if operand {
 		usage += "; also as an argument"
 	}
 	return [2]string{flagText, usage}

@@ -42,7 +42,8 @@ func expandTabs(s string) string {
 	for _, r := range s {
 		switch r {
 		case '\t':
-			n := 8 - at%8
+			const tabWidth = 8
+			n := tabWidth - at%tabWidth
 			b.WriteString(strings.Repeat(" ", n))
 			at += n
 			continue
@@ -99,9 +100,8 @@ func wrapLine(b *strings.Builder, line string, at, width int) {
 }
 
 func isLink(s string) bool {
-	return (strings.HasPrefix(s, "https://") || strings.HasPrefix(s, "http://")) && !strings.ContainsFunc(s, func(r rune) bool {
-		return r > unicode.MaxASCII
-	})
+	hasScheme := strings.HasPrefix(s, "https://") || strings.HasPrefix(s, "http://")
+	return hasScheme && !strings.ContainsFunc(s, func(r rune) bool { return r > unicode.MaxASCII })
 }
 
 func displayWidth(s string) (n int) {

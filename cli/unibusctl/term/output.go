@@ -106,7 +106,8 @@ var lineJoiner = strings.NewReplacer("\n", " ", "\t", " ")
 // Quote puts a word that the user has typed into quotes, shortens a long one, and leaves out a secret.
 func Quote(s string) string {
 	const maxLen = 64
-	if s = bus.RedactSecrets(s); len(s) > maxLen {
+	s = bus.RedactSecrets(s)
+	if len(s) > maxLen {
 		s = strings.ToValidUTF8(s[:maxLen], "") + "..."
 	}
 	return strconv.Quote(s)

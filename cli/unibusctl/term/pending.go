@@ -32,7 +32,8 @@ func NewPendingFile(path string, mode fs.FileMode) (*PendingFile, error) {
 // isSpecialFile reports whether path is a device, a pipe or a link such as /dev/stdout. Renaming a file onto such a path would
 // replace it rather than write to it, and root could destroy /dev/null that way.
 func isSpecialFile(path string) bool {
-	if target, err := os.Readlink(path); err == nil && (strings.HasPrefix(target, "/proc/") || strings.HasPrefix(target, "/dev/fd/")) {
+	target, _ := os.Readlink(path) // empty unless path is a link
+	if strings.HasPrefix(target, "/proc/") || strings.HasPrefix(target, "/dev/fd/") {
 		return true
 	}
 	info, err := os.Stat(path)

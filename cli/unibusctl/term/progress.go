@@ -85,7 +85,8 @@ func padOrTruncate(s string, width int) string {
 // truncateToWidth returns the longest prefix of s that fits into this many columns.
 func truncateToWidth(s string, width int) string {
 	for i, r := range s {
-		if width -= runeWidth(r); width < 0 {
+		width -= runeWidth(r)
+		if width < 0 {
 			return s[:i]
 		}
 	}

@@ -72,7 +72,8 @@ func (c *Console) Stdout() (io.Writer, error) {
 	if err != nil {
 		return nil, err
 	}
-	if c.Out = c.Err; c.Quiet {
+	c.Out = c.Err
+	if c.Quiet {
 		c.Out = NewScreen(io.Discard)
 	}
 	return w, nil
@@ -124,7 +125,8 @@ var (
 // isDirectoryFlag reports whether f names a directory that a command may write to. Such flags reject the value "-", which
 // would otherwise create a directory of that name.
 func isDirectoryFlag(f *cli.StringFlag) bool {
-	return slices.Contains([]string{"dir", "secrets", "pki"}, f.Name) || (f.Name == "out" && !f.TakesFile)
+	isOutputDirectory := f.Name == "out" && !f.TakesFile
+	return isOutputDirectory || slices.Contains([]string{"dir", "secrets", "pki"}, f.Name)
 }
 
 // resolveStdinFlags replaces "-" in input file flags with the path of a temporary copy of stdin.

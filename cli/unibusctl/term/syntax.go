@@ -64,7 +64,8 @@ func (l *commandLine) expandAlias(word string, rest []string) (argv []string, ok
 		rest = rest[1:]
 	}
 	if target := cmp.Or(l.syntax.Aliases[l.syntaxKey(word)], l.syntax.Deprecated[l.syntaxKey(word)]); target != "" {
-		l.path, l.flags = l.path[:1], l.flags[:1] // only the root and the last command have flags
+		l.path = l.path[:1]
+		l.flags = l.flags[:1] // only the root and the last command have flags
 		return append(strings.Fields(target), rest...), true
 	}
 	if len(l.path) > 1 {
@@ -176,7 +177,8 @@ func (l *commandLine) findNestedCommands(verb string) (found []string) {
 			break
 		}
 	}
-	return found[:min(len(found), 3)]
+	const maxSuggestions = 3
+	return found[:min(len(found), maxSuggestions)]
 }
 
 // unknownFlag returns the usage error for a flag that the command does not have, with a suggestion if there is one.
@@ -208,7 +210,8 @@ func splitCommand(command string) (parent, name string) {
 // lookupCommand returns the command with this name below root, or nil.
 func lookupCommand(root *cli.Command, command string) *cli.Command {
 	for word := range strings.FieldsSeq(command) {
-		if root = root.Command(word); root == nil {
+		root = root.Command(word)
+		if root == nil {
 			return nil
 		}
 	}

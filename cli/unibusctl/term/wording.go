@@ -49,3 +49,13 @@ func (c *Console) rewordStdout(message string) string {
 	}
 	return message
 }
+
+// JoinFirst joins at most limit of names with commas, and says how many more of total there are.
+func JoinFirst(names []string, limit, total int) string {
+	names = names[:min(len(names), limit)]
+	text := strings.Join(names, ", ")
+	if more := total - len(names); more > 0 {
+		text += fmt.Sprintf(" and %d more", more)
+	}
+	return text
+}
