@@ -202,7 +202,7 @@ func suggestOtherSubject(a *app, info bus.AccessInfo, o aclCanIOptions) {
 // runACLCanIInRoom answers acl can-i for a topic of a room.
 func runACLCanIInRoom(ctx context.Context, a *app, o aclCanIOptions) error {
 	if o.account != "" {
-		return term.Usagef("an application account has subjects, and no topics: leave TOPIC out")
+		return term.Usagef("an application account has no topics: omit TOPIC")
 	}
 	if err := checkCanI(o.verb, o.topic); err != nil {
 		return err

@@ -106,7 +106,7 @@ func alertActionCommand(a *app, verb alerts.Verb, usage, description string) *cl
 		Before: parseArgs(stringArg(&first), appendArg(&o.words, parseString)),
 		Action: func(c *cli.Context) error {
 			if o.all && len(o.words) > 0 {
-				return term.Usagef("it takes either ALERT or --all")
+				return term.Usagef("name the alerts or set --all, not both")
 			}
 			return withMessagingSession(a, func(session *messaging.Session) error {
 				me, err := loadSelf(c.Context, a, session)
@@ -160,7 +160,7 @@ func (o *alertActionOptions) findRoom(ctx context.Context, a *app, session *mess
 func parseActionTime(s string) (time.Duration, error) {
 	d, err := bus.ParseSeconds(s)
 	if err == nil && d > alerts.MaxActionTime {
-		return 0, term.Usagef("--for is at most 7d; silence the alert at its source for longer")
+		return 0, term.Usagef("--for must be at most 7d; silence the alert at its source for longer")
 	}
 	return d, err
 }
@@ -237,7 +237,7 @@ func roomAckCommand(a *app) *cli.Command {
 			"   unibusctl room ack alerts 4711",
 		Before: parseArgs(parseInto(&o.room, bus.ParseRoomID), appendArg(&o.words, func(s string) (string, error) {
 			if _, err := strconv.ParseUint(s, 10, 62); err != nil {
-				return "", &term.UsageError{Problem: "NUMBER is the sequence of the message with the alert", Next: "unibusctl alert ack --help"}
+				return "", &term.UsageError{Problem: "NUMBER must be the sequence number of the alert's message", Next: "unibusctl alert ack --help"}
 			}
 			return "#" + s, nil
 		})),

@@ -89,7 +89,7 @@ func auditListCommand(a *app) *cli.Command {
 			&cli.IntFlag{Name: "limit", Usage: "only the newest `N` of them", Destination: &limit}),
 		Action: func(c *cli.Context) error {
 			if c.IsSet("limit") && limit < 1 {
-				return term.Usagef("--limit %d is no number of entries", limit)
+				return term.Usagef("invalid --limit %d: it must be 1 or more", limit)
 			}
 			return runAuditList(c.Context, a, q, limit)
 		},
@@ -387,7 +387,7 @@ func auditVerifyCommand(a *app) *cli.Command {
 func runAuditVerifyFiles(a *app, files, signers []string) error {
 	if len(signers) == 0 {
 		return &term.UsageError{
-			Problem: "a file proves nothing without --signer, the public key of membership-ctrl.nk",
+			Problem: "cannot verify a file without --signer, the public key of membership-ctrl.nk",
 			Next:    "unibusctl audit verify, which names the signers of the cluster",
 		}
 	}
@@ -427,7 +427,7 @@ func runAuditVerifyFiles(a *app, files, signers []string) error {
 
 func parseNKey(s string) (string, error) {
 	if !nkeys.IsValidPublicKey(s) {
-		return "", bus.E(bus.Invalid, "%s is no public nkey", term.Quote(s))
+		return "", bus.E(bus.Invalid, "%s is not a public nkey", term.Quote(s))
 	}
 	return s, nil
 }

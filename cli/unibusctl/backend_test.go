@@ -239,7 +239,7 @@ func TestUsageErrorsPrecedeRequests(t *testing.T) {
 	run := newAPIRunner(t, func(_ http.ResponseWriter, r *http.Request) { t.Errorf("%s %s", r.Method, r.URL) })
 	for command, want := range map[string]string{
 		"room set ops --max-age soon":            "unibusctl: --max-age: ",
-		"room set ops --max-bytes 1TB":           "unibusctl: \"1TB\" is no size",
+		"room set ops --max-bytes 1TB":           "unibusctl: \"1TB\" is not a valid size",
 		"backup drill none.backup --signer UABC": "unibusctl: --age-identity FILE is missing",
 	} {
 		if code, _, errw := run(strings.Fields(command)...); code != term.ExitUsage || !strings.HasPrefix(errw, want) {

@@ -85,7 +85,7 @@ func backupCreateCommand(a *app) *cli.Command {
 			case (o.out == "") == (o.dir == ""):
 				return term.Usagef("set either --out or --dir")
 			case c.IsSet("keep") && (o.dir == "" || o.keepCount < 1):
-				return term.Usagef("--keep is a number from 1, and needs --dir")
+				return term.Usagef("--keep must be at least 1, and needs --dir")
 			}
 			recipients, err := readRecipients(c.StringSlice("recipient"), o.recipientsFile)
 			if err != nil {
@@ -101,7 +101,7 @@ func readRecipients(keys []string, file string) ([]age.Recipient, error) {
 	if file != "" {
 		data, err := bus.ReadText(file)
 		if err != nil {
-			return nil, fmt.Errorf("read the recipients: %w", err)
+			return nil, fmt.Errorf("cannot read the recipients: %w", err)
 		}
 		text += string(data)
 	}
@@ -232,7 +232,7 @@ func printBackup(a *app, summary backup.Summary, verb string) error {
 		a.Infof("WARNING: %s: %s. The backup has it from another node: unibusctl cluster check --deep", d.Stream, d.Found)
 	}
 	for _, u := range summary.Unreadable {
-		a.Infof("WARNING: %s cannot be read: it denies its key, and will again after a restore", u)
+		a.Infof("WARNING: %s cannot be read, so its user is denied access, also after a restore", u)
 	}
 	return nil
 }
@@ -268,7 +268,7 @@ func readIdentities(file string) ([]age.Identity, error) {
 	defer clear(data)
 	out, err := age.ParseIdentities(bytes.NewReader(data))
 	if err != nil {
-		return nil, bus.E(bus.Invalid, "%s does not hold a key of age (AGE-SECRET-KEY-...)", file)
+		return nil, bus.E(bus.Invalid, "%s does not contain an age key (AGE-SECRET-KEY-...)", file)
 	}
 	return out, nil
 }
@@ -281,7 +281,7 @@ func openVerifiedBackup(a *app, source backupSource) (*backup.File, error) {
 	}
 	if source.signer == "" {
 		if a.settings.opsSeed == "" {
-			return nil, &term.UsageError{Problem: "the signer is not known: set --signer U...", Next: a.Command + " --help"}
+			return nil, &term.UsageError{Problem: "the signer is missing: set --signer U...", Next: a.Command + " --help"}
 		}
 		if source.signer, err = audit.SeedSigner(a.settings.opsSeed).PublicKey(); err != nil {
 			return nil, err
@@ -358,7 +358,7 @@ func backupKeyCommand(a *app) *cli.Command {
 func runBackupKey(a *app, path string) error {
 	key, err := age.GenerateHybridIdentity()
 	if err != nil {
-		return fmt.Errorf("make a key: %w", err)
+		return fmt.Errorf("cannot generate a key: %w", err)
 	}
 	if path == "-" { // the key goes to stdout, and its recipient to stderr
 		if err := a.WriteFile(path, []byte(key.String()+"\n"), 0, false); err != nil {

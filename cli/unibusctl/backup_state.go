@@ -78,7 +78,7 @@ func backupStateCommand(a *app) *cli.Command {
 			case !o.disable && strings.TrimSpace(o.command.Line) == "":
 				return term.Usagef("--exec COMMAND is missing or empty: the command that stores the file")
 			case o.command.Timeout <= 0:
-				return term.Usagef("--exec-timeout is a time above 0, such as 90s")
+				return term.Usagef("--exec-timeout must be a positive duration, such as 90s")
 			}
 			return runBackupState(c.Context, a, o, c.StringSlice("recipient"))
 		},

@@ -35,7 +35,7 @@ func bootstrapCommand(a *app) *cli.Command {
 		},
 		Action: func(c *cli.Context) error {
 			if (o.publicKey == "") == (o.seedFile == "") {
-				return term.Usagef("either --sign-pub KEY of an identity that exists, or --out FILE for a new one")
+				return term.Usagef("set either --sign-pub KEY for an existing identity, or --out FILE for a new one")
 			}
 			if !a.settings.direct {
 				return &term.UsageError{

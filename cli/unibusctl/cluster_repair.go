@@ -97,7 +97,7 @@ func runClusterAccept(ctx context.Context, a *app) error {
 	if lost != "" {
 		if node, in := findLaggingNode(ctx, d.Conn); node != "" {
 			return bus.E(bus.Conflict,
-				"%s does not follow the others in stream %s. If it was just started, repeat the command in a minute. Else its store has another past, and must be emptied first", node, in).
+				"%s does not follow the others in stream %s. If it was just started, repeat the command in a minute. Otherwise its store has diverged, and must be emptied first", node, in).
 				WithHint("systemctl stop unibus-nats; mv /var/lib/unibus/jetstream /var/lib/unibus/jetstream.lost; systemctl start unibus-nats, on %s", node)
 		}
 		if err := a.Confirm("let the services go on? Users whose revoke is lost come in again, unless you have revoked them again"); err != nil {
@@ -178,13 +178,13 @@ func clusterRepairCommand(a *app) *cli.Command {
 			case o.reviveTokens != nil && o.sourceFile == "":
 				return term.Usagef("--revive-tokens needs --from")
 			case o.empty && (o.saveFile != "" || o.sourceFile != ""):
-				return term.Usagef("--empty needs no copy")
+				return term.Usagef("--empty cannot be combined with a copy")
 			case ofRoom && !o.dryRun && !o.empty:
 				return term.Usagef("the stream of a room is restored from a backup, or recreated with --empty")
 			case ofRoom:
 				return runRoomRepair(c.Context, a, bus.RoomID(room), o)
 			case !o.dryRun && !o.empty && (o.saveFile == "") == (o.sourceFile == ""):
-				return term.Usagef("one of --save and --from names the file of the copy")
+				return term.Usagef("set exactly one of --save FILE and --from FILE")
 			}
 			return runClusterRepair(c.Context, a, o)
 		},

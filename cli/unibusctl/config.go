@@ -101,7 +101,7 @@ func configRecoverCommand(a *app) *cli.Command {
 				return err
 			}
 			if len(open) > 0 {
-				a.Infof("%s was being replaced, and it is not known how far. Next: %s; if somebody stole the old one, replace it once more",
+				a.Infof("the replacement of %s was interrupted at an unknown stage. Next: %s; if somebody stole the old one, replace it once more",
 					strings.Join(open, ", "),
 					bus.Command("unibusctl config rotate %s --stage retire ...", open))
 			}
@@ -282,7 +282,7 @@ func parseSecret(name string) (nodeconf.Secret, error) {
 			return s, nil
 		}
 	}
-	return nodeconf.Secret{}, term.Usagef("%s is none of %s", term.Quote(name), strings.Join(secretNames(), ", "))
+	return nodeconf.Secret{}, term.Usagef("%s is not one of %s", term.Quote(name), strings.Join(secretNames(), ", "))
 }
 
 // rotatedSecret is one secret in the JSON output of config rotate.

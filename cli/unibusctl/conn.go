@@ -71,7 +71,7 @@ func checkAllServersResponded(list bus.ConnectionList) error {
 	if len(list.Missing) == 0 {
 		return nil
 	}
-	return bus.E(bus.Unavailable, "%s did not answer: what is open there is not known (servers %s)",
+	return bus.E(bus.Unavailable, "%s did not answer: its connections are unknown (servers %s)",
 		strings.Join(list.Missing, ", "), list.Servers).
 		WithHint("unibusctl cluster status")
 }

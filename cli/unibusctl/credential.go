@@ -117,12 +117,12 @@ func newCredential(a *app) (key bus.UserKey, text string, err error) {
 	}
 	pair, err := nkeys.CreatePairWithRand(nkeys.PrefixByteUser, a.rand)
 	if err != nil {
-		return key, "", fmt.Errorf("make a key: %w", err)
+		return key, "", fmt.Errorf("cannot generate a key: %w", err)
 	}
 	defer pair.Wipe()
 	seed, err := pair.Seed()
 	if err != nil {
-		return key, "", fmt.Errorf("make a key: %w", err)
+		return key, "", fmt.Errorf("cannot generate a key: %w", err)
 	}
 	if key, err = userKeyOf(pair); err != nil {
 		return key, "", err

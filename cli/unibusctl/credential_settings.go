@@ -64,7 +64,7 @@ func (i *credentialInput) Read(b []byte) (int, error) {
 type spentInput struct{}
 
 func (spentInput) Read([]byte) (int, error) {
-	return 0, bus.E(bus.Invalid, "the credential was read from there: give it in %s instead", client.CredentialVariable)
+	return 0, bus.E(bus.Invalid, "stdin was already read for the credential: give it in %s instead", client.CredentialVariable)
 }
 
 // usesCredentialKey reports whether the identity is that of a credential, and so has no file.
@@ -102,7 +102,7 @@ func (noTrustFile) Update(change func(*client.Trust) error) error {
 		if err := change(t); err != nil || len(t.Users)+len(t.Handles)+len(t.Rooms)+len(t.Admins) == 0 {
 			return err
 		}
-		return bus.E(bus.Invalid, "encrypted rooms need a file in which to remember whom you trust, and a credential has none").
+		return bus.E(bus.Invalid, "encrypted rooms need a trust store, and a credential has none").
 			WithHint("set UNIBUS_TRUST or --trust to a FILE that you keep")
 	})
 }

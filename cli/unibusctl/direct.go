@@ -108,7 +108,7 @@ func (a *app) openLive(ctx context.Context, l liveOptions) (*directBackend, erro
 // Close warns about unreadable records, flushes the audit log, and disconnects.
 func (d *directBackend) Close() {
 	for _, b := range d.View.State().UnreadableRecords() {
-		d.app.Warn(bus.E(bus.Internal, "%s: record %s (revision %d) cannot be read and denies its key: %w", b.Bucket,
+		d.app.Warn(bus.E(bus.Internal, "%s: record %s (revision %d) cannot be read, so its user is denied access: %w", b.Bucket,
 			b.Key, b.Revision, b.Err).
 			WithHint("nats --context unibus-ops kv history %s %s shows the last good revision, and nats kv revert restores it; not if unibusctl audit list shows a later change that took access away",
 				b.Bucket, b.Key))
@@ -182,7 +182,7 @@ func (r *roomStorage) withConn(ctx context.Context, left string, do func(nc *nat
 		return err
 	}
 	if nc == nil {
-		r.app.Infof("WARNING: %s: %s is not there", left, r.seed)
+		r.app.Infof("WARNING: %s: %s does not exist", left, r.seed)
 		return nil
 	}
 	defer nc.Close()

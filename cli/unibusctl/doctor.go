@@ -61,7 +61,7 @@ func runDoctor(ctx context.Context, a *app, o doctor.Options, inventory string) 
 	case o.Reach.CA == "":
 		return missingCAError()
 	case (o.Etc == "") != (o.Node == ""):
-		return term.Usagef("--etc and --node belong together: which node's configuration is it?")
+		return term.Usagef("--etc and --node must be set together")
 	}
 	if _, err := sys.TLSConfig(o.Reach.CA); err != nil {
 		return &term.CheckResult{Code: int(term.Unknown), Line: "DOCTOR UNKNOWN - " + err.Error()}

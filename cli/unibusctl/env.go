@@ -75,7 +75,7 @@ func loadClientSettings(a *app) (c clientSettings, err error) {
 	}
 	for _, file := range []*string{&c.CA, &c.Identity} {
 		if a.IsStdin(*file) {
-			return c, term.Usagef("a client needs the names of files: none can be -")
+			return c, term.Usagef("a client needs file names, so no file can be -")
 		}
 		if *file, err = filepath.Abs(*file); err != nil {
 			return c, err

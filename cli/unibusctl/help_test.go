@@ -173,7 +173,7 @@ func TestWrongGuessesGetAHint(t *testing.T) {
 		"user add bob":             "Try: unibusctl invite create --help",
 		"invite create bob ann":    "unexpected argument \"ann\"\n",
 		"user list --context prod": "--profile NAME",
-		"user list -o yaml":        "--output is json, wide or table",
+		"user list -o yaml":        "--output must be json, wide or table",
 		"sub ops --since 1h":       "--from 10m",
 	} {
 		a, out, errw := testApp()

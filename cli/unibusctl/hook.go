@@ -141,7 +141,7 @@ func runHookCreate(ctx context.Context, a *app, o hookOptions, h bus.NewHook) er
 		end := made.Hook.ExpiresAt
 		isCutShort := end != nil && (h.TTL == 0 || clusterNow(a).Add(h.TTL-time.Minute).After(*end))
 		if err == nil && isCutShort {
-			a.Infof("the hook ends with your own access, at %s. An owner without an end can renew it", term.FormatTime(end))
+			a.Infof("the hook expires with your own access, at %s. An owner without an expiry can renew it", term.FormatTime(end))
 		}
 		if err == nil && h.Expect > 0 {
 			a.Infof("an alert fires in room %s whenever the hook sends nothing for %s, from now on", o.room, bus.BriefDuration(h.Expect))
@@ -255,7 +255,7 @@ func issueHookSecret(
 		if files := secretFiles(o.out); files != nil {
 			for i, text := range []string{made.Secret, header} {
 				if err := term.ReplaceSecret(files[i], []byte(text+"\n")); err != nil {
-					return bus.E(bus.Invalid, "the hook is made, and its secret is lost: %w", err).
+					return bus.E(bus.Invalid, "the hook was created, but its secret is lost: %w", err).
 						WithHint("unibusctl hook renew %s %s", made.Hook.Room, made.Hook.Name)
 				}
 			}

@@ -79,11 +79,11 @@ func identityConvertCommand(a *app) *cli.Command {
 func makeIdentity(a *app, path string, force bool) (bus.UserKey, error) {
 	pair, err := nkeys.CreatePairWithRand(nkeys.PrefixByteUser, a.rand)
 	if err != nil {
-		return bus.UserKey{}, fmt.Errorf("make a key: %w", err)
+		return bus.UserKey{}, fmt.Errorf("cannot generate a key: %w", err)
 	}
 	seed, err := pair.Seed()
 	if err != nil {
-		return bus.UserKey{}, fmt.Errorf("make a key: %w", err)
+		return bus.UserKey{}, fmt.Errorf("cannot generate a key: %w", err)
 	}
 	key, err := userKeyOf(pair)
 	if err != nil {
@@ -120,7 +120,7 @@ func printKey(a *app, key bus.UserKey, path string) error {
 func userKeyOf(pair nkeys.KeyPair) (bus.UserKey, error) {
 	pub, err := pair.PublicKey()
 	if err != nil {
-		return bus.UserKey{}, fmt.Errorf("derive the public key: %w", err)
+		return bus.UserKey{}, fmt.Errorf("cannot derive the public key: %w", err)
 	}
 	return bus.ParseUserKey(pub)
 }

@@ -77,7 +77,7 @@ func inviteCreateCommand(a *app, name, usage string) *cli.Command {
 				return err
 			}
 			if i.Reusable != nil && i.TTL == 0 { // it would mean the default
-				return term.Usagef("a reusable invite is valid for 1m to 365d")
+				return term.Usagef("a reusable invite must be valid for 1m to 365d")
 			}
 			if err := limitInvitedRooms(i.Rooms, topics.permissions()); err != nil {
 				return err
@@ -93,7 +93,7 @@ func inviteCreateCommand(a *app, name, usage string) *cli.Command {
 func parseInviteTTL(s string) (time.Duration, error) {
 	d, err := bus.ParseSeconds(s)
 	if err == nil && (d < bus.MinInviteTTL || d > bus.MaxInviteTTL) {
-		err = bus.E(bus.Invalid, "an invite is good for 1m to 30d, not %s", s)
+		err = bus.E(bus.Invalid, "an invite must be valid for 1m to 30d, not %s", s)
 	}
 	return d, err
 }
@@ -302,7 +302,7 @@ func inviteWithdrawCommand(a *app) *cli.Command {
 
 func parseInviteID(s string) (string, error) {
 	if raw, err := hex.DecodeString(s); err != nil || len(raw) != 8 || strings.ToLower(s) != s {
-		return "", bus.E(bus.Invalid, "an invite id is 16 hex digits").WithHint("unibusctl invite list")
+		return "", bus.E(bus.Invalid, "an invite ID must be 16 hex digits").WithHint("unibusctl invite list")
 	}
 	return s, nil
 }

@@ -43,7 +43,7 @@ func (r *reuseFlags) flags() []cli.Flag {
 func parseUses(s string) (int, error) {
 	n, err := strconv.Atoi(s)
 	if err != nil || n < 1 || n > bus.MaxInviteUses {
-		return 0, bus.E(bus.Invalid, "a reusable invite has 1 to %d uses, not %s", bus.MaxInviteUses, term.Quote(s))
+		return 0, bus.E(bus.Invalid, "a reusable invite must have 1 to %d uses, not %s", bus.MaxInviteUses, term.Quote(s))
 	}
 	return n, nil
 }
@@ -251,7 +251,7 @@ func inviteRenewCommand(a *app) *cli.Command {
 
 func runInviteRenew(ctx context.Context, a *app, id string, r bus.InviteRenewal) error {
 	if r.TTL < bus.MinInviteTTL || r.TTL > bus.MaxReusableInviteTTL {
-		return term.Usagef("a reusable invite is valid for 1m to 365d")
+		return term.Usagef("a reusable invite must be valid for 1m to 365d")
 	}
 	pin, err := caPin(ctx, a)
 	if err != nil {

@@ -124,7 +124,7 @@ func joinCommand(a *app) *cli.Command {
 	}
 }
 
-var errJoinDirect = &term.UsageError{Problem: "join goes over the API: leave --direct out", Next: "unibusctl --direct user add"}
+var errJoinDirect = &term.UsageError{Problem: "join uses the API: leave --direct out", Next: "unibusctl --direct user add"}
 
 // signInAgain repeats the single sign-on for the user of an existing profile.
 func signInAgain(ctx context.Context, a *app, session *join.Session, dryRun bool) error {
@@ -150,7 +150,7 @@ func readInvite(a *app, s string) (string, error) {
 	if s == "-" {
 		line, err := bufio.NewReader(io.LimitReader(a.Stdin(), 1<<10)).ReadString('\n')
 		if err != nil && !errors.Is(err, io.EOF) {
-			return "", fmt.Errorf("read the invite: %w", err)
+			return "", fmt.Errorf("cannot read the invite: %w", err)
 		}
 		s = line
 	}

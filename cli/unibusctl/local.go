@@ -295,5 +295,5 @@ func runLocalNode(ctx context.Context, cluster *local.Cluster, words []string) e
 	case is("server", 2) && words[2] == "start":
 		return cluster.ResumeServer(ctx, words[1])
 	}
-	return term.Usagef("%s is no action on a node", term.Quote(strings.Join(words, " ")))
+	return term.Usagef("unknown action %s for a node", term.Quote(strings.Join(words, " ")))
 }

@@ -95,7 +95,7 @@ func parseIntoList[T any](to *[]T, parse func(string) (T, error)) func(*cli.Cont
 func choiceParser(what string, words ...string) func(string) (string, error) {
 	return func(s string) (string, error) {
 		if !slices.Contains(words, s) {
-			return "", bus.E(bus.Invalid, "%s %s is refused: a %s is %s", what, term.Quote(s), what, joinWithOr(words))
+			return "", bus.E(bus.Invalid, "%s %s is refused: a %s must be %s", what, term.Quote(s), what, joinWithOr(words))
 		}
 		return s, nil
 	}
@@ -105,7 +105,7 @@ func choiceParser(what string, words ...string) func(string) (string, error) {
 func oneOf(flag string, words ...string) func(string) (string, error) {
 	return func(s string) (string, error) {
 		if !slices.Contains(words, s) {
-			return "", term.Usagef("%s is %s, not %s", flag, joinWithOr(words), term.Quote(s))
+			return "", term.Usagef("%s must be %s, not %s", flag, joinWithOr(words), term.Quote(s))
 		}
 		return s, nil
 	}

@@ -75,7 +75,7 @@ func runPKIInit(a *app, o pkiInitOptions) (err error) {
 	var client *pki.KeyPair
 	switch {
 	case (o.cert == "") != (o.key == ""):
-		return term.Usagef("--client-ca and --client-ca-key belong together")
+		return term.Usagef("--client-ca and --client-ca-key must be set together")
 	case o.cert != "":
 		if client, err = pki.ReadExternalCA(o.cert, o.key); err != nil {
 			return err
@@ -244,10 +244,10 @@ func pkiStatusCommand(a *app) *cli.Command {
 		Action: func(c *cli.Context) error {
 			o.onNodes = o.onNodes || o.access.Local != ""
 			if o.dir == "" && len(o.extraPorts) == 0 && !o.probePorts && !o.onNodes {
-				return term.Usagef("pki status needs --dir, --connect, --live or --nodes: what is to be looked at?")
+				return term.Usagef("pki status needs --dir, --connect, --live or --nodes")
 			}
 			if o.onNodes && o.inventory == "" {
-				return term.Usagef("--nodes needs --inventory: which nodes?")
+				return term.Usagef("--nodes needs --inventory")
 			}
 			return runPKIStatus(c.Context, a, o)
 		},

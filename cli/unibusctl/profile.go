@@ -109,7 +109,7 @@ func runProfileSave(a *app, name string) error {
 	}
 	for _, file := range []*string{&p.CA, &p.Identity, &p.Trust, &p.OpsSeed} {
 		if a.IsStdin(*file) {
-			return term.Usagef("a profile keeps the names of files: none can be -")
+			return term.Usagef("a profile stores file names, so no file can be -")
 		}
 		if *file != "" && (file != &p.CA || p.CA != bus.SystemCA) {
 			if *file, err = filepath.Abs(*file); err != nil {
@@ -154,7 +154,7 @@ func natsURLsToKeep(a *app) []string {
 func checkAPIURLs(urls string) error {
 	for _, raw := range nodes.SplitURLs(urls) {
 		if host := strings.TrimPrefix(raw, "https://"); host != raw && strings.Count(host, ":") > 1 && !strings.ContainsAny(host, "[@") {
-			return term.Usagef("%s is no address of an API: an IPv6 address needs brackets, as in https://[2001:db8::1]:8470", term.Quote(raw))
+			return term.Usagef("%s is not a valid API address: an IPv6 address needs brackets, as in https://[2001:db8::1]:8470", term.Quote(raw))
 		}
 	}
 	return nil
@@ -167,7 +167,7 @@ var profileOverrideVars = []string{"UNIBUS_CREDENTIAL", "UNIBUS_PROFILE", "UNIBU
 // that fixes this.
 func printProfileStatus(a *app, name string) {
 	if set := filterSetEnvVars(a, profileOverrideVars); len(set) > 0 {
-		a.Infof("WARNING: profile %s is overridden by %s. To use it whole: unset %s", name, strings.Join(set, ", "), strings.Join(set, " "))
+		a.Infof("WARNING: profile %s is overridden by %s. To use all of it: unset %s", name, strings.Join(set, ", "), strings.Join(set, " "))
 		return
 	}
 	if selected := client.SelectedProfile(a.Getenv); selected != name {

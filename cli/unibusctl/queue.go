@@ -83,7 +83,7 @@ func parseGrace(s string) (time.Duration, error) {
 	}
 	d, err := bus.ParseDuration(s)
 	if err != nil {
-		return 0, term.Usagef("--grace is a duration such as 30s or 10m, not %s", term.Quote(s))
+		return 0, term.Usagef("--grace must be a duration such as 30s or 10m, not %s", term.Quote(s))
 	}
 	return d, nil
 }
@@ -93,7 +93,7 @@ func numberParser(flag string, low, high int) func(string) (int, error) {
 	return func(s string) (int, error) {
 		n, err := strconv.Atoi(s)
 		if err != nil || n < low || n > high {
-			return 0, term.Usagef("%s is a number from %d to %d, not %s", flag, low, high, term.Quote(s))
+			return 0, term.Usagef("%s must be a number from %d to %d, not %s", flag, low, high, term.Quote(s))
 		}
 		return n, nil
 	}

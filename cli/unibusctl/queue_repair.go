@@ -168,10 +168,10 @@ func runQueueRetry(ctx context.Context, a *app, api *client.Client, o deadLetter
 	}
 	switch {
 	case len(result.Unconfirmed) > 0:
-		return bus.E(bus.Conflict, "%s not retried without a confirmation", countWere(len(result.Unconfirmed))).
+		return bus.E(bus.Conflict, "%s not retried without a confirmation", term.CountWere(len(result.Unconfirmed), "job")).
 			WithHint("the same command with --yes, or queue discard")
 	case len(result.Refused) > 0:
-		return bus.E(bus.Conflict, "%s not retried, and cannot be", countWere(len(result.Refused))).
+		return bus.E(bus.Conflict, "%s refused, and cannot be retried", term.CountWere(len(result.Refused), "job")).
 			WithHint("unibusctl queue discard %s %s %d", o.room, o.name, result.Refused[0].Job)
 	}
 	return nil

@@ -86,7 +86,7 @@ func checkBatch(o messaging.RequestOptions, all bool, batch messaging.BatchOptio
 	case batch.StopOnFailure && batch.Size == 0:
 		return term.Usagef("--stop-on-failure needs --batch N, because otherwise all machines get the request at once")
 	case batch.Size > 0 && !all:
-		return term.Usagef("--batch goes through the machines of --all")
+		return term.Usagef("--batch needs --all")
 	case batch.Size > 0 && !strings.Contains(o.Topic, bus.HandlePlaceholder):
 		return term.Usagef("%s reaches all machines at once; --batch needs a topic for each, such as 'cmd.{handle}.restart'", o.Topic)
 	case !all:
@@ -109,7 +109,7 @@ func (headerValue) String() string { return "" }
 func (h headerValue) Set(line string) error {
 	name, value, ok := strings.Cut(line, ":")
 	if !ok || name == "" {
-		return errors.New("a header is NAME:VALUE")
+		return errors.New("a header must be NAME:VALUE")
 	}
 	nats.Header(h).Add(name, strings.TrimSpace(value))
 	return nil
@@ -118,9 +118,9 @@ func (h headerValue) Set(line string) error {
 func runRequest(ctx context.Context, a *app, o messaging.RequestOptions, text string, all bool, batch messaging.BatchOptions) (err error) {
 	switch {
 	case o.Max < 0 || o.Idle < 0:
-		return term.Usagef("--count and --idle are 0 or more")
+		return term.Usagef("--count and --idle must be 0 or more")
 	case a.Timeout > messaging.MaxRequestTimeout:
-		return term.Usagef("a request waits for a minute at most, so --timeout cannot be longer")
+		return term.Usagef("--timeout of a request must be at most 1m")
 	case o.Max == 0:
 		o.Idle = cmp.Or(o.Idle, defaultIdle)
 	}
@@ -130,7 +130,7 @@ func runRequest(ctx context.Context, a *app, o messaging.RequestOptions, text st
 			return bus.E(bus.Invalid, "stdin: %w", err)
 		}
 		if len(o.Data) > messaging.MaxMessageSize {
-			return bus.E(bus.Invalid, "stdin holds more than the 1 MiB of a request")
+			return bus.E(bus.Invalid, "stdin exceeds the 1 MiB limit of a request")
 		}
 	}
 	return withMessagingSession(a, func(session *messaging.Session) error {
@@ -172,7 +172,7 @@ func replyCommand(a *app) *cli.Command {
 			case o.Topic == "":
 				return term.Usagef("TOPIC is empty; '>' selects all")
 			case o.Count < 0 || o.Concurrency < 1:
-				return term.Usagef("--count is 0 or more, and --concurrency 1 or more")
+				return term.Usagef("--count must be 0 or more, and --concurrency 1 or more")
 			case f.Command != "":
 				o.Command = &f
 				if err := resolveExecTimeout(a, &f.Timeout, messaging.MaxRequestTimeout); err != nil {

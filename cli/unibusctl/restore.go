@@ -344,8 +344,8 @@ func warnOfWiderAccess(a *app, wider []rescue.WiderAccess) {
 	if len(wider) == 0 {
 		return
 	}
-	a.WarnAlways("--merge changes no existing record, so this cluster grants more than the backup in %d places. "+
-		"If the backup is the newer one, run these commands, or restore it into an empty cluster:", len(wider))
+	a.WarnAlways("--merge changes no existing record, so this cluster grants more than the backup in %s. "+
+		"If the backup is the newer one, run these commands, or restore it into an empty cluster:", term.Pluralize(len(wider), "place"))
 	for _, w := range wider {
 		a.WarnAlways("%s: %s", w.What, w.Next)
 	}

@@ -142,7 +142,7 @@ func readRetention(c *cli.Context, keep *bus.Retention) (err error) {
 	}
 	if c.IsSet("jobs") {
 		if keep.Jobs && !c.Bool("jobs") {
-			return bus.E(bus.Conflict, "a job room stays one: its readers would take the removed jobs for lost messages")
+			return bus.E(bus.Conflict, "a job room cannot be changed back: its readers would take the removed jobs for lost messages")
 		}
 		keep.Jobs = c.Bool("jobs")
 	}
@@ -178,7 +178,7 @@ func parseByteSize(s string) (int64, error) {
 	n, err := strconv.ParseInt(digits, 10, 53-shift)
 	if err != nil || n < 0 {
 		return 0, &term.UsageError{
-			Problem: fmt.Sprintf("%s is no size", term.Quote(s)),
+			Problem: fmt.Sprintf("%s is not a valid size", term.Quote(s)),
 			Next:    "a number of bytes, or of KiB, MiB or GiB: 64MiB",
 		}
 	}
@@ -236,7 +236,9 @@ func runRoomList(ctx context.Context, a *app) error {
 		}
 	}
 	if over > 0 && !a.JSON {
-		defer a.Infof("%d archived rooms still keep %d MiB of messages. To delete those of one: unibusctl room archive ROOM --messages purge; or, 365 days after it was archived: unibusctl room set ROOM --purge-after 365d", over, (held+1<<20-1)>>20)
+		defer a.Infof("%s still keeping %d MiB of messages. To delete those of one: unibusctl room archive ROOM --messages purge; "+
+			"or, 365 days after it was archived: unibusctl room set ROOM --purge-after 365d",
+			term.CountAre(over, "archived room"), (held+1<<20-1)>>20)
 	}
 	if a.IsBrief() {
 		return showRooms(a, rooms)

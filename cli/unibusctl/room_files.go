@@ -132,7 +132,7 @@ func openUpload(a *app, path, name string) (upload, error) {
 	}
 	if info, err := f.Stat(); err != nil || !info.Mode().IsRegular() {
 		_ = f.Close() // nothing was written
-		return upload{}, bus.E(bus.Invalid, "%s is no regular file", term.Quote(path)).
+		return upload{}, bus.E(bus.Invalid, "%s is not a regular file", term.Quote(path)).
 			WithHint("%s ROOM - --name NAME stores what is piped", bus.ShellLiteral(a.Command))
 	}
 	return upload{f, parsed}, nil

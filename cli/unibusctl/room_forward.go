@@ -33,7 +33,7 @@ func forwarderFlags(a *app, opts *messaging.ForwarderOptions, name string) []cli
 func initWorker(a *app, opts *messaging.ForwarderOptions, defaultTimeout time.Duration) error {
 	var random [4]byte
 	if _, err := io.ReadFull(a.rand, random[:]); err != nil {
-		return bus.E(bus.Internal, "randomness: %w", err)
+		return bus.E(bus.Internal, "cannot read random bytes: %w", err)
 	}
 	const maxMachineBytes = 80 // the API accepts 100 bytes of a worker ID
 	machine, _ := os.Hostname()
@@ -112,7 +112,7 @@ func removeForwarder(ctx context.Context, m memberClient, room bus.RoomID, name 
 	case f.Revision == 0 || f.Ended:
 		return bus.E(bus.NotFound, "you have no forwarder %s in room %s", name, room).WithHint("unibusctl room forwarders %s", room)
 	case f.Is != bus.ForwarderNoWorker:
-		return bus.E(bus.Conflict, "%s works on forwarder %s, and would recreate it: stop it there first", f.Holder, name)
+		return bus.E(bus.Conflict, "%s is running forwarder %s, and would recreate it: stop it there first", f.Holder, name)
 	}
 	f.Ended = true
 	f.Holder = ""

@@ -160,7 +160,7 @@ func resolveAdmission(ctx context.Context, k *client.Keys, api *client.Client, i
 			return client.Admission{User: user, Role: m.Role}, nil
 		}
 	}
-	return client.Admission{}, bus.E(bus.NotFound, "%s is no member of room %s", name, id).WithHint("unibusctl room add %s %s", id, name)
+	return client.Admission{}, bus.E(bus.NotFound, "%s is not a member of room %s", name, id).WithHint("unibusctl room add %s %s", id, name)
 }
 
 func printRekeyResult(a *app, done client.RekeyResult) error {

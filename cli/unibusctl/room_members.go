@@ -299,7 +299,7 @@ func checkUsersExist(ctx context.Context, a *app, b backend, id bus.RoomID, user
 		case err != nil:
 			return err
 		case !adds:
-			return bus.E(bus.NotFound, "%s is no member of room %s, and nothing was changed", user, id).
+			return bus.E(bus.NotFound, "%s is not a member of room %s, and nothing was changed", user, id).
 				WithHint("unibusctl room members %s", id)
 		case u.Status != bus.Active:
 			return bus.E(bus.Conflict, "%s is %s, and nothing was changed", user, u.Status).WithHint("unibusctl user show %s", user)

@@ -71,7 +71,7 @@ func runRoomPub(ctx context.Context, a *app, o roomPubOptions) (err error) {
 	switch {
 	case piped && o.lines != "all":
 		if o.IfLast != nil {
-			return term.Usagef("--if-last is the condition of one message: give its TEXT, or --lines all")
+			return term.Usagef("--if-last applies to a single message: give its TEXT, or --lines all")
 		}
 		if o.ID != "" {
 			return term.Usagef("--id names one message: give its TEXT, or --lines all")
@@ -83,7 +83,7 @@ func runRoomPub(ctx context.Context, a *app, o roomPubOptions) (err error) {
 			return bus.E(bus.Invalid, "stdin: %w", err)
 		}
 		if len(o.Data) > messaging.MaxMessageSize {
-			return bus.E(bus.Invalid, "stdin holds more than the 1 MiB of a message: store it as a file").
+			return bus.E(bus.Invalid, "stdin exceeds the 1 MiB limit of a message: store it as a file").
 				WithHint("unibusctl room put %s - --name NAME", o.room)
 		}
 	default:
@@ -133,14 +133,14 @@ func roomSubCommand(a *app) *cli.Command {
 		Action: func(c *cli.Context) error {
 			switch {
 			case h.Count < 0:
-				return term.Usagef("--count is 0 or more")
+				return term.Usagef("--count must be 0 or more")
 			case f.Command != "":
 				h.Forwarder = &f
 				if err := resolveExecTimeout(a, &f.Timeout, execTimeout); err != nil {
 					return err
 				}
 			case f.CursorFile != "":
-				return term.Usagef("--state stores the cursor of --exec COMMAND")
+				return term.Usagef("--state needs --exec COMMAND")
 			}
 			return withMessagingSession(a, func(session *messaging.Session) error { return session.Subscribe(c.Context, h) })
 		},
@@ -176,7 +176,7 @@ func roomPipeCommand(a *app) *cli.Command {
 				}
 			}
 			if responder.Queue != "" && responder.Topic == "" {
-				return term.Usagef("--queue shares the requests of --requests TOPIC")
+				return term.Usagef("--queue needs --requests TOPIC")
 			}
 			return withMessagingSession(a, func(session *messaging.Session) error { return session.Pipe(c.Context, rooms, responder) })
 		},
@@ -210,12 +210,12 @@ func roomHistoryCommand(a *app) *cli.Command {
 		Before: parseArgs(parseInto(&id, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
 			if limit < 0 {
-				return term.Usagef("--limit is 0 or more")
+				return term.Usagef("--limit must be 0 or more")
 			}
 			return withMessagingSession(a, func(session *messaging.Session) error {
 				printed, err := session.History(c.Context, id, from, want, limit)
 				if printed == limit && !c.IsSet("limit") {
-					a.Infof("these are %d messages, and there may be more: --limit 0 prints all", limit)
+					a.Infof("the limit of %d was reached, and there may be more: --limit 0 prints all", limit)
 				}
 				return err
 			})

@@ -151,13 +151,13 @@ func (p *pagerCommand) configure(a *app, c *cli.Context) error {
 	case p.Room == "":
 		return term.Usagef("ROOM is missing")
 	case p.server == nil && p.Forwarder.Command == "":
-		return term.Usagef("it needs --ntfy URL, --exec COMMAND or both")
+		return term.Usagef("the pager needs --ntfy URL, --exec COMMAND or both")
 	case p.server == nil && p.link != "":
 		return term.Usagef("--link needs --ntfy URL")
 	case p.ExecFrom > 1 && (p.server == nil || p.Forwarder.Command == ""):
 		return term.Usagef("--exec-from needs both --ntfy URL and --exec COMMAND")
 	case (user == "") != (password == ""), token != "" && user != "":
-		return term.Usagef("the login to ntfy is either NTFY_TOKEN, or NTFY_USER and NTFY_PASSWORD")
+		return term.Usagef("the login to ntfy must be either NTFY_TOKEN, or NTFY_USER and NTFY_PASSWORD")
 	case p.server == nil:
 	case token+user != "":
 		p.server.User = url.UserPassword(user, cmp.Or(token, password))
@@ -173,7 +173,7 @@ func (p *pagerCommand) configure(a *app, c *cli.Context) error {
 func parseWait(s string) (time.Duration, error) {
 	wait, err := time.ParseDuration(s)
 	if err != nil || wait < 10*time.Second {
-		return 0, term.Usagef("--wait is 10s or more, such as 5m")
+		return 0, term.Usagef("--wait must be 10s or more, such as 5m")
 	}
 	return wait, nil
 }
@@ -183,7 +183,7 @@ func minimumParser(flag string, least int) func(string) (int, error) {
 	return func(s string) (int, error) {
 		n, err := strconv.Atoi(s)
 		if err != nil || n < least {
-			return 0, term.Usagef("%s is a whole number, %d or more", flag, least)
+			return 0, term.Usagef("%s must be a whole number, %d or more", flag, least)
 		}
 		return n, nil
 	}
@@ -246,7 +246,7 @@ func printNtfyLink(ctx context.Context, a *app, m memberClient, c pager.Options,
 	}
 	picture, err := qr.Encode(link, qr.L)
 	if err != nil {
-		return bus.E(bus.Internal, "the picture of the link: %w", err)
+		return bus.E(bus.Internal, "cannot draw the QR code of the link: %w", err)
 	}
 	a.Infof("Only %s may see this. On Android, scan it or open the link. On an iPhone, subscribe to the last part of the address, "+
 		"on this server. Then press Confirm in the app.", who)

@@ -316,7 +316,7 @@ func warnIfWorldWritable(a *app, files ...string) {
 			continue
 		}
 		if info, err := os.Stat(file); err == nil && info.Mode().Perm()&0o002 != 0 {
-			a.Infof("WARNING: everybody on this machine can change %s, and so pass for the cluster: %s", file,
+			a.Infof("WARNING: everybody on this machine can change %s, and so impersonate the cluster: %s", file,
 				bus.Command("chmod o-w %s", file))
 		}
 	}

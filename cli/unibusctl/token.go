@@ -52,7 +52,7 @@ func tokenCreateCommand(a *app) *cli.Command {
 		Action: func(c *cli.Context) error {
 			switch {
 			case o.forRooms == (o.token.Account != ""):
-				return term.Usagef("a login token is for either --account ACCOUNT or --rooms")
+				return term.Usagef("a login token needs either --account ACCOUNT or --rooms")
 			case o.user == "" && a.settings.direct:
 				return term.Usagef("with --direct, name the machine: --user USER")
 			case c.IsSet("out") && o.out == "":
@@ -123,7 +123,7 @@ func deliverToken(a *app, created bus.LoginTokenCreated, file string, toFile boo
 // withdrawLostToken revokes a token whose secret could not be delivered, and returns the error for that.
 func withdrawLostToken(ctx context.Context, b backend, id string, cause error) error {
 	if _, err := b.RevokeLoginToken(ctx, id); err != nil {
-		return bus.E(bus.Invalid, "the token is created, and its secret is lost: %w", cause).WithHint("unibusctl token revoke %s", id)
+		return bus.E(bus.Invalid, "the token was created, but its secret is lost: %w", cause).WithHint("unibusctl token revoke %s", id)
 	}
 	return bus.E(bus.Invalid, "the token cannot be written, and is revoked again: %w", cause)
 }

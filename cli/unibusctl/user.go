@@ -363,7 +363,7 @@ func userRevokeCommand(a *app) *cli.Command {
 		Action: func(c *cli.Context) error {
 			if _, err := bus.ParseHandle(o.user); o.onlyThisKey && err == nil {
 				return &term.UsageError{
-					Problem: "--only-this-key is for a key; a handle means the person",
+					Problem: "--only-this-key needs a key, not a handle",
 					Next:    "unibusctl user show " + o.user,
 				}
 			}
@@ -693,7 +693,7 @@ func checkHandleAvailable(ctx context.Context, a *app, b backend, u bus.UserInfo
 	if err == nil && slices.ContainsFunc(invites, func(i bus.InviteInfo) bool {
 		return i.Handle == h && i.Status == bus.InviteOpen && i.Dead == "" && clusterNow(a).Before(i.ExpiresAt)
 	}) {
-		err = bus.E(bus.Conflict, "handle %s belongs to whoever uses its invite", h).WithHint("unibusctl invite list")
+		err = bus.E(bus.Conflict, "handle %s is reserved by an invite", h).WithHint("unibusctl invite list")
 	}
 	return err
 }

@@ -2,7 +2,6 @@ package main
 
 import (
 	"cmp"
-	"fmt"
 	"strings"
 	"time"
 
@@ -93,13 +92,6 @@ func printClosedLetters(a *app, o deadLetterOptions, verb string, result bus.Dea
 	}
 	doc := map[string]any{"room": o.room, "name": o.name, "done": result.Done, "unconfirmed": result.Unconfirmed, "refused": result.Refused}
 	return a.PrintResult(doc, "%s %s of queue %s", verb, term.Pluralize(len(result.Done), "dead letter"), o.name)
-}
-
-func countWere(jobs int) string {
-	if jobs == 1 {
-		return "1 job was"
-	}
-	return fmt.Sprint(jobs, " jobs were")
 }
 
 func printPaused(a *app, room bus.RoomID, name string, isPaused, already bool) error {

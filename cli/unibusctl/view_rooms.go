@@ -133,7 +133,7 @@ func explainReplacedKeys(a *app, members []bus.MemberInfo) {
 			rebuilt = append(rebuilt, m)
 			continue
 		}
-		a.Infof("whoever makes another person's key can read and write in their place: ask %s whether theirs is their own", m.DisplayName())
+		a.Infof("whoever makes another person's key can read and write in their place: ask %s whether they made their new key", m.DisplayName())
 	}
 	if len(rebuilt) == 1 {
 		a.Infof("%s", messaging.RebuiltHostNotice(rebuilt[0]))

@@ -96,7 +96,7 @@ func (w *world) checkJobRoomSettings(t *testing.T) {
 	w.run(w.owner, 0, "", "room", "create", "limits", "--jobs", "--max-bytes", "2MiB")
 	w.run(w.owner, 1, "no limits of age or count", "room", "set", "limits", "--max-messages", "5", "--yes")
 	w.run(w.owner, 1, "cannot shrink", "room", "set", "limits", "--max-bytes", "1MiB", "--yes")
-	w.run(w.owner, 1, "stays one", "room", "set", "limits", "--jobs=false")
+	w.run(w.owner, 1, "cannot be changed back", "room", "set", "limits", "--jobs=false")
 	// A client of an earlier release does not know the setting, and leaves it out.
 	must(w.SDK(t, w.owner).PatchRoom(timeout(t), "limits", bus.RoomPatch{Retention: &bus.Retention{MaxBytes: 3 << 20}}))(t)
 	w.run(w.owner, 0, `"jobs": true`, "room", "show", "limits", "--json")

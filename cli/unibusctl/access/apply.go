@@ -289,14 +289,14 @@ func (a *applier) printPlan(p Plan) error {
 	case p.Incomplete != nil:
 		return p.Incomplete
 	case len(p.Steps) == 0 && a.Check && p.ManualFixes > 0:
-		return bus.E(bus.Conflict, "the state differs from the file in %d places that apply cannot change", p.ManualFixes).
+		return bus.E(bus.Conflict, "the state differs from the file in %s that apply cannot change", term.Pluralize(p.ManualFixes, "place")).
 			WithHint("run the commands above, or correct the file")
 	case len(p.Steps) == 0:
 		return a.printNoChanges()
 	case a.Check && a.Prune:
-		return bus.E(bus.Conflict, "%d changes are needed", len(p.Steps)).WithHint("unibusctl apply %s --prune --yes", a.Args)
+		return bus.E(bus.Conflict, "%s needed", term.CountAre(len(p.Steps), "change")).WithHint("unibusctl apply %s --prune --yes", a.Args)
 	case a.Check:
-		return bus.E(bus.Conflict, "%d changes are needed", len(p.Steps)).WithHint("unibusctl apply %s --yes", a.Args)
+		return bus.E(bus.Conflict, "%s needed", term.CountAre(len(p.Steps), "change")).WithHint("unibusctl apply %s --yes", a.Args)
 	}
 	a.Infof("nothing was changed; add --yes to make these changes")
 	return nil

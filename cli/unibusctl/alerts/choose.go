@@ -50,7 +50,7 @@ func Find(open []Alert, word string) ([]Alert, error) {
 		found = these
 	}
 	if found == nil {
-		return nil, bus.E(bus.NotFound, "no open alert is %.40q", word)
+		return nil, bus.E(bus.NotFound, "no open alert matches %.40q", word)
 	}
 	return found, nil
 }

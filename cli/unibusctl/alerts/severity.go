@@ -40,7 +40,7 @@ func ParseSeverity(name string) (Severity, error) {
 			return s, nil
 		}
 	}
-	return 0, bus.E(bus.Invalid, "a severity is info, warning or critical, not %.40q", bus.RedactSecrets(name))
+	return 0, bus.E(bus.Invalid, "the severity must be info, warning or critical, not %.40q", bus.RedactSecrets(name))
 }
 
 func (s Severity) String() string {

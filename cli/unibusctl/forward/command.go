@@ -78,7 +78,7 @@ func (f *Forwarder) RunUntil(ctx context.Context, m client.Message, sender strin
 		return nil
 	}
 	if err := f.PrintText(string(output)); err != nil { // the command has succeeded, so this is only a warning
-		f.Infof("WARNING: what the command says cannot be printed: %v", err)
+		f.Infof("WARNING: cannot print the command's output: %v", err)
 	}
 	if omitted > 0 {
 		f.WarnAlways("the command's stdout is cut after 64 KiB, and %d bytes are left out; let it write to a file", omitted)

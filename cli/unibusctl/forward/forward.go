@@ -70,7 +70,7 @@ func (f *Forwarder) LoadCursor(room bus.RoomID) (next uint64, at time.Time, err 
 		return 0, at, nil
 	}
 	if err != nil {
-		return 0, at, bus.E(bus.Invalid, "the position in room %s cannot be read: %w", room, err)
+		return 0, at, bus.E(bus.Invalid, "the cursor for room %s cannot be read: %w", room, err)
 	}
 	if len(bytes.TrimSpace(raw)) == 0 { // pre-created for a container, which can only mount an existing file
 		return 0, at, nil
@@ -79,11 +79,11 @@ func (f *Forwarder) LoadCursor(room bus.RoomID) (next uint64, at time.Time, err 
 	switch err := json.Unmarshal(raw, &p); {
 	case err != nil || p.Next == 0:
 		return 0, at, bus.E(bus.Invalid,
-			"%s contains no position in a room; without this file, the command gets only new messages", f.CursorFile).
+			"%s contains no cursor; without this file, the command gets only new messages", f.CursorFile).
 			WithHint("mv %s %s", f.CursorFile, f.CursorFile+".old")
 	case p.Room != room:
 		return 0, at, bus.E(bus.Conflict,
-			"%s contains a position in room %s, not in %s: each room needs a file of its own", f.CursorFile, p.Room, room)
+			"%s contains a cursor for room %s, not in %s: each room needs a file of its own", f.CursorFile, p.Room, room)
 	}
 	return p.Next, p.At, nil
 }
@@ -179,7 +179,7 @@ func truncate(m client.Message, text []byte) []byte {
 	return []byte(prefix)
 }
 
-var errDeleted = errors.New("the message is hidden")
+var errDeleted = errors.New("the message was deleted")
 
 // wasDeleted reports whether m has been deleted. If no node answers, it returns false, and m is delivered.
 func (f *Forwarder) wasDeleted(ctx context.Context, m client.Message) bool {

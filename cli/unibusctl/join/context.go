@@ -73,7 +73,7 @@ func (n NATSContext) Write(con *term.Console, label, name string, selected bool)
 			continue
 		}
 		if con.IsStdin(*p) {
-			return "", "", term.Usagef("a context keeps the names of files: none can be -")
+			return "", "", term.Usagef("a context stores file names, so no file can be -")
 		}
 		if *p, err = filepath.Abs(*p); err != nil {
 			return "", "", err
@@ -98,7 +98,7 @@ func (n NATSContext) Write(con *term.Console, label, name string, selected bool)
 	}
 	path = filepath.Join(dir, "context", name+".json")
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
-		return "", "", fmt.Errorf("make the directory of contexts: %w", err)
+		return "", "", fmt.Errorf("cannot create the directory of contexts: %w", err)
 	}
 	if err := term.WriteFile(path, append(value, '\n'), 0o600, true); err != nil {
 		return "", "", err
@@ -168,7 +168,7 @@ func natsConfigDir(getenv func(string) string) (string, error) {
 	}
 	me, err := user.Current()
 	if err != nil {
-		return "", fmt.Errorf("find the home directory: %w", err)
+		return "", fmt.Errorf("cannot find the home directory: %w", err)
 	}
 	return filepath.Join(me.HomeDir, ".config", "nats"), nil
 }

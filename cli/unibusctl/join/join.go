@@ -144,7 +144,7 @@ func (s *Session) CheckCA() error {
 		if s.CA == "" {
 			return &term.UsageError{
 				Problem: "the CA is not known: set --ca FILE, or --ca-pin HEX as unibusctl invite create prints it",
-				Next:    "ask who invited you for the whole command",
+				Next:    "ask the person who invited you for the whole command",
 			}
 		}
 		if s.CA == bus.SystemCA {
@@ -154,10 +154,10 @@ func (s *Session) CheckCA() error {
 		return err
 	}
 	if raw, err := hex.DecodeString(pin); err != nil || len(raw) != sha256.Size {
-		return term.Usagef("--ca-pin is no SHA-256 in hex")
+		return term.Usagef("--ca-pin is not a SHA-256 fingerprint in hex")
 	}
 	if s.CA != "" && !containsOnlyCert(s.CA, pin) {
-		return bus.E(bus.Invalid, "%s is not the CA with the fingerprint %s, and nothing else", s.CA, pin).WithHint("leave --ca out")
+		return bus.E(bus.Invalid, "%s is not the CA with the fingerprint %s, or contains other certificates too", s.CA, pin).WithHint("leave --ca out")
 	}
 	if s.CA == "" && !containsOnlyCert(s.Profile.CA, pin) {
 		s.CAFingerprint = pin
@@ -335,7 +335,7 @@ func (s *Session) Redeem(ctx context.Context, api *client.Client) (r Result, err
 			_ = os.RemoveAll(s.Profile.Dir) // the key was never registered
 		}
 		return r, bus.E(bus.Unauthenticated, "the invite is not accepted: it is mistyped, used, expired or withdrawn").
-			WithHint("ask who invited you for a new one; for a fleet, an admin runs invite renew")
+			WithHint("ask the person who invited you for a new one; for a fleet, an admin runs invite renew")
 	}
 	if err == nil {
 		r.User, err = api.Me(ctx)
@@ -360,7 +360,7 @@ func (s *Session) Connect(ctx context.Context, id sig.Signer, r *Result) (err er
 	}
 	if err := connectErr; err != nil {
 		return bus.E(bus.Unavailable, "%s is registered, but cannot connect to NATS yet: %w", r.User.Handle, err).
-			WithHint("repeat the command. If it fails again, ask who invited you whether a firewall blocks %s, or for the right --nats-url", nodes.WithoutUserinfo(s.NATSURL))
+			WithHint("repeat the command. If it fails again, ask the person who invited you whether a firewall blocks %s, or for the right --nats-url", nodes.WithoutUserinfo(s.NATSURL))
 	}
 	r.Server = server
 	return nil
@@ -382,7 +382,7 @@ func (s *Session) renameAndSelectProfile(handle string) error {
 			}
 		}
 		if err := os.Rename(s.Profile.Dir, filepath.Join(dir, name)); err != nil {
-			return fmt.Errorf("name the profile: %w", err)
+			return fmt.Errorf("cannot rename the profile: %w", err)
 		}
 		p, err := client.OpenProfile(s.Getenv, filepath.Join(dir, name))
 		if err != nil {

@@ -141,7 +141,7 @@ func (s *Session) authorize(ctx context.Context, auth *Authorization, nonce stri
 func (a *Authorization) loginURL(redirect, state, nonce, verifier string) (string, error) {
 	params, err := url.ParseQuery(a.clientConfig.Params)
 	if err != nil {
-		return "", bus.E(bus.Invalid, "the parameters of the provider's page are wrong: %w",
+		return "", bus.E(bus.Invalid, "invalid parameters for the provider's login page: %w",
 			err).WithHint("ask an admin: params in the access file")
 	}
 	config := oauth2.Config{
@@ -236,7 +236,7 @@ type redirectListener struct {
 func listenForRedirect(ctx context.Context, redirect string) (*redirectListener, error) {
 	u, err := url.Parse(redirect)
 	if err != nil {
-		return nil, bus.E(bus.Invalid, "the redirect of the provider is wrong: %w",
+		return nil, bus.E(bus.Invalid, "invalid redirect URI for the provider: %w",
 			err).WithHint("ask an admin: redirect in the access file")
 	}
 	host := u.Hostname()
@@ -245,7 +245,7 @@ func listenForRedirect(ctx context.Context, redirect string) (*redirectListener,
 	}
 	l, err := new(net.ListenConfig).Listen(ctx, "tcp", net.JoinHostPort(host, cmp.Or(u.Port(), "0")))
 	if err != nil {
-		return nil, bus.E(bus.Unavailable, "the browser cannot come back to %s: %w", redirect,
+		return nil, bus.E(bus.Unavailable, "cannot listen for the browser's redirect on %s: %w", redirect,
 			err).WithHint("end the program that uses this port, and repeat the command")
 	}
 	_, port, _ := net.SplitHostPort(l.Addr().String())
@@ -306,7 +306,7 @@ func (s *Session) SignIn(ctx context.Context, api *client.Client, auth Authoriza
 	}
 	r.Change, err = api.SignIn(ctx, in)
 	if e := new(bus.Error); errors.As(err, &e) && e.Code == bus.Unauthenticated && e.Hint == "" {
-		return r, bus.E(bus.Unauthenticated, "the nodes do not accept what the provider says").
+		return r, bus.E(bus.Unauthenticated, "the nodes do not accept the provider's token").
 			WithHint("%s; if they refuse again, an admin finds the reason with unibusctl sso test, or journalctl -u unibus-membership",
 				bus.ShellLiteral(s.Command))
 	}

@@ -69,7 +69,7 @@ type CheckOptions struct {
 // ValidateCheckOptions returns a usage error if rate, size or duration are out of range.
 func ValidateCheckOptions(o CheckOptions) error {
 	if o.Rate < 1 || o.Rate > 10_000 || o.Size < checkHeaderSize || o.Size > MaxMessageSize/2 || o.Duration <= 0 {
-		return term.Usagef("--rate is 1 to 10000, --size %d to %d, --duration more than nothing", checkHeaderSize, MaxMessageSize/2)
+		return term.Usagef("--rate must be 1 to 10000, --size %d to %d, and --duration positive", checkHeaderSize, MaxMessageSize/2)
 	}
 	return nil
 }
@@ -143,7 +143,7 @@ func (c *checker) run(ctx context.Context) (r checkReport, err error) {
 	defer conn.Close()
 	var id [8]byte
 	if _, err := io.ReadFull(c.Rand, id[:]); err != nil {
-		return r, fmt.Errorf("randomness: %w", err)
+		return r, fmt.Errorf("cannot read random bytes: %w", err)
 	}
 	c.runID = hex.EncodeToString(id[:])
 	clean, err := c.makeRoom(ctx)

@@ -40,7 +40,7 @@ func (s *Session) WithLease(
 	return s.retryUntilStarted(ctx, func() (started bool, err error) {
 		err = s.withRoom(ctx, opts.Room, func(ctx context.Context, r *client.Room, o *outageReporter) error {
 			if !r.Durable() {
-				return bus.E(bus.Conflict, "room %s stores no messages, so a forwarder has no cursor in it",
+				return bus.E(bus.Conflict, "room %s stores no messages, so it cannot have a forwarder",
 					opts.Room).WithHint("unibusctl room sub %s --exec COMMAND", opts.Room)
 			}
 			started = true

@@ -42,17 +42,17 @@ func parsePipeLine(line string, o *client.OutgoingMessage) (in pipeLine, err err
 	hasMessageFields := in.Topic != "" || in.ID != "" || in.Headers != nil
 	switch {
 	case isRequest && isResponse:
-		problem = "a line has responses or reply_to, not both"
+		problem = "a line may have responses or reply_to, not both"
 	case in.Timeout != 0 && !isRequest:
-		problem = "timeout is for a request, which has responses"
+		problem = "timeout is only valid in a request, which has responses"
 	case in.Failure != nil && !isResponse:
-		problem = "failure is for a response, which has reply_to"
+		problem = "failure is only valid in a response, which has reply_to"
 	case isRequest && (*in.Responses < 0 || !isTimeoutValid):
-		problem = "responses is 0 or more, and timeout at most 60 seconds"
+		problem = "responses must be 0 or more, and timeout at most 60 seconds"
 	case isRequest && in.ID != "":
-		problem = "a request is never repeated, and has no id"
+		problem = "a request must not have an id"
 	case isResponse && hasMessageFields:
-		problem = "a response has no topic, id or headers"
+		problem = "a response must not have a topic, id or headers"
 	}
 	if problem != "" {
 		return in, bus.E(bus.Invalid, "%s", problem).WithHint("unibusctl help requests")
@@ -165,7 +165,7 @@ func (p *pipe) reply(ctx context.Context, in pipeLine, data []byte) (bus.RoomID,
 	case !ok:
 		return in.Room, bus.E(bus.NotFound, "this pipe has received no request %d, or too long ago", in.ReplyTo)
 	case in.Room != "" && in.Room != request.Room:
-		return in.Room, bus.E(bus.Invalid, "request %d is of room %s, and a response stays in its room", in.ReplyTo, request.Room)
+		return in.Room, bus.E(bus.Invalid, "request %d came from room %s, so its response must go there", in.ReplyTo, request.Room)
 	}
 	ctx, cancel := p.WithTimeout(ctx, defaultRequestTimeout)
 	defer cancel()

@@ -16,12 +16,12 @@ func FuzzPipeLine(f *testing.F) {
 		`{"reply_to":1,"failure":{"code":400,"description":"no"}}`: "",
 		`{"reply_to":1}`: "neither text nor data",
 		`{"reply_to":1,"text":"x","responses":1}`:               "not both",
-		`{"reply_to":1,"text":"x","topic":"t"}`:                 "has no topic",
-		`{"room":"ops","topic":"t","timeout":1}`:                "timeout is for a request",
-		`{"room":"ops","topic":"t","failure":{}}`:               "failure is for a response",
+		`{"reply_to":1,"text":"x","topic":"t"}`:                 "must not have a topic",
+		`{"room":"ops","topic":"t","timeout":1}`:                "timeout is only valid in a request",
+		`{"room":"ops","topic":"t","failure":{}}`:               "failure is only valid in a response",
 		`{"room":"ops","topic":"t","responses":-1}`:             "0 or more",
 		`{"room":"ops","topic":"t","responses":1,"timeout":61}`: "at most 60 seconds",
-		`{"room":"ops","topic":"t","responses":1,"id":"a"}`:     "has no id",
+		`{"room":"ops","topic":"t","responses":1,"id":"a"}`:     "must not have an id",
 	} {
 		_, err := parsePipeLine(line, new(client.OutgoingMessage))
 		if (err == nil) != (problem == "") || (err != nil && !strings.Contains(err.Error(), problem)) {

@@ -190,7 +190,7 @@ func (s *Session) resolveFrom(ctx context.Context, r *client.Room, from From) (F
 		return from, err
 	}
 	if day, err := bus.ParseTime(from.text); err == nil {
-		s.Infof("room %s has had %d messages, so %s is a date", r.ID(), next-1, from.text)
+		s.Infof("room %s ends with message %d, so %s is a date", r.ID(), next-1, from.text)
 		return From{text: from.text, start: client.FromTime(day), query: client.MessageQuery{Since: day}}, nil
 	}
 	s.Infof("WARNING: room %s ends with message %d, and has no message %d yet", r.ID(), next-1, seq)
@@ -270,7 +270,7 @@ func (p *linePublisher) run(ctx context.Context) error {
 		case <-ctx.Done():
 		}
 		if ctx.Err() != nil {
-			p.Infof("%d messages were sent; %d more may have been sent", p.sent, len(p.inFlight))
+			p.Infof("%s sent; %d more may have been sent", term.CountWere(p.sent, "message"), len(p.inFlight))
 			return ctx.Err()
 		}
 		if !more {
@@ -284,7 +284,7 @@ func (p *linePublisher) run(ctx context.Context) error {
 		return err
 	}
 	if err := readErr(); err != nil {
-		return bus.E(bus.Invalid, "stdin, after %d messages: %w", p.sent, err)
+		return bus.E(bus.Invalid, "stdin, after %s: %w", term.Pluralize(p.sent, "message"), err)
 	}
 	if p.sent == 0 {
 		p.Infof("stdin was empty: nothing was sent")
@@ -304,7 +304,7 @@ func (p *linePublisher) send(ctx context.Context, line stdinLine) error {
 	}
 	if err != nil {
 		err = errors.Join(p.drain(ctx, 0), err)
-		p.Infof("%d messages before this line were sent, and nothing after it", p.sent)
+		p.Infof("%s sent before this line, and nothing after it", term.CountWere(p.sent, "message"))
 		return err
 	}
 	for warned := false; ; warned = true {
@@ -357,7 +357,7 @@ const fullRoomRetryInterval = 3 * time.Second
 func (p *linePublisher) completeOldest(err error) error {
 	if err != nil {
 		if p.sent > 0 {
-			p.Infof("%d messages were sent before", p.sent)
+			p.Infof("%s sent before", term.CountWere(p.sent, "message"))
 		}
 		return err
 	}

@@ -90,7 +90,7 @@ func readLine(in *bufio.Reader, limit int) (stdinLine, error) {
 		line = bytes.TrimSuffix(line, []byte("\r"))
 		if long || len(line) > limit {
 			return stdinLine{err: bus.E(bus.Invalid, "the line is longer than %d KiB, and was not sent",
-				limit>>10).WithHint("unibusctl room put ROOM FILE, for what is no message")}, err
+				limit>>10).WithHint("unibusctl room put ROOM FILE stores it as a file")}, err
 		}
 		return stdinLine{text: string(line)}, err
 	}

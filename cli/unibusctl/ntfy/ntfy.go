@@ -79,7 +79,7 @@ func ParseURL(s string) (*url.URL, error) {
 			"set NTFY_USER and NTFY_PASSWORD in the file of --env-file instead")
 	}
 	if err != nil || !slices.Contains([]string{"http", "https"}, u.Scheme) || u.Host == "" || u.RawQuery+u.Fragment != "" {
-		return nil, bus.E(bus.Invalid, "the address of an ntfy server looks like https://ntfy.example.org")
+		return nil, bus.E(bus.Invalid, "invalid ntfy address: it must look like https://ntfy.example.org")
 	}
 	u.Path = strings.TrimRight(u.Path, "/")
 	return u, nil
@@ -160,7 +160,7 @@ func (s *Server) Notify(ctx context.Context, n Notification) error {
 		body, err = s.encode(n)
 	}
 	if err != nil {
-		return bus.E(bus.Internal, "encode a notification: %w", err)
+		return bus.E(bus.Internal, "cannot encode a notification: %w", err)
 	}
 	return s.send(ctx, http.MethodPost, "/", body)
 }

@@ -59,7 +59,7 @@ func ParseEnvFile(data []byte) (f EnvFile, err error) {
 			return EnvFile{}, bus.E(bus.Invalid, "line %d: the quote of %s is not closed", line, a.Name)
 		}
 		if strings.ContainsRune(a.Value, 0) {
-			return EnvFile{}, bus.E(bus.Invalid, "line %d: %s has a zero byte", line, a.Name)
+			return EnvFile{}, bus.E(bus.Invalid, "line %d: %s contains a NUL byte", line, a.Name)
 		}
 		f.Assignments = append(f.Assignments, a)
 	}

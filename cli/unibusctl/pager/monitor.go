@@ -370,7 +370,7 @@ func ping(ctx context.Context, u *url.URL) error {
 func ParsePingURL(s string) (*url.URL, error) {
 	u, err := url.Parse(s)
 	if err != nil || !slices.Contains([]string{"http", "https"}, u.Scheme) || u.Host == "" {
-		return nil, bus.E(bus.Invalid, "the address of a monitor looks like https://monitor.example.org/ping/ID")
+		return nil, bus.E(bus.Invalid, "invalid monitor address: it must look like https://monitor.example.org/ping/ID")
 	}
 	return u, nil
 }

@@ -100,7 +100,7 @@ func (c *Console) InputPath(path string) (string, error) {
 func (c *Console) SpoolStdin() (*os.File, error) {
 	f, err := os.CreateTemp("", "unibus-*")
 	if err != nil {
-		return nil, fmt.Errorf("keep stdin: %w", err)
+		return nil, fmt.Errorf("cannot save stdin to a temporary file: %w", err)
 	}
 	err = os.Remove(f.Name())
 	if err == nil {
@@ -111,7 +111,7 @@ func (c *Console) SpoolStdin() (*os.File, error) {
 	}
 	if err != nil {
 		_ = f.Close()
-		return nil, fmt.Errorf("keep stdin: %w", err)
+		return nil, fmt.Errorf("cannot save stdin to a temporary file: %w", err)
 	}
 	return f, nil
 }

@@ -24,8 +24,8 @@ var olderPhrases = strings.NewReplacer(
 )
 
 // pluralAfterOne matches the number 1 followed by one of a fixed set of plural nouns, as in "1 files".
-var pluralAfterOne = regexp.MustCompile(`(^|[\s(])1 (block|byte|certificate|change|client|connection|document|file|line|member|` +
-	`message|node|place|record|replica|room|route|stream)s\b( are| were| have)?`)
+var pluralAfterOne = regexp.MustCompile(`(^|[\s(])1 (account|block|byte|certificate|change|check|client|connection|consumer|day|` +
+	`document|file|host|line|member|message|node|place|record|replica|room|route|service|stream|user)s\b( are| were| have)?`)
 
 var singularVerbs = map[string]string{" are": " is", " were": " was", " have": " has"}
 
@@ -58,4 +58,20 @@ func JoinFirst(names []string, limit, total int) string {
 		text += fmt.Sprintf(" and %d more", more)
 	}
 	return text
+}
+
+// CountAre returns "1 change is" or "2 changes are".
+func CountAre(n int, noun string) string {
+	if n == 1 {
+		return Pluralize(n, noun) + " is"
+	}
+	return Pluralize(n, noun) + " are"
+}
+
+// CountWere returns "1 change was" or "2 changes were".
+func CountWere(n int, noun string) string {
+	if n == 1 {
+		return Pluralize(n, noun) + " was"
+	}
+	return Pluralize(n, noun) + " were"
 }
