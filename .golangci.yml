@@ -1,4 +1,5 @@
 # Run by `make check` in every module. The rules behind the bans are in CONTRIBUTING.md.
+# test/style checks the rules of style that these linters cannot.
 version: "2"
 
 run:
@@ -56,17 +57,17 @@ linters:
           files: ["!**/cli/unibusctl/lint/*.go", "!**/test/**"]
           deny:
             - pkg: github.com/nats-io/nats-server/v2/conf
-              desc: only the linter of configurations reads them (docs/security/decisions/api.md)
+              desc: only cli/unibusctl/lint parses the configuration of nats-server (docs/security/decisions/api.md)
         jwt:
           files: ["!**/services/authcallout/**", "!**/test/**"]
           deny:
             - pkg: github.com/nats-io/jwt
-              desc: only authcallout mints credentials
+              desc: only the auth service issues JWTs
         sys:
           files: ["**/bus/sys/**"]
           deny:
             - pkg: unibus.internal/bus/
-              desc: the wire forms of nats-server stand on the ground floor; bus/sys imports bus only
+              desc: bus/sys imports only the root package bus
         http:
           files: ["!**/services/membership/**"]
           deny:
@@ -78,23 +79,22 @@ linters:
           files: ["!**/cli/unibusctl/*.go", "!**/cli/unibusctl/term/*.go"]
           deny:
             - pkg: github.com/urfave/cli
-              desc: package main of unibusctl reads flags, and its crafts take options
+              desc: only package main and term parse command lines; the other packages take options
         term:
           files: ["**/cli/unibusctl/term/*.go"]
           deny:
             - pkg: unibus.internal/cli
-              desc: the console knows no command
+              desc: term imports no other package of unibusctl
             - pkg: unibus.internal/bus/
-              desc: of unibus the console knows the errors only
-        # Access, audit and files stand on the streams: if these knew their records,
-        # all of them would hang together.
+              desc: term imports only the root package bus, for its errors
+        # Access, audit and files build on bus/stream. If it imported them,
+        # each would depend on all the others.
         stream:
           files: ["**/bus/stream/*.go"]
           deny:
             - pkg: unibus.internal/bus/
-              desc: bus/stream imports bus alone; pass in what it has to know
-        # Who may do what, the proof that it is current, and changes stand on each other in
-        # this order.
+              desc: bus/stream imports only the root package bus; pass in what it needs
+        # bus/change builds on bus/lease, and bus/lease on bus/access.
         access:
           files: ["**/bus/access/*.go"]
           list-mode: lax
@@ -105,9 +105,9 @@ linters:
             - unibus.internal/bus/access$
           deny:
             - pkg: unibus.internal/bus/
-              desc: bus/access answers from records that it is given
+              desc: bus/access decides from the records that it is given
             - pkg: github.com/nats-io/nats.go
-              desc: bus/access asks nobody
+              desc: bus/access makes no requests
             - pkg: sync
               desc: bus/access has no locks; a Table that others read never changes
         lease:
@@ -119,39 +119,39 @@ linters:
             - unibus.internal/bus/sys
           deny:
             - pkg: unibus.internal/bus/
-              desc: a proof knows records and servers, and nobody who changes them
+              desc: bus/lease imports only access, stream and sys, and nothing that changes records
         change:
           files: ["**/bus/change/*.go", "**/bus/roomkeys/*.go"]
           deny:
             - pkg: unibus.internal/bus/files
               desc: files of rooms build on bus/change, not the other way round
             - pkg: unibus.internal/bus/history
-              desc: what rooms say decides nothing about access
+              desc: access never depends on the messages of a room
             - pkg: unibus.internal/bus/rescue
-              desc: a rescue makes changes, not the other way round
-        # Settings, sequences and timeouts of JetStream decide whether an answer is
-        # true. Few places may get them wrong.
+              desc: bus/rescue builds on bus/change, not the other way round
+        # A wrong setting, sequence or timeout of JetStream gives stale results,
+        # so only few packages use it directly.
         jetstream:
           files: ["!**/bus/{stream,replica,lease,change,rescue,audit,files,history}/*.go", "!**/services/membership/recorder/*.go", "!**/cli/unibusctl/convert/*.go", "!**/test/**",
             # These manage the consumers of users, and define no stream.
             "!**/services/membership/internal/queues/*.go", "!**/cli/unibusctl/backup/*cursors.go", "!**/bus/client/{queue,jetstream_api,last_value}.go"]
           deny:
             - pkg: github.com/nats-io/nats.go/jetstream
-              desc: ask bus/stream, or a package that builds on it
+              desc: use bus/stream, or a package that builds on it
         admin:
           files: ["!**/bus/admin/**", "!**/services/membership/**", "!**/cli/unibusctl/**", "!**/test/**"]
           deny:
             - pkg: unibus.internal/bus/admin
-              desc: only the API and unibusctl administer; what is below does not know them
+              desc: only the membership service and unibusctl use bus/admin
         client:
           files: ["**/bus/client/**"]
           deny:
             - pkg: unibus.internal/bus/access
-              desc: the SDK speaks to the API and to rooms, never to the records
+              desc: the SDK uses the API and rooms, and never reads the records
             - pkg: unibus.internal/bus/lease
-              desc: the SDK speaks to the API and to rooms, never to the records
-        # The audit records what the rest does: it must not be able to ask the rest,
-        # nor wait for it.
+              desc: the SDK uses the API and rooms, and never reads the records
+        # The audit log records what the other packages do, so it must not call them
+        # or wait for them.
         audit:
           files: ["**/bus/audit/*.go"]
           list-mode: lax
@@ -160,8 +160,8 @@ linters:
             - unibus.internal/bus/replica
           deny:
             - pkg: unibus.internal/bus/
-              desc: bus/audit imports bus, bus/stream and bus/replica alone
-        # The crafts of unibusctl stand in a row, and each may import those before it:
+              desc: bus/audit imports only bus, bus/stream and bus/replica
+        # The packages of unibusctl are layers, and each may import only those before it:
         # term, nodes, pki, nodeconf, lint, deploy and doctor, rollout.
         nodes:
           files: ["**/cli/unibusctl/nodes/*.go"]
@@ -170,7 +170,7 @@ linters:
             - unibus.internal/cli/unibusctl/term
           deny:
             - pkg: unibus.internal/cli
-              desc: a node is reached, whatever it is reached for
+              desc: nodes imports only term
         pki:
           files: ["**/cli/unibusctl/pki/*.go"]
           list-mode: lax
@@ -179,20 +179,20 @@ linters:
             - unibus.internal/cli/unibusctl/nodes
           deny:
             - pkg: unibus.internal/cli
-              desc: certificates are files; how they get to a node is another matter
+              desc: pki imports only term and nodes; deploy installs its files
             - pkg: net/http
-              desc: pki speaks with nobody
+              desc: pki opens no connections
             - pkg: crypto/tls
-              desc: pki speaks with nobody
+              desc: pki opens no connections
         deploy:
           files: ["**/cli/unibusctl/deploy/*.go"]
           deny:
             - pkg: unibus.internal/cli/unibusctl/rollout
-              desc: a deployment brings files and restarts nothing
+              desc: deploy installs files and restarts nothing
             - pkg: unibus.internal/cli/unibusctl/doctor
-              desc: a deployment brings files to a cluster that need not run
+              desc: deploy must work while the cluster is down
             - pkg: github.com/nats-io/nats.go
-              desc: a deployment brings files to a cluster that need not run
+              desc: deploy must work while the cluster is down
         rollout:
           files: ["**/cli/unibusctl/rollout/*.go"]
           deny:
@@ -209,7 +209,7 @@ linters:
             - unibus.internal/cli/unibusctl/pki
           deny:
             - pkg: unibus.internal/cli
-              desc: a configuration is rendered without knowing how it gets to its node
+              desc: nodeconf imports only term, nodes and pki; deploy installs its files
         lint:
           files: ["**/cli/unibusctl/lint/*.go"]
           list-mode: lax
@@ -220,21 +220,21 @@ linters:
             - unibus.internal/cli/unibusctl/nodeconf
           deny:
             - pkg: unibus.internal/cli
-              desc: a configuration is judged by its files, before any server has it
+              desc: lint checks files only, and imports only term, nodes, pki and nodeconf
         doctor:
           files: ["**/cli/unibusctl/doctor/*.go"]
           deny:
             - pkg: unibus.internal/cli/unibusctl/deploy
-              desc: an examination changes no node
+              desc: doctor changes no node
             - pkg: unibus.internal/cli/unibusctl/rollout
-              desc: the gate of a rollout may ask doctor, never the other way round
+              desc: rollout may use doctor, not the other way round
         backup:
           files: ["**/cli/unibusctl/backup/*.go"]
           deny:
             - pkg: unibus.internal/cli/unibusctl/nodes
-              desc: a backup knows records and rooms, and no node
+              desc: a backup reads records and rooms, and needs no access to nodes
             - pkg: unibus.internal/cli/unibusctl/pki
-              desc: a backup knows records and rooms, and no node
+              desc: a backup reads records and rooms, and needs no access to nodes
         ui:
           files: ["**/cli/unibusctl/ui/*.go"]
           list-mode: lax
@@ -245,11 +245,11 @@ linters:
             - unibus.internal/cli/unibusctl/nodes
           deny:
             - pkg: unibus.internal/cli
-              desc: the page asks nodes for their health and changes none
+              desc: the web UI only reads the health of nodes, and imports only term, alerts, messaging and nodes
             - pkg: unibus.internal/bus/lease
-              desc: the page is a person, who has the API and the SDK
+              desc: the web UI acts as a user, through the API and the SDK
             - pkg: unibus.internal/bus/stream
-              desc: the page is a person, who has the API and the SDK
+              desc: the web UI acts as a user, through the API and the SDK
         unibusctl:
           files: ["**/cli/unibusctl/*.go", "!**/*_test.go"]
           deny:
@@ -270,9 +270,9 @@ linters:
             - unibus.internal/bus/client$
           deny:
             - pkg: unibus.internal/cli
-              desc: who talks in rooms knows no node
+              desc: messaging imports no package that administers nodes
             - pkg: unibus.internal/bus/
-              desc: who talks in rooms is a user, who has the SDK
+              desc: messaging acts as a user, through the SDK
         pager:
           files: ["**/cli/unibusctl/pager/*.go"]
           list-mode: lax
@@ -285,16 +285,16 @@ linters:
             - unibus.internal/bus/client$
           deny:
             - pkg: unibus.internal/cli
-              desc: the pager knows no node
+              desc: pager imports no package that administers nodes
             - pkg: unibus.internal/bus/
-              desc: the pager is a user, who has the SDK
+              desc: pager acts as a user, through the SDK
         join:
           files: ["**/cli/unibusctl/join/*.go"]
           deny:
             - pkg: unibus.internal/bus/admin
-              desc: a newcomer has no rights yet, and an invite
+              desc: a new user has only an invite, and uses the API
             - pkg: unibus.internal/bus/stream
-              desc: a newcomer has no rights yet, and an invite
+              desc: a new user has only an invite, and uses the API
         access-file:
           files: ["**/cli/unibusctl/access/*.go"]
           list-mode: lax
@@ -302,19 +302,18 @@ linters:
             - unibus.internal/cli/unibusctl/term
           deny:
             - pkg: unibus.internal/cli
-              desc: a file about access is applied through admin.Admin, whatever is behind it
+              desc: an access file is applied through admin.Admin, with or without --direct
             - pkg: unibus.internal/bus/change
-              desc: a file about access is applied through admin.Admin, whatever is behind it
+              desc: an access file is applied through admin.Admin, with or without --direct
         alerts:
           files: ["**/cli/unibusctl/alerts/*.go", "!**/*_test.go"]
           deny:
             - pkg: context
-              desc: the messages of a room are the only source of its alerts
+              desc: alerts are computed from a room's messages alone, without I/O
             - pkg: os
-              desc: the messages of a room are the only source of its alerts
+              desc: alerts are computed from a room's messages alone, without I/O
             - pkg: unibus.internal/cli
-              desc: the messages of a room are the only source of its alerts
-        # A craft of unibusctl works for any program that hands it a console.
+              desc: alerts are computed from a room's messages alone, without I/O
         importer:
           files: ["**/cli/unibusctl/importer/*.go"]
           list-mode: lax
@@ -322,7 +321,7 @@ linters:
             - unibus.internal/cli/unibusctl/term
           deny:
             - pkg: unibus.internal/cli
-              desc: an import knows the console and the bus only
+              desc: importer imports only term and the module bus
     nolintlint:
       require-explanation: true
       require-specific: true
