@@ -268,8 +268,8 @@ fuzz: ## Fuzz every fuzz target for FUZZTIME, then a cluster by its own OpenAPI 
 			go test -run '^$$' -fuzz "^$$f\$$" -fuzztime $(FUZZTIME) -fuzzminimizetime 10x $$p; done; done) || exit; done
 	$(IN_TEST) UNIBUS_SEED=$(or $(SEED),$$(date +%s)) $(RACE) -count=1 -v -timeout 30m -run 'SchemaFuzz' ./api
 
-.PHONY: check check-needs check-tools check-format check-lint check-modules check-config check-shell check-units check-monitoring check-package check-tree check-docs check-javascript
-check: check-tree check-docs check-format check-lint check-modules check-shell check-javascript check-units check-monitoring check-package check-config ## Everything that must be clean before a commit, except the tests
+.PHONY: check check-needs check-tools check-format check-style check-lint check-modules check-config check-shell check-units check-monitoring check-package check-tree check-docs check-javascript
+check: check-tree check-docs check-format check-style check-lint check-modules check-shell check-javascript check-units check-monitoring check-package check-config ## Everything that must be clean before a commit, except the tests
 	@echo "check: all clean"
 
 check-needs:
@@ -283,6 +283,9 @@ check-tools: check-needs
 
 check-format: check-tools
 	@bad=$$($(TOOLS)/gofumpt -l $(MODULES) deploy/package/image test/programs/testdata/go); [[ -z $$bad ]] || { echo "not formatted (bin/tools/gofumpt -w .):"; echo "$$bad"; exit 1; }
+
+check-style:
+	@cd test && go test -count=1 ./style
 
 check-lint: check-tools
 	@bad=; for m in $(MODULES); do echo "lint $$m"; (cd $$m && $(TOOLS)/golangci-lint run --config $(CURDIR)/.golangci.yml ./...) || bad+=" $$m"; done; [[ -z $$bad ]] || { echo "not clean:$$bad"; exit 1; }
