@@ -34,6 +34,13 @@ const (
 	HostChanged         = "changed" // the Host of the request differs from RequestedHostHeader
 )
 
+// A client that compares a downloaded file with its Repr-Digest sends DigestCheckHeader with the value DigestCheckClient.
+// The node then does not hash the file too.
+const (
+	DigestCheckHeader = "Unibus-Digest-Check"
+	DigestCheckClient = "client"
+)
+
 // ProcessIDHeader is the response header that identifies the server process by 22 random characters. It is set for every
 // authenticated request. A client can restrict its next request to this process with sig.Bind, which saves the cluster
 // from storing the request's nonce.

@@ -91,6 +91,7 @@ func TestBlobs(t *testing.T) {
 		{"range requests", b.testRangeRequests},
 		{"file permissions by role", b.testFilePermissionsByRole},
 		{"tampered upload is rejected", b.testTamperedUploadIsRejected},
+		{"damaged file is noticed", b.testDamagedFileIsNoticed},
 		{"room file limits hold", b.testRoomFileLimitsHold},
 		{"full store allows deletes", b.testFullStoreAllowsDeletes},
 		{"slow HTTP2 upload succeeds", b.testSlowHTTP2UploadSucceeds},
@@ -313,6 +314,49 @@ func (b *blobWorld) testRangeRequests(t *testing.T) {
 		})
 	if err != nil || !strings.Contains(string(resp.Body), `"unibusctl room get ops 'a .bashrc --force'"`) {
 		t.Errorf("another file now: %s %v", resp, err)
+	}
+}
+
+// A file with a changed chunk must never look whole. The node cuts it off, unless the client has said that it compares the digest,
+// as the SDK does.
+func (b *blobWorld) testDamagedFileIsNoticed(t *testing.T) {
+	b.deleteAllFiles(t)
+	b.waitForNoChunks(t)
+	data := randomBytes(t, 3*files.ChunkSize)
+	b.putFile(t, b.writer, "damaged", data)
+	defer b.deleteAllFiles(t)
+	js, s := b.blobStream(t)
+	var chunk *jetstream.RawStreamMsg
+	cluster.WaitFor(t, 10*time.Second, "the second chunk", func() (err error) { // any replica responds, even one that lags
+		chunk, err = s.GetLastMsgForSubject(t.Context(), "$O.UNIBUS_blobs.C.ops.*.1")
+		return err
+	})
+	if _, err := js.Publish(t.Context(), chunk.Subject, make([]byte, files.ChunkSize)); err != nil {
+		t.Fatal(err)
+	}
+	get := func(h http.Header) (*team.Response, error) {
+		return b.API(1, b.reader).Send(t.Context(), team.Request{Method: "GET", Path: "/v1/rooms/ops/blobs/damaged", Header: h})
+	}
+	cluster.WaitFor(t, 10*time.Second, "the node to cut the file off", func() error {
+		if _, err := get(nil); !errors.Is(err, io.ErrUnexpectedEOF) {
+			return fmt.Errorf("got %w", err)
+		}
+		return nil
+	})
+	cluster.WaitFor(t, 10*time.Second, "the SDK to refuse the file", func() error {
+		var got bytes.Buffer
+		_, err := b.SDK(t, b.reader).GetBlob(t.Context(), "ops", "damaged", &got, sdk.BlobOptions{})
+		if err == nil && !bytes.Equal(got.Bytes(), data) {
+			t.Fatal("the SDK has accepted a damaged file")
+		}
+		if err == nil || bus.CodeOf(err) != bus.Internal {
+			return fmt.Errorf("got %w", err)
+		}
+		return nil
+	})
+	resp, err := get(http.Header{bus.DigestCheckHeader: {bus.DigestCheckClient}})
+	if err != nil || len(resp.Body) != len(data) || resp.Header.Get("Repr-Digest") != sig.DigestOf(data).Field() {
+		t.Errorf("a client that compares the digest got %v, want all bytes and the digest of the upload", err)
 	}
 }
 

@@ -52,6 +52,8 @@ type getBlobRequest struct {
 	blobPath
 	IfMatch blobTag `header:"If-Match" doc:"the ETag of the file, to continue an interrupted download"`
 	Range   string  `header:"Range" maxLength:"100" doc:"one range of bytes; for anything else the response is the whole file"`
+
+	DigestCheck string `header:"Unibus-Digest-Check" maxLength:"16" doc:"client, if the client compares the file with Repr-Digest. Otherwise the node does, and cuts off a damaged file"`
 }
 
 // wildcardETag is the * of If-None-Match.
@@ -250,7 +252,8 @@ func (a *api) getBlob(x *exchange, in *getBlobRequest) error {
 	}
 	x.w.WriteHeader(x.status)
 	result := transferDone
-	if err := a.sendBlob(x, in.Room, blob, offset, n); err != nil {
+	mustVerify := n == blob.Size && in.DigestCheck != bus.DigestCheckClient
+	if err := a.sendBlob(x, in.Room, blob, offset, n, mustVerify); err != nil {
 		// The status was sent already. The client notices that the body is too
 		// short.
 		result = transferFailed
@@ -261,12 +264,12 @@ func (a *api) getBlob(x *exchange, in *getBlobRequest) error {
 	return nil
 }
 
-// sendBlob writes n bytes of a stored file, starting at offset, to the response. When sending the whole file, it
-// verifies the digest before sending the last chunk.
-func (a *api) sendBlob(x *exchange, id bus.RoomID, blob bus.StoredBlob, offset, n int64) error {
+// sendBlob writes n bytes of a stored file, starting at offset, to the response. If mustVerify is set, it
+// compares them with the file's digest before it sends the last chunk.
+func (a *api) sendBlob(x *exchange, id bus.RoomID, blob bus.StoredBlob, offset, n int64, mustVerify bool) error {
 	ctl := http.NewResponseController(x.w)
 	var sum hash.Hash
-	if n == blob.Size {
+	if mustVerify {
 		sum = sha256.New()
 	}
 	return a.blobs.Read(x.r.Context(), id, blob, offset, n, func(piece []byte) error {
