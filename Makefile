@@ -195,8 +195,8 @@ needs-ui:
 	@mkdir -p $(BIN)/pictures
 
 # The build that make bench measures beside this one, by its own benchmarks.
-OLDER ?= 3126b621
-ROUNDS ?= 2
+OLDER ?= 5d5a9f4e
+ROUNDS ?= 4
 SMALL ?=
 bench: ## Measure a real cluster beside bare servers, RabbitMQ and an older build (SMALL=1 ROUNDS=1: only try it)
 	@mkdir -p $(BIN)

@@ -18,7 +18,10 @@ require (
 	unibus.internal/bus v0.0.0
 )
 
-require github.com/rabbitmq/amqp091-go v1.17.0
+require (
+	github.com/nats-io/nuid v1.0.1
+	github.com/rabbitmq/amqp091-go v1.17.0
+)
 
 require (
 	github.com/coreos/go-oidc/v3 v3.22.0 // indirect
@@ -35,7 +38,6 @@ require (
 	github.com/klauspost/compress v1.20.5
 	github.com/minio/highwayhash v1.0.4
 	github.com/nats-io/nats-server/v2 v2.15.3
-	github.com/nats-io/nuid v1.0.1 // indirect
 	github.com/tidwall/btree v1.8.2 // indirect
 	golang.org/x/crypto v0.61.0 // indirect
 	golang.org/x/sync v0.25.0 // indirect

@@ -29,7 +29,8 @@ import (
 
 // scale says how much a benchmark run measures.
 type scale struct {
-	rounds, users                  int // pairs of storms, one connection per user each
+	stormRounds, users             int // each storm has one connection per user
+	rounds                         int // of the other measures
 	idle                           time.Duration
 	unknownKeys, barriers, changes int
 	byRooms                        int // connects for each number of rooms, in each round
@@ -44,14 +45,13 @@ const (
 	roomsPerBulkUser = 2 // of each user who only takes up memory
 	// Aims, printed beside the measured figures.
 	aimCalloutCPU = "0.42"
-	aimRatio      = "0.62"
 )
 
 // BenchmarkUnibus measures a live cluster of three nodes. It prints the figures of
 // docs/reference/performance.md, and runs once, regardless of b.N.
 func BenchmarkUnibus(b *testing.B) {
-	s := scale{rounds: 5, users: 1000, idle: 10 * time.Second, unknownKeys: 1000, barriers: 200, changes: 200, byRooms: 100, bulkUsers: 10_000}
-	small := scale{rounds: 2, users: 300, idle: time.Second, unknownKeys: 50, barriers: 5, changes: 5, byRooms: 10, bulkUsers: 1000}
+	s := scale{stormRounds: 11, rounds: 5, users: 1000, idle: 10 * time.Second, unknownKeys: 1000, barriers: 200, changes: 200, byRooms: 100, bulkUsers: 10_000}
+	small := scale{stormRounds: 2, rounds: 2, users: 300, idle: time.Second, unknownKeys: 50, barriers: 5, changes: 5, byRooms: 10, bulkUsers: 1000}
 	runBench(b, sized(s, small))
 }
 
@@ -72,7 +72,7 @@ func runBench(t testing.TB, s scale) {
 	b.seedRooms()
 	b.users = b.seedUsers(0, s.users, roomsPerUser)
 	b.baseline = startBaseline(t, b.users)
-	b.head("%d rounds of %d users in %d rooms each, %d at a time.", s.rounds, s.users, roomsPerUser, benchConcurrency)
+	b.head("%d rounds of %d users in %d rooms each, %d at a time.", s.stormRounds, s.users, roomsPerUser, benchConcurrency)
 	b.measureConnectStorms()
 	b.measureDenials()
 	b.measureBarriers()
@@ -90,19 +90,24 @@ type stormResult struct {
 	clients           float64 // the same for this process, which has the clients
 }
 
-// measureConnectStorms connects the same users to both clusters in turn, so that other load on the
-// machine affects both alike.
+// measureConnectStorms connects as many users to this build, to static users and to olderRelease in turn, so that other load on
+// the machine affects all alike.
 func (b *bench) measureConnectStorms() {
+	older := seededBench(b.T, cluster.Options{Bin: cluster.Released(b.T, olderRelease)}, len(b.users))
 	b.idleCost = b.measureIdle()
-	var ours, theirs, net []stormResult
-	var ratios, byCPU []float64
-	for range b.rounds {
-		t := connectStorm(b.baseline, b.users, nil)
-		o := connectStorm(b.world, b.users, nil)
-		n := b.subtractIdle(o)
-		theirs, ours, net = append(theirs, t), append(ours, o), append(net, n)
-		ratios = append(ratios, o.rate/t.rate)
-		byCPU = append(byCPU, (t.servers+t.clients)/(n.servers+n.callouts+n.clients))
+	results := alternate(b.stormRounds,
+		func() stormResult { return connectStorm(b.baseline, b.users, nil) },
+		func() stormResult { return connectStorm(b.world, b.users, nil) },
+		func() stormResult { return connectStorm(older.world, older.users, nil) })
+	theirs := results[0]
+	ours := results[1]
+	var net, olderNet []stormResult
+	var byCPU []float64
+	for round, static := range theirs {
+		n := b.subtractIdle(ours[round])
+		net = append(net, n)
+		olderNet = append(olderNet, b.subtractIdle(results[2][round]))
+		byCPU = append(byCPU, (static.servers+static.clients)/(n.servers+n.callouts+n.clients))
 	}
 	floor := signatureFloor()
 	rate := func(s stormResult) float64 { return s.rate }
@@ -113,13 +118,15 @@ func (b *bench) measureConnectStorms() {
 	p99 := func(s stormResult) float64 { return s.p99.Seconds() * 1000 }
 	b.row("connects/s, static nkeys", "", "%s", spread(theirs, rate, "%.0f"))
 	b.row("connects/s, callout", "", "%s", spread(ours, rate, "%.0f"))
-	b.row("callout / static, same round", ">= "+aimRatio, "%.2f (%.2f to %.2f)", median(ratios), slices.Min(ratios), slices.Max(ratios))
+	b.ratioRow("callout / static, same round", "", figures(ours, rate), figures(theirs, rate))
+	b.ratioRow("callout / static, same round"+olderLabel, "", figures(results[2], rate), figures(theirs, rate))
 	b.row("the same by CPU: what a full machine would do", "", "%.2f (%.2f to %.2f)", median(byCPU), slices.Min(byCPU), slices.Max(byCPU))
 	b.row("connect p50 / p99, static nkeys", "", "%.0f / %.0f ms", medianBy(theirs, p50), medianBy(theirs, p99))
 	b.row("connect p50 / p99, callout", "", "%.0f / %.0f ms", medianBy(ours, p50), medianBy(ours, p99))
 	b.row("authcallout CPU a connect", "<= "+aimCalloutCPU+" ms", "%s ms", spread(net, callouts, "%.2f"))
 	b.row("the same, with idle work", "", "%s ms", spread(ours, callouts, "%.2f"))
 	b.row("4 ed25519 operations of it: the floor, and how far above", "<= 2.1x", "%.2f ms, %.1fx", floor, medianBy(net, callouts)/floor)
+	b.row("4 ed25519 operations of it: the floor, and how far above"+olderLabel, "", "%.2f ms, %.1fx", floor, medianBy(olderNet, callouts)/floor)
 	last := ours[len(ours)-1]
 	b.row(bottleneckLabel, "", "%s", bottleneck(last.servers*last.rate, last.callouts*last.rate, last.clients*last.rate))
 	b.row("servers' CPU a connect, static nkeys", "", "%s ms", spread(theirs, servers, "%.2f"))

@@ -6,7 +6,10 @@ import (
 )
 
 // olderRelease is the commit that the benchmarks compare with.
-const olderRelease = "3126b621"
+const olderRelease = "5d5a9f4e"
+
+// olderLabel ends the name of a row that measures the services of olderRelease, by which the command beside finds it.
+const olderLabel = ", older release"
 
 // sized returns small if UNIBUS_BENCH_SMALL is set, which shows quickly that a benchmark works, and full otherwise.
 func sized[T any](full, small T) T {

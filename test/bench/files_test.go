@@ -29,10 +29,10 @@ type fileStore struct {
 	remove func() error
 }
 
-// BenchmarkFiles compares the upload and download of 1 GiB with JetStream's object store with three replicas, and with the
+// BenchmarkFiles compares the upload and download of 512 MiB with JetStream's object store with three replicas, and with the
 // services of olderRelease, in alternating rounds. It runs once, regardless of b.N.
 func BenchmarkFiles(b *testing.B) {
-	rounds, size, t := sized(3, 2), sized[int64](1<<30, 32<<20), table{os.Stdout}
+	rounds, size, t := sized(5, 2), sized[int64](512<<20, 32<<20), table{os.Stdout}
 	content, err := os.Create(filepath.Join(b.TempDir(), "content"))
 	must(b, err)
 	defer func() { _ = content.Close() }()
@@ -56,7 +56,7 @@ func BenchmarkFiles(b *testing.B) {
 			}
 		}
 		t.ratioRow(name+" of a file / object store", ">= 0.9x", rates[1], rates[0])
-		t.ratioRow(name+" of a file / object store, older release", "", rates[2], rates[0])
+		t.ratioRow(name+" of a file / object store"+olderLabel, "", rates[2], rates[0])
 		t.row("  object store / this build / older release", "", "%.0f / %.0f / %.0f MiB/s",
 			median(rates[0]), median(rates[1]), median(rates[2]))
 	}

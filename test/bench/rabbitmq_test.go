@@ -9,12 +9,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"unibus.internal/bus"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/external"
+	"unibus.internal/test/team"
 )
 
 const (
@@ -30,42 +32,75 @@ type broker struct {
 	work    func(jobs int) error                   // one worker takes and acknowledges this many jobs
 }
 
-// BenchmarkRabbitMQ compares a durable room and its work queue with a RabbitMQ quorum queue on three nodes, in alternating
-// rounds. Only unibus uses TLS. It runs once, regardless of b.N.
+// BenchmarkRabbitMQ compares a RabbitMQ quorum queue on three nodes with a durable room and its work queue, with a stream in an
+// application account, and with a room of olderRelease, in alternating rounds. All use TLS, also between their nodes. It runs once,
+// regardless of b.N.
 func BenchmarkRabbitMQ(b *testing.B) {
-	rounds, senders, messages, t := sized(5, 2), sized(32, 4), sized(6400, 400), table{os.Stdout}
+	rounds := sized(9, 2)
+	senders := sized(32, 4)
 	keep := bus.Retention{MaxBytes: 256 << 20, MinAgeSeconds: 1}
-	brokers := []broker{startRabbitMQ(b, senders), newWorld(b, cluster.Options{}).startQueue(b, senders, keep)}
-	t.head("%d alternating rounds of %d messages of 256 bytes, from %d senders to one worker.", rounds, messages, senders)
-	payload := make([]byte, 256)
-	for _, mode := range []struct {
-		name             string
-		inFlight, atOnce int
-	}{{"waiting", 1, 1}, {"pipelined", pipelineDepth, prefetch}} {
-		var sides []func() [2]float64
-		for _, q := range brokers {
-			must(b, q.limit(mode.atOnce))
-			side := func() [2]float64 {
-				sent := runLoad(b, senders*mode.inFlight, messages, func(_, c int) error { return q.publish(c%senders, payload) })
-				began := time.Now()
-				must(b, q.work(messages))
-				return [2]float64{sent.rate, float64(messages) / time.Since(began).Seconds()}
-			}
-			side() // warms up
-			sides = append(sides, side)
+	ours := newWorld(b, cluster.Options{})
+	older := newWorld(b, cluster.Options{Bin: cluster.Released(b, olderRelease)})
+	rabbit := startRabbitMQ(b, ours, senders)
+	rivals := []struct {
+		label string
+		broker
+	}{
+		{"", ours.startQueue(b, senders, keep)},
+		{olderLabel, older.startQueue(b, senders, keep)},
+		{", application account", startAccountQueue(b, senders)},
+	}
+	out := table{os.Stdout}
+	out.head("%d alternating rounds with messages of 256 bytes, from %d senders to one worker.", rounds, senders)
+	for _, load := range []queueLoad{
+		{name: "waiting", senders: senders, messages: sized(1600, 200), inFlight: 1, prefetch: 1},
+		{name: "pipelined", senders: senders, messages: sized(12_800, 400), inFlight: pipelineDepth, prefetch: prefetch},
+	} {
+		sides := []func() queueRates{load.prepare(b, rabbit)}
+		for _, rival := range rivals {
+			sides = append(sides, load.prepare(b, rival.broker))
 		}
 		results := alternate(rounds, sides...)
-		for step, name := range []string{"publishing", "work queue"} {
-			var rates [2][]float64
-			for side, all := range results {
-				for _, r := range all {
-					rates[side] = append(rates[side], r[step])
-				}
+		for _, step := range []struct {
+			name string
+			rate func(queueRates) float64
+		}{
+			{"publishing", func(r queueRates) float64 { return r.published }},
+			{"work queue", func(r queueRates) float64 { return r.worked }},
+		} {
+			base := figures(results[0], step.rate)
+			for i, rival := range rivals {
+				rates := figures(results[i+1], step.rate)
+				out.ratioRow(step.name+", "+load.name+" / RabbitMQ"+rival.label, "", rates, base)
+				out.row("  RabbitMQ / unibus", "", "%.0f / %.0f a second", median(base), median(rates))
 			}
-			t.ratioRow(name+", "+mode.name+" / RabbitMQ", "> 1x", rates[1], rates[0])
-			t.row("  RabbitMQ / unibus", "", "%.0f / %.0f a second", median(rates[0]), median(rates[1]))
 		}
 	}
+}
+
+// queueLoad is one way to use a broker.
+type queueLoad struct {
+	name              string
+	senders, messages int
+	inFlight          int // messages of each sender
+	prefetch          int
+}
+
+// queueRates has the messages a second that were published, and then worked off.
+type queueRates struct{ published, worked float64 }
+
+// prepare sets the prefetch of q and warms it up. It returns the function that measures one round.
+func (l queueLoad) prepare(b *testing.B, q broker) func() queueRates {
+	must(b, q.limit(l.prefetch))
+	payload := make([]byte, 256)
+	measure := func() queueRates {
+		sent := runLoad(b, l.senders*l.inFlight, l.messages, func(_, c int) error { return q.publish(c%l.senders, payload) })
+		began := time.Now()
+		must(b, q.work(l.messages))
+		return queueRates{sent.rate, float64(l.messages) / time.Since(began).Seconds()}
+	}
+	measure()
+	return measure
 }
 
 // startQueue publishes with the SDK, and works with a stock client through the gateway.
@@ -76,20 +111,66 @@ func (w *world) startQueue(b *testing.B, senders int, keep bus.Retention) broker
 		r.publishers = append(r.publishers, r.member("sender-"+strconv.Itoa(c), c%3+1))
 	}
 	r.room(gatewayRoom, bus.RoomOptions{Durable: true, Retention: keep})
-	js, err := jetstream.NewWithAPIPrefix(w.ConnectNATS(b, 1, r.subscriber.Person), bus.JetStreamPrefix(r.subscriber.Key()))
-	must(b, err)
+	connect := func(node int) jetstream.JetStream {
+		js, err := jetstream.NewWithAPIPrefix(w.ConnectNATS(b, node, r.subscriber.Person), bus.JetStreamPrefix(r.subscriber.Key()))
+		must(b, err)
+		return js
+	}
+	q := newStockWorker(b, connect, gatewayStream, bus.StoreTopic(gatewayRoom, "jobs"))
+	q.publish = func(c int, payload []byte) error {
+		_, err := r.publishers[c].rooms[gatewayRoom].Publish(b.Context(), "jobs", payload)
+		return err
+	}
+	return q
+}
+
+// startAccountQueue uses nats.go alone, and so shows what JetStream itself can reach.
+func startAccountQueue(b *testing.B, senders int) broker {
+	user := team.NewPerson(b, "app")
+	c := startWithAccount(b, user)
+	connect := func(node int) jetstream.JetStream {
+		nc, err := c.Dial(node, nats.Nkey(user.Key().NKey(), user.Pair.Sign))
+		must(b, err)
+		js, err := jetstream.New(nc)
+		must(b, err)
+		return js
+	}
+	publishers := make([]jetstream.JetStream, senders)
+	for i := range publishers {
+		publishers[i] = connect(i%3 + 1)
+	}
+	cluster.WaitFor(b, stallTimeout, "the stream", func() error {
+		_, err := publishers[0].CreateStream(b.Context(), jetstream.StreamConfig{Name: accountStream, Subjects: []string{"jobs"}, Replicas: 3})
+		return err
+	})
+	q := newStockWorker(b, connect, accountStream, "jobs")
+	q.publish = func(i int, payload []byte) error {
+		_, err := publishers[i].Publish(b.Context(), "jobs", payload)
+		return err
+	}
+	return q
+}
+
+// newStockWorker returns a broker without publish, whose worker takes the messages of a subject with nats.go. Like that of
+// RabbitMQ, the worker is connected to the leader of its queue. Otherwise chance would give one cluster a hop more.
+func newStockWorker(b *testing.B, connect func(node int) jetstream.JetStream, stream, subject string) broker {
+	byNode := map[string]jetstream.JetStream{"n1": connect(1), "n2": connect(2), "n3": connect(3)}
+	const name = bus.SharedConsumerPrefix + "jobs"
 	var jobs jetstream.Consumer
 	return broker{
-		publish: func(c int, payload []byte) error {
-			_, err := r.publishers[c].rooms[gatewayRoom].Publish(b.Context(), "jobs", payload)
-			return err
-		},
-		limit: func(atOnce int) (err error) {
+		limit: func(atOnce int) error {
 			// MaxAckPending is RabbitMQ's prefetch: the next job follows an ack, and both are stored before it is delivered.
-			jobs, err = js.CreateOrUpdateConsumer(b.Context(), gatewayStream, jetstream.ConsumerConfig{
-				Durable: bus.SharedConsumerPrefix + "jobs", AckPolicy: jetstream.AckExplicitPolicy, MaxAckPending: atOnce,
-				FilterSubject: bus.StoreTopic(gatewayRoom, "jobs"),
+			created, err := byNode["n1"].CreateOrUpdateConsumer(b.Context(), stream, jetstream.ConsumerConfig{
+				Durable: name, AckPolicy: jetstream.AckExplicitPolicy, MaxAckPending: atOnce, FilterSubject: subject,
 			})
+			if err != nil {
+				return err
+			}
+			placement := created.CachedInfo().Cluster
+			if placement == nil || byNode[placement.Leader] == nil {
+				return fmt.Errorf("the queue has no leader: %+v", placement)
+			}
+			jobs, err = byNode[placement.Leader].Consumer(b.Context(), stream, name)
 			return err
 		},
 		work: func(n int) error {
@@ -113,11 +194,12 @@ func (w *world) startQueue(b *testing.B, senders int, keep bus.Retention) broker
 	}
 }
 
-func startRabbitMQ(b *testing.B, senders int) broker {
-	urls := startRabbitNodes(b)
+// startRabbitMQ starts RabbitMQ with the certificates of w.
+func startRabbitMQ(b *testing.B, w *world, senders int) broker {
+	urls := startRabbitNodes(b, filepath.Join(w.Etc(1), "tls"))
 	open := func(node int) (ch *amqp.Channel) {
 		cluster.WaitFor(b, 2*time.Minute, "RabbitMQ", func() error {
-			conn, err := amqp.Dial(urls[node])
+			conn, err := amqp.DialTLS(urls[node], w.TLSConfig.Clone())
 			if err != nil {
 				return err
 			}
@@ -166,8 +248,25 @@ func startRabbitMQ(b *testing.B, senders int) broker {
 	}
 }
 
+const (
+	rabbitConfig = `listeners.tcp = none
+listeners.ssl.1 = 127.0.0.1:%d
+ssl_options.certfile = %s
+ssl_options.keyfile = %s
+ssl_options.verify = verify_none
+ssl_options.fail_if_no_peer_cert = false
+distribution.listener.interface = 127.0.0.1
+log.console = true
+log.file = false
+cluster_formation.peer_discovery_backend = classic_config
+`
+	// erlangTLSConfig encrypts the traffic between the nodes. They do not verify each other, which only a handshake would cost.
+	erlangTLSConfig = `[{server, [{certfile, %q}, {keyfile, %q}]}, {client, [{verify, verify_none}]}].
+`
+)
+
 // startRabbitNodes starts three nodes that listen only on loopback, with their own port mapper, and returns their URLs.
-func startRabbitNodes(b *testing.B) (urls []string) {
+func startRabbitNodes(b *testing.B, tlsDir string) (urls []string) {
 	server := external.Find(b, "rabbitmq-server", "") // a script that looks at the name by which it is called
 	script, err := filepath.EvalSymlinks(server)
 	must(b, err)
@@ -180,11 +279,14 @@ func startRabbitNodes(b *testing.B) (urls []string) {
 	}
 	dir, base := cluster.TempDir(b), cluster.ReservePorts(b)
 	must(b, os.WriteFile(filepath.Join(dir, ".erlang.cookie"), []byte(strconv.FormatInt(time.Now().UnixNano(), 36)), 0o400))
+	cert := filepath.Join(tlsDir, "server.crt")
+	key := filepath.Join(tlsDir, "server.key")
+	erlangTLS := filepath.Join(dir, "tls.config")
+	must(b, os.WriteFile(erlangTLS, fmt.Appendf(nil, erlangTLSConfig, cert, key), 0o600))
 	external.Start(b, filepath.Join(bin, "epmd"), "-address", "127.0.0.1", "-port", strconv.Itoa(base))
 	for i := 1; i <= 3; i++ {
 		home, port := filepath.Join(dir, strconv.Itoa(i)), base+2*i
-		config := fmt.Sprintf("listeners.tcp.1 = 127.0.0.1:%d\ndistribution.listener.interface = 127.0.0.1\n"+
-			"log.console = true\nlog.file = false\ncluster_formation.peer_discovery_backend = classic_config\n", port)
+		config := fmt.Sprintf(rabbitConfig, port, cert, key)
 		for peer := 1; peer <= 3; peer++ {
 			config += fmt.Sprintf("cluster_formation.classic_config.nodes.%d = n%d@localhost\n", peer, peer)
 		}
@@ -196,8 +298,9 @@ func startRabbitNodes(b *testing.B) (urls []string) {
 			fmt.Sprintf("RABBITMQ_NODENAME=n%d@localhost", i), "RABBITMQ_CONFIG_FILE="+filepath.Join(home, "rabbitmq.conf"),
 			"RABBITMQ_MNESIA_BASE="+home, "RABBITMQ_LOG_BASE="+home, "RABBITMQ_ENABLED_PLUGINS_FILE="+filepath.Join(home, "plugins"),
 			// Busy waiting would take the processors from the other nodes.
-			"RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS=+sbwt none +sbwtdcpu none +sbwtdio none", server)
-		urls = append(urls, fmt.Sprintf("amqp://guest:guest@127.0.0.1:%d/", port))
+			"RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS=+sbwt none +sbwtdcpu none +sbwtdio none -proto_dist inet_tls -ssl_dist_optfile "+erlangTLS,
+			server)
+		urls = append(urls, fmt.Sprintf("amqps://guest:guest@127.0.0.1:%d/", port))
 	}
 	return urls
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
+	"github.com/nats-io/nuid"
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
@@ -266,7 +267,36 @@ func (b *roomBench) deliveryPaths() []*deliveryPath {
 	return []*deliveryPath{
 		core, b.roomPath("plain room", 0, "plain"), b.roomPath("encrypted room", 0, "secret"),
 		stream, b.roomPath("durable room", 3, b.durableRoom), b.roomPath("encrypted durable room", 3, b.encryptedRoom),
+		b.withPlainHeaders(*core), b.withStoredHeaders(*stream),
 	}
+}
+
+// withPlainHeaders gives each message of bare NATS an ID, as a plain room does. No room can be faster than this path.
+func (b *roomBench) withPlainHeaders(core deliveryPath) *deliveryPath {
+	core.name += " with the headers of a room"
+	core.send = func(c int, topic string, data []byte) error {
+		return b.bare[c].PublishMsg(&nats.Msg{
+			Subject: bus.RoomSubject("plain", b.publishers[c].Key(), topic), Data: data,
+			Header: nats.Header{bus.MessageIDHeader: {nuid.Next()}},
+		})
+	}
+	return &core
+}
+
+// withStoredHeaders gives each message of bare JetStream the headers with which a recorder stores it.
+func (b *roomBench) withStoredHeaders(stream deliveryPath) *deliveryPath {
+	order := nuid.Next() + " 100 100"
+	stream.name += " with the headers of a room"
+	stream.send = func(c int, topic string, data []byte) error {
+		sender := b.publishers[c].Key()
+		id := nuid.Next()
+		_, err := b.streams[c].PublishMsgAsync(&nats.Msg{
+			Subject: bus.StoreSubject(b.durableRoom, sender, topic), Data: data,
+			Header: nats.Header{bus.MessageIDHeader: {id}, bus.OrderHeader: {order}, nats.MsgIdHdr: {sender.NKey() + ":" + id}},
+		}, jetstream.WithStallWait(receiveTimeout))
+		return err
+	}
+	return &stream
 }
 
 func (b *roomBench) roomPath(name string, base int, id bus.RoomID) *deliveryPath {

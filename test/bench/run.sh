@@ -2,13 +2,13 @@
 # usage: run.sh DIR OLDER ROUNDS
 # Runs the benchmarks of this tree and of the commit OLDER, writes their output to DIR, and prints both beside the goals.
 #
-# The SDK is part of a benchmark's process, so each build runs its own benchmarks, with its own bare baseline. Those that both
-# builds have take turns for ROUNDS rounds. PAIRED and OTHERS select the benchmarks; UNIBUS_BENCH_SMALL=1 shortens them.
+# The SDK is part of a benchmark's process, so each build runs its own benchmarks of PAIRED, with its own bare baseline, in turns
+# for ROUNDS rounds. Those of OTHERS run once, and some start the last release's services themselves. UNIBUS_BENCH_SMALL=1 shortens all.
 set -euo pipefail
 
 out=$(realpath "$1") older=$2 rounds=$3
-read -ra paired <<<"${PAIRED-Unibus Rooms Lines}"
-read -ra others <<<"${OTHERS-Gateway Files RabbitMQ JobRoom Growth Account}"
+read -ra paired <<<"${PAIRED-Rooms Lines Gateway}"
+read -ra others <<<"${OTHERS-Unibus Storm Files RabbitMQ JobRoom Growth Account}"
 cd "$(dirname "$0")/../.."
 tmp=$(mktemp -d)
 trap 'rm -rf "$tmp"' EXIT

@@ -30,6 +30,14 @@ func roomsOf(n, count int) []bus.RoomID {
 	return rooms
 }
 
+// seededBench starts a cluster with so many users, each in roomsPerUser rooms.
+func seededBench(t testing.TB, o cluster.Options, users int) *bench {
+	b := &bench{world: newWorld(t, o)}
+	b.seedRooms()
+	b.users = b.seedUsers(0, users, roomsPerUser)
+	return b
+}
+
 func (b *bench) seedRooms() {
 	now := time.Now().UTC()
 	b.BulkLoad(func(put team.Put) {

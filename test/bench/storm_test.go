@@ -3,7 +3,7 @@ package bench
 import (
 	"errors"
 	"fmt"
-	"io"
+	"os"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -17,23 +17,26 @@ import (
 	"unibus.internal/test/tier"
 )
 
+const (
+	stormClients      = 3000
+	stormConnsPerUser = 10
+	stormNode         = 3 // the one that dies
+)
+
 // TestStorm kills a node to which all clients are connected, first in a cluster with
 // static users, then in a unibus cluster. All clients must return to the other two
-// nodes. Its figures are in docs/reference/performance.md.
+// nodes.
 func TestStorm(t *testing.T) {
 	tier.Long(t, tier.Alone)
 	t.Parallel()
-	const clients, each = 3000, 10 // each: connections of one user
-	b := &bench{world: newWorld(t, cluster.Options{}), table: table{io.Discard}}
-	b.seedRooms()
-	b.users = b.seedUsers(0, clients/each, roomsPerUser)
+	b := seededBench(t, cluster.Options{}, stormClients/stormConnsPerUser)
 	rival := startBaseline(t, b.users)
-	static := rival.measureReconnects(t, b.users, each, 3)
+	static := rival.measureReconnects(t, b.users)
 	before := b.denials(1) + b.denials(2)
-	ours := b.measureReconnects(t, b.users, each, 3)
+	ours := b.measureReconnects(t, b.users)
 	shed := b.Metric(cluster.Authcallout, "unibus_auth_shed_total")
-	t.Logf("%d clients of a killed node, static users: %s", clients, static)
-	t.Logf("%d clients of a killed node, callout: %s; %.0f requests shed", clients, ours, shed)
+	t.Logf("%d clients of a killed node, static users: %s", stormClients, static)
+	t.Logf("%d clients of a killed node, callout: %s; %.0f requests shed", stormClients, ours, shed)
 	t.Logf("callout / static, the last one back: %.2f; half of them back: %.2f",
 		ours.last.Seconds()/static.last.Seconds(), ours.half.Seconds()/static.half.Seconds())
 	if denied := ours.denied + static.denied; denied > 0 {
@@ -42,6 +45,29 @@ func TestStorm(t *testing.T) {
 	if n := b.denials(1) + b.denials(2) - before; n > 0 {
 		t.Errorf("callouts denied %d requests of members", n)
 	}
+}
+
+// BenchmarkStorm times what TestStorm does, with static users, this build and olderRelease in alternating rounds. It runs once,
+// regardless of b.N.
+func BenchmarkStorm(b *testing.B) {
+	rounds := sized(5, 1)
+	users := sized(stormClients, 300) / stormConnsPerUser
+	ours := seededBench(b, cluster.Options{}, users)
+	older := seededBench(b, cluster.Options{Bin: cluster.Released(b, olderRelease)}, users)
+	side := func(w *world, users []*team.Person) func() float64 {
+		return func() float64 {
+			result := w.measureReconnects(b, users)
+			w.StartNode(stormNode)
+			w.WaitHealthy(time.Minute, w.Nodes()...)
+			return result.last.Seconds()
+		}
+	}
+	out := table{os.Stdout}
+	out.head("%d alternating rounds with %d clients.", rounds, users*stormConnsPerUser)
+	took := alternate(rounds, side(startBaseline(b, ours.users), ours.users), side(ours.world, ours.users), side(older.world, older.users))
+	out.ratioRow("all back after a node has died / static users", "", took[1], took[0])
+	out.ratioRow("all back after a node has died / static users"+olderLabel, "", took[2], took[0])
+	out.row("  static users / this build / older release", "", "%.1f / %.1f / %.1f s", median(took[0]), median(took[1]), median(took[2]))
 }
 
 // denials returns how many connects the auth service of one node has refused. It omits
@@ -79,8 +105,9 @@ func (r reconnectResult) String() string {
 
 // measureReconnects connects all clients to one node, kills it, and waits until all are back.
 // The clients have the default settings, except that they never stop reconnecting.
-func (w *world) measureReconnects(t *testing.T, users []*team.Person, each, node int) (s reconnectResult) {
+func (w *world) measureReconnects(t testing.TB, users []*team.Person) (s reconnectResult) {
 	t.Helper()
+	const node, each = stormNode, stormConnsPerUser
 	var mu sync.Mutex
 	var back []time.Time
 	gaveUp := 0

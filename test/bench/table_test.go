@@ -75,10 +75,10 @@ func spread(storms []stormResult, of func(stormResult) float64, format string) s
 	return fmt.Sprintf(format+" ("+format+" to "+format+")", median(all), slices.Min(all), slices.Max(all))
 }
 
-func figures(storms []stormResult, of func(stormResult) float64) []float64 {
-	all := make([]float64, len(storms))
-	for i, s := range storms {
-		all[i] = of(s)
+func figures[T any](rounds []T, of func(T) float64) []float64 {
+	all := make([]float64, len(rounds))
+	for i, r := range rounds {
+		all[i] = of(r)
 	}
 	return all
 }

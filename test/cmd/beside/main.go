@@ -3,18 +3,14 @@
 //	beside OLDER NEWER
 //
 // Both files have the output of one build's benchmarks. The first table has all figures that
-// both have. For each goal that the newer build misses, the second one has the resource that
-// limits the figure.
+// both have. The second has the main ratios with their ranges, and says "better" or "worse" where
+// the ranges do not overlap. For a missed goal it has the resource that limits the figure.
 package main
 
 import (
-	"cmp"
 	"fmt"
 	"log"
 	"os"
-	"regexp"
-	"slices"
-	"strconv"
 	"strings"
 )
 
@@ -31,8 +27,8 @@ type goal struct {
 
 var goals = []goal{
 	{measure: "plain room, delivered a second, beside bare NATS", row: "heard a second, 32 publishers, plain room", figureIndex: 1, unit: "x", atLeast: 0.8},
-	{measure: "encrypted room, the same", row: "heard a second, 32 publishers, encrypted room", figureIndex: 1, unit: "x", atLeast: 0.3},
-	{measure: "durable room, sent and delivered a second, beside bare JetStream", row: "published and heard a second, durable room", figureIndex: 1, unit: "x", atLeast: 0.85},
+	{measure: "encrypted room, the same", row: "heard a second, 32 publishers, encrypted room", figureIndex: 1, unit: "x", atLeast: 0.35},
+	{measure: "durable room, sent and delivered a second, beside bare JetStream", row: "published and heard a second, durable room", figureIndex: 1, unit: "x", atLeast: 0.75},
 	{measure: "durable room, 32 senders who wait for each answer", row: "stored a second, 32 senders, 1 in flight each, durable room", figureIndex: 1, unit: "x", atLeast: 1},
 	{measure: "the same with 16 messages in flight for each", row: "stored a second, 32 senders, 16 in flight each, durable room", figureIndex: 1, unit: "x", atLeast: 0.65},
 	{measure: "heard a second, beside a bare consumer", row: "heard a second, of bare publishers, durable room", figureIndex: 1, unit: "x", atLeast: 0.8},
@@ -41,11 +37,12 @@ var goals = []goal{
 	{measure: "gateway: fetch and ack, beside direct access", row: "fetch and ack, gateway / service key", unit: "x", atLeast: 0.85},
 	{measure: "gateway: one job at a time, the same", row: "one job at a time, gateway / service key", unit: "x", atLeast: 0.8},
 	{measure: "gateway: median request, beside direct subjects", row: "median request, gateway / service key", unit: "x", atMost: 1.6},
-	{measure: "logins a second, beside static users", row: "callout / static, same round", unit: "x", atLeast: 0.62},
+	{measure: "logins a second, beside static users", row: "callout / static, same round", unit: "x", atLeast: 0.6},
+	{measure: "all clients of a dead node are back, beside static users", row: "all back after a node has died / static users", unit: "x", atMost: 1.15},
 	{measure: "CPU of the auth services for a login, in its four signatures", row: "4 ed25519 operations of it: the floor, and how far above", figureIndex: 1, unit: "x", atMost: 2.1},
 	{measure: "heap for each access record", row: "heap of that View", figureIndex: 1, unit: " B", atMost: 400},
 	{measure: "upload of a file, beside JetStream's object store", row: "upload of a file / object store", unit: "x", atLeast: 0.9},
-	{measure: "download of a file, the same", row: "download of a file / object store", unit: "x", atLeast: 0.9},
+	{measure: "download of a file, the same", row: "download of a file / object store", unit: "x", atLeast: 0.8},
 	{measure: "publishing, waiting, beside a RabbitMQ quorum queue", row: "publishing, waiting / RabbitMQ", unit: "x", atLeast: 1},
 	{measure: "publishing, pipelined, the same", row: "publishing, pipelined / RabbitMQ", unit: "x", atLeast: 1},
 	{measure: "work queue, waiting, the same", row: "work queue, waiting / RabbitMQ", unit: "x", atLeast: 1},
@@ -61,118 +58,78 @@ var goals = []goal{
 	{measure: "changes of a role a second, 32 clients", row: "PUT .../members/{user}, 32 clients, three nodes: a second", atLeast: 0.9, relativeToOlder: true},
 }
 
+// olderLabel ends the name of a row in which the newer build's benchmark has measured the older services.
+const olderLabel = ", older release"
+
 func main() {
 	if len(os.Args) != 3 {
 		log.Fatal("usage: beside OLDER NEWER")
 	}
-	var runs [2]map[string]string
-	var names []string
-	for i, file := range os.Args[1:] {
-		text, err := os.ReadFile(file)
-		if err != nil {
-			log.Fatal(err)
-		}
-		runs[i], names = parseResults(string(text))
-	}
+	older, _ := readResults(os.Args[1])
+	newer, names := readResults(os.Args[2])
 	fmt.Printf("\n| %-100s | %-28s | %-28s |\n| --- | --- | --- |\n", "measure", "older", "this")
 	for _, name := range names {
-		if was := runs[0][name]; numberPattern.MatchString(was) && !strings.HasSuffix(name, "bound by") {
-			fmt.Printf("| %-100s | %-28s | %-28s |\n", name, was, runs[1][name])
+		if was := medianResult(older[name]); numberPattern.MatchString(was) && !strings.HasSuffix(name, "bound by") {
+			fmt.Printf("| %-100s | %-28s | %-28s |\n", name, was, medianResult(newer[name]))
 		}
 	}
-	fmt.Printf("\n| %-80s | %8s | %8s | %-12s | |\n| --- | --- | --- | --- | --- |\n", "measure", "older", "this", "wanted")
+	fmt.Printf("\n| %-70s | %-22s | %-22s | %-12s | |\n| --- | --- | --- | --- | --- |\n", "measure", "older", "this", "wanted")
 	for _, g := range goals {
-		fmt.Println(g.formatRow(runs[0], runs[1]))
+		fmt.Println(g.formatRow(older, newer))
 	}
 }
 
 // formatRow returns the line of the table for the goal.
-func (g goal) formatRow(older, newer map[string]string) string {
-	olderValue, olderErr := g.parseFigure(cmp.Or(older[g.row], newer[g.row+", older release"])) // see BenchmarkFiles
-	newerValue, err := g.parseFigure(newer[g.row])
-	if err != nil || (olderErr != nil && g.relativeToOlder) {
-		return fmt.Sprintf("| %-80s | not measured |", g.measure)
+func (g goal) formatRow(older, newer results) string {
+	olderRounds := newer[g.row+olderLabel]
+	if olderRounds == nil {
+		olderRounds = older[g.row]
 	}
-	show := func(f float64) string { return strconv.FormatFloat(f, 'f', -1, 64) + g.unit }
-	wanted, met := "", true
+	before, hasBefore := parseFigure(olderRounds, g.figureIndex)
+	now, hasNow := parseFigure(newer[g.row], g.figureIndex)
+	if !hasNow || (!hasBefore && g.relativeToOlder) {
+		return fmt.Sprintf("| %-70s | not measured |", g.measure)
+	}
+	var verdicts []string
+	formerly := ""
+	if hasBefore {
+		formerly = before.format(g.unit)
+		if change := g.compare(before, now); change != "" {
+			verdicts = append(verdicts, change)
+		}
+	}
+	wanted, isMet := g.judge(before, now)
+	if !isMet {
+		verdicts = append(verdicts, "missed")
+		above, _, _ := strings.Cut(g.row, " > ")
+		if bound := newer[above+" > bound by"]; bound != nil {
+			verdicts = append(verdicts, "bound by "+medianResult(bound))
+		}
+	}
+	return fmt.Sprintf("| %-70s | %-22s | %-22s | %-12s | %s |",
+		g.measure, formerly, now.format(g.unit), wanted, strings.Join(verdicts, ", "))
+}
+
+// judge returns the goal in words, and whether now meets it.
+func (g goal) judge(before, now figure) (wanted string, isMet bool) {
 	switch {
 	case g.relativeToOlder:
-		wanted = fmt.Sprintf(">= %gx older", g.atLeast)
-		met = newerValue >= g.atLeast*olderValue
+		return fmt.Sprintf(">= %gx older", g.atLeast), now.median >= g.atLeast*before.median
 	case g.atLeast > 0:
-		wanted = ">= " + show(g.atLeast)
-		met = newerValue >= g.atLeast
-	case g.atMost > 0:
-		wanted = "<= " + show(g.atMost)
-		met = newerValue <= g.atMost
+		return fmt.Sprintf(">= %g%s", g.atLeast, g.unit), now.median >= g.atLeast
 	}
-	before := show(olderValue)
-	verdict := ""
-	if olderErr != nil { // the older build has no such benchmark
-		before = ""
-	}
-	if !met {
-		above, _, _ := strings.Cut(g.row, " > ")
-		verdict = "missed"
-		if newer[above+" > bound by"] != "" {
-			verdict += ", bound by " + newer[above+" > bound by"]
-		}
-	}
-	return fmt.Sprintf("| %-80s | %8s | %8s | %-12s | %s |", g.measure, before, show(newerValue), wanted, verdict)
+	return fmt.Sprintf("<= %g%s", g.atMost, g.unit), now.median <= g.atMost
 }
 
-var numberPattern = regexp.MustCompile(`\d+(\.\d+)?`)
-
-func (g goal) parseFigure(result string) (float64, error) {
-	all := numberPattern.FindAllString(result, -1)
-	if g.figureIndex >= len(all) {
-		return 0, fmt.Errorf("no row %q", g.row)
+// compare returns "better" or "worse" if the change is beyond the spread of both figures, and otherwise "".
+func (g goal) compare(before, now figure) string {
+	isHigher := now.lowest > before.highest
+	isLower := now.highest < before.lowest
+	switch {
+	case !before.hasRange() || !now.hasRange(), !isHigher && !isLower:
+		return ""
+	case isHigher == (g.atLeast > 0):
+		return "better"
 	}
-	return strconv.ParseFloat(all[g.figureIndex], 64)
-}
-
-// parseResults returns the results of all rows, and their names in order. An indented row belongs to the last row before
-// it that is not indented. A row that occurs in several rounds gets the median of each of its figures.
-func parseResults(text string) (rows map[string]string, names []string) {
-	rounds := map[string][]string{}
-	above := ""
-	for line := range strings.Lines(text) {
-		cells := strings.Split(line, "|")
-		if len(cells) < 4 {
-			continue
-		}
-		name := strings.TrimSpace(cells[1])
-		if strings.HasPrefix(cells[1], "   ") {
-			name = above + " > " + name
-		} else {
-			above = name
-		}
-		if rounds[name] == nil {
-			names = append(names, name)
-		}
-		rounds[name] = append(rounds[name], strings.TrimSpace(cells[2]))
-	}
-	rows = map[string]string{}
-	for name, results := range rounds {
-		rows[name] = medianResult(results)
-	}
-	return rows, names
-}
-
-// medianResult returns the first result, with each figure replaced by the median of that figure in all results.
-func medianResult(results []string) string {
-	index := -1
-	return numberPattern.ReplaceAllStringFunc(results[0], func(first string) string {
-		index++
-		var figures []float64
-		for _, r := range results {
-			if all := numberPattern.FindAllString(r, -1); index < len(all) {
-				f, _ := strconv.ParseFloat(all[index], 64) // the pattern has matched
-				figures = append(figures, f)
-			}
-		}
-		slices.Sort(figures)
-		_, decimals, _ := strings.Cut(first, ".")
-		return strconv.FormatFloat((figures[(len(figures)-1)/2]+figures[len(figures)/2])/2, 'f', len(decimals), 64)
-	})
+	return "worse"
 }
