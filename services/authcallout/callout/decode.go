@@ -30,6 +30,9 @@ const (
 	maxRequestSize  = 256 << 10
 )
 
+// maxSharedKeys bounds the cache of a requestDecoder, because a server makes a new key at every start.
+const maxSharedKeys = 64
+
 // authRequest is a verified authorization request from a nats-server. Only open returns one. Certificates are not copied
 // into it, because nothing needs them.
 type authRequest struct {
@@ -83,11 +86,11 @@ func (d *requestDecoder) open(m *nats.Msg) (*authRequest, error) {
 	r := &claims.AuthorizationRequest
 	switch {
 	case claims.Audience != requestAudience:
-		return nil, fmt.Errorf("audience %.40q", claims.Audience)
+		return nil, fmt.Errorf("unexpected audience %.40q", claims.Audience)
 	case r.Type != jwt.AuthorizationRequestClaim || r.Version != 2:
-		return nil, fmt.Errorf("token type %.40q version %d", r.Type, r.Version)
+		return nil, fmt.Errorf("unexpected token type %.40q, version %d", r.Type, r.Version)
 	case claims.Issuer != r.Server.ID:
-		return nil, errors.New("the signer is not the server it names")
+		return nil, errors.New("the signer does not match the server's ID")
 	case r.Server.XKey != serverKey:
 		return nil, errors.New("one server has signed the request, and another one has encrypted it")
 	case claims.Expires <= d.now().Unix():
@@ -98,7 +101,7 @@ func (d *requestDecoder) open(m *nats.Msg) (*authRequest, error) {
 	case !sys.VersionAllowed(r.Server.Version):
 		return nil, fmt.Errorf("server %.40q is older than allowed", r.Server.Version)
 	case !nkeys.IsValidPublicUserKey(r.UserNkey):
-		return nil, errors.New("no user key to answer for")
+		return nil, errors.New("the request has no user key")
 	}
 	var keys *Keys
 	for i := range d.keys {
@@ -107,7 +110,7 @@ func (d *requestDecoder) open(m *nats.Msg) (*authRequest, error) {
 		}
 	}
 	if keys == nil {
-		return nil, fmt.Errorf("issuer %.60q is not ours", claims.Subject)
+		return nil, fmt.Errorf("unknown issuer %.60q", claims.Subject)
 	}
 	client := &r.ClientInformation
 	connect := &r.ConnectOptions
@@ -154,7 +157,7 @@ func (d *requestDecoder) sharedKey(k *Keys, serverKey string) (*[32]byte, error)
 	var peer, shared [32]byte
 	copy(peer[:], raw)
 	box.Precompute(&shared, &peer, &k.Curve.private)
-	if len(d.sharedKeys) >= 64 { // a server makes a new key at every start
+	if len(d.sharedKeys) >= maxSharedKeys {
 		clear(d.sharedKeys)
 	}
 	d.sharedKeys[id] = &shared
@@ -183,11 +186,11 @@ func verifyToken(token []byte) (*jwt.AuthorizationRequestClaims, error) {
 	}
 	claims, ok := readClaims(raw)
 	if !ok {
-		return nil, errors.New("the claims are no JSON object")
+		return nil, errors.New("the claims are not a JSON object")
 	}
 	signer, err := nkeys.Decode(nkeys.PrefixByteServer, []byte(claims.Issuer))
 	if err != nil || len(signer) != ed25519.PublicKeySize {
-		return nil, errors.New("the issuer is no server key")
+		return nil, errors.New("the issuer is not a server key")
 	}
 	sig, err := base64.RawURLEncoding.AppendDecode(nil, parts[2])
 	if err != nil || len(sig) != ed25519.SignatureSize {
@@ -237,7 +240,8 @@ func readClaims(raw []byte) (*jwt.AuthorizationRequestClaims, bool) {
 		})
 	}
 	ok := read("", raw)
-	r.Version, client.ID = int(version), uint64(max(0, id)) //nolint:gosec // not negative
+	r.Version = int(version)
+	client.ID = uint64(max(0, id)) //nolint:gosec // not negative
 	return c, ok
 }
 

@@ -30,7 +30,7 @@ func TestOpenRequestFromJWTLibrary(t *testing.T) {
 	m.Header.Set("Nats-Server-Xkey", s.serverCurve.pub)
 	c, err := newRequestDecoder([]Keys{s.keys}, time.Now).open(m)
 	must(t, err)
-	req, reason := c.verifyClient()
+	req, reason := verifyKeyLogin(c)
 	if reason != "" || req.User.NKey() != s.client.pub {
 		t.Fatalf("prove = %s, %q; want %s", req.User, reason, s.client.pub)
 	}
@@ -214,7 +214,7 @@ func TestVerifyClientRejectsInvalidProof(t *testing.T) {
 			tt.spoil(p)
 			c, err := s.newDecoder().open(p.message(t))
 			must(t, err)
-			if req, reason := c.verifyClient(); reason != tt.why || req != (Request{}) {
+			if req, reason := verifyKeyLogin(c); reason != tt.why || req != (Request{}) {
 				t.Errorf("prove = %+v, %q; want %q", req, reason, tt.why)
 			}
 		})
@@ -266,7 +266,7 @@ func TestVerifyClientIgnoresNamesAndPasswords(t *testing.T) {
 	p.natsClaim("client_info")["name"] = other
 	c, err := s.newDecoder().open(p.message(t))
 	must(t, err)
-	if req, reason := c.verifyClient(); reason != "" || req.User.NKey() != s.client.pub {
+	if req, reason := verifyKeyLogin(c); reason != "" || req.User.NKey() != s.client.pub {
 		t.Errorf("prove = %s, %q; want the key that signed", req.User, reason)
 	}
 }
@@ -281,7 +281,7 @@ func TestVerifyClientAcceptsBothBase64Forms(t *testing.T) {
 		p.natsClaim("connect_opts")["sig"] = form
 		c, err := s.newDecoder().open(p.message(t))
 		must(t, err)
-		if _, reason := c.verifyClient(); reason != "" {
+		if _, reason := verifyKeyLogin(c); reason != "" {
 			t.Errorf("%s: %s", name, reason)
 		}
 	}
@@ -368,7 +368,7 @@ func FuzzProve(f *testing.F) {
 	f.Add("Client", "nats", s.client.pub, clientNonce, good, "eyJ")
 	f.Fuzz(func(t *testing.T, kind, typ, nkey, nonce, sig, token string) {
 		c := &authRequest{clientKind: kind, clientType: typ, nkey: nkey, nonce: nonce, sig: sig, jwt: token}
-		req, reason := c.verifyClient()
+		req, reason := verifyKeyLogin(c)
 		if reason != "" {
 			return
 		}

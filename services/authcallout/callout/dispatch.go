@@ -197,7 +197,9 @@ func (r *recentSet[K]) add(k K, now time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.current == nil || now.Sub(r.rotatedAt) > maxRequestAge || len(r.current) >= maxRecentKeys {
-		r.current, r.previous, r.rotatedAt = map[K]bool{}, r.current, now
+		r.previous = r.current
+		r.current = map[K]bool{}
+		r.rotatedAt = now
 	}
 	r.current[k] = true
 }

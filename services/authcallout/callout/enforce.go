@@ -121,7 +121,7 @@ func NewEnforcer(cfg EnforcerConfig) *Enforcer {
 func (e *Enforcer) Watch() error {
 	e.inbox = e.cfg.Control.NewInbox()
 	if _, err := e.cfg.Control.Subscribe(e.inbox+".*", e.handleKickResponse); err != nil {
-		return bus.E(bus.Unavailable, "cannot hear the answers of servers: %w", err)
+		return bus.E(bus.Unavailable, "cannot subscribe to the servers' responses: %w", err)
 	}
 	for _, account := range []string{sys.UserAccount, sys.SuspendedAccount} {
 		if err := e.subscribeToEvents(fmt.Sprintf(connEventsSubject, account)); err != nil {
@@ -137,7 +137,7 @@ func (e *Enforcer) subscribeToEvents(subject string) error {
 		err = sub.SetPendingLimits(1<<20, 512<<20)
 	}
 	if err != nil {
-		return bus.E(bus.Unavailable, "cannot hear of connections: %w", err)
+		return bus.E(bus.Unavailable, "cannot subscribe to connection events: %w", err)
 	}
 	return nil
 }
@@ -160,7 +160,7 @@ func (e *Enforcer) handleConnEvent(m *nats.Msg) {
 	}
 	ev, ok := sys.ParseEvent(m.Data)
 	if !ok {
-		e.cfg.Log.Error("an event of a server cannot be read")
+		e.cfg.Log.Error("cannot read a server's connection event")
 		e.Resync()
 		return
 	}
@@ -366,6 +366,7 @@ func (e *Enforcer) checkUser(u *userConns, reason string) {
 	}
 	for _, c := range u.conns {
 		s := c.WithAssumedRights(cmp.Or(before, a))
+		isHintUseless := c.Waits || time.Unix(s.Ends, 0).Sub(now) < 2*reconnectTimeout
 		switch {
 		case c.kick != nil:
 		case c.Waits && out.allow:
@@ -374,8 +375,8 @@ func (e *Enforcer) checkUser(u *userConns, reason string) {
 			}
 		case state.Exceeds(s, a):
 			e.kick(c, reason)
-		case held && expiresTooEarly(s, a, e.cfg.TTL, now) && (c.Waits || time.Unix(s.Ends, 0).Sub(now) < 2*reconnectTimeout):
-			e.kick(c, "session") // a hint would come too late, or be of no use
+		case held && isHintUseless && expiresTooEarly(s, a, e.cfg.TTL, now):
+			e.kick(c, "session")
 		}
 	}
 	e.notifyGainedAccess(u, before, a)
@@ -512,10 +513,11 @@ func (e *Enforcer) finishKick(k *kick, result sys.Outcome) {
 		c.id.server.unresponsive = true
 		e.cfg.Metrics.unconfirmed.WithLabelValues(string(result)).Inc()
 		e.scheduleSweep(e.cfg.Now().Add(minSweepInterval))
-		e.afterUnlock = append(e.afterUnlock, func() { e.cfg.Log.Warn("closing a connection is not proven", args...) })
+		e.afterUnlock = append(e.afterUnlock, func() { e.cfg.Log.Warn("closing a connection is not confirmed", args...) })
 	}
 	for _, s := range k.waiters {
-		if s.Unproven = s.Unproven || !result.IsConfirmed(); result.IsConfirmed() {
+		s.Unproven = s.Unproven || !result.IsConfirmed()
+		if result.IsConfirmed() {
 			if s.Closed == nil {
 				s.Closed = map[string]int{}
 			}

@@ -187,7 +187,7 @@ func (f *keyFixture) validRequest(t testing.TB) (*authRequest, Request) {
 	t.Helper()
 	c, err := f.newDecoder().open(f.requestParts(t).message(t))
 	must(t, err)
-	req, reason := c.verifyClient()
+	req, reason := verifyKeyLogin(c)
 	if reason != "" {
 		t.Fatalf("a genuine request is refused: %s", reason)
 	}
@@ -210,4 +210,13 @@ func (f *keyFixture) access(t testing.TB, rooms ...access.Grant) *access.Access 
 		},
 		Revision: 5, Newest: 5, Rooms: rooms,
 	}
+}
+
+// verifyKeyLogin is Service.identify for a client without a login token.
+func verifyKeyLogin(c *authRequest) (req Request, reason string) {
+	claimed, reason := c.credential()
+	if reason != "" {
+		return Request{}, reason
+	}
+	return c.verifyClient(claimed)
 }

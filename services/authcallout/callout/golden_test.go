@@ -40,7 +40,7 @@ func TestGoldenExchange(t *testing.T) {
 	msg.Header.Set(serverKeyHeader, want.Header)
 	c, err := s.newDecoder().open(msg)
 	must(t, err)
-	req, reason := c.verifyClient()
+	req, reason := verifyKeyLogin(c)
 	if reason != "" {
 		t.Fatal(reason)
 	}

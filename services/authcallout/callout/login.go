@@ -38,11 +38,7 @@ func (r *authRequest) credential() (_ access.Credential, reason string) {
 // verifyClient checks that the client signed the connection's nonce with the nkey that it presented. The server cannot
 // be relied on for this, because it knows only the keys in its own configuration. reason is empty if the signature is
 // valid; otherwise it says why the client is denied.
-func (r *authRequest) verifyClient() (req Request, reason string) {
-	claimed, reason := r.credential()
-	if reason != "" {
-		return Request{}, reason
-	}
+func (r *authRequest) verifyClient(claimed access.Credential) (req Request, reason string) {
 	key, err := bus.ParseUserKey(claimed.NKey)
 	if err != nil {
 		return Request{}, "key"
@@ -84,7 +80,7 @@ func (s *Service) identify(c *authRequest) (req Request, refusal outcome, ok boo
 	switch {
 	case reason != "":
 	case claimed.Token == "":
-		req, reason = c.verifyClient()
+		req, reason = c.verifyClient(claimed)
 	default:
 		if _, held := s.view.Lease(); !held {
 			return req, noResponseOutcome("no_lease", nil), false

@@ -30,6 +30,9 @@ const DeniedMessage = "not authorized"
 
 const maxTTL = 30 * 24 * time.Hour
 
+// maxCachedPermissions is the number of users whose encoded permissions a minter keeps.
+const maxCachedPermissions = 100_000
+
 // Keys is one generation of the keys in the servers' auth_callout block.
 type Keys struct {
 	Issuer IssuerKey
@@ -107,7 +110,7 @@ func newMinter(keys []Keys, ttl time.Duration, now func() time.Time) (*minter, e
 		return nil, bus.E(bus.Invalid, "no issuer key")
 	}
 	if ttl < time.Minute || ttl > maxTTL {
-		return nil, bus.E(bus.Invalid, "a session lives between 1m and 720h, not %s", ttl)
+		return nil, bus.E(bus.Invalid, "the session TTL must be 1m to 720h, not %s", ttl)
 	}
 	return &minter{ttl: ttl, now: now, rand: rand.Reader, bufferPool: sync.Pool{New: func() any {
 		return new(responseBuffers)
@@ -176,20 +179,20 @@ func validatePermissions(p jwt.Permissions, user bus.UserKey) error {
 			continue
 		}
 		if room, ok := roomFromSubject(s); !ok || (!isPartOf(publishSubject(room), s) && s != bus.RoomReply(room)) {
-			return fmt.Errorf("publish %q is no right of %s", s, user)
+			return fmt.Errorf("%s must not publish on %q", user, s)
 		}
 	}
 	own := bus.OwnQueues(user)
 	for _, rule := range p.Sub.Allow {
 		s, queue, named := strings.Cut(rule, " ")
 		if named && queue != own[0] && queue != own[1] {
-			return fmt.Errorf("queue group %q is no right of %s", queue, user)
+			return fmt.Errorf("%s must not join the queue group %q", user, queue)
 		}
 		room, ok := roomFromSubject(s)
-		inRoom := ok && (s == bus.RoomSubscribe(room) || s == bus.FeedSubscribe(room) || s == bus.RequestSubscribe(room) ||
-			isTopicRule(room, s))
+		isWholeRoom := s == bus.RoomSubscribe(room) || s == bus.FeedSubscribe(room) || s == bus.RequestSubscribe(room)
+		inRoom := ok && (isWholeRoom || isTopicRule(room, s))
 		if !inRoom && s != bus.InboxSubscribe(user) && s != bus.NoticeSubscribe(user) && s != bus.ServiceDiscovery {
-			return fmt.Errorf("subscribe %q is no right of %s", s, user)
+			return fmt.Errorf("%s must not subscribe to %q", user, s)
 		}
 	}
 	return nil
@@ -203,8 +206,10 @@ func isPartOf(all, subject string) bool {
 // isTopicRule reports whether s allows subscribing to some topics of room. It must not end in "*", which nats-server would
 // also let a subscription with ">" match.
 func isTopicRule(room bus.RoomID, s string) bool {
-	return !strings.HasSuffix(s, "*") && (isPartOf(bus.RoomTopicSubscribe(room, ">"), s) ||
-		isPartOf(bus.FeedTopicSubscribe(room, ">"), s) || isPartOf(bus.RequestTopicSubscribe(room, ">"), s))
+	isInRoom := isPartOf(bus.RoomTopicSubscribe(room, ">"), s) ||
+		isPartOf(bus.FeedTopicSubscribe(room, ">"), s) ||
+		isPartOf(bus.RequestTopicSubscribe(room, ">"), s)
+	return isInRoom && !strings.HasSuffix(s, "*")
 }
 
 // encodeTags encodes a session's permissions as JWT tags, which servers include in connection events: see access.Session.
@@ -239,7 +244,7 @@ func (m *minter) encodePermissions(a *access.Access) ([]byte, error) {
 	members := bytes.TrimSuffix(bytes.TrimPrefix(raw.Bytes(), []byte("{")), []byte("}\n"))
 	subscriptions, payload := connLimits(a)
 	members = fmt.Appendf(members, `,"subs":%d,"data":-1,"payload":%d,%s`, subscriptions, payload, encodeTags(a))
-	if len(m.permissionCache) > 100_000 {
+	if len(m.permissionCache) > maxCachedPermissions {
 		clear(m.permissionCache)
 	}
 	m.permissionCache[a.User.Key] = cachedPermissions{a, members}
@@ -278,7 +283,7 @@ func (m *minter) admitToAccount(
 	c *authRequest, req Request, a *access.Access, account string, perms []byte, expires time.Time,
 ) ([]byte, error) {
 	if a.User.Key != req.User {
-		return nil, errors.New("the access is another user's")
+		return nil, errors.New("the access belongs to another user")
 	}
 	now := m.now()
 	until := now.Add(m.ttl - mrand.N(m.ttl/10+1)).Unix() // jitter, so that sessions that began together do not end together

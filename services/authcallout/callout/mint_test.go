@@ -423,7 +423,7 @@ func BenchmarkConnect(b *testing.B) {
 	for b.Loop() {
 		c, err := o.open(msg)
 		must(b, err)
-		req, reason := c.verifyClient()
+		req, reason := verifyKeyLogin(c)
 		if reason != "" {
 			b.Fatal(reason)
 		}
@@ -463,7 +463,7 @@ func BenchmarkVerifyClient(b *testing.B) {
 	c, _ := s.validRequest(b)
 	b.ReportAllocs()
 	for b.Loop() {
-		if _, reason := c.verifyClient(); reason != "" {
+		if _, reason := verifyKeyLogin(c); reason != "" {
 			b.Fatal(reason)
 		}
 	}

@@ -55,7 +55,7 @@ func New(cfg Config) (*Tracker, error) {
 	t := &Tracker{cfg: cfg, boot: rand.Text(), surveying: make(chan struct{}, 1), last: &survey{}, cursors: map[string]cursor{}}
 	if cfg.StateDir != "" {
 		if err := t.ledger.load(cfg.StateDir); err != nil {
-			cfg.Log.Warn("this node does not know when users were last seen, and asks the others", "err", err)
+			cfg.Log.Warn("cannot read the saved presence; asking the other nodes", "err", err)
 		}
 	}
 	var err error
