@@ -103,9 +103,11 @@ func (q *queueProgress) apply(r jobReport, now time.Time) {
 		q.claimed.add(1, r.Seq)
 		maps.DeleteFunc(q.attempts, func(seq uint64, _ attempt) bool { return seq <= r.Seq })
 	case r.Kind == reportFinished:
-		q.claimed.add(r.Seq, r.Seq)
+		q.claimed.add(r.Seq, r.lastSeq())
 		q.claimed = q.claimed.newest(maxRanges)
-		delete(q.attempts, r.Seq)
+		for i := range r.More + 1 {
+			delete(q.attempts, r.Seq+i)
+		}
 	case q.isFinished(r.Seq): // a late report
 	case isKnown, len(q.attempts) < maxAttempts:
 		q.attempts[r.Seq] = attempt{at: now, isHandedBack: r.Kind == reportHandedBack, delay: r.Delay}

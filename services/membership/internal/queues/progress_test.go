@@ -81,9 +81,9 @@ func TestReportsOnUnknownQueuesAreLimited(t *testing.T) {
 
 func TestParseAck(t *testing.T) {
 	for body, want := range map[string]jobReport{
-		"": {7, reportFinished, 0}, "+ACK": {7, reportFinished, 0}, "+WPI": {7, reportRunning, 0}, "-NAK": {7, reportHandedBack, 0},
-		`-NAK {"delay":5000000000}`: {7, reportHandedBack, 5 * time.Second}, "-NAK 1m": {7, reportHandedBack, time.Minute},
-		"-NAK soon": {7, reportHandedBack, 0},
+		"": {Seq: 7, Kind: reportFinished}, "+ACK": {Seq: 7, Kind: reportFinished}, "+WPI": {Seq: 7, Kind: reportRunning}, "-NAK": {Seq: 7, Kind: reportHandedBack},
+		`-NAK {"delay":5000000000}`: {Seq: 7, Kind: reportHandedBack, Delay: 5 * time.Second}, "-NAK 1m": {Seq: 7, Kind: reportHandedBack, Delay: time.Minute},
+		"-NAK soon": {Seq: 7, Kind: reportHandedBack},
 	} {
 		if got := parseAck(7, []byte(body)); got != want {
 			t.Errorf("%q: got %+v", body, got)

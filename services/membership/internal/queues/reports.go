@@ -34,12 +34,15 @@ const (
 	reportPurged // every job up to this one
 )
 
-// jobReport is news about one job.
+// jobReport is news about one job, or about consecutive finished ones.
 type jobReport struct {
 	Seq   uint64        `json:"s"`
+	More  uint64        `json:"m,omitempty"` // how many of the jobs after Seq are finished too
 	Kind  reportKind    `json:"k"`
 	Delay time.Duration `json:"d,omitempty"` // until the retry of a job that is handed back
 }
+
+func (r jobReport) lastSeq() uint64 { return r.Seq + r.More }
 
 // bulletin is what a node tells the others about one queue, or about one room if Queue is empty.
 type bulletin struct {
@@ -68,9 +71,27 @@ func (o *outbox) add(id queueID, reports ...jobReport) {
 	if o.reports == nil {
 		o.reports = map[queueID][]jobReport{}
 	}
-	o.reports[id] = append(o.reports[id], reports...)
-	o.size += len(reports)
+	before := o.reports[id]
+	after := before
+	for _, r := range reports {
+		after = appendReport(after, r)
+	}
+	o.reports[id] = after
+	o.size += len(after) - len(before)
 	signal(o.filled)
+}
+
+// appendReport merges r into the last report if it can. A busy worker finishes its jobs in order, and every node would otherwise
+// decode a report for each.
+func appendReport(reports []jobReport, r jobReport) []jobReport {
+	if len(reports) > 0 {
+		last := &reports[len(reports)-1]
+		if last.Kind == reportFinished && r.Kind == reportFinished && r.Seq == last.lastSeq()+1 {
+			last.More += 1 + r.More
+			return reports
+		}
+	}
+	return append(reports, r)
 }
 
 func (o *outbox) take() map[queueID][]jobReport {
