@@ -232,7 +232,7 @@ func printBackup(a *app, summary backup.Summary, verb string) error {
 		a.Infof("WARNING: %s: %s. The backup has it from another node: unibusctl cluster check --deep", d.Stream, d.Found)
 	}
 	for _, u := range summary.Unreadable {
-		a.Infof("WARNING: %s cannot be read, so its user is denied access, also after a restore", u)
+		a.Infof("WARNING: %s cannot be read, so it grants no access, also after a restore", u)
 	}
 	return nil
 }

@@ -108,7 +108,7 @@ func (a *app) openLive(ctx context.Context, l liveOptions) (*directBackend, erro
 // Close warns about unreadable records, flushes the audit log, and disconnects.
 func (d *directBackend) Close() {
 	for _, b := range d.View.State().UnreadableRecords() {
-		d.app.Warn(bus.E(bus.Internal, "%s: record %s (revision %d) cannot be read, so its user is denied access: %w", b.Bucket,
+		d.app.Warn(bus.E(bus.Internal, "%s: record %s (revision %d) cannot be read, so it grants no access: %w", b.Bucket,
 			b.Key, b.Revision, b.Err).
 			WithHint("nats --context unibus-ops kv history %s %s shows the last good revision, and nats kv revert restores it; not if unibusctl audit list shows a later change that took access away",
 				b.Bucket, b.Key))

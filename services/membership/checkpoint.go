@@ -36,7 +36,7 @@ func loadCheckpoint(dir string, log *slog.Logger) (m lease.PersistedState) {
 		err = json.Unmarshal(data, &m)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		log.Warn("cannot read the checkpoint, so this node cannot detect a rollback", "err", err)
+		log.Warn("cannot read the checkpoint, so this node may miss a rollback", "err", err)
 	}
 	return m
 }

@@ -83,7 +83,7 @@ func (f *Forwarder) LoadCursor(room bus.RoomID) (next uint64, at time.Time, err 
 			WithHint("mv %s %s", f.CursorFile, f.CursorFile+".old")
 	case p.Room != room:
 		return 0, at, bus.E(bus.Conflict,
-			"%s contains a cursor for room %s, not in %s: each room needs a file of its own", f.CursorFile, p.Room, room)
+			"%s contains a cursor for room %s, not for %s: each room needs a file of its own", f.CursorFile, p.Room, room)
 	}
 	return p.Next, p.At, nil
 }

@@ -192,7 +192,7 @@ func (c *Console) Confirm(prompt string) error {
 		return nil
 	}
 	if c.NoInput || !isTerminal(c.In) {
-		return Usagef("%s needs --yes when there is no terminal to confirm on", Quote(OneLine(prompt)))
+		return Usagef("%s needs --yes when it cannot ask for confirmation", Quote(OneLine(prompt)))
 	}
 	if err := c.Err.print(OneLine(prompt) + " [y/N] "); err != nil {
 		return err

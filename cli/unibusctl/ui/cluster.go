@@ -235,7 +235,7 @@ func nameFromURL(url string) string {
 // is the number of nodes that are down.
 func (v *clusterView) mergeQuorumLoss(downCount int) {
 	merged := problem{
-		Title: "The nodes have no quorum", Impact: "Until two nodes are up, new connections, stored messages and revocations merged fail.",
+		Title: "The nodes have no quorum", Impact: "Until two nodes are up, new connections, stored messages and revocations all fail.",
 	}
 	if downCount > 0 {
 		merged.Title = fmt.Sprintf("%d of %d nodes are down", downCount, len(v.Nodes))

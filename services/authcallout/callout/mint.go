@@ -110,7 +110,7 @@ func newMinter(keys []Keys, ttl time.Duration, now func() time.Time) (*minter, e
 		return nil, bus.E(bus.Invalid, "no issuer key")
 	}
 	if ttl < time.Minute || ttl > maxTTL {
-		return nil, bus.E(bus.Invalid, "the session TTL must be 1m to 720h, not %s", ttl)
+		return nil, bus.E(bus.Invalid, "the session TTL must be between 1m and 720h, not %s", ttl)
 	}
 	return &minter{ttl: ttl, now: now, rand: rand.Reader, bufferPool: sync.Pool{New: func() any {
 		return new(responseBuffers)
