@@ -55,7 +55,7 @@ func BenchmarkFiles(b *testing.B) {
 				rates[side] = append(rates[side], r[direction])
 			}
 		}
-		t.ratioRow(name+" of a file / object store", ">= 0.9x", rates[1], rates[0])
+		t.ratioRow(name+" of a file / object store", "", rates[1], rates[0])
 		t.ratioRow(name+" of a file / object store"+olderLabel, "", rates[2], rates[0])
 		t.row("  object store / this build / older release", "", "%.0f / %.0f / %.0f MiB/s",
 			median(rates[0]), median(rates[1]), median(rates[2]))

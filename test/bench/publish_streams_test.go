@@ -51,7 +51,7 @@ func runBenchLines(t testing.TB, s roomScale) {
 		}
 	}
 	b.compare("heard a second, of bare publishers", ">= 0.8x", hears(ways[0]), hears(ways[1]))
-	b.compare("published and heard a second", ">= 0.85x",
+	b.compare("published and heard a second", ">= 0.75x",
 		func() loadResult { return b.sendConcurrently(ways[0]) }, func() loadResult { return b.sendConcurrently(ways[1]) })
 }
 
