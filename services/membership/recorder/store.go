@@ -157,7 +157,7 @@ func (r *Recorder) publishToStream(n *room, m Message, onResult func(bus.Recorde
 	r.refundShare(p)
 	release()
 	if errors.Is(err, nats.ErrMaxPayload) {
-		return r.reject("not_sent", bus.Invalid, "the message exceeds the servers' maximum payload")
+		return r.reject("not_sent", bus.Invalid, "the message is larger than the servers' maximum payload")
 	}
 	return r.reject("not_sent", bus.Unavailable, "this node has no connection to its server")
 }

@@ -162,7 +162,7 @@ func (g *Gateway) publishLive(m *nats.Msg) error {
 	case err == nil:
 		return nil
 	case errors.Is(err, nats.ErrMaxPayload):
-		return bus.E(bus.Invalid, "the message exceeds the servers' maximum payload")
+		return bus.E(bus.Invalid, "the message is larger than the servers' maximum payload")
 	default:
 		return bus.E(bus.Unavailable, "the gateway has lost its connection: %w", err)
 	}
