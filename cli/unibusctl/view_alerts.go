@@ -171,7 +171,7 @@ func showAlertDetails(a *app, all []alertInfo) error {
 			labels = append(labels, name+"="+value)
 		}
 		slices.Sort(labels)
-		f.add("Labels", strings.Join(labels, " "))
+		f.add("Labels", cmp.Or(strings.Join(labels, " "), i.Where)) // a single event has at most its topic
 		for _, link := range i.Links {
 			f.add("Link", link)
 		}

@@ -143,7 +143,11 @@ func (l *linter) checkAppTotals(accounts sys.AppAccounts) {
 		connections += float64(limits.Connections)
 	}
 	const memoryPath = "jetstream.max_memory_store|max_mem_store|max_mem"
-	if server, ok := l.setting(memoryPath).number(); !ok || memory >= server {
+	switch server, isSet := l.setting(memoryPath).number(); {
+	case !isSet:
+		l.addCritical(l.settingPos(memoryPath), "max_memory_store is not set, so the application accounts could take each other's memory",
+			"remove your own jetstream block, which replaces the generated one; "+hintRenderAgain)
+	case memory >= server:
 		l.addCritical(l.settingPos(memoryPath), "max_memory_store is not above the sum of the application accounts' max_mem: one could take another's",
 			"raise "+nodes.AccountsMemoryKey+" in nodes.env; "+hintRenderAgain)
 	}
