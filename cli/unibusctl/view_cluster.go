@@ -149,11 +149,11 @@ func startNodesHint(a *app, names string) string {
 	return "start " + names + ". On a machine that is up, see why it has stopped: systemctl status 'unibus-*'"
 }
 
-// checkAllServing returns nil if all nodes are ready and every stream works, and otherwise the error that `cluster status` reports.
+// checkAllServing returns nil if all nodes are ready and users notice no outage, and otherwise the error that `cluster status` reports.
 func checkAllServing(a *app, health []nodes.Health) error {
 	ready := nodes.CountReady(health)
 	if ready == len(health) {
-		if why := nodes.UnavailableStreams(health); why != "" {
+		if why := nodes.Outage(health); why != "" {
 			return bus.E(bus.Unavailable, "%s", why).WithHint(troubleshootingCommand)
 		}
 		return nil
@@ -180,8 +180,8 @@ func clusterSummary(views []nodeView, health []nodes.Health, problems int) strin
 		return "DOWN: no node is ready" + nodes.QuorumHint(health) + ". unibus fails closed: it refuses changes and new connections."
 	case len(out) > 0 && serving < quorum && len(views) >= stream.Replicas:
 		return fmt.Sprintf("CRITICAL: only %d of %d nodes is serving. A quorum needs %d NATS servers.", serving, len(views), quorum)
-	case nodes.UnavailableStreams(health) != "":
-		return fmt.Sprintf("CRITICAL: %s. %d of %d nodes are serving.", nodes.UnavailableStreams(health), serving, len(views))
+	case nodes.Outage(health) != "":
+		return fmt.Sprintf("CRITICAL: %s. %d of %d nodes are serving.", nodes.Outage(health), serving, len(views))
 	case len(out) > 0:
 		return fmt.Sprintf("DEGRADED: %s. %d of %d nodes are serving, without redundancy.", which, serving, len(views))
 	case problems > 0:

@@ -64,8 +64,8 @@ func checkMisconfiguredBuckets(t *testing.T, c *cluster.Cluster) {
 		})
 	}
 	// All streams are right again. This cluster runs without auth services.
-	if r := c.CLI("--direct", "cluster", "check"); r.Code != 1 ||
-		!strings.HasPrefix(r.Stdout, "WARNING: n1: its auth service holds no lease") {
+	if r := c.CLI("--direct", "cluster", "check"); r.Code != 2 ||
+		!strings.HasPrefix(r.Stdout, "CRITICAL: no auth service works") {
 		t.Errorf("cluster check at the end: exit %d: %s%s", r.Code, r.Stdout, r.Stderr)
 	}
 }

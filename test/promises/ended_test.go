@@ -1,6 +1,10 @@
 package promises
 
-import "unibus.internal/test/cluster"
+import (
+	"slices"
+
+	"unibus.internal/test/cluster"
+)
 
 // ended lists what programs written for a release may not rely on any more, because a
 // corrected fault ended it, with the reason. The key is what the failed test prints. An
@@ -22,7 +26,16 @@ var ended = map[string]map[string]string{
 // fault, which is corrected now. Each one must demand the corrected result, and so fails
 // when it is no longer true.
 var amendments = map[string][]amendment{
-	cluster.Release6: append(amendments6, stepDownRight...), cluster.Release7: append(amendments7, stepDownRight...),
+	cluster.Release6: slices.Concat(amendments6, stepDownRight, noAuthService),
+	cluster.Release7: slices.Concat(amendments7, stepDownRight, noAuthService),
+	cluster.Release8: noAuthService,
+}
+
+const loginOutage = "cluster check only warned while nobody could connect"
+
+var noAuthService = []amendment{
+	{"test/operate/buckets_test.go", `"cluster", "check"); r.Code != 1 ||`, `"cluster", "check"); r.Code != 2 ||`, loginOutage},
+	{"test/operate/buckets_test.go", "WARNING: n1: its auth service holds no lease", "CRITICAL: no auth service works", loginOutage},
 }
 
 const damagedLeader = "a node with a damaged replica went on leading it: now its membership service may step down"

@@ -45,6 +45,8 @@ type Health struct {
 	DamagedReplicas int `json:"damaged,omitempty"`
 	// UnavailableStreams is the number of streams of rooms and files that work on too few nodes, as far as the node knows.
 	UnavailableStreams int `json:"unavailable_streams,omitempty"`
+	// NoAuthService says that the node knows of no auth service with a lease in the whole cluster.
+	NoAuthService bool `json:"no_auth_service,omitempty"`
 }
 
 // renewThreshold is the remaining lifetime at which a certificate is due for
@@ -304,8 +306,18 @@ func EvaluateServing(nodes []Health) term.CheckResult {
 	return term.CheckResult{Code: int(term.Warning), Line: "WARNING: " + strings.Join(troubled, "; ")}
 }
 
-// UnavailableStreams describes the streams that do not work although nodes may serve, or returns "" if no node knows of any.
-func UnavailableStreams(nodes []Health) string {
+// LoginsFail reports whether all ready nodes agree that no auth service works. One of them may not yet have seen one that has
+// just started.
+func LoginsFail(nodes []Health) bool {
+	knowsAuthService := func(n Health) bool { return n.Ready && !n.NoAuthService }
+	return CountReady(nodes) > 0 && !slices.ContainsFunc(nodes, knowsAuthService)
+}
+
+// Outage describes what does not work for users although nodes may serve, or returns "".
+func Outage(nodes []Health) string {
+	if LoginsFail(nodes) {
+		return "no auth service works, so nobody can connect"
+	}
 	most := 0
 	for _, n := range nodes {
 		most = max(most, n.UnavailableStreams)

@@ -135,6 +135,8 @@ func buildClusterView(health []nodes.Health, cluster *bus.Cluster, now time.Time
 	view.setSummary(reachable)
 	if view.HasNoQuorum {
 		view.mergeQuorumLoss(len(all) - reachable)
+	} else if nodes.LoginsFail(health) {
+		view.addLoginFailure(all)
 	}
 	switch {
 	case local: // on this machine one command starts whatever is down
@@ -148,6 +150,16 @@ func buildClusterView(health []nodes.Health, cluster *bus.Cluster, now time.Time
 	view.addWarnings(all, cluster, now)
 	view.setMetrics(all, now)
 	return view
+}
+
+// addLoginFailure puts the loss of all auth services first. Each node reports only a warning about its own.
+func (v *clusterView) addLoginFailure(all []nodeReports) {
+	v.Summary = "Nobody can connect."
+	v.ShortSummary = "no logins"
+	v.Problems = slices.Insert(v.Problems, 0, problem{
+		Nodes: nodeNames(all), Title: "No auth service works", Impact: "Open connections continue, and new ones time out.",
+		Commands: []string{"systemctl status unibus-authcallout"}, RunOn: strings.Join(nodeNames(all), " and "),
+	})
 }
 
 // combineReports pairs the two reports about each node. cluster may be nil.

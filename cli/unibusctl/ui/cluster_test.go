@@ -15,6 +15,11 @@ func TestBuildClusterView(t *testing.T) {
 	healthy := func(n string) nodes.Health {
 		return nodes.Health{Node: n, URL: "https://" + n + ":8470", Reached: true, Ready: true}
 	}
+	noLogins := func(n string) nodes.Health {
+		h := healthy(n)
+		h.NoAuthService = true
+		return h
+	}
 	dead := func(n string) nodes.Health { return nodes.Health{Node: n, URL: "https://" + n + ":8470"} }
 	notReady := func(n, why string) nodes.Health {
 		return nodes.Health{Node: n, URL: "https://" + n + ":8470", Reached: true, Error: why}
@@ -65,6 +70,14 @@ func TestBuildClusterView(t *testing.T) {
 		"on this machine": {
 			health: []nodes.Health{healthy("n1"), dead("n2"), healthy("n3")}, local: true,
 			say: "n2 is down. The cluster is still available.", is: "ok down ok", next: "unibusctl local up",
+		},
+		"no auth service": {
+			health: []nodes.Health{noLogins("n1"), noLogins("n2"), noLogins("n3")},
+			say:    "Nobody can connect.", is: "ok ok ok", on: "n1 and n2 and n3", next: "systemctl status unibus-authcallout",
+		},
+		"one node has not yet seen an auth service": {
+			health: []nodes.Health{noLogins("n1"), healthy("n2"), healthy("n3")},
+			say:    "All 3 nodes are healthy.", is: "ok ok ok",
 		},
 		"a disk": {health: []nodes.Health{
 			healthy("n1"), healthy("n2"),

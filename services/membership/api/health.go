@@ -303,6 +303,8 @@ type Report struct {
 	Damaged  int    `json:"damaged,omitempty"` // replicas of this node that were found damaged, until they are repaired
 
 	UnavailableStreams int `json:"unavailable_streams,omitempty"` // of rooms and files: they work on too few nodes
+
+	NoAuthService bool `json:"no_auth_service,omitempty"` // no node's auth service holds a lease, so nobody can connect
 }
 
 // readinessCheck is one condition for serving. failure is empty if it holds.
@@ -397,6 +399,18 @@ func (h *Health) bucketProblem(now time.Time) string {
 	return ""
 }
 
+// anyNode makes lacksAuthService ask about the whole cluster.
+const anyNode = ""
+
+// lacksAuthService reports whether it is known that no auth service of node holds a lease. Without a lease of its own, the View
+// does not know who else has one.
+func (h *Health) lacksAuthService(node string) bool {
+	_, held := h.cfg.View.Lease()
+	return held && !slices.ContainsFunc(h.cfg.View.Holders(), func(s lease.Holder) bool {
+		return s.Service == "authcallout" && (node == anyNode || s.Node == node)
+	})
+}
+
 // warning returns a problem that does not keep the node from serving, or "".
 func (h *Health) warning() string {
 	if n := h.unavailableStreams(); n > 0 {
@@ -405,10 +419,7 @@ func (h *Health) warning() string {
 	if n := h.damagedReplicas(); n > 0 { // without their names, because /healthz is public
 		return fmt.Sprintf("damage was found in %d of its replicas: unibusctl cluster status", n)
 	}
-	// Without a lease of its own, the View does not know who else has one.
-	if _, held := h.cfg.View.Lease(); held && !slices.ContainsFunc(h.cfg.View.Holders(), func(s lease.Holder) bool {
-		return s.Service == "authcallout" && s.Node == h.cfg.Node
-	}) {
+	if h.lacksAuthService(h.cfg.Node) {
 		return "its auth service holds no lease: systemctl status unibus-authcallout"
 	}
 	if lost := h.cfg.MessageLoss(); lost != "" {
@@ -442,6 +453,7 @@ func (h *Health) unavailableStreams() int {
 func (h *Health) report() (Report, bool) {
 	unavailable := h.unavailableStreams()
 	damaged := h.damagedReplicas()
+	noAuthService := h.lacksAuthService(anyNode)
 	ok, why := h.Ready()
 	status := "ok"
 	switch degraded := h.cfg.DegradedReason(); {
@@ -468,7 +480,7 @@ func (h *Health) report() (Report, bool) {
 	r := Report{
 		Status: status, Node: h.cfg.Node, Enforce: h.posture.authEnforced, ACL: h.posture.acl, TLS: h.posture.tls,
 		Cluster: h.posture.cluster, Store: "kv", Version: h.cfg.Version, Error: why, Next: next, Damaged: damaged,
-		UnavailableStreams: unavailable,
+		UnavailableStreams: unavailable, NoAuthService: noAuthService,
 	}
 	for i, s := range h.reports {
 		if i == 0 || s.Replicas < r.Replicas {
