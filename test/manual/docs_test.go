@@ -75,7 +75,7 @@ var setups = []rule{
 	{`room forward ops`, "follow ping said %\nunibusctl room forwarders ops --remove forward"},
 	{`unibusctl ui`, `follow http said %`},
 	{`audit export`, `follow user.add audit.jsonl %`},
-	{`--sign-pub U`, "mkdir -p ~/.config/unibus/alice\n[ -e *-new.nk ] || unibusctl identity new --out a-new.nk\n%"},
+	{`(--sign-pub|user add alice) U`, "mkdir -p ~/.config/unibus/alice\n[ -e *-new.nk ] || unibusctl identity new --out a-new.nk\n%"},
 	{`profile save alice`, "[ -e alice.nk ]\n%"},
 	{`identity new --out alice\.nk`, "rm -f alice.nk\n%"},
 	{`room inherit`, "unibusctl room pub vault before\nunibusctl identity new --out a-new.nk\nunibusctl --direct user rotate admin --sign-pub U... --yes\nUNIBUS_IDENTITY=a-new.nk %"},
@@ -104,7 +104,7 @@ var placeholders = []rule{
 	{`:8470`, ":@PORT"},
 	{`127\.0\.0\.1:8499`, "127.0.0.1:0"},
 	{`ubi_\.\.\. --ca-pin 5f2c\.\.\.`, `$$(cut -d' ' -f4- invite)`},
-	{`--sign-pub U\.\.\.`, `--sign-pub $$(key *-new.nk)`},
+	{`(--sign-pub|user add alice) U\.\.\.`, `$1 $$(key *-new.nk)`},
 	{`(audit verify.* --signer) UA?\.\.\.`, `$1 $$(key secrets/membership-ctrl.nk)`},
 	{`--signer U\.\.\.`, `--signer $$(key secrets/ops.nk)`},
 	{`--since \.\.\.`, "--since 1h"},
@@ -296,7 +296,8 @@ func buildScript(lines []string) string {
 func setupCommands(text string) (commands string) {
 	named := namePattern.FindAllString(text, -1)
 	for _, p := range people {
-		if slices.Contains(named, p) && !strings.Contains(text, "--handle "+p) && !strings.Contains(text, "invite create "+p) {
+		isAdded := regexp.MustCompile(`(--handle|user add|invite create) ` + p).MatchString(text)
+		if slices.Contains(named, p) && !isAdded {
 			commands += fmt.Sprintf("unibusctl identity new --out %[1]s.nk\nunibusctl user add --handle %[1]s --sign-pub $(key %[1]s.nk)\n", p)
 		}
 	}
