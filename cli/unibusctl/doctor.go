@@ -25,7 +25,7 @@ func doctorCommand(a *app) *cli.Command {
 			"Later runs use them again. Their access ends a minute after each run. Exit code 0 all well, 1 warnings,\n" +
 			"2 something is broken, 3 a check got no answer. A terminal lists the passed checks only with --verbose.\n\n" +
 			"   unibusctl doctor --inventory nodes.env --sys-seed sys.nk\n" +
-			"   unibusctl doctor --inventory nodes.env --node n1 --etc /etc/unibus --json",
+			"   unibusctl doctor --inventory nodes.env --json",
 		Flags: []cli.Flag{
 			&cli.StringFlag{
 				Name: "inventory", TakesFile: true, EnvVars: []string{"UNIBUS_INVENTORY"},

@@ -219,7 +219,7 @@ func (r roomMove) announce(ctx context.Context, a *app) error {
 			return session.PublishQuietly(ctx, from, client.OutgoingMessage{Topic: "moved", Data: []byte(text)})
 		})
 	} else {
-		a.Infof("WARNING: the move is not announced in room %s, because you cannot write there. A member runs: %s",
+		a.Infof("WARNING: room %s is not told of the move, because you cannot write there. A member runs: %s",
 			from, bus.Command("unibusctl room pub %s --topic moved %s", from, text))
 	}
 	if err != nil {
