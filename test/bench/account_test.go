@@ -1,6 +1,8 @@
 package bench
 
 import (
+	"bytes"
+	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -23,6 +25,8 @@ const (
 	accountWindow = 500 // of publishes without an acknowledgement
 	accountStream = "BENCH"
 	stallTimeout  = time.Minute
+
+	defaultSyncInterval = "2m" // of nats-server
 )
 
 // bareAccounts replaces accounts.conf: no auth callout, no permissions and no limits. All other files stay, and with them TLS, the
@@ -34,14 +38,15 @@ accounts {
 }
 `
 
-// BenchmarkAccount compares an application account with three bare servers. The same client measures both in turn. It runs once,
-// regardless of b.N.
+// BenchmarkAccount compares an application account with three bare servers, and with three that sync as seldom as NATS does by
+// default. The same client measures all in turn. It runs once, regardless of b.N.
 func BenchmarkAccount(b *testing.B) {
 	rounds := sized(15, 2)
 	coreMessages := sized(500_000, 2*coreWindow)
 	storedMessages := sized(20_000, 1000)
 	user := team.NewPerson(b, "app")
-	bare := newThroughputSide(b, startBareServers(b, user), user)
+	bare := newThroughputSide(b, startBareServers(b, user, "always"), user)
+	unsynced := newThroughputSide(b, startBareServers(b, user, defaultSyncInterval), user)
 	account := newThroughputSide(b, startWithAccount(b, user), user)
 
 	out := table{os.Stdout}
@@ -53,23 +58,33 @@ func BenchmarkAccount(b *testing.B) {
 		{"core, delivered on another node", func(s *throughputSide) float64 { return s.deliver(coreMessages) }},
 		{"JetStream, stored on three nodes", func(s *throughputSide) float64 { return s.store(storedMessages) }},
 		{"JetStream, consumed and acknowledged", func(s *throughputSide) float64 { return s.consume(storedMessages) }},
+		{"JetStream, stored one after the other", func(s *throughputSide) float64 { return s.storeInTurn(storedMessages / 50) }},
 	} {
 		sides := []func() float64{
 			func() float64 { return m.measure(account) },
 			func() float64 { return m.measure(bare) },
+			func() float64 { return m.measure(unsynced) },
 		}
 		alternate(1, sides...) // warms up
 		rates := alternate(rounds, sides...)
 		out.ratioRow(m.name+": account / bare", "1 within the range", rates[0], rates[1])
-		for i, side := range []string{"account", "bare"} {
+		out.ratioRow(m.name+": account / default sync", "", rates[0], rates[2])
+		for i, side := range []string{"account", "bare", "default sync"} {
 			out.row("  a second, "+side, "", "%.0f (%.0f to %.0f)", median(rates[i]), slices.Min(rates[i]), slices.Max(rates[i]))
 		}
 	}
 }
 
-func startBareServers(b *testing.B, user *team.Person) *cluster.Cluster {
-	replace := func([]byte) ([]byte, error) { return fmt.Appendf(nil, bareAccounts, user.Key().NKey()), nil }
-	return cluster.Start(b, cluster.Options{Edit: editAccounts(replace)})
+func startBareServers(b *testing.B, user *team.Person, syncInterval string) *cluster.Cluster {
+	setAccounts := editAccounts(func([]byte) ([]byte, error) { return fmt.Appendf(nil, bareAccounts, user.Key().NKey()), nil })
+	setSync := editConfig("jetstream.conf", func(text []byte) ([]byte, error) {
+		before, after, found := bytes.Cut(text, []byte("\nsync_interval: always\n"))
+		if !found {
+			return nil, errors.New("jetstream.conf does not set sync_interval")
+		}
+		return fmt.Appendf(nil, "%s\nsync_interval: %q\n%s", before, syncInterval, after), nil
+	})
+	return cluster.Start(b, cluster.Options{Edit: func(l *cluster.Layout) error { return errors.Join(setAccounts(l), setSync(l)) }})
 }
 
 func startWithAccount(b *testing.B, user *team.Person) *cluster.Cluster {
@@ -166,6 +181,20 @@ func (s *throughputSide) store(messages int) float64 {
 		s.b.Fatalf("%d of %d messages are stored", info.State.Msgs, messages)
 	}
 	return float64(messages) / took.Seconds()
+}
+
+// storeInTurn waits for each acknowledgement before it publishes the next message.
+func (s *throughputSide) storeInTurn(messages int) float64 {
+	info, err := s.stream.Info(s.b.Context())
+	must(s.b, err)
+	js := s.jetStreamAt(info.Cluster.Leader)
+
+	began := time.Now()
+	for range messages {
+		_, err := js.Publish(s.b.Context(), "stored", s.payload)
+		must(s.b, err)
+	}
+	return float64(messages) / time.Since(began).Seconds()
 }
 
 // consume reads what store has left, with a new durable consumer.

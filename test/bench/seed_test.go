@@ -98,9 +98,14 @@ func startBaseline(t testing.TB, users []*team.Person) *world {
 
 // editAccounts returns an Edit of cluster.Options that changes accounts.conf on every node.
 func editAccounts(edit func([]byte) ([]byte, error)) func(*cluster.Layout) error {
+	return editConfig("accounts.conf", edit)
+}
+
+// editConfig is editAccounts for any file of conf.d.
+func editConfig(name string, edit func([]byte) ([]byte, error)) func(*cluster.Layout) error {
 	return func(l *cluster.Layout) error {
 		for i := range l.Ports {
-			file := filepath.Join(l.Etc(i+1), "nats", "conf.d", "accounts.conf")
+			file := filepath.Join(l.Etc(i+1), "nats", "conf.d", name)
 			text, err := os.ReadFile(file)
 			if err != nil {
 				return err
