@@ -52,7 +52,7 @@ func TestIncompatibleFeatureFlag(t *testing.T) {
 	w.WaitHealthy(time.Minute)
 }
 
-// local up refuses the second ack format in nats.conf before it stops anything.
+// local up refuses the second ack format and a forbidden listener in nats.conf before it stops anything.
 func TestLocalUpRefusesIncompatibleFlag(t *testing.T) {
 	tier.Quick(t)
 	t.Parallel()
@@ -61,6 +61,10 @@ func TestLocalUpRefusesIncompatibleFlag(t *testing.T) {
 	file := filepath.Join(r.dir, "nats.conf")
 	appendTo(t, file, "feature_flags { js_ack_fc_v2: true }\n")
 	r.ctl(r.home, 1, "write js_ack_fc_v2: false in "+file, "local", "up")
+	if err := os.WriteFile(file, []byte("leafnodes { listen: \"127.0.0.1:-1\" }\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	r.ctl(r.home, 1, "remove it from "+file, "local", "up")
 	if started := r.processes(); len(started) > 0 {
 		t.Errorf("it has started %v", started)
 	}

@@ -104,11 +104,7 @@ func (l *linter) checkSettings() {
 		}
 		l.addCritical(l.settingPos(required.path), setting+" "+required.problem, required.fix)
 	}
-	for _, forbidden := range forbiddenSettings() {
-		if v := l.setting(forbidden.path); v != nil && !isOff(v) {
-			l.addCritical(v.pos, canonicalPath(forbidden.path)+" is set: "+forbidden.reason, "remove it")
-		}
-	}
+	l.checkForbidden()
 	for _, path := range []string{"tls.min_version", "cluster.tls.min_version"} {
 		if v := l.setting(path); v != nil && v.text != "1.2" && v.text != "1.3" {
 			l.addCritical(v.pos, path+" is below TLS 1.2", `min_version: "1.2"`)
@@ -116,6 +112,24 @@ func (l *linter) checkSettings() {
 	}
 	if v := l.setting("trace"); v.isTrue() {
 		l.addFinding(term.Warning, v.pos, "trace writes what users say into the log", "remove it when you are done")
+	}
+}
+
+// CheckForbidden is like CheckFeatures, for the settings that no node may have.
+func CheckForbidden(dir string) term.Findings {
+	l := &linter{dir: filepath.Clean(dir)}
+	if !l.loadConfig() {
+		return nil
+	}
+	l.checkForbidden()
+	return l.findings
+}
+
+func (l *linter) checkForbidden() {
+	for _, forbidden := range forbiddenSettings() {
+		if v := l.setting(forbidden.path); v != nil && !isOff(v) {
+			l.addCritical(v.pos, canonicalPath(forbidden.path)+" is set: "+forbidden.reason, "remove it")
+		}
 	}
 }
 

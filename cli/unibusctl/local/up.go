@@ -90,7 +90,7 @@ func (c *Cluster) startAll(ctx context.Context, o UpOptions) (keys []string, err
 	if err := c.applyOptions(ctx, o); err != nil {
 		return nil, err
 	}
-	if err := cmp.Or(c.checkFeatures(), c.checkAccountRules()); err != nil {
+	if err := cmp.Or(c.checkOwnSettings(), c.checkAccountRules()); err != nil {
 		return nil, err
 	}
 	if err := c.warnAboutSettings(); err != nil {
@@ -185,22 +185,32 @@ func (c *Cluster) checkPortsFree(planned []nodes.Node) error {
 	return nil
 }
 
-// checkFeatures refuses a feature flag of nats-server with which no node would become healthy.
-func (c *Cluster) checkFeatures() error {
+// checkOwnSettings refuses a setting of nats-server with which no node would become healthy, or that would let strangers in.
+func (c *Cluster) checkOwnSettings() error {
 	for _, n := range c.localNodes() {
-		for _, f := range lint.CheckFeatures(c.path(n.Name, "etc")) {
-			if f.Severity != term.Critical {
-				continue
+		etc := c.path(n.Name, "etc")
+		for _, f := range lint.CheckFeatures(etc) {
+			if f.Severity == term.Critical {
+				return refuseSetting(f).WithHint("write %s in %s, and repeat the command", bus.ShellLiteral(f.Fix), c.sourceOf(f))
 			}
-			file := f.File
-			if filepath.Base(file) == "common.conf" { // a copy
-				file = c.path(nodeconf.CommonFile)
-			}
-			return bus.E(bus.Invalid, "nothing was started or stopped, because %s", f.Problem).
-				WithHint("write %s in %s, and repeat the command", bus.ShellLiteral(f.Fix), file)
+		}
+		if forbidden := lint.CheckForbidden(etc); len(forbidden) > 0 {
+			return refuseSetting(forbidden[0]).WithHint("remove it from %s, and repeat the command", c.sourceOf(forbidden[0]))
 		}
 	}
 	return nil
+}
+
+func refuseSetting(f term.Finding) *bus.Error {
+	return bus.E(bus.Invalid, "nothing was started or stopped, because %s", f.Problem)
+}
+
+// sourceOf returns the file that the operator must edit. Each node has only a copy of the common settings.
+func (c *Cluster) sourceOf(f term.Finding) string {
+	if filepath.Base(f.File) == "common.conf" {
+		return c.path(nodeconf.CommonFile)
+	}
+	return f.File
 }
 
 // stopOutdated stops the services whose program or configuration has changed since their start.
