@@ -45,8 +45,8 @@ var goals = []goal{
 	{measure: "download of a file, the same", row: "download of a file / object store", unit: "x", atLeast: 0.8},
 	{measure: "publishing, waiting, beside a RabbitMQ quorum queue", row: "publishing, waiting / RabbitMQ", unit: "x", atLeast: 1},
 	{measure: "publishing, pipelined, the same", row: "publishing, pipelined / RabbitMQ", unit: "x", atLeast: 1},
-	{measure: "work queue, waiting, the same", row: "work queue, waiting / RabbitMQ", unit: "x", atLeast: 1},
-	{measure: "work queue, pipelined, the same", row: "work queue, pipelined / RabbitMQ", unit: "x", atLeast: 1},
+	{measure: "work queue, prefetch of 1, the same", row: "work queue, waiting / RabbitMQ", unit: "x", atLeast: 1},
+	{measure: "work queue, prefetch of 500, the same", row: "work queue, pipelined / RabbitMQ", unit: "x", atLeast: 1},
 	{measure: "room pub with 20,000 users, beside 200", row: "room pub, many users / few", unit: "x", atMost: 1.5},
 	{measure: "login, the same", row: "login, many users / few", unit: "x", atMost: 1.5},
 	{measure: "sign-in, the same", row: "sign-in, many users / few", unit: "x", atMost: 1.5},
@@ -73,10 +73,13 @@ func main() {
 			fmt.Printf("| %-100s | %-28s | %-28s |\n", name, was, medianResult(newer[name]))
 		}
 	}
-	fmt.Printf("\n| %-70s | %-22s | %-22s | %-12s | |\n| --- | --- | --- | --- | --- |\n", "measure", "older", "this", "wanted")
+	fmt.Printf("\n| %-70s | %-22s | %-22s | %-12s | verdict |\n| --- | --- | --- | --- | --- |\n", "measure", "older", "this", "wanted")
 	for _, g := range goals {
-		fmt.Println(g.formatRow(older, newer))
+		if newer[g.row] != nil {
+			fmt.Println(g.formatRow(older, newer))
+		}
 	}
+	fmt.Println("\nbetter, worse: the range of this build lies wholly beyond that of the older one. missed: its median is not as wanted.")
 }
 
 // formatRow returns the line of the table for the goal.
