@@ -152,7 +152,7 @@ func tokenListCommand(a *app) *cli.Command {
 	return &cli.Command{
 		Name: "list", Usage: "list login tokens, and when they were last used",
 		Description: "Admins see those of all users. A token that has ended stays listed, with the reason, until newer\n" +
-			"ones need its place. With --direct the last use is unknown.\n\n   unibusctl token list --account shop",
+			"ones need its place, or its user gets a new key. With --direct the last use is unknown.\n\n   unibusctl token list --account shop",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "user", Usage: "only those of `USER`", Action: skipIfEmpty(parseInto(&o.user, parseUserName))},
 			&cli.StringFlag{Name: "account", Usage: "only those for `ACCOUNT`", Action: skipIfEmpty(parseInto(&o.account, bus.ParseAppAccount))},
