@@ -642,6 +642,9 @@ func TestCAFileIsReadAtEachConnect(t *testing.T) {
 			t.Errorf("trusting %d: %v, want an answer: %v", len(step.trust), err, step.want)
 		}
 	}
+	if _, err := c.Me(t.Context()); bus.CodeOf(err) != bus.Unavailable || !strings.Contains(err.Error(), file) {
+		t.Errorf("a running program must try again, and name the file: %v", err)
+	}
 	if _, err := New(Config{URLs: []string{f.URL}, CAFile: file, Identity: newIdentity(t)}); bus.CodeOf(err) != bus.Invalid {
 		t.Errorf("a file without certificates: %v", err)
 	}

@@ -115,7 +115,8 @@ func loadTLSConfig(base *tls.Config, caFile string) (*tls.Config, error) {
 func (c *cluster) dialTLS(ctx context.Context, address string) (net.Conn, error) {
 	config, err := c.tlsConfig()
 	if err != nil {
-		return nil, err
+		// New has read the CA before, so the fault may pass, as a lack of file descriptors does. A *bus.Error would be final.
+		return nil, errors.New(err.Error())
 	}
 	conn, err := c.routes.dialTLS(ctx, address, config)
 	if err != nil {
