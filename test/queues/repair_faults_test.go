@@ -41,7 +41,23 @@ func (w *world) newRepairScene(t *testing.T, id string, keep bus.Retention) *rep
 	s.owns("Discarded 1", "discard", "1")
 	s.owns("Retried 1", "retry", "2")
 	s.owns("Paused", "pause")
+	if keep.Jobs {
+		s.waitForCleanup(t, keep)
+	}
 	return s
+}
+
+// waitForCleanup waits until the finished jobs are removed. A node that restarts before would not know them, and keep them for
+// the ten minutes that the manual states.
+func (s *repairScene) waitForCleanup(t *testing.T, keep bus.Retention) {
+	js := s.roomsAccount()
+	cluster.WaitFor(t, time.Minute, "the removal of finished jobs", func() error {
+		stream, err := js.Stream(timeout(t), bus.RoomStream(bus.RoomID(s.id)))
+		if err == nil && stream.CachedInfo().State.Bytes > uint64(keep.MaxBytes/2) {
+			err = fmt.Errorf("the room has %d bytes", stream.CachedInfo().State.Bytes)
+		}
+		return err
+	})
 }
 
 // owns runs a command of the owner on the queue, and repeats it during an outage, as its users would.
