@@ -141,7 +141,7 @@ func (r *Recorder) readPage(ctx context.Context, room bus.RoomID, after uint64, 
 		req.Seq = 0
 		req.StartTime = &since
 	}
-	msgs, more, err := stream.DirectGet(ctx, r.cfg.Conn, bus.RoomStream(room), req)
+	msgs, more, err := r.directGet(ctx, room, req)
 	if err != nil {
 		return Page{}, historyUnavailable(room, err)
 	}

@@ -92,7 +92,7 @@ func (r *Recorder) startOfNewest(ctx context.Context, room bus.RoomID, last uint
 	defer cancel()
 	for after := low; low < high; after = low + (high-low)/2 { // begins with 0, because most rooms fit into a page
 		request := map[string]any{"seq": after + 1, "batch": 1, "next_by_subj": bus.StoreSubscribe(room)}
-		first, _, err := stream.DirectGet(ctx, r.cfg.Conn, bus.RoomStream(room), request)
+		first, _, err := r.directGet(ctx, room, request)
 		if err != nil {
 			return 0, historyUnavailable(room, err)
 		}

@@ -186,7 +186,7 @@ func (r *Recorder) startOfNewestMatching(ctx context.Context, room bus.RoomID, f
 	for _, filter := range filters {
 		for after, high := low, last; low < high; after = high - (high-low)/2 {
 			request := map[string]any{"seq": after + 1, "batch": 1, "next_by_subj": bus.StoreTopic(room, filter)}
-			first, _, err := stream.DirectGet(ctx, r.cfg.Conn, bus.RoomStream(room), request)
+			first, _, err := r.directGet(ctx, room, request)
 			if err != nil {
 				return 0, historyUnavailable(room, err)
 			}

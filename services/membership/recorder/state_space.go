@@ -86,7 +86,7 @@ func (r *Recorder) holdsAtMost(ctx context.Context, room bus.RoomID, sender bus.
 		return false, nil
 	}
 	request := map[string]any{"seq": 1, "batch": maxSmallSenderCount, "max_bytes": size + 1, "next_by_subj": bus.StoreSubject(room, sender, ">")}
-	values, hasMore, err := stream.DirectGet(ctx, r.cfg.Conn, bus.RoomStream(room), request)
+	values, hasMore, err := r.directGet(ctx, room, request)
 	for _, m := range values {
 		size -= sizeInStream(m)
 	}
