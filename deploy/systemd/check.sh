@@ -43,7 +43,7 @@ verify() {
 	fi
 }
 verify "$units"/unibus*.{service,target,timer,path}
-if grep -H MemoryDenyWriteExecute "$units"/unibus-{forward,call}@*.service; then
+if grep -HE '^[[:space:]]*MemoryDenyWriteExecute' "$units"/unibus-{forward,call}@*.service; then
 	echo "these units run commands in any language, and node and java die with it" >&2
 	bad=1
 fi
