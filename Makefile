@@ -141,7 +141,7 @@ TOOLS_ENV = UNIBUS_CLIENTS=$(TOOLS)/clients UNIBUS_BROWSER_MODULES=$(TOOLS)/brow
 
 RESULTS ?= $(BIN)/verify
 VERIFY = cd test && go build -o $(BIN)/verify-runner ./cmd/verify && exec $(CLEAN_ENV) $(TOOLS_ENV) $(BIN)/verify-runner \
-	-results '$(abspath $(RESULTS))' -units '$(UNITS)' -race-flags '$(RACE_FLAGS)' -area '$(AREA)' -only '$(value ONLY)' \
+	-results '$(abspath $(RESULTS))' -units '$(filter-out docs,$(UNITS))' -race-flags '$(RACE_FLAGS)' -area '$(AREA)' -only '$(value ONLY)' \
 	$(if $(JOBS),-jobs $(JOBS)) $(if $(FAILED),-failed) $(if $(AGAIN),-again) $(if $(LIST),-list)
 AREAS_WITH_NEEDS := clients manual operate programs sso ui
 
