@@ -25,6 +25,8 @@ var newServerNames = map[string]string{
 	"bus/sys.ReplicaState.IsOverdue": "the same",
 	"bus/sys.ReplicaState.IsBehind":  "the same",
 
+	"bus/stream.RetryWithoutResponders": "the membership service and unibusctl both use subjects that a server has just made",
+
 	"bus/sys.AppAccountsKey":     "unibusctl writes and checks this list of accounts, and the membership service reads it",
 	"bus/sys.AppAccounts":        "the same",
 	"bus/sys.AppAccounts.String": "the same",

@@ -210,7 +210,12 @@ func (c *accountClient) send(ctx context.Context, subject string, body []byte, i
 	}
 	waiting, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	m, err := nc.RequestWithContext(waiting, subject, body)
+	var m *nats.Msg
+	// The server's invitation to upload a stream can arrive before its subscription to the chunks.
+	err = stream.RetryWithoutResponders(waiting, func() (err error) {
+		m, err = nc.RequestWithContext(waiting, subject, body)
+		return err
+	})
 	switch {
 	case ctx.Err() != nil:
 		return ctx.Err()

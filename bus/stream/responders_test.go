@@ -1,4 +1,4 @@
-package recorder
+package stream
 
 import (
 	"context"
@@ -33,7 +33,7 @@ func TestRetryWithoutResponders(t *testing.T) {
 					cancel()
 				}
 				calls := 0
-				err := retryWithoutResponders(ctx, func() error {
+				err := RetryWithoutResponders(ctx, func() error {
 					calls++
 					if calls <= tt.failures {
 						return tt.failure
