@@ -64,7 +64,7 @@ func (r *run) statementOf(s step, who, room int) statement {
 		return grantIf(r.rooms[room].grantTo != noRoom, roleAndTerm)
 	case name == "remove member" && isSubject:
 		return statement{names: roleAndTerm}
-	case name == "sign in" && who == s.who, (name == "set groups" || name == "set group accounts") && p.account:
+	case name == "sign in" && who == s.who, changesGroups(name) && p.account:
 		isByHand := p.rooms[room].permanent != none && !p.rooms[room].byGroup
 		if !isByHand {
 			return grantIf(!p.rooms[room].removedByHand, roleAndTerm)
@@ -79,6 +79,11 @@ func (r *run) statementOf(s step, who, room int) statement {
 		return statement{names: roleAndTerm}
 	}
 	return statement{}
+}
+
+// changesGroups reports whether an operation stores the groups of single sign-on, which applies them to everybody again.
+func changesGroups(operation string) bool {
+	return operation == "set groups" || operation == "set group accounts" || operation == "set auditor group"
 }
 
 // A seat is what the records say about a person in a room.

@@ -153,13 +153,17 @@ func TestRolloutOfAccounts(t *testing.T) {
 }
 
 // config check refuses a configuration without an account that has streams. If it reaches a server all the same, the other nodes
-// keep the account, the cluster goes on and says what is wrong, and a restart with the account brings everything back.
+// keep the account and serve the streams that they lead. The cluster goes on and says what is wrong, and a restart with the
+// account brings everything back, also the streams that this server led.
 func TestAccountLostByOneNode(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
 	w := startShop(t, "", cluster.Options{Long: true})
 	createStream(t, w.jetStream(2), jetstream.StreamConfig{Name: "ORDERS", Replicas: 3}, 3)
 	w.waitForShop("three replicas", func(i bus.AppAccountInfo) bool { return len(i.Streams) == 1 && len(i.Streams[0].Nodes) == 3 })
+	createStream(t, w.jetStream(2), jetstream.StreamConfig{Name: "PAYMENTS", Replicas: 3}, 2)
+	moveLeader(t, w.jetStream(2), "ORDERS", "n2")
+	moveLeader(t, w.jetStream(2), "PAYMENTS", "n1")
 	w.waitForOutput(0, "config check --dir "+w.Etc(1))
 
 	w.RenderAccounts()
@@ -180,6 +184,7 @@ func TestAccountLostByOneNode(t *testing.T) {
 	w.waitForOutput(0, "cluster gate")
 	createStream(t, w.jetStream(1), jetstream.StreamConfig{Name: "ORDERS", Replicas: 3}, 4)
 	wantMessages(t, w.jetStream(1), "ORDERS", 4)
+	wantMessages(t, w.jetStream(1), "PAYMENTS", 2)
 }
 
 // On one machine, one command adds an account and restarts nothing. Neither a command nor an edit removes one that has streams.

@@ -86,6 +86,25 @@ func createStream(t *testing.T, js jetstream.JetStream, config jetstream.StreamC
 	return leader
 }
 
+func moveLeader(t *testing.T, js jetstream.JetStream, name, node string) {
+	t.Helper()
+	eventually(t, node+" to lead "+name, func(ctx context.Context) error {
+		s, err := js.Stream(ctx, name)
+		if err != nil {
+			return err
+		}
+		leader := s.CachedInfo().Cluster.Leader
+		if leader == node {
+			return nil
+		}
+		request := fmt.Appendf(nil, `{"placement":{"preferred":%q}}`, node)
+		if _, err := js.Conn().RequestWithContext(ctx, "$JS.API.STREAM.LEADER.STEPDOWN."+name, request); err != nil {
+			return err
+		}
+		return fmt.Errorf("%s leads it", leader)
+	})
+}
+
 func wantMessages(t *testing.T, js jetstream.JetStream, name string, want uint64) {
 	t.Helper()
 	eventually(t, fmt.Sprintf("%d messages in %s", want, name), func(ctx context.Context) error {

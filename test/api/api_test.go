@@ -77,10 +77,11 @@ func (a *apiWorld) testConflictingChangesAllApply(t *testing.T) {
 	if cluster.Full {
 		many = 190 // one key may send 200 requests at once
 	}
+	const node = 2 // the steps before have used up a part of that on n1
 	for n := range many {
 		asking.Go(func() {
 			body, _ := json.Marshal(jsonObject{"room": fmt.Sprintf("crowd-%d", n), "owner": "bob"})
-			r, err := a.API(1, a.Admin).Send(t.Context(), team.Request{Method: "POST", Path: "/v1/rooms", Body: body})
+			r, err := a.API(node, a.Admin).Send(t.Context(), team.Request{Method: "POST", Path: "/v1/rooms", Body: body})
 			if err != nil || r.Status != http.StatusCreated {
 				t.Errorf("room %d: %v %v", n, r, err)
 			}
