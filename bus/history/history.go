@@ -6,6 +6,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"hash"
@@ -333,15 +334,27 @@ func deleteMessage(ctx context.Context, nc *nats.Conn, room bus.RoomID, seq uint
 	if err == nil {
 		err = s.SecureDeleteMsg(ctx, seq)
 	}
-	if err != nil && s != nil { // another call may have deleted the message, for which the server has several codes
-		if _, gone := s.GetMsg(ctx, seq); errors.Is(gone, jetstream.ErrMsgNotFound) {
-			return s, nil
-		}
+	// Another call may have deleted the message, for which the server has several codes.
+	if err != nil && s != nil && isGone(ctx, nc, room, seq) {
+		return s, nil
 	}
 	if err != nil {
 		return nil, bus.E(bus.Unavailable, "message %d of room %s is deleted, but not erased yet: %w", seq, room, err).WithHint("repeat the command")
 	}
 	return s, nil
+}
+
+// isGone reports whether the leader of a room's stream denies having message seq. nats.go would use a direct get, which a
+// replica may answer that has not deleted the message yet.
+func isGone(ctx context.Context, nc *nats.Conn, room bus.RoomID, seq uint64) bool {
+	reply, err := nc.RequestWithContext(ctx, "$JS.API.STREAM.MSG.GET."+bus.RoomStream(room), fmt.Appendf(nil, `{"seq":%d}`, seq))
+	if err != nil {
+		return false
+	}
+	var response struct {
+		Error jetstream.APIError `json:"error"`
+	}
+	return json.Unmarshal(reply.Data, &response) == nil && response.Error.ErrorCode == jetstream.JSErrCodeMessageNotFound
 }
 
 // replicaConfirmTimeout is how long to wait for a stream's replicas to confirm that they are up to date. It is longer
