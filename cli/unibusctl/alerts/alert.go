@@ -156,6 +156,10 @@ func (a *Alert) isRestartedBy(report hook.Alert) bool {
 // isNewerThan reports whether a began after the outage that report resolves. Such a stale report can come from the slower of
 // two redundant senders.
 func (a *Alert) isNewerThan(report hook.Alert) bool {
+	// If a client gives no start, Alertmanager takes the end: a future one while the alert fires, and then the present.
+	if a.Since.After(a.At) && report.Since.Equal(report.Until) {
+		return false
+	}
 	hasTimes := !report.Since.IsZero() && !report.Until.IsZero()
 	return hasTimes && report.Since.Unix() < a.Since.Unix() && report.Until.Unix() <= a.Since.Unix()
 }

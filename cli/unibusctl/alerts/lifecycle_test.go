@@ -246,6 +246,17 @@ func TestSecondOutageIsANewAlert(t *testing.T) {
 	}
 }
 
+// An alert that a script gives to Alertmanager with only an end seems to start in the future. Its end must still count.
+func TestAlertWithoutAStartResolves(t *testing.T) {
+	r := newTestRoom(t)
+	r.want(r.report(60, "Disk"), "Disk fired", "Disk firing")
+	r.wait(time.Minute)
+	now := r.clock.Format(time.RFC3339)
+	resolved := fmt.Sprintf(`{"groupKey":"x","alerts":[{"status":"resolved","labels":{"alertname":"Disk","pod":""},"startsAt":%q,"endsAt":%q}]}`,
+		now, now)
+	r.want(r.post(alertmanagerKey, "am", resolved), "Disk resolved", "")
+}
+
 func TestAcknowledgementExpiresWhileTheAlertFires(t *testing.T) {
 	r := newTestRoom(t)
 	r.report(0, "Repeated", "Late", "Silenced")
