@@ -86,6 +86,12 @@ func (h *hookWorld) create(t *testing.T, name string, seconds int) bus.HookCreat
 	return made
 }
 
+// revoke makes room for the hooks of later steps, because a room may have only ten.
+func (h *hookWorld) revoke(t *testing.T, name string) {
+	t.Helper()
+	h.As(h.Alice).MustChange(t, "DELETE", "/v1/rooms/alerts/hooks/"+name, nil)
+}
+
 // post sends a message through a hook of a node, with the secret in a header.
 func (h *hookWorld) post(t *testing.T, node int, secret, query, body string) (status int, answer string) {
 	t.Helper()
@@ -1021,4 +1027,5 @@ func (h *hookWorld) testAlertmanagerDeliversOnce(t *testing.T) {
 		bytes.Contains(said, []byte(made.Secret)) {
 		t.Errorf("the log of the load balancer: %v\n%s", err, said)
 	}
+	h.revoke(t, "alertmanager")
 }

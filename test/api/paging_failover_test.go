@@ -169,4 +169,5 @@ func (h *hookWorld) testPagingSurvivesFailovers(t *testing.T) {
 	}
 	h.WaitHealthy(time.Minute)
 	h.AdminClient.Want(t, http.StatusOK, "GET", "/v1/rooms/alerts", nil)
+	h.revoke(t, "night")
 }
