@@ -463,9 +463,12 @@ func (it *issuerThief) replaceAuthServices(t *testing.T, do func()) {
 		t.Fatal(err)
 	}
 	do()
-	if answered.Load() < int64(len(it.w.Nodes())) {
-		t.Errorf("the thief answered %d times", answered.Load())
-	}
+	cluster.WaitFor(t, 10*time.Second, "the thief to answer each node", func() error { // it counts after the client has its verdict
+		if n := answered.Load(); n < int64(len(it.w.Nodes())) {
+			return fmt.Errorf("it has answered %d times", n)
+		}
+		return nil
+	})
 	for _, i := range it.w.Nodes() {
 		it.w.StartNode(i, cluster.Authcallout)
 	}
