@@ -72,7 +72,7 @@ func Refill(ctx context.Context, c *term.Console, node, busSeed string, anyway b
 		if err := h.WipeStore(ctx); err != nil {
 			return false, err
 		}
-		c.Infof("%s is starting with an empty store, and copies the data of the other nodes", node)
+		c.Infof("%s is empty now; it starts, and copies the data of the other nodes", node)
 	}
 	if err := g.waitUntilHealthy(ctx, ""); err != nil { // needed after an interrupted run too
 		return false, err
