@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"sync"
 	"testing"
@@ -645,7 +646,7 @@ func smallStore(t *testing.T, m *monitored, _ *prometheus) func() {
 	if err != nil {
 		t.Fatal(err)
 	}
-	small := bytes.ReplaceAll(good, []byte("16GB"), []byte("128KB"))
+	small := regexp.MustCompile(`(?m)^max_file_store: .*`).ReplaceAll(good, []byte("max_file_store: 128KB"))
 	if bytes.Equal(good, small) {
 		t.Fatal("jetstream.conf names another limit")
 	}

@@ -303,7 +303,7 @@ func exposedMetrics(exposition string) (names []string) {
 func TestMonitoring(t *testing.T) {
 	tier.Long(t, tier.Area("monitoring"))
 	t.Parallel()
-	m := newMonitored(t, cluster.Options{Edit: external.BehindBalancer, Env: map[cluster.Service]map[string]string{
+	m := newMonitored(t, cluster.Options{Accounts: []string{"shop"}, Edit: external.BehindBalancer, Env: map[cluster.Service]map[string]string{
 		// Rate limits have their own tests. The drain delay is the one of a rendered
 		// configuration.
 		cluster.Membership: {"UNIBUS_RATE_KEY": "100000:100000", "UNIBUS_RATE_ADDRESS": "100000:100000", "UNIBUS_DRAIN_DELAY": "15s"},
@@ -353,18 +353,21 @@ func (m *monitored) checkMetricsExposed(t *testing.T) {
 	someone := m.addUser("someone")
 	m.WaitForLogin(someone, m.Nodes()...)
 	rows := documentedMetrics(t)
+	leaderMetrics := []string{"unibus_kv_followers_current{stream}", "unibus_kv_max_follower_lag{stream}"} // a node may lead nothing
+	var ofAnyNode []string
 	for _, i := range m.Nodes() {
 		m.API(i, someone).Want(t, http.StatusOK, "GET", "/v1/me", nil)
 		for _, s := range []cluster.Service{cluster.Membership, cluster.Authcallout} {
 			want := slices.Concat(rows["Both services"], rows["unibus-"+string(s)])
 			text := m.exposition(t, i, s)
 			got := exposedMetrics(text)
+			ofAnyNode = append(ofAnyNode, got...)
 			slices.Sort(want)
 			slices.Sort(got)
 			for _, name := range want {
-				// This cluster has no company accounts, no application accounts, and no state backups.
+				// This cluster has no company accounts, no streams in its application account, and no state backups.
 				isOptional := strings.HasPrefix(name, "unibus_account") || strings.HasPrefix(name, "unibus_app_account") || name == uncopiedMetric+"{}"
-				if !slices.Contains(got, name) && !isOptional {
+				if !slices.Contains(got, name) && !isOptional && !slices.Contains(leaderMetrics, name) {
 					t.Errorf("%s of n%d does not show %s", s, i, name)
 				}
 			}
@@ -386,6 +389,11 @@ func (m *monitored) checkMetricsExposed(t *testing.T) {
 			if out, err := cmd.CombinedOutput(); err != nil {
 				t.Errorf("promtool about %s of n%d: %v\n%s", s, i, err, out)
 			}
+		}
+	}
+	for _, name := range leaderMetrics {
+		if !slices.Contains(ofAnyNode, name) {
+			t.Errorf("no node shows %s", name)
 		}
 	}
 	if n := m.Metric(cluster.Membership, "unibus_nats_meta_leader"); n != 1 {
@@ -414,7 +422,7 @@ func (m *monitored) checkScrapeOfDeadServer(t *testing.T) {
 		if !strings.Contains(text, "\nunibus_nats_up "+want+"\n") || !strings.Contains(text, "\nunibus_nats_healthy "+want+"\n") {
 			t.Errorf("unibus_nats_up and unibus_nats_healthy are not %s", want)
 		}
-		if there := slices.Contains(exposedMetrics(text), "unibus_nats_connections"); there != (want == "1") {
+		if there := slices.Contains(exposedMetrics(text), "unibus_nats_connections{}"); there != (want == "1") {
 			t.Errorf("unibus_nats_connections is there: %t", there)
 		}
 	}

@@ -85,7 +85,17 @@ func (d *disk) repair() error {
 	if err := run("umount", d.store); err != nil {
 		return err
 	}
-	_ = run("e2fsck", "-fy", filepath.Join(d.dir, "image")) // the exit code is 1 if it has repaired something
+	image := filepath.Join(d.dir, "image")
+	// A mount namespace of another test may hold the faulty file system, and a mount of the same file would join it.
+	if _, err := os.Stat(filepath.Join("/sys/fs/ext4", d.device)); err == nil {
+		if err := run("cp", "--sparse=always", image, image+".new"); err != nil {
+			return err
+		}
+		if err := os.Rename(image+".new", image); err != nil {
+			return err
+		}
+	}
+	_ = run("e2fsck", "-fy", image) // the exit code is 1 if it has repaired something
 	return errors.Join(d.mount(), os.RemoveAll(filepath.Join(d.store, "ballast")))
 }
 

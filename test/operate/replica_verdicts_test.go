@@ -203,16 +203,9 @@ func TestOverdueReplica(t *testing.T) {
 	w := newWorld(t, cluster.Options{Long: true})
 	w.WriteAdminSeed(w.Admin)
 	must(t, w.CLI("room", "create", "ops", "--durable", "--retention", retention.String()))
-	// A server stops its timer when it finds the stream empty, and starts it anew with the next message, however old that is.
-	s, err := stream.JetStream(connectRoomsAccount(t, w.Cluster)).Stream(t.Context(), "ROOM_ops")
-	if err != nil {
-		t.Fatal(err)
-	}
-	seq, err := w.OpenRoom(t, w.Admin, "ops").Publish(t.Context(), "n", nil)
-	if err = errors.Join(err, s.DeleteMsg(t.Context(), seq)); err != nil {
-		t.Fatal(err)
-	}
-	cluster.Hold(t, 10*time.Second, "the timers to stop", w.checkNothingDamaged)
+	// A server's timer first fires one retention after the stream was created, and stops if the stream is empty. The next
+	// message starts it anew, however old that is.
+	cluster.Hold(t, retention+10*time.Second, "the timers to stop", w.checkNothingDamaged)
 	_, leader, err := w.replicaOn(t, 1, "ops")
 	if err != nil {
 		t.Fatal(err)
