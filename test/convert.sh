@@ -65,6 +65,10 @@ echo "3fdae2c: $(wc -l <"$work/before") lines of users, rooms, members, messages
 PATH=$bin:$path
 unibus-local up >"$work/log" 2>&1 &
 up=$!
+until grep -q 'unibusctl --direct cluster convert' "$work/log"; do # it says what it waits for only after a while
+	kill -0 $up 2>/dev/null || fail "nobody says what opens the data: $(tail -n 3 "$work/log")"
+	sleep 0.2
+done
 for seconds in 1 1.5 2 2.5 3; do
 	code=1
 	while ((code != 0 && code != 137)); do # until the servers run, and the old services have been away long enough
@@ -73,7 +77,6 @@ for seconds in 1 1.5 2 2.5 3; do
 	done
 done
 unibusctl --direct cluster convert --yes || fail "an interrupted conversion does not go on"
-grep -q 'unibusctl --direct cluster convert' "$work/log" || fail "nobody says what opens the data"
 wait $up || fail "the services do not start: $(tail -n 3 "$work/log")"
 same "the conversion"
 ctl invite list --json | jq -e '.invites[] | select(.handle == "zoe" and .status == "open")' >/dev/null || fail "the invite is lost"
