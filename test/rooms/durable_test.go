@@ -2,6 +2,7 @@ package rooms
 
 import (
 	"context"
+	"crypto/tls"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -42,7 +43,8 @@ type publisher struct {
 
 // roomSubscriber subscribes to a room and records the numbers of each sender.
 type roomSubscriber struct {
-	sub *sdk.RoomSubscription
+	sub        *sdk.RoomSubscription
+	handshakes sync.RWMutex // locked while the subscriber must not get back in
 
 	mu         sync.Mutex
 	received   map[bus.UserKey][]uint64
@@ -73,6 +75,7 @@ func TestDurableRoomsSurviveNodeFaults(t *testing.T) {
 		}
 		return nil
 	})
+	d.cutOffSubscriber(t)
 	d.injectFaults(t, length)
 	stop()
 	d.background.Wait()
@@ -94,12 +97,43 @@ func (d *durableWorld) seed(t *testing.T, rooms, people int) {
 		q := d.AddUser(fmt.Sprintf("hearer-%d", n))
 		d.Join(id, q, bus.Reader)
 		l := &roomSubscriber{received: map[bus.UserKey][]uint64{}}
-		var err error
-		if l.sub, err = d.OpenRoom(t, q, id).Subscribe(t.Context(), sdk.SubscribeOptions{}, l.handleMessage); err != nil {
+		room, err := d.Connect(t, q, l.gateHandshakes).Room(t.Context(), id)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if l.sub, err = room.Subscribe(t.Context(), sdk.SubscribeOptions{}, l.handleMessage); err != nil {
 			t.Fatal(err)
 		}
 		d.subscribers = append(d.subscribers, l)
 	}
+}
+
+func (s *roomSubscriber) gateHandshakes(cfg *sdk.DialConfig) {
+	cfg.TLS = cfg.TLS.Clone()
+	cfg.TLS.VerifyConnection = func(tls.ConnectionState) error {
+		s.handshakes.RLock()
+		defer s.handshakes.RUnlock()
+		return nil
+	}
+}
+
+// cutOffSubscriber keeps a subscriber away while messages are stored. When a node dies, its subscribers are often back
+// before the room stores again, so those faults alone need not leave a gap to repair.
+func (d *durableWorld) cutOffSubscriber(t *testing.T) {
+	const missed = 20
+	subscriber, publisher := d.subscribers[0], d.publishers[0] // of the same room
+	subscriber.handshakes.Lock()
+	defer subscriber.handshakes.Unlock()
+	if r := d.CLI("conn", "kick", "hearer-0", "--yes"); r.Code != 0 {
+		t.Errorf("%+v", r)
+	}
+	want := publisher.confirmed.Load() + missed
+	cluster.WaitFor(t, 30*time.Second, "messages that a subscriber misses", func() error {
+		if stored := publisher.confirmed.Load(); stored < want {
+			return fmt.Errorf("%d of %d are stored", stored, want)
+		}
+		return nil
+	})
 }
 
 func (p *publisher) publishLoop(t *testing.T, ctx context.Context, every time.Duration) {
