@@ -107,6 +107,8 @@ var oversizedBody = amendment{
 	"test/api/threats_test.go", "sig.MaxBody + 1: 401}", "sig.MaxBody + 1: 413}", "a body that was too large was reported as a wrong signature",
 }
 
+const lostStream = "a room that had lost its stream began anew, and nobody heard of the loss: now an admin decides"
+
 var amendments6 = []amendment{
 	unknownHeader, keptHeaders,
 	oversizedBody, clearFileRefused, clearFileMissing, listAlias, oversizedEpoch, oversizedRoom,
@@ -139,6 +141,32 @@ var amendments6 = []amendment{
 		`{"keep", map[string]int{"PUT /y": 409, "GET /x": 200, "GET ": 200, "DELETE /z": 200}}`,
 		"nobody could delete a file from an archived room, not even a password",
 	},
+	{
+		"test/api/threats_test.go", `dict{"description": "other"}, nil, 400}`, `dict{"description": "other"}, []string{"durable"}, 400}`,
+		"durable was the example of an unknown field, and a plain room can become durable now",
+	},
+	{
+		"test/api/hooks_test.go", `"unibusctl room create plain-durable --durable"`, `"unibusctl room set plain --durable"`,
+		"the hint asked for a second room, where the first can become durable",
+	},
+	{
+		"test/operate/cli_test.go", `|\b[0-9a-f]{16}\b`+"`)", `|\b[0-9a-f]{16}\b|given by (direct|admin)`+"`)",
+		"a list of members did not say that somebody else had made a member's key",
+	},
+	{
+		"test/rooms/rooms_test.go", `	cluster.WaitFor(t, 30*time.Second, "the room to store again", func() error {
+		said, err := team.Record(alice, "anew",`,
+		`	cluster.WaitFor(t, time.Minute, "the repair", func() error {
+		if res := r.CLI("--direct", "cluster", "repair", "ROOM_anew", "--empty", "--yes"); res.Code != 0 {
+			return errors.New(res.Stderr)
+		}
+		return nil
+	})
+	cluster.WaitFor(t, 30*time.Second, "the room to store again", func() error {
+		said, err := team.Record(alice, "anew",`,
+		lostStream,
+	},
+	{"test/rooms/rooms_test.go", "len(all) != 1 || all[0].Seq != 3 {", "len(all) != 1 || all[0].Seq < 3 {", lostStream},
 }
 
 type amendment struct {
