@@ -150,7 +150,7 @@ var amendments6 = []amendment{
 		"the hint asked for a second room, where the first can become durable",
 	},
 	{
-		"test/operate/cli_test.go", `|\b[0-9a-f]{16}\b`+"`)", `|\b[0-9a-f]{16}\b|given by (direct|admin)`+"`)",
+		"test/operate/cli_test.go", `|\b[0-9a-f]{16}\b` + "`)", `|\b[0-9a-f]{16}\b|given by (direct|admin)` + "`)",
 		"a list of members did not say that somebody else had made a member's key",
 	},
 	{
