@@ -50,8 +50,7 @@ try_image() {
 	first_message in_trial on_host
 	print_clock 'from the image'
 
-	quietly on_host 'podman top unibus huser'
-	[[ $(sed 1d "$work/said" | sort -u | xargs) == 65532 ]] || fail "the processes belong to: $(<"$work/said")"
+	within 20 runs_unprivileged
 	quietly on_host 'podman stop unibus; podman inspect --format "status {{.State.ExitCode}}" unibus'
 	said 'status 0'
 	replace_trial "$run"
@@ -62,6 +61,14 @@ try_image() {
 	run_ci_job
 	run_pods "$image"
 	quietly on_host 'podman rm --force --time 0 unibus'
+}
+
+# podman shows ? as the user of a process that it does not find on the host, such as one that has just ended.
+runs_unprivileged() {
+	local processes
+	processes=$(on_host 'podman top unibus huser pid ppid state args') || return
+	echo "$processes"
+	[[ $(awk 'NR > 1 { print $1 }' <<<"$processes" | sort -u) == 65532 ]]
 }
 
 replace_trial() {
