@@ -158,20 +158,12 @@ func ensureStream(
 	ctx, cancel := context.WithTimeout(ctx, ensureTimeout)
 	defer cancel()
 	want := Stream(room, keep, level)
-	s, err := js.Stream(ctx, want.Name)
-	if errors.Is(err, jetstream.ErrStreamNotFound) && !mayCreate {
-		if s, err = findStream(ctx, nc, room); errors.Is(err, jetstream.ErrStreamNotFound) {
-			return streamLostError(room)
-		}
+	if hidden != "" {
+		want.FirstSeq = hidden.Last() + 1
 	}
-	if errors.Is(err, jetstream.ErrStreamNotFound) {
-		if hidden != "" {
-			want.FirstSeq = hidden.Last() + 1
-		}
-		s, err = js.CreateStream(ctx, want)
-	}
+	s, err := findOrCreateStream(ctx, nc, room, want, mayCreate)
 	if err != nil {
-		return wrapStreamError(room, err)
+		return err
 	}
 	got := s.CachedInfo().Config
 	if err := Verify(got, want); err != nil {
@@ -194,6 +186,32 @@ func ensureStream(
 		return wrapStreamError(room, err)
 	}
 	return nil
+}
+
+// findOrCreateStream returns the stream of room. It creates a missing one from config if mayCreate is set, and otherwise
+// reports it as lost.
+func findOrCreateStream(
+	ctx context.Context, nc *nats.Conn, room bus.RoomID, config jetstream.StreamConfig, mayCreate bool,
+) (jetstream.Stream, error) {
+	js := stream.JetStream(nc)
+	s, err := resendIfUnanswered(ctx, func(ctx context.Context) (jetstream.Stream, error) {
+		s, err := js.Stream(ctx, config.Name)
+		switch {
+		case !errors.Is(err, jetstream.ErrStreamNotFound):
+			return s, err
+		case mayCreate:
+			return js.CreateStream(ctx, config)
+		default:
+			return findStream(ctx, nc, room)
+		}
+	})
+	if errors.Is(err, jetstream.ErrStreamNotFound) && !mayCreate {
+		return nil, streamLostError(room)
+	}
+	if err != nil {
+		return nil, wrapStreamError(room, err)
+	}
+	return s, nil
 }
 
 // keepSparse returns want without the limits that would make the stream of a state room or a job room drop messages. A service
