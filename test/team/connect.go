@@ -1,6 +1,7 @@
 package team
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -232,14 +233,25 @@ func (w *World) Connect(t testing.TB, p *Person, edit func(*sdk.DialConfig)) *sd
 	return c
 }
 
-// OpenRoom connects p with the SDK, and returns one of their rooms.
+// OpenRoom connects p with the SDK, and returns one of their rooms. It retries while the API is unavailable: after a
+// node has died, each stream elects its leader by itself, so a room may work again before the nonces can be stored.
 func (w *World) OpenRoom(t testing.TB, p *Person, id bus.RoomID) *sdk.Room {
 	t.Helper()
 	conn := w.Connect(t, p, nil)
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
-	room, err := conn.Room(ctx, id)
-	if err != nil {
+	var (
+		room *sdk.Room
+		err  error
+	)
+	timedOut := cluster.Poll(ctx, func(ctx context.Context) error {
+		room, err = conn.Room(ctx, id)
+		if err != nil && bus.CodeOf(err) == bus.Unavailable {
+			return err
+		}
+		return nil
+	})
+	if err := cmp.Or(timedOut, err); err != nil {
 		t.Fatal(err)
 	}
 	return room
