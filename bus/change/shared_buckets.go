@@ -1,6 +1,7 @@
 package change
 
 import (
+	"context"
 	"encoding/json"
 
 	"unibus.internal/bus"
@@ -54,16 +55,29 @@ func mayUseSharedBucket(record any, exists bool, bucket string, filled float64) 
 		WithHint("an admin raises its limit: nats --context unibus-ops stream edit %s --max-bytes SIZE", stream.Name(bucket))
 }
 
-// checkSharedBucket returns an error if bucket was too full for record when it was last measured: see mayUseSharedBucket.
-// Without a recent measurement it allows the write, because emergency commands take no measurements.
-func (a *Attempt) checkSharedBucket(bucket string, record any) error {
+// checkSharedBucket returns an error if bucket is too full for record: see mayUseSharedBucket. Without a recent measurement
+// it allows the write, because emergency commands take no measurements.
+func (a *Attempt) checkSharedBucket(ctx context.Context, bucket string, record any) error {
 	a.mu.Lock()
 	sample := a.bucketUsage[stream.Name(bucket)]
 	a.mu.Unlock()
 	if a.now().Sub(sample.at) >= maxMeasurementAge {
 		return nil
 	}
-	return mayUseSharedBucket(record, previousRecord(a.State(), record) != nil, bucket, sample.UsedFraction())
+	exists := previousRecord(a.State(), record) != nil
+	refusal := mayUseSharedBucket(record, exists, bucket, sample.UsedFraction())
+	if refusal == nil {
+		return nil
+	}
+
+	// The admin may have raised the limit since the measurement, as the refusal suggests.
+	ctx, cancel := withWriteTimeout(ctx)
+	defer cancel()
+	current := stream.HealthOf(ctx, a.conn, stream.Name(bucket))
+	if current.Replicas == 0 { // the stream has not responded
+		return refusal
+	}
+	return mayUseSharedBucket(record, exists, bucket, current.UsedFraction())
 }
 
 // truncateForwarder shortens f.Why until the encoded record fits into maxForwardBytes, and returns an error if it cannot. It

@@ -103,7 +103,7 @@ func (a *Attempt) write(ctx context.Context, bucket, key string, record any, con
 	if err != nil {
 		return 0, bus.E(bus.Internal, "encode %s: %w", key, err)
 	}
-	if err := a.checkSharedBucket(bucket, record); err != nil {
+	if err := a.checkSharedBucket(ctx, bucket, record); err != nil {
 		return 0, err
 	}
 	if err := a.chargeQuota(a.caller.Key, bucket, isQuotaExempt(previousRecord(a.State(), record), record), 1,

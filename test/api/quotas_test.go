@@ -113,6 +113,7 @@ func (th *threatWorld) testRevokeWorksWithFullBuckets(t *testing.T) {
 		})
 	}
 	th.checkDirectRevokeWhenFull(t)
+	th.checkRaisedLimitCountsAtOnce(t, limits[stream.Users])
 	for bucket, was := range limits {
 		th.setBucketLimit(t, bucket, func(jetstream.StreamInfo) int64 { return was })
 	}
@@ -128,6 +129,29 @@ func (th *threatWorld) checkDirectRevokeWhenFull(t *testing.T) {
 		t.Errorf("--direct with a full bucket: exit %d: %s%s", r.Code, r.Stdout, r.Stderr)
 	}
 	th.WaitHealthy(time.Minute)
+}
+
+// An admin who is refused a new user raises the limit, as the hint says, and repeats the request at once.
+func (th *threatWorld) checkRaisedLimitCountsAtOnce(t *testing.T, raised int64) {
+	var lowered int64
+	th.setBucketLimit(t, stream.Users, func(i jetstream.StreamInfo) int64 {
+		lowered = int64(float64(i.State.Bytes) / 0.96)
+		return lowered
+	})
+	cluster.WaitFor(t, 15*time.Second, "the services to know the lower limit", func() error {
+		sum := th.Metric(cluster.Membership, fmt.Sprintf("unibus_kv_limit_bytes{stream=%q}", stream.Name(stream.Users)))
+		if int64(sum) != lowered*int64(len(th.Nodes())) {
+			return fmt.Errorf("the limits of all nodes add up to %.0f bytes", sum)
+		}
+		return nil
+	})
+	admin := th.API(1, th.Admin)
+	user := jsonObject{"sign_pub": team.NewPerson(t, "late").Key().Hex(), "handle": "late", "role": "member"}
+	if r := admin.Want(t, http.StatusForbidden, "POST", "/v1/users", user); !strings.Contains(r.String(), "may fill 95 %") {
+		t.Errorf("a new user in a bucket that is filled to 96 %%: %s", r)
+	}
+	th.setBucketLimit(t, stream.Users, func(jetstream.StreamInfo) int64 { return raised })
+	admin.Want(t, http.StatusCreated, "POST", "/v1/users", user)
 }
 
 // fillBucketTo lowers the limit of a bucket until the given part of it is filled, and
