@@ -63,7 +63,24 @@ var amendments7 = []amendment{
 		"a notification did not name who is skipped, dropped acknowledged alerts, and avoided the word acknowledge",
 	},
 	oversizedBody, clearFileRefused, clearFileMissing, listAlias, oversizedEpoch, oversizedRoom,
-	unknownHeader, keptHeaders,
+	unknownHeader, keptHeaders, finishNeedsConfiguration,
+}
+
+// The test replaces only the programs, and its own code cannot read what a finished upgrade to a later level stores.
+// So it ends with the refusal, and with its comparison of the data. TestUpgradeFromLevel6 goes on from there.
+var finishNeedsConfiguration = amendment{
+	"test/operate/upgrade_test.go",
+	`	must(t, team.Decided(func() cluster.Result { return w.CLI("cluster", "rollout", "finish", "--yes") }))`,
+	`	refusal := team.Decided(func() cluster.Result { return w.CLI("cluster", "rollout", "finish", "--yes") })
+	if refusal.Code != 1 || !strings.Contains(refusal.Stderr, "every node needs the configuration of this release") {
+		t.Errorf("finish without the key of the gateway: %+v", refusal)
+	}
+	stop()
+	if after := stored(t, w, old); after != before {
+		t.Errorf("gone: %q\nnew: %q", only(before, after), only(after, before))
+	}
+	return`,
+	"finish raises the level beyond 7 now, and such a cluster cannot work with the configuration of level 6",
 }
 
 var unknownHeader = amendment{
