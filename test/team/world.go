@@ -144,7 +144,7 @@ func (w *World) Join(id bus.RoomID, p *Person, role bus.RoomRole) {
 }
 
 // MustSetUp makes a change that the test needs before it begins. While the View of the
-// test has no lease, nothing is written, and Given tries again for up to 30 s.
+// test has no lease, nothing is written, and it tries again for up to 30 s.
 func (w *World) MustSetUp(what string, change func(context.Context) error) {
 	w.T.Helper()
 	ctx, cancel := context.WithTimeout(w.T.Context(), 30*time.Second)
