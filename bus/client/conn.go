@@ -34,6 +34,10 @@ const (
 	// last step, in which the old server sends its remaining messages: drainTimeout limits that one.
 	handoverTimeout = 2 * time.Second
 	drainTimeout    = 30 * time.Second
+	// handoverOverlap is how long the old subscriptions stay once the new ones are in place. A server first selects the
+	// subscriptions of a message and then delivers it, and no flush waits for that. A message that a busy server has
+	// selected only for the old subscription is lost if that ends too soon.
+	handoverOverlap = 100 * time.Millisecond
 	// reconnectHintDelay is how long a Conn waits after a server tells it to reconnect, so that several hints about one
 	// change cause only one reconnect. reconnectHintJitter spreads out the reconnects of a room's clients, which may
 	// all get the hint at the same time.
@@ -210,8 +214,9 @@ type connState struct {
 // server then refuses it. A client that is disconnected at that moment misses the notice.
 //
 // The servers fix a connection's permissions when it is opened. If the user gains permissions, the Conn opens a second
-// connection, moves its subscriptions there and closes the first. No message is lost. A message that was not published
-// by a Conn may be delivered twice if it is sent during those milliseconds.
+// connection, moves its subscriptions there and closes the first. Both receive for 100 ms, so no message is lost unless
+// a server stalls for longer than that. A message that was not published by a Conn may be delivered twice if it is sent
+// in that time.
 //
 // If the user loses permissions, the servers close the connection, and the Conn reconnects. In rooms that are not
 // durable, it misses the messages sent in between.

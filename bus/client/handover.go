@@ -44,7 +44,7 @@ func (c *Conn) handOver(ctx context.Context) error {
 	err = c.prepareSubscriptions(next)
 	c.mu.Unlock()
 	if err == nil {
-		err = next.nc.FlushWithContext(opening) // now the servers have all subscriptions
+		err = next.nc.FlushWithContext(opening) // now its server has all subscriptions
 	}
 	if err != nil {
 		next.nc.Close() // first, so that its messages are not delivered beside those of the old one
@@ -72,6 +72,9 @@ func (c *Conn) handOver(ctx context.Context) error {
 	c.publishMu.Unlock()
 	c.updateStatusFrom(next)
 	_ = next.nc.FlushTimeout(handoverTimeout)
+	if old.nc.IsConnected() && !old.unresponsive.Load() {
+		sleep(ctx, handoverOverlap)
+	}
 	c.mu.Lock()
 	var moved []*Subscription
 	var emptied []<-chan struct{}

@@ -116,6 +116,44 @@ func TestBlockedHandlersDelayOnlyTheirRooms(t *testing.T) {
 	}
 }
 
+// A busy server may still be delivering a message that it has selected only for the old subscription.
+func TestHandoverOverlapsSubscriptions(t *testing.T) {
+	t.Parallel()
+	subscribed, unsubscribed := make(chan time.Time, 9), make(chan time.Time, 9)
+	url, trust := scriptedServer(t, "Zm9vYmFyLTEyMw", func(say func(string), line string) bool {
+		switch {
+		case line == "PING":
+			say("PONG")
+		case strings.HasPrefix(line, "SUB room."):
+			subscribed <- time.Now()
+		case strings.HasPrefix(line, "UNSUB "):
+			select {
+			case unsubscribed <- time.Now():
+			default:
+			}
+		}
+		return true
+	})
+	c, err := Dial(t.Context(), DialConfig{URLs: []string{url}, TLS: trust, Identity: newIdentity(t)})
+	requireNoError(t, err)
+	defer c.Close()
+	_, err = c.Subscribe("ops", func(Message) {})
+	requireNoError(t, err)
+	<-subscribed
+	notify(c.handoverSignal)
+	moved := <-subscribed
+	for {
+		ended := <-unsubscribed
+		if ended.Before(moved) { // each connection probes whether its user is suspended
+			continue
+		}
+		if overlap := ended.Sub(moved); overlap < handoverOverlap {
+			t.Errorf("the old subscription ends %s after the new one began, want at least %s", overlap, handoverOverlap)
+		}
+		return
+	}
+}
+
 // Messages that wait for a slow handler survive several handovers. They do not keep the old
 // connections open.
 func TestHandoverKeepsPendingMessages(t *testing.T) {
