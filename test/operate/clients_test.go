@@ -303,6 +303,7 @@ func TestClients(t *testing.T) {
 		c.WaitHealthy(time.Minute)
 	})
 	started()
+	c.waitKnowsPeers(t, 1)
 	c.runScenario("its nats-server freezes", func() {
 		c.Pause(1, cluster.NATS)
 		cluster.WaitFor(t, time.Minute, "its node to end it", func() error {

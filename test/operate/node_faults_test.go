@@ -195,6 +195,22 @@ func (w *world) allowServerStop(t *testing.T, node int, signal string) (started 
 	}
 }
 
+// waitKnowsPeers waits until a node that has just started has heard from both others. It stops a frozen server only
+// after asking them, and it learns their addresses through that server.
+func (w *world) waitKnowsPeers(t *testing.T, node int) {
+	t.Helper()
+	cluster.WaitFor(t, time.Minute, w.Node(node)+" to know the other nodes", func() error {
+		r, err := w.API(node, w.Admin).Send(t.Context(), team.Request{Method: http.MethodGet, Path: "/v1/me"})
+		if err != nil {
+			return err
+		}
+		if nodes := r.Header.Get(bus.NodesHeader); strings.Count(nodes, "https://") != len(w.Nodes()) {
+			return fmt.Errorf("it knows %q", nodes)
+		}
+		return nil
+	})
+}
+
 // waitReportedSick waits until a sick node has left service, and the other nodes report its fault
 // with a command that helps.
 func (w *world) waitReportedSick(t *testing.T, node int) {

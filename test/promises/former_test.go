@@ -49,7 +49,8 @@ func runFormerTests(t *testing.T, r release) {
 		folders = []string{"./access", "./api", "./rooms", "./operate"}
 		env = append(env, "UNIBUS_TODAYcontrols="+cluster.Binaries(t, slices.Concat(controls.Points, atItsLevel)...))
 	}
-	overlay, err := controls.Overlay(tree, t.TempDir(), slices.Concat(r.amended(".go"), r.ownRoutesOnly(t), []controls.Edit{useTodaysPrograms[r.commit]}))
+	edits := slices.Concat(r.amended(".go"), r.ownRoutesOnly(t), missingWaits[r.commit], []controls.Edit{useTodaysPrograms[r.commit]})
+	overlay, err := controls.Overlay(tree, t.TempDir(), edits)
 	if err != nil {
 		t.Fatalf("ended_test.go: commit %s: %v", r.commit, err)
 	}

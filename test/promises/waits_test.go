@@ -1,0 +1,45 @@
+package promises
+
+import (
+	"unibus.internal/test/cluster"
+	"unibus.internal/test/controls"
+)
+
+// missingWaits makes tests of a release wait for a condition that they took for granted, as today's tests do. Without
+// these edits they fail now and then. No edit changes an assertion.
+var missingWaits = map[string][]controls.Edit{
+	cluster.Release6: {waitForPeers},
+	cluster.Release7: {waitForPeers, waitOutLease},
+	cluster.Release8: {waitForPeers, waitOutLease},
+}
+
+// waitForPeers lets a node that has just started hear from the others, before its server is frozen.
+var waitForPeers = controls.Edit{
+	File: "test/operate/clients_test.go",
+	Old:  "\n\tstarted()\n",
+	New: `
+	started()
+	cluster.WaitFor(t, time.Minute, "n1 to know the other nodes", func() error {
+		r, err := c.API(1, c.Admin).Send(t.Context(), team.Request{Method: "GET", Path: "/v1/me"})
+		if err != nil {
+			return err
+		}
+		if nodes := r.Header.Get("Unibus-Nodes"); strings.Count(nodes, "https://") != 3 {
+			return fmt.Errorf("it knows %q", nodes)
+		}
+		return nil
+	})
+`,
+}
+
+// waitOutLease lets a change wait out the lease of a killed service, so that the removal that the test times does not.
+var waitOutLease = controls.Edit{
+	File: "test/api/hooks_test.go",
+	Old:  "\th.readAll(t, dir, writes.Secret)\n",
+	New: `	h.readAll(t, dir, writes.Secret)
+	description := "read by a job"
+	if _, err := h.SDK(t, h.Admin).PatchRoom(t.Context(), "alerts", bus.RoomPatch{Description: &description}); err != nil {
+		t.Fatal(err)
+	}
+`,
+}
