@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -40,11 +41,11 @@ func (c *receiveCounter) record(text string) {
 }
 
 // mismatches returns what was not heard exactly once. Some texts may be heard again.
-func (c *receiveCounter) mismatches(sent []string, again map[string]bool) (wrong []string) {
+func (c *receiveCounter) mismatches(sent, again []string) (wrong []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, text := range sent {
-		if n := c.counts[text]; n != 1 && (n == 0 || !again[text]) {
+		if n := c.counts[text]; n != 1 && (n == 0 || !slices.Contains(again, text)) {
 			wrong = append(wrong, fmt.Sprintf("%s %d times", text, n))
 		}
 	}
@@ -84,7 +85,18 @@ func TestPlainRoomBecomesDurableUnderLoad(t *testing.T) {
 	w.Join(room, fresh, bus.Writer)
 	w.Join(room, reader, bus.Reader)
 	ctx, stop := context.WithCancel(t.Context())
-	var sent sentLog
+	var sent, late sentLog
+	// A sender resends a message whose ack is late, and subscriptions that began in the plain room receive each attempt.
+	publish := func(r *sdk.Room, text string) (uint64, error) {
+		begun := time.Now()
+		seq, err := r.Publish(timeoutContext(t), "text", []byte(text))
+		if took := time.Since(begun); took > time.Second && seq != 0 {
+			t.Logf("%s is stored after %s", text, took)
+			late.add(text)
+		}
+		sent.add(text)
+		return seq, err
+	}
 	var tallies []*receiveCounter
 	var down atomic.Int64
 	var publishing sync.WaitGroup
@@ -147,10 +159,9 @@ func TestPlainRoomBecomesDurableUnderLoad(t *testing.T) {
 				case <-time.After((people + 1) * 10 * time.Millisecond):
 				}
 				text := fmt.Sprintf("%s/%d", p.Name, i)
-				if _, err := r.Publish(timeoutContext(t), "text", []byte(text)); err != nil {
+				if _, err := publish(r, text); err != nil {
 					t.Errorf("%s: %v", text, err)
 				}
-				sent.add(text)
 			}
 		})
 	}
@@ -214,16 +225,10 @@ func TestPlainRoomBecomesDurableUnderLoad(t *testing.T) {
 	since, later := len(sent.all()), newReceiveCounter("a program that starts afterwards")
 	_, err := r.Subscribe(timeoutContext(t), sdk.SubscribeOptions{From: sdk.FromStart()}, func(m sdk.Message) { later.record(string(m.Data)) })
 	noError(t, err)
-	late := map[string]bool{} // messages that were resent because their ack was late
 	for i := range 50 {
-		text, begun := fmt.Sprintf("fresh/%d", i), time.Now()
-		if seq, err := r.Publish(timeoutContext(t), "text", []byte(text)); err != nil || seq == 0 {
+		text := fmt.Sprintf("fresh/%d", i)
+		if seq, err := publish(r, text); err != nil || seq == 0 {
 			t.Errorf("%s is stored as %d: %v", text, seq, err)
-		}
-		sent.add(text)
-		if took := time.Since(begun); took > time.Second {
-			t.Logf("%s is stored after %s", text, took)
-			late[text] = true
 		}
 	}
 	if _, err := enter(reader).Publish(timeoutContext(t), "text", []byte("no")); bus.CodeOf(err) != bus.Forbidden {
@@ -234,7 +239,7 @@ func TestPlainRoomBecomesDurableUnderLoad(t *testing.T) {
 	publishing.Wait()
 
 	all := sent.all()
-	hears := func(who *receiveCounter, sent []string, again map[string]bool) {
+	hears := func(who *receiveCounter, sent, again []string) {
 		cluster.WaitFor(t, time.Minute, who.name+" hears each message once", func() error {
 			if wrong := who.mismatches(sent, again); len(wrong) > 0 {
 				return fmt.Errorf("%d of %d: %.200q", len(wrong), len(sent), wrong)
@@ -243,7 +248,7 @@ func TestPlainRoomBecomesDurableUnderLoad(t *testing.T) {
 		})
 	}
 	for _, who := range tallies {
-		hears(who, all[before:], late)
+		hears(who, all[before:], late.all())
 	}
 	hears(later, all[since:], nil)
 	if n := down.Load(); n > 0 {
