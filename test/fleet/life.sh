@@ -4,11 +4,15 @@
 # The operations on a cluster, step by step. fleet.sh sources this file and has
 # the functions that it uses.
 
+# The beginning of an nkey seed, or all its 58 characters anywhere. The middle
+# of a public key, which has 56, can look like such a beginning.
+seed_pattern='(^|[^A-Z2-7])S[AUX]A[A-Z2-7]{19}|S[AUX]A[A-Z2-7]{55}'
+
 life() {
 	planted_before
 	deploy plan >"$work/plan"
 	grep -q '^n3: create /etc/unibus/creds/issuer.nk (0600 root:root, secret)' "$work/plan" || fail "the plan does not show a seed as secret"
-	! grep -q 'SA[A-Z0-9]\{20\}' "$work/plan" || fail "the plan shows a seed"
+	! grep -qE "$seed_pattern" "$work/plan" || fail "the plan shows a seed"
 	! on 1 'ls -d /etc/unibus /var/lib/unibus-deploy' 2>/dev/null || fail "a plan wrote something"
 	deploy stage 2>/dev/null >"$work/plan"
 	! on 1 'ls -d /etc/unibus /var/lib/unibus-deploy' 2>/dev/null || fail "a stage without --yes wrote something"
@@ -48,14 +52,14 @@ life() {
 	within 30 deploy status
 	step "all three serve"
 
-	local as seed='S[AUX][A-Z2-7]{50}'
+	local as
 	for n in 1 2 3; do
 		as=$([[ $n != 3 ]] || echo sudo)
 		# Seeds must not be in arguments or in the environment.
 		on "$n" "$as sh -c 'cat /proc/[0-9]*/cmdline; cat /proc/\$(systemctl show -P MainPID unibus-authcallout)/environ'" 2>/dev/null |
 			tr '\0' '\n' >"$work/seen" || true
 		grep -q "^UNIBUS_NODE=n$n" "$work/seen" || fail "cannot see the environment of n$n"
-		! grep -qE "$seed" "$work/seen" || fail "a seed in an argument or an environment of n$n"
+		! grep -qE "$seed_pattern" "$work/seen" || fail "a seed in an argument or an environment of n$n"
 		# The monitor and the metrics answer on the node, but not to other
 		# machines.
 		for port in 8222 9470 9480; do
@@ -70,7 +74,7 @@ life() {
 		done
 	done
 	# Each user can read only the seeds of its own service.
-	on 1 'su -s /bin/sh unibus-membership -c "cat /run/credentials/unibus-membership.service/membership-ctrl.nk"' | grep -E "$seed" >/dev/null || fail "cannot try as membership's user"
+	on 1 'su -s /bin/sh unibus-membership -c "cat /run/credentials/unibus-membership.service/membership-ctrl.nk"' | grep -E "$seed_pattern" >/dev/null || fail "cannot try as membership's user"
 	! on 1 'su -s /bin/sh unibus-membership -c "cat /run/credentials/unibus-authcallout.service/issuer.nk"' 2>/dev/null | grep . || fail "membership's user reads the issuer's seed"
 
 	timed ctl --direct bootstrap --handle admin --out "$work/admin.nk" >/dev/null
