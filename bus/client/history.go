@@ -95,21 +95,21 @@ func (c *Client) RewindCursor(ctx context.Context, id bus.RoomID, next uint64, a
 
 // checkSeqReached checks that a durable room's sequence numbers have reached seq. If not, as after the restore of an
 // older backup, it returns a bus.Conflict error. A subscription that started after seq would then mistake new messages
-// for ones it had already seen.
-func (r *Room) checkSeqReached(ctx context.Context, seq uint64) error {
+// for ones it had already seen. newestAt is the storage time of the room's newest message, or zero if that is gone.
+func (r *Room) checkSeqReached(ctx context.Context, seq uint64) (newestAt time.Time, err error) {
 	for n := 0; ; n++ {
-		next, _, err := r.Cursor(ctx, FromNow())
+		next, at, err := r.Cursor(ctx, FromNow())
 		if err != nil || seq < next {
-			return err
+			return at, err
 		}
 		if n == maxLastSeqChecks {
-			return bus.E(bus.Conflict,
+			return time.Time{}, bus.E(bus.Conflict,
 				"room %s ends with message %d, but your cursor is after message %d: either that number is wrong, "+
 					"or an older state of the room was restored", r.id, next-1, seq).
 				WithHint("begin at a time: unibusctl room sub %s --from 1h", r.id)
 		}
 		if !sleep(ctx, backoffAfter(n)) {
-			return bus.E(bus.Unavailable, "the end of room %s is not known: %w", r.id, ctx.Err())
+			return time.Time{}, bus.E(bus.Unavailable, "the end of room %s is not known: %w", r.id, ctx.Err())
 		}
 	}
 }

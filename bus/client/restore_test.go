@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"net/http"
@@ -17,7 +18,8 @@ import (
 // restorableRoom is a durable room d with a feed. A test can restore an older state of it.
 type restorableRoom struct {
 	*testing.T
-	sender bus.UserKey
+	sender   bus.UserKey
+	pageSize int // cuts pages short, as large messages do; 0: never
 
 	mu         sync.Mutex
 	messages   []bus.StoredMessage
@@ -42,7 +44,7 @@ func (rr *restorableRoom) serve(w http.ResponseWriter, r *http.Request) {
 				page = append(page, m)
 			}
 		}
-		if limit = min(limit, len(page)); q.Get("newest") == "true" {
+		if limit = min(limit, len(page), cmp.Or(rr.pageSize, limit)); q.Get("newest") == "true" {
 			page = page[len(page)-limit:]
 		}
 		last := uint64(0)
@@ -81,6 +83,44 @@ func (rr *restorableRoom) restore(first int, cut bool) {
 	}
 }
 
+// open connects to the room. The channel receives what DialConfig.OnMissed is told.
+func (rr *restorableRoom) open() (*Room, chan error) {
+	t := rr.T
+	url, trust := scriptedServer(t, "Zm9vYmFyLTEyMw", func(say func(string), line string) bool {
+		rr.mu.Lock()
+		defer rr.mu.Unlock()
+		if rr.disconnect {
+			rr.disconnect = false
+			return false
+		}
+		if line == "PING" {
+			say("PONG")
+		}
+		if words := strings.Fields(line); strings.HasPrefix(line, "SUB feed.d.") {
+			rr.feed = func(seq uint64, at time.Time, text string) {
+				header := fmt.Sprintf("NATS/1.0\r\n%s: %d\r\n%s: %s\r\n\r\n", bus.SequenceHeader, seq, bus.TimeHeader,
+					at.Format(time.RFC3339Nano))
+				say(fmt.Sprintf("HMSG feed.d.%s.x %s %d %d\r\n%s%s", rr.sender.NKey(), words[len(words)-1], len(header),
+					len(header)+len(text), header, text))
+			}
+		}
+		return true
+	})
+	f, id := newFakeNode(t, rr.serve), newIdentity(t)
+	api := f.client(t, id)
+	t.Cleanup(api.Close)
+	told := make(chan error, 9)
+	conn, err := Dial(t.Context(), DialConfig{
+		URLs: []string{url}, TLS: trust, Identity: id, API: api,
+		OnMissed: func(_ bus.RoomID, why error) { told <- why },
+	})
+	requireNoError(t, err)
+	t.Cleanup(conn.Close)
+	room, err := conn.Room(t.Context(), "d")
+	requireNoError(t, err)
+	return room, told
+}
+
 // A cursor moves back only if a message that is newer than it has a number that it has passed.
 func TestRewindCursor(t *testing.T) {
 	start := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
@@ -115,38 +155,7 @@ func TestRewindCursor(t *testing.T) {
 // for a program that was not running meanwhile and continues at its stored cursor.
 func TestSubscriptionSurvivesRestore(t *testing.T) {
 	s := &restorableRoom{T: t, sender: newIdentity(t).Key()}
-	url, trust := scriptedServer(t, "Zm9vYmFyLTEyMw", func(say func(string), line string) bool {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		if s.disconnect {
-			s.disconnect = false
-			return false
-		}
-		if line == "PING" {
-			say("PONG")
-		}
-		if words := strings.Fields(line); strings.HasPrefix(line, "SUB feed.d.") {
-			s.feed = func(seq uint64, at time.Time, text string) {
-				header := fmt.Sprintf("NATS/1.0\r\n%s: %d\r\n%s: %s\r\n\r\n", bus.SequenceHeader, seq, bus.TimeHeader,
-					at.Format(time.RFC3339Nano))
-				say(fmt.Sprintf("HMSG feed.d.%s.x %s %d %d\r\n%s%s", s.sender.NKey(), words[len(words)-1], len(header),
-					len(header)+len(text), header, text))
-			}
-		}
-		return true
-	})
-	f, id := newFakeNode(t, s.serve), newIdentity(t)
-	api := f.client(t, id)
-	t.Cleanup(api.Close)
-	told := make(chan error, 9)
-	conn, err := Dial(t.Context(), DialConfig{
-		URLs: []string{url}, TLS: trust, Identity: id, API: api,
-		OnMissed: func(_ bus.RoomID, why error) { told <- why },
-	})
-	requireNoError(t, err)
-	t.Cleanup(conn.Close)
-	room, err := conn.Room(t.Context(), "d")
-	requireNoError(t, err)
+	room, told := s.open()
 	heard := make(chan Message, 99)
 	var newest Message
 	hears := func(texts ...string) {
@@ -188,7 +197,7 @@ func TestSubscriptionSurvivesRestore(t *testing.T) {
 	for _, text := range []string{"newer 2", "newer 3", "newer 4", "newer 5", "newer 6"} {
 		s.publish(text)
 	}
-	_ = conn.liveConn().nc.Flush()
+	_ = room.conn.liveConn().nc.Flush()
 	hears("newer 2", "newer 3", "newer 4", "newer 5", "newer 6")
 	isTold()
 
@@ -205,4 +214,39 @@ func TestSubscriptionSurvivesRestore(t *testing.T) {
 	if len(heard) > 0 || len(told) > 0 {
 		t.Errorf("%d messages and %d words too many", len(heard), len(told))
 	}
+}
+
+// The messages before a start position may fill more than one page. Those of the later pages are not mistaken for
+// the messages of a restored room.
+func TestShortPageIsNoRestore(t *testing.T) {
+	s := &restorableRoom{T: t, sender: newIdentity(t).Key(), pageSize: 2}
+	room, told := s.open()
+	for n := range 6 {
+		s.publish(strconv.Itoa(n + 1))
+	}
+	heard := make(chan uint64, 99)
+	sub, err := room.Subscribe(t.Context(), SubscribeOptions{From: FromSequence(5)}, func(m Message) { heard <- m.Seq })
+	requireNoError(t, err)
+	defer sub.Unsubscribe()
+	hears := func(want uint64) {
+		t.Helper()
+		select {
+		case seq := <-heard:
+			if seq != want {
+				t.Fatalf("heard message %d, want %d", seq, want)
+			}
+		case <-time.After(20 * time.Second):
+			t.Fatalf("message %d is not heard", want)
+		}
+	}
+	hears(5)
+	hears(6)
+	if len(told) > 0 {
+		t.Fatalf("told %v", <-told)
+	}
+
+	s.restore(2, false)
+	s.publish("new 3")
+	hears(3)
+	requireError(t, <-told, bus.Conflict, "an older state of room d was restored")
 }

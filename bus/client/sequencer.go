@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -17,7 +18,7 @@ type sequencer struct {
 	nextSeq           uint64             // the sequence number to deliver next
 	highestSeq        uint64             // the highest sequence number that is known to exist
 	pending           map[uint64]Message // received messages that wait for earlier ones
-	lastStoredAt      time.Time          // storage time of the newest message before nextSeq
+	lastStoredAt      time.Time          // no message before nextSeq was stored after this time
 	restoreChecksLeft int                // how many more times to check whether the room was restored
 	stats             SubscriptionStats
 	handlerTime       time.Duration // time spent in the handler
@@ -95,9 +96,12 @@ func (r *RoomSubscription) newSequencer(ctx, run context.Context) (*sequencer, e
 				page, err = before()
 			}
 		}
-		endsBeforeCursor := len(page) == 0 || page[len(page)-1].Seq < from.seq-1
-		if err == nil && from.at.IsZero() && endsBeforeCursor {
-			err = r.room.checkSeqReached(ctx, from.seq-1)
+		if err == nil && from.at.IsZero() && endsBefore(page, from.seq-1) {
+			// Large messages or a slow node cut a page short. Compared with the time of its last message, those between it
+			// and the cursor would look like the new messages of a restored room.
+			var newestAt time.Time
+			newestAt, err = r.room.checkSeqReached(ctx, from.seq-1)
+			s.lastStoredAt = cmp.Or(newestAt, time.Now())
 		}
 		if err != nil {
 			return nil, err
@@ -115,12 +119,20 @@ func (r *RoomSubscription) newSequencer(ctx, run context.Context) (*sequencer, e
 		}
 		s.nextSeq = last + 1
 		s.recordEarlier(page)
+		if endsBefore(page, last) && !s.isLimited() { // a replica that lags would cause the same mistake
+			s.recordStoredAt(time.Now())
+		}
 	}
 	s.highestSeq = s.nextSeq - 1
 	if s.lastStoredAt.IsZero() && from.kind != fromStart {
 		s.lastStoredAt = time.Now()
 	}
 	return s, nil
+}
+
+// endsBefore reports whether page has neither message seq nor a later one.
+func endsBefore(page []bus.StoredMessage, seq uint64) bool {
+	return len(page) == 0 || page[len(page)-1].Seq < seq
 }
 
 // checkRestored reports whether the room was restored from a backup. If so, it calls DialConfig.OnMissed and

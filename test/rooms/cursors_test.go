@@ -40,6 +40,7 @@ func TestCursors(t *testing.T) {
 	}{
 		{"readers survive key changes", (*cursorWorld).testReadersSurviveKeyChanges},
 		{"restore is reported to readers", (*cursorWorld).testRestoreIsReportedToReaders},
+		{"large messages are no restore", (*cursorWorld).testLargeMessagesAreNoRestore},
 		{"expired and lost messages are reported", (*cursorWorld).testExpiredAndLostMessagesAreReported},
 		{"expiry of all messages is reported", (*cursorWorld).testExpiryOfAllMessagesIsReported},
 		{"too many long polls block nobody", (*cursorWorld).testTooManyLongPollsBlockNobody},
@@ -364,6 +365,21 @@ func (c *cursorWorld) testRestoreIsReportedToReaders(t *testing.T) {
 	c.read(t, 1, behind, "wait=0&from=2", http.StatusOK, fresh...) // it has missed nothing
 	c.read(t, 2, behind, "wait=0&from=10", http.StatusOK)
 	c.read(t, 3, c.createReadToken(t, id, "later"), "wait=0&from=7", http.StatusOK, "new-4;")
+}
+
+// The messages before the start position fill several pages.
+func (c *cursorWorld) testLargeMessagesAreNoRestore(t *testing.T) {
+	room := c.durableRoom(t, "large")
+	for range 12 {
+		_, err := room.Publish(timeoutContext(t), "text", make([]byte, 200<<10))
+		noError(t, err)
+	}
+	want := publish(t, room, "m", 2)
+	reader := subscribe(t, room, sdk.FromSequence(13))
+	reader.waitForTexts(t, want...)
+	if got := reader.String(); got != strings.Join(want, "") {
+		t.Errorf("received %d bytes, want only %q", len(got), want)
+	}
 }
 
 // Readers learn of the gap although no later message reveals it. The shortest --max-age is two minutes, so the test
