@@ -50,10 +50,18 @@ func (s *Session) withRoom(
 	return causeOr(ctx, do(ctx, r, o))
 }
 
-// openRoom opens room id, retrying until the read timeout while the cluster is unavailable. A client's first request needs a
+// openRoomTimeout outlasts two leader elections of up to 9 s each, because the first can end in a split vote.
+const openRoomTimeout = 20 * time.Second
+
+// roomOpener is the part of a client.Conn that openRoom needs.
+type roomOpener interface {
+	Room(ctx context.Context, id bus.RoomID) (*client.Room, error)
+}
+
+// openRoom opens room id, retrying until openRoomTimeout while the cluster is unavailable. A client's first request needs a
 // write on the servers, so it fails for a few seconds after a node dies, which is just when alerts are sent.
-func (s *Session) openRoom(ctx context.Context, conn *client.Conn, id bus.RoomID) (*client.Room, error) {
-	reqCtx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
+func (s *Session) openRoom(ctx context.Context, conn roomOpener, id bus.RoomID) (*client.Room, error) {
+	reqCtx, cancel := s.WithTimeout(ctx, openRoomTimeout)
 	defer cancel()
 	r, err := conn.Room(reqCtx, id)
 	for why := err; bus.CodeOf(err) == bus.Unavailable; r, err = conn.Room(reqCtx, id) {
