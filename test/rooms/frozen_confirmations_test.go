@@ -2,6 +2,7 @@ package rooms
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -32,6 +33,14 @@ type pauseMeter struct {
 	mu        sync.Mutex
 	longest   map[string]time.Duration
 	confirmed map[string]int
+	endedAt   time.Time // waiting after this time does not count; zero while the measurement runs
+}
+
+// end stops the measurement. Messages that are in flight must still be confirmed.
+func (m *pauseMeter) end() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.endedAt = time.Now()
 }
 
 // run calls send every interval with a new text, until the meter's context ends.
@@ -47,7 +56,8 @@ func (m *pauseMeter) run(name string, interval time.Duration, send func(text str
 				return
 			}
 			m.mu.Lock()
-			m.longest[name], m.confirmed[name] = max(m.longest[name], time.Since(began)), n+1
+			m.longest[name] = max(m.longest[name], cmp.Or(m.endedAt, time.Now()).Sub(began))
+			m.confirmed[name] = n + 1
 			m.mu.Unlock()
 			cluster.Wait(m.ctx, interval)
 		}
@@ -147,6 +157,7 @@ func (w *world) confirmsWhileFrozen(t *testing.T, name string, services []cluste
 
 	w.Pause(victim, services...)
 	cluster.Wait(t.Context(), frozenFor)
+	m.end() // a server that thaws calls elections, in which a room has no leader
 	w.Resume(victim, services...)
 	stop()
 	m.running.Wait()
