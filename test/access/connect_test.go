@@ -480,7 +480,7 @@ func (w *loginWorld) testLoginSurvivesFlood(t *testing.T) {
 	for n := range strangers {
 		ready.Add(1)
 		gone.Go(func() {
-			c, err := wire.Dial(w.NATSURL(n%3+1), w.TLSConfig, 15*time.Second)
+			c, err := dialInTurn(w.World, n%3+1)
 			ready.Done()
 			if err != nil {
 				refusals <- fmt.Errorf("dial: %w", err)

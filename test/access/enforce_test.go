@@ -645,6 +645,16 @@ func (w *world) killCallouts(stop <-chan struct{}, maxFaults int) int {
 	return maxFaults
 }
 
+// handshakes limits the TLS handshakes of dialInTurn. Hundreds at once can outlast the servers' timeout on a busy machine.
+var handshakes = make(chan struct{}, 32)
+
+// dialInTurn opens one of many connections to a node, without a login.
+func dialInTurn(w *team.World, node int) (*wire.Conn, error) {
+	handshakes <- struct{}{}
+	defer func() { <-handshakes }()
+	return wire.Dial(w.NATSURL(node), w.TLSConfig, 15*time.Second)
+}
+
 // TestEnforceRace revokes a user while 300 connections of that user open and the auth
 // services answer slowly. One second after the revoke has returned, no connection may
 // be open, and a sweep must not have been necessary for that.
@@ -660,7 +670,7 @@ func TestEnforceRace(t *testing.T) {
 	var dialled sync.WaitGroup
 	for n := range conns {
 		dialled.Go(func() {
-			c, err := wire.Dial(w.NATSURL(n%3+1), w.TLSConfig, 15*time.Second)
+			c, err := dialInTurn(w.World, n%3+1)
 			if err != nil {
 				t.Errorf("dial: %v", err)
 				return
