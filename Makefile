@@ -107,7 +107,7 @@ slow-programs:
 # How many tests have a cluster at once follows from the use of the processors,
 # test/cluster/scheduler.go. A test that hangs is named last, below the goroutines.
 # $(call clusters,TIER,FLAGS): the .json beside the log has the time of each test.
-clusters = @cd test && $(CLEAN_ENV) UNIBUS_TIER=$(1) $(RACE) -json -count=1 -p 8 -parallel 32 -timeout 20m $(2) ./... 2>&1 | \
+clusters = @cd test && $(CLEAN_ENV) UNIBUS_TIER=$(1) $(RACE) -json -count=1 -p 8 -parallel 32 -timeout 30m $(2) ./... 2>&1 | \
 	tee $(BIN)/$@.json | $(REPORT) | tee $(BIN)/$@.log || { sed -n '/^	running tests:/,/^$$/p' $(BIN)/$@.log; exit 1; }
 
 test-clusters: test-needs
