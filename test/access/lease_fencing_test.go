@@ -165,7 +165,8 @@ func (w *world) testRevokeWaitsForPausedService(t *testing.T) {
 	w.AddRoom("flip", w.Admin, bus.RoomOptions{})
 	w.Pause(2, cluster.Authcallout)
 	started := time.Now()
-	for i := range 100 {
+	const halfALease = 1500 * time.Millisecond // after the lease, the revoke would have nobody to wait for
+	for i := 0; i < 100 && time.Since(started) < halfALease; i++ {
 		value := []bus.RoomRole{bus.Reader, bus.Writer, bus.Owner}[i%3]
 		ctx, cancel := context.WithTimeout(t.Context(), 12*time.Millisecond)
 		_, err := w.Store.SetMember(ctx, "flip", p.Key(), value)
