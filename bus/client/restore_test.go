@@ -20,6 +20,7 @@ type restorableRoom struct {
 	*testing.T
 	sender   bus.UserKey
 	pageSize int // cuts pages short, as large messages do; 0: never
+	lag      int // how many messages are missing at the end of a page of the newest ones
 
 	mu         sync.Mutex
 	messages   []bus.StoredMessage
@@ -46,6 +47,7 @@ func (rr *restorableRoom) serve(w http.ResponseWriter, r *http.Request) {
 		}
 		if limit = min(limit, len(page), cmp.Or(rr.pageSize, limit)); q.Get("newest") == "true" {
 			page = page[len(page)-limit:]
+			limit -= min(limit, rr.lag)
 		}
 		last := uint64(0)
 		if n := len(rr.messages); n > 0 {
@@ -248,5 +250,25 @@ func TestShortPageIsNoRestore(t *testing.T) {
 	s.restore(2, false)
 	s.publish("new 3")
 	hears(3)
-	requireError(t, <-told, bus.Conflict, "an older state of room d was restored")
+	requireError(t, receive(t, told, "the report of the restore"), bus.Conflict, "an older state of room d was restored")
+}
+
+// A replica that lags leaves the newest message out when a subscription begins. After a reconnect, that message is not
+// mistaken for one of a restored room.
+func TestLaggingReplicaIsNoRestore(t *testing.T) {
+	s := &restorableRoom{T: t, sender: newIdentity(t).Key(), lag: 1}
+	room, told := s.open()
+	s.publish("1")
+	s.publish("2")
+	heard := make(chan uint64, 99)
+	sub, err := room.Subscribe(t.Context(), SubscribeOptions{}, func(m Message) { heard <- m.Seq })
+	requireNoError(t, err)
+	defer sub.Unsubscribe()
+
+	s.restore(2, true) // loses nothing but the connection
+	s.publish("3")
+	_ = room.conn.liveConn().nc.Flush()
+	if seq := receive(t, heard, "a message"); seq != 3 || len(told) > 0 {
+		t.Errorf("heard message %d after %d reports, want message 3 and none", seq, len(told))
+	}
 }
