@@ -2,8 +2,7 @@
 # test/style checks the rules of style that these linters cannot.
 version: "2"
 
-run:
-  timeout: 5m
+# There is no timeout: .ci/run gives the linter only the processor time that the tests leave.
 
 linters:
   default: none
