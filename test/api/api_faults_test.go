@@ -24,6 +24,7 @@ import (
 // 503 within two seconds. Unsigned requests get 401 until the lease has ended, and then
 // 503 too. None of these requests changes anything, even when the nodes are back.
 func (w *world) testNoQuorumFailsClosed(t *testing.T) {
+	const inFlight = 32
 	doc := openapi.Read(t, w.World)
 	root := w.API(1, w.Admin)
 	late := team.NewPerson(t, "late")
@@ -31,7 +32,7 @@ func (w *world) testNoQuorumFailsClosed(t *testing.T) {
 	asked := func(c *team.Client, signed bool) {
 		t.Helper()
 		var all sync.WaitGroup
-		busy := make(chan struct{}, 32)
+		busy := make(chan struct{}, inFlight)
 		for template, item := range doc.Raw["paths"].(map[string]any) {
 			if !strings.HasPrefix(template, "/v1/") {
 				continue
@@ -66,6 +67,8 @@ func (w *world) testNoQuorumFailsClosed(t *testing.T) {
 		all.Wait()
 	}
 	before := w.records(t, 1)
+	// Otherwise the handshakes of later requests take the processor from the first answers.
+	openConnections(t, root, inFlight)
 	w.Kill(2)
 	w.Kill(3)
 	asked(root, true)
@@ -85,6 +88,29 @@ func (w *world) testNoQuorumFailsClosed(t *testing.T) {
 	if after := w.records(t, 1); after != before {
 		t.Errorf("records after\n%s\nbefore\n%s", after, before)
 	}
+}
+
+// openConnections leaves n idle connections in the pool of c. No request is sent before all have a connection,
+// so none can reuse that of another.
+func openConnections(t *testing.T, c *team.Client, n int) {
+	t.Helper()
+	var connecting, requests sync.WaitGroup
+	connecting.Add(n)
+	for range n {
+		requests.Go(func() {
+			connected := sync.OnceFunc(connecting.Done)
+			defer connected()
+			trace := httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) {
+				connected()
+				connecting.Wait()
+			}}
+			health := team.Request{Method: "GET", Path: "/healthz"}
+			if _, err := c.Send(httptrace.WithClientTrace(t.Context(), &trace), health); err != nil {
+				t.Errorf("open a connection: %v", err)
+			}
+		})
+	}
+	requests.Wait()
 }
 
 // exampleBody returns the example of a request body in the document. It has the key of
