@@ -71,6 +71,10 @@ var setups = []rule{
 	{`invite create`, `% >invite`},
 	{`^nats --server`, "export UNIBUS_NATS_URL=@NATS UNIBUS_CA=client-ca.crt UNIBUS_IDENTITY=admin.nk ME=$(key admin.nk)\nfollow ping said %"},
 	{`queue delete builds`, "unibusctl queue create builds resize\n%"},
+	{`--from NEXT@TIME`, `unibusctl pub log seen
+		unibusctl history log --json | jq -r '.next, .time' | paste -sd@ >cursor
+		unibusctl pub log missed
+		[ "$(% | jq -r .text)" = missed ]`},
 	{`(room|unibusctl) sub |^nats .* sub `, `follow ping said %`},
 	{`room forward ops`, "follow ping said %\nunibusctl room forwarders ops --remove forward"},
 	{`unibusctl ui`, `follow http said %`},
@@ -108,6 +112,7 @@ var placeholders = []rule{
 	{`(audit verify.* --signer) UA?\.\.\.`, `$1 $$(key secrets/membership-ctrl.nk)`},
 	{`--signer U\.\.\.`, `--signer $$(key secrets/ops.nk)`},
 	{`--since \.\.\.`, "--since 1h"},
+	{`NEXT@TIME`, `$$(cat cursor)`},
 	{`--stream ROOM_ops`, "--stream KV_UNIBUS_users"},
 	{`room add ops USER`, "room add ops bob"},
 	{`IDENTITY=identity\.nk`, "IDENTITY=admin.nk"},
@@ -220,7 +225,7 @@ func fillPlaceholders(line string) string {
 var (
 	harmless = regexp.MustCompile(`^(unibusctl|nats|curl|mkdir|export|df) |^eval "\$\(unibusctl |^(api|HOST)=`)
 	// externalRef matches an address or path outside the test, or an unfilled placeholder.
-	externalRef = regexp.MustCompile(`://[\w[]|[ =]/|\.\./|\.\.\.| [A-Z]{2,}( |$)`)
+	externalRef = regexp.MustCompile(`://[\w[]|[ =]/|\.\./|\.\.\.| [A-Z]{2,}([ @]|$)`)
 	// falseExternalRef matches what only looks like an external reference. For example, config render only
 	// writes the name of its --etc into files.
 	falseExternalRef = regexp.MustCompile(` (GET|DER) |/v1/|config render .*--etc /etc/unibus`)
