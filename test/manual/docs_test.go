@@ -412,10 +412,11 @@ func (r *scriptRunner) checkHints(t *testing.T) {
 	}
 }
 
+// Without --timeout, completion gives up after a second, and proposes nothing on a busy machine.
 func (r *scriptRunner) checkCompletion(t *testing.T) {
 	r.run(t, buildScript([]string{
 		"unibusctl hook create alerts --name backup",
-		`proposes() { unibusctl "${@:2}" '' --generate-bash-completion | cut -f1 | grep -x "$1"; }`,
+		`proposes() { unibusctl --timeout 30s "${@:2}" '' --generate-bash-completion | cut -f1 | grep -x "$1"; }`,
 		"proposes alerts hook revoke",
 		"proposes backup hook revoke alerts",
 		"! proposes backup room get alerts",

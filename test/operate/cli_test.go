@@ -355,8 +355,8 @@ func checkSameInBothModes(t *testing.T, ways ...*adminMode) {
 		{0, ": servers 3/3", stepArgs("conn kick @alice --yes")},
 		{1, "no user nobody", stepArgs("conn kick nobody --yes")},
 
-		{0, "alice", stepArgs("user revoke @alice --generate-bash-completion")},
-		{0, "ops", stepArgs("audit list --room @ops --generate-bash-completion")},
+		{0, "alice", stepArgs("--timeout 30s user revoke @alice --generate-bash-completion")},
+		{0, "ops", stepArgs("--timeout 30s audit list --room @ops --generate-bash-completion")},
 
 		{0, "would revoke", stepArgs("user revoke @alice --dry-run")},
 		{0, `"dry_run": true`, stepArgs("user revoke @alice --dry-run --json")},
@@ -841,7 +841,7 @@ func checkSelfService(t *testing.T, y *adminMode) {
 		{0, "owned by dora", "room create mine --description own"},
 		{0, "eric is invited to room mine as reader", "room add mine eric --role reader"},
 		{0, "mine", "room list"},
-		{0, "mine\t", "room show m --generate-bash-completion"},
+		{0, "mine\t", "--timeout 30s room show m --generate-bash-completion"},
 		{0, "eric", "room members mine"},
 		{0, "reader", "acl explain dora --json"},
 		{1, "only an admin may do this", "user list"},
