@@ -136,12 +136,15 @@ func (w *world) mustBeReady(node int) {
 	}
 }
 
+// faultyServiceLease is the lease in the cluster of TestLeaseFencingWithFaultyAuthService.
+const faultyServiceLease = 3 * time.Second
+
 // TestLeaseFencingWithFaultyAuthService pauses and kills the auth service of one node, and gives it a
 // wrong clock.
 func TestLeaseFencingWithFaultyAuthService(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()
-	w := newWorld(t, cluster.Options{Points: true, Lease: 3 * time.Second})
+	w := newWorld(t, cluster.Options{Points: true, Lease: faultyServiceLease})
 	for _, s := range []struct {
 		name string
 		test func(*world, *testing.T)
@@ -165,7 +168,7 @@ func (w *world) testRevokeWaitsForPausedService(t *testing.T) {
 	w.AddRoom("flip", w.Admin, bus.RoomOptions{})
 	w.Pause(2, cluster.Authcallout)
 	started := time.Now()
-	const halfALease = 1500 * time.Millisecond // after the lease, the revoke would have nobody to wait for
+	const halfALease = faultyServiceLease / 2 // after the lease, the revoke would have nobody to wait for
 	for i := 0; i < 100 && time.Since(started) < halfALease; i++ {
 		value := []bus.RoomRole{bus.Reader, bus.Writer, bus.Owner}[i%3]
 		ctx, cancel := context.WithTimeout(t.Context(), 12*time.Millisecond)
