@@ -249,7 +249,7 @@ func TestDocsAreRunOrListed(t *testing.T) {
 			case isRunnable(line):
 				run = append(run, line)
 			default:
-				t.Errorf("%s: TestDocs cannot run this line; add to blanks, or say in notRun why not: %s", e.where, line)
+				t.Errorf("%s: TestDocs cannot run this line; add to placeholders, or say in notRun why not: %s", e.where, line)
 			}
 		}
 	}
@@ -260,7 +260,7 @@ func TestDocsAreRunOrListed(t *testing.T) {
 	}
 	for _, r := range setups {
 		if !slices.ContainsFunc(run, r.matches) {
-			t.Errorf("no line needs the scene for %s", r.pattern)
+			t.Errorf("no line needs the setup for %s", r.pattern)
 		}
 	}
 	t.Logf("%d lines are run, %d are not", len(run), len(left))
