@@ -42,9 +42,9 @@ func TestLevelNeedsMetadataAndBarrier(t *testing.T) {
 	}
 	later := encode(t, barrierRecord{
 		V:      stream.NewestLevel + 1,
-		Claims: []leaseClaim{{Instance: "membership-n3", Boot: "later_9", Lease: MaxLease, Token: "t"}},
+		Claims: []leaseClaim{{Instance: "membership-n3", Boot: "later_10", Lease: MaxLease, Token: "t"}},
 	})
-	if _, err := v.recordHolders(stream.Record{Key: sharedPrefix + "later_9-1", Revision: 2, At: c.t, Value: later}, false); err == nil {
+	if _, err := v.recordHolders(stream.Record{Key: sharedPrefix + "later_10-1", Revision: 2, At: c.t, Value: later}, false); err == nil {
 		t.Error("a service goes on beside one whose records it cannot read")
 	}
 }
@@ -53,8 +53,8 @@ func TestLevelNeedsMetadataAndBarrier(t *testing.T) {
 func TestUpgradeListsOldAndMissingServices(t *testing.T) {
 	v, c := newTestView(t)
 	for boot, instance := range map[string]string{
-		"a1_9": "membership-n1", "a2_9": "authcallout-n1",
-		"a3": "membership-n2", "a4_9": "authcallout-n2",
+		"a1_10": "membership-n1", "a2_10": "authcallout-n1",
+		"a3": "membership-n2", "a4_10": "authcallout-n2",
 	} {
 		v.holders[boot] = &holderState{leaseClaim: leaseClaim{Instance: instance, Boot: boot, Lease: MaxLease}, lastBarrierAt: c.t}
 	}

@@ -14,122 +14,10 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// newServerNames has each name that a server package of the module bus exports since level 8, and why it cannot
+// newServerNames has each name that a server package of the module bus exports since level 9, and why it cannot
 // be under internal/. Each is promised for ever once it is released.
 var newServerNames = map[string]string{
-	"bus/stream.Level9":              "each service and unibusctl ask for the level of what they store",
-	"bus/sys.AckFormatFlag":          "unibusctl and the membership service, which are two modules, refuse the same flag",
-	"bus/sys.Varz.FeatureFlags":      "a field of /varz, which only package sys decodes",
-	"bus/sys.Jsz.Now":                "a field of /jsz, which only package sys decodes",
-	"bus/sys.ReplicaState.Expires":   "package replica compares these states, which the nodes exchange as JSON",
-	"bus/sys.ReplicaState.IsOverdue": "the same",
-	"bus/sys.ReplicaState.IsBehind":  "the same",
-
-	"bus/stream.RetryWithoutResponders": "the membership service and unibusctl both use subjects that a server has just made",
-
-	"bus/sys.AppAccountsKey":     "unibusctl writes and checks this list of accounts, and the membership service reads it",
-	"bus/sys.AppAccounts":        "the same",
-	"bus/sys.AppAccounts.String": "the same",
-	"bus/sys.RequestAppAccounts": "the same",
-	"bus/sys.AppAccountsIn":      "the same",
-
-	"bus/change.ReviveLoginToken":            "only package change writes records",
-	"bus/rescue.WithholdTokens":              "a restore and unibusctl's repair from a copy must treat login tokens alike",
-	"bus/rescue.TokenChoice":                 "unibusctl chooses and prints the login tokens of a restore",
-	"bus/rescue.TokenChoice.All":             "the same",
-	"bus/rescue.TokenChoice.IDs":             "the same",
-	"bus/rescue.RestoreOptions.ReviveTokens": "the same",
-	"bus/rescue.RestoreReport.Tokens":        "the same",
-	"bus/rescue.RestoredToken":               "the same",
-	"bus/rescue.RestoredToken.ID":            "the same",
-	"bus/rescue.RestoredToken.Name":          "the same",
-	"bus/rescue.RestoredToken.Handle":        "the same",
-	"bus/rescue.RestoredToken.Account":       "the same",
-	"bus/rescue.RestoredToken.ExpiresAt":     "the same",
-	"bus/rescue.RestoredToken.Revived":       "the same",
-	"bus/rescue.RestoredToken.KnownTo":       "the same",
-
-	"bus/sys.AppSurvey":           "unibusctl and the membership service ask the servers about application accounts",
-	"bus/sys.AppSurvey.Conn":      "the same",
-	"bus/sys.AppSurvey.IsSystem":  "the same",
-	"bus/sys.AppSurvey.Nodes":     "the same",
-	"bus/sys.AppSurvey.Includes":  "the same",
-	"bus/sys.AppSurvey.Run":       "the same",
-	"bus/sys.AppFaults":           "the same",
-	"bus/sys.FaultUnknownAccount": "the same",
-	"bus/admin.Live.AppAccounts":  "the API and unibusctl --direct show the same list",
-	"bus/sys.Monitor.AppFaults":   "the same",
-	"bus/sys.Monitor.AppStreams":  "the same",
-
-	"bus/setting.Names":           "the three programs, which are three modules, must know each other's variables",
-	"bus/setting.Check":           "the same",
-	"bus/setting.CheckEnviron":    "the same",
-	"bus/setting.Mistake":         "the same",
-	"bus/setting.Mistake.Name":    "the same",
-	"bus/setting.Mistake.Problem": "the same",
-	"bus/setting.Mistake.IsTypo":  "the same",
-	"bus/setting.ParseFlags":      "the two services, which are two modules, refuse and hide the same secrets",
-	"bus/setting.LogOptions":      "the same",
-
-	"bus/access.Login":             "the auth service and every writer of a change must judge a session alike",
-	"bus/access.Login.Account":     "the same",
-	"bus/access.Login.Token":       "the same",
-	"bus/access.Session.Login":     "the same",
-	"bus/access.Access.ForLogin":   "the same",
-	"bus/access.Access.ForKey":     "the same",
-	"bus/access.Access.Account":    "the same",
-	"bus/access.Access.NextExpiry": "the same",
-
-	"bus/access.ReadCredential":          "the auth service and the WebSocket bridge, which are two modules, must find the same credential",
-	"bus/access.Credential":              "the same",
-	"bus/access.Credential.NKey":         "the same",
-	"bus/access.Credential.Account":      "the same",
-	"bus/access.Credential.Token":        "the same",
-	"bus/access.ConnectFields":           "the same",
-	"bus/access.ConnectFields.NKey":      "the same",
-	"bus/access.ConnectFields.Signature": "the same",
-	"bus/access.ConnectFields.User":      "the same",
-	"bus/access.ConnectFields.Password":  "the same",
-	"bus/access.ConnectFields.Token":     "the same",
-
-	"bus/access.State.TokenHolder":             "only package access reads records",
-	"bus/access.State.UsersWithLogins":         "the same",
-	"bus/access.State.RoleOf":                  "the same",
-	"bus/access.State.UserInfo":                "the same",
-	"bus/access.GrantInfos":                    "the same",
-	"bus/access.TokenInfo":                     "the same",
-	"bus/access.ReusableInvite.Accounts":       "the same",
-	"bus/access.ReusableInvite.DefaultAccount": "the same",
-
-	"bus/change.Store.GrantAccount":     "only package change writes records",
-	"bus/change.Store.RevokeAccount":    "the same",
-	"bus/change.Store.ExpiredGrants":    "the same",
-	"bus/change.Store.ExpireGrants":     "the same",
-	"bus/change.Store.AddLoginToken":    "the same",
-	"bus/change.Store.RevokeLoginToken": "the same",
-	"bus/change.TokenNotFoundError":     "the same",
-
-	"bus/admin.Live.GrantAccount":     "the API and unibusctl --direct make the same change",
-	"bus/admin.Live.RevokeAccount":    "the same",
-	"bus/admin.Live.ExpireGrants":     "the same",
-	"bus/admin.Live.Grants":           "the same",
-	"bus/admin.Live.CreateLoginToken": "the same",
-	"bus/admin.Live.RevokeLoginToken": "the same",
-	"bus/admin.Live.LoginTokens":      "the same",
-
-	"bus/admin.AccountGrant":  "its action in the audit, which the API and the web UI name",
-	"bus/admin.AccountRevoke": "the same",
-	"bus/admin.AccountExpire": "the same",
-	"bus/admin.TokenCreate":   "the same",
-	"bus/admin.TokenRevoke":   "the same",
-
-	"bus/sys.Monitor.Read":     "the membership service counts the messages of users under its internal/, with the client of the monitor",
-	"bus/sys.AppEventsSubject": "both services subscribe to the events of application accounts from level 9 on",
-	"bus/lease.View.WaitLevel": "the same",
-
-	"bus/change.Store.RenewInvite": "only package change writes records",
-	"bus/admin.Live.RenewInvite":   "the API and unibusctl --direct make the same change",
-	"bus/admin.InviteRenew":        "its action in the audit, which the API and the web UI name",
+	"bus/stream.Level10": "each service and unibusctl ask for the level of what they store",
 }
 
 // sdkPackages are meant for programs, and may grow. All other packages of the module bus are server packages.
@@ -141,7 +29,7 @@ const modulePrefix = "unibus.internal/"
 func TestServerPackagesExportNothingNew(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()
-	old := serverNames(release{commit: cluster.Release8}.importablePackages(t, "./..."))
+	old := serverNames(release{commit: cluster.Release9}.importablePackages(t, "./..."))
 	now := serverNames(today.importablePackages(t, "./..."))
 	for _, problem := range checkNewNames(old, now, newServerNames) {
 		t.Error(problem)
