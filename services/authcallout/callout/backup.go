@@ -46,13 +46,16 @@ func decideBackup(keys BackupKeys, req Request) (backupLogin, outcome) {
 	publish := []string{
 		"$JS.API.INFO", "$JS.API.STREAM.LIST", "$JS.API.STREAM.INFO.*", "$JS.API.CONSUMER.LIST.*",
 		"$JS.API.STREAM.SNAPSHOT.*", "$JS.SNAPSHOT.ACK.>",
-		"$JS.API.STREAM.MSG.GET.*", // a snapshot lacks the keys of a bucket that are written meanwhile
+		"$JS.API.STREAM.MSG.GET.*",         // a snapshot lacks the keys of a bucket that are written meanwhile
+		"$JS.API.STREAM.LEADER.STEPDOWN.*", // readers and new replicas get what the leader has, so a damaged one must not lead
 	}
 	reason := "backup"
 	if slices.Contains(keys.Restore, req.User.NKey()) {
 		reason = "restore"
 		// An interrupted restore leaves an empty stream, which must be deleted before the next attempt.
 		publish = append(publish, "$JS.API.STREAM.RESTORE.*", "$JS.SNAPSHOT.RESTORE.*.*", "$JS.API.STREAM.DELETE.*")
+		// Only an ephemeral consumer can read a follower's replica, which a comparison of the replicas needs.
+		publish = append(publish, "$JS.API.CONSUMER.CREATE.*", "$JS.API.CONSUMER.DELETE.*.*", "$JS.FC.>")
 	}
 	permissions := jwt.Permissions{Pub: jwt.Permission{Allow: publish}, Sub: jwt.Permission{Allow: []string{backupInbox}}}
 	return backupLogin{account.NATSAccount(), permissions}, outcome{allow: true, reason: reason}

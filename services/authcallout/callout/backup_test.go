@@ -39,9 +39,12 @@ func (n *notedEntries) Note(e bus.AuditEntry) { *n = append(*n, e) }
 func TestBackupKeyHasOnlyItsRights(t *testing.T) {
 	snapshot := []string{
 		"$JS.API.INFO", "$JS.API.STREAM.LIST", "$JS.API.STREAM.INFO.*", "$JS.API.CONSUMER.LIST.*", "$JS.API.STREAM.SNAPSHOT.*",
-		"$JS.SNAPSHOT.ACK.>", "$JS.API.STREAM.MSG.GET.*",
+		"$JS.SNAPSHOT.ACK.>", "$JS.API.STREAM.MSG.GET.*", "$JS.API.STREAM.LEADER.STEPDOWN.*",
 	}
-	restore := slices.Concat(snapshot, []string{"$JS.API.STREAM.RESTORE.*", "$JS.SNAPSHOT.RESTORE.*.*", "$JS.API.STREAM.DELETE.*"})
+	restore := slices.Concat(snapshot, []string{
+		"$JS.API.STREAM.RESTORE.*", "$JS.SNAPSHOT.RESTORE.*.*", "$JS.API.STREAM.DELETE.*",
+		"$JS.API.CONSUMER.CREATE.*", "$JS.API.CONSUMER.DELETE.*.*", "$JS.FC.>",
+	})
 	client := []string{newKeyFixture(t).client.pub}
 	other := []string{newTestKeyPair(t, nkeys.PrefixByteUser, 9).pub}
 	for detail, c := range map[string]struct {

@@ -1,0 +1,73 @@
+package sys
+
+import (
+	"crypto/hkdf"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nkeys"
+
+	"unibus.internal/bus"
+)
+
+// backupInbox is the only inbox that the auth service allows a backup login.
+const backupInbox = "_INBOX.unibus-backup"
+
+// BackupLogin derives the key with which unibus itself logs in to application accounts from the seed that makes backups: that of
+// ops or of membership-ctrl.
+//
+// It cannot be that key itself, because nats-server admits the keys of its configuration to their own account without asking the
+// auth service. It is derived, and has no file, because each of the two can already write itself a grant. So there is no further
+// secret to distribute or to lose, and it is replaced together with its parent.
+func BackupLogin(parentSeed []byte) (nkeys.KeyPair, error) {
+	_, material, err := nkeys.DecodeSeed(parentSeed)
+	if err != nil {
+		return nil, errors.New("cannot derive the backup login: invalid seed")
+	}
+	defer clear(material)
+	raw, err := hkdf.Key(sha256.New, material, nil, "unibus/v1/backup-login", 32)
+	if err != nil {
+		return nil, fmt.Errorf("derive the backup login: %w", err)
+	}
+	defer clear(raw)
+	return nkeys.FromRawSeed(nkeys.PrefixByteUser, raw)
+}
+
+// ConnectToApp connects to an application account with the [BackupLogin] of the seed in o.SeedFile. It ignores o.Inbox, tries
+// once, and the connection does not reconnect.
+func ConnectToApp(o ConnectOptions, account bus.AppAccount) (*nats.Conn, error) {
+	login, err := ReadBackupLogin(o.SeedFile)
+	if err != nil {
+		return nil, err
+	}
+	public, err := login.PublicKey()
+	if err != nil {
+		return nil, err
+	}
+	sign := func(nonce []byte) ([]byte, error) {
+		if !bus.IsServerNonce(nonce) {
+			return nil, bus.E(bus.Internal, "the server's nonce has an unknown format")
+		}
+		return login.Sign(nonce)
+	}
+	o.Inbox = backupInbox
+	o.Once = true
+	o.Options = append([]nats.Option{nats.Nkey(public, sign), nats.Token(account.NATSAccount()), nats.NoReconnect()}, o.Options...)
+	return Connect(o)
+}
+
+// ReadBackupLogin returns the [BackupLogin] of the seed in a file.
+func ReadBackupLogin(seedFile string) (nkeys.KeyPair, error) {
+	parent, err := bus.ReadSeed(seedFile)
+	if err != nil {
+		return nil, err
+	}
+	defer parent.Wipe()
+	seed, err := parent.Seed()
+	if err != nil {
+		return nil, err
+	}
+	return BackupLogin(seed)
+}
