@@ -195,7 +195,7 @@ needs-ui:
 	@mkdir -p $(BIN)/pictures
 
 # The build that make bench measures beside this one, by its own benchmarks.
-OLDER ?= 5d5a9f4e
+OLDER ?= 9b939ff8
 ROUNDS ?= 3
 SMALL ?=
 bench: ## Measure a real cluster beside bare servers, RabbitMQ and an older build (SMALL=1 ROUNDS=1: only try it)

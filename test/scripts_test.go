@@ -26,7 +26,7 @@ func TestFleetGrowsFromOneMachine(t *testing.T) {
 
 func TestFleetUpgradesByPackages(t *testing.T) {
 	tier.Long(t, tier.Area("fleet"), tier.Alone, tier.NoRace)
-	runMake(t, "fleet", "FLEET_FROM="+cluster.Release8)
+	runMake(t, "fleet", "FLEET_FROM="+cluster.Release9)
 }
 
 func TestConvertFromLevel5(t *testing.T) {

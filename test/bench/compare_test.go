@@ -6,7 +6,7 @@ import (
 )
 
 // olderRelease is the commit that the benchmarks compare with.
-const olderRelease = "5d5a9f4e"
+const olderRelease = "9b939ff8"
 
 // olderLabel ends the name of a row that measures the services of olderRelease, by which the command beside finds it.
 const olderLabel = ", older release"

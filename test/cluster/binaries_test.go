@@ -16,7 +16,7 @@ func TestProgramsBuild(t *testing.T) { wantPrograms(t, Binaries(t)) }
 func TestProgramsOfSlowTestsBuild(t *testing.T) {
 	tier.Slow(t)
 	t.Run("points", func(t *testing.T) { wantPrograms(t, Binaries(t, controls.Points...)) })
-	for _, commit := range []string{Release6, Release7, Release8} {
+	for _, commit := range []string{Release6, Release7, Release9} {
 		t.Run(commit, func(t *testing.T) { wantPrograms(t, Released(t, commit)) })
 	}
 }

@@ -20,6 +20,9 @@ var ended = map[string]map[string]string{
 	cluster.Release8: {
 		"unibus.internal/bus/stream: NewestLevel: another value": "the same",
 	},
+	cluster.Release9: {
+		"unibus.internal/bus/stream: NewestLevel: another value": "the same",
+	},
 }
 
 // amendments change assertions in the tests and scripts of a release that demanded a

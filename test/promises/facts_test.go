@@ -29,6 +29,7 @@ var (
 		{cluster.Release6, stream.FirstLevel, "openapi.json", "metrics.md", "cli-json.md"},
 		{cluster.Release7, stream.Level7, today.openAPI, today.metrics, today.commands},
 		{cluster.Release8, stream.Level8, today.openAPI, today.metrics, today.commands},
+		{cluster.Release9, stream.Level9, today.openAPI, today.metrics, today.commands},
 	}
 	today = release{"", stream.NewestLevel, "reference/openapi.json", "reference/metrics.md", "reference/commands.md"}
 )
@@ -40,9 +41,18 @@ func eachRelease(t *testing.T, test func(*testing.T, release)) {
 	for _, r := range releases {
 		t.Run(r.commit, func(t *testing.T) {
 			t.Parallel()
+			if r.isLeftToVerify() {
+				r.requireFullUnlessNewest(t)
+			}
 			test(t, r)
 		})
 	}
+}
+
+// isLeftToVerify reports whether only make verify compares with the release, so that .ci/run does not take longer with each one.
+// .ci/run keeps the newest release, and the first two, which differ most from today.
+func (r release) isLeftToVerify() bool {
+	return r.level > stream.Level7 && r != releases[len(releases)-1]
 }
 
 // requireFullUnlessNewest leaves a costly comparison with an older release to make verify. The newest release has passed

@@ -77,6 +77,7 @@ var useTodaysPrograms = map[string]controls.Edit{
 	},
 	cluster.Release7: replaceProgramsEnv,
 	cluster.Release8: replaceProgramsEnv,
+	cluster.Release9: replaceProgramsEnv,
 }
 
 var replaceProgramsEnv = controls.Edit{

@@ -86,6 +86,9 @@ func TestOutput(t *testing.T) {
 	w.AddRoom("ops", w.Admin, bus.RoomOptions{})
 	old := map[release]map[string]facts{}
 	for _, r := range releases {
+		if r.isLeftToVerify() && !cluster.Full {
+			continue
+		}
 		old[r] = printedFields(t, w, r.bin(t), fmt.Sprint("old", r.level))
 	}
 	now := printedFields(t, w, w.Bin, "new")

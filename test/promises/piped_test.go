@@ -99,7 +99,11 @@ var pipedFiles = map[string]string{
 // lines that each has printed.
 func runPiped(t *testing.T, r release, steps []step) (printed [][]string) {
 	t.Helper()
-	c := cluster.Start(t, cluster.Options{Bin: r.bin(t), Authcallout: true, Membership: true, Long: true})
+	o := cluster.Options{Bin: r.bin(t), Authcallout: true, Membership: true, Long: true}
+	if r.level >= stream.Level9 {
+		o.Accounts = []string{"shop"}
+	}
+	c := cluster.Start(t, o)
 	defer func() {
 		for _, i := range c.Nodes() {
 			c.Kill(i)

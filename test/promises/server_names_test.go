@@ -18,6 +18,18 @@ import (
 // be under internal/. Each is promised for ever once it is released.
 var newServerNames = map[string]string{
 	"bus/stream.Level10": "each service and unibusctl ask for the level of what they store",
+
+	"bus/sys.AppReplica":           "the membership service and unibusctl both compare the replicas of application accounts",
+	"bus/sys.AppReplica.AppStream": "the same",
+	"bus/sys.AppReplica.Created":   "the same",
+	"bus/sys.AppReplica.Replicas":  "the same",
+	"bus/sys.AppReplica.State":     "the same",
+	"bus/sys.AppSurvey.Replicas":   "the same",
+	"bus/sys.Monitor.AppReplicas":  "the same",
+
+	"bus/sys.BackupLogin":     "the membership service and unibusctl both log in to application accounts",
+	"bus/sys.ConnectToApp":    "the same",
+	"bus/sys.ReadBackupLogin": "the same",
 }
 
 // sdkPackages are meant for programs, and may grow. All other packages of the module bus are server packages.

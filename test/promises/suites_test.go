@@ -28,6 +28,11 @@ func TestSuiteOfLevel8(t *testing.T) {
 	runSuite(t, stream.Level8)
 }
 
+func TestSuiteOfLevel9(t *testing.T) {
+	tier.Long(t, tier.Area("upgrades"), tier.Alone, tier.NoRace)
+	runSuite(t, stream.Level9)
+}
+
 func runSuite(t *testing.T, level stream.Level) {
 	t.Setenv("UNIBUS_FORMER", ".")
 	runFormerTests(t, releases[slices.IndexFunc(releases, func(r release) bool { return r.level == level })])

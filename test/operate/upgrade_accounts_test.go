@@ -1,0 +1,214 @@
+package operate
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+	"unibus.internal/test/cluster"
+	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
+)
+
+// A cluster of level 9 goes to this build, back and forward again, one whole node at a time, while a program works in an account.
+// Nothing is refused, lost or doubled meanwhile, and what the release has stored works in every mix.
+func TestUpgradeFromLevel9(t *testing.T) {
+	tier.Slow(t, tier.Area("upgrades"), tier.Alone)
+	t.Parallel()
+	old, now := cluster.Released(t, cluster.Release9), cluster.Binaries(t)
+	w := newWorld(t, cluster.Options{Bin: old, Long: true, Accounts: []string{"shop"}})
+	w.WriteAdminSeed(w.Admin)
+	useEverything(t, w)
+	checks := []func(){useLevel7(t, w), useLevel8(t, w), useLevel9(t, w)}
+	program := startShopProgram(t, w)
+	sender := w.AddUser("sender")
+	w.Join("counted", sender, bus.Writer)
+	before := readableState(t, w, old)
+
+	rollThereAndBack(t, w, old, now, sender, append(checks, program.checkProgress)...)
+	wantLevel(t, w, stream.Level9)
+
+	must(t, team.RetryCommand(func() cluster.Result { return w.CLI("cluster", "rollout", "finish", "--yes") }))
+	wantLevel(t, w, stream.NewestLevel)
+	if after := readableState(t, w, old); after != before {
+		t.Errorf("gone: %q\nnew: %q", linesMissingFrom(before, after), linesMissingFrom(after, before))
+	}
+	for _, check := range checks {
+		check()
+	}
+	program.checkProgress()
+	program.stopAndCheck()
+}
+
+// rollThereAndBack takes a cluster from the release old to now, back, and forward again, while people and programs use it. It runs
+// the checks in each mix of releases.
+func rollThereAndBack(t *testing.T, w *world, old, now string, sender *team.Person, checks ...func()) {
+	t.Helper()
+	var restarting atomic.Int64
+	roll := func(bin string, nodes ...int) {
+		t.Helper()
+		w.Bin = bin
+		if err := w.Prepare(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		stop := keepUsing(t, w, old, sender, &restarting)
+		restartNodes(w, &restarting, nodes...)
+		t.Logf("longest silence while %v restart: %s", nodes, stop())
+		for _, check := range checks {
+			check()
+		}
+		must(t, team.RetryCommand(func() cluster.Result { return w.CLI("cluster", "status") }))
+	}
+	roll(now, 1)
+	roll(now, 2, 3)
+	roll(old, w.Nodes()...)
+	roll(now, w.Nodes()...)
+}
+
+// useLevel9 stores what level 9 has added, apart from the data of accounts. The returned function checks that it is still there.
+func useLevel9(t *testing.T, w *world) (check func()) {
+	t.Helper()
+	w.AddUser("audrey")
+	for _, args := range [][]string{
+		{"user", "set", "audrey", "--role", "auditor", "--yes"},
+		{"room", "create", "builds", "--jobs"},
+		{"token", "create", "--rooms", "--name", "laptop"},
+		{"invite", "create", "--uses", "2", "--handles", "app-*", "--account", "shop"},
+	} {
+		must(t, w.CLI(args...))
+	}
+	return func() {
+		t.Helper()
+		for want, args := range map[string][]string{
+			`"role": "auditor"`: {"user", "show", "audrey", "--json"},
+			`"jobs": true`:      {"room", "show", "builds", "--json"},
+			"laptop":            {"token", "list", "--json"},
+			`"shop"`:            {"invite", "list", "--json"},
+		} {
+			if got := must(t, team.RetryCommand(func() cluster.Result { return w.CLI(args...) })); !strings.Contains(got, want) {
+				t.Errorf("unibusctl %s lacks %s:\n%s", strings.Join(args, " "), want, got)
+			}
+		}
+	}
+}
+
+// shopProgram is a stock client with a login token for the account shop. For each order it writes to a stream, a work queue and a
+// bucket, and takes the job from the queue again. Like any program on NATS, it repeats what gets no answer.
+type shopProgram struct {
+	t      *testing.T
+	js     jetstream.JetStream
+	worker jetstream.Consumer
+	stock  jetstream.KeyValue
+	done   atomic.Uint64 // the number of finished orders
+	stop   func()
+}
+
+func startShopProgram(t *testing.T, w *world) *shopProgram {
+	t.Helper()
+	must(t, w.CLI("account", "grant", "shop", w.Admin.Name))
+	token := strings.TrimSpace(must(t, w.CLI("token", "create", "--account", "shop")))
+	p := &shopProgram{t: t}
+	cluster.WaitFor(t, time.Minute, "a login with the token", func() error {
+		nc, err := nats.Connect(w.NATSURL(1)+","+w.NATSURL(2)+","+w.NATSURL(3), nats.Token(token), nats.RootCAs(w.CA()),
+			nats.MaxReconnects(-1), nats.ReconnectWait(100*time.Millisecond), nats.IgnoreAuthErrorAbort())
+		if err == nil {
+			t.Cleanup(nc.Close)
+			p.js, err = jetstream.New(nc)
+		}
+		return err
+	})
+	cluster.WaitFor(t, time.Minute, "the program's streams", func() error { return p.createStreams(t.Context()) })
+	ctx, cancel := context.WithCancel(t.Context())
+	stopped := make(chan struct{})
+	go func() {
+		defer close(stopped)
+		for ; ctx.Err() == nil; cluster.Wait(ctx, 100*time.Millisecond) {
+			if p.placeOrder(p.done.Load()+1) == nil {
+				p.done.Add(1)
+			}
+		}
+	}()
+	p.stop = func() { cancel(); <-stopped }
+	t.Cleanup(p.stop)
+	return p
+}
+
+func (p *shopProgram) createStreams(ctx context.Context) (err error) {
+	for name, retention := range map[string]jetstream.RetentionPolicy{"ORDERS": jetstream.LimitsPolicy, "JOBS": jetstream.WorkQueuePolicy} {
+		config := jetstream.StreamConfig{Name: name, Retention: retention, Replicas: 3, Duplicates: time.Hour}
+		if _, err := p.js.CreateStream(ctx, config); err != nil {
+			return err
+		}
+	}
+	if p.worker, err = p.js.CreateConsumer(ctx, "JOBS", jetstream.ConsumerConfig{Durable: "worker", AckWait: 2 * time.Second}); err != nil {
+		return err
+	}
+	p.stock, err = p.js.CreateKeyValue(ctx, jetstream.KeyValueConfig{Bucket: "stock", Replicas: 3})
+	return err
+}
+
+// placeOrder can be repeated with the same number.
+func (p *shopProgram) placeOrder(number uint64) error {
+	ctx, cancel := context.WithTimeout(p.t.Context(), 2*time.Second)
+	defer cancel()
+	id := fmt.Sprint(number)
+	_, ordered := p.js.Publish(ctx, "ORDERS", []byte(id), jetstream.WithMsgID(id))
+	_, queued := p.js.Publish(ctx, "JOBS", []byte(id), jetstream.WithMsgID(id))
+	_, noted := p.stock.PutString(ctx, "last", id)
+	p.takeJobs()
+	return errors.Join(ordered, queued, noted)
+}
+
+// takeJobs finishes the jobs that the queue hands out now. One whose acknowledgement is lost comes again.
+func (p *shopProgram) takeJobs() {
+	if jobs, err := p.worker.FetchNoWait(100); err == nil {
+		for job := range jobs.Messages() {
+			_ = job.Ack()
+		}
+	}
+}
+
+func (p *shopProgram) checkProgress() {
+	p.t.Helper()
+	before := p.done.Load()
+	cluster.WaitFor(p.t, time.Minute, "the program in the account to go on", func() error {
+		if p.done.Load() == before {
+			return fmt.Errorf("it stays at order %d", before)
+		}
+		return nil
+	})
+}
+
+// stopAndCheck ends the program, and checks that each of its orders is stored once, and that each job is done.
+func (p *shopProgram) stopAndCheck() {
+	p.t.Helper()
+	p.stop()
+	last := p.done.Load() + 1 // which may have been placed in part
+	cluster.WaitFor(p.t, time.Minute, "the last order", func() error { return p.placeOrder(last) })
+	cluster.WaitFor(p.t, time.Minute, "each order once, and no job left", func() error {
+		p.takeJobs()
+		for name, messages := range map[string]uint64{"ORDERS": last, "JOBS": 0} {
+			s, err := p.js.Stream(p.t.Context(), name)
+			if err != nil {
+				return err
+			}
+			if state := s.CachedInfo().State; state.Msgs != messages || state.LastSeq != last {
+				return fmt.Errorf("after %d orders, %s has %d messages up to %d", last, name, state.Msgs, state.LastSeq)
+			}
+		}
+		entry, err := p.stock.Get(p.t.Context(), "last")
+		if err == nil && string(entry.Value()) != fmt.Sprint(last) {
+			err = fmt.Errorf("after %d orders, the bucket has %s", last, entry.Value())
+		}
+		return err
+	})
+}
