@@ -19,6 +19,10 @@ type AppReplica struct {
 	State ReplicaState
 	// Created tells a stream from an earlier one of the same name.
 	Created time.Time
+	// Group names the stream's Raft group, or would with more replicas. All replicas of a stream have the same.
+	Group string
+	// OldestAt is the time of the replica's oldest message.
+	OldestAt time.Time
 	// Replicas is the number of servers that should hold the stream.
 	Replicas int
 }
@@ -36,7 +40,8 @@ func (j appJsz) replicasOf(account bus.AppAccount) []AppReplica {
 				servers++
 			}
 			replicas = append(replicas, AppReplica{
-				AppStream: r.stream(account), State: r.State.ReplicaState, Created: r.Created, Replicas: servers,
+				AppStream: r.stream(account), State: r.State.ReplicaState, Created: r.Created, Group: r.Group,
+				OldestAt: r.State.OldestAt, Replicas: servers,
 			})
 		}
 	}

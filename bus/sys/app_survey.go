@@ -104,7 +104,8 @@ type appReplica struct {
 	Group   string    `json:"stream_raft_group"` // also a stream with one replica has the name of a group
 	State   struct {
 		ReplicaState
-		Bytes uint64 `json:"bytes"`
+		Bytes    uint64    `json:"bytes"`
+		OldestAt time.Time `json:"first_ts"`
 	} `json:"state"`
 	Cluster struct {
 		Leader string     `json:"leader"`

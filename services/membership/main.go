@@ -189,6 +189,12 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 			return known && room.Status == bus.RoomArchived
 		},
 		Audit: auditWriter.RecordAsync, OnServiceChange: view.SetOutOfService, Log: log, Now: time.Now,
+		Level: view.Level,
+		DialAccount: func(account bus.AppAccount) (*nats.Conn, error) {
+			options := control
+			options.Lost = nil // the connection is for one request
+			return sys.ConnectToApp(options, account)
+		},
 		CheckSkips:   func(ctx context.Context, d *queues.Damage) bool { return workQueues.CheckSkips(ctx, d) },
 		WaitReleased: func(ctx context.Context) error { return view.WaitReleased(ctx, c.node) },
 	})

@@ -9,7 +9,7 @@ const (
 var appServerControls = []Control{
 	{
 		"app-store-check", "a stream of an account takes the place of ours in the store check",
-		[]Edit{{"services/membership/internal/storecheck/store.go", ` || g.isOfApp() {`, " {"}},
+		[]Edit{{"services/membership/internal/storecheck/store.go", `id := streamID(g.Metadata.Account, g.Metadata.Stream)`, "id := g.Metadata.Stream"}},
 		[]Test{{Dir: "services/membership/internal/storecheck", Name: "TestCheckIgnoresApplicationAccounts"}},
 	},
 	{

@@ -3,6 +3,8 @@ package node
 import (
 	"cmp"
 	"context"
+	"fmt"
+	"slices"
 	"time"
 
 	"unibus.internal/bus"
@@ -13,23 +15,29 @@ import (
 // streams of all rooms too.
 const appFaultsInterval = time.Minute
 
-const accountsHelpCommand = "unibusctl help declare-accounts"
+const (
+	accountsHelpCommand = "unibusctl help declare-accounts"
+	deepCheckCommand    = "unibusctl cluster check --deep"
+)
 
 // appCollector measures the application accounts on the local server. Whatever it finds, and also its own failure, is at most a
 // warning: programs in these accounts must not be able to take a node out of service.
 type appCollector struct {
 	monitor *sys.Monitor
 
-	streams     []bus.AppStream
-	faults      []sys.StoreFault
-	checkedAt   time.Time
-	faultySince map[string]time.Time
+	replicas  []sys.AppReplica
+	faults    []sys.StoreFault
+	checkedAt time.Time
+	isCurrent bool // the last measurement is complete
+
+	progress        copyProgress
+	faultySince     map[string]time.Time
+	leaderlessSince map[string]time.Time
 }
 
-// addTo adds the application accounts to a node's stats. If the server does not answer in time, the earlier values stay.
-func (c *appCollector) addTo(ctx context.Context, out *nodeStats, now time.Time) {
-	c.refresh(ctx, now)
-	for _, s := range c.streams {
+// addTo adds the application accounts to a node's stats.
+func (c *appCollector) addTo(out *nodeStats) {
+	for _, s := range c.replicas {
 		if !s.Memory {
 			out.Space.Used += s.Bytes
 		}
@@ -41,27 +49,64 @@ func (c *appCollector) addTo(ctx context.Context, out *nodeStats, now time.Time)
 			out.SingleReplicas = append(out.SingleReplicas, s.FullName())
 		}
 	}
-	out.Warnings = append(out.Warnings, c.warnings(now)...)
 }
 
+// refresh measures the accounts. If the server does not answer in time, the earlier values stay.
 func (c *appCollector) refresh(ctx context.Context, now time.Time) {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
-	if streams, err := c.monitor.AppStreams(ctx); err == nil {
-		c.streams = streams
+	replicas, err := c.monitor.AppReplicas(ctx)
+	c.isCurrent = err == nil
+	if err == nil {
+		c.replicas = replicas
 	}
-	isIdle := len(c.streams) == 0 && len(c.faults) == 0
+	isIdle := len(c.replicas) == 0 && len(c.faults) == 0
 	if isIdle && now.Sub(c.checkedAt).Abs() < appFaultsInterval {
 		return
 	}
-	if faults, err := c.monitor.AppFaults(ctx); err == nil {
-		c.faults = faults
-		c.checkedAt = now
+	faults, err := c.monitor.AppFaults(ctx)
+	if c.isCurrent = c.isCurrent && err == nil; !c.isCurrent {
+		return
 	}
+	lastSeqs := map[string]uint64{}
+	for _, r := range c.replicas {
+		lastSeqs[r.FullName()] = r.State.LastSeq
+	}
+	c.faults = c.progress.markStalled(faults, func(id string) uint64 { return lastSeqs[id] })
+	c.checkedAt = now
 }
 
-// warnings reports the accounts that the configuration has lost, and the replicas that have not worked for missingStreamTimeout.
-func (c *appCollector) warnings(now time.Time) (out []bus.NodeFault) {
+// hasOnlyCopyInMemory reports whether a restart of the server would destroy the only copy of a message.
+func (c *appCollector) hasOnlyCopyInMemory() bool {
+	return slices.ContainsFunc(c.replicas, func(r sys.AppReplica) bool { return r.Memory && r.SingleReplica && r.Messages > 0 })
+}
+
+// leaderless returns the streams whose local replica has known no leader for missingStreamTimeout. isLedElsewhere tells whether
+// another node leads a stream, and so only the local replica is cut off.
+func (c *appCollector) leaderless(isLedElsewhere func(sys.AppReplica) bool, now time.Time) (streams []bus.AppStream) {
+	since := map[string]time.Time{}
+	for _, r := range c.replicas {
+		if r.Leader != "" {
+			continue
+		}
+		id := r.FullName()
+		since[id] = cmp.Or(c.leaderlessSince[id], now)
+		if now.Sub(since[id]) >= missingStreamTimeout && !isLedElsewhere(r) {
+			streams = append(streams, r.AppStream)
+		}
+	}
+	c.leaderlessSince = since
+	return streams
+}
+
+// warnings reports the accounts that the configuration has lost, the streams without a leader, and the other replicas that have not
+// worked for missingStreamTimeout.
+func (c *appCollector) warnings(leaderless []bus.AppStream, now time.Time) (out []bus.NodeFault) {
+	isLeaderless := map[string]bool{}
+	for _, s := range leaderless {
+		isLeaderless[s.FullName()] = true
+		out = append(out, bus.NodeFault{What: s.FullName() + " has no leader, and stores nothing", Next: accountsHelpCommand})
+	}
 	since := map[string]time.Time{}
 	for _, f := range c.faults {
 		if f.Kind == sys.FaultCopying {
@@ -69,12 +114,11 @@ func (c *appCollector) warnings(now time.Time) (out []bus.NodeFault) {
 		}
 		since[f.Stream] = cmp.Or(c.faultySince[f.Stream], now)
 		switch {
-		case len(out) == maxReportedStreams:
 		case f.Kind == sys.FaultUnknownAccount:
-			out = append(out, bus.NodeFault{
+			out = slices.Insert(out, 0, bus.NodeFault{
 				What: "its configuration lacks the account " + f.Stream + ", which has streams", Next: accountsHelpCommand,
 			})
-		case now.Sub(since[f.Stream]) >= missingStreamTimeout:
+		case now.Sub(since[f.Stream]) >= missingStreamTimeout && !isLeaderless[f.Stream]:
 			out = append(out, bus.NodeFault{
 				What: "its replica of " + f.Stream + " does not work: " + shortCause(f.Detail), Next: accountsHelpCommand,
 			})
@@ -82,4 +126,44 @@ func (c *appCollector) warnings(now time.Time) (out []bus.NodeFault) {
 	}
 	c.faultySince = since
 	return out
+}
+
+// limitWarnings returns the first maxReportedStreams warnings about application accounts, and one that counts the others.
+func limitWarnings(all []bus.NodeFault) []bus.NodeFault {
+	more := len(all) - maxReportedStreams
+	if more <= 0 {
+		return all
+	}
+	return append(all[:maxReportedStreams], bus.NodeFault{
+		What: fmt.Sprintf("it has %d more warnings about streams of accounts", more), Next: deepCheckCommand,
+	})
+}
+
+// measureAccounts adds the application accounts to this node's stats, and tells the other nodes its counts.
+func (n *Node) measureAccounts(ctx context.Context, c *appCollector, out *nodeStats) {
+	now := n.cfg.Now()
+	c.refresh(ctx, now)
+	c.addTo(out)
+	if c.isCurrent {
+		n.publishAccountCounts(countReplicas(n.cfg.Node, c.replicas, c.faults, now))
+	}
+	leaderless := c.leaderless(n.isLedElsewhere, now)
+	differences := n.findAccountDifferences(ctx, c.replicas)
+	warnings := c.warnings(leaderless, now)
+	for _, d := range differences {
+		warnings = append(warnings, d.warning(n.cfg.Node))
+	}
+	out.Warnings = append(out.Warnings, limitWarnings(warnings)...)
+	leaderlessCounts := map[bus.AppAccount]int{}
+	for _, r := range c.replicas {
+		leaderlessCounts[r.Account] = 0
+	}
+	for _, s := range leaderless {
+		leaderlessCounts[s.Account]++
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.accounts.differences = differences
+	n.accounts.leaderless = leaderlessCounts
+	n.accounts.hasOnlyCopyInMemory = c.hasOnlyCopyInMemory()
 }

@@ -50,7 +50,7 @@ func (n *Node) publishStats(ctx context.Context) {
 		n.refreshMembers(ctx)
 		if out, err := collector.collect(ctx, n.cfg.Now()); err == nil { // runChecks reports an unresponsive server
 			n.noteStalled(sys.UserAccount, collector.faults)
-			apps.addTo(ctx, &out, n.cfg.Now())
+			n.measureAccounts(ctx, &apps, &out)
 			n.mu.Lock()
 			out.RecordCounts = n.recordCounts
 			out.Damage = sharedNotices(n.storeReport)
@@ -220,6 +220,7 @@ func (collector) Describe(chan<- *prometheus.Desc) {}
 
 func (c collector) Collect(ch chan<- prometheus.Metric) {
 	c.node.meter.Collect(ch)
+	c.node.collectAccountMetrics(ch)
 	ch <- prometheus.MustNewConstMetric(unavailableStreamsDesc, prometheus.GaugeValue, float64(c.node.UnavailableStreams()))
 	for _, p := range c.node.Cluster().Nodes {
 		serves := 0.0

@@ -43,6 +43,12 @@ type replicaCopy struct {
 	Marked     bool  `json:"marked,omitempty"` // an operator wants it replaced, whatever its state
 	Preserved  bool  `json:"preserved,omitempty"`
 	Overridden bool  `json:"overridden,omitempty"`
+
+	// Only replicas of application accounts have these.
+	Replicas    int    `json:"replicas,omitempty"` // of the stream
+	Messages    uint64 `json:"messages,omitempty"`
+	FirstSeq    uint64 `json:"first_seq,omitempty"`
+	WaitsForSeq uint64 `json:"waits_for_seq,omitempty"` // see storecheck.Report.Stalled
 }
 
 // copyReport is the part of a health report that is about the recovery of streams.
@@ -67,6 +73,7 @@ type liveReplica struct {
 	lastSeq  uint64
 	leader   string // name of the node
 	isFailed bool
+	account  sys.AppReplica // the zero value for a stream of unibus itself
 }
 
 // describeCopy combines the store check's notice with the server's state. It returns false if the server does not run the
@@ -90,6 +97,9 @@ func describeCopy(notice storecheck.DamageNotice, live *liveReplica, now time.Ti
 	}
 	c.Position = storecheck.Position{Term: live.Term, Index: live.Index}
 	c.LastSeq = live.lastSeq
+	c.Replicas = live.account.Replicas
+	c.Messages = live.account.State.Messages
+	c.FirstSeq = live.account.State.FirstSeq
 	switch {
 	case live.isFailed:
 		c.State = copyFailed
@@ -114,13 +124,13 @@ func describeCopy(notice storecheck.DamageNotice, live *liveReplica, now time.Ti
 func readLiveReplicas(ctx context.Context, monitor *sys.Monitor) (map[string]*liveReplica, error) {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
-	groups, err := readRaftGroups(ctx, monitor, "SYS")
+	groups, err := readRaftGroups(ctx, monitor, "SYS", "")
 	if err != nil {
 		return nil, err
 	}
 	out := map[string]*liveReplica{storecheck.MetaGroup: groups[storecheck.MetaGroup]}
 	for _, account := range []string{monitoredAccount, sys.UserAccount} {
-		if groups, err = readRaftGroups(ctx, monitor, account); err != nil {
+		if groups, err = readRaftGroups(ctx, monitor, account, ""); err != nil {
 			return nil, err
 		}
 		streams, err := monitor.Streams(ctx, account)
@@ -149,9 +159,10 @@ func readLiveReplicas(ctx context.Context, monitor *sys.Monitor) (map[string]*li
 	return out, nil
 }
 
-// readRaftGroups reads the Raft groups of an account from /raftz.
-func readRaftGroups(ctx context.Context, monitor *sys.Monitor, account string) (map[string]*liveReplica, error) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+monitor.Address()+"/raftz?acc="+url.QueryEscape(account), nil)
+// readRaftGroups reads the Raft groups of an account from /raftz: the named one, or all if group is empty.
+func readRaftGroups(ctx context.Context, monitor *sys.Monitor, account, group string) (map[string]*liveReplica, error) {
+	query := url.Values{"acc": {account}, "group": {group}}
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+monitor.Address()+"/raftz?"+query.Encode(), nil)
 	if err != nil {
 		return nil, err
 	}

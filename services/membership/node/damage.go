@@ -9,6 +9,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/nats-io/nats.go"
+
 	"unibus.internal/bus"
 	"unibus.internal/bus/replica"
 	"unibus.internal/bus/stream"
@@ -40,6 +42,10 @@ func (n *Node) readStoreReport(started time.Time) {
 // storeWarnings returns the warnings for the report of a node's store check.
 func storeWarnings(node string, r storecheck.Report) (out []bus.NodeFault) {
 	for _, d := range r.Notices[:min(len(r.Notices), maxNotices)] {
+		if d.State == storecheck.StateUnrepaired {
+			out = append(out, unrepairedWarning(node, d))
+			continue
+		}
 		out = append(out, bus.NodeFault{What: describeNotice(d), Next: refillCommand(node, d.Stream)})
 		if d.Skipped != "" {
 			out = append(out, bus.NodeFault{
@@ -95,17 +101,24 @@ func refillCommand(node, stream string) string {
 }
 
 // DamagedReplicas returns the number of replicas of this node that are damaged or that differ from the others, until an
-// operator has repaired them.
+// operator has repaired them. Of application accounts it counts only some: see closesGate.
 func (n *Node) DamagedReplicas() int {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.damagedLocked(n.cfg.Node)
+	return n.countDamagedLocked(n.cfg.Node, closesGate)
 }
 
+// damagedLocked returns the number of replicas of a node that are damaged or differ, with those of all notices.
 func (n *Node) damagedLocked(node string) int {
+	return n.countDamagedLocked(node, func(storecheck.DamageNotice) bool { return true })
+}
+
+func (n *Node) countDamagedLocked(node string, counts func(storecheck.DamageNotice) bool) int {
 	streams := map[string]bool{}
 	for _, d := range n.noticesLocked(node) {
-		streams[d.Stream] = true
+		if counts(d) {
+			streams[d.Stream] = true
+		}
 	}
 	for _, d := range n.differences {
 		if affectsNode(d, node) && provesDamage(d) {
@@ -168,6 +181,11 @@ func (n *Node) damagedStreamsLocked(node string) (streams []string) {
 			streams = append(streams, d.Stream)
 		}
 	}
+	for _, d := range n.accounts.differences {
+		if node == n.cfg.Node && d.hasFewer {
+			streams = append(streams, d.stream.FullName())
+		}
+	}
 	return streams
 }
 
@@ -192,7 +210,9 @@ func (n *Node) successors() map[string]string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for _, name := range n.damagedStreamsLocked(n.cfg.Node) {
-		out[name] = n.healthyPeerLocked(name)
+		if !storecheck.IsAccountStream(name) { // see stepDownInAccounts
+			out[name] = n.healthyPeerLocked(name)
+		}
 	}
 	return out
 }
@@ -221,18 +241,27 @@ func (n *Node) stepDownDamaged(ctx context.Context) {
 			if successor == "" || s.Cluster.Leader != n.cfg.Node {
 				continue
 			}
-			response, err := nc.RequestWithContext(ctx,
-				"$JS.API.STREAM.LEADER.STEPDOWN."+s.Name, fmt.Appendf(nil, `{"placement":{"preferred":%q}}`, successor))
-			if err == nil {
-				err = parseAPIError(response.Data)
-			}
-			if err != nil {
-				n.cfg.Log.Error("this node leads a damaged replica, and cannot step down", "stream", s.Name, "err", err)
-			} else {
-				n.cfg.Log.Warn("this node steps down as the leader of a damaged replica", "stream", s.Name, "to", successor)
-			}
+			n.logStepDown(s.Name, successor, requestStepDown(ctx, nc, s.Name, successor))
 		}
 	}
+}
+
+// requestStepDown asks the leader of a stream to hand over to the node successor.
+func requestStepDown(ctx context.Context, nc *nats.Conn, name, successor string) error {
+	request := fmt.Appendf(nil, `{"placement":{"preferred":%q}}`, successor)
+	response, err := nc.RequestWithContext(ctx, "$JS.API.STREAM.LEADER.STEPDOWN."+name, request)
+	if err != nil {
+		return err
+	}
+	return parseAPIError(response.Data)
+}
+
+func (n *Node) logStepDown(id, successor string, err error) {
+	if err != nil {
+		n.cfg.Log.Error("this node leads a damaged replica, and cannot step down", "stream", id, "err", err)
+		return
+	}
+	n.cfg.Log.Warn("this node steps down as the leader of a damaged replica", "stream", id, "to", successor)
 }
 
 // parseAPIError returns the error in a response of the JetStream API.

@@ -53,6 +53,11 @@ type Config struct {
 	// empty if no such check runs.
 	StoreReport string
 
+	// Level returns the level of the cluster, or 0 if it is not known yet.
+	Level func() stream.Level
+	// DialAccount connects to an application account, with the right to make the leader of a stream step down.
+	DialAccount func(bus.AppAccount) (*nats.Conn, error)
+
 	// CheckSkips protects the consumers of a room from a damaged replica: see queues.Service.CheckSkips.
 	CheckSkips func(context.Context, *queues.Damage) (done bool)
 
@@ -95,6 +100,7 @@ type Node struct {
 	storeReport  storecheck.Report
 	recordCounts []replica.Report // the newest counts of the users' records
 	recovery     recovery
+	accounts     accountsState
 }
 
 // peerStats holds the newest measurements of a node.
@@ -115,6 +121,7 @@ func New(cfg Config) *Node {
 		auditedStatus: map[string]bus.NodeStatus{}, stats: map[string]*peerStats{},
 		supervisor: newSupervisor(cfg), restartedFor: map[restartReason]time.Time{},
 		recovery: newRecovery(cfg), reportDue: make(chan struct{}, 1),
+		accounts: accountsState{counts: map[string]*countsHistory{}},
 	}
 }
 
@@ -165,6 +172,7 @@ func (n *Node) Run(ctx context.Context) {
 	wg.Go(func() { n.publishStats(ctx) })
 	wg.Go(func() { n.supervisor.run(ctx) })
 	wg.Go(func() { n.watchStore(ctx) })
+	wg.Go(func() { n.stepDownInAccounts(ctx) })
 	wg.Go(func() { n.protectConsumers(ctx) })
 	wg.Go(func() { n.countRecords(ctx) })
 	for {
@@ -188,7 +196,9 @@ func (n *Node) Run(ctx context.Context) {
 		case <-skewTimer.C:
 			n.evaluateAndReport(false)
 		case m := <-statsMsgs:
-			n.health.unknownStreams = n.recordPeerStats(m.Data)
+			if !n.recordAccountCounts(m.Data) {
+				n.health.unknownStreams = n.recordPeerStats(m.Data)
+			}
 		}
 	}
 }
@@ -277,6 +287,7 @@ func (n *Node) dropRemovedPeers(now time.Time) {
 			delete(n.peers, name)
 			delete(n.auditedStatus, name)
 			delete(n.stats, name)
+			delete(n.accounts.counts, name)
 		}
 	}
 }

@@ -115,10 +115,12 @@ func (n *Node) recoverStreams(ctx context.Context) (isTroubled bool) {
 			n.setOwnCopies(copyReport{Recovers: true, Troubled: ownTroubled})
 			return true
 		}
+		addLiveAccountReplicas(ctx, n.cfg.Monitor, allTroubled, live)
 	}
 	n.setOwnCopies(copyReport{Recovers: true, Troubled: ownTroubled, Copies: n.describeCopies(allTroubled, live)})
 	orders := n.planOrders(allTroubled, live)
 	orders.ServerVersion = version
+	orders.Level = n.cfg.Level()
 	if !reflect.DeepEqual(orders, n.recovery.orders) {
 		if err := storecheck.WriteOrders(storecheck.OrdersPath(n.cfg.StoreReport), orders); err != nil {
 			n.cancelRestarts(err)
@@ -159,7 +161,7 @@ func (n *Node) troubledStreams(isKnownServer bool) (own, all []string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for _, d := range n.storeReport.Notices {
-		if d.HasCopy() || d.IsSuspected() {
+		if !storecheck.IsAccountStream(d.Stream) && (d.HasCopy() || d.IsSuspected()) {
 			own = append(own, d.Stream)
 		}
 	}
@@ -174,6 +176,7 @@ func (n *Node) troubledStreams(isKnownServer bool) (own, all []string) {
 	slices.Sort(own)
 	own = slices.Compact(own)
 	own = own[:min(len(own), maxNotices)] // those of monitoredAccount sort first, apart from the audit log
+	own = append(own, n.troubledAccountStreamsLocked()...)
 	all = slices.Clone(own)
 	for _, p := range n.recovery.peers {
 		if now.Sub(p.at) < reportTTL {
@@ -205,6 +208,7 @@ func (n *Node) describeCopies(streams []string, live map[string]*liveReplica) ma
 		if c.State == copyGood && slices.Contains(n.damagedStreamsLocked(n.cfg.Node), name) { // it has fewer messages
 			c.State = copyDoubted
 		}
+		c.WaitsForSeq = n.storeReport.Stalled[name]
 		if known {
 			out[name] = c
 		}
@@ -277,7 +281,11 @@ func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storec
 		all := n.copiesLocked(name, leader)
 		notice := n.noticeLocked(name)
 		own := all[n.cfg.Node]
+		isOfAccount := storecheck.IsAccountStream(name)
 		plan := planRecovery(name, all)
+		if isOfAccount {
+			plan = planAccountRecovery(name, all)
+		}
 		if !plan.isRoutine && n.hasOlderPeerLocked() { // that peer's position is unknown, and it would not do its part
 			plan = recoveryPlan{waits: !all.hasLeader()}
 		}
@@ -303,6 +311,10 @@ func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storec
 		isNewOrder := r.orders.Streams[name].Action != s.action
 		if isNewOrder && !plan.isRoutine {
 			n.cfg.Log.Warn("the nodes recover a stream that has fewer than two good copies", "stream", name, "step", s.action, "copies", all)
+		}
+		if isOfAccount && !mayRestartForAccount(notice, s.action, plan, all, n.accounts.hasOnlyCopyInMemory) {
+			n.warnOfWithheldRestartLocked(name, s.action, plan)
+			continue
 		}
 		if need, isDue := restartFor(name, notice, s.action, plan, all, now); isDue {
 			r.needs = append(r.needs, need)

@@ -70,6 +70,7 @@ type statsCollector struct {
 	sampledAt    time.Time
 	perMinute    []int64 // messages of each minute, oldest first
 
+	progress    copyProgress
 	faults      []sys.StoreFault     // of account BUS, at the last measurement
 	faultySince map[string]time.Time // since when the server has reported each stream of account BUS as unhealthy
 	idleSince   map[string]time.Time // since when each of their replicas has failed, or known no leader
@@ -128,7 +129,8 @@ func (c *statsCollector) collect(ctx context.Context, now time.Time) (out nodeSt
 	if faults, err := c.monitor.StoreFaults(ctx, sys.UserAccount); err == nil { // runChecks reports an unresponsive server
 		c.faults = faults
 		out.CatchingUp = slices.ContainsFunc(faults, func(f sys.StoreFault) bool { return f.Kind == sys.FaultCopying })
-		out.Warnings = append(out.Warnings, c.persistentFaults(faults, now)...)
+		lastSeqOf := func(name string) uint64 { return out.Replicas[name].LastSeq }
+		out.Warnings = append(out.Warnings, c.persistentFaults(c.progress.markStalled(faults, lastSeqOf), now)...)
 		markBehind(out.Replicas, faults)
 	}
 	out.Idle = c.idleReplicas(&jsz, c.faults, now)

@@ -53,6 +53,12 @@ type block struct {
 	Commit     uint64          `json:"commit,omitempty"`     // in a Raft log: the highest committed index that the block mentions
 	Witnesses  []sampleMessage `json:"witnesses,omitempty"`  // in a stream: the sample messages, oldest first
 
+	// Only blocks of application accounts have these. They have no samples.
+	Compressed bool  `json:"compressed,omitempty"` // Valid then counts decompressed bytes
+	FirstAt    int64 `json:"first_at,omitempty"`   // time of its first message
+	LastAt     int64 `json:"last_at,omitempty"`
+	HasTTL     bool  `json:"has_ttl,omitempty"` // one of its messages has a TTL
+
 	Read  time.Time `json:"read"`            // when the block was last read from its beginning
 	Grown bool      `json:"grown,omitempty"` // the file has grown since it was last read from its beginning
 }
@@ -74,28 +80,17 @@ type blockReader struct {
 	now          time.Time
 	shouldReread func(*block) bool     // reports whether to read a known block from its beginning
 	visit        func(*block, *record) // is called with each record that is read
+	decompresses bool                  // otherwise a compressed block is errCompressed
 }
 
 // update returns the blocks that exist now, oldest first. It reads only new data. stale lists the
 // known blocks that were deleted or read again from the beginning.
 func (r blockReader) update(known []block) (blocks, stale []block, err error) {
-	names, err := listDir(r.dir)
+	indexes, err := listBlocks(r.dir)
 	if err != nil {
 		return nil, nil, err
 	}
-	var indexes []int
-	for _, name := range names {
-		if number, ok := strings.CutSuffix(name, ".blk"); ok {
-			if index, err := strconv.Atoi(number); err == nil {
-				indexes = append(indexes, index)
-			}
-		}
-	}
-	slices.Sort(indexes)
-	left := map[int]block{}
-	for _, b := range known {
-		left[b.Index] = b
-	}
+	left := blocksByIndex(known)
 	for _, index := range indexes {
 		b := left[index]
 		b.Index = index
@@ -118,6 +113,28 @@ func (r blockReader) update(known []block) (blocks, stale []block, err error) {
 	return blocks, stale, nil
 }
 
+// listBlocks returns the numbers of the block files in a directory, in ascending order.
+func listBlocks(dir string) (indexes []int, err error) {
+	names, err := listDir(dir)
+	for _, name := range names {
+		if number, ok := strings.CutSuffix(name, ".blk"); ok {
+			if index, err := strconv.Atoi(number); err == nil {
+				indexes = append(indexes, index)
+			}
+		}
+	}
+	slices.Sort(indexes)
+	return indexes, err
+}
+
+func blocksByIndex(blocks []block) map[int]block {
+	byIndex := make(map[int]block, len(blocks))
+	for _, b := range blocks {
+		byIndex[b.Index] = b
+	}
+	return byIndex
+}
+
 // updateBlock updates b from its block file, reading only the new records if possible. continued reports whether the
 // earlier contents of b were kept; it is false if the file was read again from the beginning.
 func (r blockReader) updateBlock(b *block) (continued bool, err error) {
@@ -127,7 +144,7 @@ func (r blockReader) updateBlock(b *block) (continued bool, err error) {
 		return false, err
 	}
 	unchanged := info == b.File
-	hasGrown := info.sameFile(b.File) && info.Size > b.File.Size
+	hasGrown := info.sameFile(b.File) && info.Size > b.File.Size && !b.Compressed
 	continued = (unchanged || hasGrown) && !r.shouldReread(b)
 	if unchanged && continued {
 		return true, nil
@@ -153,7 +170,29 @@ func (r blockReader) updateBlock(b *block) (continued bool, err error) {
 		*b = block{Index: b.Index, Read: r.now}
 	}
 	b.File = info
-	err = readRecords(io.NewSectionReader(f, b.Valid, maxFileLen), blockKey(r.name, b.Index), func(rec *record) {
+	if b.Valid == 0 && isCompressed(f) {
+		if !r.decompresses {
+			return continued, errCompressed
+		}
+		b.Compressed = true
+		err = r.readRecords(b, decompress(f, info.Size))
+	} else {
+		err = r.readRecords(b, io.NewSectionReader(f, b.Valid, maxFileLen))
+	}
+	switch {
+	case errors.Is(err, errTorn), errors.Is(err, errBadRecord):
+		b.Fault = err.Error()
+		err = nil
+	case errors.Is(err, syscall.EIO):
+		b.Fault = "the disk cannot read it"
+		err = nil
+	}
+	return continued, err
+}
+
+// readRecords adds the records in from to what is known about b.
+func (r blockReader) readRecords(b *block, from io.Reader) error {
+	return readRecords(from, blockKey(r.name, b.Index), func(rec *record) {
 		b.Valid += rec.size
 		b.Checksum = rec.checksum
 		b.Highest = max(b.Highest, rec.seq)
@@ -167,23 +206,6 @@ func (r blockReader) updateBlock(b *block) (continued bool, err error) {
 			b.Tombstones = true
 		}
 	})
-	switch {
-	case err != nil && b.Valid == 0 && isCompressed(f):
-		err = errCompressed
-	case errors.Is(err, errTorn), errors.Is(err, errBadRecord):
-		b.Fault = err.Error()
-		err = nil
-	case errors.Is(err, syscall.EIO):
-		b.Fault = "the disk cannot read it"
-		err = nil
-	}
-	return continued, err
-}
-
-func isCompressed(f *os.File) bool {
-	magic := make([]byte, len(compressedMagic))
-	_, err := f.ReadAt(magic, 0)
-	return err == nil && string(magic) == compressedMagic
 }
 
 // maxFileLen is an upper bound on the length of a block. A block is read to its end, even if it has

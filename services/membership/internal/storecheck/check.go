@@ -11,7 +11,7 @@ import (
 
 // Check looks for damage while the server is stopped, quarantines damaged replicas, and carries out the Orders. It
 // reads everything that has changed since the last check, and spends up to the duration thorough re-reading unchanged
-// files. It returns the damage notices that it created or changed. The server may be started even if Check fails; Watch
+// files. Of application accounts it reads a bounded amount. It returns the damage notices that it created or changed. The server may be started even if Check fails; Watch
 // then reports the error until a later Check succeeds.
 func (s *Store) Check(ctx context.Context, thorough time.Duration) (changed []DamageNotice, err error) {
 	unlock, err := s.lock(ctx)
@@ -20,7 +20,7 @@ func (s *Store) Check(ctx context.Context, thorough time.Duration) (changed []Da
 	}
 	if err == nil {
 		defer unlock()
-		changed, err = s.checkAll(ctx, time.Now().Add(thorough))
+		changed, err = s.checkAll(ctx, thorough)
 	}
 	if err == nil {
 		return changed, ignoreMissing(os.Remove(s.failurePath()))
@@ -31,7 +31,8 @@ func (s *Store) Check(ctx context.Context, thorough time.Duration) (changed []Da
 	return changed, err
 }
 
-func (s *Store) checkAll(ctx context.Context, thoroughUntil time.Time) (changed []DamageNotice, err error) {
+func (s *Store) checkAll(ctx context.Context, thorough time.Duration) (changed []DamageNotice, err error) {
+	thoroughUntil := time.Now().Add(thorough)
 	orders := s.readOrders()
 	if s.checkServerVersion(orders) != nil {
 		return nil, nil //nolint:nilerr // Watch reports it, for as long as that server runs
@@ -56,11 +57,12 @@ func (s *Store) checkAll(ctx context.Context, thoroughUntil time.Time) (changed 
 		if err := c.run(); err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", r.Stream, err))
 		}
-		if n := c.notice; n.State != before.State || n.What != before.What || n.Held != before.Held {
-			changed = append(changed, n)
+		if c.notice.isNewsAfter(before) {
+			changed = append(changed, c.notice)
 		}
 	}
-	return changed, errors.Join(errs...)
+	inAccounts, err := s.checkAccounts(ctx, orders, notices, time.Now().Add(thorough))
+	return append(changed, inAccounts...), errors.Join(append(errs, err)...)
 }
 
 // replicaCheck is the work of Check on one replica.
@@ -87,16 +89,26 @@ func (c *replicaCheck) run() error {
 		return err
 	}
 	// The consumers come first, because their states are moved together with the messages.
-	found, consumersErr := c.checkConsumers(c.replica)
-	if len(found) > 0 {
-		consumersErr = errors.Join(consumersErr, c.update(addFindings(c.notice, c.replica.Stream, found, c.now())))
-	}
+	consumersErr := c.checkItsConsumers()
 	return errors.Join(c.checkStream(), consumersErr)
 }
 
-func (c *replicaCheck) checkStream() error {
-	if err := c.update(c.notice.withConsumersChecked(c.order)); err != nil {
+// checkItsConsumers checks and repairs the consumers of the replica, and adds their damage to its notice.
+func (c *replicaCheck) checkItsConsumers() error {
+	found, err := c.checkConsumers(c.replica)
+	if len(found) == 0 {
 		return err
+	}
+	n := addFindings(c.notice, c.replica.id(), found, c.now())
+	n.Created = c.replica.App.Created
+	return errors.Join(err, c.update(n))
+}
+
+// followOrder carries out what needs no inspection: an order, or what an earlier check has begun. isDone is false if there is no
+// such thing.
+func (c *replicaCheck) followOrder() (isDone bool, err error) {
+	if err := c.update(c.notice.withConsumersChecked(c.order)); err != nil {
+		return true, err
 	}
 	if c.notice.Begun != "" {
 		c.order = Order{Action: c.notice.Begun}
@@ -105,15 +117,20 @@ func (c *replicaCheck) checkStream() error {
 	canBeChosen := n.HasCopy() || n.IsSuspected() || n.Begun != ""
 	switch action := c.order.Action; {
 	case action == PutBack && canBeChosen:
-		return c.choose()
+		return true, c.choose()
 	case n.Held && action == Replace:
-		return c.releaseEmpty()
+		return true, c.releaseEmpty()
 	case n.Held && action == PutLogBack:
-		return c.putLogBack()
+		return true, c.putLogBack()
 	case n.Held:
-		return c.setAside(true) // it may have been interrupted
-	case n.State == StateRestored && !n.Chosen:
-		return nil
+		return true, c.setAside(true) // it may have been interrupted
+	}
+	return n.State == StateRestored && !n.Chosen, nil
+}
+
+func (c *replicaCheck) checkStream() error {
+	if isDone, err := c.followOrder(); isDone {
+		return err
 	}
 	in, err := c.inspect(c.replica, true, func(b *block) bool { return c.notice.State == StateInUse || c.reread(b) })
 	switch {

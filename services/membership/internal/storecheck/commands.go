@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
+	"strings"
 	"time"
 
 	"unibus.internal/bus/stream"
@@ -24,9 +26,15 @@ func (s *Store) MarkForQuarantine(ctx context.Context, name string) error {
 		if r == nil {
 			return nil // the server makes a missing replica when it starts
 		}
+		if r.isOfApp() && !s.judgesAccounts(s.readOrders()) {
+			return fmt.Errorf("a replica of %s cannot be replaced before level %d", name, stream.Level10)
+		}
+		if !r.isRepairable() {
+			return fmt.Errorf("%s has fewer than %d replicas, so this one cannot be replaced", name, stream.Replicas)
+		}
 		now := s.now().UTC()
 		if n.State == "" {
-			n = DamageNotice{Stream: name, Part: Messages, What: "an operator has asked for a new copy", Since: now}
+			n = DamageNotice{Stream: name, Part: Messages, What: "an operator has asked for a new copy", Since: now, Created: r.App.Created}
 		}
 		if !n.Held {
 			n.State = StateInUse
@@ -79,7 +87,7 @@ func (s *Store) Clear(ctx context.Context, name string) error {
 				return err
 			}
 		}
-		return os.RemoveAll(s.noticeDir(name))
+		return s.removeNotice(name)
 	})
 }
 
@@ -103,7 +111,7 @@ func (s *Store) RestoreQuarantined(ctx context.Context, name string) error {
 		if err := s.saveNotice(n); err != nil {
 			return err
 		}
-		withLog := len(files) > 1 || files[0] != "stream"
+		withLog := slices.ContainsFunc(files, func(file string) bool { return strings.HasPrefix(file, "raft-") })
 		if err := r.release(); err != nil {
 			return err
 		}
@@ -120,7 +128,7 @@ func (s *Store) RestoreQuarantined(ctx context.Context, name string) error {
 // updateNotice locks the store and calls do with a stream's damage notice and replica. The notice is the zero value if
 // there is none, and the replica is nil if the store has none.
 func (s *Store) updateNotice(ctx context.Context, name string, do func(DamageNotice, *replica) error) error {
-	if !IsValidStreamName(name) {
+	if !IsValidStreamName(name) && !IsAccountStream(name) {
 		return fmt.Errorf("%q is not the name of a stream", name)
 	}
 	unlock, err := s.lock(ctx)
@@ -135,5 +143,16 @@ func (s *Store) updateNotice(ctx context.Context, name string, do func(DamageNot
 	if err != nil {
 		return err
 	}
-	return do(s.followGroup(notices[name], s.replicas[name]), s.replicas[name])
+	r := s.replicaOf(name)
+	if r == nil || !r.isOfApp() {
+		return do(s.followGroup(notices[name], r), r)
+	}
+	// A program may have made or scaled the stream since its ledger was saved.
+	in := &inspection{replica: r, now: s.now()}
+	if _, err := in.readAccountConfig(); err != nil {
+		return err
+	}
+	r.App.Replicas = in.nextLedger.App.Replicas
+	n, _ := s.noticeForStream(notices[name], r)
+	return do(n, r)
 }

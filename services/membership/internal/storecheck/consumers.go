@@ -17,6 +17,7 @@ import (
 // consumerCheck is the check of one consumer's replica.
 type consumerCheck struct {
 	*inspection
+	isOfApp  bool
 	name     string
 	stateDir string // its directory within the stream's
 	asideDir string // for its damaged files
@@ -33,10 +34,13 @@ func (s *Store) checkConsumers(r *replica) (found []damage, err error) {
 		if len(groups) > 1 || config.Replicas == 1 {
 			continue // a group is left over from another consumer of this name
 		}
+		if r.isOfApp() && (config.Replicas == 2 || !exists(stateDir)) { // it has no two others, or is in memory
+			continue
+		}
 		group := &replica{ledger: ledger{Group: groups[0]}, raftDir: filepath.Join(s.raftRoot(), groups[0])}
 		c := &consumerCheck{
-			inspection: &inspection{replica: group, now: s.now(), serverStopped: true, shouldReread: rereadAll},
-			name:       name, stateDir: stateDir, asideDir: filepath.Join(s.noticeDir(r.Stream), "consumers", name),
+			inspection: &inspection{replica: group, now: s.now(), serverStopped: true, shouldReread: rereadAll, forgetsLog: r.isOfApp()},
+			isOfApp:    r.isOfApp(), name: name, stateDir: stateDir, asideDir: filepath.Join(s.noticeDir(r.id()), "consumers", name),
 		}
 		if err := errors.Join(c.check(), s.repairConsumer(c)); err != nil {
 			errs = append(errs, fmt.Errorf("consumer %s: %w", name, err))
@@ -45,6 +49,9 @@ func (s *Store) checkConsumers(r *replica) (found []damage, err error) {
 			r.reached[name] = c.reached
 		}
 		for _, d := range c.findings {
+			if c.isOfApp && d.part == PartIndex { // see parseBlockIndex
+				continue
+			}
 			found = append(found, damage{part: Consumer, description: fmt.Sprintf("consumer %s: %s", name, d.description)})
 		}
 	}
@@ -104,7 +111,13 @@ func (c *consumerCheck) resetState(history consumerHistory) error {
 	case isReadable && state.equal(base):
 		return nil
 	}
-	if reached := max(base.delivered.stream, history.reached); isReadable && state.isImpossible(reached) {
+	reached := max(base.delivered.stream, history.reached)
+	switch {
+	case !isReadable:
+	case c.isOfApp && !state.isAheadOf(reached):
+		return nil
+	case c.isOfApp: // a purge or a feature that rooms lack may have moved the state, so this is not certain to be damage
+	case state.isImpossible(reached):
 		c.addDamage(Consumer, path, "its state has reached message %d, and its Raft log only %d",
 			max(state.delivered.stream, state.ackFloor.stream), reached)
 	}
@@ -135,6 +148,14 @@ func (s consumerState) isImpossible(reached uint64) bool {
 	return isFloorAhead || hasLeapt
 }
 
+// isAheadOf reports whether a consumer with this state would skip messages after the one that its log has reached.
+func (s consumerState) isAheadOf(reached uint64) bool {
+	for seq := range s.pending {
+		reached = max(reached, seq)
+	}
+	return max(s.delivered.stream, s.ackFloor.stream) > reached
+}
+
 // repairConsumer replaces the damaged Raft files of a consumer. Its state stays when its log is set aside: if all three
 // nodes do that, the consumer goes on from there.
 func (s *Store) repairConsumer(c *consumerCheck) error {
@@ -144,7 +165,7 @@ func (s *Store) repairConsumer(c *consumerCheck) error {
 		}
 	}
 	if !c.hasDamage(Log) {
-		return nil
+		return dropMisleadingIndex(c.raftDir, c.nextLedger.Log)
 	}
 	if err := errors.Join(os.RemoveAll(c.asideDir), s.mkdir(c.asideDir)); err != nil {
 		return err

@@ -11,8 +11,12 @@ import (
 
 // mendCrash prepares an undamaged replica for the start of the server. It reports whether it has changed a block.
 func (in *inspection) mendCrash() (changed bool, err error) {
-	err = dropMisleadingIndex(in.raftDir, in.nextLedger.Log)
-	if in.streamDir != "" && err == nil {
+	if in.raftDir != "" {
+		err = dropMisleadingIndex(in.raftDir, in.nextLedger.Log)
+	}
+	// With one replica, only the index keeps the server from using the sequence numbers of lost messages again.
+	isIndexNeeded := in.raftDir == "" && in.account.index.lastSeq > in.account.highest()
+	if in.streamDir != "" && err == nil && !isIndexNeeded {
 		err = dropMisleadingIndex(in.streamDir, in.nextLedger.Blocks)
 	}
 	if err != nil || !in.lacksMarker {
@@ -35,6 +39,13 @@ func dropIndex(dir string) error {
 	return ignoreMissing(os.Remove(filepath.Join(dir, "msgs", "index.db")))
 }
 
+// mayCutFault reports whether the invalid end of a block of an account can be cut off without losing a message. Unlike those of
+// rooms, such a replica is also mended where its damage cannot be repaired.
+func (in *inspection) mayCutFault(b block) bool {
+	_, isRead := in.account.blocks[b.Index]
+	return isRead && !b.Compressed && !in.hasSyncedAfterFault(b, nil)
+}
+
 // markEnd writes the block that marks the snapshot's last sequence number. Without it the server waits for a leader
 // from which to copy the missing messages, and cannot become that leader.
 func (in *inspection) markEnd() error {
@@ -42,7 +53,7 @@ func (in *inspection) markEnd() error {
 	marker := block{Index: 1}
 	for _, b := range in.nextLedger.Blocks {
 		marker.Index = b.Index + 1
-		if b.Fault == "" {
+		if b.Fault == "" || (in.isOfApp() && !in.mayCutFault(b)) {
 			continue
 		}
 		// Before the marker, an invalid end would no longer look like the work of a crash.

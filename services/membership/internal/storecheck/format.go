@@ -108,9 +108,6 @@ func readRecords(from io.Reader, key string, each func(*record)) error {
 // recordLen returns the length that the record at the start of data claims to have.
 func recordLen(data []byte) int { return int(littleEndian.Uint32(data) &^ hasHeadersBit) }
 
-// compressedMagic begins a compressed block. Compression belongs to each block, whatever the stream's settings say now.
-const compressedMagic = "cmp\x01"
-
 // salvage is what is left of a damaged block.
 type salvage struct {
 	data  []byte   // its valid records
@@ -295,13 +292,7 @@ func parseSnapshot(group string, data []byte, isStream bool) (snapshot, error) {
 }
 
 func (s *snapshot) parseStreamState(d *decoder) {
-	const (
-		streamMagic = 42
-		rangeMagic  = 33
-		setMagic    = 22
-		setVersion  = 2
-		setWords    = 32 // 64-bit words in each node of a set
-	)
+	const streamMagic = 42
 	if d.u8() != streamMagic || d.u8() != 1 {
 		d.failed = true
 	}
@@ -312,30 +303,45 @@ func (s *snapshot) parseStreamState(d *decoder) {
 	d.uvarint() // failed writes
 	d.uvarint() // deleted messages
 	for len(d.data) > 0 && !d.failed {
-		switch magic := d.u8(); {
-		case magic == rangeMagic:
-			if first, n := d.uvarint(), d.uvarint(); n > 0 {
-				s.addDeleted(first, first+n-1)
-			}
-		case magic == setMagic && d.u8() == setVersion:
-			nodes := d.u32()
-			d.u32() // size
-			for ; nodes > 0 && !d.failed; nodes-- {
-				base := d.u64()
-				for word := range uint64(setWords) {
-					for seq, bits := base+64*word, d.u64(); bits != 0; seq, bits = seq+1, bits>>1 {
-						if bits&1 != 0 {
-							s.addDeleted(seq, seq)
-						}
+		s.parseDeleted(d)
+	}
+	s.sortDeleted()
+}
+
+// parseDeleted reads one range or set of removed messages.
+func (s *snapshot) parseDeleted(d *decoder) {
+	const (
+		rangeMagic = 33
+		setMagic   = 22
+		setVersion = 2
+		setWords   = 32 // 64-bit words in each node of a set
+	)
+	switch magic := d.u8(); {
+	case magic == rangeMagic:
+		if first, n := d.uvarint(), d.uvarint(); n > 0 {
+			s.addDeleted(first, first+n-1)
+		}
+	case magic == setMagic && d.u8() == setVersion:
+		nodes := d.u32()
+		d.u32() // size
+		for ; nodes > 0 && !d.failed; nodes-- {
+			base := d.u64()
+			for word := range uint64(setWords) {
+				for seq, bits := base+64*word, d.u64(); bits != 0; seq, bits = seq+1, bits>>1 {
+					if bits&1 != 0 {
+						s.addDeleted(seq, seq)
 					}
 				}
-				d.u16() // height
 			}
-		default:
-			d.failed = true
+			d.u16() // height
 		}
+	default:
+		d.failed = true
 	}
-	// The nodes of a set come in the order of their tree, and ranges may overlap them.
+}
+
+// sortDeleted sorts and merges the removed messages. The nodes of a set come in the order of their tree, and ranges may overlap them.
+func (s *snapshot) sortDeleted() {
 	unsorted := s.deleted
 	slices.SortFunc(unsorted, func(a, b SeqRange) int { return cmp.Compare(a.First, b.First) })
 	s.deleted = nil

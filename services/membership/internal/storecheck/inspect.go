@@ -24,6 +24,7 @@ const (
 	Term      Part = "term"     // the file with its Raft term and vote
 	PartPeers Part = "peers"    // the file with the members of its Raft group, which the server rebuilds
 	Consumer  Part = "consumer" // the state or the Raft log of one of its consumers
+	Emptied   Part = "emptied"  // all of a stream with one replica, which the server has made again
 )
 
 // damage describes one damaged part of a replica.
@@ -31,6 +32,9 @@ type damage struct {
 	part        Part
 	file        string // path of the damaged file, for an index, term or peers file
 	description string
+	// isProven means that no program can have caused the finding, as it could by uploading files in a snapshot: the check had read
+	// these bytes intact. It is set only in application accounts.
+	isProven bool
 
 	lost      []SeqRange // messages that the server may not find
 	lostBytes int64
@@ -63,12 +67,14 @@ type ledger struct {
 
 	ConfigTime   int64  `json:"config_time"`  // modification time of the file with the stream's settings
 	Reconfigured uint64 `json:"reconfigured"` // snapshots before this index predate the last change of the settings, which may have removed messages
+
+	App accountLedger `json:"app,omitzero"`
 }
 
 // replica is one stream with its Raft group, or the meta group.
 type replica struct {
 	ledger
-	streamDir, raftDir string // streamDir is "" for the meta group
+	streamDir, raftDir string // streamDir is "" for the meta group, and raftDir for a stream with one replica
 	savedAt            time.Time
 	unsaved            bool      // the ledger has changed since savedAt
 	verifiedAt         time.Time // of the last inspection without a finding; zero if another process has made it
@@ -84,6 +90,8 @@ type replica struct {
 	states   map[string]*cachedFile[consumerState] // by name of the consumer
 
 	reached map[string]uint64 // by name of the consumer: the newest message in its Raft log; only Check knows that
+
+	app accountReplica
 }
 
 // cachedFile is the parsed content of a small file.
@@ -117,6 +125,8 @@ func (r *replica) dropCaches() {
 	r.indexes = [2]cachedFile[uint64]{}
 	r.term = cachedFile[uint64]{}
 	r.peers = cachedFile[bool]{}
+	r.app.settings = cachedFile[accountConfig]{}
+	r.app.index = cachedFile[blockIndex]{}
 }
 
 // inspection is one check of a replica's files against its ledger, the record of their last verified state.
@@ -133,6 +143,9 @@ type inspection struct {
 
 	isComplete  bool // the replica has every message up to its snapshot's last
 	lacksMarker bool // see explainsEnd
+
+	account    accountInspection
+	forgetsLog bool // the Raft log and term may go back without being damaged
 }
 
 // errSnapshotChanged means that the server wrote a snapshot during the inspection, so the findings are unreliable.
@@ -189,7 +202,10 @@ func (in *inspection) followReset() {
 	if err != nil {
 		return
 	}
-	if !in.GroupCreated.IsZero() && !in.GroupCreated.Equal(group.Created) {
+	switch isReset := !in.GroupCreated.IsZero() && !in.GroupCreated.Equal(group.Created); {
+	case isReset && in.isOfApp():
+		in.forgetLog()
+	case isReset:
 		in.ledger = ledger{Stream: in.Stream, Account: in.Account, Group: in.Group}
 	}
 	in.GroupCreated = group.Created

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 	"path/filepath"
 	"slices"
 	"time"
@@ -119,15 +118,24 @@ func (in *inspection) checkMessages(m *messageFiles) error {
 	return in.checkSamples(m)
 }
 
-// followConfig notes whether the stream's limits may have been lower at some time. Even the same ones may have been
-// lowered and raised again, unless it is a starting server that has written them, as it does at times.
+// followConfig notes whether the stream's limits may have been lower at some time.
 func (in *inspection) followConfig(config streamConfig) {
-	const startTime = 2 * time.Minute
-	written := in.config.file.ModTime
-	isFromStart := config == in.Config && time.Unix(0, written).Sub(in.StoppedAt).Abs() < startTime
-	if in.ConfigTime != 0 && in.ConfigTime != written && !isFromStart {
+	if in.isReconfigured(config, in.config.file.ModTime) {
 		in.nextLedger.Reconfigured = in.snapshot.index + 1
 	}
+	in.noteConfig(config, in.config.file.ModTime)
+}
+
+// isReconfigured reports whether somebody has written the settings since the last inspection. Even the same limits may have been
+// lowered and raised again, unless it is a starting server that has written them, as it does at times.
+func (in *inspection) isReconfigured(config streamConfig, written int64) bool {
+	const startTime = 2 * time.Minute
+	isFromStart := config == in.Config && time.Unix(0, written).Sub(in.StoppedAt).Abs() < startTime
+	return in.ConfigTime != 0 && in.ConfigTime != written && !isFromStart
+}
+
+// noteConfig keeps what the next call of isReconfigured needs.
+func (in *inspection) noteConfig(config streamConfig, written int64) {
 	in.nextLedger.Config = config
 	in.nextLedger.ConfigTime = written
 	if in.serverStopped {
@@ -153,9 +161,11 @@ func (in *inspection) checkBlocks() {
 // describeFault returns the damage of a block with an invalid record. before is the sequence number before that record.
 func (in *inspection) describeFault(b block, before uint64) damage {
 	d := damage{part: Messages, description: fmt.Sprintf("%s: %s, at byte %d", b.name(), b.Fault, b.Valid)}
-	data, _ := os.ReadFile(filepath.Join(in.streamDir, "msgs", b.name())) // what cannot be read is lost
-	rest := salvageRecords(data[min(b.Valid, int64(len(data))):], blockKey(in.Stream, b.Index))
+	rest := in.salvageAfterFault(b)
 	d.lostBytes = b.File.Size - b.Valid - int64(len(rest.data))
+	if b.Compressed { // the size of the file says nothing about its records
+		d.lostBytes = b.File.Size
+	}
 	last := max(before+1, blockAt(in.Blocks, b.Index).Last)
 	for _, seq := range rest.seqs {
 		last = max(last, seq)
@@ -171,6 +181,12 @@ func (in *inspection) describeFault(b block, before uint64) damage {
 	}
 	d.lostKnownThrough = last
 	return d
+}
+
+// salvageAfterFault returns the valid records of a block that follow its first invalid one.
+func (in *inspection) salvageAfterFault(b block) salvage {
+	data := readBlockRecords(filepath.Join(in.streamDir, "msgs", b.name()), b)
+	return salvageRecords(data[min(b.Valid, int64(len(data))):], blockKey(in.Stream, b.Index))
 }
 
 // blockAt returns the block with this index, or the zero value.
@@ -330,10 +346,8 @@ func (in *inspection) mayBeCutForReplay(was block) bool {
 }
 
 func (in *inspection) describeMissing(sample sampleMessage, m *messageFiles) (missing missingSample, err error) {
-	if in.log == nil {
-		if in.log, err = in.readLog(); err != nil {
-			return missing, err
-		}
+	if _, err := in.logChanges(); err != nil {
+		return missing, err
 	}
 	missing = missingSample{
 		sampleMessage: sample, config: m.config, log: in.log, isOldest: true, reconfigured: in.nextLedger.Reconfigured > in.snapshot.index,

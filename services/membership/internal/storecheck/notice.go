@@ -16,11 +16,13 @@ const (
 	StateInUse       State = "in_use"    // the server still uses the damaged files; its next start quarantines them
 	StateQuarantined State = "set_aside" // the damaged files were moved away, and the server gets new ones
 	StateRestored    State = "put_back"  // the server uses the damaged files, because an operator or the nodes want that
+	// StateUnrepaired is for a stream of an application account that has fewer than three replicas. Its files stay in use.
+	StateUnrepaired State = "unrepaired"
 )
 
 // DamageNotice records that a replica was found damaged. It stays until Clear is called.
 type DamageNotice struct {
-	Stream string    `json:"stream"` // name of the stream, or MetaGroup
+	Stream string    `json:"stream"` // name of the stream, ACCOUNT/STREAM, or MetaGroup
 	Part   Part      `json:"part"`
 	What   string    `json:"what"`
 	Since  time.Time `json:"since"` // time of the first finding
@@ -39,6 +41,10 @@ type DamageNotice struct {
 
 	Chosen    bool `json:"chosen,omitempty"`    // the nodes have recovered the stream from these files
 	Preserved bool `json:"preserved,omitempty"` // this replica was not suspected, but another one was chosen
+
+	// Only streams of application accounts have these.
+	Created time.Time `json:"created,omitzero"` // of the stream, which a new one of the same name does not share
+	Proven  bool      `json:"proven,omitempty"` // no program can have caused the damage, so the server may restart for it
 
 	Exposure *Exposure `json:"exposure,omitempty"` // until the consumers have been checked
 	Skipped  string    `json:"skipped,omitempty"`  // what consumers may have skipped for good
@@ -59,10 +65,24 @@ func (n DamageNotice) IsSuspected() bool {
 	return n.State == StateInUse || (n.State == StateRestored && !n.Chosen)
 }
 
+// isVerdictFinal reports whether no further inspection of the running server's files could change the notice.
+func (n DamageNotice) isVerdictFinal() bool {
+	return n.IsSuspected() && (n.Part == Messages || n.State == StateRestored)
+}
+
+// isNewsAfter reports whether a check has changed the notice in a way that is worth logging.
+func (n DamageNotice) isNewsAfter(before DamageNotice) bool {
+	return n.State != "" && (n.State != before.State || n.What != before.What || n.Held != before.Held)
+}
+
 // Report is the result of the background check, which the membership service reads.
 type Report struct {
 	Notices []DamageNotice `json:"notices"`
 	Problem string         `json:"problem,omitempty"` // why some files are not checked
+
+	// Stalled has the streams of application accounts whose replica has lacked the end of its Raft snapshot since before the server
+	// started, with the snapshot's last sequence number.
+	Stalled map[string]uint64 `json:"stalled,omitempty"`
 }
 
 // ReadReport reads the report file that Store.Watch writes. It also returns the time of the last check, which is the
@@ -76,12 +96,12 @@ func ReadReport(path string) (r Report, checked time.Time, err error) {
 	return r, info.ModTime(), err
 }
 
-func (s *Store) noticeDir(stream string) string { return filepath.Join(s.stateDir, "damaged", stream) }
+func (s *Store) noticeDir(id string) string { return filepath.Join(s.stateDir, "damaged", idPath(id)) }
 
-// notices returns the stored damage notices, keyed by stream name. A notice that cannot be read is replaced by a
+// notices returns the stored damage notices, keyed by ID. A notice that cannot be read is replaced by a
 // placeholder, so that the damage is still reported.
 func (s *Store) notices() (map[string]DamageNotice, error) {
-	names, err := listDir(s.noticeDir(""))
+	names, err := listIDs(s.noticeDir(""))
 	out := map[string]DamageNotice{}
 	for _, name := range names {
 		var n DamageNotice
@@ -146,7 +166,10 @@ func addFindings(old DamageNotice, stream string, found []damage, now time.Time)
 
 // withFindings is addFindings for an inspection, whose ledger says which consumers are exposed.
 func (n DamageNotice) withFindings(in *inspection) DamageNotice {
-	updated := addFindings(n, in.Stream, in.findings, in.now)
+	updated := addFindings(n, in.id(), in.findings, in.now)
+	updated.Created = in.App.Created
+	isProven := slices.ContainsFunc(in.findings, func(d damage) bool { return d.isProven })
+	updated.Proven = isProven || (n.Proven && (n.State == StateInUse || n.HasCopy()))
 	if updated.State == StateInUse {
 		updated.Exposure = in.exposure(n.Exposure)
 	}
@@ -172,14 +195,19 @@ func (n DamageNotice) withRefill(in *inspection) DamageNotice {
 // warning and the files stay: the rest must not apply to a stream that is restored or created under its name.
 func (s *Store) followGroup(n DamageNotice, r *replica) DamageNotice {
 	switch {
-	case n.State == "":
+	case n.State == "", n.State == StateUnrepaired:
 	case n.Group == "" && r != nil:
 		n.Group = r.Group
 	case n.Group == "", r != nil && r.Group == n.Group:
 	case r != nil, n.HasCopy() && !exists(filepath.Join(s.raftRoot(), n.Group)):
-		return DamageNotice{Stream: n.Stream, Part: n.Part, What: n.What, Since: n.Since, Found: n.Found, State: StateQuarantined}
+		return n.withFilesOnly()
 	}
 	return n
+}
+
+// withFilesOnly returns a notice that only warns, and keeps the files that were set aside.
+func (n DamageNotice) withFilesOnly() DamageNotice {
+	return DamageNotice{Stream: n.Stream, Part: n.Part, What: n.What, Since: n.Since, Found: n.Found, Created: n.Created, State: StateQuarantined}
 }
 
 // withConsumersChecked returns the notice after the membership service has dealt with its Exposure, if the order says so.

@@ -1,8 +1,12 @@
 package storecheck
 
 import (
+	"maps"
 	"path/filepath"
+	"slices"
 	"time"
+
+	"unibus.internal/bus/stream"
 )
 
 // The check sees only its own node's files, and has no network. The membership service hears all nodes, and may not
@@ -34,12 +38,20 @@ const (
 	Preserve Action = "preserve"
 	// Restart changes no file. It is for a replica that has failed in the memory of the server.
 	Restart Action = "restart"
+	// MarkEnd lets a replica of an application account do without the last messages of its Raft snapshot, which no node has.
+	MarkEnd Action = "mark_end"
 )
 
 // Orders is what the membership service tells the check.
 type Orders struct {
 	ServerVersion string           `json:"server_version,omitempty"`
-	Streams       map[string]Order `json:"streams,omitempty"`
+	Level         stream.Level     `json:"level,omitempty"`   // of the cluster; 0 if unknown
+	Streams       map[string]Order `json:"streams,omitempty"` // by ID
+}
+
+// marksEndInAccount reports whether the server stops for a MarkEnd order.
+func (o Orders) marksEndInAccount() bool {
+	return slices.ContainsFunc(slices.Collect(maps.Values(o.Streams)), func(order Order) bool { return order.Action == MarkEnd })
 }
 
 // Order concerns one replica. It lapses when the facts from which it was made have changed.

@@ -39,7 +39,7 @@ func (in *inspection) checkRaft() (err error) {
 		in.addDamage(Log, "", "its Raft snapshot has a wrong checksum")
 	case err != nil:
 		return err
-	case in.snapshot.index < in.Snapshot:
+	case in.snapshot.index < in.Snapshot && !in.forgetsLog:
 		in.addDamage(Log, "", "its Raft snapshot is gone")
 	default:
 		in.checkLog()
@@ -64,7 +64,7 @@ func (in *inspection) checkLog() {
 		end = max(end, b.Last)
 		committed = max(committed, b.Commit)
 	}
-	if end < committed {
+	if end < committed && !in.forgetsLog {
 		in.addDamage(Log, "", "its Raft log ends at entry %d, and had reached %d", end, committed)
 	}
 	in.nextLedger.Snapshot = in.snapshot.index
@@ -138,7 +138,7 @@ func (in *inspection) checkTermAndPeers() error {
 	switch unreadable := errors.Is(err, errUnknownFormat); {
 	case !unreadable && ignoreMissing(err) != nil:
 		return err
-	case unreadable, term < in.Term:
+	case unreadable, term < in.Term && !in.forgetsLog:
 		in.addDamage(Term, path, "its Raft term is lost; it was %d", in.Term)
 	default:
 		in.nextLedger.Term = term
@@ -149,6 +149,14 @@ func (in *inspection) checkTermAndPeers() error {
 		in.addDamage(PartPeers, path, "the list of its Raft peers cannot be read")
 	}
 	return ignoreMissing(err)
+}
+
+// logChanges returns the summary of the entries after the snapshot, which an inspection reads only once.
+func (in *inspection) logChanges() (_ *logChanges, err error) {
+	if in.log == nil {
+		in.log, err = in.readLog()
+	}
+	return in.log, err
 }
 
 // readLog reads the entries after the snapshot.

@@ -24,7 +24,7 @@ func (c *replicaCheck) choose() error {
 		return err
 	}
 	if c.notice.HasCopy() {
-		if err := errors.Join(r.release(), c.moveBack(r.Stream, r.movedPaths(c.notice.Held), c.notice.Copy.Dir)); err != nil {
+		if err := errors.Join(r.release(), c.moveBack(r.id(), r.movedPaths(c.notice.Held), c.notice.Copy.Dir)); err != nil {
 			return err
 		}
 	}
@@ -95,7 +95,7 @@ func (c *replicaCheck) keepOriginal(path, name string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	dir := c.originalsDir(c.replica.Stream, c.notice.Found)
+	dir := c.originalsDir(c.replica.id(), c.notice.Found)
 	if err := c.mkdir(dir); err != nil || exists(filepath.Join(dir, name)) {
 		return data, err
 	}
@@ -108,6 +108,9 @@ func (c *replicaCheck) salvageBlock(b block) error {
 	data, err := c.keepOriginal(path, b.name())
 	if err != nil || b.Fault == "" {
 		return err
+	}
+	if b.Compressed {
+		data = readBlockRecords(path, b)
 	}
 	return writeFile(path, salvageRecords(data, blockKey(c.replica.Stream, b.Index)).data, 0o600, true)
 }
@@ -133,7 +136,7 @@ func (c *replicaCheck) putLogBack() error {
 	if err := c.begin(PutLogBack); err != nil {
 		return err
 	}
-	if err := errors.Join(r.release(), c.moveBack(r.Stream, r.logPaths(), c.notice.Copy.Dir)); err != nil {
+	if err := errors.Join(r.release(), c.moveBack(r.id(), r.logPaths(), c.notice.Copy.Dir)); err != nil {
 		return err
 	}
 	n := c.notice
@@ -146,9 +149,10 @@ func (c *replicaCheck) putLogBack() error {
 // deletes and replaces blocks when it follows a leader that lacks their messages, and these links outlast that.
 func (s *Store) preserve(r *replica, n DamageNotice) (DamageNotice, error) {
 	now := s.now().UTC().Truncate(time.Millisecond)
-	to := s.originalsDir(r.Stream, now)
+	to := s.originalsDir(r.id(), now)
 	if n.Since.IsZero() {
-		n.Stream = r.Stream
+		n.Stream = r.id()
+		n.Created = r.App.Created
 		n.Since = now
 	}
 	n.Part = Messages
@@ -160,7 +164,12 @@ func (s *Store) preserve(r *replica, n DamageNotice) (DamageNotice, error) {
 	if err := s.mkdir(to); err != nil {
 		return n, err
 	}
-	for _, b := range r.Blocks {
+	indexes, err := listBlocks(filepath.Join(r.streamDir, "msgs")) // the ledger of an account may lack some
+	if err != nil {
+		return n, err
+	}
+	for _, index := range indexes {
+		b := block{Index: index}
 		err := os.Link(filepath.Join(r.streamDir, "msgs", b.name()), filepath.Join(to, b.name()))
 		if ignoreMissing(err) != nil && !errors.Is(err, fs.ErrExist) {
 			return n, err

@@ -25,7 +25,16 @@ func (r *replica) messagePaths() []movedPath {
 	if r.streamDir == "" {
 		return nil
 	}
-	return []movedPath{{"stream", r.streamDir}}
+	if !r.isOfApp() {
+		return []movedPath{{"stream", r.streamDir}}
+	}
+	// The consumers stay, because one with a single replica has no other copy of its state. Without the settings the server does not
+	// load the stream, and makes it again.
+	return []movedPath{
+		{"settings", filepath.Join(r.streamDir, "meta.inf")},
+		{"settings-sum", filepath.Join(r.streamDir, "meta.sum")},
+		{"msgs", filepath.Join(r.streamDir, "msgs")},
+	}
 }
 
 func (r *replica) logPaths() (paths []movedPath) {
@@ -97,7 +106,7 @@ func (s *Store) moveAside(stream string, paths []movedPath, dir string) error {
 // quarantine moves the messages of a replica out of the store, and also its Raft log if withLog is set. The server must
 // be stopped.
 func (s *Store) quarantine(r *replica, withLog bool, dir string) error {
-	if err := s.moveAside(r.Stream, r.movedPaths(withLog), dir); err != nil {
+	if err := s.moveAside(r.id(), r.movedPaths(withLog), dir); err != nil {
 		return err
 	}
 	r.forgetFiles(withLog)
@@ -106,6 +115,9 @@ func (s *Store) quarantine(r *replica, withLog bool, dir string) error {
 
 func (r *replica) forgetFiles(withLog bool) {
 	forgotten := ledger{Stream: r.Stream, Account: r.Account, Group: r.Group, Term: r.Term}
+	if r.isOfApp() {
+		forgotten.App = accountLedger{Created: r.App.Created, Replicas: r.App.Replicas, WasReplicated: true}
+	}
 	if !withLog {
 		forgotten.Log = r.Log
 		forgotten.Snapshot = r.Snapshot
@@ -132,7 +144,12 @@ func (r *replica) hold() error {
 	return errors.Join(syncDir(dir), syncDir(r.raftDir))
 }
 
-func (r *replica) release() error { return ignoreMissing(os.Remove(r.holdFile())) }
+func (r *replica) release() error {
+	if r.raftDir == "" {
+		return nil
+	}
+	return ignoreMissing(os.Remove(r.holdFile()))
+}
 
 // moveBack returns paths from a directory of the notice to the store, the log before the messages. It can be repeated
 // after an interruption.

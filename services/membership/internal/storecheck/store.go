@@ -3,7 +3,6 @@ package storecheck
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -16,7 +15,6 @@ import (
 	"syscall"
 	"time"
 
-	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
 )
 
@@ -29,7 +27,7 @@ type Store struct {
 	log      *slog.Logger
 	now      func() time.Time
 
-	replicas map[string]*replica      // replicas by stream name
+	replicas map[string]*replica      // replicas by ID: see streamID
 	ledgers  map[string]fileInfo      // the ledger files, as this process last read or wrote them
 	groups   map[string]raftGroupMeta // Raft groups by directory name
 }
@@ -47,13 +45,6 @@ func (g raftGroupMeta) isValid() bool {
 	m := g.Metadata
 	isKnown := m.Type == "stream" || (m.Type == "consumer" && IsValidStreamName(m.Consumer))
 	return isKnown && IsValidStreamName(m.Stream) && IsValidStreamName(m.Account)
-}
-
-// isOfApp reports whether the group is in an application account. The check leaves those alone: their streams may have the names
-// of ours, no second copy, and settings whose effect on the files it cannot tell from damage.
-func (g raftGroupMeta) isOfApp() bool {
-	_, isApp := bus.AppAccountOf(g.Metadata.Account)
-	return isApp
 }
 
 // Open returns a Store for the nats-server whose store_dir is dir. reportPath is the file for the Report, by which it
@@ -92,72 +83,6 @@ func (s *Store) raftRoot() string { return filepath.Join(s.root, "SYS", "_js_") 
 
 func (s *Store) readOrders() Orders { return ReadOrders(OrdersPath(s.report)) }
 
-func (s *Store) ledgerPath(stream string) string {
-	return filepath.Join(s.stateDir, "ledger", stream+".json")
-}
-
-// ledgerFile is the on-disk form of a ledger, the record of a replica's last verified state. It has a checksum because
-// it shares the disk with the files it describes, and a corrupt ledger would make good files look damaged.
-type ledgerFile struct {
-	Version  int             `json:"version"`
-	Checksum uint64          `json:"checksum"`
-	Ledger   json.RawMessage `json:"ledger"`
-}
-
-func ledgerChecksum(data []byte) uint64 {
-	h := newHash("ledger")
-	_, _ = h.Write(data)
-	return h.Sum64()
-}
-
-func (s *Store) saveLedger(r *replica) error {
-	data, err := json.Marshal(r.ledger)
-	if err != nil {
-		return err
-	}
-	path := s.ledgerPath(r.Stream)
-	if err := s.mkdir(filepath.Dir(path)); err != nil {
-		return err
-	}
-	if err := writeJSON(path, ledgerFile{1, ledgerChecksum(data), data}, 0o600, true); err != nil {
-		return err
-	}
-	s.ledgers[r.Stream], err = stat(path)
-	return err
-}
-
-// loadLedgers reads the ledgers that another process has written. An unreadable ledger is treated as missing.
-func (s *Store) loadLedgers() error {
-	files, err := listDir(filepath.Dir(s.ledgerPath("")))
-	if err != nil {
-		return err
-	}
-	for name := range s.ledgers {
-		if _, found := slices.BinarySearch(files, name+".json"); !found { // somebody has emptied the store
-			delete(s.ledgers, name)
-			delete(s.replicas, name)
-		}
-	}
-	for _, file := range files {
-		name, ok := strings.CutSuffix(file, ".json")
-		info, err := stat(s.ledgerPath(name))
-		if !ok || err != nil || info == s.ledgers[name] {
-			continue
-		}
-		s.ledgers[name] = info
-		var f ledgerFile
-		r := &replica{}
-		if readJSON(s.ledgerPath(name), &f) != nil || f.Version != 1 || f.Checksum != ledgerChecksum(f.Ledger) ||
-			json.Unmarshal(f.Ledger, &r.ledger) != nil {
-			s.log.Warn("cannot read a ledger; starting a new one", "stream", name)
-			delete(s.replicas, name)
-			continue
-		}
-		s.replicas[name] = r
-	}
-	return nil
-}
-
 // findReplicas scans the store and updates s.replicas. It includes every replica that has a Raft group directory, and
 // previously known replicas whose messages are still on disk.
 func (s *Store) findReplicas() error {
@@ -170,28 +95,34 @@ func (s *Store) findReplicas() error {
 		return err
 	}
 	maps.DeleteFunc(s.groups, func(name string, _ raftGroupMeta) bool { _, found := slices.BinarySearch(names, name); return !found })
-	newest := map[string]string{} // the server may leave the group of a deleted stream behind
+	newest := map[string]string{} // by ID; the server may leave the group of a deleted stream behind
 	for _, name := range names {
 		g, known := s.groups[name]
 		if name == MetaGroup {
+			_ = readJSON(filepath.Join(raftRoot, name, "meta.inf"), &g) // only for its time
+			g.Metadata = raftGroupMeta{}.Metadata
 			g.Metadata.Stream = MetaGroup
 		} else if !known && (readJSON(filepath.Join(raftRoot, name, "meta.inf"), &g) != nil || !g.isValid()) {
 			continue
 		}
 		s.groups[name] = g
-		if g.Metadata.Type == "consumer" || g.isOfApp() {
+		if g.Metadata.Type == "consumer" {
 			continue
 		}
-		if other, ok := newest[g.Metadata.Stream]; !ok || g.Created.After(s.groups[other].Created) {
-			newest[g.Metadata.Stream] = name
+		id := streamID(g.Metadata.Account, g.Metadata.Stream)
+		if other, ok := newest[id]; !ok || g.Created.After(s.groups[other].Created) {
+			newest[id] = name
 		}
 	}
-	for stream, name := range newest {
-		if r := s.replicas[stream]; r == nil || r.Group != name {
-			s.replicas[stream] = &replica{ledger: ledger{Stream: stream, Account: s.groups[name].Metadata.Account, Group: name}}
+	for id, name := range newest {
+		if r := s.replicas[id]; !IsAccountStream(id) && (r == nil || r.Group != name) {
+			s.replicas[id] = &replica{ledger: ledger{Stream: id, Account: s.groups[name].Metadata.Account, Group: name}}
 		}
 	}
 	for name, r := range s.replicas {
+		if r.isOfApp() {
+			continue
+		}
 		r.raftDir = filepath.Join(raftRoot, r.Group)
 		if name != MetaGroup {
 			r.streamDir = filepath.Join(s.root, r.Account, "streams", name)
@@ -202,19 +133,22 @@ func (s *Store) findReplicas() error {
 			}
 		}
 	}
-	return nil
-}
-
-func (s *Store) removeLedger(stream string) error {
-	delete(s.replicas, stream)
-	delete(s.ledgers, stream)
-	return ignoreMissing(os.Remove(s.ledgerPath(stream)))
+	return s.findAccountReplicas(newest)
 }
 
 // inspect checks a replica's files against their last verified state. stopped means that the server is not running.
 // reread selects the blocks to read again from the beginning.
 func (s *Store) inspect(r *replica, stopped bool, reread func(*block) bool) (*inspection, error) {
+	return s.inspectWithin(r, stopped, reread, nil)
+}
+
+// inspectWithin is like inspect. Of a replica of an application account it reads only the new blocks that mayRead allows.
+func (s *Store) inspectWithin(r *replica, stopped bool, reread func(*block) bool, mayRead func(fileInfo) bool) (*inspection, error) {
 	in := &inspection{replica: r, now: s.now(), serverStopped: stopped, shouldReread: reread}
+	if r.isOfApp() {
+		in.account = accountInspection{mayRead: mayRead, storeCreated: s.groups[MetaGroup].Created}
+		return in, in.runForAccount()
+	}
 	err := in.run()
 	if errors.Is(err, errNotReplicated) {
 		in.nextLedger = ledger{Stream: r.Stream, Account: r.Account, Group: r.Group}
@@ -232,18 +166,20 @@ const saveInterval = time.Minute
 // commitInspection adopts the state found by an inspection as the replica's last verified state. It writes the state to
 // disk at once if the change is important, and otherwise at most once per saveInterval.
 func (s *Store) commitInspection(in *inspection) error {
-	_, stored := s.ledgers[in.Stream]
+	_, stored := s.ledgers[in.id()]
 	in.unsaved = in.unsaved || !stored || !reflect.DeepEqual(in.ledger, in.nextLedger)
 	sameWitnesses := func(a, b block) bool { return slices.Equal(a.Witnesses, b.Witnesses) }
 	urgent := !stored || in.serverStopped || in.streamDir == "" || in.Term != in.nextLedger.Term || in.Snapshot != in.nextLedger.Snapshot ||
-		!slices.EqualFunc(in.Blocks, in.nextLedger.Blocks, sameWitnesses)
+		!slices.EqualFunc(in.Blocks, in.nextLedger.Blocks, sameWitnesses) || in.hasUrgentAccountChange()
+	// Accounts may have thousands of streams, and a sync for each would delay every start of the server.
+	needsSync := !in.isOfApp() || in.Synced != in.nextLedger.Synced || len(in.App.Reported) != len(in.nextLedger.App.Reported)
 	in.ledger = in.nextLedger
 	in.verifiedAt = in.now
 	isDue := urgent || in.now.Sub(in.savedAt).Abs() >= saveInterval
 	if !in.unsaved || !isDue {
 		return nil
 	}
-	err := s.saveLedger(in.replica)
+	err := s.writeLedger(in.replica, needsSync)
 	if err == nil {
 		in.unsaved = false
 		in.savedAt = in.now
@@ -251,9 +187,20 @@ func (s *Store) commitInspection(in *inspection) error {
 	return err
 }
 
-// replicasByPriority returns the replicas, starting with the streams on which access decisions depend.
+// hasUrgentAccountChange reports whether the ledger of a replica of an account has changed in what a check after a crash needs.
+func (in *inspection) hasUrgentAccountChange() bool {
+	was := in.App
+	next := in.nextLedger.App
+	hasFirstMessage := was.NewestSeq == 0 && next.NewestSeq != 0
+	isNewStream := in.ConfigTime == 0 && in.nextLedger.ConfigTime != 0
+	hasOtherEnd := in.Synced != in.nextLedger.Synced
+	hasNewHistory := was.WasReplicated != next.WasReplicated || len(was.Reported) != len(next.Reported)
+	return in.isOfApp() && (hasFirstMessage || isNewStream || hasOtherEnd || hasNewHistory)
+}
+
+// replicasByPriority returns the replicas of unibus itself, starting with the streams on which access decisions depend.
 func (s *Store) replicasByPriority() []*replica {
-	all := slices.Collect(maps.Values(s.replicas))
+	all := slices.DeleteFunc(slices.Collect(maps.Values(s.replicas)), func(r *replica) bool { return r.isOfApp() })
 	slices.SortFunc(all, func(a, b *replica) int {
 		return cmp.Or(-strings.Compare(a.Account, b.Account), strings.Compare(a.Stream, b.Stream)) // CTRL before BUS
 	})

@@ -18,21 +18,27 @@ var versionPattern = regexp.MustCompile(`^\d+\.\d+\.\d+[\w.+-]*$`)
 func IsKnownServer(version string) bool { return strings.HasPrefix(version, knownServer) }
 
 // checkServerVersion returns an error if the server that last ran on this store has a version that the check does not
-// know. The store keeps the version from the orders, because a reboot removes those.
+// know.
 func (s *Store) checkServerVersion(orders Orders) error {
-	path := filepath.Join(s.stateDir, "server-version")
-	stored, _ := os.ReadFile(path) // missing before the first orders
-	version := string(stored)
-	if orders.ServerVersion != "" && orders.ServerVersion != version {
-		version = orders.ServerVersion
-		if s.mkdir(s.stateDir) == nil {
-			_ = writeFile(path, []byte(version), 0o600, true) // the next check tries again
-		}
-	}
+	version := s.remember("server-version", orders.ServerVersion)
 	if !versionPattern.MatchString(version) || IsKnownServer(version) { // a damaged file must not end the checks
 		return nil
 	}
 	return unknownServerError(version)
+}
+
+// remember keeps a value from the orders in a file of the store, because a reboot removes the orders. It returns the value, or the
+// one that it has kept if the value is empty.
+func (s *Store) remember(name, value string) string {
+	path := filepath.Join(s.stateDir, name)
+	stored, _ := os.ReadFile(path) // missing before the first orders
+	if value == "" || value == string(stored) {
+		return string(stored)
+	}
+	if s.mkdir(s.stateDir) == nil {
+		_ = writeFile(path, []byte(value), 0o600, true) // the next check tries again
+	}
+	return value
 }
 
 type unknownServerError string

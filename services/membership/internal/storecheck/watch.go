@@ -9,7 +9,6 @@ import (
 	"os"
 	"reflect"
 	"slices"
-	"strings"
 	"syscall"
 	"time"
 
@@ -76,6 +75,8 @@ type watcher struct {
 	lastCheckAt time.Time
 	unsaved     map[string]DamageNotice // notices that could not be written to disk
 	ownNotices  map[string]bool         // streams whose first notice this process has made
+
+	accounts accountsWatcher
 }
 
 func newWatcher(s *Store) *watcher {
@@ -83,6 +84,7 @@ func newWatcher(s *Store) *watcher {
 		Store: s, activeBudget: readBudget{rate: activeScrubRate}, scrubBudget: readBudget{rate: scrubRate},
 		passedBudget: readBudget{rate: passedScrubRate},
 		lastCheckAt:  s.now(), unsaved: map[string]DamageNotice{}, ownNotices: map[string]bool{},
+		accounts: newAccountsWatcher(s.now()),
 	}
 }
 
@@ -107,14 +109,14 @@ func (s *Store) Watch(ctx context.Context, stop func() bool) {
 	notices, _ := s.notices() // at once, because the first check may take long; it reports an error too
 	publish(newReport(notices, nil))
 	for !stop() {
-		began := cpuTime()
+		began := cpuTime() - w.accounts.cost
 		inputs := s.statInputs()
 		r := w.checkAll(ctx)
 		if ctx.Err() != nil {
 			return
 		}
 		publish(r)
-		pause := min(max(WatchInterval, cpuShareDivisor*(cpuTime()-began)), maxInterval)
+		pause := min(max(WatchInterval, cpuShareDivisor*(cpuTime()-w.accounts.cost-began)), maxInterval)
 		for waited := time.Duration(0); waited < pause && (waited == 0 || s.statInputs() == inputs); waited += wakeInterval {
 			if stream.Pause(ctx, wakeInterval) != nil {
 				return
@@ -139,7 +141,7 @@ func cpuTime() time.Duration {
 
 func newReport(notices map[string]DamageNotice, err error) Report {
 	r := Report{Notices: slices.SortedFunc(maps.Values(notices),
-		func(a, b DamageNotice) int { return strings.Compare(a.Stream, b.Stream) })}
+		func(a, b DamageNotice) int { return CompareIDs(a.Stream, b.Stream) })}
 	if err != nil {
 		r.Problem = firstLine(err)
 	}
@@ -165,7 +167,9 @@ func (w *watcher) checkAll(ctx context.Context) Report {
 		return newReport(w.withdrawFindings(notices), err)
 	}
 	for name, n := range notices {
-		w.setNotice(notices, w.followGroup(n, w.replicas[name]))
+		if !IsAccountStream(name) {
+			w.setNotice(notices, w.followGroup(n, w.replicas[name]))
+		}
 	}
 	errs := w.followOrders(orders, notices)
 	suspects := w.checkReplicas(w.replicasByPriority(), notices, w.chooseRereads(), &errs)
@@ -181,6 +185,7 @@ func (w *watcher) checkAll(ctx context.Context) Report {
 			w.recordFinding(in, notices)
 		}
 	}
+	errs = append(errs, w.checkAccounts(ctx, orders, notices)...)
 	for name, n := range notices {
 		if w.replicas[name] == nil && n.State == StateInUse && !exists(w.asideDir(name, firstDir)) {
 			// the stream was deleted
@@ -197,7 +202,9 @@ func (w *watcher) checkAll(ctx context.Context) Report {
 	if failure, err := os.ReadFile(w.failurePath()); err == nil {
 		errs = append(errs, fmt.Errorf("the check before the server's start has failed: %s", failure))
 	}
-	return newReport(notices, errors.Join(errs...))
+	report := newReport(notices, errors.Join(errs...))
+	report.Stalled = w.stalledStreams()
+	return report
 }
 
 // checkReplicas inspects the given replicas and returns the inspections that found damage. It updates the saved state
@@ -207,8 +214,7 @@ func (w *watcher) checkReplicas(
 ) (suspects []*inspection) {
 	for _, r := range all {
 		n := notices[r.Stream]
-		isVerdictFinal := n.IsSuspected() && (n.Part == Messages || n.State == StateRestored)
-		if n.Held || isVerdictFinal {
+		if n.Held || n.isVerdictFinal() {
 			continue
 		}
 		in, err := w.inspect(r, false, reread)
@@ -248,15 +254,15 @@ func suspectBlocks(suspects []*inspection) func(*block) bool {
 // index right away.
 func (w *watcher) recordFinding(in *inspection, notices map[string]DamageNotice) {
 	for _, d := range in.findings {
-		w.log.Error("a replica is damaged", "stream", in.Stream, "what", d.description)
+		w.log.Error("a replica is damaged", "stream", in.id(), "what", d.description)
 		if d.part == PartIndex { // the server reads it only when it starts
 			_ = in.replaceFile(d) // or the next check finds it again
 		}
 	}
-	if _, known := notices[in.Stream]; !known {
-		w.ownNotices[in.Stream] = true
+	if _, known := notices[in.id()]; !known {
+		w.ownNotices[in.id()] = true
 	}
-	w.setNotice(notices, w.followGroup(notices[in.Stream].withFindings(in), in.replica))
+	w.setNotice(notices, w.followGroup(notices[in.id()].withFindings(in), in.replica))
 }
 
 // setNotice replaces one of the notices, and queues it for saving if it has changed.
@@ -284,7 +290,7 @@ func (w *watcher) withdrawFindings(notices map[string]DamageNotice) map[string]D
 func (w *watcher) followOrders(orders Orders, notices map[string]DamageNotice) (errs []error) {
 	for name := range orders.Streams {
 		n := notices[name]
-		r := w.replicas[name]
+		r := w.replicaOf(name)
 		order := orders.orderFor(name, n)
 		n = n.withConsumersChecked(order)
 		if order.Action == Preserve && r != nil && !n.IsSuspected() {
@@ -306,8 +312,21 @@ func (w *watcher) chooseRereads() func(*block) bool {
 	now := w.now()
 	elapsed := max(0, now.Sub(w.lastCheckAt))
 	w.lastCheckAt = now
-	var passed, grown, old []*block
-	for _, r := range w.replicas {
+	passed, grown, old := blocksToScrub(w.replicasByPriority(), now)
+	chosen := map[uint64]bool{}
+	w.passedBudget.refill(elapsed)
+	w.passedBudget.selectBlocks(passed, chosen)
+	w.activeBudget.refill(elapsed)
+	w.activeBudget.selectBlocks(grown, chosen)
+	w.scrubBudget.refill(elapsed)
+	w.scrubBudget.selectBlocks(old, chosen)
+	return func(b *block) bool { return chosen[b.File.Inode] }
+}
+
+// blocksToScrub returns the blocks that are due to be read again: those that a consumer has passed, those that have grown, and the
+// others. It also lets the replicas read their small files again when those are due.
+func blocksToScrub(all []*replica, now time.Time) (passed, grown, old []*block) {
+	for _, r := range all {
 		for kind, blocks := range map[Part][]block{Messages: r.Blocks, Log: r.Log} {
 			for i := range blocks {
 				age := now.Sub(blocks[i].Read).Abs()
@@ -327,12 +346,5 @@ func (w *watcher) chooseRereads() func(*block) bool {
 			r.cachedAt = now
 		}
 	}
-	chosen := map[uint64]bool{}
-	w.passedBudget.refill(elapsed)
-	w.passedBudget.selectBlocks(passed, chosen)
-	w.activeBudget.refill(elapsed)
-	w.activeBudget.selectBlocks(grown, chosen)
-	w.scrubBudget.refill(elapsed)
-	w.scrubBudget.selectBlocks(old, chosen)
-	return func(b *block) bool { return chosen[b.File.Inode] }
+	return passed, grown, old
 }

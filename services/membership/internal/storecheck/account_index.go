@@ -1,0 +1,82 @@
+package storecheck
+
+// This file reads the list of blocks in an index.db (nats-server filestore.go, _writeFullState).
+
+// maxIndexLen is the size above which an index is not read. It has every subject of its stream, so programs choose its size.
+const maxIndexLen = 64 << 20
+
+// blockIndex is what the server had when it last wrote its index: every two minutes if something has changed, and when it
+// stopped. The zero value means that there is no usable index.
+type blockIndex struct {
+	lastSeq uint64
+	blocks  []indexedBlock // those with messages, oldest first
+	newest  int            // number of the block to which the server was appending
+}
+
+// indexedBlock is one block of a blockIndex.
+type indexedBlock struct {
+	index          int
+	oldest, newest uint64 // of the messages that were not removed
+	messages       uint64
+	oldestAt       int64 // time of the oldest message
+	hasTimers      bool  // a message has a TTL or a schedule, and so may go without a trace
+}
+
+// parseBlockIndex returns the content of the named stream's index. An index that cannot be read is no damage: the server does not
+// sync it, and makes it anew from the blocks.
+func parseBlockIndex(stream string, data []byte) blockIndex {
+	const indexMagic, indexVersion = 11, 4
+	body, ok := verifyChecksum(stream, data)
+	d := decoder{data: body}
+	if !ok || d.u8() != indexMagic || d.u8() != indexVersion {
+		return blockIndex{}
+	}
+	d.uvarint() // messages
+	d.uvarint() // bytes
+	d.uvarint() // first sequence number
+	baseTime := d.varint()
+	index := blockIndex{lastSeq: d.uvarint()}
+	d.varint() // time of the last message
+	for subjects := d.uvarint(); subjects > 0 && !d.failed; subjects-- {
+		d.take(d.uvarint())
+		d.uvarint() // messages
+		d.uvarint() // first block
+		d.uvarint() // last block
+	}
+	for blocks := d.uvarint(); blocks > 0 && !d.failed; blocks-- {
+		if b := parseIndexedBlock(&d, baseTime); b.messages > 0 {
+			index.blocks = append(index.blocks, b)
+		}
+	}
+	index.newest = int(d.uvarint())
+	if d.failed {
+		return blockIndex{}
+	}
+	return index
+}
+
+func parseIndexedBlock(d *decoder, baseTime int64) indexedBlock {
+	b := indexedBlock{index: int(d.uvarint())}
+	d.uvarint() // bytes
+	content := snapshot{firstSeq: d.uvarint()}
+	b.oldestAt = baseTime + d.varint()
+	content.lastSeq = d.uvarint()
+	d.varint() // time of the last message
+	removed := d.uvarint()
+	withTTL := d.uvarint()
+	withSchedule := d.uvarint()
+	b.hasTimers = withTTL > 0 || withSchedule > 0
+	if removed > 0 {
+		content.parseDeleted(d)
+		content.sortDeleted()
+	}
+	b.newest = content.newestLive()
+	b.oldest = content.firstSeq
+	if b.newest == 0 || content.isRemoved(b.oldest) {
+		b.oldest = b.newest
+	}
+	if span := content.lastSeq + 1 - content.firstSeq; b.newest > 0 && span > removed {
+		b.messages = span - removed
+	}
+	return b
+}

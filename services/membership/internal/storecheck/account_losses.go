@@ -1,0 +1,171 @@
+package storecheck
+
+import (
+	"fmt"
+	"slices"
+	"time"
+)
+
+// This file finds messages that a replica of an application account has lost, although all its records are valid.
+
+const (
+	// indexDelay is how long the server may take from looking at its blocks to having written their index.
+	indexDelay = 5 * time.Second
+
+	// A stream that the server has made again on a new store is recognized for newStoreAge, if it was made within remakeTime.
+	newStoreAge = time.Hour
+	remakeTime  = 10 * time.Minute
+)
+
+// absentBlock is a block that the index names, and that has no file.
+type absentBlock struct {
+	since     time.Time
+	wasIntact bool // the check had read it
+}
+
+// checkIndexedBlocks looks for messages that the index names, and that the blocks lack. The index is up to two minutes old, so
+// that is a finding only if nothing can have removed them since.
+func (in *inspection) checkIndexedBlocks() error {
+	a := &in.account
+	known := blocksByIndex(in.Blocks)
+	absent := map[int]absentBlock{}
+	isReported := in.hasDamage(Messages)
+	for _, named := range a.index.blocks {
+		now, isRead := a.blocks[named.index]
+		isPostponed := a.exists[named.index] && !isRead
+		if isPostponed || now.Highest >= named.newest || (now.Fault != "" && isReported) {
+			continue
+		}
+		was := known[named.index]
+		wasIntact := was.Fault == "" && was.Last >= named.newest
+		isLost, err := in.isCertainlyLost(named, now, was)
+		if err != nil {
+			return err
+		}
+		description := fmt.Sprintf("%s ends before message %d, which its index names", now.name(), named.newest)
+		if !a.exists[named.index] {
+			description = fmt.Sprintf("%d.blk is gone with %d messages that its index names", named.index, named.messages)
+			first, isKnown := in.app.absent[named.index]
+			if !isKnown {
+				first = absentBlock{since: in.now, wasIntact: wasIntact}
+			}
+			absent[named.index] = first
+			wasIntact = first.wasIntact
+			isNamedAgain := isKnown && time.Unix(0, in.app.index.file.ModTime).Sub(first.since) > indexDelay
+			isLost = isLost || isNamedAgain
+		}
+		if isLost {
+			in.findings = append(in.findings, damage{
+				part: Messages, description: description, isProven: wasIntact, lostBytes: int64(named.messages) * recordHeaderLen,
+			})
+		}
+	}
+	in.app.absent = absent
+	return nil
+}
+
+// isCertainlyLost reports whether nothing can have removed a message that the index names in a block, and that the block lacks
+// now. was is what the ledger knows of that block.
+func (in *inspection) isCertainlyLost(named indexedBlock, now, was block) (bool, error) {
+	config := in.account.config
+	indexedAt := time.Unix(0, in.app.index.file.ModTime)
+	if !in.serverStopped {
+		indexedAt = indexedAt.Add(-indexDelay)
+	}
+	oldest := sampleMessage{Time: named.oldestAt}
+	if was.FirstAt != 0 { // a program can upload an index, with any times
+		oldest.Time = min(oldest.Time, was.FirstAt)
+	}
+	mayHaveExpired := named.hasTimers || was.HasTTL || config.mayHaveExpired(oldest, in.now)
+	isReconfigured := in.nextLedger.App.ConfiguredAt >= indexedAt.UnixNano()
+	switch {
+	case mayHaveExpired, isReconfigured:
+		return false, nil
+	case in.raftDir == "":
+		return in.isUntouchedSinceIndex(named), nil
+	case config.Retention == "interest": // each replica removes by itself what no consumer wants
+		return false, nil
+	}
+	isCopying := in.account.index.lastSeq < in.snapshot.lastSeq && named.newest > in.account.highest()
+	lacked := slices.DeleteFunc([]uint64{named.oldest, named.newest}, func(seq uint64) bool {
+		return seq <= now.Highest || seq > in.snapshot.lastSeq || in.snapshot.isRemoved(seq)
+	})
+	if isCopying || len(lacked) == 0 {
+		return false, nil
+	}
+	log, err := in.logChanges()
+	if err != nil {
+		return false, err
+	}
+	return slices.ContainsFunc(lacked, func(seq uint64) bool { return !log.mayRemove(seq, config.streamConfig) }), nil
+}
+
+// mayRemove reports whether an entry of the log may have removed a message, of which only the sequence number is known.
+func (c *logChanges) mayRemove(seq uint64, config streamConfig) bool {
+	isDisplacedByNew := config.MaxPerSubject > 0 || config.AllowRollup || config.MaxMsgs > 0 || config.MaxBytes > 0
+	return c.hasUnknownEntry || c.deleted[seq] || len(c.purgeFilters) > 0 || (isDisplacedByNew && c.messages > 0)
+}
+
+// isUntouchedSinceIndex reports whether a stopped stream with one replica shows no sign of having changed since its index. Such a
+// stream has no log. But the server writes a tombstone for each message that it removes, except for the last one of a block, and
+// begins a new block before it removes the newest.
+func (in *inspection) isUntouchedSinceIndex(named indexedBlock) bool {
+	a := &in.account
+	for index := range a.exists {
+		b, isRead := a.blocks[index]
+		if index != named.index && isRead && b.File.ModTime >= in.app.index.file.ModTime {
+			return false
+		}
+	}
+	leavesTrace := named.messages > 1 || named.index == a.index.newest
+	return in.serverStopped && leavesTrace && a.config.PersistMode != "async"
+}
+
+// checkSingleReplica finds a stream with one replica whose files were lost, and that the server has made again without messages.
+func (in *inspection) checkSingleReplica() {
+	next := &in.nextLedger.App
+	switch {
+	case in.hasBegunAgain():
+		in.addDamage(Emptied, "", "it had messages up to %d", in.App.NewestSeq)
+		next.NewestSeq = 0
+	case in.isOlderThanStore():
+		in.addDamage(Emptied, "", "the store of this node is newer than the stream")
+	}
+	next.NewestSeq = max(next.NewestSeq, in.account.highest())
+	for _, b := range in.account.blocks {
+		next.NewestAt = max(next.NewestAt, b.LastAt)
+	}
+}
+
+// hasBegunAgain reports whether a stream has no sequence number any more, or uses some for a second time.
+func (in *inspection) hasBegunAgain() bool {
+	was := in.App
+	if was.NewestSeq == 0 || in.account.config.PersistMode == "async" {
+		return false
+	}
+	for _, b := range slices.Backward(in.nextLedger.Blocks) {
+		if b.First != 0 {
+			return b.First < was.NewestSeq && b.FirstAt > was.NewestAt && was.NewestAt != 0
+		}
+	}
+	return in.account.highest() == 0
+}
+
+// isOlderThanStore reports whether the server has made a stream from the other nodes' list of streams, just after it had lost its
+// whole store. A stream that a program moves here has a Raft group meanwhile, and brings its older messages.
+func (in *inspection) isOlderThanStore() bool {
+	store := in.account.storeCreated
+	isNewStore := !store.IsZero() && in.now.Sub(store) < newStoreAge
+	if !isNewStore || in.App.WasReplicated || !in.App.Created.Before(store) {
+		return false
+	}
+	for _, b := range in.account.blocks {
+		if b.FirstAt != 0 && b.FirstAt < store.UnixNano() {
+			return false
+		}
+	}
+	dir, err := stat(in.streamDir)
+	madeAfter := time.Unix(0, dir.Born).Sub(store)
+	isMadeSoonAfter := madeAfter > -time.Second && madeAfter < remakeTime
+	return err == nil && (dir.Born == 0 || isMadeSoonAfter)
+}

@@ -1,0 +1,78 @@
+package storecheck
+
+import (
+	"os"
+	"slices"
+	"time"
+)
+
+// This file keeps the notices about streams of application accounts, which programs delete, make again and scale at any time.
+
+// maxReported is the number of findings that a ledger remembers as reported.
+const maxReported = 64
+
+// noticeForStream returns the notice of a stream of an account as it applies now. r is the stream's replica, and may be nil. isOver
+// means that the stream is gone with all files that the notice was about, so that nothing is left to warn of.
+func (s *Store) noticeForStream(n DamageNotice, r *replica) (_ DamageNotice, isOver bool) {
+	if n.State == "" {
+		return n, false
+	}
+	isGone := !n.isAbout(r)
+	if !isGone {
+		n.Created = r.App.Created
+	}
+	hasFiles := exists(s.asideDir(n.Stream, firstDir)) || exists(s.asideDir(n.Stream, originalDir))
+	switch {
+	case isGone && !hasFiles:
+		return DamageNotice{}, true
+	case isGone:
+		return n.withFilesOnly(), false
+	case n.State == StateUnrepaired:
+		return n, false
+	case n.State == StateInUse && r.App.Replicas > 0 && !r.isRepairable():
+		return DamageNotice{
+			Stream: n.Stream, Part: n.Part, What: n.What, Since: n.Since, Found: n.Found, Created: n.Created, State: StateUnrepaired,
+		}, false
+	}
+	return s.followGroup(n, r), false
+}
+
+// isAbout reports whether a notice is about the stream of this replica, which may be nil, and not about an earlier one of that name.
+// A notice that could not be read is about any.
+func (n DamageNotice) isAbout(r *replica) bool {
+	if r == nil {
+		return false
+	}
+	isSameGroup := n.Group != "" && n.Group == r.Group
+	return isSameGroup || n.Created.IsZero() || n.Created.Equal(r.App.Created)
+}
+
+// removeNotice deletes a notice with the files that it has kept.
+func (s *Store) removeNotice(id string) error { return os.RemoveAll(s.noticeDir(id)) }
+
+// withUnrepaired returns the notice of a replica that has fewer than two others, after an inspection. It takes the findings out of
+// the inspection, and its ledger remembers them, so that they stay silent once an operator has accepted the loss.
+func (n DamageNotice) withUnrepaired(in *inspection) DamageNotice {
+	next := &in.nextLedger.App
+	for _, d := range in.findings {
+		if slices.Contains(next.Reported, d.description) || len(next.Reported) == maxReported {
+			continue
+		}
+		next.Reported = append(slices.Clip(next.Reported), d.description)
+		if n.State == StateUnrepaired && n.Part == Emptied {
+			continue
+		}
+		now := in.now.UTC().Truncate(time.Millisecond)
+		n = DamageNotice{
+			Stream: in.id(), Part: d.part, What: d.description, Since: now, Found: now, Created: next.Created, State: StateUnrepaired,
+		}
+	}
+	in.findings = nil
+	return n
+}
+
+// hasUnreportedFindings reports whether an inspection has found something that withUnrepaired has not seen before.
+func (in *inspection) hasUnreportedFindings() bool {
+	return len(in.App.Reported) < maxReported &&
+		slices.ContainsFunc(in.findings, func(d damage) bool { return !slices.Contains(in.App.Reported, d.description) })
+}

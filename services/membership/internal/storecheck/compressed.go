@@ -1,0 +1,67 @@
+package storecheck
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"io"
+	"os"
+
+	"github.com/klauspost/compress/s2"
+)
+
+// This file reads compressed blocks: compressedMagic, the original size, an S2 stream, and the checksum of the last record. The
+// server writes and syncs such a block as a whole, so no crash explains a fault in one.
+
+// compressedMagic begins a compressed block. Compression belongs to each block, whatever the stream's settings say now.
+const compressedMagic = "cmp\x01"
+
+// maxDecompressedLen is larger than any block. It bounds the work for a file that a program has uploaded in a snapshot.
+const maxDecompressedLen = 128 << 20
+
+// isCompressed reports whether a block file is compressed. A first record of 24 MB can have a length that reads as the magic, so a
+// file with such a length also needs the beginning of an S2 stream.
+func isCompressed(f *os.File) bool {
+	const s2Magic = "\xff\x06\x00\x00S2sTwO"
+	head := make([]byte, len(compressedMagic)+binary.MaxVarintLen64+len(s2Magic))
+	n, _ := f.ReadAt(head, 0) // the file may be shorter
+	if !bytes.HasPrefix(head[:n], []byte(compressedMagic)) {
+		return false
+	}
+	info, err := f.Stat()
+	canBeRecord := err == nil && info.Size() >= int64(recordLen(head))
+	return !canBeRecord || bytes.Contains(head, []byte(s2Magic))
+}
+
+// decompress returns the records of a compressed block file of this size. A fault of the compression is errBadRecord.
+func decompress(f io.ReaderAt, size int64) io.Reader {
+	head := make([]byte, len(compressedMagic)+binary.MaxVarintLen64)
+	n, _ := f.ReadAt(head, 0) // a file that is too short for its header has no valid stream either
+	_, sizeLen := binary.Uvarint(head[min(n, len(compressedMagic)):n])
+	start := int64(len(compressedMagic) + max(sizeLen, 0))
+	end := max(size-checksumLen, start)
+	records := s2Faults{s2.NewReader(io.NewSectionReader(f, start, end-start))}
+	return io.MultiReader(io.LimitReader(records, maxDecompressedLen), io.NewSectionReader(f, end, checksumLen))
+}
+
+// s2Faults turns the errors with which S2 rejects its input into errBadRecord.
+type s2Faults struct{ *s2.Reader }
+
+func (r s2Faults) Read(p []byte) (int, error) {
+	n, err := r.Reader.Read(p)
+	for _, fault := range []error{s2.ErrCorrupt, s2.ErrCRC, s2.ErrTooLarge, s2.ErrUnsupported, io.ErrUnexpectedEOF} {
+		if errors.Is(err, fault) {
+			return n, errBadRecord
+		}
+	}
+	return n, err
+}
+
+// readBlockRecords returns the records of a block file as far as they can be read, decompressed if need be.
+func readBlockRecords(path string, b block) []byte {
+	data, _ := os.ReadFile(path) // what cannot be read is lost
+	if b.Compressed {
+		data, _ = io.ReadAll(decompress(bytes.NewReader(data), int64(len(data))))
+	}
+	return data
+}

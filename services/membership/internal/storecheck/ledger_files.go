@@ -1,0 +1,114 @@
+package storecheck
+
+import (
+	"encoding/json"
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+)
+
+// This file stores the ledgers.
+
+func (s *Store) ledgerDir() string { return filepath.Join(s.stateDir, "ledger") }
+
+// accountLedgerDir is apart from ledgerDir, where a release before level 10 would take such a ledger for that of a room.
+func (s *Store) accountLedgerDir() string { return filepath.Join(s.stateDir, "account-ledger") }
+
+// ledgerPath returns the file of a ledger. A stream of an account has a directory, because its name may be as long as a file's.
+func (s *Store) ledgerPath(id string) string {
+	if IsAccountStream(id) {
+		return filepath.Join(s.accountLedgerDir(), idPath(id), "ledger.json")
+	}
+	return filepath.Join(s.ledgerDir(), id+".json")
+}
+
+// ledgerFile is the on-disk form of a ledger, the record of a replica's last verified state. It has a checksum because
+// it shares the disk with the files it describes, and a corrupt ledger would make good files look damaged.
+type ledgerFile struct {
+	Version  int             `json:"version"`
+	Checksum uint64          `json:"checksum"`
+	Ledger   json.RawMessage `json:"ledger"`
+}
+
+func ledgerChecksum(data []byte) uint64 {
+	h := newHash("ledger")
+	_, _ = h.Write(data)
+	return h.Sum64()
+}
+
+func (s *Store) saveLedger(r *replica) error { return s.writeLedger(r, true) }
+
+// writeLedger stores a ledger. Without sync, a power cut may leave the earlier one, or none.
+func (s *Store) writeLedger(r *replica, sync bool) error {
+	data, err := json.Marshal(r.ledger)
+	if err != nil {
+		return err
+	}
+	path := s.ledgerPath(r.id())
+	if err := s.mkdir(filepath.Dir(path)); err != nil {
+		return err
+	}
+	if err := writeJSON(path, ledgerFile{1, ledgerChecksum(data), data}, 0o600, sync); err != nil {
+		return err
+	}
+	s.ledgers[r.id()], err = stat(path)
+	return err
+}
+
+// listLedgers returns the file of each stored ledger, by ID.
+func (s *Store) listLedgers() (map[string]fileInfo, error) {
+	ids, err := listIDs(s.accountLedgerDir())
+	names, listErr := listDir(s.ledgerDir())
+	for _, name := range names {
+		if id, isLedger := strings.CutSuffix(name, ".json"); isLedger {
+			ids = append(ids, id)
+		}
+	}
+	files := map[string]fileInfo{}
+	for _, id := range ids {
+		if info, err := stat(s.ledgerPath(id)); err == nil {
+			files[id] = info
+		}
+	}
+	return files, errors.Join(err, listErr)
+}
+
+// loadLedgers reads the ledgers that another process has written. An unreadable ledger is treated as missing.
+func (s *Store) loadLedgers() error {
+	files, err := s.listLedgers()
+	if err != nil {
+		return err
+	}
+	for id := range s.ledgers {
+		if _, found := files[id]; !found { // somebody has emptied the store
+			delete(s.ledgers, id)
+			delete(s.replicas, id)
+		}
+	}
+	for id, info := range files {
+		if info == s.ledgers[id] {
+			continue
+		}
+		s.ledgers[id] = info
+		var f ledgerFile
+		r := &replica{}
+		if readJSON(s.ledgerPath(id), &f) != nil || f.Version != 1 || f.Checksum != ledgerChecksum(f.Ledger) ||
+			json.Unmarshal(f.Ledger, &r.ledger) != nil {
+			s.log.Warn("cannot read a ledger; starting a new one", "stream", id)
+			delete(s.replicas, id)
+			continue
+		}
+		s.replicas[id] = r
+	}
+	return nil
+}
+
+func (s *Store) removeLedger(id string) error {
+	delete(s.replicas, id)
+	delete(s.ledgers, id)
+	if IsAccountStream(id) {
+		return os.RemoveAll(filepath.Dir(s.ledgerPath(id)))
+	}
+	return ignoreMissing(os.Remove(s.ledgerPath(id)))
+}

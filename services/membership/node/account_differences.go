@@ -1,0 +1,173 @@
+package node
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+	"unibus.internal/bus/sys"
+)
+
+// This file compares this node's replicas of application accounts with those of the other nodes, by their counts.
+//
+// The number of messages rises and falls, and the nodes measure at different moments. But the number of removed messages only rises,
+// and all replicas remove the same. So a replica differs if it had removed more half a minute ago than the others have now.
+
+// accountDifference is a lasting difference between this node's replica of a stream and all others.
+type accountDifference struct {
+	stream   bus.AppStream
+	replicas int
+	hasFewer bool   // otherwise it has more, which may be the last copy
+	found    string // for people
+
+	oldestAge time.Duration // of the oldest message that any replica had meanwhile
+}
+
+// replicaHistory is the newest counts of one replica, oldest first.
+type replicaHistory []replicaCounts
+
+// span returns the lowest and the highest value that a quantity had.
+func (h replicaHistory) span(of func(replicaCounts) uint64) (low, high uint64) {
+	low = of(h[0])
+	for _, counts := range h {
+		low = min(low, of(counts))
+		high = max(high, of(counts))
+	}
+	return low, high
+}
+
+func removedCount(c replicaCounts) uint64 { return c.LastSeq - min(c.Messages, c.LastSeq) }
+
+func lastSeq(c replicaCounts) uint64 { return c.LastSeq }
+
+// hasFewerThan reports whether a replica has lacked, at each of its measurements, a message that another had at all of its own.
+func (h replicaHistory) hasFewerThan(other replicaHistory) bool {
+	removed, _ := h.span(removedCount)
+	_, removedByOther := other.span(removedCount)
+	firstEnd, lastEnd := h.span(lastSeq)
+	firstEndOfOther, lastEndOfOther := other.span(lastSeq)
+	isLagging := lastEnd < firstEndOfOther
+	isOtherLagging := lastEndOfOther < firstEnd
+	return isLagging || (removed > removedByOther && !isOtherLagging)
+}
+
+// compareWithOthers returns how the replica of a node differs from all other replicas of its stream, if it does. It does no I/O.
+func compareWithOthers(node string, all map[string]replicaHistory) (d accountDifference, differs bool) {
+	own := all[node]
+	hasFewer := len(all) > 1
+	hasMore := len(all) >= stream.Replicas // of two replicas, the other one warns
+	for _, name := range slices.Sorted(maps.Keys(all)) {
+		h := all[name]
+		if len(h) < countsPerNode || slices.ContainsFunc(h, func(c replicaCounts) bool { return c.IsBehind }) {
+			return d, false
+		}
+		for _, counts := range h {
+			d.oldestAge = max(d.oldestAge, time.Duration(counts.OldestAge)*time.Second)
+		}
+		if d.found != "" {
+			d.found += ", "
+		}
+		d.found += fmt.Sprintf("%s holds %d messages up to %d", name, h[len(h)-1].Messages, h[len(h)-1].LastSeq)
+		if name != node && len(own) == countsPerNode {
+			hasFewer = hasFewer && own.hasFewerThan(h)
+			hasMore = hasMore && h.hasFewerThan(own)
+		}
+	}
+	d.hasFewer = hasFewer
+	d.replicas = len(all)
+	return d, hasFewer || hasMore
+}
+
+// removalSettings are the settings with which healthy replicas of a stream may differ for long.
+type removalSettings struct {
+	Retention string        `json:"retention"`
+	MaxAge    time.Duration `json:"max_age"`
+	AllowTTL  bool          `json:"allow_msg_ttl"`
+}
+
+// explain reports whether healthy replicas with these settings can have a difference.
+func (s removalSettings) explain(d accountDifference) bool {
+	// Each replica expires messages by a timer of its own, which can be a whole period late.
+	isExpiryDue := s.MaxAge > 0 && d.oldestAge > s.MaxAge-stream.ClockTolerance-time.Second
+	// A server that was killed may keep a message with a TTL for ever, and one that no consumer wants for minutes.
+	mayKeepRemoved := s.AllowTTL || (s.Retention == "interest" && !d.hasFewer)
+	return isExpiryDue || mayKeepRemoved
+}
+
+// findAccountDifferences returns the lasting differences of this node's replicas.
+func (n *Node) findAccountDifferences(ctx context.Context, replicas []sys.AppReplica) (found []accountDifference) {
+	settings := map[bus.AppAccount]map[string]removalSettings{}
+	for _, d := range n.compareAccountReplicas(replicas) {
+		account := d.stream.Account
+		if _, isRead := settings[account]; !isRead {
+			settings[account] = readRemovalSettings(ctx, n.cfg.Monitor, account)
+		}
+		if s, isKnown := settings[account][d.stream.Name]; isKnown && !s.explain(d) {
+			found = append(found, d)
+		}
+	}
+	return found
+}
+
+func (n *Node) compareAccountReplicas(replicas []sys.AppReplica) (found []accountDifference) {
+	now := n.cfg.Now()
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for _, r := range replicas {
+		if r.SingleReplica || r.Memory {
+			continue
+		}
+		key := countsKey(r)
+		all := map[string]replicaHistory{}
+		for node, h := range n.accounts.counts {
+			for _, message := range h.all {
+				if counts, ok := message[key]; ok && h.isFresh(now) {
+					all[node] = append(all[node], counts)
+				}
+			}
+		}
+		if len(all) != r.Replicas || all[n.cfg.Node] == nil {
+			continue
+		}
+		if d, differs := compareWithOthers(n.cfg.Node, all); differs {
+			d.stream = r.AppStream
+			found = append(found, d)
+		}
+	}
+	return found
+}
+
+// readRemovalSettings returns the settings of an account's streams by name, or none if they cannot be read. Programs choose their
+// size, so they are read only when a replica differs.
+func readRemovalSettings(ctx context.Context, monitor *sys.Monitor, account bus.AppAccount) map[string]removalSettings {
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	defer cancel()
+	streams, _ := monitor.Streams(ctx, account.NATSAccount())
+	byName := map[string]removalSettings{}
+	for _, data := range streams {
+		var s struct {
+			Name   string
+			Config removalSettings
+		}
+		if json.Unmarshal(data, &s) == nil {
+			byName[s.Name] = s.Config
+		}
+	}
+	return byName
+}
+
+func (d accountDifference) warning(node string) bus.NodeFault {
+	id := d.stream.FullName()
+	switch {
+	case !d.hasFewer:
+		return bus.NodeFault{What: "its replica of " + id + " has messages that both others lack: " + d.found, Next: deepCheckCommand}
+	case d.replicas < stream.Replicas:
+		return bus.NodeFault{What: "its replica of " + id + " differs from the other: " + d.found, Next: accountsHelpCommand}
+	}
+	return bus.NodeFault{What: "its replica of " + id + " differs from the others: " + d.found, Next: refillCommand(node, id)}
+}

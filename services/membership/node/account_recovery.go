@@ -1,0 +1,207 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+	"unibus.internal/bus/sys"
+	"unibus.internal/services/membership/internal/storecheck"
+)
+
+// This file has what differs between the recovery of a stream of an application account and that of a room. No program may be able
+// to cause a restart of a server, and a stream may have fewer than three replicas.
+
+// planAccountRecovery is planRecovery for a stream of an application account.
+func planAccountRecovery(id string, all copies) recoveryPlan {
+	replicas := 0
+	for _, c := range all {
+		replicas = max(replicas, c.Replicas)
+	}
+	isUndamaged := all.areAll(copyGood, copyStalled, copyEmpty) && !all.any(func(c replicaCopy) bool { return c.Marked })
+	hasTooFew := replicas > 0 && replicas < stream.Replicas // a held replica does not know their number
+	if !isUndamaged && !hasTooFew {
+		return planRecovery(id, all)
+	}
+	p := recoveryPlan{actions: map[string]storecheck.Action{}}
+	if isUndamaged && len(all) == replicas && !all.hasLeader() {
+		if source := chooseEndToMark(all); source != "" {
+			p.order(storecheck.MarkEnd, source)
+		}
+	}
+	return p
+}
+
+// chooseEndToMark returns the node whose replica is to do without the last messages of its Raft snapshot, or "". After a power cut
+// all replicas may wait for such messages, which they had removed themselves. A replica is chosen only if no complete one can be
+// elected, and no other has any of those messages.
+func chooseEndToMark(all copies) string {
+	confirmed := confirmedPosition(all)
+	isElectable := func(c replicaCopy) bool { return c.Position.Index != 0 && c.Position.Compare(confirmed) >= 0 }
+	if all.any(func(c replicaCopy) bool { return c.State == copyGood && isElectable(c) }) {
+		return ""
+	}
+	for _, node := range all.in(copyStalled) {
+		c := all[node]
+		hasWhatItLacks := func(other replicaCopy) bool {
+			return other.Messages > 0 && other.LastSeq > c.LastSeq && other.FirstSeq <= c.WaitsForSeq
+		}
+		if c.WaitsForSeq != 0 && isElectable(c) && !all.any(hasWhatItLacks) {
+			return node
+		}
+	}
+	return ""
+}
+
+// mayRestartForAccount reports whether the server may restart by itself to carry out an order about a stream of an account.
+func mayRestartForAccount(notice storecheck.DamageNotice, action storecheck.Action, plan recoveryPlan, all copies, hasOnlyCopyInMemory bool) bool {
+	isWantedByOperator := notice.Forced || all.isOverridden()
+	isWorthTheLoss := !hasOnlyCopyInMemory || !plan.isRoutine // a stream that goes on with two replicas can wait for an operator
+	// The check marks an end only if the replica lacked it when the server was last stopped for another reason.
+	return isWantedByOperator || action == storecheck.MarkEnd || (notice.Proven && isWorthTheLoss)
+}
+
+// warnOfWithheldRestartLocked adds the warning for a stream that does not work until an operator restarts the server.
+func (n *Node) warnOfWithheldRestartLocked(id string, action storecheck.Action, plan recoveryPlan) {
+	if !plan.isRoutine && action != storecheck.Preserve { // otherwise the warning about the notice names the command
+		n.recovery.warnings = append(n.recovery.warnings, bus.NodeFault{
+			What: id + " can be recovered from this node's damaged replica, which needs a restart",
+			Next: "systemctl restart unibus-nats, on " + n.cfg.Node,
+		})
+	}
+}
+
+// addLiveAccountReplicas adds the replicas of application accounts that the local server runs to live, as far as they are among ids
+// and can be read. A failure here must not delay the recovery of rooms and users.
+func addLiveAccountReplicas(ctx context.Context, monitor *sys.Monitor, ids []string, live map[string]*liveReplica) {
+	if !slices.ContainsFunc(ids, storecheck.IsAccountStream) {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	defer cancel()
+	replicas, _ := monitor.AppReplicas(ctx)
+	for _, r := range replicas {
+		if _, isTroubled := slices.BinarySearch(ids, r.FullName()); !isTroubled || r.SingleReplica {
+			continue
+		}
+		groups, _ := readRaftGroups(ctx, monitor, r.Account.NATSAccount(), r.Group)
+		if group := groups[r.Group]; group != nil {
+			group.lastSeq = r.State.LastSeq
+			group.leader = r.Leader
+			group.account = r
+			live[r.FullName()] = group
+		}
+	}
+}
+
+// troubledAccountStreamsLocked returns the streams of application accounts with which this node has trouble.
+func (n *Node) troubledAccountStreamsLocked() (ids []string) {
+	for _, d := range n.storeReport.Notices {
+		if storecheck.IsAccountStream(d.Stream) && (d.HasCopy() || d.IsSuspected()) {
+			ids = append(ids, d.Stream)
+		}
+	}
+	ids = append(ids, slices.Sorted(maps.Keys(n.storeReport.Stalled))...)
+	return ids[:min(len(ids), maxNotices)]
+}
+
+// stepDownInterval is the pause after an attempt to give up the leadership in an account. Each is a login in the audit log.
+const stepDownInterval = 5 * time.Second
+
+// stepDownInAccounts is stepDownDamaged for application accounts, until ctx ends. It has its own goroutine, because it needs the auth
+// service and a free connection of the account.
+func (n *Node) stepDownInAccounts(ctx context.Context) {
+	for pause := recoveryInterval; stream.Pause(ctx, pause) == nil; {
+		pause = recoveryInterval
+		for _, r := range n.damagedAccountLeaders(ctx) {
+			successor := n.accountSuccessor(r)
+			if successor == "" {
+				continue
+			}
+			pause = stepDownInterval
+			n.logStepDown(r.FullName(), successor, n.stepDownInAccount(ctx, r, successor))
+		}
+	}
+}
+
+// damagedAccountLeaders returns the damaged replicas of application accounts that lead their streams.
+func (n *Node) damagedAccountLeaders(ctx context.Context) []sys.AppReplica {
+	n.mu.Lock()
+	damaged := slices.DeleteFunc(n.unfitLeadersLocked(n.cfg.Node), func(id string) bool { return !storecheck.IsAccountStream(id) })
+	n.mu.Unlock()
+	if len(damaged) == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	defer cancel()
+	replicas, _ := n.cfg.Monitor.AppReplicas(ctx) // runChecks reports an unresponsive server
+	return slices.DeleteFunc(replicas, func(r sys.AppReplica) bool {
+		return r.SingleReplica || r.Leader != n.cfg.Node || !slices.Contains(damaged, r.FullName())
+	})
+}
+
+// unfitLeadersLocked is damagedStreamsLocked with the streams that have too few replicas to be repaired.
+func (n *Node) unfitLeadersLocked(node string) []string {
+	ids := n.damagedStreamsLocked(node)
+	for _, d := range n.noticesLocked(node) {
+		if d.State == storecheck.StateUnrepaired && d.Part == storecheck.Messages {
+			ids = append(ids, d.Stream)
+		}
+	}
+	return ids
+}
+
+// accountSuccessor returns another node that has a current replica of the same stream, and no known damage in it, or "".
+func (n *Node) accountSuccessor(r sys.AppReplica) string {
+	key := countsKey(r)
+	now := n.cfg.Now()
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for _, node := range slices.Sorted(maps.Keys(n.accounts.counts)) {
+		h := n.accounts.counts[node]
+		counts, hasReplica := h.newest(key)
+		isCurrent := hasReplica && !counts.IsBehind && h.isFresh(now)
+		if node != n.cfg.Node && isCurrent && !slices.Contains(n.unfitLeadersLocked(node), r.FullName()) {
+			return node
+		}
+	}
+	return ""
+}
+
+func (n *Node) stepDownInAccount(ctx context.Context, r sys.AppReplica, successor string) error {
+	nc, err := n.cfg.DialAccount(r.Account)
+	if err != nil {
+		return fmt.Errorf("log in to the account: %w", err)
+	}
+	defer nc.Close()
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	defer cancel()
+	return requestStepDown(ctx, nc, r.Name, successor)
+}
+
+// unrepairedWarning returns the warning for a notice about a stream with fewer than three replicas.
+func unrepairedWarning(node string, d storecheck.DamageNotice) bus.NodeFault {
+	account, name, _ := storecheck.SplitAccountStream(d.Stream)
+	restore := bus.Command("unibusctl --direct restore FILE --account %s --stream %s", account, name)
+	accept := "; or accept the loss: " + refillCommand(node, d.Stream)
+	if d.Part == storecheck.Emptied {
+		return bus.NodeFault{
+			What: fmt.Sprintf("%s had its only replica here, and has come back empty: %s", d.Stream, d.What),
+			Next: restore + " --replace-empty" + accept,
+		}
+	}
+	return bus.NodeFault{
+		What: fmt.Sprintf("its replica of %s is damaged, and has too few others for a repair: %s", d.Stream, d.What),
+		Next: "delete the stream, and run " + restore + accept,
+	}
+}
+
+// closesGate reports whether a notice counts in /healthz, which closes the gate of a rollout. Of a stream of an account
+// that is only damage which no program can have caused, for as long as it can spread.
+func closesGate(d storecheck.DamageNotice) bool {
+	return !storecheck.IsAccountStream(d.Stream) || (d.Proven && d.State == storecheck.StateInUse)
+}

@@ -1,0 +1,31 @@
+package node
+
+import (
+	"slices"
+
+	"unibus.internal/bus/sys"
+)
+
+// copyProgress follows the replicas that the local server copies from their leaders. The server calls a replica "catching up" for as
+// long as it waits, also if its stream has no leader, or a leader that cannot read the next message.
+type copyProgress struct {
+	lastSeqs map[string]uint64 // by stream, at the previous measurement
+}
+
+// markStalled returns the faults, of which only those of replicas that have advanced since the previous call are sys.FaultCopying.
+func (p *copyProgress) markStalled(faults []sys.StoreFault, lastSeqOf func(stream string) uint64) []sys.StoreFault {
+	faults = slices.Clone(faults)
+	lastSeqs := map[string]uint64{}
+	for i, f := range faults {
+		if f.Kind != sys.FaultCopying {
+			continue
+		}
+		lastSeqs[f.Stream] = lastSeqOf(f.Stream)
+		if before, wasCopying := p.lastSeqs[f.Stream]; wasCopying && lastSeqs[f.Stream] <= before {
+			faults[i].Kind = sys.FaultBehind
+			faults[i].Detail = "it waits for messages that do not come"
+		}
+	}
+	p.lastSeqs = lastSeqs
+	return faults
+}
