@@ -689,6 +689,25 @@ tests:
               summary: "1 streams of rooms or files in c1 do not work: unibusctl cluster status names them"
               runbook_url: docs/operate/when-something-is-wrong.md#a-stream-does-not-work
       - {eval_time: 10m, alertname: UnibusStreamUnavailable, exp_alerts: []}
+  # A stream of one account has no leader for five minutes. One of another account has none for a moment.
+  - interval: 15s
+    input_series:
+      - series: 'unibus_app_account_leaderless_streams{cluster="c1",node="n1",app_account="shop"}'
+        values: '0x7 2x20 0x40'
+      - series: 'unibus_app_account_leaderless_streams{cluster="c1",node="n2",app_account="shop"}'
+        values: '0x8 1x19 0x40'
+      - series: 'unibus_app_account_leaderless_streams{cluster="c1",node="n1",app_account="ci"}'
+        values: '0x15 1 0x52'
+    alert_rule_test:
+      - {eval_time: 1m, alertname: UnibusAppStreamLeaderless, exp_alerts: []}
+      - eval_time: 4m
+        alertname: UnibusAppStreamLeaderless
+        exp_alerts:
+          - exp_labels: {cluster: c1, app_account: shop, severity: critical}
+            exp_annotations:
+              summary: "2 streams of account shop have no leader: unibusctl cluster status names them"
+              runbook_url: docs/operate/when-something-is-wrong.md#a-stream-does-not-work
+      - {eval_time: 10m, alertname: UnibusAppStreamLeaderless, exp_alerts: []}
   # Forwards without a machine, and with a target that refuses.
   - interval: 15s
     input_series:

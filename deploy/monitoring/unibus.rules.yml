@@ -95,6 +95,16 @@ groups:
           summary: "{{ $value }} streams of rooms or files in {{ $labels.cluster }} do not work: unibusctl cluster status names them"
           runbook_url: docs/operate/when-something-is-wrong.md#a-stream-does-not-work
 
+      # A node reports a stream after 30 s, and not if another node says that it leads it.
+      - alert: UnibusAppStreamLeaderless
+        expr: max by (cluster, app_account) (unibus_app_account_leaderless_streams) > 0
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $value }} streams of account {{ $labels.app_account }} have no leader: unibusctl cluster status names them"
+          runbook_url: docs/operate/when-something-is-wrong.md#a-stream-does-not-work
+
       - alert: UnibusNodeAtRisk
         expr: max by (cluster, peer) (unibus_node_warnings) > 0
         for: 5m

@@ -10,7 +10,7 @@ var appServerControls = []Control{
 	{
 		"app-store-check", "a stream of an account takes the place of ours in the store check",
 		[]Edit{{"services/membership/internal/storecheck/store.go", `id := streamID(g.Metadata.Account, g.Metadata.Stream)`, "id := g.Metadata.Stream"}},
-		[]Test{{Dir: "services/membership/internal/storecheck", Name: "TestCheckIgnoresApplicationAccounts"}},
+		[]Test{{Dir: "services/membership/internal/storecheck", Name: "TestAccountStreamDoesNotReplaceOurs"}},
 	},
 	{
 		"app-replicas", "a stream with one replica marks all nodes as damaged",

@@ -72,6 +72,7 @@ func alertFaults() []alertFault {
 		{"a state backup whose command fails", []string{"UnibusStateBackupLate"}, nil, stateBackupFails},
 		{"a damaged replica", []string{"UnibusReplicaDamaged"}, nil, replicaDamaged},
 		{"a room without a leader", []string{"UnibusStreamUnavailable"}, nil, roomWithoutLeader},
+		{"a stream of an account without a leader", []string{"UnibusAppStreamLeaderless"}, nil, accountStreamWithoutLeader},
 		{"a leaf node listener", []string{"UnibusForeignListener"}, nil, leafListener},
 		{"a store that is too small", []string{"UnibusStorageNearLimit"}, nil, smallStore},
 		{"a node is no longer scraped", []string{"UnibusTargetMissing"}, nil, targetsRemoved(1)},

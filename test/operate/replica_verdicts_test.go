@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
@@ -28,7 +29,13 @@ func (w *world) cutOffReplicas(t *testing.T, room bus.RoomID, nodes ...int) (hea
 	if err != nil {
 		t.Fatal(err)
 	}
-	deny := fmt.Sprintf("{ deny: [%q] }", "$NRG.*."+s.CachedInfo().Cluster.RaftGroup)
+	return w.cutOffGroup(t, s.CachedInfo().Cluster.RaftGroup, nodes...)
+}
+
+// cutOffGroup is cutOffReplicas for any Raft group.
+func (w *world) cutOffGroup(t *testing.T, group string, nodes ...int) (heal func()) {
+	t.Helper()
+	deny := fmt.Sprintf("{ deny: [%q] }", "$NRG.*."+group)
 	permissions := fmt.Sprintf("permissions { import: %s, export: %[1]s }\n", deny)
 	edit := func(change func(string) string) {
 		for _, i := range nodes {
@@ -277,4 +284,25 @@ func roomWithoutLeader(t *testing.T, m *monitored, _ *prometheus) func() {
 	m.AddRoom("leaderless", m.Admin, bus.RoomOptions{Durable: true})
 	must(t, team.RetryCommand(func() cluster.Result { return m.CLI("pub", "leaderless", "first") }))
 	return m.cutOffReplicas(t, "leaderless", 2, 3)
+}
+
+func accountStreamWithoutLeader(t *testing.T, m *monitored, _ *prometheus) func() {
+	m.WriteAdminSeed(m.Admin)
+	m.SetAccounts("shop")
+	p := m.addUser("producer")
+	must(t, team.RetryCommand(func() cluster.Result { return m.CLI("account", "grant", "shop", "producer", "--default") }))
+	var group string
+	cluster.WaitFor(t, time.Minute, "a stream in the account", func() error {
+		nc, err := m.Dial(1, nats.Nkey(p.Key().NKey(), p.Sign))
+		if err != nil {
+			return err
+		}
+		defer nc.Close()
+		s, err := stream.JetStream(nc).CreateStream(t.Context(), jetstream.StreamConfig{Name: "ORDERS", Replicas: 3})
+		if err == nil {
+			group = s.CachedInfo().Cluster.RaftGroup
+		}
+		return err
+	})
+	return m.cutOffGroup(t, group, 2, 3)
 }

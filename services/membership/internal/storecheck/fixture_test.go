@@ -24,12 +24,16 @@ type fixture struct {
 	t   *testing.T
 	dir string
 	now time.Time
+
+	account string // of the stream, as nats-server names it
 }
 
-func newFixture(t *testing.T, config string) *fixture {
-	f := &fixture{t: t, dir: t.TempDir(), now: time.Unix(1_000_000, 0)}
+func newFixture(t *testing.T, config string) *fixture { return newFixtureIn(t, "BUS", config) }
+
+func newFixtureIn(t *testing.T, account, config string) *fixture {
+	f := &fixture{t: t, dir: t.TempDir(), now: time.Unix(1_000_000, 0), account: account}
 	f.write(f.stream("meta.inf"), []byte(`{"num_replicas":3,"retention":"limits","discard":"old"`+config+`}`))
-	f.write(f.raft("meta.inf"), []byte(`{"Created":"2026-01-01T00:00:00Z","metadata":{"type":"stream","account":"BUS","stream":"ROOM_ops"}}`))
+	f.write(f.raft("meta.inf"), []byte(`{"Created":"2026-01-01T00:00:00Z","metadata":{"type":"stream","account":"`+account+`","stream":"ROOM_ops"}}`))
 	f.write(f.raft("tav.idx"), littleEndian.AppendUint64(nil, 7))
 	f.write(f.raft("peers.idx"), append([]byte{3, 0, 0, 0, 3, 0, 0, 0}, make([]byte, 26)...))
 	for i := range uint64(3) {
@@ -40,8 +44,10 @@ func newFixture(t *testing.T, config string) *fixture {
 	return f
 }
 
+func (f *fixture) id() string { return streamID(f.account, testStream) }
+
 func (f *fixture) stream(name string) string {
-	return filepath.Join(f.dir, "jetstream/BUS/streams", testStream, name)
+	return filepath.Join(f.dir, "jetstream", f.account, "streams", testStream, name)
 }
 
 func (f *fixture) raft(name string) string {
@@ -157,7 +163,7 @@ func (f *fixture) check() DamageNotice {
 	f.must(err)
 	notices, err := s.notices()
 	f.must(err)
-	return notices[testStream]
+	return notices[f.id()]
 }
 
 // order writes an order that answers the stream's present notice.
@@ -167,8 +173,8 @@ func (f *fixture) orderWith(o Order) {
 	s := f.open()
 	notices, err := s.notices()
 	f.must(err)
-	o.Found = notices[testStream].Found
-	f.must(WriteOrders(OrdersPath(s.report), Orders{Streams: map[string]Order{testStream: o}}))
+	o.Found = notices[f.id()].Found
+	f.must(WriteOrders(OrdersPath(s.report), Orders{Streams: map[string]Order{f.id(): o}}))
 }
 
 func (f *fixture) isHeld() bool { return exists((&replica{raftDir: f.raft("")}).holdFile()) }
@@ -193,7 +199,7 @@ func (f *fixture) blocks() (messages []uint64, highest uint64) {
 
 // kept returns the files of the stream's notice that match a pattern.
 func (f *fixture) kept(pattern string) []string {
-	found, err := filepath.Glob(filepath.Join(f.open().noticeDir(testStream), pattern))
+	found, err := filepath.Glob(filepath.Join(f.open().noticeDir(f.id()), pattern))
 	f.must(err)
 	return found
 }

@@ -254,6 +254,8 @@ func FuzzFormats(f *testing.F) {
 		_ = readRecords(bytes.NewReader(data), "k", func(*record) {})
 		_, _ = parseSnapshot("k", withChecksum("k", bytes.Clone(data)), true)
 		_, _ = parseIndex("k", withChecksum("k", bytes.Clone(data)))
+		parseBlockIndex("k", withChecksum("k", append([]byte{11, 4}, data...)))
+		_ = readRecords(decompress(bytes.NewReader(data), int64(len(data))), "k", func(*record) {})
 		isValidPeersFile(data)
 		salvageRecords(data, "k")
 		_, _ = parseConsumerState(data)
@@ -263,7 +265,7 @@ func FuzzFormats(f *testing.F) {
 }
 
 // A newer stream of an application account with the name of ours does not take its place, and its own files are left alone.
-func TestCheckIgnoresApplicationAccounts(t *testing.T) {
+func TestAccountStreamDoesNotReplaceOurs(t *testing.T) {
 	f := newFixture(t, `,"max_bytes":1000000`)
 	f.check()
 	root := filepath.Join(f.dir, "jetstream")

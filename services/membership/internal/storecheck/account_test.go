@@ -1,0 +1,317 @@
+package storecheck
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"unibus.internal/bus/stream"
+)
+
+func withoutBlock(number int) func(*fixture) {
+	return func(f *fixture) { f.remove(f.stream(fmt.Sprintf("msgs/%d.blk", number))) }
+}
+
+// Certain damage sets the messages aside, with or without an earlier check. The consumers stay.
+func TestAccountDamageIsSetAside(t *testing.T) {
+	for name, damage := range map[string]func(*fixture){
+		"flipped bit":  func(f *fixture) { f.edit(f.stream("msgs/2.blk"), flipBit) },
+		"first record": func(f *fixture) { f.edit(f.stream("msgs/1.blk"), func(b []byte) []byte { b[30] ^= 1; return b }) },
+		"last record": func(f *fixture) {
+			f.edit(f.stream("msgs/3.blk"), func(b []byte) []byte { b[len(b)-20] ^= 1; return b })
+		},
+		"cut after record":  func(f *fixture) { f.edit(f.stream("msgs/2.blk"), keepRecords(5, 10)) },
+		"first block gone":  withoutBlock(1),
+		"middle block gone": withoutBlock(2),
+		"last block gone":   withoutBlock(3),
+		"compressed":        func(f *fixture) { f.compress(2); f.edit(f.stream("msgs/2.blk"), flipBit) },
+	} {
+		for _, retention := range []string{"limits", "workqueue"} {
+			for _, hasLedger := range []bool{true, false} {
+				f := newAccountFixture(t, `,"retention":"`+retention+`"`)
+				f.write(f.stream("obs/lone/o.dat"), encodeStartState(7))
+				if hasLedger && f.check() != (DamageNotice{}) {
+					t.Fatal("intact files have a notice")
+				}
+				damage(f)
+				n := f.check()
+				if n.State != StateQuarantined || !n.HasCopy() || exists(f.stream("msgs")) || !exists(f.stream("obs/lone/o.dat")) {
+					t.Errorf("%s, %s, ledger %v: %+v", name, retention, hasLedger, n)
+				}
+			}
+		}
+	}
+}
+
+// A block that the index names may have been removed since. Whatever may have done that, there is no verdict.
+func TestAccountRemovalIsNoDamage(t *testing.T) {
+	var deletions [][]byte
+	for seq := 1; seq <= 10; seq++ {
+		deletions = append(deletions, fmt.Appendf(nil, "\x06"+`{"seq":%d}`, seq))
+	}
+	newMessage := func(f *fixture) { f.logAfterSnapshot(messageOperation("any", 1)) }
+	for name, c := range map[string]struct {
+		config string
+		change func(*fixture)
+	}{
+		"acknowledged":      {`,"retention":"workqueue"`, func(f *fixture) { f.logAfterSnapshot(deletions...) }},
+		"in the snapshot":   {"", func(f *fixture) { f.snapshot(30, 11, 30) }},
+		"purged":            {"", func(f *fixture) { f.logAfterSnapshot([]byte("\x05{}")) }},
+		"an unknown entry":  {"", func(f *fixture) { f.logAfterSnapshot([]byte{99}) }},
+		"replaced":          {`,"max_msgs_per_subject":1`, newMessage},
+		"rolled up":         {`,"allow_rollup_hdrs":true`, newMessage},
+		"pushed out":        {`,"max_bytes":3000`, newMessage},
+		"expired":           {`,"max_age":300000000000`, func(f *fixture) { f.now = f.now.Add(5 * time.Minute) }},
+		"no interest":       {`,"retention":"interest"`, func(*fixture) {}},
+		"limits were lower": {"", func(f *fixture) { f.write(f.stream("meta.inf"), f.read(f.stream("meta.inf"))) }},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			f := newAccountFixture(t, c.config)
+			f.check()
+			c.change(f)
+			withoutBlock(1)(f)
+			if _, n := f.watch(newWatcher(f.open())); n != (DamageNotice{}) {
+				t.Errorf("%s, while the server runs: %+v", name, n)
+			}
+			if n := f.check(); n != (DamageNotice{}) {
+				t.Errorf("%s: %+v", name, n)
+			}
+		})
+	}
+}
+
+// A server that names a missing block in a later index believes that it has it, whatever the retention.
+func TestBlockThatIsNamedAgainIsLost(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newAccountFixture(t, `,"retention":"interest"`)
+		f.must(os.Chtimes(f.stream("msgs/index.db"), f.now, f.now))
+		w := newWatcher(f.open())
+		f.watch(w)
+		withoutBlock(2)(f)
+		for range 2 {
+			if _, n := f.watch(w); n != (DamageNotice{}) {
+				t.Fatalf("%+v", n)
+			}
+		}
+		f.must(os.Chtimes(f.stream("msgs/index.db"), f.now, f.now))
+		if _, n := f.watch(w); n.State != StateInUse || !n.Proven {
+			t.Errorf("%+v", n)
+		}
+	})
+}
+
+// Only damage in bytes that the check has read intact is proven. A program may have uploaded any other.
+func TestUploadedDamageIsNotProven(t *testing.T) {
+	for _, wasRead := range []bool{true, false} {
+		for name, damage := range map[string]func(*fixture){
+			"flipped": func(f *fixture) {
+				f.edit(f.stream("msgs/2.blk"), flipBit)
+				f.must(os.Chtimes(f.stream("msgs/2.blk"), f.now, f.now))
+			},
+			"gone": withoutBlock(2),
+		} {
+			synctest.Test(t, func(t *testing.T) {
+				f := newAccountFixture(t, "")
+				w := newWatcher(f.open())
+				if wasRead {
+					f.watch(w)
+				}
+				damage(f)
+				if _, n := f.watch(w); n.State != StateInUse || n.Proven != wasRead {
+					t.Errorf("%s, read before: %v: %+v", name, wasRead, n)
+				}
+			})
+		}
+	}
+}
+
+func TestAccountsHaveNoNoticesBeforeLevel10(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newAccountFixture(t, "")
+		f.setLevel(stream.Level9)
+		f.edit(f.stream("msgs/2.blk"), flipBit)
+		w := newWatcher(f.open())
+		if _, n := f.watch(w); n != (DamageNotice{}) || f.check() != (DamageNotice{}) || !exists(f.stream("msgs/2.blk")) {
+			t.Fatalf("%+v", n)
+		}
+		if err := f.open().MarkForQuarantine(t.Context(), f.id()); err == nil || !strings.Contains(err.Error(), "level 10") {
+			t.Errorf("mark: %v", err)
+		}
+		if names, _ := listDir(f.open().ledgerDir()); len(names) > 0 {
+			t.Errorf("an earlier release would read %v", names)
+		}
+		f.setLevel(stream.Level10)
+		f.remove(OrdersPath(f.open().report)) // a reboot
+		if _, n := f.watch(w); n.State != StateInUse {
+			t.Errorf("after the finish: %+v", n)
+		}
+	})
+}
+
+// The end is marked at every level, and only if the replica is known to have had it.
+func TestEndOfAnEmptiedAccountStream(t *testing.T) {
+	for name, c := range map[string]struct {
+		change   func(*fixture)
+		isMarked bool
+	}{
+		"the ledger knows": {func(f *fixture) { f.check(); f.remove(f.stream("msgs/index.db")); f.dropAllBlocks(nil) }, true},
+		"the index knows":  {func(f *fixture) { f.dropAllBlocks(make([]byte, 4096)) }, true},
+		"nothing knows":    {func(f *fixture) { f.remove(f.stream("msgs/index.db")); f.dropAllBlocks(nil) }, false},
+		"it was copying":   {func(f *fixture) { f.check(); f.snapshot(90, 40, 90); f.dropAllBlocks(nil) }, false},
+		"no newer block":   {func(f *fixture) { f.check(); f.dropAllBlocks(nil); withoutBlock(4)(f) }, false},
+		"its block is cut": {func(f *fixture) { f.check(); f.write(f.stream("msgs/3.blk"), nil) }, false},
+	} {
+		f := newAccountFixture(t, `,"retention":"interest"`)
+		f.setLevel(stream.Level9)
+		c.change(f)
+		n := f.check()
+		if _, highest := f.blocks(); n != (DamageNotice{}) || (highest >= 30) != c.isMarked {
+			t.Errorf("%s: %+v, and the blocks end at %d", name, n, highest)
+		}
+		if exists(f.stream("msgs/index.db")) {
+			t.Errorf("%s: the index stays, and the server would believe it", name)
+		}
+	}
+}
+
+// The nodes can order the mark only for a replica that lacked its end before the server started.
+func TestEndIsMarkedByOrder(t *testing.T) {
+	for name, c := range map[string]struct {
+		wasStopped bool
+		index      uint64
+		isMarked   bool
+	}{
+		"since the start":      {true, 30, true},
+		"its log has grown":    {true, 29, false},
+		"while the server ran": {false, 30, false},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			f := newAccountFixture(t, `,"retention":"workqueue"`)
+			f.remove(f.stream("msgs/index.db"))
+			f.dropAllBlocks(nil)
+			if c.wasStopped {
+				f.check()
+			}
+			if r, _ := f.watch(newWatcher(f.open())); (r.Stalled[f.id()] == 30) != c.wasStopped {
+				t.Errorf("%s: %+v", name, r)
+			}
+			f.orderWith(Order{Action: MarkEnd, Index: c.index})
+			for range 2 { // after the stop, and before the start
+				if n := f.check(); n != (DamageNotice{}) {
+					t.Errorf("%s: %+v", name, n)
+				}
+			}
+			if _, highest := f.blocks(); (highest == 30) != c.isMarked {
+				t.Errorf("%s: the blocks end at %d", name, highest)
+			}
+		})
+	}
+}
+
+// What a power cut does to messages that are not synced yet is no damage, also if the check first sees it beside the server.
+func TestUnsyncedEndOfAnAccountIsNoDamage(t *testing.T) {
+	for name, f := range map[string]func(*testing.T, string) *fixture{"three replicas": newAccountFixture, "one": newSingleFixture} {
+		synctest.Test(t, func(t *testing.T) {
+			f := f(t, "")
+			f.compress(1)
+			f.block(4, 31, 40)
+			f.edit(f.stream("msgs/4.blk"), func(b []byte) []byte { return append(b[:500], make([]byte, 3596)...) })
+			if n := f.check(); n != (DamageNotice{}) {
+				t.Errorf("%s: %+v", name, n)
+			}
+			if _, n := f.watch(newWatcher(f.open())); n != (DamageNotice{}) {
+				t.Errorf("%s, while the server starts: %+v", name, n)
+			}
+		})
+	}
+}
+
+// The only replica is never moved. Its notice ends with the stream, or for good on the operator's word.
+func TestSingleReplicaIsOnlyReported(t *testing.T) {
+	for name, c := range map[string]struct {
+		damage func(*fixture)
+		part   Part
+	}{
+		"flipped bit": {func(f *fixture) { f.edit(f.stream("msgs/2.blk"), flipBit) }, Messages},
+		"block gone":  {withoutBlock(2), Messages},
+		"emptied":     {func(f *fixture) { f.remove(f.stream("msgs")) }, Emptied},
+		"begun again": {func(f *fixture) { f.remove(f.stream("msgs")); f.now = f.now.Add(time.Hour); f.block(1, 1, 50) }, Emptied},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			f := newSingleFixture(t, "")
+			f.check()
+			c.damage(f)
+			if n := f.check(); n.State != StateUnrepaired || n.Part != c.part || len(f.kept("*/*")) > 0 {
+				t.Fatalf("%s: %+v", name, n)
+			}
+			f.must(f.open().Clear(t.Context(), f.id()))
+			if _, n := f.watch(newWatcher(f.open())); n != (DamageNotice{}) || f.check() != (DamageNotice{}) {
+				t.Errorf("%s, after the operator has accepted it: %+v", name, n)
+			}
+		})
+	}
+}
+
+// A notice is about one stream. It does not set a later one of the same name aside, nor a replica that has become the only one.
+func TestNoticeDoesNotOutliveItsStream(t *testing.T) {
+	for name, c := range map[string]struct {
+		settings string
+		want     State
+	}{
+		"made again":  {`{"num_replicas":1,"Created":"2026-02-02T00:00:00Z"}`, ""},
+		"scaled down": {`{"num_replicas":1,"Created":"2026-01-01T00:00:00Z"}`, StateUnrepaired},
+	} {
+		f := newAccountFixture(t, "")
+		f.check()
+		f.must(f.open().MarkForQuarantine(t.Context(), f.id()))
+		f.remove(f.raft(""))
+		f.write(f.stream("meta.inf"), []byte(c.settings))
+		if n := f.check(); n.State != c.want || !exists(f.stream("msgs/1.blk")) {
+			t.Errorf("%s: %+v", name, n)
+		}
+	}
+}
+
+// Two accounts may have a stream of the same name, which may be as long as the name of a file.
+func TestAccountStreamsAreKnownByAccountAndName(t *testing.T) {
+	f := newAccountFixture(t, "")
+	long := strings.Repeat("x", 255)
+	root := filepath.Join(f.dir, "jetstream")
+	for _, dir := range []string{filepath.Join(root, "APP_ci", "streams", testStream), filepath.Join(root, "APP_ci", "streams", long)} {
+		f.write(filepath.Join(dir, "meta.inf"), []byte(`{"num_replicas":1,"Created":"2026-01-01T00:00:00Z"}`))
+	}
+	f.write(filepath.Join(root, "APP_ci", "streams", long, "msgs", "1.blk"), []byte(compressedMagic+"no stream of S2"))
+	f.edit(f.stream("msgs/2.blk"), flipBit)
+	changed, err := f.open().Check(t.Context(), time.Minute)
+	f.must(err)
+	var ids []string
+	for _, n := range changed {
+		ids = append(ids, n.Stream)
+	}
+	if slices.Sort(ids); !slices.Equal(ids, []string{"ci/" + long, "shop/" + testStream}) {
+		t.Errorf("notices: %v", ids)
+	}
+}
+
+// Without a budget the check still reads the end of a stream. It leaves the rest to Watch, which finds the damage there.
+func TestCheckOfAnAccountIsBounded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newAccountFixture(t, "")
+		f.edit(f.stream("msgs/1.blk"), flipBit)
+		s := f.open()
+		f.must(s.findReplicas())
+		c := &replicaCheck{Store: s, replica: s.replicaOf(f.id()), reread: rereadAll}
+		f.must(c.runForAccount(&accountsCheck{isJudged: true, changedLeft: 1}))
+		if blocks := c.replica.Blocks; c.notice != (DamageNotice{}) || len(blocks) != 2 || blocks[0].Index != 2 {
+			t.Fatalf("%+v, after reading %+v", c.notice, blocks)
+		}
+		if _, n := f.watch(newWatcher(f.open())); n.State != StateInUse {
+			t.Errorf("%+v", n)
+		}
+	})
+}

@@ -1,0 +1,242 @@
+package accounts
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"unibus.internal/test/cluster"
+	"unibus.internal/test/tier"
+)
+
+// Whatever happens to the files of a stopped node, its replicas are whole before they can lead, and so is a node that copies from
+// them. The damage is reported, apart from a lost end that the replica simply copies again.
+func TestAccountDamageMatrix(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	s := startDamageSite(t)
+	damages := map[string]string{}
+	want := map[string]string{}
+	for kind := range damageKinds {
+		for _, how := range []string{"rot", "cut", "cutend", "gone", "goneend", "snapshot"} {
+			name := kind + "_" + how
+			if name == "interest_gone" { // see TestAccountReplicaThatDiffers
+				continue
+			}
+			s.create(name, kind, 3)
+			damages[name] = how
+			if name != "interest_cutend" && name != "interest_goneend" {
+				want[name] = "set_aside"
+			}
+		}
+	}
+	s.create("untouched", "queue", 3)
+	s.Term(3)
+	for name, how := range damages {
+		s.damage(3, name, how)
+	}
+	s.StartNode(3)
+	s.waitForNotices(3, want)
+	s.waitHealthy()
+	s.waitForWarning("n3: its replica of shop/queue_gone was damaged, and is replaced", "cluster refill n3 --stream shop/queue_gone")
+	s.wantWholeOn(3, s.streams()...)
+
+	s.replaceDisk(1)
+	s.wantWholeOn(1, s.streams()...)
+	for _, name := range []string{"limits_rot", "queue_gone", "bucket_cut", "interest_goneend"} {
+		if got := s.take(name, "all", storedMessages); !slices.Equal(got, slices.Sorted(maps.Keys(s.content[name]))) {
+			t.Errorf("the consumer of %s got %v", name, got)
+		}
+	}
+	s.clearNotices(3)
+	s.waitForNoWarning()
+	if wanted := map[int]int{3: 1}; !maps.Equal(s.restarts, wanted) { // for the Raft logs, which only an order discards
+		t.Errorf("restarts by node: %v, want %v", s.restarts, wanted)
+	}
+}
+
+// A running leader finds its damage, hands over, and restarts its server to replace the replica.
+func TestAccountDamageOfARunningLeader(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	s := startDamageSite(t)
+	damages := map[string]string{}
+	for _, kind := range []string{"limits", "queue", "bucket", "compressed"} {
+		for _, how := range []string{"flip", "cut", "gone"} {
+			s.create(kind+"_"+how, kind, 3)
+			damages[kind+"_"+how] = how
+		}
+	}
+	s.waitChecked(2)
+	s.Term(2) // so that it writes its indexes and snapshots
+	s.StartNode(2)
+	s.waitHealthy()
+	s.wantWholeOn(2, s.streams()...)
+	want := map[string]string{}
+	for name, how := range damages {
+		s.damage(2, name, how)
+		want[name] = "set_aside"
+	}
+	s.waitForNotices(2, want)
+	s.waitHealthy()
+	s.wantWholeOn(2, s.streams()...)
+	s.replaceDisk(3)
+	s.wantWholeOn(3, s.streams()...)
+	if wanted := map[int]int{2: 1}; !maps.Equal(s.restarts, wanted) {
+		t.Errorf("restarts by node: %v, want %v", s.restarts, wanted)
+	}
+}
+
+// No damage of a consumer's files makes it skip a message. A consumer with one replica keeps its position when the messages
+// beside it are replaced.
+func TestAccountConsumersSurviveDamage(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	s := startDamageSite(t)
+	const done = 40
+	state := func(name string) string { return filepath.Join(s.streamDir(3, name), "obs", "all", "o.dat") }
+	damages := map[string]func(name string){
+		"gone":       func(name string) { noError(t, os.Remove(state(name))) },
+		"unreadable": func(name string) { s.editFile(state(name), true, func(b []byte) []byte { return b[:3] }) },
+		"ahead": func(name string) { // its ack floor and its newest delivery, each with both numbers
+			s.editFile(state(name), true, func(b []byte) []byte { return append(b[:2], 80, 80, 80, 80, 0, 0) })
+		},
+		"log": func(name string) {
+			s.editFile(filepath.Join(s.raftDir(3, name, "all"), "msgs", "1.blk"), true, withFlippedBit)
+		},
+	}
+	for _, kind := range []string{"limits", "queue"} {
+		for how := range damages {
+			s.create(kind+"_"+how, kind, 3)
+			s.take(kind+"_"+how, "all", done)
+		}
+	}
+	s.create("beside", "limits", 3)
+	lone := s.createConsumerOn(3, "beside")
+	s.take("beside", lone, done)
+
+	s.Term(3)
+	want := map[string]string{"beside": "set_aside"}
+	for _, kind := range []string{"limits", "queue"} {
+		for how, damage := range damages {
+			damage(kind + "_" + how)
+		}
+		want[kind+"_unreadable"] = "set_aside"
+		want[kind+"_log"] = "set_aside"
+	}
+	s.damage(3, "beside", "gone")
+	s.StartNode(3)
+	s.waitForNotices(3, want)
+	s.waitHealthy()
+	var rest []uint64
+	for seq := uint64(done + 1); seq <= storedMessages; seq++ {
+		rest = append(rest, seq)
+	}
+	for _, name := range s.streams() {
+		consumer := lone
+		if name != "beside" {
+			consumer = "all"
+			s.moveConsumerLeader(name, 3)
+		}
+		if got := s.take(name, consumer, storedMessages); !slices.Equal(got, rest) {
+			t.Errorf("the consumer of %s got %v after %d", name, got, done)
+		}
+	}
+}
+
+// createConsumerOn creates consumers with one replica until one is on a node, and returns its name.
+func (s *damageSite) createConsumerOn(node int, stream string) (name string) {
+	s.t.Helper()
+	attempt := 0
+	s.wait("a consumer on "+s.Node(node), func(ctx context.Context) error {
+		attempt++
+		name = fmt.Sprint("lone", attempt)
+		c, err := s.js.CreateConsumer(ctx, stream, jetstream.ConsumerConfig{Durable: name, Replicas: 1})
+		if err != nil || c.CachedInfo().Cluster.Leader == s.Node(node) {
+			return err
+		}
+		return fmt.Errorf("it is on %s (%w)", c.CachedInfo().Cluster.Leader, s.js.DeleteConsumer(ctx, stream, name))
+	})
+	return name
+}
+
+func (s *damageSite) moveConsumerLeader(stream string, node int) {
+	s.t.Helper()
+	s.wait(s.Node(node)+" to lead the consumer of "+stream, func(ctx context.Context) error {
+		c, err := s.js.Consumer(ctx, stream, "all")
+		if err != nil || c.CachedInfo().Cluster.Leader == s.Node(node) {
+			return err
+		}
+		request := fmt.Appendf(nil, `{"placement":{"preferred":%q}}`, s.Node(node))
+		_, err = s.js.Conn().RequestWithContext(ctx, "$JS.API.CONSUMER.LEADER.STEPDOWN."+stream+".all", request)
+		return fmt.Errorf("%s leads it (%w)", c.CachedInfo().Cluster.Leader, err)
+	})
+}
+
+// If all three replicas are damaged, the nodes recover the stream from the one that has lost least.
+func TestAccountStreamDamagedOnAllNodes(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	s := startDamageSite(t)
+	s.create("ORDERS", "limits", 3)
+	for _, i := range s.Nodes() {
+		s.waitChecked(i)
+	}
+	for _, i := range s.Nodes() {
+		s.Term(i)
+	}
+	for i, how := range map[int]string{1: "cut", 2: "rot", 3: "cut"} {
+		s.damage(i, "ORDERS", how)
+	}
+	for _, i := range s.Nodes() {
+		s.StartNode(i)
+	}
+	s.waitForWarning("n2: its replica of shop/ORDERS", "the nodes have recovered the stream from it")
+	s.waitHealthy()
+	for _, i := range s.Nodes() {
+		moveLeader(t, s.js, "ORDERS", s.Node(i))
+		if lacked := s.lacks("ORDERS"); len(lacked) != 1 {
+			t.Errorf("n%d lacks %v, want only the message with the flipped bit", i, lacked)
+		}
+	}
+}
+
+// A loss that no check of one node can be certain of is a warning with a command. The node hands over, and restarts nothing.
+func TestAccountReplicaThatDiffers(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	s := startDamageSite(t)
+	s.create("EVENTS", "interest", 3)
+	s.Term(3)
+	s.damage(3, "EVENTS", "gone")
+	s.StartNode(3)
+	s.waitHealthy()
+	moveLeader(t, s.js, "EVENTS", "n3")
+	s.waitForWarning("n3: its replica of shop/EVENTS differs from the others", "cluster refill n3 --stream shop/EVENTS")
+	s.wait("n3 to hand over", func(context.Context) error {
+		if s.leaderOf("EVENTS") == 3 {
+			return fmt.Errorf("it leads")
+		}
+		return nil
+	})
+	s.replaceDisk(1)
+	s.wantWholeOn(1, "EVENTS")
+	if len(s.restarts) > 0 || len(s.notices(3)) > 0 {
+		t.Errorf("restarts %v, notices %v", s.restarts, s.notices(3))
+	}
+
+	noError(t, s.storeCommand(3, "mark", "EVENTS"))
+	s.Term(3, cluster.NATS)
+	s.StartNode(3, cluster.NATS)
+	s.waitHealthy()
+	s.waitForNotices(3, map[string]string{"EVENTS": "set_aside"})
+	s.clearNotices(3)
+	s.waitForNoWarning()
+	s.wantWholeOn(3, "EVENTS")
+}

@@ -1,0 +1,50 @@
+package controls
+
+// accountDamageControls keep the streams of application accounts alive and whole, and keep their programs from harming the nodes.
+var accountDamageControls = []Control{
+	{
+		"account-end-mark", "after a power cut no replica of an account's emptied stream can be elected",
+		[]Edit{{storeCheck + "/account_inspect.go", "if in.serverStopped && len(in.findings) == 0 && in.hasOnlyLostItsMarker(highest) {", "if false {"}},
+		[]Test{{Dir: storeCheck, Name: "TestEndOfAnEmptiedAccountStream"}},
+	},
+	{
+		"account-copying", "a replica that was still copying counts the rest of its stream as deleted",
+		[]Edit{{storeCheck + "/account_inspect.go", "if !hadEnd || len(blocks) == 0 {", "if (!hadEnd && false) || len(blocks) == 0 {"}},
+		[]Test{{Dir: storeCheck, Name: "TestEndOfAnEmptiedAccountStream"}},
+	},
+	{
+		"account-index", "a replica of an account that has lost a block leads, and the others lose it too",
+		[]Edit{{storeCheck + "/account_losses.go", "if isLost {", "if false && isLost {"}},
+		[]Test{{Dir: storeCheck, Name: "TestAccountDamageIsSetAside"}},
+	},
+	{
+		"account-removals", "the acknowledgements of a work queue set its replicas aside",
+		[]Edit{{storeCheck + "/account_losses.go", " || c.deleted[seq] || ", " || "}},
+		[]Test{{Dir: storeCheck, Name: "TestAccountRemovalIsNoDamage"}},
+	},
+	{
+		"account-level", "an older node gets a notice that it takes for one about a room",
+		[]Edit{{storeCheck + "/account_replicas.go", "stream.Level(level) >= stream.Level10", "stream.Level(level) >= stream.Level9"}},
+		[]Test{{Dir: storeCheck, Name: "TestAccountsHaveNoNoticesBeforeLevel10"}},
+	},
+	{
+		"account-last-copy", "the only replica of a stream is set aside",
+		[]Edit{{storeCheck + "/account_check.go", `if !a.isJudged || !r.isRepairable() || r.raftDir == "" {`, "if !a.isJudged {"}},
+		[]Test{{Dir: storeCheck, Name: "TestSingleReplicaIsOnlyReported"}},
+	},
+	{
+		"account-restart", "a program restarts a server by uploading a damaged block",
+		[]Edit{{nodeHealth + "/account_recovery.go", "(notice.Proven && isWorthTheLoss)", "isWorthTheLoss"}},
+		[]Test{{Dir: nodeHealth, Name: "TestProgramsCannotRestartAServer"}},
+	},
+	{
+		"account-gate", "a program blocks rollouts by uploading a damaged block",
+		[]Edit{{nodeHealth + "/account_recovery.go", "(d.Proven && d.State == storecheck.StateInUse)", "d.State == storecheck.StateInUse"}},
+		[]Test{{Dir: nodeHealth, Name: "TestProgramsCannotCloseTheGate"}},
+	},
+	{
+		"account-end-order", "the nodes give up messages that one of them still has",
+		[]Edit{{nodeHealth + "/account_recovery.go", "!all.any(hasWhatItLacks) {", "(true || !all.any(hasWhatItLacks)) {"}},
+		[]Test{{Dir: nodeHealth, Name: "TestEndIsMarkedOnlyIfNoNodeHasIt"}},
+	},
+}
