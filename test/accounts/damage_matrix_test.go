@@ -2,6 +2,7 @@ package accounts
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"os"
@@ -16,7 +17,7 @@ import (
 )
 
 // Whatever happens to the files of a stopped node, its replicas are whole before they can lead, and so is a node that copies from
-// them. The damage is reported, apart from a lost end that the replica simply copies again.
+// them. The damage is reported.
 func TestAccountDamageMatrix(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
@@ -26,14 +27,9 @@ func TestAccountDamageMatrix(t *testing.T) {
 	for kind := range damageKinds {
 		for _, how := range []string{"rot", "cut", "cutend", "gone", "goneend", "snapshot"} {
 			name := kind + "_" + how
-			if name == "interest_gone" { // see TestAccountReplicaThatDiffers
-				continue
-			}
 			s.create(name, kind, 3)
 			damages[name] = how
-			if name != "interest_cutend" && name != "interest_goneend" {
-				want[name] = "set_aside"
-			}
+			want[name] = "set_aside"
 		}
 	}
 	s.create("untouched", "queue", 3)
@@ -93,8 +89,8 @@ func TestAccountDamageOfARunningLeader(t *testing.T) {
 	}
 }
 
-// No damage of a consumer's files makes it skip a message. A consumer with one replica keeps its position when the messages
-// beside it are replaced.
+// No damage of a consumer's files makes it skip a message. One with a single replica gets all messages again when those
+// beside it are replaced, and the node says so.
 func TestAccountConsumersSurviveDamage(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
@@ -138,15 +134,15 @@ func TestAccountConsumersSurviveDamage(t *testing.T) {
 	for seq := uint64(done + 1); seq <= storedMessages; seq++ {
 		rest = append(rest, seq)
 	}
-	for _, name := range s.streams() {
-		consumer := lone
-		if name != "beside" {
-			consumer = "all"
-			s.moveConsumerLeader(name, 3)
-		}
-		if got := s.take(name, consumer, storedMessages); !slices.Equal(got, rest) {
+	for _, name := range slices.DeleteFunc(s.streams(), func(name string) bool { return name == "beside" }) {
+		s.moveConsumerLeader(name, 3)
+		if got := s.take(name, "all", storedMessages); !slices.Equal(got, rest) {
 			t.Errorf("the consumer of %s got %v after %d", name, got, done)
 		}
+	}
+	s.waitForWarning("in shop/beside, consumers with one replica get all messages again: " + lone + ", which had finished up to message 40")
+	if got := s.take("beside", lone, storedMessages); len(got) != storedMessages {
+		t.Errorf("the consumer with one replica got %v", got)
 	}
 }
 
@@ -212,21 +208,23 @@ func TestAccountReplicaThatDiffers(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
 	s := startDamageSite(t)
-	s.create("EVENTS", "interest", 3)
+	s.create("EVENTS", "queue", 3)
 	s.Term(3)
 	s.damage(3, "EVENTS", "gone")
+	noError(t, os.Remove(filepath.Join(s.streamDir(3, "EVENTS"), "msgs", "index.db")))
 	s.StartNode(3)
 	s.waitHealthy()
 	moveLeader(t, s.js, "EVENTS", "n3")
 	s.waitForWarning("n3: its replica of shop/EVENTS differs from the others", "cluster refill n3 --stream shop/EVENTS")
 	s.wait("n3 to hand over", func(context.Context) error {
 		if s.leaderOf("EVENTS") == 3 {
-			return fmt.Errorf("it leads")
+			return errors.New("it leads")
 		}
 		return nil
 	})
-	s.replaceDisk(1)
-	s.wantWholeOn(1, "EVENTS")
+	follower := 3 - s.leaderOf("EVENTS") // the other one of n1 and n2
+	s.replaceDisk(follower)
+	s.wantWholeOn(follower, "EVENTS")
 	if len(s.restarts) > 0 || len(s.notices(3)) > 0 {
 		t.Errorf("restarts %v, notices %v", s.restarts, s.notices(3))
 	}

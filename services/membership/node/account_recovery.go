@@ -109,7 +109,7 @@ func (n *Node) troubledAccountStreamsLocked() (ids []string) {
 	return ids[:min(len(ids), maxNotices)]
 }
 
-// stepDownInterval is the pause after an attempt to give up the leadership in an account. Each is a login in the audit log.
+// stepDownInterval is the pause after a failed attempt to give up the leadership in an account. Each is a login in the audit log.
 const stepDownInterval = 5 * time.Second
 
 // stepDownInAccounts is stepDownDamaged for application accounts, until ctx ends. It has its own goroutine, because it needs the auth
@@ -122,8 +122,11 @@ func (n *Node) stepDownInAccounts(ctx context.Context) {
 			if successor == "" {
 				continue
 			}
-			pause = stepDownInterval
-			n.logStepDown(r.FullName(), successor, n.stepDownInAccount(ctx, r, successor))
+			err := n.stepDownInAccount(ctx, r, successor)
+			n.logStepDown(r.FullName(), successor, err)
+			if err != nil {
+				pause = stepDownInterval
+			}
 		}
 	}
 }

@@ -47,6 +47,11 @@ func storeWarnings(node string, r storecheck.Report) (out []bus.NodeFault) {
 			continue
 		}
 		out = append(out, bus.NodeFault{What: describeNotice(d), Next: refillCommand(node, d.Stream)})
+		if d.Rewound != "" {
+			out = append(out, bus.NodeFault{
+				What: fmt.Sprintf("in %s, consumers with one replica get all messages again: %s", d.Stream, d.Rewound), Next: accountsHelpCommand,
+			})
+		}
 		if d.Skipped != "" {
 			out = append(out, bus.NodeFault{
 				What: fmt.Sprintf("in %s, %s", d.Stream, d.Skipped),

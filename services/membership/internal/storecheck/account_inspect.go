@@ -206,6 +206,7 @@ func (in *inspection) checkAccountBlocks() {
 			continue
 		}
 		d := in.describeFault(b, max(b.Highest, highestSeq(blocks[:i])))
+		d.lostBytes = weigh(in.countLost(b, d))
 		d.isProven = was.Fault == "" && was.File.sameFile(b.File) && b.Valid < was.Valid
 		in.findings = append(in.findings, d)
 	}

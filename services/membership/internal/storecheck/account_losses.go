@@ -55,13 +55,28 @@ func (in *inspection) checkIndexedBlocks() error {
 			isLost = isLost || isNamedAgain
 		}
 		if isLost {
-			in.findings = append(in.findings, damage{
-				part: Messages, description: description, isProven: wasIntact, lostBytes: int64(named.messages) * recordHeaderLen,
-			})
+			lost := min(named.messages, named.newest-now.Highest)
+			in.findings = append(in.findings, damage{part: Messages, description: description, isProven: wasIntact, lostBytes: weigh(lost)})
 		}
 	}
 	in.app.absent = absent
 	return nil
+}
+
+// weigh returns the lostBytes of a number of messages. The sizes of lost messages are not always known, so all count the same.
+func weigh(messages uint64) int64 { return int64(messages) * recordHeaderLen }
+
+// countLost returns the number of messages that a block with an invalid record has lost. d is the description of that fault.
+func (in *inspection) countLost(b block, d damage) (messages uint64) {
+	for _, r := range d.lost {
+		messages += r.Last + 1 - r.First
+	}
+	for _, named := range in.account.index.blocks {
+		if named.index == b.Index && named.newest > d.lostKnownThrough {
+			messages += named.newest - d.lostKnownThrough
+		}
+	}
+	return messages
 }
 
 // isCertainlyLost reports whether nothing can have removed a message that the index names in a block, and that the block lacks
@@ -78,12 +93,13 @@ func (in *inspection) isCertainlyLost(named indexedBlock, now, was block) (bool,
 	}
 	mayHaveExpired := named.hasTimers || was.HasTTL || config.mayHaveExpired(oldest, in.now)
 	isReconfigured := in.nextLedger.App.ConfiguredAt >= indexedAt.UnixNano()
+	removesWithoutLog := config.Retention == "interest" // each replica removes by itself what no consumer wants
 	switch {
 	case mayHaveExpired, isReconfigured:
 		return false, nil
 	case in.raftDir == "":
 		return in.isUntouchedSinceIndex(named), nil
-	case config.Retention == "interest": // each replica removes by itself what no consumer wants
+	case removesWithoutLog && !in.isUntouchedSinceIndex(named):
 		return false, nil
 	}
 	isCopying := in.account.index.lastSeq < in.snapshot.lastSeq && named.newest > in.account.highest()
@@ -97,7 +113,14 @@ func (in *inspection) isCertainlyLost(named indexedBlock, now, was block) (bool,
 	if err != nil {
 		return false, err
 	}
+	if removesWithoutLog && !log.isEmpty() { // the server has crashed, and may have lost the tombstones
+		return false, nil
+	}
 	return slices.ContainsFunc(lacked, func(seq uint64) bool { return !log.mayRemove(seq, config.streamConfig) }), nil
+}
+
+func (c *logChanges) isEmpty() bool {
+	return !c.hasUnknownEntry && c.messages == 0 && len(c.deleted) == 0 && len(c.purgeFilters) == 0
 }
 
 // mayRemove reports whether an entry of the log may have removed a message, of which only the sequence number is known.
@@ -106,9 +129,9 @@ func (c *logChanges) mayRemove(seq uint64, config streamConfig) bool {
 	return c.hasUnknownEntry || c.deleted[seq] || len(c.purgeFilters) > 0 || (isDisplacedByNew && c.messages > 0)
 }
 
-// isUntouchedSinceIndex reports whether a stopped stream with one replica shows no sign of having changed since its index. Such a
-// stream has no log. But the server writes a tombstone for each message that it removes, except for the last one of a block, and
-// begins a new block before it removes the newest.
+// isUntouchedSinceIndex reports whether the blocks of a stopped server show no sign of a removal since its index. It is for
+// removals that no log records. The server writes a tombstone for each message that it removes, except for the last one of a block,
+// and begins a new block before it removes the newest.
 func (in *inspection) isUntouchedSinceIndex(named indexedBlock) bool {
 	a := &in.account
 	for index := range a.exists {

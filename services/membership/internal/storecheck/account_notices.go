@@ -1,8 +1,11 @@
 package storecheck
 
 import (
+	"fmt"
 	"os"
+	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -75,4 +78,25 @@ func (n DamageNotice) withUnrepaired(in *inspection) DamageNotice {
 func (in *inspection) hasUnreportedFindings() bool {
 	return len(in.App.Reported) < maxReported &&
 		slices.ContainsFunc(in.findings, func(d damage) bool { return !slices.Contains(in.App.Reported, d.description) })
+}
+
+// describeLoneConsumers names the durable consumers that have their only replica beside a stream, with their positions. The server
+// moves such a consumer back to the start when it finds the stream empty. It returns "" if there are none.
+func describeLoneConsumers(streamDir string) string {
+	const maxNamed = 5
+	names, _ := listDir(filepath.Join(streamDir, "obs")) // what cannot be read is not named
+	var lone []string
+	for _, name := range names {
+		dir := filepath.Join(streamDir, "obs", name)
+		config, _ := readConsumerConfig(dir)
+		data, _ := os.ReadFile(filepath.Join(dir, stateFile))
+		state, _ := parseConsumerState(data)
+		if config.Replicas == 1 && config.Durable != "" && state.delivered.stream > 0 {
+			lone = append(lone, fmt.Sprintf("%s, which had finished up to message %d", name, state.ackFloor.stream))
+		}
+	}
+	if len(lone) > maxNamed {
+		lone = append(lone[:maxNamed], fmt.Sprintf("%d more", len(lone)-maxNamed))
+	}
+	return strings.Join(lone, "; ")
 }

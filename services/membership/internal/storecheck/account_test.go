@@ -31,7 +31,7 @@ func TestAccountDamageIsSetAside(t *testing.T) {
 		"last block gone":   withoutBlock(3),
 		"compressed":        func(f *fixture) { f.compress(2); f.edit(f.stream("msgs/2.blk"), flipBit) },
 	} {
-		for _, retention := range []string{"limits", "workqueue"} {
+		for _, retention := range []string{"limits", "workqueue", "interest"} {
 			for _, hasLedger := range []bool{true, false} {
 				f := newAccountFixture(t, `,"retention":"`+retention+`"`)
 				f.write(f.stream("obs/lone/o.dat"), encodeStartState(7))
@@ -67,7 +67,8 @@ func TestAccountRemovalIsNoDamage(t *testing.T) {
 		"rolled up":         {`,"allow_rollup_hdrs":true`, newMessage},
 		"pushed out":        {`,"max_bytes":3000`, newMessage},
 		"expired":           {`,"max_age":300000000000`, func(f *fixture) { f.now = f.now.Add(5 * time.Minute) }},
-		"no interest":       {`,"retention":"interest"`, func(*fixture) {}},
+		"no interest":       {`,"retention":"interest"`, func(f *fixture) { f.write(f.stream("msgs/4.blk"), encodeTombstone(blockKey(testStream, 4), 9, 1)) }},
+		"a lost tombstone":  {`,"retention":"interest"`, newMessage},
 		"limits were lower": {"", func(f *fixture) { f.write(f.stream("meta.inf"), f.read(f.stream("meta.inf"))) }},
 	} {
 		synctest.Test(t, func(t *testing.T) {

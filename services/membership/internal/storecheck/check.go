@@ -223,6 +223,9 @@ func (c *replicaCheck) planCopy(in *inspection, withLog bool) (err error) {
 	n := c.notice
 	if !n.HasCopy() {
 		n.Copy.Snapshot = in.snapshot.index
+		if in.isOfApp() {
+			n.Rewound = describeLoneConsumers(in.streamDir)
+		}
 		if n.Copy.Dir, err = c.freeDir(n.Stream, c.replica.movedPaths(withLog)); err != nil {
 			return err
 		}

@@ -84,6 +84,7 @@ func (s consumerState) oldestPending() (oldest uint64) {
 // consumerConfig is the meta.inf of a consumer.
 type consumerConfig struct {
 	Created       time.Time
+	Durable       string `json:"durable_name"`
 	DeliverPolicy string `json:"deliver_policy"`
 	StartSeq      uint64 `json:"opt_start_seq"`
 	Replicas      int    `json:"num_replicas"`

@@ -163,9 +163,6 @@ func (in *inspection) describeFault(b block, before uint64) damage {
 	d := damage{part: Messages, description: fmt.Sprintf("%s: %s, at byte %d", b.name(), b.Fault, b.Valid)}
 	rest := in.salvageAfterFault(b)
 	d.lostBytes = b.File.Size - b.Valid - int64(len(rest.data))
-	if b.Compressed { // the size of the file says nothing about its records
-		d.lostBytes = b.File.Size
-	}
 	last := max(before+1, blockAt(in.Blocks, b.Index).Last)
 	for _, seq := range rest.seqs {
 		last = max(last, seq)

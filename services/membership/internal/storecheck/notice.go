@@ -43,8 +43,9 @@ type DamageNotice struct {
 	Preserved bool `json:"preserved,omitempty"` // this replica was not suspected, but another one was chosen
 
 	// Only streams of application accounts have these.
-	Created time.Time `json:"created,omitzero"` // of the stream, which a new one of the same name does not share
-	Proven  bool      `json:"proven,omitempty"` // no program can have caused the damage, so the server may restart for it
+	Created time.Time `json:"created,omitzero"`  // of the stream, which a new one of the same name does not share
+	Proven  bool      `json:"proven,omitempty"`  // no program can have caused the damage, so the server may restart for it
+	Rewound string    `json:"rewound,omitempty"` // the consumers that have lost their position with the replica
 
 	Exposure *Exposure `json:"exposure,omitempty"` // until the consumers have been checked
 	Skipped  string    `json:"skipped,omitempty"`  // what consumers may have skipped for good

@@ -28,8 +28,8 @@ func (r *replica) messagePaths() []movedPath {
 	if !r.isOfApp() {
 		return []movedPath{{"stream", r.streamDir}}
 	}
-	// The consumers stay, because one with a single replica has no other copy of its state. Without the settings the server does not
-	// load the stream, and makes it again.
+	// The consumers stay: one with a single replica then gets the messages again, and would otherwise skip them if it had begun with
+	// new ones. Without the settings the server does not load the stream, and makes it again.
 	return []movedPath{
 		{"settings", filepath.Join(r.streamDir, "meta.inf")},
 		{"settings-sum", filepath.Join(r.streamDir, "meta.sum")},
