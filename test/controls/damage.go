@@ -33,6 +33,11 @@ var damageControls = []Control{
 		[]Test{{Dir: "test/power", Name: "TestBlocksThatEndInZeros", WantMessage: "has messages twice"}},
 	},
 	{
+		"compressed-replay", "after a crash the servers destroy a block of a compressed stream, on every node",
+		[]Edit{{storeCheck + "/crash.go", "return in.protectCompressed()", "return false, nil"}},
+		[]Test{{Dir: storeCheck, Name: "TestCheckProtectsCompressedBlocks"}},
+	},
+	{
 		"log-by-order", "nodes with the same wrong verdict discard their logs, and elect an empty replica",
 		[]Edit{{storeCheck + "/check.go", "case c.order.Action == Replace && c.order.Found.Equal(n.Found):", "case true:"}},
 		[]Test{{Dir: storeCheck, Name: "TestLogIsDiscardedOnlyByOrder"}},

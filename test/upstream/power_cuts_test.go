@@ -1,6 +1,7 @@
 package upstream
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -9,6 +10,8 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/tier"
@@ -118,6 +121,104 @@ func TestStreamWithoutItsLastTombstoneHasNoLeader(t *testing.T) {
 	if counts := r.waitMessages(); r.stored != 2 || slices.Max(counts) != 1 {
 		t.Errorf("the next message is number %d, and the servers have %v", r.stored, counts)
 	}
+}
+
+// The server can forget that it has deleted a message, in all but its index, which a crash makes useless. So the message is back,
+// unless a Raft log deletes it again. The manual says this of streams with one replica. If the test fails, it need not any more.
+func TestDeletedMessageReturnsAfterCrash(t *testing.T) {
+	tier.Long(t)
+	for _, c := range []struct {
+		name  string
+		first uint64 // is deleted before 3 and 4
+		want  []uint64
+	}{
+		{"a block goes with the tombstone of the oldest message", 1, []uint64{1, 2, 5}},
+		{"a block stays for a tombstone, and its last message gets none", 2, []uint64{1, 4, 5}},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
+			r := &damagedRoom{servers: start(t, 1, "jetstream { store_dir: '$STORE', sync_interval: always }\n"), t: t}
+			ctx, js := t.Context(), r.js(0)
+			s, err := js.CreateStream(ctx, jetstream.StreamConfig{Name: "ROOM", MaxBytes: 120_000}) // in blocks of 32 kB
+			if err != nil {
+				t.Fatal(err)
+			}
+			publish := func() error {
+				_, err := js.Publish(ctx, "ROOM", make([]byte, 15_000))
+				return err
+			}
+			err = errors.Join( // a line for each block
+				publish(), publish(),
+				publish(), s.DeleteMsg(ctx, c.first), publish(),
+				publish(), s.DeleteMsg(ctx, 3), s.DeleteMsg(ctx, 4),
+			)
+			if err != nil {
+				t.Fatal(err)
+			}
+			_ = r.cmds[0].Process.Kill()
+			_ = r.cmds[0].Wait()
+			r.restart(0)
+			if s, err = r.js(0).Stream(ctx, "ROOM"); err != nil {
+				t.Fatal(err)
+			}
+			var stored []uint64
+			for seq := uint64(1); seq <= 5; seq++ {
+				if _, err := s.GetMsg(ctx, seq); err == nil {
+					stored = append(stored, seq)
+				}
+			}
+			if !slices.Equal(stored, c.want) {
+				t.Errorf("the stream has %v, want %v", stored, c.want)
+			}
+		})
+	}
+}
+
+// To replay its log after a crash, the server cuts the block with the snapshot's last message. It has forgotten that this block is
+// compressed, cuts the file at the uncompressed offset, and so destroys it, on every server. The check of the store therefore
+// decompresses that block first. If the test fails, the server no longer needs the help.
+func TestReplayDestroysCompressedBlock(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	r := &damagedRoom{servers: start(t, 3, "jetstream { store_dir: '$STORE', sync_interval: always }\n"), t: t}
+	createReplicatedStream(t, r.js(0), jetstream.StreamConfig{Name: "ROOM", MaxBytes: 120_000, Compression: jetstream.S2Compression})
+	publish := func(upTo uint64) {
+		js := r.js(0)
+		cluster.WaitFor(t, time.Minute, "messages to be stored", func() error {
+			for r.stored < upTo {
+				ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+				ack, err := js.Publish(ctx, "ROOM", make([]byte, 3000))
+				if cancel(); err != nil {
+					return err
+				}
+				r.stored = ack.Sequence
+			}
+			return nil
+		})
+		r.waitMessages()
+	}
+	waitForBlocks := func(what string, isWanted func(block []byte) bool) {
+		cluster.WaitFor(t, time.Minute, what, func() error {
+			for i := range 3 {
+				if block, _ := os.ReadFile(r.path(i, "BUS/streams/ROOM/msgs/1.blk")); !isWanted(block) {
+					return fmt.Errorf("server %d has %d bytes: %.20q", i, len(block), block)
+				}
+			}
+			return nil
+		})
+	}
+	isCompressed := func(block []byte) bool { return bytes.HasPrefix(block, []byte("cmp")) }
+	publish(3)
+	r.restartCleanly() // writes a snapshot
+	publish(15)        // in blocks of 32 kB
+	waitForBlocks("the first block to be compressed", isCompressed)
+	r.crash()
+	for i := range 3 {
+		r.restart(i)
+	}
+	waitForBlocks("the compressed files to be filled up with zeros", func(block []byte) bool {
+		return isCompressed(block) && bytes.Contains(block, make([]byte, 5000))
+	})
 }
 
 func (r *damagedRoom) restartCleanly() {

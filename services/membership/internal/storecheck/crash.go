@@ -1,7 +1,6 @@
 package storecheck
 
 import (
-	"errors"
 	"os"
 	"path/filepath"
 )
@@ -19,10 +18,15 @@ func (in *inspection) mendCrash() (changed bool, err error) {
 	if in.streamDir != "" && err == nil && !isIndexNeeded {
 		err = dropMisleadingIndex(in.streamDir, in.nextLedger.Blocks)
 	}
-	if err != nil || !in.lacksMarker {
+	switch {
+	case err != nil:
 		return false, err
+	case in.lacksMarker:
+		return true, in.markEnd()
+	case in.isOfApp():
+		return in.protectCompressed()
 	}
-	return true, in.markEnd()
+	return false, nil
 }
 
 // dropMisleadingIndex makes the server read the blocks in dir again if one has an invalid end. It would otherwise take
@@ -49,6 +53,14 @@ func (in *inspection) mayCutFault(b block) bool {
 // markEnd writes the block that marks the snapshot's last sequence number. Without it the server waits for a leader
 // from which to copy the missing messages, and cannot become that leader.
 func (in *inspection) markEnd() error {
+	if err := dropIndex(in.streamDir); err != nil {
+		return err
+	}
+	return in.appendBlock(func(key string) []byte { return encodeTombstone(key, in.snapshot.lastSeq, in.snapshot.file.ModTime) })
+}
+
+// appendBlock writes a block after all others. encode gets the key of its checksums, and returns its records.
+func (in *inspection) appendBlock(encode func(key string) []byte) error {
 	dir := filepath.Join(in.streamDir, "msgs")
 	marker := block{Index: 1}
 	for _, b := range in.nextLedger.Blocks {
@@ -61,11 +73,10 @@ func (in *inspection) markEnd() error {
 			return err
 		}
 	}
-	if err := errors.Join(os.MkdirAll(dir, 0o700), dropIndex(in.streamDir)); err != nil {
+	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
-	tombstone := encodeTombstone(blockKey(in.Stream, marker.Index), in.snapshot.lastSeq, in.snapshot.file.ModTime)
-	if err := writeFile(filepath.Join(dir, marker.name()), tombstone, 0o600, true); err != nil {
+	if err := writeFile(filepath.Join(dir, marker.name()), encode(blockKey(in.Stream, marker.Index)), 0o600, true); err != nil {
 		return err
 	}
 	return syncDir(dir)

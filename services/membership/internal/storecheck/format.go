@@ -144,8 +144,13 @@ func salvageRecords(data []byte, key string) (s salvage) {
 
 // encodeTombstone returns the record with which the server marks a message as removed.
 func encodeTombstone(key string, seq uint64, at int64) []byte {
+	return encodeEmptyRecord(key, seq|tombstoneBit, at)
+}
+
+// encodeEmptyRecord returns a record without a message. flaggedSeq is a sequence number with tombstoneBit or erasedBit.
+func encodeEmptyRecord(key string, flaggedSeq uint64, at int64) []byte {
 	out := littleEndian.AppendUint32(nil, recordHeaderLen+checksumLen)
-	out = littleEndian.AppendUint64(out, seq|tombstoneBit)
+	out = littleEndian.AppendUint64(out, flaggedSeq)
 	out = littleEndian.AppendUint64(out, uint64(at))
 	h := newHash(key)
 	_, _ = h.Write(out[4:])

@@ -1,0 +1,95 @@
+package storecheck
+
+import (
+	"bytes"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+)
+
+// This file keeps a starting server from destroying a block of a compressed stream, which it would do on every node at once.
+//
+// The server compresses a block when it begins the next. After a start it no longer knows which blocks are compressed, and cuts or
+// extends such a file as if it were not. And to replay its Raft log after a crash, it cuts the block with the snapshot's last
+// message, and goes on writing there. If that block is the last one, it also starts to compress it.
+
+// protectCompressed makes sure that no block which the starting server writes to is compressed, or is about to be. It changes no
+// message, and reports whether it has changed a file.
+func (in *inspection) protectCompressed() (changed bool, err error) {
+	tail, err := in.readTail()
+	if err != nil || len(tail) == 0 {
+		return false, err
+	}
+	newest, oldest := tail[0], tail[len(tail)-1]
+	written := []block{newest}
+	end := in.snapshot.lastSeq
+	willReplay := in.raftDir != "" && max(highestSeq(tail), in.account.index.lastSeq) > end
+	isCut := willReplay && oldest.First != 0 && oldest.First <= end && end <= oldest.Highest
+	if isCut && oldest.Index != newest.Index {
+		written = append(written, oldest)
+	}
+	for _, b := range written {
+		if !b.Compressed || b.Fault != "" {
+			continue
+		}
+		if err := in.decompressBlock(b); err != nil {
+			return changed, err
+		}
+		changed = true
+	}
+	compresses := in.account.config.Compression != "" && in.account.config.Compression != "none"
+	if !compresses || !isCut || oldest.Index != newest.Index {
+		return changed, nil
+	}
+	// The server compresses this block instead, and then deletes it. It would skip an empty one, and a tombstone would remove a
+	// message. A record like that of an erased message only repeats the last sequence number.
+	return true, in.appendBlock(func(key string) []byte { return encodeEmptyRecord(key, newest.Highest|erasedBit, newest.LastAt) })
+}
+
+// readTail returns the blocks that have records, newest first, as far back as the one with the snapshot's last message. A stream
+// without a snapshot has only its newest. The server deletes blocks without records when it starts.
+func (in *inspection) readTail() (tail []block, err error) {
+	reader := blockReader{
+		dir: filepath.Join(in.streamDir, "msgs"), name: in.Stream, now: in.now, shouldReread: rereadAll, decompresses: true,
+		visit: func(b *block, r *record) { b.LastAt = r.time },
+	}
+	indexes, err := listBlocks(reader.dir)
+	if err != nil {
+		return nil, err
+	}
+	for _, index := range slices.Backward(indexes) {
+		b, isRead := in.account.blocks[index]
+		if !isRead {
+			b.Index = index
+			if _, err := reader.updateBlock(&b); err != nil {
+				return nil, err
+			}
+		}
+		if b.Valid == 0 {
+			continue
+		}
+		tail = append(tail, b)
+		if in.snapshot.lastSeq == 0 || (b.First != 0 && b.First <= in.snapshot.lastSeq) {
+			break
+		}
+	}
+	return tail, nil
+}
+
+// decompressBlock replaces a compressed block by its records. The server reads both forms, whatever the stream's settings.
+func (in *inspection) decompressBlock(b block) error {
+	path := filepath.Join(in.streamDir, "msgs", b.name())
+	data, err := os.ReadFile(path)
+	if err != nil {
+		return err
+	}
+	records, err := io.ReadAll(decompress(bytes.NewReader(data), int64(len(data))))
+	if err != nil {
+		return err
+	}
+	if err := writeFile(path, records, 0o600, true); err != nil {
+		return err
+	}
+	return syncDir(filepath.Dir(path))
+}
