@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"unibus.internal/bus"
@@ -73,6 +74,22 @@ func (n *Node) warnOfWithheldRestartLocked(id string, action storecheck.Action, 
 			Next: "systemctl restart unibus-nats, on " + n.cfg.Node,
 		})
 	}
+}
+
+// accountOrdersToKeepLocked returns the orders about application accounts that must stay although the plan no longer has them. A
+// server that stops for an order closes its streams while it still responds, and that changes the plan.
+func (n *Node) accountOrdersToKeepLocked(now time.Time) map[string]storecheck.Order {
+	r := &n.recovery
+	isStopping := strings.HasSuffix(n.outOfService, restartToRecoverText) || strings.HasSuffix(n.outOfService, restartForDamageText)
+	if isStopping {
+		r.stoppingAt = now
+	}
+	if now.Sub(r.stoppingAt) > commandTimeout {
+		return nil
+	}
+	kept := maps.Clone(r.orders.Streams)
+	maps.DeleteFunc(kept, func(id string, _ storecheck.Order) bool { return !storecheck.IsAccountStream(id) })
+	return kept
 }
 
 // addLiveAccountReplicas adds the replicas of application accounts that the local server runs to live, as far as they are among ids

@@ -191,3 +191,23 @@ func TestProgramsCannotCloseTheGate(t *testing.T) {
 		t.Errorf("%d replicas close the gate, want the one with proven damage", gate)
 	}
 }
+
+// A server that stops has no replica to describe, and its check must still find the order for which it stops.
+func TestOrderAboutAnAccountOutlastsTheStop(t *testing.T) {
+	for name, isStopping := range map[string]bool{"it stops": true, "it serves": false} {
+		now := time.Now()
+		n := New(Config{Node: "n1", Now: func() time.Time { return now }})
+		n.recovery.orders.Streams = map[string]storecheck.Order{"shop/ORDERS": {Action: storecheck.PutBack}}
+		if isStopping {
+			n.outOfService = restartToRecoverText
+		}
+		if orders := n.planOrders([]string{"shop/ORDERS"}, nil); (len(orders.Streams) == 1) != isStopping {
+			t.Errorf("%s: %+v", name, orders)
+		}
+		n.outOfService = ""
+		now = now.Add(time.Minute)
+		if orders := n.planOrders([]string{"shop/ORDERS"}, nil); len(orders.Streams) > 0 {
+			t.Errorf("%s, a minute later: %+v", name, orders)
+		}
+	}
+}

@@ -27,7 +27,7 @@ const (
 	electionTime = 12 * time.Second
 )
 
-// recovery is the state of the recovery of streams. Node.mu guards all fields but orders and steps, which only watchStore uses.
+// recovery is the state of the recovery of streams. Node.mu guards all fields but the last three, which only watchStore uses.
 type recovery struct {
 	own      copyReport
 	peers    map[string]peerCopies
@@ -37,8 +37,9 @@ type recovery struct {
 	blocker  bus.NodeFault               // the warning about a stream without which no node serves
 	checked  map[string]storecheck.Order // by stream: the result of protectConsumers
 
-	orders storecheck.Orders // as they were last written
-	steps  map[string]step   // by stream
+	orders     storecheck.Orders // as they were last written
+	steps      map[string]step   // by stream
+	stoppingAt time.Time         // when the server was last seen to stop for an order
 }
 
 type peerCopies struct {
@@ -321,6 +322,11 @@ func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storec
 		}
 	}
 	r.steps = steps
+	for name, order := range n.accountOrdersToKeepLocked(now) {
+		if orders.Streams[name].Action == "" {
+			setOrder(name, order)
+		}
+	}
 	return orders
 }
 
