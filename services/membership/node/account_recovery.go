@@ -29,7 +29,8 @@ func planAccountRecovery(id string, all copies) recoveryPlan {
 		return planRecovery(id, all)
 	}
 	p := recoveryPlan{actions: map[string]storecheck.Action{}}
-	if isUndamaged && len(all) == replicas && !all.hasLeader() {
+	haveAllReported := replicas > 0 && len(all) == replicas
+	if isUndamaged && haveAllReported && !all.hasLeader() {
 		if source := chooseEndToMark(all); source != "" {
 			p.order(storecheck.MarkEnd, source)
 		}
