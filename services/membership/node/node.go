@@ -53,7 +53,7 @@ type Config struct {
 	// empty if no such check runs.
 	StoreReport string
 
-	// Level returns the level of the cluster, or 0 if it is not known yet.
+	// Level returns the level of the cluster, or a lower one while that is not known.
 	Level func() stream.Level
 	// DialAccount connects to an application account, with the right to make the leader of a stream step down.
 	DialAccount func(bus.AppAccount) (*nats.Conn, error)

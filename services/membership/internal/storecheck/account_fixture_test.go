@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"os"
+	"path/filepath"
 	"testing"
 	"time"
 
@@ -34,6 +35,7 @@ func newSingleFixture(t *testing.T, config string) *fixture {
 
 func (f *fixture) setLevel(level stream.Level) {
 	f.must(WriteOrders(OrdersPath(f.open().report), Orders{Level: level}))
+	f.remove(filepath.Join(f.open().stateDir, "level"))
 	f.open().judgesAccounts(Orders{Level: level})
 }
 

@@ -141,10 +141,11 @@ func (s *Store) replicaOf(id string) *replica {
 // judgesAccounts reports whether damage in application accounts gets notices. Nodes of earlier levels know a stream by its name
 // alone. What a crash has left is mended at every level.
 func (s *Store) judgesAccounts(orders Orders) bool {
-	ordered := ""
-	if orders.Level > 0 {
-		ordered = strconv.Itoa(int(orders.Level))
+	level, _ := strconv.Atoi(s.remember("level", "")) // 0 before the first orders
+	// A level never falls. A service that has just started names the first one, until it has a quorum.
+	if int(orders.Level) > level {
+		level = int(orders.Level)
+		s.remember("level", strconv.Itoa(level))
 	}
-	level, _ := strconv.Atoi(s.remember("level", ordered)) // 0 before the first orders
 	return stream.Level(level) >= stream.Level10
 }

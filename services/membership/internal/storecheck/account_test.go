@@ -147,7 +147,7 @@ func TestAccountsHaveNoNoticesBeforeLevel10(t *testing.T) {
 			t.Errorf("an earlier release would read %v", names)
 		}
 		f.setLevel(stream.Level10)
-		f.remove(OrdersPath(f.open().report)) // a reboot
+		f.must(WriteOrders(OrdersPath(f.open().report), Orders{Level: stream.FirstLevel})) // of a service that has no quorum yet
 		if _, n := f.watch(w); n.State != StateInUse {
 			t.Errorf("after the finish: %+v", n)
 		}

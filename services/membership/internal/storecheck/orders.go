@@ -45,7 +45,7 @@ const (
 // Orders is what the membership service tells the check.
 type Orders struct {
 	ServerVersion string           `json:"server_version,omitempty"`
-	Level         stream.Level     `json:"level,omitempty"`   // of the cluster; 0 if unknown
+	Level         stream.Level     `json:"level,omitempty"`   // the cluster has at least this one
 	Streams       map[string]Order `json:"streams,omitempty"` // by ID
 }
 
