@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"path/filepath"
 	"syscall"
+	"time"
 )
 
 // StoreCheck is the check of a node's store. It is not listed in Services: it starts and ends with
@@ -47,8 +48,17 @@ func (c *Cluster) storeCommand(i int, verb string, args ...string) (Command, err
 // such command.
 func (c *Cluster) checkStore(i int, args ...string) {
 	if cmd, err := c.storeCommand(i, "check", args...); err == nil {
+		began := time.Now()
 		_ = cmd.Run()
+		c.storeCheckTimes.Store(i, time.Since(began))
 	}
+}
+
+// LastStoreCheck returns how long the newest check of the stopped server of node i has taken.
+func (c *Cluster) LastStoreCheck(i int) time.Duration {
+	stored, _ := c.storeCheckTimes.Load(i)
+	took, _ := stored.(time.Duration)
+	return took
 }
 
 func (c *Cluster) startStoreWatch(i int) error {

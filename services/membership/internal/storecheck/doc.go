@@ -25,6 +25,10 @@
 //
 // A crash may tear or lose what the server had not synced, which is not damage: the server replays
 // it from its log, and crash.go mends what it cannot. Files in an unknown format, such as encrypted
-// or compressed ones or those of a newer server, are reported as unchecked and left alone. The
-// streams of application accounts are neither checked nor touched.
+// ones, compressed ones of a room or those of a newer server, are reported as unchecked and left alone.
+//
+// A stream of an application account is known as ACCOUNT/STREAM, and has stricter rules, which are
+// in the files account_*.go. It has no samples, and only a certain finding is a verdict. A check
+// before the start reads a bounded amount. With fewer than three replicas no file is moved. What a
+// crash has left is mended at every level, and notices begin at level 10.
 package storecheck
