@@ -316,3 +316,12 @@ func TestCheckOfAnAccountIsBounded(t *testing.T) {
 		}
 	})
 }
+
+func TestSnapshotOfAStreamWithSources(t *testing.T) {
+	const head, source = "\x2a\x02\x08\x50\x03\x0c\x00", "\x01\x06ORDERS\x09\x02id"
+	data := append(make([]byte, 20), head+source+"\x02\x21\x05\x02"...)
+	s, err := parseSnapshot(testGroup, withChecksum(testGroup, data), true)
+	if err != nil || s.firstSeq != 3 || s.lastSeq != 12 || !slices.Equal(s.deleted, []SeqRange{{5, 6}}) {
+		t.Errorf("%+v, %v", s, err)
+	}
+}

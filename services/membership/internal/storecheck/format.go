@@ -297,8 +297,14 @@ func parseSnapshot(group string, data []byte, isStream bool) (snapshot, error) {
 }
 
 func (s *snapshot) parseStreamState(d *decoder) {
-	const streamMagic = 42
-	if d.u8() != streamMagic || d.u8() != 1 {
+	const (
+		streamMagic        = 42
+		plainVersion       = 1
+		versionWithSources = 2 // with the server's feature flag js_snapshot_sources
+	)
+	magic := d.u8()
+	version := d.u8()
+	if magic != streamMagic || (version != plainVersion && version != versionWithSources) {
 		d.failed = true
 	}
 	d.uvarint() // messages
@@ -306,6 +312,13 @@ func (s *snapshot) parseStreamState(d *decoder) {
 	s.firstSeq = d.uvarint()
 	s.lastSeq = d.uvarint()
 	d.uvarint() // failed writes
+	if version == versionWithSources {
+		for sources := d.uvarint(); sources > 0 && !d.failed; sources-- {
+			d.take(d.uvarint()) // name
+			d.uvarint()         // position
+			d.take(d.uvarint()) // identity
+		}
+	}
 	d.uvarint() // deleted messages
 	for len(d.data) > 0 && !d.failed {
 		s.parseDeleted(d)
