@@ -22,6 +22,8 @@ type Difference struct {
 	Node   string `json:"node"`           // the node that lacks something, if two others agree; else ""
 	Found  string `json:"found"`          // one line for people
 	Lags   bool   `json:"lags,omitempty"` // a replica has not received the newest messages or removals, which is no proof of damage
+	// Holder is the only compared node that has the messages in question, or "". Compare does not set it.
+	Holder string `json:"holder,omitempty"`
 }
 
 // Compare finds stream replicas that differ from the others, using the counts that the servers report. reports contains

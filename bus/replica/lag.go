@@ -3,6 +3,7 @@ package replica
 import (
 	"context"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
@@ -55,6 +56,25 @@ func (r *replicaReader) markUnexplained(f finding) {
 // isPastRetention reports whether a message is older than the stream keeps them, by the leader's clock. Each replica removes
 // such messages by a timer of its own, which can be a whole retention period late.
 func (r *replicaReader) isPastRetention(m stream.Message) bool {
-	now := r.startedAt.Add(time.Since(r.askedAt))
-	return r.maxAge > 0 && now.Sub(m.At) > r.maxAge
+	isKeptForever := strings.EqualFold(m.Header.Get(jetstream.MsgTTLHeader), "never")
+	return r.maxAge > 0 && r.ageOf(m) > r.maxAge && !isKeptForever
+}
+
+// isPastTTL reports whether a message is older than its own header allows, which has a duration or a number of seconds. Such
+// messages can still be stored: a server that was killed brings back old ones and forgets that they expire.
+func (r *replicaReader) isPastTTL(m stream.Message) bool {
+	ttl := m.Header.Get(jetstream.MsgTTLHeader)
+	if ttl == "" {
+		return false
+	}
+	life, err := time.ParseDuration(ttl)
+	if err != nil {
+		life, err = time.ParseDuration(ttl + "s")
+	}
+	return err == nil && life > 0 && r.ageOf(m) > life
+}
+
+// ageOf returns the age of a message by the leader's clock.
+func (r *replicaReader) ageOf(m stream.Message) time.Duration {
+	return r.startedAt.Add(time.Since(r.askedAt)).Sub(m.At)
 }

@@ -4,6 +4,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats.go"
+
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
 )
@@ -78,6 +80,36 @@ func TestCompareAllowsForLateRemovals(t *testing.T) {
 		}
 		if len(got) != 1 || got[0].Node != c.want || got[0].Lags {
 			t.Errorf("%s: %+v, want %q", name, got, c.want)
+		}
+	}
+}
+
+// Replicas remove an expired message at different times, so it is not compared. One that never expires is.
+func TestExpiredMessagesAreNotCompared(t *testing.T) {
+	leadersNow := time.Unix(1_700_000_000, 0)
+	for _, c := range []struct {
+		ttl        string
+		maxAge     time.Duration
+		isCompared bool
+	}{
+		{"", 0, true},
+		{"", time.Second, false},
+		{"never", time.Second, true},
+		{"30s", 0, false},
+		{"30", 0, false},
+		{"2m", 0, true},
+		{"120", 0, true},
+		{"0", 0, true},
+	} {
+		m := stream.Message{Sequence: 7, At: leadersNow.Add(-time.Minute), Header: nats.Header{"Nats-TTL": {c.ttl}}}
+		r := replicaReader{startedAt: leadersNow, askedAt: time.Now(), maxAge: c.maxAge, sources: map[string]*replicaSource{
+			"n1": {node: "n1", head: m, hasHead: true}, "n2": {node: "n2"},
+		}}
+		found := map[finding][]uint64{}
+		r.mergeAt(7, found)
+		differences := toDifferences("s", found, r.unexplained)
+		if (len(differences) == 1 && differences[0].Holder == "n1") != c.isCompared {
+			t.Errorf("%+v: %+v", c, differences)
 		}
 	}
 }

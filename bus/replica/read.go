@@ -31,8 +31,9 @@ const (
 	confirmPeriod = stream.ClockTolerance + 3*time.Second
 	// idleTimeout is how long a replica may send only heartbeats before the reader concludes that it has no more messages.
 	idleTimeout = 2 * stream.Heartbeat
-	// maxSequences is the maximum number of sequence numbers recorded for each difference between replicas.
-	maxSequences = 1000
+	// maxSequences is the maximum number of sequence numbers recorded for each difference between replicas. In a busy stream most
+	// are of messages that were removed between the reads of two replicas, and these must not crowd out a real loss.
+	maxSequences = 100_000
 	// maxGaps is the maximum length of Comparison.Gaps. It exceeds the number of gaps that deleting a room's messages can
 	// cause.
 	maxGaps = 1 << 16
@@ -95,7 +96,8 @@ func Read(ctx context.Context, nc *nats.Conn, name string, each func(stream.Mess
 	}
 	// Compare the differing part again before a node is reported.
 	r.callback = nil
-	for begun := time.Now(); len(found) > 0 && time.Since(begun) < confirmPeriod; {
+	period, isConfirmed := stallTimeout, false
+	for begun := time.Now(); len(found) > 0 && time.Since(begun) < period; {
 		from, to := findingRange(found)
 		r.refreshLagging(ctx)
 		r.unexplained = nil
@@ -108,6 +110,7 @@ func Read(ctx context.Context, nc *nats.Conn, name string, each func(stream.Mess
 		if compared >= len(out.Nodes) { // fewer replicas cannot show which one is wrong
 			found = commonFindings(found, again)
 			unexplained = r.unexplained
+			period, isConfirmed = confirmPeriod, true
 		}
 		if len(found) == 0 {
 			break
@@ -115,6 +118,9 @@ func Read(ctx context.Context, nc *nats.Conn, name string, each func(stream.Mess
 		if err := stream.Pause(ctx, 2*retryInterval); err != nil {
 			return out, r.unavailable(err)
 		}
+	}
+	if !isConfirmed { // healthy replicas of a busy stream differ in a single pass
+		unexplained = nil
 	}
 	out.Differences = toDifferences(name, found, unexplained)
 	return out, nil
@@ -197,6 +203,8 @@ type replicaReader struct {
 	maxAge     time.Duration // of the stream's messages; 0: they do not expire
 	lagging    []string      // nodes that the leader has called not current each time it was asked
 
+	consumerLimits jetstream.StreamConsumerLimits
+
 	unexplained map[finding]bool // the findings that lag does not explain
 	hasSeenLive bool             // a message that has not expired was read
 
@@ -242,6 +250,7 @@ func (r *replicaReader) loadStreamInfo(ctx context.Context) error {
 			r.startedAt = info.TimeStamp
 			r.askedAt = time.Now()
 			r.maxAge = info.Config.MaxAge
+			r.consumerLimits = info.Config.ConsumerLimits
 			if c := info.Cluster; c != nil && c.Leader != "" {
 				r.lagging = laggingNodes(c)
 				r.nodes = []string{c.Leader}
@@ -275,6 +284,10 @@ func (r *replicaReader) openSources(ctx context.Context, from uint64) error {
 	start := nats.ConsumerConfig{DeliverPolicy: nats.DeliverByStartSequencePolicy, OptStartSeq: from, HeadersOnly: r.callback == nil}
 	if r.filter != "" {
 		start = nats.ConsumerConfig{DeliverPolicy: nats.DeliverLastPerSubjectPolicy, FilterSubject: r.filter}
+	}
+	start.InactiveThreshold = min(r.consumerLimits.InactiveThreshold, stallTimeout)
+	if r.consumerLimits.MaxAckPending > 0 { // the server would apply it, and then refuse a consumer without acknowledgements
+		start.MaxAckPending = -1
 	}
 	for began, failed := time.Now(), 0; ; {
 		missing := slices.DeleteFunc(slices.Clone(r.nodes), func(node string) bool { return r.sources[node] != nil })
@@ -362,8 +375,8 @@ func (r *replicaReader) peekNextMessage(src *replicaSource, to uint64) error {
 	return nil
 }
 
-// finding is one kind of difference between replicas. node is the node to rebuild, or "" if that is unclear.
-type finding struct{ node, description string }
+// finding is one kind of difference between replicas. node and holder are those of Difference.
+type finding struct{ node, holder, description string }
 
 // maxLeaderRetries is how many successive leader failures one read tolerates.
 const maxLeaderRetries = 3
@@ -488,8 +501,7 @@ func (r *replicaReader) mergeAt(seq uint64, found map[finding][]uint64) stream.M
 			lacks = append(lacks, src)
 		}
 	}
-	note := func(node, what string, isLag bool) {
-		f := finding{node, what}
+	note := func(f finding, isLag bool) {
 		if len(found[f]) < maxSequences {
 			found[f] = append(found[f], seq)
 		}
@@ -498,14 +510,16 @@ func (r *replicaReader) mergeAt(seq uint64, found map[finding][]uint64) stream.M
 		}
 	}
 	switch {
-	case len(lacks) == 0 || isExpired(has[0].head) || r.isPastRetention(has[0].head):
+	case len(lacks) == 0 || r.isPastTTL(has[0].head) || r.isPastRetention(has[0].head):
 	case len(has) <= len(lacks) && strings.HasPrefix(has[0].head.Subject, barrierSubjectPrefix):
 	case len(has) > len(lacks):
-		note(lacks[0].node, lacks[0].node+" lacks messages that the others hold", r.isExplainedByLag(seq, has, lacks))
+		note(finding{node: lacks[0].node, description: lacks[0].node + " lacks messages that the others hold"}, r.isExplainedByLag(seq, has, lacks))
 	case len(has) < len(lacks): // this may be the last copy, so its node must not be refilled
-		note("", lacks[0].node+" and "+lacks[1].node+" lack messages that "+has[0].node+" holds", r.isExplainedByLag(seq, has, lacks))
+		what := lacks[0].node + " and " + lacks[1].node + " lack messages that " + has[0].node + " holds"
+		note(finding{holder: has[0].node, description: what}, r.isExplainedByLag(seq, has, lacks))
 	default:
-		note("", lacks[0].node+" lacks messages that "+has[0].node+" holds", r.isExplainedByLag(seq, has, lacks))
+		what := lacks[0].node + " lacks messages that " + has[0].node + " holds"
+		note(finding{holder: has[0].node, description: what}, r.isExplainedByLag(seq, has, lacks))
 	}
 	best := has[0]
 	most := 0
@@ -524,20 +538,13 @@ func (r *replicaReader) mergeAt(seq uint64, found map[finding][]uint64) stream.M
 		for _, src := range has {
 			switch {
 			case most == 1:
-				note("", "no two nodes hold the same message", false)
+				note(finding{description: "no two nodes hold the same message"}, false)
 			case !sameMessage(src.head, best.head):
-				note(src.node, src.node+" holds other messages than the others", false)
+				note(finding{node: src.node, description: src.node + " holds other messages than the others"}, false)
 			}
 		}
 	}
 	return best.head
-}
-
-// isExpired reports whether a message is older than its Nats-TTL header allows. Such messages can still be stored: a
-// server that was killed brings back old ones and forgets that they expire.
-func isExpired(m stream.Message) bool {
-	life, err := time.ParseDuration(m.Header.Get("Nats-TTL"))
-	return err == nil && time.Since(m.At) > life
 }
 
 func sameMessage(a, b stream.Message) bool {
@@ -579,7 +586,7 @@ func toDifferences(name string, found map[finding][]uint64, unexplained map[find
 			number += " or more"
 		}
 		out = append(out, Difference{
-			Stream: name, Node: f.node, Lags: !unexplained[f],
+			Stream: name, Node: f.node, Holder: f.holder, Lags: !unexplained[f],
 			Found: fmt.Sprintf("%s: %s in all, the first at %s", f.description, number, strings.Trim(first, "[]")),
 		})
 	}

@@ -79,7 +79,7 @@ func TestMergeFindsDamagedReplica(t *testing.T) {
 
 // TestDifferenceMustPersist: a difference that is found only once accuses no replica.
 func TestDifferenceMustPersist(t *testing.T) {
-	n2, n3 := finding{"n2", "lacks"}, finding{"n3", "lacks"}
+	n2, n3 := finding{node: "n2", description: "lacks"}, finding{node: "n3", description: "lacks"}
 	first := map[finding][]uint64{n2: {3, 5, 9}, n3: {4}}
 	if from, to := findingRange(first); from != 3 || to != 9 {
 		t.Errorf("the second look is from %d to %d", from, to)

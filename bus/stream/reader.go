@@ -1,6 +1,7 @@
 package stream
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -68,9 +69,13 @@ type Reader struct {
 
 	nc             *nats.Conn
 	sub            *nats.Subscription
-	consumerSeq    uint64 // consumer sequence of the last message
+	headers        chan *nats.Msg // receives the messages of sub if they come without payloads; else nil
+	consumerSeq    uint64         // consumer sequence of the last message
 	deleteConsumer func()
 }
+
+// inactiveThreshold is how long a server keeps the consumer of a Reader that has gone.
+const inactiveThreshold = 10 * time.Second
 
 // maxPlacementAttempts is the maximum number of consumers that Open creates while trying to get one on the preferred node.
 // Each attempt misses with probability 2/3, so all of them miss about once in 3,000 calls.
@@ -82,8 +87,8 @@ func LastPerKey(bucket string) nats.ConsumerConfig {
 	return nats.ConsumerConfig{DeliverPolicy: nats.DeliverLastPerSubjectPolicy, FilterSubject: Subject(bucket, ">")}
 }
 
-// Open returns a Reader for the named stream. start sets the start position, and may override the heartbeat interval. ctx
-// applies only to creating the Reader.
+// Open returns a Reader for the named stream. start sets the start position, and may override the heartbeat interval and the
+// inactive threshold. ctx applies only to creating the Reader.
 //
 // near names the node whose replica the Reader should use; "" allows any. The server places consumers at random, so Open
 // keeps creating consumers until one is on that node. After 20 attempts, or half of ctx's remaining time, it accepts any
@@ -98,7 +103,7 @@ func Open(ctx context.Context, nc *nats.Conn, name, near string, start nats.Cons
 	start.Replicas = 1
 	start.MemoryStorage = true
 	start.FlowControl = true
-	start.InactiveThreshold = 10 * time.Second
+	start.InactiveThreshold = cmp.Or(start.InactiveThreshold, inactiveThreshold)
 	if start.Heartbeat == 0 {
 		start.Heartbeat = Heartbeat
 	}
@@ -125,23 +130,49 @@ func Open(ctx context.Context, nc *nats.Conn, name, near string, start nats.Cons
 		}
 		go remove() // waiting for it would halve the number of attempts
 	}
-	if r.sub, err = nc.SubscribeSync(start.DeliverSubject); err != nil {
-		r.deleteConsumer()
-		return nil, err
-	}
-	const maxPendingMessages, maxPendingBytes = 2_000_000, 512 << 20
-	if err := r.sub.SetPendingLimits(maxPendingMessages, maxPendingBytes); err != nil {
+	if err := r.subscribe(start); err != nil {
 		r.Close()
 		return nil, err
 	}
 	return r, nil
 }
 
+func (r *Reader) subscribe(consumer nats.ConsumerConfig) (err error) {
+	if consumer.HeadersOnly { // NextMsg would turn a stored message with the header "Status: 503" and no payload into an error
+		r.headers = make(chan *nats.Msg, r.nc.Opts.SubChanLen)
+		r.sub, err = r.nc.ChanSubscribe(consumer.DeliverSubject, r.headers)
+		return err
+	}
+	if r.sub, err = r.nc.SubscribeSync(consumer.DeliverSubject); err != nil {
+		return err
+	}
+	const maxPendingMessages, maxPendingBytes = 2_000_000, 512 << 20
+	return r.sub.SetPendingLimits(maxPendingMessages, maxPendingBytes)
+}
+
+// receive returns what the consumer sends next. It waits for at most r.Silence.
+func (r *Reader) receive(ctx context.Context) (*nats.Msg, error) {
+	if r.headers == nil {
+		return r.sub.NextMsg(r.Silence)
+	}
+	if len(r.headers) > 0 { // saves a timer
+		return <-r.headers, nil
+	}
+	select {
+	case msg := <-r.headers:
+		return msg, nil
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	case <-time.After(r.Silence):
+		return nil, nats.ErrTimeout
+	}
+}
+
 // Buffered returns the number of messages that have arrived and that nobody has read
 // yet. Unlike the rest of a Reader, any goroutine may call it.
 func (r *Reader) Buffered() int {
 	n, _, _ := r.sub.Pending() // -1: closed
-	return max(n, 0)
+	return max(n, len(r.headers))
 }
 
 // Close deletes the consumer.
@@ -159,7 +190,7 @@ func (r *Reader) Messages(ctx context.Context) iter.Seq2[Message, error] {
 		stop := context.AfterFunc(ctx, func() { _ = r.sub.Unsubscribe() }) // cheaper than a context for each message
 		defer stop()
 		for waiting := time.Now(); ; {
-			msg, err := r.sub.NextMsg(r.Silence)
+			msg, err := r.receive(ctx)
 			switch {
 			case ctx.Err() != nil:
 				err = context.Cause(ctx)
@@ -172,7 +203,8 @@ func (r *Reader) Messages(ctx context.Context) iter.Seq2[Message, error] {
 				yield(Message{}, err)
 				return
 			}
-			if status := msg.Header.Get("Status"); status != "" {
+			isStored := strings.HasPrefix(msg.Reply, "$JS.ACK.") // a program may give its message a header Status
+			if status := msg.Header.Get("Status"); status != "" && !isStored {
 				if err = r.handleControl(msg, status); err == nil && r.Idle != nil {
 					err = r.Idle(time.Since(waiting))
 				}

@@ -22,10 +22,14 @@ var newServerNames = map[string]string{
 	"bus/sys.AppReplica":           "the membership service and unibusctl both compare the replicas of application accounts",
 	"bus/sys.AppReplica.AppStream": "the same",
 	"bus/sys.AppReplica.Created":   "the same",
+	"bus/sys.AppReplica.Group":     "the same",
+	"bus/sys.AppReplica.OldestAt":  "the same",
 	"bus/sys.AppReplica.Replicas":  "the same",
 	"bus/sys.AppReplica.State":     "the same",
 	"bus/sys.AppSurvey.Replicas":   "the same",
 	"bus/sys.Monitor.AppReplicas":  "the same",
+
+	"bus/replica.Difference.Holder": "only package replica compares messages, and a refill must know which node has the last copy",
 
 	"bus/sys.BackupLogin":     "the membership service and unibusctl both log in to application accounts",
 	"bus/sys.ConnectToApp":    "the same",
