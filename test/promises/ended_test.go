@@ -1,8 +1,10 @@
 package promises
 
 import (
+	"fmt"
 	"slices"
 
+	"unibus.internal/bus/stream"
 	"unibus.internal/test/cluster"
 )
 
@@ -31,7 +33,18 @@ var ended = map[string]map[string]string{
 var amendments = map[string][]amendment{
 	cluster.Release6: slices.Concat(amendments6, stepDownRight, noAuthService),
 	cluster.Release7: slices.Concat(amendments7, stepDownRight, noAuthService),
-	cluster.Release8: noAuthService,
+	cluster.Release8: append([]amendment{finishReachesNewestLevel}, noAuthService...),
+	cluster.Release9: {finishReachesNewestLevel},
+}
+
+var finishReachesNewestLevel = amendment{
+	"test/operate/upgrade_test.go", "if is, err := stream.LevelOf(s.CachedInfo().Config); is != level || err != nil {",
+	fmt.Sprintf(`if level == stream.NewestLevel {
+		if is := s.CachedInfo().Config.Metadata["unibus-layout"]; is != "%d" {
+			return errors.New("it has level " + is)
+		}
+	} else if is, err := stream.LevelOf(s.CachedInfo().Config); is != level || err != nil {`, stream.NewestLevel),
+	"finish raises the level to that of today's programs, which the test's own code does not know",
 }
 
 const loginOutage = "cluster check only warned while nobody could connect"

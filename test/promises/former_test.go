@@ -47,6 +47,9 @@ func runFormerTests(t *testing.T, r release) {
 		tests = "^TestSDK$"
 	} else {
 		folders = []string{"./access", "./api", "./rooms", "./operate"}
+		if r.level >= stream.Level9 {
+			folders = append(folders, "./accounts")
+		}
 		env = append(env, "UNIBUS_TODAYcontrols="+cluster.Binaries(t, slices.Concat(controls.Points, atItsLevel)...))
 	}
 	edits := slices.Concat(r.amended(".go"), r.ownRoutesOnly(t), missingWaits[r.commit], []controls.Edit{useTodaysPrograms[r.commit]})
