@@ -5,6 +5,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
+	"unibus.internal/cli/unibusctl/nodes"
 	"unibus.internal/cli/unibusctl/rollout"
 	"unibus.internal/cli/unibusctl/term"
 )
@@ -18,13 +19,13 @@ func clusterRecoverCommand(a *app) *cli.Command {
 			"Start that node if you can. Otherwise this lets the two others go on with the better of their copies:\n" +
 			"what only the third node has is lost. One of them restarts its server, which stops the bus for some\n" +
 			"seconds. cluster status names the node and the stream.\n\n" +
-			"   unibusctl cluster recover n1 --stream ROOM_ops",
+			"   unibusctl cluster recover n1 --stream ROOM_ops\n   unibusctl cluster recover n1 --stream shop/ORDERS",
 		Flags: append(nodeAccessFlags(&o),
 			&cli.StringFlag{Name: "stream", Usage: "the `STREAM` that waits, as cluster status names it", Destination: &name}),
 		Before: parseArgs(stringArg(&node)),
 		Action: func(c *cli.Context) error {
 			if !isStreamName(name) {
-				return term.Usagef("--stream needs the name of a stream, such as ROOM_ops")
+				return term.Usagef("--stream needs the name of a stream, such as ROOM_ops or shop/ORDERS")
 			}
 			o.useLocalCluster(a, c)
 			return rollout.RecoverStream(c.Context, &a.Console, node, name, o.Options)
@@ -48,7 +49,11 @@ func nodeAccessFlags(o *rolloutOptions) []cli.Flag {
 	}
 }
 
-// isStreamName reports whether a name is valid for a stream, and cannot be taken for a flag or a path.
+// isStreamName reports whether a name is valid for a stream, and cannot be taken for a flag or a path. That of an application
+// account begins with the account.
 func isStreamName(name string) bool {
+	if _, isApp := nodes.ParseAppStream(name); isApp {
+		return true
+	}
 	return name != "" && !strings.ContainsAny(name, "./\\*> ") && name[0] != '-'
 }

@@ -36,6 +36,10 @@ func TestUpgradeFromLevel9(t *testing.T) {
 
 	rollThereAndBack(t, w, old, now, sender, append(checks, program.checkProgress)...)
 	wantLevel(t, w, stream.Level9)
+	refill := []string{"cluster", "refill", "n1", "--stream", "shop/ORDERS", "--yes"}
+	if r := w.CLI(refill...); r.Code != 1 || !strings.Contains(r.Stderr, "level 10") || !strings.Contains(r.Stderr, "cluster rollout finish") {
+		t.Errorf("the repair of a stream of an account at level 9: %+v", r)
+	}
 
 	must(t, team.RetryCommand(func() cluster.Result { return w.CLI("cluster", "rollout", "finish", "--yes") }))
 	wantLevel(t, w, stream.NewestLevel)
@@ -47,6 +51,7 @@ func TestUpgradeFromLevel9(t *testing.T) {
 	}
 	program.checkProgress()
 	program.stopAndCheck()
+	must(t, team.RetryCommand(func() cluster.Result { return w.CLI(refill...) }))
 }
 
 // rollThereAndBack takes a cluster from the release old to now, back, and forward again, while people and programs use it. It runs

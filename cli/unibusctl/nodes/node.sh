@@ -11,7 +11,7 @@ self=/etc/unibus/node.env
 etc=${self%/*}
 
 fault() {
-	echo "fault $*"
+	printf 'fault %s\n' "$*"
 	exit 1
 }
 
@@ -363,9 +363,10 @@ stored() {
 }
 
 # store VERB STREAM: changes what the check of the store knows about one replica. Root
-# makes no files in a directory that the server's user owns.
+# makes no files in a directory that the server's user owns. A program may have chosen the
+# name, and echo would interpret the escapes with which an error quotes it.
 store() {
-	said=$(runuser -u unibus-nats -- /usr/sbin/unibus-membership store "$1" "$2" 2>&1) || fault "$(echo "$said" | tail -n 1)"
+	said=$(runuser -u unibus-nats -- /usr/sbin/unibus-membership store "$1" "$2" 2>&1) || fault "$(printf '%s\n' "$said" | tail -n 1)"
 }
 
 # replace STREAM: restarts the node, whose check then sets this replica aside.

@@ -152,6 +152,9 @@ func lostStreamHint(name string) string {
 	return bus.Command("unibusctl --direct cluster repair %s --dry-run", name)
 }
 
+// allSameLine is the result of a comparison that has left nothing out.
+const allSameLine = "OK: all nodes have the same data in %d streams"
+
 // EvaluateReplicas summarizes the result of CompareReplicas as a Nagios exit code and status line. err is critical only if it
 // proves that a stream is lost. It does not suggest rebuilding the store of a node that merely timed out.
 func EvaluateReplicas(all []replica.Comparison, err error) term.CheckResult {
@@ -216,5 +219,5 @@ func EvaluateReplicas(all []replica.Comparison, err error) term.CheckResult {
 				name(missing), missing[name(missing)]),
 		}
 	}
-	return term.CheckResult{Code: int(term.OK), Line: fmt.Sprintf("OK: all nodes have the same data in %d streams", len(all))}
+	return term.CheckResult{Code: int(term.OK), Line: fmt.Sprintf(allSameLine, len(all))}
 }

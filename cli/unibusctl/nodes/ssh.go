@@ -57,8 +57,8 @@ func (h *Host) sshOptions() []string {
 	return out
 }
 
-// Run calls a function of the script node.sh on the node, as root. words holds the function's name and arguments, which are
-// paths and IDs without quotes or spaces. The script first checks that the machine has the node name from the inventory,
+// Run calls a function of the script node.sh on the node, as root. words holds the function's name and arguments, which
+// reach it as they are. The script first checks that the machine has the node name from the inventory,
 // because an address can point at another machine. Run returns a bus.Conflict error if the function reports a failure. It
 // returns a bus.Unavailable error if the output is incomplete; the function may or may not have done its work.
 func (h *Host) Run(ctx context.Context, words ...string) (ScriptOutput, error) {

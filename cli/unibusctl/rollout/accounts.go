@@ -1,13 +1,9 @@
 package rollout
 
 import (
-	"cmp"
 	"context"
-	"fmt"
-	"maps"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/nats-io/nats.go"
 
@@ -188,6 +184,9 @@ func lastCopies(node string, stored []bus.AppStream, list bus.AppAccountList, fa
 	isSafe := map[string]bool{}
 	for _, a := range list.Accounts {
 		for _, s := range a.Streams {
+			if slices.ContainsFunc(stored, func(own bus.AppStream) bool { return own.FullName() == s.FullName() }) {
+				held = append(held, s) // this one names the other nodes, also if the node's server has not loaded it
+			}
 			for _, other := range s.Nodes {
 				isFaulty := func(f sys.StoreFault) bool { return f.Stream == s.FullName() || f.Stream == string(a.Name) }
 				if other == node {
@@ -205,48 +204,44 @@ func lastCopies(node string, stored []bus.AppStream, list bus.AppAccountList, fa
 // that.
 func (g *healthGate) checkLastCopies(ctx context.Context, h *nodes.Host) error {
 	last, err := g.findLastCopies(ctx, h)
-	switch {
-	case err != nil || len(last) == 0:
+	if err != nil {
 		return err
-	case g.DiscardsLastCopies:
-		g.Infof("WARNING: %s has the only copy of %s: those messages will be lost", h.Name, nodes.NameStreams(last))
-		return nil
 	}
-	return bus.E(bus.Conflict, "%s has the only copy of %s, which a refill would destroy", h.Name, nodes.NameStreams(last)).
-		WithHint("in that account: nats stream edit STREAM --replicas 3; or give them up with --discard-last-copies")
+	only, replicated := splitLastCopies(h.Name, last)
+	switch {
+	case g.DiscardsLastCopies:
+		if len(only) > 0 {
+			g.Infof("WARNING: %s has the only copy of %s: those messages will be lost", h.Name, nodes.NameStreams(only))
+		}
+		if len(replicated) > 0 {
+			g.Infof("WARNING: no other replica of %s works: what only %s has of it will be lost", nodes.NameStreams(replicated), h.Name)
+		}
+	case len(replicated) > 0:
+		return bus.E(bus.Conflict, "the replicas of %s on the other nodes do not work, so a refill of %s could destroy the best one",
+			nodes.NameStreams(replicated), h.Name).
+			WithHint("unibusctl account show %s; or give up this node's replica with --discard-last-copies", replicated[0].Account)
+	case len(only) > 0:
+		return bus.E(bus.Conflict, "%s has the only copy of %s, which a refill would destroy", h.Name, nodes.NameStreams(only)).
+			WithHint("in that account: nats stream edit STREAM --replicas 3; or give them up with --discard-last-copies")
+	}
+	return nil
 }
 
-// accountsGracePeriod is how long the gate waits for replicas of application accounts that make no visible progress.
-const accountsGracePeriod = 30 * time.Second
-
-// accountsWait is the gate's wait for the replicas of application accounts. Without it, the next restart could take the quorum
-// from a stream that has not caught up yet. But programs create, delete and break their streams as they like, and must not be
-// able to stop a rollout, so the wait ends unless a server is copying messages.
-type accountsWait struct {
-	since    time.Time // when nothing but these replicas began to keep the gate closed, or copying was last seen
-	isStrict bool      // the wait never ends, because the next step destroys a store
-}
-
-// judge returns why the gate stays closed, or else a warning about the replica that it no longer waits for.
-func (w *accountsWait) judge(faults map[string][]sys.StoreFault, except string, now time.Time) (why, warning string) {
-	for _, node := range slices.Sorted(maps.Keys(faults)) {
-		for _, f := range faults[node] {
-			if node == except {
-				continue
-			}
-			if f.Kind == sys.FaultCopying {
-				w.since = now
-				return fmt.Sprintf("%s is copying %s", node, f.Stream), ""
-			}
-			why = cmp.Or(why, fmt.Sprintf("on %s, %s is not current", node, f.Stream))
+// splitLastCopies separates the streams that no other node holds from those whose other replicas do not work. A stream may occur
+// twice in last: as the node's files show it, without nodes, and as the servers do.
+func splitLastCopies(node string, last []bus.AppStream) (only, replicated []bus.AppStream) {
+	isElsewhere := map[string]bool{}
+	for _, s := range last {
+		if slices.ContainsFunc(s.Nodes, func(n string) bool { return n != node }) {
+			isElsewhere[s.FullName()] = true
 		}
 	}
-	if why == "" {
-		return "", ""
+	for _, s := range last {
+		if isElsewhere[s.FullName()] {
+			replicated = append(replicated, s)
+		} else {
+			only = append(only, s)
+		}
 	}
-	w.since = cmp.Or(w.since, now)
-	if w.isStrict || now.Sub(w.since) < accountsGracePeriod {
-		return why, ""
-	}
-	return "", why + ": it may be unavailable while another node is down"
+	return only, replicated
 }

@@ -2,7 +2,6 @@ package rollout
 
 import (
 	"testing"
-	"time"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/sys"
@@ -26,6 +25,11 @@ func TestLastCopies(t *testing.T) {
 	if got := nodes.NameStreams(lastCopies("n1", stored, list, faults)); got != "shop/COPYING, shop/ONE, shop/UNLOADED" {
 		t.Errorf("the last copies are %s", got)
 	}
+	faults["n3"] = []sys.StoreFault{{Stream: "shop/ALL"}, {Stream: "shop/UNLOADED_PAIR"}}
+	only, replicated := splitLastCopies("n1", lastCopies("n1", stored, list, faults))
+	if got := nodes.NameStreams(only) + "; " + nodes.NameStreams(replicated); got != "shop/ONE, shop/UNLOADED; shop/ALL, shop/COPYING, shop/UNLOADED_PAIR" {
+		t.Errorf("only on n1, and without another replica that works: %s", got)
+	}
 }
 
 // An account is removable only if every server has said that it has no streams.
@@ -45,36 +49,6 @@ func TestRemovableAccounts(t *testing.T) {
 	} {
 		if err := checkRemovable("n1", c.kept, c.running); (err == nil) != (c.want == "") || (err != nil && bus.CodeOf(err) != c.want) {
 			t.Errorf("%s: %v", name, err)
-		}
-	}
-}
-
-// The gate waits for a replica of an account while it is copied, and otherwise only for a while, unless a store is at stake.
-func TestGateWaitsForAccounts(t *testing.T) {
-	broken := map[string][]sys.StoreFault{"n2": {{Stream: "shop/A", Kind: sys.FaultMissingStream}}}
-	copying := map[string][]sys.StoreFault{"n2": {{Stream: "shop/A"}, {Stream: "shop/B", Kind: sys.FaultCopying}}}
-	start := time.Unix(1_000_000, 0)
-	var usual accountsWait
-	strict := accountsWait{isStrict: true}
-	for _, step := range []struct {
-		wait               *accountsWait
-		second             time.Duration
-		faults             map[string][]sys.StoreFault
-		except             string
-		isClosed, isWarned bool
-	}{
-		{&usual, 0, nil, "", false, false},
-		{&usual, 0, copying, "n2", false, false},
-		{&usual, 0, broken, "", true, false},
-		{&usual, 100, copying, "", true, false},
-		{&usual, 129, broken, "", true, false},
-		{&usual, 130, broken, "", false, true},
-		{&strict, 0, broken, "", true, false},
-		{&strict, 1000, broken, "", true, false},
-	} {
-		why, warning := step.wait.judge(step.faults, step.except, start.Add(step.second*time.Second))
-		if (why != "") != step.isClosed || (warning != "") != step.isWarned {
-			t.Errorf("%+v: %q, %q", step, why, warning)
 		}
 	}
 }

@@ -105,15 +105,15 @@ func (g *healthGate) waitUntilHealthy(ctx context.Context, except string) error 
 	ctx, cancel := context.WithTimeout(ctx, cmp.Or(g.GateTimeout, gateTimeout))
 	defer cancel()
 	reported := ""
-	accounts := accountsWait{isStrict: g.WaitsForAccounts}
+	accounts := newAccountsWait(g.Now(), cmp.Or(g.GateTimeout, gateTimeout), g.WaitsForAccounts)
 	for {
 		why, err := g.checkOnce(ctx, except)
+		warning := ""
+		if err == nil && why == "" {
+			why, warning, err = g.checkAccounts(ctx, accounts, except)
+		}
 		if err != nil {
 			return err
-		}
-		warning := ""
-		if why == "" {
-			why, warning = g.checkAccounts(ctx, &accounts, except)
 		}
 		if why == "" {
 			err = g.runDoctor(ctx, except)
@@ -134,20 +134,6 @@ func (g *healthGate) waitUntilHealthy(ctx context.Context, except string) error 
 				reported).WithHint("unibusctl doctor --inventory %s", g.inventory.Path)
 		}
 	}
-}
-
-// checkAccounts returns why the gate waits for the replicas of application accounts, or a warning if it does so no longer.
-func (g *healthGate) checkAccounts(ctx context.Context, wait *accountsWait, except string) (why, warning string) {
-	faults, err := appFaults(ctx, g.endpoints, len(g.inventory.Nodes))
-	if err != nil {
-		return "the servers do not answer: " + err.Error(), ""
-	}
-	for _, n := range g.inventory.Nodes {
-		if _, answered := faults[n.Name]; !answered && n.Name != except {
-			return fmt.Sprintf("the server of %s does not answer", n.Name), ""
-		}
-	}
-	return wait.judge(faults, except, g.Now())
 }
 
 // runDoctor runs the checks of `unibusctl doctor`, and returns an error for any failure that is not caused by the node named

@@ -27,13 +27,15 @@ type refillResult struct {
 	Missing     []string             `json:"missing"`          // streams of which the node has no replica
 	Done        bool                 `json:"done"`             // false: nothing was missing, so nothing was changed
 	ElapsedMS   int64                `json:"elapsed_ms"`
+	// Unjudged has the streams of application accounts that could not be compared message by message.
+	Unjudged []nodes.AppComparison `json:"app_replicas,omitempty"`
 }
 
 // Refill deletes one node's JetStream store, so that the other nodes replicate everything to it again. It prints one result,
 // and done reports whether the store was rebuilt. busSeed is passed to nodes.Reach.CompareReplicas.
 //
 // A new replica copies the stream's leader, including any data loss there. Refill therefore first checks that the other nodes
-// are ready and hold the same messages in every stream. When the node's server stops, another node becomes the leader of its
+// are ready and hold the same messages in every stream, also in those of application accounts. When the node's server stops, another node becomes the leader of its
 // streams. It refuses to destroy the last copy of a stream of an application account, unless o.DiscardsLastCopies is set.
 //
 // Refill leaves the node unchanged if it is not running or has merely timed out. It also does so if the node has all data,
@@ -66,6 +68,9 @@ func Refill(ctx context.Context, c *term.Console, node, busSeed string, anyway b
 		if err := g.checkLastCopies(ctx, h); err != nil {
 			return false, err
 		}
+		if leftOut := nodes.DescribeUnjudged(result.Unjudged); leftOut != "" {
+			c.Infof("%s", leftOut)
+		}
 		if err := c.Confirm(fmt.Sprintf("empty the store of %s, and fill it from the other nodes?", node)); err != nil {
 			return false, err
 		}
@@ -78,6 +83,7 @@ func Refill(ctx context.Context, c *term.Console, node, busSeed string, anyway b
 		return false, err
 	}
 	if wipes {
+		g.DiscardsLastCopies = true // the node has none now, and a program that scales a stream must not make the refill fail
 		left, err := g.findDamage(ctx, node, busSeed)
 		if err == nil && left.differs() {
 			err = bus.E(bus.Internal, "%s was refilled, but still differs from the other nodes", node).WithHint("unibusctl cluster check --deep")
@@ -86,6 +92,7 @@ func Refill(ctx context.Context, c *term.Console, node, busSeed string, anyway b
 			return false, err
 		}
 		result.Done = true
+		result.Unjudged = left.Unjudged
 	}
 	result.ElapsedMS = c.Now().Sub(started).Milliseconds()
 	if !result.Done {
@@ -93,9 +100,17 @@ func Refill(ctx context.Context, c *term.Console, node, busSeed string, anyway b
 			slices.ContainsFunc(health, func(n nodes.Health) bool { return n.Node == node && n.DamagedReplicas > 0 }) {
 			c.Infof("%s still warns of damage. unibusctl cluster status names the streams, and the command for each", node)
 		}
-		return false, c.PrintResult(result, "%s has the same data as the others: nothing was changed", node)
+		return false, c.PrintResult(result, "%s has the same data as the others: nothing was changed%s", node, result.caveat())
 	}
-	return true, c.PrintResult(result, "refilled %s: it has the same data as the others, after %d ms", node, result.ElapsedMS)
+	return true, c.PrintResult(result, "refilled %s: it has the same data as the others, after %d ms%s", node, result.ElapsedMS, result.caveat())
+}
+
+// caveat returns the end of a line that says that replicas have the same data. It is "" if all were compared in full.
+func (r refillResult) caveat() string {
+	if len(r.Unjudged) == 0 {
+		return ""
+	}
+	return "; " + nodes.DescribeUnjudged(r.Unjudged)
 }
 
 func (g *healthGate) host(node string) (*nodes.Host, error) {
@@ -139,6 +154,14 @@ func (g *healthGate) findDamage(ctx context.Context, node, busSeed string) (refi
 		return refillResult{}, err
 	}
 	result, err := collectLosses(node, compared)
+	if err != nil {
+		return result, err
+	}
+	apps := g.endpoints.CompareAppReplicas(ctx)
+	own, err := collectAppLosses(node, apps, g.DiscardsLastCopies)
+	result.Differences = append(result.Differences, own...)
+	// A stream with one replica is either none of this node's, or a last copy, about which the operator hears anyway.
+	result.Unjudged = slices.DeleteFunc(nodes.Unjudged(apps), func(c nodes.AppComparison) bool { return c.Replicas == 1 })
 	if err != nil || len(result.Missing) == 0 {
 		return result, err
 	}
@@ -214,13 +237,14 @@ func (g *healthGate) waitForCatchUp(ctx context.Context, node string) error {
 	ctx, cancel := context.WithTimeout(ctx, g.GateTimeout)
 	defer cancel()
 	logged := false
+	var copying progress
 	for copied := g.Now(); ; {
 		stores, err := g.storeFaults(ctx)
 		if err != nil {
 			return err
 		}
 		lacks, copies, err := catchUpStatus(node, stores)
-		if copies {
+		if copies && g.hasAdvanced(ctx, node, stores[node], &copying) {
 			copied = g.Now()
 		}
 		if err != nil || lacks == "" || g.Now().Sub(copied) > stallTimeout {
@@ -236,8 +260,24 @@ func (g *healthGate) waitForCatchUp(ctx context.Context, node string) error {
 	}
 }
 
+// hasAdvanced reports whether a replica that the node is copying has got more messages since the last call.
+func (g *healthGate) hasAdvanced(ctx context.Context, node string, faults []sys.StoreFault, copying *progress) (advanced bool) {
+	nc, err := g.endpoints.DialSys(ctx)
+	if err != nil {
+		return false
+	}
+	defer nc.Close()
+	held, _ := sys.ReplicasByServer(ctx, nc, len(g.inventory.Nodes)) // without an answer, no progress is seen
+	for _, f := range faults {
+		if f.Kind == sys.FaultCopying && copying.advances(replicaID{node, f.Stream}, held[node][f.Stream].LastSeq) {
+			advanced = true
+		}
+	}
+	return advanced
+}
+
 // catchUpStatus reports a node's replication progress. lacks describes what its server has yet to replicate, or is "" if
-// nothing. copies reports whether it is copying messages now. It returns an error if the server does not respond, because a
+// nothing. copies reports whether it says that it is copying messages. It returns an error if the server does not respond, because a
 // stopped server may have all data.
 func catchUpStatus(node string, stores map[string][]sys.StoreFault) (lacks string, copies bool, err error) {
 	faults, answered := stores[node]

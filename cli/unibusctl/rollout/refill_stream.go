@@ -3,6 +3,7 @@ package rollout
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -22,6 +23,8 @@ const metaGroup = "_meta_"
 // damaged, it restarts the node, which moves the files aside and copies the stream again. Once all three replicas match, it
 // clears the node's damage warning and deletes the moved files.
 //
+// name may be ACCOUNT/STREAM. If that stream has fewer than three replicas, RefillStream only ends the warning.
+//
 // Repeating the command resumes after an interruption. busSeed is passed to nodes.Reach.CompareReplicas.
 func RefillStream(ctx context.Context, c *term.Console, node, name, busSeed string, o Options) error {
 	o.GateTimeout = cmp.Or(o.GateTimeout, refillTimeout)
@@ -35,10 +38,18 @@ func RefillStream(ctx context.Context, c *term.Console, node, name, busSeed stri
 	}
 	ctx, cancel := context.WithTimeout(ctx, o.GateTimeout)
 	defer cancel()
+	if _, isApp := nodes.ParseAppStream(name); isApp {
+		if err := g.requireAppNotices(ctx); err != nil {
+			return err
+		}
+	}
 	started := c.Now()
 	result, err := g.findStreamDamage(ctx, node, name, busSeed)
 	if bus.CodeOf(err) == bus.NotFound { // somebody has deleted the stream since, and its files must go too
 		return g.clearDeleted(ctx, h, result)
+	}
+	if errors.Is(err, errFewReplicas) {
+		return g.acceptLoss(ctx, h, result)
 	}
 	if err != nil {
 		return err
@@ -61,7 +72,7 @@ func RefillStream(ctx context.Context, c *term.Console, node, name, busSeed stri
 		if err := h.ReplaceReplica(ctx, name); err != nil {
 			return err
 		}
-		if err := g.verifyReplaced(ctx, h, name, busSeed); err != nil {
+		if result.Unjudged, err = g.verifyReplaced(ctx, h, name, busSeed); err != nil {
 			return err
 		}
 	}
@@ -70,7 +81,7 @@ func RefillStream(ctx context.Context, c *term.Console, node, name, busSeed stri
 	if name == metaGroup {
 		return c.PrintResult(result, "%s follows the others in the list of streams; its warning ends within seconds", node)
 	}
-	return c.PrintResult(result, "%s has the same messages in %s as the two others; its warning ends within seconds", node, name)
+	return c.PrintResult(result, "%s has the same messages in %s as the two others; its warning ends within seconds%s", node, name, result.caveat())
 }
 
 func (r refillResult) differs() bool { return len(r.Differences)+len(r.Missing) > 0 }
@@ -89,27 +100,27 @@ func (g *healthGate) clearDeleted(ctx context.Context, h *nodes.Host, result ref
 }
 
 // verifyReplaced waits until the restarted node h is ready and its replica of the named stream matches the others. It then
-// clears the node's damage warning.
-func (g *healthGate) verifyReplaced(ctx context.Context, h *nodes.Host, name, busSeed string) error {
+// clears the node's damage warning, and returns the stream if only its counts were compared.
+func (g *healthGate) verifyReplaced(ctx context.Context, h *nodes.Host, name, busSeed string) ([]nodes.AppComparison, error) {
 	for g.endpoints.AllReady(ctx) != nil {
 		if stream.Pause(ctx, gatePollInterval) != nil {
-			return bus.E(bus.Unavailable, "%s was restarted, but is not ready yet",
+			return nil, bus.E(bus.Unavailable, "%s was restarted, but is not ready yet",
 				h.Name).WithHint("unibusctl cluster status; then the same command")
 		}
 	}
 	left, err := g.findStreamDamage(ctx, h.Name, name, busSeed)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	inUse := false
 	if !left.differs() {
 		inUse, err = h.ClearDamage(ctx, name)
 	}
 	if left.differs() || inUse {
-		return bus.E(bus.Internal, "%s was restarted, and its replica of %s is still damaged", h.Name,
+		return nil, bus.E(bus.Internal, "%s was restarted, and its replica of %s is still damaged", h.Name,
 			name).WithHint("journalctl -u unibus-nats -u unibus-store, on %s", h.Name)
 	}
-	return err
+	return left.Unjudged, err
 }
 
 // findStreamDamage compares a node's replica of the named stream with the other replicas, and returns the differences. It
@@ -121,6 +132,9 @@ func (g *healthGate) findStreamDamage(ctx context.Context, node, name, busSeed s
 	}
 	if err := g.waitForCatchUp(ctx, node); err != nil {
 		return result, err
+	}
+	if s, isApp := nodes.ParseAppStream(name); isApp {
+		return g.findAppDamage(ctx, node, s)
 	}
 	if name == metaGroup {
 		stores, err := g.storeFaults(ctx)

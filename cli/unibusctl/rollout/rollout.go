@@ -35,7 +35,7 @@ type Options struct {
 	GateTimeout time.Duration // timeout of each wait for a healthy cluster; 0 means 120 s
 	Live        doctor.OpenLiveFunc
 
-	WaitsForAccounts   bool // the gate stays closed for as long as a replica of an application account is not current
+	WaitsForAccounts   bool // the gate never opens while a replica of an application account is not current
 	DiscardsLastCopies bool // a refill may destroy streams of application accounts that no other node has
 }
 

@@ -1,0 +1,312 @@
+package nodes
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/replica"
+	"unibus.internal/bus/stream"
+	"unibus.internal/bus/sys"
+)
+
+// Depth says how closely the replicas of a stream were compared.
+type Depth string
+
+// The values of Depth.
+const (
+	ByMessages  Depth = "messages"
+	ByCounts    Depth = "counts" // finds a cut or deleted file, but no flipped bit
+	NotCompared Depth = "nothing"
+)
+
+// AppComparison is the result of comparing the replicas of a stream of an application account.
+type AppComparison struct {
+	// Stream is ACCOUNT/STREAM. ACCOUNT/* and * stand for streams that could not be listed.
+	Stream      string               `json:"stream"`
+	Replicas    int                  `json:"replicas"` // how many it should have; 0 if it could not be listed
+	Compared    Depth                `json:"compared"`
+	Why         string               `json:"why,omitempty"` // set unless all replicas were compared message by message, with a clear result
+	Leaderless  bool                 `json:"leaderless,omitempty"`
+	Nodes       []string             `json:"nodes"` // those whose replicas were compared; if none were, those that have one
+	Differences []replica.Difference `json:"differences"`
+}
+
+func notCompared(name, why string) AppComparison {
+	return AppComparison{Stream: name, Compared: NotCompared, Why: why, Nodes: []string{}, Differences: []replica.Difference{}}
+}
+
+// ParseAppStream splits ACCOUNT/STREAM. It reports false unless both are valid names. Programs choose the names of their streams,
+// which may contain quotes, control characters and all else that nats-server accepts.
+func ParseAppStream(fullName string) (bus.AppStream, bool) {
+	const maxNameBytes = 255
+	first, name, _ := strings.Cut(fullName, "/")
+	account, err := bus.ParseAppAccount(first)
+	isValid := err == nil && name != "" && len(name) <= maxNameBytes && !strings.ContainsAny(name, " \t\r\n\f.*>\\/\x00")
+	return bus.AppStream{Account: account, Name: name}, isValid
+}
+
+// CompareAppReplicas compares the replicas of every stream of every application account, with r.OpsSeed. It never fails: the
+// result says what it could not compare, and why. A stream that is deleted meanwhile is left out.
+func (r Reach) CompareAppReplicas(ctx context.Context) []AppComparison {
+	return r.compareApps(ctx, bus.AppStream{})
+}
+
+// CompareAppStream is like CompareAppReplicas, for one stream. The result is empty if every server has said that it has no such
+// stream.
+func (r Reach) CompareAppStream(ctx context.Context, s bus.AppStream) []AppComparison {
+	return r.compareApps(ctx, s)
+}
+
+func (r Reach) compareApps(ctx context.Context, only bus.AppStream) []AppComparison {
+	unlisted := func(err error) []AppComparison {
+		return []AppComparison{notCompared("*", "the streams of application accounts cannot be listed: "+err.Error())}
+	}
+	ops, err := r.DialOps(ctx)
+	if err != nil {
+		return unlisted(err)
+	}
+	defer ops.Close()
+	c := appComparer{reach: r, only: only.Name, readers: make(chan struct{}, maxConcurrentCompares)}
+	if c.level, err = stream.ClusterLevel(ctx, stream.JetStream(ops)); err != nil {
+		return unlisted(err)
+	}
+	if c.level < stream.Level9 { // nobody can use an account yet
+		return []AppComparison{}
+	}
+	c.survey = sys.AppSurvey{Conn: ops, Includes: func(a bus.AppAccount) bool { return only.Account == "" || a == only.Account }}
+	if c.survey.Nodes, err = serverNames(ctx, ops); err != nil {
+		return unlisted(err)
+	}
+	list, err := c.survey.Run(ctx)
+	if err != nil {
+		return unlisted(err)
+	}
+	compared, _ := MapConcurrently(list.Accounts, func(a bus.AppAccountInfo) ([]AppComparison, error) { return c.compareAccount(ctx, a), nil })
+	return append([]AppComparison{}, slices.Concat(compared...)...)
+}
+
+// serverNames returns the members of the cluster, also those that are down.
+func serverNames(ctx context.Context, ops *nats.Conn) ([]string, error) {
+	names, err := stream.Peers(ctx, ops)
+	if err != nil {
+		return nil, err
+	}
+	members, err := sys.RequestMembers(ctx, ops, len(names))
+	names = append(names, members.Names...)
+	slices.Sort(names)
+	return slices.Compact(names), err
+}
+
+// appComparer has what the comparisons of all accounts share.
+type appComparer struct {
+	reach   Reach
+	survey  sys.AppSurvey
+	level   stream.Level
+	only    string        // the name of the one stream to compare, or ""
+	readers chan struct{} // limits how many streams are read at once
+}
+
+// accountLogin is a connection to an account, or the reason why there is none.
+type accountLogin struct {
+	nc  *nats.Conn
+	err error
+}
+
+// streamInfo asks a stream's leader about it.
+func (l accountLogin) streamInfo(ctx context.Context, name string) (*jetstream.StreamInfo, error) {
+	if l.err != nil {
+		return nil, l.err
+	}
+	ctx, cancel := context.WithTimeout(ctx, stream.APITimeout)
+	defer cancel()
+	s, err := stream.JetStream(l.nc).Stream(ctx, name)
+	if err != nil {
+		return nil, fmt.Errorf("its settings cannot be read: %w", err)
+	}
+	return s.CachedInfo(), nil
+}
+
+func (c appComparer) compareAccount(ctx context.Context, a bus.AppAccountInfo) (out []AppComparison) {
+	held, err := c.listReplicas(ctx, a.Name)
+	if err != nil {
+		return []AppComparison{notCompared(string(a.Name)+"/*", err.Error())}
+	}
+	silent := slices.DeleteFunc(slices.Clone(c.survey.Nodes), func(node string) bool { _, answered := held[node]; return answered })
+	if len(silent) > 0 {
+		out = append(out, notCompared(string(a.Name)+"/*", strings.Join(silent, " and ")+" did not list its streams in time"))
+	}
+	c.survey.Nodes = slices.Sorted(maps.Keys(held))
+	var streams []*appStream
+	for name, set := range replicaSets(held) {
+		switch s := newAppStream(a, name, set); {
+		case c.only != "" && name != c.only:
+		case s.result.Replicas == 1:
+			s.result.Why = "it has one replica"
+			out = append(out, s.result)
+		default:
+			streams = append(streams, s)
+		}
+	}
+	if len(streams) > 0 {
+		out = append(out, c.compareStreams(ctx, a.Name, streams)...)
+	}
+	slices.SortFunc(out, func(x, y AppComparison) int { return cmp.Compare(x.Stream, y.Stream) })
+	return out
+}
+
+// listReplicas returns each server's replicas of an account. It asks again for a server that is late.
+func (c appComparer) listReplicas(ctx context.Context, account bus.AppAccount) (held map[string][]sys.AppReplica, err error) {
+	for range maxCompareRetries {
+		if held, err = c.survey.Replicas(ctx, account); err != nil || len(held) == len(c.survey.Nodes) {
+			break
+		}
+	}
+	return held, err
+}
+
+// appStream is a stream whose replicas are being compared.
+type appStream struct {
+	name          string
+	listed        replicaSet
+	consumers     int
+	consumerLimit int                   // of its account
+	info          *jetstream.StreamInfo // from before the comparison; nil if the leader could not be asked
+	result        AppComparison
+}
+
+func newAppStream(a bus.AppAccountInfo, name string, listed replicaSet) *appStream {
+	s := &appStream{name: name, listed: listed, consumerLimit: a.Limits.Consumers}
+	if i := slices.IndexFunc(a.Streams, func(known bus.AppStream) bool { return known.Name == name }); i >= 0 {
+		s.consumers = a.Streams[i].Consumers
+	}
+	s.result = notCompared(bus.AppStream{Account: a.Name, Name: name}.FullName(), "")
+	s.result.Replicas = listed.wantedReplicas()
+	s.result.Nodes = listed.nodes()
+	return s
+}
+
+// compareStreams reads the streams that can be read without harm, and compares the counts of the others.
+func (c appComparer) compareStreams(ctx context.Context, account bus.AppAccount, streams []*appStream) (out []AppComparison) {
+	var login accountLogin
+	if login.nc, login.err = c.reach.DialForBackup(ctx, c.reach.OpsSeed, account); login.err == nil {
+		defer login.nc.Close()
+	}
+	_, _ = MapConcurrently(streams, func(s *appStream) (struct{}, error) {
+		c.readers <- struct{}{}
+		defer func() { <-c.readers }()
+		c.compareMessages(ctx, login, s)
+		return struct{}{}, nil
+	})
+	var unread []*appStream
+	for _, s := range streams {
+		if s.result.Compared == ByMessages {
+			out = append(out, s.result)
+		} else {
+			unread = append(unread, s)
+		}
+	}
+	return append(out, c.compareCounts(ctx, login, account, unread)...)
+}
+
+// compareMessages compares the replicas of s message by message, or notes in its result why it cannot.
+func (c appComparer) compareMessages(ctx context.Context, login accountLogin, s *appStream) {
+	if !s.listed.hasLeader() {
+		s.result.Why = "it was electing a leader"
+		return
+	}
+	if s.listed.isEmptyEverywhere() {
+		s.result.Compared = ByMessages
+		return
+	}
+	var err error
+	if s.info, err = login.streamInfo(ctx, s.name); err != nil {
+		s.result.Why = err.Error()
+		return
+	}
+	if s.result.Why = whyNotRead(s.info.Config, s.consumers, s.consumerLimit, c.level); s.result.Why != "" {
+		return
+	}
+	compared, err := readUntilCertain(ctx, login.nc, s.name, readTimeout(s.info.State))
+	if err != nil {
+		s.result.Why = err.Error()
+		return
+	}
+	s.result.Compared = ByMessages
+	s.result.Nodes = compared.Nodes
+	s.result.Replicas = len(compared.Nodes) + len(compared.Missing)
+	for _, d := range compared.Differences {
+		d.Stream = s.result.Stream
+		s.result.Differences = append(s.result.Differences, d)
+	}
+	switch {
+	case len(compared.Missing) > 0:
+		s.result.Why = "the replica on " + strings.Join(compared.Missing, " and ") + " was not read in time"
+	case slices.ContainsFunc(compared.Differences, func(d replica.Difference) bool { return d.Lags }):
+		s.result.Why = "a replica lags behind"
+	}
+}
+
+const (
+	// spareConsumers is how many more consumers a stream must allow before it is read. A read needs one for each replica, and a
+	// few that are being deleted, and no program shall be refused a consumer because of it.
+	spareConsumers = 10
+	// minInactiveThreshold is the time that a reader needs to subscribe to its new consumer, on a busy machine.
+	minInactiveThreshold = 2 * time.Second
+)
+
+// whyNotRead returns why no consumer may read a stream for a comparison, or "". accountLimit limits the consumers of each stream.
+func whyNotRead(config jetstream.StreamConfig, consumers, accountLimit int, level stream.Level) string {
+	isNear := func(limit int) bool { return limit > 0 && consumers+spareConsumers > limit }
+	switch inactive := config.ConsumerLimits.InactiveThreshold; {
+	case config.Retention == jetstream.WorkQueuePolicy:
+		return "a reader would disturb a work queue"
+	case config.Retention == jetstream.InterestPolicy:
+		return "a reader would disturb its interest retention"
+	case level < stream.Level10: // an older auth service lets the backup login create no consumer
+		return "the upgrade is not finished"
+	case isNear(config.MaxConsumers), isNear(accountLimit):
+		return "it has too few consumers to spare"
+	case inactive > 0 && inactive < minInactiveThreshold:
+		return "its consumer_limits end a reader too soon"
+	}
+	return ""
+}
+
+// readTimeout limits one read of a stream by its size, so that a program which disturbs the readers cannot use up the time of all
+// streams.
+func readTimeout(state jetstream.StreamState) time.Duration {
+	const bytesPerSecond, messagesPerSecond = 2 << 20, 2000
+	return 2*time.Minute + time.Duration(state.Bytes/bytesPerSecond+state.Msgs/messagesPerSecond)*time.Second //nolint:gosec // no stream is that large
+}
+
+// readUntilCertain compares the replicas of a stream, and does so once more unless they all have the same messages. A program may
+// have scaled or replaced its stream during the first read, so only what both reads prove is damage.
+func readUntilCertain(ctx context.Context, nc *nats.Conn, name string, timeout time.Duration) (replica.Comparison, error) {
+	read := func() (replica.Comparison, error) {
+		ctx, cancel := context.WithTimeout(ctx, timeout)
+		defer cancel()
+		return replica.Read(ctx, nc, name, nil)
+	}
+	first, err := read()
+	if err != nil || len(first.Differences)+len(first.Missing) == 0 {
+		return first, err
+	}
+	second, err := read()
+	hadAllReplicas := len(first.Missing) == 0
+	for i, d := range second.Differences {
+		proves := func(f replica.Difference) bool { return !f.Lags && f.Node == d.Node && f.Holder == d.Holder }
+		if hadAllReplicas && !slices.ContainsFunc(first.Differences, proves) {
+			second.Differences[i].Lags = true
+		}
+	}
+	return second, err
+}

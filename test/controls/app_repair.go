@@ -1,0 +1,45 @@
+package controls
+
+// appRepairControls has the controls for the deep check, refills and the gate in application accounts.
+var appRepairControls = []Control{
+	{
+		"app-deep-check", "the deep check says OK although a replica in an account is damaged",
+		[]Edit{{ctlDir + "/cluster.go", "apps := reach.CompareAppReplicas(ctx)", "apps := []nodes.AppComparison{}"}},
+		[]Test{{Dir: accountsDir, Name: "TestDeepCheckFindsDamageInAccounts", WantMessage: "before the damage"}},
+	},
+	{
+		"app-deep-reader", "the deep check puts a consumer on an interest stream",
+		[]Edit{{ctlDir + "/nodes/app_replicas.go", "case config.Retention == jetstream.InterestPolicy:", "case false:"}},
+		[]Test{{Dir: ctlDir + "/nodes", Name: "TestWhyNotRead"}},
+	},
+	{
+		"app-deep-expiry", "a late timer of a healthy replica counts as damage",
+		[]Edit{{ctlDir + "/nodes/app_counts.go", "return true, areCurrent && !mayHoldExpired", "return true, areCurrent || mayHoldExpired"}},
+		[]Test{{Dir: ctlDir + "/nodes", Name: "TestJudgeCounts"}},
+	},
+	{
+		"app-refill-loss", "a refill copies the loss of another node in an account",
+		[]Edit{{ctlDir + "/rollout/refill_accounts.go", "case d.Node == node, ", `case d.Node != "", `}},
+		[]Test{{Dir: ctlDir + "/rollout", Name: "TestRefillFromEqualReplicasOfAccounts"}},
+	},
+	{
+		"app-refill-surplus", "a refill destroys messages that the two other nodes have lost",
+		[]Edit{{ctlDir + "/rollout/refill_accounts.go", "isSurplus && mayDiscard:", "isSurplus:"}},
+		[]Test{{Dir: ctlDir + "/rollout", Name: "TestRefillFromEqualReplicasOfAccounts"}},
+	},
+	{
+		"app-gate-progress", "a replica that does not advance counts as being copied",
+		[]Edit{{ctlDir + "/rollout/progress.go", "return isKnown && lastSeq > before", "return isKnown"}},
+		[]Test{{Dir: ctlDir + "/rollout", Name: "TestGateWaitsForAccounts"}},
+	},
+	{
+		"app-gate-deadline", "a program that scales its streams again and again blocks a rollout",
+		[]Edit{{ctlDir + "/rollout/gate_accounts.go", "case now.After(w.deadline):", "case false:"}},
+		[]Test{{Dir: ctlDir + "/rollout", Name: "TestGateWaitsForAccounts"}},
+	},
+	{
+		"app-gate-strict", "a node is given up while a stream has no other current replica",
+		[]Edit{{ctlDir + "/rollout/gate_accounts.go", "\tcase w.isStrict:\n", ""}},
+		[]Test{{Dir: ctlDir + "/rollout", Name: "TestGateWaitsForAccounts"}},
+	},
+}
