@@ -87,9 +87,6 @@ func (in *inspection) readAccountConfig() (isSettled bool, err error) {
 	}
 	in.account.config = config
 	next := &in.nextLedger
-	if in.isReconfigured(config.streamConfig, in.app.settings.file.ModTime) || in.ConfigTime == 0 {
-		next.App.ConfiguredAt = in.app.settings.file.ModTime
-	}
 	in.noteConfig(config.streamConfig, in.app.settings.file.ModTime)
 	if in.raftDir != "" || config.Replicas > 1 {
 		next.App.WasReplicated = true

@@ -92,7 +92,8 @@ func (in *inspection) isCertainlyLost(named indexedBlock, now, was block) (bool,
 		oldest.Time = min(oldest.Time, was.FirstAt)
 	}
 	mayHaveExpired := named.hasTimers || was.HasTTL || config.mayHaveExpired(oldest, in.now)
-	isReconfigured := in.nextLedger.App.ConfiguredAt >= indexedAt.UnixNano()
+	// Even the same limits may have been lowered and raised again, also by a program that has just seen the server start.
+	isReconfigured := in.nextLedger.ConfigTime >= indexedAt.UnixNano()
 	removesWithoutLog := config.Retention == "interest" // each replica removes by itself what no consumer wants
 	switch {
 	case mayHaveExpired, isReconfigured:

@@ -19,8 +19,6 @@ type accountLedger struct {
 	Created  time.Time `json:"created"`  // of the stream, which tells it from another of the same name
 	Replicas int       `json:"replicas"` // 0 while their number changes
 
-	ConfiguredAt int64 `json:"configured_at"` // modification time of the settings when a program last changed them
-
 	// StalledAt is the index of the Raft snapshot whose last messages the replica lacked when its server was stopped, for as long
 	// as it lacks them. Only such a replica can be ordered to do without them, so that no program can cause that restart.
 	StalledAt uint64 `json:"stalled_at,omitempty"`

@@ -59,16 +59,23 @@ func TestAccountRemovalIsNoDamage(t *testing.T) {
 		config string
 		change func(*fixture)
 	}{
-		"acknowledged":      {`,"retention":"workqueue"`, func(f *fixture) { f.logAfterSnapshot(deletions...) }},
-		"in the snapshot":   {"", func(f *fixture) { f.snapshot(30, 11, 30) }},
-		"purged":            {"", func(f *fixture) { f.logAfterSnapshot([]byte("\x05{}")) }},
-		"an unknown entry":  {"", func(f *fixture) { f.logAfterSnapshot([]byte{99}) }},
-		"replaced":          {`,"max_msgs_per_subject":1`, newMessage},
-		"rolled up":         {`,"allow_rollup_hdrs":true`, newMessage},
-		"pushed out":        {`,"max_bytes":3000`, newMessage},
-		"expired":           {`,"max_age":300000000000`, func(f *fixture) { f.now = f.now.Add(5 * time.Minute) }},
-		"no interest":       {`,"retention":"interest"`, func(f *fixture) { f.write(f.stream("msgs/4.blk"), encodeTombstone(blockKey(testStream, 4), 9, 1)) }},
-		"a lost tombstone":  {`,"retention":"interest"`, newMessage},
+		"acknowledged":     {`,"retention":"workqueue"`, func(f *fixture) { f.logAfterSnapshot(deletions...) }},
+		"in the snapshot":  {"", func(f *fixture) { f.snapshot(30, 11, 30) }},
+		"purged":           {"", func(f *fixture) { f.logAfterSnapshot([]byte("\x05{}")) }},
+		"an unknown entry": {"", func(f *fixture) { f.logAfterSnapshot([]byte{99}) }},
+		"replaced":         {`,"max_msgs_per_subject":1`, newMessage},
+		"rolled up":        {`,"allow_rollup_hdrs":true`, newMessage},
+		"pushed out":       {`,"max_bytes":3000`, newMessage},
+		"expired":          {`,"max_age":300000000000`, func(f *fixture) { f.now = f.now.Add(5 * time.Minute) }},
+		"no interest":      {`,"retention":"interest"`, func(f *fixture) { f.write(f.stream("msgs/4.blk"), encodeTombstone(blockKey(testStream, 4), 9, 1)) }},
+		"a lost tombstone": {`,"retention":"interest"`, newMessage},
+		"just after a start": {"", func(f *fixture) {
+			written, err := os.Stat(f.stream("msgs/index.db"))
+			f.must(err)
+			f.now = written.ModTime()
+			f.check()
+			f.write(f.stream("meta.inf"), f.read(f.stream("meta.inf")))
+		}},
 		"limits were lower": {"", func(f *fixture) { f.write(f.stream("meta.inf"), f.read(f.stream("meta.inf"))) }},
 	} {
 		synctest.Test(t, func(t *testing.T) {

@@ -47,8 +47,8 @@ func decompress(f io.ReaderAt, size int64) io.Reader {
 // s2Faults turns the errors with which S2 rejects its input into errBadRecord.
 type s2Faults struct{ *s2.Reader }
 
-func (r s2Faults) Read(p []byte) (int, error) {
-	n, err := r.Reader.Read(p)
+func (s s2Faults) Read(p []byte) (int, error) {
+	n, err := s.Reader.Read(p)
 	for _, fault := range []error{s2.ErrCorrupt, s2.ErrCRC, s2.ErrTooLarge, s2.ErrUnsupported, io.ErrUnexpectedEOF} {
 		if errors.Is(err, fault) {
 			return n, errBadRecord

@@ -118,23 +118,19 @@ func (in *inspection) checkMessages(m *messageFiles) error {
 	return in.checkSamples(m)
 }
 
-// followConfig notes whether the stream's limits may have been lower at some time.
+// followConfig notes whether the stream's limits may have been lower at some time. Even the same ones may have been
+// lowered and raised again, unless it is a starting server that has written them, as it does at times.
 func (in *inspection) followConfig(config streamConfig) {
-	if in.isReconfigured(config, in.config.file.ModTime) {
+	const startTime = 2 * time.Minute
+	written := in.config.file.ModTime
+	isFromStart := config == in.Config && time.Unix(0, written).Sub(in.StoppedAt).Abs() < startTime
+	if in.ConfigTime != 0 && in.ConfigTime != written && !isFromStart {
 		in.nextLedger.Reconfigured = in.snapshot.index + 1
 	}
-	in.noteConfig(config, in.config.file.ModTime)
+	in.noteConfig(config, written)
 }
 
-// isReconfigured reports whether somebody has written the settings since the last inspection. Even the same limits may have been
-// lowered and raised again, unless it is a starting server that has written them, as it does at times.
-func (in *inspection) isReconfigured(config streamConfig, written int64) bool {
-	const startTime = 2 * time.Minute
-	isFromStart := config == in.Config && time.Unix(0, written).Sub(in.StoppedAt).Abs() < startTime
-	return in.ConfigTime != 0 && in.ConfigTime != written && !isFromStart
-}
-
-// noteConfig keeps what the next call of isReconfigured needs.
+// noteConfig keeps the stream's settings in the ledger, with the times of their file and of the server's stop.
 func (in *inspection) noteConfig(config streamConfig, written int64) {
 	in.nextLedger.Config = config
 	in.nextLedger.ConfigTime = written
