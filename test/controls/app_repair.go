@@ -9,7 +9,7 @@ var appRepairControls = []Control{
 	},
 	{
 		"app-deep-reader", "the deep check puts a consumer on an interest stream",
-		[]Edit{{ctlDir + "/nodes/app_replicas.go", "case config.Retention == jetstream.InterestPolicy:", "case false:"}},
+		[]Edit{{ctlDir + "/nodes/app_replicas.go", "case config.Retention == interestRetention:", "case false:"}},
 		[]Test{{Dir: ctlDir + "/nodes", Name: "TestWhyNotRead"}},
 	},
 	{

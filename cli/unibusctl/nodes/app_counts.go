@@ -8,8 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/nats-io/nats.go/jetstream"
-
 	"unibus.internal/bus"
 	"unibus.internal/bus/replica"
 	"unibus.internal/bus/stream"
@@ -128,30 +126,17 @@ type countDoubts struct {
 }
 
 // newCountDoubts reads what the leader has said before and after the samples. Each may be nil.
-func newCountDoubts(before, after *jetstream.StreamInfo) (d countDoubts) {
+func newCountDoubts(before, after *appStreamInfo) (d countDoubts) {
 	if before == nil || after == nil {
 		return d
 	}
-	d.current = slices.DeleteFunc(currentNodes(before), func(node string) bool { return !slices.Contains(currentNodes(after), node) })
+	d.current = slices.DeleteFunc(before.currentNodes(), func(node string) bool { return !slices.Contains(after.currentNodes(), node) })
 	d.hasTTL = after.Config.AllowMsgTTL
-	d.hasInterest = after.Config.Retention == jetstream.InterestPolicy
+	d.hasInterest = after.Config.Retention == interestRetention
 	if maxAge := after.Config.MaxAge; maxAge > 0 {
-		d.expiredUntil = after.TimeStamp.Add(stream.ClockTolerance - maxAge)
+		d.expiredUntil = after.Now.Add(stream.ClockTolerance - maxAge)
 	}
 	return d
-}
-
-func currentNodes(info *jetstream.StreamInfo) []string {
-	if info.Cluster == nil {
-		return nil
-	}
-	nodes := []string{info.Cluster.Leader}
-	for _, p := range info.Cluster.Replicas {
-		if p.Current && !p.Offline {
-			nodes = append(nodes, p.Name)
-		}
-	}
-	return nodes
 }
 
 // judgeCounts completes the result of a stream that was not read.

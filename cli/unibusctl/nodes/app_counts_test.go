@@ -6,8 +6,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/nats-io/nats.go/jetstream"
-
 	"unibus.internal/bus"
 	"unibus.internal/bus/sys"
 )
@@ -91,11 +89,11 @@ func TestJudgeCounts(t *testing.T) {
 // A replica is current only if the leader has said so before and after the samples.
 func TestCountDoubts(t *testing.T) {
 	now := time.Unix(1_000_000, 0)
-	info := func(isCurrent bool) *jetstream.StreamInfo {
-		return &jetstream.StreamInfo{
-			TimeStamp: now, Config: jetstream.StreamConfig{MaxAge: time.Hour, AllowMsgTTL: true, Retention: jetstream.InterestPolicy},
-			Cluster: &jetstream.ClusterInfo{Leader: "n1", Replicas: []*jetstream.PeerInfo{{Name: "n2", Current: isCurrent}}},
-		}
+	info := func(isCurrent bool) *appStreamInfo {
+		i := &appStreamInfo{Now: now, Config: appStreamConfig{MaxAge: time.Hour, AllowMsgTTL: true, Retention: interestRetention}}
+		i.Cluster.Leader = "n1"
+		i.Cluster.Followers = []appFollower{{Name: "n2", Current: isCurrent}}
+		return i
 	}
 	d := newCountDoubts(info(true), info(true))
 	if age := now.Sub(d.expiredUntil); len(d.current) != 2 || !d.hasTTL || !d.hasInterest || age >= time.Hour || age < 59*time.Minute {

@@ -3,14 +3,12 @@ package nodes
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/nats-io/nats.go"
-	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/replica"
@@ -115,26 +113,6 @@ type appComparer struct {
 	readers chan struct{} // limits how many streams are read at once
 }
 
-// accountLogin is a connection to an account, or the reason why there is none.
-type accountLogin struct {
-	nc  *nats.Conn
-	err error
-}
-
-// streamInfo asks a stream's leader about it.
-func (l accountLogin) streamInfo(ctx context.Context, name string) (*jetstream.StreamInfo, error) {
-	if l.err != nil {
-		return nil, l.err
-	}
-	ctx, cancel := context.WithTimeout(ctx, stream.APITimeout)
-	defer cancel()
-	s, err := stream.JetStream(l.nc).Stream(ctx, name)
-	if err != nil {
-		return nil, fmt.Errorf("its settings cannot be read: %w", err)
-	}
-	return s.CachedInfo(), nil
-}
-
 func (c appComparer) compareAccount(ctx context.Context, a bus.AppAccountInfo) (out []AppComparison) {
 	held, err := c.listReplicas(ctx, a.Name)
 	if err != nil {
@@ -178,8 +156,8 @@ type appStream struct {
 	name          string
 	listed        replicaSet
 	consumers     int
-	consumerLimit int                   // of its account
-	info          *jetstream.StreamInfo // from before the comparison; nil if the leader could not be asked
+	consumerLimit int            // of its account
+	info          *appStreamInfo // from before the comparison; nil if the leader could not be asked
 	result        AppComparison
 }
 
@@ -235,7 +213,7 @@ func (c appComparer) compareMessages(ctx context.Context, login accountLogin, s 
 	if s.result.Why = whyNotRead(s.info.Config, s.consumers, s.consumerLimit, c.level); s.result.Why != "" {
 		return
 	}
-	compared, err := readUntilCertain(ctx, login.nc, s.name, readTimeout(s.info.State))
+	compared, err := readUntilCertain(ctx, login.nc, s.name, readTimeout(s.info.State.Messages, s.info.State.Bytes))
 	if err != nil {
 		s.result.Why = err.Error()
 		return
@@ -264,12 +242,12 @@ const (
 )
 
 // whyNotRead returns why no consumer may read a stream for a comparison, or "". accountLimit limits the consumers of each stream.
-func whyNotRead(config jetstream.StreamConfig, consumers, accountLimit int, level stream.Level) string {
+func whyNotRead(config appStreamConfig, consumers, accountLimit int, level stream.Level) string {
 	isNear := func(limit int) bool { return limit > 0 && consumers+spareConsumers > limit }
 	switch inactive := config.ConsumerLimits.InactiveThreshold; {
-	case config.Retention == jetstream.WorkQueuePolicy:
+	case config.Retention == workQueueRetention:
 		return "a reader would disturb a work queue"
-	case config.Retention == jetstream.InterestPolicy:
+	case config.Retention == interestRetention:
 		return "a reader would disturb its interest retention"
 	case level < stream.Level10: // an older auth service lets the backup login create no consumer
 		return "the upgrade is not finished"
@@ -283,9 +261,9 @@ func whyNotRead(config jetstream.StreamConfig, consumers, accountLimit int, leve
 
 // readTimeout limits one read of a stream by its size, so that a program which disturbs the readers cannot use up the time of all
 // streams.
-func readTimeout(state jetstream.StreamState) time.Duration {
+func readTimeout(messages, bytes uint64) time.Duration {
 	const bytesPerSecond, messagesPerSecond = 2 << 20, 2000
-	return 2*time.Minute + time.Duration(state.Bytes/bytesPerSecond+state.Msgs/messagesPerSecond)*time.Second //nolint:gosec // no stream is that large
+	return 2*time.Minute + time.Duration(bytes/bytesPerSecond+messages/messagesPerSecond)*time.Second //nolint:gosec // no stream is that large
 }
 
 // readUntilCertain compares the replicas of a stream, and does so once more unless they all have the same messages. A program may

@@ -7,8 +7,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/nats-io/nats.go/jetstream"
-
 	"unibus.internal/bus/replica"
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/term"
@@ -49,22 +47,23 @@ func TestStreamNamesStayTextOnANode(t *testing.T) {
 
 // No reader takes a job, holds back a removal, or uses a consumer that a program may need.
 func TestWhyNotRead(t *testing.T) {
-	limits := func(d time.Duration) jetstream.StreamConfig {
-		return jetstream.StreamConfig{ConsumerLimits: jetstream.StreamConsumerLimits{InactiveThreshold: d}}
+	limits := func(d time.Duration) (config appStreamConfig) {
+		config.ConsumerLimits.InactiveThreshold = d
+		return config
 	}
 	for _, c := range []struct {
-		config    jetstream.StreamConfig
+		config    appStreamConfig
 		consumers int
 		level     stream.Level
 		want      string
 	}{
-		{jetstream.StreamConfig{MaxConsumers: -1}, 40, stream.Level10, ""},
+		{appStreamConfig{MaxConsumers: -1}, 40, stream.Level10, ""},
 		{limits(5 * time.Second), 0, stream.Level10, ""},
-		{jetstream.StreamConfig{}, 41, stream.Level10, "to spare"},
-		{jetstream.StreamConfig{MaxConsumers: 5}, 0, stream.Level10, "to spare"},
-		{jetstream.StreamConfig{Retention: jetstream.WorkQueuePolicy}, 0, stream.Level10, "work queue"},
-		{jetstream.StreamConfig{Retention: jetstream.InterestPolicy}, 0, stream.Level10, "interest"},
-		{jetstream.StreamConfig{}, 0, stream.Level9, "upgrade"},
+		{appStreamConfig{}, 41, stream.Level10, "to spare"},
+		{appStreamConfig{MaxConsumers: 5}, 0, stream.Level10, "to spare"},
+		{appStreamConfig{Retention: workQueueRetention}, 0, stream.Level10, "work queue"},
+		{appStreamConfig{Retention: interestRetention}, 0, stream.Level10, "interest"},
+		{appStreamConfig{}, 0, stream.Level9, "upgrade"},
 		{limits(time.Second), 0, stream.Level10, "consumer_limits"},
 	} {
 		if got := whyNotRead(c.config, c.consumers, 50, c.level); (got == "") != (c.want == "") || !strings.Contains(got, c.want) {
