@@ -81,10 +81,13 @@ func TestBackupLoginIsLimited(t *testing.T) {
 			}
 		}
 		denied := []string{
-			"ORDERS.0", "$KV.prices.key", "$JS.API.STREAM.CREATE.NEW", "$JS.API.STREAM.UPDATE.ORDERS", "$JS.API.STREAM.PURGE.ORDERS",
+			"ORDERS.0", "$KV.prices.key", "$JS.API.STREAM.CREATE.NEW", "$JS.API.STREAM.PURGE.ORDERS",
 			"$JS.API.STREAM.MSG.DELETE.ORDERS", "$JS.API.CONSUMER.CREATE.ORDERS.c", "$SYS.REQ.ACCOUNT.PING.CONNZ",
 		}
-		restores := []string{"$JS.API.STREAM.RESTORE.NEW", "$JS.API.STREAM.DELETE.NEW", "$JS.API.CONSUMER.CREATE.NEW", "$JS.API.CONSUMER.DELETE.ORDERS.c"}
+		restores := []string{
+			"$JS.API.STREAM.RESTORE.NEW", "$JS.API.STREAM.DELETE.NEW", "$JS.API.STREAM.UPDATE.NEW",
+			"$JS.API.CONSUMER.CREATE.NEW", "$JS.API.CONSUMER.DELETE.ORDERS.c", "$JS.API.CONSUMER.PAUSE.ORDERS.c",
+		}
 		if !mayRestore {
 			denied = append(denied, restores...)
 			restores = nil

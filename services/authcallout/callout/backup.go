@@ -56,6 +56,8 @@ func decideBackup(keys BackupKeys, req Request) (backupLogin, outcome) {
 		publish = append(publish, "$JS.API.STREAM.RESTORE.*", "$JS.SNAPSHOT.RESTORE.*.*", "$JS.API.STREAM.DELETE.*")
 		// Only an ephemeral consumer can read a follower's replica, which a comparison of the replicas needs.
 		publish = append(publish, "$JS.API.CONSUMER.CREATE.*", "$JS.API.CONSUMER.DELETE.*.*", "$JS.FC.>")
+		// A stream may hold messages that its present settings would refuse, and gets those settings once it has them.
+		publish = append(publish, "$JS.API.STREAM.UPDATE.*", "$JS.API.CONSUMER.PAUSE.*.*")
 	}
 	permissions := jwt.Permissions{Pub: jwt.Permission{Allow: publish}, Sub: jwt.Permission{Allow: []string{backupInbox}}}
 	return backupLogin{account.NATSAccount(), permissions}, outcome{allow: true, reason: reason}
