@@ -87,8 +87,8 @@ func startBareServers(b *testing.B, user *team.Person, syncInterval string) *clu
 	return cluster.Start(b, cluster.Options{Edit: func(l *cluster.Layout) error { return errors.Join(setAccounts(l), setSync(l)) }})
 }
 
-func startWithAccount(b *testing.B, user *team.Person) *cluster.Cluster {
-	w := team.Start(b, cluster.Options{Accounts: []string{"shop"}})
+func startWithAccount(b *testing.B, user *team.Person, limits ...string) *cluster.Cluster {
+	w := team.Start(b, cluster.Options{Accounts: []string{strings.Join(append([]string{"shop"}, limits...), " ")}})
 	w.WriteAdminSeed(w.Admin)
 	for _, args := range [][]string{
 		{"user", "add", "--machine", "--handle", user.Name, "--sign-pub", user.Key().NKey()},

@@ -8,7 +8,7 @@ set -euo pipefail
 
 out=$(realpath "$1") older=$2 rounds=$3
 read -ra paired <<<"${PAIRED-Rooms Lines Gateway}"
-read -ra others <<<"${OTHERS-Unibus Storm Files RabbitMQ JobRoom Growth Account}"
+read -ra others <<<"${OTHERS-Unibus Storm Files RabbitMQ JobRoom Growth Account Restore}"
 cd "$(dirname "$0")/../.."
 tmp=$(mktemp -d)
 trap 'rm -rf "$tmp"' EXIT

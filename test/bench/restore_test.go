@@ -1,0 +1,168 @@
+package bench
+
+import (
+	"cmp"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"unibus.internal/test/cluster"
+	"unibus.internal/test/team"
+)
+
+// restoreSizeEnv sets the megabytes that BenchmarkRestore restores.
+const restoreSizeEnv = "UNIBUS_BENCH_RESTORE_MB"
+
+// BenchmarkRestore compares the restore of an account with that of the nats program, on the same cluster. That program returns when the
+// leaders have the streams, and checks nothing; unibusctl returns when all replicas have them, and it has read them back. It runs once,
+// regardless of b.N.
+func BenchmarkRestore(b *testing.B) {
+	megabytes, err := strconv.Atoi(cmp.Or(os.Getenv(restoreSizeEnv), sized("1000", "20")))
+	must(b, err)
+	rounds := sized(3, 1)
+	r := newRestoreBench(b, megabytes)
+	// A quarter each, from small events to the chunks of objects.
+	for _, messageBytes := range []int{1 << 10, 8 << 10, 32 << 10, 128 << 10} {
+		r.fill(fmt.Sprint("OF", messageBytes), megabytes<<20/4/messageBytes, messageBytes)
+	}
+	key := filepath.Join(r.dir, "key")
+	file := filepath.Join(r.dir, "unibus.backup")
+	stock := filepath.Join(r.dir, "nats")
+	r.unibusctl("backup", "key", "--out", key)
+	r.unibusctl("--direct", "backup", "create", "--out", file, "--recipients-file", key+".pub")
+	r.nats("backup", "account", stock, "--force")
+
+	restore := []string{"--direct", "restore", file, "--age-identity", key, "--account", "shop"}
+	times := alternate(rounds,
+		func() restoreTimes { return r.measure(func() { r.unibusctl(append(restore, "--yes")...) }) },
+		func() restoreTimes { return r.measure(func() { r.nats("backup", "restore", "account", stock) }) },
+	)
+	r.deleteStreams()
+	began := time.Now()
+	r.unibusctl(append(restore, "--dry-run")...)
+	planning := time.Since(began)
+
+	returned := func(t restoreTimes) float64 { return t.returned.Seconds() }
+	replicated := func(t restoreTimes) float64 { return t.replicated.Seconds() }
+	ours := figures(times[0], returned)
+	out := table{os.Stdout}
+	out.head("%d alternating rounds of %d MB in %d streams with three replicas.", rounds, megabytes, len(r.counts))
+	out.ratioRow("restore: unibusctl / nats, until all replicas have it", "at most 1.5", ours, figures(times[1], replicated))
+	out.ratioRow("restore: unibusctl / nats, until the command ends", "", ours, figures(times[1], returned))
+	out.row("  seconds, unibusctl", "", "%.1f", median(ours))
+	out.row("  seconds, unibusctl before its first stream", "", "%.1f", planning.Seconds())
+	out.row("  seconds, nats until all replicas have it", "", "%.1f", median(figures(times[1], replicated)))
+	out.row("  seconds, nats until it ends", "", "%.1f", median(figures(times[1], returned)))
+}
+
+type restoreBench struct {
+	b      *testing.B
+	c      *cluster.Cluster
+	js     jetstream.JetStream
+	dir    string
+	seed   string
+	counts map[string]int // of messages, by stream
+}
+
+type restoreTimes struct{ returned, replicated time.Duration }
+
+func newRestoreBench(b *testing.B, megabytes int) *restoreBench {
+	user := team.NewPerson(b, "app")
+	c := startWithAccount(b, user, fmt.Sprintf("disk=%dMB", 4*megabytes))
+	r := &restoreBench{b: b, c: c, dir: b.TempDir(), counts: map[string]int{}}
+	r.seed = filepath.Join(r.dir, "app.nk")
+	seed, err := user.Pair.Seed()
+	must(b, err)
+	must(b, os.WriteFile(r.seed, seed, 0o600))
+	nc, err := c.Dial(1, nats.Nkey(user.Key().NKey(), user.Pair.Sign))
+	must(b, err)
+	r.js, err = jetstream.New(nc, jetstream.WithDefaultTimeout(stallTimeout))
+	must(b, err)
+	return r
+}
+
+// fill stores messages that cannot be compressed.
+func (r *restoreBench) fill(name string, count, messageBytes int) {
+	const windowBytes = 2 << 20
+	cluster.WaitFor(r.b, stallTimeout, "the stream", func() error {
+		_, err := r.js.CreateStream(r.b.Context(), jetstream.StreamConfig{Name: name, Replicas: 3})
+		return err
+	})
+	random := rand.NewChaCha8([32]byte{})
+	for n := 1; n <= count; n++ {
+		payload := make([]byte, messageBytes)
+		_, _ = random.Read(payload)
+		_, err := r.js.PublishAsync(name, payload)
+		must(r.b, err)
+		if n%(windowBytes/messageBytes) == 0 || n == count {
+			<-r.js.PublishAsyncComplete()
+		}
+	}
+	r.counts[name] = count
+}
+
+func (r *restoreBench) unibusctl(args ...string) {
+	if result := r.c.CLI(args...); result.Code != 0 {
+		r.b.Fatalf("unibusctl %s: %s", strings.Join(args, " "), result.Stderr)
+	}
+}
+
+func (r *restoreBench) nats(args ...string) {
+	login := []string{"--no-context", "--server", r.c.NATSURL(1), "--tlsca", r.c.CA(), "--nkey", r.seed, "--timeout", "1m"}
+	cmd := exec.CommandContext(r.b.Context(), cluster.NatsCLI(r.b), append(login, args...)...)
+	cmd.Env = []string{"HOME=" + r.dir}
+	if out, err := cmd.CombinedOutput(); err != nil {
+		r.b.Fatalf("nats %s: %v: %s", strings.Join(args, " "), err, out)
+	}
+}
+
+func (r *restoreBench) deleteStreams() {
+	for name := range r.counts {
+		must(r.b, r.js.DeleteStream(r.b.Context(), name))
+	}
+	cluster.WaitFor(r.b, stallTimeout, "an empty account", func() error {
+		for _, i := range r.c.Nodes() {
+			if left, _ := filepath.Glob(filepath.Join(r.c.StoreDir(i), "jetstream", "APP_shop", "streams", "*", "msgs")); len(left) > 0 {
+				return fmt.Errorf("%q", left)
+			}
+		}
+		info, err := r.js.AccountInfo(r.b.Context())
+		if err == nil && info.Store > 0 {
+			err = fmt.Errorf("it has %d bytes", info.Store)
+		}
+		return err
+	})
+}
+
+func (r *restoreBench) measure(restore func()) (t restoreTimes) {
+	r.deleteStreams()
+	began := time.Now()
+	restore()
+	t.returned = time.Since(began)
+	for name, count := range r.counts {
+		cluster.WaitFor(r.b, 30*time.Minute, "the replicas", func() error {
+			s, err := r.js.Stream(r.b.Context(), name)
+			if err != nil {
+				return err
+			}
+			info := s.CachedInfo()
+			isBehind := func(p *jetstream.PeerInfo) bool { return !p.Current || p.Lag > 0 }
+			if info.State.Msgs != uint64(count) || len(info.Cluster.Replicas) < 2 || slices.ContainsFunc(info.Cluster.Replicas, isBehind) {
+				return fmt.Errorf("%+v", info)
+			}
+			return nil
+		})
+	}
+	t.replicated = time.Since(began)
+	return t
+}
