@@ -67,7 +67,7 @@ func backupCreateCommand(a *app) *cli.Command {
 		Flags: slices.Concat([]cli.Flag{
 			&cli.StringFlag{Name: "out", TakesFile: true, Usage: "`FILE` to write; - is stdout", Destination: &o.out},
 			&cli.StringFlag{Name: "dir", TakesFile: true, Usage: "`DIR` in which to write unibus-<time>.backup", Destination: &o.dir},
-			&cli.IntFlag{Name: "keep", Usage: "with --dir: then keep only the newest `N` backups", Destination: &o.keepCount},
+			&cli.IntFlag{Name: "keep", Usage: "with --dir: then keep the newest `N` backups, and the newest complete one", Destination: &o.keepCount},
 			&cli.StringFlag{
 				Name: "membership-seed", TakesFile: true,
 				Usage: "`FILE` with the seed of membership-ctrl, instead of ops", Destination: &o.membershipSeed,
@@ -137,7 +137,7 @@ func runBackupCreate(ctx context.Context, a *app, o backupCreateOptions, recipie
 	if o.dir != "" {
 		o.out = filepath.Join(o.dir, backup.FileName(a.Now()))
 	}
-	to := backup.Target{Path: o.out}
+	to := backup.Target{Path: o.out, NameIfIncomplete: o.dir != ""}
 	if o.out == "-" {
 		if to.Stdout, err = a.Stdout(); err != nil {
 			return err
@@ -146,10 +146,8 @@ func runBackupCreate(ctx context.Context, a *app, o backupCreateOptions, recipie
 	return withRawState(ctx, a, backupTimeout, dial, busSeedPath, func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error {
 		o.accounts.Login = accountLogin(a, live, seed)
 		v, err := backup.Create(ctx, to, live.View, rooms, o.contents, o.accounts, recipients, audit.SeedSigner(seed))
-		incomplete := v.IncompleteError()
-		// An older backup may have the only copy of a stream that this one lacks.
-		if err == nil && incomplete == nil && o.keepCount > 0 {
-			v.Removed, err = backup.Prune(o.dir, o.keepCount, o.out, a.Now())
+		if err == nil && o.keepCount > 0 {
+			v.Removed, err = backup.Prune(o.dir, o.keepCount, v.File, a.Now())
 		}
 		if err != nil {
 			return err
@@ -157,7 +155,7 @@ func runBackupCreate(ctx context.Context, a *app, o backupCreateOptions, recipie
 		if live.View.Level() >= stream.Level7 { // the web UI shows the time of the last backup
 			recordBackup(ctx, a, live, v, o.membershipSeed != "")
 		}
-		return cmp.Or(printBackup(a, v, "wrote"), incomplete)
+		return cmp.Or(printBackup(a, v, "wrote"), v.IncompleteError())
 	})
 }
 
@@ -288,6 +286,15 @@ func openVerifiedBackup(a *app, source backupSource) (*backup.File, error) {
 		}
 	}
 	return backup.Open(file, source.signer)
+}
+
+// openBackupToRestore is openRestorableBackup for a command that asks before it writes. If it cannot ask, it fails before it has read
+// many gigabytes.
+func openBackupToRestore(a *app, source backupSource, o backup.Options) (*backup.Restorable, error) {
+	if source.keys != nil && !o.DryRun && !a.CanConfirm() {
+		return nil, a.Confirm("restore " + source.path + "?")
+	}
+	return openRestorableBackup(a, source)
 }
 
 // openRestorableBackup opens a backup, verifies its signature, and decrypts and checks its records, so that it is ready to

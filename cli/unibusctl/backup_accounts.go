@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -23,6 +24,9 @@ func accountLogin(a *app, live *admin.Live, seed string) backup.AccountLogin {
 		Dial: func(ctx context.Context, account bus.AppAccount) (*nats.Conn, error) {
 			return a.endpoints().DialForBackup(ctx, seed, account)
 		},
+		Replicas: func(ctx context.Context, account bus.AppAccount) (map[string][]sys.AppReplica, error) {
+			return backup.AccountReplicas(ctx, live.View, account)
+		},
 	}
 }
 
@@ -30,7 +34,7 @@ func runRestoreAccount(ctx context.Context, a *app, from backupSource, account b
 	if err := requireDirect(a); err != nil {
 		return err
 	}
-	r, err := openRestorableBackup(a, from)
+	r, err := openBackupToRestore(a, from, o)
 	if err != nil {
 		return err
 	}
@@ -48,15 +52,29 @@ func runRestoreAccount(ctx context.Context, a *app, from backupSource, account b
 		if err != nil {
 			return err
 		}
+		failure := v.StreamsError()
+		if onlyStream != "" {
+			failure = cmp.Or(failure, v.SkippedError())
+		}
+		defer adviseRestart(a, v)
 		if a.JSON {
-			return cmp.Or(a.Print(v, nil), v.StreamsError())
+			return cmp.Or(a.Print(v, nil), failure)
 		}
 		printStreams(a, v)
 		if v.DryRun {
-			return a.Printf("dry run: nothing was written")
+			return cmp.Or(a.Printf("dry run: nothing was written"), failure)
 		}
-		return v.StreamsError()
+		return failure
 	})
+}
+
+// adviseRestart is for a restore into a cluster that runs. A watcher whose stream was deleted reports nothing, and waits for
+// sequence numbers that the restored stream may not have reached.
+func adviseRestart(a *app, report backup.Report) {
+	isBack := func(s *backup.StreamReport) bool { return s.Action == backup.ActionWrite && s.As == "" }
+	if !report.DryRun && slices.ContainsFunc(report.Streams, isBack) {
+		a.Infof("restart the programs that read these streams: a watcher that was running may stay silent")
+	}
 }
 
 // warnOfOmissions names what a backup lacks. A failure is printed even with --quiet.
@@ -90,6 +108,9 @@ func listSavedStreams(a *app, accounts []*backup.AccountContents) {
 func printStreams(a *app, report backup.Report) {
 	for _, s := range report.Streams {
 		a.Printf("%s %s", describeStream(s.Account, s.StreamContents), describeStreamResult(s, report.DryRun))
+		for _, note := range s.Notes {
+			a.Infof("WARNING: account %s: stream %s: %s", s.Account, s.Stream, note)
+		}
 	}
 	for _, o := range report.Omitted {
 		a.Printf("not in the backup: %s", o.Describe(o.Account))
@@ -97,17 +118,23 @@ func printStreams(a *app, report backup.Report) {
 }
 
 func describeStreamResult(s *backup.StreamReport, isDryRun bool) string {
+	as := ""
+	if s.As != "" {
+		as = " as " + s.As
+	}
 	switch {
+	case s.Action == backup.ActionSame && s.Verified:
+		return "there already" + as
 	case s.Action == backup.ActionSame:
-		return "there already"
+		return "there already" + as + "; " + s.Reason
 	case s.Action == backup.ActionSkip:
 		return "skipped: " + s.Reason
 	case s.Action == backup.ActionFail:
 		return "failed: " + s.Reason
 	case isDryRun:
-		return "would be written"
+		return "would be written" + as
 	case s.Verified:
-		return "written, read back"
+		return "written" + as + ", read back"
 	}
-	return "written; " + s.Reason
+	return "written" + as + "; " + s.Reason
 }

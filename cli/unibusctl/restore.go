@@ -37,7 +37,8 @@ func restoreCommand(a *app) *cli.Command {
 			"interruption, repeat the command to continue.\n\n" +
 			"With --state-backup, users, rooms, members and room keys come from that newer file of backup state.\n" +
 			"With --room it brings back only what one room held, also if that was purged, into a cluster that runs.\n" +
-			"With --account it brings back only the streams that one application account has lost.\n\n" +
+			"With --account it brings back only the streams that one application account has lost. If the\n" +
+			"one that --stream names exists with other messages, the exit code is 1; --as restores a copy beside it.\n\n" +
 			"   unibusctl --direct restore unibus.backup --signer U... --age-identity backup.key --dry-run\n" +
 			"   unibusctl --direct restore unibus.backup --signer U... --age-identity backup.key --room ops",
 		Flags: slices.Concat(backupReadFlags(&from), stateBackupFlags(&from), contentFlags(&o.Contents, &o.Accounts), []cli.Flag{
@@ -52,6 +53,10 @@ func restoreCommand(a *app) *cli.Command {
 			&cli.StringFlag{Name: "room", Usage: "only the messages and files of `ROOM`", Action: parseInto(&room, bus.ParseRoomID)},
 			&cli.StringFlag{Name: "account", Usage: "only the streams of the application account `NAME`", Action: parseInto(&account, bus.ParseAppAccount)},
 			&cli.StringFlag{Name: "stream", Usage: "with --account: only the stream `NAME`", Destination: &onlyStream},
+			&cli.StringFlag{
+				Name: "as", Usage: "with --stream: restore it as a copy `NAME`, to read from",
+				Action: parseInto(&o.Accounts.As, backup.ParseStreamName),
+			},
 			&cli.BoolFlag{
 				Name: "replace-empty", Usage: "replace an account's streams that have never had a message",
 				Destination: &o.Accounts.ReplaceEmpty,
@@ -63,6 +68,8 @@ func restoreCommand(a *app) *cli.Command {
 			switch {
 			case c.IsSet("stream") && (onlyStream == "" || !c.IsSet("account")):
 				return term.Usagef("--stream needs a name, and --account")
+			case c.IsSet("as") && (onlyStream == "" || o.Accounts.As == onlyStream):
+				return term.Usagef("--as needs --stream, and another name than that")
 			case c.IsSet("account"):
 				for _, other := range []string{"room", "merge", "revoked", "revive-tokens", "state-backup", "skip-account", "without-messages"} {
 					if c.IsSet(other) {
@@ -88,7 +95,7 @@ func runRestore(ctx context.Context, a *app, from backupSource, o backup.Options
 	if err := requireDirect(a); err != nil {
 		return err
 	}
-	r, err := openRestorableBackup(a, from)
+	r, err := openBackupToRestore(a, from, o)
 	if err != nil {
 		return err
 	}
@@ -122,6 +129,9 @@ func runRestore(ctx context.Context, a *app, from backupSource, o backup.Options
 				return err
 			}
 			defer explainWithheldTokens(a, v.Tokens)
+			if o.Merge {
+				defer adviseRestart(a, v)
+			}
 			return cmp.Or(printRestore(a, v), v.StreamsError())
 		})
 }
@@ -134,7 +144,7 @@ func runRestoreRoom(ctx context.Context, a *app, from backupSource, room bus.Roo
 	if err != nil {
 		return err
 	}
-	r, err := openRestorableBackup(a, from)
+	r, err := openBackupToRestore(a, from, o)
 	if err != nil {
 		return err
 	}
@@ -152,13 +162,13 @@ func runRestoreRoom(ctx context.Context, a *app, from backupSource, room bus.Roo
 				return err
 			}
 			if a.JSON {
-				return a.Print(v, nil)
+				return cmp.Or(a.Print(v, nil), v.SkippedRoomError())
 			}
 			printContents(a, v)
 			if v.DryRun {
-				return a.Printf("dry run: nothing was written")
+				return cmp.Or(a.Printf("dry run: nothing was written"), v.SkippedRoomError())
 			}
-			return nil
+			return v.SkippedRoomError()
 		})
 }
 

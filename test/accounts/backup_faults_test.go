@@ -17,7 +17,7 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// A node that is frozen or dead costs a backup only what no other node has. The backup says so, and --keep then removes nothing.
+// A node that is frozen or dead costs a backup only what no other node has. The backup says so, and --keep then leaves the complete one.
 func TestBackupWithoutANode(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()

@@ -290,7 +290,7 @@ func (s *lostSite) keepExisting(t *testing.T) {
 	fillStream(t, shop, jetstream.StreamConfig{Name: "ORDERS", Replicas: 3}, 0)
 	other := dumpStream(t, shop, "SINGLE")
 	s.want(t, 1, s.restoreSite(t, "--account", "shop", "--stream", "CACHE"), "has no stream CACHE")
-	s.want(t, 0, s.restoreSite(t, "--account", "shop", "--stream", "ORDERS"), "skipped: it exists, and has never had a message")
+	s.want(t, 1, s.restoreSite(t, "--account", "shop", "--stream", "ORDERS"), "skipped: it exists, and has never had a message")
 	s.want(t, 0, s.restoreSite(t, "--account", "shop", "--replace-empty"),
 		"SINGLE: 5 messages, 0 consumers skipped: it exists with 6 messages", "JOBS: 6 messages, 1 consumers written")
 	s.wantRestored(t, "shop", "ORDERS")

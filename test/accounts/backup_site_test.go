@@ -28,12 +28,19 @@ type backupSite struct {
 
 func startBackupSite(t *testing.T, accounts ...string) *backupSite {
 	t.Helper()
-	w := startWorld(t, cluster.Options{Accounts: accounts, Lease: cluster.ShortLease, Long: true})
+	return startBackupSiteWith(t, cluster.Options{Accounts: accounts})
+}
+
+func startBackupSiteWith(t *testing.T, o cluster.Options) *backupSite {
+	t.Helper()
+	o.Lease = cluster.ShortLease
+	o.Long = true
+	w := startWorld(t, o)
 	s := &backupSite{World: w, dir: t.TempDir(), bot: w.AddUser("bot")}
 	s.key = filepath.Join(s.dir, "backup.key")
 	mustRun(t, w, "backup", "key", "--out", s.key)
 	mustRun(t, w, "user", "set", "bot", "--machine")
-	for _, row := range accounts {
+	for _, row := range o.Accounts {
 		mustRun(t, w, "account", "grant", strings.Fields(row)[0], "bot")
 	}
 	return s

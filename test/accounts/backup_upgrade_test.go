@@ -1,9 +1,11 @@
 package accounts
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 
@@ -54,4 +56,61 @@ func TestBackupLoginAfterUpgradeAndRotation(t *testing.T) {
 		}
 		return nil
 	})
+}
+
+// With the auth services of the last release, a backup and a restore say what they may not do. The consumers in a backup of that
+// release begin where their settings tell, and the restore names the others.
+func TestBackupsAcrossTheUpgradeFromLevel9(t *testing.T) {
+	tier.Long(t, tier.Area("upgrades"))
+	t.Parallel()
+	ctx := t.Context()
+	released := cluster.Released(t, cluster.Release9)
+	s := startBackupSiteWith(t, cluster.Options{Bin: released, Accounts: []string{"shop"}})
+	shop := s.enter(t, 1, "shop")
+	orders := fillNumbered(t, shop, jetstream.StreamConfig{Name: "ORDERS", Replicas: 3})
+	from, err := orders.GetMsg(ctx, 90)
+	noError(t, err)
+	starts := map[uint64]jetstream.ConsumerConfig{
+		80: {Durable: "sequence", DeliverPolicy: jetstream.DeliverByStartSequencePolicy, OptStartSeq: 80},
+		90: {Durable: "time", DeliverPolicy: jetstream.DeliverByStartTimePolicy, OptStartTime: &from.Time},
+		1:  {Durable: "last", DeliverPolicy: jetstream.DeliverLastPolicy},
+	}
+	for _, config := range starts {
+		consumer, err := orders.CreateConsumer(ctx, config)
+		noError(t, err)
+		_, err = consumer.Next()
+		noError(t, err)
+	}
+	changeStream(t, shop, fillNumbered(t, shop, jetstream.StreamConfig{Name: "SMALLER"}), func(c *jetstream.StreamConfig) { c.MaxMsgSize = 100 })
+	smaller := dumpStream(t, shop, "SMALLER")
+	s.mustCreate(t, "released.backup")
+	s.Term(3)
+	s.damageMessage(t, 3, "ORDERS", 50, flipBitInBlock)
+	s.startWithoutStoreCheck(t, 3)
+	makeLeader(t, shop, "ORDERS", 3)
+
+	s.Bin = cluster.Binaries(t)
+	s.want(t, 3, s.create("damaged.backup"), "n3 cannot read 1 of the messages that it counts", "the auth services are too old")
+	for _, name := range []string{"ORDERS", "SMALLER"} {
+		noError(t, shop.DeleteStream(ctx, name))
+	}
+	s.want(t, 3, s.restore("released.backup", "--account", "shop"), "ORDERS: 100 messages, 3 consumers written, read back",
+		"consumer last begins with the first message of the stream", "it has its messages, but not all of its settings yet")
+	for want, config := range starts {
+		consumer, err := shop.Consumer(ctx, "ORDERS", config.Durable)
+		noError(t, err)
+		if m, err := consumer.Next(); err != nil || !bytes.Equal(m.Data(), numberedMessage(int(want))) {
+			t.Errorf("consumer %s begins with %v, want message %d: %v", config.Durable, m, want, err)
+		}
+	}
+	s.RestartWithCurrentConfig()
+	s.want(t, 0, s.restoreStream("released.backup", "SMALLER"), "there already")
+	if now := dumpStream(t, s.enter(t, 1, "shop"), "SMALLER"); !slices.Equal(now, smaller) {
+		t.Errorf("%q, want %q", now[0], smaller[0])
+	}
+
+	// The last release reads what this one writes.
+	s.mustCreate(t, "today.backup")
+	s.Bin = released
+	s.want(t, 0, s.read("verify", "today.backup"), "stream ORDERS: 100 messages, 3 consumers")
 }

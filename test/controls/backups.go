@@ -54,8 +54,33 @@ var backupControls = []Control{
 	},
 	{
 		"restore-sources", "a stream with sources has all their messages twice after a restore",
-		[]Edit{{"cli/unibusctl/backup/account_restore.go", "e = withoutSourceIdentity(e, w.isRestoredOrigin)", ""}},
+		[]Edit{{"cli/unibusctl/backup/account_write.go", "e = withoutSourceIdentity(e, w.isRestoredOrigin)", ""}},
 		[]Test{{Dir: "test/accounts", Name: "TestRestoredStreamsGoOn", WantMessage: "SOURCED: context deadline exceeded: {Msgs:11"}},
+	},
+	{
+		"backup-gap", "a backup lacks messages that two replicas hold, and ends with 0",
+		[]Edit{{"cli/unibusctl/backup/account_replicas.go", "if r.isPlainlyWhole(c) {", "if true {"}},
+		[]Test{{Dir: "test/accounts", Name: "TestBackupBesideDamage", WantMessage: "stream FLIPPED: 100 messages"}},
+	},
+	{
+		"backup-outvoted", "a backup makes a replica the leader that may have deleted messages back",
+		[]Edit{{"cli/unibusctl/backup/account_replicas.go", "case len(by[holdsMore]) > 0 && len(by[agrees]) > 0:", "case false:"}},
+		[]Test{{Dir: "cli/unibusctl/backup", Name: "TestGapVerdicts"}},
+	},
+	{
+		"backup-keep", "incomplete backups displace the last complete one",
+		[]Edit{{"cli/unibusctl/backup/prune.go", "hasComplete := !strings.HasSuffix(newest, incompleteSuffix)", "hasComplete := true"}},
+		[]Test{{Dir: "cli/unibusctl/backup", Name: "TestPruneKeepsTheNewestCompleteBackup"}},
+	},
+	{
+		"backup-pipe", "a backup into a pipe that pauses loses its snapshot",
+		[]Edit{{"cli/unibusctl/backup/account_snapshot.go", "keepAliveInterval  = time.Second", "keepAliveInterval  = time.Hour"}},
+		[]Test{{Dir: "test/accounts", Name: "TestBackupIntoSlowPipe", WantMessage: "has something twice"}},
+	},
+	{
+		"restore-start", "a restored consumer gets the stream's whole history",
+		[]Edit{{"cli/unibusctl/backup/account_consumers.go", "position, doubt = s.findStart()", ""}},
+		[]Test{{Dir: "cli/unibusctl/backup", Name: "TestConsumersBeginWhereTheyBegan"}},
 	},
 	{
 		"restore-tokens", "a restore lets a login token work again that has leaked and was revoked",

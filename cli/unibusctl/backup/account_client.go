@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"net/http"
 	"slices"
@@ -16,6 +15,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/client"
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
@@ -30,17 +30,18 @@ const (
 	// election takes up to 10 s.
 	leaderTimeout = 30 * time.Second
 	retryInterval = 250 * time.Millisecond
-	// chunkTimeout limits the wait for the next piece of a snapshot.
-	chunkTimeout = 15 * time.Second
-	// snapshotWindow is how much of a snapshot may be on its way. The connection's pings wait behind it.
-	snapshotWindow = 1 << 20
 )
 
 // The codes of nats-server's errors.
 const (
+	codeNoPeers      = 10005
+	codeNoConsumer   = 10014
 	codeNoMessage    = 10037
 	codeNoStream     = 10059
 	codeStreamExists = 10130
+
+	codeMirrorSizeTooSmall = 10030
+	codeSourceSizeTooSmall = 10046
 )
 
 // AccountLogin is the way into a cluster's application accounts.
@@ -48,6 +49,17 @@ type AccountLogin struct {
 	// Declared returns the accounts of each server that answers, by node.
 	Declared func(context.Context) (map[string]sys.AppAccounts, error)
 	Dial     func(context.Context, bus.AppAccount) (*nats.Conn, error)
+	// Replicas returns what each server that answers holds of an account, by node. Only a backup needs it.
+	Replicas func(context.Context, bus.AppAccount) (map[string][]sys.AppReplica, error)
+}
+
+// AccountReplicas asks the servers of view's cluster for their replicas of an account's streams.
+func AccountReplicas(ctx context.Context, view *lease.View, account bus.AppAccount) (map[string][]sys.AppReplica, error) {
+	nodes, err := view.Nodes(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return sys.AppSurvey{Conn: view.Config().Conn, Nodes: nodes}.Replicas(ctx, account)
 }
 
 // DeclaredAccounts asks the servers of view's cluster for their application accounts.
@@ -82,9 +94,12 @@ func hasCode(err error, code int) bool {
 	return errors.As(err, &refusal) && refusal.Code == code
 }
 
-var errNoResponse = errors.New("no server responds")
+var (
+	errNoResponse = errors.New("no server responds")
+	errNoLeader   = errors.New(whyUnreachable)
+)
 
-// streamSettings are the parts of a stream's configuration that decide how it is copied.
+// streamSettings are the parts of a stream's configuration that decide how it is copied and restored.
 type streamSettings struct {
 	Name           string            `json:"name"`
 	Storage        string            `json:"storage"`
@@ -99,6 +114,17 @@ type streamSettings struct {
 	AllowSchedules bool              `json:"allow_msg_schedules"`
 	Mirror         *struct{}         `json:"mirror"`
 	Sources        []json.RawMessage `json:"sources"`
+
+	Subjects       []string          `json:"subjects"`
+	FirstSeq       uint64            `json:"first_seq"`
+	MaxMessageSize int               `json:"max_msg_size"`
+	MaxConsumers   int               `json:"max_consumers"`
+	Placement      *json.RawMessage  `json:"placement"`
+	Metadata       map[string]string `json:"metadata"`
+	ConsumerLimits struct {
+		InactiveThreshold int64 `json:"inactive_threshold"`
+		MaxAckPending     int   `json:"max_ack_pending"`
+	} `json:"consumer_limits"`
 }
 
 // replacesMessages reports whether a new message can remove older ones of its subject, as in key-value and object stores.
@@ -114,39 +140,73 @@ func (s streamSettings) removesMessages() bool {
 }
 
 type streamState struct {
-	Messages  uint64            `json:"messages"`
-	FirstSeq  uint64            `json:"first_seq"`
-	LastSeq   uint64            `json:"last_seq"`
-	Consumers int               `json:"consumer_count"`
-	Subjects  map[string]uint64 `json:"subjects,omitempty"`
+	Messages   uint64            `json:"messages"`
+	FirstSeq   uint64            `json:"first_seq"`
+	LastSeq    uint64            `json:"last_seq"`
+	Consumers  int               `json:"consumer_count"`
+	Subjects   map[string]uint64 `json:"subjects,omitempty"`
+	NumDeleted uint64            `json:"num_deleted,omitempty"`
+	Deleted    []uint64          `json:"deleted,omitempty"` // if they were requested
 }
 
 type streamInfo struct {
 	Config  streamSettings `json:"config"`
 	State   streamState    `json:"state"`
+	Created time.Time      `json:"created"`
 	Total   int            `json:"total"` // of subjects, if they were requested
 	Cluster struct {
-		Leader   string `json:"leader"`
-		Replicas []struct {
-			Current bool   `json:"current"`
-			Lag     uint64 `json:"lag"`
-		} `json:"replicas"`
+		Leader   string         `json:"leader"`
+		Replicas []followerInfo `json:"replicas"`
+		Desired  *struct{}      `json:"desired"` // set while it is scaled or moved, or gets another retention
 	} `json:"cluster"`
+}
+
+// followerInfo is what a stream's leader says about another replica.
+type followerInfo struct {
+	Node    string `json:"name"`
+	Current bool   `json:"current"`
+	Offline bool   `json:"offline"`
+	Lag     uint64 `json:"lag"`
 }
 
 type consumerInfo struct {
 	Name   string          `json:"name"`
 	Config json.RawMessage `json:"config"`
 	consumerState
-	Unacknowledged int `json:"num_ack_pending"`
+	Unacknowledged int       `json:"num_ack_pending"`
+	Redelivered    int       `json:"num_redelivered"`
+	Created        time.Time `json:"created"`
 }
 
-// consumerSettings are the parts of a consumer's configuration that say how long it lasts.
+// consumerSettings are the parts of a consumer's configuration that decide how it is copied and restored.
 type consumerSettings struct {
 	Name              string `json:"name"`
 	Durable           string `json:"durable_name"`
 	InMemory          bool   `json:"mem_storage"`
 	InactiveThreshold int64  `json:"inactive_threshold"`
+
+	DeliverPolicy  string    `json:"deliver_policy"`
+	StartSeq       uint64    `json:"opt_start_seq"`
+	StartTime      time.Time `json:"opt_start_time"`
+	Filter         string    `json:"filter_subject"`
+	Filters        []string  `json:"filter_subjects"`
+	DeliverSubject string    `json:"deliver_subject"`
+	AckPolicy      string    `json:"ack_policy"`
+	MaxDeliver     int       `json:"max_deliver"`
+	MaxAckPending  int       `json:"max_ack_pending"`
+	Replicas       int       `json:"num_replicas"`
+	PauseUntil     time.Time `json:"pause_until"`
+}
+
+func (s consumerSettings) isFiltered() bool {
+	return cmp.Or(s.Filter, ">") != ">" || len(s.Filters) > 0
+}
+
+func (s consumerSettings) selects(subject string) bool {
+	if len(s.Filters) == 0 {
+		return client.TopicMatches(cmp.Or(s.Filter, ">"), subject)
+	}
+	return slices.ContainsFunc(s.Filters, func(filter string) bool { return client.TopicMatches(filter, subject) })
 }
 
 func settingsOf(config json.RawMessage) (s consumerSettings) {
@@ -276,6 +336,22 @@ func retry(ctx context.Context, timeout time.Duration, attempt func() error) err
 	}
 }
 
+// retryEagerly is retry for requests about something that is just getting a leader. Nobody answers one that comes too early, so the
+// first attempts get little time.
+func retryEagerly(ctx context.Context, timeout time.Duration, attempt func(context.Context) error) error {
+	patience := retryInterval / 2
+	return retry(ctx, timeout, func() error {
+		waiting, cancel := context.WithTimeout(ctx, patience)
+		defer cancel()
+		patience = min(2*patience, 2*requestTimeout)
+		err := attempt(waiting)
+		if err != nil && waiting.Err() != nil {
+			return errNoResponse
+		}
+		return err
+	})
+}
+
 // listing is a list of streams or of consumers.
 type listing struct {
 	Streams   []streamInfo   `json:"streams"`
@@ -307,24 +383,81 @@ func (c *accountClient) listOnce(ctx context.Context, name string) (all listing,
 	}
 }
 
-// list requests a list until it is complete or deadline has passed. It returns an error only if there was no list at all.
+// after returns l, with the items of an earlier list that it misses. Only what both miss stays missing: programs create, scale and
+// delete things all the time, so no single list may be whole.
+func (l listing) after(earlier listing) listing {
+	for _, s := range earlier.Streams {
+		if slices.Contains(l.Missing, s.Config.Name) && !slices.Contains(earlier.Missing, s.Config.Name) {
+			l.Streams = slices.DeleteFunc(l.Streams, func(other streamInfo) bool { return other.Config.Name == s.Config.Name })
+			l.Streams = append(l.Streams, s)
+		}
+	}
+	for _, c := range earlier.Consumers {
+		if slices.Contains(l.Missing, c.Name) {
+			l.Consumers = append(l.Consumers, c)
+		}
+	}
+	l.Missing = slices.DeleteFunc(l.Missing, func(name string) bool { return !slices.Contains(earlier.Missing, name) })
+	return l
+}
+
+// list requests a list until it has all that existed at the start and still does, or deadline has passed. It returns an error only
+// if there was no list at all, or the listed stream is gone.
 func (c *accountClient) list(ctx context.Context, name string, deadline time.Time) (listing, error) {
-	var latest *listing
+	var all *listing
 	err := retry(ctx, time.Until(deadline), func() error {
 		l, err := c.listOnce(ctx, name)
 		if err != nil {
 			return err
 		}
-		latest = &l
-		if l.isAwaitingLeader() {
+		isAwaitingLeader := l.isAwaitingLeader()
+		if all != nil {
+			l = l.after(*all)
+		}
+		all = &l
+		if isAwaitingLeader && len(l.Missing) > 0 {
 			return errNoResponse
 		}
 		return nil
 	})
-	if latest == nil {
+	if all == nil || hasCode(err, codeNoStream) {
 		return listing{}, err
 	}
-	return *latest, ctx.Err()
+	return *all, ctx.Err()
+}
+
+// isListed reports whether the cluster has a stream. A single server also denies having one while it starts or gets a replica.
+func (c *accountClient) isListed(ctx context.Context, name string) (bool, error) {
+	list, err := c.listOnce(ctx, "STREAM.LIST")
+	hasInfo := slices.ContainsFunc(list.Streams, func(s streamInfo) bool { return s.Config.Name == name })
+	return hasInfo || slices.Contains(list.Missing, name), err
+}
+
+var errStreamDeleted = errors.New("the stream has been deleted")
+
+// waitForLeader returns what the leader of a stream says about it, or errStreamDeleted.
+func (c *accountClient) waitForLeader(ctx context.Context, name string) (info streamInfo, err error) {
+	isDeleted := false
+	err = retryEagerly(ctx, leaderTimeout, func(ctx context.Context) error {
+		info = streamInfo{}
+		err := c.call(ctx, "STREAM.INFO."+name, nil, &info)
+		if hasCode(err, codeNoStream) {
+			isListed, err := c.isListed(ctx, name)
+			if err != nil || isListed {
+				return errNoLeader
+			}
+			isDeleted = true
+			return nil
+		}
+		if err == nil && info.Cluster.Leader == "" {
+			return errNoLeader
+		}
+		return err
+	})
+	if isDeleted {
+		return info, errStreamDeleted
+	}
+	return info, err
 }
 
 // subjects returns the subjects of a stream's messages, and its last sequence at about that time.
@@ -358,82 +491,4 @@ func (c *accountClient) message(ctx context.Context, name string, request fields
 	}
 	m := response.Message
 	return entry{name: m.Subject, nanos: m.Time.UnixNano(), seq: m.Seq, header: m.Header, data: m.Data}, err == nil, err
-}
-
-// snapshotStart is a stream at the beginning of its snapshot.
-type snapshotStart struct {
-	Config json.RawMessage `json:"config"`
-	State  streamState     `json:"state"`
-}
-
-// snapshot calls each for the messages of a stream, up to its present last one. A message that is removed before its turn is
-// not among them.
-//
-// It leaves out the consumers, because one that does not answer would make the server abort the snapshot.
-func (c *accountClient) snapshot(ctx context.Context, name string, each func(entry) error) (start snapshotStart, err error) {
-	nc, err := c.conn(ctx)
-	if err != nil {
-		return start, err
-	}
-	sub, err := nc.SubscribeSync(nc.NewInbox())
-	if err != nil {
-		return start, err
-	}
-	defer sub.Unsubscribe() //nolint:errcheck // only fails on a closed connection
-	request := fields{"deliver_subject": sub.Subject, "no_consumers": true, "window_size": snapshotWindow}
-	if err := c.call(ctx, "STREAM.SNAPSHOT."+name, request, &start); err != nil {
-		return start, err
-	}
-	chunks := &chunkReader{ctx: ctx, sub: sub}
-	if err := readArchive(chunks, each); err != nil {
-		return start, err
-	}
-	_, _ = io.Copy(io.Discard, chunks) // the server would log a failure if nobody took its last words
-	return start, nil
-}
-
-// chunkReader reads the messages in which a snapshot arrives, and acknowledges them.
-type chunkReader struct {
-	ctx     context.Context
-	sub     *nats.Subscription
-	unread  []byte
-	isEnded bool
-}
-
-func (r *chunkReader) Read(p []byte) (int, error) {
-	if len(r.unread) == 0 {
-		if err := r.receive(); err != nil {
-			return 0, err
-		}
-	}
-	n := copy(p, r.unread)
-	r.unread = r.unread[n:]
-	return n, nil
-}
-
-func (r *chunkReader) receive() error {
-	if r.isEnded {
-		return io.EOF
-	}
-	ctx, cancel := context.WithTimeout(r.ctx, chunkTimeout)
-	defer cancel()
-	m, err := r.sub.NextMsgWithContext(ctx)
-	if errors.Is(err, context.DeadlineExceeded) {
-		return errNoResponse
-	}
-	if err != nil {
-		return err
-	}
-	if len(m.Data) == 0 {
-		r.isEnded = true
-		if why := m.Header.Get("Description"); why != "" {
-			return errors.New(why)
-		}
-		return io.EOF
-	}
-	r.unread = m.Data
-	if m.Reply == "" {
-		return nil
-	}
-	return m.Respond(nil)
 }

@@ -1,12 +1,15 @@
 package backup
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/replica"
 	"unibus.internal/bus/stream"
 )
 
@@ -32,7 +35,8 @@ type AccountContents struct {
 	Streams []StreamContents `json:"streams"`
 	Omitted []Omission       `json:"omitted"`
 
-	saved []*savedStream
+	saved       []*savedStream
+	differences []replica.Difference // the leaders that lacked messages, which came from another replica
 }
 
 func newAccountContents(account bus.AppAccount) *AccountContents {
@@ -53,12 +57,13 @@ type StreamContents struct {
 	Consumers     int    `json:"consumers"`
 }
 
-// Omission is something of an account that a backup lacks: a consumer, a stream, or with neither name all streams.
+// Omission is something of an account that a backup lacks: a consumer, a stream or some of its messages, or with neither name all streams.
 type Omission struct {
 	Stream   string `json:"stream,omitempty"`
 	Consumer string `json:"consumer,omitempty"`
 	Why      string `json:"why"`
-	Failed   bool   `json:"failed"` // it could not be read; otherwise no backup has such a thing
+	Failed   bool   `json:"failed"`            // it could not be read; otherwise no backup has such a thing
+	Partial  bool   `json:"partial,omitempty"` // the backup has the stream, but not all of its messages
 }
 
 // Describe returns one line about an omission from the account.
@@ -66,6 +71,8 @@ func (o Omission) Describe(account bus.AppAccount) string {
 	switch {
 	case o.Consumer != "":
 		return fmt.Sprintf("consumer %s of stream %s of account %s: %s", o.Consumer, o.Stream, account, o.Why)
+	case o.Partial:
+		return fmt.Sprintf("some messages of stream %s of account %s: %s", o.Stream, account, o.Why)
 	case o.Stream != "":
 		return fmt.Sprintf("stream %s of account %s: %s", o.Stream, account, o.Why)
 	}
@@ -79,9 +86,12 @@ type savedStream struct {
 	SHA256         string           `json:"sha256"` // of the messages, as entries
 	Config         json.RawMessage  `json:"config"`
 	ConsumerStates []streamConsumer `json:"consumer_states"`
+	Created        time.Time        `json:"created,omitzero"` // by a program or a restore
 
 	attempt  uint64
 	settings streamSettings
+	records  span // of its messages
+	sizes    messageSizes
 }
 
 // streamConsumer is a consumer as nats-server restores it.
@@ -89,6 +99,12 @@ type streamConsumer struct {
 	Name   string          `json:"name"`
 	Config json.RawMessage `json:"config"`
 	State  consumerState   `json:"state"`
+
+	// The rest tells where the consumer has begun: see account_consumers.go. Backups of level 9 may lack it.
+	Created        time.Time    `json:"created,omitzero"`
+	Reached        sequencePair `json:"reached,omitzero"` // its last delivery, while State goes back to the acknowledged ones
+	Unacknowledged int          `json:"unacknowledged,omitempty"`
+	Redelivered    int          `json:"redelivered,omitempty"`
 }
 
 type consumerState struct {
@@ -107,6 +123,7 @@ type accountValidator struct {
 
 	attempt uint64
 	read    *tally // the messages of that attempt; nil after its description
+	records span   // where they are
 }
 
 func (v *accountValidator) beginPart(part string) error {
@@ -123,7 +140,7 @@ func (v *accountValidator) beginPart(part string) error {
 	return nil
 }
 
-func (v *accountValidator) addRecord(r stream.Record) (err error) {
+func (v *accountValidator) addRecord(r stream.Record, line span) (err error) {
 	a := v.accounts[len(v.accounts)-1]
 	switch r.Key {
 	case keyOmitted:
@@ -132,6 +149,7 @@ func (v *accountValidator) addRecord(r stream.Record) (err error) {
 		a.Omitted = append(a.Omitted, o)
 	case keyMessages:
 		if err = v.enterAttempt(r.Revision); err == nil {
+			v.records = span{cmp.Or(v.records.start, line.start), line.end}
 			err = readBatch(r.Value, v.read.add)
 		}
 	case keyStream:
@@ -149,6 +167,7 @@ func (v *accountValidator) enterAttempt(number uint64) error {
 	if number > v.attempt {
 		v.attempt = number
 		v.read = newTally()
+		v.records = span{}
 	}
 	if number < v.attempt || v.read == nil {
 		return fmt.Errorf("a record of copy %d is out of order", number)
@@ -166,6 +185,9 @@ func (v *accountValidator) addStream(a *AccountContents, description []byte) err
 	}
 	read := v.read
 	v.read = nil
+	s.records = v.records
+	s.sizes = read.sizes
+	s.Replicas = cmp.Or(s.settings.Replicas, s.Replicas) // they differ if it was scaled just then
 	isInRange := read.messages == 0 || (read.first == s.FirstSeq && read.last <= s.LastSeq)
 	switch {
 	case s.Stream == "" || s.Stream != s.settings.Name || strings.ContainsAny(s.Stream, ".*> \t\r\n"):

@@ -1,12 +1,14 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"maps"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"unibus.internal/bus"
@@ -27,6 +29,8 @@ type AccountOptions struct {
 	// ReplaceEmpty deletes a stream that has never had a message, if the backup has more of it. A restore that is interrupted
 	// leaves such a stream, and a program makes one when it finds its own missing.
 	ReplaceEmpty bool
+	// As is the name under which [Restorable.RestoreAccount] writes its one stream, as a copy that is only for reading.
+	As string
 
 	anyPlacement bool // the servers have other names and tags than those of the backup's cluster
 }
@@ -39,8 +43,34 @@ type StreamReport struct {
 	Reason   string `json:"why,omitempty"`
 	Verified bool   `json:"verified"` // every message was read back
 
-	saved      *savedStream
-	isReplaced bool // an empty stream is deleted first
+	As    string   `json:"as,omitempty"`    // its name in the cluster, if that is another
+	Notes []string `json:"notes,omitempty"` // how it differs from the backup
+
+	saved        *savedStream
+	isReplaced   bool // an empty stream is deleted first
+	isUnfinished bool // an interrupted restore has written it, but may not have given it its settings
+}
+
+// name returns the stream's name in the cluster.
+func (r *StreamReport) name() string { return cmp.Or(r.As, r.Stream) }
+
+// contents describes the stream as it is written.
+func (r *StreamReport) contents() StreamContents {
+	s := r.StreamContents
+	s.Stream = r.name()
+	return s
+}
+
+// consumers returns those that are restored. A copy has none, because they would hand out its messages a second time.
+func (r *StreamReport) consumers() []streamConsumer {
+	if r.As != "" {
+		return nil
+	}
+	return r.saved.ConsumerStates
+}
+
+func (r *StreamReport) note(format string, args ...any) {
+	r.Notes = append(r.Notes, fmt.Sprintf(format, args...))
 }
 
 // AccountOmission is something that the backup lacks, and so was not restored.
@@ -57,7 +87,11 @@ type accountRestorer struct {
 	merge   bool
 	logf    func(format string, args ...any)
 
+	// interruptedSince returns when an unfinished restore of the same streams from this backup began, or the zero time. It may be nil.
+	interruptedSince func(context.Context) (time.Time, error)
+
 	clients map[bus.AppAccount]*accountClient
+	mu      sync.Mutex // guards the reports' Action while streams are written
 	report  []*StreamReport
 }
 
@@ -79,7 +113,8 @@ func (r *accountRestorer) plan(ctx context.Context, accounts []*AccountContents,
 		}
 		var reports []*StreamReport
 		for _, s := range a.saved {
-			report := &StreamReport{Account: a.Account, StreamContents: s.StreamContents, Action: ActionWrite, saved: s}
+			report := &StreamReport{Account: a.Account, StreamContents: s.StreamContents, Action: ActionWrite, As: r.options.As, saved: s}
+			report.Consumers = len(report.consumers())
 			if isSkipped {
 				report.skip("--skip-account names its account")
 			}
@@ -111,6 +146,9 @@ func (r *StreamReport) skip(format string, args ...any) {
 	r.Reason = fmt.Sprintf(format, args...)
 }
 
+// maxDiskOverrun is about what an account can store before all servers know that it is full.
+const maxDiskOverrun = 32 << 20
+
 // declareHint tells how to give an account a row or other limits.
 const declareHint = "in nodes.env, and apply that with deploy stage and cluster rollout reload (on one machine: local account add); or add --skip-account %s"
 
@@ -137,8 +175,10 @@ func needsOf(streams []*StreamReport, now accountUsage) accountLimits {
 		now.Stored += report.Bytes * int64(report.Replicas)
 		needs.Consumers = max(needs.Consumers, int64(report.Consumers))
 		if !report.isReplaced {
-			now.Reserved += max(report.saved.settings.MaxBytes, 0) * int64(report.Replicas)
 			needs.Streams++
+		}
+		if !report.isReplaced && report.As == "" {
+			now.Reserved += max(report.saved.settings.MaxBytes, 0) * int64(report.Replicas)
 		}
 	}
 	needs.Disk = max(now.Stored, now.Reserved)
@@ -178,13 +218,38 @@ func (r *accountRestorer) planAccount(ctx context.Context, account bus.AppAccoun
 	if !slices.ContainsFunc(streams, func(report *StreamReport) bool { return report.Action == ActionWrite }) {
 		return nil
 	}
+	if err := checkMaxPayload(ctx, c, streams); err != nil {
+		return err
+	}
 	var usage accountUsage
 	if err := c.query(ctx, "INFO", nil, &usage); err != nil {
 		return accountError(account, err)
 	}
-	if lacking := needsOf(streams, usage).beyond(usage.Limits); len(lacking) > 0 {
-		return bus.E(bus.Conflict, "account %s is too small for the streams of the backup: it needs at least %s", account, strings.Join(lacking, " ")).
-			WithHint("raise its limits "+declareHint, account)
+	needs := needsOf(streams, usage)
+	lacking := needs.beyond(usage.Limits)
+	if len(lacking) == 0 {
+		return nil
+	}
+	why := ""
+	if beyond := needs.Disk - usage.Limits.Disk; beyond > 0 && beyond <= max(maxDiskOverrun, usage.Limits.Disk/10) {
+		why = " (a full account exceeds its limit a little, which a restore may not)"
+	}
+	return bus.E(bus.Conflict, "account %s is too small for the streams of the backup: it needs at least %s%s", account, strings.Join(lacking, " "), why).
+		WithHint("raise its limits "+declareHint, account)
+}
+
+// checkMaxPayload returns a bus.Conflict error if the servers would refuse a message, because their limit was higher when it came.
+func checkMaxPayload(ctx context.Context, c *accountClient, streams []*StreamReport) error {
+	nc, err := c.conn(ctx)
+	if err != nil {
+		return accountError(c.account, err)
+	}
+	for _, report := range streams {
+		if size := report.saved.sizes.published; report.Action == ActionWrite && int64(size) > nc.MaxPayload() {
+			return bus.E(bus.Conflict, "stream %s of account %s has a message of %d bytes: the servers need max_payload: %dMB",
+				report.Stream, c.account, size, (size+1<<20-1)>>20).
+				WithHint("raise it in nats.conf, and apply that with deploy stage and cluster rollout reload; or add --skip-account %s", c.account)
+		}
 	}
 	return nil
 }
@@ -197,12 +262,12 @@ func accountError(account bus.AppAccount, err error) error {
 }
 
 func (r *accountRestorer) planStream(ctx context.Context, c *accountClient, report *StreamReport, list listing) error {
-	i := slices.IndexFunc(list.Streams, func(s streamInfo) bool { return s.Config.Name == report.Stream })
-	isMissing := slices.Contains(list.Missing, report.Stream)
+	i := slices.IndexFunc(list.Streams, func(s streamInfo) bool { return s.Config.Name == report.name() })
+	isMissing := slices.Contains(list.Missing, report.name())
 	if i < 0 && !isMissing {
 		return nil
 	}
-	isEmpty, err := c.isEmpty(ctx, report.Stream, 0)
+	isEmpty, err := c.isEmpty(ctx, report.name(), 0)
 	backupHasMore := isMissing || report.LastSeq > 0 || report.Consumers > list.Streams[i].State.Consumers
 	switch {
 	case err != nil:
@@ -212,7 +277,7 @@ func (r *accountRestorer) planStream(ctx context.Context, c *accountClient, repo
 	case isMissing:
 		report.skip("it exists, and stays as it is")
 	default:
-		return compareStream(ctx, c, report, list.Streams[i].State)
+		return r.planExistingStream(ctx, c, report, list.Streams[i])
 	}
 	return ctx.Err()
 }
@@ -234,7 +299,7 @@ func (c *accountClient) isEmpty(ctx context.Context, name string, patience time.
 			trustedFrom = time.Now().Add(patience)
 			return err
 		case info.Cluster.Leader == "" && info.State.LastSeq == 0: // another replica may have more
-			return errors.New(whyUnreachable)
+			return errNoLeader
 		}
 		isEmpty = info.State.LastSeq == 0
 		return nil
@@ -249,155 +314,38 @@ func (r *accountRestorer) planEmptyStream(report *StreamReport) error {
 	case r.merge:
 		report.skip("it exists, and has never had a message: --replace-empty replaces it")
 	default:
-		return bus.E(bus.Conflict, "stream %s of account %s exists and is empty; a program or an interrupted restore has made it", report.Stream, report.Account).
+		return bus.E(bus.Conflict, "stream %s of account %s exists and is empty; a program or an interrupted restore has made it", report.name(), report.Account).
 			WithHint("add --replace-empty to delete such streams and restore them, or --merge to leave them empty")
 	}
 	return nil
 }
 
-func compareStream(ctx context.Context, c *accountClient, report *StreamReport, here streamState) error {
-	if here.Messages >= report.Messages && here.LastSeq >= report.LastSeq {
-		read, err := c.readBack(ctx, report.saved)
-		if err == nil && read.digest() == report.saved.SHA256 {
+// planExistingStream finds out whether a stream is the backup's. It is if it has all its messages, or if an interrupted restore has
+// written it and it has only lost what its limits or consumers remove.
+func (r *accountRestorer) planExistingStream(ctx context.Context, c *accountClient, report *StreamReport, here streamInfo) error {
+	isMarked := here.Config.Metadata[unfinishedKey] == report.saved.SHA256
+	isOwn := isMarked
+	if !isOwn && r.interruptedSince != nil && here.Config.removesMessages() {
+		began, err := r.interruptedSince(ctx)
+		if err != nil {
+			return err
+		}
+		isOwn = !began.IsZero() && here.Created.After(began.Add(-stream.ClockTolerance))
+	}
+	if here.State.LastSeq >= report.LastSeq && (isOwn || here.State.Messages >= report.Messages) {
+		missing, err := r.compare(ctx, c, report)
+		if err == nil && (missing == 0 || isOwn) {
 			report.Action = ActionSame
-			report.Verified = true
+			report.Verified = missing == 0
+			report.isUnfinished = isMarked
+			if missing > 0 {
+				report.Reason = describeRemoved(missing)
+			}
 			return nil
 		}
 	}
-	report.skip("it exists with %d messages up to %d, and stays as it is", here.Messages, here.LastSeq)
+	report.skip("it exists with %d messages up to %d, and stays as it is", here.State.Messages, here.State.LastSeq)
 	return ctx.Err()
-}
-
-// write restores the streams that plan has chosen, and reads the backup once. A stream that fails is marked in its report, and
-// keeps no other from being restored.
-func (r *accountRestorer) write(ctx context.Context) error {
-	type copyID struct {
-		part    string
-		attempt uint64
-	}
-	writes := map[copyID]*streamWriter{}
-	for _, report := range r.report {
-		if report.Action == ActionWrite {
-			writes[copyID{accountPartPrefix + string(report.Account), report.saved.attempt}] = &streamWriter{
-				StreamReport: report, restorer: r, client: r.clients[report.Account],
-			}
-		}
-	}
-	if len(writes) == 0 {
-		return nil
-	}
-	lines, err := r.backup.decrypt(r.backup.keys)
-	if err != nil {
-		return err
-	}
-	_, _, err = scanLines(lines, lineHandler{onRecord: func(part string, record stream.Record) error {
-		w := writes[copyID{part, record.Revision}]
-		if w == nil || w.Action != ActionWrite {
-			return nil
-		}
-		if err := w.writeRecord(ctx, record); err != nil && ctx.Err() == nil {
-			w.fail(ctx, err)
-		}
-		return ctx.Err()
-	}})
-	return err
-}
-
-// streamWriter restores one stream from its records.
-type streamWriter struct {
-	*StreamReport
-	restorer *accountRestorer
-	client   *accountClient
-	upload   *upload // nil until the servers have begun
-}
-
-func (w *streamWriter) writeRecord(ctx context.Context, r stream.Record) error {
-	if r.Key != keyMessages && r.Key != keyStream {
-		return nil
-	}
-	if w.upload == nil {
-		if err := w.begin(ctx); err != nil {
-			return err
-		}
-	}
-	if r.Key == keyMessages {
-		return readBatch(r.Value, func(e entry) error {
-			if len(w.saved.settings.Sources) > 0 {
-				e = withoutSourceIdentity(e, w.isRestoredOrigin)
-			}
-			return w.upload.add(ctx, e)
-		})
-	}
-	if err := w.upload.finish(ctx); err != nil {
-		return err
-	}
-	if err := w.client.waitUntilRestored(ctx, w.saved); err != nil {
-		return err
-	}
-	return w.verify(ctx)
-}
-
-func (w *streamWriter) begin(ctx context.Context) (err error) {
-	w.restorer.logf("account %s: stream %s: %d messages", w.Account, w.Stream, w.Messages)
-	if w.isReplaced {
-		if err := w.deleteIfEmpty(ctx); err != nil {
-			return err
-		}
-	}
-	config := w.saved.Config
-	if w.restorer.options.anyPlacement {
-		if config, err = withField(config, "placement", nil); err != nil {
-			return err
-		}
-	}
-	w.upload, err = beginUpload(ctx, w.client, w.saved, config)
-	return err
-}
-
-// deleteIfEmpty asks again, because much time may have passed since the plan.
-func (w *streamWriter) deleteIfEmpty(ctx context.Context) error {
-	isEmpty, err := w.client.isEmpty(ctx, w.Stream, leaderTimeout/2)
-	if err != nil || !isEmpty {
-		return err
-	}
-	// The response may get lost with the stream's leader. The list shows whether it is gone.
-	_ = w.client.call(ctx, "STREAM.DELETE."+w.Stream, nil, nil)
-	return retry(ctx, leaderTimeout, func() error {
-		list, err := w.client.listOnce(ctx, "STREAM.LIST")
-		isListed := slices.ContainsFunc(list.Streams, func(s streamInfo) bool { return s.Config.Name == w.Stream })
-		if isListed || slices.Contains(list.Missing, w.Stream) {
-			return errors.New("cannot delete the empty stream")
-		}
-		return err
-	})
-}
-
-func (w *streamWriter) verify(ctx context.Context) error {
-	read, err := w.client.readBack(ctx, w.saved)
-	switch {
-	case err != nil:
-		return fmt.Errorf("it cannot be read back: %w", err)
-	case read.digest() == w.saved.SHA256:
-		w.Verified = true
-	case read.messages < w.Messages && w.saved.settings.removesMessages():
-		w.Reason = fmt.Sprintf("its limits or consumers have removed %d of them since", w.Messages-read.messages)
-	default:
-		return fmt.Errorf("its messages differ from the backup's: it has %d, and the backup has %d", read.messages, w.Messages)
-	}
-	return nil
-}
-
-func (w *streamWriter) fail(ctx context.Context, err error) {
-	if hasCode(err, codeStreamExists) {
-		w.skip("it was made or written meanwhile, and stays as it is")
-		return
-	}
-	w.Action = ActionFail
-	w.Reason = withHint(err)
-	if w.upload != nil {
-		// The servers leave a failed restore behind as an empty stream, which programs would take for theirs.
-		_ = w.deleteIfEmpty(ctx)
-	}
 }
 
 // StreamsError returns an error if a stream of an account could not be restored. All else in the report is done then.
@@ -412,6 +360,17 @@ func (r Report) StreamsError() error {
 		WithHint("stop their programs, remove the cause, and repeat the restore with --account %s --replace-empty", first.Account)
 }
 
+// SkippedError returns a bus.Conflict error if a stream was skipped. It is for a restore that was asked for that stream by name.
+func (r Report) SkippedError() error {
+	i := slices.IndexFunc(r.Streams, func(report *StreamReport) bool { return report.Action == ActionSkip })
+	if i < 0 {
+		return nil
+	}
+	s := r.Streams[i]
+	return bus.E(bus.Conflict, "stream %s of account %s is not restored: %s", s.name(), s.Account, s.Reason).
+		WithHint("restore it under a name that is free, with --as NAME; or stop its programs, and delete it first")
+}
+
 // RestoreAccount writes the streams of one application account that the cluster lacks, or only the one named onlyStream. It
 // writes no records, and so changes nobody's access. See also [Report.StreamsError].
 func (r *Restorable) RestoreAccount(
@@ -423,18 +382,53 @@ func (r *Restorable) RestoreAccount(
 	if err != nil {
 		return out, err
 	}
+	detail := fmt.Sprintf("streams of account %s, backup of %s sha256 %s", account, r.CreatedAt.UTC().Format(time.RFC3339), r.Digest)
+	if onlyStream != "" {
+		detail += fmt.Sprintf(", only %q", cmp.Or(o.Accounts.As, onlyStream))
+	}
 	streams := &accountRestorer{backup: r, options: o.Accounts, merge: true, logf: logf}
+	streams.interruptedSince = func(ctx context.Context) (time.Time, error) { return r.findUnfinishedRestore(ctx, live, detail) }
 	defer streams.close()
 	if err := streams.plan(ctx, []*AccountContents{selected}, &out); err != nil || o.DryRun {
 		return out, err
 	}
-	detail := fmt.Sprintf("streams of account %s, backup of %s sha256 %s", account, r.CreatedAt.UTC().Format(time.RFC3339), r.Digest)
+	var failure error
 	_, err = live.Record(ctx, "cluster.restore", bus.AuditEntry{Detail: detail}, func() (bus.Change, error) {
-		err := streams.write(ctx)
-		return bus.Change{Verified: err == nil}, err
+		if err := streams.write(ctx); err != nil {
+			return bus.Change{}, err
+		}
+		failure = out.StreamsError() // the audit gets it, so that a repeated restore knows that this one is unfinished
+		return bus.Change{Verified: failure == nil}, failure
 	})
+	if failure != nil {
+		err = nil
+	}
 	out.ElapsedMS = time.Since(started).Milliseconds()
 	return out, err
+}
+
+// findUnfinishedRestore returns when the first restore with this detail began that no successful one has followed, or the zero time.
+func (r *Restorable) findUnfinishedRestore(ctx context.Context, live *admin.Live, detail string) (began time.Time, err error) {
+	for q := (bus.AuditQuery{Action: "cluster.restore", Since: r.CreatedAt, Limit: auditPageSize}); ; {
+		page, next, err := live.Audit(ctx, q)
+		if err != nil {
+			return began, err
+		}
+		for _, e := range page {
+			// A restore of the whole account counts too, and the audit cuts a long name.
+			isSame := strings.Contains(e.Detail, r.Digest) && strings.HasPrefix(detail, e.Detail)
+			switch {
+			case isSame && e.Kind == bus.AuditOutcome && e.Code == "":
+				began = time.Time{}
+			case isSame && began.IsZero():
+				began = e.At
+			}
+		}
+		if next == "" {
+			return began, nil
+		}
+		q.After = next
+	}
 }
 
 func (r *Restorable) selectStreams(account bus.AppAccount, onlyStream string) (*AccountContents, error) {

@@ -16,14 +16,16 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
+	"unibus.internal/bus/sys"
 )
 
 // This file copies the streams of application accounts into a backup. Unlike a room, a stream that cannot be read does not fail
 // the backup: it may have one replica, and belongs to a program whose faults must not cost the cluster its backups.
 
 const (
-	// maxCopyAttempts bounds the incomplete copies of one stream that a backup can contain.
-	maxCopyAttempts = 3
+	// maxCopyAttempts bounds the incomplete copies of one stream that a backup can contain. It allows for two damaged replicas, and for
+	// changes of the leader.
+	maxCopyAttempts = 5
 	// maxConcurrentLists is the number of streams whose consumers are listed at once. Each list waits if a node is frozen.
 	maxConcurrentLists = 32
 
@@ -69,6 +71,9 @@ type accountSaver struct {
 	at       time.Time
 	emit     func(stream.Record) error
 
+	replicas    map[string][]sys.AppReplica // the latest reports of the servers, by node
+	hasFoundGap bool
+
 	attempt  uint64
 	writeErr error // the backup cannot be written, which unlike an error of the cluster ends it
 }
@@ -104,7 +109,7 @@ func (s *accountSaver) save(ctx context.Context) error {
 		if s.writeErr != nil || ctx.Err() != nil {
 			break
 		}
-		s.saveStream(ctx, info.Config.Name, consumers[i])
+		s.saveStream(ctx, info.Config.Name, &consumers[i])
 	}
 	return cmp.Or(s.writeErr, ctx.Err())
 }
@@ -165,7 +170,14 @@ func copyRank(s streamSettings) int {
 // listedConsumers are the consumers of one stream.
 type listedConsumers struct {
 	listing
-	err error
+	err           error
+	streamCreated time.Time // tells their stream from a later one of its name
+}
+
+func (c *accountClient) listConsumers(ctx context.Context, info streamInfo) listedConsumers {
+	out := listedConsumers{streamCreated: info.Created}
+	out.listing, out.err = c.list(ctx, "CONSUMER.LIST."+info.Config.Name, time.Now().Add(leaderTimeout))
+	return out
 }
 
 func (s *accountSaver) listConsumers(ctx context.Context, streams []streamInfo) []listedConsumers {
@@ -173,13 +185,10 @@ func (s *accountSaver) listConsumers(ctx context.Context, streams []streamInfo) 
 	slots := make(chan struct{}, maxConcurrentLists)
 	var all sync.WaitGroup
 	for i, info := range streams {
-		if info.State.Consumers == 0 {
-			continue
-		}
 		slots <- struct{}{}
 		all.Go(func() {
 			defer func() { <-slots }()
-			out[i].listing, out[i].err = s.client.list(ctx, "CONSUMER.LIST."+info.Config.Name, time.Now().Add(leaderTimeout))
+			out[i] = s.client.listConsumers(ctx, info)
 		})
 	}
 	all.Wait()
@@ -207,7 +216,10 @@ func selectConsumers(list listing, lastSeq uint64) (kept []streamConsumer, unkno
 			}
 			state.Delivered.Stream = min(state.Delivered.Stream, lastSeq)
 			state.AckFloor.Stream = min(state.AckFloor.Stream, lastSeq)
-			kept = append(kept, streamConsumer{c.Name, c.Config, state})
+			kept = append(kept, streamConsumer{
+				Name: c.Name, Config: c.Config, State: state,
+				Created: c.Created, Reached: c.Delivered, Unacknowledged: c.Unacknowledged, Redelivered: c.Redelivered,
+			})
 		}
 	}
 	if len(unknown) == namelessTransient {
@@ -217,9 +229,9 @@ func selectConsumers(list listing, lastSeq uint64) (kept []streamConsumer, unkno
 	return kept, unknown
 }
 
-func (s *accountSaver) saveStream(ctx context.Context, name string, consumers listedConsumers) {
-	saved, err := s.copyWithRetries(ctx, name)
-	if hasCode(err, codeNoStream) { // deleted since it was listed
+func (s *accountSaver) saveStream(ctx context.Context, name string, consumers *listedConsumers) {
+	saved, lacks, err := s.copyWhole(ctx, name, consumers)
+	if errors.Is(err, errStreamDeleted) {
 		return
 	}
 	if err != nil {
@@ -234,6 +246,9 @@ func (s *accountSaver) saveStream(ctx context.Context, name string, consumers li
 		return
 	}
 	s.contents.addStream(saved)
+	if lacks != "" {
+		s.omit(Omission{Stream: name, Why: lacks, Failed: true, Partial: true})
+	}
 	if consumers.err != nil {
 		s.omit(Omission{Stream: name, Consumer: "*", Why: withHint(consumers.err), Failed: true})
 	}
@@ -242,52 +257,77 @@ func (s *accountSaver) saveStream(ctx context.Context, name string, consumers li
 	}
 }
 
-func (s *accountSaver) copyWithRetries(ctx context.Context, name string) (saved *savedStream, err error) {
-	for range maxCopyAttempts {
-		if saved, err = s.copyMessages(ctx, name); err == nil || s.writeErr != nil {
-			break
-		}
+// copyWhole copies a stream from its leader, and from another replica if that has more. Only the last attempt counts. lacks says why
+// even that one may not have all messages.
+func (s *accountSaver) copyWhole(ctx context.Context, name string, consumers *listedConsumers) (saved *savedStream, lacks string, err error) {
+	search := replicaSearch{saver: s, name: name}
+	listedCreated := consumers.streamCreated
+	for attempt := 1; ; attempt++ {
 		// Nobody answers a request for a snapshot of a stream that is gone or has no leader. This one tells them apart.
-		if err := s.client.waitForLeader(ctx, name); err != nil {
-			return nil, err
+		info, err := s.client.waitForLeader(ctx, name)
+		if err != nil {
+			return nil, "", err
+		}
+		isLast := attempt == maxCopyAttempts
+		if isLast && !info.Created.Equal(listedCreated) && info.Created.After(s.at) { // a program makes it anew all the time
+			return nil, "", errStreamDeleted
+		}
+		if !info.Created.Equal(consumers.streamCreated) || hasCode(consumers.err, codeNoStream) {
+			*consumers = s.client.listConsumers(ctx, info)
+		}
+		if hasCode(consumers.err, codeNoStream) && !isLast {
+			continue
+		}
+		copied, err := s.copyMessages(ctx, info)
+		if s.writeErr != nil || (err != nil && isLast) {
+			return nil, "", err
+		}
+		if err != nil {
+			search.noteFailure(ctx, info, err)
+			continue
+		}
+		found := search.findGap(ctx, copied)
+		switch {
+		case found.what == "":
+			s.contents.differences = append(s.contents.differences, search.differences...)
+			return copied.saved, "", nil
+		case isLast:
+			return copied.saved, found.what, nil
+		case found.isOutdated:
+			continue
+		case found.better == "":
+			return copied.saved, found.what, nil
+		}
+		if err := search.moveLeader(ctx, info.Cluster.Leader, found); err != nil {
+			return copied.saved, fmt.Sprintf("%s; %v", found.what, err), nil
 		}
 	}
-	return saved, err
 }
 
-func (c *accountClient) waitForLeader(ctx context.Context, name string) error {
-	return retry(ctx, leaderTimeout, func() error {
-		var info streamInfo
-		err := c.call(ctx, "STREAM.INFO."+name, nil, &info)
-		if err == nil && info.Cluster.Leader == "" {
-			return errors.New(whyUnreachable)
-		}
-		return err
-	})
-}
-
-// copyMessages makes one attempt to write the messages of a stream, and returns their description.
-func (s *accountSaver) copyMessages(ctx context.Context, name string) (*savedStream, error) {
+// copyMessages makes one attempt to write the messages of a stream.
+func (s *accountSaver) copyMessages(ctx context.Context, before streamInfo) (*streamCopy, error) {
 	s.attempt++
-	c := &streamCopy{saver: s, name: name, tally: newTally(), seed: maphash.MakeSeed()}
-	var before streamInfo
-	if err := s.client.call(ctx, "STREAM.INFO."+name, nil, &before); err != nil {
-		return nil, err
-	}
+	name := before.Config.Name
+	c := &streamCopy{saver: s, name: name, before: before, tally: newTally(), seed: maphash.MakeSeed()}
 	if before.Config.replacesMessages() {
 		c.subjects = map[uint64]bool{}
 	}
 	start, err := s.client.snapshot(ctx, name, c.add)
+	c.start = start.State
+	c.ofSnapshot = c.messages
 	if err == nil && c.subjects != nil && c.messages < start.State.Messages {
 		err = c.addReplacements(ctx, start.State.LastSeq)
 	}
 	if err == nil {
 		err = c.flush()
 	}
+	if wanted := before.Config; err == nil && before.Cluster.Desired != nil { // a snapshot has the settings from before such a change
+		start.Config, err = withFields(start.Config, fields{"num_replicas": wanted.Replicas, "retention": wanted.Retention, "placement": wanted.Placement})
+	}
 	if err != nil {
 		return nil, err
 	}
-	saved := &savedStream{SHA256: c.digest(), Config: start.Config}
+	saved := &savedStream{SHA256: c.digest(), Config: start.Config, Created: before.Created}
 	saved.Stream = name
 	saved.Bytes = c.bytes
 	saved.Replicas = before.Config.Replicas
@@ -295,7 +335,8 @@ func (s *accountSaver) copyMessages(ctx context.Context, name string) (*savedStr
 	if saved.Messages == 0 && saved.LastSeq > 0 {
 		saved.FirstSeq = saved.LastSeq + 1
 	}
-	return saved, nil
+	c.saved = saved
+	return c, nil
 }
 
 // streamCopy is one attempt to copy the messages of a stream.
@@ -305,6 +346,12 @@ type streamCopy struct {
 	name  string
 	batch []byte
 
+	before     streamInfo
+	start      streamState  // of the leader, when its snapshot began
+	ofSnapshot uint64       // the number of messages that came with it
+	sequences  sequenceSet  // of all messages
+	saved      *savedStream // the result
+
 	subjects map[uint64]bool // hashes of the subjects that the copy has; nil unless the stream replaces messages
 	seed     maphash.Seed
 }
@@ -313,6 +360,7 @@ func (c *streamCopy) add(e entry) error {
 	if err := c.tally.add(e); err != nil {
 		return err
 	}
+	c.sequences.add(e.seq)
 	if c.subjects != nil {
 		c.subjects[maphash.String(c.seed, e.name)] = true
 	}

@@ -36,10 +36,26 @@ func withoutSourceIdentity(e entry, isSameOrigin func(origin string, seq uint64)
 
 func anyOrigin(string, uint64) bool { return true }
 
+// withoutSource returns e as it was in its origin.
+func withoutSource(e entry) entry {
+	before, rest, isSourced := bytes.Cut(e.header, []byte(sourceHeader))
+	end := bytes.Index(rest, []byte("\r\n"))
+	if !isSourced || end < 0 {
+		return e
+	}
+	e.header = slices.Concat(before, rest[end:])
+	if string(e.header) == "NATS/1.0\r\n\r\n" {
+		e.header = nil
+	}
+	return e
+}
+
 // isRestoredOrigin reports whether a stream of the writer's account has, or will have, the backup's messages up to seq.
 func (w *streamWriter) isRestoredOrigin(origin string, seq uint64) bool {
+	w.restorer.mu.Lock()
+	defer w.restorer.mu.Unlock()
 	return slices.ContainsFunc(w.restorer.report, func(report *StreamReport) bool {
 		isOfBackup := report.Action == ActionWrite || report.Action == ActionSame
-		return report.Account == w.Account && report.Stream == origin && isOfBackup && seq <= report.LastSeq
+		return report.Account == w.Account && report.name() == origin && isOfBackup && seq <= report.LastSeq
 	})
 }

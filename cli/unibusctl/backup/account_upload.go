@@ -36,10 +36,11 @@ type upload struct {
 	scratch []byte
 }
 
-// beginUpload asks the servers to restore a stream, which they refuse if it exists.
-func beginUpload(ctx context.Context, c *accountClient, s *savedStream, config json.RawMessage) (*upload, error) {
+// beginUpload asks the servers to restore a stream, which they refuse if it exists. Once they have begun, it returns the upload even
+// with an error.
+func beginUpload(ctx context.Context, c *accountClient, s StreamContents, config json.RawMessage, consumers []restoredConsumer) (*upload, error) {
 	// The state has no size. The server would count one as a reservation, and refuse streams that did fit together.
-	state := streamState{Messages: s.Messages, FirstSeq: s.FirstSeq, LastSeq: s.LastSeq, Consumers: len(s.ConsumerStates)}
+	state := streamState{Messages: s.Messages, FirstSeq: s.FirstSeq, LastSeq: s.LastSeq, Consumers: len(consumers)}
 	request, err := json.Marshal(fields{"config": config, "state": state})
 	if err != nil {
 		return nil, err
@@ -53,35 +54,17 @@ func beginUpload(ctx context.Context, c *accountClient, s *savedStream, config j
 	u := &upload{client: c, subject: response.Subject}
 	u.archive = s2.NewWriter(&u.unsent, s2.WriterUncompressed(), s2.WriterConcurrency(1), s2.WriterBlockSize(maxChunkBytes))
 	if _, err := u.archive.Write([]byte(archiveMagic)); err != nil {
-		return nil, err
+		return u, err
 	}
 	if err := u.addFile(ctx, "state.json", state); err != nil {
-		return nil, err
+		return u, err
 	}
-	for _, consumer := range s.ConsumerStates {
-		// The configuration lacks a name that the server has chosen.
-		config, err := withField(consumer.Config, "name", consumer.Name)
-		if err != nil {
-			return nil, err
-		}
-		if err := u.addFile(ctx, "consumers/"+consumer.Name, fields{"config": config, "state": consumer.State}); err != nil {
-			return nil, err
+	for _, consumer := range consumers {
+		if err := u.addFile(ctx, "consumers/"+consumer.name, consumer); err != nil {
+			return u, err
 		}
 	}
 	return u, nil
-}
-
-// withField returns a JSON object with one field replaced.
-func withField(object json.RawMessage, name string, value any) (json.RawMessage, error) {
-	var all map[string]json.RawMessage
-	err := json.Unmarshal(object, &all)
-	if err != nil || all == nil {
-		return nil, errors.New("a configuration is not a JSON object")
-	}
-	if all[name], err = json.Marshal(value); err != nil {
-		return nil, err
-	}
-	return json.Marshal(all)
 }
 
 // addFile sends a file at once, because the server takes longer to create a consumer than to store a message.
@@ -132,10 +115,14 @@ func (u *upload) finish(ctx context.Context) error {
 	return u.client.send(ctx, u.subject, nil, nil, loadTimeout) // an empty chunk ends the archive
 }
 
+// transferTimeout limits the time for which a stream is on its way to a server.
+func transferTimeout(s StreamContents) time.Duration {
+	return loadTimeout + time.Duration(s.Bytes/minCatchUpRate)*time.Second
+}
+
 // waitUntilRestored waits until all replicas have a restored stream, and its lasting consumers answer.
-func (c *accountClient) waitUntilRestored(ctx context.Context, s *savedStream) error {
-	timeout := loadTimeout + time.Duration(s.Bytes/minCatchUpRate)*time.Second
-	return retry(ctx, timeout, func() error {
+func (c *accountClient) waitUntilRestored(ctx context.Context, s StreamContents, consumers []streamConsumer) error {
+	return retryEagerly(ctx, transferTimeout(s), func(ctx context.Context) error {
 		var info streamInfo
 		if err := c.call(ctx, "STREAM.INFO."+s.Stream, nil, &info); err != nil {
 			return errors.New(err.Error()) // no refusal is final yet
@@ -149,19 +136,19 @@ func (c *accountClient) waitUntilRestored(ctx context.Context, s *savedStream) e
 		if info.Cluster.Leader == "" || current < s.Replicas || info.State.LastSeq < s.LastSeq {
 			return fmt.Errorf("it did not reach %d replicas in time", s.Replicas)
 		}
-		return c.checkConsumers(ctx, s)
+		return c.checkConsumers(ctx, s.Stream, consumers)
 	})
 }
 
-func (c *accountClient) checkConsumers(ctx context.Context, s *savedStream) error {
-	if len(s.ConsumerStates) == 0 {
+func (c *accountClient) checkConsumers(ctx context.Context, name string, consumers []streamConsumer) error {
+	if len(consumers) == 0 {
 		return nil
 	}
-	list, err := c.listOnce(ctx, "CONSUMER.LIST."+s.Stream)
+	list, err := c.listOnce(ctx, "CONSUMER.LIST."+name)
 	if err != nil {
 		return err
 	}
-	for _, want := range s.ConsumerStates {
+	for _, want := range consumers {
 		if settingsOf(want.Config).InactiveThreshold > 0 { // it may have expired already
 			continue
 		}
@@ -170,21 +157,4 @@ func (c *accountClient) checkConsumers(ctx context.Context, s *savedStream) erro
 		}
 	}
 	return nil
-}
-
-// readBack counts and hashes the messages that a stream has in the range of its copy.
-func (c *accountClient) readBack(ctx context.Context, s *savedStream) (read *tally, err error) {
-	for range maxCopyAttempts {
-		read = newTally()
-		_, err = c.snapshot(ctx, s.Stream, func(e entry) error {
-			if e.seq > s.LastSeq {
-				return nil
-			}
-			return read.add(e)
-		})
-		if err == nil || ctx.Err() != nil {
-			break
-		}
-	}
-	return read, err
 }

@@ -37,15 +37,20 @@ type entry struct {
 
 func (e entry) isEnd() bool { return e.name == "" && e.seq == 0 }
 
-func (e entry) appendTo(b []byte) []byte {
+// size returns what counts towards max_payload and max_msg_size.
+func (e entry) size() int { return len(e.header) + len(e.data) }
+
+func (e entry) appendTo(b []byte) []byte { return append(e.appendHead(b), e.data...) }
+
+// appendHead appends all of the entry that comes before its data.
+func (e entry) appendHead(b []byte) []byte {
 	b = binary.AppendUvarint(b, uint64(len(e.name)))
 	b = binary.AppendVarint(b, e.nanos)
 	b = binary.AppendUvarint(b, e.seq)
 	b = binary.AppendUvarint(b, uint64(len(e.header)))
 	b = binary.AppendUvarint(b, uint64(len(e.data)))
 	b = append(b, e.name...)
-	b = append(b, e.header...)
-	return append(b, e.data...)
+	return append(b, e.header...)
 }
 
 // storedBytes returns what one replica of the message counts towards the limits of its stream and account.
@@ -138,11 +143,18 @@ func readBatch(block []byte, each func(entry) error) error {
 	return nil
 }
 
+// messageSizes are the sizes of a stream's largest messages, with their headers.
+type messageSizes struct {
+	stored    int
+	published int // without the header that a stream with sources adds
+}
+
 // tally counts and hashes the messages of one stream.
 type tally struct {
 	messages    uint64
 	bytes       int64
 	first, last uint64
+	sizes       messageSizes
 	hash        hash.Hash
 	scratch     []byte
 }
@@ -160,8 +172,13 @@ func (t *tally) add(e entry) error {
 	t.messages++
 	t.bytes += e.storedBytes()
 	t.last = e.seq
-	t.scratch = withoutSourceIdentity(e, anyOrigin).appendTo(t.scratch[:0]) // a restore may remove it
+	t.sizes.stored = max(t.sizes.stored, e.size())
+	if e.size() > t.sizes.published {
+		t.sizes.published = max(t.sizes.published, withoutSource(e).size())
+	}
+	t.scratch = withoutSourceIdentity(e, anyOrigin).appendHead(t.scratch[:0]) // a restore may remove it
 	t.hash.Write(t.scratch)
+	t.hash.Write(e.data)
 	return nil
 }
 

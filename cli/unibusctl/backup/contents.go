@@ -335,15 +335,6 @@ func (r *RoomReport) partName() string {
 	return messagesPartPrefix + string(r.Room)
 }
 
-func (r *contentRestorer) scanBackup(h lineHandler) error {
-	lines, err := r.backup.decrypt(r.backup.keys)
-	if err != nil {
-		return err
-	}
-	_, _, err = scanLines(lines, h)
-	return err
-}
-
 // plan decides what to restore for each room, without writing anything. Unless r.merge is set, it returns a bus.Conflict error
 // if the cluster holds data that is not in the backup.
 func (r *contentRestorer) plan(ctx context.Context, want Contents) error {
@@ -462,7 +453,7 @@ func (r *contentRestorer) compareExistingStreams(streams map[string]*existingStr
 	if len(streams)+len(withDeletions) == 0 {
 		return nil
 	}
-	err := r.scanBackup(lineHandler{
+	err := r.backup.scanRooms(lineHandler{
 		onRecord: func(part string, m stream.Record) error {
 			if report := withDeletions[part]; report != nil && report.room.Hidden.Has(m.Revision) {
 				report.Count--
@@ -602,7 +593,7 @@ func (r *contentRestorer) write(ctx context.Context) error {
 			room.Abandon()
 		}
 	}()
-	return r.scanBackup(lineHandler{
+	return r.backup.scanRooms(lineHandler{
 		onPartBegin: func(part rescue.Part) (err error) {
 			current = writes[part.Name]
 			if current == nil {

@@ -3,9 +3,6 @@ package backup
 import (
 	"context"
 	"io"
-	"os"
-	"path/filepath"
-	"regexp"
 	"slices"
 	"time"
 
@@ -69,6 +66,18 @@ func (s *Summary) addUnreadable(broken []access.Broken) {
 type Target struct {
 	Path   string
 	Stdout io.Writer
+	// NameIfIncomplete makes an incomplete backup say so in its name, which [Prune] relies on. Path must end with a [FileName].
+	NameIfIncomplete bool
+
+	accounts []*AccountContents // they are filled while the backup is written
+}
+
+// finalPath returns the name of a backup that has been written.
+func (to Target) finalPath() string {
+	if to.NameIfIncomplete && (Summary{Accounts: to.accounts}).IncompleteError() != nil {
+		return incompleteName(to.Path)
+	}
+	return to.Path
 }
 
 // Create writes an encrypted, signed backup to the given target. It holds a consistent snapshot of the control-plane records,
@@ -108,10 +117,9 @@ func Create(
 		sources = append(sources, more...)
 		roomContents = counted
 	}
-	var accountContents []*AccountContents
 	if want.Messages && snap.Level >= stream.Level9 { // before that nobody can use an account
 		var more []partSource
-		if more, accountContents, err = accountSources(ctx, accounts.Login, accounts.Skip, snap.At); err != nil {
+		if more, to.accounts, err = accountSources(ctx, accounts.Login, accounts.Skip, snap.At); err != nil {
 			return Summary{}, err
 		}
 		sources = append(sources, more...)
@@ -124,12 +132,15 @@ func Create(
 	if err != nil {
 		return Summary{}, err
 	}
-	s := summaryOf(to.Path, written)
+	s := summaryOf(to.finalPath(), written)
 	s.Parts = counts
 	s.Contents = roomContents()
 	s.Decrypted = true
-	s.Accounts = accountContents
+	s.Accounts = to.accounts
 	s.Differences = append(s.Differences, snap.Differences...)
+	for _, a := range to.accounts {
+		s.Differences = append(s.Differences, a.differences...)
+	}
 	s.addUnreadable(broken)
 	return s, nil
 }
@@ -155,54 +166,4 @@ func Verify(path string, f *File, keys []age.Identity) (Summary, error) {
 	s.Accounts = in.accounts
 	s.addUnreadable(broken)
 	return s, nil
-}
-
-// FileName returns the file name of a backup that was made at the given time.
-func FileName(at time.Time) string {
-	return "unibus-" + at.UTC().Format("20060102T150405Z") + ".backup"
-}
-
-// backupNamePattern matches the files that `backup create --dir` writes; --keep removes no others.
-// tempFilePattern matches the temporary file of a killed run.
-var (
-	backupNamePattern = regexp.MustCompile(`^unibus-[0-9]{8}T[0-9]{6}Z\.backup$`)
-	tempFilePattern   = regexp.MustCompile(`^\.unibus-[0-9]{8}T[0-9]{6}Z\.backup[0-9]+$`)
-)
-
-// Prune deletes the oldest backups in dir until keep remain. It never deletes the backup named newest, and must be called only
-// after that backup has been written and read back. It also deletes temporary files of killed runs once they are an hour old.
-func Prune(dir string, keep int, newest string, now time.Time) ([]string, error) {
-	entries, err := os.ReadDir(dir)
-	if err != nil {
-		return nil, err
-	}
-	removed := []string{}
-	names := []string{}
-	remove := func(name string) error {
-		if err := os.Remove(filepath.Join(dir, name)); err != nil {
-			return err
-		}
-		removed = append(removed, filepath.Join(dir, name))
-		return nil
-	}
-	for _, e := range entries {
-		switch {
-		case !e.Type().IsRegular():
-		case backupNamePattern.MatchString(e.Name()) && e.Name() != filepath.Base(newest):
-			names = append(names, e.Name())
-		case tempFilePattern.MatchString(e.Name()):
-			if info, err := e.Info(); err == nil && now.Sub(info.ModTime()) > time.Hour {
-				if err := remove(e.Name()); err != nil {
-					return removed, err
-				}
-			}
-		}
-	}
-	slices.Sort(names) // by time
-	for _, name := range names[:max(0, len(names)-(keep-1))] {
-		if err := remove(name); err != nil {
-			return removed, err
-		}
-	}
-	return removed, nil
 }

@@ -7,5 +7,5 @@
 // signature over every byte is valid, and later reads fail if the file has
 // changed since then. [Create] reads the written file back before it gives the
 // file its name, and fails if it cannot read a record or a room; of an account it
-// reports what it lacks. A restore overwrites nothing, and continues an interrupted restore.
+// reports what it lacks, also if another replica holds it. A restore overwrites nothing, and continues an interrupted restore.
 package backup

@@ -2,7 +2,6 @@ package backup
 
 import (
 	"bufio"
-	"bytes"
 	"crypto/sha256"
 	"encoding/base64"
 	"encoding/hex"
@@ -41,7 +40,7 @@ const (
 	magic           = "unibus-backup 1\n"
 	signatureDomain = "unibus/v1/backup\x00" // domain separator: no other signed data in unibus has this prefix
 	trailerSize     = 1 + 86 + 1
-	blockSize       = 1 << 20
+	maxHeadBytes    = 4 << 10
 	// maxLineBytes limits the length of a line. nats-server allows a max_payload of 64
 	// MiB, and base64 makes a message longer.
 	maxLineBytes = 96 << 20
@@ -53,6 +52,8 @@ const (
 type Head struct {
 	CreatedAt time.Time `json:"created_at"`
 	Signer    string    `json:"signer"`
+	// NamedIfIncomplete is set if the backup gets another name when it lacks something: see [Prune].
+	NamedIfIncomplete bool `json:"named_if_incomplete,omitempty"`
 }
 
 // backupLine is one JSON line of a backup's decrypted payload.
@@ -170,7 +171,14 @@ type Signer interface {
 // writeBackup writes a complete backup.
 func writeBackup(
 	w io.Writer, from snapshotInfo, sources []partSource, recipients []age.Recipient, signer Signer,
+) ([]PartCount, Head, error) {
+	return Target{}.write(w, from, sources, recipients, signer)
+}
+
+func (to Target) write(
+	w io.Writer, from snapshotInfo, sources []partSource, recipients []age.Recipient, signer Signer,
 ) (counts []PartCount, head Head, err error) {
+	head.NamedIfIncomplete = to.NameIfIncomplete
 	head.CreatedAt = from.at
 	if head.Signer, err = signer.PublicKey(); err != nil {
 		return nil, head, err
@@ -205,7 +213,7 @@ func writeBackup(
 	return counts, head, err
 }
 
-// saveToFile writes a backup to a temporary file, verifies it by reading it back, and then moves it to to.Path. A full disk, a
+// saveToFile writes a backup to a temporary file, verifies it by reading it back, and then gives it its name. A full disk, a
 // crash or a concurrent run therefore never leaves an incomplete backup or replaces an existing one.
 func (to Target) saveToFile(
 	from snapshotInfo, sources []partSource, recipients []age.Recipient, signer Signer,
@@ -218,7 +226,7 @@ func (to Target) saveToFile(
 	}
 	defer f.Cleanup()
 	w := &diskReserveWriter{Writer: f, diskSpace: func() (free, size uint64, err error) { return term.DiskSpace(dir) }}
-	counts, head, err := writeBackup(w, from, sources, recipients, signer)
+	counts, head, err := to.write(w, from, sources, recipients, signer)
 	if err == nil {
 		err = f.Sync()
 	}
@@ -230,7 +238,7 @@ func (to Target) saveToFile(
 		return nil, nil, fmt.Errorf("the new backup in %s cannot be read back: %w", dir, err)
 	}
 	defer written.Close()
-	return counts, written, commitFile(f.Name(), path)
+	return counts, written, commitFile(f.Name(), to.finalPath())
 }
 
 // writeToStdout writes a backup to to.Stdout. The returned File only describes the backup and cannot be read.
@@ -310,7 +318,7 @@ func syncDir(dir string) error {
 }
 
 // File is a backup with a valid signature. The file may change after the check,
-// so each later read compares every block with its hash from the check.
+// so each later read compares every block with its tag from the check.
 type File struct {
 	Head
 	Size   int64
@@ -318,7 +326,7 @@ type File struct {
 
 	f                        *os.File
 	payloadStart, payloadEnd int64 // offsets of the age-encrypted payload
-	blockHashes              [][sha256.Size]byte
+	blocks                   *checkedBlocks
 }
 
 func (f *File) Close() { _ = f.f.Close() }
@@ -351,7 +359,7 @@ func (f *File) verify(signer string) error {
 	if !info.Mode().IsRegular() || f.payloadEnd < int64(len(magic)) {
 		return refuse("it is incomplete, or not a backup")
 	}
-	head := bufio.NewReaderSize(io.NewSectionReader(f.f, 0, f.payloadEnd), 4<<10)
+	head := bufio.NewReaderSize(io.NewSectionReader(f.f, 0, f.payloadEnd), maxHeadBytes)
 	first, err := head.ReadSlice('\n')
 	if err != nil || string(first) != magic {
 		return refuse("it is not a backup of this version")
@@ -372,57 +380,27 @@ func (f *File) verify(signer string) error {
 	if f.Signer != signer {
 		return refuse("it is signed by " + term.Quote(f.Signer) + ", not by " + signer)
 	}
-	whole := sha256.New()
-	signed := sha256.New()
-	block := make([]byte, blockSize)
-	for at := int64(0); at < f.payloadEnd; at += blockSize {
-		part := block[:min(blockSize, f.payloadEnd-at)]
-		if _, err := f.f.ReadAt(part, at); err != nil {
-			return fmt.Errorf("read the backup: %w", err)
-		}
-		signed.Write(part)
-		whole.Write(part)
-		f.blockHashes = append(f.blockHashes, sha256.Sum256(part))
+	hash := sha256.New()
+	if f.blocks, err = readBlocks(f.f, f.payloadEnd, hash); err != nil {
+		return fmt.Errorf("read the backup: %w", err)
 	}
-	whole.Write(tail)
-	f.Digest = hex.EncodeToString(whole.Sum(nil))
+	signed := hash.Sum([]byte(signatureDomain))
+	hash.Write(tail)
+	f.Digest = hex.EncodeToString(hash.Sum(nil))
 	key, err := nkeys.FromPublicKey(signer)
 	if err != nil || !nkeys.IsValidPublicUserKey(signer) {
 		return bus.E(bus.Invalid, "invalid signer %s: expected a public key (U...)", term.Quote(signer))
 	}
-	if key.Verify(signed.Sum([]byte(signatureDomain)), sig) != nil {
+	if key.Verify(signed, sig) != nil {
 		return refuse("its signature is wrong: the file was changed, or is incomplete")
 	}
 	return nil
 }
 
-// ReadAt implements io.ReaderAt for the signed bytes. It fails if a block has
-// changed since the signature was checked.
-func (f *File) ReadAt(p []byte, off int64) (n int, err error) {
-	block := make([]byte, blockSize)
-	for n < len(p) && off < f.payloadEnd {
-		i := off / blockSize
-		part := block[:min(blockSize, f.payloadEnd-i*blockSize)]
-		if _, err := f.f.ReadAt(part, i*blockSize); err != nil {
-			return n, err
-		}
-		if sha256.Sum256(part) != f.blockHashes[i] {
-			return n, bus.E(bus.Invalid, "%s was changed while it was read", f.f.Name())
-		}
-		copied := copy(p[n:], part[off-i*blockSize:])
-		n += copied
-		off += int64(copied)
-	}
-	if n < len(p) {
-		return n, io.EOF
-	}
-	return n, nil
-}
-
-// decrypt returns a reader for the backup's decrypted payload.
-func (f *File) decrypt(identities []age.Identity) (io.Reader, error) {
-	ciphertext := bufio.NewReaderSize(io.NewSectionReader(f, f.payloadStart, f.payloadEnd-f.payloadStart), blockSize)
-	r, err := age.Decrypt(ciphertext, identities...)
+// decrypt returns the backup's decrypted payload.
+func (f *File) decrypt(identities []age.Identity) (*io.SectionReader, error) {
+	size := f.payloadEnd - f.payloadStart
+	r, plainSize, err := age.DecryptReaderAt(io.NewSectionReader(f.blocks, f.payloadStart, size), size, identities...)
 	var none *age.NoIdentityMatchError
 	switch {
 	case errors.As(err, &none):
@@ -431,7 +409,7 @@ func (f *File) decrypt(identities []age.Identity) (io.Reader, error) {
 	case err != nil:
 		return nil, bus.E(bus.Invalid, "%s cannot be decrypted: %w", f.f.Name(), err)
 	}
-	return r, nil
+	return io.NewSectionReader(r, 0, plainSize), nil
 }
 
 // decodedBackup holds the records of a backup, and a description of the contents of
@@ -443,6 +421,9 @@ type decodedBackup struct {
 
 	accounts []*AccountContents
 	cursors  savedCursors
+
+	payload  *io.SectionReader
+	roomsEnd int64 // the offset in payload after the last part of a room
 }
 
 // decode decrypts the backup and loads its control-plane records into memory. It validates room contents without keeping them.
@@ -456,6 +437,7 @@ func (f *File) decode(identities []age.Identity) (*decodedBackup, error) {
 	if err != nil {
 		return nil, bus.E(bus.Invalid, "%s is refused: %w", f.f.Name(), err)
 	}
+	in.payload = r
 	return in, nil
 }
 
@@ -468,7 +450,9 @@ func readLines(r io.Reader) (*decodedBackup, error) {
 	size := int64(0)
 	contents := roomValidator{byRoom: map[bus.RoomID]*RoomContents{}}
 	var accounts accountValidator
+	var line span
 	from, counts, err := scanLines(r, lineHandler{
+		position: &line,
 		onPartBegin: func(p rescue.Part) error {
 			if IsAccountPart(p.Name) {
 				return accounts.beginPart(p.Name)
@@ -482,7 +466,7 @@ func readLines(r io.Reader) (*decodedBackup, error) {
 		},
 		onRecord: func(part string, r stream.Record) error {
 			if IsAccountPart(part) {
-				return accounts.addRecord(r)
+				return accounts.addRecord(r, line)
 			}
 			if !known[part] && !isCursorPart(part) {
 				return contents.addRecord(r)
@@ -502,6 +486,9 @@ func readLines(r io.Reader) (*decodedBackup, error) {
 			if known[part] {
 				return nil
 			}
+			if IsRoomPart(part) {
+				in.roomsEnd = line.end
+			}
 			return contents.endPart(e)
 		},
 	})
@@ -511,80 +498,4 @@ func readLines(r io.Reader) (*decodedBackup, error) {
 	in.rooms = contents.rooms()
 	in.accounts = accounts.accounts
 	return in, err
-}
-
-// lineHandler holds the callbacks that scanLines calls for each part and record. onPartBegin and onPartEnd may be nil.
-type lineHandler struct {
-	onPartBegin func(rescue.Part) error
-	onRecord    func(part string, r stream.Record) error
-	onPartEnd   func(part string, e stream.Extent) error // e.Messages is the number of records in the part
-}
-
-// scanLines reads a backup's decrypted payload and passes each part and record to h. The data passed to h is complete only if
-// scanLines returns no error.
-func scanLines(r io.Reader, h lineHandler) (from snapshotInfo, counts []PartCount, err error) {
-	in := bufio.NewScanner(r)
-	in.Buffer(make([]byte, 64<<10), maxLineBytes)
-	counts = []PartCount{}
-	open := ""
-	count := 0
-	ended := false
-	for n := 1; in.Scan(); n++ {
-		if in.Err() != nil { // the read failed, and this line may be incomplete
-			break
-		}
-		var l backupLine
-		d := json.NewDecoder(bytes.NewReader(in.Bytes()))
-		if err := d.Decode(&l); err != nil || d.More() {
-			return from, nil, fmt.Errorf("line %d cannot be read", n)
-		}
-		at := time.Time{}
-		if l.At != nil {
-			at = *l.At
-		}
-		switch {
-		case ended:
-			return from, nil, fmt.Errorf("line %d comes after the end", n)
-		case n == 1 && levelForVersion(l.Snapshot) != 0:
-			from = snapshotInfo{at, levelForVersion(l.Snapshot)}
-		case n == 1:
-			return from, nil, fmt.Errorf("it has level %d, but this release supports %d to %d: use a newer unibusctl",
-				l.Snapshot, stream.FirstLevel, stream.NewestLevel)
-		case l.Part != "" && open == "":
-			open = l.Part
-			count = 0
-			if h.onPartBegin != nil {
-				err = h.onPartBegin(rescue.Part{Name: l.Part, Stream: l.Stream, Created: at})
-			}
-		case l.Key != "" && open != "":
-			count++
-			switch {
-			case l.Deleted:
-				l.Data = nil
-			case l.Data == nil:
-				l.Data = []byte{}
-			}
-			err = h.onRecord(open, stream.Record{Key: l.Key, Revision: l.Revision, At: at, Value: l.Data, Header: l.Header})
-		case l.End != "" && l.Count != nil && open != "" && l.End == open && *l.Count == count:
-			counts = append(counts, PartCount{open, count})
-			if h.onPartEnd != nil {
-				err = h.onPartEnd(open, stream.Extent{Messages: uint64(count), FirstSeq: l.FirstSeq, LastSeq: l.LastSeq})
-			}
-			open = ""
-		case l.End == "snapshot" && l.Count != nil && open == "" && *l.Count == len(counts):
-			ended = true
-		default:
-			return from, nil, fmt.Errorf("line %d is out of place", n)
-		}
-		if err != nil {
-			return from, nil, err
-		}
-	}
-	switch {
-	case in.Err() != nil:
-		return from, nil, in.Err()
-	case !ended:
-		return from, nil, errors.New("it is incomplete")
-	}
-	return from, counts, nil
 }

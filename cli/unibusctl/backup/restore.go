@@ -23,7 +23,6 @@ const replicaCatchUpTimeout = time.Minute
 type Restorable struct {
 	*File
 	path string
-	keys []age.Identity
 	decodedBackup
 	state *stateOverlay // nil without a state backup
 }
@@ -37,7 +36,7 @@ func Read(path string, f *File, keys []age.Identity) (*Restorable, error) {
 	if _, err := in.snap.Check(); err != nil {
 		return nil, err
 	}
-	return &Restorable{File: f, path: path, keys: keys, decodedBackup: *in}, nil
+	return &Restorable{File: f, path: path, decodedBackup: *in}, nil
 }
 
 // HasRoomData reports whether a restore must write to the NATS account BUS, which holds messages, files and the streams of

@@ -97,6 +97,18 @@ func (r *Restorable) RestoreRoom(
 	return out, err
 }
 
+// SkippedRoomError returns a bus.Conflict error if the messages of a room were skipped. It is for a restore that was asked for that room
+// by name. Skipped files do not count, because those are mostly ones that somebody has deleted on purpose.
+func (r Report) SkippedRoomError() error {
+	for _, c := range r.Contents {
+		if c.Kind == "messages" && c.Action == ActionSkip {
+			return bus.E(bus.Conflict, "the messages of room %s are not restored: %s", c.Room, c.Reason).
+				WithHint("unibusctl backup extract writes them into a directory")
+		}
+	}
+	return nil
+}
+
 // reportWithoutRecords returns the empty report of a restore that writes only contents.
 func (r *Restorable) reportWithoutRecords(o Options) Report {
 	return Report{
@@ -156,11 +168,7 @@ func (r *Restorable) Extract(id bus.RoomID, dir string) (out Extracted, err erro
 		e.names[s.ID] = s.Name
 	}
 	defer func() { err = errors.Join(err, e.close()) }()
-	lines, err := r.decrypt(r.keys)
-	if err != nil {
-		return out, err
-	}
-	_, _, err = scanLines(lines, lineHandler{onRecord: e.writeRecord, onPartEnd: func(string, stream.Extent) error { return e.close() }})
+	err = r.scanRooms(lineHandler{onRecord: e.writeRecord, onPartEnd: func(string, stream.Extent) error { return e.close() }})
 	return Extracted{Room: id, Dir: dir, Messages: c.Messages, Files: c.Files}, err
 }
 

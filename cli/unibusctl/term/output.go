@@ -191,7 +191,7 @@ func (c *Console) Confirm(prompt string) error {
 	if c.Yes {
 		return nil
 	}
-	if c.NoInput || !isTerminal(c.In) {
+	if !c.CanConfirm() {
 		return Usagef("%s needs --yes when it cannot ask for confirmation", Quote(OneLine(prompt)))
 	}
 	if err := c.Err.print(OneLine(prompt) + " [y/N] "); err != nil {
@@ -207,6 +207,9 @@ func (c *Console) Confirm(prompt string) error {
 	}
 	return bus.E(bus.Forbidden, "not confirmed, nothing was changed")
 }
+
+// CanConfirm reports whether [Console.Confirm] has its answer already, or can ask for it.
+func (c *Console) CanConfirm() bool { return c.Yes || (!c.NoInput && isTerminal(c.In)) }
 
 // ReportError prints an error in at most two lines on stderr: the failure and the next
 // command. It returns the exit code.

@@ -1,0 +1,256 @@
+package backup
+
+import (
+	"context"
+	"encoding/json"
+	"maps"
+	"slices"
+	"time"
+)
+
+// This file decides where the consumers of a restored stream go on.
+//
+// nats-server does not say which messages are unacknowledged, so a consumer goes back to its ack floor. But that is 0 until its first
+// message is acknowledged, wherever it has begun. Its start is then found again from its settings and the backup's messages. In doubt it
+// gets a message too many, and never one too few.
+
+const (
+	// maxPendingRestored bounds the messages that a consumer's state lists one by one. The servers pass it on in one piece.
+	maxPendingRestored = 20_000
+	// redeliveryDelay is longer than a consumer's new leader waits before it looks for messages that are overdue.
+	redeliveryDelay = 3 * time.Second
+)
+
+// restoredConsumer is a consumer as nats-server takes it.
+type restoredConsumer struct {
+	Config json.RawMessage `json:"config"`
+	State  restoredState   `json:"state"`
+
+	name string
+}
+
+type restoredState struct {
+	consumerState
+	Pending map[uint64]pendingMessage `json:"pending,omitempty"` // by the stream's sequence
+}
+
+type pendingMessage struct {
+	Sequence  uint64 // the consumer's
+	Timestamp int64  // of its delivery
+}
+
+// placeConsumers returns the consumers to restore, and notes those that must wait until the stream is finished.
+func (w *streamWriter) placeConsumers(now time.Time) ([]restoredConsumer, error) {
+	var all, searching []*startSearch
+	for _, c := range w.consumers() {
+		s := newStartSearch(c, w.saved)
+		all = append(all, s)
+		if s.needsMessages() {
+			searching = append(searching, s)
+		}
+	}
+	if len(searching) > 0 {
+		err := w.restorer.backup.readMessages(w.saved, func(e entry) error {
+			for _, s := range searching {
+				s.add(e)
+			}
+			return nil
+		})
+		if err != nil {
+			return nil, err
+		}
+	}
+	var placed []restoredConsumer
+	for _, s := range all {
+		state, doubt := s.state()
+		if doubt != "" {
+			w.note("consumer %s %s", s.Name, doubt)
+		}
+		changes := fields{"name": s.Name} // the configuration lacks a name that the server has chosen
+		if !s.settings.fitsReplicas(w.saved) {
+			changes["num_replicas"] = 0 // as many as the stream
+		}
+		// Pending messages are delivered with a delay, in which newer values would overtake them.
+		if until := now.Add(2 * transferTimeout(w.contents())); len(state.Pending) > 0 && s.settings.PauseUntil.Before(until) {
+			changes["pause_until"] = until.UTC()
+			w.paused = append(w.paused, s.Name)
+		}
+		config, err := withFields(s.Config, changes)
+		if err != nil {
+			return nil, err
+		}
+		placed = append(placed, restoredConsumer{config, state, s.Name})
+	}
+	return placed, nil
+}
+
+func (w *streamWriter) unpauseConsumers(ctx context.Context) error {
+	for _, c := range w.consumers() {
+		if !slices.Contains(w.paused, c.Name) {
+			continue
+		}
+		until := slices.MaxFunc([]time.Time{time.Now().Add(redeliveryDelay), settingsOf(c.Config).PauseUntil}, time.Time.Compare)
+		err := w.client.query(ctx, "CONSUMER.PAUSE."+w.name()+"."+c.Name, fields{"pause_until": until.UTC()}, nil)
+		if err != nil && !hasCode(err, codeNoConsumer) {
+			return err
+		}
+	}
+	return nil
+}
+
+// fitsReplicas reports whether the servers would create the consumer. Its stream may have been scaled, or got another retention.
+func (s consumerSettings) fitsReplicas(of *savedStream) bool {
+	if s.Replicas == 0 || s.Replicas == of.Replicas {
+		return true
+	}
+	return s.Replicas < of.Replicas && !of.settings.removesConsumed()
+}
+
+// startSearch finds the start of one consumer while its stream's messages go by.
+type startSearch struct {
+	streamConsumer
+	settings consumerSettings
+	stream   *savedStream
+
+	previous      uint64            // the last message so far
+	delivered     sequenceSet       // the messages that it selects, up to its last delivery
+	beforeStart   uint64            // the last message before its start time
+	before        entry             // the last message before its creation, without its contents
+	earlier       sequenceSet       // those before its creation that it selects
+	lastBySubject map[string]uint64 // of those; nil if it does not matter, or they are too many
+}
+
+func newStartSearch(c streamConsumer, of *savedStream) *startSearch {
+	s := &startSearch{streamConsumer: c, settings: settingsOf(c.Config), stream: of}
+	if s.skipsReplacedValues() {
+		s.lastBySubject = map[string]uint64{}
+	}
+	return s
+}
+
+// skipsReplacedValues reports whether the consumer passes over some messages after its first, and the backup can tell which.
+func (s *startSearch) skipsReplacedValues() bool {
+	return s.settings.DeliverPolicy == "last_per_subject" && s.stream.settings.MaxPerSubject != 1 && !s.Created.IsZero()
+}
+
+// hasLostStart reports whether the saved position is 0, which may be only because its first message is unacknowledged.
+func (s *startSearch) hasLostStart() bool {
+	isKnownToBeUnread := !s.Created.IsZero() && s.Unacknowledged == 0
+	return s.State.Delivered.Stream == 0 && !isKnownToBeUnread
+}
+
+func (s *startSearch) needsMessages() bool {
+	hasFixedStart := s.settings.DeliverPolicy == "all" || s.settings.DeliverPolicy == "by_start_sequence"
+	return s.lastBySubject != nil || (s.hasLostStart() && !hasFixedStart)
+}
+
+func (s *startSearch) add(e entry) {
+	stored := time.Unix(0, e.nanos)
+	// After a change of the leader the times need not ascend, so the first later message decides.
+	if stored.Before(s.settings.StartTime) && s.beforeStart == s.previous {
+		s.beforeStart = e.seq
+	}
+	isEarlier := stored.Before(s.Created) && s.before.seq == s.previous
+	s.previous = e.seq
+	if isEarlier {
+		s.before = entry{seq: e.seq, nanos: e.nanos}
+	}
+	isDelivered := e.seq <= s.Reached.Stream
+	isOfInterest := isEarlier || isDelivered
+	if !isOfInterest || !s.settings.selects(e.name) {
+		return
+	}
+	if isDelivered {
+		s.delivered.add(e.seq)
+	}
+	if !isEarlier {
+		return
+	}
+	s.earlier.add(e.seq)
+	if s.lastBySubject != nil {
+		s.lastBySubject[e.name] = e.seq
+	}
+	if len(s.lastBySubject) > maxPendingRestored {
+		s.lastBySubject = nil
+	}
+}
+
+// isCreationPlaced reports whether the times of the messages tell which of them the stream had when the consumer was made. A mirror has
+// the times of its origin, and an earlier restore has made the consumer anew, after messages that are older than their stream.
+func (s *startSearch) isCreationPlaced() bool {
+	followsRestore := s.before.seq > 0 && time.Unix(0, s.before.nanos).Before(s.stream.Created)
+	return !s.Created.IsZero() && s.stream.settings.Mirror == nil && !followsRestore
+}
+
+// state returns the state to restore, and a remark if the consumer may get messages from before its start.
+func (s *startSearch) state() (state restoredState, doubt string) {
+	state.consumerState = s.State
+	position := s.State.Delivered.Stream
+	if s.hasLostStart() {
+		position, doubt = s.findStart()
+	}
+	position = max(position, excess(s.settings.StartSeq, 1)) // also if the stream has not got there
+	if s.State.Delivered.Consumer == 0 && s.settings.DeliverPolicy != "all" {
+		state.AckFloor.Stream = position // so that the next backup knows the start
+	}
+	state.Delivered.Stream = position
+	switch {
+	case !s.skipsReplacedValues() || position >= s.earlier.last:
+		return state, doubt
+	case s.lastBySubject != nil && s.isCreationPlaced():
+		return s.skipReplacedValues(state)
+	}
+	return state, doubtOfReplacedValues
+}
+
+const doubtOfReplacedValues = "may also get values that had been replaced when it was made"
+
+// findStart returns the last sequence before the consumer's start.
+func (s *startSearch) findStart() (position uint64, doubt string) {
+	policy := s.settings.DeliverPolicy
+	// nats-server begins with the next message if the start time is yet to come.
+	startsInPast := policy == "by_start_time" && (s.Created.IsZero() || s.settings.StartTime.Before(s.Created))
+	// Its first message is at most as far back as it has had deliveries, and at least as far as it has unacknowledged ones.
+	earliest := excess(s.delivered.nthLast(excess(s.Reached.Consumer, uint64(s.Redelivered))), 1)
+	latest := excess(s.delivered.nthLast(uint64(s.Unacknowledged)), 1)
+	switch {
+	case policy == "all", policy == "by_start_sequence", s.stream.Messages == 0:
+		return 0, ""
+	case startsInPast:
+		return s.beforeStart, ""
+	case s.Created.IsZero():
+		return 0, "begins with the first message of the stream, because this backup does not say where it had begun"
+	case policy == "last_per_subject":
+		return 0, ""
+	case !s.isCreationPlaced():
+		return earliest, ""
+	case policy == "last" && earliest < s.earlier.last:
+		position = s.earlier.last - 1
+	default:
+		position = s.before.seq
+	}
+	if position > latest { // the clocks of two servers differ
+		return earliest, ""
+	}
+	return position, ""
+}
+
+// skipReplacedValues is for a consumer that begins with the last message of each subject. nats-server keeps their list only in memory,
+// and restores none. So those that are left are restored as delivered and overdue.
+func (s *startSearch) skipReplacedValues(state restoredState) (restoredState, string) {
+	left := slices.DeleteFunc(slices.Sorted(maps.Values(s.lastBySubject)), func(seq uint64) bool { return seq <= state.Delivered.Stream })
+	state.Delivered.Stream = left[0] - 1
+	state.AckFloor.Stream = left[0] - 1
+	if s.earlier.countIn(left[0], s.earlier.last) == uint64(len(left)) {
+		return state, ""
+	}
+	if s.settings.AckPolicy == "none" || s.settings.MaxDeliver == 1 {
+		return state, doubtOfReplacedValues
+	}
+	state.Pending = map[uint64]pendingMessage{}
+	for _, seq := range left {
+		state.Delivered = sequencePair{Consumer: state.Delivered.Consumer + 1, Stream: seq}
+		state.Pending[seq] = pendingMessage{Sequence: state.Delivered.Consumer, Timestamp: int64(time.Second)}
+	}
+	return state, ""
+}

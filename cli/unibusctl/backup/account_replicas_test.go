@@ -1,0 +1,130 @@
+package backup
+
+import (
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+
+	"unibus.internal/bus/sys"
+)
+
+func TestSequenceSet(t *testing.T) {
+	random := rand.New(rand.NewPCG(1, 1))
+	for range 200 {
+		var set sequenceSet
+		var members, others []uint64
+		for seq := uint64(1); seq < 40; seq++ {
+			if random.IntN(3) > 0 {
+				set.add(seq)
+				members = append(members, seq)
+			}
+			if random.IntN(2) > 0 {
+				others = append(others, seq)
+			}
+		}
+		count := func(isCounted func(uint64) bool) uint64 {
+			return uint64(len(slices.DeleteFunc(slices.Clone(members), func(seq uint64) bool { return !isCounted(seq) })))
+		}
+		from, to := random.Uint64N(45), random.Uint64N(45)
+		n := 1 + random.IntN(45)
+		got := [3]uint64{set.countIn(from, to), set.countOf(others), set.nthLast(uint64(n))}
+		want := [3]uint64{
+			count(func(seq uint64) bool { return seq >= from && seq <= to }),
+			count(func(seq uint64) bool { return slices.Contains(others, seq) }),
+			members[max(0, len(members)-n)],
+		}
+		if got != want {
+			t.Fatalf("%d, with %d to %d, %d and %d: %d, want %d", members, from, to, others, n, got, want)
+		}
+	}
+}
+
+// Each case has a copy of the messages 1 to 100 without 41 to 50, from n1, and what the three nodes report after it.
+func TestGapVerdicts(t *testing.T) {
+	type held = sys.ReplicaState
+	state := func(messages, first, last uint64) held {
+		return held{Messages: messages, FirstSeq: first, LastSeq: last}
+	}
+	copied, whole := state(90, 1, 100), state(100, 1, 100)
+	for name, c := range map[string]struct {
+		counted      uint64 // by the leader at the start
+		retention    string
+		consumed     uint64
+		notCurrent   string
+		reports      [][3]held
+		what, better string
+	}{
+		"deleted everywhere":     {reports: [][3]held{{copied, copied, copied}}},
+		"deleted a moment later": {reports: [][3]held{{copied, whole, whole}, {copied, copied, whole}, {copied, copied, copied}}},
+		"deleted while copied":   {counted: 100, reports: [][3]held{{copied, copied, copied}}},
+		"purged since":           {counted: 100, reports: [][3]held{{state(0, 101, 100), state(0, 101, 100), state(0, 101, 100)}}},
+		"written since":          {reports: [][3]held{{state(95, 1, 105), state(97, 1, 107), state(90, 1, 100)}}},
+		"followers answer later": {reports: append([][3]held{{copied, state(91, 1, 101), state(91, 1, 101)}},
+			slices.Repeat([][3]held{{state(95, 1, 105), state(96, 1, 106), state(96, 1, 106)}}, 20)...)},
+		"a follower has less":  {reports: [][3]held{{copied, copied, state(70, 1, 100)}}},
+		"a follower is behind": {notCurrent: "n3", reports: [][3]held{{copied, copied, whole}}},
+		"acknowledged":         {retention: "workqueue", consumed: 50, reports: [][3]held{{copied, whole, whole}}},
+		"not acknowledged": {
+			retention: "workqueue", consumed: 45, reports: [][3]held{{copied, whole, whole}}, what: "n1 lacks", better: "n2",
+		},
+		"a lost block":    {reports: [][3]held{{copied, state(95, 1, 100), whole}}, what: "n1 lacks messages that are on n2 and n3", better: "n3"},
+		"a lost end":      {reports: [][3]held{{copied, state(95, 1, 105), state(95, 1, 105)}}, what: "n1 lacks", better: "n2"},
+		"flipped bits":    {counted: 100, reports: [][3]held{{whole, state(70, 1, 100), whole}}, what: "n1 cannot read 10", better: "n3"},
+		"none is better":  {counted: 100, reports: [][3]held{{whole, state(70, 1, 100), state(70, 1, 100)}}, what: "n1 cannot read 10"},
+		"two against one": {reports: [][3]held{{copied, copied, whole}}, what: "n3 holds messages that n1 and n2 lack"},
+		"a busy bucket": {
+			reports: [][3]held{
+				{state(90, 1, 200), state(91, 1, 201), state(91, 1, 199)},
+				{state(90, 1, 300), state(91, 1, 300), state(91, 1, 300)},
+				{state(90, 1, 400), state(91, 1, 402), state(91, 1, 402)},
+			},
+			what: "n1 lacks", better: "n2",
+		},
+		"no reports": {reports: [][3]held{{copied}}, what: "could not be compared"},
+	} {
+		made := &streamCopy{start: streamState{Messages: max(c.counted, 90), LastSeq: 100}, ofSnapshot: 90}
+		for seq := uint64(1); seq <= 100; seq++ {
+			if seq <= 40 || seq > 50 {
+				made.sequences.add(seq)
+			}
+		}
+		check := newCopyCheck(made, nil)
+		var found gap
+		for _, report := range c.reports {
+			now := observation{consumed: c.consumed, replicas: map[string]sys.AppReplica{}}
+			now.leader.Config.Retention = "limits"
+			if c.retention != "" {
+				now.leader.Config.Retention = c.retention
+			}
+			now.leader.State = streamState{Messages: report[0].Messages, FirstSeq: report[0].FirstSeq, LastSeq: report[0].LastSeq}
+			now.leader.Cluster.Leader = "n1"
+			for i, node := range []string{"n1", "n2", "n3"} {
+				if report[i].LastSeq > 0 {
+					now.replicas[node] = sys.AppReplica{State: report[i]}
+				}
+				if i > 0 {
+					now.leader.Cluster.Replicas = append(now.leader.Cluster.Replicas, followerInfo{Node: node, Current: node != c.notCurrent})
+				}
+			}
+			check.update(now)
+			if found = (gap{}); check.isSettled(now) {
+				break
+			}
+			found = check.verdict(now, nil)
+		}
+		if !strings.Contains(found.what, c.what) || (found.what == "") != (c.what == "") || found.better != c.better {
+			t.Errorf("%s: %+v, want %q and %q", name, found, c.what, c.better)
+		}
+	}
+}
+
+// Only what no list has had is missing.
+func TestListsAddUp(t *testing.T) {
+	info := func(name string) streamInfo { return streamInfo{Config: streamSettings{Name: name}} }
+	first := listing{Streams: []streamInfo{info("SCALED"), info("DELETED")}, Missing: []string{"ELECTED", "DOWN"}}
+	all := listing{Streams: []streamInfo{info("ELECTED")}, Missing: []string{"SCALED", "NEW", "DOWN"}}.after(first)
+	if len(all.Streams) != 2 || all.Streams[1].Config.Name != "SCALED" || !slices.Equal(all.Missing, []string{"DOWN"}) {
+		t.Errorf("%+v", all)
+	}
+}

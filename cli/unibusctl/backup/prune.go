@@ -1,0 +1,90 @@
+package backup
+
+import (
+	"bufio"
+	"encoding/json"
+	"io"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+)
+
+// This file names the backups of a directory, and removes old ones.
+
+const (
+	backupSuffix     = ".backup"
+	incompleteSuffix = ".incomplete" + backupSuffix
+)
+
+// FileName returns the file name of a backup that was made at the given time.
+func FileName(at time.Time) string {
+	return "unibus-" + at.UTC().Format("20060102T150405Z") + backupSuffix
+}
+
+func incompleteName(name string) string {
+	return strings.TrimSuffix(name, backupSuffix) + incompleteSuffix
+}
+
+// backupNamePattern matches the files that `backup create --dir` writes; --keep removes no others.
+// tempFilePattern matches the temporary file of a killed run.
+var (
+	backupNamePattern = regexp.MustCompile(`^unibus-[0-9]{8}T[0-9]{6}Z(\.incomplete)?\.backup$`)
+	tempFilePattern   = regexp.MustCompile(`^\.unibus-[0-9]{8}T[0-9]{6}Z\.backup[0-9]+$`)
+)
+
+// Prune deletes the oldest backups in dir until keep remain. Beyond those it keeps the newest complete one, which may have the only
+// copy of a stream. It never deletes the backup named newest, and must be called only after that backup has been written and read
+// back. It also deletes temporary files of killed runs once they are an hour old.
+func Prune(dir string, keep int, newest string, now time.Time) ([]string, error) {
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		return nil, err
+	}
+	newest = filepath.Base(newest)
+	var older, obsolete []string
+	for _, e := range entries {
+		switch {
+		case !e.Type().IsRegular():
+		case backupNamePattern.MatchString(e.Name()) && e.Name() != newest:
+			older = append(older, e.Name())
+		case tempFilePattern.MatchString(e.Name()):
+			if info, err := e.Info(); err == nil && now.Sub(info.ModTime()) > time.Hour {
+				obsolete = append(obsolete, e.Name())
+			}
+		}
+	}
+	hasComplete := !strings.HasSuffix(newest, incompleteSuffix)
+	for i, name := range slices.Backward(older) { // ReadDir has sorted them, and so by time
+		mayBeNewestComplete := !hasComplete && !strings.HasSuffix(name, incompleteSuffix)
+		if mayBeNewestComplete {
+			hasComplete = isNamedIfIncomplete(filepath.Join(dir, name))
+		} else if len(older)-i >= keep {
+			obsolete = append(obsolete, name)
+		}
+	}
+	slices.Sort(obsolete)
+	removed := []string{}
+	for _, name := range obsolete {
+		if err := os.Remove(filepath.Join(dir, name)); err != nil {
+			return removed, err
+		}
+		removed = append(removed, filepath.Join(dir, name))
+	}
+	return removed, nil
+}
+
+// isNamedIfIncomplete reports whether the name of a backup tells if it is complete. Earlier releases gave all the same kind of name.
+func isNamedIfIncomplete(path string) bool {
+	f, err := os.Open(path)
+	if err != nil {
+		return false
+	}
+	defer f.Close() //nolint:errcheck // nothing was written
+	r := bufio.NewReader(io.LimitReader(f, maxHeadBytes))
+	first, _ := r.ReadString('\n')
+	var head Head
+	return first == magic && json.NewDecoder(r).Decode(&head) == nil && head.NamedIfIncomplete
+}
