@@ -34,6 +34,7 @@ type accountCounts struct {
 // replicaCounts is the content of one replica at one moment.
 type replicaCounts struct {
 	Messages  uint64 `json:"messages,omitempty"`
+	FirstSeq  uint64 `json:"first_seq,omitempty"`
 	LastSeq   uint64 `json:"last_seq,omitempty"`
 	OldestAge int64  `json:"oldest_age,omitempty"` // of its oldest message, in seconds
 	Leads     bool   `json:"leads,omitempty"`
@@ -43,6 +44,8 @@ type replicaCounts struct {
 // accountsState is what a node knows about the replicas of application accounts. Node.mu guards it.
 type accountsState struct {
 	counts map[string]*countsHistory // by node
+	// hadLoss says, by countsKey, whether one replica has had fewer messages than the others since all were last equal.
+	hadLoss map[string]bool
 
 	differences         []accountDifference // of this node's replicas
 	leaderless          map[bus.AppAccount]int
@@ -80,7 +83,8 @@ func countReplicas(node string, replicas []sys.AppReplica, faults []sys.StoreFau
 			continue
 		}
 		counts := replicaCounts{
-			Messages: r.State.Messages, LastSeq: r.State.LastSeq, Leads: r.Leader == node, IsBehind: r.Leader == "" || isFaulty[r.FullName()],
+			Messages: r.State.Messages, FirstSeq: r.State.FirstSeq, LastSeq: r.State.LastSeq,
+			Leads: r.Leader == node, IsBehind: r.Leader == "" || isFaulty[r.FullName()],
 		}
 		if r.State.Messages > 0 {
 			counts.OldestAge = int64(now.Sub(r.OldestAt).Seconds())

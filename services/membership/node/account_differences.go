@@ -83,6 +83,49 @@ func compareWithOthers(node string, all map[string]replicaHistory) (d accountDif
 	return d, hasFewer || hasMore
 }
 
+// hasOnlyOlderMessages reports whether all that the replica of a node has beyond the others can lie before their first messages.
+//
+// Healthy replicas can differ so. Settings reach a server apart from the messages, so one that was down while a program lowered a
+// limit and raised it again may keep messages that the others have removed.
+func hasOnlyOlderMessages(node string, all map[string]replicaHistory) bool {
+	own := all[node][countsPerNode-1]
+	for _, h := range all {
+		other := h[countsPerNode-1]
+		older := other.FirstSeq - min(own.FirstSeq, other.FirstSeq)
+		if removedCount(other) > removedCount(own)+older {
+			return false
+		}
+	}
+	return true
+}
+
+// judgeCounts returns the difference of which a node warns. hadLoss says whether one replica of the stream has had fewer messages than
+// the others, so that a surplus may be the last copy of what has spread since. judgeCounts also returns its next value.
+func judgeCounts(node string, all map[string]replicaHistory, hadLoss bool) (d accountDifference, warns, hasLoss bool) {
+	for name := range all {
+		found, differs := compareWithOthers(name, all)
+		hasLoss = hasLoss || (differs && found.hasFewer)
+		if name == node {
+			d = found
+			warns = differs
+		}
+	}
+	hasLoss = hasLoss || (hadLoss && !areCountsEqual(all))
+	if warns && !d.hasFewer && !hasLoss {
+		warns = !hasOnlyOlderMessages(node, all)
+	}
+	return d, warns, hasLoss
+}
+
+// areCountsEqual reports whether all replicas had the same counts when they were last measured.
+func areCountsEqual(all map[string]replicaHistory) bool {
+	seen := map[[2]uint64]bool{}
+	for _, h := range all {
+		seen[[2]uint64{h[len(h)-1].Messages, h[len(h)-1].LastSeq}] = true
+	}
+	return len(seen) == 1
+}
+
 // removalSettings are the settings with which healthy replicas of a stream may differ for long.
 type removalSettings struct {
 	Retention string        `json:"retention"`
@@ -118,6 +161,7 @@ func (n *Node) compareAccountReplicas(replicas []sys.AppReplica) (found []accoun
 	now := n.cfg.Now()
 	n.mu.Lock()
 	defer n.mu.Unlock()
+	hadLoss := map[string]bool{}
 	for _, r := range replicas {
 		if r.SingleReplica || r.Memory {
 			continue
@@ -131,14 +175,18 @@ func (n *Node) compareAccountReplicas(replicas []sys.AppReplica) (found []accoun
 				}
 			}
 		}
+		hadLoss[key] = n.accounts.hadLoss[key]
 		if len(all) != r.Replicas || all[n.cfg.Node] == nil {
 			continue
 		}
-		if d, differs := compareWithOthers(n.cfg.Node, all); differs {
+		d, warns, hasLoss := judgeCounts(n.cfg.Node, all, hadLoss[key])
+		hadLoss[key] = hasLoss
+		if warns {
 			d.stream = r.AppStream
 			found = append(found, d)
 		}
 	}
+	n.accounts.hadLoss = hadLoss
 	return found
 }
 

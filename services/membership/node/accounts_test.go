@@ -64,6 +64,24 @@ func TestOnlyALastingDifferenceCounts(t *testing.T) {
 	}
 }
 
+// Older messages on one node alone are no warning, unless they are what is left of a loss that has spread.
+func TestOlderMessagesAreNoDifference(t *testing.T) {
+	from := func(first, messages uint64) replicaHistory {
+		return slices.Repeat(replicaHistory{{FirstSeq: first, Messages: messages, LastSeq: 100}}, countsPerNode)
+	}
+	whole, later, gapped := from(1, 100), from(31, 70), from(1, 70)
+	hadLoss := false
+	for i, c := range []struct {
+		second, third replicaHistory
+		warns         bool
+	}{{later, later, false}, {gapped, gapped, true}, {whole, later, false}, {later, later, true}, {whole, whole, false}, {later, later, false}} {
+		var warns bool
+		if _, warns, hadLoss = judgeCounts("n1", map[string]replicaHistory{"n1": whole, "n2": c.second, "n3": c.third}, hadLoss); warns != c.warns {
+			t.Errorf("step %d: n1 warns: %v", i, warns)
+		}
+	}
+}
+
 func TestLateExpiryIsNoDifference(t *testing.T) {
 	for name, c := range map[string]struct {
 		settings removalSettings
