@@ -221,6 +221,33 @@ func TestReplayDestroysCompressedBlock(t *testing.T) {
 	})
 }
 
+// After a crash the server goes back to its snapshot and replays its log, but skips a purge that keeps some messages. That replica
+// then has more than the others, for good, and status warns of the difference. If the test fails, the manual need not say so.
+func TestReplaySkipsPurgeThatKeeps(t *testing.T) {
+	tier.Long(t)
+	r := newEmptyRoom(t)
+	r.fill(0, 3)
+	s, err := r.js(0).Stream(t.Context(), "ROOM")
+	if err == nil {
+		err = s.Purge(t.Context(), jetstream.WithPurgeKeep(1))
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	for range 2 { // by then each server has stored that the purge is committed
+		r.fill(0, 1)
+		r.waitMessages()
+	}
+	_ = r.cmds[0].Process.Kill()
+	_ = r.cmds[0].Wait()
+	r.restart(0)
+	r.fill(1, 1)
+	counts := r.waitMessages()
+	if slices.Max(counts) != slices.Min(counts)+2 {
+		t.Errorf("the servers have %v messages, want two more on the one that has crashed", counts)
+	}
+}
+
 func (r *damagedRoom) restartCleanly() {
 	for i := range 3 {
 		r.stop(i)
