@@ -1,6 +1,7 @@
 package power
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -24,10 +25,11 @@ type machines struct {
 	t     *testing.T
 	disks map[int]*cluster.Disk
 
-	isOff    map[int]bool // the test has stopped the node
-	isHalted map[int]bool // the node has stopped its server
-	halts    int          // how often a node has done so
-	atCut    string       // has copies of the disks as power cuts have left them
+	isOff      map[int]bool // the test has stopped the node
+	isHalted   map[int]bool // the node has stopped its server
+	halts      int          // how often a node has done so, apart from endsMarked
+	endsMarked int          // how often all replicas of a stream of an account lacked its end, so that one node had to restart
+	atCut      string       // has copies of the disks as power cuts have left them
 }
 
 func startMachines(t *testing.T, o cluster.Options) *machines {
@@ -85,6 +87,7 @@ func (m *machines) cutPower(nodes ...int) {
 		m.kill(i)
 		m.disks[i].Remount(m.t)
 		m.keepDisk(i)
+		check(m.t, os.RemoveAll(m.ordersFile(i))) // a real node has it in /run
 	}
 }
 
@@ -180,9 +183,14 @@ func (m *machines) supervise() {
 			m.isHalted[i] = false
 		}
 		if m.wasAskedTo(i, "stop") {
-			m.t.Logf("%s halts its server", m.Node(i))
+			orders, _ := os.ReadFile(m.ordersFile(i)) // there may be none
+			m.t.Logf("%s halts its server, with the orders %s", m.Node(i), orders)
 			m.isHalted[i] = true
-			m.halts++
+			if bytes.Contains(orders, []byte(`"mark_end"`)) {
+				m.endsMarked++
+			} else {
+				m.halts++
+			}
 			m.endServers(2*time.Second, i)
 		}
 		if !m.isHalted[i] {
@@ -190,6 +198,11 @@ func (m *machines) supervise() {
 		}
 		m.StartNode(i, cluster.Authcallout, cluster.Membership)
 	}
+}
+
+// ordersFile has what the nodes have agreed that a node does at the next start of its server.
+func (m *machines) ordersFile(node int) string {
+	return filepath.Join(filepath.Dir(m.StoreReport(node)), "store-orders.json")
 }
 
 // wasAskedTo reports whether a node has touched this file since the last call.

@@ -105,10 +105,7 @@ func playTenRounds(t *testing.T, seed uint64) {
 // play runs a round. If it is idle, the streams must become empty first.
 func (w *world) play(r round, streams ...string) {
 	w.t.Helper()
-	nodes := w.random.Perm(3)[:r.nodes]
-	for n := range nodes {
-		nodes[n]++
-	}
+	nodes := w.chooseNodes(r.nodes)
 	emptied := w.activities["emptied"].(emptiedRoom)
 	if r.isIdle || r.snapshot != noSnapshot {
 		w.work(3 * time.Second)
@@ -122,11 +119,27 @@ func (w *world) play(r round, streams ...string) {
 			}
 		}
 	}
-	stop, finish := func() {}, func() {}
 	if r.isIdle {
 		w.waitChecked() // so that the checks have seen the messages that go
 		check(w.t, emptied.empty(w.timeout()))
 		w.waitEmpty(streams...)
+	}
+	w.cutAndVerify(r, nodes)
+}
+
+func (w *world) chooseNodes(count int) []int {
+	nodes := w.random.Perm(3)[:count]
+	for n := range nodes {
+		nodes[n]++
+	}
+	return nodes
+}
+
+// cutAndVerify is the part of a round that follows its preparation.
+func (w *world) cutAndVerify(r round, nodes []int) {
+	w.t.Helper()
+	stop, finish := func() {}, func() {}
+	if r.isIdle {
 		// Within 5 s the journal has that a block was deleted. The block that replaces it can take 30 s.
 		w.runFor(between(w.random, 6*time.Second, 8*time.Second))
 	} else {
@@ -136,6 +149,9 @@ func (w *world) play(r round, streams ...string) {
 			w.writeBack(nodes[w.random.IntN(len(nodes))], w.random)
 		}
 		w.runFor(between(w.random, 0, time.Second))
+	}
+	if w.programs != nil {
+		check(w.t, w.programs.lastMinute.step(w.timeout(), w.random))
 	}
 
 	w.t.Logf("the power of %v fails at %s", nodes, time.Now().Format(time.TimeOnly))

@@ -1,7 +1,6 @@
 package power
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -23,7 +22,16 @@ type replicaState struct {
 	LastSeq  uint64 `json:"last_seq"`
 }
 
-// replicas returns the replicas of a node, by stream.
+// fullName returns ACCOUNT/STREAM for a stream of an application account, and the bare name of any other. natsAccount is the
+// server's name for the account.
+func fullName(natsAccount, stream string) string {
+	if account, isApp := strings.CutPrefix(natsAccount, "APP_"); isApp {
+		return account + "/" + stream
+	}
+	return stream
+}
+
+// replicas returns the replicas of a node, by the fullName of their streams.
 func (m *machines) replicas(ctx context.Context, node int) (map[string]replicaState, error) {
 	body, err := m.Monitor(ctx, node, "/jsz?accounts=1&streams=1")
 	if err != nil {
@@ -31,6 +39,7 @@ func (m *machines) replicas(ctx context.Context, node int) (map[string]replicaSt
 	}
 	var jsz struct {
 		Accounts []struct {
+			Name    string `json:"name"`
 			Streams []struct {
 				Name  string       `json:"name"`
 				State replicaState `json:"state"`
@@ -41,14 +50,14 @@ func (m *machines) replicas(ctx context.Context, node int) (map[string]replicaSt
 	states := map[string]replicaState{}
 	for _, account := range jsz.Accounts {
 		for _, s := range account.Streams {
-			states[s.Name] = s.State
+			states[fullName(account.Name, s.Name)] = s.State
 		}
 	}
 	return states, err
 }
 
-// compareReplicas returns an error unless all nodes have the same rooms and files. A reader asks only one of them.
-func (m *machines) compareReplicas(ctx context.Context) error {
+// compareReplicas returns an error unless all nodes have the same rooms, files and other streams. A reader asks only one of them.
+func (m *machines) compareReplicas(ctx context.Context, others ...string) error {
 	var all []map[string]replicaState
 	for _, i := range m.Nodes() {
 		states, err := m.replicas(ctx, i)
@@ -62,7 +71,7 @@ func (m *machines) compareReplicas(ctx context.Context) error {
 			if s.FirstSeq+s.Messages > s.LastSeq+1 {
 				return fmt.Errorf("a replica of %s has messages twice: %+v", name, s)
 			}
-			isOfUsers := strings.HasPrefix(name, "ROOM_") || strings.HasPrefix(name, "OBJ_")
+			isOfUsers := strings.HasPrefix(name, "ROOM_") || strings.HasPrefix(name, "OBJ_") || slices.Contains(others, name)
 			if isOfUsers && (all[0][name] != all[1][name] || all[0][name] != all[2][name]) {
 				return fmt.Errorf("the replicas of %s are %+v, %+v and %+v", name, all[0][name], all[1][name], all[2][name])
 			}
@@ -75,16 +84,22 @@ func (m *machines) compareReplicas(ctx context.Context) error {
 func (m *machines) waitEmpty(streams ...string) {
 	m.t.Helper()
 	m.waitFor(2*time.Minute, fmt.Sprint(streams, " to be empty"), func() error {
+		found := map[string]bool{}
 		for _, i := range m.Nodes() {
 			states, err := m.replicas(m.t.Context(), i)
 			if err != nil {
 				return err
 			}
 			for _, name := range streams {
-				if s, ok := states[name]; !ok || s.Messages > 0 {
+				s, ok := states[name]
+				if s.Messages > 0 {
 					return fmt.Errorf("%s on %s is %+v", name, m.Node(i), s)
 				}
+				found[name] = found[name] || ok
 			}
+		}
+		if at := slices.IndexFunc(streams, func(name string) bool { return !found[name] }); at >= 0 {
+			return fmt.Errorf("no server has %s", streams[at])
 		}
 		return nil
 	})
@@ -95,7 +110,11 @@ func (m *machines) raftDir(node int, stream string) string {
 	root := filepath.Join(m.StoreDir(node), "jetstream", "SYS", "_js_")
 	groups, _ := filepath.Glob(filepath.Join(root, "S-*", "meta.inf"))
 	for _, path := range groups {
-		if meta, _ := os.ReadFile(path); bytes.Contains(meta, []byte(`"stream":"`+stream+`"`)) {
+		var group struct {
+			Metadata struct{ Account, Stream string }
+		}
+		text, _ := os.ReadFile(path)
+		if json.Unmarshal(text, &group) == nil && fullName(group.Metadata.Account, group.Metadata.Stream) == stream {
 			return filepath.Dir(path)
 		}
 	}
@@ -105,13 +124,23 @@ func (m *machines) raftDir(node int, stream string) string {
 // waitRaftSnapshot waits until every server has replaced the log of a stream by a snapshot.
 func (m *machines) waitRaftSnapshot(stream string, since time.Time) {
 	m.t.Helper()
+	m.waitRaftSnapshotOn(len(m.Nodes()), stream, since)
+}
+
+// waitRaftSnapshotOn waits until this number of servers have done so.
+func (m *machines) waitRaftSnapshotOn(servers int, stream string, since time.Time) {
+	m.t.Helper()
 	m.waitFor(4*time.Minute, "Raft snapshots of "+stream, func() error {
+		var missing []error
 		for _, i := range m.Nodes() {
 			if err := requireChanged(filepath.Join(m.raftDir(i, stream), "snapshots"), since); err != nil {
-				return err
+				missing = append(missing, err)
 			}
 		}
-		return nil
+		if len(m.Nodes())-len(missing) >= servers {
+			return nil
+		}
+		return errors.Join(missing...)
 	})
 }
 

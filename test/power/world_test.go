@@ -53,6 +53,7 @@ type world struct {
 	activities map[string]activity
 	steps      map[string]*int
 	access     *accessChanges
+	programs   *programs // nil without application accounts
 	plain      *sdk.Room
 	probe      *sdk.Room
 	slowest    time.Duration // the longest time until all nodes served
@@ -187,10 +188,16 @@ func (w *world) waitServing(since time.Time) {
 		if w.access != nil {
 			check(w.t, w.access.tryRevoked()) // not even for a moment
 		}
+		if w.programs != nil {
+			check(w.t, w.programs.lastMinute.tryRevoked())
+		}
 		ctx, cancel := context.WithTimeout(w.t.Context(), 5*time.Second)
 		defer cancel()
 		return w.tryService(ctx)
 	})
+	if w.programs != nil {
+		w.waitWritable(since)
+	}
 	w.slowest = max(w.slowest, time.Since(since))
 }
 
@@ -244,13 +251,14 @@ func (w *world) verify() {
 		w.wantNoVerdict()
 		ctx, cancel := context.WithTimeout(w.t.Context(), 30*time.Second)
 		defer cancel()
-		if err := w.compareReplicas(ctx); err != nil {
+		if err := w.compareReplicas(ctx, w.programs.replicatedNames()...); err != nil {
 			return err
 		}
 		var faults []error
 		for name, a := range open {
 			if err := a.verify(ctx); err != nil {
 				faults = append(faults, fmt.Errorf("%s: %w", name, err))
+				w.wantPromisesKept(faults[len(faults)-1])
 			} else {
 				delete(open, name)
 			}
@@ -270,6 +278,16 @@ func (w *world) verify() {
 	w.wantNoVerdict()
 }
 
+// brokenPromise is an error of verify that a second attempt would not see again.
+type brokenPromise struct{ error }
+
+func (w *world) wantPromisesKept(err error) {
+	w.t.Helper()
+	if errors.As(err, new(brokenPromise)) {
+		w.t.Fatal(err)
+	}
+}
+
 // finish gives the background checks the time to come to a verdict, and fails a test that has hardly used an activity.
 func (w *world) finish(minSteps int) {
 	w.t.Helper()
@@ -281,7 +299,8 @@ func (w *world) finish(minSteps int) {
 			w.t.Errorf("%s has made only %d steps", name, *steps)
 		}
 	}
-	w.t.Logf("the slowest time to serve: %s; confirmed steps: %v", w.slowest.Round(100*time.Millisecond), counts)
+	w.t.Logf("the slowest time to serve: %s; restarts to mark an end: %d; confirmed steps: %v",
+		w.slowest.Round(100*time.Millisecond), w.endsMarked, counts)
 }
 
 // confirm repeats a call that can safely be repeated until it succeeds.
