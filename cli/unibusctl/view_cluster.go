@@ -40,6 +40,16 @@ func (n nodeView) isDown() bool {
 	return !n.health.Reached && n.health.Hint == "" && !isVouchedFor
 }
 
+// diskFree returns the free space of the node's disk, or "" if it is not known. A node whose disk is full stops its server, and so
+// its reports: the last one that the others have is from before.
+func (n nodeView) diskFree() string {
+	r := n.report
+	if r == nil || n.isDown() || r.Status == bus.NodeUnresponsive || r.Space.Free == 0 {
+		return ""
+	}
+	return term.FormatSize(int64(r.Space.Free)) //nolint:gosec // no disk is that large
+}
+
 func (n nodeView) status() string {
 	switch {
 	case n.isServing() && len(n.problems) > 0:
@@ -274,12 +284,8 @@ func nextSteps(a *app, views []nodeView, health []nodes.Health, problems []bus.N
 
 func showNodes(a *app, views []nodeView) error {
 	return showList(a, views, table.Row{"node", "status", "version", "disk free", "cert expires"}, func(n nodeView) table.Row {
-		free := ""
 		expires := n.health.Until
 		if r := n.report; r != nil && !n.isDown() {
-			if r.Space.Free > 0 {
-				free = term.FormatSize(int64(r.Space.Free)) //nolint:gosec // no disk is that large
-			}
 			for _, c := range r.Certificates {
 				if expires == nil || c.NotAfter.Before(*expires) {
 					expires = &c.NotAfter
@@ -290,7 +296,7 @@ func showNodes(a *app, views []nodeView) error {
 		if expires != nil {
 			until = expires.Format(time.DateOnly)
 		}
-		return table.Row{n.name, n.status(), n.health.Version, free, until}
+		return table.Row{n.name, n.status(), n.health.Version, n.diskFree(), until}
 	})
 }
 

@@ -375,3 +375,14 @@ func TestNextStepIsNotCircular(t *testing.T) {
 		t.Errorf("cluster status proposes itself: %q", steps)
 	}
 }
+
+// A node that answers, but no longer reports to the others, shows no free space: its disk may have filled since.
+func TestDiskFreeOfASilentNode(t *testing.T) {
+	for status, want := range map[bus.NodeStatus]string{bus.NodeServing: "2.0 GiB", bus.NodeUnresponsive: ""} {
+		n := nodeView{report: &bus.ClusterNode{Status: status, Space: bus.NodeSpace{Free: 2 << 30}}}
+		n.health.Reached = true
+		if got := n.diskFree(); got != want {
+			t.Errorf("%s: %q, want %q", status, got, want)
+		}
+	}
+}
