@@ -172,7 +172,7 @@ func (s *Store) commitInspection(in *inspection) error {
 	urgent := !stored || in.serverStopped || in.streamDir == "" || in.Term != in.nextLedger.Term || in.Snapshot != in.nextLedger.Snapshot ||
 		!slices.EqualFunc(in.Blocks, in.nextLedger.Blocks, sameWitnesses) || in.hasUrgentAccountChange()
 	// Accounts may have thousands of streams, and a sync for each would delay every start of the server.
-	needsSync := !in.isOfApp() || in.Synced != in.nextLedger.Synced || len(in.App.Reported) != len(in.nextLedger.App.Reported)
+	needsSync := !in.isOfApp() || !stored || in.hasUrgentAccountChange()
 	in.ledger = in.nextLedger
 	in.verifiedAt = in.now
 	isDue := urgent || in.now.Sub(in.savedAt).Abs() >= saveInterval
