@@ -14,7 +14,6 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"unibus.internal/bus"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/tier"
 )
@@ -102,13 +101,13 @@ func flipBit(t *testing.T, path string) {
 	noError(t, os.WriteFile(path, data, 0o600))
 }
 
-// disableStoreCheck lets node i start without the check of its store, which would repair what the test damages.
-func (w loginWorld) disableStoreCheck(i int) {
+// startUnchecked starts node i without the check of its store, which would repair what the test has damaged. That check is the
+// program of the membership service, and starts with the server.
+func (w loginWorld) startUnchecked(i int) {
 	w.t.Helper()
-	path := filepath.Join(w.t.TempDir(), "unibus-membership")
-	script := bus.Command("#!/bin/sh\n[ \"$1\" = store ] || exec %s \"$@\"\n", filepath.Join(w.Bin, "unibus-membership"))
-	noError(w.t, os.WriteFile(path, []byte(script), 0o700)) //nolint:gosec // a program
-	w.SetBinary(i, cluster.Membership, path)
+	w.StartNode(i, cluster.Membership, cluster.Authcallout)
+	w.SetBinary(i, cluster.Membership, "/bin/true")
+	w.StartNode(i, cluster.NATS)
 }
 
 func (w loginWorld) stopNode(i int) {
@@ -158,8 +157,7 @@ func TestDeepCheckFindsDamageInAccounts(t *testing.T) {
 	for _, c := range cases {
 		c.damage(c.config.Name)
 	}
-	w.disableStoreCheck(3)
-	w.StartNode(3)
+	w.startUnchecked(3)
 	w.WaitHealthy(2 * time.Minute)
 	moveLeader(t, js, "FLIPPED_ON_LEADER", "n3")
 	w.waitForOutput(0, "cluster gate")
