@@ -141,6 +141,7 @@ func TestRefillOnlyEndsTheWarningOfASingleReplica(t *testing.T) {
 
 	refill := "cluster refill " + owner + " --stream shop/SINGLE"
 	l.run(2, refill, "needs --yes", "Only a restore")
+	l.run(0, fmt.Sprintf("cluster refill n%d --stream shop/SINGLE --yes", nodeNumber(owner)%3+1), "has no replica", "the stream is on "+owner)
 	l.run(0, refill+" --yes", "shop/SINGLE stays as it is")
 	l.waitUntilQuiet()
 	if _, err := os.Stat(block); err != nil || l.run(0, "local status") != processes {

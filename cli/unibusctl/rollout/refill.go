@@ -29,6 +29,8 @@ type refillResult struct {
 	ElapsedMS   int64                `json:"elapsed_ms"`
 	// Unjudged has the streams of application accounts that could not be compared message by message.
 	Unjudged []nodes.AppComparison `json:"app_replicas,omitempty"`
+
+	holders []string // the nodes that have a replica of the one stream of an account
 }
 
 // Refill deletes one node's JetStream store, so that the other nodes replicate everything to it again. It prints one result,

@@ -102,6 +102,7 @@ func (g *healthGate) findAppDamage(ctx context.Context, node string, s bus.AppSt
 	if i := slices.IndexFunc(compared, func(c nodes.AppComparison) bool { return c.Replicas == 0 }); i >= 0 {
 		c = compared[i] // a server that is silent may know better
 	}
+	result.holders = c.Nodes
 	if err := checkComparedWithOthers(node, s, c, isStuck); err != nil {
 		return result, err
 	}
@@ -169,6 +170,10 @@ func (g *healthGate) acceptLoss(ctx context.Context, h *nodes.Host, result refil
 	if inUse {
 		return bus.E(bus.Conflict, "%s is about to replace its replica of %s, and keeps its warning", h.Name, result.Stream).
 			WithHint("unibusctl cluster status")
+	}
+	if len(result.holders) > 0 && !slices.Contains(result.holders, h.Name) {
+		return g.PrintResult(result, "%s has no replica of %s, and keeps nothing of it; the stream is on %s", h.Name, result.Stream,
+			strings.Join(result.holders, " and "))
 	}
 	return g.PrintResult(result, "%s stays as it is; the warning of %s about it ends within seconds", result.Stream, h.Name)
 }

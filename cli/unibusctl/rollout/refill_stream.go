@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/replica"
@@ -89,6 +90,9 @@ func (r refillResult) differs() bool { return len(r.Differences)+len(r.Missing) 
 // clearDeleted removes a node's quarantined files of a stream that no longer exists. It asks for confirmation, because
 // the stream may have been lost and these files may be its last copy.
 func (g *healthGate) clearDeleted(ctx context.Context, h *nodes.Host, result refillResult) error {
+	if !strings.Contains(result.Stream, "/") && !strings.HasPrefix(result.Stream, bus.RoomStream("")) {
+		g.Infof("a stream of an application account is named ACCOUNT/STREAM")
+	}
 	if err := g.Confirm(fmt.Sprintf("there is no stream %s. Delete what %s has set aside of it, if anything?", result.Stream,
 		h.Name)); err != nil {
 		return err
