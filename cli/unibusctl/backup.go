@@ -144,7 +144,7 @@ func runBackupCreate(ctx context.Context, a *app, o backupCreateOptions, recipie
 		}
 	}
 	return withRawState(ctx, a, backupTimeout, dial, busSeedPath, func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error {
-		o.accounts.Login = accountLogin(a, live, seed)
+		o.accounts.Login = accountLogin(ctx, a, live, seed)
 		v, err := backup.Create(ctx, to, live.View, rooms, o.contents, o.accounts, recipients, audit.SeedSigner(seed))
 		if err == nil && o.keepCount > 0 {
 			v.Removed, err = backup.Prune(o.dir, o.keepCount, v.File, a.Now())

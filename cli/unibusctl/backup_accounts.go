@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -13,10 +14,11 @@ import (
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/backup"
+	"unibus.internal/cli/unibusctl/nodes"
 )
 
 // accountLogin returns the way into the application accounts for the holder of seed, which is that of ops or membership-ctrl.
-func accountLogin(a *app, live *admin.Live, seed string) backup.AccountLogin {
+func accountLogin(ctx context.Context, a *app, live *admin.Live, seed string) backup.AccountLogin {
 	return backup.AccountLogin{
 		Declared: func(ctx context.Context) (map[string]sys.AppAccounts, error) {
 			return backup.DeclaredAccounts(ctx, live.View)
@@ -27,6 +29,10 @@ func accountLogin(a *app, live *admin.Live, seed string) backup.AccountLogin {
 		Replicas: func(ctx context.Context, account bus.AppAccount) (map[string][]sys.AppReplica, error) {
 			return backup.AccountReplicas(ctx, live.View, account)
 		},
+		Losses: sync.OnceValue(func() map[string]string {
+			names, _ := live.View.Nodes(ctx) // if that fails, so does the comparison of the replicas
+			return nodes.KnownLosses(ctx, live.Conn, names)
+		}),
 	}
 }
 
@@ -47,7 +53,7 @@ func runRestoreAccount(ctx context.Context, a *app, from backupSource, account b
 		}
 	}
 	return withRawState(ctx, a, restoreTimeout, a.endpoints().DialOps, "", func(ctx context.Context, live *admin.Live, _ *backup.Rooms) error {
-		o.Accounts.Login = accountLogin(a, live, a.settings.opsSeed)
+		o.Accounts.Login = accountLogin(ctx, a, live, a.settings.opsSeed)
 		v, err := r.RestoreAccount(ctx, live, account, onlyStream, o, a.Infof)
 		if err != nil {
 			return err

@@ -123,7 +123,7 @@ func runRestore(ctx context.Context, a *app, from backupSource, o backup.Options
 			if err := backup.WaitReplicas(ctx, live.Conn); err != nil {
 				return err
 			}
-			o.Accounts.Login = accountLogin(a, live, a.settings.opsSeed)
+			o.Accounts.Login = accountLogin(ctx, a, live, a.settings.opsSeed)
 			v, err := r.Restore(ctx, live, rooms, o, a.Infof)
 			if err != nil {
 				return err

@@ -60,7 +60,7 @@ func TestAccountDamageWithFewReplicas(t *testing.T) {
 	s.StartNode(node)
 	s.waitHealthy()
 	s.waitForNotices(node, map[string]string{"PAIR": "unrepaired", flipped: "unrepaired", cut: "unrepaired", lost: "unrepaired", emptied: "unrepaired"})
-	s.waitForWarning("shop/"+flipped+" is damaged", "restore FILE --account shop --stream "+flipped)
+	s.waitForWarning("shop/"+flipped+" is damaged", "restore FILE --age-identity KEY --account shop --stream "+flipped)
 	s.waitForWarning("shop/"+emptied, "has come back empty", "--replace-empty")
 	if lacked := s.lacks(flipped); len(lacked) != 1 {
 		t.Errorf("%s lacks %v, want one message", flipped, lacked)
@@ -78,6 +78,11 @@ func TestAccountDamageWithFewReplicas(t *testing.T) {
 		t.Errorf("the only replica can be marked: %v", err)
 	}
 	s.wantGateOpen()
+	s.waitForOutput(2, "cluster check --deep")
+	key := filepath.Join(t.TempDir(), "key")
+	s.admin("backup", "key", "--out", key)
+	backUp := "--direct backup create --dir " + t.TempDir() + " --recipients-file " + key + ".pub"
+	s.waitForOutput(3, backUp, "stream "+lost+" of account shop", "stream "+emptied+" of account shop", "has lost messages of it")
 
 	for _, name := range []string{"PAIR", cut} {
 		s.wait("the deletion of "+name, func(ctx context.Context) error { return s.js.DeleteStream(ctx, name) })
@@ -90,6 +95,9 @@ func TestAccountDamageWithFewReplicas(t *testing.T) {
 	s.waitChecked(node)
 	s.waitForNotices(node, map[string]string{})
 	s.waitForNoWarning()
+	s.wait("the deletion of "+flipped, func(ctx context.Context) error { return s.js.DeleteStream(ctx, flipped) })
+	s.waitForOutput(0, backUp)
+	s.waitForOutput(0, "cluster check --deep")
 }
 
 // After a node has lost its disk, each stream that had its only replica there is reported, also if its program has written again.
@@ -106,7 +114,8 @@ func TestSingleReplicaThatComesBackEmpty(t *testing.T) {
 	})
 	fresh := s.createSingleOn(2, "FRESH")
 	s.waitForNotices(2, map[string]string{idle: "unrepaired", busy: "unrepaired"})
-	s.waitForWarning("n2: shop/"+busy, "has come back empty", "restore FILE --account shop --stream "+busy)
+	s.waitForWarning("n2: shop/"+busy, "has come back empty", "restore FILE --age-identity KEY --account shop --stream "+busy)
+	s.waitForOutput(2, "cluster check --deep", "has one replica, and n2 has lost messages of it")
 
 	s.wait("the deletion of "+idle, func(ctx context.Context) error { return s.js.DeleteStream(ctx, idle) })
 	s.create(idle, "limits", 1)

@@ -51,6 +51,8 @@ type AccountLogin struct {
 	Dial     func(context.Context, bus.AppAccount) (*nats.Conn, error)
 	// Replicas returns what each server that answers holds of an account, by node. Only a backup needs it.
 	Replicas func(context.Context, bus.AppAccount) (map[string][]sys.AppReplica, error)
+	// Losses returns what the nodes know to be lost of streams with one replica, by ACCOUNT/STREAM. Only a backup needs it.
+	Losses func() map[string]string
 }
 
 // AccountReplicas asks the servers of view's cluster for their replicas of an account's streams.

@@ -246,6 +246,10 @@ func (s *accountSaver) saveStream(ctx context.Context, name string, consumers *l
 		return
 	}
 	s.contents.addStream(saved)
+	if lacks == "" && saved.Replicas == 1 {
+		// Nothing else shows this loss, and a complete backup would let --keep remove the last one that has those messages.
+		lacks = s.client.login.Losses()[bus.AppStream{Account: s.client.account, Name: name}.FullName()]
+	}
 	if lacks != "" {
 		s.omit(Omission{Stream: name, Why: lacks, Failed: true, Partial: true})
 	}

@@ -36,6 +36,7 @@ type AppComparison struct {
 	Leaderless  bool                 `json:"leaderless,omitempty"`
 	Nodes       []string             `json:"nodes"` // those whose replicas were compared; if none were, those that have one
 	Differences []replica.Difference `json:"differences"`
+	Lost        string               `json:"lost,omitempty"` // what the node with the only replica has found: see KnownLosses
 }
 
 func notCompared(name, why string) AppComparison {
@@ -89,7 +90,9 @@ func (r Reach) compareApps(ctx context.Context, only bus.AppStream) []AppCompari
 		return unlisted(err)
 	}
 	compared, _ := MapConcurrently(list.Accounts, func(a bus.AppAccountInfo) ([]AppComparison, error) { return c.compareAccount(ctx, a), nil })
-	return append([]AppComparison{}, slices.Concat(compared...)...)
+	all := append([]AppComparison{}, slices.Concat(compared...)...)
+	addKnownLosses(ctx, ops, all)
+	return all
 }
 
 // serverNames returns the members of the cluster, also those that are down.

@@ -70,6 +70,9 @@ func (c AppComparison) evaluate() term.CheckResult {
 	critical := func(line string) term.CheckResult {
 		return term.CheckResult{Code: int(term.Critical), Line: "CRITICAL: " + line}
 	}
+	if c.Lost != "" {
+		return critical(fmt.Sprintf("%s has one replica, and %s; next: unibusctl status", c.Stream, c.Lost))
+	}
 	damage := c.Damage()
 	if c.Leaderless {
 		account, _, _ := strings.Cut(c.Stream, "/")

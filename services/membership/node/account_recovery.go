@@ -207,18 +207,28 @@ func (n *Node) stepDownInAccount(ctx context.Context, r sys.AppReplica, successo
 // unrepairedWarning returns the warning for a notice about a stream with fewer than three replicas.
 func unrepairedWarning(node string, d storecheck.DamageNotice) bus.NodeFault {
 	account, name, _ := storecheck.SplitAccountStream(d.Stream)
-	restore := bus.Command("unibusctl --direct restore FILE --account %s --stream %s", account, name)
-	accept := "; or accept the loss: " + refillCommand(node, d.Stream)
+	restore := bus.Command("unibusctl --direct restore FILE --age-identity KEY --account %s --stream %s", account, name)
+	const backup = "with a backup from before the loss: "
+	accept := "; then, or to accept the loss: " + refillCommand(node, d.Stream)
+	what := fmt.Sprintf("its replica of %s is damaged, and has too few others for a repair: %s", d.Stream, d.What)
 	if d.Part == storecheck.Emptied {
-		return bus.NodeFault{
-			What: fmt.Sprintf("%s had its only replica here, and has come back empty: %s", d.Stream, d.What),
-			Next: restore + " --replace-empty" + accept,
+		what = fmt.Sprintf("%s had its only replica here, and has come back empty: %s", d.Stream, d.What)
+		restore += " --replace-empty, or if it has new messages"
+	}
+	return bus.NodeFault{What: what, Next: backup + restore + " --as NAME" + accept}
+}
+
+// unrepaired returns what the store check has found in the replicas that cannot be repaired, by stream.
+func (n *Node) unrepaired() map[string]string {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	found := map[string]string{}
+	for _, d := range n.storeReport.Notices {
+		if d.State == storecheck.StateUnrepaired && len(found) < maxNotices {
+			found[d.Stream] = d.What
 		}
 	}
-	return bus.NodeFault{
-		What: fmt.Sprintf("its replica of %s is damaged, and has too few others for a repair: %s", d.Stream, d.What),
-		Next: "delete the stream, and run " + restore + accept,
-	}
+	return found
 }
 
 // closesGate reports whether a notice counts in /healthz, which closes the gate of a rollout. Of a stream of an account

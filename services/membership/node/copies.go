@@ -62,6 +62,8 @@ type copyReport struct {
 type wireReport struct {
 	bus.NodeReport
 	copyReport
+	// Unrepaired says what the streams of application accounts have lost that cannot be repaired. Backups read it.
+	Unrepaired map[string]string `json:"unrepaired,omitempty"`
 }
 
 // liveReplica is what the local server says about a replica.

@@ -321,7 +321,7 @@ func (n *Node) evaluateAndReport(due bool) {
 			r.Ahead[name] = p.rawClockOffset.Milliseconds()
 		}
 	}
-	if data, err := json.Marshal(wireReport{r, n.ownCopies()}); err == nil {
+	if data, err := json.Marshal(wireReport{r, n.ownCopies(), n.unrepaired()}); err == nil {
 		_ = n.cfg.Conn.Publish(bus.NodeSubject(n.cfg.Node), data) // without a connection the report is lost
 	}
 	n.updateClusterView(in, r)
