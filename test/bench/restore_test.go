@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -59,6 +60,8 @@ func BenchmarkRestore(b *testing.B) {
 	out.head("%d alternating rounds of %d MB in %d streams with three replicas.", rounds, megabytes, len(r.counts))
 	out.ratioRow("restore: unibusctl / nats, until all replicas have it", "at most 1.5", ours, figures(times[1], replicated))
 	out.ratioRow("restore: unibusctl / nats, until the command ends", "", ours, figures(times[1], returned))
+	processor := func(t restoreTimes) float64 { return t.processor }
+	out.ratioRow("restore: unibusctl / nats, processor time with the servers", "", figures(times[0], processor), figures(times[1], processor))
 	out.row("  seconds, unibusctl", "", "%.1f", median(ours))
 	out.row("  seconds, unibusctl before its first stream", "", "%.1f", planning.Seconds())
 	out.row("  seconds, nats until all replicas have it", "", "%.1f", median(figures(times[1], replicated)))
@@ -74,7 +77,23 @@ type restoreBench struct {
 	counts map[string]int // of messages, by stream
 }
 
-type restoreTimes struct{ returned, replicated time.Duration }
+type restoreTimes struct {
+	returned, replicated time.Duration
+	processor            float64 // seconds, of the program and the servers
+}
+
+// processorTime returns the seconds that the servers, and the programs that have ended, have used so far.
+func (r *restoreBench) processorTime() float64 {
+	var ended syscall.Rusage
+	must(r.b, syscall.Getrusage(syscall.RUSAGE_CHILDREN, &ended))
+	sum := time.Duration(ended.Utime.Nano() + ended.Stime.Nano()).Seconds()
+	for _, i := range r.c.Nodes() {
+		used, err := processCPU(r.c.PID(i, cluster.NATS))
+		must(r.b, err)
+		sum += used / 1000 // from milliseconds
+	}
+	return sum
+}
 
 func newRestoreBench(b *testing.B, megabytes int) *restoreBench {
 	user := team.NewPerson(b, "app")
@@ -146,6 +165,7 @@ func (r *restoreBench) deleteStreams() {
 
 func (r *restoreBench) measure(restore func()) (t restoreTimes) {
 	r.deleteStreams()
+	before := r.processorTime()
 	began := time.Now()
 	restore()
 	t.returned = time.Since(began)
@@ -164,5 +184,6 @@ func (r *restoreBench) measure(restore func()) (t restoreTimes) {
 		})
 	}
 	t.replicated = time.Since(began)
+	t.processor = r.processorTime() - before
 	return t
 }

@@ -18,6 +18,9 @@ var (
 // compare returns how many of the backup's messages a stream lacks. It returns an error if the stream has another message among them,
 // or cannot be read.
 func (r *accountRestorer) compare(ctx context.Context, c *accountClient, report *StreamReport) (missing uint64, err error) {
+	if report.As == "" && c.hasExactly(ctx, report.saved) {
+		return 0, nil
+	}
 	for range maxCopyAttempts {
 		missing, err = r.compareOnce(ctx, c, report)
 		if err == nil || errors.Is(err, errOtherMessage) {
@@ -30,6 +33,19 @@ func (r *accountRestorer) compare(ctx context.Context, c *accountClient, report 
 	return 0, fmt.Errorf("it cannot be read back: %w", err)
 }
 
+// hasExactly reports whether a stream is known to have the backup's messages unchanged. It saves reading the backup once more.
+func (c *accountClient) hasExactly(ctx context.Context, s *savedStream) bool {
+	read := checksum{seed: s.checksum.seed}
+	_, err := c.snapshot(ctx, s.Stream, func(e entry) error {
+		if e.seq <= s.LastSeq {
+			read.add(e)
+		}
+		return nil
+	})
+	return err == nil && read.sum == s.checksum.sum
+}
+
+// compareOnce goes through the stream and the backup side by side.
 func (r *accountRestorer) compareOnce(ctx context.Context, c *accountClient, report *StreamReport) (missing uint64, err error) {
 	var readErr error
 	next, stop := iter.Pull(func(yield func(entry) bool) {

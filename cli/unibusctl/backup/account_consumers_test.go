@@ -3,6 +3,7 @@ package backup
 import (
 	"encoding/json"
 	"fmt"
+	"hash/maphash"
 	"maps"
 	"slices"
 	"testing"
@@ -100,7 +101,11 @@ func TestOnlyKnownChangesPassForRestored(t *testing.T) {
 		with(func(e *entry) { e.name = "b" }), with(func(e *entry) { e.seq++ }), with(func(e *entry) { e.nanos++ }),
 		with(func(e *entry) { e.data = nil }), with(func(e *entry) { e.header = nil }),
 	} {
-		if isRestoredAs(want, e) {
+		wanted := checksum{seed: maphash.MakeSeed()}
+		got := wanted
+		wanted.add(want)
+		got.add(e)
+		if isRestoredAs(want, e) || got.sum == wanted.sum {
 			t.Errorf("%+v is accepted", e)
 		}
 	}

@@ -92,6 +92,7 @@ type savedStream struct {
 	settings streamSettings
 	records  span // of its messages
 	sizes    messageSizes
+	checksum checksum
 }
 
 // streamConsumer is a consumer as nats-server restores it.
@@ -187,6 +188,7 @@ func (v *accountValidator) addStream(a *AccountContents, description []byte) err
 	v.read = nil
 	s.records = v.records
 	s.sizes = read.sizes
+	s.checksum = read.checksum
 	s.Replicas = cmp.Or(s.settings.Replicas, s.Replicas) // they differ if it was scaled just then
 	isInRange := read.messages == 0 || (read.first == s.FirstSeq && read.last <= s.LastSeq)
 	switch {

@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"hash"
+	"hash/maphash"
 	"io"
 
 	"github.com/klauspost/compress/s2"
@@ -86,14 +87,24 @@ func readEntry(r entrySource) (e entry, err error) {
 	if max(nameSize, headerSize, dataSize, size) > maxEntryBytes {
 		return e, errEntryTooLarge
 	}
-	body := make([]byte, size)
-	if _, err := io.ReadFull(r, body); err != nil {
+	body, err := readBody(r, int(size))
+	if err != nil {
 		return e, err
 	}
 	e.name = string(body[:nameSize])
 	e.header = body[nameSize : nameSize+headerSize]
 	e.data = body[nameSize+headerSize:]
 	return e, nil
+}
+
+// readBody returns the next bytes of r, and does not copy those that are in memory.
+func readBody(r entrySource, size int) ([]byte, error) {
+	if held, ok := r.(*bytes.Buffer); ok && held.Len() >= size {
+		return held.Next(size), nil
+	}
+	body := make([]byte, size)
+	_, err := io.ReadFull(r, body)
+	return body, err
 }
 
 // readArchive calls each for the messages of a snapshot. It returns nil only if the snapshot is whole.
@@ -131,7 +142,7 @@ func readBatch(block []byte, each func(entry) error) error {
 	if err != nil {
 		return err
 	}
-	for r := bytes.NewReader(entries); r.Len() > 0; {
+	for r := bytes.NewBuffer(entries); r.Len() > 0; {
 		e, err := readEntry(r)
 		if err != nil {
 			return fmt.Errorf("a message cannot be read: %w", err)
@@ -156,10 +167,13 @@ type tally struct {
 	first, last uint64
 	sizes       messageSizes
 	hash        hash.Hash
+	checksum    checksum
 	scratch     []byte
 }
 
-func newTally() *tally { return &tally{hash: sha256.New()} }
+func newTally() *tally {
+	return &tally{hash: sha256.New(), checksum: checksum{seed: maphash.MakeSeed()}}
+}
 
 // add returns an error if the message is out of order, because nats-server would refuse to restore it.
 func (t *tally) add(e entry) error {
@@ -179,7 +193,25 @@ func (t *tally) add(e entry) error {
 	t.scratch = withoutSourceIdentity(e, anyOrigin).appendHead(t.scratch[:0]) // a restore may remove it
 	t.hash.Write(t.scratch)
 	t.hash.Write(e.data)
+	t.checksum.add(e)
 	return nil
 }
 
 func (t *tally) digest() string { return hex.EncodeToString(t.hash.Sum(nil)) }
+
+// checksum tells whether two runs of messages within one process are the same, in a fraction of the time of SHA-256. Its seed is
+// random, so nobody can choose messages that fit.
+type checksum struct {
+	seed maphash.Seed
+	sum  uint64
+}
+
+func (c *checksum) add(e entry) {
+	type link struct {
+		before, seq, header, data uint64
+		nanos                     int64
+		name                      string
+	}
+	header := withoutSourceIdentity(e, anyOrigin).header // a restore may remove it
+	c.sum = maphash.Comparable(c.seed, link{c.sum, e.seq, maphash.Bytes(c.seed, header), maphash.Bytes(c.seed, e.data), e.nanos, e.name})
+}
