@@ -207,6 +207,18 @@ func changeStream(t *testing.T, js jetstream.JetStream, s jetstream.Stream, chan
 	noError(t, err)
 }
 
+// wantOnAllNodes does not wait: a restore has done that.
+func (s *backupSite) wantOnAllNodes(t *testing.T, name string, messages uint64) {
+	t.Helper()
+	byNode, err := sys.AppSurvey{Conn: s.In(t).Sys(), IsSystem: true, Nodes: []string{"n1", "n2", "n3"}}.Replicas(t.Context(), "shop")
+	noError(t, err)
+	for node, replicas := range byNode {
+		if !slices.ContainsFunc(replicas, func(r sys.AppReplica) bool { return r.Name == name && r.State.Messages == messages }) {
+			t.Errorf("%s has %+v", node, replicas)
+		}
+	}
+}
+
 // restoreChangedSettings has the changes that TestRandomStreamsSurviveARestore lacks, and the most likely one.
 func (s *backupSite) restoreChangedSettings(t *testing.T) {
 	ctx := t.Context()
@@ -230,6 +242,9 @@ func (s *backupSite) restoreChangedSettings(t *testing.T) {
 		before := dumpStream(t, shop, name)
 		noError(t, shop.DeleteStream(ctx, name))
 		s.want(t, 0, s.restoreStream("changed.backup", name), "written, read back")
+		if name == "SMALLER" {
+			s.wantOnAllNodes(t, name, 100)
+		}
 		if after := dumpStream(t, shop, name); !slices.Equal(after, before) {
 			t.Errorf("%q, want %q", after[0], before[0])
 		}

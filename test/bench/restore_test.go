@@ -3,11 +3,11 @@ package bench
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -17,6 +17,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"unibus.internal/bus/sys"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 )
@@ -72,6 +73,7 @@ type restoreBench struct {
 	b      *testing.B
 	c      *cluster.Cluster
 	js     jetstream.JetStream
+	survey sys.AppSurvey
 	dir    string
 	seed   string
 	counts map[string]int // of messages, by stream
@@ -99,6 +101,7 @@ func newRestoreBench(b *testing.B, megabytes int) *restoreBench {
 	user := team.NewPerson(b, "app")
 	c := startWithAccount(b, user, fmt.Sprintf("disk=%dMB", 4*megabytes))
 	r := &restoreBench{b: b, c: c, dir: b.TempDir(), counts: map[string]int{}}
+	r.survey = sys.AppSurvey{Conn: c.Sys(), IsSystem: true, Nodes: []string{"n1", "n2", "n3"}}
 	r.seed = filepath.Join(r.dir, "app.nk")
 	seed, err := user.Pair.Seed()
 	must(b, err)
@@ -169,20 +172,20 @@ func (r *restoreBench) measure(restore func()) (t restoreTimes) {
 	began := time.Now()
 	restore()
 	t.returned = time.Since(began)
-	for name, count := range r.counts {
-		cluster.WaitFor(r.b, 30*time.Minute, "the replicas", func() error {
-			s, err := r.js.Stream(r.b.Context(), name)
-			if err != nil {
-				return err
+	// A leader calls its followers current before they have begun to copy, so each server is asked.
+	cluster.WaitFor(r.b, 30*time.Minute, "the replicas", func() error {
+		byNode, err := r.survey.Replicas(r.b.Context(), "shop")
+		for _, node := range r.survey.Nodes {
+			held := map[string]int{}
+			for _, replica := range byNode[node] {
+				held[replica.Name] = int(replica.State.Messages)
 			}
-			info := s.CachedInfo()
-			isBehind := func(p *jetstream.PeerInfo) bool { return !p.Current || p.Lag > 0 }
-			if info.State.Msgs != uint64(count) || len(info.Cluster.Replicas) < 2 || slices.ContainsFunc(info.Cluster.Replicas, isBehind) {
-				return fmt.Errorf("%+v", info)
+			if !maps.Equal(held, r.counts) {
+				return fmt.Errorf("%s has %v", node, held)
 			}
-			return nil
-		})
-	}
+		}
+		return err
+	})
 	t.replicated = time.Since(began)
 	t.processor = r.processorTime() - before
 	return t

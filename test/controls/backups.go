@@ -74,7 +74,7 @@ var backupControls = []Control{
 	},
 	{
 		"backup-pipe", "a backup into a pipe that pauses loses its snapshot",
-		[]Edit{{"cli/unibusctl/backup/account_snapshot.go", "keepAliveInterval  = time.Second", "keepAliveInterval  = time.Hour"}},
+		[]Edit{{"cli/unibusctl/backup/account_snapshot.go", "keepAliveInterval = time.Second", "keepAliveInterval = time.Hour"}},
 		[]Test{{Dir: "test/accounts", Name: "TestBackupIntoSlowPipe", WantMessage: "has something twice"}},
 	},
 	{

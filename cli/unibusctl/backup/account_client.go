@@ -49,7 +49,7 @@ type AccountLogin struct {
 	// Declared returns the accounts of each server that answers, by node.
 	Declared func(context.Context) (map[string]sys.AppAccounts, error)
 	Dial     func(context.Context, bus.AppAccount) (*nats.Conn, error)
-	// Replicas returns what each server that answers holds of an account, by node. Only a backup needs it.
+	// Replicas returns what each server that answers holds of an account, by node. A drill has none.
 	Replicas func(context.Context, bus.AppAccount) (map[string][]sys.AppReplica, error)
 	// Losses returns what the nodes know to be lost of streams with one replica, by ACCOUNT/STREAM. Only a backup needs it.
 	Losses func() map[string]string
@@ -168,7 +168,6 @@ type followerInfo struct {
 	Node    string `json:"name"`
 	Current bool   `json:"current"`
 	Offline bool   `json:"offline"`
-	Lag     uint64 `json:"lag"`
 }
 
 type consumerInfo struct {

@@ -36,7 +36,7 @@ func (r *accountRestorer) compare(ctx context.Context, c *accountClient, report 
 // hasExactly reports whether a stream is known to have the backup's messages unchanged. It saves reading the backup once more.
 func (c *accountClient) hasExactly(ctx context.Context, s *savedStream) bool {
 	read := checksum{seed: s.checksum.seed}
-	_, err := c.snapshot(ctx, s.Stream, func(e entry) error {
+	_, err := c.snapshot(ctx, s.Stream, largeChunkBytes, func(e entry) error {
 		if e.seq <= s.LastSeq {
 			read.add(e)
 		}
@@ -58,7 +58,7 @@ func (r *accountRestorer) compareOnce(ctx context.Context, c *accountClient, rep
 	})
 	defer stop()
 	missing = report.Messages
-	_, err = c.snapshot(ctx, report.name(), func(got entry) error {
+	_, err = c.snapshot(ctx, report.name(), largeChunkBytes, func(got entry) error {
 		if got.seq > report.LastSeq {
 			return nil
 		}

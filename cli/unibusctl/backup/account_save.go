@@ -316,7 +316,7 @@ func (s *accountSaver) copyMessages(ctx context.Context, before streamInfo) (*st
 	if before.Config.replacesMessages() {
 		c.subjects = map[uint64]bool{}
 	}
-	start, err := s.client.snapshot(ctx, name, c.add)
+	start, err := s.client.snapshot(ctx, name, smallChunkBytes, c.add)
 	c.start = start.State
 	c.ofSnapshot = c.messages
 	if err == nil && c.subjects != nil && c.messages < start.State.Messages {

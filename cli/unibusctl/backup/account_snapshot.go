@@ -20,9 +20,11 @@ const (
 
 	// The server gives up a snapshot after 5 s without an acknowledgement, and cannot continue one. So while the backup's output
 	// takes nothing, a small chunk is still accepted in each keepAliveInterval. maxHeldChunks are 64 MiB, and last for over an hour.
-	snapshotChunkBytes = 16 << 10
-	keepAliveInterval  = time.Second
-	maxHeldChunks      = 4096
+	smallChunkBytes   = 16 << 10
+	keepAliveInterval = time.Second
+	maxHeldChunks     = 4096
+	// largeChunkBytes is faster, for a reader that does not pause.
+	largeChunkBytes = 256 << 10
 )
 
 // snapshotStart is a stream at the beginning of its snapshot.
@@ -35,20 +37,20 @@ type snapshotStart struct {
 // not among them, and neither is one that the leader cannot read. each may take its time.
 //
 // It leaves out the consumers, because one that does not answer would make the server abort the snapshot.
-func (c *accountClient) snapshot(ctx context.Context, name string, each func(entry) error) (start snapshotStart, err error) {
+func (c *accountClient) snapshot(ctx context.Context, name string, chunkBytes int, each func(entry) error) (start snapshotStart, err error) {
 	nc, err := c.conn(ctx)
 	if err != nil {
 		return start, err
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	chunks := &chunkReader{ctx: ctx, held: make(chan *nats.Msg, maxHeldChunks), taken: make(chan struct{}, 1)}
+	chunks := &chunkReader{ctx: ctx, held: make(chan *nats.Msg, maxHeldChunks), taken: make(chan struct{}, 1), window: snapshotWindow / chunkBytes}
 	sub, err := nc.Subscribe(nc.NewInbox(), chunks.accept)
 	if err != nil {
 		return start, err
 	}
 	defer sub.Unsubscribe() //nolint:errcheck // only fails on a closed connection
-	request := fields{"deliver_subject": sub.Subject, "no_consumers": true, "window_size": snapshotWindow, "chunk_size": snapshotChunkBytes}
+	request := fields{"deliver_subject": sub.Subject, "no_consumers": true, "window_size": snapshotWindow, "chunk_size": chunkBytes}
 	if err := c.call(ctx, "STREAM.SNAPSHOT."+name, request, &start); err != nil {
 		return start, err
 	}
@@ -61,9 +63,10 @@ func (c *accountClient) snapshot(ctx context.Context, name string, each func(ent
 
 // chunkReader reads the messages in which a snapshot arrives.
 type chunkReader struct {
-	ctx   context.Context
-	held  chan *nats.Msg
-	taken chan struct{} // wakes accept
+	ctx    context.Context
+	held   chan *nats.Msg
+	taken  chan struct{} // wakes accept
+	window int           // the number of held chunks beyond which Read is behind
 
 	unread  []byte
 	isEnded bool
@@ -81,7 +84,7 @@ func (r *chunkReader) accept(m *nats.Msg) {
 	}
 	waiting, cancel := context.WithTimeout(r.ctx, keepAliveInterval)
 	defer cancel()
-	for len(r.held) > snapshotWindow/snapshotChunkBytes && waiting.Err() == nil {
+	for len(r.held) > r.window && waiting.Err() == nil {
 		select {
 		case <-r.taken:
 		case <-waiting.Done():

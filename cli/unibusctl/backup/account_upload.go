@@ -120,21 +120,15 @@ func transferTimeout(s StreamContents) time.Duration {
 	return loadTimeout + time.Duration(s.Bytes/minCatchUpRate)*time.Second
 }
 
-// waitUntilRestored waits until all replicas have a restored stream, and its lasting consumers answer.
+// waitUntilRestored waits until a restored stream has a leader, and its lasting consumers answer.
 func (c *accountClient) waitUntilRestored(ctx context.Context, s StreamContents, consumers []streamConsumer) error {
 	return retryEagerly(ctx, transferTimeout(s), func(ctx context.Context) error {
 		var info streamInfo
 		if err := c.call(ctx, "STREAM.INFO."+s.Stream, nil, &info); err != nil {
 			return errors.New(err.Error()) // no refusal is final yet
 		}
-		current := 1
-		for _, follower := range info.Cluster.Replicas {
-			if follower.Current && follower.Lag == 0 {
-				current++
-			}
-		}
-		if info.Cluster.Leader == "" || current < s.Replicas || info.State.LastSeq < s.LastSeq {
-			return fmt.Errorf("it did not reach %d replicas in time", s.Replicas)
+		if info.Cluster.Leader == "" || info.State.LastSeq < s.LastSeq {
+			return errNoLeader
 		}
 		return c.checkConsumers(ctx, s.Stream, consumers)
 	})

@@ -1,14 +1,16 @@
 package backup
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"sync"
 	"time"
+
+	"unibus.internal/bus/sys"
 )
 
 // This file writes the streams of application accounts that the plan has chosen.
@@ -32,7 +34,7 @@ func (r *accountRestorer) write(ctx context.Context) error {
 			continue
 		}
 		finishing.Wait()
-		// Followers take about as long for a stream as its leader, so the next one is sent meanwhile. But whether the servers accept
+		// The next stream is sent while this one is read back. But whether the servers accept
 		// a stream's settings can depend on which other streams they have.
 		finishing.Go(func() { w.record(ctx, w.finish(ctx)) })
 		if len(w.interim) > 0 {
@@ -40,7 +42,50 @@ func (r *accountRestorer) write(ctx context.Context) error {
 		}
 	}
 	finishing.Wait()
+	r.waitForFollowers(ctx)
 	return ctx.Err()
+}
+
+// waitForFollowers waits until each server says that its own replicas have the restored messages. A leader calls its followers
+// current before they have begun to copy, which can take seconds.
+func (r *accountRestorer) waitForFollowers(ctx context.Context) {
+	if r.options.Login.Replicas == nil {
+		return
+	}
+	var all StreamContents
+	for _, report := range r.report {
+		all.Bytes += report.Bytes
+	}
+	deadline := time.Now().Add(transferTimeout(all))
+	for account, client := range r.clients {
+		waiting := slices.DeleteFunc(slices.Clone(r.report), func(report *StreamReport) bool {
+			return report.Account != account || report.Action != ActionWrite || report.Replicas < 2
+		})
+		if len(waiting) == 0 {
+			continue
+		}
+		_ = retry(ctx, time.Until(deadline), func() error { // what is left in waiting has failed
+			byNode, _ := r.options.Login.Replicas(ctx, account)
+			if waiting = slices.DeleteFunc(waiting, func(report *StreamReport) bool { return report.isOnAllReplicas(byNode) }); len(waiting) > 0 {
+				return errNoResponse
+			}
+			return nil
+		})
+		for _, report := range waiting {
+			w := &streamWriter{StreamReport: report, restorer: r, client: client}
+			w.record(ctx, fmt.Errorf("it did not reach %d replicas in time", report.Replicas))
+		}
+	}
+}
+
+func (r *StreamReport) isOnAllReplicas(byNode map[string][]sys.AppReplica) bool {
+	whole := 0
+	for _, replicas := range byNode {
+		if slices.ContainsFunc(replicas, func(held sys.AppReplica) bool { return held.Name == r.name() && held.State.LastSeq >= r.LastSeq }) {
+			whole++
+		}
+	}
+	return whole >= r.Replicas
 }
 
 // streamWriter restores one stream.
@@ -110,8 +155,11 @@ func (w *streamWriter) config(changes fields) (json.RawMessage, error) {
 }
 
 func (w *streamWriter) finish(ctx context.Context) error {
-	missing, err := w.readBackWhileCopied(ctx)
-	if err := cmp.Or(w.client.waitUntilRestored(ctx, w.contents(), w.consumers()), err); err != nil {
+	if err := w.client.waitUntilRestored(ctx, w.contents(), w.consumers()); err != nil {
+		return err
+	}
+	missing, err := w.restorer.compare(ctx, w.client, w.StreamReport)
+	if err != nil {
 		return err
 	}
 	removesMessages := w.As == "" && w.saved.settings.removesMessages()
@@ -126,22 +174,6 @@ func (w *streamWriter) finish(ctx context.Context) error {
 		w.Reason = describeRemoved(missing)
 	}
 	return nil
-}
-
-// readBackWhileCopied compares the stream with the backup as soon as it has a leader, which need not wait for the followers.
-func (w *streamWriter) readBackWhileCopied(ctx context.Context) (missing uint64, err error) {
-	err = retryEagerly(ctx, transferTimeout(w.contents()), func(ctx context.Context) error {
-		var info streamInfo
-		err := w.client.call(ctx, "STREAM.INFO."+w.name(), nil, &info)
-		if err != nil || info.Cluster.Leader == "" || info.State.LastSeq < w.LastSeq {
-			return errNoLeader
-		}
-		return nil
-	})
-	if err != nil {
-		return 0, err
-	}
-	return w.restorer.compare(ctx, w.client, w.StreamReport)
 }
 
 func describeRemoved(count uint64) string {
@@ -229,5 +261,6 @@ func (w *streamWriter) record(ctx context.Context, err error) {
 		return
 	}
 	w.Action = ActionFail
+	w.Verified = false
 	w.Reason = withHint(err)
 }
