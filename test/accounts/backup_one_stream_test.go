@@ -15,7 +15,6 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"unibus.internal/bus/history"
 	"unibus.internal/bus/sys"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/tier"
@@ -31,13 +30,13 @@ func TestRestoreOfOneStream(t *testing.T) {
 		run  func(*testing.T)
 	}{
 		{"beside its successor", s.restoreBesideSuccessor},
-		{"a room with other messages", s.skipRoomWithOtherMessages},
 		{"copies are at rest", s.restoreCopiesAtRest},
 		{"copies of buckets", s.restoreCopiesOfBuckets},
 		{"changed settings", s.restoreChangedSettings},
 		{"headers", s.restoreUnwelcomeHeaders},
 		{"interrupted", s.repeatInterruptedRestore},
 		{"full account", s.restoreFullAccount},
+		{"a room with other messages", s.skipRoomWithOtherMessages},
 	} {
 		t.Run(step.name, step.run)
 	}
@@ -92,7 +91,9 @@ func (s *backupSite) restoreBesideSuccessor(t *testing.T) {
 
 func (s *backupSite) skipRoomWithOtherMessages(t *testing.T) {
 	mustRun(t, s.World, "room", "create", "ops", "--durable")
-	mustRun(t, s.World, "pub", "ops", "first")
+	for _, text := range []string{"first", "second", "third"} {
+		mustRun(t, s.World, "pub", "ops", text)
+	}
 	s.mustCreate(t, "room.backup")
 	s.want(t, 0, s.restore("room.backup", "--room", "ops"), "there already")
 	rooms, err := sys.Connect(sys.ConnectOptions{
@@ -100,13 +101,9 @@ func (s *backupSite) skipRoomWithOtherMessages(t *testing.T) {
 	})
 	noError(t, err)
 	defer rooms.Close()
-	noError(t, history.Drop(t.Context(), rooms, "ops"))
-	cluster.WaitFor(t, 2*time.Minute, "a new stream", func() error {
-		if r := s.CLI("pub", "ops", "second"); r.Code != 0 {
-			return fmt.Errorf("%+v", r)
-		}
-		return nil
-	})
+	_, err = rooms.Request("$JS.API.STREAM.MSG.DELETE.ROOM_ops", []byte(`{"seq":2}`), time.Minute)
+	noError(t, err)
+	s.WaitForReplicas(t, "ops", 2)
 	s.want(t, 1, s.restore("room.backup", "--room", "ops"), "the messages of room ops are not restored")
 }
 
