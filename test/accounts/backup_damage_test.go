@@ -178,7 +178,10 @@ func TestBackupBesideDamage(t *testing.T) {
 		if !strings.HasPrefix(c.name, "BUSY") {
 			wantOutput(t, verified, 0, "stream "+c.name+": 100 messages")
 		}
-		wantOutput(t, r, 0, "WARNING: shop/"+c.name+": n3 ")
+		// The membership service also compares the replicas, and may have moved the leader first.
+		if !strings.Contains(s.LogTail(3, cluster.Membership, 1000), `damaged replica" stream=shop/`+c.name+" ") {
+			wantOutput(t, r, 0, "WARNING: shop/"+c.name+": n3 ")
+		}
 	}
 	for _, name := range []string{"BUSY_FLIPPED", "BUSY_DELETED"} {
 		s.want(t, 0, s.restore(complete, append(s.signer(t), "--account", "shop", "--stream", name, "--as", name+"_COPY")...))
