@@ -45,11 +45,13 @@ func (n *Node) refreshMembers(ctx context.Context) {
 func (n *Node) publishStats(ctx context.Context) {
 	collector := statsCollector{node: n.cfg.Node, monitor: n.cfg.Monitor, apiCertExpiry: n.cfg.CertExpiry, isArchived: n.cfg.IsArchived, meter: n.meter}
 	apps := appCollector{monitor: n.cfg.Monitor}
+	counted := map[string]recordCount{}
 	for {
 		began := time.Now()
 		n.refreshMembers(ctx)
 		if out, err := collector.collect(ctx, n.cfg.Now()); err == nil { // runChecks reports an unresponsive server
 			n.noteStalled(sys.UserAccount, collector.faults)
+			n.leaveOutBarriers(ctx, out.Replicas, counted)
 			n.measureAccounts(ctx, &apps, &out)
 			n.mu.Lock()
 			out.RecordCounts = n.recordCounts

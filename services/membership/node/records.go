@@ -4,8 +4,10 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -34,9 +36,9 @@ func (n *Node) countRecords(ctx context.Context) {
 		if stream.Pause(ctx, interval+rand.N(time.Second)) != nil { // jitter, to avoid coinciding with the barriers
 			return
 		}
-		state, err := n.countLocalRecords(ctx)
+		state, err := n.countLocalRecords(ctx, stream.Users)
 		if errors.Is(err, errStreamChanged) {
-			state, err = n.countLocalRecords(ctx)
+			state, err = n.countLocalRecords(ctx, stream.Users)
 		}
 		if err != nil {
 			continue
@@ -48,23 +50,53 @@ func (n *Node) countRecords(ctx context.Context) {
 	}
 }
 
+// recordCount is the content of a bucket without its barriers, and the server's counts from which it was derived.
+type recordCount struct{ raw, records sys.ReplicaState }
+
+// leaveOutBarriers replaces the counts of each other bucket whose replicas have ever differed by those of its records. A backup writes
+// barriers there too, which a server that was killed keeps for ever. counted has those buckets by stream, with their last counts.
+func (n *Node) leaveOutBarriers(ctx context.Context, replicas replica.Report, counted map[string]recordCount) {
+	n.mu.Lock()
+	for _, d := range n.differences {
+		if _, isKnown := counted[d.Stream]; !isKnown && !d.Lags && !provesDamage(d) {
+			counted[d.Stream] = recordCount{}
+		}
+	}
+	n.mu.Unlock()
+	for name, count := range counted {
+		raw, exists := replicas[name]
+		if !exists || raw.Expires || raw.IsBehind {
+			continue
+		}
+		if raw != count.raw {
+			records, err := n.countLocalRecords(ctx, strings.TrimPrefix(name, "KV_"))
+			if err != nil {
+				continue
+			}
+			count = recordCount{raw, records}
+			counted[name] = count
+		}
+		replicas[name] = count.records
+	}
+}
+
 var errStreamChanged = errors.New("the stream has changed during the count")
 
-func (n *Node) countLocalRecords(ctx context.Context) (sys.ReplicaState, error) {
+func (n *Node) countLocalRecords(ctx context.Context, bucket string) (sys.ReplicaState, error) {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
-	before, err := n.usersState(ctx)
+	before, err := n.bucketState(ctx, bucket)
 	if err != nil {
 		return before, err
 	}
-	barriers, err := stream.Open(ctx, n.cfg.Conn, stream.Name(stream.Users), n.cfg.Node, nats.ConsumerConfig{
-		DeliverPolicy: nats.DeliverAllPolicy, FilterSubject: stream.Subject(stream.Users, stream.BarrierPrefix+">"),
+	barriers, err := stream.Open(ctx, n.cfg.Conn, stream.Name(bucket), n.cfg.Node, nats.ConsumerConfig{
+		DeliverPolicy: nats.DeliverAllPolicy, FilterSubject: stream.Subject(bucket, stream.BarrierPrefix+">"),
 		HeadersOnly: true,
 	})
 	if err != nil {
 		return before, err
 	}
-	after, err := n.usersState(ctx)
+	after, err := n.bucketState(ctx, bucket)
 	barriers.Close()
 	if err != nil {
 		return before, err
@@ -76,16 +108,16 @@ func (n *Node) countLocalRecords(ctx context.Context) (sys.ReplicaState, error) 
 	return sys.ReplicaState{Messages: records, FirstSeq: after.LastSeq + 1 - records, LastSeq: after.LastSeq}, nil
 }
 
-func (n *Node) usersState(ctx context.Context) (sys.ReplicaState, error) {
+func (n *Node) bucketState(ctx context.Context, bucket string) (sys.ReplicaState, error) {
 	all, err := n.cfg.Monitor.Streams(ctx, monitoredAccount)
 	for _, data := range all {
 		var s struct {
 			Name  string
 			State sys.ReplicaState
 		}
-		if json.Unmarshal(data, &s) == nil && s.Name == stream.Name(stream.Users) {
+		if json.Unmarshal(data, &s) == nil && s.Name == stream.Name(bucket) {
 			return s.State, nil
 		}
 	}
-	return sys.ReplicaState{}, errors.Join(err, errors.New("the server has no users bucket"))
+	return sys.ReplicaState{}, errors.Join(err, fmt.Errorf("the server has no bucket %s", bucket))
 }
