@@ -260,7 +260,9 @@ func (in *inspection) hasOnlyLostItsMarker(highest uint64) bool {
 		heldEnd := last > highest && first != 0 && first <= in.snapshot.lastSeq
 		return heldEnd && (a.exists[index] || index > newest.Index)
 	}
+	// A replay can number the blocks anew, and leaves the index as it was.
+	isIndexStale := len(in.Blocks) > 0 && in.Blocks[len(in.Blocks)-1].File.ModTime > in.app.index.file.ModTime
 	return newest.Last == 0 &&
 		!slices.ContainsFunc(in.Blocks, func(b block) bool { return contradicts(b.Index, b.First, b.Last) }) &&
-		!slices.ContainsFunc(a.index.blocks, func(b indexedBlock) bool { return contradicts(b.index, b.oldest, b.newest) })
+		(isIndexStale || !slices.ContainsFunc(a.index.blocks, func(b indexedBlock) bool { return contradicts(b.index, b.oldest, b.newest) }))
 }

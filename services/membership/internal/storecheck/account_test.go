@@ -169,6 +169,14 @@ func TestEndOfAnEmptiedAccountStream(t *testing.T) {
 	}{
 		"the ledger knows": {func(f *fixture) { f.check(); f.remove(f.stream("msgs/index.db")); f.dropAllBlocks(nil) }, true},
 		"the index knows":  {func(f *fixture) { f.dropAllBlocks(make([]byte, 4096)) }, true},
+		"a replay has numbered the blocks anew": {func(f *fixture) {
+			f.remove(f.stream("msgs"))
+			f.indexBlocks(12)
+			f.age(f.stream("msgs/index.db"))
+			f.block(2, 1, 30)
+			f.check()
+			f.dropAllBlocks(nil)
+		}, true},
 		"nothing knows":    {func(f *fixture) { f.remove(f.stream("msgs/index.db")); f.dropAllBlocks(nil) }, false},
 		"it was copying":   {func(f *fixture) { f.check(); f.snapshot(90, 40, 90); f.dropAllBlocks(nil) }, false},
 		"no newer block":   {func(f *fixture) { f.check(); f.dropAllBlocks(nil); withoutBlock(4)(f) }, false},
