@@ -112,7 +112,8 @@ func TestFieldsAreDocumented(t *testing.T) {
 	others := []string{ // the browser, and formats of files
 		"ui/", "ntfy/", "forward/", "access/file.go", "access/room_settings.go", "access/sso", "backup/file.go", "join/context.go", "journal/",
 		"access/accounts.go", "access/member.go", "access/queues.go", "access/reusable_invites.go",
-		"backup/account_client.go", "backup/account_part.go", "backup/account_upload.go",
+		"backup/account_client.go", "backup/account_consumers.go", "backup/account_part.go", "backup/account_snapshot.go", "backup/account_upload.go",
+		"nodes/app_info.go", "nodes/app_losses.go", // responses of servers and nodes
 		"backup/cursors.go", "backup/restore_cursors.go", "join/sso_inspect.go", "local/configure.go", "local/describe.go", "local/process.go", "local/state.go",
 	}
 	own := source(t, cluster.RepositoryFile("cli/unibusctl"), others...) + source(t, cluster.RepositoryFile("bus/replica")) +
