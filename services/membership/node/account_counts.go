@@ -49,6 +49,7 @@ type accountsState struct {
 
 	differences         []accountDifference // of this node's replicas
 	leaderless          map[bus.AppAccount]int
+	isLed               map[string]bool // by stream: the local replica knows a leader
 	hasOnlyCopyInMemory bool
 }
 

@@ -229,3 +229,32 @@ func TestOrderAboutAnAccountOutlastsTheStop(t *testing.T) {
 		}
 	}
 }
+
+// A replica that has waited for a leader since its start gets one restart, when it has its messages. One that only copies gets none.
+func TestRestartAfterAStartWithoutALeader(t *testing.T) {
+	const id = "shop/ORDERS"
+	for name, c := range map[string]struct {
+		waitsForSeq uint64
+		hasLeader   bool
+		want        int
+	}{"no leader": {100, false, 1}, "it copies": {100, true, 0}, "a program has caused it": {0, false, 0}} {
+		now := time.Now()
+		n := New(Config{Node: "n1", Now: time.Now})
+		n.accounts.isLed = map[string]bool{id: true}
+		n.storeReport.Stalled = map[string]uint64{id: 100}
+		for _, at := range []time.Time{now, now.Add(leaderlessStartTime)} {
+			n.recovery.waits.observe(id, replicaCopy{State: copyStalled, WaitsForSeq: c.waitsForSeq}, storecheck.DamageNotice{}, c.hasLeader, at)
+		}
+		if n.planOrders(nil, nil); len(n.recovery.needs) > 0 {
+			t.Errorf("%s: a restart while it lacks messages", name)
+		}
+		n.storeReport.Stalled = nil
+		if n.planOrders(nil, nil); len(n.recovery.needs) != c.want || len(n.recovery.warnings) != c.want {
+			t.Errorf("%s: %+v, %v", name, n.recovery.needs, n.recovery.warnings)
+		}
+		n.recovery.waits.followServer("another")
+		if n.planOrders(nil, nil); len(n.recovery.needs)+len(n.recovery.warnings) > 0 {
+			t.Errorf("%s, after the restart: %+v", name, n.recovery.needs)
+		}
+	}
+}

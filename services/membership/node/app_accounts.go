@@ -155,8 +155,10 @@ func (n *Node) measureAccounts(ctx context.Context, c *appCollector, out *nodeSt
 	}
 	out.Warnings = append(out.Warnings, limitWarnings(warnings)...)
 	leaderlessCounts := map[bus.AppAccount]int{}
+	isLed := map[string]bool{}
 	for _, r := range c.replicas {
 		leaderlessCounts[r.Account] = 0
+		isLed[r.FullName()] = r.Leader != ""
 	}
 	for _, s := range leaderless {
 		leaderlessCounts[s.Account]++
@@ -165,5 +167,6 @@ func (n *Node) measureAccounts(ctx context.Context, c *appCollector, out *nodeSt
 	defer n.mu.Unlock()
 	n.accounts.differences = differences
 	n.accounts.leaderless = leaderlessCounts
+	n.accounts.isLed = isLed
 	n.accounts.hasOnlyCopyInMemory = c.hasOnlyCopyInMemory()
 }

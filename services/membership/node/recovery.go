@@ -27,7 +27,7 @@ const (
 	electionTime = 12 * time.Second
 )
 
-// recovery is the state of the recovery of streams. Node.mu guards all fields but the last three, which only watchStore uses.
+// recovery is the state of the recovery of streams. Node.mu guards all fields but the last four, which only watchStore uses.
 type recovery struct {
 	own      copyReport
 	peers    map[string]peerCopies
@@ -39,7 +39,8 @@ type recovery struct {
 
 	orders     storecheck.Orders // as they were last written
 	steps      map[string]step   // by stream
-	stoppingAt time.Time         // when the server was last seen to stop for an order
+	waits      startWaits
+	stoppingAt time.Time // when the server was last seen to stop for an order
 }
 
 type peerCopies struct {
@@ -57,6 +58,7 @@ type step struct {
 
 func newRecovery(cfg Config) recovery {
 	r := recovery{peers: map[string]peerCopies{}, stalled: map[string][]sys.StoreFault{}, checked: map[string]storecheck.Order{}}
+	r.waits.followServer("")
 	r.own.Recovers = cfg.StoreReport != ""
 	if r.own.Recovers {
 		r.orders = storecheck.ReadOrders(storecheck.OrdersPath(cfg.StoreReport))
@@ -108,6 +110,7 @@ func (n *Node) recoverStreams(ctx context.Context) (isTroubled bool) {
 		return false
 	}
 	version := n.cfg.Conn.ConnectedServerVersion()
+	n.recovery.waits.followServer(n.cfg.Conn.ConnectedServerId())
 	ownTroubled, allTroubled := n.troubledStreams(storecheck.IsKnownServer(version))
 	var live map[string]*liveReplica
 	if len(allTroubled) > 0 {
@@ -286,6 +289,9 @@ func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storec
 		plan := planRecovery(name, all)
 		if isOfAccount {
 			plan = planAccountRecovery(name, all)
+			if r.waits.observe(name, own, notice, leader != "", now) {
+				n.cfg.Log.Warn("a replica has started without a leader, so the server restarts once it has caught up", "stream", name)
+			}
 		}
 		if !plan.isRoutine && n.hasOlderPeerLocked() { // that peer's position is unknown, and it would not do its part
 			plan = recoveryPlan{waits: !all.hasLeader()}
@@ -322,6 +328,7 @@ func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storec
 		}
 	}
 	r.steps = steps
+	n.planRestartAfterWaitLocked()
 	for name, order := range n.accountOrdersToKeepLocked(now) {
 		if orders.Streams[name].Action == "" {
 			setOrder(name, order)
