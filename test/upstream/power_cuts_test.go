@@ -248,6 +248,53 @@ func TestReplaySkipsPurgeThatKeeps(t *testing.T) {
 	}
 }
 
+// A power cut can keep the list of expiries, and lose the tombstone of a message that has expired. That message is then back, and
+// stays. Without the list the server finds it in the blocks, so the check of the store removes the list after a crash.
+func TestStaleExpiriesKeepMessage(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	const tombstoneLen = 30
+	r := &damagedRoom{servers: start(t, 1, "jetstream { store_dir: '$STORE', sync_interval: always }\n"), t: t}
+	js := r.js(0)
+	if _, err := js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "ROOM", AllowMsgTTL: true}); err != nil {
+		t.Fatal(err)
+	}
+	has := func(want uint64) func() error {
+		return func() error {
+			s, err := js.Stream(t.Context(), "ROOM")
+			if err == nil && s.CachedInfo().State.Msgs != want {
+				err = fmt.Errorf("the stream has %d messages, want %d", s.CachedInfo().State.Msgs, want)
+			}
+			return err
+		}
+	}
+	for _, ttl := range []time.Duration{time.Hour, time.Second} {
+		if _, err := js.Publish(t.Context(), "ROOM", nil, jetstream.WithMsgTTL(ttl)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	cluster.WaitFor(t, time.Minute, "the expiry", has(1))
+	r.stop(0)
+	block := r.path(0, "BUS/streams/ROOM/msgs/1.blk")
+	info, err := os.Stat(block)
+	if err == nil {
+		err = os.Truncate(block, info.Size()-tombstoneLen)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	r.restart(0)
+	js = r.js(0)
+	cluster.WaitFor(t, time.Minute, "the message to be back", has(2))
+	cluster.Hold(t, 3*time.Second, "the message stays", has(2))
+
+	r.stop(0)
+	r.remove(0, "BUS/streams/ROOM/msgs/thw.db", "BUS/streams/ROOM/msgs/index.db")
+	r.restart(0)
+	js = r.js(0)
+	cluster.WaitFor(t, time.Minute, "the second expiry", has(1))
+}
+
 func (r *damagedRoom) restartCleanly() {
 	for i := range 3 {
 		r.stop(i)

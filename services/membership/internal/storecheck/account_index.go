@@ -11,6 +11,8 @@ type blockIndex struct {
 	lastSeq uint64
 	blocks  []indexedBlock // those with messages, oldest first
 	newest  int            // number of the block to which the server was appending
+	// lastChecksum is how that block ended.
+	lastChecksum uint64
 }
 
 // indexedBlock is one block of a blockIndex.
@@ -49,6 +51,7 @@ func parseBlockIndex(stream string, data []byte) blockIndex {
 		}
 	}
 	index.newest = int(d.uvarint())
+	index.lastChecksum = d.u64()
 	if d.failed {
 		return blockIndex{}
 	}

@@ -18,6 +18,9 @@ func (in *inspection) mendCrash() (changed bool, err error) {
 	if in.streamDir != "" && err == nil && !isIndexNeeded {
 		err = dropMisleadingIndex(in.streamDir, in.nextLedger.Blocks)
 	}
+	if in.isOfApp() && in.raftDir != "" && err == nil {
+		err = in.dropStaleExpiries()
+	}
 	switch {
 	case err != nil:
 		return false, err

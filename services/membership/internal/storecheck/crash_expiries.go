@@ -1,0 +1,46 @@
+package storecheck
+
+import (
+	"os"
+	"path/filepath"
+)
+
+// This file keeps a message with its own TTL from staying for ever on a replica that has lost power.
+//
+// The server lists the messages that are still to expire in thw.db. That file can reach the disk while the tombstone of an expired
+// message does not, and no Raft log repeats an expiry. The message is then back, and the list lacks it.
+
+// dropStaleExpiries makes the server list the expiries anew if the blocks may have changed since it wrote them. It writes them together
+// with its index, and reads all blocks anyway if that is out of date.
+func (in *inspection) dropStaleExpiries() error {
+	dir := filepath.Join(in.streamDir, "msgs")
+	expiries := filepath.Join(dir, "thw.db")
+	if in.streamDir == "" || !exists(expiries) || in.account.index.describesEnd(dir) {
+		return nil
+	}
+	return ignoreMissing(os.Remove(expiries))
+}
+
+// describesEnd reports whether the blocks in dir end as they did when the index was written.
+func (index blockIndex) describesEnd(dir string) bool {
+	numbers, err := listBlocks(dir)
+	if err != nil || len(numbers) == 0 || numbers[len(numbers)-1] != index.newest {
+		return false
+	}
+	newest := block{Index: index.newest}
+	f, err := os.Open(filepath.Join(dir, newest.name()))
+	if err != nil {
+		return false
+	}
+	defer f.Close() //nolint:errcheck // it is not written
+	info, err := f.Stat()
+	if err != nil {
+		return false
+	}
+	if info.Size() == 0 {
+		return index.lastChecksum == 0
+	}
+	var checksum [8]byte
+	_, err = f.ReadAt(checksum[:], info.Size()-int64(len(checksum)))
+	return err == nil && littleEndian.Uint64(checksum[:]) == index.lastChecksum
+}
