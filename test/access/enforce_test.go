@@ -759,6 +759,7 @@ func TestEnforceAcrossRestarts(t *testing.T) {
 	team.WantClosed(t, night...) // the servers close them, because the credential ends with the shift
 	cluster.Wait(t.Context(), time.Until(soon))
 	team.WantOpen(t, lost...) // no service runs that could close them; the threat model states this limit
+	team.WantOpen(t, kept...) // also answers the pings, without which the servers close them after a minute
 	for _, i := range w.Nodes() {
 		w.StartNode(i, cluster.Authcallout, cluster.Membership)
 	}
