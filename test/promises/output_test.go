@@ -6,7 +6,9 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
+	"time"
 
 	"unibus.internal/bus"
 	"unibus.internal/test/cluster"
@@ -84,6 +86,7 @@ func TestOutput(t *testing.T) {
 	w := team.Start(t, cluster.Options{})
 	w.WriteAdminSeed(w.Admin)
 	w.AddRoom("ops", w.Admin, bus.RoomOptions{})
+	keepRoomBusy(t, w)
 	old := map[release]map[string]facts{}
 	for _, r := range releases {
 		if r.isLeftToVerify() && !cluster.Full {
@@ -109,6 +112,33 @@ func TestOutput(t *testing.T) {
 			}
 		}
 	}
+}
+
+// keepRoomBusy publishes to a durable room until the test ends. cluster status has the fields of a room's rate only within seconds of
+// a message, so they would otherwise appear for one release and not for the next.
+func keepRoomBusy(t *testing.T, w *team.World) {
+	t.Helper()
+	w.AddRoom("busy", w.Admin, bus.RoomOptions{Durable: true})
+	room := w.OpenRoom(t, w.Admin, "busy")
+	publish := func() error {
+		_, err := room.Publish(t.Context(), "tick", nil)
+		return err
+	}
+	cluster.WaitFor(t, 20*time.Second, "a message", publish)
+	var publisher sync.WaitGroup
+	t.Cleanup(publisher.Wait)
+	publisher.Go(func() {
+		for t.Context().Err() == nil {
+			_ = publish() // the next one will do
+			cluster.Wait(t.Context(), time.Second)
+		}
+	})
+	cluster.WaitFor(t, 40*time.Second, "the rate of a room", func() error {
+		if out, _ := w.CLICommand(nil, "cluster", "status", "--json").Output(); !strings.Contains(string(out), "per_second") {
+			return fmt.Errorf("the status is %s", out)
+		}
+		return nil
+	})
 }
 
 // printedFields runs the script, and returns for each line which fields the command printed.
