@@ -15,22 +15,22 @@ import (
 // These tests are scripts, which make verify runs and records like any other test.
 
 func TestFleet(t *testing.T) {
-	tier.Long(t, tier.Area("fleet"), tier.Alone, tier.NoRace)
+	tier.Long(t, tier.Area("fleet"), tier.Serial)
 	runMake(t, "fleet")
 }
 
 func TestFleetGrowsFromOneMachine(t *testing.T) {
-	tier.Long(t, tier.Area("fleet"), tier.Alone, tier.NoRace)
+	tier.Long(t, tier.Area("fleet"), tier.Serial)
 	runMake(t, "grow")
 }
 
 func TestFleetUpgradesByPackages(t *testing.T) {
-	tier.Long(t, tier.Area("fleet"), tier.Alone, tier.NoRace)
+	tier.Long(t, tier.Area("fleet"), tier.Serial)
 	runMake(t, "fleet", "FLEET_FROM="+cluster.Release9)
 }
 
 func TestConvertFromLevel5(t *testing.T) {
-	tier.Long(t, tier.Area("upgrades"), tier.Alone, tier.NoRace)
+	tier.Long(t, tier.Area("upgrades"), tier.Serial)
 	runMake(t, "convert")
 }
 

@@ -45,7 +45,7 @@ func (b *timingBound) report(t *testing.T) {
 // (UNIBUS_ROUNDS) of about 35 s. Each round kills or, alternately, freezes the leader of the users stream, and
 // then a second node. It needs a machine without other work.
 func TestFigures(t *testing.T) {
-	tier.Long(t, tier.Alone, tier.NoRace)
+	tier.Long(t, tier.Timed)
 	rounds, err := strconv.Atoi(os.Getenv("UNIBUS_ROUNDS"))
 	if err != nil {
 		rounds = 20

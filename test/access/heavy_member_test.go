@@ -36,7 +36,7 @@ type heavyWorld struct {
 // a connection, a message or a lease. Revokes must stay fast, and the audit log must be
 // complete. UNIBUS_HEAVY_FOR=3m shortens the test.
 func TestHeavyMember(t *testing.T) {
-	tier.Long(t, tier.Alone, tier.NoRace)
+	tier.Long(t, tier.Timed)
 	t.Parallel()
 	length := durationFromEnv(t, "UNIBUS_HEAVY_FOR", 30*time.Minute)
 	h := &heavyWorld{world: newWorld(t, cluster.Options{})}

@@ -100,7 +100,7 @@ func lostRevokeStopsAllNodes(t *testing.T, w *world) {
 // TestDirectWithManyUsers: --direct and doctor load 20,000 users and their memberships, however
 // long that takes. With too short a --timeout they do not blame the quorum.
 func TestDirectWithManyUsers(t *testing.T) {
-	tier.Long(t, tier.Alone)
+	tier.Long(t)
 	w := newWorld(t, cluster.Options{Long: true})
 	w.AddRoom("all", w.Admin, bus.RoomOptions{})
 	w.AddUsers(20_000, "p", "all")

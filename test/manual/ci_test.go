@@ -49,7 +49,7 @@ func (s *session) want(r cluster.Result, code int, words string) string {
 
 // The jobs of the page's workflow, set up with the page's commands, check a pull request, apply a merge and find drift.
 func TestCIWorkflow(t *testing.T) {
-	tier.Long(t, tier.NoRace)
+	tier.Long(t)
 	t.Parallel()
 	text := cluster.ReadRepositoryFile(t, ciPage)
 	p := parsePage(ciPage, text)

@@ -361,7 +361,7 @@ func (r *scriptRunner) run(t *testing.T, script string) string {
 
 // The command lines of the manual exit with 0, and the program's hints and completions are correct.
 func TestDocs(t *testing.T) {
-	tier.Long(t, tier.NoRace)
+	tier.Long(t)
 	t.Parallel()
 	r := &scriptRunner{World: team.Start(t, cluster.Options{Long: true})}
 	r.WriteAdminSeed(r.Admin)

@@ -30,7 +30,7 @@ until unibusctl alert list | grep DiskFull; do :; done
 
 // What newcomers type either works, or gets a hint at the right command; and completion knows what they name.
 func TestFirstGuesses(t *testing.T) {
-	tier.Long(t, tier.NoRace)
+	tier.Long(t)
 	t.Parallel()
 	s := startSession(t, &page{name: "guesses", hasCluster: true, accounts: []string{"shop"}})
 	s.want(s.runLine("admin", guessScene), 0, "")

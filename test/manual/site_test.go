@@ -15,7 +15,7 @@ import (
 // The site works from files alone: its search puts the right page first, no page is wider than a phone, and nothing is loaded
 // from a server.
 func TestSite(t *testing.T) {
-	tier.Long(t, tier.NoRace)
+	tier.Long(t)
 	site := os.Getenv("UNIBUS_SITE")
 	if site == "" {
 		t.Skip("UNIBUS_SITE is not set: make docs")

@@ -205,7 +205,7 @@ const recoveryTimeout = 45 * time.Second
 // cluster causes for its clients. Each program must keep running, and receive messages
 // again afterwards.
 func TestClients(t *testing.T) {
-	tier.Long(t, tier.Area("clients"), tier.NoRace)
+	tier.Long(t, tier.Area("clients"))
 	tools := os.Getenv("UNIBUS_CLIENTS")
 	if tools == "" {
 		t.Skip("ten minutes with the libraries of other languages: make clients")

@@ -88,7 +88,7 @@ func numberFromEnv(t *testing.T, name string, fallback int) int {
 // UNIBUS_DAMAGE_SEED orders the 200 cases, and packs them into 40 rounds. UNIBUS_DAMAGE_CASES is how many of them
 // run, after the first UNIBUS_DAMAGE_SKIP. A round takes about a minute.
 func TestDamageMatrix(t *testing.T) {
-	tier.Long(t, tier.Alone)
+	tier.Long(t)
 	t.Parallel()
 	seed := numberFromEnv(t, "UNIBUS_DAMAGE_SEED", mathrand.IntN(1_000_000))
 	t.Logf("UNIBUS_DAMAGE_SEED=%d", seed)

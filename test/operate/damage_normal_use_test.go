@@ -22,7 +22,7 @@ import (
 // TestDamageIsNotSeenInNormalUse removes messages in every way that unibus has, so that the servers rewrite and
 // delete block files all the time. Meanwhile nodes stop and crash, also all at once. No check may find damage.
 func TestDamageIsNotSeenInNormalUse(t *testing.T) {
-	tier.Long(t, tier.Alone)
+	tier.Long(t)
 	t.Parallel()
 	seed := numberFromEnv(t, "UNIBUS_DAMAGE_SEED", rand.IntN(1_000_000))
 	t.Logf("UNIBUS_DAMAGE_SEED=%d", seed)

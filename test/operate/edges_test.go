@@ -42,7 +42,7 @@ type edgeSuite struct {
 // TestEdges runs commands in awkward situations. A command that fails must do so
 // within 3 s, with one line that names the cause and one that says how to repair it.
 func TestEdges(t *testing.T) {
-	tier.Long(t, tier.Alone)
+	tier.Long(t, tier.Timed)
 	t.Parallel()
 	e := &edgeSuite{proxies: map[string]int{"default": cluster.FreePort(t), "unknown": cluster.FreePort(t), "small": cluster.FreePort(t), "right": cluster.FreePort(t)}}
 	e.World = openapi.Start(t,

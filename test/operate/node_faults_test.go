@@ -133,7 +133,7 @@ var diskFaults = []struct {
 // TestSickDisk causes disk faults on one node under load, while it leads all streams
 // and while it leads none. The other nodes must continue to serve.
 func TestSickDisk(t *testing.T) {
-	tier.Long(t, tier.Alone)
+	tier.Long(t, tier.Timed)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{})
 	alice := w.AddUser("alice")
@@ -433,7 +433,7 @@ func TestSickServerIsStopped(t *testing.T) {
 // TestSickClock sets the clock of one node five minutes ahead and five minutes back,
 // while the node leads all streams. The other nodes must continue to serve.
 func TestSickClock(t *testing.T) {
-	tier.Long(t, tier.Alone)
+	tier.Long(t, tier.Timed)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{})
 	alice := w.AddUser("alice")

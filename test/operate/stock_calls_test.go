@@ -25,7 +25,7 @@ const callsPage = "docs/reference/jetstream-calls.md"
 // TestStockCalls makes every JetStream call of the stock clients as the owner of a room, and compares the outcomes with
 // the tables of the manual. UNIBUS_UPDATE=1 writes the tables. An outcome that callOutcomes does not know fails.
 func TestStockCalls(t *testing.T) {
-	tier.Long(t, tier.Area("clients"), tier.NoRace)
+	tier.Long(t, tier.Area("clients"))
 	tools := stockTools(t)
 	w := newWorld(t, cluster.Options{})
 	w.WriteAdminSeed(w.Admin)

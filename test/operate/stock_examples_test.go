@@ -326,7 +326,7 @@ func (e *exampleTeam) wantPublished(t *testing.T) {
 // TestStockExamples runs the examples of the manual through failures and changes of rights. No program may end, and
 // each stored event and job must arrive.
 func TestStockExamples(t *testing.T) {
-	tier.Long(t, tier.Area("clients"), tier.NoRace)
+	tier.Long(t, tier.Area("clients"))
 	tools := stockTools(t)
 	w := newWorld(t, cluster.Options{})
 	w.WriteAdminSeed(w.Admin)

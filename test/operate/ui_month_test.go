@@ -69,7 +69,7 @@ type monthSuite struct {
 // TestUIMonth performs the tasks of an incident in the web UI, on a month of a team's data. Each
 // row logs the effort, beside the effort in the earlier chat-only UI.
 func TestUIMonth(t *testing.T) {
-	tier.Long(t, tier.Area("ui"), tier.Alone) // other tests would hold up the frames of the busy room
+	tier.Long(t, tier.Area("ui"), tier.Timed) // other tests would hold up the frames of the busy room
 	f := newUISuite(t, cluster.Options{})
 	n := &monthSuite{uiSuite: f, t: t, people: map[string]*team.Person{"alice": f.alice, "bob": f.bob}, secrets: map[string]string{}, seed: f.alice.SeedFile(t)}
 	data, err := os.ReadFile("testdata/month.json")

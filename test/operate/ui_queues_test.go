@@ -236,7 +236,7 @@ func (u *uiSuite) screenshotBusyQueue(t *testing.T, page *browser.Page) {
 
 // With 200 queues, 10,000 dead letters and 2,000 hosts, every list is paged and searched, and the page keeps responding.
 func TestUILargeLists(t *testing.T) {
-	tier.Long(t, tier.Area("ui"), tier.Alone, tier.NoRace)
+	tier.Long(t, tier.Area("ui"), tier.Timed)
 	f := newUISuite(t, cluster.Options{})
 	var first *sdk.Queue
 	var jobs *sdk.Room

@@ -30,7 +30,7 @@ import (
 // TestUI uses the page of unibusctl ui in a real Chromium, as an admin and as a
 // member, while a node dies and a user is revoked.
 func TestUI(t *testing.T) {
-	tier.Long(t, tier.Area("ui"), tier.Alone) // other tests would distort the times of the first paint
+	tier.Long(t, tier.Area("ui"), tier.Timed) // other tests would distort the times of the first paint
 	f := newUISuite(t, cluster.Options{})
 	for _, name := range []string{"carol", "dave", "backup", "db1", "db2", "web1", "grafana"} {
 		f.users[name] = f.RegisterViaAPI(t, name, bus.Member)

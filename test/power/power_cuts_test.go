@@ -65,20 +65,20 @@ func TestPowerCut(t *testing.T) {
 	w.finish(1)
 }
 
-// The same holds in 30 rounds of all kinds, in which nonces and messages expire within seconds. UNIBUS_POWER_SEED chooses
-// other orders, nodes, times and data.
+// The same holds in ten rounds of all kinds, in which nonces and messages expire within seconds, and in make soak in
+// twenty more. UNIBUS_POWER_SEED chooses other orders, nodes, times and data.
 func TestPowerCutsA(t *testing.T) {
 	tier.Long(t)
 	playTenRounds(t, 1)
 }
 
 func TestPowerCutsB(t *testing.T) {
-	tier.Long(t)
+	tier.Soak(t)
 	playTenRounds(t, 2)
 }
 
 func TestPowerCutsC(t *testing.T) {
-	tier.Long(t)
+	tier.Soak(t)
 	playTenRounds(t, 3)
 }
 

@@ -11,7 +11,7 @@ import (
 
 // What one nats CLI sends or stores through n1 with a token, another one gets through n2 with an nkey.
 func TestNATSCLI(t *testing.T) {
-	tier.Long(t, tier.NoRace)
+	tier.Long(t)
 	t.Parallel()
 	cluster.NatsCLI(t) // compiled before a cluster waits for it
 	shared := startAccount(t)

@@ -11,7 +11,7 @@ import (
 // Watermill's own conformance suite passes. It creates a stream for each topic, and compares what it receives with what it has sent.
 // It has more than 100 connections of one user at once.
 func TestWatermill(t *testing.T) {
-	tier.Long(t, tier.NoRace, tier.Alone)
+	tier.Long(t, tier.Alone)
 	suite := goProgram(t, "watermill", "test", "-c")
 	a := startAccount(t, "streams=200", "consumers=200")
 	out := suite.with(a.tokenLogin(1)...).run("-test.v", "-test.parallel", "2")
@@ -25,7 +25,7 @@ func TestWatermill(t *testing.T) {
 // A message of gocloud.dev/pubsub arrives with its metadata. The library takes only a URL, so the token is in there, and the CA is
 // given as to any Go program.
 func TestGocloud(t *testing.T) {
-	tier.Long(t, tier.NoRace)
+	tier.Long(t)
 	t.Parallel()
 	gocloud := goProgram(t, "gocloud", "build")
 	a := startAccount(t)
@@ -38,14 +38,14 @@ func TestGocloud(t *testing.T) {
 
 // Two nodes of a Moleculer application find each other, and exchange a call and an event.
 func TestMoleculer(t *testing.T) {
-	tier.Long(t, tier.NoRace)
+	tier.Long(t)
 	t.Parallel()
 	checkFramework(t, "frameworks/moleculer.cjs", "MOL.DISCOVER", "MOL.REQ.serve", "MOL.EVENT.serve")
 }
 
 // A NestJS microservice gets a request and an event under its own patterns, and responds to the default inbox.
 func TestNestJS(t *testing.T) {
-	tier.Long(t, tier.NoRace)
+	tier.Long(t)
 	t.Parallel()
 	checkFramework(t, "frameworks/nest.cjs", "prices.total", "order.placed")
 }

@@ -19,7 +19,7 @@ const notifyOfUploads = `<NotificationConfiguration><QueueConfiguration>
 
 // MinIO, which has no setting for an nkey, stores the event of an upload in a stream.
 func TestMinIO(t *testing.T) {
-	tier.Long(t, tier.NoRace)
+	tier.Long(t)
 	t.Parallel()
 	minio := program{t: t, path: external.Find(t, "minio", "")}
 	curl := program{t: t, path: external.Find(t, "curl", "curl")}

@@ -19,7 +19,7 @@ import (
 
 // The nats CLI with an nkey and nats.js with a token share buckets and objects, through different nodes.
 func TestStores(t *testing.T) {
-	tier.Slow(t, tier.NoRace)
+	tier.Slow(t)
 	t.Parallel()
 	script := nodeScript(t, "stores/stores.cjs")
 	cluster.NatsCLI(t) // compiled before a cluster waits for it

@@ -25,7 +25,7 @@ import (
 // level: programs that were written and compiled with its SDK keep working.
 // UNIBUS_FORMER selects others than TestSDK, as go test -run does.
 func TestFormerTests(t *testing.T) {
-	tier.Slow(t, tier.Area("upgrades"), tier.NoRace)
+	tier.Slow(t, tier.Area("upgrades"))
 	eachRelease(t, runFormerTests)
 }
 

@@ -10,26 +10,26 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// The whole suite of each release passes with today's programs, as in make upgrade. Each is a test of its own,
-// because together they would exceed the time of a job.
+// The whole suite of each release passes with today's programs, as in make upgrade. Only the newest is a long test:
+// it has passed the suites before it. The older releases keep their upgrade tests, their scripts and TestSDK in make verify.
 
 func TestSuiteOfLevel6(t *testing.T) {
-	tier.Long(t, tier.Area("upgrades"), tier.Alone, tier.NoRace)
+	tier.Soak(t, tier.Area("upgrades"), tier.Alone)
 	runSuite(t, stream.FirstLevel)
 }
 
 func TestSuiteOfLevel7(t *testing.T) {
-	tier.Long(t, tier.Area("upgrades"), tier.Alone, tier.NoRace)
+	tier.Soak(t, tier.Area("upgrades"), tier.Alone)
 	runSuite(t, stream.Level7)
 }
 
 func TestSuiteOfLevel8(t *testing.T) {
-	tier.Long(t, tier.Area("upgrades"), tier.Alone, tier.NoRace)
+	tier.Soak(t, tier.Area("upgrades"), tier.Alone)
 	runSuite(t, stream.Level8)
 }
 
 func TestSuiteOfLevel9(t *testing.T) {
-	tier.Long(t, tier.Area("upgrades"), tier.Alone, tier.NoRace)
+	tier.Long(t, tier.Area("upgrades"), tier.Alone)
 	runSuite(t, stream.Level9)
 }
 

@@ -68,7 +68,7 @@ func (m *pauseMeter) run(name string, interval time.Duration, send func(text str
 // membership service. Every kind of sender must go on within 3 s, and nothing is stored twice or
 // lost. It prints the longest pause of each, and needs a quiet machine.
 func TestConfirmationsWithAFrozenNode(t *testing.T) {
-	tier.Long(t, tier.Alone, tier.NoRace)
+	tier.Long(t, tier.Timed)
 	w := newWorld(t, cluster.Options{Quiet: true})
 	w.WriteAdminSeed(w.Admin)
 	for _, frozen := range []struct {

@@ -34,10 +34,10 @@ var Names = []string{"quick", "slow", "long", "soak"}
 type Option string
 
 const (
-	// Alone is for a test that needs the processors or the disk for itself.
+	// Alone is for a test that needs the processors or the disk for itself. One that asserts a promised time is Timed instead.
 	Alone Option = "Alone"
-	// NoRace is for a test that measures times, or whose work other programs do. It runs without the race detector.
-	NoRace Option = "NoRace"
+	// Serial is for a test that rebuilds files in bin. No two such tests run at the same time, but others run beside them.
+	Serial Option = "Serial"
 	// Random is for a test that explores by Seed. make soak runs it too, with a new seed.
 	Random Option = "Random"
 )

@@ -56,8 +56,7 @@ func planJobs(tests []declaration, table []controls.Control, units []string) []j
 			pattern: anyOf(d.name),
 			soak:    d.tier == "soak",
 			random:  d.has(tier.Random),
-			alone:   d.has(tier.Alone),
-			race:    !d.has(tier.NoRace),
+			alone:   d.has(tier.Alone) || d.has(tier.Timed) || d.has(tier.Serial),
 		}
 		switch {
 		case d.tier == "":
