@@ -41,14 +41,24 @@ func (b *timingBound) report(t *testing.T) {
 	}
 }
 
-// TestFigures measures what the README promises under "What you can rely on", in 20 rounds
+// TestFigures measures what the README promises under "What you can rely on", in 4 rounds
 // (UNIBUS_ROUNDS) of about 35 s. Each round kills or, alternately, freezes the leader of the users stream, and
 // then a second node. It needs a machine without other work.
 func TestFigures(t *testing.T) {
 	tier.Long(t, tier.Timed)
+	testFigures(t, 4)
+}
+
+// The same holds in 20 rounds.
+func TestFiguresInTwentyRounds(t *testing.T) {
+	tier.Soak(t, tier.Timed)
+	testFigures(t, 20)
+}
+
+func testFigures(t *testing.T, usualRounds int) {
 	rounds, err := strconv.Atoi(os.Getenv("UNIBUS_ROUNDS"))
 	if err != nil {
-		rounds = 20
+		rounds = usualRounds
 	}
 	w := newWorld(t, cluster.Options{Long: true})
 	w.WriteAdminSeed(w.Admin)

@@ -34,11 +34,21 @@ type heavyWorld struct {
 
 // TestHeavyMember has one member use everything up to its limits. Nobody else may lose
 // a connection, a message or a lease. Revokes must stay fast, and the audit log must be
-// complete. UNIBUS_HEAVY_FOR=3m shortens the test.
+// complete. UNIBUS_HEAVY_FOR=3m gives the test another length.
 func TestHeavyMember(t *testing.T) {
 	tier.Long(t, tier.Timed)
+	testHeavyMember(t, 5*time.Minute)
+}
+
+// The same holds for half an hour.
+func TestHeavyMemberForHalfAnHour(t *testing.T) {
+	tier.Soak(t, tier.Timed)
+	testHeavyMember(t, 30*time.Minute)
+}
+
+func testHeavyMember(t *testing.T, usualLength time.Duration) {
 	t.Parallel()
-	length := durationFromEnv(t, "UNIBUS_HEAVY_FOR", 30*time.Minute)
+	length := durationFromEnv(t, "UNIBUS_HEAVY_FOR", usualLength)
 	h := &heavyWorld{world: newWorld(t, cluster.Options{})}
 	h.RaisePriority()
 	h.member = h.AddUser("heavy")

@@ -89,12 +89,22 @@ func numberFromEnv(t *testing.T, name string, fallback int) int {
 // run, after the first UNIBUS_DAMAGE_SKIP. A round takes about a minute.
 func TestDamageMatrix(t *testing.T) {
 	tier.Long(t)
+	testDamageMatrix(t, 25)
+}
+
+// The same holds in 50 cases.
+func TestDamageMatrixInFiftyCases(t *testing.T) {
+	tier.Soak(t)
+	testDamageMatrix(t, 50)
+}
+
+func testDamageMatrix(t *testing.T, cases int) {
 	t.Parallel()
 	seed := numberFromEnv(t, "UNIBUS_DAMAGE_SEED", mathrand.IntN(1_000_000))
 	t.Logf("UNIBUS_DAMAGE_SEED=%d", seed)
 	all := slices.Concat(damageRounds(damageCases(uint64(seed)))...)
 	all = all[min(len(all), numberFromEnv(t, "UNIBUS_DAMAGE_SKIP", 0)):]
-	rounds := damageRounds(all[:min(len(all), numberFromEnv(t, "UNIBUS_DAMAGE_CASES", 50))])
+	rounds := damageRounds(all[:min(len(all), numberFromEnv(t, "UNIBUS_DAMAGE_CASES", cases))])
 	for i, part := range slices.Collect(slices.Chunk(rounds, roundsPerCluster)) {
 		// A repeated name would get a #, which no path in a server's configuration may have.
 		t.Run(fmt.Sprint("cluster", i+1), func(t *testing.T) {

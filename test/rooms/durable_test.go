@@ -56,11 +56,22 @@ type roomSubscriber struct {
 // paused and stopped, on one node at a time. Each subscriber must receive each message
 // once, and the messages of one sender in order.
 func TestDurableRoomsSurviveNodeFaults(t *testing.T) {
-	tier.Slow(t, tier.Random)
+	tier.Slow(t)
+	testDurableRoomFaults(t, 3*time.Minute)
+}
+
+// The same holds for ten minutes.
+func TestDurableRoomsSurviveTenMinutesOfFaults(t *testing.T) {
+	tier.Soak(t)
+	cluster.RequireFull(t)
+	testDurableRoomFaults(t, 10*time.Minute)
+}
+
+func testDurableRoomFaults(t *testing.T, fullLength time.Duration) {
 	t.Parallel()
 	rooms, people, length, every := 2, 3, 30*time.Second, 6*time.Millisecond // every: interval between messages, over all publishers
 	if cluster.Full {
-		rooms, people, length, every = 10, 20, 10*time.Minute, 2*time.Millisecond
+		rooms, people, length, every = 10, 20, fullLength, 2*time.Millisecond
 	}
 	w := newWorld(t, cluster.Options{Long: true})
 	d := &durableWorld{world: w}
