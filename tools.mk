@@ -1,5 +1,5 @@
-# The version of every program that is not ours, in this place only. The
-# servers that tests run come from test/go.mod; make check compares. GO_VERSION builds
+# The version of every program that is not ours, in this place only. unibusctl reads
+# configurations with the parser of the same nats-server; make check compares. GO_VERSION builds
 # releases, and everything else takes the Go of the machine.
 GO_VERSION            := go1.26.8
 NATS_SERVER_VERSION   := v2.15.3

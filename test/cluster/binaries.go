@@ -9,17 +9,17 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strings"
+	"slices"
 	"sync"
 	"syscall"
 	"testing"
 
 	"unibus.internal/test/controls"
+	"unibus.internal/test/tier"
 )
 
-// programs lists the binaries of a cluster, each with its module directory and package.
+// programs lists our own binaries of a cluster, each with its module directory and package.
 var programs = []struct{ name, module, pkg string }{
-	{"nats-server", "test", "github.com/nats-io/nats-server/v2"}, // at the version in test/go.mod
 	{"unibusctl", "cli/unibusctl", "."},
 	{"unibus-membership", "services/membership", "."},
 	{"unibus-authcallout", "services/authcallout", "."},
@@ -27,22 +27,22 @@ var programs = []struct{ name, module, pkg string }{
 }
 
 // ProgramsEnv is the environment variable that overrides the directory of the binaries for all clusters of a
-// test process. A negative control uses it to run binaries built without a protection.
+// test process. make test names bin/, and a negative control the binaries that it has built without a protection.
 const ProgramsEnv = "UNIBUS_TEST_PROGRAMS"
 
-var buildCache sync.Map // by edits: func() (dir string, err error)
+var buildCache sync.Map // by kind: func() (dir string, err error)
 
 // Binaries builds every program of the repository as for a release, once per test
 // process, and returns their directory. With edits it builds them from edited sources.
 func Binaries(t testing.TB, edits ...controls.Edit) string {
 	t.Helper()
+	if len(edits) > 0 {
+		tier.RefuseQuick(t, "edited programs")
+	}
 	if dir := os.Getenv(ProgramsEnv); dir != "" {
 		return dir
 	}
-	kind := ""
-	if len(edits) > 0 {
-		kind = fmt.Sprint(edits)
-	}
+	kind := fmt.Sprint(edits, tier.HasRaceDetector(), os.Getenv(ServerEnv))
 	build, _ := buildCache.LoadOrStore(kind, sync.OnceValues(func() (string, error) {
 		// In the user's cache directory the next go build finds the programs up to date.
 		// The lock lets two test runs share them.
@@ -64,86 +64,37 @@ func Binaries(t testing.TB, edits ...controls.Edit) string {
 	return dir
 }
 
-// Build builds the programs into a directory. For overlay see controls.Overlay.
+// raceFlags are those of the Makefile, so that the programs reuse what was compiled for the unit tests.
+var raceFlags = []string{"-race", "-gcflags=all=-dwarf=false", "-gcflags=crypto/internal/...=-race=false"}
+
+// Build builds our programs into a directory, and puts nats-server beside them. For overlay see controls.Overlay.
 func Build(dir, overlay string) error {
+	// GOFLAGS of the Makefile apply, and the binaries are the same as those of make.
+	build := []string{"build", "-trimpath", "-buildvcs=false", "-ldflags=-w", "-overlay=" + overlay}
+	cgo := "CGO_ENABLED=0"
+	if tier.HasRaceDetector() {
+		build = append(build, raceFlags...)
+		cgo = "CGO_ENABLED=1"
+	}
 	for _, p := range programs {
-		// GOFLAGS of the Makefile apply, and the binaries are the same as those of make.
-		cmd := goCommand(context.Background(), "build", "-trimpath", "-buildvcs=false", "-ldflags=-w", "-overlay="+overlay,
-			"-o", filepath.Join(dir, p.name), p.pkg)
+		cmd := goCommand(context.Background(), slices.Concat(build, []string{"-o", filepath.Join(dir, p.name), p.pkg})...)
 		cmd.Dir = filepath.Join(repositoryRoot(), p.module)
-		cmd.Env = append(os.Environ(), "GOWORK=off", "CGO_ENABLED=0")
+		cmd.Env = append(os.Environ(), "GOWORK=off", cgo)
 		if out, err := cmd.CombinedOutput(); err != nil {
 			return fmt.Errorf("build %s: %w\n%s", p.name, err, bytes.TrimSpace(out))
 		}
 	}
-	return nil
+	server, err := testedServer()
+	if err != nil {
+		return err
+	}
+	return copyProgram(server, filepath.Join(dir, natsServer.name))
 }
 
 // goCommand returns a command of the Go tool with a low priority. A compiler uses all processors, and
 // the clusters of other tests would miss their deadlines.
 func goCommand(ctx context.Context, args ...string) *exec.Cmd {
 	return exec.CommandContext(ctx, "nice", append([]string{"go"}, args...)...)
-}
-
-// NatsCLI builds the stock nats program at the version in tools.mk, once per user
-// and version, and returns its path. Binaries does not build it, because most
-// tests do not need it.
-func NatsCLI(t testing.TB) string {
-	t.Helper()
-	version, err := pinnedVersion("NATSCLI_VERSION")
-	if err != nil {
-		t.Fatal(err)
-	}
-	return install(t, "nats", "github.com/nats-io/natscli/nats", version)
-}
-
-// OldServer builds a stock nats-server of the given version and returns its path.
-func OldServer(t testing.TB, version string) string {
-	t.Helper()
-	return install(t, "nats-server", "github.com/nats-io/nats-server/v2", version)
-}
-
-// install builds an external program, once per user and version.
-func install(t testing.TB, name, pkg, version string) string {
-	t.Helper()
-	path, err := installOnce(name, pkg, version)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return path
-}
-
-func installOnce(name, pkg, version string) (string, error) {
-	dir, unlock, err := lockBinaryCache(name + " " + version)
-	if err != nil {
-		return "", err
-	}
-	defer unlock()
-	path := filepath.Join(dir, name)
-	if _, err := os.Stat(path); err == nil { // go install renames the finished file, so it is complete
-		return path, nil
-	}
-	cmd := goCommand(context.Background(), "install", "-trimpath", pkg+"@"+version)
-	cmd.Dir = dir // outside of all modules
-	cmd.Env = append(os.Environ(), "GOWORK=off", "CGO_ENABLED=0", "GOBIN="+dir)
-	if out, err := cmd.CombinedOutput(); err != nil {
-		return "", fmt.Errorf("build %s %s: %w\n%s", name, version, err, bytes.TrimSpace(out))
-	}
-	return path, nil
-}
-
-// pinnedVersion reads a variable of tools.mk.
-func pinnedVersion(name string) (string, error) {
-	b, err := os.ReadFile(filepath.Join(repositoryRoot(), "tools.mk"))
-	if err != nil {
-		return "", err
-	}
-	for line := range strings.Lines(string(b)) {
-		if f := strings.Fields(line); len(f) == 3 && f[0] == name && f[1] == ":=" {
-			return f[2], nil
-		}
-	}
-	return "", fmt.Errorf("tools.mk does not set %s", name)
 }
 
 // RepositoryFile returns the path of a file of the repository, such as

@@ -1,20 +1,76 @@
 package cluster
 
 import (
+	"debug/buildinfo"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"runtime/debug"
+	"slices"
+	"strings"
 	"testing"
 
 	"unibus.internal/test/controls"
 	"unibus.internal/test/tier"
 )
 
-// make test runs this test first and alone, so that the programs are ready. Quick tests need no others.
-func TestProgramsBuild(t *testing.T) { wantPrograms(t, Binaries(t)) }
+// The tested server is the one that a release ships. Built within one of our modules, it would have our versions of its
+// dependencies.
+func TestServerIsTheShippedOne(t *testing.T) {
+	if os.Getenv(ServerEnv) != "" {
+		t.Skip(tier.SkipPrefix + "test: this run tries another server")
+	}
+	tested, err := buildinfo.ReadFile(filepath.Join(Binaries(t), natsServer.name))
+	if err != nil {
+		t.Fatal(err)
+	}
+	pinned, err := natsServer.versionIn(repositoryRoot())
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, requirements, _ := strings.Cut(serverModuleFile(t, pinned), "require")
+	if tested.Main.Version != pinned || len(tested.Deps) == 0 {
+		t.Fatalf("it is %s with %d dependencies, want %s", tested.Main.Version, len(tested.Deps), pinned)
+	}
+	for _, dependency := range tested.Deps {
+		if !strings.Contains(requirements, dependency.Path+" "+dependency.Version) {
+			t.Errorf("it has %s %s, which its go.mod does not require", dependency.Path, dependency.Version)
+		}
+	}
+}
 
-// make test-slow runs this test first, for the same reason.
+func serverModuleFile(t *testing.T, version string) string {
+	t.Helper()
+	path, err := exec.CommandContext(t.Context(), "go", "list", "-m", "-f", "{{.GoMod}}", natsServer.pkg+"@"+version).Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	text, err := os.ReadFile(strings.TrimSpace(string(path)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(text)
+}
+
+// make test-race runs this test first and alone, so that the programs are ready. Without the detector in them, it would
+// pass whatever they do.
+func TestProgramsHaveTheRaceDetector(t *testing.T) {
+	tier.Slow(t, tier.Race)
+	for _, p := range programs {
+		info, err := buildinfo.ReadFile(filepath.Join(Binaries(t), p.name))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"}); got != tier.HasRaceDetector() {
+			t.Errorf("%s is built with the race detector: %t", p.name, got)
+		}
+	}
+}
+
+// make test-slow runs this test first and alone, so that the programs are ready.
 func TestProgramsOfSlowTestsBuild(t *testing.T) {
 	tier.Slow(t)
+	t.Run("today", func(t *testing.T) { wantPrograms(t, Binaries(t)) })
 	t.Run("points", func(t *testing.T) { wantPrograms(t, Binaries(t, controls.Points...)) })
 	for _, commit := range []string{Release6, Release7, Release9} {
 		t.Run(commit, func(t *testing.T) { wantPrograms(t, Released(t, commit)) })

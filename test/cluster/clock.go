@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"testing"
 )
 
@@ -90,18 +91,21 @@ func BuildWithClockSkew(t testing.TB, services ...Service) map[Service]string {
 	}
 	out := map[Service]string{}
 	for _, service := range services {
-		from := map[Service][2]string{
-			NATS:        {"test", "github.com/nats-io/nats-server/v2"},
-			Authcallout: {"services/authcallout", "."},
-			Membership:  {"services/membership", "."},
-			CLI:         {"cli/unibusctl", "."},
-		}[service]
 		out[service] = filepath.Join(dir, string(service))
-		build := exec.CommandContext(t.Context(), "go", "build", "-trimpath", "-overlay",
-			filepath.Join(dir, "overlay.json"), "-o", out[service], from[1])
-		build.Dir = filepath.Join(repositoryRoot(), filepath.FromSlash(from[0]))
-		build.Env = append(os.Environ(),
-			"GOWORK=off", "CGO_ENABLED=0")
+		flags := []string{"-trimpath", "-overlay", filepath.Join(dir, "overlay.json")}
+		module, isOurs := map[Service]string{Authcallout: "services/authcallout", Membership: "services/membership", CLI: "cli/unibusctl"}[service]
+		args := slices.Concat([]string{"build"}, flags, []string{"-o", out[service], "."})
+		if !isOurs {
+			version, err := natsServer.versionIn(repositoryRoot())
+			if err != nil {
+				t.Fatal(err)
+			}
+			out[service] = filepath.Join(dir, natsServer.name)
+			args = slices.Concat([]string{"install"}, flags, []string{natsServer.pkg + "@" + version})
+		}
+		build := exec.CommandContext(t.Context(), "go", args...)
+		build.Dir = RepositoryFile(module)
+		build.Env = append(os.Environ(), "GOWORK=off", "CGO_ENABLED=0", "GOBIN="+dir)
 		if output, err := build.CombinedOutput(); err != nil {
 			t.Fatal(fmt.Errorf("build %s: %w\n%s", service, err, output))
 		}

@@ -215,10 +215,20 @@ func (l *Layout) unibusctl(ctx context.Context, args ...string) error {
 // baseEnv returns the base environment of our programs. It has no UNIBUS_*
 // variables of the shell, so that these cannot change a test or a local cluster.
 func baseEnv(home string) []string {
-	return []string{
+	env := []string{
 		"PATH=" + os.Getenv("PATH"), "HOME=" + home, "LC_ALL=C.UTF-8",
 		"XDG_CONFIG_HOME=" + filepath.Join(home, ".config"), // contexts of the nats CLI do not follow HOME
 	}
+	return WithRaceOptions(env)
+}
+
+// WithRaceOptions adds the options of the race detector to the environment of one of our programs. They say where
+// make test-race collects the reports, which a program's exit code or log would not always show.
+func WithRaceOptions(env []string) []string {
+	if options := os.Getenv("GORACE"); options != "" {
+		return append(env, "GORACE="+options)
+	}
+	return env
 }
 
 // Command returns the command line and the environment of one service of node i.

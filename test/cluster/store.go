@@ -23,7 +23,7 @@ func (l *Layout) StoreCommand(i int, verb string, args ...string) (Command, erro
 	return Command{
 		Path: path, Args: append([]string{"store", verb, "--dir", l.StoreDir(i), "--report", l.StoreReport(i)}, args...),
 		// Without this setting a program with the race detector waits a second at its end.
-		Env: append(baseEnv(l.NodeDir(i)), "GORACE=atexit_sleep_ms=0"), Log: l.LogFile(i, StoreCheck),
+		Env: baseEnv(l.NodeDir(i)), Log: l.LogFile(i, StoreCheck),
 	}, err
 }
 

@@ -746,7 +746,7 @@ func (m *adminMode) checkAuditTail(t *testing.T) {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), filepath.Join(m.Bin, "unibusctl"),
 		append(append([]string{}, m.flags...), "audit", "tail", "--action", "room.*")...)
-	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + m.Dir}
+	cmd.Env = cluster.WithRaceOptions([]string{"PATH=" + os.Getenv("PATH"), "HOME=" + m.Dir})
 	for k, v := range m.CLIEnv(filepath.Join(m.Dir, "admin.nk")) {
 		cmd.Env = append(cmd.Env, k+"="+v)
 	}

@@ -41,6 +41,7 @@ func TestPipedOutput(t *testing.T) {
 }
 
 func TestPipedScriptHasEveryCommand(t *testing.T) {
+	tier.Slow(t, tier.Area("upgrades"))
 	t.Parallel()
 	steps, skipped := readPipedScript(t)
 	manual := strings.ReplaceAll(run(t, releases[len(releases)-1].bin(t), "unibusctl", "manual"), `\-`, "-")

@@ -1,4 +1,4 @@
-// Package style checks the rules of style that golangci-lint cannot. make check runs it.
+// Package style checks what golangci-lint cannot: rules of style, and that the controls compile. make check runs it.
 package style
 
 import (

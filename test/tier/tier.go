@@ -24,6 +24,13 @@ import (
 // tests run, and any other whose whole name is in the pattern of go test -run.
 const Env = "UNIBUS_TIER"
 
+// RaceEnv is the environment variable with which our programs are built with the race detector. Of the tests with a
+// tier, only those with the option Race run then.
+const RaceEnv = "UNIBUS_RACE"
+
+// HasRaceDetector reports whether RaceEnv is set.
+func HasRaceDetector() bool { return os.Getenv(RaceEnv) != "" }
+
 // SkipPrefix begins the message of each skip that another target makes up for.
 const SkipPrefix = "left to make "
 
@@ -38,6 +45,9 @@ const (
 	Alone Option = "Alone"
 	// Serial is for a test that rebuilds files in bin. No two such tests run at the same time, but others run beside them.
 	Serial Option = "Serial"
+	// Race is for a quick or slow test that make test-race runs too, with the race detector in the test and in
+	// our programs.
+	Race Option = "Race"
 	// Random is for a test that explores by Seed. make soak runs it too, with a new seed.
 	Random Option = "Random"
 )
@@ -46,32 +56,32 @@ const (
 func Area(name string) Option { return Option(name) }
 
 // Quick declares a test of make test.
-func Quick(t *testing.T, _ ...Option) {
+func Quick(t *testing.T, options ...Option) {
 	t.Helper()
-	declare(t, "quick", "test")
+	declare(t, "quick", "test", options)
 }
 
 // Slow declares a test of make test-slow, which is part of .ci/run.
-func Slow(t *testing.T, _ ...Option) {
+func Slow(t *testing.T, options ...Option) {
 	t.Helper()
-	declare(t, "slow", "test-slow")
+	declare(t, "slow", "test-slow", options)
 }
 
 // Long declares a test that only make verify runs. It must end within 45 minutes.
-func Long(t *testing.T, _ ...Option) {
+func Long(t *testing.T, options ...Option) {
 	t.Helper()
-	declare(t, "long", "verify")
+	declare(t, "long", "verify", options)
 }
 
 // Soak declares a test of make soak, which no release waits for.
-func Soak(t *testing.T, _ ...Option) {
+func Soak(t *testing.T, options ...Option) {
 	t.Helper()
-	declare(t, "soak", "soak")
+	declare(t, "soak", "soak", options)
 }
 
-var declared sync.Map // the names of the tests that have a tier
+var declared sync.Map // the tier of each test that has one, by name
 
-func declare(t *testing.T, tier, target string) {
+func declare(t *testing.T, tier, target string, options []Option) {
 	t.Helper()
 	if strings.Contains(t.Name(), "/") {
 		t.Fatal("a subtest has the tier of its test: use cluster.RequireFull to leave it to make verify")
@@ -80,9 +90,12 @@ func declare(t *testing.T, tier, target string) {
 	if highest != "" && !slices.Contains(Names, highest) {
 		t.Fatalf("%s is %q: want one of %s", Env, highest, strings.Join(Names, ", "))
 	}
-	declared.Store(t.Name(), true)
+	declared.Store(t.Name(), tier)
 	if !isSelected(t.Name(), tier, highest, flag.Lookup("test.run").Value.String()) {
 		t.Skipf("%s%s; go test -run %s runs it too", SkipPrefix, target, t.Name())
+	}
+	if HasRaceDetector() && !slices.Contains(options, Race) {
+		t.Skipf("%s%s: it lacks the option tier.Race", SkipPrefix, target)
 	}
 }
 
@@ -106,5 +119,17 @@ func RequireDeclared(t testing.TB) {
 	if _, ok := declared.Load(name); !ok && strings.HasPrefix(name, "Test") {
 		t.Fatalf("%s starts a cluster, so its first statement must be tier.Quick(t), tier.Slow(t) or tier.Long(t): "+
 			"see Tiers in CONTRIBUTING.md", name)
+	}
+}
+
+// RefuseQuick fails a test of make test, which builds nothing and needs no git history. The argument names what the
+// test asks for.
+func RefuseQuick(t testing.TB, need string) {
+	t.Helper()
+	name, _, _ := strings.Cut(t.Name(), "/")
+	tier, isDeclared := declared.Load(name)
+	isQuick := !isDeclared || tier == "quick"
+	if isQuick && strings.HasPrefix(name, "Test") {
+		t.Fatalf("%s needs %s, which make test does not build: declare tier.Slow(t) or tier.Long(t)", name, need)
 	}
 }

@@ -45,3 +45,17 @@ func TestUndeclaredTestIsRefused(t *testing.T) {
 	Quick(t)
 	t.Run("part", func(t *testing.T) { RequireDeclared(t) })
 }
+
+func TestQuickTestBuildsNothing(t *testing.T) {
+	for tier, wantRefusal := range map[string]bool{"": true, "quick": true, "slow": false, "long": false} {
+		declared.Delete(t.Name())
+		if tier != "" {
+			declared.Store(t.Name(), tier)
+		}
+		r := &recorder{TB: t}
+		RefuseQuick(r, "a release")
+		if isRefused := strings.Contains(r.fatal, "needs a release"); isRefused != wantRefusal {
+			t.Errorf("tier %q: %q", tier, r.fatal)
+		}
+	}
+}

@@ -1,4 +1,4 @@
-package controls
+package style
 
 import (
 	"cmp"
@@ -18,24 +18,27 @@ import (
 	"testing"
 
 	"golang.org/x/tools/go/packages"
+
+	"unibus.internal/test/controls"
 )
 
 // The source still compiles with the edits of each control. TestTable only sees that the old text is there,
 // while the new text may use a name that has since been changed, or leave a variable unused.
 func TestEditsCompile(t *testing.T) {
 	checker := newTypeChecker(t)
-	if err := checker.check(Points); err != nil {
+	if err := checker.check(controls.Points); err != nil {
 		t.Errorf("test/controls/points.go no longer compiles: %v", err)
 	}
-	for _, c := range Table {
+	for _, c := range controls.Table {
 		if err := checker.check(c.Edits); err != nil {
 			t.Errorf("control %s no longer compiles: %v", c.Name, err)
 		}
 	}
 
 	const file = "bus/lease/view.go"
-	for _, broken := range []Edit{{file, "cfg.Now = time.Now", "former.Now = time.Now"}, {file, "cfg.Now = time.Now", "unused := time.Now"}} {
-		if err := checker.check([]Edit{broken}); !errors.As(err, new(types.Error)) {
+	for _, line := range []string{"former.Now = time.Now", "unused := time.Now"} {
+		broken := controls.Edit{File: file, Old: "cfg.Now = time.Now", New: line}
+		if err := checker.check([]controls.Edit{broken}); !errors.As(err, new(types.Error)) {
 			t.Errorf("%q: got %v, want a type error", broken.New, err)
 		}
 	}
@@ -54,7 +57,7 @@ type typeChecker struct {
 
 func newTypeChecker(t *testing.T) *typeChecker {
 	t.Helper()
-	dir, err := filepath.Abs(root)
+	dir, err := filepath.Abs("../..")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -117,8 +120,8 @@ func (c *typeChecker) parseOutline(t *testing.T, name string) *ast.File {
 }
 
 // check returns the errors in the files that edits change.
-func (c *typeChecker) check(edits []Edit) error {
-	texts, err := Apply(c.root, edits)
+func (c *typeChecker) check(edits []controls.Edit) error {
+	texts, err := controls.Apply(c.root, edits)
 	if err != nil {
 		return err
 	}
